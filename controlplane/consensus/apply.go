@@ -133,7 +133,7 @@ func (n *Node) lastCommand(settled, index uint64) (uint64, error) {
 			// Dropped behind a snapshot, which is taken of what was applied.
 			return 0, nil
 		case err != nil:
-			return 0, fmt.Errorf("read log entry %d: %w", i, err)
+			return 0, n.explain("read", fmt.Errorf("log entry %d: %w", i, err)) // of a member that stops, or has a bad disk
 		case entry.Type == raft.LogCommand:
 			return i, nil
 		}

@@ -62,6 +62,8 @@ type Event struct {
 	ClientIP       string `json:"client_ip"`
 	ClientPort     uint16 `json:"client_port"`
 	ResponseStatus int    `json:"response_status"`
+	// Country is the client's, in two letters (ISO 3166); empty where the node's databases do not say.
+	Country string `json:"country,omitempty"`
 
 	// SampledCount is how many more hits like this one the node counted and did not keep: all but the first few of an hour.
 	SampledCount uint64 `json:"sampled_count,omitempty"`
@@ -217,6 +219,7 @@ func (e *Event) texts() []eventText {
 		{"trace_id", &e.TraceID, maxEventText},
 		{"node_version", &e.Software, maxEventText},
 		{"client_ip", &e.ClientIP, 63},
+		{"country", &e.Country, 2},
 	}
 	for i := range e.MaskedPoints {
 		ts = append(ts, eventText{"masked_points", &e.MaskedPoints[i], 128})

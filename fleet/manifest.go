@@ -182,6 +182,7 @@ func eventFields() []DataField {
 		{Name: "path", What: "path without the query", Request: true},
 		{Name: "protocol", What: "version of HTTP"},
 		{Name: "client_ip", What: "address of the client", Request: true},
+		{Name: "country", What: "country of that address, if the node has a database of them", Request: true},
 		{Name: "client_port", What: "port of the client", Request: true},
 		{Name: "response_status", What: "status of the answer"},
 		{Name: "sampled_count", What: "how many more hits like this were only counted"},

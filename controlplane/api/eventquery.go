@@ -158,7 +158,7 @@ func writeNDJSON(w io.Writer, evs []fleet.Event, _ bool) error {
 
 // csvHeader names the columns of csvRow.
 var csvHeader = []string{
-	"time", "event_id", "host", "type", "block_status", "mode", "method", "path", "point", "parameter", "payloads", "client_ip", "response_status", "anomaly_score", "rules", "node_id", "region", "request_id",
+	"time", "event_id", "host", "type", "block_status", "mode", "method", "path", "point", "parameter", "payloads", "client_ip", "response_status", "anomaly_score", "rules", "node_id", "region", "request_id", "country",
 }
 
 func writeCSV(w io.Writer, evs []fleet.Event, header bool) error {
@@ -185,7 +185,7 @@ func csvRow(e fleet.Event) []string {
 	}
 	row := []string{
 		e.Time.UTC().Format(time.RFC3339Nano), string(e.ID), string(e.Host), string(e.Type), string(e.Status), string(e.Mode), e.Method, e.Path, e.Point, e.Parameter,
-		strings.Join(e.Payloads, "\n"), e.ClientIP, strconv.Itoa(e.ResponseStatus), strconv.Itoa(e.Score), strings.Join(rules, " "), string(e.NodeID), string(e.Region), e.RequestID,
+		strings.Join(e.Payloads, "\n"), e.ClientIP, strconv.Itoa(e.ResponseStatus), strconv.Itoa(e.Score), strings.Join(rules, " "), string(e.NodeID), string(e.Region), e.RequestID, e.Country,
 	}
 	for i, cell := range row {
 		row[i] = defuse(cell)

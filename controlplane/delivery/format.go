@@ -117,6 +117,15 @@ func ruleIDs(e fleet.Event) []string {
 
 type object map[string]any
 
+// source is the client; schemas differ in what they call its place, and the country in that.
+func source(e fleet.Event, place, country string) object {
+	o := object{"ip": e.ClientIP, "port": e.ClientPort}
+	if e.Country != "" {
+		o[place] = object{country: e.Country}
+	}
+	return o
+}
+
 // ecs is a document of the Elastic Common Schema.
 func ecs(e fleet.Event) object {
 	kind := "allowed"
@@ -130,7 +139,7 @@ func ecs(e fleet.Event) object {
 			"id": e.ID, "kind": "alert", "category": []string{"intrusion_detection", "web"}, "type": []string{kind}, "action": e.Status, "severity": severity,
 			"provider": "edgefleet", "dataset": "edgefleet.attack", "code": e.Type,
 		},
-		"source": object{"ip": e.ClientIP, "port": e.ClientPort}, "destination": object{"domain": e.Host}, "url": object{"domain": e.Host, "path": e.Path},
+		"source": source(e, "geo", "country_iso_code"), "destination": object{"domain": e.Host}, "url": object{"domain": e.Host, "path": e.Path},
 		"http":         object{"request": object{"method": e.Method, "id": e.RequestID}, "response": object{"status_code": e.ResponseStatus}},
 		"observer":     object{"vendor": vendor, "product": product, "type": "waf", "name": e.NodeID, "version": e.Software},
 		"organization": object{"id": e.Tenant}, "edgefleet": object{"parameter": e.Parameter, "payloads": e.Payloads, "rules": e.Rules, "mode": e.Mode, "anomaly_score": e.Score},
@@ -158,7 +167,7 @@ func ocsf(e fleet.Event) object {
 		"finding_info": object{"uid": e.ID, "title": title(e.Type), "types": []fleet.AttackType{e.Type}},
 		"action_id":    action, "disposition_id": disposition, "is_alert": true, "message": title(e.Type) + " on " + string(e.Host),
 		"evidences": []object{{
-			"src_endpoint": object{"ip": e.ClientIP, "port": e.ClientPort}, "dst_endpoint": object{"hostname": e.Host}, "url": object{"hostname": e.Host, "path": e.Path},
+			"src_endpoint": source(e, "location", "country"), "dst_endpoint": object{"hostname": e.Host}, "url": object{"hostname": e.Host, "path": e.Path},
 			"data": object{
 				"method": e.Method, "request_id": e.RequestID, "response_status": e.ResponseStatus, "parameter": e.Parameter, "payloads": e.Payloads, "rules": e.Rules, "node": e.NodeID, "tenant": e.Tenant,
 			},

@@ -15,6 +15,6 @@ func Sample(tenant fleet.TenantID, now time.Time) fleet.Event {
 		MaskedPoints: []string{"header[AUTHORIZATION]"}, RequestID: "2f1c9d5a7b3e4f60",
 		Type: fleet.AttackSQLi, Rules: []fleet.MatchedRule{{ID: "942100", Message: "SQL Injection Attack Detected via libinjection", Severity: "critical"}},
 		Score: 15, Mode: fleet.ModeBlock, Status: fleet.Blocked, Point: "query[q]", Parameter: "q", Payloads: []string{"1' OR '1'='1"},
-		Method: "GET", Path: "/search", Protocol: "HTTP/2.0", ClientIP: "192.0.2.7", ClientPort: 4711, ResponseStatus: 403,
+		Method: "GET", Path: "/search", Protocol: "HTTP/2.0", ClientIP: "192.0.2.7", ClientPort: 4711, Country: "DE", ResponseStatus: 403,
 	}
 }

@@ -295,6 +295,9 @@ func (x *exchange) report(status int) {
 		ev.RequestID, ev.ResponseStatus, ev.Time = x.id, status, x.start.UTC()
 		ev.NodeID, ev.Region, ev.Software = x.proxy.options.Node, x.proxy.options.Region, observability.Version
 		ev.Ruleset = x.snapshot.Versions[fleet.HeadRuleset]
+		if where := x.proxy.options.Where; where != nil {
+			ev.Country = where(x.client.Addr()).Country
+		}
 		x.proxy.options.Events.Append(ev)
 	}
 }

@@ -102,8 +102,9 @@ func TestListsAndRateLimitsActAsTheTableOfModesSays(t *testing.T) {
 }
 
 func TestStoppedRequestsAreReported(t *testing.T) {
-	judge := quiet(t)
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.Judge = judge }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
+	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+		o.Judge, o.Where = quiet(t), func(netip.Addr) iplist.Place { return iplist.Place{Country: "XX"} }
+	}, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 	c := e.client(false)
 	limit := compiled(t, fleet.BundleRule{ID: "r", Spec: fleet.RuleSpec{
 		Kind: fleet.RuleRateLimit, Point: fleet.Point{{"header", "X-KEY"}}, RateLimit: &fleet.RateLimit{Requests: 2, PerSeconds: 3600, Status: 420},
@@ -124,7 +125,7 @@ func TestStoppedRequestsAreReported(t *testing.T) {
 	seen := map[fleet.AttackType]int{}
 	for _, ev := range e.events.list() {
 		seen[ev.Type]++
-		if ev.Status != fleet.Blocked || ev.ClientIP != "127.0.0.1" || ev.NodeID == "" || ev.Mode != fleet.ModeMonitoring {
+		if ev.Status != fleet.Blocked || ev.ClientIP != "127.0.0.1" || ev.Country != "XX" || ev.NodeID == "" || ev.Mode != fleet.ModeMonitoring {
 			t.Errorf("event %+v", ev)
 		}
 	}

@@ -51,7 +51,7 @@ func Event(node fleet.NodeID, boot string, seq uint64, tenant fleet.TenantID, ag
 		RequestID: "r1", Type: fleet.AttackSQLi, Score: 15, Mode: "block", Status: fleet.Blocked,
 		Rules: []fleet.MatchedRule{{ID: "942100", Message: "SQL Injection Attack Detected via libinjection", Severity: "critical"}},
 		Point: "query[q]", Parameter: "q", Payloads: []string{"1' OR '1'='1"}, Method: "GET", Path: "/search", Protocol: "HTTP/2.0",
-		ClientIP: "192.0.2.7", ClientPort: 4711, ResponseStatus: 403,
+		ClientIP: "192.0.2.7", ClientPort: 4711, Country: "DE", ResponseStatus: 403,
 	}
 }
 

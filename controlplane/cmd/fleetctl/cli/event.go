@@ -134,6 +134,9 @@ func (a *app) showEvent(e fleet.Event) error {
 	t.row("host", e.Host)
 	t.row("request", e.Method+" "+e.Path+" "+e.Protocol)
 	t.row("client", e.ClientIP+" port "+strconv.Itoa(int(e.ClientPort)))
+	if e.Country != "" {
+		t.row("country", e.Country)
+	}
 	t.row("attack type", e.Type)
 	t.row("status", string(e.Status)+" in mode "+string(e.Mode))
 	t.row("answered", e.ResponseStatus)

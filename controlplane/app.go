@@ -38,7 +38,6 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader/nodes"
 	"github.com/edgefleet/edgefleet/controlplane/leader/revocations"
 	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
-	"github.com/edgefleet/edgefleet/controlplane/leader/rulesets"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/controlplane/usage"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -67,10 +66,9 @@ type member struct {
 	found *keyring.KEK
 	watch *kekWatch
 	lib   *blobs.Library
-	// releases has the content of releases, rulesets takes those of managed rules from a canary to all nodes.
+	// releases has the content of releases of the managed rules.
 	releases *blobs.Files
-	rulesets *rulesets.Loop
-	// rollouts takes releases of the edge hosts' programs to the nodes.
+	// rollouts takes releases to the nodes.
 	rollouts *rollouts.Loop
 	// programs has the files of releases of the edge hosts' programs.
 	programs *blobs.Programs

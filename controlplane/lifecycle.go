@@ -217,7 +217,6 @@ func (m *member) report(r fleet.Report) {
 	if m.canary != nil {
 		m.canary.Report(r)
 	}
-	m.rulesets.Report(r)
 	m.rollouts.Report(r)
 }
 

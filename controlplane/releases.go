@@ -20,7 +20,6 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/blobs"
 	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
-	"github.com/edgefleet/edgefleet/controlplane/leader/rulesets"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
 	"github.com/edgefleet/edgefleet/fleet/sample"
@@ -33,7 +32,6 @@ func (m *member) startReleases(ctx context.Context) error {
 	}}
 	m.programs = &blobs.Programs{Dir: m.c.path("programs"), State: m.state, Logger: m.tel.Logger, Now: utcNow, Fetch: m.programFromOthers}
 	m.parts.Start(ctx, "programs", m.programs.Run)
-	m.rulesets = &rulesets.Loop{State: m.state, Proposer: m.raft, Now: utcNow}
 	m.rollouts = &rollouts.Loop{State: m.state, Proposer: m.raft, Listed: m.listed, Logger: m.tel.Logger, Now: utcNow}
 	m.parts.Start(ctx, "rollouts", m.rollouts.Follow)
 	m.parts.Start(ctx, "releases", m.releases.Run)

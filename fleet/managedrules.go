@@ -1,6 +1,9 @@
 package fleet
 
 import (
+	"cmp"
+	"encoding/json"
+	"slices"
 	"time"
 )
 
@@ -32,23 +35,66 @@ type GroupRuleset struct {
 	// Previous is what ran before it, to go back to.
 	Previous string        `json:"previous,omitempty"`
 	Trial    *RulesetTrial `json:"trial,omitempty"`
-	// Ended is why the last trial did not become the group's release.
+	// Ended is why the last trial was taken back.
 	Ended string `json:"ended,omitempty"`
 }
 
-// RulesetTrial is a release that one node runs before the others.
+// RulesetTrial is a release that a rollout has brought to some of the group's nodes.
 type RulesetTrial struct {
-	Release string `json:"release"`
-	// Canary is that node; empty until there is one that can be.
-	Canary NodeID `json:"canary,omitempty"`
-	// Since is when that node was chosen.
-	Since time.Time `json:"since"`
-	// Bake is for how many seconds it has to run the release without a fault.
-	Bake int `json:"bake_seconds"`
+	Release string   `json:"release"`
+	Nodes   []NodeID `json:"nodes"`
 }
 
-// MaxRulesetBake bounds RulesetTrial.Bake.
-const MaxRulesetBake = 7 * 24 * 3600
+// Rules are the managed rules that the nodes of g run.
+func (g Group) Rules() GroupRuleset {
+	if g.Ruleset == nil {
+		return GroupRuleset{}
+	}
+	return *g.Ruleset
+}
+
+// Back is the version that nodes run when they go back from another; BuiltIn is named.
+func (r GroupRuleset) Back(from string) string {
+	if runs := cmp.Or(r.Release, BuiltIn); runs != from {
+		return runs
+	}
+	return cmp.Or(r.Previous, BuiltIn)
+}
+
+// Has reports whether any node is to run a version; BuiltIn is named.
+func (r GroupRuleset) Has(version string) bool {
+	return cmp.Or(r.Release, BuiltIn) == version || r.Trial != nil && cmp.Or(r.Trial.Release, BuiltIn) == version
+}
+
+// After is r after a step of a rollout of managed rules, which was in another state before, or in the same. The nodes that took the release
+// are its trial; when it succeeds it is the group's, also of nodes that were away or come later.
+func (r GroupRuleset) After(before NodeRolloutState, o NodeRollout) GroupRuleset {
+	version := o.To.Version
+	if version == BuiltIn {
+		version = ""
+	}
+	switch {
+	case o.State == NodeRolloutSucceeded && r.Release != version && before != o.State:
+		return GroupRuleset{Release: version, Previous: r.Release}
+	case o.State == NodeRolloutRolledBack && before != o.State:
+		r.Trial, r.Ended = nil, o.Detail
+		return r
+	case o.State.Ended() || o.State.Pending():
+		return r
+	case before == NodeRolloutSucceeded && r.Release == version: // it is undone
+		r.Release, r.Previous = r.Previous, ""
+	}
+	trial := RulesetTrial{Release: version}
+	for _, t := range o.Turns {
+		if t.Took() {
+			trial.Nodes = append(trial.Nodes, t.Node)
+		}
+	}
+	if r.Trial, r.Ended = nil, ""; len(trial.Nodes) > 0 {
+		r.Trial = &trial
+	}
+	return r
+}
 
 // Without is r after a release was withdrawn, and whether that is another.
 func (r GroupRuleset) Without(version, why string) (next GroupRuleset, changed bool) {
@@ -69,17 +115,23 @@ func (r GroupRuleset) Without(version, why string) (next GroupRuleset, changed b
 type ManagedBundle struct {
 	// Release is nil for the rules that are linked into the nodes' program.
 	Release *SignedRelease `json:"release,omitempty"`
-	// Canary runs Trial instead.
-	Canary NodeID         `json:"canary,omitempty"`
-	Trial  *SignedRelease `json:"trial,omitempty"`
+	// Nodes run Trial instead.
+	Nodes []NodeID       `json:"nodes,omitempty"`
+	Trial *SignedRelease `json:"trial,omitempty"`
 	// Withdrawn are the contents that no node may load.
 	Withdrawn []Digest `json:"withdrawn,omitempty"`
 }
 
 // For is the release that a node runs.
 func (b ManagedBundle) For(n NodeID) *SignedRelease {
-	if b.Canary != "" && b.Canary == n {
+	if slices.Contains(b.Nodes, n) {
 		return b.Trial
 	}
 	return b.Release
+}
+
+// Encode is the blob whose digest is the head's root.
+func (b ManagedBundle) Encode() []byte {
+	raw, _ := json.Marshal(b) //nolint:errchkjson // texts and bytes, which always encode
+	return raw
 }

@@ -119,6 +119,7 @@ var DataClasses = []DataClass{
 		{Name: "vitals.own_errors", What: "how many of them no origin gave"},
 		{Name: "vitals.faults", What: "for how many of them no origin was asked"},
 		{Name: "vitals.blocked", What: "how many requests were blocked"},
+		{Name: "vitals.detected", What: "in how many an attack was found"},
 		{Name: "vitals.tls_failures", What: "how many TLS handshakes failed"},
 		{Name: "vitals.latency", What: "how many requests the worker needed how long for"},
 		{Name: "vitals.cpu_seconds", What: "processor time of the worker"},

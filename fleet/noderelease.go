@@ -181,6 +181,9 @@ func (a Assignment) Validate() error {
 	if a.Step == StepStay {
 		return nil
 	}
+	if a.Kind == ReleaseRuleset {
+		return Invalid("kind", "managed rules come with heads, and are not assigned")
+	}
 	if (a.Step == StepSwitch) == a.Expires.IsZero() {
 		return Invalid("expires", "a switch has a time at which it expires, and nothing else has")
 	}
@@ -265,6 +268,8 @@ type Vitals struct {
 	// Blocked were refused for an attack; TLSFailures are handshakes that failed for another reason than the client's going away.
 	Blocked     uint64 `json:"blocked,omitempty"`
 	TLSFailures uint64 `json:"tls_failures,omitempty"`
+	// Detected were found to be attacks, whatever the mode made of that.
+	Detected uint64 `json:"detected,omitempty"`
 	// Latency counts requests by what the edge itself took for them, by LatencyBounds and one more for the rest.
 	Latency []uint64 `json:"latency,omitempty"`
 	// CPU is what the worker's process used, in seconds; Memory is its resident set in bytes.
@@ -275,6 +280,7 @@ type Vitals struct {
 
 // Plus is the sum of v and w, for several workers.
 func (v Vitals) Plus(w Vitals) Vitals {
+	v.Memory, v.Goroutines = v.Memory+w.Memory, v.Goroutines+w.Goroutines
 	return v.with(w, func(a, b uint64) uint64 { return a + b }, v.CPU+w.CPU)
 }
 
@@ -286,7 +292,7 @@ func (v Vitals) Since(w Vitals) Vitals {
 func (v Vitals) with(w Vitals, f func(a, b uint64) uint64, cpu float64) Vitals {
 	sum := Vitals{
 		Requests: f(v.Requests, w.Requests), Errors: f(v.Errors, w.Errors), Own: f(v.Own, w.Own), Faults: f(v.Faults, w.Faults), Blocked: f(v.Blocked, w.Blocked), TLSFailures: f(v.TLSFailures, w.TLSFailures),
-		CPU: cpu, Memory: v.Memory, Goroutines: v.Goroutines,
+		Detected: f(v.Detected, w.Detected), CPU: cpu, Memory: v.Memory, Goroutines: v.Goroutines,
 	}
 	if n := max(len(v.Latency), len(w.Latency)); n > 0 {
 		sum.Latency = make([]uint64, n)

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// NodeRollout is a release of the edge hosts' programs, or a patch plan for the system below them, on its way to the nodes of a group, wave
-// by wave. Tenants' own changes take another way: see TenantRollout.
+// NodeRollout is a release of the edge hosts' programs or of the managed rules, or a patch plan for the system below them, on its way to the
+// nodes of a group, wave by wave. Tenants' own changes take another way: see TenantRollout.
 type NodeRollout struct {
 	ID    RolloutID `json:"id"`
 	Group GroupName `json:"group"`
@@ -35,9 +35,9 @@ type NodeRollout struct {
 
 // ListedRelease is a release by what the signed list says: its version and the digest of its manifest.
 type ListedRelease struct {
-	// Kind is ReleaseHostPatch for a patch plan, and empty for the edge hosts' programs.
+	// Kind is ReleaseHostPatch for a patch plan, ReleaseRuleset for managed rules, and empty for the edge hosts' programs.
 	Kind ReleaseKind `json:"kind,omitempty"`
-	// Version of a patch plan is its name.
+	// Version of a patch plan is its name; that of managed rules may be BuiltIn.
 	Version string `json:"version"`
 	Digest  Digest `json:"digest"`
 }
@@ -45,8 +45,9 @@ type ListedRelease struct {
 // Validate checks the invariants of r.
 func (r ListedRelease) Validate() error {
 	switch {
-	case r.Kind != "" && r.Kind != ReleaseHostPatch:
-		return Invalid("kind", "%.64q is not a kind of releases: use %s, or none for programs", string(r.Kind), ReleaseHostPatch)
+	case r.Kind != "" && r.Kind != ReleaseHostPatch && r.Kind != ReleaseRuleset:
+		return Invalid("kind", "%.64q is not a kind of releases: use %s, %s, or none for programs", string(r.Kind), ReleaseRuleset, ReleaseHostPatch)
+	case r.Kind == ReleaseRuleset && r.Version == BuiltIn:
 	case r.Kind == ReleaseHostPatch:
 		if err := ValidateID("plan", r.Version); err != nil {
 			return err
@@ -61,6 +62,9 @@ func (r ListedRelease) Validate() error {
 func (r ListedRelease) String() string {
 	if r.Kind == ReleaseHostPatch {
 		return "patch plan " + r.Version
+	}
+	if r.Kind == ReleaseRuleset {
+		return "rule set " + r.Version
 	}
 	return "release " + r.Version
 }
@@ -142,6 +146,11 @@ var nodeRolloutEdges = map[NodeRolloutState][]NodeRolloutState{
 // Leads reports whether a rollout may go from s to next.
 func (s NodeRolloutState) Leads(next NodeRolloutState) bool {
 	return s == next || slices.Contains(nodeRolloutEdges[s], next)
+}
+
+// Pending reports whether a rollout in state s has yet to begin.
+func (s NodeRolloutState) Pending() bool {
+	return s == NodeRolloutDraft || s == NodeRolloutValidating || s == NodeRolloutReady
 }
 
 // Ended reports whether nothing happens any more in state s unless people ask for it.
@@ -372,6 +381,8 @@ func (r NodeRollout) order(old, t Turn, v Version) (Assignment, bool) {
 		a.Release, a.Digest = r.Back.Version, r.Back.Digest
 	}
 	switch {
+	case r.To.Kind == ReleaseRuleset: // the group's head says who runs them
+		return a, false
 	case t.State == TurnAssigned && old.State != TurnAssigned:
 		a.Step = StepStage
 	case t.State == TurnLeased && (t.Back != old.Back || !t.Lease.Equal(old.Lease)):

@@ -82,3 +82,21 @@ func (f ReleaseFinding) Validate() error {
 	}
 	return nil
 }
+
+// Despite names the open critical findings of a release, with which it goes further only if somebody overrides them and gives a reason:
+// ErrConflict without the first, ErrInvalid without the second.
+func Despite(findings []ReleaseFinding, r ListedRelease, override bool, reason string) (names []string, err error) {
+	for _, f := range findings {
+		if r.Kind != "" || f.Release != r.Version || f.Severity != FindingCritical || !f.Open() {
+			continue
+		}
+		if !override {
+			return nil, NewError(ErrConflict, "release", "%s is open: take a release without it, or say --despite-findings and a --reason", f)
+		}
+		if reason == "" {
+			return nil, Invalid("reason", "say with a reason why nodes take a release with %s", f)
+		}
+		names = append(names, f.Name)
+	}
+	return names, nil
+}

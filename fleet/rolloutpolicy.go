@@ -111,9 +111,9 @@ const (
 	MaxFreeze  = 366 * 24 * time.Hour
 )
 
-// Stops reports whether f holds a rollout of a release to a group. A pin is to a release of the programs, and lets the system below be patched.
+// Stops reports whether f holds a rollout of a release to a group. A pin is to a release of the programs, and lets patches and managed rules pass.
 func (f Freeze) Stops(g GroupName, r ListedRelease, now time.Time) bool {
-	excepted := f.Except != "" && (f.Except == r.Version || r.Kind == ReleaseHostPatch)
+	excepted := f.Except != "" && (f.Except == r.Version || r.Kind != "")
 	return now.Before(f.Expires) && (f.Group == "" || f.Group == g) && !excepted
 }
 
@@ -139,19 +139,22 @@ func (f Freeze) Validate() error {
 // Metric is what a gate compares between the nodes that took a release and those that did not.
 type Metric string
 
-// The metrics. Shares are of requests, times in seconds.
+// The metrics. Shares are of requests, times in seconds; memory, in bytes, and goroutines are the mean of the workers.
 const (
 	MetricErrors      Metric = "errors"
 	MetricOwnErrors   Metric = "own_errors"
 	MetricTLSFailures Metric = "tls_failures"
 	MetricBlocked     Metric = "blocked"
+	MetricDetected    Metric = "detected"
 	MetricLatencyP50  Metric = "latency_p50"
 	MetricLatencyP99  Metric = "latency_p99"
 	MetricCPU         Metric = "cpu_per_request"
+	MetricMemory      Metric = "memory"
+	MetricGoroutines  Metric = "goroutines"
 )
 
 // Metrics lists the metrics.
-var Metrics = []Metric{MetricErrors, MetricOwnErrors, MetricTLSFailures, MetricBlocked, MetricLatencyP50, MetricLatencyP99, MetricCPU}
+var Metrics = []Metric{MetricErrors, MetricOwnErrors, MetricTLSFailures, MetricBlocked, MetricDetected, MetricLatencyP50, MetricLatencyP99, MetricCPU, MetricMemory, MetricGoroutines}
 
 // Threshold says which value of a metric is too far from that of the other nodes.
 type Threshold struct {
@@ -169,9 +172,12 @@ var DefaultThresholds = []Threshold{
 	{Metric: MetricOwnErrors, Factor: 2, Margin: 0.003},
 	{Metric: MetricTLSFailures, Factor: 2, Margin: 0.02},
 	{Metric: MetricBlocked, Factor: 2, Margin: 0.05, Less: 4},
+	{Metric: MetricDetected, Factor: 2, Margin: 0.05, Less: 4},
 	{Metric: MetricLatencyP50, Factor: 3, Margin: 0.005},
 	{Metric: MetricLatencyP99, Factor: 4, Margin: 0.05},
 	{Metric: MetricCPU, Factor: 2, Margin: 0.0005},
+	{Metric: MetricMemory, Factor: 2, Margin: 512 << 20},
+	{Metric: MetricGoroutines, Factor: 4, Margin: 10_000},
 }
 
 // DefaultRolloutPolicy is that of a group without another.

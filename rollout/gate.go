@@ -10,6 +10,9 @@ import (
 // minCount is the least number of requests with a fault that says something.
 const minCount = 5
 
+// minFindings is the least number of attacks that must be expected before it says something that fewer were found.
+const minFindings = 20
+
 // maxBurn is the share of the last minutes' requests that the edge may fail: more spends a month's budget of 0.1 % in two days.
 const maxBurn = 0.0144
 
@@ -37,21 +40,9 @@ func (a *advance) judge() fleet.Verdict {
 	if least == 0 {
 		return v
 	}
-	var cohort, control fleet.Vitals
-	regions, took := map[fleet.RegionName]bool{}, map[fleet.NodeID]bool{}
-	for _, t := range a.next.Turns {
-		if took[t.Node] = t.Took(); t.Wave == a.next.Wave && !t.Back && (t.State == fleet.TurnProbation || t.State == fleet.TurnCommitted) {
-			cohort = cohort.Plus(a.Seen[t.Node].Vitals)
-			regions[a.nodes[t.Node].Spec.Region] = true
-		}
-	}
-	for id, n := range a.nodes {
-		if regions[n.Spec.Region] && !took[id] && n.Observed.State == fleet.NodeUp && (n.Observed.Host == nil || n.Observed.Host.Release != a.next.To.Version) {
-			control = control.Plus(a.Seen[id].Lately)
-		}
-	}
-	if control.Requests < least && a.next.Before.Requests >= least {
-		control, v.Own = a.next.Before, true
+	cohort, control, before := a.cohorts()
+	if control.Requests < least && before.Requests >= least {
+		control, v.Own = before, true
 	}
 	v.Requests, v.Control = cohort.Requests, control.Requests
 	if v.Requests < least || v.Control < least {
@@ -73,8 +64,38 @@ func (a *advance) judge() fleet.Verdict {
 	return v
 }
 
+// workers is the sum of what so many workers did.
+type workers struct {
+	fleet.Vitals
+	count int
+}
+
+func (w *workers) add(v fleet.Vitals) { w.Vitals, w.count = w.Plus(v), w.count+1 }
+
+// cohorts are the wave's workers that have the release, those of the same regions that do not, and those that were there before it.
+func (a *advance) cohorts() (cohort, control, before workers) {
+	before.Vitals = a.next.Before
+	regions, took := map[fleet.RegionName]bool{}, map[fleet.NodeID]bool{}
+	for _, t := range a.next.Turns {
+		if t.Leases > 0 {
+			before.count++
+		}
+		if took[t.Node] = t.Took(); t.Wave == a.next.Wave && !t.Back && (t.State == fleet.TurnProbation || t.State == fleet.TurnCommitted) {
+			cohort.add(a.Seen[t.Node].Vitals)
+			regions[a.nodes[t.Node].Spec.Region] = true
+		}
+	}
+	for id, n := range a.nodes {
+		has := took[id] || !a.rules() && n.Observed.Host != nil && n.Observed.Host.Release == a.next.To.Version
+		if regions[n.Spec.Region] && !has && n.Observed.State == fleet.NodeUp {
+			control.add(a.Seen[id].Lately)
+		}
+	}
+	return cohort, control, before
+}
+
 // check compares one metric.
-func check(t fleet.Threshold, cohort, control fleet.Vitals) fleet.GateCheck {
+func check(t fleet.Threshold, cohort, control workers) fleet.GateCheck {
 	observed, count := measure(t.Metric, cohort)
 	usual, _ := measure(t.Metric, control)
 	c := fleet.GateCheck{Metric: t.Metric, Observed: observed, Usual: usual, Most: usual*t.Factor + t.Margin, Result: fleet.Pass}
@@ -88,7 +109,7 @@ func check(t fleet.Threshold, cohort, control fleet.Vitals) fleet.GateCheck {
 }
 
 // measure is a metric, and on how many requests it rests.
-func measure(m fleet.Metric, v fleet.Vitals) (value float64, count uint64) {
+func measure(m fleet.Metric, v workers) (value float64, count uint64) {
 	share := func(n uint64) (float64, uint64) { return float64(n) / float64(max(v.Requests, 1)), n }
 	switch m {
 	case fleet.MetricErrors:
@@ -99,6 +120,12 @@ func measure(m fleet.Metric, v fleet.Vitals) (value float64, count uint64) {
 		return share(v.TLSFailures)
 	case fleet.MetricBlocked:
 		return share(v.Blocked)
+	case fleet.MetricDetected:
+		return share(v.Detected)
+	case fleet.MetricMemory:
+		return float64(v.Memory) / float64(max(v.count, 1)), v.Requests
+	case fleet.MetricGoroutines:
+		return float64(v.Goroutines) / float64(max(v.count, 1)), v.Requests
 	case fleet.MetricLatencyP50:
 		return quantile(v.Latency, 0.5).Seconds(), v.Requests
 	case fleet.MetricLatencyP99:

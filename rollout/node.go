@@ -24,7 +24,7 @@ const (
 	patching = 30 * time.Minute
 )
 
-// Snapshot is what is known of a rollout of a node release or a patch plan, and of the group's nodes.
+// Snapshot is what is known of a rollout of a node release, managed rules or a patch plan, and of the group's nodes.
 type Snapshot struct {
 	Rollout fleet.NodeRollout
 	Group   fleet.Group
@@ -34,6 +34,8 @@ type Snapshot struct {
 	Listed fleet.Digest
 	// Stable is what a rollback goes to.
 	Stable fleet.ListedRelease
+	// Root is what nodes acknowledge once they run the managed rules that they are to run now; empty for other kinds.
+	Root fleet.Digest
 	// Busy: another rollout of the group has not ended, or nodes are switching for it.
 	Busy bool
 	// Seen is what was heard of the nodes since Led, which is when who asks began to listen.
@@ -46,8 +48,8 @@ type Sight struct {
 	Heard time.Time
 	// Restarted: a worker that had been kept ended, and began anew.
 	Restarted bool
-	// Vitals are of the worker that runs now, since it was first heard of; Lately is its part since the wave began, by which
-	// others are judged at the same time, and Recent that of the last minutes.
+	// Vitals are of the worker that runs now, since it was first heard of or took the rollout's managed rules; Lately is its part since the
+	// wave began, by which others are judged at the same time, and Recent that of the last minutes.
 	Vitals, Lately, Recent fleet.Vitals
 }
 
@@ -236,12 +238,16 @@ func (a *advance) baked() {
 
 // fails halts the rollout if the release shows that it is bad.
 func (a *advance) fails() bool {
+	if a.Listed != a.next.To.Digest {
+		a.to(fleet.NodeRolloutHalted, fleet.CauseNotListed, a.next.To.String()+" was withdrawn")
+		return true
+	}
 	var failed []fleet.Turn
 	for _, t := range a.next.Turns {
 		if _, ok := a.nodes[t.Node]; !ok || t.State == fleet.TurnLost {
 			continue
 		}
-		if t.State == fleet.TurnCommitted && a.Seen[t.Node].Restarted {
+		if (t.State == fleet.TurnCommitted || a.rules() && t.Took()) && a.Seen[t.Node].Restarted {
 			t.Reason = "its worker ended after the release had been kept"
 		} else if !t.State.Failed() {
 			continue

@@ -14,9 +14,10 @@ import (
 type Request struct {
 	Group fleet.Group
 	Nodes []fleet.Node
-	// Release is what the nodes get, or Patch, if it is not nil.
+	// Release is what the nodes get, or Patch, if it is not nil, or the managed rules of the version Ruleset, if there is one.
 	Release fleet.NodeRelease
 	Patch   *fleet.PatchPlan
+	Ruleset string
 	Policy  fleet.RolloutPolicy
 	// Owner is who asks: the client, or the vendor if empty. Named are the only nodes that get the release; none is all.
 	Owner fleet.Party
@@ -68,7 +69,7 @@ func (q Request) Plan() Plan {
 	q.order(nodes)
 	p.Turns, p.Waves = q.waves(nodes)
 	for _, n := range nodes {
-		if MaxOut(q.Policy, regions[n.Spec.Region]) == 0 {
+		if q.Ruleset == "" && MaxOut(q.Policy, regions[n.Spec.Region]) == 0 {
 			p.Blockers = append(p.Blockers, fmt.Sprintf("node %s is the only one of region %s: allow the outage, or add a node", n.ID, n.Spec.Region))
 		}
 	}
@@ -88,6 +89,10 @@ func (q Request) leaves(n fleet.Node) string {
 		return "it is revoked or locked"
 	case n.Spec.Cordoned:
 		return "it is cordoned"
+	case q.Ruleset != "" && q.Ruleset == q.from(n):
+		return "it runs the rule set"
+	case q.Ruleset != "":
+		return ""
 	case h == nil:
 		return "it has no supervisor, or was not heard of yet"
 	case q.Patch != nil:
@@ -166,6 +171,9 @@ func (q Request) from(n fleet.Node) string {
 	if q.Patch != nil {
 		return ""
 	}
+	if q.Ruleset != "" {
+		return cmp.Or(q.Group.Rules().Release, fleet.BuiltIn)
+	}
 	return n.Observed.Host.Release
 }
 
@@ -180,6 +188,10 @@ func (q Request) expected(p Plan, nodes []fleet.Node, size map[fleet.RegionName]
 		start = 300 // or until a host is patched
 	}
 	for i, w := range p.Waves {
+		if q.Ruleset != "" { // nobody waits for a slot
+			total += w.Bake + start
+			continue
+		}
 		count, rounds := map[fleet.RegionName]int{}, 1
 		for _, t := range p.Turns {
 			if t.Wave == i {

@@ -144,6 +144,9 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 			"blocksnothing": {Requests: 10_000, Errors: 10, CPU: 10, Latency: healthy.Latency},
 			"blocksall":     {Requests: 10_000, Errors: 10, Blocked: 9_000, CPU: 10, Latency: healthy.Latency},
 			"slow":          {Requests: 10_000, Errors: 10, Blocked: 500, CPU: 10, Latency: []uint64{0, 0, 0, 0, 0, 0, 0, 0, 9_000, 1_000}},
+			"memory":        healthy.Plus(fleet.Vitals{Memory: 1 << 30}),
+			"goroutines":    healthy.Plus(fleet.Vitals{Goroutines: 20_000}),
+			"findsall":      healthy.Plus(fleet.Vitals{Detected: 9_000}),
 			"cpu":           {Requests: 10_000, Errors: 10, Blocked: 500, CPU: 30, Latency: healthy.Latency},
 		}[args[0]]
 	default:

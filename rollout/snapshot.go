@@ -13,6 +13,8 @@ type State interface {
 	NodeRollouts() []fleet.NodeRollout
 	Updates(g fleet.GroupName) fleet.GroupUpdates
 	Freezes() []fleet.Freeze
+	ListedRuleset(version string) fleet.ListedRelease
+	ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool)
 }
 
 // Take is what the state knows of a rollout, and of its group's nodes. Listed is what the signed list has under a version, or the name
@@ -34,11 +36,16 @@ func Take(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest
 		}
 	}
 	for _, o := range v.NodeRollouts() {
-		// One that has not begun is in the way of those that were asked for later only.
-		waits := r.State == fleet.NodeRolloutReady && slices.Contains([]fleet.NodeRolloutState{fleet.NodeRolloutDraft, fleet.NodeRolloutValidating, fleet.NodeRolloutReady}, o.State)
-		if o.Group == r.Group && o.ID != r.ID && o.Busy() && (!waits || o.Precedes(r)) {
+		// One that has not begun is in the way of later ones of its kind only: programs may wait for a pin that lets others pass.
+		if o.Group == r.Group && o.ID != r.ID && o.Busy() && (!o.State.Pending() || r.State.Pending() && o.To.Kind == r.To.Kind && o.Precedes(r)) {
 			s.Busy = true
 		}
+	}
+	if r.To.Kind == fleet.ReleaseRuleset {
+		b, _ := v.ManagedBundle(s.Group)
+		s.Root, s.Listed = fleet.DigestOf(b.Encode()), v.ListedRuleset(r.To.Version).Digest
+		s.Stable = v.ListedRuleset(s.Group.Rules().Back(r.To.Version))
+		return s
 	}
 	if r.To.Kind == fleet.ReleaseHostPatch {
 		return s // there is no way back

@@ -23,6 +23,8 @@ func (a *advance) hear() (moved bool) {
 		case !ok && t.HoldsSlot():
 			state, reason = fleet.TurnReverted, "the node is not part of the fleet any more"
 		case !ok:
+		case a.rules():
+			state, reason = a.acknowledged(*t, n)
 		default:
 			state, reason = a.heard(*t, n)
 		}
@@ -107,7 +109,7 @@ func (a *advance) stage() {
 	for i := range a.next.Turns {
 		t := &a.next.Turns[i]
 		if a.steps == 0 || t.Wave > a.next.Wave+1 {
-			return
+			continue
 		}
 		if t.State == fleet.TurnWaiting && a.fit(*t) {
 			t.State = fleet.TurnAssigned
@@ -173,7 +175,7 @@ func (a *advance) lease() {
 	for i := range a.next.Turns {
 		t := &a.next.Turns[i]
 		if a.steps == 0 || t.Wave > a.next.Wave {
-			return
+			continue // who took the canary's place stands among later ones
 		}
 		if t.State == fleet.TurnLeased && a.now.After(t.Lease) && t.Leases < maxLeases {
 			a.grant(t)
@@ -192,9 +194,14 @@ type slots struct {
 	free map[fleet.RegionName]int
 	// out are the nodes that are, and are counted already.
 	out map[fleet.NodeID]bool
+	// unlimited: no node is out of service for what it takes.
+	unlimited bool
 }
 
 func (s slots) take(n fleet.Node) bool {
+	if s.unlimited {
+		return true
+	}
 	if s.out[n.ID] {
 		return s.free[n.Spec.Region] >= 0
 	}
@@ -206,7 +213,7 @@ func (s slots) take(n fleet.Node) bool {
 }
 
 func (a *advance) slots() slots {
-	s := slots{free: map[fleet.RegionName]int{}, out: map[fleet.NodeID]bool{}}
+	s := slots{free: map[fleet.RegionName]int{}, out: map[fleet.NodeID]bool{}, unlimited: a.rules()}
 	for _, t := range a.next.Turns {
 		s.out[t.Node] = t.HoldsSlot()
 	}
@@ -231,7 +238,7 @@ func (a *advance) slots() slots {
 // slotsBack are how many more nodes of each region may be told to go back. Nodes that are down anyway are no reason to keep a bad release:
 // only those count that the way back itself may put out of service, and one always may.
 func (a *advance) slotsBack() slots {
-	s, size := slots{free: map[fleet.RegionName]int{}}, map[fleet.RegionName]int{}
+	s, size := slots{free: map[fleet.RegionName]int{}, unlimited: a.rules()}, map[fleet.RegionName]int{}
 	for _, n := range a.nodes {
 		size[n.Spec.Region]++
 	}

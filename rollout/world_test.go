@@ -40,7 +40,7 @@ type world struct {
 var (
 	newRelease = fleet.ListedRelease{Version: "1.1.0", Digest: fleet.DigestOf([]byte("1.1.0"))}
 	oldRelease = fleet.ListedRelease{Version: "1.0.0", Digest: fleet.DigestOf([]byte("1.0.0"))}
-	healthy    = fleet.Vitals{Requests: 10_000, Errors: 10, Blocked: 500, CPU: 10, Latency: []uint64{0, 0, 0, 9_900, 100}}
+	healthy    = fleet.Vitals{Requests: 10_000, Errors: 10, Blocked: 500, CPU: 10, Memory: 200 << 20, Goroutines: 500, Latency: []uint64{0, 0, 0, 9_900, 100}}
 )
 
 func newWorld(policy fleet.RolloutPolicy, regions ...int) *world {

@@ -235,7 +235,6 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 		{"cluster-member-remove", nil, "DELETE", "/v1/cluster/members/m9", nil, nil},
 		{"cluster-transfer-leader", nil, "POST", "/v1/cluster/transfer-leader", client.LeaderTransfer{Reason: "work on the host"}, nil},
 		{"ruleset-publish", nil, "POST", "/v1/rulesets", ruleset(t, "1.0.0", "SecAction id:1", ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))), nil},
-		{"ruleset-use", nil, "POST", "/v1/groups/default/ruleset", client.RulesetUse{Release: "1.0.0"}, nil},
 		{"ruleset-withdraw", nil, "POST", "/v1/rulesets/1.0.0/withdraw", nil, nil},
 		{"release-hold", func() as { return f.at(0, "", f.memberCert("m1")) }, "POST", "/v1/cluster/releases", ruleset(t, "1.0.0", "SecAction id:1", nil), nil},
 		{"release-key-create", nil, "POST", "/v1/release-keys", nil, &online},

@@ -9,8 +9,8 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/updates"
 	"github.com/edgefleet/edgefleet/rollout"
 )
 
@@ -21,7 +21,7 @@ func (a *API) registerNodeRollouts() {
 	write := func(id, method, path, summary string, t command.Type) operation {
 		return op(id, method, path, summary, operators, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(t)
 	}
-	handle(a, op("rollout-list", http.MethodGet, "/v1/rollouts", "Rollouts of releases of the edge hosts' programs and of patch plans, the newest first, without their nodes; a tenant sees its own", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutList)
+	handle(a, op("rollout-list", http.MethodGet, "/v1/rollouts", "Rollouts of releases of the edge hosts' programs, of managed rules and of patch plans, the newest first, without their nodes; a tenant sees its own", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutList)
 	handle(a, op("rollout-show", http.MethodGet, "/v1/rollouts/{id}", "A rollout, its nodes, verdicts and events", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutShow)
 	handle(a, op("rollout-plan", http.MethodPost, "/v1/rollouts/plan", "What a rollout would do; nothing changes", operators, fleet.PermNodesRead, fleet.DutyNodeUpdate).answering(http.StatusOK), a.rolloutPlan)
 	handle(a, write("rollout-start", http.MethodPost, "/v1/rollouts", "Start a rollout", command.TypeNodeRolloutStart), a.rolloutStart)
@@ -109,7 +109,7 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, of client.NodeU
 		way.Owner = fleet.Client
 		policy = policy.Named(of.AllowOutage)
 	}
-	to, err := wanted(published, q.Release, &way)
+	to, err := wanted(v, q, &way)
 	if err != nil {
 		return p, err
 	}
@@ -140,8 +140,16 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, of client.NodeU
 	return p, nil
 }
 
-// wanted has a request be of what the signed list has under a name: a release of the programs, or a patch plan. Clients patch their hosts themselves.
-func wanted(p updates.Published, name string, q *rollout.Request) (to fleet.ListedRelease, err error) {
+// wanted has a request be of what is published under a name: managed rules, a release of the programs, or a patch plan. Clients patch their hosts themselves.
+func wanted(v *state.View, asked client.RolloutRequest, q *rollout.Request) (to fleet.ListedRelease, err error) {
+	name := asked.Release
+	if asked.Ruleset {
+		if to, q.Ruleset = v.ListedRuleset(name), name; to.Version == "" {
+			return to, fleet.NewError(fleet.ErrNotFound, "release", "rule set %.64s does not exist, or was withdrawn: see 'fleetctl ruleset list'", name)
+		}
+		return to, nil
+	}
+	p, _ := v.NodeReleases()
 	if release, digest, ok := p.Release(name); ok {
 		q.Release = release
 		return fleet.ListedRelease{Version: name, Digest: digest}, nil

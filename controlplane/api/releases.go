@@ -1,12 +1,10 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net/http"
 	"slices"
-	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -22,7 +20,6 @@ func (a *API) registerReleases() {
 	handle(a, op("ruleset-publish", http.MethodPost, "/v1/rulesets", "Publish a signed release of the managed rules; no node runs it yet", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeReleasePut), a.rulesetPublish)
 	handle(a, op("ruleset-file", http.MethodGet, "/v1/rulesets/{version}", "A release of the managed rules as it was published", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.rulesetFile)
 	handle(a, op("ruleset-withdraw", http.MethodPost, "/v1/rulesets/{version}/withdraw", "Withdraw a release: groups that run it go back, and no node loads it again", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeReleaseWithdraw).answering(http.StatusOK), a.rulesetWithdraw)
-	handle(a, op("ruleset-use", http.MethodPost, "/v1/groups/{name}/ruleset", "Have a node group run a release of the managed rules: one node first, the others after a bake", operators, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(command.TypeGroupRulesetPut).answering(http.StatusOK), a.rulesetUse)
 	handle(a, op("release-hold", http.MethodPost, "/v1/cluster/releases", "A member hands over the content of a release", membersOnly, fleet.PermMember, fleet.DutyCloud).locally().answering(http.StatusOK), a.releaseHold)
 	handle(a, op("release-content", http.MethodGet, "/v1/cluster/releases/{digest}", "A member fetches the content of a release", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.releaseContent)
 	a.huma.OpenAPI().Paths["/v1/cluster/releases/{digest}"].Get.Responses["200"].Content = map[string]*huma.MediaType{typeBlob: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
@@ -119,37 +116,6 @@ func (a *API) rulesetWithdraw(ctx context.Context, in *RulesetPath) (*Body[fleet
 	r, err := propose[fleet.ReleaseRecord](ctx, a, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: in.Version})
 	return &Body[fleet.ReleaseRecord]{Body: r}, err
 }
-
-// RulesetUseInput says what a group runs.
-type RulesetUseInput struct {
-	GroupPath
-	Body client.RulesetUse
-}
-
-func (a *API) rulesetUse(ctx context.Context, in *RulesetUseInput) (*Body[fleet.Group], error) {
-	name := fleet.GroupName(in.Name)
-	if err := a.authorizeGroup(ctx, fleet.DutyNodeUpdate, name); err != nil {
-		return nil, err
-	}
-	version := in.Body.Release
-	if version == fleet.BuiltIn {
-		version = ""
-	}
-	g, _ := a.view().Group(name)
-	next := fleet.GroupRuleset{}
-	if g.Ruleset != nil {
-		next = *g.Ruleset
-	}
-	if next.Trial, next.Ended = nil, ""; next.Release != version {
-		bake := cmp.Or(in.Body.Bake, defaultBake)
-		next.Trial = &fleet.RulesetTrial{Release: version, Since: a.o.Now().UTC().Truncate(time.Second), Bake: bake}
-	}
-	g, err := propose[fleet.Group](ctx, a, command.GroupRulesetPut{Group: name, IfRevision: g.Revision, Ruleset: next})
-	return &Body[fleet.Group]{Body: g}, err
-}
-
-// defaultBake is for how many seconds a canary runs a release before the others do.
-const defaultBake = 600
 
 func (a *API) releaseHold(_ context.Context, in *Input[release.File]) (*Body[Empty], error) {
 	_, content, err := opened(in.Body)

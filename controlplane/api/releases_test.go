@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/managed"
 	"github.com/edgefleet/edgefleet/fleet/release"
@@ -50,23 +51,29 @@ func TestAReleaseIsPublishedTriedAndWithdrawn(t *testing.T) {
 		t.Errorf("the content that another member gets is another: %v", err)
 	}
 
-	var g fleet.Group
-	op.call("POST", "/v1/groups/default/ruleset", client.RulesetUse{Release: "2.0.0"}).want(404)
-	op.call("POST", "/v1/groups/default/ruleset", client.RulesetUse{Release: "1.10.0"}).want(200).into(&g)
-	if g.Ruleset == nil || g.Ruleset.Release != "" || g.Ruleset.Trial == nil || g.Ruleset.Trial.Release != "1.10.0" || g.Ruleset.Trial.Bake != 600 {
-		t.Fatalf("%+v", g.Ruleset)
+	f.host("n1", 1)
+	start := func(version string) answer {
+		return op.call("POST", "/v1/rollouts", client.RolloutRequest{Group: fleet.DefaultGroup, Release: version, Ruleset: true})
+	}
+	start("2.0.0").want(404)
+	start(fleet.BuiltIn).want(409)
+	var started fleet.NodeRollout
+	start("1.10.0").want(201).into(&started)
+	f.active(started.ID)
+	for _, s := range []fleet.TurnState{fleet.TurnStaged, fleet.TurnLeased} {
+		c := fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: fleet.NodeRolloutActive}, Turns: []fleet.Turn{{Node: "n1", State: s}}}
+		f.propose(command.NodeRolloutAdvance{ID: started.ID, Change: c})
 	}
 	var list client.Page[client.ManagedRelease]
 	op.call("GET", "/v1/rulesets", nil).want(200).into(&list)
 	if len(list.Items) != 2 || list.Items[0].Version != "1.10.0" || len(list.Items[0].Trials) != 1 || len(list.Items[1].Trials) != 0 {
 		t.Errorf("%+v", list.Items)
 	}
-	op.call("POST", "/v1/groups/default/ruleset", client.RulesetUse{Release: fleet.BuiltIn}).want(200).into(&g)
-	op.call("POST", "/v1/groups/default/ruleset", client.RulesetUse{Release: "1.10.0", Bake: 1}).want(200)
 
 	op.call("POST", "/v1/rulesets/1.10.0/withdraw", nil).want(422)
 	op.with("Edgefleet-Reason", "blocks uploads").call("POST", "/v1/rulesets/1.10.0/withdraw", nil).want(200)
-	g = fleet.Group{}
+	start("1.10.0").want(404)
+	var g fleet.Group
 	op.call("GET", "/v1/groups/default", nil).want(200).into(&g)
 	if g.Ruleset == nil || g.Ruleset.Trial != nil || g.Ruleset.Ended == "" {
 		t.Errorf("%+v", g.Ruleset)

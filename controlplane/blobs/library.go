@@ -131,11 +131,7 @@ func (l *Library) Refresh(v *state.View) error {
 		if err != nil {
 			errs = append(errs, err)
 		}
-		rules, err := managed(v, g)
-		if err != nil {
-			errs = append(errs, err)
-		}
-		for kind, t := range rules {
+		for kind, t := range managed(v, g) {
 			trees[slot{g.Name, treeOf{kind: kind}}] = t
 		}
 		for which, t := range of {

@@ -13,10 +13,11 @@ type (
 		Update   *fleet.NodeStanding  `json:"update,omitempty" doc:"how the node stands against the published releases; absent if it says nothing of its programs"`
 		Patching *fleet.PatchStanding `json:"patching,omitempty" doc:"whether the host's operating system is patched, and who acts; absent if the host says nothing of it"`
 	}
-	// RolloutRequest asks for the way of a release of the edge hosts' programs, or of a patch plan, through a node group.
+	// RolloutRequest asks for the way of a release of the edge hosts' programs or of the managed rules, or of a patch plan, through a node group.
 	RolloutRequest struct {
 		Group     fleet.GroupName `json:"group"`
 		Release   string          `json:"release" doc:"version, such as 1.4.2, or the name of a patch plan for the hosts' operating system"`
+		Ruleset   bool            `json:"ruleset,omitempty" doc:"the release is one of the managed rules, or built-in for those of the nodes' program"`
 		Emergency bool            `json:"emergency,omitempty" doc:"fewer and shorter waves, and the client's windows are not waited for"`
 	}
 	// RolloutStart starts a rollout.

@@ -63,7 +63,7 @@ var versions = map[command.Type]int{
 	command.TypeRulesImport:      2,
 	command.TypeNodesReport:      5,
 	command.TypeNodeReleasesPut:  2,
-	command.TypeNodeRolloutStart: 4, command.TypeNodeRolloutAdvance: 3,
+	command.TypeNodeRolloutStart: 5, command.TypeNodeRolloutAdvance: 4,
 	command.TypeFreezePut: 2,
 }
 

@@ -51,7 +51,7 @@ func (p *processor) nodeRolloutStart(b *command.NodeRolloutStart) (any, error) {
 	if err := p.owned(r); err != nil {
 		return nil, err
 	}
-	despite, err := p.despite(r.To.Version, b.Despite)
+	despite, err := fleet.Despite(p.tx.ReleaseFindings(), r.To, b.Despite, p.header.Reason)
 	if err != nil {
 		return nil, err
 	}
@@ -150,6 +150,11 @@ func (p *processor) change(before fleet.NodeRollout, c fleet.RolloutChange) (fle
 			}
 		}
 		p.tx.PutAssignment(a)
+	}
+	if r.To.Kind == fleet.ReleaseRuleset {
+		if err := p.followRuleset(before.State, r); err != nil {
+			return r, err
+		}
 	}
 	succeeded, halted := r.State == fleet.NodeRolloutSucceeded, r.State == fleet.NodeRolloutHalted
 	if before.State != r.State && r.To.Kind == "" && (succeeded || halted) {

@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"reflect"
+
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
@@ -90,6 +92,26 @@ func (p *processor) leave(r fleet.ReleaseRecord) (left []fleet.Group) {
 	return left
 }
 
+// followRuleset has a group's nodes run the managed rules that a step of their rollout says.
+func (p *processor) followRuleset(before fleet.NodeRolloutState, r fleet.NodeRollout) error {
+	g, ok := p.tx.Group(r.Group)
+	next := g.Rules().After(before, r)
+	if !ok || reflect.DeepEqual(next, g.Rules()) {
+		return nil
+	}
+	if r.State == fleet.NodeRolloutActive || r.State == fleet.NodeRolloutSucceeded {
+		if p.tx.ListedRuleset(r.To.Version) != r.To {
+			return fleet.NewError(fleet.ErrConflict, "version", "%s was withdrawn", r.To)
+		}
+		if err := p.owned(r); err != nil {
+			return err
+		}
+	}
+	g.Ruleset, g.Meta = &next, p.meta(g.Meta)
+	p.tx.PutGroup(g)
+	return nil
+}
+
 func noRelease(version string) error {
 	return fleet.NewError(fleet.ErrNotFound, "version", "release %.40s does not exist: see 'fleetctl ruleset list'", version)
 }
@@ -99,14 +121,7 @@ func (p *processor) groupRulesetPut(b *command.GroupRulesetPut) (any, error) {
 	if err := check(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "node group "+string(b.Group)); err != nil {
 		return nil, err
 	}
-	versions := []string{b.Ruleset.Release, b.Ruleset.Previous}
-	if t := b.Ruleset.Trial; t != nil {
-		if t.Bake < 0 || t.Bake > fleet.MaxRulesetBake {
-			return nil, fleet.Invalid("bake_seconds", "a bake of %d s: give 0 to %d", t.Bake, fleet.MaxRulesetBake)
-		}
-		versions = append(versions, t.Release)
-	}
-	for _, version := range versions {
+	for _, version := range []string{b.Ruleset.Release, b.Ruleset.Previous} {
 		r, ok := p.tx.Release(fleet.ReleaseRuleset, version)
 		switch {
 		case version == "":
@@ -117,7 +132,7 @@ func (p *processor) groupRulesetPut(b *command.GroupRulesetPut) (any, error) {
 		}
 	}
 	g := before
-	g.Ruleset, g.Meta = &b.Ruleset, p.meta(before.Meta)
+	g.Ruleset, g.Meta = &fleet.GroupRuleset{Release: b.Ruleset.Release, Previous: b.Ruleset.Previous, Ended: b.Ruleset.Ended}, p.meta(before.Meta)
 	p.tx.PutGroup(g)
 	return g, p.audit(b, "group/"+string(g.Name), "", before, g)
 }

@@ -19,7 +19,7 @@ func (d dice) releases() command.Body {
 	case 0:
 		return command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: version}
 	case 1:
-		return use(version, pick(d, "", "1.0.0"))
+		return use(version)
 	}
 	return published(version, version+pick(d, "", "other"))
 }
@@ -33,13 +33,9 @@ func published(version, content string) command.ReleasePut {
 	return command.ReleasePut{Signed: f.Signed}
 }
 
-// use makes the default group run one release and try another.
-func use(runs, tries string) command.GroupRulesetPut {
-	b := command.GroupRulesetPut{Group: fleet.DefaultGroup, Ruleset: fleet.GroupRuleset{Release: runs}}
-	if tries != "" {
-		b.Ruleset.Trial = &fleet.RulesetTrial{Release: tries, Canary: "n1", Since: noon, Bake: 60}
-	}
-	return b
+// use makes the default group run a release.
+func use(runs string) command.GroupRulesetPut {
+	return command.GroupRulesetPut{Group: fleet.DefaultGroup, Ruleset: command.LoggedRuleset{Release: runs}}
 }
 
 func TestReleasesArePublishedUsedAndWithdrawn(t *testing.T) {
@@ -47,7 +43,7 @@ func TestReleasesArePublishedUsedAndWithdrawn(t *testing.T) {
 	withdraw := func(version string) command.ReleaseWithdraw {
 		return command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: version}
 	}
-	previous := use("1.1.0", "")
+	previous := use("1.1.0")
 	previous.Ruleset.Previous = "1.0.0"
 	both := []command.Body{one, two}
 	runs := func(want fleet.GroupRuleset) func(*testing.T, *state.View) {
@@ -65,9 +61,7 @@ func TestReleasesArePublishedUsedAndWithdrawn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	bad := use("1.0.0", "1.1.0")
-	bad.Ruleset.Trial.Bake = -1
-	stale := use("1.0.0", "")
+	stale := use("1.0.0")
 	stale.IfRevision = 1 << 40
 	run(t, []testCase{
 		{name: "a release is published", when: one, object: "release/ruleset/1.0.0"},
@@ -75,16 +69,12 @@ func TestReleasesArePublishedUsedAndWithdrawn(t *testing.T) {
 		{name: "a version has one content", given: []command.Body{one}, when: published("1.0.0", "other"), refused: fleet.ErrConflict, says: "another content"},
 		{name: "a program is no rule set", when: command.ReleasePut{Signed: node.Signed}, refused: fleet.ErrInvalid, says: "not published here"},
 		{name: "what was withdrawn does not come back under another version", given: []command.Body{one, withdraw("1.0.0")}, when: published("1.0.1", "one"), refused: fleet.ErrConflict, says: "withdrawn as release 1.0.0: test"},
-		{name: "a group runs one and tries another", given: both, when: use("1.0.0", "1.1.0"), object: "group/default", then: runs(use("1.0.0", "1.1.0").Ruleset)},
-		{name: "a group runs what there is", when: use("1.0.0", ""), refused: fleet.ErrNotFound, says: "ruleset list"},
-		{name: "a group tries what there is", given: []command.Body{one}, when: use("1.0.0", "1.1.0"), refused: fleet.ErrNotFound},
-		{name: "a group runs nothing withdrawn", given: []command.Body{one, withdraw("1.0.0")}, when: use("1.0.0", ""), refused: fleet.ErrConflict, says: "was withdrawn: test"},
-		{name: "a bake is no time before", given: both, when: bad, refused: fleet.ErrInvalid},
+		{name: "a group runs what there is", when: use("1.0.0"), refused: fleet.ErrNotFound, says: "ruleset list"},
+		{name: "a group runs nothing withdrawn", given: []command.Body{one, withdraw("1.0.0")}, when: use("1.0.0"), refused: fleet.ErrConflict, says: "was withdrawn: test"},
 		{name: "a group that changed meanwhile", given: both, when: stale, refused: fleet.ErrChanged},
-		{name: "a changed group keeps its rule set", given: append(both, use("1.0.0", "")), when: command.GroupPut{Name: fleet.DefaultGroup, Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}}, then: runs(use("1.0.0", "").Ruleset)},
+		{name: "a changed group keeps its rule set", given: append(both, use("1.0.0")), when: command.GroupPut{Name: fleet.DefaultGroup, Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}}, then: runs(fleet.GroupRuleset{Release: "1.0.0"})},
 		{name: "a withdrawn release takes the group back", given: append(both, previous), when: withdraw("1.1.0"), object: "release/ruleset/1.1.0", then: runs(fleet.GroupRuleset{Release: "1.0.0"})},
-		{name: "the only one takes it back to the program's rules", given: append(both, use("1.0.0", "")), when: withdraw("1.0.0"), then: runs(fleet.GroupRuleset{})},
-		{name: "one that is tried ends the trial", given: append(both, use("1.0.0", "1.1.0")), when: withdraw("1.1.0"), then: runs(fleet.GroupRuleset{Release: "1.0.0", Ended: "release 1.1.0 was withdrawn: test"})},
+		{name: "the only one takes it back to the program's rules", given: append(both, use("1.0.0")), when: withdraw("1.0.0"), then: runs(fleet.GroupRuleset{})},
 		{name: "a release is withdrawn once", given: []command.Body{one, withdraw("1.0.0")}, when: withdraw("1.0.0"), refused: fleet.ErrConflict, says: "already"},
 		{name: "a release that there is not", when: withdraw("1.0.0"), refused: fleet.ErrNotFound},
 	})

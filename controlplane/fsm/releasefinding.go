@@ -50,20 +50,3 @@ func (p *processor) releaseFindingClose(b *command.ReleaseFindingClose) (any, er
 	p.tx.PutReleaseFinding(f)
 	return f, p.audit(b, "release_finding/"+f.ID, "", before, f)
 }
-
-// despite are the open critical findings of a release, which nodes take only if somebody says why.
-func (p *processor) despite(version string, override bool) (names []string, err error) {
-	for _, f := range p.tx.ReleaseFindings() {
-		if f.Release != version || f.Severity != fleet.FindingCritical || !f.Open() {
-			continue
-		}
-		if !override {
-			return nil, fleet.NewError(fleet.ErrConflict, "release", "%s is open: take a release without it, or say --despite-findings and a --reason", f)
-		}
-		if p.header.Reason == "" {
-			return nil, fleet.Invalid("reason", "say with a reason why nodes take a release with %s", f)
-		}
-		names = append(names, f.Name)
-	}
-	return names, nil
-}

@@ -80,9 +80,7 @@ func (p *processor) merge(from *state.View) {
 	groups, certificates := p.tx.Groups(), slices.Collect(p.tx.Certificates())
 	p.tx.ReplaceOnly(from, restored...)
 	for _, g := range groups {
-		if _, ok := p.tx.Group(g.Name); !ok {
-			p.tx.PutGroup(g) // its nodes are still there
-		}
+		p.mergeGroup(g)
 	}
 	for _, c := range certificates {
 		old, ok := p.tx.Certificate(c.Host)
@@ -117,6 +115,21 @@ func (p *processor) merge(from *state.View) {
 			p.tx.DeleteToken(t.ID)
 		}
 	}
+}
+
+// mergeGroup keeps of a group what a restore does not take back: itself, for its nodes are still there, and the trial of managed rules, for
+// rollouts stay as they are.
+func (p *processor) mergeGroup(now fleet.Group) {
+	g, ok := p.tx.Group(now.Name)
+	if !ok {
+		g = now
+	}
+	if g.Ruleset != nil || now.Ruleset != nil {
+		rules := g.Rules()
+		rules.Trial = now.Rules().Trial
+		g.Ruleset = &rules
+	}
+	p.tx.PutGroup(g)
 }
 
 // maxTokens is more than there are.

@@ -321,7 +321,7 @@ func TestTheContentOfASnapshotHasTheHashOfItsState(t *testing.T) {
 }
 
 func TestARestoreBringsNoGroupBackToAWithdrawnRelease(t *testing.T) {
-	w := city(t).must(t, published("1.0.0", "one"), published("1.1.0", "two"), use("1.0.0", "1.1.0"))
+	w := city(t).must(t, published("1.0.0", "one"), published("1.1.0", "two"), use("1.0.0"))
 	file := fileOf(w.state)
 	w.must(t, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: "1.0.0"}, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: "1.1.0"})
 	w.must(t, stage("r1", file, 1)...)

@@ -22,8 +22,8 @@ func (v *View) ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool) {
 		return b, false
 	}
 	b.Release = v.allowed(g.Ruleset.Release)
-	if t := g.Ruleset.Trial; t != nil && t.Canary != "" {
-		b.Canary, b.Trial = t.Canary, v.allowed(t.Release)
+	if t := g.Ruleset.Trial; t != nil && (t.Release == "" || v.allowed(t.Release) != nil) {
+		b.Nodes, b.Trial = t.Nodes, v.allowed(t.Release)
 	}
 	for _, r := range v.Releases() {
 		if r.Kind == fleet.ReleaseRuleset && r.Withdrawn != nil {
@@ -31,6 +31,17 @@ func (v *View) ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool) {
 		}
 	}
 	return b, true
+}
+
+// ListedRuleset is a release of the managed rules that nodes may run, or fleet.BuiltIn; nothing, if there is none or it was withdrawn.
+func (v *View) ListedRuleset(version string) fleet.ListedRelease {
+	r, ok := v.Release(fleet.ReleaseRuleset, version)
+	if version == fleet.BuiltIn {
+		r.Digest = fleet.DigestOf(nil) // no content travels
+	} else if !ok || r.Withdrawn != nil {
+		return fleet.ListedRelease{}
+	}
+	return fleet.ListedRelease{Kind: fleet.ReleaseRuleset, Version: version, Digest: r.Digest}
 }
 
 // allowed is the statement of a release of the managed rules; nil, which stands for those of the program, if there is none

@@ -212,6 +212,7 @@ func (x *exchange) judge() bool {
 	d := p.options.Judge.Judge(ctx, in)
 	if d.Malicious {
 		p.counters.of(x.host.Tenant).detected.Add(1)
+		p.vitals.detected.Add(1)
 		x.trace(d)
 	}
 	if errors.Is(d.EngineError, waf.ErrPanicked) {

@@ -52,7 +52,8 @@ type passed struct {
 
 // sight is where a change stands.
 type sight struct {
-	canary fleet.NodeID
+	// nodes were given it.
+	nodes []fleet.NodeID
 	// over: it is tried no more. Stopped is why; without a reason every node has it.
 	over    bool
 	stopped string
@@ -151,8 +152,10 @@ func (c *changes) watch(ctx context.Context, p passed) (o outcome, err error) {
 		if err != nil {
 			return err
 		}
-		if s.canary != "" {
-			canaries[s.canary] = true
+		for _, n := range s.nodes {
+			if n != "" {
+				canaries[n] = true
+			}
 		}
 		if s.over && o.halted == 0 {
 			o.halted, o.said = time.Since(began), s.stopped
@@ -214,23 +217,27 @@ func (c *changes) staged(t fleet.TenantID) func(ctx context.Context) (sight, err
 		}
 		for _, s := range all {
 			if s.Tenant == t {
-				return sight{canary: s.Node, over: s.State == fleet.RolloutStopped, stopped: s.Reason}, nil
+				return sight{nodes: []fleet.NodeID{s.Node}, over: s.State == fleet.RolloutStopped, stopped: s.Reason}, nil
 			}
 		}
 		return sight{over: true}, nil
 	}
 }
 
-// tried sees the managed rules that the nodes try.
-func (c *changes) tried(ctx context.Context) (sight, error) {
-	g, err := client.Get[fleet.Group](ctx, c.fleet.Client, "/v1/groups/"+string(fleet.DefaultGroup), nil)
-	switch {
-	case err != nil || g.Ruleset == nil:
-		return sight{}, err
-	case g.Ruleset.Trial != nil:
-		return sight{canary: g.Ruleset.Trial.Canary}, nil
+// tried sees the newest rollout.
+func (c *changes) tried(ctx context.Context) (s sight, err error) {
+	all, err := client.Get[client.Page[fleet.NodeRollout]](ctx, c.fleet.Client, "/v1/rollouts", nil)
+	if err != nil || len(all.Items) == 0 {
+		return s, err
 	}
-	return sight{over: true, stopped: g.Ruleset.Ended}, nil
+	r, err := client.Get[client.Rollout](ctx, c.fleet.Client, "/v1/rollouts/"+string(all.Items[0].ID), nil)
+	for _, t := range r.Turns {
+		if t.Leases > 0 {
+			s.nodes = append(s.nodes, t.Node)
+		}
+	}
+	s.over, s.stopped = r.State.Ended(), r.Detail
+	return s, err
 }
 
 // call asks the API for a change, whatever there is now.

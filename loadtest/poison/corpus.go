@@ -186,7 +186,7 @@ func (c *changes) release(version string, content []byte) passed {
 		if err := c.publish(version, content)(ctx); err != nil {
 			return err
 		}
-		return c.post("/v1/groups/"+string(fleet.DefaultGroup)+"/ruleset", client.RulesetUse{Release: version, Bake: 10})(ctx)
+		return c.post("/v1/rollouts", client.RolloutRequest{Group: fleet.DefaultGroup, Release: version, Ruleset: true})(ctx)
 	}}
 }
 

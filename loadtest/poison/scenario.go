@@ -50,6 +50,9 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := f.Releases.Follow(ctx, policy); err != nil {
+		return err
+	}
 	crowd := visitors.Visit(ctx, site)
 	defer crowd.Leave()
 	if err := releases(ctx, e, rep, f, crowd); err != nil {
@@ -62,9 +65,6 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 func releases(ctx context.Context, e *harness.Env, rep *report.Report, f *harness.Fleet, crowd *visitors.Crowd) error {
 	if !slices.ContainsFunc(append([]string{panickingConfig}, releaser.Bad...), e.Wants) {
 		return nil // the others do not need it
-	}
-	if err := f.Releases.Follow(ctx, policy); err != nil {
-		return err
 	}
 	o, err := roll(ctx, e, f, "1.0.1", releaser.Latent)
 	if err != nil {

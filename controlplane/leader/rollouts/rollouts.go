@@ -1,4 +1,4 @@
-// Package rollouts is the leader's loop that takes releases of the edge hosts' programs to the nodes, wave by wave, or back.
+// Package rollouts is the leader's loop that takes programs, managed rules and patch plans to the nodes, wave by wave, or back.
 //
 // It owns what was heard of the nodes' workers, not the decision (package rollout), nor what is stored of it (package fsm). Plan, progress
 // and deadlines are in the state, so that a new leader goes on where the last one was; every member hears of the workers and follows the

@@ -45,6 +45,8 @@ type cluster struct {
 	hosts map[fleet.NodeID]*host
 	// mute: what members say reaches nobody. failing: every worker fails some requests.
 	mute, failing bool
+	// worker, if set, is what each worker does in each second besides.
+	worker func(*host)
 }
 
 // host follows its assignments.
@@ -52,6 +54,8 @@ type host struct {
 	report fleet.Report
 	vitals fleet.Vitals
 	order  fleet.Assignment
+	// rules: it runs a release of the managed rules; had: it did at some time.
+	rules, had bool
 }
 
 func now() time.Time { return time.Now().UTC() }
@@ -139,6 +143,9 @@ func (c *cluster) live(ctx context.Context, bad bool) {
 		for _, h := range c.hosts {
 			if c.failing {
 				h.vitals.Errors, h.vitals.Own, h.vitals.Faults = h.vitals.Errors+5, h.vitals.Own+5, h.vitals.Faults+5
+			}
+			if c.worker != nil {
+				c.worker(h)
 			}
 			said = append(said, h.step(bad))
 		}

@@ -41,6 +41,14 @@ const recent = 2 * time.Minute
 type wave struct {
 	number int
 	start  map[fleet.NodeID]worker
+	// takers are the workers that were told to take the rollout's managed rules, in this wave or before.
+	takers map[fleet.NodeID]taker
+}
+
+// taker is a worker that goes on with other managed rules. What it did until it acknowledged them, such as compiling them, says nothing of them.
+type taker struct {
+	worker
+	committed bool
 }
 
 func (w *workers) hear(r fleet.Report, now time.Time) {
@@ -95,22 +103,44 @@ func (w *workers) wave(r fleet.NodeRollout, nodes []fleet.Node) (at wave, known 
 	for _, t := range r.Turns {
 		begun = begun || t.Wave == r.Wave && t.Took()
 	}
-	if !begun || r.State.Ended() {
+	if !begun && r.Wave == 0 || r.State.Ended() {
 		delete(w.waves, r.ID)
 		return at, false
 	}
-	if at, known = w.waves[r.ID]; known && at.number == r.Wave {
-		return at, true
+	if at, known = w.waves[r.ID]; begun && (!known || at.number != r.Wave) {
+		at.number, at.start = r.Wave, map[fleet.NodeID]worker{}
+		for _, n := range nodes {
+			at.start[n.ID] = w.heard[n.ID]
+		}
 	}
-	at = wave{number: r.Wave, start: map[fleet.NodeID]worker{}}
-	for _, n := range nodes {
-		at.start[n.ID] = w.heard[n.ID]
+	if r.To.Kind == fleet.ReleaseRuleset {
+		at.takers = w.takers(r, at.takers)
 	}
 	if w.waves == nil {
 		w.waves = map[fleet.RolloutID]wave{}
 	}
 	w.waves[r.ID] = at
-	return at, true
+	return at, begun
+}
+
+// takers are the workers that are to run the managed rules of r now; before are those of the last look.
+func (w *workers) takers(r fleet.NodeRollout, before map[fleet.NodeID]taker) map[fleet.NodeID]taker {
+	takers := make(map[fleet.NodeID]taker, len(before))
+	for _, t := range r.Turns {
+		h, heard := w.heard[t.Node]
+		if !heard || !t.Took() {
+			continue
+		}
+		k, known := before[t.Node]
+		if !known || k.instance != h.instance { // another start of the machine is not the rules' fault
+			k = taker{worker: h}
+		}
+		if !k.committed {
+			k.last, k.committed = h.last, t.State == fleet.TurnCommitted
+		}
+		takers[t.Node] = k
+	}
+	return takers
 }
 
 // seen is what is known of nodes for a rollout.
@@ -124,6 +154,9 @@ func (w *workers) seen(r fleet.NodeRollout, nodes []fleet.Node) map[fleet.NodeID
 		s := rollout.Sight{Heard: h.at, Restarted: h.restarted, Vitals: h.last.Since(h.first), Recent: h.last.Since(h.marks[0].done)}
 		if s.Lately = s.Vitals; known && at.start[n.ID].boot == h.boot {
 			s.Lately = h.last.Since(at.start[n.ID].last)
+		}
+		if k, ok := at.takers[n.ID]; ok {
+			s.Vitals, s.Restarted = h.last.Since(k.last), h.boot != k.boot
 		}
 		out[n.ID] = s
 	}

@@ -156,7 +156,7 @@ func TestWhatIsCountedHolds(t *testing.T) {
 		{"swarm --smoke", "hosts that took the release", 20},
 		{"rules --smoke --only change,https", "", 0},
 		{"leaderkill --smoke --only canary", "", 0},
-		{"poison --smoke --only crash", "", 0},
+		{"poison --smoke --only crash,field-count,blocking-release", "", 0},
 	} {
 		t.Run(tc.args, func(t *testing.T) {
 			args := append([]string{"run"}, strings.Fields(tc.args)...)

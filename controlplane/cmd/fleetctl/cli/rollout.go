@@ -12,7 +12,7 @@ import (
 )
 
 func (a *app) rolloutCommand() *cobra.Command {
-	return group("rollout", "Take a release of the edge hosts' programs, or a patch plan, to the nodes, wave by wave", "",
+	return group("rollout", "Take a release of the edge hosts' programs, managed rules or a patch plan to the nodes, wave by wave", "",
 		a.rolloutPlan(), a.rolloutStart(), a.rolloutStatus(),
 		a.rolloutAct("pause", "Hold a rollout where it is", "nodes that switch finish, and no others begin", false, false),
 		a.rolloutAct("resume", "Go on after a pause", "", false, true),
@@ -31,13 +31,20 @@ func (a *app) requestFlags(cmd *cobra.Command, q *client.RolloutRequest) {
 	f := cmd.Flags()
 	f.StringVar((*string)(&q.Group), "group", string(fleet.DefaultGroup), "node group")
 	f.BoolVar(&q.Emergency, "emergency", false, "for a hole that must be closed now: fewer and shorter waves, and the client's windows are not waited for")
+	f.BoolVar(&q.Ruleset, "ruleset", false, "RELEASE is one of the managed rules, or built-in for those of the nodes' program")
 	completeFlag(cmd, "group", a.completeGroups)
+	cmd.ValidArgsFunction = first(func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
+		if q.Ruleset {
+			return a.completeRulesets(cmd, args, prefix)
+		}
+		return a.completeReleases(cmd, args, prefix)
+	})
 }
 
 func (a *app) rolloutPlan() *cobra.Command {
 	var q client.RolloutRequest
 	cmd := &cobra.Command{
-		Use: "plan RELEASE", Short: "Show which nodes would get a release, and when; nothing changes", Args: exact("RELEASE"), ValidArgsFunction: first(a.completeReleases),
+		Use: "plan RELEASE", Short: "Show which nodes would get a release, and when; nothing changes", Args: exact("RELEASE"),
 		Long:    "Show which nodes would get a release, and when; nothing changes. RELEASE is a version of the edge hosts' programs, or the name of a patch plan.",
 		Example: "  fleetctl rollout plan 1.4.2 --group eu\n  fleetctl rollout plan 2027-07-openssl",
 	}
@@ -85,13 +92,13 @@ func (f follow) on(a *app) bool { return *f.wait || isTerminal(a.Out) && !*f.det
 func (a *app) rolloutStart() *cobra.Command {
 	var in client.RolloutStart
 	cmd := &cobra.Command{
-		Use: "start RELEASE", Short: "Take a release to the nodes of a group", Args: exact("RELEASE"), ValidArgsFunction: first(a.completeReleases),
+		Use: "start RELEASE", Short: "Take a release to the nodes of a group", Args: exact("RELEASE"),
 		Long: `Take a release to the nodes of a group: first to one, and wave by wave to the others, as long as they do as well as those that do
 not have it yet. If they do not, those that took it go back. On a terminal it shows how the rollout goes; Ctrl-C ends that, and not the rollout.
 
 RELEASE may be the name of a patch plan for the hosts' operating system. A host leaves DNS, drains, is patched, and comes back. There is no way back from
 packages: the first host that fails ends the rollout.`,
-		Example: "  fleetctl rollout start 1.4.2 --group eu --plan plan-0123456789abcdef --reason 'ticket 7'",
+		Example: "  fleetctl rollout start 1.4.2 --group eu --plan plan-0123456789abcdef --reason 'ticket 7'\n  fleetctl rollout start --ruleset 1.4.0 --group eu",
 	}
 	a.requestFlags(cmd, &in.RolloutRequest)
 	cmd.Flags().StringVar(&in.Plan, "plan", "", "id that 'rollout plan' said; exit 6 if the fleet changed since")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -63,7 +64,7 @@ func (a *app) rolloutHistory() *cobra.Command {
 				return err
 			}
 			return show(cmd.Context(), a, s, listing{path: apiPath("rollouts")}, []string{"ID", "GROUP", "RELEASE", "STATE", "BEGAN", "BY", "REASON", "CAUSE"}, func(r fleet.NodeRollout) []any {
-				return []any{r.ID, r.Group, r.To.Version, r.Stage(), a.age(r.CreatedAt), r.By, r.Reason, r.Cause}
+				return []any{r.ID, r.Group, strings.TrimPrefix(r.To.String(), "release "), r.Stage(), a.age(r.CreatedAt), r.By, r.Reason, r.Cause}
 			})
 		},
 	}
@@ -148,7 +149,7 @@ func (a *app) rolloutPolicy() *cobra.Command {
 }
 
 func (a *app) freezeCommand() *cobra.Command {
-	return group("freeze", "Hold rollouts of the edge hosts' programs for a time", "", a.freezeAdd(), a.freezeList(), a.freezeLift())
+	return group("freeze", "Hold rollouts for a time", "", a.freezeAdd(), a.freezeList(), a.freezeLift())
 }
 
 func (a *app) freezeAdd() *cobra.Command {

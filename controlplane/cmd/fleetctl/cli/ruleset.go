@@ -14,7 +14,7 @@ import (
 
 func (a *app) rulesetCommand() *cobra.Command {
 	return group("ruleset", "A tenant's rules as its nodes run them, and releases of the managed rules", "", a.rulesetStatus(), a.rulesetHistory(), a.rulesetDiff(), a.rulesetSnapshot(), a.rulesetRestore(),
-		a.rulesetKey(), a.rulesetSign(), a.rulesetPublish(), a.rulesetList(), a.rulesetCompare(), a.rulesetUse(), a.rulesetWithdraw())
+		a.rulesetKey(), a.rulesetSign(), a.rulesetPublish(), a.rulesetList(), a.rulesetCompare(), a.rulesetWithdraw())
 }
 
 func (a *app) rulesetStatus() *cobra.Command {

@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -118,7 +117,7 @@ func openRuleset(f release.File) (fleet.Release, managed.Content, error) {
 func (a *app) rulesetPublish() *cobra.Command {
 	return &cobra.Command{
 		Use: "publish FILE", Short: "Publish a signed release of the managed rules", Args: exact("FILE"),
-		Long:    "Publish a signed release of the managed rules. The members keep it, and no node runs it before 'fleetctl ruleset use'.",
+		Long:    "Publish a signed release of the managed rules. The members keep it, and no node runs it before 'fleetctl rollout start --ruleset'.",
 		Example: "  fleetctl ruleset publish ruleset-1.4.0.json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			f, _, _, err := a.releaseFile(args[0])
@@ -130,7 +129,7 @@ func (a *app) rulesetPublish() *cobra.Command {
 				return err
 			}
 			return call(cmd.Context(), a, s, http.MethodPost, apiPath("rulesets"), f, func(r fleet.ReleaseRecord) error {
-				return a.say("release %s is published; to run it: fleetctl ruleset use %[1]s --group GROUP", r.Version)
+				return a.say("release %s is published; to run it: fleetctl rollout start --ruleset %[1]s --group GROUP", r.Version)
 			})
 		},
 	}
@@ -155,59 +154,6 @@ func (a *app) rulesetList() *cobra.Command {
 	}
 }
 
-func (a *app) rulesetUse() *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "use VERSION", Short: "Have a node group run a release of the managed rules", Args: exact("VERSION"), ValidArgsFunction: first(a.completeRulesets),
-		Long: `Have a node group run a release of the managed rules: one node first, and after a clean bake the others. It ends, and nothing
-reaches the others, if that node refuses the release, if its worker ends, or if it finds attacks in many more or many fewer
-requests than usual. built-in is what came with the nodes' program. The version that runs already ends a trial of another.`,
-		Example: "  fleetctl ruleset use 1.4.0 --group eu --bake 30m --wait\n  fleetctl ruleset use built-in --reason 'ticket 7'",
-	}
-	name := cmd.Flags().String("group", string(fleet.DefaultGroup), "node group")
-	bake := cmd.Flags().Duration("bake", 10*time.Minute, "for how long one node runs it before the others do")
-	waitFlag := cmd.Flags().Bool("wait", false, "wait until the group runs it, or does not; exit 7 if it does not")
-	timeout := cmd.Flags().Duration("timeout", time.Hour, "how long to wait")
-	completeFlag(cmd, "group", a.completeGroups)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if *bake < time.Second {
-			return usagef(cmd, "--bake %s: give at least 1s", *bake)
-		}
-		s, err := a.session()
-		if err != nil {
-			return err
-		}
-		in := client.RulesetUse{Release: args[0], Bake: int(*bake / time.Second)}
-		raw, err := s.Raw(cmd.Context(), http.MethodPost, apiPath("groups", *name, "ruleset"), nil, in)
-		if err != nil {
-			return err
-		}
-		if !*waitFlag {
-			return answer(a, raw, a.showGroupRuleset)
-		}
-		var g fleet.Group
-		err = a.wait(cmd.Context(), *timeout, "the trial has not ended", func(ctx context.Context) (bool, string, error) {
-			g = fleet.Group{}
-			err := s.read(ctx, apiPath("groups", *name), nil, &raw, &g)
-			return err == nil && (g.Ruleset == nil || g.Ruleset.Trial == nil), rulesetText(g), err
-		})
-		if err != nil {
-			return err
-		}
-		if err := answer(a, raw, a.showGroupRuleset); err != nil {
-			return err
-		}
-		if g.Ruleset != nil && g.Ruleset.Ended != "" {
-			return exitCode(fleet.ExitRolledBack)
-		}
-		return nil
-	}
-	return cmd
-}
-
-func (a *app) showGroupRuleset(g fleet.Group) error {
-	return a.say("group %s: %s", g.Name, rulesetText(g))
-}
-
 // rulesetText says which managed rules a group runs.
 func rulesetText(g fleet.Group) string {
 	if g.Ruleset == nil {
@@ -215,7 +161,7 @@ func rulesetText(g fleet.Group) string {
 	}
 	text := "runs " + cmp.Or(g.Ruleset.Release, fleet.BuiltIn)
 	if t := g.Ruleset.Trial; t != nil {
-		return fmt.Sprintf("%s, tries %s on %s for %s", text, cmp.Or(t.Release, fleet.BuiltIn), cmp.Or(string(t.Canary), "the first node that serves"), plain(time.Duration(t.Bake)*time.Second))
+		return fmt.Sprintf("%s, tries %s on %d of its nodes", text, cmp.Or(t.Release, fleet.BuiltIn), len(t.Nodes))
 	}
 	if g.Ruleset.Ended != "" {
 		text += "; the last trial ended: " + g.Ruleset.Ended

@@ -1,0 +1,156 @@
+package rollouts_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/release"
+	"github.com/edgefleet/edgefleet/rollout"
+)
+
+// rules is the version of the managed rules. It is that of the hosts' programs too, which has nothing to do with it.
+const rules = "1.0.0"
+
+func (c *cluster) must(b command.Body) {
+	c.t.Helper()
+	if _, err := c.Propose(c.t.Context(), command.Header{Time: now(), Actor: fleet.Actor{Party: fleet.Vendor}, Reason: "test"}, b); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// startRules publishes managed rules and starts their rollout. Workers follow the group's head; effect is what the rules do to one in each second.
+func (c *cluster) startRules(effect func(*host)) {
+	c.t.Helper()
+	c.mu.Lock()
+	c.worker = func(h *host) {
+		v := c.state.Read()
+		g, _ := v.Group(fleet.DefaultGroup)
+		b, _ := v.ManagedBundle(g)
+		h.report.Heads = []fleet.HeadReport{{Kind: fleet.HeadManaged, Version: fleet.Version{Incarnation: 1, Generation: g.Revision + 1}, Root: fleet.DigestOf(b.Encode())}}
+		h.vitals.Detected += 5
+		if h.rules = b.For(h.report.Node) != nil; h.rules {
+			effect(h)
+			h.had = true
+		}
+	}
+	c.mu.Unlock()
+	time.Sleep(time.Hour) // what workers did before must not hide what they do with the rules
+	f, err := release.New(fleet.ReleaseRuleset, rules, []byte("rules"))
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.must(command.ReleasePut{Signed: f.Signed})
+	v, policy := c.state.Read(), c.policy
+	g, _ := v.Group(fleet.DefaultGroup)
+	p := rollout.Request{Group: g, Nodes: v.Nodes(), Policy: policy, Ruleset: rules}.Plan()
+	policy.Waves = p.Waves
+	c.must(command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: v.ListedRuleset(rules), Policy: policy, Turns: p.Turns}})
+}
+
+// compiles is all that good rules do to a worker.
+func compiles(h *host) {
+	if !h.had {
+		h.vitals.CPU += 10
+	}
+}
+
+// wantRules holds how many nodes run the managed rules, and how many ever did.
+func (c *cluster) wantRules(run, ran int) {
+	c.t.Helper()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	runs, had := map[bool]int{}, map[bool]int{}
+	for _, h := range c.hosts {
+		runs[h.rules]++
+		had[h.had]++
+		if h.order.Node != "" {
+			c.t.Errorf("a supervisor was told %+v", h.order)
+		}
+	}
+	if runs[true] != run || had[true] != ran {
+		c.t.Errorf("%d nodes run the rules and %d did, want %d and %d", runs[true], had[true], run, ran)
+	}
+}
+
+func (c *cluster) act(act rollout.Act) {
+	c.t.Helper()
+	v := c.state.Read()
+	r, _ := v.NodeRollout("ro1")
+	change, err := rollout.Take(v, r, c.members[0].Listed).Do(act, 0, "test", now())
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.must(command.NodeRolloutAdvance{ID: r.ID, Act: string(act), Change: change})
+}
+
+func TestManagedRulesGoWaveByWaveAndAreUndone(t *testing.T) {
+	run(t, 6, false, func(c *cluster, lead func(int) func()) {
+		depose := lead(0)
+		c.startRules(compiles)
+		time.Sleep(5 * time.Minute)
+		c.must(command.FreezePut{Freeze: fleet.Freeze{ID: "f1", Expires: now().Add(time.Hour)}})
+		time.Sleep(time.Hour)
+		c.wantRules(1, 1)
+		depose()
+		defer lead(1)()
+		time.Sleep(7 * time.Minute)
+		c.wantRules(3, 3)
+		r := c.await(fleet.NodeRolloutSucceeded, time.Hour)
+		c.wantRules(6, 6)
+		if g, _ := c.state.Read().Group(fleet.DefaultGroup); g.Rules() != (fleet.GroupRuleset{Release: rules}) || r.Verdicts[0].Own {
+			t.Errorf("the group has %+v after %+v", g.Rules(), r.Verdicts)
+		}
+		c.act(rollout.ActUndo)
+		c.await(fleet.NodeRolloutRolledBack, 10*time.Second)
+		c.wantRules(0, 6)
+	})
+}
+
+func TestBadManagedRulesGoBackFromTheCanary(t *testing.T) {
+	for says, effect := range map[string]func(*host){
+		"detected is 0.95": func(h *host) { h.vitals.Detected += 90 },
+		"detected is 0 ":   func(h *host) { h.vitals.Detected -= 5 },
+		"cpu_per_request":  func(h *host) { h.vitals.CPU++ },
+		"does not compile": func(h *host) { h.report.Heads[0].Reason = "it does not compile" },
+		"its worker ended": func(h *host) { h.report.Boot, h.report.Heads = "b2", nil }, // before it acknowledges them
+	} {
+		t.Run(says, func(t *testing.T) {
+			run(t, 3, false, func(c *cluster, lead func(int) func()) {
+				defer lead(0)()
+				c.startRules(effect)
+				r := c.await(fleet.NodeRolloutRolledBack, 30*time.Second)
+				time.Sleep(time.Minute)
+				c.wantRules(0, 1)
+				if n := len(c.state.Read().Incidents()); n != 1 || !strings.Contains(r.Detail, says) {
+					t.Errorf("%d incidents: %s", n, r.Detail)
+				}
+			})
+		})
+	}
+}
+
+func TestManagedRulesThatAreWithdrawnOrAbortedGoNoFurther(t *testing.T) {
+	for name, end := range map[string]func(*cluster){
+		"withdrawn": func(c *cluster) { c.must(command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: rules}) },
+		"aborted": func(c *cluster) {
+			c.act(rollout.ActAbort)
+			time.Sleep(time.Hour)
+			c.wantRules(1, 1)
+			c.act(rollout.ActUndo)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, 3, false, func(c *cluster, lead func(int) func()) {
+				defer lead(0)()
+				c.startRules(compiles)
+				time.Sleep(time.Minute)
+				end(c)
+				c.await(fleet.NodeRolloutRolledBack, 10*time.Second)
+				c.wantRules(0, 1)
+			})
+		})
+	}
+}

@@ -28,6 +28,8 @@ type NodeSpec struct {
 	Cordoned bool `json:"cordoned,omitempty"`
 	// Weight is the node's share of DNS answers beside others', 1 to 100; none is 10.
 	Weight int `json:"weight,omitempty"`
+	// Labels are what waves of rollouts choose nodes by.
+	Labels NodeLabels `json:"labels,omitempty"`
 }
 
 // NodeIdentity is what the control plane knows of the node's keys.
@@ -125,6 +127,9 @@ func (n Node) Validate() error {
 	}
 	if n.Spec.Weight < 0 || n.Spec.Weight > MaxNodeWeight {
 		return Invalid("weight", "%d is not a weight from 1 to %d; 0 is the usual %d", n.Spec.Weight, MaxNodeWeight, DefaultNodeWeight)
+	}
+	if err := n.Spec.Labels.Validate(); err != nil {
+		return err
 	}
 	return ValidateID("region", n.Spec.Region)
 }

@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"cmp"
 	"slices"
 	"time"
 )
@@ -323,6 +324,25 @@ type RolloutChange struct {
 	// Turns are those that change.
 	Turns   []Turn   `json:"turns,omitempty"`
 	Verdict *Verdict `json:"verdict,omitempty"`
+	// Pace, if set, is how fast it goes from now on.
+	Pace *Pace `json:"pace,omitempty"`
+}
+
+// Pace slows a rollout that goes on. What is 0 stays as it is.
+type Pace struct {
+	// MaxUnavailable is that of RolloutPolicy.
+	MaxUnavailable int `json:"max_unavailable,omitempty"`
+	// Bake is for how many seconds each wave is watched at least.
+	Bake int `json:"bake_seconds,omitempty"`
+}
+
+// At is p at a pace.
+func (p RolloutPolicy) At(pace Pace) RolloutPolicy {
+	p.MaxUnavailable, p.Waves = cmp.Or(pace.MaxUnavailable, p.MaxUnavailable), slices.Clone(p.Waves)
+	for i := range p.Waves {
+		p.Waves[i].Bake = max(p.Waves[i].Bake, pace.Bake)
+	}
+	return p
 }
 
 // Apply is r after c at a time, and what the nodes are to do from then on: v is the version of these assignments. A step that no
@@ -334,6 +354,9 @@ func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollou
 	next, before := r, r.RolloutProgress
 	next.RolloutProgress = c.RolloutProgress
 	next.Turns, next.Events = slices.Clone(r.Turns), slices.Clone(r.Events)
+	if c.Pace != nil {
+		next.Policy = r.Policy.At(*c.Pace)
+	}
 	var orders []Assignment
 	place := make(map[NodeID]int, len(r.Turns))
 	for i, t := range r.Turns {

@@ -24,6 +24,8 @@ type RolloutPolicy struct {
 	Thresholds  []Threshold `json:"thresholds,omitempty"`
 	// Windows are when nodes may switch; none is always. Where both vendor and customer have some, one of each is open.
 	Windows []Window `json:"windows,omitempty"`
+	// Ring is to which a release of the programs must have been promoted before the group takes it, 0 to LastRing.
+	Ring int `json:"ring,omitempty"`
 }
 
 // GroupUpdates is how releases of the edge hosts' programs reach a node group, and which ones were good there.
@@ -65,8 +67,15 @@ type WaveSpec struct {
 	Percent int `json:"percent,omitempty"`
 	// Regions, if any, are the only ones that the wave takes nodes from.
 	Regions []RegionName `json:"regions,omitempty"`
+	// Labels, if any, are all on each node that it takes.
+	Labels NodeLabels `json:"labels,omitempty"`
 	// Bake is in seconds.
 	Bake int `json:"bake_seconds"`
+}
+
+// Takes reports whether a node may be in the wave.
+func (w WaveSpec) Takes(n NodeSpec) bool {
+	return (len(w.Regions) == 0 || slices.Contains(w.Regions, n.Region)) && n.Labels.Has(w.Labels)
 }
 
 // Window is a span of the day, in UTC, on some weekdays.
@@ -98,6 +107,8 @@ type Freeze struct {
 	By     string `json:"by,omitempty"`
 	// Except is the one release that may go on: the group is pinned to it.
 	Except string `json:"except,omitempty"`
+	// Only is the one release of the programs that it holds; empty is everything.
+	Only string `json:"only,omitempty"`
 	// Emergency: rollouts for emergencies go on all the same.
 	Emergency bool `json:"emergency,omitempty"`
 	// Expires is when it ends.
@@ -114,7 +125,8 @@ const (
 // Stops reports whether f holds a rollout of a release to a group. A pin is to a release of the programs, and lets patches and managed rules pass.
 func (f Freeze) Stops(g GroupName, r ListedRelease, now time.Time) bool {
 	excepted := f.Except != "" && (f.Except == r.Version || r.Kind != "")
-	return now.Before(f.Expires) && (f.Group == "" || f.Group == g) && !excepted
+	meant := f.Only == "" || f.Only == r.Version && r.Kind == ""
+	return now.Before(f.Expires) && (f.Group == "" || f.Group == g) && meant && !excepted
 }
 
 // Validate checks the invariants of f.
@@ -126,6 +138,9 @@ func (f Freeze) Validate() error {
 	}
 	if f.Except != "" && !validVersion(f.Except) {
 		return Invalid("except", "%q is not a version: use MAJOR.MINOR.PATCH, such as 1.4.2", f.Except)
+	}
+	if f.Only != "" && (!validVersion(f.Only) || f.Except != "") {
+		return Invalid("only", "a hold of %.40q: give a version such as 1.4.2, and no exception", f.Only)
 	}
 	if f.Reason == "" || len(f.Reason) > MaxCommentLength {
 		return Invalid("reason", "a freeze has a reason, of %d bytes at most", MaxCommentLength)
@@ -230,9 +245,12 @@ func (p RolloutPolicy) Validate() error {
 		if w.Nodes < 0 || w.Percent < 0 || w.Percent > 100 || (w.Nodes == 0) == (w.Percent == 0) || w.Bake < 0 || w.Bake > MaxWaveSeconds {
 			return Invalid("waves", "wave %d has %d nodes, %d %% and a bake of %d s: give either nodes or 1 to 100 %%, and 0 to %d s", i, w.Nodes, w.Percent, w.Bake, MaxWaveSeconds)
 		}
+		if err := w.Labels.Validate(); err != nil {
+			return err
+		}
 	}
-	if last := p.Waves[len(p.Waves)-1]; last.Percent != 100 || len(last.Regions) > 0 {
-		return Invalid("waves", "the last wave has to take all nodes that are left: give it 100 %% and no regions")
+	if last := p.Waves[len(p.Waves)-1]; last.Percent != 100 || len(last.Regions)+len(last.Labels) > 0 {
+		return Invalid("waves", "the last wave has to take all nodes that are left: give it 100 %% and neither regions nor labels")
 	}
 	if p.Probation < 0 || p.Probation > MaxProbation || p.Patience <= 0 || p.Patience > MaxWaveSeconds || p.MaxUnavailable < 0 {
 		return Invalid("policy", "a probation of %d s, a patience of %d s and %d unavailable nodes: give 0 to %d s, 1 to %d s, and no fewer than 0", p.Probation, p.Patience, p.MaxUnavailable, MaxProbation, MaxWaveSeconds)
@@ -243,9 +261,19 @@ func (p RolloutPolicy) Validate() error {
 		}
 	}
 	for _, w := range p.Windows {
-		if w.From < 0 || w.To > 24*60 || w.From >= w.To || w.Owner != Vendor && w.Owner != Client {
-			return Invalid("windows", "a window of %q from minute %d to %d: it is the %s's or the %s's, and within a day", string(w.Owner), w.From, w.To, Vendor, Client)
+		if err := w.validate(); err != nil {
+			return err
 		}
+	}
+	return validateRing(p.Ring)
+}
+
+func (w Window) validate() error {
+	if w.From < 0 || w.To > 24*60 || w.From >= w.To || w.Owner != Vendor && w.Owner != Client {
+		return Invalid("windows", "a window of %q from minute %d to %d: it is the %s's or the %s's, and within a day", string(w.Owner), w.From, w.To, Vendor, Client)
+	}
+	if len(w.Days) > 7 || slices.ContainsFunc(w.Days, func(d time.Weekday) bool { return d < time.Sunday || d > time.Saturday }) {
+		return Invalid("windows", "the days of a window are 0, Sunday, to 6, each once")
 	}
 	return nil
 }

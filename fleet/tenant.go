@@ -29,6 +29,8 @@ type TenantSpec struct {
 	// AllowedTargets are what AllowedOrigins are, for receivers of the tenant's integrations: members dial those, from networks
 	// that are not the nodes'.
 	AllowedTargets []netip.Prefix `json:"allowed_targets,omitempty"`
+	// Terms are the tenant's own say in rollouts; nil is none.
+	Terms *UpdateTerms `json:"terms,omitempty"`
 }
 
 // MaxEventDays bounds TenantSpec.EventDays.
@@ -53,6 +55,11 @@ func (t Tenant) Validate() error {
 	}
 	if err := validateRanges("allowed_targets", t.Spec.AllowedTargets); err != nil {
 		return err
+	}
+	if u := t.Spec.Terms; u != nil {
+		if err := u.Validate(); err != nil {
+			return err
+		}
 	}
 	return ValidateID("group", t.Spec.Group)
 }

@@ -30,6 +30,8 @@ type Snapshot struct {
 	Group   fleet.Group
 	Nodes   []fleet.Node
 	Freezes []fleet.Freeze
+	// Windows are those that the customer has now, beside the policy's.
+	Windows []fleet.Window
 	// Listed is the digest that the signed list has for the release now; empty if it was withdrawn.
 	Listed fleet.Digest
 	// Stable is what a rollback goes to.
@@ -178,7 +180,7 @@ func (s Snapshot) Blocked(now time.Time) string {
 	}
 	for _, owner := range []fleet.Party{fleet.Vendor, fleet.Client} {
 		windows := slices.DeleteFunc(slices.Clone(s.Rollout.Policy.Windows), func(w fleet.Window) bool { return w.Owner != owner })
-		if len(windows) > 0 && !slices.ContainsFunc(windows, func(w fleet.Window) bool { return w.Holds(now) }) {
+		if closed(windows, now) || owner == fleet.Client && closed(s.Windows, now) {
 			return fmt.Sprintf("it is outside of the %s's windows", owner)
 		}
 	}
@@ -186,6 +188,11 @@ func (s Snapshot) Blocked(now time.Time) string {
 		return "another rollout of the group goes on"
 	}
 	return ""
+}
+
+// closed reports whether there are windows, and none is open.
+func closed(windows []fleet.Window, now time.Time) bool {
+	return len(windows) > 0 && !slices.ContainsFunc(windows, func(w fleet.Window) bool { return w.Holds(now) })
 }
 
 func (a *advance) active() {

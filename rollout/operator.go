@@ -97,6 +97,35 @@ func (s Snapshot) Do(act Act, waves int, reason string, now time.Time) (fleet.Ro
 	return c, nil
 }
 
+// Slow is what becomes of the rollout when people want it slower or narrower. Wider is ErrConflict: that takes a rollout of its own, with the
+// approvals of one.
+func (s Snapshot) Slow(pace fleet.Pace) (fleet.RolloutChange, error) {
+	r := s.Rollout
+	c, next := fleet.RolloutChange{RolloutProgress: r.RolloutProgress, Pace: &pace}, r.Policy.At(pace)
+	if pace == (fleet.Pace{}) || pace.MaxUnavailable < 0 || pace.Bake < 0 || pace.Bake > fleet.MaxWaveSeconds {
+		return c, fleet.Invalid("pace", "give fewer nodes that may be unavailable, or a longer bake of up to %d s", fleet.MaxWaveSeconds)
+	}
+	if r.State.Ended() {
+		return c, fleet.NewError(fleet.ErrConflict, "rollout", "rollout %s: it is %s, and only one that goes on can be slowed", r.ID, r.State)
+	}
+	size := map[fleet.RegionName]int{}
+	for _, n := range s.Nodes {
+		size[n.Spec.Region]++
+	}
+	for _, n := range s.Nodes {
+		if most := MaxOut(r.Policy, size[n.Spec.Region]); MaxOut(next, size[n.Spec.Region]) > most {
+			return c, fleet.NewError(fleet.ErrConflict, "max_unavailable", "rollout %s lets %d of region %s be unavailable: for more, change the policy and start another with --supersede", r.ID, most, n.Spec.Region)
+		}
+	}
+	if pace.Bake > 0 {
+		c.Promoted = min(c.Promoted, r.Wave) // or nothing would be watched at all
+	}
+	if !c.Bake.IsZero() {
+		c.Bake = c.Bake.Add(time.Duration(next.Waves[r.Wave].Bake-r.Policy.Waves[r.Wave].Bake) * time.Second)
+	}
+	return c, nil
+}
+
 // retry has the nodes that did not take or keep the release try again.
 func (a *advance) retry() {
 	for i := range a.next.Turns {

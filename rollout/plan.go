@@ -73,6 +73,9 @@ func (q Request) Plan() Plan {
 			p.Blockers = append(p.Blockers, fmt.Sprintf("node %s is the only one of region %s: allow the outage, or add a node", n.ID, n.Spec.Region))
 		}
 	}
+	if len(nodes) > 0 && !slices.ContainsFunc(nodes, func(n fleet.Node) bool { return q.Policy.Waves[0].Takes(n.Spec) }) {
+		p.Blockers = append(p.Blockers, "no node has the regions and labels of the canary's wave: label one, or change the policy")
+	}
 	if len(nodes) == 0 {
 		p.Blockers = append(p.Blockers, "no node can take it")
 	}
@@ -153,7 +156,7 @@ func (q Request) waves(nodes []fleet.Node) (turns []fleet.Turn, waves []fleet.Wa
 			if len(turns) >= until {
 				break
 			}
-			if taken[i] || len(w.Regions) > 0 && !slices.Contains(w.Regions, n.Spec.Region) {
+			if taken[i] || !w.Takes(n.Spec) {
 				continue
 			}
 			taken[i] = true

@@ -88,6 +88,18 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 		s.rollout.Policy, s.rollout.Emergency = s.rollout.Policy.Emergency(), true
 	case "window": // of the vendor or the client, from and to in hours
 		s.rollout.Policy.Windows = append(s.rollout.Policy.Windows, fleet.Window{Owner: fleet.Party(args[0]), From: 60 * number(t, args[1]), To: 60 * number(t, args[2])})
+	case "label":
+		s.node(node()).Spec.Labels = fleet.NodeLabels{"tier": args[1]}
+	case "canary-of": // a tier
+		s.rollout.Policy.Waves[0].Labels = fleet.NodeLabels{"tier": args[0]}
+	case "unavailable":
+		s.rollout.Policy.MaxUnavailable = number(t, args[0])
+	case "slow": // so many nodes at one time, and a bake of so many minutes
+		c, err := s.snapshot().Slow(fleet.Pace{MaxUnavailable: number(t, args[0]), Bake: 60 * number(t, args[1])})
+		if err != nil {
+			return []string{"refused: " + err.Error()}
+		}
+		return s.apply(c)
 	case "client-owned":
 		s.group.Spec.Form = fleet.Hybrid
 	case "allow-outage":

@@ -13,6 +13,7 @@ type State interface {
 	NodeRollouts() []fleet.NodeRollout
 	Updates(g fleet.GroupName) fleet.GroupUpdates
 	Freezes() []fleet.Freeze
+	Terms(g fleet.GroupName) fleet.UpdateTerms
 	ListedRuleset(version string) fleet.ListedRelease
 	ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool)
 }
@@ -25,6 +26,10 @@ func Take(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest
 		// The vendor does not hold what is not its own.
 		return r.Owner == fleet.Client && f.Owner != fleet.Client || r.Emergency && f.Emergency
 	})
+	terms := v.Terms(r.Group)
+	if s.Freezes = append(s.Freezes, terms.Freeze()); !r.Emergency {
+		s.Windows = terms.Windows
+	}
 	s.Group, _ = v.Group(r.Group)
 	turns := make(map[fleet.NodeID]bool, len(r.Turns))
 	for _, t := range r.Turns {

@@ -240,6 +240,8 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 		{"release-key-create", nil, "POST", "/v1/release-keys", nil, &online},
 		{"release-upload", nil, "POST", "/v1/release-files/" + string(fleet.DigestOf([]byte("program"))), "program", nil},
 		{"release-publish", nil, "POST", "/v1/releases", func() any { return repository(t, online, "1.0.0") }, nil},
+		{"release-promote", nil, "POST", "/v1/releases/1.0.0/promote", client.ReleasePromote{}, nil},
+		{"tenant-terms", func() as { return red().with("If-Match", "*") }, "PUT", "/v1/tenants/red/terms", fleet.UpdateTerms{Ring: 1}, nil},
 		{"rollout-policy-update", nil, "POST", "/v1/groups/default/updates", func() any {
 			p := fleet.DefaultRolloutPolicy()
 			p.AllowOutage = true

@@ -66,7 +66,7 @@ var waitsFor = map[string][]state.Table{
 	"trigger-show":        {state.Triggers},
 	"killswitch-list":     {state.KillSwitches},
 	"rollout-list":        {state.NodeRollouts},
-	"rollout-show":        {state.NodeRollouts, state.Freezes},
+	"rollout-show":        {state.NodeRollouts, state.Freezes, state.Tenants},
 	"rollout-policy-show": {state.Updates},
 	"freeze-list":         {state.Freezes},
 	"finding-list":        {state.ReleaseFindings},

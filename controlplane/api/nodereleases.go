@@ -30,6 +30,7 @@ func (a *API) registerNodeReleases() {
 	handle(a, op("release-key-create", http.MethodPost, "/v1/release-keys", "Make an online key; it signs when people name it in the root metadata", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeEntryPut), a.releaseKeyCreate)
 	handle(a, op("release-files-held", http.MethodGet, "/v1/cluster/release-files", "Which files of releases this member holds", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.releaseFilesHeld)
 	handle(a, op("edge-update", http.MethodGet, "/v1/edge/updates/{name}", "A host fetches metadata or a manifest of releases", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).locally().ofTheCrowd(), a.update)
+	a.registerRings()
 	a.registerReleaseFindings()
 	a.registerReleaseFiles()
 }
@@ -66,7 +67,7 @@ func (a *API) releaseList(_ context.Context, _ *ReadQuery) (*Body[client.Page[cl
 	list := []client.NodeRelease{}
 	for _, r := range p.Releases() {
 		_, d, _ := p.Release(r.Version)
-		list = append(list, client.NodeRelease{NodeRelease: r, Digest: d, Available: slices.Contains(p.Available, r.Version)})
+		list = append(list, client.NodeRelease{NodeRelease: r, Digest: d, Available: slices.Contains(p.Available, r.Version), Ring: p.Promotions[r.Version].Ring})
 	}
 	return &Body[client.Page[client.NodeRelease]]{Body: client.Page[client.NodeRelease]{Items: list}}, nil
 }

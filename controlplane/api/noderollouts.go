@@ -25,12 +25,12 @@ func (a *API) registerNodeRollouts() {
 	handle(a, op("rollout-show", http.MethodGet, "/v1/rollouts/{id}", "A rollout, its nodes, verdicts and events", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutShow)
 	handle(a, op("rollout-plan", http.MethodPost, "/v1/rollouts/plan", "What a rollout would do; nothing changes", operators, fleet.PermNodesRead, fleet.DutyNodeUpdate).answering(http.StatusOK), a.rolloutPlan)
 	handle(a, write("rollout-start", http.MethodPost, "/v1/rollouts", "Start a rollout", command.TypeNodeRolloutStart), a.rolloutStart)
-	handle(a, op("rollout-act", http.MethodPost, "/v1/rollouts/{id}/acts", "Pause, resume, promote, abort, retry or undo a rollout", anyToken, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(command.TypeNodeRolloutAdvance).answering(http.StatusOK), a.rolloutAct)
+	handle(a, op("rollout-act", http.MethodPost, "/v1/rollouts/{id}/acts", "Pause, resume, slow, promote, abort, retry or undo a rollout", anyToken, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(command.TypeNodeRolloutAdvance).answering(http.StatusOK), a.rolloutAct)
 	handle(a, op("node-upgrade", http.MethodPost, "/v1/nodes/upgrade", "A client has nodes that it runs itself take a release", anyToken, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(command.TypeNodeRolloutStart), a.nodeUpgrade)
 	handle(a, read("rollout-policy-show", "/v1/groups/{name}/updates", "How releases reach a node group, and which were good there"), a.updatesShow)
 	handle(a, write("rollout-policy-update", http.MethodPost, "/v1/groups/{name}/updates", "Say how releases reach a node group", command.TypeRolloutPolicyPut).answering(http.StatusOK), a.updatesPut)
 	handle(a, read("freeze-list", "/v1/freezes", "What holds rollouts"), a.freezeList)
-	handle(a, write("freeze-create", http.MethodPost, "/v1/freezes", "Hold rollouts until a time, or pin a group to a release", command.TypeFreezePut), a.freezeCreate)
+	handle(a, write("freeze-create", http.MethodPost, "/v1/freezes", "Hold rollouts until a time, or those of one release, or pin a group to a release", command.TypeFreezePut), a.freezeCreate)
 	handle(a, write("freeze-delete", http.MethodDelete, "/v1/freezes/{id}", "Lift a freeze", command.TypeFreezeDelete), a.freezeDelete)
 }
 
@@ -117,6 +117,9 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, of client.NodeU
 	made := way.Plan()
 	if to.Kind == "" && !slices.Contains(published.Available, to.Version) {
 		made.Blockers = append(made.Blockers, "the members do not hold the files of release "+to.Version+" yet")
+	}
+	if ring, open := rollout.Ring(v, q.Group), published.Promotions[to.Version].Ring; to.Kind == "" && ring > open && !q.Emergency && way.Owner != fleet.Client {
+		made.Blockers = append(made.Blockers, fmt.Sprintf("group %s is in ring %d, and %s is open to ring %d: see 'fleetctl release promote'", q.Group, ring, to, open))
 	}
 	policy.Waves = made.Waves
 	p.rollout = fleet.NodeRollout{Owner: way.Owner, Group: q.Group, To: to, Emergency: q.Emergency, Policy: policy, Turns: made.Turns}
@@ -210,7 +213,12 @@ func (a *API) rolloutAct(ctx context.Context, in *RolloutActInput) (*Body[fleet.
 		if s, err = a.snapshot(ctx, in.ID); err != nil {
 			return nil, err
 		}
-		c, err := s.Do(rollout.Act(in.Body.Act), waves, callerOf(ctx).reason, a.o.Now().UTC())
+		var c fleet.RolloutChange
+		if in.Body.Act == "slow" {
+			c, err = s.Slow(in.Body.Pace)
+		} else {
+			c, err = s.Do(rollout.Act(in.Body.Act), waves, callerOf(ctx).reason, a.o.Now().UTC())
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -249,7 +257,7 @@ func (a *API) freezeList(_ context.Context, _ *ReadQuery) (*Body[client.Page[fle
 
 func (a *API) freezeCreate(ctx context.Context, in *Input[client.FreezeCreate]) (*Body[fleet.Freeze], error) {
 	b := in.Body
-	f, err := propose[fleet.Freeze](ctx, a, command.FreezePut{Freeze: fleet.Freeze{ID: newID("fz"), Group: b.Group, Except: b.Except, Expires: b.Expires.UTC()}})
+	f, err := propose[fleet.Freeze](ctx, a, command.FreezePut{Freeze: fleet.Freeze{ID: newID("fz"), Group: b.Group, Except: b.Except, Only: b.Only, Expires: b.Expires.UTC()}})
 	return &Body[fleet.Freeze]{Body: f}, err
 }
 

@@ -21,14 +21,8 @@ func (a *API) runs(t fleet.Token, name fleet.GroupName) bool {
 	if !ok || fleet.Authorize(fleet.DutyNodeUpdate, g.Spec.Form, fleet.Client) != nil {
 		return false
 	}
-	own := false
-	for other := range v.TenantsOf(name) {
-		if other.ID != t.Tenant {
-			return false
-		}
-		own = true
-	}
-	return own
+	sole, ok := v.SoleTenant(name)
+	return ok && sole.ID == t.Tenant
 }
 
 // nodeUpgrade is a small rollout of exactly the nodes that their owner names.

@@ -51,7 +51,7 @@ func TestAReleaseIsPublishedTriedAndWithdrawn(t *testing.T) {
 		t.Errorf("the content that another member gets is another: %v", err)
 	}
 
-	f.host("n1", 1)
+	f.node("n1", 1)
 	start := func(version string) answer {
 		return op.call("POST", "/v1/rollouts", client.RolloutRequest{Group: fleet.DefaultGroup, Release: version, Ruleset: true})
 	}

@@ -12,6 +12,7 @@ type (
 		fleet.NodeRelease
 		Digest    fleet.Digest `json:"digest" doc:"of the signed manifest"`
 		Available bool         `json:"available" doc:"a majority of the members holds its files"`
+		Ring      int          `json:"ring" doc:"the last ring whose node groups may take it"`
 	}
 	// ReleaseEnd announces the end of a release's support.
 	ReleaseEnd struct {

@@ -73,13 +73,19 @@ type (
 	}
 	// RolloutAct is what people ask of a rollout.
 	RolloutAct struct {
-		Act   string `json:"act" enum:"pause,resume,promote,abort,retry,undo"`
-		Waves int    `json:"waves,omitempty" minimum:"0" maximum:"100" doc:"promote: how many waves, with the canary, need no verdict; 0 is the one that goes on"`
+		Act   string     `json:"act" enum:"pause,resume,promote,abort,retry,undo,slow"`
+		Pace  fleet.Pace `json:"pace,omitzero" doc:"slow: fewer nodes at one time, or a longer bake"`
+		Waves int        `json:"waves,omitempty" minimum:"0" maximum:"100" doc:"promote: how many waves, with the canary, need no verdict; 0 is the one that goes on"`
+	}
+	// ReleasePromote opens a release to the next ring.
+	ReleasePromote struct {
+		Despite bool `json:"despite_findings,omitempty" doc:"although critical findings of the release are open; needs a reason"`
 	}
 	// FreezeCreate holds rollouts.
 	FreezeCreate struct {
 		Group   fleet.GroupName `json:"group,omitempty" doc:"empty: of all groups"`
 		Except  string          `json:"except,omitempty" doc:"the one release that may go on: a pin"`
+		Only    string          `json:"only,omitempty" doc:"the one release that is held"`
 		Expires time.Time       `json:"expires"`
 	}
 )

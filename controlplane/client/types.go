@@ -151,6 +151,7 @@ type (
 		Cordoned *bool             `json:"cordoned,omitempty"`
 		Region   *fleet.RegionName `json:"region,omitempty"`
 		Weight   *int              `json:"weight,omitempty" minimum:"0" maximum:"100" doc:"share of DNS answers, 1 to 100; 0 is the usual 10"`
+		Labels   *fleet.NodeLabels `json:"labels,omitempty" doc:"all that the node has from now on"`
 	}
 
 	// ClusterStatus is what a member knows of its cluster.

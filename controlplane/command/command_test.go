@@ -53,18 +53,18 @@ func empty(t *testing.T, typ command.Type) command.Body {
 // written as ever.
 var versions = map[command.Type]int{
 	command.TypeClusterInit: 5, command.TypeTokenPut: 2, command.TypeMemberPut: 4, command.TypeMemberJoin: 4, command.TypeIncarnationStart: 4,
-	command.TypeTokenIssue: 2, command.TypeTenantPut: 3,
+	command.TypeTokenIssue: 2, command.TypeTenantPut: 4,
 	command.TypeHostPut: 6, command.TypeHostPutConsul: 6, command.TypeOriginsResolve: 2,
 	command.TypeOrderPut: 3, command.TypeCertificateCommit: 4, command.TypeOrderProgress: 2,
-	command.TypeNodePut: 2, command.TypeNodeEnrol: 2,
+	command.TypeNodePut: 3, command.TypeNodeEnrol: 3,
 	command.TypeChallengePut:     2,
 	command.TypeSecretsReseal:    3,
 	command.TypeRulePut:          3,
 	command.TypeRulesImport:      2,
 	command.TypeNodesReport:      5,
-	command.TypeNodeReleasesPut:  2,
-	command.TypeNodeRolloutStart: 5, command.TypeNodeRolloutAdvance: 4,
-	command.TypeFreezePut: 2,
+	command.TypeNodeReleasesPut:  3,
+	command.TypeNodeRolloutStart: 6, command.TypeNodeRolloutAdvance: 5,
+	command.TypeFreezePut: 3, command.TypeRolloutPolicyPut: 2,
 }
 
 func golden(typ command.Type) string {

@@ -11,7 +11,8 @@ import (
 // formatHostTLS that with TLS and forwarding in the spec of a host, formatExclusive that with HostPut.Exclusive,
 // formatChallengeOut that with challenges that take edges out of DNS, and with TLS-ALPN-01, formatRuleKinds that with rules
 // other than detectors, formatLists that with IP lists and their heads, formatEventDays that with tenants that keep events for a
-// time of their own, formatTargets that with TenantSpec.AllowedTargets.
+// time of their own, formatTargets that with TenantSpec.AllowedTargets, formatTerms that with TenantSpec.Terms, formatLabels that
+// with NodeSpec.Labels.
 const (
 	formatOnce         = 2
 	formatIntroduced   = 2
@@ -22,6 +23,8 @@ const (
 	formatLists        = 2
 	formatEventDays    = 2
 	formatTargets      = 2
+	formatTerms        = 2
+	formatLabels       = 2
 )
 
 // since says from which format of the log on a command is understood; those that are not here, from the first. A new
@@ -87,6 +90,28 @@ func Common(members []fleet.Member) (format int, older []fleet.MemberID) {
 // Hold fits a command to what all members understand: the header loses its idempotency key, and a command that one of
 // them does not know is fleet.ErrConflict. An entry that a member cannot decode would halt it.
 func Hold(h Header, b Body, members func() []fleet.Member) (Header, error) {
+	need := needs(b)
+	if need == 1 && h.Once == nil {
+		return h, nil
+	}
+	format, older := Common(members())
+	if need > format {
+		names := make([]string, len(older))
+		for i, id := range older {
+			names[i] = string(id)
+		}
+		slices.Sort(names)
+		return h, fleet.NewError(fleet.ErrConflict, "", "%s needs log format %d, and the members %s understand %d: upgrade them, or remove those that are gone for good, and try again (see 'fleetctl cluster status')",
+			b.Type(), need, strings.Join(names, ", "), format)
+	}
+	if format < formatOnce {
+		h.Once = nil
+	}
+	return h, nil
+}
+
+// needs is the first format that has a command with all that it says.
+func needs(b Body) int {
 	need := b.Type().Since()
 	if t, ok := b.(TokenIssue); ok && t.IntroducedBy != "" {
 		need = formatIntroduced
@@ -114,23 +139,13 @@ func Hold(h Header, b Body, members func() []fleet.Member) (Header, error) {
 	if p, ok := b.(TenantPut); ok && len(p.Spec.AllowedTargets) > 0 {
 		need = formatTargets
 	}
-	if need == 1 && h.Once == nil {
-		return h, nil
+	if p, ok := b.(TenantPut); ok && p.Spec.Terms != nil {
+		need = formatTerms
 	}
-	format, older := Common(members())
-	if need > format {
-		names := make([]string, len(older))
-		for i, id := range older {
-			names[i] = string(id)
-		}
-		slices.Sort(names)
-		return h, fleet.NewError(fleet.ErrConflict, "", "%s needs log format %d, and the members %s understand %d: upgrade them, or remove those that are gone for good, and try again (see 'fleetctl cluster status')",
-			b.Type(), need, strings.Join(names, ", "), format)
+	if p, ok := b.(NodePut); ok && len(p.Spec.Labels) > 0 {
+		need = formatLabels
 	}
-	if format < formatOnce {
-		h.Once = nil
-	}
-	return h, nil
+	return need
 }
 
 // checkFormat refuses what only a newer build could have written.

@@ -37,6 +37,25 @@ func (v *View) Updates(g fleet.GroupName) fleet.GroupUpdates {
 	return u
 }
 
+// SoleTenant is the tenant that has a node group to itself; false if the group serves none, or several.
+func (v *View) SoleTenant(g fleet.GroupName) (sole fleet.Tenant, ok bool) {
+	for t := range v.TenantsOf(g) {
+		if ok {
+			return fleet.Tenant{}, false
+		}
+		sole, ok = t, true
+	}
+	return sole, ok
+}
+
+// Terms are the customer's say in a group's rollouts; none where it shares the group.
+func (v *View) Terms(g fleet.GroupName) fleet.UpdateTerms {
+	if t, _ := v.SoleTenant(g); t.Spec.Terms != nil {
+		return *t.Spec.Terms
+	}
+	return fleet.UpdateTerms{}
+}
+
 // Freeze returns what holds rollouts.
 func (v *View) Freeze(id string) (fleet.Freeze, bool) {
 	return get[fleet.Freeze](v, Freezes, indexID, id)

@@ -7,7 +7,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// rollouts take a release to a host that is not set up for releases, and refuses it: it is taken r.
+// rollouts take a release to a host that is not set up for releases, and refuses it: it is taken back.
 func (l *life) rollouts() {
 	l.t.Helper()
 	r := l.on("Take a release to the edge hosts", l.m1, l.m1.env())
@@ -28,6 +28,7 @@ func (l *life) rollouts() {
 	}
 	r.says(r.does("fleetctl release finding list"), "cve-2027-1234")
 	r.does("fleetctl release finding close 1.4.2 cve-2027-1234 --reason 'the code is never called'")
+	l.rings(r)
 
 	r.does("fleetctl freeze add --for 72h --reason 'the sale'")
 	r.does("fleetctl rollout start 1.4.2 --group default --plan PLAN --reason 'ticket 7'", "PLAN", id)
@@ -42,6 +43,7 @@ func (l *life) rollouts() {
 	r.says(r.does("fleetctl rollout nodes"), "nacked")
 	for _, command := range []string{
 		"fleetctl rollout pause --reason 'the shop is slow'", "fleetctl rollout resume", "fleetctl rollout promote --reason 'no traffic at night'",
+		"fleetctl rollout slow --max-unavailable 1 --bake 1h",
 		"fleetctl rollout retry --reason 'the disk has room again'", "fleetctl rollout undo --yes --reason 'ticket 8'", "fleetctl rollout abort --yes --reason 'ticket 8'",
 	} {
 		if refused := r.tries(command); refused.code != fleet.ExitConflict || !strings.Contains(refused.stderr, "it is rolled_back") {
@@ -53,6 +55,21 @@ func (l *life) rollouts() {
 		l.t.Errorf("exit code %d: %s%s", ended.code, ended.stdout, ended.stderr)
 	}
 	l.incidents()
+}
+
+// rings say who gets the release first, and leave nothing in its way.
+func (l *life) rings(r *reader) {
+	l.t.Helper()
+	r.says(r.does("fleetctl node label n1 tier=internal"), "has tier=internal")
+	r.says(r.does("fleetctl node show n1"), "tier=internal", "supervisor")
+	r.says(r.tries("fleetctl release promote 1.4.2").stderr, "no rollout of release 1.4.2 has succeeded in ring 0")
+	_, lift, _ := strings.Cut(r.does("fleetctl release hold 1.4.2 --for 48h --reason 'ticket 8'"), "lift it with: ")
+	r.says(r.shell("fleetctl rollout plan 1.4.2").stdout, "ticket 8")
+	r.says(r.shell(lift).stdout, "is lifted")
+	r.does("fleetctl tenant terms --tenant TENANT --ring 2 --window 'sat,sun 02:00-05:00'", "TENANT", "acme")
+	r.says(r.does("fleetctl tenant terms --tenant TENANT --hold 720h --pin 1.4.2", "TENANT", "acme"), "sat,sun", "1.4.2")
+	r.says(r.shell("fleetctl rollout plan 1.4.2").stdout, "is in ring 2")
+	r.says(r.shell("fleetctl tenant terms --tenant acme --ring 0 --window always --hold 0").stdout, "always")
 }
 
 // incidents follow those of the rollouts that failed, and one of people.

@@ -26,6 +26,8 @@ type Published struct {
 	Available []string `json:"available,omitempty"`
 	// Ends are the ends of support that were announced after the release was signed, by version.
 	Ends map[string]time.Time `json:"ends,omitempty"`
+	// Promotions are how far releases were promoted, by version; the others are open to ring 0.
+	Promotions map[string]fleet.Promotion `json:"promotions,omitempty"`
 	fleet.Meta
 }
 
@@ -47,7 +49,8 @@ func (p Published) Next(r Repository, keys []ed25519.PrivateKey, now time.Time, 
 		return p, err
 	}
 	p.Available = slices.DeleteFunc(slices.Clone(p.Available), func(v string) bool { return !bytes.Equal(before.Manifests[v], r.Manifests[v]) })
-	p.Ends = maps.Clone(p.Ends)
+	p.Ends, p.Promotions = maps.Clone(p.Ends), maps.Clone(p.Promotions)
+	maps.DeleteFunc(p.Promotions, func(v string, _ fleet.Promotion) bool { return !bytes.Equal(before.Manifests[v], r.Manifests[v]) })
 	maps.DeleteFunc(p.Ends, func(v string, _ time.Time) bool { return r.Manifests[v] == nil })
 	return p, nil
 }
@@ -97,16 +100,17 @@ type Summary struct {
 	Targets  fleet.Digest `json:"targets"`
 	Online   int64        `json:"online"`
 	Releases []string     `json:"releases"`
-	// Available and Ends are those of Published.
-	Available []string             `json:"available,omitempty"`
-	Ends      map[string]time.Time `json:"ends,omitempty"`
+	// Available, Ends and Promotions are those of Published.
+	Available  []string                   `json:"available,omitempty"`
+	Ends       map[string]time.Time       `json:"ends,omitempty"`
+	Promotions map[string]fleet.Promotion `json:"promotions,omitempty"`
 	fleet.Meta
 }
 
 // Summary returns the summary of p.
 func (p Published) Summary() Summary {
 	versions := slices.SortedFunc(maps.Keys(p.Repository.Manifests), func(a, b string) int { return fleet.CompareVersions(b, a) })
-	return Summary{Keys: len(p.Repository.Roots), Targets: fleet.DigestOf(p.Repository.Targets), Online: p.Online.Version, Releases: versions, Available: p.Available, Ends: p.Ends, Meta: p.Meta}
+	return Summary{Keys: len(p.Repository.Roots), Targets: fleet.DigestOf(p.Repository.Targets), Online: p.Online.Version, Releases: versions, Available: p.Available, Ends: p.Ends, Promotions: p.Promotions, Meta: p.Meta}
 }
 
 // Release returns a release that is listed, and the digest of its manifest.

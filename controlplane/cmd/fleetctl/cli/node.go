@@ -11,7 +11,7 @@ import (
 )
 
 func (a *app) nodeCommand() *cobra.Command {
-	return group("node", "Edge nodes", "", a.nodeList(), a.nodeShow(), a.nodeCordon(true), a.nodeCordon(false), a.nodeWeight(), a.nodeUnlock(), a.nodeUpgrade(), a.nodeRevoke(), a.nodeJoinToken())
+	return group("node", "Edge nodes", "", a.nodeList(), a.nodeShow(), a.nodeCordon(true), a.nodeCordon(false), a.nodeWeight(), a.nodeLabel(), a.nodeUnlock(), a.nodeUpgrade(), a.nodeRevoke(), a.nodeJoinToken())
 }
 
 func (a *app) nodeList() *cobra.Command {
@@ -120,6 +120,7 @@ func (a *app) showNode(v client.NodeView) error {
 	if v.Update != nil {
 		if o.Host != nil {
 			t.row("release", o.Host.Release)
+			t.row("supervisor", o.Host.Supervisor)
 		}
 		t.row("update", standing(v))
 		if v.Update.Overdue != "" {
@@ -130,6 +131,9 @@ func (a *app) showNode(v client.NodeView) error {
 		a.showSystem(t, v)
 	}
 	t.row("addresses", addresses(n))
+	if len(n.Spec.Labels) > 0 {
+		t.row("labels", n.Spec.Labels.String())
+	}
 	if n.Spec.Weight != 0 {
 		t.row("weight in DNS", n.Spec.Weight)
 	}

@@ -24,7 +24,7 @@ import (
 
 func (a *app) releaseCommand() *cobra.Command {
 	return group("release", "Releases of the edge hosts' programs", `People sign which releases there are, the members keep them, and hosts run nothing else. Publishing a release has no host run it.`,
-		a.releaseKey(), a.releaseAdd(), a.releasePublish(), a.releaseList(), a.releaseShow(), a.releaseWithdraw(), a.releaseEOL(), a.releaseFinding(), a.releasePatch(), a.releasePull(), a.releaseExport(), a.releaseImport())
+		a.releaseKey(), a.releaseAdd(), a.releasePublish(), a.releaseList(), a.releaseShow(), a.releasePromote(), a.releaseHold(), a.releaseWithdraw(), a.releaseEOL(), a.releaseFinding(), a.releasePatch(), a.releasePull(), a.releaseExport(), a.releaseImport())
 }
 
 func (a *app) releaseAdd() *cobra.Command {
@@ -179,8 +179,8 @@ func (a *app) releaseList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("releases")}, []string{"VERSION", "DIGEST", "AVAILABLE", "FOLLOWS", "PLATFORMS", "SUPPORTED UNTIL"}, func(r client.NodeRelease) []any {
-				return []any{r.Version, r.Digest.Short(), yesNo(r.Available), list(r.Edges), list(slices.Sorted(maps.Keys(r.Programs))), a.until(r.SupportedUntil)}
+			return show(cmd.Context(), a, s, listing{path: apiPath("releases")}, []string{"VERSION", "DIGEST", "AVAILABLE", "FOLLOWS", "PLATFORMS", "SUPPORTED UNTIL", "RING"}, func(r client.NodeRelease) []any {
+				return []any{r.Version, r.Digest.Short(), yesNo(r.Available), list(r.Edges), list(slices.Sorted(maps.Keys(r.Programs))), a.until(r.SupportedUntil), r.Ring}
 			})
 		},
 	}
@@ -223,6 +223,7 @@ func (a *app) releaseShow() *cobra.Command {
 			t.row("version", r.Version)
 			t.row("manifest", r.Digest)
 			t.row("available", yesNo(r.Available))
+			t.row("open to ring", r.Ring)
 			t.row("follows", list(r.Edges))
 			t.row("supported until", a.until(r.SupportedUntil))
 			for _, platform := range slices.Sorted(maps.Keys(r.Programs)) {

@@ -11,7 +11,9 @@ import (
 )
 
 func (a *app) releaseFinding() *cobra.Command {
-	return group("finding", "Vulnerabilities that were found in releases", "", a.findingAdd(), a.findingList(), a.findingClose())
+	cmd := group("finding", "Vulnerabilities that were found in releases", "", a.findingAdd(), a.findingList(), a.findingClose())
+	cmd.Aliases = []string{"findings"}
+	return cmd
 }
 
 func (a *app) findingAdd() *cobra.Command {

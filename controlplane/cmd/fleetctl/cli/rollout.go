@@ -16,7 +16,7 @@ func (a *app) rolloutCommand() *cobra.Command {
 		a.rolloutPlan(), a.rolloutStart(), a.rolloutStatus(),
 		a.rolloutAct("pause", "Hold a rollout where it is", "nodes that switch finish, and no others begin", false, false),
 		a.rolloutAct("resume", "Go on after a pause", "", false, true),
-		a.rolloutPromote(),
+		a.rolloutSlow(), a.rolloutPromote(),
 		a.rolloutAct("abort", "End a rollout where it is; nodes keep what they run", "no further node takes the release; to go back: fleetctl rollout undo", true, false),
 		a.rolloutAct("retry", "Have nodes try again that did not keep the release, or did not go back", "", false, true),
 		a.rolloutAct("undo", "Take the nodes that took the release back to the last good one", "the nodes that took the release go back", true, true),
@@ -185,6 +185,27 @@ func (a *app) act(ctx context.Context, s *session, id string, in client.RolloutA
 		}
 		return a.say("rollout %s %s%s", r.ID, is, then)
 	})
+}
+
+func (a *app) rolloutSlow() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "slow [ID]", Short: "Have a rollout go on with fewer nodes at one time, or longer bakes", Args: atMost("ID"), ValidArgsFunction: first(a.completeRollouts),
+		Example: "  fleetctl rollout slow --max-unavailable 1 --bake 1h --reason 'the sale begins'",
+	}
+	most := cmd.Flags().Int("max-unavailable", 0, "how many nodes of a region may be out of service; no more than before")
+	bake := cmd.Flags().Duration("bake", 0, "for how long each wave is watched at least, from the one that goes on")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		pace := fleet.Pace{MaxUnavailable: *most, Bake: int(*bake / time.Second)}
+		if pace == (fleet.Pace{}) {
+			return usagef(cmd, "nothing to change: give --max-unavailable or --bake")
+		}
+		s, id, err := a.rolloutOf(cmd.Context(), args)
+		if err != nil {
+			return err
+		}
+		return a.act(cmd.Context(), s, id, client.RolloutAct{Act: "slow", Pace: pace}, "at the slower pace", false)
+	}
+	return cmd
 }
 
 func (a *app) rolloutPromote() *cobra.Command {

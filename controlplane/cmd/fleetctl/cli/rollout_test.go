@@ -134,3 +134,19 @@ func TestAnAbortAsksForTheTypedID(t *testing.T) {
 		})
 	}
 }
+
+func TestTheTreeOfAThousandNodesFitsAScreen(t *testing.T) {
+	turns := strings.Repeat(`{"node":"n1","state":"committed"},{"node":"n1","state":"probation"},`, 500)
+	api := startAPI(t, `
+> GET /v1/rollouts/ro-1
+< 200
+{"id":"ro-1","state":"active","turns":[`+turns+`{"node":"n2","state":"reverted","reason":"it crashes"}],"regions":{"n1":"eu","n2":"us"}}
+`)
+	screen, tty := terminal(t)
+	code := make(chan int, 1)
+	go func() { code <- on(t.Context(), t, api, tty, "rollout", "status", "ro-1") }()
+	tree := await(t, screen, "✘ n2 reverted: it crashes")
+	if <-code != fleet.ExitOK || strings.Count(tree, "\n") > 24 || !strings.Contains(tree, "eu: 500 committed, 489 probation") {
+		t.Error(tree)
+	}
+}

@@ -163,19 +163,22 @@ func (a *app) freezeAdd() *cobra.Command {
 	except := cmd.Flags().String("except", "", "release that may go on")
 	completeFlag(cmd, "group", a.completeGroups)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		if a.flags.reason == "" {
-			return fleet.Invalid("reason", "a freeze needs a --reason: others will ask")
-		}
-		s, err := a.session()
-		if err != nil {
-			return err
-		}
-		in := client.FreezeCreate{Group: fleet.GroupName(*name), Except: *except, Expires: a.Now().Add(*life).UTC()}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("freezes"), in, func(f fleet.Freeze) error {
-			return a.say("freeze %s holds until %s; lift it with: fleetctl freeze lift %[1]s", f.ID, f.Expires.Format(time.RFC3339))
-		})
+		return a.freeze(cmd.Context(), client.FreezeCreate{Group: fleet.GroupName(*name), Except: *except, Expires: a.Now().Add(*life).UTC()})
 	}
 	return cmd
+}
+
+func (a *app) freeze(ctx context.Context, in client.FreezeCreate) error {
+	if a.flags.reason == "" {
+		return fleet.Invalid("reason", "a freeze needs a --reason: others will ask")
+	}
+	s, err := a.session()
+	if err != nil {
+		return err
+	}
+	return call(ctx, a, s, http.MethodPost, apiPath("freezes"), in, func(f fleet.Freeze) error {
+		return a.say("freeze %s holds until %s; lift it with: fleetctl freeze lift %[1]s", f.ID, f.Expires.Format(time.RFC3339))
+	})
 }
 
 func (a *app) freezeList() *cobra.Command {
@@ -186,8 +189,8 @@ func (a *app) freezeList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("freezes")}, []string{"ID", "GROUP", "EXCEPT", "OWNER", "ENDS", "BY", "REASON"}, func(f fleet.Freeze) []any {
-				return []any{f.ID, f.Group, f.Except, f.Owner, f.Expires.Format(time.RFC3339), f.By, f.Reason}
+			return show(cmd.Context(), a, s, listing{path: apiPath("freezes")}, []string{"ID", "GROUP", "EXCEPT", "OWNER", "ENDS", "BY", "REASON", "ONLY"}, func(f fleet.Freeze) []any {
+				return []any{f.ID, f.Group, f.Except, f.Owner, f.Expires.Format(time.RFC3339), f.By, f.Reason, f.Only}
 			})
 		},
 	}

@@ -123,25 +123,46 @@ func (a *app) tree(r client.Rollout) string {
 		fmt.Fprintf(&b, "  waits: %s\n", clean(r.Waits))
 	}
 	a.waveBars(&b, r)
-	regions := map[fleet.RegionName][]fleet.Turn{}
-	for _, t := range r.Turns {
-		regions[r.Regions[t.Node]] = append(regions[r.Regions[t.Node]], t)
-	}
-	for _, name := range slices.Sorted(maps.Keys(regions)) {
-		fmt.Fprintf(&b, "%s\n", clean(cmp.Or(string(name), "no region")))
-		for _, t := range regions[name] {
-			fmt.Fprintf(&b, "  %s %s %s", turnIcon(t), clean(string(t.Node)), turnWord(t))
-			if t.Reason != "" {
-				fmt.Fprintf(&b, ": %s", clean(t.Reason))
-			}
-			fmt.Fprintln(&b)
-		}
-	}
+	regionTurns(&b, r)
 	verdicts(&b, r.Verdicts)
 	for _, e := range r.Events[max(0, len(r.Events)-5):] {
 		fmt.Fprintln(&b, eventLine(e))
 	}
 	return b.String()
+}
+
+// maxTreeNodes is how many nodes a tree names, so that it fits a screen.
+const maxTreeNodes = 12
+
+// regionTurns lists the nodes by region. Of many it counts the states, and names those that failed or switch.
+func regionTurns(b *strings.Builder, r client.Rollout) {
+	rank := func(t fleet.Turn) int { return strings.Index("✘?▶↩✔·", turnIcon(t)) }
+	turns, many := slices.Clone(r.Turns), len(r.Turns) > maxTreeNodes
+	if many {
+		slices.SortStableFunc(turns, func(x, y fleet.Turn) int { return cmp.Compare(rank(x), rank(y)) })
+	}
+	named, counted := map[fleet.RegionName][]string{}, map[fleet.RegionName]map[string]int{}
+	for i, t := range turns {
+		region := r.Regions[t.Node]
+		if counted[region] == nil {
+			counted[region] = map[string]int{}
+		}
+		if many && (i >= maxTreeNodes || !t.State.Failed() && !t.HoldsSlot()) {
+			counted[region][turnWord(t)]++
+			continue
+		}
+		named[region] = append(named[region], strings.TrimSuffix(fmt.Sprintf("%s %s %s: %s", turnIcon(t), t.Node, turnWord(t), t.Reason), ": "))
+	}
+	for _, region := range slices.Sorted(maps.Keys(counted)) {
+		var counts []string
+		for _, word := range slices.Sorted(maps.Keys(counted[region])) {
+			counts = append(counts, fmt.Sprintf("%d %s", counted[region][word], word))
+		}
+		fmt.Fprintln(b, clean(strings.TrimSuffix(cmp.Or(string(region), "no region")+": "+strings.Join(counts, ", "), ": ")))
+		for _, line := range named[region] {
+			fmt.Fprintf(b, "  %s\n", clean(line))
+		}
+	}
 }
 
 func (a *app) waveBars(b *strings.Builder, r client.Rollout) {
@@ -162,12 +183,15 @@ func (a *app) waveBars(b *strings.Builder, r client.Rollout) {
 }
 
 func verdicts(b *strings.Builder, all []fleet.Verdict) {
-	for _, v := range all {
+	for i, v := range all {
 		fmt.Fprintf(b, "gate of %s: %s, %d requests against %d", waveName(v.Wave), v.Result, v.Requests, v.Control)
 		if v.Reason != "" {
 			fmt.Fprintf(b, "; %s", clean(v.Reason))
 		}
 		fmt.Fprintln(b)
+		if i < len(all)-1 {
+			continue // the figures of earlier waves are in -o json
+		}
 		for _, c := range v.Checks {
 			fmt.Fprintf(b, "  %-16s %.4g, usual %.4g, at most %.4g: %s\n", c.Metric, c.Observed, c.Usual, c.Most, c.Result)
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) tenantCommand() *cobra.Command {
-	return group("tenant", "Customers", "", a.tenantAdd(), a.tenantList(), a.tenantShow(), a.tenantUpdate(), a.tenantDelete(), a.tenantChanges(), a.tenantQuarantine(), a.tenantRelease(), a.tenantManifest())
+	return group("tenant", "Customers", "", a.tenantAdd(), a.tenantList(), a.tenantShow(), a.tenantUpdate(), a.tenantDelete(), a.tenantChanges(), a.tenantQuarantine(), a.tenantRelease(), a.tenantManifest(), a.tenantTerms())
 }
 
 func (a *app) tenantAdd() *cobra.Command {

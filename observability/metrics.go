@@ -37,6 +37,7 @@ func Metrics() []Metric {
 		nodeMetrics,
 		spoolMetrics,
 		eventMetrics,
+		busMetrics,
 		integrationMetrics,
 		wafMetrics,
 		raftMetrics,
@@ -95,6 +96,11 @@ var spoolMetrics = []Metric{
 	{Name: "edgefleet_spool_dropped_total", Kind: KindCounter, Unit: "1", Description: "Events that were lost, by reason.", Labels: []string{"reason"}},
 	{Name: "edgefleet_spool_released_total", Kind: KindCounter, Unit: "1", Description: "Events that left the spool because a majority of members holds them."},
 	{Name: "edgefleet_spool_resent_total", Kind: KindCounter, Unit: "1", Description: "Events that were sent again because they were not acknowledged in time."},
+}
+
+// busMetrics are those of a member's conversation with the nodes by NATS.
+var busMetrics = []Metric{
+	{Name: "edgefleet_bus_bytes_total", Kind: KindCounter, Unit: "By", Description: "Payloads of the reports and polls that this member heard (in), and of the heads and assignments that it sent (out); one to a whole group counts once.", Labels: []string{"direction"}},
 }
 
 // eventMetrics are those of a member's event store.

@@ -26,6 +26,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/metric"
 
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -66,6 +68,7 @@ type Bus struct {
 	secret string
 	conn   *nats.Conn
 	js     jetstream.JetStream
+	bytes  metric.Int64Counter
 
 	mu     sync.Mutex
 	srv    *server.Server
@@ -78,7 +81,7 @@ func Open(o Options) (*Bus, error) {
 	if _, err := rand.Read(raw); err != nil {
 		return nil, fmt.Errorf("open bus: %w", err)
 	}
-	b := &Bus{o: o, log: o.Telemetry.Logger, secret: hex.EncodeToString(raw)}
+	b := &Bus{o: o, log: o.Telemetry.Logger, secret: hex.EncodeToString(raw), bytes: o.Telemetry.Counter("edgefleet_bus_bytes_total")}
 	for _, addr := range []string{o.Listen, o.RouteListen} {
 		if err := free(addr); err != nil {
 			return nil, err
@@ -292,7 +295,13 @@ func (b *Bus) Publish(subject string, data []byte) error {
 	if err := b.conn.Publish(subject, data); err != nil {
 		return fmt.Errorf("publish on %s: %w", subject, err)
 	}
+	b.count("out", data)
 	return nil
+}
+
+//nolint:contextcheck // a message has no context
+func (b *Bus) count(direction string, payload []byte) {
+	b.bytes.Add(context.Background(), int64(len(payload)), metric.WithAttributes(attribute.String("direction", direction)))
 }
 
 // Connected reports whether the member's own connection is up; it is a readiness check.

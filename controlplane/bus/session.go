@@ -91,6 +91,7 @@ func (b *Bus) Usage(ctx context.Context, take func(fleet.HostUsage)) error {
 // report decodes a report; the subject, which the server checked, says who sent it.
 func (b *Bus) report(m *nats.Msg, prefix string, report func(fleet.Report)) (fleet.NodeID, bool) {
 	node := fleet.NodeID(strings.TrimPrefix(m.Subject, prefix))
+	b.count("in", m.Data)
 	var r fleet.Report
 	if len(m.Data) > maxMessage {
 		return node, false
@@ -131,6 +132,7 @@ func (b *Bus) poll(m *nats.Msg, lib Library) {
 		refuse(m, err)
 		return
 	}
+	b.count("out", data)
 	_ = m.Respond(data)
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/edgenode/spool"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/loadtest/harness"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -42,7 +43,7 @@ const lead = 3000
 func feed(ctx context.Context, s *spool.Spool, ahead uint64) (sent uint64) {
 	for ctx.Err() == nil {
 		if detected, stored, _, _ := account(s); sent > detected+lead || ahead > 0 && sent > stored+ahead {
-			pause(ctx, 200*time.Microsecond)
+			harness.Pause(ctx, 200*time.Microsecond)
 			continue
 		}
 		for range 100 {
@@ -51,13 +52,6 @@ func feed(ctx context.Context, s *spool.Spool, ahead uint64) (sent uint64) {
 		}
 	}
 	return sent
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }
 
 // spool measures what a node keeps while the control plane is away: each event is synced to disk.

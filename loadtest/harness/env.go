@@ -35,6 +35,8 @@ type Options struct {
 	Smoke bool
 	// Nodes is how many simulated nodes swarm has; 0 means as many as it has by itself.
 	Nodes int
+	// Upgrades is how many each part of upgrade has; 0 means the same.
+	Upgrades int
 	// Only names the parts to run; empty means all.
 	Only []string
 	// Keep leaves the directory behind.

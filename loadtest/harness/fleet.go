@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -166,6 +167,8 @@ type Customer struct {
 	Host    fleet.HostName
 	Tenant  fleet.TenantID
 	Records []fleet.Record
+	// Mode is the host's; default block.
+	Mode fleet.Mode
 }
 
 // AddHosts adds hosts and learns the records that their customers are asked to set.
@@ -177,7 +180,7 @@ func (f *Fleet) AddHosts(ctx context.Context, cs []Customer) error {
 		g.Go(func() error {
 			path := "/v1/tenants/" + string(c.Tenant) + "/hosts"
 			if err := again(ctx, func(ctx context.Context) error {
-				_, err := client.Post[client.HostView](ctx, f.Client, path, client.HostCreate{Name: string(c.Host), Origins: []fleet.Origin{{URL: f.OriginURL}}, Mode: fleet.ModeBlock})
+				_, err := client.Post[client.HostView](ctx, f.Client, path, client.HostCreate{Name: string(c.Host), Origins: []fleet.Origin{{URL: f.OriginURL}}, Mode: cmp.Or(c.Mode, fleet.ModeBlock)})
 				return err
 			}); err != nil {
 				return fmt.Errorf("add %s: %w", c.Host, err)

@@ -65,10 +65,10 @@ func (l Load) Run(ctx context.Context) (Outcome, error) {
 			}
 		})
 	}
-	pause(ctx, l.Warm)
+	Pause(ctx, l.Warm)
 	start := time.Now()
 	counting.Store(true)
-	pause(ctx, l.For)
+	Pause(ctx, l.For)
 	counting.Store(false)
 	out := Outcome{Seconds: time.Since(start).Seconds()}
 	stop()
@@ -85,8 +85,8 @@ func (l Load) Run(ctx context.Context) (Outcome, error) {
 	return out, context.Cause(ctx)
 }
 
-// pause waits for d or ctx.
-func pause(ctx context.Context, d time.Duration) {
+// Pause waits for d or ctx.
+func Pause(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

@@ -61,6 +61,8 @@ func (r *Releases) Roll(ctx context.Context, version string, limit time.Duration
 		if at, err = client.Get[client.Rollout](ctx, cl, "/v1/rollouts/"+string(started.ID), nil); err != nil {
 			return err
 		}
+		// A rollout is as long as its group, and who watches must not be the load.
+		Pause(ctx, time.Duration(len(at.Turns))*500*time.Microsecond)
 		if seen != nil {
 			seen(at.NodeRollout)
 		}

@@ -1,14 +1,10 @@
 package hosts
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math"
-	"net/http"
-	"strconv"
 	"strings"
 	"time"
 
@@ -217,7 +213,7 @@ func (r *run) watchRenewal(ctx context.Context, f *renewing) (renewed, error) {
 func progress(ctx context.Context, w *harness.Fleet) (issued int, least float64, err error) {
 	least = math.Inf(1)
 	for _, m := range w.Members.All {
-		err := samples(ctx, m.Admin()+"/metrics", func(name, labels string, v float64) {
+		err := harness.Scrape(ctx, m.Admin(), func(name, labels string, v float64) {
 			switch {
 			case name == "edgefleet_acme_orders_total" && strings.Contains(labels, `outcome="issued"`):
 				issued += int(v)
@@ -230,35 +226,6 @@ func progress(ctx context.Context, w *harness.Fleet) (issued int, least float64,
 		}
 	}
 	return issued, least, nil
-}
-
-// samples reads metrics in the text format.
-func samples(ctx context.Context, url string, each func(name, labels string, v float64)) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
-	if err != nil {
-		return err
-	}
-	res, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = res.Body.Close() }()
-	lines := bufio.NewScanner(io.LimitReader(res.Body, 16<<20))
-	lines.Buffer(nil, 1<<20)
-	for lines.Scan() {
-		line := lines.Text()
-		i := strings.LastIndexByte(line, ' ')
-		if strings.HasPrefix(line, "#") || i < 0 {
-			continue
-		}
-		v, err := strconv.ParseFloat(line[i+1:], 64)
-		if err != nil {
-			return fleet.NewError(fleet.ErrCorrupt, "metrics", "%s has the line %.200q", url, line)
-		}
-		name, labels, _ := strings.Cut(line[:i], "{")
-		each(name, labels, v)
-	}
-	return lines.Err()
 }
 
 // due looks for handshakes that wait for their certificate while many names are due.
@@ -290,7 +257,7 @@ func (r *run) longest(f *renewing) {
 // millisecond.
 func choices(ctx context.Context, w *harness.Fleet) (all, long float64, err error) {
 	for _, n := range w.Nodes {
-		err := samples(ctx, n.Admin()+"/metrics", func(name, labels string, v float64) {
+		err := harness.Scrape(ctx, n.Admin(), func(name, labels string, v float64) {
 			switch {
 			case name == "edgefleet_proxy_certificate_seconds_count":
 				all, long = all+v, long+v

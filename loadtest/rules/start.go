@@ -1,13 +1,9 @@
 package rules
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -98,27 +94,10 @@ func seed(s *state.Store, tenants int) {
 
 // fetched is how many blobs the worker has fetched since its start.
 func fetched(ctx context.Context, n *harness.Node) (total float64, err error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.Admin()+"/metrics", http.NoBody)
-	if err != nil {
-		return 0, err
-	}
-	res, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return 0, err
-	}
-	defer func() { _ = res.Body.Close() }()
-	lines := bufio.NewScanner(res.Body)
-	lines.Buffer(nil, 1<<20)
-	for lines.Scan() {
-		if !strings.HasPrefix(lines.Text(), "edgefleet_node_blobs_total{") {
-			continue
+	err = harness.Scrape(ctx, n.Admin(), func(name, _ string, v float64) {
+		if name == "edgefleet_node_blobs_total" {
+			total += v
 		}
-		fields := strings.Fields(lines.Text())
-		v, err := strconv.ParseFloat(fields[len(fields)-1], 64)
-		if err != nil {
-			return 0, fmt.Errorf("read the node's metrics: %w", err)
-		}
-		total += v
-	}
-	return total, lines.Err()
+	})
+	return total, err
 }

@@ -9,10 +9,10 @@ import (
 	"cmp"
 	"context"
 	"crypto/ed25519"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"runtime"
+	"strings"
 	"sync"
 	"time"
 
@@ -53,7 +53,6 @@ type supervisor struct {
 	mu      sync.Mutex
 	report  fleet.HostReport
 	took    time.Duration
-	bytes   int
 	refused error
 }
 
@@ -73,12 +72,6 @@ func (s *supervisor) hear(set fleet.HeadSet) {
 	if a.Version.Compare(s.report.Assignment) <= 0 {
 		return // it came by another way, too
 	}
-	b, err := json.Marshal(set)
-	if err != nil {
-		s.refused = err
-		return
-	}
-	s.bytes += len(b)
 	s.report.Assignment, s.report.State, s.report.Since = a.Version, fleet.HostStaged, now
 	if a.Step == fleet.StepSwitch {
 		s.report.State, s.report.Release = fleet.HostCommitted, a.Release
@@ -173,6 +166,18 @@ type effort struct {
 	processor time.Duration
 	memory    int64
 	entries   uint64
+	// heard and sent are bytes by NATS.
+	heard, sent float64
+}
+
+func (o *effort) count(name, labels string, v float64) {
+	switch {
+	case name != "edgefleet_bus_bytes_total":
+	case strings.Contains(labels, `direction="in"`):
+		o.heard += v
+	default:
+		o.sent += v
+	}
 }
 
 func look(ctx context.Context, m *harness.Members) (o effort, err error) {
@@ -186,6 +191,9 @@ func look(ctx context.Context, m *harness.Members) (o effort, err error) {
 			return o, err
 		}
 		o.processor, o.memory = o.processor+used, max(o.memory, memory)
+		if err := harness.Scrape(ctx, one.Admin(), o.count); err != nil {
+			return o, err
+		}
 	}
 	st, err := m.Status(ctx)
 	o.entries = st.Index
@@ -195,13 +203,12 @@ func look(ctx context.Context, m *harness.Members) (o effort, err error) {
 // tell adds the checks.
 func tell(rep *report.Report, hosts []*supervisor, r fleet.NodeRollout, lasted time.Duration, before, after effort) {
 	var took harness.Samples
-	bytes, why := 0, ""
+	why := ""
 	for _, h := range hosts {
 		h.mu.Lock()
 		if h.report.Release == version {
 			took = append(took, h.took)
 		}
-		bytes += h.bytes
 		if h.refused != nil {
 			why = "; " + h.refused.Error()
 		}
@@ -217,5 +224,6 @@ func tell(rep *report.Report, hosts []*supervisor, r fleet.NodeRollout, lasted t
 	rep.Add("members' processors", (after.processor-before.processor).Seconds()/lasted.Seconds(), "", report.Bound{}, fmt.Sprintf("busy, of all %d members together, with %d nodes that report", members, len(hosts)))
 	rep.Add("a member's memory", float64(after.memory)/(1<<20), "MiB", report.Bound{}, "of the largest, after the rollout")
 	rep.Add("Raft entries", float64(after.entries-before.entries), "", report.Bound{}, "while the release went out, with the entries for what nodes report")
-	rep.Add("orders by NATS", float64(bytes)/(1<<10), "KiB", report.Bound{}, "to all hosts together, without NATS' own lines")
+	rep.Add("heard by NATS", (after.heard-before.heard)/members/lasted.Seconds()/(1<<10), "KiB/s", report.Bound{}, "by each member: reports and polls, without NATS' own lines")
+	rep.Add("sent by NATS", (after.sent-before.sent)/lasted.Seconds()/(1<<10), "KiB/s", report.Bound{}, "by all members together: orders and answers to polls")
 }

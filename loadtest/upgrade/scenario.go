@@ -5,6 +5,7 @@
 package upgrade
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,39 +25,55 @@ const Name = "upgrade"
 const About = "requests that fail while edge nodes are upgraded again and again: HTTP/1.1, HTTP/2, slow uploads, WebSockets"
 
 // Parts names the parts in the order in which they run.
-var Parts = []string{"releases"}
+var Parts = []string{"filtered", "unfiltered"}
+
+// MostUpgrades bounds those of a part: members keep the programs of all releases.
+const MostUpgrades = 1000
 
 const (
 	// nodes are how many edge nodes serve the site.
 	nodes = 3
-	// rate is how many requests a second all nodes together get at least.
-	rate = 200
 	// calm is for how long the site is visited before the first upgrade, to compare with.
 	calm = 10 * time.Second
 )
 
+// part is so many upgrades while the site is in a mode, and all nodes together get rate requests a second at least.
+type part struct {
+	mode           fleet.Mode
+	rate, upgrades int
+}
+
 // Run measures. A number that cannot be had is a check that does not hold; an error ends the scenario.
-func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
-	f, err := e.StartFleet(ctx, "fleet", harness.FleetOptions{Members: harness.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: visitors.Origin()})
+func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
+	for i, p := range []part{{fleet.ModeBlock, 200, harness.Pick(e, 300, 30, 3)}, {fleet.ModeOff, 1000, harness.Pick(e, 30, 3, 3)}} {
+		if !e.Wants(Parts[i]) {
+			continue
+		}
+		if err := p.run(ctx, e, rep, Parts[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p part) run(ctx context.Context, e *harness.Env, rep *report.Report, name string) (err error) {
+	f, err := e.StartFleet(ctx, name, harness.FleetOptions{Members: harness.Pick(e, 3, 1, 1), Nodes: nodes, Releases: true, Origin: visitors.Origin()})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
-	site, err := f.Open(ctx, rate/nodes*5/4) // visitors wait for answers
+	site, err := f.OpenFor(ctx, harness.Customer{Host: "www.site.example", Tenant: "site", Mode: p.mode}, p.rate/nodes*3/2) // visitors wait for answers
 	if err != nil {
 		return err
 	}
 	e.Say("visitors come")
 	crowd := visitors.Visit(ctx, site)
-	if err := pause(ctx, harness.Pick(e, calm, calm/2, time.Second)); err != nil {
-		crowd.Leave()
-		return err
-	}
+	harness.Pause(ctx, harness.Pick(e, calm, calm/2, time.Second))
 	before := crowd.Take()
 	began := time.Now()
-	upgrades, err := releases(ctx, e, f)
+	upgrades, err := releases(ctx, e, f, cmp.Or(e.Upgrades, p.upgrades))
 	during := crowd.Leave()
-	tell(rep, upgrades, time.Since(began), before, during) // of a run that was interrupted, what there was until then
+	p.tell(rep, name+": ", upgrades, time.Since(began), before, during) // of a run that was interrupted, what there was until then
 	return err
 }
 
@@ -67,11 +84,11 @@ var policy = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1}, {Percent: 1
 const rolloutLimit = 3 * time.Minute
 
 // releases has all nodes take one release after the other.
-func releases(ctx context.Context, e *harness.Env, f *harness.Fleet) (n int, err error) {
+func releases(ctx context.Context, e *harness.Env, f *harness.Fleet, upgrades int) (n int, err error) {
 	if err := f.Releases.Follow(ctx, policy); err != nil {
 		return 0, err
 	}
-	rounds := harness.Pick(e, 100, 10, 1)
+	rounds := (upgrades + nodes - 1) / nodes
 	for i := range rounds {
 		version := fmt.Sprintf("1.0.%d", i+1)
 		e.Say("release %s, after %d of %d upgrades", version, n, rounds*nodes)
@@ -95,7 +112,7 @@ func releases(ctx context.Context, e *harness.Env, f *harness.Fleet) (n int, err
 }
 
 // tell adds the checks.
-func tell(rep *report.Report, upgrades int, took time.Duration, before, during []visitors.Outcome) {
+func (p part) tell(rep *report.Report, prefix string, upgrades int, took time.Duration, before, during []visitors.Outcome) {
 	var all, calm harness.Samples
 	failed, away, done, why := 0, 0, 0, ""
 	for i, o := range during {
@@ -104,20 +121,11 @@ func tell(rep *report.Report, upgrades int, took time.Duration, before, during [
 		if o.First != nil {
 			why += fmt.Sprintf("; %s: %v", o.Kind, o.First)
 		}
-		rep.Add(o.Kind+": done", float64(o.Done), "", report.AtLeast(1), "")
+		rep.Add(prefix+o.Kind+": done", float64(o.Done), "", report.AtLeast(1), "")
 	}
-	rep.Add("upgrades", float64(upgrades), "", report.AtLeast(1), fmt.Sprintf("one after the other on %d nodes, in %s", nodes, took.Round(time.Second)))
-	rep.Add("requests failed by upgrades", float64(failed), "", report.AtMost(0), fmt.Sprintf("none was repeated; %d WebSockets were closed with 1001 when their worker had to end%s", away, why))
-	rep.Add("requests during upgrades", float64(done)/took.Seconds(), "/s", report.AtLeast(rate), "with the web application firewall on; besides uploads and WebSockets")
+	rep.Add(prefix+"upgrades", float64(upgrades), "", report.AtLeast(1), fmt.Sprintf("one after the other on %d nodes, in %s", nodes, took.Round(time.Second)))
+	rep.Add(prefix+"requests failed by upgrades", float64(failed), "", report.AtMost(0), fmt.Sprintf("none was repeated; %d WebSockets were closed with 1001 when their worker had to end%s", away, why))
+	rep.Add(prefix+"requests during upgrades", float64(done)/took.Seconds(), "/s", report.AtLeast(float64(p.rate)), "in mode "+string(p.mode)+"; besides uploads and WebSockets")
 	with, without := all.Sorted().Quantile(0.99), calm.Sorted().Quantile(0.99)
-	rep.Add("p99 added by upgrades", harness.Millis(with-without), "ms", report.Bound{}, fmt.Sprintf("%.1f ms during upgrades, %.1f ms before", harness.Millis(with), harness.Millis(without)))
-}
-
-func pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
+	rep.Add(prefix+"p99 added by upgrades", harness.Millis(with-without), "ms", report.Bound{}, fmt.Sprintf("%.1f ms during upgrades, %.1f ms before", harness.Millis(with), harness.Millis(without)))
 }

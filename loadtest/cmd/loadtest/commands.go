@@ -46,7 +46,7 @@ var scenarios = []scenario{
 	{hosts.Name, hosts.About, hosts.Parts(), hosts.Run, 3 * shortLimit},
 	{rules.Name, rules.About, rules.Parts, rules.Run, 3 * shortLimit},
 	{events.Name, events.About, events.Parts, events.Run, 2 * shortLimit},
-	{upgrade.Name, upgrade.About, upgrade.Parts, upgrade.Run, 5 * shortLimit},
+	{upgrade.Name, upgrade.About, upgrade.Parts, upgrade.Run, 9 * shortLimit},
 	{poison.Name, poison.About, poison.Parts, poison.Run, 12 * shortLimit},
 	{leaderkill.Name, leaderkill.About, leaderkill.Parts, leaderkill.Run, 5 * shortLimit},
 	{static.Name, static.About, static.Parts, static.Run, 5 * shortLimit},
@@ -79,9 +79,9 @@ func list() *cobra.Command {
 	}
 }
 
-// runLimit bounds a scenario, shortLimit a short one that starts its processes once.
+// runLimit bounds a scenario, of which a thousand upgrades are the longest; shortLimit a short one that starts its processes once.
 const (
-	runLimit   = 30 * time.Minute
+	runLimit   = 4 * time.Hour
 	shortLimit = 50 * time.Second
 )
 
@@ -112,6 +112,9 @@ func run() *cobra.Command {
 			if o.Nodes != 0 && (s.name != swarm.Name || o.Nodes < 1 || o.Nodes > swarm.MostNodes) {
 				return program.Usage(cmd, "--nodes %d: only %s takes it, from 1 to %d", o.Nodes, swarm.Name, swarm.MostNodes)
 			}
+			if o.Upgrades != 0 && (s.name != upgrade.Name || o.Upgrades < 1 || o.Upgrades > upgrade.MostUpgrades) {
+				return program.Usage(cmd, "--upgrades %d: only %s takes it, from 1 to %d", o.Upgrades, upgrade.Name, upgrade.MostUpgrades)
+			}
 			if format != "table" && format != "json" {
 				return program.Usage(cmd, "-o %s: use table or json", format)
 			}
@@ -124,13 +127,14 @@ func run() *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVar(&o.Short, "short", false, "end within 50 seconds (hosts, rules, upgrade, leaderkill and static: 150, events: 100): shorter loads, fewer rounds, a smaller state")
+	f.BoolVar(&o.Short, "short", false, "end within minutes: shorter loads, fewer rounds, a smaller state")
 	f.BoolVar(&o.Smoke, "smoke", false, "as small as it gets: shows that the scenario works, the numbers mean nothing")
 	_ = f.MarkHidden("smoke") // fails for an unknown flag only
 	f.StringVarP(&format, "output", "o", "table", "table or json")
 	f.StringVar(&out, "out", "", "write the report, as JSON, to this file too")
 	f.StringSliceVar(&o.Only, "only", nil, "run only these parts (see list)")
 	f.IntVar(&o.Nodes, "nodes", 0, "simulated nodes of swarm (default 1000, a short run 200)")
+	f.IntVar(&o.Upgrades, "upgrades", 0, "upgrades in each part of upgrade (default 300 with the firewall and 30 without)")
 	f.StringVar(&o.Dir, "dir", "", "where data is kept while the scenario runs (default: the system's temporary directory)")
 	f.StringVar(&o.Binaries, "binaries", "", "directory of the programs (default: that of this one)")
 	f.BoolVar(&o.Keep, "keep", false, "leave data and logs behind")

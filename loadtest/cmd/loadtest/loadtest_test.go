@@ -151,7 +151,7 @@ func TestWhatIsCountedHolds(t *testing.T) {
 		check string
 		least float64
 	}{
-		{"upgrade --short", "upgrades", 30},
+		{"upgrade --short", "filtered: upgrades", 30},
 		{"static --smoke", "", 0},
 		{"swarm --smoke", "hosts that took the release", 20},
 		{"rules --smoke --only change,https", "", 0},
@@ -207,7 +207,7 @@ func TestUpgradesThatAreInterruptedAreReported(t *testing.T) {
 	if err := cmd.Wait(); err == nil || json.Unmarshal(stdout.Bytes(), &rep) != nil {
 		t.Fatalf("%v\n%s\n%s", err, &stdout, &said)
 	}
-	if rep.Holds || !slices.ContainsFunc(rep.Checks, func(c report.Check) bool { return c.Name == "upgrades" }) {
+	if rep.Holds || !slices.ContainsFunc(rep.Checks, func(c report.Check) bool { return c.Name == "filtered: upgrades" }) {
 		t.Errorf("%+v\n%s", rep, &said)
 	}
 }

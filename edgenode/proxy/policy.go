@@ -36,20 +36,19 @@ func connectionOf(ctx context.Context) *connection {
 }
 
 // configFor gives hosts that ask more of a handshake than base does a configuration of their own. It is for
-// tls.Config.GetConfigForClient. What a host asks is looked up once for each handshake; names that are not served get
-// base, which refuses them.
+// tls.Config.GetConfigForClient. What a host asks is looked up once for each handshake.
 func (p *Proxy) configFor(base *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config, error) {
 	return func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		name, ok := canonicalHost(hello.ServerName)
-		if !ok {
-			return nil, nil //nolint:nilnil // crypto/tls goes on with base
-		}
-		if alpn.Asked(hello) {
+		if ok && alpn.Asked(hello) {
 			return p.validation(hello, name)
+		}
+		if err := p.refuseUnknown(hello); err != nil || !ok {
+			return nil, err
 		}
 		host := p.snapshot().Host(name)
 		if host == nil || host.ClientPolicy == "" && host.MinVersion <= base.MinVersion {
-			return nil, nil //nolint:nilnil // as above
+			return nil, nil //nolint:nilnil // crypto/tls goes on with base
 		}
 		c := base.Clone()
 		c.GetConfigForClient = nil

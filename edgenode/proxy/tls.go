@@ -3,6 +3,8 @@ package proxy
 import (
 	"context"
 	"crypto/tls"
+	"errors"
+	"slices"
 	"time"
 )
 
@@ -33,6 +35,25 @@ func timed[T any](p *Proxy, choose func(*tls.ClientHelloInfo) (T, error)) func(*
 		p.metrics.certificate.Record(context.WithoutCancel(h.Context()), time.Since(started).Seconds())
 		return v, err
 	}
+}
+
+// errUnknownName has the words of crypto/tls for the same.
+var errUnknownName = errors.New("no certificates configured")
+
+// unrecognizedName is a record with the fatal alert unrecognized_name (RFC 8446 sections 5.1 and 6).
+const unrecognizedName = "\x15\x03\x03\x00\x02\x02\x70"
+
+// refuseUnknown ends a handshake of TLS 1.3 for a name without a certificate. crypto/tls would make the key exchange first, which is most of a
+// handshake's work, and has no other alert than internal_error for what is refused before that.
+func (p *Proxy) refuseUnknown(h *tls.ClientHelloInfo) error {
+	if !slices.Contains(h.SupportedVersions, tls.VersionTLS13) {
+		return nil
+	}
+	if c, err := p.certificate(h); c != nil || err != nil {
+		return err
+	}
+	_, err := h.Conn.Write([]byte(unrecognizedName))
+	return errors.Join(errUnknownName, err, h.Conn.Close())
 }
 
 func (p *Proxy) certificate(h *tls.ClientHelloInfo) (*tls.Certificate, error) {

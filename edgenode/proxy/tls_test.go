@@ -70,6 +70,17 @@ func TestHandshakeIsRefusedForUnknownNames(t *testing.T) {
 	})
 }
 
+// The edge has no P-521: if it came to the key exchange, that would be its complaint.
+func TestAnUnknownNameCostsNoKeyExchange(t *testing.T) {
+	e := newEdge(t, nil, originServer(t, hello))
+	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
+		_, err := handshake(e, &tls.Config{ServerName: "nobody.example.com", MaxVersion: version, CurvePreferences: []tls.CurveID{tls.CurveP521}})
+		if err == nil || !strings.Contains(err.Error(), "unrecognized name") {
+			t.Errorf("%s: %v", tls.VersionName(version), err)
+		}
+	}
+}
+
 func TestHandshakeFailuresAreCountedByReasonAndNotLogged(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	conn, err := net.Dial("tcp", e.https.Addr().String()) //nolint:noctx // loopback

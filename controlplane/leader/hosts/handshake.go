@@ -58,7 +58,8 @@ func through(edges []netip.Addr, try func(netip.Addr) error) error {
 func handshake(ctx context.Context, host fleet.HostName, spki string, edge netip.AddrPort, roots *x509.CertPool) error {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	d := tls.Dialer{Config: &tls.Config{ServerName: string(host.Probe()), RootCAs: roots, MinVersion: tls.VersionTLS12}}
+	// Nothing secret is said, so the cheapest key exchange will do.
+	d := tls.Dialer{Config: &tls.Config{ServerName: string(host.Probe()), RootCAs: roots, MinVersion: tls.VersionTLS12, CurvePreferences: []tls.CurveID{tls.CurveP256}}}
 	conn, err := d.DialContext(ctx, "tcp", edge.String())
 	if err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
@@ -55,17 +56,13 @@ type Body interface {
 }
 
 type payload struct {
-	Header Header          `json:"header"`
-	Body   json.RawMessage `json:"body"`
+	Header Header `json:"header"`
+	Body   any    `json:"body"`
 }
 
 // Encode makes the log entry of a command.
 func Encode(h Header, b Body) ([]byte, error) {
-	body, err := json.Marshal(b)
-	if err != nil {
-		return nil, fmt.Errorf("encode %s: %w", b.Type(), err)
-	}
-	p, err := json.Marshal(payload{h, body})
+	p, err := json.Marshal(payload{h, b})
 	if err != nil {
 		return nil, fmt.Errorf("encode %s: %w", b.Type(), err)
 	}
@@ -86,16 +83,19 @@ func Decode(entry []byte) (Header, Body, error) {
 	if size <= 0 || n > 1<<16 || !ok {
 		return Header{}, nil, unknown(n)
 	}
-	var p payload
-	if err := fleet.DecodeStrict(entry[1+size:], &p); err != nil {
-		return Header{}, nil, fmt.Errorf("%w: decode command %d: %w", fleet.ErrCorrupt, n, err)
-	}
-	b := empty()
-	if err := checkFormat(b.Type(), p.Header); err != nil {
+	// One pass over the entry, which every member makes for each: the body goes to a pointer of its type, which stays nil without one.
+	body := reflect.New(reflect.TypeOf(empty()))
+	p := payload{Body: body.Interface()}
+	err := fleet.DecodeStrict(entry[1+size:], &p)
+	if err := checkFormat(Type(n), p.Header); err != nil {
 		return Header{}, nil, err
 	}
-	if err := fleet.DecodeStrict(p.Body, b); err != nil {
-		return Header{}, nil, fmt.Errorf("%w: decode %s: %w", fleet.ErrCorrupt, b.Type(), err)
+	b, ok := body.Elem().Interface().(Body)
+	if err == nil && (!ok || body.Elem().IsNil()) {
+		err = fleet.Invalid("body", "there is no body")
+	}
+	if err != nil {
+		return Header{}, nil, fmt.Errorf("%w: decode %s: %w", fleet.ErrCorrupt, Type(n), err)
 	}
 	return p.Header, b, nil
 }

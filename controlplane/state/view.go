@@ -50,9 +50,21 @@ func rows[T any](it memdb.ResultIterator, err error) iter.Seq[T] {
 
 func list[T any](v *View, table Table, index string, args ...any) []T {
 	it, err := v.txn.Get(string(table), index, args...)
-	out := slices.Collect(rows[T](it, err))
+	if err != nil {
+		panic(fmt.Sprintf("state: list: %v", err))
+	}
+	// Rows are large: they are counted first, and copied once.
+	found := make([]*T, 0, 16)
+	for raw := it.Next(); raw != nil; raw = it.Next() {
+		if row, ok := raw.(*T); ok {
+			found = append(found, row)
+		}
+	}
+	out := slices.Grow([]T(nil), len(found))
+	for _, row := range found {
+		out = append(out, *row)
+	}
 	switch {
-	case err != nil:
 	case out == nil && len(args) > 0:
 		v.reads.miss(table, index, args, it.WatchCh())
 	default:

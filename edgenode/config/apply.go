@@ -169,11 +169,14 @@ func (s *Store) adopt(ctx context.Context, v verified, keys keyset, fetch Fetch)
 	return nil
 }
 
+// fewBlobs is how many blobs come at least between two sweeps.
+const fewBlobs = 32
+
 // tidy removes the blobs that are not needed any more, once as many came as a share of all, or a few in a small fleet: looking
 // through the blobs takes as long as to load the change of one tenant, or longer.
 func (s *Store) tidy(ctx context.Context) {
-	const share, few = 8, 32
-	if s.came.Load() < max(few, s.kept/share) {
+	const share = 8
+	if s.came.Load() < max(fewBlobs, s.kept/share) {
 		return
 	}
 	keep := s.neededBlobs()

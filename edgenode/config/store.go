@@ -4,6 +4,7 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"maps"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"sync"
@@ -108,6 +109,7 @@ func Open(o Options) (*Store, error) {
 		withdrawn: map[fleet.Digest]bool{},
 	}
 	s.anchors = []anchor{{number: o.Incarnation, keys: o.HeadKeys}}
+	s.came.Store(rand.Int64N(fewBlobs)) // so that not all nodes of a group sweep at the same change
 	s.metrics = newMetrics(s, o.Telemetry)
 	s.restore()
 	s.publish()

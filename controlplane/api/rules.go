@@ -150,6 +150,7 @@ type RulesetStatusInput struct {
 	TenantPath
 	Kind string `query:"kind" enum:"config,ruleset,certs,lists" default:"ruleset" doc:"kind of head"`
 	ReadQuery
+	Brief bool `query:"brief" doc:"count the nodes that wait, and do not list them: for who asks often of a large group"`
 }
 
 func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[client.RulesetStatus], error) {
@@ -181,6 +182,9 @@ func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[cl
 		if !s.Pending && n.Observed.State == fleet.NodeUp && r.Applied(h.Version) && refused == "" {
 			s.Live++
 			took = append(took, max(0, r.AppliedAt.Sub(h.UpdatedAt).Seconds()))
+			continue
+		}
+		if in.Brief {
 			continue
 		}
 		w := client.WaitingNode{Node: n.ID, State: n.Observed.State}

@@ -27,6 +27,8 @@ const (
 	// pause bounds how often sets are looked at, hostsPause how often the hosts are that are bound to regions.
 	pause      = 50 * time.Millisecond
 	hostsPause = time.Second
+	// rests is how many times as long as a look took the next one waits: it goes through all nodes, which change with every report.
+	rests = 10
 	// batch bounds the sets of one command.
 	batch = 32
 )
@@ -55,6 +57,7 @@ func (l *Loop) Run(ctx context.Context) error {
 	for {
 		ws := l.State.Watch(state.Nodes, state.Regions, state.DNSSets, state.Hosts, state.Tenants, state.Groups)
 		later := l.refresh(&w)
+		began := l.Now()
 		wake, err := l.pass(ctx, w)
 		if err != nil {
 			return err
@@ -62,14 +65,14 @@ func (l *Loop) Run(ctx context.Context) error {
 		if !later.IsZero() && (wake.IsZero() || later.Before(wake)) {
 			wake = later
 		}
-		if !l.wait(ctx, ws.WatchCtx, wake) {
+		if !l.wait(ctx, ws.WatchCtx, wake, min(max(pause, rests*l.Now().Sub(began)), hostsPause)) {
 			return nil
 		}
 	}
 }
 
-// wait blocks until the state changes or it is time, and at least for pause; false means that ctx ended.
-func (l *Loop) wait(ctx context.Context, changed func(context.Context) error, wake time.Time) bool {
+// wait blocks until the state changes or it is time, and then for rest; false means that ctx ended.
+func (l *Loop) wait(ctx context.Context, changed func(context.Context) error, wake time.Time, rest time.Duration) bool {
 	until, cancel := ctx, context.CancelFunc(func() {})
 	if !wake.IsZero() {
 		until, cancel = context.WithTimeout(ctx, max(wake.Sub(l.Now()), pause))
@@ -79,7 +82,7 @@ func (l *Loop) wait(ctx context.Context, changed func(context.Context) error, wa
 	select {
 	case <-ctx.Done():
 		return false
-	case <-time.After(pause):
+	case <-time.After(rest):
 		return true
 	}
 }

@@ -162,7 +162,7 @@ func (c *Members) Converged(ctx context.Context, n int) error {
 	}
 	var last string
 	since := time.Now()
-	return Until(ctx, startLimit, 100*time.Millisecond, func(ctx context.Context) error {
+	return Until(ctx, startLimit, max(100*time.Millisecond, time.Duration(n)*time.Millisecond/2), func(ctx context.Context) error {
 		all, err := client.All[fleet.Node](ctx, cl, "/v1/nodes", nil)
 		if err != nil {
 			return err

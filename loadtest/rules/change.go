@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/url"
 	"os"
+	"runtime"
 	"strconv"
 	"time"
 
@@ -99,36 +101,45 @@ func (r *run) measure(ctx context.Context, name string, n, rounds int, set func(
 	return took, errors.Join(err, profiled())
 }
 
-// changes has a process of its own make the changes and wait for them: in this one it would wait behind a thousand nodes.
+// changes has a process of its own make each change and wait for it: in this one it would wait behind a thousand nodes.
 func (r *run) changes(ctx context.Context, m *harness.Members, n, rounds int) (took harness.Samples, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("find this program: %w", err)
 	}
-	args := []string{"changes", "--ca", m.CA, "--token", m.Token, "--nodes", strconv.Itoa(n), "--rounds", strconv.Itoa(rounds)}
+	args := []string{"change", "--ca", m.CA, "--token", m.Token, "--nodes", strconv.Itoa(n)}
 	for _, member := range m.All {
 		args = append(args, "--member", member.API())
 	}
-	out, err := r.env.Tool(ctx, "changes", self, args...)
-	if err != nil {
-		return nil, err
+	var each []time.Duration
+	for i := range rounds {
+		// Here nodes share a heap: else every third change would wait for a collection of all their garbage at one time, which no fleet has.
+		runtime.GC()
+		out, err := r.env.Tool(ctx, fmt.Sprint("change-", i), self, append(args, "--number", strconv.Itoa(i))...)
+		if err != nil {
+			return nil, err
+		}
+		var some harness.Samples
+		if err := json.Unmarshal(out, &some); err != nil {
+			return nil, fmt.Errorf("read how long a change took: %w", err)
+		}
+		took, each = append(took, some...), append(each, some.Max().Round(10*time.Millisecond))
 	}
-	if err := json.Unmarshal(out, &took); err != nil {
-		return nil, fmt.Errorf("read how long changes took: %w", err)
-	}
+	r.env.Say("the last node had the changes after %v", each)
 	return took.Sorted(), nil
 }
 
-// Changes are changes of a tenant's rules that somebody makes, one after the other.
-type Changes struct {
+// Change is one of a tenant's rules that somebody makes.
+type Change struct {
 	Members []string
 	// CA is the file of the API's authority.
-	CA, Token     string
-	Nodes, Rounds int
+	CA, Token string
+	// Number tells the change from others.
+	Nodes, Number int
 }
 
-// Run makes the changes, and writes to w when each node had acknowledged each: durations, as JSON.
-func (c Changes) Run(ctx context.Context, w io.Writer) error {
+// Run makes the change, and writes to w when each node had acknowledged it: durations, as JSON.
+func (c Change) Run(ctx context.Context, w io.Writer) error {
 	ca, err := os.ReadFile(c.CA)
 	if err != nil {
 		return fmt.Errorf("read the API's authority: %w", err)
@@ -137,13 +148,9 @@ func (c Changes) Run(ctx context.Context, w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	var took harness.Samples
-	for i := range c.Rounds {
-		some, err := one(ctx, cl, i, c.Nodes)
-		if err != nil {
-			return err
-		}
-		took = append(took, some...)
+	took, err := one(ctx, cl, c.Number, c.Nodes)
+	if err != nil {
+		return err
 	}
 	return json.NewEncoder(w).Encode(took)
 }
@@ -156,7 +163,7 @@ func one(ctx context.Context, cl *client.Client, i, n int) (took harness.Samples
 	}
 	committed := time.Now()
 	return took, harness.Until(ctx, changeLimit, look, func(ctx context.Context) error {
-		s, err := client.Get[client.RulesetStatus](ctx, cl, "/v1/tenants/"+string(tenant)+"/ruleset/status", nil)
+		s, err := client.Get[client.RulesetStatus](ctx, cl, "/v1/tenants/"+string(tenant)+"/ruleset/status", url.Values{"brief": {"true"}})
 		if err != nil {
 			return err
 		}

@@ -42,7 +42,9 @@ const (
 	members = 3
 	limit   = 10 * time.Minute
 	// lease is what package rollout gives a host to begin its switch: the order was decided so long before it expires.
-	lease   = 2 * time.Minute
+	lease = 2 * time.Minute
+	// arrival is between the starts of two nodes: their handshakes, both ends of them, are this machine's work.
+	arrival = 8 * time.Millisecond
 	version = "1.0.1"
 )
 
@@ -150,6 +152,7 @@ func start(ctx context.Context, m *harness.Members, n int) ([]*supervisor, func(
 	var sessions errgroup.Group
 	var hosts []*supervisor
 	for _, s := range all {
+		harness.Pause(ctx, arrival)
 		h := byNode[s.Node]
 		h.keys = s.HeadKeys
 		hosts = append(hosts, h)

@@ -275,10 +275,10 @@ func visitors() *cobra.Command {
 
 // changes is a process that only changes rules and waits for them; run starts it.
 func changes() *cobra.Command {
-	var c rules.Changes
+	var c rules.Change
 	cmd := &cobra.Command{
-		Use: "changes", Short: "Changes of a tenant's rules", Args: program.NoArguments, Hidden: true,
-		Example: "  loadtest changes --member 127.0.0.1:8441 --ca ca.crt --token TOKEN --nodes 1000 --rounds 20",
+		Use: "change", Short: "A change of a tenant's rules", Args: program.NoArguments, Hidden: true,
+		Example: "  loadtest change --member 127.0.0.1:8441 --ca ca.crt --token TOKEN --nodes 1000 --number 7",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.Run(cmd.Context(), cmd.OutOrStdout())
 		},
@@ -288,7 +288,7 @@ func changes() *cobra.Command {
 	f.StringVar(&c.CA, "ca", "", "the API's authority")
 	f.StringVar(&c.Token, "token", "", "API token")
 	f.IntVar(&c.Nodes, "nodes", 1, "how many nodes there are")
-	f.IntVar(&c.Rounds, "rounds", 1, "how many changes to make")
+	f.IntVar(&c.Number, "number", 0, "which change it is")
 	return cmd
 }
 

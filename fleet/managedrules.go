@@ -74,8 +74,11 @@ func (r GroupRuleset) After(before NodeRolloutState, o NodeRollout) GroupRuleset
 		version = ""
 	}
 	switch {
-	case o.State == NodeRolloutSucceeded && r.Release != version && before != o.State:
-		return GroupRuleset{Release: version, Previous: r.Release}
+	case o.State == NodeRolloutSucceeded && before != o.State:
+		if r.Release != version { // else it waited behind another rollout of the same
+			r.Previous = r.Release
+		}
+		return GroupRuleset{Release: version, Previous: r.Previous}
 	case o.State == NodeRolloutRolledBack && before != o.State:
 		r.Trial, r.Ended = nil, o.Detail
 		return r

@@ -330,3 +330,18 @@ func TestARestoreBringsNoGroupBackToAWithdrawnRelease(t *testing.T) {
 		t.Errorf("%+v", g.Ruleset)
 	}
 }
+
+// No rollout would take it back.
+func TestARestoreBringsNoTrialOfManagedRulesBack(t *testing.T) {
+	w := city(t).must(t, published("1.0.0", "one"))
+	tx := w.state.Write()
+	g, _ := tx.Group(fleet.DefaultGroup)
+	g.Ruleset = &fleet.GroupRuleset{Trial: &fleet.RulesetTrial{Release: "1.0.0", Nodes: []fleet.NodeID{"n1"}}}
+	tx.PutGroup(g)
+	tx.Commit()
+	file := fileOf(w.state)
+	w.must(t, use("")).must(t, stage("r1", file, 1)...).must(t, restoreOf(t, file, 1))
+	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Rules().Trial != nil {
+		t.Errorf("%+v", g.Rules().Trial)
+	}
+}

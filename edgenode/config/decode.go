@@ -110,7 +110,7 @@ func NewHost(tenant fleet.TenantID, c fleet.HostConfig, allowed []netip.Prefix, 
 	return h, nil
 }
 
-func decodeRuleset(tenant fleet.TenantID, b []byte) (part, error) {
+func decodeRuleset(tenant fleet.TenantID, b []byte, before *rules.Set) (part, error) {
 	var r fleet.RulesetBundle
 	if err := decode(b, &r, &r.Format); err != nil {
 		return part{}, err
@@ -128,7 +128,7 @@ func decodeRuleset(tenant fleet.TenantID, b []byte) (part, error) {
 	if err := atMost("switches", len(r.Switches), 0); err != nil {
 		return part{}, err
 	}
-	set, err := rules.Compile(r.Rules)
+	set, err := before.Next(r.Rules)
 	return part{rules: set}, err
 }
 

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -19,6 +21,10 @@ const (
 	blobsDir     = "blobs"
 	diskFormat   = 1
 )
+
+// unpolled means nothing to files, and spares the four system calls by which package os sets it and takes it back. So syscall.Rename spares the
+// look at its target: system calls are the largest part of what a change costs a node.
+const unpolled = syscall.O_NONBLOCK
 
 // maxHeadsFile bounds the heads file when it is read, in bytes.
 const maxHeadsFile = 64 << 20
@@ -81,10 +87,10 @@ func (d disk) write(r record) error {
 	if err != nil {
 		return fmt.Errorf("write heads: %w", err)
 	}
-	if err := os.Rename(current, filepath.Join(d.dir, previousFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := syscall.Rename(current, filepath.Join(d.dir, previousFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("write heads: %w", errors.Join(err, os.Remove(tmp)))
 	}
-	if err := os.Rename(tmp, current); err != nil {
+	if err := syscall.Rename(tmp, current); err != nil {
 		return fmt.Errorf("write heads: %w", err)
 	}
 	return syncDir(d.dir)
@@ -112,7 +118,7 @@ func (d disk) putBlob(g fleet.Digest, b []byte) error {
 	if err != nil {
 		return fmt.Errorf("store blob: %w", err)
 	}
-	if err := os.Rename(tmp, d.path(g)); err != nil {
+	if err := syscall.Rename(tmp, d.path(g)); err != nil {
 		return fmt.Errorf("store blob: %w", err)
 	}
 	return nil
@@ -163,7 +169,7 @@ func readLimited(path string, limit int64) ([]byte, error) {
 
 // writeTemp writes and syncs b to a new file in dir, mode 0600, and returns its path.
 func writeTemp(dir string, b []byte) (string, error) {
-	f, err := os.CreateTemp(dir, ".tmp-*")
+	f, err := os.OpenFile(filepath.Join(dir, ".tmp-"+rand.Text()), os.O_WRONLY|os.O_CREATE|os.O_EXCL|unpolled, 0o600)
 	if err != nil {
 		return "", err
 	}
@@ -178,7 +184,7 @@ func writeTemp(dir string, b []byte) (string, error) {
 }
 
 func syncDir(dir string) error {
-	f, err := os.Open(dir)
+	f, err := os.OpenFile(dir, os.O_RDONLY|unpolled, 0)
 	if err != nil {
 		return fmt.Errorf("sync directory: %w", err)
 	}

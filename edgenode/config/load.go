@@ -54,20 +54,12 @@ func (t *tree) fallback() *tree {
 	return &tree{head: t.head, signed: t.signed, index: t.index, parts: t.parts, epochs: t.epochs, refused: t.refused, kept: t.kept, managed: managedRules{blobs: t.managed.blobs}}
 }
 
-// lists are a tenant's IP lists in the tree; t may be nil.
-func (t *tree) lists(tenant fleet.TenantID) *iplist.Table {
+// part is what the tree has of a tenant; t may be nil.
+func (t *tree) part(tenant fleet.TenantID) part {
 	if t == nil {
-		return nil
+		return part{}
 	}
-	return t.tenants[tenant].lists
-}
-
-// opened are a tenant's certificates in the tree; t may be nil.
-func (t *tree) opened(tenant fleet.TenantID) map[fleet.Digest]opened {
-	if t == nil {
-		return nil
-	}
-	return t.tenants[tenant].opened
+	return t.tenants[tenant]
 }
 
 // blobs are the digests of the whole tree.
@@ -271,14 +263,14 @@ func (l loader) part(ctx context.Context, kind fleet.HeadKind, tenant fleet.Tena
 	case fleet.HeadConfig:
 		p, err = decodeConfig(tenant, b, l.options)
 	case fleet.HeadRuleset:
-		p, err = decodeRuleset(tenant, b)
+		p, err = decodeRuleset(tenant, b, l.served.part(tenant).rules)
 	case fleet.HeadLists:
-		p, err = decodeLists(tenant, b, l.served.lists(tenant), func(d fleet.Digest) ([]byte, error) { return l.blob(ctx, d) })
+		p, err = decodeLists(tenant, b, l.served.part(tenant).lists, func(d fleet.Digest) ([]byte, error) { return l.blob(ctx, d) })
 		if n := p.lists.Places(); n > 0 && !l.options.KnowsPlaces {
 			l.options.Telemetry.Logger.WarnContext(ctx, "IP lists name countries, autonomous systems or datacenters, which this node cannot tell: set geo_files", "tenant", tenant, "entries", n)
 		}
 	case fleet.HeadCerts:
-		p, err = decodeCerts(tenant, b, l.options.Group, l.keys, l.served.opened(tenant))
+		p, err = decodeCerts(tenant, b, l.options.Group, l.keys, l.served.part(tenant).opened)
 	case fleet.HeadManaged: // has no tenants
 	}
 	p.digest = d

@@ -12,7 +12,7 @@ import (
 // Touches says of events whether a rule that disables would have taken a finding of theirs out. Events hold no headers and
 // no queries, so conditions on those count as if they held: with such conditions, what is said here is the most that it touches.
 func Touches(spec fleet.RuleSpec) (func(fleet.Event) bool, error) {
-	r, _, err := compile(fleet.BundleRule{ID: "rule", Spec: spec})
+	r, err := compile(fleet.BundleRule{ID: "rule", Spec: spec})
 	if err != nil {
 		return nil, err
 	}

@@ -39,7 +39,7 @@ func (s *Set) Killed(switches []fleet.BundleSwitch) (*Set, error) {
 		if spec.Kind == "" {
 			continue
 		}
-		r, _, err := compile(fleet.BundleRule{ID: fleet.RuleID("killswitch-" + fleet.KillSwitchID(k.Type, k.Value, k.Tenant)), Spec: spec})
+		r, err := compile(fleet.BundleRule{ID: fleet.RuleID("killswitch-" + fleet.KillSwitchID(k.Type, k.Value, k.Tenant)), Spec: spec})
 		if err != nil {
 			return nil, err
 		}

@@ -21,6 +21,7 @@ package rules
 
 import (
 	"fmt"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -53,6 +54,7 @@ type rule struct {
 	message    string
 	conditions []condition
 	rank       rank
+	cost       budget
 	point      fleet.Point
 	// find is where a value matches the pattern; nil without a pattern.
 	find func(string) []int
@@ -66,7 +68,7 @@ func (r *rule) expired(now time.Time) bool { return r.spec.Expired(now) }
 // Validate compiles spec as a node does, and refuses conditions that can never hold: a patch or a mask with one protects nothing.
 // It is for rules that people write; nodes go on loading those that were accepted before. The error names the field.
 func Validate(spec fleet.RuleSpec) error {
-	if _, _, err := compile(fleet.BundleRule{ID: "rule", Spec: spec}); err != nil {
+	if _, err := compile(fleet.BundleRule{ID: "rule", Spec: spec}); err != nil {
 		return err
 	}
 	for _, c := range spec.Conditions {
@@ -78,13 +80,24 @@ func Validate(spec fleet.RuleSpec) error {
 }
 
 // Compile compiles the rules of a tenant's bundle, all or nothing. The error names the rule.
-func Compile(bundle []fleet.BundleRule) (*Set, error) { return compileWithin(bundle, hard) }
+func Compile(bundle []fleet.BundleRule) (*Set, error) { return compileWithin(bundle, hard, nil) }
+
+// Next is Compile for the bundle that follows that of s, which may be nil: rules that stay as they are are not compiled again.
+func (s *Set) Next(bundle []fleet.BundleRule) (*Set, error) {
+	known := map[fleet.RuleID]*rule{}
+	if s != nil {
+		for _, r := range slices.Concat(s.detectors, s.patches, s.disables, s.modes, s.pages, s.headers, s.limits) {
+			known[r.id] = r
+		}
+	}
+	return compileWithin(bundle, hard, known)
+}
 
 // Admit compiles as Compile does, and holds the rules against what a tenant may have: it is what is asked before a rule
 // is accepted. Nodes allow twice as much, so that rules which were accepted at one time never keep a bundle from loading.
-func Admit(bundle []fleet.BundleRule) (*Set, error) { return compileWithin(bundle, admitted) }
+func Admit(bundle []fleet.BundleRule) (*Set, error) { return compileWithin(bundle, admitted, nil) }
 
-func compileWithin(bundle []fleet.BundleRule, most budget) (*Set, error) {
+func compileWithin(bundle []fleet.BundleRule, most budget, known map[fleet.RuleID]*rule) (*Set, error) {
 	if len(bundle) > fleet.MaxRulesPerTenant {
 		return nil, fleet.NewError(fleet.ErrTooLarge, "rules", "%d rules; the limit for one tenant is %d", len(bundle), fleet.MaxRulesPerTenant)
 	}
@@ -96,9 +109,13 @@ func compileWithin(bundle []fleet.BundleRule, most budget) (*Set, error) {
 			return nil, fleet.Invalid("rules", "rule %q occurs twice in the bundle", b.ID)
 		}
 		seen[b.ID] = true
-		r, cost, err := compile(b)
+		var err error
+		r := known[b.ID]
+		if r == nil || !reflect.DeepEqual(&r.spec, &b.Spec) {
+			r, err = compile(b)
+		}
 		if err == nil {
-			used = used.plus(cost)
+			used = used.plus(r.cost)
 			err = used.within(most)
 		}
 		if err != nil {
@@ -145,11 +162,11 @@ func (s *Set) Masks() []fleet.BundleRule {
 	return s.masks
 }
 
-func compile(b fleet.BundleRule) (*rule, budget, error) {
+func compile(b fleet.BundleRule) (*rule, error) {
 	var cost budget
 	// The bundle belongs to one tenant that is not repeated in its rules.
 	if err := (fleet.Rule{ID: b.ID, Tenant: "bundle", Spec: b.Spec}).Validate(); err != nil {
-		return nil, cost, err
+		return nil, err
 	}
 	r := &rule{id: b.ID, spec: b.Spec, message: b.Spec.Comment, point: request.Canonical(b.Spec.Point), rank: rankOf(b.Spec.Conditions)}
 	if r.message == "" {
@@ -157,33 +174,34 @@ func compile(b fleet.BundleRule) (*rule, budget, error) {
 	}
 	if len(b.Spec.Point) > 0 {
 		if err := request.ValidatePoint(b.Spec.Point); err != nil {
-			return nil, cost, err
+			return nil, err
 		}
 	}
 	if b.Spec.Kind == fleet.RuleSensitiveData {
 		if err := mask.Validate(b.Spec); err != nil {
-			return nil, cost, err
+			return nil, err
 		}
 	}
 	if b.Spec.Pattern != "" {
 		if err := r.compilePattern(&cost); err != nil {
-			return nil, cost, err
+			return nil, err
 		}
 	}
 	if b.Spec.Page != nil {
 		if err := checkPage(*b.Spec.Page); err != nil {
-			return nil, cost, err
+			return nil, err
 		}
 		cost.pages++
 	}
 	for i, c := range b.Spec.Conditions {
 		compiled, err := compileCondition(c, &cost)
 		if err != nil {
-			return nil, cost, fmt.Errorf("condition %d: %w", i+1, err)
+			return nil, fmt.Errorf("condition %d: %w", i+1, err)
 		}
 		r.conditions = append(r.conditions, compiled)
 	}
-	return r, cost, nil
+	r.cost = cost
+	return r, nil
 }
 
 func (r *rule) compilePattern(cost *budget) error {

@@ -202,3 +202,31 @@ func TestPatternsThatNoPathMatchesAreRefused(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestTheNextBundleCompilesWhatChangedAndNoMore(t *testing.T) {
+	bundle := func(patterns ...string) (list []fleet.BundleRule) {
+		for i, p := range patterns {
+			list = append(list, fleet.BundleRule{ID: fleet.RuleID(fmt.Sprint("r", i)), Spec: spec(p, fleet.Point{{"get", "q"}})})
+		}
+		return list
+	}
+	first := bundle("stays", "old", "gone")
+	before, err := rules.Compile(first)
+	if err != nil {
+		t.Fatal(err)
+	}
+	next, err := before.Next(bundle("stays", "new"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for word, want := range map[string][2]int{"stays": {1, 1}, "old": {1, 0}, "gone": {1, 0}, "new": {0, 1}} {
+		r := parse("/?q="+word, "")
+		if got := [2]int{len(before.Evaluate(r, noon).Matches), len(next.Evaluate(r, noon).Matches)}; got != want {
+			t.Errorf("%s is found %v times before and after, want %v", word, got, want)
+		}
+	}
+	anew, again := testing.AllocsPerRun(10, func() { _, _ = rules.Compile(first) }), testing.AllocsPerRun(10, func() { _, _ = before.Next(first) })
+	if again >= anew {
+		t.Errorf("the same rules take %g allocations again, and %g anew", again, anew)
+	}
+}

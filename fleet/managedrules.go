@@ -42,7 +42,11 @@ type GroupRuleset struct {
 // RulesetTrial is a release that a rollout has brought to some of the group's nodes.
 type RulesetTrial struct {
 	Release string   `json:"release"`
-	Nodes   []NodeID `json:"nodes"`
+	Nodes   []NodeID `json:"nodes,omitempty"`
+	// Canary, Since and Bake stand in logs and snapshots from before rollouts took managed rules, which have to decode. They mean nothing.
+	Canary NodeID    `json:"canary,omitempty" hidden:"true"`
+	Since  time.Time `json:"since,omitzero" hidden:"true"`
+	Bake   int       `json:"bake_seconds,omitempty" hidden:"true"`
 }
 
 // Rules are the managed rules that the nodes of g run.
@@ -61,9 +65,12 @@ func (r GroupRuleset) Back(from string) string {
 	return cmp.Or(r.Previous, BuiltIn)
 }
 
-// Has reports whether any node is to run a version; BuiltIn is named.
-func (r GroupRuleset) Has(version string) bool {
-	return cmp.Or(r.Release, BuiltIn) == version || r.Trial != nil && cmp.Or(r.Trial.Release, BuiltIn) == version
+// LeftBy reports whether nodes still run what a rollout that ended brought them: all if it succeeded, else those of the trial.
+func (r GroupRuleset) LeftBy(o NodeRollout) bool {
+	if o.State == NodeRolloutSucceeded {
+		return cmp.Or(r.Release, BuiltIn) == o.To.Version
+	}
+	return r.Trial != nil && cmp.Or(r.Trial.Release, BuiltIn) == o.To.Version
 }
 
 // After is r after a step of a rollout of managed rules, which was in another state before, or in the same. The nodes that took the release
@@ -79,7 +86,7 @@ func (r GroupRuleset) After(before NodeRolloutState, o NodeRollout) GroupRuleset
 			r.Previous = r.Release
 		}
 		return GroupRuleset{Release: version, Previous: r.Previous}
-	case o.State == NodeRolloutRolledBack && before != o.State:
+	case before != o.State && (o.State == NodeRolloutRolledBack || o.State == NodeRolloutSuperseded && !before.Pending()): // which nobody can undo
 		r.Trial, r.Ended = nil, o.Detail
 		return r
 	case o.State.Ended() || o.State.Pending():

@@ -214,8 +214,9 @@ func (p RolloutPolicy) Emergency() RolloutPolicy {
 // tenth of them before it was watched for two minutes.
 func (p RolloutPolicy) Hasty(nodes int) bool {
 	watched := 0
-	for _, w := range p.Waves {
-		if w.Percent <= 10 && w.Nodes <= max(1, nodes/10) {
+	for i, w := range p.Waves {
+		// A later wave that chooses its nodes may find none, and is left out with its bake.
+		if sure := i == 0 || len(w.Regions)+len(w.Labels) == 0; sure && w.Percent <= 10 && w.Nodes <= max(1, nodes/10) {
 			watched += w.Bake
 		}
 	}

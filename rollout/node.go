@@ -310,7 +310,7 @@ func (a *advance) hold() (fleet.RolloutCause, string) {
 		if !ok || t.State != fleet.TurnLost && (patched || n.Observed.State != fleet.NodeDown) {
 			continue
 		}
-		if away++; t.State == fleet.TurnLost && a.next.Wave == 0 {
+		if away++; t.Took() && a.next.Wave == 0 {
 			return fleet.CauseNodesLost, fmt.Sprintf("the canary, node %s, is not heard of since it got its slot", t.Node)
 		}
 	}

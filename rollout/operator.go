@@ -82,8 +82,8 @@ func (s Snapshot) Do(act Act, waves int, reason string, now time.Time) (fleet.Ro
 		if !r.State.Leads(fleet.NodeRolloutHalted) || s.Busy {
 			return refuse("and cannot be undone now")
 		}
-		if a.rules() && r.State.Ended() && !s.Group.Rules().Has(r.To.Version) {
-			return refuse("and no node runs its rules any more")
+		if a.rules() && r.State.Ended() && !s.Group.Rules().LeftBy(*r) {
+			return refuse("and the group's rules are not as it left them any more")
 		}
 		if s.Stable.Version == "" || s.Stable.Version == r.To.Version {
 			return refuse("and there is no other stable release to go back to: bring the nodes another one with 'fleetctl rollout start VERSION'")

@@ -39,6 +39,8 @@ func (a *advance) stalls(since time.Time) {
 func (a *advance) stalled() string {
 	var waits *fleet.Turn
 	free, able := a.slots(), false
+	alone := !slices.ContainsFunc(a.next.Turns, func(t fleet.Turn) bool { return t.Wave == a.next.Wave && t.State == fleet.TurnCommitted })
+	lost := slices.IndexFunc(a.next.Turns, func(t fleet.Turn) bool { return t.State == fleet.TurnLost })
 	for i, t := range a.next.Turns {
 		if t.HoldsSlot() && t.State != fleet.TurnLost {
 			return ""
@@ -50,10 +52,14 @@ func (a *advance) stalled() string {
 		if t.State != fleet.TurnStaged {
 			continue
 		}
-		if free.take(a.nodes[t.Node]) {
+		switch {
+		case !free.take(a.nodes[t.Node]):
+			waits = &a.next.Turns[i]
+		case alone && lost >= 0:
+			return fmt.Sprintf("the first node of a wave switches alone, and node %s is lost with its slot", a.next.Turns[lost].Node)
+		default:
 			return ""
 		}
-		waits = &a.next.Turns[i]
 	}
 	if waits != nil {
 		return a.crowded(a.nodes[waits.Node], free)

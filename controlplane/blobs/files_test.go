@@ -35,7 +35,7 @@ func TestAMemberGetsTheContentOfReleasesThatItLacks(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- two.Run(ctx) }()
-	f.apply(command.ReleasePut{Signed: made.Signed}, command.GroupRulesetPut{Group: fleet.DefaultGroup, Ruleset: command.LoggedRuleset{Release: "1.0.0"}})
+	f.apply(command.ReleasePut{Signed: made.Signed}, command.GroupRulesetPut{Group: fleet.DefaultGroup, Ruleset: fleet.GroupRuleset{Release: "1.0.0"}})
 	select {
 	case got := <-asked:
 		if got != d {

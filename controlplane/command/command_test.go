@@ -64,7 +64,7 @@ var versions = map[command.Type]int{
 	command.TypeNodesReport:      5,
 	command.TypeNodeReleasesPut:  3,
 	command.TypeNodeRolloutStart: 6, command.TypeNodeRolloutAdvance: 5,
-	command.TypeFreezePut: 3, command.TypeRolloutPolicyPut: 2,
+	command.TypeFreezePut: 3, command.TypeRolloutPolicyPut: 2, command.TypeGroupRulesetPut: 2,
 }
 
 func golden(typ command.Type) string {

@@ -1,10 +1,6 @@
 package command
 
-import (
-	"time"
-
-	"github.com/edgefleet/edgefleet/fleet"
-)
+import "github.com/edgefleet/edgefleet/fleet"
 
 type (
 	// ReleasePut adds a release whose content a majority of the members holds. Answers fleet.ReleaseRecord.
@@ -20,21 +16,9 @@ type (
 	// GroupRulesetPut says which release of the managed rules a group runs. Members replay it from logs and propose it no more:
 	// rollouts say that. Answers fleet.Group.
 	GroupRulesetPut struct {
-		Group      fleet.GroupName `json:"group"`
-		IfRevision uint64          `json:"if_revision,omitempty"`
-		Ruleset    LoggedRuleset   `json:"ruleset"`
-	}
-	// LoggedRuleset is fleet.GroupRuleset as GroupRulesetPut has it. Its trial is passed over: no rollout would end it.
-	LoggedRuleset struct {
-		Release  string `json:"release,omitempty"`
-		Previous string `json:"previous,omitempty"`
-		Trial    *struct {
-			Release string       `json:"release"`
-			Canary  fleet.NodeID `json:"canary,omitempty"`
-			Since   time.Time    `json:"since"`
-			Bake    int          `json:"bake_seconds"`
-		} `json:"trial,omitempty"`
-		Ended string `json:"ended,omitempty"`
+		Group      fleet.GroupName    `json:"group"`
+		IfRevision uint64             `json:"if_revision,omitempty"`
+		Ruleset    fleet.GroupRuleset `json:"ruleset"`
 	}
 )
 

@@ -132,7 +132,7 @@ func (p *processor) groupRulesetPut(b *command.GroupRulesetPut) (any, error) {
 		}
 	}
 	g := before
-	g.Ruleset, g.Meta = &fleet.GroupRuleset{Release: b.Ruleset.Release, Previous: b.Ruleset.Previous, Ended: b.Ruleset.Ended}, p.meta(before.Meta)
+	g.Ruleset, g.Meta = &b.Ruleset, p.meta(before.Meta)
 	p.tx.PutGroup(g)
 	return g, p.audit(b, "group/"+string(g.Name), "", before, g)
 }

@@ -35,7 +35,7 @@ func published(version, content string) command.ReleasePut {
 
 // use makes the default group run a release.
 func use(runs string) command.GroupRulesetPut {
-	return command.GroupRulesetPut{Group: fleet.DefaultGroup, Ruleset: command.LoggedRuleset{Release: runs}}
+	return command.GroupRulesetPut{Group: fleet.DefaultGroup, Ruleset: fleet.GroupRuleset{Release: runs}}
 }
 
 func TestReleasesArePublishedUsedAndWithdrawn(t *testing.T) {

@@ -154,3 +154,14 @@ func TestManagedRulesThatAreWithdrawnOrAbortedGoNoFurther(t *testing.T) {
 		})
 	}
 }
+
+func TestManagedRulesThatAreSupersededStayNowhere(t *testing.T) {
+	run(t, 3, false, func(c *cluster, lead func(int) func()) {
+		defer lead(0)()
+		c.startRules(compiles)
+		time.Sleep(time.Minute)
+		c.must(command.NodeRolloutStart{Supersede: true, Rollout: fleet.NodeRollout{ID: "ro2", Group: fleet.DefaultGroup, To: newer}})
+		time.Sleep(time.Minute)
+		c.wantRules(0, 1)
+	})
+}

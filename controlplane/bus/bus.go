@@ -299,7 +299,6 @@ func (b *Bus) Publish(subject string, data []byte) error {
 	return nil
 }
 
-//nolint:contextcheck // a message has no context
 func (b *Bus) count(direction string, payload []byte) {
 	b.bytes.Add(context.Background(), int64(len(payload)), metric.WithAttributes(attribute.String("direction", direction)))
 }

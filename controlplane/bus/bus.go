@@ -295,12 +295,12 @@ func (b *Bus) Publish(subject string, data []byte) error {
 	if err := b.conn.Publish(subject, data); err != nil {
 		return fmt.Errorf("publish on %s: %w", subject, err)
 	}
-	b.count("out", data)
+	b.count(context.Background(), "out", data)
 	return nil
 }
 
-func (b *Bus) count(direction string, payload []byte) {
-	b.bytes.Add(context.Background(), int64(len(payload)), metric.WithAttributes(attribute.String("direction", direction)))
+func (b *Bus) count(ctx context.Context, direction string, payload []byte) {
+	b.bytes.Add(ctx, int64(len(payload)), metric.WithAttributes(attribute.String("direction", direction)))
 }
 
 // Connected reports whether the member's own connection is up; it is a readiness check.

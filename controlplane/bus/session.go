@@ -44,7 +44,7 @@ func (b *Bus) Serve(ctx context.Context, lib Library, report func(fleet.Report))
 		}
 	}()
 	for subj, h := range map[string]nats.MsgHandler{
-		"poll.*": func(m *nats.Msg) { b.poll(m, lib) },
+		"poll.*": func(m *nats.Msg) { b.poll(ctx, m, lib) },
 		"blob.*": func(m *nats.Msg) { others.blob(ctx, m, lib) },
 	} {
 		s, err := b.conn.QueueSubscribe(subj, memberQueue, h)
@@ -55,7 +55,7 @@ func (b *Bus) Serve(ctx context.Context, lib Library, report func(fleet.Report))
 	}
 	for subj, h := range map[string]nats.MsgHandler{
 		// Every member hears every report, so that whoever leads knows who is alive.
-		"st.*":           func(m *nats.Msg) { b.report(m, "st.", report) },
+		"st.*":           func(m *nats.Msg) { b.report(ctx, m, "st.", report) },
 		heldPrefix + "*": func(m *nats.Msg) { others.held(m, lib) },
 		"cnt.*":          newCounts().answer,
 	} {
@@ -89,15 +89,15 @@ func (b *Bus) Usage(ctx context.Context, take func(fleet.HostUsage)) error {
 }
 
 // report decodes a report; the subject, which the server checked, says who sent it.
-func (b *Bus) report(m *nats.Msg, prefix string, report func(fleet.Report)) (fleet.NodeID, bool) {
+func (b *Bus) report(ctx context.Context, m *nats.Msg, prefix string, report func(fleet.Report)) (fleet.NodeID, bool) {
 	node := fleet.NodeID(strings.TrimPrefix(m.Subject, prefix))
-	b.count("in", m.Data)
+	b.count(ctx, "in", m.Data)
 	var r fleet.Report
 	if len(m.Data) > maxMessage {
 		return node, false
 	}
 	if err := fleet.DecodeStrict(m.Data, &r); err != nil || r.Node != node {
-		b.log.Warn("report refused", "node", node, "err", err)
+		b.log.WarnContext(ctx, "report refused", "node", node, "err", err)
 		return node, false
 	}
 	report(r)
@@ -108,11 +108,11 @@ func (b *Bus) report(m *nats.Msg, prefix string, report func(fleet.Report)) (fle
 // that a node must not choose where: with $JS.API.STREAM.DELETE as reply subject, a member would delete a stream for it.
 func answerable(m *nats.Msg, inbox string) bool { return strings.HasPrefix(m.Reply, inbox) }
 
-func (b *Bus) poll(m *nats.Msg, lib Library) {
+func (b *Bus) poll(ctx context.Context, m *nats.Msg, lib Library) {
 	if !answerable(m, fleet.NodeID(strings.TrimPrefix(m.Subject, "poll.")).InboxPrefix()+".") {
 		return
 	}
-	node, ok := b.report(m, "poll.", func(r fleet.Report) {
+	node, ok := b.report(ctx, m, "poll.", func(r fleet.Report) {
 		// A poll is answered by one member; the leader hears of it like of any report.
 		if data, err := json.Marshal(r); err == nil {
 			_ = b.conn.Publish(r.Node.ReportSubject(), data)
@@ -123,7 +123,7 @@ func (b *Bus) poll(m *nats.Msg, lib Library) {
 	}
 	set, err := lib.HeadSet(node)
 	if err != nil {
-		b.log.Debug("poll not answered", "node", node, "err", err)
+		b.log.DebugContext(ctx, "poll not answered", "node", node, "err", err)
 		refuse(m, err)
 		return
 	}
@@ -132,7 +132,7 @@ func (b *Bus) poll(m *nats.Msg, lib Library) {
 		refuse(m, err)
 		return
 	}
-	b.count("out", data)
+	b.count(ctx, "out", data)
 	_ = m.Respond(data)
 }
 

@@ -95,6 +95,11 @@ func (s *secrets) scan() {
 // hears waits until the captures have what they are for.
 func (s *secrets) hears() {
 	s.t.Helper()
+	// Small bundles come with their heads. This one is too large for that, so that nodes ask for a blob whatever happened before.
+	large := fleet.RuleSpec{Kind: fleet.RuleBlockPage, Page: &fleet.BlockPage{ContentType: "text/html", Body: strings.Repeat("blocked ", 8<<10)}}
+	if _, err := client.Post[fleet.Rule](s.t.Context(), s.operator(s.t), tenantPath(s.Tenant, "rules"), client.RuleCreate{Spec: large}); err != nil {
+		s.t.Fatal(err)
+	}
 	var kinds map[string]int
 	defer func() {
 		if s.t.Failed() {

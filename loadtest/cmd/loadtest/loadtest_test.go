@@ -158,7 +158,7 @@ func TestWhatIsCountedHolds(t *testing.T) {
 		{"leaderkill --smoke --only canary", "", 0},
 		{"poison --smoke --only crash,field-count,blocking-release", "", 0},
 	} {
-		t.Run(tc.args, func(t *testing.T) {
+		t.Run(strings.Fields(tc.args)[0], func(t *testing.T) { // the name is in paths, which fleetctl splits at commas
 			args := append([]string{"run"}, strings.Fields(tc.args)...)
 			_, stdout, stderr := loadtest(t, bin, nil, append(args, "--dir", t.TempDir(), "-o", "json")...)
 			var rep report.Report

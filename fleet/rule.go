@@ -42,6 +42,8 @@ const (
 	AttackScanner AttackType = "scanner"
 	// AttackProtocol: a request that breaks or abuses the protocol.
 	AttackProtocol AttackType = "protocol"
+	// AttackInfoLeak: a response that shows what clients are not to see. Its client may have done nothing for it.
+	AttackInfoLeak AttackType = "infoleak"
 	// AttackVPatch: matched by a virtual patch.
 	AttackVPatch AttackType = "vpatch"
 	// AttackCustom: matched by a rule that names no type.
@@ -66,7 +68,7 @@ func (t AttackType) Notice() bool {
 // AttackTypes lists the attack types of requests.
 var AttackTypes = []AttackType{
 	AttackSQLi, AttackXSS, AttackRCE, AttackPTrav, AttackXXE, AttackSSRF, AttackSSTI, AttackSSI, AttackLDAPi,
-	AttackNoSQLi, AttackCRLF, AttackRedir, AttackScanner, AttackProtocol, AttackVPatch, AttackCustom,
+	AttackNoSQLi, AttackCRLF, AttackRedir, AttackScanner, AttackProtocol, AttackInfoLeak, AttackVPatch, AttackCustom,
 	AttackRateLimit, AttackBlockedSource,
 }
 

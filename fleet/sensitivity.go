@@ -6,6 +6,8 @@ type Sensitivity struct {
 	ParanoiaLevel int `json:"paranoia_level,omitempty" yaml:"paranoia_level,omitempty" minimum:"0" maximum:"4" doc:"rules that look at requests: 1 are those that seldom mistake people for attackers, 4 are all; 0 is the node's own level, as a rule 1"`
 	// Threshold is the score from which a request is malicious; 0 is DefaultThreshold.
 	Threshold int `json:"threshold,omitempty" yaml:"threshold,omitempty" minimum:"0" maximum:"10000" doc:"score from which a request is malicious; a match that is an attack by itself scores 5; 0 is 5"`
+	// InspectResponses has the managed rules look at what origins answer, too.
+	InspectResponses bool `json:"inspect_responses,omitempty" yaml:"inspect_responses,omitempty" doc:"look for error messages of databases, source code and web shells at the beginning of the origin's responses"`
 }
 
 const (

@@ -54,7 +54,7 @@ var titles = map[fleet.AttackType]string{
 	fleet.AttackSQLi: "SQL injection", fleet.AttackXSS: "Cross-site scripting", fleet.AttackRCE: "Remote code execution", fleet.AttackPTrav: "Path traversal",
 	fleet.AttackXXE: "XML external entity", fleet.AttackSSRF: "Server-side request forgery", fleet.AttackSSTI: "Template injection", fleet.AttackSSI: "Server-side includes",
 	fleet.AttackLDAPi: "LDAP injection", fleet.AttackNoSQLi: "NoSQL injection", fleet.AttackCRLF: "CRLF injection", fleet.AttackRedir: "Open redirect",
-	fleet.AttackScanner: "Vulnerability scanner", fleet.AttackProtocol: "Protocol attack", fleet.AttackVPatch: "Virtual patch", fleet.AttackCustom: "Custom rule",
+	fleet.AttackScanner: "Vulnerability scanner", fleet.AttackProtocol: "Protocol attack", fleet.AttackInfoLeak: "Information leak", fleet.AttackVPatch: "Virtual patch", fleet.AttackCustom: "Custom rule",
 	fleet.AttackTrigger: "Trigger", fleet.AttackIncident: "Incident", fleet.AttackIntegration: "Integration stopped",
 }
 

@@ -13,13 +13,9 @@ import (
 const maxSuspectEvents = 2_000
 
 // Suspects are the addresses whose events reach the threshold of a trigger by now, those with the most events first, at most
-// MaxLimit. Requests that were stopped for where they came from count only if the trigger asks for them: else who is on a list
-// would stay there.
+// MaxLimit.
 func (s *Store) Suspects(ctx context.Context, tenant fleet.TenantID, t fleet.TriggerSpec, now time.Time) ([]fleet.Suspect, error) {
-	where := []Condition{{Field: "type", Op: "ne", Values: []string{string(fleet.AttackBlockedSource)}}}
-	if len(t.AttackTypes) > 0 {
-		where = []Condition{{Field: "type", Op: "in", Values: texts(t.AttackTypes)}}
-	}
+	where := []Condition{{Field: "type", Op: "in", Values: texts(countedTypes(t))}}
 	if len(t.Hosts) > 0 {
 		where = append(where, Condition{Field: "host", Op: "in", Values: texts(t.Hosts)})
 	}
@@ -50,6 +46,15 @@ func (s *Store) Suspects(ctx context.Context, tenant fleet.TenantID, t fleet.Tri
 	return out, nil
 }
 
+// countedTypes are the types of events that a trigger counts. Two count only if it asks for them: else who is on a list would stay there, and
+// a broken page would have its visitors listed.
+func countedTypes(t fleet.TriggerSpec) []fleet.AttackType {
+	if len(t.AttackTypes) > 0 {
+		return t.AttackTypes
+	}
+	return slices.DeleteFunc(slices.Clone(fleet.AttackTypes), func(a fleet.AttackType) bool { return a == fleet.AttackBlockedSource || a == fleet.AttackInfoLeak })
+}
+
 func texts[T ~string](list []T) []string {
 	out := make([]string, len(list))
 	for i, v := range list {
@@ -60,7 +65,7 @@ func texts[T ~string](list []T) []string {
 
 // different counts payloads or attack types of one address, up to the threshold.
 func (s *Store) different(ctx context.Context, tenant fleet.TenantID, address string, t fleet.TriggerSpec, now time.Time) (int, error) {
-	seen := map[string]bool{}
+	seen, types := map[string]bool{}, countedTypes(t)
 	q := Query{Tenant: tenant, Client: address, Since: now.Add(-t.Window()), Limit: MaxLimit}
 	for read := 0; read < maxSuspectEvents && len(seen) < t.Threshold; read += MaxLimit {
 		page, err := s.Query(ctx, q)
@@ -68,7 +73,7 @@ func (s *Store) different(ctx context.Context, tenant fleet.TenantID, address st
 			return 0, err
 		}
 		for _, e := range page.Events {
-			if len(t.AttackTypes) > 0 && !slices.Contains(t.AttackTypes, e.Type) || len(t.Hosts) > 0 && !slices.Contains(t.Hosts, e.Host) {
+			if !slices.Contains(types, e.Type) || len(t.Hosts) > 0 && !slices.Contains(t.Hosts, e.Host) {
 				continue
 			}
 			if t.Count == fleet.CountTypes {

@@ -44,8 +44,12 @@ type exchange struct {
 	body *body
 	// events wait for the status that they are reported with.
 	events []fleet.Event
+	// detected says that it was counted as malicious.
+	detected bool
 	// clean is the request as it was judged, if nothing was found in it; it is counted when the origin has answered.
 	clean *waf.Input
+	// asked is the request as it was judged, if its response is to be.
+	asked *waf.Input
 	// headers are what the tenant's rules add to the origin's answer.
 	headers [][2]string
 	// waited is how long the edge waited for the client; took is how long it had the request beside that before it went to an origin, 0 if
@@ -209,16 +213,7 @@ func (x *exchange) judge() bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.limits.JudgeTimeout)
 	defer cancel()
-	d := p.options.Judge.Judge(ctx, in)
-	if d.Malicious {
-		p.counters.of(x.host.Tenant).detected.Add(1)
-		p.vitals.detected.Add(1)
-		x.trace(d)
-	}
-	if errors.Is(d.EngineError, waf.ErrPanicked) {
-		x.panicked()
-	}
-	x.events = append(x.events, d.Events...)
+	d := x.ask(ctx, in)
 	x.tried(ctx, d, in)
 	if d.Block {
 		x.block(d, in)
@@ -235,7 +230,28 @@ func (x *exchange) judge() bool {
 		x.refuse(string(rules.BlockedPath), http.StatusBadRequest)
 		return false
 	}
+	if in.Sensitivity.InspectResponses && rules.Analyses(d.Mode.Mode, source) {
+		x.asked = &in
+	}
 	return true
+}
+
+// ask asks the Judge, and notes what it found.
+func (x *exchange) ask(ctx context.Context, in waf.Input) waf.Decision {
+	d := x.proxy.options.Judge.Judge(ctx, in)
+	if d.Malicious {
+		x.trace(d)
+	}
+	if d.Malicious && !x.detected {
+		x.detected = true
+		x.proxy.counters.of(x.host.Tenant).detected.Add(1)
+		x.proxy.vitals.detected.Add(1)
+	}
+	if errors.Is(d.EngineError, waf.ErrPanicked) {
+		x.panicked()
+	}
+	x.events = append(x.events, d.Events...)
+	return d
 }
 
 func (x *exchange) inspect() (prefix []byte, truncated bool, err error) {

@@ -22,7 +22,11 @@ func (x *exchange) forward() {
 	reverse := httputil.ReverseProxy{
 		Rewrite: x.rewrite,
 		Transport: roundTripper(func(r *http.Request) (*http.Response, error) {
-			return pool.roundTrip(r, x.client.Addr(), x.originFailed)
+			res, err := pool.roundTrip(r, x.client.Addr(), x.originFailed)
+			if err != nil || x.asked == nil {
+				return res, err
+			}
+			return x.judgeResponse(r.Context(), res)
 		}),
 		FlushInterval:  -1,
 		BufferPool:     x.proxy.buffers,
@@ -68,6 +72,9 @@ func (x *exchange) rewrite(pr *httputil.ProxyRequest) {
 	}
 	out.Header["Via"] = append(out.Header["Via"], version+" "+x.proxy.via)
 	out.Header[loopHeader] = append(out.Header[loopHeader], x.proxy.loop)
+	if x.asked != nil {
+		out.Header.Set("Accept-Encoding", readable(pr.In.Header))
+	}
 	x.tellOrigin(out.Header)
 }
 
@@ -110,7 +117,7 @@ func (x *exchange) originFailed(reason string) {
 func (x *exchange) failed(w http.ResponseWriter, _ *http.Request, err error) {
 	switch bodyErr := x.body.err(); {
 	case x.w.status != 0:
-		// An upgrade that broke off; the connection is not ours any more.
+		// A response was withheld and the client answered, or an upgrade broke off and the connection is not ours any more.
 	case bodyErr != nil:
 		x.refuseBody(bodyErr)
 	case x.r.Context().Err() != nil:

@@ -119,6 +119,10 @@ func (e *edge) play(ctx context.Context, test suiteTest) (_ verdict, why string)
 					seen.ids[id] = true
 				}
 			}
+			if ev.Type == fleet.AttackInfoLeak {
+				seen.ids[ruleWithholds] = true
+				continue
+			}
 			seen.score = max(seen.score, ev.Score)
 		}
 		seen.evaluate()
@@ -135,8 +139,9 @@ func (e *edge) play(ctx context.Context, test suiteTest) (_ verdict, why string)
 
 // Rules that evaluate the score are not in the edge's engine, which does it itself: the score of the events shows the same.
 const (
-	ruleBlocks  = 949110
-	ruleReports = 980170
+	ruleBlocks    = 949110
+	ruleWithholds = 959100
+	ruleReports   = 980170
 )
 
 // suiteThreshold is the score from which the suite expects that a request is blocked.

@@ -82,6 +82,7 @@ func newEdge(t testing.TB, o waf.Options, mode fleet.Mode, names ...string) *edg
 		name := fleet.HostName(n)
 		snapshot.Hosts[name] = &config.Host{
 			Name: name, Tenant: "tenant", Mode: mode, Origins: []fleet.Endpoint{origin},
+			Sensitivity:    fleet.Sensitivity{InspectResponses: true},
 			AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
 		}
 		entries = append(entries, sni.Entry{Name: name, Certificate: cert})

@@ -39,6 +39,9 @@ var ruleTypes = map[int]fleet.AttackType{
 
 // attackType classifies a rule of the core rule set; what has no type of its own breaks or abuses the protocol.
 func attackType(r types.RuleMetadata) fleet.AttackType {
+	if r.Phase() >= types.PhaseResponseHeaders {
+		return fleet.AttackInfoLeak
+	}
 	if kind, ok := ruleTypes[r.ID()]; ok {
 		return kind
 	}

@@ -39,7 +39,9 @@ SecRequestBodyInMemoryLimit %[1]d
 SecRequestBodyLimitAction ProcessPartial
 SecRequestBodyJsonDepthLimit 64
 SecArgumentsLimit %[3]d
-SecResponseBodyAccess Off
+SecResponseBodyAccess On
+SecResponseBodyMimeType text/plain
+SecResponseBodyLimitAction ProcessPartial
 SecUploadKeepFiles Off
 SecUploadDir %[2]s
 SecRule REQUEST_HEADERS:Content-Type "^(?:application(?:/soap\+|/)|text/)xml" "id:200000,phase:1,t:none,t:lowercase,pass,nolog,ctl:requestBodyProcessor=XML"
@@ -86,7 +88,7 @@ type inspection struct {
 	partial bool
 }
 
-// inspect runs the request phases of the core rule set without some targets.
+// inspect runs the core rule set without some targets: on the response if there is one, else on the request.
 func (e *Engine) inspect(ctx context.Context, in Input, without []target) (result inspection, err error) {
 	set := e.managed(in)
 	tx := set.waf.NewTransaction()
@@ -97,6 +99,9 @@ func (e *Engine) inspect(ctx context.Context, in Input, without []target) (resul
 	}()
 	if err := errors.Join(remove(tx, without), atLevel(tx, e.level(in))); err != nil {
 		return inspection{}, err
+	}
+	if in.Response != nil {
+		return e.leaks(ctx, tx, in.Response)
 	}
 	req := in.Request.Input()
 	tx.ProcessConnection(in.ClientAddr.Addr().String(), int(in.ClientAddr.Port()), "", 0)

@@ -35,6 +35,8 @@ type Input struct {
 	Source     rules.Source
 	Request    *request.Request
 	ClientAddr netip.AddrPort
+	// Response, if set, is judged in place of the request, which was let pass before.
+	Response *Response
 	// Now is the time by which rules expire; zero is the clock's.
 	Now time.Time
 	// Again: the request was judged already, by other settings. The verdict is not counted.
@@ -84,6 +86,9 @@ func (e *Engine) Judge(ctx context.Context, in Input) Decision {
 		return e.count(ctx, in, d)
 	}
 	defer leave()
+	if in.Response != nil {
+		return e.judgeResponse(ctx, in, d)
+	}
 	start := time.Now()
 	d = e.judge(ctx, in, d)
 	e.seconds.Record(ctx, time.Since(start).Seconds())
@@ -127,6 +132,11 @@ func (e *Engine) judge(ctx context.Context, in Input, d Decision) Decision {
 	}
 	d.EngineError = errors.Join(d.EngineError, e.fence(ctx, in, "patches", func() error { f.patch(in.Request); return nil }))
 	d.Malicious = crs || f.decisive()
+	return e.verdict(ctx, in, d, f)
+}
+
+// verdict decides by what was found, and describes it.
+func (e *Engine) verdict(ctx context.Context, in Input, d Decision, f findings) Decision {
 	e.decide(ctx, in, &d, f.patched())
 	d.EngineError = errors.Join(d.EngineError, e.fence(ctx, in, "events", func() error {
 		d.Events = describe(in, f, d.Block, masks(in))

@@ -95,8 +95,8 @@ var Linked = sync.OnceValues(func() (managed.Content, error) {
 	const dir = "@owasp_crs"
 	files, err := fs.ReadDir(coreruleset.FS, dir)
 	for _, f := range files {
-		if strings.HasPrefix(f.Name(), "RESPONSE-") {
-			continue // responses are not inspected
+		if strings.HasPrefix(f.Name(), "RESPONSE-") && f.Name() >= "RESPONSE-959" {
+			continue // they add up and log what the rules before them found, which the engine does itself
 		}
 		text, rerr := fs.ReadFile(coreruleset.FS, dir+"/"+f.Name())
 		c.Files[f.Name()] = string(text)

@@ -167,7 +167,7 @@ func (e *Engine) failed(ctx context.Context, in Input, reason string, err error)
 }
 
 func (e *Engine) count(ctx context.Context, in Input, d Decision) Decision {
-	if in.Again {
+	if in.Again || in.Response != nil {
 		return d
 	}
 	verdict := "clean"

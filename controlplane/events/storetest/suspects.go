@@ -24,6 +24,7 @@ func testSuspects(t *testing.T, open Open) {
 		add("192.0.2.2", []fleet.AttackType{fleet.AttackSQLi, fleet.AttackXSS}[i%2], time.Minute, fmt.Sprint("payload ", i))
 		add("192.0.2.3", fleet.AttackSQLi, 2*time.Hour, fmt.Sprint("payload ", i))
 		add("192.0.2.4", fleet.AttackBlockedSource, time.Minute, "")
+		add("192.0.2.44", fleet.AttackInfoLeak, time.Minute, "")
 	}
 	must(t, s.Put(t.Context(), evs))
 	for name, tt := range map[string]struct {

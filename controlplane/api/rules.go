@@ -175,7 +175,7 @@ func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[cl
 	s.Change = change(v, t.ID, func(r fleet.TenantRollout) bool { return r.About(kind) })
 	s.Pending = s.Pending || s.Change != nil
 	var took []float64
-	for _, n := range v.NodesOf(t.Spec.Group) {
+	for n := range v.EachNodeOf(t.Spec.Group) {
 		s.Nodes++
 		r, _ := n.Observed.Head(kind)
 		refused := n.Observed.Refuses(t.ID, kind)

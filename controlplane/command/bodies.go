@@ -126,6 +126,8 @@ type (
 	NodeReport struct {
 		ID       fleet.NodeID       `json:"id"`
 		Observed fleet.NodeObserved `json:"observed"`
+		// OtherHeadsStay says that Observed has only the heads that changed. Heads are most of a report, and as a rule one changes or none.
+		OtherHeadsStay bool `json:"other_heads_stay,omitempty"`
 	}
 	// HeadsAdvance moves heads, each to the generation after its current one.
 	HeadsAdvance struct {

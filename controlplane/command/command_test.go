@@ -61,7 +61,7 @@ var versions = map[command.Type]int{
 	command.TypeSecretsReseal:    3,
 	command.TypeRulePut:          3,
 	command.TypeRulesImport:      2,
-	command.TypeNodesReport:      5,
+	command.TypeNodesReport:      6,
 	command.TypeNodeReleasesPut:  3,
 	command.TypeNodeRolloutStart: 6, command.TypeNodeRolloutAdvance: 5,
 	command.TypeFreezePut: 3, command.TypeRolloutPolicyPut: 2, command.TypeGroupRulesetPut: 2,

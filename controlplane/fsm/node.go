@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"slices"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
@@ -101,6 +102,15 @@ func (p *processor) nodeRevoke(b *command.NodeRevoke) error {
 func (p *processor) nodesReport(b *command.NodesReport) {
 	for _, r := range b.Reports {
 		if n, err := p.enrolled(r.ID); err == nil {
+			if r.OtherHeadsStay {
+				heads := slices.Clone(n.Observed.Heads)
+				for i, h := range heads {
+					if next, ok := r.Observed.Head(h.Kind); ok {
+						heads[i] = next
+					}
+				}
+				r.Observed.Heads = heads
+			}
 			n.Observed = r.Observed
 			p.tx.PutNode(n)
 		}

@@ -34,10 +34,15 @@ func get[T any](v *View, table Table, index string, args ...any) (T, bool) {
 	return *row, true
 }
 
-func rows[T any](it memdb.ResultIterator, err error) iter.Seq[T] {
+func must(it memdb.ResultIterator, err error) memdb.ResultIterator {
 	if err != nil {
-		panic(fmt.Sprintf("state: list: %v", err))
+		panic(fmt.Sprintf("state: list: %v", err)) // only a wrong index name can cause it
 	}
+	return it
+}
+
+func rows[T any](it memdb.ResultIterator, err error) iter.Seq[T] {
+	it = must(it, err)
 	return func(yield func(T) bool) {
 		for raw := it.Next(); raw != nil; raw = it.Next() {
 			row, ok := raw.(*T)
@@ -49,10 +54,7 @@ func rows[T any](it memdb.ResultIterator, err error) iter.Seq[T] {
 }
 
 func list[T any](v *View, table Table, index string, args ...any) []T {
-	it, err := v.txn.Get(string(table), index, args...)
-	if err != nil {
-		panic(fmt.Sprintf("state: list: %v", err))
-	}
+	it := must(v.txn.Get(string(table), index, args...))
 	// Rows are large: they are counted first, and copied once.
 	found := make([]*T, 0, 16)
 	for raw := it.Next(); raw != nil; raw = it.Next() {
@@ -208,9 +210,31 @@ func (v *View) Node(id fleet.NodeID) (fleet.Node, bool) {
 // Nodes lists the nodes, revoked ones included.
 func (v *View) Nodes() []fleet.Node { return list[fleet.Node](v, Nodes, indexID) }
 
+// EachNode yields the nodes without a list of them, which is megabytes in a large fleet.
+func (v *View) EachNode() iter.Seq[fleet.Node] {
+	it := must(v.txn.Get(string(Nodes), indexID))
+	v.reads.add(it.WatchCh())
+	return rows[fleet.Node](it, nil)
+}
+
+// EachNodeOf yields what NodesOf lists.
+func (v *View) EachNodeOf(g fleet.GroupName) iter.Seq[fleet.Node] {
+	return func(yield func(fleet.Node) bool) {
+		for n := range v.EachNode() {
+			if inGroup(&n, g) && !yield(n) {
+				return
+			}
+		}
+	}
+}
+
+func inGroup(n *fleet.Node, g fleet.GroupName) bool {
+	return n.Spec.Group == g && n.Identity.RevokedAt.IsZero()
+}
+
 // NodesOf lists the nodes of a group that are not revoked.
 func (v *View) NodesOf(g fleet.GroupName) []fleet.Node {
-	return slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool { return n.Spec.Group != g || !n.Identity.RevokedAt.IsZero() })
+	return slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool { return !inGroup(&n, g) })
 }
 
 // NodesAfter lists at most limit nodes with ids after cursor.

@@ -44,11 +44,12 @@ func (s *Store) Apply(ctx context.Context, set fleet.HeadSet, fetch Fetch) []fle
 	}
 	heads, reports := s.verify(ctx, set.Heads)
 	for _, v := range heads {
-		err := s.accept(v.head)
-		switch {
-		case s.serves(v.head):
+		if s.serves(v.head) {
 			reports = append(reports, s.report(v.head, ""))
 			continue
+		}
+		err := s.accept(v.head)
+		switch {
 		case errors.Is(err, fleet.ErrStale):
 			// An old message that was overtaken by a newer one is usual: it is answered, and the report stays.
 			reports = append(reports, fleet.HeadReport{Kind: v.head.Kind, Version: v.head.Version, Root: v.head.Root, Reason: reasonOf(err)})

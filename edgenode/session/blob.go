@@ -93,7 +93,7 @@ func (s *Session) fetch(ctx context.Context, d fleet.Digest) ([]byte, error) {
 	if errors.Is(err, fleet.ErrTooLarge) || ctx.Err() != nil {
 		return nil, err
 	}
-	second := s.https.blob(ctx, s.members.api(), t)
+	second := s.https.blob(ctx, s.members, t)
 	count(ctx, s.blobs, "https", second)
 	if second != nil {
 		return nil, errors.Join(err, second)

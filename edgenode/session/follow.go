@@ -15,13 +15,19 @@ import (
 const (
 	// requestTimeout bounds one request over the bus.
 	requestTimeout = 5 * time.Second
-	// firstRetry is the first wait after a head that could not be loaded yet; it doubles up to the poll interval.
+	// firstRetry is the first wait after a poll without an answer, or a head that could not be loaded yet; it doubles up to the poll interval.
 	firstRetry = time.Second
+	// connectWait is how long the first poll waits for the bus: by HTTPS it costs the members a second handshake with each node.
+	connectWait = 2 * time.Second
 )
 
-// follow applies heads as they arrive, and polls: at the start and after each connect at once, else at jittered intervals.
+// follow applies heads as they arrive, and polls: after each connect at once, else at jittered intervals.
 func (s *Session) follow(ctx context.Context) {
-	timer := time.NewTimer(0)
+	var first time.Duration
+	if len(s.members.nats()) > 0 {
+		first = jitter(min(connectWait, s.options.PollInterval))
+	}
+	timer := time.NewTimer(first)
 	defer timer.Stop()
 	retry, soon := firstRetry, false
 	for {
@@ -76,7 +82,7 @@ func (s *Session) poll(ctx context.Context) bool {
 	s.answered.Store(err == nil)
 	if err != nil {
 		var second error
-		set, second = s.https.poll(ctx, s.members.api(), body)
+		set, second = s.https.poll(ctx, s.members, body)
 		count(ctx, s.polls, "https", second)
 		s.answered.Store(second == nil)
 		err = errors.Join(err, second)
@@ -84,7 +90,7 @@ func (s *Session) poll(ctx context.Context) bool {
 			if ctx.Err() == nil {
 				s.options.Telemetry.Logger.WarnContext(ctx, "no member answers the poll", "err", err)
 			}
-			return true // the members are away: the regular interval is soon enough
+			return false // one that is crowded would call the node down before the regular interval is over
 		}
 	}
 	s.options.OnHeard(set)
@@ -135,7 +141,7 @@ func changed(a, b []fleet.HeadReport) bool {
 
 // beat reports at the interval and when asked to. A report that cannot be sent is replaced by the next. While the bus is
 // away, reports go with polls by HTTPS, or this node would be called down between two of them; with the members away too,
-// the poll interval is soon enough.
+// polls back off.
 func (s *Session) beat(ctx context.Context) {
 	ticker := time.NewTicker(s.options.HeartbeatInterval)
 	defer ticker.Stop()

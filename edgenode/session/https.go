@@ -49,19 +49,12 @@ func newHTTPSClient(o Options) *httpsClient {
 func (c *httpsClient) close() { c.client.CloseIdleConnections() }
 
 // poll asks the members in turn until one answers.
-func (c *httpsClient) poll(ctx context.Context, addresses []string, body []byte) (fleet.HeadSet, error) {
-	failed := error(errNoMembers)
-	for i, a := range addresses {
-		set, err := c.pollOne(ctx, a, body)
-		if err == nil {
-			return set, nil
-		}
-		if i == 0 {
-			failed = nil
-		}
-		failed = errors.Join(failed, err)
-	}
-	return fleet.HeadSet{}, failed
+func (c *httpsClient) poll(ctx context.Context, m *members, body []byte) (set fleet.HeadSet, err error) {
+	err = m.ask(func(address string) (err error) {
+		set, err = c.pollOne(ctx, address, body)
+		return err
+	})
+	return set, err
 }
 
 func (c *httpsClient) pollOne(ctx context.Context, address string, body []byte) (fleet.HeadSet, error) {
@@ -92,19 +85,11 @@ func (c *httpsClient) pollOne(ctx context.Context, address string, body []byte) 
 }
 
 // blob completes t; a member that breaks off is followed by the next where it stopped.
-func (c *httpsClient) blob(ctx context.Context, addresses []string, t *transfer) error {
-	failed := error(errNoMembers)
-	for i, a := range addresses {
-		err := c.blobOne(ctx, a, t)
-		if err == nil {
-			return nil
-		}
-		if i == 0 {
-			failed = nil
-		}
-		failed = errors.Join(failed, fmt.Errorf("blob %s by https: %w", t.digest.Short(), err))
+func (c *httpsClient) blob(ctx context.Context, m *members, t *transfer) error {
+	if err := m.ask(func(address string) error { return c.blobOne(ctx, address, t) }); err != nil {
+		return fmt.Errorf("blob %s by https: %w", t.digest.Short(), err)
 	}
-	return failed
+	return nil
 }
 
 func (c *httpsClient) blobOne(ctx context.Context, address string, t *transfer) error {

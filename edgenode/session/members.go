@@ -1,10 +1,14 @@
 package session
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -18,8 +22,9 @@ type members struct {
 
 	mu   sync.Mutex
 	list []fleet.Endpoints
-	// next rotates the member that is asked first, so that one that hangs costs every other poll only.
-	next int
+	// last is the API address that answered last. It is asked first until stay, because its connection is open.
+	last string
+	stay time.Time
 }
 
 func openMembers(o Options) *members {
@@ -61,17 +66,47 @@ func (m *members) nats() []string {
 	return out
 }
 
-// api are the API addresses, each call beginning with another member; the configured ones come last.
+// loyalty is for about how long a node keeps to a member that answers: one that is cut off from the others answers too, with old heads.
+const loyalty = 20 * time.Second
+
+// ask calls try with one API address after the other until it succeeds.
+func (m *members) ask(try func(address string) error) error {
+	var failed error
+	for _, address := range m.api() {
+		err := try(address)
+		if err == nil {
+			m.answered(address)
+			return nil
+		}
+		failed = errors.Join(failed, err)
+	}
+	return cmp.Or(failed, error(errNoMembers))
+}
+
+func (m *members) answered(address string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if now := time.Now(); address != m.last || now.After(m.stay) {
+		m.last, m.stay = address, now.Add(jitter(loyalty))
+	}
+}
+
+// api are the API addresses in the order in which they are asked; the configured ones come last.
 func (m *members) api() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	first := slices.IndexFunc(m.list, func(e fleet.Endpoints) bool { return e.API == m.last })
+	if first < 0 {
+		first = rand.IntN(max(1, len(m.list))) // or all nodes would ask the same
+	} else if time.Now().After(m.stay) {
+		first++
+	}
 	var out []string
 	for i := range m.list {
-		if a := m.list[(i+m.next)%len(m.list)].API; a != "" {
+		if a := m.list[(first+i)%len(m.list)].API; a != "" {
 			out = append(out, a)
 		}
 	}
-	m.next++
 	for _, a := range m.fixed {
 		if !slices.Contains(out, a) {
 			out = append(out, a)

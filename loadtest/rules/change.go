@@ -96,7 +96,7 @@ func (r *run) measure(ctx context.Context, name string, n, rounds int, set func(
 		return nil, err
 	}
 	r.env.Say("%s: %d nodes are there", name, n)
-	profiled := r.env.TakeProfiles(ctx, name, 10*time.Second, m.All, nil)
+	profiled := r.env.TakeProfiles(ctx, name, 20*time.Second, m.All, nil)
 	took, err = r.changes(ctx, m, n, rounds)
 	return took, errors.Join(err, profiled())
 }

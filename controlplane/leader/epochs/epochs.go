@@ -101,7 +101,7 @@ func (l *Loop) begin(ctx context.Context, b command.GroupRekey) (bool, error) {
 // revision says when that was.
 func revoked(v *state.View) map[fleet.GroupName]fleet.Node {
 	last := map[fleet.GroupName]fleet.Node{}
-	for _, n := range v.Nodes() {
+	for n := range v.EachNode() {
 		if !n.Identity.RevokedAt.IsZero() && n.Revision > last[n.Spec.Group].Revision {
 			last[n.Spec.Group] = n
 		}

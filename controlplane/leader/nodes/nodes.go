@@ -117,7 +117,8 @@ func (l *Loop) Run(ctx context.Context) error {
 				looked = now
 				cmd.Reports = append(cmd.Reports, l.silent(started, seen)...)
 			}
-			cmd = foldHosts(l.o.State.Read(), cmd, hosts)
+			v := l.o.State.Read()
+			cmd = brief(v, foldHosts(v, cmd, hosts))
 			clear(latest)
 			clear(hosts)
 			if err := l.lock(ctx, doubled); err != nil {
@@ -166,11 +167,30 @@ func (l *Loop) fold(latest map[fleet.NodeID]fleet.Report) command.NodesReport {
 	return cmd
 }
 
+// brief leaves the heads out of cmd that the state has already.
+func brief(v *state.View, cmd command.NodesReport) command.NodesReport {
+	if format, _ := command.Common(v.Members()); format < command.FormatRefused {
+		return cmd
+	}
+	for i := range cmd.Reports {
+		r := &cmd.Reports[i]
+		n, _ := v.Node(r.ID)
+		if slices.EqualFunc(n.Observed.Heads, r.Observed.Heads, func(a, b fleet.HeadReport) bool { return a.Kind == b.Kind }) {
+			r.OtherHeadsStay = true
+			r.Observed.Heads = slices.DeleteFunc(slices.Clone(r.Observed.Heads), func(h fleet.HeadReport) bool {
+				known, _ := n.Observed.Head(h.Kind)
+				return sameHead(known, h)
+			})
+		}
+	}
+	return cmd
+}
+
 // silent are the nodes that are down: nothing was heard of them for the reaping age.
 func (l *Loop) silent(started time.Time, seen map[fleet.NodeID]time.Time) (down []command.NodeReport) {
 	v, now := l.o.State.Read(), l.o.Now()
 	format, _ := command.Common(v.Members())
-	for _, n := range v.Nodes() {
+	for n := range v.EachNode() {
 		last, heard := seen[n.ID]
 		if !heard {
 			last = started
@@ -221,7 +241,9 @@ func observe(before fleet.NodeObserved, r fleet.Report, now time.Time) fleet.Nod
 
 func changed(a, b fleet.NodeObserved) bool {
 	return a.State != b.State || a.Boot != b.Boot || a.Software != b.Software || a.Format != b.Format || a.Serving != b.Serving || a.ClockSkew != b.ClockSkew || !slices.Equal(a.Refused, b.Refused) || !sameHost(a.Host, b.Host) ||
-		!slices.EqualFunc(a.Heads, b.Heads, func(x, y fleet.HeadReport) bool {
-			return x.Kind == y.Kind && x.Version == y.Version && x.Root == y.Root && x.Reason == y.Reason
-		})
+		!slices.EqualFunc(a.Heads, b.Heads, sameHead)
+}
+
+func sameHead(a, b fleet.HeadReport) bool {
+	return a.Kind == b.Kind && a.Version == b.Version && a.Root == b.Root && a.Reason == b.Reason
 }

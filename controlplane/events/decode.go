@@ -32,7 +32,7 @@ func nodeOf(subject string) fleet.NodeID {
 
 // decode reads a message that node published. The event in it is within all limits, of that node, and of a time that the
 // store keeps.
-func decode(node fleet.NodeID, data []byte, now time.Time, retention time.Duration) (fleet.EventMessage, reason, error) {
+func decode(node fleet.NodeID, data []byte, kept window) (fleet.EventMessage, reason, error) {
 	var m fleet.EventMessage
 	if len(data) > fleet.MaxEventBytes {
 		return m, rejectedSize, fleet.NewError(fleet.ErrTooLarge, "event", "an event of %d bytes; the limit is %d", len(data), fleet.MaxEventBytes)
@@ -49,7 +49,7 @@ func decode(node fleet.NodeID, data []byte, now time.Time, retention time.Durati
 	if m.Released >= m.Event.Seq {
 		return m, rejectedInvalid, fleet.Invalid("released", "event %d is sent although the node released up to %d", m.Event.Seq, m.Released)
 	}
-	if t := m.Event.Time; t.After(now.Add(maxAhead)) || t.Before(now.Add(-retention)) {
+	if t := m.Event.Time; !kept.holds(t) {
 		return m, rejectedTime, fleet.Invalid("time", "an event of %s is past retention or of the future: check the node's clock", t.UTC().Format(time.DateOnly))
 	}
 	return m, "", nil

@@ -22,7 +22,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add([]byte(`{"event":{"node_id":"n1"}}`))
 	f.Add([]byte(`null`))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		m, why, err := decode("n1", data, now, DefaultRetention)
+		m, why, err := decode("n1", data, window{now.Add(-DefaultRetention), now.Add(maxAhead)})
 		if (err == nil) != (why == "") {
 			t.Fatalf("reason %q with error %v", why, err)
 		}
@@ -36,7 +36,7 @@ func FuzzDecode(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := decode("n1", again, now, DefaultRetention); err != nil && len(again) <= fleet.MaxEventBytes {
+		if _, _, err := decode("n1", again, window{now.Add(-DefaultRetention), now.Add(maxAhead)}); err != nil && len(again) <= fleet.MaxEventBytes {
 			t.Fatalf("not accepted again: %v", err)
 		}
 	})

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -88,6 +89,39 @@ func TestAClockThatJumpsCostsNothingWithinReasonAndIsToldBeyond(t *testing.T) {
 		t.Errorf("%+v, %v", all, err)
 	}
 	if got := scrape(t, m.tel, `edgefleet_events_rejected_total{reason="time"}`); got != "50" {
+		t.Errorf("%q rejected", got)
+	}
+}
+
+func TestAMemberWhoseClockJumpsNeitherDeletesNorRefusesEvents(t *testing.T) {
+	if testing.Short() {
+		t.Skip("real time")
+	}
+	const year = 365 * 24 * time.Hour
+	var off, later atomic.Int64
+	n, start := startNATS(t), time.Now()
+	m := startMember(t, n, "m1", 1, t.TempDir(), func(o *events.Options) {
+		o.Now = func() time.Time { return time.Now().Add(time.Duration(off.Load())) }
+		o.Uptime = func() time.Duration { return time.Since(start) + time.Duration(later.Load()) }
+	})
+	s, _ := startNode(t, n, t.TempDir(), "b1")
+	var sent uint64
+	send := func(by time.Duration) {
+		off.Store(int64(by))
+		s.Append(recent("", "", 0))
+		sent++
+		eventually(t, "the node is rid of it", func() bool { return ledger(s).Stored == sent })
+	}
+	for _, by := range []time.Duration{0, year, -year, 0} {
+		send(by)
+	}
+	balances(t, m.store, 4)
+
+	// A clock that nobody sets back was right.
+	send(year)
+	later.Store(int64(25 * time.Hour))
+	send(year)
+	if got := scrape(t, m.tel, `edgefleet_events_rejected_total{reason="time"}`); got != "1" {
 		t.Errorf("%q rejected", got)
 	}
 }

@@ -284,8 +284,8 @@ func (m *marks) through(ctx context.Context, node fleet.NodeID, boot string) (ui
 }
 
 // prune forgets boots that were silent for long.
-func (m *marks) prune(ctx context.Context) error {
-	before := m.now().Add(-keepMarks)
+func (m *marks) prune(ctx context.Context, now time.Time) error {
+	before := now.Add(-keepMarks)
 	if _, err := m.db.ExecContext(ctx, `DELETE FROM marks WHERE updated < $1`, before.UnixNano()); err != nil {
 		return fmt.Errorf("forget watermarks: %w", err)
 	}

@@ -220,10 +220,10 @@ func (b *batch) touch(k bootKey, released uint64) {
 }
 
 func (p *Projection) read(ctx context.Context, msgs []jetstream.Msg) batch {
-	b := batch{released: map[bootKey]uint64{}}
+	b, kept := batch{released: map[bootKey]uint64{}}, p.o.Store.window()
 	for _, m := range msgs {
 		node := nodeOf(m.Subject())
-		em, why, err := decode(node, m.Data(), p.o.Now(), p.o.Store.o.Retention)
+		em, why, err := decode(node, m.Data(), kept)
 		if err == nil {
 			b.events = append(b.events, em.Event)
 			b.stored = append(b.stored, m)

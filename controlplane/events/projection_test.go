@@ -7,6 +7,7 @@ import (
 	"math"
 	"net"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -110,7 +111,7 @@ type member struct {
 func startMember(t *testing.T, n *natsServer, id fleet.MemberID, voters int, dir string, change ...func(*events.Options)) *member {
 	t.Helper()
 	m := &member{id: id, tel: observability.Discard()}
-	m.store = openStore(t, dir, append(change, func(o *events.Options) { o.Telemetry, o.Now = m.tel, nil })...)
+	m.store = openStore(t, dir, slices.Insert(change, 0, func(o *events.Options) { o.Telemetry, o.Now = m.tel, nil })...)
 	nc, js := n.connect(t)
 	p, err := events.NewProjection(events.ProjectionOptions{
 		Store: m.store, Member: id, Voters: func() int { return voters }, JetStream: js, Publish: nc.Publish, Telemetry: m.tel,

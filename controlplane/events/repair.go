@@ -200,12 +200,12 @@ func (r *Repair) fillPart(ctx context.Context, part Span) error {
 
 // keep stores events that another member sent, if they are what was asked for.
 func (r *Repair) keep(ctx context.Context, evs []fleet.Event, asked Span) error {
-	now, kept := r.o.Store.o.Now(), evs[:0:0]
+	window, kept := r.o.Store.window(), evs[:0:0]
 	for _, ev := range evs {
 		if ev.NodeID != asked.Node || ev.Boot != asked.Boot || ev.Seq < asked.From || ev.Seq > asked.To {
 			return fleet.NewError(fleet.ErrCorrupt, "event", "event %.100q is not one that was asked for", string(ev.ID))
 		}
-		if ev.Time.Before(now.Add(-r.o.Store.o.Retention)) || ev.Time.After(now.Add(maxAhead)) {
+		if !window.holds(ev.Time) {
 			continue // past retention here
 		}
 		kept = append(kept, ev)

@@ -36,6 +36,8 @@ type Options struct {
 	Telemetry *observability.Telemetry
 	// Now is the clock; time.Now if nil.
 	Now func() time.Time
+	// Uptime goes on evenly when the clock is set; the monotonic reading of Now if nil.
+	Uptime func() time.Duration
 }
 
 // DefaultRetention is how long events are kept unless the options say otherwise.
@@ -50,6 +52,10 @@ func (o Options) withDefaults() Options {
 	}
 	if o.Now == nil {
 		o.Now = time.Now
+	}
+	if o.Uptime == nil {
+		start := o.Now()
+		o.Uptime = func() time.Duration { return o.Now().Sub(start) }
 	}
 	return o
 }
@@ -66,8 +72,9 @@ func (o Options) validate() error {
 
 // Store is an open event store. All methods may be called concurrently.
 type Store struct {
-	o   Options
-	met instruments
+	o     Options
+	met   instruments
+	clock *clock
 
 	// writing serialises Put and Skip.
 	writing sync.Mutex
@@ -90,7 +97,7 @@ func Open(o Options) (*Store, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
-	s := &Store{o: o, met: newInstruments(o.Telemetry)}
+	s := &Store{o: o, met: newInstruments(o.Telemetry), clock: &clock{now: o.Now, uptime: o.Uptime, believed: o.Now().Round(0), at: o.Uptime()}}
 	s.tail.skipped = s.met.tailSkipped
 	if err := s.openEngine(); err != nil {
 		return nil, fmt.Errorf("open event store: %w", err)
@@ -254,11 +261,11 @@ func (s *Store) Run(ctx context.Context) error {
 
 // prune deletes the days that are past retention, at most once a day; the caller holds writing, or is alone.
 func (s *Store) prune(ctx context.Context) error {
-	now := s.o.Now()
+	now, _ := s.clock.read()
 	if s.closed || s.pruned == dayOf(now) {
 		return nil
 	}
-	err := errors.Join(s.engine.prune(ctx, dayOf(now.Add(-s.o.Retention))), s.marks.prune(ctx))
+	err := errors.Join(s.engine.prune(ctx, dayOf(now.Add(-s.o.Retention))), s.marks.prune(ctx, now))
 	if s.o.Days != nil {
 		for tenant, days := range s.o.Days() {
 			err = errors.Join(err, s.expire(ctx, tenant, now.UTC().Truncate(24*time.Hour).AddDate(0, 0, -days)))

@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"regexp"
+	"strconv"
 	"strings"
 
 	"github.com/goccy/go-yaml"
@@ -107,12 +109,23 @@ func (a *app) ruleExport() *cobra.Command {
 }
 
 func (a *app) writeRules(f rulesFile) error {
-	b, err := yaml.Marshal(f)
+	b, err := yaml.MarshalWithOptions(f, yaml.CustomMarshaler(scalar))
 	if err != nil {
 		return fmt.Errorf("write rules as YAML: %w", err)
 	}
 	_, err = a.Out.Write(b)
 	return err
+}
+
+// plainText is what the library writes so that it is read as it was: it loses tabs and carriage returns, for one.
+var plainText = regexp.MustCompile(`^[a-zA-Z/][\w /.\[\]-]*$`)
+
+// scalar writes a string. YAML's double quotes know all escapes of Go's.
+func scalar(s string) ([]byte, error) {
+	if plainText.MatchString(s) {
+		return yaml.Marshal(s)
+	}
+	return []byte(strconv.Quote(s)), nil
 }
 
 func jsonList(items [][]byte) []byte {
@@ -127,7 +140,8 @@ func (a *app) ruleImport() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "import -f FILE", Short: "Write many rules, all or none",
 		Long: `Write the rules of a file as 'fleetctl rule export' prints it, all of them or none. Rules with an id that is there are
-changed, others are added; rules without an id get one. --prune deletes the tenant's rules that are not in the file.`,
+changed, others are added; rules without an id get one. --prune deletes the tenant's rules that are not in the file.
+An id belongs to one tenant: to copy rules to another, take their ids out.`,
 		Example: "  fleetctl rule import -f rules.yaml --dry-run\n  fleetctl rule import -f rules.yaml --prune --yes --reason 'ticket 7'",
 	}
 	file := cmd.Flags().StringP("file", "f", "", "file of rules, YAML or JSON; - for the standard input")

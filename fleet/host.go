@@ -60,6 +60,8 @@ type HostSpec struct {
 	FailPolicy FailPolicy `json:"fail_policy,omitzero"`
 	// Sensitivity is that of the managed rules.
 	Sensitivity Sensitivity `json:"sensitivity,omitzero"`
+	// Instance names the application that the host is part of, for conditions of rules that are about several hosts.
+	Instance string `json:"instance,omitempty"`
 }
 
 // HostDesired is what the control plane assigned to a host.
@@ -193,6 +195,11 @@ func (h Host) Validate() error {
 	}
 	if h.Spec.Mode != ModeInherit {
 		if err := h.Spec.Mode.Validate(); err != nil {
+			return err
+		}
+	}
+	if h.Spec.Instance != "" {
+		if err := ValidateID("instance", h.Spec.Instance); err != nil {
 			return err
 		}
 	}

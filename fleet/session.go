@@ -286,8 +286,9 @@ type HostConfig struct {
 	Plain bool `json:"plain,omitempty"`
 	// FailPolicy is as in the host's spec.
 	FailPolicy FailPolicy `json:"fail_policy,omitzero"`
-	// Sensitivity is as in the host's spec.
+	// Sensitivity and Instance are as in the host's spec.
 	Sensitivity Sensitivity `json:"sensitivity,omitzero"`
+	Instance    string      `json:"instance,omitempty"`
 }
 
 // RulesetBundle is one tenant's rules.

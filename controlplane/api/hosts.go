@@ -122,6 +122,7 @@ func (a *API) hostUpdate(ctx context.Context, in *HostUpdateInput) (*Body[client
 		set(&h.Spec.Forwarding, in.Body.Forwarding)
 		set(&h.Spec.FailPolicy, in.Body.FailPolicy)
 		set(&h.Spec.Sensitivity, in.Body.Sensitivity)
+		set(&h.Spec.Instance, in.Body.Instance)
 		if in.Body.Certificate != nil {
 			if h.Spec.Certificate, err = fleet.ParseCertificatePolicy(*in.Body.Certificate); err != nil {
 				return h, err

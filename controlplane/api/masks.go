@@ -55,6 +55,7 @@ func (a *API) maskTest(_ context.Context, in *MaskTestInput) (*Body[client.MaskT
 	if err != nil {
 		return nil, err
 	}
+	_, _ = a.hostOfSample(in.tenant(), &q) // masks may be tried before there is a host
 	req := q.Parse(inspected)
 	m := set.Apply(req)
 	out := client.MaskTested{Values: set.Test(req), Method: m.String(q.Method), Path: m.Path(q.URI), MaskedPoints: m.Points()}

@@ -68,15 +68,11 @@ func (a *API) ruleExplain(ctx context.Context, in *RuleExplainInput) (*Body[clie
 		}
 		source = orDefault(source, on.List)
 	}
+	h, err := a.hostOfSample(in.tenant(), &q)
+	if err != nil {
+		return nil, err
+	}
 	req := q.ParseFrom(from, inspected)
-	name, _, err := req.Attribute("host")
-	if err != nil {
-		return nil, err
-	}
-	h, err := a.servingHost(in.tenant(), fleet.HostName(name))
-	if err != nil {
-		return nil, err
-	}
 	var bundle []fleet.BundleRule
 	for _, r := range a.view().RulesOf(in.tenant()) {
 		bundle = append(bundle, fleet.BundleRule{ID: r.ID, Spec: r.Spec})
@@ -131,11 +127,19 @@ func (a *API) judge(ctx context.Context, out *client.RuleExplanation, c sample.C
 		return err
 	}
 	out.Managed, out.Found = &j.Managed, j.Findings
-	out.Malicious = out.Malicious || j.Outcome != rules.OutcomePassed
-	if j.Outcome == rules.OutcomeBlocked || j.Outcome == rules.OutcomeReported && out.Reason != rules.BlockedPath {
-		out.Outcome, out.Reason, out.Cause = j.Outcome, j.Reason, j.Cause
-	}
+	j.Complete(&out.Explanation)
 	return nil
+}
+
+// hostOfSample is the tenant's host that q is for; q gets its instance.
+func (a *API) hostOfSample(tenant fleet.TenantID, q *sample.Request) (fleet.Host, error) {
+	name, _, err := q.Parse(0).Attribute("host")
+	if err != nil {
+		return fleet.Host{}, err
+	}
+	h, err := a.servingHost(tenant, fleet.HostName(name))
+	q.Instance = orDefault(q.Instance, h.Spec.Instance)
+	return h, err
 }
 
 // servingHost is the tenant's host that serves a name: itself, or the wildcard over it.

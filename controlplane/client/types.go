@@ -72,6 +72,7 @@ type (
 		FailPolicy *fleet.FailPolicy `json:"fail_policy,omitempty" doc:"what becomes of requests that could not be judged, by cause; replaces what is there, whole"`
 		// Sensitivity is that of the managed rules.
 		Sensitivity *fleet.Sensitivity `json:"sensitivity,omitempty" doc:"how much it takes for the managed rules to call a request malicious; replaces what is there, whole"`
+		Instance    *string            `json:"instance,omitempty" maxLength:"63" doc:"the application that the host is part of, for conditions of rules; empty for none"`
 		Certificate *string            `json:"certificate,omitempty" enum:"acme,own,none" doc:"acme: ordered and renewed by the edge; own: uploaded; none: another CDN in front has the visitors' TLS"`
 	}
 	// HostView is a host and the DNS records that its owner sets.

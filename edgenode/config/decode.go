@@ -87,11 +87,11 @@ func decodeConfig(tenant fleet.TenantID, b []byte, o Options) (part, error) {
 
 // NewHost makes a host of a tenant's configuration, checked as if nobody had done so before.
 func NewHost(tenant fleet.TenantID, c fleet.HostConfig, allowed []netip.Prefix, own []netip.Addr) (*Host, error) {
-	check := fleet.Host{Name: c.Name, Tenant: tenant, Spec: fleet.HostSpec{Origins: c.Origins, Mode: c.Mode, Regions: c.Regions, TLS: c.TLS, Forwarding: c.Forwarding, FailPolicy: c.FailPolicy, Sensitivity: c.Sensitivity}}
+	check := fleet.Host{Name: c.Name, Tenant: tenant, Spec: fleet.HostSpec{Origins: c.Origins, Mode: c.Mode, Regions: c.Regions, TLS: c.TLS, Forwarding: c.Forwarding, FailPolicy: c.FailPolicy, Sensitivity: c.Sensitivity, Instance: c.Instance}}
 	if err := check.Validate(); err != nil {
 		return nil, err
 	}
-	h := &Host{Name: c.Name, Tenant: tenant, Mode: c.Mode, AllowedOrigins: allowed, Forwarding: c.Forwarding, Plain: c.Plain, FailPolicy: c.FailPolicy, Sensitivity: c.Sensitivity}
+	h := &Host{Name: c.Name, Tenant: tenant, Mode: c.Mode, AllowedOrigins: allowed, Forwarding: c.Forwarding, Plain: c.Plain, FailPolicy: c.FailPolicy, Sensitivity: c.Sensitivity, Instance: c.Instance}
 	if err := h.demand(check.Spec); err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"net/netip"
 	"strings"
+	"time"
 
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -46,6 +47,8 @@ type Host struct {
 	FailPolicy fleet.FailPolicy
 	// Sensitivity is that of the managed rules.
 	Sensitivity fleet.Sensitivity
+	// Instance is the application that the host is part of.
+	Instance string
 }
 
 // ChallengeKey names an HTTP-01 challenge: only tokens in the table are answered by the edge.
@@ -86,4 +89,12 @@ func (s *Snapshot) Host(name fleet.HostName) *Host {
 		return nil
 	}
 	return s.Hosts[fleet.HostName("*."+parent)]
+}
+
+// Listed is the IP list that a client of h is on; where may be nil.
+func (s *Snapshot) Listed(h *Host, client netip.Addr, where func(netip.Addr) iplist.Place, now time.Time) rules.Source {
+	if h.Rules.ListsOff() {
+		return ""
+	}
+	return s.Lists[h.Tenant].List(client, where, now)
 }

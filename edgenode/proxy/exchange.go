@@ -198,7 +198,7 @@ func (x *exchange) judge() bool {
 		}
 		return true
 	}
-	source := x.listed()
+	source := x.snapshot.Listed(x.host, x.client.Addr(), p.options.Where, x.start)
 	if source == rules.SourceDeny && x.denied(ctx) {
 		return false
 	}

@@ -5,11 +5,14 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/netip"
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/iplist"
 	"github.com/edgefleet/edgefleet/fleet/rules"
@@ -39,7 +42,7 @@ func randomRules(r *rand.Rand) []fleet.BundleRule {
 			s = fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: word(), AttackType: fleet.AttackCustom, Experimental: r.IntN(3) == 0}
 		}
 		if r.IntN(2) == 0 {
-			s.Conditions = append(s.Conditions, fleet.RuleCondition{Type: fleet.MatchEqual, Point: "path[0]", Value: word()})
+			s.Conditions = append(s.Conditions, fleet.RuleCondition{Type: fleet.MatchEqual, Point: []string{"path[0]", "instance"}[r.IntN(2)], Value: word()})
 		}
 		if r.IntN(10) == 0 {
 			s.ExpiresAt = time.Now().Add(-time.Hour)
@@ -49,21 +52,29 @@ func randomRules(r *rand.Rand) []fleet.BundleRule {
 	return bundle
 }
 
-// TestExplanationsSayWhatTheEdgeDoes sends random requests through an edge with random rules. The managed rules are there, and
-// the words mean nothing to them.
+// TestExplanationsSayWhatTheEdgeDoes sends random requests through an edge with random rules. Explanations are made as the API makes
+// them: by the tenant's rules, and completed by the engine.
 func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
-	judge := quiet(t)
+	judge, err := engine()
+	if err != nil {
+		t.Fatal(err)
+	}
 	e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.Judge = judge }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 	c := e.client(false)
 	random := rand.New(rand.NewPCG(3, 1))
 	word := func() string { return []string{"alpha", "beta", "gamma", "delta"}[random.IntN(4)] }
 	seen, reasons := map[rules.Outcome]int{}, map[rules.Reason]int{}
 	modes := append([]fleet.Mode{fleet.ModeInherit}, fleet.Modes...)
-	for round := range 80 {
-		set := compiled(t, randomRules(random)...)
+	for round := range 160 {
+		off := [][]fleet.BundleSwitch{nil, nil, nil, {{Type: fleet.KillEngine}}, {{Type: fleet.KillMode, Value: "monitoring"}}, {{Type: fleet.KillRuleKind, Value: "vpatch"}}}
+		set, err := compiled(t, randomRules(random)...).Killed(off[random.IntN(len(off))])
+		if err != nil {
+			t.Fatal(err)
+		}
 		before := e.snapshot.Load()
 		host := *before.Hosts[hostName]
 		host.Rules, host.Mode = set, modes[random.IntN(len(modes))]
+		host.Instance, host.FailPolicy.OverLimit = word(), []fleet.FailAction{fleet.FailOpen, fleet.FailClose, fleet.FailClose}[random.IntN(3)]
 		next := *before
 		next.Hosts = map[fleet.HostName]*config.Host{hostName: &host}
 		// The limits of each round are counted anew, by another name.
@@ -78,9 +89,13 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 		for range 4 {
 			uri := "/" + word() + []string{"/x?", "/x?", "/x?", "/..%2fx?"}[random.IntN(4)] + word() + "=" + word()
 			events := len(e.events.list())
-			a := do(t, c, http.MethodGet, "https://"+hostName+uri, http.NoBody, "User-Agent", "Mozilla/5.0")
-			q := sample.Request{Method: http.MethodGet, Scheme: "https", Proto: "HTTP/1.1", Host: hostName, URI: uri, Header: http.Header{"User-Agent": {"Mozilla/5.0"}}}
-			question := rules.Question{Host: host.Mode, Source: source, Request: q.ParseFrom(netip.MustParseAddr("127.0.0.1"), 128<<10), Now: time.Now()}
+			deep := strings.Repeat("[", 60) + strings.Repeat("]", 60)
+			body := []string{`{"a":"` + word() + `"}`, `{"id":"1' OR '1'='1"}`, deep}[random.IntN(3)]
+			a := do(t, c, http.MethodPost, "https://"+hostName+uri, strings.NewReader(body), "User-Agent", "Mozilla/5.0", "Content-Type", "application/json")
+			q := sample.Request{Method: http.MethodPost, Scheme: "https", Proto: "HTTP/1.1", Host: hostName, Instance: host.Instance, URI: uri, Body: []byte(body), Header: http.Header{
+				"User-Agent": {"Mozilla/5.0"}, "Content-Type": {"application/json"}, "Content-Length": {strconv.Itoa(len(body))},
+			}}
+			question := rules.Question{Host: host.Mode, Source: source, Policy: host.FailPolicy, Request: q.ParseFrom(netip.MustParseAddr("127.0.0.1"), 128<<10), Now: time.Now()}
 			limited := 0
 			for _, l := range set.Explain(question).Limits {
 				key := string(l.Rule) + " " + l.Key
@@ -91,6 +106,9 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 				counted[key] = true
 			}
 			x := set.Explain(question)
+			if !question.Limited {
+				judge.Explain(t.Context(), waf.Input{Mode: host.Mode, Rules: set, Source: source, FailPolicy: host.FailPolicy, Request: question.Request}).Complete(&x)
+			}
 			fired := 0
 			for _, m := range x.Matches {
 				if m.DisabledBy == "" {
@@ -102,6 +120,8 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 			switch {
 			case x.Reason == rules.BlockedRate:
 				want = limited
+			case x.Reason == rules.BlockedFailure:
+				want = http.StatusRequestEntityTooLarge
 			case x.Reason == rules.BlockedPath:
 				want = http.StatusBadRequest
 			case x.Outcome == rules.OutcomeBlocked:
@@ -111,7 +131,7 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 			for _, h := range x.Headers {
 				header = h.Value
 			}
-			if a.StatusCode != want || a.Header.Get("X-Said-By-Rule") != header || !stopped && (len(e.events.list()) > events) != (fired > 0) {
+			if a.StatusCode != want || a.Header.Get("X-Said-By-Rule") != header || !stopped && (len(e.events.list()) > events) != (fired > 0 || x.Malicious) {
 				t.Fatalf("%s in %s: the edge answered %d and %v with %d events, and the explanation is %+v", uri, host.Mode, a.StatusCode, a.Header, len(e.events.list())-events, x)
 			}
 			seen[x.Outcome]++
@@ -123,7 +143,7 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 			t.Errorf("%d of %s: the test says too little", seen[o], o)
 		}
 	}
-	for _, r := range []rules.Reason{rules.BlockedSource, rules.BlockedRate, rules.BlockedPath} {
+	for _, r := range []rules.Reason{rules.BlockedSource, rules.BlockedRate, rules.BlockedPath, rules.BlockedAttack, rules.BlockedFailure} {
 		if reasons[r] < 5 {
 			t.Errorf("%d are %s: the test says too little", reasons[r], r)
 		}

@@ -53,6 +53,10 @@ func TestNoSecretLeavesTheEdge(t *testing.T) {
 					t.Errorf("%s: the origin did not get what was sent", target)
 				}
 			}
+			e.list(fleet.ModeMonitoring, nil, listsOf(t, fleet.BundleEntry{Target: "127.0.0.1", List: fleet.ListDeny}))
+			if a := do(t, c, http.MethodPost, "https://"+hostName+"/"+url.PathEscape(secret), strings.NewReader(`{"password":"`+secret+`"}`)); a.StatusCode != http.StatusForbidden {
+				t.Errorf("a client on the denylist: %s", a.Status)
+			}
 			if len(spans.Ended()) == 0 || len(e.events.list()) == 0 {
 				t.Fatalf("%d spans and %d events", len(spans.Ended()), len(e.events.list()))
 			}

@@ -17,6 +17,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/ratelimit"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/mask"
 	"github.com/edgefleet/edgefleet/fleet/request"
 	"github.com/edgefleet/edgefleet/fleet/rules"
 	"github.com/edgefleet/edgefleet/tls/keyring"
@@ -43,21 +44,13 @@ func (p *Proxy) clientOf(peer netip.AddrPort, h http.Header) netip.AddrPort {
 	return client
 }
 
-// listed is the IP list that the client is on.
-func (x *exchange) listed() rules.Source {
-	if x.host.Rules.ListsOff() {
-		return ""
-	}
-	return x.snapshot.Lists[x.host.Tenant].List(x.client.Addr(), x.proxy.options.Where, x.start)
-}
-
 func (x *exchange) input(source rules.Source, body []byte, truncated bool) waf.Input {
 	return waf.Input{
 		Tenant: x.host.Tenant, Host: x.name, Mode: x.host.Mode, Rules: x.host.Rules, RulesMissing: x.host.RulesMissing,
 		FailPolicy: x.host.FailPolicy, Sensitivity: x.host.Sensitivity, Managed: x.snapshot.Managed, Source: source, ClientAddr: x.client, Now: x.start,
 		Request: request.Parse(request.Input{
 			Method: x.r.Method, Scheme: x.scheme, Proto: x.r.Proto, Host: string(x.name), URI: target(x.r),
-			Header: x.r.Header, Body: body, Truncated: truncated, ClientIP: x.client.Addr(),
+			Header: x.r.Header, Body: body, Truncated: truncated, ClientIP: x.client.Addr(), Instance: x.host.Instance,
 		}, request.Limits{}),
 	}
 }
@@ -71,6 +64,9 @@ func (x *exchange) denied(ctx context.Context) bool {
 	}
 	in.Mode = d.Mode.Mode
 	x.stopped(in, fleet.AttackBlockedSource, fleet.MatchedRule{ID: "denylist", Message: "the client is on the denylist", Severity: "notice"})
+	if x.body != nil { // it is not read, so no mask knows which of its secrets are in the path too
+		x.events[len(x.events)-1].Path = mask.Hidden
+	}
 	x.block(d, in)
 	return true
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/request"
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
@@ -30,6 +31,10 @@ func (x *exchange) tried(ctx context.Context, d waf.Decision, in waf.Input) {
 	}
 	was := t.Before
 	in.Mode, in.Rules, in.RulesMissing, in.FailPolicy, in.Sensitivity, in.Again = was.Mode, was.Rules, was.RulesMissing, was.FailPolicy, was.Sensitivity, true
+	if req := in.Request.Input(); req.Instance != was.Instance {
+		req.Instance = was.Instance
+		in.Request = request.Parse(req, request.Limits{})
+	}
 	if old := x.proxy.options.Judge.Judge(ctx, in); !old.Block && len(old.Events) == 0 && old.EngineError == nil {
 		t.LockOut()
 	}

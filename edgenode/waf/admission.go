@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"net/netip"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/rules"
@@ -16,6 +18,13 @@ const waitersPerSlot = 64
 
 // errCrowded: so many requests wait already that another would only hold memory until its deadline.
 var errCrowded = errors.New("too many of its requests wait already")
+
+// errGreedy: a request was not judged because its own client kept the engine busy.
+var errGreedy = errors.New("its other requests are the cause")
+
+// greed is how long a client's requests must have been in the engine, while one of them waited in vain, for that to be its own doing. In
+// a crowd they wait behind those of others.
+const greed = 250 * time.Millisecond
 
 // admission shares the engine's slots: a client can make judging expensive, so neither one client nor one tenant may hold
 // all of them. A request waits for its client's share, then for its tenant's, then for the engine: who waits for its own
@@ -38,16 +47,22 @@ func newAdmission(o Options) *admission {
 // of edgefleet_waf_errors_total.
 func (a *admission) enter(ctx context.Context, in Input) (leave func(), cause string, err error) {
 	client := rules.ClientNetwork(in.ClientAddr.Addr())
-	if err := a.clients.enter(ctx, client); err != nil {
+	mine, served, err := a.clients.enter(ctx, client)
+	if err != nil {
+		if errors.Is(err, errCrowded) || served >= greed {
+			err = fmt.Errorf("%w: %w", errGreedy, err)
+		}
 		return nil, "busy_client", fmt.Errorf("%w: the client has its share of the rule engine in use: %w", fleet.ErrTimeout, err)
 	}
-	if err := a.tenants.enter(ctx, in.Tenant); err != nil {
+	if _, _, err := a.tenants.enter(ctx, in.Tenant); err != nil {
 		a.clients.leave(client)
 		return nil, "busy_tenant", fmt.Errorf("%w: the tenant has its share of the rule engine in use: %w", fleet.ErrTimeout, err)
 	}
 	select {
 	case a.engine <- struct{}{}:
+		began := time.Now()
 		return func() {
+			mine.served.Add(int64(time.Since(began)))
 			<-a.engine
 			a.tenants.leave(in.Tenant)
 			a.clients.leave(client)
@@ -71,20 +86,23 @@ type share struct {
 	slots chan struct{}
 	// users counts the requests that have or wait for a slot.
 	users int
+	// served sums for how long they were in the engine, in nanoseconds.
+	served atomic.Int64
 }
 
-// enter takes a slot of key's share. It waits until ctx ends, but not where too many do.
-func (s *shares[K]) enter(ctx context.Context, key K) error {
+// enter takes a slot of key's share. It waits until ctx ends, but not where too many do; served is what was added to the share's meanwhile.
+func (s *shares[K]) enter(ctx context.Context, key K) (_ *share, served time.Duration, _ error) {
 	mine := s.join(key)
 	if mine == nil {
-		return errCrowded
+		return nil, 0, errCrowded
 	}
+	before := mine.served.Load()
 	select {
 	case mine.slots <- struct{}{}:
-		return nil
+		return mine, 0, nil
 	case <-ctx.Done():
 		s.part(key)
-		return context.Cause(ctx)
+		return nil, time.Duration(mine.served.Load() - before), context.Cause(ctx)
 	}
 }
 

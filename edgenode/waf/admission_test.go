@@ -3,12 +3,15 @@ package waf_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -57,7 +60,7 @@ func servedAtOnce(t *testing.T, e *waf.Engine, in waf.Input) bool {
 		if d.EngineError == nil {
 			return d.Block
 		}
-		if d.Block || !errors.Is(d.EngineError, fleet.ErrTimeout) {
+		if !errors.Is(d.EngineError, fleet.ErrTimeout) {
 			t.Fatalf("%+v", d)
 		}
 	}
@@ -120,17 +123,42 @@ func TestTheAddressesOfANetworkAreOneClient(t *testing.T) {
 	}
 }
 
-func TestRequestsBeyondAClientsQueueDoNotWait(t *testing.T) {
+func TestRequestsBeyondAClientsQueueNeitherWaitNorPass(t *testing.T) {
 	e, _ := sharedEngine(t)
 	occupy(t, e, 100, func(int) waf.Input { return from(expensive, "acme", "192.0.2.1") })
 	// Its context never ends: without a bound it would wait.
 	for {
 		if d := e.Judge(t.Context(), from(sqli, "acme", "192.0.2.1")); d.EngineError != nil {
-			if d.Block || !errors.Is(d.EngineError, fleet.ErrTimeout) || !strings.Contains(d.EngineError.Error(), "wait already") {
+			if !d.Block || !errors.Is(d.EngineError, fleet.ErrTimeout) || !strings.Contains(d.EngineError.Error(), "wait already") {
 				t.Errorf("%+v", d)
 			}
 			return
 		}
+	}
+}
+
+func TestAClientThatWaitsInVainPassesUnlessItIsTheCause(t *testing.T) {
+	newEngine(t) // outside of the bubble
+	for name, others := range map[string]int{"behind its own requests": 0, "behind those of others": 20} {
+		synctest.Test(t, func(t *testing.T) {
+			e, _ := sharedEngine(t)
+			var held sync.WaitGroup
+			defer held.Wait()
+			for i := range others + 10 {
+				held.Go(func() {
+					if leave, err := e.Hold(t.Context(), from(sqli, "acme", fmt.Sprint("192.0.2.", max(0, others-i)))); err == nil {
+						time.Sleep(time.Second)
+						leave()
+					}
+				})
+				synctest.Wait()
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			defer cancel()
+			if d := e.Judge(ctx, from(sqli, "acme", "192.0.2.0")); !errors.Is(d.EngineError, fleet.ErrTimeout) || d.Block != (others == 0) {
+				t.Errorf("%s: %+v", name, d)
+			}
+		})
 	}
 }
 

@@ -1,6 +1,9 @@
 package waf
 
-import "time"
+import (
+	"context"
+	"time"
+)
 
 // Beside holds a release that took so long against linked rules that took so long.
 func Beside(took, linked time.Duration) error {
@@ -14,4 +17,10 @@ func (e *Engine) With(o Options) (*Engine, error) {
 		n.linked = e.linked
 	}
 	return n, err
+}
+
+// Hold takes a slot as a request does.
+func (e *Engine) Hold(ctx context.Context, in Input) (leave func(), err error) {
+	leave, _, err = e.slots.enter(ctx, in)
+	return leave, err
 }

@@ -82,6 +82,9 @@ func (e *Engine) Judge(ctx context.Context, in Input) Decision {
 	if err != nil {
 		d.EngineError = errors.Join(d.EngineError, e.failed(ctx, in, busy, err))
 		d.Failed = []fleet.FailCause{fleet.FailTimeout}
+		if errors.Is(err, errGreedy) { // or anybody could turn the rules off for themselves
+			in.FailPolicy.Timeout = fleet.FailClose
+		}
 		e.decide(ctx, in, &d, false)
 		return e.count(ctx, in, d)
 	}
@@ -143,6 +146,25 @@ func (e *Engine) verdict(ctx context.Context, in Input, d Decision, f findings) 
 		return nil
 	}))
 	return d
+}
+
+// Explain judges a request, and says what the managed rules found also when they did not reach the threshold.
+func (e *Engine) Explain(ctx context.Context, in Input) sample.Judgement {
+	d := e.Judge(ctx, in)
+	x := sample.Judgement{Outcome: rules.OutcomePassed, Reason: d.Reason, Cause: d.Cause, Mode: d.Mode.Mode, Managed: d.Managed, Findings: d.Events}
+	switch {
+	case d.Block:
+		x.Outcome = rules.OutcomeBlocked
+	case rules.RefusesPath(d.Mode.Mode, in.Source, in.Request):
+		x.Outcome, x.Reason = rules.OutcomeBlocked, rules.BlockedPath
+	case d.Malicious:
+		x.Outcome = rules.OutcomeReported
+	}
+	if d.Managed.Score > 0 && d.Managed.Score < d.Managed.Threshold {
+		in.Sensitivity.Threshold = 1 // to see what there is below the threshold
+		x.Findings = e.Judge(ctx, in).Events
+	}
+	return x
 }
 
 // masks says what is hidden. Where the tenant's rules are missing, its masks are too, and only metadata leaves.

@@ -7,8 +7,8 @@
 // keep events.
 //
 // What cannot be judged, or not wholly, passes unless the host's fail policy closes for its cause: a panic, an engine that
-// is busy, or of which a client or tenant uses its share, until the caller's deadline, a body beyond the inspected prefix, rules that the node does not have. It is counted
-// by cause and outcome, and the Decision says what was an error. A query or form of more than a thousand arguments is
+// is busy, or of which a client or tenant uses its share, until the caller's deadline, a body beyond the inspected prefix, rules that the node does not have. A client
+// that keeps the engine busy by itself is refused as if the policy closed. It is counted by cause and outcome, and the Decision says what was an error. A query or form of more than a thousand arguments is
 // malicious; JSON with more fields is not, and is over the limit where the rules could not look at all that an attack may be in. A rule of a tenant that panics costs itself alone: it is counted by its id, and the others judge the request.
 package waf
 

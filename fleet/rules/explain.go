@@ -197,7 +197,7 @@ func (s *Set) explainRules(q Question) []ExplainedRule {
 	if s == nil {
 		return out
 	}
-	for _, r := range slices.Concat(s.modes, s.detectors, s.patches, s.disables, s.headers, s.pages, s.limits) {
+	for _, r := range slices.Concat(s.modes, s.detectors, s.patches, s.disables, s.headers, s.pages, s.limits, s.masking) {
 		x := ExplainedRule{Rule: r.id, Kind: r.spec.Kind, Expired: r.expired(q.Now)}
 		x.Applies = !x.Expired
 		for i, c := range r.conditions {

@@ -21,7 +21,7 @@ func Touches(spec fleet.RuleSpec) (func(fleet.Event) bool, error) {
 	}
 	var known []condition
 	for _, c := range r.conditions {
-		if !slices.Contains([]byte("qgh"), c.point[0]) || c.point == "host" { // query, get, header
+		if !slices.Contains([]byte("qghi"), c.point[0]) || c.point == "host" { // query, get, header, instance
 			known = append(known, c)
 		}
 	}

@@ -1,7 +1,9 @@
 package rules_test
 
 import (
+	"fmt"
 	"net/http"
+	"slices"
 	"testing"
 	"time"
 
@@ -75,5 +77,41 @@ func TestKillSwitchesTurnOffWhatTheySay(t *testing.T) {
 		if _, err := set.Killed([]fleet.BundleSwitch{bad}); err == nil {
 			t.Errorf("%+v is taken", bad)
 		}
+	}
+}
+
+func TestEveryKindOfRuleButMasksHasAKillSwitchOfItsOwn(t *testing.T) {
+	var bundle []fleet.BundleRule
+	for i, spec := range []fleet.RuleSpec{
+		{Kind: fleet.RuleRegex, Pattern: "attack", AttackType: fleet.AttackSQLi},
+		{Kind: fleet.RuleVPatch, Point: fleet.Point{{"get", "p"}}},
+		{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS}},
+		{Kind: fleet.RuleDisableRule, Rules: []string{"930100"}},
+		{Kind: fleet.RuleMode, Mode: fleet.ModeBlock},
+		{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"get", "p"}}},
+		{Kind: fleet.RuleResponseHeader, Header: "X-A", Value: "b"},
+		{Kind: fleet.RuleBlockPage, Page: &fleet.BlockPage{ContentType: "text/html", Body: "no"}},
+		{Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 1}},
+	} {
+		bundle = append(bundle, fleet.BundleRule{ID: fleet.RuleID(fmt.Sprint("r", i)), Spec: spec})
+	}
+	set, err := rules.Compile(bundle)
+	if err != nil {
+		t.Fatal(err)
+	}
+	req := request.Parse(request.Input{Method: http.MethodGet, URI: "/"}, request.Limits{})
+	for _, kind := range fleet.RuleKinds {
+		killed, err := set.Killed([]fleet.BundleSwitch{{Type: fleet.KillRuleKind, Value: string(kind)}})
+		if (err != nil) != (kind == fleet.RuleSensitiveData) {
+			t.Fatalf("%s: %v", kind, err)
+		}
+		left := killed.Explain(rules.Question{Host: fleet.ModeBlock, Request: req}).Rules
+		if err == nil && (len(left) != len(fleet.RuleKinds)-1 || slices.ContainsFunc(left, func(r rules.ExplainedRule) bool { return r.Kind == kind })) {
+			t.Errorf("without %s: %+v", kind, left)
+		}
+	}
+	killed, err := set.Killed([]fleet.BundleSwitch{{Type: fleet.KillManagedRule, Value: "942100"}})
+	if found := killed.Evaluate(req, time.Time{}); err != nil || !found.Disabled(fleet.AttackSQLi, "942100", nil) || found.Disabled(fleet.AttackSQLi, "942101", nil) {
+		t.Errorf("the switch of one managed rule: %v", err)
 	}
 }

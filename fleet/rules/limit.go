@@ -41,10 +41,13 @@ func (s *Set) Limits(req *request.Request, now time.Time) []Limit {
 			}
 		} else {
 			for _, v := range req.At(r.point) {
-				if len(keys) < maxLimitKeys && !slices.Contains(keys, v.Value) {
+				if len(keys) <= maxLimitKeys && !slices.Contains(keys, v.Value) {
 					keys = append(keys, v.Value)
 				}
 			}
+		}
+		if len(keys) > maxLimitKeys {
+			keys[maxLimitKeys] = "a request with more values" // or made-up ones would hide the one that the origin takes
 		}
 		for _, key := range keys {
 			out = append(out, Limit{Rule: r.id, Key: key, RateLimit: *r.spec.RateLimit})

@@ -41,6 +41,8 @@ type Set struct {
 	modes, pages, headers, limits []*rule
 	masks                         []fleet.BundleRule
 	mask                          *mask.Set
+	// masking are the masks, for explanations.
+	masking []*rule
 	// killed says that kill switches are in the set, and base is the one without them. kill is the strictest mode that they
 	// leave; engineOff and listsOff, that one turned the managed rules or the IP lists off.
 	killed, engineOff, listsOff bool
@@ -150,6 +152,7 @@ func (s *Set) add(r *rule) {
 	case fleet.RuleRateLimit:
 		s.limits = append(s.limits, r)
 	case fleet.RuleSensitiveData:
+		s.masking = append(s.masking, r)
 		s.masks = append(s.masks, fleet.BundleRule{ID: r.id, Spec: r.spec})
 	}
 }

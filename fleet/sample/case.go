@@ -33,6 +33,17 @@ type Judgement struct {
 	Findings []fleet.Event `json:"findings"`
 }
 
+// Complete adds j to what a tenant's own rules say of the same request.
+func (j Judgement) Complete(x *rules.Explanation) {
+	x.Malicious = x.Malicious || j.Managed.Score > 0 && j.Managed.Score >= j.Managed.Threshold
+	if j.Outcome == rules.OutcomeBlocked || j.Outcome == rules.OutcomeReported && x.Reason != rules.BlockedPath {
+		x.Outcome, x.Reason, x.Cause = j.Outcome, j.Reason, j.Cause
+	}
+	if j.Outcome == rules.OutcomeBlocked {
+		x.Headers = x.Headers[:0] // they are for what the origin answers
+	}
+}
+
 // ManagedVerdict is how the managed rules judged a request.
 type ManagedVerdict struct {
 	// Release is the version of the rules.

@@ -24,13 +24,14 @@ const MaxBytes = 512 << 10
 
 // Request is a request as a person wrote it.
 type Request struct {
-	Method string      `json:"method" maxLength:"64" example:"GET"`
-	Scheme string      `json:"scheme,omitempty" enum:",https,http" doc:"default https"`
-	Proto  string      `json:"proto,omitempty" enum:",HTTP/1.1,HTTP/2.0" doc:"default HTTP/1.1"`
-	Host   string      `json:"host" maxLength:"300" example:"shop.example.com"`
-	URI    string      `json:"uri" maxLength:"65536" doc:"path and query" example:"/?q=x"`
-	Header http.Header `json:"header,omitempty"`
-	Body   []byte      `json:"body,omitempty" doc:"base64"`
+	Method   string      `json:"method" maxLength:"64" example:"GET"`
+	Scheme   string      `json:"scheme,omitempty" enum:",https,http" doc:"default https"`
+	Proto    string      `json:"proto,omitempty" enum:",HTTP/1.1,HTTP/2.0" doc:"default HTTP/1.1"`
+	Host     string      `json:"host" maxLength:"300" example:"shop.example.com"`
+	Instance string      `json:"instance,omitempty" maxLength:"63" doc:"default that of the host"`
+	URI      string      `json:"uri" maxLength:"65536" doc:"path and query" example:"/?q=x"`
+	Header   http.Header `json:"header,omitempty"`
+	Body     []byte      `json:"body,omitempty" doc:"base64"`
 }
 
 // Validate checks r, and fills in what is left out.
@@ -63,7 +64,7 @@ func (r Request) Parse(inspected int) *request.Request { return r.ParseFrom(neti
 
 // ParseFrom is Parse for a request of a client.
 func (r Request) ParseFrom(client netip.Addr, inspected int) *request.Request {
-	in := request.Input{Method: r.Method, Scheme: r.Scheme, Proto: r.Proto, Host: r.Host, URI: r.URI, Header: r.Header, Body: r.Body, ClientIP: client}
+	in := request.Input{Method: r.Method, Scheme: r.Scheme, Proto: r.Proto, Host: r.Host, URI: r.URI, Header: r.Header, Body: r.Body, ClientIP: client, Instance: r.Instance}
 	if in.Header == nil {
 		in.Header = http.Header{}
 	}

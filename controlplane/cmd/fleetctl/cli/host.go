@@ -217,6 +217,9 @@ func (a *app) showHost(h client.HostView) error {
 	if s := h.Spec.Sensitivity; s != (fleet.Sensitivity{}) {
 		t.row("managed rules", sensitivityText(s))
 	}
+	if h.Spec.Instance != "" {
+		t.row("instance", h.Spec.Instance)
+	}
 	if text := failText(h.Spec.FailPolicy); text != "" {
 		t.row("fail closed", text)
 	}
@@ -302,6 +305,8 @@ func (a *app) hostSet() *cobra.Command {
 	o.register(cmd)
 	mode, edge, certificate, fail := modeFlag(cmd), newEdgeFlags(cmd), certificateFlag(cmd), failFlag(cmd)
 	sensitivity := sensitivityFlags(cmd)
+	var in client.HostUpdate
+	cmd.Flags().Func("instance", "`name` of the application that the host is part of, for rules with a condition on instance; '' for none", func(s string) error { in.Instance = &s; return nil })
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		policy, err := fail(cmd)
 		if err != nil {
@@ -315,7 +320,6 @@ func (a *app) hostSet() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		var in client.HostUpdate
 		if len(origins) > 0 {
 			in.Origins = &origins
 		}

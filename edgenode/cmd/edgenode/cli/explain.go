@@ -9,10 +9,12 @@ import (
 	"net/netip"
 	"strings"
 	"text/tabwriter"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/geo"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/edgenode/settings"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
@@ -66,7 +68,7 @@ func explainCommand() *cobra.Command {
 		if err := in.Sensitivity.Validate(); err != nil {
 			return err
 		}
-		x := explain(cmd.Context(), engine, in)
+		x := engine.Explain(cmd.Context(), in)
 		if *asJSON {
 			return json.NewEncoder(cmd.OutOrStdout()).Encode(x)
 		}
@@ -104,16 +106,16 @@ func judge(in *waf.Input, q sample.Request, configuration, bundle string) (*waf.
 		}
 		o.ParanoiaLevel, o.BodyLimit = s.WAF.Paranoia, s.WAF.BodyLimit
 	}
-	in.Request = q.Parse(o.BodyLimit)
 	engine, err := waf.NewEngine(o)
 	if err != nil {
 		return nil, err
 	}
 	if configuration != "" {
-		if err := ofNode(in, q, s, engine); err != nil {
+		if err := ofNode(in, &q, s, engine); err != nil {
 			return nil, err
 		}
 	}
+	in.Request = q.ParseFrom(in.ClientAddr.Addr(), o.BodyLimit)
 	if bundle == "" {
 		return engine, nil
 	}
@@ -130,7 +132,7 @@ func judge(in *waf.Input, q sample.Request, configuration, bundle string) (*waf.
 }
 
 // ofNode reads what the node serves from its last-known-good state.
-func ofNode(in *waf.Input, q sample.Request, s settings.Settings, engine *waf.Engine) error {
+func ofNode(in *waf.Input, q *sample.Request, s settings.Settings, engine *waf.Engine) error {
 	id, err := identity.Open(s.IdentityDir())
 	if err != nil {
 		return err
@@ -157,30 +159,21 @@ func ofNode(in *waf.Input, q sample.Request, s settings.Settings, engine *waf.En
 	}
 	in.Tenant, in.Host, in.Mode, in.Rules, in.RulesMissing = h.Tenant, name, h.Mode, h.Rules, h.RulesMissing
 	in.FailPolicy, in.Sensitivity, in.Managed = h.FailPolicy, h.Sensitivity, snapshot.Managed
-	return nil
-}
-
-// explain judges a request, and says what the managed rules found also when they did not reach the threshold.
-func explain(ctx context.Context, engine *waf.Engine, in waf.Input) sample.Judgement {
-	d := engine.Judge(ctx, in)
-	x := sample.Judgement{Outcome: rules.OutcomePassed, Reason: d.Reason, Cause: d.Cause, Mode: d.Mode.Mode, Managed: d.Managed, Findings: d.Events}
-	switch {
-	case d.Block:
-		x.Outcome = rules.OutcomeBlocked
-	case d.Malicious:
-		x.Outcome = rules.OutcomeReported
+	places, err := geo.Open(s.GeoFiles)
+	if err != nil {
+		return err
 	}
-	if d.Managed.Score > 0 && d.Managed.Score < d.Managed.Threshold {
-		in.Sensitivity.Threshold = 1 // to see what there is below the threshold
-		x.Findings = engine.Judge(ctx, in).Events
-	}
-	return x
+	q.Instance, in.Source = h.Instance, snapshot.Listed(h, in.ClientAddr.Addr(), places.Place, time.Now())
+	return places.Close()
 }
 
 func write(w io.Writer, x sample.Judgement) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	m := x.Managed
 	_, _ = fmt.Fprintf(t, "outcome\t%s\nmode\t%s\nmanaged rules\t%s, paranoia level %d\nscore\t%d, malicious from %d\n", x.Outcome, x.Mode, m.Release, m.Level, m.Score, m.Threshold)
+	if x.Reason != "" {
+		_, _ = fmt.Fprintf(t, "reason\t%s\n", x.Reason)
+	}
 	for _, e := range x.Findings {
 		for _, r := range e.Rules {
 			_, _ = fmt.Fprintf(t, "rule %s\t%s: %s, at %s: %s\n", r.ID, e.Type, r.Message, cmp.Or(e.Point, "the request"), strings.Join(e.Payloads, " | "))
@@ -244,5 +237,5 @@ func judgeCase(ctx context.Context, c sample.Case) (x sample.Judgement, err erro
 			return x, err
 		}
 	}
-	return explain(ctx, engine, in), nil
+	return engine.Explain(ctx, in), nil
 }

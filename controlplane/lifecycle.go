@@ -153,23 +153,25 @@ func (m *member) admit(id fleet.NodeID) (fleet.GroupName, error) {
 	return n.Spec.Group, n.Refusal()
 }
 
-// admissionPause bounds how often connections are looked at: nodes change with every report that says something new.
-const admissionPause = time.Second
+// admissionPause bounds how often connections are looked at: nodes change with every report that says something new. With
+// thousands of them it is longer, so that the looks take little of the time.
+const admissionPause, longestAdmissionPause = time.Second, 5 * time.Second
 
 // admission ends the connections of nodes that were revoked, locked, or moved to another group, since they connected.
 func (m *member) admission(ctx context.Context) error {
 	for {
-		ws := m.state.Watch(state.Nodes)
+		ws, began := m.state.Watch(state.Nodes), time.Now()
 		if err := m.bus.Recheck(); err != nil {
 			m.tel.Logger.WarnContext(ctx, "connections of nodes not checked", "err", err)
 		}
+		pause := min(max(admissionPause, 200*time.Since(began)), longestAdmissionPause)
 		if ws.WatchCtx(ctx) != nil {
 			return nil
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(admissionPause):
+		case <-time.After(pause):
 		}
 	}
 }

@@ -35,11 +35,7 @@ func Take(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest
 	for _, t := range r.Turns {
 		turns[t.Node] = true
 	}
-	for _, n := range v.Nodes() {
-		if n.Spec.Group == r.Group || turns[n.ID] {
-			s.Nodes = append(s.Nodes, n)
-		}
-	}
+	s.Nodes = slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool { return n.Spec.Group != r.Group && !turns[n.ID] })
 	for _, o := range v.NodeRollouts() {
 		// One that has not begun is in the way of later ones of its kind only: programs may wait for a pin that lets others pass.
 		if o.Group == r.Group && o.ID != r.ID && o.Busy() && (!o.State.Pending() || r.State.Pending() && o.To.Kind == r.To.Kind && o.Precedes(r)) {

@@ -12,6 +12,8 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
+	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
 // inputs are the tables that bundles are derived from.
@@ -22,6 +24,9 @@ type Library struct {
 	store *state.Store
 	keys  *keys.Keys
 	files *Files
+	// signed and sealed spare polls the same work again: most are answered as the one before.
+	signed memo[slot, head.Head, fleet.SignedHead]
+	sealed memo[fleet.NodeID, sealing, fleet.KeyEnvelope]
 
 	// deriving is held while trees are derived: of two that ask for the same index, one does the work. It guards cache.
 	deriving sync.Mutex
@@ -35,6 +40,12 @@ type Library struct {
 	err   error
 	// due is when the next derivation may begin.
 	due time.Time
+}
+
+// sealing is what an envelope is made of.
+type sealing struct {
+	key keyring.GroupKey
+	to  string
 }
 
 type slot struct {
@@ -253,7 +264,7 @@ func (l *Library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) ([
 		if !ok {
 			continue
 		}
-		sign := l.keys.SignHead
+		sign := l.signHead
 		if h.Canary != nil && h.Canary.Node == n {
 			sign = l.keys.SignCanary
 		}
@@ -264,6 +275,10 @@ func (l *Library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) ([
 		heads = append(heads, s)
 	}
 	return heads, nil
+}
+
+func (l *Library) signHead(h fleet.GroupHead) (fleet.SignedHead, error) {
+	return l.signed.of(slot{h.Group, treeOf{kind: h.Kind}}, head.Head{Version: h.Version, Root: h.Root}, func() (fleet.SignedHead, error) { return l.keys.SignHead(h) })
 }
 
 // HeadSet returns what a node needs to converge.
@@ -284,7 +299,7 @@ func (l *Library) HeadSet(id fleet.NodeID) (fleet.HeadSet, error) {
 	if err != nil {
 		return fleet.HeadSet{}, err
 	}
-	env, err := key.SealTo(n.ID, n.Identity.HPKE)
+	env, err := l.sealed.of(n.ID, sealing{key, string(n.Identity.HPKE)}, func() (fleet.KeyEnvelope, error) { return key.SealTo(n.ID, n.Identity.HPKE) })
 	if err != nil {
 		return fleet.HeadSet{}, fmt.Errorf("seal group key to node %s: %w", n.ID, err)
 	}

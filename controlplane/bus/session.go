@@ -114,9 +114,7 @@ func (b *Bus) poll(ctx context.Context, m *nats.Msg, lib Library) {
 	}
 	node, ok := b.report(ctx, m, "poll.", func(r fleet.Report) {
 		// A poll is answered by one member; the leader hears of it like of any report.
-		if data, err := json.Marshal(r); err == nil {
-			_ = b.conn.Publish(r.Node.ReportSubject(), data)
-		}
+		_ = b.conn.Publish(r.Node.ReportSubject(), m.Data)
 	})
 	if !ok {
 		return

@@ -38,11 +38,11 @@ func (s *Store) Apply(ctx context.Context, set fleet.HeadSet, fetch Fetch) []fle
 		return nil
 	}
 	s.follow(ctx, set.Incarnation)
-	keys, err := s.keys.with(set.Envelope, s.options)
+	heads, reports := s.verify(ctx, set.Heads)
+	keys, err := s.keys.with(s.useful(set.Envelope, heads), s.options)
 	if err != nil {
 		log.WarnContext(ctx, "key envelope refused", "err", err)
 	}
-	heads, reports := s.verify(ctx, set.Heads)
 	for _, v := range heads {
 		if s.serves(v.head) {
 			reports = append(reports, s.report(v.head, ""))
@@ -65,6 +65,17 @@ func (s *Store) Apply(ctx context.Context, set fleet.HeadSet, fetch Fetch) []fle
 	}
 	s.keepNewKey(ctx, keys)
 	return reports
+}
+
+// useful is e unless opening it, which is most of what a poll costs, can change nothing: only new certificates replace a key that the node has.
+func (s *Store) useful(e *fleet.KeyEnvelope, heads []verified) *fleet.KeyEnvelope {
+	if e == nil || slices.ContainsFunc(heads, func(v verified) bool { return v.head.Kind == fleet.HeadCerts && !s.serves(v.head) }) {
+		return e
+	}
+	if _, held := s.keys[e.Epoch]; held {
+		return nil
+	}
+	return e
 }
 
 type verified struct {

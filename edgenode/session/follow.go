@@ -80,6 +80,11 @@ func (s *Session) poll(ctx context.Context) bool {
 	set, err := s.pollBus(ctx, body)
 	count(ctx, s.polls, "nats", err)
 	s.answered.Store(err == nil)
+	if !errors.Is(err, context.DeadlineExceeded) {
+		s.late = 0
+	} else if s.late++; s.late == 1 {
+		return false // the members may be busy, and a handshake with each node would be their end
+	}
 	if err != nil {
 		var second error
 		set, second = s.https.poll(ctx, s.members, body)

@@ -159,7 +159,7 @@ func (b *natsBus) connect(ctx context.Context, h Handlers, closed chan<- struct{
 		nats.IgnoreDiscoveredServers(),
 		// Nothing is buffered: a late report is worse than none, and the spool sends events again.
 		nats.ReconnectBufSize(-1),
-		nats.Timeout(requestTimeout), nats.PingInterval(5 * time.Second), nats.MaxPingsOutstanding(2),
+		nats.Timeout(requestTimeout), nats.PingInterval(max(5*time.Second, o.HeartbeatInterval)), nats.MaxPingsOutstanding(2),
 		nats.CustomReconnectDelay(reconnectDelay),
 		nats.ConnectHandler(func(*nats.Conn) { h.Connected(true) }),
 		nats.ReconnectHandler(func(*nats.Conn) { h.Connected(true) }),

@@ -153,6 +153,8 @@ type Session struct {
 	left atomic.Bool
 	// answered says that the last poll was.
 	answered atomic.Bool
+	// late counts the polls in a row that the bus did not answer in time; it belongs to follow.
+	late int
 	// counterOffset is where the next report's counters begin when there are too many for one; the heartbeat and the poll share it.
 	counterOffset atomic.Int64
 

@@ -390,7 +390,6 @@ func TestWithNATSAwayHeadsAndBlobsComeByHTTPS(t *testing.T) {
 	w := newWorld(t)
 	blob, digest := randomBlob(t, 300<<10)
 	one := &api{heads: headSet(digest), blobs: map[string][]byte{string(digest): blob}, breakAfter: 100 << 10}
-	two := &api{heads: headSet(digest), blobs: map[string][]byte{string(digest): blob}}
 	closed, err := net.Listen("tcp", "127.0.0.1:0") // a member that is down
 	if err != nil {
 		t.Fatal(err)
@@ -402,25 +401,23 @@ func TestWithNATSAwayHeadsAndBlobsComeByHTTPS(t *testing.T) {
 	w.start(nil,
 		fleet.Endpoints{Member: "m1", API: w.serve(w.ap, one), NATS: down},
 		fleet.Endpoints{Member: "m2", API: down},
-		fleet.Endpoints{Member: "m3", API: "https://" + w.serve(w.ap, two)})
+		fleet.Endpoints{Member: "m3", API: "https://" + w.serve(w.ap, one)})
 	for range 3 { // whoever is asked first
 		if r := w.store.next(t); r.err != nil || !bytes.Equal(r.data, blob) {
 			t.Fatalf("got %d bytes, %v", len(r.data), r.err)
 		}
 	}
 	one.mu.Lock()
-	two.mu.Lock()
 	defer one.mu.Unlock()
-	defer two.mu.Unlock()
 	if one.breakAfter != 0 {
 		t.Fatal("the transfer was never broken")
 	}
 	resumed := false
-	for _, r := range append(one.ranges, two.ranges...) {
+	for _, r := range one.ranges {
 		resumed = resumed || strings.HasPrefix(r, "bytes=") && r != "bytes=0-"
 	}
 	if !resumed {
-		t.Errorf("no transfer was resumed: %q and %q", one.ranges, two.ranges)
+		t.Errorf("no transfer was resumed: %q", one.ranges)
 	}
 }
 

@@ -41,6 +41,8 @@ type World struct {
 	Names *Names
 	// CA issues the hosts' certificates.
 	CA *Pebble
+	// Heartbeat is how often nodes report, if that is not the default.
+	Heartbeat time.Duration
 }
 
 // startLimit bounds the start of a member, which may have a large state to restore.
@@ -146,6 +148,9 @@ dns:
 		c.world.Names.Serve(at(portDNS))
 	}
 	text += fmt.Sprintf("resolvers: [%q]\n", resolver)
+	if c.world.Heartbeat > 0 {
+		text += fmt.Sprintf("reap_after: %s\n", 3*c.world.Heartbeat)
+	}
 	if ca := c.world.CA; ca != nil {
 		text += fmt.Sprintf("acme:\n  directory: %s\n  ca_file: %s\ntrusted_edge_roots_file: %s\nedge_https_port: %d\n", ca.Directory, ca.Authority, ca.RootsFile, PortHTTPS)
 	}

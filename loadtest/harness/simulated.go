@@ -70,14 +70,14 @@ func (c *Members) Simulate(ctx context.Context, n int, change func(*session.Opti
 	g.SetLimit(enrolling)
 	for i := range out {
 		g.Go(func() (err error) {
-			out[i], err = simulate(ctx, cl, filepath.Join(dir, fmt.Sprint(i)), i, change)
+			out[i], err = c.simulate(ctx, cl, filepath.Join(dir, fmt.Sprint(i)), i, change)
 			return err
 		})
 	}
 	return out, g.Wait()
 }
 
-func simulate(ctx context.Context, cl *client.Client, dir string, i int, change func(*session.Options)) (*Simulated, error) {
+func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i int, change func(*session.Options)) (*Simulated, error) {
 	keys, err := identity.NewKeys(dir)
 	if err != nil {
 		return nil, err
@@ -120,6 +120,7 @@ func simulate(ctx context.Context, cl *client.Client, dir string, i int, change 
 	o := session.Options{
 		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: "b1", Dir: filepath.Join(dir, "session"), Members: trust.Members,
 		Source: id.Source, MemberRoots: id.Members, APIRoots: id.API, Store: store, Refused: store.Refused, Serving: func() bool { return false }, Telemetry: tel,
+		HeartbeatInterval: c.world.Heartbeat,
 	}
 	if change != nil {
 		change(&o)

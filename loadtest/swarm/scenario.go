@@ -45,8 +45,14 @@ const (
 	lease = 2 * time.Minute
 	// arrival is between the starts of two nodes: their handshakes, both ends of them, are this machine's work.
 	arrival = 8 * time.Millisecond
+	// beats is between two reports of any nodes at least: more than 2,500 nodes are set to report less often, because four programs
+	// share this machine for each report.
+	beats   = 2 * time.Millisecond
 	version = "1.0.1"
 )
+
+// heartbeat is how often each of n nodes reports.
+func heartbeat(n int) time.Duration { return max(5*time.Second, time.Duration(n)*beats) }
 
 // supervisor is a simulated one.
 type supervisor struct {
@@ -91,11 +97,14 @@ func (s *supervisor) says() *fleet.HostReport {
 // Run measures.
 func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	n := cmp.Or(e.Nodes, harness.Pick(e, 1000, 200, 20))
-	m, err := e.StartMembers(ctx, "swarm", members)
+	m, err := e.NewMembersIn(ctx, "swarm", harness.World{Heartbeat: heartbeat(n)})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, m.Stop(context.WithoutCancel(ctx))) }()
+	if err := m.Grow(ctx, members); err != nil {
+		return err
+	}
 	r, err := m.Release(ctx)
 	if err != nil {
 		return err
@@ -104,7 +113,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 		return err
 	}
 	e.Say("%d nodes enrol", n)
-	hosts, stop, err := start(ctx, m, n)
+	hosts, stop, err := start(ctx, e, m, n)
 	if err != nil {
 		return err
 	}
@@ -135,7 +144,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 }
 
 // start has n nodes enrol and live until stop.
-func start(ctx context.Context, m *harness.Members, n int) ([]*supervisor, func() error, error) {
+func start(ctx context.Context, e *harness.Env, m *harness.Members, n int) ([]*supervisor, func() error, error) {
 	var mu sync.Mutex
 	byNode := map[fleet.NodeID]*supervisor{}
 	all, err := m.Simulate(ctx, n, func(o *session.Options) {
@@ -151,6 +160,7 @@ func start(ctx context.Context, m *harness.Members, n int) ([]*supervisor, func(
 	running, cancel := context.WithCancel(ctx)
 	var sessions errgroup.Group
 	var hosts []*supervisor
+	e.Say("their sessions begin")
 	for _, s := range all {
 		harness.Pause(ctx, arrival)
 		h := byNode[s.Node]
@@ -224,7 +234,7 @@ func tell(rep *report.Report, hosts []*supervisor, r fleet.NodeRollout, lasted t
 		most = 5
 	}
 	rep.Add("order at its host p99", took.Quantile(0.99).Seconds(), "s", report.AtMost(most), fmt.Sprintf("from the leader's decision, before it is committed, until the host has verified the order to switch; p50 %.2f s, worst %.2f s", took.Quantile(0.5).Seconds(), took.Max().Seconds()))
-	rep.Add("members' processors", (after.processor-before.processor).Seconds()/lasted.Seconds(), "", report.Bound{}, fmt.Sprintf("busy, of all %d members together, with %d nodes that report", members, len(hosts)))
+	rep.Add("members' processors", (after.processor-before.processor).Seconds()/lasted.Seconds(), "", report.Bound{}, fmt.Sprintf("busy, of all %d members together, with %d nodes that report every %s", members, len(hosts), heartbeat(len(hosts))))
 	rep.Add("a member's memory", float64(after.memory)/(1<<20), "MiB", report.Bound{}, "of the largest, after the rollout")
 	rep.Add("Raft entries", float64(after.entries-before.entries), "", report.Bound{}, "while the release went out, with the entries for what nodes report")
 	rep.Add("heard by NATS", (after.heard-before.heard)/members/lasted.Seconds()/(1<<10), "KiB/s", report.Bound{}, "by each member: reports and polls, without NATS' own lines")

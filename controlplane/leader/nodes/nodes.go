@@ -38,13 +38,14 @@ type Options struct {
 
 const (
 	// queue bounds the reports that wait for the next fold; more are dropped, the next heartbeat tells the same.
-	queue = 4096
+	queue = 16384
 	// batch bounds the reports of one command, so that it stays below command.MaxBytes whatever nodes report.
 	batch = 256
 	// maxReason bounds what is kept of the reason of a refused head, in bytes.
 	maxReason = 512
-	// silentPause is between two looks at which nodes are silent, which go through all nodes.
+	// silentPause is between two looks at which nodes are silent, at least: they go through all nodes, and each adds perNode.
 	silentPause = 250 * time.Millisecond
+	perNode     = 200 * time.Microsecond
 	// skewStep is the least change of a node's clock skew that is recorded: it varies with every message.
 	skewStep = 10 * time.Second
 )
@@ -113,7 +114,7 @@ func (l *Loop) Run(ctx context.Context) error {
 			hosts[h.node] = h.HostReport
 		case <-tick.C:
 			cmd := l.fold(latest)
-			if now := l.o.Now(); now.Sub(looked) >= silentPause {
+			if now := l.o.Now(); now.Sub(looked) >= silentPause+time.Duration(len(seen))*perNode {
 				looked = now
 				cmd.Reports = append(cmd.Reports, l.silent(started, seen)...)
 			}

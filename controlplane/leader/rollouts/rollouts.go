@@ -51,7 +51,7 @@ func (l *Loop) Report(r fleet.Report) {
 // Follow notes on every member where the waves begin: what is compared later is what came after that. It blocks until ctx ends.
 func (l *Loop) Follow(ctx context.Context) error {
 	return l.look(ctx, func(r fleet.NodeRollout) error {
-		l.workers.follow(r, l.State.Read().NodesOf(r.Group))
+		l.workers.follow(r)
 		return nil
 	})
 }

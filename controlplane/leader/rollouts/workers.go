@@ -1,6 +1,7 @@
 package rollouts
 
 import (
+	"maps"
 	"sync"
 	"time"
 
@@ -91,14 +92,14 @@ func (w *workers) hear(r fleet.Report, now time.Time) {
 }
 
 // follow notes what the workers have done when the first node of a wave is told to switch.
-func (w *workers) follow(r fleet.NodeRollout, nodes []fleet.Node) {
+func (w *workers) follow(r fleet.NodeRollout) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.wave(r, nodes)
+	w.wave(r)
 }
 
 // wave is the one of a rollout that nodes switch in, if any does.
-func (w *workers) wave(r fleet.NodeRollout, nodes []fleet.Node) (at wave, known bool) {
+func (w *workers) wave(r fleet.NodeRollout) (at wave, known bool) {
 	begun := false
 	for _, t := range r.Turns {
 		begun = begun || t.Wave == r.Wave && t.Took()
@@ -108,10 +109,7 @@ func (w *workers) wave(r fleet.NodeRollout, nodes []fleet.Node) (at wave, known 
 		return at, false
 	}
 	if at, known = w.waves[r.ID]; begun && (!known || at.number != r.Wave) {
-		at.number, at.start = r.Wave, map[fleet.NodeID]worker{}
-		for _, n := range nodes {
-			at.start[n.ID] = w.heard[n.ID]
-		}
+		at.number, at.start = r.Wave, maps.Clone(w.heard)
 	}
 	if r.To.Kind == fleet.ReleaseRuleset {
 		at.takers = w.takers(r, at.takers)
@@ -147,7 +145,7 @@ func (w *workers) takers(r fleet.NodeRollout, before map[fleet.NodeID]taker) map
 func (w *workers) seen(r fleet.NodeRollout, nodes []fleet.Node) map[fleet.NodeID]rollout.Sight {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	at, known := w.wave(r, nodes)
+	at, known := w.wave(r)
 	out := make(map[fleet.NodeID]rollout.Sight, len(nodes))
 	for _, n := range nodes {
 		h := w.heard[n.ID]

@@ -131,7 +131,7 @@ func (l *Loop) pass(ctx context.Context, w wanted) (time.Time, error) {
 		if !due.IsZero() && (wake.IsZero() || due.Before(wake)) {
 			wake = due
 		}
-		if !known && len(next.Nodes) == 0 && next.Held == nil || cmp.Equal(set, next) {
+		if !known && len(next.Nodes) == 0 && next.Held == nil || same(set, next) {
 			continue
 		}
 		l.tell(ctx, set, next)
@@ -154,6 +154,10 @@ func (l *Loop) pass(ctx context.Context, w wanted) (time.Time, error) {
 	return wake, l.propose(ctx, command.DNSSetsPut{Gone: gone}, now)
 }
 
+func same(a, b fleet.DNSSet) bool {
+	return slices.Equal(a.Nodes, b.Nodes) && cmp.Equal(a.Out, b.Out) && cmp.Equal(a.Held, b.Held)
+}
+
 func (l *Loop) propose(ctx context.Context, b command.Body, now time.Time) error {
 	if _, err := l.Proposer.Propose(ctx, leader.Header("zone", now), b); err != nil {
 		return fmt.Errorf("advance the nodes in DNS: %w", err)
@@ -164,12 +168,12 @@ func (l *Loop) propose(ctx context.Context, b command.Body, now time.Time) error
 // tell logs who leaves and returns, and when the panic threshold is reached.
 func (l *Loop) tell(ctx context.Context, before, after fleet.DNSSet) {
 	for _, id := range after.Nodes {
-		if !slices.Contains(before.Nodes, id) {
+		if _, was := slices.BinarySearch(before.Nodes, id); !was {
 			l.Logger.InfoContext(ctx, "node is in dns", "node", id, "set", after.Key)
 		}
 	}
 	for _, o := range after.Out {
-		if slices.Contains(before.Nodes, o.Node) {
+		if _, was := slices.BinarySearch(before.Nodes, o.Node); was {
 			l.Logger.WarnContext(ctx, "node leaves dns", "node", o.Node, "set", after.Key, "reason", o.Why)
 		}
 	}

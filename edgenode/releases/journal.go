@@ -28,6 +28,8 @@ type Journal struct {
 	Crashes []time.Time `json:"crashes,omitempty"`
 	// Tried is the release whose supervisor was started and has not proved itself yet.
 	Tried string `json:"tried,omitempty"`
+	// FirstTry says that it never ran here before: if it ends, that counts against its release.
+	FirstTry bool `json:"first_try,omitempty"`
 	// Withdrawn are those of the two that people list no more: they never start again.
 	Withdrawn []string `json:"withdrawn,omitempty"`
 	// Incarnation is the newest statement of the cluster's incarnation; nil in that of the enrolment.
@@ -59,6 +61,17 @@ func (j Journal) Recovered(now time.Time) Journal {
 		return j
 	}
 	return j.Moved(fleet.HostReverted, fmt.Sprintf("the host or its supervisor ended while release %s was in state %s", j.Assignment.Release, j.State), now)
+}
+
+// Restarted is j after the supervisor's process began anew. A release whose own supervisor did not last is given up, or it would end the service
+// of one host after the other.
+func (j Journal) Restarted(now time.Time) Journal {
+	if j.FirstTry && j.Tried == j.Release && j.Release != "" {
+		j = j.Dropped("its supervisor, or the host, ended within a minute", now)
+		j.Tried = ""
+	}
+	j.FirstTry = false
+	return j
 }
 
 // Crashed is j after a worker of its release ended that nobody had asked to. Too many crashes bring the release before back.

@@ -60,6 +60,17 @@ func inherit(o Options) (succession, error) {
 	return s, nil
 }
 
+// openDisk opens the host's releases.
+func (s succession) openDisk(dir string, log *slog.Logger) *releases.Disk {
+	d := releases.Open(dir, log)
+	if s.Running == nil {
+		if err := d.Change(func(j releases.Journal) releases.Journal { return j.Restarted(time.Now()) }); err != nil {
+			log.Error("journal of releases not written", "err", err)
+		}
+	}
+	return d
+}
+
 // successor is the supervisor that the host's release has, if another one runs. One that ended before it had proved itself is not tried
 // again.
 func (s succession) successor(d *releases.Disk) (program string, ok bool) {
@@ -82,7 +93,7 @@ func (s succession) succeed(d *releases.Disk, args []string) error {
 		return nil
 	}
 	s.Release = d.Journal().Release
-	if err := d.Change(func(j releases.Journal) releases.Journal { j.Tried = s.Release; return j }); err != nil {
+	if err := d.Change(func(j releases.Journal) releases.Journal { j.Tried, j.FirstTry = s.Release, s.Running != nil; return j }); err != nil {
 		return err // it would be tried again and again
 	}
 	text, err := json.Marshal(s)
@@ -106,6 +117,7 @@ func (s succession) succeed(d *releases.Disk, args []string) error {
 	for _, fd := range keep {
 		err = errors.Join(err, inheritable(fd, false))
 	}
+	err = errors.Join(err, d.Change(func(j releases.Journal) releases.Journal { j.FirstTry = false; return j })) // it did no harm
 	return fmt.Errorf("start supervisor %s: %w", program, err)
 }
 
@@ -164,7 +176,7 @@ func prove(ctx context.Context, w *workers) {
 	pause(ctx, provenAfter)
 	w.note(func(j releases.Journal) releases.Journal {
 		if j.Tried == w.succession.Release {
-			j.Tried = ""
+			j.Tried, j.FirstTry = "", false
 		}
 		return j
 	})

@@ -53,12 +53,15 @@ func TestASupervisorIsReplacedAndItsWorkerServesOn(t *testing.T) {
 	eventually(t, "the worker before has ended", func() bool { return strings.Contains(p.text(), `"worker ended" service=test release=1.1.1`) })
 }
 
-func TestASupervisorThatEndsAtOnceIsNotTriedAgain(t *testing.T) {
+func TestAReleaseWhoseSupervisorEndsAtOnceIsGivenUp(t *testing.T) {
 	m, p := newManaged(t)
-	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: m.releasedWhole("1.1.0", "exit 3"), Step: fleet.StepSwitch}))
+	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: m.released("1.1.0"), Step: fleet.StepSwitch}))
+	m.reaches(fleet.HostCommitted)
+	m.hears(m.order(fleet.Assignment{Release: "1.1.1", Digest: m.releasedWhole("1.1.1", "exit 3"), Step: fleet.StepSwitch}))
 	<-p.exited
 	m.supervise() // as systemd does
 	m.serves("1.1.0")
+	m.reaches(fleet.HostReverted)
 }
 
 func TestSystemdIsToldWhenAWorkerServes(t *testing.T) {

@@ -23,7 +23,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/edgefleet/edgefleet/edgenode/identity"
-	"github.com/edgefleet/edgefleet/edgenode/releases"
 	"github.com/edgefleet/edgefleet/edgenode/settings"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -61,7 +60,7 @@ func Run(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	disk := releases.Open(o.Settings.ReleasesDir(), log)
+	disk := left.openDisk(o.Settings.ReleasesDir(), log)
 	if err := left.succeed(disk, os.Args[1:]); err != nil {
 		log.ErrorContext(ctx, "the supervisor of the host's release does not start, this one goes on", "err", err)
 		signal.Notify(asked, syscall.SIGHUP)

@@ -210,7 +210,7 @@ func (c *Members) Client(of ...*Member) (*client.Client, error) {
 	for _, m := range of {
 		addrs = append(addrs, m.API())
 	}
-	return client.New(client.Options{Addrs: addrs, Token: c.Token, CACert: ca})
+	return client.New(client.Options{Addrs: addrs, Token: c.Token, CACert: ca, Reason: "load test"})
 }
 
 // Join adds a member to the running cluster and starts it; it does not wait for the state to arrive.

@@ -7,9 +7,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/loadtest/harness"
@@ -60,6 +62,10 @@ var transitions = []transition{
 	{"wave-2", false, false, wave(1, false)},
 	{"committed", true, false, turn(1, fleet.TurnCommitted, false)},
 	{"wave-3", false, false, wave(2, false)},
+	{"last-bake", false, false, wave(2, true)},
+	{paused, false, false, in(fleet.NodeRolloutPaused)},
+	{frozen, false, false, in(fleet.NodeRolloutFrozen)},
+	{"halted", false, true, in(fleet.NodeRolloutHalted, fleet.NodeRolloutRollingBack)},
 	{"back-leased", true, true, turn(0, fleet.TurnLeased, true)},
 	{"back-switching", false, true, turn(0, fleet.TurnSwitching, true)},
 	{"back-probation", false, true, turn(0, fleet.TurnProbation, true)},
@@ -70,6 +76,13 @@ func names() (out []string) {
 		out = append(out, t.name)
 	}
 	return out
+}
+
+// The transitions that need people.
+const paused, frozen = "paused", "frozen"
+
+func in(states ...fleet.NodeRolloutState) func(fleet.NodeRollout) bool {
+	return func(r fleet.NodeRollout) bool { return slices.Contains(states, r.State) }
 }
 
 // started always holds.
@@ -198,7 +211,7 @@ func (p *proof) roll(ctx context.Context, t transition) (seen map[string]time.Ti
 		return nil, end, err
 	}
 	seen = map[string]time.Time{}
-	killed, began := false, time.Now()
+	killed, held, began := false, false, time.Now()
 	var failed error
 	r, err := f.Releases.Roll(ctx, version, limit, func(r fleet.NodeRollout) {
 		for _, o := range transitions {
@@ -209,7 +222,13 @@ func (p *proof) roll(ctx context.Context, t transition) (seen map[string]time.Ti
 		if !killed && t.at(r) {
 			killed = true
 			leader.Kill()
-			failed = leader.Launch()
+			failed = errors.Join(failed, leader.Launch())
+		}
+		switch {
+		case !held && r.State == fleet.NodeRolloutActive:
+			held, failed = true, errors.Join(failed, p.hold(ctx, t, r))
+		case t.name == paused && r.State == fleet.NodeRolloutPaused:
+			_ = p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/acts", client.RolloutAct{Act: "resume"}) // again and again, until there is a leader
 		}
 	}, f.Members.Others(leader)...)
 	end = time.Now()
@@ -231,6 +250,26 @@ func (p *proof) roll(ctx context.Context, t transition) (seen map[string]time.Ti
 		p.well++
 	}
 	return seen, end, errors.Join(leader.Ready(ctx), f.Members.CaughtUp(ctx))
+}
+
+// hold brings a transition about that needs people.
+func (p *proof) hold(ctx context.Context, t transition, r fleet.NodeRollout) error {
+	switch t.name {
+	case paused:
+		return p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/acts", client.RolloutAct{Act: "pause"})
+	case frozen:
+		return p.post(ctx, "/v1/freezes", client.FreezeCreate{Expires: time.Now().Add(5 * time.Second)})
+	}
+	return nil
+}
+
+func (p *proof) post(ctx context.Context, path string, body any) error {
+	cl, err := p.fleet.Members.Client()
+	if err != nil {
+		return err
+	}
+	_, err = cl.Raw(ctx, http.MethodPost, path, nil, body)
+	return err
 }
 
 // release publishes the next release.

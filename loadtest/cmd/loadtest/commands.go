@@ -179,10 +179,10 @@ func measure(ctx context.Context, s scenario, o harness.Options) (rep *report.Re
 	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}
-	rep.Finish(time.Now())
 	if err != nil {
-		rep.Holds = false
+		rep.Fail("ran to its end", "", err.Error())
 	}
+	rep.Finish(time.Now())
 	return rep, err
 }
 

@@ -155,8 +155,8 @@ func TestWhatIsCountedHolds(t *testing.T) {
 		{"static --smoke", "", 0},
 		{"swarm --smoke", "hosts that took the release", 20},
 		{"rules --smoke --only change,https", "", 0},
-		{"leaderkill --smoke --only canary", "", 0},
-		{"poison --smoke --only crash,field-count,blocking-release", "", 0},
+		{"leaderkill --smoke --only canary,paused", "", 0},
+		{"poison --smoke --only crash,oversized-file,null-fields,field-count,kill-switch-type,panicking-config,blocking-rule,blocking-release", "", 0},
 	} {
 		t.Run(strings.Fields(tc.args)[0], func(t *testing.T) { // the name is in paths, which fleetctl splits at commas
 			args := append([]string{"run"}, strings.Fields(tc.args)...)
@@ -167,7 +167,7 @@ func TestWhatIsCountedHolds(t *testing.T) {
 			}
 			found := tc.check == ""
 			for _, c := range rep.Checks {
-				if c.Unit == "" && !c.Holds {
+				if (c.Unit == "" || c.Unit == "%") && !c.Holds {
 					t.Errorf("%+v", c)
 				}
 				found = found || c.Name == tc.check && c.Value >= tc.least

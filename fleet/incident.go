@@ -152,7 +152,7 @@ func (r NodeRollout) Incident() (id string, s IncidentSpec, ok bool) {
 	case r.State == NodeRolloutHalted && r.Cause != CauseOperator:
 		s.Severity, s.Title = FindingHigh, failed+" and is taken back"
 	case r.State == NodeRolloutPaused && r.Cause == CauseNodesLost:
-		s.Severity, s.Title = FindingMedium, r.To.String()+" waits in group "+string(r.Group)+": nodes are out of service"
+		s.Severity, s.Title = FindingMedium, r.To.String()+" waits in group "+string(r.Group)+": nodes are out of service, or do not fetch it"
 	case r.State == NodeRolloutStuck:
 		s.Severity, s.Title = FindingCritical, failed+" and does not go back"
 	default:

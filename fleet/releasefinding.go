@@ -87,7 +87,7 @@ func (f ReleaseFinding) Validate() error {
 // ErrConflict without the first, ErrInvalid without the second.
 func Despite(findings []ReleaseFinding, r ListedRelease, override bool, reason string) (names []string, err error) {
 	for _, f := range findings {
-		if r.Kind != "" || f.Release != r.Version || f.Severity != FindingCritical || !f.Open() {
+		if !f.Bars(r) {
 			continue
 		}
 		if !override {
@@ -99,4 +99,9 @@ func Despite(findings []ReleaseFinding, r ListedRelease, override bool, reason s
 		names = append(names, f.Name)
 	}
 	return names, nil
+}
+
+// Bars reports whether f keeps a release from nodes unless people overrule it.
+func (f ReleaseFinding) Bars(r ListedRelease) bool {
+	return r.Kind == "" && f.Release == r.Version && f.Severity == FindingCritical && f.Open()
 }

@@ -33,14 +33,28 @@ func (a *advance) burns() string {
 }
 
 // judge compares the nodes of the wave that took the release with those that did not, in the same regions; where there are
-// none, with what the same nodes did before.
+// none, with what the same nodes did before. The nodes of the waves before are looked at too, for a leak takes its time: they can fail the
+// gate, and not pass it.
 func (a *advance) judge() fleet.Verdict {
+	v := a.compare(a.next.Wave, a.next.Wave)
+	if v.Result == fleet.Fail || a.next.Wave == 0 {
+		return v
+	}
+	if earlier := a.compare(0, a.next.Wave-1); earlier.Result == fleet.Fail {
+		earlier.Reason = "in the waves before, " + earlier.Reason
+		return earlier
+	}
+	return v
+}
+
+// compare is the verdict on the nodes of the waves from first to last.
+func (a *advance) compare(first, last int) fleet.Verdict {
 	v := fleet.Verdict{At: a.now, Wave: a.next.Wave, Result: fleet.Pass}
 	least := a.next.Policy.MinRequests
 	if least == 0 {
 		return v
 	}
-	cohort, control, before := a.cohorts()
+	cohort, control, before := a.cohorts(first, last)
 	if control.Requests < least && before.Requests >= least {
 		control, v.Own = before, true
 	}
@@ -72,16 +86,20 @@ type workers struct {
 
 func (w *workers) add(v fleet.Vitals) { w.Vitals, w.count = w.Plus(v), w.count+1 }
 
-// cohorts are the wave's workers that have the release, those of the same regions that do not, and those that were there before it.
-func (a *advance) cohorts() (cohort, control, before workers) {
+// cohorts are the waves' workers that have the release, those of the same regions that do not, and those that were there before it.
+func (a *advance) cohorts(first, last int) (cohort, control, before workers) {
 	before.Vitals = a.next.Before
 	regions, took := map[fleet.RegionName]bool{}, map[fleet.NodeID]bool{}
 	for _, t := range a.next.Turns {
 		if t.Leases > 0 {
 			before.count++
 		}
-		if took[t.Node] = t.Took(); t.Wave == a.next.Wave && !t.Back && (t.State == fleet.TurnProbation || t.State == fleet.TurnCommitted) {
-			cohort.add(a.Seen[t.Node].Vitals)
+		if took[t.Node] = t.Took(); t.Wave >= first && t.Wave <= last && !t.Back && (t.State == fleet.TurnProbation || t.State == fleet.TurnCommitted) {
+			seen := a.Seen[t.Node]
+			if t.Wave < a.next.Wave {
+				seen.Vitals = seen.Lately // of the same time as the control's
+			}
+			cohort.add(seen.Vitals)
 			regions[a.nodes[t.Node].Spec.Region] = true
 		}
 	}

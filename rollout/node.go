@@ -222,10 +222,11 @@ func (a *advance) active() {
 // baked ends the wave if its time is over and the gate lets it.
 func (a *advance) baked() {
 	r := &a.next
-	if promoted := r.Wave < r.Promoted; !promoted {
-		if a.now.Before(r.Bake) {
-			return
-		}
+	promoted := r.Wave < r.Promoted
+	if a.now.Before(r.Bake) && (!promoted || r.Emergency && r.Wave == 0) { // an emergency's canary is as short as one may be
+		return
+	}
+	if !promoted {
 		v := a.judge()
 		a.verdict = &v
 		// What a client asked for by the names of its nodes does not wait for more traffic than they have.

@@ -110,6 +110,9 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 		s.stable = fleet.ListedRelease{Version: args[0], Digest: fleet.DigestOf([]byte(args[0]))}
 	case "waits":
 		return []string{"waits: " + s.snapshot().Waits(s.now)}
+	case "verdict":
+		v := s.rollout.Verdicts[len(s.rollout.Verdicts)-1]
+		return []string{fmt.Sprintf("wave %d: %s; by the nodes' own history: %t", v.Wave, v.Result, v.Own)}
 	case "run":
 		d, err := time.ParseDuration(args[0])
 		if err != nil {
@@ -159,6 +162,8 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 			"memory":        healthy.Plus(fleet.Vitals{Memory: 1 << 30}),
 			"goroutines":    healthy.Plus(fleet.Vitals{Goroutines: 20_000}),
 			"findsall":      healthy.Plus(fleet.Vitals{Detected: 9_000}),
+			"handshakes":    healthy.Plus(fleet.Vitals{TLSFailures: 2_000}),
+			"tail":          healthy.Plus(fleet.Vitals{Latency: []uint64{11: 500}}),
 			"cpu":           {Requests: 10_000, Errors: 10, Blocked: 500, CPU: 30, Latency: healthy.Latency},
 		}[args[0]]
 	default:

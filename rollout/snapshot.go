@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"slices"
+	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -13,6 +14,8 @@ type State interface {
 	NodeRollouts() []fleet.NodeRollout
 	Updates(g fleet.GroupName) fleet.GroupUpdates
 	Freezes() []fleet.Freeze
+	Incidents() []fleet.Incident
+	ReleaseFindings() []fleet.ReleaseFinding
 	Terms(g fleet.GroupName) fleet.UpdateTerms
 	ListedRuleset(version string) fleet.ListedRelease
 	ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool)
@@ -22,7 +25,7 @@ type State interface {
 // of a patch plan: nothing, if it does not have it.
 func Take(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest) Snapshot {
 	s := Snapshot{Rollout: r, Listed: listed(r.To.Version)}
-	s.Freezes = slices.DeleteFunc(slices.Clone(v.Freezes()), func(f fleet.Freeze) bool {
+	s.Freezes = slices.DeleteFunc(append(alarms(v, r), v.Freezes()...), func(f fleet.Freeze) bool {
 		// The vendor does not hold what is not its own.
 		return r.Owner == fleet.Client && f.Owner != fleet.Client || r.Emergency && f.Emergency
 	})
@@ -59,6 +62,35 @@ func Take(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest
 	}
 	return s
 }
+
+// alarms are what became known against r, as freezes that end with their causes: a critical finding of its release that nobody overruled, the
+// release's failure in another group, and a rollback that got stuck in its group after r was asked for. What fails on a client's nodes holds nobody else.
+func alarms(v State, r fleet.NodeRollout) (all []fleet.Freeze) {
+	add := func(id, reason string, since time.Time) {
+		all = append(all, fleet.Freeze{ID: id, Owner: fleet.Vendor, Reason: reason, Expires: since.Add(fleet.MaxFreeze)})
+	}
+	for _, f := range v.ReleaseFindings() {
+		if f.Bars(r.To) && !slices.Contains(r.Despite, f.Name) {
+			add(f.Name, f.String()+" is open; it ends with 'fleetctl release finding close'", f.CreatedAt)
+		}
+	}
+	incidents := v.Incidents()
+	for _, o := range v.NodeRollouts() {
+		elsewhere := o.Group != r.Group && o.To == r.To && slices.Contains(failures, o.State)
+		stuck := o.Group == r.Group && o.ID != r.ID && o.State == fleet.NodeRolloutStuck && r.CreatedAt.Before(o.Since)
+		if o.Owner == fleet.Client || !elsewhere && !stuck {
+			continue
+		}
+		for _, i := range incidents {
+			if i.Rollout == o.ID && i.State != fleet.IncidentResolved {
+				add(i.ID, i.Title+"; it ends with 'fleetctl incident resolve'", i.CreatedAt)
+			}
+		}
+	}
+	return all
+}
+
+var failures = []fleet.NodeRolloutState{fleet.NodeRolloutHalted, fleet.NodeRolloutRollingBack, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutFailed}
 
 // commonFrom is what all nodes ran before; empty if they ran different releases.
 func commonFrom(r fleet.NodeRollout) string {

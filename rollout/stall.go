@@ -35,9 +35,9 @@ func (a *advance) stalls(since time.Time) {
 	}
 }
 
-// stalled is why none of the wave's nodes may begin to switch although they have the release; empty if one may, or one switches.
+// stalled is why none of the wave's nodes may begin to switch; empty if one may, or one switches.
 func (a *advance) stalled() string {
-	var waits *fleet.Turn
+	var waits, slow *fleet.Turn
 	free, able := a.slots(), false
 	alone := !slices.ContainsFunc(a.next.Turns, func(t fleet.Turn) bool { return t.Wave == a.next.Wave && t.State == fleet.TurnCommitted })
 	lost := slices.IndexFunc(a.next.Turns, func(t fleet.Turn) bool { return t.State == fleet.TurnLost })
@@ -46,6 +46,10 @@ func (a *advance) stalled() string {
 			return ""
 		}
 		if t.Wave > a.next.Wave || !a.fit(t) {
+			continue
+		}
+		if t.State == fleet.TurnAssigned && a.now.Sub(t.Since) > slack {
+			slow = &a.next.Turns[i]
 			continue
 		}
 		able = able || t.State == fleet.TurnWaiting || t.State == fleet.TurnAssigned
@@ -66,6 +70,9 @@ func (a *advance) stalled() string {
 	}
 	if able || a.waveDone() {
 		return ""
+	}
+	if slow != nil {
+		return fmt.Sprintf("node %s has not fetched the release since %s: see its supervisor's log, or cordon it", slow.Node, slow.Since.UTC().Format(time.RFC3339))
 	}
 	return "none of the wave's nodes is up and takes releases"
 }

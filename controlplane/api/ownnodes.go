@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"slices"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/command"
@@ -48,16 +49,19 @@ func (a *API) nodeUpgrade(ctx context.Context, in *Input[client.NodeUpgrade]) (*
 	if t.Party() == fleet.Vendor {
 		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "the vendor takes releases to group %s wave by wave: use 'fleetctl rollout start RELEASE --group %[1]s'", group)
 	}
+	if q.Ruleset && (q.Release == "" || slices.ContainsFunc(a.view().NodesOf(group), func(n fleet.Node) bool { return !slices.Contains(q.Nodes, n.ID) })) {
+		return nil, fleet.Invalid("ruleset", "the nodes of group %s run one release of the managed rules: give its version, and name all of them", group)
+	}
 	if q.Release == "" {
 		if q.Release = a.catalog().Newest(platform); q.Release == "" {
 			return nil, fleet.NewError(fleet.ErrNotFound, "release", "there is no release for node %s yet", q.Nodes[0])
 		}
 	}
-	p, err := a.plan(ctx, client.RolloutRequest{Group: group, Release: q.Release}, q)
+	p, err := a.plan(ctx, client.RolloutRequest{Group: group, Release: q.Release, Ruleset: q.Ruleset}, q)
 	if err != nil {
 		return nil, err
 	}
-	if len(p.Left) > 0 {
+	if len(p.Left) > 0 && !q.Ruleset { // who is away gets the rules with its group
 		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "node %s does not take release %s: %s", p.Left[0].Node, q.Release, p.Left[0].Reason)
 	}
 	return a.start(ctx, p, command.NodeRolloutStart{Supersede: q.Supersede, Despite: q.Despite})

@@ -1,6 +1,7 @@
 package api_test
 
 import (
+	"crypto/ed25519"
 	"strings"
 	"testing"
 	"time"
@@ -111,6 +112,25 @@ func TestWhoOwnsTheNodesUpgradesThem(t *testing.T) {
 	f.at(0, edge).call("GET", path, nil).want(404)
 	f.op().call("POST", path+"/acts", client.RolloutAct{Act: "abort"}).want(403)
 	f.at(0, hybrid).call("POST", path+"/acts", client.RolloutAct{Act: "abort"}).want(200)
+}
+
+func TestWhoOwnsTheNodesHasThemTakeManagedRules(t *testing.T) {
+	f := open(t, 1)
+	f.host("n1", 1)
+	f.host("n2", 2)
+	owner := f.at(0, f.groupOf("hybrid", fleet.Hybrid, "n1", "n2"))
+	_, key, err := ed25519.GenerateKey(nil)
+	must(t, err)
+	f.op().call("POST", "/v1/rulesets", ruleset(t, "1.9.0", "SecAction id:1", key)).want(201)
+	q := client.NodeUpgrade{Nodes: []fleet.NodeID{"n1"}, Release: "1.9.0", Ruleset: true}
+	owner.call("POST", "/v1/nodes/upgrade", q).want(422)
+	q.Nodes = append(q.Nodes, "n2")
+	f.op().call("POST", "/v1/nodes/upgrade", q).want(403)
+	var r fleet.NodeRollout
+	owner.call("POST", "/v1/nodes/upgrade", q).want(201).into(&r)
+	if r.To.Kind != fleet.ReleaseRuleset || r.Owner != fleet.Client || len(r.Policy.Waves) != 2 {
+		t.Errorf("%+v", r)
+	}
 }
 
 func TestAReleaseWithACriticalHoleNeedsAReason(t *testing.T) {

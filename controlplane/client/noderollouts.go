@@ -31,6 +31,7 @@ type (
 	NodeUpgrade struct {
 		Nodes       []fleet.NodeID `json:"nodes" minItems:"1" maxItems:"1000"`
 		Release     string         `json:"release,omitempty" doc:"version, such as 1.4.2; default the newest"`
+		Ruleset     bool           `json:"ruleset,omitempty" doc:"the release is of the managed rules, and nodes are all of their group"`
 		AllowOutage bool           `json:"allow_outage,omitempty" doc:"also a node that is the only one of its region"`
 		Supersede   bool           `json:"supersede,omitempty" doc:"end the upgrade that goes on; else this one waits for it"`
 		Despite     bool           `json:"despite_findings,omitempty" doc:"although critical findings of the release are open; needs a reason"`

@@ -155,6 +155,9 @@ func (w *workers) seen(r fleet.NodeRollout, nodes []fleet.Node) map[fleet.NodeID
 		}
 		if k, ok := at.takers[n.ID]; ok {
 			s.Vitals, s.Restarted = h.last.Since(k.last), h.boot != k.boot
+			if s.Vitals.Requests < s.Lately.Requests { // it took them later
+				s.Lately = s.Vitals
+			}
 		}
 		out[n.ID] = s
 	}

@@ -232,7 +232,9 @@ func (a *app) rolloutPromote() *cobra.Command {
 		}
 		if *full {
 			in.Waves = fleet.MaxWaves
-			if err := a.confirm(cmd, *yes, "a full promotion of rollout", id); err != nil {
+		}
+		if in.Waves > 1 {
+			if err := a.confirm(cmd, *yes, "a promotion past the gates of rollout", id); err != nil {
 				return err
 			}
 		}

@@ -94,10 +94,11 @@ type Report struct {
 	// Instance names this life of the supervisor: workers that follow each other have the same, two machines never.
 	Instance string `json:"instance,omitempty"`
 	// Sent is the node's clock.
-	Sent     time.Time    `json:"sent"`
-	Software string       `json:"software"`
-	Serving  bool         `json:"serving"`
-	Heads    []HeadReport `json:"heads"`
+	Sent     time.Time `json:"sent"`
+	Software string    `json:"software"`
+	Serving  bool      `json:"serving"`
+	// Heads are all in a heartbeat. Those that a report between two leaves out are as they were in this boot.
+	Heads []HeadReport `json:"heads"`
 	// Counters are totals since boot, by tenant: MaxCounters at most, the other tenants' follow in the next reports.
 	Counters []TenantCounters `json:"counters,omitempty"`
 	// Uncertified are hosts of the node's configuration that clients came for with TLS since the last report although they
@@ -114,6 +115,27 @@ type Report struct {
 	Vitals *Vitals     `json:"vitals,omitempty"`
 	// Format is the newest format of bundles that the node understands.
 	Format int `json:"format,omitempty"`
+}
+
+// After is r with the heads that it leaves out, if the known ones are of its boot.
+func (r Report) After(boot string, known []HeadReport) Report {
+	if boot == r.Boot {
+		r.Heads = MergeHeads(known, r.Heads)
+	}
+	return r
+}
+
+// MergeHeads returns known with newer in place of those of their kinds; new kinds come last.
+func MergeHeads(known, newer []HeadReport) []HeadReport {
+	all := slices.Clone(known)
+	for _, h := range newer {
+		if i := slices.IndexFunc(all, func(o HeadReport) bool { return o.Kind == h.Kind }); i >= 0 {
+			all[i] = h
+		} else {
+			all = append(all, h)
+		}
+	}
+	return all
 }
 
 // BundleRefusal is one tenant's bundle that a node does not run. The other tenants' are not touched by it.

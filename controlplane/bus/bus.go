@@ -295,12 +295,14 @@ func (b *Bus) Publish(subject string, data []byte) error {
 	if err := b.conn.Publish(subject, data); err != nil {
 		return fmt.Errorf("publish on %s: %w", subject, err)
 	}
-	b.count(context.Background(), "out", data)
+	b.count(context.Background(), outward, data)
 	return nil
 }
 
-func (b *Bus) count(ctx context.Context, direction string, payload []byte) {
-	b.bytes.Add(ctx, int64(len(payload)), metric.WithAttributes(attribute.String("direction", direction)))
+var inward, outward = metric.WithAttributes(attribute.String("direction", "in")), metric.WithAttributes(attribute.String("direction", "out"))
+
+func (b *Bus) count(ctx context.Context, direction metric.AddOption, payload []byte) {
+	b.bytes.Add(ctx, int64(len(payload)), direction)
 }
 
 // Connected reports whether the member's own connection is up; it is a readiness check.

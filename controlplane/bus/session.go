@@ -91,7 +91,7 @@ func (b *Bus) Usage(ctx context.Context, take func(fleet.HostUsage)) error {
 // report decodes a report; the subject, which the server checked, says who sent it.
 func (b *Bus) report(ctx context.Context, m *nats.Msg, prefix string, report func(fleet.Report)) (fleet.NodeID, bool) {
 	node := fleet.NodeID(strings.TrimPrefix(m.Subject, prefix))
-	b.count(ctx, "in", m.Data)
+	b.count(ctx, inward, m.Data)
 	var r fleet.Report
 	if len(m.Data) > maxMessage {
 		return node, false
@@ -130,7 +130,7 @@ func (b *Bus) poll(ctx context.Context, m *nats.Msg, lib Library) {
 		refuse(m, err)
 		return
 	}
-	b.count(ctx, "out", data)
+	b.count(ctx, outward, data)
 	_ = m.Respond(data)
 }
 

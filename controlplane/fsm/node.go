@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"slices"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
@@ -103,13 +102,7 @@ func (p *processor) nodesReport(b *command.NodesReport) {
 	for _, r := range b.Reports {
 		if n, err := p.enrolled(r.ID); err == nil {
 			if r.OtherHeadsStay {
-				heads := slices.Clone(n.Observed.Heads)
-				for i, h := range heads {
-					if next, ok := r.Observed.Head(h.Kind); ok {
-						heads[i] = next
-					}
-				}
-				r.Observed.Heads = heads
+				r.Observed.Heads = fleet.MergeHeads(n.Observed.Heads, r.Observed.Heads)
 			}
 			n.Observed = r.Observed
 			p.tx.PutNode(n)

@@ -141,7 +141,7 @@ type patched struct {
 func (p patched) becomes(state fleet.NodeRolloutState) fleet.NodeRollout {
 	p.t.Helper()
 	var r fleet.NodeRollout
-	await(p.t, "the rollout is "+string(state), func() bool {
+	there := func() bool {
 		away := 0
 		for _, c := range p.hosts {
 			c.systemd()
@@ -164,7 +164,10 @@ func (p patched) becomes(state fleet.NodeRolloutState) fleet.NodeRollout {
 			p.t.Fatalf("the rollout is %s (%s: %s)", r.State, r.Cause, r.Detail)
 		}
 		return r.State == state
-	})
+	}
+	if !within(p.t, there) { // an emergency's canary alone takes a minute
+		await(p.t, "the rollout is "+string(state), there)
+	}
 	return r
 }
 
@@ -234,6 +237,10 @@ func TestAPatchPlanReachesTheHostsWaveByWave(t *testing.T) {
 	}
 	r.does("fleetctl rollout retry --reason 'the mirror is back'")
 	p.becomes(fleet.NodeRolloutSucceeded)
+	p.installed("liba 1.0 liba 1.1", 1)
+
+	// By hand it finds the signed plan, and that there is nothing left to do.
+	r.does("edgesupervisor patch 2027-07-openssl", "patch ", "patch --config "+p.hosts[0].file()+" ")
 	p.installed("liba 1.0 liba 1.1", 1)
 
 	e := openRunbook(t).on(chapterEmergency, p.member, p.env())

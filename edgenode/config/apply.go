@@ -43,6 +43,7 @@ func (s *Store) Apply(ctx context.Context, set fleet.HeadSet, fetch Fetch) []fle
 	if err != nil {
 		log.WarnContext(ctx, "key envelope refused", "err", err)
 	}
+	fetch = s.source(set.Blobs, fetch)
 	for _, v := range heads {
 		if s.serves(v.head) {
 			reports = append(reports, s.report(v.head, ""))
@@ -152,7 +153,7 @@ func (s *Store) accept(h head.Head) error {
 // adopt loads, persists and publishes one head. When it fails nothing has changed.
 func (s *Store) adopt(ctx context.Context, v verified, keys keyset, fetch Fetch) error {
 	kind := v.head.Kind
-	l := loader{options: s.options, keys: keys, fetch: s.source(fetch), served: s.current[kind], withdrawn: s.withdrawn}
+	l := loader{options: s.options, keys: keys, fetch: fetch, served: s.current[kind], withdrawn: s.withdrawn}
 	t, err := l.load(ctx, v.signed, v.head)
 	if err != nil {
 		return err
@@ -188,13 +189,11 @@ const fewBlobs = 32
 // through the blobs takes as long as to load the change of one tenant, or longer.
 func (s *Store) tidy(ctx context.Context) {
 	const share = 8
-	if s.came.Load() < max(fewBlobs, s.kept/share) {
+	if s.disk.filed.Load() < int64(max(fewBlobs, s.kept/share)) {
 		return
 	}
-	keep := s.neededBlobs()
-	s.came.Store(0)
-	s.kept = int64(len(keep))
-	if err := s.disk.sweep(keep); err != nil {
+	var err error
+	if s.kept, err = s.disk.sweep(s.neededBlobs); err != nil {
 		s.options.Telemetry.Logger.WarnContext(ctx, "unused blobs not removed", "err", err)
 	}
 }
@@ -207,12 +206,7 @@ func set(m map[fleet.HeadKind]*tree, kind fleet.HeadKind, t *tree) {
 	m[kind] = t
 }
 
-func (s *Store) persist() error {
-	if err := s.disk.syncBlobs(); err != nil {
-		return err
-	}
-	return s.disk.write(s.record())
-}
+func (s *Store) persist() error { return s.disk.write(s.record(), s.neededBlobs) }
 
 // keepNewKey stores the key of an epoch that no certificate needs yet, so that the next certificates open after a restart
 // without the control plane. A key of a known epoch is replaced only by certificates that prove it: see adopt.
@@ -235,15 +229,21 @@ func (s *Store) keepNewKey(ctx context.Context, keys keyset) {
 	s.publish() // session tickets are sealed with it from now on
 }
 
-// source reads a blob from disk, else fetches, verifies and stores it.
-func (s *Store) source(fetch Fetch) Fetch {
-	return func(ctx context.Context, d fleet.Digest) ([]byte, error) {
-		if b, err := s.disk.blob(d); err == nil {
-			return b, nil
-		}
-		b, err := fetch(ctx, d)
-		if err != nil {
-			return nil, err
+// source takes a blob from those that came with the heads, else reads it from disk, else fetches it; what is new it verifies and stores.
+func (s *Store) source(blobs [][]byte, fetch Fetch) Fetch {
+	given := make(map[fleet.Digest][]byte, len(blobs))
+	for _, b := range blobs {
+		given[fleet.DigestOf(b)] = b
+	}
+	return func(ctx context.Context, d fleet.Digest) (_ []byte, err error) {
+		b, ok := given[d]
+		if !ok {
+			if b, err = s.disk.blob(d); err == nil {
+				return b, nil
+			}
+			if b, err = fetch(ctx, d); err != nil {
+				return nil, err
+			}
 		}
 		if len(b) > fleet.MaxBundleBytes {
 			return nil, fleet.NewError(fleet.ErrTooLarge, "blob", "blob %s has %d bytes; the limit is %d", d.Short(), len(b), fleet.MaxBundleBytes)
@@ -254,7 +254,6 @@ func (s *Store) source(fetch Fetch) Fetch {
 		if err := s.disk.putBlob(d, b); err != nil {
 			return nil, diskError{err}
 		}
-		s.came.Add(1)
 		return b, nil
 	}
 }

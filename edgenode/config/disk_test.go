@@ -2,6 +2,7 @@ package config_test
 
 import (
 	"bytes"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -21,6 +22,62 @@ func generations(c *control, dir string) {
 		if r.Reason != "" {
 			c.t.Fatalf("report %+v", r)
 		}
+	}
+}
+
+// newFiling is newControl for tests of the files of blobs.
+func newFiling(t *testing.T) *control {
+	t.Helper()
+	c := newControl(t)
+	c.files = true
+	return c
+}
+
+func TestSmallBlobsAreInTheHeadsFileUntilTheyAreMany(t *testing.T) {
+	c, dir := newControl(t), t.TempDir()
+	e, tenants := c.open(dir), map[fleet.TenantID]any{}
+	const each = 100
+	for g := 1; g <= 20; g++ {
+		id := fleet.TenantID(fmt.Sprint("t", g))
+		var names []fleet.HostName
+		for i := range each {
+			names = append(names, fleet.HostName(fmt.Sprintf("h%d.%s.example.com", i, id)))
+		}
+		tenants[id] = hosts(id, names...)
+		c.apply(e, nil, c.head(fleet.HeadConfig, uint64(g), tenants))
+		files, _ := filepath.Glob(filepath.Join(dir, "blobs", "*"))
+		if info, err := os.Stat(filepath.Join(dir, "heads.json")); err != nil || info.Size() > 100<<10 || g <= 2 && len(files) > 0 {
+			t.Fatalf("generation %d: %d files beside %v, %v", g, len(files), info, err)
+		}
+		// A restart finds it, and the one before if the heads file is damaged.
+		copied := t.TempDir()
+		if err := os.CopyFS(copied, os.DirFS(dir)); err != nil {
+			t.Fatal(err)
+		}
+		write(t, copied, "heads.json", "{")
+		restarted := c.open(dir)
+		if now, before := len(restarted.Snapshot().Hosts), len(c.open(copied).Snapshot().Hosts); now != g*each || before != now-each {
+			t.Fatalf("generation %d: %d hosts, and %d before", g, now, before)
+		}
+		if g%3 == 0 {
+			e = restarted
+		}
+	}
+}
+
+func TestWhatRulesThatPanicGiveWayToStaysWhileOthersChange(t *testing.T) {
+	c, dir := newControl(t), t.TempDir()
+	e := c.open(dir)
+	c.all(e)
+	for g := uint64(2); g < 6; g++ {
+		other := fleet.TenantID(fmt.Sprint("t", g))
+		c.apply(e, nil, c.head(fleet.HeadRuleset, g, map[fleet.TenantID]any{"acme": ruleset("panics"), other: fleet.RulesetBundle{Tenant: other}}))
+	}
+	for restarts := range 2 {
+		if e.Panicked(t.Context(), "acme", e.Snapshot().Hosts["api.example.com"].Rules); len(e.Refused()) != 1 {
+			t.Errorf("after %d restarts they do not give way", restarts)
+		}
+		e = c.open(dir)
 	}
 }
 
@@ -52,7 +109,7 @@ func damage(t *testing.T, dir string, texts ...string) int {
 }
 
 func TestADamagedBlobFallsBackToThePreviousHeadOfItsKind(t *testing.T) {
-	c, dir := newControl(t), t.TempDir()
+	c, dir := newFiling(t), t.TempDir()
 	generations(c, dir)
 	if damage(t, dir, "b.example.com") != 1 {
 		t.Fatal("no blob to damage")
@@ -74,7 +131,7 @@ func TestADamagedBlobFallsBackToThePreviousHeadOfItsKind(t *testing.T) {
 }
 
 func TestADamagedBundleCostsItsOwnTenantOnly(t *testing.T) {
-	c, dir := newControl(t), t.TempDir()
+	c, dir := newFiling(t), t.TempDir()
 	e := c.open(dir)
 	// Both generations on disk name the same bundle of tenant other.
 	both := func(names ...fleet.HostName) map[fleet.TenantID]any {
@@ -108,7 +165,7 @@ func TestADamagedBundleCostsItsOwnTenantOnly(t *testing.T) {
 }
 
 func TestPreviousCertificatesStillOpenAfterTwoEpochs(t *testing.T) {
-	c, dir := newControl(t), t.TempDir()
+	c, dir := newFiling(t), t.TempDir()
 	generations(c, dir)
 	if damage(t, dir, `"generation":2`) == 0 {
 		t.Fatal("no blob to damage")
@@ -120,7 +177,7 @@ func TestPreviousCertificatesStillOpenAfterTwoEpochs(t *testing.T) {
 }
 
 func TestAHeadOlderThanTheLostOneIsNotAccepted(t *testing.T) {
-	c, dir := newControl(t), t.TempDir()
+	c, dir := newFiling(t), t.TempDir()
 	e := c.open(dir)
 	for g := uint64(1); g <= 3; g += 2 {
 		c.apply(e, nil, c.head(fleet.HeadConfig, g, oneTenant(hosts("acme", fleet.HostName([]string{"", "a", "", "c"}[g]+".example.com")))))
@@ -164,7 +221,7 @@ func TestAStoreStartsWhateverIsOnDisk(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			c, dir := newControl(t), t.TempDir()
+			c, dir := newFiling(t), t.TempDir()
 			generations(c, dir)
 			tt.damage(t, dir)
 			e := c.open(dir)
@@ -179,7 +236,7 @@ func TestAStoreStartsWhateverIsOnDisk(t *testing.T) {
 }
 
 func TestLostStateIsReported(t *testing.T) {
-	c, dir := newControl(t), t.TempDir()
+	c, dir := newFiling(t), t.TempDir()
 	generations(c, dir)
 	if err := os.RemoveAll(filepath.Join(dir, "blobs")); err != nil {
 		t.Fatal(err)
@@ -196,16 +253,16 @@ func TestLostStateIsReported(t *testing.T) {
 }
 
 func TestStateOfAnotherClusterIsNotServed(t *testing.T) {
-	c, dir := newControl(t), t.TempDir()
+	c, dir := newFiling(t), t.TempDir()
 	generations(c, dir)
-	other := newControl(t)
+	other := newFiling(t)
 	if got := other.open(dir).Snapshot(); len(got.Hosts) != 0 {
 		t.Errorf("serves %v", got.Hosts)
 	}
 }
 
 func TestBlobsThatNothingNeedsAreRemoved(t *testing.T) {
-	c, dir := newControl(t), t.TempDir()
+	c, dir := newFiling(t), t.TempDir()
 	e := c.open(dir)
 	count := func() int {
 		files, err := filepath.Glob(filepath.Join(dir, "blobs", "*"))

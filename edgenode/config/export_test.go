@@ -18,6 +18,12 @@ const ErrPanicked = "panicked"
 
 // DecodeHeads decodes a heads file in dir.
 func DecodeHeads(dir string) error {
-	_, err := disk{dir: dir}.read(headsFile)
+	d, err := openDisk(dir)
+	if err == nil {
+		_, err = d.read(headsFile)
+	}
 	return err
 }
+
+// FileAll gives every blob a file of its own from now on, as large ones have.
+func (s *Store) FileAll() { s.disk.room = 0 }

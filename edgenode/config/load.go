@@ -35,6 +35,8 @@ type tree struct {
 	index *bundle.Index
 	// parts are the blobs that bundles name themselves; they are kept too.
 	parts []fleet.Digest
+	// spare are the bundles to which tenants go back if their new rules panic.
+	spare []fleet.Digest
 	// epochs are the group keys without which the tree does not load.
 	epochs map[uint64]bool
 	// owners are the tenants of the names in the tree. They go over to the tree that takes its place.
@@ -197,6 +199,9 @@ func (l loader) load(ctx context.Context, s fleet.SignedHead, h head.Head) (*tre
 	for _, p := range t.tenants {
 		maps.Copy(t.epochs, p.epochs)
 		t.parts = append(t.parts, p.parts...)
+		if p.before != nil && time.Since(p.loaded) < young {
+			t.spare = append(t.spare, p.before.digest)
+		}
 	}
 	if len(t.refused)+len(served.refused) > 0 { // whose a host is may depend on what was refused: all are looked at
 		served, changed = &tree{}, sortedKeys(t.tenants)

@@ -196,6 +196,7 @@ func TestANodeNeverRunsAReleaseThatItMustNot(t *testing.T) {
 func TestADamagedReleaseOnDiskFallsBackToTheOneBefore(t *testing.T) {
 	v, dir := newVendor(t), t.TempDir()
 	e := v.open(dir)
+	e.FileAll()
 	one, two := v.release("1.0.0", "xyzzy", v.keys[0]), v.release("1.1.0", "plugh", v.keys[0])
 	v.apply(e, nil, v.head(1, fleet.ManagedBundle{Release: one}))
 	v.apply(e, nil, v.head(2, fleet.ManagedBundle{Release: two}))

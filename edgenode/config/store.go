@@ -3,6 +3,7 @@ package config
 import (
 	"crypto/ed25519"
 	"errors"
+	"iter"
 	"maps"
 	"math/rand/v2"
 	"net/netip"
@@ -61,7 +62,7 @@ func (o Options) validate() error {
 // Store verifies, keeps and publishes what a node serves. All methods may be called at once.
 type Store struct {
 	options  Options
-	disk     disk
+	disk     *disk
 	metrics  metrics
 	snapshot atomic.Pointer[Snapshot]
 
@@ -81,9 +82,8 @@ type Store struct {
 	published map[fleet.HeadKind]*tree
 	// floor is the highest head ever accepted, although its blobs may be damaged: nothing older is accepted.
 	floor map[fleet.HeadKind]head.Head
-	// kept is how many blobs were needed when the others were removed last, came how many came since.
-	kept int64
-	came atomic.Int64
+	// kept is how many blobs were needed when the others were removed last.
+	kept int
 	// sets counts the head sets that were applied.
 	sets uint64
 	// withdrawn are the contents of releases that heads called withdrawn.
@@ -109,7 +109,7 @@ func Open(o Options) (*Store, error) {
 		withdrawn: map[fleet.Digest]bool{},
 	}
 	s.anchors = []anchor{{number: o.Incarnation, keys: o.HeadKeys}}
-	s.came.Store(rand.Int64N(fewBlobs)) // so that not all nodes of a group sweep at the same change
+	d.filed.Store(rand.Int64N(fewBlobs)) // so that not all nodes of a group sweep at the same change
 	s.metrics = newMetrics(s, o.Telemetry)
 	s.restore()
 	s.publish()
@@ -145,23 +145,19 @@ func (s *Store) report(h head.Head, reason string) fleet.HeadReport {
 	return r
 }
 
-// neededBlobs are the blobs of everything that may be served after a restart.
-func (s *Store) neededBlobs() map[fleet.Digest]bool {
-	keep := map[fleet.Digest]bool{}
+// neededBlobs yields the blobs of everything that may be served after a restart, some more than once.
+func (s *Store) neededBlobs(yield func(fleet.Digest) bool) {
 	for _, trees := range []map[fleet.HeadKind]*tree{s.current, s.previous} {
 		for _, t := range trees {
-			for d := range t.blobs() {
-				keep[d] = true
-			}
-			for _, d := range t.kept {
-				keep[d] = true
-			}
-			for _, d := range t.parts {
-				keep[d] = true
+			for _, some := range []iter.Seq[fleet.Digest]{t.blobs(), maps.Values(t.kept), slices.Values(t.parts), slices.Values(t.spare)} {
+				for d := range some {
+					if !yield(d) {
+						return
+					}
+				}
 			}
 		}
 	}
-	return keep
 }
 
 // neededEpochs are the group keys without which the certificates on disk do not open.

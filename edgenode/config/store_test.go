@@ -42,6 +42,8 @@ const (
 
 // control is a control plane as far as a store sees it.
 type control struct {
+	// files: its stores give every blob a file.
+	files    bool
 	t        *testing.T
 	key      ed25519.PrivateKey
 	priv     []byte
@@ -173,6 +175,9 @@ func (c *control) open(dir string) edge {
 	})
 	if err != nil {
 		c.t.Fatal(err)
+	}
+	if c.files {
+		s.FileAll()
 	}
 	return edge{s, table}
 }

@@ -62,23 +62,6 @@ func (t *transfer) verify() error {
 
 func (t *transfer) reset() { t.size, t.data = -1, nil }
 
-// given takes blobs that came with heads, and fetches the others.
-func (s *Session) given(blobs [][]byte) func(context.Context, fleet.Digest) ([]byte, error) {
-	if len(blobs) == 0 {
-		return s.fetch
-	}
-	have := make(map[fleet.Digest][]byte, len(blobs))
-	for _, b := range blobs {
-		have[fleet.DigestOf(b)] = b
-	}
-	return func(ctx context.Context, d fleet.Digest) ([]byte, error) {
-		if b, ok := have[d]; ok {
-			return b, nil
-		}
-		return s.fetch(ctx, d)
-	}
-}
-
 // fetch gets a blob, by the bus or else by HTTPS from any member.
 func (s *Session) fetch(ctx context.Context, d fleet.Digest) ([]byte, error) {
 	if err := d.Validate(); err != nil {

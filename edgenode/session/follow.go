@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
@@ -125,23 +126,11 @@ func (s *Session) apply(ctx context.Context, set fleet.HeadSet) bool {
 		s.bus.SetServers(servers)
 	}
 	before := s.options.Store.Reports()
-	answered := s.options.Store.Apply(ctx, set, s.given(set.Blobs))
-	if changed(before, s.options.Store.Reports()) {
-		nudge(s.beatNow)
+	answered := s.options.Store.Apply(ctx, set, s.fetch)
+	if !slices.Equal(before, s.options.Store.Reports()) {
+		nudge(s.ackNow)
 	}
 	return len(answered) >= len(set.Heads)
-}
-
-func changed(a, b []fleet.HeadReport) bool {
-	if len(a) != len(b) {
-		return true
-	}
-	for i := range a {
-		if a[i] != b[i] {
-			return true
-		}
-	}
-	return false
 }
 
 // beat reports at the interval and when asked to. A report that cannot be sent is replaced by the next. While the bus is
@@ -150,22 +139,29 @@ func changed(a, b []fleet.HeadReport) bool {
 func (s *Session) beat(ctx context.Context) {
 	ticker := time.NewTicker(s.options.HeartbeatInterval)
 	defer ticker.Stop()
+	var told []fleet.HeadReport
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
+			told = nil
 		case <-s.beatNow:
+			told = nil
+		case <-s.ackNow: // all nodes do at one moment, so they say only which heads changed
 		}
 		if s.left.Load() {
 			return
 		}
-		body, err := json.Marshal(s.report())
+		r := s.report()
+		r.Heads, told = slices.DeleteFunc(slices.Clone(r.Heads), func(h fleet.HeadReport) bool { return slices.Contains(told, h) }), r.Heads
+		body, err := json.Marshal(r)
 		if err == nil {
 			err = s.bus.Publish(s.options.Node.ReportSubject(), body)
 		}
 		if err != nil {
 			s.options.Telemetry.Logger.DebugContext(ctx, "report not sent", "err", err)
+			told = nil
 			if s.answered.Load() {
 				nudge(s.pollNow)
 			}

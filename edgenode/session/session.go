@@ -145,10 +145,10 @@ type Session struct {
 	https   *httpsClient
 	members *members
 
-	// mail has the heads that members sent unasked; pollNow and beatNow ask for a poll or report at once.
-	mail             *mailbox
-	pollNow, beatNow chan struct{}
-	connected        atomic.Bool
+	// mail has the heads that members sent unasked; pollNow and beatNow ask for a poll or report at once, ackNow for one of heads that changed.
+	mail                     *mailbox
+	pollNow, beatNow, ackNow chan struct{}
+	connected                atomic.Bool
 	// left says that another worker speaks for the node.
 	left atomic.Bool
 	// answered says that the last poll was.
@@ -170,7 +170,7 @@ func New(o Options) (*Session, error) {
 	s := &Session{
 		options: o, bus: o.Bus,
 		mail:    newMailbox(),
-		pollNow: make(chan struct{}, 1), beatNow: make(chan struct{}, 1),
+		pollNow: make(chan struct{}, 1), beatNow: make(chan struct{}, 1), ackNow: make(chan struct{}, 1),
 		polls: o.Telemetry.Counter("edgefleet_node_polls_total"), blobs: o.Telemetry.Counter("edgefleet_node_blobs_total"),
 	}
 	s.members = openMembers(o)

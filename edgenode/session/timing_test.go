@@ -108,7 +108,7 @@ func (s *fakeStore) Apply(_ context.Context, set fleet.HeadSet, _ config.Fetch) 
 		return nil
 	}
 	s.applied++
-	s.reports = []fleet.HeadReport{{Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 1, Generation: uint64(len(set.Heads))}}}
+	s.reports = []fleet.HeadReport{{Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 1, Generation: uint64(len(set.Heads))}}, {Kind: fleet.HeadCerts}}
 	return make([]fleet.HeadReport, len(set.Heads))
 }
 
@@ -369,6 +369,28 @@ func TestLearnedMembersAreUsedAfterARestart(t *testing.T) {
 	inBubble(t, start, func(t *testing.T, _ *session.Session, b *fakeBus, _ *fakeStore) {
 		if len(b.servers) != 1 || b.servers[0] != "cp1.example.net:4222" {
 			t.Errorf("servers after a restart: %v", b.servers)
+		}
+	})
+}
+
+func TestAnAcknowledgementHasTheHeadsThatChangedAndAHeartbeatAll(t *testing.T) {
+	inBubble(t, nil, func(t *testing.T, _ *session.Session, b *fakeBus, _ *fakeStore) {
+		b.handlers.Message(group.HeadSubject(), []byte(`{"heads":[{}]}`))
+		time.Sleep(6 * time.Second)
+		if _, beats := b.seen(); len(beats) != 3 || len(beats[0].Heads) != 2 || len(beats[1].Heads) != 1 || len(beats[2].Heads) != 2 {
+			t.Errorf("%+v", beats)
+		}
+	})
+}
+
+func TestAPollWithoutAnAnswerIsRepeatedBeforeTheNodeIsCalledDown(t *testing.T) {
+	inBubble(t, nil, func(t *testing.T, _ *session.Session, b *fakeBus, _ *fakeStore) {
+		b.mu.Lock()
+		b.away = true
+		b.mu.Unlock()
+		time.Sleep(15 * time.Second)
+		if polls, _ := b.seen(); len(polls) < 4 {
+			t.Errorf("polls at %v", polls)
 		}
 	})
 }

@@ -46,6 +46,7 @@ func (l life) planned(next life) bool {
 // history is what one canary reported last, and the tenants' counters of a minute or two before.
 type history struct {
 	life              life
+	heads             []fleet.HeadReport
 	asked             time.Time
 	now, recent, past map[fleet.TenantID]fleet.TenantCounters
 	turned            time.Time
@@ -56,6 +57,7 @@ func (h *history) add(r fleet.Report, now time.Time) {
 	if h.life.boot != r.Boot || h.now == nil {
 		*h = history{life: lifeOf(r), asked: h.asked, now: map[fleet.TenantID]fleet.TenantCounters{}, turned: now}
 	}
+	h.heads = r.Heads
 	if now.Sub(h.turned) >= recent {
 		h.past, h.recent, h.turned = h.recent, make(map[fleet.TenantID]fleet.TenantCounters, len(h.now)), now
 		maps.Copy(h.recent, h.now)
@@ -83,6 +85,7 @@ func (o *observer) see(v *state.View, r fleet.Report, now time.Time) {
 		}
 	}
 	first := h.now == nil
+	r = r.After(h.life.boot, h.heads)
 	h.add(r, now)
 	for _, c := range running {
 		if first { // what the node counted before is not known: it counts from here

@@ -25,7 +25,7 @@ import (
 type Options struct {
 	State    *state.Store
 	Proposer leader.Proposer
-	// Fold is how long reports are gathered into one command; default 100 ms.
+	// Fold is how long reports are gathered into one command; default 50 ms.
 	Fold time.Duration
 	// ReapAfter is the heartbeat age at which a node is down; default 15 s.
 	ReapAfter time.Duration
@@ -61,7 +61,7 @@ type Loop struct {
 // New makes the loop.
 func New(o Options) *Loop {
 	if o.Fold == 0 {
-		o.Fold = 100 * time.Millisecond
+		o.Fold = 50 * time.Millisecond
 	}
 	if o.ReapAfter == 0 {
 		o.ReapAfter = 15 * time.Second
@@ -102,7 +102,8 @@ func (l *Loop) Run(ctx context.Context) error {
 			return nil
 		case r := <-l.reports:
 			seen[r.Node] = l.o.Now()
-			latest[r.Node] = r
+			before := latest[r.Node]
+			latest[r.Node] = r.After(before.Boot, before.Heads)
 			if len(r.Uncertified) > 0 {
 				first.came(l.o.State.Read(), r, l.o.Now())
 			}
@@ -157,7 +158,7 @@ func (l *Loop) fold(latest map[fleet.NodeID]fleet.Report) command.NodesReport {
 		if !ok || !n.Identity.RevokedAt.IsZero() {
 			continue
 		}
-		r := latest[id]
+		r := latest[id].After(n.Observed.Boot, n.Observed.Heads)
 		if format < command.FormatRefused {
 			r.Refused, r.Host, r.Format = nil, nil, 0 // come when all members are upgraded
 		}

@@ -150,7 +150,7 @@ func beat(l *nodes.Loop, d time.Duration, ids ...fleet.NodeID) {
 	}
 }
 
-func TestHeartbeatsFoldIntoOneCommandATenthOfASecond(t *testing.T) {
+func TestHeartbeatsFoldIntoOneCommand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		l, stop := c.lead()
@@ -162,7 +162,7 @@ func TestHeartbeatsFoldIntoOneCommandATenthOfASecond(t *testing.T) {
 			time.Sleep(20 * time.Millisecond)
 		}
 		time.Sleep(time.Second)
-		if len(c.proposed()) != 1 || len(c.proposed()[0].body.Reports) != 3 || c.proposed()[0].at.Sub(began) != 100*time.Millisecond {
+		if len(c.proposed()) != 1 || len(c.proposed()[0].body.Reports) != 3 || c.proposed()[0].at.Sub(began) != 50*time.Millisecond {
 			t.Fatalf("%+v", c.proposed())
 		}
 		if c.proposed()[0].body.Reports[0].ID != "n0" || c.proposed()[0].body.Reports[2].ID != "n2" {
@@ -444,5 +444,39 @@ func TestRefusedBundlesWaitUntilAllMembersKnowThem(t *testing.T) {
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
+	})
+}
+
+func TestHeadsThatAReportLeavesOutStayUntilTheNextBoot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		l, stop := c.lead()
+		defer func() { _ = stop() }()
+		say := func(boot string, generation uint64, kinds ...fleet.HeadKind) {
+			r := fleet.Report{Node: "n0", Boot: boot, Sent: time.Now()}
+			for _, k := range kinds {
+				r.Heads = append(r.Heads, fleet.HeadReport{Kind: k, Version: fleet.Version{Generation: generation}})
+			}
+			l.Report(r)
+		}
+		want := func(heads string, logged int) {
+			t.Helper()
+			time.Sleep(time.Second)
+			var got []any
+			for _, h := range c.node("n0").Heads {
+				got = append(got, h.Kind, h.Version.Generation)
+			}
+			log := c.proposed()
+			if last := log[len(log)-1].body.Reports[0]; fmt.Sprint(got) != heads || len(last.Observed.Heads) != logged {
+				t.Errorf("%v after %+v, want %s", got, last, heads)
+			}
+		}
+		say("b1", 1, fleet.HeadConfig, fleet.HeadRuleset, fleet.HeadCerts)
+		want("[config 1 ruleset 1 certs 1]", 3)
+		say("b1", 2, fleet.HeadRuleset)
+		say("b1", 3, fleet.HeadCerts)
+		want("[config 1 ruleset 2 certs 3]", 2)
+		say("b2", 1, fleet.HeadConfig)
+		want("[config 1]", 1)
 	})
 }

@@ -34,13 +34,13 @@ func (a *advance) burns() string {
 
 // judge compares the nodes of the wave that took the release with those that did not, in the same regions; where there are
 // none, with what the same nodes did before. The nodes of the waves before are looked at too, for a leak takes its time: they can fail the
-// gate, and not pass it.
+// gate while there are others to compare them with, and not pass it.
 func (a *advance) judge() fleet.Verdict {
 	v := a.compare(a.next.Wave, a.next.Wave)
 	if v.Result == fleet.Fail || a.next.Wave == 0 {
 		return v
 	}
-	if earlier := a.compare(0, a.next.Wave-1); earlier.Result == fleet.Fail {
+	if earlier := a.compare(0, a.next.Wave-1); earlier.Result == fleet.Fail && !earlier.Own {
 		earlier.Reason = "in the waves before, " + earlier.Reason
 		return earlier
 	}

@@ -76,7 +76,7 @@ func alarms(v State, r fleet.NodeRollout) (all []fleet.Freeze) {
 	}
 	incidents := v.Incidents()
 	for _, o := range v.NodeRollouts() {
-		elsewhere := o.Group != r.Group && o.To == r.To && slices.Contains(failures, o.State)
+		elsewhere := o.Group != r.Group && o.To == r.To && slices.Contains(failures, o.State) && o.Cause != fleet.CauseHeldTooLong && o.Cause != fleet.CauseOperator
 		stuck := o.Group == r.Group && o.ID != r.ID && o.State == fleet.NodeRolloutStuck && r.CreatedAt.Before(o.Since)
 		if o.Owner == fleet.Client || !elsewhere && !stuck {
 			continue

@@ -44,6 +44,7 @@ func TestWhatBecomesKnownAgainstAReleaseHoldsItsRollout(t *testing.T) {
 		"one that was overruled":       {finding("cve-1"), false},
 		"its failure in another group": {failure(func(*fleet.NodeRollout, *fleet.Incident) {}), true},
 		"when that is resolved":        {failure(func(_ *fleet.NodeRollout, i *fleet.Incident) { i.State = fleet.IncidentResolved }), false},
+		"too little traffic there":     {failure(func(o *fleet.NodeRollout, _ *fleet.Incident) { o.Cause = fleet.CauseHeldTooLong }), false},
 		"its failure at a client":      {failure(func(o *fleet.NodeRollout, _ *fleet.Incident) { o.Owner = fleet.Client }), false},
 		"another release's failure":    {failure(func(o *fleet.NodeRollout, _ *fleet.Incident) { o.To.Version = "9.0.0" }), false},
 		"a rollback that gets stuck":   {failure(func(o *fleet.NodeRollout, _ *fleet.Incident) { o.Group, o.State = "eu", fleet.NodeRolloutStuck }), true},

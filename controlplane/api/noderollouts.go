@@ -131,6 +131,7 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, of client.NodeU
 	next := p.rollout
 	next.State = fleet.NodeRolloutReady
 	next.CreatedAt = a.o.Now()
+	next.Despite, _ = fleet.Despite(v.ReleaseFindings(), to, true, "planned") // it does not wait for these: it starts despite them, or not at all
 	s := rollout.Take(v, next, a.listed)
 	p.Waits, p.Back = s.Blocked(a.o.Now()), s.Stable.Version
 	for _, t := range made.Turns {

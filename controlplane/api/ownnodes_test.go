@@ -116,6 +116,7 @@ func TestWhoOwnsTheNodesUpgradesThem(t *testing.T) {
 
 func TestWhoOwnsTheNodesHasThemTakeManagedRules(t *testing.T) {
 	f := open(t, 1)
+	f.releases("1.0.0")
 	f.host("n1", 1)
 	f.host("n2", 2)
 	owner := f.at(0, f.groupOf("hybrid", fleet.Hybrid, "n1", "n2"))

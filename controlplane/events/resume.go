@@ -20,7 +20,8 @@ func PositionOf(e fleet.Event) Position { return Position{e.Time, e.ID} }
 // Start is a place before every event that is stored from now on, unless it comes late or of a node whose clock is behind:
 // where a stream begins that has brought no event yet.
 func (s *Store) Start() Position {
-	at := s.o.Now().Add(-fleet.MaxClockSkew).UTC()
+	now, _ := s.clock.read()
+	at := now.Add(-fleet.MaxClockSkew).UTC()
 	if kept := s.Kept(); kept.After(at) {
 		at = kept
 	}
@@ -51,7 +52,7 @@ func (p Position) Cursor() (string, error) {
 // Kept is the time from which on this member holds events: those before are past retention, or came before it began to
 // keep any.
 func (s *Store) Kept() time.Time {
-	kept := s.o.Now().Add(-s.o.Retention).UTC().Truncate(24 * time.Hour)
+	kept := s.window().from.UTC().Truncate(24 * time.Hour)
 	if born := s.marks.madeAt(); born.After(kept) {
 		return born
 	}

@@ -123,9 +123,17 @@ func (s *Store) restorePart(ctx context.Context, l loader, kind fleet.HeadKind, 
 	}
 }
 
-// keepPrevious keeps the blobs of h, if its manifests are whole, without decoding its bundles. Every stored group key may
+// keepPrevious keeps the blobs of h, if its manifests are whole, as a rule without decoding its bundles. Every stored group key may
 // be needed for them.
 func (s *Store) keepPrevious(ctx context.Context, l loader, signed fleet.SignedHead, h head.Head) bool {
+	if h.Kind == fleet.HeadLists { // whose bundles name more blobs
+		l.served = s.current[h.Kind]
+		t, err := l.load(ctx, signed, h)
+		if err == nil {
+			s.previous[h.Kind] = t.fallback()
+		}
+		return err == nil
+	}
 	t := &tree{head: h, signed: signed, epochs: map[uint64]bool{}}
 	var err error
 	if h.Kind == fleet.HeadManaged {

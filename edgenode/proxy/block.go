@@ -11,12 +11,15 @@ import (
 )
 
 // block answers a request that was judged not to go on: with the tenant's block page where there is one. What could not be
-// judged is not the client's fault, or its size is: it gets 503, or 413.
+// judged is not the client's fault, or its size or its haste is: it gets 503, 413 or 429.
 func (x *exchange) block(d waf.Decision, in waf.Input) {
 	if d.Reason == rules.BlockedFailure {
 		status := http.StatusServiceUnavailable
 		if d.Cause == fleet.FailOverLimit {
 			status = http.StatusRequestEntityTooLarge
+		}
+		if d.Greedy {
+			status = http.StatusTooManyRequests // as an error of the edge it would let anybody fail a rollout's gate
 		}
 		x.refuse("fail_policy", status)
 		return

@@ -20,14 +20,19 @@ func (x *exchange) judgeResponse(ctx context.Context, res *http.Response) (*http
 	in := *x.asked
 	x.asked = nil // a stream may last for hours
 	if res.StatusCode == http.StatusSwitchingProtocols || !isText(res.Header.Get("Content-Type")) {
+		if t := x.snapshot.Trials[x.host.Name]; t != nil && t.Before.Sensitivity.InspectResponses && !x.detected {
+			t.Pass() // of a change that turns inspection on, only pages say something
+		}
 		return res, nil
 	}
 	p := peek(res)
 	in.Response = &waf.Response{Status: res.StatusCode, Body: p.held, Encoding: res.Header.Get("Content-Encoding")}
 	ctx, cancel := context.WithTimeout(ctx, x.proxy.limits.JudgeTimeout)
 	defer cancel()
-	if d := x.ask(ctx, in); d.Block {
-		x.block(d, in)
+	d := x.ask(ctx, in)
+	x.tried(ctx, d, in)
+	if d.Block {
+		x.block(d, in) //nolint:contextcheck // the exchange carries its request and so its context
 		return nil, errors.Join(errWithheld, p.Close())
 	}
 	return &p.whole, nil
@@ -98,10 +103,10 @@ func (p *peeked) Close() error { return p.origin.Body.Close() }
 func isText(contentType string) bool {
 	kind, _, _ := strings.Cut(strings.ToLower(contentType), ";")
 	switch kind = strings.TrimSpace(kind); kind {
-	case "", "text/html", "text/plain", "text/xml", "application/xml", "application/xhtml+xml", "application/soap+xml", "application/json", "application/problem+json":
+	case "", "text/html", "text/plain", "text/xml", "application/xml", "application/json", "multipart/byteranges":
 		return true
 	}
-	return false
+	return strings.HasPrefix(kind, "application/") && (strings.HasSuffix(kind, "+json") || strings.HasSuffix(kind, "+xml"))
 }
 
 // readable is what is left of a client's Accept-Encoding for a response that is inspected: else it could ask for one that the rules cannot read.

@@ -43,7 +43,7 @@ func TestAResponseThatLeaksIsJudgedAsARequestIs(t *testing.T) {
 	}{
 		"it is withheld":                        {blocking, "text/html; charset=utf-8", "", leak, 403, 1},
 		"also when it is compressed":            {blocking, "text/html", "br, gzip;q=0.5", leak + strings.Repeat(" ", 10<<20), 403, 1},
-		"a client cannot ask for it unreadably": {blocking, "application/json", "br", leak, 403, 1},
+		"a client cannot ask for it unreadably": {blocking, "application/ld+json", "br", leak, 403, 1},
 		"monitoring reports it":                 {func(h *config.Host) { h.Mode = fleet.ModeMonitoring }, "text/html", "", leak, 200, 1},
 		"a virtual patch stops it even so":      {ruled(fleet.ModeMonitoring, fleet.RuleSpec{Kind: fleet.RuleVPatch, AttackTypes: leaks}), "text/html", "", leak, 403, 2},
 		"a false-positive fix lets it pass":     {ruled(fleet.ModeBlock, fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: leaks}), "text/html", "", leak, 200, 0},
@@ -107,4 +107,21 @@ func TestTextThatIsAStreamIsNotHeldBack(t *testing.T) {
 			t.Errorf("%q, %v, %v", rest, res.Trailer, err)
 		}
 	})
+}
+
+func TestTheCanarySeesWhenInspectionWithholdsEveryPage(t *testing.T) {
+	e := inspecting(t, func(*config.Host) {}, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/" {
+			_, _ = io.WriteString(w, leak)
+		}
+	})
+	next, trial := *e.snapshot.Load(), &config.Trial{Before: &config.Host{Mode: fleet.ModeBlock}}
+	next.Trials = map[fleet.HostName]*config.Trial{hostName: trial}
+	e.snapshot.Store(&next)
+	for i, path := range []string{"/", "/fine"} {
+		do(t, e.client(true), http.MethodGet, "https://"+hostName+path, http.NoBody)
+		if got := trial.LockedOut(); got != 1-i {
+			t.Errorf("after %s, %d clients are locked out", path, got)
+		}
+	}
 }

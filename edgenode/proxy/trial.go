@@ -21,7 +21,7 @@ func (x *exchange) tried(ctx context.Context, d waf.Decision, in waf.Input) {
 		return
 	}
 	if !d.Block {
-		if !d.Malicious && d.EngineError == nil {
+		if last := in.Response != nil || !in.Sensitivity.InspectResponses; last && !x.detected && d.EngineError == nil {
 			t.Pass()
 		}
 		return
@@ -30,6 +30,9 @@ func (x *exchange) tried(ctx context.Context, d waf.Decision, in waf.Input) {
 		return
 	}
 	was := t.Before
+	if !was.Sensitivity.InspectResponses {
+		in.Response = nil
+	}
 	in.Mode, in.Rules, in.RulesMissing, in.FailPolicy, in.Sensitivity, in.Again = was.Mode, was.Rules, was.RulesMissing, was.FailPolicy, was.Sensitivity, true
 	if req := in.Request.Input(); req.Instance != was.Instance {
 		req.Instance = was.Instance

@@ -28,7 +28,7 @@ type Journal struct {
 	Crashes []time.Time `json:"crashes,omitempty"`
 	// Tried is the release whose supervisor was started and has not proved itself yet.
 	Tried string `json:"tried,omitempty"`
-	// FirstTry says that it never ran here before: if it ends, that counts against its release.
+	// FirstTry says that the supervisor of Release never proved itself here: if it ends, that counts against the release.
 	FirstTry bool `json:"first_try,omitempty"`
 	// Withdrawn are those of the two that people list no more: they never start again.
 	Withdrawn []string `json:"withdrawn,omitempty"`
@@ -44,7 +44,7 @@ func (j Journal) Moved(state fleet.HostState, reason string, now time.Time) Jour
 		if next == j.Previous {
 			before = "" // the fleet went back from it: it is not good
 		}
-		j.Release, j.Previous, j.Crashes = next, before, nil
+		j.Release, j.Previous, j.Crashes, j.FirstTry = next, before, nil, next != j.Previous
 	}
 	return j
 }
@@ -70,7 +70,6 @@ func (j Journal) Restarted(now time.Time) Journal {
 		j = j.Dropped("its supervisor, or the host, ended within a minute", now)
 		j.Tried = ""
 	}
-	j.FirstTry = false
 	return j
 }
 
@@ -95,7 +94,7 @@ func (j Journal) Crashed(now time.Time) Journal {
 // Dropped is j without its release, for a reason: the one before is back.
 func (j Journal) Dropped(reason string, now time.Time) Journal {
 	reason = fmt.Sprintf("release %s is given up: %s", j.Release, reason)
-	j.Release, j.Previous, j.Crashes = j.Previous, "", nil
+	j.Release, j.Previous, j.Crashes, j.FirstTry = j.Previous, "", nil, false
 	if j.State == fleet.HostCommitted || j.State == "" {
 		j = j.Moved(fleet.HostReverted, reason, now)
 	}

@@ -106,6 +106,11 @@ func (b *natsBus) Run(ctx context.Context, h Handlers) error {
 // session holds one connection until it is closed for good.
 func (b *natsBus) session(ctx context.Context, h Handlers) error {
 	closed := make(chan struct{})
+	// A connect is told when the connection can be used, or the first poll would turn to HTTPS.
+	usable, connected := make(chan struct{}), h.Connected
+	ready := sync.OnceFunc(func() { close(usable) })
+	defer ready()
+	h.Connected = func(up bool) { <-usable; connected(up) }
 	conn, err := b.connect(ctx, h, closed)
 	if err != nil {
 		return err
@@ -126,6 +131,7 @@ func (b *natsBus) session(ctx context.Context, h Handlers) error {
 	}
 	b.hold(conn, js)
 	defer b.hold(nil, nil)
+	ready()
 	select {
 	case <-ctx.Done():
 		h.Connected(false)

@@ -63,7 +63,7 @@ func inherit(o Options) (succession, error) {
 // openDisk opens the host's releases.
 func (s succession) openDisk(dir string, log *slog.Logger) *releases.Disk {
 	d := releases.Open(dir, log)
-	if s.Running == nil {
+	if s.Running == nil && s.Release == "" { // no supervisor left its place to this one
 		if err := d.Change(func(j releases.Journal) releases.Journal { return j.Restarted(time.Now()) }); err != nil {
 			log.Error("journal of releases not written", "err", err)
 		}
@@ -93,7 +93,7 @@ func (s succession) succeed(d *releases.Disk, args []string) error {
 		return nil
 	}
 	s.Release = d.Journal().Release
-	if err := d.Change(func(j releases.Journal) releases.Journal { j.Tried, j.FirstTry = s.Release, s.Running != nil; return j }); err != nil {
+	if err := d.Change(func(j releases.Journal) releases.Journal { j.Tried = s.Release; return j }); err != nil {
 		return err // it would be tried again and again
 	}
 	text, err := json.Marshal(s)
@@ -176,7 +176,7 @@ func prove(ctx context.Context, w *workers) {
 	pause(ctx, provenAfter)
 	w.note(func(j releases.Journal) releases.Journal {
 		if j.Tried == w.succession.Release {
-			j.Tried, j.FirstTry = "", false
+			j.Tried, j.FirstTry = "", j.FirstTry && j.Release != j.Tried
 		}
 		return j
 	})

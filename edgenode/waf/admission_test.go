@@ -155,7 +155,7 @@ func TestAClientThatWaitsInVainPassesUnlessItIsTheCause(t *testing.T) {
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 			defer cancel()
-			if d := e.Judge(ctx, from(sqli, "acme", "192.0.2.0")); !errors.Is(d.EngineError, fleet.ErrTimeout) || d.Block != (others == 0) {
+			if d := e.Judge(ctx, from(sqli, "acme", "192.0.2.0")); !errors.Is(d.EngineError, fleet.ErrTimeout) || d.Block != (others == 0) || d.Greedy != d.Block {
 				t.Errorf("%s: %+v", name, d)
 			}
 		})

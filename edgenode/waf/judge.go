@@ -62,6 +62,8 @@ type Decision struct {
 	EngineError error
 	// Failed are the causes for which it was not wholly judged.
 	Failed []fleet.FailCause
+	// Greedy says that its client's other requests are why it was not judged.
+	Greedy bool
 }
 
 // Judge judges one request. It waits for a free slot until ctx ends, and not at all where too many requests of the client
@@ -82,7 +84,7 @@ func (e *Engine) Judge(ctx context.Context, in Input) Decision {
 	if err != nil {
 		d.EngineError = errors.Join(d.EngineError, e.failed(ctx, in, busy, err))
 		d.Failed = []fleet.FailCause{fleet.FailTimeout}
-		if errors.Is(err, errGreedy) { // or anybody could turn the rules off for themselves
+		if d.Greedy = errors.Is(err, errGreedy); d.Greedy { // or anybody could turn the rules off for themselves
 			in.FailPolicy.Timeout = fleet.FailClose
 		}
 		e.decide(ctx, in, &d, false)

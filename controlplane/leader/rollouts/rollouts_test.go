@@ -203,7 +203,7 @@ func (c *cluster) start(by fleet.Party) {
 
 func (c *cluster) await(want fleet.NodeRolloutState, within time.Duration) fleet.NodeRollout {
 	c.t.Helper()
-	for end := now().Add(within); ; time.Sleep(time.Second) {
+	for end := now().Add(within); ; time.Sleep(time.Second / 4) {
 		r, _ := c.state.Read().NodeRollout("ro1")
 		if r.State == want {
 			return r

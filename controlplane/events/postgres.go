@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"log/slog"
 	"maps"
 	"net"
@@ -38,7 +39,7 @@ const (
 	lockSchema = "SELECT pg_advisory_xact_lock(7236001)"
 	lockMarks  = "SELECT pg_advisory_xact_lock(7236002)"
 	// lockAttacks comes after the events are inserted, so that who has it waits for nobody.
-	lockAttacks = "SELECT pg_advisory_xact_lock(7236003)"
+	lockAttacks = "SELECT pg_advisory_xact_lock(7236003 + 256 * $1::int)"
 )
 
 // postgres is the engine that all members share: one table with a partition for each UTC day of event time.
@@ -174,10 +175,12 @@ func column[T any](rows [][]any, c int) []T {
 
 func (e *postgres) dialect() dialect { return manyRows }
 
-// lane is how many rows at least are worth a connection of their own, lanes how many of those put uses.
+// lane is how many rows at least are worth a connection of their own, lanes how many of those one tenant's use. Tenants are in stripes,
+// each with its own lock of attacks and ledger: under one lock, half of the time was waiting.
 const (
-	lane  = 100
-	lanes = 2
+	lane    = 100
+	lanes   = 2
+	stripes = 3
 )
 
 // put stores events in a few transactions at once: each is a process of the server, and waits for its disk and for this one.
@@ -199,21 +202,28 @@ func (e *postgres) put(ctx context.Context, evs []fleet.Event) (fresh []fleet.Ev
 		mu   sync.Mutex
 		size = max(lane, (len(rows)+lanes-1)/lanes)
 	)
-	for some := range slices.Chunk(rows, size) {
-		g.Go(func() error {
-			added, err := e.store(ctx, some)
-			mu.Lock()
-			defer mu.Unlock()
-			fresh = append(fresh, added...)
-			return err
-		})
+	var striped [stripes][]row
+	for _, r := range rows {
+		i := crc32.ChecksumIEEE([]byte(r.ev.Tenant)) % stripes
+		striped[i] = append(striped[i], r)
+	}
+	for stripe, rows := range striped {
+		for some := range slices.Chunk(rows, size) {
+			g.Go(func() error {
+				added, err := e.store(ctx, stripe, some)
+				mu.Lock()
+				defer mu.Unlock()
+				fresh = append(fresh, added...)
+				return err
+			})
+		}
 	}
 	err = g.Wait()
 	return fresh, err
 }
 
 // store is one transaction.
-func (e *postgres) store(ctx context.Context, rows []row) ([]fleet.Event, error) {
+func (e *postgres) store(ctx context.Context, stripe int, rows []row) ([]fleet.Event, error) {
 	tx, err := e.db.BeginTx(ctx, nil)
 	if err != nil {
 		return nil, err
@@ -221,7 +231,7 @@ func (e *postgres) store(ctx context.Context, rows []row) ([]fleet.Event, error)
 	defer func() { _ = tx.Rollback() }() // does nothing after Commit
 	fresh, err := insertRows(ctx, tx, rows)
 	if err == nil && len(fresh) > 0 {
-		if _, err = tx.ExecContext(ctx, lockAttacks); err == nil {
+		if _, err = tx.ExecContext(ctx, lockAttacks, stripe); err == nil {
 			err = fold(ctx, tx, manyRows, fresh)
 		}
 		if err == nil {

@@ -64,7 +64,7 @@ func (x *exchange) denied(ctx context.Context) bool {
 	}
 	in.Mode = d.Mode.Mode
 	x.stopped(in, fleet.AttackBlockedSource, fleet.MatchedRule{ID: "denylist", Message: "the client is on the denylist", Severity: "notice"})
-	if x.body != nil { // it is not read, so no mask knows which of its secrets are in the path too
+	if x.r.ContentLength != 0 { // the body is not read, so no mask knows which of its secrets are in the path too
 		x.events[len(x.events)-1].Path = mask.Hidden
 	}
 	x.block(d, in)

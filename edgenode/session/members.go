@@ -66,8 +66,9 @@ func (m *members) nats() []string {
 	return out
 }
 
-// loyalty is for about how long a node keeps to a member that answers: one that is cut off from the others answers too, with old heads.
-const loyalty = 20 * time.Second
+// loyalty is for about how long a node keeps to a member that answers: for a poll, its blobs and the acknowledgement. The next heartbeat goes
+// to another, for a member that is cut off answers too, and tells no leader.
+const loyalty = 3 * time.Second
 
 // ask calls try with one API address after the other until it succeeds.
 func (m *members) ask(try func(address string) error) error {

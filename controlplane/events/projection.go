@@ -25,8 +25,6 @@ type ProjectionOptions struct {
 	Publish func(subject string, data []byte) error
 	// Telemetry receives metrics and logs; none if nil.
 	Telemetry *observability.Telemetry
-	// Now is the clock; time.Now if nil.
-	Now func() time.Time
 }
 
 const (
@@ -37,7 +35,7 @@ const (
 	// gatherFor is how long a batch waits for more after a message: a large one costs each event a third of a small one.
 	gatherFor = 50 * time.Millisecond
 	// fetchWait is how long one fetch stays open.
-	fetchWait = time.Second
+	fetchWait = 2 * time.Second
 	// ackWait is when JetStream delivers again what was not stored: as long a member that was killed waits for what it had.
 	ackWait = 10 * time.Second
 	// maxPending is how many messages may be delivered and not stored.
@@ -62,9 +60,6 @@ func NewProjection(o ProjectionOptions) (*Projection, error) {
 	if o.Telemetry == nil {
 		o.Telemetry = observability.Discard()
 	}
-	if o.Now == nil {
-		o.Now = time.Now
-	}
 	if o.Store == nil || o.Voters == nil || o.JetStream == nil || o.Publish == nil {
 		return nil, fleet.Invalid("projection", "store, voters, jetstream and publish are all needed")
 	}
@@ -88,8 +83,8 @@ func (p *Projection) Run(ctx context.Context) error {
 			pause, failing = minPause, false
 			err = p.consume(ctx, cons)
 		}
-		if err == nil || ctx.Err() != nil {
-			continue
+		if ctx.Err() != nil {
+			break
 		}
 		if !failing {
 			log.WarnContext(ctx, "the stream of events is away: nodes keep their events", "err", err)
@@ -130,46 +125,50 @@ func (p *Projection) consumer(ctx context.Context) (jetstream.Consumer, error) {
 	return cons, nil
 }
 
-// consume stores messages until something fails, or it is time to look at the stream again.
+// consume stores messages until something fails. It has one subscription all the time: under load the end of a single fetch overtakes its
+// last messages, which then come only after ackWait, and hold their nodes' watermarks up.
 func (p *Projection) consume(ctx context.Context, cons jetstream.Consumer) error {
-	for until := p.o.Now().Add(checkEvery); ctx.Err() == nil && p.o.Now().Before(until); {
-		batch, err := cons.Fetch(maxPending, jetstream.FetchMaxBytes(maxFetched), jetstream.FetchMaxWait(fetchWait))
-		if err != nil {
-			return fmt.Errorf("fetch events: %w", err)
+	flow, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	came := make(chan jetstream.Msg, MaxBatch/10)
+	sub, err := cons.Consume(func(m jetstream.Msg) {
+		select {
+		case came <- m:
+		case <-flow.Done():
 		}
-		for more := true; more; {
-			var msgs []jetstream.Msg
-			if msgs, more = gather(ctx, batch.Messages()); len(msgs) > 0 {
-				p.project(ctx, msgs)
-			}
-		}
-		if err := batch.Error(); err != nil && ctx.Err() == nil {
-			return fmt.Errorf("fetch events: %w", err)
+	}, jetstream.PullMaxMessagesWithBytesLimit(2*MaxBatch, maxFetched), jetstream.PullExpiry(fetchWait), jetstream.PullHeartbeat(fetchWait/2),
+		jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) { fail(err) }))
+	if err != nil {
+		return fmt.Errorf("fetch events: %w", err)
+	}
+	defer sub.Stop()
+	check := time.NewTicker(checkEvery)
+	defer check.Stop()
+	for {
+		select {
+		case m := <-came:
+			p.project(ctx, gather(m, came))
+		case <-check.C:
+			_, _ = p.consumer(ctx) // for more replicas; of a stream that is gone the subscription tells
+			p.o.Store.audit(ctx)
+		case <-flow.Done():
+			return fmt.Errorf("fetch events: %w", context.Cause(flow))
 		}
 	}
-	return nil
 }
 
-// gather takes what arrives together; more is false when the fetch or ctx has ended.
-func gather(ctx context.Context, from <-chan jetstream.Msg) (msgs []jetstream.Msg, more bool) {
-	var idle <-chan time.Time
+// gather takes what arrives together with first.
+func gather(first jetstream.Msg, from <-chan jetstream.Msg) []jetstream.Msg {
+	msgs, idle := []jetstream.Msg{first}, time.After(gatherFor)
 	for len(msgs) < MaxBatch {
 		select {
-		case <-ctx.Done():
-			return nil, false
-		case m, ok := <-from:
-			if !ok {
-				return msgs, false
-			}
+		case m := <-from:
 			msgs = append(msgs, m)
-			if idle == nil {
-				idle = time.After(gatherFor)
-			}
 		case <-idle:
-			return msgs, true
+			return msgs
 		}
 	}
-	return msgs, true
+	return msgs
 }
 
 // project stores one batch, however long the disk takes to let it, and acknowledges it: first to JetStream, then to the

@@ -61,7 +61,7 @@ func (r *run) deliver(ctx context.Context, c *harness.Members, s *spool.Spool) e
 	sent := feed(loading, s, ahead) + 1
 	inTime := float64(stored()) / time.Since(began).Seconds()
 	// The slowest member sets the rate: it counts when all have all.
-	if err := harness.Until(ctx, settle, 20*time.Millisecond, func(ctx context.Context) error { return all(ctx, c, sent) }); err != nil {
+	if err := harness.Until(ctx, settle, 100*time.Millisecond, func(ctx context.Context) error { return all(ctx, c, sent) }); err != nil {
 		r.rep.Fail("events from a node to three members", "/s", err.Error())
 		return nil
 	}

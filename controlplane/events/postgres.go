@@ -176,7 +176,7 @@ func column[T any](rows [][]any, c int) []T {
 func (e *postgres) dialect() dialect { return manyRows }
 
 // lane is how many rows at least are worth a connection of their own, lanes how many of those one tenant's use. Tenants are in stripes,
-// each with its own lock of attacks and ledger: under one lock, half of the time was waiting.
+// each with its own lock of attacks and ledger: under one lock, transactions wait for each other.
 const (
 	lane    = 100
 	lanes   = 2

@@ -68,7 +68,7 @@ func (s *Store) Apply(ctx context.Context, set fleet.HeadSet, fetch Fetch) []fle
 	return reports
 }
 
-// useful is e unless opening it, which is most of what a poll costs, can change nothing: only new certificates replace a key that the node has.
+// useful is e unless opening it, which takes a key exchange, can change nothing: only new certificates replace a key that the node has.
 func (s *Store) useful(e *fleet.KeyEnvelope, heads []verified) *fleet.KeyEnvelope {
 	if e == nil || slices.ContainsFunc(heads, func(v verified) bool { return v.head.Kind == fleet.HeadCerts && !s.serves(v.head) }) {
 		return e

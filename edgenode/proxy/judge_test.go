@@ -18,6 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/rules"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -259,4 +260,17 @@ func TestEveryMetricIsDeclared(t *testing.T) {
 			strings.Contains(got, "edgefleet_proxy_request_seconds_count 3") && strings.Contains(got, "edgefleet_proxy_active_requests 0") &&
 			strings.Contains(got, `edgefleet_proxy_refused_total{reason="other_host"} 1`)
 	})
+}
+
+func TestAGreedyClientIsNoErrorOfTheEdge(t *testing.T) {
+	for greedy, want := range map[bool]int{true: http.StatusTooManyRequests, false: http.StatusServiceUnavailable} {
+		e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+			o.Judge = judgeFunc(func(waf.Input) waf.Decision {
+				return waf.Decision{Block: true, Reason: rules.BlockedFailure, Cause: fleet.FailTimeout, Greedy: greedy}
+			})
+		}, originServer(t, echo))
+		if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", http.NoBody); a.StatusCode != want {
+			t.Errorf("greedy: %t: %s, want %d", greedy, a.Status, want)
+		}
+	}
 }

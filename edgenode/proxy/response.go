@@ -19,7 +19,7 @@ var errWithheld = errors.New("the response is withheld")
 func (x *exchange) judgeResponse(ctx context.Context, res *http.Response) (*http.Response, error) {
 	in := *x.asked
 	x.asked = nil // a stream may last for hours
-	if res.StatusCode == http.StatusSwitchingProtocols || !isText(res.Header.Get("Content-Type")) {
+	if res.StatusCode == http.StatusSwitchingProtocols || !waf.IsText(res.Header) {
 		if t := x.snapshot.Trials[x.host.Name]; t != nil && t.Before.Sensitivity.InspectResponses && !x.detected {
 			t.Pass() // of a change that turns inspection on, only pages say something
 		}
@@ -98,16 +98,6 @@ func (p *peeked) Read(b []byte) (n int, _ error) {
 
 // Close implements io.Closer.
 func (p *peeked) Close() error { return p.origin.Body.Close() }
-
-// isText reports whether a Content-Type is that of a page or a document of an API. Without one, browsers may show a page.
-func isText(contentType string) bool {
-	kind, _, _ := strings.Cut(strings.ToLower(contentType), ";")
-	switch kind = strings.TrimSpace(kind); kind {
-	case "", "text/html", "text/plain", "text/xml", "application/xml", "application/json", "multipart/byteranges":
-		return true
-	}
-	return strings.HasPrefix(kind, "application/") && (strings.HasSuffix(kind, "+json") || strings.HasSuffix(kind, "+xml"))
-}
 
 // readable is what is left of a client's Accept-Encoding for a response that is inspected: else it could ask for one that the rules cannot read.
 func readable(h http.Header) string {

@@ -66,7 +66,7 @@ type Decision struct {
 	Greedy bool
 }
 
-// Judge judges one request. It waits for a free slot until ctx ends, and not at all where too many requests of the client
+// Judge judges one request, or the response to it. It waits for a free slot until ctx ends, and not at all where too many requests of the client
 // or tenant wait already; the time that judging takes is bounded by the limits of the request and its body.
 func (e *Engine) Judge(ctx context.Context, in Input) Decision {
 	if in.Now.IsZero() {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,6 +26,16 @@ type Response struct {
 	// Body is the beginning of a body that is text, Encoding its Content-Encoding. Only gzip is understood.
 	Body     []byte
 	Encoding string
+}
+
+// IsText reports whether a response with this header is a page or a document of an API. Without a Content-Type, browsers may show a page.
+func IsText(h http.Header) bool {
+	kind := mediaType(h)
+	switch kind {
+	case "", "text/html", "text/plain", "text/xml", "application/xml", "application/json", "multipart/byteranges":
+		return true
+	}
+	return strings.HasPrefix(kind, "application/") && (strings.HasSuffix(kind, "+json") || strings.HasSuffix(kind, "+xml"))
 }
 
 // judgeResponse decides as for a request. One match is a leak whatever the host's threshold is, as in the core rule set. Events name

@@ -28,6 +28,7 @@ const hostSetExample = `  fleetctl host set shop.example.com --origin https://20
   fleetctl host set shop.example.com --min-tls 1.3 --hsts 8760h --hsts-subdomains
   fleetctl host set shop.example.com --client-auth required --client-ca partners.pem
   fleetctl host set shop.example.com --affinity client-ip --health-path /healthz --health-interval 5s
+  fleetctl host set shop.example.com --inspect-responses --instance shop
   fleetctl host set shop.example.com --certificate own`
 
 // edgeFlags are the flags of how clients reach a host, and its requests the origins.

@@ -16,7 +16,7 @@ func (a *app) nodeUpgrade() *cobra.Command {
 		Long: `Have nodes that you run yourself take a release: first one, then the others. A node that does worse with it goes back by itself. Where the
 vendor runs the nodes, it takes releases to them with 'fleetctl rollout start'. On a terminal it shows how the upgrade goes; Ctrl-C ends that, and not
 the upgrade. Exit 7 if the release was taken back.`,
-		Example: "  fleetctl node upgrade n1 n2\n  fleetctl node upgrade n1 --to 1.4.2 --allow-outage --wait",
+		Example: "  fleetctl node upgrade n1 n2\n  fleetctl node upgrade n1 --to 1.4.2 --allow-outage --wait\n  fleetctl node upgrade n1 n2 --ruleset --to 1.4.0",
 	}
 	cmd.Flags().StringVar(&in.Release, "to", "", "release (default the newest)")
 	cmd.Flags().BoolVar(&in.Ruleset, "ruleset", false, "the release is of the managed rules; name all nodes of the group")

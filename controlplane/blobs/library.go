@@ -149,6 +149,7 @@ func (l *Library) Refresh(v *state.View) error {
 			trees[slot{g.Name, which}] = t
 		}
 	}
+	work := worked()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	written := l.store.ChangedAt(inputs...) > l.index
@@ -157,7 +158,7 @@ func (l *Library) Refresh(v *state.View) error {
 	// is the work: on a machine that is busy otherwise, it must not be put off for longer still.
 	now := time.Now()
 	if written { // who only asks how far nodes are must not put the next change off
-		l.due = now.Add(max(breath, 3*worked()))
+		l.due = now.Add(max(breath, 3*work))
 	}
 	for s, t := range trees {
 		if old := l.trees[s]; len(old) == 0 || old[0].Root != t.Root {

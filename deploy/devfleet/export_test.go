@@ -4,6 +4,8 @@ import (
 	"context"
 	"io"
 	"time"
+
+	"github.com/edgefleet/edgefleet/observability/lifecycle"
 )
 
 // The names below let the tests, which are in a package of their own, use the parts of the harness one by one.
@@ -28,8 +30,8 @@ func CheckPorts(ctx context.Context, network, address string) error {
 }
 
 func NewTestLauncher() (start func(p *process) error, end func()) {
-	l := newLauncher()
-	return func(p *process) error { p.launcher = l; return p.start() }, l.close
+	l := lifecycle.NewLauncher()
+	return func(p *process) error { p.launcher = l; return p.start() }, l.Close
 }
 
 func NewTestProcess(name, log string, env []string, argv ...string) *process {
@@ -94,7 +96,7 @@ func NewTestFleet(ctx context.Context, dir string, out io.Writer, ps ...*process
 	if err != nil {
 		return nil, nil, err
 	}
-	f := &Fleet{opts: Options{Out: out}, dir: w, launcher: newLauncher(), dns: d, processes: ps}
+	f := &Fleet{opts: Options{Out: out}, dir: w, launcher: lifecycle.NewLauncher(), dns: d, processes: ps}
 	for _, p := range ps {
 		p.launcher, p.log = f.launcher, w.log(p.name)
 	}
@@ -103,7 +105,7 @@ func NewTestFleet(ctx context.Context, dir string, out io.Writer, ps ...*process
 
 func (f *Fleet) ServeControl(ctx context.Context) error { return f.serveControl(ctx) }
 func (f *Fleet) StopAll(ctx context.Context) error {
-	defer f.launcher.close()
+	defer f.launcher.Close()
 	return f.stopAll(ctx)
 }
 func (f *Fleet) Play(ctx context.Context, steps ...Step) error { return newStory(f).run(ctx, steps) }

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/observability/lifecycle"
 	"golang.org/x/sync/errgroup"
 )
 
@@ -26,7 +27,7 @@ type Fleet struct {
 	opts     Options
 	layout   layout
 	dir      *workdir
-	launcher *launcher
+	launcher *lifecycle.Launcher
 	dns      *customerDNS
 	// processes are in the order in which they are started for the first time.
 	processes []*process
@@ -70,7 +71,7 @@ func Up(ctx context.Context, o Options) (err error) {
 }
 
 func newFleet(o Options, l layout, dir *workdir) (*Fleet, error) {
-	f := &Fleet{opts: o, layout: l, dir: dir, launcher: newLauncher()}
+	f := &Fleet{opts: o, layout: l, dir: dir, launcher: lifecycle.NewLauncher()}
 	var err error
 	if f.dns, err = newCustomerDNS(string(Zone), l.allMembers(portDNS)); err != nil {
 		return nil, err
@@ -127,7 +128,7 @@ func (f *Fleet) run(ctx context.Context) error {
 	err = errors.Join(err, stopErr)
 	stopServices()
 	err = errors.Join(err, g.Wait())
-	f.launcher.close()
+	f.launcher.Close()
 	return err
 }
 

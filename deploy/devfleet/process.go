@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/observability/lifecycle"
 )
 
 // ProcessState is what a process of the fleet does.
@@ -43,7 +44,7 @@ type process struct {
 	// quiet leaves what it writes to its standard output out of the log.
 	quiet bool
 
-	launcher *launcher
+	launcher *lifecycle.Launcher
 
 	mu     sync.Mutex
 	state  ProcessState
@@ -71,7 +72,7 @@ func (p *process) start() error {
 	if !p.quiet {
 		cmd.Stdout = log
 	}
-	if err := p.launcher.start(cmd); err != nil {
+	if err := p.launcher.Start(cmd); err != nil {
 		return fmt.Errorf("start %s: %w", p.name, err)
 	}
 	p.state, p.pid, p.exit, p.asked, p.ended = Running, cmd.Process.Pid, nil, false, make(chan struct{})

@@ -8,45 +8,27 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/observability/lifecycle"
 )
 
 // stopGrace is how long a process may take to end after SIGTERM.
 const stopGrace = 20 * time.Second
 
-// processes starts children from one operating-system thread that lives until end: the kernel ties a parent-death signal
-// to the thread that forked. When this process dies, however it does, its children die with it.
+// processes are the children. When this process dies, however it does, they die with it.
 type processes struct {
-	requests chan startRequest
-	done     chan struct{}
+	launcher *lifecycle.Launcher
 
 	mu   sync.Mutex
 	live map[*Process]bool
 }
 
-type startRequest struct {
-	cmd    *exec.Cmd
-	result chan error
-}
-
 func newProcesses() *processes {
-	p := &processes{requests: make(chan startRequest), done: make(chan struct{}), live: map[*Process]bool{}}
-	go p.run()
-	return p
-}
-
-// run never unlocks its thread, so that the thread ends with it and takes forgotten children along.
-func (p *processes) run() {
-	runtime.LockOSThread()
-	defer close(p.done)
-	for r := range p.requests {
-		r.result <- r.cmd.Start()
-	}
+	return &processes{launcher: lifecycle.NewLauncher(), live: map[*Process]bool{}}
 }
 
 // end kills what still runs and waits for it.
@@ -60,8 +42,7 @@ func (p *processes) end() {
 	for _, q := range left {
 		q.Kill()
 	}
-	close(p.requests)
-	<-p.done
+	p.launcher.Close()
 }
 
 // Process is one running child.
@@ -107,9 +88,7 @@ func (e *Env) Start(c Command) (*Process, error) {
 	if c.Stdout != nil {
 		cmd.Stdout = c.Stdout
 	}
-	r := startRequest{cmd, make(chan error, 1)}
-	e.processes.requests <- r
-	if err := <-r.result; err != nil {
+	if err := e.processes.launcher.Start(cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", c.Name, err)
 	}
 	p := &Process{Name: c.Name, group: e.processes, cmd: cmd, log: path, ended: make(chan struct{})}

@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/consul/api"
+
+	"github.com/edgefleet/edgefleet/observability/lifecycle"
 )
 
 // patience is how long a server may take to start, on a busy machine.
@@ -32,9 +34,10 @@ type Server struct {
 	// API calls it, with all rights.
 	API *api.Client
 
-	t      testing.TB
-	binary string
-	args   []string
+	t        testing.TB
+	binary   string
+	args     []string
+	launcher *lifecycle.Launcher
 
 	mu  sync.Mutex
 	cmd *exec.Cmd
@@ -46,7 +49,8 @@ func Start(t testing.TB, more ...string) *Server {
 	t.Helper()
 	binary := find(t)
 	ip := fmt.Sprintf("127.%d.%d.%d", 164+rand.IntN(30), rand.IntN(256), 1+rand.IntN(250))
-	s := &Server{t: t, binary: binary, Address: ip + ":8500"}
+	s := &Server{t: t, binary: binary, Address: ip + ":8500", launcher: lifecycle.NewLauncher()}
+	t.Cleanup(s.launcher.Close)
 	s.args = []string{
 		"agent", "-dev", "-log-level", "warn", "-node", "test", "-bind", ip, "-client", ip, "-dns-port", "8600", "-grpc-port", "-1", "-serf-wan-port", "-1",
 		"-hcl", "disable_update_check = true",
@@ -98,7 +102,7 @@ func (s *Server) Begin() {
 	s.log.Reset()
 	s.cmd.Stdout, s.cmd.Stderr = &s.log, &s.log
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	err := s.cmd.Start()
+	err := s.launcher.Start(s.cmd)
 	s.mu.Unlock()
 	if err != nil {
 		s.t.Fatal(err)

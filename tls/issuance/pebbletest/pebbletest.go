@@ -26,6 +26,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/edgefleet/edgefleet/observability/lifecycle"
 )
 
 // startTimeout bounds building and starting Pebble.
@@ -149,7 +151,9 @@ func try(ctx context.Context, t *testing.T, program string, o Options) (*Pebble,
 	log := &counter{}
 	cmd.Stdout = log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
+	launcher := lifecycle.NewLauncher()
+	t.Cleanup(launcher.Close)
+	if err := launcher.Start(cmd); err != nil {
 		t.Fatalf("start Pebble: %v", err)
 	}
 	exited := make(chan struct{})

@@ -1,14 +1,14 @@
-package devfleet
+package lifecycle
 
 import (
 	"os/exec"
 	"runtime"
 )
 
-// launcher starts child processes from one operating-system thread that lives until close. The kernel ties a
+// Launcher starts child processes from one operating-system thread that lives until Close. The kernel ties a
 // parent-death signal to the thread that forked, not to the process: a child forked from a thread that the Go
 // runtime later ends would be killed for no reason.
-type launcher struct {
+type Launcher struct {
 	requests chan launchRequest
 	done     chan struct{}
 }
@@ -18,14 +18,15 @@ type launchRequest struct {
 	result chan error
 }
 
-func newLauncher() *launcher {
-	l := &launcher{requests: make(chan launchRequest), done: make(chan struct{})}
+// NewLauncher makes one; Close it when its children have ended.
+func NewLauncher() *Launcher {
+	l := &Launcher{requests: make(chan launchRequest), done: make(chan struct{})}
 	go l.run()
 	return l
 }
 
 // run never unlocks its thread, so that the thread ends with it and takes forgotten children along.
-func (l *launcher) run() {
+func (l *Launcher) run() {
 	runtime.LockOSThread()
 	defer close(l.done)
 	for r := range l.requests {
@@ -33,14 +34,15 @@ func (l *launcher) run() {
 	}
 }
 
-func (l *launcher) start(cmd *exec.Cmd) error {
+// Start is cmd.Start.
+func (l *Launcher) Start(cmd *exec.Cmd) error {
 	r := launchRequest{cmd, make(chan error, 1)}
 	l.requests <- r
 	return <-r.result
 }
 
-// close ends the thread. Children that still run are killed by it.
-func (l *launcher) close() {
+// Close ends the thread. Children that still run are killed by it.
+func (l *Launcher) Close() {
 	close(l.requests)
 	<-l.done
 }

@@ -1,6 +1,7 @@
 package fleet
 
 import (
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strconv"
@@ -105,15 +106,87 @@ func (k KillSwitch) Validate() error {
 	return nil
 }
 
-// FleetBundle is the name of the bundle of rules that is about all tenants of a group, beside theirs in the tree. It is no
-// tenant's id.
-const FleetBundle TenantID = "_fleet"
+// BundleSwitch is a kill switch as nodes need it.
+type BundleSwitch struct {
+	Type   KillSwitchType `json:"type"`
+	Value  string         `json:"value,omitempty"`
+	Tenant TenantID       `json:"tenant,omitempty"`
+}
 
-// GroupRollout is the name under which changes of that bundle are staged in a group.
-func GroupRollout(g GroupName) TenantID { return TenantID("_" + string(g)) }
+// SwitchChange is what a rollout of kill switches brings to a group. The newest one says what the group's nodes have.
+type SwitchChange struct {
+	// Number counts the group's changes, from 1.
+	Number int `json:"number"`
+	// From are all that are on before it, To after it.
+	From []BundleSwitch `json:"from,omitempty"`
+	To   []BundleSwitch `json:"to,omitempty"`
+}
 
-// Group is the node group whose bundle for all tenants r is about; false for a tenant's.
-func (r TenantRollout) Group() (GroupName, bool) {
-	g, ok := strings.CutPrefix(string(r.Tenant), "_")
-	return GroupName(g), ok
+// Release names what c leads to.
+func (c SwitchChange) Release() ListedRelease {
+	return ListedRelease{Kind: ReleaseKillSwitch, Version: strconv.Itoa(c.Number), Digest: DigestOf(SwitchBundle{On: c.To}.Encode())}
+}
+
+// Back names what c began with.
+func (c SwitchChange) Back() ListedRelease {
+	return ListedRelease{Kind: ReleaseKillSwitch, Version: "before-" + strconv.Itoa(c.Number), Digest: DigestOf(SwitchBundle{On: c.From}.Encode())}
+}
+
+// Steps says of each switch that c is about what becomes of it, such as "engine on".
+func (c SwitchChange) Steps() (steps []string) {
+	for _, k := range slices.Concat(c.To, c.From) {
+		switch id := KillSwitchID(k.Type, k.Value, k.Tenant); {
+		case !slices.Contains(c.From, k):
+			steps = append(steps, id+" on")
+		case !slices.Contains(c.To, k):
+			steps = append(steps, id+" off")
+		}
+	}
+	return steps
+}
+
+// SwitchBundle is what a head of kind killswitch names: which kill switches are on at each node of a group.
+type SwitchBundle struct {
+	On []BundleSwitch `json:"on,omitempty"`
+	// Nodes have Trial instead.
+	Nodes []NodeID       `json:"nodes,omitempty"`
+	Trial []BundleSwitch `json:"trial,omitempty"`
+}
+
+// For are the switches that are on at a node.
+func (b SwitchBundle) For(n NodeID) []BundleSwitch {
+	if slices.Contains(b.Nodes, n) {
+		return b.Trial
+	}
+	return b.On
+}
+
+// Encode is the blob whose digest is the head's root.
+func (b SwitchBundle) Encode() []byte {
+	raw, _ := json.Marshal(b) //nolint:errchkjson // texts, which always encode
+	return raw
+}
+
+// SwitchBundle is what the nodes have while r is their group's newest rollout of kill switches. Once it has succeeded, those that were
+// away or come later have them too.
+func (r NodeRollout) SwitchBundle() SwitchBundle {
+	if r.State == NodeRolloutSucceeded {
+		return SwitchBundle{On: r.Switches.To}
+	}
+	b := SwitchBundle{On: r.Switches.From}
+	for _, t := range r.Turns {
+		if t.Took() {
+			b.Nodes, b.Trial = append(b.Nodes, t.Node), r.Switches.To
+		}
+	}
+	return b
+}
+
+// SwitchesProven are those that the next rollout after r begins with. What got past the gates to the last wave is not taken from the nodes again.
+func (r NodeRollout) SwitchesProven() []BundleSwitch {
+	going := r.State == NodeRolloutActive || r.State == NodeRolloutFrozen
+	if going && r.Wave > 0 && r.Wave == len(r.Policy.Waves)-1 {
+		return r.Switches.To
+	}
+	return r.SwitchBundle().On
 }

@@ -181,8 +181,8 @@ func (a Assignment) Validate() error {
 	if a.Step == StepStay {
 		return nil
 	}
-	if a.Kind == ReleaseRuleset {
-		return Invalid("kind", "managed rules come with heads, and are not assigned")
+	if a.Kind.Head() != "" {
+		return Invalid("kind", "managed rules and kill switches come with heads, and are not assigned")
 	}
 	if (a.Step == StepSwitch) == a.Expires.IsZero() {
 		return Invalid("expires", "a switch has a time at which it expires, and nothing else has")
@@ -265,6 +265,8 @@ type Vitals struct {
 	Errors uint64 `json:"errors,omitempty"`
 	Own    uint64 `json:"own_errors,omitempty"`
 	Faults uint64 `json:"faults,omitempty"`
+	// Panics were caught while requests were handled, whatever the answer was.
+	Panics uint64 `json:"panics,omitempty"`
 	// Blocked were refused for an attack; TLSFailures are handshakes that failed for another reason than the client's going away.
 	Blocked     uint64 `json:"blocked,omitempty"`
 	TLSFailures uint64 `json:"tls_failures,omitempty"`
@@ -292,7 +294,7 @@ func (v Vitals) Since(w Vitals) Vitals {
 func (v Vitals) with(w Vitals, f func(a, b uint64) uint64, cpu float64) Vitals {
 	sum := Vitals{
 		Requests: f(v.Requests, w.Requests), Errors: f(v.Errors, w.Errors), Own: f(v.Own, w.Own), Faults: f(v.Faults, w.Faults), Blocked: f(v.Blocked, w.Blocked), TLSFailures: f(v.TLSFailures, w.TLSFailures),
-		Detected: f(v.Detected, w.Detected), CPU: cpu, Memory: v.Memory, Goroutines: v.Goroutines,
+		Panics: f(v.Panics, w.Panics), Detected: f(v.Detected, w.Detected), CPU: cpu, Memory: v.Memory, Goroutines: v.Goroutines,
 	}
 	if n := max(len(v.Latency), len(w.Latency)); n > 0 {
 		sum.Latency = make([]uint64, n)

@@ -6,13 +6,15 @@ import (
 	"time"
 )
 
-// NodeRollout is a release of the edge hosts' programs or of the managed rules, or a patch plan for the system below them, on its way to the
+// NodeRollout is a release of the edge hosts' programs or of the managed rules, a change of kill switches, or a patch plan, on its way to the
 // nodes of a group, wave by wave. Tenants' own changes take another way: see TenantRollout.
 type NodeRollout struct {
 	ID    RolloutID `json:"id"`
 	Group GroupName `json:"group"`
 	// To is what the nodes get.
 	To ListedRelease `json:"to"`
+	// Switches are the content, if that is kill switches.
+	Switches SwitchChange `json:"switches,omitzero"`
 	// Emergency: for a hole that must be closed now. It has fewer and shorter waves, and does not wait for a customer's window.
 	Emergency bool `json:"emergency,omitempty"`
 	// Policy is the group's when it started, without the waves that have no nodes.
@@ -36,9 +38,9 @@ type NodeRollout struct {
 
 // ListedRelease is a release by what the signed list says: its version and the digest of its manifest.
 type ListedRelease struct {
-	// Kind is ReleaseHostPatch for a patch plan, ReleaseRuleset for managed rules, and empty for the edge hosts' programs.
+	// Kind is ReleaseHostPatch for a patch plan, ReleaseRuleset for managed rules, ReleaseKillSwitch, and empty for the edge hosts' programs.
 	Kind ReleaseKind `json:"kind,omitempty"`
-	// Version of a patch plan is its name; that of managed rules may be BuiltIn.
+	// Version of a patch plan is its name, of kill switches the number of the change; that of managed rules may be BuiltIn.
 	Version string `json:"version"`
 	Digest  Digest `json:"digest"`
 }
@@ -46,6 +48,7 @@ type ListedRelease struct {
 // Validate checks the invariants of r.
 func (r ListedRelease) Validate() error {
 	switch {
+	case r.Kind == ReleaseKillSwitch:
 	case r.Kind != "" && r.Kind != ReleaseHostPatch && r.Kind != ReleaseRuleset:
 		return Invalid("kind", "%.64q is not a kind of releases: use %s, %s, or none for programs", string(r.Kind), ReleaseRuleset, ReleaseHostPatch)
 	case r.Kind == ReleaseRuleset && r.Version == BuiltIn:
@@ -66,6 +69,9 @@ func (r ListedRelease) String() string {
 	}
 	if r.Kind == ReleaseRuleset {
 		return "rule set " + r.Version
+	}
+	if r.Kind == ReleaseKillSwitch {
+		return "kill switch change " + r.Version
 	}
 	return "release " + r.Version
 }
@@ -281,6 +287,19 @@ func (r NodeRollout) Overview() NodeRollout {
 	return r
 }
 
+// Shares reports whether r and o take the same lane of one group. Kill switches have their own: they end incidents, and wait for nothing else.
+func (r NodeRollout) Shares(o NodeRollout) bool {
+	return r.Group == o.Group && (r.To.Kind == ReleaseKillSwitch) == (o.To.Kind == ReleaseKillSwitch)
+}
+
+// AllowedIn is ErrDenied if the updates of g are another party's than r's. Kill switches are none: who may turn one on was asked then.
+func (r NodeRollout) AllowedIn(g Group) error {
+	if r.To.Kind == ReleaseKillSwitch {
+		return nil
+	}
+	return g.UpdatedBy(cmp.Or(r.Owner, Vendor))
+}
+
 // Precedes reports whether r was asked for before o.
 func (r NodeRollout) Precedes(o NodeRollout) bool {
 	return r.CreatedAt.Before(o.CreatedAt) || r.CreatedAt.Equal(o.CreatedAt) && r.ID < o.ID
@@ -309,7 +328,7 @@ type RolloutEvent struct {
 
 // Limits of rollouts.
 const (
-	// MaxRolloutEvents and MaxVerdicts bound what one keeps, MaxNodeRollouts those that are kept of a group: the oldest that
+	// MaxRolloutEvents and MaxVerdicts bound what one keeps, MaxNodeRollouts those that are kept of a group's lane: the oldest that
 	// ended go first.
 	MaxRolloutEvents = 200
 	MaxVerdicts      = 64
@@ -404,7 +423,7 @@ func (r NodeRollout) order(old, t Turn, v Version) (Assignment, bool) {
 		a.Release, a.Digest = r.Back.Version, r.Back.Digest
 	}
 	switch {
-	case r.To.Kind == ReleaseRuleset: // the group's head says who runs them
+	case r.To.Kind.Head() != "": // the group's head says who runs them
 		return a, false
 	case t.State == TurnAssigned && old.State != TurnAssigned:
 		a.Step = StepStage

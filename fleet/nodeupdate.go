@@ -3,6 +3,7 @@ package fleet
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -71,6 +72,26 @@ func (c Catalog) Standing(n Node, now time.Time) *NodeStanding {
 		}
 	}
 	return &u
+}
+
+// Admits is ErrDenied for a host that would join with programs whose support has ended: that of their release or, if it is not listed, of the
+// next one. Nodes that have joined are never cut off for their age: they would serve on without new rules and certificates.
+func (c Catalog) Admits(software string, now time.Time) error {
+	version := strings.TrimPrefix(software, "v")
+	if !validVersion(version) { // a build that is no release
+		return nil
+	}
+	for _, r := range slices.Backward(c.Listed) {
+		if CompareVersions(r.Version, version) < 0 {
+			continue
+		}
+		if !r.Ended(now) {
+			break
+		}
+		return NewError(ErrDenied, "software", "the host has release %s, which is too old: the support of %s ended on %s; install one that is supported, see 'fleetctl release list'",
+			version, r.Version, r.SupportedUntil.UTC().Format(time.DateOnly))
+	}
+	return nil
 }
 
 // Newest is the newest release that hosts of a platform can fetch; empty if there is none.

@@ -41,8 +41,10 @@ func (d Digest) Short() string {
 // HeadKind is what a head is about.
 type HeadKind string
 
-// The kinds of heads that nodes follow. Node releases, kill switches and host patches are reserved names.
+// The kinds of heads that nodes follow. Programs and patch plans come by assignments.
 const (
+	// HeadKillSwitch: which kill switches are on.
+	HeadKillSwitch HeadKind = "killswitch"
 	// HeadManaged: which release of the managed rules runs.
 	HeadManaged HeadKind = "managed"
 	// HeadConfig: hosts, origins and modes.
@@ -56,7 +58,7 @@ const (
 )
 
 // HeadKinds lists the kinds in the order in which a node applies them: a host never appears before its certificate.
-var HeadKinds = []HeadKind{HeadManaged, HeadCerts, HeadLists, HeadRuleset, HeadConfig}
+var HeadKinds = []HeadKind{HeadKillSwitch, HeadManaged, HeadCerts, HeadLists, HeadRuleset, HeadConfig}
 
 // TenantKinds are those whose heads name bundles of tenants.
 var TenantKinds = []HeadKind{HeadCerts, HeadLists, HeadRuleset, HeadConfig}
@@ -135,7 +137,7 @@ const (
 	ReleaseNode ReleaseKind = "node"
 	// ReleaseRuleset: the managed rules.
 	ReleaseRuleset ReleaseKind = "ruleset"
-	// ReleaseConfig: configuration that the vendor ships.
+	// ReleaseConfig: a tenant's hosts and rules; see TenantRollout.
 	ReleaseConfig ReleaseKind = "config"
 	// ReleaseKillSwitch: something is turned off everywhere.
 	ReleaseKillSwitch ReleaseKind = "killswitch"
@@ -145,6 +147,13 @@ const (
 
 // ReleaseKinds lists the kinds of release.
 var ReleaseKinds = []ReleaseKind{ReleaseNode, ReleaseRuleset, ReleaseConfig, ReleaseKillSwitch, ReleaseHostPatch}
+
+// Head is the kind of head that says which nodes run a release of kind k; empty if their supervisors get assignments.
+func (k ReleaseKind) Head() HeadKind {
+	return releaseHeads[k]
+}
+
+var releaseHeads = map[ReleaseKind]HeadKind{ReleaseRuleset: HeadManaged, ReleaseKillSwitch: HeadKillSwitch}
 
 // Release is an immutable, content-addressed version of something that reaches nodes in stages.
 type Release struct {

@@ -158,6 +158,7 @@ type Metric string
 const (
 	MetricErrors      Metric = "errors"
 	MetricOwnErrors   Metric = "own_errors"
+	MetricPanics      Metric = "panics"
 	MetricTLSFailures Metric = "tls_failures"
 	MetricBlocked     Metric = "blocked"
 	MetricDetected    Metric = "detected"
@@ -169,7 +170,7 @@ const (
 )
 
 // Metrics lists the metrics.
-var Metrics = []Metric{MetricErrors, MetricOwnErrors, MetricTLSFailures, MetricBlocked, MetricDetected, MetricLatencyP50, MetricLatencyP99, MetricCPU, MetricMemory, MetricGoroutines}
+var Metrics = []Metric{MetricErrors, MetricOwnErrors, MetricPanics, MetricTLSFailures, MetricBlocked, MetricDetected, MetricLatencyP50, MetricLatencyP99, MetricCPU, MetricMemory, MetricGoroutines}
 
 // Threshold says which value of a metric is too far from that of the other nodes.
 type Threshold struct {
@@ -185,6 +186,7 @@ type Threshold struct {
 var DefaultThresholds = []Threshold{
 	{Metric: MetricErrors, Factor: 2, Margin: 0.01},
 	{Metric: MetricOwnErrors, Factor: 2, Margin: 0.003},
+	{Metric: MetricPanics, Factor: 2, Margin: 0.003},
 	{Metric: MetricTLSFailures, Factor: 2, Margin: 0.02},
 	{Metric: MetricBlocked, Factor: 2, Margin: 0.05, Less: 4},
 	{Metric: MetricDetected, Factor: 2, Margin: 0.05, Less: 4},

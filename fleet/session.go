@@ -214,9 +214,6 @@ func (r Report) validateRefused() error {
 		return NewError(ErrTooLarge, "refused", "%d refused bundles are reported; the limit is %d", len(r.Refused), MaxRefused)
 	}
 	for _, b := range r.Refused {
-		if b.Tenant == FleetBundle {
-			b.Tenant = "fleet"
-		}
 		if err := errors.Join(ValidateID("tenant", b.Tenant), b.Kind.Validate(), b.Digest.Validate()); err != nil {
 			return err
 		}
@@ -263,6 +260,8 @@ type EnrolRequest struct {
 	// HPKE is the node's public HPKE key.
 	HPKE      []byte       `json:"hpke"`
 	Addresses []netip.Addr `json:"addresses"`
+	// Software is the version of the supervisor.
+	Software string `json:"software,omitempty"`
 	// Sent is the node's clock; a difference over MaxClockSkew is refused.
 	Sent time.Time `json:"sent"`
 }
@@ -317,17 +316,8 @@ type HostConfig struct {
 type RulesetBundle struct {
 	Tenant TenantID     `json:"tenant"`
 	Rules  []BundleRule `json:"rules"`
-	// Switches are the kill switches that are on; only FleetBundle has any, and it has no rules.
-	Switches []BundleSwitch `json:"switches,omitempty"`
 	// Format is the first that has all settings of the rules.
 	Format int `json:"format,omitempty"`
-}
-
-// BundleSwitch is a kill switch as nodes need it.
-type BundleSwitch struct {
-	Type   KillSwitchType `json:"type"`
-	Value  string         `json:"value,omitempty"`
-	Tenant TenantID       `json:"tenant,omitempty"`
 }
 
 // BundleRule is one rule in a bundle.

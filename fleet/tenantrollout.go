@@ -87,7 +87,7 @@ type TenantContent struct {
 	// Revision is the log index up to which the tenant's changes are in it.
 	Revision uint64       `json:"revision"`
 	Rules    []BundleRule `json:"rules,omitempty"`
-	// Switches are kill switches, of a rollout that is about all tenants of a group.
+	// Switches stand in snapshots from before rollouts took kill switches, which have to decode. They mean nothing.
 	Switches []BundleSwitch `json:"switches,omitempty"`
 	// Hosts are the specs of hosts that were changed while they served; others are as they are now.
 	Hosts []HostContent `json:"hosts,omitempty"`
@@ -128,6 +128,8 @@ type RolloutStep struct {
 	Node     NodeID             `json:"node,omitempty"`
 	Alone    bool               `json:"alone,omitempty"`
 	Reason   string             `json:"reason,omitempty"`
+	// Defect: it is stopped for a panic or a crash, which the vendor has to mend and not the tenant.
+	Defect bool `json:"defect,omitempty"`
 }
 
 // ChangeStatus is where changes of a tenant stand, for people.

@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
@@ -70,6 +71,9 @@ func (a *advance) compare(first, last int) fleet.Verdict {
 	}
 	for _, t := range thresholds {
 		c := check(t, cohort, control)
+		if a.switches() && v.Own && c.Usual > 0 {
+			continue // an incident that had begun is worse now than in the last minutes, with the switch or without
+		}
 		if v.Checks = append(v.Checks, c); c.Result == fleet.Fail && v.Result == fleet.Pass {
 			v.Result = fleet.Fail
 			v.Reason = fmt.Sprintf("%s is %.4g on the nodes that took the release, and %.4g on the others", c.Metric, c.Observed, c.Usual)
@@ -112,6 +116,12 @@ func (a *advance) cohorts(first, last int) (cohort, control, before workers) {
 	return cohort, control, before
 }
 
+// threshold is the policy's for a metric, else the usual one.
+func threshold(p fleet.RolloutPolicy, m fleet.Metric) fleet.Threshold {
+	all := slices.Concat(p.Thresholds, fleet.DefaultThresholds)
+	return all[slices.IndexFunc(all, func(t fleet.Threshold) bool { return t.Metric == m })]
+}
+
 // check compares one metric.
 func check(t fleet.Threshold, cohort, control workers) fleet.GateCheck {
 	observed, count := measure(t.Metric, cohort)
@@ -134,6 +144,8 @@ func measure(m fleet.Metric, v workers) (value float64, count uint64) {
 		return share(v.Errors)
 	case fleet.MetricOwnErrors:
 		return share(v.Own)
+	case fleet.MetricPanics:
+		return share(v.Panics)
 	case fleet.MetricTLSFailures:
 		return share(v.TLSFailures)
 	case fleet.MetricBlocked:

@@ -24,7 +24,7 @@ const (
 	patching = 30 * time.Minute
 )
 
-// Snapshot is what is known of a rollout of a node release, managed rules or a patch plan, and of the group's nodes.
+// Snapshot is what is known of a rollout of a node release, managed rules, kill switches or a patch plan, and of the group's nodes.
 type Snapshot struct {
 	Rollout fleet.NodeRollout
 	Group   fleet.Group
@@ -36,7 +36,7 @@ type Snapshot struct {
 	Listed fleet.Digest
 	// Stable is what a rollback goes to.
 	Stable fleet.ListedRelease
-	// Root is what nodes acknowledge once they run the managed rules that they are to run now; empty for other kinds.
+	// Root is what nodes acknowledge once they run the managed rules or kill switches that they are to run now; empty for other kinds.
 	Root fleet.Digest
 	// Busy: another rollout of the group has not ended, or nodes are switching for it.
 	Busy bool
@@ -157,7 +157,7 @@ func (a *advance) watched() {
 
 // reject ends a rollout that no node may follow.
 func (a *advance) reject() bool {
-	owned := a.Group.UpdatedBy(cmp.Or(a.next.Owner, fleet.Vendor))
+	owned := a.next.AllowedIn(a.Group)
 	switch {
 	case owned != nil:
 		a.to(fleet.NodeRolloutRejected, fleet.CauseClientOwned, owned.Error())
@@ -226,11 +226,14 @@ func (a *advance) baked() {
 	if a.now.Before(r.Bake) && (!promoted || r.Emergency && r.Wave == 0) { // an emergency's canary is as short as one may be
 		return
 	}
+	if a.switches() && !a.survived() {
+		return
+	}
 	if !promoted {
 		v := a.judge()
 		a.verdict = &v
-		// What a client asked for by the names of its nodes does not wait for more traffic than they have.
-		if v.Result == fleet.Fail || v.Result == fleet.Inconclusive && r.Owner != fleet.Client {
+		// What a client asked for by the names of its nodes does not wait for more traffic than they have, nor does a kill switch.
+		if v.Result == fleet.Fail || v.Result == fleet.Inconclusive && r.Owner != fleet.Client && !a.switches() {
 			a.to(fleet.NodeRolloutFrozen, fleet.CauseInconclusive, v.Reason)
 			return
 		}
@@ -272,7 +275,7 @@ func (a *advance) fails() bool {
 			a.to(fleet.NodeRolloutHalted, fleet.CauseNodesFailed, first)
 			return true
 		}
-		if most := max(1, len(a.next.Turns)/200); len(failed) > most {
+		if most := a.spare(200); len(failed) > most {
 			a.to(fleet.NodeRolloutHalted, fleet.CauseNodesFailed, fmt.Sprintf("%d nodes did not keep the release, and %d may; %s", len(failed), most, first))
 			return true
 		}
@@ -308,14 +311,14 @@ func (a *advance) hold() (fleet.RolloutCause, string) {
 	for _, t := range a.next.Turns {
 		n, ok := a.nodes[t.Node]
 		patched := a.patches() && t.HoldsSlot()
-		if !ok || t.State != fleet.TurnLost && (patched || n.Observed.State != fleet.NodeDown) {
+		if !ok || a.switches() && !t.Took() || t.State != fleet.TurnLost && (patched || n.Observed.State != fleet.NodeDown) {
 			continue
 		}
 		if away++; t.Took() && a.next.Wave == 0 {
 			return fleet.CauseNodesLost, fmt.Sprintf("the canary, node %s, is not heard of since it got its slot", t.Node)
 		}
 	}
-	if most := max(1, len(a.next.Turns)/50); away > most {
+	if most := a.spare(50); away > most {
 		return fleet.CauseNodesLost, fmt.Sprintf("%d nodes are not heard of, and %d may be", away, most)
 	}
 	return "", ""
@@ -343,7 +346,7 @@ func (a *advance) frozen() {
 		a.to(fleet.NodeRolloutHalted, fleet.CauseHeldTooLong, detail)
 	case cause != "":
 		r.Clean = time.Time{}
-	case r.Cause != fleet.CauseFreeze && r.Cause != fleet.CauseInconclusive && (r.Clean.IsZero() || a.now.Sub(r.Clean) < clean):
+	case r.Cause != fleet.CauseFreeze && r.Cause != fleet.CauseInconclusive && !a.switches() && (r.Clean.IsZero() || a.now.Sub(r.Clean) < clean):
 		if r.Clean.IsZero() {
 			r.Clean = a.now
 		}

@@ -79,6 +79,9 @@ func (s Snapshot) Do(act Act, waves int, reason string, now time.Time) (fleet.Ro
 		if a.patches() {
 			return refuse("and nobody takes packages back: a plan with later versions mends what this one broke")
 		}
+		if a.switches() {
+			return refuse("and follows the kill switches that are on: change those with 'fleetctl killswitch on' or 'off'")
+		}
 		if !r.State.Leads(fleet.NodeRolloutHalted) || s.Busy {
 			return refuse("and cannot be undone now")
 		}

@@ -67,7 +67,7 @@ func (q Request) Plan() Plan {
 	}
 	slices.SortFunc(p.Left, func(a, b LeftNode) int { return cmp.Compare(a.Node, b.Node) })
 	q.order(nodes)
-	p.Turns, p.Waves = q.waves(nodes)
+	p.Turns, p.Waves = deal(q.Policy, nodes, q.from)
 	for _, n := range nodes {
 		if q.Ruleset == "" && MaxOut(q.Policy, regions[n.Spec.Region]) == 0 {
 			p.Blockers = append(p.Blockers, fmt.Sprintf("node %s is the only one of region %s: allow the outage, or add a node", n.ID, n.Spec.Region))
@@ -147,10 +147,10 @@ func (q Request) order(nodes []fleet.Node) {
 	})
 }
 
-// waves deals the nodes out. A wave that would have none is left out, so that small groups have fewer.
-func (q Request) waves(nodes []fleet.Node) (turns []fleet.Turn, waves []fleet.WaveSpec) {
+// deal deals the nodes out; from is what each has. A wave that would have none is left out, so that small groups have fewer.
+func deal(p fleet.RolloutPolicy, nodes []fleet.Node, from func(fleet.Node) string) (turns []fleet.Turn, waves []fleet.WaveSpec) {
 	taken := make([]bool, len(nodes))
-	for _, w := range q.Policy.Waves {
+	for _, w := range p.Waves {
 		until, before := cmp.Or(w.Nodes, (len(nodes)*w.Percent+99)/100), len(turns)
 		for i, n := range nodes {
 			if len(turns) >= until {
@@ -160,7 +160,7 @@ func (q Request) waves(nodes []fleet.Node) (turns []fleet.Turn, waves []fleet.Wa
 				continue
 			}
 			taken[i] = true
-			turns = append(turns, fleet.Turn{Node: n.ID, Wave: len(waves), From: q.from(n), State: fleet.TurnWaiting})
+			turns = append(turns, fleet.Turn{Node: n.ID, Wave: len(waves), From: from(n), State: fleet.TurnWaiting})
 		}
 		if len(turns) > before {
 			waves = append(waves, w)

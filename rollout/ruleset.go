@@ -2,13 +2,13 @@ package rollout
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// rules reports whether the nodes get managed rules. Their workers load those on the side and swap, so that there is nothing to stage and nobody
+// rules reports whether the nodes get managed rules or kill switches. Their workers load those on the side and swap, so that there is nothing to stage and nobody
 // is out of service; the group's head says who is to run them, and no assignment.
-func (a *advance) rules() bool { return a.next.To.Kind == fleet.ReleaseRuleset }
+func (a *advance) rules() bool { return a.next.To.Kind.Head() != "" }
 
 // acknowledged is the state of a turn by what the node answered to the group's head, and why.
 func (a *advance) acknowledged(t fleet.Turn, n fleet.Node) (fleet.TurnState, string) {
-	h, _ := n.Observed.Head(fleet.HeadManaged)
+	h, _ := n.Observed.Head(a.next.To.Kind.Head())
 	switch {
 	case t.State == fleet.TurnAssigned:
 		return fleet.TurnStaged, ""

@@ -13,6 +13,10 @@ type State interface {
 	Nodes() []fleet.Node
 	NodeRollouts() []fleet.NodeRollout
 	Updates(g fleet.GroupName) fleet.GroupUpdates
+	NodesOf(g fleet.GroupName) []fleet.Node
+	CanaryPolicy(g fleet.GroupName) (fleet.CanaryPolicy, bool)
+	Switches(g fleet.GroupName) []fleet.BundleSwitch
+	SwitchRollouts() map[fleet.GroupName]fleet.NodeRollout
 	Freezes() []fleet.Freeze
 	Incidents() []fleet.Incident
 	ReleaseFindings() []fleet.ReleaseFinding
@@ -25,6 +29,16 @@ type State interface {
 // of a patch plan: nothing, if it does not have it.
 func Take(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest) Snapshot {
 	s := Snapshot{Rollout: r, Listed: listed(r.To.Version)}
+	s.Group, _ = v.Group(r.Group)
+	turns := make(map[fleet.NodeID]bool, len(r.Turns))
+	for _, t := range r.Turns {
+		turns[t.Node] = true
+	}
+	s.Nodes = slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool { return n.Spec.Group != r.Group && !turns[n.ID] })
+	if r.To.Kind == fleet.ReleaseKillSwitch { // which nothing holds
+		s.Root, s.Listed, s.Stable = fleet.DigestOf(v.SwitchRollouts()[r.Group].SwitchBundle().Encode()), r.To.Digest, r.Switches.Back()
+		return s
+	}
 	s.Freezes = slices.DeleteFunc(append(alarms(v, r), v.Freezes()...), func(f fleet.Freeze) bool {
 		// The vendor does not hold what is not its own.
 		return r.Owner == fleet.Client && f.Owner != fleet.Client || r.Emergency && f.Emergency
@@ -33,15 +47,9 @@ func Take(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest
 	if s.Freezes = append(s.Freezes, terms.Freeze()); !r.Emergency {
 		s.Windows = terms.Windows
 	}
-	s.Group, _ = v.Group(r.Group)
-	turns := make(map[fleet.NodeID]bool, len(r.Turns))
-	for _, t := range r.Turns {
-		turns[t.Node] = true
-	}
-	s.Nodes = slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool { return n.Spec.Group != r.Group && !turns[n.ID] })
 	for _, o := range v.NodeRollouts() {
 		// One that has not begun is in the way of later ones of its kind only: programs may wait for a pin that lets others pass.
-		if o.Group == r.Group && o.ID != r.ID && o.Busy() && (!o.State.Pending() || r.State.Pending() && o.To.Kind == r.To.Kind && o.Precedes(r)) {
+		if o.Shares(r) && o.ID != r.ID && o.Busy() && (!o.State.Pending() || r.State.Pending() && o.To.Kind == r.To.Kind && o.Precedes(r)) {
 			s.Busy = true
 		}
 	}
@@ -77,7 +85,7 @@ func alarms(v State, r fleet.NodeRollout) (all []fleet.Freeze) {
 	incidents := v.Incidents()
 	for _, o := range v.NodeRollouts() {
 		elsewhere := o.Group != r.Group && o.To == r.To && slices.Contains(failures, o.State) && o.Cause != fleet.CauseHeldTooLong && o.Cause != fleet.CauseOperator
-		stuck := o.Group == r.Group && o.ID != r.ID && o.State == fleet.NodeRolloutStuck && r.CreatedAt.Before(o.Since)
+		stuck := o.Shares(r) && o.ID != r.ID && o.State == fleet.NodeRolloutStuck && r.CreatedAt.Before(o.Since)
 		if o.Owner == fleet.Client || !elsewhere && !stuck {
 			continue
 		}

@@ -17,19 +17,19 @@ import (
 const (
 	// patience is how long a canary may take to run a change before another node is asked.
 	patience = 30 * time.Second
-	// minErrors is the least number of failed requests that says something of a change.
-	minErrors = 5
 	// minLockedOut is the least number of clients that says that nobody gets through, and lockout for how long nobody must: who blocks a
 	// flood has most clients locked out, and still others get through.
 	minLockedOut, lockout = 5, 10 * time.Second
-	// riseFactor and riseShare say which share of failed requests is a rise: more than riseFactor times that of before, and
-	// riseShare.
-	riseFactor, riseShare = 2, 0.05
 )
+
+// coarse says which share of failed requests is a rise, where a tenant has fewer requests than the group's gate wants.
+var coarse = fleet.Threshold{Metric: fleet.MetricErrors, Factor: 2, Margin: 0.05}
 
 // Group is a node group with the tenants' changes that not all of its nodes run.
 type Group struct {
 	Bake time.Duration
+	// Policy is that of all rollouts in the group: its gate judges these changes too.
+	Policy fleet.RolloutPolicy
 	// Canary is the node that runs changes first, or did last; empty before the first.
 	Canary  fleet.NodeID
 	Nodes   []fleet.Node
@@ -63,7 +63,18 @@ type Evidence struct {
 // Traffic counts requests and those of them that were answered with an error of the server.
 type Traffic struct{ Requests, Errors uint64 }
 
-func (t Traffic) rate() float64 { return float64(t.Errors) / float64(max(t.Requests, 1)) }
+func (t Traffic) workers() workers {
+	return workers{Vitals: fleet.Vitals{Requests: t.Requests, Errors: t.Errors}}
+}
+
+// gate compares a tenant's errors with its own before the change. A worker's time and memory are all tenants', and say nothing of one.
+func (g Group) gate(e Evidence) fleet.GateCheck {
+	t := coarse
+	if least := g.Policy.MinRequests; least > 0 && min(e.Before.Requests, e.During.Requests) >= least {
+		t = threshold(g.Policy, fleet.MetricErrors)
+	}
+	return check(t, e.During.workers(), e.Before.workers())
+}
 
 // Advance says what becomes of the tenants' changes now, and after which time to ask again if nothing else happens.
 //
@@ -115,6 +126,13 @@ func step(c fleet.TenantRollout, to fleet.TenantRolloutState, reason string) fle
 	return s
 }
 
+// defect stops a change that met a fault of the nodes' program.
+func defect(c fleet.TenantRollout, reason string) fleet.RolloutStep {
+	s := step(c, fleet.RolloutStopped, reason)
+	s.Defect = true
+	return s
+}
+
 // pick is the canary: among the nodes that can be, and of those that understand the newest bundles, the one that is, else the first.
 func (g Group) pick() fleet.Node {
 	var best fleet.Node
@@ -149,15 +167,15 @@ func (g Group) judge(c fleet.TenantRollout, now time.Time) (s fleet.RolloutStep,
 	case e.Refused != "":
 		return step(c, fleet.RolloutStopped, fmt.Sprintf("node %s does not load it: %s", c.Node, e.Refused)), 0
 	case e.Panics > 0:
-		return step(c, fleet.RolloutStopped, fmt.Sprintf("%d requests panicked on node %s while it ran the change", e.Panics, c.Node)), 0
+		return defect(c, fmt.Sprintf("%d requests panicked on node %s while it ran the change", e.Panics, c.Node)), 0
 	case e.Restarted && c.Alone:
-		return step(c, fleet.RolloutStopped, fmt.Sprintf("the worker of node %s ended twice while it ran the change, the second time without other changes", c.Node)), 0
+		return defect(c, fmt.Sprintf("the worker of node %s ended twice while it ran the change, the second time without other changes", c.Node)), 0
 	case e.Restarted:
 		s = step(c, fleet.RolloutWaiting, fmt.Sprintf("the worker of node %s ended while it ran the change: it is tried again, alone", c.Node))
 		s.Alone = true
 		return s, 0
-	case e.During.Errors >= minErrors && e.During.rate() > riseFactor*e.Before.rate()+riseShare:
-		return step(c, fleet.RolloutStopped, fmt.Sprintf("%d of %d requests failed on node %s since the change, before it %.0f %%", e.During.Errors, e.During.Requests, c.Node, 100*e.Before.rate())), 0
+	case g.gate(e).Result == fleet.Fail:
+		return step(c, fleet.RolloutStopped, fmt.Sprintf("%d of %d requests failed on node %s since the change, before it %.0f %%", e.During.Errors, e.During.Requests, c.Node, 100*g.gate(e).Usual)), 0
 	case e.LockedOut >= minLockedOut && e.Last.Sub(e.From) >= lockout:
 		return step(c, fleet.RolloutStopped, fmt.Sprintf(lockedOut, e.Closed, c.Node, e.LockedOut)), 0
 	case e.From.IsZero():

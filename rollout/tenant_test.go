@@ -201,3 +201,23 @@ func TestEveryGoodChangeGetsThereAndNoBadOne(t *testing.T) {
 		}
 	}
 }
+
+func TestATenantsChangeMeetsTheGroupsGateIfItHasTheTraffic(t *testing.T) {
+	judged := func(e rollout.Evidence) fleet.RolloutStep {
+		steps, _ := rollout.Group{
+			Bake: bake, Policy: fleet.DefaultRolloutPolicy(), Nodes: []fleet.Node{node("n1", nil)},
+			Changes: []fleet.TenantRollout{canary("a", 4)}, Seen: map[fleet.TenantID]rollout.Evidence{"a": e},
+		}.Advance(noon)
+		return steps[0]
+	}
+	for requests, want := range map[uint64]fleet.TenantRolloutState{500: fleet.RolloutLive, 1000: fleet.RolloutStopped} {
+		e := clean(3)
+		e.Before, e.During = rollout.Traffic{Requests: requests}, rollout.Traffic{Requests: requests, Errors: requests / 50}
+		if s := judged(e); s.To != want || s.Defect {
+			t.Errorf("2 %% of %d requests fail: %+v", requests, s)
+		}
+	}
+	if s := judged(rollout.Evidence{Panics: 1}); !s.Defect {
+		t.Errorf("a panic: %+v", s)
+	}
+}

@@ -94,6 +94,9 @@ func (a *advance) grant(t *fleet.Turn) {
 // overdue reports whether more should have been heard of a switch.
 func (a *advance) overdue(t fleet.Turn, n fleet.Node) bool {
 	passed, most := a.now.Sub(later(t.Since, a.Led)), lease+slack+time.Duration(a.next.Policy.Probation)*time.Second
+	if a.switches() {
+		most = switchPatience
+	}
 	if !a.patches() {
 		return n.Observed.State == fleet.NodeDown || passed > most
 	}
@@ -167,7 +170,7 @@ func (a *advance) waveDone() bool {
 
 // lease gives slots to nodes that have the release, and anew to those that let theirs pass.
 func (a *advance) lease() {
-	free, alone, busy := a.slots(), true, false
+	free, alone, busy := a.slots(), !a.switches() || a.next.Wave == 0, false
 	for _, t := range a.next.Turns {
 		busy = busy || t.HoldsSlot()
 		alone = alone && (t.Wave != a.next.Wave || t.State != fleet.TurnCommitted)
@@ -185,7 +188,11 @@ func (a *advance) lease() {
 		}
 		t.State, busy = fleet.TurnLeased, true
 		a.grant(t)
-		a.next.Before = a.next.Before.Plus(a.Seen[t.Node].Vitals)
+		before := a.Seen[t.Node].Vitals
+		if a.switches() {
+			before = a.Seen[t.Node].Recent // with the incident that they are to end
+		}
+		a.next.Before = a.next.Before.Plus(before)
 	}
 }
 
@@ -329,7 +336,7 @@ func (a *advance) rollingBack() {
 	case a.leaseBack(took) || moving:
 	case (len(took) > 0 || lost) && a.now.Sub(last) < time.Duration(a.next.Policy.Patience)*time.Second:
 	case len(took) > 0 || lost || behind > 0:
-		a.to(fleet.NodeRolloutStuck, fleet.CauseStayedBehind, "not every node went back to release "+a.next.Back.Version)
+		a.to(fleet.NodeRolloutStuck, fleet.CauseStayedBehind, "not every node went back to "+a.next.Back.String())
 	default:
 		a.to(fleet.NodeRolloutRolledBack, a.next.Cause, a.next.Detail)
 	}

@@ -65,6 +65,9 @@ func (a *API) enrol(ctx context.Context, in *Input[fleet.EnrolRequest]) (*Body[f
 	if used != nil {
 		return a.enrolAgain(rec, pub, b, used)
 	}
+	if err := a.catalog().Admits(b.Software, a.o.Now()); err != nil {
+		return nil, err
+	}
 	id := orDefault(b.Node, fleet.NodeID(newID("node")))
 	if err := fleet.ValidateID("node", id); err != nil {
 		return nil, err

@@ -7,6 +7,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/rollout"
 )
 
 func (a *API) registerKillSwitches() {
@@ -36,6 +37,21 @@ func (a *API) killSwitchOff(ctx context.Context, in *IDPath) (*Body[Empty], erro
 	return &Body[Empty]{}, err
 }
 
+// retrySwitches starts the rollout of a group's kill switches anew, with the nodes that are up now.
+func (a *API) retrySwitches(ctx context.Context, s rollout.Snapshot) (*Body[fleet.NodeRollout], error) {
+	v := a.view()
+	last := v.SwitchRollouts()[s.Group.Name]
+	if last.ID != s.Rollout.ID || last.State == fleet.NodeRolloutSucceeded {
+		return nil, fleet.NewError(fleet.ErrConflict, "rollout", "nothing to retry: the group's kill switches are those of rollout %s, which is %s", last.ID, last.State)
+	}
+	next := rollout.PlanSwitches(v, s.Group, last)
+	if len(next.Turns) == 0 {
+		return nil, fleet.NewError(fleet.ErrConflict, "rollout", "no node of group %s is up to be the canary: see 'fleetctl node list'", s.Group.Name)
+	}
+	r, err := propose[fleet.NodeRollout](ctx, a, command.NodeRolloutStart{Rollout: next, Supersede: true})
+	return &Body[fleet.NodeRollout]{Body: r}, err
+}
+
 // mayOperateAll asks for the right to operate every group that has nodes: kill switches are for all of them.
 func (a *API) mayOperateAll(ctx context.Context) error {
 	v := a.view()
@@ -53,7 +69,8 @@ func (a *API) mayOperateAll(ctx context.Context) error {
 // switches are the kill switches that hold for a tenant.
 func (a *API) switches(t fleet.TenantID) []fleet.BundleSwitch {
 	var out []fleet.BundleSwitch
-	for _, k := range a.view().Switches() {
+	tenant, _ := a.view().Tenant(t)
+	for _, k := range a.view().Switches(tenant.Spec.Group) {
 		if k.Tenant == "" || k.Tenant == t {
 			out = append(out, k)
 		}

@@ -21,7 +21,7 @@ func (a *API) registerNodeRollouts() {
 	write := func(id, method, path, summary string, t command.Type) operation {
 		return op(id, method, path, summary, operators, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(t)
 	}
-	handle(a, op("rollout-list", http.MethodGet, "/v1/rollouts", "Rollouts of releases of the edge hosts' programs, of managed rules and of patch plans, the newest first, without their nodes; a tenant sees its own", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutList)
+	handle(a, op("rollout-list", http.MethodGet, "/v1/rollouts", "Rollouts of releases of the edge hosts' programs, of managed rules, of kill switches and of patch plans, the newest first, without their nodes; a tenant sees its own", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutList)
 	handle(a, op("rollout-show", http.MethodGet, "/v1/rollouts/{id}", "A rollout, its nodes, verdicts and events", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutShow)
 	handle(a, op("rollout-plan", http.MethodPost, "/v1/rollouts/plan", "What a rollout would do; nothing changes", operators, fleet.PermNodesRead, fleet.DutyNodeUpdate).answering(http.StatusOK), a.rolloutPlan)
 	handle(a, write("rollout-start", http.MethodPost, "/v1/rollouts", "Start a rollout", command.TypeNodeRolloutStart), a.rolloutStart)
@@ -202,8 +202,15 @@ func (a *API) rolloutAct(ctx context.Context, in *RolloutActInput) (*Body[fleet.
 	if err != nil {
 		return nil, err
 	}
-	if err := a.authorizeGroup(ctx, fleet.DutyNodeUpdate, s.Rollout.Group); err != nil {
+	duty, switches := fleet.DutyNodeUpdate, s.Rollout.To.Kind == fleet.ReleaseKillSwitch
+	if switches {
+		duty = fleet.DutyOperating
+	}
+	if err := a.authorizeGroup(ctx, duty, s.Rollout.Group); err != nil {
 		return nil, err
+	}
+	if switches && rollout.Act(in.Body.Act) == rollout.ActRetry {
+		return a.retrySwitches(ctx, s)
 	}
 	waves := in.Body.Waves
 	if waves == 0 {

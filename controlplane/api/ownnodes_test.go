@@ -161,3 +161,26 @@ func TestAReleaseWithACriticalHoleNeedsAReason(t *testing.T) {
 		t.Errorf("%+v", list.Items)
 	}
 }
+
+func TestAHostThatIsTooOldDoesNotJoinAndIsToldWhy(t *testing.T) {
+	f := open(t, 1)
+	var online client.ReleaseKey
+	f.op().call("POST", "/v1/release-keys", nil).want(201).into(&online)
+	ended := fleet.NodeRelease{
+		Version: "1.0.0", SupportedUntil: time.Now().Add(-time.Hour),
+		Programs: map[string]fleet.Programs{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(program), Size: int64(len(program))}}},
+	}
+	r, err := repository(t, online).Add(ended, time.Now().AddDate(1, 0, 0))
+	must(t, err)
+	f.op().call("POST", "/v1/releases", add(t, r, "1.1.0")).want(200)
+	var token client.JoinTokenCreated
+	f.op().call("POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode}).want(201).into(&token)
+	asks := enrolment(t, token.Secret)
+	for _, asks.Software = range []string{"1.0.0", "v0.9.0"} {
+		if got := f.at(0, "").call("POST", "/v1/edge/enrol", asks).want(403); !strings.Contains(got.Detail, "too old: the support of 1.0.0 ended on") {
+			t.Errorf("%s: %s", asks.Software, got.Detail)
+		}
+	}
+	asks.Software = "1.1.0"
+	f.at(0, "").call("POST", "/v1/edge/enrol", asks).want(201) // with the same token
+}

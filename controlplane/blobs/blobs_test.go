@@ -475,29 +475,6 @@ func TestAChangeOfOneTenantIsSeenInWhatWasKeptOfTheOthers(t *testing.T) {
 	add(command.RuleDelete{ID: "r2", Tenant: "beta"})
 	add(command.TenantPut{Put: command.Put{Create: true}, ID: "newest", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})
 	add(command.TenantDelete{ID: "newest"})
-	add(command.KillSwitchPut{What: fleet.KillEngine, ExpiresAt: noon.Add(time.Hour)})
-	if b := leaf[fleet.RulesetBundle](t, m, "second", fleet.HeadRuleset, fleet.FleetBundle); len(b.Switches) != 1 {
-		t.Errorf("nodes get %+v", b)
-	}
-	add(command.KillSwitchDelete{ID: "engine"})
-}
-
-func TestAKillSwitchThatIsOffBeforeTheCanaryHasItLeavesNothingToWaitFor(t *testing.T) {
-	f := newFleet(t)
-	m, change := f.members[0], fleet.GroupRollout("default")
-	f.apply(
-		command.CanaryPolicyPut{Group: "default", BakeSeconds: 3},
-		command.KillSwitchPut{What: fleet.KillEngine, ExpiresAt: noon.Add(time.Hour)}, command.KillSwitchDelete{ID: "engine"},
-		command.RolloutsAdvance{Steps: []fleet.RolloutStep{{Tenant: change, From: fleet.RolloutWaiting, To: fleet.RolloutCanary, Node: "n1"}}},
-	)
-	f.refresh()
-	r, ok := m.state.Read().TenantRollout(change)
-	if !ok || r.Trial == nil {
-		t.Fatalf("no canary runs it: %+v", r)
-	}
-	if d, ok := m.Trial("default", fleet.FleetBundle, fleet.HeadRuleset, r.Trial.Revision); !ok || d != "" {
-		t.Errorf("the canary is to run %q, which is known: %v", d, ok)
-	}
 }
 
 func BenchmarkDerive(b *testing.B) {
@@ -586,5 +563,21 @@ func TestAHostWithoutACertificateIsServedOnceItIsKnownWhoseItIs(t *testing.T) {
 	f.apply(command.HostObserve{Name: behind.Name, Tenant: "acme", Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}})
 	if !plain() {
 		t.Error("the edge does not answer without a certificate")
+	}
+}
+
+func TestARestoredClusterEndsKillSwitchesThatItsSnapshotDoesNotKnow(t *testing.T) {
+	m := newFleet(t).members[0]
+	cluster, _ := m.state.Read().Cluster()
+	cluster.Incarnation++
+	tx := m.state.Write()
+	tx.PutCluster(cluster)
+	tx.Commit()
+	lib := blobs.New(m.state, m.keys)
+	if err := lib.Refresh(m.state.Read()); err != nil {
+		t.Fatal(err)
+	}
+	if root := lib.Root("default", fleet.HeadKillSwitch); root != fleet.DigestOf(fleet.SwitchBundle{}.Encode()) {
+		t.Errorf("the head of kill switches is of %q", root)
 	}
 }

@@ -67,11 +67,6 @@ func derive(v *state.View, g fleet.GroupName, k *keys.Keys, c *cache) (map[treeO
 		}
 		now[id] = t
 	}
-	switches := tenantCache{fleet.HeadRuleset: kept.tenants[fleet.FleetBundle][fleet.HeadRuleset]}
-	if !switches[fleet.HeadRuleset].current(v, nil, nil) {
-		switches.replace(fleet.HeadRuleset, deriveSwitches(v, g), moved)
-	}
-	now[fleet.FleetBundle] = switches
 	gone := len(now) != len(kept.tenants)
 	kept.tenants = now
 	trees := map[treeOf]bundle.Tree{}
@@ -155,29 +150,6 @@ func (d *deriver) changes(id fleet.TenantID, p *part, content func(fleet.TenantI
 		tried.derive(func() (any, error) { return content(id, r.Trial) })
 		p.trial, p.err = &tried.leaf, tried.err
 	}
-}
-
-// deriveSwitches derives the bundle that is about all tenants of a group: the kill switches. Its leaf is empty without any.
-func deriveSwitches(v *state.View, g fleet.GroupName) *part {
-	p := &part{}
-	tracked, reads := v.Tracked()
-	p.reads = reads
-	bundled := func(p *part, switches []fleet.BundleSwitch) {
-		if len(switches) > 0 {
-			p.derive(func() (any, error) { return fleet.RulesetBundle{Tenant: fleet.FleetBundle, Switches: switches}, nil })
-		}
-	}
-	good := tracked.Switches()
-	if r, ok := tracked.TenantRollout(fleet.GroupRollout(g)); ok {
-		good = r.Good.Switches
-		if r.Trial != nil {
-			tried := &part{}
-			bundled(tried, r.Trial.Switches)
-			p.trial = &tried.leaf
-		}
-	}
-	bundled(p, good)
-	return p
 }
 
 // derive makes the leaf, or notes why there is none.

@@ -17,7 +17,7 @@ import (
 )
 
 // inputs are the tables that bundles are derived from.
-var inputs = []state.Table{state.Groups, state.Tenants, state.Hosts, state.Rules, state.Certificates, state.Challenges, state.Origins, state.OriginCerts, state.Epochs, state.Clusters, state.TenantRollouts, state.ListEntries, state.Feeds, state.Releases, state.KillSwitches}
+var inputs = []state.Table{state.Groups, state.Tenants, state.Hosts, state.Rules, state.Certificates, state.Challenges, state.Origins, state.OriginCerts, state.Epochs, state.Clusters, state.TenantRollouts, state.ListEntries, state.Feeds, state.Releases, state.NodeRollouts}
 
 // Library answers nodes: signed heads, group keys, blobs.
 type Library struct {
@@ -135,15 +135,12 @@ func (l *Library) Refresh(v *state.View) error {
 		return l.Err()
 	}
 	worked := processorTime()
-	trees := map[slot]bundle.Tree{}
+	trees := released(v)
 	var errs []error
 	for _, g := range v.Groups() {
 		of, err := derive(v, g.Name, l.keys, l.cache)
 		if err != nil {
 			errs = append(errs, err)
-		}
-		for kind, t := range managed(v, g) {
-			trees[slot{g.Name, treeOf{kind: kind}}] = t
 		}
 		for which, t := range of {
 			trees[slot{g.Name, which}] = t

@@ -63,7 +63,7 @@ var versions = map[command.Type]int{
 	command.TypeRulesImport:      2,
 	command.TypeNodesReport:      6,
 	command.TypeNodeReleasesPut:  3,
-	command.TypeNodeRolloutStart: 6, command.TypeNodeRolloutAdvance: 5,
+	command.TypeNodeRolloutStart: 7, command.TypeNodeRolloutAdvance: 6, command.TypeRolloutsAdvance: 2,
 	command.TypeFreezePut: 3, command.TypeRolloutPolicyPut: 2, command.TypeGroupRulesetPut: 2,
 }
 

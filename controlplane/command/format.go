@@ -66,6 +66,9 @@ func SinceHead(k fleet.HeadKind) int {
 	if k == fleet.HeadLists {
 		return formatLists
 	}
+	if k == fleet.HeadKillSwitch {
+		return TypeKillSwitchPut.Since()
+	}
 	return 1
 }
 

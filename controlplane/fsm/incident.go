@@ -1,6 +1,9 @@
 package fsm
 
 import (
+	"fmt"
+	"slices"
+
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -51,6 +54,16 @@ func (p *processor) rolloutIncident(r fleet.NodeRollout) {
 		}
 	}
 	p.openIncident(id, s, string(r.Cause)+": "+r.Detail)
+}
+
+// defectIncident opens an incident for a tenant's change that met a fault of the nodes' program: one at a time, however often the tenant tries.
+func (p *processor) defectIncident(r fleet.TenantRollout) {
+	s := fleet.IncidentSpec{Title: "a change of tenant " + string(r.Tenant) + " broke its canary and is taken back", Severity: fleet.FindingHigh, Nodes: []fleet.NodeID{r.Node}}
+	s.Group, _ = p.tx.GroupOf(r)
+	if slices.ContainsFunc(p.tx.Incidents(), func(i fleet.Incident) bool { return !i.Over() && i.Title == s.Title }) || !p.forgetIncident() {
+		return
+	}
+	p.openIncident("in-"+fleet.DigestOf(fmt.Append(nil, r.Tenant, "/", p.index)).Hex()[:16], s, r.Reason)
 }
 
 // concerns refuses links to what does not exist.

@@ -24,9 +24,6 @@ func (p *processor) killSwitchPut(b *command.KillSwitchPut) (any, error) {
 		return nil, fleet.NewError(fleet.ErrTooLarge, "killswitch", "%d kill switches are on, which is the limit: turn one off that is not needed any more", n)
 	}
 	k.Meta = p.meta(before.Meta)
-	if !on {
-		p.stageSwitches()
-	}
 	p.tx.PutKillSwitch(k)
 	return k, p.audit(b, "killswitch/"+k.ID, k.Tenant, orNil(before, on), k)
 }
@@ -36,16 +33,6 @@ func (p *processor) killSwitchDelete(b *command.KillSwitchDelete) error {
 	if !on {
 		return fleet.NewError(fleet.ErrNotFound, "killswitch", "no kill switch %s is on", b.ID)
 	}
-	p.stageSwitches()
 	p.tx.DeleteKillSwitch(b.ID)
 	return p.audit(b, "killswitch/"+b.ID, before.Tenant, before, nil)
-}
-
-// stageSwitches is called before kill switches change: in each group one node has them first.
-func (p *processor) stageSwitches() {
-	for _, g := range p.tx.Groups() {
-		if r, ok := p.stage(fleet.GroupRollout(g.Name), fleet.HeadRuleset); ok {
-			p.tx.PutTenantRollout(r)
-		}
-	}
 }

@@ -13,30 +13,18 @@ func TestKillSwitches(t *testing.T) {
 	on := func(kind fleet.KillSwitchType, value string, of fleet.TenantID) command.KillSwitchPut {
 		return command.KillSwitchPut{What: kind, Value: value, Tenant: of, ExpiresAt: noon.Add(time.Hour)}
 	}
-	staged := func(good, trial int) func(*testing.T, *state.View) {
-		return func(t *testing.T, v *state.View) {
-			t.Helper()
-			r, ok := v.TenantRollout(fleet.GroupRollout(fleet.DefaultGroup))
-			n := 0
-			if r.Trial != nil {
-				n = len(r.Trial.Switches)
-			}
-			if !ok || len(r.Good.Switches) != good || n != trial {
-				t.Errorf("%v %+v", ok, r)
-			}
-		}
-	}
-	rule := on(fleet.KillManagedRule, "942100", "")
-	try := command.RolloutsAdvance{Steps: []fleet.RolloutStep{{Tenant: fleet.GroupRollout(fleet.DefaultGroup), From: fleet.RolloutWaiting, To: fleet.RolloutCanary, Node: "n1"}}}
+	stale := fleet.SwitchChange{Number: 1, From: []fleet.BundleSwitch{{Type: fleet.KillEngine}}}
 	run(t, []testCase{
-		{name: "one node has it first", given: visited(3), when: rule, object: "killswitch/managed-rule-942100", then: staged(0, 0)},
-		{name: "which the canary is", given: append(visited(3), rule), when: try, entries: -1, then: staged(0, 1)},
-		{name: "also when it ends", given: append(visited(0), rule, command.CanaryPolicyPut{Group: fleet.DefaultGroup, BakeSeconds: 3}), when: command.KillSwitchDelete{ID: "managed-rule-942100"}, then: staged(1, 0)},
-		{name: "without a canary all have it", given: visited(0), when: rule, then: func(t *testing.T, v *state.View) {
-			if len(v.TenantRollouts()) != 0 || len(v.Switches()) != 1 {
-				t.Error(v.TenantRollouts(), v.Switches())
+		{name: "it is in the audit log", when: on(fleet.KillManagedRule, "942100", ""), object: "killswitch/managed-rule-942100"},
+		{name: "a tenant's is for its group alone", when: on(fleet.KillEngine, "", "acme"), of: "acme", then: func(t *testing.T, v *state.View) {
+			if own, other := v.Switches(fleet.DefaultGroup), v.Switches("second"); len(own) != 1 || len(other) != 0 {
+				t.Error(own, other)
 			}
 		}},
+		{
+			name: "a rollout begins with what the nodes have", refused: fleet.ErrConflict,
+			when: command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: fleet.DefaultGroup, To: stale.Release(), Switches: stale}},
+		},
 		{name: "a tenant's is in its audit log", when: on(fleet.KillMode, "monitoring", "acme"), of: "acme"},
 		{name: "an unexpected type is refused", when: on("everything", "", ""), refused: fleet.ErrInvalid, says: "use one of"},
 		{name: "masks stay", when: on(fleet.KillRuleKind, "sensitive_data", ""), refused: fleet.ErrInvalid, says: "masks"},

@@ -56,7 +56,10 @@ func (p *processor) nodeRolloutStart(b *command.NodeRolloutStart) (any, error) {
 		return nil, err
 	}
 	r.Despite = despite
-	before := p.rolloutsOf(r.Group)
+	before := p.lane(r)
+	if last := p.tx.SwitchRollouts()[r.Group]; r.To.Kind == fleet.ReleaseKillSwitch && !slices.Equal(r.Switches.From, last.SwitchesProven()) {
+		return nil, fleet.NewError(fleet.ErrConflict, "switches", "rollout %s moved on meanwhile: see 'fleetctl rollout history'", last.ID)
+	}
 	if b.Supersede {
 		for i, o := range before {
 			if o.State.Ended() {
@@ -89,12 +92,12 @@ func (p *processor) owned(r fleet.NodeRollout) error {
 	if !ok {
 		return fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", r.Group)
 	}
-	return g.UpdatedBy(cmp.Or(r.Owner, fleet.Vendor))
+	return r.AllowedIn(g)
 }
 
-// rolloutsOf are the rollouts of a group, the oldest first.
-func (p *processor) rolloutsOf(g fleet.GroupName) []fleet.NodeRollout {
-	all := slices.DeleteFunc(p.tx.NodeRollouts(), func(r fleet.NodeRollout) bool { return r.Group != g })
+// lane are the rollouts that share one with r, the oldest first.
+func (p *processor) lane(r fleet.NodeRollout) []fleet.NodeRollout {
+	all := slices.DeleteFunc(p.tx.NodeRollouts(), func(o fleet.NodeRollout) bool { return !r.Shares(o) })
 	slices.SortFunc(all, func(a, b fleet.NodeRollout) int {
 		if a.Precedes(b) {
 			return -1

@@ -113,11 +113,8 @@ func (p *processor) stage(id fleet.TenantID, kind fleet.HeadKind) (fleet.TenantR
 	r, ok := p.tx.TenantRollout(id)
 	if !ok {
 		r = p.settled(id)
-		g, ofGroup := r.Group()
-		if !ofGroup {
-			g, _ = p.tx.GroupOf(r)
-		}
-		if c, ok := p.tx.CanaryPolicy(g); !ok || c.BakeSeconds == 0 || !ofGroup && !slices.ContainsFunc(p.tx.HostsOf(id), fleet.Host.Serves) {
+		g, _ := p.tx.GroupOf(r)
+		if c, ok := p.tx.CanaryPolicy(g); !ok || c.BakeSeconds == 0 || !slices.ContainsFunc(p.tx.HostsOf(id), fleet.Host.Serves) {
 			return r, false
 		}
 	}
@@ -149,9 +146,6 @@ func (p *processor) rulesNow(id fleet.TenantID) []fleet.BundleRule {
 
 // trial is what a tenant has now, as far as it differs from what every node runs.
 func (p *processor) trial(r fleet.TenantRollout) *fleet.TenantContent {
-	if _, ok := r.Group(); ok {
-		return &fleet.TenantContent{Revision: p.index, Switches: p.tx.Switches()}
-	}
 	c := &fleet.TenantContent{Revision: p.index, Rules: p.rulesNow(r.Tenant)}
 	for _, was := range r.Good.Hosts {
 		if h, ok := p.tx.Host(was.Name); ok {
@@ -185,6 +179,9 @@ func (p *processor) rolloutsAdvance(b *command.RolloutsAdvance) error {
 		case fleet.RolloutStopped:
 			next := p.enter(r, s)
 			p.tx.PutTenantRollout(next)
+			if s.Defect {
+				p.defectIncident(next)
+			}
 			if err := p.audit(b, "rollout/"+string(r.Tenant), r.Tenant, r.Status(), next.Status()); err != nil {
 				return err
 			}

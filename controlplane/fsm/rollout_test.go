@@ -144,3 +144,14 @@ func TestCommandsOfRollouts(t *testing.T) {
 		}},
 	})
 }
+
+func TestAChangeThatMeetsADefectOpensOneIncident(t *testing.T) {
+	w := city(t).must(t, visited(3)...)
+	for i, id := range []fleet.RuleID{"r2", "r3", "r4"} {
+		stop := fleet.RolloutStep{Tenant: "acme", From: fleet.RolloutWaiting, To: fleet.RolloutStopped, Node: "n1", Defect: i > 0}
+		w.must(t, rule(id, "acme"), command.RolloutsAdvance{Steps: []fleet.RolloutStep{stop}})
+		if got := w.state.Read().Incidents(); len(got) != min(i, 1) {
+			t.Errorf("after %s: %+v", id, got)
+		}
+	}
+}

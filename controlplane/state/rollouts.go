@@ -41,9 +41,6 @@ func (t *Tx) DeleteTenantRollout(id fleet.TenantID) {
 
 // GroupOf is the node group whose nodes a rollout is for; false when its tenant is gone.
 func (v *View) GroupOf(r fleet.TenantRollout) (fleet.GroupName, bool) {
-	if g, ok := r.Group(); ok {
-		return g, true
-	}
 	t, ok := v.Tenant(r.Tenant)
 	return t.Spec.Group, ok
 }
@@ -58,10 +55,24 @@ func (v *View) KillSwitches() []fleet.KillSwitch {
 	return list[fleet.KillSwitch](v, KillSwitches, indexID)
 }
 
-// Switches are the kill switches as nodes need them.
-func (v *View) Switches() []fleet.BundleSwitch {
+// SwitchRollouts are the newest rollouts of kill switches, of the groups that had any.
+func (v *View) SwitchRollouts() map[fleet.GroupName]fleet.NodeRollout {
+	newest := map[fleet.GroupName]fleet.NodeRollout{}
+	for _, r := range v.NodeRollouts() {
+		if r.Switches.Number > newest[r.Group].Switches.Number {
+			newest[r.Group] = r
+		}
+	}
+	return newest
+}
+
+// Switches are the kill switches that the nodes of a group are to have: everybody's, and those of its tenants.
+func (v *View) Switches(g fleet.GroupName) []fleet.BundleSwitch {
 	var out []fleet.BundleSwitch
 	for _, k := range v.KillSwitches() {
+		if t, _ := v.Tenant(k.Tenant); k.Tenant != "" && t.Spec.Group != g {
+			continue
+		}
 		out = append(out, fleet.BundleSwitch{Type: k.Type, Value: k.Value, Tenant: k.Tenant})
 	}
 	return out

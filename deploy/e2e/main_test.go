@@ -39,7 +39,7 @@ func build(m *testing.M) (code int, err error) {
 		args = append(args, "-race")
 	}
 	args = append(args, "../../controlplane/cmd/controlplane", "../../controlplane/cmd/fleetctl", "../../edgenode/cmd/edgenode", "../../edgenode/cmd/edgesupervisor",
-		"../cmd/devfleet", "github.com/letsencrypt/pebble/v2/cmd/pebble")
+		"../cmd/devfleet", "../../loadtest/cmd/badnode", "github.com/letsencrypt/pebble/v2/cmd/pebble")
 	if out, err := exec.Command("go", args...).CombinedOutput(); err != nil {
 		return 1, fmt.Errorf("go build: %w\n%s", err, out)
 	}

@@ -8,7 +8,6 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"encoding/pem"
-	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -119,13 +118,6 @@ func decodeRuleset(tenant fleet.TenantID, b []byte, before *rules.Set) (part, er
 		return part{}, err
 	}
 	if err := atMost("rules", len(r.Rules), fleet.MaxRulesPerTenant); err != nil {
-		return part{}, err
-	}
-	if tenant == fleet.FleetBundle {
-		_, err := (*rules.Set)(nil).Killed(r.Switches)
-		return part{switches: r.Switches}, errors.Join(err, atMost("rules", len(r.Rules), 0), atMost("switches", len(r.Switches), fleet.MaxKillSwitches))
-	}
-	if err := atMost("switches", len(r.Switches), 0); err != nil {
 		return part{}, err
 	}
 	set, err := before.Next(r.Rules)

@@ -45,6 +45,8 @@ type tree struct {
 	partial bool
 	// managed is set in a tree of that kind, which has no tenants.
 	managed managedRules
+	// switches are those that are on at this node, in a tree of that kind, which has none either.
+	switches []fleet.BundleSwitch
 	// refused are the tenants' bundles that are not run: the one before is, if there is one.
 	refused map[fleet.TenantID]refusal
 	// kept are the bundles that run in their place.
@@ -78,8 +80,6 @@ type part struct {
 	hosts  []*Host
 	rules  *rules.Set
 	lists  *iplist.Table
-	// switches are those of the bundle that is about all tenants.
-	switches []fleet.BundleSwitch
 	// parts are blobs that the bundle names itself.
 	parts   []fleet.Digest
 	entries []sni.Entry
@@ -131,6 +131,9 @@ type loader struct {
 
 // load reads and checks the whole tree of h. A tenant's bad bundle is refused, and concerns no other tenant.
 func (l loader) load(ctx context.Context, s fleet.SignedHead, h head.Head) (*tree, error) {
+	if h.Kind == fleet.HeadKillSwitch {
+		return l.loadSwitches(ctx, s, h)
+	}
 	if h.Kind == fleet.HeadManaged {
 		return l.loadManaged(ctx, s, h)
 	}
@@ -276,7 +279,7 @@ func (l loader) part(ctx context.Context, kind fleet.HeadKind, tenant fleet.Tena
 		}
 	case fleet.HeadCerts:
 		p, err = decodeCerts(tenant, b, l.options.Group, l.keys, l.served.part(tenant).opened)
-	case fleet.HeadManaged: // has no tenants
+	case fleet.HeadManaged, fleet.HeadKillSwitch: // have no tenants
 	}
 	p.digest = d
 	return p, err

@@ -3,10 +3,10 @@ package config
 import (
 	"crypto/tls"
 	"maps"
+	"slices"
 
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/iplist"
-	"github.com/edgefleet/edgefleet/fleet/rules"
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
@@ -50,12 +50,12 @@ func (s *Store) publish() {
 // hosts joins what the trees have of each host.
 func (s *Store) hosts() map[fleet.HostName]*Host {
 	hosts := map[fleet.HostName]*Host{}
-	config, ruleset, certs := s.current[fleet.HeadConfig], s.current[fleet.HeadRuleset], s.current[fleet.HeadCerts]
+	config, certs := s.current[fleet.HeadConfig], s.current[fleet.HeadCerts]
 	if config == nil {
 		return hosts
 	}
 	for tenant, p := range config.tenants {
-		own, loaded := ruleset.of(tenant)
+		own, loaded := s.rulesOf(tenant)
 		for _, h := range p.hosts {
 			served := *h
 			served.Rules, served.RulesMissing = own, !loaded
@@ -68,25 +68,6 @@ func (s *Store) hosts() map[fleet.HostName]*Host {
 	return hosts
 }
 
-// of are the rules of a tenant, without what kill switches turn off; false if they are not there.
-func (t *tree) of(tenant fleet.TenantID) (*rules.Set, bool) {
-	if t == nil {
-		return nil, false
-	}
-	p, loaded := t.tenants[tenant]
-	var off []fleet.BundleSwitch
-	for _, k := range t.tenants[fleet.FleetBundle].switches {
-		if k.Tenant == "" || k.Tenant == tenant {
-			off = append(off, k)
-		}
-	}
-	set, err := p.rules.Killed(off)
-	if err != nil { // each was tried when the bundle was decoded
-		return p.rules, loaded
-	}
-	return set, loaded
-}
-
 // sameHosts reports whether hosts would make what is served already.
 func (s *Store) sameHosts() bool {
 	for _, kind := range []fleet.HeadKind{fleet.HeadConfig, fleet.HeadRuleset} {
@@ -94,7 +75,8 @@ func (s *Store) sameHosts() bool {
 			return false
 		}
 	}
-	return sameOrigins(s.published[fleet.HeadCerts], s.current[fleet.HeadCerts])
+	return slices.Equal(s.published[fleet.HeadKillSwitch].on(), s.current[fleet.HeadKillSwitch].on()) &&
+		sameOrigins(s.published[fleet.HeadCerts], s.current[fleet.HeadCerts])
 }
 
 // sameOrigins reports whether two trees of certificates have the same for origins, as most have none at all.

@@ -126,7 +126,7 @@ func (s *Store) restorePart(ctx context.Context, l loader, kind fleet.HeadKind, 
 // keepPrevious keeps the blobs of h, if its manifests are whole, as a rule without decoding its bundles. Every stored group key may
 // be needed for them.
 func (s *Store) keepPrevious(ctx context.Context, l loader, signed fleet.SignedHead, h head.Head) bool {
-	if h.Kind == fleet.HeadLists { // whose bundles name more blobs
+	if h.Kind == fleet.HeadLists || h.Kind == fleet.HeadKillSwitch { // whose blobs are not all in an index
 		l.served = s.current[h.Kind]
 		t, err := l.load(ctx, signed, h)
 		if err == nil {

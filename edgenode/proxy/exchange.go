@@ -173,6 +173,7 @@ func (x *exchange) recovered(v any) (abort bool) {
 // panicked tells that something of the host's tenant is at fault.
 func (x *exchange) panicked() {
 	x.proxy.counters.of(x.host.Tenant).panics.Add(1)
+	x.proxy.vitals.panics.Add(1)
 	if f := x.proxy.options.OnPanic; f != nil {
 		f(x.host)
 	}

@@ -11,7 +11,7 @@ import (
 
 // vitals count what a release of the edge is judged by.
 type vitals struct {
-	requests, errors, own, faults, blocked, detected, tlsFailures atomic.Uint64
+	requests, errors, own, faults, panics, blocked, detected, tlsFailures atomic.Uint64
 	// latency has a counter for each of fleet.LatencyBounds, and one for the rest.
 	latency [16]atomic.Uint64
 }
@@ -21,7 +21,7 @@ func (p *Proxy) Vitals() fleet.Vitals {
 	c := p.vitals
 	v := fleet.Vitals{
 		Requests: c.requests.Load(), Errors: c.errors.Load(), Own: c.own.Load(), Faults: c.faults.Load(), Blocked: c.blocked.Load(), TLSFailures: c.tlsFailures.Load(),
-		Detected: c.detected.Load(), Latency: make([]uint64, len(fleet.LatencyBounds)+1),
+		Panics: c.panics.Load(), Detected: c.detected.Load(), Latency: make([]uint64, len(fleet.LatencyBounds)+1),
 	}
 	for i := range v.Latency {
 		v.Latency[i] = c.latency[i].Load()

@@ -13,6 +13,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
@@ -89,6 +90,7 @@ func enrol(ctx context.Context, o Options) error {
 	for wait := enrolRetry; ; wait = min(2*wait, enrolRetryMax) {
 		request := fleet.EnrolRequest{
 			Token: token, Node: o.Settings.Node, CSR: string(csr), HPKE: keys.HPKEPublic, Addresses: o.Settings.Addresses, Sent: time.Now(),
+			Software: observability.Version,
 		}
 		var r fleet.EnrolResponse
 		err := client.postAny(ctx, o.Settings.ControlPlane, "/v1/edge/enrol", request, &r)

@@ -198,7 +198,7 @@ func (c *changes) differ(ctx context.Context) (string, error) {
 		if len(n.Observed.Refused) > 0 {
 			return fmt.Sprintf("node %s refuses %+v", n.ID, n.Observed.Refused), nil
 		}
-		for _, kind := range []fleet.HeadKind{fleet.HeadManaged, fleet.HeadRuleset, fleet.HeadConfig} {
+		for _, kind := range []fleet.HeadKind{fleet.HeadKillSwitch, fleet.HeadManaged, fleet.HeadRuleset, fleet.HeadConfig} {
 			h, _ := n.Observed.Head(kind)
 			if first, _ := all[0].Observed.Head(kind); h.Reason != "" || h.Root != first.Root {
 				return fmt.Sprintf("node %s has another %s than node %s: %s", n.ID, kind, all[0].ID, h.Reason), nil

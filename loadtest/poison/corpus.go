@@ -59,6 +59,9 @@ func unchecked() map[fleet.TenantID][]fleet.RuleSpec {
 // badSwitch is a kill switch for a kind of rule that there is not.
 var badSwitch = fleet.KillSwitch{ID: "rule-kind-execute", Type: fleet.KillRuleKind, Value: "execute"}
 
+// badSwitchRollout was aborted before it began, so that the nodes do not get badSwitch until it is tried again.
+const badSwitchRollout = "ro-bad-switch"
+
 // seed puts into the state what validation would have stopped.
 func seed(_ *harness.Fleet, s *state.Store) error {
 	tx := s.Write()
@@ -79,9 +82,10 @@ func seed(_ *harness.Fleet, s *state.Store) error {
 	k := badSwitch
 	k.ExpiresAt, k.Meta = now.Add(24*time.Hour), meta
 	tx.PutKillSwitch(k)
-	r := staged
-	r.Tenant, r.State = fleet.GroupRollout(fleet.DefaultGroup), fleet.RolloutStopped // until the next kill switch
-	tx.PutTenantRollout(r)
+	change := fleet.SwitchChange{Number: 1, To: tx.Switches(fleet.DefaultGroup)}
+	r := fleet.NodeRollout{ID: badSwitchRollout, Group: fleet.DefaultGroup, To: change.Release(), Switches: change, Meta: meta}
+	r.State = fleet.NodeRolloutCancelled
+	tx.PutNodeRollout(r)
 	tx.Commit()
 	return nil
 }
@@ -107,7 +111,6 @@ func (c *changes) corpus() ([]change, error) {
 	seeded := func(part string) passed {
 		return passed{name: "rules that a member let in", do: c.post("/v1/tenants/"+part+"/release", nil), see: c.staged(fleet.TenantID(part))}
 	}
-	group := fleet.GroupRollout(fleet.DefaultGroup)
 	return []change{
 		{part: oversizedFile, refused: []attempt{
 			{api, c.post("/v1/tenants/"+oversizedFile+"/rules/import", many)}, {api + ", managed rules", c.publish("2.0.0", content[oversizedFile])}, c.check(oversizedFile, content),
@@ -122,9 +125,8 @@ func (c *changes) corpus() ([]change, error) {
 			{api, c.post("/v1/killswitches", client.KillSwitchCreate{Type: badSwitch.Type, Value: badSwitch.Value, ExpiresAt: expires})},
 			{api, c.post("/v1/killswitches", client.KillSwitchCreate{Type: "action", Value: "execute", ExpiresAt: expires})},
 		}, passed: []passed{{
-			name: "a kill switch that a member let in", see: c.staged(group),
-			do:   c.post("/v1/killswitches", client.KillSwitchCreate{Type: fleet.KillManagedRule, Value: "942100", ExpiresAt: expires}), // they go together
-			mend: c.mended(group, c.call(http.MethodDelete, "/v1/killswitches/"+badSwitch.ID, nil), c.call(http.MethodDelete, "/v1/killswitches/managed-rule-942100", nil)),
+			name: "a kill switch that a member let in", see: c.tried,
+			do: c.post("/v1/rollouts/"+badSwitchRollout+"/acts", client.RolloutAct{Act: "retry"}),
 		}}},
 		{part: panickingConfig, passed: []passed{{
 			name: "a valid level", do: c.call(http.MethodPatch, host, level(fleet.MaxParanoiaLevel)), see: c.staged(customer),

@@ -113,7 +113,7 @@ func (l *Loop) watched(id fleet.NodeID) bool {
 func (l *Loop) Run(ctx context.Context) error {
 	seen := &observer{library: l.o.Library, watches: map[fleet.TenantID]*watch{}, nodes: map[fleet.NodeID]*history{}}
 	for ctx.Err() == nil {
-		changed := l.o.State.Watch(state.TenantRollouts, state.CanaryPolicies, state.Groups, state.KillSwitches)
+		changed := l.o.State.Watch(state.TenantRollouts, state.CanaryPolicies, state.Groups)
 		wait, err := l.step(ctx, seen)
 		if err != nil {
 			return err
@@ -154,11 +154,6 @@ func (l *Loop) step(ctx context.Context, seen *observer) (time.Duration, error) 
 		}
 	}
 	seen.forget(v)
-	left, err := l.expire(ctx, v, now)
-	if err != nil {
-		return 0, err
-	}
-	wait = min(wait, left)
 	for _, g := range v.Groups() {
 		policy, ok := v.CanaryPolicy(g.Name)
 		if !ok {
@@ -172,7 +167,7 @@ func (l *Loop) step(ctx context.Context, seen *observer) (time.Duration, error) 
 		}
 		steps, left := rollout.Group{
 			Bake: policy.Bake(), Canary: policy.Node, Nodes: v.NodesOf(g.Name), Changes: changes[g.Name], Seen: seen.evidence(),
-			Needs: needs(v, g.Name, changes[g.Name]), Release: observability.Version,
+			Policy: v.Updates(g.Name).Policy, Needs: needs(v, g.Name, changes[g.Name]), Release: observability.Version,
 		}.Advance(now)
 		if err := l.advance(ctx, steps); err != nil {
 			return 0, err
@@ -202,21 +197,6 @@ func needs(v *state.View, g fleet.GroupName, changes []fleet.TenantRollout) map[
 		}
 	}
 	return formats
-}
-
-// expire ends the kill switches whose time is over, and returns how long there is none.
-func (l *Loop) expire(ctx context.Context, v *state.View, now time.Time) (time.Duration, error) {
-	wait := rest
-	for _, k := range v.KillSwitches() {
-		if left := k.ExpiresAt.Sub(now); left > 0 {
-			wait = min(wait, left)
-			continue
-		}
-		if _, err := l.o.Proposer.Propose(ctx, leader.Header("canary", now), command.KillSwitchDelete{ID: k.ID}); err != nil && !errors.Is(err, fleet.ErrNotFound) {
-			return 0, fmt.Errorf("end kill switch %s: %w", k.ID, err)
-		}
-	}
-	return wait, nil
 }
 
 // found gives a group the usual policy. While a member is too old to know what that is, there is none.

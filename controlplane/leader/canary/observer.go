@@ -81,7 +81,7 @@ func (o *observer) see(v *state.View, r fleet.Report, now time.Time) {
 	var running []fleet.TenantRollout
 	for _, c := range v.TenantRollouts() {
 		if c.State == fleet.RolloutCanary && c.Node == r.Node && c.Trial != nil {
-			running, before[c.Tenant] = append(running, c), counters(h.now, c)
+			running, before[c.Tenant] = append(running, c), h.now[c.Tenant]
 		}
 	}
 	first := h.now == nil
@@ -89,7 +89,7 @@ func (o *observer) see(v *state.View, r fleet.Report, now time.Time) {
 	h.add(r, now)
 	for _, c := range running {
 		if first { // what the node counted before is not known: it counts from here
-			before[c.Tenant] = counters(h.now, c)
+			before[c.Tenant] = h.now[c.Tenant]
 		}
 		w := o.watches[c.Tenant]
 		if w == nil || w.revision != c.Trial.Revision || w.node != c.Node {
@@ -104,7 +104,7 @@ func (o *observer) see(v *state.View, r fleet.Report, now time.Time) {
 				continue
 			}
 			*w = watch{node: c.Node, revision: c.Trial.Revision} // the bake begins anew
-			before[c.Tenant] = counters(h.now, c)
+			before[c.Tenant] = h.now[c.Tenant]
 		}
 		w.life = lifeOf(r)
 		if w.evidence.From.IsZero() {
@@ -112,34 +112,15 @@ func (o *observer) see(v *state.View, r fleet.Report, now time.Time) {
 				continue
 			}
 			w.evidence.From, w.start = now, before[c.Tenant]
-			w.evidence.Before = since(counters(h.past, c), w.start)
+			w.evidence.Before = since(h.past[c.Tenant], w.start)
 		}
-		total := counters(h.now, c)
+		total := h.now[c.Tenant]
 		if h.tells(r, c.Tenant) {
 			w.evidence.Last, w.evidence.Closed, w.evidence.LockedOut = now, total.Closed, total.LockedOut
 		}
 		w.evidence.During = since(w.start, total)
 		w.evidence.Panics = total.Panics - min(w.start.Panics, total.Panics)
 	}
-}
-
-// counters are those of the tenant that a change is about, or the sum of all.
-func counters(of map[fleet.TenantID]fleet.TenantCounters, c fleet.TenantRollout) (sum fleet.TenantCounters) {
-	if _, ok := c.Group(); !ok {
-		return of[c.Tenant]
-	}
-	for _, t := range of {
-		sum.Requests, sum.Errors, sum.Panics = sum.Requests+t.Requests, sum.Errors+t.Errors, sum.Panics+t.Panics
-	}
-	return sum
-}
-
-// bundleOf names the bundle in the tree that a change is about.
-func bundleOf(c fleet.TenantRollout) fleet.TenantID {
-	if _, ok := c.Group(); ok {
-		return fleet.FleetBundle
-	}
-	return c.Tenant
 }
 
 // history is what a node reported; of one that is new here, the state says which life of its worker is the current one.
@@ -164,10 +145,10 @@ func since(from, to fleet.TenantCounters) rollout.Traffic {
 // refused looks whether the canary refuses the change.
 func (o *observer) refused(w *watch, g fleet.GroupName, c fleet.TenantRollout, r fleet.Report) {
 	for _, b := range r.Refused {
-		if b.Tenant != bundleOf(c) {
+		if b.Tenant != c.Tenant {
 			continue
 		}
-		if d, ok := o.library.Trial(g, bundleOf(c), b.Kind, c.Trial.Revision); ok && d == b.Digest {
+		if d, ok := o.library.Trial(g, c.Tenant, b.Kind, c.Trial.Revision); ok && d == b.Digest {
 			w.evidence.Refused = b.Reason
 		}
 	}
@@ -176,14 +157,14 @@ func (o *observer) refused(w *watch, g fleet.GroupName, c fleet.TenantRollout, r
 // runs reports whether the canary has the change: its heads name the tenant's very bundles.
 func (o *observer) runs(g fleet.GroupName, c fleet.TenantRollout, r fleet.Report) bool {
 	for _, kind := range c.Kinds {
-		want, ok := o.library.Trial(g, bundleOf(c), kind, c.Trial.Revision)
+		want, ok := o.library.Trial(g, c.Tenant, kind, c.Trial.Revision)
 		if !ok {
 			return false
 		}
 		var has fleet.Digest
 		for _, h := range r.Heads {
 			if h.Kind == kind && h.Reason == "" {
-				if raw, err := bundle.Of(bundleOf(c), h.Root, o.library.Blob); err == nil && raw != nil { // of a tree that is gone: the next report is of another
+				if raw, err := bundle.Of(c.Tenant, h.Root, o.library.Blob); err == nil && raw != nil { // of a tree that is gone: the next report is of another
 					has = fleet.DigestOf(raw)
 				}
 			}

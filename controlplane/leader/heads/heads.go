@@ -13,6 +13,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
@@ -185,7 +186,7 @@ func (l *Loop) news(g fleet.GroupName, heads []fleet.SignedHead) (blobs [][]byte
 	size := 0
 	for _, signed := range heads {
 		var h head.Head
-		if json.Unmarshal(signed.Head, &h) != nil || h.Kind == fleet.HeadManaged { // which is no tree
+		if json.Unmarshal(signed.Head, &h) != nil || !slices.Contains(fleet.TenantKinds, h.Kind) { // the others are no trees
 			continue
 		}
 		before := l.trees[g][h.Kind]

@@ -40,7 +40,7 @@ const (
 	// queue bounds the reports that wait for the next fold; more are dropped, the next heartbeat tells the same.
 	queue = 16384
 	// batch bounds the reports of one command, so that it stays below command.MaxBytes whatever nodes report.
-	batch = 256
+	batch = 200
 	// maxReason bounds what is kept of the reason of a refused head, in bytes.
 	maxReason = 512
 	// silentPause is between two looks at which nodes are silent, at least: they go through all nodes, and each adds perNode.

@@ -1,4 +1,4 @@
-// Package rollouts is the leader's loop that takes programs, managed rules and patch plans to the nodes, wave by wave, or back.
+// Package rollouts is the leader's loop that takes programs, managed rules, kill switches and patch plans to the nodes, wave by wave, or back.
 //
 // It owns what was heard of the nodes' workers, not the decision (package rollout), nor what is stored of it (package fsm). Plan, progress
 // and deadlines are in the state, so that a new leader goes on where the last one was; every member hears of the workers and follows the
@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
@@ -50,8 +51,10 @@ func (l *Loop) Report(r fleet.Report) {
 
 // Follow notes on every member where the waves begin: what is compared later is what came after that. It blocks until ctx ends.
 func (l *Loop) Follow(ctx context.Context) error {
-	return l.look(ctx, func(r fleet.NodeRollout) error {
-		l.workers.follow(r)
+	return l.look(ctx, func() error {
+		for _, r := range l.busy() {
+			l.workers.follow(r)
+		}
 		return nil
 	})
 }
@@ -59,19 +62,27 @@ func (l *Loop) Follow(ctx context.Context) error {
 // Run blocks until ctx ends or a proposal fails.
 func (l *Loop) Run(ctx context.Context) error {
 	led, told := l.Now(), map[fleet.RolloutID]bool{}
-	return l.look(ctx, func(r fleet.NodeRollout) error {
-		if !told[r.ID] { // the leader before may have been lost with what it was about to say
-			told[r.ID] = true
-			if err := l.tell(r, fleet.Turn.Awaited); err != nil {
+	return l.look(ctx, func() error {
+		if err := l.switches(ctx); err != nil {
+			return err
+		}
+		for _, r := range l.busy() {
+			if !told[r.ID] { // the leader before may have been lost with what it was about to say
+				told[r.ID] = true
+				if err := l.tell(r, fleet.Turn.Awaited); err != nil {
+					return err
+				}
+			}
+			if err := l.advance(ctx, r.ID, led); err != nil {
 				return err
 			}
 		}
-		return l.advance(ctx, r.ID, led)
+		return nil
 	})
 }
 
-// look has each rollout that goes on looked at again and again, until ctx ends or that fails.
-func (l *Loop) look(ctx context.Context, at func(fleet.NodeRollout) error) error {
+// look calls at again and again, until ctx ends or that fails.
+func (l *Loop) look(ctx context.Context, at func() error) error {
 	tick := time.NewTicker(cmp.Or(l.Pause, time.Second))
 	defer tick.Stop()
 	for {
@@ -80,15 +91,15 @@ func (l *Loop) look(ctx context.Context, at func(fleet.NodeRollout) error) error
 			return nil
 		case <-tick.C:
 		}
-		for _, r := range l.State.Read().NodeRollouts() {
-			if !r.Busy() {
-				continue
-			}
-			if err := at(r); err != nil {
-				return err
-			}
+		if err := at(); err != nil {
+			return err
 		}
 	}
+}
+
+// busy are the rollouts that go on.
+func (l *Loop) busy() []fleet.NodeRollout {
+	return slices.DeleteFunc(l.State.Read().NodeRollouts(), func(r fleet.NodeRollout) bool { return !r.Busy() })
 }
 
 // advance takes a rollout as far as it goes now.

@@ -54,7 +54,7 @@ type host struct {
 	report fleet.Report
 	vitals fleet.Vitals
 	order  fleet.Assignment
-	// rules: it runs a release of the managed rules; had: it did at some time.
+	// rules: it runs a release of the managed rules, or has a kill switch; had: it did at some time.
 	rules, had bool
 }
 

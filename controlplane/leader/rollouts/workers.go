@@ -18,8 +18,8 @@ type workers struct {
 
 // worker is one worker.
 type worker struct {
-	at             time.Time
-	boot, instance string
+	at                       time.Time
+	boot, instance, software string
 	// first is what it had done when it was first heard of; nothing, if the worker before it was known. Last is what it says now.
 	first, last fleet.Vitals
 	// marks are what it had done at two times, at least recent apart; the last minutes are those since the first.
@@ -56,7 +56,7 @@ func (w *workers) hear(r fleet.Report, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	before, known := w.heard[r.Node]
-	next := worker{at: now, boot: r.Boot, instance: r.Instance, first: before.first, last: before.last, marks: before.marks, kept: before.kept, restarted: before.restarted}
+	next := worker{at: now, boot: r.Boot, instance: r.Instance, software: r.Software, first: before.first, last: before.last, marks: before.marks, kept: before.kept, restarted: before.restarted}
 	if r.Vitals != nil {
 		next.last = *r.Vitals
 		if !known {
@@ -98,7 +98,7 @@ func (w *workers) follow(r fleet.NodeRollout) {
 	w.wave(r)
 }
 
-// wave is the one of a rollout that nodes switch in, if any does.
+// wave is the last one of a rollout in which a node was told to switch, if any was.
 func (w *workers) wave(r fleet.NodeRollout) (at wave, known bool) {
 	begun := false
 	for _, t := range r.Turns {
@@ -111,17 +111,17 @@ func (w *workers) wave(r fleet.NodeRollout) (at wave, known bool) {
 	if at, known = w.waves[r.ID]; begun && (!known || at.number != r.Wave) {
 		at.number, at.start = r.Wave, maps.Clone(w.heard)
 	}
-	if r.To.Kind == fleet.ReleaseRuleset {
+	if r.To.Kind.Head() != "" {
 		at.takers = w.takers(r, at.takers)
 	}
 	if w.waves == nil {
 		w.waves = map[fleet.RolloutID]wave{}
 	}
 	w.waves[r.ID] = at
-	return at, begun
+	return at, at.start != nil
 }
 
-// takers are the workers that are to run the managed rules of r now; before are those of the last look.
+// takers are the workers that are to run the managed rules or kill switches of r now; before are those of the last look.
 func (w *workers) takers(r fleet.NodeRollout, before map[fleet.NodeID]taker) map[fleet.NodeID]taker {
 	takers := make(map[fleet.NodeID]taker, len(before))
 	for _, t := range r.Turns {
@@ -130,7 +130,9 @@ func (w *workers) takers(r fleet.NodeRollout, before map[fleet.NodeID]taker) map
 			continue
 		}
 		k, known := before[t.Node]
-		if !known || k.instance != h.instance { // another start of the machine is not the rules' fault
+		// Another start of the machine, or an upgrade, is not their fault. And until a kill switch is there, workers may end by what it turns off.
+		early := r.To.Kind == fleet.ReleaseKillSwitch && !k.committed
+		if !known || k.instance != h.instance || k.software != h.software || early {
 			k = taker{worker: h}
 		}
 		if !k.committed {

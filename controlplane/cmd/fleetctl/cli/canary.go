@@ -15,7 +15,8 @@ func (a *app) groupCanary() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "canary GROUP", Short: "Show or set for how long one node runs a tenant's change before the others get it", Args: exact("GROUP"), ValidArgsFunction: first(a.completeGroups),
 		Long: "A tenant's own change of rules or hosts goes to one node of its group first, the canary, and after a clean bake to the others: no refusal,\n" +
-			"no crash, no panic, no rise in errors. Certificates and hosts that have no visitors yet do not wait. In a group of one node that is the canary.",
+			"no crash, no panic, no rise in errors. Certificates and hosts that have no visitors yet do not wait. In a group of one node that is the canary.\n" +
+			"The waves of kill switches have the same bake; they have a canary also where it is 0.",
 		Example: "  fleetctl group canary default\n  fleetctl group canary default --bake 10s\n  fleetctl group canary default --bake 0   # to all nodes at once",
 	}
 	bake := cmd.Flags().Duration("bake", fleet.DefaultBake, "for how long the canary runs a change, clean; 0 sends changes to all nodes at once")
@@ -45,7 +46,7 @@ func (a *app) groupCanary() *cobra.Command {
 func (a *app) tenantChanges() *cobra.Command {
 	return &cobra.Command{
 		Use: "changes", Short: "List the tenants whose own changes not every node runs", Args: exact(), Example: "  fleetctl tenant changes",
-		Long: "List the tenants whose own changes not every node runs: they wait for the canary, are on it, were stopped by it, or are held by a quarantine. A name such as _default stands for the kill switches of that node group.",
+		Long: "List the tenants whose own changes not every node runs: they wait for the canary, are on it, were stopped by it, or are held by a quarantine.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"net/http"
 	"time"
 
@@ -17,7 +18,8 @@ func (a *app) killSwitchCommand() *cobra.Command {
 func (a *app) killSwitchOn() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "on TYPE [VALUE]", Short: "Turn something off at the nodes, for a time", Args: cobra.RangeArgs(1, 2), ValidArgsFunction: first(words(fleet.KillSwitchTypes...)),
-		Long: `Turn something off at the nodes, for a time. One node of each group has it first, and the others after a clean bake. What there is:
+		Long: `Turn something off at the nodes, for a time. It goes by a rollout of its own in each group, which waits for no freeze, window or other rollout:
+to one node, a tenth, and all, with a bake of seconds between. What there is:
 
   rule_kind KIND       all rules of a kind, such as vpatch or rate_limit; masks cannot be turned off
   attack_type TYPE     findings of an attack type, such as sqli
@@ -46,7 +48,7 @@ With --tenant it is about that tenant's requests, else about everybody's. 'fleet
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("killswitches"), in, func(k fleet.KillSwitch) error {
-			return a.say("kill switch %s is on until %s; off with: fleetctl killswitch off %[1]s", k.ID, k.ExpiresAt.Format(time.RFC3339))
+			return a.say("kill switch %s is on until %s; off with: fleetctl killswitch off %[1]s\nit is on its way to the nodes: see 'fleetctl killswitch list'", k.ID, k.ExpiresAt.Format(time.RFC3339))
 		})
 	}
 	return cmd
@@ -67,15 +69,38 @@ func (a *app) killSwitchOff() *cobra.Command {
 
 func (a *app) killSwitchList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the kill switches that are on", Args: exact(), Example: "  fleetctl killswitch list",
+		Use: "list", Short: "List the kill switches that are on, and the groups that do not have them yet", Args: exact(), Example: "  fleetctl killswitch list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("killswitches")}, []string{"ID", "TYPE", "VALUE", "TENANT", "ENDS", "BY", "REASON"}, func(k fleet.KillSwitch) []any {
+			err = show(cmd.Context(), a, s, listing{path: apiPath("killswitches")}, []string{"ID", "TYPE", "VALUE", "TENANT", "ENDS", "BY", "REASON"}, func(k fleet.KillSwitch) []any {
 				return []any{k.ID, k.Type, k.Value, k.Tenant, k.ExpiresAt.Format(time.RFC3339), k.By, k.Reason}
 			})
+			if err != nil {
+				return err
+			}
+			return a.noteSwitchRollouts(cmd.Context(), s)
 		},
 	}
+}
+
+// noteSwitchRollouts names the groups whose nodes do not all have the last change of kill switches.
+func (a *app) noteSwitchRollouts(ctx context.Context, s *session) error {
+	var raw []byte
+	var all client.Page[fleet.NodeRollout]
+	if err := s.read(ctx, apiPath("rollouts"), nil, &raw, &all); err != nil {
+		return err
+	}
+	seen := map[fleet.GroupName]bool{}
+	for _, r := range all.Items { // the newest first
+		if r.To.Kind != fleet.ReleaseKillSwitch || seen[r.Group] {
+			continue
+		}
+		if seen[r.Group] = true; r.State != fleet.NodeRolloutSucceeded {
+			a.note("not every node of group %s has the last change (%s): see 'fleetctl rollout status %s'", r.Group, r.Stage(), r.ID)
+		}
+	}
+	return nil
 }

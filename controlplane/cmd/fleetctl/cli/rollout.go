@@ -2,6 +2,8 @@ package cli
 
 import (
 	"context"
+	"encoding/json"
+	"fmt"
 	"net/http"
 	"time"
 
@@ -173,7 +175,11 @@ func (a *app) act(ctx context.Context, s *session, id string, in client.RolloutA
 		return err
 	}
 	if wait {
-		return a.followRollout(ctx, s, id)
+		var r fleet.NodeRollout // kill switches are tried again by another
+		if err := json.Unmarshal(raw, &r); err != nil {
+			return fmt.Errorf("read the answer: %w", err)
+		}
+		return a.followRollout(ctx, s, string(r.ID))
 	}
 	return answer(a, raw, func(r fleet.NodeRollout) error {
 		is := "is " + r.Stage()

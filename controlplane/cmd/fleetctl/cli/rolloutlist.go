@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,7 +21,8 @@ func decode(raw []byte, v any) error {
 	return nil
 }
 
-// rolloutOf is the rollout that was named: without a name the one that goes on, or was last.
+// rolloutOf is the rollout that was named: without a name the one that goes on, or was last. Those of kill switches, which come and go
+// by themselves, are never meant without their names.
 func (a *app) rolloutOf(ctx context.Context, args []string) (*session, string, error) {
 	s, err := a.session()
 	if err != nil || len(args) > 0 {
@@ -31,6 +33,7 @@ func (a *app) rolloutOf(ctx context.Context, args []string) (*session, string, e
 	if err := s.read(ctx, apiPath("rollouts"), nil, &raw, &all); err != nil {
 		return s, "", err
 	}
+	all.Items = slices.DeleteFunc(all.Items, func(r fleet.NodeRollout) bool { return r.To.Kind == fleet.ReleaseKillSwitch })
 	var open []fleet.RolloutID
 	for _, r := range all.Items {
 		if !r.State.Ended() {
@@ -39,7 +42,7 @@ func (a *app) rolloutOf(ctx context.Context, args []string) (*session, string, e
 	}
 	switch {
 	case len(all.Items) == 0:
-		return s, "", fleet.NewError(fleet.ErrNotFound, "rollout", "there was no rollout yet: begin with 'fleetctl rollout plan'")
+		return s, "", fleet.NewError(fleet.ErrNotFound, "rollout", "there was no rollout yet, other than of kill switches: begin with 'fleetctl rollout plan'")
 	case len(open) > 1:
 		return s, "", fleet.Invalid("rollout", "%d rollouts go on: name one of %s", len(open), list(open))
 	case len(open) == 1:

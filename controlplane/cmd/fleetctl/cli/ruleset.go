@@ -28,7 +28,7 @@ func (a *app) rulesetStatus() *cobra.Command {
 	kind := cmd.Flags().String("kind", string(fleet.HeadRuleset), "config, ruleset, certs, lists or managed")
 	waitFlag := cmd.Flags().Bool("wait", false, "wait until every node runs it")
 	timeout := cmd.Flags().Duration("timeout", time.Minute, "how long to wait")
-	completeFlag(cmd, "kind", words(fleet.HeadKinds...))
+	completeFlag(cmd, "kind", words(fleet.TenantKinds...))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		s, err := a.tenantSession(cmd)
 		if err != nil {

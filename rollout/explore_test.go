@@ -80,7 +80,13 @@ var disturbances = flag.Int("disturbances", 1, "how many things may go wrong on 
 
 // Every state that a small fleet can reach with so many disturbances keeps the invariants of world.check.
 func TestEveryReachableStateKeepsTheInvariants(t *testing.T) {
-	first := newWorld(shortPolicy(), 2)
+	t.Run("two nodes", func(t *testing.T) { explore(t, 2) })
+	t.Run("three, which compete for a slot", func(t *testing.T) { explore(t, 3) })
+}
+
+func explore(t *testing.T, nodes int) {
+	t.Helper()
+	first := newWorld(shortPolicy(), nodes)
 	first.plan()
 	first.settle()
 	type visit struct {

@@ -98,7 +98,7 @@ func (a *advance) cohorts(first, last int) (cohort, control, before workers) {
 		if t.Leases > 0 {
 			before.count++
 		}
-		if took[t.Node] = t.Took(); t.Wave >= first && t.Wave <= last && !t.Back && (t.State == fleet.TurnProbation || t.State == fleet.TurnCommitted) {
+		if took[t.Node] = t.Took(); t.Wave >= first && t.Wave <= last && !a.gone(t) && !t.Back && (t.State == fleet.TurnProbation || t.State == fleet.TurnCommitted) {
 			seen := a.Seen[t.Node]
 			if t.Wave < a.next.Wave {
 				seen.Vitals = seen.Lately // of the same time as the control's

@@ -99,7 +99,7 @@ func (a *advance) switches() bool { return a.next.To.Kind == fleet.ReleaseKillSw
 func (a *advance) survived() bool {
 	took, heard := 0, 0
 	for _, t := range a.next.Turns {
-		if _, ok := a.nodes[t.Node]; !ok || t.Wave != a.next.Wave || t.State != fleet.TurnCommitted {
+		if a.gone(t) || t.Wave != a.next.Wave || t.State != fleet.TurnCommitted {
 			continue
 		}
 		if a.Seen[t.Node].Heard.After(a.next.Bake) {

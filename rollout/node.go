@@ -255,7 +255,7 @@ func (a *advance) fails() bool {
 	}
 	var failed []fleet.Turn
 	for _, t := range a.next.Turns {
-		if _, ok := a.nodes[t.Node]; !ok || t.State == fleet.TurnLost {
+		if a.gone(t) || t.State == fleet.TurnLost {
 			continue
 		}
 		if (t.State == fleet.TurnCommitted || a.rules() && t.Took()) && a.Seen[t.Node].Restarted {

@@ -138,6 +138,8 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 		s.node(node()).Observed.State = fleet.NodeState(verb)
 	case "mute": // the supervisor is heard of, and no client is answered
 		s.node(node()).Observed.Serving = false
+	case "revoke":
+		s.node(node()).Identity.RevokedAt = s.now
 	case "cordon":
 		s.node(node()).Spec.Cordoned = true
 	case "silence", "sound":

@@ -123,11 +123,14 @@ func (a *advance) stage() {
 
 // replaceCanary has the next node go first if none of the canary's wave can any more.
 func (a *advance) replaceCanary() {
-	if a.next.Wave > 0 || !a.next.Bake.IsZero() {
+	if a.next.Wave > 0 {
 		return
 	}
 	other := -1
 	for i, t := range a.next.Turns {
+		if a.gone(t) {
+			continue
+		}
 		if t.Wave == 0 && (a.fit(t) || t.HoldsSlot() || t.State == fleet.TurnCommitted) {
 			return
 		}
@@ -135,9 +138,16 @@ func (a *advance) replaceCanary() {
 			other = i
 		}
 	}
+	a.next.Bake = time.Time{} // a canary that was revoked in its bake has shown nothing
 	if other >= 0 {
 		a.next.Turns[other].Wave = 0
 	}
+}
+
+// gone reports whether the node of a turn is not part of the fleet any more.
+func (a *advance) gone(t fleet.Turn) bool {
+	_, ok := a.nodes[t.Node]
+	return !ok
 }
 
 // fit reports whether the node of a turn can take a release.
@@ -150,7 +160,7 @@ func (a *advance) fit(t fleet.Turn) bool {
 func (a *advance) waveDone() bool {
 	committed := false
 	for _, t := range a.next.Turns {
-		if t.Wave > a.next.Wave {
+		if t.Wave > a.next.Wave || a.gone(t) {
 			continue
 		}
 		switch t.State {
@@ -315,7 +325,7 @@ func (a *advance) rollingBack() {
 	var took []int
 	moving, behind, last := false, 0, later(a.next.Since, a.Led)
 	for i, t := range a.next.Turns {
-		if _, ok := a.nodes[t.Node]; !ok {
+		if a.gone(t) {
 			continue
 		}
 		if t.Took() {

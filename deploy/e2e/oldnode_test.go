@@ -13,8 +13,9 @@ func TestAnOldNodeKeepsWhatItKnows(t *testing.T) {
 	t.Parallel()
 	buildPrevious(t, "edgenode/cmd/edgenode")
 	c := newCluster(t)
+	var e *edge
 	for _, id := range []string{"n1", "n2"} {
-		e := newEdge(t, id, c.member)
+		e = newEdge(t, id, c.member)
 		if id == "n1" {
 			e.configure("worker: " + filepath.Join(binaries, "previous/edgenode"))
 		}
@@ -33,6 +34,9 @@ func TestAnOldNodeKeepsWhatItKnows(t *testing.T) {
 	await(t, "the receipt says why the old node does not", status("red", why))
 	if r := c.fleetctl("node", "show", "n1"); r.code != fleet.ExitOK || !strings.Contains(lineWith(r.stdout, why), "red") {
 		t.Errorf("node show says %s", r.stdout)
+	}
+	if r := run(t, "previous/edgenode", nil, "check", "--state", "--config", e.file()); r.code == fleet.ExitOK || !strings.Contains(r.stderr, "of tenant red do not load") {
+		t.Errorf("the old worker's dry load of what the new one serves: exit code %d: %s", r.code, r.stderr)
 	}
 	c.must("rule", "add", "--tenant", "blue", "--pattern", "third", "--type", "custom")
 	await(t, "other tenants' changes reach it", status("blue", "live on 2/2 nodes"))

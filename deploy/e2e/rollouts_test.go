@@ -24,7 +24,7 @@ func (d *disaster) rollout(code int, says string, args ...string) {
 // waves has releases go to one node more in each wave, which is watched for so many seconds.
 func (d *disaster) waves(bakes ...int) {
 	d.t.Helper()
-	p := fleet.RolloutPolicy{MaxUnavailable: 1, Probation: 1, Patience: 120}
+	p := fleet.RolloutPolicy{MaxUnavailable: 1, Probation: 1, Patience: 15}
 	for i, bake := range bakes {
 		p.Waves = append(p.Waves, fleet.WaveSpec{Nodes: i + 1, Bake: bake})
 	}
@@ -122,6 +122,7 @@ func TestPeopleDirectRolloutsThatGoOn(t *testing.T) {
 	d.rollout(fleet.ExitOK, "goes on: no verdict is waited for", "promote", "--reason", "no traffic at night")
 	d.rollout(fleet.ExitOK, "succeeded", "wait")
 	d.runs("1.0.1")
+	d.ctl("release", "promote", "1.0.1")
 
 	// The second one is frozen in the middle, and undone from there.
 	d.waves(0, 0, 0)
@@ -146,4 +147,58 @@ func TestPeopleDirectRolloutsThatGoOn(t *testing.T) {
 	d.runs("1.0.1")
 	d.rollout(fleet.ExitConflict, "it is rolled_back, and cannot be undone now", "undo", "--yes")
 	d.noticed()
+	d.stuck()
+	d.upgradedByTheClient()
+}
+
+// stuck has a rollout slowed and aborted, and its canary die before that is undone.
+func (d *disaster) stuck() {
+	d.t.Helper()
+	d.waves(600, 0)
+	d.rollout(fleet.ExitOK, "has begun", "start", "1.0.2")
+	var canary string
+	d.reaches("watches its canary", func(r fleet.NodeRollout) bool {
+		canary = string(r.Turns[0].Node)
+		return !r.Bake.IsZero()
+	})
+	d.rollout(fleet.ExitOK, "goes on", "slow", "--max-unavailable", "1", "--bake", "1h")
+	d.reaches("bakes for an hour", func(r fleet.NodeRollout) bool { return r.Policy.Waves[0].Bake == 3600 })
+	d.rollout(fleet.ExitOK, "is cancelled", "abort", "--yes", "--reason", "ticket 8")
+	d.do("kill", canary)
+	d.rollout(fleet.ExitOK, "", "undo", "--yes")
+	d.reaches("is stuck", func(r fleet.NodeRollout) bool { return r.State == fleet.NodeRolloutStuck })
+	d.rollout(fleet.ExitOK, "lost", "nodes")
+	d.do("start", canary)
+	await(d.t, "the node is back", func() bool {
+		n, err := client.Get[fleet.Node](d.t.Context(), d.operator(d.t), "/v1/nodes/"+canary, nil)
+		return err == nil && n.Observed.State == fleet.NodeUp
+	})
+	d.rollout(fleet.ExitRolledBack, "rolled_back", "retry", "--wait", "--reason", "the host is up again")
+	d.runs("1.0.1")
+}
+
+// upgradedByTheClient has a host of the hybrid form take a release when its owner says so, and not when the vendor does.
+func (d *disaster) upgradedByTheClient() {
+	d.t.Helper()
+	d.ctl("group", "add", "theirs", "--form", "hybrid")
+	d.ctl("tenant", "add", "bank", "--form", "hybrid", "--group", "theirs")
+	env := append(d.env(), "FLEETCTL_TENANT=bank", "FLEETCTL_TOKEN="+strings.TrimSpace(d.ctl("token", "create", "--tenant", "bank")))
+	owner := func(args ...string) string {
+		r := run(d.t, "fleetctl", env, args...)
+		if r.code != fleet.ExitOK {
+			d.t.Fatalf("fleetctl %v: %s", args, r.stderr)
+		}
+		return strings.TrimSpace(r.stdout)
+	}
+	e := &edge{t: d.t, dir: d.t.TempDir(), ip: loopback(), id: "b1", members: []string{d.Members[0].API}}
+	e.configure("updates_root_file: " + filepath.Join(d.dir, "releases", "root.json"))
+	_, stop := e.start(strings.TrimSpace(d.ctl("node", "join-token", "--group", "theirs")))
+	says := func(word string) func() bool {
+		return func() bool { return strings.Contains(owner("node", "list", "-o", "json"), word) }
+	}
+	await(d.t, "the owner sees that there is an update", says(string(fleet.UpdateAvailable)))
+	d.rollout(fleet.ExitDenied, "", "start", "1.0.2", "--group", "theirs")
+	owner("node", "upgrade", "b1", "--to", "1.0.2", "--allow-outage")
+	await(d.t, "the node has it", says(string(fleet.UpToDate)))
+	stop()
 }

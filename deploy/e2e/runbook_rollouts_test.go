@@ -7,7 +7,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// rollouts take a release to a host that is not set up for releases, and refuses it: it is taken back.
+// rollouts take a release to a host that is not set up for releases, and refuses it: it is taken back. The commands that are refused here
+// succeed in TestPeopleDirectRolloutsThatGoOn.
 func (l *life) rollouts() {
 	l.t.Helper()
 	r := l.on("Take a release to the edge hosts", l.m1, l.m1.env())

@@ -25,6 +25,8 @@ type Publisher struct {
 	repo     updates.Repository
 	newest   updates.Online
 	contents map[fleet.Digest][]byte
+	// forged are served in place of the metadata, if set.
+	forged map[string][]byte
 	// cut is after how many bytes the next download ends; resumed counts those that went on where one had ended.
 	cut, resumed int
 }
@@ -114,6 +116,21 @@ func (p *Publisher) Freeze() {
 	p.newest = o
 }
 
+// Loot is what somebody has who owns the members: all that is published, and the online key.
+type Loot struct {
+	updates.Repository
+	Online   updates.Online
+	Key      ed25519.PrivateKey
+	Contents map[fleet.Digest][]byte
+}
+
+// Forge serves from now on the metadata that an attacker makes of its loot; nil is the true one. It may change contents too.
+func (p *Publisher) Forge(attack func(Loot) map[string][]byte) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.forged = attack(Loot{p.repo, p.newest, p.online, p.contents})
+}
+
 // Cut ends the next download after so many bytes.
 func (p *Publisher) Cut(after int) {
 	p.mu.Lock()
@@ -134,6 +151,9 @@ func (p *Publisher) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	defer p.mu.Unlock()
 	if name, ok := strings.CutPrefix(r.URL.Path, "/v1/edge/updates/"); ok {
 		b, ok := p.repo.Files(p.newest)[name]
+		if p.forged != nil {
+			b, ok = p.forged[name]
+		}
 		if !ok {
 			rw.WriteHeader(http.StatusNotFound)
 		}

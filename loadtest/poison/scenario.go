@@ -136,6 +136,13 @@ func roll(ctx context.Context, e *harness.Env, f *harness.Fleet, version, wrong 
 		return o, fleet.NewError(fleet.ErrUnavailable, "rollout", "release %s, %s, is %s: %s; %+v", version, wrong, r.State, r.Detail, r.Verdicts)
 	}
 	o.said = fmt.Sprintf("%s: %s", r.State, r.Detail)
+	for _, v := range r.Verdicts {
+		for _, c := range v.Checks {
+			if c.Metric == fleet.MetricCPU && v.Wave == 0 {
+				o.said += fmt.Sprintf("; processor time for a request %.2f ms, else %.2f: %s", 1000*c.Observed, 1000*c.Usual, c.Result)
+			}
+		}
+	}
 	return o, nil
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/releaser"
 	"github.com/edgefleet/edgefleet/edgenode/session"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -58,6 +59,7 @@ func heartbeat(n int) time.Duration { return max(5*time.Second, time.Duration(n)
 type supervisor struct {
 	node    fleet.NodeID
 	keys    []ed25519.PublicKey
+	heads   func() []fleet.HeadReport
 	mu      sync.Mutex
 	report  fleet.HostReport
 	took    time.Duration
@@ -112,6 +114,9 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	if err := r.Release(ctx, version, releaser.None); err != nil {
 		return err
 	}
+	if err := post(ctx, m, "/v1/tenants", client.TenantCreate{ID: tenant}); err != nil {
+		return err
+	}
 	e.Say("%d nodes enrol", n)
 	hosts, stop, err := start(ctx, e, m, n)
 	if err != nil {
@@ -140,7 +145,9 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 		return err
 	}
 	tell(rep, hosts, out.NodeRollout, time.Since(began), before, after)
-	return nil
+	e.Say("one head goes to all of them")
+	profiled = e.TakeProfiles(ctx, "head", 3*time.Second, m.All, nil)
+	return errors.Join(broadcast(ctx, m, rep, hosts), profiled())
 }
 
 // start has n nodes enrol and live until stop.
@@ -148,7 +155,7 @@ func start(ctx context.Context, e *harness.Env, m *harness.Members, n int) ([]*s
 	var mu sync.Mutex
 	byNode := map[fleet.NodeID]*supervisor{}
 	all, err := m.Simulate(ctx, n, func(o *session.Options) {
-		s := &supervisor{node: o.Node, report: fleet.HostReport{Supervisor: "simulated", Platform: runtime.GOOS + "/" + runtime.GOARCH}}
+		s := &supervisor{node: o.Node, heads: o.Store.Reports, report: fleet.HostReport{Supervisor: "simulated", Platform: runtime.GOOS + "/" + runtime.GOARCH}}
 		o.Serving, o.Host, o.OnHeard = func() bool { return true }, s.says, s.hear
 		mu.Lock()
 		defer mu.Unlock()
@@ -229,11 +236,7 @@ func tell(rep *report.Report, hosts []*supervisor, r fleet.NodeRollout, lasted t
 	}
 	took.Sorted()
 	rep.Add("hosts that took the release", float64(len(took)), "", report.AtLeast(float64(len(hosts))), fmt.Sprintf("the rollout %s %s after %.0f s%s", r.State, r.Detail, lasted.Seconds(), why))
-	most := 1.0
-	if len(hosts) > 1000 {
-		most = 5
-	}
-	rep.Add("order at its host p99", took.Quantile(0.99).Seconds(), "s", report.AtMost(most), fmt.Sprintf("from the leader's decision, before it is committed, until the host has verified the order to switch; p50 %.2f s, worst %.2f s", took.Quantile(0.5).Seconds(), took.Max().Seconds()))
+	rep.Add("order at its host p99", took.Quantile(0.99).Seconds(), "s", bound(len(hosts)), fmt.Sprintf("from the leader's decision, before it is committed, until the host has verified the order to switch; p50 %.2f s, worst %.2f s", took.Quantile(0.5).Seconds(), took.Max().Seconds()))
 	rep.Add("members' processors", (after.processor-before.processor).Seconds()/lasted.Seconds(), "", report.Bound{}, fmt.Sprintf("busy, of all %d members together, with %d nodes that report every %s", members, len(hosts), heartbeat(len(hosts))))
 	rep.Add("a member's memory", float64(after.memory)/(1<<20), "MiB", report.Bound{}, "of the largest, after the rollout")
 	rep.Add("Raft entries", float64(after.entries-before.entries), "", report.Bound{}, "while the release went out, with the entries for what nodes report")

@@ -46,7 +46,7 @@ func spoil(o *edgenode.Options, wrong string) {
 
 // slower is how often a request is judged in vain, for a worker that takes three times the processor time: most of what a request
 // takes is TLS and the way to the origin.
-const slower = 10
+const slower = 6
 
 // judge is an engine with a defect.
 type judge struct {

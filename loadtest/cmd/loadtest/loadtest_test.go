@@ -155,8 +155,8 @@ func TestWhatIsCountedHolds(t *testing.T) {
 		{"static --smoke", "", 0},
 		{"swarm --smoke", "hosts that took the release", 20},
 		{"rules --smoke --only change,https", "", 0},
-		{"leaderkill --smoke --only canary,paused", "", 0},
-		{"poison --smoke --only crash,oversized-file,null-fields,field-count,kill-switch-type,panicking-config,blocking-rule,blocking-release", "", 0},
+		{"leaderkill --smoke --only leased,paused,back-leased", "", 0},
+		{"poison --smoke --only crash,errors,oversized-file,null-fields,field-count,kill-switch-type,panicking-config,blocking-rule,blocking-release", "", 0},
 	} {
 		t.Run(strings.Fields(tc.args)[0], func(t *testing.T) { // the name is in paths, which fleetctl splits at commas
 			args := append([]string{"run"}, strings.Fields(tc.args)...)

@@ -18,6 +18,8 @@ const (
 	requestTimeout = 5 * time.Second
 	// firstRetry is the first wait after a poll without an answer, or a head that could not be loaded yet; it doubles up to the poll interval.
 	firstRetry = time.Second
+	// usualHeartbeat is the time between two reports where no other is set.
+	usualHeartbeat = 5 * time.Second
 	// connectWait is how long the first poll waits for the bus: by HTTPS it costs the members a second handshake with each node.
 	connectWait = 2 * time.Second
 )
@@ -127,10 +129,16 @@ func (s *Session) apply(ctx context.Context, set fleet.HeadSet) bool {
 	}
 	before := s.options.Store.Reports()
 	answered := s.options.Store.Apply(ctx, set, s.fetch)
-	if !slices.Equal(before, s.options.Store.Reports()) {
+	if slices.ContainsFunc(s.options.Store.Reports(), func(r fleet.HeadReport) bool { return !slices.Contains(before, r) && s.urgent(r) }) {
 		nudge(s.ackNow)
 	}
 	return len(answered) >= len(set.Heads)
+}
+
+// urgent reports whether an answer to a head cannot wait for the next heartbeat. Where those are rarer than usual, members have no room for a report of
+// every node with each change of a tenant's rules or lists; only receipts wait for these, for a canary is asked.
+func (s *Session) urgent(r fleet.HeadReport) bool {
+	return s.options.HeartbeatInterval <= usualHeartbeat || r.Reason != "" || r.Kind != fleet.HeadRuleset && r.Kind != fleet.HeadLists
 }
 
 // beat reports at the interval and when asked to. A report that cannot be sent is replaced by the next. While the bus is

@@ -86,7 +86,7 @@ func (o Options) withDefaults() Options {
 		o.PollInterval = 30 * time.Second
 	}
 	if o.HeartbeatInterval == 0 {
-		o.HeartbeatInterval = 5 * time.Second
+		o.HeartbeatInterval = usualHeartbeat
 	}
 	if o.Spooled == nil {
 		o.Spooled = func() []fleet.SpoolTotal { return nil }

@@ -93,6 +93,8 @@ type fakeStore struct {
 
 	mu      sync.Mutex
 	pending bool
+	// next, if set, is the one report after a head.
+	next    *fleet.HeadReport
 	applied int
 	// sizes are how many heads the sets had that were offered.
 	sizes   []int
@@ -109,6 +111,9 @@ func (s *fakeStore) Apply(_ context.Context, set fleet.HeadSet, _ config.Fetch) 
 	}
 	s.applied++
 	s.reports = []fleet.HeadReport{{Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 1, Generation: uint64(len(set.Heads))}}, {Kind: fleet.HeadCerts}}
+	if s.next != nil {
+		s.reports = []fleet.HeadReport{*s.next}
+	}
 	return make([]fleet.HeadReport, len(set.Heads))
 }
 
@@ -381,6 +386,23 @@ func TestAnAcknowledgementHasTheHeadsThatChangedAndAHeartbeatAll(t *testing.T) {
 			t.Errorf("%+v", beats)
 		}
 	})
+}
+
+func TestWhereHeartbeatsAreRareRulesAreAcknowledgedWithTheNext(t *testing.T) {
+	rare := func(o *session.Options) { o.HeartbeatInterval = 20 * time.Second }
+	for r, want := range map[fleet.HeadReport]int{{Kind: fleet.HeadRuleset}: 0, {Kind: fleet.HeadRuleset, Reason: "bad"}: 1, {Kind: fleet.HeadKillSwitch}: 1} {
+		inBubble(t, rare, func(t *testing.T, _ *session.Session, b *fakeBus, st *fakeStore) {
+			_, before := b.seen()
+			st.mu.Lock()
+			st.next = &r
+			st.mu.Unlock()
+			b.handlers.Message(group.HeadSubject(), []byte(`{"heads":[{}]}`))
+			time.Sleep(time.Second)
+			if _, beats := b.seen(); len(beats)-len(before) != want {
+				t.Errorf("%+v: %d reports at once, want %d", r, len(beats)-len(before), want)
+			}
+		})
+	}
 }
 
 func TestAPollWithoutAnAnswerIsRepeatedBeforeTheNodeIsCalledDown(t *testing.T) {

@@ -25,10 +25,11 @@ func NewLauncher() *Launcher {
 	return l
 }
 
-// run never unlocks its thread, so that the thread ends with it and takes forgotten children along.
+// run gives its thread back at the end. To end it would kill what others started from it before it was the launcher's.
 func (l *Launcher) run() {
 	runtime.LockOSThread()
 	defer close(l.done)
+	defer runtime.UnlockOSThread()
 	for r := range l.requests {
 		r.result <- r.cmd.Start()
 	}
@@ -41,7 +42,7 @@ func (l *Launcher) Start(cmd *exec.Cmd) error {
 	return <-r.result
 }
 
-// Close ends the thread. Children that still run are killed by it.
+// Close gives the thread back. Children that still run end with the process at the latest.
 func (l *Launcher) Close() {
 	close(l.requests)
 	<-l.done

@@ -95,7 +95,7 @@ func (a *advance) spare(of int) int {
 // switches reports whether the nodes get kill switches. Those end incidents, and so wait for as little as can be.
 func (a *advance) switches() bool { return a.next.To.Kind == fleet.ReleaseKillSwitch }
 
-// survived reports whether most nodes of the wave were heard of after its bake: where traffic is too thin to judge by, silence still does not pass.
+// survived reports whether half of the wave's nodes were heard of after its bake: where traffic is too thin to judge by, silence still does not pass.
 func (a *advance) survived() bool {
 	took, heard := 0, 0
 	for _, t := range a.next.Turns {

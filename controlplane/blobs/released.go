@@ -7,7 +7,7 @@ import (
 )
 
 // released are the trees that rollouts decide on, of one blob each: which nodes run which managed rules, whose content is in Files, and which
-// have which kill switches. A group that never had either has none.
+// have which kill switches. A group that never had either has none, until a restore.
 func released(v *state.View) map[slot]bundle.Tree {
 	trees := map[slot]bundle.Tree{}
 	add := func(g fleet.GroupName, kind fleet.HeadKind, raw []byte) {

@@ -88,13 +88,12 @@ func (a *app) killSwitchList() *cobra.Command {
 
 // noteSwitchRollouts names the groups whose nodes do not all have the last change of kill switches.
 func (a *app) noteSwitchRollouts(ctx context.Context, s *session) error {
-	var raw []byte
-	var all client.Page[fleet.NodeRollout]
-	if err := s.read(ctx, apiPath("rollouts"), nil, &raw, &all); err != nil {
+	all, err := s.rollouts(ctx)
+	if err != nil {
 		return err
 	}
 	seen := map[fleet.GroupName]bool{}
-	for _, r := range all.Items { // the newest first
+	for _, r := range all.Items {
 		if r.To.Kind != fleet.ReleaseKillSwitch || seen[r.Group] {
 			continue
 		}

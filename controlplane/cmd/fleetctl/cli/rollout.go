@@ -144,7 +144,7 @@ func (a *app) started(ctx context.Context, s *session, raw []byte, f follow) err
 // rolloutAct is a command that has a rollout do something.
 func (a *app) rolloutAct(act, short, then string, asks, goesOn bool) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: act + " [ID]", Short: short, Args: atMost("ID"), ValidArgsFunction: first(a.completeRollouts), Long: short + ". Without an id it is the rollout that goes on, or was last.",
+		Use: act + " [ID]", Short: short, Args: atMost("ID"), ValidArgsFunction: first(a.completeRollouts), Long: short + ". Without an id it is the rollout that goes on, or was last; those of kill switches need theirs.",
 		Example: "  fleetctl rollout " + act + " --reason 'ticket 7'",
 	}
 	yes, f := new(bool), follow{wait: new(bool), detach: new(bool)}
@@ -185,6 +185,9 @@ func (a *app) act(ctx context.Context, s *session, id string, in client.RolloutA
 		is := "is " + r.Stage()
 		if r.State == fleet.NodeRolloutActive {
 			is = "goes on"
+		}
+		if r.To.Kind == fleet.ReleaseKillSwitch && r.State == fleet.NodeRolloutCancelled { // a bare 'undo' would mean the last release
+			then = "no further node takes it; to go back: fleetctl killswitch off, or on"
 		}
 		if then != "" {
 			then = ": " + then

@@ -21,6 +21,13 @@ func decode(raw []byte, v any) error {
 	return nil
 }
 
+// rollouts are all that the caller sees, the newest first.
+func (s *session) rollouts(ctx context.Context) (all client.Page[fleet.NodeRollout], err error) {
+	var raw []byte
+	err = s.read(ctx, apiPath("rollouts"), nil, &raw, &all)
+	return all, err
+}
+
 // rolloutOf is the rollout that was named: without a name the one that goes on, or was last. Those of kill switches, which come and go
 // by themselves, are never meant without their names.
 func (a *app) rolloutOf(ctx context.Context, args []string) (*session, string, error) {
@@ -28,9 +35,8 @@ func (a *app) rolloutOf(ctx context.Context, args []string) (*session, string, e
 	if err != nil || len(args) > 0 {
 		return s, argument(args), err
 	}
-	var raw []byte
-	var all client.Page[fleet.NodeRollout]
-	if err := s.read(ctx, apiPath("rollouts"), nil, &raw, &all); err != nil {
+	all, err := s.rollouts(ctx)
+	if err != nil {
 		return s, "", err
 	}
 	all.Items = slices.DeleteFunc(all.Items, func(r fleet.NodeRollout) bool { return r.To.Kind == fleet.ReleaseKillSwitch })

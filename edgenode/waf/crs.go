@@ -44,6 +44,8 @@ SecResponseBodyMimeType text/plain
 SecResponseBodyLimitAction ProcessPartial
 SecUploadKeepFiles Off
 SecUploadDir %[2]s
+SecAction "id:200008,phase:1,pass,nolog,separateValues"
+SecAction "id:200009,phase:2,pass,nolog,separateValues"
 SecRule REQUEST_HEADERS:Content-Type "^(?:application(?:/soap\+|/)|text/)xml" "id:200000,phase:1,t:none,t:lowercase,pass,nolog,ctl:requestBodyProcessor=XML"
 SecRule REQUEST_HEADERS:Content-Type "^(?:application|text)/(?:[a-z0-9.-]+[+])?json" "id:200001,phase:1,t:none,t:lowercase,pass,nolog,ctl:requestBodyProcessor=JSON"
 SecRule REQBODY_ERROR "!@eq 0" "id:200002,phase:2,t:none,pass,nolog,msg:'Failed to parse request body',severity:2"
@@ -56,8 +58,11 @@ SecRule ARGUMENTS_LIMIT_REACHED "@eq 1" "id:200005,phase:2,t:none,pass,nolog,msg
 // kill switch could name: they are an error here, beside an engine.
 func compile(o Options, c managed.Content) (coraza.WAF, error) {
 	registerRX()
+	registerSeparateValues()
 	var nameless []string
-	config := coraza.NewWAFConfig().WithRootFS(files(c.Files)).WithDirectives(fmt.Sprintf(directives, o.BodyLimit, uploadDir(), maxArguments) + seclang(c, o.Setup))
+	// Coraza takes a body that reaches its limit for partial, and runs the rules at once. addBody applies the real limit.
+	bodyLimit := o.BodyLimit + 1
+	config := coraza.NewWAFConfig().WithRootFS(files(c.Files)).WithDirectives(fmt.Sprintf(directives, bodyLimit, uploadDir(), maxArguments) + seclang(c, o.Setup))
 	w, err := coraza.NewWAF(experimental.WAFConfigWithRuleObserver(config, func(r types.RuleMetadata) { // not called for the links of a chain
 		if r.ID() == 0 && r.SecMark() == "" {
 			nameless = append(nameless, r.Raw())
@@ -121,9 +126,10 @@ func (e *Engine) inspect(ctx context.Context, in Input, without []target) (resul
 	}
 	kind := mediaType(req.Header)
 	isForm := kind == "application/x-www-form-urlencoded" || kind == "multipart/form-data"
-	result, err = e.conclude(ctx, set, tx, len(req.Body) > e.options.BodyLimit || req.Truncated, isForm)
+	truncated := len(req.Body) > e.options.BodyLimit || req.Truncated
+	result, err = e.conclude(ctx, in, tx, truncated, isForm)
 	// What Coraza leaves out of a body, addDeep adds.
-	result.partial = !whole || result.partial && !tuned
+	result.partial = truncated || !whole || result.partial && !tuned
 	return result, err
 }
 
@@ -175,7 +181,8 @@ func (e *Engine) addBody(ctx context.Context, tx types.Transaction, r *request.R
 	if _, _, err := tx.WriteRequestBody(body); err != nil {
 		return fmt.Errorf("write body: %w", err)
 	}
-	if kind := mediaType(req.Header); parsedByCoraza(kind) {
+	// Coraza discards all of an XML document that is cut in a CDATA section or a character. Our parser keeps the prefix.
+	if kind := mediaType(req.Header); parsedByCoraza(kind) && (!truncated || !strings.HasSuffix(kind, "xml")) {
 		if truncated && strings.HasSuffix(kind, "json") {
 			addTorn(tx, r)
 		}
@@ -221,7 +228,7 @@ func parsedByCoraza(kind string) bool {
 
 // conclude reads the score and what matched. truncated says that Coraza saw a part of the body only, so that it cannot
 // be blamed for its form. isForm says that its arguments are fields, which are never a thousand, unlike the leaves of JSON.
-func (e *Engine) conclude(ctx context.Context, set *Managed, tx types.Transaction, truncated, isForm bool) (inspection, error) {
+func (e *Engine) conclude(ctx context.Context, in Input, tx types.Transaction, truncated, isForm bool) (inspection, error) {
 	state, ok := tx.(plugintypes.TransactionState)
 	if !ok {
 		return inspection{}, fmt.Errorf("the transaction is a %T and has no variables", tx)
@@ -235,6 +242,7 @@ func (e *Engine) conclude(ctx context.Context, set *Managed, tx types.Transactio
 		result.score = n
 	}
 	limited := false
+	var detections []types.MatchedRule
 	for _, m := range tx.MatchedRules() {
 		switch id := m.Rule().ID(); {
 		case (id == ruleArgumentLimit || id == ruleArgumentLimit2) && !limited:
@@ -253,13 +261,15 @@ func (e *Engine) conclude(ctx context.Context, set *Managed, tx types.Transactio
 			result.score += criticalScore
 			result.matches = append(result.matches, m)
 		case id >= firstDetection && id < firstEvaluation && staticMessage(m.Rule()) != "":
-			excused, of := set.excused(m)
-			result.score -= excused * criticalScore
-			if excused < of {
-				result.matches = append(result.matches, m)
-			}
+			detections = append(detections, m)
 		}
 	}
+	detections, refund, err := e.managed(in).applyExclusions(state, detections, e.level(in))
+	if err != nil {
+		return inspection{}, err
+	}
+	result.score -= refund
+	result.matches = append(result.matches, detections...)
 	return result, nil
 }
 

@@ -29,13 +29,16 @@ const (
 // arguments too, and so are the fields of JSON that Coraza leaves out because there are so many. They count apart from the
 // request's own, so that a form does not seem longer than it is. It reports whether there was room for all that an attack may be in.
 func addDeep(tx types.Transaction, r *request.Request, bodyLimit int) bool {
-	// What is decoded comes first, and numbers and words last: nothing that is quickly written a thousand times takes its room.
+	// Single words come last, and each only once, so that they displace nothing else.
 	var decoded, sent, words []deep
+	seen := map[string]bool{}
 	add := func(name, value string) {
-		if isWord(value) {
-			words = append(words, deep{name, value})
-		} else {
+		switch {
+		case !isWord(value):
 			decoded = append(decoded, deep{name, value})
+		case !isNumeric(value) && !seen[value]:
+			seen[value] = true
+			words = append(words, deep{name, value})
 		}
 	}
 	kind := mediaType(r.Input().Header)
@@ -53,11 +56,12 @@ func addDeep(tx types.Transaction, r *request.Request, bodyLimit int) bool {
 		case isSent(v):
 			sent = append(sent, deep{name, v.Value})
 		case field && fields > maxArguments:
-			if !isWord(v.Value) {
-				decoded = append(decoded, deep{name, v.Value})
-			}
-			if field := argumentName(v.Point); strings.ContainsFunc(field, isSpecial) {
-				decoded = append(decoded, deep{name, field})
+			add(name, v.Value)
+			for _, e := range v.Point {
+				if e[0] == "hash" && !seen[e[1]] {
+					add(name, e[1])
+					seen[e[1]] = true
+				}
 			}
 		}
 	}
@@ -73,13 +77,13 @@ func addDeep(tx types.Transaction, r *request.Request, bodyLimit int) bool {
 	for _, d := range all[:min(len(all), maxDeep)] {
 		tx.AddPathRequestArgument(deepName+d.name, d.value)
 	}
-	return len(decoded)+len(sent) <= maxDeep
+	return len(all) <= maxDeep
 }
 
 // deep is an argument that holds value, without deepName.
 type deep struct{ name, value string }
 
-// isWord reports whether s is a number or one word, such as an id or a name: no rule finds an attack in that.
+// isWord reports whether s is a number or one word, such as an id or a name.
 func isWord(s string) bool {
 	for i := range len(s) {
 		switch c := s[i]; {
@@ -91,6 +95,9 @@ func isWord(s string) bool {
 	}
 	return true
 }
+
+// isNumeric reports whether a word is a decimal or hexadecimal number or a UUID, in which no rule finds an attack.
+func isNumeric(word string) bool { return strings.Trim(word, "0123456789abcdefABCDEF.-") == "" }
 
 func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 

@@ -1,22 +1,32 @@
 package waf
 
 import (
+	"errors"
+	"fmt"
 	"regexp"
+	"slices"
+	"strconv"
+	"strings"
 
+	"github.com/corazawaf/coraza/v3/experimental/plugins/plugintypes"
 	"github.com/corazawaf/coraza/v3/types"
+	"github.com/corazawaf/coraza/v3/types/variables"
 
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/managed"
 )
 
 // excuse is a compiled exclusion.
-type excuse struct{ only, except *regexp.Regexp }
+type excuse struct {
+	only, except *regexp.Regexp
+	inCode       bool
+}
 
 // compileExcuses returns the exclusions by rule.
 func compileExcuses(all []managed.Exclusion) (map[int]excuse, error) {
 	excuses := map[int]excuse{}
 	for _, x := range all {
-		var e excuse
+		e := excuse{inCode: x.InCode}
 		for _, p := range []struct {
 			text string
 			to   **regexp.Regexp
@@ -34,7 +44,7 @@ func compileExcuses(all []managed.Exclusion) (map[int]excuse, error) {
 			if _, twice := excuses[rule]; twice {
 				return nil, fleet.Invalid("exclusions", "rule %d has two exclusions", rule)
 			}
-			if x.Only != "" || x.Except != "" {
+			if !x.RemovesRules() {
 				excuses[rule] = e
 			}
 		}
@@ -42,17 +52,128 @@ func compileExcuses(all []managed.Exclusion) (map[int]excuse, error) {
 	return excuses, nil
 }
 
-// excused counts the values of m that its rule has matched by mistake. Each has added criticalScore.
-func (s *Managed) excused(m types.MatchedRule) (excused, of int) {
-	x, found := s.excuses[m.Rule().ID()]
-	matched := m.MatchedDatas()
-	if !found {
-		return 0, len(matched)
+// excludes reports whether the patterns of x exclude a match in value.
+func (x excuse) excludes(value string) bool {
+	return x.only != nil && !x.only.MatchString(value) || x.except != nil && x.except.MatchString(value)
+}
+
+// narrowedMatch is a matched rule without its excluded values.
+type narrowedMatch struct {
+	types.MatchedRule
+	values []types.MatchData
+}
+
+// MatchedDatas implements types.MatchedRule.
+func (m narrowedMatch) MatchedDatas() []types.MatchData { return m.values }
+
+// applyExclusions returns the matches that count, and the score that the excluded ones added to the transaction.
+func (s *Managed) applyExclusions(state plugintypes.TransactionState, matches []types.MatchedRule, level int) (kept []types.MatchedRule, refund int, err error) {
+	inCode, err := s.matchesInCode(matches, level)
+	if err != nil {
+		return nil, 0, err
 	}
-	for _, d := range matched {
-		if v := d.Value(); x.only != nil && !x.only.MatchString(v) || x.except != nil && x.except.MatchString(v) {
-			excused++
+	for _, m := range matches {
+		id, all := m.Rule().ID(), m.MatchedDatas()
+		x, found := s.excuses[id]
+		if !found {
+			kept = append(kept, m)
+			continue
+		}
+		values := slices.DeleteFunc(slices.Clone(all), func(d types.MatchData) bool {
+			return x.excludes(d.Value()) || inCode[ruleValue{id, d.Value()}]
+		})
+		// A chained rule reports the values of every link, but scores only those of the last.
+		lastLink := all[len(all)-1].ChainLevel()
+		scored := countAtLink(values, lastLink)
+		refund += (countAtLink(all, lastLink) - scored) * severityScore(state, m.Rule())
+		if scored > 0 {
+			kept = append(kept, narrowedMatch{m, values})
 		}
 	}
-	return excused, len(matched)
+	return kept, refund, nil
+}
+
+func countAtLink(values []types.MatchData, link int) (n int) {
+	for _, d := range values {
+		if d.ChainLevel() == link {
+			n++
+		}
+	}
+	return n
+}
+
+// severityScore returns what one match of r adds to the score, or 0 if the rule set defines no score for its severity.
+func severityScore(state plugintypes.TransactionState, r types.RuleMetadata) int {
+	score := state.Variables().TX().Get(r.Severity().String() + "_anomaly_score")
+	if len(score) == 0 {
+		return 0
+	}
+	n, _ := strconv.Atoi(score[0]) // the rules count anything else as 0 too
+	return n
+}
+
+type ruleValue struct {
+	rule  int
+	value string
+}
+
+// matchesInCode finds the matches of rules with Exclusion.InCode that lie in Markdown code. Coraza does not report the
+// position of a match, so the text around the code is inspected again, in one transaction for all values.
+func (s *Managed) matchesInCode(matches []types.MatchedRule, level int) (inCode map[ruleValue]bool, err error) {
+	inCode = map[ruleValue]bool{}
+	var values []string
+	for _, m := range matches {
+		id := m.Rule().ID()
+		for _, d := range m.MatchedDatas() {
+			if x, v := s.excuses[id], d.Value(); x.inCode && !x.excludes(v) && withoutCode(v) != v {
+				inCode[ruleValue{id, v}] = true
+				values = append(values, v)
+			}
+		}
+	}
+	if len(values) == 0 {
+		return inCode, nil
+	}
+	slices.Sort(values)
+	values = slices.Compact(values)
+
+	tx := s.waf.NewTransaction()
+	defer func() { err = errors.Join(err, tx.Close()) }()
+	if err := atLevel(tx, level); err != nil {
+		return nil, err
+	}
+	args := tx.(plugintypes.TransactionState).Variables().ArgsGet() // unlike AddGetRequestArgument, it has no limit
+	for i, v := range values {
+		args.Add(strconv.Itoa(i), withoutCode(v))
+	}
+	tx.ProcessRequestHeaders()
+	if _, err := tx.ProcessRequestBody(); err != nil {
+		return nil, fmt.Errorf("inspect text outside code: %w", err)
+	}
+	for _, m := range tx.MatchedRules() {
+		id := m.Rule().ID()
+		for _, d := range m.MatchedDatas() {
+			if i, err := strconv.Atoi(d.Key()); err == nil && d.Variable() == variables.Args && !s.excuses[id].excludes(d.Value()) {
+				delete(inCode, ruleValue{id, values[i]})
+			}
+		}
+	}
+	return inCode, nil
+}
+
+var (
+	codeBlock = regexp.MustCompile("(?is)(?:^|\\n)```[a-z]*\\s.*?\\n```")
+	codeSpan  = regexp.MustCompile("`+[^`]+`+")
+	sentence  = regexp.MustCompile(`(?i)(?:[a-z]{2,}[ ,.:\n]+){3}`)
+)
+
+// withoutCode removes closed Markdown code blocks from value. Backticks also mean command substitution, so it removes code
+// spans only from prose: three words in a row, and no character that separates commands.
+func withoutCode(value string) string {
+	value = codeBlock.ReplaceAllLiteralString(value, "")
+	prose := codeSpan.ReplaceAllLiteralString(value, "")
+	if strings.HasPrefix(value, "`") || strings.ContainsAny(prose, "`|$;&") || !sentence.MatchString(prose) {
+		return value
+	}
+	return prose
 }

@@ -149,7 +149,7 @@ func seclang(c managed.Content, setup string) string {
 	}
 	for _, x := range c.Exclusions {
 		for _, rule := range x.Rules {
-			if x.Only == "" && x.Except == "" {
+			if x.RemovesRules() {
 				fmt.Fprintf(&b, "SecRuleRemoveById %d\n", rule)
 			}
 		}

@@ -18,7 +18,7 @@ var exclusions = []managed.Exclusion{
 	},
 	{Rules: []int{942270}, Only: unionSelect, Reason: "the union may select a speaker from its members"},
 	{
-		Rules: []int{942151}, Only: `['"` + "`" + `;|]|--|/\*|\b(?:select|union|where|having|or|and|by|like|null)\b|^[\W\d]*\w+\s*\(`, Except: `^[(\s]*(?:not\s+)?(?:[\w/]+\s+(?:eq|ne|[gl][te])\s|(?:contains|startswith|endswith)\()[^';]*(?:'[^']*'[^';]*)*$|` + fenced,
+		Rules: []int{942151}, Only: `['"` + "`" + `;|]|--|/\*|\b(?:select|union|where|having|or|and|by|like|null)\b|^[\W\d]*\w+\s*\(`, Except: `^[(\s]*(?:not\s+)?(?:[\w/]+\s+(?:eq|ne|[gl][te])\s|(?:contains|startswith|endswith)\()[^';]*(?:'[^']*'[^';]*)*$`, InCode: true,
 		Reason: "formulas and the filters of OData have functions too",
 	},
 	{
@@ -35,7 +35,7 @@ var exclusions = []managed.Exclusion{
 	},
 	{Rules: []int{942230}, Only: `\bif\s*\(.+,.+,.+\)|\bcase\s+when\b|\bhaving\b[\s(]+['"\d]|\blike\s*['"(]`, Reason: "an if with parentheses is usual in prose and code"},
 	{
-		Rules: []int{942350}, Only: `;\s*(?:drop|alter|create|truncate|rename)\s+(?:table|database|user|function|view|index)|;\s*(?:insert\s+into|delete\s+from|update\s+\w+\s+set|select\s+(?:\*|[\w(),@ ]+\s+from\b|\w+\())|;\s*(?:declare|desc|load|shutdown)\b`, Except: fenced,
+		Rules: []int{942350}, Only: `;\s*(?:drop|alter|create|truncate|rename)\s+(?:table|database|user|function|view|index)|;\s*(?:insert\s+into|delete\s+from|update\s+\w+\s+set|select\s+(?:\*|[\w(),@ ]+\s+from\b|\w+\())|;\s*(?:declare|desc|load|shutdown)\b`, InCode: true,
 		Reason: "a sentence may go on with select behind a semicolon",
 	},
 	{Rules: []int{942540}, Only: `;\s*(?:--|#|/\*|drop|delete|insert|update|exec|shutdown|select|create|alter|waitfor|declare|return|$)`, Reason: "a quote and a semicolon are usual in passwords and prose"},
@@ -46,17 +46,17 @@ var exclusions = []managed.Exclusion{
 	},
 	{
 		Rules: []int{930120}, Only: `passwd|shadow|\bproc/|\.\.[\\/]|id_rsa|\.ssh|\.aws|\.env\b|\.git\b|\.htaccess|win\.ini|boot\.ini|system32|web-inf|web\.config|file:|^/etc/(?:hosts|group|issue|sudoers|crontab|ssh|mysql|nginx|apache2?|httpd)|^[a-z]:\\|[;|&$` + "`" + `]`,
-		Except: code, Reason: "the names of system files are usual in questions, logs and settings",
+		InCode: true, Reason: "the names of system files are usual in questions, logs and settings",
 	},
 	{
 		Rules: []int{932235}, Only: "[;|`]|^\\s*&|&&|\\$\\(|[<>]\\(|\\n\\s*(?:cat|wget|curl|nc|bash|sh|python|perl|ruby|id|whoami|uname)\\s+[-/'\"$a-z]*[-/'\"$]",
-		Except: code + `|^data:`, Reason: "an ampersand or a new line before a word that is also a command: mail, file, time",
+		Except: dataURL, InCode: true, Reason: "an ampersand or a new line before a word that is also a command: mail, file, time",
 	},
-	{Rules: []int{932260}, Only: `[-/$|;<>]`, Except: code + `|^data:`, Reason: "wget vs curl"},
-	{Rules: []int{932125}, Only: `[;|&]|\$\(`, Except: "^[^;|&]*`[^`]+`", Reason: "code between backticks in prose"},
-	{Rules: []int{932230, 933130}, Except: code, Reason: "code in markdown"},
-	{Rules: []int{932250}, Only: `[-/$|;<>&]`, Except: code, Reason: "ssh works, but slowly"},
-	{Rules: []int{932370}, Only: `[;|&]`, Except: code + `|^\s*<[a-z]`, Reason: "a line of code may begin with print, and a new line is no new command to Windows"},
+	{Rules: []int{932260}, Only: `[-/$|;<>]`, Except: dataURL, InCode: true, Reason: "wget vs curl"},
+	{Rules: []int{932125}, Only: `[;|&]|\$\(`, InCode: true, Reason: "code between backticks in prose"},
+	{Rules: []int{932230, 933130}, InCode: true, Reason: "code in markdown"},
+	{Rules: []int{932250}, Only: `[-/$|;<>&]`, InCode: true, Reason: "ssh works, but slowly"},
+	{Rules: []int{932370}, Only: `[;|&]`, InCode: true, Except: `^\s*<[a-z]`, Reason: "a line of code may begin with print, and a new line is no new command to Windows"},
 	{Rules: []int{932130}, Only: `\$[({]|(?:^|[\s;|&=])[<>]\(`, Reason: "stack traces: <anonymous> (file), which the rule sees without the space"},
 	{Rules: []int{932140}, Only: `\bfor\b.*\bdo\b|\bfor\b\s*/|\bif\s+(?:/i|not|exist|errorlevel|defined|cmdextversion)\b|%%`, Reason: "if in prose"},
 	{Rules: []int{932280}, Only: `\{\s*[a-z/.][^{},]*,[^{}]*\}`, Reason: "counts in regular expressions: {2,}"},
@@ -86,11 +86,8 @@ var exclusions = []managed.Exclusion{
 
 // Parts of the exclusions.
 const (
-	// fenced is the fence of a block of code in markdown.
-	fenced = "(?:^|\\n)```[a-z]*\\s"
-	// code is code in markdown: in fences, or between backticks in a text that has three words in a row, and nothing outside of code that
-	// could begin a command.
-	code = fenced + "|^[^`|$;&]+(?:`+[^`]+`+[^`|$;&]*)*(?:[a-z]{2,}[ ,.:\\n]+){3}[^`|$;&]*(?:`+[^`]+`+[^`|$;&]*)*$"
+	// dataURL is a whole value that embeds a file (RFC 2397).
+	dataURL = `^data:[\w/+. -]*(?:;[\w-]+=[\w.-]+)*;base64,` + base64 + `$`
 	// joins are words that go on with a condition or a query behind a quote that ended a string too early.
 	joins = `(?:\b(?:or|and|union|having|like|rlike|between|xor|waitfor|exec|exists)\b|&&|\|\|)`
 	// unionSelect is a second query: columns or a table follow it.

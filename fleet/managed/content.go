@@ -50,14 +50,20 @@ type Detector struct {
 	Reason  string `json:"reason"`
 }
 
-// Exclusion says where rules do not count. Without Only and Except they are taken out.
+// Exclusion says where rules do not count. Without Only, Except and InCode they are taken out.
 type Exclusion struct {
 	Rules []int `json:"rules"`
 	// Only is what a value must hold too, so that a match counts; Except is what it must not hold. Both ignore case.
 	Only   string `json:"only,omitempty"`
 	Except string `json:"except,omitempty"`
+	// InCode excludes a match that lies in Markdown code: the rule no longer matches the value, as an argument, once its
+	// code blocks and spans are removed.
+	InCode bool   `json:"in_code,omitempty"`
 	Reason string `json:"reason"`
 }
+
+// RemovesRules reports whether x has no condition, so that its rules never count.
+func (x Exclusion) RemovesRules() bool { return x.Only == "" && x.Except == "" && !x.InCode }
 
 // Encode returns the bytes of c: the same for the same content.
 func (c Content) Encode() ([]byte, error) {

@@ -320,6 +320,15 @@ func cutLast(s, sep string) (before, after string, found bool) {
 	return s, "", false
 }
 
+// FormFields returns the first limit fields of a URL-encoded form, without parsing their values.
+func FormFields(form string, limit int) []Value {
+	var fields []Value
+	for _, n := range pairs(node{}, "form_urlencoded", form, limit-1) {
+		fields = append(fields, n.Value)
+	}
+	return fields
+}
+
 // pairs splits name=value pairs joined by & into nodes below parent.
 func pairs(parent node, element, s string, limit int) []node {
 	var nodes []node

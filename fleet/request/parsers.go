@@ -200,7 +200,7 @@ func isJSON(n *node) bool {
 		return true
 	}
 	s := strings.TrimLeft(n.Value.Value, " \t\r\n")
-	return s != "" && (s[0] == '{' || s[0] == '[') && json.Valid([]byte(s))
+	return s != "" && (s[0] == '{' || s[0] == '[') && (n.media.cut || json.Valid([]byte(s)))
 }
 
 func parseJSON(b *builder, n node) error {

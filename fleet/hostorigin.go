@@ -2,6 +2,7 @@ package fleet
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 	"time"
 )
@@ -18,7 +19,7 @@ const (
 )
 
 // Forwarding is how a host's requests reach its origins. The zero value is round robin, no active checks, and the nodes'
-// own limits. It is comparable.
+// own limits.
 type Forwarding struct {
 	Affinity Affinity `json:"affinity,omitempty" enum:",client_ip" doc:"client_ip keeps a client at one origin; default: they take turns"`
 	// Health has nodes ask the origins how they are; they are not asked while its Path is empty.
@@ -29,6 +30,26 @@ type Forwarding struct {
 	ResponseSeconds int `json:"response_seconds,omitempty" minimum:"0" maximum:"600" doc:"bound on the wait for an answer's headers; default 60"`
 	// MaxConnections bounds the connections of one node to one origin; 0 does not.
 	MaxConnections int `json:"max_connections,omitempty" minimum:"0" maximum:"10000" doc:"bound on the connections of one node to one origin; default none"`
+	// MaxBodyBytes is the maximum size of a request body; 0 selects DefaultMaxBodyBytes.
+	MaxBodyBytes int64 `json:"max_body_bytes,omitempty" minimum:"0" maximum:"1099511627776" doc:"maximum size of a request body in bytes; larger requests receive 413; default 1073741824 (1 GiB)"`
+	// UpgradeProtocols are the Upgrade protocols that are forwarded in addition to WebSocket.
+	UpgradeProtocols []string `json:"upgrade_protocols,omitempty" maxItems:"16" doc:"Upgrade protocols that are forwarded in addition to websocket, such as SPDY/3.1; h2c is never allowed"`
+	// PreservePath forwards the path as the client sent it, including dot segments.
+	PreservePath bool `json:"preserve_path,omitempty" doc:"forward the path as the client sent it; by default, dot segments are removed"`
+}
+
+const (
+	// DefaultMaxBodyBytes is the maximum size of a request body for a host that sets none.
+	DefaultMaxBodyBytes = 1 << 30
+	// MaxBodyBytesLimit is the largest value of Forwarding.MaxBodyBytes.
+	MaxBodyBytesLimit = 1 << 40
+)
+
+// Equal reports whether f and g are the same settings.
+func (f Forwarding) Equal(g Forwarding) bool {
+	return slices.Equal(f.UpgradeProtocols, g.UpgradeProtocols) && f.Affinity == g.Affinity && f.Health == g.Health &&
+		f.ConnectSeconds == g.ConnectSeconds && f.ResponseSeconds == g.ResponseSeconds && f.MaxConnections == g.MaxConnections &&
+		f.MaxBodyBytes == g.MaxBodyBytes && f.PreservePath == g.PreservePath
 }
 
 // HealthCheck is how nodes ask an origin how it is.
@@ -77,6 +98,12 @@ func (f Forwarding) Validate() error {
 		if n.value < 0 || n.value > n.max {
 			return Invalid("forwarding."+n.field, "%s of %d is out of range: give 0, for the default, to %d", n.field, n.value, n.max)
 		}
+	}
+	if f.MaxBodyBytes < 0 || f.MaxBodyBytes > MaxBodyBytesLimit {
+		return Invalid("forwarding.max_body_bytes", "maximum body size of %d bytes is out of range: use at most 1 TiB, or 0 for the default of 1 GiB", f.MaxBodyBytes)
+	}
+	if err := validateUpgradeProtocols(f.UpgradeProtocols); err != nil {
+		return err
 	}
 	if h == (HealthCheck{}) {
 		return nil
@@ -157,7 +184,7 @@ func (s HostSpec) CheckCAs() error {
 
 // Extended reports whether s has anything that members of the first log format do not know.
 func (s HostSpec) Extended() bool {
-	if s.TLS != (HostTLS{}) || s.Forwarding != (Forwarding{}) || s.Certificate != CertificateACME || s.FailPolicy != (FailPolicy{}) || s.Sensitivity != (Sensitivity{}) || s.Instance != "" || s.Mode == ModeSafeBlocking || s.Mode == ModeInherit {
+	if s.TLS != (HostTLS{}) || !s.Forwarding.Equal(Forwarding{}) || s.Certificate != CertificateACME || s.FailPolicy != (FailPolicy{}) || s.Sensitivity != (Sensitivity{}) || s.Instance != "" || s.Mode == ModeSafeBlocking || s.Mode == ModeInherit {
 		return true
 	}
 	for _, o := range s.Origins {

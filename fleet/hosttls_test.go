@@ -112,6 +112,9 @@ func TestHowRequestsReachOriginsIsChecked(t *testing.T) {
 	check := func(c fleet.HealthCheck) fleet.HostSpec {
 		return fleet.HostSpec{Forwarding: fleet.Forwarding{Health: c}}
 	}
+	upgrades := func(protocols ...string) fleet.HostSpec {
+		return fleet.HostSpec{Forwarding: fleet.Forwarding{UpgradeProtocols: protocols}}
+	}
 	origin := func(o fleet.Origin) fleet.HostSpec { return fleet.HostSpec{Origins: []fleet.Origin{o}} }
 	for _, tc := range []struct {
 		name string
@@ -124,6 +127,18 @@ func TestHowRequestsReachOriginsIsChecked(t *testing.T) {
 		{"limits", fleet.HostSpec{Forwarding: fleet.Forwarding{ConnectSeconds: 60, ResponseSeconds: 600, MaxConnections: 10_000}}, ""},
 		{"a wait that is too long", fleet.HostSpec{Forwarding: fleet.Forwarding{ConnectSeconds: 61}}, "connect_seconds"},
 		{"a wait in the past", fleet.HostSpec{Forwarding: fleet.Forwarding{ResponseSeconds: -1}}, "out of range"},
+		{"largest body", fleet.HostSpec{Forwarding: fleet.Forwarding{MaxBodyBytes: 1 << 40}}, ""},
+		{"body too large", fleet.HostSpec{Forwarding: fleet.Forwarding{MaxBodyBytes: 1<<40 + 1}}, "at most 1 TiB"},
+		{"negative body size", fleet.HostSpec{Forwarding: fleet.Forwarding{MaxBodyBytes: -1}}, "out of range"},
+		{"upgrades", upgrades("tailscale-control-protocol", "SPDY/3.1", "tcp"), ""},
+		{"upgrade to h2c", upgrades("tcp", "H2C"), "never allowed"},
+		{"upgrade to a version of h2c", upgrades("h2c/1"), "never allowed"},
+		{"upgrade to a draft of h2c", upgrades("h2c-14"), "never allowed"},
+		{"upgrade to HTTP/2.0", upgrades("HTTP/2.0"), "never allowed"},
+		{"upgrade to TLS", upgrades("TLS/1.2"), "never allowed"},
+		{"list in one upgrade", upgrades("tcp, h2c"), "not a protocol name"},
+		{"empty upgrade", upgrades(""), "not a protocol name"},
+		{"too many upgrades", upgrades(strings.Fields(strings.Repeat("tcp ", 17))...), "maximum of 16"},
 		{"a check", check(fleet.HealthCheck{Path: "/healthz?full=1", IntervalSeconds: 1, Unhealthy: 20}), ""},
 		{"a check of nothing", check(fleet.HealthCheck{IntervalSeconds: 1}), "path"},
 		{"a check of a host", check(fleet.HealthCheck{Path: "//evil.example"}), ""},

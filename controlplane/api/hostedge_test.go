@@ -33,6 +33,7 @@ func TestHowAHostIsReachedIsSetByTheAPI(t *testing.T) {
 	const hosts, path = "/v1/tenants/acme/hosts", "/v1/tenants/acme/hosts/www.acme.example"
 	tls := fleet.HostTLS{MinVersion: "1.3", HSTS: fleet.HSTS{MaxAge: 60}, ClientAuth: fleet.ClientAuthRequired, ClientCA: ca}
 	forwarding := fleet.Forwarding{Affinity: fleet.AffinityClientIP, Health: fleet.HealthCheck{Path: "/healthz"}}
+	forwarding.MaxBodyBytes, forwarding.UpgradeProtocols, forwarding.PreservePath = 5<<30, []string{"SPDY/3.1"}, true
 	origins := []fleet.Origin{{URL: "https://203.0.113.1", ServerName: "o.example.net", CA: ca}, {URL: "h2c://203.0.113.1:50051"}}
 	var h client.HostView
 	acme.call("POST", hosts, client.HostCreate{Name: "www.acme.example", Origins: origins, TLS: &tls, Forwarding: &forwarding}).want(201).into(&h)
@@ -44,7 +45,7 @@ func TestHowAHostIsReachedIsSetByTheAPI(t *testing.T) {
 	acme.with("If-Match", "*").call("PATCH", path, client.HostUpdate{TLS: &none}).want(200)
 	var after client.HostView
 	acme.call("GET", path, nil).want(200).into(&after)
-	if after.Spec.TLS != none || after.Spec.Forwarding != forwarding {
+	if after.Spec.TLS != none || !after.Spec.Forwarding.Equal(forwarding) {
 		t.Errorf("%+v", after.Spec)
 	}
 	for name, change := range map[string]client.HostUpdate{
@@ -52,6 +53,8 @@ func TestHowAHostIsReachedIsSetByTheAPI(t *testing.T) {
 		"a certificate that may not sign, for an origin": {Origins: &[]fleet.Origin{{URL: "https://203.0.113.1", CA: selfSigned(t, false)}}},
 		"an authority for nobody":                        {TLS: &fleet.HostTLS{ClientCA: ca}},
 		"a check without a path":                         {Forwarding: &fleet.Forwarding{Health: fleet.HealthCheck{IntervalSeconds: 5}}},
+		"an upgrade to h2c":                              {Forwarding: &fleet.Forwarding{UpgradeProtocols: []string{"H2C"}}},
+		"a negative body size":                           {Forwarding: &fleet.Forwarding{MaxBodyBytes: -1}},
 		"a private origin":                               {Origins: &[]fleet.Origin{{URL: "h2c://10.0.0.1"}}},
 		"an origin of the edge":                          {Origins: &[]fleet.Origin{{URL: "h2c://[64:ff9b::a9fe:a9fe]"}}},
 	} {

@@ -139,6 +139,7 @@ func (a *API) hostOfSample(tenant fleet.TenantID, q *sample.Request) (fleet.Host
 	}
 	h, err := a.servingHost(tenant, fleet.HostName(name))
 	q.Instance = orDefault(q.Instance, h.Spec.Instance)
+	q.PreservePath = q.PreservePath || h.Spec.Forwarding.PreservePath
 	return h, err
 }
 

@@ -54,7 +54,7 @@ func empty(t *testing.T, typ command.Type) command.Body {
 var versions = map[command.Type]int{
 	command.TypeClusterInit: 5, command.TypeTokenPut: 2, command.TypeMemberPut: 4, command.TypeMemberJoin: 4, command.TypeIncarnationStart: 4,
 	command.TypeTokenIssue: 2, command.TypeTenantPut: 4,
-	command.TypeHostPut: 7, command.TypeHostPutConsul: 7, command.TypeOriginsResolve: 2,
+	command.TypeHostPut: 8, command.TypeHostPutConsul: 8, command.TypeOriginsResolve: 2,
 	command.TypeOrderPut: 3, command.TypeCertificateCommit: 4, command.TypeOrderProgress: 2,
 	command.TypeNodePut: 3, command.TypeNodeEnrol: 3,
 	command.TypeChallengePut:     2,

@@ -325,6 +325,7 @@ func (l *life) originThatDoesNotAnswer() {
 	r.says(r.does("fleetctl origin health --tenant TENANT HOST", of...), closedOrigin)
 	r.does("fleetctl host set --tenant TENANT HOST --health-path /healthz --health-interval 5s", of...)
 	r.does("fleetctl host set --tenant TENANT HOST --response-timeout 120s --max-connections 0", of...)
+	r.does("fleetctl host set --tenant TENANT HOST --max-body-size 5GiB", of...)
 	r.does("fleetctl origin add --tenant TENANT HOST https://203.0.113.12 --server-name origin.example.com --ca origin-ca.pem", append(of, "https://203.0.113.12", "https://127.0.0.1:10")...)
 	r.says(r.does("fleetctl origin list --tenant TENANT HOST", of...), closedOrigin, "https://127.0.0.1:10", "origin.example.com")
 	edge := newAuthority(l.t, "of the edge")

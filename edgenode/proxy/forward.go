@@ -17,7 +17,7 @@ const bufferSize = 32 << 10
 // forward sends the request to an origin and its answer to the client.
 func (x *exchange) forward() {
 	x.took = time.Since(x.start) - x.waited
-	allowOnlyWebSocket(x.r)
+	x.filterUpgrade()
 	pool := x.proxy.origins.pool(x.host)
 	reverse := httputil.ReverseProxy{
 		Rewrite: x.rewrite,
@@ -37,20 +37,10 @@ func (x *exchange) forward() {
 	reverse.ServeHTTP(x.w, x.r)
 }
 
-// allowOnlyWebSocket drops every other upgrade: h2c, say, would be a tunnel around the rules.
-func allowOnlyWebSocket(r *http.Request) {
-	r.Header.Del("Http2-Settings")
-	upgrade := r.Header["Upgrade"]
-	if len(upgrade) == 1 && strings.EqualFold(upgrade[0], "websocket") && r.Method == http.MethodGet && r.ProtoMajor == 1 && r.ContentLength == 0 {
-		return
-	}
-	r.Header.Del("Upgrade")
-}
-
 // rewrite completes what httputil did: it has removed hop-by-hop headers, and the client's forwarding headers.
 func (x *exchange) rewrite(pr *httputil.ProxyRequest) {
 	out := pr.Out
-	located(pr.In, out.URL)
+	x.setPath(out.URL)
 	// As the rules saw it: httputil would drop what is not a query to url.ParseQuery.
 	out.URL.RawQuery = pr.In.URL.RawQuery
 	// The server fills in the values when the body ends.

@@ -80,7 +80,7 @@ type Limits struct {
 	IdleTimeout time.Duration
 	// ProgressTimeout bounds one read from or write to a client during a body, not the whole of it; default 60 s.
 	ProgressTimeout time.Duration
-	// BodyBytes bounds a request body; default 1 GiB. Over it: 413.
+	// BodyBytes is the maximum size of a request body for hosts that set none; default 1 GiB. Over it: 413.
 	BodyBytes int64
 	// InspectBytes is the length of the body's prefix that is judged; default 128 KiB.
 	InspectBytes int
@@ -105,7 +105,7 @@ func (l Limits) withDefaults() Limits {
 	l.HeaderTimeout = cmp.Or(l.HeaderTimeout, 10*time.Second)
 	l.IdleTimeout = cmp.Or(l.IdleTimeout, 120*time.Second)
 	l.ProgressTimeout = cmp.Or(l.ProgressTimeout, 60*time.Second)
-	l.BodyBytes = cmp.Or(l.BodyBytes, 1<<30)
+	l.BodyBytes = cmp.Or(l.BodyBytes, fleet.DefaultMaxBodyBytes)
 	l.InspectBytes = cmp.Or(l.InspectBytes, 128<<10)
 	l.InspectTimeout = cmp.Or(l.InspectTimeout, 30*time.Second)
 	l.JudgeTimeout = cmp.Or(l.JudgeTimeout, 5*time.Second)

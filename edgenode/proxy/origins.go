@@ -88,6 +88,7 @@ func (o *origins) newPool(h *config.Host) *pool {
 	for _, e := range h.Origins {
 		m := &origin{endpoint: e}
 		m.transport = o.transport(h, e, &m.asked)
+		m.upgrades = http1Only(o.transport(h, e, &m.asked))
 		p.members = append(p.members, m)
 	}
 	return p
@@ -95,13 +96,14 @@ func (o *origins) newPool(h *config.Host) *pool {
 
 // serves reports whether p is what h would get: snapshots are replaced often, connections should survive that.
 func (p *pool) serves(h *config.Host) bool {
-	return p.host.Tenant == h.Tenant && p.host.Forwarding == h.Forwarding && p.host.OriginCerts.Same(h.OriginCerts) &&
+	return p.host.Tenant == h.Tenant && p.host.Forwarding.Equal(h.Forwarding) && p.host.OriginCerts.Same(h.OriginCerts) &&
 		slices.Equal(p.host.Origins, h.Origins) && slices.Equal(p.host.AllowedOrigins, h.AllowedOrigins)
 }
 
 func (p *pool) close() {
 	for _, m := range p.members {
 		m.transport.CloseIdleConnections()
+		m.upgrades.CloseIdleConnections()
 	}
 }
 

@@ -1,20 +1,29 @@
 package proxy
 
 import (
-	"net/http"
 	"net/url"
 	"strings"
 
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// located makes out the address of the path that the rules have judged: of in's path without dot segments. Without it,
-// net/url would write a path anew that has a byte which it does not expect, and an encoded slash become a slash.
-func located(in *http.Request, out *url.URL) {
-	path, _, _ := strings.Cut(target(in), "?")
+// setPath sets the path that the origin receives (ADR 30). Left to itself, net/url would re-encode a path that contains
+// an unexpected byte, and turn an encoded slash into a slash.
+func (x *exchange) setPath(out *url.URL) {
+	path, _, _ := strings.Cut(target(x.r), "?")
 	if !strings.HasPrefix(path, "/") {
 		return
 	}
-	l := request.Locate(path)
+	if !x.host.Forwarding.PreservePath {
+		l := request.Locate(path)
+		out.Path, out.RawPath = l.Readings[0], l.Forward
+		return
+	}
+	l := request.LocateLiteral(path)
 	out.Path, out.RawPath = l.Readings[0], l.Forward
+	// Opaque is sent byte for byte, but net/url takes a leading // for an authority. An origin might cut the path at a #,
+	// which the rules did not do.
+	if !strings.HasPrefix(path, "//") && !strings.Contains(path, "#") {
+		out.Opaque = path
+	}
 }

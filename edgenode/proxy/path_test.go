@@ -107,23 +107,109 @@ func TestTheOriginSeesThePathThatTheRulesSaw(t *testing.T) {
 	}
 }
 
-// What nobody judges is the origin's business: it gets what the client wrote, and no other path.
-func TestInModeOffNoPathIsRefused(t *testing.T) {
-	e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Mode = fleet.ModeOff }, originServer(t, func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.WriteString(w, r.RequestURI)
-	}))
-	if status, got := e.target("/x%2f..%2fadmin|"); status != http.StatusOK || got != "/x%2f..%2fadmin%7C" {
-		t.Errorf("%d %q", status, got)
+// In off and monitoring, every valid path reaches the origin. A path is decoded once (RFC 3986 section 2.4), so a
+// correctly encoded % in a file name passes in block too.
+func TestPath_ValidPathsPass(t *testing.T) {
+	names := []string{"/files/growth-5%2510y.pdf", "/files/100%25", "/files/100%2500.txt", "/files/50%25c0%25afx", "/a%250Ab"}
+	ambiguous := []string{"/bucket/a%09b", "/a%0D%0Ab", "/a%7F", "/a%00", "/x%2f..%2fy", "/..;/y", "/%252e%252e/y", "/%C0%AF"}
+	for mode, paths := range map[fleet.Mode][]string{
+		fleet.ModeOff:        slices.Concat(names, ambiguous),
+		fleet.ModeMonitoring: slices.Concat(names, ambiguous),
+		fleet.ModeBlock:      names,
+	} {
+		t.Run(string(mode), func(t *testing.T) {
+			e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Mode = mode }, originServer(t, echoTarget))
+			for _, path := range paths {
+				if status, got := e.target(path); status != http.StatusOK || got != path {
+					t.Errorf("%s: got %d %.60q, want 200 and the same path", path, status, got)
+				}
+			}
+		})
 	}
 }
 
-// An attempt that is refused is reported all the same.
-func TestAnAmbiguousPathIsJudgedBeforeItIsRefused(t *testing.T) {
-	e := judgeBy(t, fleet.ModeMonitoring, func(http.ResponseWriter, *http.Request) { t.Error("it reached the origin") })
-	if status, _ := e.target("/..%2fattack"); status != http.StatusBadRequest {
-		t.Errorf("status %d, want 400", status)
+func echoTarget(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.RequestURI) }
+
+// Amazon S3 does not normalise keys, and Signature Version 4 signs the path as it is.
+func TestPath_Preserved(t *testing.T) {
+	for name, origin := range map[string]fleet.Endpoint{"http/1.1": originServer(t, echoTarget), "h2": tlsOrigin(t, echoTarget, hostName)} {
+		t.Run(name, func(t *testing.T) {
+			e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Forwarding.PreservePath = true }, origin)
+			for _, path := range []string{"/b/a/./c", "/b/a/../c?x=1", "/b/..", "/../b", "//b/./c", "/b/a%09b", "/b/a%2fb|c", "/b/\u00e9%c3%a9", "/b?"} {
+				if status, got := e.target(path); status != http.StatusOK || got != path {
+					t.Errorf("%s: got %d %.60q, want 200 and the same path", path, status, got)
+				}
+			}
+			if _, got := e.target("/admin#x"); got != "/admin%23x" {
+				t.Errorf("origin got %q, want /admin%%23x", got)
+			}
+			for _, path := range []string{"/a/..%2fb", "/a//../b", "/a/%2e%2e/b", "/a%2fb/../c", "/a%00"} {
+				if status, _ := e.target(path); status != http.StatusBadRequest {
+					t.Errorf("%s: status = %d in mode block, want 400", path, status)
+				}
+			}
+		})
 	}
-	if got := e.events.list(); len(got) != 1 || got[0].ResponseStatus != http.StatusBadRequest {
-		t.Errorf("events %+v", got)
+}
+
+// No spelling of a path evades a rule that protects /admin, or extends an exemption of /public to it.
+func TestPath_DoesNotEvadeRules(t *testing.T) {
+	judge, err := engine()
+	if err != nil {
+		t.Fatal(err)
+	}
+	under := func(prefix string) []fleet.RuleCondition {
+		return []fleet.RuleCondition{{Type: fleet.MatchEqual, Point: "uri", Value: prefix + "/**"}}
+	}
+	segment := []fleet.RuleCondition{{Type: fleet.MatchEqual, Point: "path[0]", Value: "admin"}, {Type: fleet.MatchAbsent, Point: "path[1]"}}
+	const attack = "?id=1%27%20OR%20%271%27=%271"
+	for name, tc := range map[string]struct {
+		mode fleet.Mode
+		rule fleet.RuleSpec
+	}{
+		"virtual patch":            {fleet.ModeMonitoring, fleet.RuleSpec{Kind: fleet.RuleVPatch, Conditions: under("/admin")}},
+		"virtual patch by segment": {fleet.ModeMonitoring, fleet.RuleSpec{Kind: fleet.RuleVPatch, Conditions: segment}},
+		"stricter mode":            {fleet.ModeMonitoring, fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeBlock, Conditions: under("/admin")}},
+		"mode off":                 {fleet.ModeBlock, fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeOff, Conditions: under("/public")}},
+		"mode monitoring":          {fleet.ModeBlock, fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeMonitoring, Conditions: under("/public")}},
+	} {
+		for _, preserve := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s/preserve=%t", name, preserve), func(t *testing.T) {
+				e := newEdge(t, func(o *proxy.Options, h *config.Host) {
+					o.Judge, h.Mode, h.Forwarding.PreservePath = judge, tc.mode, preserve
+					h.Rules = compiled(t, fleet.BundleRule{ID: "r", Spec: tc.rule})
+				}, originServer(t, echoTarget))
+				paths := []string{
+					"/admin/x", "/./admin/x", "/public/../admin/x", "/public/%2e%2e/admin/x", "/public/..%2fadmin/x",
+					"/public/..;/admin/x", "/public/%252e%252e/admin/x", "/public/..%2fadmin/..;/public/x", "/admin%09/x",
+				}
+				if preserve {
+					paths = append(paths, "/admin/..", "/public//../admin/x")
+				}
+				for _, path := range paths {
+					if status, _ := e.target(path + attack); status != http.StatusForbidden {
+						t.Errorf("%s: status = %d, want 403", path, status)
+					}
+				}
+				for _, path := range []string{"/public/x", "/public/a/./x", "/public/a/../x", "/public/a%09b"} {
+					if status, _ := e.target(path + attack); status != http.StatusOK {
+						t.Errorf("%s: status = %d, want 200", path, status)
+					}
+				}
+			})
+		}
+	}
+}
+
+// An ambiguous path is inspected, so an attack in it is reported whether or not the request is forwarded.
+func TestPath_AmbiguousPathIsReported(t *testing.T) {
+	for mode, want := range map[fleet.Mode]int{fleet.ModeMonitoring: http.StatusOK, fleet.ModeSafeBlocking: http.StatusBadRequest} {
+		e := judgeBy(t, mode, echoTarget)
+		if status, _ := e.target("/..%2fattack"); status != want {
+			t.Errorf("%s: status = %d, want %d", mode, status, want)
+		}
+		if got := e.events.list(); len(got) != 1 || got[0].ResponseStatus != want {
+			t.Errorf("%s: events = %+v, want one with status %d", mode, got, want)
+		}
 	}
 }

@@ -44,6 +44,8 @@ type pool struct {
 type origin struct {
 	endpoint  fleet.Endpoint
 	transport *http.Transport
+	// upgrades carries the requests that have an Upgrade header.
+	upgrades *http.Transport
 	// downUntil is the Unix time in nanoseconds before which it is tried last, ejections how often in a row it came to
 	// that, errors the requests in a row that it failed.
 	downUntil         atomic.Int64
@@ -174,7 +176,7 @@ func safe(r *http.Request) bool {
 // attempt sends r to m. Where connections are limited, the wait for one is too: net/http waits for ever.
 func (p *pool) attempt(m *origin, r *http.Request) (*http.Response, error) {
 	if p.host.Forwarding.MaxConnections == 0 {
-		return m.transport.RoundTrip(r)
+		return m.transportFor(r).RoundTrip(r)
 	}
 	const waiting, got, late = 0, 1, 2
 	var state atomic.Int32
@@ -186,7 +188,7 @@ func (p *pool) attempt(m *origin, r *http.Request) (*http.Response, error) {
 	})
 	defer timer.Stop()
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { state.CompareAndSwap(waiting, got) }})
-	res, err := m.transport.RoundTrip(r.WithContext(ctx))
+	res, err := m.transportFor(r).RoundTrip(r.WithContext(ctx))
 	if err != nil && state.Load() == late {
 		return nil, errBusy
 	}

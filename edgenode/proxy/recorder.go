@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bufio"
+	"io"
 	"net"
 	"net/http"
 	"time"
@@ -17,6 +18,8 @@ type recorder struct {
 	begin func(status int)
 	// status is that final status, 0 before.
 	status int
+	// webSocket reports that the requested upgrade is WebSocket rather than another protocol.
+	webSocket bool
 }
 
 // Unwrap is for http.ResponseController.
@@ -46,14 +49,16 @@ func (w *recorder) FlushError() error {
 	return w.control.Flush()
 }
 
-// Hijack is for http.ResponseController; httputil.ReverseProxy calls it when an origin has accepted a WebSocket.
+// Hijack is for http.ResponseController; httputil.ReverseProxy calls it when an origin has accepted an upgrade.
 func (w *recorder) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	conn, rw, err := w.control.Hijack()
 	if err != nil {
 		return nil, nil, err
 	}
 	w.started(http.StatusSwitchingProtocols)
-	return w.sockets.add(conn, w.progress), rw, nil
+	// httputil reads from the connection only, so bytes that arrived together with the request would be lost.
+	buffered := io.LimitReader(rw, int64(rw.Reader.Buffered()))
+	return w.sockets.add(&socket{Conn: conn, reader: io.MultiReader(buffered, conn), progress: w.progress, webSocket: w.webSocket}), rw, nil
 }
 
 func (w *recorder) started(status int) {

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"net/http"
 	"strconv"
 	"strings"
@@ -143,6 +144,10 @@ func (x *exchange) redirect(name string) {
 
 // acceptable refuses what must not be forwarded, whatever the rules say.
 func (x *exchange) acceptable() bool {
+	maxBody := cmp.Or(x.host.Forwarding.MaxBodyBytes, x.proxy.limits.BodyBytes)
+	if x.body != nil {
+		x.body.left = maxBody // for a body of unknown length; nothing has been read yet
+	}
 	switch r := x.r; {
 	case r.Method == http.MethodConnect || r.Method == http.MethodTrace:
 		x.refuse("method", http.StatusMethodNotAllowed)
@@ -151,7 +156,7 @@ func (x *exchange) acceptable() bool {
 		x.refuse("target", http.StatusBadRequest)
 	case x.looped():
 		x.refuse("loop", http.StatusLoopDetected)
-	case r.ContentLength > x.proxy.limits.BodyBytes:
+	case r.ContentLength > maxBody:
 		x.refuse("body_too_large", http.StatusRequestEntityTooLarge)
 	default:
 		return true

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"encoding/binary"
+	"io"
 	"net"
 	"sync"
 	"time"
@@ -13,20 +14,20 @@ var goingAway = []byte{0x88, 0x02, 0x03, 0xe9}
 // goAwayTimeout bounds the sending of goingAway.
 const goAwayTimeout = time.Second
 
-// sockets are the open WebSockets: net/http forgets a connection that was hijacked, so draining must know them.
+// sockets are the upgraded connections: net/http forgets a connection that was hijacked, so draining must know them.
 type sockets struct {
 	mu     sync.Mutex
 	open   map[*socket]struct{}
 	closed bool
 }
 
-func (s *sockets) add(conn net.Conn, progress time.Duration) *socket {
-	c := &socket{Conn: conn, progress: progress, owner: s}
+func (s *sockets) add(c *socket) *socket {
+	c.owner = s
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed { // too late: it breaks off at its first use
 		c.closed = true
-		_ = conn.Close()
+		_ = c.Conn.Close()
 		return c
 	}
 	if s.open == nil {
@@ -58,16 +59,22 @@ func (s *sockets) goAway() {
 	wg.Wait()
 }
 
-// socket is the client's side of a WebSocket.
+// socket is the client's side of an upgraded connection.
 type socket struct {
 	net.Conn
 	progress time.Duration
 	owner    *sockets
+	reader   io.Reader
+	// webSocket reports that the connection carries WebSocket frames. Other protocols are closed without a close frame.
+	webSocket bool
 
 	mu     sync.Mutex
 	frames frames
 	closed bool
 }
+
+// Read returns what the client sent.
+func (c *socket) Read(b []byte) (int, error) { return c.reader.Read(b) }
 
 // Write sends what the origin sent.
 func (c *socket) Write(b []byte) (int, error) {
@@ -95,7 +102,7 @@ func (c *socket) goAway() {
 	_ = c.SetWriteDeadline(time.Now().Add(goAwayTimeout))
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.frames.between() && !c.closed {
+	if c.webSocket && c.frames.between() && !c.closed {
 		_, _ = c.Conn.Write(goingAway) // best effort: the connection ends either way
 	}
 	c.closed = true

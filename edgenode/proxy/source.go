@@ -51,6 +51,7 @@ func (x *exchange) input(source rules.Source, body []byte, truncated bool) waf.I
 		Request: request.Parse(request.Input{
 			Method: x.r.Method, Scheme: x.scheme, Proto: x.r.Proto, Host: string(x.name), URI: target(x.r),
 			Header: x.r.Header, Body: body, Truncated: truncated, ClientIP: x.client.Addr(), Instance: x.host.Instance,
+			PreservePath: x.host.Forwarding.PreservePath,
 		}, request.Limits{}),
 	}
 }

@@ -214,21 +214,38 @@ func (b *builder) problem(p fleet.Point, reason Reason) {
 func (b *builder) line() {
 	path, query := splitTarget(b.r.in.URI)
 	l := Locate(path)
-	b.r.location, b.r.query = l, query
+	b.r.query = query
 	// The target is kept as it was sent: decoded, it could not be taken apart (and masked) any more.
 	b.add(root(b.r.in.URI, b.r.in.URI, "uri"))
+	if b.r.in.PreservePath && strings.HasPrefix(path, "/") && !ordinary(path) {
+		literal := LocateLiteral(path)
+		l.Ambiguous, l.Unresolved = literal.Ambiguous, literal.Unresolved
+		if literal.Forward != l.Forward {
+			b.r.literal = &Request{in: b.r.in, lim: b.lim, query: query}
+			(&builder{r: b.r.literal, lim: b.lim}).path(path, literal)
+		}
+	}
+	b.path(path, l)
+	if b.r.literal != nil {
+		b.add(root(path, b.r.literal.Path(), "path"))
+	}
+	if l.Ambiguous {
+		b.problem(fleet.Point{{"path"}}, ReasonAmbiguousPath)
+	}
+	b.addAll(pairs(node{}, "get", query, b.lim.Values))
+}
+
+// path records each reading of a path, and its segments.
+func (b *builder) path(sent string, l Location) {
+	b.r.location = l
 	for _, reading := range l.Readings {
-		b.add(root(path, reading, "path"))
+		b.add(root(sent, reading, "path"))
 	}
 	first := len(b.r.values)
 	b.segments(l.Forward, nil)
 	for _, reading := range l.Readings[1:] {
 		b.segments(reading, b.r.values[first:])
 	}
-	if l.Ambiguous {
-		b.problem(fleet.Point{{"path"}}, ReasonAmbiguousPath)
-	}
-	b.addAll(pairs(node{}, "get", query, b.lim.Values))
 }
 
 // segments records the parts of a path that are not among known.

@@ -5,21 +5,23 @@ import (
 	"strings"
 )
 
-// Location is a request's path as servers may read it.
+// Location is a request's path as servers may interpret it (ADR 30).
 type Location struct {
-	// Forward is the path that an origin is sent: as the client wrote it, without dot segments, and with each byte encoded
-	// that a path cannot have. To forward it is what makes the readings true.
+	// Forward is the path that an origin receives. Bytes that are not valid in a path are percent-encoded.
 	Forward string
-	// Readings are the decoded forms of Forward that servers act on. The first is what RFC 3986 says. A second one, if there
-	// is a difference, is that of servers that decode more than once, take backslashes for slashes, cut off ;parameters,
-	// and merge slashes.
+	// Readings are the decoded forms of Forward that servers act on, without duplicates. The first follows RFC 3986. The
+	// second is that of a lenient server (see looseReading). The third is the second with its dot segments resolved.
 	Readings []string
-	// Ambiguous: a reading leads to another place than the others, because it has dot segments, a control character, or
-	// characters in more bytes than they need. Nobody can say what an origin makes of it.
+	// Ambiguous reports that the path contains a hidden dot segment, a control character or an overlong UTF-8 sequence.
+	// Blocking modes reject such a path.
 	Ambiguous bool
+	// Unresolved reports that the path contains a .. segment whose effect depends on the server, as in /a/..%2fb.
+	// Readings may then miss the resource that the origin selects. It implies Ambiguous.
+	Unresolved bool
 }
 
-// Locate reads the path of a request target, without its query. Other targets, such as *, are left as they are.
+// Locate interprets the path of a request target, without its query, after removing dot segments. Other targets, such
+// as *, are left as they are.
 func Locate(path string) Location {
 	if ordinary(path) {
 		return Location{Forward: path, Readings: []string{path}}
@@ -27,16 +29,39 @@ func Locate(path string) Location {
 	if !strings.HasPrefix(path, "/") {
 		return Location{Forward: path, Readings: []string{unescape(path, false)}}
 	}
-	l := Location{Forward: encodePath(removeDots(path))}
-	strict := unescape(l.Forward, false)
-	loose, unclear := looseReading(strict)
-	l.Readings = []string{strict}
-	if loose != strict {
-		l.Readings = append(l.Readings, loose)
-	}
-	l.Ambiguous = unclear
+	l := LocateLiteral(removeDots(path))
+	l.Readings = slices.Compact(append(l.Readings, removeDots(l.Readings[len(l.Readings)-1])))
+	l.Ambiguous = l.Ambiguous || strings.ContainsFunc(l.Readings[0], isControl)
 	return l
 }
+
+// LocateLiteral interprets a path that starts with a slash as a server that does not resolve dot segments does. Plain
+// dot segments and control characters other than NUL do not make it ambiguous.
+func LocateLiteral(path string) Location {
+	l := Location{Forward: encodePath(path)}
+	strict := unescape(l.Forward, false)
+	loose := looseReading(strict)
+	l.Readings = slices.Compact([]string{strict, loose})
+	sent, seen := strings.Split(l.Forward, "/"), strings.Split(loose, "/")
+	hiddenDot := count(seen, ".") != count(sent, ".")
+	// Servers that resolve .. agree on the result only if it is written plainly and they agree on the other segments.
+	if parents := count(seen, ".."); parents > 0 {
+		l.Unresolved = hiddenDot || parents != count(sent, "..") || loose != strict || len(seen) != len(sent)
+	}
+	l.Ambiguous = l.Unresolved || hiddenDot || strings.Contains(strict, "\x00") || decodeOverlong(strict) != strict
+	return l
+}
+
+func count(segments []string, segment string) (n int) {
+	for _, s := range segments {
+		if s == segment {
+			n++
+		}
+	}
+	return n
+}
+
+func isControl(r rune) bool { return r < ' ' || r == 0x7f }
 
 // ordinary says that there is one way to read path.
 func ordinary(path string) bool {
@@ -116,47 +141,51 @@ const maxDecoded = 8
 // alike are characters that some servers take for others.
 var alike = strings.NewReplacer(`\`, "/", "\uff0f", "/", "\u2215", "/", "\u2044", "/", "\uff3c", "/", "\uff0e", ".", "\u2024", ".")
 
-// looseReading is what the most generous server makes of a decoded path.
-func looseReading(path string) (reading string, unclear bool) {
-	unclear = overlong(path)
+// looseReading returns the most lenient interpretation of a decoded path. It decodes repeatedly, accepts overlong UTF-8
+// and lookalike separators, drops control characters, ends a segment at a semicolon or NUL, and merges slashes. Dot
+// segments are kept.
+func looseReading(path string) string {
 	for range maxDecoded {
-		plain := unescape(path, false)
+		plain := unescape(decodeOverlong(path), false)
 		if plain == path {
 			break
 		}
 		path = plain
-		unclear = unclear || overlong(path)
 	}
-	unclear = unclear || strings.ContainsFunc(path, func(r rune) bool { return r < ' ' || r == 0x7f })
 	var kept []string
 	for segment := range strings.SplitSeq(alike.Replace(path), "/") {
-		segment, _, _ = strings.Cut(segment, ";")
+		if end := strings.IndexAny(segment, ";\x00"); end >= 0 {
+			segment = segment[:end]
+		}
+		segment = strings.Join(strings.FieldsFunc(segment, isControl), "")
 		if trimmed := strings.TrimRight(segment, " "); trimmed == "." || trimmed == ".." {
-			unclear = true
+			segment = trimmed
 		}
 		kept = append(kept, segment)
 	}
-	first, last := kept[0], kept[len(kept)-1]
-	kept = slices.DeleteFunc(kept[1:], func(s string) bool { return s == "" })
-	reading = first + "/" + strings.Join(kept, "/")
+	last := kept[len(kept)-1]
+	kept = slices.DeleteFunc(kept, func(s string) bool { return s == "" })
+	reading := "/" + strings.Join(kept, "/")
 	if last == "" && len(kept) > 0 {
 		reading += "/"
 	}
-	return reading, unclear
+	return reading
 }
 
-// overlong says that s has a character in more bytes than UTF-8 allows: C0 AF is a slash to careless decoders.
-func overlong(s string) bool {
-	for i := range len(s) {
-		switch c := s[i]; {
-		case c < 0xc0:
-		case c == 0xc0 || c == 0xc1:
-			if i+1 < len(s) && s[i+1]&0xc0 == 0x80 {
-				return true
+// decodeOverlong replaces each ASCII character that is encoded in more bytes than UTF-8 allows. A careless decoder
+// takes C0 AF for a slash.
+func decodeOverlong(s string) string {
+	out := make([]byte, 0, len(s))
+	for i := 0; i < len(s); i++ {
+		c, rest := s[i], s[i:]
+		for _, prefix := range [...]string{"\xc0", "\xc1", "\xe0\x80", "\xe0\x81", "\xf0\x80\x80", "\xf0\x80\x81"} {
+			if n := len(prefix); c >= 0xc0 && len(rest) > n && rest[:n] == prefix && rest[n]&0xc0 == 0x80 {
+				c = rest[n-1]&1<<6 | rest[n]&0x3f
+				i += n
+				break
 			}
-		case i+1 < len(s) && (c == 0xe0 && s[i+1]&0xe0 == 0x80 || c == 0xf0 && s[i+1]&0xf0 == 0x80):
-			return true
 		}
+		out = append(out, c)
 	}
-	return false
+	return string(out)
 }

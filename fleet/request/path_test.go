@@ -36,9 +36,12 @@ func TestAPathIsForwardedInOneFormAndReadInEach(t *testing.T) {
 		"/%2561dmin":        {Forward: "/%2561dmin", Readings: []string{"/%61dmin", "/admin"}},
 		"/admin;x=1/y":      {Forward: "/admin;x=1/y", Readings: []string{"/admin;x=1/y", "/admin/y"}},
 		`/a\b`:              {Forward: "/a%5Cb", Readings: []string{`/a\b`, "/a/b"}},
-		"/x%2f..%2fadmin|":  {Forward: "/x%2f..%2fadmin%7C", Readings: []string{"/x/../admin|"}, Ambiguous: true},
-		"/..;/admin":        {Forward: "/..;/admin", Readings: []string{"/..;/admin", "/../admin"}, Ambiguous: true},
-		"/a%00.php":         {Forward: "/a%00.php", Readings: []string{"/a\x00.php"}, Ambiguous: true},
+		"/x%2f..%2fadmin|":  {Forward: "/x%2f..%2fadmin%7C", Readings: []string{"/x/../admin|", "/admin|"}, Ambiguous: true, Unresolved: true},
+		"/..;/admin":        {Forward: "/..;/admin", Readings: []string{"/..;/admin", "/../admin", "/admin"}, Ambiguous: true, Unresolved: true},
+		"/a%00.php":         {Forward: "/a%00.php", Readings: []string{"/a\x00.php", "/a"}, Ambiguous: true},
+		"/5%2510y.pdf":      {Forward: "/5%2510y.pdf", Readings: []string{"/5%10y.pdf", "/5y.pdf"}},
+		"/a%2500":           {Forward: "/a%2500", Readings: []string{"/a%00", "/a"}},
+		"/%c1%a1dmin":       {Forward: "/%c1%a1dmin", Readings: []string{"/\xc1\xa1dmin", "/admin"}, Ambiguous: true},
 	} {
 		if diff := cmp.Diff(want, request.Locate(path)); diff != "" {
 			t.Errorf("%q (-want +got):\n%s", path, diff)
@@ -49,7 +52,7 @@ func TestAPathIsForwardedInOneFormAndReadInEach(t *testing.T) {
 func TestPathsThatLeadElsewhereForSomeServersAreAmbiguous(t *testing.T) {
 	for _, path := range []string{
 		"/..%2fadmin", "/a/..%5cadmin", `/a/..\admin`, "/%252e%252e/admin", "/%252e%252e%252fadmin", "/a/%2e%2e%2fadmin", "/..;a=b/admin",
-		"/a/.;x/b", "/a/..%3b/admin", "/%c0%ae%c0%ae/admin", "/a%c0%afadmin", "/%e0%80%af", "/%f0%80%80%af", "/a%00", "/a%2500", "/a%0d%0aX:y",
+		"/a/.;x/b", "/a/..%3b/admin", "/%c0%ae%c0%ae/admin", "/a%c0%afadmin", "/%e0%80%af", "/%f0%80%80%af", "/a%00", "/.%2509./admin", "/%25c0%25ae%25c0%25ae/admin", "/a%0d%0aX:y",
 		"/a/%ef%bc%8e%ef%bc%8e/admin", "/a/..%ef%bc%8fadmin", "/a/..%20/admin", "/%25252525252e%25252525252e/admin", "/%7f",
 	} {
 		if l := request.Locate(path); !l.Ambiguous {
@@ -113,7 +116,10 @@ func FuzzLocate(f *testing.F) {
 		if !l.Ambiguous && slices.ContainsFunc(l.Readings, func(r string) bool { return strings.Contains(r+"/", "/../") }) {
 			t.Fatalf("%q has dot segments: %+v", path, l)
 		}
-		if len(l.Forward) > 3*len(path)+1 || len(l.Readings) > 2 {
+		if literal := request.LocateLiteral(path); l.Unresolved && !literal.Unresolved {
+			t.Fatalf("%q is unresolved only without its dot segments: %+v", path, literal)
+		}
+		if len(l.Forward) > 3*len(path)+1 || len(l.Readings) > 3 {
 			t.Fatalf("%q became %+v", path, l)
 		}
 	})

@@ -20,6 +20,8 @@ type Input struct {
 	ClientIP  netip.Addr
 	// Instance names the application instance that the host belongs to; it may be empty.
 	Instance string
+	// PreservePath reports that the origin receives the path with its dot segments.
+	PreservePath bool
 }
 
 // Value is what a request carries at one point.
@@ -94,7 +96,9 @@ type Request struct {
 	// parsed holds the formats in which each value was parsed, as bits.
 	parsed   []uint16
 	location Location
-	query    string
+	// literal is the result of Literal.
+	literal *Request
+	query   string
 }
 
 // Input returns what was parsed.

@@ -15,6 +15,10 @@ func (r *Request) Path() string { return r.location.Readings[0] }
 // Location is what servers may make of the path.
 func (r *Request) Location() Location { return r.location }
 
+// Literal returns the request's path points as seen by an origin that treats dot segments as ordinary names. It returns
+// nil unless the origin receives dot segments (Input.PreservePath).
+func (r *Request) Literal() *Request { return r.literal }
+
 // Query is the raw query of the request target.
 func (r *Request) Query() string { return r.query }
 
@@ -207,6 +211,12 @@ func (r *Request) Attributes(point string) ([]string, error) {
 		values = append(values, v.Value)
 	}
 	return values, nil
+}
+
+// IsPathAttribute reports whether the value of a condition's point depends on the path.
+func IsPathAttribute(point string) bool {
+	name, _, _ := strings.Cut(point, "[")
+	return name == "uri" || name == "path" || name == "action_name" || name == "action_ext"
 }
 
 // ValidateAttribute checks the point of a rule's condition.

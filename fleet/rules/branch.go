@@ -2,6 +2,7 @@ package rules
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 	"time"
 
@@ -38,14 +39,27 @@ func moreDistinct(a, b *rule) int {
 	)
 }
 
-// applies says that all conditions of r hold.
+// applies reports whether all conditions of r hold.
 func (r *rule) applies(req *request.Request) bool {
-	for _, c := range r.conditions {
-		if !c.holds(req) {
-			return false
-		}
+	return !slices.ContainsFunc(r.conditions, func(c condition) bool { return !r.conditionHolds(c, req) })
+}
+
+// mustApply reports whether r applies however the origin treats the dot segments that it receives.
+func (r *rule) mustApply(req *request.Request) bool {
+	return !slices.ContainsFunc(r.conditions, func(c condition) bool { return !c.mustHold(req) })
+}
+
+// conditionHolds evaluates one of r's conditions. Dot segments that reach the origin must neither extend an exemption
+// to another resource nor evade a rule that protects.
+func (r *rule) conditionHolds(c condition, req *request.Request) bool {
+	kind := r.spec.Kind
+	if kind == fleet.RuleDisableRule || kind == fleet.RuleDisableAttackType {
+		return c.mustHold(req)
 	}
-	return true
+	if kind == fleet.RuleResponseHeader || r.spec.Page != nil {
+		return c.holds(req)
+	}
+	return c.mayHold(req)
 }
 
 // first is the most distinct of list that applies.

@@ -13,6 +13,8 @@ import (
 type condition struct {
 	point  string
 	absent bool
+	// onPath reports that the point depends on the path.
+	onPath bool
 	match  func(string) bool
 }
 
@@ -24,7 +26,7 @@ func compileCondition(c fleet.RuleCondition, cost *budget) (condition, error) {
 	if len(c.Value) > fleet.MaxPatternLength {
 		return condition{}, fleet.NewError(fleet.ErrTooLarge, "conditions", "the value has %d bytes; the limit is %d", len(c.Value), fleet.MaxPatternLength)
 	}
-	compiled := condition{point: c.Point}
+	compiled := condition{point: c.Point, onPath: request.IsPathAttribute(c.Point)}
 	// Host names have no case (RFC 4343), and the attribute is in lower case.
 	fold := c.Type == fleet.MatchIEqual || c.Point == "host"
 	switch c.Type {
@@ -76,6 +78,16 @@ func (c condition) holds(r *request.Request) bool {
 		return len(values) == 0
 	}
 	return slices.ContainsFunc(values, c.match)
+}
+
+// mayHold reports whether c holds for at least one resource that the origin might select.
+func (c condition) mayHold(r *request.Request) bool {
+	return c.holds(r) || c.onPath && (r.Location().Unresolved || r.Literal() != nil && c.holds(r.Literal()))
+}
+
+// mustHold reports whether c holds however the origin treats the dot segments that it receives.
+func (c condition) mustHold(r *request.Request) bool {
+	return c.holds(r) && (!c.onPath || !r.Location().Unresolved && (r.Literal() == nil || c.holds(r.Literal())))
 }
 
 // uriPattern turns a pattern in which * stands for one component of the path, or a part of one, and ** for any number

@@ -117,10 +117,10 @@ func Decide(f Facts) Verdict {
 	return v
 }
 
-// RefusesPath reports whether an edge refuses a request, which it does not block for anything else, for its path: origins read
-// it differently from each other, and so from the rules. Where nothing is analysed it is the origin's business.
+// RefusesPath reports whether an edge rejects a request that is not otherwise blocked because its path is ambiguous.
+// Only the blocking modes do.
 func RefusesPath(mode fleet.Mode, source Source, r *request.Request) bool {
-	return Analyses(mode, source) && r.Location().Ambiguous
+	return Analyses(mode, source) && len(table[mode].blocks) > 0 && r.Location().Ambiguous
 }
 
 // Layer is where a mode was set.
@@ -171,24 +171,37 @@ func Resolve(l Layers) Setting {
 	return s
 }
 
-// Mode resolves the mode of a request to a host of which host is set; kill is that of a kill switch, or empty.
+// Mode resolves the mode of a request to a host of which host is set; kill is that of a kill switch, or empty. If dot
+// segments leave open which of several locations the origin selects, the strictest of their modes applies.
 func (s *Set) Mode(host, kill fleet.Mode, req *request.Request, now time.Time) Setting {
 	l := Layers{Host: host, Kill: kill}
-	if s != nil {
-		l.Kill = milder(kill, s.kill)
-		for _, r := range s.modes {
-			located := len(r.conditions) > 0
-			if r.expired(now) || located && l.Location != "" || !located && l.Tenant != "" || !r.applies(req) {
-				continue
-			}
-			if located {
-				l.Location, l.LocationRule = r.spec.Mode, r.id
-			} else {
-				l.Tenant, l.TenantRule = r.spec.Mode, r.id
-			}
+	if s == nil {
+		return Resolve(l)
+	}
+	l.Kill = milder(kill, s.kill)
+	var possible []*rule
+	for _, r := range s.modes {
+		located := len(r.conditions) > 0
+		if r.expired(now) || located && l.Location != "" || !located && l.Tenant != "" || !r.applies(req) {
+			continue
+		}
+		switch {
+		case !located:
+			l.Tenant, l.TenantRule = r.spec.Mode, r.id
+		case r.mustApply(req):
+			l.Location, l.LocationRule = r.spec.Mode, r.id
+		default:
+			possible = append(possible, r)
 		}
 	}
-	return Resolve(l)
+	setting := Resolve(l)
+	for _, r := range possible {
+		l.Location, l.LocationRule = r.spec.Mode, r.id
+		if other := Resolve(l); slices.Index(fleet.Modes, other.Mode) > slices.Index(fleet.Modes, setting.Mode) {
+			setting = other
+		}
+	}
+	return setting
 }
 
 // SetsModes says that a mode depends on more than the host: on rules of kind mode.

@@ -205,7 +205,7 @@ func (s *Set) explainRules(q Question) []ExplainedRule {
 			for j := range values {
 				values[j] = excerpt(values[j])
 			}
-			holds := c.holds(q.Request)
+			holds := r.conditionHolds(c, q.Request)
 			x.Applies = x.Applies && holds
 			x.Conditions = append(x.Conditions, ExplainedCondition{RuleCondition: r.spec.Conditions[i], Holds: holds, Values: values})
 		}

@@ -32,7 +32,9 @@ func (s *Set) Limits(req *request.Request, now time.Time) []Limit {
 		if slices.ContainsFunc(decided, func(p fleet.Point) bool { return samePoint(p, r.point) }) || r.expired(now) || !r.applies(req) {
 			continue
 		}
-		decided = append(decided, r.point)
+		if r.mustApply(req) { // otherwise a generous limit could hide the one of the resource that the origin selects
+			decided = append(decided, r.point)
+		}
 		var keys []string
 		if len(r.point) == 0 {
 			keys = []string{"a client without an address"}

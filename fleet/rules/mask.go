@@ -29,7 +29,7 @@ func when(conditions []fleet.RuleCondition) (func(*request.Request) bool, error)
 	}
 	return func(r *request.Request) bool {
 		for _, c := range compiled {
-			if !c.holds(r) {
+			if !c.mayHold(r) {
 				return false
 			}
 		}

@@ -32,6 +32,8 @@ type Request struct {
 	URI      string      `json:"uri" maxLength:"65536" doc:"path and query" example:"/?q=x"`
 	Header   http.Header `json:"header,omitempty"`
 	Body     []byte      `json:"body,omitempty" doc:"base64"`
+	// PreservePath is copied from the host's settings.
+	PreservePath bool `json:"preserve_path,omitempty" doc:"the origin receives the path with its dot segments; always true if the host sets it"`
 }
 
 // Validate checks r, and fills in what is left out.
@@ -65,6 +67,7 @@ func (r Request) Parse(inspected int) *request.Request { return r.ParseFrom(neti
 // ParseFrom is Parse for a request of a client.
 func (r Request) ParseFrom(client netip.Addr, inspected int) *request.Request {
 	in := request.Input{Method: r.Method, Scheme: r.Scheme, Proto: r.Proto, Host: r.Host, URI: r.URI, Header: r.Header, Body: r.Body, ClientIP: client, Instance: r.Instance}
+	in.PreservePath = r.PreservePath
 	if in.Header == nil {
 		in.Header = http.Header{}
 	}

@@ -56,7 +56,7 @@ func (a *app) hostAdd() *cobra.Command {
 	}
 	var o originFlags
 	o.register(cmd)
-	mode, certificate := modeFlag(cmd), certificateFlag(cmd)
+	mode, certificate, edge := modeFlag(cmd), certificateFlag(cmd), newEdgeFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		name, err := hostname.Canonical(args[0])
 		if err != nil {
@@ -75,6 +75,12 @@ func (a *app) hostAdd() *cobra.Command {
 		if err := checkMode(in.Mode); err != nil {
 			return err
 		}
+		edits, err := edge.edits(cmd)
+		if err != nil {
+			return err
+		}
+		settings := edits.on(client.HostUpdate{}, fleet.HostSpec{})
+		in.TLS, in.Forwarding = settings.TLS, settings.Forwarding
 		s, err := a.tenantSession(cmd)
 		if err != nil {
 			return err

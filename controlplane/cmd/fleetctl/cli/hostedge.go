@@ -1,12 +1,14 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"os"
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
@@ -28,6 +30,8 @@ const hostSetExample = `  fleetctl host set shop.example.com --origin https://20
   fleetctl host set shop.example.com --min-tls 1.3 --hsts 8760h --hsts-subdomains
   fleetctl host set shop.example.com --client-auth required --client-ca partners.pem
   fleetctl host set shop.example.com --affinity client-ip --health-path /healthz --health-interval 5s
+  fleetctl host set files.example.com --max-body-size 5GiB --preserve-path
+  fleetctl host set vpn.example.com --allow-upgrade tailscale-control-protocol
   fleetctl host set shop.example.com --inspect-responses --instance shop
   fleetctl host set shop.example.com --certificate own`
 
@@ -37,6 +41,9 @@ type edgeFlags struct {
 	hstsSubdomains, hstsPreload                        bool
 	hsts, interval, probeTimeout, connect, response    time.Duration
 	unhealthy, healthy, connections                    int
+	maxBody                                            string
+	upgrades                                           []string
+	preservePath                                       bool
 }
 
 func newEdgeFlags(cmd *cobra.Command) *edgeFlags {
@@ -56,6 +63,9 @@ func newEdgeFlags(cmd *cobra.Command) *edgeFlags {
 	f.DurationVar(&e.connect, "connect-timeout", 0, "bound on getting a connection to an origin, such as 5s")
 	f.DurationVar(&e.response, "response-timeout", 0, "bound on the wait for an answer's headers, such as 60s")
 	f.IntVar(&e.connections, "max-connections", 0, "bound on the connections of one node to one origin; 0 for none")
+	f.StringVar(&e.maxBody, "max-body-size", "", "maximum `size` of a request body, such as 10MiB or 5GiB; 0 restores the default of 1GiB")
+	f.StringSliceVar(&e.upgrades, "allow-upgrade", nil, "Upgrade `protocol` to forward in addition to websocket; repeatable; replaces the list, '' clears it")
+	f.BoolVar(&e.preservePath, "preserve-path", false, "forward the path as the client sent it, including dot segments")
 	completeFlag(cmd, "min-tls", words("1.2", "1.3"))
 	completeFlag(cmd, "client-auth", words("off", "optional", "required"))
 	completeFlag(cmd, "affinity", words("none", "client-ip"))
@@ -74,7 +84,7 @@ func (es edits) on(in client.HostUpdate, s fleet.HostSpec) client.HostUpdate {
 	if t != s.TLS {
 		in.TLS = &t
 	}
-	if f != s.Forwarding {
+	if !f.Equal(s.Forwarding) {
 		in.Forwarding = &f
 	}
 	return in
@@ -106,6 +116,10 @@ func (e *edgeFlags) edits(cmd *cobra.Command) (edits, error) {
 	if err != nil {
 		return nil, err
 	}
+	maxBody, err := humanize.ParseBytes(cmp.Or(e.maxBody, "0"))
+	if err != nil || maxBody > fleet.MaxBodyBytesLimit {
+		return nil, usagef(cmd, "--max-body-size %s: use a size of at most 1TiB, such as 10MiB or 5GiB", e.maxBody)
+	}
 	seconds := func(d time.Duration) int { return int(d / time.Second) }
 	given("min-tls", func(t *fleet.HostTLS, _ *fleet.Forwarding) { t.MinVersion = e.minTLS })
 	given("hsts", func(t *fleet.HostTLS, _ *fleet.Forwarding) {
@@ -134,6 +148,9 @@ func (e *edgeFlags) edits(cmd *cobra.Command) (edits, error) {
 	given("connect-timeout", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.ConnectSeconds = seconds(e.connect) })
 	given("response-timeout", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.ResponseSeconds = seconds(e.response) })
 	given("max-connections", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.MaxConnections = e.connections })
+	given("max-body-size", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.MaxBodyBytes = int64(maxBody) }) //nolint:gosec // at most 1 TiB
+	given("allow-upgrade", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.UpgradeProtocols = e.upgrades })
+	given("preserve-path", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.PreservePath = e.preservePath })
 	return out, nil
 }
 
@@ -210,5 +227,23 @@ func forwardingText(f fleet.Forwarding) string {
 			parts = append(parts, fmt.Sprintf(n.text, n.value))
 		}
 	}
+	if f.MaxBodyBytes != 0 {
+		parts = append(parts, "maximum body size "+exactSize(f.MaxBodyBytes))
+	}
+	if len(f.UpgradeProtocols) > 0 {
+		parts = append(parts, "upgrades to "+strings.Join(f.UpgradeProtocols, " and "))
+	}
+	if f.PreservePath {
+		parts = append(parts, "path preserved")
+	}
 	return strings.Join(parts, ", ")
+}
+
+// exactSize formats a positive number of bytes in the largest binary unit that needs no rounding.
+func exactSize(n int64) string {
+	units := []string{"B", "KiB", "MiB", "GiB", "TiB"}
+	for n%1024 == 0 && len(units) > 1 {
+		n, units = n/1024, units[1:]
+	}
+	return fmt.Sprintf("%d%s", n, units[0])
 }

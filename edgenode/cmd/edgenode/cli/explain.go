@@ -164,6 +164,7 @@ func ofNode(in *waf.Input, q *sample.Request, s settings.Settings, engine *waf.E
 		return err
 	}
 	q.Instance, in.Source = h.Instance, snapshot.Listed(h, in.ClientAddr.Addr(), places.Place, time.Now())
+	q.PreservePath = h.Forwarding.PreservePath
 	return places.Close()
 }
 

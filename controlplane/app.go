@@ -199,8 +199,7 @@ func (m *member) start(ctx context.Context) error {
 	if m.keys != nil {
 		m.integrations = integrations.New(integrations.Options{State: m.state, Proposer: m.raft, Events: m.events, Sealer: m.keys.Sealer, Send: delivery.Send, Telemetry: m.tel, Now: utcNow})
 	}
-	tell := func(ctx context.Context, e fleet.Event) { m.integrations.Notify(ctx, e) } // its loop runs with the KEK only
-	m.incidents = incidents.New(incidents.Options{State: m.state, Own: m.c.IncidentTenant, Notify: tell, Telemetry: m.tel, Now: utcNow})
+	m.incidents = incidents.New(incidents.Options{State: m.state, Own: m.c.IncidentTenant, Notify: m.notify, Telemetry: m.tel, Now: utcNow})
 	m.parts.Start(ctx, "dns", m.dns.Run)
 	m.startAPI(ctx, apiLn)
 	m.startRegistration(ctx)
@@ -330,7 +329,7 @@ func (m *member) openKeys(ctx context.Context) error {
 func (m *member) startAPI(ctx context.Context, ln net.Listener) {
 	a := api.New(api.Options{
 		Member: m.c.Member, State: m.state, Consensus: m.raft, Keys: m.keys, Library: m.lib, Events: m.events, Usage: m.usage, Audit: m.audit,
-		Report: m.report, HostReport: m.nodes.HostReport, Releases: m.releases, Programs: m.programs, Spread: m.spread, CheckRuleset: m.checkRuleset, Judge: m.judge, OriginsOut: m.nodes.OriginsOut, Checks: m.checks, PointsHere: m.pointsHere,
+		Report: m.report, HostReport: m.nodes.HostReport, Releases: m.releases, Programs: m.programs, Spread: m.spread, CheckRuleset: m.checkRuleset, Judge: m.judge, OriginsOut: m.nodes.OriginsOut, Uninspected: m.nodes.Uninspected, Checks: m.checks, PointsHere: m.pointsHere,
 		Callers: m.c.callerLimits(), OwnNames: m.c.OwnNames, Scratch: m.c.DataDir, Forward: m.forward, ForwardWaiting: m.waits, ClientCAs: m.trust.clientCAs, Telemetry: m.tel, Now: time.Now,
 		Recheck: m.recheck, Zone: m.showZone, CheckZone: m.checkZone, CertBudget: m.certBudget, Consul: m.consul.Consul != nil, Backups: m.backupStatus, Crash: m.crasher(), OwnStats: m.ownStats, Stats: m.stats,
 		Healthy: api.Healthy{LastContact: m.c.Autopilot.LastContact, MaxTrailing: uint64(m.c.Autopilot.MaxTrailing)}, //nolint:gosec // validated

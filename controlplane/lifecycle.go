@@ -110,7 +110,7 @@ func (m *member) startBus(ctx context.Context) error {
 		return err
 	}
 	m.parts.OnStop("bus", func(context.Context) error { m.bus.Close(); return nil })
-	m.nodes = nodes.New(nodes.Options{State: m.state, Proposer: m.raft, ReapAfter: m.c.ReapAfter, Recheck: m.visited, Logger: m.tel.Logger, Now: func() time.Time { return time.Now().UTC() }})
+	m.nodes = nodes.New(nodes.Options{State: m.state, Proposer: m.raft, ReapAfter: m.c.ReapAfter, Recheck: m.visited, Notify: m.notify, Logger: m.tel.Logger, Now: func() time.Time { return time.Now().UTC() }})
 	m.parts.Start(ctx, "bus routes", m.routes)
 	m.parts.Start(ctx, "bus admission", m.admission)
 	m.usage = usage.New(func(name fleet.HostName) (fleet.TenantID, bool) {
@@ -220,6 +220,13 @@ func (m *member) report(r fleet.Report) {
 		m.canary.Report(r)
 	}
 	m.rollouts.Report(r)
+}
+
+// notify sends a notice to a tenant's integrations. A member without the KEK cannot deliver it.
+func (m *member) notify(ctx context.Context, e fleet.Event) {
+	if m.integrations != nil {
+		m.integrations.Notify(ctx, e)
+	}
 }
 
 // eventDays are the tenants that keep events for a time of their own.

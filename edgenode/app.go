@@ -278,7 +278,7 @@ func (w *worker) openSession() error {
 		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: boot, Instance: o.Instance, Dir: o.Settings.SessionDir(),
 		Members: trust.Members, ControlPlane: o.Settings.ControlPlane,
 		Source: o.Identity.Source, MemberRoots: o.Identity.Members, APIRoots: o.Identity.API,
-		Store: w.store, Counters: w.proxy.Counters, Usage: w.usage.Next, Uncertified: w.proxy.Uncertified, OriginsOut: w.proxy.OriginsOut, Refused: w.store.Refused, Serving: w.serving.Load, OnAck: onAck, Spooled: spooled,
+		Store: w.store, Counters: w.proxy.Counters, Usage: w.usage.Next, Uncertified: w.proxy.Uncertified, OriginsOut: w.proxy.OriginsOut, Uninspected: w.proxy.Uninspected, Refused: w.store.Refused, Serving: w.serving.Load, OnAck: onAck, Spooled: spooled,
 		Busiest: w.proxy.Busiest, Weigh: w.proxy.Weigh, Host: w.host.Load, Vitals: w.vitals, OnHeard: w.heard.hear,
 		PollInterval: o.Settings.PollInterval, HeartbeatInterval: o.Settings.HeartbeatInterval, Telemetry: o.Telemetry,
 	})

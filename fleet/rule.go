@@ -58,11 +58,13 @@ const (
 	AttackIncident AttackType = "incident"
 	// AttackIntegration is the type of what integrations are told when another one is stopped. No request has it.
 	AttackIntegration AttackType = "integration"
+	// AttackUninspected is the type of the notice that requests were forwarded without inspection. No request has it.
+	AttackUninspected AttackType = "uninspected"
 )
 
 // Notice reports whether events of type t are notices to people, and about no request.
 func (t AttackType) Notice() bool {
-	return t == AttackTrigger || t == AttackIncident || t == AttackIntegration
+	return t == AttackTrigger || t == AttackIncident || t == AttackIntegration || t == AttackUninspected
 }
 
 // AttackTypes lists the attack types of requests.

@@ -106,6 +106,8 @@ type Report struct {
 	Uncertified []HostName `json:"uncertified,omitempty"`
 	// OriginsOut are the origins that the node passes over.
 	OriginsOut []OriginOut `json:"origins_out,omitempty"`
+	// Uninspected are the totals of hosts with recent requests that got no inspection slot, MaxUninspected at most.
+	Uninspected []HostUninspected `json:"uninspected,omitempty"`
 	// Spooled counts the hits of tenants with events that a majority of members does not hold yet.
 	Spooled []SpoolTotal `json:"spooled,omitempty"`
 	// Refused are tenants' bundles that the node does not run, MaxRefused at most: it runs what those tenants had before.
@@ -181,7 +183,7 @@ func (r Report) Validate() error {
 	if err := r.validateOriginsOut(); err != nil {
 		return err
 	}
-	if err := errors.Join(r.validateSpooled(), r.validateRefused()); err != nil {
+	if err := errors.Join(r.validateSpooled(), r.validateRefused(), r.validateUninspected()); err != nil {
 		return err
 	}
 	if len(r.Uncertified) > MaxUncertified {

@@ -80,6 +80,8 @@ type Options struct {
 	HostReport func(fleet.NodeID, fleet.HostReport)
 	// OriginsOut is what the nodes say of a host's origins, and which nodes were heard; nil knows nothing.
 	OriginsOut func(fleet.HostName) (map[fleet.NodeID][]fleet.OriginOut, []fleet.NodeID)
+	// Uninspected returns the recent requests for a host that got no inspection slot; optional.
+	Uninspected func(fleet.Host) fleet.Uninspected
 	// Checks runs the readiness checks of the cluster.
 	Checks func(ctx context.Context) []fleet.Check
 	// PointsHere says whether a host's DNS still leads to the edge; deletion is refused then.

@@ -57,6 +57,8 @@ type fixture struct {
 	reports     chan fleet.Report
 	// said is what nodes say of origins.
 	said func(fleet.HostName) (map[fleet.NodeID][]fleet.OriginOut, []fleet.NodeID)
+	// uninspected is what nodes report for every host.
+	uninspected fleet.Uninspected
 }
 
 type member struct {
@@ -333,7 +335,8 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 			}
 			return f.said(h)
 		},
-		Checks: func(context.Context) []fleet.Check { return nil }, CheckZone: func(context.Context) []fleet.Check { return []fleet.Check{} },
+		Uninspected: func(fleet.Host) fleet.Uninspected { return f.uninspected },
+		Checks:      func(context.Context) []fleet.Check { return nil }, CheckZone: func(context.Context) []fleet.Check { return []fleet.Check{} },
 		CertBudget: func() client.CertBudget {
 			return client.CertBudget{Authorities: []client.AuthorityBudget{{Directory: "https://ca.example/dir", State: "ok"}}}
 		},

@@ -48,7 +48,19 @@ func (a *API) hostView(h fleet.Host) *Body[client.HostView] {
 	v := a.view()
 	cluster, _ := v.Cluster()
 	resolved, _ := v.HostOrigins(h.Name)
-	return &Body[client.HostView]{Body: client.HostView{Host: h, Records: hostname.Records(h, cluster.Zone, v.EdgeAddresses(h)), Advice: hoststate.Advise(h.Observed), Services: resolved.Services, Change: change(a.view(), h.Tenant, func(t fleet.TenantRollout) bool { return t.ChangedHost(h) })}}
+	return &Body[client.HostView]{Body: client.HostView{Host: h, Records: hostname.Records(h, cluster.Zone, v.EdgeAddresses(h)), Advice: hoststate.Advise(h.Observed), Services: resolved.Services, Uninspected: a.uninspected(h), Change: change(a.view(), h.Tenant, func(t fleet.TenantRollout) bool { return t.ChangedHost(h) })}}
+}
+
+// uninspected returns the host's recent requests that got no inspection slot, or nil if there were none.
+func (a *API) uninspected(h fleet.Host) *client.UninspectedView {
+	if a.o.Uninspected == nil {
+		return nil
+	}
+	counts := a.o.Uninspected(h)
+	if counts.Forwarded == 0 && counts.Rejected == 0 {
+		return nil
+	}
+	return &client.UninspectedView{Uninspected: counts, Advice: counts.Advice(h)}
 }
 
 func (a *API) hostList(_ context.Context, in *TenantList) (*Body[client.Page[fleet.Host]], error) {

@@ -85,6 +85,13 @@ type (
 		Services []fleet.ResolvedOrigin `json:"services,omitempty"`
 		// Change says where the host's spec stands, while not every node runs it.
 		Change *fleet.ChangeStatus `json:"change,omitempty"`
+		// Uninspected is set if requests got no inspection slot in the last 24 hours.
+		Uninspected *UninspectedView `json:"uninspected,omitempty"`
+	}
+	// UninspectedView counts a host's requests that overloaded nodes did not inspect.
+	UninspectedView struct {
+		fleet.Uninspected
+		Advice string `json:"advice" doc:"what the host's owner can do"`
 	}
 
 	// RuleCreate makes a rule.

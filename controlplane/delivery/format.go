@@ -55,7 +55,7 @@ var titles = map[fleet.AttackType]string{
 	fleet.AttackXXE: "XML external entity", fleet.AttackSSRF: "Server-side request forgery", fleet.AttackSSTI: "Template injection", fleet.AttackSSI: "Server-side includes",
 	fleet.AttackLDAPi: "LDAP injection", fleet.AttackNoSQLi: "NoSQL injection", fleet.AttackCRLF: "CRLF injection", fleet.AttackRedir: "Open redirect",
 	fleet.AttackScanner: "Vulnerability scanner", fleet.AttackProtocol: "Protocol attack", fleet.AttackInfoLeak: "Information leak", fleet.AttackVPatch: "Virtual patch", fleet.AttackCustom: "Custom rule",
-	fleet.AttackTrigger: "Trigger", fleet.AttackIncident: "Incident", fleet.AttackIntegration: "Integration stopped",
+	fleet.AttackTrigger: "Trigger", fleet.AttackIncident: "Incident", fleet.AttackIntegration: "Integration stopped", fleet.AttackUninspected: "Uninspected requests",
 }
 
 func title(t fleet.AttackType) string {

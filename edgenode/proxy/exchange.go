@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/netip"
 	"runtime/debug"
+	"slices"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
@@ -240,6 +241,9 @@ func (x *exchange) judge() bool {
 // ask asks the Judge, and notes what it found.
 func (x *exchange) ask(ctx context.Context, in waf.Input) waf.Decision {
 	d := x.proxy.options.Judge.Judge(ctx, in)
+	if slices.Contains(d.Failed, fleet.FailTimeout) {
+		x.proxy.countUninspected(x.host, d.Block)
+	}
 	if d.Malicious {
 		x.trace(d)
 	}

@@ -3,6 +3,9 @@ package proxy
 // CanonicalHost is the parser of names that clients send.
 var CanonicalHost = canonicalHost
 
+// CountUninspected records a request that got no inspection slot.
+var CountUninspected = (*Proxy).countUninspected
+
 // Frames is the follower of WebSocket frames.
 type Frames struct{ frames }
 

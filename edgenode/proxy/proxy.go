@@ -37,6 +37,7 @@ type Proxy struct {
 	limiter  limiter
 	// uncertified are hosts that the control plane should look at.
 	uncertified uncertified
+	uninspected uninspectedCounts
 	// via is how this node names itself in Via.
 	via string
 	// loop is how its fleet names itself in CDN-Loop.

@@ -200,7 +200,7 @@ func (s *Session) report() fleet.Report {
 		Node: s.options.Node, Boot: s.options.Boot, Instance: s.options.Instance, Sent: time.Now(), Software: observability.Version, Format: fleet.BundleFormat,
 		Serving: s.options.Serving(), Heads: s.options.Store.Reports(), Counters: s.counters(),
 		Uncertified: s.options.Uncertified(), OriginsOut: s.options.OriginsOut(), Refused: s.options.Refused(), Spooled: s.options.Spooled(),
-		Host: s.options.Host(), Vitals: s.options.Vitals(),
+		Host: s.options.Host(), Vitals: s.options.Vitals(), Uninspected: s.options.Uninspected(),
 	}
 }
 

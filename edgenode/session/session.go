@@ -59,6 +59,8 @@ type Options struct {
 	Uncertified func() []fleet.HostName
 	// OriginsOut are the origins that are out, for each report; optional.
 	OriginsOut func() []fleet.OriginOut
+	// Uninspected returns the totals of requests that got no inspection slot, for each report; optional.
+	Uninspected func() []fleet.HostUninspected
 	// Spooled are the counts of hits whose events are on their way, for each report; optional.
 	Spooled func() []fleet.SpoolTotal
 	// Refused are the bundles that the node does not run, for each report; optional.
@@ -99,6 +101,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.Usage == nil {
 		o.Usage = func() (fleet.HostUsage, bool) { return fleet.HostUsage{}, false }
+	}
+	if o.Uninspected == nil {
+		o.Uninspected = func() []fleet.HostUninspected { return nil }
 	}
 	if o.OriginsOut == nil {
 		o.OriginsOut = func() []fleet.OriginOut { return nil }

@@ -31,6 +31,8 @@ type Options struct {
 	ReapAfter time.Duration
 	// Recheck has a host's DNS looked at: clients came for it, and it has no certificate. Nil: nobody looks.
 	Recheck func(fleet.HostName)
+	// Notify sends a notice to a tenant's integrations. It must not block. If nil, notices are discarded.
+	Notify func(context.Context, fleet.Event)
 	// Logger says which nodes are locked; none by default.
 	Logger *slog.Logger
 	Now    func() time.Time
@@ -56,6 +58,8 @@ type Loop struct {
 	reports chan fleet.Report
 	hosts   chan hostReport
 	outs    originsOut
+
+	uninspected uninspected
 }
 
 // New makes the loop.
@@ -69,7 +73,13 @@ func New(o Options) *Loop {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	return &Loop{o: o, reports: make(chan fleet.Report, queue), hosts: make(chan hostReport, queue)}
+	if o.Notify == nil {
+		o.Notify = func(context.Context, fleet.Event) {}
+	}
+	return &Loop{
+		o: o, reports: make(chan fleet.Report, queue), hosts: make(chan hostReport, queue),
+		uninspected: uninspected{hosts: map[hostKey]*hostTotals{}},
+	}
 }
 
 // Report takes a node's report; it never blocks. A report over the limits is dropped.
@@ -78,7 +88,10 @@ func (l *Loop) Report(r fleet.Report) {
 		return
 	}
 	l.outs.see(r, l.o.Now())
-	r.Counters, r.OriginsOut = nil, nil // of no use here, and a follower keeps its queue
+	if len(r.Uninspected) > 0 {
+		l.uninspected.record(l.o.State.Read(), r, l.o.Now())
+	}
+	r.Counters, r.OriginsOut, r.Uninspected = nil, nil, nil // of no use here, and a follower keeps its queue
 	select {
 	case l.reports <- r:
 	default:
@@ -118,6 +131,9 @@ func (l *Loop) Run(ctx context.Context) error {
 			if now := l.o.Now(); now.Sub(looked) >= silentPause+time.Duration(len(seen))*perNode {
 				looked = now
 				cmd.Reports = append(cmd.Reports, l.silent(started, seen)...)
+				for _, notice := range l.uninspected.takeNotices(l.o.State.Read(), now) {
+					l.o.Notify(ctx, notice)
+				}
 			}
 			v := l.o.State.Read()
 			cmd = brief(v, foldHosts(v, cmd, hosts))

@@ -242,6 +242,12 @@ func (a *app) showHost(h client.HostView) error {
 	if err := a.showConditions(h); err != nil {
 		return err
 	}
+	if u := h.Uninspected; u != nil {
+		if err := a.say("\nOverload: %d requests were forwarded without inspection and %d were rejected (first %s, last %s).\nAdvice: %s.",
+			u.Forwarded, u.Rejected, a.age(u.Since), a.age(u.Last), clean(u.Advice)); err != nil {
+			return err
+		}
+	}
 	if err := a.showServices(h.Services); err != nil {
 		return err
 	}

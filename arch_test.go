@@ -20,6 +20,9 @@ import (
 
 const module = "github.com/edgefleet/edgefleet"
 
+// testSupport is the area that every other area may import. No binary links it.
+const testSupport = "internal/testenv"
+
 // arrows lists, for every area, the areas it may import. An area is the longest matching prefix of a package's path;
 // a package may always import its own area. An unknown area fails the test.
 var arrows = map[string][]string{
@@ -27,6 +30,8 @@ var arrows = map[string][]string{
 	"observability": {"fleet"},
 	"rollout":       {"fleet"},
 	"tls":           {"fleet", "observability"},
+
+	testSupport: {},
 
 	"controlplane/command":      {"fleet"},
 	"controlplane/state":        {"fleet", "controlplane/command"},
@@ -119,7 +124,7 @@ func TestImportArrows(t *testing.T) {
 		}
 		for _, imp := range p.Imports {
 			to, ours := area(imp)
-			if ours && to != from && !slices.Contains(allowed, to) {
+			if ours && to != from && to != testSupport && !slices.Contains(allowed, to) {
 				t.Errorf("%s must not import %s", p.ImportPath, imp)
 			}
 		}
@@ -144,6 +149,14 @@ func TestEdgeBinariesLinkNoControlPlane(t *testing.T) {
 					t.Errorf("%s links %s", binary, p.ImportPath)
 				}
 			}
+		}
+	}
+}
+
+func TestBinaries_DoNotLinkTestSupport(t *testing.T) {
+	for _, p := range packages(t, "./...") {
+		if strings.Contains(p.ImportPath, "/cmd/") && slices.Contains(p.Deps, module+"/"+testSupport) {
+			t.Errorf("%s links %s", p.ImportPath, testSupport)
 		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/internal/testenv"
 	"github.com/edgefleet/edgefleet/loadtest/visitors"
 )
 
@@ -51,8 +52,8 @@ func (s *supervised) text() string {
 func build(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", dir, "./cmd/...").CombinedOutput(); err != nil {
-		t.Fatalf("go build: %v\n%s", err, out)
+	if err := testenv.Build(t.Context(), dir, "./cmd/..."); err != nil {
+		t.Fatal(err)
 	}
 	return dir
 }

@@ -22,6 +22,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/dns"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 // These tests run against BIND, as Debian has it: apt-get install bind9 bind9-dnsutils.
@@ -71,15 +72,7 @@ func freePort(t *testing.T) netip.AddrPort {
 // named starts BIND with the given zone statement and files.
 func named(t *testing.T, at netip.AddrPort, statement string, files map[string]string) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("it takes seconds")
-	}
-	path, err := exec.LookPath("named")
-	if err != nil {
-		if path, err = exec.LookPath("/usr/sbin/named"); err != nil {
-			t.Skip("there is no BIND here (make peers, or apt-get install bind9 bind9-dnsutils)")
-		}
-	}
+	path := testenv.Peer(t, "named", "/usr/sbin/named")
 	dir := t.TempDir()
 	files["named.conf"] = fmt.Sprintf(`options {
 	directory %q; pid-file none; session-keyfile none; lock-file none; managed-keys-directory %q;
@@ -254,10 +247,7 @@ zone "edge.example" { type secondary; primaries port %d { 127.0.0.1 key transfer
 }
 
 func TestTransfersAreForListedAddressesWithTheirKey(t *testing.T) {
-	dig, err := exec.LookPath("dig")
-	if err != nil {
-		t.Skip("there is no dig here (make peers, or apt-get install bind9-dnsutils)")
-	}
+	dig := testenv.Peer(t, "dig")
 	here := netip.MustParseAddrPort("127.0.0.1:9")
 	elsewhere := netip.MustParseAddrPort("127.0.0.2:9")
 	transfer := key(t)

@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/faulttest"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 	"github.com/edgefleet/edgefleet/loadtest/harness"
 )
 
@@ -70,9 +70,8 @@ func TestHistoriesOfRealProcessesStayLinearizableUnderFaults(t *testing.T) {
 func startProcesses(t *testing.T) *faulttest.Processes {
 	t.Helper()
 	bin := t.TempDir()
-	args := []string{"build", "-o", bin + "/", "../cmd/controlplane"}
-	if out, err := exec.CommandContext(t.Context(), "go", args...).CombinedOutput(); err != nil {
-		t.Fatalf("go build: %v\n%s", err, out)
+	if err := testenv.Build(t.Context(), bin, "../cmd/controlplane"); err != nil {
+		t.Fatal(err)
 	}
 	env, err := harness.Open(harness.Options{Dir: t.TempDir(), Binaries: bin})
 	if err != nil {

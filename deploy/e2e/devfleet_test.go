@@ -23,6 +23,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 // fleetTimeout bounds the start of a fleet.
@@ -73,8 +74,12 @@ func startFleet(home string, args ...string) (*wholeFleet, error) {
 	if err := os.Mkdir(home, 0o700); err != nil {
 		return nil, err
 	}
+	block, err := testenv.AddressBlock()
+	if err != nil {
+		return nil, err
+	}
 	ready := filepath.Join(home, "ready.json")
-	args = append([]string{"up", "--short", "--dir", f.dir, "--ready-file", ready, "--address-block", block(203)}, args...)
+	args = append([]string{"up", "--short", "--dir", f.dir, "--ready-file", ready, "--address-block", block}, args...)
 	f.cmd = program("devfleet", nil, args...)
 	f.cmd.Stdout, f.cmd.Stderr = f.out, f.out
 	if err := f.cmd.Start(); err != nil {
@@ -95,18 +100,6 @@ func startFleet(home string, args ...string) (*wholeFleet, error) {
 		case err := <-f.done:
 			return nil, fmt.Errorf("devfleet ended: %w\n%s", err, f.out)
 		case <-time.After(50 * time.Millisecond):
-		}
-	}
-}
-
-// block is the second octet of a fleet's addresses: one of the 25 from first that is not in use. Those of loopback are
-// lower, and devfleet's own tests use 201 and 202.
-func block(first int) string {
-	for {
-		b := fmt.Sprint(first + rand.IntN(25))
-		if l, err := net.Listen("tcp", "127."+b+".3.2:8090"); err == nil {
-			_ = l.Close()
-			return b
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 // binaries is the directory of the programs under test.
@@ -34,14 +35,11 @@ func build(m *testing.M) (code int, err error) {
 		return 1, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(binaries)) }()
-	args := []string{"build", "-o", binaries + "/"}
-	if race {
-		args = append(args, "-race")
-	}
-	args = append(args, "../../controlplane/cmd/controlplane", "../../controlplane/cmd/fleetctl", "../../edgenode/cmd/edgenode", "../../edgenode/cmd/edgesupervisor",
-		"../cmd/devfleet", "../../loadtest/cmd/badnode", "github.com/letsencrypt/pebble/v2/cmd/pebble")
-	if out, err := exec.Command("go", args...).CombinedOutput(); err != nil {
-		return 1, fmt.Errorf("go build: %w\n%s", err, out)
+	err = compile(context.Background(), binaries, "../../controlplane/cmd/controlplane", "../../controlplane/cmd/fleetctl",
+		"../../edgenode/cmd/edgenode", "../../edgenode/cmd/edgesupervisor", "../cmd/devfleet", "../../loadtest/cmd/badnode",
+		"github.com/letsencrypt/pebble/v2/cmd/pebble")
+	if err != nil {
+		return 1, err
 	}
 	code = m.Run()
 	if err := stopShared(); err != nil {
@@ -51,6 +49,14 @@ func build(m *testing.M) (code int, err error) {
 		return 1, fmt.Errorf("still running after the tests: %s", strings.Join(left, ", "))
 	}
 	return code, nil
+}
+
+// compile builds binaries into dir, with the race detector if this test binary has it.
+func compile(ctx context.Context, dir string, args ...string) error {
+	if race {
+		args = append([]string{"-race"}, args...)
+	}
+	return testenv.Build(ctx, dir, args...)
 }
 
 // running lists the processes of the programs under test.

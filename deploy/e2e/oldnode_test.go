@@ -10,6 +10,9 @@ import (
 
 // A node of the build before ours runs beside one of ours. What it does not know does not reach it, and it keeps what the tenant had.
 func TestAnOldNodeKeepsWhatItKnows(t *testing.T) {
+	if testing.Short() {
+		t.Skip("builds a second version of the binaries")
+	}
 	t.Parallel()
 	buildPrevious(t, "edgenode/cmd/edgenode")
 	c := newCluster(t)

@@ -4,21 +4,22 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 func TestStory(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the whole story takes a minute")
-	}
 	t.Parallel()
 	home := t.TempDir()
 	// The variable marks every process of the fleet: the origin's command line does not name the directory.
-	cmd := program("devfleet", []string{"TMPDIR=" + home}, "up", "--once", "--dir", filepath.Join(home, "fleet"), "--address-block", block(228))
+	cmd := program("devfleet", []string{"TMPDIR=" + home}, "up", "--once", "--dir", filepath.Join(home, "fleet"), "--address-block", addressBlock(t))
 	out := &buffer{}
 	cmd.Stdout, cmd.Stderr = out, out
 	if err := cmd.Start(); err != nil {
@@ -35,6 +36,46 @@ func TestStory(t *testing.T) {
 	if left, err := os.ReadDir(home); err != nil || len(left) > 0 {
 		t.Errorf("files outlive the fleet: %v, %v", left, err)
 	}
+}
+
+// TestDevfleet_KillLeavesNoProcesses checks that every process of a fleet exits when devfleet receives SIGKILL.
+func TestDevfleet_KillLeavesNoProcesses(t *testing.T) {
+	t.Parallel()
+	home := t.TempDir()
+	ready := filepath.Join(home, "ready.json")
+	cmd := program("devfleet", []string{"TMPDIR=" + home}, "up", "--members", "1", "--nodes", "1",
+		"--dir", filepath.Join(home, "fleet"), "--address-block", addressBlock(t), "--ready-file", ready)
+	out := &buffer{}
+	cmd.Stdout, cmd.Stderr = out, out
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	kill := sync.OnceFunc(func() { _, _ = cmd.Process.Kill(), cmd.Wait() })
+	defer kill()
+	await(t, "the fleet is ready", func() bool {
+		if strings.Contains(out.String(), "✗") {
+			t.Fatalf("the demo failed:\n%s", out)
+		}
+		_, err := os.Stat(ready)
+		return err == nil
+	})
+	const want = 6 // devfleet, member, supervisor, worker, origin and Pebble
+	if got := slices.Compact(slices.Sorted(slices.Values(mentioning(t, home)))); len(got) < want {
+		t.Fatalf("found %d processes, want at least %d: %q", len(got), want, got)
+	}
+	kill()
+	if !within(t, func() bool { return len(mentioning(t, home)) == 0 }) {
+		t.Errorf("processes outlive devfleet: %q", mentioning(t, home))
+	}
+}
+
+func addressBlock(t *testing.T) string {
+	t.Helper()
+	block, err := testenv.AddressBlock()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return block
 }
 
 // mentioning lists the command lines of processes that name path there or in their environment.

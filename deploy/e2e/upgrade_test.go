@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -24,12 +23,8 @@ const previous = "previous/controlplane"
 // buildPrevious builds a program as the build before ours was.
 func buildPrevious(t *testing.T, program string) {
 	t.Helper()
-	args := []string{"build", "-tags", "previous", "-o", filepath.Join(binaries, "previous") + "/"}
-	if race {
-		args = append(args, "-race")
-	}
-	if out, err := exec.Command("go", append(args, "../../"+program)...).CombinedOutput(); err != nil {
-		t.Fatalf("go build: %v\n%s", err, out)
+	if err := compile(t.Context(), filepath.Join(binaries, "previous"), "-tags", "previous", "../../"+program); err != nil {
+		t.Fatal(err)
 	}
 }
 

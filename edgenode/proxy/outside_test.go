@@ -20,6 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 // outsideName is 127.0.0.1 to the C library, and a host name to the edge: programs that are given a name, and connect to
@@ -57,21 +58,6 @@ func (e *edge) served(c *http.Client) int {
 	return res.StatusCode
 }
 
-// program finds a program that make peers installs; the test is skipped where it is not there.
-func program(t *testing.T, names ...string) string {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("takes a while")
-	}
-	for _, name := range names {
-		if path, err := exec.LookPath(name); err == nil {
-			return path
-		}
-	}
-	t.Skipf("no %s here: make peers installs it", names[0])
-	return ""
-}
-
 // run runs a program and returns what it says; how it exits is not looked at.
 func run(t *testing.T, within time.Duration, path string, args ...string) string {
 	t.Helper()
@@ -97,7 +83,7 @@ var testsslUntried = map[string]string{
 
 // TestTestsslFindsNoWeakness asks testssl.sh for what it thinks of the protocols, the ciphers and the known holes.
 func TestTestsslFindsNoWeakness(t *testing.T) {
-	testssl := program(t, "testssl", "testssl.sh")
+	testssl := testenv.Peer(t, "testssl", "testssl.sh")
 	e := outside(t, proxy.Limits{}, hello)
 	dir := t.TempDir()
 	ca, report := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "report.json")
@@ -146,11 +132,7 @@ var h2specKnown = map[string]string{
 
 // TestH2specPasses runs the conformance test of HTTP/2 and HPACK (RFC 7540, RFC 7541).
 func TestH2specPasses(t *testing.T) {
-	h2spec := program(t, "../../.tools/h2spec")
-	h2spec, err := filepath.Abs(h2spec)
-	if err != nil {
-		t.Fatal(err)
-	}
+	h2spec := testenv.Peer(t, "../../.tools/h2spec")
 	e := outside(t, proxy.Limits{}, hello)
 	report := filepath.Join(t.TempDir(), "report.xml")
 	out := run(t, 4*time.Minute, h2spec, "-h", outsideName, "-p", e.port(), "-t", "-k", "-o", "5", "-j", report)
@@ -193,7 +175,7 @@ func TestH2specPasses(t *testing.T) {
 
 // TestSlowClientsOfManyConnectionsAreSurvived lets slowhttptest hold as many connections as it can.
 func TestSlowClientsOfManyConnectionsAreSurvived(t *testing.T) {
-	slowhttptest := program(t, "slowhttptest")
+	slowhttptest := testenv.Peer(t, "slowhttptest")
 	const (
 		connections = 300
 		limit       = 3 * time.Second

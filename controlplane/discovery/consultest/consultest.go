@@ -1,6 +1,6 @@
 // Package consultest runs a real Consul server for tests: a development agent on a loopback address of its own.
 //
-// The binary is built by 'make consul'. Where it is missing, the tests that need it are skipped and say so.
+// 'make peers' builds the binary. It is a peer: see testenv.Peer for what happens when it is missing.
 package consultest
 
 import (
@@ -18,6 +18,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
+	"github.com/edgefleet/edgefleet/internal/testenv"
 	"github.com/edgefleet/edgefleet/observability/lifecycle"
 )
 
@@ -87,11 +88,7 @@ func find(t testing.TB) string {
 			t.Fatal("the tests do not run inside the module")
 		}
 	}
-	binary := filepath.Join(dir, ".tools", "consul")
-	if _, err := os.Stat(binary); err != nil {
-		t.Skip("skipped: no Consul server at .tools/consul; 'make consul' builds it")
-	}
-	return binary
+	return testenv.Peer(t, filepath.Join(dir, ".tools", "consul"))
 }
 
 // Begin starts the server, again after Kill: a development agent has forgotten everything then.

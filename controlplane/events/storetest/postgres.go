@@ -20,6 +20,8 @@ import (
 	"time"
 
 	_ "github.com/jackc/pgx/v5/stdlib" // the database/sql driver "pgx"
+
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 // Postgres is a real PostgreSQL on loopback with files of its own; it can be killed and started again.
@@ -37,14 +39,15 @@ type Postgres struct {
 // password has the characters that connection strings get wrong.
 const password = "p@ss:w/rd%'"
 
-// StartPostgres starts a server; the test is skipped where Debian's package is not installed.
+// StartPostgres starts a server; see testenv.Peer for what happens when PostgreSQL is not installed.
 func StartPostgres(t testing.TB) *Postgres {
 	t.Helper()
-	found, err := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
-	if err != nil || len(found) == 0 {
-		t.Skip("no PostgreSQL here (Debian: apt-get install postgresql, or make peers): its event store is not tested")
+	installed, err := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
+	if err != nil {
+		t.Fatal(err)
 	}
-	p := &Postgres{bin: filepath.Dir(slices.Max(found)), dbs: map[string]string{}}
+	slices.Reverse(installed) // newest version first
+	p := &Postgres{bin: filepath.Dir(testenv.Peer(t, append(installed, "initdb")...)), dbs: map[string]string{}}
 	if p.dir, err = os.MkdirTemp("", "postgres-"); err != nil { //nolint:usetesting // root's are closed to the account that the server must run as
 		t.Fatal(err)
 	}
@@ -82,7 +85,7 @@ func account(t testing.TB) *syscall.Credential {
 			return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
 		}
 	}
-	t.Skip("no account that PostgreSQL can run as: it refuses root")
+	t.Fatal("PostgreSQL refuses to run as root, and there is no postgres or nobody account")
 	return nil
 }
 

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/edgefleet/edgefleet/internal/testenv"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
@@ -20,9 +21,8 @@ import (
 func build(t *testing.T, programs ...string) string {
 	t.Helper()
 	dir := t.TempDir()
-	out, err := exec.CommandContext(t.Context(), "go", append([]string{"build", "-o", dir, "../../../controlplane/cmd/controlplane", "."}, programs...)...).CombinedOutput()
-	if err != nil {
-		t.Fatalf("build: %v\n%s", err, out)
+	if err := testenv.Build(t.Context(), dir, append(programs, "../../../controlplane/cmd/controlplane", ".")...); err != nil {
+		t.Fatal(err)
 	}
 	return dir
 }

@@ -1,107 +1,130 @@
-# Edgefleet. `make run` needs Go >= 1.26, make, git and a C compiler; nothing else.
+# Edgefleet. `make run` and `make test` need Go >= 1.26, make, git and a C compiler. CONTRIBUTING.md describes the test tiers.
 SHELL := /bin/bash
 BIN := bin
 CONSUL := .tools/consul
 H2SPEC := .tools/h2spec
-COMMANDS := controlplane fleetctl edgenode edgesupervisor devfleet loadtest badnode
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 MODULE := github.com/edgefleet/edgefleet
-# All steps build with the same flags: what one compiled, the next finds in Go's cache.
+# Every target uses the same compiler flags, so that all of them share Go's build cache.
 export GOFLAGS := $(sort $(shell go env GOFLAGS) -trimpath)
 LDFLAGS := -X $(MODULE)/observability.Version=$(VERSION) -X $(MODULE)/controlplane/cmd/fleetctl/cli.version=$(VERSION)
-PKG_controlplane := ./controlplane/cmd/controlplane
-PKG_fleetctl := ./controlplane/cmd/fleetctl
-PKG_edgenode := ./edgenode/cmd/edgenode
-PKG_edgesupervisor := ./edgenode/cmd/edgesupervisor
-PKG_devfleet := ./deploy/cmd/devfleet
-PKG_loadtest := ./loadtest/cmd/loadtest
-PKG_badnode := ./loadtest/cmd/badnode
+BUILD := go build -ldflags '$(LDFLAGS)' -o $(BIN)/
+# The binaries of the demo. badnode is the worker that `devfleet release --bad` publishes.
+DEMO := ./controlplane/cmd/controlplane ./controlplane/cmd/fleetctl ./edgenode/cmd/edgenode ./edgenode/cmd/edgesupervisor \
+	./deploy/cmd/devfleet ./loadtest/cmd/badnode github.com/letsencrypt/pebble/v2/cmd/pebble
 
-# Packages that run whole fleets are tested one after another (-p 1): they have the real timers of Raft.
 .DEFAULT_GOAL := help
-.PHONY: help run build check test race plain fault fuzz bench load etcdbench generate tidy clean consul peers $(COMMANDS)
+# Test targets use real timers and must not compete for the CPU.
+.NOTPARALLEL:
+.PHONY: help run build test test-race test-peers test-all test-slow test-e2e test-runbook test-fault test-load \
+	test-race-slow lint peers fuzz bench load etcdbench generate tidy clean
 
-help: ## list the targets
-	@grep -hE '^[a-z]+:.*##' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-10s %s\n", $$1, $$2}'
+help: ## List the targets
+	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-15s %s\n", $$1, $$2}'
 
-run: build ## start a whole fleet on this machine, play the story, leave it running
+run: ## Start a fleet on this machine, run the demo and leave the fleet running
+	$(BUILD) $(DEMO)
 	$(BIN)/devfleet up
 
-build: $(COMMANDS) $(BIN)/pebble ## build every binary into bin/
+build: ## Build all binaries into bin/
+	$(BUILD) $(DEMO) ./loadtest/cmd/loadtest
 
-$(COMMANDS):
-	@mkdir -p $(BIN)
-	go build -ldflags '$(LDFLAGS)' -o $(BIN)/$@ $(PKG_$@)
+# Results are not cached, because Go does not track the sources of binaries that a test builds. `make lint` runs vet.
+TEST := go test -count=1 -vet=off
+# $(call except,PACKAGES) lists every other package that has tests.
+except = $(filter-out $(1:./%=$(MODULE)/%),$(shell go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...))
 
-$(BIN)/pebble: go.mod
-	@mkdir -p $(BIN)
-	go build -o $@ github.com/letsencrypt/pebble/v2/cmd/pebble
+test: ## Run the fast tests, including an end-to-end fleet (no root, no peers)
+	$(TEST) -short -p 4 -parallel 8 ./...
 
-$(CONSUL): tools/consul/go.mod
-	cd tools/consul && GOFLAGS='$(GOFLAGS) -mod=readonly' go build -o ../../$@ github.com/hashicorp/consul
+# The packages whose goroutines share state. The race detector slows tests down up to ten times.
+CONCURRENT := ./controlplane ./controlplane/api ./controlplane/backup ./controlplane/blobs ./controlplane/bus \
+	./controlplane/consensus ./controlplane/delivery ./controlplane/dns/... ./controlplane/events ./controlplane/leader/... \
+	./edgenode ./edgenode/config ./edgenode/proxy ./edgenode/ratelimit ./edgenode/session ./edgenode/spool \
+	./edgenode/supervise ./edgenode/usage ./observability/... ./tls/certstore ./tls/mtls ./tls/sni
+CONCURRENT_WAF := Client|Busy|Panic|Replaces|Admission|Concurren
+test-race: ## Run the fast tests of the concurrent packages under the race detector
+	$(TEST) -race -short -p 2 -timeout 20m $(CONCURRENT)
+	$(TEST) -race -short -run '$(CONCURRENT_WAF)' ./edgenode/waf
 
-$(H2SPEC): tools/h2spec/go.mod
-	cd tools/h2spec && GOFLAGS='$(GOFLAGS) -mod=readonly' go build -o ../../$@ github.com/summerwind/h2spec/cmd/h2spec
+# The tests that call testenv.Peer: whole packages, and single tests of larger packages.
+PEER_PACKAGES := ./controlplane/discovery ./controlplane/dns $(wildcard ./deploy/e2e/clients)
+PEER_TESTS := Consul|TestPostgres|TestTestssl|TestH2spec|TestSlowClientsOfManyConnections
+test-peers: peers ## Run the tests against real peers: BIND, Consul, PostgreSQL, git, rclone and others
+	$(TEST) -p 2 $(PEER_PACKAGES)
+	$(TEST) -p 2 -run '$(PEER_TESTS)' ./controlplane ./controlplane/events ./deploy/e2e ./edgenode/proxy
 
-consul: $(CONSUL) ## build the Consul server that some tests run against: 3 minutes, once
+test-all: test test-race test-slow test-e2e test-runbook test-fault test-load test-race-slow ## Run every test, including the slow tier
 
-PEERS := bind9 bind9-dnsutils nsd dnsperf testssl.sh slowhttptest postgresql
-peers: $(H2SPEC) ## install what some tests run against or with: name servers, testers of TLS and HTTP, PostgreSQL (Debian, as root)
-	apt-get install -y --no-install-recommends $(PEERS) || { apt-get update && apt-get install -y --no-install-recommends $(PEERS); }
+# These targets install the peers, so a missing peer is a failure.
+test-peers test-slow test-e2e test-runbook test-load test-race-slow: export EDGEFLEET_REQUIRE_PEERS := 1
 
-test: build ## run every test
-	@$(MAKE) -s $(CONSUL) || echo "make: no Consul server could be built: the tests that need one are skipped"
-	go test -p 1 -timeout 20m ./...
+E2E := ./deploy/e2e
+FAULT := ./controlplane/faulttest
+LOAD := ./loadtest/cmd/loadtest
+RUNBOOK := TestEveryCommandOfTheRunbook
 
-# PLAIN is tested without the race detector, which takes ten times as long: whole programs, which are not built with it,
-# detection, and what runs in one goroutine. Histories of a control plane under faults are those of 'make fault'.
-PLAIN := ./edgenode/waf ./edgenode/quality ./deploy/e2e ./deploy/e2e/keyscan ./loadtest/cmd/loadtest ./controlplane/cmd/fleetctl/cli \
-	./edgenode/cmd/edgenode/cli ./controlplane/fsm ./fleet/audit ./fleet/hoststate ./rollout
-FAULTS := ./controlplane/faulttest
-RACE_ENGINE := Client|Busy|Panic|Replaces
-RACE_FLEETS := TestStory|TestEveryCommandOfTheRunbook|TestTrafficDoesNotNotice
-race: build ## run the tests under the race detector: every package, and whole fleets' most eventful runs
-	go build -race ./... # on all cores; -p is for compilers too
-	go test -race -p 2 -timeout 30m $$(go list ./... | grep -v $(patsubst .%,-e %$$,$(PLAIN) $(FAULTS)))
-	go test -race -short $(FAULTS)
-	go test -race -timeout 20m -run '$(RACE_ENGINE)' ./edgenode/waf
-	go test -race -timeout 20m -run '$(RACE_FLEETS)' ./deploy/e2e
+test-slow: peers ## Run all tests, with slow and peer tests, of the packages that have no target below
+	$(TEST) -p 2 -timeout 20m $(call except,$(E2E) $(FAULT) $(LOAD))
 
-plain: build ## run the tests that 'make race' leaves out
-	go test -p 1 -timeout 20m $(PLAIN)
+test-e2e: peers ## Run all end-to-end tests except the runbook
+	$(TEST) -timeout 30m -skip '$(RUNBOOK)' $(E2E)
+
+test-runbook: peers ## Run every command of RUNBOOK.md against a real cluster
+	$(TEST) -timeout 20m -run '$(RUNBOOK)' $(E2E)
 
 SEEDS ?= 200
 SEED ?= 1
 PROCESSES ?= 12
-fault: ## break control planes: SEEDS=200 seeded histories and damages, PROCESSES=12 of real processes, from SEED=1 on
-	go test ./controlplane/faulttest -timeout $$((30 + $(PROCESSES) / 4))m -seeds $(SEEDS) -damages $(SEEDS) -processes $(PROCESSES) -seed $(SEED)
+test-fault: ## Run fault histories: SEEDS=200 on fake time and PROCESSES=12 with real processes, starting at SEED=1
+	$(TEST) $(FAULT) -timeout $$((30 + $(PROCESSES) / 4))m -seeds $(SEEDS) -damages $(SEEDS) -processes $(PROCESSES) -seed $(SEED)
 
-check: ## vet and lint (the tests look for drift in generated files)
+test-load: peers ## Run every load scenario at its smallest size
+	$(TEST) -timeout 20m $(LOAD)
+
+test-race-slow: peers ## Run the slow tests of the concurrent packages, and three fleets, under the race detector
+	$(TEST) -race -p 2 -timeout 30m $(CONCURRENT) ./controlplane/discovery
+	$(TEST) -race -short $(FAULT)
+	$(TEST) -race -timeout 20m -run 'TestStory|$(RUNBOOK)|TestTrafficDoesNotNotice' $(E2E)
+
+lint: ## Run go vet and golangci-lint
 	go vet ./...
 	cd tools/lint && go build -o ../../.tools/golangci-lint github.com/golangci/golangci-lint/v2/cmd/golangci-lint
 	GOLANGCI_LINT_CACHE=$(CURDIR)/.tools/lint .tools/golangci-lint run --allow-parallel-runners ./...
 
-fuzz: ## fuzz every decoder of untrusted bytes for 20 s each
+DEBIAN_PEERS := bind9 bind9-dnsutils curl dnsperf git nsd postgresql rclone slowhttptest testssl.sh
+APT := $(if $(filter 0,$(shell id -u)),,sudo) DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=120 -o Acquire::Retries=3
+peers: $(CONSUL) $(H2SPEC) ## Build Consul and h2spec, and install the missing Debian peers (as root or with sudo)
+	@missing=$$(for p in $(DEBIAN_PEERS); do dpkg-query -Wf '$${Status}' $$p 2>/dev/null | grep -q ' installed$$' || echo $$p; done); \
+	if [ -n "$$missing" ]; then $(APT) update; $(APT) install -y --no-install-recommends $$missing; fi
+
+$(CONSUL): tools/consul/go.mod
+	cd tools/consul && GOFLAGS='$(GOFLAGS) -mod=readonly' go build -ldflags '-s -w' -o ../../$@ github.com/hashicorp/consul
+
+$(H2SPEC): tools/h2spec/go.mod
+	cd tools/h2spec && GOFLAGS='$(GOFLAGS) -mod=readonly' go build -o ../../$@ github.com/summerwind/h2spec/cmd/h2spec
+
+fuzz: ## Run each fuzz test for 20 seconds
 	@go list ./... | while read -r p; do for f in $$(go test -list '^Fuzz' $$p | grep ^Fuzz); do \
 		echo "== $$p $$f"; go test -run '^$$' -fuzz "^$$f$$" -fuzztime 20s $$p || exit 1; done; done
 
-bench: ## run every benchmark once
+bench: ## Run every benchmark once
 	go test -run '^$$' -bench . -benchtime 1s ./...
 
 SCENARIO ?= controlplane
-load: build etcdbench ## run a load scenario beside its peers: SCENARIO=controlplane or hosts; RESULTS=FILE keeps the report
+load: build etcdbench ## Run a load scenario: SCENARIO=controlplane, hosts, rules, events or upgrade; RESULTS=FILE saves the report
 	$(BIN)/loadtest run $(SCENARIO) $(if $(RESULTS),--out $(RESULTS))
 
 etcdbench:
 	@mkdir -p $(BIN)
 	cd tools/etcdbench && go build -o $(CURDIR)/$(BIN)/$@ .
 
-generate: ## regenerate committed files (OpenAPI, configuration reference)
+generate: ## Regenerate committed files (OpenAPI, configuration reference)
 	go generate ./...
 
-tidy: ## tidy go.mod and format
+tidy: ## Tidy go.mod and format the code
 	go mod tidy
 	gofmt -w $$(git ls-files '*.go')
 
-clean: ## remove what was built
+clean: ## Delete build output
 	rm -rf $(BIN) .tools .devfleet

@@ -132,7 +132,7 @@ func Pick[T any](e *Env, full, short, smoke T) T {
 func (e *Env) Binary(name string) (string, error) {
 	path := filepath.Join(e.Binaries, name)
 	if _, err := os.Stat(path); err != nil {
-		return "", fleet.NewError(fleet.ErrNotFound, "binaries", "%s is not there: run 'make load', or 'make build %s', or give --binaries", path, name)
+		return "", fleet.NewError(fleet.ErrNotFound, "binaries", "%s is not there: run 'make load' or 'make build', or give --binaries", path)
 	}
 	return path, nil
 }

@@ -1,4 +1,4 @@
-// The server that the tests of controlplane/discovery run against (make consul). It is in a module of its own because of its
+// The server that the tests of controlplane/discovery run against (make peers). It is in a module of its own because of its
 // 200 dependencies, which the product must not have.
 module github.com/edgefleet/edgefleet/tools/consul
 

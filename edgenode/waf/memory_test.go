@@ -9,7 +9,34 @@ import (
 	"testing"
 
 	"github.com/edgefleet/edgefleet/edgenode/waf"
+	"github.com/edgefleet/edgefleet/fleet"
 )
+
+// Inspecting many arguments must not fill Coraza's transformation cache (see limitCache). The test is not parallel,
+// because it measures the heap of the whole process.
+func TestEngine_ManyArgumentsUseLimitedMemory(t *testing.T) {
+	const limitMB = 10
+	e := newEngine(t)
+	body := "[" + strings.Repeat(`"Blue cotton shirt",`, 500) + `"1' OR 1=1--"]`
+	in := sent{method: "POST", uri: "/orders", contentType: "application/json", body: body}.input(fleet.ModeBlock)
+	runtime.GC()
+	before := liveHeapMB()
+	// With no collection in between, the one in liveHeapMB still finds the transaction in Coraza's pool.
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
+	if d := e.Judge(t.Context(), in); !d.Block {
+		t.Errorf("attack in the last argument: got %+v, want it blocked", d)
+	}
+	if got := liveHeapMB() - before; got > limitMB {
+		t.Errorf("memory held after the inspection: got %.0f MB, want at most %d", got, limitMB)
+	}
+}
+
+func liveHeapMB() float64 {
+	runtime.GC()
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return float64(stats.HeapAlloc) / 1e6
+}
 
 // BenchmarkLoad is how long a release of the managed rules takes to compile, and what the process holds for one, which judges at
 // every paranoia level, and for a second, as while one release takes the place of another. Run it alone: what other

@@ -37,6 +37,7 @@ const maxCaptures = 10
 
 // Evaluate reports whether value matches, and captures groups if the rule asks for it.
 func (o *rx) Evaluate(tx plugintypes.TransactionState, value string) bool {
+	limitCache(tx) // most rules use this operator, so the cache cannot grow far between two calls
 	if !tx.Capturing() {
 		return o.re.MatchString(value)
 	}

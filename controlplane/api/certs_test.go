@@ -58,7 +58,7 @@ func TestAnUploadedCertificateIsStoredSealedAndTakenBack(t *testing.T) {
 	f := open(t, 2)
 	f.order()
 	chain, key, keyPEM := ownCertificate(t, "www.acme.example", 10*24*time.Hour)
-	in := client.CertificateUpload{Certificate: chain, Key: keyPEM}
+	in := client.CertificateUpload{Certificate: keyPEM + chain} // a combined file
 	var c client.CertificateView
 	// By a follower, which passes it on; and again under the same key.
 	for range 2 {
@@ -83,8 +83,8 @@ func TestAnUploadedCertificateIsStoredSealedAndTakenBack(t *testing.T) {
 	for says, bad := range map[string]client.CertificateUpload{
 		"does not belong":    {Certificate: chain, Key: func() string { _, _, k := ownCertificate(t, "x.example.com", time.Hour); return k }()},
 		"no certificate":     {Key: keyPEM},
-		"private key among":  {Certificate: keyPEM, Key: keyPEM},
-		"not for www.acme.e": {Certificate: func() string { c, _, _ := ownCertificate(t, "x.example.com", time.Hour); return c }(), Key: keyPEM},
+		"no private key":     {Certificate: chain},
+		"not for www.acme.e": {Certificate: func() string { c, _, k := ownCertificate(t, "x.example.com", time.Hour); return c + k }()},
 	} {
 		if got := f.op().call("POST", ownPath, bad).want(422); !strings.Contains(string(got.body), says) || strings.Contains(string(got.body), keyPEM[40:80]) {
 			t.Errorf("%s, want %q", got.body, says)

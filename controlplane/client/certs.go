@@ -31,8 +31,8 @@ type (
 	}
 	// CertificateUpload is a certificate that its owner brings.
 	CertificateUpload struct {
-		Certificate string `json:"certificate" doc:"PEM: the certificate of the host first, its intermediates behind it"`
-		Key         string `json:"key" writeOnly:"true" doc:"PEM: the private key (PKCS #8, PKCS #1 or SEC 1), not encrypted; it is sealed before it is stored, and never shown again"`
+		Certificate string `json:"certificate" writeOnly:"true" doc:"PEM: the host's certificate and its intermediates, in any order; may also contain the private key"`
+		Key         string `json:"key,omitempty" writeOnly:"true" doc:"PEM: the unencrypted private key (PKCS #8, PKCS #1 or SEC 1), unless certificate contains it; it is sealed before it is stored, and never shown again"`
 	}
 	// CertificateRevoke has a certificate revoked by its authority.
 	CertificateRevoke struct {

@@ -2,7 +2,7 @@ package issuance
 
 import (
 	"bytes"
-	"crypto"
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/ed25519"
 	"crypto/elliptic"
@@ -10,16 +10,15 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 const (
-	// maxUploadKey bounds an uploaded key, in bytes of PEM; one of RSA with 8192 bits has some 6,500.
-	maxUploadKey = 32 << 10
-	// maxUploadChain is how many certificates an uploaded chain may have.
+	// maxUploadText is the maximum size of each PEM text of an upload, in bytes.
+	maxUploadText = 256 << 10
+	// maxUploadChain is the maximum length of a stored chain.
 	maxUploadChain = 8
 	// minRSA and maxRSA bound RSA keys, in bits: browsers take no shorter, Go's verifiers no longer ones.
 	minRSA, maxRSA = 2048, 8192
@@ -39,23 +38,26 @@ type Upload struct {
 	Warnings []string
 }
 
-// CheckUpload holds an uploaded chain and key (PEM) against each other, the host and what browsers take. What it refuses
-// is fleet.ErrInvalid; no error quotes the key. roots are those of browsers; nil means the system's.
+// CheckUpload validates an uploaded certificate and key against each other, the host and what browsers accept. Both
+// texts are PEM, and either may contain certificates in any order and the key. The key selects the leaf, and signatures
+// determine the chain. Errors are fleet.ErrInvalid or fleet.ErrTooLarge and never quote the key. roots are those of
+// browsers; nil means the system's.
 func CheckUpload(host fleet.HostName, chainPEM, keyPEM string, roots *x509.CertPool, now time.Time) (Upload, error) {
-	certs, err := parseUpload(chainPEM)
+	if size := max(len(chainPEM), len(keyPEM)); size > maxUploadText {
+		return Upload{}, fleet.NewError(fleet.ErrTooLarge, "certificate", "PEM text of %d bytes; the limit is %d: remove unrelated certificates", size, maxUploadText)
+	}
+	var b bundle
+	defer b.clearKeys()
+	if err := cmp.Or(b.add("certificate", chainPEM), b.add("key", keyPEM)); err != nil {
+		return Upload{}, err
+	}
+	leaf, key, err := b.leaf(host, now)
 	if err != nil {
 		return Upload{}, err
 	}
-	leaf := certs[0]
-	for _, check := range []func() error{
-		func() error { return checkKind(leaf) },
-		func() error { return checkNames(host, leaf) },
-		func() error { return checkTimes(certs, now) },
-		func() error { return checkLinks(certs) },
-	} {
-		if err := check(); err != nil {
-			return Upload{}, err
-		}
+	certs := b.chain(leaf, roots, now)
+	if err := cmp.Or(checkTimes(certs, now), checkAlgorithms(certs)); err != nil {
+		return Upload{}, err
 	}
 	if certs, err = complete(certs, roots, now); err != nil {
 		return Upload{}, err
@@ -72,45 +74,16 @@ func CheckUpload(host fleet.HostName, chainPEM, keyPEM string, roots *x509.CertP
 	if u.Leaf, err = Describe([]byte(u.Chain)); err != nil {
 		return Upload{}, err
 	}
-	u.Key, err = uploadedKey(keyPEM, leaf)
-	return u, err
-}
-
-// parseUpload reads all certificates of a text.
-func parseUpload(text string) ([]*x509.Certificate, error) {
-	var certs []*x509.Certificate
-	for rest := []byte(text); ; {
-		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
-			if len(bytes.TrimSpace(rest)) > 0 {
-				return nil, fleet.Invalid("certificate", "after %d certificates comes what is none: give certificates in PEM only, that of the host first", len(certs))
-			}
-			break
-		}
-		switch {
-		case strings.Contains(block.Type, "PRIVATE KEY"):
-			return nil, fleet.Invalid("certificate", "there is a private key among the certificates: give it apart, as the key")
-		case block.Type != "CERTIFICATE":
-			return nil, fleet.Invalid("certificate", "a PEM block is a %.40q: give CERTIFICATE blocks only, that of the host first", block.Type)
-		case len(certs) == maxUploadChain:
-			return nil, fleet.Invalid("certificate", "the chain has more than %d certificates: give that of the host and its intermediates", maxUploadChain)
-		}
-		c, err := x509.ParseCertificate(block.Bytes)
-		if err != nil {
-			return nil, fleet.Invalid("certificate", "certificate %d of the chain cannot be read: %v", len(certs)+1, err)
-		}
-		certs = append(certs, c)
+	if u.Key, err = x509.MarshalPKCS8PrivateKey(key); err != nil {
+		return Upload{}, fleet.Invalid("key", "the private key cannot be stored")
 	}
-	if len(certs) == 0 {
-		return nil, fleet.Invalid("certificate", "there is no certificate: give it in PEM; it begins with -----BEGIN CERTIFICATE-----")
-	}
-	return certs, nil
+	return u, nil
 }
 
 // checkKind refuses leaves that no browser takes.
 func checkKind(leaf *x509.Certificate) error {
 	if leaf.IsCA {
-		return fleet.Invalid("certificate", "the first certificate (%.80s) is a CA's: put that of the host first, and its intermediates behind it", leaf.Subject)
+		return fleet.Invalid("certificate", "the certificate that matches the private key (%.80s) is a CA's: upload the host's certificate and key", leaf.Subject)
 	}
 	if bytes.Equal(leaf.RawIssuer, leaf.RawSubject) && leaf.CheckSignature(leaf.SignatureAlgorithm, leaf.RawTBSCertificate, leaf.Signature) == nil {
 		return fleet.Invalid("certificate", "the certificate is signed by its own key: no browser takes it; have an authority issue one")
@@ -171,18 +144,11 @@ func weak(a x509.SignatureAlgorithm) bool {
 // root reports whether c ends a chain.
 func root(c *x509.Certificate) bool { return c.IsCA && bytes.Equal(c.RawIssuer, c.RawSubject) }
 
-// checkLinks refuses a chain in which one certificate did not sign the one before it.
-func checkLinks(certs []*x509.Certificate) error {
+// checkAlgorithms rejects a chain with a signature that browsers no longer verify.
+func checkAlgorithms(certs []*x509.Certificate) error {
 	for i, c := range certs {
 		if weak(c.SignatureAlgorithm) && !root(c) {
 			return fleet.Invalid("certificate", "certificate %d of the chain (%.80s) is signed with %s, which browsers refuse: have it issued with SHA-256", i+1, c.Subject, c.SignatureAlgorithm)
-		}
-		if i+1 == len(certs) {
-			break
-		}
-		next := certs[i+1]
-		if !next.IsCA || !bytes.Equal(c.RawIssuer, next.RawSubject) || c.CheckSignatureFrom(next) != nil {
-			return fleet.Invalid("certificate", "certificate %d of the chain (%.80s) was issued by %.80s, and behind it comes %.80s: put that of the host first, and behind each the one that signed it", i+1, c.Subject, c.Issuer, next.Subject)
 		}
 	}
 	return nil
@@ -204,7 +170,7 @@ func complete(certs []*x509.Certificate, roots *x509.CertPool, now time.Time) ([
 		return certs[:len(certs)-1], nil
 	}
 	if len(certs) == 1 && !known(certs, roots, now) {
-		return nil, fleet.Invalid("certificate", "the chain is incomplete: the certificate was issued by %.80s; put that authority's intermediate certificate behind it (its fullchain file), or its root if it is a private one", certs[0].Issuer)
+		return nil, fleet.Invalid("certificate", "the chain is incomplete: the certificate was issued by %.80s; add that CA's intermediate certificate (its fullchain file), or its root if it is a private CA", certs[0].Issuer)
 	}
 	return certs, nil
 }
@@ -227,54 +193,11 @@ func warnings(certs []*x509.Certificate, roots *x509.CertPool, now time.Time) []
 
 // UploadWarnings are those of CheckUpload, for a chain that was taken.
 func UploadWarnings(chain string, roots *x509.CertPool, now time.Time) []string {
-	certs, err := parseUpload(chain)
-	if err != nil {
+	var b bundle
+	if err := b.add("certificate", chain); err != nil || len(b.certs) == 0 {
 		return nil
 	}
-	return warnings(certs, roots, now)
-}
-
-// uploadedKey reads a private key (PKCS #8, PKCS #1 or SEC 1) and holds it against the certificate.
-func uploadedKey(text string, leaf *x509.Certificate) ([]byte, error) {
-	if len(text) > maxUploadKey {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "key", "a private key of %d bytes; the limit is %d", len(text), maxUploadKey)
-	}
-	var block *pem.Block
-	for rest := []byte(text); ; {
-		if block, rest = pem.Decode(rest); block == nil {
-			return nil, fleet.Invalid("key", "there is no private key: give it in PEM; it begins with -----BEGIN PRIVATE KEY-----")
-		}
-		if strings.HasSuffix(block.Type, "PRIVATE KEY") {
-			break // before it, OpenSSL writes the parameters of a curve
-		}
-	}
-	defer clear(block.Bytes)
-	if block.Type == "ENCRYPTED PRIVATE KEY" || block.Headers["DEK-Info"] != "" {
-		return nil, fleet.Invalid("key", "the private key is encrypted: decrypt it first, for example with 'openssl pkey -in FILE -out FILE.plain'; it is sealed before it is stored")
-	}
-	var key any
-	var err error
-	switch block.Type {
-	case "RSA PRIVATE KEY":
-		key, err = x509.ParsePKCS1PrivateKey(block.Bytes)
-	case "EC PRIVATE KEY":
-		key, err = x509.ParseECPrivateKey(block.Bytes)
-	default:
-		key, err = x509.ParsePKCS8PrivateKey(block.Bytes)
-	}
-	signer, ok := key.(crypto.Signer)
-	if err != nil || !ok {
-		return nil, fleet.Invalid("key", "the private key cannot be read: give it as PKCS #8, PKCS #1 or SEC 1, in PEM") // the reason may quote it
-	}
-	public, ok := signer.Public().(interface{ Equal(crypto.PublicKey) bool })
-	if !ok || !public.Equal(leaf.PublicKey) {
-		return nil, fleet.Invalid("key", "the private key does not belong to the certificate: give the key that its signing request was made with")
-	}
-	der, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		return nil, fleet.Invalid("key", "the private key cannot be stored")
-	}
-	return der, nil
+	return warnings(b.certs, roots, now)
 }
 
 // KeyType names the kind of a certificate's key, as people do.

@@ -120,6 +120,10 @@ func TestUploadsAreHeldAgainstWhatBrowsersTake(t *testing.T) {
 	pkcs1 := string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(rsaKey)}))
 	goodKey := good.keyPEM(t)
 	of := func(i issued) (string, string) { return chain(i, middle), i.keyPEM(t) }
+	var many strings.Builder
+	for range 257 {
+		many.WriteString(leaf(good.key, nil).pem())
+	}
 	type upload struct {
 		name, cert, key string
 		host            fleet.HostName
@@ -135,18 +139,22 @@ func TestUploadsAreHeldAgainstWhatBrowsersTake(t *testing.T) {
 		{name: "an RSA key in PKCS #1", cert: chain(byRSA, middle), key: pkcs1, certs: 2},
 		{name: "an authority that browsers do not know is warned about", cert: chain(good, middle), key: goodKey, stranger: true, warns: "browsers do not know", certs: 2},
 		{name: "a chain without its intermediate", cert: chain(good), key: goodKey, stranger: true, refused: "the chain is incomplete"},
-		{name: "a chain in the wrong order", cert: chain(middle, good), key: goodKey, refused: "is a CA's"},
-		{name: "an intermediate that signed nothing", cert: chain(good, other), key: goodKey, refused: "was issued by"},
-		{name: "another key", cert: chain(good, middle), key: middle.keyPEM(t), refused: "does not belong"},
+		{name: "a chain in the wrong order", cert: chain(middle, good), key: goodKey, certs: 2},
+		{name: "an intermediate that signed nothing", cert: chain(good, other), key: goodKey, refused: "the chain is incomplete"},
+		{name: "another key", cert: chain(good, middle), key: other.keyPEM(t), refused: "does not belong"},
+		{name: "the key of the CA", cert: chain(good, middle), key: middle.keyPEM(t), refused: "is a CA's"},
 		{name: "another host", cert: chain(good, middle), key: goodKey, host: "www.example.com", refused: "not for www.example.com"},
-		{name: "no certificate", cert: "hello", key: goodKey, refused: "what is none"},
+		{name: "no certificate", cert: "hello", key: goodKey, refused: "no certificate"},
 		{name: "nothing", cert: "", key: goodKey, refused: "no certificate"},
-		{name: "a key among the certificates", cert: chain(good) + goodKey, key: goodKey, refused: "private key among"},
+		{name: "a key among the certificates", cert: chain(good) + goodKey + chain(middle), certs: 2},
+		{name: "a truncated certificate", cert: chain(good)[:200] + chain(middle), key: goodKey, refused: "block 1 is truncated"},
+		{name: "PKCS #7", cert: "-----BEGIN PKCS7-----\nAA==\n-----END PKCS7-----\n", key: goodKey, refused: "openssl pkcs7"},
 		{name: "no key", cert: chain(good, middle), key: chain(good), refused: "no private key"},
 		{name: "an encrypted key", cert: chain(good, middle), key: string(pem.EncodeToMemory(&pem.Block{Type: "ENCRYPTED PRIVATE KEY", Bytes: []byte("x")})), refused: "is encrypted"},
 		{name: "a damaged key", cert: chain(good, middle), key: string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: []byte("sEcReT")})), refused: "cannot be read"},
-		{name: "a key that is too large", cert: chain(good, middle), key: strings.Repeat("x", 33<<10), refused: "the limit is"},
-		{name: "too many certificates", cert: strings.Repeat(chain(good), 9), key: goodKey, refused: "more than 8"},
+		{name: "a key that is too large", cert: chain(good, middle), key: strings.Repeat("x", 257<<10), refused: "the limit is"},
+		{name: "too many certificates", cert: many.String(), key: goodKey, refused: "more than 256"},
+		{name: "too many keys", cert: chain(good, middle), key: strings.Repeat(goodKey, 9), refused: "8 private keys"},
 	}
 	for name, made := range map[string]struct {
 		issued

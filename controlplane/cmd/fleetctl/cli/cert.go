@@ -182,47 +182,6 @@ func (a *app) certRenew() *cobra.Command {
 	}
 }
 
-func (a *app) certUpload() *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "upload HOST", Short: "Upload a host's own certificate, with its chain and private key", Args: exact("HOST"), ValidArgsFunction: first(a.completeHosts),
-		Long: "Upload a host's own certificate: PEM, that of the host first, its intermediates behind it (what many authorities call\n" +
-			"fullchain), and its private key, not encrypted. It takes the place of what the host has, and the edge orders no other until\n" +
-			"'fleetctl cert remove'. The key is sealed before it is stored, and never shown again. The edge cannot renew the certificate:\n" +
-			"30, 14 and 7 days before it ends the host asks for attention.\n" +
-			"RSA from 2048 bits and ECDSA with P-256 or P-384 are taken, which is what browsers take.",
-		Example: "  fleetctl cert upload shop.example.com --cert fullchain.pem --key privkey.pem",
-	}
-	cert, key := cmd.Flags().String("cert", "", "file with the certificate and its intermediates (PEM)"), cmd.Flags().String("key", "", "file with the private key (PEM)")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if *cert == "" || *key == "" {
-			return usagef(cmd, "--cert and --key are needed: files with the certificate and its chain, and with its private key, in PEM")
-		}
-		var in client.CertificateUpload
-		for _, f := range []struct {
-			flag, path string
-			to         *string
-		}{{"cert", *cert, &in.Certificate}, {"key", *key, &in.Key}} {
-			text, err := readPEM(f.path, f.flag, maxPEM)
-			if err != nil {
-				return err
-			}
-			*f.to = text
-		}
-		return a.onCert(cmd, args[0], in, func(c client.CertificateView) error {
-			for _, w := range c.Warnings {
-				if err := a.say("warning: %s", clean(w)); err != nil {
-					return err
-				}
-			}
-			return a.say("the certificate of %s (generation %d, %s, ends %s) is stored and on its way to the edges; see it with 'fleetctl cert show %[1]s'", c.Host, c.Generation, c.KeyType, a.age(c.NotAfter))
-		})
-	}
-	return cmd
-}
-
-// maxPEM bounds a file of an upload, in bytes.
-const maxPEM = 256 << 10
-
 func (a *app) certRemove() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "remove HOST", Short: "Take an uploaded certificate back", Args: exact("HOST"), ValidArgsFunction: first(a.completeHosts),

@@ -40,7 +40,7 @@ test: ## Run the fast tests, including an end-to-end fleet (no root, no peers)
 # The packages whose goroutines share state. The race detector slows tests down up to ten times.
 CONCURRENT := ./controlplane ./controlplane/api ./controlplane/backup ./controlplane/blobs ./controlplane/bus \
 	./controlplane/consensus ./controlplane/delivery ./controlplane/dns/... ./controlplane/events ./controlplane/leader/... \
-	./edgenode ./edgenode/config ./edgenode/proxy ./edgenode/ratelimit ./edgenode/session ./edgenode/spool \
+	./edgenode ./edgenode/admission ./edgenode/config ./edgenode/proxy ./edgenode/ratelimit ./edgenode/session ./edgenode/spool \
 	./edgenode/supervise ./edgenode/usage ./observability/... ./tls/certstore ./tls/mtls ./tls/sni
 CONCURRENT_WAF := Client|Busy|Panic|Replaces|Admission|Concurren
 test-race: ## Run the fast tests of the concurrent packages under the race detector

@@ -254,8 +254,11 @@ func (w *worker) openProxy(judge proxy.Judge) error {
 		Cluster: trust.Cluster, Node: trust.Node, Region: trust.Region, OwnAddresses: o.Settings.Addresses, HTTPSPort: portOf(o.HTTPS),
 		OnUncertified: w.beat, OnPanic: w.panicked,
 		Telemetry: o.Telemetry, OriginRoots: roots, Resolver: resolver(o.Settings.Resolver),
-		// A third of the time is left to hand over events and stop the rest.
-		Limits: proxy.Limits{InspectBytes: o.Settings.WAF.BodyLimit, Drain: o.Settings.DrainTimeout * 2 / 3},
+		Limits: proxy.Limits{
+			InspectBytes: o.Settings.WAF.BodyLimit, InspectMemoryBytes: o.Settings.WAF.BufferBytes,
+			HeaderBytes: o.Settings.Limits.HeaderBytes, Streams: o.Settings.Limits.Streams, Concurrent: o.Settings.Limits.Requests,
+			Drain: o.Settings.DrainTimeout * 2 / 3, // the remaining third is for delivering events and stopping
+		},
 	})
 	if err != nil {
 		return fmt.Errorf("prepare proxy: %w", err)

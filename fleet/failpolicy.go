@@ -5,7 +5,7 @@ type FailAction string
 
 // What becomes of a request that could not be judged.
 const (
-	// FailOpen lets it pass; it is the default.
+	// FailOpen forwards it.
 	FailOpen FailAction = "open"
 	// FailClose refuses it where the mode would have blocked an attack.
 	FailClose FailAction = "close"
@@ -20,7 +20,7 @@ const (
 	FailEngineError FailCause = "engine_error"
 	// FailOverLimit: the request is larger, deeper or has more values than what is inspected.
 	FailOverLimit FailCause = "over_limit"
-	// FailTimeout: the engine had no time for it.
+	// FailTimeout: the node is overloaded, and the request got no inspection slot or no memory.
 	FailTimeout FailCause = "timeout"
 	// FailConfigNotLoaded: the node does not have the tenant's rules.
 	FailConfigNotLoaded FailCause = "config_not_loaded"
@@ -29,17 +29,21 @@ const (
 // FailCauses lists the causes in the order in which they are looked at.
 var FailCauses = []FailCause{FailTimeout, FailEngineError, FailConfigNotLoaded, FailOverLimit}
 
-// FailPolicy says for each cause what becomes of a host's requests that could not be judged; empty is open.
+// FailPolicy selects, for each cause, the action for a host's requests that could not be inspected in full. The default
+// is close for timeout, because any client can cause overload, and open for the other causes.
 type FailPolicy struct {
 	EngineError     FailAction `json:"engine_error,omitempty" yaml:"engine_error,omitempty" enum:",open,close" doc:"a part of the engine failed"`
 	OverLimit       FailAction `json:"over_limit,omitempty" yaml:"over_limit,omitempty" enum:",open,close" doc:"the request is larger, deeper or has more values than what is inspected"`
-	Timeout         FailAction `json:"timeout,omitempty" yaml:"timeout,omitempty" enum:",open,close" doc:"the engine had no time for it"`
+	Timeout         FailAction `json:"timeout,omitempty" yaml:"timeout,omitempty" enum:",open,close" doc:"the node is overloaded and has no inspection slot; default close (429 or 503 with Retry-After)"`
 	ConfigNotLoaded FailAction `json:"config_not_loaded,omitempty" yaml:"config_not_loaded,omitempty" enum:",open,close" doc:"the node does not have the tenant's rules"`
 }
 
-// On is what becomes of a request for cause.
+// On returns the action for cause.
 func (p FailPolicy) On(cause FailCause) FailAction {
-	if a := p.of(cause); a != nil && *a == FailClose {
+	if a := p.of(cause); a != nil && *a != "" {
+		return *a
+	}
+	if cause == FailTimeout {
 		return FailClose
 	}
 	return FailOpen

@@ -28,6 +28,8 @@ type Forwarding struct {
 	ConnectSeconds int `json:"connect_seconds,omitempty" minimum:"0" maximum:"60" doc:"bound on getting a connection; default 5"`
 	// ResponseSeconds bounds the wait for the headers of an answer; 0 is 60.
 	ResponseSeconds int `json:"response_seconds,omitempty" minimum:"0" maximum:"600" doc:"bound on the wait for an answer's headers; default 60"`
+	// IdleSeconds limits the time without progress while a request body is read or a response is written; 0 is 60.
+	IdleSeconds int `json:"idle_seconds,omitempty" minimum:"0" maximum:"86400" doc:"maximum time in seconds that a client may pause while it sends a body or receives a response; default 60"`
 	// MaxConnections bounds the connections of one node to one origin; 0 does not.
 	MaxConnections int `json:"max_connections,omitempty" minimum:"0" maximum:"10000" doc:"bound on the connections of one node to one origin; default none"`
 	// MaxBodyBytes is the maximum size of a request body; 0 selects DefaultMaxBodyBytes.
@@ -49,7 +51,7 @@ const (
 func (f Forwarding) Equal(g Forwarding) bool {
 	return slices.Equal(f.UpgradeProtocols, g.UpgradeProtocols) && f.Affinity == g.Affinity && f.Health == g.Health &&
 		f.ConnectSeconds == g.ConnectSeconds && f.ResponseSeconds == g.ResponseSeconds && f.MaxConnections == g.MaxConnections &&
-		f.MaxBodyBytes == g.MaxBodyBytes && f.PreservePath == g.PreservePath
+		f.IdleSeconds == g.IdleSeconds && f.MaxBodyBytes == g.MaxBodyBytes && f.PreservePath == g.PreservePath
 }
 
 // HealthCheck is how nodes ask an origin how it is.
@@ -89,6 +91,7 @@ func (f Forwarding) Validate() error {
 	}{
 		{"connect_seconds", f.ConnectSeconds, 60},
 		{"response_seconds", f.ResponseSeconds, 600},
+		{"idle_seconds", f.IdleSeconds, 86_400},
 		{"max_connections", f.MaxConnections, 10_000},
 		{"health.interval_seconds", h.IntervalSeconds, 3600},
 		{"health.timeout_seconds", h.TimeoutSeconds, 60},

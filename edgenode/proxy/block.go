@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"cmp"
+	"errors"
 	"net/http"
 	"strconv"
 
@@ -10,29 +11,77 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-// block answers a request that was judged not to go on: with the tenant's block page where there is one. What could not be
-// judged is not the client's fault, or its size or its haste is: it gets 503, 413 or 429.
-func (x *exchange) block(d waf.Decision, in waf.Input) {
-	if d.Reason == rules.BlockedFailure {
-		status := http.StatusServiceUnavailable
-		if d.Cause == fleet.FailOverLimit {
-			status = http.StatusRequestEntityTooLarge
-		}
-		if d.Greedy {
-			status = http.StatusTooManyRequests // as an error of the edge it would let anybody fail a rollout's gate
-		}
-		x.refuse("fail_policy", status)
-		return
+// rejection is a response of the edge itself. It is an error because the decision can fall while the body is being
+// forwarded, on another goroutine than the one that writes the response.
+type rejection struct { //nolint:errname // it names a response, which travels as an error
+	status int
+	// retryAfter is the value of Retry-After in seconds. Zero selects the default for the status.
+	retryAfter int
+	// page is the tenant's block page, if there is one.
+	page *fleet.BlockPage
+}
+
+func (r *rejection) Error() string { return "request rejected with status " + strconv.Itoa(r.status) }
+
+// refusal counts and returns the rejection of a request in which no attack was found.
+func (x *exchange) refusal(reason string, status int) *rejection {
+	x.proxy.metrics.refused.Add(x.r.Context(), 1, byReason(reason))
+	return &rejection{status: status}
+}
+
+// refuse responds to a request that goes no further.
+func (x *exchange) refuse(reason string, status int) { x.reject(x.refusal(reason, status)) }
+
+// blocked counts and returns the rejection for a decision that blocks.
+func (x *exchange) blocked(d waf.Decision, in waf.Input) *rejection {
+	switch {
+	case d.Reason != rules.BlockedFailure:
+	case d.Cause == fleet.FailOverLimit:
+		return x.refusal("fail_policy", http.StatusRequestEntityTooLarge)
+	case d.OverQuota: // not a 5xx status, with which any client could fail the gate of a rollout
+		return x.refusal("fail_policy", http.StatusTooManyRequests)
+	default:
+		return x.refusal("fail_policy", http.StatusServiceUnavailable)
 	}
 	x.proxy.counters.of(x.host.Tenant).blocked.Add(1)
 	x.proxy.metrics.blocked.Add(x.r.Context(), 1)
 	x.proxy.vitals.blocked.Add(1)
-	page := in.Rules.Page(in.Request, in.Now)
-	if page == nil {
-		writePage(x.w, x.r, http.StatusForbidden, x.id)
-		return
+	return &rejection{status: http.StatusForbidden, page: in.Rules.Page(in.Request, in.Now)}
+}
+
+// rejectionOf returns the response to an error of the inspection or the request body, or nil if the client is gone.
+func (x *exchange) rejectionOf(err error) *rejection {
+	if r, ok := errors.AsType[*rejection](err); ok {
+		return r
 	}
-	content := rules.RenderPage(*page, rules.PageValues{RequestID: x.id, Host: string(x.name), ClientAddress: x.client.Addr().String()})
+	var timeout interface{ Timeout() bool }
+	switch {
+	case errors.Is(err, errBodyTooLarge):
+		return x.refusal("body_too_large", http.StatusRequestEntityTooLarge)
+	case errors.As(err, &timeout) && timeout.Timeout():
+		return x.refusal("body_timeout", http.StatusRequestTimeout)
+	case x.r.Context().Err() != nil:
+		return nil
+	}
+	return x.refusal("body_malformed", http.StatusBadRequest)
+}
+
+// reject writes the response to err. The response must not have begun.
+func (x *exchange) reject(err error) {
+	switch r := x.rejectionOf(err); {
+	case r == nil:
+		x.abandon()
+	case r.page != nil && !x.grpc:
+		x.writeBlockPage(*r.page)
+	case r.retryAfter > 0:
+		writePage(x.w, x.r, r.status, x.id, [2]string{"Retry-After", strconv.Itoa(r.retryAfter)})
+	default:
+		writePage(x.w, x.r, r.status, x.id)
+	}
+}
+
+func (x *exchange) writeBlockPage(page fleet.BlockPage) {
+	content := rules.RenderPage(page, rules.PageValues{RequestID: x.id, Host: string(x.name), ClientAddress: x.client.Addr().String()})
 	h := x.w.Header()
 	clear(h)
 	h.Set("Content-Type", page.ContentType+"; charset=utf-8")
@@ -41,5 +90,5 @@ func (x *exchange) block(d waf.Decision, in waf.Input) {
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("X-Request-Id", x.id)
 	x.w.WriteHeader(cmp.Or(page.Status, http.StatusForbidden))
-	_, _ = x.w.Write([]byte(content)) // a client that is gone needs no page
+	_, _ = x.w.Write([]byte(content)) // fails only if the client is gone
 }

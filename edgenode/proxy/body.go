@@ -1,99 +1,113 @@
 package proxy
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"net/http"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 )
 
+const (
+	// maxDiscardBytes is the largest unread remainder of an HTTP/1 body that is discarded to keep the connection open.
+	// net/http uses the same limit.
+	maxDiscardBytes = 256 << 10
+	// discardWait limits how long the end of a response waits for the remainder of the request body.
+	discardWait = 100 * time.Millisecond
+)
+
 var errBodyTooLarge = errors.New("request body over the limit")
 
-// body is a request's body on its way to the judge and the origin. It bounds the size of the whole and the time of each
-// read, and remembers why reading failed, because then the client is at fault and not the origin.
-//
-// The transport may still be reading when the handler has returned, so deadlines are set only until finish: after it,
-// they are those of the connection's next request.
+// body reads a request body from the client. It limits the total size and the duration of each read, and records why
+// reading failed, so that the origin is not blamed for it. It is safe for concurrent use.
 type body struct {
-	source  io.Reader
+	// request is the server's own request. The server fills in its trailers when the body ends.
+	request *http.Request
 	control *http.ResponseController
-	// progress bounds one read.
-	progress time.Duration
-	// left is how many bytes may still be read from source.
-	left int64
-	// prefix is what was read for the judge and not yet by the origin.
-	prefix []byte
+	limit   int64
 
-	failed atomic.Pointer[error]
+	readMu   sync.Mutex
+	received atomic.Int64
+	started  atomic.Bool
+	eof      atomic.Bool
+	failed   atomic.Pointer[error]
 
-	mu   sync.Mutex
-	done bool
-}
-
-func newBody(r *http.Request, control *http.ResponseController, l Limits) *body {
-	return &body{source: r.Body, control: control, progress: l.ProgressTimeout, left: l.BodyBytes}
-}
-
-// inspect reads at most limit bytes ahead, by deadline, and reports whether the body goes on behind them.
-func (b *body) inspect(limit int, deadline time.Time) (_ []byte, truncated bool, _ error) {
-	// One byte more tells a body of exactly limit bytes from a longer one.
-	read, err := io.ReadAll(io.LimitReader(readerFunc(func(p []byte) (int, error) { return b.fetch(p, deadline) }), int64(limit)+1))
-	if err != nil {
-		return nil, false, err
-	}
-	b.prefix = read
-	return read[:min(len(read), limit)], len(read) > limit, nil
+	mu sync.Mutex
+	// timeout limits one read. Zero means no limit.
+	timeout time.Duration
+	// finished is set when the handler returns. After that, a deadline would apply to the connection's next request.
+	finished bool
 }
 
 // Read implements io.Reader.
 func (b *body) Read(p []byte) (int, error) {
-	if len(b.prefix) > 0 {
-		n := copy(p, b.prefix)
-		b.prefix = b.prefix[n:]
-		return n, nil
+	b.readMu.Lock()
+	defer b.readMu.Unlock()
+	if b.eof.Load() {
+		return 0, io.EOF
 	}
-	return b.fetch(p, time.Now().Add(b.progress))
-}
-
-// Close implements io.Closer. It does nothing: the server closes the source when the handler has returned.
-func (b *body) Close() error { return nil }
-
-func (b *body) fetch(p []byte, deadline time.Time) (int, error) {
-	if f := b.failed.Load(); f != nil {
-		return 0, *f
+	if err := b.err(); err != nil {
+		return 0, err
 	}
-	b.setDeadline(deadline)
-	n, err := b.source.Read(p)
-	b.setDeadline(time.Time{})
-	b.left -= int64(n)
-	if b.left < 0 {
+	if !b.setDeadline(true) {
+		return 0, http.ErrBodyReadAfterClose
+	}
+	b.started.Store(true)
+	n, err := b.request.Body.Read(p)
+	b.setDeadline(false)
+	if b.received.Add(int64(n)) > b.limit {
 		n, err = 0, errBodyTooLarge
 	}
-	if err != nil && !errors.Is(err, io.EOF) {
-		b.failed.Store(&err)
+	if errors.Is(err, io.EOF) {
+		b.eof.Store(true)
+	} else if err != nil {
+		b.fail(err)
 	}
 	return n, err
 }
 
-func (b *body) setDeadline(t time.Time) {
+// setDeadline starts or stops the timeout of one read. It reports false if the handler has returned.
+func (b *body) setDeadline(reading bool) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if !b.done {
-		_ = b.control.SetReadDeadline(t) // fails only on a connection that is gone, as the read will
+	if b.finished || b.timeout == 0 {
+		return !b.finished
+	}
+	var deadline time.Time
+	if reading {
+		deadline = time.Now().Add(b.timeout)
+	}
+	_ = b.control.SetReadDeadline(deadline) // fails only on a closed connection, as the read will
+	return true
+}
+
+// allowSilence removes the timeout, also from a read in progress.
+func (b *body) allowSilence() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.finished && b.timeout != 0 {
+		b.timeout = 0
+		_ = b.control.SetReadDeadline(time.Time{}) // as above
 	}
 }
 
-// finish is called when the handler returns. It leaves a deadline for what the server itself reads of the rest.
-func (b *body) finish() {
-	b.setDeadline(time.Now().Add(b.progress))
+// finish sets the last deadline, which applies to a read in progress and to the server's own reads.
+func (b *body) finish(deadline time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.done = true
+	b.finished = true
+	if !b.eof.Load() {
+		_ = b.control.SetReadDeadline(deadline) // as above
+	}
 }
 
-// err is why reading failed; nil if it did not.
+// fail records why the body cannot be forwarded. Only the first error is kept.
+func (b *body) fail(err error) { b.failed.CompareAndSwap(nil, &err) }
+
+// err returns the error passed to fail, or nil. b may be nil.
 func (b *body) err() error {
 	if b == nil {
 		return nil
@@ -104,6 +118,133 @@ func (b *body) err() error {
 	return nil
 }
 
-type readerFunc func([]byte) (int, error)
+// trailer returns the request's trailers if the body has ended, and nil otherwise.
+func (b *body) trailer() http.Header {
+	if !b.eof.Load() {
+		return nil
+	}
+	return b.request.Trailer
+}
 
-func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
+// hasLongRemainder reports whether more than maxDiscardBytes may still arrive.
+func (b *body) hasLongRemainder() bool {
+	length := b.request.ContentLength
+	return !b.eof.Load() && (length < 0 || length-b.received.Load() > maxDiscardBytes)
+}
+
+// outboundBody is the request body as the transport reads it.
+type outboundBody struct {
+	source io.Reader
+	body   *body
+	// trailer belongs to the outbound request. The server's map is not shared, because the server writes it while the
+	// transport may be reading it.
+	trailer http.Header
+	// onFirstRead, if set, is called before the first read.
+	onFirstRead func()
+}
+
+// Read implements io.Reader.
+func (b *outboundBody) Read(p []byte) (int, error) {
+	if f := b.onFirstRead; f != nil {
+		b.onFirstRead = nil
+		f()
+	}
+	n, err := b.source.Read(p)
+	if errors.Is(err, io.EOF) {
+		for name, values := range b.body.trailer() {
+			if !edgeOnly(name) {
+				b.trailer[name] = values
+			}
+		}
+	}
+	return n, err
+}
+
+// Close implements io.Closer. The body is released in exchange.finishBody.
+func (*outboundBody) Close() error { return nil }
+
+func (x *exchange) maxBodyBytes() int64 {
+	return cmp.Or(x.host.Forwarding.MaxBodyBytes, x.proxy.limits.BodyBytes)
+}
+
+// openBody prepares the request body for inspection and forwarding. Until then, net/http handles an unread body.
+func (x *exchange) openBody() {
+	if seconds := x.host.Forwarding.IdleSeconds; seconds > 0 {
+		x.w.progress = time.Duration(seconds) * time.Second
+	}
+	r := x.r
+	x.r = r.WithContext(r.Context()) // a shallow copy: the server keeps using its own request
+	if r.ContentLength == 0 {
+		return
+	}
+	x.body = &body{request: r, control: x.w.control, limit: x.maxBodyBytes()}
+	if !x.grpc { // a gRPC call has its own deadline, and HTTP/2 pings detect a dead client
+		x.body.timeout = x.w.progress
+	}
+	// Otherwise the HTTP/1 server discards the remainder of the body when the response begins (RFC 9110 section 7.5).
+	_ = x.w.control.EnableFullDuplex() // supported by both of net/http's servers
+	x.outbound = &outboundBody{source: x.body, body: x.body, trailer: http.Header{}}
+	for name := range r.Trailer {
+		if !edgeOnly(name) {
+			x.outbound.trailer[name] = nil
+		}
+	}
+	x.r.Body, x.r.Trailer = x.outbound, x.outbound.trailer
+}
+
+// finishBody releases the request body when the handler returns. responded is false if the response was aborted or the
+// connection was hijacked.
+func (x *exchange) finishBody(responded bool) {
+	b := x.body
+	if b == nil {
+		if x.r.ContentLength != 0 { // the server discards the body
+			_ = x.w.control.SetReadDeadline(time.Now().Add(x.w.progress))
+		}
+		return
+	}
+	unrequested := expectsContinue(x.r) && !b.started.Load()
+	x.scanner.detach()
+	if responded && !unrequested && !b.eof.Load() && b.err() == nil {
+		x.awaitRemainder()
+	}
+	b.finish(time.Now())
+	if x.r.ProtoMajor == 1 && !b.eof.Load() {
+		closeAfterResponse(x.w.ResponseWriter)
+	}
+}
+
+// awaitRemainder reads the remainder of a body after an early response. Monitoring inspects it. On HTTP/1 it must be
+// consumed before the handler returns: in full-duplex mode, net/http cannot reuse the connection otherwise.
+func (x *exchange) awaitRemainder() {
+	b, header := x.body, x.w.Header()
+	discard := x.r.ProtoMajor == 1 && header.Get("Connection") != "close"
+	if !discard && !x.scanner.needsRemainder() {
+		return
+	}
+	limit := discardWait
+	if discard && header.Get("Content-Length") != "" && x.w.FlushError() == nil {
+		limit = x.w.progress // the client has the whole response, so waiting delays nothing
+	}
+	done := make(chan struct{})
+	go func() { // ends at the latest when body.finish interrupts the read
+		defer close(done)
+		x.scanner.wait()
+		if discard {
+			_, _ = io.CopyN(io.Discard, b, maxDiscardBytes+1)
+		}
+	}()
+	timeout := time.NewTimer(limit)
+	defer timeout.Stop()
+	select {
+	case <-done:
+	case <-timeout.C:
+	}
+}
+
+// closeAfterResponse makes the HTTP/1 server close the connection gracefully, even if the response headers were sent.
+// Exceeding a MaxBytesReader is the only way that net/http offers for this.
+func closeAfterResponse(w http.ResponseWriter) {
+	_, _ = http.MaxBytesReader(w, io.NopCloser(strings.NewReader("x")), 0).Read(make([]byte, 1))
+}
+
+func expectsContinue(r *http.Request) bool { return r.Header.Get("Expect") != "" }

@@ -7,9 +7,10 @@
 // the snapshot that it is given. An origin that is away is a 502 or 504 for that request, after the host's other origins
 // were tried; its neighbours do not notice.
 //
-// In the modes that analyse, the first Limits.InspectBytes of a body are read before the origin is contacted, so a
-// client that waits for an answer before it has sent them (bidirectional streaming) is answered 408; such hosts need
-// mode off. WebSockets are judged by their handshake.
+// Where attacks are blocked, a request is held until it has passed inspection. A body that pauses is inspected and
+// forwarded in parts, and a gRPC call message by message (scan.go, grpc.go). In monitoring, the request is forwarded at
+// once and a copy is inspected in the background. Package admission shares inspection time and memory between tenants
+// and clients. A WebSocket is inspected by its handshake only.
 //
 // Nothing of a request (addresses, paths, queries, headers, bodies) is written to a log.
 package proxy

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"errors"
 	"log/slog"
 	"net/http"
 	"net/http/httputil"
@@ -14,27 +15,59 @@ import (
 // bufferSize is that of the buffers through which bodies are copied.
 const bufferSize = 32 << 10
 
-// forward sends the request to an origin and its answer to the client.
+// forward sends the request to an origin and its response to the client.
 func (x *exchange) forward() {
-	x.took = time.Since(x.start) - x.waited
+	x.took = time.Since(x.start) - time.Duration(x.waited.Load())
 	x.filterUpgrade()
 	pool := x.proxy.origins.pool(x.host)
+	route := x.route(pool)
+	if x.private = route != nil; x.private {
+		defer route.release()
+	}
 	reverse := httputil.ReverseProxy{
 		Rewrite: x.rewrite,
 		Transport: roundTripper(func(r *http.Request) (*http.Response, error) {
-			res, err := pool.roundTrip(r, x.client.Addr(), x.originFailed)
-			if err != nil || x.asked == nil {
+			res, err := pool.roundTrip(r, x.client.Addr(), route, x.originFailed)
+			if err != nil || !x.inspectResponse {
 				return res, err
 			}
-			return x.judgeResponse(r.Context(), res)
+			return x.screenResponse(r.Context(), res)
 		}),
-		FlushInterval:  -1,
-		BufferPool:     x.proxy.buffers,
-		ModifyResponse: x.modify,
-		ErrorHandler:   x.failed,
-		ErrorLog:       slog.NewLogLogger(serverLog{x.proxy.metrics}, slog.LevelInfo),
+		FlushInterval: -1,
+		BufferPool:    x.proxy.buffers,
+		ErrorHandler:  x.failed,
+		ErrorLog:      slog.NewLogLogger(serverLog{x.proxy.metrics}, slog.LevelInfo),
+	}
+	reverse.ModifyResponse = func(res *http.Response) error {
+		if res.ContentLength == 0 {
+			// Flushing would send the headers without END_STREAM. A gRPC client accepts a status in the headers only
+			// with it ("Trailers-Only" in gRPC's PROTOCOL-HTTP2.md).
+			reverse.FlushInterval = 0
+		}
+		return x.modify(res)
+	}
+	if x.grpc {
+		defer x.endRejectedCall()
 	}
 	reverse.ServeHTTP(x.w, x.r)
+}
+
+// endRejectedCall ends a gRPC call with a status if a message was rejected after the response had begun. ReverseProxy
+// would reset the stream.
+func (x *exchange) endRejectedCall() {
+	err := x.body.err()
+	if err == nil || x.r.Context().Err() != nil {
+		return
+	}
+	switch v := recover(); {
+	case v == nil:
+	case v != http.ErrAbortHandler: //nolint:errorlint // net/http compares the panic value in the same way
+		panic(v)
+	default:
+		if r := x.rejectionOf(err); r != nil {
+			setGRPCStatus(x.w.Header(), http.TrailerPrefix, r.status, x.id)
+		}
+	}
 }
 
 // rewrite completes what httputil did: it has removed hop-by-hop headers, and the client's forwarding headers.
@@ -43,7 +76,7 @@ func (x *exchange) rewrite(pr *httputil.ProxyRequest) {
 	x.setPath(out.URL)
 	// As the rules saw it: httputil would drop what is not a query to url.ParseQuery.
 	out.URL.RawQuery = pr.In.URL.RawQuery
-	// The server fills in the values when the body ends.
+	// outboundBody fills in the values when the body ends.
 	out.Trailer = pr.In.Trailer
 	for name := range out.Header {
 		if edgeOnly(name) {
@@ -62,7 +95,7 @@ func (x *exchange) rewrite(pr *httputil.ProxyRequest) {
 	}
 	out.Header["Via"] = append(out.Header["Via"], version+" "+x.proxy.via)
 	out.Header[loopHeader] = append(out.Header[loopHeader], x.proxy.loop)
-	if x.asked != nil {
+	if x.inspectResponse {
 		out.Header.Set("Accept-Encoding", readable(pr.In.Header))
 	}
 	x.tellOrigin(out.Header)
@@ -98,18 +131,18 @@ func (x *exchange) modify(res *http.Response) error {
 }
 
 func (x *exchange) originFailed(reason string) {
-	if x.body.err() == nil { // otherwise the client failed, not the origin
-		x.proxy.metrics.originErrors.Add(x.r.Context(), 1, byReason(reason))
-	}
+	x.proxy.metrics.originErrors.Add(x.r.Context(), 1, byReason(reason))
 }
 
-// failed answers a request that no origin has answered.
+// failed responds to a request for which there is no response of an origin.
 func (x *exchange) failed(w http.ResponseWriter, _ *http.Request, err error) {
+	_, withheld := errors.AsType[*rejection](err)
 	switch bodyErr := x.body.err(); {
-	case x.w.status != 0:
-		// A response was withheld and the client answered, or an upgrade broke off and the connection is not ours any more.
+	case x.w.status != 0: // an upgrade failed after the connection was hijacked
+	case withheld:
+		x.reject(err)
 	case bodyErr != nil:
-		x.refuseBody(bodyErr)
+		x.reject(bodyErr)
 	case x.r.Context().Err() != nil:
 		x.abandon()
 	default:

@@ -103,8 +103,10 @@ func (f judgeFunc) Judge(_ context.Context, in waf.Input) waf.Decision {
 
 // events is a Sink.
 type events struct {
-	mu  sync.Mutex
-	all []fleet.Event
+	// proxy is nil until the edge has started.
+	proxy *proxy.Proxy
+	mu    sync.Mutex
+	all   []fleet.Event
 }
 
 func (e *events) Append(ev fleet.Event) {
@@ -113,7 +115,16 @@ func (e *events) Append(ev fleet.Event) {
 	e.all = append(e.all, ev)
 }
 
+// list returns the events of all requests that have been sent in full.
 func (e *events) list() []fleet.Event {
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	defer cancel()
+	e.proxy.WaitForInspections(ctx)
+	return e.soFar()
+}
+
+// soFar returns the events without waiting for background inspections.
+func (e *events) soFar() []fleet.Event {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return append([]fleet.Event(nil), e.all...)
@@ -184,6 +195,7 @@ func newEdge(t testing.TB, change func(*proxy.Options, *config.Host), origins ..
 	if e.proxy, err = proxy.New(e.options); err != nil {
 		t.Fatal(err)
 	}
+	e.events.proxy = e.proxy
 	e.https, e.http = listen(t), listen(t)
 	ctx, stop := contextWithCancel()
 	e.stop = stop

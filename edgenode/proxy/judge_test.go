@@ -2,7 +2,6 @@ package proxy_test
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -18,7 +17,6 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/rules"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
@@ -141,23 +139,6 @@ func TestWhatCouldNotBeJudgedPasses(t *testing.T) {
 	}
 }
 
-// busyJudge never has a free slot.
-type busyJudge struct{}
-
-func (busyJudge) Judge(ctx context.Context, _ waf.Input) waf.Decision {
-	<-ctx.Done()
-	return waf.Decision{EngineError: ctx.Err()}
-}
-
-func TestABusyJudgeIsNotWaitedForWithoutEnd(t *testing.T) {
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
-		o.Judge, o.Limits.JudgeTimeout = busyJudge{}, 20*time.Millisecond
-	}, originServer(t, hello))
-	if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 {
-		t.Errorf("status %d", a.StatusCode)
-	}
-}
-
 func TestTheJudgeSeesTheRequestAndThePrefixOfItsBody(t *testing.T) {
 	seen := make(chan waf.Input, 1)
 	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
@@ -260,17 +241,4 @@ func TestEveryMetricIsDeclared(t *testing.T) {
 			strings.Contains(got, "edgefleet_proxy_request_seconds_count 3") && strings.Contains(got, "edgefleet_proxy_active_requests 0") &&
 			strings.Contains(got, `edgefleet_proxy_refused_total{reason="other_host"} 1`)
 	})
-}
-
-func TestAGreedyClientIsNoErrorOfTheEdge(t *testing.T) {
-	for greedy, want := range map[bool]int{true: http.StatusTooManyRequests, false: http.StatusServiceUnavailable} {
-		e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
-			o.Judge = judgeFunc(func(waf.Input) waf.Decision {
-				return waf.Decision{Block: true, Reason: rules.BlockedFailure, Cause: fleet.FailTimeout, Greedy: greedy}
-			})
-		}, originServer(t, echo))
-		if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", http.NoBody); a.StatusCode != want {
-			t.Errorf("greedy: %t: %s, want %d", greedy, a.Status, want)
-		}
-	}
 }

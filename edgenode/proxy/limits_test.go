@@ -118,7 +118,7 @@ func TestSlowClientsAreCut(t *testing.T) {
 		}
 	})
 	t.Run("in the inspected body", func(t *testing.T) {
-		e := limited(t, proxy.Limits{InspectTimeout: short}, hello)
+		e := limited(t, proxy.Limits{ProgressTimeout: short}, hello)
 		bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 			r, w := io.Pipe()
 			defer func() { _ = w.Close() }()

@@ -18,8 +18,8 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// Judge decides about one request. It is called for hosts whose mode analyses, concurrently, and does no I/O. It counts
-// what it could not judge; the request passes unless the Decision says Block.
+// Judge inspects one request or response. It is called concurrently and does no I/O. The request passes unless the
+// Decision blocks it.
 type Judge interface {
 	Judge(ctx context.Context, in waf.Input) waf.Decision
 }
@@ -82,18 +82,22 @@ type Limits struct {
 	ProgressTimeout time.Duration
 	// BodyBytes is the maximum size of a request body for hosts that set none; default 1 GiB. Over it: 413.
 	BodyBytes int64
-	// InspectBytes is the length of the body's prefix that is judged; default 128 KiB.
+	// InspectBytes is the inspected prefix of a body, or of each gRPC message; default 128 KiB.
 	InspectBytes int
-	// InspectTimeout bounds the time to receive that prefix; default 30 s. Over it: 408.
-	InspectTimeout time.Duration
-	// JudgeTimeout bounds the wait for a Judge that is busy; default 5 s. What the Judge then decides counts.
-	JudgeTimeout time.Duration
+	// InspectWait limits the wait for an inspection slot; default 5 s. After it, the host's fail policy applies.
+	InspectWait time.Duration
+	// InspectMemoryBytes limits the bodies that are buffered for inspection on this node; default 64 MiB.
+	InspectMemoryBytes int
+	// InspectCPUs is the number of expensive inspections that run at once; default GOMAXPROCS.
+	InspectCPUs int
 	// DialTimeout bounds one connection attempt to an origin, and its TLS handshake; default 5 s.
 	DialTimeout time.Duration
 	// ResponseTimeout bounds the wait for an origin's response headers after the request was sent; default 60 s.
 	ResponseTimeout time.Duration
 	// Concurrent bounds the requests in progress on this node; default 10000. Over it: 503.
 	Concurrent int
+	// Streams limits the concurrent requests on one HTTP/2 connection; default 128.
+	Streams int
 	// Linger is how long a draining proxy answers on open connections before it closes idle ones; default 600 ms.
 	Linger time.Duration
 	// Drain bounds the whole of draining; default 10 s. What is not done then is cut.
@@ -107,11 +111,10 @@ func (l Limits) withDefaults() Limits {
 	l.ProgressTimeout = cmp.Or(l.ProgressTimeout, 60*time.Second)
 	l.BodyBytes = cmp.Or(l.BodyBytes, fleet.DefaultMaxBodyBytes)
 	l.InspectBytes = cmp.Or(l.InspectBytes, 128<<10)
-	l.InspectTimeout = cmp.Or(l.InspectTimeout, 30*time.Second)
-	l.JudgeTimeout = cmp.Or(l.JudgeTimeout, 5*time.Second)
 	l.DialTimeout = cmp.Or(l.DialTimeout, 5*time.Second)
 	l.ResponseTimeout = cmp.Or(l.ResponseTimeout, 60*time.Second)
 	l.Concurrent = cmp.Or(l.Concurrent, 10_000)
+	l.Streams = cmp.Or(l.Streams, 128)
 	l.Linger = cmp.Or(l.Linger, 600*time.Millisecond)
 	l.Drain = cmp.Or(l.Drain, 10*time.Second)
 	return l
@@ -119,7 +122,7 @@ func (l Limits) withDefaults() Limits {
 
 func (l Limits) validate() error {
 	durations := []time.Duration{
-		l.HeaderTimeout, l.IdleTimeout, l.ProgressTimeout, l.InspectTimeout, l.JudgeTimeout,
+		l.HeaderTimeout, l.IdleTimeout, l.ProgressTimeout, l.InspectWait,
 		l.DialTimeout, l.ResponseTimeout, l.Linger, l.Drain,
 	}
 	for _, d := range durations {
@@ -127,7 +130,10 @@ func (l Limits) validate() error {
 			return fleet.Invalid("limits", "%s is negative: give a positive duration, or none for the default", d)
 		}
 	}
-	for _, n := range []int64{int64(l.HeaderBytes), l.BodyBytes, int64(l.InspectBytes), int64(l.Concurrent)} {
+	for _, n := range []int64{
+		int64(l.HeaderBytes), l.BodyBytes, int64(l.InspectBytes), int64(l.InspectMemoryBytes), int64(l.InspectCPUs),
+		int64(l.Concurrent), int64(l.Streams),
+	} {
 		if n < 0 {
 			return fleet.Invalid("limits", "%d is negative: give a positive number, or none for the default", n)
 		}

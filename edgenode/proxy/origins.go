@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -24,7 +25,7 @@ import (
 const (
 	// maxAttempts bounds the origins that one request tries.
 	maxAttempts = 3
-	// maxResponseHeaderBytes bounds the headers of an origin's answer.
+	// maxResponseHeaderBytes limits the headers of a response, unless Limits.HeaderBytes is larger.
 	maxResponseHeaderBytes = 256 << 10
 )
 
@@ -84,11 +85,14 @@ func (o *origins) sweep(s *config.Snapshot) {
 func (o *origins) close() { o.sweep(&config.Snapshot{}) }
 
 func (o *origins) newPool(h *config.Host) *pool {
-	p := &pool{host: *h, log: o.log, connect: o.connectTimeout(h)}
+	p := &pool{host: *h, log: o.log, connect: o.connectTimeout(h), response: o.limits.ResponseTimeout}
+	if n := h.Forwarding.ResponseSeconds; n > 0 {
+		p.response = time.Duration(n) * time.Second
+	}
 	for _, e := range h.Origins {
 		m := &origin{endpoint: e}
-		m.transport = o.transport(h, e, &m.asked)
-		m.upgrades = http1Only(o.transport(h, e, &m.asked))
+		m.newTransport = func() *http.Transport { return o.transport(&p.host, e, &m.asked) }
+		m.transport, m.upgrades = m.newTransport(), http1Only(m.newTransport())
 		p.members = append(p.members, m)
 	}
 	return p
@@ -115,10 +119,6 @@ func (o *origins) transport(h *config.Host, e fleet.Endpoint, asked *atomic.Bool
 	protocols.SetHTTP1(e.Scheme != "h2c")
 	protocols.SetHTTP2(e.Scheme == "https")
 	protocols.SetUnencryptedHTTP2(e.Scheme == "h2c")
-	response := o.limits.ResponseTimeout
-	if n := h.Forwarding.ResponseSeconds; n > 0 {
-		response = time.Duration(n) * time.Second
-	}
 	return &http.Transport{
 		DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
 			conn, err := dialer.DialContext(ctx, network, address)
@@ -134,9 +134,8 @@ func (o *origins) transport(h *config.Host, e fleet.Endpoint, asked *atomic.Bool
 		DisableCompression:     true,
 		MaxIdleConnsPerHost:    64,
 		IdleConnTimeout:        90 * time.Second,
-		ResponseHeaderTimeout:  response,
 		ExpectContinueTimeout:  time.Second,
-		MaxResponseHeaderBytes: maxResponseHeaderBytes,
+		MaxResponseHeaderBytes: int64(max(maxResponseHeaderBytes, o.limits.HeaderBytes)),
 		WriteBufferSize:        32 << 10,
 		ReadBufferSize:         32 << 10,
 	}
@@ -177,13 +176,17 @@ type attemptBody struct {
 	body interface {
 		Read(p []byte) (int, error)
 	}
-	started atomic.Bool
+	started, failed atomic.Bool
 }
 
 // Read implements io.Reader.
 func (b *attemptBody) Read(p []byte) (int, error) {
 	b.started.Store(true)
-	return b.body.Read(p)
+	n, err := b.body.Read(p)
+	if err != nil && !errors.Is(err, io.EOF) {
+		b.failed.Store(true)
+	}
+	return n, err
 }
 
 // Close implements io.Closer.

@@ -182,10 +182,10 @@ func TestSlowClientsOfManyConnectionsAreSurvived(t *testing.T) {
 	)
 	for name, attack := range map[string][]string{
 		"slow headers": {"-H", "-i", "1"},
-		"slow body":    {"-B", "-i", "1", "-s", "65536"},
+		"stalled body": {"-B", "-i", "10", "-s", "65536"}, // a body that makes progress is not cut
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := outside(t, proxy.Limits{HeaderTimeout: limit, InspectTimeout: limit, ProgressTimeout: limit, IdleTimeout: limit}, hello)
+			e := outside(t, proxy.Limits{HeaderTimeout: limit, ProgressTimeout: limit, IdleTimeout: limit}, hello)
 			attacked, c := make(chan string, 1), e.client(true)
 			go func() {
 				args := append(slices.Clone(attack), "-c", strconv.Itoa(connections), "-r", "300", "-l", "60", "-p", "20", "-u", "http://"+outsideName+":"+e.relay()+"/")

@@ -4,7 +4,6 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
@@ -93,9 +92,6 @@ func TestWhatCannotBeJudgedIsRefusedWhereTheHostSaysSo(t *testing.T) {
 		"rules that are not loaded": {func(_ *proxy.Options, h *config.Host) {
 			h.RulesMissing, h.FailPolicy.ConfigNotLoaded = true, fleet.FailClose
 		}, "a", 503},
-		"no time": {func(o *proxy.Options, h *config.Host) {
-			o.Limits.JudgeTimeout, h.FailPolicy.Timeout = time.Nanosecond, fleet.FailClose
-		}, "a", 503},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t, func(o *proxy.Options, h *config.Host) {
@@ -104,11 +100,6 @@ func TestWhatCannotBeJudgedIsRefusedWhereTheHostSaysSo(t *testing.T) {
 			}, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 			send := func() answer {
 				return do(t, e.client(false), http.MethodPost, "https://"+hostName+"/", strings.NewReader(test.body), "Content-Type", "text/plain", "User-Agent", "Mozilla/5.0")
-			}
-			if name == "no time" {
-				// A request whose deadline has passed is judged when a slot is free: one of many finds none.
-				eventually(t, "a request that had no time", func() bool { return send().StatusCode == test.want })
-				return
 			}
 			if a := send(); a.StatusCode != test.want {
 				t.Errorf("%d, want %d: %s", a.StatusCode, test.want, a.body)

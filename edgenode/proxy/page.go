@@ -19,6 +19,7 @@ var pages = map[int]string{
 	http.StatusMethodNotAllowed:      "The method is not allowed.",
 	http.StatusRequestTimeout:        "The request took too long to arrive.",
 	http.StatusRequestEntityTooLarge: "The request is too large.",
+	http.StatusUnsupportedMediaType:  "The compression of the request is not supported.",
 	http.StatusTooManyRequests:       "Too many requests. Try again later.",
 	http.StatusMisdirectedRequest:    "This server does not answer for the requested host on this connection.",
 	http.StatusInternalServerError:   "The request could not be processed.",
@@ -28,17 +29,25 @@ var pages = map[int]string{
 	http.StatusLoopDetected:          "The request came back to the server that forwarded it.",
 }
 
-// writePage sends the edge's own answer with the given status; what may be in the headers so far is removed.
+// pageMessage returns the message for a status.
+func pageMessage(status int) string { return cmp.Or(pages[status], "The request was refused.") }
+
+// writePage sends one of the edge's own responses, replacing any headers that were set. For a gRPC call it has no body
+// and carries the gRPC status in its headers.
 func writePage(w http.ResponseWriter, r *http.Request, status int, id string, more ...[2]string) {
 	contentType, content := page(status, id, r.Header.Get("Accept"))
 	h := w.Header()
 	clear(h)
+	if isGRPC(r) {
+		contentType, content = "application/grpc", ""
+		setGRPCStatus(h, "", status, id)
+	}
 	h.Set("Content-Type", contentType)
 	h.Set("Content-Length", strconv.Itoa(len(content)))
 	h.Set("Cache-Control", "no-store")
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("X-Request-Id", id)
-	if status == http.StatusServiceUnavailable {
+	if status == http.StatusServiceUnavailable || status == http.StatusTooManyRequests {
 		h.Set("Retry-After", "1")
 	}
 	for _, header := range more {
@@ -50,7 +59,7 @@ func writePage(w http.ResponseWriter, r *http.Request, status int, id string, mo
 
 // page is JSON for clients that ask for it, HTML for a person who was blocked, and text otherwise.
 func page(status int, id, accept string) (contentType, content string) {
-	message, title := cmp.Or(pages[status], "The request was refused."), http.StatusText(status)
+	message, title := pageMessage(status), http.StatusText(status)
 	switch {
 	case strings.Contains(accept, "json") && !strings.Contains(accept, "text/html"):
 		b, err := json.Marshal(struct {

@@ -203,7 +203,7 @@ func TestPath_DoesNotEvadeRules(t *testing.T) {
 
 // An ambiguous path is inspected, so an attack in it is reported whether or not the request is forwarded.
 func TestPath_AmbiguousPathIsReported(t *testing.T) {
-	for mode, want := range map[fleet.Mode]int{fleet.ModeMonitoring: http.StatusOK, fleet.ModeSafeBlocking: http.StatusBadRequest} {
+	for mode, want := range map[fleet.Mode]int{fleet.ModeMonitoring: http.StatusOK, fleet.ModeSafeBlocking: http.StatusOK, fleet.ModeBlock: http.StatusForbidden} {
 		e := judgeBy(t, mode, echoTarget)
 		if status, _ := e.target("/..%2fattack"); status != want {
 			t.Errorf("%s: status = %d, want %d", mode, status, want)

@@ -18,13 +18,21 @@ import (
 type connection struct {
 	// policy is the config.Host.ClientPolicy that the client's certificate was verified by.
 	policy string
+	routes privateRoutes
 }
 
 type connectionKey struct{}
 
 // withConnection is for http.Server.ConnContext.
-func withConnection(ctx context.Context, _ net.Conn) context.Context {
-	return context.WithValue(ctx, connectionKey{}, &connection{})
+func withConnection(ctx context.Context, conn net.Conn) context.Context {
+	c := &connection{}
+	if secure, ok := conn.(*tls.Conn); ok {
+		conn = secure.NetConn()
+	}
+	if client, ok := conn.(*clientConn); ok {
+		client.onClose = c.routes.close
+	}
+	return context.WithValue(ctx, connectionKey{}, c)
 }
 
 // connectionOf is never nil.

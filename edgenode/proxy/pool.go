@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"math"
 	"net/http"
-	"net/http/httptrace"
 	"net/netip"
 	"slices"
 	"sync/atomic"
@@ -33,19 +32,21 @@ var errBusy = errors.New("all connections to the origin are in use")
 
 // pool is the origins of one host. It is immutable but for next and the health of its members.
 type pool struct {
-	host    config.Host
-	log     *slog.Logger
-	connect time.Duration
-	members []*origin
-	next    atomic.Uint64
+	host config.Host
+	log  *slog.Logger
+	// connect and response are the timeouts for getting a connection and for the response headers.
+	connect, response time.Duration
+	members           []*origin
+	next              atomic.Uint64
 }
 
 // origin is one server of a pool.
 type origin struct {
-	endpoint  fleet.Endpoint
-	transport *http.Transport
-	// upgrades carries the requests that have an Upgrade header.
-	upgrades *http.Transport
+	endpoint fleet.Endpoint
+	// transport holds the connections that all clients share, and upgrades those for requests with an Upgrade header.
+	transport, upgrades *http.Transport
+	// newTransport returns a transport for a privateRoute.
+	newTransport func() *http.Transport
 	// downUntil is the Unix time in nanoseconds before which it is tried last, ejections how often in a row it came to
 	// that, errors the requests in a row that it failed.
 	downUntil         atomic.Int64
@@ -129,10 +130,10 @@ func (p *pool) byClient(client netip.Addr) []*origin {
 
 // roundTrip sends r to the first origin that answers, of at most maxAttempts. Another is tried where the request cannot
 // have arrived, or where the connection was lost and it may arrive twice: without a body, and a safe method (RFC 9110
-// section 9.2.1). failed is told of each attempt that failed.
-func (p *pool) roundTrip(r *http.Request, client netip.Addr, failed func(reason string)) (*http.Response, error) {
+// section 9.2.1). failed is called for each failed attempt. route is nil for shared connections.
+func (p *pool) roundTrip(r *http.Request, client netip.Addr, route *privateRoute, failed func(reason string)) (*http.Response, error) {
 	var err error
-	for _, m := range p.order(time.Now(), client) {
+	for _, m := range route.order(p.order(time.Now(), client)) {
 		attempt := r.WithContext(r.Context())
 		target := *r.URL
 		target.Scheme, target.Host = scheme(m.endpoint), m.endpoint.Address()
@@ -143,12 +144,13 @@ func (p *pool) roundTrip(r *http.Request, client netip.Addr, failed func(reason 
 			attempt.Body = sent
 		}
 		var res *http.Response
-		if res, err = p.attempt(m, attempt); err == nil {
+		if res, err = p.attempt(route.transport(m, attempt), attempt); err == nil {
 			m.up()
+			route.pin(m)
 			return res, nil
 		}
-		if r.Context().Err() != nil {
-			return nil, err // the client went away
+		if r.Context().Err() != nil || sent != nil && sent.failed.Load() {
+			return nil, err // the client is at fault, not the origin
 		}
 		reason := m.reason(err)
 		failed(reason)
@@ -171,28 +173,6 @@ func scheme(e fleet.Endpoint) string {
 
 func safe(r *http.Request) bool {
 	return (r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions) && r.Header.Get("Upgrade") == ""
-}
-
-// attempt sends r to m. Where connections are limited, the wait for one is too: net/http waits for ever.
-func (p *pool) attempt(m *origin, r *http.Request) (*http.Response, error) {
-	if p.host.Forwarding.MaxConnections == 0 {
-		return m.transportFor(r).RoundTrip(r)
-	}
-	const waiting, got, late = 0, 1, 2
-	var state atomic.Int32
-	ctx, cancel := context.WithCancelCause(r.Context()) // ends with the request: the answer's body is read under it
-	timer := time.AfterFunc(p.connect, func() {
-		if state.CompareAndSwap(waiting, late) {
-			cancel(errBusy)
-		}
-	})
-	defer timer.Stop()
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { state.CompareAndSwap(waiting, got) }})
-	res, err := m.transportFor(r).RoundTrip(r.WithContext(ctx))
-	if err != nil && state.Load() == late {
-		return nil, errBusy
-	}
-	return res, err
 }
 
 // failed counts a failed attempt against m.

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/edgefleet/edgefleet/edgenode/admission"
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -24,17 +25,19 @@ const sweepInterval = time.Minute
 
 // Proxy serves the protected hosts of a snapshot. It is safe for concurrent use.
 type Proxy struct {
-	options  Options
-	limits   Limits
-	log      *slog.Logger
-	metrics  *metrics
-	counters counters
-	vitals   *vitals
-	buffers  *bufferPool
-	origins  *origins
-	sockets  sockets
-	tickets  *tickets
-	limiter  limiter
+	options    Options
+	limits     Limits
+	log        *slog.Logger
+	metrics    *metrics
+	counters   counters
+	vitals     *vitals
+	buffers    *bufferPool
+	origins    *origins
+	sockets    sockets
+	tickets    *tickets
+	limiter    limiter
+	admission  *admission.Controller
+	background *background
 	// uncertified are hosts that the control plane should look at.
 	uncertified uncertified
 	uninspected uninspectedCounts
@@ -62,6 +65,14 @@ func New(o Options) (*Proxy, error) {
 		options: o, limits: o.Limits.withDefaults(), log: o.Telemetry.Logger,
 		buffers: newBufferPool(), via: "edgefleet-" + string(o.Node), loop: loopName(o.Cluster),
 	}
+	p.admission = admission.New(admission.Options{CPUs: p.limits.InspectCPUs, MemoryBytes: p.limits.InspectMemoryBytes, Timeout: p.limits.InspectWait})
+	p.background = newBackground()
+	o.Telemetry.Gauge("edgefleet_waf_queued_inspections", func() []observability.Sample {
+		return []observability.Sample{{Value: float64(p.admission.Stats().Queued)}}
+	})
+	o.Telemetry.Gauge("edgefleet_waf_reserved_bytes", func() []observability.Sample {
+		return []observability.Sample{{Value: float64(p.admission.Stats().ReservedBytes)}}
+	})
 	p.metrics = newMetrics(o.Telemetry, &p.active)
 	p.vitals = &p.metrics.vitals
 	p.origins = newOrigins(o, p.limits, p.log)
@@ -138,7 +149,7 @@ func (p *Proxy) server(ctx context.Context, h http.Handler) *http.Server {
 		BaseContext:                  func(net.Listener) context.Context { return base },
 		ConnContext:                  withConnection,
 		HTTP2: &http.HTTP2Config{
-			MaxConcurrentStreams: 128,
+			MaxConcurrentStreams: p.limits.Streams,
 			SendPingTimeout:      p.limits.IdleTimeout,
 			PingTimeout:          p.limits.HeaderTimeout,
 			WriteByteTimeout:     p.limits.ProgressTimeout,
@@ -162,6 +173,7 @@ func (p *Proxy) drain(ctx context.Context, listeners []net.Listener, servers []*
 	}
 	err := g.Wait()
 	p.idle(ctx) // hijacked connections are not the servers'
+	p.WaitForInspections(ctx)
 	if left := p.active.Load(); left > 0 {
 		p.log.InfoContext(ctx, "drain deadline reached", "active_requests", left, "err", err)
 	}
@@ -172,6 +184,8 @@ func (p *Proxy) drain(ctx context.Context, listeners []net.Listener, servers []*
 	cut, cancelCut := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancelCut()
 	p.idle(cut)
+	p.WaitForInspections(cut)
+	p.background.cancel()
 	p.origins.close()
 }
 

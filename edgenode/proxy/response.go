@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"strings"
 	"time"
@@ -13,29 +14,71 @@ import (
 // responseWait bounds how long the beginning of a response is held back for more of it: text may be a stream.
 const responseWait = 250 * time.Millisecond
 
-var errWithheld = errors.New("the response is withheld")
-
-// judgeResponse returns an origin's response if the client may have it; if not, the client is answered.
-func (x *exchange) judgeResponse(ctx context.Context, res *http.Response) (*http.Response, error) {
-	in := *x.asked
-	x.asked = nil // a stream may last for hours
+// screenResponse inspects the beginning of a response. It returns a *rejection if the response must be withheld.
+func (x *exchange) screenResponse(ctx context.Context, res *http.Response) (*http.Response, error) {
 	if res.StatusCode == http.StatusSwitchingProtocols || !waf.IsText(res.Header) {
-		if t := x.snapshot.Trials[x.host.Name]; t != nil && t.Before.Sensitivity.InspectResponses && !x.detected {
-			t.Pass() // of a change that turns inspection on, only pages say something
+		x.lastParsed() // is no longer needed
+		if t := x.snapshot.Trials[x.host.Name]; t != nil && t.Before.Sensitivity.InspectResponses && !x.isDetected() {
+			t.Pass() // a change that turns on response inspection is only tested by text responses
 		}
 		return res, nil
 	}
-	p := peek(res)
-	in.Response = &waf.Response{Status: res.StatusCode, Body: p.held, Encoding: res.Header.Get("Content-Encoding")}
-	ctx, cancel := context.WithTimeout(ctx, x.proxy.limits.JudgeTimeout)
-	defer cancel()
-	d := x.ask(ctx, in)
-	x.tried(ctx, d, in)
-	if d.Block {
-		x.block(d, in) //nolint:contextcheck // the exchange carries its request and so its context
-		return nil, errors.Join(errWithheld, p.Close())
+	n := x.newInspection()
+	response := &waf.Response{Status: res.StatusCode, Encoding: res.Header.Get("Content-Encoding")}
+	if err := n.ticket.Reserve(waf.ResponseLimit); err != nil {
+		defer n.release()
+		return withhold(res, n.shed(ctx, err))
 	}
-	return &p.whole, nil
+	if !n.enforced {
+		res.Body = &monitoredResponse{ReadCloser: res.Body, inspection: n, response: response}
+		return res, nil
+	}
+	defer n.release()
+	p := peek(res)
+	response.Body = p.held
+	return withhold(&p.whole, n.inspect(ctx, segment{response: response}))
+}
+
+// withhold closes res if err is not nil.
+func withhold(res *http.Response, err error) (*http.Response, error) {
+	if err != nil {
+		return nil, errors.Join(err, res.Body.Close())
+	}
+	return res, nil
+}
+
+// monitoredResponse copies the beginning of a response body while it is forwarded, and then queues it for inspection.
+type monitoredResponse struct {
+	io.ReadCloser
+	// inspection is nil once the copy is queued.
+	inspection *inspection
+	response   *waf.Response
+}
+
+// Read implements io.Reader.
+func (m *monitoredResponse) Read(p []byte) (int, error) {
+	n, err := m.ReadCloser.Read(p)
+	if m.inspection != nil {
+		m.response.Body = append(m.response.Body, p[:min(n, waf.ResponseLimit-len(m.response.Body))]...)
+		if err != nil || len(m.response.Body) == waf.ResponseLimit {
+			m.submit()
+		}
+	}
+	return n, err
+}
+
+// Close implements io.Closer.
+func (m *monitoredResponse) Close() error {
+	m.submit()
+	return m.ReadCloser.Close()
+}
+
+func (m *monitoredResponse) submit() {
+	if n := m.inspection; n != nil {
+		n.enqueue(n.x.proxy.background.ctx, segment{response: m.response, reserved: waf.ResponseLimit})
+		n.release()
+		m.inspection, m.response = nil, nil
+	}
 }
 
 // peeked is the body of a response whose beginning was read.

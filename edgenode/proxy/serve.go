@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"cmp"
 	"net/http"
 	"strconv"
 	"strings"
@@ -43,7 +42,7 @@ func (p *Proxy) serveHTTPS(x *exchange) {
 		x.serveChallenge(token)
 		return
 	}
-	if x.acceptable() && x.judge() {
+	if x.acceptable() && x.admit() {
 		x.forward()
 	}
 }
@@ -121,7 +120,7 @@ func (x *exchange) servePlain(name string) {
 		x.redirect(name)
 		return
 	}
-	if x.judge() {
+	if x.admit() {
 		x.forward()
 	}
 }
@@ -144,10 +143,6 @@ func (x *exchange) redirect(name string) {
 
 // acceptable refuses what must not be forwarded, whatever the rules say.
 func (x *exchange) acceptable() bool {
-	maxBody := cmp.Or(x.host.Forwarding.MaxBodyBytes, x.proxy.limits.BodyBytes)
-	if x.body != nil {
-		x.body.left = maxBody // for a body of unknown length; nothing has been read yet
-	}
 	switch r := x.r; {
 	case r.Method == http.MethodConnect || r.Method == http.MethodTrace:
 		x.refuse("method", http.StatusMethodNotAllowed)
@@ -156,7 +151,7 @@ func (x *exchange) acceptable() bool {
 		x.refuse("target", http.StatusBadRequest)
 	case x.looped():
 		x.refuse("loop", http.StatusLoopDetected)
-	case r.ContentLength > maxBody:
+	case r.ContentLength > x.maxBodyBytes():
 		x.refuse("body_too_large", http.StatusRequestEntityTooLarge)
 	default:
 		return true

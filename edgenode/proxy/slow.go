@@ -25,6 +25,16 @@ func (l clients) Accept() (net.Conn, error) {
 type clientConn struct {
 	*net.TCPConn
 	stuck atomic.Bool
+	// onClose is set before the connection is served. It may be nil.
+	onClose func()
+}
+
+// Close implements net.Conn.
+func (c *clientConn) Close() error {
+	if c.onClose != nil {
+		c.onClose()
+	}
+	return c.TCPConn.Close()
 }
 
 // Write implements net.Conn.

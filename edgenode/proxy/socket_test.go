@@ -111,8 +111,7 @@ func TestWebSocketsPass(t *testing.T) {
 }
 
 func TestWebSocketsAreJudgedByTheirHandshake(t *testing.T) {
-	e := newEdge(t, func(o *proxy.Options, h *config.Host) {
-		h.Mode = fleet.ModeMonitoring
+	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
 		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
 			return waf.Decision{Malicious: true, Block: strings.Contains(in.Request.Input().URI, "block"), Events: []fleet.Event{{Type: "sqli"}}}
 		})

@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -44,82 +43,91 @@ func (p *Proxy) clientOf(peer netip.AddrPort, h http.Header) netip.AddrPort {
 	return client
 }
 
-func (x *exchange) input(source rules.Source, body []byte, truncated bool) waf.Input {
-	return waf.Input{
-		Tenant: x.host.Tenant, Host: x.name, Mode: x.host.Mode, Rules: x.host.Rules, RulesMissing: x.host.RulesMissing,
-		FailPolicy: x.host.FailPolicy, Sensitivity: x.host.Sensitivity, Managed: x.snapshot.Managed, Source: source, ClientAddr: x.client, Now: x.start,
-		Request: request.Parse(request.Input{
-			Method: x.r.Method, Scheme: x.scheme, Proto: x.r.Proto, Host: string(x.name), URI: target(x.r),
-			Header: x.r.Header, Body: body, Truncated: truncated, ClientIP: x.client.Addr(), Instance: x.host.Instance,
-			PreservePath: x.host.Forwarding.PreservePath,
-		}, request.Limits{}),
-	}
-}
-
-// denied answers a client on the denylist, before its body is read; false: the mode lets it go on.
-func (x *exchange) denied(ctx context.Context) bool {
-	in := x.input(rules.SourceDeny, nil, false)
-	d := x.proxy.options.Judge.Judge(ctx, in)
-	if !d.Block {
-		return false
-	}
-	in.Mode = d.Mode.Mode
+// denylisted reports and rejects a request of a client on the denylist. Its body is not read.
+func (x *exchange) denylisted() error {
+	in := x.input(x.head())
 	x.stopped(in, fleet.AttackBlockedSource, fleet.MatchedRule{ID: "denylist", Message: "the client is on the denylist", Severity: "notice"})
-	if x.r.ContentLength != 0 { // the body is not read, so no mask knows which of its secrets are in the path too
-		x.events[len(x.events)-1].Path = mask.Hidden
-	}
-	x.block(d, in)
-	return true
+	return x.blocked(waf.Decision{Block: true, Reason: rules.BlockedSource}, in)
 }
 
-// stopped counts and reports a request that a list or a rate limit stops. A flood of them becomes no flood of events: the sink
-// keeps the first few that are alike, and counts the others.
+// stopped counts and reports a request that an IP list or a rate limit stops. The sink samples floods of such events.
 func (x *exchange) stopped(in waf.Input, kind fleet.AttackType, rule fleet.MatchedRule) {
 	x.proxy.metrics.stopped.Add(x.r.Context(), 1, byReason(string(kind)))
-	x.events = append(x.events, waf.Stopped(in, kind, rule))
+	in.Mode = x.mode
+	ev := waf.Stopped(in, kind, rule)
+	if x.r.ContentLength != 0 && len(in.Request.Input().Body) == 0 {
+		ev.Path = mask.Hidden // without the body, the masks cannot tell which of its secrets are also in the path
+	}
+	x.record(ev)
 }
 
-// paced counts the request by the tenant's rate limits. It may have to wait; false: it is answered.
-func (x *exchange) paced(ctx context.Context, in waf.Input) bool {
-	limits := in.Rules.Limits(in.Request, in.Now)
-	if len(limits) == 0 {
-		return true
+// rateKey identifies one counter of a rate limit.
+type rateKey struct {
+	rule fleet.RuleID
+	key  string
+}
+
+// rateDelay is how long a request must wait to stay within a rate limit.
+type rateDelay struct {
+	wait    time.Duration
+	limit   rules.Limit
+	request *request.Request
+}
+
+// rateLimit applies the rate limits whose keys are in the request line and headers.
+func (x *exchange) rateLimit(ctx context.Context, head *request.Request) error {
+	delay, err := x.takeRate(head)
+	if err != nil {
+		return err
 	}
-	in.Mode = in.Rules.Mode(in.Mode, "", in.Request, in.Now).Mode
-	if !rules.Analyses(in.Mode, in.Source) {
-		return true
-	}
-	var longest time.Duration
-	slowest := limits[0]
-	for _, l := range limits {
+	return x.waitForRate(ctx, delay)
+}
+
+// takeRate counts r under each key that the exchange was not yet counted under. Calls must not be concurrent.
+func (x *exchange) takeRate(r *request.Request) (rateDelay, error) {
+	var delay rateDelay
+	for _, l := range x.host.Rules.Limits(r, x.start) {
+		key := rateKey{l.Rule, l.Key}
+		if _, counted := x.rateKeys[key]; counted {
+			continue
+		}
+		if x.rateKeys == nil {
+			x.rateKeys = map[rateKey]struct{}{}
+		}
+		if len(x.rateKeys) < maxSeen {
+			x.rateKeys[key] = struct{}{}
+		}
 		wait, ok := x.proxy.limiter.take(x.snapshot.GroupKey, l, time.Now())
 		if !ok {
-			x.tooFast(in, l, wait)
-			return false
+			return rateDelay{}, x.rateLimited(rateDelay{wait, l, r})
 		}
-		if wait > longest {
-			longest, slowest = wait, l
+		if wait > delay.wait {
+			delay = rateDelay{wait, l, r}
 		}
 	}
-	if longest == 0 {
-		return true
-	}
-	x.waited += longest
-	if !x.proxy.limiter.wait(ctx, longest, x.proxy.limits.Concurrent/4) {
-		if x.r.Context().Err() != nil {
-			x.abandon()
-		}
-		x.tooFast(in, slowest, longest)
-		return false
-	}
-	return true
+	return delay, nil
 }
 
-func (x *exchange) tooFast(in waf.Input, l rules.Limit, wait time.Duration) {
-	x.stopped(in, fleet.AttackRateLimit, fleet.MatchedRule{ID: string(l.Rule), Message: "requests come faster than the rule allows", Severity: "notice"})
+// waitForRate delays the request. It rejects it instead if too many requests are delayed already.
+func (x *exchange) waitForRate(ctx context.Context, delay rateDelay) error {
+	if delay.wait == 0 {
+		return nil
+	}
+	x.addWait(delay.wait, true)
+	if x.proxy.limiter.wait(ctx, delay.wait, x.proxy.limits.Concurrent/4) {
+		return nil
+	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return x.rateLimited(delay)
+}
+
+func (x *exchange) rateLimited(delay rateDelay) *rejection {
+	rule := fleet.MatchedRule{ID: string(delay.limit.Rule), Message: "requests come faster than the rule allows", Severity: "notice"}
+	x.stopped(x.input(delay.request), fleet.AttackRateLimit, rule)
 	x.proxy.counters.of(x.host.Tenant).blocked.Add(1)
-	seconds := strconv.Itoa(max(1, int(math.Ceil(wait.Seconds()))))
-	writePage(x.w, x.r, cmp.Or(l.Status, http.StatusTooManyRequests), x.id, [2]string{"Retry-After", seconds})
+	return &rejection{status: cmp.Or(delay.limit.Status, http.StatusTooManyRequests), retryAfter: max(1, int(math.Ceil(delay.wait.Seconds())))}
 }
 
 // limiter counts by the tenants' rate limits.

@@ -21,7 +21,7 @@ func (x *exchange) tried(ctx context.Context, d waf.Decision, in waf.Input) {
 		return
 	}
 	if !d.Block {
-		if last := in.Response != nil || !in.Sensitivity.InspectResponses; last && !x.detected && d.EngineError == nil {
+		if last := in.Response != nil || !in.Sensitivity.InspectResponses; last && !x.isDetected() && d.EngineError == nil {
 			t.Pass()
 		}
 		return

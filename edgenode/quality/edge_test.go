@@ -41,6 +41,7 @@ var workers = 2 * runtime.GOMAXPROCS(0)
 
 // edge is a running proxy with a real rule engine and a real origin.
 type edge struct {
+	proxy *proxy.Proxy
 	addr  string
 	roots *x509.CertPool
 
@@ -64,9 +65,6 @@ func (e *edge) eventsOf(request string) []fleet.Event {
 // newEdge starts an edge in mode that serves names beside hostName.
 func newEdge(t testing.TB, o waf.Options, mode fleet.Mode, names ...string) *edge {
 	t.Helper()
-	// One client sends everything here; what one may use of the engine has tests of its own.
-	o.Concurrency = workers
-	o.TenantShare, o.ClientShare = o.Concurrency, o.Concurrency
 	engine, err := waf.NewEngine(o)
 	if err != nil {
 		t.Fatal(err)
@@ -92,12 +90,13 @@ func newEdge(t testing.TB, o waf.Options, mode fleet.Mode, names ...string) *edg
 	p, err := proxy.New(proxy.Options{
 		Snapshot: func() *config.Snapshot { return snapshot }, Certificates: table, Judge: engine, Events: e,
 		Node: "n1", Region: "eu", Telemetry: observability.Discard(),
-		// A request that promises more than it sends is refused soon; the engine is never so busy that a request passes unjudged.
-		Limits: proxy.Limits{InspectTimeout: 3 * time.Second, JudgeTimeout: 2 * time.Minute, Linger: 20 * time.Millisecond, Drain: 2 * time.Second},
+		// A request that declares more than it sends times out soon, and none is shed.
+		Limits: proxy.Limits{ProgressTimeout: 3 * time.Second, InspectWait: 2 * time.Minute, Linger: 20 * time.Millisecond, Drain: 2 * time.Second},
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+	e.proxy = p
 	e.run(t, p)
 	return e
 }
@@ -202,6 +201,7 @@ func (e *edge) send(ctx context.Context, raw []byte) (outcome, error) {
 		return outcome{}, err
 	}
 	id := header.Get("X-Request-Id")
+	e.proxy.WaitForInspections(ctx)
 	return outcome{status: status, id: id, events: e.eventsOf(id)}, nil
 }
 

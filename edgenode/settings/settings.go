@@ -48,6 +48,8 @@ type Settings struct {
 	LeaveDNS time.Duration `yaml:"leave_dns"`
 	// WAF tunes the detection of attacks.
 	WAF WAF `yaml:"waf"`
+	// Limits restricts the requests of clients.
+	Limits Limits `yaml:"limits"`
 	// ReleaseKeys are the public halves of the keys that sign releases of the managed rules, as 'fleetctl ruleset key' prints
 	// them. Without any the node runs the rules of its program, whatever it is offered.
 	ReleaseKeys []string `yaml:"release_keys"`
@@ -82,6 +84,18 @@ type WAF struct {
 	Paranoia int `yaml:"paranoia"`
 	// BodyLimit is how many bytes of a request's body are judged, 1024 to 8388608; default 131072.
 	BodyLimit int `yaml:"body_limit"`
+	// BufferBytes is the memory for requests that await inspection, at least 4 times body_limit; default 67108864.
+	BufferBytes int `yaml:"buffer_bytes"`
+}
+
+// Limits restricts the requests of clients.
+type Limits struct {
+	// HeaderBytes is the maximum size of a request line and its headers, 4096 to 1048576; default 65536.
+	HeaderBytes int `yaml:"header_bytes"`
+	// Streams is the maximum number of concurrent requests on one HTTP/2 connection, 1 to 10000; default 128.
+	Streams int `yaml:"streams"`
+	// Requests is the maximum number of concurrent requests on the node, 1 to 1000000; default 10000.
+	Requests int `yaml:"requests"`
 }
 
 // Patch has the commands of 'edgesupervisor patch', each as a list of the program and its arguments.
@@ -117,6 +131,10 @@ func (s Settings) withDefaults() Settings {
 	setDefault(&s.DrainTimeout, 15*time.Second)
 	setDefault(&s.WAF.Paranoia, 1)
 	setDefault(&s.WAF.BodyLimit, 128<<10)
+	setDefault(&s.WAF.BufferBytes, 64<<20)
+	setDefault(&s.Limits.HeaderBytes, 64<<10)
+	setDefault(&s.Limits.Streams, 128)
+	setDefault(&s.Limits.Requests, 10_000)
 	setDefault(&s.Patch.Dir, "/var/lib/edgefleet/patch")
 	setDefault(&s.Patch.Root, "/")
 	for command, value := range map[*[]string][]string{
@@ -232,6 +250,21 @@ func (s Settings) checkRanges() error {
 	}
 	if s.WAF.BodyLimit < 1<<10 || s.WAF.BodyLimit > 8<<20 {
 		return fleet.Invalid("waf.body_limit", "%d bytes: give 1024 to 8388608", s.WAF.BodyLimit)
+	}
+	if s.WAF.BufferBytes < 4*s.WAF.BodyLimit {
+		return fleet.Invalid("waf.buffer_bytes", "%d bytes is too small: use at least %d, which is 4 times waf.body_limit", s.WAF.BufferBytes, 4*s.WAF.BodyLimit)
+	}
+	for _, n := range []struct {
+		field           string
+		value, min, max int
+	}{
+		{"limits.header_bytes", s.Limits.HeaderBytes, 4 << 10, 1 << 20},
+		{"limits.streams", s.Limits.Streams, 1, 10_000},
+		{"limits.requests", s.Limits.Requests, 1, 1_000_000},
+	} {
+		if n.value < n.min || n.value > n.max {
+			return fleet.Invalid(n.field, "%d is out of range: use %d to %d", n.value, n.min, n.max)
+		}
 	}
 	if !slices.Contains([]string{"debug", "info", "warn", "error"}, s.LogLevel) {
 		return fleet.Invalid("log_level", "%q is not a level: use debug, info, warn or error", s.LogLevel)

@@ -37,7 +37,8 @@ func TestMinimalFileGetsDefaults(t *testing.T) {
 		DataDir: "/var/lib/edgefleet", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")},
 		ControlPlane: []string{"cp1.example.net:8443"}, HTTPSListen: ":443", HTTPListen: ":80", AdminListen: "127.0.0.1:9180",
 		PollInterval: 30 * time.Second, HeartbeatInterval: 5 * time.Second, DrainTimeout: 15 * time.Second, LeaveDNS: 25 * time.Second,
-		WAF: settings.WAF{Paranoia: 1, BodyLimit: 128 << 10}, LogLevel: "info", LogFormat: "text",
+		WAF: settings.WAF{Paranoia: 1, BodyLimit: 128 << 10, BufferBytes: 64 << 20}, LogLevel: "info", LogFormat: "text",
+		Limits: settings.Limits{HeaderBytes: 64 << 10, Streams: 128, Requests: 10_000},
 		Patch: settings.Patch{
 			Dir: "/var/lib/edgefleet/patch", Root: "/", Stop: []string{"systemctl", "stop", "edgefleet-edge.service", "edgefleet-edge-*.socket"},
 			Start: []string{"systemctl", "start", "edgefleet-edge-*.socket", "edgefleet-edge.service"}, Reboot: []string{"systemctl", "reboot"},
@@ -57,6 +58,8 @@ func TestErrorsNameLineAndField(t *testing.T) {
 		{"an address that is none", "data_dir: /x\naddresses: [here]\n", "edge.yaml:2: "},
 		{"a value out of range", minimal + "heartbeat_interval: 1h\n", "edge.yaml:4: heartbeat_interval: 1h0m0s is out of range"},
 		{"a nested value out of range", minimal + "waf:\n  paranoia: 9\n", "edge.yaml:5: waf.paranoia: 9 is not"},
+		{"a buffer smaller than a body", minimal + "waf:\n  buffer_bytes: 1000\n", "edge.yaml:5: waf.buffer_bytes: 1000 bytes is too small"},
+		{"a limit out of range", minimal + "limits:\n  streams: -1\n", "edge.yaml:5: limits.streams: -1 is out of range"},
 		{"a listener that is none", minimal + "https_listen: nine\n", "edge.yaml:4: https_listen: "},
 		{"a relative data directory", strings.Replace(minimal, "/var", "var", 1), "edge.yaml:1: data_dir: "},
 		{"a relative directory of patches", minimal + "patch:\n  dir: here\n", "edge.yaml:5: patch.dir: "},

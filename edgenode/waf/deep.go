@@ -67,10 +67,8 @@ func addDeep(tx types.Transaction, r *request.Request, bodyLimit int) bool {
 	}
 	if strings.HasPrefix(kind, "application/grpc") || strings.HasSuffix(kind, "protobuf") {
 		body := r.Input().Body
-		for text := range strings.FieldsFuncSeq(string(body[:min(len(body), bodyLimit)]), isControl) {
-			if len(text) >= minText {
-				add(deepBody, text)
-			}
+		for _, text := range protobufTexts(string(body[:min(len(body), bodyLimit)])) {
+			add(deepBody, text)
 		}
 	}
 	all := slices.Concat(decoded, sent, words)
@@ -100,11 +98,6 @@ func isWord(s string) bool {
 func isNumeric(word string) bool { return strings.Trim(word, "0123456789abcdefABCDEF.-") == "" }
 
 func isDigit(c byte) bool { return c >= '0' && c <= '9' }
-
-// minText is the length of the shortest text that is looked at in a binary message: less is mostly chance.
-const minText = 4
-
-func isControl(r rune) bool { return r < ' ' && r != '\n' && r != '\t' || r == 0x7f || r == '\uFFFD' }
 
 // isDecoded reports whether v was in another encoding, or in a format within another, that Coraza does not read.
 func isDecoded(v request.Value) bool {

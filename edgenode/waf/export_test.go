@@ -1,9 +1,6 @@
 package waf
 
-import (
-	"context"
-	"time"
-)
+import "time"
 
 // Beside holds a release that took so long against linked rules that took so long.
 func Beside(took, linked time.Duration) error {
@@ -19,8 +16,5 @@ func (e *Engine) With(o Options) (*Engine, error) {
 	return n, err
 }
 
-// Hold takes a slot as a request does.
-func (e *Engine) Hold(ctx context.Context, in Input) (leave func(), err error) {
-	leave, _, err = e.slots.enter(ctx, in)
-	return leave, err
-}
+// ProtobufTexts returns the texts in a protobuf message.
+var ProtobufTexts = protobufTexts

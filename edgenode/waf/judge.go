@@ -10,6 +10,7 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/metric"
 
+	"github.com/edgefleet/edgefleet/edgenode/admission"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/mask"
 	"github.com/edgefleet/edgefleet/fleet/request"
@@ -41,6 +42,9 @@ type Input struct {
 	Now time.Time
 	// Again: the request was judged already, by other settings. The verdict is not counted.
 	Again bool
+	// Overload, if set, is the error of package admission for which the request is not inspected. Only the fail policy
+	// is applied.
+	Overload error
 }
 
 // Decision is the verdict on a request.
@@ -62,12 +66,12 @@ type Decision struct {
 	EngineError error
 	// Failed are the causes for which it was not wholly judged.
 	Failed []fleet.FailCause
-	// Greedy says that its client's other requests are why it was not judged.
-	Greedy bool
+	// OverQuota reports that the request was not inspected because of other requests of its client.
+	OverQuota bool
 }
 
-// Judge judges one request, or the response to it. It waits for a free slot until ctx ends, and not at all where too many requests of the client
-// or tenant wait already; the time that judging takes is bounded by the limits of the request and its body.
+// Judge inspects one request or its response. Its duration is bounded by the limits on the request's size. The caller
+// limits concurrency.
 func (e *Engine) Judge(ctx context.Context, in Input) Decision {
 	if in.Now.IsZero() {
 		in.Now = time.Now()
@@ -80,17 +84,9 @@ func (e *Engine) Judge(ctx context.Context, in Input) Decision {
 		e.decide(ctx, in, &d, false)
 		return d
 	}
-	leave, busy, err := e.slots.enter(ctx, in)
-	if err != nil {
-		d.EngineError = errors.Join(d.EngineError, e.failed(ctx, in, busy, err))
-		d.Failed = []fleet.FailCause{fleet.FailTimeout}
-		if d.Greedy = errors.Is(err, errGreedy); d.Greedy { // or anybody could turn the rules off for themselves
-			in.FailPolicy.Timeout = fleet.FailClose
-		}
-		e.decide(ctx, in, &d, false)
-		return e.count(ctx, in, d)
+	if in.Overload != nil {
+		return e.count(ctx, in, e.overloaded(ctx, in, d))
 	}
-	defer leave()
 	if in.Response != nil {
 		return e.judgeResponse(ctx, in, d)
 	}
@@ -98,6 +94,19 @@ func (e *Engine) Judge(ctx context.Context, in Input) Decision {
 	d = e.judge(ctx, in, d)
 	e.seconds.Record(ctx, time.Since(start).Seconds())
 	return e.count(ctx, in, d)
+}
+
+// overloaded applies the fail policy to a request that got no inspection slot.
+func (e *Engine) overloaded(ctx context.Context, in Input, d Decision) Decision {
+	reason := "overloaded"
+	if d.OverQuota = errors.Is(in.Overload, admission.ErrOverQuota); d.OverQuota {
+		// Otherwise a client could turn off inspection for itself on a host that fails open.
+		reason, in.FailPolicy.Timeout = "over_quota", fleet.FailClose
+	}
+	d.EngineError = errors.Join(d.EngineError, e.failed(ctx, in, reason, in.Overload))
+	d.Failed = []fleet.FailCause{fleet.FailTimeout}
+	e.decide(ctx, in, &d, false)
+	return d
 }
 
 func (e *Engine) judge(ctx context.Context, in Input, d Decision) Decision {

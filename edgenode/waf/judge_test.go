@@ -1,7 +1,6 @@
 package waf_test
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"net/http"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/edgefleet/edgefleet/edgenode/admission"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/request"
@@ -377,40 +377,30 @@ func TestAPanicIsFencedToTheRequest(t *testing.T) {
 	}
 }
 
-func TestABusyEngineLetsTheRequestPassAtItsDeadline(t *testing.T) {
-	ctx, cancel := context.WithCancel(t.Context())
-	e, err := newEngine(t).With(waf.Options{Concurrency: 1})
-	if err != nil {
-		t.Fatal(err)
-	}
-	// The slot is taken by a request whose judging waits for the other one.
-	slow := sent{method: "POST", uri: "/", contentType: form, body: strings.Repeat("a=lorem ipsum dolor&", 60)}.input(fleet.ModeBlock)
-	var wg sync.WaitGroup
-	started := make(chan struct{})
-	wg.Go(func() {
-		close(started)
-		for ctx.Err() == nil {
-			e.Judge(context.WithoutCancel(ctx), slow)
-		}
-	})
-	<-started
-	ended, end := context.WithCancel(t.Context())
-	end()
-	for {
-		// With its deadline behind it a request is judged only when a slot is free at once.
-		if d := e.Judge(ended, sqli.input(fleet.ModeBlock)); d.EngineError != nil {
-			if d.Block || !errors.Is(d.EngineError, fleet.ErrTimeout) {
-				t.Errorf("%+v", d)
-			}
-			break
+func TestJudge_AppliesTheFailPolicyUnderOverload(t *testing.T) {
+	open := fleet.FailPolicy{Timeout: fleet.FailOpen}
+	for name, tc := range map[string]struct {
+		mode   fleet.Mode
+		policy fleet.FailPolicy
+		cause  error
+		block  bool
+	}{
+		"default":               {fleet.ModeBlock, fleet.FailPolicy{}, admission.ErrOverloaded, true},
+		"fail open":             {fleet.ModeBlock, open, admission.ErrOverloaded, false},
+		"fail open, over quota": {fleet.ModeBlock, open, admission.ErrOverQuota, true},
+		"monitoring":            {fleet.ModeMonitoring, fleet.FailPolicy{}, admission.ErrOverQuota, false},
+	} {
+		in := sqli.input(tc.mode)
+		in.FailPolicy, in.Overload = tc.policy, tc.cause
+		d := newEngine(t).Judge(t.Context(), in)
+		if d.Block != tc.block || d.Malicious || !errors.Is(d.EngineError, tc.cause) || d.OverQuota != errors.Is(tc.cause, admission.ErrOverQuota) {
+			t.Errorf("%s: got %+v, want block %t without inspection", name, d, tc.block)
 		}
 	}
-	cancel()
-	wg.Wait()
 }
 
 func TestOptionsOutOfRangeAreRefused(t *testing.T) {
-	for _, o := range []waf.Options{{ParanoiaLevel: 5}, {AnomalyThreshold: -1}, {BodyLimit: 1}, {Concurrency: -1}} {
+	for _, o := range []waf.Options{{ParanoiaLevel: 5}, {AnomalyThreshold: -1}, {BodyLimit: 1}} {
 		if _, err := waf.NewEngine(o); !errors.Is(err, fleet.ErrInvalid) {
 			t.Errorf("%+v: %v", o, err)
 		}

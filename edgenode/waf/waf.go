@@ -6,10 +6,11 @@
 // files of a request in memory-backed files while it looks at it. It does not touch the request, answer the client, or
 // keep events.
 //
-// What cannot be judged, or not wholly, passes unless the host's fail policy closes for its cause: a panic, an engine that
-// is busy, or of which a client or tenant uses its share, until the caller's deadline, a body beyond the inspected prefix, rules that the node does not have. A client
-// that keeps the engine busy by itself is refused as if the policy closed. It is counted by cause and outcome, and the Decision says what was an error. A query or form of more than a thousand arguments is
-// malicious; JSON with more fields is not, and is over the limit where the rules could not look at all that an attack may be in. A rule of a tenant that panics costs itself alone: it is counted by its id, and the others judge the request.
+// The host's fail policy decides about a request that is not inspected in full: after a panic, without an inspection
+// slot (Input.Overload), beyond the body limit, or without the tenant's rules. Such requests are counted by cause and
+// outcome. A query or form with more than 1,000 arguments is malicious. JSON with more fields is not, and is over the
+// limit if the rules could not see every value that may hold an attack. A tenant's rule that panics is counted by its
+// ID and skipped.
 package waf
 
 import (
@@ -37,11 +38,6 @@ type Options struct {
 	AnomalyThreshold int
 	// BodyLimit bounds the inspected body in bytes; default 128 KiB. What is beyond it passes.
 	BodyLimit int
-	// Concurrency bounds the requests judged at once; default twice the CPUs.
-	Concurrency int
-	// TenantShare and ClientShare bound those of one tenant and of one client; default three quarters and half of
-	// Concurrency, so that neither keeps the others from being judged, and each alone can use every CPU.
-	TenantShare, ClientShare int
 	// Profile is how the core rule set is used; default ProfileTuned.
 	Profile Profile
 	// Setup is SecLang that is read before the core rule set: its own settings, such as tx.arg_length; default none.
@@ -51,7 +47,6 @@ type Options struct {
 }
 
 func (o *Options) validate() error {
-	slots := cmp.Or(o.Concurrency, 2*runtime.GOMAXPROCS(0))
 	defaults := []struct {
 		field    *int
 		name     string
@@ -61,9 +56,6 @@ func (o *Options) validate() error {
 		{&o.ParanoiaLevel, "paranoia_level", 1, 1, 4},
 		{&o.AnomalyThreshold, "anomaly_threshold", 5, 1, 10_000},
 		{&o.BodyLimit, "body_limit", 128 << 10, 1 << 10, 16 << 20},
-		{&o.Concurrency, "concurrency", slots, 1, 10_000},
-		{&o.TenantShare, "tenant_share", max(1, slots*3/4), 1, 10_000},
-		{&o.ClientShare, "client_share", max(1, slots/2), 1, 10_000},
 	}
 	for _, d := range defaults {
 		if *d.field == 0 {
@@ -83,7 +75,6 @@ func (o *Options) validate() error {
 // Engine judges requests for all tenants. It is safe for concurrent use.
 type Engine struct {
 	options Options
-	slots   *admission
 	// linked are the managed rules that judge where the caller has no release of them.
 	linked *Managed
 
@@ -111,7 +102,7 @@ func newEngine(o Options) (*Engine, error) {
 		return nil, err
 	}
 	return &Engine{
-		options: o, slots: newAdmission(o),
+		options:  o,
 		verdicts: o.Telemetry.Counter("edgefleet_waf_verdicts_total"),
 		failures: o.Telemetry.Counter("edgefleet_waf_errors_total"),
 		partial:  o.Telemetry.Counter("edgefleet_waf_partial_total"),

@@ -98,7 +98,7 @@ func TestARuleWithoutConditionsSetsTheTenantsMode(t *testing.T) {
 		}
 	}
 	var none *rules.Set
-	if got := none.Mode(fleet.ModeInherit, "", parse("/", ""), noon); got != (rules.Setting{Mode: "monitoring", Layer: "default"}) || none.SetsModes() {
+	if got := none.Mode(fleet.ModeInherit, "", parse("/", ""), noon); got != (rules.Setting{Mode: "monitoring", Layer: "default"}) || none.HasRequestConditions() {
 		t.Errorf("without rules: %+v", got)
 	}
 }

@@ -46,6 +46,9 @@ func Analyses(mode fleet.Mode, source Source) bool {
 	return b.analyses && (source != SourceDeny || !b.blocksDeny) && (source != SourceAllow || !b.allowPasses)
 }
 
+// Blocks reports whether malicious requests from source are blocked in mode.
+func Blocks(mode fleet.Mode, source Source) bool { return slices.Contains(table[mode].blocks, source) }
+
 // Facts are what a decision is made of.
 type Facts struct {
 	Mode   fleet.Mode
@@ -101,7 +104,7 @@ func Decide(f Facts) Verdict {
 		return Verdict{Report: b.reports, Block: true, Reason: BlockedRate}
 	}
 	v := Verdict{Report: b.reports}
-	blocks := slices.Contains(b.blocks, f.Source)
+	blocks := Blocks(f.Mode, f.Source)
 	switch {
 	case f.Patched:
 		v.Block, v.Reason = true, BlockedPatch
@@ -118,9 +121,9 @@ func Decide(f Facts) Verdict {
 }
 
 // RefusesPath reports whether an edge rejects a request that is not otherwise blocked because its path is ambiguous.
-// Only the blocking modes do.
+// It does so only where it blocks attacks.
 func RefusesPath(mode fleet.Mode, source Source, r *request.Request) bool {
-	return Analyses(mode, source) && len(table[mode].blocks) > 0 && r.Location().Ambiguous
+	return Blocks(mode, source) && r.Location().Ambiguous
 }
 
 // Layer is where a mode was set.
@@ -204,8 +207,19 @@ func (s *Set) Mode(host, kill fleet.Mode, req *request.Request, now time.Time) S
 	return setting
 }
 
-// SetsModes says that a mode depends on more than the host: on rules of kind mode.
-func (s *Set) SetsModes() bool { return s != nil && len(s.modes) > 0 }
+// HasRequestConditions reports whether Mode, Headers, Limits or BlocksWhileMonitoring read the request. If not, they
+// accept a nil request.
+func (s *Set) HasRequestConditions() bool {
+	return s != nil && len(s.modes)+len(s.headers)+len(s.limits)+len(s.patches) > 0
+}
+
+// BlocksWhileMonitoring reports whether inspecting req can block it in a mode that only reports attacks. That is the
+// case if a virtual patch applies, or a rate limit that is keyed by a value in the body. req needs no body.
+func (s *Set) BlocksWhileMonitoring(req *request.Request, now time.Time) bool {
+	return s != nil && (first(s.patches, req, now) != nil || slices.ContainsFunc(s.limits, func(r *rule) bool {
+		return len(r.point) > 0 && r.point[0][0] == "post" && !r.expired(now) && r.applies(req)
+	}))
+}
 
 // Failed are the causes for which a request is not wholly judged, by how it was parsed.
 func Failed(r *request.Request) []fleet.FailCause {

@@ -75,7 +75,7 @@ func TestTheTableOfModes(t *testing.T) {
 
 func TestTheFailPolicyDecidesByCause(t *testing.T) {
 	for _, cause := range fleet.FailCauses {
-		closed, err := fleet.FailPolicy{}.With(cause, fleet.FailClose)
+		closed, err := fleet.FailPolicy{Timeout: fleet.FailOpen}.With(cause, fleet.FailClose)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -227,12 +227,9 @@ func (f *Found) Patched(t fleet.AttackType, points []fleet.Point) (id fleet.Rule
 	return "", "", false
 }
 
-// SetsHeaders says that rules set response headers.
-func (s *Set) SetsHeaders() bool { return s != nil && len(s.headers) > 0 }
-
 // Headers are the response headers that rules set for the request, by name; the most distinct rule of each name decides.
 func (s *Set) Headers(req *request.Request, now time.Time) [][2]string {
-	if !s.SetsHeaders() {
+	if s == nil {
 		return nil
 	}
 	var out [][2]string

@@ -227,7 +227,7 @@ func (a *app) showHost(h client.HostView) error {
 		t.row("instance", h.Spec.Instance)
 	}
 	if text := failText(h.Spec.FailPolicy); text != "" {
-		t.row("fail closed", text)
+		t.row("fail policy", text)
 	}
 	t.row("added", a.age(h.CreatedAt))
 	if h.Change != nil {

@@ -37,13 +37,13 @@ const hostSetExample = `  fleetctl host set shop.example.com --origin https://20
 
 // edgeFlags are the flags of how clients reach a host, and its requests the origins.
 type edgeFlags struct {
-	minTLS, clientAuth, clientCA, affinity, healthPath string
-	hstsSubdomains, hstsPreload                        bool
-	hsts, interval, probeTimeout, connect, response    time.Duration
-	unhealthy, healthy, connections                    int
-	maxBody                                            string
-	upgrades                                           []string
-	preservePath                                       bool
+	minTLS, clientAuth, clientCA, affinity, healthPath    string
+	hstsSubdomains, hstsPreload                           bool
+	hsts, interval, probeTimeout, connect, response, idle time.Duration
+	unhealthy, healthy, connections                       int
+	maxBody                                               string
+	upgrades                                              []string
+	preservePath                                          bool
 }
 
 func newEdgeFlags(cmd *cobra.Command) *edgeFlags {
@@ -62,6 +62,7 @@ func newEdgeFlags(cmd *cobra.Command) *edgeFlags {
 	f.IntVar(&e.healthy, "healthy", 0, "good checks in a row that bring it back (default 2)")
 	f.DurationVar(&e.connect, "connect-timeout", 0, "bound on getting a connection to an origin, such as 5s")
 	f.DurationVar(&e.response, "response-timeout", 0, "bound on the wait for an answer's headers, such as 60s")
+	f.DurationVar(&e.idle, "idle-timeout", 0, "maximum time that a client may pause while it sends a body or receives a response; 0 restores the default of 60s")
 	f.IntVar(&e.connections, "max-connections", 0, "bound on the connections of one node to one origin; 0 for none")
 	f.StringVar(&e.maxBody, "max-body-size", "", "maximum `size` of a request body, such as 10MiB or 5GiB; 0 restores the default of 1GiB")
 	f.StringSliceVar(&e.upgrades, "allow-upgrade", nil, "Upgrade `protocol` to forward in addition to websocket; repeatable; replaces the list, '' clears it")
@@ -99,7 +100,7 @@ func (e *edgeFlags) edits(cmd *cobra.Command) (edits, error) {
 		}
 	}
 	for flag, d := range map[string]time.Duration{
-		"hsts": e.hsts, "health-interval": e.interval, "health-timeout": e.probeTimeout, "connect-timeout": e.connect, "response-timeout": e.response,
+		"hsts": e.hsts, "health-interval": e.interval, "health-timeout": e.probeTimeout, "connect-timeout": e.connect, "response-timeout": e.response, "idle-timeout": e.idle,
 	} {
 		if d%time.Second != 0 {
 			return nil, usagef(cmd, "--%s %s: give whole seconds", flag, d)
@@ -147,6 +148,7 @@ func (e *edgeFlags) edits(cmd *cobra.Command) (edits, error) {
 	given("healthy", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.Health.Healthy = e.healthy })
 	given("connect-timeout", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.ConnectSeconds = seconds(e.connect) })
 	given("response-timeout", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.ResponseSeconds = seconds(e.response) })
+	given("idle-timeout", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.IdleSeconds = seconds(e.idle) })
 	given("max-connections", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.MaxConnections = e.connections })
 	given("max-body-size", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.MaxBodyBytes = int64(maxBody) }) //nolint:gosec // at most 1 TiB
 	given("allow-upgrade", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.UpgradeProtocols = e.upgrades })
@@ -222,7 +224,7 @@ func forwardingText(f fleet.Forwarding) string {
 	for _, n := range []struct {
 		text  string
 		value int
-	}{{"connect within %ds", f.ConnectSeconds}, {"answer within %ds", f.ResponseSeconds}, {"at most %d connections", f.MaxConnections}} {
+	}{{"connect within %ds", f.ConnectSeconds}, {"answer within %ds", f.ResponseSeconds}, {"idle timeout %ds", f.IdleSeconds}, {"at most %d connections", f.MaxConnections}} {
 		if n.value != 0 {
 			parts = append(parts, fmt.Sprintf(n.text, n.value))
 		}

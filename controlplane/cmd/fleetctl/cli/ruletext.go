@@ -108,7 +108,7 @@ func (a *app) showTouched(t client.RuleTouched) error {
 
 // failFlag adds --fail. What it returns reads the flag: nil if it was not given, else how a policy is changed.
 func failFlag(cmd *cobra.Command) func(*cobra.Command) (func(fleet.FailPolicy) (fleet.FailPolicy, error), error) {
-	given := cmd.Flags().StringToString("fail", nil, "what becomes of requests that cannot be judged, by cause: engine_error, over_limit, timeout or config_not_loaded, =open or =close; several by commas")
+	given := cmd.Flags().StringToString("fail", nil, "forward (CAUSE=open) or reject (CAUSE=close) requests that cannot be inspected; causes are timeout (default close), engine_error, over_limit and config_not_loaded (default open)")
 	return func(cmd *cobra.Command) (func(fleet.FailPolicy) (fleet.FailPolicy, error), error) {
 		change := func(p fleet.FailPolicy) (fleet.FailPolicy, error) {
 			for _, cause := range fleet.FailCauses {
@@ -135,13 +135,13 @@ func failFlag(cmd *cobra.Command) func(*cobra.Command) (func(fleet.FailPolicy) (
 	}
 }
 
-// failText names the causes for which requests are refused.
+// failText describes a fail policy. It returns "" for one that behaves like the default.
 func failText(p fleet.FailPolicy) string {
-	var closed []string
+	var changed []string
 	for _, cause := range fleet.FailCauses {
-		if p.On(cause) == fleet.FailClose {
-			closed = append(closed, string(cause))
+		if action := p.On(cause); action != (fleet.FailPolicy{}).On(cause) {
+			changed = append(changed, string(cause)+"="+string(action))
 		}
 	}
-	return strings.Join(closed, ", ")
+	return strings.Join(changed, ", ")
 }

@@ -53,7 +53,7 @@ type Event struct {
 	// Point and Parameter say where the payload was found.
 	Point     string `json:"point,omitempty"`
 	Parameter string `json:"parameter,omitempty"`
-	// Payloads are masked excerpts of what matched, 4 KiB in all.
+	// Payloads are short, masked excerpts of the innermost values that matched.
 	Payloads []string `json:"payloads,omitempty"`
 
 	Method         string `json:"method"`

@@ -62,7 +62,7 @@ func TestEndpointsThatTakeCredentialsWithoutAMaskAreNamed(t *testing.T) {
 		return fleet.ParameterUse{Point: fleet.Point{{"post"}, {"form_urlencoded", name}}, Words: 7}
 	}
 	login := fleet.HostUsage{Node: "n1", Tenant: "acme", Host: "www.acme.example", Endpoints: []fleet.EndpointUse{
-		{Method: "POST", Path: "/login", Requests: 7, Parameters: []fleet.ParameterUse{field("user"), field("password"), field("recoveryCode")}},
+		{Method: "POST", Path: "/login", Requests: 7, Parameters: []fleet.ParameterUse{field("user"), field("password"), field("birthDate")}},
 	}}
 	f.members[0].usage.Put(login)
 	f.members[0].usage.Put(login) // of another node, or later
@@ -75,10 +75,10 @@ func TestEndpointsThatTakeCredentialsWithoutAMaskAreNamed(t *testing.T) {
 		return got
 	}
 	got := coverage()
-	if got.Endpoints != 1 || got.Requests != 14 || len(got.Gaps) != 1 || got.Gaps[0].Name != "recoveryCode" || got.Gaps[0].Path != "/login" {
+	if got.Endpoints != 1 || got.Requests != 14 || len(got.Gaps) != 1 || got.Gaps[0].Name != "birthDate" || got.Gaps[0].Path != "/login" {
 		t.Errorf("%+v", got)
 	}
-	acme.call("POST", "/v1/tenants/acme/rules", client.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", "recoveryCode"}}}}).want(201)
+	acme.call("POST", "/v1/tenants/acme/rules", client.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", "birthDate"}}}}).want(201)
 	if got := coverage(); len(got.Gaps) > 0 {
 		t.Errorf("with a mask: %+v", got.Gaps)
 	}

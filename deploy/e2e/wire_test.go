@@ -325,7 +325,7 @@ func (d *divided) visit(t *testing.T, page, secret string) {
 			return dialer.DialContext(ctx, network, d.edges[0].at(8443))
 		}
 		c := &http.Client{Transport: transport, Timeout: patience}
-		res, err := c.Post("https://"+net.JoinHostPort(string(d.host), "8443")+"/account/login?step=2&note="+secret, "application/json", strings.NewReader(`{"user":"ann","recoveryCode":"`+secret+`"}`))
+		res, err := c.Post("https://"+net.JoinHostPort(string(d.host), "8443")+"/account/login?step=2&note="+secret, "application/json", strings.NewReader(`{"user":"ann","birthDate":"`+secret+`"}`))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -116,13 +116,13 @@ func collections(v variables.RuleVariable) []variables.RuleVariable {
 func (f *findings) patch(r *request.Request) {
 	seen := map[fleet.RuleID]bool{}
 	for _, e := range f.evidence(r) {
-		id, message, ok := f.rules.Patched(e.kind, pointsOfFound(e.values))
+		id, message, ok := f.rules.Patched(e.kind, pointsOf(e.match.Values))
 		if !ok || seen[id] || e.experimental {
 			continue
 		}
 		seen[id] = true
 		f.patches = append(f.patches, evidence{
-			kind: fleet.AttackVPatch, rule: fleet.MatchedRule{ID: string(id), Message: message, Severity: "critical"}, values: e.values,
+			kind: fleet.AttackVPatch, rule: fleet.MatchedRule{ID: string(id), Message: message, Severity: "critical"}, match: e.match,
 		})
 	}
 }
@@ -131,14 +131,6 @@ func pointsOf(values []request.Value) []fleet.Point {
 	var out []fleet.Point
 	for _, v := range values {
 		out = append(out, v.Point)
-	}
-	return out
-}
-
-func pointsOfFound(values []found) []fleet.Point {
-	var out []fleet.Point
-	for _, v := range values {
-		out = append(out, v.point)
 	}
 	return out
 }

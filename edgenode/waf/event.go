@@ -14,8 +14,6 @@ import (
 // Bounds of one event, in entries and bytes.
 const (
 	maxRules     = 32
-	maxPayloads  = 8
-	maxPayload   = fleet.MaxPayloadBytes / maxPayloads
 	maxPath      = 2 << 10
 	maxName      = 256
 	maxShortText = 32
@@ -43,17 +41,11 @@ func (f findings) patched() bool {
 
 // evidence is one match under one attack type.
 type evidence struct {
-	kind   fleet.AttackType
-	rule   fleet.MatchedRule
-	values []found
+	kind  fleet.AttackType
+	rule  fleet.MatchedRule
+	match mask.Match
 	// experimental evidence is reported and decides nothing.
 	experimental bool
-}
-
-// found is a value that matched; excerpt is the part of it, if known.
-type found struct {
-	point                fleet.Point
-	name, value, excerpt string
 }
 
 func (f findings) evidence(r *request.Request) []evidence {
@@ -65,17 +57,13 @@ func (f findings) evidence(r *request.Request) []evidence {
 		}
 		all = append(all, evidence{
 			kind: m.Type, rule: fleet.MatchedRule{ID: string(m.Rule), Message: m.Message, Severity: severity},
-			values: []found{{point: m.Point, name: m.Parameter, value: m.Value, excerpt: m.Payload}}, experimental: m.Experimental,
+			match: mask.Match{Values: []request.Value{{Point: m.Point, Name: m.Parameter, Value: m.Value}}, Fragment: m.Payload}, experimental: m.Experimental,
 		})
 	}
 	for _, m := range f.crs.matches {
-		e := evidence{kind: attackType(m.Rule()), rule: fleet.MatchedRule{
+		all = append(all, evidence{kind: attackType(m.Rule()), match: locate(r, m), rule: fleet.MatchedRule{
 			ID: strconv.Itoa(m.Rule().ID()), Message: staticMessage(m.Rule()), Severity: m.Rule().Severity().String(),
-		}}
-		for _, v := range locate(r, m) {
-			e.values = append(e.values, found{point: v.Point, name: v.Name, value: v.Value})
-		}
-		all = append(all, e)
+		}})
 	}
 	return append(all, f.patches...)
 }
@@ -86,28 +74,20 @@ func describe(in Input, f findings, blocked bool, masks *mask.Set) []fleet.Event
 	if len(all) == 0 {
 		return nil
 	}
-	w := writer{m: masks.Apply(in.Request), excerpts: map[string]string{}}
+	m := masks.Apply(in.Request)
 	req := in.Request.Input()
 	common := fleet.Event{
-		Tenant: in.Tenant, Host: in.Host, Mode: in.Mode, Score: f.crs.score, Status: fleet.Monitored, MaskedPoints: w.m.Points(),
-		Method: clip(w.m.String(req.Method), maxShortText), Protocol: clip(w.m.String(req.Proto), maxShortText),
-		Path: clip(w.m.Path(path(in.Request)), maxPath), ClientIP: in.ClientAddr.Addr().Unmap().String(), ClientPort: in.ClientAddr.Port(),
+		Tenant: in.Tenant, Host: in.Host, Mode: in.Mode, Score: f.crs.score, Status: fleet.Monitored, MaskedPoints: m.Points(),
+		Method: clip(m.String(req.Method), maxShortText), Protocol: clip(m.String(req.Proto), maxShortText),
+		Path: clip(m.Path(path(in.Request)), maxPath), ClientIP: in.ClientAddr.Addr().Unmap().String(), ClientPort: in.ClientAddr.Port(),
 	}
 	if blocked {
 		common.Status = fleet.Blocked
 	}
 	var events []fleet.Event
 	for _, kind := range fleet.AttackTypes {
-		event := common
-		event.Type = kind
-		best := 0
-		for _, e := range all {
-			if e.kind == kind {
-				w.add(&event, e, &best)
-			}
-		}
-		if len(event.Rules) > 0 {
-			events = append(events, event)
+		if of := slices.DeleteFunc(slices.Clone(all), func(e evidence) bool { return e.kind != kind }); len(of) > 0 {
+			events = append(events, withEvidence(common, of, m))
 		}
 	}
 	return events
@@ -125,28 +105,29 @@ func path(r *request.Request) string {
 	return ""
 }
 
-// writer puts evidence into events; it masks a value once, whole, and shortens it afterwards.
-type writer struct {
-	m        *mask.Masker
-	excerpts map[string]string
-}
-
-// add puts e into event. The event names the most specific point of all its evidence; best is how specific that is.
-func (w writer) add(event *fleet.Event, e evidence, best *int) {
-	if len(event.Rules) < maxRules && !slices.Contains(event.Rules, e.rule) {
-		event.Rules = append(event.Rules, e.rule)
-	}
-	for _, v := range e.values {
-		if rank := specific(v.point); rank > *best {
-			*best = rank
-			event.Point = clip(w.m.String(request.PointString(v.point)), maxName)
-			event.Parameter = clip(w.m.String(v.name), maxName)
+// withEvidence completes event with the evidence of one attack type. The event names the most specific point.
+func withEvidence(event fleet.Event, all []evidence, m *mask.Masker) fleet.Event {
+	var (
+		matches []mask.Match
+		best    fleet.Point
+	)
+	for _, e := range all {
+		if len(event.Rules) < maxRules && !slices.Contains(event.Rules, e.rule) {
+			event.Rules = append(event.Rules, e.rule)
 		}
-		payload := w.payload(v)
-		if payload != "" && len(event.Payloads) < maxPayloads && !slices.Contains(event.Payloads, payload) {
-			event.Payloads = append(event.Payloads, payload)
+		for _, v := range e.match.Values {
+			if best == nil || specific(v.Point) > specific(best) {
+				best = v.Point
+			}
 		}
+		matches = append(matches, e.match)
 	}
+	event.Type, event.Payloads = all[0].kind, m.Excerpts(matches)
+	if best != nil {
+		point, parameter := m.Point(best)
+		event.Point, event.Parameter = clip(point, maxName), clip(parameter, maxName)
+	}
+	return event
 }
 
 // specific ranks points: a parameter says more than the target that it is a part of.
@@ -158,22 +139,6 @@ func specific(p fleet.Point) int {
 		return 2
 	}
 	return 3
-}
-
-// before is how much of a value is shown before the part that matched.
-const before = 64
-
-func (w writer) payload(v found) string {
-	key := request.PointString(v.point) + "\x00" + v.value
-	masked, known := w.excerpts[key]
-	if !known {
-		masked = w.m.Excerpt(v.point, v.value)
-		w.excerpts[key] = masked
-	}
-	if i := strings.Index(masked, v.excerpt); i > before {
-		masked = masked[i-before:]
-	}
-	return clip(masked, maxPayload)
 }
 
 // clip shortens masked text to at most n bytes of valid UTF-8.

@@ -6,22 +6,45 @@ import (
 
 	"github.com/corazawaf/coraza/v3/types"
 	"github.com/corazawaf/coraza/v3/types/variables"
+	"github.com/corazawaf/libinjection-go"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/mask"
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
 // maxLooked bounds the matches of one rule that are looked up: a request may have a thousand that our parser does not know.
 const maxLooked = 16
 
-// locate finds the values of the request that a rule of the core rule set matched. Coraza's own copies are not used:
-// its rules see them transformed, and a mask does not recognise a transformed secret.
-func locate(r *request.Request, m types.MatchedRule) []request.Value {
+// locate maps a match of the core rule set to the parsed request. Coraza's copy of a value is transformed, so masks
+// would not recognize a secret in it. It serves only to find the match, and never leaves the node.
+func locate(r *request.Request, m types.MatchedRule) mask.Match {
 	matched := m.MatchedDatas()
 	for _, d := range matched[:min(len(matched), maxLooked)] {
 		if values := values(r, d); len(values) > 0 {
-			return values
+			return mask.Match{Values: values, Fragment: fragment(d), Detect: detector(m.Rule())}
 		}
+	}
+	return mask.Match{}
+}
+
+// fragment returns the matched text that the rule logged, or else the whole transformed value.
+func fragment(d types.MatchData) string {
+	if data, ok := strings.CutPrefix(d.Data(), "Matched Data: "); ok {
+		if text, _, _ := strings.Cut(data, " found within "); text != "" && strings.Contains(d.Value(), text) {
+			return text
+		}
+	}
+	return d.Value()
+}
+
+// detector returns the operator of a libinjection rule, which reports no position. It returns nil for other rules.
+func detector(r types.RuleMetadata) func(string) bool {
+	switch {
+	case strings.Contains(r.Raw(), `"@detectSQLi"`):
+		return func(s string) bool { found, _ := libinjection.IsSQLi(s); return found }
+	case strings.Contains(r.Raw(), `"@detectXSS"`):
+		return libinjection.IsXSS
 	}
 	return nil
 }

@@ -140,7 +140,7 @@ func seclang(c managed.Content, setup string) string {
 	var b strings.Builder
 	b.WriteString(c.Setup + "\n")
 	for _, d := range c.Detectors {
-		fmt.Fprintf(&b, "SecRule %s \"%s\" \"id:%d,phase:2,pass,log,t:none,%s,msg:'%s',tag:'%s',severity:'CRITICAL',setvar:'tx.inbound_anomaly_score_pl1=+%d'\"\n",
+		fmt.Fprintf(&b, "SecRule %s \"%s\" \"id:%d,phase:2,pass,log,capture,t:none,%s,msg:'%s',logdata:'Matched Data: %%{TX.0}',tag:'%s',severity:'CRITICAL',setvar:'tx.inbound_anomaly_score_pl1=+%d'\"\n",
 			d.Targets, d.Operator, d.ID, d.Transformations, d.Message, d.Tag, criticalScore)
 	}
 	b.WriteString(setup + "\n")

@@ -121,7 +121,7 @@ func TestPeopleAreToldFromAttackers(t *testing.T) {
 		"virtual_patch shop.example.com/search [[get q]][][ptrav] touches 4, 4 attacks",
 		"virtual_patch shop.example.com/items/* [[get id]][][^0-9.+-][] touches 3, 3 attacks",
 		"rate_limit shop.example.com/loginPOST [][][] touches 0, 0 attacks",
-		"mask  [[any recoveryCode]][][] touches 0, 0 attacks",
+		"mask  [[any birthDate]][][] touches 0, 0 attacks",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)

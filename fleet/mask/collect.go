@@ -24,7 +24,7 @@ const (
 
 // Apply collects the sensitive values of r.
 func (s *Set) Apply(r *request.Request) *Masker {
-	m := &Masker{set: s, whole: map[string]bool{}, by: map[string]string{}}
+	m := &Masker{set: s, request: r, whole: map[string]bool{}, by: map[string]string{}}
 	if s == nil {
 		return m
 	}
@@ -43,7 +43,11 @@ func (s *Set) Apply(r *request.Request) *Masker {
 		}
 	}
 	secrets := map[string]bool{}
+	m.indexNames(r)
+	m.addVariables(r)
 	m.collectNamed(r, secrets)
+	m.collectLabeled(r, secrets)
+	m.collectPath(r, secrets)
 	for _, c := range rules {
 		m.collectRule(r, c, secrets)
 	}
@@ -57,21 +61,258 @@ func (s *Set) Apply(r *request.Request) *Masker {
 	return m
 }
 
-// collectNamed collects what has a sensitive name, at its point or in a text.
+// collectNamed collects the values with a sensitive name, and the credentials inside the other values.
 func (m *Masker) collectNamed(r *request.Request, secrets map[string]bool) {
-	for _, v := range r.All() {
-		m.files = m.files || len(v.Point) > 1 && slices.ContainsFunc(v.Point[1:], func(e []string) bool { return e[0] == "multipart" })
+	form, document := false, false
+	for i, v := range r.All() {
+		if v.Point[0][0] == "post" && len(v.Point) > 1 {
+			form = form || v.Point[1][0] == "form_urlencoded"
+			document = document || v.Point[1][0] == "json_doc" || v.Point[1][0] == "xml"
+		}
 		if p, by := m.at(v.Point); p != nil {
 			m.hide(p, by)
 			collect(secrets, v)
+		} else if !m.isRedundant(r.All(), i) {
+			m.collectText(v.Value, secrets, 2)
+		}
+	}
+	m.misread = form && document
+}
+
+// isRedundant reports whether other values hold all the content of values[i], with more accurate boundaries.
+func (m *Masker) isRedundant(values []request.Value, i int) bool {
+	p := values[i].Point
+	if isRoot(p, "uri") || isRoot(p, "path") || p[len(p)-1][0] == "percent" {
+		return true
+	}
+	if i+1 == len(values) || len(values[i+1].Point) <= len(p) || slices.ContainsFunc(m.broken, func(b fleet.Point) bool { return within(p, b) }) {
+		return false
+	}
+	format := values[i+1].Point[len(p)][0]
+	return isBody(p) || format == "json_doc" || format == "xml"
+}
+
+// collectText collects the credentials in text and, to the given depth, in its decoded fields.
+func (m *Masker) collectText(text string, secrets map[string]bool, depth int) {
+	if len(secrets) > 4*maxSecrets { // far more than learn accepts
+		m.overflow = true
+		return
+	}
+	if !strings.ContainsAny(text, "=:<[ %") {
+		return
+	}
+	for i := 0; i < decodeRounds && isEncoded(text); i++ {
+		text = decodeWhole(text)
+	}
+	found := m.credentials(text)
+	for _, at := range found {
+		value := strings.Trim(text[at.start:at.end], `\"' `)
+		if !hasAlnum(value) || isLiteral(value) || strings.HasPrefix(value, "$") && graphQLVariable.FindString(value) == value {
 			continue
 		}
-		// A referer holds a query, a text holds a form: what such names are given there is sensitive too.
-		for _, found := range m.assigned(v.Raw) {
-			secrets[found] = true
+		secrets[value], secrets[decode(value)] = true, true
+		inner := text[at.start:at.end]
+		for _, f := range splitFields(inner) {
+			if e := (entry{f.name, strings.Trim(f.decoded(inner), `"'`)}); !isLiteral(e.value) && !m.isSensitiveLabel(e) {
+				secrets[e.value] = true
+			}
+		}
+		// An unquoted value extends to the end of the line, but the secret is often just its first word.
+		if word := firstWord.FindStringSubmatch(value); word != nil {
+			secrets[word[1]] = true
+		}
+	}
+	if depth == 0 || !strings.ContainsAny(text, `%&\`) {
+		return
+	}
+	text, fields := unwrap(replaceRanges(text, found))
+	for _, f := range fields {
+		if plain := f.decoded(text); plain != text[f.value.start:f.value.end] {
+			m.collectText(plain, secrets, depth-1)
 		}
 	}
 }
+
+var firstWord = regexp.MustCompile(`^(?i:(?:bearer|basic|token) +)?([^\s;,]{4,})`)
+
+var variableName = regexp.MustCompile(`\$(\w+)`)
+
+// maxVariables limits the sensitive GraphQL variables of a request. Over it, everything is hidden.
+const maxVariables = 64
+
+// addVariables makes the names of the GraphQL variables that are passed to sensitive arguments sensitive too.
+func (m *Masker) addVariables(r *request.Request) {
+	var names []string
+	for _, v := range r.All() {
+		text := v.Value
+		for range decodeRounds {
+			names = append(names, m.sensitiveVariables(text)...)
+			plain := unescape(plusToSpace(text))
+			if plain == text || isBody(v.Point) {
+				break
+			}
+			text = plain
+		}
+	}
+	slices.Sort(names)
+	if names = slices.Compact(names); len(names) > maxVariables {
+		m.overflow = true
+		return
+	}
+	for _, name := range names {
+		m.named = append(m.named, rule{id: ByDefault, name: fold(name)})
+	}
+}
+
+func (m *Masker) sensitiveVariables(text string) []string {
+	if !strings.Contains(text, "$") || !strings.Contains(text, "{") {
+		return nil
+	}
+	var names []string
+	for _, at := range m.assignments(text) {
+		if value := text[at.start:at.end]; value[0] == '{' || graphQLVariable.FindString(value) == value {
+			for _, name := range variableName.FindAllStringSubmatch(value, -1) {
+				names = append(names, name[1])
+			}
+		}
+	}
+	return names
+}
+
+// indexNames classifies each name once. Many values can share a long name.
+func (m *Masker) indexNames(r *request.Request) {
+	m.names = map[string]bool{}
+	for _, v := range r.All() {
+		for _, e := range v.Point {
+			if _, known := m.names[e[len(e)-1]]; !known && named(e) {
+				m.names[e[1]] = isSensitiveName(e[1])
+			}
+		}
+	}
+}
+
+// siblings are the children of one object, element, list or form.
+type siblings struct {
+	entries []entry
+	points  []fleet.Point
+}
+
+// groupSiblings rebuilds the tree of the request from the points of its leaves.
+func groupSiblings(r *request.Request) []siblings {
+	type edge struct {
+		parent            int
+		kind, name, index string
+	}
+	groups, nodes := []siblings{{}}, map[edge]int{}
+	for _, v := range r.All() {
+		parent := 0
+		for i := 0; i < len(v.Point) && v.Point[len(v.Point)-1][0] != "pollution"; i++ {
+			e := v.Point[i]
+			step, child := edge{parent: parent, kind: e[0], name: e[len(e)-1]}, entry{}
+			if named(e) {
+				child.name = e[1]
+				if i+1 < len(v.Point) && v.Point[i+1][0] == "array" && e[0] != "hash" || isRepeatedElement(v.Point, i) {
+					i++
+					step.index = v.Point[i][1]
+				}
+			}
+			if _, known := nodes[step]; !known {
+				nodes[step], groups = len(groups), append(groups, siblings{})
+				if i == len(v.Point)-1 {
+					child.value = v.Value
+				}
+				if g := &groups[parent]; e[0] == "array" || named(e) && e[0] != "header" && e[0] != "cookie" {
+					g.entries, g.points = append(g.entries, child), append(g.points, v.Point[:i+1])
+				}
+			}
+			parent = nodes[step]
+		}
+	}
+	return groups
+}
+
+// isRepeatedElement reports whether p[i] is an XML element that shares its name with a sibling.
+func isRepeatedElement(p fleet.Point, i int) bool {
+	if i+1 == len(p) || p[i+1][0] != "array" {
+		return false
+	}
+	for _, e := range slices.Backward(p[:i]) {
+		if len(e) == 1 {
+			return e[0] == "xml"
+		}
+	}
+	return false
+}
+
+// collectLabeled collects the values whose sensitive name is given as data by a sibling.
+func (m *Masker) collectLabeled(r *request.Request, secrets map[string]bool) {
+	var found []fleet.Point
+	for _, g := range groupSiblings(r) {
+		values := m.labeled(g.entries)
+		for _, i := range values {
+			found = append(found, g.points[i])
+		}
+		for i, e := range g.entries {
+			// An XML attribute names its element. So does the name of a list item that has no recognizable value field.
+			p := g.points[i][:len(g.points[i])-1]
+			isItem := len(values) == 0 && len(p) > 0 && p[len(p)-1][0] == "array" && slices.Contains([]string{"name", "key", "field"}, fold(e.name))
+			if len(p) > 0 && (isItem || strings.HasPrefix(e.name, "@")) && m.isSensitiveLabel(e) {
+				found = append(found, p)
+			}
+		}
+	}
+	if len(found) > maxSecrets {
+		m.overflow = true
+		return
+	}
+	for _, p := range found {
+		m.hide(p, ByDefault)
+		for _, v := range r.All() {
+			if within(v.Point, p) && !m.isSensitiveLabel(entry{v.Name, v.Value}) {
+				collect(secrets, v)
+			}
+		}
+	}
+}
+
+// collectPath collects the secret segments of the path, and the credentials in its base64 parts.
+func (m *Masker) collectPath(r *request.Request, secrets map[string]bool) {
+	path := m.rawPath()
+	var hidden []string
+	for _, at := range m.secretSegments(path) {
+		segment := path[at.start:at.end]
+		secrets[segment], secrets[decode(segment)] = true, true
+		hidden = append(hidden, decode(segment))
+	}
+	if len(hidden) > maxSecrets {
+		m.overflow = true
+		return
+	}
+	// The segments of a document are arbitrary cuts of it.
+	document := documentStart(path)
+	plain := strings.Split(path[:document], "/")
+	for _, v := range r.All() {
+		if !isSegment(v.Point) {
+			continue
+		}
+		// The last segment is split at its dot, so a value can be part of a segment.
+		if document < len(path) && !slices.Contains(plain, v.Value) || slices.ContainsFunc(hidden, func(s string) bool {
+			return s == v.Value || strings.HasPrefix(s, v.Value+".") || strings.HasSuffix(s, "."+v.Value)
+		}) {
+			m.hide(v.Point[:1], ByDefault)
+		}
+	}
+	// Standard base64 can contain slashes, so one encoded text can span segments.
+	for _, run := range runs(decode(path)) {
+		for offset := range min(4, len(run)) {
+			for _, text := range readable(decodeBase64(run[offset:]), minReadable) {
+				m.collectText(text, secrets, 0)
+			}
+		}
+	}
+}
+
+func isLiteral(s string) bool { return s == "true" || s == "false" || s == "null" }
 
 // collectRule collects what a customer's rule hides.
 func (m *Masker) collectRule(r *request.Request, c rule, secrets map[string]bool) {
@@ -116,7 +357,7 @@ func (m *Masker) touch(p fleet.Point, by string) {
 // collect adds what in v is secret: the value as sent and decoded, and the credentials of an Authorization header. The
 // header of a token, and the words of JSON, are the same everywhere.
 func collect(secrets map[string]bool, v request.Value) {
-	if slices.ContainsFunc(v.Point, func(e []string) bool { return len(e) == 2 && e[1] == "jwt_header" }) || v.Raw == "true" || v.Raw == "false" || v.Raw == "null" {
+	if slices.ContainsFunc(v.Point, func(e []string) bool { return len(e) == 2 && e[1] == "jwt_header" }) || isLiteral(v.Raw) {
 		return
 	}
 	for _, s := range []string{v.Raw, v.Value} {
@@ -175,22 +416,17 @@ func (m *Masker) learn(secrets map[string]bool) {
 	slices.Sort(m.variants)
 }
 
-// hidePatterns hides what the customer's patterns match anywhere.
-func (m *Masker) hidePatterns(v string) string {
-	for _, re := range m.patterns {
-		v = hideMatches(re, v)
-	}
-	return v
-}
-
-func hideMatches(re *regexp.Regexp, v string) string {
+// patternMatches returns the spans of text that the tenant's patterns match.
+func (m *Masker) patternMatches(text string) []span {
 	var spans []span
-	for _, at := range re.FindAllStringIndex(v, -1) {
-		if v[at[0]:at[1]] != Hidden && at[1] > at[0] {
-			spans = append(spans, span{at[0], at[1]})
+	for _, re := range m.patterns {
+		for _, at := range re.FindAllStringIndex(text, -1) {
+			if text[at[0]:at[1]] != Hidden && at[1] > at[0] {
+				spans = append(spans, span{at[0], at[1]})
+			}
 		}
 	}
-	return replaceRanges(v, spans)
+	return spans
 }
 
 // userinfo is user:password of an absolute request target.

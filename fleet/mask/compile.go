@@ -149,11 +149,20 @@ func partsOf(p fleet.Point) []string {
 // named returns the shortest prefix of p that ends in the rule's name, nil if there is none.
 func (c rule) named(p fleet.Point) fleet.Point {
 	for i, e := range p {
-		if c.name != "" && named(e) && strings.TrimPrefix(fold(e[1]), "@") == c.name {
+		if c.name != "" && named(e) && c.isName(e[1]) {
 			return p[:i+1]
 		}
 	}
 	return nil
+}
+
+// isName reports whether name, or its last component as in user[name] or user.name, is the rule's name.
+func (c rule) isName(name string) bool {
+	if len(name) != len(c.name) {
+		name = strings.TrimRight(name, "[]")
+	}
+	start := len(name) - len(c.name)
+	return start >= 0 && fold(name[start:]) == c.name && (start == 0 || strings.IndexByte("[.@$", name[start-1]) >= 0)
 }
 
 // named says that e has a name that the client chose.

@@ -116,19 +116,19 @@ func TestAShortValueIsHiddenAtItsPointAndInTheTarget(t *testing.T) {
 	r := parse("/users/42/x.7?k=42&n=43", form, "n=42")
 	m := sensitive(t, `[["get","k"]]`, "").Apply(r)
 	for got, want := range map[string]string{
-		m.URI(r.Input().URI):                                         "/users/*/x.7?k=*&n=43",
-		m.Path("/users/42/x.7"):                                      "/users/*/x.7",
-		m.Excerpt(fleet.Point{{"get", "k"}}, "42"):                   "*",
-		m.Excerpt(fleet.Point{{"get", "n"}}, "43"):                   "43",
-		m.Excerpt(fleet.Point{{"get", "k"}, {"base64"}}, "whatever"): "*",
-		m.String("4242"):                                             "4242",
+		m.Path(r.Input().URI):                                      "/users/*/x.7",
+		m.Path("/users/42/x.7"):                                    "/users/*/x.7",
+		m.Value(fleet.Point{{"get", "k"}}, "42"):                   "*",
+		m.Value(fleet.Point{{"get", "n"}}, "43"):                   "43",
+		m.Value(fleet.Point{{"get", "k"}, {"base64"}}, "whatever"): "*",
+		m.String("4242"):                                           "4242",
 	} {
 		if got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 	short := sensitive(t, "", `\b\d{3}\b`).Apply(parse("/?k=a+123+b", "", ""))
-	if got := short.Excerpt(fleet.Point{{"get", "k"}}, "a 123 b"); got != "*" {
+	if got := short.Value(fleet.Point{{"get", "k"}}, "a 123 b"); got != "*" {
 		t.Errorf("a short match: %q", got)
 	}
 	if got := short.String("code 456 here"); got != "code * here" {
@@ -148,7 +148,7 @@ func TestARuleHoldsWhereItsConditionsDo(t *testing.T) {
 		t.Fatal(err)
 	}
 	for uri, want := range map[string]string{"/a?q=abcdef": "*", "/b?q=abcdef": "abcdef"} {
-		if got := s.Apply(parse(uri, "", "")).Excerpt(fleet.Point{{"get", "q"}}, "abcdef"); got != want {
+		if got := s.Apply(parse(uri, "", "")).Value(fleet.Point{{"get", "q"}}, "abcdef"); got != want {
 			t.Errorf("%s: %q, want %q", uri, got, want)
 		}
 	}
@@ -156,7 +156,7 @@ func TestARuleHoldsWhereItsConditionsDo(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := everywhere.Apply(parse("/b?q=abcdef", "", "")).Excerpt(fleet.Point{{"get", "q"}}, "abcdef"); got != "*" {
+	if got := everywhere.Apply(parse("/b?q=abcdef", "", "")).Value(fleet.Point{{"get", "q"}}, "abcdef"); got != "*" {
 		t.Errorf("without conditions: %q", got)
 	}
 }
@@ -183,7 +183,7 @@ func TestASampleShowsWhatHidesEachValue(t *testing.T) {
 	s := sensitive(t, `[["get","kunde"]]`, "")
 	got := s.Test(parse("/a?kunde=K4711&q=see+K4711&n=1&password=hunter2", "application/json", `{"a":`))
 	want := []mask.Sample{
-		{Point: "uri", Before: "/a?kunde=K4711&q=see+K4711&n=1&password=hunter2", After: "*", By: mask.ByHolding},
+		{Point: "uri", Before: "/a?kunde=K4711&q=see+K4711&n=1&password=hunter2", After: "*", By: mask.ByContainer},
 		{Point: "path", Before: "/a", After: "/a"},
 		{Point: "action_name", Before: "a", After: "a"},
 		{Point: "get.kunde", Before: "K4711", After: "*", By: "r1"},
@@ -194,7 +194,6 @@ func TestASampleShowsWhatHidesEachValue(t *testing.T) {
 		{Point: "header.HOST", Before: "shop.example.com", After: "shop.example.com"},
 		{Point: "post", Before: `{"a":`, After: "*", By: mask.ByUnparsed},
 	}
-	want[0].After, want[0].By = "/a?kunde=*&q=see+*&n=1&password=*", mask.ByText
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
@@ -205,16 +204,16 @@ func TestASampleShowsWhatHidesEachValue(t *testing.T) {
 }
 
 func TestGapsAreParametersThatLookLikeCredentials(t *testing.T) {
-	s := sensitive(t, `[["post"],["json_doc"],["hash","mfaCode"]]`, "")
+	s := sensitive(t, `[["post"],["json_doc"],["hash","taxCode"]]`, "")
 	field := func(name string) fleet.Point { return fleet.Point{{"post"}, {"json_doc"}, {"hash", name}} }
 	got := s.Coverage([]mask.Endpoint{
-		{Host: "shop.example.com", Method: "POST", Path: "/login", Parameters: []fleet.Point{field("user"), field("password"), field("mfaCode"), field("recoveryCode"), field("encoded")}},
-		{Host: "shop.example.com", Method: "GET", Path: "/x", Parameters: []fleet.Point{{{"query", "mfaCode"}}, {{"get", "page"}}, {{"header", "x-license-key"}}}},
+		{Host: "shop.example.com", Method: "POST", Path: "/login", Parameters: []fleet.Point{field("user"), field("password"), field("taxCode"), field("birthDate"), field("encoded")}},
+		{Host: "shop.example.com", Method: "GET", Path: "/x", Parameters: []fleet.Point{{{"query", "taxCode"}}, {{"get", "page"}}, {{"header", "x-license"}}}},
 	})
 	want := []mask.Gap{
-		{Host: "shop.example.com", Method: "POST", Path: "/login", Point: "post.json_doc.hash.recoveryCode", Name: "recoveryCode", Word: "recovery"},
-		{Host: "shop.example.com", Method: "GET", Path: "/x", Point: "get.mfaCode", Name: "mfaCode", Word: "mfa"},
-		{Host: "shop.example.com", Method: "GET", Path: "/x", Point: "header.X-LICENSE-KEY", Name: "X-LICENSE-KEY", Word: "license"},
+		{Host: "shop.example.com", Method: "POST", Path: "/login", Point: "post.json_doc.hash.birthDate", Name: "birthDate", Word: "birth"},
+		{Host: "shop.example.com", Method: "GET", Path: "/x", Point: "get.taxCode", Name: "taxCode", Word: "tax"},
+		{Host: "shop.example.com", Method: "GET", Path: "/x", Point: "header.X-LICENSE", Name: "X-LICENSE", Word: "license"},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)

@@ -42,6 +42,9 @@ func base64Cores(s string) []string {
 	return out
 }
 
+// unescape removes one level of percent, HTML and JSON escaping.
+func unescape(s string) string { return unescapeJSON(html.UnescapeString(decode(s))) }
+
 func plusToSpace(s string) string { return strings.ReplaceAll(s, "+", " ") }
 
 var percentByte = regexp.MustCompile(`%(?:u[0-9A-Fa-f]{4}|[0-9A-Fa-f]{2})`)

@@ -84,23 +84,6 @@ func TestTextIsMaskedWhereASecretOccursAgain(t *testing.T) {
 	}
 }
 
-func TestURIKeepsWhatIsNotSensitive(t *testing.T) {
-	for uri, want := range map[string]string{
-		"/a/b?q=%27or&token=ab&x=1":   "/a/b?q=%27or&token=*&x=1",
-		"/a/secret1?password=secret1": "/a/*?password=*",
-		"/a?to%6ben=ab":               "/a?to%6ben=*",
-		"http://u:pass1@h/a?b=pass1":  "http://*@h/a?b=*",
-		"/a;jsessionid=12ab?x":        "/a;jsessionid=*?x",
-	} {
-		if got := mask.Default().Apply(parse(uri, "", "")).URI(uri); got != want {
-			t.Errorf("%s is masked as %s, want %s", uri, got, want)
-		}
-	}
-	if got := mask.Default().Apply(parse("/a?b=1", "", "")).Path("/a?b=1"); got != "/a" {
-		t.Errorf("path %q, want /a", got)
-	}
-}
-
 func TestExcerptsAreMaskedByTheirPoint(t *testing.T) {
 	post := fleet.Point{{"post"}}
 	field := fleet.Point{{"post"}, {"form_urlencoded", "note"}}
@@ -114,7 +97,7 @@ func TestExcerptsAreMaskedByTheirPoint(t *testing.T) {
 		"a field beside a secret":      {parse("/", form, "note=hello&pin=1"), field, "hello"},
 		"a secret of one byte":         {parse("/", form, "note=hello&pin=1"), fleet.Point{{"post"}, {"form_urlencoded", "pin"}}, "*"},
 		"a raw body with a secret":     {parse("/", form, "note=hello&pin=1"), post, "*"},
-		"a raw body without":           {parse("/", form, "note=hello"), post, "hello"},
+		"a raw body without":           {parse("/", form, "note=hello"), post, "*"},
 		"a raw body with files":        {parse("/", "multipart/form-data; boundary=b", multipart), post, "*"},
 		"a body of no known format":    {parse("/", "text/plain", "hello"), post, "*"},
 		"broken json":                  {parse("/", "application/json", `{"a":`), post, "*"},
@@ -123,7 +106,7 @@ func TestExcerptsAreMaskedByTheirPoint(t *testing.T) {
 		"an argument with json inside": {parse(`/?q={"pwd":"ab"}`, "", ""), fleet.Point{{"get", "q"}}, "*"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := mask.Default().Apply(test.r).Excerpt(test.point, "hello"); got != test.want {
+			if got := mask.Default().Apply(test.r).Value(test.point, "hello"); got != test.want {
 				t.Errorf("got %q, want %q", got, test.want)
 			}
 		})
@@ -133,7 +116,7 @@ func TestExcerptsAreMaskedByTheirPoint(t *testing.T) {
 func TestWithoutASetOnlyMetadataLeaves(t *testing.T) {
 	var s *mask.Set
 	m := s.Apply(parse("/a?b=c", form, "d=e"))
-	got := []string{m.String("x"), m.Path("/a"), m.URI("/a?b=c"), m.Excerpt(fleet.Point{{"get", "b"}}, "c")}
+	got := []string{m.String("x"), m.Path("/a"), m.Value(fleet.Point{{"uri"}}, "/a?b=c"), m.Value(fleet.Point{{"get", "b"}}, "c")}
 	got = append(got, m.Points()...)
 	if i := slices.IndexFunc(got, func(s string) bool { return s != "*" }); i >= 0 {
 		t.Errorf("output %d is %q, want *", i, got[i])

@@ -4,6 +4,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/request"
@@ -12,7 +14,8 @@ import (
 // Masker hides the sensitive values of one request in text about that request. It is immutable and safe for concurrent
 // use. Mask first, shorten afterwards: a part of a secret is not recognised.
 type Masker struct {
-	set *Set
+	set     *Set
+	request *request.Request
 	// named and patterns are of the customer's rules that hold for the request: names in any place, and patterns that are
 	// looked for in every text.
 	named    []rule
@@ -20,6 +23,8 @@ type Masker struct {
 	// hidden are the points whose values are hidden, touched those with a part that is, broken the parents that were not
 	// parsed.
 	hidden, touched, broken []fleet.Point
+	// names holds isSensitiveName for the names in the request.
+	names map[string]bool
 	// by says what hides a point: the id of a rule, or the default pack.
 	by map[string]string
 	// secrets are the folded values, variants their folded encodings (themselves included), whole the values that are
@@ -28,33 +33,30 @@ type Masker struct {
 	whole             map[string]bool
 	// overflow: there are too many secrets to look for.
 	overflow bool
-	// files: the raw body holds files, which no parser looks at.
-	files bool
+	// misread reports that the body is JSON or XML, but was also parsed as a form. Its form fields are arbitrary cuts.
+	misread bool
 }
 
 // opaque says that nothing of the request may leave.
 func (m *Masker) opaque() bool { return m.set == nil || m.overflow }
 
-// sensitive says whether a name is one whose values are hidden, by the default pack or by a rule. It may be followed by
-// what assigns a value to it.
-func (m *Masker) sensitive(name string) bool {
-	if m.set.sensitive(name) {
-		return true
-	}
-	if len(m.named) == 0 {
-		return false
-	}
-	name = strings.TrimRight(fold(name), " \t\r\n")
-	for _, end := range []string{"%3d", "%3a"} {
-		name = strings.TrimSuffix(name, end)
-	}
-	name = strings.Trim(name, " \t\r\n\"'\\=:@")
-	return slices.ContainsFunc(m.named, func(r rule) bool { return r.name == name })
+// unsearchable reports that text must be hidden because it cannot be searched for secrets within the work limit.
+func (m *Masker) unsearchable(text string) bool {
+	return m.opaque() || len(text)*len(m.secrets) > maxWork
 }
 
-// at returns the shortest prefix of p whose last name is sensitive, and what says so; nil if there is none.
+// sensitive reports whether the default pack or a tenant's rule masks the values of name.
+func (m *Masker) sensitive(name string) bool { return isSensitiveName(name) || m.isTenantName(name) }
+
+// isTenantName reports whether a tenant's rule masks name, or a component of it as in user[name] or user.name.
+func (m *Masker) isTenantName(name string) bool {
+	return slices.ContainsFunc(m.named, func(r rule) bool { return r.isName(name) })
+}
+
+// at returns the shortest prefix of p that ends in a sensitive name, and the rule that masks it. It returns nil if
+// there is none.
 func (m *Masker) at(p fleet.Point) (fleet.Point, string) {
-	if at := m.set.at(p); at != nil {
+	if at := sensitivePrefix(p, m.names); at != nil {
 		return at, ByDefault
 	}
 	for _, r := range m.named {
@@ -65,43 +67,91 @@ func (m *Masker) at(p fleet.Point) (fleet.Point, string) {
 	return nil, ""
 }
 
-// String masks text that is not known to belong to a point. A text in which the search would take too long is hidden.
-func (m *Masker) String(v string) string {
-	if v == "" {
+// sensitivePrefix returns the shortest prefix of p that ends in a name of the default pack, or nil. known
+// caches isSensitiveName.
+func sensitivePrefix(p fleet.Point, known map[string]bool) fleet.Point {
+	for i, e := range p {
+		if len(e) != 2 || e[0] == "array" || e[0] == "path" {
+			continue
+		}
+		if sensitive, ok := known[e[1]]; sensitive || !ok && isSensitiveName(e[1]) {
+			return p[:i+1]
+		}
+	}
+	return nil
+}
+
+// secretsIn returns the spans of text that are sensitive because of their context, or are known secrets.
+func (m *Masker) secretsIn(text string) []span {
+	spans := slices.Concat(m.occurrences(text), m.patternMatches(text))
+	if len(spans) > 0 { // the rest of a token that is hidden in part would be too short to recognize
+		spans = append(spans, randomTokens(text)...)
+	}
+	return slices.Concat(spans, m.secretsInURLs(text), m.credentials(text))
+}
+
+// credentials returns the spans of text that have a sensitive name or the shape of a credential.
+func (m *Masker) credentials(text string) []span {
+	return slices.Concat(m.assignments(text), m.sensitiveFields(text, splitFields(text)), findShapes(credentialShapes, text))
+}
+
+// String masks the secrets in text. It does not minimize: use Excerpts for the values of a request.
+func (m *Masker) String(text string) string {
+	if text == "" {
 		return ""
 	}
-	if m.opaque() || m.whole[fold(v)] || len(v)*len(m.secrets) > maxWork {
+	if m.unsearchable(text) || m.whole[fold(text)] {
 		return Hidden
 	}
-	out := replaceRanges(v, m.occurrences(v))
-	out = m.hideAssigned(out)
-	out = hideEmails(out)
-	out = hideCards(out)
-	out = m.hidePatterns(out)
+	random := slices.DeleteFunc(randomTokens(text), func(s span) bool { return isEncodedCommand(text[s.start:s.end]) })
+	out := replaceRanges(text, slices.Concat(m.secretsIn(text), findShapes(valueShapes, text), random))
 	if m.leaks(out) {
 		return Hidden
 	}
 	return out
 }
 
-// Excerpt masks v, which is the value at p or a part of it.
-func (m *Masker) Excerpt(p fleet.Point, v string) string {
+// Value returns the most that the excerpts of the value at p can show together. The fields of a value with structure
+// are hidden: an excerpt shows one of them only if that field matched.
+func (m *Masker) Value(p fleet.Point, text string) string {
 	switch {
-	case v == "":
+	case text == "":
 		return ""
-	case m.opaque() || m.Hides(p):
+	case m.opaque():
 		return Hidden
-	case len(p) == 1 && p[0][0] == "uri":
-		return m.URI(v)
-	case len(p) == 1 && len(p[0]) == 1 && p[0][0] == "path":
-		return m.path(v)
+	case isRoot(p, "path"):
+		return m.String(decode(m.Path(m.rawPath())))
+	case m.withholds(p) || m.unsearchable(text):
+		return Hidden
 	}
-	return m.String(v)
+	if source := m.beforePercent(request.Value{Point: p}); source.Value != "" || strings.HasPrefix(text, gzipMagic) {
+		return Hidden
+	}
+	text, _ = unwrap(text)
+	text = replaceRanges(text, m.secretsIn(text))
+	return m.String(withoutFields(text))
+}
+
+// rawPath returns the path of the request as it was sent.
+func (m *Masker) rawPath() string {
+	for _, v := range m.request.All() {
+		if isRoot(v.Point, "path") {
+			return v.Raw
+		}
+	}
+	return ""
 }
 
 // Hides says that nothing of the value at p may be shown: its name is sensitive, a rule hides it, it holds a value that
 // is hidden, or it is, or is part of, something that was not parsed.
-func (m *Masker) Hides(p fleet.Point) bool {
+func (m *Masker) Hides(p fleet.Point) bool { return m.hides(p, true) }
+
+// withholds reports that the value at p has no excerpt. A text that contains a JWT has one, because String removes it.
+func (m *Masker) withholds(p fleet.Point) bool {
+	return isRoot(p, "uri") || isBody(p) || m.hides(p, false)
+}
+
+func (m *Masker) hides(p fleet.Point, forJWT bool) bool {
 	if m.opaque() {
 		return true
 	}
@@ -109,16 +159,19 @@ func (m *Masker) Hides(p fleet.Point) bool {
 		return true
 	}
 	for _, h := range m.hidden {
-		if within(h, p) || within(p, h) {
+		if within(p, h) || within(h, p) && (forJWT || len(h) == len(p) || h[len(p)][0] != "jwt") {
 			return true
 		}
+	}
+	if m.misread && len(p) > 1 && p[1][0] == "form_urlencoded" {
+		return true
 	}
 	for _, b := range m.broken {
 		if within(b, p) || within(p, b) {
 			return true
 		}
 	}
-	return m.files && len(p) == 1 && p[0][0] == "post"
+	return false
 }
 
 // base says that a rule hides the whole of a point such as uri or path.
@@ -126,76 +179,42 @@ func (m *Masker) base(name string) bool {
 	return slices.ContainsFunc(m.hidden, func(h fleet.Point) bool { return len(h) == 1 && len(h[0]) == 1 && h[0][0] == name })
 }
 
-// Path masks a path; a query is cut off.
-func (m *Masker) Path(path string) string {
-	path, _, _ = strings.Cut(path, "?")
-	return m.path(path)
-}
+// maxName is the maximum length of a name that may leave.
+const maxName = 128
 
-func (m *Masker) path(path string) string {
-	if path == "" {
-		return ""
-	}
-	if m.opaque() || m.base("path") || m.base("uri") {
+// name masks the name of a parameter, header or field. Clients choose names, and a body with the wrong content type
+// turns whole documents into names.
+func (m *Masker) name(name string) string {
+	if len(name) > maxName || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl) || hasFields(name) {
 		return Hidden
 	}
-	// A segment that is too short to be looked for everywhere is looked for as a segment, and as what is beside its dot.
-	segments := strings.Split(path, "/")
-	for i, s := range segments {
-		parts := strings.Split(s, ".")
-		for j, part := range parts {
-			if m.whole[fold(decode(part))] {
-				parts[j] = Hidden
-			}
-		}
-		if segments[i] = strings.Join(parts, "."); m.whole[fold(decode(s))] {
-			segments[i] = Hidden
-		}
-	}
-	return m.String(strings.Join(segments, "/"))
+	return m.String(name)
 }
 
-// URI masks a request target: secrets in its path, and in its query the values of sensitive names.
-func (m *Masker) URI(uri string) string {
-	if uri == "" {
-		return ""
+// Point returns the masked string form of p, and the masked name of the parameter at p. The names below a sensitive
+// name are part of its value, so the point ends there. The name of a cookie is kept.
+func (m *Masker) Point(p fleet.Point) (point, parameter string) {
+	if m.opaque() {
+		return Hidden, Hidden
 	}
-	if m.opaque() || m.base("uri") {
-		return Hidden
-	}
-	if user := userinfo(uri); user != "" {
-		uri = strings.Replace(uri, user+"@", Hidden+"@", 1)
-	}
-	path, query, found := strings.Cut(uri, "?")
-	out := m.Path(path)
-	if !found {
-		return out
-	}
-	if slices.ContainsFunc(m.broken, func(p fleet.Point) bool { return p[0][0] == "get" }) {
-		return out + "?" + Hidden
-	}
-	pairs := strings.Split(query, "&")
-	for i, pair := range pairs {
-		name, value, assigned := strings.Cut(pair, "=")
-		switch {
-		case assigned && m.hidesArgument(name):
-			pairs[i] = m.String(name) + "=" + Hidden
-		case assigned:
-			pairs[i] = m.String(name) + "=" + m.String(value)
-		default:
-			pairs[i] = m.String(name)
+	if at, _ := m.at(p); at != nil {
+		end := len(at)
+		if i := slices.IndexFunc(p, func(e []string) bool { return e[0] == "cookie" }); i >= 0 {
+			end = max(end, i+1)
 		}
+		p = p[:end]
 	}
-	out += "?" + strings.Join(pairs, "&")
-	if m.leaks(out) {
-		return Hidden
+	masked := slices.Clone(p)
+	for i, e := range p {
+		if !named(e) {
+			continue
+		}
+		if parameter = m.name(e[1]); m.misread && e[0] == "form_urlencoded" {
+			parameter = Hidden
+		}
+		masked[i] = []string{e[0], parameter}
 	}
-	return out
-}
-
-func (m *Masker) hidesArgument(name string) bool {
-	name = decode(plusToSpace(name))
-	return m.sensitive(name) || m.Hides(fleet.Point{{"get", name}})
+	return request.PointString(masked), parameter
 }
 
 // Points returns the names of the points with masked values, sorted, such as get.password or header.COOKIE, and post
@@ -205,8 +224,9 @@ func (m *Masker) Points() []string {
 		return []string{Hidden}
 	}
 	var names []string
-	for _, p := range slices.Concat(m.hidden, m.touched, m.broken) {
-		name := m.String(request.PointString(p))
+	points := slices.Concat(m.hidden, m.touched, m.broken)
+	for _, p := range points[:min(len(points), maxSecrets)] {
+		name, _ := m.Point(p)
 		names = append(names, name[:min(len(name), maxPointName)])
 	}
 	slices.Sort(names)

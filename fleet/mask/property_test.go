@@ -129,9 +129,12 @@ func FuzzSecretsNeverLeave(f *testing.F) {
 
 // outputs is everything that a masker says about r.
 func outputs(m *mask.Masker, r *request.Request, text, path string) []string {
-	out := []string{m.String(text), m.Path(path), m.URI(path + "?x=" + path), m.URI(r.Input().URI), m.Excerpt(fleet.Point{{"header", "REFERER"}}, text)}
+	out := []string{m.String(text), m.Path(path), m.Path(r.Input().URI), m.Value(fleet.Point{{"header", "REFERER"}}, text)}
+	referer := []request.Value{{Point: fleet.Point{{"header", "REFERER"}}, Value: text}}
+	out = append(out, m.Excerpts([]mask.Match{{Values: referer, Fragment: text[len(text)/2:]}})...)
 	for _, v := range r.All() {
-		out = append(out, m.Excerpt(v.Point, v.Value), m.Excerpt(v.Point, v.Raw), m.String(v.Name), m.String(request.PointString(v.Point)))
+		point, parameter := m.Point(v.Point)
+		out = append(out, m.Value(v.Point, v.Value), m.Value(v.Point, v.Raw), point, parameter)
 	}
 	return append(out, m.Points()...)
 }

@@ -2,7 +2,6 @@ package mask
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/request"
@@ -16,7 +15,9 @@ const (
 	ByUnparsed = "unparsed"
 	// ByHolding: it holds a value that is hidden at its own point.
 	ByHolding = "holds"
-	// ByText: a part of it is a hidden value once more, a card number, an address, or given to a sensitive name.
+	// ByContainer: it consists of fields, and an event shows only the field that matched.
+	ByContainer = "container"
+	// ByText: a part of it repeats a hidden value, has the shape of a secret, or is given to a sensitive name.
 	ByText = "text"
 	// ByMissing: there are no masks, or too many values to hide.
 	ByMissing = "missing"
@@ -27,7 +28,7 @@ type Sample struct {
 	Point  string `json:"point"`
 	Before string `json:"before"`
 	After  string `json:"after"`
-	// By is what hides it: the id of a rule, default, unparsed, holds, text or missing; empty if it is shown as it is.
+	// By is what hides it: the id of a rule, default, unparsed, holds, container, text or missing; empty if it is shown as it is.
 	By string `json:"by,omitempty"`
 }
 
@@ -36,17 +37,18 @@ func (s *Set) Test(r *request.Request) []Sample {
 	m := s.Apply(r)
 	samples := make([]Sample, 0, len(r.All()))
 	for _, v := range r.All() {
-		sample := Sample{Point: request.PointString(v.Point), Before: v.Value, After: m.Excerpt(v.Point, v.Value)}
+		sample := Sample{Point: request.PointString(v.Point), Before: v.Value, After: m.Value(v.Point, v.Value)}
 		if sample.After != sample.Before {
-			sample.By = m.reason(v.Point)
+			sample.By = m.reason(v)
 		}
 		samples = append(samples, sample)
 	}
 	return samples
 }
 
-// reason says what hides the value at p.
-func (m *Masker) reason(p fleet.Point) string {
+// reason returns why v is masked.
+func (m *Masker) reason(v request.Value) string {
+	p := v.Point
 	if m.opaque() {
 		return ByMissing
 	}
@@ -66,8 +68,11 @@ func (m *Masker) reason(p fleet.Point) string {
 	if slices.ContainsFunc(m.broken, func(b fleet.Point) bool { return within(b, p) || within(p, b) }) {
 		return ByUnparsed
 	}
-	if m.Hides(p) {
+	if m.Hides(p) && !isRoot(p, "path") {
 		return ByHolding
+	}
+	if isRoot(p, "uri") || isBody(p) || !isRoot(p, "path") && hasFields(v.Value) {
+		return ByContainer
 	}
 	return ByText
 }
@@ -110,7 +115,7 @@ func (s *Set) Coverage(endpoints []Endpoint) []Gap {
 		for _, p := range e.Parameters {
 			p = request.Canonical(p)
 			name, word := credential(p)
-			if word == "" || s.covers(active, p) {
+			if word == "" || covers(active, p) {
 				continue
 			}
 			gaps = append(gaps, Gap{Host: e.Host, Method: e.Method, Path: e.Path, Point: request.PointString(p), Name: name, Word: word})
@@ -135,7 +140,7 @@ func credential(p fleet.Point) (name, word string) {
 // Credential returns the word for which a name looks as if it were of a credential or of personal data, and as if the default
 // pack did not know it; empty if it does not look so.
 func Credential(name string) string {
-	for w := range words(name) {
+	for _, w := range splitName(name) {
 		if slices.Contains(credentialWords, w) {
 			return w
 		}
@@ -143,28 +148,9 @@ func Credential(name string) string {
 	return ""
 }
 
-// words yields the words of a name in lower case: those between punctuation, and those of camelCase.
-func words(name string) func(yield func(string) bool) {
-	return func(yield func(string) bool) {
-		start := 0
-		for i := 0; i <= len(name); i++ {
-			upper := i < len(name) && name[i] >= 'A' && name[i] <= 'Z'
-			edge := i == len(name) || !isWord(rune(fold(name[i : i+1])[0])) || upper && i > 0 && name[i-1] >= 'a' && name[i-1] <= 'z'
-			if !edge {
-				continue
-			}
-			w := strings.TrimFunc(fold(name[start:i]), func(r rune) bool { return !isWord(r) })
-			if w != "" && !yield(w) {
-				return
-			}
-			start = i
-		}
-	}
-}
-
 // covers says that a mask hides what is at p whole. A pattern may, but does not have to.
-func (s *Set) covers(active []rule, p fleet.Point) bool {
-	if s.at(p) != nil {
+func covers(active []rule, p fleet.Point) bool {
+	if sensitivePrefix(p, nil) != nil {
 		return true
 	}
 	return slices.ContainsFunc(active, func(r rule) bool {

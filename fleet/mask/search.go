@@ -99,9 +99,15 @@ func (m *Masker) unfolds(s string) bool {
 	return false
 }
 
-// shows says that text has a secret, a card number, an address, or what a pattern hides.
+// shows reports whether text, which is a decoding of masked text, contains anything that String would mask.
 func (m *Masker) shows(text string) bool {
-	return m.contains(text) || hideCards(text) != text || hideEmails(text) != text || m.hidePatterns(text) != text
+	if m.contains(text) || len(m.patternMatches(text)) > 0 || len(findShapes(valueShapes, text)) > 0 {
+		return true
+	}
+	return slices.ContainsFunc(m.credentials(text), func(s span) bool {
+		value := strings.TrimLeft(text[s.start:s.end], `\"'`)
+		return hasAlnum(value) && !strings.HasPrefix(value, Hidden)
+	})
 }
 
 func (m *Masker) contains(s string) bool {

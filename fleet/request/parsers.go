@@ -7,6 +7,7 @@ import (
 	"mime"
 	"mime/multipart"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -32,6 +33,9 @@ const (
 
 // formatNames are the names of the formats in points.
 var formatNames = [formats]string{"gzip", "form_urlencoded", "multipart", "json_doc", "xml", "gql", "cookie", "jwt", "base64", "percent"}
+
+// Formats returns the names of all formats that Parse reads, as they appear in points.
+func Formats() []string { return slices.Clone(formatNames[:]) }
 
 // functions are what there is for a format. The first says whether a value claims, or seems, to have it, so that it is parsed
 // without being asked for; the second adds what it finds below a value, and its error means that it does not have the format.

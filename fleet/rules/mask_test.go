@@ -30,7 +30,7 @@ func TestMasksHoldWhereTheirConditionsDoUntilTheyExpire(t *testing.T) {
 		{set, "/a/x?q=abcdef", end, "abcdef"},
 		{none, "/a/x?q=abcdef", end, "abcdef"},
 	} {
-		if got := test.set.Mask(test.now).Apply(parse(test.uri, "")).Excerpt(q, "abcdef"); got != test.want {
+		if got := test.set.Mask(test.now).Apply(parse(test.uri, "")).Value(q, "abcdef"); got != test.want {
 			t.Errorf("%s at %s: %q, want %q", test.uri, test.now, got, test.want)
 		}
 	}

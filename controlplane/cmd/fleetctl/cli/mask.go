@@ -12,8 +12,8 @@ import (
 )
 
 const maskLong = `Masks hide values in everything that leaves a node: events, traces, what the node keeps on its own disk. The application
-gets its requests unchanged. Passwords, tokens, e-mail addresses, card numbers, cookies and their like are masked always;
-a mask of your own hides what is sensitive in your application. It is a rule of kind sensitive_data.`
+gets its requests unchanged. Passwords, tokens, e-mail addresses, card numbers, cookies and similar values are always
+masked, by name or by shape. Add your own mask for other sensitive data. It is a rule of kind sensitive_data.`
 
 func (a *app) maskCommand() *cobra.Command {
 	return group("mask", "What does not leave the nodes", maskLong, a.maskAdd(), a.kindList("mask", "own masks", fleet.RuleSensitiveData), a.deleteRule("mask", "an own mask"), a.maskTest(), a.maskCoverage())
@@ -63,8 +63,9 @@ func (a *app) maskAdd() *cobra.Command {
 func (a *app) maskTest() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "test", Short: "Show a request before and after masking", Args: exact(),
-		Long: `Show what the tenant's masks make of a request: each value as it was sent, and as an event would have it. With --parameter,
---point or --pattern, a mask is tried that is not added yet. The request is sent to the control plane and kept nowhere.`,
+		Long: `Show each value of a request before and after masking. An event contains only a short excerpt of the value that matched a
+rule, and never more than AFTER shows. Use --parameter, --point or --pattern to try a mask before adding it. The request is
+sent to the control plane and is not stored.`,
 		Example: "  fleetctl mask test --curl \"curl 'https://shop.example.com/login' -d 'user=ann&password=secret'\"\n  fleetctl mask test --request request.txt --parameter customer_number",
 	}
 	r, m := newRequestFlags(cmd), newMaskFlags(a, cmd)
@@ -91,7 +92,8 @@ func (a *app) maskTest() *cobra.Command {
 
 // maskedBy says in words what hides a value.
 var maskedBy = map[string]string{
-	"default": "always masked", "unparsed": "it could not be read", "holds": "it holds a masked value", "text": "a masked value is in it", "missing": "everything is masked",
+	"default": "always masked", "unparsed": "it could not be read", "holds": "it holds a masked value", "text": "it contains a secret",
+	"container": "only the field that matches is sent", "missing": "everything is masked",
 }
 
 func (a *app) showMasked(m client.MaskTested) error {

@@ -1,0 +1,46 @@
+package mask
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+)
+
+// span is a part of a text, from start to before end.
+type span struct{ start, end int }
+
+// occurrences returns where secrets occur in v, in any of their encodings.
+func (m *Masker) occurrences(v string) []span {
+	folded := fold(v)
+	var found []span
+	for _, variant := range m.variants {
+		for from := 0; ; {
+			i := strings.Index(folded[from:], variant)
+			if i < 0 {
+				break
+			}
+			found = append(found, span{from + i, from + i + len(variant)})
+			from += i + 1
+		}
+	}
+	return found
+}
+
+// replaceRanges puts one Hidden in the place of each group of spans that touch.
+func replaceRanges(v string, spans []span) string {
+	if len(spans) == 0 {
+		return v
+	}
+	slices.SortFunc(spans, func(a, b span) int { return cmp.Or(a.start-b.start, a.end-b.end) })
+	var b strings.Builder
+	pos := 0
+	for i := 0; i < len(spans); {
+		start, end := spans[i].start, spans[i].end
+		for i++; i < len(spans) && spans[i].start <= end; i++ {
+			end = max(end, spans[i].end)
+		}
+		b.WriteString(v[pos:start] + Hidden)
+		pos = end
+	}
+	return b.String() + v[pos:]
+}

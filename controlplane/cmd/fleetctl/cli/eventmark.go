@@ -2,11 +2,13 @@ package cli
 
 import (
 	"net/http"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/mask"
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
@@ -14,7 +16,8 @@ func (a *app) eventMark() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "mark-fp EVENT", Short: "Have requests like that of an event not count any more", Args: exact("EVENT"),
 		Long: "Mark an event as a false positive: a rule is added by which its attack type does not count any more at the same point of the same\n" +
-			"path and host, until it expires; where the event names no point, on the whole path. It is said which share of the last week's hits the rule would have taken out; --dry-run says only that.",
+			"path and host, until it expires; where the event names no point, on the whole path. It is said which share of the last week's hits the rule would have taken out; --dry-run says only that.\n" +
+			"A masked path segment (*) matches any segment.",
 		Example: "  fleetctl event mark-fp n1:0123456789abcdef:17 --dry-run\n  fleetctl event mark-fp n1:0123456789abcdef:17 --comment 'ticket 7' --expires 90d",
 	}
 	f := cmd.Flags()
@@ -68,6 +71,9 @@ func fixable(e fleet.Event) (fleet.Point, error) {
 		return nil, fleet.Invalid("event", "%s was stopped for its address %s, and nothing was found in it: see 'fleetctl iplist check %s'", e.ID, e.ClientIP, e.ClientIP)
 	case fleet.AttackVPatch:
 		return nil, fleet.Invalid("event", "%s was stopped by the virtual patch %s, which stops requests whatever else does not count: narrow or delete it, see 'fleetctl vpatch list'", e.ID, ruleIDs(e))
+	}
+	if strings.Contains(e.Point, mask.Hidden) || strings.HasPrefix(e.Path, mask.Hidden) {
+		return nil, fleet.Invalid("event", "the path or parameter name of %s is masked, so no rule can be derived from it: add the rule with 'fleetctl rule add'", e.ID)
 	}
 	point := request.PointOf(e.Point, e.Parameter)
 	if point == nil && e.Point != "" {

@@ -39,6 +39,7 @@ func (x *exchange) forward() {
 		ErrorLog:      slog.NewLogLogger(serverLog{x.proxy.metrics}, slog.LevelInfo),
 	}
 	reverse.ModifyResponse = func(res *http.Response) error {
+		dropNotModifiedBody(res)
 		if res.ContentLength == 0 {
 			// Flushing would send the headers without END_STREAM. A gRPC client accepts a status in the headers only
 			// with it ("Trailers-Only" in gRPC's PROTOCOL-HTTP2.md).
@@ -49,7 +50,7 @@ func (x *exchange) forward() {
 	if x.grpc {
 		defer x.endRejectedCall()
 	}
-	reverse.ServeHTTP(x.w, x.r)
+	reverse.ServeHTTP(relayWriter{x.w, x.r, x.body}, x.r)
 }
 
 // endRejectedCall ends a gRPC call with a status if a message was rejected after the response had begun. ReverseProxy
@@ -78,6 +79,9 @@ func (x *exchange) rewrite(pr *httputil.ProxyRequest) {
 	out.URL.RawQuery = pr.In.URL.RawQuery
 	// outboundBody fills in the values when the body ends.
 	out.Trailer = pr.In.Trailer
+	if len(out.Trailer) > 0 {
+		out.TransferEncoding = []string{"chunked"} // on HTTP/1.1, only the chunked coding carries trailers
+	}
 	for name := range out.Header {
 		if edgeOnly(name) {
 			delete(out.Header, name)

@@ -105,6 +105,7 @@ func (x *exchange) screen(ctx context.Context) error {
 		defer n.release()
 		return n.submit(ctx, segment{})
 	}
+	x.header.Del("Expect") // the managed rules forbid it, but the edge handles it itself
 	x.scanner = x.startScanner(ctx, n)
 	if !x.enforced {
 		return nil

@@ -92,7 +92,7 @@ lint: ## Run go vet and golangci-lint
 	cd tools/lint && go build -o ../../.tools/golangci-lint github.com/golangci/golangci-lint/v2/cmd/golangci-lint
 	GOLANGCI_LINT_CACHE=$(CURDIR)/.tools/lint .tools/golangci-lint run --allow-parallel-runners ./...
 
-DEBIAN_PEERS := bind9 bind9-dnsutils curl dnsperf git nsd postgresql rclone slowhttptest testssl.sh
+DEBIAN_PEERS := bind9 bind9-dnsutils curl dnsperf git nsd openssl postgresql rclone slowhttptest testssl.sh
 APT := $(if $(filter 0,$(shell id -u)),,sudo) DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=120 -o Acquire::Retries=3
 peers: $(CONSUL) $(H2SPEC) ## Build Consul and h2spec, and install the missing Debian peers (as root or with sudo)
 	@missing=$$(for p in $(DEBIAN_PEERS); do dpkg-query -Wf '$${Status}' $$p 2>/dev/null | grep -q ' installed$$' || echo $$p; done); \

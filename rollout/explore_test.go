@@ -81,7 +81,12 @@ var disturbances = flag.Int("disturbances", 1, "how many things may go wrong on 
 // Every state that a small fleet can reach with so many disturbances keeps the invariants of world.check.
 func TestEveryReachableStateKeepsTheInvariants(t *testing.T) {
 	t.Run("two nodes", func(t *testing.T) { explore(t, 2) })
-	t.Run("three, which compete for a slot", func(t *testing.T) { explore(t, 3) })
+	t.Run("three, which compete for a slot", func(t *testing.T) {
+		if testing.Short() {
+			t.Skip("explores a large state space")
+		}
+		explore(t, 3)
+	})
 }
 
 func explore(t *testing.T, nodes int) {
@@ -107,8 +112,11 @@ func explore(t *testing.T, nodes int) {
 			if !e.calm {
 				left--
 			}
+			if left < 0 {
+				continue
+			}
 			w := v.clone()
-			if left < 0 || !e.do(w) {
+			if !e.do(w) {
 				continue
 			}
 			w.settle()

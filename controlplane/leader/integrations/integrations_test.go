@@ -256,8 +256,8 @@ func TestAFailedDeliveryIsRepeatedUnderItsIDAlsoByTheNextLeader(t *testing.T) {
 		w.answers(func(string, delivery.Batch) delivery.Outcome {
 			return delivery.Outcome{Status: 500, Reason: "it failed"}
 		})
+		ids := w.store(5) // before the loop starts: a running loop may send the first event before it receives the others
 		stop := w.lead()
-		ids := w.store(5)
 		pass(30 * time.Second)
 		ids = append(ids, w.store(5)...)
 		pass(2 * time.Second)

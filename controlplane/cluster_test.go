@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/url"
@@ -20,6 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
@@ -44,7 +44,7 @@ type running struct {
 // newConfig is a member with a loopback address of its own.
 func newConfig(t *testing.T, id string, kek string) controlplane.Config {
 	t.Helper()
-	ip := fmt.Sprintf("127.%d.%d.%d", 64+rand.IntN(100), rand.IntN(256), 1+rand.IntN(250))
+	ip := testenv.LoopbackIP()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "controlplane.yaml")
 	text := fmt.Sprintf(`data_dir: %s/data
@@ -215,9 +215,6 @@ func tenant(t *testing.T, c *client.Client, id fleet.TenantID) {
 }
 
 func TestThreeMembers(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts three members")
-	}
 	t.Parallel()
 	c := start(t, 3)
 	lead := c.leader()
@@ -380,9 +377,6 @@ func TestTenantsAreIslands(t *testing.T) {
 }
 
 func TestAMemberThatStartsAloneAnswersFromWhatItHad(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts three members")
-	}
 	t.Parallel()
 	c := start(t, 3)
 	tenant(t, c.client(), "acme")
@@ -445,9 +439,6 @@ func readyz(t *testing.T, r *running) string {
 }
 
 func TestAMemberThatTheLeaderCannotReachGetsNoVote(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a member")
-	}
 	t.Parallel()
 	c := start(t, 1)
 	cfg := newConfig(t, "m2", c.kek)
@@ -491,9 +482,6 @@ func TestAMemberThatTheLeaderCannotReachGetsNoVote(t *testing.T) {
 }
 
 func TestTheBusComesBackOnceItsPortIsFree(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits until the bus gives up its first attempt")
-	}
 	t.Parallel()
 	c := start(t, 1)
 	first := c.members[0]
@@ -533,9 +521,6 @@ func TestAFailedJoinLeavesTheDirectoryAsItWas(t *testing.T) {
 }
 
 func TestRemovingAMemberKeepsTheQuorum(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts three members")
-	}
 	t.Parallel()
 	c := start(t, 3)
 	lead := c.leader()

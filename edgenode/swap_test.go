@@ -48,19 +48,34 @@ func (s *supervised) text() string {
 	return s.log.String()
 }
 
-// build makes the programs of an edge host and returns their directory.
+// binaries is the directory of the edge binaries. The first test that needs them builds them.
+var (
+	binaries      string
+	buildBinaries = sync.OnceValue(func() error { return testenv.Build(context.Background(), binaries, "./cmd/...") })
+)
+
+func TestMain(m *testing.M) {
+	var err error
+	if binaries, err = os.MkdirTemp("", "edgefleet-edgenode-"); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+	defer func() { _ = os.RemoveAll(binaries) }()
+	m.Run()
+}
+
+// build returns the directory of the edge binaries.
 func build(t *testing.T) string {
 	t.Helper()
-	dir := t.TempDir()
-	if err := testenv.Build(t.Context(), dir, "./cmd/..."); err != nil {
+	if err := buildBinaries(); err != nil {
 		t.Fatal(err)
 	}
-	return dir
+	return binaries
 }
 
 // freePort is one of an address that no connection or server of the tests gets by chance.
 func freePort(t *testing.T) string {
-	l := must[net.Listener](t)(net.Listen("tcp", "127.0.0.2:0"))
+	l := must[net.Listener](t)(net.Listen("tcp", testenv.LoopbackIP()+":0"))
 	defer func() { _ = l.Close() }()
 	return l.Addr().String()
 }

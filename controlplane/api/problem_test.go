@@ -81,6 +81,7 @@ func TestEveryErrorIsAProblem(t *testing.T) {
 }
 
 func TestWithoutALeaderCallersAreToldWhenToComeBack(t *testing.T) {
+	t.Parallel()
 	f := open(t, 2)
 	f.tenant("red", "")
 	f.lead("")

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 func TestBadInputAtTheAPI(t *testing.T) {
@@ -32,7 +33,7 @@ func TestBadInputAtTheAPI(t *testing.T) {
 }
 
 func testUnreachable(t *testing.T, c cluster) {
-	nobody := loopback() + ":8440"
+	nobody := testenv.LoopbackIP() + ":8440"
 	c.fleetctl("--addr", nobody, "tenant", "list").says(t, fleet.ExitFailure, nobody, "cannot be reached", "FLEETCTL_ADDR")
 	run(t, "fleetctl", nil, "whoami").says(t, fleet.ExitFailure, "no API address", "FLEETCTL_ADDR", "--addr")
 	run(t, "fleetctl", []string{"FLEETCTL_ADDR=" + c.at(8440)}, "whoami").says(t, fleet.ExitFailure, c.at(8440), "unknown authority", "FLEETCTL_CACERT", "api-ca.crt")

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 func TestAConfigurationErrorNamesLineAndField(t *testing.T) {
@@ -51,7 +52,7 @@ func TestASettingTwiceNamesBoth(t *testing.T) {
 
 func TestAnEdgeConfigurationErrorNamesLineAndField(t *testing.T) {
 	t.Parallel()
-	m := &member{t: t, ip: loopback()}
+	m := &member{t: t, ip: testenv.LoopbackIP()}
 	for _, tt := range []struct {
 		name, line string
 		words      []string

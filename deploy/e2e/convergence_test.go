@@ -21,6 +21,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 // gate is a TCP proxy in front of one port, which can be shut.
@@ -210,7 +211,7 @@ const dividedTenant fleet.TenantID = "apart"
 // newDivided calls a node down that was not heard of for reapAfter. The host is one that no other test has.
 func newDivided(t *testing.T, f *wholeFleet, host fleet.HostName, reapAfter string) *divided {
 	t.Helper()
-	inside := loopback()
+	inside := testenv.LoopbackIP()
 	d := &divided{member: newMember(t, "m1"), host: host}
 	d.resolver = f.CustomerDNS
 	d.configure("cluster_zone: edge.apart", "api_listen: "+inside+":8440", "nats_listen: "+inside+":8442", "edge_https_port: 8443", "reap_after: "+reapAfter,

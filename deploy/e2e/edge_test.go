@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"path/filepath"
 	"testing"
+
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 // edge is an edge host that is not enrolled.
@@ -16,7 +18,7 @@ type edge struct {
 
 func newEdge(t *testing.T, id string, m *member) *edge {
 	t.Helper()
-	e := &edge{t: t, dir: t.TempDir(), ip: loopback(), id: id, members: []string{m.at(8440)}}
+	e := &edge{t: t, dir: t.TempDir(), ip: testenv.LoopbackIP(), id: id, members: []string{m.at(8440)}}
 	e.configure()
 	return e
 }

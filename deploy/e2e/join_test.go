@@ -13,6 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
@@ -285,7 +286,7 @@ func (c cluster) join(token string, sent time.Time) error {
 	}
 	first, err := client.New(client.Options{Addrs: []string{c.at(8440)}, TLS: mtls.PinnedTLS(pin(token))})
 	c.ok(err)
-	ip := loopback()
+	ip := testenv.LoopbackIP()
 	return first.Do(c.t.Context(), http.MethodPost, "/v1/cluster/join", nil, client.MemberJoin{
 		Token: token, CSR: csrs[0], APICSR: csrs[1], Sent: sent,
 		Member: fleet.Member{ID: "m9", Raft: ip + ":8441", API: ip + ":8440", NATS: ip + ":8442", NATSRoute: ip + ":8443", DNS: ip + ":8053", Format: command.Format},

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net/http"
 	"os"
 	"os/exec"
@@ -20,6 +19,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 // member is a control-plane member with a loopback address of its own.
@@ -55,15 +55,10 @@ func (b *buffer) String() string {
 	return b.b.String()
 }
 
-// loopback is an address that nobody else on this machine is likely to use.
-func loopback() string {
-	return fmt.Sprintf("127.%d.%d.%d", 64+rand.IntN(100), rand.IntN(256), 1+rand.IntN(250))
-}
-
 // newMember is a member that has a configuration and nothing else.
 func newMember(t *testing.T, id string) *member {
 	t.Helper()
-	m := &member{t: t, id: id, dir: t.TempDir(), ip: loopback()}
+	m := &member{t: t, id: id, dir: t.TempDir(), ip: testenv.LoopbackIP()}
 	m.kek, m.resolver = filepath.Join(m.dir, "kek"), m.at(8053)
 	m.configure()
 	return m

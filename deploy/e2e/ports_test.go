@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 // take listens at an address for the time of the test.
@@ -68,7 +69,7 @@ func TestAPortThatIsTakenNamesAddressAndSetting(t *testing.T) {
 		m.must("tenant", "add", "red")
 		// A second process on the same directory.
 		twin := m
-		twin.ip = loopback()
+		twin.ip = testenv.LoopbackIP()
 		twin.configure()
 		twin.controlplane("run").says(t, fleet.ExitConflict, "in use by another process", "stop the controlplane")
 		m.must("tenant", "show", "red")
@@ -79,7 +80,7 @@ func TestAnEdgePortThatIsTakenCostsNoToken(t *testing.T) {
 	t.Parallel()
 	for setting, port := range map[string]int{"https_listen": 8443, "http_listen": 8080, "admin_listen": 9180} {
 		t.Run(setting, func(t *testing.T) {
-			e := newEdge(t, "n1", &member{ip: loopback()})
+			e := newEdge(t, "n1", &member{ip: testenv.LoopbackIP()})
 			take(t, "tcp", e.at(port))
 			// No control plane runs: that no attempt to enrol was made is why this ends at all.
 			e.run("efn1.join-1.c2VjcmV0."+emptyHash).says(t, fleet.ExitConflict, setting, e.at(port), "in use by process", "stop it")

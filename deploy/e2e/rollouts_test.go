@@ -10,6 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 // rollout runs a command of 'fleetctl rollout', and holds how it ends and what it says.
@@ -190,7 +191,7 @@ func (d *disaster) upgradedByTheClient() {
 		}
 		return strings.TrimSpace(r.stdout)
 	}
-	e := &edge{t: d.t, dir: d.t.TempDir(), ip: loopback(), id: "b1", members: []string{d.Members[0].API}}
+	e := &edge{t: d.t, dir: d.t.TempDir(), ip: testenv.LoopbackIP(), id: "b1", members: []string{d.Members[0].API}}
 	e.configure("updates_root_file: " + filepath.Join(d.dir, "releases", "root.json"))
 	_, stop := e.start(strings.TrimSpace(d.ctl("node", "join-token", "--group", "theirs")))
 	says := func(word string) func() bool {

@@ -29,6 +29,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/deploy/e2e/keyscan"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
@@ -342,7 +343,7 @@ func (s *secrets) provision() {
 		s.t.Fatal(err)
 	}
 	s.value(classTSIG, "of the secondary", secret)
-	s.tsig, s.secondary = base64.StdEncoding.EncodeToString(secret), loopback()
+	s.tsig, s.secondary = base64.StdEncoding.EncodeToString(secret), testenv.LoopbackIP()
 	file := filepath.Join(s.dir, "config", "secondary.key")
 	write(s.t, file, fmt.Sprintf("key \"secondary.\" {\n\talgorithm hmac-sha256;\n\tsecret %q;\n};\n", s.tsig))
 	for _, m := range s.Members {

@@ -43,7 +43,7 @@ func TestDevfleet_KillLeavesNoProcesses(t *testing.T) {
 	t.Parallel()
 	home := t.TempDir()
 	ready := filepath.Join(home, "ready.json")
-	cmd := program("devfleet", []string{"TMPDIR=" + home}, "up", "--members", "1", "--nodes", "1",
+	cmd := program("devfleet", []string{"TMPDIR=" + home}, "up", "--short", "--members", "1", "--nodes", "1",
 		"--dir", filepath.Join(home, "fleet"), "--address-block", addressBlock(t), "--ready-file", ready)
 	out := &buffer{}
 	cmd.Stdout, cmd.Stderr = out, out

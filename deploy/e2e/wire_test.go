@@ -20,6 +20,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 // wire reads what nodes send to a member: it shows them the member's certificates, and the member theirs.
@@ -320,7 +321,7 @@ func (d *divided) visit(t *testing.T, page, secret string) {
 	t.Helper()
 	for range 3 {
 		transport := d.visitors[0].http.Transport.(*http.Transport).Clone()
-		dialer := from(loopback())
+		dialer := from(testenv.LoopbackIP())
 		transport.DialContext = func(ctx context.Context, network, _ string) (net.Conn, error) {
 			return dialer.DialContext(ctx, network, d.edges[0].at(8443))
 		}

@@ -15,6 +15,7 @@ import (
 // The attacker signs assignments and online metadata, and serves what it likes. It wants a real supervisor to run 1.1.1, which was withdrawn, or a
 // program of its own. That of a freeze is TestByWhatExpiredAHostOnlyGoesBack; package updates has more of each kind.
 func TestWhoOwnsTheControlPlaneCannotMoveASupervisor(t *testing.T) {
+	t.Parallel()
 	m, supervisor := newManaged(t)
 	p := m.plane.publisher
 	good, withdrawn := m.released("1.1.0"), m.released("1.1.1")

@@ -67,6 +67,7 @@ func (h *host) serves(version string) {
 }
 
 func TestAReleaseThatCrashesAgainAndAgainGivesWayToTheOneBefore(t *testing.T) {
+	t.Parallel()
 	h := newHost(t, "127.0.0.1:1").enrolled().runs("1.0.0", "1.1.0")
 	h.supervise()
 	h.serves("1.1.0")
@@ -87,6 +88,7 @@ func TestAReleaseThatCrashesAgainAndAgainGivesWayToTheOneBefore(t *testing.T) {
 }
 
 func TestAWorkerThatHangsIsReplacedAndItsReleaseGivenUpIfItHangsAgain(t *testing.T) {
+	t.Parallel()
 	h := newHost(t, "127.0.0.1:1").enrolled().runs("1.0.0", "1.1.0")
 	if err := os.WriteFile(filepath.Join(h.dir, "impatient"), nil, 0o600); err != nil {
 		t.Fatal(err)

@@ -28,6 +28,7 @@ func (m *managed) releasedWhole(version, supervisor string) fleet.Digest {
 }
 
 func TestASupervisorIsReplacedAndItsWorkerServesOn(t *testing.T) {
+	t.Parallel()
 	m, p := newManaged(t)
 	self, err := os.Executable()
 	if err != nil {
@@ -54,6 +55,7 @@ func TestASupervisorIsReplacedAndItsWorkerServesOn(t *testing.T) {
 }
 
 func TestAReleaseWhoseSupervisorEndsAtOnceIsGivenUp(t *testing.T) {
+	t.Parallel()
 	m, p := newManaged(t)
 	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: m.released("1.1.0"), Step: fleet.StepSwitch}))
 	m.reaches(fleet.HostCommitted)

@@ -107,6 +107,7 @@ func (m *managed) reaches(state fleet.HostState) fleet.HostReport {
 }
 
 func TestAHostTakesAReleaseThatItIsAssigned(t *testing.T) {
+	t.Parallel()
 	m, _ := newManaged(t)
 	digest := m.released("1.1.0")
 	m.plane.publisher.Cut(20)
@@ -136,6 +137,7 @@ func TestAHostServesWithoutTheFileOfWhoReleases(t *testing.T) {
 }
 
 func TestAReleaseThatFailsNeverStays(t *testing.T) {
+	t.Parallel()
 	m, _ := newManaged(t)
 	first := m.released("1.1.0")
 	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: first, Step: fleet.StepSwitch}))
@@ -185,6 +187,7 @@ func TestAReleaseThatFailsNeverStays(t *testing.T) {
 
 // An older release cannot list the newer one that it is to follow on the way back.
 func TestTheWayBackOverAMinorLineIsOneStep(t *testing.T) {
+	t.Parallel()
 	m, _ := newManaged(t)
 	digests := map[string]fleet.Digest{}
 	for version, follows := range map[string]string{"1.1.4": "1.1.*", "1.2.8": "1.1.*", "1.2.9": "1.2.*", "1.3.0": "1.2.*"} {
@@ -218,6 +221,7 @@ func TestTheWayBackOverAMinorLineIsOneStep(t *testing.T) {
 }
 
 func TestByWhatExpiredAHostOnlyGoesBack(t *testing.T) {
+	t.Parallel()
 	m, _ := newManaged(t)
 	digests := map[string]fleet.Digest{}
 	for _, version := range []string{"1.1.0", "1.1.1", "1.1.2"} {
@@ -269,6 +273,7 @@ func (m *managed) ages() {
 }
 
 func TestLosingTheControlPlaneIsNoReasonToGoBack(t *testing.T) {
+	t.Parallel()
 	m, _ := newManaged(t)
 	digest := m.released("1.1.0")
 	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: digest, Step: fleet.StepStage}))
@@ -304,6 +309,7 @@ func TestAfterThePowerWentOnProbationTheReleaseBeforeRuns(t *testing.T) {
 }
 
 func TestASupervisorThatHearsNothingAsksItself(t *testing.T) {
+	t.Parallel()
 	m, _ := newManaged(t)
 	m.serves("")
 	m.plane.mu.Lock()
@@ -317,6 +323,7 @@ func TestASupervisorThatHearsNothingAsksItself(t *testing.T) {
 }
 
 func TestAWithdrawnReleaseServesOnAndDoesNotStartAgain(t *testing.T) {
+	t.Parallel()
 	m, p := newManaged(t)
 	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: m.released("1.1.0"), Step: fleet.StepSwitch}))
 	m.reaches(fleet.HostCommitted)

@@ -20,6 +20,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/internal/testenv"
 )
 
 // host is an edge host: its directory and configuration file.
@@ -31,7 +32,7 @@ type host struct {
 // newHost configures a host on a free port of an address that no connection or server of the tests gets by chance; control lists members.
 func newHost(t *testing.T, control string, extra ...string) *host {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.2:0")
+	l, err := net.Listen("tcp", testenv.LoopbackIP()+":0")
 	if err != nil {
 		t.Fatal(err)
 	}

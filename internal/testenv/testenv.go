@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
@@ -58,7 +59,13 @@ func Build(ctx context.Context, dir string, args ...string) error {
 	return nil
 }
 
-// The range of address blocks for fleets. Tests that pick a single random loopback address stay below it.
+// LoopbackIP returns one of six million loopback addresses at random, so that a test can listen on fixed ports while
+// other tests run. The address is in no block that AddressBlock reserves.
+func LoopbackIP() string {
+	return fmt.Sprintf("127.%d.%d.%d", 64+rand.IntN(100), rand.IntN(256), 1+rand.IntN(250))
+}
+
+// The range of address blocks for fleets.
 const (
 	firstBlock = 203
 	lastBlock  = 254

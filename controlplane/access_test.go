@@ -29,9 +29,6 @@ func person(t *testing.T, c *cluster, name string, roles ...fleet.RoleName) *cli
 }
 
 func TestADisabledUserIsRefusedByEveryMemberOnceTheAnswerIsThere(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts three members")
-	}
 	t.Parallel()
 	c := start(t, 3)
 	op := c.client()

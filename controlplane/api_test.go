@@ -76,9 +76,6 @@ func reportOf(id fleet.NodeID) fleet.Report {
 }
 
 func TestANodeTalksToTheAPIOfAnyMember(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts two members")
-	}
 	t.Parallel()
 	c := start(t, 2)
 	lead := c.leader()

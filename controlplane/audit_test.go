@@ -18,9 +18,6 @@ import (
 // TestOldAuditEntriesAreFilesOnEveryMember seals over a change of the leader, loses a file, and verifies the chain of
 // each member.
 func TestOldAuditEntriesAreFilesOnEveryMember(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts three members")
-	}
 	t.Parallel()
 	c := start(t, 3) // which keep 100 entries in the state
 	segments := func(i int) []string {

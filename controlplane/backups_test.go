@@ -55,9 +55,6 @@ func (c *cluster) backups(what string, ok func(fleet.BackupStatus) bool) fleet.B
 }
 
 func TestTheLeaderMakesBackupsThatBringAClusterBack(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts four members")
-	}
 	t.Parallel()
 	c := start(t, 1)
 	c.addTenant("acme")
@@ -127,9 +124,6 @@ func newest(t *testing.T, b controlplane.Backup) []byte {
 }
 
 func TestABackupIsNotWhatFillsTheDisk(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a member")
-	}
 	t.Parallel()
 	place := controlplane.Backup{To: "file://" + t.TempDir(), Every: time.Hour, Keep: 3}
 	c := startWith(t, 1, func(first *controlplane.Config) {

@@ -42,9 +42,6 @@ func swallow(t *testing.T, addr string) {
 }
 
 func TestTheChecksAreAnsweredWhenHostsAreSwitchedOff(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a member")
-	}
 	t.Parallel()
 	c := start(t, 1)
 	for i := 2; i <= 4; i++ {

@@ -29,9 +29,6 @@ func withConsul(cfg controlplane.Config, address string) controlplane.Config {
 }
 
 func TestConsul(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts two members and a Consul server")
-	}
 	t.Parallel()
 	s := consultest.Start(t)
 	c := &cluster{t: t, kek: filepath.Join(t.TempDir(), "kek")}

@@ -47,9 +47,6 @@ func (c *cluster) drill(id string) fleet.Drill {
 }
 
 func TestARestoreDrillBringsTheNewestBackupBackOnTheSide(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts two members")
-	}
 	t.Parallel()
 	c := start(t, 1)
 	c.addTenant("acme")

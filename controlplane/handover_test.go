@@ -85,9 +85,6 @@ func (w *writers) end(c *cluster) {
 }
 
 func TestNoRequestFailsWhileLeadershipIsHandedOver(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts three members")
-	}
 	c := start(t, 3)
 	w := c.write("w", c.at(0), c.at(1), c.at(2))
 	for i := range 20 {
@@ -111,9 +108,6 @@ func TestNoRequestFailsWhileLeadershipIsHandedOver(t *testing.T) {
 }
 
 func TestNoRequestFailsWhileTheLeaderStopsAndStarts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts three members")
-	}
 	c := start(t, 3)
 	for i := range 3 {
 		// Clients know all members, as fleetctl does, and try the next when one takes no connection.

@@ -138,9 +138,6 @@ func (c *cluster) seals(i int) {
 }
 
 func TestAMemberOutlivesTheProviderOfItsKey(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts two members")
-	}
 	t.Parallel()
 	c := start(t, 1)
 	cfg := newConfig(t, "m2", filepath.Join(t.TempDir(), "nowhere"))

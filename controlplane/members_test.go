@@ -37,9 +37,6 @@ func (c *cluster) remove(id fleet.MemberID) {
 }
 
 func TestMembersComeAndGoUnderLoad(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts four members")
-	}
 	c := start(t, 3)
 	w := c.write("w", c.at(1), c.at(2))
 	standby := newConfig(t, "standby", c.kek)
@@ -120,9 +117,6 @@ func TestMembersComeAndGoUnderLoad(t *testing.T) {
 }
 
 func TestANewcomerBlocksNoWritesUntilItHasTheState(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts two members")
-	}
 	t.Parallel()
 	// The one member would need both, had the newcomer a vote.
 	c := startWith(t, 1, func(first *controlplane.Config) { first.Autopilot.Stabilization = time.Hour })
@@ -151,9 +145,6 @@ func TestANewcomerBlocksNoWritesUntilItHasTheState(t *testing.T) {
 }
 
 func TestAMemberThatIsGoneIsReplaced(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts four members")
-	}
 	t.Parallel()
 	c := start(t, 3)
 	lead := c.leader()
@@ -196,9 +187,6 @@ func TestAMemberThatIsGoneIsReplaced(t *testing.T) {
 }
 
 func TestADeadMemberIsRemovedAndOneThatOnlyItsAPIIsSilentOfIsNot(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts four members")
-	}
 	t.Parallel()
 	c := startWith(t, 1, func(first *controlplane.Config) {
 		first.Autopilot.RemoveDead, first.Autopilot.DeadAfter, first.Autopilot.MinQuorum = true, 2*time.Second, 1

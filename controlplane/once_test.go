@@ -11,9 +11,6 @@ import (
 
 // While the leader goes away, clients repeat what they do not know the outcome of: every change is made, and made once.
 func TestChangesAreMadeOnceAcrossTheLossOfTheLeader(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it stops the leader of a real cluster")
-	}
 	t.Parallel()
 	c := start(t, 3)
 	tenant(t, c.client(), "red")

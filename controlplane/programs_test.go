@@ -14,9 +14,6 @@ import (
 )
 
 func TestAReleaseIsAvailableOnceAMajorityHoldsItsFiles(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts three members")
-	}
 	t.Parallel()
 	c := start(t, 3)
 	follower := (c.leader() + 1) % 3

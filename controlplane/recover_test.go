@@ -62,9 +62,6 @@ func (c *cluster) has(id fleet.TenantID) bool {
 }
 
 func TestAMemberRecoversAloneAndOthersJoinIt(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts four members")
-	}
 	t.Parallel()
 	c := start(t, 3)
 	c.addTenant("acme")
@@ -147,9 +144,6 @@ func TestAMemberRecoversAloneAndOthersJoinIt(t *testing.T) {
 }
 
 func TestAClusterComesBackFromItsSnapshotOnAnEmptyHost(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts three members")
-	}
 	t.Parallel()
 	c := start(t, 1)
 	c.addTenant("acme")

@@ -11,9 +11,6 @@ import (
 )
 
 func TestALeaderThatLostItsMajorityGrowsOld(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts three members and loses two")
-	}
 	c := start(t, 3)
 	c.addTenant("acme")
 	leader := c.leader()

@@ -36,9 +36,6 @@ func form(t *testing.T, bs []*bus.Bus, os []bus.Options) {
 }
 
 func TestThreeMembersThatWereAloneBecomeACluster(t *testing.T) {
-	if testing.Short() {
-		t.Skip("three JetStream servers elect leaders in real time")
-	}
 	w := newWorld(t)
 	var bs []*bus.Bus
 	var os []bus.Options

@@ -13,9 +13,6 @@ import (
 )
 
 func TestAMemberWithAFullDiskAcknowledgesNothingAndTakesAllAfterwards(t *testing.T) {
-	if testing.Short() {
-		t.Skip("real time")
-	}
 	dir := t.TempDir()
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=8m"); err != nil {
 		t.Skipf("a small disk cannot be mounted here (%v): root can", err)
@@ -61,9 +58,6 @@ func TestAMemberWithAFullDiskAcknowledgesNothingAndTakesAllAfterwards(t *testing
 }
 
 func TestAClockThatJumpsCostsNothingWithinReasonAndIsToldBeyond(t *testing.T) {
-	if testing.Short() {
-		t.Skip("real time")
-	}
 	n := startNATS(t)
 	m := startMember(t, n, "m1", 1, t.TempDir())
 	s, _ := startNode(t, n, t.TempDir(), "b1")
@@ -94,9 +88,6 @@ func TestAClockThatJumpsCostsNothingWithinReasonAndIsToldBeyond(t *testing.T) {
 }
 
 func TestAMemberWhoseClockJumpsNeitherDeletesNorRefusesEvents(t *testing.T) {
-	if testing.Short() {
-		t.Skip("real time")
-	}
 	const year = 365 * 24 * time.Hour
 	var off, later atomic.Int64
 	n, start := startNATS(t), time.Now()

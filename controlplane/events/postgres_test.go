@@ -175,9 +175,6 @@ func testRefused(t *testing.T, p *storetest.Postgres) {
 }
 
 func testSpoolToPostgres(t *testing.T, p *storetest.Postgres) {
-	if testing.Short() {
-		t.Skip("real time")
-	}
 	n := startNATS(t)
 	dsn := p.DSN(t, "fleet")
 	startMember(t, n, "m1", 3, "", inPostgres(dsn))

@@ -390,9 +390,6 @@ func balances(t *testing.T, s *events.Store, detected uint64) {
 }
 
 func TestFromTheSpoolToAMajorityOfStores(t *testing.T) {
-	if testing.Short() {
-		t.Skip("real time")
-	}
 	n := startNATS(t)
 	m1 := startMember(t, n, "m1", 3, t.TempDir())
 	dir2 := t.TempDir()

@@ -93,9 +93,6 @@ func stored(t *testing.T, s *events.Store) (all []fleet.Event) {
 }
 
 func TestAMemberThatLostItsStoreUnderLoadGetsTheSameEventsBack(t *testing.T) {
-	if testing.Short() {
-		t.Skip("real time")
-	}
 	n := startNATS(t)
 	m1, m2 := startMember(t, n, "m1", 3, t.TempDir()), startMember(t, n, "m2", 3, t.TempDir())
 	m3 := startMember(t, n, "m3", 3, t.TempDir())

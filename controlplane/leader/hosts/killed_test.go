@@ -324,9 +324,6 @@ func (w *raftWorld) lead(m *raftMember, k *killer) (end func()) {
 // TestALeaderThatDiesAtAnyStepOfAnOrderCostsNothing kills the leader before and after each commit and each request to
 // the CA of an order. The next leader goes on: there is one order at the CA, one key, and a pair that fits.
 func TestALeaderThatDiesAtAnyStepOfAnOrderCostsNothing(t *testing.T) {
-	if testing.Short() {
-		t.Skip("elects a leader for each step")
-	}
 	type point struct {
 		at  string
 		nth int

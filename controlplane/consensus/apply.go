@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -75,8 +76,8 @@ func (n *Node) ReadIndex(ctx context.Context) (uint64, error) {
 		return 0, err
 	}
 	index := n.raft.CommitIndex()
-	if err := n.await(ctx, func() raft.Future { return n.raft.VerifyLeader() }, nil); err != nil {
-		return 0, n.explain("read", err)
+	if err := n.confirmLeader(ctx); err != nil {
+		return 0, err
 	}
 	if n.raft.CurrentTerm() != term {
 		return 0, n.explain("read", raft.ErrNotLeader)
@@ -89,6 +90,26 @@ func (n *Node) ReadIndex(ctx context.Context) (uint64, error) {
 		return 0, n.explain("read", err)
 	}
 	return max(index, settled), nil
+}
+
+// confirmLeader returns nil when a majority of the voters has acknowledged this member as leader.
+//
+// VerifyLeader (hashicorp/raft 1.7.3) also counts the responses of nonvoters. While there is one, a barrier is committed
+// instead, which costs a log write. The configuration is checked again afterwards because a nonvoter may have been added.
+func (n *Node) confirmLeader(ctx context.Context) error {
+	if !n.hasNonvoter() {
+		if err := n.await(ctx, func() raft.Future { return n.raft.VerifyLeader() }, nil); err != nil {
+			return n.explain("read", err)
+		}
+		if !n.hasNonvoter() {
+			return nil
+		}
+	}
+	return n.confirm(ctx, "read")
+}
+
+func (n *Node) hasNonvoter() bool {
+	return slices.ContainsFunc(n.configuration().Servers, func(s raft.Server) bool { return s.Suffrage != raft.Voter })
 }
 
 // Settled returns when the state machine of this member, which must lead, holds everything that was committed before it

@@ -49,7 +49,7 @@ test-race: ## Run the fast tests of the concurrent packages under the race detec
 
 # The tests that call testenv.Peer: whole packages, and single tests of larger packages.
 PEER_PACKAGES := ./controlplane/discovery ./controlplane/dns $(wildcard ./deploy/e2e/clients)
-PEER_TESTS := Consul|TestPostgres|TestTestssl|TestH2spec|TestSlowClientsOfManyConnections
+PEER_TESTS := Consul|TestSandbox_|TestPostgres|TestTestssl|TestH2spec|TestSlowClientsOfManyConnections
 test-peers: peers ## Run the tests against real peers: BIND, Consul, PostgreSQL, git, rclone and others
 	$(TEST) -p 2 $(PEER_PACKAGES)
 	$(TEST) -p 2 -run '$(PEER_TESTS)' ./controlplane ./controlplane/events ./deploy/e2e ./edgenode/proxy
@@ -92,7 +92,7 @@ lint: ## Run go vet and golangci-lint
 	cd tools/lint && go build -o ../../.tools/golangci-lint github.com/golangci/golangci-lint/v2/cmd/golangci-lint
 	GOLANGCI_LINT_CACHE=$(CURDIR)/.tools/lint .tools/golangci-lint run --allow-parallel-runners ./...
 
-DEBIAN_PEERS := bind9 bind9-dnsutils curl dnsperf git nsd openssl postgresql rclone slowhttptest testssl.sh
+DEBIAN_PEERS := bind9 bind9-dnsutils curl dnsperf git nsd openssl postgresql rclone slowhttptest systemd testssl.sh
 APT := $(if $(filter 0,$(shell id -u)),,sudo) DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=120 -o Acquire::Retries=3
 peers: $(CONSUL) $(H2SPEC) ## Build Consul and h2spec, and install the missing Debian peers (as root or with sudo)
 	@missing=$$(for p in $(DEBIAN_PEERS); do dpkg-query -Wf '$${Status}' $$p 2>/dev/null | grep -q ' installed$$' || echo $$p; done); \

@@ -74,6 +74,8 @@ type member struct {
 	programs *blobs.Programs
 	// judging has an element while the nodes' program runs.
 	judging chan struct{}
+	// sandbox is the result of probeSandbox at startup.
+	sandbox fleet.Check
 	bus     *bus.Bus
 	events  *events.Store
 	usage   *usage.Store

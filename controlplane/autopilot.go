@@ -181,6 +181,7 @@ func (m *member) ownStats() client.RaftStats {
 	s := m.node.Stats()
 	out := client.RaftStats{
 		Member: m.c.Member, State: s.State, Term: s.Term, LastTerm: s.LastTerm, LastIndex: s.LastIndex, Commit: s.Commit, Applied: s.Applied,
+		Sandbox: m.sandbox,
 	}
 	if m.kek != nil {
 		out.KEKs = m.kek.Names()

@@ -84,12 +84,12 @@ func free(dir string) (uint64, error) {
 	return st.Bavail * uint64(st.Bsize), nil //nolint:gosec // a block size is positive
 }
 
-// checkMember probes the ports of a member and compares its clock with ours.
+// checkMember probes the ports and the sandbox of a member, and compares its clock with ours.
 func (m *member) checkMember(ctx context.Context, other fleet.Member) []fleet.Check {
 	ports := fleet.Check{Name: "ports of " + string(other.ID), State: fleet.CheckOK, Detail: "raft, api and nats accept connections"}
 	probes := []struct{ name, addr string }{{"raft", other.Raft}, {"api", other.API}, {"nats", other.NATS}}
 	closed := make([]string, len(probes))
-	var clock fleet.Check
+	var clock, sandbox fleet.Check
 	var asked sync.WaitGroup
 	for i, p := range probes {
 		asked.Go(func() {
@@ -102,12 +102,13 @@ func (m *member) checkMember(ctx context.Context, other fleet.Member) []fleet.Ch
 		})
 	}
 	asked.Go(func() { clock = m.checkClock(ctx, other) })
+	asked.Go(func() { sandbox = m.checkSandbox(ctx, other) })
 	asked.Wait()
 	closed = slices.DeleteFunc(closed, func(s string) bool { return s == "" })
 	if len(closed) > 0 {
 		ports.State, ports.Detail = fleet.CheckFail, fmt.Sprintf("%s cannot be reached from %s: is the member running, and does a firewall allow it?", strings.Join(closed, ", "), m.c.Member)
 	}
-	return []fleet.Check{ports, clock}
+	return []fleet.Check{ports, clock, sandbox}
 }
 
 func (m *member) checkClock(ctx context.Context, other fleet.Member) fleet.Check {

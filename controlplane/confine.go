@@ -1,6 +1,7 @@
 package controlplane
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os/exec"
@@ -9,6 +10,8 @@ import (
 	"github.com/landlock-lsm/go-landlock/landlock"
 	ll "github.com/landlock-lsm/go-landlock/landlock/syscall"
 	"golang.org/x/sys/unix"
+
+	"github.com/edgefleet/edgefleet/fleet"
 )
 
 // memory is where a confined program may write: uploads of a request, for example, while rules look at them.
@@ -24,29 +27,66 @@ var system = []landlock.Rule{
 
 // startConfined starts a program that can read no file of this machine but the system's and those given, writes to memory alone, and opens no
 // TCP connection: it is that of edge nodes, and has no business with the member's keys. Kernels do of this what they can: Linux before 6.7
-// lets it connect, before 5.13 it is not confined at all.
+// lets it connect, before 5.13 it is not confined at all, which probeSandbox reports.
 func startConfined(cmd *exec.Cmd, files ...string) error {
+	return onDisposableThread(func() error {
+		if err := restrictThread(landlock.ROFiles(append(files, cmd.Path)...)); err != nil {
+			return fmt.Errorf("confine %s: %w", cmd.Path, err)
+		}
+		return cmd.Start()
+	})
+}
+
+// onDisposableThread runs f on an OS thread that exits afterwards, so that f may restrict it.
+func onDisposableThread(f func() error) error {
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // and never unlocked: what is confined is this thread, which ends here, and what it starts
-		done <- confine(cmd, files)
+		runtime.LockOSThread() // never unlocked
+		done <- f()
 	}()
 	return <-done
 }
 
-func confine(cmd *exec.Cmd, files []string) (err error) {
-	fd, flags, err := landlock.V5.BestEffort().NewRulesetFD(append([]landlock.Rule{landlock.ROFiles(append(files, cmd.Path)...)}, system...)...)
-	if err != nil {
-		return fmt.Errorf("confine %s: %w", cmd.Path, err)
+// restrictThread confines the calling thread and its future children. It does nothing if Landlock is unavailable.
+func restrictThread(extra ...landlock.Rule) (err error) {
+	fd, flags, err := landlock.V5.BestEffort().NewRulesetFD(append(extra, system...)...)
+	if err != nil || fd < 0 {
+		return err
 	}
-	if fd >= 0 {
-		defer func() { err = errors.Join(err, unix.Close(fd)) }()
-		if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
-			return fmt.Errorf("confine %s: %w", cmd.Path, err)
-		}
-		if err := ll.LandlockRestrictSelf(fd, flags); err != nil {
-			return fmt.Errorf("confine %s: %w", cmd.Path, err)
-		}
+	defer func() { err = errors.Join(err, unix.Close(fd)) }()
+	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+		return err
 	}
-	return cmd.Start()
+	return ll.LandlockRestrictSelf(fd, flags)
+}
+
+// landlockNetworkABI is the first Landlock ABI version that restricts TCP (Linux 6.7).
+const landlockNetworkABI = 4
+
+// probeSandbox confines a thread to find out whether startConfined works. The result has no name.
+func probeSandbox() fleet.Check {
+	abi, err := ll.LandlockGetABIVersion()
+	if err == nil {
+		err = onDisposableThread(func() error { return restrictThread() })
+	}
+	switch {
+	case err != nil:
+		return fleet.Check{State: fleet.CheckWarn, Detail: fmt.Sprintf("cannot confine edgenode binaries, which would have access to the member's keys (Landlock: %v): "+
+			"use Linux 5.13 or later with Landlock enabled, and allow landlock_create_ruleset, landlock_add_rule and landlock_restrict_self in the unit's SystemCallFilter", err)}
+	case abi < landlockNetworkABI:
+		return fleet.Check{State: fleet.CheckOK, Detail: fmt.Sprintf("Landlock ABI %d restricts file access; restricting TCP needs Linux 6.7", abi)}
+	}
+	return fleet.Check{State: fleet.CheckOK, Detail: fmt.Sprintf("Landlock ABI %d restricts file access and TCP", abi)}
+}
+
+// checkSandbox returns the result of a member's sandbox probe.
+func (m *member) checkSandbox(ctx context.Context, other fleet.Member) fleet.Check {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	c := fleet.Check{State: fleet.CheckWarn, Detail: "unknown: the member's API did not report it"}
+	if s, err := m.stats(ctx, other); err == nil && s.Sandbox.State != "" {
+		c = s.Sandbox
+	}
+	c.Name = "sandbox of " + string(other.ID)
+	return c
 }

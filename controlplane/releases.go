@@ -27,6 +27,9 @@ import (
 
 // startReleases keeps the content of releases on this member's disk.
 func (m *member) startReleases(ctx context.Context) error {
+	if m.sandbox = probeSandbox(); m.sandbox.State != fleet.CheckOK {
+		m.tel.Logger.WarnContext(ctx, "edgenode sandbox is unavailable", "member", m.c.Member, "detail", m.sandbox.Detail)
+	}
 	m.releases = &blobs.Files{Dir: m.c.path("releases"), State: m.state, Logger: m.tel.Logger, Fetch: func(ctx context.Context, d fleet.Digest) ([]byte, error) {
 		return m.fromOthers(ctx, "/v1/cluster/releases/"+string(d))
 	}}

@@ -24,7 +24,7 @@ const (
 
 func (a *API) registerCluster() {
 	handle(a, op("cluster-status", http.MethodGet, "/v1/cluster", "What the answering member knows of its cluster", operators, fleet.PermClusterRead, fleet.DutyOperating).locally(), a.clusterStatus)
-	handle(a, op("cluster-checks", http.MethodGet, "/v1/cluster/checks", "Check delegation, ports, clocks, disk and KEK", operators, fleet.PermClusterRead, fleet.DutyEnvironment).locally(), a.clusterChecks)
+	handle(a, op("cluster-checks", http.MethodGet, "/v1/cluster/checks", "Check delegation, ports, clocks, disk, KEK and sandbox", operators, fleet.PermClusterRead, fleet.DutyEnvironment).locally(), a.clusterChecks)
 	handle(a, op("cluster-join", http.MethodPost, "/v1/cluster/join", "Exchange a member join token for an identity", public, fleet.PermPublic, fleet.DutyCloud).changes(command.TypeMemberJoin), a.memberJoin)
 	handle(a, op("cluster-announce", http.MethodPost, "/v1/cluster/announce", "A running member says where it is, and asks to be taken in", membersOnly, fleet.PermMember, fleet.DutyCloud).changes(command.TypeMemberPut).answering(http.StatusOK), a.memberAnnounce)
 	handle(a, op("cluster-member-remove", http.MethodDelete, "/v1/cluster/members/{id}", "Remove a member for ever; one that leads hands over first", operators, fleet.PermClusterOperate, fleet.DutyOperating).changes(command.TypeMemberRetire), a.memberRemove)

@@ -209,6 +209,8 @@ type (
 		LastContactMS *int64 `json:"last_contact_ms,omitempty"`
 		// KEKs are the names of its key-encryption keys, the newest last.
 		KEKs []string `json:"keks,omitempty"`
+		// Sandbox reports whether the member can confine the edgenode binaries that it runs.
+		Sandbox fleet.Check `json:"sandbox,omitzero"`
 	}
 
 	// LeaderTransfer hands leadership to another voter; an empty To leaves the choice to the cluster.

@@ -91,7 +91,7 @@ func logFormat(c client.ClusterStatus) string {
 
 func (a *app) clusterCheck() *cobra.Command {
 	return &cobra.Command{
-		Use: "check", Short: "Check delegation, ports, clocks, disk and keys; exit 1 if one fails", Example: "  fleetctl cluster check", Args: exact(),
+		Use: "check", Short: "Check delegation, ports, clocks, disk, keys and sandbox; exit 1 if one fails", Example: "  fleetctl cluster check", Args: exact(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {

@@ -11,7 +11,7 @@ import (
 )
 
 // claimedThroughTwoMembers has two tenants claim names above and below each other at one time, each through a member of
-// its own.
+// its own. Both claims are accepted, and both are contested.
 func (c *cluster) claimedThroughTwoMembers(t *testing.T) {
 	t.Helper()
 	tenant(t, c.client(), "north")
@@ -26,19 +26,23 @@ func (c *cluster) claimedThroughTwoMembers(t *testing.T) {
 		{"BÜCHER.claims6.example", "bücher.claims6.example."},
 	} {
 		var errs [2]error
+		var added [2]client.HostView
 		var claiming sync.WaitGroup
 		for j, of := range []string{"north", "south"} {
 			claiming.Go(func() {
 				claim := client.HostCreate{Name: pair[j], Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
-				_, errs[j] = client.Post[client.HostView](t.Context(), c.at((i+j)%len(c.members)), fmt.Sprintf("/v1/tenants/%s/hosts", of), claim)
+				added[j], errs[j] = client.Post[client.HostView](t.Context(), c.at((i+j)%len(c.members)), fmt.Sprintf("/v1/tenants/%s/hosts", of), claim)
 			})
 		}
 		claiming.Wait()
-		if won := errs[0] == nil; won == (errs[1] == nil) {
-			t.Errorf("%v: %v", pair, errs)
+		if err := errors.Join(errs[:]...); err != nil {
+			t.Fatalf("%v: %v", pair, err)
 		}
-		if lost := errors.Join(errs[:]...); !errors.Is(lost, fleet.ErrConflict) {
-			t.Errorf("%v: %v", pair, lost)
+		for _, h := range added {
+			shown, err := client.Get[client.HostView](t.Context(), c.client(), fmt.Sprintf("/v1/tenants/%s/hosts/%s", h.Tenant, h.Name), nil)
+			if err != nil || !shown.Contested {
+				t.Errorf("%s of %s: contested = %t (%v), want true", h.Name, h.Tenant, shown.Contested, err)
+			}
 		}
 	}
 }

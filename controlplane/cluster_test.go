@@ -258,7 +258,7 @@ func TestThreeMembers(t *testing.T) {
 			return len(seen) == 1
 		})
 	})
-	t.Run("one of two tenants wins that claim names above and below each other through two members", func(t *testing.T) {
+	t.Run("overlapping claims through two members are both contested", func(t *testing.T) {
 		c.claimedThroughTwoMembers(t)
 	})
 	t.Run("without the leader a write is accepted again, and it comes back", func(t *testing.T) {

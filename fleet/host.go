@@ -71,6 +71,8 @@ type HostDesired struct {
 	// DCVLabel is the label of the certificate record where that is another host's: a name and the wildcard over it have one
 	// _acme-challenge name, which can be a CNAME to one name only. Empty means Label.
 	DCVLabel string `json:"dcv_label,omitempty"`
+	// ClaimExpiresAt is when the host is deleted unless its tenant proves ownership. The first proof clears it for good.
+	ClaimExpiresAt time.Time `json:"claim_expires_at,omitzero"`
 	// DeletingSince is when the host was deleted; its name is free when no edge has the host any more.
 	DeletingSince time.Time `json:"deleting_since,omitzero"`
 }

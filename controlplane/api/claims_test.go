@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -14,10 +15,17 @@ func claimOf(name string) client.HostCreate {
 	return client.HostCreate{Name: name, Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
 }
 
+// prove records that a tenant has set the DNS record of a host.
+func (f *fixture) prove(tenant fleet.TenantID, name fleet.HostName) {
+	f.t.Helper()
+	f.propose(command.HostObserve{Name: name, Tenant: tenant, Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}})
+}
+
 func TestNamesAboveAndBelowAnotherTenantsAreRefused(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.at(0, f.tenant("red", "")), f.at(0, f.tenant("blue", ""))
 	red.call("POST", "/v1/tenants/red/hosts", claimOf("shop.example.com")).want(201)
+	f.prove("red", "shop.example.com")
 	for _, name := range []string{
 		"shop.example.com", "SHOP.Example.com", "shop.example.com.", "api.shop.example.com", "a.b.shop.example.com", "API.SHOP.EXAMPLE.COM.", "example.com", "ａpi.shop.example.com",
 	} {
@@ -32,6 +40,7 @@ func TestNamesAboveAndBelowAnotherTenantsAreRefused(t *testing.T) {
 		}
 	}
 	red.call("POST", "/v1/tenants/red/hosts", claimOf("*.wild.example.com")).want(201)
+	f.prove("red", "*.wild.example.com")
 	blue.call("POST", "/v1/tenants/blue/hosts", claimOf("api.wild.example.com")).want(409)
 	for _, name := range []string{"api.shop.example.com", "example.com", "*.shop.example.com"} {
 		red.call("POST", "/v1/tenants/red/hosts", claimOf(name)).want(201)
@@ -51,7 +60,7 @@ func TestNoTenantClaimsTheOperatorsNames(t *testing.T) {
 	f.at(0, f.operator).call("POST", "/v1/tenants/red/hosts", claimOf("www.vendor.example")).want(201)
 }
 
-func TestOneOfTwoClaimsAtATimeWins(t *testing.T) {
+func TestHostCreate_OneOfTwoConcurrentClaimsWaits(t *testing.T) {
 	f := open(t, 3)
 	red, blue := f.at(1, f.tenant("red", "")), f.at(2, f.tenant("blue", ""))
 	for i := range 10 {
@@ -61,8 +70,78 @@ func TestOneOfTwoClaimsAtATimeWins(t *testing.T) {
 		claiming.Go(func() { statuses[0] = red.call("POST", "/v1/tenants/red/hosts", claimOf(parent)).status })
 		claiming.Go(func() { statuses[1] = blue.call("POST", "/v1/tenants/blue/hosts", claimOf("api."+parent)).status })
 		claiming.Wait()
-		if statuses[0]+statuses[1] != 201+409 {
-			t.Errorf("%s: %v", parent, statuses)
+		if statuses[0] != 201 || statuses[1] != 201 {
+			t.Errorf("%s: got %v, want 201 twice", parent, statuses)
+		}
+		if got := len(f.members[0].state.Read().Claims()); got != i+1 {
+			t.Errorf("%s: got %d waiting claims, want %d", parent, got, i+1)
 		}
 	}
+}
+
+// An unproven claim excludes nobody. Each claimant gets its own records and sees only its own host.
+func TestHostCreate_UnprovenClaimsOverlap(t *testing.T) {
+	f := open(t, 1)
+	red, blue := f.at(0, f.tenant("red", "")), f.at(0, f.tenant("blue", ""))
+	for i, pair := range [][2]string{{"", ""}, {"", "api."}, {"api.", ""}, {"*.", "api."}, {"api.", "*."}, {"*.", "*."}, {"", "*."}, {"*.", ""}} {
+		first, second := fmt.Sprintf("%sv%d.example.com", pair[0], i), fmt.Sprintf("%sv%d.example.com", pair[1], i)
+		var theirs, created, shown client.HostView
+		red.call("POST", "/v1/tenants/red/hosts", claimOf(first)).want(201).into(&theirs)
+		blue.call("POST", "/v1/tenants/blue/hosts", claimOf(second)).want(201).into(&created)
+		if created.Records[0].Value == theirs.Records[0].Value {
+			t.Errorf("%s and %s share the record %s", first, second, theirs.Records[0].Value)
+		}
+		blue.call("GET", "/v1/tenants/blue/hosts/"+second, nil).want(200).into(&shown)
+		if shown.Tenant != "blue" || shown.Desired.Label != created.Desired.Label {
+			t.Errorf("%s: got tenant %s and label %s, want blue and %s", second, shown.Tenant, shown.Desired.Label, created.Desired.Label)
+		}
+	}
+}
+
+func TestHost_WaitingClaim(t *testing.T) {
+	f := open(t, 1)
+	red, blue := f.at(0, f.tenant("red", "")), f.at(0, f.tenant("blue", ""))
+	const name, hosts = "b.example.com", "/v1/tenants/blue/hosts"
+	red.call("POST", "/v1/tenants/red/hosts", claimOf(name)).want(201)
+	for _, n := range []string{"a.example.com", name, "c.example.com"} {
+		blue.call("POST", hosts, claimOf(n)).want(201)
+	}
+	blue.call("POST", hosts, claimOf(name)).want(409)
+	blue.call("PATCH", hosts+"/"+name, `{"mode":"block"}`).want(200)
+	blue.call("POST", hosts+"/"+name+"/check", nil).want(200)
+
+	for tenant, caller := range map[string]as{"red": red, "blue": blue} {
+		var h client.HostView
+		caller.call("GET", "/v1/tenants/"+tenant+"/hosts/"+name, nil).want(200).into(&h)
+		if !h.Contested {
+			t.Errorf("%s: the host is not shown as contested", tenant)
+		}
+		if got := h.Desired.ClaimExpiresAt.Sub(h.CreatedAt); got != fleet.ClaimLifetime {
+			t.Errorf("%s: the claim expires after %s, want %s", tenant, got, fleet.ClaimLifetime)
+		}
+	}
+
+	var listed []string
+	for cursor := ""; len(listed) == 0 || cursor != ""; {
+		var p client.Page[fleet.Host]
+		blue.call("GET", hosts+"?limit=1&cursor="+cursor, nil).want(200).into(&p)
+		listed, cursor = append(listed, string(p.Items[0].Name)), p.Next
+	}
+	if got, want := strings.Join(listed, " "), "a.example.com b.example.com c.example.com"; got != want {
+		t.Errorf("listed %s, want %s", got, want)
+	}
+
+	// What is stored under the name belongs to red.
+	for _, path := range []string{"/certificate", "/origins"} {
+		if got := blue.call("GET", hosts+"/"+name+path, nil).want(409); !strings.Contains(got.Detail, "prove ownership") {
+			t.Errorf("%s: got %q, want the next step", path, got.Detail)
+		}
+	}
+
+	f.pointing.Store(true) // a waiting claim has no visitors, whatever DNS shows
+	if got := blue.call("DELETE", hosts+"/"+name, nil); got.status >= 300 {
+		t.Errorf("delete: got %d %s, want success", got.status, got.Detail)
+	}
+	blue.call("GET", hosts+"/"+name, nil).want(404)
+	red.call("GET", "/v1/tenants/red/hosts/"+name, nil).want(200)
 }

@@ -1,10 +1,12 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/base32"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
@@ -35,20 +37,39 @@ type HostRead struct {
 	ReadQuery
 }
 
-func (a *API) host(p HostPath) (fleet.Host, error) {
+// hostOrClaim returns the tenant's host or waiting claim.
+func (a *API) hostOrClaim(p HostPath) (h fleet.Host, waiting bool, err error) {
 	name := fleet.HostName(strings.TrimSuffix(strings.ToLower(p.Host), "."))
-	h, ok := a.view().Host(name)
-	if !ok || h.Tenant != p.tenant() {
-		return fleet.Host{}, fleet.NewError(fleet.ErrNotFound, "host", "host %s does not exist", name)
+	h, waiting, ok := a.view().TenantHost(p.tenant(), name)
+	if !ok {
+		return fleet.Host{}, false, fleet.NewError(fleet.ErrNotFound, "host", "host %s does not exist", name)
 	}
-	return h, nil
+	return h, waiting, nil
+}
+
+// host returns the tenant's host. It rejects a waiting claim, because what is stored under that name is another tenant's.
+func (a *API) host(p HostPath) (fleet.Host, error) {
+	h, waiting, err := a.hostOrClaim(p)
+	if waiting {
+		return fleet.Host{}, fleet.NewError(fleet.ErrConflict, "host", "host %s overlaps another account's unproven claim: prove ownership with the DNS records from 'fleetctl host show %[1]s', then try again", h.Name)
+	}
+	return h, err
 }
 
 func (a *API) hostView(h fleet.Host) *Body[client.HostView] {
 	v := a.view()
 	cluster, _ := v.Cluster()
-	resolved, _ := v.HostOrigins(h.Name)
-	return &Body[client.HostView]{Body: client.HostView{Host: h, Records: hostname.Records(h, cluster.Zone, v.EdgeAddresses(h)), Advice: hoststate.Advise(h.Observed), Services: resolved.Services, Uninspected: a.uninspected(h), Change: change(a.view(), h.Tenant, func(t fleet.TenantRollout) bool { return t.ChangedHost(h) })}}
+	_, waiting, _ := v.TenantHost(h.Tenant, h.Name)
+	view := client.HostView{
+		Host: h, Records: hostname.Records(h, cluster.Zone, v.EdgeAddresses(h)), Advice: hoststate.Advise(h.Observed),
+		Contested: waiting && h.Unproven() || v.Contested(h),
+		Change:    change(v, h.Tenant, func(t fleet.TenantRollout) bool { return t.ChangedHost(h) }),
+	}
+	if !waiting { // otherwise what is known under the name is another tenant's
+		resolved, _ := v.HostOrigins(h.Name)
+		view.Services, view.Uninspected = resolved.Services, a.uninspected(h)
+	}
+	return &Body[client.HostView]{Body: view}
 }
 
 // uninspected returns the host's recent requests that got no inspection slot, or nil if there were none.
@@ -64,11 +85,15 @@ func (a *API) uninspected(h fleet.Host) *client.UninspectedView {
 }
 
 func (a *API) hostList(_ context.Context, in *TenantList) (*Body[client.Page[fleet.Host]], error) {
-	return page(a.view().HostsAfter(in.tenant(), in.Cursor, in.Limit+1), in.Limit, func(h fleet.Host) string { return string(h.Name) }), nil
+	v := a.view()
+	claims := slices.DeleteFunc(v.ClaimsOf(in.tenant()), func(h fleet.Host) bool { return string(h.Name) <= in.Cursor })
+	hosts := append(v.HostsAfter(in.tenant(), in.Cursor, in.Limit+1), claims...)
+	slices.SortFunc(hosts, func(a, b fleet.Host) int { return cmp.Compare(a.Name, b.Name) })
+	return page(hosts, in.Limit, func(h fleet.Host) string { return string(h.Name) }), nil
 }
 
 func (a *API) hostShow(_ context.Context, in *HostRead) (*Body[client.HostView], error) {
-	h, err := a.host(in.HostPath)
+	h, _, err := a.hostOrClaim(in.HostPath)
 	if err != nil {
 		return nil, err
 	}
@@ -122,7 +147,7 @@ type HostUpdateInput struct {
 
 func (a *API) hostUpdate(ctx context.Context, in *HostUpdateInput) (*Body[client.HostView], error) {
 	h, err := amend(ctx, func() (fleet.Host, error) {
-		h, err := a.host(in.HostPath)
+		h, _, err := a.hostOrClaim(in.HostPath)
 		if err != nil {
 			return h, err
 		}
@@ -149,7 +174,7 @@ func (a *API) hostUpdate(ctx context.Context, in *HostUpdateInput) (*Body[client
 }
 
 func (a *API) hostCheck(_ context.Context, in *HostPath) (*Body[client.HostView], error) {
-	h, err := a.host(*in)
+	h, _, err := a.hostOrClaim(*in)
 	if err != nil {
 		return nil, err
 	}
@@ -167,15 +192,17 @@ type HostDeleteInput struct {
 }
 
 func (a *API) hostDelete(ctx context.Context, in *HostDeleteInput) (*Body[Empty], error) {
-	h, err := a.host(in.HostPath)
+	h, waiting, err := a.hostOrClaim(in.HostPath)
 	if err != nil {
 		return nil, err
 	}
 	if h.Deleting() {
 		return &Body[Empty]{}, nil
 	}
-	if err := a.mayDelete(ctx, h, in.Force); err != nil {
-		return nil, err
+	if served := !waiting && !a.view().Contested(h); served {
+		if err := a.mayDelete(ctx, h, in.Force); err != nil {
+			return nil, err
+		}
 	}
 	_, err = propose[fleet.Host](ctx, a, command.HostRetire{Name: h.Name, Tenant: h.Tenant, IfRevision: condition(ctx).IfRevision})
 	return &Body[Empty]{}, err

@@ -170,7 +170,7 @@ func (p *part) derive(content func() (any, error)) {
 func (d *deriver) config(t fleet.TenantID, c *fleet.TenantContent) (any, error) {
 	b := fleet.ConfigBundle{Tenant: t, AllowedOrigins: d.allowed}
 	for _, h := range d.view.HostsOf(t) {
-		if h.Deleting() {
+		if h.Deleting() || d.view.Contested(h) {
 			continue
 		}
 		h = c.Host(h)

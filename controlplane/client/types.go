@@ -78,7 +78,8 @@ type (
 	// HostView is a host and the DNS records that its owner sets.
 	HostView struct {
 		fleet.Host
-		Records []fleet.Record `json:"records"`
+		Records   []fleet.Record `json:"records"`
+		Contested bool           `json:"contested,omitempty" doc:"another account has an unproven claim to an overlapping name; the host is not served until its ownership is proven"`
 		// Advice is what the conditions that are not true ask for.
 		Advice []fleet.HostAdvice `json:"advice,omitempty"`
 		// Services are the origins that are Consul services, with the servers that they stand for.

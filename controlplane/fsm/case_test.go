@@ -28,6 +28,8 @@ type testCase struct {
 	of     fleet.TenantID
 	// leaves is the operation of the entry, where it is another than the command's name.
 	leaves string
+	// reason is the beginning of the entry's reason, where the state machine writes its own.
+	reason string
 	then   func(t *testing.T, v *state.View)
 }
 
@@ -84,7 +86,7 @@ func (tc testCase) checkAudit(t *testing.T, entries []fleet.AuditEntry) {
 		t.Fatalf("%d audit entries, want %d", len(entries), want)
 	}
 	for _, e := range entries {
-		if e.Operation != cmp.Or(tc.leaves, tc.when.Type().String()) || e.Name != "tok" || e.Source != "192.0.2.9" || e.RequestID != "req" || e.Reason != "test" || !e.Time.Equal(noon) {
+		if e.Operation != cmp.Or(tc.leaves, tc.when.Type().String()) || e.Name != "tok" || e.Source != "192.0.2.9" || e.RequestID != "req" || !strings.HasPrefix(e.Reason, cmp.Or(tc.reason, "test")) || !e.Time.Equal(noon) {
 			t.Errorf("the entry does not say who and why: %+v", e)
 		}
 		if tc.object != "" && e.Object != tc.object || e.Tenant != tc.of {

@@ -1,23 +1,18 @@
 package fsm
 
 import (
-	"iter"
 	"net/netip"
+	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/hoststate"
 )
 
 // hostPut writes a host. Origins that are Consul services come with a command of their own: members that are too old to
 // know them would refuse here what others accept.
 func (p *processor) hostPut(cmd command.Body, b *command.HostPut, services bool) (any, error) {
-	before, exists := p.tx.Host(b.Name)
-	if exists && before.Tenant != b.Tenant {
-		if !b.Create {
-			return nil, fleet.NewError(fleet.ErrNotFound, "host", "host %s does not exist", b.Name)
-		}
-		return nil, claimedElsewhere(b.Name)
-	}
+	before, waiting, exists := p.tx.TenantHost(b.Tenant, b.Name)
 	if err := live(before); err != nil {
 		return nil, err
 	}
@@ -30,7 +25,8 @@ func (p *processor) hostPut(cmd command.Body, b *command.HostPut, services bool)
 	}
 	h := fleet.Host{Name: b.Name, Tenant: b.Tenant, Spec: b.Spec, Desired: before.Desired, Observed: before.Observed, Meta: p.meta(before.Meta)}
 	if !exists {
-		if err := p.claim(&h, b); err != nil {
+		var err error
+		if waiting, err = p.claim(&h, b); err != nil {
 			return nil, err
 		}
 	}
@@ -54,9 +50,13 @@ func (p *processor) hostPut(cmd command.Body, b *command.HostPut, services bool)
 	if err := servers.CheckOrigins(cluster.Zone, tenant.Spec.AllowedOrigins, p.edgeAddresses()); err != nil {
 		return nil, err
 	}
-	if exists {
+	switch {
+	case waiting:
+		p.tx.PutClaim(h)
+		return h, p.audit(cmd, "host/"+string(h.Name), h.Tenant, orNil(before, exists), h)
+	case exists:
 		p.stageHost(before, h.Spec)
-	} else {
+	default:
 		p.unstageHost(h)
 	}
 	p.tx.PutHost(h)
@@ -65,50 +65,6 @@ func (p *processor) hostPut(cmd command.Body, b *command.HostPut, services bool)
 		p.endOrders(h.Name)
 	}
 	return h, p.audit(cmd, "host/"+string(h.Name), h.Tenant, orNil(before, exists), h)
-}
-
-// claim checks that the tenant may claim the name and fills in what a new host starts with.
-func (p *processor) claim(h *fleet.Host, b *command.HostPut) error {
-	label := b.Label
-	below, wildcard := h.Name.Wildcard()
-	if !wildcard {
-		below = h.Name
-	}
-	if others(p.tx.HostsBelow(below), h.Tenant) || b.Exclusive && others(p.tx.HostsAbove(h.Name), h.Tenant) {
-		return claimedElsewhere(h.Name)
-	}
-	if n := len(p.tx.HostsOf(h.Tenant)); n >= fleet.MaxHostsPerTenant {
-		return fleet.NewError(fleet.ErrTooLarge, "hosts", "tenant %s has %d hosts; the limit is %d", h.Tenant, n, fleet.MaxHostsPerTenant)
-	}
-	if err := fleet.ValidateID("label", label); err != nil {
-		return err
-	}
-	if _, taken := p.tx.Label(label); taken {
-		return fleet.NewError(fleet.ErrConflict, "label", "label %s was issued before", label)
-	}
-	p.tx.PutLabel(fleet.Label{Label: label, Host: h.Name})
-	h.Desired.Label = label
-	if sibling, ok := p.tx.Host(h.Name.Sibling()); ok && b.Exclusive && !sibling.Deleting() {
-		h.Desired.DCVLabel = sibling.Desired.DCV() // the same tenant's, or it was refused above
-	}
-	waiting := fleet.Condition{State: fleet.ConditionUnknown, Since: p.header.Time, NextCheck: p.header.Time}
-	h.Observed = fleet.HostObserved{Phase: fleet.PhaseClaimed, Status: fleet.StatusPending, Ownership: waiting, Certificate: waiting, Routing: waiting}
-	return nil
-}
-
-// others reports whether one of hosts is another tenant's than of.
-func others(hosts iter.Seq[fleet.Host], of fleet.TenantID) bool {
-	for h := range hosts {
-		if h.Tenant != of {
-			return true
-		}
-	}
-	return false
-}
-
-// claimedElsewhere never names the other tenant.
-func claimedElsewhere(n fleet.HostName) error {
-	return fleet.NewError(fleet.ErrConflict, "host", "%s: %s, or a name above or below it, is protected already by another account; if it is yours, contact support with proof of ownership", fleet.ReasonClaimedElsewhere, n)
 }
 
 func (p *processor) edgeAddresses() []netip.Addr {
@@ -128,19 +84,30 @@ func (p *processor) hostDelete(b *command.HostDelete) error {
 		return err
 	}
 	p.tx.DeleteHost(b.Name)
+	p.promoteClaims(before)
 	return p.audit(b, "host/"+string(b.Name), b.Tenant, before, nil)
 }
 
 func (p *processor) hostObserve(b *command.HostObserve) (any, error) {
-	h, ok := p.tx.Host(b.Name)
-	if !ok || h.Tenant != b.Tenant {
+	h, waiting, ok := p.tx.TenantHost(b.Tenant, b.Name)
+	if !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "host", "host %s does not exist", b.Name)
 	}
 	if err := live(h); err != nil {
 		return nil, err
 	}
 	h.Observed = b.Observed
-	p.tx.PutHost(h)
+	if h.Unproven() && hoststate.Proven(h.Observed) {
+		h.Desired.ClaimExpiresAt = time.Time{}
+		if err := p.evictRivals(h); err != nil {
+			return nil, err
+		}
+	}
+	if waiting {
+		p.tx.PutClaim(h)
+	} else {
+		p.tx.PutHost(h)
+	}
 	return h, nil
 }
 

@@ -17,6 +17,7 @@ func change(name fleet.HostName, of fleet.TenantID, origins ...string) command.H
 }
 
 func TestHosts(t *testing.T) {
+	proven := []command.Body{prove("www.beta.example", "beta")}
 	deleted := []command.Body{command.HostDelete{Name: "a.example.com", Tenant: "acme"}}
 	observed := []command.Body{command.HostObserve{Name: "a.example.com", Tenant: "acme", Observed: fleet.HostObserved{Phase: fleet.PhaseActive}}}
 	allowed := func(p string) []command.Body {
@@ -32,11 +33,11 @@ func TestHosts(t *testing.T) {
 				t.Errorf("%+v %+v", h, l)
 			}
 		}},
-		{name: "a name of another tenant is claimed elsewhere", when: host("www.beta.example", "acme", "lz"), refused: fleet.ErrConflict, says: "CLAIMED_ELSEWHERE", unsaid: "tenant beta"},
-		{name: "the parent of another tenant's name is refused", when: host("beta.example", "acme", "lz"), refused: fleet.ErrConflict, says: "CLAIMED_ELSEWHERE", unsaid: "www"},
-		{name: "a wildcard over another tenant's name is refused", when: host("*.beta.example", "acme", "lz"), refused: fleet.ErrConflict, says: "CLAIMED_ELSEWHERE", unsaid: "www"},
+		{name: "a name of another tenant is claimed elsewhere", given: proven, when: host("www.beta.example", "acme", "lz"), refused: fleet.ErrConflict, says: "CLAIMED_ELSEWHERE", unsaid: "tenant beta"},
+		{name: "the parent of another tenant's name is refused", given: proven, when: host("beta.example", "acme", "lz"), refused: fleet.ErrConflict, says: "CLAIMED_ELSEWHERE", unsaid: "www"},
+		{name: "a wildcard over another tenant's name is refused", given: proven, when: host("*.beta.example", "acme", "lz"), refused: fleet.ErrConflict, says: "CLAIMED_ELSEWHERE", unsaid: "www"},
 		{name: "a wildcard over one's own names is claimed", when: host("*.beta.example", "beta", "lz"), object: "host/*.beta.example", of: "beta"},
-		{name: "the name above another tenant's wildcard is refused", given: []command.Body{host("*.x.example.org", "beta", "ly")}, when: host("x.example.org", "acme", "lz"), refused: fleet.ErrConflict, says: "CLAIMED_ELSEWHERE"},
+		{name: "the name above another tenant's wildcard is refused", given: []command.Body{host("*.x.example.org", "beta", "ly"), prove("*.x.example.org", "beta")}, when: host("x.example.org", "acme", "lz"), refused: fleet.ErrConflict, says: "CLAIMED_ELSEWHERE"},
 		{name: "a wildcard in the edge zone is refused", when: host("*.edge.example.net", "acme", "lz"), refused: fleet.ErrInvalid, says: "edge zone"},
 		{name: "a wildcard that is not the first label is refused", when: host("a.*.example.org", "acme", "lz"), refused: fleet.ErrInvalid},
 		{name: "the parent of one's own name is claimed", when: host("beta.example", "beta", "lz"), object: "host/beta.example", of: "beta"},

@@ -7,13 +7,17 @@ import (
 
 // hostRetire wipes what a host has, and keeps its name from others until the edges have let go of it.
 func (p *processor) hostRetire(b *command.HostRetire) (any, error) {
-	before, ok := p.tx.Host(b.Name)
-	ok = ok && before.Tenant == b.Tenant
+	before, waiting, ok := p.tx.TenantHost(b.Tenant, b.Name)
 	if err := check(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "host "+string(b.Name)); err != nil {
 		return nil, err
 	}
 	if err := live(before); err != nil {
 		return nil, err
+	}
+	p.tx.PutLabel(fleet.Label{Label: before.Desired.Label, Host: b.Name, Tenant: b.Tenant, DeletedAt: p.header.Time})
+	if waiting { // no node has it, so it is deleted in one step
+		p.tx.DeleteClaim(b.Tenant, b.Name)
+		return before, p.audit(b, "host/"+string(b.Name), b.Tenant, before, nil)
 	}
 	if c, ok := p.tx.Certificate(b.Name); ok {
 		p.superseded(c.Certificate)
@@ -25,7 +29,6 @@ func (p *processor) hostRetire(b *command.HostRetire) (any, error) {
 	gone := fleet.Condition{State: fleet.ConditionUnknown, Message: "the host is being deleted", Since: p.header.Time}
 	h.Observed = fleet.HostObserved{Phase: fleet.PhaseDeleting, Status: fleet.StatusSuspended, Ownership: gone, Certificate: gone, Routing: gone}
 	p.tx.PutHost(h)
-	p.tx.PutLabel(fleet.Label{Label: h.Desired.Label, Host: h.Name, Tenant: h.Tenant, DeletedAt: p.header.Time})
 	return h, p.audit(b, "host/"+string(h.Name), h.Tenant, before, h)
 }
 
@@ -43,7 +46,7 @@ func (p *processor) revive() {
 		if l.DeletedAt.IsZero() {
 			continue
 		}
-		if h, ok := p.tx.Host(l.Host); ok && h.Desired.Label == l.Label && !h.Deleting() {
+		if h, _, ok := p.tx.TenantHost(l.Tenant, l.Host); ok && h.Desired.Label == l.Label && !h.Deleting() {
 			p.tx.PutLabel(fleet.Label{Label: l.Label, Host: l.Host})
 		}
 	}

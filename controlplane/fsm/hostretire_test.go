@@ -11,7 +11,7 @@ import (
 func TestHostsAreRetired(t *testing.T) {
 	const a = "a.example.com"
 	retire := command.HostRetire{Name: a, Tenant: "acme"}
-	retired := []command.Body{retire}
+	retired := []command.Body{prove(a, "acme"), retire}
 	ended := []command.Body{retire, command.HostDelete{Name: a, Tenant: "acme"}}
 	run(t, []testCase{
 		{name: "a host that is retired keeps nothing but its name", when: retire, object: "host/" + a, of: "acme", then: func(t *testing.T, v *state.View) {

@@ -9,7 +9,7 @@ func (p *processor) checkCABytes(h fleet.Host) error {
 	if n == 0 {
 		return nil
 	}
-	for _, other := range p.tx.HostsOf(h.Tenant) {
+	for _, other := range p.tx.TenantHosts(h.Tenant) {
 		if other.Name != h.Name {
 			n += other.Spec.CABytes()
 		}

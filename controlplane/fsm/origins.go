@@ -23,9 +23,9 @@ func (p *processor) checkServices(h fleet.Host) (fleet.Host, error) {
 		}
 		queries[c.Query()] = true
 	}
-	for _, other := range p.tx.HostsWithServices() {
+	for _, other := range append(p.tx.HostsWithServices(), p.tx.Claims()...) {
 		for _, o := range other.Spec.Origins {
-			if c, err := o.ParseConsul(); err == nil && other.Name != h.Name {
+			if c, err := o.ParseConsul(); err == nil && (other.Name != h.Name || other.Tenant != h.Tenant) {
 				queries[c.Query()] = true
 			}
 		}

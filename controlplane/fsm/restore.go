@@ -72,7 +72,7 @@ func (p *processor) clusterRestore(b *command.ClusterRestore) (any, error) {
 // restored are the tables that a restore takes from the snapshot; hosts' labels, certificates and the tenants' tokens
 // are merged, and all else is kept.
 var restored = []state.Table{
-	state.Groups, state.Tenants, state.Hosts, state.Rules, state.Orders, state.Challenges, state.Certificates, state.Origins, state.OriginCerts, state.CanaryPolicies, state.TenantRollouts,
+	state.Groups, state.Tenants, state.Hosts, state.Claims, state.Rules, state.Orders, state.Challenges, state.Certificates, state.Origins, state.OriginCerts, state.CanaryPolicies, state.TenantRollouts,
 	state.ListEntries, state.Feeds, state.FeedChunks, state.Triggers, state.Integrations, state.KillSwitches,
 }
 

@@ -148,7 +148,7 @@ func (p *processor) rulesNow(id fleet.TenantID) []fleet.BundleRule {
 func (p *processor) trial(r fleet.TenantRollout) *fleet.TenantContent {
 	c := &fleet.TenantContent{Revision: p.index, Rules: p.rulesNow(r.Tenant)}
 	for _, was := range r.Good.Hosts {
-		if h, ok := p.tx.Host(was.Name); ok {
+		if h, ok := p.tx.Host(was.Name); ok && h.Tenant == r.Tenant {
 			c.Hosts = append(c.Hosts, fleet.HostContent{Name: h.Name, Spec: h.Spec})
 		}
 	}

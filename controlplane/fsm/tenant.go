@@ -39,7 +39,7 @@ func (p *processor) tenantDelete(b *command.TenantDelete) error {
 	if err := check(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "tenant "+string(b.ID)); err != nil {
 		return err
 	}
-	if n := len(p.tx.HostsOf(b.ID)); n > 0 {
+	if n := len(p.tx.TenantHosts(b.ID)); n > 0 {
 		return fleet.NewError(fleet.ErrConflict, "tenant", "tenant %s still has %d hosts: delete them first", b.ID, n)
 	}
 	p.tx.DeleteTenant(b.ID)

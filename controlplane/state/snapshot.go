@@ -64,7 +64,7 @@ var codecs = []codec{
 	rowsOf[fleet.IntegrationRecord](Integrations), rowsOf[fleet.IntegrationProgress](IntegrationProgress), rowsOf[fleet.KillSwitch](KillSwitches),
 	rowsOf[updates.Published](NodeReleases),
 	rowsOf[fleet.NodeRollout](NodeRollouts), rowsOf[fleet.Assignment](Assignments), rowsOf[fleet.GroupUpdates](Updates), rowsOf[fleet.Freeze](Freezes), rowsOf[fleet.ReleaseFinding](ReleaseFindings),
-	rowsOf[fleet.Incident](Incidents),
+	rowsOf[fleet.Incident](Incidents), rowsOf[fleet.Host](Claims),
 }
 
 // tablesSince says from which format on there is a table; those that are not here, from the first. Rows of a newer one
@@ -72,7 +72,7 @@ var codecs = []codec{
 var tablesSince = map[Table]int{
 	Keys: 2, Origins: 2, Epochs: 2, StorageLocks: 2, Regions: 2, DNSSets: 2, Authorities: 2, OriginCerts: 2, Revocations: 2, CanaryPolicies: 2, TenantRollouts: 2,
 	ListEntries: 2, Feeds: 2, FeedChunks: 2, Triggers: 2, Releases: 2, Integrations: 2, IntegrationProgress: 2, KillSwitches: 2, NodeReleases: 2,
-	NodeRollouts: 2, Assignments: 2, Updates: 2, Freezes: 2, ReleaseFindings: 2, Incidents: 2,
+	NodeRollouts: 2, Assignments: 2, Updates: 2, Freezes: 2, ReleaseFindings: 2, Incidents: 2, Claims: 2,
 }
 
 // WriteTo writes a snapshot of the view.

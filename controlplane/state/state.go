@@ -158,6 +158,7 @@ func schema() *memdb.DBSchema {
 		table(Tenants, field("ID")),
 		table(Tokens, field("ID"), by(indexTenant, "Tenant")),
 		hostsTable(),
+		claimsTable(),
 		table(Labels, field("Label")),
 		table(Rules, field("ID"), by(indexTenant, "Tenant")),
 		table(JoinTokens, field("ID")),

@@ -24,9 +24,15 @@ type Store struct {
 	now   func() time.Time
 
 	mu    sync.Mutex
-	hosts map[fleet.HostName]map[key]*endpoint
+	hosts map[hostKey]map[key]*endpoint
 	since time.Time
 	puts  int
+}
+
+// hostKey includes the tenant, so that the next owner of a name does not see the endpoints of the previous one.
+type hostKey struct {
+	tenant fleet.TenantID
+	name   fleet.HostName
 }
 
 type key struct{ method, path string }
@@ -40,7 +46,7 @@ type endpoint struct {
 
 // New makes an empty Store.
 func New(owner func(fleet.HostName) (fleet.TenantID, bool), now func() time.Time) *Store {
-	return &Store{owner: owner, now: now, hosts: map[fleet.HostName]map[key]*endpoint{}, since: now()}
+	return &Store{owner: owner, now: now, hosts: map[hostKey]map[key]*endpoint{}, since: now()}
 }
 
 // sweepEvery is after how many reports hosts are forgotten that are gone.
@@ -54,16 +60,16 @@ func (s *Store) Put(u fleet.HostUsage) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.puts++; s.puts%sweepEvery == 0 {
-		for name := range s.hosts {
-			if _, ok := s.owner(name); !ok {
-				delete(s.hosts, name)
+		for host := range s.hosts {
+			if tenant, ok := s.owner(host.name); !ok || tenant != host.tenant {
+				delete(s.hosts, host)
 			}
 		}
 	}
-	h := s.hosts[u.Host]
+	h := s.hosts[hostKey{u.Tenant, u.Host}]
 	if h == nil {
 		h = map[key]*endpoint{}
-		s.hosts[u.Host] = h
+		s.hosts[hostKey{u.Tenant, u.Host}] = h
 	}
 	now := s.now()
 	for _, e := range u.Endpoints {
@@ -114,9 +120,10 @@ func (e *endpoint) add(u fleet.EndpointUse, now time.Time) {
 
 // Of returns the endpoints of a host, the most used first, and since when they are counted.
 func (s *Store) Of(host fleet.HostName) (endpoints []fleet.EndpointUse, since time.Time) {
+	tenant, _ := s.owner(host)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for k, e := range s.hosts[host] {
+	for k, e := range s.hosts[hostKey{tenant, host}] {
 		if s.now().Sub(e.last) > keep {
 			continue
 		}

@@ -176,12 +176,18 @@ func testAnothersHost(t *testing.T, c cluster) {
 		}
 		r := c.fleetctlAs(c.blue, "host", "show", "shop.red.example")
 		r.says(t, fleet.ExitNotFound, "host shop.red.example does not exist")
-		for _, host := range []string{"shop.red.example", "SHOP.red.example.", "red.example"} {
-			r := c.fleetctlAs(c.blue, "host", "add", host, "--origin", "https://203.0.113.12")
-			r.says(t, fleet.ExitConflict, "CLAIMED_ELSEWHERE", "contact support")
-			r.hides(t, "tenant red", `"red"`, "203.0.113.10")
-		}
 	})
+	// Red has not proved ownership, so blue gets records of its own.
+	for _, host := range []string{"shop.red.example", "SHOP.red.example.", "red.example"} {
+		r := c.fleetctlAs(c.blue, "host", "add", host, "--origin", "https://203.0.113.12")
+		if r.code != fleet.ExitOK || !strings.Contains(r.stdout, "Another account has an unproven claim") {
+			t.Errorf("add %s: got exit %d and %q %q, want a contested claim", host, r.code, r.stdout, r.stderr)
+		}
+		r.hides(t, "tenant red", `"red"`, "203.0.113.10")
+		if r := c.fleetctlAs(c.blue, "host", "delete", host, "--yes"); r.code != fleet.ExitOK {
+			t.Errorf("delete %s: %s", host, r.stderr)
+		}
+	}
 }
 
 func swap(args []string, from, to string) []string {

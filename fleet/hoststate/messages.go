@@ -82,7 +82,7 @@ var Messages = []Message{
 	},
 	{
 		Code: fleet.ReasonClaimedElsewhere, Who: fleet.WhoCustomer, Next: "never: the request is refused",
-		Seen: "The name, one above it or one below it is protected by another account.", Wanted: "if the name is yours, contact support with proof of ownership",
+		Seen: "Another account has proved ownership of the name, or of a name above or below it. An unproven claim excludes nobody.", Wanted: "if the name is yours, contact support with proof of ownership",
 		Example: "CLAIMED_ELSEWHERE: api.example.com, or a name above or below it, is protected already by another account; if it is yours, contact support with proof of ownership.",
 	},
 	{

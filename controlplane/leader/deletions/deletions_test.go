@@ -111,6 +111,7 @@ func newCluster(t *testing.T) *cluster {
 	}
 	c.must(
 		claim("acme", "la"),
+		command.HostObserve{Name: shop, Tenant: "acme", Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}},
 		command.OrderPut{Put: create, Order: fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: shop, Tenant: "acme", Generation: 1, State: fleet.OrderQueued}, Key: sealed, SPKI: "spki"}},
 		command.CertificateCommit{Order: "o1", Certificate: fleet.CertificateRecord{Certificate: fleet.Certificate{Host: shop, Tenant: "acme", Generation: 1, SPKI: "spki", Chain: "chain"}}},
 	)

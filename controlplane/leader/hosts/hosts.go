@@ -181,7 +181,11 @@ func ended(ctx context.Context, err error) error {
 
 // propose commits b. An object that changed or went away in the meantime is no error: the next step sees it.
 func (l *Loop) propose(ctx context.Context, b command.Body) error {
-	_, err := l.o.Proposer.Propose(ctx, leader.Header(name, l.o.Now()), b)
+	return l.proposeAs(ctx, leader.Header(name, l.o.Now()), b)
+}
+
+func (l *Loop) proposeAs(ctx context.Context, h command.Header, b command.Body) error {
+	_, err := l.o.Proposer.Propose(ctx, h, b)
 	switch {
 	case err == nil:
 		return nil

@@ -1,6 +1,7 @@
 package hosts
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"net/netip"
@@ -60,7 +61,7 @@ type run struct {
 	jobs    sync.WaitGroup
 	results chan result
 	// learned is what finished jobs found and is not in the state yet.
-	learned map[fleet.HostName][]func(fleet.HostObserved) fleet.HostObserved
+	learned map[fleet.HostName][]result
 	// challenged are the hosts with a published answer to a challenge.
 	challenged map[fleet.HostName]bool
 }
@@ -68,7 +69,7 @@ type run struct {
 func newRun(l *Loop) *run {
 	return &run{
 		Loop: l, inspect: newInspector(l.o.Fetch), feed: l.o.State.FollowHosts(), book: newBook(), queues: newQueues(l.o.Workers, l.o.Lookups),
-		results: make(chan result, l.o.Workers+l.o.Lookups), learned: map[fleet.HostName][]func(fleet.HostObserved) fleet.HostObserved{},
+		results: make(chan result, l.o.Workers+l.o.Lookups), learned: map[fleet.HostName][]result{},
 	}
 }
 
@@ -149,6 +150,9 @@ func (r *run) everything(v *state.View) {
 			r.book.at(h.Name, now)
 		}
 	}
+	for _, c := range v.Claims() {
+		r.book.at(c.Name, now)
+	}
 }
 
 // acknowledged has the hosts decided about that wait for edges.
@@ -161,7 +165,7 @@ func (r *run) acknowledged() {
 func (r *run) take(res result) error {
 	r.queues.done(res.job)
 	if res.fold != nil {
-		r.learned[res.job.host] = append(r.learned[res.job.host], res.fold)
+		r.learned[res.job.host] = append(r.learned[res.job.host], res)
 	}
 	r.book.mark(res.job.host)
 	return res.err
@@ -188,8 +192,8 @@ func (r *run) step(ctx context.Context) (time.Time, error) {
 	commits, committing := errgroup.WithContext(ctx)
 	commits.SetLimit(proposals)
 	for _, e := range r.book.next(now, batch) {
-		if commit := r.decide(v, e, now); commit != nil {
-			commits.Go(func() error { return commit(committing) })
+		for _, c := range r.decide(v, e, now) {
+			commits.Go(func() error { return c(committing) })
 		}
 	}
 	if err := commits.Wait(); err != nil {
@@ -199,18 +203,37 @@ func (r *run) step(ctx context.Context) (time.Time, error) {
 	return r.book.wake(now, now.Add(idle)), nil
 }
 
-// decide plans for one host: it queues jobs, and returns what is to be committed, nil if nothing.
-func (r *run) decide(v *state.View, e *entry, now time.Time) func(context.Context) error {
-	h, ok := v.Host(e.host)
-	learned := r.learned[e.host]
+// decide plans for the host and the waiting claims of one name. It queues jobs and returns what is to be committed.
+func (r *run) decide(v *state.View, e *entry, now time.Time) []commit {
+	results, claims := r.learned[e.host], v.ClaimsNamed(e.host)
 	delete(r.learned, e.host)
-	if !ok || h.Deleting() {
+	delete(r.book.waiting, e.host)
+	h, live := v.Host(e.host)
+	if live = live && !h.Deleting(); !live && len(claims) == 0 {
 		r.book.drop(e.host)
 		return nil
 	}
+	var commits []commit
+	wake := now.Add(idle)
+	if live {
+		at, c := r.decideHost(v, h, e, results, now)
+		wake, commits = cmp.Or(at, wake), append(commits, c)
+	}
+	for _, claim := range claims {
+		at, c := r.decideClaim(claim, results, e.poked, now)
+		wake, commits = firstWake(wake, at), append(commits, c)
+	}
+	e.poked = false
+	r.book.at(e.host, wake)
+	return slices.DeleteFunc(commits, func(c commit) bool { return c == nil })
+}
+
+// decideHost plans for one host. It returns the next wake time, if any, and what to commit.
+func (r *run) decideHost(v *state.View, h fleet.Host, e *entry, results []result, now time.Time) (time.Time, commit) {
 	stored := h.Observed
-	for _, fold := range learned {
-		h.Observed = fold(h.Observed)
+	h, checked := applyResults(h, results)
+	if checked && isExpired(h, now) {
+		return time.Time{}, r.expire(h)
 	}
 	f, order, _ := r.facts(v, h, now)
 	hurry := e.hurried && f.Order != nil && !f.Attempting && f.Order.NextAttempt.After(now) && !hoststate.Bound(*f.Order)
@@ -222,16 +245,15 @@ func (r *run) decide(v *state.View, e *entry, now time.Time) func(context.Contex
 	if p.Wake.IsZero() {
 		p.Wake = now.Add(idle)
 	}
-	r.book.at(h.Name, p.Wake)
-	delete(r.book.waiting, h.Name)
+	p = withExpiry(p, h, now)
 	if f.Edges != nil && !f.Edges.Complete() {
 		r.book.waiting[h.Name] = true
 	}
-	r.queue(h, p, e, now, f.Cert != nil)
+	r.queue(h, p, e.poked, now, f.Cert != nil)
 	if hoststate.Equal(stored, next) && !p.Order && !hurry {
-		return nil
+		return p.Wake, nil
 	}
-	return func(ctx context.Context) error {
+	return p.Wake, func(ctx context.Context) error {
 		if hurry {
 			if err := r.propose(ctx, command.OrderPut{Order: order}); err != nil {
 				return err
@@ -256,15 +278,14 @@ func (r *run) record(ctx context.Context, h fleet.Host, stored fleet.HostObserve
 }
 
 // queue puts what is due for h into line.
-func (r *run) queue(h fleet.Host, p hoststate.Plan, e *entry, now time.Time, serves bool) {
-	if p.DNS || e.poked {
+func (r *run) queue(h fleet.Host, p hoststate.Plan, poked bool, now time.Time, serves bool) {
+	if p.DNS || poked {
 		c := classOf(h.Observed, now, r.s.Schedule)
-		if e.poked {
+		if poked {
 			c = fresh
 		}
 		r.queues.add(job{jobDNS, h.Name, h.Tenant}, c)
 	}
-	e.poked = false
 	if p.Handshake {
 		r.queues.add(job{jobHandshake, h.Name, h.Tenant}, fresh)
 	}
@@ -309,8 +330,8 @@ func (r *run) dispatch(ctx context.Context, v *state.View, zone fleet.HostName, 
 		if !ok {
 			return
 		}
-		h, exists := v.Host(j.host)
-		if !exists || h.Deleting() || h.Tenant != j.tenant {
+		h, waiting, exists := v.TenantHost(j.tenant, j.host)
+		if !exists || h.Deleting() || waiting && j.kind != jobDNS {
 			r.queues.done(j)
 			continue
 		}

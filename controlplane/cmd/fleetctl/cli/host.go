@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -104,6 +105,9 @@ func (a *app) showAdded(h client.HostView) error {
 	if err := a.showRecords(h.Records); err != nil {
 		return err
 	}
+	if err := a.showClaim(h); err != nil {
+		return err
+	}
 	return a.say(`
 What happens next:
   1. Set the certificate record. The edge gets a certificate within a minute of seeing it; leave it for renewals.
@@ -111,6 +115,18 @@ What happens next:
   3. Set the traffic record: visitors come to the edge from then on. At the top of a zone, where a CNAME is not
      allowed, use your DNS provider's ALIAS, ANAME or CNAME flattening.
   4. See it become active:  fleetctl host wait %[1]s`, h.Name)
+}
+
+// showClaim prints the deadline of an unproven host, and whether another account contests it.
+func (a *app) showClaim(h client.HostView) error {
+	if !h.Unproven() || h.Deleting() {
+		return nil
+	}
+	text := "The claim expires at " + h.Desired.ClaimExpiresAt.UTC().Format(time.RFC3339) + ": prove ownership by setting the certificate record, or the host is deleted."
+	if h.Contested {
+		text += "\nAnother account has an unproven claim to this name, or to one above or below it. The first to prove ownership keeps the name; until then the host is not served."
+	}
+	return a.say("\n%s", text)
 }
 
 // showRecords prints records as lines of a zone file.
@@ -247,6 +263,9 @@ func (a *app) showHost(h client.HostView) error {
 			u.Forwarded, u.Rejected, a.age(u.Since), a.age(u.Last), clean(u.Advice)); err != nil {
 			return err
 		}
+	}
+	if err := a.showClaim(h); err != nil {
+		return err
 	}
 	if err := a.showServices(h.Services); err != nil {
 		return err

@@ -78,6 +78,8 @@ func validateRanges(field string, ranges []netip.Prefix) error {
 type Group struct {
 	Name GroupName `json:"name"`
 	Spec GroupSpec `json:"spec"`
+	// Owner is the only tenant that a client-owned group may serve: the first one that was placed in it. It never changes.
+	Owner TenantID `json:"owner,omitempty"`
 	// Ruleset is which release of the managed rules the nodes run; nil as long as there never was one.
 	Ruleset *GroupRuleset `json:"ruleset,omitempty"`
 	Meta
@@ -95,6 +97,22 @@ func (g Group) Validate() error {
 		return err
 	}
 	return g.Spec.Form.Validate()
+}
+
+// ClientOwned reports whether a client runs the nodes of g.
+func (g Group) ClientOwned() bool { return g.Spec.Form != SecurityEdge }
+
+// CheckTenant returns ErrConflict if g must not serve t. The nodes of a group receive the private keys and the traffic
+// of all its tenants.
+func (g Group) CheckTenant(t Tenant) error {
+	switch {
+	case g.Owner != "" && g.Owner != t.ID:
+		return NewError(ErrConflict, "group", "node group %s belongs to tenant %s and cannot serve tenant %s: choose another group", g.Name, g.Owner, t.ID)
+	case g.Spec.Form != t.Spec.Form:
+		return NewError(ErrConflict, "form", "node group %s has the form %s, but tenant %s has the form %s: use --form %[2]s, or create a group with 'fleetctl group add NAME --form %[4]s' and use --group NAME",
+			g.Name, g.Spec.Form, t.ID, t.Spec.Form)
+	}
+	return nil
 }
 
 // Role is what an API token may do.

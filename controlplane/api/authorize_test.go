@@ -26,7 +26,7 @@ import (
 func TestWhatNobodyAllowedIsDenied(t *testing.T) {
 	f := open(t, 1)
 	f.tenant("red", fleet.SecurityEdge)
-	f.tenant("blue", fleet.OnPremise)
+	f.groupOf("blue", fleet.OnPremise)
 	operator := fleet.Token{ID: "t1", Role: fleet.RoleOperator}
 	red := fleet.Token{ID: "t2", Role: fleet.RoleTenant, Tenant: "red"}
 	auditor := fleet.Token{ID: "t3", Role: "auditor", Tenant: "red"}

@@ -15,15 +15,10 @@ func (a *API) catalog() fleet.Catalog {
 	return fleet.Catalog{Listed: p.Releases(), Available: p.Available, Findings: a.view().ReleaseFindings(), Plans: p.Plans()}
 }
 
-// runs reports whether a client runs the nodes of a group itself: its form says so, and nobody else's hosts are on them.
+// runs reports whether the token's tenant owns the nodes of a group.
 func (a *API) runs(t fleet.Token, name fleet.GroupName) bool {
-	v := a.view()
-	g, ok := v.Group(name)
-	if !ok || fleet.Authorize(fleet.DutyNodeUpdate, g.Spec.Form, fleet.Client) != nil {
-		return false
-	}
-	sole, ok := v.SoleTenant(name)
-	return ok && sole.ID == t.Tenant
+	g, _ := a.view().Group(name)
+	return g.Owner != "" && g.Owner == t.Tenant
 }
 
 // nodeUpgrade is a small rollout of exactly the nodes that their owner names.

@@ -63,9 +63,6 @@ func TestAClientSeesTheNodesThatItRunsAndWhetherTheyAreUpToDate(t *testing.T) {
 	if len(seen.Items) != 3 {
 		t.Errorf("the vendor sees %d nodes", len(seen.Items))
 	}
-	// Whose nodes they are is not clear any more.
-	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "guest", Form: fleet.Hybrid, Group: "hybrid"}).want(201)
-	f.at(0, hybrid).call("GET", "/v1/nodes/n1", nil).want(404)
 }
 
 func TestWhoOwnsTheNodesUpgradesThem(t *testing.T) {

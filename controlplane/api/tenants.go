@@ -64,6 +64,8 @@ func (a *API) tenantUpdate(ctx context.Context, in *TenantUpdateInput) (*Body[fl
 			return t, err
 		}
 		set(&t.Spec.Name, in.Body.Name)
+		set(&t.Spec.Form, in.Body.Form)
+		set(&t.Spec.Group, in.Body.Group)
 		set(&t.Spec.AllowedOrigins, in.Body.AllowedOrigins)
 		set(&t.Spec.EventDays, in.Body.EventDays)
 		set(&t.Spec.AllowedTargets, in.Body.AllowedTargets)

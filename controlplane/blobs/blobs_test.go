@@ -467,7 +467,8 @@ func TestAChangeOfOneTenantIsSeenInWhatWasKeptOfTheOthers(t *testing.T) {
 	rule := command.RulePut{Put: command.Put{Create: true}, ID: "r2", Tenant: "beta", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "y", AttackType: fleet.AttackCustom}}
 	add(rule)
 	add(command.TenantPut{ID: "acme", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default", AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16")}}})
-	add(command.TenantPut{ID: "acme", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "second"}})
+	add(command.HostDelete{Name: "www.beta.example", Tenant: "beta"})
+	add(command.TenantPut{ID: "beta", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})
 	add(command.ChallengePut{Challenge: fleet.Challenge{Type: fleet.ChallengeHTTP01, Host: "api.example.com", Tenant: "acme", Token: "t", Response: "r"}})
 	add(command.ChallengeDelete{Host: "api.example.com", Via: fleet.ChallengeHTTP01, Token: "t"})
 	f.issue("api.example.com", "acme", 1)

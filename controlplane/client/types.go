@@ -20,18 +20,20 @@ type (
 	TenantCreate struct {
 		ID             fleet.TenantID  `json:"id" doc:"1 to 63 of a-z, 0-9 and '-'" example:"acme"`
 		Name           string          `json:"name,omitempty" doc:"for people"`
-		Form           fleet.Form      `json:"form,omitempty" doc:"security_edge, hybrid or on_premise; default security_edge"`
-		Group          fleet.GroupName `json:"group,omitempty" doc:"node group that serves the tenant; default default"`
+		Form           fleet.Form      `json:"form,omitempty" doc:"security_edge, hybrid or on_premise; must be the form of the group; default security_edge"`
+		Group          fleet.GroupName `json:"group,omitempty" doc:"node group that serves the tenant; a hybrid or on_premise group serves only its first tenant; default default"`
 		AllowedOrigins []netip.Prefix  `json:"allowed_origins,omitempty" doc:"private address ranges that origins of this tenant may have"`
 		EventDays      int             `json:"event_days,omitempty" minimum:"0" maximum:"3650" doc:"for how many days attack events are kept; 0: as long as the control plane keeps any"`
 		AllowedTargets []netip.Prefix  `json:"allowed_targets,omitempty" doc:"private address ranges that this tenant's integrations may send events to"`
 	}
 	// TenantUpdate changes what is set.
 	TenantUpdate struct {
-		Name           *string         `json:"name,omitempty"`
-		AllowedOrigins *[]netip.Prefix `json:"allowed_origins,omitempty"`
-		EventDays      *int            `json:"event_days,omitempty" minimum:"0" maximum:"3650"`
-		AllowedTargets *[]netip.Prefix `json:"allowed_targets,omitempty"`
+		Name           *string          `json:"name,omitempty"`
+		Form           *fleet.Form      `json:"form,omitempty" doc:"security_edge, hybrid or on_premise; must be the form of the group"`
+		Group          *fleet.GroupName `json:"group,omitempty" doc:"node group that serves the tenant; can change only while the tenant has no hosts"`
+		AllowedOrigins *[]netip.Prefix  `json:"allowed_origins,omitempty"`
+		EventDays      *int             `json:"event_days,omitempty" minimum:"0" maximum:"3650"`
+		AllowedTargets *[]netip.Prefix  `json:"allowed_targets,omitempty"`
 	}
 
 	// JoinTokenCreate makes a join token.

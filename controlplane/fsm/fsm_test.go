@@ -73,7 +73,7 @@ func TestRevisionsAndTimesComeFromTheLog(t *testing.T) {
 	w := city(t)
 	before, _ := w.state.Read().Tenant("acme")
 	w.now = w.now.Add(60e9)
-	w.must(t, command.TenantPut{ID: "acme", Spec: fleet.TenantSpec{Name: "x", Form: fleet.Hybrid, Group: "second"}, Put: command.Put{IfRevision: before.Revision}})
+	w.must(t, command.TenantPut{ID: "acme", Spec: fleet.TenantSpec{Name: "x", Form: fleet.SecurityEdge, Group: "default"}, Put: command.Put{IfRevision: before.Revision}})
 	after, _ := w.state.Read().Tenant("acme")
 	if after.Revision != w.index || !after.CreatedAt.Equal(noon) || !after.UpdatedAt.Equal(w.now) {
 		t.Errorf("%+v at index %d", after.Meta, w.index)

@@ -83,6 +83,9 @@ func (p *processor) nodePut(b *command.NodePut) (any, error) {
 	if _, known := p.tx.Group(n.Spec.Group); !known {
 		return nil, fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", n.Spec.Group)
 	}
+	if from, _ := p.tx.Group(before.Spec.Group); n.Spec.Group != before.Spec.Group && from.ClientOwned() {
+		return nil, fleet.NewError(fleet.ErrConflict, "group", "node %s is a client's machine and cannot leave node group %s: revoke it instead", n.ID, from.Name)
+	}
 	p.tx.PutNode(n)
 	return n, p.audit(b, "node/"+string(n.ID), "", before, n)
 }

@@ -64,6 +64,11 @@ func (p *processor) clusterRestore(b *command.ClusterRestore) (any, error) {
 		panic(fmt.Sprintf("snapshot of log entry %d cannot be restored; this member stops so that it does not diverge: %v", p.index, err))
 	}
 	p.merge(from.Read())
+	for _, t := range p.tx.Tenants() {
+		if err := p.placeTenant(t); err != nil {
+			return nil, fleet.NewError(fleet.ErrConflict, "snapshot", "the snapshot places tenant %s in node group %s, whose form or owner has changed since: restore a newer snapshot", t.ID, t.Spec.Group)
+		}
+	}
 	p.tx.Unstage()
 	p.begin(&rec, cluster)
 	return rec, p.audit(b, fmt.Sprintf("cluster/%s", cluster.ID), "", cluster.Cluster, rec)
@@ -118,12 +123,13 @@ func (p *processor) merge(from *state.View) {
 }
 
 // mergeGroup keeps of a group what a restore does not take back: itself, for its nodes are still there, and the trial of managed rules, for
-// rollouts stay as they are.
+// rollouts stay as they are. Its form and owner stay too, because they say whose machines the nodes are.
 func (p *processor) mergeGroup(now fleet.Group) {
 	g, ok := p.tx.Group(now.Name)
 	if !ok {
 		g = now
 	}
+	g.Spec, g.Owner = now.Spec, now.Owner
 	if g.Ruleset != nil || now.Ruleset != nil {
 		rules := g.Rules()
 		rules.Trial = now.Rules().Trial

@@ -5,19 +5,6 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func (p *processor) groupPut(b *command.GroupPut) (any, error) {
-	before, ok := p.tx.Group(b.Name)
-	if err := check(b.Put, ok, before.Meta, "node group "+string(b.Name)); err != nil {
-		return nil, err
-	}
-	g := fleet.Group{Name: b.Name, Spec: b.Spec, Ruleset: before.Ruleset, Meta: p.meta(before.Meta)}
-	if err := g.Validate(); err != nil {
-		return nil, err
-	}
-	p.tx.PutGroup(g)
-	return g, p.audit(b, "group/"+string(g.Name), "", orNil(before, ok), g)
-}
-
 func (p *processor) tenantPut(b *command.TenantPut) (any, error) {
 	before, ok := p.tx.Tenant(b.ID)
 	if err := check(b.Put, ok, before.Meta, "tenant "+string(b.ID)); err != nil {
@@ -27,8 +14,11 @@ func (p *processor) tenantPut(b *command.TenantPut) (any, error) {
 	if err := t.Validate(); err != nil {
 		return nil, err
 	}
-	if _, ok := p.tx.Group(t.Spec.Group); !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", t.Spec.Group)
+	if err := p.placeTenant(t); err != nil {
+		return nil, err
+	}
+	if ok && t.Spec.Group != before.Spec.Group && len(p.tx.TenantHosts(t.ID)) > 0 {
+		return nil, fleet.NewError(fleet.ErrConflict, "group", "tenant %s has hosts, and moving it to node group %s would interrupt their traffic: delete them first", t.ID, t.Spec.Group)
 	}
 	p.tx.PutTenant(t)
 	return t, p.audit(b, "tenant/"+string(t.ID), t.ID, orNil(before, ok), t)

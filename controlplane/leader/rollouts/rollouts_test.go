@@ -382,9 +382,11 @@ func TestNodesThatTheClientOwnsGetNothingOfTheVendor(t *testing.T) {
 	}
 }
 
+// form sets the form of the default group directly: the state machine rejects the change while the group has nodes.
 func (c *cluster) form(f fleet.Form) {
-	c.t.Helper()
-	if _, err := c.Propose(c.t.Context(), command.Header{Time: now()}, command.GroupPut{Name: fleet.DefaultGroup, Spec: fleet.GroupSpec{Form: f}}); err != nil {
-		c.t.Fatal(err)
-	}
+	tx := c.state.Write()
+	g, _ := tx.Group(fleet.DefaultGroup)
+	g.Spec.Form = f
+	tx.PutGroup(g)
+	tx.Commit()
 }

@@ -16,6 +16,7 @@ func (a *app) groupCommand() *cobra.Command {
 func (a *app) groupAdd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add NAME", Short: "Make a node group", Args: exact("NAME"), Example: "  fleetctl group add eu --form hybrid",
+		Long: "Create a node group. A hybrid or on_premise group runs on a client's machines: the first tenant placed in it becomes its owner, and it never serves another tenant.",
 	}
 	var spec fleet.GroupSpec
 	cmd.Flags().StringVar((*string)(&spec.Form), "form", string(fleet.SecurityEdge), "who owns its nodes: security_edge, hybrid or on_premise")
@@ -48,8 +49,8 @@ func (a *app) groupList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("groups")}, []string{"GROUP", "FORM", "AGE"}, func(g fleet.Group) []any {
-				return []any{g.Name, g.Spec.Form, a.age(g.CreatedAt)}
+			return show(cmd.Context(), a, s, listing{path: apiPath("groups")}, []string{"GROUP", "FORM", "OWNER", "AGE"}, func(g fleet.Group) []any {
+				return []any{g.Name, g.Spec.Form, g.Owner, a.age(g.CreatedAt)}
 			})
 		},
 	}
@@ -68,6 +69,9 @@ func (a *app) groupShow() *cobra.Command {
 				t := newTable(a.Out)
 				t.row("group", g.Name)
 				t.row("form", g.Spec.Form)
+				if g.ClientOwned() {
+					t.row("owner", g.Owner)
+				}
 				t.row("managed rules", rulesetText(g))
 				t.row("made", a.age(g.CreatedAt))
 				t.row("revision", g.Revision)

@@ -19,12 +19,12 @@ func (a *app) tenantCommand() *cobra.Command {
 func (a *app) tenantAdd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add ID", Short: "Make a tenant", Args: exact("ID"),
-		Example: "  fleetctl tenant add acme --name 'Acme Ltd'\n  fleetctl tenant add lab --allow-origin 10.1.0.0/16",
+		Example: "  fleetctl tenant add acme --name 'Acme Ltd'\n  fleetctl tenant add lab --allow-origin 10.1.0.0/16\n  fleetctl tenant add bank --form hybrid --group bank-nodes",
 	}
 	var in client.TenantCreate
 	f := cmd.Flags()
 	f.StringVar(&in.Name, "name", "", "name for people")
-	f.StringVar((*string)(&in.Form), "form", "", "security_edge (default), hybrid or on_premise")
+	f.StringVar((*string)(&in.Form), "form", "", "security_edge (default), hybrid or on_premise; must be the form of the group")
 	f.StringVar((*string)(&in.Group), "group", "", "node group that serves the tenant (default \"default\")")
 	allow := f.StringSlice("allow-origin", nil, "private address range that the tenant's origins may have; repeatable")
 	targets := f.StringSlice("allow-target", nil, "private address range that the tenant's integrations may send events to; repeatable")
@@ -128,10 +128,14 @@ func (a *app) showTenant(t fleet.Tenant) error {
 func (a *app) tenantUpdate() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "update ID", Short: "Change a tenant", Args: exact("ID"), ValidArgsFunction: first(a.completeTenants),
-		Example: "  fleetctl tenant update acme --allow-origin 10.1.0.0/16\n  fleetctl tenant update acme --clear-allowed-origins\n  fleetctl tenant update acme --event-days 30",
+		Example: "  fleetctl tenant update acme --allow-origin 10.1.0.0/16\n  fleetctl tenant update acme --clear-allowed-origins\n  fleetctl tenant update acme --event-days 30\n  fleetctl tenant update bank --form hybrid --group bank-nodes",
 	}
 	f := cmd.Flags()
 	name := f.String("name", "", "name for people")
+	form := f.String("form", "", "security_edge, hybrid or on_premise; must be the form of the group")
+	group := f.String("group", "", "node group that serves the tenant; the tenant must have no hosts")
+	completeFlag(cmd, "form", words(fleet.Forms...))
+	completeFlag(cmd, "group", a.completeGroups)
 	allow := f.StringSlice("allow-origin", nil, "private address range to allow as well; repeatable")
 	forget := f.Bool("clear-allowed-origins", false, "forget the ranges that are allowed now")
 	days := f.Int("event-days", 0, "for how many days attack events are kept; older ones are deleted within a day. 0: as long as the control plane keeps any")
@@ -153,8 +157,14 @@ func (a *app) tenantUpdate() *cobra.Command {
 		if cmd.Flags().Changed("event-days") {
 			in.EventDays = days
 		}
-		if in.Name == nil && in.EventDays == nil && len(add)+len(addTargets) == 0 && !*forget && !*forgetTargets {
-			return usagef(cmd, "nothing to change: give --name, --allow-origin, --allow-target, --clear-allowed-origins, --clear-allowed-targets or --event-days")
+		if cmd.Flags().Changed("form") {
+			in.Form = (*fleet.Form)(form)
+		}
+		if cmd.Flags().Changed("group") {
+			in.Group = (*fleet.GroupName)(group)
+		}
+		if in == (client.TenantUpdate{}) && len(add)+len(addTargets) == 0 && !*forget && !*forgetTargets {
+			return usagef(cmd, "nothing to change: give --name, --form, --group, --allow-origin, --allow-target, --clear-allowed-origins, --clear-allowed-targets or --event-days")
 		}
 		s, err := a.session()
 		if err != nil {

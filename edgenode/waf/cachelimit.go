@@ -8,8 +8,8 @@ import (
 	"github.com/corazawaf/coraza/v3/experimental/plugins/plugintypes"
 )
 
-// maxCachedTransformations limits a transaction's cache of transformed values to about a megabyte of entries.
-const maxCachedTransformations = 4096
+// maxCachedTransformations limits a transaction's cache of transformed values to about 3 MB of entries.
+const maxCachedTransformations = 16384
 
 // limitCache empties the transaction's cache of transformed values if it is over the limit.
 //

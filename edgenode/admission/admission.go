@@ -45,6 +45,8 @@ type Options struct {
 // Controller hands out inspection slots and memory. It is safe for concurrent use and starts no goroutines.
 type Controller struct {
 	options Options
+	// cpuTime returns the CPU time that the calling thread has used.
+	cpuTime func() time.Duration
 
 	mu      sync.Mutex
 	tenants map[fleet.TenantID]*tenant
@@ -85,7 +87,10 @@ func New(o Options) *Controller {
 	o.CPUs = cmp.Or(o.CPUs, runtime.GOMAXPROCS(0))
 	o.MemoryBytes = cmp.Or(o.MemoryBytes, 64<<20)
 	o.Timeout = cmp.Or(o.Timeout, 5*time.Second)
-	return &Controller{options: o, tenants: map[fleet.TenantID]*tenant{}, waiting: map[*tenant]struct{}{}, decayed: time.Now()}
+	return &Controller{
+		options: o, cpuTime: threadCPUTime,
+		tenants: map[fleet.TenantID]*tenant{}, waiting: map[*tenant]struct{}{}, decayed: time.Now(),
+	}
 }
 
 // Ticket is the claim of one request on a Controller. It is safe for concurrent use.

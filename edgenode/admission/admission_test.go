@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -27,6 +28,12 @@ var (
 	// deceptive is small and expensive, as a compressed body can be.
 	deceptive = work{500, time.Second}
 )
+
+func newController(o admission.Options) *admission.Controller {
+	c := admission.New(o)
+	c.ChargeElapsedTime()
+	return c
+}
 
 func network(i int) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)}), 32)
@@ -86,7 +93,7 @@ func TestRun_CheapRequestsDoNotWaitBehindAFlood(t *testing.T) {
 		for _, cpus := range []int{1, 2, 8} {
 			t.Run(fmt.Sprintf("%s/%d CPUs", tc.name, cpus), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					c := admission.New(admission.Options{CPUs: cpus})
+					c := newController(admission.Options{CPUs: cpus})
 					flood(t, c, "a", tc.clients, tc.connections, tc.work)
 					time.Sleep(3 * time.Second)
 					for range 8 {
@@ -105,7 +112,7 @@ func TestRun_CheapRequestsDoNotWaitBehindAFlood(t *testing.T) {
 
 func TestRun_TenantsShareTimeEqually(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := admission.New(admission.Options{CPUs: 2})
+		c := newController(admission.Options{CPUs: 2})
 		// The first tenant has more clients, more connections and jobs that cost four times as much.
 		a := flood(t, c, "a", 50, 100, work{100 << 10, 400 * time.Millisecond})
 		b := flood(t, c, "b", 1, 4, work{25 << 10, 100 * time.Millisecond})
@@ -118,7 +125,7 @@ func TestRun_TenantsShareTimeEqually(t *testing.T) {
 
 func TestRun_ShedsTheHeaviestClientFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := admission.New(admission.Options{CPUs: 2})
+		c := newController(admission.Options{CPUs: 2})
 		heavy := flood(t, c, "a", 4, 64, large)
 		time.Sleep(3 * time.Second)
 		for range 5 {
@@ -134,9 +141,27 @@ func TestRun_ShedsTheHeaviestClientFirst(t *testing.T) {
 	})
 }
 
+// On a saturated node an inspection spends most of its time waiting for a CPU. Its client is not charged for that.
+func TestRun_ChargesOnlyCPUTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const busy = 20 * time.Millisecond
+		ticket := admission.New(admission.Options{}).Open("a", network(1))
+		defer ticket.Close()
+		err := ticket.Run(t.Context(), cheap.size, func() {
+			for start := admission.ThreadCPUTime(); admission.ThreadCPUTime()-start < busy; {
+				runtime.Gosched()
+			}
+			time.Sleep(time.Second)
+		})
+		if got := ticket.Used(); err != nil || got < busy || got >= time.Second {
+			t.Errorf("charged %s with error %v, want about %s", got, err, busy)
+		}
+	})
+}
+
 func TestRun_OneClientCanUseEveryCPU(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := flood(t, admission.New(admission.Options{CPUs: 4}), "a", 1, 8, large)
+		l := flood(t, newController(admission.Options{CPUs: 4}), "a", 1, 8, large)
 		time.Sleep(10*time.Second + time.Millisecond)
 		if got := l.served.Load(); got != 40 {
 			t.Errorf("served %d jobs of one second in ten seconds on four CPUs, want 40", got)
@@ -146,7 +171,7 @@ func TestRun_OneClientCanUseEveryCPU(t *testing.T) {
 
 func TestRun_LightClientIsNotBlamedForATimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := admission.New(admission.Options{CPUs: 1})
+		c := newController(admission.Options{CPUs: 1})
 		flood(t, c, "a", 1, 1, work{large.size, time.Minute})
 		synctest.Wait()
 		if _, err := inspect(t.Context(), c, "a", 0, large); !errors.Is(err, admission.ErrOverloaded) || errors.Is(err, admission.ErrOverQuota) {
@@ -157,7 +182,7 @@ func TestRun_LightClientIsNotBlamedForATimeout(t *testing.T) {
 
 func TestRun_CancelledWaitLeavesNothingBehind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := admission.New(admission.Options{CPUs: 1})
+		c := newController(admission.Options{CPUs: 1})
 		flood(t, c, "a", 1, 1, work{large.size, time.Minute})
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -172,7 +197,7 @@ func TestRun_CancelledWaitLeavesNothingBehind(t *testing.T) {
 }
 
 func TestRun_PanicFreesTheSlot(t *testing.T) {
-	c := admission.New(admission.Options{})
+	c := newController(admission.Options{})
 	defer func() {
 		if recover() == nil || c.Stats().Running != 0 {
 			t.Errorf("got %+v, want the panic and no running job", c.Stats())
@@ -207,7 +232,7 @@ func evicted(tickets []*admission.Ticket) (n int) {
 
 func TestReserve_EvictsTheHeaviestClientOfTheHeaviestTenant(t *testing.T) {
 	const body = 128 << 10
-	c := admission.New(admission.Options{})
+	c := newController(admission.Options{})
 	// The largest single client belongs to the smaller tenant.
 	other := fill(t, c, "b", 1, 200, body)
 	heavy := fill(t, c, "a", 1, 180, body)
@@ -239,7 +264,7 @@ func TestReserve_EvictsTheHeaviestClientOfTheHeaviestTenant(t *testing.T) {
 
 func TestReserve_MemoryBoundsTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := admission.New(admission.Options{CPUs: 1})
+		c := newController(admission.Options{CPUs: 1})
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		for range 5000 {
@@ -257,7 +282,7 @@ func TestReserve_MemoryBoundsTheQueue(t *testing.T) {
 
 func TestOpen_ForgetsIdleClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := admission.New(admission.Options{})
+		c := newController(admission.Options{})
 		for i := range 100 {
 			if _, err := inspect(t.Context(), c, fleet.TenantID(fmt.Sprint("t", i%10)), i, large); err != nil {
 				t.Fatal(err)

@@ -2,8 +2,11 @@ package admission
 
 import (
 	"context"
+	"runtime"
 	"slices"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 const (
@@ -33,7 +36,7 @@ type job struct {
 	started, expensive bool
 }
 
-// Run waits for a slot, calls inspect in it and charges the elapsed time to the ticket's client and tenant. size is
+// Run waits for a slot, calls inspect in it and charges its CPU time to the ticket's client and tenant. size is
 // the number of bytes to inspect. Without calling inspect, Run returns the cause of ctx if that ends first, or an error
 // that wraps ErrOverloaded if the wait times out or the ticket is evicted.
 func (t *Ticket) Run(ctx context.Context, size int, inspect func()) error {
@@ -42,10 +45,22 @@ func (t *Ticket) Run(ctx context.Context, size int, inspect func()) error {
 	if err := t.acquire(ctx, j); err != nil {
 		return err
 	}
-	start := time.Now()
-	defer func() { t.controller.finish(j, time.Since(start)) }()
+	// Elapsed time would include waiting for a CPU. On a saturated node that makes light clients look heavy.
+	runtime.LockOSThread()
+	start := t.controller.cpuTime()
+	defer func() {
+		used := t.controller.cpuTime() - start
+		runtime.UnlockOSThread()
+		t.controller.finish(j, used)
+	}()
 	inspect()
 	return nil
+}
+
+func threadCPUTime() time.Duration {
+	var ts unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts) // fails only for an unknown clock
+	return time.Duration(ts.Nano())
 }
 
 func (t *Ticket) acquire(ctx context.Context, j *job) error {
@@ -147,7 +162,7 @@ func (c *Controller) start(j *job) {
 	j.client.charge(j.estimate)
 }
 
-func (c *Controller) finish(j *job, elapsed time.Duration) {
+func (c *Controller) finish(j *job, used time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.running--
@@ -155,7 +170,7 @@ func (c *Controller) finish(j *job, elapsed time.Duration) {
 	if j.expensive {
 		c.expensive--
 	}
-	j.client.charge(elapsed - j.estimate)
+	j.client.charge(used - j.estimate)
 	c.decay(time.Now())
 	for next := c.next(); next != nil; next = c.next() {
 		c.dequeue(next)

@@ -112,7 +112,7 @@ bench: ## Run every benchmark once
 	go test -run '^$$' -bench . -benchtime 1s ./...
 
 SCENARIO ?= controlplane
-load: build etcdbench ## Run a load scenario: SCENARIO=controlplane, hosts, rules, events or upgrade; RESULTS=FILE saves the report
+load: build etcdbench ## Run a load scenario: SCENARIO=controlplane, hosts, rules, events, overload or upgrade; RESULTS=FILE saves the report
 	$(BIN)/loadtest run $(SCENARIO) $(if $(RESULTS),--out $(RESULTS))
 
 etcdbench:

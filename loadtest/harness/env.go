@@ -29,6 +29,8 @@ type Options struct {
 	Dir string
 	// Binaries is the directory of the project's binaries; default: that of this program.
 	Binaries string
+	// Baseline is a directory with the binaries of another commit, which overload measures for comparison; optional.
+	Baseline string
 	// Short asks for an end within 50 seconds.
 	Short bool
 	// Smoke makes everything as small as it gets: it shows that the scenario works, and its numbers mean nothing.

@@ -147,14 +147,14 @@ func again(ctx context.Context, call func(ctx context.Context) error) error {
 	})
 }
 
-// AddTenants makes tenants that may have origins on this machine.
+// AddTenants makes tenants that may have origins and integrations on this machine.
 func (f *Fleet) AddTenants(ctx context.Context, ids ...fleet.TenantID) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(callers)
 	for _, id := range ids {
 		g.Go(func() error {
 			return again(ctx, func(ctx context.Context) error {
-				_, err := client.Post[fleet.Tenant](ctx, f.Client, "/v1/tenants", client.TenantCreate{ID: id, Name: "load", Form: fleet.SecurityEdge, AllowedOrigins: Loopback})
+				_, err := client.Post[fleet.Tenant](ctx, f.Client, "/v1/tenants", client.TenantCreate{ID: id, Name: "load", Form: fleet.SecurityEdge, AllowedOrigins: Loopback, AllowedTargets: Loopback})
 				return err
 			})
 		})

@@ -94,6 +94,24 @@ func (n *Node) Memory() (int64, error) {
 	return MemoryOf(pid)
 }
 
+// PeakMemory returns the maximum resident memory of the node's worker since its start (VmHWM), in bytes.
+func (n *Node) PeakMemory() (int64, error) {
+	pid, err := n.Worker()
+	if err != nil {
+		return 0, err
+	}
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	if err != nil {
+		return 0, fmt.Errorf("read the status of process %d: %w", pid, err)
+	}
+	_, rest, _ := strings.Cut(string(status), "VmHWM:")
+	var kib int64
+	if _, err := fmt.Sscan(rest, &kib); err != nil {
+		return 0, fmt.Errorf("parse VmHWM of process %d: %w", pid, err)
+	}
+	return kib << 10, nil
+}
+
 // MemoryOf is what a process has resident, in bytes.
 func MemoryOf(pid int) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))

@@ -21,6 +21,7 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/hosts"
 	"github.com/edgefleet/edgefleet/loadtest/leaderkill"
 	"github.com/edgefleet/edgefleet/loadtest/log"
+	"github.com/edgefleet/edgefleet/loadtest/overload"
 	"github.com/edgefleet/edgefleet/loadtest/poison"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 	"github.com/edgefleet/edgefleet/loadtest/rules"
@@ -51,6 +52,7 @@ var scenarios = []scenario{
 	{leaderkill.Name, leaderkill.About, leaderkill.Parts, leaderkill.Run, 5 * shortLimit},
 	{static.Name, static.About, static.Parts, static.Run, 5 * shortLimit},
 	{swarm.Name, swarm.About, swarm.Parts, swarm.Run, 3 * shortLimit},
+	{overload.Name, overload.About, overload.Parts, overload.Run, 5 * shortLimit},
 }
 
 func command() *cobra.Command {
@@ -115,6 +117,9 @@ func run() *cobra.Command {
 			if o.Upgrades != 0 && (s.name != upgrade.Name || o.Upgrades < 1 || o.Upgrades > upgrade.MostUpgrades) {
 				return program.Usage(cmd, "--upgrades %d: only %s takes it, from 1 to %d", o.Upgrades, upgrade.Name, upgrade.MostUpgrades)
 			}
+			if o.Baseline != "" && s.name != overload.Name {
+				return program.Usage(cmd, "--baseline applies only to %s", overload.Name)
+			}
 			if format != "table" && format != "json" {
 				return program.Usage(cmd, "-o %s: use table or json", format)
 			}
@@ -137,6 +142,7 @@ func run() *cobra.Command {
 	f.IntVar(&o.Upgrades, "upgrades", 0, "upgrades in each part of upgrade (default 300 with the firewall and 30 without)")
 	f.StringVar(&o.Dir, "dir", "", "where data is kept while the scenario runs (default: the system's temporary directory)")
 	f.StringVar(&o.Binaries, "binaries", "", "directory of the programs (default: that of this one)")
+	f.StringVar(&o.Baseline, "baseline", "", "directory with the programs of another commit, for overload to compare with")
 	f.BoolVar(&o.Keep, "keep", false, "leave data and logs behind")
 	f.StringVar(&o.Profile, "profile", "", "write CPU profiles of members and nodes under load to this directory")
 	_ = cmd.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp)) // fails for an unknown flag only

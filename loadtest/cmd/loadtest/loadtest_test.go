@@ -153,6 +153,7 @@ func TestWhatIsCountedHolds(t *testing.T) {
 	}{
 		{"upgrade --short", "filtered: upgrades", 30},
 		{"static --smoke", "", 0},
+		{"overload --short", "monitoring: notices", 1},
 		{"swarm --smoke", "hosts that took the release", 20},
 		{"rules --smoke --only change,https", "", 0},
 		{"leaderkill --smoke --only leased,paused,back-leased", "", 0},

@@ -194,6 +194,7 @@ func (l *life) hostsAndRules() {
 	r.says(r.does("fleetctl node show NODE", "NODE", "n1"), "serving")
 	l.badRules()
 	l.lists()
+	l.overload()
 	if race {
 		l.skip(chapterManaged) // a release is tried with requests, which takes thirty times as long
 	} else {
@@ -332,6 +333,15 @@ func (l *life) originThatDoesNotAnswer() {
 	l.keep("edge", edge, edge.issue("edge", x509.ExtKeyUsageClientAuth))
 	r.says(r.does("fleetctl origin set --tenant TENANT HOST URL --client-cert edge.pem --client-key edge.key", append(of, "URL", "https://127.0.0.1:10")...), "CN=edge")
 	r.does("fleetctl tenant update TENANT --allow-origin CIDR", "TENANT", "acme", "CIDR", "10.20.0.0/16")
+}
+
+func (l *life) overload() {
+	r := l.on("Nodes are overloaded", l.m1, l.m1.env())
+	of := []string{"TENANT", "acme", "HOST", "www.acme.example"}
+	r.does("fleetctl ratelimit add --tenant TENANT 30/m --host HOST --path /orders", of...)
+	r.does("fleetctl host set --tenant TENANT HOST --fail timeout=open", of...)
+	r.says(r.does("fleetctl host show --tenant TENANT HOST", of...), "timeout=open")
+	r.does("fleetctl host set --tenant TENANT HOST --fail timeout=close", of...)
 }
 
 func (l *life) tokens() {

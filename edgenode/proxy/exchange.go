@@ -43,6 +43,8 @@ type exchange struct {
 	outbound *outboundBody
 	scanner  *scanner
 
+	// entered reports that the request is counted in Proxy.inProgress.
+	entered bool
 	// mode is the filtering mode after the tenant's rules, and source the IP list that the client is on.
 	mode   fleet.Mode
 	source rules.Source
@@ -147,6 +149,7 @@ func (x *exchange) end() {
 	}
 	p.metrics.request(x.r.Context(), status, whole.Seconds())
 	p.vitals.answered(status, cmp.Or(x.took, whole-time.Duration(x.waited.Load())), x.took > 0, x.fromOrigin)
+	x.leave()
 	p.active.Add(-1)
 	if abort {
 		panic(http.ErrAbortHandler)

@@ -73,6 +73,9 @@ func (x *exchange) admit() bool {
 }
 
 func (x *exchange) screen(ctx context.Context) error {
+	if err := x.enter(); err != nil {
+		return err
+	}
 	set := x.host.Rules
 	var head *request.Request // parsed before admission only if a rule needs it
 	if set.HasRequestConditions() {

@@ -169,3 +169,41 @@ func TestOverload_BodyIsForwardedIntactWithoutMemory(t *testing.T) {
 		}
 	}
 }
+
+func TestOverload_SlowRequestsLeaveRoomForOthers(t *testing.T) {
+	t.Parallel()
+	var held atomic.Int64
+	e := &busyEdge{t: t}
+	e.edge = newEdge(t, func(o *proxy.Options, _ *config.Host) {
+		o.TrustedProxies, o.Limits.Concurrent = []netip.Prefix{loopback[0]}, 20
+	}, originServer(t, func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/stall" {
+			held.Add(1)
+			<-t.Context().Done()
+		}
+	}))
+	t.Cleanup(e.clients.Wait)
+	hold := func(client string) {
+		want := held.Load() + 1
+		e.stall(client, "")
+		eventually(t, "the request is in progress", func() bool { return held.Load() == want })
+	}
+	idle := func() {
+		eventually(t, "only held requests are active", func() bool {
+			return strings.Contains(e.scrape(), fmt.Sprintf("edgefleet_proxy_active_requests %d\n", held.Load()))
+		})
+	}
+	for range 11 {
+		hold("192.0.2.1")
+	}
+	e.expect("client over its share", "192.0.2.1", "/", "", http.StatusTooManyRequests)
+	idle()
+	for i := range 8 {
+		hold(fmt.Sprint("198.51.100.", i))
+	}
+	e.expect("tenant over its share", "203.0.113.1", "/", "", http.StatusServiceUnavailable)
+	idle()
+	if got := do(t, e.client(true), http.MethodGet, "https://"+otherName+"/", nil).StatusCode; got != http.StatusOK {
+		t.Errorf("another tenant: got status %d, want 200", got)
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"sync/atomic"
 	"time"
 
@@ -46,8 +47,9 @@ type Proxy struct {
 	// loop is how its fleet names itself in CDN-Loop.
 	loop string
 
-	active   atomic.Int64
-	draining atomic.Bool
+	inProgress inProgress
+	active     atomic.Int64
+	draining   atomic.Bool
 }
 
 // New checks o; nothing is opened before Run.
@@ -67,6 +69,7 @@ func New(o Options) (*Proxy, error) {
 	}
 	p.admission = admission.New(admission.Options{CPUs: p.limits.InspectCPUs, MemoryBytes: p.limits.InspectMemoryBytes, Timeout: p.limits.InspectWait})
 	p.background = newBackground()
+	p.inProgress.tenants, p.inProgress.clients = map[fleet.TenantID]int{}, map[netip.Prefix]int{}
 	o.Telemetry.Gauge("edgefleet_waf_queued_inspections", func() []observability.Sample {
 		return []observability.Sample{{Value: float64(p.admission.Stats().Queued)}}
 	})

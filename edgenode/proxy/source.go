@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"io"
 	"math"
 	"net/http"
 	"net/netip"
@@ -125,9 +126,22 @@ func (x *exchange) waitForRate(ctx context.Context, delay rateDelay) error {
 
 func (x *exchange) rateLimited(delay rateDelay) *rejection {
 	rule := fleet.MatchedRule{ID: string(delay.limit.Rule), Message: "requests come faster than the rule allows", Severity: "notice"}
-	x.stopped(x.input(delay.request), fleet.AttackRateLimit, rule)
+	x.stopped(x.input(x.withSmallBody(delay.request)), fleet.AttackRateLimit, rule)
 	x.proxy.counters.of(x.host.Tenant).blocked.Add(1)
 	return &rejection{status: cmp.Or(delay.limit.Status, http.StatusTooManyRequests), retryAfter: max(1, int(math.Ceil(delay.wait.Seconds())))}
+}
+
+// withSmallBody returns r with its body if that is small and still unread, so that the event can show the path.
+func (x *exchange) withSmallBody(r *request.Request) *request.Request {
+	if x.body == nil || x.body.started.Load() || x.r.ContentLength < 0 || x.r.ContentLength > minBuffer || expectsContinue(x.r) {
+		return r
+	}
+	in := r.Input()
+	var err error
+	if in.Body, err = io.ReadAll(x.body); err != nil {
+		return r
+	}
+	return request.Parse(in, request.Limits{Inflated: minBuffer}) // cheap enough to need no slot
 }
 
 // limiter counts by the tenants' rate limits.

@@ -13,6 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/iplist"
+	"github.com/edgefleet/edgefleet/fleet/mask"
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
@@ -157,5 +158,42 @@ func TestTheLimitThatStopsARequestIsNamed(t *testing.T) {
 		if len(evs) == 0 || evs[len(evs)-1].Rules[0].ID != string(slow) {
 			t.Errorf("%s stopped it: %+v", slow, evs)
 		}
+	}
+}
+
+func TestRateLimit_KeyInTheBodyIsCountedOnceAcrossPauses(t *testing.T) {
+	t.Parallel()
+	var origin collector
+	e := withEngine(t, fleet.ModeMonitoring, originServer(t, origin.serve), func(_ *proxy.Options, h *config.Host) {
+		h.Rules = compiled(t, fleet.BundleRule{ID: "logins", Spec: fleet.RuleSpec{
+			Kind: fleet.RuleRateLimit, Point: fleet.Point{{"post"}, {"form_urlencoded", "user"}}, RateLimit: &fleet.RateLimit{Requests: 2, PerSeconds: 3600},
+		}})
+	})
+	for i, want := range []int{http.StatusOK, http.StatusOK, http.StatusTooManyRequests} {
+		u := startUpload(t, e.client(true), "application/x-www-form-urlencoded", -1)
+		for _, piece := range []string{"step=1&", "user=ann&", "step=2"} {
+			sent := origin.received.String() + piece
+			if _, _ = u.Write([]byte(piece)); want != http.StatusOK && piece == "user=ann&" {
+				break
+			}
+			eventually(t, "the piece arrives", func() bool { return origin.received.String() == sent })
+		}
+		_ = u.Close()
+		if got := u.response().StatusCode; got != want { //nolint:bodyclose // closed by startUpload
+			t.Errorf("request %d: got status %d, want %d", i+1, got, want)
+		}
+	}
+}
+
+// A large body is not read, so its secrets cannot be masked in the path.
+func TestRateLimit_EventShowsThePathIfTheBodyIsSmall(t *testing.T) {
+	e := newEdge(t, func(_ *proxy.Options, h *config.Host) {
+		h.Rules = compiled(t, fleet.BundleRule{ID: "r", Spec: fleet.RuleSpec{Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 1, PerSeconds: 3600}}})
+	}, originServer(t, hello))
+	for _, size := range []int{10, 4 << 10, 4<<10 + 1} {
+		do(t, e.client(false), http.MethodPost, "https://"+hostName+"/login", strings.NewReader(strings.Repeat("a", size)))
+	}
+	if got := e.events.list(); len(got) != 2 || got[0].Path != "/login" || got[1].Path != mask.Hidden {
+		t.Errorf("got events %+v, want one with the path and one without", got)
 	}
 }

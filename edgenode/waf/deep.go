@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"github.com/corazawaf/coraza/v3/types"
 
@@ -11,11 +12,14 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// maxDeep bounds the values of one request that the rules see beside what Coraza reads itself. maxArguments is what Coraza reads
-// of a query or a body: each value costs as much time as a small request.
+// Each argument costs about as much time as a small request.
 const (
-	maxDeep      = 500
+	// maxArguments limits the arguments that Coraza reads from a query or a body.
 	maxArguments = 1000
+	// maxDeep limits the arguments that addDeep adds. It is the parser's own limit on values.
+	maxDeep = 4096
+	// maxDeepPlain limits those among them that are plain text.
+	maxDeepPlain = 500
 )
 
 // deepName begins the names of arguments that hold decoded values; the place in Request.All follows, or deepBody.
@@ -29,14 +33,18 @@ const (
 // arguments too, and so are the fields of JSON that Coraza leaves out because there are so many. They count apart from the
 // request's own, so that a form does not seem longer than it is. It reports whether there was room for all that an attack may be in.
 func addDeep(tx types.Transaction, r *request.Request, bodyLimit int) bool {
-	// Single words come last, and each only once, so that they displace nothing else.
-	var decoded, sent, words []deep
+	// Plain text has a budget of its own, so that it cannot displace the values in which most attacks are found.
+	var punctuated, sent, prose, words []deep
 	seen := map[string]bool{}
 	add := func(name, value string) {
 		switch {
+		case !isPlain(value):
+			punctuated = append(punctuated, deep{name, value})
+		case seen[value]:
 		case !isWord(value):
-			decoded = append(decoded, deep{name, value})
-		case !isNumeric(value) && !seen[value]:
+			seen[value] = true
+			prose = append(prose, deep{name, value})
+		case !isNumeric(value):
 			seen[value] = true
 			words = append(words, deep{name, value})
 		}
@@ -71,15 +79,23 @@ func addDeep(tx types.Transaction, r *request.Request, bodyLimit int) bool {
 			add(deepBody, text)
 		}
 	}
-	all := slices.Concat(decoded, sent, words)
+	plain := slices.Concat(prose, words)
+	all := slices.Concat(sent, punctuated, plain[:min(len(plain), maxDeepPlain)])
 	for _, d := range all[:min(len(all), maxDeep)] {
 		tx.AddPathRequestArgument(deepName+d.name, d.value)
 	}
-	return len(all) <= maxDeep
+	return len(all) <= maxDeep && len(plain) <= maxDeepPlain
 }
 
 // deep is an argument that holds value, without deepName.
 type deep struct{ name, value string }
+
+// isPlain reports whether s consists of letters, digits and the punctuation of names, dates and e-mail addresses.
+func isPlain(s string) bool {
+	return !strings.Contains(s, "..") && !strings.ContainsFunc(s, func(r rune) bool {
+		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune(" .,:@+-_", r)
+	})
+}
 
 // isWord reports whether s is a number or one word, such as an id or a name.
 func isWord(s string) bool {

@@ -68,7 +68,7 @@ type account struct {
 
 type tenant struct {
 	account
-	clients map[netip.Prefix]*client
+	clients map[Client]*client
 	// waiting holds the clients that have queued jobs.
 	waiting map[*client]struct{}
 	running int
@@ -76,8 +76,9 @@ type tenant struct {
 
 type client struct {
 	account
-	tenant  *tenant
-	tickets map[*Ticket]struct{}
+	tenant     *tenant
+	background bool
+	tickets    map[*Ticket]struct{}
 	// queue is sorted by job.rank.
 	queue []*job
 }
@@ -93,6 +94,14 @@ func New(o Options) *Controller {
 	}
 }
 
+// Client identifies a client within a tenant.
+type Client struct {
+	Network netip.Prefix
+	// Background marks inspections that no request waits for. They have no backpressure, so they are accounted
+	// separately from the client's other inspections and use only the slots for expensive ones.
+	Background bool
+}
+
 // Ticket is the claim of one request on a Controller. It is safe for concurrent use.
 type Ticket struct {
 	controller *Controller
@@ -105,20 +114,20 @@ type Ticket struct {
 	err error
 }
 
-// Open returns a ticket for a request from the client network. The caller must close it.
-func (c *Controller) Open(id fleet.TenantID, network netip.Prefix) *Ticket {
+// Open returns a ticket for one request. The caller must close it.
+func (c *Controller) Open(id fleet.TenantID, key Client) *Ticket {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.decay(time.Now())
 	tn := c.tenants[id]
 	if tn == nil {
-		tn = &tenant{clients: map[netip.Prefix]*client{}, waiting: map[*client]struct{}{}}
+		tn = &tenant{clients: map[Client]*client{}, waiting: map[*client]struct{}{}}
 		c.tenants[id] = tn
 	}
-	cl := tn.clients[network]
+	cl := tn.clients[key]
 	if cl == nil {
-		cl = &client{tenant: tn, tickets: map[*Ticket]struct{}{}}
-		tn.clients[network] = cl
+		cl = &client{tenant: tn, background: key.Background, tickets: map[*Ticket]struct{}{}}
+		tn.clients[key] = cl
 	}
 	t := &Ticket{controller: c, client: cl, evicted: make(chan struct{})}
 	cl.tickets[t] = struct{}{}
@@ -172,9 +181,9 @@ func (c *Controller) decay(now time.Time) {
 	c.decayed = c.decayed.Add(halvings * halfLife)
 	for id, tn := range c.tenants {
 		tn.used >>= halvings
-		for network, cl := range tn.clients {
+		for key, cl := range tn.clients {
 			if cl.used >>= halvings; cl.used < negligible && len(cl.tickets) == 0 {
-				delete(tn.clients, network)
+				delete(tn.clients, key)
 			}
 		}
 		if tn.used < negligible && len(tn.clients) == 0 {

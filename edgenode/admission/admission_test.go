@@ -35,8 +35,8 @@ func newController(o admission.Options) *admission.Controller {
 	return c
 }
 
-func network(i int) netip.Prefix {
-	return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)}), 32)
+func network(i int) admission.Client {
+	return admission.Client{Network: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)}), 32)}
 }
 
 // inspect runs one inspection and returns how long it waited for its slot.
@@ -108,6 +108,27 @@ func TestRun_CheapRequestsDoNotWaitBehindAFlood(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestRun_BackgroundBacklogDoesNotDelayItsClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newController(admission.Options{CPUs: 2})
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		for i := range 2000 {
+			key := network(i % 1000)
+			key.Background = true
+			wg.Go(func() {
+				ticket := c.Open("a", key)
+				defer ticket.Close()
+				_ = ticket.Run(t.Context(), cheap.size, func() { time.Sleep(cheap.cost) })
+			})
+		}
+		synctest.Wait()
+		if waited, err := inspect(t.Context(), c, "a", 0, cheap); err != nil || waited > 0 {
+			t.Errorf("waited %s, error %v; want a slot at once", waited, err)
+		}
+	})
 }
 
 func TestRun_TenantsShareTimeEqually(t *testing.T) {

@@ -143,7 +143,9 @@ func (cl *client) demand() time.Duration {
 	return total
 }
 
-func (j *job) isExpensive() bool { return j.estimate >= expensiveCost || j.client.used >= quotaTime }
+func (j *job) isExpensive() bool {
+	return j.estimate >= expensiveCost || j.client.used >= quotaTime || j.client.background
+}
 
 // canStart applies the three slot limits: for expensive jobs, for one tenant and for the node. Each leaves room under
 // the next, so that a tenant's cheap requests and other tenants find a slot.

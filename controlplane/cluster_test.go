@@ -116,7 +116,7 @@ func (c *cluster) join(cfg controlplane.Config) {
 	c.await("a join token is made", func() bool {
 		var err error
 		tok, err = client.Post[client.JoinTokenCreated](c.t.Context(), c.client(), "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinMember})
-		return err == nil
+		return err == nil && tok.Secret != "" // the response to a retry after an election omits the secret
 	})
 	if _, err := controlplane.Join(c.t.Context(), cfg, tok.Secret, c.members[0].config.APIListen); err != nil {
 		c.t.Fatal(err)

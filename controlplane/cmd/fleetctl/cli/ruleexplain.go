@@ -101,7 +101,7 @@ func (a *app) showExplanation(e client.RuleExplanation, all bool) error {
 	}
 	t.row("mode", fmt.Sprintf("%s (set by: %s)", e.Mode.Mode, set))
 	t.row("client's list", e.Source)
-	t.row("fail closed", failText(e.Policy))
+	t.row("fail policy", failText(e.Policy))
 	if m := e.Managed; m != nil {
 		t.row("managed rules", fmt.Sprintf("score %d, malicious from %d (%s, paranoia level %d)", m.Score, m.Threshold, m.Release, m.Level))
 	}

@@ -34,25 +34,32 @@ TEST := go test -count=1 -vet=off
 # $(call except,PACKAGES) lists every other package that has tests.
 except = $(filter-out $(1:./%=$(MODULE)/%),$(shell go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...))
 
+# These packages run Raft on real timers. They run on their own, because a starved CPU or disk causes elections.
+CLUSTERS := ./controlplane ./deploy/e2e
+# Many tests mostly wait, so more of them run at once than there are cores.
+FAST := $(TEST) -short -p 4 -parallel 6
 test: ## Run the fast tests, including an end-to-end fleet (no root, no peers)
-	$(TEST) -short -p 4 -parallel 8 ./...
+	@echo "$(FAST) <all packages except $(CLUSTERS)>"
+	@$(FAST) $(call except,$(CLUSTERS))
+	$(FAST) $(CLUSTERS)
 
-# The packages whose goroutines share state. The race detector slows tests down up to ten times.
-CONCURRENT := ./controlplane ./controlplane/api ./controlplane/backup ./controlplane/blobs ./controlplane/bus \
-	./controlplane/consensus ./controlplane/delivery ./controlplane/dns/... ./controlplane/events ./controlplane/leader/... \
-	./edgenode ./edgenode/admission ./edgenode/config ./edgenode/proxy ./edgenode/ratelimit ./edgenode/session ./edgenode/spool \
-	./edgenode/supervise ./edgenode/usage ./observability/... ./tls/certstore ./tls/mtls ./tls/sni
-CONCURRENT_WAF := Client|Busy|Panic|Replaces|Admission|Concurren
+# The packages whose goroutines share state. The race detector slows tests down up to ten times, so the API is covered
+# here by the clusters of ./controlplane, and by its own tests in test-race-slow.
+CONCURRENT := ./controlplane ./controlplane/backup ./controlplane/blobs ./controlplane/bus ./controlplane/consensus \
+	./controlplane/delivery ./controlplane/dns/... ./controlplane/events ./controlplane/leader/... \
+	./edgenode ./edgenode/admission ./edgenode/config ./edgenode/proxy ./edgenode/ratelimit ./edgenode/session \
+	./edgenode/spool ./edgenode/supervise ./edgenode/usage ./observability/... ./tls/certstore ./tls/mtls ./tls/sni
+CONCURRENT_WAF := Overload|Panic|Replaces
 test-race: ## Run the fast tests of the concurrent packages under the race detector
 	$(TEST) -race -short -p 2 -timeout 20m $(CONCURRENT)
 	$(TEST) -race -short -run '$(CONCURRENT_WAF)' ./edgenode/waf
 
 # The tests that call testenv.Peer: whole packages, and single tests of larger packages.
-PEER_PACKAGES := ./controlplane/discovery ./controlplane/dns $(wildcard ./deploy/e2e/clients)
+PEER_PACKAGES := ./controlplane/discovery ./controlplane/dns ./deploy/e2e/clients
 PEER_TESTS := Consul|TestSandbox_|TestPostgres|TestTestssl|TestH2spec|TestSlowClientsOfManyConnections
 test-peers: peers ## Run the tests against real peers: BIND, Consul, PostgreSQL, git, rclone and others
-	$(TEST) -p 2 $(PEER_PACKAGES)
-	$(TEST) -p 2 -run '$(PEER_TESTS)' ./controlplane ./controlplane/events ./deploy/e2e ./edgenode/proxy
+	$(TEST) -p 1 $(PEER_PACKAGES)
+	$(TEST) -p 1 -run '$(PEER_TESTS)' ./controlplane ./controlplane/events ./deploy/e2e ./edgenode/proxy
 
 test-all: test test-race test-slow test-e2e test-runbook test-fault test-load test-race-slow ## Run every test, including the slow tier
 
@@ -83,7 +90,8 @@ test-load: peers ## Run every load scenario at its smallest size
 	$(TEST) -timeout 20m $(LOAD)
 
 test-race-slow: peers ## Run the slow tests of the concurrent packages, and three fleets, under the race detector
-	$(TEST) -race -p 2 -timeout 30m $(CONCURRENT) ./controlplane/discovery
+	$(TEST) -race -p 2 -timeout 30m $(CONCURRENT) ./controlplane/api ./controlplane/client ./controlplane/discovery \
+		./deploy/devfleet ./tls/issuance
 	$(TEST) -race -short $(FAULT)
 	$(TEST) -race -timeout 20m -run 'TestStory|$(RUNBOOK)|TestTrafficDoesNotNotice' $(E2E)
 

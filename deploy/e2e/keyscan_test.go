@@ -57,14 +57,26 @@ func (s *secrets) scan() {
 	s.hears()
 	s.ctl("incident", "open", "the shop is slow", "--severity", "high", "--affects", string(s.Tenant), "--reason", "ticket 9")
 	await(s.t, "an event and the incident arrived at the webhook", func() bool { return s.receiver.heard("n") && s.receiver.heard("in-") })
-	s.receiver.mu.Lock()
-	s.captured["webhook"] = s.receiver.bodies
-	s.receiver.mu.Unlock()
 	await(s.t, "a scheduled backup was made", func() bool {
 		made, err := filepath.Glob(filepath.Join(s.dir, "backups", "*"))
 		return err == nil && len(made) > 0
 	})
 	s.readsEverything()
+	leaks, unused := keyscan.Judge(s.search(), places)
+	for _, l := range leaks {
+		s.t.Errorf("a secret lies where none may be: %v", l)
+	}
+	for _, a := range unused {
+		s.t.Errorf("%s is allowed to have %q (%s), and has not: take it out of the table", a.Path, a.Classes, a.Reason)
+	}
+}
+
+// search returns the known secrets in the fleet's files, in NATS messages, in telemetry and in the other captures.
+func (s *secrets) search() []keyscan.Finding {
+	s.t.Helper()
+	s.receiver.mu.Lock()
+	s.captured["webhook"] = slices.Clone(s.receiver.bodies)
+	s.receiver.mu.Unlock()
 	scanner, err := keyscan.New(s.known)
 	if err != nil {
 		s.t.Fatal(err)
@@ -83,13 +95,7 @@ func (s *secrets) scan() {
 		found = append(found, scanner.Bytes(name, s.captured[name])...)
 	}
 	s.t.Logf("%d bytes were read", read)
-	leaks, unused := keyscan.Judge(found, places)
-	for _, l := range leaks {
-		s.t.Errorf("a secret lies where none may be: %v", l)
-	}
-	for _, a := range unused {
-		s.t.Errorf("%s is allowed to have %q (%s), and has not: take it out of the table", a.Path, a.Classes, a.Reason)
-	}
+	return found
 }
 
 // hears waits until the captures have what they are for.

@@ -349,7 +349,11 @@ func unwrap(text string) (string, []field) {
 		if fields := splitFields(plain); len(fields) > 0 {
 			return plain, fields
 		}
-		next := unescape(plain)
+		// Percent-decoding can reveal a document, whose own escapes must then stay intact.
+		next := decode(plain)
+		if next == plain {
+			next = unescape(plain)
+		}
 		if next == plain {
 			break
 		}

@@ -50,8 +50,10 @@ CONCURRENT := ./controlplane ./controlplane/backup ./controlplane/blobs ./contro
 	./edgenode ./edgenode/admission ./edgenode/config ./edgenode/proxy ./edgenode/ratelimit ./edgenode/session \
 	./edgenode/spool ./edgenode/supervise ./edgenode/usage ./observability/... ./tls/certstore ./tls/mtls ./tls/sni
 CONCURRENT_WAF := Overload|Panic|Replaces
+# This test sends one request at a time and takes three minutes under the race detector. test-race-slow runs it.
+SEQUENTIAL := TestExplanationsSayWhatTheEdgeDoes
 test-race: ## Run the fast tests of the concurrent packages under the race detector
-	$(TEST) -race -short -p 2 -timeout 20m $(CONCURRENT)
+	$(TEST) -race -short -p 2 -timeout 20m -skip '$(SEQUENTIAL)' $(CONCURRENT)
 	$(TEST) -race -short -run '$(CONCURRENT_WAF)' ./edgenode/waf
 
 # The tests that call testenv.Peer: whole packages, and single tests of larger packages.

@@ -16,8 +16,8 @@ func moveTenant(id fleet.TenantID, form fleet.Form, group fleet.GroupName) comma
 	return command.TenantPut{ID: id, Spec: fleet.TenantSpec{Form: form, Group: group}}
 }
 
-func setForm(group fleet.GroupName, form fleet.Form) command.GroupPut {
-	return command.GroupPut{Name: group, Spec: fleet.GroupSpec{Form: form}}
+func setForm(form fleet.Form) command.GroupPut {
+	return command.GroupPut{Name: "second", Spec: fleet.GroupSpec{Form: form}}
 }
 
 // A client-owned group serves only its owner, and a tenant has the form of its group. The group "second" is hybrid.
@@ -35,13 +35,13 @@ func TestGroupOwner(t *testing.T) {
 	rejected := func(name string, given commands, when command.Body, want string) testCase {
 		return testCase{name: name, given: given, when: when, refused: fleet.ErrConflict, says: want}
 	}
-	old := fileOf(city(t).must(t, setForm("second", edge), addTenant("x", edge, "second")).state)
+	old := fileOf(city(t).must(t, setForm(edge), addTenant("x", edge, "second")).state)
 	run(t, []testCase{
 		{name: "the first tenant becomes the owner", when: bank, of: "bank", then: ownedByBank},
 		{name: "the owner is updated", given: commands{bank}, when: moveTenant("bank", hybrid, "second"), of: "bank", then: ownedByBank},
-		{name: "a group update keeps the owner", given: commands{bank}, when: setForm("second", hybrid), of: "bank", then: ownedByBank},
+		{name: "a group update keeps the owner", given: commands{bank}, when: setForm(hybrid), of: "bank", then: ownedByBank},
 		{name: "a tenant without hosts moves in", given: commands{tenant("bank")}, when: moveTenant("bank", hybrid, "second"), of: "bank", then: ownedByBank},
-		{name: "an unused group changes its form", when: setForm("second", edge)},
+		{name: "an unused group changes its form", when: setForm(edge)},
 		{
 			name: "a restore keeps the owner", given: append(commands{bank}, stage("r1", oldFile(), 1)...),
 			when: restoreOf(t, oldFile(), 1), then: ownedByBank,
@@ -55,10 +55,10 @@ func TestGroupOwner(t *testing.T) {
 		rejected("a hybrid tenant in the vendor's group", nil, addTenant("x", hybrid, "default"), "has the form security_edge"),
 		rejected("a tenant changes only its form", nil, moveTenant("acme", hybrid, "default"), "has the form security_edge"),
 		rejected("a tenant with hosts moves", nil, moveTenant("acme", hybrid, "second"), "has hosts"),
-		rejected("a group with tenants changes its form", commands{setForm("second", edge), addTenant("x", edge, "second")}, setForm("second", hybrid), "cannot change"),
-		rejected("a group with an owner changes its form", commands{bank, command.TenantDelete{ID: "bank"}}, setForm("second", edge), "cannot change"),
-		rejected("a group with a node changes its form", commands{token, node}, setForm("second", edge), "cannot change"),
-		rejected("a group with a join token changes its form", commands{token}, setForm("second", edge), "cannot change"),
+		rejected("a group with tenants changes its form", commands{setForm(edge), addTenant("x", edge, "second")}, setForm(hybrid), "cannot change"),
+		rejected("a group with an owner changes its form", commands{bank, command.TenantDelete{ID: "bank"}}, setForm(edge), "cannot change"),
+		rejected("a group with a node changes its form", commands{token, node}, setForm(edge), "cannot change"),
+		rejected("a group with a join token changes its form", commands{token}, setForm(edge), "cannot change"),
 		rejected("a client's node moves to the vendor's group", commands{token, node},
 			command.NodePut{ID: "n9", Spec: fleet.NodeSpec{Group: "default", Region: "eu", Addresses: node.Spec.Addresses}}, "cannot leave"),
 		rejected("a restore brings back a tenant of a group that is a client's now", append(commands{bank}, stage("r1", old, 1)...), restoreOf(t, old, 1), "places tenant x"),

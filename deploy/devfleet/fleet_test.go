@@ -2,14 +2,11 @@ package devfleet_test
 
 import (
 	"bytes"
-	"context"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
 )
@@ -30,14 +27,5 @@ func TestUpWithoutBinariesSaysHowToBuildThem(t *testing.T) {
 	}
 	if _, err := os.Stat(o.Dir); !errors.Is(err, os.ErrNotExist) {
 		t.Error("the directory was made although nothing could start")
-	}
-}
-
-func within(t *testing.T, limit time.Duration, check func() error) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), limit)
-	defer cancel()
-	if err := devfleet.Poll(ctx, 20*time.Millisecond, func(context.Context) error { return check() }); err != nil {
-		t.Fatal(fmt.Errorf("after %s: %w", limit, err))
 	}
 }

@@ -227,13 +227,16 @@ func TestRun_PanicFreesTheSlot(t *testing.T) {
 	_ = c.Open("a", network(1)).Run(t.Context(), 0, func() { panic("engine") })
 }
 
-// fill reserves size bytes on each of n new tickets.
-func fill(t *testing.T, c *admission.Controller, tenant fleet.TenantID, client, n, size int) []*admission.Ticket {
+// body is the size of one reservation.
+const body = 128 << 10
+
+// fill makes a reservation on each of n new tickets.
+func fill(t *testing.T, c *admission.Controller, tenant fleet.TenantID, client, n int) []*admission.Ticket {
 	t.Helper()
 	tickets := make([]*admission.Ticket, n)
 	for i := range tickets {
 		tickets[i] = c.Open(tenant, network(client))
-		if err := tickets[i].Reserve(size); err != nil {
+		if err := tickets[i].Reserve(body); err != nil {
 			t.Fatalf("reservation %d of tenant %s: %v", i, tenant, err)
 		}
 	}
@@ -252,20 +255,19 @@ func evicted(tickets []*admission.Ticket) (n int) {
 }
 
 func TestReserve_EvictsTheHeaviestClientOfTheHeaviestTenant(t *testing.T) {
-	const body = 128 << 10
 	c := newController(admission.Options{})
 	// The largest single client belongs to the smaller tenant.
-	other := fill(t, c, "b", 1, 200, body)
-	heavy := fill(t, c, "a", 1, 180, body)
-	light := fill(t, c, "a", 2, 132, body)
+	other := fill(t, c, "b", 1, 200)
+	heavy := fill(t, c, "a", 1, 180)
+	light := fill(t, c, "a", 2, 132)
 	if got := c.Stats().ReservedBytes; got != 64<<20 {
 		t.Fatalf("reserved %d bytes, want the whole default of 64 MiB", got)
 	}
 	if err := c.Open("a", network(1)).Reserve(body); !errors.Is(err, admission.ErrOverQuota) {
 		t.Errorf("heaviest client: got %v, want ErrOverQuota", err)
 	}
-	fill(t, c, "a", 3, 2, body)
-	fill(t, c, "c", 1, 3, body)
+	fill(t, c, "a", 3, 2)
+	fill(t, c, "c", 1, 3)
 	if got, want := [3]int{evicted(heavy), evicted(light), evicted(other)}, [3]int{5, 0, 0}; got != want {
 		t.Errorf("evicted tickets (heavy client, light client, other tenant): got %v, want %v", got, want)
 	}

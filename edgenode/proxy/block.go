@@ -13,7 +13,7 @@ import (
 
 // rejection is a response of the edge itself. It is an error because the decision can fall while the body is being
 // forwarded, on another goroutine than the one that writes the response.
-type rejection struct { //nolint:errname // it names a response, which travels as an error
+type rejection struct {
 	status int
 	// retryAfter is the value of Retry-After in seconds. Zero selects the default for the status.
 	retryAfter int

@@ -211,17 +211,19 @@ func TestGRPC_AttackInALaterMessage(t *testing.T) {
 
 func TestGRPC_AttackInMetadata(t *testing.T) {
 	t.Parallel()
-	ctx := metadata.AppendToOutgoingContext(t.Context(), "x-filter", "<script>alert(1)</script>")
+	withAttack := func(ctx context.Context) context.Context {
+		return metadata.AppendToOutgoingContext(ctx, "x-filter", "<script>alert(1)</script>")
+	}
 	t.Run("is blocked before the first message", func(t *testing.T) {
 		_, conn := grpcEdge(t, fleet.ModeBlock, func(grpc.ServerStream) error { return errors.New("origin was called") }, nil)
-		err := openCall(ctx, t, conn).RecvMsg(&wrapperspb.StringValue{})
+		err := openCall(withAttack(t.Context()), t, conn).RecvMsg(&wrapperspb.StringValue{})
 		if status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "Request ID") {
 			t.Errorf("got %v, want PermissionDenied with the request ID", err)
 		}
 	})
 	t.Run("is reported once per call", func(t *testing.T) {
 		e, conn := grpcEdge(t, fleet.ModeMonitoring, echoMessages(nil), nil)
-		s := openCall(ctx, t, conn)
+		s := openCall(withAttack(t.Context()), t, conn)
 		for range 5 {
 			if err := exchangeMessage(s, "hello"); err != nil {
 				t.Fatal(err)

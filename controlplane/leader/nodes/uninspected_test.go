@@ -90,7 +90,12 @@ func TestUninspected_NotifiesAtMostHourly(t *testing.T) {
 		c, notices, start := withHosts(t), make(chan fleet.Event, 10), time.Now()
 		notify := func(_ context.Context, e fleet.Event) { notices <- e }
 		l := nodes.New(nodes.Options{State: c.state, Proposer: c, Fold: time.Second, Now: time.Now, Notify: notify})
-		defer c.run(l)()
+		stop := c.run(l)
+		defer func() {
+			if err := stop(); err != nil {
+				t.Error(err)
+			}
+		}()
 		for _, step := range []struct {
 			name                string
 			forwarded, rejected uint64

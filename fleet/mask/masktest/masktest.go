@@ -226,11 +226,11 @@ func generate(depth, n int) Case {
 
 // secret spells depth and n as a pronounceable word of 18 letters.
 func secret(depth, n int) string {
-	word := "plumtart"
+	word := []byte("plumtart")
 	n = n*4 + depth
 	for range 5 {
-		word += string("bcdfghklmnprstvz"[n%16]) + string("aeio"[n/16%4])
+		word = append(word, "bcdfghklmnprstvz"[n%16], "aeio"[n/16%4])
 		n /= 64
 	}
-	return word
+	return string(word)
 }

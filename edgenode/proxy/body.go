@@ -2,9 +2,11 @@ package proxy
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"io"
 	"net/http"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -38,6 +40,8 @@ type body struct {
 	mu sync.Mutex
 	// timeout limits one read. Zero means no limit.
 	timeout time.Duration
+	// deadline is that of the read in progress, or of the read that failed. Otherwise it is zero.
+	deadline time.Time
 	// finished is set when the handler returns. After that, a deadline would apply to the connection's next request.
 	finished bool
 }
@@ -57,7 +61,9 @@ func (b *body) Read(p []byte) (int, error) {
 	}
 	b.started.Store(true)
 	n, err := b.request.Body.Read(p)
-	b.setDeadline(false)
+	if err == nil || errors.Is(err, io.EOF) {
+		b.setDeadline(false)
+	}
 	if b.received.Add(int64(n)) > b.limit {
 		n, err = 0, errBodyTooLarge
 	}
@@ -76,11 +82,11 @@ func (b *body) setDeadline(reading bool) bool {
 	if b.finished || b.timeout == 0 {
 		return !b.finished
 	}
-	var deadline time.Time
+	b.deadline = time.Time{}
 	if reading {
-		deadline = time.Now().Add(b.timeout)
+		b.deadline = time.Now().Add(b.timeout)
 	}
-	_ = b.control.SetReadDeadline(deadline) // fails only on a closed connection, as the read will
+	_ = b.control.SetReadDeadline(b.deadline) // fails only on a closed connection, as the read will
 	return true
 }
 
@@ -89,7 +95,7 @@ func (b *body) allowSilence() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if !b.finished && b.timeout != 0 {
-		b.timeout = 0
+		b.timeout, b.deadline = 0, time.Time{}
 		_ = b.control.SetReadDeadline(time.Time{}) // as above
 	}
 }
@@ -107,15 +113,26 @@ func (b *body) finish(deadline time.Time) {
 // fail records why the body cannot be forwarded. Only the first error is kept.
 func (b *body) fail(err error) { b.failed.CompareAndSwap(nil, &err) }
 
-// err returns the error passed to fail, or nil. b may be nil.
+// err returns why the body cannot be forwarded, or nil. b may be nil.
 func (b *body) err() error {
 	if b == nil {
 		return nil
 	}
+	var err error
 	if f := b.failed.Load(); f != nil {
-		return *f
+		err = *f
 	}
-	return nil
+	// On a timeout the HTTP/1 server cancels the request's context before the read returns.
+	if (err == nil || errors.Is(err, context.Canceled)) && b.isOverdue() {
+		return os.ErrDeadlineExceeded
+	}
+	return err
+}
+
+func (b *body) isOverdue() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return !b.deadline.IsZero() && !time.Now().Before(b.deadline)
 }
 
 // trailer returns the request's trailers if the body has ended, and nil otherwise.

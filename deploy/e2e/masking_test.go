@@ -72,11 +72,10 @@ func TestMasking_NestedSecretsStayOnNode(t *testing.T) {
 		}
 		return len(pending) == 0 && len(stored) > 0
 	})
-	// The store is searched for every event. The webhook sends the same events, and has its own tests for completeness.
 	undelivered := slices.Clone(stored)
-	await(t, "nine in ten events reached the webhook", func() bool {
+	await(t, "all events reached the webhook", func() bool {
 		undelivered = slices.DeleteFunc(undelivered, func(e fleet.Event) bool { return s.receiver.heard(string(e.ID)) })
-		return len(undelivered) <= len(stored)/10
+		return len(undelivered) == 0
 	})
 	await(t, "the nodes exported spans", func() bool { return collector.has("/v1/traces", "malicious request") })
 	listed, err := json.Marshal(stored)

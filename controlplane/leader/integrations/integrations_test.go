@@ -503,3 +503,50 @@ func TestPositionsAreCommittedTogether(t *testing.T) {
 		}
 	})
 }
+
+// A burst overflows the loop's subscription. Events that are stored afterwards must not advance the delivery mark past
+// the ones that were missed.
+func TestLoop_DeliversEventsMissedInABurst(t *testing.T) {
+	inWorld(t, []string{"siem"}, func(_ *testing.T, w *world) {
+		release := make(chan struct{})
+		w.answers(func(string, delivery.Batch) delivery.Outcome {
+			<-release
+			return delivery.Outcome{OK: true}
+		})
+		news := make(chan fleet.Event, 10)
+		stop := w.leads(integrations.New(integrations.Options{
+			State: w.state, Proposer: w, Events: &lossyEvents{Store: w.events, first: news}, Sealer: w.kek, Send: w.send,
+			Telemetry: observability.Discard(), Now: time.Now,
+		}))
+		defer stop()
+		var ids []fleet.EventID
+		for range 2 { // the first is being delivered while the second is pending
+			pass(time.Second)
+			var stored fleet.Event
+			ids = append(ids, w.store(1, func(e *fleet.Event) { stored = *e })...)
+			news <- stored
+		}
+		ids = append(ids, w.store(3)...)
+		close(news)
+		pass(5 * time.Second)
+		ids = append(ids, w.store(1)...)
+		pass(time.Second)
+		close(release)
+		pass(5 * time.Second)
+		w.wants("siem", ids...)
+	})
+}
+
+// lossyEvents is a store whose first subscription is fed by the test.
+type lossyEvents struct {
+	*events.Store
+	first chan fleet.Event
+}
+
+func (s *lossyEvents) Subscribe() (<-chan fleet.Event, func()) {
+	if first := s.first; first != nil {
+		s.first = nil
+		return first, func() {}
+	}
+	return s.Store.Subscribe()
+}

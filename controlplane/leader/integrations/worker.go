@@ -87,10 +87,11 @@ func (w *worker) nudge() {
 	}
 }
 
-// offer gives it the place of an event that was just stored.
+// offer adds the position of an event that was just stored. While earlier events may be missing, it leaves the event to
+// lookBehind: delivering it first would move the mark past them.
 func (w *worker) offer(at events.Position) {
 	w.mu.Lock()
-	if w.pending.n < maxPending {
+	if !w.behind && w.pending.n < maxPending {
 		w.pending.add(at)
 	} else {
 		w.behind = true

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -38,7 +39,8 @@ func (a *api) cluster(ctx context.Context) (client.ClusterStatus, error) {
 
 func (a *api) joinToken(ctx context.Context, kind fleet.JoinKind) (string, error) {
 	t, err := again(ctx, func() (client.JoinTokenCreated, error) {
-		return client.Post[client.JoinTokenCreated](ctx, a.client, "/v1/join-tokens", client.JoinTokenCreate{Kind: kind})
+		t, err := client.Post[client.JoinTokenCreated](ctx, a.client, "/v1/join-tokens", client.JoinTokenCreate{Kind: kind})
+		return t, requireSecret(t.Secret, err)
 	})
 	return t.Secret, err
 }
@@ -62,9 +64,19 @@ func (a *api) addTenant(ctx context.Context, id fleet.TenantID) (string, error) 
 		return "", err
 	}
 	t, err := again(ctx, func() (client.TokenCreated, error) {
-		return client.Post[client.TokenCreated](ctx, a.client, tenantPath(id, "tokens"), client.TokenCreate{Comment: "devfleet"})
+		t, err := client.Post[client.TokenCreated](ctx, a.client, tenantPath(id, "tokens"), client.TokenCreate{Comment: "devfleet"})
+		return t, requireSecret(t.Secret, err)
 	})
 	return t.Secret, err
+}
+
+// requireSecret makes again create another token if the response has no secret. That happens when the client's own retry
+// after an election receives the stored response.
+func requireSecret(secret string, err error) error {
+	if err == nil && secret == "" {
+		return fmt.Errorf("%w: the token's secret was lost in a leader change", fleet.ErrUnavailable)
+	}
+	return err
 }
 
 // again repeats a call while there is no leader: on a machine that is busy enough, the members elect a new one at any

@@ -161,6 +161,7 @@ func (l *life) edgeNodes() {
 	r.does("fleetctl tenant add ID --form hybrid --group NAME", "ID", "lender", "NAME", "bank-dc")
 	r.says(r.does("fleetctl group show NAME", "NAME", "bank-dc"), "owner", "lender")
 	r.does("fleetctl tenant update ID --form FORM --group NAME", "ID", "lender", "FORM", "security_edge", "NAME", "default")
+	l.m1.must("tenant", "delete", "lender", "--yes") // later chapters need a tenant that is alone in its group
 	l.withdrawal()
 	skew := l.on("Clock skew", l.m1, l.m1.env())
 	skew.says(skew.does("fleetctl node show NODE", "NODE", "n1"), "n1", "up")

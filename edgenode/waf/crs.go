@@ -1,7 +1,10 @@
 package waf
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
+	"encoding/xml"
 	"errors"
 	"fmt"
 	"net/http"
@@ -9,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/corazawaf/coraza/v3"
 	"github.com/corazawaf/coraza/v3/experimental"
@@ -127,7 +131,7 @@ func (e *Engine) inspect(ctx context.Context, in Input, without []target) (resul
 	kind := mediaType(req.Header)
 	isForm := kind == "application/x-www-form-urlencoded" || kind == "multipart/form-data"
 	truncated := len(req.Body) > e.options.BodyLimit || req.Truncated
-	result, err = e.conclude(ctx, in, tx, truncated, isForm)
+	result, err = e.conclude(ctx, in, tx, truncated && !isMalformedPrefix(kind, req.Body), isForm)
 	// What Coraza leaves out of a body, addDeep adds.
 	result.partial = truncated || !whole || result.partial && !tuned
 	return result, err
@@ -211,6 +215,24 @@ func addTorn(tx types.Transaction, r *request.Request) {
 			return
 		}
 	}
+}
+
+// isMalformedPrefix reports whether a truncated JSON or XML body has an error before its end. Padding must not excuse it.
+func isMalformedPrefix(kind string, body []byte) bool {
+	switch {
+	case strings.HasSuffix(kind, "json"):
+		_, malformed := errors.AsType[*json.SyntaxError](json.NewDecoder(bytes.NewReader(body)).Decode(new(json.RawMessage)))
+		return malformed
+	case strings.HasSuffix(kind, "xml"):
+		dec := xml.NewDecoder(bytes.NewReader(body))
+		dec.Strict = false
+		for {
+			if _, err := dec.Token(); err != nil {
+				return dec.InputOffset() < int64(len(body))-utf8.UTFMax
+			}
+		}
+	}
+	return false
 }
 
 func mediaType(h http.Header) string {

@@ -73,9 +73,9 @@ func addDeep(tx types.Transaction, r *request.Request, bodyLimit int) bool {
 			}
 		}
 	}
-	if strings.HasPrefix(kind, "application/grpc") || strings.HasSuffix(kind, "protobuf") {
+	if isProtobuf(kind) {
 		body := r.Input().Body
-		for _, text := range protobufTexts(string(body[:min(len(body), bodyLimit)])) {
+		for _, text := range protobufTexts(unwrapGRPCWeb(kind, body[:min(len(body), bodyLimit)], bodyLimit)) {
 			add(deepBody, text)
 		}
 	}
@@ -129,7 +129,7 @@ func isDecoded(v request.Value) bool {
 				return true
 			}
 		case "hash":
-			if e[1] == "#doctype" {
+			if e[1] == "#doctype" || i > 1 && v.Point[1][0] == "xml" && strings.HasPrefix(e[1], "@") { // CRS 4.25.0 skips attributes
 				return true
 			}
 		}

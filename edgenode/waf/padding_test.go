@@ -1,6 +1,8 @@
 package waf_test
 
 import (
+	"bytes"
+	"compress/gzip"
 	"encoding/base64"
 	"fmt"
 	"maps"
@@ -64,5 +66,42 @@ func TestManyValuesHideNoAttackBehindThem(t *testing.T) {
 				t.Errorf("blocked as %q for %q, want %q: %v, %v", d.Reason, d.Cause, test.want, types(d), d.EngineError)
 			}
 		})
+	}
+}
+
+// Each body holds a textbook attack in a place that the managed rules do not read by themselves.
+func TestJudge_FindsAttacksInEveryPartOfABody(t *testing.T) {
+	const attack = "1 UNION SELECT password FROM users--"
+	padding := strings.Repeat(" ", inspectionLimit)
+	message := bytesField(1, attack)
+	var compressed bytes.Buffer
+	z := gzip.NewWriter(&compressed)
+	_, _ = z.Write([]byte(message))
+	_ = z.Close()
+	for name, tc := range map[string]struct {
+		contentType, body string
+		block             bool
+	}{
+		"XML attribute":               {"text/xml", `<r a="` + attack + `"/>`, true},
+		"first NDJSON record":         {"application/x-ndjson", `{"q":"` + attack + `"}` + "\n{}\n", true},
+		"later NDJSON record":         {"application/x-ndjson", "{}\n" + `{"q":"` + attack + `"}` + "\n", true},
+		"JSON followed by text":       {"text/plain", `{"q":"` + attack + `"}x`, true},
+		"padded JSON with a BOM":      {"application/json", "\ufeff" + `{"q":"` + attack + `"}` + padding, true},
+		"padded XML in Latin-1":       {"text/xml", `<?xml version="1.0" encoding="ISO-8859-1"?><r>` + attack + `</r>` + padding, true},
+		"protobuf with CR as a space": {"application/grpc", bytesField(1, strings.ReplaceAll(attack, " ", "\r")), true},
+		"Connect":                     {"application/proto", message, true},
+		"gRPC-Web text":               {"application/grpc-web-text", base64.StdEncoding.EncodeToString([]byte("\x00\x00\x00\x00\x26" + message)), true},
+		"compressed gRPC-Web":         {"application/grpc-web+proto", "\x01\x00\x00\x00\x40" + compressed.String(), true},
+		"benign NDJSON":               {"application/x-ndjson", strings.Repeat(`{"q":"blue widget"}`+"\n", 3), false},
+		"benign XML, cut in a letter": {"text/xml", `<r a="1">` + strings.Repeat("ä", inspectionLimit/2), false},
+		"benign JSON, cut":            {"application/json", `{"q":"` + strings.Repeat("ä", inspectionLimit/2), false},
+	} {
+		in := sent{method: "POST", uri: "/", contentType: tc.contentType, body: tc.body}.input(fleet.ModeBlock)
+		raw := in.Request.Input()
+		raw.Body, raw.Truncated = raw.Body[:min(len(raw.Body), inspectionLimit)], len(raw.Body) > inspectionLimit
+		in.Request = request.Parse(raw, request.Limits{})
+		if d := newEngine(t).Judge(t.Context(), in); d.Block != tc.block {
+			t.Errorf("%s: blocked = %t with %v, want %t", name, d.Block, types(d), tc.block)
+		}
 	}
 }

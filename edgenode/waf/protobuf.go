@@ -1,7 +1,12 @@
 package waf
 
 import (
+	"bytes"
+	"compress/gzip"
+	b64 "encoding/base64"
+	"io"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -17,6 +22,29 @@ const (
 	// grpcHeaderSize is the size of the flag and length before a gRPC or gRPC-Web message.
 	grpcHeaderSize = 5
 )
+
+// isProtobuf reports whether a media type is one of gRPC, gRPC-Web, Connect or plain protobuf.
+func isProtobuf(kind string) bool {
+	return strings.HasPrefix(kind, "application/grpc") || strings.HasSuffix(kind, "protobuf") || strings.HasSuffix(kind, "proto")
+}
+
+// unwrapGRPCWeb removes the base64 encoding of gRPC-Web's text format, and decompresses up to limit bytes of a message
+// that has the compressed flag. The proxy does this itself only for gRPC.
+func unwrapGRPCWeb(kind string, body []byte, limit int) string {
+	if strings.HasPrefix(kind, "application/grpc-web-text") {
+		var decoded []byte
+		for piece := range bytes.SplitSeq(body, []byte("=")) { // each flush of the sender may end in padding
+			decoded, _ = b64.RawStdEncoding.AppendDecode(decoded, piece) // keeps what precedes an error
+		}
+		body = decoded
+	}
+	if len(body) > grpcHeaderSize && body[0] == 1 {
+		if z, err := gzip.NewReader(bytes.NewReader(body[grpcHeaderSize:])); err == nil {
+			body, _ = io.ReadAll(io.LimitReader(z, int64(limit))) // keeps what precedes an error
+		}
+	}
+	return string(body)
+}
 
 // protobufTexts returns the texts in a protobuf message (https://protobuf.dev/programming-guides/encoding/), without
 // their tags and lengths. Those are often printable, and would add quotes or operators to a text.
@@ -90,5 +118,5 @@ func appendRuns(texts []string, data string, minLength int) []string {
 }
 
 func isControl(r rune) bool {
-	return r < ' ' && r != '\n' && r != '\t' || r == 0x7f || r == utf8.RuneError
+	return r < ' ' && !unicode.IsSpace(r) || r == 0x7f || r == utf8.RuneError
 }

@@ -200,23 +200,41 @@ func isJSON(n *node) bool {
 	if n.media.encoded || n.whole() && !n.media.set || n.Point[0][0] == "path" {
 		return false
 	}
-	if k := n.media.kind; k == "application/json" || k == "text/json" || strings.HasSuffix(k, "+json") {
+	if isJSONType(n.media.kind) {
 		return true
 	}
 	s := strings.TrimLeft(n.Value.Value, " \t\r\n")
-	return s != "" && (s[0] == '{' || s[0] == '[') && (n.media.cut || json.Valid([]byte(s)))
+	return s != "" && (s[0] == '{' || s[0] == '[') && (n.media.cut || json.Valid([]byte(s)) || isJSONSequence(n))
+}
+
+// isJSONSequence reports whether n is a body that starts with a JSON document, without claiming to be a single one.
+// More documents may follow, as in NDJSON.
+func isJSONSequence(n *node) bool {
+	return n.media.set && !isJSONType(n.media.kind) && json.NewDecoder(strings.NewReader(n.Value.Value)).Decode(new(json.RawMessage)) == nil
+}
+
+func isJSONType(kind string) bool {
+	return kind == "application/json" || kind == "text/json" || strings.HasSuffix(kind, "+json")
 }
 
 func parseJSON(b *builder, n node) error {
 	// Of a body that was cut off, what comes before the cut is read: an attack there must not hide behind padding.
 	cut := n.media.cut
-	if !cut && !json.Valid([]byte(n.Value.Value)) {
+	if !cut && !json.Valid([]byte(n.Value.Value)) && !isJSONSequence(&n) {
 		return errors.New("not json")
 	}
 	dec := json.NewDecoder(strings.NewReader(n.Value.Value))
 	dec.UseNumber()
 	d := jsonDoc{b: b, dec: dec, text: n.Value.Value, cut: cut}
-	return d.value(n.child("", "", "json_doc"))
+	// All documents of a sequence have the same point, so that a rule or mask for a field applies to each of them.
+	for {
+		if err := d.value(n.child("", "", "json_doc")); err != nil {
+			return err
+		}
+		if strings.TrimLeft(d.text[dec.InputOffset():], " \t\r\n") == "" {
+			return nil
+		}
+	}
 }
 
 // jsonDoc walks a document; Depth bounds its recursion.

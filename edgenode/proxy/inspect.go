@@ -35,6 +35,8 @@ type segment struct {
 	trailer http.Header
 	// open reports that the body has paused. A later segment starts with the same bytes.
 	open bool
+	// stalled reports that nothing was added to an open segment for uploadDelay after it failed to pass.
+	stalled bool
 	// truncated reports that the body or message continues beyond the inspection limit.
 	truncated bool
 	// compressed is the flag of a gRPC message.
@@ -269,7 +271,7 @@ func (n *inspection) evaluateOpen(ctx context.Context, seg segment) (delay rateD
 	if n.enforced {
 		in, d := judge()
 		switch {
-		case d.Block && x.r.ContentLength >= 0: // the client has announced the rest, so the verdict can wait for it
+		case d.Block && !seg.stalled: // the rest may make it harmless
 			return delay, errIncomplete
 		case d.Block:
 			err = errIncomplete

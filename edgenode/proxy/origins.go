@@ -125,7 +125,7 @@ func (o *origins) transport(h *config.Host, e fleet.Endpoint, asked *atomic.Bool
 			if err != nil {
 				return nil, &dialError{err}
 			}
-			return conn, nil
+			return newOriginConn(conn), nil
 		},
 		TLSClientConfig:        o.tlsConfig(h, e, asked),
 		TLSHandshakeTimeout:    o.connectTimeout(h),

@@ -135,12 +135,17 @@ func (s *scanner) scanPrefix(ctx context.Context) error {
 	}
 	timer := time.NewTimer(s.delay())
 	defer timer.Stop()
-	for armed := true; ; {
+	for armed, stalled := true, false; ; {
 		err := s.fill(ctx, size, timer.C)
 		switch {
 		case errors.Is(err, errPaused):
 			armed = false
-			if err := s.submit(ctx, segment{body: s.buf, open: true}); err != nil && !errors.Is(err, errIncomplete) {
+			if err := s.submit(ctx, segment{body: s.buf, open: true, stalled: stalled}); errors.Is(err, errIncomplete) {
+				// If the length is declared, the rest will come. Otherwise the client may be waiting for a verdict.
+				if stalled = !stalled && length < 0; stalled {
+					timer.Reset(uploadDelay)
+				}
+			} else if err != nil {
 				return err
 			}
 		case errors.Is(err, io.EOF), len(s.buf) > limit:
@@ -148,7 +153,7 @@ func (s *scanner) scanPrefix(ctx context.Context) error {
 		case err != nil:
 			return s.abort(ctx, err)
 		case !armed || length >= 0: // an upload of declared length is inspected early only if it stalls
-			armed = true
+			armed, stalled = true, false
 			timer.Reset(s.delay())
 		}
 	}

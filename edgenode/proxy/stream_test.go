@@ -476,3 +476,48 @@ func TestTimeouts_MeasureLackOfProgress(t *testing.T) {
 		}
 	})
 }
+
+// Node.js 20 does this for a response with "Connection: close". The unread body makes the kernel reset the connection.
+func TestStream_EarlyResponseSurvivesAReset(t *testing.T) {
+	t.Parallel()
+	e := judgeBy(t, fleet.ModeOff, func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.CopyN(io.Discard, r.Body, 200<<10)
+		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
+			_, _ = io.WriteString(conn, "HTTP/1.1 401 Unauthorized\r\nConnection: close\r\nContent-Length: 2\r\n\r\nno")
+			_ = conn.Close()
+		}
+	})
+	c := e.client(true)
+	for i := range 40 {
+		if a := do(t, c, http.MethodPut, "https://"+hostName+"/", io.LimitReader(&endless{}, 64<<20)); a.StatusCode != http.StatusUnauthorized || a.body != "no" {
+			t.Fatalf("request %d: got %d %q, want the origin's 401", i, a.StatusCode, a.body)
+		}
+	}
+}
+
+func TestBlock_ShortPauseDoesNotChangeTheVerdict(t *testing.T) {
+	t.Parallel()
+	const first, second = "q=wait+;+ls", "d+is+bad"
+	sawFirst := make(chan struct{})
+	sent := make(chan struct{})
+	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
+			if req := in.Request.Input(); string(req.Body) != first {
+				return waf.Decision{}
+			} else if !req.Truncated {
+				close(sawFirst)
+				<-sent
+			}
+			return waf.Decision{Malicious: true, Block: true}
+		})
+	}, originServer(t, echo))
+	u := startUpload(t, e.client(true), "application/x-www-form-urlencoded", -1)
+	u.send(first)
+	<-sawFirst
+	u.send(second)
+	_ = u.Close()
+	close(sent)
+	if got := u.response().StatusCode; got != http.StatusOK { //nolint:bodyclose // closed by startUpload
+		t.Errorf("got status %d, want 200", got)
+	}
+}

@@ -307,6 +307,8 @@ type HostConfig struct {
 	Forwarding Forwarding `json:"forwarding,omitzero"`
 	// Plain: visitors come by another CDN that has their TLS, so that plain HTTP is served and not redirected.
 	Plain bool `json:"plain,omitempty"`
+	// Contested reports that the host is unproven and that another tenant claims an overlapping name.
+	Contested bool `json:"contested,omitempty"`
 	// FailPolicy is as in the host's spec.
 	FailPolicy FailPolicy `json:"fail_policy,omitzero"`
 	// Sensitivity and Instance are as in the host's spec.

@@ -199,7 +199,7 @@ func (a *API) hostDelete(ctx context.Context, in *HostDeleteInput) (*Body[Empty]
 	if h.Deleting() {
 		return &Body[Empty]{}, nil
 	}
-	if served := !waiting && !a.view().Contested(h); served {
+	if !waiting && !a.view().Contested(h) { // otherwise the traffic may be another tenant's, and must not prevent withdrawal
 		if err := a.mayDelete(ctx, h, in.Force); err != nil {
 			return nil, err
 		}

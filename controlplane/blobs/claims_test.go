@@ -9,9 +9,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/bundle"
 )
 
-// While two tenants claim overlapping names and neither has proof, nodes serve the name for neither. Otherwise the
-// first claimant's origin would receive the other's requests, including HTTP-01 validations.
-func TestLibrary_OmitsContestedHosts(t *testing.T) {
+// A later claim neither takes an unproven host offline nor is served itself. The host is marked, so that nodes do not
+// forward HTTP-01 validations to its origin.
+func TestLibrary_MarksContestedHosts(t *testing.T) {
 	for _, rival := range []fleet.HostName{"api.example.com", "example.com", "*.example.com", "v1.api.example.com", "*.api.example.com"} {
 		t.Run(string(rival), func(t *testing.T) {
 			f := newFleet(t)
@@ -28,15 +28,18 @@ func TestLibrary_OmitsContestedHosts(t *testing.T) {
 				if got := strings.Contains(string(config), `"`+string(name)+`"`); got != want {
 					t.Errorf("%s: %s is served for %s = %t, want %t", step, name, tenant, got, want)
 				}
+				if got := strings.Contains(string(config), `"contested":true`); got != (want && strings.HasPrefix(step, "contested")) {
+					t.Errorf("%s: a host of %s is marked as contested = %t", step, tenant, got)
+				}
 			}
 			check("uncontested", "default", "acme", "api.example.com", true)
 			f.apply(host(rival, "beta", "l8"))
-			check("contested", "default", "acme", "api.example.com", false)
+			check("contested", "default", "acme", "api.example.com", true)
 			check("contested", "second", "beta", rival, false)
 			f.apply(command.HostRetire{Name: rival, Tenant: "beta"})
 			check("withdrawn", "default", "acme", "api.example.com", true)
 			f.apply(host(rival, "beta", "l9"))
-			check("contested again", "default", "acme", "api.example.com", false)
+			check("contested again", "default", "acme", "api.example.com", true)
 			f.apply(command.HostObserve{Name: "api.example.com", Tenant: "acme", Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}})
 			check("proven", "default", "acme", "api.example.com", true)
 			check("proven", "second", "beta", rival, false)

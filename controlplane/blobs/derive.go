@@ -170,9 +170,10 @@ func (p *part) derive(content func() (any, error)) {
 func (d *deriver) config(t fleet.TenantID, c *fleet.TenantContent) (any, error) {
 	b := fleet.ConfigBundle{Tenant: t, AllowedOrigins: d.allowed}
 	for _, h := range d.view.HostsOf(t) {
-		if h.Deleting() || d.view.Contested(h) {
+		if h.Deleting() {
 			continue
 		}
+		contested := d.view.Contested(h)
 		h = c.Host(h)
 		var resolved fleet.HostOrigins
 		if slices.ContainsFunc(h.Spec.Origins, fleet.Origin.IsConsul) { // others do not depend on that table
@@ -183,7 +184,7 @@ func (d *deriver) config(t fleet.TenantID, c *fleet.TenantContent) (any, error) 
 			continue // a node takes no host without a server; no instance of its Consul services was ever seen
 		}
 		b.Format = max(b.Format, h.Spec.Format())
-		b.Hosts = append(b.Hosts, fleet.HostConfig{Name: h.Name, Origins: origins, Mode: h.Spec.Mode, Regions: h.Spec.Regions, TLS: h.Spec.TLS, Forwarding: h.Spec.Forwarding, Plain: h.Spec.Certificate == fleet.CertificateNone && hoststate.Proven(h.Observed), FailPolicy: h.Spec.FailPolicy, Sensitivity: h.Spec.Sensitivity, Instance: h.Spec.Instance})
+		b.Hosts = append(b.Hosts, fleet.HostConfig{Name: h.Name, Origins: origins, Mode: h.Spec.Mode, Regions: h.Spec.Regions, TLS: h.Spec.TLS, Forwarding: h.Spec.Forwarding, Plain: h.Spec.Certificate == fleet.CertificateNone && hoststate.Proven(h.Observed), FailPolicy: h.Spec.FailPolicy, Sensitivity: h.Spec.Sensitivity, Instance: h.Spec.Instance, Contested: contested})
 	}
 	return b, nil
 }

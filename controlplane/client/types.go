@@ -81,7 +81,7 @@ type (
 	HostView struct {
 		fleet.Host
 		Records   []fleet.Record `json:"records"`
-		Contested bool           `json:"contested,omitempty" doc:"another account has an unproven claim to an overlapping name; the host is not served until its ownership is proven"`
+		Contested bool           `json:"contested,omitempty" doc:"another account has an unproven claim to an overlapping name; the first to prove ownership keeps it, and until then only the earlier claim is served"`
 		// Advice is what the conditions that are not true ask for.
 		Advice []fleet.HostAdvice `json:"advice,omitempty"`
 		// Services are the origins that are Consul services, with the servers that they stand for.

@@ -99,6 +99,6 @@ func withoutTenant(hosts []fleet.Host, t fleet.TenantID) []fleet.Host {
 	return slices.DeleteFunc(hosts, func(h fleet.Host) bool { return h.Tenant == t })
 }
 
-// Contested reports whether h is unproven and overlaps another tenant's waiting claim. Nodes do not serve a contested
-// host, because its visitors may be the other tenant's.
+// Contested reports whether h is unproven and overlaps another tenant's waiting claim. Nodes forward no HTTP-01
+// validation to the origin of a contested host, because the name may be the other tenant's.
 func (v *View) Contested(h fleet.Host) bool { return h.Unproven() && len(v.RivalClaims(h)) > 0 }

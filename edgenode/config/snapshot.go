@@ -35,6 +35,8 @@ type Host struct {
 	ClientCAs    *x509.CertPool
 	// Plain: plain HTTP is served, and not redirected.
 	Plain bool
+	// Contested reports that the host is unproven and that another tenant claims an overlapping name.
+	Contested bool
 	// Forwarding is how requests reach the origins.
 	Forwarding fleet.Forwarding
 	// OriginCerts are shown to origins that ask for a certificate.

@@ -98,3 +98,16 @@ func TestPlainRequestsAreCountedForTheirTenant(t *testing.T) {
 		t.Errorf("counters %+v", got)
 	}
 }
+
+func TestContestedHost_IsServedWithoutHTTP01Validations(t *testing.T) {
+	e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Contested = true }, originServer(t, hello))
+	for url, want := range map[string]int{
+		"https://" + hostName + "/":                                 http.StatusOK,
+		"http://" + hostName + "/.well-known/acme-challenge/other":  http.StatusMisdirectedRequest,
+		"https://" + hostName + "/.well-known/acme-challenge/other": http.StatusMisdirectedRequest,
+	} {
+		if got := do(t, e.client(false), http.MethodGet, url, nil).StatusCode; got != want {
+			t.Errorf("%s: got status %d, want %d", url, got, want)
+		}
+	}
+}

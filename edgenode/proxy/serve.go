@@ -55,6 +55,10 @@ func (x *exchange) serveChallenge(token string) {
 		x.answerChallenge(answer)
 		return
 	}
+	if x.host.Contested { // its origin could otherwise obtain a certificate for another tenant's name
+		x.refuse("contested_host", http.StatusMisdirectedRequest)
+		return
+	}
 	if x.acceptable() {
 		x.r.Header = http.Header{"Via": x.r.Header["Via"], loopHeader: x.r.Header[loopHeader]}
 		x.forward()

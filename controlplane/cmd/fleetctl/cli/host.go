@@ -124,7 +124,7 @@ func (a *app) showClaim(h client.HostView) error {
 	}
 	text := "The claim expires at " + h.Desired.ClaimExpiresAt.UTC().Format(time.RFC3339) + ": prove ownership by setting the certificate record, or the host is deleted."
 	if h.Contested {
-		text += "\nAnother account has an unproven claim to this name, or to one above or below it. The first to prove ownership keeps the name; until then the host is not served."
+		text += "\nAnother account has an unproven claim to this name, or to one above or below it. The first to prove ownership keeps the name. Until then only the earlier claim is served."
 	}
 	return a.say("\n%s", text)
 }

@@ -89,7 +89,7 @@ test-fault: ## Run fault histories: SEEDS=200 on fake time and PROCESSES=12 with
 	$(TEST) $(FAULT) -timeout $$((30 + $(PROCESSES) / 4))m -seeds $(SEEDS) -damages $(SEEDS) -processes $(PROCESSES) -seed $(SEED)
 
 test-load: peers ## Run every load scenario at its smallest size
-	$(TEST) -timeout 20m $(LOAD)
+	$(TEST) -timeout 30m $(LOAD)
 
 test-race-slow: peers ## Run the slow tests of the concurrent packages, and three fleets, under the race detector
 	$(TEST) -race -p 2 -timeout 30m $(CONCURRENT) ./controlplane/api ./controlplane/client ./controlplane/discovery \

@@ -96,8 +96,11 @@ func (sh shard) at(ctx context.Context, p Position) (evs []fleet.Event, err erro
 }
 
 // Settled is up to which sequence number of a boot no event will be added any more: they are stored, or nobody has them. It
-// is below the watermark while a Repair still fetches events from other members.
+// is below the watermark while a Repair still fetches events from other members. The events that this store has
+// stored up to that number have been sent to its subscribers.
 func (s *Store) Settled(ctx context.Context, node fleet.NodeID, boot string) (uint64, error) {
+	s.writing.Lock()
+	defer s.writing.Unlock()
 	through, err := s.Through(ctx, node, boot)
 	if err != nil || s.Shared() {
 		return through, err

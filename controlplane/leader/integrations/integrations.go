@@ -63,6 +63,8 @@ type Loop struct {
 	o         Options
 	delivered metric.Int64Counter
 	notices   chan fleet.Event
+	// barrier carries requests to offer all events that the store has announced so far. Run closes each when it is done.
+	barrier chan chan struct{}
 }
 
 // maxNotices bounds the notices that wait, of all tenants and of each integration.
@@ -80,7 +82,10 @@ func (l *Loop) Notify(ctx context.Context, e fleet.Event) {
 
 // New makes the loop.
 func New(o Options) *Loop {
-	l := &Loop{o: o, delivered: o.Telemetry.Counter("edgefleet_integration_deliveries_total"), notices: make(chan fleet.Event, maxNotices)}
+	l := &Loop{
+		o: o, delivered: o.Telemetry.Counter("edgefleet_integration_deliveries_total"),
+		notices: make(chan fleet.Event, maxNotices), barrier: make(chan chan struct{}),
+	}
 	for _, k := range []fleet.IntegrationKind{fleet.IntegrationWebhook, fleet.IntegrationSyslog, fleet.IntegrationOTLP, fleet.IntegrationChat} {
 		for _, r := range []string{"ok", "failed"} {
 			l.delivered.Add(context.Background(), 0, of(k, r)) // so that the first failure is an increase
@@ -154,11 +159,14 @@ func (l *Loop) Run(ctx context.Context) error {
 				for _, w := range t.of(e.Tenant) {
 					w.notify(e)
 				}
+			case done := <-l.barrier:
+				for range len(news) {
+					t.offer(<-news)
+				}
+				close(done)
 			case e, open := <-news:
 				if open {
-					for _, w := range t.of(e.Tenant) {
-						w.offer(events.PositionOf(e))
-					}
+					t.offer(e)
 					continue
 				}
 				// This reader was too slow, or the store was closed. What was missed is in the store.
@@ -173,6 +181,13 @@ func (l *Loop) Run(ctx context.Context) error {
 				}
 			}
 		}
+	}
+}
+
+// offer passes a stored event to the workers of its tenant.
+func (t *team) offer(e fleet.Event) {
+	for _, w := range t.of(e.Tenant) {
+		w.offer(events.PositionOf(e))
 	}
 }
 

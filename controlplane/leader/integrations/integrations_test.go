@@ -550,3 +550,25 @@ func (s *lossyEvents) Subscribe() (<-chan fleet.Event, func()) {
 	}
 	return s.Store.Subscribe()
 }
+
+// A node publishes events concurrently, so one batch can hold them in any order. The store has settled the whole batch
+// before the loop has seen all of it.
+func TestLoop_DeliversEventsStoredOutOfOrder(t *testing.T) {
+	inWorld(t, []string{"siem"}, func(t *testing.T, w *world) {
+		defer w.lead()()
+		var ids []fleet.EventID
+		for range 6 {
+			pass(time.Second)
+			first := w.seq + 1
+			batch := w.store(200, func(e *fleet.Event) {
+				e.Seq = first + 199 - (e.Seq - first)
+				e.ID = fleet.NewEventID(e.NodeID, e.Boot, e.Seq)
+			})
+			ids = append(ids, batch...)
+		}
+		pass(5 * time.Second)
+		if got := len(w.got("siem")); got != len(ids) {
+			t.Errorf("%d events arrived, want %d", got, len(ids))
+		}
+	})
+}

@@ -289,7 +289,18 @@ func (w *worker) settled(ctx context.Context) (map[boot]uint64, error) {
 		}
 		settled[b] = through
 	}
-	return settled, nil
+	if len(settled) == 0 {
+		return settled, nil
+	}
+	// Events are stored in any order. All settled ones must be pending before one is taken, or the mark would pass them.
+	done := make(chan struct{})
+	select {
+	case w.l.barrier <- done:
+		<-done
+		return settled, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
 }
 
 // choose makes a batch of the events at places that are wanted.

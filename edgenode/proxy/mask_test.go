@@ -57,7 +57,7 @@ func TestNoSecretLeavesTheEdge(t *testing.T) {
 			if a := do(t, c, http.MethodPost, "https://"+hostName+"/"+url.PathEscape(secret), strings.NewReader(`{"password":"`+secret+`"}`)); a.StatusCode != http.StatusForbidden {
 				t.Errorf("a client on the denylist: %s", a.Status)
 			}
-			if len(spans.Ended()) == 0 || len(e.events.list()) == 0 {
+			if len(e.events.list()) == 0 || len(spans.Ended()) == 0 {
 				t.Fatalf("%d spans and %d events", len(spans.Ended()), len(e.events.list()))
 			}
 			b, err := json.Marshal(e.events.list())

@@ -52,8 +52,10 @@ CONCURRENT := ./controlplane ./controlplane/backup ./controlplane/blobs ./contro
 CONCURRENT_WAF := Overload|Panic|Replaces
 # This test sends one request at a time and takes three minutes under the race detector. test-race-slow runs it.
 SEQUENTIAL := TestExplanationsSayWhatTheEdgeDoes
+# This test inspects thousands of values per request, which exceeds its client's timeout under the race detector.
+NO_RACE := TestProxy_BlockModePassesUnusualRequests
 test-race: ## Run the fast tests of the concurrent packages under the race detector
-	$(TEST) -race -short -p 2 -timeout 20m -skip '$(SEQUENTIAL)' $(CONCURRENT)
+	$(TEST) -race -short -p 2 -timeout 20m -skip '$(SEQUENTIAL)|$(NO_RACE)' $(CONCURRENT)
 	$(TEST) -race -short -run '$(CONCURRENT_WAF)' ./edgenode/waf
 
 # The tests that call testenv.Peer: whole packages, and single tests of larger packages.
@@ -92,7 +94,7 @@ test-load: peers ## Run every load scenario at its smallest size
 	$(TEST) -timeout 30m $(LOAD)
 
 test-race-slow: peers ## Run the slow tests of the concurrent packages, and three fleets, under the race detector
-	$(TEST) -race -p 2 -timeout 30m $(CONCURRENT) ./controlplane/api ./controlplane/client ./controlplane/discovery \
+	$(TEST) -race -p 2 -timeout 30m -skip '$(NO_RACE)' $(CONCURRENT) ./controlplane/api ./controlplane/client ./controlplane/discovery \
 		./deploy/devfleet ./tls/issuance
 	$(TEST) -race -short $(FAULT)
 	$(TEST) -race -timeout 20m -run 'TestStory|$(RUNBOOK)|TestTrafficDoesNotNotice' $(E2E)

@@ -48,7 +48,7 @@ test: ## Run the fast tests, including an end-to-end fleet (no root, no peers)
 CONCURRENT := ./controlplane ./controlplane/backup ./controlplane/blobs ./controlplane/bus ./controlplane/consensus \
 	./controlplane/delivery ./controlplane/dns/... ./controlplane/events ./controlplane/leader/... \
 	./edgenode ./edgenode/admission ./edgenode/config ./edgenode/proxy ./edgenode/ratelimit ./edgenode/session \
-	./edgenode/spool ./edgenode/supervise ./edgenode/usage ./observability/... ./tls/certstore ./tls/mtls ./tls/sni
+	./edgenode/spool ./edgenode/supervisor ./edgenode/usage ./observability/... ./tls/certstore ./tls/mtls ./tls/sni
 CONCURRENT_WAF := Overload|Panic|Replaces
 # This test sends one request at a time and takes three minutes under the race detector. test-race-slow runs it.
 SEQUENTIAL := TestExplanationsSayWhatTheEdgeDoes
@@ -71,7 +71,7 @@ test-all: test test-race test-slow test-e2e test-runbook test-fault test-load te
 test-peers test-slow test-e2e test-runbook test-load test-race-slow: export EDGEFLEET_REQUIRE_PEERS := 1
 
 E2E := ./deploy/e2e
-FAULT := ./controlplane/faulttest
+FAULT := ./deploy/faulttest
 LOAD := ./loadtest/cmd/loadtest
 RUNBOOK := TestEveryCommandOfTheRunbook
 

@@ -21,7 +21,7 @@ import (
 const module = "github.com/edgefleet/edgefleet"
 
 // testSupport is the area that every other area may import. No binary links it.
-const testSupport = "internal/testenv"
+const testSupport = "fleet/sys/testenv"
 
 // arrows lists, for every area, the areas it may import. An area is the longest matching prefix of a package's path;
 // a package may always import its own area. An unknown area fails the test.
@@ -50,7 +50,7 @@ var arrows = map[string][]string{
 	"controlplane/events":       {"fleet", "observability"},
 	"controlplane/usage":        {"fleet"},
 	"controlplane/discovery":    {"fleet", "observability"},
-	"controlplane/faulttest":    {"fleet", "observability", "tls", "controlplane", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/consensus", "controlplane/keys", "controlplane/leader", "controlplane/client", "controlplane/blobs", "controlplane/audit", "controlplane/api", "loadtest"},
+	"deploy/faulttest":          {"fleet", "observability", "tls", "controlplane", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/consensus", "controlplane/keys", "controlplane/leader", "controlplane/client", "controlplane/blobs", "controlplane/audit", "controlplane/api", "loadtest"},
 	"controlplane/api":          {"fleet", "observability", "rollout", "tls", "controlplane/command", "controlplane/state", "controlplane/keys", "controlplane/backup", "controlplane/client", "controlplane/bus", "controlplane/blobs", "controlplane/dns", "controlplane/events", "controlplane/delivery", "controlplane/usage", "controlplane/audit"},
 	"controlplane":              {"fleet", "observability", "rollout", "tls", "controlplane/command", "controlplane/state", "controlplane/fsm", "controlplane/consensus", "controlplane/keys", "controlplane/backup", "controlplane/leader", "controlplane/client", "controlplane/bus", "controlplane/blobs", "controlplane/dns", "controlplane/events", "controlplane/delivery", "controlplane/usage", "controlplane/audit", "controlplane/discovery", "controlplane/api"},
 	"controlplane/cmd":          {"fleet", "observability", "controlplane", "controlplane/api"},
@@ -63,7 +63,7 @@ var arrows = map[string][]string{
 }
 
 // deterministic lists the packages whose code runs inside FSM.Apply.
-var deterministic = []string{"fleet", "fleet/head", "fleet/bundle", "fleet/audit", "rollout", "controlplane/command", "controlplane/state", "controlplane/fsm"}
+var deterministic = []string{"fleet", "fleet/manifest", "fleet/bundle", "fleet/audit", "rollout", "controlplane/command", "controlplane/state", "controlplane/fsm"}
 
 // notLinked lists, for each binary that faces attackers, modules that it must not contain.
 var notLinked = map[string][]string{
@@ -132,7 +132,7 @@ func TestImportArrows(t *testing.T) {
 }
 
 func TestDomainImportsTheStandardLibraryOnly(t *testing.T) {
-	for _, p := range packages(t, "./fleet", "./fleet/head", "./fleet/bundle", "./fleet/audit") {
+	for _, p := range packages(t, "./fleet", "./fleet/manifest", "./fleet/bundle", "./fleet/audit") {
 		for _, imp := range p.Imports {
 			if strings.Contains(strings.Split(imp, "/")[0], ".") && !strings.HasPrefix(imp, module+"/fleet") {
 				t.Errorf("%s must not import %s", p.ImportPath, imp)

@@ -41,8 +41,8 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/controlplane/usage"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
 	"github.com/edgefleet/edgefleet/observability"
-	"github.com/edgefleet/edgefleet/observability/lifecycle"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )

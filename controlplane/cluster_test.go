@@ -19,7 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 

@@ -7,8 +7,8 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/leader/deletions"
 	"github.com/edgefleet/edgefleet/controlplane/leader/epochs"
-	"github.com/edgefleet/edgefleet/controlplane/leader/heads"
-	"github.com/edgefleet/edgefleet/controlplane/leader/once"
+	"github.com/edgefleet/edgefleet/controlplane/leader/idempotency"
+	"github.com/edgefleet/edgefleet/controlplane/leader/manifests"
 	"github.com/edgefleet/edgefleet/controlplane/leader/reseal"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -20,11 +20,11 @@ const loopPause = time.Second
 func (m *member) lead(ctx context.Context) error {
 	err := m.node.RunLeader(ctx, func(ctx context.Context) error {
 		m.tel.Logger.InfoContext(ctx, "member leads", "member", m.c.Member, "term", m.node.Stats().Term)
-		forget := &once.Loop{State: m.state, Proposer: m.raft, Now: utcNow}
+		forget := &idempotency.Loop{State: m.state, Proposer: m.raft, Now: utcNow}
 		loops := []func(context.Context) error{m.again("nodes", m.nodes.Run), m.again("audit", m.auditLoop().Run), m.again("once", forget.Run), m.again("origins", m.originLoop().Run)}
 		loops = append(loops, m.again("autopilot", m.autopilot), m.again("removals", m.removals), m.again("drills", m.drillLoop), m.again("zone", m.zoneLoop().Run), m.again("triggers", m.triggerLoop().Run))
 		if m.lib != nil {
-			h := &heads.Loop{State: m.state, Library: m.lib, Proposer: m.raft, Publish: m.bus.Publish, Now: utcNow}
+			h := &manifests.Loop{State: m.state, Library: m.lib, Proposer: m.raft, Publish: m.bus.Publish, Now: utcNow}
 			r := &reseal.Loop{State: m.state, Sealer: m.keys.Sealer, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
 			e := &epochs.Loop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
 			d := &deletions.Loop{State: m.state, Fetch: m.lib.Blob, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}

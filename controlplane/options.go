@@ -11,8 +11,8 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/api"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/configfile"
 	"github.com/edgefleet/edgefleet/fleet/hostname"
+	"github.com/edgefleet/edgefleet/fleet/sys/configfile"
 )
 
 // Config is the configuration file of a member.

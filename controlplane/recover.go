@@ -17,7 +17,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
 	"github.com/edgefleet/edgefleet/observability"
 )
@@ -67,11 +67,11 @@ func (b Rebirth) command(s *state.Store, cmd command.IncarnationStart, plan Plan
 		return nil, err
 	}
 	if len(b.RecoveryKey) > 0 {
-		key, err := head.ParseRecoveryKey(b.RecoveryKey, c.RecoveryKey)
+		key, err := manifest.ParseRecoveryKey(b.RecoveryKey, c.RecoveryKey)
 		if err != nil {
 			return nil, err
 		}
-		if cmd.Statement, err = head.SignIncarnation(head.Incarnation{Cluster: c.ID, Number: cmd.Number, HeadKeys: c.HeadKeys, Time: b.Now.UTC()}, key); err != nil {
+		if cmd.Statement, err = manifest.SignIncarnation(manifest.Incarnation{Cluster: c.ID, Number: cmd.Number, HeadKeys: c.HeadKeys, Time: b.Now.UTC()}, key); err != nil {
 			return nil, err
 		}
 	}

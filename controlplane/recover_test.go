@@ -13,7 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane"
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
 )
 
@@ -83,7 +83,7 @@ func TestAMemberRecoversAloneAndOthersJoinIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wrong, err := head.EncodeRecoveryKey(stranger)
+	wrong, err := manifest.EncodeRecoveryKey(stranger)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -28,8 +28,8 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/usage"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
 	"github.com/edgefleet/edgefleet/observability"
-	"github.com/edgefleet/edgefleet/observability/lifecycle"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 	"github.com/edgefleet/edgefleet/tls/sni"
 )

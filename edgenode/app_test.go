@@ -34,7 +34,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/settings"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -150,8 +150,8 @@ func (p *plane) head(key ed25519.PrivateKey, kind fleet.HeadKind, b any) {
 	raw := must[[]byte](p.t)(json.Marshal(b))
 	tree := must[bundle.Tree](p.t)(bundle.Build(map[fleet.TenantID][]byte{"acme": raw}))
 	maps.Copy(p.blobs, tree.Blobs)
-	h := head.Head{Group: "default", Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: tree.Root}
-	p.set.Heads = append(p.set.Heads, must[fleet.SignedHead](p.t)(head.Sign(h, key)))
+	h := manifest.Head{Group: "default", Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: tree.Root}
+	p.set.Heads = append(p.set.Heads, must[fleet.SignedHead](p.t)(manifest.Sign(h, key)))
 }
 
 // certificate makes the site's certificate, self-signed.

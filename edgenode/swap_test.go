@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/loadtest/visitors"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/edgenode/releases/releasetest"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
 func TestAHostTakesAReleaseOfItsProgramsAndAnswersEveryRequestMeanwhile(t *testing.T) {
@@ -36,7 +36,7 @@ func TestAHostTakesAReleaseOfItsProgramsAndAnswersEveryRequestMeanwhile(t *testi
 		Node: node, Version: fleet.Version{Incarnation: 1, Generation: 7}, Release: "1.1.0", Digest: publisher.Publish(release, files...),
 		Step: fleet.StepSwitch, Expires: time.Now().Add(time.Hour), Probation: 2,
 	}
-	signed := must[fleet.SignedAssignment](t)(head.SignAssignment(a, s.plane.signer))
+	signed := must[fleet.SignedAssignment](t)(manifest.SignAssignment(a, s.plane.signer))
 	s.plane.mu.Lock()
 	s.plane.publisher, s.plane.set.Assignment = publisher, &signed
 	s.plane.mu.Unlock()

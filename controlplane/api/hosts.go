@@ -11,9 +11,9 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/hoststate"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/hostname"
-	"github.com/edgefleet/edgefleet/fleet/hoststate"
 )
 
 func (a *API) registerHosts() {

@@ -9,7 +9,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
 // host is a node whose supervisor is known, and the members hold the files of all releases.
@@ -85,7 +85,7 @@ func TestARolloutIsPlannedStartedAndDirected(t *testing.T) {
 	for _, k := range cluster.HeadKeys {
 		keys = append(keys, k)
 	}
-	if got, err := head.VerifyAssignment(*set.Assignment, canary, keys); err != nil || got.Step != fleet.StepStage || got.Release != "1.0.0" {
+	if got, err := manifest.VerifyAssignment(*set.Assignment, canary, keys); err != nil || got.Step != fleet.StepStage || got.Release != "1.0.0" {
 		t.Errorf("%+v: %v", got, err)
 	}
 	if got := <-f.reports; got.Node != canary || got.Host == nil {

@@ -17,7 +17,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
 )
 
@@ -106,7 +106,7 @@ func (a *API) statement(text string) (fleet.SignedIncarnation, error) {
 		return s, fleet.Invalid("statement", "a restore needs the statement of the new incarnation, signed by the recovery key (header Edgefleet-Statement): fleetctl makes it with --recovery-key")
 	}
 	c, _ := a.view().Cluster()
-	_, err = head.VerifyIncarnation(s, c.RecoveryKey, c.ID)
+	_, err = manifest.VerifyIncarnation(s, c.RecoveryKey, c.ID)
 	return s, err
 }
 
@@ -180,7 +180,7 @@ func (a *API) incarnationList(_ context.Context, _ *ReadQuery) (*Body[client.Pag
 
 func (a *API) incarnationStart(ctx context.Context, in *Input[client.IncarnationStart]) (*Body[fleet.IncarnationRecord], error) {
 	c, _ := a.view().Cluster()
-	i, err := head.VerifyIncarnation(in.Body.Statement, c.RecoveryKey, c.ID)
+	i, err := manifest.VerifyIncarnation(in.Body.Statement, c.RecoveryKey, c.ID)
 	if err != nil {
 		return nil, err
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
@@ -35,7 +35,7 @@ func (a as) save() ([]byte, snapshot.Envelope) {
 
 func (f *fixture) signed(number uint64) fleet.SignedIncarnation {
 	f.t.Helper()
-	s, err := head.SignIncarnation(head.Incarnation{Cluster: f.cluster.ID, Number: number, HeadKeys: f.cluster.HeadKeys}, f.recovery)
+	s, err := manifest.SignIncarnation(manifest.Incarnation{Cluster: f.cluster.ID, Number: number, HeadKeys: f.cluster.HeadKeys}, f.recovery)
 	must(f.t, err)
 	return s
 }

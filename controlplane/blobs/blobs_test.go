@@ -25,7 +25,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
@@ -231,7 +231,7 @@ func TestANodeOpensTheKeysOfItsBundlesWithItsHeadSet(t *testing.T) {
 		t.Fatal(err)
 	}
 	c, _ := m.state.Read().Cluster()
-	h, err := head.Verify(set.Heads[0], []ed25519.PublicKey{c.HeadKeys[0]})
+	h, err := manifest.Verify(set.Heads[0], []ed25519.PublicKey{c.HeadKeys[0]})
 	if err != nil || len(set.Heads) != 1 || h.Root != m.Root("default", "certs") || h.Group != "default" {
 		t.Fatalf("%+v %v", h, err)
 	}

@@ -13,11 +13,11 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/edgefleet/edgefleet/controlplane/hoststate"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
-	"github.com/edgefleet/edgefleet/fleet/hoststate"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
@@ -25,7 +25,7 @@ type Library struct {
 	keys  *keys.Keys
 	files *Files
 	// signed and sealed spare polls the same work again: most are answered as the one before.
-	signed memo[slot, head.Head, fleet.SignedHead]
+	signed memo[slot, manifest.Head, fleet.SignedHead]
 	sealed memo[fleet.NodeID, sealing, fleet.KeyEnvelope]
 
 	// deriving is held while trees are derived: of two that ask for the same index, one does the work. It guards cache.
@@ -276,7 +276,7 @@ func (l *Library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) ([
 }
 
 func (l *Library) signHead(h fleet.GroupHead) (fleet.SignedHead, error) {
-	return l.signed.of(slot{h.Group, treeOf{kind: h.Kind}}, head.Head{Version: h.Version, Root: h.Root}, func() (fleet.SignedHead, error) { return l.keys.SignHead(h) })
+	return l.signed.of(slot{h.Group, treeOf{kind: h.Kind}}, manifest.Head{Version: h.Version, Root: h.Root}, func() (fleet.SignedHead, error) { return l.keys.SignHead(h) })
 }
 
 // HeadSet returns what a node needs to converge.

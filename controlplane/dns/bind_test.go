@@ -22,7 +22,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/dns"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 // These tests run against BIND, as Debian has it: apt-get install bind9 bind9-dnsutils.

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/hoststate"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/hoststate"
 )
 
 // hostPut writes a host. Origins that are Consul services come with a command of their own: members that are too old to

@@ -8,7 +8,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	file "github.com/edgefleet/edgefleet/fleet/snapshot"
 )
 
@@ -143,7 +143,7 @@ const maxTokens = 1 << 30
 
 // statedIncarnation checks a statement against the cluster and returns the incarnation that it begins.
 func (p *processor) statedIncarnation(s fleet.SignedIncarnation, cluster fleet.ClusterRecord) (uint64, error) {
-	i, err := head.VerifyIncarnation(s, cluster.RecoveryKey, cluster.ID)
+	i, err := manifest.VerifyIncarnation(s, cluster.RecoveryKey, cluster.ID)
 	if err != nil {
 		return 0, err
 	}

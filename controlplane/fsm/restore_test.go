@@ -20,7 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
 )
 
@@ -34,12 +34,12 @@ func publicOf(k ed25519.PrivateKey) []byte {
 	return k.Public().(ed25519.PublicKey) //nolint:forcetypeassert // it is one
 }
 
-func statement(number uint64, change ...func(*head.Incarnation)) fleet.SignedIncarnation {
-	i := head.Incarnation{Cluster: "c1", Number: number, HeadKeys: [][]byte{headKey}}
+func statement(number uint64, change ...func(*manifest.Incarnation)) fleet.SignedIncarnation {
+	i := manifest.Incarnation{Cluster: "c1", Number: number, HeadKeys: [][]byte{headKey}}
 	for _, c := range change {
 		c(&i)
 	}
-	s, err := head.SignIncarnation(i, recoveryKey)
+	s, err := manifest.SignIncarnation(i, recoveryKey)
 	if err != nil {
 		panic(err)
 	}
@@ -231,7 +231,7 @@ func TestARestoreThatCannotBeIsRefusedAndChangesNothing(t *testing.T) {
 		{name: "a statement that the recovery key did not sign", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) { b.Statement.Signature = []byte("x") }), refused: fleet.ErrDenied},
 		{name: "a statement of this incarnation", given: append(stage("r1", file, 2), command.IncarnationStart{Number: 2, Cause: fleet.CauseOrder}), when: good, refused: fleet.ErrConflict, says: "in 2 already"},
 		{name: "a statement of other head keys", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) {
-			b.Statement = statement(2, func(i *head.Incarnation) { i.HeadKeys = [][]byte{publicOf(recoveryKey)} })
+			b.Statement = statement(2, func(i *manifest.Incarnation) { i.HeadKeys = [][]byte{publicOf(recoveryKey)} })
 		}), refused: fleet.ErrConflict, says: "none of the cluster's head keys"},
 	})
 }

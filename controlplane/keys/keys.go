@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
@@ -133,7 +133,7 @@ func (k *Keys) SignHead(h fleet.GroupHead) (fleet.SignedHead, error) {
 	if k == nil {
 		return fleet.SignedHead{}, sealed()
 	}
-	return head.Sign(head.Head{Group: h.Group, Kind: h.Kind, Version: h.Version, Root: h.Root}, k.headKey)
+	return manifest.Sign(manifest.Head{Group: h.Group, Kind: h.Kind, Version: h.Version, Root: h.Root}, k.headKey)
 }
 
 // SignAssignment signs what an edge host is to do with a release of its programs; every member makes the same bytes.
@@ -141,7 +141,7 @@ func (k *Keys) SignAssignment(a fleet.Assignment) (fleet.SignedAssignment, error
 	if k == nil {
 		return fleet.SignedAssignment{}, sealed()
 	}
-	return head.SignAssignment(a, k.headKey)
+	return manifest.SignAssignment(a, k.headKey)
 }
 
 // SignCanary signs the head that the canary of a group runs in place of the group's.
@@ -149,7 +149,7 @@ func (k *Keys) SignCanary(h fleet.GroupHead) (fleet.SignedHead, error) {
 	if k == nil {
 		return fleet.SignedHead{}, sealed()
 	}
-	return head.Sign(head.Head{Node: h.Canary.Node, Kind: h.Kind, Version: h.Canary.Version, Root: h.Canary.Root}, k.headKey)
+	return manifest.Sign(manifest.Head{Node: h.Canary.Node, Kind: h.Kind, Version: h.Canary.Version, Root: h.Canary.Root}, k.headKey)
 }
 
 // Group derives the key of a node group in an epoch: see state.View.EpochKey.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
@@ -70,7 +70,7 @@ func TestWhatOneMemberGeneratesEveryMemberWithTheKEKOpens(t *testing.T) {
 	if diff := cmp.Diff(s1, s2); diff != "" {
 		t.Errorf("two members sign the same head differently: %s", diff)
 	}
-	if h, err := head.Verify(s1, []ed25519.PublicKey{c.HeadKeys[0]}); err != nil || h.Version != gh.Version || h.Group != gh.Group {
+	if h, err := manifest.Verify(s1, []ed25519.PublicKey{c.HeadKeys[0]}); err != nil || h.Version != gh.Version || h.Group != gh.Group {
 		t.Errorf("%+v %v", h, err)
 	}
 	g1, err := one.Group("default", 1)

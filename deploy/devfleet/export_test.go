@@ -5,7 +5,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/edgefleet/edgefleet/observability/lifecycle"
+	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
 )
 
 // The names below let the tests, which are in a package of their own, use the parts of the harness one by one.

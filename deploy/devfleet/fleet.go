@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability/lifecycle"
+	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
 	"golang.org/x/sync/errgroup"
 )
 

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability/lifecycle"
+	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
 )
 
 // ProcessState is what a process of the fleet does.

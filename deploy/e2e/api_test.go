@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 func TestBadInputAtTheAPI(t *testing.T) {

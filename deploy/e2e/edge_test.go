@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 // edge is an edge host that is not enrolled.

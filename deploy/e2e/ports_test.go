@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 // take listens at an address for the time of the test.

@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/releaser"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 // rollout runs a command of 'fleetctl rollout', and holds how it ends and what it says.

@@ -29,7 +29,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/deploy/e2e/keyscan"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 

@@ -9,7 +9,7 @@ import (
 	"unicode"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
 // maxHeads bounds the heads of one set: one for the node and one for the group of each kind, and room for more kinds.
@@ -80,7 +80,7 @@ func (s *Store) useful(e *fleet.KeyEnvelope, heads []verified) *fleet.KeyEnvelop
 }
 
 type verified struct {
-	head   head.Head
+	head   manifest.Head
 	signed fleet.SignedHead
 }
 
@@ -98,7 +98,7 @@ func (s *Store) verify(ctx context.Context, signed []fleet.SignedHead) (heads []
 		// What an unsigned head claims is used to answer it and for nothing else.
 		claim := h
 		if claim.Kind == "" && len(sh.Head) <= maxReason && json.Unmarshal(sh.Head, &claim) != nil {
-			claim = head.Head{}
+			claim = manifest.Head{}
 		}
 		if claim.Kind.Validate() != nil {
 			s.options.Telemetry.Logger.WarnContext(ctx, "head refused", "err", err)
@@ -120,7 +120,7 @@ func (s *Store) verify(ctx context.Context, signed []fleet.SignedHead) (heads []
 }
 
 // conclude logs, counts and reports the outcome of a head: applied when err is nil.
-func (s *Store) conclude(ctx context.Context, h head.Head, err error) fleet.HeadReport {
+func (s *Store) conclude(ctx context.Context, h manifest.Head, err error) fleet.HeadReport {
 	log := s.options.Telemetry.Logger.With("kind", string(h.Kind), "incarnation", h.Version.Incarnation, "generation", h.Version.Generation)
 	s.metrics.applied(ctx, h.Kind, err)
 	if err != nil {
@@ -131,21 +131,21 @@ func (s *Store) conclude(ctx context.Context, h head.Head, err error) fleet.Head
 	return s.report(h, "")
 }
 
-func (s *Store) serves(h head.Head) bool {
+func (s *Store) serves(h manifest.Head) bool {
 	t := s.current[h.Kind]
 	return t != nil && !t.partial && t.head.Version == h.Version && t.head.Root == h.Root
 }
 
 // accept holds the order of heads: newer than what is served, and not older than what was served before the disk was damaged.
 // A head that is served in part may come again.
-func (s *Store) accept(h head.Head) error {
+func (s *Store) accept(h manifest.Head) error {
 	if t := s.current[h.Kind]; t != nil && (!t.partial || t.head != h) {
-		if err := head.Accept(t.head.Version, t.head.Root, h); err != nil {
+		if err := manifest.Accept(t.head.Version, t.head.Root, h); err != nil {
 			return err
 		}
 	}
 	if f, ok := s.floor[h.Kind]; ok && (f.Version != h.Version || f.Root != h.Root) {
-		return head.Accept(f.Version, f.Root, h)
+		return manifest.Accept(f.Version, f.Root, h)
 	}
 	return nil
 }

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
 // anchor is one incarnation of the cluster: whose heads are the cluster's in it. The first is known from enrolment, each
@@ -49,7 +49,7 @@ func (s *Store) follow(ctx context.Context, signed *fleet.SignedIncarnation) {
 }
 
 func (s *Store) verifyAnchor(signed fleet.SignedIncarnation) (anchor, error) {
-	i, err := head.VerifyIncarnation(signed, s.options.RecoveryKey, s.options.Cluster)
+	i, err := manifest.VerifyIncarnation(signed, s.options.RecoveryKey, s.options.Cluster)
 	if err != nil {
 		return anchor{}, err
 	}
@@ -62,17 +62,17 @@ func (s *Store) verifyAnchor(signed fleet.SignedIncarnation) (anchor, error) {
 
 // ofThisIncarnation verifies a head that was offered: only the current incarnation's keys sign, and only for it. A key
 // that was stolen signs neither for an earlier incarnation nor for one that the recovery key did not begin.
-func (s *Store) ofThisIncarnation(signed fleet.SignedHead) (head.Head, error) {
+func (s *Store) ofThisIncarnation(signed fleet.SignedHead) (manifest.Head, error) {
 	a := s.incarnation()
 	for _, t := range s.current { // a set has all heads, of which one is new: the others were verified when they came
 		if t.head.Version.Incarnation == a.number && bytes.Equal(t.signed.Signature, signed.Signature) && bytes.Equal(t.signed.Head, signed.Head) {
 			return t.head, nil
 		}
 	}
-	h, err := head.Verify(signed, a.keys)
+	h, err := manifest.Verify(signed, a.keys)
 	switch {
 	case err != nil:
-		return head.Head{}, err
+		return manifest.Head{}, err
 	case h.Version.Incarnation > a.number:
 		return h, fleet.NewError(fleet.ErrDenied, "incarnation", "the head is of incarnation %d, this node follows %d: a later one begins with a statement of the recovery key", h.Version.Incarnation, a.number)
 	case h.Version.Incarnation < a.number:
@@ -82,10 +82,10 @@ func (s *Store) ofThisIncarnation(signed fleet.SignedHead) (head.Head, error) {
 }
 
 // ofAnyIncarnation verifies a head from disk: what was served when its incarnation was the current one is still good.
-func (s *Store) ofAnyIncarnation(signed fleet.SignedHead) (head.Head, error) {
+func (s *Store) ofAnyIncarnation(signed fleet.SignedHead) (manifest.Head, error) {
 	var failed error
 	for _, a := range slices.Backward(s.anchors) {
-		h, err := head.Verify(signed, a.keys)
+		h, err := manifest.Verify(signed, a.keys)
 		if err == nil && h.Version.Incarnation == a.number {
 			return h, nil
 		}
@@ -96,7 +96,7 @@ func (s *Store) ofAnyIncarnation(signed fleet.SignedHead) (head.Head, error) {
 	if failed == nil {
 		failed = fleet.NewError(fleet.ErrDenied, "incarnation", "the stored head is of an incarnation that this node has no statement of")
 	}
-	return head.Head{}, failed
+	return manifest.Head{}, failed
 }
 
 // restoreAnchors takes the statements from disk.

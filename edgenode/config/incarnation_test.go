@@ -11,7 +11,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
@@ -50,7 +50,7 @@ func (l *lives) start() edge {
 
 func (l *lives) statement(number uint64, by ed25519.PrivateKey) *fleet.SignedIncarnation {
 	l.t.Helper()
-	s, err := head.SignIncarnation(head.Incarnation{Cluster: "c1", Number: number, HeadKeys: [][]byte{l.key.Public().(ed25519.PublicKey)}}, by)
+	s, err := manifest.SignIncarnation(manifest.Incarnation{Cluster: "c1", Number: number, HeadKeys: [][]byte{l.key.Public().(ed25519.PublicKey)}}, by)
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -61,7 +61,7 @@ func (l *lives) statement(number uint64, by ed25519.PrivateKey) *fleet.SignedInc
 func (l *lives) at(incarnation, generation uint64, host fleet.HostName) fleet.SignedHead {
 	l.t.Helper()
 	first := l.head(fleet.HeadConfig, generation, oneTenant(hosts("acme", host)))
-	var h head.Head
+	var h manifest.Head
 	if err := fleet.DecodeStrict(first.Head, &h); err != nil {
 		l.t.Fatal(err)
 	}
@@ -164,11 +164,11 @@ func TestTheRecoveryKeyRevokesAStolenHeadKey(t *testing.T) {
 		}
 	}
 	// What the old key signed for another kind, and a node never saw, is refused too.
-	var h head.Head
+	var h manifest.Head
 	if err := fleet.DecodeStrict(l.head(fleet.HeadRuleset, 1, oneTenant(ruleset("evil"))).Head, &h); err != nil {
 		t.Fatal(err)
 	}
-	old, err := head.Sign(h, stolen)
+	old, err := manifest.Sign(h, stolen)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -186,7 +186,7 @@ func TestLastKnownGoodOfAnEarlierIncarnationIsServedAfterARestart(t *testing.T) 
 		t.Fatal(err)
 	}
 	l.key = fresh
-	missing := l.sign(head.Head{Group: group, Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf([]byte("nowhere"))})
+	missing := l.sign(manifest.Head{Group: group, Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf([]byte("nowhere"))})
 	l.offer(e, l.statement(2, l.recovery), missing) // its blobs are not to be had
 	l.serves(e, "one.example.com")
 	l.serves(l.start(), "one.example.com")

@@ -6,12 +6,12 @@ import (
 	"slices"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
 // loadSwitches reads and checks the kill switches that h names for this node.
-func (l loader) loadSwitches(ctx context.Context, s fleet.SignedHead, h head.Head) (*tree, error) {
+func (l loader) loadSwitches(ctx context.Context, s fleet.SignedHead, h manifest.Head) (*tree, error) {
 	raw, err := l.blob(ctx, h.Root)
 	if err != nil {
 		return nil, err

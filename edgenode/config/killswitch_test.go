@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
 func TestANodeHasTheKillSwitchesThatItsHeadNames(t *testing.T) {
@@ -27,7 +27,7 @@ func TestANodeHasTheKillSwitchesThatItsHeadNames(t *testing.T) {
 		raw := step.bundle.Encode()
 		root := fleet.DigestOf(raw)
 		c.blobs[root] = raw
-		reports := c.apply(e, nil, c.sign(head.Head{Group: group, Kind: fleet.HeadKillSwitch, Version: fleet.Version{Incarnation: 1, Generation: uint64(i + 1)}, Root: root}))
+		reports := c.apply(e, nil, c.sign(manifest.Head{Group: group, Kind: fleet.HeadKillSwitch, Version: fleet.Version{Incarnation: 1, Generation: uint64(i + 1)}, Root: root}))
 		if len(reports) != 1 || (reports[0].Reason != "") != step.refused {
 			t.Errorf("%s: %+v", step.name, reports)
 		}

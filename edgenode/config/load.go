@@ -17,8 +17,8 @@ import (
 
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
-	"github.com/edgefleet/edgefleet/fleet/head"
 	"github.com/edgefleet/edgefleet/fleet/iplist"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/rules"
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
@@ -28,7 +28,7 @@ const loadWidth = 8
 
 // tree is the loaded content of one accepted head.
 type tree struct {
-	head    head.Head
+	head    manifest.Head
 	signed  fleet.SignedHead
 	tenants map[fleet.TenantID]part
 	// index names the blobs of the whole tree: they are kept on disk.
@@ -130,7 +130,7 @@ type loader struct {
 }
 
 // load reads and checks the whole tree of h. A tenant's bad bundle is refused, and concerns no other tenant.
-func (l loader) load(ctx context.Context, s fleet.SignedHead, h head.Head) (*tree, error) {
+func (l loader) load(ctx context.Context, s fleet.SignedHead, h manifest.Head) (*tree, error) {
 	if h.Kind == fleet.HeadKillSwitch {
 		return l.loadSwitches(ctx, s, h)
 	}

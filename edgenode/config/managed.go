@@ -5,8 +5,8 @@ import (
 
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
 	"github.com/edgefleet/edgefleet/fleet/managed"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
@@ -48,7 +48,7 @@ func (l loader) managedBundle(ctx context.Context, root fleet.Digest) (*fleet.Si
 
 // loadManaged verifies, fetches and compiles the release that h names for this node. What was withdrawn once is not loaded
 // again as long as the worker lives, whatever later heads say.
-func (l loader) loadManaged(ctx context.Context, s fleet.SignedHead, h head.Head) (*tree, error) {
+func (l loader) loadManaged(ctx context.Context, s fleet.SignedHead, h manifest.Head) (*tree, error) {
 	signed, blobs, err := l.managedBundle(ctx, h.Root)
 	if err != nil {
 		return nil, err

@@ -13,8 +13,8 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
 	"github.com/edgefleet/edgefleet/fleet/managed"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/release"
 	"github.com/edgefleet/edgefleet/fleet/request"
 	"github.com/edgefleet/edgefleet/observability"
@@ -75,7 +75,7 @@ func (v *vendor) head(generation uint64, b fleet.ManagedBundle) fleet.SignedHead
 	}
 	root := fleet.DigestOf(raw)
 	v.blobs[root] = raw
-	return v.sign(head.Head{Group: group, Kind: fleet.HeadManaged, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: root})
+	return v.sign(manifest.Head{Group: group, Kind: fleet.HeadManaged, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: root})
 }
 
 func (v *vendor) open(dir string) edge {

@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
 // restore loads the newest state on disk that is whole, kind by kind.
@@ -125,7 +125,7 @@ func (s *Store) restorePart(ctx context.Context, l loader, kind fleet.HeadKind, 
 
 // keepPrevious keeps the blobs of h, if its manifests are whole, as a rule without decoding its bundles. Every stored group key may
 // be needed for them.
-func (s *Store) keepPrevious(ctx context.Context, l loader, signed fleet.SignedHead, h head.Head) bool {
+func (s *Store) keepPrevious(ctx context.Context, l loader, signed fleet.SignedHead, h manifest.Head) bool {
 	if h.Kind == fleet.HeadLists || h.Kind == fleet.HeadKillSwitch { // whose blobs are not all in an index
 		l.served = s.current[h.Kind]
 		t, err := l.load(ctx, signed, h)
@@ -151,20 +151,20 @@ func (s *Store) keepPrevious(ctx context.Context, l loader, signed fleet.SignedH
 	return true
 }
 
-func (s *Store) lostHead(kind fleet.HeadKind) head.Head {
+func (s *Store) lostHead(kind fleet.HeadKind) manifest.Head {
 	h := s.floor[kind]
 	h.Kind = kind
 	return h
 }
 
 // stored verifies a head from disk as if it came from the network.
-func (s *Store) stored(signed fleet.SignedHead, kind fleet.HeadKind) (head.Head, error) {
+func (s *Store) stored(signed fleet.SignedHead, kind fleet.HeadKind) (manifest.Head, error) {
 	h, err := s.ofAnyIncarnation(signed)
 	if err != nil {
-		return head.Head{}, err
+		return manifest.Head{}, err
 	}
 	if h.Kind != kind {
-		return head.Head{}, fleet.NewError(fleet.ErrCorrupt, "kind", "a head of kind %s is stored as %s", h.Kind, kind)
+		return manifest.Head{}, fleet.NewError(fleet.ErrCorrupt, "kind", "a head of kind %s is stored as %s", h.Kind, kind)
 	}
 	return h, s.forUs(h)
 }

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/release"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/sni"
@@ -81,7 +81,7 @@ type Store struct {
 	// published are the trees that the snapshot was made of.
 	published map[fleet.HeadKind]*tree
 	// floor is the highest head ever accepted, although its blobs may be damaged: nothing older is accepted.
-	floor map[fleet.HeadKind]head.Head
+	floor map[fleet.HeadKind]manifest.Head
 	// kept is how many blobs were needed when the others were removed last.
 	kept int
 	// sets counts the head sets that were applied.
@@ -105,7 +105,7 @@ func Open(o Options) (*Store, error) {
 		options: o, disk: d, turn: newTurn(),
 		reports: map[fleet.HeadKind]fleet.HeadReport{},
 		keys:    keyset{},
-		current: map[fleet.HeadKind]*tree{}, previous: map[fleet.HeadKind]*tree{}, floor: map[fleet.HeadKind]head.Head{},
+		current: map[fleet.HeadKind]*tree{}, previous: map[fleet.HeadKind]*tree{}, floor: map[fleet.HeadKind]manifest.Head{},
 		withdrawn: map[fleet.Digest]bool{},
 	}
 	s.anchors = []anchor{{number: o.Incarnation, keys: o.HeadKeys}}
@@ -133,7 +133,7 @@ func (s *Store) Reports() []fleet.HeadReport {
 }
 
 // report stores r unless it repeats what is there: a head that is refused at each poll is one refusal with one time.
-func (s *Store) report(h head.Head, reason string) fleet.HeadReport {
+func (s *Store) report(h manifest.Head, reason string) fleet.HeadReport {
 	r := fleet.HeadReport{Kind: h.Kind, Version: h.Version, Root: h.Root, Reason: reason}
 	s.reportMu.Lock()
 	defer s.reportMu.Unlock()
@@ -172,7 +172,7 @@ func (s *Store) neededEpochs() map[uint64]bool {
 }
 
 // forUs reports whether h is meant for this node.
-func (s *Store) forUs(h head.Head) error {
+func (s *Store) forUs(h manifest.Head) error {
 	if h.Node == s.options.Node || h.Node == "" && h.Group == s.options.Group {
 		return nil
 	}

@@ -28,8 +28,8 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
-	"github.com/edgefleet/edgefleet/fleet/head"
 	"github.com/edgefleet/edgefleet/fleet/iplist"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/sni"
@@ -100,12 +100,12 @@ func (c *control) head(kind fleet.HeadKind, generation uint64, bundles map[fleet
 		c.t.Fatal(err)
 	}
 	maps.Copy(c.blobs, tree.Blobs)
-	return c.sign(head.Head{Group: group, Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: tree.Root})
+	return c.sign(manifest.Head{Group: group, Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: tree.Root})
 }
 
-func (c *control) sign(h head.Head) fleet.SignedHead {
+func (c *control) sign(h manifest.Head) fleet.SignedHead {
 	c.t.Helper()
-	s, err := head.Sign(h, c.key)
+	s, err := manifest.Sign(h, c.key)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -319,7 +319,7 @@ func TestABadHeadIsRefusedAndDisturbsNothing(t *testing.T) {
 		head         fleet.SignedHead
 	}{
 		{"a signature of another cluster", "not signed", foreign.head(fleet.HeadConfig, 2, oneTenant(hosts("acme", "b.example.com")))},
-		{"a head of another group", "this is node edge-1", c.sign(head.Head{Group: "others", Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 1, Generation: 2}, Root: fleet.DigestOf(nil)})},
+		{"a head of another group", "this is node edge-1", c.sign(manifest.Head{Group: "others", Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 1, Generation: 2}, Root: fleet.DigestOf(nil)})},
 		{"a host in two tenants", "two tenants", c.head(fleet.HeadConfig, 2, map[fleet.TenantID]any{"acme": hosts("acme", "x.example.com"), "b": hosts("b", "x.example.com")})},
 	}
 	for _, tt := range tests {

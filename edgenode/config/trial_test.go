@@ -6,13 +6,13 @@ import (
 	"testing"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
 // own makes a head that of the node itself, as a canary's is.
 func (c *control) own(s fleet.SignedHead) fleet.SignedHead {
 	c.t.Helper()
-	var h head.Head
+	var h manifest.Head
 	if err := json.Unmarshal(s.Head, &h); err != nil {
 		c.t.Fatal(err)
 	}

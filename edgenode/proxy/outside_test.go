@@ -20,7 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 // outsideName is 127.0.0.1 to the C library, and a host name to the edge: programs that are given a name, and connect to

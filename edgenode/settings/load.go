@@ -1,6 +1,6 @@
 package settings
 
-import "github.com/edgefleet/edgefleet/fleet/configfile"
+import "github.com/edgefleet/edgefleet/fleet/sys/configfile"
 
 // Load reads and checks the file at path. Every error is one line: "<path>:<line>: <field>: <what is wrong and wanted>".
 func Load(path string) (Settings, error) {

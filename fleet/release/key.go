@@ -5,15 +5,15 @@ import (
 	"encoding/base64"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
 // EncodeKey is a release key as a file; ParseKey reads it.
-func EncodeKey(key ed25519.PrivateKey) ([]byte, error) { return head.EncodeRecoveryKey(key) }
+func EncodeKey(key ed25519.PrivateKey) ([]byte, error) { return manifest.EncodeRecoveryKey(key) }
 
 // ParseKey reads what EncodeKey wrote.
 func ParseKey(b []byte) (ed25519.PrivateKey, error) {
-	key, err := head.ParseRecoveryKey(b, nil)
+	key, err := manifest.ParseRecoveryKey(b, nil)
 	if err != nil {
 		return nil, fleet.Invalid("key", "that is no release key: give a file that 'fleetctl ruleset key' wrote")
 	}

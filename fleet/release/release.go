@@ -16,7 +16,7 @@ import (
 	"slices"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
 const (
@@ -115,7 +115,7 @@ func Statement(s fleet.SignedRelease) (fleet.Release, error) {
 // Sign adds the signature of key to s; signing twice changes nothing.
 func Sign(s fleet.SignedRelease, key ed25519.PrivateKey) fleet.SignedRelease {
 	pub, _ := key.Public().(ed25519.PublicKey)
-	id := head.KeyID(pub)
+	id := manifest.KeyID(pub)
 	others := slices.DeleteFunc(slices.Clone(s.Signatures), func(o fleet.ReleaseSignature) bool { return o.KeyID == id })
 	s.Signatures = append(others, fleet.ReleaseSignature{KeyID: id, Signature: ed25519.Sign(key, signedBytes(s))})
 	return s
@@ -159,7 +159,7 @@ func (t Trust) Verify(s fleet.SignedRelease) (fleet.Release, error) {
 	signed := 0
 	for _, k := range t.Keys {
 		if slices.ContainsFunc(s.Signatures, func(x fleet.ReleaseSignature) bool {
-			return x.KeyID == head.KeyID(k) && ed25519.Verify(k, signedBytes(s), x.Signature)
+			return x.KeyID == manifest.KeyID(k) && ed25519.Verify(k, signedBytes(s), x.Signature)
 		}) {
 			signed++
 		}

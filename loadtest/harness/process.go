@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/observability/lifecycle"
+	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
 )
 
 // stopGrace is how long a process may take to end after SIGTERM.

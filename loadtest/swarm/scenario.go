@@ -22,7 +22,7 @@ import (
 	"github.com/edgefleet/edgefleet/deploy/releaser"
 	"github.com/edgefleet/edgefleet/edgenode/session"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/loadtest/harness"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
@@ -71,7 +71,7 @@ func (s *supervisor) hear(set fleet.HeadSet) {
 	if set.Assignment == nil {
 		return
 	}
-	a, err := head.VerifyAssignment(*set.Assignment, s.node, s.keys)
+	a, err := manifest.VerifyAssignment(*set.Assignment, s.node, s.keys)
 	now := time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -18,8 +18,8 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
-	"github.com/edgefleet/edgefleet/internal/testenv"
-	"github.com/edgefleet/edgefleet/observability/lifecycle"
+	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 // patience is how long a server may take to start, on a busy machine.

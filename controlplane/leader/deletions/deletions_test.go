@@ -20,7 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/controlplane/leader/deletions"
-	"github.com/edgefleet/edgefleet/controlplane/leader/heads"
+	"github.com/edgefleet/edgefleet/controlplane/leader/manifests"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
@@ -124,7 +124,7 @@ func (c *cluster) deletions() func(context.Context) error {
 }
 
 func (c *cluster) heads() func(context.Context) error {
-	return (&heads.Loop{State: c.state, Library: c.lib, Proposer: c, Publish: func(string, []byte) error { return nil }, Now: time.Now}).Run
+	return (&manifests.Loop{State: c.state, Library: c.lib, Proposer: c, Publish: func(string, []byte) error { return nil }, Now: time.Now}).Run
 }
 
 // lead runs loops until the test ends.

@@ -19,7 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/fsm"
 	"github.com/edgefleet/edgefleet/controlplane/keys"
 	"github.com/edgefleet/edgefleet/controlplane/leader/epochs"
-	"github.com/edgefleet/edgefleet/controlplane/leader/heads"
+	"github.com/edgefleet/edgefleet/controlplane/leader/manifests"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
@@ -139,7 +139,7 @@ func (c *cluster) issue(h fleet.HostName, i int) {
 func (c *cluster) lead() (stop func()) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	e := &epochs.Loop{State: c.state, Proposer: c, Logger: slog.New(slog.DiscardHandler), Now: time.Now}
-	h := &heads.Loop{State: c.state, Library: c.lib, Proposer: c, Publish: func(string, []byte) error { return nil }, Now: time.Now}
+	h := &manifests.Loop{State: c.state, Library: c.lib, Proposer: c, Publish: func(string, []byte) error { return nil }, Now: time.Now}
 	var wg sync.WaitGroup
 	for _, run := range []func(context.Context) error{e.Run, h.Run} {
 		wg.Go(func() {

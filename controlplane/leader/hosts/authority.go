@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/hoststate"
 	"github.com/edgefleet/edgefleet/controlplane/leader"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/hostname"
-	"github.com/edgefleet/edgefleet/fleet/hoststate"
 	"github.com/edgefleet/edgefleet/tls/issuance"
 )
 

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/hoststate"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
-	"github.com/edgefleet/edgefleet/fleet/hoststate"
 	"github.com/edgefleet/edgefleet/observability"
 )
 

@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/dns"
+	"github.com/edgefleet/edgefleet/controlplane/hoststate"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
-	"github.com/edgefleet/edgefleet/fleet/hoststate"
 )
 
 // deployment is how far one thing (a certificate or a challenge) has come to the edges of a host.

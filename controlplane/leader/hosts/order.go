@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/hoststate"
 	"github.com/edgefleet/edgefleet/controlplane/leader"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/hoststate"
 	"github.com/edgefleet/edgefleet/tls/issuance"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )

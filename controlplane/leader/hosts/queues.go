@@ -3,8 +3,8 @@ package hosts
 import (
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/hoststate"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/hoststate"
 )
 
 // class is how urgent a job is.

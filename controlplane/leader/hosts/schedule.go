@@ -4,7 +4,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/edgefleet/edgefleet/fleet/hoststate"
+	"github.com/edgefleet/edgefleet/controlplane/hoststate"
 )
 
 // schedule has every wait of the loop, times scale: those of the state machine, and those after failures at the CA.

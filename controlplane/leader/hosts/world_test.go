@@ -22,8 +22,8 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/dns"
 	"github.com/edgefleet/edgefleet/controlplane/dns/check"
 	"github.com/edgefleet/edgefleet/controlplane/leader"
-	"github.com/edgefleet/edgefleet/controlplane/leader/heads"
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
+	"github.com/edgefleet/edgefleet/controlplane/leader/manifests"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -71,7 +71,7 @@ func newWorldWith(t *testing.T, ca pebbletest.Options) *world {
 	w := &world{machine: newMachine(t, nodes...), t: t, records: map[string]string{}, silent: map[fleet.NodeID]bool{}}
 	w.tenant(t, "acme")
 	w.lib = blobs.New(w.state, w.keys)
-	h := &heads.Loop{State: w.state, Library: w.lib, Proposer: w.machine, Publish: func(string, []byte) error { return nil }, Now: w.now}
+	h := &manifests.Loop{State: w.state, Library: w.lib, Proposer: w.machine, Publish: func(string, []byte) error { return nil }, Now: w.now}
 	w.background(h.Run)
 	w.background(w.acknowledge)
 	w.web = listenAll(t, func(l net.Listener) { _ = http.Serve(l, http.HandlerFunc(w.answerHTTP)) })

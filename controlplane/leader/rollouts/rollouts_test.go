@@ -20,7 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader/rollouts"
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/rollout"
 )
 
@@ -81,7 +81,7 @@ func newCluster(t *testing.T, size int) *cluster {
 			Listed: func(v string) fleet.Digest {
 				return map[string]fleet.Digest{older.Version: older.Digest, newer.Version: newer.Digest}[v]
 			},
-			Sign: func(a fleet.Assignment) (fleet.SignedAssignment, error) { return head.SignAssignment(a, key) },
+			Sign: func(a fleet.Assignment) (fleet.SignedAssignment, error) { return manifest.SignAssignment(a, key) },
 		}
 	}
 	c.alive = nodes.New(nodes.Options{State: s, Proposer: c, Now: now})
@@ -111,7 +111,7 @@ func (c *cluster) publish(subject string, data []byte) error {
 		c.t.Errorf("%s: %v", data, err)
 		return nil
 	}
-	a, err := head.VerifyAssignment(*set.Assignment, id, []ed25519.PublicKey{key.Public().(ed25519.PublicKey)}) //nolint:forcetypeassert // as documented
+	a, err := manifest.VerifyAssignment(*set.Assignment, id, []ed25519.PublicKey{key.Public().(ed25519.PublicKey)}) //nolint:forcetypeassert // as documented
 	if err != nil {
 		c.t.Error(err)
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 // fleetctl cert upload accepts certificates and keys in the forms that OpenSSL 3 writes. Its default PKCS #12 encryption

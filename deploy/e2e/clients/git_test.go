@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 // git 2.39 pushes and clones over smart HTTP (gitprotocol-http). It streams a push that exceeds http.postBuffer (1 MiB)

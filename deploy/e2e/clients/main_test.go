@@ -27,7 +27,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/deploy/devfleet"
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 // timeout limits the start of the fleet and each client operation. It only ends tests that hang.

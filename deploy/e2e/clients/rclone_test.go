@@ -16,7 +16,7 @@ import (
 	"github.com/rclone/gofakes3/s3mem"
 	"golang.org/x/net/webdav"
 
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
 // awkwardNames are valid file names that a proxy might re-encode, reject or take for an attack.

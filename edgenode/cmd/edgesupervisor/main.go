@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/edgenode/settings"
-	"github.com/edgefleet/edgefleet/edgenode/supervise"
+	"github.com/edgefleet/edgefleet/edgenode/supervisor"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/observability/program"
 )
@@ -51,8 +51,8 @@ func command() *cobra.Command {
 			"It runs as root. Who has updates_root_file on the host decides whose plans it takes.",
 		Example: "  edgesupervisor patch 2027-07-openssl",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return with(cmd.Context(), path, func(ctx context.Context, o supervise.Options) error {
-				err := supervise.Patch(ctx, o, strings.Join(args, ""))
+			return with(cmd.Context(), path, func(ctx context.Context, o supervisor.Options) error {
+				err := supervisor.Patch(ctx, o, strings.Join(args, ""))
 				if ctx.Err() != nil { // the host reboots, or somebody wants it to go on later
 					return nil
 				}
@@ -72,14 +72,14 @@ func run(ctx context.Context, path string) error {
 	if err := os.Unsetenv(tokenVariable); err != nil { // the worker does not need it
 		return fmt.Errorf("hide join token: %w", err)
 	}
-	return with(ctx, path, func(ctx context.Context, o supervise.Options) error {
+	return with(ctx, path, func(ctx context.Context, o supervisor.Options) error {
 		o.Token = token
-		return supervise.Run(ctx, o)
+		return supervisor.Run(ctx, o)
 	})
 }
 
 // with calls do with the settings at path and with telemetry, until a signal ends its context.
-func with(ctx context.Context, path string, do func(context.Context, supervise.Options) error) error {
+func with(ctx context.Context, path string, do func(context.Context, supervisor.Options) error) error {
 	s, err := settings.Load(path)
 	if err != nil {
 		return err
@@ -93,7 +93,7 @@ func with(ctx context.Context, path string, do func(context.Context, supervise.O
 	if err != nil {
 		return err
 	}
-	err = do(ctx, supervise.Options{Settings: s, ConfigPath: path, Telemetry: tel})
+	err = do(ctx, supervisor.Options{Settings: s, ConfigPath: path, Telemetry: tel})
 	last, done := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer done()
 	return errors.Join(err, tel.Shutdown(last))

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/internal/testenv"
+	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 

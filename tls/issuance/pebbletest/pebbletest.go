@@ -27,7 +27,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/observability/lifecycle"
+	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
 )
 
 // startTimeout bounds building and starting Pebble.

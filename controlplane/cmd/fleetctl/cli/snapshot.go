@@ -17,7 +17,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/head"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
 )
 
@@ -230,11 +230,11 @@ func (a *app) signIncarnation(path string, c fleet.Cluster, number uint64) (flee
 	if err != nil {
 		return fleet.SignedIncarnation{}, err
 	}
-	key, err := head.ParseRecoveryKey(b, c.RecoveryKey)
+	key, err := manifest.ParseRecoveryKey(b, c.RecoveryKey)
 	if err != nil {
 		return fleet.SignedIncarnation{}, err
 	}
-	return head.SignIncarnation(head.Incarnation{Cluster: c.ID, Number: number, HeadKeys: c.HeadKeys, Time: a.Now().UTC()}, key)
+	return manifest.SignIncarnation(manifest.Incarnation{Cluster: c.ID, Number: number, HeadKeys: c.HeadKeys, Time: a.Now().UTC()}, key)
 }
 
 func (a *app) clusterIncarnation() *cobra.Command {

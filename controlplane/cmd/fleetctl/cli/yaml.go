@@ -5,7 +5,7 @@ import (
 	"os"
 
 	"github.com/edgefleet/edgefleet/fleet"
-	"github.com/edgefleet/edgefleet/fleet/configfile"
+	"github.com/edgefleet/edgefleet/fleet/sys/configfile"
 )
 
 // maxFile bounds a file that a person wrote.

@@ -1,6 +1,0 @@
-//go:build !race
-
-package quality_test
-
-// raceEnabled: see the other file.
-const raceEnabled = false

@@ -1,0 +1,19 @@
+package supervisor_test
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/edgefleet/edgefleet/fleet"
+)
+
+func TestTheControlPlaneHearsOfTheOperatingSystem(t *testing.T) {
+	m, _ := newManaged(t)
+	eventually(t, "the worker is told which kernel runs", func() bool {
+		var r fleet.HostReport
+		b, err := os.ReadFile(filepath.Join(m.dir, "report"))
+		return err == nil && json.Unmarshal(b, &r) == nil && r.System.Kernel != "" && r.Validate() == nil
+	})
+}

@@ -1,0 +1,39 @@
+package conformance_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"flag"
+	"os"
+	"testing"
+
+	"github.com/edgefleet/edgefleet/edgenode/waf"
+	written "github.com/edgefleet/edgefleet/fleet/sample"
+)
+
+var update = flag.Bool("update", false, "write the requests that releases of the managed rules are tried with")
+
+// TestReleasesAreTriedWithTheseCorpora holds the file of package waf against the corpora that it is made of: a share of each.
+func TestReleasesAreTriedWithTheseCorpora(t *testing.T) {
+	const file = "../waf/replay.jsonl"
+	var want bytes.Buffer
+	for _, r := range append(thin(readBenign(t, "testdata/benign"), 4), thin(readAttacks(t, "testdata/attacks"), 13)...) {
+		s, err := written.Raw(r.raw())
+		if err != nil {
+			t.Fatalf("%s: %v", r.name, err)
+		}
+		b, err := json.Marshal(waf.Replayed{Attack: r.attack, Request: s})
+		if err != nil {
+			t.Fatal(err)
+		}
+		want.Write(append(b, '\n'))
+	}
+	if *update {
+		if err := os.WriteFile(file, want.Bytes(), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got, err := os.ReadFile(file); err != nil || !bytes.Equal(got, want.Bytes()) {
+		t.Errorf("%s is not what the corpora give (%v): run go test ./edgenode/waf/conformance -run %s -update", file, err, t.Name())
+	}
+}

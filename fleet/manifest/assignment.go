@@ -1,0 +1,41 @@
+package manifest
+
+import (
+	"crypto/ed25519"
+	"encoding/json"
+	"fmt"
+
+	"github.com/edgefleet/edgefleet/fleet"
+)
+
+// assignmentContext separates signatures of assignments from any other use of the head key.
+const assignmentContext = "edgefleet assignment v1\x00"
+
+// SignAssignment encodes and signs a with the head key. The same assignment and key give the same bytes on every member.
+func SignAssignment(a fleet.Assignment, key ed25519.PrivateKey) (fleet.SignedAssignment, error) {
+	if err := a.Validate(); err != nil {
+		return fleet.SignedAssignment{}, fmt.Errorf("sign assignment: %w", err)
+	}
+	b, err := json.Marshal(a)
+	if err != nil {
+		return fleet.SignedAssignment{}, fmt.Errorf("sign assignment: %w", err)
+	}
+	id, signature := signWith(key, assignmentContext, b)
+	return fleet.SignedAssignment{Assignment: b, KeyID: id, Signature: signature}, nil
+}
+
+// VerifyAssignment returns the assignment in s if one of keys signed it for node, else ErrDenied. Whether it is newer than the last one
+// is the caller's to check.
+func VerifyAssignment(s fleet.SignedAssignment, node fleet.NodeID, keys []ed25519.PublicKey) (fleet.Assignment, error) {
+	var a fleet.Assignment
+	if err := verifyWith(keys, s.KeyID, assignmentContext, s.Assignment, s.Signature); err != nil {
+		return a, err
+	}
+	if err := fleet.DecodeStrict(s.Assignment, &a); err != nil {
+		return a, fmt.Errorf("verify assignment: %w", err)
+	}
+	if a.Node != node {
+		return a, fleet.NewError(fleet.ErrDenied, "node", "the assignment is for node %.64s, and this is %s", a.Node, node)
+	}
+	return a, a.Validate()
+}

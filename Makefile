@@ -47,7 +47,7 @@ test: ## Run the fast tests, including an end-to-end fleet (no root, no peers)
 # here by the clusters of ./controlplane, and by its own tests in test-race-slow.
 CONCURRENT := ./controlplane ./controlplane/backup ./controlplane/blobs ./controlplane/bus ./controlplane/consensus \
 	./controlplane/delivery ./controlplane/dns/... ./controlplane/events ./controlplane/leader/... \
-	./edgenode ./edgenode/admission ./edgenode/config ./edgenode/proxy ./edgenode/ratelimit ./edgenode/session \
+	./edgenode ./edgenode/admission ./edgenode/state ./edgenode/proxy ./edgenode/ratelimit ./edgenode/session \
 	./edgenode/spool ./edgenode/supervisor ./edgenode/usage ./observability/... ./tls/certstore ./tls/mtls ./tls/sni
 CONCURRENT_WAF := Overload|Panic|Replaces
 # This test sends one request at a time and takes three minutes under the race detector. test-race-slow runs it.

@@ -18,7 +18,7 @@ import (
 	"unicode"
 
 	"github.com/edgefleet/edgefleet/controlplane"
-	"github.com/edgefleet/edgefleet/edgenode/settings"
+	"github.com/edgefleet/edgefleet/edgenode/config"
 )
 
 //go:generate go test -run ^TestTheConfigurationPageIsTheOneOfTheCode$ -update .
@@ -39,9 +39,9 @@ var configPages = []configPage{
 		func(path string) error { _, err := controlplane.LoadConfig(path); return err },
 	},
 	{
-		"Edge hosts", "`edgesupervisor` and the `edgenode` that it starts read one file, by default `/etc/edgefleet/edge.yaml`.", "../edgenode/settings/settings.go", "Settings",
+		"Edge hosts", "`edgesupervisor` and the `edgenode` that it starts read one file, by default `/etc/edgefleet/edge.yaml`.", "../edgenode/config/settings.go", "Settings",
 		"data_dir: /var/lib/edgefleet/edge\naddresses: [203.0.113.10]\ncontrol_plane: [\"203.0.113.1:8440\", \"203.0.113.2:8440\", \"203.0.113.3:8440\"]\njoin_token_file: /etc/edgefleet/join.token\n",
-		func(path string) error { _, err := settings.Load(path); return err },
+		func(path string) error { _, err := config.Load(path); return err },
 	},
 }
 

@@ -19,12 +19,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/geo"
 	"github.com/edgefleet/edgefleet/edgenode/handoff"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
 	"github.com/edgefleet/edgefleet/edgenode/session"
 	"github.com/edgefleet/edgefleet/edgenode/spool"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/usage"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -39,7 +39,7 @@ type worker struct {
 	options Options
 	life    *lifecycle.Group
 	table   *sni.Table
-	store   *config.Store
+	store   *state.Store
 	spool   *spool.Spool
 	proxy   *proxy.Proxy
 	session *session.Session
@@ -144,7 +144,7 @@ func (w *worker) beat() {
 }
 
 // panicked has the rules of a host's tenant go back, and the control plane told.
-func (w *worker) panicked(h *config.Host) {
+func (w *worker) panicked(h *state.Host) {
 	if _, busy := w.reverting.LoadOrStore(h.Tenant, true); busy {
 		return
 	}

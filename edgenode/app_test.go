@@ -29,9 +29,9 @@ import (
 	"time"
 
 	"github.com/edgefleet/edgefleet/edgenode"
+	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/edgenode/releases/releasetest"
-	"github.com/edgefleet/edgefleet/edgenode/settings"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
 	"github.com/edgefleet/edgefleet/fleet/manifest"
@@ -183,9 +183,9 @@ func (p *plane) worker(dir string) *running {
 	p.t.Helper()
 	listen := func() net.Listener { return must[net.Listener](p.t)(net.Listen("tcp", "127.0.0.1:0")) }
 	https, plain, admin := listen(), listen(), listen()
-	s := settings.Settings{
+	s := config.Settings{
 		DataDir: dir, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, ControlPlane: []string{p.Listener.Addr().String()},
-		PollInterval: time.Second, HeartbeatInterval: time.Second, DrainTimeout: 10 * time.Second, LeaveDNS: time.Hour, WAF: settings.WAF{Paranoia: 1, BodyLimit: 128 << 10},
+		PollInterval: time.Second, HeartbeatInterval: time.Second, DrainTimeout: 10 * time.Second, LeaveDNS: time.Hour, WAF: config.WAF{Paranoia: 1, BodyLimit: 128 << 10},
 	}
 	ctx, cancel := context.WithCancel(p.t.Context())
 	asked, leave := context.WithCancel(p.t.Context())

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/geo"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/sni"
@@ -52,14 +52,14 @@ func (w *worker) loadEngine() (*waf.Engine, error) {
 }
 
 // loadStore opens the last-known-good state.
-func (w *worker) loadStore(engine *waf.Engine) (*config.Store, error) {
+func (w *worker) loadStore(engine *waf.Engine) (*state.Store, error) {
 	o := w.options
 	trust := o.Identity.Trust
 	releases, err := o.Settings.Releases()
 	if err != nil {
 		return nil, err
 	}
-	store, err := config.Open(config.Options{
+	store, err := state.Open(state.Options{
 		Dir: o.Settings.StateDir(), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, HeadKeys: o.Identity.HeadKeys, RecoveryKey: trust.RecoveryKey, HPKEPrivate: o.Identity.HPKE,
 		Certificates: w.table, OwnAddresses: o.Settings.Addresses, KnowsPlaces: len(o.Settings.GeoFiles) > 0, Releases: releases, Managed: engine, Telemetry: o.Telemetry,
 	})

@@ -3,17 +3,17 @@ package edgenode
 import (
 	"net"
 
+	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/handoff"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
-	"github.com/edgefleet/edgefleet/edgenode/settings"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
 // Options are what a worker needs. All fields are required but those that say so.
 type Options struct {
-	Settings settings.Settings
+	Settings config.Settings
 	Identity *identity.Identity
 	// HTTPS and HTTP are the listeners that clients reach; Run closes them.
 	HTTPS, HTTP net.Listener

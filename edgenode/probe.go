@@ -11,9 +11,9 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/handoff"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -38,9 +38,9 @@ func (w *worker) openProbe(ctx context.Context, judge proxy.Judge) error {
 	}
 	table := &sni.Table{}
 	table.Replace([]sni.Entry{{Name: handoff.ProbeHost, Certificate: certificate}})
-	hosts := map[fleet.HostName]*config.Host{handoff.ProbeHost: host}
+	hosts := map[fleet.HostName]*state.Host{handoff.ProbeHost: host}
 	p, err := proxy.New(proxy.Options{
-		Snapshot:     func() *config.Snapshot { return &config.Snapshot{Hosts: hosts, Managed: w.store.Snapshot().Managed} },
+		Snapshot:     func() *state.Snapshot { return &state.Snapshot{Hosts: hosts, Managed: w.store.Snapshot().Managed} },
 		Certificates: table, Judge: judge, Events: lost{}, Cluster: w.options.Identity.Trust.Cluster, Node: w.options.Identity.Trust.Node,
 		Telemetry: observability.Discard(), Limits: proxy.Limits{Linger: time.Millisecond, Drain: time.Second},
 	})
@@ -52,7 +52,7 @@ func (w *worker) openProbe(ctx context.Context, judge proxy.Judge) error {
 }
 
 // probedHost is sent to an origin of this process.
-func (w *worker) probedHost(ctx context.Context) (*config.Host, error) {
+func (w *worker) probedHost(ctx context.Context) (*state.Host, error) {
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
@@ -68,7 +68,7 @@ func (w *worker) probedHost(ctx context.Context) (*config.Host, error) {
 		}
 		return nil
 	})
-	return &config.Host{
+	return &state.Host{
 		Name: handoff.ProbeHost, Tenant: "edgefleet-probe", Mode: fleet.ModeBlock,
 		Origins: []fleet.Endpoint{{Scheme: "http", Host: "127.0.0.1", Port: portOf(l)}}, AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")},
 	}, nil

@@ -15,8 +15,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -160,7 +160,7 @@ func (a *apart) opensNothing(t *testing.T, disk string, old, fresh map[fleet.Hos
 		"the thief":               {thief, filepath.Join(disk, "state"), old, old},
 	} {
 		certificates := &sni.Table{}
-		s, err := config.Open(config.Options{
+		s, err := state.Open(state.Options{
 			Dir: who.state, Node: who.id.Trust.Node, Group: who.id.Trust.Group, Cluster: who.id.Trust.Cluster, Incarnation: who.id.Trust.Incarnation,
 			HeadKeys: who.id.HeadKeys, RecoveryKey: who.id.Trust.RecoveryKey, HPKEPrivate: who.id.HPKE, Certificates: certificates, Telemetry: observability.Discard(),
 		})

@@ -70,7 +70,7 @@ func TestHistoriesOfRealProcessesStayLinearizableUnderFaults(t *testing.T) {
 func startProcesses(t *testing.T) *faulttest.Processes {
 	t.Helper()
 	bin := t.TempDir()
-	if err := testenv.Build(t.Context(), bin, "../cmd/controlplane"); err != nil {
+	if err := testenv.Build(t.Context(), bin, "../../controlplane/cmd/controlplane"); err != nil {
 		t.Fatal(err)
 	}
 	env, err := harness.Open(harness.Options{Dir: t.TempDir(), Binaries: bin})

@@ -13,15 +13,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 func TestAClientStaysAtItsOrigin(t *testing.T) {
 	seen := map[string]bool{}
 	for range 8 { // other ports are other origins
-		e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Forwarding.Affinity = fleet.AffinityClientIP },
+		e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Forwarding.Affinity = fleet.AffinityClientIP },
 			originServer(t, named("a")), originServer(t, named("b")), originServer(t, named("c")))
 		first := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil).body
 		for range 5 {
@@ -39,7 +39,7 @@ func TestAClientStaysAtItsOrigin(t *testing.T) {
 func TestAClientMovesWhenItsOriginIsOut(t *testing.T) {
 	up := originServer(t, named("up"))
 	for range 6 {
-		e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Forwarding.Affinity = fleet.AffinityClientIP }, closedPort(t), up)
+		e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Forwarding.Affinity = fleet.AffinityClientIP }, closedPort(t), up)
 		for range 3 {
 			if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.body != "up" {
 				t.Fatalf("%d %q", a.StatusCode, a.body)
@@ -112,7 +112,7 @@ func TestHealthChecks(t *testing.T) {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	}
-	e := newEdge(t, func(_ *proxy.Options, h *config.Host) {
+	e := newEdge(t, func(_ *proxy.Options, h *state.Host) {
 		h.Forwarding.Health = fleet.HealthCheck{Path: "/healthz?q=1", IntervalSeconds: 1, Unhealthy: 1, Healthy: 1}
 	}, originServer(t, checked), originServer(t, named("other")))
 	c := e.client(true)
@@ -135,7 +135,7 @@ func TestHealthChecks(t *testing.T) {
 func TestAHealthCheckIsGuardedAsRequestsAre(t *testing.T) {
 	var reached atomic.Int64
 	inside := originServer(t, func(http.ResponseWriter, *http.Request) { reached.Add(1) })
-	e := newEdge(t, func(_ *proxy.Options, h *config.Host) {
+	e := newEdge(t, func(_ *proxy.Options, h *state.Host) {
 		h.AllowedOrigins = nil
 		h.Forwarding.Health = fleet.HealthCheck{Path: "/", IntervalSeconds: 1, Unhealthy: 1}
 	}, inside)
@@ -159,7 +159,7 @@ func TestConnectionsToAnOriginAreLimited(t *testing.T) {
 			<-release
 		}
 	})
-	e := newEdge(t, func(_ *proxy.Options, h *config.Host) {
+	e := newEdge(t, func(_ *proxy.Options, h *state.Host) {
 		h.Forwarding.MaxConnections, h.Forwarding.ConnectSeconds = 2, 1
 	}, o)
 	c := e.client(true)
@@ -244,7 +244,7 @@ func TestGRPC(t *testing.T) {
 	t.Cleanup(plain.Close)
 	for name, o := range map[string]fleet.Endpoint{"with TLS": tlsOrigin(t, serve, hostName), "without": endpoint(t, "h2c", plain.Listener.Addr())} {
 		t.Run(name, func(t *testing.T) {
-			e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Mode = fleet.ModeOff }, o)
+			e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Mode = fleet.ModeOff }, o)
 			body, write := io.Pipe()
 			req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+hostName+"/pkg.Service/Method", body)
 			if err != nil {
@@ -276,7 +276,7 @@ func TestGRPC(t *testing.T) {
 }
 
 func TestAHostsOwnTimeout(t *testing.T) {
-	e := newEdge(t, func(o *proxy.Options, h *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, h *state.Host) {
 		o.Limits.ResponseTimeout, h.Forwarding.ResponseSeconds = time.Hour, 1
 	}, silent(t, "http"))
 	if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 504 {

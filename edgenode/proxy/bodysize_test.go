@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -19,7 +19,7 @@ func TestMaxBodySize_PerHost(t *testing.T) {
 	for _, mode := range []fleet.Mode{fleet.ModeOff, fleet.ModeMonitoring, fleet.ModeBlock} {
 		for _, limit := range []int{10, 200 << 10} {
 			t.Run(fmt.Sprintf("%s/%d", mode, limit), func(t *testing.T) {
-				e := newEdge(t, func(o *proxy.Options, h *config.Host) {
+				e := newEdge(t, func(o *proxy.Options, h *state.Host) {
 					o.Limits.BodyBytes, h.Mode, h.Forwarding.MaxBodyBytes = 1000, mode, int64(limit)
 				}, origin)
 				bothProtocols(t, e, func(t *testing.T, c *http.Client) {
@@ -48,7 +48,7 @@ func TestMaxBodySize_Default(t *testing.T) {
 		{0, 1<<30 + 1, http.StatusRequestEntityTooLarge},
 		{5 << 30, 2 << 30, http.StatusContinue},
 	} {
-		e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Forwarding.MaxBodyBytes = tc.limit }, origin)
+		e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Forwarding.MaxBodyBytes = tc.limit }, origin)
 		conn := e.dial()
 		_, _ = fmt.Fprintf(conn, "PUT / HTTP/1.1\r\nHost: %s\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n", hostName, tc.length)
 		res, err := http.ReadResponse(bufio.NewReader(conn), nil)

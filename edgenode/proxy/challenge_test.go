@@ -5,15 +5,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 func TestChallenges(t *testing.T) {
 	const base = "/.well-known/acme-challenge/"
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge = judgeFunc(func(waf.Input) waf.Decision {
 			t.Error("a challenge was judged")
 			return waf.Decision{Block: true}
@@ -82,7 +82,7 @@ func TestPlainRequestsAreRedirected(t *testing.T) {
 		"unless it is an address":   {0, "127.0.0.1", "/", 421, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.HTTPSPort = tc.port }, originServer(t, hello))
+			e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.HTTPSPort = tc.port }, originServer(t, hello))
 			a := do(t, e.client(false), http.MethodPost, "http://"+hostName+tc.target, nil, "Host", tc.host)
 			if a.StatusCode != tc.status || a.Header.Get("Location") != tc.location {
 				t.Errorf("%d, Location %q; want %d, %q", a.StatusCode, a.Header.Get("Location"), tc.status, tc.location)
@@ -100,7 +100,7 @@ func TestPlainRequestsAreCountedForTheirTenant(t *testing.T) {
 }
 
 func TestContestedHost_IsServedWithoutHTTP01Validations(t *testing.T) {
-	e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Contested = true }, originServer(t, hello))
+	e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Contested = true }, originServer(t, hello))
 	for url, want := range map[string]int{
 		"https://" + hostName + "/":                                 http.StatusOK,
 		"http://" + hostName + "/.well-known/acme-challenge/other":  http.StatusMisdirectedRequest,

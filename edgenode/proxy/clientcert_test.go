@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -33,16 +33,16 @@ func demandingOrigin(t *testing.T, version uint16, h2 bool, authorities ...*auth
 	return endpoint(t, "https", s.Listener.Addr())
 }
 
-func showing(to fleet.Endpoint, id string, cert *tls.Certificate) *config.OriginCerts {
-	return config.NewOriginCerts(id, map[string]*tls.Certificate{to.Address(): cert})
+func showing(to fleet.Endpoint, id string, cert *tls.Certificate) *state.OriginCerts {
+	return state.NewOriginCerts(id, map[string]*tls.Certificate{to.Address(): cert})
 }
 
 // withCerts is what e serves, with other certificates for the origins of hostName.
-func (e *edge) withCerts(certs *config.OriginCerts) {
+func (e *edge) withCerts(certs *state.OriginCerts) {
 	next := *e.snapshot.Load()
 	host := *next.Hosts[hostName]
 	host.OriginCerts = certs
-	next.Hosts = map[fleet.HostName]*config.Host{hostName: &host, otherName: next.Hosts[otherName]}
+	next.Hosts = map[fleet.HostName]*state.Host{hostName: &host, otherName: next.Hosts[otherName]}
 	e.snapshot.Store(&next)
 }
 
@@ -54,7 +54,7 @@ func TestAnOriginThatDemandsACertificate(t *testing.T) {
 				at := demandingOrigin(t, version, h2, known)
 				for _, tc := range []struct {
 					name   string
-					shown  *config.OriginCerts
+					shown  *state.OriginCerts
 					status int
 				}{
 					{"is served with one of its authority", showing(at, "1", known.issue(t, "edge.example.net")), 200},

@@ -12,15 +12,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 )
 
 func TestDrainingFinishesRequestsAndSaysGoodbye(t *testing.T) {
 	for name, h2 := range map[string]bool{"http/1.1": false, "h2": true} {
 		t.Run(name, func(t *testing.T) {
 			started, release := make(chan struct{}), make(chan struct{})
-			e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.Limits.Drain = 10 * time.Second },
+			e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Limits.Drain = 10 * time.Second },
 				originServer(t, func(w http.ResponseWriter, _ *http.Request) {
 					close(started)
 					<-release
@@ -58,7 +58,7 @@ func TestDrainingFinishesRequestsAndSaysGoodbye(t *testing.T) {
 
 func TestIdleConnectionsStayUsableWhileLingering(t *testing.T) {
 	t.Parallel()
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Limits.Linger, o.Limits.Drain = 5*time.Second, 5*time.Second
 	}, originServer(t, hello))
 	for _, h2 := range []bool{false, true} {
@@ -85,7 +85,7 @@ func TestDrainingEndsAtItsDeadline(t *testing.T) {
 	for name, h2 := range map[string]bool{"http/1.1": false, "h2": true} {
 		t.Run(name, func(t *testing.T) {
 			started := make(chan struct{})
-			e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.Limits.Drain = 100 * time.Millisecond },
+			e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Limits.Drain = 100 * time.Millisecond },
 				originServer(t, func(_ http.ResponseWriter, r *http.Request) {
 					close(started)
 					<-r.Context().Done()
@@ -114,7 +114,7 @@ func TestDrainingEndsAtItsDeadline(t *testing.T) {
 func TestHandingOverLosesNoRequest(t *testing.T) {
 	t.Parallel()
 	origin := originServer(t, hello)
-	first := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	first := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Limits.Linger, o.Limits.Drain = 300*time.Millisecond, 10*time.Second
 	}, origin)
 	// The successor serves the same socket, as when it was inherited; its own listener goes unused.

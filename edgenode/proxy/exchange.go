@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/request"
 	"github.com/edgefleet/edgefleet/fleet/rules"
@@ -25,7 +25,7 @@ type exchange struct {
 	proxy    *Proxy
 	id       string
 	start    time.Time
-	snapshot *config.Snapshot
+	snapshot *state.Snapshot
 	client   netip.AddrPort
 	w        *recorder
 	r        *http.Request
@@ -34,7 +34,7 @@ type exchange struct {
 	grpc   bool
 
 	// host is nil until the request is routed. name is the name that the client used, which differs for a wildcard.
-	host *config.Host
+	host *state.Host
 	name fleet.HostName
 	// header is the request header as it was received. Forwarding edits r.Header.
 	header http.Header

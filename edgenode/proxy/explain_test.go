@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/iplist"
@@ -59,7 +59,7 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.Judge = judge }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Judge = judge }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 	c := e.client(false)
 	random := rand.New(rand.NewPCG(3, 1))
 	word := func() string { return []string{"alpha", "beta", "gamma", "delta"}[random.IntN(4)] }
@@ -76,7 +76,7 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 		host.Rules, host.Mode = set, modes[random.IntN(len(modes))]
 		host.Instance, host.FailPolicy.OverLimit = word(), []fleet.FailAction{fleet.FailOpen, fleet.FailClose, fleet.FailClose}[random.IntN(3)]
 		next := *before
-		next.Hosts = map[fleet.HostName]*config.Host{hostName: &host}
+		next.Hosts = map[fleet.HostName]*state.Host{hostName: &host}
 		// The limits of each round are counted anew, by another name.
 		next.GroupKey = groupKey(t, "default", uint64(round+1))
 		source := append([]rules.Source{"", ""}, fleet.IPLists...)[random.IntN(5)]

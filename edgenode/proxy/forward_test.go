@@ -14,8 +14,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 )
 
 // seen is a request as the origin got it.
@@ -334,7 +334,7 @@ func TestInformationalAnswersPass(t *testing.T) {
 
 func TestRequestsGoToTheHostsOwnOrigin(t *testing.T) {
 	mine := originServer(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprint(w, "mine") })
-	e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Origins = h.Origins[:1:1] }, mine)
+	e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Origins = h.Origins[:1:1] }, mine)
 	if a := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil); a.body != "mine" {
 		t.Errorf("%q", a.body)
 	}

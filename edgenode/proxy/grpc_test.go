@@ -21,8 +21,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -30,7 +30,7 @@ import (
 // PROTOCOL-HTTP2.md.
 
 // grpcEdge starts an edge in front of a gRPC server that runs handle for every method, and connects a client to it.
-func grpcEdge(t *testing.T, mode fleet.Mode, handle func(grpc.ServerStream) error, change func(*proxy.Options, *config.Host)) (*edge, *grpc.ClientConn) {
+func grpcEdge(t *testing.T, mode fleet.Mode, handle func(grpc.ServerStream) error, change func(*proxy.Options, *state.Host)) (*edge, *grpc.ClientConn) {
 	t.Helper()
 	l := listen(t)
 	server := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, s grpc.ServerStream) error { return handle(s) }))
@@ -146,7 +146,7 @@ func TestGRPC_SilenceIsNotATimeout(t *testing.T) {
 				}
 				time.Sleep(2 * timeout)
 				return s.SendMsg(&m)
-			}, func(o *proxy.Options, _ *config.Host) {
+			}, func(o *proxy.Options, _ *state.Host) {
 				o.Limits.ProgressTimeout, o.Limits.ResponseTimeout = timeout, timeout
 			})
 			s := openCall(t.Context(), t, conn)
@@ -275,7 +275,7 @@ func FuzzGRPCFraming(f *testing.F) {
 	})
 	var clients []*http.Client
 	for _, mode := range []fleet.Mode{fleet.ModeMonitoring, fleet.ModeBlock} {
-		clients = append(clients, newEdge(f, func(o *proxy.Options, h *config.Host) { h.Mode, o.Limits.InspectBytes = mode, 16 }, origin).client(true))
+		clients = append(clients, newEdge(f, func(o *proxy.Options, h *state.Host) { h.Mode, o.Limits.InspectBytes = mode, 16 }, origin).client(true))
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
 		for i, c := range clients {

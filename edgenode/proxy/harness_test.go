@@ -24,8 +24,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -137,7 +137,7 @@ type edge struct {
 	proxy        *proxy.Proxy
 	events       *events
 	certificates *sni.Table
-	snapshot     atomic.Pointer[config.Snapshot]
+	snapshot     atomic.Pointer[state.Snapshot]
 	logs         *syncBuffer
 	https, http  net.Listener
 	// stop begins draining; done is closed when Run has returned nil.
@@ -165,7 +165,7 @@ func (s *syncBuffer) String() string {
 var loopback = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 
 // newEdge starts an edge in front of origins; change adjusts options and host before the start.
-func newEdge(t testing.TB, change func(*proxy.Options, *config.Host), origins ...fleet.Endpoint) *edge {
+func newEdge(t testing.TB, change func(*proxy.Options, *state.Host), origins ...fleet.Endpoint) *edge {
 	t.Helper()
 	e := &edge{t: t, events: &events{}, certificates: &sni.Table{}, logs: &syncBuffer{}, done: make(chan struct{})}
 	ca := testAuthority()
@@ -181,14 +181,14 @@ func newEdge(t testing.TB, change func(*proxy.Options, *config.Host), origins ..
 		Telemetry: tel, OriginRoots: ca.pool(),
 		Limits: proxy.Limits{Linger: 20 * time.Millisecond, Drain: 2 * time.Second},
 	}
-	host := &config.Host{Name: hostName, Tenant: "tenant-a", Mode: fleet.ModeBlock, Origins: origins, AllowedOrigins: loopback}
+	host := &state.Host{Name: hostName, Tenant: "tenant-a", Mode: fleet.ModeBlock, Origins: origins, AllowedOrigins: loopback}
 	if change != nil {
 		change(&e.options, host)
 	}
-	other := &config.Host{Name: otherName, Tenant: "tenant-b", Mode: fleet.ModeOff, Origins: origins, AllowedOrigins: loopback}
-	e.snapshot.Store(&config.Snapshot{
-		Hosts:      map[fleet.HostName]*config.Host{hostName: host, otherName: other},
-		Challenges: map[config.ChallengeKey]string{{Host: hostName, Token: "tok-1_A"}: "tok-1_A.thumb", {Host: "new.example.net", Token: "tok-2"}: "tok-2.thumb"},
+	other := &state.Host{Name: otherName, Tenant: "tenant-b", Mode: fleet.ModeOff, Origins: origins, AllowedOrigins: loopback}
+	e.snapshot.Store(&state.Snapshot{
+		Hosts:      map[fleet.HostName]*state.Host{hostName: host, otherName: other},
+		Challenges: map[state.ChallengeKey]string{{Host: hostName, Token: "tok-1_A"}: "tok-1_A.thumb", {Host: "new.example.net", Token: "tok-2"}: "tok-2.thumb"},
 		Versions:   map[fleet.HeadKind]fleet.Version{fleet.HeadRuleset: {Incarnation: 1, Generation: 7}},
 	})
 	var err error
@@ -213,9 +213,9 @@ func newEdge(t testing.TB, change func(*proxy.Options, *config.Host), origins ..
 }
 
 // serve makes hosts all that e serves, with one certificate for all of them.
-func (e *edge) serve(hosts ...*config.Host) {
+func (e *edge) serve(hosts ...*state.Host) {
 	e.t.Helper()
-	snapshot := &config.Snapshot{Hosts: map[fleet.HostName]*config.Host{}, Challenges: e.snapshot.Load().Challenges}
+	snapshot := &state.Snapshot{Hosts: map[fleet.HostName]*state.Host{}, Challenges: e.snapshot.Load().Challenges}
 	var names []string
 	var entries []sni.Entry
 	for _, h := range hosts {

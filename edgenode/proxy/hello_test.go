@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 )
 
@@ -89,7 +89,7 @@ func TestAClientHelloInPieces(t *testing.T) {
 
 // TestAClientHelloThatDoesNotEnd counts on the edge to end what its client does not: the test's own deadline is far later.
 func TestAClientHelloThatDoesNotEnd(t *testing.T) {
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.Limits.HeaderTimeout = 300 * time.Millisecond }, originServer(t, hello))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Limits.HeaderTimeout = 300 * time.Millisecond }, originServer(t, hello))
 	huge := []byte{1, 0xff, 0xff, 0xff, 3, 3} // a ClientHello of 16 MB
 	for name, tc := range map[string]struct {
 		first []byte
@@ -136,7 +136,7 @@ func TestAClientHelloThatDoesNotEnd(t *testing.T) {
 
 func TestAFloodOfUnknownNamesLeavesNothing(t *testing.T) {
 	var looked atomic.Int64
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Resolver = resolver(t, func(string) []string {
 			looked.Add(1)
 			return nil

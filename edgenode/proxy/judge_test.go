@@ -13,8 +13,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -24,7 +24,7 @@ import (
 // blocks them in mode block.
 func judgeBy(t *testing.T, mode fleet.Mode, origin http.HandlerFunc) *edge {
 	t.Helper()
-	return newEdge(t, func(o *proxy.Options, h *config.Host) {
+	return newEdge(t, func(o *proxy.Options, h *state.Host) {
 		h.Mode = mode
 		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
 			req := in.Request.Input()
@@ -131,7 +131,7 @@ func TestModeOffIsNotJudged(t *testing.T) {
 }
 
 func TestWhatCouldNotBeJudgedPasses(t *testing.T) {
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge = judgeFunc(func(waf.Input) waf.Decision { return waf.Decision{EngineError: errors.New("away")} })
 	}, originServer(t, hello))
 	if a := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 {
@@ -141,7 +141,7 @@ func TestWhatCouldNotBeJudgedPasses(t *testing.T) {
 
 func TestTheJudgeSeesTheRequestAndThePrefixOfItsBody(t *testing.T) {
 	seen := make(chan waf.Input, 1)
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Limits.InspectBytes = 10
 		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
 			seen <- in
@@ -176,7 +176,7 @@ func TestTheJudgeSeesTheRequestAndThePrefixOfItsBody(t *testing.T) {
 
 func TestAPanicCostsOneRequest(t *testing.T) {
 	var fail atomic.Bool
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
 			if fail.Load() {
 				panic("secret of " + in.Request.Input().URI)

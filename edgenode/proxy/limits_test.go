@@ -14,14 +14,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 func limited(t *testing.T, l proxy.Limits, h http.HandlerFunc) *edge {
 	t.Helper()
-	return newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	return newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		l.Linger, l.Drain = o.Limits.Linger, o.Limits.Drain
 		o.Limits = l
 	}, originServer(t, h))
@@ -229,7 +229,7 @@ func TestTooManyRequestsAreRefused(t *testing.T) {
 func TestExpectContinue(t *testing.T) {
 	for _, mode := range []fleet.Mode{fleet.ModeOff, fleet.ModeBlock} {
 		t.Run(string(mode), func(t *testing.T) {
-			e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Mode = mode }, originServer(t, echo))
+			e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Mode = mode }, originServer(t, echo))
 			conn := e.dial()
 			r := bufio.NewReader(conn)
 			_, _ = fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: %s\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n", hostName)

@@ -13,8 +13,8 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -34,7 +34,7 @@ func TestNoSecretLeavesTheEdge(t *testing.T) {
 	}), "no origin": gone} {
 		t.Run(name, func(t *testing.T) {
 			spans := tracetest.NewSpanRecorder()
-			e := newEdge(t, func(o *proxy.Options, h *config.Host) {
+			e := newEdge(t, func(o *proxy.Options, h *state.Host) {
 				o.Judge, h.Mode = judge, fleet.ModeMonitoring
 				o.Telemetry.Tracer = sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans)).Tracer("test")
 			}, origin)

@@ -9,7 +9,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/usage"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
@@ -32,7 +32,7 @@ type Sink interface {
 // Options configures a Proxy. Snapshot, Certificates, Judge and Events are needed; the rest has defaults.
 type Options struct {
 	// Snapshot returns what is served now; it is called once for each request. Nil means that nothing is served yet.
-	Snapshot func() *config.Snapshot
+	Snapshot func() *state.Snapshot
 	// Certificates are looked up by SNI; a name that is not in the table is refused in the handshake.
 	Certificates *sni.Table
 	Judge        Judge
@@ -58,7 +58,7 @@ type Options struct {
 	OnUncertified func()
 	// OnPanic is called when something of a host's tenant panicked while a request was judged; it must not block. Nil:
 	// nobody is called.
-	OnPanic func(*config.Host)
+	OnPanic func(*state.Host)
 
 	Telemetry *observability.Telemetry
 	Limits    Limits

@@ -18,7 +18,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -50,7 +50,7 @@ func newOrigins(o Options, l Limits, log *slog.Logger) *origins {
 }
 
 // pool returns the connections for h as it is configured now.
-func (o *origins) pool(h *config.Host) *pool {
+func (o *origins) pool(h *state.Host) *pool {
 	o.mu.RLock()
 	p := o.pools[h.Name]
 	o.mu.RUnlock()
@@ -71,7 +71,7 @@ func (o *origins) pool(h *config.Host) *pool {
 }
 
 // sweep gives up the connections of hosts that s does not have any more, or has with other origins.
-func (o *origins) sweep(s *config.Snapshot) {
+func (o *origins) sweep(s *state.Snapshot) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for name, p := range o.pools {
@@ -82,9 +82,9 @@ func (o *origins) sweep(s *config.Snapshot) {
 	}
 }
 
-func (o *origins) close() { o.sweep(&config.Snapshot{}) }
+func (o *origins) close() { o.sweep(&state.Snapshot{}) }
 
-func (o *origins) newPool(h *config.Host) *pool {
+func (o *origins) newPool(h *state.Host) *pool {
 	p := &pool{host: *h, log: o.log, connect: o.connectTimeout(h), response: o.limits.ResponseTimeout}
 	if n := h.Forwarding.ResponseSeconds; n > 0 {
 		p.response = time.Duration(n) * time.Second
@@ -99,7 +99,7 @@ func (o *origins) newPool(h *config.Host) *pool {
 }
 
 // serves reports whether p is what h would get: snapshots are replaced often, connections should survive that.
-func (p *pool) serves(h *config.Host) bool {
+func (p *pool) serves(h *state.Host) bool {
 	return p.host.Tenant == h.Tenant && p.host.Forwarding.Equal(h.Forwarding) && p.host.OriginCerts.Same(h.OriginCerts) &&
 		slices.Equal(p.host.Origins, h.Origins) && slices.Equal(p.host.AllowedOrigins, h.AllowedOrigins)
 }
@@ -112,7 +112,7 @@ func (p *pool) close() {
 }
 
 // transport is for one origin; asked is set when that asks for a certificate. There is no proxy and no compression of our own: bytes pass as they are.
-func (o *origins) transport(h *config.Host, e fleet.Endpoint, asked *atomic.Bool) *http.Transport {
+func (o *origins) transport(h *state.Host, e fleet.Endpoint, asked *atomic.Bool) *http.Transport {
 	dialer := o.dialer(slices.Clone(h.AllowedOrigins), o.connectTimeout(h))
 	address := e.Address()
 	protocols := &http.Protocols{}
@@ -142,7 +142,7 @@ func (o *origins) transport(h *config.Host, e fleet.Endpoint, asked *atomic.Bool
 }
 
 // connectTimeout bounds a connection attempt to an origin of h, and its handshake.
-func (o *origins) connectTimeout(h *config.Host) time.Duration {
+func (o *origins) connectTimeout(h *state.Host) time.Duration {
 	if n := h.Forwarding.ConnectSeconds; n > 0 {
 		return time.Duration(n) * time.Second
 	}

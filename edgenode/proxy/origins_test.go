@@ -16,8 +16,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/miekg/dns"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -71,7 +71,7 @@ func TestAnOriginThatIsDownIsPassedOver(t *testing.T) {
 		"no answer to a hello": silent(t, "https"),
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.Limits.DialTimeout = 200 * time.Millisecond }, down, originServer(t, echo))
+			e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Limits.DialTimeout = 200 * time.Millisecond }, down, originServer(t, echo))
 			bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 				for range 3 {
 					a := do(t, c, http.MethodPost, "https://"+hostName+"/", strings.NewReader("body"))
@@ -116,7 +116,7 @@ func TestOriginFailuresByKind(t *testing.T) {
 		"an address of the edge itself": {fleet.Endpoint{Scheme: "http", Host: "127.0.0.9", Port: 80}, 502, "refused_address"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+			e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 				o.Limits.DialTimeout, o.Limits.ResponseTimeout = 200*time.Millisecond, 200*time.Millisecond
 				o.OwnAddresses = []netip.Addr{netip.MustParseAddr("127.0.0.9")}
 				o.Resolver = resolver(t, func(string) []string { return nil })
@@ -164,7 +164,7 @@ func TestOriginCertificatesAreVerified(t *testing.T) {
 	t.Run("a name shows itself", func(t *testing.T) {
 		at := tlsOrigin(t, protocol, "origin.example.net")
 		at.Host = "origin.example.net"
-		e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+		e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 			o.Resolver = resolver(t, func(string) []string { return []string{"127.0.0.1"} })
 		}, at)
 		if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.body != "HTTP/2.0 origin.example.net" {
@@ -172,7 +172,7 @@ func TestOriginCertificatesAreVerified(t *testing.T) {
 		}
 	})
 	t.Run("an unknown authority is refused", func(t *testing.T) {
-		e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.OriginRoots = nil }, tlsOrigin(t, protocol, hostName))
+		e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.OriginRoots = nil }, tlsOrigin(t, protocol, hostName))
 		if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 502 {
 			t.Errorf("%d %q, want 502", a.StatusCode, a.body)
 		}
@@ -223,7 +223,7 @@ func TestANameThatRebindsIsNotFollowed(t *testing.T) {
 	answer := []string{"127.0.0.2"}
 	at := inside
 	at.Host = "origin.example.net"
-	e := newEdge(t, func(o *proxy.Options, h *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, h *state.Host) {
 		h.AllowedOrigins = []netip.Prefix{netip.MustParsePrefix("127.0.0.2/32")}
 		o.Resolver = resolver(t, func(string) []string {
 			mu.Lock()
@@ -279,21 +279,21 @@ func TestConnectionsAreNotSharedBetweenTenantsAndOutliveSnapshots(t *testing.T) 
 	if others := get(otherName); others == mine {
 		t.Error("two tenants share a connection")
 	}
-	change := func(f func(h *config.Host)) {
+	change := func(f func(h *state.Host)) {
 		old := e.snapshot.Load()
 		h := *old.Hosts[hostName]
 		f(&h)
-		e.snapshot.Store(&config.Snapshot{Hosts: map[fleet.HostName]*config.Host{hostName: &h}})
+		e.snapshot.Store(&state.Snapshot{Hosts: map[fleet.HostName]*state.Host{hostName: &h}})
 	}
-	change(func(h *config.Host) { h.Mode = fleet.ModeMonitoring })
+	change(func(h *state.Host) { h.Mode = fleet.ModeMonitoring })
 	if again := get(hostName); again != mine {
 		t.Error("a new connection after a change that does not touch origins")
 	}
-	change(func(h *config.Host) { h.AllowedOrigins = []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")} })
+	change(func(h *state.Host) { h.AllowedOrigins = []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")} })
 	if again := get(hostName); again == mine {
 		t.Error("a connection outlived the addresses that were allowed when it was made")
 	}
-	change(func(h *config.Host) { h.AllowedOrigins = nil })
+	change(func(h *state.Host) { h.AllowedOrigins = nil })
 	if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 502 {
 		t.Errorf("status %d after the address was closed, want 502", a.StatusCode)
 	}

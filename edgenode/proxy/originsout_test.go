@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -18,7 +18,7 @@ func TestANodeReportsWhichOriginsAreOutAndWhy(t *testing.T) {
 		}
 	})
 	gone := closedPort(t)
-	e := newEdge(t, func(_ *proxy.Options, h *config.Host) {
+	e := newEdge(t, func(_ *proxy.Options, h *state.Host) {
 		h.Forwarding.Health = fleet.HealthCheck{Path: "/healthz", IntervalSeconds: 1, Unhealthy: 1, Healthy: 1}
 	}, originServer(t, hello), sick, gone)
 	reported := func() map[string]string {

@@ -10,13 +10,13 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 // tlsConfig verifies an origin's certificate for the name that it was configured with, else for the origin's own name,
 // or for the protected name if the origin is an address.
-func (o *origins) tlsConfig(h *config.Host, e fleet.Endpoint, asked *atomic.Bool) *tls.Config {
+func (o *origins) tlsConfig(h *state.Host, e fleet.Endpoint, asked *atomic.Bool) *tls.Config {
 	c := &tls.Config{ServerName: e.Host, RootCAs: o.roots, MinVersion: tls.VersionTLS12}
 	if e.CA != "" {
 		pool, err := fleet.ParseCAs("origin", e.CA)

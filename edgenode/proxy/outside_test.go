@@ -17,8 +17,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
@@ -31,7 +31,7 @@ const outsideName = "127.0x1"
 func outside(t *testing.T, limits proxy.Limits, h http.HandlerFunc) *edge {
 	t.Helper()
 	e := limited(t, limits, h)
-	e.serve(&config.Host{Name: outsideName, Tenant: "tenant-a", Mode: fleet.ModeBlock, Origins: e.snapshot.Load().Hosts[hostName].Origins, AllowedOrigins: loopback})
+	e.serve(&state.Host{Name: outsideName, Tenant: "tenant-a", Mode: fleet.ModeBlock, Origins: e.snapshot.Load().Hosts[hostName].Origins, AllowedOrigins: loopback})
 	return e
 }
 

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -32,10 +32,10 @@ type busyEdge struct {
 	clients sync.WaitGroup
 }
 
-func newBusyEdge(t *testing.T, mode fleet.Mode, change func(*proxy.Options, *config.Host)) *busyEdge {
+func newBusyEdge(t *testing.T, mode fleet.Mode, change func(*proxy.Options, *state.Host)) *busyEdge {
 	t.Helper()
 	e := &busyEdge{t: t}
-	e.edge = withEngine(t, mode, originServer(t, e.origin.serve), func(o *proxy.Options, h *config.Host) {
+	e.edge = withEngine(t, mode, originServer(t, e.origin.serve), func(o *proxy.Options, h *state.Host) {
 		o.TrustedProxies, o.Limits.InspectCPUs = []netip.Prefix{loopback[0]}, 1
 		inner := o.Judge
 		o.Judge = contextJudge(func(ctx context.Context, in waf.Input) waf.Decision {
@@ -118,7 +118,7 @@ func TestOverload_FailPolicy(t *testing.T) {
 		"monitoring": {fleet.ModeMonitoring, "", http.StatusOK, http.StatusOK, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := newBusyEdge(t, tc.mode, func(o *proxy.Options, h *config.Host) {
+			e := newBusyEdge(t, tc.mode, func(o *proxy.Options, h *state.Host) {
 				o.Limits.InspectWait, o.Limits.InspectBytes, h.FailPolicy.Timeout = time.Millisecond, 8<<20, tc.action
 			})
 			// The estimate for so large a body marks its client as heavy until the test is over.
@@ -137,7 +137,7 @@ func TestOverload_FailPolicy(t *testing.T) {
 // A client with IPv6 has any number of addresses, so a /64 counts as one client.
 func TestOverload_MemoryIsTakenFromTheHeaviestClient(t *testing.T) {
 	t.Parallel()
-	e := newBusyEdge(t, fleet.ModeBlock, func(o *proxy.Options, _ *config.Host) { o.Limits.InspectMemoryBytes = 2 << 20 })
+	e := newBusyEdge(t, fleet.ModeBlock, func(o *proxy.Options, _ *state.Host) { o.Limits.InspectMemoryBytes = 2 << 20 })
 	e.stall("192.0.2.1", orders)
 	e.await(1, 0)
 	var rejected atomic.Int64
@@ -160,7 +160,7 @@ func TestOverload_MemoryIsTakenFromTheHeaviestClient(t *testing.T) {
 func TestOverload_BodyIsForwardedIntactWithoutMemory(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []fleet.Mode{fleet.ModeMonitoring, fleet.ModeBlock} {
-		e := newBusyEdge(t, mode, func(o *proxy.Options, h *config.Host) {
+		e := newBusyEdge(t, mode, func(o *proxy.Options, h *state.Host) {
 			o.Limits.InspectMemoryBytes, h.FailPolicy.Timeout = 10<<10, fleet.FailOpen
 		})
 		e.expect(string(mode), "192.0.2.1", "/orders", orders, http.StatusOK)
@@ -174,7 +174,7 @@ func TestOverload_SlowRequestsLeaveRoomForOthers(t *testing.T) {
 	t.Parallel()
 	var held atomic.Int64
 	e := &busyEdge{t: t}
-	e.edge = newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e.edge = newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.TrustedProxies, o.Limits.Concurrent = []netip.Prefix{loopback[0]}, 20
 	}, originServer(t, func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/stall" {

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
@@ -34,7 +34,7 @@ func TestATenantsPageIsWhatABlockedClientSees(t *testing.T) {
 		fleet.BundleRule{ID: "stop", Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch, Point: fleet.Point{{"get", "stop"}}}},
 		fleet.BundleRule{ID: "frame", Spec: fleet.RuleSpec{Kind: fleet.RuleResponseHeader, Header: "X-Frame-Options", Value: "DENY"}},
 	)
-	e := newEdge(t, func(o *proxy.Options, h *config.Host) { o.Judge, h.Mode, h.Rules = judge, fleet.ModeMonitoring, set }, originServer(t, func(w http.ResponseWriter, _ *http.Request) {
+	e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Judge, h.Mode, h.Rules = judge, fleet.ModeMonitoring, set }, originServer(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("X-Frame-Options", "SAMEORIGIN")
 	}))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
@@ -64,7 +64,7 @@ func TestALocationIsJudgedAlthoughItsHostIsOff(t *testing.T) {
 		t.Fatal(err)
 	}
 	set := compiled(t, fleet.BundleRule{ID: "admin", Spec: fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeBlock, Conditions: []fleet.RuleCondition{{Type: "equal", Point: "path[0]", Value: "admin"}}}})
-	e := newEdge(t, func(o *proxy.Options, h *config.Host) { o.Judge, h.Mode, h.Rules = judge, fleet.ModeOff, set }, originServer(t, echo))
+	e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Judge, h.Mode, h.Rules = judge, fleet.ModeOff, set }, originServer(t, echo))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		for path, want := range map[string]int{"/shop/": 200, "/admin/": 403} {
 			if a := do(t, c, http.MethodGet, "https://"+hostName+path+"?id=1%27%20OR%20%271%27=%271", http.NoBody, "User-Agent", "Mozilla/5.0"); a.StatusCode != want {
@@ -80,21 +80,21 @@ func TestWhatCannotBeJudgedIsRefusedWhereTheHostSaysSo(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, test := range map[string]struct {
-		change func(*proxy.Options, *config.Host)
+		change func(*proxy.Options, *state.Host)
 		body   string
 		want   int
 	}{
-		"a large body":        {func(_ *proxy.Options, h *config.Host) { h.FailPolicy.OverLimit = fleet.FailClose }, strings.Repeat("a", 300<<10), 413},
-		"a large body passes": {func(*proxy.Options, *config.Host) {}, strings.Repeat("a", 300<<10), 200},
-		"a large body, monitored": {func(_ *proxy.Options, h *config.Host) {
+		"a large body":        {func(_ *proxy.Options, h *state.Host) { h.FailPolicy.OverLimit = fleet.FailClose }, strings.Repeat("a", 300<<10), 413},
+		"a large body passes": {func(*proxy.Options, *state.Host) {}, strings.Repeat("a", 300<<10), 200},
+		"a large body, monitored": {func(_ *proxy.Options, h *state.Host) {
 			h.Mode, h.FailPolicy.OverLimit = fleet.ModeMonitoring, fleet.FailClose
 		}, strings.Repeat("a", 300<<10), 200},
-		"rules that are not loaded": {func(_ *proxy.Options, h *config.Host) {
+		"rules that are not loaded": {func(_ *proxy.Options, h *state.Host) {
 			h.RulesMissing, h.FailPolicy.ConfigNotLoaded = true, fleet.FailClose
 		}, "a", 503},
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := newEdge(t, func(o *proxy.Options, h *config.Host) {
+			e := newEdge(t, func(o *proxy.Options, h *state.Host) {
 				o.Judge = judge
 				test.change(o, h)
 			}, originServer(t, func(http.ResponseWriter, *http.Request) {}))

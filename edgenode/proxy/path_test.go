@@ -10,8 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/request"
@@ -42,7 +42,7 @@ func TestTheOriginSeesThePathThatTheRulesSaw(t *testing.T) {
 	origin := originServer(t, func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, r.RequestURI+"\n"+r.URL.Path)
 	})
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
 			judged.Store(in.Request)
 			return waf.Decision{}
@@ -118,7 +118,7 @@ func TestPath_ValidPathsPass(t *testing.T) {
 		fleet.ModeBlock:      names,
 	} {
 		t.Run(string(mode), func(t *testing.T) {
-			e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Mode = mode }, originServer(t, echoTarget))
+			e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Mode = mode }, originServer(t, echoTarget))
 			for _, path := range paths {
 				if status, got := e.target(path); status != http.StatusOK || got != path {
 					t.Errorf("%s: got %d %.60q, want 200 and the same path", path, status, got)
@@ -134,7 +134,7 @@ func echoTarget(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(
 func TestPath_Preserved(t *testing.T) {
 	for name, origin := range map[string]fleet.Endpoint{"http/1.1": originServer(t, echoTarget), "h2": tlsOrigin(t, echoTarget, hostName)} {
 		t.Run(name, func(t *testing.T) {
-			e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Forwarding.PreservePath = true }, origin)
+			e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Forwarding.PreservePath = true }, origin)
 			for _, path := range []string{"/b/a/./c", "/b/a/../c?x=1", "/b/..", "/../b", "//b/./c", "/b/a%09b", "/b/a%2fb|c", "/b/\u00e9%c3%a9", "/b?"} {
 				if status, got := e.target(path); status != http.StatusOK || got != path {
 					t.Errorf("%s: got %d %.60q, want 200 and the same path", path, status, got)
@@ -175,7 +175,7 @@ func TestPath_DoesNotEvadeRules(t *testing.T) {
 	} {
 		for _, preserve := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/preserve=%t", name, preserve), func(t *testing.T) {
-				e := newEdge(t, func(o *proxy.Options, h *config.Host) {
+				e := newEdge(t, func(o *proxy.Options, h *state.Host) {
 					o.Judge, h.Mode, h.Forwarding.PreservePath = judge, tc.mode, preserve
 					h.Rules = compiled(t, fleet.BundleRule{ID: "r", Spec: tc.rule})
 				}, originServer(t, echoTarget))

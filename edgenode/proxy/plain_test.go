@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -17,7 +17,7 @@ func TestAHostBehindAnotherCDNIsServedOverPlainHTTP(t *testing.T) {
 		scheme = r.Header.Get("X-Forwarded-Proto")
 		w.WriteHeader(http.StatusTeapot)
 	})
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
 			return waf.Decision{Block: strings.Contains(in.Request.Input().URI, "attack")}
 		})

@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/alpn"
 )
@@ -16,7 +16,7 @@ import (
 // connection is what is known of a client's connection since its handshake. It is written by the handshake and read by
 // requests, which come after it.
 type connection struct {
-	// policy is the config.Host.ClientPolicy that the client's certificate was verified by.
+	// policy is the state.Host.ClientPolicy that the client's certificate was verified by.
 	policy string
 	routes privateRoutes
 }
@@ -82,7 +82,7 @@ func (p *Proxy) validation(hello *tls.ClientHelloInfo, name fleet.HostName) (*tl
 
 // demandCertificate makes c ask for client certificates. A session resumes only where the same is asked as when it began:
 // the certificate that it carries was verified by that.
-func demandCertificate(c *tls.Config, host *config.Host) {
+func demandCertificate(c *tls.Config, host *state.Host) {
 	c.ClientCAs, c.ClientAuth = host.ClientCAs, tls.VerifyClientCertIfGiven
 	if host.ClientAuth == fleet.ClientAuthRequired {
 		c.ClientAuth = tls.RequireAndVerifyClientCert

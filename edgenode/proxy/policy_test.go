@@ -8,16 +8,16 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 // protected is a host as a node makes it of its configuration.
-func protected(t *testing.T, name fleet.HostName, tenant fleet.TenantID, o fleet.Endpoint, c fleet.HostTLS) *config.Host {
+func protected(t *testing.T, name fleet.HostName, tenant fleet.TenantID, o fleet.Endpoint, c fleet.HostTLS) *state.Host {
 	t.Helper()
-	h, err := config.NewHost(tenant, fleet.HostConfig{
+	h, err := state.NewHost(tenant, fleet.HostConfig{
 		Name: name, Mode: fleet.ModeOff, TLS: c, Origins: []fleet.Origin{{URL: o.Scheme + "://" + o.Address()}},
 	}, loopback, nil)
 	if err != nil {
@@ -42,7 +42,7 @@ func (e *edge) shows(h2 bool, cert *tls.Certificate) *http.Client {
 func TestStrictTransportSecurity(t *testing.T) {
 	const ours = "max-age=31536000; includeSubDomains; preload"
 	own := originServer(t, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Strict-Transport-Security", "max-age=1") })
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge = judgeFunc(func(in waf.Input) waf.Decision { return waf.Decision{Block: in.Host == "refused.example.com"} })
 	}, own)
 	strict := protected(t, hostName, "a", own, fleet.HostTLS{HSTS: fleet.HSTS{MaxAge: 31536000, IncludeSubdomains: true, Preload: true}})
@@ -244,7 +244,7 @@ func TestAStricterPolicyHoldsForWhatIsOpen(t *testing.T) {
 }
 
 func TestChallengesOnTheTLSListener(t *testing.T) {
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge = judgeFunc(func(waf.Input) waf.Decision {
 			t.Error("a challenge was judged")
 			return waf.Decision{Block: true}
@@ -263,14 +263,14 @@ func TestChallengesOnTheTLSListener(t *testing.T) {
 
 func TestWildcardHosts(t *testing.T) {
 	var judged fleet.HostName
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
 			judged = in.Host
 			return waf.Decision{}
 		})
 	})
-	wild := func(name fleet.HostName, origin fleet.Endpoint) *config.Host {
-		return &config.Host{Name: name, Tenant: "a", Mode: fleet.ModeBlock, Origins: []fleet.Endpoint{origin}, AllowedOrigins: loopback}
+	wild := func(name fleet.HostName, origin fleet.Endpoint) *state.Host {
+		return &state.Host{Name: name, Tenant: "a", Mode: fleet.ModeBlock, Origins: []fleet.Endpoint{origin}, AllowedOrigins: loopback}
 	}
 	// The origin is an address, so that it shows the protected name: the wildcard.
 	secure := tlsOrigin(t, func(w http.ResponseWriter, r *http.Request) {
@@ -300,7 +300,7 @@ func TestWildcardHosts(t *testing.T) {
 
 func TestLoopsAreFoundAcrossTheFleet(t *testing.T) {
 	node := func(id fleet.NodeID, c fleet.ClusterID, origin fleet.Endpoint) (*edge, fleet.Endpoint) {
-		e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.Node, o.Cluster = id, c }, origin)
+		e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Node, o.Cluster = id, c }, origin)
 		at := endpoint(t, "https", e.https.Addr())
 		return e, at
 	}

@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -32,7 +32,7 @@ var errBusy = errors.New("all connections to the origin are in use")
 
 // pool is the origins of one host. It is immutable but for next and the health of its members.
 type pool struct {
-	host config.Host
+	host state.Host
 	log  *slog.Logger
 	// connect and response are the timeouts for getting a connection and for the response headers.
 	connect, response time.Duration

@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -81,7 +81,7 @@ func TestConnectionAuthentication_IsNotShared(t *testing.T) {
 				t.Run(fmt.Sprintf("%s origin/%q/h2 %t", scheme, prefix, h2), func(t *testing.T) {
 					var open atomic.Int64
 					// With two origins in rotation, the handshake succeeds only if it stays on one.
-					e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Mode = fleet.ModeOff },
+					e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Mode = fleet.ModeOff },
 						connectionAuthOrigin(t, scheme, &open), connectionAuthOrigin(t, scheme, &open))
 					user, stranger := e.client(h2), e.client(h2)
 					expectStatus(t, "first step", user, http.StatusUnauthorized, "Authorization", prefix+"hello")
@@ -103,7 +103,7 @@ func TestConnectionAuthentication_IsNotShared(t *testing.T) {
 
 func TestConnectionAuthentication_SeparatesClientsOfATrustedProxy(t *testing.T) {
 	t.Parallel()
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.TrustedProxies = []netip.Prefix{loopback[0]} },
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.TrustedProxies = []netip.Prefix{loopback[0]} },
 		connectionAuthOrigin(t, "http", &atomic.Int64{}))
 	balancer := e.client(false)
 	expectStatus(t, "first step", balancer, http.StatusUnauthorized, "X-Forwarded-For", "192.0.2.1", "Authorization", "NTLM hello")

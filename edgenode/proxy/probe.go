@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 )
 
 const (
@@ -41,10 +41,10 @@ type probed struct {
 
 // probe asks the origins of hosts that have a health check how they are, until ctx ends. They are asked from the moment that
 // a host is served, not from its first request on.
-func (o *origins) probe(ctx context.Context, snapshot func() *config.Snapshot, header http.Header) {
+func (o *origins) probe(ctx context.Context, snapshot func() *state.Snapshot, header http.Header) {
 	var (
 		wg    sync.WaitGroup
-		seen  *config.Snapshot
+		seen  *state.Snapshot
 		asked []probed
 		room  = make(chan struct{}, maxProbes)
 	)
@@ -82,7 +82,7 @@ func (o *origins) probe(ctx context.Context, snapshot func() *config.Snapshot, h
 	}
 }
 
-func (o *origins) probed(s *config.Snapshot) []probed {
+func (o *origins) probed(s *state.Snapshot) []probed {
 	var out []probed
 	for _, h := range s.Hosts {
 		if h.Forwarding.Health.Path == "" {

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/edgefleet/edgefleet/edgenode/admission"
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
 )
@@ -207,11 +207,11 @@ func (p *Proxy) sweep(ctx context.Context) {
 }
 
 // snapshot is never nil: before the first one is loaded, nothing is served.
-func (p *Proxy) snapshot() *config.Snapshot {
+func (p *Proxy) snapshot() *state.Snapshot {
 	if s := p.options.Snapshot(); s != nil {
 		return s
 	}
-	return &config.Snapshot{}
+	return &state.Snapshot{}
 }
 
 // wait returns after d or at the end of ctx.

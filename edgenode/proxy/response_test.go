@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -19,35 +19,35 @@ import (
 const leak = "You have an error in your SQL syntax; check the manual that corresponds to your MySQL server version near 'hunter2'"
 
 // inspecting is an edge that inspects the responses of origin.
-func inspecting(t *testing.T, change func(*config.Host), origin http.HandlerFunc) *edge {
+func inspecting(t *testing.T, change func(*state.Host), origin http.HandlerFunc) *edge {
 	t.Helper()
 	judge, err := engine()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return newEdge(t, func(o *proxy.Options, h *config.Host) {
+	return newEdge(t, func(o *proxy.Options, h *state.Host) {
 		o.Judge, h.Sensitivity.InspectResponses = judge, true
 		change(h)
 	}, originServer(t, origin))
 }
 
 func TestAResponseThatLeaksIsJudgedAsARequestIs(t *testing.T) {
-	ruled := func(mode fleet.Mode, spec fleet.RuleSpec) func(*config.Host) {
-		return func(h *config.Host) { h.Mode, h.Rules = mode, compiled(t, fleet.BundleRule{ID: "r", Spec: spec}) }
+	ruled := func(mode fleet.Mode, spec fleet.RuleSpec) func(*state.Host) {
+		return func(h *state.Host) { h.Mode, h.Rules = mode, compiled(t, fleet.BundleRule{ID: "r", Spec: spec}) }
 	}
-	leaks, blocking := []fleet.AttackType{fleet.AttackInfoLeak}, func(*config.Host) {}
+	leaks, blocking := []fleet.AttackType{fleet.AttackInfoLeak}, func(*state.Host) {}
 	for name, tc := range map[string]struct {
-		change             func(*config.Host)
+		change             func(*state.Host)
 		kind, accept, text string
 		status, events     int
 	}{
 		"it is withheld":                        {blocking, "text/html; charset=utf-8", "", leak, 403, 1},
 		"also when it is compressed":            {blocking, "text/html", "br, gzip;q=0.5", leak + strings.Repeat(" ", 10<<20), 403, 1},
 		"a client cannot ask for it unreadably": {blocking, "application/ld+json", "br", leak, 403, 1},
-		"monitoring reports it":                 {func(h *config.Host) { h.Mode = fleet.ModeMonitoring }, "text/html", "", leak, 200, 1},
+		"monitoring reports it":                 {func(h *state.Host) { h.Mode = fleet.ModeMonitoring }, "text/html", "", leak, 200, 1},
 		"a virtual patch stops it even so":      {ruled(fleet.ModeMonitoring, fleet.RuleSpec{Kind: fleet.RuleVPatch, AttackTypes: leaks}), "text/html", "", leak, 403, 2},
 		"a false-positive fix lets it pass":     {ruled(fleet.ModeBlock, fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: leaks}), "text/html", "", leak, 200, 0},
-		"a host has to ask for it":              {func(h *config.Host) { h.Sensitivity.InspectResponses = false }, "text/html", "", leak, 200, 0},
+		"a host has to ask for it":              {func(h *state.Host) { h.Sensitivity.InspectResponses = false }, "text/html", "", leak, 200, 0},
 		"a download is not looked at":           {blocking, "application/zip", "", leak, 200, 0},
 		"nor what is behind the limit":          {blocking, "text/html", "", strings.Repeat("kettle ", waf.ResponseLimit) + leak, 200, 0},
 	} {
@@ -80,7 +80,7 @@ func TestAResponseThatLeaksIsJudgedAsARequestIs(t *testing.T) {
 
 func TestTextThatIsAStreamIsNotHeldBack(t *testing.T) {
 	read := make(chan struct{})
-	e := inspecting(t, func(*config.Host) {}, func(w http.ResponseWriter, r *http.Request) {
+	e := inspecting(t, func(*state.Host) {}, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Trailer", "Sum")
 		_, _ = io.WriteString(w, "first\n")
 		_ = http.NewResponseController(w).Flush()
@@ -110,13 +110,13 @@ func TestTextThatIsAStreamIsNotHeldBack(t *testing.T) {
 }
 
 func TestTheCanarySeesWhenInspectionWithholdsEveryPage(t *testing.T) {
-	e := inspecting(t, func(*config.Host) {}, func(w http.ResponseWriter, r *http.Request) {
+	e := inspecting(t, func(*state.Host) {}, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/" {
 			_, _ = io.WriteString(w, leak)
 		}
 	})
-	next, trial := *e.snapshot.Load(), &config.Trial{Before: &config.Host{Mode: fleet.ModeBlock}}
-	next.Trials = map[fleet.HostName]*config.Trial{hostName: trial}
+	next, trial := *e.snapshot.Load(), &state.Trial{Before: &state.Host{Mode: fleet.ModeBlock}}
+	next.Trials = map[fleet.HostName]*state.Trial{hostName: trial}
 	e.snapshot.Store(&next)
 	for i, path := range []string{"/", "/fine"} {
 		do(t, e.client(true), http.MethodGet, "https://"+hostName+path, http.NoBody)

@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 )
 
 // challengePrefix is where HTTP-01 answers are fetched (RFC 8555 section 8.3).
@@ -51,7 +51,7 @@ func (p *Proxy) serveHTTPS(x *exchange) {
 // client may have asked for it. It is not judged, so nothing of the client's choice but the token goes along: all headers
 // are dropped, save those that acceptable has looked at.
 func (x *exchange) serveChallenge(token string) {
-	if answer, known := x.snapshot.Challenges[config.ChallengeKey{Host: x.name, Token: token}]; known {
+	if answer, known := x.snapshot.Challenges[state.ChallengeKey{Host: x.name, Token: token}]; known {
 		x.answerChallenge(answer)
 		return
 	}
@@ -74,7 +74,7 @@ func (p *Proxy) serveHTTP(x *exchange) {
 	}
 	token, challenge := challengeToken(x.r)
 	// A host's challenge may be here before the host: its certificate comes first.
-	if answer, known := x.snapshot.Challenges[config.ChallengeKey{Host: name, Token: token}]; challenge && known {
+	if answer, known := x.snapshot.Challenges[state.ChallengeKey{Host: name, Token: token}]; challenge && known {
 		x.answerChallenge(answer)
 		return
 	}

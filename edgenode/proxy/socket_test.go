@@ -15,8 +15,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -111,7 +111,7 @@ func TestWebSocketsPass(t *testing.T) {
 }
 
 func TestWebSocketsAreJudgedByTheirHandshake(t *testing.T) {
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
 			return waf.Decision{Malicious: true, Block: strings.Contains(in.Request.Input().URI, "block"), Events: []fleet.Event{{Type: "sqli"}}}
 		})
@@ -167,7 +167,7 @@ func TestDrainingClosesWebSocketsWith1001(t *testing.T) {
 		"before any frame was sent": {nil, []byte{0x88, 0x02, 0x03, 0xe9}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.Limits.Drain = 100 * time.Millisecond },
+			e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Limits.Drain = 100 * time.Millisecond },
 				originServer(t, func(w http.ResponseWriter, r *http.Request) {
 					r.Header.Set("Upgrade", "websocket")
 					socketServer(t, func(c net.Conn, _ *bufio.ReadWriter) {

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/iplist"
@@ -41,7 +41,7 @@ func (e *edge) list(mode fleet.Mode, set *rules.Set, lists *iplist.Table) {
 	next := *e.snapshot.Load()
 	host := *next.Hosts[hostName]
 	host.Mode, host.Rules = mode, set
-	next.Hosts = map[fleet.HostName]*config.Host{hostName: &host}
+	next.Hosts = map[fleet.HostName]*state.Host{hostName: &host}
 	next.Lists = map[fleet.TenantID]*iplist.Table{host.Tenant: lists}
 	e.snapshot.Store(&next)
 }
@@ -61,7 +61,7 @@ func quiet(t testing.TB) *waf.Engine {
 func TestListsAndRateLimitsActAsTheTableOfModesSays(t *testing.T) {
 	judge := quiet(t)
 	var client string
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge, o.TrustedProxies = judge, loopback
 		o.Where = func(a netip.Addr) iplist.Place {
 			if a == netip.MustParseAddr("203.0.113.50") {
@@ -103,7 +103,7 @@ func TestListsAndRateLimitsActAsTheTableOfModesSays(t *testing.T) {
 }
 
 func TestStoppedRequestsAreReported(t *testing.T) {
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge, o.Where = quiet(t), func(netip.Addr) iplist.Place { return iplist.Place{Country: "XX"} }
 	}, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 	c := e.client(false)
@@ -138,7 +138,7 @@ func TestStoppedRequestsAreReported(t *testing.T) {
 // Requests that would have to wait are refused where most wait already: by the limit for which they would wait.
 func TestTheLimitThatStopsARequestIsNamed(t *testing.T) {
 	judge := quiet(t)
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.Judge, o.Limits.Concurrent = judge, 3 }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Judge, o.Limits.Concurrent = judge, 3 }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 	c := e.client(false)
 	for _, slow := range []fleet.RuleID{"a", "b"} {
 		var all []fleet.BundleRule
@@ -164,7 +164,7 @@ func TestTheLimitThatStopsARequestIsNamed(t *testing.T) {
 func TestRateLimit_KeyInTheBodyIsCountedOnceAcrossPauses(t *testing.T) {
 	t.Parallel()
 	var origin collector
-	e := withEngine(t, fleet.ModeMonitoring, originServer(t, origin.serve), func(_ *proxy.Options, h *config.Host) {
+	e := withEngine(t, fleet.ModeMonitoring, originServer(t, origin.serve), func(_ *proxy.Options, h *state.Host) {
 		h.Rules = compiled(t, fleet.BundleRule{ID: "logins", Spec: fleet.RuleSpec{
 			Kind: fleet.RuleRateLimit, Point: fleet.Point{{"post"}, {"form_urlencoded", "user"}}, RateLimit: &fleet.RateLimit{Requests: 2, PerSeconds: 3600},
 		}})
@@ -187,7 +187,7 @@ func TestRateLimit_KeyInTheBodyIsCountedOnceAcrossPauses(t *testing.T) {
 
 // A large body is not read, so its secrets cannot be masked in the path.
 func TestRateLimit_EventShowsThePathIfTheBodyIsSmall(t *testing.T) {
-	e := newEdge(t, func(_ *proxy.Options, h *config.Host) {
+	e := newEdge(t, func(_ *proxy.Options, h *state.Host) {
 		h.Rules = compiled(t, fleet.BundleRule{ID: "r", Spec: fleet.RuleSpec{Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 1, PerSeconds: 3600}}})
 	}, originServer(t, hello))
 	for _, size := range []int{10, 4 << 10, 4<<10 + 1} {

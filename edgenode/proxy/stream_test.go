@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -24,13 +24,13 @@ const sqlInjection = "1' OR '1'='1' -- "
 var streamingModes = []fleet.Mode{fleet.ModeOff, fleet.ModeMonitoring, fleet.ModeBlock}
 
 // withEngine starts an edge that inspects with the real engine. change may be nil.
-func withEngine(t *testing.T, mode fleet.Mode, origin fleet.Endpoint, change func(*proxy.Options, *config.Host)) *edge {
+func withEngine(t *testing.T, mode fleet.Mode, origin fleet.Endpoint, change func(*proxy.Options, *state.Host)) *edge {
 	t.Helper()
 	judge, err := engine()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return newEdge(t, func(o *proxy.Options, h *config.Host) {
+	return newEdge(t, func(o *proxy.Options, h *state.Host) {
 		o.Judge, h.Mode = judge, mode
 		o.Limits.InspectWait = time.Minute // a slow machine sheds nothing
 		if change != nil {
@@ -154,7 +154,7 @@ func TestStream_UploadSurvivesAnEarlyResponse(t *testing.T) {
 	t.Parallel()
 	for _, mode := range streamingModes {
 		t.Run(string(mode), func(t *testing.T) {
-			e := newEdge(t, func(_ *proxy.Options, h *config.Host) { h.Mode = mode }, originServer(t, func(w http.ResponseWriter, r *http.Request) {
+			e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Mode = mode }, originServer(t, func(w http.ResponseWriter, r *http.Request) {
 				c := http.NewResponseController(w)
 				_ = c.EnableFullDuplex()
 				_ = c.Flush()
@@ -215,7 +215,7 @@ func TestStream_ConnectionIsReusedAfterAnUnreadBody(t *testing.T) {
 func TestMonitoring_DoesNotWaitForInspection(t *testing.T) {
 	t.Parallel()
 	proceed := make(chan struct{})
-	e := newEdge(t, func(o *proxy.Options, h *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, h *state.Host) {
 		h.Mode, h.Sensitivity.InspectResponses, o.Limits.InspectWait = fleet.ModeMonitoring, true, time.Minute
 		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
 			<-proceed
@@ -305,7 +305,7 @@ func TestBlock_PauseDoesNotSplitAnAttack(t *testing.T) {
 				t.Parallel()
 				var origin collector
 				var sawFirst atomic.Bool
-				e := withEngine(t, fleet.ModeBlock, originServer(t, origin.serve), func(o *proxy.Options, _ *config.Host) {
+				e := withEngine(t, fleet.ModeBlock, originServer(t, origin.serve), func(o *proxy.Options, _ *state.Host) {
 					inner := o.Judge
 					o.Judge = contextJudge(func(ctx context.Context, in waf.Input) waf.Decision {
 						defer func() { sawFirst.CompareAndSwap(false, string(in.Request.Input().Body) == tc.first) }()
@@ -337,7 +337,7 @@ func TestBlock_IncompleteDocumentIsHeld(t *testing.T) {
 	const first, second = `{"items":[{"name":"blue wid`, `get"}]}`
 	var origin collector
 	var sawFirst atomic.Bool
-	e := withEngine(t, fleet.ModeBlock, originServer(t, origin.serve), func(o *proxy.Options, h *config.Host) {
+	e := withEngine(t, fleet.ModeBlock, originServer(t, origin.serve), func(o *proxy.Options, h *state.Host) {
 		h.FailPolicy.OverLimit = fleet.FailClose
 		inner := o.Judge
 		o.Judge = contextJudge(func(ctx context.Context, in waf.Input) waf.Decision {
@@ -368,7 +368,7 @@ func TestBlock_ForwardsOnlyInspectedBytes(t *testing.T) {
 	var inspected atomic.Int64
 	var received int64
 	var mu sync.Mutex
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
 			inspected.Store(int64(len(in.Request.Input().Body)))
 			return waf.Decision{}
@@ -436,7 +436,7 @@ func TestTimeouts_MeasureLackOfProgress(t *testing.T) {
 	const timeout, step, steps = 1500 * time.Millisecond, 100 * time.Millisecond, 20
 	start := func(t *testing.T, mode fleet.Mode, h http.HandlerFunc) *http.Client {
 		t.Parallel()
-		return newEdge(t, func(o *proxy.Options, host *config.Host) {
+		return newEdge(t, func(o *proxy.Options, host *state.Host) {
 			host.Mode, o.Limits.ProgressTimeout, o.Limits.ResponseTimeout = mode, timeout, timeout
 		}, originServer(t, h)).client(false)
 	}
@@ -500,7 +500,7 @@ func TestBlock_ShortPauseDoesNotChangeTheVerdict(t *testing.T) {
 	const first, second = "q=wait+;+ls", "d+is+bad"
 	sawFirst := make(chan struct{})
 	sent := make(chan struct{})
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
 			if req := in.Request.Input(); string(req.Body) != first {
 				return waf.Decision{}

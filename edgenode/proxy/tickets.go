@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 	"github.com/edgefleet/edgefleet/tls/sni"
@@ -17,7 +17,7 @@ import (
 // and the time: every node of the group has the same, so that a session resumes on any of them, and they rotate with the
 // control plane away. What one tenant's key sealed opens under no other's.
 type tickets struct {
-	snapshot     func() *config.Snapshot
+	snapshot     func() *state.Snapshot
 	certificates *sni.Table
 	now          func() time.Time
 	// own has keys of this process, which crypto/tls rotates, for a node that has no group key yet and for names whose

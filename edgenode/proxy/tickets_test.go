@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
@@ -34,15 +34,15 @@ func (c *clock) advance(d time.Duration) { c.ahead.Add(int64(d)) }
 // nodeOf is an edge with a group key and a clock.
 func nodeOf(t *testing.T, key keyring.GroupKey, c *clock) *edge {
 	t.Helper()
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.Now = c.now }, originServer(t, hello))
-	e.change(func(s *config.Snapshot) { s.GroupKey = key })
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Now = c.now }, originServer(t, hello))
+	e.change(func(s *state.Snapshot) { s.GroupKey = key })
 	return e
 }
 
 // change replaces the snapshot by a changed copy.
-func (e *edge) change(f func(*config.Snapshot)) {
+func (e *edge) change(f func(*state.Snapshot)) {
 	next := *e.snapshot.Load()
-	hosts := map[fleet.HostName]*config.Host{}
+	hosts := map[fleet.HostName]*state.Host{}
 	for name, h := range next.Hosts {
 		served := *h
 		hosts[name] = &served
@@ -159,7 +159,7 @@ func TestASessionOfOneTenantNeverResumesForAnother(t *testing.T) {
 		// The name alone does not make it: the same name of another tenant has other keys.
 		v.resumes(a, hostName)
 		moved := nodeOf(t, groupKey(t, "default", 3), c)
-		moved.change(func(s *config.Snapshot) { s.Hosts[hostName].Tenant = "tenant-c" })
+		moved.change(func(s *state.Snapshot) { s.Hosts[hostName].Tenant = "tenant-c" })
 		if v.resumes(moved, hostName) {
 			t.Error("a session resumed after its name went to another tenant")
 		}
@@ -170,12 +170,12 @@ func TestANewEpochEndsTheSessionsOfTheOneBefore(t *testing.T) {
 	c := &clock{}
 	a := nodeOf(t, groupKey(t, "default", 3), c)
 	bothVersions(t, func(t *testing.T, v *visitor) {
-		a.change(func(s *config.Snapshot) { s.GroupKey = groupKey(t, "default", 3) })
+		a.change(func(s *state.Snapshot) { s.GroupKey = groupKey(t, "default", 3) })
 		v.resumes(a, hostName)
 		if !v.resumes(a, hostName) {
 			t.Fatal("the second visit did not resume")
 		}
-		a.change(func(s *config.Snapshot) { s.GroupKey = groupKey(t, "default", 4) })
+		a.change(func(s *state.Snapshot) { s.GroupKey = groupKey(t, "default", 4) })
 		if v.resumes(a, hostName) {
 			t.Error("resumed with a key that an evicted node knows")
 		}

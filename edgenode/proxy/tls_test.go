@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
@@ -137,7 +137,7 @@ func TestHostThatIsNotInTheSnapshotIsMisdirected(t *testing.T) {
 	if a := do(t, c, http.MethodGet, "https://"+otherName+"/", nil); a.StatusCode != 200 {
 		t.Fatalf("status %d before the removal", a.StatusCode)
 	}
-	e.snapshot.Store(&config.Snapshot{})
+	e.snapshot.Store(&state.Snapshot{})
 	if a := do(t, c, http.MethodGet, "https://"+otherName+"/", nil); a.StatusCode != 421 {
 		t.Errorf("status %d on an open connection, want 421", a.StatusCode)
 	}

@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/request"
@@ -44,7 +44,7 @@ func (x *exchange) tried(ctx context.Context, d waf.Decision, in waf.Input) {
 }
 
 // lockedOut adds to the counters of each tenant, which are sorted, the host of which a change locks out most clients.
-func lockedOut(all []fleet.TenantCounters, trials map[fleet.HostName]*config.Trial) {
+func lockedOut(all []fleet.TenantCounters, trials map[fleet.HostName]*state.Trial) {
 	for _, name := range slices.Sorted(maps.Keys(trials)) {
 		t := trials[name]
 		i, known := slices.BinarySearchFunc(all, t.Before.Tenant, func(c fleet.TenantCounters, id fleet.TenantID) int { return cmp.Compare(c.Tenant, id) })

@@ -5,8 +5,8 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/iplist"
 )
@@ -17,7 +17,7 @@ func TestTheCanaryTellsWhomAChangeLocksOut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.Judge, o.TrustedProxies = judge, loopback }, originServer(t, echo))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Judge, o.TrustedProxies = judge, loopback }, originServer(t, echo))
 	c := e.client(false)
 	const attack = "/?q=%27%20OR%20%271%27=%271"
 	blocks := func(uri string) fleet.RuleSpec {
@@ -45,7 +45,7 @@ func TestTheCanaryTellsWhomAChangeLocksOut(t *testing.T) {
 		"one that a virtual patch closes then":     {"monitoring", "monitoring", []fleet.RuleSpec{finds}, []fleet.RuleSpec{finds, blocks("/")}, 7, []string{"/"}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			host := func(mode fleet.Mode, specs []fleet.RuleSpec) *config.Host {
+			host := func(mode fleet.Mode, specs []fleet.RuleSpec) *state.Host {
 				h := *e.snapshot.Load().Hosts[hostName]
 				var bundle []fleet.BundleRule
 				for i, s := range specs {
@@ -55,8 +55,8 @@ func TestTheCanaryTellsWhomAChangeLocksOut(t *testing.T) {
 				return &h
 			}
 			next := *e.snapshot.Load()
-			next.Hosts = map[fleet.HostName]*config.Host{hostName: host(test.after, test.rulesNow)}
-			next.Trials = map[fleet.HostName]*config.Trial{hostName: {Before: host(test.before, test.rulesBefore)}}
+			next.Hosts = map[fleet.HostName]*state.Host{hostName: host(test.after, test.rulesNow)}
+			next.Trials = map[fleet.HostName]*state.Trial{hostName: {Before: host(test.before, test.rulesBefore)}}
 			// Who is on the allowlist gets through, and says nothing of the others.
 			next.Lists = map[fleet.TenantID]*iplist.Table{"tenant-a": listsOf(t, fleet.BundleEntry{Target: "203.0.113.200", List: fleet.ListAllow})}
 			e.snapshot.Store(&next)

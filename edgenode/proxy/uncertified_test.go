@@ -9,15 +9,15 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 // withoutCertificates is an edge that also has hosts without certificates: one name, and a wildcard.
 func withoutCertificates(t *testing.T, told *atomic.Int64) *edge {
 	t.Helper()
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) { o.OnUncertified = func() { told.Add(1) } }, originServer(t, hello))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.OnUncertified = func() { told.Add(1) } }, originServer(t, hello))
 	s := *e.snapshot.Load()
 	hosts := maps.Clone(s.Hosts)
 	for _, name := range []fleet.HostName{"new.example.com", "*.wild.example.com"} {

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -38,7 +38,7 @@ type uninspectedTotal struct {
 }
 
 // countUninspected records a request that got no inspection slot. It was either rejected with 429 or 503, or forwarded.
-func (p *Proxy) countUninspected(host *config.Host, rejected bool) {
+func (p *Proxy) countUninspected(host *state.Host, rejected bool) {
 	c, key := &p.uninspected, uninspectedKey{host.Name, host.Tenant}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -9,14 +9,14 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 func TestUninspected_CountsPerHostAndExpires(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, host, start := &proxy.Proxy{}, &config.Host{Name: "a.example.com", Tenant: "acme"}, time.Now()
+		p, host, start := &proxy.Proxy{}, &state.Host{Name: "a.example.com", Tenant: "acme"}, time.Now()
 		var wg sync.WaitGroup
 		for range 10 {
 			wg.Go(func() { proxy.CountUninspected(p, host, true) })
@@ -43,7 +43,7 @@ func TestUninspected_RotatesThroughAllHostsOfAFullTable(t *testing.T) {
 	const limit = 1 << 14
 	p := &proxy.Proxy{}
 	for i := range limit + 1 {
-		proxy.CountUninspected(p, &config.Host{Name: fleet.HostName(fmt.Sprintf("h%d.example.com", i)), Tenant: "acme"}, false)
+		proxy.CountUninspected(p, &state.Host{Name: fleet.HostName(fmt.Sprintf("h%d.example.com", i)), Tenant: "acme"}, false)
 	}
 	seen := map[fleet.HostName]bool{}
 	for range limit/fleet.MaxUninspected + 1 {

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 )
 
 // Unusual but harmless requests pass in block mode too (Coraza 3.8.1, CRS 4.25.0). The edge's own response headers
@@ -22,7 +22,7 @@ func TestProxy_BlockModePassesUnusualRequests(t *testing.T) {
 		hash(r.Body)
 		w.WriteHeader(http.StatusEarlyHints)
 	})
-	client := newEdge(t, func(o *proxy.Options, h *config.Host) { o.Judge, h.HSTS = judge, hsts }, origin).client(false)
+	client := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Judge, h.HSTS = judge, hsts }, origin).client(false)
 	for name, test := range map[string]struct {
 		target, body string
 		header       []string

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -53,7 +53,7 @@ func requestUpgrade(t *testing.T, e *edge, upgrade, body, early string) (conn io
 
 // Only a protocol that the host lists is forwarded (RFC 9110 section 7.8). h2c is not, even if it were listed.
 func TestUpgrade_Allowlist(t *testing.T) {
-	e := newEdge(t, func(_ *proxy.Options, h *config.Host) {
+	e := newEdge(t, func(_ *proxy.Options, h *state.Host) {
 		h.Forwarding.UpgradeProtocols = []string{"tailscale-control-protocol", "SPDY/3.1", "h2c"}
 	}, originServer(t, switchToAnything))
 	for offered, want := range map[string]string{
@@ -82,7 +82,7 @@ func TestUpgrade_Tunnel(t *testing.T) {
 	for _, mode := range []fleet.Mode{fleet.ModeOff, fleet.ModeMonitoring, fleet.ModeBlock} {
 		for name, origin := range map[string]fleet.Endpoint{"http": originServer(t, switchToAnything), "https": tlsOrigin(t, switchToAnything, hostName)} {
 			t.Run(string(mode)+"/"+name, func(t *testing.T) {
-				e := newEdge(t, func(o *proxy.Options, h *config.Host) {
+				e := newEdge(t, func(o *proxy.Options, h *state.Host) {
 					o.Limits.Drain, h.Mode, h.Forwarding.UpgradeProtocols = 2*o.Limits.Linger, mode, []string{"tcp"}
 				}, origin)
 				do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil) // leaves a pooled origin connection

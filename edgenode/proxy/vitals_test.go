@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 )
@@ -26,7 +26,7 @@ func TestVitalsTellWhatTheEdgeDidFromWhatTheOriginDid(t *testing.T) {
 	if err := away.Close(); err != nil {
 		t.Fatal(err)
 	}
-	e := newEdge(t, func(o *proxy.Options, _ *config.Host) {
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
 			switch in.Request.Path() {
 			case "/attack":
@@ -42,7 +42,7 @@ func TestVitalsTellWhatTheEdgeDidFromWhatTheOriginDid(t *testing.T) {
 		do(t, c, http.MethodGet, "https://"+hostName+path, nil)
 	}
 	gone := *e.snapshot.Load()
-	gone.Hosts = map[fleet.HostName]*config.Host{hostName: {Name: hostName, Tenant: "tenant-a", Origins: []fleet.Endpoint{endpoint(t, "http", away.Addr())}, AllowedOrigins: loopback}}
+	gone.Hosts = map[fleet.HostName]*state.Host{hostName: {Name: hostName, Tenant: "tenant-a", Origins: []fleet.Endpoint{endpoint(t, "http", away.Addr())}, AllowedOrigins: loopback}}
 	e.snapshot.Store(&gone)
 	do(t, c, http.MethodGet, "https://"+hostName+"/", nil)
 	if conn, err := tls.Dial("tcp", e.https.Addr().String(), &tls.Config{ServerName: "unknown.example.com", InsecureSkipVerify: true}); err == nil {

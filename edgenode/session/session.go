@@ -19,16 +19,16 @@ import (
 	"go.opentelemetry.io/otel/metric"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// Store is the part of config.Store that a session needs.
+// Store is the part of state.Store that a session needs.
 type Store interface {
 	// Apply moves to the heads of set and answers each; heads left out of the answer are to be offered again.
-	Apply(ctx context.Context, set fleet.HeadSet, fetch config.Fetch) []fleet.HeadReport
+	Apply(ctx context.Context, set fleet.HeadSet, fetch state.Fetch) []fleet.HeadReport
 	// Reports are the ACKs and NACKs for the heartbeat.
 	Reports() []fleet.HeadReport
 }

@@ -11,8 +11,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/session"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
 )
@@ -101,7 +101,7 @@ type fakeStore struct {
 	reports []fleet.HeadReport
 }
 
-func (s *fakeStore) Apply(_ context.Context, set fleet.HeadSet, _ config.Fetch) []fleet.HeadReport {
+func (s *fakeStore) Apply(_ context.Context, set fleet.HeadSet, _ state.Fetch) []fleet.HeadReport {
 	time.Sleep(s.busy)
 	s.mu.Lock()
 	s.sizes = append(s.sizes, len(set.Heads))

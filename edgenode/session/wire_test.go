@@ -22,8 +22,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/session"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -111,7 +111,7 @@ type result struct {
 // fetchingStore fetches the digest that a head set's first head carries as its key id.
 type fetchingStore struct{ got chan result }
 
-func (s *fetchingStore) Apply(ctx context.Context, set fleet.HeadSet, fetch config.Fetch) []fleet.HeadReport {
+func (s *fetchingStore) Apply(ctx context.Context, set fleet.HeadSet, fetch state.Fetch) []fleet.HeadReport {
 	for _, h := range set.Heads {
 		b, err := fetch(ctx, fleet.Digest(h.KeyID))
 		s.got <- result{b, err}

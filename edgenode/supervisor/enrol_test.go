@@ -20,9 +20,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/edgenode/releases/releasetest"
-	"github.com/edgefleet/edgefleet/edgenode/settings"
 	"github.com/edgefleet/edgefleet/edgenode/supervisor"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -199,7 +199,7 @@ func publicKey(t *testing.T, keyPEM []byte) crypto.PublicKey {
 // run supervises in this process.
 func (h *host) run(ctx context.Context, token string) error {
 	h.t.Helper()
-	s, err := settings.Load(h.cfg)
+	s, err := config.Load(h.cfg)
 	if err != nil {
 		h.t.Fatal(err)
 	}

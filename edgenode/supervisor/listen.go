@@ -15,18 +15,18 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/handoff"
-	"github.com/edgefleet/edgefleet/edgenode/settings"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
 // listen binds the sockets that workers inherit, but for those that systemd holds. When a worker of a supervisor that was killed still drains on a port, it
 // waits for it up to the drain timeout.
-func listen(ctx context.Context, s settings.Settings, worker string) ([]handoff.Socket, error) {
+func listen(ctx context.Context, s config.Settings, worker string) ([]handoff.Socket, error) {
 	wanted := []struct{ name, field, address string }{
 		{handoff.HTTPS, "https_listen", s.HTTPSListen}, {handoff.HTTP, "http_listen", s.HTTPListen},
 	}
-	if s.AdminListen != settings.AdminOff {
+	if s.AdminListen != config.AdminOff {
 		wanted = append(wanted, struct{ name, field, address string }{handoff.Admin, "admin_listen", s.AdminListen})
 	}
 	ours := func(program string) bool {

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/handoff"
-	"github.com/edgefleet/edgefleet/edgenode/settings"
 	"github.com/edgefleet/edgefleet/edgenode/supervisor"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -50,7 +50,7 @@ func exit(err error) {
 
 // childSupervisor supervises with the configuration file that is its argument.
 func childSupervisor() error {
-	s, err := settings.Load(os.Args[1])
+	s, err := config.Load(os.Args[1])
 	if err != nil {
 		return err
 	}

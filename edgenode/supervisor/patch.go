@@ -8,10 +8,10 @@ import (
 	"os"
 	"time"
 
+	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/handoff"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/edgenode/patch"
-	"github.com/edgefleet/edgefleet/edgenode/settings"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/updates"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -71,7 +71,7 @@ func requested(ctx context.Context, o Options, h patch.Host) error {
 }
 
 // systemOf is the operating system below.
-func systemOf(s settings.Settings) patch.System {
+func systemOf(s config.Settings) patch.System {
 	return patch.System{Root: s.Patch.Root, Seen: s.SystemFile(), Plans: s.Patch.Dir}
 }
 

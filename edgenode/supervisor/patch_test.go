@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/patch/patchtest"
 	"github.com/edgefleet/edgefleet/edgenode/releases/releasetest"
-	"github.com/edgefleet/edgefleet/edgenode/settings"
 	"github.com/edgefleet/edgefleet/edgenode/supervisor"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -25,7 +25,7 @@ func TestAHostTakesOnlyPatchPlansThatPeopleSigned(t *testing.T) {
 		t.Fatal(err)
 	}
 	h := newHost(t, p.start(), "updates_root_file: "+root, "patch: {dir: "+filepath.Join(dir, "patch")+"}").enrolledBy(p)
-	s, err := settings.Load(h.cfg)
+	s, err := config.Load(h.cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,7 +59,7 @@ func TestAHostHasRootApplyThePatchPlanThatItIsAssigned(t *testing.T) {
 		t.Fatal(err)
 	}
 	m, p := newManagedBy(t, publisher, root, fmt.Sprintf("patch: {dir: %s/patch, root: %s}", system.Work, system.Dir))
-	s, err := settings.Load(m.cfg)
+	s, err := config.Load(m.cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -22,15 +22,15 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
-	"github.com/edgefleet/edgefleet/edgenode/settings"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
 )
 
 // Options configure a Supervisor.
 type Options struct {
-	Settings settings.Settings
+	Settings config.Settings
 	// ConfigPath is passed to the worker, which reads the same file.
 	ConfigPath string
 	// Token is the join token for a node that has not enrolled yet, if Settings.JoinTokenFile is empty.
@@ -128,7 +128,7 @@ func ensureIdentity(ctx context.Context, o Options) (*identity.Identity, error) 
 }
 
 // workerPath is the edgenode program to start.
-func workerPath(s settings.Settings, self string) (string, error) {
+func workerPath(s config.Settings, self string) (string, error) {
 	path := s.Worker
 	if path == "" {
 		path = filepath.Join(filepath.Dir(self), "edgenode")

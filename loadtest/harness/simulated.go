@@ -12,9 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
 	"github.com/edgefleet/edgefleet/edgenode/session"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/tls/mtls"
@@ -110,7 +110,7 @@ func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i
 	}
 	s := &Simulated{Node: id.Trust.Node, Table: &sni.Table{}, HeadKeys: id.HeadKeys}
 	trust, tel := id.Trust, observability.Discard()
-	store, err := config.Open(config.Options{ //nolint:contextcheck // counters live as long as the node
+	store, err := state.Open(state.Options{ //nolint:contextcheck // counters live as long as the node
 		Dir: filepath.Join(dir, "state"), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, HeadKeys: id.HeadKeys,
 		RecoveryKey: trust.RecoveryKey, HPKEPrivate: id.HPKE, Certificates: s.Table, Telemetry: tel,
 	})

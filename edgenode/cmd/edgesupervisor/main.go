@@ -14,7 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/edgefleet/edgefleet/edgenode/settings"
+	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/supervisor"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/observability/program"
@@ -80,7 +80,7 @@ func run(ctx context.Context, path string) error {
 
 // with calls do with the settings at path and with telemetry, until a signal ends its context.
 func with(ctx context.Context, path string, do func(context.Context, supervisor.Options) error) error {
-	s, err := settings.Load(path)
+	s, err := config.Load(path)
 	if err != nil {
 		return err
 	}

@@ -25,8 +25,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/observability"
@@ -71,14 +71,14 @@ func newEdge(t testing.TB, o waf.Options, mode fleet.Mode, names ...string) *edg
 	}
 	e := &edge{events: map[string][]fleet.Event{}, roots: x509.NewCertPool()}
 	origin := newOrigin(t)
-	snapshot := &config.Snapshot{Hosts: map[fleet.HostName]*config.Host{}}
+	snapshot := &state.Snapshot{Hosts: map[fleet.HostName]*state.Host{}}
 	names = append(names, hostName)
 	cert := certificate(t, names)
 	e.roots.AddCert(cert.Leaf)
 	var entries []sni.Entry
 	for _, n := range names {
 		name := fleet.HostName(n)
-		snapshot.Hosts[name] = &config.Host{
+		snapshot.Hosts[name] = &state.Host{
 			Name: name, Tenant: "tenant", Mode: mode, Origins: []fleet.Endpoint{origin},
 			Sensitivity:    fleet.Sensitivity{InspectResponses: true},
 			AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
@@ -88,7 +88,7 @@ func newEdge(t testing.TB, o waf.Options, mode fleet.Mode, names ...string) *edg
 	table := &sni.Table{}
 	table.Replace(entries)
 	p, err := proxy.New(proxy.Options{
-		Snapshot: func() *config.Snapshot { return snapshot }, Certificates: table, Judge: engine, Events: e,
+		Snapshot: func() *state.Snapshot { return snapshot }, Certificates: table, Judge: engine, Events: e,
 		Node: "n1", Region: "eu", Telemetry: observability.Discard(),
 		// A request that declares more than it sends times out soon, and none is shed.
 		Limits: proxy.Limits{ProgressTimeout: 3 * time.Second, InspectWait: 2 * time.Minute, Linger: 20 * time.Millisecond, Drain: 2 * time.Second},

@@ -15,7 +15,7 @@ var update = flag.Bool("update", false, "write the requests that releases of the
 
 // TestReleasesAreTriedWithTheseCorpora holds the file of package waf against the corpora that it is made of: a share of each.
 func TestReleasesAreTriedWithTheseCorpora(t *testing.T) {
-	const file = "../waf/replay.jsonl"
+	const file = "../replay.jsonl"
 	var want bytes.Buffer
 	for _, r := range append(thin(readBenign(t, "testdata/benign"), 4), thin(readAttacks(t, "testdata/attacks"), 13)...) {
 		s, err := written.Raw(r.raw())

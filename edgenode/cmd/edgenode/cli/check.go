@@ -14,7 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode"
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
-	"github.com/edgefleet/edgefleet/edgenode/settings"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/managed"
@@ -83,7 +83,7 @@ func checkCommand() *cobra.Command {
 
 // checkState loads what a host serves.
 func checkState(configuration string) (string, error) {
-	s, err := settings.Load(configuration)
+	s, err := config.Load(configuration)
 	if err != nil {
 		return "", err
 	}
@@ -127,7 +127,7 @@ func check(ctx context.Context, b []byte, configuration string) (string, error) 
 		of    fleet.HeadKind
 	}{{"rules", fleet.HeadRuleset}, {"hosts", fleet.HeadConfig}} {
 		if _, ok := fields[kind.field]; ok {
-			return "the tenant's " + kind.field + " load", config.Check(ctx, kind.of, b)
+			return "the tenant's " + kind.field + " load", state.Check(ctx, kind.of, b)
 		}
 	}
 	version, content, err := openRules(b, configuration)
@@ -167,7 +167,7 @@ func openRules(b []byte, configuration string) (version string, c managed.Conten
 		return "", c, err
 	}
 	if configuration != "" {
-		s, err := settings.Load(configuration)
+		s, err := config.Load(configuration)
 		if err != nil {
 			return "", c, err
 		}

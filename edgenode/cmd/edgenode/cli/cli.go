@@ -15,9 +15,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/edgenode"
+	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/handoff"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
-	"github.com/edgefleet/edgefleet/edgenode/settings"
 	"github.com/edgefleet/edgefleet/observability"
 	"github.com/edgefleet/edgefleet/observability/program"
 )
@@ -47,7 +47,7 @@ func run(ctx context.Context, path string, alter func(*edgenode.Options)) error 
 	if err != nil {
 		return err
 	}
-	s, err := settings.Load(path)
+	s, err := config.Load(path)
 	if err != nil {
 		return err
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/config"
 	"github.com/edgefleet/edgefleet/edgenode/geo"
 	"github.com/edgefleet/edgefleet/edgenode/identity"
-	"github.com/edgefleet/edgefleet/edgenode/settings"
+	"github.com/edgefleet/edgefleet/edgenode/state"
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/hostname"
@@ -98,10 +98,10 @@ func readSample(file, line string) (q sample.Request, err error) {
 // judge makes the engine, and fills in what the node knows of the request's host.
 func judge(in *waf.Input, q sample.Request, configuration, bundle string) (*waf.Engine, error) {
 	o := waf.Options{BodyLimit: bodyLimit}
-	var s settings.Settings
+	var s config.Settings
 	if configuration != "" {
 		var err error
-		if s, err = settings.Load(configuration); err != nil {
+		if s, err = config.Load(configuration); err != nil {
 			return nil, err
 		}
 		o.ParanoiaLevel, o.BodyLimit = s.WAF.Paranoia, s.WAF.BodyLimit
@@ -132,7 +132,7 @@ func judge(in *waf.Input, q sample.Request, configuration, bundle string) (*waf.
 }
 
 // ofNode reads what the node serves from its last-known-good state.
-func ofNode(in *waf.Input, q *sample.Request, s settings.Settings, engine *waf.Engine) error {
+func ofNode(in *waf.Input, q *sample.Request, s config.Settings, engine *waf.Engine) error {
 	id, err := identity.Open(s.IdentityDir())
 	if err != nil {
 		return err
@@ -141,7 +141,7 @@ func ofNode(in *waf.Input, q *sample.Request, s settings.Settings, engine *waf.E
 	if err != nil {
 		return err
 	}
-	store, err := config.Open(config.Options{
+	store, err := state.Open(state.Options{
 		Dir: s.StateDir(), Node: id.Trust.Node, Group: id.Trust.Group, Cluster: id.Trust.Cluster, Incarnation: id.Trust.Incarnation, HeadKeys: id.HeadKeys, RecoveryKey: id.Trust.RecoveryKey,
 		HPKEPrivate: id.HPKE, Certificates: &sni.Table{}, OwnAddresses: s.Addresses, Releases: releases, Managed: engine, Telemetry: observability.Discard(),
 	})

@@ -1,0 +1,40 @@
+package state_test
+
+import (
+	"testing"
+
+	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
+)
+
+func TestANodeHasTheKillSwitchesThatItsHeadNames(t *testing.T) {
+	c, dir := newControl(t), t.TempDir()
+	e := c.open(dir)
+	c.all(e)
+	engine, unknown := []fleet.BundleSwitch{{Type: fleet.KillEngine}}, []fleet.BundleSwitch{{Type: "execute"}}
+	for i, step := range []struct {
+		name         string
+		bundle       fleet.SwitchBundle
+		off, refused bool
+	}{
+		{"another node is the canary", fleet.SwitchBundle{Nodes: []fleet.NodeID{"edge-2"}, Trial: unknown}, false, false},
+		{"this one is", fleet.SwitchBundle{Nodes: []fleet.NodeID{node}, Trial: engine}, true, false},
+		{"an unknown type changes nothing", fleet.SwitchBundle{On: unknown}, true, true},
+		{"another tenant's", fleet.SwitchBundle{On: []fleet.BundleSwitch{{Type: fleet.KillEngine, Tenant: "beta"}}}, false, false},
+		{"the group's", fleet.SwitchBundle{On: engine}, true, false},
+		{"none", fleet.SwitchBundle{}, false, false},
+	} {
+		raw := step.bundle.Encode()
+		root := fleet.DigestOf(raw)
+		c.blobs[root] = raw
+		reports := c.apply(e, nil, c.sign(manifest.Head{Group: group, Kind: fleet.HeadKillSwitch, Version: fleet.Version{Incarnation: 1, Generation: uint64(i + 1)}, Root: root}))
+		if len(reports) != 1 || (reports[0].Reason != "") != step.refused {
+			t.Errorf("%s: %+v", step.name, reports)
+		}
+		for when, e := range map[string]edge{"at once": e, "after a restart": c.open(dir)} {
+			if off := e.Snapshot().Hosts["api.example.com"].Rules.EngineOff(); off != step.off {
+				t.Errorf("%s, %s: the engine is off: %t", step.name, when, off)
+			}
+		}
+	}
+}

@@ -1,0 +1,97 @@
+package state
+
+import (
+	"context"
+
+	"github.com/edgefleet/edgefleet/edgenode/waf"
+	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/managed"
+	"github.com/edgefleet/edgefleet/fleet/manifest"
+	"github.com/edgefleet/edgefleet/fleet/release"
+)
+
+// ManagedLoader compiles releases of the managed rules and changes nothing of what is served; package waf has it.
+type ManagedLoader interface {
+	// Load refuses rules that do not compile, or that judge well-known requests wrongly.
+	Load(version string, c managed.Content) (*waf.Managed, error)
+}
+
+// managedRules are the rules that a node runs by a head of kind managed. None are those of its program.
+type managedRules struct {
+	digest fleet.Digest
+	rules  *waf.Managed
+	// blobs are kept on disk for them.
+	blobs []fleet.Digest
+}
+
+// managedBundle reads what a head of kind managed names: the release that this node runs, nil for the rules of its program,
+// and the digests to keep on disk.
+func (l loader) managedBundle(ctx context.Context, root fleet.Digest) (*fleet.SignedRelease, []fleet.Digest, error) {
+	b, err := l.blob(ctx, root)
+	if err != nil {
+		return nil, nil, err
+	}
+	var bundle fleet.ManagedBundle
+	if err := fleet.DecodeStrict(b, &bundle); err != nil {
+		return nil, nil, err
+	}
+	for _, d := range bundle.Withdrawn {
+		l.withdrawn[d] = true
+	}
+	signed := bundle.For(l.options.Node)
+	if signed == nil {
+		return nil, []fleet.Digest{root}, nil
+	}
+	r, err := release.Statement(*signed)
+	return signed, []fleet.Digest{root, r.Digest}, err
+}
+
+// loadManaged verifies, fetches and compiles the release that h names for this node. What was withdrawn once is not loaded
+// again as long as the worker lives, whatever later heads say.
+func (l loader) loadManaged(ctx context.Context, s fleet.SignedHead, h manifest.Head) (*tree, error) {
+	signed, blobs, err := l.managedBundle(ctx, h.Root)
+	if err != nil {
+		return nil, err
+	}
+	t := &tree{head: h, signed: s, managed: managedRules{blobs: blobs}}
+	if signed == nil {
+		return t, nil
+	}
+	r, err := l.options.Releases.Verify(*signed)
+	switch {
+	case err != nil:
+		return nil, err
+	case r.Kind != fleet.ReleaseRuleset:
+		return nil, fleet.Invalid("kind", "release %s is of kind %s: managed rules are of kind %s", r.Version, r.Kind, fleet.ReleaseRuleset)
+	case l.withdrawn[r.Digest]:
+		return nil, fleet.NewError(fleet.ErrDenied, "release", "release %s was withdrawn", r.Version)
+	case l.options.Managed == nil:
+		return nil, fleet.Invalid("managed", "this node has no engine for managed rules")
+	}
+	t.managed.digest = r.Digest
+	if l.served != nil && l.served.managed.rules != nil && l.served.managed.digest == r.Digest {
+		t.managed.rules = l.served.managed.rules
+		return t, nil
+	}
+	b, err := l.blob(ctx, r.Digest)
+	if err != nil {
+		return nil, err
+	}
+	if err := release.Matches(r, b); err != nil {
+		return nil, err
+	}
+	c, err := managed.Decode(b)
+	if err != nil {
+		return nil, err
+	}
+	t.managed.rules, err = l.options.Managed.Load(r.Version, c)
+	return t, err
+}
+
+// managed are the rules of the head that is served; nil are those of the program.
+func (s *Store) managed() *waf.Managed {
+	if t := s.current[fleet.HeadManaged]; t != nil {
+		return t.managed.rules
+	}
+	return nil
+}

@@ -38,7 +38,7 @@ func TestLinksBetweenDocumentsLeadSomewhere(t *testing.T) {
 	}
 	checked := 0
 	for _, file := range files {
-		text, err := os.ReadFile(file) //nolint:gosec // a document of this repository
+		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -50,7 +50,7 @@ func TestLinksBetweenDocumentsLeadSomewhere(t *testing.T) {
 			target, content := file, text
 			if path != "" {
 				target = filepath.Join(filepath.Dir(file), path)
-				if content, err = os.ReadFile(target); err != nil && !isDir(target) { //nolint:gosec // as above
+				if content, err = os.ReadFile(target); err != nil && !isDir(target) {
 					t.Errorf("%s: link %s: there is no %s", file, l[1], target)
 					continue
 				}

@@ -202,7 +202,7 @@ func TestAHostWhoseDNSCannotBeLookedUpIsDeletedByForceOnly(t *testing.T) {
 func TestTheAPITalksTLS13Only(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
-	conn, err := tls.Dial("tcp", c.members[0].config.APIListen, &tls.Config{MinVersion: tls.VersionTLS12, MaxVersion: tls.VersionTLS12, InsecureSkipVerify: true}) //nolint:gosec // it must fail
+	conn, err := tls.Dial("tcp", c.members[0].config.APIListen, &tls.Config{MinVersion: tls.VersionTLS12, MaxVersion: tls.VersionTLS12, InsecureSkipVerify: true})
 	if err == nil {
 		_ = conn.Close()
 		t.Error("the API talks TLS 1.2")

@@ -36,7 +36,7 @@ func (a Autopilot) validate() error {
 func (m *member) autopilot(ctx context.Context) error {
 	o := consensus.AutopilotOptions{
 		Members: m.knownMembers, Stabilization: m.c.Autopilot.Stabilization, LastContact: m.c.Autopilot.LastContact,
-		MaxTrailing: uint64(m.c.Autopilot.MaxTrailing), MinQuorum: uint(m.c.Autopilot.MinQuorum), //nolint:gosec // validated
+		MaxTrailing: uint64(m.c.Autopilot.MaxTrailing), MinQuorum: uint(m.c.Autopilot.MinQuorum),
 		Stats: func(ctx context.Context, id fleet.MemberID) (consensus.Stats, error) {
 			other, ok := m.state.Read().Member(id)
 			if !ok {

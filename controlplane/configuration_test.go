@@ -61,7 +61,7 @@ func TestTheConfigurationPageIsTheOneOfTheCode(t *testing.T) {
 	}
 	const path = "../docs/configuration.md"
 	if *update {
-		if err := os.WriteFile(path, b.Bytes(), 0o644); err != nil { //nolint:gosec // a page for everyone
+		if err := os.WriteFile(path, b.Bytes(), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -157,7 +157,7 @@ func (m *member) rehearse(ctx context.Context, began time.Time) (out rehearsal, 
 		return out, err
 	}
 	out.rpo = max(0, began.Sub(loaded.Envelope.Time))
-	if err := room(m.c.DataDir, noFree+2*uint64(loaded.Envelope.Bytes)); err != nil { //nolint:gosec // not negative: its log, and the state twice
+	if err := room(m.c.DataDir, noFree+2*uint64(loaded.Envelope.Bytes)); err != nil {
 		return out, err
 	}
 	dir, err := os.MkdirTemp(m.c.DataDir, rehearsalPrefix+"*")

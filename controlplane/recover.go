@@ -51,7 +51,7 @@ type Plan struct {
 // number is the time in seconds, which is higher than any count of restores, and higher each time.
 func (b Rebirth) number(known uint64) (uint64, error) {
 	if b.Incarnation == 0 {
-		return max(known+1, uint64(max(b.Now.Unix(), 0))), nil //nolint:gosec // not negative
+		return max(known+1, uint64(max(b.Now.Unix(), 0))), nil
 	}
 	if b.Incarnation <= known {
 		return 0, fleet.Invalid("incarnation", "incarnation %d is not later than %d, which the state is in: give a higher number, or none", b.Incarnation, known)

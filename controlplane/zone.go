@@ -110,7 +110,7 @@ func (z *zone) Apex() dns.Apex {
 	apex := z.assemble().apex
 	v := z.state.Read()
 	c, _ := v.Cluster()
-	apex.Serial = uint32(v.Index() + (max(c.Incarnation, 1)-1)*incarnationStep) //nolint:gosec // serials wrap around (RFC 1982)
+	apex.Serial = uint32(v.Index() + (max(c.Incarnation, 1)-1)*incarnationStep)
 	return apex
 }
 

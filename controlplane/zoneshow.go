@@ -94,7 +94,7 @@ func checkServer(ctx context.Context, name, addr string, apex dns.Apex) fleet.Ch
 			return c
 		}
 		// In RFC 1982's order: how far it is behind us, or we behind it.
-		behind := int32(apex.Serial - seen.Serial) //nolint:gosec // it wraps around as serials do
+		behind := int32(apex.Serial - seen.Serial)
 		c.Detail = fmt.Sprintf("serial %d by UDP and TCP", seen.Serial)
 		if behind > serialLag {
 			c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("serial %d is %d behind this member's %d: a member that has no contact with the leader, or a secondary that gets no transfers", seen.Serial, behind, apex.Serial)

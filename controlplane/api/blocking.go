@@ -124,7 +124,7 @@ func parseWait(op operation, q url.Values, now time.Time) (*wait, error) {
 			return nil, fleet.Invalid("query.wait", "%.40q is not a duration of at most %s, such as 30s", q.Get("wait"), maxWait)
 		}
 	}
-	d += rand.N(d/16 + 1) //nolint:gosec // it spreads load, and hides nothing
+	d += rand.N(d/16 + 1)
 	return &wait{index: index, until: now.Add(d)}, nil
 }
 

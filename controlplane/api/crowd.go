@@ -37,7 +37,7 @@ func (c *crowd) enter(key string) (leave func(), err error) {
 	defer c.mu.Unlock()
 	if c.open >= c.max || key != "" && c.each[key] >= max(1, c.max/crowdShare) {
 		err := fleet.NewError(fleet.ErrUnavailable, "", "%d requests of nodes are under way at this member, which has room for %d and for %d of one caller: ask another member, or again later", c.open, c.max, max(1, c.max/crowdShare))
-		return nil, retryError{err, crowdPause + rand.N(crowdSpread)} //nolint:gosec // it spreads load, and hides nothing
+		return nil, retryError{err, crowdPause + rand.N(crowdSpread)}
 	}
 	c.open++
 	c.each[key]++

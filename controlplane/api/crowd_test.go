@@ -17,7 +17,7 @@ func fullHouse(t *testing.T, places int) (f *fixture, release func()) {
 	t.Helper()
 	f = open(t, 1)
 	for i := range places + 1 {
-		f.node(fleet.NodeID(fmt.Sprintf("n%d", i)), byte(i+1)) //nolint:gosec // few
+		f.node(fleet.NodeID(fmt.Sprintf("n%d", i)), byte(i+1))
 	}
 	f.members[0].api.LimitNodes(places)
 	for len(f.reports) < cap(f.reports) { // nobody takes them, so that a poll waits

@@ -152,7 +152,7 @@ func (r *replica) ReadIndex(context.Context) (uint64, error) {
 	if r.log.readIndex != nil {
 		return r.log.readIndex()
 	}
-	return uint64(r.applied), nil //nolint:gosec // a count
+	return uint64(r.applied), nil
 }
 
 func (r *replica) Settled(context.Context) error {
@@ -170,7 +170,7 @@ func (r *replica) Leader() (fleet.MemberID, bool) {
 	return r.log.leader, r.log.leader == r.id
 }
 
-func (r *replica) Status() (term, index uint64) { return 1, uint64(r.applied) } //nolint:gosec // a count
+func (r *replica) Status() (term, index uint64) { return 1, uint64(r.applied) }
 
 func (r *replica) Suffrage() (map[fleet.MemberID]string, error) {
 	s := map[fleet.MemberID]string{}

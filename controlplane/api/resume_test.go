@@ -98,7 +98,7 @@ func TestATailGoesOnAtAnotherMemberWhereItWasCut(t *testing.T) {
 	red := f.tenant("red", "")
 	f.lead("") // neither end needs a leader
 	began := time.Now()
-	at := func(seq uint64) time.Time { return began.Add(time.Duration(seq) * time.Second) } //nolint:gosec // small
+	at := func(seq uint64) time.Time { return began.Add(time.Duration(seq) * time.Second) }
 	lines, cut := f.at(0, red).stream("/v1/tenants/red/events:tail")
 	next(t, lines)
 	for seq := range uint64(3) {

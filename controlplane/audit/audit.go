@@ -229,7 +229,7 @@ func (l *Log) take(ctx context.Context, v *state.View, s fleet.AuditSegment, the
 // fromState are the entries that are still in the state, and the file made of them; nil if they are not there, or are
 // others than were sealed and signed: they need not be read back from the file for that.
 func (l *Log) fromState(v *state.View, s fleet.AuditSegment) ([]fleet.AuditEntry, []byte) {
-	entries := v.AuditAfter("", s.From-1, int(s.To-s.From+1)) //nolint:gosec // at most MaxAuditSegment
+	entries := v.AuditAfter("", s.From-1, int(s.To-s.From+1))
 	if len(entries) == 0 || entries[0].Seq != s.From {
 		return nil, nil
 	}

@@ -81,7 +81,7 @@ func (l *Log) block(ctx context.Context, v *state.View, x Export, at uint64) (bl
 	}
 	var entries []fleet.AuditEntry
 	if at >= v.AuditFirst() {
-		entries = v.AuditAfter("", at-1, int(to-at+1)) //nolint:gosec // at most MaxAuditSegment
+		entries = v.AuditAfter("", at-1, int(to-at+1))
 	} else {
 		all, err := l.read(ctx, s)
 		if err != nil {

@@ -169,7 +169,7 @@ func (w *watch) ask(ctx context.Context) ([]byte, error) {
 
 // jittered is d, spread over half of it to one and a half, so that those that failed together do not come back together.
 func jittered(d time.Duration) time.Duration {
-	return d/2 + rand.N(d+1) //nolint:gosec // it spreads load, and hides nothing
+	return d/2 + rand.N(d+1)
 }
 
 // sleep waits, unless ctx ends before.

@@ -63,7 +63,7 @@ func (p *pace) wrote(n int, sync func() error) error {
 
 // syncFile syncs a file that another has open.
 func syncFile(path string) error {
-	f, err := os.OpenFile(path, os.O_WRONLY, 0) //nolint:gosec // the member's own directory
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}

@@ -41,7 +41,7 @@ func finishRotation(dir string, segments types.SegmentFiler) (err error) {
 	if err = errors.Join(err, w.Close()); err != nil || !sealed {
 		return err
 	}
-	if whole, err := unseal(filepath.Join(dir, segment.FileName(*tail)), int64(index)); err != nil || !whole { //nolint:gosec // an offset in a file
+	if whole, err := unseal(filepath.Join(dir, segment.FileName(*tail)), int64(index)); err != nil || !whole {
 		return err
 	}
 	now := time.Now()

@@ -79,7 +79,7 @@ func (s sealedSnapshots) check() error {
 
 // checkSeal holds what is said about the snapshot in dir against its seal, if it has one.
 func checkSeal(dir string) error {
-	want, err := os.ReadFile(filepath.Join(dir, sealFile)) //nolint:gosec // the member's own directory
+	want, err := os.ReadFile(filepath.Join(dir, sealFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -97,7 +97,7 @@ func checkSeal(dir string) error {
 }
 
 func sumFile(path string) (string, error) {
-	b, err := os.ReadFile(path) //nolint:gosec // the member's own directory
+	b, err := os.ReadFile(path)
 	if err != nil {
 		return "", fmt.Errorf("read what is said about a snapshot: %w", err)
 	}
@@ -139,7 +139,7 @@ func (s *sealingSink) Cancel() error {
 
 // writeSynced puts a file in place whole, or not at all.
 func writeSynced(path, text string) error {
-	f, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600) //nolint:gosec // the member's own directory
+	f, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return fmt.Errorf("seal the snapshot: %w", err)
 	}

@@ -85,7 +85,7 @@ func TestTheFormatsOfTheDocumentAreThoseOfTheCode(t *testing.T) {
 		}
 	}
 	if *update && text != string(b) {
-		if err := os.WriteFile(document, []byte(text), 0o644); err != nil { //nolint:gosec // a document
+		if err := os.WriteFile(document, []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -43,7 +43,7 @@ func logRecord(e fleet.Event, now time.Time) *logs.LogRecord {
 		"warning": logs.SeverityNumber_SEVERITY_NUMBER_WARN, "notice": logs.SeverityNumber_SEVERITY_NUMBER_INFO2,
 	}[e.Severity()]
 	r := &logs.LogRecord{
-		TimeUnixNano: uint64(e.Time.UnixNano()), ObservedTimeUnixNano: uint64(now.UnixNano()), //nolint:gosec // both are after 1970
+		TimeUnixNano: uint64(e.Time.UnixNano()), ObservedTimeUnixNano: uint64(now.UnixNano()),
 		SeverityNumber: severity, SeverityText: string(e.Severity()), EventName: "edgefleet.attack",
 		Body: text("", title(e.Type)+" on "+string(e.Host)).GetValue(),
 		Attributes: []*common.KeyValue{

@@ -292,7 +292,7 @@ func soa(apex Apex, ttl time.Duration) *dns.SOA {
 	}
 }
 
-func seconds(d time.Duration) uint32 { return uint32(d / time.Second) } //nolint:gosec // constants of days at most
+func seconds(d time.Duration) uint32 { return uint32(d / time.Second) }
 
 func header(owner string, typ uint16, ttl time.Duration) dns.RR_Header {
 	return dns.RR_Header{Name: owner, Rrtype: typ, Class: dns.ClassINET, Ttl: seconds(ttl)}

@@ -193,13 +193,13 @@ func (q asked) pack(query, out []byte, addrs []netip.Addr, ttl time.Duration) ([
 	}
 	out = append(out[:0], query[:q.end]...)
 	binary.BigEndian.PutUint16(out[2:], flagResponse|flagAuthoritative|q.flags&keptFlags)
-	out[6], out[7], out[11] = 0, byte(len(addrs)), extra //nolint:gosec // at most maxAddrs
+	out[6], out[7], out[11] = 0, byte(len(addrs)), extra
 	for _, a := range addrs {
 		out = binary.BigEndian.AppendUint16(out, namePointer)
 		out = binary.BigEndian.AppendUint16(out, q.kind)
 		out = binary.BigEndian.AppendUint16(out, dns.ClassINET)
 		out = binary.BigEndian.AppendUint32(out, seconds(ttl))
-		out = binary.BigEndian.AppendUint16(out, uint16(size)) //nolint:gosec // 4 or 16
+		out = binary.BigEndian.AppendUint16(out, uint16(size))
 		if a.Is4() {
 			b := a.As4()
 			out = append(out, b[:]...)

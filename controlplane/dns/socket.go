@@ -132,7 +132,7 @@ func (s *socket) WriteTo(b []byte, to net.Addr) (int, error) {
 // the source address of the answer, and its way is the routing table's choice.
 func anyInterface(oob []byte) {
 	for len(oob) >= unix.SizeofCmsghdr {
-		h := (*unix.Cmsghdr)(unsafe.Pointer(&oob[0])) //nolint:gosec // the kernel wrote it there
+		h := (*unix.Cmsghdr)(unsafe.Pointer(&oob[0]))
 		size := int(h.Len)
 		if size < unix.CmsgLen(0) || size > len(oob) {
 			return

@@ -99,7 +99,7 @@ func (s *Server) transfer(ctx context.Context, w dns.ResponseWriter, req *dns.Ms
 func behind(req *dns.Msg, serial uint32) bool {
 	for _, rr := range req.Ns {
 		if has, ok := rr.(*dns.SOA); ok {
-			return int32(serial-has.Serial) > 0 //nolint:gosec // it wraps around as serials do
+			return int32(serial-has.Serial) > 0
 		}
 	}
 	return true

@@ -109,7 +109,7 @@ func TestTheKeyIsACredentialOfSystemd(t *testing.T) {
 	place := func() {
 		t.Helper()
 		write(t, file, string(read(t, m.kek)))
-		if err := os.Chmod(file, 0o440); err != nil { //nolint:gosec // as systemd gives it
+		if err := os.Chmod(file, 0o440); err != nil {
 			t.Fatal(err)
 		}
 	}

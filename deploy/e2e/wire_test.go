@@ -54,7 +54,7 @@ func (w *wire) open(protocol string, in, out net.Conn) (node, member net.Conn, e
 	if err := server.Handshake(); err != nil {
 		return nil, nil, err
 	}
-	asking := &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13, NextProtos: []string{"http/1.1"}} //nolint:gosec // the test knows whom it asks
+	asking := &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13, NextProtos: []string{"http/1.1"}}
 	if shown := server.ConnectionState().PeerCertificates; len(shown) > 0 && len(shown[0].URIs) == 1 {
 		id, err := fleet.ParseSPIFFE(shown[0].URIs[0].String()) // the member verifies what it is shown in its turn
 		if err != nil {

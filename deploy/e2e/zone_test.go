@@ -77,7 +77,7 @@ func TestClusterCheckSaysHowToDelegateTheZone(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			parent.servers.Store(&tt.servers)
-			parent.rcode.Store(int32(tt.rcode)) //nolint:gosec // a constant of four bits
+			parent.rcode.Store(int32(tt.rcode))
 			m := *m
 			m.t = t
 			r := m.fleetctl("cluster", "check")

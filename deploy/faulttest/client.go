@@ -277,8 +277,8 @@ func (w *worker) take(ctx context.Context) {
 func (w *worker) address() netip.Addr {
 	b := [16]byte{0: 0xfd, 15: 1}
 	binary.BigEndian.PutUint64(b[1:], w.seed)
-	binary.BigEndian.PutUint16(b[9:], uint16(w.number)) //nolint:gosec // a small number
-	binary.BigEndian.PutUint32(b[11:], uint32(w.made))  //nolint:gosec // a small number
+	binary.BigEndian.PutUint16(b[9:], uint16(w.number))
+	binary.BigEndian.PutUint32(b[11:], uint32(w.made))
 	return netip.AddrFrom16(b)
 }
 

@@ -284,7 +284,7 @@ func (c *Cluster) Rest() ([]Standing, error) {
 		c.describe()
 		return nil, err
 	}
-	rng := mathrand.New(mathrand.NewPCG(1, 1)) //nolint:gosec // a delay
+	rng := mathrand.New(mathrand.NewPCG(1, 1))
 	for _, id := range c.ids {
 		err := c.await(ctx, string(id)+" answers a linearizable read", func() bool {
 			a, err := c.call(ctx, rng, id, c.operator, request{method: http.MethodGet, path: "/v1/tenants"}, nil)

@@ -29,7 +29,7 @@ func TestADamagedDirectoryIsRefusedOrWhole(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { fill(t, good, ledger) })
 	refused, whole := 0, 0
 	for i := range *damages {
-		seed := *first + uint64(i) //nolint:gosec // a small number
+		seed := *first + uint64(i)
 		t.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
 			bad := filepath.Join(t.TempDir(), "raft")
 			how, err := faulttest.Damaged(good, bad, mathrand.New(mathrand.NewPCG(seed, 3)))

@@ -26,7 +26,7 @@ const checkLimit = time.Minute
 
 func TestHistoriesOfConcurrentClientsStayLinearizableUnderFaults(t *testing.T) {
 	for i := range *seeds {
-		seed := *first + uint64(i) //nolint:gosec // a small number
+		seed := *first + uint64(i)
 		t.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
 			t.Parallel()
 			runHistory(t, faulttest.NewPlan(seed))

@@ -111,7 +111,7 @@ type Plan struct {
 
 // NewPlan makes the plan of a seed.
 func NewPlan(seed uint64) Plan {
-	rng := rand.New(rand.NewPCG(seed, 1)) //nolint:gosec // a schedule
+	rng := rand.New(rand.NewPCG(seed, 1))
 	p := Plan{Seed: seed, Size: 3, Clients: 5, Length: 12 * time.Second}
 	if rng.IntN(4) == 0 {
 		p.Size = 5
@@ -263,7 +263,7 @@ func (p Plan) Run(c *Cluster) (*History, error) {
 	for i := range p.Clients {
 		w := &worker{
 			target: target{c, c.ids, c.operator, c.Ledger, ""}, history: h, number: i, kit: kit, gates: shared, seen: map[string]fleet.Tenant{},
-			rng: rand.New(rand.NewPCG(p.Seed, uint64(100+i))), //nolint:gosec // a workload
+			rng: rand.New(rand.NewPCG(p.Seed, uint64(100+i))),
 		}
 		all.Go(func() { w.run(ctx) })
 	}

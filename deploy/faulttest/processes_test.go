@@ -31,7 +31,7 @@ func TestHistoriesOfRealProcessesStayLinearizableUnderFaults(t *testing.T) {
 	t.Logf("three members run after %s", c.Age().Round(time.Millisecond))
 	a := attack(t, c)
 	for i := range *processes {
-		p := faulttest.NewProcessPlan(*first + uint64(i)) //nolint:gosec // a small number
+		p := faulttest.NewProcessPlan(*first + uint64(i))
 		t.Run(fmt.Sprintf("seed %d", p.Seed), func(t *testing.T) {
 			history, standings, err := p.RunOn(t.Context(), c)
 			if err != nil {

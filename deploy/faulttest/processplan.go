@@ -36,7 +36,7 @@ var (
 // NewProcessPlan makes the plan of a seed for three real processes. Which faults it has is given by the seed's place in a
 // row of seeds, so that a dozen in a row have them all; when, to whom and for how long they come is random.
 func NewProcessPlan(seed uint64) Plan {
-	rng := rand.New(rand.NewPCG(seed, 4)) //nolint:gosec // a schedule
+	rng := rand.New(rand.NewPCG(seed, 4))
 	p := Plan{Seed: seed, Size: 3, Clients: 4, Length: 3500 * time.Millisecond}
 	for _, faults := range [][]Fault{firstFaults, secondFaults} {
 		s := Step{
@@ -86,7 +86,7 @@ func (p Plan) RunOn(ctx context.Context, c *Processes) (*History, []Standing, er
 	for i := range p.Clients {
 		w := &worker{
 			target: target{c, c.ids, c.operator, c.Ledger, fmt.Sprintf("s%d-", p.Seed)}, history: h, number: i, seen: map[string]fleet.Tenant{}, kit: kit, gates: shared, seed: p.Seed,
-			rng: rand.New(rand.NewPCG(p.Seed, uint64(100+i))), //nolint:gosec // a workload
+			rng: rand.New(rand.NewPCG(p.Seed, uint64(100+i))),
 		}
 		all.Go(func() { w.run(work) })
 	}
@@ -213,7 +213,7 @@ func (p *Processes) fillDisk(ctx context.Context, s Step, m *realMember) error {
 		return nil
 	}
 	ballast := filepath.Join(m.data, "ballast")
-	f, err := os.OpenFile(ballast, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600) //nolint:gosec // below a directory of ours
+	f, err := os.OpenFile(ballast, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return err
 	}

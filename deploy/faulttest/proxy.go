@@ -82,7 +82,7 @@ func owner(c net.Conn) int {
 	ip := c.LocalAddr().(*net.TCPAddr).IP.To4() //nolint:forcetypeassert // proxies listen on TCP
 	word := fmt.Sprintf("%02X%02X%02X%02X:%04X", ip[3], ip[2], ip[1], ip[0], local)
 	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
-		b, err := os.ReadFile(table) //nolint:gosec // one of two
+		b, err := os.ReadFile(table)
 		if err != nil {
 			continue
 		}

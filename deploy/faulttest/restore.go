@@ -132,7 +132,7 @@ func (p *Processes) restoreInVain(ctx context.Context) error {
 
 // readRecovery reads the recovery key, which stays with the people who initialized the cluster.
 func readRecovery(file string) (ed25519.PrivateKey, error) {
-	b, err := os.ReadFile(file) //nolint:gosec // below a directory of ours
+	b, err := os.ReadFile(file)
 	if err != nil {
 		return nil, fmt.Errorf("read the recovery key: %w", err)
 	}

@@ -81,14 +81,14 @@ func (h *Host) missing(ctx context.Context, p fleet.PatchPlan) (out []string, er
 // has reports whether a package is installed as a whole, in that version or a later one, and for each architecture that it is there for.
 func has(ctx context.Context, want fleet.PackageVersion) (bool, error) {
 	// It fails for a package that it never heard of.
-	text, _ := exec.CommandContext(ctx, "dpkg-query", "--show", "--showformat", `${db:Status-Abbrev}${Version}\n`, want.Name).Output() //nolint:gosec // people signed the plan
+	text, _ := exec.CommandContext(ctx, "dpkg-query", "--show", "--showformat", `${db:Status-Abbrev}${Version}\n`, want.Name).Output()
 	found := false
 	for line := range strings.Lines(string(text)) {
 		version, ok := strings.CutPrefix(strings.TrimSpace(line), "ii ")
 		if !ok {
 			return false, nil
 		}
-		err := exec.CommandContext(ctx, "dpkg", "--compare-versions", version, "ge", want.Version).Run() //nolint:gosec // as above
+		err := exec.CommandContext(ctx, "dpkg", "--compare-versions", version, "ge", want.Version).Run()
 		if exit := new(exec.ExitError); errors.As(err, &exit) && exit.ExitCode() == 1 {
 			return false, nil
 		}
@@ -119,7 +119,7 @@ func (h *Host) run(ctx context.Context, lock *os.File, args ...string) (string, 
 		return "", fmt.Errorf("run %s: %w", args[0], err)
 	}
 	defer func() { _ = out.Close() }()
-	cmd := exec.Command(args[0], args[1:]...) //nolint:gosec // the operator's settings, and packages that people signed
+	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = append(os.Environ(), "LC_ALL=C", "DEBIAN_FRONTEND=noninteractive")
 	cmd.Stdout, cmd.Stderr = out, out // no pipe, which breaks if this program is killed
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
@@ -136,7 +136,7 @@ func (h *Host) run(ctx context.Context, lock *os.File, args ...string) (string, 
 		return "", fmt.Errorf("%s is not done: %w", args[0], ctx.Err())
 	case err = <-ended:
 	}
-	said, failed := os.ReadFile(path) //nolint:gosec // it was written above
+	said, failed := os.ReadFile(path)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(strings.ToValidUTF8(string(said[max(0, len(said)-maxSaid):]), "")))
 	}

@@ -121,7 +121,7 @@ func (h *Host) locked(ctx context.Context, do func(journal) error) error {
 	}
 	defer func() { _ = lock.Close() }()
 	for {
-		err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) //nolint:gosec // a descriptor is small
+		err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 		if err == nil {
 			break
 		}
@@ -142,7 +142,7 @@ func (h *Host) locked(ctx context.Context, do func(journal) error) error {
 
 func read(dir string) (j journal, err error) {
 	path := filepath.Join(dir, journalFile)
-	b, err := os.ReadFile(path) //nolint:gosec // the operator says where it is
+	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return j, nil
 	}

@@ -55,7 +55,7 @@ type edge struct {
 func newEdge(t *testing.T) edge {
 	t.Helper()
 	e := edge{newRoot(t)}
-	if err := os.Mkdir(filepath.Join(e.Work, "patch"), 0o755); err != nil { //nolint:gosec // as on any system
+	if err := os.Mkdir(filepath.Join(e.Work, "patch"), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	e.Write("../node.sh", node)
@@ -104,7 +104,7 @@ func (e edge) patches(p fleet.PatchPlan) (string, error) {
 	}
 	args := []string{filepath.Join(e.Work, "plan.json")}
 	for range 5 {
-		out, err := exec.Command(self, args...).CombinedOutput() //nolint:gosec // the test binary
+		out, err := exec.Command(self, args...).CombinedOutput()
 		if exit := new(exec.ExitError); !errors.As(err, &exit) || exit.Exited() {
 			return string(out), err
 		}

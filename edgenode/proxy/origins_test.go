@@ -215,7 +215,7 @@ func TestANameThatRebindsIsNotFollowed(t *testing.T) {
 	if err != nil {
 		t.Skipf("cannot listen on 127.0.0.2: %v", err)
 	}
-	s := &http.Server{Handler: named("outside")} //nolint:gosec // a test's server
+	s := &http.Server{Handler: named("outside")}
 	go func() { _ = s.Serve(allowedIP) }()
 	t.Cleanup(func() { _ = s.Close() })
 

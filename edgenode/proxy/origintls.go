@@ -51,7 +51,7 @@ func (o *origins) tlsConfig(h *state.Host, e fleet.Endpoint, asked *atomic.Bool)
 // verifyWildcard makes c verify the peer's certificate for a wildcard instead of c.ServerName, an address.
 func verifyWildcard(c *tls.Config, name string) {
 	roots := c.RootCAs
-	c.InsecureSkipVerify = true //nolint:gosec // VerifyConnection does it, on resumption too
+	c.InsecureSkipVerify = true
 	c.VerifyConnection = func(cs tls.ConnectionState) error {
 		chain := x509.NewCertPool()
 		for _, cert := range cs.PeerCertificates[1:] {

@@ -85,7 +85,7 @@ func TestMinimumVersion(t *testing.T) {
 		"1.3 where nothing is asked":    {otherName, tls.VersionTLS13, true},
 		"less than the edge has at all": {otherName, tls.VersionTLS11, false},
 	} {
-		_, err := handshake(e, &tls.Config{ServerName: tc.server, MinVersion: tls.VersionTLS10, MaxVersion: tc.max}) //nolint:gosec // what is refused
+		_, err := handshake(e, &tls.Config{ServerName: tc.server, MinVersion: tls.VersionTLS10, MaxVersion: tc.max})
 		if (err == nil) != tc.ok {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -289,7 +289,7 @@ func TestWildcardHosts(t *testing.T) {
 		}
 	})
 	for _, name := range []string{"shop.example", "a.b.shop.example"} {
-		if _, err := handshake(e, &tls.Config{ServerName: name, InsecureSkipVerify: true}); err == nil { //nolint:gosec // it must fail before
+		if _, err := handshake(e, &tls.Config{ServerName: name, InsecureSkipVerify: true}); err == nil {
 			t.Errorf("%s was served", name)
 		}
 	}

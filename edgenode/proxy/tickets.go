@@ -39,7 +39,7 @@ func newTickets(o Options) *tickets {
 	if now == nil {
 		now = time.Now
 	}
-	return &tickets{snapshot: o.Snapshot, certificates: o.Certificates, now: now, own: &tls.Config{}} //nolint:gosec // it handles no connection
+	return &tickets{snapshot: o.Snapshot, certificates: o.Certificates, now: now, own: &tls.Config{}}
 }
 
 // wrap is for tls.Config.WrapSession. The session is bound to its name: see unwrap.
@@ -107,7 +107,7 @@ func (k *ticketKeys) of(tenant fleet.TenantID) (*tls.Config, error) {
 		}
 		list = append(list, key)
 	}
-	c := &tls.Config{} //nolint:gosec // it handles no connection
+	c := &tls.Config{}
 	c.SetSessionTicketKeys(list)
 	return c, nil
 }

@@ -47,7 +47,7 @@ func TestTLSVersionsCurvesAndProtocols(t *testing.T) {
 			t.Errorf("TLS 1.2 with %s: %v; want success %v", suite.Name, err, want)
 		}
 	}
-	if _, err := handshake(e, &tls.Config{ServerName: hostName, MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11}); err == nil { //nolint:gosec // it must fail
+	if _, err := handshake(e, &tls.Config{ServerName: hostName, MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11}); err == nil {
 		t.Error("TLS 1.1 was accepted")
 	}
 }
@@ -56,7 +56,7 @@ func TestHandshakeIsRefusedForUnknownNames(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	for name, serverName := range map[string]string{"unknown": "nobody.example.com", "missing": ""} {
 		t.Run(name, func(t *testing.T) {
-			_, err := handshake(e, &tls.Config{ServerName: serverName, InsecureSkipVerify: serverName == ""}) //nolint:gosec // without a name there is nothing to verify
+			_, err := handshake(e, &tls.Config{ServerName: serverName, InsecureSkipVerify: serverName == ""})
 			var alert *net.OpError
 			if !errors.As(err, &alert) || !strings.Contains(err.Error(), "unrecognized name") {
 				t.Errorf("handshake: %v; want the alert unrecognized_name", err)
@@ -90,7 +90,7 @@ func TestHandshakeFailuresAreCountedByReasonAndNotLogged(t *testing.T) {
 	_, _ = fmt.Fprint(conn, "GET / HTTP/1.1\r\nHost: api.example.com\r\n\r\n")
 	_, _ = io.ReadAll(conn)
 	_ = conn.Close()
-	_, _ = handshake(e, &tls.Config{ServerName: hostName, MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11}) //nolint:gosec // it must fail
+	_, _ = handshake(e, &tls.Config{ServerName: hostName, MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11})
 	for _, reason := range []string{"not_tls", "version"} {
 		eventually(t, reason, func() bool {
 			return strings.Contains(e.scrape(), `edgefleet_proxy_tls_handshake_failures_total{reason="`+reason+`"} 1`)

@@ -22,7 +22,7 @@ import (
 // After that it does what Run asks for.
 func Patch(ctx context.Context, o Options, plan string) error {
 	s := o.Settings
-	if err := os.MkdirAll(s.Patch.Dir, 0o755); err != nil { //nolint:gosec // the supervisor, which is another user, reads how far the host got
+	if err := os.MkdirAll(s.Patch.Dir, 0o755); err != nil {
 		return fleet.Invalid("patch.dir", "cannot make the directory: %v", err)
 	}
 	h := patch.Host{

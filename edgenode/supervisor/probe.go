@@ -49,7 +49,7 @@ func (p *process) probe(ctx context.Context) error {
 func (p *process) client() *http.Client {
 	return &http.Client{Transport: &http.Transport{
 		DialContext:       func(ctx context.Context, _, _ string) (net.Conn, error) { return p.child.Dial(ctx) },
-		TLSClientConfig:   &tls.Config{ServerName: handoff.ProbeHost, InsecureSkipVerify: true}, //nolint:gosec // the kernel says who is at the other end
+		TLSClientConfig:   &tls.Config{ServerName: handoff.ProbeHost, InsecureSkipVerify: true},
 		DisableKeepAlives: true,
 	}}
 }

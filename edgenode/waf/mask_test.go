@@ -294,7 +294,7 @@ func TestNoMaskedValueLeaves(t *testing.T) {
 	e := newEngine(t)
 	places, names := slices.Sorted(maps.Keys(masked)), slices.Sorted(maps.Keys(encoders))
 	for seed := range rounds {
-		random := rand.New(rand.NewPCG(seed, 30)) //nolint:gosec // repeatable
+		random := rand.New(rand.NewPCG(seed, 30))
 		secret, where := printed(random), places[int(seed)%len(places)]
 		text, how := chain(random, names, secret)
 		again, howAgain := chain(random, names, secret)

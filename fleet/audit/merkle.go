@@ -31,7 +31,7 @@ func inner(left, right node) node {
 }
 
 // split is where a tree of n > 1 leaves divides: the largest power of two below n.
-func split(n int) int { return 1 << (bits.Len(uint(n-1)) - 1) } //nolint:gosec // a count
+func split(n int) int { return 1 << (bits.Len(uint(n-1)) - 1) }
 
 // Root is the root of the Merkle tree over the hashes of entries, in hex.
 func Root(hashes []string) string {

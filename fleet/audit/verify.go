@@ -200,7 +200,7 @@ func (v *Verifier) checkpoint(c fleet.AuditCheckpoint) error {
 	if err := c.Verify(v.key); err != nil {
 		return err
 	}
-	if err := v.covers(c, int(n)); err != nil { //nolint:gosec // at most MaxAuditSegment
+	if err := v.covers(c, int(n)); err != nil {
 		return err
 	}
 	v.pending, v.covered, v.seq, v.hash = v.pending[:0], c.Seq, c.Seq, c.Hash
@@ -223,7 +223,7 @@ func (v *Verifier) covers(c fleet.AuditCheckpoint, n int) error {
 		if p.seq < c.From || p.seq > c.Seq {
 			return corrupt("audit entry %d is not covered by the checkpoint at entry %d", p.seq, c.Seq)
 		}
-		if err := CheckProof(p.hash, int(p.seq-c.From), n, p.proof, c.Root); err != nil { //nolint:gosec // below n
+		if err := CheckProof(p.hash, int(p.seq-c.From), n, p.proof, c.Root); err != nil {
 			return corrupt("audit entry %d is not the one that was signed: %v", p.seq, err)
 		}
 	}

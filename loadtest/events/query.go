@@ -79,7 +79,7 @@ func grow(ctx context.Context, dir string, perDay int) error {
 	for n := 0; n < perDay; n += batch {
 		var evs []fleet.Event
 		for i := n; i < min(n+batch, perDay); i++ {
-			evs = append(evs, numbered(hit(i, day.Add(time.Duration(i)*(24*time.Hour/time.Duration(perDay)))), "n1", "b-"+date, uint64(i)+1)) //nolint:gosec // counts up
+			evs = append(evs, numbered(hit(i, day.Add(time.Duration(i)*(24*time.Hour/time.Duration(perDay)))), "n1", "b-"+date, uint64(i)+1))
 		}
 		if err := s.Put(ctx, evs); err != nil {
 			return errors.Join(err, s.Close())

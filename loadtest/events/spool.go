@@ -47,7 +47,7 @@ func feed(ctx context.Context, s *spool.Spool, ahead uint64) (sent uint64) {
 			continue
 		}
 		for range 100 {
-			s.Append(hit(int(sent), time.Now().UTC())) //nolint:gosec // it never blocks
+			s.Append(hit(int(sent), time.Now().UTC()))
 			sent++
 		}
 	}

@@ -18,7 +18,7 @@ func fill(ctx context.Context, s *events.Store) (float64, error) {
 	for ctx.Err() == nil {
 		evs := make([]fleet.Event, events.MaxBatch)
 		for i := range evs {
-			evs[i] = numbered(hit(n, time.Now().UTC()), "n1", "b1", uint64(n)+1) //nolint:gosec // counts up
+			evs[i] = numbered(hit(n, time.Now().UTC()), "n1", "b1", uint64(n)+1)
 			n++
 		}
 		if err := s.Put(context.WithoutCancel(ctx), evs); err != nil {

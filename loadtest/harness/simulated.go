@@ -40,7 +40,7 @@ func openFiles(n int) error {
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &l); err != nil {
 		return fmt.Errorf("limit of open files: %w", err)
 	}
-	want := uint64(n) + 1000 //nolint:gosec // thousands
+	want := uint64(n) + 1000
 	if l.Cur >= want {
 		return nil
 	}
@@ -96,7 +96,7 @@ func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i
 	}
 	answer, err := client.Post[fleet.EnrolResponse](ctx, cl, "/v1/edge/enrol", fleet.EnrolRequest{
 		Token: token.Secret, Node: fleet.NodeID(fmt.Sprintf("s%d", i)), CSR: string(csr), HPKE: keys.HPKEPublic,
-		Addresses: []netip.Addr{netip.AddrFrom4([4]byte{127, 250, byte(i >> 8), byte(i)})}, Sent: time.Now(), //nolint:gosec // a thousand
+		Addresses: []netip.Addr{netip.AddrFrom4([4]byte{127, 250, byte(i >> 8), byte(i)})}, Sent: time.Now(),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("enrol: %w", err)

@@ -195,12 +195,12 @@ func (r *run) count(ctx context.Context, s server, host fleet.HostName, rate *ha
 // handshake makes a full handshake and leaves. What is shown is not verified: that takes this program's time, which the
 // server needs. Each worker has an address of its own, so that none runs out of ports.
 func handshake(ctx context.Context, address, name string, worker int) error {
-	dialer := net.Dialer{Timeout: handshakeLimit, LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, byte(1+worker))}} //nolint:gosec // a handful of workers
+	dialer := net.Dialer{Timeout: handshakeLimit, LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, byte(1+worker))}}
 	raw, err := dialer.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return err
 	}
-	conn := tls.Client(raw, &tls.Config{ServerName: name, InsecureSkipVerify: true, MinVersion: tls.VersionTLS13}) //nolint:gosec // see above
+	conn := tls.Client(raw, &tls.Config{ServerName: name, InsecureSkipVerify: true, MinVersion: tls.VersionTLS13})
 	err = conn.HandshakeContext(ctx)
 	return errors.Join(err, conn.Close())
 }
@@ -211,7 +211,7 @@ func (r *run) resumption(ctx context.Context, w *harness.Fleet, host fleet.HostN
 	r.env.Say("sessions on the other node")
 	resumed := 0
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
-		config := &tls.Config{ServerName: string(host), RootCAs: w.CA.Roots, MinVersion: version, MaxVersion: version, ClientSessionCache: oneSession{tls.NewLRUClientSessionCache(1)}, NextProtos: []string{"http/1.1"}} //nolint:gosec // what visitors may have
+		config := &tls.Config{ServerName: string(host), RootCAs: w.CA.Roots, MinVersion: version, MaxVersion: version, ClientSessionCache: oneSession{tls.NewLRUClientSessionCache(1)}, NextProtos: []string{"http/1.1"}}
 		for i := range n/2 + 1 {
 			conn, err := dial(ctx, w.Nodes[i%len(w.Nodes)].HTTPS(), config)
 			if err != nil {

@@ -141,7 +141,7 @@ func (t *testbed) runBlock(ctx context.Context, rep *report.Report, baseline map
 			rep.Add(part.name+": memory / baseline", peak/base, "×", report.AtMost(maxMemoryRatio), "")
 		}
 	}
-	shown, err := t.awaitCounts(ctx, tenantA, func(u fleet.Uninspected) bool { return int(u.Rejected) >= rejected }) //nolint:gosec // a small count
+	shown, err := t.awaitCounts(ctx, tenantA, func(u fleet.Uninspected) bool { return int(u.Rejected) >= rejected })
 	difference := max(float64(shown.Rejected)-float64(rejected), float64(rejected)-float64(shown.Rejected))
 	rep.Add("rejections miscounted for A", difference, "", report.AtMost(0), fmt.Sprintf("clients saw %d, the host API shows %d", rejected, shown.Rejected))
 	rep.Add("forwarded uninspected for A", float64(shown.Forwarded), "", report.AtMost(0), "from the host API")

@@ -112,7 +112,7 @@ func (t *tally) String() string {
 
 // clientFrom returns an HTTP/1.1 client that connects to the site's node from the address 127.254.network.1.
 func clientFrom(site visitors.Site, network int) *http.Client {
-	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 254, byte(network), 1)}} //nolint:gosec // a small constant
+	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 254, byte(network), 1)}}
 	return &http.Client{Timeout: requestTimeout, Transport: &http.Transport{
 		TLSClientConfig:     &tls.Config{RootCAs: site.Roots, MinVersion: tls.VersionTLS12},
 		MaxIdleConnsPerHost: 32,

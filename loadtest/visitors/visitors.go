@@ -193,7 +193,7 @@ func (s Site) client(node string, h2, keep bool) *http.Client {
 		DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
 			d := &net.Dialer{}
 			if s.Apart {
-				d.LocalAddr = &net.TCPAddr{IP: net.IPv4(127, 255, byte(rand.N(256)), byte(1+rand.N(254)))} //nolint:gosec // it hides nothing
+				d.LocalAddr = &net.TCPAddr{IP: net.IPv4(127, 255, byte(rand.N(256)), byte(1+rand.N(254)))}
 			}
 			return d.DialContext(ctx, network, node)
 		},

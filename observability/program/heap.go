@@ -45,5 +45,5 @@ func Headroom(ctx context.Context) {
 
 // percent is the GOGC for a heap in which that many bytes live.
 func percent(live uint64) int {
-	return int(min(max(headroom*100/max(live, 1), leastPercent), mostPercent)) //nolint:gosec // at most mostPercent
+	return int(min(max(headroom*100/max(live, 1), leastPercent), mostPercent))
 }

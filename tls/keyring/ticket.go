@@ -16,7 +16,7 @@ func TicketPeriodOf(at time.Time) int64 { return at.Unix() / int64(TicketPeriod/
 // have the same, nodes of another group and other tenants' sessions another, and no member is needed to rotate it. It ends
 // with the group key's epoch too.
 func (g GroupKey) TicketKey(tenant fleet.TenantID, period int64) (key [32]byte, err error) {
-	b, err := g.derive("edgefleet session ticket key", []byte(tenant), number(uint64(period))) //nolint:gosec // a number of either sign has its own bytes
+	b, err := g.derive("edgefleet session ticket key", []byte(tenant), number(uint64(period)))
 	copy(key[:], b)
 	return key, err
 }

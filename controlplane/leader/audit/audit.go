@@ -174,7 +174,7 @@ func (l *Loop) oldest(v *state.View) (fleet.AuditSegment, bool) {
 	for other := range v.AuditSegments(first) {
 		bytes += other.Bytes
 	}
-	return s, head-s.To >= uint64(l.o.Keep) || bytes > keepBytes //nolint:gosec // a positive setting
+	return s, head-s.To >= uint64(l.o.Keep) || bytes > keepBytes
 }
 
 // checkpoint signs entries that have waited long enough without a segment.

@@ -279,7 +279,7 @@ const (
 func pause(failures int) time.Duration {
 	d := retryFirst << min(failures-1, 10)
 	d = min(d, retryMost)
-	return d - d/5 + rand.N(2*d/5) //nolint:gosec // it spreads load, and hides nothing
+	return d - d/5 + rand.N(2*d/5)
 }
 
 // batchID names a batch by its events: whoever sends the same ones gives them the same name.

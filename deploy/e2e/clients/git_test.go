@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/cgi" //nolint:gosec // git http-backend is a CGI program
+	"net/http/cgi"
 	"strings"
 	"sync/atomic"
 	"testing"

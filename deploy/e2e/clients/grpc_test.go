@@ -31,7 +31,7 @@ type echoService struct {
 
 func (*echoService) UnaryCall(ctx context.Context, in *pb.SimpleRequest) (*pb.SimpleResponse, error) {
 	if s := in.GetResponseStatus(); s != nil {
-		return nil, status.Error(codes.Code(s.GetCode()), s.GetMessage()) //nolint:gosec // a status code
+		return nil, status.Error(codes.Code(s.GetCode()), s.GetMessage())
 	}
 	err := grpc.SetTrailer(ctx, metadata.MD{"echo-bin": metadata.ValueFromIncomingContext(ctx, "echo-bin")})
 	return &pb.SimpleResponse{Payload: in.GetPayload()}, err
@@ -56,7 +56,7 @@ func (*echoService) StreamingInputCall(stream pb.TestService_StreamingInputCallS
 		if err != nil {
 			return err
 		}
-		total += int32(len(in.GetPayload().GetBody())) //nolint:gosec // small messages
+		total += int32(len(in.GetPayload().GetBody()))
 	}
 }
 

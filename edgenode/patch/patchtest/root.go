@@ -36,7 +36,7 @@ func New(t *testing.T) *Root {
 		"var/lib/dpkg/info", "var/lib/dpkg/updates", "var/lib/dpkg/triggers", "var/lib/apt/lists/partial", "var/cache/apt/archives/partial", "var/log/apt",
 		"etc/apt/apt.conf.d", "etc/apt/preferences.d", "etc/apt/sources.list.d", "etc/apt/trusted.gpg.d", "boot", "run", "tmp", "proc/sys/kernel/random",
 	} {
-		if err := os.MkdirAll(filepath.Join(r.Dir, dir), 0o755); err != nil { //nolint:gosec // as on any system
+		if err := os.MkdirAll(filepath.Join(r.Dir, dir), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -62,14 +62,14 @@ func (r *Root) Env() []string {
 // Write replaces a file of the system.
 func (r *Root) Write(path, text string) {
 	r.t.Helper()
-	if err := os.WriteFile(filepath.Join(r.Dir, path), []byte(text), 0o644); err != nil { //nolint:gosec // as on any system
+	if err := os.WriteFile(filepath.Join(r.Dir, path), []byte(text), 0o644); err != nil {
 		r.t.Fatal(err)
 	}
 }
 
 // Read returns a file of the system; empty if there is none.
 func (r *Root) Read(path string) string {
-	b, _ := os.ReadFile(filepath.Join(r.Dir, path)) //nolint:gosec // below the test's directory
+	b, _ := os.ReadFile(filepath.Join(r.Dir, path))
 	return string(b)
 }
 
@@ -95,12 +95,12 @@ func (r *Root) Offer(archive, name, version, depends, script string) {
 	}
 	script = fmt.Sprintf("#!/bin/sh\nset -e\n%s\necho '%s %s' >> \"$DPKG_ROOT/log\"\n", script, name, version)
 	for _, d := range []string{filepath.Join(dir, "DEBIAN"), out} {
-		if err := os.MkdirAll(d, 0o755); err != nil { //nolint:gosec // dpkg-deb wants it so
+		if err := os.MkdirAll(d, 0o755); err != nil {
 			r.t.Fatal(err)
 		}
 	}
 	for file, text := range map[string]string{"control": control, "postinst": script} {
-		if err := os.WriteFile(filepath.Join(dir, "DEBIAN", file), []byte(text), 0o755); err != nil { //nolint:gosec // as above
+		if err := os.WriteFile(filepath.Join(dir, "DEBIAN", file), []byte(text), 0o755); err != nil {
 			r.t.Fatal(err)
 		}
 	}
@@ -118,7 +118,7 @@ func (r *Root) index(archive string) {
 	}
 	var list strings.Builder
 	for _, file := range files {
-		b, err := os.ReadFile(file) //nolint:gosec // below the test's directory
+		b, err := os.ReadFile(file)
 		if err != nil {
 			r.t.Fatal(err)
 		}
@@ -126,7 +126,7 @@ func (r *Root) index(archive string) {
 	}
 	release := fmt.Sprintf("Origin: Debian\nLabel: Debian\nSuite: %s\nVersion: 12\nDate: Thu, 01 Jan 2026 00:00:00 UTC\nSHA256:\n %x %d Packages\n", archive, sha256.Sum256([]byte(list.String())), list.Len())
 	for name, text := range map[string]string{"Packages": list.String(), "Release": release} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil { //nolint:gosec // apt reads it
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
 			r.t.Fatal(err)
 		}
 	}

@@ -55,7 +55,7 @@ func served(c client.CertificateView) string { return fmt.Sprintf("%d/%d", c.Ser
 func parseDays(s string) (time.Duration, error) {
 	if days, ok := strings.CutSuffix(s, "d"); ok {
 		n, err := strconv.ParseUint(days, 10, 12)
-		return time.Duration(n) * 24 * time.Hour, err //nolint:gosec // of 12 bits
+		return time.Duration(n) * 24 * time.Hour, err
 	}
 	d, err := time.ParseDuration(s)
 	if err == nil && d <= 0 {

@@ -25,7 +25,7 @@ const (
 	// maxUploadFile is the maximum size of each file of an upload, in bytes.
 	maxUploadFile = 256 << 10
 	// envCertPassword holds the password of a PKCS #12 file.
-	envCertPassword = "FLEETCTL_CERT_PASSWORD" //nolint:gosec // the name of a variable
+	envCertPassword = "FLEETCTL_CERT_PASSWORD"
 )
 
 const certUploadLong = `Upload a host's own certificate, its intermediates and its private key.
@@ -179,7 +179,7 @@ func (a *app) certPassword(cmd *cobra.Command, file, passwordFile string) (strin
 	if !ok || !isTerminal(tty) {
 		return "", usagef(cmd, "%s is a password-protected PKCS #12 file: use --password-file or set %s", file, envCertPassword)
 	}
-	fd := int(tty.Fd()) //nolint:gosec // a file descriptor
+	fd := int(tty.Fd())
 	state, err := term.MakeRaw(fd)
 	if err != nil {
 		return "", fmt.Errorf("read password: %w", err)

@@ -228,7 +228,7 @@ func (w *markers) write(ctx context.Context) error {
 		now, err := client.Get[fleet.Drill](ctx, w.survivors, apiPath("drills", next.ID), nil)
 		switch {
 		case errors.Is(err, fleet.ErrNotFound): // the whole record, with everything that was acknowledged
-			w.lost += int(w.drill.Marker) + 1 //nolint:gosec // a count of this run
+			w.lost += int(w.drill.Marker) + 1
 			return fleet.NewError(fleet.ErrCorrupt, "drill", "drill %s was acknowledged and does not exist any more: %d writes are lost", next.ID, w.lost)
 		case err != nil:
 			pause(ctx, markerPause)
@@ -237,7 +237,7 @@ func (w *markers) write(ctx context.Context) error {
 			w.acknowledged(now)
 			return nil
 		case now.Marker < w.drill.Marker: // acknowledged, and gone
-			w.lost += int(w.drill.Marker - now.Marker) //nolint:gosec // a count of this run
+			w.lost += int(w.drill.Marker - now.Marker)
 		}
 		w.drill, next = now, now
 		next.Marker++

@@ -150,7 +150,7 @@ func (e *edgeFlags) edits(cmd *cobra.Command) (edits, error) {
 	given("response-timeout", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.ResponseSeconds = seconds(e.response) })
 	given("idle-timeout", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.IdleSeconds = seconds(e.idle) })
 	given("max-connections", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.MaxConnections = e.connections })
-	given("max-body-size", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.MaxBodyBytes = int64(maxBody) }) //nolint:gosec // at most 1 TiB
+	given("max-body-size", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.MaxBodyBytes = int64(maxBody) })
 	given("allow-upgrade", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.UpgradeProtocols = e.upgrades })
 	given("preserve-path", func(_ *fleet.HostTLS, f *fleet.Forwarding) { f.PreservePath = e.preservePath })
 	return out, nil

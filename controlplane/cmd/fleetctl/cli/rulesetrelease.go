@@ -84,7 +84,7 @@ func (a *app) rulesetSign() *cobra.Command {
 		if err != nil {
 			return fmt.Errorf("sign release: %w", err)
 		}
-		if err := os.WriteFile(args[0], b, 0o644); err != nil { //nolint:gosec // a release is public
+		if err := os.WriteFile(args[0], b, 0o644); err != nil {
 			return fleet.Invalid("file", "%v", err)
 		}
 		return a.say("release %s is signed, by %d now", r.Version, len(f.Signed.Signatures))

@@ -49,16 +49,16 @@ detectors and exclusions. Without --release they are those of this program.`,
 }
 
 func unpack(c managed.Content, dir string) error {
-	if err := os.Mkdir(dir, 0o755); err != nil { //nolint:gosec // the rules are public
+	if err := os.Mkdir(dir, 0o755); err != nil {
 		return fleet.Invalid("dir", "%v: name a directory that is not there yet", err)
 	}
 	var errs []error
 	for name, text := range c.Files {
-		errs = append(errs, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644)) //nolint:gosec // as above
+		errs = append(errs, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
 	}
 	c.Files = nil
 	b, err := json.MarshalIndent(c, "", "  ")
-	return errors.Join(append(errs, err, os.WriteFile(filepath.Join(dir, tuningFile), append(b, '\n'), 0o644))...) //nolint:gosec // as above
+	return errors.Join(append(errs, err, os.WriteFile(filepath.Join(dir, tuningFile), append(b, '\n'), 0o644))...)
 }
 
 func buildCommand() *cobra.Command {
@@ -101,7 +101,7 @@ sign it: 'fleetctl ruleset sign'.`,
 		if err != nil {
 			return fmt.Errorf("encode release: %w", err)
 		}
-		if err := os.WriteFile(*out, b, 0o644); err != nil { //nolint:gosec // a release is public
+		if err := os.WriteFile(*out, b, 0o644); err != nil {
 			return fleet.Invalid("out", "%v", err)
 		}
 		_, err = fmt.Fprintf(cmd.OutOrStdout(), "release %s: %s\n", *version, fleet.DigestOf(content))

@@ -11,11 +11,11 @@ import (
 // serves requests meanwhile, and nobody waits for the backup.
 type gentle struct {
 	ctx  context.Context //nolint:containedctx // of one stream, which io.Reader and io.Writer have no place for
-	pace pacing.Pace
+	pace pacing.Pacer
 }
 
 func (g *gentle) rest() error {
-	g.pace.Rest(g.ctx.Done())
+	g.pace.Pause(g.ctx.Done())
 	return g.ctx.Err()
 }
 

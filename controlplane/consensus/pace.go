@@ -21,7 +21,7 @@ type pace struct {
 	hurry func() bool
 	// replaced reports that the state is another one: the leader sent its snapshot.
 	replaced func() bool
-	rests    pacing.Pace
+	rests    pacing.Pacer
 	// unsynced is what was written since the last sync.
 	unsynced int
 }
@@ -56,7 +56,7 @@ func (p *pace) wrote(n int, sync func() error) error {
 	if p.hurry() {
 		p.rests.Skip()
 	} else {
-		p.rests.Rest(p.closing)
+		p.rests.Pause(p.closing)
 	}
 	return nil
 }

@@ -1,37 +1,37 @@
-// Package pacing slows down work that nobody waits for, so that what somebody waits for has processor and disk: snapshots
-// of a member's own, and backups. It owns how long the rests are, and neither the work nor when it may go at full speed.
-// It depends on nothing that could be away.
+// Package pacing throttles background work, such as Raft snapshots and backups, so that CPU time and disk bandwidth
+// remain available for requests.
 package pacing
 
 import "time"
 
 const (
-	// share of the time is rest.
-	share = 0.75
-	// longest bounds one rest: after work that something else held up there is nothing to make up for.
-	longest = 100 * time.Millisecond
+	// idleFraction is the fraction of elapsed time spent pausing.
+	idleFraction = 0.75
+	// maxPause limits one pause, so that work that was delayed for another reason is not delayed further.
+	maxPause = 100 * time.Millisecond
 )
 
-// Pace rests between the parts of one piece of work. The zero value is ready; it is used by one goroutine.
-type Pace struct {
-	// since is when the last rest ended.
-	since time.Time
+// Pacer inserts pauses between the steps of one task. The zero value is ready to use. It is not safe for concurrent
+// use.
+type Pacer struct {
+	// stepStart is when the previous pause ended.
+	stepStart time.Time
 }
 
-// Rest is called between two parts of the work: it rests for what the last part took, three times over, or until stop is
-// closed. The first call only begins.
-func (p *Pace) Rest(stop <-chan struct{}) {
-	if !p.since.IsZero() {
-		work := time.Since(p.since)
-		pause := time.NewTimer(min(time.Duration(float64(work)*share/(1-share)), longest))
+// Pause sleeps for three times the duration of the previous step, or until stop is closed. The first call only starts
+// the clock.
+func (p *Pacer) Pause(stop <-chan struct{}) {
+	if !p.stepStart.IsZero() {
+		work := time.Since(p.stepStart)
+		pause := time.NewTimer(min(time.Duration(float64(work)*idleFraction/(1-idleFraction)), maxPause))
 		defer pause.Stop()
 		select {
 		case <-pause.C:
 		case <-stop:
 		}
 	}
-	p.since = time.Now()
+	p.stepStart = time.Now()
 }
 
-// Skip is Rest without one, for work that has no time for it.
-func (p *Pace) Skip() { p.since = time.Now() }
+// Skip starts the next step without pausing.
+func (p *Pacer) Skip() { p.stepStart = time.Now() }

@@ -22,7 +22,7 @@ import (
 
 // machine is an edge host in so far as the API knows it: its identity.
 type machine struct {
-	fleet.EnrolResponse
+	fleet.EnrollResponse
 	source *mtls.Source
 	csr    string
 }
@@ -42,7 +42,7 @@ func (c *cluster) enrol(id fleet.NodeID, address string, member int) machine {
 	pin := tok.Secret[strings.LastIndex(tok.Secret, ".")+1:]
 	cl := c.must(client.New(client.Options{Addrs: []string{c.members[member].config.APIListen}, TLS: mtls.PinnedTLS(pin)}))
 	m := machine{csr: string(csr)}
-	m.EnrolResponse, err = client.Post[fleet.EnrolResponse](t.Context(), cl, "/v1/edge/enrol", fleet.EnrolRequest{
+	m.EnrollResponse, err = client.Post[fleet.EnrollResponse](t.Context(), cl, "/v1/edge/enrol", fleet.EnrollRequest{
 		Token: tok.Secret, Node: id, CSR: string(csr), HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Sent: time.Now().UTC(),
 	})
 	check(t, err)
@@ -72,7 +72,7 @@ func (c *cluster) node(m machine, member int) *client.Client {
 }
 
 func reportOf(id fleet.NodeID) fleet.Report {
-	return fleet.Report{Node: id, Boot: "b1", Sent: time.Now().UTC(), Software: "test", Serving: true, Heads: []fleet.HeadReport{}}
+	return fleet.Report{Node: id, Boot: "b1", Sent: time.Now().UTC(), Software: "test", Serving: true, Manifests: []fleet.ManifestReport{}}
 }
 
 func TestANodeTalksToTheAPIOfAnyMember(t *testing.T) {
@@ -86,24 +86,24 @@ func TestANodeTalksToTheAPIOfAnyMember(t *testing.T) {
 		cl := c.node(m, member)
 		renewal, err := mtls.SignRenewal(m.source.Certificate(), m.Cluster, "n1", []byte(m.csr), time.Now())
 		check(t, err)
-		if _, err := client.Post[fleet.EnrolResponse](t.Context(), cl, "/v1/edge/renew", renewal); err != nil {
+		if _, err := client.Post[fleet.EnrollResponse](t.Context(), cl, "/v1/edge/renew", renewal); err != nil {
 			t.Error(err)
 		}
 		c.await("heads of every kind", func() bool {
-			set, err := client.Post[fleet.HeadSet](t.Context(), cl, "/v1/edge/poll", reportOf("n1"))
-			return err == nil && len(set.Heads) == len(fleet.TenantKinds) && set.Envelope != nil
+			set, err := client.Post[fleet.ManifestSet](t.Context(), cl, "/v1/edge/poll", reportOf("n1"))
+			return err == nil && len(set.Manifests) == len(fleet.TenantKinds) && set.Envelope != nil
 		})
 	}
 	// A node that reaches a follower by HTTPS only is heard by the leader all the same.
 	c.await("the leader knows that the node is up", func() bool {
-		_, err := client.Post[fleet.HeadSet](t.Context(), c.node(m, follower), "/v1/edge/poll", reportOf("n1"))
+		_, err := client.Post[fleet.ManifestSet](t.Context(), c.node(m, follower), "/v1/edge/poll", reportOf("n1"))
 		n, showErr := client.Get[fleet.Node](t.Context(), c.client(), "/v1/nodes/n1", nil)
 		return err == nil && showErr == nil && n.Observed.State == fleet.NodeUp
 	})
 	check(t, c.client().Do(t.Context(), http.MethodDelete, "/v1/nodes/n1", nil, nil, nil))
 	for member := range c.members {
 		c.await("the revocation is known", func() bool {
-			_, err := client.Post[fleet.HeadSet](t.Context(), c.node(m, member), "/v1/edge/poll", reportOf("n1"))
+			_, err := client.Post[fleet.ManifestSet](t.Context(), c.node(m, member), "/v1/edge/poll", reportOf("n1"))
 			return errors.Is(err, fleet.ErrDenied)
 		})
 	}

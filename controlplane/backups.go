@@ -94,7 +94,7 @@ func (m *member) backupStatus() fleet.BackupStatus {
 	case m.backups != nil:
 		return m.backups.Status()
 	case m.c.Backup.To == "":
-		return fleet.BackupStatus{Member: m.c.Member, Kept: []fleet.Backup{}}
+		return fleet.BackupStatus{Member: m.c.Member, Retained: []fleet.Backup{}}
 	}
-	return fleet.BackupStatus{Member: m.c.Member, To: m.c.Backup.To, Kept: []fleet.Backup{}, Error: "member " + string(m.c.Member) + " leads and makes no backups: it has no key-encryption key; copy it from another member out of band and set kek_file"}
+	return fleet.BackupStatus{Member: m.c.Member, Destination: m.c.Backup.To, Retained: []fleet.Backup{}, Error: "member " + string(m.c.Member) + " leads and makes no backups: it has no key-encryption key; copy it from another member out of band and set kek_file"}
 }

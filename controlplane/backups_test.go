@@ -58,7 +58,7 @@ func TestTheLeaderMakesBackupsThatBringAClusterBack(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
 	c.addTenant("acme")
-	c.backups("none are scheduled", func(s fleet.BackupStatus) bool { return s.To == "" && s.Member == "m1" })
+	c.backups("none are scheduled", func(s fleet.BackupStatus) bool { return s.Destination == "" && s.Member == "m1" })
 	key, first := c.recoveryKey(), c.members[0].config
 	inBucket := bucket(t)
 	inDirectory := controlplane.Backup{To: "file://" + filepath.Join(t.TempDir(), "deep", "backups"), Every: time.Hour, Keep: 3}
@@ -68,7 +68,7 @@ func TestTheLeaderMakesBackupsThatBringAClusterBack(t *testing.T) {
 		first.Backup = place
 		c.run(first)
 		s := c.backups("a backup is in "+name, func(s fleet.BackupStatus) bool { return s.Last != nil })
-		if s.To != place.To || s.Stale() != "" || s.Error != "" || len(s.Kept) != 1 || s.Kept[0] != *s.Last {
+		if s.Destination != place.To || s.StaleReason() != "" || s.Error != "" || len(s.Retained) != 1 || s.Retained[0] != *s.Last {
 			t.Errorf("%s: %+v", name, s)
 		}
 	}

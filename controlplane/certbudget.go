@@ -40,18 +40,18 @@ func authorityBudget(v *state.View, directory string, limits hosts.Limits, now t
 	a := v.Authority(directory)
 	out := client.AuthorityBudget{Directory: directory, State: "ok", Reserved: hosts.Reserved(limits.Orders)}
 	switch {
-	case a.Away():
-		out.State, out.Since, out.Until, out.Problem = "away", a.Since, a.Rest, a.Problem
-	case now.Before(a.Limited):
-		out.State, out.Until, out.Problem = "limited", a.Limited, a.Problem
+	case a.IsUnavailable():
+		out.State, out.Since, out.Until, out.Problem = "away", a.Since, a.BackoffUntil, a.Problem
+	case now.Before(a.RateLimitedUntil):
+		out.State, out.Until, out.Problem = "limited", a.RateLimitedUntil, a.Problem
 	}
-	out.Orders.Used, out.Orders.Free = a.Ordered(now, limits.Orders)
+	out.Orders.Used, out.Orders.Free = a.RecentOrders(now, limits.Orders)
 	if out.Orders.Limit = limits.Orders; limits.Orders == 0 {
 		out.Orders.Free = time.Time{}
 	}
 	out.Domains = spentDomains(v, directory, limits.Certificates, now)
 	for _, o := range v.Orders() {
-		if failed := o.RecentFailures(now); len(failed) > 0 && (o.Authority == "" || o.Authority == directory) {
+		if failed := o.RecentFailures(now); len(failed) > 0 && (o.CA == "" || o.CA == directory) {
 			b := client.Budget{Used: len(failed), Limit: limits.Failures}
 			if limits.Failures > 0 && len(failed) >= limits.Failures {
 				b.Free = failed[len(failed)-limits.Failures].Add(fleet.FailureWindow)
@@ -95,7 +95,7 @@ func (m *member) checkAuthorities() fleet.Check {
 	c := fleet.Check{Name: "certificate authorities", State: fleet.CheckOK}
 	var said []string
 	for _, a := range m.certBudget().Authorities {
-		name := fleet.AuthorityName(a.Directory)
+		name := fleet.CAName(a.Directory)
 		switch a.State {
 		case "away":
 			c.State = fleet.CheckWarn

@@ -17,22 +17,22 @@ func TestTheBudgetShowsWhatWasCounted(t *testing.T) {
 	now := time.Now().UTC()
 	s := state.New()
 	tx := s.Write()
-	a := fleet.Authority{Directory: dir, Failures: fleet.AuthorityAway, Since: now, Rest: now.Add(time.Minute), Problem: "no service"}
+	a := fleet.CAState{Directory: dir, Failures: fleet.CAFailureThreshold, Since: now, BackoffUntil: now.Add(time.Minute), Problem: "no service"}
 	for range 3 {
-		a = a.Count(now)
+		a = a.RecordOrder(now)
 	}
 	tx.PutAuthority(a)
 	for h, first := range map[fleet.HostName]time.Duration{"a.example.co.uk": time.Hour, "b.shop.example.co.uk": time.Hour, "c.example.com": time.Hour, "renewed.example.com": 60 * 24 * time.Hour} {
-		c := fleet.Certificate{Host: h, Authority: dir, NotBefore: now.Add(-time.Hour), Meta: fleet.Meta{CreatedAt: now.Add(-first)}}
+		c := fleet.Certificate{Host: h, CA: dir, NotBefore: now.Add(-time.Hour), Meta: fleet.Meta{CreatedAt: now.Add(-first)}}
 		tx.PutHost(fleet.Host{Name: h})
 		tx.PutCertificate(fleet.CertificateRecord{Certificate: c})
 	}
-	tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: "d.example.com", Failed: []time.Time{now, now}, Problem: fleet.ReasonCARateLimited + ": wait"}})
+	tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: "d.example.com", FailedValidations: []time.Time{now, now}, Problem: fleet.ReasonCARateLimited + ": wait"}})
 	tx.Commit()
 	got := controlplane.BudgetOf(s, controlplane.ACME{Directory: dir, Limits: controlplane.ACMELimits{Orders: 3, Failures: 2, Certificates: 2}})
 	want := client.AuthorityBudget{
 		Directory: dir, State: "away", Since: now, Until: now.Add(time.Minute), Problem: "no service",
-		Orders:  client.Budget{Used: 3, Limit: 3, Free: now.Truncate(fleet.AuthorityStep).Add(fleet.AuthorityStep + fleet.AuthorityWindow)},
+		Orders:  client.Budget{Used: 3, Limit: 3, Free: now.Truncate(fleet.CAOrderBucket).Add(fleet.CAOrderBucket + fleet.CAOrderWindow)},
 		Domains: []client.NamedBudget{{Name: "example.co.uk", Budget: client.Budget{Used: 2, Limit: 2, Free: now.Add(fleet.CertificateWindow - time.Hour)}}, {Name: "example.com", Budget: client.Budget{Used: 1, Limit: 2}}},
 		Names:   []client.NamedBudget{{Name: "d.example.com", Budget: client.Budget{Used: 2, Limit: 2, Free: now.Add(fleet.FailureWindow)}}},
 	}

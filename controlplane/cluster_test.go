@@ -356,7 +356,7 @@ func TestTenantsAreIslands(t *testing.T) {
 			return red.Do(t.Context(), http.MethodPost, "/v1/join-tokens", nil, client.JoinTokenCreate{Kind: fleet.JoinNode}, nil)
 		},
 		"a node's poll": func() error {
-			return red.Do(t.Context(), http.MethodPost, "/v1/edge/poll", nil, fleet.Report{Node: "n1", Heads: []fleet.HeadReport{}}, nil)
+			return red.Do(t.Context(), http.MethodPost, "/v1/edge/poll", nil, fleet.Report{Node: "n1", Manifests: []fleet.ManifestReport{}}, nil)
 		},
 	} {
 		if err := call(); !errors.Is(err, fleet.ErrDenied) {

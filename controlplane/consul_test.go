@@ -128,8 +128,8 @@ func TestConsul(t *testing.T) {
 		resolved(fleet.ConditionTrue, "", "https://203.0.113.7:8443")
 		s.Register("w1", "web", "203.0.113.8", 8443)
 		s.Register("w2", "web", "10.0.0.1", 8443)
-		resolved(fleet.ConditionFalse, fleet.ReasonOriginRefused, "https://203.0.113.8:8443")
-		if r := services()[0].Refused; len(r) != 1 || !strings.Contains(r[0].Reason, "--allow-origin 10.0.0.0/8") {
+		resolved(fleet.ConditionFalse, fleet.ReasonOriginRejected, "https://203.0.113.8:8443")
+		if r := services()[0].Rejected; len(r) != 1 || !strings.Contains(r[0].Reason, "--allow-origin 10.0.0.0/8") {
 			t.Errorf("refused: %+v", r)
 		}
 		allow := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
@@ -185,7 +185,7 @@ func (c *cluster) heart(m machine) (beat, stop func()) {
 		end = cancel
 		group.Go(func() {
 			for ctx.Err() == nil {
-				_, _ = client.Post[fleet.HeadSet](ctx, cl, "/v1/edge/poll", reportOf(m.Node)) // the next one counts
+				_, _ = client.Post[fleet.ManifestSet](ctx, cl, "/v1/edge/poll", reportOf(m.Node)) // the next one counts
 				select {
 				case <-ctx.Done():
 				case <-time.After(100 * time.Millisecond):

@@ -39,14 +39,14 @@ func TestEveryReleaseThatNodesRunLoadsARuleSetFirst(t *testing.T) {
 		if err := p.Put(d, func(w io.Writer) error { _, err := io.WriteString(w, script); return err }); err != nil {
 			t.Fatal(err)
 		}
-		manifest, err := json.Marshal(fleet.NodeRelease{Version: version, Programs: map[string]fleet.Programs{runtime.GOOS + "/" + runtime.GOARCH: {Worker: fleet.Content{Digest: d}}}})
+		manifest, err := json.Marshal(fleet.NodeRelease{Version: version, Binaries: map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: {Worker: fleet.Content{Digest: d}}}})
 		if err != nil {
 			t.Fatal(err)
 		}
 		published.Repository.Manifests[version] = manifest
 		tx := s.Write()
 		tx.PutNodeReleases(published)
-		tx.PutNode(fleet.Node{ID: fleet.NodeID("n" + version), Observed: fleet.NodeObserved{Host: &fleet.HostReport{Release: version}}})
+		tx.PutNode(fleet.Node{ID: fleet.NodeID("n" + version), Observed: fleet.NodeObserved{Supervisor: &fleet.SupervisorReport{Release: version}}})
 		tx.Commit()
 	}
 	check := func() error {

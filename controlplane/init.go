@@ -133,7 +133,7 @@ func (c Config) bootstrap(ctx context.Context, m membership, rec fleet.ClusterRe
 		return "", err
 	}
 	tok, text := api.NewToken(fleet.Token{
-		Role: fleet.RoleOperator, Comment: "made by init", Owner: fleet.OwnerUser, MadeBy: fleet.OwnerUser,
+		Role: fleet.RoleOperator, Comment: "made by init", Owner: fleet.OwnerUser, CreatedBy: fleet.OwnerUser,
 	})
 	cmd := command.ClusterInit{Cluster: rec, Member: c.advertised(observability.Version), Token: tok}
 	owner := command.UserPut{Put: command.Put{Create: true}, ID: fleet.OwnerUser, Activated: true, Spec: fleet.UserSpec{

@@ -134,7 +134,7 @@ func (m *member) startAnswers(ctx context.Context) error {
 }
 
 // ask has a node report at once, by heads of which there are none. It reports anyway, if later.
-func (m *member) ask(n fleet.NodeID) { _ = m.bus.Publish(n.HeadSubject(), []byte(`{"heads":[]}`)) }
+func (m *member) ask(n fleet.NodeID) { _ = m.bus.Publish(n.ManifestSubject(), []byte(`{"heads":[]}`)) }
 
 // derived tells of trees that could not be derived: nodes keep what they have.
 func (m *member) derived(ctx context.Context) error {
@@ -150,7 +150,7 @@ func (m *member) admit(id fleet.NodeID) (fleet.GroupName, error) {
 	if !ok {
 		return "", fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet", id)
 	}
-	return n.Spec.Group, n.Refusal()
+	return n.Spec.Group, n.CheckAccess()
 }
 
 // admissionPause bounds how often connections are looked at: nodes change with every report that says something new. With

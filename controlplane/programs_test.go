@@ -31,7 +31,7 @@ func TestAReleaseIsAvailableOnceAMajorityHoldsItsFiles(t *testing.T) {
 	soon := time.Now().AddDate(0, 0, 20)
 	r, err := updates.New(updates.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{online}}, soon)
 	if err == nil {
-		r, err = r.Add(fleet.NodeRelease{Version: "1.0.0", Programs: map[string]fleet.Programs{"linux/amd64": {Worker: file}}}, soon)
+		r, err = r.Add(fleet.NodeRelease{Version: "1.0.0", Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: file}}}, soon)
 	}
 	if err == nil {
 		r, err = r.Sign(person)

@@ -71,7 +71,7 @@ func (b Rebirth) command(s *state.Store, cmd command.IncarnationStart, plan Plan
 		if err != nil {
 			return nil, err
 		}
-		if cmd.Statement, err = manifest.SignIncarnation(manifest.Incarnation{Cluster: c.ID, Number: cmd.Number, HeadKeys: c.HeadKeys, Time: b.Now.UTC()}, key); err != nil {
+		if cmd.Statement, err = manifest.SignIncarnation(manifest.Incarnation{Cluster: c.ID, Number: cmd.Number, HeadKeys: c.ManifestKeys, Time: b.Now.UTC()}, key); err != nil {
 			return nil, err
 		}
 	}

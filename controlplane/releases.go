@@ -118,14 +118,14 @@ func (m *member) checkRuleset(ctx context.Context, content []byte) error {
 func (m *member) fielded() (map[string]string, error) {
 	v, programs := m.state.Read(), map[string]string{}
 	for _, n := range v.Nodes() {
-		if n.Observed.Host != nil && n.Identity.RevokedAt.IsZero() {
-			programs[n.Observed.Host.Release] = ""
+		if n.Observed.Supervisor != nil && n.Identity.RevokedAt.IsZero() {
+			programs[n.Observed.Supervisor.Release] = ""
 		}
 	}
 	published, _ := v.NodeReleases()
 	for version := range programs {
 		r, _, _ := published.Release(version)
-		of, ok := r.Programs[runtime.GOOS+"/"+runtime.GOARCH]
+		of, ok := r.Binaries[runtime.GOOS+"/"+runtime.GOARCH]
 		if !ok {
 			delete(programs, version)
 			continue

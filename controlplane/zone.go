@@ -96,7 +96,7 @@ func (a *assembled) answering(g fleet.GroupName, regions []fleet.RegionName) ans
 func edgesOf(nodes []fleet.Node) []dns.Edge {
 	var edges []dns.Edge
 	for _, n := range nodes {
-		edges = append(edges, dns.Edge{Addrs: n.Spec.Addresses, Weight: n.Spec.Share()})
+		edges = append(edges, dns.Edge{Addrs: n.Spec.Addresses, Weight: n.Spec.EffectiveWeight()})
 	}
 	return edges
 }
@@ -130,7 +130,7 @@ func (z *zone) Label(label string) ([]dns.Edge, bool) {
 	t, _ := v.Tenant(h.Tenant)
 	w := z.assemble().answering(t.Spec.Group, h.Spec.Regions)
 	for _, c := range v.ChallengesOfHost(h.Name) {
-		if late := c.OutAt(utcNow()); len(late) > 0 {
+		if late := c.ExcludedNodes(utcNow()); len(late) > 0 {
 			return edgesOf(dns.Without(w.nodes, late)), true
 		}
 	}

@@ -120,7 +120,7 @@ func TestAnswersFollowTheState(t *testing.T) {
 	// It returns when its set says so.
 	z.write(func(tx *state.Tx) {
 		tx.PutNode(zoneNode("n2", "us", 2))
-		tx.PutDNSSet(fleet.DNSSet{Key: "default", Group: "default", Nodes: []fleet.NodeID{"n1"}, Out: []fleet.DNSOut{{Node: "n2"}}})
+		tx.PutDNSSet(fleet.DNSSet{Key: "default", Group: "default", Nodes: []fleet.NodeID{"n1"}, Removed: []fleet.DNSRemoval{{Node: "n2"}}})
 	})
 	z.answers(t, "all", "198.51.100.1")
 	z.write(func(tx *state.Tx) {
@@ -194,13 +194,13 @@ func TestAChallengeTakesLateEdgesOutOfDNSForItsHost(t *testing.T) {
 			tx.PutHost(h)
 			tx.PutLabel(fleet.Label{Label: label, Host: h.Name})
 			if i == 1 {
-				tx.PutChallenge(fleet.Challenge{Host: h.Name, Type: fleet.ChallengeHTTP01, Token: "t", Out: &fleet.ChallengeOut{Nodes: []fleet.NodeID{"n2"}, Until: time.Now().Add(-time.Second)}})
+				tx.PutChallenge(fleet.Challenge{Host: h.Name, Type: fleet.ChallengeHTTP01, Token: "t", Exclusion: &fleet.ChallengeExclusion{Nodes: []fleet.NodeID{"n2"}, Until: time.Now().Add(-time.Second)}})
 			}
 		}
 	})
 	out := func(ids ...fleet.NodeID) {
 		z.write(func(tx *state.Tx) {
-			tx.PutChallenge(fleet.Challenge{Host: "a.example.com", Type: fleet.ChallengeHTTP01, Token: "t", Out: &fleet.ChallengeOut{Nodes: ids, Until: time.Now().Add(time.Hour)}})
+			tx.PutChallenge(fleet.Challenge{Host: "a.example.com", Type: fleet.ChallengeHTTP01, Token: "t", Exclusion: &fleet.ChallengeExclusion{Nodes: ids, Until: time.Now().Add(time.Hour)}})
 		})
 	}
 	out("n2")

@@ -20,7 +20,7 @@ func (m *member) zoneLoop() *sets.Loop {
 func (m *member) setsHeld() []observability.Sample {
 	held := 0
 	for _, s := range m.state.Read().DNSSets() {
-		if s.Held != nil {
+		if s.Panic != nil {
 			held++
 		}
 	}
@@ -31,7 +31,7 @@ func (m *member) nodesInDNS() []observability.Sample {
 	var out []observability.Sample
 	for _, s := range m.state.Read().DNSSets() {
 		if len(s.Regions) == 0 {
-			out = append(out, observability.Sample{Value: float64(len(s.Nodes)), Attrs: setAttrs(s, "in")}, observability.Sample{Value: float64(len(s.Out)), Attrs: setAttrs(s, "out")})
+			out = append(out, observability.Sample{Value: float64(len(s.Nodes)), Attrs: setAttrs(s, "in")}, observability.Sample{Value: float64(len(s.Removed)), Attrs: setAttrs(s, "out")})
 		}
 	}
 	return out
@@ -47,15 +47,15 @@ func (m *member) checkDNSSets() fleet.Check {
 	var held, out []string
 	in := 0
 	for _, s := range m.state.Read().DNSSets() {
-		if s.Held != nil {
-			held = append(held, fmt.Sprintf("%s: only %d of %d nodes are healthy since %s", s.Key, s.Held.Healthy, s.Held.Should, s.Held.Since.Format(time.RFC3339)))
+		if s.Panic != nil {
+			held = append(held, fmt.Sprintf("%s: only %d of %d nodes are healthy since %s", s.Key, s.Panic.Healthy, s.Panic.Expected, s.Panic.Since.Format(time.RFC3339)))
 		}
 		if len(s.Regions) > 0 {
 			continue
 		}
 		in += len(s.Nodes)
-		for _, o := range s.Out {
-			out = append(out, fmt.Sprintf("%s (%s)", o.Node, o.Why))
+		for _, o := range s.Removed {
+			out = append(out, fmt.Sprintf("%s (%s)", o.Node, o.Reason))
 		}
 	}
 	c.Detail = fmt.Sprintf("%d are in", in)

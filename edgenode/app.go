@@ -50,7 +50,7 @@ type worker struct {
 	retired context.Context
 	retire  context.CancelFunc
 	// host is what the supervisor has to say to the control plane, heard what the control plane says to it.
-	host  atomic.Pointer[fleet.HostReport]
+	host  atomic.Pointer[fleet.SupervisorReport]
 	heard relay
 	// reverting are the tenants whose rules are going back.
 	reverting sync.Map

@@ -49,7 +49,7 @@ const (
 // plane is a control plane that answers polls and blobs by HTTPS.
 type plane struct {
 	t     *testing.T
-	set   fleet.HeadSet
+	set   fleet.ManifestSet
 	blobs map[fleet.Digest][]byte
 	roots *x509.CertPool
 	id    *identity.Identity
@@ -89,9 +89,9 @@ func newPlane(t *testing.T, dir, origin string) *plane {
 	block, _ := pem.Decode(keys.KeyPEM)
 	key := must[any](t)(x509.ParsePKCS8PrivateKey(block.Bytes)).(*ecdsa.PrivateKey)
 	cert := must[[]byte](t)(nodes.SignNode(cluster, node, key.Public(), time.Now()))
-	err = identity.Save(dir, keys, fleet.EnrolResponse{
+	err = identity.Save(dir, keys, fleet.EnrollResponse{
 		Node: node, Group: "default", Region: "default", Cluster: cluster, Incarnation: 1, Certificate: string(cert),
-		MemberCA: string(api.CertPEM()), APICA: string(api.CertPEM()), HeadKeys: [][]byte{public},
+		MemberCA: string(api.CertPEM()), APICA: string(api.CertPEM()), ManifestKeys: [][]byte{public},
 		Members: []fleet.Endpoints{{Member: "m1", API: p.Listener.Addr().String()}},
 	})
 	if err != nil {
@@ -101,8 +101,8 @@ func newPlane(t *testing.T, dir, origin string) *plane {
 	group := must[keyring.GroupKey](t)(keyring.DeriveGroupKey(bytes.Repeat([]byte{7}, 32), "default", 1))
 	envelope := must[fleet.KeyEnvelope](t)(group.SealTo(node, keys.HPKEPublic))
 	p.set.Envelope = &envelope
-	p.head(signer, fleet.HeadCerts, fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{p.certificate(group)}})
-	p.head(signer, fleet.HeadConfig, fleet.ConfigBundle{
+	p.head(signer, fleet.ManifestCerts, fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{p.certificate(group)}})
+	p.head(signer, fleet.ManifestConfig, fleet.ConfigBundle{
 		Tenant: "acme", AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
 		Hosts: []fleet.HostConfig{{Name: site, Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: origin}}}},
 	})
@@ -145,13 +145,13 @@ func (p *plane) poll(rw http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(rw).Encode(p.set)
 }
 
-func (p *plane) head(key ed25519.PrivateKey, kind fleet.HeadKind, b any) {
+func (p *plane) head(key ed25519.PrivateKey, kind fleet.ManifestKind, b any) {
 	p.t.Helper()
 	raw := must[[]byte](p.t)(json.Marshal(b))
 	tree := must[bundle.Tree](p.t)(bundle.Build(map[fleet.TenantID][]byte{"acme": raw}))
 	maps.Copy(p.blobs, tree.Blobs)
 	h := manifest.Head{Group: "default", Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: tree.Root}
-	p.set.Heads = append(p.set.Heads, must[fleet.SignedHead](p.t)(manifest.Sign(h, key)))
+	p.set.Manifests = append(p.set.Manifests, must[fleet.SignedManifest](p.t)(manifest.Sign(h, key)))
 }
 
 // certificate makes the site's certificate, self-signed.

@@ -13,11 +13,11 @@ type relay struct {
 	came chan struct{}
 
 	mu   sync.Mutex
-	news fleet.HeadSet
+	news fleet.ManifestSet
 }
 
 // hear takes what a member said.
-func (r *relay) hear(set fleet.HeadSet) {
+func (r *relay) hear(set fleet.ManifestSet) {
 	r.mu.Lock()
 	if set.Assignment != nil {
 		r.news.Assignment = set.Assignment
@@ -42,7 +42,7 @@ func (w *worker) relay(ctx context.Context) error {
 		}
 		w.heard.mu.Lock()
 		news := w.heard.news
-		w.heard.news = fleet.HeadSet{}
+		w.heard.news = fleet.ManifestSet{}
 		w.heard.mu.Unlock()
 		if err := w.options.Tell(handoff.Word{Heard: &news}); err != nil {
 			w.options.Telemetry.Logger.WarnContext(ctx, "supervisor not told", "err", err)

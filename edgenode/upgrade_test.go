@@ -31,7 +31,7 @@ func TestAHostTakesAReleaseOfItsProgramsAndAnswersEveryRequestMeanwhile(t *testi
 		b := append(must[[]byte](t)(os.ReadFile(filepath.Join(s.programs, name))), "1.1.0"...) // what follows a program does not change it
 		files, contents = append(files, b), append(contents, fleet.Content{Digest: fleet.DigestOf(b), Size: int64(len(b))})
 	}
-	release.Programs = map[string]fleet.Programs{runtime.GOOS + "/" + runtime.GOARCH: {Worker: contents[0], Supervisor: &contents[1]}}
+	release.Binaries = map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: {Worker: contents[0], Supervisor: &contents[1]}}
 	a := fleet.Assignment{
 		Node: node, Version: fleet.Version{Incarnation: 1, Generation: 7}, Release: "1.1.0", Digest: publisher.Publish(release, files...),
 		Step: fleet.StepSwitch, Expires: time.Now().Add(time.Hour), Probation: 2,
@@ -48,14 +48,14 @@ func TestAHostTakesAReleaseOfItsProgramsAndAnswersEveryRequestMeanwhile(t *testi
 		s.plane.mu.Lock()
 		r := s.plane.reported
 		s.plane.mu.Unlock()
-		if r.Host != nil && r.Host.Assignment == a.Version && r.Host.State == fleet.HostCommitted && strings.HasSuffix(runs, "/releases/1.1.0/edgesupervisor") && strings.Count(s.text(), "node identity") == 2 {
-			if r.Host.Release != "1.1.0" || r.Vitals == nil || r.Vitals.Requests == 0 || r.Vitals.CPU == 0 || r.Vitals.Memory == 0 {
-				t.Errorf("the host reports %+v, its worker %+v", r.Host, r.Vitals)
+		if r.Supervisor != nil && r.Supervisor.Assignment == a.Version && r.Supervisor.State == fleet.SupervisorCommitted && strings.HasSuffix(runs, "/releases/1.1.0/edgesupervisor") && strings.Count(s.text(), "node identity") == 2 {
+			if r.Supervisor.Release != "1.1.0" || r.Metrics == nil || r.Metrics.Requests == 0 || r.Metrics.CPU == 0 || r.Metrics.Memory == 0 {
+				t.Errorf("the host reports %+v, its worker %+v", r.Supervisor, r.Metrics)
 			}
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("the host does not keep the release: %+v, its supervisor is %s", r.Host, runs)
+			t.Fatalf("the host does not keep the release: %+v, its supervisor is %s", r.Supervisor, runs)
 		}
 		<-time.After(20 * time.Millisecond)
 	}

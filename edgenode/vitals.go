@@ -12,7 +12,7 @@ import (
 )
 
 // vitals say how this worker does. What the system does not tell is zero.
-func (w *worker) vitals() *fleet.Vitals {
+func (w *worker) vitals() *fleet.HealthMetrics {
 	v := w.proxy.Vitals()
 	var used syscall.Rusage
 	if syscall.Getrusage(syscall.RUSAGE_SELF, &used) == nil {

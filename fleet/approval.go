@@ -20,8 +20,8 @@ const (
 
 // Limits of approvals.
 const (
-	// ApprovalLife is how long an approval can be decided.
-	ApprovalLife = 24 * time.Hour
+	// ApprovalLifetime is how long an approval can be decided.
+	ApprovalLifetime = 24 * time.Hour
 	// MaxApprovals bounds the approvals that are kept; the oldest that are decided or over go first.
 	MaxApprovals = 1_000
 	// MaxPendingApprovals bounds those that wait.
@@ -57,8 +57,8 @@ type Approval struct {
 	Meta
 }
 
-// Open reports whether the approval waits for a decision.
-func (a Approval) Open(now time.Time) bool {
+// IsOpen reports whether the approval waits for a decision.
+func (a Approval) IsOpen(now time.Time) bool {
 	return a.State == ApprovalPending && now.Before(a.ExpiresAt)
 }
 

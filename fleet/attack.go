@@ -47,9 +47,9 @@ func NewAttackID(group string, at time.Time) AttackID {
 
 // ParseAttackID reads the parts of an attack id.
 func ParseAttackID(id AttackID) (group string, at time.Time, err error) {
-	group, moment, _ := strings.Cut(string(id), "-")
-	n, err := strconv.ParseInt(moment, 36, 64)
-	if raw, bad := hex.DecodeString(group); err == nil && bad == nil && len(raw) == 12 && n >= 0 && NewAttackID(group, time.Unix(0, n)) == id {
+	group, timestamp, _ := strings.Cut(string(id), "-")
+	n, err := strconv.ParseInt(timestamp, 36, 64)
+	if raw, hexErr := hex.DecodeString(group); err == nil && hexErr == nil && len(raw) == 12 && n >= 0 && NewAttackID(group, time.Unix(0, n)) == id {
 		return group, time.Unix(0, n).UTC(), nil
 	}
 	return "", time.Time{}, Invalid("attack_id", "%.100q is not an attack id: 'fleetctl attack list' shows them", string(id))

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// Authority is what the control plane knows of a certificate authority beside its configuration: whether it may be asked,
+// CAState is what the control plane knows of a certificate authority beside its configuration: whether it may be asked,
 // and what was asked of it. All members have it, so that a new leader asks no sooner and no more than the last.
-type Authority struct {
+type CAState struct {
 	// Directory is the URL of its ACME directory.
 	Directory string `json:"directory"`
 	// Failures counts answers in a row that were none, up to AuthorityAway; Problem is the last of them.
@@ -16,31 +16,31 @@ type Authority struct {
 	Problem  string `json:"problem,omitempty"`
 	// Since is when the first of them came.
 	Since time.Time `json:"since,omitzero"`
-	// Rest: it is not asked before; it was away. Pause is how long it rested last.
-	Rest  time.Time     `json:"rest,omitzero"`
-	Pause time.Duration `json:"pause,omitempty"`
-	// Limited: it is not asked before; it said so (429).
-	Limited time.Time `json:"limited,omitzero"`
+	// BackoffUntil: it is not asked before; it was away. Pause is how long it rested last.
+	BackoffUntil time.Time     `json:"rest,omitzero"`
+	Backoff      time.Duration `json:"pause,omitempty"`
+	// RateLimitedUntil: it is not asked before; it said so (429).
+	RateLimitedUntil time.Time `json:"limited,omitzero"`
 	// Orders are the orders that it was asked for, by time.
-	Orders []AuthorityCount `json:"orders,omitempty"`
+	Orders []CAOrderCount `json:"orders,omitempty"`
 	Meta
 }
 
-// AuthorityCount is what was asked of an authority within AuthorityStep from At.
-type AuthorityCount struct {
+// CAOrderCount is what was asked of an authority within AuthorityStep from At.
+type CAOrderCount struct {
 	At time.Time `json:"at"`
 	N  int       `json:"n"`
 }
 
 // Limits and times of authorities.
 const (
-	// MaxAuthorities bounds the authorities that are remembered.
-	MaxAuthorities = 16
-	// AuthorityAway is after how many answers in a row that were none an authority is away.
-	AuthorityAway = 3
-	// AuthorityWindow is the time over which orders are counted, AuthorityStep the exactness.
-	AuthorityWindow = 3 * time.Hour
-	AuthorityStep   = 10 * time.Minute
+	// MaxCAs bounds the authorities that are remembered.
+	MaxCAs = 16
+	// CAFailureThreshold is after how many answers in a row that were none an authority is away.
+	CAFailureThreshold = 3
+	// CAOrderWindow is the time over which orders are counted, AuthorityStep the exactness.
+	CAOrderWindow = 3 * time.Hour
+	CAOrderBucket = 10 * time.Minute
 	// FailureWindow is the time over which failed validations of a name are counted, MaxOrderFailures how many are
 	// remembered.
 	FailureWindow    = time.Hour
@@ -49,46 +49,46 @@ const (
 	CertificateWindow = 7 * 24 * time.Hour
 )
 
-// Away reports whether the authority has not answered for so often that another is asked.
-func (a Authority) Away() bool { return a.Failures >= AuthorityAway }
+// IsUnavailable reports whether the authority has not answered for so often that another is asked.
+func (a CAState) IsUnavailable() bool { return a.Failures >= CAFailureThreshold }
 
-// Count adds an order.
-func (a Authority) Count(now time.Time) Authority {
-	at := now.UTC().Truncate(AuthorityStep)
-	a.Orders = slices.DeleteFunc(slices.Clone(a.Orders), func(c AuthorityCount) bool { return !c.left(now) })
+// RecordOrder adds an order.
+func (a CAState) RecordOrder(now time.Time) CAState {
+	at := now.UTC().Truncate(CAOrderBucket)
+	a.Orders = slices.DeleteFunc(slices.Clone(a.Orders), func(c CAOrderCount) bool { return !c.inWindow(now) })
 	if n := len(a.Orders); n > 0 && a.Orders[n-1].At.Equal(at) {
 		a.Orders[n-1].N++
 		return a
 	}
-	a.Orders = append(a.Orders, AuthorityCount{At: at, N: 1})
+	a.Orders = append(a.Orders, CAOrderCount{At: at, N: 1})
 	return a
 }
 
-// left reports whether any of c may lie within the window.
-func (c AuthorityCount) left(now time.Time) bool {
-	return now.Before(c.At.Add(AuthorityStep + AuthorityWindow))
+// inWindow reports whether any of c may lie within the window.
+func (c CAOrderCount) inWindow(now time.Time) bool {
+	return now.Before(c.At.Add(CAOrderBucket + CAOrderWindow))
 }
 
-// Ordered is how many orders count now, and, if these are limit or more, when fewer than limit will.
-func (a Authority) Ordered(now time.Time, limit int) (n int, free time.Time) {
+// RecentOrders is how many orders count now, and, if these are limit or more, when fewer than limit will.
+func (a CAState) RecentOrders(now time.Time, limit int) (n int, free time.Time) {
 	for _, c := range a.Orders {
-		if c.left(now) {
+		if c.inWindow(now) {
 			n += c.N
 		}
 	}
 	over := n - limit
 	for _, c := range a.Orders {
-		if over < 0 || !c.left(now) {
+		if over < 0 || !c.inWindow(now) {
 			continue
 		}
 		over -= c.N
-		free = c.At.Add(AuthorityStep + AuthorityWindow)
+		free = c.At.Add(CAOrderBucket + CAOrderWindow)
 	}
 	return n, free
 }
 
-// AuthorityName is how people are told of the authority with a directory: by its host.
-func AuthorityName(directory string) string {
+// CAName is how people are told of the authority with a directory: by its host.
+func CAName(directory string) string {
 	if u, err := url.Parse(directory); err == nil && u.Host != "" {
 		return u.Host
 	}
@@ -97,5 +97,5 @@ func AuthorityName(directory string) string {
 
 // RecentFailures are the failed validations of an order that count now.
 func (o Order) RecentFailures(now time.Time) []time.Time {
-	return slices.DeleteFunc(slices.Clone(o.Failed), func(t time.Time) bool { return !now.Before(t.Add(FailureWindow)) })
+	return slices.DeleteFunc(slices.Clone(o.FailedValidations), func(t time.Time) bool { return !now.Before(t.Add(FailureWindow)) })
 }

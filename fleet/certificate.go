@@ -37,29 +37,29 @@ type Challenge struct {
 	// Response is the body of the HTTP-01 answer (key authorization) or the DNS-01 TXT value.
 	Response  string    `json:"response"`
 	CreatedAt time.Time `json:"created_at"`
-	// Out are edges that did not acknowledge the answer in time: DNS answers for the host without them meanwhile.
-	Out *ChallengeOut `json:"out,omitempty"`
+	// Exclusion are edges that did not acknowledge the answer in time: DNS answers for the host without them meanwhile.
+	Exclusion *ChallengeExclusion `json:"out,omitempty"`
 }
 
-// ChallengeOut takes edges out of DNS for one host, until the challenge is over or, if nobody is left to end it, until
+// ChallengeExclusion takes edges out of DNS for one host, until the challenge is over or, if nobody is left to end it, until
 // its time is.
-type ChallengeOut struct {
+type ChallengeExclusion struct {
 	Nodes []NodeID  `json:"nodes"`
 	Until time.Time `json:"until"`
 }
 
-// OutAt are the edges that c keeps out of DNS at a time.
-func (c Challenge) OutAt(now time.Time) []NodeID {
-	if c.Out == nil || !now.Before(c.Out.Until) {
+// ExcludedNodes are the edges that c keeps out of DNS at a time.
+func (c Challenge) ExcludedNodes(now time.Time) []NodeID {
+	if c.Exclusion == nil || !now.Before(c.Exclusion.Until) {
 		return nil
 	}
-	return c.Out.Nodes
+	return c.Exclusion.Nodes
 }
 
 // MaxChallengeOut bounds the edges that one challenge takes out of DNS, MaxChallengeOutTime for how long.
 const (
-	MaxChallengeOut     = 1024
-	MaxChallengeOutTime = 15 * time.Minute
+	MaxChallengeExclusions    = 1024
+	MaxChallengeExclusionTime = 15 * time.Minute
 )
 
 // OrderState is where a certificate order stands.
@@ -88,14 +88,14 @@ type Order struct {
 	NextAttempt time.Time `json:"next_attempt"`
 	// Problem is what the CA said last.
 	Problem string `json:"problem,omitempty"`
-	// Asked: the CA may have an order of this. It is stored before the CA is asked, and URL, the CA's name of the order,
+	// Submitted: the CA may have an order of this. It is stored before the CA is asked, and URL, the CA's name of the order,
 	// before anything is done with it.
-	Asked bool   `json:"asked,omitempty"`
-	URL   string `json:"url,omitempty"`
-	// Authority is the directory of the CA that was asked last; empty before the first was.
-	Authority string `json:"authority,omitempty"`
-	// Failed are the newest failed validations, for CAs count them by name.
-	Failed []time.Time `json:"failed,omitempty"`
+	Submitted bool   `json:"asked,omitempty"`
+	URL       string `json:"url,omitempty"`
+	// CA is the directory of the CA that was asked last; empty before the first was.
+	CA string `json:"authority,omitempty"`
+	// FailedValidations are the newest failed validations, for CAs count them by name.
+	FailedValidations []time.Time `json:"failed,omitempty"`
 	Meta
 }
 
@@ -114,8 +114,8 @@ type Certificate struct {
 	NotAfter  time.Time `json:"not_after"`
 	// Renewal is when it is renewed; the leader stores it soon after the certificate.
 	Renewal Renewal `json:"renewal,omitzero"`
-	// Authority is the directory of the CA that issued it, if it is known.
-	Authority string `json:"authority,omitempty"`
+	// CA is the directory of the CA that issued it, if it is known.
+	CA string `json:"authority,omitempty"`
 	// Source is empty for a certificate of the ACME authority, SourceUploaded for an uploaded one. RemovedAt is when its
 	// owner took an uploaded one back: it serves until its successor is there.
 	Source    string    `json:"source,omitempty"`
@@ -129,8 +129,8 @@ type Certificate struct {
 const (
 	// RenewalCA: the CA named a window (RFC 9773).
 	RenewalCA = "ca"
-	// RenewalLife: the CA says nothing; one third of the certificate's life is left then, less a spread.
-	RenewalLife = "life"
+	// RenewalLifetime: the CA says nothing; one third of the certificate's life is left then, less a spread.
+	RenewalLifetime = "life"
 	// RenewalRequested: somebody asked for it.
 	RenewalRequested = "requested"
 )
@@ -157,29 +157,29 @@ func (c Certificate) RenewAt() time.Time {
 	return c.NotAfter.Add(-c.NotAfter.Sub(c.NotBefore) / 3)
 }
 
-// spread is a fraction from 0 to 1 that is the host's own, so that what is due for many at one time is not done for all
+// jitterFraction is a fraction from 0 to 1 that is the host's own, so that what is due for many at one time is not done for all
 // of them then.
-func (c Certificate) spread() float64 {
+func (c Certificate) jitterFraction() float64 {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(c.Host)) // never fails
 	// The last bits of the sum depend on all of the name.
 	return float64(h.Sum32()&0xffff) / (1 << 16)
 }
 
-// Spread is a time from 0 to d that is the host's own.
-func (c Certificate) Spread(d time.Duration) time.Duration {
-	return time.Duration(c.spread() * float64(d))
+// Jitter is a time from 0 to d that is the host's own.
+func (c Certificate) Jitter(d time.Duration) time.Duration {
+	return time.Duration(c.jitterFraction() * float64(d))
 }
 
 // PlanRenewal is the renewal within the CA's window from start to end, or by the certificate's life if there is no window.
 // The same window gives the same time.
 func (c Certificate) PlanRenewal(start, end time.Time, explanation string) Renewal {
 	if end.After(start) {
-		at := start.Add(c.Spread(end.Sub(start))).UTC().Truncate(time.Second)
+		at := start.Add(c.Jitter(end.Sub(start))).UTC().Truncate(time.Second)
 		return Renewal{At: at, Source: RenewalCA, Start: start.UTC(), End: end.UTC(), Explanation: explanation}
 	}
 	// At one third left, and within a sixtieth of the life after it: a day and a half of ninety days.
-	life := c.NotAfter.Sub(c.NotBefore)
-	at := c.NotAfter.Add(-life / 3).Add(c.Spread(life / 60)).UTC().Truncate(time.Second)
-	return Renewal{At: at, Source: RenewalLife}
+	lifetime := c.NotAfter.Sub(c.NotBefore)
+	at := c.NotAfter.Add(-lifetime / 3).Add(c.Jitter(lifetime / 60)).UTC().Truncate(time.Second)
+	return Renewal{At: at, Source: RenewalLifetime}
 }

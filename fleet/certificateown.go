@@ -12,8 +12,8 @@ type CertificatePolicy string
 const (
 	// CertificateACME: the control plane orders and renews it, unless an uploaded one is there.
 	CertificateACME CertificatePolicy = ""
-	// CertificateOwn: only what the customer uploads; nothing is ordered.
-	CertificateOwn CertificatePolicy = "own"
+	// CertificateUploaded: only what the customer uploads; nothing is ordered.
+	CertificateUploaded CertificatePolicy = "own"
 	// CertificateNone: nothing is ordered, and the edge answers over plain HTTP without a redirect: another CDN in front of
 	// it has the visitors' TLS. It does so once DNS shows whose the name is.
 	CertificateNone CertificatePolicy = "none"
@@ -22,7 +22,7 @@ const (
 // ParseCertificatePolicy reads acme, own or none; empty is acme.
 func ParseCertificatePolicy(s string) (CertificatePolicy, error) {
 	switch p := CertificatePolicy(strings.TrimSpace(strings.ToLower(s))); p {
-	case CertificateOwn, CertificateNone, CertificateACME:
+	case CertificateUploaded, CertificateNone, CertificateACME:
 		return p, nil
 	case "acme":
 		return CertificateACME, nil
@@ -40,7 +40,7 @@ func (p CertificatePolicy) String() string {
 
 // Validate reports whether p is one of the policies, as they are stored.
 func (p CertificatePolicy) Validate() error {
-	if p != CertificateACME && p != CertificateOwn && p != CertificateNone {
+	if p != CertificateACME && p != CertificateUploaded && p != CertificateNone {
 		return Invalid("certificate", "%q is no way to get a certificate: use acme, own or none", string(p))
 	}
 	return nil
@@ -49,8 +49,8 @@ func (p CertificatePolicy) Validate() error {
 // SourceUploaded is the source of a certificate that its owner uploaded; an empty source is the ACME authority.
 const SourceUploaded = "uploaded"
 
-// Own reports whether c was uploaded, and not removed since: the control plane never replaces it.
-func (c Certificate) Own() bool { return c.Source == SourceUploaded && c.RemovedAt.IsZero() }
+// IsUploaded reports whether c was uploaded, and not removed since: the control plane never replaces it.
+func (c Certificate) IsUploaded() bool { return c.Source == SourceUploaded && c.RemovedAt.IsZero() }
 
-// UploadNotices are how long before the end of a certificate that the control plane cannot renew people are told so.
-var UploadNotices = []time.Duration{30 * 24 * time.Hour, 14 * 24 * time.Hour, 7 * 24 * time.Hour}
+// ExpiryNotices are how long before the end of a certificate that the control plane cannot renew people are told so.
+var ExpiryNotices = []time.Duration{30 * 24 * time.Hour, 14 * 24 * time.Hour, 7 * 24 * time.Hour}

@@ -23,7 +23,7 @@ type AuditCheckpoint struct {
 // checkpointContext keeps a signature of one kind of statement from being shown as one of another.
 const checkpointContext = "edgefleet audit checkpoint 1\n"
 
-func (c AuditCheckpoint) signed() ([]byte, error) {
+func (c AuditCheckpoint) signedBytes() ([]byte, error) {
 	c.Signature = nil
 	b, err := json.Marshal(c)
 	if err != nil {
@@ -37,7 +37,7 @@ type AuditSigner func(message []byte) (signature []byte, err error)
 
 // Sign returns c with its signature.
 func (c AuditCheckpoint) Sign(sign AuditSigner) (AuditCheckpoint, error) {
-	b, err := c.signed()
+	b, err := c.signedBytes()
 	if err != nil {
 		return c, err
 	}
@@ -47,7 +47,7 @@ func (c AuditCheckpoint) Sign(sign AuditSigner) (AuditCheckpoint, error) {
 
 // Verify refuses, with ErrCorrupt, a checkpoint that the key did not sign.
 func (c AuditCheckpoint) Verify(key ed25519.PublicKey) error {
-	b, err := c.signed()
+	b, err := c.signedBytes()
 	if err != nil {
 		return err
 	}

@@ -71,19 +71,19 @@ func (o Origin) ParseConsul() (ConsulOrigin, error) {
 			return ConsulOrigin{}, Invalid("origin", "%q: %q may not be, or may not have that value; %s", o.URL, key, want)
 		}
 	}
-	if i := slices.IndexFunc(names, func(n string) bool { return !consulName(n) }); i >= 0 {
+	if i := slices.IndexFunc(names, func(n string) bool { return !isConsulName(n) }); i >= 0 {
 		return ConsulOrigin{}, Invalid("origin", "%q: %q is not a name that Consul gives: use 1 to %d of letters, digits, '-', '_', '.', '=' and ':'", o.URL, names[i], maxConsulName)
 	}
 	return c, nil
 }
 
-// consulName admits what services, data centers and tags are called, and nothing that means something in a path or a query.
-func consulName(s string) bool {
-	odd := func(r rune) bool {
+// isConsulName admits what services, data centers and tags are called, and nothing that means something in a path or a query.
+func isConsulName(s string) bool {
+	invalid := func(r rune) bool {
 		letter := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9'
 		return !letter && !strings.ContainsRune("-_.=:", r)
 	}
-	return s != "" && len(s) <= maxConsulName && strings.Trim(s, ".") != "" && !strings.ContainsFunc(s, odd)
+	return s != "" && len(s) <= maxConsulName && strings.Trim(s, ".") != "" && !strings.ContainsFunc(s, invalid)
 }
 
 // Query names the instances that c asks Consul for; origins that differ in their scheme only share them.

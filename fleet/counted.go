@@ -1,14 +1,14 @@
 package fleet
 
-// Counted is how often a node counted one key for its rate limits within a few seconds. The key tells nothing of what was
+// RateCount is how often a node counted one key for its rate limits within a few seconds. The key tells nothing of what was
 // counted to anybody but the nodes of the group.
-type Counted struct {
+type RateCount struct {
 	Key   uint64 `json:"k"`
 	Count uint32 `json:"n"`
 }
 
-// MaxCounted bounds the keys that one node tells of.
-const MaxCounted = 256
+// MaxRateCounts bounds the keys that one node tells of.
+const MaxRateCounts = 256
 
 // CountSubject is a request with a node's busiest keys; the answer has what the other nodes counted of them. Both are JSON lists
 // of Counted.

@@ -30,38 +30,38 @@ type DNSSet struct {
 	Regions []RegionName `json:"regions,omitempty"`
 	// Nodes are in the set, sorted.
 	Nodes []NodeID `json:"nodes,omitempty"`
-	// Out are nodes that were in the set and left it, sorted; others join it as soon as they are healthy.
-	Out []DNSOut `json:"out,omitempty"`
-	// Held is set while more than half of the nodes that should serve are not healthy: nobody leaves the set then.
-	Held *DNSHold `json:"held,omitempty"`
+	// Removed are nodes that were in the set and left it, sorted; others join it as soon as they are healthy.
+	Removed []DNSRemoval `json:"out,omitempty"`
+	// Panic is set while more than half of the nodes that should serve are not healthy: nobody leaves the set then.
+	Panic *DNSPanic `json:"held,omitempty"`
 	Meta
 }
 
-// DNSOut is a node that left a set.
-type DNSOut struct {
+// DNSRemoval is a node that left a set.
+type DNSRemoval struct {
 	Node NodeID    `json:"node"`
 	At   time.Time `json:"at"`
-	// Why is one of the DNSOut codes.
-	Why string `json:"why"`
-	// Returns is when it is back, if it stays healthy until then: it bakes.
-	Returns time.Time `json:"returns,omitzero"`
+	// Reason is one of the DNSOut codes.
+	Reason string `json:"why"`
+	// ReturnsAt is when it is back, if it stays healthy until then: it bakes.
+	ReturnsAt time.Time `json:"returns,omitzero"`
 }
 
 // Why a node left DNS.
 const (
-	DNSOutDown       = "down"
-	DNSOutNotServing = "not_serving"
-	DNSOutCordoned   = "cordoned"
-	DNSOutLocked     = "locked"
-	DNSOutRegion     = "region_withdrawn"
+	DNSRemovedDown       = "down"
+	DNSRemovedNotServing = "not_serving"
+	DNSRemovedCordoned   = "cordoned"
+	DNSRemovedLocked     = "locked"
+	DNSRemovedRegion     = "region_withdrawn"
 )
 
-// DNSHold is a panic threshold that was reached.
-type DNSHold struct {
+// DNSPanic is a panic threshold that was reached.
+type DNSPanic struct {
 	Since time.Time `json:"since"`
 	// Healthy of Should nodes that should serve were healthy when it was looked at last.
-	Healthy int `json:"healthy"`
-	Should  int `json:"should"`
+	Healthy  int `json:"healthy"`
+	Expected int `json:"should"`
 }
 
 // DNSSetKey names a set: the group, and its regions if they are not all.
@@ -79,8 +79,8 @@ const (
 	DefaultNodeWeight = 10
 )
 
-// Share is the node's weight in answers.
-func (s NodeSpec) Share() int {
+// EffectiveWeight is the node's weight in answers.
+func (s NodeSpec) EffectiveWeight() int {
 	if s.Weight == 0 {
 		return DefaultNodeWeight
 	}
@@ -106,18 +106,18 @@ func asStrings[T ~string](in []T) []string {
 // Healthy reports whether a node is heard from and answers requests.
 func (n Node) Healthy() bool { return n.Observed.State == NodeUp && n.Observed.Serving }
 
-// WantedInDNS is whether a node should be in DNS, apart from its health and its region: why it should not, if not. known
+// DNSExclusionReason is whether a node should be in DNS, apart from its health and its region: why it should not, if not. known
 // is false for a node that was revoked or was never heard from.
-func (n Node) WantedInDNS(withdrawn map[RegionName]*RegionWithdrawal) (why string, known bool) {
+func (n Node) DNSExclusionReason(withdrawn map[RegionName]*RegionWithdrawal) (reason string, known bool) {
 	switch {
 	case !n.Identity.RevokedAt.IsZero(), n.Observed.State == NodeEnrolled, n.Observed.State == "":
 		return "", false
 	case n.Lock != nil:
-		return DNSOutLocked, true
+		return DNSRemovedLocked, true
 	case n.Spec.Cordoned:
-		return DNSOutCordoned, true
+		return DNSRemovedCordoned, true
 	case withdrawn[n.Spec.Region] != nil:
-		return DNSOutRegion, true
+		return DNSRemovedRegion, true
 	}
 	return "", true
 }

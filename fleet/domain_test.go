@@ -39,7 +39,7 @@ func TestErrorsKeepTheirKindAcrossTheWire(t *testing.T) {
 		if k.Name != tc.name || k.Status != tc.status || k.Exit != tc.exit {
 			t.Errorf("%v is %+v", tc.err, k)
 		}
-		if fleet.KindNamed(tc.name) != k {
+		if fleet.KindByName(tc.name) != k {
 			t.Errorf("the row of %s is not found by name", tc.name)
 		}
 		b, err := json.Marshal(fleet.AsError(fmt.Errorf("apply: %w", fleet.NewError(tc.err, "host", "why %d", 7))))
@@ -63,7 +63,7 @@ func TestErrorsKeepTheirKindAcrossTheWire(t *testing.T) {
 	if e := fleet.AsError(errors.New("x")); e.Kind != "internal" || e.Message != "x" {
 		t.Errorf("%+v", e)
 	}
-	if k := fleet.KindNamed("from a newer version"); k.Status != 500 {
+	if k := fleet.KindByName("from a newer version"); k.Status != 500 {
 		t.Errorf("an unknown kind is %+v", k)
 	}
 }
@@ -114,7 +114,7 @@ func TestWhoMayActInWhichForm(t *testing.T) {
 					t.Errorf("%s in %s by the %s: %v", cells[0], form, party, err)
 				}
 			}
-			for _, party := range []fleet.Party{fleet.Nobody, fleet.Either, "", "operator"} {
+			for _, party := range []fleet.Party{fleet.NoParty, fleet.EitherParty, "", "operator"} {
 				if err := fleet.Authorize(fleet.DutyID(cells[0]), form, party); !errors.Is(err, fleet.ErrDenied) {
 					t.Errorf("%s in %s by %q: %v", cells[0], form, party, err)
 				}
@@ -317,7 +317,7 @@ func TestVersionsCompareByIncarnationThenGeneration(t *testing.T) {
 			}
 		}
 	}
-	r := fleet.HeadReport{Version: fleet.Version{Incarnation: 1, Generation: 5}}
+	r := fleet.ManifestReport{Version: fleet.Version{Incarnation: 1, Generation: 5}}
 	if !r.Applied(fleet.Version{Incarnation: 1, Generation: 5}) || !r.Applied(fleet.Version{Incarnation: 1, Generation: 4}) || r.Applied(fleet.Version{Incarnation: 2, Generation: 1}) {
 		t.Error("an ACK covers its version and those before it")
 	}
@@ -328,7 +328,7 @@ func TestVersionsCompareByIncarnationThenGeneration(t *testing.T) {
 }
 
 func TestReportsAreBounded(t *testing.T) {
-	good := fleet.Report{Node: "n1", Boot: "b1", Heads: []fleet.HeadReport{{Kind: fleet.HeadConfig, Root: "garbage of a refused head", Reason: "no"}, {Kind: fleet.HeadCerts}}}
+	good := fleet.Report{Node: "n1", Boot: "b1", Manifests: []fleet.ManifestReport{{Kind: fleet.ManifestConfig, Root: "garbage of a refused head", Reason: "no"}, {Kind: fleet.ManifestCerts}}}
 	if err := good.Validate(); err != nil {
 		t.Fatal(err)
 	}
@@ -337,11 +337,11 @@ func TestReportsAreBounded(t *testing.T) {
 		"no node":            func(r *fleet.Report) { r.Node = "" },
 		"a long boot":        func(r *fleet.Report) { r.Boot = long },
 		"a long version":     func(r *fleet.Report) { r.Software = long },
-		"too many heads":     func(r *fleet.Report) { r.Heads = make([]fleet.HeadReport, 4) },
-		"an unknown kind":    func(r *fleet.Report) { r.Heads = []fleet.HeadReport{{Kind: "x"}} },
-		"a kind twice":       func(r *fleet.Report) { r.Heads = []fleet.HeadReport{{Kind: "certs"}, {Kind: "certs"}} },
-		"a long reason":      func(r *fleet.Report) { r.Heads = []fleet.HeadReport{{Kind: "certs", Reason: long}} },
-		"a long root digest": func(r *fleet.Report) { r.Heads = []fleet.HeadReport{{Kind: "certs", Root: fleet.Digest(long)}} },
+		"too many heads":     func(r *fleet.Report) { r.Manifests = make([]fleet.ManifestReport, 4) },
+		"an unknown kind":    func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "x"}} },
+		"a kind twice":       func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "certs"}, {Kind: "certs"}} },
+		"a long reason":      func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "certs", Reason: long}} },
+		"a long root digest": func(r *fleet.Report) { r.Manifests = []fleet.ManifestReport{{Kind: "certs", Root: fleet.Digest(long)}} },
 	} {
 		r := good
 		change(&r)

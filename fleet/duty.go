@@ -35,10 +35,10 @@ const (
 	Vendor Party = "vendor"
 	// Client is the vendor's customer.
 	Client Party = "client"
-	// Nobody: the duty is not part of that form.
-	Nobody Party = "nobody"
-	// Either: the duty is the software's own, so either party may use the operation.
-	Either Party = "either"
+	// NoParty: the duty is not part of that form.
+	NoParty Party = "nobody"
+	// EitherParty: the duty is the software's own, so either party may use the operation.
+	EitherParty Party = "either"
 )
 
 // DutyID names a row of the shared-responsibility table.
@@ -86,7 +86,7 @@ func owners(edge, hybrid, onPremise Party) map[Form]Party {
 
 // Duties is the shared-responsibility table, in order.
 var Duties = []Duty{
-	{DutyForms, "deployment forms differ in who may act", owners(Either, Either, Either)},
+	{DutyForms, "deployment forms differ in who may act", owners(EitherParty, EitherParty, EitherParty)},
 	{DutyCloud, "security and availability of the control plane", owners(Vendor, Vendor, Client)},
 	{DutyNodeCode, "security of node code and internal systems", owners(Vendor, Vendor, Vendor)},
 	{DutyPatching, "server-level patching of node hosts", owners(Vendor, Client, Client)},
@@ -97,20 +97,20 @@ var Duties = []Duty{
 	{DutyMonitoring, "operational monitoring", owners(Vendor, Vendor, Client)},
 	{DutyFirewall, "server and perimeter firewall of node hosts", owners(Vendor, Client, Client)},
 	{DutyNodeUpdate, "applying node updates", owners(Vendor, Client, Client)},
-	{DutyAttestation, "attestation report on request", owners(Vendor, Vendor, Nobody)},
+	{DutyAttestation, "attestation report on request", owners(Vendor, Vendor, NoParty)},
 	{DutyContinuity, "business continuity and disaster recovery plan", owners(Vendor, Client, Client)},
 	{DutyLeavers, "removing terminated users", owners(Client, Client, Client)},
 	{DutyMasking, "masking rules", owners(Client, Client, Client)},
-	{DutyPersonnel, "notifying of personnel changes", owners(Client, Client, Nobody)},
+	{DutyPersonnel, "notifying of personnel changes", owners(Client, Client, NoParty)},
 	{DutyAccess, "internal access controls", owners(Vendor, Client, Client)},
-	{DutyTransactions, "transactions authorised, secure, timely, complete", owners(Nobody, Client, Client)},
+	{DutyTransactions, "transactions authorised, secure, timely, complete", owners(NoParty, Client, Client)},
 	{DutyClientUpdates, "client updates in a timely manner", owners(Vendor, Client, Client)},
 	{DutyEnvironment, "security of one's own environment", owners(Vendor, Client, Client)},
-	{DutyDataMinimum, "only data about malicious requests may be sensitive", owners(Either, Either, Either)},
-	{DutyLocalVerdict, "traffic is not mirrored, the verdict is local", owners(Either, Either, Either)},
-	{DutyRules, "application-specific rules", owners(Either, Either, Either)},
-	{DutyConsole, "console and public API", owners(Either, Either, Either)},
-	{DutyDataManifest, "the client knows what data is sent", owners(Either, Either, Either)},
+	{DutyDataMinimum, "only data about malicious requests may be sensitive", owners(EitherParty, EitherParty, EitherParty)},
+	{DutyLocalVerdict, "traffic is not mirrored, the verdict is local", owners(EitherParty, EitherParty, EitherParty)},
+	{DutyRules, "application-specific rules", owners(EitherParty, EitherParty, EitherParty)},
+	{DutyConsole, "console and public API", owners(EitherParty, EitherParty, EitherParty)},
+	{DutyDataManifest, "the client knows what data is sent", owners(EitherParty, EitherParty, EitherParty)},
 }
 
 // DutyByID returns the row with the given id.
@@ -136,9 +136,9 @@ func Authorize(id DutyID, form Form, party Party) error {
 		return form.Validate()
 	}
 	switch owner {
-	case Either, party:
+	case EitherParty, party:
 		return nil
-	case Nobody:
+	case NoParty:
 		return NewError(ErrDenied, "duty", "%s (%s) is not provided in the form %s", d.Title, d.ID, form)
 	case Vendor, Client:
 		return NewError(ErrDenied, "duty", "%s (%s) belongs to the %s in the form %s: ask them", d.Title, d.ID, owner, form)

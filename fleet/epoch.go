@@ -2,8 +2,8 @@ package fleet
 
 import "time"
 
-// EpochLife is how long the key of a node group is used, unless something ends its epoch sooner.
-const EpochLife = 24 * time.Hour
+// EpochLifetime is how long the key of a node group is used, unless something ends its epoch sooner.
+const EpochLifetime = 24 * time.Hour
 
 // EpochCause is why an epoch of a node group's keys began.
 type EpochCause string
@@ -47,8 +47,8 @@ func (e GroupEpoch) Key(incarnation uint64) uint64 {
 	return (max(incarnation, 1)-1)<<incarnationBits + e.Number
 }
 
-// Rekeys reports whether c is to be renewed because somebody may know its private key.
-func (e GroupEpoch) Rekeys(c Certificate) bool { return c.Revision < e.RekeyedBefore }
+// NeedsRekey reports whether c is to be renewed because somebody may know its private key.
+func (e GroupEpoch) NeedsRekey(c Certificate) bool { return c.Revision < e.RekeyedBefore }
 
-// RekeysOrigin reports the same of the certificate that nodes show to an origin, which its owner has to replace.
-func (e GroupEpoch) RekeysOrigin(c OriginCert) bool { return c.Revision < e.RekeyedBefore }
+// OriginNeedsRekey reports the same of the certificate that nodes show to an origin, which its owner has to replace.
+func (e GroupEpoch) OriginNeedsRekey(c OriginCert) bool { return c.Revision < e.RekeyedBefore }

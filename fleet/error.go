@@ -24,8 +24,8 @@ var (
 	ErrKeyReused = errors.New("idempotency key reused")
 	// ErrOutcomeUnknown is wrapped beside ErrUnavailable or ErrTimeout when a change may or may not have taken effect.
 	ErrOutcomeUnknown = errors.New("outcome unknown")
-	// ErrNoCondition: a change that must say which revision it is made of does not.
-	ErrNoCondition = errors.New("precondition required")
+	// ErrPreconditionRequired: a change that must say which revision it is made of does not.
+	ErrPreconditionRequired = errors.New("precondition required")
 	// ErrTooLarge: over a size or count limit.
 	ErrTooLarge = errors.New("too large")
 	// ErrRateLimited: too many requests; try again later.
@@ -78,7 +78,7 @@ var kinds = []Kind{
 	{"not_found", 404, ExitNotFound, ErrNotFound},
 	{"changed", 412, ExitConflict, ErrChanged}, // before conflict, which it is too
 	{"key_reused", 422, ExitConflict, ErrKeyReused},
-	{"precondition_required", 428, ExitFailure, ErrNoCondition},
+	{"precondition_required", 428, ExitFailure, ErrPreconditionRequired},
 	{"conflict", 409, ExitConflict, ErrConflict},
 	{"too_large", 413, ExitFailure, ErrTooLarge},
 	{"rate_limited", 429, ExitFailure, ErrRateLimited},
@@ -101,8 +101,8 @@ func KindOf(err error) Kind {
 	return internal
 }
 
-// KindNamed returns the row with the given name, internal if there is none.
-func KindNamed(name string) Kind {
+// KindByName returns the row with the given name, internal if there is none.
+func KindByName(name string) Kind {
 	for _, k := range kinds {
 		if k.Name == name {
 			return k
@@ -122,7 +122,7 @@ type Error struct {
 func (e *Error) Error() string { return e.Message }
 
 // Unwrap returns the sentinel, so that errors.Is works on both sides of the wire.
-func (e *Error) Unwrap() error { return KindNamed(e.Kind).err }
+func (e *Error) Unwrap() error { return KindByName(e.Kind).err }
 
 // NewError makes an Error of the kind of sentinel.
 func NewError(sentinel error, field, format string, args ...any) *Error {

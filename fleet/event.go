@@ -77,8 +77,8 @@ type Event struct {
 // Hits is how many hits e stands for.
 func (e Event) Hits() uint64 { return 1 + e.SampledCount }
 
-// Accounts is how many hits e accounts for: itself, those that were only counted, and those that were lost.
-func (e Event) Accounts() uint64 {
+// AccountedHits is how many hits e accounts for: itself, those that were only counted, and those that were lost.
+func (e Event) AccountedHits() uint64 {
 	n := e.Hits()
 	for _, d := range e.Dropped {
 		n += d
@@ -105,10 +105,10 @@ const (
 
 // EventMessage is what a node publishes on its event subject.
 type EventMessage struct {
-	// Released is the node's watermark when it sent: a majority of members holds every event of this boot up to it, and the
+	// Watermark is the node's watermark when it sent: a majority of members holds every event of this boot up to it, and the
 	// node no longer does. A member that lacks some of those must not wait for them.
-	Released uint64 `json:"released,omitempty"`
-	Event    Event  `json:"event"`
+	Watermark uint64 `json:"released,omitempty"`
+	Event     Event  `json:"event"`
 }
 
 // Validate checks the identity and the limits of e.
@@ -165,7 +165,7 @@ func (e Event) validateSizes() error {
 	if len(e.Rules) > maxEventRules || len(e.MaskedPoints) > maxEventPoints {
 		return NewError(ErrTooLarge, "rules", "%d rules and %d masked points; the limits are %d and %d", len(e.Rules), len(e.MaskedPoints), maxEventRules, maxEventPoints)
 	}
-	for _, t := range e.texts() {
+	for _, t := range e.textFields() {
 		if len(*t.value) > t.max {
 			return NewError(ErrTooLarge, t.name, "%s of an event has %d bytes; the limit is %d", t.name, len(*t.value), t.max)
 		}
@@ -180,17 +180,17 @@ func (e Event) validateSizes() error {
 	return nil
 }
 
-// Clip cuts every part that a client can make long, and makes all text valid UTF-8, so that nobody keeps an event from
+// Truncate cuts every part that a client can make long, and makes all text valid UTF-8, so that nobody keeps an event from
 // being recorded by its size or encoding. The slices of the result are its own.
-func (e Event) Clip() Event {
+func (e Event) Truncate() Event {
 	e.Rules = slices.Clone(e.Rules[:min(len(e.Rules), maxEventRules)])
 	e.MaskedPoints = slices.Clone(e.MaskedPoints[:min(len(e.MaskedPoints), maxEventPoints)])
-	for _, t := range e.texts() {
-		*t.value = clip(*t.value, t.max)
+	for _, t := range e.textFields() {
+		*t.value = truncate(*t.value, t.max)
 	}
 	left, payloads := MaxPayloadBytes, []string(nil)
 	for _, p := range e.Payloads[:min(len(e.Payloads), maxEventRules)] {
-		p = clip(p, left)
+		p = truncate(p, left)
 		left -= len(p)
 		payloads = append(payloads, p)
 	}
@@ -204,8 +204,8 @@ type eventText struct {
 	max   int
 }
 
-// texts lists the free text of e with its limits; payloads share one limit and are not in it.
-func (e *Event) texts() []eventText {
+// textFields lists the free text of e with its limits; payloads share one limit and are not in it.
+func (e *Event) textFields() []eventText {
 	ts := []eventText{
 		{"path", &e.Path, maxEventPath},
 		{"host", (*string)(&e.Host), 253},
@@ -231,8 +231,8 @@ func (e *Event) texts() []eventText {
 	return ts
 }
 
-// clip cuts s to at most limit bytes of valid UTF-8; each run of invalid bytes becomes one '?'.
-func clip(s string, limit int) string {
+// truncate cuts s to at most limit bytes of valid UTF-8; each run of invalid bytes becomes one '?'.
+func truncate(s string, limit int) string {
 	return strings.ToValidUTF8(s[:min(len(s), limit)], "?")
 }
 

@@ -35,7 +35,7 @@ func TestEventOfAnyClientInputFitsAMessageOnceClipped(t *testing.T) {
 			if err := e.Validate(); !errors.Is(err, fleet.ErrTooLarge) {
 				t.Fatalf("before: %v", err)
 			}
-			b, err := json.Marshal(fleet.EventMessage{Event: e.Clip()})
+			b, err := json.Marshal(fleet.EventMessage{Event: e.Truncate()})
 			if err != nil || len(b) > fleet.MaxEventBytes {
 				t.Fatal(len(b), err)
 			}

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// EventAccount is the ledger of a tenant's hits on one node: Detected = Stored + Sampled + Spooled + the sum of Dropped +
+// EventLedger is the ledger of a tenant's hits on one node: Detected = Stored + Sampled + Spooled + the sum of Dropped +
 // Missing, and it balances when Missing is 0. The node's own count is one side of it, what the events tell the other.
-type EventAccount struct {
+type EventLedger struct {
 	Tenant TenantID `json:"tenant"`
 	Node   NodeID   `json:"node"`
 	// Detected is the node's count.
@@ -23,8 +23,8 @@ type EventAccount struct {
 	Missing uint64 `json:"missing"`
 	// Surplus is how many more hits the events tell of than the node counted.
 	Surplus uint64 `json:"surplus,omitempty"`
-	// Balances says that nothing is unaccounted for, Explanation what there is to know and to do.
-	Balances    bool   `json:"balances"`
+	// Balanced says that nothing is unaccounted for, Explanation what there is to know and to do.
+	Balanced    bool   `json:"balances"`
 	Explanation string `json:"explanation"`
 }
 
@@ -67,8 +67,8 @@ var dropAdvice = map[string]string{
 }
 
 // Explain sets Balances and Explanation.
-func (a *EventAccount) Explain() {
-	a.Balances = a.Missing == 0 && a.Surplus == 0
+func (a *EventLedger) Explain() {
+	a.Balanced = a.Missing == 0 && a.Surplus == 0
 	text := "balances"
 	switch {
 	case a.Missing > 0:

@@ -38,9 +38,9 @@ type FailPolicy struct {
 	ConfigNotLoaded FailAction `json:"config_not_loaded,omitempty" yaml:"config_not_loaded,omitempty" enum:",open,close" doc:"the node does not have the tenant's rules"`
 }
 
-// On returns the action for cause.
-func (p FailPolicy) On(cause FailCause) FailAction {
-	if a := p.of(cause); a != nil && *a != "" {
+// ActionFor returns the action for cause.
+func (p FailPolicy) ActionFor(cause FailCause) FailAction {
+	if a := p.field(cause); a != nil && *a != "" {
 		return *a
 	}
 	if cause == FailTimeout {
@@ -51,7 +51,7 @@ func (p FailPolicy) On(cause FailCause) FailAction {
 
 // With is p with another action for one cause.
 func (p FailPolicy) With(cause FailCause, a FailAction) (FailPolicy, error) {
-	f := p.of(cause)
+	f := p.field(cause)
 	if f == nil {
 		return p, Invalid("fail_policy", "%q is not a cause: use one of %v", string(cause), FailCauses)
 	}
@@ -59,7 +59,7 @@ func (p FailPolicy) With(cause FailCause, a FailAction) (FailPolicy, error) {
 	return p, p.Validate()
 }
 
-func (p *FailPolicy) of(cause FailCause) *FailAction {
+func (p *FailPolicy) field(cause FailCause) *FailAction {
 	switch cause {
 	case FailEngineError:
 		return &p.EngineError
@@ -76,7 +76,7 @@ func (p *FailPolicy) of(cause FailCause) *FailAction {
 // Validate checks p.
 func (p FailPolicy) Validate() error {
 	for _, cause := range FailCauses {
-		if a := *p.of(cause); a != "" && a != FailOpen && a != FailClose {
+		if a := *p.field(cause); a != "" && a != FailOpen && a != FailClose {
 			return Invalid("fail_policy."+string(cause), "%q is not a fail policy: use open or close", string(a))
 		}
 	}

@@ -31,15 +31,15 @@ const (
 	ReasonUploadNeeded = "UPLOAD_NEEDED"
 )
 
-// Who has to act on a condition.
-type Who string
+// Responsible has to act on a condition.
+type Responsible string
 
 // Those who may have to act.
 const (
-	WhoCustomer Who = "customer"
-	WhoOperator Who = "operator"
-	// WhoNobody: it is tried again, and nobody has to do anything yet.
-	WhoNobody Who = "nobody"
+	ResponsibleCustomer Responsible = "customer"
+	ResponsibleOperator Responsible = "operator"
+	// ResponsibleNone: it is tried again, and nobody has to do anything yet.
+	ResponsibleNone Responsible = "nobody"
 )
 
 // HostAdvice is what a condition of a host that is not true says to people. It follows from the condition, and is
@@ -48,10 +48,10 @@ type HostAdvice struct {
 	// Condition is ownership, certificate or routing.
 	Condition string `json:"condition"`
 	Reason    string `json:"reason"`
-	// Seen is what is the case, Wanted what has to be done, by Who.
-	Seen   string `json:"seen"`
-	Wanted string `json:"wanted"`
-	Who    Who    `json:"who"`
+	// Observed is what is the case, Wanted what has to be done, by Who.
+	Observed    string      `json:"seen"`
+	Action      string      `json:"wanted"`
+	Responsible Responsible `json:"who"`
 	// NextCheck is when it is looked at again; zero when that follows from something else.
 	NextCheck time.Time `json:"next_check,omitzero"`
 }
@@ -92,7 +92,7 @@ type DNSFinding struct {
 	DNSOnly bool `json:"dns_only,omitempty"`
 	// Traffic is about <host> itself: OK means that its visitors, and HTTP-01 challenges, come to the edge.
 	Traffic DNSVerdict `json:"traffic"`
-	// Named: the owner of <host> chose this host of ours, for its CNAME or its TXT proof has the host's own label. Addresses
+	// OwnershipProven: the owner of <host> chose this host of ours, for its CNAME or its TXT proof has the host's own label. Addresses
 	// say only where visitors go: the names of many owners lead to the same edges.
-	Named bool `json:"named,omitempty"`
+	OwnershipProven bool `json:"named,omitempty"`
 }

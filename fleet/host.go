@@ -230,14 +230,14 @@ func (h Host) Validate() error {
 
 // CheckOrigins refuses origins that CheckOriginAddr refuses (literal addresses), that lie below the edge zone, or that
 // name the host itself.
-func (h Host) CheckOrigins(zone HostName, allowed []netip.Prefix, own []netip.Addr) error {
+func (h Host) CheckOrigins(zone HostName, allowed []netip.Prefix, edgeAddrs []netip.Addr) error {
 	for _, o := range h.Spec.Origins {
 		e, err := o.Parse()
 		if err != nil {
 			return err
 		}
 		if a, err := netip.ParseAddr(e.Host); err == nil {
-			if err := CheckOriginAddr(a, allowed, own); err != nil {
+			if err := CheckOriginAddr(a, allowed, edgeAddrs); err != nil {
 				return err
 			}
 			continue

@@ -18,8 +18,8 @@ func ParseHostName(s string) (HostName, error) {
 	if len(s) > 253 {
 		return "", Invalid("host", "host name of %d bytes; the limit is 253", len(s))
 	}
-	if err := hostNameProblem(s); err != nil {
-		if _, notAddress := netip.ParseAddr(strings.Trim(s, "[]")); notAddress == nil {
+	if err := validateLabels(s); err != nil {
+		if _, addrErr := netip.ParseAddr(strings.Trim(s, "[]")); addrErr == nil {
 			return "", Invalid("host", "%q is an IP address: protect a DNS name and give the address as its --origin", s)
 		}
 		return "", err
@@ -27,9 +27,9 @@ func ParseHostName(s string) (HostName, error) {
 	return HostName(s), nil
 }
 
-// hostNameProblem says what is wrong with the labels of a name. It allocates nothing for a good one: each handshake and each request
+// validateLabels says what is wrong with the labels of a name. It allocates nothing for a good one: each handshake and each request
 // has its name looked at.
-func hostNameProblem(s string) error {
+func validateLabels(s string) error {
 	labels, last := 0, ""
 	for l := range strings.SplitSeq(s, ".") {
 		if !validID(l) {
@@ -66,8 +66,8 @@ func (h HostName) Sibling() HostName {
 	return "*." + h
 }
 
-// Probe is a name that h stands for: itself, or one below a wildcard's base that is asked for to see whether it works.
-func (h HostName) Probe() HostName {
+// ProbeName is a name that h stands for: itself, or one below a wildcard's base that is asked for to see whether it works.
+func (h HostName) ProbeName() HostName {
 	if base, ok := h.Wildcard(); ok {
 		return "edgefleet-check." + base
 	}

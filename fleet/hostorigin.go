@@ -153,7 +153,7 @@ func (o Origin) validateTLS() error {
 		}
 	}
 	if o.CA != "" {
-		return checkCAText("origin", o.CA)
+		return validateCAPEM("origin", o.CA)
 	}
 	return nil
 }

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// HostSystem is what the supervisor of an edge host says of the operating system below it: what it takes to know whether the host is
+// NodeSystem is what the supervisor of an edge host says of the operating system below it: what it takes to know whether the host is
 // patched. Which packages it has stays there.
-type HostSystem struct {
+type NodeSystem struct {
 	// OS is the release of the operating system, such as "debian 12", and Kernel that of the kernel that runs.
 	OS     string `json:"os,omitempty"`
 	Kernel string `json:"kernel,omitempty"`
@@ -21,8 +21,8 @@ type HostSystem struct {
 	// Security are updates that close vulnerabilities, Others all others. Counted is whether they were counted: not every package
 	// manager is known.
 	Counted  bool           `json:"counted,omitempty"`
-	Security WaitingUpdates `json:"security,omitzero"`
-	Others   WaitingUpdates `json:"others,omitzero"`
+	Security PendingUpdates `json:"security,omitzero"`
+	Others   PendingUpdates `json:"others,omitzero"`
 	// RebootSince is since when the host needs a reboot for what was installed; zero if it needs none.
 	RebootSince time.Time `json:"reboot_since,omitzero"`
 	// Patch is how far the host got with the last patch plan, and Plans are the last MaxPlans that it has all of.
@@ -31,10 +31,10 @@ type HostSystem struct {
 }
 
 // Equal reports whether s and o say the same.
-func (s HostSystem) Equal(o HostSystem) bool { return reflect.DeepEqual(s, o) }
+func (s NodeSystem) Equal(o NodeSystem) bool { return reflect.DeepEqual(s, o) }
 
-// WaitingUpdates are packages of a host of which there is a newer version.
-type WaitingUpdates struct {
+// PendingUpdates are packages of a host of which there is a newer version.
+type PendingUpdates struct {
 	Count int `json:"count"`
 	// Since is when the host first saw the update that waits for the longest.
 	Since time.Time `json:"since"`
@@ -43,25 +43,25 @@ type WaitingUpdates struct {
 const (
 	// Package managers tell which updates close vulnerabilities, and not how bad these are: the deadlines are those of findings of these
 	// severities. A reboot that is due has the first: what was installed does not run yet.
-	securityUpdates = FindingHigh
-	otherUpdates    = FindingLow
-	// maxListsAge is for how many days a host may not have heard of updates: longer, and nobody knows what it lacks.
-	maxListsAge = 7
-	// maxWaiting bounds the updates of a host.
-	maxWaiting = 1 << 20
+	securityUpdateSeverity = FindingHigh
+	otherUpdateSeverity    = FindingLow
+	// maxListsAgeDays is for how many days a host may not have heard of updates: longer, and nobody knows what it lacks.
+	maxListsAgeDays = 7
+	// maxPendingUpdates bounds the updates of a host.
+	maxPendingUpdates = 1 << 20
 )
 
 // MaxPlans bounds HostSystem.Plans.
 const MaxPlans = 50
 
 // Validate checks the parts of s that are kept in the replicated state.
-func (s HostSystem) Validate() error {
+func (s NodeSystem) Validate() error {
 	if len(s.OS) > maxReportText || len(s.Kernel) > maxReportText {
 		return NewError(ErrTooLarge, "system", "an operating system of %d and a kernel of %d bytes; the limit is %d", len(s.OS), len(s.Kernel), maxReportText)
 	}
-	for _, w := range []WaitingUpdates{s.Security, s.Others} {
-		if w.Count < 0 || w.Count > maxWaiting {
-			return Invalid("system", "%d updates: give 0 to %d", w.Count, maxWaiting)
+	for _, w := range []PendingUpdates{s.Security, s.Others} {
+		if w.Count < 0 || w.Count > maxPendingUpdates {
+			return Invalid("system", "%d updates: give 0 to %d", w.Count, maxPendingUpdates)
 		}
 	}
 	if len(s.Plans) > MaxPlans {
@@ -75,26 +75,26 @@ func (s HostSystem) Validate() error {
 	return s.Patch.Validate()
 }
 
-// PatchStanding says how the operating system of a node's host stands, and who acts. It follows from what the host reports and from the
+// PatchStatus says how the operating system of a node's host stands, and who acts. It follows from what the host reports and from the
 // form of its group, and is stored nowhere.
-type PatchStanding struct {
+type PatchStatus struct {
 	// Overdue is why the host should be patched already, one reason each; empty if it need not.
 	Overdue []string `json:"overdue,omitempty"`
 	// Owner patches the host: the vendor schedules it, and a client is told.
 	Owner Party `json:"owner"`
-	// Wanted is what the owner has to do; empty if nothing waits.
-	Wanted string `json:"wanted,omitempty"`
+	// Action is what the owner has to do; empty if nothing waits.
+	Action string `json:"wanted,omitempty"`
 }
 
-// Patching returns how the host of a node of g stands at a time, with the patch plans that are listed; nil if the host says nothing of its system.
-func (g Group) Patching(n Node, plans []PatchPlan, now time.Time) *PatchStanding {
-	h := n.Observed.Host
-	if h == nil || h.System.Equal(HostSystem{}) {
+// PatchStatus returns how the host of a node of g stands at a time, with the patch plans that are listed; nil if the host says nothing of its system.
+func (g Group) PatchStatus(n Node, plans []PatchPlan, now time.Time) *PatchStatus {
+	h := n.Observed.Supervisor
+	if h == nil || h.System.Equal(NodeSystem{}) {
 		return nil
 	}
 	s := h.System
 	duty, _ := DutyByID(DutyPatching)
-	p := PatchStanding{Owner: duty.Owner[g.Spec.Form], Overdue: s.overdue(now)}
+	p := PatchStatus{Owner: duty.Owner[g.Spec.Form], Overdue: s.overdue(now)}
 	var todo []string
 	if s.Security.Count+s.Others.Count > 0 {
 		todo = append(todo, "update its packages")
@@ -114,16 +114,16 @@ func (g Group) Patching(n Node, plans []PatchPlan, now time.Time) *PatchStanding
 	if len(todo) == 0 {
 		return &p
 	}
-	p.Wanted = "the vendor schedules: "
+	p.Action = "the vendor schedules: "
 	if p.Owner == Client {
-		p.Wanted = "notice to the client, who runs this host: "
+		p.Action = "notice to the client, who runs this host: "
 	}
-	p.Wanted += strings.Join(todo, ", and ")
+	p.Action += strings.Join(todo, ", and ")
 	return &p
 }
 
 // overdue lists what should be done already.
-func (s HostSystem) overdue(now time.Time) (out []string) {
+func (s NodeSystem) overdue(now time.Time) (out []string) {
 	late := func(since time.Time, days int) bool { return !since.IsZero() && !now.Before(since.AddDate(0, 0, days)) }
 	add := func(format string, since time.Time, days int, args ...any) {
 		if late(since, days) {
@@ -132,12 +132,12 @@ func (s HostSystem) overdue(now time.Time) (out []string) {
 		}
 	}
 	if s.Security.Count > 0 {
-		add("the first of %d security updates was to be installed", s.Security.Since, deadlines[securityUpdates], s.Security.Count)
+		add("the first of %d security updates was to be installed", s.Security.Since, deadlineDays[securityUpdateSeverity], s.Security.Count)
 	}
 	if s.Others.Count > 0 {
-		add("the first of %d other updates was to be installed", s.Others.Since, deadlines[otherUpdates], s.Others.Count)
+		add("the first of %d other updates was to be installed", s.Others.Since, deadlineDays[otherUpdateSeverity], s.Others.Count)
 	}
-	add("the host was to be rebooted", s.RebootSince, deadlines[securityUpdates])
-	add("the host was to ask for updates again", s.ListsAt, maxListsAge)
+	add("the host was to be rebooted", s.RebootSince, deadlineDays[securityUpdateSeverity])
+	add("the host was to ask for updates again", s.ListsAt, maxListsAgeDays)
 	return out
 }

@@ -93,14 +93,14 @@ func (t HostTLS) Validate() error {
 		if t.ClientCA == "" {
 			return Invalid("tls.client_ca", "clients are to show certificates, and there is no CA to verify them with: give its certificate, PEM")
 		}
-		return checkCAText("tls.client_ca", t.ClientCA)
+		return validateCAPEM("tls.client_ca", t.ClientCA)
 	}
 	return Invalid("tls.client_auth", "%q is not a kind of client authentication: use optional or required, or leave it empty", string(t.ClientAuth))
 }
 
-// checkCAText checks the size and the armour of a bundle of certificates. What is in them is for ParseCAs, outside of the
+// validateCAPEM checks the size and the armour of a bundle of certificates. What is in them is for ParseCAs, outside of the
 // replicated log: what a version of the standard library takes for a certificate must not decide there.
-func checkCAText(field, text string) error {
+func validateCAPEM(field, text string) error {
 	if len(text) > MaxCABytes {
 		return NewError(ErrTooLarge, field, "%d bytes of CA certificates; the limit is %d", len(text), MaxCABytes)
 	}
@@ -124,7 +124,7 @@ func checkCAText(field, text string) error {
 
 // ParseCAs reads a bundle of CA certificates; every one must be one that may sign.
 func ParseCAs(field, text string) (*x509.CertPool, error) {
-	if err := checkCAText(field, text); err != nil {
+	if err := validateCAPEM(field, text); err != nil {
 		return nil, err
 	}
 	pool := x509.NewCertPool()

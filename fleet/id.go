@@ -40,9 +40,9 @@ const (
 )
 
 // ValidateID reports whether s has the shape of an identifier; what names the field in the error.
-func ValidateID[T ~string](what string, s T) error {
+func ValidateID[T ~string](field string, s T) error {
 	if !validID(string(s)) {
-		return Invalid(what, "%q is not a valid %s: use 1 to 63 of a-z, 0-9 and '-', starting and ending with a letter or digit", string(s), what)
+		return Invalid(field, "%q is not a valid %s: use 1 to 63 of a-z, 0-9 and '-', starting and ending with a letter or digit", string(s), field)
 	}
 	return nil
 }

@@ -54,8 +54,8 @@ const (
 	IncidentResolved IncidentState = "resolved"
 )
 
-// incidentEdges are the states that may follow each state.
-var incidentEdges = map[IncidentState][]IncidentState{
+// incidentTransitions are the states that may follow each state.
+var incidentTransitions = map[IncidentState][]IncidentState{
 	IncidentOpen:         {IncidentAcknowledged, IncidentMitigated, IncidentResolved},
 	IncidentAcknowledged: {IncidentMitigated, IncidentResolved},
 	IncidentMitigated:    {IncidentAcknowledged, IncidentResolved}, // back, if it begins again
@@ -85,10 +85,10 @@ func (s IncidentSpec) Validate() error {
 
 // Advance is i after a step that concerns more tenants, maybe. A step that no incident may take is ErrConflict.
 func (i Incident) Advance(e IncidentEvent, tenants ...TenantID) (Incident, error) {
-	if _, ok := incidentEdges[e.State]; !ok {
+	if _, ok := incidentTransitions[e.State]; !ok {
 		return i, Invalid("state", "%q is not a state of incidents: use acknowledged, mitigated or resolved", string(e.State))
 	}
-	if !slices.Contains(incidentEdges[i.State], e.State) {
+	if !slices.Contains(incidentTransitions[i.State], e.State) {
 		last := i.History[len(i.History)-1]
 		return i, NewError(ErrConflict, "state", "incident %s is %s since %s by %s, which cannot become %s", i.ID, i.State, last.At.UTC().Format(time.RFC3339), last.By, e.State)
 	}
@@ -106,18 +106,18 @@ func (i Incident) Advance(e IncidentEvent, tenants ...TenantID) (Incident, error
 	return i, i.Validate()
 }
 
-// Over reports whether i needs no more care.
-func (i Incident) Over() bool { return i.State == IncidentResolved }
+// IsResolved reports whether i needs no more care.
+func (i Incident) IsResolved() bool { return i.State == IncidentResolved }
 
-// Overview is i without its history.
-func (i Incident) Overview() Incident {
+// Summary is i without its history.
+func (i Incident) Summary() Incident {
 	i.History = nil
 	return i
 }
 
-// SeenBy is i as one of its tenants may see it: without other tenants, the vendor's people and machines. False, if it does not concern
+// ForTenant is i as one of its tenants may see it: without other tenants, the vendor's people and machines. False, if it does not concern
 // the tenant.
-func (i Incident) SeenBy(t TenantID) (Incident, bool) {
+func (i Incident) ForTenant(t TenantID) (Incident, bool) {
 	if !slices.Contains(i.Tenants, t) {
 		return Incident{}, false
 	}
@@ -129,15 +129,15 @@ func (i Incident) SeenBy(t TenantID) (Incident, bool) {
 	return i, true
 }
 
-// incidentRules are the severities that rules have for those of incidents.
-var incidentRules = map[FindingSeverity]Severity{FindingCritical: "critical", FindingHigh: "error", FindingMedium: "warning", FindingLow: "notice"}
+// incidentRuleSeverities are the severities that rules have for those of incidents.
+var incidentRuleSeverities = map[FindingSeverity]Severity{FindingCritical: "critical", FindingHigh: "error", FindingMedium: "warning", FindingLow: "notice"}
 
 // Notice is what a tenant's integrations are told of the last step of i: an event that has the incident as its rule. Its id is the same
 // whoever tells it.
 func (i Incident) Notice(t TenantID) Event {
 	return Event{
 		ID: EventID(fmt.Sprintf("%s:%s:%d", i.ID, t, i.Revision)), Time: i.UpdatedAt, Tenant: t, Type: AttackIncident,
-		Rules: []MatchedRule{{ID: i.ID, Message: i.Title + " (" + string(i.State) + ")", Severity: string(incidentRules[i.Severity])}},
+		Rules: []MatchedRule{{ID: i.ID, Message: i.Title + " (" + string(i.State) + ")", Severity: string(incidentRuleSeverities[i.Severity])}},
 	}
 }
 
@@ -158,8 +158,8 @@ func (r NodeRollout) Incident() (id string, s IncidentSpec, ok bool) {
 	default:
 		return "", s, false
 	}
-	for _, t := range r.Turns {
-		if (t.Took() || t.Back || t.Reason != "") && len(s.Nodes) < MaxIncidentLinks {
+	for _, t := range r.Updates {
+		if (t.MayRunRelease() || t.RollingBack || t.Reason != "") && len(s.Nodes) < MaxIncidentLinks {
 			s.Nodes = append(s.Nodes, t.Node)
 		}
 	}

@@ -93,7 +93,7 @@ func TestATenantSeesNobodyElseInAnIncident(t *testing.T) {
 	if err != nil || !slices.Equal(i.Tenants, []fleet.TenantID{"mill", "shop"}) {
 		t.Fatal(i.Tenants, err)
 	}
-	got, ok := i.SeenBy("shop")
+	got, ok := i.ForTenant("shop")
 	want := fleet.Incident{
 		ID: "in-1", IncidentSpec: fleet.IncidentSpec{Title: slow.Title, Severity: slow.Severity, Tenants: []fleet.TenantID{"shop"}}, State: fleet.IncidentAcknowledged,
 		History: []fleet.IncidentEvent{{State: fleet.IncidentOpen, Reason: "first"}, {State: fleet.IncidentAcknowledged, Reason: "why"}},
@@ -104,13 +104,13 @@ func TestATenantSeesNobodyElseInAnIncident(t *testing.T) {
 	if i.History[0].By != "anna" {
 		t.Error("the incident itself changed")
 	}
-	if _, ok := i.SeenBy("forge"); ok {
+	if _, ok := i.ForTenant("forge"); ok {
 		t.Error("a tenant sees what does not concern it")
 	}
 }
 
 func TestAPatchPlanThatFailsTellsPeopleOnce(t *testing.T) {
-	r := fleet.NodeRollout{ID: "ro-1", Group: "eu", To: fleet.ListedRelease{Kind: fleet.ReleaseHostPatch, Version: "july"}, Turns: []fleet.Turn{{Node: "n1", State: fleet.TurnFailed, Reason: "no room"}, {Node: "n2", State: fleet.TurnStaged}}}
+	r := fleet.NodeRollout{ID: "ro-1", Group: "eu", To: fleet.ListedRelease{Kind: fleet.ReleaseHostPatch, Version: "july"}, Updates: []fleet.NodeUpdate{{Node: "n1", State: fleet.NodeUpdateFailed, Reason: "no room"}, {Node: "n2", State: fleet.NodeUpdateStaged}}}
 	r.State, r.Cause = fleet.NodeRolloutHalted, fleet.CauseCanaryFailed
 	if _, s, ok := r.Incident(); !ok || s.Title != "patch plan july failed in group eu: no other host takes it" || !slices.Equal(s.Nodes, []fleet.NodeID{"n1"}) {
 		t.Errorf("%v %+v", ok, s)
@@ -122,7 +122,7 @@ func TestAPatchPlanThatFailsTellsPeopleOnce(t *testing.T) {
 }
 
 func TestARolloutThatFailsTellsPeople(t *testing.T) {
-	r := fleet.NodeRollout{ID: "ro-1", Group: "eu", To: fleet.ListedRelease{Version: "1.4.2"}, Turns: []fleet.Turn{{Node: "n1", State: fleet.TurnCommitted}, {Node: "n2", State: fleet.TurnNacked, Reason: "no room"}, {Node: "n3", State: fleet.TurnStaged}}}
+	r := fleet.NodeRollout{ID: "ro-1", Group: "eu", To: fleet.ListedRelease{Version: "1.4.2"}, Updates: []fleet.NodeUpdate{{Node: "n1", State: fleet.NodeUpdateCommitted}, {Node: "n2", State: fleet.NodeUpdateNacked, Reason: "no room"}, {Node: "n3", State: fleet.NodeUpdateStaged}}}
 	seen := map[string]bool{}
 	for _, test := range []struct {
 		state    fleet.NodeRolloutState
@@ -131,8 +131,8 @@ func TestARolloutThatFailsTellsPeople(t *testing.T) {
 		severity fleet.FindingSeverity
 	}{
 		{fleet.NodeRolloutHalted, fleet.CauseGateFailed, 0, fleet.FindingHigh},
-		{fleet.NodeRolloutStuck, fleet.CauseStayedBehind, 0, fleet.FindingCritical},
-		{fleet.NodeRolloutStuck, fleet.CauseStayedBehind, 1, fleet.FindingCritical},
+		{fleet.NodeRolloutStuck, fleet.CauseRollbackIncomplete, 0, fleet.FindingCritical},
+		{fleet.NodeRolloutStuck, fleet.CauseRollbackIncomplete, 1, fleet.FindingCritical},
 		{fleet.NodeRolloutHalted, fleet.CauseOperator, 1, ""},
 		{fleet.NodeRolloutPaused, fleet.CauseNodesLost, 0, fleet.FindingMedium},
 		{fleet.NodeRolloutPaused, fleet.CauseNodesLost, 1, fleet.FindingMedium},

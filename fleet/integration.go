@@ -72,10 +72,10 @@ func (e Event) Severity() Severity {
 	return Severities[worst]
 }
 
-// Wants reports whether e is one of the events that s chooses. Of notices only the types choose: who made a trigger asked for
+// Matches reports whether e is one of the events that s chooses. Of notices only the types choose: who made a trigger asked for
 // its, and an incident has neither host nor client.
-func (s IntegrationSpec) Wants(e Event) bool {
-	if e.Type.Notice() {
+func (s IntegrationSpec) Matches(e Event) bool {
+	if e.Type.IsNotice() {
 		return len(s.Types) == 0 || slices.Contains(s.Types, e.Type)
 	}
 	switch {
@@ -120,7 +120,7 @@ func (i Integration) Validate() error {
 		return NewError(ErrTooLarge, "hosts", "%d types and %d hosts; the limits are %d and %d", len(s.Types), len(s.Hosts), maxIntegrationTypes, maxIntegrationHosts)
 	}
 	for _, t := range s.Types {
-		if !t.Notice() && !slices.Contains(AttackTypes, t) {
+		if !t.IsNotice() && !slices.Contains(AttackTypes, t) {
 			return Invalid("types", "%.50q is not an attack type: use those of docs/glossary.md, such as sqli", string(t))
 		}
 	}
@@ -173,7 +173,7 @@ type SigningKey struct {
 	Until time.Time `json:"until,omitzero"`
 }
 
-// Good are the keys that sign at that time.
-func (s IntegrationSecret) Good(now time.Time) []SigningKey {
+// ActiveKeys are the keys that sign at that time.
+func (s IntegrationSecret) ActiveKeys(now time.Time) []SigningKey {
 	return slices.DeleteFunc(slices.Clone(s.Keys), func(k SigningKey) bool { return !k.Until.IsZero() && !now.Before(k.Until) })
 }

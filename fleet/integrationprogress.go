@@ -13,12 +13,12 @@ const (
 	IntegrationBacklog = 72 * time.Hour
 	// MaxDeliveries bounds the deliveries that are remembered of one integration.
 	MaxDeliveries = 20
-	// maxIntegrationMarks bounds the boots of nodes whose position is remembered; the longest silent ones are forgotten first.
-	maxIntegrationMarks = 4096
+	// maxIntegrationCursors bounds the boots of nodes whose position is remembered; the longest silent ones are forgotten first.
+	maxIntegrationCursors = 4096
 )
 
-// IntegrationMark is a position in the events of one boot of a node: those up to Seq were sent, or are not wanted.
-type IntegrationMark struct {
+// IntegrationCursor is a position in the events of one boot of a node: those up to Seq were sent, or are not wanted.
+type IntegrationCursor struct {
 	Node NodeID `json:"node"`
 	Boot string `json:"boot"`
 	Seq  uint64 `json:"seq"`
@@ -27,7 +27,7 @@ type IntegrationMark struct {
 }
 
 // Compare orders marks by node and boot.
-func (m IntegrationMark) Compare(o IntegrationMark) int {
+func (m IntegrationCursor) Compare(o IntegrationCursor) int {
 	return cmp.Or(cmp.Compare(m.Node, o.Node), cmp.Compare(m.Boot, o.Boot))
 }
 
@@ -47,8 +47,8 @@ type Delivery struct {
 	Status int `json:"status,omitempty"`
 	// Reason says in our own words why it failed; never what the receiver answered.
 	Reason string `json:"reason,omitempty"`
-	// Took is how long the last attempt was, in milliseconds.
-	Took int64 `json:"took_ms"`
+	// DurationMS is how long the last attempt was, in milliseconds.
+	DurationMS int64 `json:"took_ms"`
 	// Replay: the events were asked for again.
 	Replay bool `json:"replay,omitempty"`
 }
@@ -86,9 +86,9 @@ type IntegrationHealth struct {
 	Since    time.Time `json:"since,omitzero"`
 	// RetryAt is when the next attempt is, Retry from how many events its own are chosen, so that the next leader sends the
 	// same ones under the same id.
-	RetryAt time.Time        `json:"retry_at,omitzero"`
-	Retry   int              `json:"retry,omitempty"`
-	Stopped *IntegrationStop `json:"stopped,omitempty"`
+	RetryAt        time.Time        `json:"retry_at,omitzero"`
+	RetryBatchSize int              `json:"retry,omitempty"`
+	Stopped        *IntegrationStop `json:"stopped,omitempty"`
 }
 
 // IntegrationProgress is what the leader observed of an integration: how far it is, and what became of its deliveries.
@@ -98,11 +98,11 @@ type IntegrationProgress struct {
 	// From is when the integration began: no event before it is sent.
 	From time.Time `json:"from"`
 	// Sent counts the events that were delivered.
-	Sent       uint64            `json:"sent"`
-	Health     IntegrationHealth `json:"health"`
-	Replay     *ReplayProgress   `json:"replay,omitempty"`
-	Deliveries []Delivery        `json:"deliveries,omitempty"`
-	Marks      []IntegrationMark `json:"marks,omitempty"`
+	Sent       uint64              `json:"sent"`
+	Health     IntegrationHealth   `json:"health"`
+	Replay     *ReplayProgress     `json:"replay,omitempty"`
+	Deliveries []Delivery          `json:"deliveries,omitempty"`
+	Cursors    []IntegrationCursor `json:"marks,omitempty"`
 }
 
 // IntegrationAdvance is what changed of an integration's progress since the last time.
@@ -113,8 +113,8 @@ type IntegrationAdvance struct {
 	Health IntegrationHealth `json:"health"`
 	Replay *ReplayProgress   `json:"replay,omitempty"`
 	// Deliveries replace those with their ids, or follow them; Marks are those that moved.
-	Deliveries []Delivery        `json:"deliveries,omitempty"`
-	Marks      []IntegrationMark `json:"marks,omitempty"`
+	Deliveries []Delivery          `json:"deliveries,omitempty"`
+	Cursors    []IntegrationCursor `json:"marks,omitempty"`
 }
 
 // Advance is p after a, which was observed at now. Marks never go back.
@@ -129,41 +129,41 @@ func (p IntegrationProgress) Advance(a IntegrationAdvance, now time.Time) Integr
 		p.Deliveries = append(p.Deliveries, d)
 	}
 	p.Deliveries = p.Deliveries[max(0, len(p.Deliveries)-MaxDeliveries):]
-	p.Marks = slices.Clone(p.Marks)
-	for _, m := range a.Marks {
-		i, ok := slices.BinarySearchFunc(p.Marks, m, IntegrationMark.Compare)
+	p.Cursors = slices.Clone(p.Cursors)
+	for _, m := range a.Cursors {
+		i, ok := slices.BinarySearchFunc(p.Cursors, m, IntegrationCursor.Compare)
 		switch {
 		case !ok:
-			p.Marks = slices.Insert(p.Marks, i, m)
-		case m.Seq > p.Marks[i].Seq:
-			p.Marks[i] = m
+			p.Cursors = slices.Insert(p.Cursors, i, m)
+		case m.Seq > p.Cursors[i].Seq:
+			p.Cursors[i] = m
 		}
 	}
 	// An hour more than the backlog: what a mark forbids to send again must be too old before the mark goes.
 	oldest := now.Add(-IntegrationBacklog - time.Hour)
-	p.Marks = slices.DeleteFunc(p.Marks, func(m IntegrationMark) bool { return m.Time.Before(oldest) })
-	if over := len(p.Marks) - maxIntegrationMarks; over > 0 {
-		times := make([]time.Time, len(p.Marks))
-		for i, m := range p.Marks {
+	p.Cursors = slices.DeleteFunc(p.Cursors, func(m IntegrationCursor) bool { return m.Time.Before(oldest) })
+	if over := len(p.Cursors) - maxIntegrationCursors; over > 0 {
+		times := make([]time.Time, len(p.Cursors))
+		for i, m := range p.Cursors {
 			times[i] = m.Time
 		}
 		slices.SortFunc(times, time.Time.Compare)
-		p.Marks = slices.DeleteFunc(p.Marks, func(m IntegrationMark) bool { return m.Time.Before(times[over]) })
+		p.Cursors = slices.DeleteFunc(p.Cursors, func(m IntegrationCursor) bool { return m.Time.Before(times[over]) })
 	}
 	return p
 }
 
-// Mark is how far p is in a boot's events; 0 before the first.
-func (p IntegrationProgress) Mark(node NodeID, boot string) uint64 {
-	i, ok := slices.BinarySearchFunc(p.Marks, IntegrationMark{Node: node, Boot: boot}, IntegrationMark.Compare)
+// Cursor is how far p is in a boot's events; 0 before the first.
+func (p IntegrationProgress) Cursor(node NodeID, boot string) uint64 {
+	i, ok := slices.BinarySearchFunc(p.Cursors, IntegrationCursor{Node: node, Boot: boot}, IntegrationCursor.Compare)
 	if !ok {
 		return 0
 	}
-	return p.Marks[i].Seq
+	return p.Cursors[i].Seq
 }
 
-// At is h for the integration at that revision.
-func (h IntegrationHealth) At(revision uint64) IntegrationHealth {
+// ForRevision is h for the integration at that revision.
+func (h IntegrationHealth) ForRevision(revision uint64) IntegrationHealth {
 	if h.Revision != revision {
 		return IntegrationHealth{Revision: revision}
 	}
@@ -172,7 +172,7 @@ func (h IntegrationHealth) At(revision uint64) IntegrationHealth {
 
 // Status is the state of i in one word: ok, failing, stopped (given up by the leader) or disabled (by people).
 func (h IntegrationHealth) Status(i Integration) string {
-	h = h.At(i.Revision)
+	h = h.ForRevision(i.Revision)
 	switch {
 	case i.Spec.Disabled:
 		return "disabled"

@@ -53,40 +53,40 @@ type IntegrationTarget struct {
 	Port uint16
 	// TLS: the connection is encrypted.
 	TLS bool
-	// Shown is what may be shown of it.
-	Shown string
+	// Display is what may be shown of it.
+	Display string
 }
 
-const targetForms = "give https://… for a webhook, syslog+tls://HOST:6514 or syslog+tcp://HOST:601, otlp+https://COLLECTOR:4318, or the shoutrrr URL of a chat (slack, discord, mattermost, rocketchat, ntfy) or pager (pagerduty, pushover)"
+const targetFormats = "give https://… for a webhook, syslog+tls://HOST:6514 or syslog+tcp://HOST:601, otlp+https://COLLECTOR:4318, or the shoutrrr URL of a chat (slack, discord, mattermost, rocketchat, ntfy) or pager (pagerduty, pushover)"
 
 // ParseIntegrationTarget reads the address of a receiver. What an error says is never out of the address: that may be a
 // secret.
 func ParseIntegrationTarget(text string) (IntegrationTarget, error) {
 	u, err := url.Parse(strings.TrimSpace(text))
 	if err != nil || u.Scheme == "" || len(text) > 2048 {
-		return IntegrationTarget{}, Invalid("url", "the address is no URL of at most 2048 bytes: %s", targetForms)
+		return IntegrationTarget{}, Invalid("url", "the address is no URL of at most 2048 bytes: %s", targetFormats)
 	}
-	if named, ok := chatServices[u.Scheme]; ok {
-		t := IntegrationTarget{Kind: IntegrationChat, URL: u, TLS: true, Shown: u.Scheme + "://…"}
-		if !named {
+	if hasServer, ok := chatServices[u.Scheme]; ok {
+		t := IntegrationTarget{Kind: IntegrationChat, URL: u, TLS: true, Display: u.Scheme + "://…"}
+		if !hasServer {
 			return t, nil
 		}
-		return t.at(443)
+		return t.withServer(443)
 	}
 	t := IntegrationTarget{URL: u}
 	switch u.Scheme {
 	case "https":
 		t.Kind, t.TLS = IntegrationWebhook, true
-		return t.at(443)
+		return t.withServer(443)
 	case "syslog+tls", "syslog+tcp":
 		t.Kind, t.TLS = IntegrationSyslog, u.Scheme == "syslog+tls"
 		if u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" {
 			return t, Invalid("url", "a syslog receiver has a host and a port only, such as syslog+tls://siem.example.com:6514")
 		}
 		if t.TLS {
-			return t.at(6514)
+			return t.withServer(6514)
 		}
-		return t.at(601)
+		return t.withServer(601)
 	case "otlp+https", "otlp+http":
 		t.Kind, t.TLS = IntegrationOTLP, u.Scheme == "otlp+https"
 		copied := *u
@@ -94,15 +94,15 @@ func ParseIntegrationTarget(text string) (IntegrationTarget, error) {
 		if t.URL.Scheme = strings.TrimPrefix(u.Scheme, "otlp+"); strings.Trim(u.Path, "/") == "" {
 			t.URL.Path = "/v1/logs"
 		}
-		return t.at(4318)
+		return t.withServer(4318)
 	case "http":
 		return t, Invalid("url", "events would cross the network in the clear: use https")
 	}
-	return t, Invalid("url", "events cannot be sent to such an address: %s", targetForms)
+	return t, Invalid("url", "events cannot be sent to such an address: %s", targetFormats)
 }
 
-// at fills in the server and what is shown of the address.
-func (t IntegrationTarget) at(port uint16) (IntegrationTarget, error) {
+// withServer fills in the server and what is shown of the address.
+func (t IntegrationTarget) withServer(port uint16) (IntegrationTarget, error) {
 	t.Host, t.Port = strings.TrimSuffix(strings.ToLower(t.URL.Hostname()), "."), port
 	if p := t.URL.Port(); p != "" {
 		n, err := strconv.ParseUint(p, 10, 16)
@@ -112,21 +112,21 @@ func (t IntegrationTarget) at(port uint16) (IntegrationTarget, error) {
 		t.Port = uint16(n)
 	}
 	if t.Host == "" || strings.ContainsAny(t.Host, "%\\ ") {
-		return t, Invalid("url", "the address names no server: %s", targetForms)
+		return t, Invalid("url", "the address names no server: %s", targetFormats)
 	}
 	scheme := t.URL.Scheme
 	if t.Kind == IntegrationOTLP {
 		scheme = "otlp+" + scheme
 	}
-	t.Shown = scheme + "://" + t.URL.Host
+	t.Display = scheme + "://" + t.URL.Host
 	if t.URL.User != nil || strings.Trim(t.URL.Path, "/") != "" && t.Kind != IntegrationOTLP || t.URL.RawQuery != "" {
-		t.Shown += "/…"
+		t.Display += "/…"
 	}
 	return t, nil
 }
 
-// ownHeaders are set by the sender.
-var ownHeaders = []string{"host", "connection", "transfer-encoding", "upgrade", "te", "trailer", "expect", "user-agent", "keep-alive", "proxy-"}
+// reservedHeaders are set by the sender.
+var reservedHeaders = []string{"host", "connection", "transfer-encoding", "upgrade", "te", "trailer", "expect", "user-agent", "keep-alive", "proxy-"}
 
 // ValidateHeaders checks the headers that go with what an integration sends. No value is in an error.
 func ValidateHeaders(headers map[string]string) error {
@@ -135,14 +135,14 @@ func ValidateHeaders(headers map[string]string) error {
 	}
 	for name, value := range headers {
 		lower := strings.ToLower(name)
-		odd := strings.ContainsFunc(name, func(r rune) bool {
+		invalid := strings.ContainsFunc(name, func(r rune) bool {
 			return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && r != '-' && r != '_'
 		})
-		if odd || name == "" || len(name) > 64 {
+		if invalid || name == "" || len(name) > 64 {
 			return Invalid("headers", "%.64q is not the name of a header", name)
 		}
-		for _, own := range append(ownHeaders, "content-", "webhook-") {
-			if lower == own || strings.HasSuffix(own, "-") && strings.HasPrefix(lower, own) {
+		for _, edgeAddrs := range append(reservedHeaders, "content-", "webhook-") {
+			if lower == edgeAddrs || strings.HasSuffix(edgeAddrs, "-") && strings.HasPrefix(lower, edgeAddrs) {
 				return Invalid("headers", "the header %s is set by the edge itself", name)
 			}
 		}

@@ -224,8 +224,8 @@ type BundleFeed struct {
 	Chunks []Digest `json:"chunks"`
 }
 
-// UnixEnd is an end as bundles have it.
-func UnixEnd(t time.Time) int64 {
+// UnixExpiry is an end as bundles have it.
+func UnixExpiry(t time.Time) int64 {
 	if t.IsZero() {
 		return 0
 	}

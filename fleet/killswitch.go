@@ -49,8 +49,8 @@ type KillSwitch struct {
 	Meta
 }
 
-// MaxKillSwitchLife bounds how long a kill switch is on: what is off for longer belongs into rules, or is mended.
-const MaxKillSwitchLife = 30 * 24 * time.Hour
+// MaxKillSwitchLifetime bounds how long a kill switch is on: what is off for longer belongs into rules, or is mended.
+const MaxKillSwitchLifetime = 30 * 24 * time.Hour
 
 // KillSwitchID is the id of the switch for one thing.
 func KillSwitchID(t KillSwitchType, value string, tenant TenantID) string {
@@ -70,7 +70,7 @@ func (k KillSwitch) Validate() error {
 			return err
 		}
 	}
-	wrong := func(want string) error {
+	invalidValue := func(want string) error {
 		return Invalid("value", "%q is nothing that a kill switch of type %s turns off: give %s", k.Value, k.Type, want)
 	}
 	switch k.Type {
@@ -79,26 +79,26 @@ func (k KillSwitch) Validate() error {
 			return Invalid("value", "masks cannot be turned off: what they hide would leave the nodes; delete the mask that is wrong")
 		}
 		if !slices.Contains(RuleKinds, RuleKind(k.Value)) {
-			return wrong(fmt.Sprintf("one of %v", RuleKinds))
+			return invalidValue(fmt.Sprintf("one of %v", RuleKinds))
 		}
 	case KillAttackType:
 		if slices.Contains([]AttackType{AttackVPatch, AttackRateLimit, AttackBlockedSource}, AttackType(k.Value)) {
 			return Invalid("value", "%s is not found in requests, it is what a tenant set up: virtual patches and rate limits are turned off as a rule_kind", k.Value)
 		}
 		if !slices.Contains(AttackTypes, AttackType(k.Value)) {
-			return wrong(fmt.Sprintf("one of %v", AttackTypes))
+			return invalidValue(fmt.Sprintf("one of %v", AttackTypes))
 		}
 	case KillManagedRule:
 		if n, err := strconv.ParseUint(k.Value, 10, 32); err != nil || n == 0 {
-			return wrong("the number of a managed rule, such as 942100")
+			return invalidValue("the number of a managed rule, such as 942100")
 		}
 	case KillEngine, KillLists:
 		if k.Value != "" {
-			return wrong("no value")
+			return invalidValue("no value")
 		}
 	case KillMode:
 		if i := slices.Index(Modes, Mode(k.Value)); i < 0 || Mode(k.Value) == ModeBlock {
-			return wrong("the strictest mode that is left: off, monitoring or safe_blocking")
+			return invalidValue("the strictest mode that is left: off, monitoring or safe_blocking")
 		}
 	default:
 		return Invalid("type", "%q is not a type of kill switch: use one of %v", string(k.Type), KillSwitchTypes)
@@ -127,8 +127,8 @@ func (c SwitchChange) Release() ListedRelease {
 	return ListedRelease{Kind: ReleaseKillSwitch, Version: strconv.Itoa(c.Number), Digest: DigestOf(SwitchBundle{On: c.To}.Encode())}
 }
 
-// Back names what c began with.
-func (c SwitchChange) Back() ListedRelease {
+// RollbackRelease names what c began with.
+func (c SwitchChange) RollbackRelease() ListedRelease {
 	return ListedRelease{Kind: ReleaseKillSwitch, Version: "before-" + strconv.Itoa(c.Number), Digest: DigestOf(SwitchBundle{On: c.From}.Encode())}
 }
 
@@ -149,14 +149,14 @@ func (c SwitchChange) Steps() (steps []string) {
 type SwitchBundle struct {
 	On []BundleSwitch `json:"on,omitempty"`
 	// Nodes have Trial instead.
-	Nodes []NodeID       `json:"nodes,omitempty"`
-	Trial []BundleSwitch `json:"trial,omitempty"`
+	Nodes     []NodeID       `json:"nodes,omitempty"`
+	Candidate []BundleSwitch `json:"trial,omitempty"`
 }
 
 // For are the switches that are on at a node.
 func (b SwitchBundle) For(n NodeID) []BundleSwitch {
 	if slices.Contains(b.Nodes, n) {
-		return b.Trial
+		return b.Candidate
 	}
 	return b.On
 }
@@ -174,18 +174,18 @@ func (r NodeRollout) SwitchBundle() SwitchBundle {
 		return SwitchBundle{On: r.Switches.To}
 	}
 	b := SwitchBundle{On: r.Switches.From}
-	for _, t := range r.Turns {
-		if t.Took() {
-			b.Nodes, b.Trial = append(b.Nodes, t.Node), r.Switches.To
+	for _, t := range r.Updates {
+		if t.MayRunRelease() {
+			b.Nodes, b.Candidate = append(b.Nodes, t.Node), r.Switches.To
 		}
 	}
 	return b
 }
 
-// SwitchesProven are those that the next rollout after r begins with. What got past the gates to the last wave is not taken from the nodes again.
-func (r NodeRollout) SwitchesProven() []BundleSwitch {
-	going := r.State == NodeRolloutActive || r.State == NodeRolloutFrozen
-	if going && r.Wave > 0 && r.Wave == len(r.Policy.Waves)-1 {
+// ProvenSwitches are those that the next rollout after r begins with. What got past the gates to the last wave is not taken from the nodes again.
+func (r NodeRollout) ProvenSwitches() []BundleSwitch {
+	running := r.State == NodeRolloutActive || r.State == NodeRolloutFrozen
+	if running && r.Wave > 0 && r.Wave == len(r.Policy.Waves)-1 {
 		return r.Switches.To
 	}
 	return r.SwitchBundle().On

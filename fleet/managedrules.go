@@ -33,14 +33,14 @@ const MaxReleases = 1_000
 type GroupRuleset struct {
 	Release string `json:"release,omitempty"`
 	// Previous is what ran before it, to go back to.
-	Previous string        `json:"previous,omitempty"`
-	Trial    *RulesetTrial `json:"trial,omitempty"`
-	// Ended is why the last trial was taken back.
-	Ended string `json:"ended,omitempty"`
+	Previous  string            `json:"previous,omitempty"`
+	Candidate *RulesetCandidate `json:"trial,omitempty"`
+	// RollbackReason is why the last trial was taken back.
+	RollbackReason string `json:"ended,omitempty"`
 }
 
-// RulesetTrial is a release that a rollout has brought to some of the group's nodes.
-type RulesetTrial struct {
+// RulesetCandidate is a release that a rollout has brought to some of the group's nodes.
+type RulesetCandidate struct {
 	Release string   `json:"release"`
 	Nodes   []NodeID `json:"nodes,omitempty"`
 	// Canary, Since and Bake stand in logs and snapshots from before rollouts took managed rules, which have to decode. They mean nothing.
@@ -57,25 +57,25 @@ func (g Group) Rules() GroupRuleset {
 	return *g.Ruleset
 }
 
-// Back is the version that nodes run when they go back from another; BuiltIn is named.
-func (r GroupRuleset) Back(from string) string {
-	if runs := cmp.Or(r.Release, BuiltIn); runs != from {
-		return runs
+// RollbackVersion is the version that nodes run when they go back from another; BuiltIn is named.
+func (r GroupRuleset) RollbackVersion(from string) string {
+	if current := cmp.Or(r.Release, BuiltIn); current != from {
+		return current
 	}
 	return cmp.Or(r.Previous, BuiltIn)
 }
 
-// LeftBy reports whether nodes still run what a rollout that ended brought them: all if it succeeded, else those of the trial.
-func (r GroupRuleset) LeftBy(o NodeRollout) bool {
+// StillRuns reports whether nodes still run what a rollout that ended brought them: all if it succeeded, else those of the trial.
+func (r GroupRuleset) StillRuns(o NodeRollout) bool {
 	if o.State == NodeRolloutSucceeded {
 		return cmp.Or(r.Release, BuiltIn) == o.To.Version
 	}
-	return r.Trial != nil && cmp.Or(r.Trial.Release, BuiltIn) == o.To.Version
+	return r.Candidate != nil && cmp.Or(r.Candidate.Release, BuiltIn) == o.To.Version
 }
 
-// After is r after a step of a rollout of managed rules, which was in another state before, or in the same. The nodes that took the release
+// ApplyRollout is r after a step of a rollout of managed rules, which was in another state before, or in the same. The nodes that took the release
 // are its trial; when it succeeds it is the group's, also of nodes that were away or come later.
-func (r GroupRuleset) After(before NodeRolloutState, o NodeRollout) GroupRuleset {
+func (r GroupRuleset) ApplyRollout(before NodeRolloutState, o NodeRollout) GroupRuleset {
 	version := o.To.Version
 	if version == BuiltIn {
 		version = ""
@@ -86,31 +86,31 @@ func (r GroupRuleset) After(before NodeRolloutState, o NodeRollout) GroupRuleset
 			r.Previous = r.Release
 		}
 		return GroupRuleset{Release: version, Previous: r.Previous}
-	case before != o.State && (o.State == NodeRolloutRolledBack || o.State == NodeRolloutSuperseded && !before.Pending()): // which nobody can undo
-		r.Trial, r.Ended = nil, o.Detail
+	case before != o.State && (o.State == NodeRolloutRolledBack || o.State == NodeRolloutSuperseded && !before.IsPending()): // which nobody can undo
+		r.Candidate, r.RollbackReason = nil, o.Detail
 		return r
-	case o.State.Ended() || o.State.Pending():
+	case o.State.IsTerminal() || o.State.IsPending():
 		return r
 	case before == NodeRolloutSucceeded && r.Release == version: // it is undone
 		r.Release, r.Previous = r.Previous, ""
 	}
-	trial := RulesetTrial{Release: version}
-	for _, t := range o.Turns {
-		if t.Took() {
-			trial.Nodes = append(trial.Nodes, t.Node)
+	candidate := RulesetCandidate{Release: version}
+	for _, t := range o.Updates {
+		if t.MayRunRelease() {
+			candidate.Nodes = append(candidate.Nodes, t.Node)
 		}
 	}
-	if r.Trial, r.Ended = nil, ""; len(trial.Nodes) > 0 {
-		r.Trial = &trial
+	if r.Candidate, r.RollbackReason = nil, ""; len(candidate.Nodes) > 0 {
+		r.Candidate = &candidate
 	}
 	return r
 }
 
 // Without is r after a release was withdrawn, and whether that is another.
-func (r GroupRuleset) Without(version, why string) (next GroupRuleset, changed bool) {
+func (r GroupRuleset) Without(version, reason string) (next GroupRuleset, changed bool) {
 	next = r
-	if r.Trial != nil && r.Trial.Release == version {
-		next.Trial, next.Ended, changed = nil, why, true
+	if r.Candidate != nil && r.Candidate.Release == version {
+		next.Candidate, next.RollbackReason, changed = nil, reason, true
 	}
 	if r.Previous == version {
 		next.Previous, changed = "", true
@@ -126,8 +126,8 @@ type ManagedBundle struct {
 	// Release is nil for the rules that are linked into the nodes' program.
 	Release *SignedRelease `json:"release,omitempty"`
 	// Nodes run Trial instead.
-	Nodes []NodeID       `json:"nodes,omitempty"`
-	Trial *SignedRelease `json:"trial,omitempty"`
+	Nodes     []NodeID       `json:"nodes,omitempty"`
+	Candidate *SignedRelease `json:"trial,omitempty"`
 	// Withdrawn are the contents that no node may load.
 	Withdrawn []Digest `json:"withdrawn,omitempty"`
 }
@@ -135,7 +135,7 @@ type ManagedBundle struct {
 // For is the release that a node runs.
 func (b ManagedBundle) For(n NodeID) *SignedRelease {
 	if slices.Contains(b.Nodes, n) {
-		return b.Trial
+		return b.Candidate
 	}
 	return b.Release
 }

@@ -37,8 +37,8 @@ type Cluster struct {
 	MemberCA string `json:"member_ca"`
 	NodeCA   string `json:"node_ca"`
 	APICA    string `json:"api_ca"`
-	// HeadKeys are the Ed25519 public keys that sign heads, newest first.
-	HeadKeys [][]byte `json:"head_keys"`
+	// ManifestKeys are the Ed25519 public keys that sign heads, newest first.
+	ManifestKeys [][]byte `json:"head_keys"`
 	// RecoveryKey is the Ed25519 public key kept offline; it signs a new incarnation after a restore.
 	RecoveryKey []byte `json:"recovery_key"`
 	// AuditKey is the Ed25519 public key that signs audit checkpoints.
@@ -51,11 +51,11 @@ type SecretName string
 
 // The cluster's own secrets.
 const (
-	SecretMemberCA SecretName = "member-ca"
-	SecretNodeCA   SecretName = "node-ca"
-	SecretAPICA    SecretName = "api-ca"
-	SecretHeadKey  SecretName = "head-key"
-	SecretAuditKey SecretName = "audit-key"
+	SecretMemberCA    SecretName = "member-ca"
+	SecretNodeCA      SecretName = "node-ca"
+	SecretAPICA       SecretName = "api-ca"
+	SecretManifestKey SecretName = "head-key"
+	SecretAuditKey    SecretName = "audit-key"
 	// SecretGroupMaster is what group keys are derived from.
 	SecretGroupMaster SecretName = "group-master"
 )

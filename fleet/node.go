@@ -72,27 +72,27 @@ type NodeObserved struct {
 	Serving bool `json:"serving"`
 	// ClockSkew is how far the node's clock is behind ours, as a duration; empty within MaxClockSkew.
 	ClockSkew string `json:"clock_skew,omitempty"`
-	// Heads is what the node applied or refused, by kind.
-	Heads []HeadReport `json:"heads,omitempty"`
-	// Refused are tenants' bundles that the node does not run.
-	Refused []BundleRefusal `json:"refused,omitempty"`
-	// Host is what the node's supervisor says of the host's programs; nil if there is none.
-	Host *HostReport `json:"host,omitempty"`
+	// Manifests is what the node applied or refused, by kind.
+	Manifests []ManifestReport `json:"heads,omitempty"`
+	// Rejected are tenants' bundles that the node does not run.
+	Rejected []BundleRejection `json:"refused,omitempty"`
+	// Supervisor is what the node's supervisor says of the host's programs; nil if there is none.
+	Supervisor *SupervisorReport `json:"host,omitempty"`
 }
 
-// Head returns the report about one kind.
-func (o NodeObserved) Head(k HeadKind) (HeadReport, bool) {
-	for _, h := range o.Heads {
+// Manifest returns the report about one kind.
+func (o NodeObserved) Manifest(k ManifestKind) (ManifestReport, bool) {
+	for _, h := range o.Manifests {
 		if h.Kind == k {
 			return h, true
 		}
 	}
-	return HeadReport{}, false
+	return ManifestReport{}, false
 }
 
-// Refuses is why the node does not run a tenant's bundle of one kind; empty if it does.
-func (o NodeObserved) Refuses(t TenantID, k HeadKind) string {
-	for _, r := range o.Refused {
+// RejectionReason is why the node does not run a tenant's bundle of one kind; empty if it does.
+func (o NodeObserved) RejectionReason(t TenantID, k ManifestKind) string {
+	for _, r := range o.Rejected {
 		if r.Tenant == t && r.Kind == k {
 			return "refuses the tenant's bundle, and runs the one before: " + r.Reason
 		}
@@ -100,11 +100,11 @@ func (o NodeObserved) Refuses(t TenantID, k HeadKind) string {
 	return ""
 }
 
-// HeadReport is a node's ACK or NACK of a head.
-type HeadReport struct {
-	Kind    HeadKind `json:"kind"`
-	Version Version  `json:"version"`
-	Root    Digest   `json:"root"`
+// ManifestReport is a node's ACK or NACK of a head.
+type ManifestReport struct {
+	Kind    ManifestKind `json:"kind"`
+	Version Version      `json:"version"`
+	Root    Digest       `json:"root"`
 	// Reason is why the node refused the head (NACK); empty means applied (ACK).
 	Reason string `json:"reason,omitempty"`
 	// AppliedAt is the node's clock when it swapped or refused.
@@ -112,7 +112,7 @@ type HeadReport struct {
 }
 
 // Applied reports whether the node runs at least version v of the kind.
-func (r HeadReport) Applied(v Version) bool { return r.Reason == "" && r.Version.Compare(v) >= 0 }
+func (r ManifestReport) Applied(v Version) bool { return r.Reason == "" && r.Version.Compare(v) >= 0 }
 
 // Validate checks the invariants of n.
 func (n Node) Validate() error {

@@ -17,19 +17,19 @@ type RolloutID string
 type NodeRelease struct {
 	// Version is MAJOR.MINOR.PATCH.
 	Version string `json:"version"`
-	// Edges are the versions that it may follow, each a version or MAJOR.MINOR.* for all of a line. A host that runs another goes
+	// UpgradesFrom are the versions that it may follow, each a version or MAJOR.MINOR.* for all of a line. A host that runs another goes
 	// by one of them first.
-	Edges []string `json:"edges,omitempty"`
-	// Programs are the programs by platform, such as linux/amd64.
-	Programs map[string]Programs `json:"programs"`
+	UpgradesFrom []string `json:"edges,omitempty"`
+	// Binaries are the programs by platform, such as linux/amd64.
+	Binaries map[string]Binaries `json:"programs"`
 	// Attachments are files for people, such as sbom.json and provenance.json.
 	Attachments map[string]Content `json:"attachments,omitempty"`
 	// SupportedUntil ends the release's support; zero is open.
 	SupportedUntil time.Time `json:"supported_until,omitzero"`
 }
 
-// Programs are the programs of one platform. Without a supervisor the host keeps the one that it has.
-type Programs struct {
+// Binaries are the programs of one platform. Without a supervisor the host keeps the one that it has.
+type Binaries struct {
 	Worker     Content  `json:"worker"`
 	Supervisor *Content `json:"supervisor,omitempty"`
 }
@@ -42,9 +42,9 @@ type Content struct {
 
 // MaxProgramBytes bounds a program, MaxPlatforms and MaxEdges the lists of a release, MaxAttachments its files for people.
 const (
-	MaxProgramBytes = 512 << 20
+	MaxBinaryBytes  = 512 << 20
 	MaxPlatforms    = 16
-	MaxEdges        = 64
+	MaxUpgradesFrom = 64
 	MaxAttachments  = 16
 )
 
@@ -53,18 +53,18 @@ func (r NodeRelease) Validate() error {
 	if !validVersion(r.Version) {
 		return Invalid("version", "%q is not a version: use MAJOR.MINOR.PATCH, such as 1.4.2", r.Version)
 	}
-	if len(r.Edges) > MaxEdges || len(r.Programs) > MaxPlatforms || len(r.Attachments) > MaxAttachments {
-		return NewError(ErrTooLarge, "release", "%d edges, %d platforms and %d attachments; the limits are %d, %d and %d", len(r.Edges), len(r.Programs), len(r.Attachments), MaxEdges, MaxPlatforms, MaxAttachments)
+	if len(r.UpgradesFrom) > MaxUpgradesFrom || len(r.Binaries) > MaxPlatforms || len(r.Attachments) > MaxAttachments {
+		return NewError(ErrTooLarge, "release", "%d edges, %d platforms and %d attachments; the limits are %d, %d and %d", len(r.UpgradesFrom), len(r.Binaries), len(r.Attachments), MaxUpgradesFrom, MaxPlatforms, MaxAttachments)
 	}
-	for _, e := range r.Edges {
+	for _, e := range r.UpgradesFrom {
 		if first, all := strings.CutSuffix(e, ".*"); !validVersion(e) && (!all || !validVersion(first+".0")) {
 			return Invalid("edges", "%q is neither a version nor a line of versions such as 1.4.*", e)
 		}
 	}
-	if len(r.Programs) == 0 {
+	if len(r.Binaries) == 0 {
 		return Invalid("programs", "release %s has no programs", r.Version)
 	}
-	for platform, p := range r.Programs {
+	for platform, p := range r.Binaries {
 		if os, arch, ok := strings.Cut(platform, "/"); !ok || os == "" || arch == "" {
 			return Invalid("programs", "%q is not a platform such as linux/amd64", platform)
 		}
@@ -89,8 +89,8 @@ func (r NodeRelease) Validate() error {
 
 // Validate checks the invariants of c.
 func (c Content) Validate() error {
-	if c.Size <= 0 || c.Size > MaxProgramBytes {
-		return NewError(ErrTooLarge, "size", "a file of %d bytes: give 1 to %d", c.Size, MaxProgramBytes)
+	if c.Size <= 0 || c.Size > MaxBinaryBytes {
+		return NewError(ErrTooLarge, "size", "a file of %d bytes: give 1 to %d", c.Size, MaxBinaryBytes)
 	}
 	return c.Digest.Validate()
 }
@@ -98,7 +98,7 @@ func (c Content) Validate() error {
 // Contents lists the files of r, each once.
 func (r NodeRelease) Contents() []Content {
 	sizes := map[Digest]int64{}
-	for _, p := range r.Programs {
+	for _, p := range r.Binaries {
 		sizes[p.Worker.Digest] = p.Worker.Size
 		if p.Supervisor != nil {
 			sizes[p.Supervisor.Digest] = p.Supervisor.Size
@@ -114,10 +114,10 @@ func (r NodeRelease) Contents() []Content {
 	return out
 }
 
-// Follows reports whether a host that runs version from may take r next: the same version always, and a new host, which
+// CanUpgradeFrom reports whether a host that runs version from may take r next: the same version always, and a new host, which
 // runs none, whatever r is.
-func (r NodeRelease) Follows(from string) bool {
-	return from == "" || from == r.Version || slices.ContainsFunc(r.Edges, func(e string) bool {
+func (r NodeRelease) CanUpgradeFrom(from string) bool {
+	return from == "" || from == r.Version || slices.ContainsFunc(r.UpgradesFrom, func(e string) bool {
 		line, all := strings.CutSuffix(e, "*")
 		return e == from || all && strings.HasPrefix(from, line)
 	})
@@ -154,12 +154,12 @@ const (
 	// StepSwitch: run it in place of the worker that runs, judge it, and keep it or go back. It is the host's slot among those
 	// that may be at risk at one time. Of a patch plan: have root apply it.
 	StepSwitch AssignmentStep = "switch"
-	// StepStay: forget what was staged, and keep what runs.
-	StepStay AssignmentStep = "stay"
+	// StepCancel: forget what was staged, and keep what runs.
+	StepCancel AssignmentStep = "stay"
 )
 
 // AssignmentSteps lists the steps.
-var AssignmentSteps = []AssignmentStep{StepStage, StepSwitch, StepStay}
+var AssignmentSteps = []AssignmentStep{StepStage, StepSwitch, StepCancel}
 
 // MaxProbation bounds Assignment.Probation.
 const MaxProbation = 3600
@@ -178,10 +178,10 @@ func (a Assignment) Validate() error {
 	if a.Probation < 0 || a.Probation > MaxProbation {
 		return Invalid("probation_seconds", "a probation of %d s: give 0 to %d", a.Probation, MaxProbation)
 	}
-	if a.Step == StepStay {
+	if a.Step == StepCancel {
 		return nil
 	}
-	if a.Kind.Head() != "" {
+	if a.Kind.ManifestKind() != "" {
 		return Invalid("kind", "managed rules and kill switches come with heads, and are not assigned")
 	}
 	if (a.Step == StepSwitch) == a.Expires.IsZero() {
@@ -199,11 +199,11 @@ type SignedAssignment struct {
 	Signature []byte `json:"signature"`
 }
 
-// HostReport is what the supervisor of an edge host says of its programs, and of the system below them.
-type HostReport struct {
-	// Supervisor is the supervisor's own version, Platform such as linux/amd64.
-	Supervisor string `json:"supervisor"`
-	Platform   string `json:"platform"`
+// SupervisorReport is what the supervisor of an edge host says of its programs, and of the system below them.
+type SupervisorReport struct {
+	// Version is the supervisor's own version, Platform such as linux/amd64.
+	Version  string `json:"supervisor"`
+	Platform string `json:"platform"`
 	// Release is the version that runs and is kept; empty is the program that the host was installed with. Previous is the other
 	// good one on its disk.
 	Release  string `json:"release,omitempty"`
@@ -211,60 +211,60 @@ type HostReport struct {
 	// Assignment is the highest that the host accepted; zero before the first.
 	Assignment Version `json:"assignment,omitzero"`
 	// State is how far it got with it, and Since when it got there, by the host's clock.
-	State HostState `json:"state,omitempty"`
-	Since time.Time `json:"since,omitzero"`
+	State SupervisorState `json:"state,omitempty"`
+	Since time.Time       `json:"since,omitzero"`
 	// Reason is why it went back, or refused.
 	Reason string `json:"reason,omitempty"`
 	// System is the operating system below.
-	System HostSystem `json:"system,omitzero"`
+	System NodeSystem `json:"system,omitzero"`
 }
 
-// HostState is how far an edge host got with its assignment.
-type HostState string
+// SupervisorState is how far an edge host got with its assignment.
+type SupervisorState string
 
 // The states of a host's assignment.
 const (
-	// HostStaging: fetches and verifies the release.
-	HostStaging HostState = "staging"
-	// HostStaged: the release is on the disk, verified, and loads what the host serves.
-	HostStaged HostState = "staged"
-	// HostSwitching: the new worker starts beside the old one, or root applies the patch plan.
-	HostSwitching HostState = "switching"
-	// HostProbation: the new worker serves, and is judged.
-	HostProbation HostState = "probation"
-	// HostCommitted: the release stays.
-	HostCommitted HostState = "committed"
-	// HostReverted: the release ran, and the one before runs again.
-	HostReverted HostState = "reverted"
-	// HostRefused: the release never ran.
-	HostRefused HostState = "refused"
-	// HostFailed: the patch plan ended halfway, or the host does not do well after it.
-	HostFailed HostState = "failed"
+	// SupervisorStaging: fetches and verifies the release.
+	SupervisorStaging SupervisorState = "staging"
+	// SupervisorStaged: the release is on the disk, verified, and loads what the host serves.
+	SupervisorStaged SupervisorState = "staged"
+	// SupervisorSwitching: the new worker starts beside the old one, or root applies the patch plan.
+	SupervisorSwitching SupervisorState = "switching"
+	// SupervisorProbation: the new worker serves, and is judged.
+	SupervisorProbation SupervisorState = "probation"
+	// SupervisorCommitted: the release stays.
+	SupervisorCommitted SupervisorState = "committed"
+	// SupervisorReverted: the release ran, and the one before runs again.
+	SupervisorReverted SupervisorState = "reverted"
+	// SupervisorRejected: the release never ran.
+	SupervisorRejected SupervisorState = "refused"
+	// SupervisorFailed: the patch plan ended halfway, or the host does not do well after it.
+	SupervisorFailed SupervisorState = "failed"
 )
 
-// HostStates lists the states.
-var HostStates = []HostState{HostStaging, HostStaged, HostSwitching, HostProbation, HostCommitted, HostReverted, HostRefused, HostFailed}
+// SupervisorStates lists the states.
+var SupervisorStates = []SupervisorState{SupervisorStaging, SupervisorStaged, SupervisorSwitching, SupervisorProbation, SupervisorCommitted, SupervisorReverted, SupervisorRejected, SupervisorFailed}
 
 // Validate checks the parts of r that are kept in the replicated state.
-func (r HostReport) Validate() error {
-	if len(r.Supervisor) > maxReportText || len(r.Platform) > maxReportText || len(r.Release) > maxReportText || len(r.Previous) > maxReportText || len(r.Reason) > maxReason {
+func (r SupervisorReport) Validate() error {
+	if len(r.Version) > maxReportText || len(r.Platform) > maxReportText || len(r.Release) > maxReportText || len(r.Previous) > maxReportText || len(r.Reason) > maxReason {
 		return NewError(ErrTooLarge, "host", "the report of a host has texts of more than %d bytes, or a reason of more than %d", maxReportText, maxReason)
 	}
-	if r.State != "" && !slices.Contains(HostStates, r.State) {
-		return Invalid("state", "%q is not a state of a host: use one of %v", string(r.State), HostStates)
+	if r.State != "" && !slices.Contains(SupervisorStates, r.State) {
+		return Invalid("state", "%q is not a state of a host: use one of %v", string(r.State), SupervisorStates)
 	}
 	return r.System.Validate()
 }
 
-// Vitals say how a worker does: totals since it started, and what it takes now. They are evidence for rollouts, and are not
+// HealthMetrics say how a worker does: totals since it started, and what it takes now. They are evidence for rollouts, and are not
 // kept in the replicated state.
-type Vitals struct {
+type HealthMetrics struct {
 	Requests uint64 `json:"requests"`
 	// Errors were answered with a status of 500 and up by the edge itself or its origin; Own are those of them that no origin gave, and
 	// Faults those for which none was even asked.
-	Errors uint64 `json:"errors,omitempty"`
-	Own    uint64 `json:"own_errors,omitempty"`
-	Faults uint64 `json:"faults,omitempty"`
+	Errors     uint64 `json:"errors,omitempty"`
+	EdgeErrors uint64 `json:"own_errors,omitempty"`
+	Faults     uint64 `json:"faults,omitempty"`
 	// Panics were caught while requests were handled, whatever the answer was.
 	Panics uint64 `json:"panics,omitempty"`
 	// Blocked were refused for an attack; TLSFailures are handshakes that failed for another reason than the client's going away.
@@ -280,20 +280,20 @@ type Vitals struct {
 	Goroutines int     `json:"goroutines"`
 }
 
-// Plus is the sum of v and w, for several workers.
-func (v Vitals) Plus(w Vitals) Vitals {
+// Add is the sum of v and w, for several workers.
+func (v HealthMetrics) Add(w HealthMetrics) HealthMetrics {
 	v.Memory, v.Goroutines = v.Memory+w.Memory, v.Goroutines+w.Goroutines
-	return v.with(w, func(a, b uint64) uint64 { return a + b }, v.CPU+w.CPU)
+	return v.combine(w, func(a, b uint64) uint64 { return a + b }, v.CPU+w.CPU)
 }
 
-// Since is what a worker did after w, which it reported before.
-func (v Vitals) Since(w Vitals) Vitals {
-	return v.with(w, func(a, b uint64) uint64 { return a - min(a, b) }, max(0, v.CPU-w.CPU))
+// Sub is what a worker did after w, which it reported before.
+func (v HealthMetrics) Sub(w HealthMetrics) HealthMetrics {
+	return v.combine(w, func(a, b uint64) uint64 { return a - min(a, b) }, max(0, v.CPU-w.CPU))
 }
 
-func (v Vitals) with(w Vitals, f func(a, b uint64) uint64, cpu float64) Vitals {
-	sum := Vitals{
-		Requests: f(v.Requests, w.Requests), Errors: f(v.Errors, w.Errors), Own: f(v.Own, w.Own), Faults: f(v.Faults, w.Faults), Blocked: f(v.Blocked, w.Blocked), TLSFailures: f(v.TLSFailures, w.TLSFailures),
+func (v HealthMetrics) combine(w HealthMetrics, f func(a, b uint64) uint64, cpu float64) HealthMetrics {
+	sum := HealthMetrics{
+		Requests: f(v.Requests, w.Requests), Errors: f(v.Errors, w.Errors), EdgeErrors: f(v.EdgeErrors, w.EdgeErrors), Faults: f(v.Faults, w.Faults), Blocked: f(v.Blocked, w.Blocked), TLSFailures: f(v.TLSFailures, w.TLSFailures),
 		Panics: f(v.Panics, w.Panics), Detected: f(v.Detected, w.Detected), CPU: cpu, Memory: v.Memory, Goroutines: v.Goroutines,
 	}
 	if n := max(len(v.Latency), len(w.Latency)); n > 0 {

@@ -24,11 +24,11 @@ type NodeRollout struct {
 	// By is who started it, Reason why.
 	By     string `json:"by,omitempty"`
 	Reason string `json:"reason,omitempty"`
-	// Despite names the critical findings of the release that were open when it started.
-	Despite []string `json:"despite,omitempty"`
+	// IgnoredFindings names the critical findings of the release that were open when it started.
+	IgnoredFindings []string `json:"despite,omitempty"`
 	RolloutProgress
-	// Turns are the nodes in the order in which they get the release: the whole plan, made once.
-	Turns []Turn `json:"turns"`
+	// Updates are the nodes in the order in which they get the release: the whole plan, made once.
+	Updates []NodeUpdate `json:"turns"`
 	// Verdicts are the last ones of each wave's gate.
 	Verdicts []Verdict `json:"verdicts,omitempty"`
 	// Events are the last MaxRolloutEvents, oldest first.
@@ -87,20 +87,20 @@ type RolloutProgress struct {
 	Epoch uint64 `json:"epoch"`
 	// Wave is the one that takes the release, from 0: the canary.
 	Wave int `json:"wave"`
-	// Bake is until when the wave is watched; zero while its nodes switch.
-	Bake time.Time `json:"bake,omitzero"`
-	// Watched is when a leader last looked at the wave: time in which nobody did is added to Bake.
-	Watched time.Time `json:"watched,omitzero"`
-	// Clean is since when nothing speaks for the hold of a frozen rollout any more.
-	Clean time.Time `json:"clean,omitzero"`
-	// Stalled is since when no node of the wave may switch, because others are out of service; zero while some may.
-	Stalled time.Time `json:"stalled,omitzero"`
+	// BakeUntil is until when the wave is watched; zero while its nodes switch.
+	BakeUntil time.Time `json:"bake,omitzero"`
+	// LastObservedAt is when a leader last looked at the wave: time in which nobody did is added to Bake.
+	LastObservedAt time.Time `json:"watched,omitzero"`
+	// ClearSince is since when nothing speaks for the hold of a frozen rollout any more.
+	ClearSince time.Time `json:"clean,omitzero"`
+	// StalledSince is since when no node of the wave may switch, because others are out of service; zero while some may.
+	StalledSince time.Time `json:"stalled,omitzero"`
 	// Promoted is the number of waves that people sent on without a verdict.
 	Promoted int `json:"promoted,omitempty"`
-	// Back is what a rollback goes to; nil before one.
-	Back *ListedRelease `json:"back,omitempty"`
-	// Before sums what the nodes' workers did before they got the release.
-	Before Vitals `json:"before,omitzero"`
+	// RollbackTo is what a rollback goes to; nil before one.
+	RollbackTo *ListedRelease `json:"back,omitempty"`
+	// Baseline sums what the nodes' workers did before they got the release.
+	Baseline HealthMetrics `json:"before,omitzero"`
 }
 
 // NodeRolloutState is how far a rollout is.
@@ -131,8 +131,8 @@ const (
 	NodeRolloutSuperseded NodeRolloutState = "superseded"
 )
 
-// nodeRolloutEdges are the states that may follow each state.
-var nodeRolloutEdges = map[NodeRolloutState][]NodeRolloutState{
+// nodeRolloutTransitions are the states that may follow each state.
+var nodeRolloutTransitions = map[NodeRolloutState][]NodeRolloutState{
 	NodeRolloutDraft:      {NodeRolloutValidating, NodeRolloutCancelled, NodeRolloutSuperseded},
 	NodeRolloutValidating: {NodeRolloutReady, NodeRolloutRejected, NodeRolloutCancelled, NodeRolloutSuperseded},
 	NodeRolloutReady:      {NodeRolloutActive, NodeRolloutRejected, NodeRolloutCancelled, NodeRolloutSuperseded},
@@ -150,118 +150,120 @@ var nodeRolloutEdges = map[NodeRolloutState][]NodeRolloutState{
 	NodeRolloutCancelled: {NodeRolloutHalted},
 }
 
-// Leads reports whether a rollout may go from s to next.
-func (s NodeRolloutState) Leads(next NodeRolloutState) bool {
-	return s == next || slices.Contains(nodeRolloutEdges[s], next)
+// CanTransitionTo reports whether a rollout may go from s to next.
+func (s NodeRolloutState) CanTransitionTo(next NodeRolloutState) bool {
+	return s == next || slices.Contains(nodeRolloutTransitions[s], next)
 }
 
-// Pending reports whether a rollout in state s has yet to begin.
-func (s NodeRolloutState) Pending() bool {
+// IsPending reports whether a rollout in state s has yet to begin.
+func (s NodeRolloutState) IsPending() bool {
 	return s == NodeRolloutDraft || s == NodeRolloutValidating || s == NodeRolloutReady
 }
 
-// Ended reports whether nothing happens any more in state s unless people ask for it.
-func (s NodeRolloutState) Ended() bool { return slices.Contains(nodeRolloutEnds, s) }
+// IsTerminal reports whether nothing happens any more in state s unless people ask for it.
+func (s NodeRolloutState) IsTerminal() bool { return slices.Contains(nodeRolloutTerminalStates, s) }
 
-var nodeRolloutEnds = []NodeRolloutState{NodeRolloutRejected, NodeRolloutSucceeded, NodeRolloutRolledBack, NodeRolloutStuck, NodeRolloutFailed, NodeRolloutCancelled, NodeRolloutSuperseded}
+var nodeRolloutTerminalStates = []NodeRolloutState{NodeRolloutRejected, NodeRolloutSucceeded, NodeRolloutRolledBack, NodeRolloutStuck, NodeRolloutFailed, NodeRolloutCancelled, NodeRolloutSuperseded}
 
 // RolloutCause is why a rollout is in its state, for programs.
 type RolloutCause string
 
 // The causes.
 const (
-	CauseOperator     RolloutCause = "operator"
-	CauseNotListed    RolloutCause = "not_listed"
-	CauseClientOwned  RolloutCause = "client_owned"
-	CauseNoNodes      RolloutCause = "no_nodes"
-	CauseCanaryFailed RolloutCause = "canary_failed"
-	CauseNodesFailed  RolloutCause = "nodes_failed"
-	CauseGateFailed   RolloutCause = "gate_failed"
-	CauseInconclusive RolloutCause = "inconclusive"
-	CauseNodesLost    RolloutCause = "nodes_lost"
-	CauseSilence      RolloutCause = "silence"
-	CauseBudget       RolloutCause = "budget_spent"
-	CauseFreeze       RolloutCause = "freeze"
-	CauseHeldTooLong  RolloutCause = "held_too_long"
-	CauseNoWayBack    RolloutCause = "no_way_back"
-	CauseStayedBehind RolloutCause = "stayed_behind"
+	CauseOperator           RolloutCause = "operator"
+	CauseNotListed          RolloutCause = "not_listed"
+	CauseClientOwned        RolloutCause = "client_owned"
+	CauseNoNodes            RolloutCause = "no_nodes"
+	CauseCanaryFailed       RolloutCause = "canary_failed"
+	CauseNodesFailed        RolloutCause = "nodes_failed"
+	CauseGateFailed         RolloutCause = "gate_failed"
+	CauseInconclusive       RolloutCause = "inconclusive"
+	CauseNodesLost          RolloutCause = "nodes_lost"
+	CauseUnreachable        RolloutCause = "silence"
+	CauseBudget             RolloutCause = "budget_spent"
+	CauseFreeze             RolloutCause = "freeze"
+	CauseHeldTooLong        RolloutCause = "held_too_long"
+	CauseNoRollbackTarget   RolloutCause = "no_way_back"
+	CauseRollbackIncomplete RolloutCause = "stayed_behind"
 )
 
-// Turn is one node's part in a rollout.
-type Turn struct {
+// NodeUpdate is one node's part in a rollout.
+type NodeUpdate struct {
 	Node NodeID `json:"node"`
 	Wave int    `json:"wave"`
 	// From is the release that ran before; empty is the program that the host was installed with.
-	From  string    `json:"from,omitempty"`
-	State TurnState `json:"state"`
+	From  string          `json:"from,omitempty"`
+	State NodeUpdateState `json:"state"`
 	// Since is when the state was entered, Reason why, if something went wrong.
 	Since  time.Time `json:"since,omitzero"`
 	Reason string    `json:"reason,omitempty"`
-	// Back: the node is on its way back, and the states are about that.
-	Back bool `json:"back,omitempty"`
-	// Order is the version of the assignment that the node is to follow, Lease until when it may begin to switch, and Leases how often
+	// RollingBack: the node is on its way back, and the states are about that.
+	RollingBack bool `json:"back,omitempty"`
+	// Assignment is the version of the assignment that the node is to follow, Lease until when it may begin to switch, and Leases how often
 	// it was told so.
-	Order  Version   `json:"order,omitzero"`
-	Lease  time.Time `json:"lease,omitzero"`
-	Leases int       `json:"leases,omitempty"`
+	Assignment   Version   `json:"order,omitzero"`
+	LeaseExpires time.Time `json:"lease,omitzero"`
+	LeaseCount   int       `json:"leases,omitempty"`
 }
 
-// TurnState is how far a node is with a rollout.
-type TurnState string
+// NodeUpdateState is how far a node is with a rollout.
+type NodeUpdateState string
 
 // The states of a turn.
 const (
-	// TurnWaiting: the node was not told of the release, or was told to forget it.
-	TurnWaiting TurnState = "waiting"
-	// TurnAssigned: it is to fetch it.
-	TurnAssigned TurnState = "assigned"
-	// TurnStaged: it fetched, verified and loaded it, and runs what it ran.
-	TurnStaged TurnState = "staged"
-	// TurnLeased: it holds a slot, and may switch.
-	TurnLeased    TurnState = "leased"
-	TurnSwitching TurnState = "switching"
-	TurnProbation TurnState = "probation"
-	TurnCommitted TurnState = "committed"
-	// TurnReverted: it runs what it ran before. TurnNacked: it never held a slot.
-	TurnReverted TurnState = "reverted"
-	TurnNacked   TurnState = "nacked"
-	// TurnFailed: its patch plan ended halfway. It serves if it can.
-	TurnFailed TurnState = "failed"
-	// TurnLost: it is not heard of since it got a slot, which it keeps.
-	TurnLost TurnState = "lost"
+	// NodeUpdateWaiting: the node was not told of the release, or was told to forget it.
+	NodeUpdateWaiting NodeUpdateState = "waiting"
+	// NodeUpdateAssigned: it is to fetch it.
+	NodeUpdateAssigned NodeUpdateState = "assigned"
+	// NodeUpdateStaged: it fetched, verified and loaded it, and runs what it ran.
+	NodeUpdateStaged NodeUpdateState = "staged"
+	// NodeUpdateLeased: it holds a slot, and may switch.
+	NodeUpdateLeased    NodeUpdateState = "leased"
+	NodeUpdateSwitching NodeUpdateState = "switching"
+	NodeUpdateProbation NodeUpdateState = "probation"
+	NodeUpdateCommitted NodeUpdateState = "committed"
+	// NodeUpdateReverted: it runs what it ran before. TurnNacked: it never held a slot.
+	NodeUpdateReverted NodeUpdateState = "reverted"
+	NodeUpdateNacked   NodeUpdateState = "nacked"
+	// NodeUpdateFailed: its patch plan ended halfway. It serves if it can.
+	NodeUpdateFailed NodeUpdateState = "failed"
+	// NodeUpdateLost: it is not heard of since it got a slot, which it keeps.
+	NodeUpdateLost NodeUpdateState = "lost"
 )
 
-// turnEdges are the states that may follow each state; reports that went missing skip some.
-var turnEdges = map[TurnState][]TurnState{
-	TurnWaiting:   {TurnAssigned},
-	TurnAssigned:  {TurnStaged, TurnNacked, TurnWaiting},
-	TurnStaged:    {TurnLeased, TurnNacked, TurnWaiting},
-	TurnLeased:    {TurnSwitching, TurnProbation, TurnCommitted, TurnReverted, TurnFailed, TurnLost, TurnWaiting},
-	TurnSwitching: {TurnLeased, TurnProbation, TurnCommitted, TurnReverted, TurnFailed, TurnLost},
-	TurnProbation: {TurnLeased, TurnCommitted, TurnReverted, TurnFailed, TurnLost},
-	TurnCommitted: {TurnLeased, TurnReverted},
-	TurnLost:      {TurnLeased, TurnSwitching, TurnProbation, TurnCommitted, TurnReverted, TurnFailed},
+// nodeUpdateTransitions are the states that may follow each state; reports that went missing skip some.
+var nodeUpdateTransitions = map[NodeUpdateState][]NodeUpdateState{
+	NodeUpdateWaiting:   {NodeUpdateAssigned},
+	NodeUpdateAssigned:  {NodeUpdateStaged, NodeUpdateNacked, NodeUpdateWaiting},
+	NodeUpdateStaged:    {NodeUpdateLeased, NodeUpdateNacked, NodeUpdateWaiting},
+	NodeUpdateLeased:    {NodeUpdateSwitching, NodeUpdateProbation, NodeUpdateCommitted, NodeUpdateReverted, NodeUpdateFailed, NodeUpdateLost, NodeUpdateWaiting},
+	NodeUpdateSwitching: {NodeUpdateLeased, NodeUpdateProbation, NodeUpdateCommitted, NodeUpdateReverted, NodeUpdateFailed, NodeUpdateLost},
+	NodeUpdateProbation: {NodeUpdateLeased, NodeUpdateCommitted, NodeUpdateReverted, NodeUpdateFailed, NodeUpdateLost},
+	NodeUpdateCommitted: {NodeUpdateLeased, NodeUpdateReverted},
+	NodeUpdateLost:      {NodeUpdateLeased, NodeUpdateSwitching, NodeUpdateProbation, NodeUpdateCommitted, NodeUpdateReverted, NodeUpdateFailed},
 	// To committed: a node that did not go back kept the release, and is to try again.
-	TurnReverted: {TurnAssigned, TurnCommitted},
-	TurnNacked:   {TurnAssigned},
-	TurnFailed:   {TurnAssigned},
+	NodeUpdateReverted: {NodeUpdateAssigned, NodeUpdateCommitted},
+	NodeUpdateNacked:   {NodeUpdateAssigned},
+	NodeUpdateFailed:   {NodeUpdateAssigned},
 }
 
 // Failed reports whether the node did not take what it was to take, or did not keep it.
-func (s TurnState) Failed() bool { return s == TurnReverted || s == TurnNacked || s == TurnFailed }
+func (s NodeUpdateState) Failed() bool {
+	return s == NodeUpdateReverted || s == NodeUpdateNacked || s == NodeUpdateFailed
+}
 
-// Leads reports whether a turn may go from s to next.
-func (s TurnState) Leads(next TurnState) bool {
-	return s == next || slices.Contains(turnEdges[s], next)
+// CanTransitionTo reports whether a turn may go from s to next.
+func (s NodeUpdateState) CanTransitionTo(next NodeUpdateState) bool {
+	return s == next || slices.Contains(nodeUpdateTransitions[s], next)
 }
 
 // HoldsSlot reports whether a node may be out of service by our hand.
-func (t Turn) HoldsSlot() bool {
-	return t.State == TurnLeased || t.State == TurnSwitching || t.State == TurnProbation || t.State == TurnLost
+func (t NodeUpdate) HoldsSlot() bool {
+	return t.State == NodeUpdateLeased || t.State == NodeUpdateSwitching || t.State == NodeUpdateProbation || t.State == NodeUpdateLost
 }
 
-// Awaited reports whether the node has something to do that it did not report yet.
-func (t Turn) Awaited() bool { return t.State == TurnAssigned || t.HoldsSlot() }
+// IsInProgress reports whether the node has something to do that it did not report yet.
+func (t NodeUpdate) IsInProgress() bool { return t.State == NodeUpdateAssigned || t.HoldsSlot() }
 
 // Validate checks the invariants of a rollout that begins.
 func (r NodeRollout) Validate() error {
@@ -272,8 +274,8 @@ func (r NodeRollout) Validate() error {
 		return Invalid("waves", "%d waves; give %d at most", len(r.Policy.Waves), MaxWaves)
 	}
 	nodes := map[NodeID]bool{}
-	for _, t := range r.Turns {
-		if nodes[t.Node] || t.State != TurnWaiting || t.Wave < 0 || t.Wave >= len(r.Policy.Waves) {
+	for _, t := range r.Updates {
+		if nodes[t.Node] || t.State != NodeUpdateWaiting || t.Wave < 0 || t.Wave >= len(r.Policy.Waves) {
 			return Invalid("turns", "node %.64s is in wave %d of %d as %q: each node waits in one wave", t.Node, t.Wave, len(r.Policy.Waves), string(t.State))
 		}
 		nodes[t.Node] = true
@@ -281,23 +283,23 @@ func (r NodeRollout) Validate() error {
 	return r.To.Validate()
 }
 
-// Overview is r without what is as long as the group.
-func (r NodeRollout) Overview() NodeRollout {
-	r.Turns, r.Verdicts, r.Events = nil, nil, nil
+// Summary is r without what is as long as the group.
+func (r NodeRollout) Summary() NodeRollout {
+	r.Updates, r.Verdicts, r.Events = nil, nil, nil
 	return r
 }
 
-// Shares reports whether r and o take the same lane of one group. Kill switches have their own: they end incidents, and wait for nothing else.
-func (r NodeRollout) Shares(o NodeRollout) bool {
+// SharesLane reports whether r and o take the same lane of one group. Kill switches have their own: they end incidents, and wait for nothing else.
+func (r NodeRollout) SharesLane(o NodeRollout) bool {
 	return r.Group == o.Group && (r.To.Kind == ReleaseKillSwitch) == (o.To.Kind == ReleaseKillSwitch)
 }
 
-// AllowedIn is ErrDenied if the updates of g are another party's than r's. Kill switches are none: who may turn one on was asked then.
-func (r NodeRollout) AllowedIn(g Group) error {
+// Authorize is ErrDenied if the updates of g are another party's than r's. Kill switches are none: who may turn one on was asked then.
+func (r NodeRollout) Authorize(g Group) error {
 	if r.To.Kind == ReleaseKillSwitch {
 		return nil
 	}
-	return g.UpdatedBy(cmp.Or(r.Owner, Vendor))
+	return g.AuthorizeUpdate(cmp.Or(r.Owner, Vendor))
 }
 
 // Precedes reports whether r was asked for before o.
@@ -305,15 +307,17 @@ func (r NodeRollout) Precedes(o NodeRollout) bool {
 	return r.CreatedAt.Before(o.CreatedAt) || r.CreatedAt.Equal(o.CreatedAt) && r.ID < o.ID
 }
 
-// Busy reports whether nodes may still be told something for the sake of r.
-func (r NodeRollout) Busy() bool {
-	return !r.State.Ended() || slices.ContainsFunc(r.Turns, func(t Turn) bool {
-		return t.State == TurnAssigned || t.State == TurnStaged || t.HoldsSlot() && t.State != TurnLost
+// IsBusy reports whether nodes may still be told something for the sake of r.
+func (r NodeRollout) IsBusy() bool {
+	return !r.State.IsTerminal() || slices.ContainsFunc(r.Updates, func(t NodeUpdate) bool {
+		return t.State == NodeUpdateAssigned || t.State == NodeUpdateStaged || t.HoldsSlot() && t.State != NodeUpdateLost
 	})
 }
 
-// Took reports whether the node runs the release of the rollout, or may.
-func (t Turn) Took() bool { return !t.Back && (t.HoldsSlot() || t.State == TurnCommitted) }
+// MayRunRelease reports whether the node runs the release of the rollout, or may.
+func (t NodeUpdate) MayRunRelease() bool {
+	return !t.RollingBack && (t.HoldsSlot() || t.State == NodeUpdateCommitted)
+}
 
 // RolloutEvent is something that happened in a rollout: to all of it, or to one node.
 type RolloutEvent struct {
@@ -333,16 +337,16 @@ const (
 	MaxRolloutEvents = 200
 	MaxVerdicts      = 64
 	MaxNodeRollouts  = 20
-	// MaxTurnSteps bounds the turns that change at one time.
-	MaxTurnSteps = 500
+	// MaxUpdatesPerChange bounds the turns that change at one time.
+	MaxUpdatesPerChange = 500
 )
 
 // RolloutChange is what a rollout becomes: decided from the revision of one state, and stored only over that.
 type RolloutChange struct {
 	RolloutProgress
-	// Turns are those that change.
-	Turns   []Turn   `json:"turns,omitempty"`
-	Verdict *Verdict `json:"verdict,omitempty"`
+	// Updates are those that change.
+	Updates []NodeUpdate `json:"turns,omitempty"`
+	Verdict *Verdict     `json:"verdict,omitempty"`
 	// Pace, if set, is how fast it goes from now on.
 	Pace *Pace `json:"pace,omitempty"`
 }
@@ -355,8 +359,8 @@ type Pace struct {
 	Bake int `json:"bake_seconds,omitempty"`
 }
 
-// At is p at a pace.
-func (p RolloutPolicy) At(pace Pace) RolloutPolicy {
+// WithPace is p at a pace.
+func (p RolloutPolicy) WithPace(pace Pace) RolloutPolicy {
 	p.MaxUnavailable, p.Waves = cmp.Or(pace.MaxUnavailable, p.MaxUnavailable), slices.Clone(p.Waves)
 	for i := range p.Waves {
 		p.Waves[i].Bake = max(p.Waves[i].Bake, pace.Bake)
@@ -367,45 +371,45 @@ func (p RolloutPolicy) At(pace Pace) RolloutPolicy {
 // Apply is r after c at a time, and what the nodes are to do from then on: v is the version of these assignments. A step that no
 // rollout may take is ErrConflict.
 func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollout, []Assignment, error) {
-	if !r.State.Leads(c.State) {
+	if !r.State.CanTransitionTo(c.State) {
 		return r, nil, NewError(ErrConflict, "state", "rollout %s is %s, which cannot become %s", r.ID, r.State, c.State)
 	}
 	next, before := r, r.RolloutProgress
 	next.RolloutProgress = c.RolloutProgress
-	next.Turns, next.Events = slices.Clone(r.Turns), slices.Clone(r.Events)
+	next.Updates, next.Events = slices.Clone(r.Updates), slices.Clone(r.Events)
 	if c.Pace != nil {
-		next.Policy = r.Policy.At(*c.Pace)
+		next.Policy = r.Policy.WithPace(*c.Pace)
 	}
-	var orders []Assignment
-	place := make(map[NodeID]int, len(r.Turns))
-	for i, t := range r.Turns {
-		place[t.Node] = i
+	var assignments []Assignment
+	index := make(map[NodeID]int, len(r.Updates))
+	for i, t := range r.Updates {
+		index[t.Node] = i
 	}
-	for _, t := range c.Turns {
-		i, ok := place[t.Node]
-		if !ok || !r.Turns[i].State.Leads(t.State) {
+	for _, t := range c.Updates {
+		i, ok := index[t.Node]
+		if !ok || !r.Updates[i].State.CanTransitionTo(t.State) {
 			return r, nil, NewError(ErrConflict, "turn", "node %s cannot become %s in rollout %s", t.Node, t.State, r.ID)
 		}
-		old := r.Turns[i]
-		t.Order = old.Order
-		if t.State != old.State || t.Back != old.Back {
+		old := r.Updates[i]
+		t.Assignment = old.Assignment
+		if t.State != old.State || t.RollingBack != old.RollingBack {
 			t.Since = at
 		}
-		if a, ok := next.order(old, t, v); ok {
-			t.Order = v
-			orders = append(orders, a)
-		} else if old.State == TurnReverted && t.State == TurnCommitted {
-			t.Order = Version{} // what it reported of that one is over
+		if a, ok := next.assignmentFor(old, t, v); ok {
+			t.Assignment = v
+			assignments = append(assignments, a)
+		} else if old.State == NodeUpdateReverted && t.State == NodeUpdateCommitted {
+			t.Assignment = Version{} // what it reported of that one is over
 		}
-		next.Turns[i] = t
-		if t.State != old.State && (t.State.Failed() || t.State == TurnLost) {
+		next.Updates[i] = t
+		if t.State != old.State && (t.State.Failed() || t.State == NodeUpdateLost) {
 			next.Events = append(next.Events, RolloutEvent{At: at, Node: t.Node, State: string(t.State), Wave: t.Wave, Detail: t.Reason})
 		}
 	}
 	if before.State != next.State || before.Cause != next.Cause {
 		next.Since = at
 	}
-	if before.State != next.State || before.Wave != next.Wave || before.Bake.IsZero() != next.Bake.IsZero() {
+	if before.State != next.State || before.Wave != next.Wave || before.BakeUntil.IsZero() != next.BakeUntil.IsZero() {
 		next.Events = append(next.Events, RolloutEvent{At: at, State: next.Stage(), Wave: next.Wave, Cause: next.Cause, Detail: next.Detail})
 	}
 	next.Events = next.Events[max(0, len(next.Events)-MaxRolloutEvents):]
@@ -413,24 +417,24 @@ func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollou
 		next.Verdicts = append(slices.DeleteFunc(slices.Clone(r.Verdicts), func(v Verdict) bool { return v.Wave == c.Verdict.Wave }), *c.Verdict)
 		next.Verdicts = next.Verdicts[max(0, len(next.Verdicts)-MaxVerdicts):]
 	}
-	return next, orders, nil
+	return next, assignments, nil
 }
 
-// order is the assignment that has a node go from one turn to another, if it needs one.
-func (r NodeRollout) order(old, t Turn, v Version) (Assignment, bool) {
+// assignmentFor is the assignment that has a node go from one turn to another, if it needs one.
+func (r NodeRollout) assignmentFor(old, t NodeUpdate, v Version) (Assignment, bool) {
 	a := Assignment{Node: t.Node, Version: v, Rollout: r.ID, Epoch: r.Epoch, Kind: r.To.Kind, Release: r.To.Version, Digest: r.To.Digest}
-	if t.Back && r.Back != nil {
-		a.Release, a.Digest = r.Back.Version, r.Back.Digest
+	if t.RollingBack && r.RollbackTo != nil {
+		a.Release, a.Digest = r.RollbackTo.Version, r.RollbackTo.Digest
 	}
 	switch {
-	case r.To.Kind.Head() != "": // the group's head says who runs them
+	case r.To.Kind.ManifestKind() != "": // the group's head says who runs them
 		return a, false
-	case t.State == TurnAssigned && old.State != TurnAssigned:
+	case t.State == NodeUpdateAssigned && old.State != NodeUpdateAssigned:
 		a.Step = StepStage
-	case t.State == TurnLeased && (t.Back != old.Back || !t.Lease.Equal(old.Lease)):
-		a.Step, a.Expires, a.Probation = StepSwitch, t.Lease, r.Policy.Probation
-	case t.State == TurnWaiting && old.State != TurnWaiting:
-		a.Step = StepStay
+	case t.State == NodeUpdateLeased && (t.RollingBack != old.RollingBack || !t.LeaseExpires.Equal(old.LeaseExpires)):
+		a.Step, a.Expires, a.Probation = StepSwitch, t.LeaseExpires, r.Policy.Probation
+	case t.State == NodeUpdateWaiting && old.State != NodeUpdateWaiting:
+		a.Step = StepCancel
 	default:
 		return a, false
 	}

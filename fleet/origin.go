@@ -125,37 +125,37 @@ func embeddedIPv4(a netip.Addr) netip.Addr {
 // CheckOriginAddr refuses an address that an origin must not have: metadata services always, own addresses of the
 // edge always, non-public ranges unless one of allowed contains them. It is called when the origin is stored and
 // again with the address that is being dialled, because DNS may answer differently then (rebinding).
-func CheckOriginAddr(a netip.Addr, allowed []netip.Prefix, own []netip.Addr) error {
-	return checkAddr(a, allowed, own, dialled{
-		field: "origin", what: "origin", give: "give the address of your own server",
-		loops: "requests would loop", flag: "--allow-origin",
+func CheckOriginAddr(a netip.Addr, allowed []netip.Prefix, edgeAddrs []netip.Addr) error {
+	return checkAddr(a, allowed, edgeAddrs, addrUsage{
+		field: "origin", noun: "origin", hint: "give the address of your own server",
+		loopWarning: "requests would loop", flag: "--allow-origin",
 	})
 }
 
 // CheckTargetAddr is CheckOriginAddr for what the control plane sends events to.
-func CheckTargetAddr(a netip.Addr, allowed []netip.Prefix, own []netip.Addr) error {
-	return checkAddr(a, allowed, own, dialled{
-		field: "url", what: "target", give: "give the address of your own receiver",
-		loops: "it would take the events for attacks, and report them", flag: "--allow-target",
+func CheckTargetAddr(a netip.Addr, allowed []netip.Prefix, edgeAddrs []netip.Addr) error {
+	return checkAddr(a, allowed, edgeAddrs, addrUsage{
+		field: "url", noun: "target", hint: "give the address of your own receiver",
+		loopWarning: "it would take the events for attacks, and report them", flag: "--allow-target",
 	})
 }
 
-// dialled is what an address is for, in the words of a refusal.
-type dialled struct{ field, what, give, loops, flag string }
+// addrUsage is what an address is for, in the words of a refusal.
+type addrUsage struct{ field, noun, hint, loopWarning, flag string }
 
-func checkAddr(a netip.Addr, allowed []netip.Prefix, own []netip.Addr, d dialled) error {
+func checkAddr(a netip.Addr, allowed []netip.Prefix, edgeAddrs []netip.Addr, d addrUsage) error {
 	if !a.IsValid() {
-		return Invalid(d.field, "%s address is empty: %s", d.what, d.give)
+		return Invalid(d.field, "%s address is empty: %s", d.noun, d.hint)
 	}
 	a = embeddedIPv4(a)
-	for _, o := range own {
+	for _, o := range edgeAddrs {
 		if embeddedIPv4(o) == a {
-			return Invalid(d.field, "%s address %s is the edge itself: %s; %s", d.what, a, d.loops, d.give)
+			return Invalid(d.field, "%s address %s is the edge itself: %s; %s", d.noun, a, d.loopWarning, d.hint)
 		}
 	}
 	for _, p := range metadataAddrs {
 		if p.Contains(a) {
-			return Invalid(d.field, "%s address %s is a link-local or metadata address, which is never allowed", d.what, a)
+			return Invalid(d.field, "%s address %s is a link-local or metadata address, which is never allowed", d.noun, a)
 		}
 	}
 	for _, p := range nonPublic {
@@ -168,7 +168,7 @@ func checkAddr(a netip.Addr, allowed []netip.Prefix, own []netip.Addr, d dialled
 			}
 		}
 		return Invalid(d.field, "%s address %s is not public (%s): an operator can allow it for this tenant with "+
-			"'fleetctl tenant update TENANT %s %s'", d.what, a, p, d.flag, p)
+			"'fleetctl tenant update TENANT %s %s'", d.noun, a, p, d.flag, p)
 	}
 	return nil
 }

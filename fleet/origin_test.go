@@ -114,17 +114,17 @@ func TestOperatorOpensPrivateRangesAndNeverMetadata(t *testing.T) {
 }
 
 func TestOriginGuardRefusesTheEdgeItselfInEveryForm(t *testing.T) {
-	own := []netip.Addr{netip.MustParseAddr("198.51.100.7"), netip.MustParseAddr("2001:db8::7")}
+	edgeAddrs := []netip.Addr{netip.MustParseAddr("198.51.100.7"), netip.MustParseAddr("2001:db8::7")}
 	open := []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}
 	for form, make := range forms {
-		if err := fleet.CheckOriginAddr(make([4]byte{198, 51, 100, 7}), open, own); err == nil || !strings.Contains(err.Error(), "edge itself") {
+		if err := fleet.CheckOriginAddr(make([4]byte{198, 51, 100, 7}), open, edgeAddrs); err == nil || !strings.Contains(err.Error(), "edge itself") {
 			t.Errorf("%s: %v", form, err)
 		}
 	}
-	if err := fleet.CheckOriginAddr(own[1], nil, own); err == nil {
+	if err := fleet.CheckOriginAddr(edgeAddrs[1], nil, edgeAddrs); err == nil {
 		t.Error("own IPv6 address is allowed")
 	}
-	if err := fleet.CheckOriginAddr(netip.MustParseAddr("198.51.100.8"), nil, own); err != nil {
+	if err := fleet.CheckOriginAddr(netip.MustParseAddr("198.51.100.8"), nil, edgeAddrs); err != nil {
 		t.Error(err)
 	}
 }

@@ -3,13 +3,13 @@ package fleet
 import "time"
 
 const (
-	// MaxOriginsOut bounds Report.OriginsOut, maxOutReason the reason in one of them, in bytes.
-	MaxOriginsOut = 128
-	maxOutReason  = 64
+	// MaxUnhealthyOrigins bounds Report.OriginsOut, maxOutReason the reason in one of them, in bytes.
+	MaxUnhealthyOrigins = 128
+	maxOriginReason     = 64
 )
 
-// OriginOut is one server of a host that a node passes over, while it has another.
-type OriginOut struct {
+// UnhealthyOrigin is one server of a host that a node passes over, while it has another.
+type UnhealthyOrigin struct {
 	Host HostName `json:"host"`
 	// Server is host:port as the node dials it.
 	Server string `json:"server"`
@@ -18,18 +18,18 @@ type OriginOut struct {
 	Since  time.Time `json:"since"`
 }
 
-// validateOriginsOut checks what a node says of origins: it is kept in memory, and shown.
-func (r Report) validateOriginsOut() error {
-	if n := len(r.OriginsOut); n > MaxOriginsOut {
-		return NewError(ErrTooLarge, "origins_out", "%d origins are reported; the limit is %d", n, MaxOriginsOut)
+// validateUnhealthyOrigins checks what a node says of origins: it is kept in memory, and shown.
+func (r Report) validateUnhealthyOrigins() error {
+	if n := len(r.UnhealthyOrigins); n > MaxUnhealthyOrigins {
+		return NewError(ErrTooLarge, "origins_out", "%d origins are reported; the limit is %d", n, MaxUnhealthyOrigins)
 	}
-	for _, o := range r.OriginsOut {
-		if len(o.Host) > 253 || len(o.Server) > 300 || len(o.Reason) > maxOutReason {
+	for _, o := range r.UnhealthyOrigins {
+		if len(o.Host) > 253 || len(o.Server) > 300 || len(o.Reason) > maxOriginReason {
 			return NewError(ErrTooLarge, "origins_out", "an origin out of %d bytes", len(o.Host)+len(o.Server)+len(o.Reason))
 		}
 	}
 	return nil
 }
 
-// CutReason is a reason of at most as many bytes as a report takes.
-func CutReason(s string) string { return s[:min(len(s), maxOutReason)] }
+// TruncateOriginReason is a reason of at most as many bytes as a report takes.
+func TruncateOriginReason(s string) string { return s[:min(len(s), maxOriginReason)] }

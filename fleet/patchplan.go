@@ -9,8 +9,8 @@ import (
 // PatchPlan says how the operating system of edge hosts is patched: what people sign, and all that a host does.
 type PatchPlan struct {
 	Name string `json:"name"`
-	// For is what it is good for, such as the vulnerabilities that it closes.
-	For string `json:"for"`
+	// Description is what it is good for, such as the vulnerabilities that it closes.
+	Description string `json:"for"`
 	// OS is the release of the operating system that it is made for, as HostSystem has it.
 	OS string `json:"os"`
 	// Packages are installed, and no others. One that a host has in this version or a later one stays.
@@ -43,7 +43,7 @@ func (p PatchPlan) Validate() error {
 	if err := ValidateID("plan", p.Name); err != nil {
 		return err
 	}
-	if p.For == "" || len(p.For) > MaxCommentLength {
+	if p.Description == "" || len(p.Description) > MaxCommentLength {
 		return Invalid("for", "say in 1 to %d bytes what plan %s is for", MaxCommentLength, p.Name)
 	}
 	if p.OS == "" || len(p.OS) > maxReportText {
@@ -95,8 +95,8 @@ type PatchReport struct {
 	Since time.Time `json:"since"`
 	// Reason is why the plan fails.
 	Reason string `json:"reason,omitempty"`
-	// Order is the version of the assignment that it was applied for; zero if a person did it.
-	Order Version `json:"order,omitzero"`
+	// Assignment is the version of the assignment that it was applied for; zero if a person did it.
+	Assignment Version `json:"order,omitzero"`
 }
 
 // Validate checks the parts of r that are kept in the replicated state.

@@ -9,14 +9,14 @@ import (
 
 func TestAPatchPlanNamesExactPackages(t *testing.T) {
 	good := func() fleet.PatchPlan {
-		return fleet.PatchPlan{Name: "2027-07-openssl", For: "CVE-2027-1234", OS: "debian 12", Packages: []fleet.PackageVersion{{"libssl3:i386", "1:3.0.17-1~deb12u2+b1"}, {"g++", "4"}}}
+		return fleet.PatchPlan{Name: "2027-07-openssl", Description: "CVE-2027-1234", OS: "debian 12", Packages: []fleet.PackageVersion{{"libssl3:i386", "1:3.0.17-1~deb12u2+b1"}, {"g++", "4"}}}
 	}
 	if err := good().Validate(); err != nil {
 		t.Fatal(err)
 	}
 	for want, change := range map[string]func(*fleet.PatchPlan){
 		"not a valid plan":      func(p *fleet.PatchPlan) { p.Name = "../x" },
-		"what plan":             func(p *fleet.PatchPlan) { p.For = "" },
+		"what plan":             func(p *fleet.PatchPlan) { p.Description = "" },
 		"which release":         func(p *fleet.PatchPlan) { p.OS = "" },
 		"0 packages":            func(p *fleet.PatchPlan) { p.Packages = nil },
 		"is there twice":        func(p *fleet.PatchPlan) { p.Packages[1].Name = p.Packages[0].Name },

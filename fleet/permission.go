@@ -19,8 +19,8 @@ const (
 	// PermNodesRead and PermNodesWrite: edge nodes and their groups; within a tenant the nodes that the client itself runs.
 	PermNodesRead  Permission = "nodes:read"
 	PermNodesWrite Permission = "nodes:write"
-	// PermNodesEnrol: admit new nodes.
-	PermNodesEnrol Permission = "nodes:enrol"
+	// PermNodesEnroll: admit new nodes.
+	PermNodesEnroll Permission = "nodes:enrol"
 	// PermTenantsRead and PermTenantsWrite: customers.
 	PermTenantsRead  Permission = "tenants:read"
 	PermTenantsWrite Permission = "tenants:write"
@@ -61,13 +61,13 @@ const (
 func Permissions() []Permission {
 	return []Permission{
 		PermApprovalsDecide, PermAuditRead, PermClusterOperate, PermClusterRead, PermEventsRead, PermHostsRead, PermHostsWrite,
-		PermNodesEnrol, PermNodesRead, PermNodesWrite, PermRulesRead, PermRulesWrite, PermTenantsRead, PermTenantsWrite,
+		PermNodesEnroll, PermNodesRead, PermNodesWrite, PermRulesRead, PermRulesWrite, PermTenantsRead, PermTenantsWrite,
 		PermTokensRead, PermTokensWrite, PermUsersRead, PermUsersWrite,
 	}
 }
 
 // vendorOnly are the permissions that mean nothing within one tenant.
-var vendorOnly = []Permission{PermClusterOperate, PermClusterRead, PermNodesEnrol, PermTenantsWrite}
+var vendorOnly = []Permission{PermClusterOperate, PermClusterRead, PermNodesEnroll, PermTenantsWrite}
 
 // Validate reports whether p is one that roles can give.
 func (p Permission) Validate() error {
@@ -159,7 +159,7 @@ func BuiltinPermissions(r RoleName) (PermissionSet, bool) {
 	case RoleAPIDeveloper:
 		return NewPermissionSet(PermTenantsRead, PermHostsRead, PermRulesRead), true
 	case RoleDeploy:
-		return NewPermissionSet(PermClusterRead, PermNodesRead, PermNodesWrite, PermNodesEnrol, PermTenantsRead, PermHostsRead, PermRulesRead), true
+		return NewPermissionSet(PermClusterRead, PermNodesRead, PermNodesWrite, PermNodesEnroll, PermTenantsRead, PermHostsRead, PermRulesRead), true
 	}
 	return nil, false
 }

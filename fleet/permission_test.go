@@ -20,7 +20,7 @@ var roleTable = map[fleet.Permission]string{ // administrator, analyst, read_onl
 	fleet.PermEventsRead:      "A N R",
 	fleet.PermHostsRead:       "A N R P D",
 	fleet.PermHostsWrite:      "A N",
-	fleet.PermNodesEnrol:      "a d",
+	fleet.PermNodesEnroll:     "a d",
 	fleet.PermNodesRead:       "A N R D",
 	fleet.PermNodesWrite:      "A D",
 	fleet.PermRulesRead:       "A N R P D",

@@ -22,8 +22,8 @@ func (l RateLimit) Interval() time.Duration {
 	return time.Duration(max(1, l.PerSeconds)) * time.Second / time.Duration(max(1, l.Requests))
 }
 
-// AtOnce is how many requests may come at one time.
-func (l RateLimit) AtOnce() int {
+// EffectiveBurst is how many requests may come at one time.
+func (l RateLimit) EffectiveBurst() int {
 	if l.Burst > 0 {
 		return l.Burst
 	}
@@ -35,16 +35,16 @@ func (l RateLimit) Delay() time.Duration { return time.Duration(l.DelayMS) * tim
 
 func (l RateLimit) validate() error {
 	for _, f := range []struct {
-		name           string
-		n, least, most int
+		name                string
+		n, minimum, maximum int
 	}{
 		{"rate_limit.requests", l.Requests, 1, 1_000_000},
 		{"rate_limit.per_seconds", l.PerSeconds, 0, 86_400},
 		{"rate_limit.burst", l.Burst, 0, 1_000_000},
 		{"rate_limit.delay_ms", l.DelayMS, 0, 5_000},
 	} {
-		if f.n < f.least || f.n > f.most {
-			return Invalid(f.name, "%d: give %d to %d", f.n, f.least, f.most)
+		if f.n < f.minimum || f.n > f.maximum {
+			return Invalid(f.name, "%d: give %d to %d", f.n, f.minimum, f.maximum)
 		}
 	}
 	if l.Status != 0 && (l.Status < 400 || l.Status > 599) {

@@ -38,34 +38,34 @@ func (d Digest) Short() string {
 	return h[:min(12, len(h))]
 }
 
-// HeadKind is what a head is about.
-type HeadKind string
+// ManifestKind is what a head is about.
+type ManifestKind string
 
 // The kinds of heads that nodes follow. Programs and patch plans come by assignments.
 const (
-	// HeadKillSwitch: which kill switches are on.
-	HeadKillSwitch HeadKind = "killswitch"
-	// HeadManaged: which release of the managed rules runs.
-	HeadManaged HeadKind = "managed"
-	// HeadConfig: hosts, origins and modes.
-	HeadConfig HeadKind = "config"
-	// HeadRuleset: the tenants' rules and masks.
-	HeadRuleset HeadKind = "ruleset"
-	// HeadCerts: certificates with sealed keys, and pending challenge answers.
-	HeadCerts HeadKind = "certs"
-	// HeadLists: the tenants' IP lists.
-	HeadLists HeadKind = "lists"
+	// ManifestKillSwitch: which kill switches are on.
+	ManifestKillSwitch ManifestKind = "killswitch"
+	// ManifestManaged: which release of the managed rules runs.
+	ManifestManaged ManifestKind = "managed"
+	// ManifestConfig: hosts, origins and modes.
+	ManifestConfig ManifestKind = "config"
+	// ManifestRuleset: the tenants' rules and masks.
+	ManifestRuleset ManifestKind = "ruleset"
+	// ManifestCerts: certificates with sealed keys, and pending challenge answers.
+	ManifestCerts ManifestKind = "certs"
+	// ManifestLists: the tenants' IP lists.
+	ManifestLists ManifestKind = "lists"
 )
 
-// HeadKinds lists the kinds in the order in which a node applies them: a host never appears before its certificate.
-var HeadKinds = []HeadKind{HeadKillSwitch, HeadManaged, HeadCerts, HeadLists, HeadRuleset, HeadConfig}
+// ManifestKinds lists the kinds in the order in which a node applies them: a host never appears before its certificate.
+var ManifestKinds = []ManifestKind{ManifestKillSwitch, ManifestManaged, ManifestCerts, ManifestLists, ManifestRuleset, ManifestConfig}
 
 // TenantKinds are those whose heads name bundles of tenants.
-var TenantKinds = []HeadKind{HeadCerts, HeadLists, HeadRuleset, HeadConfig}
+var TenantKinds = []ManifestKind{ManifestCerts, ManifestLists, ManifestRuleset, ManifestConfig}
 
 // Validate reports whether k is one of HeadKinds.
-func (k HeadKind) Validate() error {
-	if !slices.Contains(HeadKinds, k) {
+func (k ManifestKind) Validate() error {
+	if !slices.Contains(ManifestKinds, k) {
 		return Invalid("kind", "%q is not a kind of head", string(k))
 	}
 	return nil
@@ -90,28 +90,28 @@ func (v Version) Compare(w Version) int {
 	return 1
 }
 
-// GroupHead is the desired head of one kind for all nodes of a group, as the leader committed it.
-type GroupHead struct {
-	Group   GroupName `json:"group"`
-	Kind    HeadKind  `json:"kind"`
-	Version Version   `json:"version"`
+// GroupManifest is the desired head of one kind for all nodes of a group, as the leader committed it.
+type GroupManifest struct {
+	Group   GroupName    `json:"group"`
+	Kind    ManifestKind `json:"kind"`
+	Version Version      `json:"version"`
 	// Root is the digest of the bundle tree.
 	Root Digest `json:"root"`
 	// Canary, if set, is what one node runs in its place.
-	Canary *CanaryHead `json:"canary,omitempty"`
+	Canary *CanaryManifest `json:"canary,omitempty"`
 	Meta
 }
 
-// CanaryHead is the head of the one node that runs changes before the others. Its generation is after that of the group,
+// CanaryManifest is the head of the one node that runs changes before the others. Its generation is after that of the group,
 // whose next one is after both.
-type CanaryHead struct {
+type CanaryManifest struct {
 	Node    NodeID  `json:"node"`
 	Version Version `json:"version"`
 	Root    Digest  `json:"root"`
 }
 
 // Next is the version after h, and after that of its canary.
-func (h GroupHead) Next() Version {
+func (h GroupManifest) Next() Version {
 	v := h.Version
 	if h.Canary != nil && h.Canary.Version.Compare(v) > 0 {
 		v = h.Canary.Version
@@ -121,7 +121,7 @@ func (h GroupHead) Next() Version {
 }
 
 // For is the version and root that a node is to run.
-func (h GroupHead) For(n NodeID) (Version, Digest) {
+func (h GroupManifest) For(n NodeID) (Version, Digest) {
 	if h.Canary != nil && h.Canary.Node == n {
 		return h.Canary.Version, h.Canary.Root
 	}
@@ -148,12 +148,12 @@ const (
 // ReleaseKinds lists the kinds of release.
 var ReleaseKinds = []ReleaseKind{ReleaseNode, ReleaseRuleset, ReleaseConfig, ReleaseKillSwitch, ReleaseHostPatch}
 
-// Head is the kind of head that says which nodes run a release of kind k; empty if their supervisors get assignments.
-func (k ReleaseKind) Head() HeadKind {
-	return releaseHeads[k]
+// ManifestKind is the kind of head that says which nodes run a release of kind k; empty if their supervisors get assignments.
+func (k ReleaseKind) ManifestKind() ManifestKind {
+	return releaseManifestKinds[k]
 }
 
-var releaseHeads = map[ReleaseKind]HeadKind{ReleaseRuleset: HeadManaged, ReleaseKillSwitch: HeadKillSwitch}
+var releaseManifestKinds = map[ReleaseKind]ManifestKind{ReleaseRuleset: ManifestManaged, ReleaseKillSwitch: ManifestKillSwitch}
 
 // Release is an immutable, content-addressed version of something that reaches nodes in stages.
 type Release struct {
@@ -163,8 +163,8 @@ type Release struct {
 	// Digest is of the content, Size its length in bytes.
 	Digest Digest `json:"digest"`
 	Size   int64  `json:"size"`
-	// Edges are the versions that it may follow; none means that only a new node takes it.
-	Edges []string `json:"edges,omitempty"`
+	// UpgradesFrom are the versions that it may follow; none means that only a new node takes it.
+	UpgradesFrom []string `json:"edges,omitempty"`
 }
 
 // SignedRelease is the statement of a release and who signed it; package release makes and checks it.
@@ -196,12 +196,12 @@ func (r Release) Validate() error {
 	if !slices.Contains(ReleaseKinds, r.Kind) {
 		return Invalid("kind", "%q is not a kind of release: use one of %v", string(r.Kind), ReleaseKinds)
 	}
-	for _, v := range append([]string{r.Version}, r.Edges...) {
+	for _, v := range append([]string{r.Version}, r.UpgradesFrom...) {
 		if !validVersion(v) {
 			return Invalid("version", "%q is not a version: use MAJOR.MINOR.PATCH, such as 1.4.2", v)
 		}
 	}
-	if slices.Contains(r.Edges, r.Version) {
+	if slices.Contains(r.UpgradesFrom, r.Version) {
 		return Invalid("edges", "release %s cannot follow itself", r.Version)
 	}
 	if r.Size <= 0 {

@@ -10,7 +10,7 @@ import (
 
 func TestReleaseInvariants(t *testing.T) {
 	good := func() fleet.Release {
-		return fleet.Release{Kind: fleet.ReleaseNode, Version: "1.4.2", Digest: fleet.DigestOf([]byte("x")), Size: 1, Edges: []string{"1.4.1", "1.3.9"}}
+		return fleet.Release{Kind: fleet.ReleaseNode, Version: "1.4.2", Digest: fleet.DigestOf([]byte("x")), Size: 1, UpgradesFrom: []string{"1.4.1", "1.3.9"}}
 	}
 	for name, tc := range map[string]struct {
 		change func(*fleet.Release)
@@ -21,11 +21,11 @@ func TestReleaseInvariants(t *testing.T) {
 		"a version has three numbers":          {func(r *fleet.Release) { r.Version = "1.4" }, "MAJOR.MINOR.PATCH"},
 		"a version has no leading zeros":       {func(r *fleet.Release) { r.Version = "1.04.2" }, "MAJOR.MINOR.PATCH"},
 		"a version has no pre-release":         {func(r *fleet.Release) { r.Version = "1.4.2-rc1" }, "MAJOR.MINOR.PATCH"},
-		"an edge is a version":                 {func(r *fleet.Release) { r.Edges = []string{"latest"} }, "MAJOR.MINOR.PATCH"},
-		"a release does not follow itself":     {func(r *fleet.Release) { r.Edges = []string{"1.4.2"} }, "cannot follow itself"},
+		"an edge is a version":                 {func(r *fleet.Release) { r.UpgradesFrom = []string{"latest"} }, "MAJOR.MINOR.PATCH"},
+		"a release does not follow itself":     {func(r *fleet.Release) { r.UpgradesFrom = []string{"1.4.2"} }, "cannot follow itself"},
 		"an empty release is refused":          {func(r *fleet.Release) { r.Size = 0 }, "0 bytes"},
 		"a release without digest is refused":  {func(r *fleet.Release) { r.Digest = "" }, "not a digest"},
-		"a release of a new node has no edges": {func(r *fleet.Release) { r.Edges = nil }, ""},
+		"a release of a new node has no edges": {func(r *fleet.Release) { r.UpgradesFrom = nil }, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := good()

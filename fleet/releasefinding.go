@@ -16,8 +16,8 @@ type ReleaseFinding struct {
 	// Note says more to people.
 	Note string `json:"note,omitempty"`
 	// ClosedAt is when it was found to be none, or to be dealt with, and Closed why; zero while it is open.
-	ClosedAt time.Time `json:"closed_at,omitzero"`
-	Closed   string    `json:"closed,omitempty"`
+	ClosedAt    time.Time `json:"closed_at,omitzero"`
+	CloseReason string    `json:"closed,omitempty"`
 	Meta
 }
 
@@ -35,19 +35,19 @@ const (
 // FindingSeverities lists them, the worst first.
 var FindingSeverities = []FindingSeverity{FindingCritical, FindingHigh, FindingMedium, FindingLow}
 
-// deadlines are within how many days of a finding nodes run another release.
-var deadlines = map[FindingSeverity]int{FindingCritical: 7, FindingHigh: 30, FindingMedium: 90, FindingLow: 180}
+// deadlineDays are within how many days of a finding nodes run another release.
+var deadlineDays = map[FindingSeverity]int{FindingCritical: 7, FindingHigh: 30, FindingMedium: 90, FindingLow: 180}
 
 // Validate reports whether s is one of the severities.
 func (s FindingSeverity) Validate() error {
-	if deadlines[s] == 0 {
+	if deadlineDays[s] == 0 {
 		return Invalid("severity", "%q is not a severity: use critical, high, medium or low", string(s))
 	}
 	return nil
 }
 
 // Due is by when something as bad as s is to be dealt with that was found at a time.
-func (s FindingSeverity) Due(found time.Time) time.Time { return found.AddDate(0, 0, deadlines[s]) }
+func (s FindingSeverity) Due(found time.Time) time.Time { return found.AddDate(0, 0, deadlineDays[s]) }
 
 // MaxFindings bounds the findings that are kept.
 const MaxFindings = 1000
@@ -55,8 +55,8 @@ const MaxFindings = 1000
 // FindingID names a finding.
 func FindingID(release, name string) string { return release + "/" + name }
 
-// Open reports whether the finding is to be dealt with.
-func (f ReleaseFinding) Open() bool { return f.ClosedAt.IsZero() }
+// IsOpen reports whether the finding is to be dealt with.
+func (f ReleaseFinding) IsOpen() bool { return f.ClosedAt.IsZero() }
 
 // Due is when no node may run the release any more.
 func (f ReleaseFinding) Due() time.Time { return f.Severity.Due(f.CreatedAt) }
@@ -83,11 +83,11 @@ func (f ReleaseFinding) Validate() error {
 	return nil
 }
 
-// Despite names the open critical findings of a release, with which it goes further only if somebody overrides them and gives a reason:
+// CheckFindings names the open critical findings of a release, with which it goes further only if somebody overrides them and gives a reason:
 // ErrConflict without the first, ErrInvalid without the second.
-func Despite(findings []ReleaseFinding, r ListedRelease, override bool, reason string) (names []string, err error) {
+func CheckFindings(findings []ReleaseFinding, r ListedRelease, override bool, reason string) (names []string, err error) {
 	for _, f := range findings {
-		if !f.Bars(r) {
+		if !f.Blocks(r) {
 			continue
 		}
 		if !override {
@@ -101,7 +101,7 @@ func Despite(findings []ReleaseFinding, r ListedRelease, override bool, reason s
 	return names, nil
 }
 
-// Bars reports whether f keeps a release from nodes unless people overrule it.
-func (f ReleaseFinding) Bars(r ListedRelease) bool {
-	return r.Kind == "" && f.Release == r.Version && f.Severity == FindingCritical && f.Open()
+// Blocks reports whether f keeps a release from nodes unless people overrule it.
+func (f ReleaseFinding) Blocks(r ListedRelease) bool {
+	return r.Kind == "" && f.Release == r.Version && f.Severity == FindingCritical && f.IsOpen()
 }

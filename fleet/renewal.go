@@ -23,8 +23,8 @@ type NodeLock struct {
 	Reason string    `json:"reason"`
 }
 
-// Refusal says why nothing is answered to the node: it was revoked, or is locked. Nil when it is welcome.
-func (n Node) Refusal() error {
+// CheckAccess says why nothing is answered to the node: it was revoked, or is locked. Nil when it is welcome.
+func (n Node) CheckAccess() error {
 	switch {
 	case !n.Identity.RevokedAt.IsZero():
 		return NewError(ErrDenied, "node", "node %s was revoked at %s: it never comes back under this name; enrol the machine as a new node with the token of `fleetctl node join-token`", n.ID, n.Identity.RevokedAt.UTC().Format(time.RFC3339))

@@ -14,8 +14,8 @@ const (
 	ReasonOriginUnresolved = "ORIGIN_UNRESOLVED"
 	// ReasonOriginNoInstance: no instance is healthy now, and the last ones that were are kept.
 	ReasonOriginNoInstance = "ORIGIN_NO_INSTANCE"
-	// ReasonOriginRefused: an instance has an address that an origin must not have.
-	ReasonOriginRefused = "ORIGIN_REFUSED"
+	// ReasonOriginRejected: an instance has an address that an origin must not have.
+	ReasonOriginRejected = "ORIGIN_REFUSED"
 )
 
 // HostOrigins is what the Consul services among a host's origins stand for. It is written by the leader only.
@@ -31,14 +31,14 @@ type ResolvedOrigin struct {
 	URL string `json:"url"`
 	// Instances are the servers that requests are sent to, sorted.
 	Instances []Origin `json:"instances"`
-	// Refused are healthy instances that requests are not sent to.
-	Refused []RefusedInstance `json:"refused,omitempty"`
+	// Rejected are healthy instances that requests are not sent to.
+	Rejected []RejectedInstance `json:"refused,omitempty"`
 	// Condition is true when the instances are what Consul says.
 	Condition Condition `json:"condition"`
 }
 
-// RefusedInstance is an instance that a host must not have as its origin.
-type RefusedInstance struct {
+// RejectedInstance is an instance that a host must not have as its origin.
+type RejectedInstance struct {
 	// Instance is its URL.
 	Instance string `json:"instance"`
 	// Reason says why, and what to do.
@@ -66,26 +66,26 @@ func (i Instance) Origin(scheme string) Origin {
 }
 
 // CheckInstance refuses an instance of a service as CheckOrigins does an origin that a person wrote.
-func (h Host) CheckInstance(o Origin, zone HostName, allowed []netip.Prefix, own []netip.Addr) error {
+func (h Host) CheckInstance(o Origin, zone HostName, allowed []netip.Prefix, edgeAddrs []netip.Addr) error {
 	h.Spec.Origins = []Origin{o}
-	return h.CheckOrigins(zone, allowed, own)
+	return h.CheckOrigins(zone, allowed, edgeAddrs)
 }
 
 // Servers are the origins of h as edge nodes need them: services are replaced by their instances, as far as allowed still
 // permits. None are left when no service has an instance yet.
 func (h Host) Servers(resolved HostOrigins, allowed []netip.Prefix) []Origin {
-	named := false
+	hasConsul := false
 	for _, o := range h.Spec.Origins {
-		named = named || o.IsConsul()
+		hasConsul = hasConsul || o.IsConsul()
 	}
-	if !named {
+	if !hasConsul {
 		return h.Spec.Origins
 	}
 	var out []Origin
-	have := map[string]bool{}
+	seen := map[string]bool{}
 	add := func(o Origin) {
-		if !have[o.URL] && len(out) < MaxOriginsPerHost {
-			have[o.URL] = true
+		if !seen[o.URL] && len(out) < MaxOriginsPerHost {
+			seen[o.URL] = true
 			out = append(out, o)
 		}
 	}

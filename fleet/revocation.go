@@ -62,12 +62,12 @@ type Revocation struct {
 	Serial     string   `json:"serial"`
 	Issuer     string   `json:"issuer"`
 	SPKI       string   `json:"spki"`
-	// Authority is the directory of the CA that issued it, if it is known.
-	Authority string    `json:"authority,omitempty"`
-	NotAfter  time.Time `json:"not_after"`
+	// CA is the directory of the CA that issued it, if it is known.
+	CA       string    `json:"authority,omitempty"`
+	NotAfter time.Time `json:"not_after"`
 	// Reason is why; Now: it does not wait for its successor.
-	Reason RevocationReason `json:"reason"`
-	Now    bool             `json:"now,omitempty"`
+	Reason    RevocationReason `json:"reason"`
+	Immediate bool             `json:"now,omitempty"`
 
 	State RevocationState `json:"state"`
 	// Attempts counts those that failed; NextAttempt is when the next may begin, Problem what the authority said last.
@@ -84,15 +84,15 @@ type RevocationRecord struct {
 	Chain string `json:"chain"`
 }
 
-// RevocationOf is the revocation of c.
-func RevocationOf(c Certificate, reason RevocationReason, now bool) RevocationRecord {
+// NewRevocation is the revocation of c.
+func NewRevocation(c Certificate, reason RevocationReason, immediate bool) RevocationRecord {
 	return RevocationRecord{Chain: c.Chain, Revocation: Revocation{
 		ID: string(c.Host) + "/" + c.Serial, Host: c.Host, Tenant: c.Tenant, Generation: c.Generation, Serial: c.Serial,
-		Issuer: c.Issuer, SPKI: c.SPKI, Authority: c.Authority, NotAfter: c.NotAfter, Reason: reason, Now: now, State: RevocationWaiting,
+		Issuer: c.Issuer, SPKI: c.SPKI, CA: c.CA, NotAfter: c.NotAfter, Reason: reason, Immediate: immediate, State: RevocationWaiting,
 	}}
 }
 
-// Served reports whether what comes after the certificate is served, so that revoking it breaks nobody.
-func (r Revocation) Served(h Host, exists bool) bool {
-	return r.Now || !exists || h.Deleting() || h.Tenant != r.Tenant || h.Observed.VerifiedGeneration > r.Generation
+// IsSuperseded reports whether what comes after the certificate is served, so that revoking it breaks nobody.
+func (r Revocation) IsSuperseded(h Host, exists bool) bool {
+	return r.Immediate || !exists || h.Deleting() || h.Tenant != r.Tenant || h.Observed.VerifiedGeneration > r.Generation
 }

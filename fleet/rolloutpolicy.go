@@ -17,8 +17,8 @@ type RolloutPolicy struct {
 	AllowOutage bool `json:"allow_outage,omitempty"`
 	// Probation is for how many seconds a host judges the release before it keeps it.
 	Probation int `json:"probation_seconds"`
-	// Patience is for how many seconds the rollout holds itself, for want of evidence or of nodes, before it goes back.
-	Patience int `json:"patience_seconds"`
+	// HoldTimeout is for how many seconds the rollout holds itself, for want of evidence or of nodes, before it goes back.
+	HoldTimeout int `json:"patience_seconds"`
 	// MinRequests is the least number that says something of a cohort; 0 has no gate compare traffic.
 	MinRequests uint64      `json:"min_requests"`
 	Thresholds  []Threshold `json:"thresholds,omitempty"`
@@ -40,8 +40,8 @@ type GroupUpdates struct {
 // MaxStable bounds GroupUpdates.Stable.
 const MaxStable = 5
 
-// Back is what a rollback of a release goes to: the last stable one that is another, and still listed. Nothing, if there is none.
-func (u GroupUpdates) Back(from ListedRelease, listed func(version string) Digest) ListedRelease {
+// RollbackTarget is what a rollback of a release goes to: the last stable one that is another, and still listed. Nothing, if there is none.
+func (u GroupUpdates) RollbackTarget(from ListedRelease, listed func(version string) Digest) ListedRelease {
 	for _, s := range u.Stable {
 		if s.Version != from.Version && listed(s.Version) == s.Digest {
 			return s
@@ -50,8 +50,8 @@ func (u GroupUpdates) Back(from ListedRelease, listed func(version string) Diges
 	return ListedRelease{}
 }
 
-// Ended is u after a rollout of r: r is the stable release if it was good, and none of them if not.
-func (u GroupUpdates) Ended(r ListedRelease, good bool) GroupUpdates {
+// RecordResult is u after a rollout of r: r is the stable release if it was good, and none of them if not.
+func (u GroupUpdates) RecordResult(r ListedRelease, good bool) GroupUpdates {
 	rest := slices.DeleteFunc(slices.Clone(u.Stable), func(s ListedRelease) bool { return s.Version == r.Version })
 	if good {
 		rest = append([]ListedRelease{r}, rest...)
@@ -73,8 +73,8 @@ type WaveSpec struct {
 	Bake int `json:"bake_seconds"`
 }
 
-// Takes reports whether a node may be in the wave.
-func (w WaveSpec) Takes(n NodeSpec) bool {
+// Matches reports whether a node may be in the wave.
+func (w WaveSpec) Matches(n NodeSpec) bool {
 	return (len(w.Regions) == 0 || slices.Contains(w.Regions, n.Region)) && n.Labels.Has(w.Labels)
 }
 
@@ -89,8 +89,8 @@ type Window struct {
 	To   int `json:"to"`
 }
 
-// Holds reports whether t is in w.
-func (w Window) Holds(t time.Time) bool {
+// Contains reports whether t is in w.
+func (w Window) Contains(t time.Time) bool {
 	t = t.UTC()
 	minute := t.Hour()*60 + t.Minute()
 	return (len(w.Days) == 0 || slices.Contains(w.Days, t.Weekday())) && minute >= w.From && minute < w.To
@@ -109,8 +109,8 @@ type Freeze struct {
 	Except string `json:"except,omitempty"`
 	// Only is the one release of the programs that it holds; empty is everything.
 	Only string `json:"only,omitempty"`
-	// Emergency: rollouts for emergencies go on all the same.
-	Emergency bool `json:"emergency,omitempty"`
+	// AllowEmergency: rollouts for emergencies go on all the same.
+	AllowEmergency bool `json:"emergency,omitempty"`
 	// Expires is when it ends.
 	Expires time.Time `json:"expires"`
 	Meta
@@ -122,11 +122,11 @@ const (
 	MaxFreeze  = 366 * 24 * time.Hour
 )
 
-// Stops reports whether f holds a rollout of a release to a group. A pin is to a release of the programs, and lets patches and managed rules pass.
-func (f Freeze) Stops(g GroupName, r ListedRelease, now time.Time) bool {
+// Blocks reports whether f holds a rollout of a release to a group. A pin is to a release of the programs, and lets patches and managed rules pass.
+func (f Freeze) Blocks(g GroupName, r ListedRelease, now time.Time) bool {
 	excepted := f.Except != "" && (f.Except == r.Version || r.Kind != "")
-	meant := f.Only == "" || f.Only == r.Version && r.Kind == ""
-	return now.Before(f.Expires) && (f.Group == "" || f.Group == g) && meant && !excepted
+	targeted := f.Only == "" || f.Only == r.Version && r.Kind == ""
+	return now.Before(f.Expires) && (f.Group == "" || f.Group == g) && targeted && !excepted
 }
 
 // Validate checks the invariants of f.
@@ -157,7 +157,7 @@ type Metric string
 // The metrics. Shares are of requests, times in seconds; memory, in bytes, and goroutines are the mean of the workers.
 const (
 	MetricErrors      Metric = "errors"
-	MetricOwnErrors   Metric = "own_errors"
+	MetricEdgeErrors  Metric = "own_errors"
 	MetricPanics      Metric = "panics"
 	MetricTLSFailures Metric = "tls_failures"
 	MetricBlocked     Metric = "blocked"
@@ -170,7 +170,7 @@ const (
 )
 
 // Metrics lists the metrics.
-var Metrics = []Metric{MetricErrors, MetricOwnErrors, MetricPanics, MetricTLSFailures, MetricBlocked, MetricDetected, MetricLatencyP50, MetricLatencyP99, MetricCPU, MetricMemory, MetricGoroutines}
+var Metrics = []Metric{MetricErrors, MetricEdgeErrors, MetricPanics, MetricTLSFailures, MetricBlocked, MetricDetected, MetricLatencyP50, MetricLatencyP99, MetricCPU, MetricMemory, MetricGoroutines}
 
 // Threshold says which value of a metric is too far from that of the other nodes.
 type Threshold struct {
@@ -178,18 +178,18 @@ type Threshold struct {
 	// Factor and Margin: more than Factor times the usual, and Margin, fails.
 	Factor float64 `json:"factor"`
 	Margin float64 `json:"margin"`
-	// Less: less than the usual divided by it fails; 0 is never too little.
-	Less float64 `json:"less,omitempty"`
+	// DropFactor: less than the usual divided by it fails; 0 is never too little.
+	DropFactor float64 `json:"less,omitempty"`
 }
 
 // DefaultThresholds are those of a policy that names none.
 var DefaultThresholds = []Threshold{
 	{Metric: MetricErrors, Factor: 2, Margin: 0.01},
-	{Metric: MetricOwnErrors, Factor: 2, Margin: 0.003},
+	{Metric: MetricEdgeErrors, Factor: 2, Margin: 0.003},
 	{Metric: MetricPanics, Factor: 2, Margin: 0.003},
 	{Metric: MetricTLSFailures, Factor: 2, Margin: 0.02},
-	{Metric: MetricBlocked, Factor: 2, Margin: 0.05, Less: 4},
-	{Metric: MetricDetected, Factor: 2, Margin: 0.05, Less: 4},
+	{Metric: MetricBlocked, Factor: 2, Margin: 0.05, DropFactor: 4},
+	{Metric: MetricDetected, Factor: 2, Margin: 0.05, DropFactor: 4},
 	{Metric: MetricLatencyP50, Factor: 3, Margin: 0.005},
 	{Metric: MetricLatencyP99, Factor: 4, Margin: 0.05},
 	{Metric: MetricCPU, Factor: 2, Margin: 0.0005},
@@ -201,32 +201,32 @@ var DefaultThresholds = []Threshold{
 func DefaultRolloutPolicy() RolloutPolicy {
 	return RolloutPolicy{
 		Waves:     []WaveSpec{{Nodes: 1, Bake: 600}, {Percent: 10, Bake: 600}, {Percent: 50, Bake: 300}, {Percent: 100, Bake: 300}},
-		Probation: 30, Patience: 1800, MinRequests: 1000,
+		Probation: 30, HoldTimeout: 1800, MinRequests: 1000,
 	}
 }
 
-// Emergency is p for a hole that must be closed now: a canary for a minute at least, a tenth, and all.
-func (p RolloutPolicy) Emergency() RolloutPolicy {
+// ForEmergency is p for a hole that must be closed now: a canary for a minute at least, a tenth, and all.
+func (p RolloutPolicy) ForEmergency() RolloutPolicy {
 	p.Waves = []WaveSpec{{Nodes: 1, Bake: 60}, {Percent: 10, Bake: 60}, {Percent: 100, Bake: 60}}
 	p.Windows = slices.DeleteFunc(slices.Clone(p.Windows), func(w Window) bool { return w.Owner == Client })
 	return p
 }
 
-// Hasty reports whether p takes a release to a group of so many nodes faster than the lane for emergencies: without a gate, or to more than a
+// IsFasterThanEmergency reports whether p takes a release to a group of so many nodes faster than the lane for emergencies: without a gate, or to more than a
 // tenth of them before it was watched for two minutes.
-func (p RolloutPolicy) Hasty(nodes int) bool {
-	watched := 0
+func (p RolloutPolicy) IsFasterThanEmergency(nodes int) bool {
+	bakeSeconds := 0
 	for i, w := range p.Waves {
 		// A later wave that chooses its nodes may find none, and is left out with its bake.
-		if sure := i == 0 || len(w.Regions)+len(w.Labels) == 0; sure && w.Percent <= 10 && w.Nodes <= max(1, nodes/10) {
-			watched += w.Bake
+		if guaranteed := i == 0 || len(w.Regions)+len(w.Labels) == 0; guaranteed && w.Percent <= 10 && w.Nodes <= max(1, nodes/10) {
+			bakeSeconds += w.Bake
 		}
 	}
-	return p.MinRequests == 0 || watched < 120
+	return p.MinRequests == 0 || bakeSeconds < 120
 }
 
-// Named is p for nodes that their owner names, all of them at once but for the first.
-func (p RolloutPolicy) Named(allowOutage bool) RolloutPolicy {
+// ForNamedNodes is p for nodes that their owner names, all of them at once but for the first.
+func (p RolloutPolicy) ForNamedNodes(allowOutage bool) RolloutPolicy {
 	p.Waves = []WaveSpec{{Nodes: 1, Bake: 60}, {Percent: 100, Bake: 60}}
 	p.AllowOutage = p.AllowOutage || allowOutage
 	return p
@@ -255,12 +255,12 @@ func (p RolloutPolicy) Validate() error {
 	if last := p.Waves[len(p.Waves)-1]; last.Percent != 100 || len(last.Regions)+len(last.Labels) > 0 {
 		return Invalid("waves", "the last wave has to take all nodes that are left: give it 100 %% and neither regions nor labels")
 	}
-	if p.Probation < 0 || p.Probation > MaxProbation || p.Patience <= 0 || p.Patience > MaxWaveSeconds || p.MaxUnavailable < 0 {
-		return Invalid("policy", "a probation of %d s, a patience of %d s and %d unavailable nodes: give 0 to %d s, 1 to %d s, and no fewer than 0", p.Probation, p.Patience, p.MaxUnavailable, MaxProbation, MaxWaveSeconds)
+	if p.Probation < 0 || p.Probation > MaxProbation || p.HoldTimeout <= 0 || p.HoldTimeout > MaxWaveSeconds || p.MaxUnavailable < 0 {
+		return Invalid("policy", "a probation of %d s, a patience of %d s and %d unavailable nodes: give 0 to %d s, 1 to %d s, and no fewer than 0", p.Probation, p.HoldTimeout, p.MaxUnavailable, MaxProbation, MaxWaveSeconds)
 	}
 	for _, t := range p.Thresholds {
-		if !slices.Contains(Metrics, t.Metric) || t.Factor < 1 || t.Margin < 0 || t.Less != 0 && t.Less < 1 {
-			return Invalid("thresholds", "a threshold for %q of factor %g, margin %g and less %g: use one of %v, factors from 1, and no negative margin", string(t.Metric), t.Factor, t.Margin, t.Less, Metrics)
+		if !slices.Contains(Metrics, t.Metric) || t.Factor < 1 || t.Margin < 0 || t.DropFactor != 0 && t.DropFactor < 1 {
+			return Invalid("thresholds", "a threshold for %q of factor %g, margin %g and less %g: use one of %v, factors from 1, and no negative margin", string(t.Metric), t.Factor, t.Margin, t.DropFactor, Metrics)
 		}
 	}
 	for _, w := range p.Windows {
@@ -301,19 +301,19 @@ type Verdict struct {
 	// Requests are those of the nodes that took the release, Control those that they are compared with.
 	Requests uint64 `json:"requests"`
 	Control  uint64 `json:"control"`
-	// Own: there were no other nodes to compare with, only what the same ones did before.
-	Own    bool        `json:"own_history,omitempty"`
-	Checks []GateCheck `json:"checks,omitempty"`
+	// OwnHistory: there were no other nodes to compare with, only what the same ones did before.
+	OwnHistory bool        `json:"own_history,omitempty"`
+	Checks     []GateCheck `json:"checks,omitempty"`
 }
 
 // GateCheck is one metric of a verdict.
 type GateCheck struct {
 	Metric   Metric  `json:"metric"`
 	Observed float64 `json:"observed"`
-	Usual    float64 `json:"usual"`
-	// Least and Most are between which Observed passes; a Least of 0 is none.
-	Least  float64 `json:"least,omitempty"`
-	Most   float64 `json:"most"`
+	Baseline float64 `json:"usual"`
+	// Min and Most are between which Observed passes; a Least of 0 is none.
+	Min    float64 `json:"least,omitempty"`
+	Max    float64 `json:"most"`
 	Result Result  `json:"result"`
 }
 
@@ -322,7 +322,7 @@ func (r NodeRollout) Stage() string {
 	switch {
 	case r.State != NodeRolloutActive:
 		return string(r.State)
-	case !r.Bake.IsZero():
+	case !r.BakeUntil.IsZero():
 		return "bake"
 	case r.Wave == 0:
 		return "canary"

@@ -62,8 +62,8 @@ const (
 	AttackUninspected AttackType = "uninspected"
 )
 
-// Notice reports whether events of type t are notices to people, and about no request.
-func (t AttackType) Notice() bool {
+// IsNotice reports whether events of type t are notices to people, and about no request.
+func (t AttackType) IsNotice() bool {
 	return t == AttackTrigger || t == AttackIncident || t == AttackIntegration || t == AttackUninspected
 }
 

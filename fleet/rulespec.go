@@ -89,10 +89,10 @@ func (s RuleSpec) Expired(now time.Time) bool {
 // Extended reports whether s is more than a detector for good, which is all that members of the first format know.
 func (s RuleSpec) Extended() bool { return s.Kind != RuleRegex || !s.ExpiresAt.IsZero() }
 
-// fields are the fields of a kind of rule beside those that every kind has.
-type fields struct{ required, optional []string }
+// kindFields are the fields of a kind of rule beside those that every kind has.
+type kindFields struct{ required, optional []string }
 
-var ruleFields = map[RuleKind]fields{
+var ruleFields = map[RuleKind]kindFields{
 	RuleRegex:             {required: []string{"pattern", "attack_type"}, optional: []string{"point", "experimental"}},
 	RuleVPatch:            {optional: []string{"point", "pattern", "attack_types"}},
 	RuleDisableAttackType: {required: []string{"attack_types"}, optional: []string{"point"}},
@@ -104,14 +104,14 @@ var ruleFields = map[RuleKind]fields{
 	RuleRateLimit:         {required: []string{"rate_limit"}, optional: []string{"point"}},
 }
 
-// field is one field of a rule that not every kind has.
-type field struct {
+// specField is one field of a rule that not every kind has.
+type specField struct {
 	name string
 	set  bool
 }
 
-func (s RuleSpec) fields() []field {
-	return []field{
+func (s RuleSpec) fields() []specField {
+	return []specField{
 		{"point", len(s.Point) > 0},
 		{"pattern", s.Pattern != ""},
 		{"attack_type", s.AttackType != ""},
@@ -156,14 +156,14 @@ func (s RuleSpec) Validate() error {
 
 // validateShape holds the fields of s against those of its kind.
 func (s RuleSpec) validateShape() error {
-	of, known := ruleFields[s.Kind]
+	allowed, known := ruleFields[s.Kind]
 	if !known {
 		return Invalid("kind", "%q is not a kind of rule: use one of %v", string(s.Kind), RuleKinds)
 	}
 	for _, f := range s.fields() {
-		switch required := slices.Contains(of.required, f.name); {
-		case f.set && !required && !slices.Contains(of.optional, f.name):
-			return Invalid(f.name, "a rule of kind %s has no %s, it has %s: remove it", s.Kind, f.name, strings.Join(slices.Concat(of.required, of.optional), ", "))
+		switch required := slices.Contains(allowed.required, f.name); {
+		case f.set && !required && !slices.Contains(allowed.optional, f.name):
+			return Invalid(f.name, "a rule of kind %s has no %s, it has %s: remove it", s.Kind, f.name, strings.Join(slices.Concat(allowed.required, allowed.optional), ", "))
 		case !f.set && required && f.name == "pattern":
 			return Invalid("pattern", "the pattern has 0 bytes: give 1 to %d", MaxPatternLength)
 		case !f.set && required:
@@ -238,8 +238,8 @@ func validateRuleIDs(ids []string) error {
 	return nil
 }
 
-// edgeHeaders are response headers that frame the answer, or that the edge sets itself.
-var edgeHeaders = []string{
+// reservedResponseHeaders are response headers that frame the answer, or that the edge sets itself.
+var reservedResponseHeaders = []string{
 	"connection", "keep-alive", "proxy-connection", "transfer-encoding", "te", "trailer", "upgrade", "content-length", "content-type",
 	"content-encoding", "content-range", "date", "set-cookie", "strict-transport-security", "x-request-id", "alt-svc",
 }
@@ -252,7 +252,7 @@ func validateHeader(name, value string) error {
 	switch {
 	case len(name) > maxName || strings.ContainsFunc(name, func(c rune) bool { return !token(c) }):
 		return Invalid("header", "%.80q is not the name of a header: use letters, digits and '-', at most %d", name, maxName)
-	case slices.Contains(edgeHeaders, strings.ToLower(name)):
+	case slices.Contains(reservedResponseHeaders, strings.ToLower(name)):
 		return Invalid("header", "%s belongs to the edge or to the origin's answer, and no rule sets it", name)
 	case len(value) > maxValue || strings.ContainsFunc(value, func(c rune) bool { return c < ' ' && c != '\t' || c >= 0x7f }):
 		return Invalid("value", "the value has %d bytes: give printable ASCII, at most %d", len(value), maxValue)

@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-// HeadSubject and the subjects below are the NATS subjects of a node's session. A node may publish and subscribe on its own only; the members' authenticator
+// ManifestSubject and the subjects below are the NATS subjects of a node's session. A node may publish and subscribe on its own only; the members' authenticator
 // maps the certificate's SPIFFE ID to exactly these.
-func (n NodeID) HeadSubject() string { return "hd.node." + string(n) }
+func (n NodeID) ManifestSubject() string { return "hd.node." + string(n) }
 
-// HeadSubject carries the heads that all nodes of a group share.
-func (g GroupName) HeadSubject() string { return "hd.group." + string(g) }
+// ManifestSubject carries the heads that all nodes of a group share.
+func (g GroupName) ManifestSubject() string { return "hd.group." + string(g) }
 
 // ReportSubject carries a node's Report.
 func (n NodeID) ReportSubject() string { return "st." + string(n) }
@@ -47,10 +47,10 @@ const (
 	BlobErrorHeader = "Blob-Error"
 )
 
-// SignedHead is an encoded head and its signature; package head makes and checks it.
-type SignedHead struct {
-	// Head is the exact JSON that was signed.
-	Head json.RawMessage `json:"head"`
+// SignedManifest is an encoded head and its signature; package head makes and checks it.
+type SignedManifest struct {
+	// Manifest is the exact JSON that was signed.
+	Manifest json.RawMessage `json:"head"`
 	// KeyID is the first 8 bytes of the SHA-256 of the public key, hex.
 	KeyID     string `json:"key_id"`
 	Signature []byte `json:"signature"`
@@ -66,9 +66,9 @@ type KeyEnvelope struct {
 	Ciphertext []byte `json:"ciphertext"`
 }
 
-// HeadSet answers a poll: all heads of the node, the group key, and where the members are now.
-type HeadSet struct {
-	Heads []SignedHead `json:"heads"`
+// ManifestSet answers a poll: all heads of the node, the group key, and where the members are now.
+type ManifestSet struct {
+	Manifests []SignedManifest `json:"heads"`
 	// Blobs are contents that came with these heads, when they are few bytes: who has them need not fetch them.
 	Blobs [][]byte `json:"blobs,omitempty"`
 	// Incarnation is the statement of the cluster's incarnation; nil in the first.
@@ -97,41 +97,41 @@ type Report struct {
 	Sent     time.Time `json:"sent"`
 	Software string    `json:"software"`
 	Serving  bool      `json:"serving"`
-	// Heads are all in a heartbeat. Those that a report between two leaves out are as they were in this boot.
-	Heads []HeadReport `json:"heads"`
+	// Manifests are all in a heartbeat. Those that a report between two leaves out are as they were in this boot.
+	Manifests []ManifestReport `json:"heads"`
 	// Counters are totals since boot, by tenant: MaxCounters at most, the other tenants' follow in the next reports.
 	Counters []TenantCounters `json:"counters,omitempty"`
 	// Uncertified are hosts of the node's configuration that clients came for with TLS since the last report although they
 	// have no certificate: their DNS is worth a look. One that is lost is told again while clients come.
 	Uncertified []HostName `json:"uncertified,omitempty"`
-	// OriginsOut are the origins that the node passes over.
-	OriginsOut []OriginOut `json:"origins_out,omitempty"`
+	// UnhealthyOrigins are the origins that the node passes over.
+	UnhealthyOrigins []UnhealthyOrigin `json:"origins_out,omitempty"`
 	// Uninspected are the totals of hosts with recent requests that got no inspection slot, MaxUninspected at most.
 	Uninspected []HostUninspected `json:"uninspected,omitempty"`
 	// Spooled counts the hits of tenants with events that a majority of members does not hold yet.
 	Spooled []SpoolTotal `json:"spooled,omitempty"`
-	// Refused are tenants' bundles that the node does not run, MaxRefused at most: it runs what those tenants had before.
-	Refused []BundleRefusal `json:"refused,omitempty"`
-	// Host is what the supervisor says of the host's programs, and Vitals how the worker does.
-	Host   *HostReport `json:"host,omitempty"`
-	Vitals *Vitals     `json:"vitals,omitempty"`
+	// Rejected are tenants' bundles that the node does not run, MaxRefused at most: it runs what those tenants had before.
+	Rejected []BundleRejection `json:"refused,omitempty"`
+	// Supervisor is what the supervisor says of the host's programs, and Vitals how the worker does.
+	Supervisor *SupervisorReport `json:"host,omitempty"`
+	Metrics    *HealthMetrics    `json:"vitals,omitempty"`
 	// Format is the newest format of bundles that the node understands.
 	Format int `json:"format,omitempty"`
 }
 
-// After is r with the heads that it leaves out, if the known ones are of its boot.
-func (r Report) After(boot string, known []HeadReport) Report {
+// MergeKnown is r with the heads that it leaves out, if the known ones are of its boot.
+func (r Report) MergeKnown(boot string, known []ManifestReport) Report {
 	if boot == r.Boot {
-		r.Heads = MergeHeads(known, r.Heads)
+		r.Manifests = MergeManifestReports(known, r.Manifests)
 	}
 	return r
 }
 
-// MergeHeads returns known with newer in place of those of their kinds; new kinds come last.
-func MergeHeads(known, newer []HeadReport) []HeadReport {
+// MergeManifestReports returns known with newer in place of those of their kinds; new kinds come last.
+func MergeManifestReports(known, newer []ManifestReport) []ManifestReport {
 	all := slices.Clone(known)
 	for _, h := range newer {
-		if i := slices.IndexFunc(all, func(o HeadReport) bool { return o.Kind == h.Kind }); i >= 0 {
+		if i := slices.IndexFunc(all, func(o ManifestReport) bool { return o.Kind == h.Kind }); i >= 0 {
 			all[i] = h
 		} else {
 			all = append(all, h)
@@ -140,21 +140,21 @@ func MergeHeads(known, newer []HeadReport) []HeadReport {
 	return all
 }
 
-// BundleRefusal is one tenant's bundle that a node does not run. The other tenants' are not touched by it.
-type BundleRefusal struct {
-	Tenant TenantID `json:"tenant"`
-	Kind   HeadKind `json:"kind"`
-	Digest Digest   `json:"digest"`
-	Reason string   `json:"reason"`
-	// Needs is the format of the bundle where the node is too old for it.
-	Needs int `json:"needs,omitempty"`
+// BundleRejection is one tenant's bundle that a node does not run. The other tenants' are not touched by it.
+type BundleRejection struct {
+	Tenant TenantID     `json:"tenant"`
+	Kind   ManifestKind `json:"kind"`
+	Digest Digest       `json:"digest"`
+	Reason string       `json:"reason"`
+	// RequiredFormat is the format of the bundle where the node is too old for it.
+	RequiredFormat int `json:"needs,omitempty"`
 }
 
 // MaxCounters bounds Report.Counters, so that a report fits into a message.
 const MaxCounters = 1000
 
-// MaxRefused bounds Report.Refused.
-const MaxRefused = 16
+// MaxRejectedBundles bounds Report.Refused.
+const MaxRejectedBundles = 16
 
 // MaxUncertified bounds Report.Uncertified.
 const MaxUncertified = 16
@@ -175,15 +175,15 @@ func (r Report) Validate() error {
 	if len(r.Boot) > maxReportText || len(r.Instance) > maxReportText || len(r.Software) > maxReportText {
 		return NewError(ErrTooLarge, "report", "boot of %d, instance of %d and software of %d bytes; the limit is %d", len(r.Boot), len(r.Instance), len(r.Software), maxReportText)
 	}
-	if r.Host != nil {
-		if err := r.Host.Validate(); err != nil {
+	if r.Supervisor != nil {
+		if err := r.Supervisor.Validate(); err != nil {
 			return err
 		}
 	}
-	if err := r.validateOriginsOut(); err != nil {
+	if err := r.validateUnhealthyOrigins(); err != nil {
 		return err
 	}
-	if err := errors.Join(r.validateSpooled(), r.validateRefused(), r.validateUninspected()); err != nil {
+	if err := errors.Join(r.validateSpooled(), r.validateRejected(), r.validateUninspected()); err != nil {
 		return err
 	}
 	if len(r.Uncertified) > MaxUncertified {
@@ -194,14 +194,14 @@ func (r Report) Validate() error {
 			return err
 		}
 	}
-	if len(r.Heads) > len(HeadKinds) {
-		return NewError(ErrTooLarge, "heads", "%d heads are reported; there are %d kinds", len(r.Heads), len(HeadKinds))
+	if len(r.Manifests) > len(ManifestKinds) {
+		return NewError(ErrTooLarge, "heads", "%d heads are reported; there are %d kinds", len(r.Manifests), len(ManifestKinds))
 	}
-	for i, h := range r.Heads {
+	for i, h := range r.Manifests {
 		if err := h.Kind.Validate(); err != nil {
 			return err
 		}
-		if slices.ContainsFunc(r.Heads[:i], func(o HeadReport) bool { return o.Kind == h.Kind }) {
+		if slices.ContainsFunc(r.Manifests[:i], func(o ManifestReport) bool { return o.Kind == h.Kind }) {
 			return Invalid("heads", "two heads of kind %s are reported", h.Kind)
 		}
 		if len(h.Root) > maxReason || len(h.Reason) > maxReason {
@@ -211,11 +211,11 @@ func (r Report) Validate() error {
 	return nil
 }
 
-func (r Report) validateRefused() error {
-	if len(r.Refused) > MaxRefused {
-		return NewError(ErrTooLarge, "refused", "%d refused bundles are reported; the limit is %d", len(r.Refused), MaxRefused)
+func (r Report) validateRejected() error {
+	if len(r.Rejected) > MaxRejectedBundles {
+		return NewError(ErrTooLarge, "refused", "%d refused bundles are reported; the limit is %d", len(r.Rejected), MaxRejectedBundles)
 	}
-	for _, b := range r.Refused {
+	for _, b := range r.Rejected {
 		if err := errors.Join(ValidateID("tenant", b.Tenant), b.Kind.Validate(), b.Digest.Validate()); err != nil {
 			return err
 		}
@@ -237,10 +237,10 @@ type TenantCounters struct {
 	// handling panicked.
 	Errors uint64 `json:"errors,omitempty"`
 	Panics uint64 `json:"panics,omitempty"`
-	// Closed is a host to which nobody gets through since the tenant's last change, which this node runs before the others.
+	// LockedOutHost is a host to which nobody gets through since the tenant's last change, which this node runs before the others.
 	// LockedOut are its clients of which a request was blocked in which nothing was found before the change.
-	Closed    HostName `json:"closed,omitempty"`
-	LockedOut int      `json:"locked_out,omitempty"`
+	LockedOutHost    HostName `json:"closed,omitempty"`
+	LockedOutClients int      `json:"locked_out,omitempty"`
 }
 
 // EventAck says that one member holds all events of a node's boot up to Through in its synced store. A node
@@ -252,8 +252,8 @@ type EventAck struct {
 	Through uint64   `json:"through"`
 }
 
-// EnrolRequest exchanges a join token for an identity.
-type EnrolRequest struct {
+// EnrollRequest exchanges a join token for an identity.
+type EnrollRequest struct {
 	Token string `json:"token"`
 	// Node is the id that the node would like; empty lets the control plane choose.
 	Node NodeID `json:"node,omitempty"`
@@ -268,8 +268,8 @@ type EnrolRequest struct {
 	Sent time.Time `json:"sent"`
 }
 
-// EnrolResponse is a node's identity and what it must trust.
-type EnrolResponse struct {
+// EnrollResponse is a node's identity and what it must trust.
+type EnrollResponse struct {
 	Node    NodeID     `json:"node"`
 	Group   GroupName  `json:"group"`
 	Region  RegionName `json:"region"`
@@ -281,10 +281,10 @@ type EnrolResponse struct {
 	// MemberCA verifies members' NATS servers, APICA their API, PEM.
 	MemberCA string `json:"member_ca"`
 	APICA    string `json:"api_ca"`
-	// HeadKeys verify heads; RecoveryKey is pinned for a later incarnation.
-	HeadKeys    [][]byte    `json:"head_keys"`
-	RecoveryKey []byte      `json:"recovery_key"`
-	Members     []Endpoints `json:"members"`
+	// ManifestKeys verify heads; RecoveryKey is pinned for a later incarnation.
+	ManifestKeys [][]byte    `json:"head_keys"`
+	RecoveryKey  []byte      `json:"recovery_key"`
+	Members      []Endpoints `json:"members"`
 }
 
 // ConfigBundle is one tenant's hosts as nodes need them.

@@ -29,8 +29,8 @@ type TenantSpec struct {
 	// AllowedTargets are what AllowedOrigins are, for receivers of the tenant's integrations: members dial those, from networks
 	// that are not the nodes'.
 	AllowedTargets []netip.Prefix `json:"allowed_targets,omitempty"`
-	// Terms are the tenant's own say in rollouts; nil is none.
-	Terms *UpdateTerms `json:"terms,omitempty"`
+	// UpdatePolicy are the tenant's own say in rollouts; nil is none.
+	UpdatePolicy *UpdatePolicy `json:"terms,omitempty"`
 }
 
 // MaxEventDays bounds TenantSpec.EventDays.
@@ -56,7 +56,7 @@ func (t Tenant) Validate() error {
 	if err := validateRanges("allowed_targets", t.Spec.AllowedTargets); err != nil {
 		return err
 	}
-	if u := t.Spec.Terms; u != nil {
+	if u := t.Spec.UpdatePolicy; u != nil {
 		if err := u.Validate(); err != nil {
 			return err
 		}
@@ -142,8 +142,8 @@ type Token struct {
 	ExpiresAt time.Time `json:"expires_at,omitzero"`
 	// LastUsedAt is when the token was last used, to a few minutes; zero before.
 	LastUsedAt time.Time `json:"last_used_at,omitzero"`
-	// MadeBy is the person who knew the token first.
-	MadeBy UserID `json:"made_by,omitempty"`
+	// CreatedBy is the person who knew the token first.
+	CreatedBy UserID `json:"made_by,omitempty"`
 	Meta
 }
 

@@ -56,20 +56,20 @@ type TenantRollout struct {
 	Tenant TenantID           `json:"tenant"`
 	State  TenantRolloutState `json:"state"`
 	// Kinds are the heads that the changes are about: ruleset, config or both.
-	Kinds []HeadKind `json:"kinds,omitempty"`
+	Kinds []ManifestKind `json:"kinds,omitempty"`
 	// Since is when the state was entered.
 	Since time.Time `json:"since"`
 	// Reason says why the change was stopped, or why it waits although there is a canary.
 	Reason string `json:"reason,omitempty"`
 	// Node is the canary, while one runs the change and after one stopped it.
 	Node NodeID `json:"node,omitempty"`
-	// Alone: the canary ended while it ran the change beside others'; it is tried without them.
-	Alone bool `json:"alone,omitempty"`
-	// Good is what every node runs, Trial what the canary runs in its place.
-	Good  TenantContent  `json:"good"`
-	Trial *TenantContent `json:"trial,omitempty"`
-	// Changed is the log index of the tenant's last change.
-	Changed uint64 `json:"changed,omitempty"`
+	// Isolated: the canary ended while it ran the change beside others'; it is tried without them.
+	Isolated bool `json:"alone,omitempty"`
+	// Stable is what every node runs, Trial what the canary runs in its place.
+	Stable    TenantContent  `json:"good"`
+	Candidate *TenantContent `json:"trial,omitempty"`
+	// ChangedIndex is the log index of the tenant's last change.
+	ChangedIndex uint64 `json:"changed,omitempty"`
 	// Quarantine, if set, keeps the nodes at Good whatever the tenant changes.
 	Quarantine *Quarantine `json:"quarantine,omitempty"`
 	Meta
@@ -109,11 +109,11 @@ func (c *TenantContent) Host(h Host) Host {
 	return h
 }
 
-// About reports whether the changes are about a kind of head.
-func (r TenantRollout) About(k HeadKind) bool { return slices.Contains(r.Kinds, k) }
+// Affects reports whether the changes are about a kind of head.
+func (r TenantRollout) Affects(k ManifestKind) bool { return slices.Contains(r.Kinds, k) }
 
-// Serves reports whether visitors come to h: what is changed of it can do harm.
-func (h Host) Serves() bool {
+// IsServing reports whether visitors come to h: what is changed of it can do harm.
+func (h Host) IsServing() bool {
 	return !h.Deleting() && (h.Observed.Phase == PhaseActive || h.Observed.Phase == PhaseRenewing)
 }
 
@@ -126,7 +126,7 @@ type RolloutStep struct {
 	Revision uint64             `json:"revision,omitempty"`
 	To       TenantRolloutState `json:"to"`
 	Node     NodeID             `json:"node,omitempty"`
-	Alone    bool               `json:"alone,omitempty"`
+	Isolated bool               `json:"alone,omitempty"`
 	Reason   string             `json:"reason,omitempty"`
 	// Defect: it is stopped for a panic or a crash, which the vendor has to mend and not the tenant.
 	Defect bool `json:"defect,omitempty"`
@@ -137,8 +137,8 @@ type ChangeStatus struct {
 	Tenant TenantID           `json:"tenant"`
 	State  TenantRolloutState `json:"state"`
 	// Kinds are the heads that the changes are about.
-	Kinds []HeadKind `json:"kinds,omitempty"`
-	Since time.Time  `json:"since"`
+	Kinds []ManifestKind `json:"kinds,omitempty"`
+	Since time.Time      `json:"since"`
 	// Node is the canary that runs the change, or that showed that it is bad.
 	Node       NodeID      `json:"node,omitempty"`
 	Reason     string      `json:"reason,omitempty"`
@@ -167,11 +167,11 @@ func (s ChangeStatus) String() string {
 
 // ChangedRule reports whether the nodes run something else than spec of a rule, or do not have it yet.
 func (r TenantRollout) ChangedRule(id RuleID, spec RuleSpec) bool {
-	i := slices.IndexFunc(r.Good.Rules, func(b BundleRule) bool { return b.ID == id })
-	return i < 0 || !reflect.DeepEqual(r.Good.Rules[i].Spec, spec)
+	i := slices.IndexFunc(r.Stable.Rules, func(b BundleRule) bool { return b.ID == id })
+	return i < 0 || !reflect.DeepEqual(r.Stable.Rules[i].Spec, spec)
 }
 
 // ChangedHost reports whether the nodes run another spec of a host.
 func (r TenantRollout) ChangedHost(h Host) bool {
-	return !reflect.DeepEqual(r.Good.Host(h).Spec, h.Spec)
+	return !reflect.DeepEqual(r.Stable.Host(h).Spec, h.Spec)
 }

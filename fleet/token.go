@@ -44,22 +44,22 @@ func ParseToken(text string) (id TokenID, secret string, err error) {
 	return TokenID(parts[1]), parts[2][:secretLength], nil
 }
 
-// Mistyped reports whether text has the shape of a token whose checksum does not match.
-func Mistyped(text string) bool {
+// HasBadChecksum reports whether text has the shape of a token whose checksum does not match.
+func HasBadChecksum(text string) bool {
 	i := strings.LastIndexByte(text, '.')
 	_, _, err := ParseToken(text)
 	return err != nil && strings.HasPrefix(text, TokenPrefix+".") && len(text)-i-1 == secretLength+checksumLength
 }
 
-// Ended reports whether the token's life is over.
-func (t Token) Ended(now time.Time) bool { return !t.ExpiresAt.IsZero() && !now.Before(t.ExpiresAt) }
+// Expired reports whether the token's life is over.
+func (t Token) Expired(now time.Time) bool { return !t.ExpiresAt.IsZero() && !now.Before(t.ExpiresAt) }
 
-// Idle reports whether nobody used the token since the given time.
-func (t Token) Idle(since time.Time) bool { return later(t.LastUsedAt, t.CreatedAt).Before(since) }
+// IdleSince reports whether nobody used the token since the given time.
+func (t Token) IdleSince(since time.Time) bool { return later(t.LastUsedAt, t.CreatedAt).Before(since) }
 
-// Own reports whether nobody but its owner knew the token when it was made. Only such a token speaks for a person where
+// IsPersonal reports whether nobody but its owner knew the token when it was made. Only such a token speaks for a person where
 // two persons are needed.
-func (t Token) Own() bool { return t.Owner != "" && t.MadeBy == t.Owner }
+func (t Token) IsPersonal() bool { return t.Owner != "" && t.CreatedBy == t.Owner }
 
 func (t Token) validateAccess() error {
 	if t.Owner != "" {

@@ -48,7 +48,7 @@ func TestTheTextOfATokenIsRecognisedAndATypoIsFound(t *testing.T) {
 		"far too long":     {text + strings.Repeat("a", 300), false},
 		"with a line feed": {text + "\n", false},
 	} {
-		if got := fleet.Mistyped(tc.text); got != tc.mistyped {
+		if got := fleet.HasBadChecksum(tc.text); got != tc.mistyped {
 			t.Errorf("%s: mistyped is %t", name, got)
 		}
 		if _, _, err := fleet.ParseToken(tc.text); (err == nil) != (name == "whole") {
@@ -73,7 +73,7 @@ func FuzzParseToken(f *testing.F) {
 			}
 			return
 		}
-		if fleet.FormatToken(id, got) != text || fleet.Mistyped(text) {
+		if fleet.FormatToken(id, got) != text || fleet.HasBadChecksum(text) {
 			t.Errorf("%q is %q and %q", text, id, got)
 		}
 	})

@@ -80,14 +80,14 @@ func (s TriggerSpec) Entries() int {
 // Notice is what integrations are told when t reacted to an address, of which last is the last event: that event as one of
 // type trigger, with an id of its own and the trigger as its rule.
 func (t Trigger) Notice(s Suspect, last Event, now time.Time) Event {
-	what := fmt.Sprintf("%d %s within %s", s.Count, t.Spec.Count, t.Spec.Window())
+	message := fmt.Sprintf("%d %s within %s", s.Count, t.Spec.Count, t.Spec.Window())
 	if t.Spec.List != "" {
-		what += fmt.Sprintf(": on the %slist for %s", t.Spec.List, t.Spec.TTL())
+		message += fmt.Sprintf(": on the %slist for %s", t.Spec.List, t.Spec.TTL())
 	}
 	last.ID, last.Time = EventID(fmt.Sprintf("%s:%s:%d", t.ID, s.Address, now.UnixNano())), now
 	last.Tenant, last.Type, last.ClientIP = t.Tenant, AttackTrigger, s.Address
 	last.SampledCount, last.Dropped, last.DetectedTotal = 0, nil, 0
-	last.Rules = []MatchedRule{{ID: string(t.ID), Message: what, Severity: "warning"}}
+	last.Rules = []MatchedRule{{ID: string(t.ID), Message: message, Severity: "warning"}}
 	return last
 }
 
@@ -104,9 +104,9 @@ func (t Trigger) Validate() error {
 
 // Validate checks the invariants of s.
 func (s TriggerSpec) Validate() error {
-	within := func(field string, n int, most time.Duration) error {
-		if n < 60 || n > int(most/time.Second) {
-			return Invalid(field, "%d seconds: give 60 to %d", n, int(most/time.Second))
+	within := func(field string, n int, maximum time.Duration) error {
+		if n < 60 || n > int(maximum/time.Second) {
+			return Invalid(field, "%d seconds: give 60 to %d", n, int(maximum/time.Second))
 		}
 		return nil
 	}

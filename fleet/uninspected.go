@@ -44,7 +44,7 @@ func (u Uninspected) Advice(h Host) string {
 		return capacity
 	case h.Spec.Mode == ModeMonitoring:
 		return "monitoring skips inspection under overload, so events may be missing; " + capacity
-	case h.Spec.FailPolicy.On(FailTimeout) == FailOpen:
+	case h.Spec.FailPolicy.ActionFor(FailTimeout) == FailOpen:
 		return fmt.Sprintf("attacks may have reached the origin; to reject such requests, run 'fleetctl host set %s --fail timeout=close'", h.Name)
 	}
 	return "attacks may have reached the origin while a monitoring mode or timeout=open applied; " + capacity

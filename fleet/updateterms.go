@@ -10,13 +10,13 @@ const LastRing = 3
 type Promotion struct {
 	// Ring is the last one whose groups may take it.
 	Ring int `json:"ring"`
-	// Despite names the critical findings that were open when it was promoted last.
-	Despite []string `json:"despite,omitempty"`
+	// IgnoredFindings names the critical findings that were open when it was promoted last.
+	IgnoredFindings []string `json:"despite,omitempty"`
 }
 
-// UpdateTerms are a customer's say in rollouts. They count while it has its node group to itself, beside the vendor's policy and freezes: the
+// UpdatePolicy are a customer's say in rollouts. They count while it has its node group to itself, beside the vendor's policy and freezes: the
 // more restrictive wins. A rollout for an emergency passes over ring and windows, and not over a hold.
-type UpdateTerms struct {
+type UpdatePolicy struct {
 	// Ring is the earliest in which the group is, 0 to LastRing.
 	Ring int `json:"ring,omitempty"`
 	// Windows are when nodes may switch; none is always.
@@ -27,7 +27,7 @@ type UpdateTerms struct {
 }
 
 // Validate checks the invariants of u.
-func (u UpdateTerms) Validate() error {
+func (u UpdatePolicy) Validate() error {
 	if u.Pin != "" && (!validVersion(u.Pin) || u.HoldUntil.IsZero()) {
 		return Invalid("pin", "a pin to %.40q: give a version such as 1.4.2, and a hold that says until when", u.Pin)
 	}
@@ -46,7 +46,7 @@ func (u UpdateTerms) Validate() error {
 }
 
 // Freeze is the hold of u; it has expired if there is none.
-func (u UpdateTerms) Freeze() Freeze {
+func (u UpdatePolicy) Freeze() Freeze {
 	f := Freeze{ID: "hold", Owner: Client, Reason: "see 'fleetctl tenant terms'", Except: u.Pin, Expires: u.HoldUntil}
 	if u.Pin != "" {
 		f.ID = "pin"

@@ -21,28 +21,28 @@ func (n NodeID) UsageSubject() string { return "use." + string(n) }
 // value: of requests in which nothing was found, and that the origin knew an answer to. What fewer than three clients sent
 // is not in it.
 type HostUsage struct {
-	Node      NodeID        `json:"node"`
-	Tenant    TenantID      `json:"tenant"`
-	Host      HostName      `json:"host"`
-	Endpoints []EndpointUse `json:"endpoints"`
+	Node      NodeID          `json:"node"`
+	Tenant    TenantID        `json:"tenant"`
+	Host      HostName        `json:"host"`
+	Endpoints []EndpointUsage `json:"endpoints"`
 }
 
-// EndpointUse is a place of an application, a method and the shape of a path, and how it is used.
-type EndpointUse struct {
+// EndpointUsage is a place of an application, a method and the shape of a path, and how it is used.
+type EndpointUsage struct {
 	Method string `json:"method" example:"GET"`
 	// Path has * in the place of what differs from request to request.
 	Path     string `json:"path" example:"/users/*/orders"`
 	Requests uint64 `json:"requests"`
-	// Hasty are those by which a client sent more than Patience within a minute, of methods that write.
-	Hasty      uint64         `json:"hasty,omitempty"`
-	Parameters []ParameterUse `json:"parameters,omitempty"`
+	// OverRate are those by which a client sent more than Patience within a minute, of methods that write.
+	OverRate   uint64           `json:"hasty,omitempty"`
+	Parameters []ParameterUsage `json:"parameters,omitempty"`
 }
 
-// Patience is how many requests a person sends to one endpoint within a minute.
-const Patience = 10
+// HumanRequestsPerMinute is how many requests a person sends to one endpoint within a minute.
+const HumanRequestsPerMinute = 10
 
-// ParameterUse is where an endpoint takes a value, and how often it was of which kind.
-type ParameterUse struct {
+// ParameterUsage is where an endpoint takes a value, and how often it was of which kind.
+type ParameterUsage struct {
 	Point Point `json:"point"`
 	// Numbers are of digits, with a sign or a point at most; Words of letters, digits, '-' and '_'; Texts all others.
 	Numbers uint64 `json:"numbers,omitempty"`
@@ -51,7 +51,7 @@ type ParameterUse struct {
 }
 
 // Requests is how many requests had the parameter.
-func (p ParameterUse) Requests() uint64 { return p.Numbers + p.Words + p.Texts }
+func (p ParameterUsage) Requests() uint64 { return p.Numbers + p.Words + p.Texts }
 
 // Validate holds u against the limits.
 func (u HostUsage) Validate() error {

@@ -93,8 +93,8 @@ func (u User) Validate() error {
 	return nil
 }
 
-// Idle reports whether nobody used the user's tokens since the given time.
-func (u User) Idle(since time.Time) bool { return later(u.LastSeenAt, u.CreatedAt).Before(since) }
+// IdleSince reports whether nobody used the user's tokens since the given time.
+func (u User) IdleSince(since time.Time) bool { return later(u.LastSeenAt, u.CreatedAt).Before(since) }
 
 func later(a, b time.Time) time.Time {
 	if a.After(b) {
@@ -158,8 +158,8 @@ func validatePermissions(ps []Permission, tenant TenantID) error {
 type AccessPolicy struct {
 	// ID is always "access".
 	ID string `json:"id"`
-	// FourEyes makes risky acts wait for a second person.
-	FourEyes bool `json:"four_eyes"`
+	// TwoPersonApproval makes risky acts wait for a second person.
+	TwoPersonApproval bool `json:"four_eyes"`
 	// MaxTokenDays is the longest life of a person's token, in days.
 	MaxTokenDays int `json:"max_token_days"`
 	Meta
@@ -168,8 +168,8 @@ type AccessPolicy struct {
 // AccessID is the id of the one AccessPolicy.
 const AccessID = "access"
 
-// DefaultTokenLife is the life of a person's token that does not say.
-const DefaultTokenLife = 90 * 24 * time.Hour
+// DefaultTokenLifetime is the life of a person's token that does not say.
+const DefaultTokenLifetime = 90 * 24 * time.Hour
 
 // DefaultAccess holds until somebody decides otherwise.
 func DefaultAccess() AccessPolicy { return AccessPolicy{ID: AccessID, MaxTokenDays: 365} }
@@ -185,13 +185,13 @@ func (p AccessPolicy) Validate() error {
 	return nil
 }
 
-// MaxTokenLife is MaxTokenDays as a duration.
-func (p AccessPolicy) MaxTokenLife() time.Duration {
+// MaxTokenLifetime is MaxTokenDays as a duration.
+func (p AccessPolicy) MaxTokenLifetime() time.Duration {
 	return time.Duration(p.MaxTokenDays) * 24 * time.Hour
 }
 
-// Powerful reports whether the permissions let their holder decide on others' access or on the cluster's members; only
+// IsPrivileged reports whether the permissions let their holder decide on others' access or on the cluster's members; only
 // in the vendor's scope does anything.
-func Powerful(s PermissionSet) bool {
+func IsPrivileged(s PermissionSet) bool {
 	return s[PermUsersWrite] || s[PermApprovalsDecide] || s[PermClusterOperate] || s[PermTokensWrite]
 }

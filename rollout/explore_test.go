@@ -17,7 +17,7 @@ const tick = 2 * time.Minute
 
 // shortPolicy has every time of a rollout be one or two ticks.
 func shortPolicy() fleet.RolloutPolicy {
-	return fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 120}, {Percent: 100, Bake: 120}}, Patience: 240, MinRequests: 1000}
+	return fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 120}, {Percent: 100, Bake: 120}}, HoldTimeout: 240, MinRequests: 1000}
 }
 
 // event is something that can happen to a world; it reports whether it could.
@@ -193,11 +193,11 @@ func (w *world) heal() error {
 			w.host(n.ID, false)
 		}
 		w.settle()
-		if w.broken != nil || w.rollout.State.Ended() {
+		if w.broken != nil || w.rollout.State.IsTerminal() {
 			return w.broken
 		}
 		w.now = w.now.Add(10 * time.Second)
-		if w.rollout.Busy() {
+		if w.rollout.IsBusy() {
 			continue
 		}
 	}

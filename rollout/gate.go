@@ -20,10 +20,10 @@ const maxBurn = 0.0144
 // burns is why the group has no errors to spare for a release, whether that is their cause or not; empty if it has. Those of origins
 // do not count, and a release for an emergency may be what ends the errors.
 func (a *advance) burns() string {
-	var all fleet.Vitals
+	var all fleet.HealthMetrics
 	for id, n := range a.nodes {
 		if n.Observed.State == fleet.NodeUp {
-			all = all.Plus(a.Seen[id].Recent)
+			all = all.Add(a.Seen[id].Recent)
 		}
 	}
 	share := float64(all.Faults) / float64(max(all.Requests, 1))
@@ -41,7 +41,7 @@ func (a *advance) judge() fleet.Verdict {
 	if v.Result == fleet.Fail || a.next.Wave == 0 {
 		return v
 	}
-	if earlier := a.compare(0, a.next.Wave-1); earlier.Result == fleet.Fail && !earlier.Own {
+	if earlier := a.compare(0, a.next.Wave-1); earlier.Result == fleet.Fail && !earlier.OwnHistory {
 		earlier.Reason = "in the waves before, " + earlier.Reason
 		return earlier
 	}
@@ -57,7 +57,7 @@ func (a *advance) compare(first, last int) fleet.Verdict {
 	}
 	cohort, control, before := a.cohorts(first, last)
 	if control.Requests < least && before.Requests >= least {
-		control, v.Own = before, true
+		control, v.OwnHistory = before, true
 	}
 	v.Requests, v.Control = cohort.Requests, control.Requests
 	if v.Requests < least || v.Control < least {
@@ -71,12 +71,12 @@ func (a *advance) compare(first, last int) fleet.Verdict {
 	}
 	for _, t := range thresholds {
 		c := check(t, cohort, control)
-		if a.switches() && v.Own && c.Usual > 0 {
+		if a.switches() && v.OwnHistory && c.Baseline > 0 {
 			continue // an incident that had begun is worse now than in the last minutes, with the switch or without
 		}
 		if v.Checks = append(v.Checks, c); c.Result == fleet.Fail && v.Result == fleet.Pass {
 			v.Result = fleet.Fail
-			v.Reason = fmt.Sprintf("%s is %.4g on the nodes that took the release, and %.4g on the others", c.Metric, c.Observed, c.Usual)
+			v.Reason = fmt.Sprintf("%s is %.4g on the nodes that took the release, and %.4g on the others", c.Metric, c.Observed, c.Baseline)
 		}
 	}
 	return v
@@ -84,21 +84,21 @@ func (a *advance) compare(first, last int) fleet.Verdict {
 
 // workers is the sum of what so many workers did.
 type workers struct {
-	fleet.Vitals
+	fleet.HealthMetrics
 	count int
 }
 
-func (w *workers) add(v fleet.Vitals) { w.Vitals, w.count = w.Plus(v), w.count+1 }
+func (w *workers) add(v fleet.HealthMetrics) { w.HealthMetrics, w.count = w.Add(v), w.count+1 }
 
 // cohorts are the waves' workers that have the release, those of the same regions that do not, and those that were there before it.
 func (a *advance) cohorts(first, last int) (cohort, control, before workers) {
-	before.Vitals = a.next.Before
+	before.HealthMetrics = a.next.Baseline
 	regions, took := map[fleet.RegionName]bool{}, map[fleet.NodeID]bool{}
-	for _, t := range a.next.Turns {
-		if t.Leases > 0 {
+	for _, t := range a.next.Updates {
+		if t.LeaseCount > 0 {
 			before.count++
 		}
-		if took[t.Node] = t.Took(); t.Wave >= first && t.Wave <= last && !a.gone(t) && !t.Back && (t.State == fleet.TurnProbation || t.State == fleet.TurnCommitted) {
+		if took[t.Node] = t.MayRunRelease(); t.Wave >= first && t.Wave <= last && !a.gone(t) && !t.RollingBack && (t.State == fleet.NodeUpdateProbation || t.State == fleet.NodeUpdateCommitted) {
 			seen := a.Seen[t.Node]
 			if t.Wave < a.next.Wave {
 				seen.Vitals = seen.Lately // of the same time as the control's
@@ -108,7 +108,7 @@ func (a *advance) cohorts(first, last int) (cohort, control, before workers) {
 		}
 	}
 	for id, n := range a.nodes {
-		has := took[id] || !a.rules() && n.Observed.Host != nil && n.Observed.Host.Release == a.next.To.Version
+		has := took[id] || !a.rules() && n.Observed.Supervisor != nil && n.Observed.Supervisor.Release == a.next.To.Version
 		if regions[n.Spec.Region] && !has && n.Observed.State == fleet.NodeUp {
 			control.add(a.Seen[id].Lately)
 		}
@@ -126,11 +126,11 @@ func threshold(p fleet.RolloutPolicy, m fleet.Metric) fleet.Threshold {
 func check(t fleet.Threshold, cohort, control workers) fleet.GateCheck {
 	observed, count := measure(t.Metric, cohort)
 	usual, _ := measure(t.Metric, control)
-	c := fleet.GateCheck{Metric: t.Metric, Observed: observed, Usual: usual, Most: usual*t.Factor + t.Margin, Result: fleet.Pass}
-	if t.Less > 0 && usual*float64(cohort.Requests) >= minFindings {
-		c.Least = usual / t.Less
+	c := fleet.GateCheck{Metric: t.Metric, Observed: observed, Baseline: usual, Max: usual*t.Factor + t.Margin, Result: fleet.Pass}
+	if t.DropFactor > 0 && usual*float64(cohort.Requests) >= minFindings {
+		c.Min = usual / t.DropFactor
 	}
-	if observed < c.Least || observed > c.Most && count >= minCount {
+	if observed < c.Min || observed > c.Max && count >= minCount {
 		c.Result = fleet.Fail
 	}
 	return c
@@ -142,8 +142,8 @@ func measure(m fleet.Metric, v workers) (value float64, count uint64) {
 	switch m {
 	case fleet.MetricErrors:
 		return share(v.Errors)
-	case fleet.MetricOwnErrors:
-		return share(v.Own)
+	case fleet.MetricEdgeErrors:
+		return share(v.EdgeErrors)
 	case fleet.MetricPanics:
 		return share(v.Panics)
 	case fleet.MetricTLSFailures:

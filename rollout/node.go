@@ -52,7 +52,7 @@ type Sight struct {
 	Restarted bool
 	// Vitals are of the worker that runs now, since it was first heard of or took the rollout's managed rules; Lately is its part since the
 	// wave began, by which others are judged at the same time, and Recent that of the last minutes.
-	Vitals, Lately, Recent fleet.Vitals
+	Vitals, Lately, Recent fleet.HealthMetrics
 }
 
 // advance is a rollout while it is thought about.
@@ -77,10 +77,10 @@ func (s Snapshot) Advance(now time.Time) (fleet.RolloutChange, bool) {
 }
 
 func (s Snapshot) at(now time.Time) *advance {
-	a := &advance{Snapshot: s, now: now, next: s.Rollout, nodes: make(map[fleet.NodeID]fleet.Node, len(s.Nodes)), steps: fleet.MaxTurnSteps}
-	a.next.Turns = slices.Clone(s.Rollout.Turns)
+	a := &advance{Snapshot: s, now: now, next: s.Rollout, nodes: make(map[fleet.NodeID]fleet.Node, len(s.Nodes)), steps: fleet.MaxUpdatesPerChange}
+	a.next.Updates = slices.Clone(s.Rollout.Updates)
 	for _, n := range s.Nodes {
-		if n.Refusal() == nil {
+		if n.CheckAccess() == nil {
 			a.nodes[n.ID] = n
 		}
 	}
@@ -89,14 +89,14 @@ func (s Snapshot) at(now time.Time) *advance {
 
 func (a *advance) change() (fleet.RolloutChange, bool) {
 	c := fleet.RolloutChange{RolloutProgress: a.next.RolloutProgress, Verdict: a.verdict}
-	for i, t := range a.next.Turns {
-		if t != a.Rollout.Turns[i] {
-			c.Turns = append(c.Turns, t)
+	for i, t := range a.next.Updates {
+		if t != a.Rollout.Updates[i] {
+			c.Updates = append(c.Updates, t)
 		}
 	}
 	was, is := a.Rollout.RolloutProgress, a.next.RolloutProgress
-	moved := was.State != is.State || was.Cause != is.Cause || was.Wave != is.Wave || !was.Bake.Equal(is.Bake) || !was.Watched.Equal(is.Watched) || !was.Clean.Equal(is.Clean) || !was.Stalled.Equal(is.Stalled)
-	return c, moved || len(c.Turns) > 0
+	moved := was.State != is.State || was.Cause != is.Cause || was.Wave != is.Wave || !was.BakeUntil.Equal(is.BakeUntil) || !was.LastObservedAt.Equal(is.LastObservedAt) || !was.ClearSince.Equal(is.ClearSince) || !was.StalledSince.Equal(is.StalledSince)
+	return c, moved || len(c.Updates) > 0
 }
 
 func (a *advance) decide() {
@@ -134,9 +134,9 @@ func (a *advance) decide() {
 func (a *advance) patches() bool { return a.next.To.Kind == fleet.ReleaseHostPatch }
 
 func (a *advance) to(s fleet.NodeRolloutState, cause fleet.RolloutCause, detail string) {
-	a.next.State, a.next.Cause, a.next.Detail, a.next.Stalled = s, cause, detail, time.Time{}
+	a.next.State, a.next.Cause, a.next.Detail, a.next.StalledSince = s, cause, detail, time.Time{}
 	if s == fleet.NodeRolloutActive {
-		a.next.Watched = a.now
+		a.next.LastObservedAt = a.now
 	}
 }
 
@@ -144,26 +144,26 @@ func (a *advance) to(s fleet.NodeRolloutState, cause fleet.RolloutCause, detail 
 // for what may lie between two notes. In that time the leader before looked, and every member heard what the nodes did.
 func (a *advance) watched() {
 	r := &a.next
-	if r.Bake.IsZero() {
+	if r.BakeUntil.IsZero() {
 		return
 	}
-	if a.Led.After(r.Watched) {
-		r.Bake = r.Bake.Add(max(0, a.now.Sub(r.Watched)-watch))
-	} else if a.now.Sub(r.Watched) < watch {
+	if a.Led.After(r.LastObservedAt) {
+		r.BakeUntil = r.BakeUntil.Add(max(0, a.now.Sub(r.LastObservedAt)-watch))
+	} else if a.now.Sub(r.LastObservedAt) < watch {
 		return
 	}
-	r.Watched = a.now
+	r.LastObservedAt = a.now
 }
 
 // reject ends a rollout that no node may follow.
 func (a *advance) reject() bool {
-	owned := a.next.AllowedIn(a.Group)
+	owned := a.next.Authorize(a.Group)
 	switch {
 	case owned != nil:
 		a.to(fleet.NodeRolloutRejected, fleet.CauseClientOwned, owned.Error())
 	case a.Listed != a.next.To.Digest:
 		a.to(fleet.NodeRolloutRejected, fleet.CauseNotListed, a.next.To.String()+" is not listed any more, or as another")
-	case len(a.next.Turns) == 0:
+	case len(a.next.Updates) == 0:
 		a.to(fleet.NodeRolloutRejected, fleet.CauseNoNodes, "no node can take "+a.next.To.String())
 	default:
 		return false
@@ -174,7 +174,7 @@ func (a *advance) reject() bool {
 // Blocked is why no node may begin to switch now, although the rollout is not held; empty if some may.
 func (s Snapshot) Blocked(now time.Time) string {
 	for _, f := range s.Freezes {
-		if f.Stops(s.Rollout.Group, s.Rollout.To, now) {
+		if f.Blocks(s.Rollout.Group, s.Rollout.To, now) {
 			return fmt.Sprintf("freeze %s of the %s until %s: %s", f.ID, f.Owner, f.Expires.UTC().Format(time.RFC3339), f.Reason)
 		}
 	}
@@ -192,7 +192,7 @@ func (s Snapshot) Blocked(now time.Time) string {
 
 // closed reports whether there are windows, and none is open.
 func closed(windows []fleet.Window, now time.Time) bool {
-	return len(windows) > 0 && !slices.ContainsFunc(windows, func(w fleet.Window) bool { return w.Holds(now) })
+	return len(windows) > 0 && !slices.ContainsFunc(windows, func(w fleet.Window) bool { return w.Contains(now) })
 }
 
 func (a *advance) active() {
@@ -204,15 +204,15 @@ func (a *advance) active() {
 		return
 	}
 	r := &a.next
-	stalled := r.Stalled
-	r.Stalled = time.Time{}
+	stalled := r.StalledSince
+	r.StalledSince = time.Time{}
 	a.watched()
 	a.stage()
 	switch {
-	case !r.Bake.IsZero():
+	case !r.BakeUntil.IsZero():
 		a.baked()
 	case a.waveDone():
-		r.Bake, r.Watched = a.now.Add(time.Duration(r.Policy.Waves[r.Wave].Bake)*time.Second), a.now
+		r.BakeUntil, r.LastObservedAt = a.now.Add(time.Duration(r.Policy.Waves[r.Wave].Bake)*time.Second), a.now
 	case a.Blocked(a.now) == "":
 		a.lease()
 		a.stalls(stalled)
@@ -223,7 +223,7 @@ func (a *advance) active() {
 func (a *advance) baked() {
 	r := &a.next
 	promoted := r.Wave < r.Promoted
-	if a.now.Before(r.Bake) && (!promoted || r.Emergency && r.Wave == 0) { // an emergency's canary is as short as one may be
+	if a.now.Before(r.BakeUntil) && (!promoted || r.Emergency && r.Wave == 0) { // an emergency's canary is as short as one may be
 		return
 	}
 	if a.switches() && !a.survived() {
@@ -238,7 +238,7 @@ func (a *advance) baked() {
 			return
 		}
 	}
-	r.Bake = time.Time{}
+	r.BakeUntil = time.Time{}
 	if r.Wave == len(r.Policy.Waves)-1 {
 		a.to(fleet.NodeRolloutSucceeded, "", "")
 		a.forget()
@@ -253,12 +253,12 @@ func (a *advance) fails() bool {
 		a.to(fleet.NodeRolloutHalted, fleet.CauseNotListed, a.next.To.String()+" was withdrawn")
 		return true
 	}
-	var failed []fleet.Turn
-	for _, t := range a.next.Turns {
-		if a.gone(t) || t.State == fleet.TurnLost {
+	var failed []fleet.NodeUpdate
+	for _, t := range a.next.Updates {
+		if a.gone(t) || t.State == fleet.NodeUpdateLost {
 			continue
 		}
-		if (t.State == fleet.TurnCommitted || a.rules() && t.Took()) && a.Seen[t.Node].Restarted {
+		if (t.State == fleet.NodeUpdateCommitted || a.rules() && t.MayRunRelease()) && a.Seen[t.Node].Restarted {
 			t.Reason = "its worker ended after the release had been kept"
 		} else if !t.State.Failed() {
 			continue
@@ -291,7 +291,7 @@ func (a *advance) fails() bool {
 // hold is why the rollout has to wait, without that anybody said so.
 func (a *advance) hold() (fleet.RolloutCause, string) {
 	for _, f := range a.Freezes {
-		if f.Stops(a.next.Group, a.next.To, a.now) {
+		if f.Blocks(a.next.Group, a.next.To, a.now) {
 			return fleet.CauseFreeze, fmt.Sprintf("freeze %s of the %s: %s", f.ID, f.Owner, f.Reason)
 		}
 	}
@@ -302,19 +302,19 @@ func (a *advance) hold() (fleet.RolloutCause, string) {
 		}
 	}
 	if gap := a.now.Sub(heard); gap > silence {
-		return fleet.CauseSilence, "nothing is heard of any node"
+		return fleet.CauseUnreachable, "nothing is heard of any node"
 	}
 	if detail := a.burns(); detail != "" {
 		return fleet.CauseBudget, detail
 	}
 	away := 0
-	for _, t := range a.next.Turns {
+	for _, t := range a.next.Updates {
 		n, ok := a.nodes[t.Node]
 		patched := a.patches() && t.HoldsSlot()
-		if !ok || a.switches() && !t.Took() || t.State != fleet.TurnLost && (patched || n.Observed.State != fleet.NodeDown) {
+		if !ok || a.switches() && !t.MayRunRelease() || t.State != fleet.NodeUpdateLost && (patched || n.Observed.State != fleet.NodeDown) {
 			continue
 		}
-		if away++; t.Took() && a.next.Wave == 0 {
+		if away++; t.MayRunRelease() && a.next.Wave == 0 {
 			return fleet.CauseNodesLost, fmt.Sprintf("the canary, node %s, is not heard of since it got its slot", t.Node)
 		}
 	}
@@ -339,19 +339,19 @@ func (a *advance) frozen() {
 	since := later(r.Since, a.Led)
 	switch {
 	case cause != "" && cause != r.Cause:
-		r.Bake = a.held(r.Bake)
-		r.Cause, r.Detail, r.Clean = cause, detail, time.Time{}
+		r.BakeUntil = a.held(r.BakeUntil)
+		r.Cause, r.Detail, r.ClearSince = cause, detail, time.Time{}
 	case cause == fleet.CauseFreeze:
-	case cause != "" && a.now.Sub(since) >= time.Duration(r.Policy.Patience)*time.Second:
+	case cause != "" && a.now.Sub(since) >= time.Duration(r.Policy.HoldTimeout)*time.Second:
 		a.to(fleet.NodeRolloutHalted, fleet.CauseHeldTooLong, detail)
 	case cause != "":
-		r.Clean = time.Time{}
-	case r.Cause != fleet.CauseFreeze && r.Cause != fleet.CauseInconclusive && !a.switches() && (r.Clean.IsZero() || a.now.Sub(r.Clean) < clean):
-		if r.Clean.IsZero() {
-			r.Clean = a.now
+		r.ClearSince = time.Time{}
+	case r.Cause != fleet.CauseFreeze && r.Cause != fleet.CauseInconclusive && !a.switches() && (r.ClearSince.IsZero() || a.now.Sub(r.ClearSince) < clean):
+		if r.ClearSince.IsZero() {
+			r.ClearSince = a.now
 		}
 	default:
-		r.Bake, r.Clean = a.held(r.Bake), time.Time{}
+		r.BakeUntil, r.ClearSince = a.held(r.BakeUntil), time.Time{}
 		a.to(fleet.NodeRolloutActive, "", "")
 	}
 }

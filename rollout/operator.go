@@ -40,13 +40,13 @@ func (s Snapshot) Do(act Act, waves int, reason string, now time.Time) (fleet.Ro
 		if r.State != fleet.NodeRolloutActive && r.State != fleet.NodeRolloutFrozen {
 			return refuse("and only one that is active or frozen can be paused")
 		}
-		r.Bake = holdOver(*r, now)
+		r.BakeUntil = holdOver(*r, now)
 		a.to(fleet.NodeRolloutPaused, fleet.CauseOperator, reason)
 	case ActResume:
 		if r.State != fleet.NodeRolloutPaused {
 			return refuse("not paused; a frozen one goes on by itself when its cause is gone")
 		}
-		r.Bake = holdOver(*r, now)
+		r.BakeUntil = holdOver(*r, now)
 		r.Epoch++
 		a.to(fleet.NodeRolloutActive, "", "")
 	case ActPromote:
@@ -55,7 +55,7 @@ func (s Snapshot) Do(act Act, waves int, reason string, now time.Time) (fleet.Ro
 		}
 		r.Promoted = max(r.Promoted, waves)
 	case ActAbort:
-		if r.State.Ended() && r.State != fleet.NodeRolloutStuck || !r.State.Leads(fleet.NodeRolloutCancelled) {
+		if r.State.IsTerminal() && r.State != fleet.NodeRolloutStuck || !r.State.CanTransitionTo(fleet.NodeRolloutCancelled) {
 			return refuse("and cannot be aborted")
 		}
 		a.to(fleet.NodeRolloutCancelled, fleet.CauseOperator, reason)
@@ -72,7 +72,7 @@ func (s Snapshot) Do(act Act, waves int, reason string, now time.Time) (fleet.Ro
 		r.Epoch++
 		a.retry()
 		if again {
-			r.Bake, r.Clean = time.Time{}, time.Time{}
+			r.BakeUntil, r.ClearSince = time.Time{}, time.Time{}
 			a.to(fleet.NodeRolloutActive, "", "")
 		}
 	case ActUndo:
@@ -82,10 +82,10 @@ func (s Snapshot) Do(act Act, waves int, reason string, now time.Time) (fleet.Ro
 		if a.switches() {
 			return refuse("and follows the kill switches that are on: change those with 'fleetctl killswitch on' or 'off'")
 		}
-		if !r.State.Leads(fleet.NodeRolloutHalted) || s.Busy {
+		if !r.State.CanTransitionTo(fleet.NodeRolloutHalted) || s.Busy {
 			return refuse("and cannot be undone now")
 		}
-		if a.rules() && r.State.Ended() && !s.Group.Rules().LeftBy(*r) {
+		if a.rules() && r.State.IsTerminal() && !s.Group.Rules().StillRuns(*r) {
 			return refuse("and the group's rules are not as it left them any more")
 		}
 		if s.Stable.Version == "" || s.Stable.Version == r.To.Version {
@@ -104,11 +104,11 @@ func (s Snapshot) Do(act Act, waves int, reason string, now time.Time) (fleet.Ro
 // approvals of one.
 func (s Snapshot) Slow(pace fleet.Pace) (fleet.RolloutChange, error) {
 	r := s.Rollout
-	c, next := fleet.RolloutChange{RolloutProgress: r.RolloutProgress, Pace: &pace}, r.Policy.At(pace)
+	c, next := fleet.RolloutChange{RolloutProgress: r.RolloutProgress, Pace: &pace}, r.Policy.WithPace(pace)
 	if pace == (fleet.Pace{}) || pace.MaxUnavailable < 0 || pace.Bake < 0 || pace.Bake > fleet.MaxWaveSeconds {
 		return c, fleet.Invalid("pace", "give fewer nodes that may be unavailable, or a longer bake of up to %d s", fleet.MaxWaveSeconds)
 	}
-	if r.State.Ended() {
+	if r.State.IsTerminal() {
 		return c, fleet.NewError(fleet.ErrConflict, "rollout", "rollout %s: it is %s, and only one that goes on can be slowed", r.ID, r.State)
 	}
 	size := map[fleet.RegionName]int{}
@@ -123,20 +123,20 @@ func (s Snapshot) Slow(pace fleet.Pace) (fleet.RolloutChange, error) {
 	if pace.Bake > 0 {
 		c.Promoted = min(c.Promoted, r.Wave) // or nothing would be watched at all
 	}
-	if !c.Bake.IsZero() {
-		c.Bake = c.Bake.Add(time.Duration(next.Waves[r.Wave].Bake-r.Policy.Waves[r.Wave].Bake) * time.Second)
+	if !c.BakeUntil.IsZero() {
+		c.BakeUntil = c.BakeUntil.Add(time.Duration(next.Waves[r.Wave].Bake-r.Policy.Waves[r.Wave].Bake) * time.Second)
 	}
 	return c, nil
 }
 
 // retry has the nodes that did not take or keep the release try again.
 func (a *advance) retry() {
-	for i := range a.next.Turns {
-		t := &a.next.Turns[i]
-		if lost := t.State == fleet.TurnLost; lost || t.State.Failed() {
-			t.Reason, t.Leases = "", 0
-			if t.State = fleet.TurnAssigned; lost { // it may run the release: it keeps its slot
-				t.State = fleet.TurnLeased
+	for i := range a.next.Updates {
+		t := &a.next.Updates[i]
+		if lost := t.State == fleet.NodeUpdateLost; lost || t.State.Failed() {
+			t.Reason, t.LeaseCount = "", 0
+			if t.State = fleet.NodeUpdateAssigned; lost { // it may run the release: it keeps its slot
+				t.State = fleet.NodeUpdateLeased
 				a.grant(t)
 			}
 		}
@@ -146,9 +146,9 @@ func (a *advance) retry() {
 // holdOver is the end of the bake when a hold begins or ends.
 func holdOver(r fleet.NodeRollout, now time.Time) time.Time {
 	if r.State == fleet.NodeRolloutActive {
-		return r.Bake
+		return r.BakeUntil
 	}
-	return afterHold(r, r.Bake, now)
+	return afterHold(r, r.BakeUntil, now)
 }
 
 // retryBack has the nodes that did not go back try again.
@@ -156,19 +156,19 @@ func (a *advance) retryBack() {
 	a.to(fleet.NodeRolloutRollingBack, fleet.CauseOperator, "")
 	if a.Stable.Version != "" && a.Stable.Version != a.next.To.Version {
 		back := a.Stable
-		a.next.Back = &back
+		a.next.RollbackTo = &back
 	}
 	free := a.slotsBack()
-	for i := range a.next.Turns {
-		switch t := &a.next.Turns[i]; {
-		case t.Back && t.State == fleet.TurnLost:
-			t.Leases = 0
+	for i := range a.next.Updates {
+		switch t := &a.next.Updates[i]; {
+		case t.RollingBack && t.State == fleet.NodeUpdateLost:
+			t.LeaseCount = 0
 			if free.takeBack(a.nodes[t.Node]) { // else it gets its lease when it may
-				t.State, t.Reason = fleet.TurnLeased, ""
+				t.State, t.Reason = fleet.NodeUpdateLeased, ""
 				a.grant(t)
 			}
-		case t.Back && t.State == fleet.TurnReverted:
-			t.State, t.Back, t.Reason = fleet.TurnCommitted, false, ""
+		case t.RollingBack && t.State == fleet.NodeUpdateReverted:
+			t.State, t.RollingBack, t.Reason = fleet.NodeUpdateCommitted, false, ""
 		}
 	}
 }

@@ -28,7 +28,7 @@ type Request struct {
 
 // Plan is the way of a release through a group.
 type Plan struct {
-	Turns []fleet.Turn `json:"turns"`
+	Turns []fleet.NodeUpdate `json:"turns"`
 	// Waves are those of the policy that have nodes.
 	Waves []fleet.WaveSpec `json:"waves"`
 	// Left are the nodes that do not get the release, and why.
@@ -48,7 +48,7 @@ type LeftNode struct {
 // Plan decides once which node gets the release in which wave.
 func (q Request) Plan() Plan {
 	var p Plan
-	if err := q.Group.UpdatedBy(cmp.Or(q.Owner, fleet.Vendor)); err != nil {
+	if err := q.Group.AuthorizeUpdate(cmp.Or(q.Owner, fleet.Vendor)); err != nil {
 		p.Blockers = append(p.Blockers, err.Error())
 		return p
 	}
@@ -61,7 +61,7 @@ func (q Request) Plan() Plan {
 		} else if named {
 			nodes = append(nodes, n)
 		}
-		if !n.Spec.Cordoned && n.Refusal() == nil {
+		if !n.Spec.Cordoned && n.CheckAccess() == nil {
 			regions[n.Spec.Region]++
 		}
 	}
@@ -73,7 +73,7 @@ func (q Request) Plan() Plan {
 			p.Blockers = append(p.Blockers, fmt.Sprintf("node %s is the only one of region %s: allow the outage, or add a node", n.ID, n.Spec.Region))
 		}
 	}
-	if len(nodes) > 0 && !slices.ContainsFunc(nodes, func(n fleet.Node) bool { return q.Policy.Waves[0].Takes(n.Spec) }) {
+	if len(nodes) > 0 && !slices.ContainsFunc(nodes, func(n fleet.Node) bool { return q.Policy.Waves[0].Matches(n.Spec) }) {
 		p.Blockers = append(p.Blockers, "no node has the regions and labels of the canary's wave: label one, or change the policy")
 	}
 	if len(nodes) == 0 {
@@ -86,9 +86,9 @@ func (q Request) Plan() Plan {
 
 // leaves is why a node does not get the release; empty if it does.
 func (q Request) leaves(n fleet.Node) string {
-	h := n.Observed.Host
+	h := n.Observed.Supervisor
 	switch {
-	case n.Refusal() != nil:
+	case n.CheckAccess() != nil:
 		return "it is revoked or locked"
 	case n.Spec.Cordoned:
 		return "it is cordoned"
@@ -102,17 +102,17 @@ func (q Request) leaves(n fleet.Node) string {
 		return patched(*q.Patch, h.System)
 	case h.Release == q.Release.Version:
 		return "it runs the release"
-	case !q.Release.Follows(h.Release):
+	case !q.Release.CanUpgradeFrom(h.Release):
 		return fmt.Sprintf("it runs %s, which release %s may not follow", h.Release, q.Release.Version)
 	}
-	if _, ok := q.Release.Programs[h.Platform]; !ok {
+	if _, ok := q.Release.Binaries[h.Platform]; !ok {
 		return "the release has no program for " + h.Platform
 	}
 	return ""
 }
 
 // patched is why a patch plan is not for a host; empty if it is.
-func patched(p fleet.PatchPlan, s fleet.HostSystem) string {
+func patched(p fleet.PatchPlan, s fleet.NodeSystem) string {
 	switch {
 	case s.OS != p.OS:
 		return fmt.Sprintf("it has %s, and the plan is for %s", cmp.Or(s.OS, "a system that is not known"), p.OS)
@@ -148,7 +148,7 @@ func (q Request) order(nodes []fleet.Node) {
 }
 
 // deal deals the nodes out; from is what each has. A wave that would have none is left out, so that small groups have fewer.
-func deal(p fleet.RolloutPolicy, nodes []fleet.Node, from func(fleet.Node) string) (turns []fleet.Turn, waves []fleet.WaveSpec) {
+func deal(p fleet.RolloutPolicy, nodes []fleet.Node, from func(fleet.Node) string) (turns []fleet.NodeUpdate, waves []fleet.WaveSpec) {
 	taken := make([]bool, len(nodes))
 	for _, w := range p.Waves {
 		until, before := cmp.Or(w.Nodes, (len(nodes)*w.Percent+99)/100), len(turns)
@@ -156,11 +156,11 @@ func deal(p fleet.RolloutPolicy, nodes []fleet.Node, from func(fleet.Node) strin
 			if len(turns) >= until {
 				break
 			}
-			if taken[i] || !w.Takes(n.Spec) {
+			if taken[i] || !w.Matches(n.Spec) {
 				continue
 			}
 			taken[i] = true
-			turns = append(turns, fleet.Turn{Node: n.ID, Wave: len(waves), From: from(n), State: fleet.TurnWaiting})
+			turns = append(turns, fleet.NodeUpdate{Node: n.ID, Wave: len(waves), From: from(n), State: fleet.NodeUpdateWaiting})
 		}
 		if len(turns) > before {
 			waves = append(waves, w)
@@ -177,7 +177,7 @@ func (q Request) from(n fleet.Node) string {
 	if q.Ruleset != "" {
 		return cmp.Or(q.Group.Rules().Release, fleet.BuiltIn)
 	}
-	return n.Observed.Host.Release
+	return n.Observed.Supervisor.Release
 }
 
 // expected adds up the bakes, and the switches of each wave: the first node alone, then as many at one time as may.

@@ -18,12 +18,12 @@ func Promotable(v State, r fleet.ListedRelease, ring int) error {
 	var err error
 	asked := map[fleet.GroupName]bool{}
 	for _, n := range v.Nodes() {
-		if asked[n.Spec.Group] || n.Refusal() != nil {
+		if asked[n.Spec.Group] || n.CheckAccess() != nil {
 			continue
 		}
 		asked[n.Spec.Group] = true
 		switch g, _ := v.Group(n.Spec.Group); {
-		case g.UpdatedBy(fleet.Vendor) != nil || Ring(v, g.Name) != ring:
+		case g.AuthorizeUpdate(fleet.Vendor) != nil || Ring(v, g.Name) != ring:
 		case slices.Contains(v.Updates(g.Name).Stable, r):
 			return nil
 		default:

@@ -83,9 +83,9 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 	case "patches":
 		s.patches()
 	case "system": // of a node
-		s.node(node()).Observed.Host.System.OS = strings.Join(args[1:], " ")
+		s.node(node()).Observed.Supervisor.System.OS = strings.Join(args[1:], " ")
 	case "emergency":
-		s.rollout.Policy, s.rollout.Emergency = s.rollout.Policy.Emergency(), true
+		s.rollout.Policy, s.rollout.Emergency = s.rollout.Policy.ForEmergency(), true
 	case "window": // of the vendor or the client, from and to in hours
 		s.rollout.Policy.Windows = append(s.rollout.Policy.Windows, fleet.Window{Owner: fleet.Party(args[0]), From: 60 * number(t, args[1]), To: 60 * number(t, args[2])})
 	case "label":
@@ -112,7 +112,7 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 		return []string{"waits: " + s.snapshot().Waits(s.now)}
 	case "verdict":
 		v := s.rollout.Verdicts[len(s.rollout.Verdicts)-1]
-		return []string{fmt.Sprintf("wave %d: %s; by the nodes' own history: %t", v.Wave, v.Result, v.Own)}
+		return []string{fmt.Sprintf("wave %d: %s; by the nodes' own history: %t", v.Wave, v.Result, v.OwnHistory)}
 	case "run":
 		d, err := time.ParseDuration(args[0])
 		if err != nil {
@@ -153,19 +153,19 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 	case "pin": // the group to a version
 		s.freezes = []fleet.Freeze{{ID: "f1", Owner: fleet.Client, Reason: "pinned", Except: args[0], Expires: s.now.Add(time.Hour)}}
 	case "failing": // so many of 10,000 requests of each node in the last minutes
-		s.recent = fleet.Vitals{Requests: 10_000, Faults: uint64(number(t, args[0]))}
+		s.recent = fleet.HealthMetrics{Requests: 10_000, Faults: uint64(number(t, args[0]))}
 	case "traffic": // of the workers of the release
-		s.taken = map[string]fleet.Vitals{
+		s.taken = map[string]fleet.HealthMetrics{
 			"healthy": healthy, "none": {},
-			"errors":        {Requests: 10_000, Errors: 110, Own: 100, Blocked: 500, CPU: 10, Latency: healthy.Latency},
+			"errors":        {Requests: 10_000, Errors: 110, EdgeErrors: 100, Blocked: 500, CPU: 10, Latency: healthy.Latency},
 			"blocksnothing": {Requests: 10_000, Errors: 10, CPU: 10, Latency: healthy.Latency},
 			"blocksall":     {Requests: 10_000, Errors: 10, Blocked: 9_000, CPU: 10, Latency: healthy.Latency},
 			"slow":          {Requests: 10_000, Errors: 10, Blocked: 500, CPU: 10, Latency: []uint64{0, 0, 0, 0, 0, 0, 0, 0, 9_000, 1_000}},
-			"memory":        healthy.Plus(fleet.Vitals{Memory: 1 << 30}),
-			"goroutines":    healthy.Plus(fleet.Vitals{Goroutines: 20_000}),
-			"findsall":      healthy.Plus(fleet.Vitals{Detected: 9_000}),
-			"handshakes":    healthy.Plus(fleet.Vitals{TLSFailures: 2_000}),
-			"tail":          healthy.Plus(fleet.Vitals{Latency: []uint64{11: 500}}),
+			"memory":        healthy.Add(fleet.HealthMetrics{Memory: 1 << 30}),
+			"goroutines":    healthy.Add(fleet.HealthMetrics{Goroutines: 20_000}),
+			"findsall":      healthy.Add(fleet.HealthMetrics{Detected: 9_000}),
+			"handshakes":    healthy.Add(fleet.HealthMetrics{TLSFailures: 2_000}),
+			"tail":          healthy.Add(fleet.HealthMetrics{Latency: []uint64{11: 500}}),
 			"cpu":           {Requests: 10_000, Errors: 10, Blocked: 500, CPU: 30, Latency: healthy.Latency},
 		}[args[0]]
 	default:

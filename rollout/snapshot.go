@@ -20,7 +20,7 @@ type State interface {
 	Freezes() []fleet.Freeze
 	Incidents() []fleet.Incident
 	ReleaseFindings() []fleet.ReleaseFinding
-	Terms(g fleet.GroupName) fleet.UpdateTerms
+	Terms(g fleet.GroupName) fleet.UpdatePolicy
 	ListedRuleset(version string) fleet.ListedRelease
 	ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool)
 }
@@ -30,18 +30,18 @@ type State interface {
 func Take(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest) Snapshot {
 	s := Snapshot{Rollout: r, Listed: listed(r.To.Version)}
 	s.Group, _ = v.Group(r.Group)
-	turns := make(map[fleet.NodeID]bool, len(r.Turns))
-	for _, t := range r.Turns {
+	turns := make(map[fleet.NodeID]bool, len(r.Updates))
+	for _, t := range r.Updates {
 		turns[t.Node] = true
 	}
 	s.Nodes = slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool { return n.Spec.Group != r.Group && !turns[n.ID] })
 	if r.To.Kind == fleet.ReleaseKillSwitch { // which nothing holds
-		s.Root, s.Listed, s.Stable = fleet.DigestOf(v.SwitchRollouts()[r.Group].SwitchBundle().Encode()), r.To.Digest, r.Switches.Back()
+		s.Root, s.Listed, s.Stable = fleet.DigestOf(v.SwitchRollouts()[r.Group].SwitchBundle().Encode()), r.To.Digest, r.Switches.RollbackRelease()
 		return s
 	}
 	s.Freezes = slices.DeleteFunc(append(alarms(v, r), v.Freezes()...), func(f fleet.Freeze) bool {
 		// The vendor does not hold what is not its own.
-		return r.Owner == fleet.Client && f.Owner != fleet.Client || r.Emergency && f.Emergency
+		return r.Owner == fleet.Client && f.Owner != fleet.Client || r.Emergency && f.AllowEmergency
 	})
 	terms := v.Terms(r.Group)
 	if s.Freezes = append(s.Freezes, terms.Freeze()); !r.Emergency {
@@ -49,20 +49,20 @@ func Take(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest
 	}
 	for _, o := range v.NodeRollouts() {
 		// One that has not begun is in the way of later ones of its kind only: programs may wait for a pin that lets others pass.
-		if o.Shares(r) && o.ID != r.ID && o.Busy() && (!o.State.Pending() || r.State.Pending() && o.To.Kind == r.To.Kind && o.Precedes(r)) {
+		if o.SharesLane(r) && o.ID != r.ID && o.IsBusy() && (!o.State.IsPending() || r.State.IsPending() && o.To.Kind == r.To.Kind && o.Precedes(r)) {
 			s.Busy = true
 		}
 	}
 	if r.To.Kind == fleet.ReleaseRuleset {
 		b, _ := v.ManagedBundle(s.Group)
 		s.Root, s.Listed = fleet.DigestOf(b.Encode()), v.ListedRuleset(r.To.Version).Digest
-		s.Stable = v.ListedRuleset(s.Group.Rules().Back(r.To.Version))
+		s.Stable = v.ListedRuleset(s.Group.Rules().RollbackVersion(r.To.Version))
 		return s
 	}
 	if r.To.Kind == fleet.ReleaseHostPatch {
 		return s // there is no way back
 	}
-	s.Stable = v.Updates(r.Group).Back(r.To, listed)
+	s.Stable = v.Updates(r.Group).RollbackTarget(r.To, listed)
 	if s.Stable.Version == "" { // nothing has gone this way yet: what they all ran before was good enough
 		if from := commonFrom(r); from != "" && from != r.To.Version && listed(from) != "" {
 			s.Stable = fleet.ListedRelease{Version: from, Digest: listed(from)}
@@ -78,14 +78,14 @@ func alarms(v State, r fleet.NodeRollout) (all []fleet.Freeze) {
 		all = append(all, fleet.Freeze{ID: id, Owner: fleet.Vendor, Reason: reason, Expires: since.Add(fleet.MaxFreeze)})
 	}
 	for _, f := range v.ReleaseFindings() {
-		if f.Bars(r.To) && !slices.Contains(r.Despite, f.Name) {
+		if f.Blocks(r.To) && !slices.Contains(r.IgnoredFindings, f.Name) {
 			add(f.Name, f.String()+" is open; it ends with 'fleetctl release finding close'", f.CreatedAt)
 		}
 	}
 	incidents := v.Incidents()
 	for _, o := range v.NodeRollouts() {
 		elsewhere := o.Group != r.Group && o.To == r.To && slices.Contains(failures, o.State) && o.Cause != fleet.CauseHeldTooLong && o.Cause != fleet.CauseOperator
-		stuck := o.Shares(r) && o.ID != r.ID && o.State == fleet.NodeRolloutStuck && r.CreatedAt.Before(o.Since)
+		stuck := o.SharesLane(r) && o.ID != r.ID && o.State == fleet.NodeRolloutStuck && r.CreatedAt.Before(o.Since)
 		if o.Owner == fleet.Client || !elsewhere && !stuck {
 			continue
 		}
@@ -102,8 +102,8 @@ var failures = []fleet.NodeRolloutState{fleet.NodeRolloutHalted, fleet.NodeRollo
 
 // commonFrom is what all nodes ran before; empty if they ran different releases.
 func commonFrom(r fleet.NodeRollout) string {
-	if len(r.Turns) == 0 || slices.ContainsFunc(r.Turns, func(t fleet.Turn) bool { return t.From != r.Turns[0].From }) {
+	if len(r.Updates) == 0 || slices.ContainsFunc(r.Updates, func(t fleet.NodeUpdate) bool { return t.From != r.Updates[0].From }) {
 		return ""
 	}
-	return r.Turns[0].From
+	return r.Updates[0].From
 }

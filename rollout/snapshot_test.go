@@ -20,7 +20,7 @@ func (known) Group(fleet.GroupName) (g fleet.Group, ok bool) { return g, true }
 func (known) Nodes() []fleet.Node                            { return nil }
 func (known) Freezes() []fleet.Freeze                        { return nil }
 func (known) Updates(fleet.GroupName) (u fleet.GroupUpdates) { return u }
-func (known) Terms(fleet.GroupName) (t fleet.UpdateTerms)    { return t }
+func (known) Terms(fleet.GroupName) (t fleet.UpdatePolicy)   { return t }
 func (k known) NodeRollouts() []fleet.NodeRollout            { return k.rollouts }
 func (k known) Incidents() []fleet.Incident                  { return k.incidents }
 func (k known) ReleaseFindings() []fleet.ReleaseFinding      { return k.findings }
@@ -52,7 +52,7 @@ func TestWhatBecomesKnownAgainstAReleaseHoldsItsRollout(t *testing.T) {
 			o.Group, o.State, o.Since = "eu", fleet.NodeRolloutStuck, noon.Add(-time.Minute)
 		}), false},
 	} {
-		r := fleet.NodeRollout{ID: "ro", Group: "eu", To: newRelease, Despite: []string{"cve-1"}, Meta: made}
+		r := fleet.NodeRollout{ID: "ro", Group: "eu", To: newRelease, IgnoredFindings: []string{"cve-1"}, Meta: made}
 		if why := rollout.Take(tc.known, r, func(string) fleet.Digest { return "" }).Blocked(noon.Add(time.Hour)); (why != "") != tc.holds {
 			t.Errorf("%s: %q", name, why)
 		}

@@ -14,7 +14,7 @@ const maxNamed = 3
 
 // Waits is why no node switches now; empty if one does, or is about to.
 func (s Snapshot) Waits(now time.Time) string {
-	if why := s.Blocked(now); why != "" || s.Rollout.State != fleet.NodeRolloutActive || !s.Rollout.Bake.IsZero() {
+	if why := s.Blocked(now); why != "" || s.Rollout.State != fleet.NodeRolloutActive || !s.Rollout.BakeUntil.IsZero() {
 		return why
 	}
 	return s.at(now).stalled()
@@ -27,9 +27,9 @@ func (a *advance) stalls(since time.Time) {
 	switch {
 	case why == "":
 	case since.IsZero():
-		a.next.Stalled = a.now
-	case a.now.Sub(later(since, a.Led)) < time.Duration(a.next.Policy.Patience)*time.Second:
-		a.next.Stalled = since
+		a.next.StalledSince = a.now
+	case a.now.Sub(later(since, a.Led)) < time.Duration(a.next.Policy.HoldTimeout)*time.Second:
+		a.next.StalledSince = since
 	default:
 		a.to(fleet.NodeRolloutPaused, fleet.CauseNodesLost, why)
 	}
@@ -37,30 +37,30 @@ func (a *advance) stalls(since time.Time) {
 
 // stalled is why none of the wave's nodes may begin to switch; empty if one may, or one switches.
 func (a *advance) stalled() string {
-	var waits, slow *fleet.Turn
+	var waits, slow *fleet.NodeUpdate
 	free, able := a.slots(), false
-	alone := !slices.ContainsFunc(a.next.Turns, func(t fleet.Turn) bool { return t.Wave == a.next.Wave && t.State == fleet.TurnCommitted })
-	lost := slices.IndexFunc(a.next.Turns, func(t fleet.Turn) bool { return t.State == fleet.TurnLost })
-	for i, t := range a.next.Turns {
-		if t.HoldsSlot() && t.State != fleet.TurnLost {
+	alone := !slices.ContainsFunc(a.next.Updates, func(t fleet.NodeUpdate) bool { return t.Wave == a.next.Wave && t.State == fleet.NodeUpdateCommitted })
+	lost := slices.IndexFunc(a.next.Updates, func(t fleet.NodeUpdate) bool { return t.State == fleet.NodeUpdateLost })
+	for i, t := range a.next.Updates {
+		if t.HoldsSlot() && t.State != fleet.NodeUpdateLost {
 			return ""
 		}
 		if t.Wave > a.next.Wave || !a.fit(t) {
 			continue
 		}
-		if t.State == fleet.TurnAssigned && a.now.Sub(t.Since) > slack {
-			slow = &a.next.Turns[i]
+		if t.State == fleet.NodeUpdateAssigned && a.now.Sub(t.Since) > slack {
+			slow = &a.next.Updates[i]
 			continue
 		}
-		able = able || t.State == fleet.TurnWaiting || t.State == fleet.TurnAssigned
-		if t.State != fleet.TurnStaged {
+		able = able || t.State == fleet.NodeUpdateWaiting || t.State == fleet.NodeUpdateAssigned
+		if t.State != fleet.NodeUpdateStaged {
 			continue
 		}
 		switch {
 		case !free.take(a.nodes[t.Node]):
-			waits = &a.next.Turns[i]
+			waits = &a.next.Updates[i]
 		case alone && lost >= 0:
-			return fmt.Sprintf("the first node of a wave switches alone, and node %s is lost with its slot", a.next.Turns[lost].Node)
+			return fmt.Sprintf("the first node of a wave switches alone, and node %s is lost with its slot", a.next.Updates[lost].Node)
 		default:
 			return ""
 		}

@@ -64,7 +64,7 @@ type Evidence struct {
 type Traffic struct{ Requests, Errors uint64 }
 
 func (t Traffic) workers() workers {
-	return workers{Vitals: fleet.Vitals{Requests: t.Requests, Errors: t.Errors}}
+	return workers{HealthMetrics: fleet.HealthMetrics{Requests: t.Requests, Errors: t.Errors}}
 }
 
 // gate compares a tenant's errors with its own before the change. A worker's time and memory are all tenants', and say nothing of one.
@@ -112,7 +112,7 @@ func (g Group) Advance(now time.Time) (steps []fleet.RolloutStep, wait time.Dura
 	}
 	for _, c := range g.next(running, waiting, now) {
 		s := step(c, fleet.RolloutCanary, "")
-		s.Node, s.Alone = canary.ID, c.Alone
+		s.Node, s.Isolated = canary.ID, c.Isolated
 		steps = append(steps, s)
 	}
 	return steps, wait
@@ -120,8 +120,8 @@ func (g Group) Advance(now time.Time) (steps []fleet.RolloutStep, wait time.Dura
 
 func step(c fleet.TenantRollout, to fleet.TenantRolloutState, reason string) fleet.RolloutStep {
 	s := fleet.RolloutStep{Tenant: c.Tenant, From: c.State, To: to, Reason: reason, Node: c.Node}
-	if c.Trial != nil {
-		s.Revision = c.Trial.Revision
+	if c.Candidate != nil {
+		s.Revision = c.Candidate.Revision
 	}
 	return s
 }
@@ -151,8 +151,8 @@ func (g Group) pick() fleet.Node {
 
 // fit reports whether what a node shows says something of the others: it is heard of, serves, and takes heads.
 func fit(n fleet.Node) bool {
-	return n.Observed.State == fleet.NodeUp && n.Observed.Serving && !n.Spec.Cordoned && n.Refusal() == nil &&
-		!slices.ContainsFunc(n.Observed.Heads, func(h fleet.HeadReport) bool { return h.Reason != "" })
+	return n.Observed.State == fleet.NodeUp && n.Observed.Serving && !n.Spec.Cordoned && n.CheckAccess() == nil &&
+		!slices.ContainsFunc(n.Observed.Manifests, func(h fleet.ManifestReport) bool { return h.Reason != "" })
 }
 
 // lockedOut says why a change is stopped that closes a host, and how to close one on purpose.
@@ -168,14 +168,14 @@ func (g Group) judge(c fleet.TenantRollout, now time.Time) (s fleet.RolloutStep,
 		return step(c, fleet.RolloutStopped, fmt.Sprintf("node %s does not load it: %s", c.Node, e.Refused)), 0
 	case e.Panics > 0:
 		return defect(c, fmt.Sprintf("%d requests panicked on node %s while it ran the change", e.Panics, c.Node)), 0
-	case e.Restarted && c.Alone:
+	case e.Restarted && c.Isolated:
 		return defect(c, fmt.Sprintf("the worker of node %s ended twice while it ran the change, the second time without other changes", c.Node)), 0
 	case e.Restarted:
 		s = step(c, fleet.RolloutWaiting, fmt.Sprintf("the worker of node %s ended while it ran the change: it is tried again, alone", c.Node))
-		s.Alone = true
+		s.Isolated = true
 		return s, 0
 	case g.gate(e).Result == fleet.Fail:
-		return step(c, fleet.RolloutStopped, fmt.Sprintf("%d of %d requests failed on node %s since the change, before it %.0f %%", e.During.Errors, e.During.Requests, c.Node, 100*g.gate(e).Usual)), 0
+		return step(c, fleet.RolloutStopped, fmt.Sprintf("%d of %d requests failed on node %s since the change, before it %.0f %%", e.During.Errors, e.During.Requests, c.Node, 100*g.gate(e).Baseline)), 0
 	case e.LockedOut >= minLockedOut && e.Last.Sub(e.From) >= lockout:
 		return step(c, fleet.RolloutStopped, fmt.Sprintf(lockedOut, e.Closed, c.Node, e.LockedOut)), 0
 	case e.From.IsZero():
@@ -194,13 +194,13 @@ func (g Group) judge(c fleet.TenantRollout, now time.Time) (s fleet.RolloutStep,
 // next are the changes that begin now. One that must be alone on the canary takes turns with the others: those wait for
 // it no longer than two bakes.
 func (g Group) next(running, waiting []fleet.TenantRollout, now time.Time) []fleet.TenantRollout {
-	if slices.ContainsFunc(running, func(c fleet.TenantRollout) bool { return c.Alone }) {
+	if slices.ContainsFunc(running, func(c fleet.TenantRollout) bool { return c.Isolated }) {
 		return nil
 	}
 	var alone, together []fleet.TenantRollout
 	urgent := false
 	for _, c := range waiting {
-		if c.Alone {
+		if c.Isolated {
 			alone = append(alone, c)
 			continue
 		}

@@ -30,12 +30,12 @@ func waiting(t fleet.TenantID, seconds int) fleet.TenantRollout {
 
 func canary(t fleet.TenantID, seconds int) fleet.TenantRollout {
 	r := waiting(t, seconds)
-	r.State, r.Node, r.Trial = fleet.RolloutCanary, "n1", &fleet.TenantContent{Revision: 7}
+	r.State, r.Node, r.Candidate = fleet.RolloutCanary, "n1", &fleet.TenantContent{Revision: 7}
 	return r
 }
 
 func alone(r fleet.TenantRollout) fleet.TenantRollout {
-	r.Alone = true
+	r.Isolated = true
 	return r
 }
 
@@ -73,7 +73,7 @@ func said(steps []fleet.RolloutStep) string {
 	var lines []string
 	for _, s := range steps {
 		line := fmt.Sprintf("%s %s→%s %s", s.Tenant, s.From, s.To, s.Node)
-		if s.Alone {
+		if s.Isolated {
 			line += " alone"
 		}
 		if s.Reason != "" {
@@ -107,7 +107,7 @@ func TestATenantsChange(t *testing.T) {
 		{"waits while no node is fit", rollout.Group{Nodes: []fleet.Node{
 			node("n1", func(n *fleet.Node) { n.Observed.State = fleet.NodeDown }), node("n2", func(n *fleet.Node) { n.Observed.Serving = false }),
 			node("n3", func(n *fleet.Node) { n.Spec.Cordoned = true }), node("n4", func(n *fleet.Node) { n.Lock = &fleet.NodeLock{} }),
-			node("n5", func(n *fleet.Node) { n.Observed.Heads = []fleet.HeadReport{{Reason: "disk full"}} }),
+			node("n5", func(n *fleet.Node) { n.Observed.Manifests = []fleet.ManifestReport{{Reason: "disk full"}} }),
 		}, Changes: []fleet.TenantRollout{waiting("a", 100)}}, ""},
 		{"is live after a clean bake", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 4)}, Seen: seen{"a": clean(3)}}, "a canary→live n1"},
 		{"is not live before", rollout.Group{Nodes: two, Canary: "n1", Changes: []fleet.TenantRollout{canary("a", 4)}, Seen: seen{"a": clean(2)}}, ""},
@@ -183,7 +183,7 @@ func TestEveryGoodChangeGetsThereAndNoBadOne(t *testing.T) {
 			steps, _ := g.Advance(now)
 			for _, s := range steps {
 				i := slices.IndexFunc(g.Changes, func(c fleet.TenantRollout) bool { return c.Tenant == s.Tenant })
-				g.Changes[i].State, g.Changes[i].Node, g.Changes[i].Alone, g.Changes[i].Since = s.To, s.Node, s.Alone, now
+				g.Changes[i].State, g.Changes[i].Node, g.Changes[i].Isolated, g.Changes[i].Since = s.To, s.Node, s.Isolated, now
 				ends := s.To == fleet.RolloutStopped || s.To == fleet.RolloutLive
 				if ends && (s.To == fleet.RolloutStopped) != (bad[s.Tenant] || crashes[s.Tenant]) {
 					t.Fatalf("seed %d: %s", seed, said([]fleet.RolloutStep{s}))

@@ -28,9 +28,9 @@ type world struct {
 	stable  fleet.ListedRelease
 	listed  fleet.Digest
 	// taken and usual are what every worker of the release, and every other, did.
-	taken, usual fleet.Vitals
+	taken, usual fleet.HealthMetrics
 	// recent is what every worker did in the last minutes.
-	recent  fleet.Vitals
+	recent  fleet.HealthMetrics
 	silent  bool
 	crashed map[fleet.NodeID]bool
 	// broken is the first invariant that did not hold.
@@ -40,7 +40,7 @@ type world struct {
 var (
 	newRelease = fleet.ListedRelease{Version: "1.1.0", Digest: fleet.DigestOf([]byte("1.1.0"))}
 	oldRelease = fleet.ListedRelease{Version: "1.0.0", Digest: fleet.DigestOf([]byte("1.0.0"))}
-	healthy    = fleet.Vitals{Requests: 10_000, Errors: 10, Blocked: 500, CPU: 10, Memory: 200 << 20, Goroutines: 500, Latency: []uint64{0, 0, 0, 9_900, 100}}
+	healthy    = fleet.HealthMetrics{Requests: 10_000, Errors: 10, Blocked: 500, CPU: 10, Memory: 200 << 20, Goroutines: 500, Latency: []uint64{0, 0, 0, 9_900, 100}}
 )
 
 func newWorld(policy fleet.RolloutPolicy, regions ...int) *world {
@@ -54,7 +54,7 @@ func newWorld(policy fleet.RolloutPolicy, regions ...int) *world {
 			id := fleet.NodeID(fmt.Sprintf("n%d", len(w.nodes)+1))
 			w.nodes = append(w.nodes, fleet.Node{
 				ID: id, Spec: fleet.NodeSpec{Group: "default", Region: fleet.RegionName(fmt.Sprintf("r%d", r+1))},
-				Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Host: &fleet.HostReport{Platform: "linux/amd64", Release: oldRelease.Version}},
+				Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Supervisor: &fleet.SupervisorReport{Platform: "linux/amd64", Release: oldRelease.Version}},
 			})
 			w.runs[id] = oldRelease.Version
 		}
@@ -64,7 +64,7 @@ func newWorld(policy fleet.RolloutPolicy, regions ...int) *world {
 }
 
 func (w *world) request() rollout.Request {
-	q := rollout.Request{Group: w.group, Nodes: w.nodes, Policy: w.rollout.Policy, Seed: "seed", Release: fleet.NodeRelease{Version: newRelease.Version, Edges: []string{"1.0.*"}, Programs: map[string]fleet.Programs{"linux/amd64": {}}}}
+	q := rollout.Request{Group: w.group, Nodes: w.nodes, Policy: w.rollout.Policy, Seed: "seed", Release: fleet.NodeRelease{Version: newRelease.Version, UpgradesFrom: []string{"1.0.*"}, Binaries: map[string]fleet.Binaries{"linux/amd64": {}}}}
 	if w.rollout.To.Kind == fleet.ReleaseHostPatch {
 		q.Patch = &fleet.PatchPlan{Name: w.rollout.To.Version, OS: "debian 12"}
 	}
@@ -76,13 +76,13 @@ func (w *world) patches() {
 	w.rollout.To = fleet.ListedRelease{Kind: fleet.ReleaseHostPatch, Version: "july", Digest: newRelease.Digest}
 	w.stable = fleet.ListedRelease{}
 	for _, n := range w.nodes {
-		n.Observed.Host.System.OS = "debian 12"
+		n.Observed.Supervisor.System.OS = "debian 12"
 	}
 }
 
 func (w *world) plan() rollout.Plan {
 	p := w.request().Plan()
-	w.rollout.Turns, w.rollout.Policy.Waves = p.Turns, p.Waves
+	w.rollout.Updates, w.rollout.Policy.Waves = p.Turns, p.Waves
 	return p
 }
 
@@ -149,10 +149,10 @@ func (w *world) apply(c fleet.RolloutChange) (told []string) {
 		}
 		told = append(told, line)
 	}
-	for i, t := range next.Turns {
-		if old := before.Turns[i]; old.State != t.State || old.Back != t.Back {
+	for i, t := range next.Updates {
+		if old := before.Updates[i]; old.State != t.State || old.RollingBack != t.RollingBack {
 			line := fmt.Sprintf("  %s %s → %s", t.Node, old.State, t.State)
-			if t.Back {
+			if t.RollingBack {
 				line += " (back)"
 			}
 			told = append(told, line)
@@ -175,16 +175,16 @@ func (w *world) check(before fleet.NodeRollout, orders []fleet.Assignment) {
 		region[n.ID] = n.Spec.Region
 	}
 	back, told := map[fleet.RegionName]int{}, map[fleet.RegionName]bool{}
-	for i, t := range w.rollout.Turns {
+	for i, t := range w.rollout.Updates {
 		n := w.node(t.Node)
-		serves, began, r := n.Observed.State == fleet.NodeUp && n.Observed.Serving, n.Observed.Host.Assignment == t.Order, region[t.Node]
-		switch old := before.Turns[i]; {
+		serves, began, r := n.Observed.State == fleet.NodeUp && n.Observed.Serving, n.Observed.Supervisor.Assignment == t.Assignment, region[t.Node]
+		switch old := before.Updates[i]; {
 		case !t.HoldsSlot():
-		case !t.Back:
+		case !t.RollingBack:
 			out[r]++
-		case t.State == fleet.TurnLost && began && !serves, t.State != fleet.TurnLost && (began || serves):
+		case t.State == fleet.NodeUpdateLost && began && !serves, t.State != fleet.NodeUpdateLost && (began || serves):
 			back[r]++
-			told[r] = told[r] || serves && (!old.HoldsSlot() || old.State == fleet.TurnLost)
+			told[r] = told[r] || serves && (!old.HoldsSlot() || old.State == fleet.NodeUpdateLost)
 		}
 	}
 	for r := range size {
@@ -197,8 +197,8 @@ func (w *world) check(before fleet.NodeRollout, orders []fleet.Assignment) {
 			broken("a node of region %s that serves goes back as one of %d, and %d may", r, back[r], max(1, most))
 		}
 	}
-	for i, t := range w.rollout.Turns {
-		began := t.HoldsSlot() && !t.Back && !before.Turns[i].HoldsSlot()
+	for i, t := range w.rollout.Updates {
+		began := t.HoldsSlot() && !t.RollingBack && !before.Updates[i].HoldsSlot()
 		if began && t.Wave > w.rollout.Wave {
 			broken("node %s of wave %d switches in wave %d", t.Node, t.Wave, w.rollout.Wave)
 		}
@@ -208,7 +208,7 @@ func (w *world) check(before fleet.NodeRollout, orders []fleet.Assignment) {
 				broken("node %s switches before the gate of wave %d", t.Node, wave)
 			}
 		}
-		if w.runs[t.Node] == newRelease.Version && !t.Took() && !t.Back && t.State != fleet.TurnReverted {
+		if w.runs[t.Node] == newRelease.Version && !t.MayRunRelease() && !t.RollingBack && t.State != fleet.NodeUpdateReverted {
 			broken("node %s runs the release, and is %s", t.Node, t.State)
 		}
 		if w.rollout.State == fleet.NodeRolloutRolledBack && w.runs[t.Node] == newRelease.Version {
@@ -216,7 +216,7 @@ func (w *world) check(before fleet.NodeRollout, orders []fleet.Assignment) {
 		}
 	}
 	for _, o := range orders {
-		if (before.State.Ended() || w.rollout.State == fleet.NodeRolloutCancelled) && w.rollout.State.Ended() && o.Step != fleet.StepStay {
+		if (before.State.IsTerminal() || w.rollout.State == fleet.NodeRolloutCancelled) && w.rollout.State.IsTerminal() && o.Step != fleet.StepCancel {
 			broken("the rollout is %s, and node %s is to %s", w.rollout.State, o.Node, o.Step)
 		}
 		if w.rollout.State == fleet.NodeRolloutRollingBack && o.Step == fleet.StepSwitch && o.Release != w.stable.Version {
@@ -235,68 +235,68 @@ func (w *world) host(id fleet.NodeID, fail bool) bool {
 	if !ok || n.Observed.State != fleet.NodeUp {
 		return false
 	}
-	h := *n.Observed.Host
+	h := *n.Observed.Supervisor
 	fresh := h.Assignment != o.Version
 	switch {
-	case o.Step == fleet.StepStay && fresh:
+	case o.Step == fleet.StepCancel && fresh:
 		h.State = ""
 	case o.Step == fleet.StepStage && fresh && fail:
-		h.State, h.Reason = fleet.HostRefused, "it does not load"
+		h.State, h.Reason = fleet.SupervisorRejected, "it does not load"
 	case o.Step == fleet.StepStage && fresh:
-		h.State = fleet.HostStaged
+		h.State = fleet.SupervisorStaged
 	case o.Step != fleet.StepSwitch:
 		return false
 	case fresh && w.now.After(o.Expires):
 		return false
 	case fresh && w.runs[id] == o.Release && !fail: // it was told so before, and goes on
-		h.State, h.Release = fleet.HostCommitted, o.Release
+		h.State, h.Release = fleet.SupervisorCommitted, o.Release
 	case fresh && fail && w.runs[id] == o.Release && h.Release != o.Release:
-		h.State, h.Reason, w.runs[id] = fleet.HostReverted, "it crashes", h.Release
+		h.State, h.Reason, w.runs[id] = fleet.SupervisorReverted, "it crashes", h.Release
 	case fresh && fail:
-		h.State, h.Reason = fleet.HostRefused, "the disk is full"
+		h.State, h.Reason = fleet.SupervisorRejected, "the disk is full"
 	case fresh:
-		h.State, w.runs[id] = fleet.HostProbation, o.Release
-	case h.State == fleet.HostProbation && fail:
-		h.State, h.Reason, w.runs[id] = fleet.HostReverted, "it crashes", h.Release
-	case h.State == fleet.HostCommitted && fail && o.Release == newRelease.Version:
-		h.State, h.Reason, w.runs[id], h.Release = fleet.HostReverted, "it crashes", oldRelease.Version, oldRelease.Version
-	case h.State == fleet.HostProbation:
-		h.State, h.Release = fleet.HostCommitted, o.Release
+		h.State, w.runs[id] = fleet.SupervisorProbation, o.Release
+	case h.State == fleet.SupervisorProbation && fail:
+		h.State, h.Reason, w.runs[id] = fleet.SupervisorReverted, "it crashes", h.Release
+	case h.State == fleet.SupervisorCommitted && fail && o.Release == newRelease.Version:
+		h.State, h.Reason, w.runs[id], h.Release = fleet.SupervisorReverted, "it crashes", oldRelease.Version, oldRelease.Version
+	case h.State == fleet.SupervisorProbation:
+		h.State, h.Release = fleet.SupervisorCommitted, o.Release
 	default:
 		return false
 	}
 	h.Assignment = o.Version
-	n.Observed.Host = &h
+	n.Observed.Supervisor = &h
 	return true
 }
 
 // patch has a host go on with a patch plan: it is away while it reboots.
 func (w *world) patch(n *fleet.Node, o fleet.Assignment, fail bool) bool {
-	h, up := *n.Observed.Host, n.Observed.State == fleet.NodeUp
+	h, up := *n.Observed.Supervisor, n.Observed.State == fleet.NodeUp
 	fresh := h.Assignment != o.Version
 	switch {
 	case fresh && !up, o.Step == fleet.StepSwitch && fresh && w.now.After(o.Expires):
 		return false
-	case o.Step == fleet.StepStay && fresh:
+	case o.Step == fleet.StepCancel && fresh:
 		h.State = ""
 	case o.Step == fleet.StepStage && fresh && fail:
-		h.State, h.Reason = fleet.HostRefused, "nobody signed the plan"
+		h.State, h.Reason = fleet.SupervisorRejected, "nobody signed the plan"
 	case o.Step == fleet.StepStage && fresh:
-		h.State = fleet.HostStaged
+		h.State = fleet.SupervisorStaged
 	case o.Step == fleet.StepSwitch && fresh:
-		h.State = fleet.HostSwitching
-	case h.State != fleet.HostSwitching:
+		h.State = fleet.SupervisorSwitching
+	case h.State != fleet.SupervisorSwitching:
 		return false
 	case fail:
-		n.Observed.State, h.State, h.Reason = fleet.NodeUp, fleet.HostFailed, "openssl is not installed"
+		n.Observed.State, h.State, h.Reason = fleet.NodeUp, fleet.SupervisorFailed, "openssl is not installed"
 	case up:
 		n.Observed.State = fleet.NodeDown
 	default:
-		n.Observed.State, h.State, w.runs[n.ID] = fleet.NodeUp, fleet.HostCommitted, newRelease.Version
+		n.Observed.State, h.State, w.runs[n.ID] = fleet.NodeUp, fleet.SupervisorCommitted, newRelease.Version
 		h.System.Plans = []string{"june", o.Release}
 	}
 	h.Assignment = o.Version
-	n.Observed.Host = &h
+	n.Observed.Supervisor = &h
 	return true
 }
 
@@ -323,11 +323,11 @@ func (w *world) key(step time.Duration) string {
 	}
 	type turn struct {
 		Wave         int
-		State        fleet.TurnState
+		State        fleet.NodeUpdateState
 		Back         bool
 		Since, Lease int
 		Leases       int
-		Host         fleet.HostState
+		Host         fleet.SupervisorState
 		Followed     bool
 		Node         fleet.NodeState
 		Serving      bool
@@ -336,11 +336,11 @@ func (w *world) key(step time.Duration) string {
 		OrderOf      string
 	}
 	var turns []turn
-	for _, t := range w.rollout.Turns {
+	for _, t := range w.rollout.Updates {
 		n, o := w.node(t.Node), w.orders[t.Node]
-		k := turn{t.Wave, t.State, t.Back, 0, 0, t.Leases, n.Observed.Host.State, n.Observed.Host.Assignment == o.Version, n.Observed.State, n.Observed.Serving, w.runs[t.Node], o.Step, o.Release}
+		k := turn{t.Wave, t.State, t.RollingBack, 0, 0, t.LeaseCount, n.Observed.Supervisor.State, n.Observed.Supervisor.Assignment == o.Version, n.Observed.State, n.Observed.Serving, w.runs[t.Node], o.Step, o.Release}
 		if t.HoldsSlot() {
-			k.Since, k.Lease = ago(t.Since), ago(t.Lease)
+			k.Since, k.Lease = ago(t.Since), ago(t.LeaseExpires)
 		}
 		turns = append(turns, k)
 	}
@@ -354,7 +354,7 @@ func (w *world) key(step time.Duration) string {
 		passed = append(passed, fmt.Sprint(v.Wave, v.Result))
 	}
 	slices.SortFunc(passed, cmp.Compare[string])
-	b, err := json.Marshal([]any{turns, r.State, r.Cause, r.Wave, since, ago(r.Bake), ago(r.Clean), ago(r.Stalled), r.Promoted, r.Epoch, passed, w.taken.Errors, w.silent, len(w.freezes), w.crashed, r.Before.Requests > 0})
+	b, err := json.Marshal([]any{turns, r.State, r.Cause, r.Wave, since, ago(r.BakeUntil), ago(r.ClearSince), ago(r.StalledSince), r.Promoted, r.Epoch, passed, w.taken.Errors, w.silent, len(w.freezes), w.crashed, r.Baseline.Requests > 0})
 	if err != nil {
 		panic(err)
 	}

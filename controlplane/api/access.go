@@ -35,7 +35,7 @@ func (a *API) requireAll(ctx context.Context, what string, needed fleet.Permissi
 
 // usable reports whether a token that was proven is good for anything: it has not ended, nor has its owner.
 func usable(v *state.View, t fleet.Token, now time.Time) bool {
-	if t.Ended(now) {
+	if t.Expired(now) {
 		return false
 	}
 	if t.Owner == "" {

@@ -203,7 +203,7 @@ func TestLivesOfTokens(t *testing.T) {
 		status int
 		life   time.Duration
 	}{
-		{client.TokenCreate{User: "alice"}, 201, fleet.DefaultTokenLife},
+		{client.TokenCreate{User: "alice"}, 201, fleet.DefaultTokenLifetime},
 		{client.TokenCreate{User: "alice", TTL: "1h"}, 201, time.Hour},
 		{client.TokenCreate{User: "alice", TTL: "8761h"}, 422, 0},
 		{client.TokenCreate{User: "alice", TTL: "0s"}, 422, 0},

@@ -77,9 +77,9 @@ type Options struct {
 	// Report takes a node's report that came by HTTPS.
 	Report func(fleet.Report)
 	// HostReport takes what a supervisor says of its host's programs.
-	HostReport func(fleet.NodeID, fleet.HostReport)
+	HostReport func(fleet.NodeID, fleet.SupervisorReport)
 	// OriginsOut is what the nodes say of a host's origins, and which nodes were heard; nil knows nothing.
-	OriginsOut func(fleet.HostName) (map[fleet.NodeID][]fleet.OriginOut, []fleet.NodeID)
+	OriginsOut func(fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID)
 	// Uninspected returns the recent requests for a host that got no inspection slot; optional.
 	Uninspected func(fleet.Host) fleet.Uninspected
 	// Checks runs the readiness checks of the cluster.

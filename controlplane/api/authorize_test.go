@@ -241,7 +241,7 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 		{"release-upload", nil, "POST", "/v1/release-files/" + string(fleet.DigestOf([]byte("program"))), "program", nil},
 		{"release-publish", nil, "POST", "/v1/releases", func() any { return repository(t, online, "1.0.0") }, nil},
 		{"release-promote", nil, "POST", "/v1/releases/1.0.0/promote", client.ReleasePromote{}, nil},
-		{"tenant-terms", func() as { return red().with("If-Match", "*") }, "PUT", "/v1/tenants/red/terms", fleet.UpdateTerms{Ring: 1}, nil},
+		{"tenant-terms", func() as { return red().with("If-Match", "*") }, "PUT", "/v1/tenants/red/terms", fleet.UpdatePolicy{Ring: 1}, nil},
 		{"rollout-policy-update", nil, "POST", "/v1/groups/default/updates", func() any {
 			p := fleet.DefaultRolloutPolicy()
 			p.AllowOutage = true
@@ -257,7 +257,7 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 			f.host("n8", 8)
 			return f.at(0, f.groupOf("theirs", fleet.Hybrid, "n8"))
 		}, "POST", "/v1/nodes/upgrade", client.NodeUpgrade{Nodes: []fleet.NodeID{"n8"}, AllowOutage: true}, nil},
-		{"edge-host", func() as { return f.at(0, "", f.nodeCert("n7")) }, "POST", "/v1/edge/host", fleet.HostReport{}, nil},
+		{"edge-host", func() as { return f.at(0, "", f.nodeCert("n7")) }, "POST", "/v1/edge/host", fleet.SupervisorReport{}, nil},
 		{"freeze-create", nil, "POST", "/v1/freezes", client.FreezeCreate{Expires: time.Now().Add(time.Hour)}, &frozen},
 		{"freeze-delete", nil, "DELETE", "/v1/freezes/FREEZE", nil, nil},
 		{"incident-open", nil, "POST", "/v1/incidents", fleet.IncidentSpec{Title: "the shop is slow", Severity: fleet.FindingHigh, HoldsRollouts: true}, &incident},

@@ -96,7 +96,7 @@ func (s *servingView) view(c fleet.Certificate) client.CertificateView {
 	}
 	h, _ := s.state.Host(c.Host)
 	v.Verified = h.Observed.VerifiedGeneration == c.Generation
-	if h.Spec.Certificate == fleet.CertificateACME && !c.Own() {
+	if h.Spec.Certificate == fleet.CertificateACME && !c.IsUploaded() {
 		v.RenewAt = c.RenewAt()
 	}
 	if cond := h.Observed.Certificate; cond.State != fleet.ConditionTrue && cond.Reason != "" {
@@ -121,14 +121,14 @@ func (s *servingView) view(c fleet.Certificate) client.CertificateView {
 // count is how many of the edges that are up for a host have acknowledged its certificate.
 func (s *servingView) count(h fleet.Host, c fleet.Certificate) (served, edges int) {
 	t, _ := s.state.Tenant(h.Tenant)
-	head, _ := s.state.Head(t.Spec.Group, fleet.HeadCerts)
+	head, _ := s.state.Head(t.Spec.Group, fleet.ManifestCerts)
 	published := s.published(t, head.Root)[h.Name] >= c.Generation
 	for _, n := range s.state.NodesOf(t.Spec.Group) {
 		if n.Observed.State != fleet.NodeUp || !n.Observed.Serving || len(h.Spec.Regions) > 0 && !slices.Contains(h.Spec.Regions, n.Spec.Region) {
 			continue
 		}
 		edges++
-		if r, _ := n.Observed.Head(fleet.HeadCerts); published && r.Applied(head.Version) {
+		if r, _ := n.Observed.Manifest(fleet.ManifestCerts); published && r.Applied(head.Version) {
 			served++
 		}
 	}
@@ -180,7 +180,7 @@ func (a *API) certView(c fleet.Certificate, err error) (*Body[client.Certificate
 // fullView is the view of one certificate by itself.
 func (a *API) fullView(c fleet.Certificate) client.CertificateView {
 	v := a.serving(a.view()).view(c)
-	if c.Own() {
+	if c.IsUploaded() {
 		v.Warnings = issuance.UploadWarnings(c.Chain, nil, a.o.Now())
 	}
 	return v

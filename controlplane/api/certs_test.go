@@ -217,7 +217,7 @@ func TestWhereAHostsCertificateComesFromIsSet(t *testing.T) {
 	}
 	var h client.HostView
 	f.op().call("POST", "/v1/tenants/acme/hosts", map[string]any{"name": "own.acme.test", "origins": []map[string]string{{"url": "https://203.0.113.1"}}, "certificate": "own"}).want(201).into(&h)
-	if h.Spec.Certificate != fleet.CertificateOwn {
+	if h.Spec.Certificate != fleet.CertificateUploaded {
 		t.Errorf("%+v", h.Spec)
 	}
 }

@@ -41,7 +41,7 @@ func (op operation) condition(ctx huma.Context) (command.Put, error) {
 	case none != "":
 		return command.Put{}, fleet.Invalid(headerIfNoneMatch, "%s needs If-Match, not If-None-Match: %.80q", op.id, none)
 	case match == "":
-		return command.Put{}, fleet.NewError(fleet.ErrNoCondition, headerIfMatch,
+		return command.Put{}, fleet.NewError(fleet.ErrPreconditionRequired, headerIfMatch,
 			"%s changes an object that others change too: send If-Match with the ETag of what you have read, or If-Match: * to change it whatever it is%s", op.id, op.orNew())
 	case match == "*":
 		return command.Put{}, nil

@@ -42,7 +42,7 @@ func (a *API) describeBlob(path string) {
 	responses["416"] = &huma.Response{Description: http.StatusText(http.StatusRequestedRangeNotSatisfiable), Content: responses["404"].Content}
 }
 
-func (a *API) enrol(ctx context.Context, in *Input[fleet.EnrolRequest]) (*Body[fleet.EnrolResponse], error) {
+func (a *API) enrol(ctx context.Context, in *Input[fleet.EnrollRequest]) (*Body[fleet.EnrollResponse], error) {
 	c := callerOf(ctx)
 	b := in.Body
 	rec, used := a.checkJoinToken(b.Token, nodeTokenPrefix, fleet.JoinNode, c.source)
@@ -65,7 +65,7 @@ func (a *API) enrol(ctx context.Context, in *Input[fleet.EnrolRequest]) (*Body[f
 	if used != nil {
 		return a.enrolAgain(rec, pub, b, used)
 	}
-	if err := a.catalog().Admits(b.Software, a.o.Now()); err != nil {
+	if err := a.catalog().CheckEnrollment(b.Software, a.o.Now()); err != nil {
 		return nil, err
 	}
 	id := orDefault(b.Node, fleet.NodeID(newID("node")))
@@ -83,12 +83,12 @@ func (a *API) enrol(ctx context.Context, in *Input[fleet.EnrolRequest]) (*Body[f
 	if err != nil {
 		return nil, err
 	}
-	return &Body[fleet.EnrolResponse]{Body: a.identity(n, cert)}, nil
+	return &Body[fleet.EnrollResponse]{Body: a.identity(n, cert)}, nil
 }
 
 // enrolAgain answers the node that a token admitted, which asks once more because the answer did not reach it; anybody else is
 // told that the token was used.
-func (a *API) enrolAgain(token fleet.JoinTokenRecord, pub crypto.PublicKey, b fleet.EnrolRequest, used error) (*Body[fleet.EnrolResponse], error) {
+func (a *API) enrolAgain(token fleet.JoinTokenRecord, pub crypto.PublicKey, b fleet.EnrollRequest, used error) (*Body[fleet.EnrollResponse], error) {
 	spki, err := mtls.SPKI(pub)
 	if err != nil {
 		return nil, err
@@ -101,7 +101,7 @@ func (a *API) enrolAgain(token fleet.JoinTokenRecord, pub crypto.PublicKey, b fl
 	if err != nil {
 		return nil, err
 	}
-	return &Body[fleet.EnrolResponse]{Body: a.identity(n, cert)}, nil
+	return &Body[fleet.EnrollResponse]{Body: a.identity(n, cert)}, nil
 }
 
 func (a *API) signNode(id fleet.NodeID, pub crypto.PublicKey) (cert, spki string, notAfter time.Time, err error) {
@@ -115,16 +115,16 @@ func (a *API) signNode(id fleet.NodeID, pub crypto.PublicKey) (cert, spki string
 	return string(pem), spki, now.Add(nodeLife), err
 }
 
-func (a *API) identity(n fleet.Node, cert string) fleet.EnrolResponse {
+func (a *API) identity(n fleet.Node, cert string) fleet.EnrollResponse {
 	v := a.view()
 	c, _ := v.Cluster()
-	return fleet.EnrolResponse{
+	return fleet.EnrollResponse{
 		Node: n.ID, Group: n.Spec.Group, Region: n.Spec.Region, Cluster: c.ID, Incarnation: c.Incarnation, Certificate: cert,
-		MemberCA: c.MemberCA, APICA: c.APICA, HeadKeys: c.HeadKeys, RecoveryKey: c.RecoveryKey, Members: blobs.Endpoints(v),
+		MemberCA: c.MemberCA, APICA: c.APICA, ManifestKeys: c.ManifestKeys, RecoveryKey: c.RecoveryKey, Members: blobs.Endpoints(v),
 	}
 }
 
-func (a *API) poll(ctx context.Context, in *Input[fleet.Report]) (*Body[fleet.HeadSet], error) {
+func (a *API) poll(ctx context.Context, in *Input[fleet.Report]) (*Body[fleet.ManifestSet], error) {
 	id := callerOf(ctx).node
 	if in.Body.Node != id {
 		return nil, fleet.NewError(fleet.ErrDenied, "node", "node %s reports for itself only", id)
@@ -137,11 +137,11 @@ func (a *API) poll(ctx context.Context, in *Input[fleet.Report]) (*Body[fleet.He
 		return nil, a.o.Keys.Check()
 	}
 	set, err := a.o.Library.HeadSet(id)
-	return &Body[fleet.HeadSet]{Body: set}, err
+	return &Body[fleet.ManifestSet]{Body: set}, err
 }
 
 // edgeHost answers a supervisor that hears nothing by way of its worker.
-func (a *API) edgeHost(ctx context.Context, in *Input[fleet.HostReport]) (*Body[fleet.HeadSet], error) {
+func (a *API) edgeHost(ctx context.Context, in *Input[fleet.SupervisorReport]) (*Body[fleet.ManifestSet], error) {
 	id := callerOf(ctx).node
 	if err := in.Body.Validate(); err != nil {
 		return nil, err
@@ -151,7 +151,7 @@ func (a *API) edgeHost(ctx context.Context, in *Input[fleet.HostReport]) (*Body[
 		return nil, a.o.Keys.Check()
 	}
 	set, err := a.o.Library.HostSet(id)
-	return &Body[fleet.HeadSet]{Body: set}, err
+	return &Body[fleet.ManifestSet]{Body: set}, err
 }
 
 // BlobInput names a blob; Range asks for its tail.

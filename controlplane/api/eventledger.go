@@ -27,7 +27,7 @@ type LedgerQuery struct {
 	Limit  int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"accounts a page"`
 }
 
-func (a *API) eventLedger(ctx context.Context, in *LedgerQuery) (*Body[client.Page[fleet.EventAccount]], error) {
+func (a *API) eventLedger(ctx context.Context, in *LedgerQuery) (*Body[client.Page[fleet.EventLedger]], error) {
 	tenant, err := auditTenant(ctx, in.Tenant)
 	if err != nil {
 		return nil, err
@@ -37,11 +37,11 @@ func (a *API) eventLedger(ctx context.Context, in *LedgerQuery) (*Body[client.Pa
 		return nil, err
 	}
 	after, node, _ := strings.Cut(in.Cursor, ":")
-	from := slices.IndexFunc(all, func(e fleet.EventAccount) bool {
+	from := slices.IndexFunc(all, func(e fleet.EventLedger) bool {
 		return cmp.Or(cmp.Compare(string(e.Tenant), after), cmp.Compare(string(e.Node), node)) > 0
 	})
 	if from < 0 {
 		from = len(all)
 	}
-	return page(all[from:], in.Limit, func(e fleet.EventAccount) string { return string(e.Tenant) + ":" + string(e.Node) }), nil
+	return page(all[from:], in.Limit, func(e fleet.EventLedger) string { return string(e.Tenant) + ":" + string(e.Node) }), nil
 }

@@ -22,22 +22,22 @@ func TestATenantSeesItsOwnLedgerAndAnOperatorAll(t *testing.T) {
 	}
 	must(t, f.members[0].events.Put(t.Context(), evs))
 	const path = "/v1/events/ledger"
-	read := func(token, query string) []fleet.EventAccount {
+	read := func(token, query string) []fleet.EventLedger {
 		t.Helper()
-		var p client.Page[fleet.EventAccount]
+		var p client.Page[fleet.EventLedger]
 		f.at(0, token).call("GET", path+query, nil).want(200).into(&p)
 		return p.Items
 	}
-	if got := read(red, ""); len(got) != 2 || got[0].Tenant != "red" || got[0].Node != "n1" || !got[0].Balances || got[0].Explanation != "balances" || got[1].Node != "n2" {
+	if got := read(red, ""); len(got) != 2 || got[0].Tenant != "red" || got[0].Node != "n1" || !got[0].Balanced || got[0].Explanation != "balances" || got[1].Node != "n2" {
 		t.Errorf("%+v", got)
 	}
 	if got := read(red, "?node=n2"); len(got) != 1 {
 		t.Errorf("of one node: %+v", got)
 	}
-	var all []fleet.EventAccount
+	var all []fleet.EventLedger
 	cursor := ""
 	for range 4 {
-		var p client.Page[fleet.EventAccount]
+		var p client.Page[fleet.EventLedger]
 		f.op().call("GET", path+"?limit=1&cursor="+cursor, nil).want(200).into(&p)
 		all, cursor = append(all, p.Items...), p.Next
 	}

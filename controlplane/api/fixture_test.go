@@ -56,7 +56,7 @@ type fixture struct {
 	pointingErr atomic.Bool
 	reports     chan fleet.Report
 	// said is what nodes say of origins.
-	said func(fleet.HostName) (map[fleet.NodeID][]fleet.OriginOut, []fleet.NodeID)
+	said func(fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID)
 	// uninspected is what nodes report for every host.
 	uninspected fleet.Uninspected
 }
@@ -328,8 +328,8 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 		Member: id, State: m.state, Consensus: r, Keys: f.keys, Library: m.library, Events: m.events, Usage: m.usage, Audit: m.audit,
 		Releases: &blobs.Files{Dir: t.TempDir(), State: m.state}, Programs: &blobs.Programs{Dir: t.TempDir(), State: m.state, Now: time.Now},
 		Report:     func(r fleet.Report) { f.reports <- r },
-		HostReport: func(n fleet.NodeID, h fleet.HostReport) { f.reports <- fleet.Report{Node: n, Host: &h} },
-		OriginsOut: func(h fleet.HostName) (map[fleet.NodeID][]fleet.OriginOut, []fleet.NodeID) {
+		HostReport: func(n fleet.NodeID, h fleet.SupervisorReport) { f.reports <- fleet.Report{Node: n, Supervisor: &h} },
+		OriginsOut: func(h fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID) {
 			if f.said == nil {
 				return nil, nil
 			}
@@ -342,7 +342,7 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 		},
 		Zone: func() client.Zone {
 			return client.Zone{Member: id, NameServers: []client.ZoneNameServer{}, Sets: []fleet.DNSSet{}}
-		}, Backups: func() fleet.BackupStatus { return fleet.BackupStatus{Member: id, Kept: []fleet.Backup{}} },
+		}, Backups: func() fleet.BackupStatus { return fleet.BackupStatus{Member: id, Retained: []fleet.Backup{}} },
 		Crash: map[bool]func(){true: func() { m.crashes.Add(1) }}[id != "m3"], // which takes no part in drills
 		PointsHere: func(context.Context, fleet.Host) (bool, error) {
 			if f.pointingErr.Load() {

@@ -51,11 +51,11 @@ var risky = map[string]func(a *API, in any) bool{
 	},
 	"rollout-policy-update": func(a *API, in any) bool {
 		i, ok := in.(*UpdatesInput)
-		return ok && i.Body.Hasty(len(a.view().NodesOf(fleet.GroupName(i.Name))))
+		return ok && i.Body.IsFasterThanEmergency(len(a.view().NodesOf(fleet.GroupName(i.Name))))
 	},
 	"operator-role-create": func(_ *API, in any) bool {
 		i, ok := in.(*Input[client.RoleCreate])
-		return ok && fleet.Powerful(fleet.NewPermissionSet(i.Body.Permissions...))
+		return ok && fleet.IsPrivileged(fleet.NewPermissionSet(i.Body.Permissions...))
 	},
 }
 
@@ -63,7 +63,7 @@ func always(*API, any) bool { return true }
 
 // powerful reports whether roles of the vendor decide about access or members.
 func (a *API) powerful(roles []fleet.RoleName) bool {
-	return fleet.Powerful(a.view().RolePermissions("", roles...))
+	return fleet.IsPrivileged(a.view().RolePermissions("", roles...))
 }
 
 // heldError answers a request that waits for a second person: 202, with the approval.
@@ -80,15 +80,15 @@ func (heldError) GetStatus() int { return http.StatusAccepted }
 func (a *API) hold(ctx context.Context, op operation, in any) (context.Context, error) {
 	is, named := risky[op.id]
 	c := callerOf(ctx)
-	if !named || c.approval != "" || !a.view().Access().FourEyes || !is(a, in) {
+	if !named || c.approval != "" || !a.view().Access().TwoPersonApproval || !is(a, in) {
 		return ctx, nil
 	}
-	if !c.token.Own() {
+	if !c.token.IsPersonal() {
 		return ctx, notOwn("asked for")
 	}
 	ap := fleet.Approval{
 		ID: fleet.ApprovalID(newID("ap")), Operation: op.id, Method: c.request.Method, Path: c.request.URL.RequestURI(), Reason: c.reason,
-		IfMatch: c.request.Header.Get(headerIfMatch), Requester: c.token.Owner, Token: c.token.ID, ExpiresAt: a.o.Now().UTC().Add(fleet.ApprovalLife),
+		IfMatch: c.request.Header.Get(headerIfMatch), Requester: c.token.Owner, Token: c.token.ID, ExpiresAt: a.o.Now().UTC().Add(fleet.ApprovalLifetime),
 	}
 	var err error
 	if ap.Body, err = c.held(op, in); err != nil {
@@ -200,7 +200,7 @@ func (a *API) approvalApprove(ctx context.Context, in *IDPath) (*approvalBody, e
 	c := callerOf(ctx)
 	op, known := a.operation(ap.Operation)
 	switch {
-	case !c.token.Own():
+	case !c.token.IsPersonal():
 		return nil, notOwn("approved")
 	case !known:
 		return nil, fleet.NewError(fleet.ErrConflict, "approval", "this member does not know the operation %s: is it older than the one that was asked?", ap.Operation)

@@ -20,15 +20,15 @@ func (a *API) keysOf(name fleet.GroupName) (*Body[client.GroupKeys], error) {
 		return nil, fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", name)
 	}
 	k := client.GroupKeys{GroupEpoch: v.Epoch(name), Origins: []client.OriginKey{}}
-	k.Next = k.Since.Add(fleet.EpochLife)
+	k.Next = k.Since.Add(fleet.EpochLifetime)
 	for tenant := range v.TenantsOf(name) {
 		for _, h := range v.HostsOf(tenant.ID) {
-			if c, ok := v.Certificate(h.Name); ok && k.Rekeys(c.Certificate) {
+			if c, ok := v.Certificate(h.Name); ok && k.NeedsRekey(c.Certificate) {
 				k.Waiting++
 			}
 		}
 		for _, c := range v.OriginCertsOfTenant(tenant.ID) {
-			if k.RekeysOrigin(c.OriginCert) {
+			if k.OriginNeedsRekey(c.OriginCert) {
 				k.Origins = append(k.Origins, client.OriginKey{Tenant: c.Tenant, Host: c.Host, Origin: c.Origin})
 			}
 		}

@@ -27,7 +27,7 @@ func TestAGroupsKeysAreReplacedAfterANodeWasStolen(t *testing.T) {
 	}, Key: shown}})
 	var k client.GroupKeys
 	f.op().call("GET", "/v1/groups/default/keys", nil).want(200).into(&k)
-	if k.Number != 1 || k.Cause != fleet.EpochFirst || k.Waiting != 0 || len(k.Origins) != 0 || !k.Next.Equal(k.Since.Add(fleet.EpochLife)) {
+	if k.Number != 1 || k.Cause != fleet.EpochFirst || k.Waiting != 0 || len(k.Origins) != 0 || !k.Next.Equal(k.Since.Add(fleet.EpochLifetime)) {
 		t.Errorf("%+v", k)
 	}
 

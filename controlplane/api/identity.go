@@ -146,7 +146,7 @@ func (a *API) checkNode(c *caller) error {
 	}
 	n, ok := a.view().Node(c.node)
 	if ok {
-		return n.Refusal()
+		return n.CheckAccess()
 	}
 	c.unknown = true
 	return fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet (any more): enrol the machine again with a new join token", c.node)

@@ -18,14 +18,14 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-var noHeads = []fleet.HeadReport{}
+var noHeads = []fleet.ManifestReport{}
 
 func report(id fleet.NodeID) fleet.Report {
-	return fleet.Report{Node: id, Boot: "b1", Sent: time.Now().UTC(), Software: "test", Serving: true, Heads: noHeads}
+	return fleet.Report{Node: id, Boot: "b1", Sent: time.Now().UTC(), Software: "test", Serving: true, Manifests: noHeads}
 }
 
 // enrolment is a valid request of a new machine but for the token.
-func enrolment(t *testing.T, token string) fleet.EnrolRequest {
+func enrolment(t *testing.T, token string) fleet.EnrollRequest {
 	t.Helper()
 	key, err := mtls.NewKey()
 	must(t, err)
@@ -34,11 +34,11 @@ func enrolment(t *testing.T, token string) fleet.EnrolRequest {
 	return enrolmentOf(t, token, string(csr))
 }
 
-func enrolmentOf(t *testing.T, token, csr string) fleet.EnrolRequest {
+func enrolmentOf(t *testing.T, token, csr string) fleet.EnrollRequest {
 	t.Helper()
 	_, hpke, err := keyring.NewHPKEKey()
 	must(t, err)
-	return fleet.EnrolRequest{Token: token, CSR: csr, HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Sent: time.Now().UTC()}
+	return fleet.EnrollRequest{Token: token, CSR: csr, HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Sent: time.Now().UTC()}
 }
 
 // node puts a node into the state.
@@ -64,14 +64,14 @@ func TestANodeThatMissedTheAnswerToItsEnrolmentAsksAgain(t *testing.T) {
 	stolen.HPKE = other.HPKE
 	renamed := first
 	renamed.Node = "another"
-	var answers [2]fleet.EnrolResponse
+	var answers [2]fleet.EnrollResponse
 	for i := range answers {
 		f.at(0, "").call("POST", "/v1/edge/enrol", first).want(201).into(&answers[i])
 	}
 	if answers[0].Node != answers[1].Node || answers[1].Certificate == "" {
 		t.Errorf("answered as %s, then as %s", answers[0].Node, answers[1].Node)
 	}
-	for name, r := range map[string]fleet.EnrolRequest{"another machine": other, "another key for secrets": stolen, "another name": renamed} {
+	for name, r := range map[string]fleet.EnrollRequest{"another machine": other, "another key for secrets": stolen, "another name": renamed} {
 		if got := f.at(0, "").call("POST", "/v1/edge/enrol", r); got.status != 403 || !strings.Contains(string(got.body), "was used already") {
 			t.Errorf("%s: %d %s", name, got.status, got.body)
 		}
@@ -298,7 +298,7 @@ func TestTheLifeOfANode(t *testing.T) {
 	late := req
 	late.Sent = late.Sent.Add(-2 * time.Minute)
 	f.at(1, "").call("POST", "/v1/edge/enrol", late).want(422)
-	var got fleet.EnrolResponse
+	var got fleet.EnrollResponse
 	f.at(1, "").call("POST", "/v1/edge/enrol", req).want(201).into(&got)
 	f.at(0, "").call("POST", "/v1/edge/enrol", enrolment(t, tok.Secret)).want(403) // the token admits one
 	keyPEM, err := mtls.EncodeKey(key)
@@ -311,7 +311,7 @@ func TestTheLifeOfANode(t *testing.T) {
 		r, key := renewal(t, cert, "n1")
 		cert = renewed(t, node.call("POST", "/v1/edge/renew", r), key)
 		node = f.at(i, "", cert)
-		var set fleet.HeadSet
+		var set fleet.ManifestSet
 		node.call("POST", "/v1/edge/poll", report("n1")).want(200).into(&set)
 		if set.Envelope == nil || len(set.Members) != 2 {
 			t.Errorf("head set %+v", set)
@@ -337,7 +337,7 @@ func TestTheLifeOfANode(t *testing.T) {
 func blob(t *testing.T, f *fixture, cert tls.Certificate) {
 	t.Helper()
 	must(t, f.members[1].library.Refresh(f.members[1].state.Read()))
-	root := f.members[1].library.Root(fleet.DefaultGroup, fleet.HeadConfig)
+	root := f.members[1].library.Root(fleet.DefaultGroup, fleet.ManifestConfig)
 	node := f.at(1, "", cert)
 	path := "/v1/edge/blobs/" + string(root)
 	whole := node.call("GET", path, nil).want(200)

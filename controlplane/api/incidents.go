@@ -20,7 +20,7 @@ func (a *API) registerIncidents() {
 // incidentFor is an incident as the caller may see it; false if it is not the caller's to see.
 func incidentFor(ctx context.Context, i fleet.Incident) (fleet.Incident, bool) {
 	if t := callerOf(ctx).token; t.Party() == fleet.Client {
-		return i.SeenBy(t.Tenant)
+		return i.ForTenant(t.Tenant)
 	}
 	return i, true
 }
@@ -29,12 +29,12 @@ func (a *API) incidentList(ctx context.Context, _ *ReadQuery) (*Body[client.Page
 	list := []fleet.Incident{}
 	for _, i := range a.view().Incidents() {
 		if i, ok := incidentFor(ctx, i); ok {
-			list = append(list, i.Overview())
+			list = append(list, i.Summary())
 		}
 	}
 	slices.SortStableFunc(list, func(x, y fleet.Incident) int {
-		if x.Over() != y.Over() {
-			if y.Over() {
+		if x.IsResolved() != y.IsResolved() {
+			if y.IsResolved() {
 				return -1
 			}
 			return 1

@@ -38,7 +38,7 @@ func (a *API) integration(t fleet.TenantID, id string) (fleet.IntegrationRecord,
 
 func (a *API) integrationView(i fleet.Integration) client.IntegrationView {
 	p, _ := a.view().IntegrationProgress(i.Tenant, i.ID)
-	out := client.IntegrationView{Integration: i, Status: p.Health.Status(i), Sent: p.Sent, Health: p.Health.At(i.Revision), Replay: p.Replay}
+	out := client.IntegrationView{Integration: i, Status: p.Health.Status(i), Sent: p.Sent, Health: p.Health.ForRevision(i.Revision), Replay: p.Replay}
 	if n := len(p.Deliveries); n > 0 {
 		out.Last = &p.Deliveries[n-1]
 	}
@@ -117,7 +117,7 @@ func (a *API) putIntegration(ctx context.Context, i fleet.IntegrationRecord, put
 	if target.Kind != i.Kind {
 		return fleet.Integration{}, fleet.Invalid("url", "this is the address of a %s, and integration %s is a %s: make another integration", target.Kind, i.ID, i.Kind)
 	}
-	i.Target = target.Shown
+	i.Target = target.Display
 	if err := i.Validate(); err != nil {
 		return fleet.Integration{}, err
 	}
@@ -167,7 +167,7 @@ func (a *API) integrationUpdate(ctx context.Context, in *IntegrationUpdateInput)
 			return i.Integration, err
 		}
 		set(&secret.URL, in.Body.URL)
-		if target, err := fleet.ParseIntegrationTarget(secret.URL); err == nil && target.Shown != i.Target && len(secret.Headers) > 0 && in.Body.Headers == nil {
+		if target, err := fleet.ParseIntegrationTarget(secret.URL); err == nil && target.Display != i.Target && len(secret.Headers) > 0 && in.Body.Headers == nil {
 			// Whoever may change the address must not learn by it what was meant for the other server alone.
 			return i.Integration, fleet.Invalid("headers", "the headers of integration %s are for %s: give those for the new server, or none", i.ID, i.Target)
 		}
@@ -214,7 +214,7 @@ func (a *API) integrationRotate(ctx context.Context, in *IntegrationRotateInput)
 			return i.Integration, fleet.Invalid("id", "integration %s is no webhook: nothing that it sends is signed", i.ID)
 		}
 		now := a.o.Now().UTC()
-		secret.Keys = secret.Good(now)[:1] // two sign at most
+		secret.Keys = secret.ActiveKeys(now)[:1] // two sign at most
 		secret.Keys[0].Until = now.Add(overlap)
 		secret.Keys = append([]fleet.SigningKey{k}, secret.Keys...)
 		return a.putIntegration(ctx, i, conditionOn(ctx, i.Meta), secret)

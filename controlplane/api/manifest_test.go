@@ -40,8 +40,8 @@ func jsonFields(prefix string, t reflect.Type, to map[string]bool) {
 
 func TestEveryFieldThatLeavesANodeIsInTheManifest(t *testing.T) {
 	for class, messages := range map[string][]any{
-		fleet.DataEvents: {fleet.EventMessage{}}, fleet.DataUsage: {fleet.HostUsage{}}, fleet.DataCounts: {fleet.Counted{}}, fleet.DataStatus: {fleet.Report{}},
-		fleet.DataContent: {fleet.BlobRequest{}}, fleet.DataIdentity: {fleet.EnrolRequest{}, fleet.RenewRequest{}},
+		fleet.DataEvents: {fleet.EventMessage{}}, fleet.DataUsage: {fleet.HostUsage{}}, fleet.DataCounts: {fleet.RateCount{}}, fleet.DataStatus: {fleet.Report{}},
+		fleet.DataContent: {fleet.BlobRequest{}}, fleet.DataIdentity: {fleet.EnrollRequest{}, fleet.RenewRequest{}},
 	} {
 		has, named := map[string]bool{}, map[string]bool{}
 		for _, m := range messages {
@@ -49,7 +49,7 @@ func TestEveryFieldThatLeavesANodeIsInTheManifest(t *testing.T) {
 		}
 		i := slices.IndexFunc(fleet.DataClasses, func(c fleet.DataClass) bool { return c.Name == class })
 		for _, f := range fleet.DataClasses[i].Fields {
-			if named[f.Name] || f.What == "" {
+			if named[f.Name] || f.Description == "" {
 				t.Errorf("%s: %s is there twice, or not explained", class, f.Name)
 			}
 			named[f.Name] = true
@@ -64,8 +64,8 @@ func TestATenantIsToldHowMuchLeaves(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	acme.call("POST", "/v1/tenants/acme/hosts", client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
-	f.members[0].usage.Put(fleet.HostUsage{Node: "n1", Tenant: "acme", Host: "www.acme.example", Endpoints: []fleet.EndpointUse{
-		{Method: "POST", Path: "/reply", Requests: 90, Parameters: []fleet.ParameterUse{{Point: fleet.Point{{"post"}, {"form_urlencoded", "text"}}, Texts: 90}}},
+	f.members[0].usage.Put(fleet.HostUsage{Node: "n1", Tenant: "acme", Host: "www.acme.example", Endpoints: []fleet.EndpointUsage{
+		{Method: "POST", Path: "/reply", Requests: 90, Parameters: []fleet.ParameterUsage{{Point: fleet.Point{{"post"}, {"form_urlencoded", "text"}}, Texts: 90}}},
 	}})
 	for i, text := range []string{"select a chair from the list", "the union is at the table", "order by phone, or by letter", "drop it on the table, please"} {
 		must(t, f.members[0].events.Put(t.Context(), []fleet.Event{{

@@ -93,7 +93,7 @@ func (a *API) endpointList(_ context.Context, in *HostRead) (*Body[client.Endpoi
 	if err != nil {
 		return nil, err
 	}
-	out := client.EndpointList{Items: []fleet.EndpointUse{}}
+	out := client.EndpointList{Items: []fleet.EndpointUsage{}}
 	used, since := a.o.Usage.Of(h.Name)
 	out.Items, out.Since = append(out.Items, used...), since
 	return &Body[client.EndpointList]{Body: out}, nil

@@ -58,11 +58,11 @@ func TestEndpointsThatTakeCredentialsWithoutAMaskAreNamed(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	acme.call("POST", "/v1/tenants/acme/hosts", client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
-	field := func(name string) fleet.ParameterUse {
-		return fleet.ParameterUse{Point: fleet.Point{{"post"}, {"form_urlencoded", name}}, Words: 7}
+	field := func(name string) fleet.ParameterUsage {
+		return fleet.ParameterUsage{Point: fleet.Point{{"post"}, {"form_urlencoded", name}}, Words: 7}
 	}
-	login := fleet.HostUsage{Node: "n1", Tenant: "acme", Host: "www.acme.example", Endpoints: []fleet.EndpointUse{
-		{Method: "POST", Path: "/login", Requests: 7, Parameters: []fleet.ParameterUse{field("user"), field("password"), field("birthDate")}},
+	login := fleet.HostUsage{Node: "n1", Tenant: "acme", Host: "www.acme.example", Endpoints: []fleet.EndpointUsage{
+		{Method: "POST", Path: "/login", Requests: 7, Parameters: []fleet.ParameterUsage{field("user"), field("password"), field("birthDate")}},
 	}}
 	f.members[0].usage.Put(login)
 	f.members[0].usage.Put(login) // of another node, or later

@@ -14,8 +14,8 @@ func TestWhoOwnsAHostIsToldThatItsPatchesAreOverdue(t *testing.T) {
 	for i, id := range []fleet.NodeID{"n1", "n2", "n3"} {
 		f.node(id, byte(i+1))
 		days := []int{40, 40, 1}[i]
-		system := fleet.HostSystem{OS: "debian 12", Counted: true, Security: fleet.WaitingUpdates{Count: 2, Since: time.Now().UTC().AddDate(0, 0, -days)}}
-		f.propose(command.NodesReport{Reports: []command.NodeReport{{ID: id, Observed: fleet.NodeObserved{State: fleet.NodeUp, Host: &fleet.HostReport{System: system}}}}})
+		system := fleet.NodeSystem{OS: "debian 12", Counted: true, Security: fleet.PendingUpdates{Count: 2, Since: time.Now().UTC().AddDate(0, 0, -days)}}
+		f.propose(command.NodesReport{Reports: []command.NodeReport{{ID: id, Observed: fleet.NodeObserved{State: fleet.NodeUp, Supervisor: &fleet.SupervisorReport{System: system}}}}})
 	}
 	client1 := f.groupOf("hybrid", fleet.Hybrid, "n2", "n3")
 	for token, want := range map[string]map[fleet.NodeID]fleet.Party{f.op().token: {"n1": fleet.Vendor, "n2": fleet.Client}, client1: {"n2": fleet.Client}} {
@@ -31,7 +31,7 @@ func TestWhoOwnsAHostIsToldThatItsPatchesAreOverdue(t *testing.T) {
 	}
 	var shown client.NodeView
 	f.at(0, client1).call("GET", "/v1/nodes/n3", nil).want(200).into(&shown)
-	if shown.Patching == nil || len(shown.Patching.Overdue) > 0 || shown.Patching.Wanted == "" {
+	if shown.Patching == nil || len(shown.Patching.Overdue) > 0 || shown.Patching.Action == "" {
 		t.Errorf("updates that may wait: %+v", shown.Patching)
 	}
 }

@@ -47,7 +47,7 @@ func (a *API) registerReleaseFiles() {
 		a.describeBlob(o.path)
 	}
 	up := op("release-upload", http.MethodPost, "/v1/release-files/{digest}", "Upload a file of a release, before the release is published", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).locally().withoutKey().answering(http.StatusOK)
-	up.upload, up.long = fleet.MaxProgramBytes, true
+	up.upload, up.long = fleet.MaxBinaryBytes, true
 	handle(a, up, a.releaseUpload)
 	post := a.huma.OpenAPI().Paths[up.path].Post
 	post.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{typeBlob: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}}

@@ -40,7 +40,7 @@ func repository(t *testing.T, online client.ReleaseKey, versions ...string) upda
 
 func add(t *testing.T, r updates.Repository, version string) updates.Repository {
 	t.Helper()
-	r, err := r.Add(fleet.NodeRelease{Version: version, Programs: map[string]fleet.Programs{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(program), Size: int64(len(program))}}}}, time.Now().AddDate(1, 0, 0))
+	r, err := r.Add(fleet.NodeRelease{Version: version, Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(program), Size: int64(len(program))}}}}, time.Now().AddDate(1, 0, 0))
 	must(t, err)
 	r, err = r.Sign(person)
 	must(t, err)
@@ -85,7 +85,7 @@ func TestAHostFollowsWhatWasPublished(t *testing.T) {
 	}
 
 	// The program is uploaded once, whole, and fetched in parts.
-	path := "/release-files/" + string(n.Programs["linux/amd64"].Worker.Digest)
+	path := "/release-files/" + string(n.Binaries["linux/amd64"].Worker.Digest)
 	op.call("POST", "/v1"+path, "progra").want(422)
 	edge := "/v1/edge/releases/" + string(fleet.DigestOf(program))
 	host.call("GET", edge, nil).want(404)

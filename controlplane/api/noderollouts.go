@@ -43,7 +43,7 @@ func (a *API) rolloutList(ctx context.Context, _ *ReadQuery) (*Body[client.Page[
 	list := []fleet.NodeRollout{}
 	for _, r := range a.view().NodeRollouts() {
 		if a.sees(ctx, r) {
-			list = append(list, r.Overview())
+			list = append(list, r.Summary())
 		}
 	}
 	slices.SortFunc(list, func(x, y fleet.NodeRollout) int {
@@ -80,7 +80,7 @@ func (a *API) rolloutView(s rollout.Snapshot) client.Rollout {
 	for _, n := range s.Nodes {
 		out.Regions[n.ID] = n.Spec.Region
 	}
-	if !s.Rollout.State.Ended() {
+	if !s.Rollout.State.IsTerminal() {
 		out.Waits = s.Waits(a.o.Now())
 	}
 	return out
@@ -103,11 +103,11 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, of client.NodeU
 	way.Group, _ = v.Group(q.Group)
 	policy := v.Updates(q.Group).Policy
 	if q.Emergency {
-		policy = policy.Emergency()
+		policy = policy.ForEmergency()
 	}
 	if len(of.Nodes) > 0 {
 		way.Owner = fleet.Client
-		policy = policy.Named(of.AllowOutage)
+		policy = policy.ForNamedNodes(of.AllowOutage)
 	}
 	to, err := wanted(v, q, &way)
 	if err != nil {
@@ -122,7 +122,7 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, of client.NodeU
 		made.Blockers = append(made.Blockers, fmt.Sprintf("group %s is in ring %d, and %s is open to ring %d: see 'fleetctl release promote'", q.Group, ring, to, open))
 	}
 	policy.Waves = made.Waves
-	p.rollout = fleet.NodeRollout{Owner: way.Owner, Group: q.Group, To: to, Emergency: q.Emergency, Policy: policy, Turns: made.Turns}
+	p.rollout = fleet.NodeRollout{Owner: way.Owner, Group: q.Group, To: to, Emergency: q.Emergency, Policy: policy, Updates: made.Turns}
 	b, err := json.Marshal([]any{p.rollout, made.Left, made.Blockers})
 	if err != nil {
 		return p, fmt.Errorf("encode plan: %w", err)
@@ -131,12 +131,12 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, of client.NodeU
 	next := p.rollout
 	next.State = fleet.NodeRolloutReady
 	next.CreatedAt = a.o.Now()
-	next.Despite, _ = fleet.Despite(v.ReleaseFindings(), to, true, "planned") // it does not wait for these: it starts despite them, or not at all
+	next.IgnoredFindings, _ = fleet.CheckFindings(v.ReleaseFindings(), to, true, "planned") // it does not wait for these: it starts despite them, or not at all
 	s := rollout.Take(v, next, a.listed)
 	p.Waits, p.Back = s.Blocked(a.o.Now()), s.Stable.Version
 	for _, t := range made.Turns {
 		n, _ := v.Node(t.Node)
-		p.Turns = append(p.Turns, client.RolloutTurn{Turn: t, Region: n.Spec.Region})
+		p.Turns = append(p.Turns, client.RolloutTurn{NodeUpdate: t, Region: n.Spec.Region})
 	}
 	for _, l := range made.Left {
 		p.Left = append(p.Left, client.LeftNode(l))

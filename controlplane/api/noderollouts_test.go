@@ -16,7 +16,7 @@ import (
 func (f *fixture) host(id fleet.NodeID, last byte) {
 	f.t.Helper()
 	f.node(id, last)
-	f.propose(command.NodesReport{Reports: []command.NodeReport{{ID: id, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Host: &fleet.HostReport{Platform: "linux/amd64"}}}}})
+	f.propose(command.NodesReport{Reports: []command.NodeReport{{ID: id, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Supervisor: &fleet.SupervisorReport{Platform: "linux/amd64"}}}}})
 	p, _ := f.members[0].state.Read().NodeReleases()
 	p.Available = nil
 	for _, r := range p.Releases() {
@@ -62,33 +62,33 @@ func TestARolloutIsPlannedStartedAndDirected(t *testing.T) {
 		f.log.refuse = nil
 		at, _ := f.members[0].state.Read().NodeRollout(r.ID)
 		c := fleet.RolloutChange{RolloutProgress: at.RolloutProgress}
-		c.Watched = time.Now().UTC()
-		_, err := f.log.propose(command.Header{Time: c.Watched}, command.NodeRolloutAdvance{ID: r.ID, IfRevision: at.Revision, Change: c})
+		c.LastObservedAt = time.Now().UTC()
+		_, err := f.log.propose(command.Header{Time: c.LastObservedAt}, command.NodeRolloutAdvance{ID: r.ID, IfRevision: at.Revision, Change: c})
 		return err
 	}
 	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/acts", client.RolloutAct{Act: "pause"}).want(200)
 	var shown client.Rollout
 	op.call("GET", "/v1/rollouts/"+string(r.ID), nil).want(200).into(&shown)
-	if shown.State != fleet.NodeRolloutPaused || len(shown.Turns) != 4 || shown.Regions["n4"] == "" {
+	if shown.State != fleet.NodeRolloutPaused || len(shown.Updates) != 4 || shown.Regions["n4"] == "" {
 		t.Errorf("%+v", shown)
 	}
 
 	// The canary's host asks what to do, and gets it signed.
-	canary := shown.Turns[0].Node
-	var set fleet.HeadSet
-	f.at(0, "", f.nodeCert(canary)).call("POST", "/v1/edge/host", fleet.HostReport{Platform: "linux/amd64"}).want(200).into(&set)
+	canary := shown.Updates[0].Node
+	var set fleet.ManifestSet
+	f.at(0, "", f.nodeCert(canary)).call("POST", "/v1/edge/host", fleet.SupervisorReport{Platform: "linux/amd64"}).want(200).into(&set)
 	if set.Assignment == nil {
 		t.Fatal("the host is told nothing")
 	}
 	cluster, _ := f.members[0].state.Read().Cluster()
 	var keys []ed25519.PublicKey
-	for _, k := range cluster.HeadKeys {
+	for _, k := range cluster.ManifestKeys {
 		keys = append(keys, k)
 	}
 	if got, err := manifest.VerifyAssignment(*set.Assignment, canary, keys); err != nil || got.Step != fleet.StepStage || got.Release != "1.0.0" {
 		t.Errorf("%+v: %v", got, err)
 	}
-	if got := <-f.reports; got.Node != canary || got.Host == nil {
+	if got := <-f.reports; got.Node != canary || got.Supervisor == nil {
 		t.Errorf("reported %+v", got)
 	}
 
@@ -109,7 +109,7 @@ func TestAPatchPlanIsRolledOutByItsNameToHostsOfTheVendor(t *testing.T) {
 	op := f.op()
 	var online client.ReleaseKey
 	op.call("POST", "/v1/release-keys", nil).want(201).into(&online)
-	list, err := repository(t, online).AddPlan(fleet.PatchPlan{Name: "july", For: "CVE-2027-1234", OS: "debian 12", Packages: []fleet.PackageVersion{{Name: "openssl", Version: "3.0.17"}}}, time.Now().AddDate(1, 0, 0))
+	list, err := repository(t, online).AddPlan(fleet.PatchPlan{Name: "july", Description: "CVE-2027-1234", OS: "debian 12", Packages: []fleet.PackageVersion{{Name: "openssl", Version: "3.0.17"}}}, time.Now().AddDate(1, 0, 0))
 	must(t, err)
 	list, err = list.Sign(person)
 	must(t, err)
@@ -117,7 +117,7 @@ func TestAPatchPlanIsRolledOutByItsNameToHostsOfTheVendor(t *testing.T) {
 	for i, id := range []fleet.NodeID{"n1", "n2"} {
 		f.host(id, byte(i+1))
 	}
-	f.propose(command.NodesReport{Reports: []command.NodeReport{{ID: "n1", Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Host: &fleet.HostReport{Platform: "linux/amd64", System: fleet.HostSystem{OS: "debian 12"}}}}}})
+	f.propose(command.NodesReport{Reports: []command.NodeReport{{ID: "n1", Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Supervisor: &fleet.SupervisorReport{Platform: "linux/amd64", System: fleet.NodeSystem{OS: "debian 12"}}}}}})
 	ask := client.RolloutRequest{Group: fleet.DefaultGroup, Release: "july"}
 	var plan client.RolloutPlan
 	op.call("POST", "/v1/rollouts/plan", ask).want(200).into(&plan)
@@ -144,9 +144,9 @@ func (f *fixture) active(id fleet.RolloutID) {
 		r, _ := f.members[0].state.Read().NodeRollout(id)
 		c := fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: s}}
 		if s == fleet.NodeRolloutActive {
-			first := r.Turns[0]
-			first.State = fleet.TurnAssigned
-			c.Turns = []fleet.Turn{first}
+			first := r.Updates[0]
+			first.State = fleet.NodeUpdateAssigned
+			c.Updates = []fleet.NodeUpdate{first}
 		}
 		f.propose(command.NodeRolloutAdvance{ID: id, IfRevision: r.Revision, Change: c})
 	}

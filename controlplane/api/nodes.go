@@ -70,7 +70,7 @@ func (a *API) nodeShow(ctx context.Context, in *IDRead) (*Body[client.NodeView],
 // nodeView adds to a node what its owner has to do for it.
 func (a *API) nodeView(n fleet.Node, releases fleet.Catalog) client.NodeView {
 	g, _ := a.view().Group(n.Spec.Group)
-	return client.NodeView{Node: n, Update: releases.Standing(n, a.o.Now()), Patching: g.Patching(n, releases.Plans, a.o.Now())}
+	return client.NodeView{Node: n, Update: releases.VersionStatus(n, a.o.Now()), Patching: g.PatchStatus(n, releases.Plans, a.o.Now())}
 }
 
 // NodeUpdateInput changes a node.

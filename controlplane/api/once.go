@@ -58,10 +58,10 @@ func (a *API) withKey(ctx context.Context, r *http.Request, op operation, c call
 		key, _ = strings.CutSuffix(inner, `"`)
 	}
 	odd := strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' || r > '~' || r == '"' || r == '\\' })
-	if len(values) > 1 || key == "" || len(key) > fleet.MaxKeyLength || odd {
-		return ctx, fleet.Invalid(headerKey, "give one idempotency key of 1 to %d visible ASCII characters, such as a UUID", fleet.MaxKeyLength)
+	if len(values) > 1 || key == "" || len(key) > fleet.MaxIdempotencyKeyLength || odd {
+		return ctx, fleet.Invalid(headerKey, "give one idempotency key of 1 to %d visible ASCII characters, such as a UUID", fleet.MaxIdempotencyKeyLength)
 	}
-	k := &once{Once: command.Once{Caller: c.keyOwner(), Key: key, Expires: a.o.Now().UTC().Add(fleet.KeyLife)}}
+	k := &once{Once: command.Once{Caller: c.keyOwner(), Key: key, Expires: a.o.Now().UTC().Add(fleet.IdempotencyKeyTTL)}}
 	sum := sha256.New()
 	_, _ = fmt.Fprintf(sum, "%s\n%s\n%s\n", k.Caller, r.Method, r.URL.RequestURI()) // a hash takes everything
 	if r.GetBody != nil {
@@ -111,19 +111,19 @@ func (a *API) remembered(ctx context.Context, k *once, out any) (bool, error) {
 	if !ok || !a.o.Now().Before(o.Expires) {
 		return false, nil
 	}
-	if o.Request != k.Request {
+	if o.RequestHash != k.Request {
 		return false, fleet.NewError(fleet.ErrKeyReused, headerKey, "the idempotency key %q was used for another request: repeat that one as it was, or take a new key", k.Key)
 	}
-	if sum := sha256.Sum256(o.Answer); hex.EncodeToString(sum[:]) != o.AnswerSum {
+	if sum := sha256.Sum256(o.Response); hex.EncodeToString(sum[:]) != o.ResponseHash {
 		return false, fleet.NewError(fleet.ErrCorrupt, headerKey, "the answer that is remembered for the idempotency key is damaged")
 	}
 	return true, a.restore(ctx, out, o)
 }
 
 // restore makes an answer of the object that a change had answered.
-func (a *API) restore(ctx context.Context, out any, o fleet.Once) error {
+func (a *API) restore(ctx context.Context, out any, o fleet.IdempotencyRecord) error {
 	b, ok := out.(interface {
-		restore(ctx context.Context, a *API, o fleet.Once) error
+		restore(ctx context.Context, a *API, o fleet.IdempotencyRecord) error
 	})
 	if !ok {
 		return fmt.Errorf("an answer of type %T cannot be given again", out)
@@ -134,10 +134,10 @@ func (a *API) restore(ctx context.Context, out any, o fleet.Once) error {
 // Said with the object in place of a secret that was shown when it was made.
 const shownOnce = "the secret was shown once, when this was made, and is not stored; if it is lost, revoke this one and make another"
 
-func (b *Body[T]) restore(ctx context.Context, a *API, o fleet.Once) error {
+func (b *Body[T]) restore(ctx context.Context, a *API, o fleet.IdempotencyRecord) error {
 	b.Replayed = "true"
-	if len(o.Answer) > 0 {
-		if err := json.Unmarshal(o.Answer, &b.Body); err != nil {
+	if len(o.Response) > 0 {
+		if err := json.Unmarshal(o.Response, &b.Body); err != nil {
 			return fmt.Errorf("remembered answer: %w", err)
 		}
 	}
@@ -146,7 +146,7 @@ func (b *Body[T]) restore(ctx context.Context, a *API, o fleet.Once) error {
 		v.Records = a.hostView(v.Host).Body.Records
 	case *client.CertificateView:
 		var c fleet.Certificate
-		if err := json.Unmarshal(o.Answer, &c); err != nil {
+		if err := json.Unmarshal(o.Response, &c); err != nil {
 			return fmt.Errorf("remembered answer: %w", err)
 		}
 		*v = a.fullView(c)
@@ -178,7 +178,7 @@ func (a *API) describeOnce(op operation) {
 		return
 	}
 	described := operationOf(a.huma.OpenAPI().Paths[op.path], op.method)
-	length := fleet.MaxKeyLength
+	length := fleet.MaxIdempotencyKeyLength
 	described.Parameters = append(described.Parameters, &huma.Param{
 		Name: headerKey, In: "header", Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &length}, Example: "8e03978e-40d5-43dd-bc93-6894a57f9324",
 		Description: "makes the change once, however often the same request is sent with the same key within 24 hours; another request with it is 422",

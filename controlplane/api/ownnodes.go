@@ -34,8 +34,8 @@ func (a *API) nodeUpgrade(ctx context.Context, in *Input[client.NodeUpgrade]) (*
 		if i > 0 && n.Spec.Group != group {
 			return nil, fleet.Invalid("nodes", "node %s is of group %s, and %s of %s: upgrade each group by itself", q.Nodes[0], group, id, n.Spec.Group)
 		}
-		if group = n.Spec.Group; n.Observed.Host != nil {
-			platform = n.Observed.Host.Platform
+		if group = n.Spec.Group; n.Observed.Supervisor != nil {
+			platform = n.Observed.Supervisor.Platform
 		}
 	}
 	if err := a.authorizeGroup(ctx, fleet.DutyNodeUpdate, group); err != nil {

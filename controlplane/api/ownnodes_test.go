@@ -100,7 +100,7 @@ func TestWhoOwnsTheNodesUpgradesThem(t *testing.T) {
 	path := "/v1/rollouts/" + string(r.ID)
 	var shown client.Rollout
 	f.at(0, hybrid).call("GET", path, nil).want(200).into(&shown)
-	if len(shown.Turns) != 1 || shown.Turns[0].Node != "n2" || shown.Waits != "" {
+	if len(shown.Updates) != 1 || shown.Updates[0].Node != "n2" || shown.Waits != "" {
 		t.Errorf("%+v", shown)
 	}
 	if a, ok := f.members[0].state.Read().Assignment("n2"); !ok || a.Release != "1.1.0" {
@@ -154,7 +154,7 @@ func TestAReleaseWithACriticalHoleNeedsAReason(t *testing.T) {
 	op.with("Edgefleet-Reason", "never called").call("POST", "/v1/release-findings/1.0.0/cve-2027-1/close", nil).want(200)
 	var list client.Page[fleet.ReleaseFinding]
 	op.call("GET", "/v1/release-findings", nil).want(200).into(&list)
-	if len(list.Items) != 1 || list.Items[0].Open() || list.Items[0].Closed != "never called" {
+	if len(list.Items) != 1 || list.Items[0].IsOpen() || list.Items[0].CloseReason != "never called" {
 		t.Errorf("%+v", list.Items)
 	}
 }
@@ -165,7 +165,7 @@ func TestAHostThatIsTooOldDoesNotJoinAndIsToldWhy(t *testing.T) {
 	f.op().call("POST", "/v1/release-keys", nil).want(201).into(&online)
 	ended := fleet.NodeRelease{
 		Version: "1.0.0", SupportedUntil: time.Now().Add(-time.Hour),
-		Programs: map[string]fleet.Programs{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(program), Size: int64(len(program))}}},
+		Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(program), Size: int64(len(program))}}},
 	}
 	r, err := repository(t, online).Add(ended, time.Now().AddDate(1, 0, 0))
 	must(t, err)

@@ -39,7 +39,7 @@ func (a *API) rulesetList(_ context.Context, _ *ReadQuery) (*Body[client.Page[cl
 			if g.Ruleset != nil && g.Ruleset.Release == r.Version {
 				m.Groups = append(m.Groups, g.Name)
 			}
-			if g.Ruleset != nil && g.Ruleset.Trial != nil && g.Ruleset.Trial.Release == r.Version {
+			if g.Ruleset != nil && g.Ruleset.Candidate != nil && g.Ruleset.Candidate.Release == r.Version {
 				m.Trials = append(m.Trials, g.Name)
 			}
 		}

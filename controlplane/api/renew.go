@@ -17,7 +17,7 @@ func (a *API) registerLocks() {
 
 // renew answers a node that proves its last key, by a signature and not by its certificate: that may have ended while the
 // machine was away.
-func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[fleet.EnrolResponse], error) {
+func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[fleet.EnrollResponse], error) {
 	proof, err := a.proved(ctx, in.Body)
 	if err != nil {
 		return nil, err
@@ -40,11 +40,11 @@ func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[f
 	if err != nil {
 		return nil, err
 	}
-	if err := n.Refusal(); err != nil {
+	if err := n.CheckAccess(); err != nil {
 		a.o.Telemetry.Logger.ErrorContext(ctx, "node locked: its identity is on two machines", "node", id, "source", c.source, "request_id", c.requestID, "reason", n.Lock.Reason)
 		return nil, err
 	}
-	return &Body[fleet.EnrolResponse]{Body: a.identity(n, cert)}, nil
+	return &Body[fleet.EnrollResponse]{Body: a.identity(n, cert)}, nil
 }
 
 // rotation is the command of a renewal. While a member does not know that yet, nodes renew all the same; what looks like a
@@ -89,7 +89,7 @@ func (a *API) proved(ctx context.Context, r fleet.RenewRequest) (mtls.Renewal, e
 		return proof, fleet.NewError(fleet.ErrDenied, "node", "the last certificate of node %s ended at %s, more than %d days ago, which is too long to come back by its key: `fleetctl node revoke %[1]s`, and enrol the machine as a new node with the token of `fleetctl node join-token`",
 			n.ID, ended.UTC().Format(time.RFC3339), fleet.MaxNodeAbsence/(24*time.Hour))
 	}
-	return proof, n.Refusal()
+	return proof, n.CheckAccess()
 }
 
 func (a *API) nodeUnlock(ctx context.Context, in *IDPath) (*Body[fleet.Node], error) {

@@ -48,7 +48,7 @@ func renewal(t *testing.T, last tls.Certificate, id fleet.NodeID) (fleet.RenewRe
 // renewed is the certificate that a member answered.
 func renewed(t *testing.T, a answer, keyPEM []byte) tls.Certificate {
 	t.Helper()
-	var r fleet.EnrolResponse
+	var r fleet.EnrollResponse
 	a.want(200).into(&r)
 	cert, err := tls.X509KeyPair([]byte(r.Certificate), keyPEM)
 	must(t, err)

@@ -34,12 +34,12 @@ func (a *API) releasePromote(ctx context.Context, in *ReleasePromoteInput) (*Bod
 	if err := rollout.Promotable(v, r, ring); err != nil {
 		return nil, err
 	}
-	despite, err := fleet.Despite(v.ReleaseFindings(), r, in.Body.Despite, callerOf(ctx).reason)
+	despite, err := fleet.CheckFindings(v.ReleaseFindings(), r, in.Body.Despite, callerOf(ctx).reason)
 	if err != nil {
 		return nil, err
 	}
 	p.Promotions = maps.Collect(maps.All(p.Promotions))
-	p.Promotions[in.Version] = fleet.Promotion{Ring: ring + 1, Despite: despite}
+	p.Promotions[in.Version] = fleet.Promotion{Ring: ring + 1, IgnoredFindings: despite}
 	done, err := propose[updates.Summary](ctx, a, command.NodeReleasesPut{IfRevision: p.Revision, Published: p})
 	return &Body[updates.Summary]{Body: done}, err
 }
@@ -47,7 +47,7 @@ func (a *API) releasePromote(ctx context.Context, in *ReleasePromoteInput) (*Bod
 // TermsInput is all that a customer says of rollouts.
 type TermsInput struct {
 	TenantPath
-	Body fleet.UpdateTerms
+	Body fleet.UpdatePolicy
 }
 
 func (a *API) tenantTerms(ctx context.Context, in *TermsInput) (*Body[fleet.Tenant], error) {
@@ -63,7 +63,7 @@ func (a *API) tenantTerms(ctx context.Context, in *TermsInput) (*Body[fleet.Tena
 		if _, sole := a.view().SoleTenant(t.Spec.Group); !sole {
 			return t, fleet.NewError(fleet.ErrConflict, "tenant", "tenant %s shares its nodes, and cannot keep updates from others: ask the vendor for a freeze, or for a node group of its own", t.ID)
 		}
-		t.Spec.Terms = &terms
+		t.Spec.UpdatePolicy = &terms
 		return propose[fleet.Tenant](ctx, a, command.TenantPut{Put: conditionOn(ctx, t.Meta), ID: t.ID, Spec: t.Spec})
 	})
 	return &Body[fleet.Tenant]{Body: t}, err

@@ -56,7 +56,7 @@ func TestAReleaseIsPromotedRingByRingAndHeld(t *testing.T) {
 	f.inTheWay("1.0.0", false, "")
 
 	// The later ring wins; an empty one is passed, and the bank's is not.
-	bank.call("PUT", "/v1/tenants/bank/terms", fleet.UpdateTerms{Ring: 2}).want(200)
+	bank.call("PUT", "/v1/tenants/bank/terms", fleet.UpdatePolicy{Ring: 2}).want(200)
 	f.inTheWay("1.0.0", false, "is in ring 2")
 	op.call("POST", promote, client.ReleasePromote{Despite: true}).want(200)
 	op.call("POST", promote, client.ReleasePromote{Despite: true}).want(409)
@@ -70,13 +70,13 @@ func TestACustomerHasASayInRolloutsToNodesThatItHasToItself(t *testing.T) {
 	const terms = "/v1/tenants/bank/terms"
 	f, bank := dedicated(t)
 	later := time.Now().UTC().AddDate(0, 0, 3)
-	bank.call("PUT", terms, fleet.UpdateTerms{Windows: []fleet.Window{{Owner: fleet.Client, Days: []time.Weekday{later.Weekday()}, To: 60}}}).want(200)
+	bank.call("PUT", terms, fleet.UpdatePolicy{Windows: []fleet.Window{{Owner: fleet.Client, Days: []time.Weekday{later.Weekday()}, To: 60}}}).want(200)
 	f.inTheWay("1.1.0", false, "outside of the client's windows")
 	f.inTheWay("1.1.0", true, "")
-	bank.call("PUT", terms, fleet.UpdateTerms{HoldUntil: later, Pin: "1.0.0"}).want(200)
+	bank.call("PUT", terms, fleet.UpdatePolicy{HoldUntil: later, Pin: "1.0.0"}).want(200)
 	f.inTheWay("1.1.0", true, "freeze pin of the client")
 	f.inTheWay("1.0.0", false, "")
-	for _, bad := range []fleet.UpdateTerms{
+	for _, bad := range []fleet.UpdatePolicy{
 		{Pin: "1.0.0"},
 		{Ring: fleet.LastRing + 1},
 		{HoldUntil: later.AddDate(2, 0, 0)},
@@ -89,5 +89,5 @@ func TestACustomerHasASayInRolloutsToNodesThatItHasToItself(t *testing.T) {
 
 	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "guest", Group: "bank"}).want(201)
 	f.inTheWay("1.1.0", false, "")
-	bank.call("PUT", terms, fleet.UpdateTerms{HoldUntil: later}).want(409)
+	bank.call("PUT", terms, fleet.UpdatePolicy{HoldUntil: later}).want(409)
 }

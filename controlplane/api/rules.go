@@ -159,7 +159,7 @@ func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[cl
 	if err != nil {
 		return nil, err
 	}
-	kind := fleet.HeadKind(in.Kind)
+	kind := fleet.ManifestKind(in.Kind)
 	h, ok := v.Head(t.Spec.Group, kind)
 	if !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "head", "group %s has no %s yet", t.Spec.Group, kind)
@@ -172,13 +172,13 @@ func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[cl
 		}
 		s.Pending = a.o.Library.Root(t.Spec.Group, kind) != h.Root
 	}
-	s.Change = change(v, t.ID, func(r fleet.TenantRollout) bool { return r.About(kind) })
+	s.Change = change(v, t.ID, func(r fleet.TenantRollout) bool { return r.Affects(kind) })
 	s.Pending = s.Pending || s.Change != nil
 	var took []float64
 	for n := range v.EachNodeOf(t.Spec.Group) {
 		s.Nodes++
-		r, _ := n.Observed.Head(kind)
-		refused := n.Observed.Refuses(t.ID, kind)
+		r, _ := n.Observed.Manifest(kind)
+		refused := n.Observed.RejectionReason(t.ID, kind)
 		if !s.Pending && n.Observed.State == fleet.NodeUp && r.Applied(h.Version) && refused == "" {
 			s.Live++
 			took = append(took, max(0, r.AppliedAt.Sub(h.UpdatedAt).Seconds()))

@@ -16,7 +16,7 @@ func (a *API) ruleSuggest(ctx context.Context, in *TenantPath) (*Body[client.Rul
 		return nil, err
 	}
 	out := client.RuleSuggestions{Items: []advice.Suggestion{}, Days: impactDays}
-	facts := advice.Facts{Endpoints: map[fleet.HostName][]fleet.EndpointUse{}, Now: a.o.Now()}
+	facts := advice.Facts{Endpoints: map[fleet.HostName][]fleet.EndpointUsage{}, Now: a.o.Now()}
 	if facts.Masks, err = a.masks(t.ID, nil); err != nil {
 		return nil, err
 	}

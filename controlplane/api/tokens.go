@@ -34,7 +34,7 @@ func (a *API) tokens(t fleet.TenantID, q UserQuery) (*Body[client.Page[fleet.Tok
 		return nil, err
 	}
 	var out []fleet.Token
-	for _, rec := range a.view().TokensAfter(t, q.Cursor, q.Limit+1, func(t fleet.Token) bool { return !idle || t.Idle(since) }) {
+	for _, rec := range a.view().TokensAfter(t, q.Cursor, q.Limit+1, func(t fleet.Token) bool { return !idle || t.IdleSince(since) }) {
 		out = append(out, rec.Token)
 	}
 	return page(out, q.Limit, func(t fleet.Token) string { return string(t.ID) }), nil
@@ -69,8 +69,8 @@ func (a *API) createToken(ctx context.Context, t fleet.Token, in client.TokenCre
 		return nil, err
 	}
 	c := callerOf(ctx)
-	if t.MadeBy = c.token.MadeBy; c.token.Own() {
-		t.MadeBy = c.token.Owner
+	if t.CreatedBy = c.token.CreatedBy; c.token.IsPersonal() {
+		t.CreatedBy = c.token.Owner
 	}
 	if err := a.requireAll(ctx, "a token with these permissions", a.permissions(t)); err != nil {
 		return nil, err
@@ -80,9 +80,9 @@ func (a *API) createToken(ctx context.Context, t fleet.Token, in client.TokenCre
 
 // tokenEnd is when a token with that life ends; zero for a service token that does not say.
 func (a *API) tokenEnd(ttl string, person bool) (time.Time, error) {
-	life, most := time.Duration(0), a.view().Access().MaxTokenLife()
+	life, most := time.Duration(0), a.view().Access().MaxTokenLifetime()
 	if person {
-		life = min(fleet.DefaultTokenLife, most)
+		life = min(fleet.DefaultTokenLifetime, most)
 	}
 	if ttl != "" {
 		d, err := time.ParseDuration(ttl)
@@ -115,7 +115,7 @@ func (a *API) tokenRotate(ctx context.Context, in *Input[client.TokenRotate]) (*
 	t := fleet.Token{Role: old.Role, Tenant: old.Tenant, Owner: old.Owner, Permissions: old.Permissions, Comment: old.Comment}
 	ttl, life := in.Body.TTL, old.ExpiresAt.Sub(old.CreatedAt).Round(time.Minute)
 	if ttl == "" && !old.ExpiresAt.IsZero() {
-		ttl = min(life, a.view().Access().MaxTokenLife()).String()
+		ttl = min(life, a.view().Access().MaxTokenLifetime()).String()
 	}
 	var err error
 	if t.ExpiresAt, err = a.tokenEnd(ttl, t.Owner != ""); err != nil {
@@ -130,10 +130,10 @@ func (a *API) tokenRotate(ctx context.Context, in *Input[client.TokenRotate]) (*
 // introducer is who made a person's first token, where it matters whether somebody could be two: while four eyes are on.
 func (a *API) introducer(first fleet.Token) fleet.UserID {
 	v := a.view()
-	if u, _ := v.User(first.Owner); first.Owner == "" || first.Own() || u.Activated || !v.Access().FourEyes {
+	if u, _ := v.User(first.Owner); first.Owner == "" || first.IsPersonal() || u.Activated || !v.Access().TwoPersonApproval {
 		return ""
 	}
-	return first.MadeBy
+	return first.CreatedBy
 }
 
 // NewToken gives t an id and a secret: the record to store and the text to show once.

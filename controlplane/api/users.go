@@ -143,7 +143,7 @@ func (a *API) users(tenant fleet.TenantID, q UserQuery) (*userPage, error) {
 	if err != nil {
 		return nil, err
 	}
-	us := a.view().UsersAfter(tenant, fleet.UserID(q.Cursor), q.Limit+1, func(u fleet.User) bool { return !idle || u.Idle(since) })
+	us := a.view().UsersAfter(tenant, fleet.UserID(q.Cursor), q.Limit+1, func(u fleet.User) bool { return !idle || u.IdleSince(since) })
 	return page(us, q.Limit, func(u fleet.User) string { return string(u.ID) }), nil
 }
 

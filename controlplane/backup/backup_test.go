@@ -314,7 +314,7 @@ func TestTheLoopMakesBackupsOnTimeAndKeepsTheNewest(t *testing.T) {
 			t.Errorf("%+v, %v", e, err)
 		}
 		_ = r.Close()
-		if c, st := l.Check(), l.Status(); c.State != fleet.CheckOK || st.Stale() != "" || !cmp.Equal(st.Kept, kept) || st.Last == nil || st.Last.Name != b.Name || st.AgeSeconds != 601 {
+		if c, st := l.Check(), l.Status(); c.State != fleet.CheckOK || st.StaleReason() != "" || !cmp.Equal(st.Retained, kept) || st.Last == nil || st.Last.Name != b.Name || st.AgeSeconds != 601 {
 			t.Errorf("%+v, %+v", c, st)
 		}
 		target.away.Store(true)
@@ -323,7 +323,7 @@ func TestTheLoopMakesBackupsOnTimeAndKeepsTheNewest(t *testing.T) {
 			t.Errorf("%+v", c)
 		}
 		time.Sleep(3 * time.Hour)
-		if c, st := l.Check(), l.Status(); c.State != fleet.CheckFail || !strings.Contains(c.Detail, "no route") || !strings.Contains(st.Error, "no route") || st.Stale() == "" || len(tel.Health.Ready()) != 0 {
+		if c, st := l.Check(), l.Status(); c.State != fleet.CheckFail || !strings.Contains(c.Detail, "no route") || !strings.Contains(st.Error, "no route") || st.StaleReason() == "" || len(tel.Health.Ready()) != 0 {
 			t.Errorf("%+v, %+v", c, st)
 		}
 		target.away.Store(false)
@@ -356,7 +356,7 @@ func TestABackupOfTheFutureKeepsNoneFromBeingMade(t *testing.T) {
 		var made atomic.Uint64
 		l, stop := running(t, target, 10, t.TempDir(), &made)
 		time.Sleep(2*time.Hour + time.Minute)
-		if st := l.Status(); made.Load() != 3 || st.Last == nil || st.Last.Index != 3 || len(st.Kept) != 4 {
+		if st := l.Status(); made.Load() != 3 || st.Last == nil || st.Last.Index != 3 || len(st.Retained) != 4 {
 			t.Errorf("%d made, %+v", made.Load(), st)
 		}
 		if i, err := opens(t, l); err != nil || i != 3 {

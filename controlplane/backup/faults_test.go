@@ -83,12 +83,12 @@ func TestABackupThatCannotBeReadBackReplacesNoGoodOne(t *testing.T) {
 		if i, err := opens(t, l); err != nil || i != 1 {
 			t.Errorf("the only good backup is gone: %d, %v", i, err)
 		}
-		if st := l.Status(); st.Last == nil || st.Last.Index != 1 || !strings.Contains(st.Error, "read backup") || len(st.Kept) != 1 {
+		if st := l.Status(); st.Last == nil || st.Last.Index != 1 || !strings.Contains(st.Error, "read backup") || len(st.Retained) != 1 {
 			t.Errorf("%+v", st)
 		}
 		target.on.Store(false)
 		time.Sleep(2 * time.Minute)
-		if st, made := l.Status(), n.Load(); st.Error != "" || st.Last == nil || st.Last.Index != made || len(st.Kept) != 1 {
+		if st, made := l.Status(), n.Load(); st.Error != "" || st.Last == nil || st.Last.Index != made || len(st.Retained) != 1 {
 			t.Errorf("%+v after %d", st, made)
 		}
 		stop()
@@ -134,7 +134,7 @@ func TestBackupsOfTheFutureAreNotKeptInPlaceOfNewOnes(t *testing.T) {
 		time.Sleep(4*time.Hour + time.Minute)
 		st := l.Status()
 		var kept []uint64
-		for _, b := range st.Kept {
+		for _, b := range st.Retained {
 			kept = append(kept, b.Index)
 		}
 		if got := fmt.Sprint(kept); got != "[3 4 5]" || st.Error != "" {

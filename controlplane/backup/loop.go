@@ -252,7 +252,7 @@ func (l *Loop) Status() fleet.BackupStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := fleet.BackupStatus{
-		Member: l.o.Member, To: l.o.To, EverySeconds: int64(l.o.Every.Seconds()), Keep: l.o.Keep, Last: l.last, Kept: append([]fleet.Backup{}, l.kept...),
+		Member: l.o.Member, Destination: l.o.To, IntervalSeconds: int64(l.o.Every.Seconds()), Retain: l.o.Keep, Last: l.last, Retained: append([]fleet.Backup{}, l.kept...),
 	}
 	if l.last != nil {
 		s.AgeSeconds = max(0, int64(l.o.Now().Sub(l.last.Time).Seconds()))
@@ -270,7 +270,7 @@ func (l *Loop) Check() fleet.Check {
 	l.mu.Lock()
 	active := l.active
 	l.mu.Unlock()
-	switch why := s.Stale(); {
+	switch why := s.StaleReason(); {
 	case !active:
 	case why != "":
 		c.State, c.Detail = fleet.CheckFail, why

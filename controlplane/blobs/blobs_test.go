@@ -139,7 +139,7 @@ func (f *fleetOf) refresh() {
 }
 
 // leaf reads a tenant's bundle out of a member's tree, as a node does.
-func leaf[T any](t *testing.T, m *member, g fleet.GroupName, k fleet.HeadKind, tenant fleet.TenantID) (v T) {
+func leaf[T any](t *testing.T, m *member, g fleet.GroupName, k fleet.ManifestKind, tenant fleet.TenantID) (v T) {
 	t.Helper()
 	b, err := bundle.Of(tenant, m.Root(g, k), m.Blob)
 	if err != nil {
@@ -231,8 +231,8 @@ func TestANodeOpensTheKeysOfItsBundlesWithItsHeadSet(t *testing.T) {
 		t.Fatal(err)
 	}
 	c, _ := m.state.Read().Cluster()
-	h, err := manifest.Verify(set.Heads[0], []ed25519.PublicKey{c.HeadKeys[0]})
-	if err != nil || len(set.Heads) != 1 || h.Root != m.Root("default", "certs") || h.Group != "default" {
+	h, err := manifest.Verify(set.Manifests[0], []ed25519.PublicKey{c.ManifestKeys[0]})
+	if err != nil || len(set.Manifests) != 1 || h.Root != m.Root("default", "certs") || h.Group != "default" {
 		t.Fatalf("%+v %v", h, err)
 	}
 	group, err := keyring.OpenEnvelope(*set.Envelope, "n1", f.node)
@@ -257,7 +257,7 @@ func TestRevokedAndUnknownNodesGetNothing(t *testing.T) {
 	f.refresh()
 	f.apply(command.NodeRevoke{ID: "n1"})
 	for _, id := range []fleet.NodeID{"n1", "n9", ""} {
-		if set, err := f.members[0].HeadSet(id); !errors.Is(err, fleet.ErrDenied) || set.Envelope != nil || set.Heads != nil {
+		if set, err := f.members[0].HeadSet(id); !errors.Is(err, fleet.ErrDenied) || set.Envelope != nil || set.Manifests != nil {
 			t.Errorf("%q: %+v, %v", id, set, err)
 		}
 	}
@@ -415,7 +415,7 @@ func TestServicesAreReplacedByTheirInstances(t *testing.T) {
 	put.Spec.Origins = []fleet.Origin{{URL: "consul://web"}}
 	origins := func() (out []string) {
 		f.refresh()
-		for _, h := range leaf[fleet.ConfigBundle](t, f.members[0], "default", fleet.HeadConfig, "acme").Hosts {
+		for _, h := range leaf[fleet.ConfigBundle](t, f.members[0], "default", fleet.ManifestConfig, "acme").Hosts {
 			for _, o := range h.Origins {
 				if h.Name == name {
 					out = append(out, o.URL)
@@ -533,7 +533,7 @@ func TestOfATenantItsAllowedOriginsMoveABundleAndItsNameDoesNot(t *testing.T) {
 	allowed := renamed
 	allowed.AllowedOrigins = []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16")}
 	put(allowed)
-	if diff := cmp.Diff(allowed.AllowedOrigins, leaf[fleet.ConfigBundle](t, m, "default", fleet.HeadConfig, "acme").AllowedOrigins, cmpopts.EquateComparable(netip.Prefix{})); diff != "" {
+	if diff := cmp.Diff(allowed.AllowedOrigins, leaf[fleet.ConfigBundle](t, m, "default", fleet.ManifestConfig, "acme").AllowedOrigins, cmpopts.EquateComparable(netip.Prefix{})); diff != "" {
 		t.Errorf("allowed origins (-want +got):\n%s", diff)
 	}
 	put(tenant.Spec)
@@ -551,7 +551,7 @@ func TestAHostWithoutACertificateIsServedOnceItIsKnownWhoseItIs(t *testing.T) {
 	plain := func() bool {
 		t.Helper()
 		f.refresh()
-		hosts := leaf[fleet.ConfigBundle](t, m, "default", fleet.HeadConfig, "acme").Hosts
+		hosts := leaf[fleet.ConfigBundle](t, m, "default", fleet.ManifestConfig, "acme").Hosts
 		i := slices.IndexFunc(hosts, func(h fleet.HostConfig) bool { return h.Name == behind.Name })
 		if i < 0 {
 			t.Fatalf("%s is in no bundle: %+v", behind.Name, hosts)
@@ -578,7 +578,7 @@ func TestARestoredClusterEndsKillSwitchesThatItsSnapshotDoesNotKnow(t *testing.T
 	if err := lib.Refresh(m.state.Read()); err != nil {
 		t.Fatal(err)
 	}
-	if root := lib.Root("default", fleet.HeadKillSwitch); root != fleet.DigestOf(fleet.SwitchBundle{}.Encode()) {
+	if root := lib.Root("default", fleet.ManifestKillSwitch); root != fleet.DigestOf(fleet.SwitchBundle{}.Encode()) {
 		t.Errorf("the head of kill switches is of %q", root)
 	}
 }

@@ -24,12 +24,12 @@ type groupCache struct {
 
 // treeOf names a tree of a group: that of all nodes, or that of the canary, which has the changes that only it runs.
 type treeOf struct {
-	kind   fleet.HeadKind
+	kind   fleet.ManifestKind
 	canary bool
 }
 
 // tenantCache is what was derived for a tenant, each kind by itself: a host's state changes often, and certificates are dear.
-type tenantCache map[fleet.HeadKind]*part
+type tenantCache map[fleet.ManifestKind]*part
 
 // part is a tenant's leaf of one kind, or why there is none.
 type part struct {

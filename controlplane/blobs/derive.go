@@ -23,9 +23,9 @@ import (
 
 // Derive builds the tree of each kind for one node group. A kind that cannot be built for one of the tenants is left
 // out, the others are there; the error says which and why.
-func Derive(v *state.View, g fleet.GroupName, k *keys.Keys) (map[fleet.HeadKind]bundle.Tree, error) {
+func Derive(v *state.View, g fleet.GroupName, k *keys.Keys) (map[fleet.ManifestKind]bundle.Tree, error) {
 	all, err := derive(v, g, k, newCache())
-	trees := map[fleet.HeadKind]bundle.Tree{}
+	trees := map[fleet.ManifestKind]bundle.Tree{}
 	for of, t := range all {
 		if !of.canary {
 			trees[of.kind] = t
@@ -50,7 +50,7 @@ func derive(v *state.View, g fleet.GroupName, k *keys.Keys, c *cache) (map[treeO
 		}
 	}
 	kept := c.group(g, key.Epoch)
-	failed, moved := map[fleet.HeadKind]error{}, map[treeOf]bool{}
+	failed, moved := map[fleet.ManifestKind]error{}, map[treeOf]bool{}
 	now := make(map[fleet.TenantID]tenantCache, len(kept.tenants))
 	for tenant := range v.TenantsOf(g) {
 		id := tenant.ID
@@ -83,14 +83,14 @@ func derive(v *state.View, g fleet.GroupName, k *keys.Keys, c *cache) (map[treeO
 		}
 		trees[of] = tree
 	}
-	for _, kind := range fleet.HeadKinds {
+	for _, kind := range fleet.ManifestKinds {
 		errs = append(errs, failed[kind])
 	}
 	return trees, errors.Join(errs...)
 }
 
 // treesOf are the trees of a group, each canary's after that of all nodes. Certificates and IP lists have no canary.
-var treesOf = []treeOf{{kind: fleet.HeadCerts}, {kind: fleet.HeadLists}, {kind: fleet.HeadRuleset}, {kind: fleet.HeadConfig}, {kind: fleet.HeadRuleset, canary: true}, {kind: fleet.HeadConfig, canary: true}}
+var treesOf = []treeOf{{kind: fleet.ManifestCerts}, {kind: fleet.ManifestLists}, {kind: fleet.ManifestRuleset}, {kind: fleet.ManifestConfig}, {kind: fleet.ManifestRuleset, canary: true}, {kind: fleet.ManifestConfig, canary: true}}
 
 // deriver derives the bundles of one tenant.
 type deriver struct {
@@ -102,12 +102,12 @@ type deriver struct {
 }
 
 // update makes a tenant's leaf of one kind anew if something changed that it was made of.
-func (d *deriver) update(v *state.View, id fleet.TenantID, t tenantCache, kind fleet.HeadKind, moved map[treeOf]bool) {
+func (d *deriver) update(v *state.View, id fleet.TenantID, t tenantCache, kind fleet.ManifestKind, moved map[treeOf]bool) {
 	before, p := t[kind], &part{}
 	switch kind { //nolint:exhaustive // managed rules are no tenant's
-	case fleet.HeadConfig:
+	case fleet.ManifestConfig:
 		p.allowed = d.allowed
-	case fleet.HeadCerts:
+	case fleet.ManifestCerts:
 		p.challenges = d.challenges
 	}
 	if before.current(v, p.allowed, p.challenges) {
@@ -115,20 +115,20 @@ func (d *deriver) update(v *state.View, id fleet.TenantID, t tenantCache, kind f
 	}
 	d.view, p.reads = v.Tracked()
 	switch kind { //nolint:exhaustive // as above
-	case fleet.HeadCerts:
+	case fleet.ManifestCerts:
 		p.derive(func() (any, error) { return d.certs(id, before, p) })
-	case fleet.HeadLists:
+	case fleet.ManifestLists:
 		p.leaf, p.err = lists(d.view, id)
-	case fleet.HeadRuleset:
+	case fleet.ManifestRuleset:
 		d.changes(id, p, d.ruleset)
-	case fleet.HeadConfig:
+	case fleet.ManifestConfig:
 		d.changes(id, p, d.config)
 	}
 	t.replace(kind, p, moved)
 }
 
 // replace puts p in its place, and notes in which trees another leaf stands now.
-func (t tenantCache) replace(kind fleet.HeadKind, p *part, moved map[treeOf]bool) {
+func (t tenantCache) replace(kind fleet.ManifestKind, p *part, moved map[treeOf]bool) {
 	before := t[kind]
 	t[kind] = p
 	for _, canary := range []bool{false, true} {
@@ -144,10 +144,10 @@ func (d *deriver) changes(id fleet.TenantID, p *part, content func(fleet.TenantI
 		p.derive(func() (any, error) { return content(id, nil) })
 		return
 	}
-	p.derive(func() (any, error) { return content(id, &r.Good) })
-	if r.Trial != nil && p.err == nil {
+	p.derive(func() (any, error) { return content(id, &r.Stable) })
+	if r.Candidate != nil && p.err == nil {
 		tried := &part{}
-		tried.derive(func() (any, error) { return content(id, r.Trial) })
+		tried.derive(func() (any, error) { return content(id, r.Candidate) })
 		p.trial, p.err = &tried.leaf, tried.err
 	}
 }

@@ -62,7 +62,7 @@ func TestAMemberGetsTheContentOfReleasesThatItLacks(t *testing.T) {
 	if err := lib.Refresh(v); err != nil {
 		t.Fatal(err)
 	}
-	raw, err := lib.Blob(lib.Root(fleet.DefaultGroup, fleet.HeadManaged))
+	raw, err := lib.Blob(lib.Root(fleet.DefaultGroup, fleet.ManifestManaged))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +73,7 @@ func TestAMemberGetsTheContentOfReleasesThatItLacks(t *testing.T) {
 	if got, err := lib.Blob(d); err != nil || string(got) != string(content) {
 		t.Errorf("%q, %v", got, err)
 	}
-	if root := lib.Root("second", fleet.HeadManaged); root != "" {
+	if root := lib.Root("second", fleet.ManifestManaged); root != "" {
 		t.Errorf("a group that never had a release has the root %s", root)
 	}
 

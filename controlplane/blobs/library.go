@@ -25,7 +25,7 @@ type Library struct {
 	keys  *keys.Keys
 	files *Files
 	// signed and sealed spare polls the same work again: most are answered as the one before.
-	signed memo[slot, manifest.Head, fleet.SignedHead]
+	signed memo[slot, manifest.Head, fleet.SignedManifest]
 	sealed memo[fleet.NodeID, sealing, fleet.KeyEnvelope]
 
 	// deriving is held while trees are derived: of two that ask for the same index, one does the work. It guards cache.
@@ -188,12 +188,12 @@ func (l *Library) Err() error {
 }
 
 // Root is the root of the current tree.
-func (l *Library) Root(g fleet.GroupName, k fleet.HeadKind) fleet.Digest {
+func (l *Library) Root(g fleet.GroupName, k fleet.ManifestKind) fleet.Digest {
 	return l.root(g, treeOf{kind: k})
 }
 
 // Roots are the roots of a group's current tree and of its canary's, which is the same while no change is tried.
-func (l *Library) Roots(g fleet.GroupName, k fleet.HeadKind) (all, canary fleet.Digest) {
+func (l *Library) Roots(g fleet.GroupName, k fleet.ManifestKind) (all, canary fleet.Digest) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	all = l.rootLocked(g, treeOf{kind: k})
@@ -215,7 +215,7 @@ func (l *Library) rootLocked(g fleet.GroupName, of treeOf) fleet.Digest {
 
 // Trial is the digest of a tenant's bundle of one kind with the change that only the canary runs. It is false while the
 // trees are older than the state at index.
-func (l *Library) Trial(g fleet.GroupName, t fleet.TenantID, k fleet.HeadKind, index uint64) (fleet.Digest, bool) {
+func (l *Library) Trial(g fleet.GroupName, t fleet.TenantID, k fleet.ManifestKind, index uint64) (fleet.Digest, bool) {
 	l.deriving.Lock()
 	defer l.deriving.Unlock()
 	l.mu.Lock()
@@ -250,14 +250,14 @@ func (l *Library) derivedBlob(d fleet.Digest) ([]byte, error) {
 }
 
 // GroupHeads returns the signed heads of a group.
-func (l *Library) GroupHeads(v *state.View, g fleet.GroupName) ([]fleet.SignedHead, error) {
+func (l *Library) GroupHeads(v *state.View, g fleet.GroupName) ([]fleet.SignedManifest, error) {
 	return l.NodeHeads(v, g, "")
 }
 
 // NodeHeads returns the signed heads of a node: those of its group, and its own where it is the canary.
-func (l *Library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) ([]fleet.SignedHead, error) {
-	var heads []fleet.SignedHead
-	for _, kind := range fleet.HeadKinds {
+func (l *Library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) ([]fleet.SignedManifest, error) {
+	var heads []fleet.SignedManifest
+	for _, kind := range fleet.ManifestKinds {
 		h, ok := v.Head(g, kind)
 		if !ok {
 			continue
@@ -275,41 +275,41 @@ func (l *Library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) ([
 	return heads, nil
 }
 
-func (l *Library) signHead(h fleet.GroupHead) (fleet.SignedHead, error) {
-	return l.signed.of(slot{h.Group, treeOf{kind: h.Kind}}, manifest.Head{Version: h.Version, Root: h.Root}, func() (fleet.SignedHead, error) { return l.keys.SignHead(h) })
+func (l *Library) signHead(h fleet.GroupManifest) (fleet.SignedManifest, error) {
+	return l.signed.of(slot{h.Group, treeOf{kind: h.Kind}}, manifest.Head{Version: h.Version, Root: h.Root}, func() (fleet.SignedManifest, error) { return l.keys.SignHead(h) })
 }
 
 // HeadSet returns what a node needs to converge.
-func (l *Library) HeadSet(id fleet.NodeID) (fleet.HeadSet, error) {
+func (l *Library) HeadSet(id fleet.NodeID) (fleet.ManifestSet, error) {
 	v := l.store.Read()
 	n, ok := v.Node(id)
 	if !ok {
-		return fleet.HeadSet{}, fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet", id)
+		return fleet.ManifestSet{}, fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet", id)
 	}
-	if err := n.Refusal(); err != nil {
-		return fleet.HeadSet{}, err
+	if err := n.CheckAccess(); err != nil {
+		return fleet.ManifestSet{}, err
 	}
 	heads, err := l.NodeHeads(v, n.Spec.Group, id)
 	if err != nil {
-		return fleet.HeadSet{}, err
+		return fleet.ManifestSet{}, err
 	}
 	key, err := l.keys.Group(n.Spec.Group, v.EpochKey(n.Spec.Group))
 	if err != nil {
-		return fleet.HeadSet{}, err
+		return fleet.ManifestSet{}, err
 	}
 	env, err := l.sealed.of(n.ID, sealing{key, string(n.Identity.HPKE)}, func() (fleet.KeyEnvelope, error) { return key.SealTo(n.ID, n.Identity.HPKE) })
 	if err != nil {
-		return fleet.HeadSet{}, fmt.Errorf("seal group key to node %s: %w", n.ID, err)
+		return fleet.ManifestSet{}, fmt.Errorf("seal group key to node %s: %w", n.ID, err)
 	}
 	assignment, err := l.assignment(v, id)
-	return fleet.HeadSet{Heads: heads, Incarnation: v.Statement(), Envelope: &env, Members: Endpoints(v), Assignment: assignment}, err
+	return fleet.ManifestSet{Manifests: heads, Incarnation: v.Statement(), Envelope: &env, Members: Endpoints(v), Assignment: assignment}, err
 }
 
 // HostSet returns what the host of a node needs for its programs, whatever becomes of what the node serves.
-func (l *Library) HostSet(id fleet.NodeID) (fleet.HeadSet, error) {
+func (l *Library) HostSet(id fleet.NodeID) (fleet.ManifestSet, error) {
 	v := l.store.Read()
 	assignment, err := l.assignment(v, id)
-	return fleet.HeadSet{Heads: []fleet.SignedHead{}, Incarnation: v.Statement(), Members: Endpoints(v), Assignment: assignment}, err
+	return fleet.ManifestSet{Manifests: []fleet.SignedManifest{}, Incarnation: v.Statement(), Members: Endpoints(v), Assignment: assignment}, err
 }
 
 // assignment is what a host is to do with a release of its programs, signed; nil if it was told nothing in this incarnation.

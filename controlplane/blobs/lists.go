@@ -15,7 +15,7 @@ func lists(v *state.View, t fleet.TenantID) (bundle.Leaf, error) {
 	b := fleet.ListsBundle{Tenant: t}
 	var entries []fleet.BundleEntry
 	for _, e := range v.ListEntriesOf(t) {
-		entries = append(entries, fleet.BundleEntry{Target: e.Target, List: e.List, Until: fleet.UnixEnd(e.ExpiresAt)})
+		entries = append(entries, fleet.BundleEntry{Target: e.Target, List: e.List, Until: fleet.UnixExpiry(e.ExpiresAt)})
 	}
 	chunks, err := iplist.SplitEntries(entries)
 	if err != nil {
@@ -27,7 +27,7 @@ func lists(v *state.View, t fleet.TenantID) (bundle.Leaf, error) {
 		b.Entries = append(b.Entries, parts[len(parts)-1].Digest)
 	}
 	for _, f := range v.FeedsOf(t) {
-		b.Feeds = append(b.Feeds, fleet.BundleFeed{List: f.List, Until: fleet.UnixEnd(f.ExpiresAt), Chunks: f.Chunks})
+		b.Feeds = append(b.Feeds, fleet.BundleFeed{List: f.List, Until: fleet.UnixExpiry(f.ExpiresAt), Chunks: f.Chunks})
 		for _, d := range f.Chunks {
 			chunk, ok := v.FeedChunk(t, f.Name, d)
 			if !ok {

@@ -70,7 +70,7 @@ func (p *Programs) Put(d fleet.Digest, write func(io.Writer) error) error {
 		return fmt.Errorf("store program: %w", err)
 	}
 	sum := sha256.New()
-	err = write(&limited{w: io.MultiWriter(tmp, sum), left: fleet.MaxProgramBytes})
+	err = write(&limited{w: io.MultiWriter(tmp, sum), left: fleet.MaxBinaryBytes})
 	if got := fleet.Digest("sha256:" + hex.EncodeToString(sum.Sum(nil))); err == nil && got != d {
 		err = fleet.Invalid("digest", "what arrived has the digest %s, not %s: send it again", got.Short(), d.Short())
 	}
@@ -115,7 +115,7 @@ func (p *Programs) admit() error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if used+(p.arriving+1)*fleet.MaxProgramBytes > limit {
+	if used+(p.arriving+1)*fleet.MaxBinaryBytes > limit {
 		return fleet.NewError(fleet.ErrTooLarge, "releases", "the programs of releases take %d MiB on this member, of %d at most: withdraw releases that nobody runs, and their files go within %s", used>>20, limit>>20, unlisted)
 	}
 	p.arriving++
@@ -131,7 +131,7 @@ type limited struct {
 // Write implements io.Writer.
 func (l *limited) Write(b []byte) (int, error) {
 	if l.left -= int64(len(b)); l.left < 0 {
-		return 0, fleet.NewError(fleet.ErrTooLarge, "size", "the file has more than %d bytes", int64(fleet.MaxProgramBytes))
+		return 0, fleet.NewError(fleet.ErrTooLarge, "size", "the file has more than %d bytes", int64(fleet.MaxBinaryBytes))
 	}
 	return l.w.Write(b)
 }

@@ -25,7 +25,7 @@ func text(s string) func(io.Writer) error {
 }
 
 func TestProgramsAreStoredWholeOrNotAtAll(t *testing.T) {
-	p := &blobs.Programs{Dir: filepath.Join(t.TempDir(), "programs"), Now: time.Now, Limit: fleet.MaxProgramBytes + 5}
+	p := &blobs.Programs{Dir: filepath.Join(t.TempDir(), "programs"), Now: time.Now, Limit: fleet.MaxBinaryBytes + 5}
 	d := fleet.DigestOf([]byte("one"))
 	if err := p.Put(d, text("two")); !errors.Is(err, fleet.ErrInvalid) || p.Has(d) {
 		t.Errorf("another content: %v", err)

@@ -86,7 +86,7 @@ func (b *Bus) Recheck() error {
 func nodePermissions(n fleet.NodeID, g fleet.GroupName) *server.Permissions {
 	return &server.Permissions{
 		Publish:   &server.SubjectPermission{Allow: []string{n.ReportSubject(), n.PollSubject(), n.EventSubject(), n.UsageSubject(), n.CountSubject(), "blob.*"}},
-		Subscribe: &server.SubjectPermission{Allow: []string{n.HeadSubject(), g.HeadSubject(), n.AckSubject(), n.InboxPrefix() + ".>"}},
+		Subscribe: &server.SubjectPermission{Allow: []string{n.ManifestSubject(), g.ManifestSubject(), n.AckSubject(), n.InboxPrefix() + ".>"}},
 	}
 }
 

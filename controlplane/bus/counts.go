@@ -25,7 +25,7 @@ type counts struct {
 
 type saidCounts struct {
 	at   time.Time
-	list []fleet.Counted
+	list []fleet.RateCount
 }
 
 func newCounts() *counts {
@@ -33,7 +33,7 @@ func newCounts() *counts {
 }
 
 // exchange takes the counts of one node and returns what the others have of the same keys.
-func (c *counts) exchange(node fleet.NodeID, own []fleet.Counted, now time.Time) []fleet.Counted {
+func (c *counts) exchange(node fleet.NodeID, own []fleet.RateCount, now time.Time) []fleet.RateCount {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if now.Sub(c.swept) > countsKept/5 {
@@ -45,10 +45,10 @@ func (c *counts) exchange(node fleet.NodeID, own []fleet.Counted, now time.Time)
 		}
 	}
 	c.forget(node)
-	others := []fleet.Counted{}
+	others := []fleet.RateCount{}
 	for _, k := range own {
 		if n := c.total[k.Key]; n > 0 {
-			others = append(others, fleet.Counted{Key: k.Key, Count: uint32(min(n, 1<<31))})
+			others = append(others, fleet.RateCount{Key: k.Key, Count: uint32(min(n, 1<<31))})
 		}
 	}
 	for _, k := range own {
@@ -69,8 +69,8 @@ func (c *counts) forget(node fleet.NodeID) {
 
 func (c *counts) answer(m *nats.Msg) {
 	node := fleet.NodeID(strings.TrimPrefix(m.Subject, "cnt."))
-	var own []fleet.Counted
-	if !answerable(m, node.InboxPrefix()+".") || len(m.Data) > maxMessage || fleet.DecodeStrict(m.Data, &own) != nil || len(own) > fleet.MaxCounted {
+	var own []fleet.RateCount
+	if !answerable(m, node.InboxPrefix()+".") || len(m.Data) > maxMessage || fleet.DecodeStrict(m.Data, &own) != nil || len(own) > fleet.MaxRateCounts {
 		return
 	}
 	if data, err := json.Marshal(c.exchange(node, own, time.Now())); err == nil {

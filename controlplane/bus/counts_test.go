@@ -15,15 +15,15 @@ func TestEachNodeHearsWhatTheOthersCount(t *testing.T) {
 	for i, step := range []struct {
 		node  fleet.NodeID
 		after time.Duration
-		own   []fleet.Counted
-		want  []fleet.Counted
+		own   []fleet.RateCount
+		want  []fleet.RateCount
 	}{
-		{"n1", 0, []fleet.Counted{{Key: 1, Count: 10}, {Key: 2, Count: 5}}, []fleet.Counted{}},
-		{"n2", 0, []fleet.Counted{{Key: 1, Count: 7}, {Key: 3, Count: 1}}, []fleet.Counted{{Key: 1, Count: 10}}},
-		{"n3", 0, []fleet.Counted{{Key: 1, Count: 1}}, []fleet.Counted{{Key: 1, Count: 17}}},
-		{"n1", 2 * time.Second, []fleet.Counted{{Key: 1, Count: 2}}, []fleet.Counted{{Key: 1, Count: 8}}},
+		{"n1", 0, []fleet.RateCount{{Key: 1, Count: 10}, {Key: 2, Count: 5}}, []fleet.RateCount{}},
+		{"n2", 0, []fleet.RateCount{{Key: 1, Count: 7}, {Key: 3, Count: 1}}, []fleet.RateCount{{Key: 1, Count: 10}}},
+		{"n3", 0, []fleet.RateCount{{Key: 1, Count: 1}}, []fleet.RateCount{{Key: 1, Count: 17}}},
+		{"n1", 2 * time.Second, []fleet.RateCount{{Key: 1, Count: 2}}, []fleet.RateCount{{Key: 1, Count: 8}}},
 		// n2 and n3 were not heard for long.
-		{"n1", 11 * time.Second, []fleet.Counted{{Key: 1, Count: 2}}, []fleet.Counted{}},
+		{"n1", 11 * time.Second, []fleet.RateCount{{Key: 1, Count: 2}}, []fleet.RateCount{}},
 	} {
 		now = now.Add(step.after)
 		if diff := cmp.Diff(step.want, c.Exchange(step.node, step.own, now)); diff != "" {

@@ -13,7 +13,7 @@ type Counts struct{ *counts }
 func NewCounts() Counts { return Counts{newCounts()} }
 
 // Exchange is what a node's message does.
-func (c Counts) Exchange(n fleet.NodeID, own []fleet.Counted, now time.Time) []fleet.Counted {
+func (c Counts) Exchange(n fleet.NodeID, own []fleet.RateCount, now time.Time) []fleet.RateCount {
 	return c.exchange(n, own, now)
 }
 

@@ -29,7 +29,7 @@ const (
 // Library is what a member answers nodes from. It is nil-safe to ask for what is not there: ErrNotFound.
 type Library interface {
 	// HeadSet returns all heads of the node, signed, and its group key: ErrSealed on a member without the KEK.
-	HeadSet(n fleet.NodeID) (fleet.HeadSet, error)
+	HeadSet(n fleet.NodeID) (fleet.ManifestSet, error)
 	// Blob returns a blob of the current or previous trees.
 	Blob(d fleet.Digest) ([]byte, error)
 }

@@ -35,11 +35,11 @@ func (l *library) drop(d fleet.Digest) {
 	delete(l.blobs, d)
 }
 
-func (l *library) HeadSet(n fleet.NodeID) (fleet.HeadSet, error) {
+func (l *library) HeadSet(n fleet.NodeID) (fleet.ManifestSet, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.asked = append(l.asked, n)
-	return fleet.HeadSet{Members: []fleet.Endpoints{{Member: "m1", API: string("for-" + n)}}}, l.err
+	return fleet.ManifestSet{Members: []fleet.Endpoints{{Member: "m1", API: string("for-" + n)}}}, l.err
 }
 
 func (l *library) Blob(d fleet.Digest) ([]byte, error) {
@@ -90,7 +90,7 @@ func TestReportsAreHeardFromTheirNodeOnly(t *testing.T) {
 	b, _ := w.open("m1")
 	reports := serve(t, b, &library{})
 	n := w.connect(b, "n1")
-	good := fleet.Report{Node: "n1", Boot: "last", Sent: time.Now().UTC(), Heads: []fleet.HeadReport{}}
+	good := fleet.Report{Node: "n1", Boot: "last", Sent: time.Now().UTC(), Manifests: []fleet.ManifestReport{}}
 	for name, data := range map[string][]byte{
 		"another node's":   encode(t, fleet.Report{Node: "n2"}),
 		"nobody's":         encode(t, fleet.Report{}),
@@ -120,7 +120,7 @@ func TestUsageIsHeardFromItsNodeAndWithinLimits(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- b.Usage(ctx, func(u fleet.HostUsage) { heard <- u }) }()
-	good := fleet.HostUsage{Node: "n1", Tenant: "acme", Host: "shop.example.com", Endpoints: []fleet.EndpointUse{{Method: "GET", Path: "/", Requests: 3}}}
+	good := fleet.HostUsage{Node: "n1", Tenant: "acme", Host: "shop.example.com", Endpoints: []fleet.EndpointUsage{{Method: "GET", Path: "/", Requests: 3}}}
 	eventually(t, "usage is heard", func() error {
 		if err := n.Publish("use.n1", encode(t, good)); err != nil {
 			return err
@@ -139,7 +139,7 @@ func TestUsageIsHeardFromItsNodeAndWithinLimits(t *testing.T) {
 	bad.Node = "n2"
 	long := good
 	long.Endpoints = slices.Repeat(good.Endpoints, fleet.MaxHostEndpoints+1)
-	good.Endpoints = []fleet.EndpointUse{{Method: "GET", Path: "/last", Requests: 1}}
+	good.Endpoints = []fleet.EndpointUsage{{Method: "GET", Path: "/last", Requests: 1}}
 	for _, u := range []fleet.HostUsage{bad, long, good} {
 		if err := n.Publish("use.n1", encode(t, u)); err != nil {
 			t.Fatal(err)
@@ -165,7 +165,7 @@ func TestAPollIsAnsweredAndHeardByEveryMemberAsAReport(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var set fleet.HeadSet
+	var set fleet.ManifestSet
 	if err := fleet.DecodeStrict(m.Data, &set); err != nil || set.Members[0].API != "for-n1" || m.Header.Get(fleet.BlobErrorHeader) != "" {
 		t.Errorf("%s %v %v", m.Data, m.Header, err)
 	}

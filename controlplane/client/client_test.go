@@ -145,7 +145,7 @@ func TestProblemsAreErrorsWithKindFieldAndRequest(t *testing.T) {
 		"invalid": fleet.ErrInvalid, "unauthenticated": fleet.ErrUnauthenticated, "denied": fleet.ErrDenied, "not_found": fleet.ErrNotFound,
 		"conflict": fleet.ErrConflict, "timeout": fleet.ErrTimeout, "rate_limited": fleet.ErrRateLimited, "sealed": fleet.ErrSealed,
 	} {
-		want := client.Problem{Type: "about:blank", Title: "T", Status: fleet.KindNamed(kind).Status, Kind: kind, Field: "name", Detail: "what to do", RequestID: "r1"}
+		want := client.Problem{Type: "about:blank", Title: "T", Status: fleet.KindByName(kind).Status, Kind: kind, Field: "name", Detail: "what to do", RequestID: "r1"}
 		s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(want.Status)
 			_ = json.NewEncoder(w).Encode(want)

@@ -10,8 +10,8 @@ type (
 	// NodeView is a node, and whether its owner has something to do about its programs.
 	NodeView struct {
 		fleet.Node
-		Update   *fleet.NodeStanding  `json:"update,omitempty" doc:"how the node stands against the published releases; absent if it says nothing of its programs"`
-		Patching *fleet.PatchStanding `json:"patching,omitempty" doc:"whether the host's operating system is patched, and who acts; absent if the host says nothing of it"`
+		Update   *fleet.VersionStatus `json:"update,omitempty" doc:"how the node stands against the published releases; absent if it says nothing of its programs"`
+		Patching *fleet.PatchStatus   `json:"patching,omitempty" doc:"whether the host's operating system is patched, and who acts; absent if the host says nothing of it"`
 	}
 	// RolloutRequest asks for the way of a release of the edge hosts' programs or of the managed rules, or of a patch plan, through a node group.
 	RolloutRequest struct {
@@ -63,7 +63,7 @@ type (
 	}
 	// RolloutTurn is a node's part in a rollout.
 	RolloutTurn struct {
-		fleet.Turn
+		fleet.NodeUpdate
 		Region fleet.RegionName `json:"region,omitempty"`
 	}
 	// Rollout is a rollout and its nodes' regions.

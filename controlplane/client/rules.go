@@ -91,8 +91,8 @@ type (
 	}
 	// EndpointList is what nodes counted of a host.
 	EndpointList struct {
-		Items []fleet.EndpointUse `json:"items" doc:"the most used first"`
-		Since time.Time           `json:"since"`
+		Items []fleet.EndpointUsage `json:"items" doc:"the most used first"`
+		Since time.Time             `json:"since"`
 	}
 
 	// RulesetVersion is one change of a tenant's rules.

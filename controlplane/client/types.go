@@ -120,10 +120,10 @@ type (
 
 	// RulesetStatus is the convergence receipt of a tenant's rules, or of a group's heads.
 	RulesetStatus struct {
-		Group   fleet.GroupName `json:"group"`
-		Kind    fleet.HeadKind  `json:"kind"`
-		Version fleet.Version   `json:"version"`
-		Root    fleet.Digest    `json:"root"`
+		Group   fleet.GroupName    `json:"group"`
+		Kind    fleet.ManifestKind `json:"kind"`
+		Version fleet.Version      `json:"version"`
+		Root    fleet.Digest       `json:"root"`
 		// Committed is when the leader committed the version.
 		Committed time.Time `json:"committed"`
 		// Pending: the state has moved on, and its next version is being made or tried; nothing counts as live until then.

@@ -134,10 +134,10 @@ type (
 	}
 	// HeadAdvance is one new head.
 	HeadAdvance struct {
-		Group   fleet.GroupName `json:"group"`
-		Kind    fleet.HeadKind  `json:"kind"`
-		Version fleet.Version   `json:"version"`
-		Root    fleet.Digest    `json:"root"`
+		Group   fleet.GroupName    `json:"group"`
+		Kind    fleet.ManifestKind `json:"kind"`
+		Version fleet.Version      `json:"version"`
+		Root    fleet.Digest       `json:"root"`
 	}
 	// ChallengePut publishes the answer to an ACME challenge.
 	ChallengePut struct {

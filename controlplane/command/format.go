@@ -62,11 +62,11 @@ func (t Type) Since() int { return max(1, since[t]) }
 const FormatRefused = 2
 
 // SinceHead is the first format that has heads of a kind: a member of an older one refuses them.
-func SinceHead(k fleet.HeadKind) int {
-	if k == fleet.HeadLists {
+func SinceHead(k fleet.ManifestKind) int {
+	if k == fleet.ManifestLists {
 		return formatLists
 	}
-	if k == fleet.HeadKillSwitch {
+	if k == fleet.ManifestKillSwitch {
 		return TypeKillSwitchPut.Since()
 	}
 	return 1
@@ -125,7 +125,7 @@ func needs(b Body) int {
 	if p, ok := b.(HostPut); ok && p.Exclusive {
 		need = max(need, formatExclusive)
 	}
-	if c, ok := b.(ChallengePut); ok && (c.Challenge.Out != nil || c.Challenge.Type == fleet.ChallengeTLSALPN01) {
+	if c, ok := b.(ChallengePut); ok && (c.Challenge.Exclusion != nil || c.Challenge.Type == fleet.ChallengeTLSALPN01) {
 		need = formatChallengeOut
 	}
 	if p, ok := b.(RulePut); ok && p.Spec.Extended() {
@@ -142,7 +142,7 @@ func needs(b Body) int {
 	if p, ok := b.(TenantPut); ok && len(p.Spec.AllowedTargets) > 0 {
 		need = formatTargets
 	}
-	if p, ok := b.(TenantPut); ok && p.Spec.Terms != nil {
+	if p, ok := b.(TenantPut); ok && p.Spec.UpdatePolicy != nil {
 		need = formatTerms
 	}
 	if p, ok := b.(NodePut); ok && len(p.Spec.Labels) > 0 {

@@ -25,11 +25,11 @@ type (
 	}
 	// CanaryHeadAdvance is one new head of a canary.
 	CanaryHeadAdvance struct {
-		Group   fleet.GroupName `json:"group"`
-		Kind    fleet.HeadKind  `json:"kind"`
-		Node    fleet.NodeID    `json:"node"`
-		Version fleet.Version   `json:"version"`
-		Root    fleet.Digest    `json:"root"`
+		Group   fleet.GroupName    `json:"group"`
+		Kind    fleet.ManifestKind `json:"kind"`
+		Node    fleet.NodeID       `json:"node"`
+		Version fleet.Version      `json:"version"`
+		Root    fleet.Digest       `json:"root"`
 	}
 	// TenantQuarantine keeps the nodes at what they run of a tenant, or lets its changes go on. Answers fleet.ChangeStatus.
 	TenantQuarantine struct {

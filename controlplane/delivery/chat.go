@@ -172,7 +172,7 @@ func Message(b Batch) string {
 	hosts, total := map[fleet.HostName]*about{}, uint64(0)
 	var notices []string
 	for _, e := range b.Events {
-		if e.Type.Notice() && len(e.Rules) > 0 {
+		if e.Type.IsNotice() && len(e.Rules) > 0 {
 			about := strings.TrimSuffix(e.Rules[0].ID+", "+e.ClientIP, ", ")
 			notices = append(notices, fmt.Sprintf("%s %s: %s", e.Type, about, e.Rules[0].Message))
 			continue

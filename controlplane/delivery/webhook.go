@@ -54,6 +54,6 @@ func (l *line) webhook(ctx context.Context, b Batch, now time.Time) Outcome {
 	req.Header.Set("Content-Type", contentType)
 	req.Header.Set("Webhook-Id", b.ID)
 	req.Header.Set("Webhook-Timestamp", strconv.FormatInt(now.Unix(), 10))
-	req.Header.Set("Webhook-Signature", sign(l.Secret.Good(now), b.ID, now, body))
+	req.Header.Set("Webhook-Signature", sign(l.Secret.ActiveKeys(now), b.ID, now, body))
 	return l.post(ctx, req)
 }

@@ -22,12 +22,12 @@ func Advance(set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdra
 	p := newPlan(set, nodes, withdrawn)
 	next := fleet.DNSSet{Key: set.Key, Group: set.Group, Regions: set.Regions, Meta: set.Meta}
 	if 2*p.healthy < p.should {
-		next.Held = &fleet.DNSHold{Since: now, Healthy: p.healthy, Should: p.should}
-		if set.Held != nil {
-			next.Held.Since = set.Held.Since
+		next.Panic = &fleet.DNSPanic{Since: now, Healthy: p.healthy, Expected: p.should}
+		if set.Panic != nil {
+			next.Panic.Since = set.Panic.Since
 		}
 	}
-	if !known && next.Held != nil {
+	if !known && next.Panic != nil {
 		// There is no last good set: who should serve does.
 		for _, n := range p.wanted {
 			next.Nodes = append(next.Nodes, n.ID)
@@ -39,45 +39,45 @@ func Advance(set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdra
 	for _, n := range p.wanted {
 		out, left := p.out[n.ID]
 		switch {
-		case n.Healthy() && !left, p.in[n.ID] && next.Held != nil:
+		case n.Healthy() && !left, p.in[n.ID] && next.Panic != nil:
 			next.Nodes = append(next.Nodes, n.ID)
 		case p.in[n.ID]:
-			next.Out = append(next.Out, fleet.DNSOut{Node: n.ID, At: now, Why: ailment(n)})
-		case left && n.Healthy() && !out.Returns.IsZero() && !now.Before(out.Returns):
+			next.Removed = append(next.Removed, fleet.DNSRemoval{Node: n.ID, At: now, Reason: ailment(n)})
+		case left && n.Healthy() && !out.ReturnsAt.IsZero() && !now.Before(out.ReturnsAt):
 			next.Nodes = append(next.Nodes, n.ID)
 		case left:
 			if !n.Healthy() {
-				out.Returns, out.Why = time.Time{}, ailment(n)
-			} else if out.Returns.IsZero() {
-				out.Returns = now.Add(bake)
+				out.ReturnsAt, out.Reason = time.Time{}, ailment(n)
+			} else if out.ReturnsAt.IsZero() {
+				out.ReturnsAt = now.Add(bake)
 			}
-			next.Out = append(next.Out, out)
+			next.Removed = append(next.Removed, out)
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(p.off)) {
 		if out, left := p.out[id]; left || p.in[id] {
 			if !left {
-				out = fleet.DNSOut{Node: id, At: now}
+				out = fleet.DNSRemoval{Node: id, At: now}
 			}
-			out.Why, out.Returns = p.off[id], time.Time{}
-			next.Out = append(next.Out, out)
+			out.Reason, out.ReturnsAt = p.off[id], time.Time{}
+			next.Removed = append(next.Removed, out)
 		}
 	}
 	if len(next.Nodes) == 0 { // better one that has not baked than none
-		for i, o := range next.Out {
-			if !o.Returns.IsZero() {
-				next.Nodes, next.Out[i].Node = append(next.Nodes, o.Node), ""
+		for i, o := range next.Removed {
+			if !o.ReturnsAt.IsZero() {
+				next.Nodes, next.Removed[i].Node = append(next.Nodes, o.Node), ""
 			}
 		}
-		if next.Out = slices.DeleteFunc(next.Out, func(o fleet.DNSOut) bool { return o.Node == "" }); len(next.Out) == 0 {
-			next.Out = nil
+		if next.Removed = slices.DeleteFunc(next.Removed, func(o fleet.DNSRemoval) bool { return o.Node == "" }); len(next.Removed) == 0 {
+			next.Removed = nil
 		}
 	}
 	slices.Sort(next.Nodes)
-	slices.SortFunc(next.Out, func(a, b fleet.DNSOut) int { return compare(a.Node, b.Node) })
-	for _, o := range next.Out {
-		if !o.Returns.IsZero() && (wake.IsZero() || o.Returns.Before(wake)) {
-			wake = o.Returns
+	slices.SortFunc(next.Removed, func(a, b fleet.DNSRemoval) int { return compare(a.Node, b.Node) })
+	for _, o := range next.Removed {
+		if !o.ReturnsAt.IsZero() && (wake.IsZero() || o.ReturnsAt.Before(wake)) {
+			wake = o.ReturnsAt
 		}
 	}
 	return next, wake
@@ -95,9 +95,9 @@ func compare(a, b fleet.NodeID) int {
 
 func ailment(n fleet.Node) string {
 	if n.Observed.State != fleet.NodeUp {
-		return fleet.DNSOutDown
+		return fleet.DNSRemovedDown
 	}
-	return fleet.DNSOutNotServing
+	return fleet.DNSRemovedNotServing
 }
 
 // plan is the nodes of a set by what is wanted of them.
@@ -108,19 +108,19 @@ type plan struct {
 	// off are those that should not, and why.
 	off map[fleet.NodeID]string
 	in  map[fleet.NodeID]bool
-	out map[fleet.NodeID]fleet.DNSOut
+	out map[fleet.NodeID]fleet.DNSRemoval
 }
 
 func newPlan(set fleet.DNSSet, nodes []fleet.Node, withdrawn Withdrawn) plan {
-	p := plan{off: map[fleet.NodeID]string{}, in: map[fleet.NodeID]bool{}, out: map[fleet.NodeID]fleet.DNSOut{}}
+	p := plan{off: map[fleet.NodeID]string{}, in: map[fleet.NodeID]bool{}, out: map[fleet.NodeID]fleet.DNSRemoval{}}
 	for _, id := range set.Nodes {
 		p.in[id] = true
 	}
-	for _, o := range set.Out {
+	for _, o := range set.Removed {
 		p.out[o.Node] = o
 	}
 	for _, n := range nodes {
-		why, known := n.WantedInDNS(withdrawn)
+		why, known := n.DNSExclusionReason(withdrawn)
 		switch {
 		case !known:
 		case why != "":
@@ -155,7 +155,7 @@ func Without(serving []fleet.Node, late []fleet.NodeID) []fleet.Node {
 func Serving(set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdrawn) []fleet.Node {
 	var in, up, rest, off, offUp []fleet.Node
 	for _, n := range nodes {
-		why, there := n.WantedInDNS(withdrawn)
+		why, there := n.DNSExclusionReason(withdrawn)
 		w := withdrawn[n.Spec.Region]
 		switch {
 		case !there:
@@ -176,7 +176,7 @@ func Serving(set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdra
 		}
 	}
 	switch {
-	case len(in) > 0 && (set.Held != nil || 2*len(up) < len(in)):
+	case len(in) > 0 && (set.Panic != nil || 2*len(up) < len(in)):
 		return in
 	case len(in) > 0:
 		return up

@@ -51,15 +51,15 @@ func inDNS(s fleet.DNSSet) string {
 	for _, id := range s.Nodes {
 		words = append(words, string(id))
 	}
-	for _, o := range s.Out {
-		w := fmt.Sprintf("-%s:%s", o.Node, o.Why)
-		if !o.Returns.IsZero() {
-			w = fmt.Sprintf("-%s*%s", o.Node, o.Returns.Sub(noon))
+	for _, o := range s.Removed {
+		w := fmt.Sprintf("-%s:%s", o.Node, o.Reason)
+		if !o.ReturnsAt.IsZero() {
+			w = fmt.Sprintf("-%s*%s", o.Node, o.ReturnsAt.Sub(noon))
 		}
 		words = append(words, w)
 	}
-	if s.Held != nil {
-		words = append(words, fmt.Sprintf("held(%d/%d since %s)", s.Held.Healthy, s.Held.Should, s.Held.Since.Sub(noon)))
+	if s.Panic != nil {
+		words = append(words, fmt.Sprintf("held(%d/%d since %s)", s.Panic.Healthy, s.Panic.Expected, s.Panic.Since.Sub(noon)))
 	}
 	return strings.Join(words, " ")
 }
@@ -185,7 +185,7 @@ func TestWhateverHappensToNodes(t *testing.T) {
 			answers := dns.Serving(set, known, nodes, out)
 			anybody, wanted := false, false
 			for _, n := range nodes {
-				why, ok := n.WantedInDNS(out)
+				why, ok := n.DNSExclusionReason(out)
 				anybody = anybody || ok
 				wanted = wanted || ok && why == "" && n.Healthy()
 			}
@@ -193,7 +193,7 @@ func TestWhateverHappensToNodes(t *testing.T) {
 				t.Fatalf("seed %d, step %d: nobody of %s", seed, step, text)
 			}
 			for _, n := range answers {
-				if why, ok := n.WantedInDNS(out); !ok || why != "" && wanted {
+				if why, ok := n.DNSExclusionReason(out); !ok || why != "" && wanted {
 					t.Fatalf("seed %d, step %d: %s of %s, which is out: %q", seed, step, n.ID, text, why)
 				}
 			}

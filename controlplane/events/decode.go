@@ -46,8 +46,8 @@ func decode(node fleet.NodeID, data []byte, kept window) (fleet.EventMessage, re
 	if err := m.Event.Validate(); err != nil {
 		return m, rejectedInvalid, err
 	}
-	if m.Released >= m.Event.Seq {
-		return m, rejectedInvalid, fleet.Invalid("released", "event %d is sent although the node released up to %d", m.Event.Seq, m.Released)
+	if m.Watermark >= m.Event.Seq {
+		return m, rejectedInvalid, fleet.Invalid("released", "event %d is sent although the node released up to %d", m.Event.Seq, m.Watermark)
 	}
 	if t := m.Event.Time; !kept.holds(t) {
 		return m, rejectedTime, fleet.Invalid("time", "an event of %s is past retention or of the future: check the node's clock", t.UTC().Format(time.DateOnly))

@@ -14,7 +14,7 @@ func FuzzDecode(f *testing.F) {
 		ID: "n1:b1:2", NodeID: "n1", Boot: "b1", Seq: 2, Time: now, Tenant: "acme", Host: "a.example.com",
 		Type: fleet.AttackSQLi, Status: fleet.Blocked, Payloads: []string{"x"}, Rules: []fleet.MatchedRule{{ID: "1"}},
 	}
-	good, err := json.Marshal(fleet.EventMessage{Released: 1, Event: ev})
+	good, err := json.Marshal(fleet.EventMessage{Watermark: 1, Event: ev})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -29,7 +29,7 @@ func FuzzDecode(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if m.Event.NodeID != "n1" || m.Event.Validate() != nil || m.Released >= m.Event.Seq {
+		if m.Event.NodeID != "n1" || m.Event.Validate() != nil || m.Watermark >= m.Event.Seq {
 			t.Fatalf("accepted %+v", m)
 		}
 		again, err := json.Marshal(m)

@@ -79,7 +79,7 @@ func TestAClockThatJumpsCostsNothingWithinReasonAndIsToldBeyond(t *testing.T) {
 	jump(0)
 	eventually(t, "the node is rid of them", func() bool { l := ledger(s); return l.Detected == 300 && l.Spooled == 0 })
 	all, err := m.store.Ledger(t.Context(), events.LedgerQuery{})
-	if err != nil || len(all) != 1 || all[0].Stored != 250 || all[0].Detected != 300 || all[0].Dropped["time"] != 50 || !all[0].Balances {
+	if err != nil || len(all) != 1 || all[0].Stored != 250 || all[0].Detected != 300 || all[0].Dropped["time"] != 50 || !all[0].Balanced {
 		t.Errorf("%+v, %v", all, err)
 	}
 	if got := scrape(t, m.tel, `edgefleet_events_rejected_total{reason="time"}`); got != "50" {

@@ -45,7 +45,7 @@ func enter(ctx context.Context, tx *sql.Tx, d dialect, fresh []fleet.Event) erro
 			a = &account{dropped: map[string]uint64{}, base: math.MaxInt64}
 			accounts[k] = a
 		}
-		a.base = min(a.base, max(ev.DetectedTotal, ev.Accounts())-ev.Accounts())
+		a.base = min(a.base, max(ev.DetectedTotal, ev.AccountedHits())-ev.AccountedHits())
 		a.stored++
 		a.sampled += ev.SampledCount
 		a.total, a.last = max(a.total, ev.DetectedTotal), max(a.last, ev.Seq)
@@ -73,7 +73,7 @@ func (s *Store) Refuse(ctx context.Context, evs ...fleet.Event) error {
 			accounts[k] = &account{dropped: map[string]uint64{}}
 		}
 		if n > 0 {
-			accounts[k].dropped[string(rejectedTime)] += ev.Accounts()
+			accounts[k].dropped[string(rejectedTime)] += ev.AccountedHits()
 		}
 	}
 	s.writing.Lock()
@@ -191,12 +191,12 @@ func (s *Store) audit(ctx context.Context) {
 }
 
 // Ledger returns the accounts of tenants and nodes, in their order.
-func (s *Store) Ledger(ctx context.Context, q LedgerQuery) ([]fleet.EventAccount, error) {
+func (s *Store) Ledger(ctx context.Context, q LedgerQuery) ([]fleet.EventLedger, error) {
 	return s.ledger(ctx, q, MaxGroups)
 }
 
 // ledger is Ledger of at most limit accounts.
-func (s *Store) ledger(ctx context.Context, q LedgerQuery, limit int) ([]fleet.EventAccount, error) {
+func (s *Store) ledger(ctx context.Context, q LedgerQuery, limit int) ([]fleet.EventLedger, error) {
 	if err := s.engine.ready(ctx); err != nil {
 		return nil, fmt.Errorf("read ledger: %w", err)
 	}
@@ -221,10 +221,10 @@ func (s *Store) ledger(ctx context.Context, q LedgerQuery, limit int) ([]fleet.E
 			said[k] -= min(said[k], a.base)
 		}
 	}
-	var all []fleet.EventAccount
+	var all []fleet.EventLedger
 	for _, k := range slices.SortedFunc(maps.Keys(accounts), accountKey.compare) {
 		if n := len(all); n == 0 || string(all[n-1].Tenant) != k.tenant || string(all[n-1].Node) != k.node {
-			all = append(all, fleet.EventAccount{Tenant: fleet.TenantID(k.tenant), Node: fleet.NodeID(k.node), Dropped: map[string]uint64{}})
+			all = append(all, fleet.EventLedger{Tenant: fleet.TenantID(k.tenant), Node: fleet.NodeID(k.node), Dropped: map[string]uint64{}})
 		}
 		accounts[k].addTo(&all[len(all)-1], said[k], settled[bootKey{fleet.NodeID(k.node), k.boot}])
 	}
@@ -236,7 +236,7 @@ func (s *Store) ledger(ctx context.Context, q LedgerQuery, limit int) ([]fleet.E
 
 // addTo adds a to the account of its tenant and node. said is what the node counted last, settled up to where every number
 // of the boot is either here or nowhere.
-func (a *account) addTo(all *fleet.EventAccount, said, settled uint64) {
+func (a *account) addTo(all *fleet.EventLedger, said, settled uint64) {
 	told := a.told()
 	detected := max(a.total, said)
 	if detected == 0 {

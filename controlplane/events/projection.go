@@ -226,7 +226,7 @@ func (p *Projection) read(ctx context.Context, msgs []jetstream.Msg) batch {
 		if err == nil {
 			b.events = append(b.events, em.Event)
 			b.stored = append(b.stored, m)
-			b.touch(bootKey{node, em.Event.Boot}, em.Released)
+			b.touch(bootKey{node, em.Event.Boot}, em.Watermark)
 			continue
 		}
 		p.met.rejected(ctx, why)

@@ -243,7 +243,7 @@ func TestABadMessageIsRejectedAndHoldsUpNothing(t *testing.T) {
 	future.Time = time.Now().Add(48 * time.Hour)
 	old.Time = time.Now().Add(-2 * events.DefaultRetention)
 	unreal.Status = "maybe"
-	ahead.Released = 8
+	ahead.Watermark = 8
 	send(t, js, "n1:b1:1", message(recent("n1", "b1", 1)))
 	send(t, js, "n1:b1:2", []byte("poison"))
 	send(t, js, "n1:b1:3", []byte(`{"event":{"surprise":1}}`))
@@ -288,7 +288,7 @@ func TestAMemberDoesNotWaitForWhatTheNodeReleased(t *testing.T) {
 	n := startNATS(t)
 	_, js := n.connect(t)
 	m := startMember(t, n, "m1", 3, t.TempDir())
-	send(t, js, "n1:b1:501", fleet.EventMessage{Released: 490, Event: recent("n1", "b1", 501)})
+	send(t, js, "n1:b1:501", fleet.EventMessage{Watermark: 490, Event: recent("n1", "b1", 501)})
 	eventually(t, "the watermark is the node's", func() bool { return m.through(t, "n1") == 490 })
 	if got := scrape(t, m.tel, "edgefleet_events_missed_total"); got != "490" {
 		t.Errorf("%s missed", got)
@@ -381,11 +381,11 @@ func ledger(s *spool.Spool) (sum spool.Ledger) {
 // balances waits until a store has the node's account of all hits, and every one of them.
 func balances(t *testing.T, s *events.Store, detected uint64) {
 	t.Helper()
-	var all []fleet.EventAccount
+	var all []fleet.EventLedger
 	eventually(t, fmt.Sprintf("the ledger balances with %d hits", detected), func() bool {
 		var err error
 		all, err = s.Ledger(t.Context(), events.LedgerQuery{})
-		return err == nil && len(all) == 1 && all[0].Balances && all[0].Detected == detected && all[0].Stored == detected && all[0].Spooled == 0
+		return err == nil && len(all) == 1 && all[0].Balanced && all[0].Detected == detected && all[0].Stored == detected && all[0].Spooled == 0
 	})
 }
 

@@ -26,7 +26,7 @@ func (p *processor) admit() error {
 	id, _ := strings.CutPrefix(p.header.Name, "token/")
 	t, ok := p.tx.Token(fleet.TokenID(id))
 	u, known := p.tx.User(p.header.User)
-	if !ok || !known || u.Spec.Disabled || t.Owner != u.ID || t.Ended(p.header.Time) {
+	if !ok || !known || u.Spec.Disabled || t.Owner != u.ID || t.Expired(p.header.Time) {
 		return fleet.NewError(fleet.ErrUnauthenticated, "token", "the API token ended while the request was under way; nothing was changed")
 	}
 	return nil
@@ -113,7 +113,7 @@ func (p *processor) keepAWayIn(change func()) error {
 
 func (p *processor) wayIn() bool {
 	for _, t := range p.tx.TokensAfter("", "", int(^uint(0)>>1)) {
-		if t.Role == fleet.RoleOperator && !t.Ended(p.header.Time) && p.tx.TokenPermissions(t.Token).Has(fleet.PermUsersWrite) {
+		if t.Role == fleet.RoleOperator && !t.Expired(p.header.Time) && p.tx.TokenPermissions(t.Token).Has(fleet.PermUsersWrite) {
 			return true
 		}
 	}
@@ -173,7 +173,7 @@ func (p *processor) tokenIssue(b *command.TokenIssue) (any, error) {
 		if !ok || old.Owner != t.Owner || old.Tenant != t.Tenant || old.Role != t.Role {
 			return nil, fleet.NewError(fleet.ErrNotFound, "token", "token %s does not exist (any more)", b.Replaces)
 		}
-		t.MadeBy, before = old.MadeBy, old.Token
+		t.CreatedBy, before = old.CreatedBy, old.Token
 		p.tx.DeleteToken(old.ID)
 	}
 	if err := p.issueTo(&t.Token, b); err != nil {
@@ -206,9 +206,9 @@ func (p *processor) issueTo(t *fleet.Token, b *command.TokenIssue) error {
 		return fleet.NewError(fleet.ErrTooLarge, "token", "user %s has %d tokens, which is the limit: revoke some", u.ID, n)
 	}
 	if b.Replaces != "" && !u.Activated {
-		t.MadeBy = u.ID
+		t.CreatedBy = u.ID
 	}
-	if t.MadeBy == u.ID && !u.Activated {
+	if t.CreatedBy == u.ID && !u.Activated {
 		u.Activated, u.IntroducedBy = true, b.IntroducedBy
 		p.tx.PutUser(u)
 	}
@@ -240,7 +240,7 @@ func (p *processor) accessPut(b *command.AccessPut) (any, error) {
 	if err := policy.Validate(); err != nil {
 		return nil, err
 	}
-	if policy.FourEyes && !before.FourEyes {
+	if policy.TwoPersonApproval && !before.TwoPersonApproval {
 		if n := p.approvers(); n < 2 {
 			return nil, fleet.NewError(fleet.ErrConflict, "four_eyes", "four eyes need two: %d of the vendor's users are enabled, may approve and have a token that only they know ('fleetctl token rotate' with their first one)", n)
 		}

@@ -23,7 +23,7 @@ func role(name fleet.RoleName, tenant fleet.TenantID, ps ...fleet.Permission) co
 // issue is a token of a user that madeBy made.
 func issue(id fleet.TokenID, owner, madeBy fleet.UserID) command.TokenIssue {
 	_, tenant := owner.Split()
-	t := fleet.Token{ID: id, Role: fleet.RoleOperator, Tenant: tenant, Owner: owner, MadeBy: madeBy, ExpiresAt: noon.Add(time.Hour)}
+	t := fleet.Token{ID: id, Role: fleet.RoleOperator, Tenant: tenant, Owner: owner, CreatedBy: madeBy, ExpiresAt: noon.Add(time.Hour)}
 	if tenant != "" {
 		t.Role = fleet.RoleTenant
 	}
@@ -43,7 +43,7 @@ func approval(id fleet.ApprovalID, by fleet.UserID) command.ApprovalPut {
 }
 
 func fourEyes(on bool) command.AccessPut {
-	return command.AccessPut{Policy: fleet.AccessPolicy{FourEyes: on, MaxTokenDays: 365}}
+	return command.AccessPut{Policy: fleet.AccessPolicy{TwoPersonApproval: on, MaxTokenDays: 365}}
 }
 
 func (d dice) access() command.Body {
@@ -153,7 +153,7 @@ func TestATokenIsItsOwnersOwnOnlyIfNobodyElseKnewIt(t *testing.T) {
 		if !ok {
 			t.Fatalf("there is no token %s", id)
 		}
-		return tok.Own()
+		return tok.IsPersonal()
 	}
 	w := city(t).must(t, user("alice", fleet.RoleAdministrator), user("bob"), issue("b1", "bob", "alice"), issue("b2", "bob", "alice"))
 	if own(w, "b1") {

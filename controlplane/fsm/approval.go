@@ -18,7 +18,7 @@ func (p *processor) approvalPut(b *command.ApprovalPut) (any, error) {
 	}
 	waiting := 0
 	for _, o := range p.tx.Approvals() {
-		if o.Open(p.header.Time) {
+		if o.IsOpen(p.header.Time) {
 			waiting++
 		}
 	}
@@ -50,7 +50,7 @@ func (p *processor) approvalDecide(b *command.ApprovalDecide) (any, error) {
 		return nil, fleet.NewError(fleet.ErrNotFound, "approval", "approval %s does not exist", b.ID)
 	case before.State != fleet.ApprovalPending:
 		return nil, fleet.NewError(fleet.ErrConflict, "approval", "approval %s is %s already", b.ID, before.State)
-	case !before.Open(p.header.Time):
+	case !before.IsOpen(p.header.Time):
 		return nil, fleet.NewError(fleet.ErrConflict, "approval", "approval %s expired: ask again", b.ID)
 	case b.Approve && (b.By == "" || b.By == before.Requester):
 		return nil, fleet.NewError(fleet.ErrDenied, "approval", "approval %s needs another person than %s, who asked", b.ID, before.Requester)

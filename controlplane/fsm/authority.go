@@ -8,19 +8,19 @@ import (
 )
 
 // authority finds the row of a directory. It refuses one row too many.
-func (p *processor) authority(directory string) (fleet.Authority, error) {
+func (p *processor) authority(directory string) (fleet.CAState, error) {
 	if directory == "" || len(directory) > maxURL {
-		return fleet.Authority{}, fleet.Invalid("directory", "a directory URL of %d bytes: give 1 to %d", len(directory), maxURL)
+		return fleet.CAState{}, fleet.Invalid("directory", "a directory URL of %d bytes: give 1 to %d", len(directory), maxURL)
 	}
 	all := p.tx.Authorities()
-	i := slices.IndexFunc(all, func(a fleet.Authority) bool { return a.Directory == directory })
+	i := slices.IndexFunc(all, func(a fleet.CAState) bool { return a.Directory == directory })
 	if i >= 0 {
 		return all[i], nil
 	}
-	if len(all) >= fleet.MaxAuthorities {
-		return fleet.Authority{}, fleet.NewError(fleet.ErrTooLarge, "directory", "%d certificate authorities are remembered already; the limit is %d", len(all), fleet.MaxAuthorities)
+	if len(all) >= fleet.MaxCAs {
+		return fleet.CAState{}, fleet.NewError(fleet.ErrTooLarge, "directory", "%d certificate authorities are remembered already; the limit is %d", len(all), fleet.MaxCAs)
 	}
-	return fleet.Authority{Directory: directory}, nil
+	return fleet.CAState{Directory: directory}, nil
 }
 
 func (p *processor) authorityObserve(b *command.AuthorityObserve) (any, error) {
@@ -33,7 +33,7 @@ func (p *processor) authorityObserve(b *command.AuthorityObserve) (any, error) {
 	}
 	a := b.Authority
 	a.Orders, a.Meta = before.Orders, p.meta(before.Meta)
-	a.Failures = min(max(a.Failures, 0), fleet.AuthorityAway)
+	a.Failures = min(max(a.Failures, 0), fleet.CAFailureThreshold)
 	p.tx.PutAuthority(a)
 	return a, nil
 }
@@ -44,7 +44,7 @@ func (p *processor) ordered(directory string) error {
 	if err != nil {
 		return err
 	}
-	a = a.Count(p.header.Time)
+	a = a.RecordOrder(p.header.Time)
 	a.Meta = p.meta(a.Meta)
 	p.tx.PutAuthority(a)
 	return nil

@@ -16,7 +16,7 @@ func (d dice) authority() command.Body {
 	if d.IntN(2) == 0 {
 		return command.OrderProgress{ID: pick[fleet.OrderID](d, "oa", "ob", "oa2"), Asked: d.IntN(2) == 0, Authority: dir}
 	}
-	return command.AuthorityObserve{Authority: fleet.Authority{Directory: dir, Failures: d.IntN(5)}}
+	return command.AuthorityObserve{Authority: fleet.CAState{Directory: dir, Failures: d.IntN(5)}}
 }
 
 func TestWhatIsAskedOfAuthoritiesIsCounted(t *testing.T) {
@@ -24,15 +24,15 @@ func TestWhatIsAskedOfAuthoritiesIsCounted(t *testing.T) {
 	asked := command.OrderProgress{ID: "oa2", Asked: true, Authority: dir}
 	of := func(n int) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
-			if got, _ := v.Authority(dir).Ordered(noon, 1); got != n {
+			if got, _ := v.Authority(dir).RecentOrders(noon, 1); got != n {
 				t.Errorf("%d orders, want %d", got, n)
 			}
 		}
 	}
-	away := command.AuthorityObserve{Authority: fleet.Authority{Directory: dir, Failures: 9, Problem: "503", Rest: noon.Add(time.Minute), Orders: []fleet.AuthorityCount{{At: noon, N: 100}}}}
+	away := command.AuthorityObserve{Authority: fleet.CAState{Directory: dir, Failures: 9, Problem: "503", BackoffUntil: noon.Add(time.Minute), Orders: []fleet.CAOrderCount{{At: noon, N: 100}}}}
 	var many []command.Body
-	for i := range fleet.MaxAuthorities {
-		many = append(many, command.AuthorityObserve{Authority: fleet.Authority{Directory: fmt.Sprintf("https://ca%d.example/dir", i)}})
+	for i := range fleet.MaxCAs {
+		many = append(many, command.AuthorityObserve{Authority: fleet.CAState{Directory: fmt.Sprintf("https://ca%d.example/dir", i)}})
 	}
 	run(t, []testCase{
 		{name: "an order that is about to be asked for counts", when: asked, entries: -1, then: of(1)},
@@ -40,13 +40,13 @@ func TestWhatIsAskedOfAuthoritiesIsCounted(t *testing.T) {
 		{name: "its URL does not count", given: []command.Body{asked}, when: command.OrderProgress{ID: "oa2", Asked: true, URL: "https://ca.example/order/1", Authority: dir}, entries: -1, then: of(1)},
 		{name: "an order without an authority counts for none", when: command.OrderProgress{ID: "oa2", Asked: true}, entries: -1, then: of(0)},
 		{name: "the certificate names its authority", given: []command.Body{asked}, when: commit("oa2", "a.example.com", "acme", 2), object: "certificate/a.example.com", of: "acme", then: func(t *testing.T, v *state.View) {
-			if c, _ := v.Certificate("a.example.com"); c.Authority != dir {
-				t.Errorf("authority %q", c.Authority)
+			if c, _ := v.Certificate("a.example.com"); c.CA != dir {
+				t.Errorf("authority %q", c.CA)
 			}
 		}},
 		{name: "an observation keeps what was counted", given: []command.Body{asked}, when: away, entries: -1, then: func(t *testing.T, v *state.View) {
 			of(1)(t, v)
-			if a := v.Authority(dir); !a.Away() || a.Failures != fleet.AuthorityAway || a.Problem != "503" || !a.Rest.Equal(noon.Add(time.Minute)) {
+			if a := v.Authority(dir); !a.IsUnavailable() || a.Failures != fleet.CAFailureThreshold || a.Problem != "503" || !a.BackoffUntil.Equal(noon.Add(time.Minute)) {
 				t.Errorf("%+v", a)
 			}
 		}},
@@ -54,7 +54,7 @@ func TestWhatIsAskedOfAuthoritiesIsCounted(t *testing.T) {
 		{name: "an authority with a long problem is refused", when: with(away, func(b *command.AuthorityObserve) { b.Authority.Problem = strings.Repeat("x", 3000) }), refused: fleet.ErrTooLarge},
 		{name: "there is a limit of authorities", given: many, when: away, refused: fleet.ErrTooLarge, says: "the limit is 16"},
 		{name: "an order remembers no more failures than the limit", when: with(order("oa2", "a.example.com", "acme", 2), func(b *command.OrderPut) {
-			b.Create, b.Order.Failed = false, make([]time.Time, fleet.MaxOrderFailures+1)
+			b.Create, b.Order.FailedValidations = false, make([]time.Time, fleet.MaxOrderFailures+1)
 		}), refused: fleet.ErrTooLarge},
 	})
 }

@@ -58,7 +58,7 @@ func (p *processor) certificateUpload(b *command.CertificateUpload) (any, error)
 // rekeys reports whether somebody may know the private key of c, because it was on a node that was stolen.
 func (p *processor) rekeys(c fleet.Certificate) bool {
 	tenant, _ := p.tx.Tenant(c.Tenant)
-	return p.tx.Epoch(tenant.Spec.Group).Rekeys(c)
+	return p.tx.Epoch(tenant.Spec.Group).NeedsRekey(c)
 }
 
 func (p *processor) endOrders(h fleet.HostName) {
@@ -144,7 +144,7 @@ func (p *processor) certificateRevoke(b *command.CertificateRevoke) (any, error)
 		return nil, err
 	}
 	before := c.Certificate
-	if r := fleet.RevocationOf(before, b.Reason, b.Now); b.Now {
+	if r := fleet.NewRevocation(before, b.Reason, b.Now); b.Now {
 		if was, ok := p.tx.Revocation(r.ID); ok && was.State == fleet.RevocationDone {
 			return nil, fleet.NewError(fleet.ErrConflict, "certificate", "the certificate of %s with serial %s is revoked already", b.Host, c.Serial)
 		}
@@ -173,7 +173,7 @@ func (p *processor) superseded(c fleet.Certificate) {
 	if reason == "" || c.Source == fleet.SourceUploaded || !p.header.Time.Before(c.NotAfter) {
 		return
 	}
-	r := fleet.RevocationOf(c, reason, false)
+	r := fleet.NewRevocation(c, reason, false)
 	if _, ok := p.tx.Revocation(r.ID); !ok {
 		p.putRevocation(r)
 	}

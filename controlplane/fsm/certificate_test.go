@@ -71,15 +71,15 @@ func TestUploadedCertificates(t *testing.T) {
 		{name: "what is uploaded is not revoked here", given: []command.Body{mine}, when: revoke(2, true), refused: fleet.ErrConflict, says: "cert upload"},
 		{name: "a removed one serves until its successor is there", given: []command.Body{mine}, when: remove(2), object: object, of: "acme", then: func(t *testing.T, v *state.View) {
 			t.Helper()
-			if c, _ := v.Certificate("a.example.com"); c.Own() || !c.RenewAt().Equal(noon) || c.Generation != 2 {
+			if c, _ := v.Certificate("a.example.com"); c.IsUploaded() || !c.RenewAt().Equal(noon) || c.Generation != 2 {
 				t.Errorf("%+v", c.Certificate)
 			}
 		}},
 		{name: "it is removed once", given: []command.Body{mine, remove(2)}, when: remove(2), refused: fleet.ErrConflict, says: "removed already"},
-		{name: "where nothing is ordered, a removed one is gone", given: []command.Body{policy(fleet.CertificateOwn), mine}, when: remove(2), object: object, of: "acme", then: stands(0, "", 0)},
+		{name: "where nothing is ordered, a removed one is gone", given: []command.Body{policy(fleet.CertificateUploaded), mine}, when: remove(2), object: object, of: "acme", then: stands(0, "", 0)},
 		{name: "one that was ordered is not removed", when: remove(1), refused: fleet.ErrConflict, says: "was not uploaded"},
 		{name: "nothing is removed that nobody has seen", given: []command.Body{mine}, when: remove(1), refused: fleet.ErrChanged},
-		{name: "a host that takes its own certificate only has no orders", when: policy(fleet.CertificateOwn), object: "host/a.example.com", of: "acme", then: stands(1, "", 0)},
+		{name: "a host that takes its own certificate only has no orders", when: policy(fleet.CertificateUploaded), object: "host/a.example.com", of: "acme", then: stands(1, "", 0)},
 		{name: "a host cannot get its certificate from nowhere", when: policy("elsewhere"), refused: fleet.ErrInvalid, says: "acme, own or none"},
 		{name: "clients cannot show certificates where the edge has none", when: with(policy(fleet.CertificateNone), func(b *command.HostPut) { b.Spec.TLS.HSTS.MaxAge = 31536000 }), refused: fleet.ErrInvalid, says: "hsts"},
 	})
@@ -111,10 +111,10 @@ func TestCertificatesAreRenewedAndRevokedOnDemand(t *testing.T) {
 		}},
 		{name: "not while one is under way", when: renew(1), refused: fleet.ErrConflict, says: "being renewed already"},
 		{name: "not for a tenant that does not own the host", when: with(renew(1), func(b *command.CertificateRenew) { b.Tenant = "beta" }), refused: fleet.ErrNotFound},
-		{name: "not where nothing is ordered", given: []command.Body{policy(fleet.CertificateOwn)}, when: renew(1), refused: fleet.ErrConflict, says: "--certificate acme"},
+		{name: "not where nothing is ordered", given: []command.Body{policy(fleet.CertificateUploaded)}, when: renew(1), refused: fleet.ErrConflict, says: "--certificate acme"},
 		{name: "a renewal does not count as a new key after a node was stolen", given: []command.Body{second, rekey}, when: renew(2), object: "certificate/a.example.com", of: "acme", then: func(t *testing.T, v *state.View) {
 			t.Helper()
-			if c, _ := v.Certificate("a.example.com"); !v.Epoch("default").Rekeys(c.Certificate) {
+			if c, _ := v.Certificate("a.example.com"); !v.Epoch("default").NeedsRekey(c.Certificate) {
 				t.Error("the key of before counts as new")
 			}
 		}},
@@ -146,7 +146,7 @@ func TestARevocationIsForgottenWhenItsCertificateHasEnded(t *testing.T) {
 func (d dice) brought() command.Body {
 	switch d.IntN(12) {
 	case 0:
-		b := policy(pick(d, fleet.CertificateACME, fleet.CertificateACME, fleet.CertificateOwn, fleet.CertificateNone))
+		b := policy(pick(d, fleet.CertificateACME, fleet.CertificateACME, fleet.CertificateUploaded, fleet.CertificateNone))
 		return b
 	case 1:
 		return upload("acme", 1+d.Uint64N(3), pick(d, "mine", "other"))

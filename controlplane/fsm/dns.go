@@ -47,7 +47,7 @@ func (p *processor) checkWithdrawal(b *command.RegionPut, nodes []fleet.Node) er
 	out[b.Name] = &fleet.RegionWithdrawal{}
 	left := func(g fleet.GroupName, regions []fleet.RegionName) bool {
 		return slices.ContainsFunc(nodes, func(n fleet.Node) bool {
-			why, known := n.WantedInDNS(out)
+			why, known := n.DNSExclusionReason(out)
 			return known && why == "" && n.Healthy() && n.Spec.Group == g && (len(regions) == 0 || slices.Contains(regions, n.Spec.Region))
 		})
 	}

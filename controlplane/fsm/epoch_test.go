@@ -22,7 +22,7 @@ func TestEpochsOfGroupKeys(t *testing.T) {
 			if diff := cmp.Diff(want, got); diff != "" {
 				t.Error(diff)
 			}
-			if c, _ := v.Certificate("a.example.com"); e.Rekeys(c.Certificate) != rekeyed {
+			if c, _ := v.Certificate("a.example.com"); e.NeedsRekey(c.Certificate) != rekeyed {
 				t.Errorf("the certificate is to be renewed: %v", !rekeyed)
 			}
 		}

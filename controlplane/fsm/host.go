@@ -129,9 +129,9 @@ func (p *processor) challengePut(b *command.ChallengePut) error {
 	if n := len(c.Token); n == 0 || n > maxChallenge || len(c.Response) > maxChallenge {
 		return fleet.Invalid("token", "a challenge token of %d and a response of %d bytes: give 1 to %d", n, len(c.Response), maxChallenge)
 	}
-	if o := c.Out; o != nil {
-		if n := len(o.Nodes); n == 0 || n > fleet.MaxChallengeOut || o.Until.After(p.header.Time.Add(fleet.MaxChallengeOutTime)) {
-			return fleet.Invalid("out", "a challenge that takes %d edges out of DNS until %s: 1 to %d, for at most %s", n, o.Until, fleet.MaxChallengeOut, fleet.MaxChallengeOutTime)
+	if o := c.Exclusion; o != nil {
+		if n := len(o.Nodes); n == 0 || n > fleet.MaxChallengeExclusions || o.Until.After(p.header.Time.Add(fleet.MaxChallengeExclusionTime)) {
+			return fleet.Invalid("out", "a challenge that takes %d edges out of DNS until %s: 1 to %d, for at most %s", n, o.Until, fleet.MaxChallengeExclusions, fleet.MaxChallengeExclusionTime)
 		}
 	}
 	c.Tenant, c.CreatedAt = h.Tenant, p.header.Time
@@ -169,8 +169,8 @@ func (p *processor) orderPut(b *command.OrderPut) (any, error) {
 			return nil, fleet.NewError(fleet.ErrConflict, "order", "host %s has the order %s under way", o.Host, other.ID)
 		}
 	}
-	if len(o.Failed) > fleet.MaxOrderFailures {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "failed", "%d failures of an order; the limit is %d", len(o.Failed), fleet.MaxOrderFailures)
+	if len(o.FailedValidations) > fleet.MaxOrderFailures {
+		return nil, fleet.NewError(fleet.ErrTooLarge, "failed", "%d failures of an order; the limit is %d", len(o.FailedValidations), fleet.MaxOrderFailures)
 	}
 	if ok {
 		o.Key = before.Key // whoever attempts it may hold it as it was before it was sealed anew
@@ -193,7 +193,7 @@ func (p *processor) certificateCommit(b *command.CertificateCommit) (any, error)
 	if had && before.Generation >= c.Generation {
 		return nil, fleet.NewError(fleet.ErrStale, "certificate", "host %s has certificate generation %d already", c.Host, before.Generation)
 	}
-	c.Key, c.Authority, c.Meta = o.Key, o.Authority, p.meta(before.Meta)
+	c.Key, c.CA, c.Meta = o.Key, o.CA, p.meta(before.Meta)
 	if had {
 		p.superseded(before.Certificate)
 	}

@@ -112,13 +112,13 @@ func TestChallengesOrdersAndCertificates(t *testing.T) {
 		{name: "a challenge without a token is refused", when: challenge("a.example.com", fleet.ChallengeHTTP01, ""), refused: fleet.ErrInvalid},
 		{name: "a challenge with a long answer is refused", when: with(challenge("a.example.com", fleet.ChallengeHTTP01, "t"), func(b *command.ChallengePut) { b.Challenge.Response = strings.Repeat("x", 513) }), refused: fleet.ErrInvalid},
 		{name: "a challenge takes late edges out of DNS", when: with(challenge("a.example.com", fleet.ChallengeHTTP01, "t"), func(b *command.ChallengePut) {
-			b.Challenge.Out = &fleet.ChallengeOut{Nodes: []fleet.NodeID{"n1"}, Until: noon.Add(fleet.MaxChallengeOutTime)}
+			b.Challenge.Exclusion = &fleet.ChallengeExclusion{Nodes: []fleet.NodeID{"n1"}, Until: noon.Add(fleet.MaxChallengeExclusionTime)}
 		}), object: "challenge/a.example.com", of: "acme"},
 		{name: "a challenge takes no edge out for longer than an order lasts", when: with(challenge("a.example.com", fleet.ChallengeHTTP01, "t"), func(b *command.ChallengePut) {
-			b.Challenge.Out = &fleet.ChallengeOut{Nodes: []fleet.NodeID{"n1"}, Until: noon.Add(fleet.MaxChallengeOutTime + time.Second)}
+			b.Challenge.Exclusion = &fleet.ChallengeExclusion{Nodes: []fleet.NodeID{"n1"}, Until: noon.Add(fleet.MaxChallengeExclusionTime + time.Second)}
 		}), refused: fleet.ErrInvalid, says: "at most 15m"},
 		{name: "a challenge that takes nobody out is refused", when: with(challenge("a.example.com", fleet.ChallengeHTTP01, "t"), func(b *command.ChallengePut) {
-			b.Challenge.Out = &fleet.ChallengeOut{Until: noon}
+			b.Challenge.Exclusion = &fleet.ChallengeExclusion{Until: noon}
 		}), refused: fleet.ErrInvalid, says: "takes 0 edges"},
 		{name: "a challenge is withdrawn", when: command.ChallengeDelete{Host: "a.example.com", Via: fleet.ChallengeHTTP01, Token: "tok"}, object: "challenge/a.example.com", of: "acme", then: func(t *testing.T, v *state.View) {
 			if len(v.Challenges()) != 0 {

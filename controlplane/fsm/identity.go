@@ -10,7 +10,7 @@ func (p *processor) nodeRotate(b *command.NodeRotate) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := before.Refusal(); err != nil {
+	if err := before.CheckAccess(); err != nil {
 		return nil, err
 	}
 	n := before

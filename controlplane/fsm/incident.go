@@ -25,7 +25,7 @@ func (p *processor) incidentOpen(b *command.IncidentOpen) (any, error) {
 		return nil, fleet.NewError(fleet.ErrTooLarge, "incident", "%d incidents are not resolved, which is the limit: resolve some", fleet.MaxIncidents)
 	}
 	if b.Spec.HoldsRollouts {
-		f := fleet.Freeze{ID: b.ID, Group: b.Spec.Group, Emergency: true, Reason: "incident: " + b.Spec.Title, Expires: p.header.Time.Add(fleet.MaxFreeze)}
+		f := fleet.Freeze{ID: b.ID, Group: b.Spec.Group, AllowEmergency: true, Reason: "incident: " + b.Spec.Title, Expires: p.header.Time.Add(fleet.MaxFreeze)}
 		if _, err := p.freeze(f); err != nil {
 			return nil, err
 		}
@@ -60,7 +60,7 @@ func (p *processor) rolloutIncident(r fleet.NodeRollout) {
 func (p *processor) defectIncident(r fleet.TenantRollout) {
 	s := fleet.IncidentSpec{Title: "a change of tenant " + string(r.Tenant) + " broke its canary and is taken back", Severity: fleet.FindingHigh, Nodes: []fleet.NodeID{r.Node}}
 	s.Group, _ = p.tx.GroupOf(r)
-	if slices.ContainsFunc(p.tx.Incidents(), func(i fleet.Incident) bool { return !i.Over() && i.Title == s.Title }) || !p.forgetIncident() {
+	if slices.ContainsFunc(p.tx.Incidents(), func(i fleet.Incident) bool { return !i.IsResolved() && i.Title == s.Title }) || !p.forgetIncident() {
 		return
 	}
 	p.openIncident("in-"+fleet.DigestOf(fmt.Append(nil, r.Tenant, "/", p.index)).Hex()[:16], s, r.Reason)
@@ -95,7 +95,7 @@ func (p *processor) forgetIncident() bool {
 	}
 	var oldest *fleet.Incident
 	for _, i := range all {
-		if i.Over() && (oldest == nil || i.UpdatedAt.Before(oldest.UpdatedAt)) {
+		if i.IsResolved() && (oldest == nil || i.UpdatedAt.Before(oldest.UpdatedAt)) {
 			oldest = &i
 		}
 	}
@@ -118,7 +118,7 @@ func (p *processor) incidentAdvance(b *command.IncidentAdvance) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if i.Over() && i.HoldsRollouts {
+	if i.IsResolved() && i.HoldsRollouts {
 		p.tx.DeleteFreeze(i.ID) // which people may have lifted before
 	}
 	i.Meta = p.meta(before.Meta)

@@ -23,7 +23,7 @@ func TestIncidentsAreOpenedByPeople(t *testing.T) {
 	open, holds := incident("in-1", fleet.IncidentSpec{Tenants: []fleet.TenantID{"acme"}}), incident("in-1", fleet.IncidentSpec{HoldsRollouts: true})
 	frozen := func(want int) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
-			if got := v.Freezes(); len(got) != want || want > 0 && (!got[0].Emergency || !got[0].Stops(fleet.DefaultGroup, fleet.ListedRelease{Version: "1.1.0"}, noon)) {
+			if got := v.Freezes(); len(got) != want || want > 0 && (!got[0].AllowEmergency || !got[0].Blocks(fleet.DefaultGroup, fleet.ListedRelease{Version: "1.1.0"}, noon)) {
 				t.Errorf("freezes: %+v", got)
 			}
 		}

@@ -31,7 +31,7 @@ func TestIntegrations(t *testing.T) {
 	}
 	advance := func(seq uint64, at time.Time) {
 		w.must(t, command.IntegrationsProgress{Integrations: []fleet.IntegrationAdvance{
-			{Tenant: "acme", ID: "siem", Sent: 1, Marks: []fleet.IntegrationMark{{Node: "n1", Boot: "b", Seq: seq, Time: at}}, Deliveries: []fleet.Delivery{{ID: fmt.Sprint(seq)}}},
+			{Tenant: "acme", ID: "siem", Sent: 1, Cursors: []fleet.IntegrationCursor{{Node: "n1", Boot: "b", Seq: seq, Time: at}}, Deliveries: []fleet.Delivery{{ID: fmt.Sprint(seq)}}},
 			{Tenant: "acme", ID: "gone"},
 		}})
 	}
@@ -39,7 +39,7 @@ func TestIntegrations(t *testing.T) {
 		advance(seq+1, noon)
 	}
 	advance(7, noon) // a mark never goes back
-	if p := progress(); p.Mark("n1", "b") != 30 || p.Mark("n2", "b") != 0 || p.Sent != 31 || len(p.Deliveries) != fleet.MaxDeliveries {
+	if p := progress(); p.Cursor("n1", "b") != 30 || p.Cursor("n2", "b") != 0 || p.Sent != 31 || len(p.Deliveries) != fleet.MaxDeliveries {
 		t.Errorf("%+v", p)
 	}
 	if _, ok := w.state.Read().IntegrationProgress("acme", "gone"); ok {

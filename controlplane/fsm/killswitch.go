@@ -13,8 +13,8 @@ func (p *processor) killSwitchPut(b *command.KillSwitchPut) (any, error) {
 	if err := k.Validate(); err != nil {
 		return nil, err
 	}
-	if life := b.ExpiresAt.Sub(p.header.Time); life <= 0 || life > fleet.MaxKillSwitchLife {
-		return nil, fleet.Invalid("expires_at", "a kill switch ends by itself: give a time within the next %d days", int(fleet.MaxKillSwitchLife.Hours()/24))
+	if life := b.ExpiresAt.Sub(p.header.Time); life <= 0 || life > fleet.MaxKillSwitchLifetime {
+		return nil, fleet.Invalid("expires_at", "a kill switch ends by itself: give a time within the next %d days", int(fleet.MaxKillSwitchLifetime.Hours()/24))
 	}
 	if _, known := p.tx.Tenant(b.Tenant); b.Tenant != "" && !known {
 		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", b.Tenant)

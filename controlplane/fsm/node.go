@@ -105,7 +105,7 @@ func (p *processor) nodesReport(b *command.NodesReport) {
 	for _, r := range b.Reports {
 		if n, err := p.enrolled(r.ID); err == nil {
 			if r.OtherHeadsStay {
-				r.Observed.Heads = fleet.MergeHeads(n.Observed.Heads, r.Observed.Heads)
+				r.Observed.Manifests = fleet.MergeManifestReports(n.Observed.Manifests, r.Observed.Manifests)
 			}
 			n.Observed = r.Observed
 			p.tx.PutNode(n)
@@ -128,7 +128,7 @@ func (p *processor) headsAdvance(b *command.HeadsAdvance) error {
 			return fleet.NewError(fleet.ErrStale, "head", "head %s of group %s is at generation %d, so the next is %d, not %d",
 				a.Kind, a.Group, before.Version.Generation, next.Generation, a.Version.Generation)
 		}
-		h := fleet.GroupHead{Group: a.Group, Kind: a.Kind, Version: a.Version, Root: a.Root, Meta: p.meta(before.Meta)}
+		h := fleet.GroupManifest{Group: a.Group, Kind: a.Kind, Version: a.Version, Root: a.Root, Meta: p.meta(before.Meta)}
 		p.tx.PutHead(h)
 		if err := p.audit(b, "head/"+string(a.Group)+"/"+string(a.Kind), "", orNil(before, ok), h); err != nil {
 			return err

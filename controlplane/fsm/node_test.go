@@ -89,28 +89,28 @@ func TestNodes(t *testing.T) {
 
 func TestHeads(t *testing.T) {
 	several := command.HeadsAdvance{}
-	for _, b := range []command.HeadsAdvance{advance(fleet.HeadConfig, 2), advance(fleet.HeadCerts, 1), advance(fleet.HeadRuleset, 1)} {
+	for _, b := range []command.HeadsAdvance{advance(fleet.ManifestConfig, 2), advance(fleet.ManifestCerts, 1), advance(fleet.ManifestRuleset, 1)} {
 		several.Heads = append(several.Heads, b.Heads...)
 	}
 	second := func(change func(*command.HeadAdvance)) command.HeadsAdvance {
-		return with(advance(fleet.HeadConfig, 2), func(b *command.HeadsAdvance) { change(&b.Heads[0]) })
+		return with(advance(fleet.ManifestConfig, 2), func(b *command.HeadsAdvance) { change(&b.Heads[0]) })
 	}
 	half := with(several, func(b *command.HeadsAdvance) {
 		b.Heads = append([]command.HeadAdvance{}, b.Heads...)
 		b.Heads[2].Version.Generation = 7
 	})
 	run(t, []testCase{
-		{name: "a head advances by one", when: advance(fleet.HeadConfig, 2), object: "head/default/config", then: func(t *testing.T, v *state.View) {
-			if h, _ := v.Head(fleet.DefaultGroup, fleet.HeadConfig); h.Version != (fleet.Version{Incarnation: 1, Generation: 2}) || h.Root != fleet.DigestOf([]byte{2}) {
+		{name: "a head advances by one", when: advance(fleet.ManifestConfig, 2), object: "head/default/config", then: func(t *testing.T, v *state.View) {
+			if h, _ := v.Head(fleet.DefaultGroup, fleet.ManifestConfig); h.Version != (fleet.Version{Incarnation: 1, Generation: 2}) || h.Root != fleet.DigestOf([]byte{2}) {
 				t.Errorf("%+v", h)
 			}
 		}},
 		{name: "several heads leave an entry each", when: several, entries: 3},
-		{name: "the first head of a kind is generation 1", when: advance(fleet.HeadCerts, 1), object: "head/default/certs"},
-		{name: "a head does not start at 2", when: advance(fleet.HeadCerts, 2), refused: fleet.ErrStale, says: "the next is 1, not 2"},
-		{name: "a head does not stand still", when: advance(fleet.HeadConfig, 1), refused: fleet.ErrStale, says: "the next is 2, not 1"},
-		{name: "a head does not jump", when: advance(fleet.HeadConfig, 3), refused: fleet.ErrStale},
-		{name: "a head does not go back", given: []command.Body{advance(fleet.HeadConfig, 2)}, when: advance(fleet.HeadConfig, 1), refused: fleet.ErrStale},
+		{name: "the first head of a kind is generation 1", when: advance(fleet.ManifestCerts, 1), object: "head/default/certs"},
+		{name: "a head does not start at 2", when: advance(fleet.ManifestCerts, 2), refused: fleet.ErrStale, says: "the next is 1, not 2"},
+		{name: "a head does not stand still", when: advance(fleet.ManifestConfig, 1), refused: fleet.ErrStale, says: "the next is 2, not 1"},
+		{name: "a head does not jump", when: advance(fleet.ManifestConfig, 3), refused: fleet.ErrStale},
+		{name: "a head does not go back", given: []command.Body{advance(fleet.ManifestConfig, 2)}, when: advance(fleet.ManifestConfig, 1), refused: fleet.ErrStale},
 		{name: "a head of another incarnation is refused", when: second(func(h *command.HeadAdvance) { h.Version.Incarnation = 2 }), refused: fleet.ErrStale},
 		{name: "a head of an unknown group is refused", when: second(func(h *command.HeadAdvance) { h.Group, h.Version.Generation = "nowhere", 1 }), refused: fleet.ErrNotFound, says: "nowhere"},
 		{name: "a head of no group is refused", when: second(func(h *command.HeadAdvance) { h.Group, h.Version.Generation = "", 1 }), refused: fleet.ErrNotFound},
@@ -126,14 +126,14 @@ func TestHeads(t *testing.T) {
 }
 
 func TestANewIncarnationStartsItsGenerationsAtOne(t *testing.T) {
-	w := city(t).must(t, advance(fleet.HeadConfig, 2))
+	w := city(t).must(t, advance(fleet.ManifestConfig, 2))
 	tx := w.state.Write() // as a restore does it
 	c, _ := tx.Cluster()
 	c.Incarnation = 2
 	tx.PutCluster(c)
 	tx.Commit()
-	if r := w.apply(t, advance(fleet.HeadConfig, 3)); r.Err == nil {
+	if r := w.apply(t, advance(fleet.ManifestConfig, 3)); r.Err == nil {
 		t.Error("the old incarnation goes on")
 	}
-	w.must(t, with(advance(fleet.HeadConfig, 1), func(b *command.HeadsAdvance) { b.Heads[0].Version.Incarnation = 2 }))
+	w.must(t, with(advance(fleet.ManifestConfig, 1), func(b *command.HeadsAdvance) { b.Heads[0].Version.Incarnation = 2 }))
 }

@@ -51,18 +51,18 @@ func (p *processor) nodeRolloutStart(b *command.NodeRolloutStart) (any, error) {
 	if err := p.owned(r); err != nil {
 		return nil, err
 	}
-	despite, err := fleet.Despite(p.tx.ReleaseFindings(), r.To, b.Despite, p.header.Reason)
+	despite, err := fleet.CheckFindings(p.tx.ReleaseFindings(), r.To, b.Despite, p.header.Reason)
 	if err != nil {
 		return nil, err
 	}
-	r.Despite = despite
+	r.IgnoredFindings = despite
 	before := p.lane(r)
-	if last := p.tx.SwitchRollouts()[r.Group]; r.To.Kind == fleet.ReleaseKillSwitch && !slices.Equal(r.Switches.From, last.SwitchesProven()) {
+	if last := p.tx.SwitchRollouts()[r.Group]; r.To.Kind == fleet.ReleaseKillSwitch && !slices.Equal(r.Switches.From, last.ProvenSwitches()) {
 		return nil, fleet.NewError(fleet.ErrConflict, "switches", "rollout %s moved on meanwhile: see 'fleetctl rollout history'", last.ID)
 	}
 	if b.Supersede {
 		for i, o := range before {
-			if o.State.Ended() {
+			if o.State.IsTerminal() {
 				continue
 			}
 			c := fleet.RolloutChange{RolloutProgress: o.RolloutProgress}
@@ -80,7 +80,7 @@ func (p *processor) nodeRolloutStart(b *command.NodeRolloutStart) (any, error) {
 	r.RolloutProgress = fleet.RolloutProgress{State: fleet.NodeRolloutDraft, Since: p.header.Time}
 	r.By, r.Reason, r.Meta = p.who(), p.header.Reason, p.meta(fleet.Meta{})
 	p.tx.PutNodeRollout(r)
-	return r.Overview(), p.audit(b, rolloutObject(r), "", nil, r.Overview())
+	return r.Summary(), p.audit(b, rolloutObject(r), "", nil, r.Summary())
 }
 
 // who names the person that asks, or the token of a program.
@@ -92,12 +92,12 @@ func (p *processor) owned(r fleet.NodeRollout) error {
 	if !ok {
 		return fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", r.Group)
 	}
-	return r.AllowedIn(g)
+	return r.Authorize(g)
 }
 
 // lane are the rollouts that share one with r, the oldest first.
 func (p *processor) lane(r fleet.NodeRollout) []fleet.NodeRollout {
-	all := slices.DeleteFunc(p.tx.NodeRollouts(), func(o fleet.NodeRollout) bool { return !r.Shares(o) })
+	all := slices.DeleteFunc(p.tx.NodeRollouts(), func(o fleet.NodeRollout) bool { return !r.SharesLane(o) })
 	slices.SortFunc(all, func(a, b fleet.NodeRollout) int {
 		if a.Precedes(b) {
 			return -1
@@ -113,7 +113,7 @@ func (p *processor) forgetRollouts(all []fleet.NodeRollout) error {
 		return nil
 	}
 	for _, r := range all {
-		if r.State.Ended() && !r.Busy() {
+		if r.State.IsTerminal() && !r.IsBusy() {
 			p.tx.DeleteNodeRollout(r.ID)
 			return nil
 		}
@@ -134,9 +134,9 @@ func (p *processor) nodeRolloutAdvance(b *command.NodeRolloutAdvance) (any, erro
 		return nil, err
 	}
 	if b.Act == "" && (before.State == r.State || slices.Contains(passing, r.State)) {
-		return r.Overview(), nil // the rollout itself says how far it and its nodes got
+		return r.Summary(), nil // the rollout itself says how far it and its nodes got
 	}
-	return r.Overview(), p.audit(b, rolloutObject(r), "", before.Overview(), r.Overview())
+	return r.Summary(), p.audit(b, rolloutObject(r), "", before.Summary(), r.Summary())
 }
 
 // change stores what becomes of a rollout, and what its nodes are to do.
@@ -147,7 +147,7 @@ func (p *processor) change(before fleet.NodeRollout, c fleet.RolloutChange) (fle
 		return r, err
 	}
 	for _, a := range orders {
-		if a.Step != fleet.StepStay {
+		if a.Step != fleet.StepCancel {
 			if err := p.owned(r); err != nil {
 				return r, err
 			}
@@ -162,7 +162,7 @@ func (p *processor) change(before fleet.NodeRollout, c fleet.RolloutChange) (fle
 	succeeded, halted := r.State == fleet.NodeRolloutSucceeded, r.State == fleet.NodeRolloutHalted
 	if before.State != r.State && r.To.Kind == "" && (succeeded || halted) {
 		u := p.tx.Updates(r.Group)
-		u = u.Ended(r.To, succeeded)
+		u = u.RecordResult(r.To, succeeded)
 		u.Meta = p.meta(u.Meta)
 		p.tx.PutUpdates(u)
 	}

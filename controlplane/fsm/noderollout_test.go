@@ -35,19 +35,19 @@ func (d dice) nodeRollouts() command.Body {
 		return command.ReleaseFindingClose{ID: "1.1.0/cve-1"}
 	}
 	state := pick(d, fleet.NodeRolloutValidating, fleet.NodeRolloutValidating, fleet.NodeRolloutReady, fleet.NodeRolloutActive, fleet.NodeRolloutSucceeded, fleet.NodeRolloutHalted)
-	return moved(id, state, fleet.Turn{Node: "n1", State: pick(d, fleet.TurnAssigned, fleet.TurnWaiting)})
+	return moved(id, state, fleet.NodeUpdate{Node: "n1", State: pick(d, fleet.NodeUpdateAssigned, fleet.NodeUpdateWaiting)})
 }
 
 // rolloutOf takes release 1.1.0 to node n1, and then to n2.
 func rolloutOf(id fleet.RolloutID, g fleet.GroupName) command.NodeRolloutStart {
 	return command.NodeRolloutStart{Rollout: fleet.NodeRollout{
 		ID: id, Group: g, To: fleet.ListedRelease{Version: "1.1.0", Digest: fleet.DigestOf([]byte("1.1.0"))}, Policy: fleet.DefaultRolloutPolicy(),
-		Turns: []fleet.Turn{{Node: "n1", State: fleet.TurnWaiting}, {Node: "n2", Wave: 1, State: fleet.TurnWaiting}},
+		Updates: []fleet.NodeUpdate{{Node: "n1", State: fleet.NodeUpdateWaiting}, {Node: "n2", Wave: 1, State: fleet.NodeUpdateWaiting}},
 	}}
 }
 
-func moved(id fleet.RolloutID, to fleet.NodeRolloutState, turns ...fleet.Turn) command.NodeRolloutAdvance {
-	return command.NodeRolloutAdvance{ID: id, Change: fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: to}, Turns: turns}}
+func moved(id fleet.RolloutID, to fleet.NodeRolloutState, turns ...fleet.NodeUpdate) command.NodeRolloutAdvance {
+	return command.NodeRolloutAdvance{ID: id, Change: fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: to}, Updates: turns}}
 }
 
 func finding(release string, s fleet.FindingSeverity) command.ReleaseFindingPut {
@@ -62,7 +62,7 @@ func TestRolloutsOfReleasesMoveByLegalStepsAndGiveAssignments(t *testing.T) {
 	start := rolloutOf("ro1", fleet.DefaultGroup)
 	active := []command.Body{start, moved("ro1", fleet.NodeRolloutValidating), moved("ro1", fleet.NodeRolloutReady), moved("ro1", fleet.NodeRolloutActive)}
 	twice := rolloutOf("ro2", fleet.DefaultGroup)
-	twice.Rollout.Turns[1].Node = "n1"
+	twice.Rollout.Updates[1].Node = "n1"
 	instead := rolloutOf("ro2", fleet.DefaultGroup)
 	instead.Supersede = true
 	stale := moved("ro1", fleet.NodeRolloutValidating)
@@ -94,7 +94,7 @@ func TestRolloutsOfReleasesMoveByLegalStepsAndGiveAssignments(t *testing.T) {
 		}},
 		{name: "a step that none may take", given: []command.Body{start}, when: moved("ro1", fleet.NodeRolloutSucceeded), refused: fleet.ErrConflict, says: "cannot become"},
 		{name: "a step from a state that is over", given: []command.Body{start}, when: stale, refused: fleet.ErrChanged},
-		{name: "a node gets its assignment", given: active, when: moved("ro1", fleet.NodeRolloutActive, fleet.Turn{Node: "n1", State: fleet.TurnAssigned}), entries: -1, then: func(t *testing.T, v *state.View) {
+		{name: "a node gets its assignment", given: active, when: moved("ro1", fleet.NodeRolloutActive, fleet.NodeUpdate{Node: "n1", State: fleet.NodeUpdateAssigned}), entries: -1, then: func(t *testing.T, v *state.View) {
 			a, _ := v.Assignment("n1")
 			if err := a.Validate(); err != nil || a.Step != fleet.StepStage || a.Release != "1.1.0" || a.Version.Generation != v.Index() {
 				t.Errorf("%+v: %v", a, err)
@@ -116,8 +116,8 @@ func TestRolloutsOfReleasesMoveByLegalStepsAndGiveAssignments(t *testing.T) {
 		{name: "the hole of another release", given: []command.Body{finding("1.0.0", fleet.FindingCritical)}, when: start, object: "node_rollout/ro1"},
 		{name: "a hole that is none", given: []command.Body{finding("1.1.0", fleet.FindingCritical), command.ReleaseFindingClose{ID: "1.1.0/cve-1"}}, when: start, object: "node_rollout/ro1"},
 		{name: "in spite of the hole", given: []command.Body{finding("1.1.0", fleet.FindingCritical)}, when: command.NodeRolloutStart{Rollout: start.Rollout, Despite: true}, object: "node_rollout/ro1", then: func(t *testing.T, v *state.View) {
-			if r, _ := v.NodeRollout("ro1"); !cmp.Equal(r.Despite, []string{"cve-1"}) {
-				t.Errorf("it does not say in spite of what it started: %v", r.Despite)
+			if r, _ := v.NodeRollout("ro1"); !cmp.Equal(r.IgnoredFindings, []string{"cve-1"}) {
+				t.Errorf("it does not say in spite of what it started: %v", r.IgnoredFindings)
 			}
 		}},
 		{name: "a finding that there is not", when: command.ReleaseFindingClose{ID: "1.1.0/cve-1"}, refused: fleet.ErrNotFound},

@@ -24,10 +24,10 @@ func (p *processor) once(b command.Body) (any, error) {
 		return nil, err
 	}
 	if before, ok := p.tx.Once(o.Caller, o.Key); ok && p.header.Time.Before(before.Expires) {
-		if before.Request != o.Request {
+		if before.RequestHash != o.Request {
 			return nil, fleet.NewError(fleet.ErrKeyReused, "Idempotency-Key", "the idempotency key %q was used for another request: repeat that one as it was, or take a new key", o.Key)
 		}
-		return command.Replay{Answer: before.Answer}, nil
+		return command.Replay{Answer: before.Response}, nil
 	}
 	obj, err := p.admitted(b)
 	if err != nil {
@@ -37,8 +37,8 @@ func (p *processor) once(b command.Body) (any, error) {
 }
 
 func checkKey(o *command.Once) error {
-	if len(o.Key) == 0 || len(o.Key) > fleet.MaxKeyLength || o.Caller == "" {
-		return fleet.Invalid("Idempotency-Key", "an idempotency key of %d bytes: give 1 to %d", len(o.Key), fleet.MaxKeyLength)
+	if len(o.Key) == 0 || len(o.Key) > fleet.MaxIdempotencyKeyLength || o.Caller == "" {
+		return fleet.Invalid("Idempotency-Key", "an idempotency key of %d bytes: give 1 to %d", len(o.Key), fleet.MaxIdempotencyKeyLength)
 	}
 	return nil
 }
@@ -49,8 +49,8 @@ func (p *processor) remember(o *command.Once, obj any) error {
 		return fmt.Errorf("remember key: %w", err)
 	}
 	sum := sha256.Sum256(answer)
-	row := fleet.Once{
-		Caller: o.Caller, Key: o.Key, Request: o.Request, Answer: answer, AnswerSum: hex.EncodeToString(sum[:]),
+	row := fleet.IdempotencyRecord{
+		Caller: o.Caller, Key: o.Key, RequestHash: o.Request, Response: answer, ResponseHash: hex.EncodeToString(sum[:]),
 		Expires: o.Expires, Index: p.index, Seq: 1, Bytes: uint64(len(answer)),
 	}
 	if newest, ok := p.tx.NewestOnce(o.Caller); ok {
@@ -59,7 +59,7 @@ func (p *processor) remember(o *command.Once, obj any) error {
 	p.tx.PutOnce(row)
 	for {
 		oldest, _ := p.tx.OldestOnce(o.Caller)
-		keys, bytes := row.Seq-oldest.Seq+1, row.Bytes-oldest.Bytes+uint64(len(oldest.Answer))
+		keys, bytes := row.Seq-oldest.Seq+1, row.Bytes-oldest.Bytes+uint64(len(oldest.Response))
 		if oldest.Seq == row.Seq || keys <= fleet.MaxKeysPerCaller && bytes <= fleet.MaxKeyBytesPerCaller {
 			return nil
 		}

@@ -16,7 +16,7 @@ import (
 func (w *world) keyed(t testing.TB, caller, key, request string, b command.Body) fsm.Result {
 	t.Helper()
 	h := header(w.now)
-	h.Once = &command.Once{Caller: caller, Key: key, Request: request, Expires: w.now.Add(fleet.KeyLife)}
+	h.Once = &command.Once{Caller: caller, Key: key, Request: request, Expires: w.now.Add(fleet.IdempotencyKeyTTL)}
 	entry, err := command.Encode(h, b)
 	if err != nil {
 		t.Fatal(err)
@@ -74,7 +74,7 @@ func TestARefusedCommandLeavesItsKeyFree(t *testing.T) {
 	if r := w.keyed(t, "a", "k", "r2", tenant("acme")); r.Err != nil {
 		t.Error(r.Err)
 	}
-	for _, key := range []string{"", strings.Repeat("k", fleet.MaxKeyLength+1)} {
+	for _, key := range []string{"", strings.Repeat("k", fleet.MaxIdempotencyKeyLength+1)} {
 		if r := w.keyed(t, "a", key, "r", tenant("beta")); !errors.Is(r.Err, fleet.ErrInvalid) {
 			t.Errorf("a key of %d bytes: %+v", len(key), r)
 		}
@@ -92,9 +92,9 @@ func TestKeysSurviveASnapshotAndEndWithTheirTime(t *testing.T) {
 	if err := other.state.Restore(strings.NewReader(b.String())); err != nil {
 		t.Fatal(err)
 	}
-	other.index, other.now = w.index, w.now.Add(fleet.KeyLife-1)
+	other.index, other.now = w.index, w.now.Add(fleet.IdempotencyKeyTTL-1)
 	answerOf(t, other.keyed(t, "a", "k", "r", tenant("acme")))
-	other.now = w.now.Add(fleet.KeyLife)
+	other.now = w.now.Add(fleet.IdempotencyKeyTTL)
 	if r := other.keyed(t, "a", "k", "other", tenant("beta")); r.Err != nil {
 		t.Errorf("a key whose time is over: %v", r.Err)
 	}
@@ -103,7 +103,7 @@ func TestKeysSurviveASnapshotAndEndWithTheirTime(t *testing.T) {
 	if _, ok := other.state.Read().Once("a", "k"); !ok {
 		t.Error("a key was forgotten before its time")
 	}
-	other.must(t, command.KeysExpire{Before: other.now.Add(fleet.KeyLife), Limit: 1})
+	other.must(t, command.KeysExpire{Before: other.now.Add(fleet.IdempotencyKeyTTL), Limit: 1})
 	if _, ok := other.state.Read().Once("a", "k"); ok {
 		t.Error("the oldest key is still there")
 	}
@@ -116,7 +116,7 @@ func TestKeysSurviveASnapshotAndEndWithTheirTime(t *testing.T) {
 func (w *world) given(caller string, n, bytes uint64) {
 	tx := w.state.Write()
 	for i := range n {
-		tx.PutOnce(fleet.Once{Caller: caller, Key: fmt.Sprint(i), Request: "r", Answer: make([]byte, bytes), Expires: w.now.Add(fleet.KeyLife), Index: 1_000_000 + i, Seq: i + 1, Bytes: (i + 1) * bytes})
+		tx.PutOnce(fleet.IdempotencyRecord{Caller: caller, Key: fmt.Sprint(i), RequestHash: "r", Response: make([]byte, bytes), Expires: w.now.Add(fleet.IdempotencyKeyTTL), Index: 1_000_000 + i, Seq: i + 1, Bytes: (i + 1) * bytes})
 	}
 	tx.Commit()
 }
@@ -143,7 +143,7 @@ func TestTheOldestKeysOfACallerMakeRoom(t *testing.T) {
 			v := w.state.Read()
 			oldest, _ := v.OldestOnce("a")
 			newest, _ := v.NewestOnce("a")
-			keys, bytes := newest.Seq-oldest.Seq+1, newest.Bytes-oldest.Bytes+uint64(len(oldest.Answer))
+			keys, bytes := newest.Seq-oldest.Seq+1, newest.Bytes-oldest.Bytes+uint64(len(oldest.Response))
 			if keys > fleet.MaxKeysPerCaller || bytes > fleet.MaxKeyBytesPerCaller || oldest.Seq < 2 || oldest.Seq > more || newest.Key != "new39" {
 				t.Errorf("%d keys of %d bytes are kept, from %d to %s", keys, bytes, oldest.Seq, newest.Key)
 			}

@@ -76,7 +76,7 @@ func resolves(h fleet.Host, next fleet.HostOrigins, allowed func(fleet.Origin) b
 	}
 	for _, r := range next.Services {
 		named := slices.ContainsFunc(h.Spec.Origins, func(o fleet.Origin) bool { return o.URL == r.URL }) && fleet.Origin{URL: r.URL}.IsConsul()
-		if !named || len(r.Instances) > fleet.MaxInstances || len(r.Refused) > maxRefused {
+		if !named || len(r.Instances) > fleet.MaxInstances || len(r.Rejected) > maxRefused {
 			return false
 		}
 		for _, i := range r.Instances {

@@ -106,7 +106,7 @@ func (d dice) rollouts() command.Body {
 	case 1:
 		return command.TenantQuarantine{Tenant: d.tenant(), Release: d.IntN(2) == 0}
 	case 2, 6, 7:
-		return command.CanaryHeadsAdvance{Heads: []command.CanaryHeadAdvance{{Group: d.group(), Kind: pick(d, fleet.HeadConfig, fleet.HeadCerts), Node: d.node(), Version: fleet.Version{Incarnation: pick[uint64](d, 1, 1, 2), Generation: pick[uint64](d, 2, 2, 3)}, Root: fleet.DigestOf(nil)}}}
+		return command.CanaryHeadsAdvance{Heads: []command.CanaryHeadAdvance{{Group: d.group(), Kind: pick(d, fleet.ManifestConfig, fleet.ManifestCerts), Node: d.node(), Version: fleet.Version{Incarnation: pick[uint64](d, 1, 1, 2), Generation: pick[uint64](d, 2, 2, 3)}, Root: fleet.DigestOf(nil)}}}
 	case 3:
 		return command.HostObserve{Name: "a.example.com", Tenant: "acme", Observed: fleet.HostObserved{Phase: fleet.PhaseActive}}
 	}
@@ -122,7 +122,7 @@ func (d dice) integrations() command.Body {
 		return command.IntegrationReplay{Tenant: "acme", ID: id, Replay: fleet.IntegrationReplay{ID: pick(d, "r1", "r2"), Since: noon, Until: noon.Add(time.Duration(d.IntN(3)) * time.Hour)}}
 	case 2, 3:
 		return command.IntegrationsProgress{Integrations: []fleet.IntegrationAdvance{{
-			Tenant: "acme", ID: id, Sent: 1, Marks: []fleet.IntegrationMark{{Node: d.node(), Boot: "b", Seq: d.Uint64N(9), Time: noon.Add(-time.Duration(d.IntN(80)) * time.Hour)}},
+			Tenant: "acme", ID: id, Sent: 1, Cursors: []fleet.IntegrationCursor{{Node: d.node(), Boot: "b", Seq: d.Uint64N(9), Time: noon.Add(-time.Duration(d.IntN(80)) * time.Hour)}},
 			Replay: &fleet.ReplayProgress{ID: pick(d, "r1", "r2"), Done: d.IntN(2) == 0},
 		}}}
 	}
@@ -177,7 +177,7 @@ func (d dice) people() command.Body {
 func (d dice) machines() command.Body {
 	switch d.IntN(14) {
 	case 12:
-		return command.KeysExpire{Before: noon.Add(fleet.KeyLife), Limit: d.IntN(3)}
+		return command.KeysExpire{Before: noon.Add(fleet.IdempotencyKeyTTL), Limit: d.IntN(3)}
 	case 0:
 		return command.MemberPut{Member: fleet.Member{ID: d.member(), API: pick(d, "a", "b")}}
 	case 1:
@@ -207,7 +207,7 @@ func (d dice) machines() command.Body {
 	var b command.HeadsAdvance
 	for range d.IntN(3) {
 		b.Heads = append(b.Heads, command.HeadAdvance{
-			Group: d.group(), Kind: pick(d, fleet.HeadConfig, fleet.HeadCerts, "bad"), Version: fleet.Version{Incarnation: 1, Generation: d.Uint64N(4)}, Root: fleet.DigestOf(nil),
+			Group: d.group(), Kind: pick(d, fleet.ManifestConfig, fleet.ManifestCerts, "bad"), Version: fleet.Version{Incarnation: 1, Generation: d.Uint64N(4)}, Root: fleet.DigestOf(nil),
 		})
 	}
 	return b
@@ -236,7 +236,7 @@ func (d dice) certificates() command.Body {
 	switch d.IntN(10) {
 	case 9:
 		if d.IntN(2) == 0 {
-			return command.RenewalPlan{Host: h, Generation: generation, Renewal: fleet.Renewal{At: noon, Source: fleet.RenewalLife}}
+			return command.RenewalPlan{Host: h, Generation: generation, Renewal: fleet.Renewal{At: noon, Source: fleet.RenewalLifetime}}
 		}
 		return command.OrderProgress{ID: d.order(), Asked: true, URL: pick(d, "", "https://ca.example/order/1")}
 	case 8:

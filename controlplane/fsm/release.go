@@ -95,7 +95,7 @@ func (p *processor) leave(r fleet.ReleaseRecord) (left []fleet.Group) {
 // followRuleset has a group's nodes run the managed rules that a step of their rollout says.
 func (p *processor) followRuleset(before fleet.NodeRolloutState, r fleet.NodeRollout) error {
 	g, ok := p.tx.Group(r.Group)
-	next := g.Rules().After(before, r)
+	next := g.Rules().ApplyRollout(before, r)
 	if !ok || reflect.DeepEqual(next, g.Rules()) {
 		return nil
 	}

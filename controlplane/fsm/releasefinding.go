@@ -26,7 +26,7 @@ func (p *processor) releaseFindingPut(b *command.ReleaseFindingPut) (any, error)
 func (p *processor) forgetFinding(all []fleet.ReleaseFinding) error {
 	var oldest *fleet.ReleaseFinding
 	for _, f := range all {
-		if !f.Open() && (oldest == nil || f.ClosedAt.Before(oldest.ClosedAt)) {
+		if !f.IsOpen() && (oldest == nil || f.ClosedAt.Before(oldest.ClosedAt)) {
 			oldest = &f
 		}
 	}
@@ -46,7 +46,7 @@ func (p *processor) releaseFindingClose(b *command.ReleaseFindingClose) (any, er
 		return nil, fleet.Invalid("reason", "say with a reason why %s needs no more care", before)
 	}
 	f := before
-	f.ClosedAt, f.Closed, f.Meta = p.header.Time, p.header.Reason, p.meta(before.Meta)
+	f.ClosedAt, f.CloseReason, f.Meta = p.header.Time, p.header.Reason, p.meta(before.Meta)
 	p.tx.PutReleaseFinding(f)
 	return f, p.audit(b, "release_finding/"+f.ID, "", before, f)
 }

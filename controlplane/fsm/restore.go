@@ -132,7 +132,7 @@ func (p *processor) mergeGroup(now fleet.Group) {
 	g.Spec, g.Owner = now.Spec, now.Owner
 	if g.Ruleset != nil || now.Ruleset != nil {
 		rules := g.Rules()
-		rules.Trial = now.Rules().Trial
+		rules.Candidate = now.Rules().Candidate
 		g.Ruleset = &rules
 	}
 	p.tx.PutGroup(g)
@@ -150,7 +150,7 @@ func (p *processor) statedIncarnation(s fleet.SignedIncarnation, cluster fleet.C
 	if i.Number <= cluster.Incarnation {
 		return 0, fleet.NewError(fleet.ErrConflict, "incarnation", "the statement is for incarnation %d, the cluster is in %d already: sign one for a later incarnation", i.Number, cluster.Incarnation)
 	}
-	if !slices.ContainsFunc(cluster.HeadKeys, func(k []byte) bool {
+	if !slices.ContainsFunc(cluster.ManifestKeys, func(k []byte) bool {
 		return slices.ContainsFunc(i.HeadKeys, func(stated []byte) bool { return bytes.Equal(k, stated) })
 	}) {
 		return 0, fleet.NewError(fleet.ErrConflict, "head_keys", "the statement names none of the cluster's head keys: nodes would refuse its heads; sign one for the keys of 'fleetctl cluster status -o json'")

@@ -184,7 +184,7 @@ func TestARestoreGoesBackToWhatPeopleDecidedAndKeepsWhatHappened(t *testing.T) {
 		t.Errorf("%+v", r.Object)
 	}
 	// The next heads begin at generation 1 of the new incarnation.
-	w.must(t, command.HeadsAdvance{Heads: []command.HeadAdvance{{Group: "default", Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf(nil)}}})
+	w.must(t, command.HeadsAdvance{Heads: []command.HeadAdvance{{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf(nil)}}})
 }
 
 func TestANewerCertificateOutlivesARestore(t *testing.T) {
@@ -326,7 +326,7 @@ func TestARestoreBringsNoGroupBackToAWithdrawnRelease(t *testing.T) {
 	w.must(t, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: "1.0.0"}, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: "1.1.0"})
 	w.must(t, stage("r1", file, 1)...)
 	w.must(t, restoreOf(t, file, 1))
-	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Ruleset == nil || g.Ruleset.Release != "" || g.Ruleset.Trial != nil {
+	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Ruleset == nil || g.Ruleset.Release != "" || g.Ruleset.Candidate != nil {
 		t.Errorf("%+v", g.Ruleset)
 	}
 }
@@ -336,12 +336,12 @@ func TestARestoreBringsNoTrialOfManagedRulesBack(t *testing.T) {
 	w := city(t).must(t, published("1.0.0", "one"))
 	tx := w.state.Write()
 	g, _ := tx.Group(fleet.DefaultGroup)
-	g.Ruleset = &fleet.GroupRuleset{Trial: &fleet.RulesetTrial{Release: "1.0.0", Nodes: []fleet.NodeID{"n1"}}}
+	g.Ruleset = &fleet.GroupRuleset{Candidate: &fleet.RulesetCandidate{Release: "1.0.0", Nodes: []fleet.NodeID{"n1"}}}
 	tx.PutGroup(g)
 	tx.Commit()
 	file := fileOf(w.state)
 	w.must(t, use("")).must(t, stage("r1", file, 1)...).must(t, restoreOf(t, file, 1))
-	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Rules().Trial != nil {
-		t.Errorf("%+v", g.Rules().Trial)
+	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Rules().Candidate != nil {
+		t.Errorf("%+v", g.Rules().Candidate)
 	}
 }

@@ -50,29 +50,29 @@ func (p *processor) canaryPolicyPut(b *command.CanaryPolicyPut) (any, error) {
 // stageRules is called before rules of a tenant change: what they were is kept until a canary has shown that the new ones
 // are good. Where no visitor can come to harm, or the group has no canary, nothing is kept: every node gets the change.
 func (p *processor) stageRules(id fleet.TenantID) {
-	if r, ok := p.stage(id, fleet.HeadRuleset); ok {
+	if r, ok := p.stage(id, fleet.ManifestRuleset); ok {
 		p.tx.PutTenantRollout(r)
 	}
 }
 
 // stageHost is called before a host's spec changes.
 func (p *processor) stageHost(before fleet.Host, spec fleet.HostSpec) {
-	if !before.Serves() || reflect.DeepEqual(before.Spec, spec) {
+	if !before.IsServing() || reflect.DeepEqual(before.Spec, spec) {
 		return
 	}
 	if p.bound(before, spec) {
 		p.unstageHost(before)
 		return
 	}
-	r, ok := p.stage(before.Tenant, fleet.HeadConfig)
+	r, ok := p.stage(before.Tenant, fleet.ManifestConfig)
 	if !ok {
 		return
 	}
-	r.Good.Hosts = keep(r.Good.Hosts, before)
-	if r.Trial != nil {
-		trial := *r.Trial
+	r.Stable.Hosts = keep(r.Stable.Hosts, before)
+	if r.Candidate != nil {
+		trial := *r.Candidate
 		trial.Hosts = keep(trial.Hosts, before)
-		r.Trial = &trial
+		r.Candidate = &trial
 	}
 	p.tx.PutTenantRollout(r)
 }
@@ -99,40 +99,40 @@ func (p *processor) unstageHost(h fleet.Host) {
 		return
 	}
 	named := func(c fleet.HostContent) bool { return c.Name == h.Name }
-	r.Good.Hosts = slices.DeleteFunc(slices.Clone(r.Good.Hosts), named)
-	if r.Trial != nil {
-		trial := *r.Trial
+	r.Stable.Hosts = slices.DeleteFunc(slices.Clone(r.Stable.Hosts), named)
+	if r.Candidate != nil {
+		trial := *r.Candidate
 		trial.Hosts = slices.DeleteFunc(slices.Clone(trial.Hosts), named)
-		r.Trial = &trial
+		r.Candidate = &trial
 	}
 	p.tx.PutTenantRollout(r)
 }
 
 // stage is the tenant's rollout with one more change to come; false when there is none to be.
-func (p *processor) stage(id fleet.TenantID, kind fleet.HeadKind) (fleet.TenantRollout, bool) {
+func (p *processor) stage(id fleet.TenantID, kind fleet.ManifestKind) (fleet.TenantRollout, bool) {
 	r, ok := p.tx.TenantRollout(id)
 	if !ok {
 		r = p.settled(id)
 		g, _ := p.tx.GroupOf(r)
-		if c, ok := p.tx.CanaryPolicy(g); !ok || c.BakeSeconds == 0 || !slices.ContainsFunc(p.tx.HostsOf(id), fleet.Host.Serves) {
+		if c, ok := p.tx.CanaryPolicy(g); !ok || c.BakeSeconds == 0 || !slices.ContainsFunc(p.tx.HostsOf(id), fleet.Host.IsServing) {
 			return r, false
 		}
 	}
 	if r.State == fleet.RolloutStopped { // the tenant mends it
 		r = p.enter(r, fleet.RolloutStep{To: fleet.RolloutWaiting})
 	}
-	if !r.About(kind) {
+	if !r.Affects(kind) {
 		r.Kinds = append(slices.Clip(r.Kinds), kind)
 	}
-	r.Changed, r.Meta = p.index, p.meta(r.Meta)
+	r.ChangedIndex, r.Meta = p.index, p.meta(r.Meta)
 	return r, true
 }
 
 // settled is the rollout of a tenant whose changes every node runs.
 func (p *processor) settled(id fleet.TenantID) fleet.TenantRollout {
 	r := fleet.TenantRollout{Tenant: id, State: fleet.RolloutWaiting, Since: p.header.Time, Meta: p.meta(fleet.Meta{})}
-	r.Good = *p.trial(r)
-	r.Good.Revision = p.index - 1
+	r.Stable = *p.trial(r)
+	r.Stable.Revision = p.index - 1
 	return r
 }
 
@@ -147,7 +147,7 @@ func (p *processor) rulesNow(id fleet.TenantID) []fleet.BundleRule {
 // trial is what a tenant has now, as far as it differs from what every node runs.
 func (p *processor) trial(r fleet.TenantRollout) *fleet.TenantContent {
 	c := &fleet.TenantContent{Revision: p.index, Rules: p.rulesNow(r.Tenant)}
-	for _, was := range r.Good.Hosts {
+	for _, was := range r.Stable.Hosts {
 		if h, ok := p.tx.Host(was.Name); ok && h.Tenant == r.Tenant {
 			c.Hosts = append(c.Hosts, fleet.HostContent{Name: h.Name, Spec: h.Spec})
 		}
@@ -157,7 +157,7 @@ func (p *processor) trial(r fleet.TenantRollout) *fleet.TenantContent {
 
 // enter is r in the state that a step leads to.
 func (p *processor) enter(r fleet.TenantRollout, s fleet.RolloutStep) fleet.TenantRollout {
-	r.State, r.Since, r.Node, r.Alone, r.Reason, r.Trial = s.To, p.header.Time, s.Node, s.Alone, s.Reason, nil
+	r.State, r.Since, r.Node, r.Isolated, r.Reason, r.Candidate = s.To, p.header.Time, s.Node, s.Isolated, s.Reason, nil
 	r.Meta = p.meta(r.Meta)
 	return r
 }
@@ -165,7 +165,7 @@ func (p *processor) enter(r fleet.TenantRollout, s fleet.RolloutStep) fleet.Tena
 func (p *processor) rolloutsAdvance(b *command.RolloutsAdvance) error {
 	for _, s := range b.Steps {
 		r, ok := p.tx.TenantRollout(s.Tenant)
-		if !ok || r.State != s.From || r.Quarantine != nil || r.Trial != nil && r.Trial.Revision != s.Revision {
+		if !ok || r.State != s.From || r.Quarantine != nil || r.Candidate != nil && r.Candidate.Revision != s.Revision {
 			continue // the tenant, or an operator, was faster
 		}
 		switch s.To {
@@ -173,7 +173,7 @@ func (p *processor) rolloutsAdvance(b *command.RolloutsAdvance) error {
 			p.tx.PutTenantRollout(p.enter(r, s))
 		case fleet.RolloutCanary:
 			next := p.enter(r, s)
-			next.Trial = p.trial(r)
+			next.Candidate = p.trial(r)
 			p.tx.PutTenantRollout(next)
 			p.canary(r, s.Node)
 		case fleet.RolloutStopped:
@@ -205,12 +205,12 @@ func (p *processor) canary(r fleet.TenantRollout, n fleet.NodeID) {
 
 // live gives what the canary ran to every node; what the tenant changed since waits for the canary.
 func (p *processor) live(r fleet.TenantRollout, s fleet.RolloutStep) {
-	if r.Trial == nil || r.Changed <= r.Trial.Revision {
+	if r.Candidate == nil || r.ChangedIndex <= r.Candidate.Revision {
 		p.tx.DeleteTenantRollout(r.Tenant)
 		return
 	}
-	r.Good = *r.Trial
-	s.To, s.Node, s.Alone, s.Reason = fleet.RolloutWaiting, "", false, ""
+	r.Stable = *r.Candidate
+	s.To, s.Node, s.Isolated, s.Reason = fleet.RolloutWaiting, "", false, ""
 	p.tx.PutTenantRollout(p.enter(r, s))
 }
 
@@ -227,7 +227,7 @@ func (p *processor) canaryHeadsAdvance(b *command.CanaryHeadsAdvance) error {
 			return err
 		}
 		before := h
-		h.Canary = &fleet.CanaryHead{Node: a.Node, Version: a.Version, Root: a.Root}
+		h.Canary = &fleet.CanaryManifest{Node: a.Node, Version: a.Version, Root: a.Root}
 		p.tx.PutHead(h)
 		if err := p.audit(b, "head/"+string(a.Group)+"/"+string(a.Kind), "", before, h); err != nil {
 			return err
@@ -257,7 +257,7 @@ func (p *processor) tenantQuarantine(b *command.TenantQuarantine) (any, error) {
 	if !b.Release {
 		r.Quarantine = &fleet.Quarantine{Reason: p.header.Reason, By: p.header.Name, At: p.header.Time}
 	}
-	if b.Release && r.Changed <= r.Good.Revision {
+	if b.Release && r.ChangedIndex <= r.Stable.Revision {
 		p.tx.DeleteTenantRollout(b.Tenant)
 	} else {
 		p.tx.PutTenantRollout(r)

@@ -47,7 +47,7 @@ func says(t *testing.T, v *state.View, want string) {
 	}
 	got := "everything everywhere"
 	if r, ok := v.TenantRollout("acme"); ok {
-		got = fmt.Sprintf("%s: nodes %s canary %s", r.State, text(&r.Good), text(r.Trial))
+		got = fmt.Sprintf("%s: nodes %s canary %s", r.State, text(&r.Stable), text(r.Candidate))
 	}
 	if got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
@@ -108,7 +108,7 @@ func TestAQuarantineKeepsNodesAtWhatTheyRun(t *testing.T) {
 func TestCommandsOfRollouts(t *testing.T) {
 	untouched := func(t *testing.T, v *state.View) { says(t, v, "everything everywhere") }
 	own := func(node fleet.NodeID, generation uint64) command.CanaryHeadsAdvance {
-		return command.CanaryHeadsAdvance{Heads: []command.CanaryHeadAdvance{{Group: fleet.DefaultGroup, Kind: fleet.HeadConfig, Node: node, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: fleet.DigestOf(nil)}}}
+		return command.CanaryHeadsAdvance{Heads: []command.CanaryHeadAdvance{{Group: fleet.DefaultGroup, Kind: fleet.ManifestConfig, Node: node, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: fleet.DigestOf(nil)}}}
 	}
 	run(t, []testCase{
 		{name: "without a canary a change is for all", given: visited(0), when: rule("r2", "acme"), of: "acme", then: untouched},
@@ -124,14 +124,14 @@ func TestCommandsOfRollouts(t *testing.T) {
 		{name: "a quarantine is not doubled", given: []command.Body{command.TenantQuarantine{Tenant: "acme"}}, when: command.TenantQuarantine{Tenant: "acme"}, refused: fleet.ErrConflict, says: "test"},
 		{name: "who is not in quarantine is not released", when: command.TenantQuarantine{Tenant: "acme", Release: true}, refused: fleet.ErrConflict},
 		{name: "a canary's head follows its group's", when: own("n1", 2), object: "head/default/config", then: func(t *testing.T, v *state.View) {
-			h, _ := v.Head(fleet.DefaultGroup, fleet.HeadConfig)
+			h, _ := v.Head(fleet.DefaultGroup, fleet.ManifestConfig)
 			if version, _ := h.For("n1"); h.Version.Generation != 1 || version.Generation != 2 {
 				t.Errorf("%+v", h)
 			}
 		}},
-		{name: "the group's next head is after both", given: []command.Body{own("n1", 2)}, when: advance(fleet.HeadConfig, 2), refused: fleet.ErrStale, says: "the next is 3"},
-		{name: "and ends the canary's", given: []command.Body{own("n1", 2)}, when: advance(fleet.HeadConfig, 3), object: "head/default/config", then: func(t *testing.T, v *state.View) {
-			if h, _ := v.Head(fleet.DefaultGroup, fleet.HeadConfig); h.Canary != nil {
+		{name: "the group's next head is after both", given: []command.Body{own("n1", 2)}, when: advance(fleet.ManifestConfig, 2), refused: fleet.ErrStale, says: "the next is 3"},
+		{name: "and ends the canary's", given: []command.Body{own("n1", 2)}, when: advance(fleet.ManifestConfig, 3), object: "head/default/config", then: func(t *testing.T, v *state.View) {
+			if h, _ := v.Head(fleet.DefaultGroup, fleet.ManifestConfig); h.Canary != nil {
 				t.Errorf("%+v", h.Canary)
 			}
 		}},

@@ -145,9 +145,9 @@ func clusterInit() command.ClusterInit {
 		Cluster: fleet.ClusterRecord{
 			Cluster: fleet.Cluster{
 				ID: "c1", Zone: "edge.example.net", MemberCA: "pem", AuditKey: auditKey().Public().(ed25519.PublicKey),
-				HeadKeys: [][]byte{headKey}, RecoveryKey: publicOf(recoveryKey),
+				ManifestKeys: [][]byte{headKey}, RecoveryKey: publicOf(recoveryKey),
 			},
-			Secrets: map[fleet.SecretName]fleet.Sealed{fleet.SecretHeadKey: sealedSecret(), fleet.SecretNodeCA: sealedSecret()},
+			Secrets: map[fleet.SecretName]fleet.Sealed{fleet.SecretManifestKey: sealedSecret(), fleet.SecretNodeCA: sealedSecret()},
 		},
 		Member: fleet.Member{ID: "m1", API: "127.0.0.1:1"},
 		Token:  operatorToken("op1").Token,
@@ -223,7 +223,7 @@ func challenge(h fleet.HostName, via fleet.ChallengeType, token string) command.
 	return command.ChallengePut{Challenge: fleet.Challenge{Type: via, Host: h, Tenant: "whoever", Token: token, Response: "response"}}
 }
 
-func advance(kind fleet.HeadKind, generation uint64) command.HeadsAdvance {
+func advance(kind fleet.ManifestKind, generation uint64) command.HeadsAdvance {
 	return command.HeadsAdvance{Heads: []command.HeadAdvance{{
 		Group: fleet.DefaultGroup, Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: fleet.DigestOf([]byte{byte(generation)}),
 	}}}
@@ -244,7 +244,7 @@ func city(t testing.TB) *world {
 		order("oa", "a.example.com", "acme", 1), commit("oa", "a.example.com", "acme", 1),
 		order("oa2", "a.example.com", "acme", 2),
 		challenge("a.example.com", fleet.ChallengeHTTP01, "tok"),
-		advance(fleet.HeadConfig, 1),
+		advance(fleet.ManifestConfig, 1),
 		command.EntryPut{Key: "acme/account", Value: secretBytes},
 	)
 }

@@ -10,7 +10,7 @@ import (
 // Look folds what DNS says into o.
 func Look(o fleet.HostObserved, f fleet.DNSFinding, now time.Time, s Schedule) fleet.HostObserved {
 	// One that has had a certificate keeps what it proved as long as its visitors come: it is renewed with the records it has.
-	f.Named = f.Named || o.VerifiedGeneration > 0
+	f.OwnershipProven = f.OwnershipProven || o.VerifiedGeneration > 0
 	o.Challenge = challenge(f)
 	own := f.Certificate
 	own.OK = o.Challenge != ""
@@ -47,7 +47,7 @@ func challenge(f fleet.DNSFinding) fleet.ChallengeType {
 	switch {
 	case f.Certificate.OK:
 		return fleet.ChallengeDNS01
-	case f.Traffic.OK && f.Named && !f.DNSOnly:
+	case f.Traffic.OK && f.OwnershipProven && !f.DNSOnly:
 		return fleet.ChallengeHTTP01
 	}
 	return ""

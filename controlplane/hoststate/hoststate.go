@@ -155,7 +155,7 @@ func equal(a, b fleet.Condition) bool {
 
 // replace keeps Since while what the condition says stays the same, and fills in what the table of messages wants.
 func replace(old, c fleet.Condition, now time.Time) fleet.Condition {
-	if m, ok := Lookup(c.Reason); ok && c.Action == "" && m.Who != fleet.WhoNobody {
+	if m, ok := Lookup(c.Reason); ok && c.Action == "" && m.Who != fleet.ResponsibleNone {
 		c.Action = m.Wanted
 	}
 	c.Since = now

@@ -59,7 +59,7 @@ func decide(f hoststate.Facts) (fleet.HostObserved, []string, time.Time) {
 }
 
 func finding(certificate, traffic fleet.DNSVerdict) fleet.DNSFinding {
-	return fleet.DNSFinding{Certificate: certificate, Traffic: traffic, Named: traffic.OK}
+	return fleet.DNSFinding{Certificate: certificate, Traffic: traffic, OwnershipProven: traffic.OK}
 }
 
 // seen is a host whose records were looked at.

@@ -11,7 +11,7 @@ import (
 // ordered reports whether the control plane orders certificates for the host: not where its owner brings them, or wants
 // none.
 func ordered(f Facts) bool {
-	return f.Host.Spec.Certificate == fleet.CertificateACME && (f.Cert == nil || !f.Cert.Own())
+	return f.Host.Spec.Certificate == fleet.CertificateACME && (f.Cert == nil || !f.Cert.IsUploaded())
 }
 
 // bare reports whether the host is to be served without a certificate.
@@ -38,7 +38,7 @@ func Behind(s fleet.HostSpec, f fleet.DNSFinding) fleet.DNSFinding {
 		return f
 	}
 	f.DNSOnly = true
-	if f.Named {
+	if f.OwnershipProven {
 		f.Certificate = fleet.DNSVerdict{OK: true}
 	}
 	switch f.Traffic.Reason {
@@ -52,7 +52,7 @@ func Behind(s fleet.HostSpec, f fleet.DNSFinding) fleet.DNSFinding {
 // told next.
 func notice(c *fleet.Certificate, now time.Time) (last time.Duration, next time.Time) {
 	next = c.NotAfter
-	for _, before := range fleet.UploadNotices { // the longest first
+	for _, before := range fleet.ExpiryNotices { // the longest first
 		if at := c.NotAfter.Add(-before); at.After(now) {
 			return last, at
 		}

@@ -75,7 +75,7 @@ func (s *scenario) do(line string) {
 	case "dns": // dns CERTIFICATE TRAFFIC, each ok or a code; addresses are those of the edge, without the host's label
 		c, tr, _ := strings.Cut(rest, " ")
 		s.dns = finding(verdictOf(c), verdictOf(strings.Replace(tr, "addresses", "ok", 1)))
-		s.dns.Named = tr == "ok"
+		s.dns.OwnershipProven = tr == "ok"
 	case "ca":
 		s.ca = rest
 	case "edges": // edges COUNT [LAGGARD...]

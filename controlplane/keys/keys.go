@@ -46,14 +46,14 @@ func Generate(id fleet.ClusterID, zone fleet.HostName, sealer keyring.Sealer, re
 		}
 		*pem, secrets[name] = string(ca.CertPEM()), ca.KeyDER()
 	}
-	for name, pub := range map[fleet.SecretName]*[]byte{fleet.SecretHeadKey: nil, fleet.SecretAuditKey: &rec.AuditKey} {
+	for name, pub := range map[fleet.SecretName]*[]byte{fleet.SecretManifestKey: nil, fleet.SecretAuditKey: &rec.AuditKey} {
 		p, key, err := ed25519.GenerateKey(rand.Reader)
 		if err != nil {
 			return rec, fmt.Errorf("make %s: %w", name, err)
 		}
 		secrets[name] = key.Seed()
 		if pub == nil {
-			rec.HeadKeys = [][]byte{p}
+			rec.ManifestKeys = [][]byte{p}
 		} else {
 			*pub = p
 		}
@@ -94,13 +94,13 @@ func Open(c fleet.ClusterRecord, sealer keyring.Sealer) (*Keys, error) {
 		}
 		*ca.to = loaded
 	}
-	seed := plain[fleet.SecretHeadKey]
+	seed := plain[fleet.SecretManifestKey]
 	if len(seed) != ed25519.SeedSize {
 		return nil, fleet.NewError(fleet.ErrCorrupt, "head-key", "the head key has %d bytes", len(seed))
 	}
 	k.headKey, k.groupMaster = ed25519.NewKeyFromSeed(seed), plain[fleet.SecretGroupMaster]
 	pub, _ := k.headKey.Public().(ed25519.PublicKey)
-	if !slices.ContainsFunc(c.HeadKeys, func(known []byte) bool { return bytes.Equal(known, pub) }) {
+	if !slices.ContainsFunc(c.ManifestKeys, func(known []byte) bool { return bytes.Equal(known, pub) }) {
 		return nil, fleet.NewError(fleet.ErrCorrupt, "head-key", "the head key is none of those that the nodes of cluster %s know", c.ID)
 	}
 	if seed = plain[fleet.SecretAuditKey]; len(seed) != ed25519.SeedSize {
@@ -129,9 +129,9 @@ func (k *Keys) Check() error {
 }
 
 // SignHead signs a group's head; every member makes the same bytes.
-func (k *Keys) SignHead(h fleet.GroupHead) (fleet.SignedHead, error) {
+func (k *Keys) SignHead(h fleet.GroupManifest) (fleet.SignedManifest, error) {
 	if k == nil {
-		return fleet.SignedHead{}, sealed()
+		return fleet.SignedManifest{}, sealed()
 	}
 	return manifest.Sign(manifest.Head{Group: h.Group, Kind: h.Kind, Version: h.Version, Root: h.Root}, k.headKey)
 }
@@ -145,9 +145,9 @@ func (k *Keys) SignAssignment(a fleet.Assignment) (fleet.SignedAssignment, error
 }
 
 // SignCanary signs the head that the canary of a group runs in place of the group's.
-func (k *Keys) SignCanary(h fleet.GroupHead) (fleet.SignedHead, error) {
+func (k *Keys) SignCanary(h fleet.GroupManifest) (fleet.SignedManifest, error) {
 	if k == nil {
-		return fleet.SignedHead{}, sealed()
+		return fleet.SignedManifest{}, sealed()
 	}
 	return manifest.Sign(manifest.Head{Node: h.Canary.Node, Kind: h.Kind, Version: h.Canary.Version, Root: h.Canary.Root}, k.headKey)
 }

@@ -58,7 +58,7 @@ func TestWhatOneMemberGeneratesEveryMemberWithTheKEKOpens(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	gh := fleet.GroupHead{Group: "default", Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 1, Generation: 7}, Root: fleet.DigestOf(nil)}
+	gh := fleet.GroupManifest{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 7}, Root: fleet.DigestOf(nil)}
 	s1, err := one.SignHead(gh)
 	if err != nil {
 		t.Fatal(err)
@@ -70,7 +70,7 @@ func TestWhatOneMemberGeneratesEveryMemberWithTheKEKOpens(t *testing.T) {
 	if diff := cmp.Diff(s1, s2); diff != "" {
 		t.Errorf("two members sign the same head differently: %s", diff)
 	}
-	if h, err := manifest.Verify(s1, []ed25519.PublicKey{c.HeadKeys[0]}); err != nil || h.Version != gh.Version || h.Group != gh.Group {
+	if h, err := manifest.Verify(s1, []ed25519.PublicKey{c.ManifestKeys[0]}); err != nil || h.Version != gh.Version || h.Group != gh.Group {
 		t.Errorf("%+v %v", h, err)
 	}
 	g1, err := one.Group("default", 1)
@@ -104,7 +104,7 @@ func TestWhatOneMemberGeneratesEveryMemberWithTheKEKOpens(t *testing.T) {
 func TestClustersShareNothing(t *testing.T) {
 	sealer := kek(t)
 	a, b := cluster(t, sealer), cluster(t, sealer)
-	if string(a.HeadKeys[0]) == string(b.HeadKeys[0]) || string(a.AuditKey) == string(b.AuditKey) || a.NodeCA == b.NodeCA {
+	if string(a.ManifestKeys[0]) == string(b.ManifestKeys[0]) || string(a.AuditKey) == string(b.AuditKey) || a.NodeCA == b.NodeCA {
 		t.Error("two clusters share a key")
 	}
 	if string(a.Secrets[fleet.SecretGroupMaster].Ciphertext) == string(b.Secrets[fleet.SecretGroupMaster].Ciphertext) {
@@ -128,13 +128,13 @@ func TestSecretsThatWereMovedOrLostAreRefused(t *testing.T) {
 			c.Secrets[fleet.SecretNodeCA], c.Secrets[fleet.SecretMemberCA] = c.Secrets[fleet.SecretMemberCA], c.Secrets[fleet.SecretNodeCA]
 		},
 		"secrets of another cluster": func(c *fleet.ClusterRecord) { c.ID = "c2" },
-		"no head key":                func(c *fleet.ClusterRecord) { delete(c.Secrets, fleet.SecretHeadKey) },
+		"no head key":                func(c *fleet.ClusterRecord) { delete(c.Secrets, fleet.SecretManifestKey) },
 		"no node CA key":             func(c *fleet.ClusterRecord) { delete(c.Secrets, fleet.SecretNodeCA) },
 		"no group master":            func(c *fleet.ClusterRecord) { delete(c.Secrets, fleet.SecretGroupMaster) },
 		"a certificate of another CA": func(c *fleet.ClusterRecord) {
 			c.NodeCA = c.APICA
 		},
-		"a head key that nodes do not know": func(c *fleet.ClusterRecord) { c.HeadKeys = [][]byte{c.AuditKey} },
+		"a head key that nodes do not know": func(c *fleet.ClusterRecord) { c.ManifestKeys = [][]byte{c.AuditKey} },
 		"no certificate at all":             func(c *fleet.ClusterRecord) { c.MemberCA = "" },
 	} {
 		c := cluster(t, sealer)
@@ -147,7 +147,7 @@ func TestSecretsThatWereMovedOrLostAreRefused(t *testing.T) {
 
 func TestAMemberWithoutTheKEKIsSealed(t *testing.T) {
 	var k *keys.Keys
-	_, sign := k.SignHead(fleet.GroupHead{})
+	_, sign := k.SignHead(fleet.GroupManifest{})
 	_, group := k.Group("default", 1)
 	for _, err := range []error{k.Check(), sign, group} {
 		var e *fleet.Error

@@ -49,11 +49,11 @@ func (v *View) SoleTenant(g fleet.GroupName) (sole fleet.Tenant, ok bool) {
 }
 
 // Terms are the customer's say in a group's rollouts; none where it shares the group.
-func (v *View) Terms(g fleet.GroupName) fleet.UpdateTerms {
-	if t, _ := v.SoleTenant(g); t.Spec.Terms != nil {
-		return *t.Spec.Terms
+func (v *View) Terms(g fleet.GroupName) fleet.UpdatePolicy {
+	if t, _ := v.SoleTenant(g); t.Spec.UpdatePolicy != nil {
+		return *t.Spec.UpdatePolicy
 	}
-	return fleet.UpdateTerms{}
+	return fleet.UpdatePolicy{}
 }
 
 // Freeze returns what holds rollouts.

@@ -23,22 +23,22 @@ func keysTable() *memdb.TableSchema {
 }
 
 // Once returns what a caller's idempotency key stands for.
-func (v *View) Once(caller, key string) (fleet.Once, bool) {
-	return get[fleet.Once](v, Keys, indexID, caller, key)
+func (v *View) Once(caller, key string) (fleet.IdempotencyRecord, bool) {
+	return get[fleet.IdempotencyRecord](v, Keys, indexID, caller, key)
 }
 
 // OldestOnce returns the oldest remembered key of a caller.
-func (v *View) OldestOnce(caller string) (fleet.Once, bool) {
-	return firstOf(caller, rows[fleet.Once](v.txn.LowerBound(string(Keys), indexCaller, caller, uint64(0))))
+func (v *View) OldestOnce(caller string) (fleet.IdempotencyRecord, bool) {
+	return firstOf(caller, rows[fleet.IdempotencyRecord](v.txn.LowerBound(string(Keys), indexCaller, caller, uint64(0))))
 }
 
 // NewestOnce returns the newest remembered key of a caller.
-func (v *View) NewestOnce(caller string) (fleet.Once, bool) {
-	return firstOf(caller, rows[fleet.Once](v.txn.ReverseLowerBound(string(Keys), indexCaller, caller, uint64(math.MaxUint64))))
+func (v *View) NewestOnce(caller string) (fleet.IdempotencyRecord, bool) {
+	return firstOf(caller, rows[fleet.IdempotencyRecord](v.txn.ReverseLowerBound(string(Keys), indexCaller, caller, uint64(math.MaxUint64))))
 }
 
-func firstOf(caller string, rows func(func(fleet.Once) bool)) (first fleet.Once, ok bool) {
-	rows(func(o fleet.Once) bool {
+func firstOf(caller string, rows func(func(fleet.IdempotencyRecord) bool)) (first fleet.IdempotencyRecord, ok bool) {
+	rows(func(o fleet.IdempotencyRecord) bool {
 		if o.Caller == caller {
 			first, ok = o, true
 		}
@@ -48,9 +48,9 @@ func firstOf(caller string, rows func(func(fleet.Once) bool)) (first fleet.Once,
 }
 
 // OnceExpired lists at most limit keys that end at a time or before, the oldest first.
-func (v *View) OnceExpired(at time.Time, limit int) []fleet.Once {
-	var out []fleet.Once
-	for o := range rows[fleet.Once](v.txn.Get(string(Keys), indexLog)) {
+func (v *View) OnceExpired(at time.Time, limit int) []fleet.IdempotencyRecord {
+	var out []fleet.IdempotencyRecord
+	for o := range rows[fleet.IdempotencyRecord](v.txn.Get(string(Keys), indexLog)) {
 		if len(out) >= limit || o.Expires.After(at) {
 			break
 		}
@@ -60,7 +60,7 @@ func (v *View) OnceExpired(at time.Time, limit int) []fleet.Once {
 }
 
 // PutOnce remembers an idempotency key.
-func (t *Tx) PutOnce(o fleet.Once) { put(t, Keys, o) }
+func (t *Tx) PutOnce(o fleet.IdempotencyRecord) { put(t, Keys, o) }
 
 // DeleteOnce forgets an idempotency key.
-func (t *Tx) DeleteOnce(o fleet.Once) { del(t, Keys, indexID, o.Caller, o.Key) }
+func (t *Tx) DeleteOnce(o fleet.IdempotencyRecord) { del(t, Keys, indexID, o.Caller, o.Key) }

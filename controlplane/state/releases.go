@@ -22,8 +22,8 @@ func (v *View) ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool) {
 		return b, false
 	}
 	b.Release = v.allowed(g.Ruleset.Release)
-	if t := g.Ruleset.Trial; t != nil && (t.Release == "" || v.allowed(t.Release) != nil) {
-		b.Nodes, b.Trial = t.Nodes, v.allowed(t.Release)
+	if t := g.Ruleset.Candidate; t != nil && (t.Release == "" || v.allowed(t.Release) != nil) {
+		b.Nodes, b.Candidate = t.Nodes, v.allowed(t.Release)
 	}
 	for _, r := range v.Releases() {
 		if r.Kind == fleet.ReleaseRuleset && r.Withdrawn != nil {

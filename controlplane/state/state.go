@@ -291,7 +291,7 @@ func (t *Tx) PutJoinToken(j fleet.JoinTokenRecord) { put(t, JoinTokens, j) }
 func (t *Tx) PutNode(n fleet.Node) { put(t, Nodes, n) }
 
 // PutHead stores a group's head.
-func (t *Tx) PutHead(h fleet.GroupHead) { put(t, Heads, h) }
+func (t *Tx) PutHead(h fleet.GroupManifest) { put(t, Heads, h) }
 
 // PutChallenge stores a pending challenge.
 func (t *Tx) PutChallenge(c fleet.Challenge) {

@@ -37,8 +37,8 @@ func full(t *testing.T) *state.Store {
 	tx := s.Write()
 	tx.SetIndex(77)
 	tx.PutCluster(fleet.ClusterRecord{
-		Cluster: fleet.Cluster{ID: "c1", Incarnation: 2, Zone: "edge.example.net", MemberCA: "pem\n", HeadKeys: [][]byte{{1, 2}}, Meta: meta(1)},
-		Secrets: map[fleet.SecretName]fleet.Sealed{fleet.SecretHeadKey: sealed("a"), fleet.SecretNodeCA: sealed("b")},
+		Cluster: fleet.Cluster{ID: "c1", Incarnation: 2, Zone: "edge.example.net", MemberCA: "pem\n", ManifestKeys: [][]byte{{1, 2}}, Meta: meta(1)},
+		Secrets: map[fleet.SecretName]fleet.Sealed{fleet.SecretManifestKey: sealed("a"), fleet.SecretNodeCA: sealed("b")},
 	})
 	tx.PutMember(fleet.Member{ID: "m1", Raft: "127.0.0.1:1", Meta: meta(2)})
 	tx.PutGroup(fleet.Group{Name: "default", Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}, Meta: meta(3)})
@@ -55,20 +55,20 @@ func full(t *testing.T) *state.Store {
 	tx.PutJoinToken(fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: "j1", Kind: fleet.JoinNode, ExpiresAt: noon}, Hash: []byte("h")})
 	tx.PutNode(fleet.Node{
 		ID: "n1", Spec: fleet.NodeSpec{Group: "default", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}}, Identity: fleet.NodeIdentity{HPKE: []byte{1}},
-		Observed: fleet.NodeObserved{Heads: []fleet.HeadReport{{Kind: fleet.HeadConfig, Root: "r", AppliedAt: noon}}}, Meta: meta(8),
+		Observed: fleet.NodeObserved{Manifests: []fleet.ManifestReport{{Kind: fleet.ManifestConfig, Root: "r", AppliedAt: noon}}}, Meta: meta(8),
 	})
 	tx.PutNode(fleet.Node{ID: "n2", Spec: fleet.NodeSpec{Group: "default"}, Identity: fleet.NodeIdentity{RevokedAt: noon}})
-	tx.PutHead(fleet.GroupHead{Group: "default", Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 1, Generation: 9}, Root: "sha256:x"})
-	tx.PutHead(fleet.GroupHead{Group: "default", Kind: fleet.HeadCerts})
+	tx.PutHead(fleet.GroupManifest{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 9}, Root: "sha256:x"})
+	tx.PutHead(fleet.GroupManifest{Group: "default", Kind: fleet.ManifestCerts})
 	tx.PutChallenge(fleet.Challenge{Type: fleet.ChallengeDNS01, Host: "a.example.com", Tenant: "acme", Token: "t1", Response: "r"})
 	tx.PutChallenge(fleet.Challenge{Type: fleet.ChallengeDNS01, Host: "b.example.com", Tenant: "beta", Token: "t1"})
 	tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: "a.example.com", Tenant: "acme", State: fleet.OrderQueued}, Key: sealed("k"), CSR: []byte("csr"), SPKI: "spki"})
 	tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o2", Host: "b.example.com"}})
 	tx.PutCertificate(fleet.CertificateRecord{Certificate: fleet.Certificate{Host: "a.example.com", Generation: 1, NotAfter: noon}, Key: sealed("k")})
 	for i := range uint64(3) {
-		tx.PutOnce(fleet.Once{Caller: "tenant/acme", Key: fmt.Sprint("k", i), Request: "r", Answer: []byte(`{"a":"\u003c"}`), AnswerSum: "s", Expires: noon, Index: 30 + i, Seq: 5 + i, Bytes: 12 * i})
+		tx.PutOnce(fleet.IdempotencyRecord{Caller: "tenant/acme", Key: fmt.Sprint("k", i), RequestHash: "r", Response: []byte(`{"a":"\u003c"}`), ResponseHash: "s", Expires: noon, Index: 30 + i, Seq: 5 + i, Bytes: 12 * i})
 	}
-	tx.PutOnce(fleet.Once{Caller: "tenant/ac", Key: "k0", Expires: noon.Add(time.Hour), Index: 40, Seq: 1})
+	tx.PutOnce(fleet.IdempotencyRecord{Caller: "tenant/ac", Key: "k0", Expires: noon.Add(time.Hour), Index: 40, Seq: 1})
 	tx.PutEntry(fleet.Entry{Key: "acme/a", Value: []byte("v"), UpdatedAt: noon})
 	tx.PutEntry(fleet.Entry{Key: "acme/a/b"})
 	tx.PutEntry(fleet.Entry{Key: "acme/ab"})
@@ -237,7 +237,7 @@ func small() *state.Store {
 	tx.SetIndex(3)
 	tx.PutTenant(fleet.Tenant{ID: "acme", Meta: meta(1)})
 	tx.PutHost(fleet.Host{Name: "a.example.com", Tenant: "acme", Meta: meta(2)})
-	tx.PutHead(fleet.GroupHead{Group: "default", Kind: fleet.HeadConfig, Meta: meta(3)})
+	tx.PutHead(fleet.GroupManifest{Group: "default", Kind: fleet.ManifestConfig, Meta: meta(3)})
 	tx.Commit()
 	return s
 }

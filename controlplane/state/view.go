@@ -243,12 +243,12 @@ func (v *View) NodesAfter(cursor string, limit int) []fleet.Node {
 }
 
 // Head returns a group's head of one kind.
-func (v *View) Head(g fleet.GroupName, k fleet.HeadKind) (fleet.GroupHead, bool) {
-	return get[fleet.GroupHead](v, Heads, indexID, string(g), string(k))
+func (v *View) Head(g fleet.GroupName, k fleet.ManifestKind) (fleet.GroupManifest, bool) {
+	return get[fleet.GroupManifest](v, Heads, indexID, string(g), string(k))
 }
 
 // Heads lists all heads.
-func (v *View) Heads() []fleet.GroupHead { return list[fleet.GroupHead](v, Heads, indexID) }
+func (v *View) Heads() []fleet.GroupManifest { return list[fleet.GroupManifest](v, Heads, indexID) }
 
 // Challenges lists the pending challenges.
 func (v *View) Challenges() []fleet.Challenge { return list[fleet.Challenge](v, Challenges, indexID) }

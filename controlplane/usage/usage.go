@@ -41,7 +41,7 @@ type endpoint struct {
 	requests   uint64
 	hasty      uint64
 	last       time.Time
-	parameters map[string]*fleet.ParameterUse
+	parameters map[string]*fleet.ParameterUsage
 }
 
 // New makes an empty Store.
@@ -76,7 +76,7 @@ func (s *Store) Put(u fleet.HostUsage) {
 		k := key{e.Method, e.Path}
 		if h[k] == nil {
 			room(h, now)
-			h[k] = &endpoint{parameters: map[string]*fleet.ParameterUse{}}
+			h[k] = &endpoint{parameters: map[string]*fleet.ParameterUsage{}}
 		}
 		h[k].add(e, now)
 	}
@@ -98,9 +98,9 @@ func room(h map[key]*endpoint, now time.Time) {
 	}
 }
 
-func (e *endpoint) add(u fleet.EndpointUse, now time.Time) {
+func (e *endpoint) add(u fleet.EndpointUsage, now time.Time) {
 	e.requests += u.Requests
-	e.hasty += u.Hasty
+	e.hasty += u.OverRate
 	e.last = now
 	for _, p := range u.Parameters {
 		name := request.PointString(p.Point)
@@ -109,7 +109,7 @@ func (e *endpoint) add(u fleet.EndpointUse, now time.Time) {
 			if len(e.parameters) >= fleet.MaxEndpointParameters {
 				continue
 			}
-			known = &fleet.ParameterUse{Point: p.Point}
+			known = &fleet.ParameterUsage{Point: p.Point}
 			e.parameters[name] = known
 		}
 		known.Numbers += p.Numbers
@@ -119,7 +119,7 @@ func (e *endpoint) add(u fleet.EndpointUse, now time.Time) {
 }
 
 // Of returns the endpoints of a host, the most used first, and since when they are counted.
-func (s *Store) Of(host fleet.HostName) (endpoints []fleet.EndpointUse, since time.Time) {
+func (s *Store) Of(host fleet.HostName) (endpoints []fleet.EndpointUsage, since time.Time) {
 	tenant, _ := s.owner(host)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -127,16 +127,16 @@ func (s *Store) Of(host fleet.HostName) (endpoints []fleet.EndpointUse, since ti
 		if s.now().Sub(e.last) > keep {
 			continue
 		}
-		u := fleet.EndpointUse{Method: k.method, Path: k.path, Requests: e.requests, Hasty: e.hasty}
+		u := fleet.EndpointUsage{Method: k.method, Path: k.path, Requests: e.requests, OverRate: e.hasty}
 		for _, p := range e.parameters {
 			u.Parameters = append(u.Parameters, *p)
 		}
-		slices.SortFunc(u.Parameters, func(a, b fleet.ParameterUse) int {
+		slices.SortFunc(u.Parameters, func(a, b fleet.ParameterUsage) int {
 			return cmp.Or(cmp.Compare(b.Requests(), a.Requests()), cmp.Compare(request.PointString(a.Point), request.PointString(b.Point)))
 		})
 		endpoints = append(endpoints, u)
 	}
-	slices.SortFunc(endpoints, func(a, b fleet.EndpointUse) int {
+	slices.SortFunc(endpoints, func(a, b fleet.EndpointUsage) int {
 		return cmp.Or(cmp.Compare(b.Requests, a.Requests), cmp.Compare(a.Path, b.Path), cmp.Compare(a.Method, b.Method))
 	})
 	return endpoints, s.since

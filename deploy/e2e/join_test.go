@@ -160,7 +160,7 @@ func TestAReplayedJoinTokenIsRefusedAndTheFirstNodeStays(t *testing.T) {
 
 // node is an enrolled identity without a program.
 type node struct {
-	fleet.EnrolResponse
+	fleet.EnrollResponse
 	client *client.Client
 	source *mtls.Source
 }
@@ -179,7 +179,7 @@ func (c cluster) enrol(token string, id fleet.NodeID, sent time.Time) (*node, er
 	first, err := client.New(client.Options{Addrs: []string{c.at(8440)}, TLS: mtls.PinnedTLS(pin(token))})
 	c.ok(err)
 	n := &node{}
-	n.EnrolResponse, err = client.Post[fleet.EnrolResponse](c.t.Context(), first, "/v1/edge/enrol", fleet.EnrolRequest{
+	n.EnrollResponse, err = client.Post[fleet.EnrollResponse](c.t.Context(), first, "/v1/edge/enrol", fleet.EnrollRequest{
 		Token: token, Node: id, CSR: string(csr), HPKE: hpke, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, id[len(id)-1]})}, Sent: sent,
 	})
 	if err != nil {
@@ -233,10 +233,10 @@ func TestAClockThatIsOffByMinutes(t *testing.T) {
 		c := c.on(t)
 		n, err := c.enrol(c.must("node", "join-token"), "n2", time.Now())
 		c.ok(err)
-		report := fleet.Report{Node: "n2", Boot: "b1", Software: "test", Serving: true, Heads: []fleet.HeadReport{}}
+		report := fleet.Report{Node: "n2", Boot: "b1", Software: "test", Serving: true, Manifests: []fleet.ManifestReport{}}
 		check := func(sent time.Time) string {
 			report.Sent = sent
-			_, err := client.Post[fleet.HeadSet](t.Context(), n.client, "/v1/edge/poll", report)
+			_, err := client.Post[fleet.ManifestSet](t.Context(), n.client, "/v1/edge/poll", report)
 			c.ok(err)
 			return c.fleetctl("cluster", "check").stdout
 		}
@@ -250,7 +250,7 @@ func TestAClockThatIsOffByMinutes(t *testing.T) {
 		c := c.on(t)
 		n, err := c.enrol(c.must("node", "join-token"), "n4", time.Now())
 		c.ok(err)
-		err = n.client.Do(t.Context(), http.MethodPost, "/v1/edge/poll", nil, fleet.Report{Node: "n1", Sent: time.Now(), Heads: []fleet.HeadReport{}}, nil)
+		err = n.client.Do(t.Context(), http.MethodPost, "/v1/edge/poll", nil, fleet.Report{Node: "n1", Sent: time.Now(), Manifests: []fleet.ManifestReport{}}, nil)
 		if !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "for itself only") {
 			t.Errorf("got %v", err)
 		}

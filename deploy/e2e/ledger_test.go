@@ -103,15 +103,15 @@ func TestEventsAddUpWhoeverIsKilled(t *testing.T) {
 		t.Fatalf("%d attacks in all", len(pages))
 	}
 	d.hold(pages)
-	var accounts []fleet.EventAccount
+	var accounts []fleet.EventLedger
 	await(t, "nothing is on its way", func() bool {
 		var err error
-		accounts, err = client.All[fleet.EventAccount](t.Context(), d.tenant(t), "/v1/events/ledger", map[string][]string{"tenant": {string(d.Tenant)}})
-		return err == nil && !slices.ContainsFunc(accounts, func(a fleet.EventAccount) bool { return a.Spooled > 0 })
+		accounts, err = client.All[fleet.EventLedger](t.Context(), d.tenant(t), "/v1/events/ledger", map[string][]string{"tenant": {string(d.Tenant)}})
+		return err == nil && !slices.ContainsFunc(accounts, func(a fleet.EventLedger) bool { return a.Spooled > 0 })
 	})
 	stored := uint64(0)
 	for _, a := range accounts {
-		if stored += a.Stored; !a.Balances || a.Detected != a.Stored || a.Surplus > 0 {
+		if stored += a.Stored; !a.Balanced || a.Detected != a.Stored || a.Surplus > 0 {
 			t.Errorf("%+v", a)
 		}
 	}

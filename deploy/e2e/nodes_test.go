@@ -164,7 +164,7 @@ func poll(t *testing.T, id *identity.Identity, address string) error {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = client.Post[fleet.HeadSet](t.Context(), cl, "/v1/edge/poll", fleet.Report{Node: id.Trust.Node, Boot: "b1", Sent: time.Now().UTC(), Heads: []fleet.HeadReport{}})
+	_, err = client.Post[fleet.ManifestSet](t.Context(), cl, "/v1/edge/poll", fleet.Report{Node: id.Trust.Node, Boot: "b1", Sent: time.Now().UTC(), Manifests: []fleet.ManifestReport{}})
 	return err
 }
 

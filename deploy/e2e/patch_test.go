@@ -157,7 +157,7 @@ func (p patched) becomes(state fleet.NodeRolloutState) fleet.NodeRollout {
 			return false
 		}
 		r = all.Items[0]
-		if r.State != state && r.State.Ended() {
+		if r.State != state && r.State.IsTerminal() {
 			for _, c := range p.hosts {
 				p.t.Log(c.id, c.log)
 			}
@@ -208,7 +208,7 @@ func TestAPatchPlanReachesTheHostsWaveByWave(t *testing.T) {
 		all, err := client.All[fleet.Node](t.Context(), p.client(), "/v1/nodes", nil)
 		ready := 0
 		for _, n := range all {
-			if n.Observed.Serving && n.Observed.Host != nil && n.Observed.Host.System.OS == "debian 12" {
+			if n.Observed.Serving && n.Observed.Supervisor != nil && n.Observed.Supervisor.System.OS == "debian 12" {
 				ready++
 			}
 		}

@@ -25,7 +25,7 @@ func (d *disaster) rollout(code int, says string, args ...string) {
 // waves has releases go to one node more in each wave, which is watched for so many seconds.
 func (d *disaster) waves(bakes ...int) {
 	d.t.Helper()
-	p := fleet.RolloutPolicy{MaxUnavailable: 1, Probation: 1, Patience: 15}
+	p := fleet.RolloutPolicy{MaxUnavailable: 1, Probation: 1, HoldTimeout: 15}
 	for i, bake := range bakes {
 		p.Waves = append(p.Waves, fleet.WaveSpec{Nodes: i + 1, Bake: bake})
 	}
@@ -62,8 +62,8 @@ func (d *disaster) reaches(what string, ok func(fleet.NodeRollout) bool) {
 
 // took counts the nodes of a rollout that run its release, or are about to.
 func took(r fleet.NodeRollout) (n int) {
-	for _, t := range r.Turns {
-		if t.Took() {
+	for _, t := range r.Updates {
+		if t.MayRunRelease() {
 			n++
 		}
 	}
@@ -71,7 +71,7 @@ func took(r fleet.NodeRollout) (n int) {
 }
 
 // switches holds while a node switches.
-func switches(r fleet.NodeRollout) bool { return took(r) == 1 && r.Turns[0].HoldsSlot() }
+func switches(r fleet.NodeRollout) bool { return took(r) == 1 && r.Updates[0].HoldsSlot() }
 
 // stays holds that the canary ends its switch, and that no other node begins one although nothing but the hold is in its way.
 func (d *disaster) stays() {
@@ -81,7 +81,7 @@ func (d *disaster) stays() {
 		if n := took(r); n != 1 {
 			d.t.Fatalf("%d nodes took the release of a rollout that is %s", n, r.Stage())
 		}
-		return r.Turns[0].State == fleet.TurnCommitted && time.Since(r.Turns[0].Since) > looks
+		return r.Updates[0].State == fleet.NodeUpdateCommitted && time.Since(r.Updates[0].Since) > looks
 	})
 }
 
@@ -93,7 +93,7 @@ func (d *disaster) runs(release string) {
 		d.t.Fatalf("%d nodes: %v", len(nodes), err)
 	}
 	for _, n := range nodes {
-		if h := n.Observed.Host; h == nil || h.Release != release {
+		if h := n.Observed.Supervisor; h == nil || h.Release != release {
 			d.t.Errorf("node %s does not run %s: %+v", n.ID, release, h)
 		}
 	}
@@ -118,7 +118,7 @@ func TestPeopleDirectRolloutsThatGoOn(t *testing.T) {
 	d.rollout(fleet.ExitConflict, "it is paused", "promote")
 	d.stays()
 	d.rollout(fleet.ExitOK, "goes on", "resume")
-	d.reaches("watches the second node", func(r fleet.NodeRollout) bool { return r.Wave == 1 && !r.Bake.IsZero() })
+	d.reaches("watches the second node", func(r fleet.NodeRollout) bool { return r.Wave == 1 && !r.BakeUntil.IsZero() })
 	d.rollout(fleet.ExitTimeout, "is not succeeded", "wait", "--timeout", "1s")
 	d.rollout(fleet.ExitOK, "goes on: no verdict is waited for", "promote", "--reason", "no traffic at night")
 	d.rollout(fleet.ExitOK, "succeeded", "wait")
@@ -159,8 +159,8 @@ func (d *disaster) stuck() {
 	d.rollout(fleet.ExitOK, "has begun", "start", "1.0.2")
 	var canary string
 	d.reaches("watches its canary", func(r fleet.NodeRollout) bool {
-		canary = string(r.Turns[0].Node)
-		return !r.Bake.IsZero()
+		canary = string(r.Updates[0].Node)
+		return !r.BakeUntil.IsZero()
 	})
 	d.rollout(fleet.ExitOK, "goes on", "slow", "--max-unavailable", "1", "--bake", "1h")
 	d.reaches("bakes for an hour", func(r fleet.NodeRollout) bool { return r.Policy.Waves[0].Bake == 3600 })

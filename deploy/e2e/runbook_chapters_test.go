@@ -145,7 +145,7 @@ func (l *life) edgeNodes() {
 	r.does("fleetctl node uncordon NODE", "NODE", "n1")
 	r.says(r.tries("fleetctl node unlock NODE --reason 'the copy in rack 7 is off and wiped'", "NODE", "n1").stderr, "not locked")
 	r.does("fleetctl node revoke NODE --yes", "NODE", "n2")
-	if _, err := client.Post[fleet.HeadSet](l.t.Context(), lost.client, "/v1/edge/poll", fleet.Report{Node: "n2", Boot: "b1", Sent: time.Now(), Heads: []fleet.HeadReport{}}); err == nil {
+	if _, err := client.Post[fleet.ManifestSet](l.t.Context(), lost.client, "/v1/edge/poll", fleet.Report{Node: "n2", Boot: "b1", Sent: time.Now(), Manifests: []fleet.ManifestReport{}}); err == nil {
 		l.t.Error("a revoked node is served")
 	}
 	_, err = c.enrol(l.m1.must("node", "join-token"), "n3", time.Now())

@@ -221,7 +221,7 @@ func (s *secrets) learnCluster(v *state.View, open func(fleet.Sealed, []byte) []
 		s.t.Fatal("the snapshot has no cluster")
 	}
 	classes := map[fleet.SecretName]string{
-		fleet.SecretMemberCA: classCA, fleet.SecretNodeCA: classCA, fleet.SecretAPICA: classCA, fleet.SecretHeadKey: classHead, fleet.SecretAuditKey: classAudit, fleet.SecretGroupMaster: classMaster,
+		fleet.SecretMemberCA: classCA, fleet.SecretNodeCA: classCA, fleet.SecretAPICA: classCA, fleet.SecretManifestKey: classHead, fleet.SecretAuditKey: classAudit, fleet.SecretGroupMaster: classMaster,
 	}
 	for name, sealed := range c.Secrets {
 		plain := open(sealed, keyring.SecretAAD(c.ID, name))
@@ -313,7 +313,7 @@ func (s *secrets) provision() {
 	ctx, tenant := s.t.Context(), s.tenant(s.t)
 	s.own = "own.shop.example"
 	const origin = "https://127.0.0.9:9443"
-	h, err := client.Post[client.HostView](ctx, tenant, tenantPath(s.Tenant, "hosts"), client.HostCreate{Name: string(s.own), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock, Certificate: string(fleet.CertificateOwn)})
+	h, err := client.Post[client.HostView](ctx, tenant, tenantPath(s.Tenant, "hosts"), client.HostCreate{Name: string(s.own), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock, Certificate: string(fleet.CertificateUploaded)})
 	if err != nil {
 		s.t.Fatal(err)
 	}

@@ -137,7 +137,7 @@ func (a *apart) opensNothing(t *testing.T, disk string, old, fresh map[fleet.Hos
 	if err != nil {
 		t.Fatal(err)
 	}
-	set, err := client.Post[fleet.HeadSet](t.Context(), c, "/v1/edge/poll", fleet.Report{Node: good.Trust.Node, Boot: "b1", Sent: time.Now().UTC(), Heads: []fleet.HeadReport{}})
+	set, err := client.Post[fleet.ManifestSet](t.Context(), c, "/v1/edge/poll", fleet.Report{Node: good.Trust.Node, Boot: "b1", Sent: time.Now().UTC(), Manifests: []fleet.ManifestReport{}})
 	if err != nil || set.Envelope == nil {
 		t.Fatalf("%+v, %v", set, err)
 	}

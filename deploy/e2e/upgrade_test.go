@@ -253,7 +253,7 @@ func (u *upgraded) renew(n *node, operation string) {
 	if err != nil {
 		u.t.Fatal(err)
 	}
-	answer, err := client.Post[fleet.EnrolResponse](u.t.Context(), u.client(), "/v1/edge/renew", request)
+	answer, err := client.Post[fleet.EnrollResponse](u.t.Context(), u.client(), "/v1/edge/renew", request)
 	if err != nil {
 		u.t.Fatal(err)
 	}

@@ -170,7 +170,7 @@ func (c *checker) heads() {
 		}
 	}
 	for _, n := range c.view.Nodes() {
-		for _, r := range n.Observed.Heads {
+		for _, r := range n.Observed.Manifests {
 			if h, ok := c.view.Head(n.Spec.Group, r.Kind); !ok || h.Version.Compare(r.Version) < 0 {
 				c.say("node %s has head %s at %v, the fleet is at %v", n.ID, r.Kind, r.Version, h.Version)
 			}

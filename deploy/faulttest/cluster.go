@@ -246,9 +246,9 @@ func parse(b []byte) (*x509.Certificate, error) {
 }
 
 // heard takes a head that a member sent to nodes.
-func (c *Cluster) heard(from fleet.MemberID, signed fleet.SignedHead) {
+func (c *Cluster) heard(from fleet.MemberID, signed fleet.SignedManifest) {
 	var known []ed25519.PublicKey
-	for _, k := range c.record.HeadKeys {
+	for _, k := range c.record.ManifestKeys {
 		known = append(known, k)
 	}
 	h, err := manifest.Verify(signed, known)
@@ -256,7 +256,7 @@ func (c *Cluster) heard(from fleet.MemberID, signed fleet.SignedHead) {
 		c.fail("%s published a head that does not verify: %w", from, err)
 		return
 	}
-	c.Ledger.Published(from, fleet.GroupHead{Group: h.Group, Kind: h.Kind, Version: h.Version, Root: h.Root})
+	c.Ledger.Published(from, fleet.GroupManifest{Group: h.Group, Kind: h.Kind, Version: h.Version, Root: h.Root})
 }
 
 // heal ends every fault and starts whoever is down, or has a disk that failed.

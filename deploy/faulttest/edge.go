@@ -20,7 +20,7 @@ import (
 
 // EdgeNode is an edge host in so far as the members know it: an identity with which it sends the events of a tenant.
 type EdgeNode struct {
-	fleet.EnrolResponse
+	fleet.EnrollResponse
 	Source *mtls.Source
 	Tenant fleet.TenantID
 	// Buses are where the members' NATS servers listen: nodes reach them whatever happens between members.
@@ -52,9 +52,9 @@ func (p *Processes) Enrol(ctx context.Context, id fleet.NodeID) (EdgeNode, error
 	); err != nil {
 		return n, err
 	}
-	if err := p.made(ctx, "/v1/edge/enrol", fleet.EnrolRequest{
+	if err := p.made(ctx, "/v1/edge/enrol", fleet.EnrollRequest{
 		Token: made.Secret, Node: id, CSR: string(csr), HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Sent: time.Now(),
-	}, &n.EnrolResponse); err != nil {
+	}, &n.EnrollResponse); err != nil {
 		return n, err
 	}
 	encoded, err := mtls.EncodeKey(key)

@@ -36,14 +36,14 @@ type said struct {
 
 type headVersion struct {
 	group   fleet.GroupName
-	kind    fleet.HeadKind
+	kind    fleet.ManifestKind
 	version fleet.Version
 }
 
 type memberHead struct {
 	member fleet.MemberID
 	group  fleet.GroupName
-	kind   fleet.HeadKind
+	kind   fleet.ManifestKind
 }
 
 // Mutation is what a client asked for.
@@ -109,7 +109,7 @@ func (l *Ledger) Applied(m fleet.MemberID, v *state.View, whole bool) {
 }
 
 // head is called with mu held.
-func (l *Ledger) head(m fleet.MemberID, h fleet.GroupHead) {
+func (l *Ledger) head(m fleet.MemberID, h fleet.GroupManifest) {
 	v := headVersion{h.Group, h.Kind, h.Version}
 	if root, known := l.heads[v]; known && root != h.Root {
 		l.violated("head %v stands for %s and for %s", v, root.Short(), h.Root.Short())
@@ -134,7 +134,7 @@ func (l *Ledger) Restarted(m fleet.MemberID) {
 }
 
 // Published notes a head that was sent to nodes: it must have been committed.
-func (l *Ledger) Published(m fleet.MemberID, h fleet.GroupHead) {
+func (l *Ledger) Published(m fleet.MemberID, h fleet.GroupManifest) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	v := headVersion{h.Group, h.Kind, h.Version}

@@ -184,11 +184,11 @@ func (p *process) publish(_ string, data []byte) error {
 	if p.dead.Load() {
 		return errGone
 	}
-	var set fleet.HeadSet
+	var set fleet.ManifestSet
 	if err := json.Unmarshal(data, &set); err != nil {
 		return err
 	}
-	for _, signed := range set.Heads {
+	for _, signed := range set.Manifests {
 		p.cluster.heard(p.id, signed)
 	}
 	return nil

@@ -44,7 +44,7 @@ func (p *Processes) cutRestore(ctx context.Context, s Step) error {
 	var restoring sync.WaitGroup
 	var a answer
 	var failed error
-	restoring.Go(func() { a, failed = p.restore(ctx, follower.id, content, next, p.cluster.HeadKeys) })
+	restoring.Go(func() { a, failed = p.restore(ctx, follower.id, content, next, p.cluster.ManifestKeys) })
 	_ = sleep(ctx, s.For%cutRestoreWithin)
 	p.down(leader)
 	restoring.Wait()

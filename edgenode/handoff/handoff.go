@@ -60,7 +60,7 @@ func (s Socket) FD() (fd int, err error) {
 type Order struct {
 	Do Do `json:"do,omitempty"`
 	// Host is what the supervisor has to say to the control plane, each time that it changes.
-	Host *fleet.HostReport `json:"host,omitempty"`
+	Host *fleet.SupervisorReport `json:"host,omitempty"`
 }
 
 // Do is what a worker is to do.
@@ -86,7 +86,7 @@ type Word struct {
 	Held bool `json:"held,omitempty"`
 	// Heard is what a member of the control plane said last of what is the supervisor's: the assignment and the incarnation, if there
 	// are any. Each answer of a member is told, so that the supervisor knows whether the worker reaches one.
-	Heard *fleet.HeadSet `json:"heard,omitempty"`
+	Heard *fleet.ManifestSet `json:"heard,omitempty"`
 }
 
 // Child is the supervisor's side of one started worker.

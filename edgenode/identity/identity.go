@@ -36,7 +36,7 @@ const maxFile = 1 << 20
 // Identity is an enrolled node's.
 type Identity struct {
 	// Trust is what enrolment answered, without the certificate.
-	Trust fleet.EnrolResponse
+	Trust fleet.EnrollResponse
 	// Source is the certificate, which is renewed while the node runs.
 	Source *mtls.Source
 	// HPKE is the private key that opens key envelopes.
@@ -82,7 +82,7 @@ func (id *Identity) trust() error {
 	if id.API, err = mtls.PoolFromPEM([]byte(t.APICA)); err != nil {
 		return fmt.Errorf("api CA: %w", err)
 	}
-	for _, k := range t.HeadKeys {
+	for _, k := range t.ManifestKeys {
 		if len(k) != ed25519.PublicKeySize {
 			return fleet.Invalid("head_keys", "a head key of %d bytes", len(k))
 		}
@@ -136,7 +136,7 @@ func NewKeys(dir string) (Keys, error) {
 }
 
 // Save stores a new identity. The trust file comes last: until it is there the node counts as not enrolled.
-func Save(dir string, k Keys, r fleet.EnrolResponse) error {
+func Save(dir string, k Keys, r fleet.EnrollResponse) error {
 	if err := writeFile(dir, hpkeFile, k.HPKEPrivate); err != nil {
 		return err
 	}
@@ -151,11 +151,11 @@ func Save(dir string, k Keys, r fleet.EnrolResponse) error {
 
 // Renew replaces the certificate with its key, and what is trusted but for what enrolment pinned: whose heads are obeyed
 // is changed by the recovery key, not by whoever answers renewals.
-func Renew(dir string, keyPEM []byte, r fleet.EnrolResponse) error {
+func Renew(dir string, keyPEM []byte, r fleet.EnrollResponse) error {
 	if b, err := os.ReadFile(filepath.Join(dir, trustFile)); err == nil {
-		var pinned fleet.EnrolResponse
+		var pinned fleet.EnrollResponse
 		if json.Unmarshal(b, &pinned) == nil && len(pinned.RecoveryKey) > 0 {
-			r.Incarnation, r.HeadKeys, r.RecoveryKey = pinned.Incarnation, pinned.HeadKeys, pinned.RecoveryKey
+			r.Incarnation, r.ManifestKeys, r.RecoveryKey = pinned.Incarnation, pinned.ManifestKeys, pinned.RecoveryKey
 		}
 	}
 	check := Identity{Trust: r}

@@ -120,7 +120,7 @@ func (e edge) patches(p fleet.PatchPlan) (string, error) {
 func (e edge) report() fleet.PatchReport { return e.system().Read().Patch }
 
 func plan(reboot bool, packages ...string) fleet.PatchPlan {
-	p := fleet.PatchPlan{Name: "july", For: "CVE-2027-1234", OS: "debian 12", Reboot: reboot}
+	p := fleet.PatchPlan{Name: "july", Description: "CVE-2027-1234", OS: "debian 12", Reboot: reboot}
 	for _, text := range packages {
 		name, version, _ := strings.Cut(text, "=")
 		p.Packages = append(p.Packages, fleet.PackageVersion{Name: name, Version: version})

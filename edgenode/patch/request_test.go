@@ -46,7 +46,7 @@ func TestWhatTheSupervisorAsksForIsDoneOnceAndOnlyIfPeopleSignedIt(t *testing.T)
 		}
 		err = host(e.Work).Follow(t.Context(), read, func(context.Context) (fleet.PatchPlan, error) { return plan(false, "liba=1.1"), test.signed })
 		got := e.report()
-		if got.State != test.state || got.Order.Generation != test.did || e.Read("log") != test.log || !e.serves() {
+		if got.State != test.state || got.Assignment.Generation != test.did || e.Read("log") != test.log || !e.serves() {
 			t.Errorf("%s: %v: %+v; installed, in order:\n%s", test.name, err, got, e.Read("log"))
 		}
 		if refused := got.State == fleet.PatchFailed; refused != strings.Contains(got.Reason, "people never signed it") {

@@ -54,20 +54,20 @@ type waiting struct {
 }
 
 // Read returns how the system is now. It is cheap: the updates that wait are those of the last Count.
-func (s System) Read() fleet.HostSystem {
-	out := fleet.HostSystem{OS: s.release(), Kernel: kernel(), PackagesAt: s.changed("var/lib/dpkg/status"), ListsAt: s.listed(), RebootSince: s.rebootSince()}
+func (s System) Read() fleet.NodeSystem {
+	out := fleet.NodeSystem{OS: s.release(), Kernel: kernel(), PackagesAt: s.changed("var/lib/dpkg/status"), ListsAt: s.listed(), RebootSince: s.rebootSince()}
 	if w := s.seen(); !w.PackagesAt.IsZero() {
 		out.Counted, out.Security, out.Others = true, oldest(w.Security), oldest(w.Others)
 	}
 	if j, err := read(s.Plans); err == nil && j.State != "" {
 		out.Plans = j.Done
-		out.Patch = fleet.PatchReport{Plan: j.Plan.Name, State: j.State, Since: j.Since, Order: j.Order, Reason: strings.ToValidUTF8(j.Reason[:min(len(j.Reason), maxReported)], "")}
+		out.Patch = fleet.PatchReport{Plan: j.Plan.Name, State: j.State, Since: j.Since, Assignment: j.Order, Reason: strings.ToValidUTF8(j.Reason[:min(len(j.Reason), maxReported)], "")}
 	}
 	return out
 }
 
-func oldest(seen map[string]time.Time) fleet.WaitingUpdates {
-	w := fleet.WaitingUpdates{Count: len(seen)}
+func oldest(seen map[string]time.Time) fleet.PendingUpdates {
+	w := fleet.PendingUpdates{Count: len(seen)}
 	for _, t := range seen {
 		if w.Since.IsZero() || t.Before(w.Since) {
 			w.Since = t

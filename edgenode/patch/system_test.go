@@ -16,7 +16,7 @@ func TestAHostSaysWhichUpdatesWaitAndSinceWhen(t *testing.T) {
 	r.Offer("stable", "libc", "1.0", "", "")
 	r.Installs("liba", "libb", "libc")
 	s, monday := r.system(), time.Date(2027, 7, 5, 12, 0, 0, 0, time.UTC)
-	counts := func(now time.Time) fleet.HostSystem {
+	counts := func(now time.Time) fleet.NodeSystem {
 		t.Helper()
 		if err := s.Count(t.Context(), now); err != nil {
 			t.Fatal(err)
@@ -39,7 +39,7 @@ func TestAHostSaysWhichUpdatesWaitAndSinceWhen(t *testing.T) {
 		t.Errorf("it was counted twice in an hour: %+v", got)
 	}
 	tuesday, wednesday := monday.AddDate(0, 0, 1), monday.AddDate(0, 0, 2)
-	want := fleet.WaitingUpdates{Count: 1, Since: tuesday}
+	want := fleet.PendingUpdates{Count: 1, Since: tuesday}
 	if got := counts(tuesday); got.Security != want || got.Others != want {
 		t.Errorf("one security update and another one: %+v", got)
 	}
@@ -48,7 +48,7 @@ func TestAHostSaysWhichUpdatesWaitAndSinceWhen(t *testing.T) {
 	r.Offer("stable-security", "libc", "1.1", "", "")
 	r.Run("apt-get", "update")
 	r.touch("var/lib/apt/lists", tuesday)
-	if diff := cmp.Diff(fleet.WaitingUpdates{Count: 2, Since: tuesday}, counts(wednesday).Security); diff != "" {
+	if diff := cmp.Diff(fleet.PendingUpdates{Count: 2, Since: tuesday}, counts(wednesday).Security); diff != "" {
 		t.Errorf("a newer update does not begin anew: %s", diff)
 	}
 }

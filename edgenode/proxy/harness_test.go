@@ -189,7 +189,7 @@ func newEdge(t testing.TB, change func(*proxy.Options, *state.Host), origins ...
 	e.snapshot.Store(&state.Snapshot{
 		Hosts:      map[fleet.HostName]*state.Host{hostName: host, otherName: other},
 		Challenges: map[state.ChallengeKey]string{{Host: hostName, Token: "tok-1_A"}: "tok-1_A.thumb", {Host: "new.example.net", Token: "tok-2"}: "tok-2.thumb"},
-		Versions:   map[fleet.HeadKind]fleet.Version{fleet.HeadRuleset: {Incarnation: 1, Generation: 7}},
+		Versions:   map[fleet.ManifestKind]fleet.Version{fleet.ManifestRuleset: {Incarnation: 1, Generation: 7}},
 	})
 	var err error
 	if e.proxy, err = proxy.New(e.options); err != nil {

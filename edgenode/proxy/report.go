@@ -124,7 +124,7 @@ func (x *exchange) flushEvents() {
 	for _, ev := range f.events {
 		ev.RequestID, ev.ResponseStatus, ev.Time = x.id, f.status, x.start.UTC()
 		ev.NodeID, ev.Region, ev.Software = o.Node, o.Region, observability.Version
-		ev.Ruleset = x.snapshot.Versions[fleet.HeadRuleset]
+		ev.Ruleset = x.snapshot.Versions[fleet.ManifestRuleset]
 		if o.Where != nil {
 			ev.Country = o.Where(x.client.Addr()).Country
 		}

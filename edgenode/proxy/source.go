@@ -184,7 +184,7 @@ func (l *limiter) wait(ctx context.Context, d time.Duration, most int) bool {
 }
 
 // Busiest are the keys that rate limits counted most since the last call.
-func (p *Proxy) Busiest() []fleet.Counted { return p.limiter.counter.Busiest() }
+func (p *Proxy) Busiest() []fleet.RateCount { return p.limiter.counter.Busiest() }
 
 // Weigh takes what other nodes counted of the keys that Busiest returned.
-func (p *Proxy) Weigh(own, others []fleet.Counted) { p.limiter.counter.Weigh(own, others) }
+func (p *Proxy) Weigh(own, others []fleet.RateCount) { p.limiter.counter.Weigh(own, others) }

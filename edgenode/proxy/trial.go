@@ -48,8 +48,8 @@ func lockedOut(all []fleet.TenantCounters, trials map[fleet.HostName]*state.Tria
 	for _, name := range slices.Sorted(maps.Keys(trials)) {
 		t := trials[name]
 		i, known := slices.BinarySearchFunc(all, t.Before.Tenant, func(c fleet.TenantCounters, id fleet.TenantID) int { return cmp.Compare(c.Tenant, id) })
-		if n := t.LockedOut(); known && n > all[i].LockedOut {
-			all[i].Closed, all[i].LockedOut = name, n
+		if n := t.LockedOut(); known && n > all[i].LockedOutClients {
+			all[i].LockedOutHost, all[i].LockedOutClients = name, n
 		}
 	}
 }

@@ -71,8 +71,8 @@ func TestTheCanaryTellsWhomAChangeLocksOut(t *testing.T) {
 					get(client+1, uri)
 				}
 			}
-			if got := e.proxy.Counters()[0]; got.LockedOut != test.want || (got.Closed == hostName) != (test.want > 0) {
-				t.Errorf("%d are locked out of %q, want %d", got.LockedOut, got.Closed, test.want)
+			if got := e.proxy.Counters()[0]; got.LockedOutClients != test.want || (got.LockedOutHost == hostName) != (test.want > 0) {
+				t.Errorf("%d are locked out of %q, want %d", got.LockedOutClients, got.LockedOutHost, test.want)
 			}
 		})
 	}

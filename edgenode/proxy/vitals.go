@@ -17,10 +17,10 @@ type vitals struct {
 }
 
 // Vitals are the totals since the process started, without what the system knows of it.
-func (p *Proxy) Vitals() fleet.Vitals {
+func (p *Proxy) Vitals() fleet.HealthMetrics {
 	c := p.vitals
-	v := fleet.Vitals{
-		Requests: c.requests.Load(), Errors: c.errors.Load(), Own: c.own.Load(), Faults: c.faults.Load(), Blocked: c.blocked.Load(), TLSFailures: c.tlsFailures.Load(),
+	v := fleet.HealthMetrics{
+		Requests: c.requests.Load(), Errors: c.errors.Load(), EdgeErrors: c.own.Load(), Faults: c.faults.Load(), Blocked: c.blocked.Load(), TLSFailures: c.tlsFailures.Load(),
 		Panics: c.panics.Load(), Detected: c.detected.Load(), Latency: make([]uint64, len(fleet.LatencyBounds)+1),
 	}
 	for i := range v.Latency {

@@ -48,12 +48,12 @@ func TestVitalsTellWhatTheEdgeDidFromWhatTheOriginDid(t *testing.T) {
 	if conn, err := tls.Dial("tcp", e.https.Addr().String(), &tls.Config{ServerName: "unknown.example.com", InsecureSkipVerify: true}); err == nil {
 		t.Error(conn.Close(), "an unknown name was served")
 	}
-	var v fleet.Vitals
+	var v fleet.HealthMetrics
 	eventually(t, "all is counted", func() bool {
 		v = e.proxy.Vitals()
 		return v.Requests == 6 && v.TLSFailures > 0
 	})
-	if v.Errors != 3 || v.Own != 2 || v.Faults != 1 || v.Blocked != 1 || v.TLSFailures != 1 {
+	if v.Errors != 3 || v.EdgeErrors != 2 || v.Faults != 1 || v.Blocked != 1 || v.TLSFailures != 1 {
 		t.Errorf("vitals %+v", v)
 	}
 	var all uint64

@@ -74,7 +74,7 @@ func (c *Counter) Take(key uint64, l fleet.RateLimit, now time.Time) (wait time.
 	k, at := s.slot(key), now.UnixNano()
 	k.asked++
 	due := max(k.due, at)
-	wait = max(0, time.Duration(due-at)-time.Duration(l.AtOnce()-1)*l.Interval())
+	wait = max(0, time.Duration(due-at)-time.Duration(l.EffectiveBurst()-1)*l.Interval())
 	if wait > l.Delay() {
 		return wait, false
 	}
@@ -87,19 +87,19 @@ func (c *Counter) Take(key uint64, l fleet.RateLimit, now time.Time) (wait time.
 const fewest = 3
 
 // Busiest returns the keys that were asked for most since the last call. What the others said of them is forgotten.
-func (c *Counter) Busiest() []fleet.Counted {
+func (c *Counter) Busiest() []fleet.RateCount {
 	all := c.sets.Load()
 	if all == nil {
 		return nil
 	}
-	var list []fleet.Counted
+	var list []fleet.RateCount
 	for i := range all {
 		s := &all[i]
 		s.mu.Lock()
 		for j := range s.slots {
 			k := &s.slots[j]
 			if k.asked >= fewest {
-				list = append(list, fleet.Counted{Key: k.key, Count: k.asked})
+				list = append(list, fleet.RateCount{Key: k.key, Count: k.asked})
 			} else {
 				k.weight = 1
 			}
@@ -107,13 +107,15 @@ func (c *Counter) Busiest() []fleet.Counted {
 		}
 		s.mu.Unlock()
 	}
-	slices.SortFunc(list, func(a, b fleet.Counted) int { return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Key, b.Key)) })
-	return list[:min(len(list), fleet.MaxCounted)]
+	slices.SortFunc(list, func(a, b fleet.RateCount) int {
+		return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Key, b.Key))
+	})
+	return list[:min(len(list), fleet.MaxRateCounts)]
 }
 
 // Weigh takes what the other nodes said of the keys that Busiest returned: from now on, one request here stands for its share
 // of all. Without an answer, own is enough: each counts for itself again.
-func (c *Counter) Weigh(own, others []fleet.Counted) {
+func (c *Counter) Weigh(own, others []fleet.RateCount) {
 	more := make(map[uint64]uint32, len(others))
 	for _, o := range others {
 		more[o.Key] = o.Count

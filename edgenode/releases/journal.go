@@ -20,10 +20,10 @@ type Journal struct {
 	Release  string `json:"release,omitempty"`
 	Previous string `json:"previous,omitempty"`
 	// Assignment is the highest that the host accepted, State how far it got with it, and since when, and why not further.
-	Assignment fleet.Assignment `json:"assignment,omitzero"`
-	State      fleet.HostState  `json:"state,omitempty"`
-	Since      time.Time        `json:"since,omitzero"`
-	Reason     string           `json:"reason,omitempty"`
+	Assignment fleet.Assignment      `json:"assignment,omitzero"`
+	State      fleet.SupervisorState `json:"state,omitempty"`
+	Since      time.Time             `json:"since,omitzero"`
+	Reason     string                `json:"reason,omitempty"`
 	// Crashes are when workers of Release ended that nobody had asked to.
 	Crashes []time.Time `json:"crashes,omitempty"`
 	// Tried is the release whose supervisor was started and has not proved itself yet.
@@ -37,9 +37,9 @@ type Journal struct {
 }
 
 // Moved is j one step further with its assignment.
-func (j Journal) Moved(state fleet.HostState, reason string, now time.Time) Journal {
+func (j Journal) Moved(state fleet.SupervisorState, reason string, now time.Time) Journal {
 	j.State, j.Reason, j.Since = state, reason, now
-	if next := j.Assignment.Release; state == fleet.HostCommitted && j.Assignment.Kind == "" && next != j.Release {
+	if next := j.Assignment.Release; state == fleet.SupervisorCommitted && j.Assignment.Kind == "" && next != j.Release {
 		before := j.Release
 		if next == j.Previous {
 			before = "" // the fleet went back from it: it is not good
@@ -51,16 +51,16 @@ func (j Journal) Moved(state fleet.HostState, reason string, now time.Time) Jour
 
 // Patching reports whether a patch plan is being applied to the host: that goes on when the host and the supervisor start anew.
 func (j Journal) Patching() bool {
-	return j.Assignment.Kind == fleet.ReleaseHostPatch && (j.State == fleet.HostSwitching || j.State == fleet.HostProbation)
+	return j.Assignment.Kind == fleet.ReleaseHostPatch && (j.State == fleet.SupervisorSwitching || j.State == fleet.SupervisorProbation)
 }
 
 // Recovered is j after the supervisor started anew. A release that had not passed its probation does not run again: it may be what
 // ended the host.
 func (j Journal) Recovered(now time.Time) Journal {
-	if j.Patching() || j.State != fleet.HostSwitching && j.State != fleet.HostProbation {
+	if j.Patching() || j.State != fleet.SupervisorSwitching && j.State != fleet.SupervisorProbation {
 		return j
 	}
-	return j.Moved(fleet.HostReverted, fmt.Sprintf("the host or its supervisor ended while release %s was in state %s", j.Assignment.Release, j.State), now)
+	return j.Moved(fleet.SupervisorReverted, fmt.Sprintf("the host or its supervisor ended while release %s was in state %s", j.Assignment.Release, j.State), now)
 }
 
 // Restarted is j after the supervisor's process began anew. A release whose own supervisor did not last is given up, or it would end the service
@@ -95,14 +95,14 @@ func (j Journal) Crashed(now time.Time) Journal {
 func (j Journal) Dropped(reason string, now time.Time) Journal {
 	reason = fmt.Sprintf("release %s is given up: %s", j.Release, reason)
 	j.Release, j.Previous, j.Crashes, j.FirstTry = j.Previous, "", nil, false
-	if j.State == fleet.HostCommitted || j.State == "" {
-		j = j.Moved(fleet.HostReverted, reason, now)
+	if j.State == fleet.SupervisorCommitted || j.State == "" {
+		j = j.Moved(fleet.SupervisorReverted, reason, now)
 	}
 	return j
 }
 
 // keeps reports whether the host may still need a release.
 func (j Journal) keeps(version string) bool {
-	onItsWay := []fleet.HostState{fleet.HostStaging, fleet.HostStaged, fleet.HostSwitching, fleet.HostProbation}
+	onItsWay := []fleet.SupervisorState{fleet.SupervisorStaging, fleet.SupervisorStaged, fleet.SupervisorSwitching, fleet.SupervisorProbation}
 	return version == j.Release || version == j.Previous || version == j.Assignment.Release && slices.Contains(onItsWay, j.State)
 }

@@ -124,7 +124,7 @@ func (d *Disk) Program(version, name string) (string, error) {
 }
 
 // Has reports whether the disk has the programs of a release whole.
-func (d *Disk) Has(version string, p fleet.Programs) bool {
+func (d *Disk) Has(version string, p fleet.Binaries) bool {
 	have, err := d.programs(version)
 	if err != nil || have.Worker != p.Worker || (have.Supervisor == nil) != (p.Supervisor == nil) {
 		return false
@@ -136,8 +136,8 @@ func (d *Disk) Has(version string, p fleet.Programs) bool {
 	return err == nil
 }
 
-func (d *Disk) programs(version string) (fleet.Programs, error) {
-	var p fleet.Programs
+func (d *Disk) programs(version string) (fleet.Binaries, error) {
+	var p fleet.Binaries
 	b, err := os.ReadFile(filepath.Join(d.dir, version, programsFile))
 	if err != nil {
 		return p, fmt.Errorf("release %s: %w", version, err)
@@ -149,7 +149,7 @@ func (d *Disk) programs(version string) (fleet.Programs, error) {
 }
 
 // Add makes a release of files that Part named. They are verified once more, and whole on the disk when it returns nil.
-func (d *Disk) Add(version string, p fleet.Programs) error {
+func (d *Disk) Add(version string, p fleet.Binaries) error {
 	dir := filepath.Join(d.dir, partPrefix+version)
 	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil {
 		return fmt.Errorf("add release %s: %w", version, err)
@@ -194,7 +194,7 @@ func (d *Disk) sweep() {
 		switch {
 		case name == journalFile, j.keeps(name):
 			continue
-		case strings.HasPrefix(name, partPrefix) && j.State == fleet.HostStaging:
+		case strings.HasPrefix(name, partPrefix) && j.State == fleet.SupervisorStaging:
 			continue // the download goes on where it ended
 		}
 		if err := os.RemoveAll(filepath.Join(d.dir, name)); err != nil {

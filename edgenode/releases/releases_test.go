@@ -38,7 +38,7 @@ func (h *host) step(next func(releases.Journal) releases.Journal) {
 	}
 }
 
-func (h *host) moves(state fleet.HostState) {
+func (h *host) moves(state fleet.SupervisorState) {
 	h.t.Helper()
 	h.step(func(j releases.Journal) releases.Journal { return j.Moved(state, "", time.Now()) })
 }
@@ -48,13 +48,13 @@ func (h *host) assigned(version string) {
 	h.t.Helper()
 	h.step(func(j releases.Journal) releases.Journal {
 		j.Assignment.Release = version
-		return j.Moved(fleet.HostStaging, "", time.Now())
+		return j.Moved(fleet.SupervisorStaging, "", time.Now())
 	})
 }
 
-func programs(version string) (p fleet.Programs, text string) {
+func programs(version string) (p fleet.Binaries, text string) {
 	text = "program of " + version
-	return fleet.Programs{Worker: fleet.Content{Digest: fleet.DigestOf([]byte(text)), Size: int64(len(text))}}, text
+	return fleet.Binaries{Worker: fleet.Content{Digest: fleet.DigestOf([]byte(text)), Size: int64(len(text))}}, text
 }
 
 // fetched puts a release on the disk.
@@ -77,9 +77,9 @@ func (h *host) takes(version string) {
 	h.t.Helper()
 	h.assigned(version)
 	h.fetched(version)
-	h.moves(fleet.HostSwitching)
-	h.moves(fleet.HostProbation)
-	h.moves(fleet.HostCommitted)
+	h.moves(fleet.SupervisorSwitching)
+	h.moves(fleet.SupervisorProbation)
+	h.moves(fleet.SupervisorCommitted)
 	h.disk.Sweep()
 }
 
@@ -107,21 +107,21 @@ func TestAfterAPowerCutAtAnyStepTheLastGoodReleaseRuns(t *testing.T) {
 		do   func(h *host)
 		// runs, before and state are what the host has after the cut, disk is what its directory has.
 		runs, before string
-		state        fleet.HostState
+		state        fleet.SupervisorState
 		disk         string
 	}{
-		{"before it", func(*host) {}, "1.1.0", "1.0.0", fleet.HostCommitted, "1.0.0 1.1.0"},
-		{"assigned", func(h *host) { h.assigned("1.2.0") }, "1.1.0", "1.0.0", fleet.HostStaging, "1.0.0 1.1.0"},
+		{"before it", func(*host) {}, "1.1.0", "1.0.0", fleet.SupervisorCommitted, "1.0.0 1.1.0"},
+		{"assigned", func(h *host) { h.assigned("1.2.0") }, "1.1.0", "1.0.0", fleet.SupervisorStaging, "1.0.0 1.1.0"},
 		{"half fetched", func(h *host) {
 			if err := os.WriteFile(h.disk.Part(p.Worker), []byte(text[:5]), 0o600); err != nil {
 				t.Fatal(err)
 			}
-		}, "1.1.0", "1.0.0", fleet.HostStaging, part + " 1.0.0 1.1.0"},
-		{"fetched", func(h *host) { h.fetched("1.2.0") }, "1.1.0", "1.0.0", fleet.HostStaging, "1.0.0 1.1.0 1.2.0"},
-		{"staged", func(h *host) { h.moves(fleet.HostStaged) }, "1.1.0", "1.0.0", fleet.HostStaged, "1.0.0 1.1.0 1.2.0"},
-		{"switching", func(h *host) { h.moves(fleet.HostSwitching) }, "1.1.0", "1.0.0", fleet.HostReverted, "1.0.0 1.1.0"},
-		{"on probation", func(h *host) { h.moves(fleet.HostProbation) }, "1.1.0", "1.0.0", fleet.HostReverted, "1.0.0 1.1.0"},
-		{"committed", func(h *host) { h.moves(fleet.HostCommitted) }, "1.2.0", "1.1.0", fleet.HostCommitted, "1.1.0 1.2.0"},
+		}, "1.1.0", "1.0.0", fleet.SupervisorStaging, part + " 1.0.0 1.1.0"},
+		{"fetched", func(h *host) { h.fetched("1.2.0") }, "1.1.0", "1.0.0", fleet.SupervisorStaging, "1.0.0 1.1.0 1.2.0"},
+		{"staged", func(h *host) { h.moves(fleet.SupervisorStaged) }, "1.1.0", "1.0.0", fleet.SupervisorStaged, "1.0.0 1.1.0 1.2.0"},
+		{"switching", func(h *host) { h.moves(fleet.SupervisorSwitching) }, "1.1.0", "1.0.0", fleet.SupervisorReverted, "1.0.0 1.1.0"},
+		{"on probation", func(h *host) { h.moves(fleet.SupervisorProbation) }, "1.1.0", "1.0.0", fleet.SupervisorReverted, "1.0.0 1.1.0"},
+		{"committed", func(h *host) { h.moves(fleet.SupervisorCommitted) }, "1.2.0", "1.1.0", fleet.SupervisorCommitted, "1.1.0 1.2.0"},
 	}
 	for last, cut := range steps {
 		t.Run(cut.name, func(t *testing.T) {
@@ -142,7 +142,7 @@ func TestAfterAPowerCutAtAnyStepTheLastGoodReleaseRuns(t *testing.T) {
 			if got := h.has(); got != cut.disk {
 				t.Errorf("the disk has %q, want %q", got, cut.disk)
 			}
-			if (j.State == fleet.HostReverted) != (j.Reason != "") {
+			if (j.State == fleet.SupervisorReverted) != (j.Reason != "") {
 				t.Errorf("state %s for the reason %q", j.State, j.Reason)
 			}
 		})
@@ -166,7 +166,7 @@ func TestThreeCrashesWithinAWindowBringTheReleaseBeforeBack(t *testing.T) {
 	}
 	crash(h, 12*time.Minute)
 	crash(h, 13*time.Minute)
-	if j := h.disk.Journal(); j.Release != "1.0.0" || j.State != fleet.HostReverted || !strings.Contains(j.Reason, "1.1.0") {
+	if j := h.disk.Journal(); j.Release != "1.0.0" || j.State != fleet.SupervisorReverted || !strings.Contains(j.Reason, "1.1.0") {
 		t.Fatalf("after the third crash: %+v", j)
 	}
 	for range 4 { // the installed program has nothing before it

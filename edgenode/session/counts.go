@@ -33,7 +33,7 @@ func (s *Session) compare(ctx context.Context) {
 	}
 }
 
-func (s *Session) othersCount(ctx context.Context, own []fleet.Counted) []fleet.Counted {
+func (s *Session) othersCount(ctx context.Context, own []fleet.RateCount) []fleet.RateCount {
 	ctx, cancel := context.WithTimeout(ctx, countInterval/2)
 	defer cancel()
 	body, err := json.Marshal(own)
@@ -41,7 +41,7 @@ func (s *Session) othersCount(ctx context.Context, own []fleet.Counted) []fleet.
 		return nil
 	}
 	reply, err := s.bus.Request(ctx, s.options.Node.CountSubject(), body)
-	var others []fleet.Counted
+	var others []fleet.RateCount
 	if err != nil || len(reply.Data) > 64<<10 || json.Unmarshal(reply.Data, &others) != nil {
 		return nil
 	}

@@ -105,40 +105,40 @@ func (s *Session) poll(ctx context.Context) bool {
 	return s.apply(ctx, set)
 }
 
-func (s *Session) pollBus(ctx context.Context, body []byte) (fleet.HeadSet, error) {
+func (s *Session) pollBus(ctx context.Context, body []byte) (fleet.ManifestSet, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	reply, err := s.bus.Request(ctx, s.options.Node.PollSubject(), body)
 	if err != nil {
-		return fleet.HeadSet{}, fmt.Errorf("poll by nats: %w", err)
+		return fleet.ManifestSet{}, fmt.Errorf("poll by nats: %w", err)
 	}
 	if kind := reply.Header.Get(fleet.BlobErrorHeader); kind != "" {
-		return fleet.HeadSet{}, fmt.Errorf("%w: poll by nats: a member answered %.64q", fleet.ErrUnavailable, kind)
+		return fleet.ManifestSet{}, fmt.Errorf("%w: poll by nats: a member answered %.64q", fleet.ErrUnavailable, kind)
 	}
-	var set fleet.HeadSet
+	var set fleet.ManifestSet
 	if err := json.Unmarshal(reply.Data, &set); err != nil {
-		return fleet.HeadSet{}, fmt.Errorf("poll by nats: malformed answer: %w", err)
+		return fleet.ManifestSet{}, fmt.Errorf("poll by nats: malformed answer: %w", err)
 	}
 	return set, nil
 }
 
 // apply hands a head set to the store and reports the outcome at once. It reports whether every head was answered.
-func (s *Session) apply(ctx context.Context, set fleet.HeadSet) bool {
+func (s *Session) apply(ctx context.Context, set fleet.ManifestSet) bool {
 	if servers, changed := s.members.learn(ctx, set.Members); changed {
 		s.bus.SetServers(servers)
 	}
 	before := s.options.Store.Reports()
 	answered := s.options.Store.Apply(ctx, set, s.fetch)
-	if slices.ContainsFunc(s.options.Store.Reports(), func(r fleet.HeadReport) bool { return !slices.Contains(before, r) && s.urgent(r) }) {
+	if slices.ContainsFunc(s.options.Store.Reports(), func(r fleet.ManifestReport) bool { return !slices.Contains(before, r) && s.urgent(r) }) {
 		nudge(s.ackNow)
 	}
-	return len(answered) >= len(set.Heads)
+	return len(answered) >= len(set.Manifests)
 }
 
 // urgent reports whether an answer to a head cannot wait for the next heartbeat. Where those are rarer than usual, members have no room for a report of
 // every node with each change of a tenant's rules or lists; only receipts wait for these, for a canary is asked.
-func (s *Session) urgent(r fleet.HeadReport) bool {
-	return s.options.HeartbeatInterval <= usualHeartbeat || r.Reason != "" || r.Kind != fleet.HeadRuleset && r.Kind != fleet.HeadLists
+func (s *Session) urgent(r fleet.ManifestReport) bool {
+	return s.options.HeartbeatInterval <= usualHeartbeat || r.Reason != "" || r.Kind != fleet.ManifestRuleset && r.Kind != fleet.ManifestLists
 }
 
 // beat reports at the interval and when asked to. A report that cannot be sent is replaced by the next. While the bus is
@@ -147,7 +147,7 @@ func (s *Session) urgent(r fleet.HeadReport) bool {
 func (s *Session) beat(ctx context.Context) {
 	ticker := time.NewTicker(s.options.HeartbeatInterval)
 	defer ticker.Stop()
-	var told []fleet.HeadReport
+	var told []fleet.ManifestReport
 	for {
 		select {
 		case <-ctx.Done():
@@ -162,7 +162,7 @@ func (s *Session) beat(ctx context.Context) {
 			return
 		}
 		r := s.report()
-		r.Heads, told = slices.DeleteFunc(slices.Clone(r.Heads), func(h fleet.HeadReport) bool { return slices.Contains(told, h) }), r.Heads
+		r.Manifests, told = slices.DeleteFunc(slices.Clone(r.Manifests), func(h fleet.ManifestReport) bool { return slices.Contains(told, h) }), r.Manifests
 		body, err := json.Marshal(r)
 		if err == nil {
 			err = s.bus.Publish(s.options.Node.ReportSubject(), body)
@@ -198,9 +198,9 @@ func (s *Session) tellUsage(ctx context.Context) {
 func (s *Session) report() fleet.Report {
 	return fleet.Report{
 		Node: s.options.Node, Boot: s.options.Boot, Instance: s.options.Instance, Sent: time.Now(), Software: observability.Version, Format: fleet.BundleFormat,
-		Serving: s.options.Serving(), Heads: s.options.Store.Reports(), Counters: s.counters(),
-		Uncertified: s.options.Uncertified(), OriginsOut: s.options.OriginsOut(), Refused: s.options.Refused(), Spooled: s.options.Spooled(),
-		Host: s.options.Host(), Vitals: s.options.Vitals(), Uninspected: s.options.Uninspected(),
+		Serving: s.options.Serving(), Manifests: s.options.Store.Reports(), Counters: s.counters(),
+		Uncertified: s.options.Uncertified(), UnhealthyOrigins: s.options.OriginsOut(), Rejected: s.options.Refused(), Spooled: s.options.Spooled(),
+		Supervisor: s.options.Host(), Metrics: s.options.Vitals(), Uninspected: s.options.Uninspected(),
 	}
 }
 

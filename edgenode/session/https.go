@@ -49,7 +49,7 @@ func newHTTPSClient(o Options) *httpsClient {
 func (c *httpsClient) close() { c.client.CloseIdleConnections() }
 
 // poll asks the members in turn until one answers.
-func (c *httpsClient) poll(ctx context.Context, m *members, body []byte) (set fleet.HeadSet, err error) {
+func (c *httpsClient) poll(ctx context.Context, m *members, body []byte) (set fleet.ManifestSet, err error) {
 	err = m.ask(func(address string) (err error) {
 		set, err = c.pollOne(ctx, address, body)
 		return err
@@ -57,29 +57,29 @@ func (c *httpsClient) poll(ctx context.Context, m *members, body []byte) (set fl
 	return set, err
 }
 
-func (c *httpsClient) pollOne(ctx context.Context, address string, body []byte) (fleet.HeadSet, error) {
+func (c *httpsClient) pollOne(ctx context.Context, address string, body []byte) (fleet.ManifestSet, error) {
 	ctx, cancel := context.WithTimeout(ctx, httpsTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+address+"/v1/edge/poll", bytes.NewReader(body))
 	if err != nil {
-		return fleet.HeadSet{}, fmt.Errorf("poll by https: %w", err)
+		return fleet.ManifestSet{}, fmt.Errorf("poll by https: %w", err)
 	}
 	req.Header.Set("Content-Type", "application/json")
 	res, err := c.client.Do(req)
 	if err != nil {
-		return fleet.HeadSet{}, fmt.Errorf("poll by https: %w", err)
+		return fleet.ManifestSet{}, fmt.Errorf("poll by https: %w", err)
 	}
 	defer func() { _ = res.Body.Close() }()
 	b, err := io.ReadAll(io.LimitReader(res.Body, maxHeadSet+1))
 	if err != nil {
-		return fleet.HeadSet{}, fmt.Errorf("poll by https: %w", err)
+		return fleet.ManifestSet{}, fmt.Errorf("poll by https: %w", err)
 	}
 	if res.StatusCode != http.StatusOK || len(b) > maxHeadSet {
-		return fleet.HeadSet{}, fmt.Errorf("%w: poll by https: %s answered %s with %d bytes", fleet.ErrUnavailable, address, res.Status, len(b))
+		return fleet.ManifestSet{}, fmt.Errorf("%w: poll by https: %s answered %s with %d bytes", fleet.ErrUnavailable, address, res.Status, len(b))
 	}
-	var set fleet.HeadSet
+	var set fleet.ManifestSet
 	if err := json.Unmarshal(b, &set); err != nil {
-		return fleet.HeadSet{}, fmt.Errorf("poll by https: malformed answer of %s: %w", address, err)
+		return fleet.ManifestSet{}, fmt.Errorf("poll by https: malformed answer of %s: %w", address, err)
 	}
 	return set, nil
 }

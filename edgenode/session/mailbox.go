@@ -15,15 +15,15 @@ type mailbox struct {
 	came chan struct{}
 
 	mu   sync.Mutex
-	sets map[string]fleet.HeadSet
+	sets map[string]fleet.ManifestSet
 }
 
 func newMailbox() *mailbox {
-	return &mailbox{came: make(chan struct{}, 1), sets: map[string]fleet.HeadSet{}}
+	return &mailbox{came: make(chan struct{}, 1), sets: map[string]fleet.ManifestSet{}}
 }
 
 // put never blocks.
-func (m *mailbox) put(subject string, set fleet.HeadSet) {
+func (m *mailbox) put(subject string, set fleet.ManifestSet) {
 	m.mu.Lock()
 	m.sets[subject] = set
 	m.mu.Unlock()
@@ -31,10 +31,10 @@ func (m *mailbox) put(subject string, set fleet.HeadSet) {
 }
 
 // take empties the mailbox, the node's own heads first: where it has any, they are newer than the group's.
-func (m *mailbox) take() []fleet.HeadSet {
+func (m *mailbox) take() []fleet.ManifestSet {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	var out []fleet.HeadSet
+	var out []fleet.ManifestSet
 	for _, subject := range slices.Backward(slices.Sorted(maps.Keys(m.sets))) {
 		out = append(out, m.sets[subject])
 	}

@@ -28,9 +28,9 @@ import (
 // Store is the part of state.Store that a session needs.
 type Store interface {
 	// Apply moves to the heads of set and answers each; heads left out of the answer are to be offered again.
-	Apply(ctx context.Context, set fleet.HeadSet, fetch state.Fetch) []fleet.HeadReport
+	Apply(ctx context.Context, set fleet.ManifestSet, fetch state.Fetch) []fleet.ManifestReport
 	// Reports are the ACKs and NACKs for the heartbeat.
-	Reports() []fleet.HeadReport
+	Reports() []fleet.ManifestReport
 }
 
 // Options configure a Session. All fields are required but those that say otherwise.
@@ -58,22 +58,22 @@ type Options struct {
 	// Uncertified takes the hosts that clients came for and that have no certificate, for each report; optional.
 	Uncertified func() []fleet.HostName
 	// OriginsOut are the origins that are out, for each report; optional.
-	OriginsOut func() []fleet.OriginOut
+	OriginsOut func() []fleet.UnhealthyOrigin
 	// Uninspected returns the totals of requests that got no inspection slot, for each report; optional.
 	Uninspected func() []fleet.HostUninspected
 	// Spooled are the counts of hits whose events are on their way, for each report; optional.
 	Spooled func() []fleet.SpoolTotal
 	// Refused are the bundles that the node does not run, for each report; optional.
-	Refused func() []fleet.BundleRefusal
+	Refused func() []fleet.BundleRejection
 	// Busiest are the keys that rate limits counted most since the last call, and Weigh takes what other nodes count of them; both
 	// optional.
-	Busiest func() []fleet.Counted
-	Weigh   func(own, others []fleet.Counted)
+	Busiest func() []fleet.RateCount
+	Weigh   func(own, others []fleet.RateCount)
 	// Host is what the supervisor says of the host's programs, and Vitals how the worker does, for each report; both optional.
-	Host   func() *fleet.HostReport
-	Vitals func() *fleet.Vitals
+	Host   func() *fleet.SupervisorReport
+	Vitals func() *fleet.HealthMetrics
 	// OnHeard gets what a member said, whenever one answers a poll or has an assignment for the host; it must not block. Optional.
-	OnHeard func(fleet.HeadSet)
+	OnHeard func(fleet.ManifestSet)
 	// OnAck receives acknowledgements of events; optional.
 	OnAck func(fleet.EventAck)
 	// PollInterval is the mean time between polls, 30 s if 0; HeartbeatInterval between reports, 5 s if 0.
@@ -106,22 +106,22 @@ func (o Options) withDefaults() Options {
 		o.Uninspected = func() []fleet.HostUninspected { return nil }
 	}
 	if o.OriginsOut == nil {
-		o.OriginsOut = func() []fleet.OriginOut { return nil }
+		o.OriginsOut = func() []fleet.UnhealthyOrigin { return nil }
 	}
 	if o.Refused == nil {
-		o.Refused = func() []fleet.BundleRefusal { return nil }
+		o.Refused = func() []fleet.BundleRejection { return nil }
 	}
 	if o.Uncertified == nil {
 		o.Uncertified = func() []fleet.HostName { return nil }
 	}
 	if o.Host == nil {
-		o.Host = func() *fleet.HostReport { return nil }
+		o.Host = func() *fleet.SupervisorReport { return nil }
 	}
 	if o.Vitals == nil {
-		o.Vitals = func() *fleet.Vitals { return nil }
+		o.Vitals = func() *fleet.HealthMetrics { return nil }
 	}
 	if o.OnHeard == nil {
-		o.OnHeard = func(fleet.HeadSet) {}
+		o.OnHeard = func(fleet.ManifestSet) {}
 	}
 	if o.OnAck == nil {
 		o.OnAck = func(fleet.EventAck) {}
@@ -224,7 +224,7 @@ func (s *Session) Leave() { s.left.Store(true) }
 
 func (s *Session) handlers(ctx context.Context) Handlers {
 	return Handlers{
-		Subjects: []string{s.options.Node.HeadSubject(), s.options.Group.HeadSubject(), s.options.Node.AckSubject()},
+		Subjects: []string{s.options.Node.ManifestSubject(), s.options.Group.ManifestSubject(), s.options.Node.AckSubject()},
 		Message:  func(subject string, body []byte) { s.receive(ctx, subject, body) },
 		Connected: func(up bool) {
 			s.connected.Store(up)
@@ -248,7 +248,7 @@ func (s *Session) receive(ctx context.Context, subject string, body []byte) {
 		s.options.OnAck(ack)
 		return
 	}
-	var set fleet.HeadSet
+	var set fleet.ManifestSet
 	if err := json.Unmarshal(body, &set); err != nil {
 		log.WarnContext(ctx, "head message is malformed", "subject", subject, "err", err)
 		return
@@ -256,7 +256,7 @@ func (s *Session) receive(ctx context.Context, subject string, body []byte) {
 	if set.Assignment != nil {
 		s.options.OnHeard(set)
 	}
-	if len(set.Heads)+len(set.Members) == 0 {
+	if len(set.Manifests)+len(set.Members) == 0 {
 		s.Beat() // the canary, or the host, is asked how it does
 		return
 	}

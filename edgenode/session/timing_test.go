@@ -29,7 +29,7 @@ type fakeBus struct {
 	handlers session.Handlers
 	ready    chan struct{}
 	away     bool
-	answer   fleet.HeadSet
+	answer   fleet.ManifestSet
 	polls    []time.Time
 	beats    []fleet.Report
 	servers  []string
@@ -94,30 +94,30 @@ type fakeStore struct {
 	mu      sync.Mutex
 	pending bool
 	// next, if set, is the one report after a head.
-	next    *fleet.HeadReport
+	next    *fleet.ManifestReport
 	applied int
 	// sizes are how many heads the sets had that were offered.
 	sizes   []int
-	reports []fleet.HeadReport
+	reports []fleet.ManifestReport
 }
 
-func (s *fakeStore) Apply(_ context.Context, set fleet.HeadSet, _ state.Fetch) []fleet.HeadReport {
+func (s *fakeStore) Apply(_ context.Context, set fleet.ManifestSet, _ state.Fetch) []fleet.ManifestReport {
 	time.Sleep(s.busy)
 	s.mu.Lock()
-	s.sizes = append(s.sizes, len(set.Heads))
+	s.sizes = append(s.sizes, len(set.Manifests))
 	defer s.mu.Unlock()
 	if s.pending {
 		return nil
 	}
 	s.applied++
-	s.reports = []fleet.HeadReport{{Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 1, Generation: uint64(len(set.Heads))}}, {Kind: fleet.HeadCerts}}
+	s.reports = []fleet.ManifestReport{{Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: uint64(len(set.Manifests))}}, {Kind: fleet.ManifestCerts}}
 	if s.next != nil {
-		s.reports = []fleet.HeadReport{*s.next}
+		s.reports = []fleet.ManifestReport{*s.next}
 	}
-	return make([]fleet.HeadReport, len(set.Heads))
+	return make([]fleet.ManifestReport, len(set.Manifests))
 }
 
-func (s *fakeStore) Reports() []fleet.HeadReport {
+func (s *fakeStore) Reports() []fleet.ManifestReport {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.reports
@@ -192,14 +192,14 @@ func TestReportsComeAtTheIntervalAndAtOnceAfterAnApply(t *testing.T) {
 		if len(beats) < 12 || len(beats) > 13 { // the first apply reports once more
 			t.Errorf("%d reports in a minute", len(beats))
 		}
-		body, err := json.Marshal(fleet.HeadSet{Heads: make([]fleet.SignedHead, 7)})
+		body, err := json.Marshal(fleet.ManifestSet{Manifests: make([]fleet.SignedManifest, 7)})
 		if err != nil {
 			t.Fatal(err)
 		}
-		b.handlers.Message(group.HeadSubject(), body)
+		b.handlers.Message(group.ManifestSubject(), body)
 		synctest.Wait()
 		_, after := b.seen()
-		if len(after) != len(beats)+1 || after[len(after)-1].Heads[0].Version.Generation != 7 {
+		if len(after) != len(beats)+1 || after[len(after)-1].Manifests[0].Version.Generation != 7 {
 			t.Errorf("reports after an apply: %+v", after[len(beats):])
 		}
 	})
@@ -208,7 +208,7 @@ func TestReportsComeAtTheIntervalAndAtOnceAfterAnApply(t *testing.T) {
 func TestAHeadThatCannotBeLoadedYetIsAskedForSoonAndThenLessOften(t *testing.T) {
 	inBubble(t, nil, func(t *testing.T, _ *session.Session, b *fakeBus, st *fakeStore) {
 		b.mu.Lock()
-		b.answer = fleet.HeadSet{Heads: make([]fleet.SignedHead, 1)}
+		b.answer = fleet.ManifestSet{Manifests: make([]fleet.SignedManifest, 1)}
 		b.mu.Unlock()
 		st.mu.Lock()
 		st.pending = true
@@ -242,12 +242,12 @@ func TestAPollThatIsToBringWhatIsMissingIsNotPutOffByMoreHeads(t *testing.T) {
 		st.pending = true
 		st.mu.Unlock()
 		before, _ := b.seen()
-		body, err := json.Marshal(fleet.HeadSet{Heads: make([]fleet.SignedHead, 1)})
+		body, err := json.Marshal(fleet.ManifestSet{Manifests: make([]fleet.SignedManifest, 1)})
 		if err != nil {
 			t.Fatal(err)
 		}
 		for range 20 {
-			b.handlers.Message(group.HeadSubject(), body)
+			b.handlers.Message(group.ManifestSubject(), body)
 			time.Sleep(300 * time.Millisecond)
 		}
 		synctest.Wait()
@@ -261,7 +261,7 @@ func TestOfHeadsThatComeFasterThanTheyAreAppliedTheNewestIsNext(t *testing.T) {
 	change := func(o *session.Options) { o.PollInterval = 10 * time.Minute }
 	inBubble(t, change, func(t *testing.T, _ *session.Session, b *fakeBus, st *fakeStore) {
 		send := func(subject string, heads int) {
-			body, err := json.Marshal(fleet.HeadSet{Heads: make([]fleet.SignedHead, heads)})
+			body, err := json.Marshal(fleet.ManifestSet{Manifests: make([]fleet.SignedManifest, heads)})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -272,10 +272,10 @@ func TestOfHeadsThatComeFasterThanTheyAreAppliedTheNewestIsNext(t *testing.T) {
 		st.busy, st.sizes = time.Second, nil
 		st.mu.Unlock()
 		for n := 1; n <= 100; n++ {
-			send(group.HeadSubject(), n)
+			send(group.ManifestSubject(), n)
 			synctest.Wait() // the first is taken alone
 			if n == 1 || n == 50 {
-				send(node.HeadSubject(), 1000+n)
+				send(node.ManifestSubject(), 1000+n)
 			}
 			synctest.Wait()
 		}
@@ -301,7 +301,7 @@ func TestWithEveryMemberAwayTheSessionKeepsAsking(t *testing.T) {
 		}
 		b.mu.Lock()
 		b.away = false
-		b.answer = fleet.HeadSet{Heads: make([]fleet.SignedHead, 1)}
+		b.answer = fleet.ManifestSet{Manifests: make([]fleet.SignedManifest, 1)}
 		b.mu.Unlock()
 		time.Sleep(time.Minute)
 		synctest.Wait()
@@ -316,7 +316,7 @@ func TestMalformedMessagesAreIgnored(t *testing.T) {
 		func(t *testing.T, _ *session.Session, b *fakeBus, st *fakeStore) {
 			applied := st.applied
 			for _, body := range []string{"", "{", "[]", `"x"`, "\x00"} {
-				b.handlers.Message(node.HeadSubject(), []byte(body))
+				b.handlers.Message(node.ManifestSubject(), []byte(body))
 				b.handlers.Message(node.AckSubject(), []byte(body))
 			}
 			synctest.Wait()
@@ -361,11 +361,11 @@ func TestLearnedMembersAreUsedAfterARestart(t *testing.T) {
 		if len(b.servers) != 1 || b.servers[0] != "cp0.example.net:4222" {
 			t.Errorf("servers %v", b.servers)
 		}
-		body, err := json.Marshal(fleet.HeadSet{Members: learned})
+		body, err := json.Marshal(fleet.ManifestSet{Members: learned})
 		if err != nil {
 			t.Fatal(err)
 		}
-		b.handlers.Message(node.HeadSubject(), body)
+		b.handlers.Message(node.ManifestSubject(), body)
 		synctest.Wait()
 		if len(b.servers) != 1 || b.servers[0] != "cp1.example.net:4222" {
 			t.Errorf("servers %v", b.servers)
@@ -380,9 +380,9 @@ func TestLearnedMembersAreUsedAfterARestart(t *testing.T) {
 
 func TestAnAcknowledgementHasTheHeadsThatChangedAndAHeartbeatAll(t *testing.T) {
 	inBubble(t, nil, func(t *testing.T, _ *session.Session, b *fakeBus, _ *fakeStore) {
-		b.handlers.Message(group.HeadSubject(), []byte(`{"heads":[{}]}`))
+		b.handlers.Message(group.ManifestSubject(), []byte(`{"heads":[{}]}`))
 		time.Sleep(6 * time.Second)
-		if _, beats := b.seen(); len(beats) != 3 || len(beats[0].Heads) != 2 || len(beats[1].Heads) != 1 || len(beats[2].Heads) != 2 {
+		if _, beats := b.seen(); len(beats) != 3 || len(beats[0].Manifests) != 2 || len(beats[1].Manifests) != 1 || len(beats[2].Manifests) != 2 {
 			t.Errorf("%+v", beats)
 		}
 	})
@@ -390,13 +390,13 @@ func TestAnAcknowledgementHasTheHeadsThatChangedAndAHeartbeatAll(t *testing.T) {
 
 func TestWhereHeartbeatsAreRareRulesAreAcknowledgedWithTheNext(t *testing.T) {
 	rare := func(o *session.Options) { o.HeartbeatInterval = 20 * time.Second }
-	for r, want := range map[fleet.HeadReport]int{{Kind: fleet.HeadRuleset}: 0, {Kind: fleet.HeadRuleset, Reason: "bad"}: 1, {Kind: fleet.HeadKillSwitch}: 1} {
+	for r, want := range map[fleet.ManifestReport]int{{Kind: fleet.ManifestRuleset}: 0, {Kind: fleet.ManifestRuleset, Reason: "bad"}: 1, {Kind: fleet.ManifestKillSwitch}: 1} {
 		inBubble(t, rare, func(t *testing.T, _ *session.Session, b *fakeBus, st *fakeStore) {
 			_, before := b.seen()
 			st.mu.Lock()
 			st.next = &r
 			st.mu.Unlock()
-			b.handlers.Message(group.HeadSubject(), []byte(`{"heads":[{}]}`))
+			b.handlers.Message(group.ManifestSubject(), []byte(`{"heads":[{}]}`))
 			time.Sleep(time.Second)
 			if _, beats := b.seen(); len(beats)-len(before) != want {
 				t.Errorf("%+v: %d reports at once, want %d", r, len(beats)-len(before), want)

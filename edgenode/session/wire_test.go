@@ -111,15 +111,15 @@ type result struct {
 // fetchingStore fetches the digest that a head set's first head carries as its key id.
 type fetchingStore struct{ got chan result }
 
-func (s *fetchingStore) Apply(ctx context.Context, set fleet.HeadSet, fetch state.Fetch) []fleet.HeadReport {
-	for _, h := range set.Heads {
+func (s *fetchingStore) Apply(ctx context.Context, set fleet.ManifestSet, fetch state.Fetch) []fleet.ManifestReport {
+	for _, h := range set.Manifests {
 		b, err := fetch(ctx, fleet.Digest(h.KeyID))
 		s.got <- result{b, err}
 	}
-	return make([]fleet.HeadReport, len(set.Heads))
+	return make([]fleet.ManifestReport, len(set.Manifests))
 }
 
-func (s *fetchingStore) Reports() []fleet.HeadReport { return nil }
+func (s *fetchingStore) Reports() []fleet.ManifestReport { return nil }
 
 // next waits for a fetch.
 func (s *fetchingStore) next(t *testing.T) result {
@@ -134,7 +134,7 @@ func (s *fetchingStore) next(t *testing.T) result {
 }
 
 func headSet(d fleet.Digest) []byte {
-	b, err := json.Marshal(fleet.HeadSet{Heads: []fleet.SignedHead{{Head: json.RawMessage("{}"), KeyID: string(d)}}})
+	b, err := json.Marshal(fleet.ManifestSet{Manifests: []fleet.SignedManifest{{Manifest: json.RawMessage("{}"), KeyID: string(d)}}})
 	if err != nil {
 		panic(err)
 	}
@@ -164,7 +164,7 @@ func (a *nodeAuth) Check(c server.ClientAuthentication) bool {
 	if n := id.Node; n != "" {
 		u.Permissions = &server.Permissions{
 			Publish:   &server.SubjectPermission{Allow: []string{n.ReportSubject(), n.PollSubject(), "blob.>", n.EventSubject()}},
-			Subscribe: &server.SubjectPermission{Allow: []string{n.HeadSubject(), group.HeadSubject(), n.AckSubject(), n.InboxPrefix() + ".>"}},
+			Subscribe: &server.SubjectPermission{Allow: []string{n.ManifestSubject(), group.ManifestSubject(), n.AckSubject(), n.InboxPrefix() + ".>"}},
 		}
 	}
 	c.RegisterUser(u)
@@ -287,7 +287,7 @@ func TestHeadsAcksAndReportsTravelOverNATS(t *testing.T) {
 	if r.Node != node || r.Boot != "b1" || !r.Serving {
 		t.Errorf("report %+v", r)
 	}
-	for _, subject := range []string{node.HeadSubject(), group.HeadSubject()} {
+	for _, subject := range []string{node.ManifestSubject(), group.ManifestSubject()} {
 		if err := conn.Publish(subject, headSet(digest)); err != nil {
 			t.Fatal(err)
 		}

@@ -112,7 +112,7 @@ func TestTheWatermarkPassesALostRecord(t *testing.T) {
 		s := open(t, dir, "b2")
 		// The member sees 1, 2, 4, 5 and acknowledges 2 until a message tells it that 3 is settled.
 		p := &bus{onMessage: func(m fleet.EventMessage) {
-			if m.Released >= 3 {
+			if m.Watermark >= 3 {
 				ack(s, "m1", 1, "b1", m.Event.Seq)
 			} else {
 				ack(s, "m1", 1, "b1", min(m.Event.Seq, 2))

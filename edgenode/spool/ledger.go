@@ -75,7 +75,7 @@ func (s *Spool) Totals() []fleet.SpoolTotal {
 		if j == s.own {
 			for _, h := range s.held {
 				k := totalOf(h.event)
-				totals[k] = max(totals[k], j.totals[k]) + h.stands().Accounts()
+				totals[k] = max(totals[k], j.totals[k]) + h.stands().AccountedHits()
 			}
 		}
 		for k, n := range totals {

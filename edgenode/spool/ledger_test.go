@@ -124,9 +124,9 @@ func (b *bus) accounts(t *testing.T) (all int) {
 		if ev := m.Event; !seen[ev.ID] {
 			seen[ev.ID] = true
 			k := account{ev.Boot, ev.Tenant}
-			sums[k] += ev.Accounts()
+			sums[k] += ev.AccountedHits()
 			totals[k] = max(totals[k], ev.DetectedTotal)
-			all += int(ev.Accounts())
+			all += int(ev.AccountedHits())
 		}
 	}
 	for k, n := range totals {

@@ -101,7 +101,7 @@ func (s *Spool) inherit(h *held) {
 	h.id, h.changed = s.heldIDs, true
 	h.event.Boot = s.boot
 	a := s.ledger.of(h.event.Tenant)
-	a.Detected += h.stands().Accounts()
+	a.Detected += h.stands().AccountedHits()
 	a.Spooled++
 	a.Sampled += h.sampled
 	for r, n := range h.dropped {

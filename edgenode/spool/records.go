@@ -62,7 +62,7 @@ func (r *records) add(ev fleet.Event, counted bool) bool {
 	ev.Seq = r.first + uint64(len(r.entries))
 	ev.ID = fleet.NewEventID(ev.NodeID, ev.Boot, ev.Seq)
 	k := totalOf(ev)
-	ev.DetectedTotal = r.total(k) + ev.Accounts()
+	ev.DetectedTotal = r.total(k) + ev.AccountedHits()
 	payload, err := json.Marshal(ev)
 	if err != nil || len(payload) > maxPayload {
 		return false

@@ -253,8 +253,8 @@ func TestWhatIsNotReleasedIsSentAgainEverMoreSlowly(t *testing.T) {
 		time.Sleep(11 * time.Second)
 		synctest.Wait()
 		last := p.messages[len(p.messages)-1]
-		if p.total() != 9 || last.Event.Seq != 2 || last.Released != 1 {
-			t.Errorf("%d messages, the last %d with watermark %d", p.total(), last.Event.Seq, last.Released)
+		if p.total() != 9 || last.Event.Seq != 2 || last.Watermark != 1 {
+			t.Errorf("%d messages, the last %d with watermark %d", p.total(), last.Event.Seq, last.Watermark)
 		}
 	})
 }

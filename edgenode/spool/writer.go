@@ -141,7 +141,7 @@ func (s *Spool) segmentBytes() int { return int(min(segmentBytes, s.o.MaxBytes/8
 
 // fit clips an event and makes it this worker's; false if it breaks a limit all the same.
 func (s *Spool) fit(ev fleet.Event) (fleet.Event, bool) {
-	ev = ev.Clip()
+	ev = ev.Truncate()
 	ev.NodeID, ev.Boot, ev.Seq = s.o.Node, s.boot, 1 // the number is given when it is written
 	ev.ID = fleet.NewEventID(ev.NodeID, ev.Boot, ev.Seq)
 	return ev, ev.Validate() == nil

@@ -25,7 +25,7 @@ type Fetch func(ctx context.Context, d fleet.Digest) ([]byte, error)
 // Apply moves to the heads of set, in the order of fleet.HeadKinds, and returns an ACK or NACK for each. A head whose
 // blobs or group key cannot be had now is left out of the result: it is tried again when it is offered again. A head that
 // is refused disturbs nothing of what is served. Applying the same set twice changes nothing.
-func (s *Store) Apply(ctx context.Context, set fleet.HeadSet, fetch Fetch) []fleet.HeadReport {
+func (s *Store) Apply(ctx context.Context, set fleet.ManifestSet, fetch Fetch) []fleet.ManifestReport {
 	ctx, done, ok := s.turn.take(ctx)
 	if !ok {
 		return nil
@@ -33,12 +33,12 @@ func (s *Store) Apply(ctx context.Context, set fleet.HeadSet, fetch Fetch) []fle
 	defer done()
 	s.sets++
 	log := s.options.Telemetry.Logger
-	if len(set.Heads) > maxHeads {
-		log.WarnContext(ctx, "head set has too many heads", "heads", len(set.Heads))
+	if len(set.Manifests) > maxHeads {
+		log.WarnContext(ctx, "head set has too many heads", "heads", len(set.Manifests))
 		return nil
 	}
 	s.follow(ctx, set.Incarnation)
-	heads, reports := s.verify(ctx, set.Heads)
+	heads, reports := s.verify(ctx, set.Manifests)
 	keys, err := s.keys.with(s.useful(set.Envelope, heads), s.options)
 	if err != nil {
 		log.WarnContext(ctx, "key envelope refused", "err", err)
@@ -53,7 +53,7 @@ func (s *Store) Apply(ctx context.Context, set fleet.HeadSet, fetch Fetch) []fle
 		switch {
 		case errors.Is(err, fleet.ErrStale):
 			// An old message that was overtaken by a newer one is usual: it is answered, and the report stays.
-			reports = append(reports, fleet.HeadReport{Kind: v.head.Kind, Version: v.head.Version, Root: v.head.Root, Reason: reasonOf(err)})
+			reports = append(reports, fleet.ManifestReport{Kind: v.head.Kind, Version: v.head.Version, Root: v.head.Root, Reason: reasonOf(err)})
 			continue
 		case err == nil:
 			err = s.adopt(ctx, v, keys, fetch)
@@ -70,7 +70,7 @@ func (s *Store) Apply(ctx context.Context, set fleet.HeadSet, fetch Fetch) []fle
 
 // useful is e unless opening it, which takes a key exchange, can change nothing: only new certificates replace a key that the node has.
 func (s *Store) useful(e *fleet.KeyEnvelope, heads []verified) *fleet.KeyEnvelope {
-	if e == nil || slices.ContainsFunc(heads, func(v verified) bool { return v.head.Kind == fleet.HeadCerts && !s.serves(v.head) }) {
+	if e == nil || slices.ContainsFunc(heads, func(v verified) bool { return v.head.Kind == fleet.ManifestCerts && !s.serves(v.head) }) {
 		return e
 	}
 	if _, held := s.keys[e.Epoch]; held {
@@ -81,11 +81,11 @@ func (s *Store) useful(e *fleet.KeyEnvelope, heads []verified) *fleet.KeyEnvelop
 
 type verified struct {
 	head   manifest.Head
-	signed fleet.SignedHead
+	signed fleet.SignedManifest
 }
 
 // verify returns the heads that are signed and meant for this node in the order of application, and NACKs for the others.
-func (s *Store) verify(ctx context.Context, signed []fleet.SignedHead) (heads []verified, refused []fleet.HeadReport) {
+func (s *Store) verify(ctx context.Context, signed []fleet.SignedManifest) (heads []verified, refused []fleet.ManifestReport) {
 	for _, sh := range signed {
 		h, err := s.ofThisIncarnation(sh)
 		if err == nil {
@@ -97,7 +97,7 @@ func (s *Store) verify(ctx context.Context, signed []fleet.SignedHead) (heads []
 		}
 		// What an unsigned head claims is used to answer it and for nothing else.
 		claim := h
-		if claim.Kind == "" && len(sh.Head) <= maxReason && json.Unmarshal(sh.Head, &claim) != nil {
+		if claim.Kind == "" && len(sh.Manifest) <= maxReason && json.Unmarshal(sh.Manifest, &claim) != nil {
 			claim = manifest.Head{}
 		}
 		if claim.Kind.Validate() != nil {
@@ -105,14 +105,14 @@ func (s *Store) verify(ctx context.Context, signed []fleet.SignedHead) (heads []
 			continue
 		}
 		if t := s.current[claim.Kind]; t != nil && claim.Version.Compare(t.head.Version) <= 0 {
-			refused = append(refused, fleet.HeadReport{Kind: claim.Kind, Version: claim.Version, Root: claim.Root, Reason: reasonOf(err)})
+			refused = append(refused, fleet.ManifestReport{Kind: claim.Kind, Version: claim.Version, Root: claim.Root, Reason: reasonOf(err)})
 			continue
 		}
 		refused = append(refused, s.conclude(ctx, claim, err))
 	}
 	slices.SortStableFunc(heads, func(a, b verified) int {
 		if a.head.Kind != b.head.Kind {
-			return slices.Index(fleet.HeadKinds, a.head.Kind) - slices.Index(fleet.HeadKinds, b.head.Kind)
+			return slices.Index(fleet.ManifestKinds, a.head.Kind) - slices.Index(fleet.ManifestKinds, b.head.Kind)
 		}
 		return a.head.Version.Compare(b.head.Version)
 	})
@@ -120,7 +120,7 @@ func (s *Store) verify(ctx context.Context, signed []fleet.SignedHead) (heads []
 }
 
 // conclude logs, counts and reports the outcome of a head: applied when err is nil.
-func (s *Store) conclude(ctx context.Context, h manifest.Head, err error) fleet.HeadReport {
+func (s *Store) conclude(ctx context.Context, h manifest.Head, err error) fleet.ManifestReport {
 	log := s.options.Telemetry.Logger.With("kind", string(h.Kind), "incarnation", h.Version.Incarnation, "generation", h.Version.Generation)
 	s.metrics.applied(ctx, h.Kind, err)
 	if err != nil {
@@ -166,7 +166,7 @@ func (s *Store) adopt(ctx context.Context, v verified, keys keyset, fetch Fetch)
 		s.previous[kind] = before.fallback()
 	}
 	s.current[kind] = t
-	if kind == fleet.HeadCerts {
+	if kind == fleet.ManifestCerts {
 		s.keys = keys.only(s.neededEpochs())
 	}
 	if err := s.persist(); err != nil {
@@ -198,7 +198,7 @@ func (s *Store) tidy(ctx context.Context) {
 	}
 }
 
-func set(m map[fleet.HeadKind]*tree, kind fleet.HeadKind, t *tree) {
+func set(m map[fleet.ManifestKind]*tree, kind fleet.ManifestKind, t *tree) {
 	if t == nil {
 		delete(m, kind)
 		return

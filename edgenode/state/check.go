@@ -9,7 +9,7 @@ import (
 )
 
 // Check loads one tenant's bundle of hosts or rules as a node does that is told to run it, with the same limits.
-func Check(ctx context.Context, kind fleet.HeadKind, b []byte) error {
+func Check(ctx context.Context, kind fleet.ManifestKind, b []byte) error {
 	var of struct {
 		Tenant fleet.TenantID `json:"tenant"`
 	}

@@ -34,8 +34,8 @@ const maxHeadsFile = 64 << 20
 
 // record is the heads file: all that is needed to rebuild what is served, with keys in their sealed form only.
 type record struct {
-	Format int                           `json:"format"`
-	Kinds  map[fleet.HeadKind]recordKind `json:"kinds"`
+	Format int                               `json:"format"`
+	Kinds  map[fleet.ManifestKind]recordKind `json:"kinds"`
 	// Envelopes hold the group keys that the certificates named by Kinds need, by epoch.
 	Envelopes []fleet.KeyEnvelope `json:"envelopes,omitempty"`
 	// Incarnations are the statements that verify the heads above, and the newest.
@@ -46,8 +46,8 @@ type record struct {
 
 // recordKind is the head that is served and the one before it.
 type recordKind struct {
-	Current  fleet.SignedHead  `json:"current"`
-	Previous *fleet.SignedHead `json:"previous,omitempty"`
+	Current  fleet.SignedManifest  `json:"current"`
+	Previous *fleet.SignedManifest `json:"previous,omitempty"`
 	// Kept are the bundles that run in place of refused ones.
 	Kept map[fleet.TenantID]fleet.Digest `json:"kept,omitempty"`
 }

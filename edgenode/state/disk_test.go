@@ -18,7 +18,7 @@ func generations(c *control, dir string) {
 	e := c.open(dir)
 	c.all(e)
 	certs := fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 2, 6)}}
-	for _, r := range c.apply(e, c.envelope(6), c.head(fleet.HeadConfig, 2, oneTenant(hosts("acme", "api.example.com", "b.example.com"))), c.head(fleet.HeadCerts, 2, oneTenant(certs))) {
+	for _, r := range c.apply(e, c.envelope(6), c.head(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "api.example.com", "b.example.com"))), c.head(fleet.ManifestCerts, 2, oneTenant(certs))) {
 		if r.Reason != "" {
 			c.t.Fatalf("report %+v", r)
 		}
@@ -44,7 +44,7 @@ func TestSmallBlobsAreInTheHeadsFileUntilTheyAreMany(t *testing.T) {
 			names = append(names, fleet.HostName(fmt.Sprintf("h%d.%s.example.com", i, id)))
 		}
 		tenants[id] = hosts(id, names...)
-		c.apply(e, nil, c.head(fleet.HeadConfig, uint64(g), tenants))
+		c.apply(e, nil, c.head(fleet.ManifestConfig, uint64(g), tenants))
 		files, _ := filepath.Glob(filepath.Join(dir, "blobs", "*"))
 		if info, err := os.Stat(filepath.Join(dir, "heads.json")); err != nil || info.Size() > 100<<10 || g <= 2 && len(files) > 0 {
 			t.Fatalf("generation %d: %d files beside %v, %v", g, len(files), info, err)
@@ -71,7 +71,7 @@ func TestWhatRulesThatPanicGiveWayToStaysWhileOthersChange(t *testing.T) {
 	c.all(e)
 	for g := uint64(2); g < 6; g++ {
 		other := fleet.TenantID(fmt.Sprint("t", g))
-		c.apply(e, nil, c.head(fleet.HeadRuleset, g, map[fleet.TenantID]any{"acme": ruleset("panics"), other: fleet.RulesetBundle{Tenant: other}}))
+		c.apply(e, nil, c.head(fleet.ManifestRuleset, g, map[fleet.TenantID]any{"acme": ruleset("panics"), other: fleet.RulesetBundle{Tenant: other}}))
 	}
 	for restarts := range 2 {
 		if e.Panicked(t.Context(), "acme", e.Snapshot().Hosts["api.example.com"].Rules); len(e.Refused()) != 1 {
@@ -121,7 +121,7 @@ func TestADamagedBlobFallsBackToThePreviousHeadOfItsKind(t *testing.T) {
 	}
 	// What lies between the two is no way forward; the lost head itself is, and only the damaged blob is fetched.
 	c.fetched = nil
-	reports := c.apply(e, nil, c.head(fleet.HeadConfig, 2, oneTenant(hosts("acme", "api.example.com", "b.example.com"))))
+	reports := c.apply(e, nil, c.head(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "api.example.com", "b.example.com"))))
 	if len(reports) != 1 || reports[0].Reason != "" || served(e)["config"] != uint64(2) {
 		t.Errorf("reports %+v", reports)
 	}
@@ -137,8 +137,8 @@ func TestADamagedBundleCostsItsOwnTenantOnly(t *testing.T) {
 	both := func(names ...fleet.HostName) map[fleet.TenantID]any {
 		return map[fleet.TenantID]any{"acme": hosts("acme", names...), "other": hosts("other", "other.example.com")}
 	}
-	c.apply(e, nil, c.head(fleet.HeadConfig, 1, both("a.example.com")))
-	second := c.head(fleet.HeadConfig, 2, both("a.example.com", "b.example.com"))
+	c.apply(e, nil, c.head(fleet.ManifestConfig, 1, both("a.example.com")))
+	second := c.head(fleet.ManifestConfig, 2, both("a.example.com", "b.example.com"))
 	c.apply(e, nil, second)
 	if damage(t, dir, "other.example.com") != 1 {
 		t.Fatal("no blob to damage")
@@ -152,7 +152,7 @@ func TestADamagedBundleCostsItsOwnTenantOnly(t *testing.T) {
 		t.Errorf("reports %+v", r)
 	}
 	// Another kind that is stored meanwhile does not make the rest good.
-	c.apply(e, nil, c.head(fleet.HeadRuleset, 1, oneTenant(ruleset("evil"))))
+	c.apply(e, nil, c.head(fleet.ManifestRuleset, 1, oneTenant(ruleset("evil"))))
 	e = c.open(dir)
 	c.fetched = nil
 	reports := c.apply(e, nil, second)
@@ -180,13 +180,13 @@ func TestAHeadOlderThanTheLostOneIsNotAccepted(t *testing.T) {
 	c, dir := newFiling(t), t.TempDir()
 	e := c.open(dir)
 	for g := uint64(1); g <= 3; g += 2 {
-		c.apply(e, nil, c.head(fleet.HeadConfig, g, oneTenant(hosts("acme", fleet.HostName([]string{"", "a", "", "c"}[g]+".example.com")))))
+		c.apply(e, nil, c.head(fleet.ManifestConfig, g, oneTenant(hosts("acme", fleet.HostName([]string{"", "a", "", "c"}[g]+".example.com")))))
 	}
 	if damage(t, dir, "c.example.com") != 1 {
 		t.Fatal("no blob to damage")
 	}
 	e = c.open(dir)
-	reports := c.apply(e, nil, c.head(fleet.HeadConfig, 2, oneTenant(hosts("acme", "replayed.example.com"))))
+	reports := c.apply(e, nil, c.head(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "replayed.example.com"))))
 	if len(reports) != 1 || !strings.Contains(reports[0].Reason, "not newer") || served(e)["config"] != uint64(1) {
 		t.Errorf("reports %+v", reports)
 	}
@@ -225,7 +225,7 @@ func TestAStoreStartsWhateverIsOnDisk(t *testing.T) {
 			generations(c, dir)
 			tt.damage(t, dir)
 			e := c.open(dir)
-			if got := e.Snapshot().Versions[fleet.HeadConfig].Generation; got != tt.want {
+			if got := e.Snapshot().Versions[fleet.ManifestConfig].Generation; got != tt.want {
 				t.Errorf("serves config %d, want %d", got, tt.want)
 			}
 			if reports := c.all(e); len(reports) != len(fleet.TenantKinds) { // from an empty store it comes back
@@ -275,7 +275,7 @@ func TestBlobsThatNothingNeedsAreRemoved(t *testing.T) {
 	for g := uint64(1); g <= 40; g++ {
 		b := hosts("acme", "api.example.com")
 		b.Hosts[0].Origins[0].URL = "https://203.0.113." + strconv.FormatUint(g, 10)
-		c.apply(e, nil, c.head(fleet.HeadConfig, g, oneTenant(b)))
+		c.apply(e, nil, c.head(fleet.ManifestConfig, g, oneTenant(b)))
 		n := count()
 		if n < last {
 			swept = n

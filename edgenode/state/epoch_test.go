@@ -7,12 +7,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func (c *control) certsOf(generation, epoch uint64, hosts ...fleet.HostName) fleet.SignedHead {
+func (c *control) certsOf(generation, epoch uint64, hosts ...fleet.HostName) fleet.SignedManifest {
 	b := fleet.CertsBundle{Tenant: "acme"}
 	for _, h := range hosts {
 		b.Certificates = append(b.Certificates, c.certificate("acme", h, generation, epoch))
 	}
-	return c.head(fleet.HeadCerts, generation, oneTenant(b))
+	return c.head(fleet.ManifestCerts, generation, oneTenant(b))
 }
 
 func TestAReplayedEpochIsRefused(t *testing.T) {
@@ -58,11 +58,11 @@ func TestKeysOfTwoTenantsThatAreSwappedAreRefused(t *testing.T) {
 			"acme": fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{a}}, "beta": fleet.CertsBundle{Tenant: "beta", Certificates: []fleet.BundleCert{b}},
 		}
 	}
-	if reports := c.apply(e, c.envelope(5), c.head(fleet.HeadCerts, 1, pair(false))); len(reports) != 1 || reports[0].Reason != "" {
+	if reports := c.apply(e, c.envelope(5), c.head(fleet.ManifestCerts, 1, pair(false))); len(reports) != 1 || reports[0].Reason != "" {
 		t.Fatalf("reports %+v", reports)
 	}
 	before, _ := e.table.Lookup("a.example.com")
-	reports := c.apply(e, c.envelope(5), c.head(fleet.HeadCerts, 2, pair(true)))
+	reports := c.apply(e, c.envelope(5), c.head(fleet.ManifestCerts, 2, pair(true)))
 	if refused := e.Refused(); len(reports) != 1 || len(refused) != 2 || !strings.Contains(refused[0].Reason, "does not open") {
 		t.Errorf("reports %+v, refused %+v", reports, refused)
 	}

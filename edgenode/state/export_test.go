@@ -7,7 +7,7 @@ import (
 )
 
 // DecodeBundle decodes a tenant's bundle as Apply does, without a tree, disk or group key around it.
-func DecodeBundle(kind fleet.HeadKind, tenant fleet.TenantID, b []byte) error {
+func DecodeBundle(kind fleet.ManifestKind, tenant fleet.TenantID, b []byte) error {
 	l := loader{options: Options{Group: fleet.DefaultGroup}, fetch: func(context.Context, fleet.Digest) ([]byte, error) { return b, nil }}
 	_, err := l.part(context.Background(), kind, tenant, fleet.DigestOf(b))
 	return err

@@ -62,10 +62,10 @@ func (s *Store) verifyAnchor(signed fleet.SignedIncarnation) (anchor, error) {
 
 // ofThisIncarnation verifies a head that was offered: only the current incarnation's keys sign, and only for it. A key
 // that was stolen signs neither for an earlier incarnation nor for one that the recovery key did not begin.
-func (s *Store) ofThisIncarnation(signed fleet.SignedHead) (manifest.Head, error) {
+func (s *Store) ofThisIncarnation(signed fleet.SignedManifest) (manifest.Head, error) {
 	a := s.incarnation()
 	for _, t := range s.current { // a set has all heads, of which one is new: the others were verified when they came
-		if t.head.Version.Incarnation == a.number && bytes.Equal(t.signed.Signature, signed.Signature) && bytes.Equal(t.signed.Head, signed.Head) {
+		if t.head.Version.Incarnation == a.number && bytes.Equal(t.signed.Signature, signed.Signature) && bytes.Equal(t.signed.Manifest, signed.Manifest) {
 			return t.head, nil
 		}
 	}
@@ -82,7 +82,7 @@ func (s *Store) ofThisIncarnation(signed fleet.SignedHead) (manifest.Head, error
 }
 
 // ofAnyIncarnation verifies a head from disk: what was served when its incarnation was the current one is still good.
-func (s *Store) ofAnyIncarnation(signed fleet.SignedHead) (manifest.Head, error) {
+func (s *Store) ofAnyIncarnation(signed fleet.SignedManifest) (manifest.Head, error) {
 	var failed error
 	for _, a := range slices.Backward(s.anchors) {
 		h, err := manifest.Verify(signed, a.keys)
@@ -119,7 +119,7 @@ func (s *Store) restoreAnchors(ctx context.Context, records []record) {
 // statements are what goes to disk: the current one, and those of the heads that are kept.
 func (s *Store) statements() []fleet.SignedIncarnation {
 	needed := map[uint64]bool{s.incarnation().number: true}
-	for _, trees := range []map[fleet.HeadKind]*tree{s.current, s.previous} {
+	for _, trees := range []map[fleet.ManifestKind]*tree{s.current, s.previous} {
 		for _, t := range trees {
 			needed[t.head.Version.Incarnation] = true
 		}

@@ -58,21 +58,21 @@ func (l *lives) statement(number uint64, by ed25519.PrivateKey) *fleet.SignedInc
 }
 
 // at signs a head that names one host.
-func (l *lives) at(incarnation, generation uint64, host fleet.HostName) fleet.SignedHead {
+func (l *lives) at(incarnation, generation uint64, host fleet.HostName) fleet.SignedManifest {
 	l.t.Helper()
-	first := l.head(fleet.HeadConfig, generation, oneTenant(hosts("acme", host)))
+	first := l.head(fleet.ManifestConfig, generation, oneTenant(hosts("acme", host)))
 	var h manifest.Head
-	if err := fleet.DecodeStrict(first.Head, &h); err != nil {
+	if err := fleet.DecodeStrict(first.Manifest, &h); err != nil {
 		l.t.Fatal(err)
 	}
 	h.Version.Incarnation = incarnation
 	return l.sign(h)
 }
 
-func (l *lives) offer(e edge, s *fleet.SignedIncarnation, heads ...fleet.SignedHead) string {
+func (l *lives) offer(e edge, s *fleet.SignedIncarnation, heads ...fleet.SignedManifest) string {
 	l.t.Helper()
 	var reasons []string
-	for _, r := range e.Apply(l.t.Context(), fleet.HeadSet{Heads: heads, Incarnation: s}, l.fetch) {
+	for _, r := range e.Apply(l.t.Context(), fleet.ManifestSet{Manifests: heads, Incarnation: s}, l.fetch) {
 		if r.Reason != "" {
 			reasons = append(reasons, r.Reason)
 		}
@@ -165,14 +165,14 @@ func TestTheRecoveryKeyRevokesAStolenHeadKey(t *testing.T) {
 	}
 	// What the old key signed for another kind, and a node never saw, is refused too.
 	var h manifest.Head
-	if err := fleet.DecodeStrict(l.head(fleet.HeadRuleset, 1, oneTenant(ruleset("evil"))).Head, &h); err != nil {
+	if err := fleet.DecodeStrict(l.head(fleet.ManifestRuleset, 1, oneTenant(ruleset("evil"))).Manifest, &h); err != nil {
 		t.Fatal(err)
 	}
 	old, err := manifest.Sign(h, stolen)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := l.offer(e, nil, old); r == "" || e.Snapshot().Versions[fleet.HeadRuleset] != (fleet.Version{}) {
+	if r := l.offer(e, nil, old); r == "" || e.Snapshot().Versions[fleet.ManifestRuleset] != (fleet.Version{}) {
 		t.Errorf("an old head of another kind: %q", r)
 	}
 }
@@ -186,7 +186,7 @@ func TestLastKnownGoodOfAnEarlierIncarnationIsServedAfterARestart(t *testing.T) 
 		t.Fatal(err)
 	}
 	l.key = fresh
-	missing := l.sign(manifest.Head{Group: group, Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf([]byte("nowhere"))})
+	missing := l.sign(manifest.Head{Group: group, Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf([]byte("nowhere"))})
 	l.offer(e, l.statement(2, l.recovery), missing) // its blobs are not to be had
 	l.serves(e, "one.example.com")
 	l.serves(l.start(), "one.example.com")

@@ -11,7 +11,7 @@ import (
 )
 
 // loadSwitches reads and checks the kill switches that h names for this node.
-func (l loader) loadSwitches(ctx context.Context, s fleet.SignedHead, h manifest.Head) (*tree, error) {
+func (l loader) loadSwitches(ctx context.Context, s fleet.SignedManifest, h manifest.Head) (*tree, error) {
 	raw, err := l.blob(ctx, h.Root)
 	if err != nil {
 		return nil, err
@@ -35,12 +35,12 @@ func (t *tree) on() []fleet.BundleSwitch {
 
 // rulesOf are the rules of a tenant, without what kill switches turn off; false if they are not there.
 func (s *Store) rulesOf(tenant fleet.TenantID) (*rules.Set, bool) {
-	t := s.current[fleet.HeadRuleset]
+	t := s.current[fleet.ManifestRuleset]
 	if t == nil {
 		return nil, false
 	}
 	p, loaded := t.tenants[tenant]
-	off := slices.DeleteFunc(slices.Clone(s.current[fleet.HeadKillSwitch].on()), func(k fleet.BundleSwitch) bool { return k.Tenant != "" && k.Tenant != tenant })
+	off := slices.DeleteFunc(slices.Clone(s.current[fleet.ManifestKillSwitch].on()), func(k fleet.BundleSwitch) bool { return k.Tenant != "" && k.Tenant != tenant })
 	set, err := p.rules.Killed(off)
 	if err != nil { // each was tried when it was loaded
 		return p.rules, loaded

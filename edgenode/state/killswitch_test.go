@@ -17,8 +17,8 @@ func TestANodeHasTheKillSwitchesThatItsHeadNames(t *testing.T) {
 		bundle       fleet.SwitchBundle
 		off, refused bool
 	}{
-		{"another node is the canary", fleet.SwitchBundle{Nodes: []fleet.NodeID{"edge-2"}, Trial: unknown}, false, false},
-		{"this one is", fleet.SwitchBundle{Nodes: []fleet.NodeID{node}, Trial: engine}, true, false},
+		{"another node is the canary", fleet.SwitchBundle{Nodes: []fleet.NodeID{"edge-2"}, Candidate: unknown}, false, false},
+		{"this one is", fleet.SwitchBundle{Nodes: []fleet.NodeID{node}, Candidate: engine}, true, false},
 		{"an unknown type changes nothing", fleet.SwitchBundle{On: unknown}, true, true},
 		{"another tenant's", fleet.SwitchBundle{On: []fleet.BundleSwitch{{Type: fleet.KillEngine, Tenant: "beta"}}}, false, false},
 		{"the group's", fleet.SwitchBundle{On: engine}, true, false},
@@ -27,7 +27,7 @@ func TestANodeHasTheKillSwitchesThatItsHeadNames(t *testing.T) {
 		raw := step.bundle.Encode()
 		root := fleet.DigestOf(raw)
 		c.blobs[root] = raw
-		reports := c.apply(e, nil, c.sign(manifest.Head{Group: group, Kind: fleet.HeadKillSwitch, Version: fleet.Version{Incarnation: 1, Generation: uint64(i + 1)}, Root: root}))
+		reports := c.apply(e, nil, c.sign(manifest.Head{Group: group, Kind: fleet.ManifestKillSwitch, Version: fleet.Version{Incarnation: 1, Generation: uint64(i + 1)}, Root: root}))
 		if len(reports) != 1 || (reports[0].Reason != "") != step.refused {
 			t.Errorf("%s: %+v", step.name, reports)
 		}

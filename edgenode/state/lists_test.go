@@ -12,10 +12,10 @@ import (
 func TestOfAListOnlyWhatChangedIsFetched(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	c.apply(e, nil, c.head(fleet.HeadLists, 1, oneTenant(c.lists("192.0.2.1", "198.51.100.0/24"))))
+	c.apply(e, nil, c.head(fleet.ManifestLists, 1, oneTenant(c.lists("192.0.2.1", "198.51.100.0/24"))))
 	next := c.lists("192.0.2.9", "198.51.100.0/24")
 	before := len(c.fetched)
-	if r := c.apply(e, nil, c.head(fleet.HeadLists, 2, oneTenant(next))); len(r) != 1 || r[0].Reason != "" {
+	if r := c.apply(e, nil, c.head(fleet.ManifestLists, 2, oneTenant(next))); len(r) != 1 || r[0].Reason != "" {
 		t.Fatal(r)
 	}
 	fetched := c.fetched[before:]
@@ -30,7 +30,7 @@ func TestOfAListOnlyWhatChangedIsFetched(t *testing.T) {
 	}
 	bad := next
 	bad.Feeds = []fleet.BundleFeed{{List: "black"}}
-	c.apply(e, nil, c.head(fleet.HeadLists, 3, oneTenant(bad)))
+	c.apply(e, nil, c.head(fleet.ManifestLists, 3, oneTenant(bad)))
 	if refused := e.Refused(); len(refused) != 1 || refused[0].Reason == "" {
 		t.Error("a list that there is not was taken", refused)
 	}

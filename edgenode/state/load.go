@@ -29,7 +29,7 @@ const loadWidth = 8
 // tree is the loaded content of one accepted head.
 type tree struct {
 	head    manifest.Head
-	signed  fleet.SignedHead
+	signed  fleet.SignedManifest
 	tenants map[fleet.TenantID]part
 	// index names the blobs of the whole tree: they are kept on disk.
 	index *bundle.Index
@@ -130,11 +130,11 @@ type loader struct {
 }
 
 // load reads and checks the whole tree of h. A tenant's bad bundle is refused, and concerns no other tenant.
-func (l loader) load(ctx context.Context, s fleet.SignedHead, h manifest.Head) (*tree, error) {
-	if h.Kind == fleet.HeadKillSwitch {
+func (l loader) load(ctx context.Context, s fleet.SignedManifest, h manifest.Head) (*tree, error) {
+	if h.Kind == fleet.ManifestKillSwitch {
 		return l.loadSwitches(ctx, s, h)
 	}
-	if h.Kind == fleet.HeadManaged {
+	if h.Kind == fleet.ManifestManaged {
 		return l.loadManaged(ctx, s, h)
 	}
 	t := &tree{head: h, signed: s, tenants: map[fleet.TenantID]part{}, refused: map[fleet.TenantID]refusal{}}
@@ -254,7 +254,7 @@ func values(b []byte) (n int) {
 }
 
 // part fetches and decodes one tenant's bundle. A panic while doing so is that bundle's fault and refuses it.
-func (l loader) part(ctx context.Context, kind fleet.HeadKind, tenant fleet.TenantID, d fleet.Digest) (p part, err error) {
+func (l loader) part(ctx context.Context, kind fleet.ManifestKind, tenant fleet.TenantID, d fleet.Digest) (p part, err error) {
 	b, err := l.blob(ctx, d)
 	if err != nil {
 		return part{}, err
@@ -268,18 +268,18 @@ func (l loader) part(ctx context.Context, kind fleet.HeadKind, tenant fleet.Tena
 		return part{}, fleet.NewError(fleet.ErrTooLarge, "bundle", "a bundle of more than %d values", maxValues)
 	}
 	switch kind {
-	case fleet.HeadConfig:
+	case fleet.ManifestConfig:
 		p, err = decodeConfig(tenant, b, l.options)
-	case fleet.HeadRuleset:
+	case fleet.ManifestRuleset:
 		p, err = decodeRuleset(tenant, b, l.served.part(tenant).rules)
-	case fleet.HeadLists:
+	case fleet.ManifestLists:
 		p, err = decodeLists(tenant, b, l.served.part(tenant).lists, func(d fleet.Digest) ([]byte, error) { return l.blob(ctx, d) })
 		if n := p.lists.Places(); n > 0 && !l.options.KnowsPlaces {
 			l.options.Telemetry.Logger.WarnContext(ctx, "IP lists name countries, autonomous systems or datacenters, which this node cannot tell: set geo_files", "tenant", tenant, "entries", n)
 		}
-	case fleet.HeadCerts:
+	case fleet.ManifestCerts:
 		p, err = decodeCerts(tenant, b, l.options.Group, l.keys, l.served.part(tenant).opened)
-	case fleet.HeadManaged, fleet.HeadKillSwitch: // have no tenants
+	case fleet.ManifestManaged, fleet.ManifestKillSwitch: // have no tenants
 	}
 	p.digest = d
 	return p, err

@@ -48,7 +48,7 @@ func (l loader) managedBundle(ctx context.Context, root fleet.Digest) (*fleet.Si
 
 // loadManaged verifies, fetches and compiles the release that h names for this node. What was withdrawn once is not loaded
 // again as long as the worker lives, whatever later heads say.
-func (l loader) loadManaged(ctx context.Context, s fleet.SignedHead, h manifest.Head) (*tree, error) {
+func (l loader) loadManaged(ctx context.Context, s fleet.SignedManifest, h manifest.Head) (*tree, error) {
 	signed, blobs, err := l.managedBundle(ctx, h.Root)
 	if err != nil {
 		return nil, err
@@ -90,7 +90,7 @@ func (l loader) loadManaged(ctx context.Context, s fleet.SignedHead, h manifest.
 
 // managed are the rules of the head that is served; nil are those of the program.
 func (s *Store) managed() *waf.Managed {
-	if t := s.current[fleet.HeadManaged]; t != nil {
+	if t := s.current[fleet.ManifestManaged]; t != nil {
 		return t.managed.rules
 	}
 	return nil

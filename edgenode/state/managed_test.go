@@ -67,7 +67,7 @@ func digest(t *testing.T, s *fleet.SignedRelease) fleet.Digest {
 	return r.Digest
 }
 
-func (v *vendor) head(generation uint64, b fleet.ManagedBundle) fleet.SignedHead {
+func (v *vendor) head(generation uint64, b fleet.ManagedBundle) fleet.SignedManifest {
 	v.t.Helper()
 	raw, err := json.Marshal(b)
 	if err != nil {
@@ -75,7 +75,7 @@ func (v *vendor) head(generation uint64, b fleet.ManagedBundle) fleet.SignedHead
 	}
 	root := fleet.DigestOf(raw)
 	v.blobs[root] = raw
-	return v.sign(manifest.Head{Group: group, Kind: fleet.HeadManaged, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: root})
+	return v.sign(manifest.Head{Group: group, Kind: fleet.ManifestManaged, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: root})
 }
 
 func (v *vendor) open(dir string) edge {
@@ -124,11 +124,11 @@ func TestANodeRunsTheReleaseThatItsHeadNames(t *testing.T) {
 		bundle              fleet.ManagedBundle
 	}{
 		{"the group's release", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one}},
-		{"another node is the canary", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2"}, Trial: two}},
-		{"this node is the canary", "1.1.0", "plugh", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2", node}, Trial: two}},
+		{"another node is the canary", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2"}, Candidate: two}},
+		{"this node is the canary", "1.1.0", "plugh", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2", node}, Candidate: two}},
 		{"the canary's release was withdrawn", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Withdrawn: []fleet.Digest{digest(t, two)}}},
 	} {
-		generation := e.Snapshot().Versions[fleet.HeadManaged].Generation + 1
+		generation := e.Snapshot().Versions[fleet.ManifestManaged].Generation + 1
 		reports := v.apply(e, nil, v.head(generation, step.bundle))
 		version, found := runs(t, e, step.word)
 		if len(reports) != 1 || reports[0].Reason != "" || version != step.version || !found {

@@ -34,7 +34,7 @@ func newMetrics(s *Store, t *observability.Telemetry) metrics {
 }
 
 // applied counts the outcome of a head.
-func (m metrics) applied(ctx context.Context, kind fleet.HeadKind, err error) {
+func (m metrics) applied(ctx context.Context, kind fleet.ManifestKind, err error) {
 	result := "applied"
 	if err != nil {
 		result = "refused"

@@ -43,10 +43,10 @@ func TestCertificatesForOriginsComeWithThoseOfHosts(t *testing.T) {
 	c, dir := newControl(t), t.TempDir()
 	e := c.open(dir)
 	one := c.originCert("acme", originURL, 1, 5)
-	heads := func(generation uint64, certs ...fleet.BundleOriginCert) fleet.SignedHead {
-		return c.head(fleet.HeadCerts, generation, oneTenant(fleet.CertsBundle{Tenant: "acme", Origins: certs}))
+	heads := func(generation uint64, certs ...fleet.BundleOriginCert) fleet.SignedManifest {
+		return c.head(fleet.ManifestCerts, generation, oneTenant(fleet.CertsBundle{Tenant: "acme", Origins: certs}))
 	}
-	c.apply(e, c.envelope(5), c.head(fleet.HeadConfig, 1, oneTenant(hosts("acme", "api.example.com"))), heads(1, one))
+	c.apply(e, c.envelope(5), c.head(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com"))), heads(1, one))
 	if shown(e) != 1 || shown(c.open(dir)) != 1 {
 		t.Fatalf("shown %d, after a restart %d", shown(e), shown(c.open(dir)))
 	}
@@ -83,7 +83,7 @@ func TestCertificatesForOriginsComeWithThoseOfHosts(t *testing.T) {
 func TestACertificateForAnOriginThatDoesNotBelongThereIsRefused(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	c.apply(e, c.envelope(5), c.head(fleet.HeadConfig, 1, oneTenant(hosts("acme", "api.example.com"))))
+	c.apply(e, c.envelope(5), c.head(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com"))))
 	good := func(change func(*fleet.BundleOriginCert)) fleet.BundleOriginCert {
 		b := c.originCert("acme", originURL, 1, 5)
 		change(&b)
@@ -105,7 +105,7 @@ func TestACertificateForAnOriginThatDoesNotBelongThereIsRefused(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			generation++
-			c.apply(e, c.envelope(5), c.head(fleet.HeadCerts, generation, oneTenant(fleet.CertsBundle{Tenant: "acme", Origins: []fleet.BundleOriginCert{b}})))
+			c.apply(e, c.envelope(5), c.head(fleet.ManifestCerts, generation, oneTenant(fleet.CertsBundle{Tenant: "acme", Origins: []fleet.BundleOriginCert{b}})))
 			if refused := e.Refused(); len(refused) != 1 || refused[0].Reason == "" || shown(e) != 0 {
 				t.Errorf("%+v, shown %d", refused, shown(e))
 			}

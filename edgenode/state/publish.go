@@ -15,7 +15,7 @@ import (
 func (s *Store) publish() {
 	snap := &Snapshot{
 		Challenges: map[ChallengeKey]string{}, Validations: map[fleet.HostName]*tls.Certificate{},
-		Versions: map[fleet.HeadKind]fleet.Version{}, Lists: map[fleet.TenantID]*iplist.Table{},
+		Versions: map[fleet.ManifestKind]fleet.Version{}, Lists: map[fleet.TenantID]*iplist.Table{},
 		GroupKey: s.keys[s.keys.newest()].key,
 		Managed:  s.managed(),
 	}
@@ -37,7 +37,7 @@ func (s *Store) publish() {
 	} else {
 		snap.Hosts, snap.Trials = s.hosts(), s.trials(before)
 	}
-	if old, certs := s.published[fleet.HeadCerts], s.current[fleet.HeadCerts]; before == nil || certs != old {
+	if old, certs := s.published[fleet.ManifestCerts], s.current[fleet.ManifestCerts]; before == nil || certs != old {
 		if renewed, ok := renewed(old, certs); !ok || !s.options.Certificates.Renew(renewed) {
 			s.options.Certificates.Replace(certs.entries())
 		}
@@ -50,7 +50,7 @@ func (s *Store) publish() {
 // hosts joins what the trees have of each host.
 func (s *Store) hosts() map[fleet.HostName]*Host {
 	hosts := map[fleet.HostName]*Host{}
-	config, certs := s.current[fleet.HeadConfig], s.current[fleet.HeadCerts]
+	config, certs := s.current[fleet.ManifestConfig], s.current[fleet.ManifestCerts]
 	if config == nil {
 		return hosts
 	}
@@ -70,13 +70,13 @@ func (s *Store) hosts() map[fleet.HostName]*Host {
 
 // sameHosts reports whether hosts would make what is served already.
 func (s *Store) sameHosts() bool {
-	for _, kind := range []fleet.HeadKind{fleet.HeadConfig, fleet.HeadRuleset} {
+	for _, kind := range []fleet.ManifestKind{fleet.ManifestConfig, fleet.ManifestRuleset} {
 		if s.current[kind] != s.published[kind] {
 			return false
 		}
 	}
-	return slices.Equal(s.published[fleet.HeadKillSwitch].on(), s.current[fleet.HeadKillSwitch].on()) &&
-		sameOrigins(s.published[fleet.HeadCerts], s.current[fleet.HeadCerts])
+	return slices.Equal(s.published[fleet.ManifestKillSwitch].on(), s.current[fleet.ManifestKillSwitch].on()) &&
+		sameOrigins(s.published[fleet.ManifestCerts], s.current[fleet.ManifestCerts])
 }
 
 // sameOrigins reports whether two trees of certificates have the same for origins, as most have none at all.

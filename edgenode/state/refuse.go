@@ -43,7 +43,7 @@ func (l loader) after(tenant fleet.TenantID, p part, instead *part) part {
 }
 
 // instead is what runs in place of a bundle that is refused: what ran before; nil if there is nothing, or it is damaged.
-func (l loader) instead(ctx context.Context, kind fleet.HeadKind, tenant fleet.TenantID) *part {
+func (l loader) instead(ctx context.Context, kind fleet.ManifestKind, tenant fleet.TenantID) *part {
 	if p, ok := l.known(tenant); ok {
 		return &p
 	}
@@ -79,7 +79,7 @@ func (s *Store) Panicked(ctx context.Context, tenant fleet.TenantID, set *rules.
 		return
 	}
 	defer done()
-	t := s.current[fleet.HeadRuleset]
+	t := s.current[fleet.ManifestRuleset]
 	if t == nil {
 		return
 	}
@@ -92,7 +92,7 @@ func (s *Store) Panicked(ctx context.Context, tenant fleet.TenantID, set *rules.
 	next.tenants[tenant] = *p.before
 	next.refused[tenant] = refusal{digest: p.digest, reason: "its rules panicked while a request was judged"}
 	next.kept = next.instead()
-	s.current[fleet.HeadRuleset] = &next
+	s.current[fleet.ManifestRuleset] = &next
 	log := s.options.Telemetry.Logger
 	log.ErrorContext(ctx, "rules of a tenant panicked: it is back at those before", "tenant", tenant, "digest", p.digest.Short(), "before", p.before.digest.Short())
 	if err := s.persist(); err != nil {
@@ -103,15 +103,15 @@ func (s *Store) Panicked(ctx context.Context, tenant fleet.TenantID, set *rules.
 
 // tellRefused makes the list of refused bundles for the heartbeat.
 func (s *Store) tellRefused() {
-	var list []fleet.BundleRefusal
-	for _, kind := range fleet.HeadKinds {
+	var list []fleet.BundleRejection
+	for _, kind := range fleet.ManifestKinds {
 		t := s.current[kind]
 		if t == nil {
 			continue
 		}
 		for _, tenant := range sortedKeys(t.refused) {
-			if r := t.refused[tenant]; len(list) < fleet.MaxRefused {
-				list = append(list, fleet.BundleRefusal{Tenant: tenant, Kind: kind, Digest: r.digest, Reason: r.reason, Needs: r.needs})
+			if r := t.refused[tenant]; len(list) < fleet.MaxRejectedBundles {
+				list = append(list, fleet.BundleRejection{Tenant: tenant, Kind: kind, Digest: r.digest, Reason: r.reason, RequiredFormat: r.needs})
 			}
 		}
 	}
@@ -121,7 +121,7 @@ func (s *Store) tellRefused() {
 }
 
 // Refused are the tenants' bundles that the node does not run, for the heartbeat.
-func (s *Store) Refused() []fleet.BundleRefusal {
+func (s *Store) Refused() []fleet.BundleRejection {
 	s.reportMu.Lock()
 	defer s.reportMu.Unlock()
 	return s.refused

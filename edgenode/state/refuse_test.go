@@ -11,7 +11,7 @@ import (
 // bad is a tenant's bundle that must not be run, and what is said of it.
 type bad struct {
 	name   string
-	kind   fleet.HeadKind
+	kind   fleet.ManifestKind
 	bundle any
 	reason string
 }
@@ -40,26 +40,26 @@ func poison(c *control) []bad {
 	twice := ruleset("x")
 	twice.Rules = append(twice.Rules, twice.Rules[0])
 	return []bad{
-		{"a rule that does not compile", fleet.HeadRuleset, ruleset("("), "missing closing"},
-		{"a rule without a pattern", fleet.HeadRuleset, ruleset(""), "pattern"},
-		{"a regular expression that grows when it is compiled", fleet.HeadRuleset, ruleset("((((x{1,1000}){1,1000}){1,1000}){1,1000})"), "repeat"},
-		{"too many rules", fleet.HeadRuleset, manyRules, "the limit is"},
-		{"a million rules", fleet.HeadRuleset, []byte(`{"tenant":"acme","rules":[` + strings.Repeat("null,", 999_999) + `null]}`), "more than 500000 values"},
-		{"a rule that is there twice", fleet.HeadRuleset, twice, "twice"},
-		{"null", fleet.HeadRuleset, []byte("null"), "names tenant"},
-		{"an empty object", fleet.HeadConfig, []byte("{}"), "names tenant"},
-		{"nothing", fleet.HeadConfig, []byte(""), "EOF"},
-		{"null hosts of nobody", fleet.HeadConfig, []byte(`{"tenant":null,"hosts":null}`), "names tenant"},
-		{"too many hosts", fleet.HeadConfig, manyHosts, "the limit is 5000"},
-		{"a setting of a newer release", fleet.HeadConfig, []byte(`{"tenant":"acme","hosts":[{"new":1}],"format":99}`), newerRelease},
-		{"rules with a newer meaning", fleet.HeadRuleset, fleet.RulesetBundle{Tenant: "acme", Format: 99}, newerRelease},
-		{"an unknown field", fleet.HeadConfig, []byte(`{"tenant":"acme","x":1}`), "unknown field"},
-		{"a bundle of another tenant", fleet.HeadConfig, hosts("b", "b.example.com"), `names tenant "b"`},
-		{"a host twice", fleet.HeadConfig, hosts("acme", "x.example.com", "x.example.com"), "twice"},
-		{"an origin that is a metadata service", fleet.HeadConfig, metadata, "metadata"},
-		{"a key that does not match its chain", fleet.HeadCerts, certs(wrongKey), "does not open"},
-		{"a key moved from another tenant", fleet.HeadCerts, certs(c.certificate("other", "api.example.com", 2, 5)), "does not open"},
-		{"a certificate for another name", fleet.HeadCerts, certs(otherName), "does not open"},
+		{"a rule that does not compile", fleet.ManifestRuleset, ruleset("("), "missing closing"},
+		{"a rule without a pattern", fleet.ManifestRuleset, ruleset(""), "pattern"},
+		{"a regular expression that grows when it is compiled", fleet.ManifestRuleset, ruleset("((((x{1,1000}){1,1000}){1,1000}){1,1000})"), "repeat"},
+		{"too many rules", fleet.ManifestRuleset, manyRules, "the limit is"},
+		{"a million rules", fleet.ManifestRuleset, []byte(`{"tenant":"acme","rules":[` + strings.Repeat("null,", 999_999) + `null]}`), "more than 500000 values"},
+		{"a rule that is there twice", fleet.ManifestRuleset, twice, "twice"},
+		{"null", fleet.ManifestRuleset, []byte("null"), "names tenant"},
+		{"an empty object", fleet.ManifestConfig, []byte("{}"), "names tenant"},
+		{"nothing", fleet.ManifestConfig, []byte(""), "EOF"},
+		{"null hosts of nobody", fleet.ManifestConfig, []byte(`{"tenant":null,"hosts":null}`), "names tenant"},
+		{"too many hosts", fleet.ManifestConfig, manyHosts, "the limit is 5000"},
+		{"a setting of a newer release", fleet.ManifestConfig, []byte(`{"tenant":"acme","hosts":[{"new":1}],"format":99}`), newerRelease},
+		{"rules with a newer meaning", fleet.ManifestRuleset, fleet.RulesetBundle{Tenant: "acme", Format: 99}, newerRelease},
+		{"an unknown field", fleet.ManifestConfig, []byte(`{"tenant":"acme","x":1}`), "unknown field"},
+		{"a bundle of another tenant", fleet.ManifestConfig, hosts("b", "b.example.com"), `names tenant "b"`},
+		{"a host twice", fleet.ManifestConfig, hosts("acme", "x.example.com", "x.example.com"), "twice"},
+		{"an origin that is a metadata service", fleet.ManifestConfig, metadata, "metadata"},
+		{"a key that does not match its chain", fleet.ManifestCerts, certs(wrongKey), "does not open"},
+		{"a key moved from another tenant", fleet.ManifestCerts, certs(c.certificate("other", "api.example.com", 2, 5)), "does not open"},
+		{"a certificate for another name", fleet.ManifestCerts, certs(otherName), "does not open"},
 	}
 }
 
@@ -71,9 +71,9 @@ func TestOneTenantsBadBundleIsRefusedAndTheOthersGetTheirs(t *testing.T) {
 			e := c.open(dir)
 			c.all(e)
 			before := served(e)
-			others := map[fleet.HeadKind]any{
-				fleet.HeadConfig: hosts("beta", "beta.example.com"), fleet.HeadRuleset: fleet.RulesetBundle{Tenant: "beta"},
-				fleet.HeadCerts: fleet.CertsBundle{Tenant: "beta", Certificates: []fleet.BundleCert{c.certificate("beta", "beta.example.com", 1, 5)}},
+			others := map[fleet.ManifestKind]any{
+				fleet.ManifestConfig: hosts("beta", "beta.example.com"), fleet.ManifestRuleset: fleet.RulesetBundle{Tenant: "beta"},
+				fleet.ManifestCerts: fleet.CertsBundle{Tenant: "beta", Certificates: []fleet.BundleCert{c.certificate("beta", "beta.example.com", 1, 5)}},
 			}
 			reports := c.apply(e, c.envelope(5), c.head(tt.kind, 2, map[fleet.TenantID]any{"acme": tt.bundle, "beta": others[tt.kind]}))
 			if len(reports) != 1 || reports[0].Reason != "" {
@@ -84,8 +84,8 @@ func TestOneTenantsBadBundleIsRefusedAndTheOthersGetTheirs(t *testing.T) {
 				refused := e.Refused()
 				if len(refused) != 1 || refused[0].Tenant != "acme" || refused[0].Kind != tt.kind || !strings.Contains(refused[0].Reason, tt.reason) {
 					t.Errorf("refused %+v, want a reason with %q", refused, tt.reason)
-				} else if (refused[0].Needs == 99) != (tt.reason == newerRelease) {
-					t.Errorf("it needs format %d", refused[0].Needs)
+				} else if (refused[0].RequiredFormat == 99) != (tt.reason == newerRelease) {
+					t.Errorf("it needs format %d", refused[0].RequiredFormat)
 				}
 				after := served(e)
 				if fmt.Sprint(after["api.example.com"]) != fmt.Sprint(before["api.example.com"]) {
@@ -94,7 +94,7 @@ func TestOneTenantsBadBundleIsRefusedAndTheOthersGetTheirs(t *testing.T) {
 				if _, ok := e.table.Lookup("api.example.com"); !ok {
 					t.Error("the tenant has no certificate any more")
 				}
-				if _, ok := e.table.Lookup("beta.example.com"); tt.kind == fleet.HeadCerts && !ok || tt.kind == fleet.HeadConfig && after["beta.example.com"] == nil {
+				if _, ok := e.table.Lookup("beta.example.com"); tt.kind == fleet.ManifestCerts && !ok || tt.kind == fleet.ManifestConfig && after["beta.example.com"] == nil {
 					t.Error("another tenant waits")
 				}
 			}
@@ -114,7 +114,7 @@ func TestRulesThatPanicGiveWayToThoseBefore(t *testing.T) {
 	c.all(e)
 	rules := func(e edge) any { return e.Snapshot().Hosts["api.example.com"].Rules }
 	good := rules(e)
-	c.apply(e, nil, c.head(fleet.HeadRuleset, 2, oneTenant(ruleset("panics"))))
+	c.apply(e, nil, c.head(fleet.ManifestRuleset, 2, oneTenant(ruleset("panics"))))
 	worse := e.Snapshot().Hosts["api.example.com"].Rules
 	if rules(e) == good {
 		t.Fatal("the new rules are not served")
@@ -129,7 +129,7 @@ func TestRulesThatPanicGiveWayToThoseBefore(t *testing.T) {
 	if refused := e.Refused(); rules(e) != good || len(refused) != 1 || !strings.Contains(refused[0].Reason, "panicked") {
 		t.Errorf("refused %+v", refused)
 	}
-	c.apply(e, nil, c.head(fleet.HeadRuleset, 3, map[fleet.TenantID]any{"acme": ruleset("panics"), "beta": fleet.RulesetBundle{Tenant: "beta"}}))
+	c.apply(e, nil, c.head(fleet.ManifestRuleset, 3, map[fleet.TenantID]any{"acme": ruleset("panics"), "beta": fleet.RulesetBundle{Tenant: "beta"}}))
 	if rules(e) != good || len(e.Refused()) != 1 {
 		t.Error("another tenant's change brought the rules back")
 	}
@@ -142,7 +142,7 @@ func TestRulesThatPanicGiveWayToThoseBefore(t *testing.T) {
 		}
 	}
 	good = rules(e)
-	c.apply(e, nil, c.head(fleet.HeadRuleset, 4, oneTenant(ruleset("mended"))))
+	c.apply(e, nil, c.head(fleet.ManifestRuleset, 4, oneTenant(ruleset("mended"))))
 	if rules(e) == good || len(e.Refused()) != 0 {
 		t.Error("the next rules are not served")
 	}

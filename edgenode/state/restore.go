@@ -37,18 +37,18 @@ func (s *Store) restore() {
 		}
 	}
 	s.restoreAnchors(ctx, records)
-	for _, kind := range fleet.HeadKinds {
+	for _, kind := range fleet.ManifestKinds {
 		s.restoreKind(ctx, kind, candidates(records, kind), keptIn(records, kind))
 	}
 }
 
 // candidates are the stored heads of a kind, the best first, each once.
-func candidates(records []record, kind fleet.HeadKind) []fleet.SignedHead {
-	var list []fleet.SignedHead
+func candidates(records []record, kind fleet.ManifestKind) []fleet.SignedManifest {
+	var list []fleet.SignedManifest
 	seen := map[string]bool{}
-	add := func(h *fleet.SignedHead) {
-		if h != nil && len(h.Head) > 0 && !seen[string(h.Head)] {
-			seen[string(h.Head)] = true
+	add := func(h *fleet.SignedManifest) {
+		if h != nil && len(h.Manifest) > 0 && !seen[string(h.Manifest)] {
+			seen[string(h.Manifest)] = true
 			list = append(list, *h)
 		}
 	}
@@ -61,7 +61,7 @@ func candidates(records []record, kind fleet.HeadKind) []fleet.SignedHead {
 }
 
 // keptIn are the bundles that ran in place of refused ones.
-func keptIn(records []record, kind fleet.HeadKind) map[fleet.TenantID]fleet.Digest {
+func keptIn(records []record, kind fleet.ManifestKind) map[fleet.TenantID]fleet.Digest {
 	kept := map[fleet.TenantID]fleet.Digest{}
 	for _, r := range slices.Backward(records) {
 		maps.Copy(kept, r.Kinds[kind].Kept)
@@ -70,7 +70,7 @@ func keptIn(records []record, kind fleet.HeadKind) map[fleet.TenantID]fleet.Dige
 }
 
 // restoreKind serves the first candidate that loads and keeps the next as the one to fall back to.
-func (s *Store) restoreKind(ctx context.Context, kind fleet.HeadKind, list []fleet.SignedHead, kept map[fleet.TenantID]fleet.Digest) {
+func (s *Store) restoreKind(ctx context.Context, kind fleet.ManifestKind, list []fleet.SignedManifest, kept map[fleet.TenantID]fleet.Digest) {
 	l := loader{options: s.options, keys: s.keys, kept: kept, fetch: func(_ context.Context, d fleet.Digest) ([]byte, error) { return s.disk.blob(d) }, withdrawn: s.withdrawn}
 	var lost error
 	for _, signed := range list {
@@ -106,7 +106,7 @@ func (s *Store) restoreKind(ctx context.Context, kind fleet.HeadKind, list []fle
 // restorePart serves the first candidate whose manifests are whole, without the tenants whose bundles are damaged: most
 // bundles are the same in all candidates, and one tenant's must not take the others' hosts down. The head is taken again
 // when it is offered.
-func (s *Store) restorePart(ctx context.Context, l loader, kind fleet.HeadKind, list []fleet.SignedHead) {
+func (s *Store) restorePart(ctx context.Context, l loader, kind fleet.ManifestKind, list []fleet.SignedManifest) {
 	log := s.options.Telemetry.Logger
 	l.skip = func(tenant fleet.TenantID, err error) {
 		log.ErrorContext(ctx, "tenant is not served: its stored bundle does not load", "kind", string(kind), "tenant", tenant, "err", err)
@@ -125,8 +125,8 @@ func (s *Store) restorePart(ctx context.Context, l loader, kind fleet.HeadKind, 
 
 // keepPrevious keeps the blobs of h, if its manifests are whole, as a rule without decoding its bundles. Every stored group key may
 // be needed for them.
-func (s *Store) keepPrevious(ctx context.Context, l loader, signed fleet.SignedHead, h manifest.Head) bool {
-	if h.Kind == fleet.HeadLists || h.Kind == fleet.HeadKillSwitch { // whose blobs are not all in an index
+func (s *Store) keepPrevious(ctx context.Context, l loader, signed fleet.SignedManifest, h manifest.Head) bool {
+	if h.Kind == fleet.ManifestLists || h.Kind == fleet.ManifestKillSwitch { // whose blobs are not all in an index
 		l.served = s.current[h.Kind]
 		t, err := l.load(ctx, signed, h)
 		if err == nil {
@@ -136,7 +136,7 @@ func (s *Store) keepPrevious(ctx context.Context, l loader, signed fleet.SignedH
 	}
 	t := &tree{head: h, signed: signed, epochs: map[uint64]bool{}}
 	var err error
-	if h.Kind == fleet.HeadManaged {
+	if h.Kind == fleet.ManifestManaged {
 		_, t.managed.blobs, err = l.managedBundle(ctx, h.Root)
 	} else {
 		t.index, err = l.index(ctx, h.Root, nil)
@@ -151,14 +151,14 @@ func (s *Store) keepPrevious(ctx context.Context, l loader, signed fleet.SignedH
 	return true
 }
 
-func (s *Store) lostHead(kind fleet.HeadKind) manifest.Head {
+func (s *Store) lostHead(kind fleet.ManifestKind) manifest.Head {
 	h := s.floor[kind]
 	h.Kind = kind
 	return h
 }
 
 // stored verifies a head from disk as if it came from the network.
-func (s *Store) stored(signed fleet.SignedHead, kind fleet.HeadKind) (manifest.Head, error) {
+func (s *Store) stored(signed fleet.SignedManifest, kind fleet.ManifestKind) (manifest.Head, error) {
 	h, err := s.ofAnyIncarnation(signed)
 	if err != nil {
 		return manifest.Head{}, err

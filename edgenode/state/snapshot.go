@@ -72,7 +72,7 @@ type Snapshot struct {
 	// Lists are the tenants' IP lists; a tenant without any is absent, and so is one whose lists could not be loaded.
 	Lists map[fleet.TenantID]*iplist.Table
 	// Versions are the heads that the snapshot was made of; a kind that was never applied is absent.
-	Versions map[fleet.HeadKind]fleet.Version
+	Versions map[fleet.ManifestKind]fleet.Version
 	// GroupKey is that of the newest epoch that the node was given; its Epoch is 0 before the first. Session-ticket keys
 	// are derived from it.
 	GroupKey keyring.GroupKey

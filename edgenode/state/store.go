@@ -67,21 +67,21 @@ type Store struct {
 	snapshot atomic.Pointer[Snapshot]
 
 	reportMu sync.Mutex
-	reports  map[fleet.HeadKind]fleet.HeadReport
-	refused  []fleet.BundleRefusal
+	reports  map[fleet.ManifestKind]fleet.ManifestReport
+	refused  []fleet.BundleRejection
 
 	// turn is taken while a head set is applied. The fields below belong to its holder.
 	turn *turn
 	keys keyset
 	// anchors are the incarnations that are known, the current one last.
 	anchors []anchor
-	current map[fleet.HeadKind]*tree
+	current map[fleet.ManifestKind]*tree
 	// previous is kept on disk to fall back to; its bundles are not decoded.
-	previous map[fleet.HeadKind]*tree
+	previous map[fleet.ManifestKind]*tree
 	// published are the trees that the snapshot was made of.
-	published map[fleet.HeadKind]*tree
+	published map[fleet.ManifestKind]*tree
 	// floor is the highest head ever accepted, although its blobs may be damaged: nothing older is accepted.
-	floor map[fleet.HeadKind]manifest.Head
+	floor map[fleet.ManifestKind]manifest.Head
 	// kept is how many blobs were needed when the others were removed last.
 	kept int
 	// sets counts the head sets that were applied.
@@ -103,9 +103,9 @@ func Open(o Options) (*Store, error) {
 	}
 	s := &Store{
 		options: o, disk: d, turn: newTurn(),
-		reports: map[fleet.HeadKind]fleet.HeadReport{},
+		reports: map[fleet.ManifestKind]fleet.ManifestReport{},
 		keys:    keyset{},
-		current: map[fleet.HeadKind]*tree{}, previous: map[fleet.HeadKind]*tree{}, floor: map[fleet.HeadKind]manifest.Head{},
+		current: map[fleet.ManifestKind]*tree{}, previous: map[fleet.ManifestKind]*tree{}, floor: map[fleet.ManifestKind]manifest.Head{},
 		withdrawn: map[fleet.Digest]bool{},
 	}
 	s.anchors = []anchor{{number: o.Incarnation, keys: o.HeadKeys}}
@@ -120,11 +120,11 @@ func Open(o Options) (*Store, error) {
 func (s *Store) Snapshot() *Snapshot { return s.snapshot.Load() }
 
 // Reports are the ACK or NACK of the last head of each kind, for the heartbeat.
-func (s *Store) Reports() []fleet.HeadReport {
+func (s *Store) Reports() []fleet.ManifestReport {
 	s.reportMu.Lock()
 	defer s.reportMu.Unlock()
-	list := make([]fleet.HeadReport, 0, len(s.reports))
-	for _, kind := range fleet.HeadKinds {
+	list := make([]fleet.ManifestReport, 0, len(s.reports))
+	for _, kind := range fleet.ManifestKinds {
 		if r, ok := s.reports[kind]; ok {
 			list = append(list, r)
 		}
@@ -133,8 +133,8 @@ func (s *Store) Reports() []fleet.HeadReport {
 }
 
 // report stores r unless it repeats what is there: a head that is refused at each poll is one refusal with one time.
-func (s *Store) report(h manifest.Head, reason string) fleet.HeadReport {
-	r := fleet.HeadReport{Kind: h.Kind, Version: h.Version, Root: h.Root, Reason: reason}
+func (s *Store) report(h manifest.Head, reason string) fleet.ManifestReport {
+	r := fleet.ManifestReport{Kind: h.Kind, Version: h.Version, Root: h.Root, Reason: reason}
 	s.reportMu.Lock()
 	defer s.reportMu.Unlock()
 	r.AppliedAt = s.reports[h.Kind].AppliedAt
@@ -147,7 +147,7 @@ func (s *Store) report(h manifest.Head, reason string) fleet.HeadReport {
 
 // neededBlobs yields the blobs of everything that may be served after a restart, some more than once.
 func (s *Store) neededBlobs(yield func(fleet.Digest) bool) {
-	for _, trees := range []map[fleet.HeadKind]*tree{s.current, s.previous} {
+	for _, trees := range []map[fleet.ManifestKind]*tree{s.current, s.previous} {
 		for _, t := range trees {
 			for _, some := range []iter.Seq[fleet.Digest]{t.blobs(), maps.Values(t.kept), slices.Values(t.parts), slices.Values(t.spare)} {
 				for d := range some {
@@ -163,7 +163,7 @@ func (s *Store) neededBlobs(yield func(fleet.Digest) bool) {
 // neededEpochs are the group keys without which the certificates on disk do not open.
 func (s *Store) neededEpochs() map[uint64]bool {
 	epochs := map[uint64]bool{}
-	for _, t := range []*tree{s.current[fleet.HeadCerts], s.previous[fleet.HeadCerts]} {
+	for _, t := range []*tree{s.current[fleet.ManifestCerts], s.previous[fleet.ManifestCerts]} {
 		if t != nil {
 			maps.Copy(epochs, t.epochs)
 		}
@@ -181,8 +181,8 @@ func (s *Store) forUs(h manifest.Head) error {
 
 // record is what goes to disk.
 func (s *Store) record() record {
-	r := record{Kinds: map[fleet.HeadKind]recordKind{}, Envelopes: s.keys.envelopes(), Incarnations: s.statements()}
-	for _, kind := range slices.Sorted(slices.Values(fleet.HeadKinds)) {
+	r := record{Kinds: map[fleet.ManifestKind]recordKind{}, Envelopes: s.keys.envelopes(), Incarnations: s.statements()}
+	for _, kind := range slices.Sorted(slices.Values(fleet.ManifestKinds)) {
 		t := s.current[kind]
 		if t == nil {
 			continue

@@ -82,7 +82,7 @@ func (c *control) fetch(_ context.Context, d fleet.Digest) ([]byte, error) {
 }
 
 // head signs a head of the bundles, which may be raw bytes.
-func (c *control) head(kind fleet.HeadKind, generation uint64, bundles map[fleet.TenantID]any) fleet.SignedHead {
+func (c *control) head(kind fleet.ManifestKind, generation uint64, bundles map[fleet.TenantID]any) fleet.SignedManifest {
 	c.t.Helper()
 	encoded := map[fleet.TenantID][]byte{}
 	for tenant, b := range bundles {
@@ -103,7 +103,7 @@ func (c *control) head(kind fleet.HeadKind, generation uint64, bundles map[fleet
 	return c.sign(manifest.Head{Group: group, Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: tree.Root})
 }
 
-func (c *control) sign(h manifest.Head) fleet.SignedHead {
+func (c *control) sign(h manifest.Head) fleet.SignedManifest {
 	c.t.Helper()
 	s, err := manifest.Sign(h, c.key)
 	if err != nil {
@@ -182,9 +182,9 @@ func (c *control) open(dir string) edge {
 	return edge{s, table}
 }
 
-func (c *control) apply(e edge, envelope *fleet.KeyEnvelope, heads ...fleet.SignedHead) []fleet.HeadReport {
+func (c *control) apply(e edge, envelope *fleet.KeyEnvelope, heads ...fleet.SignedManifest) []fleet.ManifestReport {
 	c.t.Helper()
-	return e.Apply(c.t.Context(), fleet.HeadSet{Heads: heads, Envelope: envelope}, c.fetch)
+	return e.Apply(c.t.Context(), fleet.ManifestSet{Manifests: heads, Envelope: envelope}, c.fetch)
 }
 
 func hosts(tenant fleet.TenantID, names ...fleet.HostName) fleet.ConfigBundle {
@@ -230,7 +230,7 @@ func served(e edge) map[string]any {
 }
 
 // all applies a full set at generation 1.
-func (c *control) all(e edge) []fleet.HeadReport {
+func (c *control) all(e edge) []fleet.ManifestReport {
 	certs := fleet.CertsBundle{
 		Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 1, 5)},
 		Challenges: []fleet.BundleChallenge{
@@ -238,10 +238,10 @@ func (c *control) all(e edge) []fleet.HeadReport {
 		},
 	}
 	return c.apply(e, c.envelope(5),
-		c.head(fleet.HeadConfig, 1, oneTenant(hosts("acme", "api.example.com"))),
-		c.head(fleet.HeadRuleset, 1, oneTenant(ruleset("evil"))),
-		c.head(fleet.HeadLists, 1, oneTenant(c.lists("192.0.2.1", "198.51.100.0/24"))),
-		c.head(fleet.HeadCerts, 1, oneTenant(certs)))
+		c.head(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com"))),
+		c.head(fleet.ManifestRuleset, 1, oneTenant(ruleset("evil"))),
+		c.head(fleet.ManifestLists, 1, oneTenant(c.lists("192.0.2.1", "198.51.100.0/24"))),
+		c.head(fleet.ManifestCerts, 1, oneTenant(certs)))
 }
 
 func TestAppliedHeadsAreServedAndSurviveARestart(t *testing.T) {
@@ -271,7 +271,7 @@ func TestAppliedHeadsAreServedAndSurviveARestart(t *testing.T) {
 	if diff := cmp.Diff(want, served(again)); diff != "" {
 		t.Errorf("after a restart: %s", diff)
 	}
-	if diff := cmp.Diff(reports, again.Reports(), cmpopts.IgnoreFields(fleet.HeadReport{}, "AppliedAt")); diff != "" {
+	if diff := cmp.Diff(reports, again.Reports(), cmpopts.IgnoreFields(fleet.ManifestReport{}, "AppliedAt")); diff != "" {
 		t.Errorf("reports after a restart: %s", diff)
 	}
 }
@@ -279,7 +279,7 @@ func TestAppliedHeadsAreServedAndSurviveARestart(t *testing.T) {
 func TestApplyingTheSameSetTwiceFetchesAndChangesNothing(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	set := fleet.HeadSet{Heads: []fleet.SignedHead{c.head(fleet.HeadConfig, 1, oneTenant(hosts("acme", "api.example.com")))}}
+	set := fleet.ManifestSet{Manifests: []fleet.SignedManifest{c.head(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com")))}}
 	first := e.Apply(t.Context(), set, c.fetch)
 	snap, fetched := e.Snapshot(), len(c.fetched)
 	second := e.Apply(t.Context(), set, c.fetch)
@@ -298,10 +298,10 @@ func TestOnlyBlobsThatAreNotOnDiskAreFetched(t *testing.T) {
 	for _, tenant := range []fleet.TenantID{"a", "b", "c", "d"} {
 		bundles[tenant] = hosts(tenant, fleet.HostName(tenant+".example.com"))
 	}
-	c.apply(e, nil, c.head(fleet.HeadConfig, 1, bundles))
+	c.apply(e, nil, c.head(fleet.ManifestConfig, 1, bundles))
 	c.fetched = nil
 	bundles["b"] = hosts("b", "other.example.com")
-	c.apply(e, nil, c.head(fleet.HeadConfig, 2, bundles))
+	c.apply(e, nil, c.head(fleet.ManifestConfig, 2, bundles))
 	if len(c.fetched) != 3 {
 		t.Errorf("fetched %d blobs, want root, manifest and bundle", len(c.fetched))
 	}
@@ -316,11 +316,11 @@ func TestABadHeadIsRefusedAndDisturbsNothing(t *testing.T) {
 	foreign.blobs = c.blobs
 	tests := []struct {
 		name, reason string
-		head         fleet.SignedHead
+		head         fleet.SignedManifest
 	}{
-		{"a signature of another cluster", "not signed", foreign.head(fleet.HeadConfig, 2, oneTenant(hosts("acme", "b.example.com")))},
-		{"a head of another group", "this is node edge-1", c.sign(manifest.Head{Group: "others", Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 1, Generation: 2}, Root: fleet.DigestOf(nil)})},
-		{"a host in two tenants", "two tenants", c.head(fleet.HeadConfig, 2, map[fleet.TenantID]any{"acme": hosts("acme", "x.example.com"), "b": hosts("b", "x.example.com")})},
+		{"a signature of another cluster", "not signed", foreign.head(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "b.example.com")))},
+		{"a head of another group", "this is node edge-1", c.sign(manifest.Head{Group: "others", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 2}, Root: fleet.DigestOf(nil)})},
+		{"a host in two tenants", "two tenants", c.head(fleet.ManifestConfig, 2, map[fleet.TenantID]any{"acme": hosts("acme", "x.example.com"), "b": hosts("b", "x.example.com")})},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -346,9 +346,9 @@ func TestABadHeadIsRefusedAndDisturbsNothing(t *testing.T) {
 func TestAnOversizedBundleIsRefused(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	signed := c.head(fleet.HeadConfig, 1, oneTenant(hosts("acme", "api.example.com")))
+	signed := c.head(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com")))
 	huge := make([]byte, fleet.MaxBundleBytes+1)
-	reports := e.Apply(t.Context(), fleet.HeadSet{Heads: []fleet.SignedHead{signed}}, func(context.Context, fleet.Digest) ([]byte, error) { return huge, nil })
+	reports := e.Apply(t.Context(), fleet.ManifestSet{Manifests: []fleet.SignedManifest{signed}}, func(context.Context, fleet.Digest) ([]byte, error) { return huge, nil })
 	if len(reports) != 1 || !strings.Contains(reports[0].Reason, "limit") {
 		t.Errorf("reports %+v", reports)
 	}
@@ -357,8 +357,8 @@ func TestAnOversizedBundleIsRefused(t *testing.T) {
 func TestAnOlderGenerationIsAnsweredAndChangesNoReport(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	old := c.head(fleet.HeadConfig, 1, oneTenant(hosts("acme", "old.example.com")))
-	c.apply(e, nil, c.head(fleet.HeadConfig, 2, oneTenant(hosts("acme", "new.example.com"))))
+	old := c.head(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "old.example.com")))
+	c.apply(e, nil, c.head(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "new.example.com"))))
 	before := e.Reports()
 	reports := c.apply(e, nil, old)
 	if len(reports) != 1 || !strings.Contains(reports[0].Reason, "not newer") {
@@ -367,7 +367,7 @@ func TestAnOlderGenerationIsAnsweredAndChangesNoReport(t *testing.T) {
 	if diff := cmp.Diff(before, e.Reports()); diff != "" {
 		t.Error(diff)
 	}
-	conflict := c.apply(e, nil, c.head(fleet.HeadConfig, 2, oneTenant(hosts("acme", "evil.example.com"))))
+	conflict := c.apply(e, nil, c.head(fleet.ManifestConfig, 2, oneTenant(hosts("acme", "evil.example.com"))))
 	if len(conflict) != 1 || !strings.Contains(conflict[0].Reason, "two heads") {
 		t.Errorf("the same generation with another root: %+v", conflict)
 	}
@@ -376,12 +376,12 @@ func TestAnOlderGenerationIsAnsweredAndChangesNoReport(t *testing.T) {
 func TestARefusedHeadKeepsItsTimeUntilSomethingChanges(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	bad := newControl(t).head(fleet.HeadRuleset, 1, oneTenant(ruleset("x")))
+	bad := newControl(t).head(fleet.ManifestRuleset, 1, oneTenant(ruleset("x")))
 	first, second := c.apply(e, nil, bad), c.apply(e, nil, bad)
 	if diff := cmp.Diff(first, second); diff != "" || first[0].Reason == "" {
 		t.Errorf("%+v: %s", first, diff)
 	}
-	good := c.apply(e, nil, c.head(fleet.HeadRuleset, 2, oneTenant(ruleset("x"))))
+	good := c.apply(e, nil, c.head(fleet.ManifestRuleset, 2, oneTenant(ruleset("x"))))
 	if len(good) != 1 || good[0].Reason != "" || e.Reports()[0].Reason != "" {
 		t.Errorf("reports %+v", e.Reports())
 	}
@@ -390,13 +390,13 @@ func TestARefusedHeadKeepsItsTimeUntilSomethingChanges(t *testing.T) {
 func TestAFailedFetchIsNoRefusal(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
-	signed := c.head(fleet.HeadConfig, 1, oneTenant(hosts("acme", "api.example.com")))
+	signed := c.head(fleet.ManifestConfig, 1, oneTenant(hosts("acme", "api.example.com")))
 	c.fetchErr = errors.New("no route")
 	if reports := c.apply(e, nil, signed); len(reports) != 0 || len(e.Reports()) != 0 {
 		t.Errorf("reports %+v", reports)
 	}
 	wrong := func(context.Context, fleet.Digest) ([]byte, error) { return []byte("something else"), nil }
-	if reports := e.Apply(t.Context(), fleet.HeadSet{Heads: []fleet.SignedHead{signed}}, wrong); len(reports) != 0 {
+	if reports := e.Apply(t.Context(), fleet.ManifestSet{Manifests: []fleet.SignedManifest{signed}}, wrong); len(reports) != 0 {
 		t.Errorf("bytes with another digest: reports %+v", reports)
 	}
 	c.fetchErr = nil
@@ -408,7 +408,7 @@ func TestAFailedFetchIsNoRefusal(t *testing.T) {
 func TestCertificatesWaitForTheirGroupKey(t *testing.T) {
 	c, dir := newControl(t), t.TempDir()
 	e := c.open(dir)
-	certs := c.head(fleet.HeadCerts, 1, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 1, 6)}}))
+	certs := c.head(fleet.ManifestCerts, 1, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 1, 6)}}))
 	if reports := c.apply(e, c.envelope(5), certs); len(reports) != 0 {
 		t.Fatalf("reports %+v", reports)
 	}
@@ -418,7 +418,7 @@ func TestCertificatesWaitForTheirGroupKey(t *testing.T) {
 	// The next epoch's key comes ahead of the certificates that need it, and is kept across a restart.
 	c.apply(e, c.envelope(7))
 	e = c.open(dir)
-	next := c.head(fleet.HeadCerts, 2, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 2, 7)}}))
+	next := c.head(fleet.ManifestCerts, 2, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{c.certificate("acme", "api.example.com", 2, 7)}}))
 	if reports := c.apply(e, nil, next); len(reports) != 1 || reports[0].Reason != "" {
 		t.Errorf("reports %+v", reports)
 	}
@@ -428,7 +428,7 @@ func TestTheNewestCertificateOfAHostIsServed(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
 	list := []fleet.BundleCert{c.certificate("acme", "api.example.com", 9, 5), c.certificate("acme", "api.example.com", 8, 5)}
-	c.apply(e, c.envelope(5), c.head(fleet.HeadCerts, 1, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: list})))
+	c.apply(e, c.envelope(5), c.head(fleet.ManifestCerts, 1, oneTenant(fleet.CertsBundle{Tenant: "acme", Certificates: list})))
 	cert, ok := e.table.Lookup("api.example.com")
 	if !ok || cert.Leaf.SerialNumber.Int64() != 9 {
 		t.Errorf("serves %v", cert)

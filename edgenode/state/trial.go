@@ -81,13 +81,13 @@ func (t *Trial) next(old *Host, set uint64) *Trial {
 // trials are the changes that this node runs as the canary, by host. before is what was served until now; after a restart nothing is
 // known of it.
 func (s *Store) trials(before *Snapshot) map[fleet.HostName]*Trial {
-	config, ruleset := s.current[fleet.HeadConfig], s.current[fleet.HeadRuleset]
+	config, ruleset := s.current[fleet.ManifestConfig], s.current[fleet.ManifestRuleset]
 	if before == nil || config == nil || !config.own() && !ruleset.own() {
 		return nil
 	}
 	trials := map[fleet.HostName]*Trial{}
 	for tenant, p := range config.tenants {
-		changed := !s.published[fleet.HeadConfig].has(tenant, p.digest) || ruleset != nil && !s.published[fleet.HeadRuleset].has(tenant, ruleset.tenants[tenant].digest)
+		changed := !s.published[fleet.ManifestConfig].has(tenant, p.digest) || ruleset != nil && !s.published[fleet.ManifestRuleset].has(tenant, ruleset.tenants[tenant].digest)
 		for _, h := range p.hosts {
 			t := before.Trials[h.Name]
 			if old := before.Hosts[h.Name]; changed && old != nil {

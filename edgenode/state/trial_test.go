@@ -10,10 +10,10 @@ import (
 )
 
 // own makes a head that of the node itself, as a canary's is.
-func (c *control) own(s fleet.SignedHead) fleet.SignedHead {
+func (c *control) own(s fleet.SignedManifest) fleet.SignedManifest {
 	c.t.Helper()
 	var h manifest.Head
-	if err := json.Unmarshal(s.Head, &h); err != nil {
+	if err := json.Unmarshal(s.Manifest, &h); err != nil {
 		c.t.Fatal(err)
 	}
 	h.Node, h.Group = node, ""
@@ -25,7 +25,7 @@ func TestACanaryKnowsWhatAChangeIsHeldAgainst(t *testing.T) {
 	c := newControl(t)
 	e := c.open(t.TempDir())
 	c.all(e)
-	c.apply(e, nil, c.head(fleet.HeadRuleset, 2, oneTenant(ruleset("what every node runs"))))
+	c.apply(e, nil, c.head(fleet.ManifestRuleset, 2, oneTenant(ruleset("what every node runs"))))
 	if e.Snapshot().Trials != nil {
 		t.Error("a change that every node gets is tried")
 	}
@@ -33,12 +33,12 @@ func TestACanaryKnowsWhatAChangeIsHeldAgainst(t *testing.T) {
 
 	monitoring := hosts("acme", host)
 	monitoring.Hosts[0].Mode = fleet.ModeMonitoring
-	c.apply(e, nil, c.own(c.head(fleet.HeadRuleset, 3, oneTenant(ruleset("all")))), c.own(c.head(fleet.HeadConfig, 2, oneTenant(monitoring))))
+	c.apply(e, nil, c.own(c.head(fleet.ManifestRuleset, 3, oneTenant(ruleset("all")))), c.own(c.head(fleet.ManifestConfig, 2, oneTenant(monitoring))))
 	first := e.Snapshot().Trials[host]
 	if first == nil || first.Before != good {
 		t.Fatal("rules and hosts that change together are not held against those before")
 	}
-	c.apply(e, nil, c.own(c.head(fleet.HeadRuleset, 5, map[fleet.TenantID]any{"acme": ruleset("all"), "beta": fleet.RulesetBundle{Tenant: "beta"}})))
+	c.apply(e, nil, c.own(c.head(fleet.ManifestRuleset, 5, map[fleet.TenantID]any{"acme": ruleset("all"), "beta": fleet.RulesetBundle{Tenant: "beta"}})))
 	if e.Snapshot().Trials[host] != first {
 		t.Error("another tenant's change begins the trial anew")
 	}
@@ -50,13 +50,13 @@ func TestACanaryKnowsWhatAChangeIsHeldAgainst(t *testing.T) {
 		t.Error("a client's many addresses count as many")
 	}
 	first.LockOut()
-	c.apply(e, nil, c.own(c.head(fleet.HeadRuleset, 6, oneTenant(ruleset("all, still")))))
+	c.apply(e, nil, c.own(c.head(fleet.ManifestRuleset, 6, oneTenant(ruleset("all, still")))))
 	second := e.Snapshot().Trials[host]
 	if second == first || second.Before != good || second.LockedOut() != 0 {
 		t.Error("what comes after a change that locks clients out is held against that one")
 	}
 	served := e.Snapshot().Hosts[host]
-	c.apply(e, nil, c.own(c.head(fleet.HeadRuleset, 7, oneTenant(ruleset("mended")))))
+	c.apply(e, nil, c.own(c.head(fleet.ManifestRuleset, 7, oneTenant(ruleset("mended")))))
 	third := e.Snapshot().Trials[host]
 	if third.Before != served {
 		t.Error("what comes after a change that ran well is not held against that one")
@@ -66,7 +66,7 @@ func TestACanaryKnowsWhatAChangeIsHeldAgainst(t *testing.T) {
 	if third.LockedOut() != 0 || third.Ask(netip.MustParseAddr("192.0.2.1")) {
 		t.Error("clients are locked out although one gets through")
 	}
-	c.apply(e, nil, c.head(fleet.HeadRuleset, 8, oneTenant(ruleset("mended"))), c.head(fleet.HeadConfig, 3, oneTenant(monitoring)))
+	c.apply(e, nil, c.head(fleet.ManifestRuleset, 8, oneTenant(ruleset("mended"))), c.head(fleet.ManifestConfig, 3, oneTenant(monitoring)))
 	if e.Snapshot().Trials != nil {
 		t.Error("a node that is the canary no more goes on with the trial")
 	}

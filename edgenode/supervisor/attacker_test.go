@@ -24,7 +24,7 @@ func TestWhoOwnsTheControlPlaneCannotMoveASupervisor(t *testing.T) {
 	p.Withdraw("1.1.1")
 	next := m.released("1.1.2")
 	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: good, Step: fleet.StepSwitch}))
-	m.reaches(fleet.HostCommitted)
+	m.reaches(fleet.SupervisorCommitted)
 	last := old.Online
 	signed := func(r updates.Repository, after int64) map[string][]byte {
 		last.Version += after
@@ -68,9 +68,9 @@ func TestWhoOwnsTheControlPlaneCannotMoveASupervisor(t *testing.T) {
 		m.hears(m.order(a))
 		eventually(t, "it refuses "+tt.name, func() bool { return strings.Contains(supervisor.text()[said:], tt.says) })
 		if a.Digest == next {
-			m.reaches(fleet.HostStaging) // another member may have the true one
+			m.reaches(fleet.SupervisorStaging) // another member may have the true one
 		} else {
-			m.reaches(fleet.HostRefused)
+			m.reaches(fleet.SupervisorRejected)
 		}
 		m.serves("1.1.0")
 	}
@@ -80,7 +80,7 @@ func TestWhoOwnsTheControlPlaneCannotMoveASupervisor(t *testing.T) {
 func unsigned(t *testing.T, r updates.Repository, a *fleet.Assignment) updates.Repository {
 	t.Helper()
 	worker := fleet.Content{Digest: fleet.DigestOf([]byte("x")), Size: 1}
-	r, err := r.Add(fleet.NodeRelease{Version: "6.6.6", Edges: []string{"1.1.*"}, Programs: map[string]fleet.Programs{"linux/amd64": {Worker: worker}}}, time.Now().Add(time.Hour))
+	r, err := r.Add(fleet.NodeRelease{Version: "6.6.6", UpgradesFrom: []string{"1.1.*"}, Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: worker}}}, time.Now().Add(time.Hour))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -88,11 +88,11 @@ func enrol(ctx context.Context, o Options) error {
 	client := newAPI(mtls.PinnedTLS(pin))
 	defer client.close()
 	for wait := enrolRetry; ; wait = min(2*wait, enrolRetryMax) {
-		request := fleet.EnrolRequest{
+		request := fleet.EnrollRequest{
 			Token: token, Node: o.Settings.Node, CSR: string(csr), HPKE: keys.HPKEPublic, Addresses: o.Settings.Addresses, Sent: time.Now(),
 			Software: observability.Version,
 		}
-		var r fleet.EnrolResponse
+		var r fleet.EnrollResponse
 		err := client.postAny(ctx, o.Settings.ControlPlane, "/v1/edge/enrol", request, &r)
 		if err == nil {
 			return identity.Save(dir, keys, r)

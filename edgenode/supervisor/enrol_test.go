@@ -50,7 +50,7 @@ type plane struct {
 	renews int
 	// publisher has releases, and orders what the host is told when it asks; gone answers nothing of either.
 	publisher *releasetest.Publisher
-	orders    fleet.HeadSet
+	orders    fleet.ManifestSet
 	reports   int
 	gone      bool
 }
@@ -72,14 +72,14 @@ func newPlane(t *testing.T) *plane {
 }
 
 // answer certifies a node's key.
-func (p *plane) answer(pub crypto.PublicKey, now time.Time) fleet.EnrolResponse {
+func (p *plane) answer(pub crypto.PublicKey, now time.Time) fleet.EnrollResponse {
 	cert, err := p.nodes.SignNode("c1", "edge-1", pub, now)
 	if err != nil {
 		p.t.Error(err)
 	}
-	return fleet.EnrolResponse{
+	return fleet.EnrollResponse{
 		Node: "edge-1", Group: "default", Region: "default", Cluster: "c1", Incarnation: 1, Certificate: string(cert),
-		MemberCA: string(p.members.CertPEM()), APICA: string(p.ap.CertPEM()), HeadKeys: [][]byte{p.head},
+		MemberCA: string(p.members.CertPEM()), APICA: string(p.ap.CertPEM()), ManifestKeys: [][]byte{p.head},
 	}
 }
 
@@ -147,7 +147,7 @@ func (p *plane) host(rw http.ResponseWriter, r *http.Request) {
 	case p.gone, len(r.TLS.PeerCertificates) == 0:
 		rw.WriteHeader(http.StatusServiceUnavailable)
 	case r.URL.Path == "/v1/edge/host":
-		var report fleet.HostReport
+		var report fleet.SupervisorReport
 		if err := json.NewDecoder(r.Body).Decode(&report); err != nil || report.Platform == "" {
 			p.t.Errorf("report %+v, %v", report, err)
 		}

@@ -12,13 +12,13 @@ type mailbox struct {
 	came chan struct{}
 
 	mu  sync.Mutex
-	set fleet.HeadSet
+	set fleet.ManifestSet
 }
 
 func newMailbox() *mailbox { return &mailbox{came: make(chan struct{}, 1)} }
 
 // put never blocks.
-func (m *mailbox) put(set fleet.HeadSet) {
+func (m *mailbox) put(set fleet.ManifestSet) {
 	m.mu.Lock()
 	if set.Assignment == nil { // not each of them says all
 		set.Assignment = m.set.Assignment
@@ -35,10 +35,10 @@ func (m *mailbox) put(set fleet.HeadSet) {
 }
 
 // take empties the mailbox.
-func (m *mailbox) take() fleet.HeadSet {
+func (m *mailbox) take() fleet.ManifestSet {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	set := m.set
-	m.set = fleet.HeadSet{}
+	m.set = fleet.ManifestSet{}
 	return set
 }

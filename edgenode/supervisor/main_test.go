@@ -162,7 +162,7 @@ func tinyProbe(l net.Listener, cfg string) {
 // tinySession tells the supervisor what a member would say: what is in "heard", if that is there.
 func tinySession(ctx context.Context, w *handoff.Worker, dir string) {
 	for ctx.Err() == nil {
-		var set fleet.HeadSet
+		var set fleet.ManifestSet
 		if b, err := os.ReadFile(filepath.Join(dir, "heard")); err == nil && json.Unmarshal(b, &set) == nil {
 			_ = w.Tell(handoff.Word{Heard: &set})
 		}

@@ -24,8 +24,8 @@ const (
 
 // obey does what a says; staging ends when there is something newer.
 func (u *upgrades) obey(ctx, staging context.Context, a fleet.Assignment) {
-	state := fleet.HostStaging
-	if a.Step == fleet.StepStay {
+	state := fleet.SupervisorStaging
+	if a.Step == fleet.StepCancel {
 		state = ""
 	}
 	err := u.disk.Change(func(j releases.Journal) releases.Journal {
@@ -34,12 +34,12 @@ func (u *upgrades) obey(ctx, staging context.Context, a fleet.Assignment) {
 	})
 	if err != nil { // it would be forgotten what was seen
 		u.log.ErrorContext(ctx, "assignment not followed: the disk does not take it", "err", err)
-		u.move(ctx, fleet.HostRefused, err.Error())
+		u.move(ctx, fleet.SupervisorRejected, err.Error())
 		return
 	}
 	u.workers.tell()
 	u.log.InfoContext(ctx, "assignment", "step", string(a.Step), "release", a.Release, "rollout", string(a.Rollout))
-	if a.Step == fleet.StepStay {
+	if a.Step == fleet.StepCancel {
 		u.disk.Sweep()
 		return
 	}
@@ -47,7 +47,7 @@ func (u *upgrades) obey(ctx, staging context.Context, a fleet.Assignment) {
 		return
 	}
 	if a.Step == fleet.StepStage {
-		u.move(ctx, fleet.HostStaged, "")
+		u.move(ctx, fleet.SupervisorStaged, "")
 		return
 	}
 	if a.Kind == fleet.ReleaseHostPatch {
@@ -58,10 +58,10 @@ func (u *upgrades) obey(ctx, staging context.Context, a fleet.Assignment) {
 }
 
 // move writes down and reports how far the host got.
-func (u *upgrades) move(ctx context.Context, state fleet.HostState, reason string) {
+func (u *upgrades) move(ctx context.Context, state fleet.SupervisorState, reason string) {
 	u.log.InfoContext(ctx, "release", "release", u.disk.Journal().Assignment.Release, "state", string(state), "reason", reason)
 	u.workers.note(func(j releases.Journal) releases.Journal { return j.Moved(state, reason, time.Now()) })
-	if !slices.Contains([]fleet.HostState{fleet.HostSwitching, fleet.HostProbation}, state) {
+	if !slices.Contains([]fleet.SupervisorState{fleet.SupervisorSwitching, fleet.SupervisorProbation}, state) {
 		u.disk.Sweep()
 	}
 }
@@ -78,7 +78,7 @@ func (u *upgrades) stages(ctx context.Context, a fleet.Assignment) bool {
 		}
 		for _, final := range []error{fleet.ErrDenied, fleet.ErrInvalid, fleet.ErrTooLarge} {
 			if errors.Is(err, final) {
-				u.move(ctx, fleet.HostRefused, err.Error())
+				u.move(ctx, fleet.SupervisorRejected, err.Error())
 				return false
 			}
 		}
@@ -111,11 +111,11 @@ func (u *upgrades) stage(ctx context.Context, a fleet.Assignment) error {
 	if digest != a.Digest {
 		return fleet.NewError(fleet.ErrDenied, "digest", "release %s has the manifest %s, and the assignment names %s", a.Release, digest.Short(), a.Digest.Short())
 	}
-	if !n.Follows(j.Release) && !u.returns(ctx, j, a.Release) {
-		return fleet.NewError(fleet.ErrDenied, "edges", "release %s may not follow %s, which runs: go by way of one of %v", a.Release, j.Release, n.Edges)
+	if !n.CanUpgradeFrom(j.Release) && !u.returns(ctx, j, a.Release) {
+		return fleet.NewError(fleet.ErrDenied, "edges", "release %s may not follow %s, which runs: go by way of one of %v", a.Release, j.Release, n.UpgradesFrom)
 	}
 	platform := runtime.GOOS + "/" + runtime.GOARCH
-	p, ok := n.Programs[platform]
+	p, ok := n.Binaries[platform]
 	if !ok {
 		return fleet.NewError(fleet.ErrDenied, "programs", "release %s has no programs for %s", a.Release, platform)
 	}
@@ -145,7 +145,7 @@ func (u *upgrades) returns(ctx context.Context, j releases.Journal, release stri
 		return true
 	}
 	runs, _, err := u.client.Manifest(ctx, j.Release)
-	return err == nil && runs.Follows(release) && fleet.CompareVersions(release, j.Previous) > 0 && fleet.CompareVersions(release, j.Release) < 0
+	return err == nil && runs.CanUpgradeFrom(release) && fleet.CompareVersions(release, j.Previous) > 0 && fleet.CompareVersions(release, j.Release) < 0
 }
 
 // learn keeps up with what people release and withdraw.

@@ -35,7 +35,7 @@ func TestAHostTakesOnlyPatchPlansThatPeopleSigned(t *testing.T) {
 	if err := patch("july"); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "people never signed it") {
 		t.Errorf("a plan that nobody signed: %v", err)
 	}
-	p.publisher.Plan(fleet.PatchPlan{Name: "july", For: "a test", OS: "none 1", Packages: []fleet.PackageVersion{{Name: "openssl", Version: "1"}}})
+	p.publisher.Plan(fleet.PatchPlan{Name: "july", Description: "a test", OS: "none 1", Packages: []fleet.PackageVersion{{Name: "openssl", Version: "1"}}})
 	if err := patch("july"); err == nil || !strings.Contains(err.Error(), "the plan is for none 1, and this host has") {
 		t.Errorf("a plan for another system: %v", err)
 	}
@@ -64,7 +64,7 @@ func TestAHostHasRootApplyThePatchPlanThatItIsAssigned(t *testing.T) {
 		t.Fatal(err)
 	}
 	plan := func(name, version string) fleet.Digest {
-		return publisher.Plan(fleet.PatchPlan{Name: name, For: "a test", OS: "debian 12", Packages: []fleet.PackageVersion{{Name: "liba", Version: version}}})
+		return publisher.Plan(fleet.PatchPlan{Name: name, Description: "a test", OS: "debian 12", Packages: []fleet.PackageVersion{{Name: "liba", Version: version}}})
 	}
 	orders := func(name string, d fleet.Digest, step fleet.AssignmentStep) {
 		m.hears(m.order(fleet.Assignment{Kind: fleet.ReleaseHostPatch, Release: name, Digest: d, Step: step}))
@@ -75,20 +75,20 @@ func TestAHostHasRootApplyThePatchPlanThatItIsAssigned(t *testing.T) {
 
 	there, missing := plan("there", "1.0"), plan("missing", "1.1")
 	orders("nobodys", there, fleet.StepStage)
-	if r := m.reaches(fleet.HostRefused); !strings.Contains(r.Reason, "people never signed it") {
+	if r := m.reaches(fleet.SupervisorRejected); !strings.Contains(r.Reason, "people never signed it") {
 		t.Errorf("a plan that nobody signed: %+v", r)
 	}
 	orders("there", missing, fleet.StepStage)
-	if r := m.reaches(fleet.HostRefused); !strings.Contains(r.Reason, "the assignment names") {
+	if r := m.reaches(fleet.SupervisorRejected); !strings.Contains(r.Reason, "the assignment names") {
 		t.Errorf("another plan than is assigned: %+v", r)
 	}
 	orders("there", there, fleet.StepStage)
-	m.reaches(fleet.HostStaged)
+	m.reaches(fleet.SupervisorStaged)
 	if err := asRoot(); err != nil || m.has("data/patch-request.json") {
 		t.Errorf("root was asked before it is the host's turn: %v", err)
 	}
 	orders("there", there, fleet.StepSwitch)
-	m.reaches(fleet.HostSwitching)
+	m.reaches(fleet.SupervisorSwitching)
 	if err := p.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -97,16 +97,16 @@ func TestAHostHasRootApplyThePatchPlanThatItIsAssigned(t *testing.T) {
 		t.Errorf("the plan is not applied: %v", err)
 	}
 	m.supervise()
-	if r := m.reaches(fleet.HostCommitted); r.System.Patch.Plan != "there" || r.System.Patch.State != fleet.PatchDone || r.Release != "" {
+	if r := m.reaches(fleet.SupervisorCommitted); r.System.Patch.Plan != "there" || r.System.Patch.State != fleet.PatchDone || r.Release != "" {
 		t.Errorf("after the plan, and with another supervisor: %+v", r)
 	}
 
 	orders("missing", missing, fleet.StepSwitch)
-	m.reaches(fleet.HostSwitching)
+	m.reaches(fleet.SupervisorSwitching)
 	if err := asRoot(); err == nil {
 		t.Error("a package that there is not is installed")
 	}
-	if r := m.reaches(fleet.HostFailed); !strings.Contains(r.Reason, "Version '1.1' for 'liba' was not found") {
+	if r := m.reaches(fleet.SupervisorFailed); !strings.Contains(r.Reason, "Version '1.1' for 'liba' was not found") {
 		t.Errorf("after a plan that fails: %+v", r)
 	}
 	m.serves("")

@@ -35,15 +35,15 @@ func (u *upgrades) fits(ctx context.Context, a fleet.Assignment) error {
 // patch has root apply the patch plan of a.
 func (u *upgrades) patch(ctx context.Context, a fleet.Assignment) {
 	if !time.Now().Before(a.Expires) {
-		u.move(ctx, fleet.HostStaged, "the time to begin was over before the plan was here")
+		u.move(ctx, fleet.SupervisorStaged, "the time to begin was over before the plan was here")
 		return
 	}
-	err := u.disk.Change(func(j releases.Journal) releases.Journal { return j.Moved(fleet.HostSwitching, "", time.Now()) })
+	err := u.disk.Change(func(j releases.Journal) releases.Journal { return j.Moved(fleet.SupervisorSwitching, "", time.Now()) })
 	if err == nil { // else the host would not know what it does after a reboot
 		err = patch.Request{Plan: a.Release, Digest: a.Digest, Order: a.Version, Expires: a.Expires}.Write(u.requests)
 	}
 	if err != nil {
-		u.move(ctx, fleet.HostRefused, err.Error())
+		u.move(ctx, fleet.SupervisorRejected, err.Error())
 		return
 	}
 	u.workers.tell()
@@ -55,12 +55,12 @@ func (u *upgrades) patched(ctx context.Context, a fleet.Assignment) {
 	for {
 		u.workers.look(u.system)
 		r := u.workers.system.Load().Patch
-		switch begun := r.Order == a.Version; {
+		switch begun := r.Assignment == a.Version; {
 		case !begun && time.Now().After(a.Expires.Add(rootLate)):
-			u.move(ctx, fleet.HostRefused, "nobody on this host applies patch plans: enable edgefleet-patch.path there, and see what edgefleet-patch.service says")
+			u.move(ctx, fleet.SupervisorRejected, "nobody on this host applies patch plans: enable edgefleet-patch.path there, and see what edgefleet-patch.service says")
 			return
 		case begun && r.State == fleet.PatchFailed:
-			u.move(ctx, fleet.HostFailed, r.Reason)
+			u.move(ctx, fleet.SupervisorFailed, r.Reason)
 			return
 		case begun && r.State == fleet.PatchDone:
 			u.proves(ctx, a)
@@ -74,13 +74,13 @@ func (u *upgrades) patched(ctx context.Context, a fleet.Assignment) {
 
 // proves judges the host after a patch plan: its programs are the same, and what is below them is not.
 func (u *upgrades) proves(ctx context.Context, a fleet.Assignment) {
-	u.move(ctx, fleet.HostProbation, "")
+	u.move(ctx, fleet.SupervisorProbation, "")
 	err := u.judge(ctx, u.workers.kept(), a.Probation, true)
 	switch {
 	case ctx.Err() != nil: // the next supervisor judges anew
 	case err != nil:
-		u.move(ctx, fleet.HostFailed, "the plan was applied, and the node does not do well after it: "+err.Error())
+		u.move(ctx, fleet.SupervisorFailed, "the plan was applied, and the node does not do well after it: "+err.Error())
 	default:
-		u.move(ctx, fleet.HostCommitted, "")
+		u.move(ctx, fleet.SupervisorCommitted, "")
 	}
 }

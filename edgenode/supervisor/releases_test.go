@@ -16,14 +16,14 @@ import (
 )
 
 // program is the worker of a release: a tiny one that knows which it is.
-func program(t *testing.T, version string) ([]byte, fleet.Programs) {
+func program(t *testing.T, version string) ([]byte, fleet.Binaries) {
 	t.Helper()
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
 	b := fmt.Appendf(nil, "#!/bin/sh\n%s=%s exec %s \"$@\"\n", releaseVariable, version, self)
-	return b, fleet.Programs{Worker: fleet.Content{Digest: fleet.DigestOf(b), Size: int64(len(b))}}
+	return b, fleet.Binaries{Worker: fleet.Content{Digest: fleet.DigestOf(b), Size: int64(len(b))}}
 }
 
 func (h *host) releases() *releases.Disk {
@@ -37,14 +37,14 @@ func (h *host) runs(versions ...string) *host {
 		d := h.releases()
 		b, p := program(h.t, v)
 		var err error
-		for _, state := range []fleet.HostState{fleet.HostStaging, fleet.HostCommitted} {
+		for _, state := range []fleet.SupervisorState{fleet.SupervisorStaging, fleet.SupervisorCommitted} {
 			if err == nil {
 				err = d.Change(func(j releases.Journal) releases.Journal {
 					j.Assignment.Release = v
 					return j.Moved(state, "", time.Now())
 				})
 			}
-			if err == nil && state == fleet.HostStaging {
+			if err == nil && state == fleet.SupervisorStaging {
 				if err = os.WriteFile(d.Part(p.Worker), b, 0o600); err == nil {
 					err = d.Add(v, p)
 				}

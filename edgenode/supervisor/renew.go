@@ -78,7 +78,7 @@ func (r renewals) renew(ctx context.Context) error {
 	}
 	client := newAPI(mtls.ClientTLS(nil, r.id.API, "", nil))
 	defer client.close()
-	var answer fleet.EnrolResponse
+	var answer fleet.EnrollResponse
 	if err := client.postAny(ctx, r.addresses(), "/v1/edge/renew", request, &answer); err != nil {
 		return err
 	}

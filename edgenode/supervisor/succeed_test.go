@@ -23,7 +23,7 @@ func (m *managed) releasedWhole(version, supervisor string) fleet.Digest {
 	b := fmt.Appendf(nil, "#!/bin/sh\n%s\n", supervisor)
 	p.Supervisor = &fleet.Content{Digest: fleet.DigestOf(b), Size: int64(len(b))}
 	return m.plane.publisher.Publish(fleet.NodeRelease{
-		Version: version, Edges: []string{"1.1.*"}, Programs: map[string]fleet.Programs{runtime.GOOS + "/" + runtime.GOARCH: p},
+		Version: version, UpgradesFrom: []string{"1.1.*"}, Binaries: map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: p},
 	}, worker, b)
 }
 
@@ -37,7 +37,7 @@ func TestASupervisorIsReplacedAndItsWorkerServesOn(t *testing.T) {
 	for _, version := range []string{"1.1.0", "1.1.1"} {
 		digest := m.releasedWhole(version, "export "+supervisorVariable+"="+version+"\nexec "+self+` "$@"`)
 		m.hears(m.order(fleet.Assignment{Release: version, Digest: digest, Step: fleet.StepSwitch}))
-		m.reaches(fleet.HostCommitted)
+		m.reaches(fleet.SupervisorCommitted)
 		worker := m.pid()
 		eventually(t, "the supervisor of "+version+" runs", func() bool {
 			b, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.Process.Pid))
@@ -49,7 +49,7 @@ func TestASupervisorIsReplacedAndItsWorkerServesOn(t *testing.T) {
 	}
 	// It waits for the worker that it did not start.
 	m.hears(m.order(fleet.Assignment{Release: "1.1.2", Digest: m.released("1.1.2"), Step: fleet.StepSwitch}))
-	m.reaches(fleet.HostCommitted)
+	m.reaches(fleet.SupervisorCommitted)
 	m.serves("1.1.2")
 	eventually(t, "the worker before has ended", func() bool { return strings.Contains(p.text(), `"worker ended" service=test release=1.1.1`) })
 }
@@ -58,12 +58,12 @@ func TestAReleaseWhoseSupervisorEndsAtOnceIsGivenUp(t *testing.T) {
 	t.Parallel()
 	m, p := newManaged(t)
 	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: m.released("1.1.0"), Step: fleet.StepSwitch}))
-	m.reaches(fleet.HostCommitted)
+	m.reaches(fleet.SupervisorCommitted)
 	m.hears(m.order(fleet.Assignment{Release: "1.1.1", Digest: m.releasedWhole("1.1.1", "exit 3"), Step: fleet.StepSwitch}))
 	<-p.exited
 	m.supervise() // as systemd does
 	m.serves("1.1.0")
-	m.reaches(fleet.HostReverted)
+	m.reaches(fleet.SupervisorReverted)
 }
 
 func TestSystemdIsToldWhenAWorkerServes(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 func TestTheControlPlaneHearsOfTheOperatingSystem(t *testing.T) {
 	m, _ := newManaged(t)
 	eventually(t, "the worker is told which kernel runs", func() bool {
-		var r fleet.HostReport
+		var r fleet.SupervisorReport
 		b, err := os.ReadFile(filepath.Join(m.dir, "report"))
 		return err == nil && json.Unmarshal(b, &r) == nil && r.System.Kernel != "" && r.Validate() == nil
 	})

@@ -20,34 +20,34 @@ const (
 // take runs the release in place of the one that runs, judges it, and keeps it or goes back.
 func (u *upgrades) take(ctx context.Context, a fleet.Assignment) {
 	if !time.Now().Before(a.Expires) {
-		u.move(ctx, fleet.HostStaged, "the time to begin the switch was over before the release was here")
+		u.move(ctx, fleet.SupervisorStaged, "the time to begin the switch was over before the release was here")
 		return
 	}
 	before := u.disk.Journal()
 	if before.Release == a.Release {
-		u.move(ctx, fleet.HostCommitted, "")
+		u.move(ctx, fleet.SupervisorCommitted, "")
 		return
 	}
-	err := u.disk.Change(func(j releases.Journal) releases.Journal { return j.Moved(fleet.HostSwitching, "", time.Now()) })
+	err := u.disk.Change(func(j releases.Journal) releases.Journal { return j.Moved(fleet.SupervisorSwitching, "", time.Now()) })
 	if err != nil { // a release that ends the host must be known after its next start
-		u.move(ctx, fleet.HostRefused, err.Error())
+		u.move(ctx, fleet.SupervisorRejected, err.Error())
 		return
 	}
 	u.workers.tell()
 	reached := u.workers.hears()
 	if err := u.workers.swap(ctx, swap{release: &a.Release, probed: true}); err != nil {
 		if ctx.Err() == nil {
-			u.move(ctx, fleet.HostRefused, "the new worker did not come up: "+err.Error())
+			u.move(ctx, fleet.SupervisorRejected, "the new worker did not come up: "+err.Error())
 		}
 		return
 	}
-	u.move(ctx, fleet.HostProbation, "")
+	u.move(ctx, fleet.SupervisorProbation, "")
 	err = u.judge(ctx, a.Release, a.Probation, reached)
 	if ctx.Err() != nil {
 		return // the next start goes back
 	}
 	if err == nil {
-		err = u.disk.Change(func(j releases.Journal) releases.Journal { return j.Moved(fleet.HostCommitted, "", time.Now()) })
+		err = u.disk.Change(func(j releases.Journal) releases.Journal { return j.Moved(fleet.SupervisorCommitted, "", time.Now()) })
 	}
 	if err != nil {
 		u.back(ctx, before, err)
@@ -81,7 +81,7 @@ func (u *upgrades) back(ctx context.Context, before releases.Journal, reason err
 	failed := u.disk.Journal().Assignment.Release
 	u.workers.note(func(j releases.Journal) releases.Journal {
 		j.Release, j.Previous = release, before.Previous // if the disk did not take that the new one is kept
-		return j.Moved(fleet.HostReverted, reason.Error(), time.Now())
+		return j.Moved(fleet.SupervisorReverted, reason.Error(), time.Now())
 	})
 	u.log.ErrorContext(ctx, "the release before comes back", "release", failed, "reason", reason)
 	for p := u.workers.serving.Load(); p != nil && p.release == failed; p = u.workers.serving.Load() {

@@ -128,7 +128,7 @@ func (u *upgrades) run(ctx context.Context) {
 }
 
 // news is the assignment in set, if the host has to do something that it neither did nor does.
-func (u *upgrades) news(ctx context.Context, set fleet.HeadSet, next *fleet.Assignment, busy bool) *fleet.Assignment {
+func (u *upgrades) news(ctx context.Context, set fleet.ManifestSet, next *fleet.Assignment, busy bool) *fleet.Assignment {
 	if set.Incarnation != nil {
 		u.follow(ctx, *set.Incarnation)
 	}
@@ -153,7 +153,7 @@ func (u *upgrades) news(ctx context.Context, set fleet.HeadSet, next *fleet.Assi
 	case order < 0:
 		u.log.WarnContext(ctx, "assignment refused: a later one was seen", "generation", a.Version.Generation, "seen", seen.Generation)
 		return nil
-	case order == 0 && (busy || next != nil || j.State != fleet.HostStaging):
+	case order == 0 && (busy || next != nil || j.State != fleet.SupervisorStaging):
 		return nil // each answer of a member repeats it
 	case a.Step == fleet.StepSwitch && !time.Now().Before(a.Expires):
 		return nil
@@ -204,6 +204,6 @@ func (u *upgrades) ask(ctx context.Context) {
 	u.heard.put(set)
 }
 
-func (u *upgrades) answer(ctx context.Context) (set fleet.HeadSet, err error) {
+func (u *upgrades) answer(ctx context.Context) (set fleet.ManifestSet, err error) {
 	return set, u.api.postAny(ctx, u.members(), "/v1/edge/host", u.workers.report(), &set)
 }

@@ -63,7 +63,7 @@ type workers struct {
 	// asked gets SIGHUP.
 	asked chan os.Signal
 	// system is the host's operating system, as it was read last.
-	system atomic.Pointer[fleet.HostSystem]
+	system atomic.Pointer[fleet.NodeSystem]
 }
 
 // swap is the wish to have a new worker in place of the one that serves: of a release, or of the same if that is nil. One that is
@@ -227,10 +227,10 @@ func (w *workers) tell() {
 	}
 }
 
-func (w *workers) report() fleet.HostReport {
+func (w *workers) report() fleet.SupervisorReport {
 	j := w.disk.Journal()
-	r := fleet.HostReport{
-		Supervisor: observability.Version, Platform: runtime.GOOS + "/" + runtime.GOARCH, Release: j.Release, Previous: j.Previous,
+	r := fleet.SupervisorReport{
+		Version: observability.Version, Platform: runtime.GOOS + "/" + runtime.GOARCH, Release: j.Release, Previous: j.Previous,
 		Assignment: j.Assignment.Version, State: j.State, Since: j.Since, Reason: j.Reason[:min(len(j.Reason), maxReported)],
 	}
 	if s := w.system.Load(); s != nil {

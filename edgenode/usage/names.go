@@ -11,8 +11,8 @@ import (
 )
 
 // take returns what may be told of e, and sets it to zero.
-func (e *endpoint) take(method, path string) fleet.EndpointUse {
-	out := fleet.EndpointUse{Method: method, Path: path, Requests: e.requests, Hasty: e.hasty}
+func (e *endpoint) take(method, path string) fleet.EndpointUsage {
+	out := fleet.EndpointUsage{Method: method, Path: path, Requests: e.requests, OverRate: e.hasty}
 	e.requests, e.hasty = 0, 0
 	for _, p := range e.parameters {
 		if p.clients.many() && p.use.Requests() > 0 {
@@ -20,7 +20,7 @@ func (e *endpoint) take(method, path string) fleet.EndpointUse {
 			p.use.Numbers, p.use.Words, p.use.Texts = 0, 0, 0
 		}
 	}
-	slices.SortFunc(out.Parameters, func(a, b fleet.ParameterUse) int {
+	slices.SortFunc(out.Parameters, func(a, b fleet.ParameterUsage) int {
 		return cmp.Or(cmp.Compare(b.Requests(), a.Requests()), strings.Compare(request.PointString(a.Point), request.PointString(b.Point)))
 	})
 	out.Parameters = out.Parameters[:min(len(out.Parameters), fleet.MaxEndpointParameters)]

@@ -165,7 +165,7 @@ type endpoint struct {
 
 // parameter is where an endpoint takes values.
 type parameter struct {
-	use     fleet.ParameterUse
+	use     fleet.ParameterUsage
 	clients crowd
 }
 
@@ -188,7 +188,7 @@ func (e *endpoint) count(client uint64, r *request.Request, masked func(string) 
 			if !named(point) || masked(key) || !e.room() {
 				continue
 			}
-			p = &parameter{use: fleet.ParameterUse{Point: copied(point)}}
+			p = &parameter{use: fleet.ParameterUsage{Point: copied(point)}}
 			e.parameters[key] = p
 		}
 		p.clients.add(client)

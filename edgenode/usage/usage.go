@@ -111,14 +111,14 @@ type host struct {
 }
 
 // take returns what may be told, the most used first, and sets it to zero.
-func (h *host) take() (fleet.TenantID, []fleet.EndpointUse) {
+func (h *host) take() (fleet.TenantID, []fleet.EndpointUsage) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !h.fresh {
 		return h.tenant, nil
 	}
 	h.fresh = false
-	var out []fleet.EndpointUse
+	var out []fleet.EndpointUsage
 	h.root.walk("", func(path string, p *place) {
 		for method, e := range p.endpoints {
 			if e.requests > 0 && e.clients.many() && len(path) <= fleet.MaxEndpointPath {
@@ -126,7 +126,7 @@ func (h *host) take() (fleet.TenantID, []fleet.EndpointUse) {
 			}
 		}
 	})
-	slices.SortFunc(out, func(a, b fleet.EndpointUse) int {
+	slices.SortFunc(out, func(a, b fleet.EndpointUsage) int {
 		return cmp.Or(cmp.Compare(b.Requests, a.Requests), cmp.Compare(a.Path, b.Path), cmp.Compare(a.Method, b.Method))
 	})
 	parameters := 0
@@ -162,7 +162,7 @@ func (p *pace) hasty(v visit, now time.Time) bool {
 		return false
 	}
 	p.visits[v]++
-	return p.visits[v] > fleet.Patience
+	return p.visits[v] > fleet.HumanRequestsPerMinute
 }
 
 // maxTold bounds the parameters in one report, which is one message.

@@ -82,7 +82,7 @@ func TestWhoWritesFasterThanPeopleIsCounted(t *testing.T) {
 		c := newTraffic()
 		for range 2 {
 			for client := range 4 {
-				for range fleet.Patience + client {
+				for range fleet.HumanRequestsPerMinute + client {
 					c.ask(client, "POST", "/login", "", "")
 					c.ask(client, "GET", "/news", "", "")
 				}
@@ -91,8 +91,8 @@ func TestWhoWritesFasterThanPeopleIsCounted(t *testing.T) {
 		}
 		u, _ := c.Next()
 		for _, e := range u.Endpoints {
-			if want := map[string]uint64{"POST": 2 * (1 + 2 + 3)}[e.Method]; e.Hasty != want {
-				t.Errorf("%s %s: %d hasty of %d, want %d", e.Method, e.Path, e.Hasty, e.Requests, want)
+			if want := map[string]uint64{"POST": 2 * (1 + 2 + 3)}[e.Method]; e.OverRate != want {
+				t.Errorf("%s %s: %d hasty of %d, want %d", e.Method, e.Path, e.OverRate, e.Requests, want)
 			}
 		}
 	})

@@ -330,7 +330,7 @@ func leaving(t *testing.T, d waf.Decision) []string {
 	var log bytes.Buffer
 	logger := slog.New(slog.NewTextHandler(&log, nil))
 	for _, ev := range d.Events {
-		b, err := json.Marshal(ev.Clip())
+		b, err := json.Marshal(ev.Truncate())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -61,7 +61,7 @@ type Facts struct {
 	// Events are those of the last days, masked.
 	Events []fleet.Event
 	// Endpoints are those of each host.
-	Endpoints map[fleet.HostName][]fleet.EndpointUse
+	Endpoints map[fleet.HostName][]fleet.EndpointUsage
 	Masks     *mask.Set
 	// Rules are the ids of those that there are: what was accepted is not proposed again.
 	Rules []fleet.RuleID
@@ -140,20 +140,20 @@ var guessed = regexp.MustCompile(`(?i)/(log-?in|sign-?in|auth\w*|sessions?|passw
 func (f Facts) limits() (out []Suggestion) {
 	for _, host := range slices.Sorted(maps.Keys(f.Endpoints)) {
 		for _, e := range f.Endpoints[host] {
-			if e.Method != "POST" || !guessed.MatchString(e.Path) || e.Requests < minClean || float64(e.Hasty) > maxHasty*float64(e.Requests) {
+			if e.Method != "POST" || !guessed.MatchString(e.Path) || e.Requests < minClean || float64(e.OverRate) > maxHasty*float64(e.Requests) {
 				continue
 			}
 			s := Suggestion{
-				Purpose: RateLimit, Blast: Blast{Requests: e.Hasty},
+				Purpose: RateLimit, Blast: Blast{Requests: e.OverRate},
 				Spec: fleet.RuleSpec{
-					Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: fleet.Patience, PerSeconds: 60}, Comment: "passwords could be guessed here",
+					Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: fleet.HumanRequestsPerMinute, PerSeconds: 60}, Comment: "passwords could be guessed here",
 					Conditions: []fleet.RuleCondition{
 						{Type: fleet.MatchEqual, Point: "host", Value: string(host)}, {Type: fleet.MatchEqual, Point: "uri", Value: e.Path}, {Type: fleet.MatchEqual, Point: "method", Value: e.Method},
 					},
 				},
 				Evidence: []string{
 					fmt.Sprintf("%s %s%s is told passwords or codes, by its name: nobody should try many", e.Method, host, e.Path),
-					fmt.Sprintf("of %d ordinary requests %d came from a client that sent more than %d within a minute", e.Requests, e.Hasty, fleet.Patience),
+					fmt.Sprintf("of %d ordinary requests %d came from a client that sent more than %d within a minute", e.Requests, e.OverRate, fleet.HumanRequestsPerMinute),
 				},
 			}
 			s.identify()

@@ -27,7 +27,7 @@ func corpus(t *testing.T) advice.Facts {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := advice.Facts{Endpoints: map[fleet.HostName][]fleet.EndpointUse{}, Masks: mask.Default(), Now: now}
+	f := advice.Facts{Endpoints: map[fleet.HostName][]fleet.EndpointUsage{}, Masks: mask.Default(), Now: now}
 	clients := map[string]string{}
 	for line := range strings.Lines(string(b)) {
 		words := strings.Fields(line)
@@ -63,13 +63,13 @@ func number(t *testing.T, s string) int {
 	return n
 }
 
-func endpoint(t *testing.T, words []string) fleet.EndpointUse {
+func endpoint(t *testing.T, words []string) fleet.EndpointUsage {
 	t.Helper()
-	e := fleet.EndpointUse{Method: words[0], Path: words[1], Requests: uint64(number(t, words[2]))}
+	e := fleet.EndpointUsage{Method: words[0], Path: words[1], Requests: uint64(number(t, words[2]))}
 	for _, w := range words[3:] {
 		name, kinds, _ := strings.Cut(w, ":")
 		parts, counts := strings.Split(name, "."), strings.Split(kinds, "/")
-		p := fleet.ParameterUse{Numbers: uint64(number(t, counts[0])), Words: uint64(number(t, counts[1])), Texts: uint64(number(t, counts[2]))}
+		p := fleet.ParameterUsage{Numbers: uint64(number(t, counts[0])), Words: uint64(number(t, counts[1])), Texts: uint64(number(t, counts[2]))}
 		switch parts[0] {
 		case "get":
 			p.Point = fleet.Point{parts}
@@ -129,9 +129,9 @@ func TestPeopleAreToldFromAttackers(t *testing.T) {
 }
 
 func TestWhereManyComeFromOneAddressNoRateLimitIsSuggested(t *testing.T) {
-	f := advice.Facts{Masks: mask.Default(), Now: now, Endpoints: map[fleet.HostName][]fleet.EndpointUse{host: {
-		{Method: "POST", Path: "/login", Requests: 1000, Hasty: 11},
-		{Method: "POST", Path: "/v1/token", Requests: 1000, Hasty: 10},
+	f := advice.Facts{Masks: mask.Default(), Now: now, Endpoints: map[fleet.HostName][]fleet.EndpointUsage{host: {
+		{Method: "POST", Path: "/login", Requests: 1000, OverRate: 11},
+		{Method: "POST", Path: "/v1/token", Requests: 1000, OverRate: 10},
 		{Method: "GET", Path: "/login", Requests: 1000},
 		{Method: "POST", Path: "/reset", Requests: 99},
 		{Method: "POST", Path: "/login/news", Requests: 1000},

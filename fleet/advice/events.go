@@ -33,7 +33,7 @@ const (
 // group are the events at one parameter of one endpoint.
 type group struct {
 	host     fleet.HostName
-	endpoint fleet.EndpointUse
+	endpoint fleet.EndpointUsage
 	point    string
 	events   []fleet.Event
 	people   map[string]bool
@@ -80,7 +80,7 @@ func sortEvents(f Facts) ([]*group, map[string]bool) {
 }
 
 // find returns the endpoint that an event was at: the one with the fewest wildcards.
-func find(endpoints []fleet.EndpointUse, e fleet.Event) (best fleet.EndpointUse, ok bool) {
+func find(endpoints []fleet.EndpointUsage, e fleet.Event) (best fleet.EndpointUsage, ok bool) {
 	parts := strings.Split(strings.Trim(e.Path, "/"), "/")
 	for _, u := range endpoints {
 		shape := strings.Split(strings.Trim(u.Path, "/"), "/")
@@ -209,16 +209,16 @@ func (g *group) patch() (Suggestion, bool) {
 }
 
 // parameter is the point of g as rules have it, and how it is used.
-func (g *group) parameter() (fleet.Point, fleet.ParameterUse, bool) {
+func (g *group) parameter() (fleet.Point, fleet.ParameterUsage, bool) {
 	for _, p := range g.endpoint.Parameters {
 		if request.PointString(p.Point) == g.point {
 			return p.Point, p, true
 		}
 	}
 	if name := g.events[0].Parameter; name != "" && !strings.Contains(name, "*") {
-		return fleet.Point{{"any", name}}, fleet.ParameterUse{}, true
+		return fleet.Point{{"any", name}}, fleet.ParameterUsage{}, true
 	}
-	return nil, fleet.ParameterUse{}, false
+	return nil, fleet.ParameterUsage{}, false
 }
 
 func (g *group) conditions() []fleet.RuleCondition {

@@ -30,7 +30,7 @@ func TestAnAssignmentIsForOneNodeAndOneUseOfTheKey(t *testing.T) {
 	if _, err := manifest.VerifyAssignment(s, "edge-2", keys); !errors.Is(err, fleet.ErrDenied) {
 		t.Errorf("another node: %v", err)
 	}
-	if _, err := manifest.Verify(fleet.SignedHead{Head: s.Assignment, KeyID: s.KeyID, Signature: s.Signature}, keys); !errors.Is(err, fleet.ErrDenied) {
+	if _, err := manifest.Verify(fleet.SignedManifest{Manifest: s.Assignment, KeyID: s.KeyID, Signature: s.Signature}, keys); !errors.Is(err, fleet.ErrDenied) {
 		t.Errorf("as a head: %v", err)
 	}
 	s.Assignment = append([]byte(nil), s.Assignment...)

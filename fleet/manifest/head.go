@@ -17,10 +17,10 @@ import (
 
 // Head states what must run. Exactly one of Node and Group is set.
 type Head struct {
-	Node    fleet.NodeID    `json:"node,omitempty"`
-	Group   fleet.GroupName `json:"group,omitempty"`
-	Kind    fleet.HeadKind  `json:"kind"`
-	Version fleet.Version   `json:"version"`
+	Node    fleet.NodeID       `json:"node,omitempty"`
+	Group   fleet.GroupName    `json:"group,omitempty"`
+	Kind    fleet.ManifestKind `json:"kind"`
+	Version fleet.Version      `json:"version"`
 	// Root is the digest of the bundle tree to fetch.
 	Root fleet.Digest `json:"root"`
 }
@@ -52,16 +52,16 @@ func KeyID(pub ed25519.PublicKey) string {
 }
 
 // Sign encodes and signs h. The same head and key give the same bytes on every member.
-func Sign(h Head, key ed25519.PrivateKey) (fleet.SignedHead, error) {
+func Sign(h Head, key ed25519.PrivateKey) (fleet.SignedManifest, error) {
 	if err := h.Validate(); err != nil {
-		return fleet.SignedHead{}, fmt.Errorf("sign head: %w", err)
+		return fleet.SignedManifest{}, fmt.Errorf("sign head: %w", err)
 	}
 	b, err := json.Marshal(h)
 	if err != nil {
-		return fleet.SignedHead{}, fmt.Errorf("sign head: %w", err)
+		return fleet.SignedManifest{}, fmt.Errorf("sign head: %w", err)
 	}
 	id, signature := signWith(key, context, b)
-	return fleet.SignedHead{Head: b, KeyID: id, Signature: signature}, nil
+	return fleet.SignedManifest{Manifest: b, KeyID: id, Signature: signature}, nil
 }
 
 // signWith signs b for one use, which context names, and names the key.
@@ -84,12 +84,12 @@ func verifyWith(keys []ed25519.PublicKey, id, context string, b, signature []byt
 }
 
 // Verify returns the head in s if one of keys signed it, else ErrDenied. It does not check the order: see Accept.
-func Verify(s fleet.SignedHead, keys []ed25519.PublicKey) (Head, error) {
-	if err := verifyWith(keys, s.KeyID, context, s.Head, s.Signature); err != nil {
+func Verify(s fleet.SignedManifest, keys []ed25519.PublicKey) (Head, error) {
+	if err := verifyWith(keys, s.KeyID, context, s.Manifest, s.Signature); err != nil {
 		return Head{}, err
 	}
 	var h Head
-	if err := fleet.DecodeStrict(s.Head, &h); err != nil {
+	if err := fleet.DecodeStrict(s.Manifest, &h); err != nil {
 		return Head{}, fmt.Errorf("verify head: %w", err)
 	}
 	return h, h.Validate()

@@ -18,7 +18,7 @@ func key(b byte) ed25519.PrivateKey {
 }
 
 func sample() manifest.Head {
-	return manifest.Head{Group: "default", Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 1, Generation: 7}, Root: fleet.DigestOf([]byte("x"))}
+	return manifest.Head{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 7}, Root: fleet.DigestOf([]byte("x"))}
 }
 
 func TestSignedHeadVerifies(t *testing.T) {
@@ -48,21 +48,21 @@ func TestVerifyRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	flipped := good
-	flipped.Head = append([]byte(nil), good.Head...)
-	flipped.Head[len(flipped.Head)-3] ^= 1
+	flipped.Manifest = append([]byte(nil), good.Manifest...)
+	flipped.Manifest[len(flipped.Manifest)-3] ^= 1
 	renamed := foreign
 	renamed.KeyID = good.KeyID
 	big := good
-	big.Head = make([]byte, 5<<10)
+	big.Manifest = make([]byte, 5<<10)
 	for name, tc := range map[string]struct {
-		in   fleet.SignedHead
+		in   fleet.SignedManifest
 		want error
 	}{
 		"a head of another key":              {foreign, fleet.ErrDenied},
 		"a head that claims the right key":   {renamed, fleet.ErrDenied},
 		"a changed head":                     {flipped, fleet.ErrDenied},
 		"a head larger than any head can be": {big, fleet.ErrTooLarge},
-		"an empty head":                      {fleet.SignedHead{}, fleet.ErrDenied},
+		"an empty head":                      {fleet.SignedManifest{}, fleet.ErrDenied},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if _, err := manifest.Verify(tc.in, pub); !errors.Is(err, tc.want) {
@@ -98,9 +98,9 @@ func TestAcceptFollowsTheOrder(t *testing.T) {
 func FuzzVerify(f *testing.F) {
 	k := key(1)
 	s, _ := manifest.Sign(sample(), k)
-	f.Add([]byte(s.Head), s.KeyID, s.Signature)
+	f.Add([]byte(s.Manifest), s.KeyID, s.Signature)
 	f.Fuzz(func(t *testing.T, h []byte, id string, sig []byte) {
-		got, err := manifest.Verify(fleet.SignedHead{Head: h, KeyID: id, Signature: sig}, []ed25519.PublicKey{k.Public().(ed25519.PublicKey)})
+		got, err := manifest.Verify(fleet.SignedManifest{Manifest: h, KeyID: id, Signature: sig}, []ed25519.PublicKey{k.Public().(ed25519.PublicKey)})
 		if err == nil && got.Validate() != nil {
 			t.Errorf("verified an invalid head %+v", got)
 		}

@@ -112,7 +112,7 @@ func Decide(f Facts) Verdict {
 		v.Block, v.Reason = true, BlockedAttack
 	case blocks:
 		for _, cause := range fleet.FailCauses {
-			if slices.Contains(f.Failed, cause) && f.Policy.On(cause) == fleet.FailClose {
+			if slices.Contains(f.Failed, cause) && f.Policy.ActionFor(cause) == fleet.FailClose {
 				return Verdict{Report: b.reports, Block: true, Reason: BlockedFailure, Cause: cause}
 			}
 		}

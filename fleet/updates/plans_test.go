@@ -9,7 +9,7 @@ import (
 )
 
 func patchPlan(name, version string) fleet.PatchPlan {
-	return fleet.PatchPlan{Name: name, For: "CVE-2027-1234", OS: "debian 12", Packages: []fleet.PackageVersion{{Name: "openssl", Version: version}}, Reboot: true}
+	return fleet.PatchPlan{Name: name, Description: "CVE-2027-1234", OS: "debian 12", Packages: []fleet.PackageVersion{{Name: "openssl", Version: version}}, Reboot: true}
 }
 
 func TestAHostTakesPatchPlansThatPeopleSigned(t *testing.T) {

@@ -52,7 +52,7 @@ func roles() updates.Roles {
 }
 
 func node(version string) fleet.NodeRelease {
-	return fleet.NodeRelease{Version: version, Edges: []string{"1.0.*"}, Programs: map[string]fleet.Programs{
+	return fleet.NodeRelease{Version: version, UpgradesFrom: []string{"1.0.*"}, Binaries: map[string]fleet.Binaries{
 		"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf([]byte("worker " + version)), Size: 14}},
 	}}
 }
@@ -315,7 +315,7 @@ func TestAManifestIsTheOneThatWasSigned(t *testing.T) {
 	w := newWorld(t, "1.0.0")
 	w.refresh()
 	other := node("1.0.0")
-	other.Edges = nil
+	other.UpgradesFrom = nil
 	w.files[updates.ManifestName("1.0.0")] = must[[]byte](t)(json.Marshal(other))
 	_, _, err := w.client.Manifest(t.Context(), "1.0.0")
 	denied(t, err, "not the file")
@@ -395,7 +395,7 @@ func TestAListedReleaseNeverChanges(t *testing.T) {
 		t.Errorf("adding it again unsigns it: %v", err)
 	}
 	other := node("1.0.0")
-	other.Edges = nil
+	other.UpgradesFrom = nil
 	if _, err := r.Add(other, year); !errors.Is(err, fleet.ErrConflict) {
 		t.Errorf("got %v", err)
 	}

@@ -88,14 +88,14 @@ func all(ctx context.Context, c *harness.Members, want uint64) error {
 		if err != nil {
 			return err
 		}
-		accounts, err := client.All[fleet.EventAccount](ctx, cl, "/v1/events/ledger", nil)
+		accounts, err := client.All[fleet.EventLedger](ctx, cl, "/v1/events/ledger", nil)
 		if err != nil {
 			return err
 		}
 		var n uint64
 		for _, a := range accounts {
 			n += a.Stored
-			if !a.Balances {
+			if !a.Balanced {
 				return fleet.NewError(fleet.ErrUnavailable, "events", "the ledger of member %s: tenant %s %s", m.ID, a.Tenant, a.Explanation)
 			}
 		}

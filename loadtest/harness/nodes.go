@@ -189,7 +189,7 @@ func (c *Members) Converged(ctx context.Context, n int) error {
 		for _, node := range all {
 			var roots strings.Builder
 			for _, kind := range fleet.TenantKinds {
-				h, ok := node.Observed.Head(kind)
+				h, ok := node.Observed.Manifest(kind)
 				if !ok || h.Reason != "" {
 					return fleet.NewError(fleet.ErrUnavailable, "nodes", "node %s does not run its %s yet: %s", node.ID, kind, h.Reason)
 				}

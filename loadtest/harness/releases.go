@@ -62,11 +62,11 @@ func (r *Releases) Roll(ctx context.Context, version string, limit time.Duration
 			return err
 		}
 		// A rollout is as long as its group, and who watches must not be the load.
-		Pause(ctx, time.Duration(len(at.Turns))*500*time.Microsecond)
+		Pause(ctx, time.Duration(len(at.Updates))*500*time.Microsecond)
 		if seen != nil {
 			seen(at.NodeRollout)
 		}
-		if at.Busy() {
+		if at.IsBusy() {
 			return fleet.NewError(fleet.ErrUnavailable, "rollout", "rollout %s of %s is %s, wave %d: %s %s", at.ID, version, at.State, at.Wave, at.Detail, at.Waits)
 		}
 		return nil

@@ -22,7 +22,7 @@ type Switch struct {
 var (
 	logged = regexp.MustCompile(`^time=(\S+) level=\S+ msg=(?:"([^"]*)"|(\S+)) service=edgesupervisor (.*)`)
 	// settled are the states of a host that ends a switch.
-	settled = []fleet.HostState{fleet.HostCommitted, fleet.HostReverted, fleet.HostRefused, fleet.HostStaged}
+	settled = []fleet.SupervisorState{fleet.SupervisorCommitted, fleet.SupervisorReverted, fleet.SupervisorRejected, fleet.SupervisorStaged}
 )
 
 // Switches are all that the node did since it was first started, oldest first. Workers that are started again after a crash are none.
@@ -59,7 +59,7 @@ func switches(id fleet.NodeID, log string) (out []Switch, err error) {
 		case what == "worker started" && !told.Told.IsZero() && has("release="+told.Release):
 			out = append(out, told)
 		case what == "release is kept", what == "the release before comes back",
-			what == "release" && slices.ContainsFunc(settled, func(s fleet.HostState) bool { return has("state=" + string(s)) }):
+			what == "release" && slices.ContainsFunc(settled, func(s fleet.SupervisorState) bool { return has("state=" + string(s)) }):
 			for i := begun; i < len(out); i++ {
 				if out[i].Done.IsZero() {
 					out[i].Done = at

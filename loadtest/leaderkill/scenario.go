@@ -35,8 +35,8 @@ const (
 
 // Policies have each node alone in a wave. The one for a release that is bad watches the canary until its worker has crashed.
 var (
-	good = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 2}, {Nodes: 2, Bake: 1}, {Percent: 100, Bake: 1}}, MaxUnavailable: 1, Probation: 1, Patience: 120}
-	bad  = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 30}, {Percent: 100, Bake: 1}}, MaxUnavailable: 1, Probation: 1, Patience: 120}
+	good = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 2}, {Nodes: 2, Bake: 1}, {Percent: 100, Bake: 1}}, MaxUnavailable: 1, Probation: 1, HoldTimeout: 120}
+	bad  = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 30}, {Percent: 100, Bake: 1}}, MaxUnavailable: 1, Probation: 1, HoldTimeout: 120}
 )
 
 // transition is when the leader is killed: as soon as at holds, which says that the rollout is there or beyond. Some last for one entry of
@@ -53,22 +53,22 @@ type transition struct {
 var transitions = []transition{
 	{"started", false, false, started},
 	{"canary", false, false, wave(0, false)},
-	{"assigned", false, false, turn(0, fleet.TurnAssigned, false)},
-	{"staged", false, false, turn(0, fleet.TurnStaged, false)},
-	{"leased", true, false, turn(0, fleet.TurnLeased, false)},
-	{"switching", false, false, turn(0, fleet.TurnSwitching, false)},
-	{"probation", false, false, turn(0, fleet.TurnProbation, false)},
+	{"assigned", false, false, turn(0, fleet.NodeUpdateAssigned, false)},
+	{"staged", false, false, turn(0, fleet.NodeUpdateStaged, false)},
+	{"leased", true, false, turn(0, fleet.NodeUpdateLeased, false)},
+	{"switching", false, false, turn(0, fleet.NodeUpdateSwitching, false)},
+	{"probation", false, false, turn(0, fleet.NodeUpdateProbation, false)},
 	{"bake", false, false, wave(0, true)},
 	{"wave-2", false, false, wave(1, false)},
-	{"committed", true, false, turn(1, fleet.TurnCommitted, false)},
+	{"committed", true, false, turn(1, fleet.NodeUpdateCommitted, false)},
 	{"wave-3", false, false, wave(2, false)},
 	{"last-bake", false, false, wave(2, true)},
 	{paused, false, false, in(fleet.NodeRolloutPaused)},
 	{frozen, false, false, in(fleet.NodeRolloutFrozen)},
 	{"halted", false, true, in(fleet.NodeRolloutHalted, fleet.NodeRolloutRollingBack)},
-	{"back-leased", true, true, turn(0, fleet.TurnLeased, true)},
-	{"back-switching", false, true, turn(0, fleet.TurnSwitching, true)},
-	{"back-probation", false, true, turn(0, fleet.TurnProbation, true)},
+	{"back-leased", true, true, turn(0, fleet.NodeUpdateLeased, true)},
+	{"back-switching", false, true, turn(0, fleet.NodeUpdateSwitching, true)},
+	{"back-probation", false, true, turn(0, fleet.NodeUpdateProbation, true)},
 }
 
 func names() (out []string) {
@@ -90,17 +90,17 @@ func started(fleet.NodeRollout) bool { return true }
 
 func wave(n int, baking bool) func(fleet.NodeRollout) bool {
 	return func(r fleet.NodeRollout) bool {
-		return r.State == fleet.NodeRolloutActive && (r.Wave > n || r.Wave == n && (!baking || !r.Bake.IsZero()))
+		return r.State == fleet.NodeRolloutActive && (r.Wave > n || r.Wave == n && (!baking || !r.BakeUntil.IsZero()))
 	}
 }
 
 // way is that of a turn that ends well; states may be left out when reports go missing.
-var way = []fleet.TurnState{fleet.TurnAssigned, fleet.TurnStaged, fleet.TurnLeased, fleet.TurnSwitching, fleet.TurnProbation, fleet.TurnCommitted}
+var way = []fleet.NodeUpdateState{fleet.NodeUpdateAssigned, fleet.NodeUpdateStaged, fleet.NodeUpdateLeased, fleet.NodeUpdateSwitching, fleet.NodeUpdateProbation, fleet.NodeUpdateCommitted}
 
-func turn(wave int, s fleet.TurnState, back bool) func(fleet.NodeRollout) bool {
+func turn(wave int, s fleet.NodeUpdateState, back bool) func(fleet.NodeRollout) bool {
 	return func(r fleet.NodeRollout) bool {
-		return slices.ContainsFunc(r.Turns, func(t fleet.Turn) bool {
-			return t.Wave == wave && t.Back == back && slices.Index(way, t.State) >= slices.Index(way, s)
+		return slices.ContainsFunc(r.Updates, func(t fleet.NodeUpdate) bool {
+			return t.Wave == wave && t.RollingBack == back && slices.Index(way, t.State) >= slices.Index(way, s)
 		})
 	}
 }

@@ -195,12 +195,12 @@ func (c *changes) differ(ctx context.Context) (string, error) {
 		return "", err
 	}
 	for _, n := range all {
-		if len(n.Observed.Refused) > 0 {
-			return fmt.Sprintf("node %s refuses %+v", n.ID, n.Observed.Refused), nil
+		if len(n.Observed.Rejected) > 0 {
+			return fmt.Sprintf("node %s refuses %+v", n.ID, n.Observed.Rejected), nil
 		}
-		for _, kind := range []fleet.HeadKind{fleet.HeadKillSwitch, fleet.HeadManaged, fleet.HeadRuleset, fleet.HeadConfig} {
-			h, _ := n.Observed.Head(kind)
-			if first, _ := all[0].Observed.Head(kind); h.Reason != "" || h.Root != first.Root {
+		for _, kind := range []fleet.ManifestKind{fleet.ManifestKillSwitch, fleet.ManifestManaged, fleet.ManifestRuleset, fleet.ManifestConfig} {
+			h, _ := n.Observed.Manifest(kind)
+			if first, _ := all[0].Observed.Manifest(kind); h.Reason != "" || h.Root != first.Root {
 				return fmt.Sprintf("node %s has another %s than node %s: %s", n.ID, kind, all[0].ID, h.Reason), nil
 			}
 		}
@@ -231,12 +231,12 @@ func (c *changes) tried(ctx context.Context) (s sight, err error) {
 		return s, err
 	}
 	r, err := client.Get[client.Rollout](ctx, c.fleet.Client, "/v1/rollouts/"+string(all.Items[0].ID), nil)
-	for _, t := range r.Turns {
-		if t.Leases > 0 {
+	for _, t := range r.Updates {
+		if t.LeaseCount > 0 {
 			s.nodes = append(s.nodes, t.Node)
 		}
 	}
-	s.over, s.stopped = r.State.Ended(), r.Detail
+	s.over, s.stopped = r.State.IsTerminal(), r.Detail
 	return s, err
 }
 

@@ -69,7 +69,7 @@ func seed(_ *harness.Fleet, s *state.Store) error {
 	now := time.Now().UTC()
 	meta := fleet.Meta{Revision: 1, CreatedAt: now, UpdatedAt: now}
 	// The nodes run what is in Good: nothing.
-	staged := fleet.TenantRollout{State: fleet.RolloutWaiting, Kinds: []fleet.HeadKind{fleet.HeadRuleset}, Since: now, Good: fleet.TenantContent{Revision: 1}, Changed: 2, Meta: meta}
+	staged := fleet.TenantRollout{State: fleet.RolloutWaiting, Kinds: []fleet.ManifestKind{fleet.ManifestRuleset}, Since: now, Stable: fleet.TenantContent{Revision: 1}, ChangedIndex: 2, Meta: meta}
 	for id, specs := range unchecked() {
 		tx.PutTenant(fleet.Tenant{ID: id, Spec: fleet.TenantSpec{Name: "load", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}, Meta: meta})
 		for i, spec := range specs {

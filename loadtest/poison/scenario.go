@@ -37,7 +37,7 @@ const (
 )
 
 // policy is a short one that looks at traffic.
-var policy = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 20}, {Percent: 100, Bake: 5}}, Probation: 3, Patience: 120, MinRequests: 500}
+var policy = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 20}, {Percent: 100, Bake: 5}}, Probation: 3, HoldTimeout: 120, MinRequests: 500}
 
 // Run measures.
 func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
@@ -118,7 +118,7 @@ func roll(ctx context.Context, e *harness.Env, f *harness.Fleet, version, wrong 
 	}
 	var first time.Time
 	r, err := f.Releases.Roll(ctx, version, limit, func(r fleet.NodeRollout) {
-		if o.took = tookIt(r); first.IsZero() && slices.ContainsFunc(r.Turns, judged) {
+		if o.took = tookIt(r); first.IsZero() && slices.ContainsFunc(r.Updates, judged) {
 			first = time.Now()
 		}
 		back := r.State == fleet.NodeRolloutHalted || r.State == fleet.NodeRolloutRollingBack || r.State == fleet.NodeRolloutRolledBack
@@ -139,7 +139,7 @@ func roll(ctx context.Context, e *harness.Env, f *harness.Fleet, version, wrong 
 	for _, v := range r.Verdicts {
 		for _, c := range v.Checks {
 			if c.Metric == fleet.MetricCPU && v.Wave == 0 {
-				o.said += fmt.Sprintf("; processor time for a request %.2f ms, else %.2f: %s", 1000*c.Observed, 1000*c.Usual, c.Result)
+				o.said += fmt.Sprintf("; processor time for a request %.2f ms, else %.2f: %s", 1000*c.Observed, 1000*c.Baseline, c.Result)
 			}
 		}
 	}
@@ -147,13 +147,13 @@ func roll(ctx context.Context, e *harness.Env, f *harness.Fleet, version, wrong 
 }
 
 // judged reports whether there can be evidence: the release serves on the node, or the node said why it does not.
-func judged(t fleet.Turn) bool {
-	return t.Leases > 0 && t.State != fleet.TurnLeased && t.State != fleet.TurnSwitching
+func judged(t fleet.NodeUpdate) bool {
+	return t.LeaseCount > 0 && t.State != fleet.NodeUpdateLeased && t.State != fleet.NodeUpdateSwitching
 }
 
 func tookIt(r fleet.NodeRollout) (n int) {
-	for _, t := range r.Turns {
-		if t.Leases > 0 {
+	for _, t := range r.Updates {
+		if t.LeaseCount > 0 {
 			n++
 		}
 	}

@@ -112,7 +112,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 func release(ctx context.Context, e *harness.Env, f *harness.Fleet) error {
 	const version = "1.0.1"
 	e.Say("release %s", version)
-	if err := f.Releases.Follow(ctx, fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1}, {Percent: 100}}, Probation: 1, Patience: 120}); err != nil {
+	if err := f.Releases.Follow(ctx, fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1}, {Percent: 100}}, Probation: 1, HoldTimeout: 120}); err != nil {
 		return err
 	}
 	if err := f.Releases.Release(ctx, version, releaser.None); err != nil {

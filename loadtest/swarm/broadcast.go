@@ -40,7 +40,7 @@ func broadcast(ctx context.Context, m *harness.Members, rep *report.Report, host
 	var took harness.Samples
 	err := harness.Until(ctx, limit, time.Second, func(context.Context) error {
 		for _, s := range hosts[len(took):] {
-			h, _ := fleet.NodeObserved{Heads: s.heads()}.Head(fleet.HeadRuleset)
+			h, _ := fleet.NodeObserved{Manifests: s.heads()}.Manifest(fleet.ManifestRuleset)
 			if h.Reason != "" || h.AppliedAt.Before(began) {
 				return fleet.NewError(fleet.ErrUnavailable, "head", "node %s does not have the head: %s", s.node, h.Reason)
 			}

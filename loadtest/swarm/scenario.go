@@ -59,15 +59,15 @@ func heartbeat(n int) time.Duration { return max(5*time.Second, time.Duration(n)
 type supervisor struct {
 	node    fleet.NodeID
 	keys    []ed25519.PublicKey
-	heads   func() []fleet.HeadReport
+	heads   func() []fleet.ManifestReport
 	mu      sync.Mutex
-	report  fleet.HostReport
+	report  fleet.SupervisorReport
 	took    time.Duration
 	refused error
 }
 
 // hear verifies an order and has followed it at once.
-func (s *supervisor) hear(set fleet.HeadSet) {
+func (s *supervisor) hear(set fleet.ManifestSet) {
 	if set.Assignment == nil {
 		return
 	}
@@ -82,14 +82,14 @@ func (s *supervisor) hear(set fleet.HeadSet) {
 	if a.Version.Compare(s.report.Assignment) <= 0 {
 		return // it came by another way, too
 	}
-	s.report.Assignment, s.report.State, s.report.Since = a.Version, fleet.HostStaged, now
+	s.report.Assignment, s.report.State, s.report.Since = a.Version, fleet.SupervisorStaged, now
 	if a.Step == fleet.StepSwitch {
-		s.report.State, s.report.Release = fleet.HostCommitted, a.Release
+		s.report.State, s.report.Release = fleet.SupervisorCommitted, a.Release
 		s.took = now.Sub(a.Expires.Add(-lease))
 	}
 }
 
-func (s *supervisor) says() *fleet.HostReport {
+func (s *supervisor) says() *fleet.SupervisorReport {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := s.report
@@ -126,7 +126,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	if err := m.Converged(ctx, n); err != nil {
 		return err
 	}
-	if err := r.Follow(ctx, fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 1}, {Percent: 10, Bake: 1}, {Percent: 100, Bake: 1}}, MaxUnavailable: n, Probation: 1, Patience: 120}); err != nil {
+	if err := r.Follow(ctx, fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 1}, {Percent: 10, Bake: 1}, {Percent: 100, Bake: 1}}, MaxUnavailable: n, Probation: 1, HoldTimeout: 120}); err != nil {
 		return err
 	}
 	before, err := look(ctx, m)
@@ -155,7 +155,7 @@ func start(ctx context.Context, e *harness.Env, m *harness.Members, n int) ([]*s
 	var mu sync.Mutex
 	byNode := map[fleet.NodeID]*supervisor{}
 	all, err := m.Simulate(ctx, n, func(o *session.Options) {
-		s := &supervisor{node: o.Node, heads: o.Store.Reports, report: fleet.HostReport{Supervisor: "simulated", Platform: runtime.GOOS + "/" + runtime.GOARCH}}
+		s := &supervisor{node: o.Node, heads: o.Store.Reports, report: fleet.SupervisorReport{Version: "simulated", Platform: runtime.GOOS + "/" + runtime.GOARCH}}
 		o.Serving, o.Host, o.OnHeard = func() bool { return true }, s.says, s.hear
 		mu.Lock()
 		defer mu.Unlock()

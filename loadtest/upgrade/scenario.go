@@ -78,7 +78,7 @@ func (p part) run(ctx context.Context, e *harness.Env, rep *report.Report, name 
 }
 
 // policy has nodes take a release one after the other, the first alone. Here the requests that fail are looked at by the visitors.
-var policy = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1}, {Percent: 100}}, Probation: 1, Patience: 600}
+var policy = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1}, {Percent: 100}}, Probation: 1, HoldTimeout: 600}
 
 // rolloutLimit bounds the time in which three nodes take a release.
 const rolloutLimit = 3 * time.Minute
@@ -96,8 +96,8 @@ func releases(ctx context.Context, e *harness.Env, f *harness.Fleet, upgrades in
 			return n, err
 		}
 		r, err := f.Releases.Roll(ctx, version, rolloutLimit, nil)
-		for _, t := range r.Turns {
-			if t.State == fleet.TurnCommitted && !t.Back {
+		for _, t := range r.Updates {
+			if t.State == fleet.NodeUpdateCommitted && !t.RollingBack {
 				n++
 			}
 		}

@@ -98,11 +98,11 @@ func TestCheckHost(t *testing.T) {
 			Certificate: noDCV,
 			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSMissing, Message: "api.example.com has no CNAME and no address", Action: setTraffic},
 		}},
-		{"both are set", []string{"_acme-challenge.api.example.com. CNAME X.dcv.Edge.example.", "api.example.com. CNAME x.edge.example."}, fleet.DNSFinding{Certificate: ok, Traffic: ok, Named: true}},
+		{"both are set", []string{"_acme-challenge.api.example.com. CNAME X.dcv.Edge.example.", "api.example.com. CNAME x.edge.example."}, fleet.DNSFinding{Certificate: ok, Traffic: ok, OwnershipProven: true}},
 		{"both are set through other names", []string{
 			"_acme-challenge.api.example.com. CNAME a.example.com.", "a.example.com. CNAME x.dcv.edge.example.",
 			"api.example.com. CNAME b.example.com.", "b.example.com. CNAME x.edge.example.",
-		}, fleet.DNSFinding{Certificate: ok, Traffic: ok, Named: true}},
+		}, fleet.DNSFinding{Certificate: ok, Traffic: ok, OwnershipProven: true}},
 		{"both lead elsewhere", []string{"_acme-challenge.api.example.com. CNAME y.dcv.edge.example.", "api.example.com. CNAME old.cdn.example.", "old.cdn.example. A 203.0.113.1"}, fleet.DNSFinding{
 			Certificate: fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: "_acme-challenge.api.example.com is a CNAME to y.dcv.edge.example", Action: setDCV},
 			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: "api.example.com is a CNAME to old.cdn.example", Action: setTraffic},
@@ -111,7 +111,7 @@ func TestCheckHost(t *testing.T) {
 			Certificate: noDCV,
 			Traffic:     fleet.DNSVerdict{Reason: fleet.ReasonDNSWrongTarget, Message: "api.example.com is a CNAME to gone.example, which has no address", Action: setTraffic},
 		}},
-		{"some of the edge's addresses, and the proof", []string{"api.example.com. A 192.0.2.1", "api.example.com. AAAA 2001:db8::1", "_edgefleet.api.example.com. TXT \"other\"", "_edgefleet.api.example.com. TXT \"X.edge.example.\""}, fleet.DNSFinding{Certificate: noDCV, Traffic: ok, Named: true}},
+		{"some of the edge's addresses, and the proof", []string{"api.example.com. A 192.0.2.1", "api.example.com. AAAA 2001:db8::1", "_edgefleet.api.example.com. TXT \"other\"", "_edgefleet.api.example.com. TXT \"X.edge.example.\""}, fleet.DNSFinding{Certificate: noDCV, Traffic: ok, OwnershipProven: true}},
 		{"the edge's address alone", []string{"api.example.com. A 192.0.2.1"}, fleet.DNSFinding{Certificate: unproved, Traffic: ok}},
 		{"the proof of another host", []string{"api.example.com. A 192.0.2.1", "_edgefleet.api.example.com. TXT y.edge.example"}, fleet.DNSFinding{Certificate: unproved, Traffic: ok}},
 		{"an alias of another host", []string{"api.example.com. CNAME www.example.com.", "www.example.com. CNAME y.edge.example.", "y.edge.example. A 192.0.2.1"}, fleet.DNSFinding{Certificate: unproved, Traffic: ok}},
@@ -236,7 +236,7 @@ func TestAWildcardIsLookedAtByANameBelowIt(t *testing.T) {
 	r := check.Resolver{Servers: []string{resolver(t, false, "_acme-challenge.shop.example.com. CNAME x.dcv.edge.example.", "edgefleet-check.shop.example.com. CNAME x.edge.example.")}}
 	h := fleet.Host{Name: "*.shop.example.com", Desired: fleet.HostDesired{Label: "x"}}
 	got, err := r.CheckHost(t.Context(), h, zone, edge)
-	want := fleet.DNSFinding{Certificate: fleet.DNSVerdict{OK: true}, Traffic: fleet.DNSVerdict{OK: true}, DNSOnly: true, Named: true}
+	want := fleet.DNSFinding{Certificate: fleet.DNSVerdict{OK: true}, Traffic: fleet.DNSVerdict{OK: true}, DNSOnly: true, OwnershipProven: true}
 	if d := cmp.Diff(want, got); err != nil || d != "" {
 		t.Error(err, d)
 	}

@@ -19,12 +19,12 @@ import (
 // everything that DNS does wrong is a verdict.
 func (r *Resolver) CheckHost(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr) (fleet.DNSFinding, error) {
 	f := fleet.DNSFinding{Certificate: r.certificate(ctx, h, zone)}
-	f.Traffic, f.Named = r.traffic(ctx, h, zone, edge)
+	f.Traffic, f.OwnershipProven = r.traffic(ctx, h, zone, edge)
 	_, f.DNSOnly = h.Name.Wildcard()
-	if f.Traffic.OK && !f.Named && !f.DNSOnly {
-		f.Named = r.proved(ctx, h, zone)
+	if f.Traffic.OK && !f.OwnershipProven && !f.DNSOnly {
+		f.OwnershipProven = r.proved(ctx, h, zone)
 	}
-	if c := &f.Certificate; f.Traffic.OK && !f.Named && !f.DNSOnly && (c.Reason == fleet.ReasonDNSMissing || c.Reason == fleet.ReasonDNSWrongTarget) {
+	if c := &f.Certificate; f.Traffic.OK && !f.OwnershipProven && !f.DNSOnly && (c.Reason == fleet.ReasonDNSMissing || c.Reason == fleet.ReasonDNSWrongTarget) {
 		c.Message += fmt.Sprintf(", and that %s leads to addresses of the edge does not prove whose it is", h.Name)
 		c.Action += fmt.Sprintf(", or %s TXT %s", h.Name.ProofName(), h.TrafficName(zone))
 	}
@@ -60,7 +60,7 @@ func (r *Resolver) proved(ctx context.Context, h fleet.Host, zone fleet.HostName
 
 // traffic is where visitors of h go, and whether a CNAME to h's own label is what leads them.
 func (r *Resolver) traffic(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr) (v fleet.DNSVerdict, named bool) {
-	name, want := string(h.Name.Probe()), h.TrafficName(zone)
+	name, want := string(h.Name.ProbeName()), h.TrafficName(zone)
 	targets, err := r.chain(ctx, name, want)
 	if len(targets) > 0 && targets[len(targets)-1] == want {
 		return fleet.DNSVerdict{OK: true}, true

@@ -21,11 +21,11 @@ func counted(seq uint64, age time.Duration, sampled, total uint64, dropped map[s
 func testLedger(t *testing.T, open Open) {
 	dir := t.TempDir()
 	s := open(t, dir)
-	want := func(what string, q events.LedgerQuery, accounts ...fleet.EventAccount) {
+	want := func(what string, q events.LedgerQuery, accounts ...fleet.EventLedger) {
 		t.Helper()
 		got, err := s.Ledger(t.Context(), q)
 		must(t, err)
-		if diff := cmp.Diff(accounts, got, cmpopts.IgnoreFields(fleet.EventAccount{}, "Explanation"), cmpopts.EquateEmpty()); diff != "" {
+		if diff := cmp.Diff(accounts, got, cmpopts.IgnoreFields(fleet.EventLedger{}, "Explanation"), cmpopts.EquateEmpty()); diff != "" {
 			t.Errorf("%s: %s", what, diff)
 		}
 		for _, a := range got {
@@ -44,9 +44,9 @@ func testLedger(t *testing.T, open Open) {
 	for range 3 { // however often they come
 		must(t, s.Put(t.Context(), first))
 	}
-	acme := fleet.EventAccount{Tenant: "acme", Node: "n1", Detected: 13, Stored: 3, Sampled: 7, Dropped: map[string]uint64{"disk": 3}, Balances: true}
+	acme := fleet.EventLedger{Tenant: "acme", Node: "n1", Detected: 13, Stored: 3, Sampled: 7, Dropped: map[string]uint64{"disk": 3}, Balanced: true}
 	want("all of it", events.LedgerQuery{}, acme)
-	want("one day", events.LedgerQuery{Since: Now, Until: Now}, fleet.EventAccount{Tenant: "acme", Node: "n1", Detected: 12, Stored: 2, Sampled: 7, Dropped: map[string]uint64{"disk": 3}, Balances: true})
+	want("one day", events.LedgerQuery{Since: Now, Until: Now}, fleet.EventLedger{Tenant: "acme", Node: "n1", Detected: 12, Stored: 2, Sampled: 7, Dropped: map[string]uint64{"disk": 3}, Balanced: true})
 	want("another tenant", events.LedgerQuery{Tenant: "globex"})
 
 	// The node has more that did not arrive.
@@ -65,16 +65,16 @@ func testLedger(t *testing.T, open Open) {
 	// Its number is passed without it.
 	_, err := s.Skip(t.Context(), events.Span{Node: "n1", Boot: "b1", From: 5, To: 5})
 	must(t, err)
-	waiting.Spooled, waiting.Missing, waiting.Balances = 0, 1, false
+	waiting.Spooled, waiting.Missing, waiting.Balanced = 0, 1, false
 	want("one is lost without a reason", events.LedgerQuery{}, waiting)
 	must(t, s.Close())
 	s = closing(t, open(t, dir))
 	want("opened again", events.LedgerQuery{}, waiting)
 	must(t, s.Put(t.Context(), []fleet.Event{counted(5, 0, 0, 14, nil)}))
-	waiting.Stored, waiting.Missing, waiting.Balances = 6, 0, true
+	waiting.Stored, waiting.Missing, waiting.Balanced = 6, 0, true
 	want("it came after all", events.LedgerQuery{}, waiting)
 	must(t, s.Put(t.Context(), []fleet.Event{counted(7, 0, 0, 15, nil)}))
-	waiting.Stored, waiting.Surplus, waiting.Balances = 7, 1, false
+	waiting.Stored, waiting.Surplus, waiting.Balanced = 7, 1, false
 	want("more than the node counted", events.LedgerQuery{}, waiting)
 }
 

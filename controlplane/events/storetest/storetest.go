@@ -29,7 +29,7 @@ type Store interface {
 	Through(ctx context.Context, node fleet.NodeID, boot string) (uint64, error)
 	Skip(ctx context.Context, spans ...events.Span) (uint64, error)
 	Report(r fleet.Report)
-	Ledger(ctx context.Context, q events.LedgerQuery) ([]fleet.EventAccount, error)
+	Ledger(ctx context.Context, q events.LedgerQuery) ([]fleet.EventLedger, error)
 	Settled(ctx context.Context, node fleet.NodeID, boot string) (uint64, error)
 	Places(ctx context.Context, tenant fleet.TenantID, after events.Position) ([]events.Position, error)
 	At(ctx context.Context, places []events.Position) ([]fleet.Event, error)

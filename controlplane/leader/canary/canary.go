@@ -28,7 +28,7 @@ import (
 type Library interface {
 	// Trial is the digest of a tenant's bundle with the change that only the canary runs; false while the library is older
 	// than the state at index.
-	Trial(g fleet.GroupName, t fleet.TenantID, k fleet.HeadKind, index uint64) (fleet.Digest, bool)
+	Trial(g fleet.GroupName, t fleet.TenantID, k fleet.ManifestKind, index uint64) (fleet.Digest, bool)
 	Blob(d fleet.Digest) ([]byte, error)
 }
 

@@ -73,15 +73,15 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 func (c *cluster) bundleOf(t fleet.TenantID) []byte {
 	var rules []fleet.BundleRule
 	if r, ok := c.state.Read().TenantRollout(t); ok {
-		rules = r.Good.Rules
-		if r.Trial != nil {
-			rules = r.Trial.Rules
+		rules = r.Stable.Rules
+		if r.Candidate != nil {
+			rules = r.Candidate.Rules
 		}
 	}
 	return fmt.Append(nil, t, rules)
 }
 
-func (c *cluster) Trial(_ fleet.GroupName, t fleet.TenantID, _ fleet.HeadKind, _ uint64) (fleet.Digest, bool) {
+func (c *cluster) Trial(_ fleet.GroupName, t fleet.TenantID, _ fleet.ManifestKind, _ uint64) (fleet.Digest, bool) {
 	return fleet.DigestOf(c.bundleOf(t)), true
 }
 
@@ -106,7 +106,7 @@ func (c *cluster) ask(n fleet.NodeID) {
 	c.mu.Lock()
 	maps.Copy(c.trees, tree.Blobs)
 	r := c.node
-	r.Heads = []fleet.HeadReport{{Kind: fleet.HeadRuleset, Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: tree.Root}}
+	r.Manifests = []fleet.ManifestReport{{Kind: fleet.ManifestRuleset, Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: tree.Root}}
 	c.mu.Unlock()
 	c.loop.Report(r)
 }
@@ -157,12 +157,12 @@ func TestAChangeIsLiveAfterItsBakeAndABadOneHoldsNobodyElse(t *testing.T) {
 		c.rule("beta", "r3")
 		c.says(100*time.Millisecond, "acme canary, beta canary")
 		c.mu.Lock()
-		c.node.Refused = []fleet.BundleRefusal{{Tenant: "acme", Kind: fleet.HeadRuleset, Digest: fleet.DigestOf(nil), Reason: "another bundle's"}}
+		c.node.Rejected = []fleet.BundleRejection{{Tenant: "acme", Kind: fleet.ManifestRuleset, Digest: fleet.DigestOf(nil), Reason: "another bundle's"}}
 		c.mu.Unlock()
 		c.says(time.Second, "acme canary, beta canary")
 		refused := fleet.DigestOf(c.bundleOf("acme"))
 		c.mu.Lock()
-		c.node.Refused[0].Digest, c.node.Refused[0].Reason = refused, "rule r2: bad"
+		c.node.Rejected[0].Digest, c.node.Rejected[0].Reason = refused, "rule r2: bad"
 		c.mu.Unlock()
 		c.says(3*time.Second, "acme stopped node n1 does not load it: rule r2: bad")
 		if err := stop(); err != nil {
@@ -210,7 +210,7 @@ func TestWhatTheCanaryCountsStopsAChange(t *testing.T) {
 				tt.change(&c.node)
 				c.mu.Unlock()
 				c.says(2500*time.Millisecond, tt.want)
-				if r, _ := c.state.Read().TenantRollout("acme"); r.Alone != (name == "a crash") {
+				if r, _ := c.state.Read().TenantRollout("acme"); r.Isolated != (name == "a crash") {
 					t.Errorf("%+v", r.Status())
 				}
 				if err := stop(); err != nil {
@@ -229,7 +229,7 @@ func TestAChangeAfterWhichNobodyGetsThroughIsStopped(t *testing.T) {
 		c.rule("acme", "r1")
 		c.says(time.Second, "acme canary")
 		c.mu.Lock()
-		c.node.Counters = []fleet.TenantCounters{{Tenant: "acme", Requests: 120, Blocked: 20, Closed: "acme.example.com", LockedOut: 9}}
+		c.node.Counters = []fleet.TenantCounters{{Tenant: "acme", Requests: 120, Blocked: 20, LockedOutHost: "acme.example.com", LockedOutClients: 9}}
 		c.mu.Unlock()
 		c.says(4*time.Second, "acme canary") // although the bake is over
 		c.says(6*time.Second, "acme stopped nobody gets through to acme.example.com any more: node n1 blocked requests of 9 clients in which nothing was found before. "+
@@ -275,7 +275,7 @@ func TestAPlannedRestartOfTheCanaryBeginsTheBakeAnew(t *testing.T) {
 		c.node.Boot, c.node.Software = "b2", "v2"
 		c.mu.Unlock()
 		c.says(2*time.Second, "acme canary")
-		if r, _ := c.state.Read().TenantRollout("acme"); r.Alone {
+		if r, _ := c.state.Read().TenantRollout("acme"); r.Isolated {
 			t.Errorf("%+v", r.Status())
 		}
 		c.says(3*time.Second, "")

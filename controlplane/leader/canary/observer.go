@@ -46,7 +46,7 @@ func (l life) planned(next life) bool {
 // history is what one canary reported last, and the tenants' counters of a minute or two before.
 type history struct {
 	life              life
-	heads             []fleet.HeadReport
+	heads             []fleet.ManifestReport
 	asked             time.Time
 	now, recent, past map[fleet.TenantID]fleet.TenantCounters
 	turned            time.Time
@@ -57,7 +57,7 @@ func (h *history) add(r fleet.Report, now time.Time) {
 	if h.life.boot != r.Boot || h.now == nil {
 		*h = history{life: lifeOf(r), asked: h.asked, now: map[fleet.TenantID]fleet.TenantCounters{}, turned: now}
 	}
-	h.heads = r.Heads
+	h.heads = r.Manifests
 	if now.Sub(h.turned) >= recent {
 		h.past, h.recent, h.turned = h.recent, make(map[fleet.TenantID]fleet.TenantCounters, len(h.now)), now
 		maps.Copy(h.recent, h.now)
@@ -80,20 +80,20 @@ func (o *observer) see(v *state.View, r fleet.Report, now time.Time) {
 	last, before := h.life, map[fleet.TenantID]fleet.TenantCounters{}
 	var running []fleet.TenantRollout
 	for _, c := range v.TenantRollouts() {
-		if c.State == fleet.RolloutCanary && c.Node == r.Node && c.Trial != nil {
+		if c.State == fleet.RolloutCanary && c.Node == r.Node && c.Candidate != nil {
 			running, before[c.Tenant] = append(running, c), h.now[c.Tenant]
 		}
 	}
 	first := h.now == nil
-	r = r.After(h.life.boot, h.heads)
+	r = r.MergeKnown(h.life.boot, h.heads)
 	h.add(r, now)
 	for _, c := range running {
 		if first { // what the node counted before is not known: it counts from here
 			before[c.Tenant] = h.now[c.Tenant]
 		}
 		w := o.watches[c.Tenant]
-		if w == nil || w.revision != c.Trial.Revision || w.node != c.Node {
-			w = &watch{node: c.Node, revision: c.Trial.Revision, life: last}
+		if w == nil || w.revision != c.Candidate.Revision || w.node != c.Node {
+			w = &watch{node: c.Node, revision: c.Candidate.Revision, life: last}
 			o.watches[c.Tenant] = w
 		}
 		g, _ := v.GroupOf(c)
@@ -103,7 +103,7 @@ func (o *observer) see(v *state.View, r fleet.Report, now time.Time) {
 				w.evidence.Restarted = true
 				continue
 			}
-			*w = watch{node: c.Node, revision: c.Trial.Revision} // the bake begins anew
+			*w = watch{node: c.Node, revision: c.Candidate.Revision} // the bake begins anew
 			before[c.Tenant] = h.now[c.Tenant]
 		}
 		w.life = lifeOf(r)
@@ -116,7 +116,7 @@ func (o *observer) see(v *state.View, r fleet.Report, now time.Time) {
 		}
 		total := h.now[c.Tenant]
 		if h.tells(r, c.Tenant) {
-			w.evidence.Last, w.evidence.Closed, w.evidence.LockedOut = now, total.Closed, total.LockedOut
+			w.evidence.Last, w.evidence.Closed, w.evidence.LockedOut = now, total.LockedOutHost, total.LockedOutClients
 		}
 		w.evidence.During = since(w.start, total)
 		w.evidence.Panics = total.Panics - min(w.start.Panics, total.Panics)
@@ -144,11 +144,11 @@ func since(from, to fleet.TenantCounters) rollout.Traffic {
 
 // refused looks whether the canary refuses the change.
 func (o *observer) refused(w *watch, g fleet.GroupName, c fleet.TenantRollout, r fleet.Report) {
-	for _, b := range r.Refused {
+	for _, b := range r.Rejected {
 		if b.Tenant != c.Tenant {
 			continue
 		}
-		if d, ok := o.library.Trial(g, c.Tenant, b.Kind, c.Trial.Revision); ok && d == b.Digest {
+		if d, ok := o.library.Trial(g, c.Tenant, b.Kind, c.Candidate.Revision); ok && d == b.Digest {
 			w.evidence.Refused = b.Reason
 		}
 	}
@@ -157,12 +157,12 @@ func (o *observer) refused(w *watch, g fleet.GroupName, c fleet.TenantRollout, r
 // runs reports whether the canary has the change: its heads name the tenant's very bundles.
 func (o *observer) runs(g fleet.GroupName, c fleet.TenantRollout, r fleet.Report) bool {
 	for _, kind := range c.Kinds {
-		want, ok := o.library.Trial(g, c.Tenant, kind, c.Trial.Revision)
+		want, ok := o.library.Trial(g, c.Tenant, kind, c.Candidate.Revision)
 		if !ok {
 			return false
 		}
 		var has fleet.Digest
-		for _, h := range r.Heads {
+		for _, h := range r.Manifests {
 			if h.Kind == kind && h.Reason == "" {
 				if raw, err := bundle.Of(c.Tenant, h.Root, o.library.Blob); err == nil && raw != nil { // of a tree that is gone: the next report is of another
 					has = fleet.DigestOf(raw)
@@ -188,7 +188,7 @@ func (o *observer) evidence() map[fleet.TenantID]rollout.Evidence {
 // forget drops what was seen of changes that are not on a canary any more.
 func (o *observer) forget(v *state.View) {
 	for t, w := range o.watches {
-		if r, ok := v.TenantRollout(t); !ok || r.State != fleet.RolloutCanary || r.Trial == nil || r.Trial.Revision != w.revision || r.Node != w.node {
+		if r, ok := v.TenantRollout(t); !ok || r.State != fleet.RolloutCanary || r.Candidate == nil || r.Candidate.Revision != w.revision || r.Node != w.node {
 			delete(o.watches, t)
 		}
 	}

@@ -36,7 +36,7 @@ const (
 const Patience = 10 * time.Minute
 
 // kinds are the heads whose bundles name hosts.
-var kinds = []fleet.HeadKind{fleet.HeadConfig, fleet.HeadCerts}
+var kinds = []fleet.ManifestKind{fleet.ManifestConfig, fleet.ManifestCerts}
 
 // Loop is the loop.
 type Loop struct {
@@ -100,7 +100,7 @@ type pass struct {
 
 type bundleOf struct {
 	tenant fleet.TenantID
-	kind   fleet.HeadKind
+	kind   fleet.ManifestKind
 }
 
 // naming is which hosts a bundle names, and which head it is of. unknown is before a new incarnation's first heads: then
@@ -127,7 +127,7 @@ func (p *pass) holders(h fleet.Host) ([]string, error) {
 			return nil, n.err
 		}
 		for _, node := range nodes {
-			r, _ := node.Observed.Head(kind)
+			r, _ := node.Observed.Manifest(kind)
 			holds[node.ID] = holds[node.ID] || n.unknown || n.hosts[h.Name] || !r.Applied(n.version)
 		}
 	}
@@ -140,7 +140,7 @@ func (p *pass) holders(h fleet.Host) ([]string, error) {
 	return out, nil
 }
 
-func (p *pass) naming(t fleet.Tenant, kind fleet.HeadKind) naming {
+func (p *pass) naming(t fleet.Tenant, kind fleet.ManifestKind) naming {
 	key := bundleOf{t.ID, kind}
 	if n, ok := p.seen[key]; ok {
 		return n

@@ -151,7 +151,7 @@ func (c *cluster) settle() {
 }
 
 // report has a node say that it is up, and that it runs the newest heads of some kinds.
-func (c *cluster) report(id fleet.NodeID, kinds ...fleet.HeadKind) {
+func (c *cluster) report(id fleet.NodeID, kinds ...fleet.ManifestKind) {
 	c.t.Helper()
 	v := c.state.Read()
 	n, _ := v.Node(id)
@@ -162,7 +162,7 @@ func (c *cluster) report(id fleet.NodeID, kinds ...fleet.HeadKind) {
 		if !ok {
 			c.t.Fatalf("no head of kind %s", kind)
 		}
-		o.Heads = append(slices.DeleteFunc(slices.Clone(o.Heads), func(r fleet.HeadReport) bool { return r.Kind == kind }), fleet.HeadReport{Kind: kind, Version: h.Version, Root: h.Root})
+		o.Manifests = append(slices.DeleteFunc(slices.Clone(o.Manifests), func(r fleet.ManifestReport) bool { return r.Kind == kind }), fleet.ManifestReport{Kind: kind, Version: h.Version, Root: h.Root})
 	}
 	c.must(command.NodesReport{Reports: []command.NodeReport{{ID: id, Observed: o}}})
 	c.settle()
@@ -197,7 +197,7 @@ func TestANameIsFreeWhenEveryEdgeLetGoOfIt(t *testing.T) {
 		for _, step := range []func(){
 			func() {},
 			func() { c.report("n1", fleet.TenantKinds...) },
-			func() { c.report("n2", fleet.HeadConfig) },
+			func() { c.report("n2", fleet.ManifestConfig) },
 		} {
 			step()
 			if !c.deleting() {
@@ -207,7 +207,7 @@ func TestANameIsFreeWhenEveryEdgeLetGoOfIt(t *testing.T) {
 				t.Errorf("another tenant's claim: %v", err)
 			}
 		}
-		c.report("n2", fleet.HeadCerts)
+		c.report("n2", fleet.ManifestCerts)
 		if c.deleting() {
 			t.Fatal("no edge has the host, and its name is not free")
 		}

@@ -113,5 +113,5 @@ func (l *Loop) life() time.Duration {
 	if l.Life > 0 {
 		return l.Life
 	}
-	return fleet.EpochLife
+	return fleet.EpochLifetime
 }

@@ -170,7 +170,7 @@ func (c *cluster) opens(id fleet.NodeID, env fleet.KeyEnvelope) bool {
 	if err != nil {
 		return false
 	}
-	b, err := bundle.Of("acme", c.lib.Root("default", fleet.HeadCerts), c.lib.Blob)
+	b, err := bundle.Of("acme", c.lib.Root("default", fleet.ManifestCerts), c.lib.Blob)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -199,12 +199,12 @@ func TestANewEpochBeginsEveryDay(t *testing.T) {
 			if e := c.epoch(); e.Number != day+1 || (day > 0 && e.Cause != fleet.EpochDaily) {
 				t.Errorf("after %v: %+v", time.Since(began), e)
 			}
-			time.Sleep(fleet.EpochLife)
+			time.Sleep(fleet.EpochLifetime)
 		}
 		stop()
 		// Nobody led for days: one epoch follows, not one for each day.
 		n := c.epoch().Number
-		time.Sleep(10 * fleet.EpochLife)
+		time.Sleep(10 * fleet.EpochLifetime)
 		stop = c.lead()
 		defer stop()
 		if e := c.epoch(); e.Number != n+1 || e.Cause != fleet.EpochDaily {
@@ -270,12 +270,12 @@ func TestANewEpochWritesNothingPerCertificate(t *testing.T) {
 			c := newCluster(t, n)
 			stop := c.lead()
 			defer stop()
-			root := c.lib.Root("default", fleet.HeadCerts)
+			root := c.lib.Root("default", fleet.ManifestCerts)
 			c.since()
-			time.Sleep(fleet.EpochLife)
+			time.Sleep(fleet.EpochLifetime)
 			c.settle()
 			log, bytes := c.since()
-			if c.lib.Root("default", fleet.HeadCerts) == root {
+			if c.lib.Root("default", fleet.ManifestCerts) == root {
 				t.Error("what nodes get is not sealed anew")
 			}
 			costs[n] = cost{log, bytes}
@@ -314,7 +314,7 @@ func TestAnEpochWaitsForMembersThatDoNotKnowIt(t *testing.T) {
 		c.refuse = fleet.NewError(fleet.ErrConflict, "", "upgrade the others")
 		stop := c.lead()
 		defer stop()
-		time.Sleep(fleet.EpochLife)
+		time.Sleep(fleet.EpochLifetime)
 		c.settle()
 		if e := c.epoch(); e.Number != 1 {
 			t.Fatalf("%+v", e)

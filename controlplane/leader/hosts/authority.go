@@ -66,8 +66,8 @@ func (l *Loop) authority(directory string) *Authority {
 
 // eligible are the authorities that the order may go to, in order. An order that one has stays there while it answers.
 func (l *Loop) eligible(o fleet.OrderRecord) []*Authority {
-	if o.Asked || o.URL != "" {
-		if ca := l.authority(o.Authority); ca != nil && !l.o.State.Read().Authority(ca.Directory).Away() {
+	if o.Submitted || o.URL != "" {
+		if ca := l.authority(o.CA); ca != nil && !l.o.State.Read().Authority(ca.Directory).IsUnavailable() {
 			return []*Authority{ca}
 		}
 	}
@@ -81,17 +81,17 @@ func (l *Loop) eligible(o fleet.OrderRecord) []*Authority {
 // resting says why an authority may not be asked for o now, nil if it may. away: another may be, if there is one.
 func (l *Loop) resting(ca *Authority, o fleet.OrderRecord, now time.Time) (w *wait, away bool) {
 	a := l.o.State.Read().Authority(ca.Directory)
-	name := fleet.AuthorityName(ca.Directory)
+	name := fleet.CAName(ca.Directory)
 	switch {
-	case now.Before(a.Limited):
-		return &wait{reason: fleet.ReasonCARateLimited, message: fmt.Sprintf("%s wants to be left alone until %s: %s", name, stamp(a.Limited), a.Problem), until: a.Limited}, false
-	case a.Away() && (now.Before(a.Rest) || l.probed(ca)):
+	case now.Before(a.RateLimitedUntil):
+		return &wait{reason: fleet.ReasonCARateLimited, message: fmt.Sprintf("%s wants to be left alone until %s: %s", name, stamp(a.RateLimitedUntil), a.Problem), until: a.RateLimitedUntil}, false
+	case a.IsUnavailable() && (now.Before(a.BackoffUntil) || l.probed(ca)):
 		until := now.Add(l.s.times(probing))
-		if now.Before(a.Rest) {
-			until = a.Rest
+		if now.Before(a.BackoffUntil) {
+			until = a.BackoffUntil
 		}
 		// Those that wait come back over the time of one rest, not all at once.
-		until = until.Add(rand.N(max(a.Pause, time.Second)))
+		until = until.Add(rand.N(max(a.Backoff, time.Second)))
 		return &wait{reason: fleet.ReasonCAUnavailable, message: fmt.Sprintf("%s has not answered since %s: %s", name, stamp(a.Since), a.Problem), until: until}, true
 	case o.URL == "":
 		return l.budget(ca, o, now), false
@@ -192,7 +192,7 @@ func (l *Loop) probed(ca *Authority) bool {
 func (l *Loop) take(ca *Authority) (ok, probe bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.o.State.Read().Authority(ca.Directory).Away() {
+	if !l.o.State.Read().Authority(ca.Directory).IsUnavailable() {
 		return true, false
 	}
 	if l.probes[ca.Directory] {
@@ -225,23 +225,23 @@ func (l *Loop) heard(ctx context.Context, ca *Authority, o fleet.OrderRecord, er
 	switch {
 	case p != nil && p.Reason() == fleet.ReasonCARateLimited:
 		until := now.Add(p.RetryAfter)
-		if p.RetryAfter <= 0 || ofName(o.Host, p) || !until.After(a.Limited) {
+		if p.RetryAfter <= 0 || ofName(o.Host, p) || !until.After(a.RateLimitedUntil) {
 			return nil
 		}
-		a = fleet.Authority{Directory: a.Directory, Limited: until, Problem: clipped(p)} // it answers
+		a = fleet.CAState{Directory: a.Directory, RateLimitedUntil: until, Problem: clipped(p)} // it answers
 	case p != nil && p.Reason() == fleet.ReasonCAUnavailable:
-		if a.Away() && now.Before(a.Rest) {
+		if a.IsUnavailable() && now.Before(a.BackoffUntil) {
 			return nil // it rests already
 		}
 		l.failedOnce(&a, p, now)
 	case a.Failures == 0:
 		return nil
 	default:
-		a = fleet.Authority{Directory: a.Directory, Limited: a.Limited}
+		a = fleet.CAState{Directory: a.Directory, RateLimitedUntil: a.RateLimitedUntil}
 		l.o.Telemetry.Logger.InfoContext(ctx, "certificate authority answers again", "authority", ca.Directory)
 	}
-	if a.Away() {
-		l.o.Telemetry.Logger.WarnContext(ctx, "certificate authority is away", "authority", ca.Directory, "since", a.Since, "rest", a.Rest, "err", err)
+	if a.IsUnavailable() {
+		l.o.Telemetry.Logger.WarnContext(ctx, "certificate authority is away", "authority", ca.Directory, "since", a.Since, "rest", a.BackoffUntil, "err", err)
 	}
 	if _, err := l.o.Proposer.Propose(ctx, leader.Header(name, now), command.AuthorityObserve{Authority: a}); err != nil {
 		return fmt.Errorf("store what is known of %s: %w", ca.Directory, err)
@@ -250,18 +250,18 @@ func (l *Loop) heard(ctx context.Context, ca *Authority, o fleet.OrderRecord, er
 }
 
 // failedOnce adds an answer that was none. From the third on the authority rests, each time for longer.
-func (l *Loop) failedOnce(a *fleet.Authority, p *issuance.Problem, now time.Time) {
+func (l *Loop) failedOnce(a *fleet.CAState, p *issuance.Problem, now time.Time) {
 	if a.Failures == 0 {
 		a.Since = now
 	}
-	a.Failures, a.Problem = min(a.Failures+1, fleet.AuthorityAway), clipped(p)
-	if !a.Away() {
+	a.Failures, a.Problem = min(a.Failures+1, fleet.CAFailureThreshold), clipped(p)
+	if !a.IsUnavailable() {
 		return
 	}
-	a.Pause = min(max(2*a.Pause, l.s.times(restLeast)), l.s.times(restMost))
-	a.Rest = now.Add(a.Pause/2 + rand.N(a.Pause/2+1))
+	a.Backoff = min(max(2*a.Backoff, l.s.times(restLeast)), l.s.times(restMost))
+	a.BackoffUntil = now.Add(a.Backoff/2 + rand.N(a.Backoff/2+1))
 	if p.RetryAfter > 0 {
-		a.Rest = now.Add(p.RetryAfter)
+		a.BackoffUntil = now.Add(p.RetryAfter)
 	}
 }
 

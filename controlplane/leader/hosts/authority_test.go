@@ -177,7 +177,7 @@ func (w *town) served() {
 
 func (w *town) certified(h fleet.HostName) string {
 	c, _ := w.state.Read().Certificate(h)
-	return c.Authority
+	return c.CA
 }
 
 func inTown(t *testing.T, limits hosts.Limits, forbids map[string]bool, test func(*testing.T, *town)) {
@@ -265,7 +265,7 @@ func TestTheSecondAuthorityIsAskedWhenTheFirstHasNotAnsweredThreeTimes(t *testin
 		if at, _ := w.second.requests(); len(at) != 1 || at[0].Before(asked[2]) {
 			t.Errorf("the second was asked at %v, the first at %v", at, asked)
 		}
-		if o := w.state.Read().Authority(firstCA); !o.Away() || o.Problem == "" || o.Rest.IsZero() {
+		if o := w.state.Read().Authority(firstCA); !o.IsUnavailable() || o.Problem == "" || o.BackoffUntil.IsZero() {
 			t.Errorf("%+v", o)
 		}
 		// Where CAA forbids the second, an order waits for the first.
@@ -286,8 +286,8 @@ func TestTheSecondAuthorityIsAskedWhenTheFirstHasNotAnsweredThreeTimes(t *testin
 		w.renew("a.example.com")
 		w.renew("b.example.com")
 		w.pass(time.Minute)
-		if c, _ := w.state.Read().Certificate("a.example.com"); c.Authority != firstCA || c.Generation != 2 {
-			t.Errorf("generation %d by %s", c.Generation, c.Authority)
+		if c, _ := w.state.Read().Certificate("a.example.com"); c.CA != firstCA || c.Generation != 2 {
+			t.Errorf("generation %d by %s", c.Generation, c.CA)
 		}
 		if slices.Contains(w.first.replaced, "a.example.com") || !slices.Contains(w.first.replaced, "b.example.com") {
 			t.Errorf("the first authority was told of replacing %v", w.first.replaced)
@@ -473,7 +473,7 @@ func TestAnAuthorityThatIsAwayForDaysIsAskedSeldomAndNotByAllAtOnceWhenItIsBack(
 				t.Fatalf("a third of all orders within %s", at[i].Sub(at[i-names/3]))
 			}
 		}
-		if a := w.state.Read().Authority(firstCA); a.Away() || !a.Rest.IsZero() {
+		if a := w.state.Read().Authority(firstCA); a.IsUnavailable() || !a.BackoffUntil.IsZero() {
 			t.Errorf("%+v", a)
 		}
 	})

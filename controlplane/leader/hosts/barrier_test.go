@@ -20,7 +20,7 @@ func (w *world) outs() <-chan fleet.Challenge {
 		for ctx.Err() == nil {
 			ws := w.state.Watch(state.Challenges)
 			for _, c := range w.state.Read().Challenges() {
-				if c.Out != nil && !slices.Contains(known, c.Token) {
+				if c.Exclusion != nil && !slices.Contains(known, c.Token) {
 					known = append(known, c.Token)
 					seen <- c
 				}
@@ -47,8 +47,8 @@ func TestAnEdgeThatIsLateIsOutOfDNSForTheTimeOfTheChallenge(t *testing.T) {
 	}
 	select {
 	case c := <-outs:
-		if d := cmp.Diff([]fleet.NodeID{"n2"}, c.Out.Nodes); d != "" || !c.Out.Until.After(w.now()) || c.Out.Until.After(w.now().Add(fleet.MaxChallengeOutTime)) {
-			t.Errorf("%s until %s", d, c.Out.Until)
+		if d := cmp.Diff([]fleet.NodeID{"n2"}, c.Exclusion.Nodes); d != "" || !c.Exclusion.Until.After(w.now()) || c.Exclusion.Until.After(w.now().Add(fleet.MaxChallengeExclusionTime)) {
+			t.Errorf("%s until %s", d, c.Exclusion.Until)
 		}
 	case <-time.After(30 * time.Second):
 		t.Fatal("the late edge was in DNS when the CA looked")
@@ -85,7 +85,7 @@ func TestWhenTooManyEdgesAreLateTheOrderFallsBackToDNS01(t *testing.T) {
 	}
 	select {
 	case c := <-outs:
-		t.Errorf("edges %v left DNS, although nobody would be left", c.Out.Nodes)
+		t.Errorf("edges %v left DNS, although nobody would be left", c.Exclusion.Nodes)
 	default:
 	}
 	w.quiet("n1", false)

@@ -16,13 +16,13 @@ import (
 // plain reports how far the edges are to serve h without a certificate.
 func (i *inspector) plain(v *state.View, h fleet.Host, now time.Time) *deployment {
 	t, ok := v.Tenant(h.Tenant)
-	head, published := v.Head(t.Spec.Group, fleet.HeadConfig)
+	head, published := v.Head(t.Spec.Group, fleet.ManifestConfig)
 	if !ok || !published || !i.plainIn(head.Root, h) {
 		return &deployment{}
 	}
 	d := &deployment{Deployment: hoststate.Deployment{Published: true}}
 	for _, n := range serving(v, t, h, now) {
-		if r, _ := n.Observed.Head(fleet.HeadConfig); !r.Applied(head.Version) {
+		if r, _ := n.Observed.Manifest(fleet.ManifestConfig); !r.Applied(head.Version) {
 			d.Laggards = append(d.Laggards, string(n.ID))
 		}
 		d.Edges++

@@ -29,12 +29,12 @@ func Reserved(orders int) int { return orders / 10 }
 func (l *Loop) budget(ca *Authority, o fleet.OrderRecord, now time.Time) *wait {
 	v, limits := l.o.State.Read(), ca.Limits
 	renewal := o.Generation > 1
-	name := fleet.AuthorityName(ca.Directory)
+	name := fleet.CAName(ca.Directory)
 	if most := limits.Orders; most > 0 {
 		if !renewal {
 			most -= Reserved(most)
 		}
-		if n, free := v.Authority(ca.Directory).Ordered(now, most); n >= most {
+		if n, free := v.Authority(ca.Directory).RecentOrders(now, most); n >= most {
 			return limited(free, "the budget of %d orders in 3 hours at %s is spent, of which %d are for renewals", limits.Orders, name, Reserved(limits.Orders))
 		}
 	}
@@ -57,7 +57,7 @@ func limited(until time.Time, format string, args ...any) *wait {
 // Leaves is when a certificate leaves the budget of its domain at the authority; zero if it is not in it. Only a host's first
 // counts, for as long as it would if it had not been renewed since.
 func Leaves(c fleet.Certificate, directory string, now time.Time) time.Time {
-	if at := c.CreatedAt.Add(fleet.CertificateWindow); c.Authority == directory && now.Before(at) {
+	if at := c.CreatedAt.Add(fleet.CertificateWindow); c.CA == directory && now.Before(at) {
 		return at
 	}
 	return time.Time{}

@@ -106,13 +106,13 @@ func (c *Challenges) barrier(ctx context.Context, ch fleet.Challenge) error {
 	if err != nil || d.Complete() {
 		return err
 	}
-	if left := dns.Without(d.nodes, d.late); !d.Published || len(d.late) == 0 || len(d.late) > fleet.MaxChallengeOut || len(left) == len(d.nodes) {
+	if left := dns.Without(d.nodes, d.late); !d.Published || len(d.late) == 0 || len(d.late) > fleet.MaxChallengeExclusions || len(left) == len(d.nodes) {
 		return fleet.NewError(fleet.ErrTimeout, "challenge", "the answer to the challenge of %s is not on every edge: %s", ch.Host, &d.Deployment)
 	}
 	if c.Logger != nil {
 		c.Logger.WarnContext(ctx, "edges are out of dns until a challenge is over", "host", string(ch.Host), "nodes", d.Laggards, "in_dns", d.Edges)
 	}
-	ch.Out = &fleet.ChallengeOut{Nodes: d.late, Until: c.Now().Add(outFor)}
+	ch.Exclusion = &fleet.ChallengeExclusion{Nodes: d.late, Until: c.Now().Add(outFor)}
 	if _, err := c.Proposer.Propose(ctx, leader.Header(name, c.Now()), command.ChallengePut{Challenge: ch}); err != nil {
 		return fmt.Errorf("take late edges out of dns: %w", err)
 	}

@@ -52,7 +52,7 @@ func (i *inspector) deployed(v *state.View, h fleet.Host, now time.Time, has fun
 	if !ok {
 		return &deployment{}
 	}
-	head, ok := v.Head(t.Spec.Group, fleet.HeadCerts)
+	head, ok := v.Head(t.Spec.Group, fleet.ManifestCerts)
 	if !ok {
 		return &deployment{}
 	}
@@ -62,7 +62,7 @@ func (i *inspector) deployed(v *state.View, h fleet.Host, now time.Time, has fun
 	}
 	d := &deployment{Deployment: hoststate.Deployment{Published: true}}
 	for _, n := range serving(v, t, h, now) {
-		if r, _ := n.Observed.Head(fleet.HeadCerts); !r.Applied(head.Version) || n.Observed.Refuses(t.ID, fleet.HeadCerts) != "" {
+		if r, _ := n.Observed.Manifest(fleet.ManifestCerts); !r.Applied(head.Version) || n.Observed.RejectionReason(t.ID, fleet.ManifestCerts) != "" {
 			d.Laggards, d.late = append(d.Laggards, string(n.ID)), append(d.late, n.ID)
 		}
 		d.Edges++
@@ -77,7 +77,7 @@ func serving(v *state.View, t fleet.Tenant, h fleet.Host, now time.Time) []fleet
 	set, known := v.DNSSet(fleet.DNSSetKey(t.Spec.Group, h.Spec.Regions))
 	nodes := dns.Serving(set, known, v.NodesIn(t.Spec.Group, h.Spec.Regions), v.Withdrawn())
 	for _, c := range v.ChallengesOfHost(h.Name) {
-		if late := c.OutAt(now); len(late) > 0 {
+		if late := c.ExcludedNodes(now); len(late) > 0 {
 			return dns.Without(nodes, late)
 		}
 	}

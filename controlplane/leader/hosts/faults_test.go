@@ -68,14 +68,14 @@ func TestBadNoncesAndSlowValidationCostNoOrder(t *testing.T) {
 	for _, n := range names {
 		w.wait(t, n, "active", active)
 		c, _ := w.state.Read().Certificate(n)
-		if c.Generation != 1 || time.Until(c.NotAfter) <= 0 || c.Authority != w.ca.Directory {
-			t.Errorf("%s: generation %d until %s by %s", n, c.Generation, c.NotAfter, c.Authority)
+		if c.Generation != 1 || time.Until(c.NotAfter) <= 0 || c.CA != w.ca.Directory {
+			t.Errorf("%s: generation %d until %s by %s", n, c.Generation, c.NotAfter, c.CA)
 		}
 	}
 	if n := w.ca.Orders(); n != len(names) {
 		t.Errorf("%d orders at the CA for %d names", n, len(names))
 	}
-	if a := w.state.Read().Authority(w.ca.Directory); a.Away() {
+	if a := w.state.Read().Authority(w.ca.Directory); a.IsUnavailable() {
 		t.Errorf("%+v", a)
 	}
 }

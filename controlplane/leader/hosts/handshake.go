@@ -59,7 +59,7 @@ func handshake(ctx context.Context, host fleet.HostName, spki string, edge netip
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	// Nothing secret is said, so the cheapest key exchange will do.
-	d := tls.Dialer{Config: &tls.Config{ServerName: string(host.Probe()), RootCAs: roots, MinVersion: tls.VersionTLS12, CurvePreferences: []tls.CurveID{tls.CurveP256}}}
+	d := tls.Dialer{Config: &tls.Config{ServerName: string(host.ProbeName()), RootCAs: roots, MinVersion: tls.VersionTLS12, CurvePreferences: []tls.CurveID{tls.CurveP256}}}
 	conn, err := d.DialContext(ctx, "tcp", edge.String())
 	if err != nil {
 		return err

@@ -126,7 +126,7 @@ func (l *Loop) ask(ctx context.Context, o fleet.OrderRecord, way route) (chain [
 // progress is o with how far it is at the CA, which was stored since o was read.
 func (l *Loop) progress(o fleet.OrderRecord) fleet.OrderRecord {
 	if now, ok := l.o.State.Read().Order(o.ID); ok {
-		o.Asked, o.URL, o.Authority = now.Asked, now.URL, now.Authority
+		o.Submitted, o.URL, o.CA = now.Submitted, now.URL, now.CA
 	}
 	return o
 }
@@ -134,13 +134,13 @@ func (l *Loop) progress(o fleet.OrderRecord) fleet.OrderRecord {
 // request is what is asked of the CA, from where the order stands there. What another CA has of it is left to end.
 func (l *Loop) request(o fleet.OrderRecord, way route) issuance.Request {
 	r := issuance.Request{
-		Host: o.Host, Tenant: o.Tenant, CSR: o.CSR, Via: []fleet.ChallengeType{way.via}, URL: o.URL, Asked: o.Asked,
+		Host: o.Host, Tenant: o.Tenant, CSR: o.CSR, Via: []fleet.ChallengeType{way.via}, URL: o.URL, Asked: o.Submitted,
 		Save: l.save(way.ca, o),
 	}
-	if l.authority(o.Authority) != way.ca {
+	if l.authority(o.CA) != way.ca {
 		r.URL, r.Asked = "", false
 	}
-	if c, ok := l.o.State.Read().Certificate(o.Host); ok && c.Source != fleet.SourceUploaded && l.authority(c.Authority) == way.ca {
+	if c, ok := l.o.State.Read().Certificate(o.Host); ok && c.Source != fleet.SourceUploaded && l.authority(c.CA) == way.ca {
 		r.Replaces = c.Chain
 	}
 	return r
@@ -159,7 +159,7 @@ func (l *Loop) commit(ctx context.Context, o fleet.OrderRecord, ca *Authority, c
 	}
 	c := fleet.CertificateRecord{Key: o.Key, Certificate: fleet.Certificate{
 		Host: o.Host, Tenant: o.Tenant, Generation: o.Generation, Chain: string(chain), SPKI: leaf.SPKI,
-		Serial: leaf.Serial, Issuer: leaf.Issuer, NotBefore: leaf.NotBefore, NotAfter: leaf.NotAfter, Authority: ca.Directory,
+		Serial: leaf.Serial, Issuer: leaf.Issuer, NotBefore: leaf.NotBefore, NotAfter: leaf.NotAfter, CA: ca.Directory,
 	}}
 	// A commit that is refused counts as a failed attempt: without the pause, the order would be due again at once.
 	if _, err := l.o.Proposer.Propose(ctx, leader.Header(name, l.o.Now()), command.CertificateCommit{Order: o.ID, Certificate: c}); err != nil {
@@ -179,7 +179,7 @@ func (l *Loop) failed(ctx context.Context, o fleet.OrderRecord, ca *Authority, e
 	o = l.progress(o)
 	var p *issuance.Problem
 	if errors.As(err, &p) && p.Ended {
-		o.Asked, o.URL = false, ""
+		o.Submitted, o.URL = false, ""
 	}
 	o.Attempts++
 	reason, pause := l.judge(o.Attempts, err)
@@ -187,12 +187,12 @@ func (l *Loop) failed(ctx context.Context, o fleet.OrderRecord, ca *Authority, e
 	o.Problem, o.NextAttempt = hoststate.Problem(reason, text(err), ""), now.Add(pause)
 	switch reason {
 	case fleet.ReasonCARejected, fleet.ReasonCARejectedName, fleet.ReasonCAAForbidden:
-		o.Failed = append(o.RecentFailures(now), now)
-		o.Failed = o.Failed[max(0, len(o.Failed)-fleet.MaxOrderFailures):]
+		o.FailedValidations = append(o.RecentFailures(now), now)
+		o.FailedValidations = o.FailedValidations[max(0, len(o.FailedValidations)-fleet.MaxOrderFailures):]
 	case fleet.ReasonCAUnavailable:
 		if held := l.mayAsk(o, now); held != nil {
 			o.NextAttempt = held.until // it rests for longer
-		} else if l.o.State.Read().Authority(ca.Directory).Away() {
+		} else if l.o.State.Read().Authority(ca.Directory).IsUnavailable() {
 			// Another may be asked, before this one's rest is over: later, the order would only ask this one again.
 			o.NextAttempt = now.Add(l.s.elsewhere())
 		}

@@ -60,14 +60,14 @@ var errResting = errors.New("the certificate authority is away, or wants to be l
 
 // window asks the authority that issued c when it is to be renewed. One that is away is left alone.
 func (l *Loop) window(ctx context.Context, c fleet.Certificate) (w issuance.Window, ok bool, err error) {
-	ca := l.authority(c.Authority)
+	ca := l.authority(c.CA)
 	if ca == nil {
 		return w, false, nil
 	}
-	if a := l.o.State.Read().Authority(ca.Directory); a.Away() || l.o.Now().Before(a.Limited) {
+	if a := l.o.State.Read().Authority(ca.Directory); a.IsUnavailable() || l.o.Now().Before(a.RateLimitedUntil) {
 		return w, false, errResting
 	}
-	if c.Authority != "" && c.Authority != ca.Directory {
+	if c.CA != "" && c.CA != ca.Directory {
 		return w, false, nil // an authority that is not configured any more
 	}
 	return ca.Issuer.Renewal(ctx, []byte(c.Chain))
@@ -105,7 +105,7 @@ func (l *Loop) askDue(ctx context.Context, next map[fleet.HostName]asked) {
 		a, ok := next[c.Host]
 		switch {
 		case !ok && !c.Renewal.At.IsZero():
-			a.at = now.Add(c.Spread(askRenewal))
+			a.at = now.Add(c.Jitter(askRenewal))
 		case ok && a.generation != c.Generation && !c.Renewal.At.IsZero():
 			a.at = now.Add(askRenewal) // it was asked about when it was issued
 		}

@@ -64,7 +64,7 @@ var (
 )
 
 func finding(certificate, traffic fleet.DNSVerdict) fleet.DNSFinding {
-	return fleet.DNSFinding{Certificate: certificate, Traffic: traffic, Named: traffic.OK}
+	return fleet.DNSFinding{Certificate: certificate, Traffic: traffic, OwnershipProven: traffic.OK}
 }
 
 // broken puts hosts of the tenant big into the state whose records have been wrong for a time, and that are due.

@@ -127,16 +127,16 @@ func (w *world) quiet(id fleet.NodeID, silent bool) {
 func (w *world) acknowledge(ctx context.Context) error {
 	for ctx.Err() == nil {
 		ws := w.state.Watch(state.Heads)
-		head, ok := w.state.Read().Head(fleet.DefaultGroup, fleet.HeadCerts)
+		head, ok := w.state.Read().Head(fleet.DefaultGroup, fleet.ManifestCerts)
 		var cmd command.NodesReport
 		for _, n := range w.state.Read().Nodes() {
 			w.mu.Lock()
 			silent := w.silent[n.ID]
 			w.mu.Unlock()
-			if r, _ := n.Observed.Head(fleet.HeadCerts); !ok || silent || r.Version == head.Version {
+			if r, _ := n.Observed.Manifest(fleet.ManifestCerts); !ok || silent || r.Version == head.Version {
 				continue
 			}
-			n.Observed.Heads = []fleet.HeadReport{{Kind: fleet.HeadCerts, Version: head.Version, Root: head.Root}}
+			n.Observed.Manifests = []fleet.ManifestReport{{Kind: fleet.ManifestCerts, Version: head.Version, Root: head.Root}}
 			cmd.Reports = append(cmd.Reports, command.NodeReport{ID: n.ID, Observed: n.Observed})
 		}
 		if len(cmd.Reports) > 0 {
@@ -296,10 +296,10 @@ func (s source) Label(label string) ([]dns.Edge, bool) {
 	var edges []dns.Edge
 	nodes := dns.Serving(fleet.DNSSet{}, false, s.state.Read().Nodes(), nil)
 	for _, c := range s.state.Read().ChallengesOfHost(l.Host) {
-		nodes = dns.Without(nodes, c.OutAt(time.Now()))
+		nodes = dns.Without(nodes, c.ExcludedNodes(time.Now()))
 	}
 	for _, n := range nodes {
-		edges = append(edges, dns.Edge{Addrs: n.Spec.Addresses, Weight: n.Spec.Share()})
+		edges = append(edges, dns.Edge{Addrs: n.Spec.Addresses, Weight: n.Spec.EffectiveWeight()})
 	}
 	return edges, ok
 }

@@ -50,9 +50,9 @@ func TestKeysAreForgottenWhenTheirTimeIsOver(t *testing.T) {
 		tx := s.Write()
 		const n = 5_000 // more than one command forgets
 		for i := range uint64(n) {
-			tx.PutOnce(fleet.Once{Caller: "a", Key: fmt.Sprint(i), Expires: time.Now().Add(time.Hour), Index: i + 1, Seq: i + 1})
+			tx.PutOnce(fleet.IdempotencyRecord{Caller: "a", Key: fmt.Sprint(i), Expires: time.Now().Add(time.Hour), Index: i + 1, Seq: i + 1})
 		}
-		tx.PutOnce(fleet.Once{Caller: "b", Key: "later", Expires: time.Now().Add(2 * time.Hour), Index: n + 1, Seq: 1})
+		tx.PutOnce(fleet.IdempotencyRecord{Caller: "b", Key: "later", Expires: time.Now().Add(2 * time.Hour), Index: n + 1, Seq: 1})
 		tx.Commit()
 		c.index = n + 1
 		ctx, cancel := context.WithCancel(t.Context())

@@ -256,7 +256,7 @@ func (l *Loop) commit(ctx context.Context, t *team) {
 func parts(all []fleet.IntegrationAdvance) (out [][]fleet.IntegrationAdvance) {
 	size := maxMarks
 	for _, a := range all {
-		n := len(a.Marks) + 8*(len(a.Deliveries)+1)
+		n := len(a.Cursors) + 8*(len(a.Deliveries)+1)
 		if size += n; size > maxMarks {
 			out, size = append(out, nil), n
 		}
@@ -293,18 +293,18 @@ func batchID(k key, replay string, evs []fleet.Event) string {
 }
 
 // marksOf are the positions after places.
-func marksOf(places []events.Position) []fleet.IntegrationMark {
-	last := map[boot]fleet.IntegrationMark{}
+func marksOf(places []events.Position) []fleet.IntegrationCursor {
+	last := map[boot]fleet.IntegrationCursor{}
 	for _, p := range places {
 		node, name, seq, err := fleet.ParseEventID(p.ID)
 		if b := (boot{node, name}); err == nil && seq > last[b].Seq {
-			last[b] = fleet.IntegrationMark{Node: node, Boot: name, Seq: seq, Time: p.Time}
+			last[b] = fleet.IntegrationCursor{Node: node, Boot: name, Seq: seq, Time: p.Time}
 		}
 	}
-	marks := make([]fleet.IntegrationMark, 0, len(last))
+	marks := make([]fleet.IntegrationCursor, 0, len(last))
 	for _, m := range last {
 		marks = append(marks, m)
 	}
-	slices.SortFunc(marks, fleet.IntegrationMark.Compare)
+	slices.SortFunc(marks, fleet.IntegrationCursor.Compare)
 	return marks
 }

@@ -221,7 +221,7 @@ func TestTheNextLeaderGoesOnWhereTheLastOneWas(t *testing.T) {
 		pass(2 * time.Second)
 		stop()
 		w.wants("siem", ids...)
-		if p := w.progress("siem"); p.Sent != 254 || p.Mark("n1", "b1") != 254 || len(p.Deliveries) > fleet.MaxDeliveries {
+		if p := w.progress("siem"); p.Sent != 254 || p.Cursor("n1", "b1") != 254 || len(p.Deliveries) > fleet.MaxDeliveries {
 			w.t.Errorf("%+v", p)
 		}
 	})
@@ -263,7 +263,7 @@ func TestAFailedDeliveryIsRepeatedUnderItsIDAlsoByTheNextLeader(t *testing.T) {
 		pass(2 * time.Second)
 		stop()
 		before := w.progress("siem").Health
-		if before.Failures < 2 || before.Failures > 4 || before.RetryAt.IsZero() || w.progress("siem").Mark("n1", "b1") != 0 {
+		if before.Failures < 2 || before.Failures > 4 || before.RetryAt.IsZero() || w.progress("siem").Cursor("n1", "b1") != 0 {
 			t.Errorf("%+v", before)
 		}
 		w.answers(func(string, delivery.Batch) delivery.Outcome { return delivery.Outcome{OK: true} })
@@ -351,7 +351,7 @@ func TestAnEventThatIsRefusedHoldsNoOtherUp(t *testing.T) {
 		stop()
 		w.wants("siem", slices.Delete(slices.Clone(ids), 17, 18)...)
 		p := w.progress("siem")
-		if p.Health.Failures != 0 || p.Mark("n1", "b1") != 40 {
+		if p.Health.Failures != 0 || p.Cursor("n1", "b1") != 40 {
 			t.Errorf("%+v", p)
 		}
 		if !slices.ContainsFunc(p.Deliveries, func(d fleet.Delivery) bool {
@@ -373,8 +373,8 @@ func TestAReceiverThatRefusesEverythingIsGivenUp(t *testing.T) {
 		w.store(1000)
 		pass(26 * time.Hour)
 		stop()
-		if p := w.progress("siem"); p.Health.Stopped == nil || p.Mark("n1", "b1") > 150 {
-			t.Errorf("it is at event %d: %+v", p.Mark("n1", "b1"), p.Health)
+		if p := w.progress("siem"); p.Health.Stopped == nil || p.Cursor("n1", "b1") > 150 {
+			t.Errorf("it is at event %d: %+v", p.Cursor("n1", "b1"), p.Health)
 		}
 		if got := w.got("chat"); len(got) != 1 || !strings.HasPrefix(string(got[0]), "siem:acme:") {
 			t.Errorf("the other integration was told %v", got)

@@ -44,7 +44,7 @@ type pending struct {
 const holdFor = 10 * time.Minute
 
 // newPending begins after marks.
-func newPending(marks []fleet.IntegrationMark) *pending {
+func newPending(marks []fleet.IntegrationCursor) *pending {
 	p := &pending{boots: map[boot]*queue{}}
 	for _, m := range marks {
 		p.boots[boot{m.Node, m.Boot}] = &queue{through: m.Seq}

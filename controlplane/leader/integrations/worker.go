@@ -75,7 +75,7 @@ type batch struct {
 func newWorker(l *Loop, k key, p fleet.IntegrationProgress, stop context.CancelFunc) *worker {
 	return &worker{
 		l: l, key: k, stop: stop, wake: make(chan struct{}, 1), progress: p, changed: fleet.IntegrationAdvance{ID: k.id, Tenant: k.tenant},
-		pending: newPending(p.Marks), behind: true, limit: p.Health.Retry,
+		pending: newPending(p.Cursors), behind: true, limit: p.Health.RetryBatchSize,
 	}
 }
 
@@ -149,8 +149,8 @@ func (w *worker) note(change func(a *fleet.IntegrationAdvance)) {
 
 // join makes one advance of two, so that it grows with the boots of nodes and not with the deliveries.
 func join(a, b fleet.IntegrationAdvance, now time.Time) fleet.IntegrationAdvance {
-	p := fleet.IntegrationProgress{Sent: a.Sent, Replay: a.Replay, Deliveries: a.Deliveries, Marks: a.Marks}.Advance(b, now)
-	return fleet.IntegrationAdvance{ID: b.ID, Tenant: b.Tenant, Sent: p.Sent, Health: p.Health, Replay: p.Replay, Deliveries: p.Deliveries, Marks: p.Marks}
+	p := fleet.IntegrationProgress{Sent: a.Sent, Replay: a.Replay, Deliveries: a.Deliveries, Cursors: a.Cursors}.Advance(b, now)
+	return fleet.IntegrationAdvance{ID: b.ID, Tenant: b.Tenant, Sent: p.Sent, Health: p.Health, Replay: p.Replay, Deliveries: p.Deliveries, Cursors: p.Cursors}
 }
 
 func (w *worker) now() fleet.IntegrationProgress {
@@ -188,7 +188,7 @@ func (w *worker) step(ctx context.Context) (time.Duration, error) {
 		return idle, nil // the loop ends this worker
 	}
 	if h := w.now().Health; h.Revision != i.Revision { // people changed it: other events may be wanted, and it may work now
-		w.note(func(a *fleet.IntegrationAdvance) { a.Health = h.At(i.Revision) })
+		w.note(func(a *fleet.IntegrationAdvance) { a.Health = h.ForRevision(i.Revision) })
 		w.again(w.batch)
 	}
 	p := w.now()
@@ -225,7 +225,7 @@ func (w *worker) begin() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.batch, w.notBefore = nil, time.Time{}
-	w.pending, w.behind = newPending(w.progress.Marks), true
+	w.pending, w.behind = newPending(w.progress.Cursors), true
 }
 
 // next chooses the next batch: of new events, or else of those that are to be sent again.
@@ -315,7 +315,7 @@ func (w *worker) choose(ctx context.Context, i fleet.IntegrationRecord, places [
 	b := &batch{places: places}
 	b.fill(i, evs, "")
 	if len(b.events) == 0 {
-		w.note(func(a *fleet.IntegrationAdvance) { a.Marks = marksOf(places) })
+		w.note(func(a *fleet.IntegrationAdvance) { a.Cursors = marksOf(places) })
 		return nil
 	}
 	w.batch = b
@@ -325,7 +325,7 @@ func (w *worker) choose(ctx context.Context, i fleet.IntegrationRecord, places [
 // fill takes the events that are wanted.
 func (b *batch) fill(i fleet.IntegrationRecord, evs []fleet.Event, replay string) {
 	for _, e := range evs {
-		if !i.Spec.Wants(e) {
+		if !i.Spec.Matches(e) {
 			continue
 		}
 		if b.events = append(b.events, e); len(b.events) == 1 || e.Time.Before(b.delivery.First) {
@@ -394,7 +394,7 @@ func (w *worker) deliver(ctx context.Context, i fleet.IntegrationRecord, r deliv
 	}
 	now := w.l.o.Now()
 	d := &b.delivery
-	d.At, d.Took, d.OK, d.Status, d.Reason = began, now.Sub(began).Milliseconds(), out.OK, out.Status, out.Reason
+	d.At, d.DurationMS, d.OK, d.Status, d.Reason = began, now.Sub(began).Milliseconds(), out.OK, out.Status, out.Reason
 	d.Attempts++
 	w.l.delivered.Add(ctx, 1, of(i.Kind, result(out)))
 	if i.Kind == fleet.IntegrationChat {
@@ -411,7 +411,7 @@ func (w *worker) deliver(ctx context.Context, i fleet.IntegrationRecord, r deliv
 	w.note(func(a *fleet.IntegrationAdvance) {
 		a.Health = fleet.IntegrationHealth{Revision: i.Revision}
 		a.Sent, a.Deliveries, a.Replay = uint64(len(b.events)), []fleet.Delivery{*d}, b.replay
-		a.Marks = marksOf(b.places)
+		a.Cursors = marksOf(b.places)
 	})
 }
 
@@ -438,15 +438,15 @@ func (w *worker) failed(ctx context.Context, out delivery.Outcome, now time.Time
 		if h.Failures++; h.Failures == 1 {
 			h.Since = now
 		}
-		h.RetryAt, h.Retry = now.Add(pause(h.Failures)), len(b.places)
+		h.RetryAt, h.RetryBatchSize = now.Add(pause(h.Failures)), len(b.places)
 		switch {
 		case skip:
 			w.skipped++
-			h.RetryAt, h.Retry = now.Add(pause(w.skipped)), 1
+			h.RetryAt, h.RetryBatchSize = now.Add(pause(w.skipped)), 1
 			b.delivery.Reason += "; this event is skipped"
-			a.Replay, a.Marks = b.replay, marksOf(b.places)
+			a.Replay, a.Cursors = b.replay, marksOf(b.places)
 		case refused:
-			h.RetryAt, h.Retry = now.Add(pause(1)), max(1, len(b.events)/2)
+			h.RetryAt, h.RetryBatchSize = now.Add(pause(1)), max(1, len(b.events)/2)
 		}
 		switch {
 		case out.Gone:
@@ -463,10 +463,10 @@ func (w *worker) failed(ctx context.Context, out delivery.Outcome, now time.Time
 	}
 	switch {
 	case skip:
-		w.batch, w.limit = nil, h.Retry
+		w.batch, w.limit = nil, h.RetryBatchSize
 	case refused:
 		w.again(b)
-		w.limit = h.Retry
+		w.limit = h.RetryBatchSize
 	}
 }
 

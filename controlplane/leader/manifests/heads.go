@@ -29,9 +29,9 @@ type Library interface {
 	// Run calls changed after each change of the state that heads depend on, until ctx ends.
 	Run(ctx context.Context, changed func(context.Context) error) error
 	// Roots are the roots of the group's tree and of its canary's.
-	Roots(g fleet.GroupName, k fleet.HeadKind) (all, canary fleet.Digest)
-	GroupHeads(v *state.View, g fleet.GroupName) ([]fleet.SignedHead, error)
-	NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) ([]fleet.SignedHead, error)
+	Roots(g fleet.GroupName, k fleet.ManifestKind) (all, canary fleet.Digest)
+	GroupHeads(v *state.View, g fleet.GroupName) ([]fleet.SignedManifest, error)
+	NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) ([]fleet.SignedManifest, error)
 	Blob(d fleet.Digest) ([]byte, error)
 }
 
@@ -45,9 +45,9 @@ type Loop struct {
 	Now     func() time.Time
 
 	// told has the versions that were sent last, by subject.
-	told map[string]map[fleet.HeadKind]fleet.Version
+	told map[string]map[fleet.ManifestKind]fleet.Version
 	// trees are those that the nodes of a group were told of last.
-	trees map[fleet.GroupName]map[fleet.HeadKind]*bundle.Index
+	trees map[fleet.GroupName]map[fleet.ManifestKind]*bundle.Index
 }
 
 // maxGiven bounds the blobs that are sent with heads, in bytes: they go to all nodes of a group, also to one that lacks more
@@ -56,7 +56,7 @@ const maxGiven = 64 << 10
 
 // Run blocks until ctx ends or a proposal fails.
 func (l *Loop) Run(ctx context.Context) error {
-	l.told, l.trees = map[string]map[fleet.HeadKind]fleet.Version{}, map[fleet.GroupName]map[fleet.HeadKind]*bundle.Index{}
+	l.told, l.trees = map[string]map[fleet.ManifestKind]fleet.Version{}, map[fleet.GroupName]map[fleet.ManifestKind]*bundle.Index{}
 	return l.Library.Run(ctx, l.step)
 }
 
@@ -71,7 +71,7 @@ func (l *Loop) step(ctx context.Context) error {
 	var own command.CanaryHeadsAdvance
 	format, _ := command.Common(v.Members())
 	for _, g := range v.Groups() {
-		for _, kind := range fleet.HeadKinds {
+		for _, kind := range fleet.ManifestKinds {
 			root, trial := l.Library.Roots(g.Name, kind)
 			if root == "" || command.SinceHead(kind) > format { // a new kind comes when all members are upgraded
 				continue
@@ -82,7 +82,7 @@ func (l *Loop) step(ctx context.Context) error {
 			}
 			cur, ok := v.Head(g.Name, kind)
 			if !ok || cur.Root != root || cur.Version.Incarnation != cluster.Incarnation || cur.Canary != nil && cur.Canary.Node != canary {
-				cur = fleet.GroupHead{Version: after(cur, cluster.Incarnation)}
+				cur = fleet.GroupManifest{Version: after(cur, cluster.Incarnation)}
 				all.Heads = append(all.Heads, command.HeadAdvance{Group: g.Name, Kind: kind, Version: cur.Version, Root: root})
 			}
 			if canary != "" && (cur.Canary == nil || cur.Canary.Root != trial) {
@@ -111,7 +111,7 @@ func (l *Loop) propose(ctx context.Context, b command.Body) error {
 }
 
 // after is the version that follows a head and its canary's in an incarnation.
-func after(h fleet.GroupHead, incarnation uint64) fleet.Version {
+func after(h fleet.GroupManifest, incarnation uint64) fleet.Version {
 	if h.Version.Incarnation != incarnation {
 		return fleet.Version{Incarnation: incarnation, Generation: 1}
 	}
@@ -132,9 +132,9 @@ func canariesOf(v *state.View) map[fleet.GroupName]fleet.NodeID {
 // tell sends the heads that moved since the last time: a canary's first, so that it never runs the group's in between.
 func (l *Loop) tell(v *state.View) error {
 	for _, g := range v.Groups() {
-		all, own := map[fleet.HeadKind]fleet.Version{}, map[fleet.HeadKind]fleet.Version{}
+		all, own := map[fleet.ManifestKind]fleet.Version{}, map[fleet.ManifestKind]fleet.Version{}
 		var canary fleet.NodeID
-		for _, kind := range fleet.HeadKinds {
+		for _, kind := range fleet.ManifestKinds {
 			h, ok := v.Head(g.Name, kind)
 			if !ok {
 				continue
@@ -145,11 +145,11 @@ func (l *Loop) tell(v *state.View) error {
 			}
 		}
 		if canary != "" {
-			if err := l.send(v, g.Name, canary.HeadSubject(), own, func() ([]fleet.SignedHead, error) { return l.Library.NodeHeads(v, g.Name, canary) }); err != nil {
+			if err := l.send(v, g.Name, canary.ManifestSubject(), own, func() ([]fleet.SignedManifest, error) { return l.Library.NodeHeads(v, g.Name, canary) }); err != nil {
 				return err
 			}
 		}
-		if err := l.send(v, g.Name, g.Name.HeadSubject(), all, func() ([]fleet.SignedHead, error) { return l.Library.GroupHeads(v, g.Name) }); err != nil {
+		if err := l.send(v, g.Name, g.Name.ManifestSubject(), all, func() ([]fleet.SignedManifest, error) { return l.Library.GroupHeads(v, g.Name) }); err != nil {
 			return err
 		}
 	}
@@ -157,7 +157,7 @@ func (l *Loop) tell(v *state.View) error {
 }
 
 // send publishes heads unless these versions were sent last.
-func (l *Loop) send(v *state.View, g fleet.GroupName, subject string, versions map[fleet.HeadKind]fleet.Version, sign func() ([]fleet.SignedHead, error)) error {
+func (l *Loop) send(v *state.View, g fleet.GroupName, subject string, versions map[fleet.ManifestKind]fleet.Version, sign func() ([]fleet.SignedManifest, error)) error {
 	if maps.Equal(l.told[subject], versions) {
 		return nil
 	}
@@ -166,13 +166,13 @@ func (l *Loop) send(v *state.View, g fleet.GroupName, subject string, versions m
 		return fmt.Errorf("sign heads for %s: %w", subject, err)
 	}
 	blobs, trees := l.news(g, heads)
-	data, err := json.Marshal(fleet.HeadSet{Heads: heads, Blobs: blobs, Incarnation: v.Statement()})
+	data, err := json.Marshal(fleet.ManifestSet{Manifests: heads, Blobs: blobs, Incarnation: v.Statement()})
 	if err != nil {
 		return fmt.Errorf("encode heads for %s: %w", subject, err)
 	}
 	if l.Publish(subject, data) == nil {
 		l.told[subject] = versions
-		if subject == g.HeadSubject() {
+		if subject == g.ManifestSubject() {
 			l.trees[g] = trees
 		}
 	}
@@ -181,12 +181,12 @@ func (l *Loop) send(v *state.View, g fleet.GroupName, subject string, versions m
 
 // news are the contents of heads that the nodes of a group do not have, if they are few bytes: a small change is then at its
 // nodes with one message, and not after three more ways to a member and back. trees are what the heads are of.
-func (l *Loop) news(g fleet.GroupName, heads []fleet.SignedHead) (blobs [][]byte, trees map[fleet.HeadKind]*bundle.Index) {
-	trees = map[fleet.HeadKind]*bundle.Index{}
+func (l *Loop) news(g fleet.GroupName, heads []fleet.SignedManifest) (blobs [][]byte, trees map[fleet.ManifestKind]*bundle.Index) {
+	trees = map[fleet.ManifestKind]*bundle.Index{}
 	size := 0
 	for _, signed := range heads {
 		var h manifest.Head
-		if json.Unmarshal(signed.Head, &h) != nil || !slices.Contains(fleet.TenantKinds, h.Kind) { // the others are no trees
+		if json.Unmarshal(signed.Manifest, &h) != nil || !slices.Contains(fleet.TenantKinds, h.Kind) { // the others are no trees
 			continue
 		}
 		before := l.trees[g][h.Kind]

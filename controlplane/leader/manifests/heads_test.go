@@ -29,7 +29,7 @@ import (
 
 type slot struct {
 	group fleet.GroupName
-	kind  fleet.HeadKind
+	kind  fleet.ManifestKind
 }
 
 // library has the roots that a test sets, and signs with words.
@@ -66,18 +66,18 @@ func (l *library) Run(ctx context.Context, changed func(context.Context) error) 
 	}
 }
 
-func (l *library) Roots(g fleet.GroupName, k fleet.HeadKind) (all, canary fleet.Digest) {
+func (l *library) Roots(g fleet.GroupName, k fleet.ManifestKind) (all, canary fleet.Digest) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	all = l.roots[slot{g, k}]
 	return all, cmp.Or(l.trials[slot{g, k}], all)
 }
 
-func (l *library) GroupHeads(v *state.View, g fleet.GroupName) (out []fleet.SignedHead, err error) {
+func (l *library) GroupHeads(v *state.View, g fleet.GroupName) (out []fleet.SignedManifest, err error) {
 	return l.NodeHeads(v, g, "")
 }
 
-func (l *library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) (out []fleet.SignedHead, err error) {
+func (l *library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) (out []fleet.SignedManifest, err error) {
 	for _, k := range fleet.TenantKinds {
 		if h, ok := v.Head(g, k); ok {
 			version, root := h.For(n)
@@ -85,7 +85,7 @@ func (l *library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) (o
 			if err != nil {
 				return nil, err
 			}
-			out = append(out, fleet.SignedHead{KeyID: fmt.Sprintf("%s %d/%d", k, version.Incarnation, version.Generation), Head: b})
+			out = append(out, fleet.SignedManifest{KeyID: fmt.Sprintf("%s %d/%d", k, version.Incarnation, version.Generation), Manifest: b})
 		}
 	}
 	return out, nil
@@ -145,12 +145,12 @@ func (w *world) publish(subject string, data []byte) error {
 	if w.fail != nil {
 		return w.fail
 	}
-	var set fleet.HeadSet
+	var set fleet.ManifestSet
 	if err := fleet.DecodeStrict(data, &set); err != nil {
 		w.t.Error(err)
 	}
 	words := []string{subject}
-	for _, h := range set.Heads {
+	for _, h := range set.Manifests {
 		words = append(words, h.KeyID)
 	}
 	for _, b := range set.Blobs {

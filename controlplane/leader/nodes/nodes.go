@@ -91,7 +91,7 @@ func (l *Loop) Report(r fleet.Report) {
 	if len(r.Uninspected) > 0 {
 		l.uninspected.record(l.o.State.Read(), r, l.o.Now())
 	}
-	r.Counters, r.OriginsOut, r.Uninspected = nil, nil, nil // of no use here, and a follower keeps its queue
+	r.Counters, r.UnhealthyOrigins, r.Uninspected = nil, nil, nil // of no use here, and a follower keeps its queue
 	select {
 	case l.reports <- r:
 	default:
@@ -104,7 +104,7 @@ func (l *Loop) Run(ctx context.Context) error {
 	started := l.o.Now()
 	seen := map[fleet.NodeID]time.Time{}
 	latest := map[fleet.NodeID]fleet.Report{}
-	hosts := map[fleet.NodeID]fleet.HostReport{}
+	hosts := map[fleet.NodeID]fleet.SupervisorReport{}
 	watched, doubled := twins{}, []fleet.NodeID(nil)
 	first := &firstHits{recheck: l.o.Recheck, seen: map[fleet.HostName]time.Time{}}
 	tick, looked := time.NewTicker(l.o.Fold), started
@@ -116,7 +116,7 @@ func (l *Loop) Run(ctx context.Context) error {
 		case r := <-l.reports:
 			seen[r.Node] = l.o.Now()
 			before := latest[r.Node]
-			latest[r.Node] = r.After(before.Boot, before.Heads)
+			latest[r.Node] = r.MergeKnown(before.Boot, before.Manifests)
 			if len(r.Uncertified) > 0 {
 				first.came(l.o.State.Read(), r, l.o.Now())
 			}
@@ -125,7 +125,7 @@ func (l *Loop) Run(ctx context.Context) error {
 				doubled = append(doubled, r.Node)
 			}
 		case h := <-l.hosts:
-			hosts[h.node] = h.HostReport
+			hosts[h.node] = h.SupervisorReport
 		case <-tick.C:
 			cmd := l.fold(latest)
 			if now := l.o.Now(); now.Sub(looked) >= silentPause+time.Duration(len(seen))*perNode {
@@ -174,9 +174,9 @@ func (l *Loop) fold(latest map[fleet.NodeID]fleet.Report) command.NodesReport {
 		if !ok || !n.Identity.RevokedAt.IsZero() {
 			continue
 		}
-		r := latest[id].After(n.Observed.Boot, n.Observed.Heads)
+		r := latest[id].MergeKnown(n.Observed.Boot, n.Observed.Manifests)
 		if format < command.FormatRefused {
-			r.Refused, r.Host, r.Format = nil, nil, 0 // come when all members are upgraded
+			r.Rejected, r.Supervisor, r.Format = nil, nil, 0 // come when all members are upgraded
 		}
 		if next := observe(n.Observed, r, now); changed(n.Observed, next) {
 			cmd.Reports = append(cmd.Reports, command.NodeReport{ID: id, Observed: next})
@@ -193,10 +193,10 @@ func brief(v *state.View, cmd command.NodesReport) command.NodesReport {
 	for i := range cmd.Reports {
 		r := &cmd.Reports[i]
 		n, _ := v.Node(r.ID)
-		if slices.EqualFunc(n.Observed.Heads, r.Observed.Heads, func(a, b fleet.HeadReport) bool { return a.Kind == b.Kind }) {
+		if slices.EqualFunc(n.Observed.Manifests, r.Observed.Manifests, func(a, b fleet.ManifestReport) bool { return a.Kind == b.Kind }) {
 			r.OtherHeadsStay = true
-			r.Observed.Heads = slices.DeleteFunc(slices.Clone(r.Observed.Heads), func(h fleet.HeadReport) bool {
-				known, _ := n.Observed.Head(h.Kind)
+			r.Observed.Manifests = slices.DeleteFunc(slices.Clone(r.Observed.Manifests), func(h fleet.ManifestReport) bool {
+				known, _ := n.Observed.Manifest(h.Kind)
 				return sameHead(known, h)
 			})
 		}
@@ -219,7 +219,7 @@ func (l *Loop) silent(started time.Time, seen map[fleet.NodeID]time.Time) (down 
 		next := n.Observed
 		next.State, next.Since = fleet.NodeDown, now
 		if format < command.FormatRefused {
-			next.Refused, next.Host, next.Format = nil, nil, 0
+			next.Rejected, next.Supervisor, next.Format = nil, nil, 0
 		}
 		down = append(down, command.NodeReport{ID: n.ID, Observed: next})
 	}
@@ -228,22 +228,22 @@ func (l *Loop) silent(started time.Time, seen map[fleet.NodeID]time.Time) (down 
 
 // observe is what the state should say after a report.
 func observe(before fleet.NodeObserved, r fleet.Report, now time.Time) fleet.NodeObserved {
-	next := fleet.NodeObserved{State: fleet.NodeUp, Since: before.Since, Boot: r.Boot, Software: r.Software, Format: r.Format, Serving: r.Serving, Host: before.Host}
-	for _, b := range r.Refused {
-		if b.Needs > 0 {
+	next := fleet.NodeObserved{State: fleet.NodeUp, Since: before.Since, Boot: r.Boot, Software: r.Software, Format: r.Format, Serving: r.Serving, Supervisor: before.Supervisor}
+	for _, b := range r.Rejected {
+		if b.RequiredFormat > 0 {
 			b.Reason += fmt.Sprintf(": upgrade it to release %s or a newer one", observability.Version)
 		}
-		next.Refused = append(next.Refused, b)
+		next.Rejected = append(next.Rejected, b)
 	}
-	if r.Host != nil {
-		next.Host = short(*r.Host)
+	if r.Supervisor != nil {
+		next.Supervisor = short(*r.Supervisor)
 	}
-	for _, h := range r.Heads {
+	for _, h := range r.Manifests {
 		if h.Root.Validate() != nil {
 			h.Root = "" // of a head that was refused, and may be anything
 		}
 		h.Reason = strings.ToValidUTF8(h.Reason[:min(len(h.Reason), maxReason)], "")
-		next.Heads = append(next.Heads, h)
+		next.Manifests = append(next.Manifests, h)
 	}
 	if skew := now.Sub(r.Sent); skew.Abs() > fleet.MaxClockSkew {
 		next.ClockSkew = skew.Round(time.Second).String()
@@ -258,10 +258,10 @@ func observe(before fleet.NodeObserved, r fleet.Report, now time.Time) fleet.Nod
 }
 
 func changed(a, b fleet.NodeObserved) bool {
-	return a.State != b.State || a.Boot != b.Boot || a.Software != b.Software || a.Format != b.Format || a.Serving != b.Serving || a.ClockSkew != b.ClockSkew || !slices.Equal(a.Refused, b.Refused) || !sameHost(a.Host, b.Host) ||
-		!slices.EqualFunc(a.Heads, b.Heads, sameHead)
+	return a.State != b.State || a.Boot != b.Boot || a.Software != b.Software || a.Format != b.Format || a.Serving != b.Serving || a.ClockSkew != b.ClockSkew || !slices.Equal(a.Rejected, b.Rejected) || !sameHost(a.Supervisor, b.Supervisor) ||
+		!slices.EqualFunc(a.Manifests, b.Manifests, sameHead)
 }
 
-func sameHead(a, b fleet.HeadReport) bool {
+func sameHead(a, b fleet.ManifestReport) bool {
 	return a.Kind == b.Kind && a.Version == b.Version && a.Root == b.Root && a.Reason == b.Reason
 }

@@ -136,8 +136,8 @@ func (c *cluster) node(id fleet.NodeID) fleet.NodeObserved {
 }
 
 func report(n fleet.NodeID) fleet.Report {
-	return fleet.Report{Node: n, Boot: "b1", Sent: time.Now(), Software: "v1", Serving: true, Heads: []fleet.HeadReport{
-		{Kind: fleet.HeadConfig, Version: fleet.Version{Incarnation: 1, Generation: 3}, Root: fleet.DigestOf(nil), AppliedAt: time.Now()},
+	return fleet.Report{Node: n, Boot: "b1", Sent: time.Now(), Software: "v1", Serving: true, Manifests: []fleet.ManifestReport{
+		{Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 3}, Root: fleet.DigestOf(nil), AppliedAt: time.Now()},
 	}}
 }
 
@@ -169,7 +169,7 @@ func TestHeartbeatsFoldIntoOneCommand(t *testing.T) {
 			t.Error("the reports are not in order")
 		}
 		o := c.node("n1")
-		if o.State != fleet.NodeUp || !o.Serving || o.Boot != "b1" || o.Software != "v1" || len(o.Heads) != 1 || o.ClockSkew != "" {
+		if o.State != fleet.NodeUp || !o.Serving || o.Boot != "b1" || o.Software != "v1" || len(o.Manifests) != 1 || o.ClockSkew != "" {
 			t.Errorf("%+v", o)
 		}
 		if err := stop(); err != nil {
@@ -190,8 +190,8 @@ func TestUnchangedHeartbeatsProposeNothing(t *testing.T) {
 			"another boot":   func(r *fleet.Report) { r.Boot = "b2" },
 			"another binary": func(r *fleet.Report) { r.Boot, r.Software = "b2", "v2" },
 			"not serving":    func(r *fleet.Report) { r.Serving = false },
-			"a new head":     func(r *fleet.Report) { r.Heads[0].Version.Generation++ },
-			"a refused head": func(r *fleet.Report) { r.Heads[0].Reason = "no" },
+			"a new head":     func(r *fleet.Report) { r.Manifests[0].Version.Generation++ },
+			"a refused head": func(r *fleet.Report) { r.Manifests[0].Reason = "no" },
 		} {
 			before := len(c.proposed())
 			r := report("n0")
@@ -223,7 +223,7 @@ func TestASilentNodeIsDownAfterTheReapingAgeAndUpAgainWhenHeard(t *testing.T) {
 		if o.State != fleet.NodeDown || o.Since.Sub(last) < 15*time.Second || o.Since.Sub(last) > 15*time.Second+250*time.Millisecond {
 			t.Errorf("%s %s after its last heartbeat", o.State, o.Since.Sub(last))
 		}
-		if o.Boot != "b1" || len(o.Heads) != 1 {
+		if o.Boot != "b1" || len(o.Manifests) != 1 {
 			t.Errorf("what it reported last is lost: %+v", o)
 		}
 		if c.node("n0").State != fleet.NodeUp || c.node("n2").State != fleet.NodeEnrolled {
@@ -367,9 +367,9 @@ func TestWhatANodeReportsCannotFillTheLog(t *testing.T) {
 		}
 		for i := range n {
 			r := report(fleet.NodeID(fmt.Sprint("n", i)))
-			r.Heads = nil
-			for _, k := range fleet.HeadKinds {
-				r.Heads = append(r.Heads, fleet.HeadReport{Kind: k, Root: fleet.Digest(strings.Repeat("r", 4000)), Reason: strings.Repeat("\x01", 4000)})
+			r.Manifests = nil
+			for _, k := range fleet.ManifestKinds {
+				r.Manifests = append(r.Manifests, fleet.ManifestReport{Kind: k, Root: fleet.Digest(strings.Repeat("r", 4000)), Reason: strings.Repeat("\x01", 4000)})
 			}
 			r.Counters = make([]fleet.TenantCounters, 1000)
 			l.Report(r)
@@ -382,7 +382,7 @@ func TestWhatANodeReportsCannotFillTheLog(t *testing.T) {
 		if folded != n || len(c.proposed()) > 10 {
 			t.Errorf("%d reports in %d commands", folded, len(c.proposed()))
 		}
-		if h := c.node("n7").Heads; len(h) != len(fleet.HeadKinds) || h[0].Root != "" || len(h[0].Reason) != 512 {
+		if h := c.node("n7").Manifests; len(h) != len(fleet.ManifestKinds) || h[0].Root != "" || len(h[0].Reason) != 512 {
 			t.Errorf("%d heads", len(h))
 		}
 		if err := stop(); err != nil {
@@ -427,18 +427,18 @@ func TestRefusedBundlesWaitUntilAllMembersKnowThem(t *testing.T) {
 		for _, format := range []int{1, 2} {
 			member(format)
 			r := report("n0")
-			r.Refused = []fleet.BundleRefusal{{Tenant: "acme", Kind: fleet.HeadRuleset, Digest: fleet.DigestOf(nil), Reason: "too new", Needs: 3}}
+			r.Rejected = []fleet.BundleRejection{{Tenant: "acme", Kind: fleet.ManifestRuleset, Digest: fleet.DigestOf(nil), Reason: "too new", RequiredFormat: 3}}
 			r.Format = 2
 			l.Report(r)
 			time.Sleep(time.Second)
-			if got := len(c.node("n0").Refused); c.node("n0").State != fleet.NodeUp || got != format-1 {
+			if got := len(c.node("n0").Rejected); c.node("n0").State != fleet.NodeUp || got != format-1 {
 				t.Errorf("format %d: %d refused bundles are in the state", format, got)
 			}
 			if got := c.node("n0").Format; got != (format-1)*2 {
 				t.Errorf("format %d: the node's is %d", format, got)
 			}
 		}
-		if got := c.node("n0").Refuses("acme", fleet.HeadRuleset); !strings.HasSuffix(got, "too new: upgrade it to release dev or a newer one") {
+		if got := c.node("n0").RejectionReason("acme", fleet.ManifestRuleset); !strings.HasSuffix(got, "too new: upgrade it to release dev or a newer one") {
 			t.Errorf("it does not say which release the node needs: %q", got)
 		}
 		if err := stop(); err != nil {
@@ -452,10 +452,10 @@ func TestHeadsThatAReportLeavesOutStayUntilTheNextBoot(t *testing.T) {
 		c := newCluster(t, 1)
 		l, stop := c.lead()
 		defer func() { _ = stop() }()
-		say := func(boot string, generation uint64, kinds ...fleet.HeadKind) {
+		say := func(boot string, generation uint64, kinds ...fleet.ManifestKind) {
 			r := fleet.Report{Node: "n0", Boot: boot, Sent: time.Now()}
 			for _, k := range kinds {
-				r.Heads = append(r.Heads, fleet.HeadReport{Kind: k, Version: fleet.Version{Generation: generation}})
+				r.Manifests = append(r.Manifests, fleet.ManifestReport{Kind: k, Version: fleet.Version{Generation: generation}})
 			}
 			l.Report(r)
 		}
@@ -463,20 +463,20 @@ func TestHeadsThatAReportLeavesOutStayUntilTheNextBoot(t *testing.T) {
 			t.Helper()
 			time.Sleep(time.Second)
 			var got []any
-			for _, h := range c.node("n0").Heads {
+			for _, h := range c.node("n0").Manifests {
 				got = append(got, h.Kind, h.Version.Generation)
 			}
 			log := c.proposed()
-			if last := log[len(log)-1].body.Reports[0]; fmt.Sprint(got) != heads || len(last.Observed.Heads) != logged {
+			if last := log[len(log)-1].body.Reports[0]; fmt.Sprint(got) != heads || len(last.Observed.Manifests) != logged {
 				t.Errorf("%v after %+v, want %s", got, last, heads)
 			}
 		}
-		say("b1", 1, fleet.HeadConfig, fleet.HeadRuleset, fleet.HeadCerts)
+		say("b1", 1, fleet.ManifestConfig, fleet.ManifestRuleset, fleet.ManifestCerts)
 		want("[config 1 ruleset 1 certs 1]", 3)
-		say("b1", 2, fleet.HeadRuleset)
-		say("b1", 3, fleet.HeadCerts)
+		say("b1", 2, fleet.ManifestRuleset)
+		say("b1", 3, fleet.ManifestCerts)
 		want("[config 1 ruleset 2 certs 3]", 2)
-		say("b2", 1, fleet.HeadConfig)
+		say("b2", 1, fleet.ManifestConfig)
 		want("[config 1]", 1)
 	})
 }

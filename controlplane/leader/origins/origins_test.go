@@ -218,18 +218,18 @@ func TestInstancesThatAHostMustNotHave(t *testing.T) {
 		c := newCluster(t, web)
 		defer c.lead(c)()
 		c.says(nil, "10.0.0.1", "127.0.0.1", "169.254.169.254", "198.51.100.1", "lb.edge.example.net", "www.acme.example", "", "a b", strings.Repeat("x", 70000))
-		c.is("none is good", no, fleet.ReasonOriginRefused)
+		c.is("none is good", no, fleet.ReasonOriginRejected)
 		o, _ := c.state.Read().HostOrigins(host)
-		if n := len(o.Services[0].Refused); n != 9 {
-			t.Errorf("%d are refused: %+v", n, o.Services[0].Refused)
+		if n := len(o.Services[0].Rejected); n != 9 {
+			t.Errorf("%d are refused: %+v", n, o.Services[0].Rejected)
 		}
-		for _, r := range o.Services[0].Refused {
+		for _, r := range o.Services[0].Rejected {
 			if r.Reason == "" || len(r.Instance) > 256 || len(r.Reason) > 256 {
 				t.Errorf("refused without a reason, or with too long a one: %+v", r)
 			}
 		}
 		c.says(nil, "10.0.0.1", "203.0.113.7", "app.example.org")
-		c.is("the good ones are taken", no, fleet.ReasonOriginRefused, a, "http://app.example.org:80")
+		c.is("the good ones are taken", no, fleet.ReasonOriginRejected, a, "http://app.example.org:80")
 		allow := func(ps ...netip.Prefix) {
 			c.write(func(tx *state.Tx) {
 				v, _ := tx.Tenant("acme")
@@ -242,7 +242,7 @@ func TestInstancesThatAHostMustNotHave(t *testing.T) {
 		c.says(nil, "10.0.0.1")
 		c.is("it alone", yes, "", "http://10.0.0.1:80")
 		allow()
-		c.is("the range is closed again: what is private does not stay as the last good one", no, fleet.ReasonOriginRefused)
+		c.is("the range is closed again: what is private does not stay as the last good one", no, fleet.ReasonOriginRejected)
 	})
 }
 

@@ -67,8 +67,8 @@ func (r resolver) service(h fleet.Host, o fleet.Origin, c fleet.ConsulOrigin, wa
 		server := i.Origin(c.Scheme)
 		if err := may(server); err == nil {
 			next.Instances = append(next.Instances, server)
-		} else if len(next.Refused) < fleet.MaxInstances {
-			next.Refused = append(next.Refused, fleet.RefusedInstance{Instance: clip(server.URL), Reason: clip(err.Error())})
+		} else if len(next.Rejected) < fleet.MaxInstances {
+			next.Rejected = append(next.Rejected, fleet.RejectedInstance{Instance: clip(server.URL), Reason: clip(err.Error())})
 		}
 	}
 	left := max(0, len(next.Instances)-fleet.MaxInstances)
@@ -82,7 +82,7 @@ func (r resolver) service(h fleet.Host, o fleet.Origin, c fleet.ConsulOrigin, wa
 		}
 	}
 	if !a.known {
-		next.Refused = was.Refused
+		next.Rejected = was.Rejected
 	}
 	next.Condition = r.condition(c, a, next, was, kept, left)
 	return next
@@ -99,8 +99,8 @@ func (r resolver) condition(c fleet.ConsulOrigin, a answer, next, was fleet.Reso
 		out.Message = fmt.Sprintf("Consul knows no healthy instance of %s", c.Query())
 		out.Action = "register the service, or see why its checks fail; until then the edge answers for this host as for one that it does not know"
 		switch {
-		case len(next.Refused) > 0:
-			out.State, out.Reason, out.Message = fleet.ConditionFalse, fleet.ReasonOriginRefused, refusal(next.Refused)
+		case len(next.Rejected) > 0:
+			out.State, out.Reason, out.Message = fleet.ConditionFalse, fleet.ReasonOriginRejected, refusal(next.Rejected)
 			out.Action = "correct the registration, or ask an operator to allow the range for this tenant"
 		case a.err != nil:
 			out.Message, out.Action = "Consul does not answer, so that the instances of "+c.Query()+" are not known yet", "nothing; the vendor sees it in 'fleetctl cluster check'"
@@ -111,11 +111,11 @@ func (r resolver) condition(c fleet.ConsulOrigin, a answer, next, was fleet.Reso
 		out.State, out.Reason = fleet.ConditionFalse, fleet.ReasonOriginNoInstance
 		out.Message = fmt.Sprintf("Consul knows no healthy instance of %s any more; the last %d stay", c.Query(), len(next.Instances))
 		out.Action = "see why the service's checks fail"
-		if len(next.Refused) > 0 {
-			out.Reason, out.Message = fleet.ReasonOriginRefused, refusal(next.Refused)+"; the last good instances stay"
+		if len(next.Rejected) > 0 {
+			out.Reason, out.Message = fleet.ReasonOriginRejected, refusal(next.Rejected)+"; the last good instances stay"
 		}
-	case len(next.Refused) > 0:
-		out.State, out.Reason, out.Message = fleet.ConditionFalse, fleet.ReasonOriginRefused, refusal(next.Refused)
+	case len(next.Rejected) > 0:
+		out.State, out.Reason, out.Message = fleet.ConditionFalse, fleet.ReasonOriginRejected, refusal(next.Rejected)
 		out.Action = "correct the registration, or ask an operator to allow the range for this tenant"
 	case left > 0:
 		out.Message = fmt.Sprintf("%d more healthy instances are not used: a host has at most %d servers", left, fleet.MaxInstances)
@@ -126,7 +126,7 @@ func (r resolver) condition(c fleet.ConsulOrigin, a answer, next, was fleet.Reso
 	return out
 }
 
-func refusal(refused []fleet.RefusedInstance) string {
+func refusal(refused []fleet.RejectedInstance) string {
 	if len(refused) == 1 {
 		return "instance " + refused[0].Instance + " is refused: " + refused[0].Reason
 	}
@@ -140,7 +140,7 @@ func clip(s string) string {
 // equal reports whether a host's row need not be written. A host without services has no row.
 func equal(a, b fleet.HostOrigins) bool {
 	return slices.EqualFunc(a.Services, b.Services, func(x, y fleet.ResolvedOrigin) bool {
-		return x.URL == y.URL && slices.Equal(x.Instances, y.Instances) && slices.Equal(x.Refused, y.Refused) &&
+		return x.URL == y.URL && slices.Equal(x.Instances, y.Instances) && slices.Equal(x.Rejected, y.Rejected) &&
 			x.Condition.State == y.Condition.State && x.Condition.Reason == y.Condition.Reason && x.Condition.Message == y.Condition.Message
 	})
 }

@@ -45,7 +45,7 @@ func TestHostsAreToldWhatIsNewestBeforeTheyStopBelievingIt(t *testing.T) {
 		year := time.Now().AddDate(1, 0, 0)
 		r, err := updates.New(updates.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{pub}}, year)
 		if err == nil {
-			r, err = r.Add(fleet.NodeRelease{Version: "1.0.0", Programs: map[string]fleet.Programs{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(nil), Size: 1}}}}, year)
+			r, err = r.Add(fleet.NodeRelease{Version: "1.0.0", Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(nil), Size: 1}}}}, year)
 		}
 		if err == nil {
 			r, err = r.Sign(key)

@@ -102,9 +102,9 @@ func open(t *testing.T, n int) *cluster {
 
 func (c *cluster) secrets(by keyring.Sealer) map[fleet.SecretName]fleet.Sealed {
 	c.t.Helper()
-	s, err := by.Seal([]byte("head key"), keyring.SecretAAD("c1", fleet.SecretHeadKey))
+	s, err := by.Seal([]byte("head key"), keyring.SecretAAD("c1", fleet.SecretManifestKey))
 	c.must(err)
-	return map[fleet.SecretName]fleet.Sealed{fleet.SecretHeadKey: s}
+	return map[fleet.SecretName]fleet.Sealed{fleet.SecretManifestKey: s}
 }
 
 func name(i int) fleet.HostName { return fleet.HostName(fmt.Sprintf("h%d.example.com", i)) }

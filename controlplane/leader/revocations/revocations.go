@@ -65,7 +65,7 @@ func (l *Loop) step(ctx context.Context) (time.Duration, error) {
 			if err := l.propose(ctx, command.RevocationPut{ID: r.ID, Forget: true}); err != nil {
 				return 0, err
 			}
-		case r.State == fleet.RevocationDone || !r.Served(h, exists):
+		case r.State == fleet.RevocationDone || !r.IsSuperseded(h, exists):
 		case r.NextAttempt.After(now):
 			wait = min(wait, r.NextAttempt.Sub(now))
 		default:
@@ -81,7 +81,7 @@ func (l *Loop) step(ctx context.Context) (time.Duration, error) {
 
 // revoke makes one attempt; what it returns is when the next is due.
 func (l *Loop) revoke(ctx context.Context, r fleet.RevocationRecord) (time.Duration, error) {
-	err := l.Authority(r.Authority).Revoke(ctx, []byte(r.Chain), r.Reason)
+	err := l.Authority(r.CA).Revoke(ctx, []byte(r.Chain), r.Reason)
 	if ctx.Err() != nil {
 		return 0, context.Cause(ctx)
 	}

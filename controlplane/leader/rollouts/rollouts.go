@@ -69,7 +69,7 @@ func (l *Loop) Run(ctx context.Context) error {
 		for _, r := range l.busy() {
 			if !told[r.ID] { // the leader before may have been lost with what it was about to say
 				told[r.ID] = true
-				if err := l.tell(r, fleet.Turn.Awaited); err != nil {
+				if err := l.tell(r, fleet.NodeUpdate.IsInProgress); err != nil {
 					return err
 				}
 			}
@@ -99,7 +99,7 @@ func (l *Loop) look(ctx context.Context, at func() error) error {
 
 // busy are the rollouts that go on.
 func (l *Loop) busy() []fleet.NodeRollout {
-	return slices.DeleteFunc(l.State.Read().NodeRollouts(), func(r fleet.NodeRollout) bool { return !r.Busy() })
+	return slices.DeleteFunc(l.State.Read().NodeRollouts(), func(r fleet.NodeRollout) bool { return !r.IsBusy() })
 }
 
 // advance takes a rollout as far as it goes now.
@@ -128,7 +128,7 @@ func (l *Loop) advance(ctx context.Context, id fleet.RolloutID, led time.Time) e
 		if next.State != r.State {
 			l.Logger.InfoContext(ctx, "rollout moves on", "rollout", id, "release", next.To.Version, "from", r.State, "to", next.State, "cause", next.Cause, "detail", next.Detail)
 		}
-		if err := l.tell(next, func(t fleet.Turn) bool { return t.Order.Generation == next.Revision }); err != nil {
+		if err := l.tell(next, func(t fleet.NodeUpdate) bool { return t.Assignment.Generation == next.Revision }); err != nil {
 			return err
 		}
 	}
@@ -136,22 +136,22 @@ func (l *Loop) advance(ctx context.Context, id fleet.RolloutID, led time.Time) e
 }
 
 // tell hands out the assignments of the turns that which chooses.
-func (l *Loop) tell(r fleet.NodeRollout, which func(fleet.Turn) bool) error {
+func (l *Loop) tell(r fleet.NodeRollout, which func(fleet.NodeUpdate) bool) error {
 	v := l.State.Read()
-	for _, t := range r.Turns {
+	for _, t := range r.Updates {
 		a, ok := v.Assignment(t.Node)
-		if !ok || t.Order != a.Version || !which(t) {
+		if !ok || t.Assignment != a.Version || !which(t) {
 			continue
 		}
 		signed, err := l.Sign(a)
 		if err != nil {
 			return err
 		}
-		data, err := json.Marshal(fleet.HeadSet{Heads: []fleet.SignedHead{}, Incarnation: v.Statement(), Assignment: &signed})
+		data, err := json.Marshal(fleet.ManifestSet{Manifests: []fleet.SignedManifest{}, Incarnation: v.Statement(), Assignment: &signed})
 		if err != nil {
 			return fmt.Errorf("encode assignment of node %s: %w", t.Node, err)
 		}
-		_ = l.Publish(t.Node.HeadSubject(), data) // the host asks for it else
+		_ = l.Publish(t.Node.ManifestSubject(), data) // the host asks for it else
 	}
 	return nil
 }

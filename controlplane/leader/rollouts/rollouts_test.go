@@ -52,7 +52,7 @@ type cluster struct {
 // host follows its assignments.
 type host struct {
 	report fleet.Report
-	vitals fleet.Vitals
+	vitals fleet.HealthMetrics
 	order  fleet.Assignment
 	// rules: it runs a release of the managed rules, or has a kill switch; had: it did at some time.
 	rules, had bool
@@ -70,9 +70,9 @@ func newCluster(t *testing.T, size int) *cluster {
 	tx.PutGroup(fleet.Group{Name: fleet.DefaultGroup, Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}})
 	for i := range size {
 		id := fleet.NodeID(fmt.Sprint("n", i+1))
-		report := &fleet.HostReport{Supervisor: "1", Platform: "linux/amd64", Release: older.Version}
-		c.hosts[id] = &host{report: fleet.Report{Node: id, Boot: "b1", Instance: "i" + string(id), Serving: true, Host: report}}
-		tx.PutNode(fleet.Node{ID: id, Spec: fleet.NodeSpec{Group: fleet.DefaultGroup, Region: "eu"}, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Host: report}})
+		report := &fleet.SupervisorReport{Version: "1", Platform: "linux/amd64", Release: older.Version}
+		c.hosts[id] = &host{report: fleet.Report{Node: id, Boot: "b1", Instance: "i" + string(id), Serving: true, Supervisor: report}}
+		tx.PutNode(fleet.Node{ID: id, Spec: fleet.NodeSpec{Group: fleet.DefaultGroup, Region: "eu"}, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Supervisor: report}})
 	}
 	tx.Commit()
 	for i := range c.members {
@@ -106,7 +106,7 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 // publish brings an assignment to its host, as the bus does.
 func (c *cluster) publish(subject string, data []byte) error {
 	id := fleet.NodeID(strings.TrimPrefix(subject, "hd.node."))
-	var set fleet.HeadSet
+	var set fleet.ManifestSet
 	if err := json.Unmarshal(data, &set); err != nil || set.Assignment == nil {
 		c.t.Errorf("%s: %v", data, err)
 		return nil
@@ -142,7 +142,7 @@ func (c *cluster) live(ctx context.Context, bad bool) {
 		var said []fleet.Report
 		for _, h := range c.hosts {
 			if c.failing {
-				h.vitals.Errors, h.vitals.Own, h.vitals.Faults = h.vitals.Errors+5, h.vitals.Own+5, h.vitals.Faults+5
+				h.vitals.Errors, h.vitals.EdgeErrors, h.vitals.Faults = h.vitals.Errors+5, h.vitals.EdgeErrors+5, h.vitals.Faults+5
 			}
 			if c.worker != nil {
 				c.worker(h)
@@ -160,16 +160,16 @@ func (c *cluster) live(ctx context.Context, bad bool) {
 }
 
 func (h *host) step(bad bool) fleet.Report {
-	r := *h.report.Host
+	r := *h.report.Supervisor
 	if o := h.order; o.Version != r.Assignment {
 		r.Assignment = o.Version
 		switch o.Step {
 		case fleet.StepStage:
-			r.State = fleet.HostStaged
+			r.State = fleet.SupervisorStaged
 		case fleet.StepSwitch:
-			r.State, r.Release, h.vitals = fleet.HostCommitted, o.Release, fleet.Vitals{}
+			r.State, r.Release, h.vitals = fleet.SupervisorCommitted, o.Release, fleet.HealthMetrics{}
 			h.report.Boot = fmt.Sprint("b", o.Version.Generation)
-		case fleet.StepStay:
+		case fleet.StepCancel:
 			r.State = ""
 		}
 	}
@@ -177,10 +177,10 @@ func (h *host) step(bad bool) fleet.Report {
 	h.vitals.Latency = []uint64{h.vitals.Requests}
 	if bad && r.Release == newer.Version {
 		h.vitals.Errors += 50
-		h.vitals.Own += 50
+		h.vitals.EdgeErrors += 50
 	}
 	v := h.vitals
-	h.report.Host, h.report.Vitals, h.report.Sent = &r, &v, now()
+	h.report.Supervisor, h.report.Metrics, h.report.Sent = &r, &v, now()
 	return h.report
 }
 
@@ -192,10 +192,10 @@ func (c *cluster) start(by fleet.Party) {
 	policy := c.policy
 	p := rollout.Request{
 		Group: g, Nodes: v.Nodes(), Policy: policy, Seed: "s", Owner: by,
-		Release: fleet.NodeRelease{Version: newer.Version, Edges: []string{"1.0.*"}, Programs: map[string]fleet.Programs{"linux/amd64": {}}},
+		Release: fleet.NodeRelease{Version: newer.Version, UpgradesFrom: []string{"1.0.*"}, Binaries: map[string]fleet.Binaries{"linux/amd64": {}}},
 	}.Plan()
 	policy.Waves = p.Waves
-	_, err := c.Propose(c.t.Context(), command.Header{Time: now(), Actor: fleet.Actor{Party: by}}, command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: newer, Policy: policy, Turns: p.Turns}})
+	_, err := c.Propose(c.t.Context(), command.Header{Time: now(), Actor: fleet.Actor{Party: by}}, command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: newer, Policy: policy, Updates: p.Turns}})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -209,7 +209,7 @@ func (c *cluster) await(want fleet.NodeRolloutState, within time.Duration) fleet
 			return r
 		}
 		if now().After(end) {
-			c.t.Fatalf("the rollout is %s (%s %s), not %s: %+v", r.Stage(), r.Cause, r.Detail, want, r.Turns)
+			c.t.Fatalf("the rollout is %s (%s %s), not %s: %+v", r.Stage(), r.Cause, r.Detail, want, r.Updates)
 		}
 	}
 }
@@ -219,7 +219,7 @@ func (c *cluster) releases() map[string]int {
 	defer c.mu.Unlock()
 	out := map[string]int{}
 	for _, h := range c.hosts {
-		out[h.report.Host.Release]++
+		out[h.report.Supervisor.Release]++
 	}
 	return out
 }

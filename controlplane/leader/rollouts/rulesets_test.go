@@ -29,7 +29,7 @@ func (c *cluster) startRules(effect func(*host)) {
 		v := c.state.Read()
 		g, _ := v.Group(fleet.DefaultGroup)
 		b, _ := v.ManagedBundle(g)
-		h.report.Heads = []fleet.HeadReport{{Kind: fleet.HeadManaged, Version: fleet.Version{Incarnation: 1, Generation: g.Revision + 1}, Root: fleet.DigestOf(b.Encode())}}
+		h.report.Manifests = []fleet.ManifestReport{{Kind: fleet.ManifestManaged, Version: fleet.Version{Incarnation: 1, Generation: g.Revision + 1}, Root: fleet.DigestOf(b.Encode())}}
 		h.vitals.Detected += 5
 		if h.rules = b.For(h.report.Node) != nil; h.rules {
 			effect(h)
@@ -47,7 +47,7 @@ func (c *cluster) startRules(effect func(*host)) {
 	g, _ := v.Group(fleet.DefaultGroup)
 	p := rollout.Request{Group: g, Nodes: v.Nodes(), Policy: policy, Ruleset: rules}.Plan()
 	policy.Waves = p.Waves
-	c.must(command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: v.ListedRuleset(rules), Policy: policy, Turns: p.Turns}})
+	c.must(command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: v.ListedRuleset(rules), Policy: policy, Updates: p.Turns}})
 }
 
 // compiles is all that good rules do to a worker.
@@ -100,7 +100,7 @@ func TestManagedRulesGoWaveByWaveAndAreUndone(t *testing.T) {
 		c.wantRules(3, 3)
 		r := c.await(fleet.NodeRolloutSucceeded, time.Hour)
 		c.wantRules(6, 6)
-		if g, _ := c.state.Read().Group(fleet.DefaultGroup); g.Rules() != (fleet.GroupRuleset{Release: rules}) || r.Verdicts[0].Own {
+		if g, _ := c.state.Read().Group(fleet.DefaultGroup); g.Rules() != (fleet.GroupRuleset{Release: rules}) || r.Verdicts[0].OwnHistory {
 			t.Errorf("the group has %+v after %+v", g.Rules(), r.Verdicts)
 		}
 		c.act(rollout.ActUndo)
@@ -114,8 +114,8 @@ func TestBadManagedRulesGoBackFromTheCanary(t *testing.T) {
 		"detected is 0.95": func(h *host) { h.vitals.Detected += 90 },
 		"detected is 0 ":   func(h *host) { h.vitals.Detected -= 5 },
 		"cpu_per_request":  func(h *host) { h.vitals.CPU++ },
-		"does not compile": func(h *host) { h.report.Heads[0].Reason = "it does not compile" },
-		"its worker ended": func(h *host) { h.report.Boot, h.report.Heads = "b2", nil }, // before it acknowledges them
+		"does not compile": func(h *host) { h.report.Manifests[0].Reason = "it does not compile" },
+		"its worker ended": func(h *host) { h.report.Boot, h.report.Manifests = "b2", nil }, // before it acknowledges them
 	} {
 		t.Run(says, func(t *testing.T) {
 			run(t, 3, false, func(c *cluster, lead func(int) func()) {

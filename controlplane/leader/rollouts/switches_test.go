@@ -18,7 +18,7 @@ func (c *cluster) followSwitches(effect func(*host)) {
 	c.worker = func(h *host) {
 		r := c.switches()
 		b := r.SwitchBundle()
-		h.report.Heads = []fleet.HeadReport{{Kind: fleet.HeadKillSwitch, Version: fleet.Version{Incarnation: 1, Generation: r.Revision + 1}, Root: fleet.DigestOf(b.Encode())}}
+		h.report.Manifests = []fleet.ManifestReport{{Kind: fleet.ManifestKillSwitch, Version: fleet.Version{Incarnation: 1, Generation: r.Revision + 1}, Root: fleet.DigestOf(b.Encode())}}
 		if h.rules = slices.Contains(b.For(h.report.Node), fleet.BundleSwitch{Type: fleet.KillEngine}); !h.rules {
 			h.vitals.Blocked += 50
 			return
@@ -91,7 +91,7 @@ func TestABadKillSwitchGoesBackFromTheCanaryAndIsNotTriedAgain(t *testing.T) {
 	for says, effect := range map[string]func(*host){
 		"errors is 0.5":    func(h *host) { h.vitals.Errors += 50 },
 		"panics is 0.1":    func(h *host) { h.vitals.Panics += 10 },
-		"not a type":       func(h *host) { h.report.Heads[0].Reason = "it is not a type" },
+		"not a type":       func(h *host) { h.report.Manifests[0].Reason = "it is not a type" },
 		"its worker ended": func(h *host) { h.report.Boot += "x" },
 	} {
 		t.Run(says, func(t *testing.T) {
@@ -119,7 +119,7 @@ func TestAKillSwitchThatSilencesItsCanaryGoesNoFurther(t *testing.T) {
 		c.kill(fleet.KillEngine)
 		time.Sleep(10 * time.Minute)
 		c.wantRules(0, 0)
-		if r := c.switches(); !r.State.Ended() || len(r.SwitchBundle().Nodes) > 0 {
+		if r := c.switches(); !r.State.IsTerminal() || len(r.SwitchBundle().Nodes) > 0 {
 			t.Errorf("it is %s: %+v", r.Stage(), r.SwitchBundle())
 		}
 	})
@@ -152,7 +152,7 @@ func TestNodesInTroubleKeepAKillSwitchFromNobodyElse(t *testing.T) {
 		follow := c.worker
 		c.worker = func(h *host) {
 			if follow(h); strings.HasPrefix(string(h.report.Node), "n1") {
-				h.rules, h.had, h.report.Heads[0].Reason = false, false, "the disk is full"
+				h.rules, h.had, h.report.Manifests[0].Reason = false, false, "the disk is full"
 			}
 		}
 		c.mu.Unlock()

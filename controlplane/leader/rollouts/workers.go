@@ -21,7 +21,7 @@ type worker struct {
 	at                       time.Time
 	boot, instance, software string
 	// first is what it had done when it was first heard of; nothing, if the worker before it was known. Last is what it says now.
-	first, last fleet.Vitals
+	first, last fleet.HealthMetrics
 	// marks are what it had done at two times, at least recent apart; the last minutes are those since the first.
 	marks [2]mark
 	// kept is the assignment whose release it is known to have kept, restarted whether it ended after that.
@@ -32,7 +32,7 @@ type worker struct {
 // mark is what a worker had done at a time.
 type mark struct {
 	at   time.Time
-	done fleet.Vitals
+	done fleet.HealthMetrics
 }
 
 // recent is the least time that counts as the last minutes, once a worker runs for so long; twice that is the most.
@@ -57,17 +57,17 @@ func (w *workers) hear(r fleet.Report, now time.Time) {
 	defer w.mu.Unlock()
 	before, known := w.heard[r.Node]
 	next := worker{at: now, boot: r.Boot, instance: r.Instance, software: r.Software, first: before.first, last: before.last, marks: before.marks, kept: before.kept, restarted: before.restarted}
-	if r.Vitals != nil {
-		next.last = *r.Vitals
+	if r.Metrics != nil {
+		next.last = *r.Metrics
 		if !known {
 			next.first = next.last
 		}
 	}
 	other := known && before.boot != r.Boot
 	if other {
-		next.first = fleet.Vitals{}
-		if r.Vitals == nil {
-			next.last = fleet.Vitals{}
+		next.first = fleet.HealthMetrics{}
+		if r.Metrics == nil {
+			next.last = fleet.HealthMetrics{}
 		}
 	}
 	if !known || other {
@@ -75,11 +75,11 @@ func (w *workers) hear(r fleet.Report, now time.Time) {
 	} else if now.Sub(next.marks[1].at) >= recent {
 		next.marks = [2]mark{next.marks[1], {now, next.last}}
 	}
-	if h := r.Host; h != nil {
+	if h := r.Supervisor; h != nil {
 		if h.Assignment != next.kept {
 			next.kept, next.restarted = fleet.Version{}, false
 		}
-		if h.State == fleet.HostCommitted {
+		if h.State == fleet.SupervisorCommitted {
 			// Another supervisor is another start of the machine, which is not the worker's fault.
 			next.restarted = next.restarted || other && next.kept == h.Assignment && before.instance == r.Instance
 			next.kept = h.Assignment
@@ -101,17 +101,17 @@ func (w *workers) follow(r fleet.NodeRollout) {
 // wave is the last one of a rollout in which a node was told to switch, if any was.
 func (w *workers) wave(r fleet.NodeRollout) (at wave, known bool) {
 	begun := false
-	for _, t := range r.Turns {
-		begun = begun || t.Wave == r.Wave && t.Took()
+	for _, t := range r.Updates {
+		begun = begun || t.Wave == r.Wave && t.MayRunRelease()
 	}
-	if !begun && r.Wave == 0 || r.State.Ended() {
+	if !begun && r.Wave == 0 || r.State.IsTerminal() {
 		delete(w.waves, r.ID)
 		return at, false
 	}
 	if at, known = w.waves[r.ID]; begun && (!known || at.number != r.Wave) {
 		at.number, at.start = r.Wave, maps.Clone(w.heard)
 	}
-	if r.To.Kind.Head() != "" {
+	if r.To.Kind.ManifestKind() != "" {
 		at.takers = w.takers(r, at.takers)
 	}
 	if w.waves == nil {
@@ -124,9 +124,9 @@ func (w *workers) wave(r fleet.NodeRollout) (at wave, known bool) {
 // takers are the workers that are to run the managed rules or kill switches of r now; before are those of the last look.
 func (w *workers) takers(r fleet.NodeRollout, before map[fleet.NodeID]taker) map[fleet.NodeID]taker {
 	takers := make(map[fleet.NodeID]taker, len(before))
-	for _, t := range r.Turns {
+	for _, t := range r.Updates {
 		h, heard := w.heard[t.Node]
-		if !heard || !t.Took() {
+		if !heard || !t.MayRunRelease() {
 			continue
 		}
 		k, known := before[t.Node]
@@ -136,7 +136,7 @@ func (w *workers) takers(r fleet.NodeRollout, before map[fleet.NodeID]taker) map
 			k = taker{worker: h}
 		}
 		if !k.committed {
-			k.last, k.committed = h.last, t.State == fleet.TurnCommitted
+			k.last, k.committed = h.last, t.State == fleet.NodeUpdateCommitted
 		}
 		takers[t.Node] = k
 	}
@@ -151,12 +151,12 @@ func (w *workers) seen(r fleet.NodeRollout, nodes []fleet.Node) map[fleet.NodeID
 	out := make(map[fleet.NodeID]rollout.Sight, len(nodes))
 	for _, n := range nodes {
 		h := w.heard[n.ID]
-		s := rollout.Sight{Heard: h.at, Restarted: h.restarted, Vitals: h.last.Since(h.first), Recent: h.last.Since(h.marks[0].done)}
+		s := rollout.Sight{Heard: h.at, Restarted: h.restarted, Vitals: h.last.Sub(h.first), Recent: h.last.Sub(h.marks[0].done)}
 		if s.Lately = s.Vitals; known && at.start[n.ID].boot == h.boot {
-			s.Lately = h.last.Since(at.start[n.ID].last)
+			s.Lately = h.last.Sub(at.start[n.ID].last)
 		}
 		if k, ok := at.takers[n.ID]; ok {
-			s.Vitals, s.Restarted = h.last.Since(k.last), h.boot != k.boot
+			s.Vitals, s.Restarted = h.last.Sub(k.last), h.boot != k.boot
 			if s.Vitals.Requests < s.Lately.Requests { // it took them later
 				s.Lately = s.Vitals
 			}

@@ -131,7 +131,7 @@ func (l *Loop) pass(ctx context.Context, w wanted) (time.Time, error) {
 		if !due.IsZero() && (wake.IsZero() || due.Before(wake)) {
 			wake = due
 		}
-		if !known && len(next.Nodes) == 0 && next.Held == nil || same(set, next) {
+		if !known && len(next.Nodes) == 0 && next.Panic == nil || same(set, next) {
 			continue
 		}
 		l.tell(ctx, set, next)
@@ -155,7 +155,7 @@ func (l *Loop) pass(ctx context.Context, w wanted) (time.Time, error) {
 }
 
 func same(a, b fleet.DNSSet) bool {
-	return slices.Equal(a.Nodes, b.Nodes) && cmp.Equal(a.Out, b.Out) && cmp.Equal(a.Held, b.Held)
+	return slices.Equal(a.Nodes, b.Nodes) && cmp.Equal(a.Removed, b.Removed) && cmp.Equal(a.Panic, b.Panic)
 }
 
 func (l *Loop) propose(ctx context.Context, b command.Body, now time.Time) error {
@@ -172,15 +172,15 @@ func (l *Loop) tell(ctx context.Context, before, after fleet.DNSSet) {
 			l.Logger.InfoContext(ctx, "node is in dns", "node", id, "set", after.Key)
 		}
 	}
-	for _, o := range after.Out {
+	for _, o := range after.Removed {
 		if _, was := slices.BinarySearch(before.Nodes, o.Node); was {
-			l.Logger.WarnContext(ctx, "node leaves dns", "node", o.Node, "set", after.Key, "reason", o.Why)
+			l.Logger.WarnContext(ctx, "node leaves dns", "node", o.Node, "set", after.Key, "reason", o.Reason)
 		}
 	}
 	switch {
-	case before.Held == nil && after.Held != nil:
-		l.Logger.ErrorContext(ctx, "too many nodes are unhealthy at once, none leaves dns", "set", after.Key, "healthy", after.Held.Healthy, "should", after.Held.Should)
-	case before.Held != nil && after.Held == nil:
+	case before.Panic == nil && after.Panic != nil:
+		l.Logger.ErrorContext(ctx, "too many nodes are unhealthy at once, none leaves dns", "set", after.Key, "healthy", after.Panic.Healthy, "should", after.Panic.Expected)
+	case before.Panic != nil && after.Panic == nil:
 		l.Logger.InfoContext(ctx, "enough nodes are healthy again, dns follows them", "set", after.Key)
 	}
 }

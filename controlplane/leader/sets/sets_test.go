@@ -85,11 +85,11 @@ func (c *cluster) want(want ...string) {
 		for _, id := range s.Nodes {
 			words = append(words, string(id))
 		}
-		for _, o := range s.Out {
+		for _, o := range s.Removed {
 			words = append(words, "-"+string(o.Node))
 		}
-		if s.Held != nil {
-			words = append(words, fmt.Sprintf("held %d/%d", s.Held.Healthy, s.Held.Should))
+		if s.Panic != nil {
+			words = append(words, fmt.Sprintf("held %d/%d", s.Panic.Healthy, s.Panic.Expected))
 		}
 		got = append(got, strings.Join(words, " "))
 	}

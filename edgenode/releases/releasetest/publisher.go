@@ -72,7 +72,7 @@ func (p *Publisher) Root() []byte { return p.repo.Roots[0] }
 func (p *Publisher) Release(version string, worker []byte, edges ...string) fleet.Digest {
 	p.t.Helper()
 	c := fleet.Content{Digest: fleet.DigestOf(worker), Size: int64(len(worker))}
-	return p.Publish(fleet.NodeRelease{Version: version, Edges: edges, Programs: map[string]fleet.Programs{runtime.GOOS + "/" + runtime.GOARCH: {Worker: c}}}, worker)
+	return p.Publish(fleet.NodeRelease{Version: version, UpgradesFrom: edges, Binaries: map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: {Worker: c}}}, worker)
 }
 
 // Publish publishes a release with its contents, and returns the digest of the manifest.

@@ -17,7 +17,7 @@ func (a *app) approvalCommand() *cobra.Command {
 
 // state is the state of an approval as it is now: one that nobody decided in time is expired.
 func (a *app) state(ap fleet.Approval) string {
-	if ap.State == fleet.ApprovalPending && !ap.Open(a.Now()) {
+	if ap.State == fleet.ApprovalPending && !ap.IsOpen(a.Now()) {
 		return "expired"
 	}
 	return string(ap.State)

@@ -31,7 +31,7 @@ Backups are made where the configuration of the members has backup.to. Each need
 		if err := answer(a, raw, a.showBackups); err != nil {
 			return err
 		}
-		if b.Stale() != "" {
+		if b.StaleReason() != "" {
 			return exitCode(fleet.ExitFailure)
 		}
 		return nil
@@ -40,14 +40,14 @@ Backups are made where the configuration of the members has backup.to. Each need
 }
 
 func (a *app) showBackups(b fleet.BackupStatus) error {
-	if b.To == "" {
+	if b.Destination == "" {
 		return a.say("no backups are scheduled: set backup.to in the configuration of every member")
 	}
 	t := newTable(a.Out)
-	t.row("kept at", b.To)
+	t.row("kept at", b.Destination)
 	t.row("made by", b.Member)
-	t.row("every", time.Duration(b.EverySeconds)*time.Second)
-	t.row("kept", fmt.Sprintf("%d of at most %d", len(b.Kept), b.Keep))
+	t.row("every", time.Duration(b.IntervalSeconds)*time.Second)
+	t.row("kept", fmt.Sprintf("%d of at most %d", len(b.Retained), b.Retain))
 	if b.Last == nil {
 		t.row("last", "none")
 	} else {

@@ -154,7 +154,7 @@ func (a *app) revocationText(r fleet.Revocation) string {
 		return text + "revoked " + a.age(r.RevokedAt)
 	case r.Problem != "":
 		return text + fmt.Sprintf("%d attempts failed, next %s: %s", r.Attempts, a.age(r.NextAttempt), r.Problem)
-	case r.Now:
+	case r.Immediate:
 		return text + "under way"
 	}
 	return text + "waits until its successor is served"

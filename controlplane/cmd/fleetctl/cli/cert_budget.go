@@ -30,7 +30,7 @@ func (a *app) certBudget() *cobra.Command {
 func (a *app) showBudget(b client.CertBudget) error {
 	t := newTable(a.Out, "AUTHORITY", "STATE", "BUDGET", "OF", "USED", "LIMIT", "FREE")
 	for _, ca := range b.Authorities {
-		name := fleet.AuthorityName(ca.Directory)
+		name := fleet.CAName(ca.Directory)
 		t.row(name, ca.State, "orders, 3 h", "the account", ca.Orders.Used, budgetLimit(ca.Orders), instant(ca.Orders.Free))
 		for _, d := range ca.Domains {
 			t.row(name, ca.State, "certificates, 7 d", d.Name, d.Used, budgetLimit(d.Budget), instant(d.Free))
@@ -46,7 +46,7 @@ func (a *app) showBudget(b client.CertBudget) error {
 		if ca.State == "ok" {
 			continue
 		}
-		if err := a.say("%s is %s, asked next at %s: %s", fleet.AuthorityName(ca.Directory), ca.State, instant(ca.Until), ca.Problem); err != nil {
+		if err := a.say("%s is %s, asked next at %s: %s", fleet.CAName(ca.Directory), ca.State, instant(ca.Until), ca.Problem); err != nil {
 			return err
 		}
 	}

@@ -56,25 +56,25 @@ func (a *app) showZone(z client.Zone) error {
 	for _, s := range z.Sets {
 		for _, n := range s.Nodes {
 			in := "in"
-			if s.Held != nil {
+			if s.Panic != nil {
 				in = "in, held"
 			}
 			t.row(s.Key, n, in, "", "")
 		}
-		for _, o := range s.Out {
+		for _, o := range s.Removed {
 			back := ""
-			if !o.Returns.IsZero() {
-				back = a.age(o.Returns)
+			if !o.ReturnsAt.IsZero() {
+				back = a.age(o.ReturnsAt)
 			}
-			t.row(s.Key, o.Node, "out: "+strings.ReplaceAll(o.Why, "_", " "), a.age(o.At), back)
+			t.row(s.Key, o.Node, "out: "+strings.ReplaceAll(o.Reason, "_", " "), a.age(o.At), back)
 		}
 	}
 	if err := t.flush(); err != nil {
 		return err
 	}
 	for _, s := range z.Sets {
-		if s.Held != nil {
-			if err := a.say("\n%s is held since %s: only %d of %d nodes are healthy, so nobody is withdrawn", s.Key, a.age(s.Held.Since), s.Held.Healthy, s.Held.Should); err != nil {
+		if s.Panic != nil {
+			if err := a.say("\n%s is held since %s: only %d of %d nodes are healthy, so nobody is withdrawn", s.Key, a.age(s.Panic.Since), s.Panic.Healthy, s.Panic.Expected); err != nil {
 				return err
 			}
 		}

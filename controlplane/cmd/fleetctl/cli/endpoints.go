@@ -41,7 +41,7 @@ sent is not in it.`,
 }
 
 // kindText is the kind that holds all values of a parameter.
-func kindText(p fleet.ParameterUse) string {
+func kindText(p fleet.ParameterUsage) string {
 	switch {
 	case p.Texts > 0:
 		return "texts"

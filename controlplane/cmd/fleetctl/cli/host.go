@@ -302,7 +302,7 @@ func (a *app) showConditions(h client.HostView) error {
 
 // adviceText is an advice in sentences: what is seen, what is wanted, who acts, and when it is looked at again.
 func (a *app) adviceText(ad fleet.HostAdvice) string {
-	text := ad.Reason + ": " + sentence(ad.Seen) + " " + sentence(strings.ToUpper(ad.Wanted[:min(1, len(ad.Wanted))])+ad.Wanted[min(1, len(ad.Wanted)):]) + " Who acts: " + string(ad.Who) + "."
+	text := ad.Reason + ": " + sentence(ad.Observed) + " " + sentence(strings.ToUpper(ad.Action[:min(1, len(ad.Action))])+ad.Action[min(1, len(ad.Action)):]) + " Who acts: " + string(ad.Responsible) + "."
 	if !ad.NextCheck.IsZero() {
 		text += " Next check " + ad.NextCheck.UTC().Format("15:04:05") + "."
 	}

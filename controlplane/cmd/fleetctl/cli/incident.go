@@ -91,7 +91,7 @@ func (a *app) showIncident(i fleet.Incident) error {
 	t.row("rollout", i.Rollout)
 	t.row("nodes", list(i.Nodes))
 	t.row("tenants", list(i.Tenants))
-	if i.HoldsRollouts && !i.Over() {
+	if i.HoldsRollouts && !i.IsResolved() {
 		t.row("holds", "rollouts, until it is resolved")
 	}
 	if err := t.flush(); err != nil {

@@ -279,7 +279,7 @@ func (a *app) integrationDeliveries() *cobra.Command {
 				if d.Status > 0 {
 					status = strconv.Itoa(d.Status)
 				}
-				return []any{d.ID, a.age(d.At), d.Events, result, status, d.Attempts, strconv.FormatInt(d.Took, 10) + " ms", d.Reason}
+				return []any{d.ID, a.age(d.At), d.Events, result, status, d.Attempts, strconv.FormatInt(d.DurationMS, 10) + " ms", d.Reason}
 			})
 		},
 	}

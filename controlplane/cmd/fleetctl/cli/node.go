@@ -118,9 +118,9 @@ func (a *app) showNode(v client.NodeView) error {
 	t.row("serving", yesNo(o.Serving))
 	t.row("software", o.Software)
 	if v.Update != nil {
-		if o.Host != nil {
-			t.row("release", o.Host.Release)
-			t.row("supervisor", o.Host.Supervisor)
+		if o.Supervisor != nil {
+			t.row("release", o.Supervisor.Release)
+			t.row("supervisor", o.Supervisor.Version)
 		}
 		t.row("update", standing(v))
 		if v.Update.Overdue != "" {
@@ -142,28 +142,28 @@ func (a *app) showNode(v client.NodeView) error {
 		t.row("clock is off by", o.ClockSkew)
 	}
 	t.row("enrolled", a.age(n.CreatedAt))
-	if err := t.flush(); err != nil || len(o.Heads) == 0 {
+	if err := t.flush(); err != nil || len(o.Manifests) == 0 {
 		return err
 	}
 	if err := a.say(""); err != nil {
 		return err
 	}
 	t = newTable(a.Out, "KIND", "GENERATION", "STATE", "SINCE", "REASON")
-	for _, h := range o.Heads {
+	for _, h := range o.Manifests {
 		state := "applied"
 		if h.Reason != "" {
 			state = "refused"
 		}
 		t.row(h.Kind, h.Version.Generation, state, a.age(h.AppliedAt), h.Reason)
 	}
-	if err := t.flush(); err != nil || len(o.Refused) == 0 {
+	if err := t.flush(); err != nil || len(o.Rejected) == 0 {
 		return err
 	}
 	if err := a.say("\nof these tenants it runs what was before:"); err != nil {
 		return err
 	}
 	t = newTable(a.Out, "TENANT", "KIND", "REASON")
-	for _, r := range o.Refused {
+	for _, r := range o.Rejected {
 		t.row(r.Tenant, r.Kind, r.Reason)
 	}
 	return t.flush()

@@ -10,10 +10,10 @@ import (
 
 // patches says in short what waits for a node's host.
 func patches(n client.NodeView) string {
-	if n.Patching == nil || n.Observed.Host == nil {
+	if n.Patching == nil || n.Observed.Supervisor == nil {
 		return ""
 	}
-	s := n.Observed.Host.System
+	s := n.Observed.Supervisor.System
 	var out []string
 	if s.Security.Count > 0 {
 		out = append(out, fmt.Sprintf("%d security", s.Security.Count))
@@ -35,10 +35,10 @@ func patches(n client.NodeView) string {
 
 // showSystem shows the operating system of a node's host, and what it lacks.
 func (a *app) showSystem(t *table, v client.NodeView) {
-	if v.Observed.Host == nil {
+	if v.Observed.Supervisor == nil {
 		return
 	}
-	s := v.Observed.Host.System
+	s := v.Observed.Supervisor.System
 	t.row("system", s.OS+", kernel "+s.Kernel)
 	if !s.PackagesAt.IsZero() {
 		t.row("packages changed", a.age(s.PackagesAt))
@@ -48,7 +48,7 @@ func (a *app) showSystem(t *table, v client.NodeView) {
 	}
 	for _, u := range []struct {
 		name string
-		fleet.WaitingUpdates
+		fleet.PendingUpdates
 	}{{"security updates", s.Security}, {"other updates", s.Others}} {
 		if u.Count > 0 {
 			t.row(u.name, fmt.Sprintf("%d, the first came %s", u.Count, a.age(u.Since)))
@@ -66,7 +66,7 @@ func (a *app) showSystem(t *table, v client.NodeView) {
 	for _, why := range v.Patching.Overdue {
 		t.row("patches overdue", why)
 	}
-	if v.Patching.Wanted != "" {
-		t.row("patches wanted", v.Patching.Wanted)
+	if v.Patching.Action != "" {
+		t.row("patches wanted", v.Patching.Action)
 	}
 }

@@ -44,7 +44,7 @@ directly; a host that runs another goes by one of them first.`,
 	cmd.Flags().StringVar(&until, "supported-until", "", "date at which support ends, such as 2027-12-31")
 	expiresFlag(cmd, &expires)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		n := fleet.NodeRelease{Version: args[1], Edges: follows, Programs: map[string]fleet.Programs{}, Attachments: map[string]fleet.Content{}}
+		n := fleet.NodeRelease{Version: args[1], UpgradesFrom: follows, Binaries: map[string]fleet.Binaries{}, Attachments: map[string]fleet.Content{}}
 		if until != "" {
 			var err error
 			if n.SupportedUntil, err = time.Parse(time.DateOnly, until); err != nil {
@@ -61,11 +61,11 @@ directly; a host that runs another goes by one of them first.`,
 				if err != nil {
 					return err
 				}
-				p := n.Programs[platform]
+				p := n.Binaries[platform]
 				if p.Worker = c; i == 1 {
-					p.Worker, p.Supervisor = n.Programs[platform].Worker, &c
+					p.Worker, p.Supervisor = n.Binaries[platform].Worker, &c
 				}
-				n.Programs[platform] = p
+				n.Binaries[platform] = p
 			}
 		}
 		for _, path := range attach {
@@ -180,7 +180,7 @@ func (a *app) releaseList() *cobra.Command {
 				return err
 			}
 			return show(cmd.Context(), a, s, listing{path: apiPath("releases")}, []string{"VERSION", "DIGEST", "AVAILABLE", "FOLLOWS", "PLATFORMS", "SUPPORTED UNTIL", "RING"}, func(r client.NodeRelease) []any {
-				return []any{r.Version, r.Digest.Short(), yesNo(r.Available), list(r.Edges), list(slices.Sorted(maps.Keys(r.Programs))), a.until(r.SupportedUntil), r.Ring}
+				return []any{r.Version, r.Digest.Short(), yesNo(r.Available), list(r.UpgradesFrom), list(slices.Sorted(maps.Keys(r.Binaries))), a.until(r.SupportedUntil), r.Ring}
 			})
 		},
 	}
@@ -224,10 +224,10 @@ func (a *app) releaseShow() *cobra.Command {
 			t.row("manifest", r.Digest)
 			t.row("available", yesNo(r.Available))
 			t.row("open to ring", r.Ring)
-			t.row("follows", list(r.Edges))
+			t.row("follows", list(r.UpgradesFrom))
 			t.row("supported until", a.until(r.SupportedUntil))
-			for _, platform := range slices.Sorted(maps.Keys(r.Programs)) {
-				p := r.Programs[platform]
+			for _, platform := range slices.Sorted(maps.Keys(r.Binaries)) {
+				p := r.Binaries[platform]
 				t.row("worker "+platform, fmt.Sprintf("%s, %d bytes", p.Worker.Digest, p.Worker.Size))
 				if p.Supervisor != nil {
 					t.row("supervisor "+platform, fmt.Sprintf("%s, %d bytes", p.Supervisor.Digest, p.Supervisor.Size))

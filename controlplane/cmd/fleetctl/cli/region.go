@@ -128,7 +128,7 @@ func (a *app) nodeWeight() *cobra.Command {
 			}
 			edit := func(fleet.Node) any { return client.NodeUpdate{Weight: &weight} }
 			return change(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
-				return a.say("node %s has the weight %d in DNS", n.ID, n.Spec.Share())
+				return a.say("node %s has the weight %d in DNS", n.ID, n.Spec.EffectiveWeight())
 			})
 		},
 	}

@@ -48,7 +48,7 @@ func (a *app) findingList() *cobra.Command {
 				return err
 			}
 			return show(cmd.Context(), a, s, listing{path: apiPath("release-findings")}, []string{"RELEASE", "NAME", "SEVERITY", "FOUND", "CLOSED", "NOTE"}, func(f fleet.ReleaseFinding) []any {
-				return []any{f.Release, f.Name, f.Severity, a.age(f.CreatedAt), f.Closed, f.Note}
+				return []any{f.Release, f.Name, f.Severity, a.age(f.CreatedAt), f.CloseReason, f.Note}
 			})
 		},
 	}

@@ -212,10 +212,10 @@ func (a *app) releaseKeyShow() *cobra.Command {
 			t.row("together", roles.Threshold)
 			t.row("online", keyList(roles.Online))
 			for _, n := range releases {
-				t.row("release "+n.Version, "follows "+list(n.Edges))
+				t.row("release "+n.Version, "follows "+list(n.UpgradesFrom))
 			}
 			for _, p := range plans {
-				t.row("patch plan "+p.Name, fmt.Sprintf("for %s on %s: %s", p.For, p.OS, packagesOf(p)))
+				t.row("patch plan "+p.Name, fmt.Sprintf("for %s on %s: %s", p.Description, p.OS, packagesOf(p)))
 			}
 			if err := t.flush(); err != nil {
 				return err

@@ -26,7 +26,7 @@ func (a *app) releasePatchAdd() *cobra.Command {
 more, the host refuses the plan and says what is missing.`,
 		Example: "  fleetctl release patch add releases.json 2027-07-openssl --for CVE-2027-1234 --os 'debian 12' --package openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2 --reboot",
 	}
-	cmd.Flags().StringVar(&p.For, "for", "", "what it is good for, such as the vulnerabilities that it closes")
+	cmd.Flags().StringVar(&p.Description, "for", "", "what it is good for, such as the vulnerabilities that it closes")
 	cmd.Flags().StringVar(&p.OS, "os", "", "release of the operating system, as 'fleetctl node show' has it")
 	cmd.Flags().StringSliceVar(&packages, "package", nil, "PACKAGE=VERSION; several")
 	cmd.Flags().BoolVar(&p.Reboot, "reboot", false, "reboot the host after that")

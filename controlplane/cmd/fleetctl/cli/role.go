@@ -118,7 +118,7 @@ func (a *app) accessCommand() *cobra.Command {
 
 func (a *app) showAccess(p fleet.AccessPolicy) error {
 	t := newTable(a.Out)
-	t.row("four eyes", yesNo(p.FourEyes))
+	t.row("four eyes", yesNo(p.TwoPersonApproval))
 	t.row("longest life of a person's token", strconv.Itoa(p.MaxTokenDays)+"d")
 	return t.flush()
 }

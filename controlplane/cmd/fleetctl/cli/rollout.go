@@ -319,7 +319,7 @@ func (a *app) rolloutWait() *cobra.Command {
 		err = a.wait(cmd.Context(), *timeout, "rollout "+id+" is not "+*state, func(ctx context.Context) (bool, string, error) {
 			r = client.Rollout{}
 			err := s.read(ctx, apiPath("rollouts", id), nil, &raw, &r)
-			return err == nil && (string(r.State) == *state || r.State.Ended()), a.headline(r), err
+			return err == nil && (string(r.State) == *state || r.State.IsTerminal()), a.headline(r), err
 		})
 		if err != nil {
 			return err

@@ -42,7 +42,7 @@ func (a *app) rolloutOf(ctx context.Context, args []string) (*session, string, e
 	all.Items = slices.DeleteFunc(all.Items, func(r fleet.NodeRollout) bool { return r.To.Kind == fleet.ReleaseKillSwitch })
 	var open []fleet.RolloutID
 	for _, r := range all.Items {
-		if !r.State.Ended() {
+		if !r.State.IsTerminal() {
 			open = append(open, r.ID)
 		}
 	}
@@ -89,7 +89,7 @@ func (a *app) rolloutNodes() *cobra.Command {
 			}
 			return get(cmd.Context(), a, s, apiPath("rollouts", id), func(r client.Rollout) error {
 				t := newTable(a.Out, "NODE", "REGION", "WAVE", "FROM", "STATE", "SINCE", "REASON")
-				for _, n := range r.Turns {
+				for _, n := range r.Updates {
 					t.row(n.Node, r.Regions[n.Node], n.Wave, n.From, turnWord(n), a.age(n.Since), n.Reason)
 				}
 				return t.flush()

@@ -59,8 +59,8 @@ func waveName(n int) string {
 // headline is a rollout in one line.
 func (a *app) headline(r client.Rollout) string {
 	line := fmt.Sprintf("rollout %s of %s to group %s: %s", r.ID, r.To, r.Group, r.Stage())
-	if r.State == fleet.NodeRolloutActive && !r.Bake.IsZero() {
-		line += fmt.Sprintf(" of %s until %s", waveName(r.Wave), r.Bake.UTC().Format(time.TimeOnly+"Z"))
+	if r.State == fleet.NodeRolloutActive && !r.BakeUntil.IsZero() {
+		line += fmt.Sprintf(" of %s until %s", waveName(r.Wave), r.BakeUntil.UTC().Format(time.TimeOnly+"Z"))
 	}
 	if why := strings.Trim(string(r.Cause)+": "+r.Detail, ": "); why != "" {
 		line += " (" + why + ")"
@@ -69,23 +69,23 @@ func (a *app) headline(r client.Rollout) string {
 }
 
 // turnWord is how far a node is, in words.
-func turnWord(t fleet.Turn) string {
-	if t.Back {
+func turnWord(t fleet.NodeUpdate) string {
+	if t.RollingBack {
 		return "back: " + string(t.State)
 	}
 	return string(t.State)
 }
 
 // turnIcon goes with the word, for those who look at a whole fleet.
-func turnIcon(t fleet.Turn) string {
+func turnIcon(t fleet.NodeUpdate) string {
 	switch {
-	case t.State == fleet.TurnCommitted && t.Back:
+	case t.State == fleet.NodeUpdateCommitted && t.RollingBack:
 		return "↩"
-	case t.State == fleet.TurnCommitted:
+	case t.State == fleet.NodeUpdateCommitted:
 		return "✔"
 	case t.State.Failed():
 		return "✘"
-	case t.State == fleet.TurnLost:
+	case t.State == fleet.NodeUpdateLost:
 		return "?"
 	case t.HoldsSlot():
 		return "▶"
@@ -97,12 +97,12 @@ func turnIcon(t fleet.Turn) string {
 func (a *app) left(r client.Rollout) time.Duration {
 	var d time.Duration
 	for i, w := range r.Policy.Waves {
-		if i > r.Wave || i == r.Wave && r.Bake.IsZero() {
+		if i > r.Wave || i == r.Wave && r.BakeUntil.IsZero() {
 			d += time.Duration(w.Bake+r.Policy.Probation) * time.Second
 		}
 	}
-	if !r.Bake.IsZero() {
-		d += max(0, r.Bake.Sub(a.Now()))
+	if !r.BakeUntil.IsZero() {
+		d += max(0, r.BakeUntil.Sub(a.Now()))
 	}
 	return d
 }
@@ -115,7 +115,7 @@ func (a *app) tree(r client.Rollout) string {
 	if r.Reason != "" {
 		fmt.Fprintf(&b, ", %s", clean(r.Reason))
 	}
-	if !r.State.Ended() {
+	if !r.State.IsTerminal() {
 		fmt.Fprintf(&b, "; about %s left", span(a.left(r)))
 	}
 	fmt.Fprintln(&b)
@@ -136,10 +136,10 @@ const maxTreeNodes = 12
 
 // regionTurns lists the nodes by region. Of many it counts the states, and names those that failed or switch.
 func regionTurns(b *strings.Builder, r client.Rollout) {
-	rank := func(t fleet.Turn) int { return strings.Index("✘?▶↩✔·", turnIcon(t)) }
-	turns, many := slices.Clone(r.Turns), len(r.Turns) > maxTreeNodes
+	rank := func(t fleet.NodeUpdate) int { return strings.Index("✘?▶↩✔·", turnIcon(t)) }
+	turns, many := slices.Clone(r.Updates), len(r.Updates) > maxTreeNodes
 	if many {
-		slices.SortStableFunc(turns, func(x, y fleet.Turn) int { return cmp.Compare(rank(x), rank(y)) })
+		slices.SortStableFunc(turns, func(x, y fleet.NodeUpdate) int { return cmp.Compare(rank(x), rank(y)) })
 	}
 	named, counted := map[fleet.RegionName][]string{}, map[fleet.RegionName]map[string]int{}
 	for i, t := range turns {
@@ -169,10 +169,10 @@ func (a *app) waveBars(b *strings.Builder, r client.Rollout) {
 	const width = 20
 	for i := range r.Policy.Waves {
 		done, all := 0, 0
-		for _, t := range r.Turns {
+		for _, t := range r.Updates {
 			if t.Wave == i {
 				all++
-				if t.State == fleet.TurnCommitted && !t.Back {
+				if t.State == fleet.NodeUpdateCommitted && !t.RollingBack {
 					done++
 				}
 			}
@@ -193,7 +193,7 @@ func verdicts(b *strings.Builder, all []fleet.Verdict) {
 			continue // the figures of earlier waves are in -o json
 		}
 		for _, c := range v.Checks {
-			fmt.Fprintf(b, "  %-16s %.4g, usual %.4g, at most %.4g: %s\n", c.Metric, c.Observed, c.Usual, c.Most, c.Result)
+			fmt.Fprintf(b, "  %-16s %.4g, usual %.4g, at most %.4g: %s\n", c.Metric, c.Observed, c.Baseline, c.Max, c.Result)
 		}
 	}
 }
@@ -237,7 +237,7 @@ func (a *app) followRollout(ctx context.Context, s *session, id string) error {
 				return err
 			}
 		}
-		if r.State.Ended() {
+		if r.State.IsTerminal() {
 			return errEnded
 		}
 		return nil
@@ -262,11 +262,11 @@ func (a *app) changes(before, r client.Rollout) string {
 		fmt.Fprintln(&b, line)
 	}
 	was := map[fleet.NodeID]string{}
-	for _, t := range before.Turns {
+	for _, t := range before.Updates {
 		was[t.Node] = turnWord(t)
 	}
-	for _, t := range r.Turns {
-		if word := turnWord(t); word != was[t.Node] && (before.ID != "" || t.State != fleet.TurnWaiting) {
+	for _, t := range r.Updates {
+		if word := turnWord(t); word != was[t.Node] && (before.ID != "" || t.State != fleet.NodeUpdateWaiting) {
 			fmt.Fprintln(&b, clean(strings.TrimSuffix(fmt.Sprintf("node %s %s: %s", t.Node, word, t.Reason), ": ")))
 		}
 	}

@@ -25,7 +25,7 @@ func (a *app) rulesetStatus() *cobra.Command {
 			"Exit 0 when all nodes run it, 7 when it was stopped or the tenant is in quarantine, else 1; with --wait 5 when the time is over.",
 		Example: "  fleetctl ruleset status --wait\n  fleetctl ruleset status --kind config",
 	}
-	kind := cmd.Flags().String("kind", string(fleet.HeadRuleset), "config, ruleset, certs, lists or managed")
+	kind := cmd.Flags().String("kind", string(fleet.ManifestRuleset), "config, ruleset, certs, lists or managed")
 	waitFlag := cmd.Flags().Bool("wait", false, "wait until every node runs it")
 	timeout := cmd.Flags().Duration("timeout", time.Minute, "how long to wait")
 	completeFlag(cmd, "kind", words(fleet.TenantKinds...))

@@ -160,11 +160,11 @@ func rulesetText(g fleet.Group) string {
 		return fleet.BuiltIn
 	}
 	text := "runs " + cmp.Or(g.Ruleset.Release, fleet.BuiltIn)
-	if t := g.Ruleset.Trial; t != nil {
+	if t := g.Ruleset.Candidate; t != nil {
 		return fmt.Sprintf("%s, tries %s on %d of its nodes", text, cmp.Or(t.Release, fleet.BuiltIn), len(t.Nodes))
 	}
-	if g.Ruleset.Ended != "" {
-		text += "; the last trial ended: " + g.Ruleset.Ended
+	if g.Ruleset.RollbackReason != "" {
+		text += "; the last trial ended: " + g.Ruleset.RollbackReason
 	}
 	return text
 }

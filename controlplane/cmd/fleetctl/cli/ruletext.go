@@ -139,7 +139,7 @@ func failFlag(cmd *cobra.Command) func(*cobra.Command) (func(fleet.FailPolicy) (
 func failText(p fleet.FailPolicy) string {
 	var changed []string
 	for _, cause := range fleet.FailCauses {
-		if action := p.On(cause); action != (fleet.FailPolicy{}).On(cause) {
+		if action := p.ActionFor(cause); action != (fleet.FailPolicy{}).ActionFor(cause) {
 			changed = append(changed, string(cause)+"="+string(action))
 		}
 	}

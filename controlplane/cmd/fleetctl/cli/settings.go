@@ -115,7 +115,7 @@ func (a *app) clientOptions() (o client.Options, tenant fleet.TenantID, err erro
 			return o, "", fleet.Invalid("token-file", "%s holds no token: one line such as eft1.…", s.TokenFile)
 		}
 	}
-	if fleet.Mistyped(o.Token) {
+	if fleet.HasBadChecksum(o.Token) {
 		return o, "", fleet.NewError(fleet.ErrUnauthenticated, "token", "the API token is mistyped: its checksum does not match; copy it again")
 	}
 	if s.CACert != "" {

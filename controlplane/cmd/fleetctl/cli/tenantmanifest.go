@@ -36,7 +36,7 @@ func (a *app) showManifest(m client.DataManifest, fields bool) error {
 	for _, c := range m.Classes {
 		var of []string
 		for _, f := range c.Fields {
-			if f.Request {
+			if f.FromRequest {
 				of = append(of, f.Name[strings.LastIndexByte(f.Name, '.')+1:])
 			}
 		}
@@ -55,7 +55,7 @@ func (a *app) showManifest(m client.DataManifest, fields bool) error {
 		}
 		t := newTable(a.Out)
 		for _, f := range c.Fields {
-			t.row("  "+f.Name, f.What)
+			t.row("  "+f.Name, f.Description)
 		}
 		if err := t.flush(); err != nil {
 			return err

@@ -45,7 +45,7 @@ rollout for an emergency passes over ring and windows, and not over a hold. What
 		if err != nil {
 			return err
 		}
-		terms := cmp.Or(t.Spec.Terms, &fleet.UpdateTerms{})
+		terms := cmp.Or(t.Spec.UpdatePolicy, &fleet.UpdatePolicy{})
 		if f.Changed("ring") {
 			terms.Ring = *ring
 		}
@@ -67,7 +67,7 @@ rollout for an emergency passes over ring and windows, and not over a hold. What
 }
 
 func (a *app) showTerms(t fleet.Tenant) error {
-	terms, out := cmp.Or(t.Spec.Terms, &fleet.UpdateTerms{}), newTable(a.Out)
+	terms, out := cmp.Or(t.Spec.UpdatePolicy, &fleet.UpdatePolicy{}), newTable(a.Out)
 	out.row("ring", terms.Ring)
 	if len(terms.Windows) == 0 {
 		out.row("window", "always")

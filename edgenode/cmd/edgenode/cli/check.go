@@ -124,8 +124,8 @@ func check(ctx context.Context, b []byte, configuration string) (string, error) 
 	}
 	for _, kind := range []struct {
 		field string
-		of    fleet.HeadKind
-	}{{"rules", fleet.HeadRuleset}, {"hosts", fleet.HeadConfig}} {
+		of    fleet.ManifestKind
+	}{{"rules", fleet.ManifestRuleset}, {"hosts", fleet.ManifestConfig}} {
 		if _, ok := fields[kind.field]; ok {
 			return "the tenant's " + kind.field + " load", state.Check(ctx, kind.of, b)
 		}

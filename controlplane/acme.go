@@ -83,6 +83,6 @@ func (m *member) authorities(challenges *hosts.Challenges) ([]hosts.Authority, e
 	if err != nil || m.c.ACMESecond.Directory == "" {
 		return []hosts.Authority{first}, err
 	}
-	second, err := m.authority(m.c.ACMESecond, "acme_second", challenges)
+	second, err := m.authority(m.c.ACMESecond, "acme_fallback", challenges)
 	return []hosts.Authority{first, second}, err
 }

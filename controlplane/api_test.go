@@ -42,7 +42,7 @@ func (c *cluster) enrol(id fleet.NodeID, address string, member int) machine {
 	pin := tok.Secret[strings.LastIndex(tok.Secret, ".")+1:]
 	cl := c.must(client.New(client.Options{Addrs: []string{c.members[member].config.APIListen}, TLS: mtls.PinnedTLS(pin)}))
 	m := machine{csr: string(csr)}
-	m.EnrollResponse, err = client.Post[fleet.EnrollResponse](t.Context(), cl, "/v1/edge/enrol", fleet.EnrollRequest{
+	m.EnrollResponse, err = client.Post[fleet.EnrollResponse](t.Context(), cl, "/v1/edge/enroll", fleet.EnrollRequest{
 		Token: tok.Secret, Node: id, CSR: string(csr), HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Sent: time.Now().UTC(),
 	})
 	check(t, err)

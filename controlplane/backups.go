@@ -16,10 +16,10 @@ func (b Backup) place() backup.Place {
 
 func (b Backup) validate() error {
 	if b.Every < time.Minute || b.Every > 7*24*time.Hour {
-		return fleet.Invalid("backup.every", "%s is not between 1m and 168h", b.Every)
+		return fleet.Invalid("backup.interval", "%s is not between 1m and 168h", b.Every)
 	}
 	if b.Keep < 1 || b.Keep > 10000 {
-		return fleet.Invalid("backup.keep", "%d is not between 1 and 10000", b.Keep)
+		return fleet.Invalid("backup.retain", "%d is not between 1 and 10000", b.Keep)
 	}
 	if b.To == "" {
 		return nil

@@ -29,7 +29,7 @@ func (p eventPeers) Held(ctx context.Context, id fleet.MemberID, after events.He
 	if after.Node != "" {
 		q = url.Values{"node": {string(after.Node)}, "boot": {after.Boot}}
 	}
-	page, err := askPeer[client.Page[events.Held]](ctx, p.m, id, "/v1/cluster/events/held", q)
+	page, err := askPeer[client.Page[events.Held]](ctx, p.m, id, "/v1/cluster/events/inventory", q)
 	return page.Items, err
 }
 

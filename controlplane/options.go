@@ -63,7 +63,7 @@ type Config struct {
 	// ACMESecond is another certificate authority, with an account and limits of its own. It is asked when the first has not
 	// answered three times in a row, until that is back, and for names whose CAA records forbid the first; never where CAA
 	// forbids it.
-	ACMESecond ACME `yaml:"acme_second"`
+	ACMESecond ACME `yaml:"acme_fallback"`
 	// Resolvers are the DNS servers, IP:port, that hosts' records are looked up at; default: the system's.
 	Resolvers []string `yaml:"resolvers"`
 	// TrustedEdgeRootsFile holds the roots (PEM) that hosts' certificates must chain to before a host is active; empty:
@@ -89,10 +89,10 @@ type Config struct {
 	Events Events `yaml:"events"`
 	// AuditKeep is how many audit entries stay in the replicated state, 100 to 1000000; default 10000. Older ones are in
 	// files on the members.
-	AuditKeep int `yaml:"audit_keep"`
+	AuditKeep int `yaml:"audit_retain"`
 	// OwnNames are names of the operator's own, such as vendor.example: no tenant may add a host of these names or below them,
 	// which operators may; give every member the same. Optional.
-	OwnNames []fleet.HostName `yaml:"own_names"`
+	OwnNames []fleet.HostName `yaml:"reserved_domains"`
 	// IncidentTenant is a tenant of the vendor's own, whose integrations are told of every incident; give every member the same.
 	// Tenants whom an incident concerns are told anyway. Optional.
 	IncidentTenant fleet.TenantID `yaml:"incident_tenant"`
@@ -100,7 +100,7 @@ type Config struct {
 	// managed rules before that is published here, as have the releases that nodes run, and says what these rules find in a
 	// request ('fleetctl rule explain'). Empty leaves the first to the canary, and the second out.
 	Edgenode string `yaml:"edgenode"`
-	// Backup makes scheduled backups; without backup.to none are made.
+	// Backup makes scheduled backups; without backup.destination none are made.
 	Backup Backup `yaml:"backup"`
 	// Drills lets an operator kill this member for a drill; default false. Its service manager must start it again.
 	Drills bool `yaml:"drills"`
@@ -338,7 +338,7 @@ func (c Config) validate() error {
 	}
 	for _, n := range c.OwnNames {
 		if canonical, err := hostname.Canonical(string(n)); err != nil || canonical != n {
-			return fleet.Invalid("own_names", "%q is not a name such as vendor.example, in lower case", string(n))
+			return fleet.Invalid("reserved_domains", "%q is not a name such as vendor.example, in lower case", string(n))
 		}
 	}
 	if _, _, err := net.SplitHostPort(net.JoinHostPort(c.Advertise, "1")); c.Advertise == "" || err != nil {
@@ -360,11 +360,11 @@ func (c Config) validate() error {
 	if err := c.ACME.validate("acme"); err != nil {
 		return err
 	}
-	if err := c.ACMESecond.validate("acme_second"); err != nil {
+	if err := c.ACMESecond.validate("acme_fallback"); err != nil {
 		return err
 	}
 	if c.ACMESecond.Directory != "" && (c.ACME.Directory == "" || c.ACME.Directory == c.ACMESecond.Directory) {
-		return fleet.Invalid("acme_second.directory", "a second certificate authority needs a first one with another directory: set acme.directory")
+		return fleet.Invalid("acme_fallback.directory", "a second certificate authority needs a first one with another directory: set acme.directory")
 	}
 	if c.RaftTimeout < 100*time.Millisecond || c.RaftTimeout > 10*time.Second {
 		return fleet.Invalid("raft_timeout", "%s is not between 100ms and 10s", c.RaftTimeout)
@@ -401,7 +401,7 @@ func (c Config) validateTelemetry() error {
 		return fleet.Invalid("event_retention", "%s is less than a day, which is the least: give 24h or more", c.EventRetention)
 	}
 	if c.AuditKeep < 100 || c.AuditKeep > 1_000_000 {
-		return fleet.Invalid("audit_keep", "%d is not between 100 and 1000000", c.AuditKeep)
+		return fleet.Invalid("audit_retain", "%d is not between 100 and 1000000", c.AuditKeep)
 	}
 	if !slices.Contains([]string{"debug", "info", "warn", "error"}, c.LogLevel) {
 		return fleet.Invalid("log_level", "%q is not a level: use debug, info, warn or error", c.LogLevel)

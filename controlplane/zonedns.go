@@ -29,7 +29,7 @@ func (d DNS) validate() error {
 		}
 	}
 	if len(d.Unlimited) > maxUnlimited {
-		return fleet.Invalid("dns.unlimited", "%d networks are more than %d", len(d.Unlimited), maxUnlimited)
+		return fleet.Invalid("dns.rate_limit_exempt", "%d networks are more than %d", len(d.Unlimited), maxUnlimited)
 	}
 	return d.validatePeers()
 }
@@ -63,7 +63,7 @@ func (d DNS) validatePeers() error {
 		return fleet.Invalid("dns.push.tsig_key_file", "updates of %s need a key: make one with tsig-keygen", d.Push.Server)
 	}
 	if d.Push.Every < time.Second || d.Push.Every > 24*time.Hour {
-		return fleet.Invalid("dns.push.every", "%s is not between 1s and 24h", d.Push.Every)
+		return fleet.Invalid("dns.push.interval", "%s is not between 1s and 24h", d.Push.Every)
 	}
 	return nil
 }
@@ -134,7 +134,7 @@ func (m *member) listenDNS() (err error) {
 	if m.dns, err = dns.Listen(dns.Options{Listen: m.c.DNSListen, Source: m.zone, Secondaries: secondaries, Unlimited: m.c.DNS.Unlimited, Telemetry: m.tel}); err != nil {
 		return err
 	}
-	m.tel.Gauge("edgefleet_dns_sets_held", m.setsHeld)
+	m.tel.Gauge("edgefleet_dns_record_sets_frozen", m.setsHeld)
 	m.tel.Gauge("edgefleet_dns_nodes", m.nodesInDNS)
 	m.parts.OnStop("dns listener", func(context.Context) error { return ignoreClosed(m.dns.Close()) })
 	return nil

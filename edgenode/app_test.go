@@ -254,7 +254,7 @@ func TestAWorkerConvergesFiltersAndServesAgainWithoutTheControlPlane(t *testing.
 	if status, _, err := w.get("/?id=1%27%20UNION%20SELECT%20password%20FROM%20users--%20"); err != nil || status != http.StatusForbidden {
 		t.Errorf("an attack: %d, %v", status, err)
 	}
-	if status, body, err := fetch(t, http.DefaultClient, "http://"+w.admin+"/metrics"); err != nil || status != http.StatusOK || !strings.Contains(body, "edgefleet_node_head_generation") {
+	if status, body, err := fetch(t, http.DefaultClient, "http://"+w.admin+"/metrics"); err != nil || status != http.StatusOK || !strings.Contains(body, "edgefleet_node_manifest_generation") {
 		t.Errorf("metrics: %d, %v", status, err)
 	} else if err := observability.CheckExposition(strings.NewReader(body)); err != nil {
 		t.Error(err)

@@ -17,7 +17,7 @@ type CAState struct {
 	// Since is when the first of them came.
 	Since time.Time `json:"since,omitzero"`
 	// BackoffUntil: it is not asked before; it was away. Pause is how long it rested last.
-	BackoffUntil time.Time     `json:"rest,omitzero"`
+	BackoffUntil time.Time     `json:"retry_after,omitzero"`
 	Backoff      time.Duration `json:"pause,omitempty"`
 	// RateLimitedUntil: it is not asked before; it said so (429).
 	RateLimitedUntil time.Time `json:"limited,omitzero"`

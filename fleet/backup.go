@@ -17,7 +17,7 @@ type BackupStatus struct {
 	// Destination is the place, without keys; empty: none are scheduled.
 	Destination string `json:"to,omitempty"`
 	// IntervalSeconds is the time between two, Keep how many are kept.
-	IntervalSeconds int64 `json:"every_seconds,omitempty"`
+	IntervalSeconds int64 `json:"interval_seconds,omitempty"`
 	Retain          int   `json:"keep,omitempty"`
 	// Last is the newest that was made; nil if none is known.
 	Last *Backup `json:"last,omitempty"`

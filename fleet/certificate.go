@@ -90,10 +90,10 @@ type Order struct {
 	Problem string `json:"problem,omitempty"`
 	// Submitted: the CA may have an order of this. It is stored before the CA is asked, and URL, the CA's name of the order,
 	// before anything is done with it.
-	Submitted bool   `json:"asked,omitempty"`
+	Submitted bool   `json:"submitted,omitempty"`
 	URL       string `json:"url,omitempty"`
 	// CA is the directory of the CA that was asked last; empty before the first was.
-	CA string `json:"authority,omitempty"`
+	CA string `json:"ca,omitempty"`
 	// FailedValidations are the newest failed validations, for CAs count them by name.
 	FailedValidations []time.Time `json:"failed,omitempty"`
 	Meta
@@ -115,7 +115,7 @@ type Certificate struct {
 	// Renewal is when it is renewed; the leader stores it soon after the certificate.
 	Renewal Renewal `json:"renewal,omitzero"`
 	// CA is the directory of the CA that issued it, if it is known.
-	CA string `json:"authority,omitempty"`
+	CA string `json:"ca,omitempty"`
 	// Source is empty for a certificate of the ACME authority, SourceUploaded for an uploaded one. RemovedAt is when its
 	// owner took an uploaded one back: it serves until its successor is there.
 	Source    string    `json:"source,omitempty"`

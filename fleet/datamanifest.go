@@ -6,7 +6,7 @@ type DataClass struct {
 	Name string `json:"name"`
 	// Destination is who gets it, Carriers how: subjects of NATS, or requests over HTTPS.
 	Destination string      `json:"destination"`
-	Carriers    []string    `json:"carriers"`
+	Carriers    []string    `json:"transports"`
 	When        string      `json:"when"`
 	Fields      []DataField `json:"fields"`
 }
@@ -51,7 +51,7 @@ var DataClasses = []DataClass{
 		{Name: "k", Description: "digest of what is counted together, such as a client; only nodes of the group can make it", FromRequest: true},
 		{Name: "n", Description: "how many requests"},
 	}},
-	{Name: DataStatus, Destination: "the control plane", Carriers: []string{"nats st.", "nats poll.", "https POST /v1/edge/poll", "https POST /v1/edge/host"}, When: "every few seconds", Fields: []DataField{
+	{Name: DataStatus, Destination: "the control plane", Carriers: []string{"nats st.", "nats poll.", "https POST /v1/edge/poll", "https POST /v1/edge/supervisor"}, When: "every few seconds", Fields: []DataField{
 		{Name: "node", Description: "the node"},
 		{Name: "boot", Description: "name of this life of the worker"},
 		{Name: "instance", Description: "name of this life of the supervisor"},
@@ -80,10 +80,10 @@ var DataClasses = []DataClass{
 		{Name: "refused.needs", Description: "its format, where the node is too old for it"},
 		{Name: "format", Description: "newest format of configurations that the node understands"},
 		{Name: "uncertified", Description: "hosts without a certificate that visitors came for"},
-		{Name: "origins_out.host", Description: "host of an origin that does not answer"},
-		{Name: "origins_out.server", Description: "address of that origin"},
-		{Name: "origins_out.reason", Description: "what is wrong with it"},
-		{Name: "origins_out.since", Description: "since when"},
+		{Name: "ejected_origins.host", Description: "host of an origin that does not answer"},
+		{Name: "ejected_origins.server", Description: "address of that origin"},
+		{Name: "ejected_origins.reason", Description: "what is wrong with it"},
+		{Name: "ejected_origins.since", Description: "since when"},
 		{Name: "uninspected.host", Description: "host with requests that were not inspected because of overload"},
 		{Name: "uninspected.tenant", Description: "the customer"},
 		{Name: "uninspected.forwarded", Description: "how many were forwarded without inspection"},
@@ -106,7 +106,7 @@ var DataClasses = []DataClass{
 		{Name: "host.system.os", Description: "release of the host's operating system"},
 		{Name: "host.system.kernel", Description: "release of its kernel"},
 		{Name: "host.system.packages_at", Description: "when its packages were last changed"},
-		{Name: "host.system.lists_at", Description: "when it last heard of updates"},
+		{Name: "host.system.package_lists_updated_at", Description: "when it last heard of updates"},
 		{Name: "host.system.counted", Description: "whether it counts updates that wait"},
 		{Name: "host.system.security.count", Description: "how many security updates wait"},
 		{Name: "host.system.security.since", Description: "since when"},
@@ -122,7 +122,7 @@ var DataClasses = []DataClass{
 		{Name: "host.system.plans", Description: "the signed plans by which it was patched"},
 		{Name: "vitals.requests", Description: "how many requests the worker answered"},
 		{Name: "vitals.errors", Description: "how many answers had a status of 500 and up"},
-		{Name: "vitals.own_errors", Description: "how many of them no origin gave"},
+		{Name: "vitals.internal_errors", Description: "how many of them no origin gave"},
 		{Name: "vitals.faults", Description: "for how many of them no origin was asked"},
 		{Name: "vitals.panics", Description: "how many panics were caught while requests were handled"},
 		{Name: "vitals.blocked", Description: "how many requests were blocked"},
@@ -139,7 +139,7 @@ var DataClasses = []DataClass{
 	{Name: DataUpdates, Destination: "the control plane", Carriers: []string{"https GET /v1/edge/updates/", "https GET /v1/edge/releases/"}, When: "the host looks for releases of its programs", Fields: []DataField{
 		{Name: "name", Description: "file of the releases' metadata, or the digest of a file; it is in the path"},
 	}},
-	{Name: DataIdentity, Destination: "the control plane", Carriers: []string{"https POST /v1/edge/enrol", "https POST /v1/edge/renew"}, When: "a node joins, and once a day", Fields: []DataField{
+	{Name: DataIdentity, Destination: "the control plane", Carriers: []string{"https POST /v1/edge/enroll", "https POST /v1/edge/renew"}, When: "a node joins, and once a day", Fields: []DataField{
 		{Name: "token", Description: "the join token, good for one time"},
 		{Name: "node", Description: "the node"},
 		{Name: "csr", Description: "its public key"},

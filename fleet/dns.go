@@ -42,9 +42,9 @@ type DNSRemoval struct {
 	Node NodeID    `json:"node"`
 	At   time.Time `json:"at"`
 	// Reason is one of the DNSOut codes.
-	Reason string `json:"why"`
+	Reason string `json:"reason"`
 	// ReturnsAt is when it is back, if it stays healthy until then: it bakes.
-	ReturnsAt time.Time `json:"returns,omitzero"`
+	ReturnsAt time.Time `json:"returns_at,omitzero"`
 }
 
 // Why a node left DNS.
@@ -61,7 +61,7 @@ type DNSPanic struct {
 	Since time.Time `json:"since"`
 	// Healthy of Should nodes that should serve were healthy when it was looked at last.
 	Healthy  int `json:"healthy"`
-	Expected int `json:"should"`
+	Expected int `json:"expected"`
 }
 
 // DNSSetKey names a set: the group, and its regions if they are not all.

@@ -17,7 +17,7 @@ type NodeSystem struct {
 	// PackagesAt is when packages were last installed, updated or removed, and ListsAt when the host last heard which updates there are;
 	// zero if it is not known.
 	PackagesAt time.Time `json:"packages_at,omitzero"`
-	ListsAt    time.Time `json:"lists_at,omitzero"`
+	ListsAt    time.Time `json:"package_lists_updated_at,omitzero"`
 	// Security are updates that close vulnerabilities, Others all others. Counted is whether they were counted: not every package
 	// manager is known.
 	Counted  bool           `json:"counted,omitempty"`
@@ -83,7 +83,7 @@ type PatchStatus struct {
 	// Owner patches the host: the vendor schedules it, and a client is told.
 	Owner Party `json:"owner"`
 	// Action is what the owner has to do; empty if nothing waits.
-	Action string `json:"wanted,omitempty"`
+	Action string `json:"required_action,omitempty"`
 }
 
 // PatchStatus returns how the host of a node of g stands at a time, with the patch plans that are listed; nil if the host says nothing of its system.

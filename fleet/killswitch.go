@@ -150,7 +150,7 @@ type SwitchBundle struct {
 	On []BundleSwitch `json:"on,omitempty"`
 	// Nodes have Trial instead.
 	Nodes     []NodeID       `json:"nodes,omitempty"`
-	Candidate []BundleSwitch `json:"trial,omitempty"`
+	Candidate []BundleSwitch `json:"canary,omitempty"`
 }
 
 // For are the switches that are on at a node.

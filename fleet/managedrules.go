@@ -34,7 +34,7 @@ type GroupRuleset struct {
 	Release string `json:"release,omitempty"`
 	// Previous is what ran before it, to go back to.
 	Previous  string            `json:"previous,omitempty"`
-	Candidate *RulesetCandidate `json:"trial,omitempty"`
+	Candidate *RulesetCandidate `json:"canary,omitempty"`
 	// RollbackReason is why the last trial was taken back.
 	RollbackReason string `json:"ended,omitempty"`
 }
@@ -127,7 +127,7 @@ type ManagedBundle struct {
 	Release *SignedRelease `json:"release,omitempty"`
 	// Nodes run Trial instead.
 	Nodes     []NodeID       `json:"nodes,omitempty"`
-	Candidate *SignedRelease `json:"trial,omitempty"`
+	Candidate *SignedRelease `json:"canary,omitempty"`
 	// Withdrawn are the contents that no node may load.
 	Withdrawn []Digest `json:"withdrawn,omitempty"`
 }

@@ -38,7 +38,7 @@ type Cluster struct {
 	NodeCA   string `json:"node_ca"`
 	APICA    string `json:"api_ca"`
 	// ManifestKeys are the Ed25519 public keys that sign heads, newest first.
-	ManifestKeys [][]byte `json:"head_keys"`
+	ManifestKeys [][]byte `json:"manifest_keys"`
 	// RecoveryKey is the Ed25519 public key kept offline; it signs a new incarnation after a restore.
 	RecoveryKey []byte `json:"recovery_key"`
 	// AuditKey is the Ed25519 public key that signs audit checkpoints.
@@ -54,7 +54,7 @@ const (
 	SecretMemberCA    SecretName = "member-ca"
 	SecretNodeCA      SecretName = "node-ca"
 	SecretAPICA       SecretName = "api-ca"
-	SecretManifestKey SecretName = "head-key"
+	SecretManifestKey SecretName = "manifest-key"
 	SecretAuditKey    SecretName = "audit-key"
 	// SecretGroupMaster is what group keys are derived from.
 	SecretGroupMaster SecretName = "group-master"

@@ -73,7 +73,7 @@ type NodeObserved struct {
 	// ClockSkew is how far the node's clock is behind ours, as a duration; empty within MaxClockSkew.
 	ClockSkew string `json:"clock_skew,omitempty"`
 	// Manifests is what the node applied or refused, by kind.
-	Manifests []ManifestReport `json:"heads,omitempty"`
+	Manifests []ManifestReport `json:"manifests,omitempty"`
 	// Rejected are tenants' bundles that the node does not run.
 	Rejected []BundleRejection `json:"refused,omitempty"`
 	// Supervisor is what the node's supervisor says of the host's programs; nil if there is none.

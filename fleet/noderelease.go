@@ -21,7 +21,7 @@ type NodeRelease struct {
 	// by one of them first.
 	UpgradesFrom []string `json:"edges,omitempty"`
 	// Binaries are the programs by platform, such as linux/amd64.
-	Binaries map[string]Binaries `json:"programs"`
+	Binaries map[string]Binaries `json:"binaries"`
 	// Attachments are files for people, such as sbom.json and provenance.json.
 	Attachments map[string]Content `json:"attachments,omitempty"`
 	// SupportedUntil ends the release's support; zero is open.
@@ -263,7 +263,7 @@ type HealthMetrics struct {
 	// Errors were answered with a status of 500 and up by the edge itself or its origin; Own are those of them that no origin gave, and
 	// Faults those for which none was even asked.
 	Errors     uint64 `json:"errors,omitempty"`
-	EdgeErrors uint64 `json:"own_errors,omitempty"`
+	EdgeErrors uint64 `json:"internal_errors,omitempty"`
 	Faults     uint64 `json:"faults,omitempty"`
 	// Panics were caught while requests were handled, whatever the answer was.
 	Panics uint64 `json:"panics,omitempty"`

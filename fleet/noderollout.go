@@ -25,10 +25,10 @@ type NodeRollout struct {
 	By     string `json:"by,omitempty"`
 	Reason string `json:"reason,omitempty"`
 	// IgnoredFindings names the critical findings of the release that were open when it started.
-	IgnoredFindings []string `json:"despite,omitempty"`
+	IgnoredFindings []string `json:"ignored_findings,omitempty"`
 	RolloutProgress
 	// Updates are the nodes in the order in which they get the release: the whole plan, made once.
-	Updates []NodeUpdate `json:"turns"`
+	Updates []NodeUpdate `json:"node_updates"`
 	// Verdicts are the last ones of each wave's gate.
 	Verdicts []Verdict `json:"verdicts,omitempty"`
 	// Events are the last MaxRolloutEvents, oldest first.
@@ -90,15 +90,15 @@ type RolloutProgress struct {
 	// BakeUntil is until when the wave is watched; zero while its nodes switch.
 	BakeUntil time.Time `json:"bake,omitzero"`
 	// LastObservedAt is when a leader last looked at the wave: time in which nobody did is added to Bake.
-	LastObservedAt time.Time `json:"watched,omitzero"`
+	LastObservedAt time.Time `json:"last_evaluated_at,omitzero"`
 	// ClearSince is since when nothing speaks for the hold of a frozen rollout any more.
-	ClearSince time.Time `json:"clean,omitzero"`
+	ClearSince time.Time `json:"clear_since,omitzero"`
 	// StalledSince is since when no node of the wave may switch, because others are out of service; zero while some may.
 	StalledSince time.Time `json:"stalled,omitzero"`
 	// Promoted is the number of waves that people sent on without a verdict.
 	Promoted int `json:"promoted,omitempty"`
 	// RollbackTo is what a rollback goes to; nil before one.
-	RollbackTo *ListedRelease `json:"back,omitempty"`
+	RollbackTo *ListedRelease `json:"rollback,omitempty"`
 	// Baseline sums what the nodes' workers did before they got the release.
 	Baseline HealthMetrics `json:"before,omitzero"`
 }
@@ -180,11 +180,11 @@ const (
 	CauseInconclusive       RolloutCause = "inconclusive"
 	CauseNodesLost          RolloutCause = "nodes_lost"
 	CauseUnreachable        RolloutCause = "silence"
-	CauseBudget             RolloutCause = "budget_spent"
+	CauseBudget             RolloutCause = "budget_exhausted"
 	CauseFreeze             RolloutCause = "freeze"
-	CauseHeldTooLong        RolloutCause = "held_too_long"
-	CauseNoRollbackTarget   RolloutCause = "no_way_back"
-	CauseRollbackIncomplete RolloutCause = "stayed_behind"
+	CauseHeldTooLong        RolloutCause = "hold_timeout"
+	CauseNoRollbackTarget   RolloutCause = "no_rollback_target"
+	CauseRollbackIncomplete RolloutCause = "rollback_incomplete"
 )
 
 // NodeUpdate is one node's part in a rollout.
@@ -198,7 +198,7 @@ type NodeUpdate struct {
 	Since  time.Time `json:"since,omitzero"`
 	Reason string    `json:"reason,omitempty"`
 	// RollingBack: the node is on its way back, and the states are about that.
-	RollingBack bool `json:"back,omitempty"`
+	RollingBack bool `json:"rollback,omitempty"`
 	// Assignment is the version of the assignment that the node is to follow, Lease until when it may begin to switch, and Leases how often
 	// it was told so.
 	Assignment   Version   `json:"order,omitzero"`
@@ -345,7 +345,7 @@ const (
 type RolloutChange struct {
 	RolloutProgress
 	// Updates are those that change.
-	Updates []NodeUpdate `json:"turns,omitempty"`
+	Updates []NodeUpdate `json:"node_updates,omitempty"`
 	Verdict *Verdict     `json:"verdict,omitempty"`
 	// Pace, if set, is how fast it goes from now on.
 	Pace *Pace `json:"pace,omitempty"`

@@ -24,8 +24,8 @@ type IdempotencyRecord struct {
 	// RequestHash is the SHA-256 of the request, in hex; AnswerSum that of Answer.
 	RequestHash string `json:"request"`
 	// Response is the object that the change answered, without the secrets that were shown with it; empty for none.
-	Response     json.RawMessage `json:"answer,omitempty"`
-	ResponseHash string          `json:"answer_sum"`
+	Response     json.RawMessage `json:"response,omitempty"`
+	ResponseHash string          `json:"response_digest"`
 	Expires      time.Time       `json:"expires"`
 	// Index is the log entry that made the change. Seq counts the caller's keys, Bytes their answers up to this one.
 	Index uint64 `json:"index"`

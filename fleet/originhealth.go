@@ -21,11 +21,11 @@ type UnhealthyOrigin struct {
 // validateUnhealthyOrigins checks what a node says of origins: it is kept in memory, and shown.
 func (r Report) validateUnhealthyOrigins() error {
 	if n := len(r.UnhealthyOrigins); n > MaxUnhealthyOrigins {
-		return NewError(ErrTooLarge, "origins_out", "%d origins are reported; the limit is %d", n, MaxUnhealthyOrigins)
+		return NewError(ErrTooLarge, "ejected_origins", "%d origins are reported; the limit is %d", n, MaxUnhealthyOrigins)
 	}
 	for _, o := range r.UnhealthyOrigins {
 		if len(o.Host) > 253 || len(o.Server) > 300 || len(o.Reason) > maxOriginReason {
-			return NewError(ErrTooLarge, "origins_out", "an origin out of %d bytes", len(o.Host)+len(o.Server)+len(o.Reason))
+			return NewError(ErrTooLarge, "ejected_origins", "an origin out of %d bytes", len(o.Host)+len(o.Server)+len(o.Reason))
 		}
 	}
 	return nil

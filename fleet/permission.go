@@ -20,7 +20,7 @@ const (
 	PermNodesRead  Permission = "nodes:read"
 	PermNodesWrite Permission = "nodes:write"
 	// PermNodesEnroll: admit new nodes.
-	PermNodesEnroll Permission = "nodes:enrol"
+	PermNodesEnroll Permission = "nodes:enroll"
 	// PermTenantsRead and PermTenantsWrite: customers.
 	PermTenantsRead  Permission = "tenants:read"
 	PermTenantsWrite Permission = "tenants:write"

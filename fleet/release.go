@@ -142,7 +142,7 @@ const (
 	// ReleaseKillSwitch: something is turned off everywhere.
 	ReleaseKillSwitch ReleaseKind = "killswitch"
 	// ReleaseHostPatch: packages and reboots of node hosts.
-	ReleaseHostPatch ReleaseKind = "host_patch"
+	ReleaseHostPatch ReleaseKind = "os_patch"
 )
 
 // ReleaseKinds lists the kinds of release.

@@ -63,7 +63,7 @@ type Revocation struct {
 	Issuer     string   `json:"issuer"`
 	SPKI       string   `json:"spki"`
 	// CA is the directory of the CA that issued it, if it is known.
-	CA       string    `json:"authority,omitempty"`
+	CA       string    `json:"ca,omitempty"`
 	NotAfter time.Time `json:"not_after"`
 	// Reason is why; Now: it does not wait for its successor.
 	Reason    RevocationReason `json:"reason"`

@@ -18,7 +18,7 @@ type RolloutPolicy struct {
 	// Probation is for how many seconds a host judges the release before it keeps it.
 	Probation int `json:"probation_seconds"`
 	// HoldTimeout is for how many seconds the rollout holds itself, for want of evidence or of nodes, before it goes back.
-	HoldTimeout int `json:"patience_seconds"`
+	HoldTimeout int `json:"hold_timeout_seconds"`
 	// MinRequests is the least number that says something of a cohort; 0 has no gate compare traffic.
 	MinRequests uint64      `json:"min_requests"`
 	Thresholds  []Threshold `json:"thresholds,omitempty"`
@@ -157,7 +157,7 @@ type Metric string
 // The metrics. Shares are of requests, times in seconds; memory, in bytes, and goroutines are the mean of the workers.
 const (
 	MetricErrors      Metric = "errors"
-	MetricEdgeErrors  Metric = "own_errors"
+	MetricEdgeErrors  Metric = "internal_errors"
 	MetricPanics      Metric = "panics"
 	MetricTLSFailures Metric = "tls_failures"
 	MetricBlocked     Metric = "blocked"
@@ -179,7 +179,7 @@ type Threshold struct {
 	Factor float64 `json:"factor"`
 	Margin float64 `json:"margin"`
 	// DropFactor: less than the usual divided by it fails; 0 is never too little.
-	DropFactor float64 `json:"less,omitempty"`
+	DropFactor float64 `json:"min_divisor,omitempty"`
 }
 
 // DefaultThresholds are those of a policy that names none.
@@ -302,7 +302,7 @@ type Verdict struct {
 	Requests uint64 `json:"requests"`
 	Control  uint64 `json:"control"`
 	// OwnHistory: there were no other nodes to compare with, only what the same ones did before.
-	OwnHistory bool        `json:"own_history,omitempty"`
+	OwnHistory bool        `json:"self_baseline,omitempty"`
 	Checks     []GateCheck `json:"checks,omitempty"`
 }
 
@@ -310,10 +310,10 @@ type Verdict struct {
 type GateCheck struct {
 	Metric   Metric  `json:"metric"`
 	Observed float64 `json:"observed"`
-	Baseline float64 `json:"usual"`
+	Baseline float64 `json:"baseline"`
 	// Min and Most are between which Observed passes; a Least of 0 is none.
-	Min    float64 `json:"least,omitempty"`
-	Max    float64 `json:"most"`
+	Min    float64 `json:"min,omitempty"`
+	Max    float64 `json:"max"`
 	Result Result  `json:"result"`
 }
 

@@ -50,7 +50,7 @@ const (
 // SignedManifest is an encoded head and its signature; package head makes and checks it.
 type SignedManifest struct {
 	// Manifest is the exact JSON that was signed.
-	Manifest json.RawMessage `json:"head"`
+	Manifest json.RawMessage `json:"manifest"`
 	// KeyID is the first 8 bytes of the SHA-256 of the public key, hex.
 	KeyID     string `json:"key_id"`
 	Signature []byte `json:"signature"`
@@ -68,7 +68,7 @@ type KeyEnvelope struct {
 
 // ManifestSet answers a poll: all heads of the node, the group key, and where the members are now.
 type ManifestSet struct {
-	Manifests []SignedManifest `json:"heads"`
+	Manifests []SignedManifest `json:"manifests"`
 	// Blobs are contents that came with these heads, when they are few bytes: who has them need not fetch them.
 	Blobs [][]byte `json:"blobs,omitempty"`
 	// Incarnation is the statement of the cluster's incarnation; nil in the first.
@@ -98,14 +98,14 @@ type Report struct {
 	Software string    `json:"software"`
 	Serving  bool      `json:"serving"`
 	// Manifests are all in a heartbeat. Those that a report between two leaves out are as they were in this boot.
-	Manifests []ManifestReport `json:"heads"`
+	Manifests []ManifestReport `json:"manifests"`
 	// Counters are totals since boot, by tenant: MaxCounters at most, the other tenants' follow in the next reports.
 	Counters []TenantCounters `json:"counters,omitempty"`
 	// Uncertified are hosts of the node's configuration that clients came for with TLS since the last report although they
 	// have no certificate: their DNS is worth a look. One that is lost is told again while clients come.
-	Uncertified []HostName `json:"uncertified,omitempty"`
+	Uncertified []HostName `json:"missing_certificates,omitempty"`
 	// UnhealthyOrigins are the origins that the node passes over.
-	UnhealthyOrigins []UnhealthyOrigin `json:"origins_out,omitempty"`
+	UnhealthyOrigins []UnhealthyOrigin `json:"ejected_origins,omitempty"`
 	// Uninspected are the totals of hosts with recent requests that got no inspection slot, MaxUninspected at most.
 	Uninspected []HostUninspected `json:"uninspected,omitempty"`
 	// Spooled counts the hits of tenants with events that a majority of members does not hold yet.
@@ -114,7 +114,7 @@ type Report struct {
 	Rejected []BundleRejection `json:"refused,omitempty"`
 	// Supervisor is what the supervisor says of the host's programs, and Vitals how the worker does.
 	Supervisor *SupervisorReport `json:"host,omitempty"`
-	Metrics    *HealthMetrics    `json:"vitals,omitempty"`
+	Metrics    *HealthMetrics    `json:"health_metrics,omitempty"`
 	// Format is the newest format of bundles that the node understands.
 	Format int `json:"format,omitempty"`
 }
@@ -147,7 +147,7 @@ type BundleRejection struct {
 	Digest Digest       `json:"digest"`
 	Reason string       `json:"reason"`
 	// RequiredFormat is the format of the bundle where the node is too old for it.
-	RequiredFormat int `json:"needs,omitempty"`
+	RequiredFormat int `json:"required_format,omitempty"`
 }
 
 // MaxCounters bounds Report.Counters, so that a report fits into a message.
@@ -282,7 +282,7 @@ type EnrollResponse struct {
 	MemberCA string `json:"member_ca"`
 	APICA    string `json:"api_ca"`
 	// ManifestKeys verify heads; RecoveryKey is pinned for a later incarnation.
-	ManifestKeys [][]byte    `json:"head_keys"`
+	ManifestKeys [][]byte    `json:"manifest_keys"`
 	RecoveryKey  []byte      `json:"recovery_key"`
 	Members      []Endpoints `json:"members"`
 }

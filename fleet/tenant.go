@@ -30,7 +30,7 @@ type TenantSpec struct {
 	// that are not the nodes'.
 	AllowedTargets []netip.Prefix `json:"allowed_targets,omitempty"`
 	// UpdatePolicy are the tenant's own say in rollouts; nil is none.
-	UpdatePolicy *UpdatePolicy `json:"terms,omitempty"`
+	UpdatePolicy *UpdatePolicy `json:"update_policy,omitempty"`
 }
 
 // MaxEventDays bounds TenantSpec.EventDays.
@@ -143,7 +143,7 @@ type Token struct {
 	// LastUsedAt is when the token was last used, to a few minutes; zero before.
 	LastUsedAt time.Time `json:"last_used_at,omitzero"`
 	// CreatedBy is the person who knew the token first.
-	CreatedBy UserID `json:"made_by,omitempty"`
+	CreatedBy UserID `json:"created_by,omitempty"`
 	Meta
 }
 

@@ -64,10 +64,10 @@ type TenantRollout struct {
 	// Node is the canary, while one runs the change and after one stopped it.
 	Node NodeID `json:"node,omitempty"`
 	// Isolated: the canary ended while it ran the change beside others'; it is tried without them.
-	Isolated bool `json:"alone,omitempty"`
+	Isolated bool `json:"isolated,omitempty"`
 	// Stable is what every node runs, Trial what the canary runs in its place.
-	Stable    TenantContent  `json:"good"`
-	Candidate *TenantContent `json:"trial,omitempty"`
+	Stable    TenantContent  `json:"stable"`
+	Candidate *TenantContent `json:"canary,omitempty"`
 	// ChangedIndex is the log index of the tenant's last change.
 	ChangedIndex uint64 `json:"changed,omitempty"`
 	// Quarantine, if set, keeps the nodes at Good whatever the tenant changes.
@@ -126,10 +126,10 @@ type RolloutStep struct {
 	Revision uint64             `json:"revision,omitempty"`
 	To       TenantRolloutState `json:"to"`
 	Node     NodeID             `json:"node,omitempty"`
-	Isolated bool               `json:"alone,omitempty"`
+	Isolated bool               `json:"isolated,omitempty"`
 	Reason   string             `json:"reason,omitempty"`
 	// Defect: it is stopped for a panic or a crash, which the vendor has to mend and not the tenant.
-	Defect bool `json:"defect,omitempty"`
+	Defect bool `json:"engine_fault,omitempty"`
 }
 
 // ChangeStatus is where changes of a tenant stand, for people.

@@ -11,7 +11,7 @@ type Promotion struct {
 	// Ring is the last one whose groups may take it.
 	Ring int `json:"ring"`
 	// IgnoredFindings names the critical findings that were open when it was promoted last.
-	IgnoredFindings []string `json:"despite,omitempty"`
+	IgnoredFindings []string `json:"ignored_findings,omitempty"`
 }
 
 // UpdatePolicy are a customer's say in rollouts. They count while it has its node group to itself, beside the vendor's policy and freezes: the
@@ -47,7 +47,7 @@ func (u UpdatePolicy) Validate() error {
 
 // Freeze is the hold of u; it has expired if there is none.
 func (u UpdatePolicy) Freeze() Freeze {
-	f := Freeze{ID: "hold", Owner: Client, Reason: "see 'fleetctl tenant terms'", Except: u.Pin, Expires: u.HoldUntil}
+	f := Freeze{ID: "hold", Owner: Client, Reason: "see 'fleetctl tenant update-policy'", Except: u.Pin, Expires: u.HoldUntil}
 	if u.Pin != "" {
 		f.ID = "pin"
 	}

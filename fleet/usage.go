@@ -34,7 +34,7 @@ type EndpointUsage struct {
 	Path     string `json:"path" example:"/users/*/orders"`
 	Requests uint64 `json:"requests"`
 	// OverRate are those by which a client sent more than Patience within a minute, of methods that write.
-	OverRate   uint64           `json:"hasty,omitempty"`
+	OverRate   uint64           `json:"rate_exceeded,omitempty"`
 	Parameters []ParameterUsage `json:"parameters,omitempty"`
 }
 

@@ -159,7 +159,7 @@ type AccessPolicy struct {
 	// ID is always "access".
 	ID string `json:"id"`
 	// TwoPersonApproval makes risky acts wait for a second person.
-	TwoPersonApproval bool `json:"four_eyes"`
+	TwoPersonApproval bool `json:"two_person_approval"`
 	// MaxTokenDays is the longest life of a person's token, in days.
 	MaxTokenDays int `json:"max_token_days"`
 	Meta

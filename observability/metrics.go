@@ -66,9 +66,9 @@ var incidentMetrics = []Metric{
 
 // nodeMetrics are those of an edge node's state and session.
 var nodeMetrics = []Metric{
-	{Name: "edgefleet_node_heads_total", Kind: KindCounter, Unit: "1", Description: "Heads that the node applied or refused.", Labels: []string{"kind", "result"}},
-	{Name: "edgefleet_node_head_generation", Kind: KindGauge, Unit: "1", Description: "Generation of the head that the node serves.", Labels: []string{"kind"}},
-	{Name: "edgefleet_node_state_damaged_total", Kind: KindCounter, Unit: "1", Description: "Stored last-known-good state that could not be used at start."},
+	{Name: "edgefleet_node_manifests_total", Kind: KindCounter, Unit: "1", Description: "Heads that the node applied or refused.", Labels: []string{"kind", "result"}},
+	{Name: "edgefleet_node_manifest_generation", Kind: KindGauge, Unit: "1", Description: "Generation of the head that the node serves.", Labels: []string{"kind"}},
+	{Name: "edgefleet_node_state_corrupt_total", Kind: KindCounter, Unit: "1", Description: "Stored last-known-good state that could not be used at start."},
 	{Name: "edgefleet_node_session_connected", Kind: KindGauge, Unit: "1", Description: "Whether the node is connected to a member by NATS."},
 	{Name: "edgefleet_node_polls_total", Kind: KindCounter, Unit: "1", Description: "Polls for heads.", Labels: []string{"transport", "result"}},
 	{Name: "edgefleet_node_blobs_total", Kind: KindCounter, Unit: "1", Description: "Blobs fetched from the control plane.", Labels: []string{"transport", "result"}},
@@ -79,11 +79,11 @@ var proxyMetrics = []Metric{
 	{Name: "edgefleet_proxy_requests_total", Kind: KindCounter, Unit: "1", Description: "Requests by class of the answer's status; aborted ones had no answer that the client waited for.", Labels: []string{"class"}},
 	{Name: "edgefleet_proxy_request_seconds", Kind: KindHistogram, Unit: "s", Description: "Time from a request's headers to the end of its answer."},
 	{Name: "edgefleet_proxy_active_requests", Kind: KindGauge, Unit: "1", Description: "Requests and WebSockets in progress."},
-	{Name: "edgefleet_proxy_refused_total", Kind: KindCounter, Unit: "1", Description: "Requests that the edge refused before they reached rules or an origin, by reason.", Labels: []string{"reason"}},
-	{Name: "edgefleet_proxy_stopped_total", Kind: KindCounter, Unit: "1", Description: "Requests of clients on a denylist (blocked_source), and those over a rate limit (rate_limit).", Labels: []string{"reason"}},
+	{Name: "edgefleet_proxy_rejected_total", Kind: KindCounter, Unit: "1", Description: "Requests that the edge refused before they reached rules or an origin, by reason.", Labels: []string{"reason"}},
+	{Name: "edgefleet_proxy_denied_total", Kind: KindCounter, Unit: "1", Description: "Requests of clients on a denylist (blocked_source), and those over a rate limit (rate_limit).", Labels: []string{"reason"}},
 	{Name: "edgefleet_proxy_blocked_total", Kind: KindCounter, Unit: "1", Description: "Requests that were judged malicious and blocked."},
 	{Name: "edgefleet_proxy_origin_errors_total", Kind: KindCounter, Unit: "1", Description: "Failed attempts to get an answer from an origin, by reason.", Labels: []string{"reason"}},
-	{Name: "edgefleet_proxy_origins_out", Kind: KindGauge, Unit: "1", Description: "Origins that get requests only where no other of the host is left, because they failed or did not pass a health check."},
+	{Name: "edgefleet_proxy_ejected_origins", Kind: KindGauge, Unit: "1", Description: "Origins that get requests only where no other of the host is left, because they failed or did not pass a health check."},
 	{Name: "edgefleet_proxy_tls_handshake_failures_total", Kind: KindCounter, Unit: "1", Description: "TLS handshakes with clients that failed, by reason.", Labels: []string{"reason"}},
 	{Name: "edgefleet_proxy_certificate_seconds", Kind: KindHistogram, Unit: "s", Description: "Time that a TLS handshake waited for its host's settings and certificate."},
 	{Name: "edgefleet_proxy_panics_total", Kind: KindCounter, Unit: "1", Description: "Panics that were fenced to one request."},
@@ -94,7 +94,7 @@ var spoolMetrics = []Metric{
 	{Name: "edgefleet_spool_events", Kind: KindGauge, Unit: "1", Description: "Events on the node's disk that a majority of members does not hold yet."},
 	{Name: "edgefleet_spool_bytes", Kind: KindGauge, Unit: "By", Description: "Size of the spool on the node's disk."},
 	{Name: "edgefleet_spool_dropped_total", Kind: KindCounter, Unit: "1", Description: "Events that were lost, by reason.", Labels: []string{"reason"}},
-	{Name: "edgefleet_spool_released_total", Kind: KindCounter, Unit: "1", Description: "Events that left the spool because a majority of members holds them."},
+	{Name: "edgefleet_spool_acknowledged_total", Kind: KindCounter, Unit: "1", Description: "Events that left the spool because a majority of members holds them."},
 	{Name: "edgefleet_spool_resent_total", Kind: KindCounter, Unit: "1", Description: "Events that were sent again because they were not acknowledged in time."},
 }
 
@@ -108,7 +108,7 @@ var eventMetrics = []Metric{
 	{Name: "edgefleet_events_stored_total", Kind: KindCounter, Unit: "1", Description: "Events that this member wrote to its store."},
 	{Name: "edgefleet_events_duplicates_total", Kind: KindCounter, Unit: "1", Description: "Events that arrived again and were held already."},
 	{Name: "edgefleet_events_rejected_total", Kind: KindCounter, Unit: "1", Description: "Messages on the event stream that are not events of the node that sent them, by reason.", Labels: []string{"reason"}},
-	{Name: "edgefleet_events_put_seconds", Kind: KindHistogram, Unit: "s", Description: "Time to write one batch of events durably."},
+	{Name: "edgefleet_events_write_seconds", Kind: KindHistogram, Unit: "s", Description: "Time to write one batch of events durably."},
 	{Name: "edgefleet_events_watermark_gaps", Kind: KindGauge, Unit: "1", Description: "Boots of nodes with a sequence number that this member has missed for more than a minute."},
 	{Name: "edgefleet_events_missed_total", Kind: KindCounter, Unit: "1", Description: "Sequence numbers that this member never got although a majority of members did."},
 	{Name: "edgefleet_events_repaired_total", Kind: KindCounter, Unit: "1", Description: "Events that this member fetched from another because it had missed or lost them."},
@@ -127,12 +127,12 @@ var integrationMetrics = []Metric{
 var hostMetrics = []Metric{
 	{Name: "edgefleet_dns_queries_total", Kind: KindCounter, Unit: "1", Description: "DNS queries by what became of them.", Labels: []string{"outcome"}},
 	{Name: "edgefleet_dns_transfers_total", Kind: KindCounter, Unit: "1", Description: "Transfers of the zone that were asked for, by what became of them: sent, current, refused, busy or failed.", Labels: []string{"outcome"}},
-	{Name: "edgefleet_dns_sets_held", Kind: KindGauge, Unit: "1", Description: "Sets of nodes that DNS answers with from which nobody is withdrawn, because more than half would go."},
+	{Name: "edgefleet_dns_record_sets_frozen", Kind: KindGauge, Unit: "1", Description: "Sets of nodes that DNS answers with from which nobody is withdrawn, because more than half would go."},
 	{Name: "edgefleet_dns_nodes", Kind: KindGauge, Unit: "1", Description: "Nodes in DNS (in), and out of it until they are healthy for long enough or for a decision (out), by node group.", Labels: []string{"group", "dns"}},
 	{Name: "edgefleet_hosts", Kind: KindGauge, Unit: "1", Description: "Hosts by phase and status, as this member's state has them.", Labels: []string{"phase", "status"}},
-	{Name: "edgefleet_certificate_least_life_seconds", Kind: KindGauge, Unit: "s", Description: "Life left of the certificate that ends first; negative once one has expired, absent without certificates.", Labels: nil},
+	{Name: "edgefleet_certificate_min_remaining_lifetime_seconds", Kind: KindGauge, Unit: "s", Description: "Life left of the certificate that ends first; negative once one has expired, absent without certificates.", Labels: nil},
 	{Name: "edgefleet_certificate_uploads_needed", Kind: KindGauge, Unit: "1", Description: "Hosts whose certificate the edge does not order, and which need another one or their first."},
-	{Name: "edgefleet_certificate_revocations_waiting", Kind: KindGauge, Unit: "1", Description: "Certificates that are to be revoked, and wait for their successor or the certificate authority."},
+	{Name: "edgefleet_certificate_revocations_pending", Kind: KindGauge, Unit: "1", Description: "Certificates that are to be revoked, and wait for their successor or the certificate authority."},
 	{Name: "edgefleet_acme_orders_total", Kind: KindCounter, Unit: "1", Description: "Attempts to get a certificate from the certificate authority, by challenge and by outcome: issued, or the reason of the failure.", Labels: []string{"challenge", "outcome"}},
 	{Name: "edgefleet_acme_order_seconds", Kind: KindHistogram, Unit: "s", Description: "Time from asking for a certificate to having it.", Labels: []string{"challenge"}},
 }
@@ -152,7 +152,7 @@ var raftMetrics = []Metric{
 	{Name: "edgefleet_raft_peers", Kind: KindGauge, Unit: "1", Description: "Members in the configuration, this one included."},
 	{Name: "edgefleet_raft_apply_seconds", Kind: KindHistogram, Unit: "s", Description: "Time that the state machine took for one command."},
 	{Name: "edgefleet_raft_log_ranges_verified_total", Kind: KindCounter, Unit: "1", Labels: []string{"result"}, Description: "Ranges of the log that were read back and compared with what the leader wrote, by result."},
-	{Name: "edgefleet_raft_refused_connections_total", Kind: KindCounter, Unit: "1", Description: "Connections to the Raft port that did not prove to be from a member."},
+	{Name: "edgefleet_raft_rejected_connections_total", Kind: KindCounter, Unit: "1", Description: "Connections to the Raft port that did not prove to be from a member."},
 }
 
 // wafMetrics are those of an edge node's rule engine.
@@ -164,7 +164,7 @@ var wafMetrics = []Metric{
 	{Name: "edgefleet_waf_partial_total", Kind: KindCounter, Unit: "1", Description: "Requests of which a part was not inspected, by cause.", Labels: []string{"cause"}},
 	{Name: "edgefleet_waf_fail_policy_total", Kind: KindCounter, Unit: "1", Description: "Requests that were not wholly judged, by cause and by what the fail policy and the mode made of them: passed or refused.", Labels: []string{"cause", "outcome", "tenant"}},
 	{Name: "edgefleet_waf_rule_panics_total", Kind: KindCounter, Unit: "1", Description: "Panics of tenants' rules, each of which cost that rule alone, for one request.", Labels: []string{"tenant", "rule"}},
-	{Name: "edgefleet_waf_judge_seconds", Kind: KindHistogram, Unit: "s", Description: "Time to judge one request, without waiting for a slot."},
+	{Name: "edgefleet_waf_inspection_seconds", Kind: KindHistogram, Unit: "s", Description: "Time to judge one request, without waiting for a slot."},
 }
 
 // auditMetrics are about the audit chain as a member holds it.
@@ -177,7 +177,7 @@ var auditMetrics = []Metric{
 // apiMetrics are about the public API of a member.
 var apiMetrics = []Metric{
 	{Name: "edgefleet_api_requests_total", Kind: KindCounter, Unit: "1", Description: "Requests to the API by method and status.", Labels: []string{"method", "status"}},
-	{Name: "edgefleet_api_nodes_refused_total", Kind: KindCounter, Unit: "1", Description: "Requests of nodes that were refused because too many of all nodes together were under way at the member (api_node_concurrency)."},
+	{Name: "edgefleet_api_node_requests_rejected_total", Kind: KindCounter, Unit: "1", Description: "Requests of nodes that were refused because too many of all nodes together were under way at the member (api_node_concurrency)."},
 	{Name: "edgefleet_api_request_seconds", Kind: KindHistogram, Unit: "s", Description: "Time from a request to its answer; streams count when they end.", Labels: []string{"method"}},
 }
 

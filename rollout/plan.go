@@ -28,7 +28,7 @@ type Request struct {
 
 // Plan is the way of a release through a group.
 type Plan struct {
-	Turns []fleet.NodeUpdate `json:"turns"`
+	Turns []fleet.NodeUpdate `json:"node_updates"`
 	// Waves are those of the policy that have nodes.
 	Waves []fleet.WaveSpec `json:"waves"`
 	// Left are the nodes that do not get the release, and why.

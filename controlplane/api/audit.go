@@ -27,7 +27,7 @@ func (a *API) registerAudit() {
 	handle(a, op("audit-list", http.MethodGet, "/v1/audit", "Audit entries; a tenant sees its own", anyToken, fleet.PermAuditRead, fleet.DutyConsole), a.auditList)
 	handle(a, op("audit-export", http.MethodGet, "/v1/audit/export", "One part of a verifiable export of the audit log; a tenant gets its own entries", anyToken, fleet.PermAuditRead, fleet.DutyConsole), a.auditExport)
 	handle(a, op("audit-key", http.MethodGet, "/v1/audit/key", "The key that exports are verified with", anyToken, fleet.PermAuditRead, fleet.DutyConsole), a.auditKey)
-	handle(a, op("audit-held", http.MethodGet, "/v1/cluster/audit/held", "The audit segments that this member holds", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.auditHeld)
+	handle(a, op("audit-inventory", http.MethodGet, "/v1/cluster/audit/inventory", "The audit segments that this member holds", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.auditHeld)
 	handle(a, op("audit-segment", http.MethodGet, "/v1/cluster/audit/segments/{digest}", "A member fetches an audit segment", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.auditSegment)
 	for path, kind := range map[string]string{"/v1/audit/export": typeNDJSON, "/v1/cluster/audit/segments/{digest}": typeNDJSON} {
 		schema := &huma.Schema{Type: huma.TypeString, Format: "binary"}

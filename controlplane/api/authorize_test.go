@@ -189,7 +189,7 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 		{"rule-delete", nil, "DELETE", "/v1/tenants/red/rules/r1", nil, nil},
 		{"canary-set", nil, "POST", "/v1/groups/default/canary", client.CanarySet{BakeSeconds: 5}, nil},
 		{"tenant-quarantine", nil, "POST", "/v1/tenants/red/quarantine", nil, nil},
-		{"tenant-release", nil, "POST", "/v1/tenants/red/release", nil, nil},
+		{"tenant-unquarantine", nil, "POST", "/v1/tenants/red/unquarantine", nil, nil},
 		{"iplist-change", nil, "POST", "/v1/tenants/red/iplists/entries", client.ListsChange{Put: []client.ListPut{{Target: "192.0.2.1", List: fleet.ListDeny}}}, nil},
 		{"feed-stage", nil, "POST", "/v1/tenants/red/iplists/feeds/f1/chunks", client.FeedChunks{Chunks: iplist.Split([]netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")})}, nil},
 		{"feed-put", func() as { return op.with("If-None-Match", "*") }, "PUT", "/v1/tenants/red/iplists/feeds/f1", client.FeedWrite{List: fleet.ListDeny, Prefixes: []string{"192.0.2.0/24"}}, nil},
@@ -206,7 +206,7 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 		{"killswitch-on", nil, "POST", "/v1/killswitches", client.KillSwitchCreate{Type: fleet.KillEngine, ExpiresAt: time.Now().Add(time.Hour)}, nil},
 		{"killswitch-off", nil, "DELETE", "/v1/killswitches/engine", nil, nil},
 		{"join-token-create", nil, "POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode}, &nodeJoin},
-		{"edge-enrol", func() as { return f.at(0, "") }, "POST", "/v1/edge/enrol", func() any {
+		{"edge-enroll", func() as { return f.at(0, "") }, "POST", "/v1/edge/enroll", func() any {
 			r := enrolmentOf(t, nodeJoin.Secret, string(nodeCSR))
 			r.Node = "n1"
 			return r
@@ -236,12 +236,12 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 		{"cluster-transfer-leader", nil, "POST", "/v1/cluster/transfer-leader", client.LeaderTransfer{Reason: "work on the host"}, nil},
 		{"ruleset-publish", nil, "POST", "/v1/rulesets", ruleset(t, "1.0.0", "SecAction id:1", ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))), nil},
 		{"ruleset-withdraw", nil, "POST", "/v1/rulesets/1.0.0/withdraw", nil, nil},
-		{"release-hold", func() as { return f.at(0, "", f.memberCert("m1")) }, "POST", "/v1/cluster/releases", ruleset(t, "1.0.0", "SecAction id:1", nil), nil},
+		{"ruleset-stage", func() as { return f.at(0, "", f.memberCert("m1")) }, "POST", "/v1/cluster/releases", ruleset(t, "1.0.0", "SecAction id:1", nil), nil},
 		{"release-key-create", nil, "POST", "/v1/release-keys", nil, &online},
 		{"release-upload", nil, "POST", "/v1/release-files/" + string(fleet.DigestOf([]byte("program"))), "program", nil},
 		{"release-publish", nil, "POST", "/v1/releases", func() any { return repository(t, online, "1.0.0") }, nil},
 		{"release-promote", nil, "POST", "/v1/releases/1.0.0/promote", client.ReleasePromote{}, nil},
-		{"tenant-terms", func() as { return red().with("If-Match", "*") }, "PUT", "/v1/tenants/red/terms", fleet.UpdatePolicy{Ring: 1}, nil},
+		{"tenant-update-policy", func() as { return red().with("If-Match", "*") }, "PUT", "/v1/tenants/red/update-policy", fleet.UpdatePolicy{Ring: 1}, nil},
 		{"rollout-policy-update", nil, "POST", "/v1/groups/default/updates", func() any {
 			p := fleet.DefaultRolloutPolicy()
 			p.AllowOutage = true
@@ -252,19 +252,19 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 			return op
 		}, "POST", "/v1/rollouts/plan", client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}, nil},
 		{"rollout-start", nil, "POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}, &started},
-		{"rollout-act", nil, "POST", "/v1/rollouts/ROLLOUT/acts", client.RolloutAct{Act: "abort"}, nil},
+		{"rollout-action", nil, "POST", "/v1/rollouts/ROLLOUT/actions", client.RolloutAct{Act: "abort"}, nil},
 		{"node-upgrade", func() as {
 			f.host("n8", 8)
 			return f.at(0, f.groupOf("theirs", fleet.Hybrid, "n8"))
 		}, "POST", "/v1/nodes/upgrade", client.NodeUpgrade{Nodes: []fleet.NodeID{"n8"}, AllowOutage: true}, nil},
-		{"edge-host", func() as { return f.at(0, "", f.nodeCert("n7")) }, "POST", "/v1/edge/host", fleet.SupervisorReport{}, nil},
+		{"edge-supervisor-report", func() as { return f.at(0, "", f.nodeCert("n7")) }, "POST", "/v1/edge/supervisor", fleet.SupervisorReport{}, nil},
 		{"freeze-create", nil, "POST", "/v1/freezes", client.FreezeCreate{Expires: time.Now().Add(time.Hour)}, &frozen},
 		{"freeze-delete", nil, "DELETE", "/v1/freezes/FREEZE", nil, nil},
 		{"incident-open", nil, "POST", "/v1/incidents", fleet.IncidentSpec{Title: "the shop is slow", Severity: fleet.FindingHigh, HoldsRollouts: true}, &incident},
 		{"incident-advance", nil, "POST", "/v1/incidents/INCIDENT/state", client.IncidentAdvance{State: fleet.IncidentResolved}, nil},
 		{"finding-add", nil, "POST", "/v1/release-findings", client.ReleaseFindingAdd{Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical}, nil},
 		{"finding-close", nil, "POST", "/v1/release-findings/1.0.0/cve-2027-1/close", nil, nil},
-		{"release-end", nil, "POST", "/v1/releases/1.0.0/end", client.ReleaseEnd{At: time.Now()}, nil},
+		{"release-end", nil, "POST", "/v1/releases/1.0.0/end-of-life", client.ReleaseEnd{At: time.Now()}, nil},
 		{"group-rekey", nil, "POST", "/v1/groups/default/rekey", client.GroupRekey{}, nil},
 		{"kek-rotate", nil, "POST", "/v1/cluster/kek/rotate", nil, nil},
 		{"host-delete", nil, "DELETE", "/v1/tenants/red/hosts/a.example.com", nil, nil},
@@ -274,7 +274,7 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 			f.letGo()
 			return op
 		}, "DELETE", "/v1/tenants/red", nil, nil},
-		{"drill-begin", nil, "POST", "/v1/drills", client.DrillCreate{Kind: fleet.DrillLeaderLoss, Target: "m1", LoseMajority: true}, &drill},
+		{"drill-start", nil, "POST", "/v1/drills", client.DrillCreate{Kind: fleet.DrillLeaderLoss, Target: "m1", LoseMajority: true}, &drill},
 		{"member-crash", nil, "POST", "/v1/cluster/members/m1/crash", func() any { return client.MemberCrash{Drill: drill.ID} }, nil},
 		{"drill-update", nil, "PATCH", "/v1/drills/DRILL", func() any { return client.DrillUpdate{Drill: drill} }, nil},
 		{"incarnation-start", nil, "POST", "/v1/cluster/incarnations", client.IncarnationStart{Statement: f.signed(2)}, nil},

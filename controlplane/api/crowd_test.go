@@ -49,7 +49,7 @@ func TestAStampedeOfNodesLeavesRoomForOperators(t *testing.T) {
 	refused := map[string]answer{
 		"a poll":       late.call("POST", "/v1/edge/poll", report("n4")),
 		"a blob":       late.call("GET", "/v1/edge/blobs/sha256:"+strings.Repeat("0", 64), nil),
-		"an enrolment": f.at(0, "").call("POST", "/v1/edge/enrol", enrolment(t, "efn1.a.b.c")),
+		"an enrolment": f.at(0, "").call("POST", "/v1/edge/enroll", enrolment(t, "efn1.a.b.c")),
 		"a renewal":    f.at(0, "").call("POST", "/v1/edge/renew", map[string]string{}),
 	}
 	for name, got := range refused {
@@ -62,7 +62,7 @@ func TestAStampedeOfNodesLeavesRoomForOperators(t *testing.T) {
 	f.op().call("GET", "/v1/nodes", nil).want(200)
 	rec := httptest.NewRecorder()
 	f.members[0].tel.Handler().ServeHTTP(rec, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))
-	if want := "edgefleet_api_nodes_refused_total " + strconv.Itoa(len(refused)); !strings.Contains(rec.Body.String(), want) {
+	if want := "edgefleet_api_node_requests_rejected_total " + strconv.Itoa(len(refused)); !strings.Contains(rec.Body.String(), want) {
 		t.Errorf("the metrics lack %q", want)
 	}
 	release()

@@ -14,7 +14,7 @@ import (
 func (a *API) registerDrills() {
 	a.registerCrash()
 	handle(a, op("drill-list", http.MethodGet, "/v1/drills", "Drills and what they measured, the oldest first", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.drillList)
-	handle(a, op("drill-begin", http.MethodPost, "/v1/drills", "Begin a drill: a restore is carried out by the leader, and recorded; others by who asks", operators, fleet.PermClusterOperate, fleet.DutyContinuity).changes(command.TypeDrillPut), a.drillBegin)
+	handle(a, op("drill-start", http.MethodPost, "/v1/drills", "Begin a drill: a restore is carried out by the leader, and recorded; others by who asks", operators, fleet.PermClusterOperate, fleet.DutyContinuity).changes(command.TypeDrillPut), a.drillBegin)
 	handle(a, op("drill-show", http.MethodGet, "/v1/drills/{id}", "A drill", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.drillShow)
 	handle(a, op("drill-update", http.MethodPatch, "/v1/drills/{id}", "Write a drill's marker or its result", operators, fleet.PermClusterOperate, fleet.DutyContinuity).withRevision().changes(command.TypeDrillPut), a.drillUpdate)
 }

@@ -11,7 +11,7 @@ import (
 
 // registerEventPeers registers what members repair their event stores with.
 func (a *API) registerEventPeers() {
-	handle(a, op("events-held", http.MethodGet, "/v1/cluster/events/held", "How far this member's event store holds each boot of a node", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.eventsHeld)
+	handle(a, op("events-inventory", http.MethodGet, "/v1/cluster/events/inventory", "How far this member's event store holds each boot of a node", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.eventsHeld)
 	handle(a, op("events-part", http.MethodGet, "/v1/cluster/events/part", "A member fetches events that it missed, by node, boot and sequence numbers", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.eventsPart)
 }
 

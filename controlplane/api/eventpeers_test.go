@@ -21,7 +21,7 @@ func TestMembersFetchEventsOfEachOtherAndNobodyElseDoes(t *testing.T) {
 		want = append(want, e)
 		f.happened(e, 0)
 	}
-	const held, part = "/v1/cluster/events/held", "/v1/cluster/events/part?node=n1&boot=b1&from=2&to=900"
+	const held, part = "/v1/cluster/events/inventory", "/v1/cluster/events/part?node=n1&boot=b1&from=2&to=900"
 	member := f.at(0, "", f.memberCert("m2"))
 	var boots client.Page[events.Held]
 	member.call("GET", held, nil).want(200).into(&boots)

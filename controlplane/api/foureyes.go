@@ -41,7 +41,7 @@ var risky = map[string]func(a *API, in any) bool{
 		i, ok := in.(*Input[client.RolloutStart])
 		return ok && i.Body.Emergency // it reaches all nodes within minutes
 	},
-	"rollout-act": func(a *API, in any) bool {
+	"rollout-action": func(a *API, in any) bool {
 		i, ok := in.(*RolloutActInput)
 		if !ok || rollout.Act(i.Body.Act) != rollout.ActPromote {
 			return false

@@ -22,7 +22,7 @@ func fourEyes(t *testing.T) (f *fixture, alice, bob string) {
 	t.Helper()
 	f = open(t, 2)
 	alice, bob = f.person("alice", "", "administrator"), f.person("bob", "", "administrator")
-	f.op().call("PATCH", "/v1/access", map[string]any{"four_eyes": true}).want(200)
+	f.op().call("PATCH", "/v1/access", map[string]any{"two_person_approval": true}).want(200)
 	return f, alice, bob
 }
 
@@ -38,7 +38,7 @@ func (f *fixture) held(a answer) fleet.Approval {
 
 func TestTheRiskyActs(t *testing.T) {
 	raw, _ := spec(t)
-	want := []string{"access-update", "cluster-member-remove", "kek-rotate", "operator-role-create", "operator-user-create", "operator-user-enable", "operator-user-update", "rollout-act", "rollout-policy-update", "rollout-start", "snapshot-restore"}
+	want := []string{"access-update", "cluster-member-remove", "kek-rotate", "operator-role-create", "operator-user-create", "operator-user-enable", "operator-user-update", "rollout-action", "rollout-policy-update", "rollout-start", "snapshot-restore"}
 	var got []string
 	_, d := spec(t)
 	for _, methods := range d.Paths {
@@ -102,7 +102,7 @@ func TestARiskyActNeedsAnotherPerson(t *testing.T) {
 func TestWhatIsRiskyAndWhatIsNot(t *testing.T) {
 	f, alice, bob := fourEyes(t)
 	a := f.at(0, alice)
-	f.held(a.call("PATCH", "/v1/access", map[string]any{"four_eyes": false}))
+	f.held(a.call("PATCH", "/v1/access", map[string]any{"two_person_approval": false}))
 	f.held(a.call("POST", "/v1/users", client.UserCreate{ID: "eve", Roles: []fleet.RoleName{"administrator"}}))
 	f.held(a.call("POST", "/v1/roles", client.RoleCreate{Name: "r", Permissions: []fleet.Permission{fleet.PermApprovalsDecide}}))
 	rollout := client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0", Emergency: true}}
@@ -119,10 +119,10 @@ func TestWhatIsRiskyAndWhatIsNot(t *testing.T) {
 	f.held(a.call("POST", "/v1/users/bob/enable", nil))
 	a.call("POST", "/v1/approvals/"+string(promote.ID)+"/deny", nil).want(200) // her own: taken back
 	// Programs ask for nothing risky, nor does a token that somebody else knows.
-	f.op().call("PATCH", "/v1/access", map[string]any{"four_eyes": false}).want(403)
+	f.op().call("PATCH", "/v1/access", map[string]any{"two_person_approval": false}).want(403)
 	var known client.TokenCreated
 	f.op().call("POST", "/v1/tokens", client.TokenCreate{User: "alice"}).want(201).into(&known)
-	f.at(0, known.Secret).call("PATCH", "/v1/access", map[string]any{"four_eyes": false}).want(403)
+	f.at(0, known.Secret).call("PATCH", "/v1/access", map[string]any{"two_person_approval": false}).want(403)
 	var p client.Page[fleet.Approval]
 	a.call("GET", "/v1/approvals", nil).want(200).into(&p)
 	if len(p.Items) != 6 {
@@ -151,7 +151,7 @@ func TestNobodyAloneTakesAReleaseToAllNodesAtOnce(t *testing.T) {
 	var r fleet.NodeRollout
 	a.call("POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}).want(201).into(&r)
 	f.active(r.ID)
-	acts := "/v1/rollouts/" + string(r.ID) + "/acts"
+	acts := "/v1/rollouts/" + string(r.ID) + "/actions"
 	a.call("POST", acts, client.RolloutAct{Act: "promote"}).want(200)
 	a.call("POST", acts, client.RolloutAct{Act: "pause"}).want(200)
 	a.call("POST", acts, client.RolloutAct{Act: "resume"}).want(200)

@@ -66,18 +66,18 @@ func TestANodeThatMissedTheAnswerToItsEnrolmentAsksAgain(t *testing.T) {
 	renamed.Node = "another"
 	var answers [2]fleet.EnrollResponse
 	for i := range answers {
-		f.at(0, "").call("POST", "/v1/edge/enrol", first).want(201).into(&answers[i])
+		f.at(0, "").call("POST", "/v1/edge/enroll", first).want(201).into(&answers[i])
 	}
 	if answers[0].Node != answers[1].Node || answers[1].Certificate == "" {
 		t.Errorf("answered as %s, then as %s", answers[0].Node, answers[1].Node)
 	}
 	for name, r := range map[string]fleet.EnrollRequest{"another machine": other, "another key for secrets": stolen, "another name": renamed} {
-		if got := f.at(0, "").call("POST", "/v1/edge/enrol", r); got.status != 403 || !strings.Contains(string(got.body), "was used already") {
+		if got := f.at(0, "").call("POST", "/v1/edge/enroll", r); got.status != 403 || !strings.Contains(string(got.body), "was used already") {
 			t.Errorf("%s: %d %s", name, got.status, got.body)
 		}
 	}
 	f.at(0, f.operator).call("DELETE", "/v1/nodes/"+string(answers[0].Node), nil)
-	if got := f.at(0, "").call("POST", "/v1/edge/enrol", first); got.status != 403 {
+	if got := f.at(0, "").call("POST", "/v1/edge/enroll", first); got.status != 403 {
 		t.Errorf("a revoked node: %d %s", got.status, got.body)
 	}
 }
@@ -297,10 +297,10 @@ func TestTheLifeOfANode(t *testing.T) {
 	req.Node, req.CSR = "n1", string(csr)
 	late := req
 	late.Sent = late.Sent.Add(-2 * time.Minute)
-	f.at(1, "").call("POST", "/v1/edge/enrol", late).want(422)
+	f.at(1, "").call("POST", "/v1/edge/enroll", late).want(422)
 	var got fleet.EnrollResponse
-	f.at(1, "").call("POST", "/v1/edge/enrol", req).want(201).into(&got)
-	f.at(0, "").call("POST", "/v1/edge/enrol", enrolment(t, tok.Secret)).want(403) // the token admits one
+	f.at(1, "").call("POST", "/v1/edge/enroll", req).want(201).into(&got)
+	f.at(0, "").call("POST", "/v1/edge/enroll", enrolment(t, tok.Secret)).want(403) // the token admits one
 	keyPEM, err := mtls.EncodeKey(key)
 	must(t, err)
 	cert, err := tls.X509KeyPair([]byte(got.Certificate), keyPEM)

@@ -25,10 +25,10 @@ func (a *API) registerNodeReleases() {
 	handle(a, op("release-list", http.MethodGet, "/v1/releases", "Releases of the edge hosts' programs, the newest first", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.releaseList)
 	handle(a, op("release-repository", http.MethodGet, "/v1/releases/repository", "What people signed of releases, as it was published", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.releaseRepository)
 	handle(a, op("release-publish", http.MethodPost, "/v1/releases", "Publish what people signed of releases; no host runs a new one yet", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeNodeReleasesPut).answering(http.StatusOK), a.releasePublish)
-	handle(a, op("release-end", http.MethodPost, "/v1/releases/{version}/end", "Announce the end of a release's support", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeNodeReleasesPut).answering(http.StatusOK), a.releaseEnd)
+	handle(a, op("release-end", http.MethodPost, "/v1/releases/{version}/end-of-life", "Announce the end of a release's support", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeNodeReleasesPut).answering(http.StatusOK), a.releaseEnd)
 	handle(a, op("release-key-list", http.MethodGet, "/v1/release-keys", "Online keys, by which the control plane says which releases are the newest", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.releaseKeyList)
 	handle(a, op("release-key-create", http.MethodPost, "/v1/release-keys", "Make an online key; it signs when people name it in the root metadata", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeEntryPut), a.releaseKeyCreate)
-	handle(a, op("release-files-held", http.MethodGet, "/v1/cluster/release-files", "Which files of releases this member holds", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.releaseFilesHeld)
+	handle(a, op("release-files-inventory", http.MethodGet, "/v1/cluster/release-files", "Which files of releases this member holds", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.releaseFilesHeld)
 	handle(a, op("edge-update", http.MethodGet, "/v1/edge/updates/{name}", "A host fetches metadata or a manifest of releases", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).locally().ofTheCrowd(), a.update)
 	a.registerRings()
 	a.registerReleaseFindings()
@@ -79,7 +79,7 @@ func (a *API) releaseRepository(_ context.Context, _ *ReadQuery) (*Body[updates.
 
 // ReleasePublishInput is what people signed.
 type ReleasePublishInput struct {
-	Anew bool `query:"anew" doc:"publish it even if it does not follow what is published, because the keys before were lost: hosts need the new root metadata then"`
+	Anew bool `query:"reset" doc:"publish it even if it does not follow what is published, because the keys before were lost: hosts need the new root metadata then"`
 	Body updates.Repository
 }
 

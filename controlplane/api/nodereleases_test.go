@@ -125,8 +125,8 @@ func TestPublishingGoesForward(t *testing.T) {
 	op.call("POST", "/v1/releases", two).want(200)
 
 	end := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	op.call("POST", "/v1/releases/1.0.0/end", client.ReleaseEnd{At: end}).want(200)
-	op.call("POST", "/v1/releases/3.0.0/end", client.ReleaseEnd{At: end}).want(404)
+	op.call("POST", "/v1/releases/1.0.0/end-of-life", client.ReleaseEnd{At: end}).want(200)
+	op.call("POST", "/v1/releases/3.0.0/end-of-life", client.ReleaseEnd{At: end}).want(404)
 	var back updates.Repository
 	op.call("GET", "/v1/releases/repository", nil).want(200).into(&back)
 	op.call("POST", "/v1/releases", add(t, back, "1.2.0")).want(200)

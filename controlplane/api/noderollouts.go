@@ -25,7 +25,7 @@ func (a *API) registerNodeRollouts() {
 	handle(a, op("rollout-show", http.MethodGet, "/v1/rollouts/{id}", "A rollout, its nodes, verdicts and events", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutShow)
 	handle(a, op("rollout-plan", http.MethodPost, "/v1/rollouts/plan", "What a rollout would do; nothing changes", operators, fleet.PermNodesRead, fleet.DutyNodeUpdate).answering(http.StatusOK), a.rolloutPlan)
 	handle(a, write("rollout-start", http.MethodPost, "/v1/rollouts", "Start a rollout", command.TypeNodeRolloutStart), a.rolloutStart)
-	handle(a, op("rollout-act", http.MethodPost, "/v1/rollouts/{id}/acts", "Pause, resume, slow, promote, abort, retry or undo a rollout", anyToken, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(command.TypeNodeRolloutAdvance).answering(http.StatusOK), a.rolloutAct)
+	handle(a, op("rollout-action", http.MethodPost, "/v1/rollouts/{id}/actions", "Pause, resume, slow, promote, abort, retry or undo a rollout", anyToken, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(command.TypeNodeRolloutAdvance).answering(http.StatusOK), a.rolloutAct)
 	handle(a, op("node-upgrade", http.MethodPost, "/v1/nodes/upgrade", "A client has nodes that it runs itself take a release", anyToken, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(command.TypeNodeRolloutStart), a.nodeUpgrade)
 	handle(a, read("rollout-policy-show", "/v1/groups/{name}/updates", "How releases reach a node group, and which were good there"), a.updatesShow)
 	handle(a, write("rollout-policy-update", http.MethodPost, "/v1/groups/{name}/updates", "Say how releases reach a node group", command.TypeRolloutPolicyPut).answering(http.StatusOK), a.updatesPut)

@@ -56,7 +56,7 @@ func TestARolloutIsPlannedStartedAndDirected(t *testing.T) {
 	if r.State != fleet.NodeRolloutDraft || r.Reason != "ticket 7" || r.By == "" {
 		t.Errorf("%+v", r)
 	}
-	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/acts", client.RolloutAct{Act: "resume"}).want(409)
+	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAct{Act: "resume"}).want(409)
 	f.active(r.ID)
 	f.log.refuse = func(fleet.MemberID) error { // the leader is faster once
 		f.log.refuse = nil
@@ -66,7 +66,7 @@ func TestARolloutIsPlannedStartedAndDirected(t *testing.T) {
 		_, err := f.log.propose(command.Header{Time: c.LastObservedAt}, command.NodeRolloutAdvance{ID: r.ID, IfRevision: at.Revision, Change: c})
 		return err
 	}
-	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/acts", client.RolloutAct{Act: "pause"}).want(200)
+	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAct{Act: "pause"}).want(200)
 	var shown client.Rollout
 	op.call("GET", "/v1/rollouts/"+string(r.ID), nil).want(200).into(&shown)
 	if shown.State != fleet.NodeRolloutPaused || len(shown.Updates) != 4 || shown.Regions["n4"] == "" {
@@ -76,7 +76,7 @@ func TestARolloutIsPlannedStartedAndDirected(t *testing.T) {
 	// The canary's host asks what to do, and gets it signed.
 	canary := shown.Updates[0].Node
 	var set fleet.ManifestSet
-	f.at(0, "", f.nodeCert(canary)).call("POST", "/v1/edge/host", fleet.SupervisorReport{Platform: "linux/amd64"}).want(200).into(&set)
+	f.at(0, "", f.nodeCert(canary)).call("POST", "/v1/edge/supervisor", fleet.SupervisorReport{Platform: "linux/amd64"}).want(200).into(&set)
 	if set.Assignment == nil {
 		t.Fatal("the host is told nothing")
 	}
@@ -130,7 +130,7 @@ func TestAPatchPlanIsRolledOutByItsNameToHostsOfTheVendor(t *testing.T) {
 	if a, ok := f.members[0].state.Read().Assignment("n1"); !ok || a.Kind != fleet.ReleaseHostPatch || a.Release != "july" || a.Digest != plan.Release.Digest {
 		t.Errorf("the host is to %+v", a)
 	}
-	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/acts", client.RolloutAct{Act: "undo"}).want(409)
+	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAct{Act: "undo"}).want(409)
 
 	op.with("If-None-Match", "*").call("PUT", "/v1/groups/theirs", `{"form":"hybrid"}`).want(200)
 	ask.Group = "theirs"

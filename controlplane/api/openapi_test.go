@@ -90,7 +90,7 @@ func TestTheCommittedDescriptionIsTheOneOfTheCode(t *testing.T) {
 }
 
 // changesNothing lists the operations other than GET that leave no audit entry; a drill names the members that it kills.
-var changesNothing = []string{"trigger-test", "feed-stage", "host-check", "rule-test", "integration-test", "rule-explain", "rule-impact", "mask-test", "edge-poll", "edge-host", "rollout-plan", "cluster-settle", "cluster-token-uses", "member-crash", "release-hold", "release-upload"}
+var changesNothing = []string{"trigger-test", "feed-stage", "host-check", "rule-test", "integration-test", "rule-explain", "rule-impact", "mask-test", "edge-poll", "edge-supervisor-report", "rollout-plan", "cluster-settle", "cluster-token-uses", "member-crash", "ruleset-stage", "release-upload"}
 
 func TestEveryOperationSaysWhoMayCallItWithWhichPermissionAndWhichDutyItExercises(t *testing.T) {
 	_, d := spec(t)
@@ -124,7 +124,7 @@ func TestEveryOperationSaysWhoMayCallItWithWhichPermissionAndWhichDutyItExercise
 			} else if _, ok := op.Security[0][security]; !ok && security != "" {
 				t.Errorf("%s: scope %q, security %v", what, op.Scope, op.Security)
 			}
-			if strings.Contains(op.Scope, "tenant's") != strings.Contains(path, "{tenant}") && !slices.Contains([]string{"tenant-update", "tenant-delete", "tenant-quarantine", "tenant-release"}, op.ID) {
+			if strings.Contains(op.Scope, "tenant's") != strings.Contains(path, "{tenant}") && !slices.Contains([]string{"tenant-update", "tenant-delete", "tenant-quarantine", "tenant-unquarantine"}, op.ID) {
 				t.Errorf("%s: scope %q does not fit the path", what, op.Scope)
 			}
 			silent := method == "get" || slices.Contains(changesNothing, op.ID)
@@ -188,7 +188,7 @@ func TestTheSchemasSayWhatIsOnTheWire(t *testing.T) {
 	}{
 		{"NodeIdentity", "hpke", "string base64"},
 		{"SignedHead", "signature", "string base64"},
-		{"Cluster", "head_keys", "list of string base64"},
+		{"Cluster", "manifest_keys", "list of string base64"},
 		{"EnrolRequest", "addresses", "list of string ip"},
 		{"TenantSpec", "allowed_origins", "list of string"},
 		{"AuditEntry", "time", "string date-time"},

@@ -107,8 +107,8 @@ func TestWhoOwnsTheNodesUpgradesThem(t *testing.T) {
 		t.Errorf("the node is told %+v", a)
 	}
 	f.at(0, edge).call("GET", path, nil).want(404)
-	f.op().call("POST", path+"/acts", client.RolloutAct{Act: "abort"}).want(403)
-	f.at(0, hybrid).call("POST", path+"/acts", client.RolloutAct{Act: "abort"}).want(200)
+	f.op().call("POST", path+"/actions", client.RolloutAct{Act: "abort"}).want(403)
+	f.at(0, hybrid).call("POST", path+"/actions", client.RolloutAct{Act: "abort"}).want(200)
 }
 
 func TestWhoOwnsTheNodesHasThemTakeManagedRules(t *testing.T) {
@@ -147,7 +147,7 @@ func TestAReleaseWithACriticalHoleNeedsAReason(t *testing.T) {
 	op.call("POST", "/v1/rollouts", start).want(422)
 	op.with("Edgefleet-Reason", "it closes a worse one").call("POST", "/v1/rollouts", start).want(201)
 	last := f.audit()[len(f.audit())-1]
-	if last.Reason != "it closes a worse one" || !strings.Contains(string(last.After), `"despite":["cve-2027-1"]`) {
+	if last.Reason != "it closes a worse one" || !strings.Contains(string(last.After), `"ignored_findings":["cve-2027-1"]`) {
 		t.Errorf("the audit log says %s: %s", last.Reason, last.After)
 	}
 	op.call("POST", "/v1/release-findings/1.0.0/cve-2027-1/close", nil).want(422)
@@ -174,10 +174,10 @@ func TestAHostThatIsTooOldDoesNotJoinAndIsToldWhy(t *testing.T) {
 	f.op().call("POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode}).want(201).into(&token)
 	asks := enrolment(t, token.Secret)
 	for _, asks.Software = range []string{"1.0.0", "v0.9.0"} {
-		if got := f.at(0, "").call("POST", "/v1/edge/enrol", asks).want(403); !strings.Contains(got.Detail, "too old: the support of 1.0.0 ended on") {
+		if got := f.at(0, "").call("POST", "/v1/edge/enroll", asks).want(403); !strings.Contains(got.Detail, "too old: the support of 1.0.0 ended on") {
 			t.Errorf("%s: %s", asks.Software, got.Detail)
 		}
 	}
 	asks.Software = "1.1.0"
-	f.at(0, "").call("POST", "/v1/edge/enrol", asks).want(201) // with the same token
+	f.at(0, "").call("POST", "/v1/edge/enroll", asks).want(201) // with the same token
 }

@@ -131,7 +131,7 @@ func TestFailedAuthenticationsAreSlowedDown(t *testing.T) {
 		t.Errorf("got %d %s, Retry-After %q", last.status, last.Kind, s)
 	}
 	// Join tokens count too, and are refused alike.
-	f.at(0, "").call("POST", "/v1/edge/enrol", enrolment(t, "efn1.a.b.c")).want(429)
+	f.at(0, "").call("POST", "/v1/edge/enroll", enrolment(t, "efn1.a.b.c")).want(429)
 }
 
 func TestAPanicCostsItsRequestOnly(t *testing.T) {

@@ -20,7 +20,7 @@ func (a *API) registerReleases() {
 	handle(a, op("ruleset-publish", http.MethodPost, "/v1/rulesets", "Publish a signed release of the managed rules; no node runs it yet", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeReleasePut), a.rulesetPublish)
 	handle(a, op("ruleset-file", http.MethodGet, "/v1/rulesets/{version}", "A release of the managed rules as it was published", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.rulesetFile)
 	handle(a, op("ruleset-withdraw", http.MethodPost, "/v1/rulesets/{version}/withdraw", "Withdraw a release: groups that run it go back, and no node loads it again", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeReleaseWithdraw).answering(http.StatusOK), a.rulesetWithdraw)
-	handle(a, op("release-hold", http.MethodPost, "/v1/cluster/releases", "A member hands over the content of a release", membersOnly, fleet.PermMember, fleet.DutyCloud).locally().answering(http.StatusOK), a.releaseHold)
+	handle(a, op("ruleset-stage", http.MethodPost, "/v1/cluster/releases", "A member hands over the content of a release", membersOnly, fleet.PermMember, fleet.DutyCloud).locally().answering(http.StatusOK), a.releaseHold)
 	handle(a, op("release-content", http.MethodGet, "/v1/cluster/releases/{digest}", "A member fetches the content of a release", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.releaseContent)
 	a.huma.OpenAPI().Paths["/v1/cluster/releases/{digest}"].Get.Responses["200"].Content = map[string]*huma.MediaType{typeBlob: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
 }

@@ -14,7 +14,7 @@ import (
 
 func (a *API) registerRings() {
 	handle(a, op("release-promote", http.MethodPost, "/v1/releases/{version}/promote", "Open a release to the node groups of the next ring", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeNodeReleasesPut).answering(http.StatusOK), a.releasePromote)
-	handle(a, op("tenant-terms", http.MethodPut, "/v1/tenants/{tenant}/terms", "A customer with a node group of its own says when rollouts may reach it: ring, windows, hold and pin", tenantOwn, fleet.PermNodesWrite, fleet.DutyConsole).changes(command.TypeTenantPut).withRevision(), a.tenantTerms)
+	handle(a, op("tenant-update-policy", http.MethodPut, "/v1/tenants/{tenant}/update-policy", "A customer with a node group of its own says when rollouts may reach it: ring, windows, hold and pin", tenantOwn, fleet.PermNodesWrite, fleet.DutyConsole).changes(command.TypeTenantPut).withRevision(), a.tenantTerms)
 }
 
 // ReleasePromoteInput names a release that goes on to the next ring.

@@ -50,13 +50,13 @@ func TestAReleaseIsPromotedRingByRingAndHeld(t *testing.T) {
 	op.call("POST", promote, `{}`).want(409)
 	bank.call("POST", promote, `{}`).want(403)
 	op.call("POST", promote, client.ReleasePromote{Despite: true}).want(200)
-	if last := f.audit()[len(f.audit())-1]; !strings.Contains(string(last.After), `"despite":["cve-2027-1"]`) {
+	if last := f.audit()[len(f.audit())-1]; !strings.Contains(string(last.After), `"ignored_findings":["cve-2027-1"]`) {
 		t.Errorf("the audit log says %s", last.After)
 	}
 	f.inTheWay("1.0.0", false, "")
 
 	// The later ring wins; an empty one is passed, and the bank's is not.
-	bank.call("PUT", "/v1/tenants/bank/terms", fleet.UpdatePolicy{Ring: 2}).want(200)
+	bank.call("PUT", "/v1/tenants/bank/update-policy", fleet.UpdatePolicy{Ring: 2}).want(200)
 	f.inTheWay("1.0.0", false, "is in ring 2")
 	op.call("POST", promote, client.ReleasePromote{Despite: true}).want(200)
 	op.call("POST", promote, client.ReleasePromote{Despite: true}).want(409)
@@ -67,7 +67,7 @@ func TestAReleaseIsPromotedRingByRingAndHeld(t *testing.T) {
 }
 
 func TestACustomerHasASayInRolloutsToNodesThatItHasToItself(t *testing.T) {
-	const terms = "/v1/tenants/bank/terms"
+	const terms = "/v1/tenants/bank/update-policy"
 	f, bank := dedicated(t)
 	later := time.Now().UTC().AddDate(0, 0, 3)
 	bank.call("PUT", terms, fleet.UpdatePolicy{Windows: []fleet.Window{{Owner: fleet.Client, Days: []time.Weekday{later.Weekday()}, To: 60}}}).want(200)

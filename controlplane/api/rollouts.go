@@ -15,7 +15,7 @@ func (a *API) registerRollouts() {
 	handle(a, op("canary-set", http.MethodPost, "/v1/groups/{name}/canary", "Set for how long one node runs a tenant's change before the others get it", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeCanaryPolicyPut).answering(http.StatusOK), a.canarySet)
 	handle(a, op("change-list", http.MethodGet, "/v1/changes", "Tenants whose own changes not every node runs", operators, fleet.PermTenantsRead, fleet.DutyOperating), a.changeList)
 	handle(a, op("tenant-quarantine", http.MethodPost, "/v1/tenants/{tenant}/quarantine", "Keep the nodes at what they run of a tenant, whatever it changes", operators, fleet.PermTenantsWrite, fleet.DutyOperating).changes(command.TypeTenantQuarantine).answering(http.StatusOK), a.tenantQuarantine)
-	handle(a, op("tenant-release", http.MethodPost, "/v1/tenants/{tenant}/release", "Let a tenant's changes go on, by way of the canary", operators, fleet.PermTenantsWrite, fleet.DutyOperating).changes(command.TypeTenantQuarantine).answering(http.StatusOK), a.tenantRelease)
+	handle(a, op("tenant-unquarantine", http.MethodPost, "/v1/tenants/{tenant}/unquarantine", "Let a tenant's changes go on, by way of the canary", operators, fleet.PermTenantsWrite, fleet.DutyOperating).changes(command.TypeTenantQuarantine).answering(http.StatusOK), a.tenantRelease)
 }
 
 func (a *API) canaryShow(_ context.Context, in *GroupRead) (*Body[fleet.CanaryPolicy], error) {

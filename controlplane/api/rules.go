@@ -150,7 +150,7 @@ type RulesetStatusInput struct {
 	TenantPath
 	Kind string `query:"kind" enum:"config,ruleset,certs,lists" default:"ruleset" doc:"kind of head"`
 	ReadQuery
-	Brief bool `query:"brief" doc:"count the nodes that wait, and do not list them: for who asks often of a large group"`
+	Brief bool `query:"summary" doc:"count the nodes that wait, and do not list them: for who asks often of a large group"`
 }
 
 func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[client.RulesetStatus], error) {

@@ -50,7 +50,7 @@ func (d directory) within(ctx context.Context, call func() error) error {
 }
 
 func (d directory) hangs(ctx context.Context) error {
-	return fleet.NewError(fleet.ErrTimeout, "backup.to", "the directory of the backups, %s, did not answer in time (%v): is its mount there?", d.path, ctx.Err())
+	return fleet.NewError(fleet.ErrTimeout, "backup.destination", "the directory of the backups, %s, did not answer in time (%v): is its mount there?", d.path, ctx.Err())
 }
 
 // Put implements Target.

@@ -54,9 +54,9 @@ func (p Place) url() (*url.URL, error) {
 	u, err := url.Parse(p.To)
 	switch {
 	case err != nil:
-		return nil, fleet.Invalid("backup.to", "%.200q is not a URL such as file:///var/backups/edgefleet or s3://bucket/prefix", p.To)
+		return nil, fleet.Invalid("backup.destination", "%.200q is not a URL such as file:///var/backups/edgefleet or s3://bucket/prefix", p.To)
 	case u.User != nil || u.RawQuery != "" || u.Fragment != "":
-		return nil, fleet.Invalid("backup.to", "backup.to holds more than a place: keys belong in backup.credentials_file")
+		return nil, fleet.Invalid("backup.destination", "backup.destination holds more than a place: keys belong in backup.credentials_file")
 	case u.Scheme == "file" && u.Host == "" && filepath.IsAbs(u.Path) && u.Path != "/":
 		return u, nil
 	case u.Scheme == "s3" && u.Host != "", u.Scheme == "https" && strings.Trim(u.Path, "/") != "":
@@ -68,7 +68,7 @@ func (p Place) url() (*url.URL, error) {
 		}
 		return u, nil
 	}
-	return nil, fleet.Invalid("backup.to", "%.200q is neither file:///directory, s3://bucket/prefix nor https://service/bucket/prefix", p.To)
+	return nil, fleet.Invalid("backup.destination", "%.200q is neither file:///directory, s3://bucket/prefix nor https://service/bucket/prefix", p.To)
 }
 
 // Open prepares the target of p. It asks nobody yet, nor for the credentials: without them a member starts too.
@@ -91,7 +91,7 @@ func (p Place) Open() (Target, error) {
 	name, prefix, _ := strings.Cut(bucket, "/")
 	c, err := minio.New(endpoint, &minio.Options{Creds: credentials.New(p), Secure: true, Region: p.Region, Transport: transport, MaxRetries: attempts})
 	if err != nil {
-		return nil, fleet.Invalid("backup.to", "%s: %v", p.To, err)
+		return nil, fleet.Invalid("backup.destination", "%s: %v", p.To, err)
 	}
 	return bucketTarget{c, name, prefix}, nil
 }

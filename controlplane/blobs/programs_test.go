@@ -75,7 +75,7 @@ func TestAMemberGetsWhatIsListedAndForgetsWhatIsNot(t *testing.T) {
 	go func() { ended <- p.Run(ctx) }()
 	tx := s.Write()
 	tx.PutNodeReleases(updates.Published{ID: updates.PublishedID, Repository: updates.Repository{Manifests: map[string][]byte{
-		"1.0.0": []byte(`{"version":"1.0.0","programs":{"linux/amd64":{"worker":{"digest":"` + string(d) + `","size":3}}}}`),
+		"1.0.0": []byte(`{"version":"1.0.0","binaries":{"linux/amd64":{"worker":{"digest":"` + string(d) + `","size":3}}}}`),
 	}}})
 	tx.Commit()
 	deadline := time.NewTimer(30 * time.Second)

@@ -83,7 +83,7 @@ type (
 
 	// AccessUpdate changes what is set.
 	AccessUpdate struct {
-		FourEyes     *bool `json:"four_eyes,omitempty" doc:"risky acts wait for a second person"`
+		FourEyes     *bool `json:"two_person_approval,omitempty" doc:"risky acts wait for a second person"`
 		MaxTokenDays *int  `json:"max_token_days,omitempty" doc:"longest life of a person's token"`
 	}
 

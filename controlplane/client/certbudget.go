@@ -9,7 +9,7 @@ import (
 type (
 	// CertBudget is what may still be asked of the certificate authorities, by what was counted in the state.
 	CertBudget struct {
-		Authorities []AuthorityBudget `json:"authorities"`
+		Authorities []AuthorityBudget `json:"cas"`
 		// Waiting counts the orders that wait for a budget or a limit of an authority.
 		Waiting int `json:"waiting"`
 	}
@@ -37,7 +37,7 @@ type (
 		Used  int `json:"used"`
 		Limit int `json:"limit,omitempty"`
 		// Free is when it is used less, if it is spent.
-		Free time.Time `json:"free,omitzero"`
+		Free time.Time `json:"available_at,omitzero"`
 	}
 
 	// NamedBudget is the budget of one name.

@@ -33,13 +33,13 @@ type (
 	// ListChecked says which list an address is on, and why.
 	ListChecked struct {
 		Address string       `json:"address"`
-		Place   iplist.Place `json:"place" doc:"as the question had it: nodes know more by their databases"`
+		Place   iplist.Place `json:"location" doc:"as the question had it: nodes know more by their databases"`
 		List    fleet.IPList `json:"list,omitempty" doc:"none, if it is on no list"`
 		// Entries and Feeds are all that cover the address and have not ended.
 		Entries []fleet.ListEntry `json:"entries"`
 		Feeds   []FeedCovers      `json:"feeds"`
 		// Places counts the entries that name places of which the question says nothing.
-		Places int `json:"places,omitempty" doc:"entries that name countries and the like, which only nodes can judge"`
+		Places int `json:"location_entries,omitempty" doc:"entries that name countries and the like, which only nodes can judge"`
 	}
 	// FeedCovers is a feed that covers an address, and by what.
 	FeedCovers struct {
@@ -74,6 +74,6 @@ type (
 		Address string `json:"address"`
 		Count   int    `json:"count"`
 		// Spared: it is on the allowlist.
-		Spared bool `json:"spared,omitempty"`
+		Spared bool `json:"allowlisted,omitempty"`
 	}
 )

@@ -22,7 +22,7 @@ type (
 	ReleaseKey struct {
 		Key       string    `json:"key" doc:"public half, base64"`
 		CreatedAt time.Time `json:"created_at"`
-		Signs     bool      `json:"signs" doc:"the root metadata that is published names it"`
+		Signs     bool      `json:"trusted" doc:"the root metadata that is published names it"`
 	}
 	// FilesHeld are the files of releases that a member holds, of those that are listed.
 	FilesHeld struct {

@@ -25,7 +25,7 @@ type (
 		RolloutRequest
 		Plan      string `json:"plan,omitempty" doc:"id of the plan that was looked at; refused if another would come of it now"`
 		Supersede bool   `json:"supersede,omitempty" doc:"end the group's other rollouts; else this one waits for them"`
-		Despite   bool   `json:"despite_findings,omitempty" doc:"although critical findings of the release are open; needs a reason"`
+		Despite   bool   `json:"ignore_findings,omitempty" doc:"although critical findings of the release are open; needs a reason"`
 	}
 	// NodeUpgrade has nodes take a release, for the client who runs them.
 	NodeUpgrade struct {
@@ -34,7 +34,7 @@ type (
 		Ruleset     bool           `json:"ruleset,omitempty" doc:"the release is of the managed rules, and nodes are all of their group"`
 		AllowOutage bool           `json:"allow_outage,omitempty" doc:"also a node that is the only one of its region"`
 		Supersede   bool           `json:"supersede,omitempty" doc:"end the upgrade that goes on; else this one waits for it"`
-		Despite     bool           `json:"despite_findings,omitempty" doc:"although critical findings of the release are open; needs a reason"`
+		Despite     bool           `json:"ignore_findings,omitempty" doc:"although critical findings of the release are open; needs a reason"`
 	}
 	// ReleaseFindingAdd records a vulnerability of a release.
 	ReleaseFindingAdd struct {
@@ -49,11 +49,11 @@ type (
 		Group    fleet.GroupName     `json:"group"`
 		Release  fleet.ListedRelease `json:"release"`
 		Waves    []fleet.WaveSpec    `json:"waves"`
-		Turns    []RolloutTurn       `json:"turns"`
+		Turns    []RolloutTurn       `json:"node_updates"`
 		Left     []LeftNode          `json:"left,omitempty" doc:"nodes that do not get the release"`
 		Blockers []string            `json:"blockers,omitempty" doc:"why it cannot start"`
-		Waits    string              `json:"waits,omitempty" doc:"what it would wait for now"`
-		Back     string              `json:"back,omitempty" doc:"what a rollback goes to"`
+		Waits    string              `json:"waiting_for,omitempty" doc:"what it would wait for now"`
+		Back     string              `json:"rollback,omitempty" doc:"what a rollback goes to"`
 		Expected int                 `json:"expected_seconds" doc:"how long it takes if nothing holds it"`
 	}
 	// LeftNode is a node that does not get a release.
@@ -70,17 +70,17 @@ type (
 	Rollout struct {
 		fleet.NodeRollout
 		Regions map[fleet.NodeID]fleet.RegionName `json:"regions"`
-		Waits   string                            `json:"waits,omitempty" doc:"what it waits for before more nodes switch"`
+		Waits   string                            `json:"waiting_for,omitempty" doc:"what it waits for before more nodes switch"`
 	}
 	// RolloutAct is what people ask of a rollout.
 	RolloutAct struct {
-		Act   string     `json:"act" enum:"pause,resume,promote,abort,retry,undo,slow"`
+		Act   string     `json:"action" enum:"pause,resume,promote,abort,retry,undo,slow"`
 		Pace  fleet.Pace `json:"pace,omitzero" doc:"slow: fewer nodes at one time, or a longer bake"`
 		Waves int        `json:"waves,omitempty" minimum:"0" maximum:"100" doc:"promote: how many waves, with the canary, need no verdict; 0 is the one that goes on"`
 	}
 	// ReleasePromote opens a release to the next ring.
 	ReleasePromote struct {
-		Despite bool `json:"despite_findings,omitempty" doc:"although critical findings of the release are open; needs a reason"`
+		Despite bool `json:"ignore_findings,omitempty" doc:"although critical findings of the release are open; needs a reason"`
 	}
 	// FreezeCreate holds rollouts.
 	FreezeCreate struct {

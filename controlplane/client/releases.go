@@ -6,5 +6,5 @@ import "github.com/edgefleet/edgefleet/fleet"
 type ManagedRelease struct {
 	fleet.ReleaseRecord
 	Groups []fleet.GroupName `json:"groups" doc:"node groups that run it"`
-	Trials []fleet.GroupName `json:"trials,omitempty" doc:"node groups of which some nodes run it"`
+	Trials []fleet.GroupName `json:"canary_groups,omitempty" doc:"node groups of which some nodes run it"`
 }

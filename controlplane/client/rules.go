@@ -28,7 +28,7 @@ type (
 		Request sample.Request `json:"request"`
 		Source  rules.Source   `json:"source,omitempty" enum:",allow,deny,gray" doc:"IP list that the client would be on, whatever its address"`
 		Client  string         `json:"client,omitempty" maxLength:"64" doc:"address of the client: the tenant's IP lists say which one it is on"`
-		Place   iplist.Place   `json:"place,omitzero" doc:"where the address is, if the lists name countries and the like"`
+		Place   iplist.Place   `json:"location,omitzero" doc:"where the address is, if the lists name countries and the like"`
 		Limited bool           `json:"limited,omitempty" doc:"the client has used up the rate limits that the request is counted by"`
 	}
 	// RuleExplanation is how a node judges the request.
@@ -147,7 +147,7 @@ type (
 	RuleTouched struct {
 		Days    int     `json:"days"`
 		Events  int     `json:"events" doc:"hits that were looked at, with those that events stand for"`
-		Touched int     `json:"touched" doc:"hits that it would have taken out"`
+		Touched int     `json:"matched_hits" doc:"hits that it would have taken out"`
 		Share   float64 `json:"share"`
 		// Partial: there are more events; the newest were looked at.
 		Partial bool `json:"partial,omitempty"`

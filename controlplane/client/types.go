@@ -196,7 +196,7 @@ type (
 		Healthy bool   `json:"healthy"`
 		Detail  string `json:"detail,omitempty" doc:"what is wrong"`
 		// Behind is how many entries it lacks of the leader's log.
-		Behind uint64     `json:"behind"`
+		Behind uint64     `json:"lag_entries"`
 		Stats  *RaftStats `json:"stats,omitempty"`
 	}
 	// RaftStats is how a member stands in Raft, by its own account.

@@ -126,11 +126,11 @@ type (
 		ID       fleet.NodeID       `json:"id"`
 		Observed fleet.NodeObserved `json:"observed"`
 		// OtherHeadsStay says that Observed has only the heads that changed. Heads are most of a report, and as a rule one changes or none.
-		OtherHeadsStay bool `json:"other_heads_stay,omitempty"`
+		OtherHeadsStay bool `json:"partial_manifests,omitempty"`
 	}
 	// HeadsAdvance moves heads, each to the generation after its current one.
 	HeadsAdvance struct {
-		Heads []HeadAdvance `json:"heads"`
+		Heads []HeadAdvance `json:"manifests"`
 	}
 	// HeadAdvance is one new head.
 	HeadAdvance struct {

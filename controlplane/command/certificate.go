@@ -41,7 +41,7 @@ type (
 		Attempts    int       `json:"attempts,omitempty"`
 		NextAttempt time.Time `json:"next_attempt,omitzero"`
 		Problem     string    `json:"problem,omitempty"`
-		Forget      bool      `json:"forget,omitempty"`
+		Forget      bool      `json:"delete_key,omitempty"`
 	}
 )
 

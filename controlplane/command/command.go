@@ -31,7 +31,7 @@ type Header struct {
 	// Approval is the approval that the command carries out: it counts once.
 	Approval fleet.ApprovalID `json:"approval,omitempty"`
 	// Once makes the command take effect once, with every other one of the same caller and key.
-	Once *Once `json:"once,omitempty"`
+	Once *Once `json:"idempotency,omitempty"`
 }
 
 // Once is the idempotency key of a command.

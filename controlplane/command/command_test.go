@@ -281,7 +281,7 @@ func TestAnIdempotencyKeyIsInTheHeaderAndOnlyThen(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const want = `"once":{"caller":"token/tok-1","key":"k","request":"sum","expires":"2026-11-06T01:02:03Z"}}`
+	const want = `"idempotency":{"caller":"token/tok-1","key":"k","request":"sum","expires":"2026-11-06T01:02:03Z"}}`
 	if !bytes.Contains(got, []byte(want)) {
 		t.Errorf("the encoding changed: %s", got)
 	}

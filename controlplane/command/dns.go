@@ -16,7 +16,7 @@ type (
 	// passed over: the leader looks again.
 	DNSSetsPut struct {
 		Sets []fleet.DNSSet `json:"sets,omitempty"`
-		Gone []string       `json:"gone,omitempty"`
+		Gone []string       `json:"removed,omitempty"`
 	}
 )
 

@@ -39,7 +39,7 @@ type (
 	EntryReseal struct {
 		Key string `json:"key"`
 		// Was is the digest of the value that it replaces.
-		Was   fleet.Digest `json:"was"`
+		Was   fleet.Digest `json:"previous_digest"`
 		Value []byte       `json:"value"`
 	}
 )

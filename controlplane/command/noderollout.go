@@ -10,7 +10,7 @@ type (
 		// Supersede ends the group's other rollouts.
 		Supersede bool `json:"supersede,omitempty"`
 		// Despite starts it although critical findings of the release are open; the header has the reason.
-		Despite bool `json:"despite,omitempty"`
+		Despite bool `json:"ignored_findings,omitempty"`
 	}
 	// NodeRolloutAdvance moves a rollout on, and gives the nodes the assignments that follow from it. Answers
 	// fleet.NodeRollout without its nodes.
@@ -19,7 +19,7 @@ type (
 		// IfRevision is the revision that the change was decided from.
 		IfRevision uint64 `json:"if_revision"`
 		// Act is what people asked for; empty if the leader goes on by itself.
-		Act    string              `json:"act,omitempty"`
+		Act    string              `json:"action,omitempty"`
 		Change fleet.RolloutChange `json:"change"`
 	}
 	// RolloutPolicyPut says how releases reach a group's nodes, whether that was said before or not. Answers

@@ -6,10 +6,10 @@ type (
 	// OrderProgress stores how far an order is with the CA, before the next thing is asked of it. Answers fleet.Order.
 	OrderProgress struct {
 		ID    fleet.OrderID `json:"id"`
-		Asked bool          `json:"asked,omitempty"`
+		Asked bool          `json:"submitted,omitempty"`
 		URL   string        `json:"url,omitempty"`
 		// Authority is the directory of the CA. With it, and no URL, an order is counted.
-		Authority string `json:"authority,omitempty"`
+		Authority string `json:"ca,omitempty"`
 	}
 	// RenewalPlan stores when a certificate is to be renewed.
 	RenewalPlan struct {

@@ -21,7 +21,7 @@ type (
 	}
 	// CanaryHeadsAdvance gives canaries heads of their own, each one generation after that of its group.
 	CanaryHeadsAdvance struct {
-		Heads []CanaryHeadAdvance `json:"heads"`
+		Heads []CanaryHeadAdvance `json:"manifests"`
 	}
 	// CanaryHeadAdvance is one new head of a canary.
 	CanaryHeadAdvance struct {

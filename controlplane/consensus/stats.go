@@ -76,6 +76,6 @@ func applySeconds(tel *observability.Telemetry) func(time.Duration) {
 
 // refusals returns what counts connections to the Raft port that were not from members.
 func refusals(tel *observability.Telemetry) func() {
-	c := tel.Counter("edgefleet_raft_refused_connections_total")
+	c := tel.Counter("edgefleet_raft_rejected_connections_total")
 	return func() { c.Add(context.Background(), 1) }
 }

@@ -100,7 +100,7 @@ func TestOnlyMembersOfTheClusterConnect(t *testing.T) {
 		})
 	}
 	eventually(t, "refused connections were counted", func() bool {
-		return scrape(t, m.tel)("edgefleet_raft_refused_connections_total 5")
+		return scrape(t, m.tel)("edgefleet_raft_rejected_connections_total 5")
 	})
 }
 
@@ -114,7 +114,7 @@ func TestAMemberDoesNotReplicateToAnImpostor(t *testing.T) {
 	}
 	apply(t, ms[0], "secret")
 	eventually(t, "the leader tried to reach the impostor", func() bool {
-		return scrape(t, impostor.tel)("edgefleet_raft_refused_connections_total")
+		return scrape(t, impostor.tel)("edgefleet_raft_rejected_connections_total")
 	})
 	if impostor.fsm.holds("secret")() || impostor.Stats().LastIndex != 0 {
 		t.Error("an impostor received entries")

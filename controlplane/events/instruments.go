@@ -22,7 +22,7 @@ func newInstruments(t *observability.Telemetry) instruments {
 		rejectedTotal: t.Counter("edgefleet_events_rejected_total"),
 		missedTotal:   t.Counter("edgefleet_events_missed_total"),
 		tailSkipped:   t.Counter("edgefleet_events_tail_skipped_total"),
-		put:           t.Histogram("edgefleet_events_put_seconds"),
+		put:           t.Histogram("edgefleet_events_write_seconds"),
 	}
 	for _, r := range reasons {
 		m.rejectedTotal.Add(context.Background(), 0, byReason(r))

@@ -242,7 +242,7 @@ func (p *processor) accessPut(b *command.AccessPut) (any, error) {
 	}
 	if policy.TwoPersonApproval && !before.TwoPersonApproval {
 		if n := p.approvers(); n < 2 {
-			return nil, fleet.NewError(fleet.ErrConflict, "four_eyes", "four eyes need two: %d of the vendor's users are enabled, may approve and have a token that only they know ('fleetctl token rotate' with their first one)", n)
+			return nil, fleet.NewError(fleet.ErrConflict, "two_person_approval", "four eyes need two: %d of the vendor's users are enabled, may approve and have a token that only they know ('fleetctl token rotate' with their first one)", n)
 		}
 	}
 	p.tx.PutAccess(policy)

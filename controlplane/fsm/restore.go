@@ -153,7 +153,7 @@ func (p *processor) statedIncarnation(s fleet.SignedIncarnation, cluster fleet.C
 	if !slices.ContainsFunc(cluster.ManifestKeys, func(k []byte) bool {
 		return slices.ContainsFunc(i.HeadKeys, func(stated []byte) bool { return bytes.Equal(k, stated) })
 	}) {
-		return 0, fleet.NewError(fleet.ErrConflict, "head_keys", "the statement names none of the cluster's head keys: nodes would refuse its heads; sign one for the keys of 'fleetctl cluster status -o json'")
+		return 0, fleet.NewError(fleet.ErrConflict, "manifest_keys", "the statement names none of the cluster's head keys: nodes would refuse its heads; sign one for the keys of 'fleetctl cluster status -o json'")
 	}
 	return i.Number, nil
 }

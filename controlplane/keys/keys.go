@@ -96,12 +96,12 @@ func Open(c fleet.ClusterRecord, sealer keyring.Sealer) (*Keys, error) {
 	}
 	seed := plain[fleet.SecretManifestKey]
 	if len(seed) != ed25519.SeedSize {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "head-key", "the head key has %d bytes", len(seed))
+		return nil, fleet.NewError(fleet.ErrCorrupt, "manifest-key", "the head key has %d bytes", len(seed))
 	}
 	k.headKey, k.groupMaster = ed25519.NewKeyFromSeed(seed), plain[fleet.SecretGroupMaster]
 	pub, _ := k.headKey.Public().(ed25519.PublicKey)
 	if !slices.ContainsFunc(c.ManifestKeys, func(known []byte) bool { return bytes.Equal(known, pub) }) {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "head-key", "the head key is none of those that the nodes of cluster %s know", c.ID)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "manifest-key", "the head key is none of those that the nodes of cluster %s know", c.ID)
 	}
 	if seed = plain[fleet.SecretAuditKey]; len(seed) != ed25519.SeedSize {
 		return nil, fleet.NewError(fleet.ErrCorrupt, "audit-key", "the audit key has %d bytes", len(seed))

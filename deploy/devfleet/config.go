@@ -67,7 +67,7 @@ type nodeConfig struct {
 	PollInterval      string   `yaml:"poll_interval"`
 	HeartbeatInterval string   `yaml:"heartbeat_interval"`
 	DrainTimeout      string   `yaml:"drain_timeout"`
-	LeaveDNS          string   `yaml:"leave_dns"`
+	LeaveDNS          string   `yaml:"dns_drain_delay"`
 	Resolver          string   `yaml:"resolver"`
 	LogLevel          string   `yaml:"log_level"`
 	OTLP              string   `yaml:"otlp_endpoint,omitempty"`

@@ -357,7 +357,7 @@ func (d *divided) live(t *testing.T, before fleet.Version) {
 		return err == nil && s.Version.Compare(before) > 0 && s.Nodes == 2 && s.Live == 2 && len(s.Waiting) == 0
 	})
 	for _, e := range d.edges {
-		if got := e.metric(t, `edgefleet_node_head_generation{kind="ruleset"}`); got != float64(last.Version.Generation) {
+		if got := e.metric(t, `edgefleet_node_manifest_generation{kind="ruleset"}`); got != float64(last.Version.Generation) {
 			t.Errorf("%s serves generation %v, the receipt says %d", e.id, got, last.Version.Generation)
 		}
 	}

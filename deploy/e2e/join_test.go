@@ -179,7 +179,7 @@ func (c cluster) enrol(token string, id fleet.NodeID, sent time.Time) (*node, er
 	first, err := client.New(client.Options{Addrs: []string{c.at(8440)}, TLS: mtls.PinnedTLS(pin(token))})
 	c.ok(err)
 	n := &node{}
-	n.EnrollResponse, err = client.Post[fleet.EnrollResponse](c.t.Context(), first, "/v1/edge/enrol", fleet.EnrollRequest{
+	n.EnrollResponse, err = client.Post[fleet.EnrollResponse](c.t.Context(), first, "/v1/edge/enroll", fleet.EnrollRequest{
 		Token: token, Node: id, CSR: string(csr), HPKE: hpke, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, id[len(id)-1]})}, Sent: sent,
 	})
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 // unprovoked are the rows that show only after a failure which nobody can cause from outside, and the test that does.
 var unprovoked = map[string]string{
 	"edgefleet_waf_errors_total":           "edgenode/waf, a panic while judging",
-	"edgefleet_proxy_stopped_total":        "edgenode/proxy, lists and rate limits",
+	"edgefleet_proxy_denied_total":        "edgenode/proxy, lists and rate limits",
 	"edgefleet_tenant_rollout_steps_total": "controlplane/leader/canary; the story has them",
 	"edgefleet_waf_rule_panics_total":      "edgenode/waf, a panic of a tenant's rule",
 }

@@ -199,7 +199,7 @@ func TestAPatchPlanReachesTheHostsWaveByWave(t *testing.T) {
 	const sign = "fleetctl release key sign releases.json --key anna.key"
 	does("fleetctl release key init releases.json --threshold 1 --signer $(fleetctl release key new anna.key) --online $(fleetctl release key online)")
 	does(sign + " && fleetctl release key root releases.json > root.json")
-	write(t, filepath.Join(r.dir, "policy.json"), `{"waves": [{"nodes": 1, "bake_seconds": 1}, {"percent": 100, "bake_seconds": 1}], "probation_seconds": 1, "patience_seconds": 600, "min_requests": 0}`)
+	write(t, filepath.Join(r.dir, "policy.json"), `{"waves": [{"nodes": 1, "bake_seconds": 1}, {"percent": 100, "bake_seconds": 1}], "probation_seconds": 1, "hold_timeout_seconds": 600, "min_requests": 0}`)
 	does("fleetctl rollout policy default --file policy.json")
 	for _, id := range []string{"n1", "n2"} {
 		p.hosts = append(p.hosts, newMachine(t, p.member, id, filepath.Join(r.dir, "root.json")))

@@ -228,7 +228,7 @@ func (l *life) badRules() {
 	bad.does("fleetctl ruleset restore --tenant TENANT VERSION --yes --reason 'the shop is blocked'", "TENANT", "acme", "VERSION", version)
 	bad.says(bad.does("fleetctl ruleset status --tenant TENANT --wait", "TENANT", "acme"), "live on 1/1 nodes")
 	bad.does("fleetctl tenant quarantine TENANT --reason 'its rules are written by a broken script'", "TENANT", "acme")
-	bad.does("fleetctl tenant release TENANT", "TENANT", "acme")
+	bad.does("fleetctl tenant unquarantine TENANT", "TENANT", "acme")
 	bad.says(bad.does("fleetctl killswitch on managed_rule 942100 --for 24h --reason 'blocks the word select'"), "managed-rule-942100 is on")
 	bad.says(bad.does("fleetctl killswitch list"), "blocks the word select")
 	bad.does("fleetctl killswitch off managed-rule-942100")
@@ -240,7 +240,7 @@ func (l *life) lists() {
 	r, of := l.on("An address was blocked wrongly", l.m1, l.m1.env()), []string{"TENANT", "acme"}
 	r.says(r.does("fleetctl iplist check --tenant TENANT 203.0.113.7", of...), "on the list deny", "a mistake")
 	r.says(r.does("fleetctl iplist history --tenant TENANT 203.0.113.7", of...), "a mistake")
-	r.does("fleetctl iplist rm --tenant TENANT 203.0.113.7", of...)
+	r.does("fleetctl iplist delete --tenant TENANT 203.0.113.7", of...)
 	r.says(r.does("fleetctl iplist add --tenant TENANT allow 203.0.113.7 --expires 7d --reason 'blocked wrongly'", of...), "on the list allow")
 	await(l.t, "the lists are live", func() bool {
 		return l.m1.fleetctl("ruleset", "status", "--tenant", "acme", "--kind", "lists").code == fleet.ExitOK

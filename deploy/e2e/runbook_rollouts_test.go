@@ -44,8 +44,8 @@ func (l *life) rollouts() {
 	r.says(r.does("fleetctl rollout nodes"), "nacked")
 	for _, command := range []string{
 		"fleetctl rollout pause --reason 'the shop is slow'", "fleetctl rollout resume", "fleetctl rollout promote --reason 'no traffic at night'",
-		"fleetctl rollout slow --max-unavailable 1 --bake 1h",
-		"fleetctl rollout retry --reason 'the disk has room again'", "fleetctl rollout undo --yes --reason 'ticket 8'", "fleetctl rollout abort --yes --reason 'ticket 8'",
+		"fleetctl rollout throttle --max-unavailable 1 --bake 1h",
+		"fleetctl rollout retry --reason 'the disk has room again'", "fleetctl rollout rollback --yes --reason 'ticket 8'", "fleetctl rollout abort --yes --reason 'ticket 8'",
 	} {
 		if refused := r.tries(command); refused.code != fleet.ExitConflict || !strings.Contains(refused.stderr, "it is rolled_back") {
 			l.t.Errorf("%s: exit code %d: %s%s", command, refused.code, refused.stdout, refused.stderr)
@@ -67,10 +67,10 @@ func (l *life) rings(r *reader) {
 	_, lift, _ := strings.Cut(r.does("fleetctl release hold 1.4.2 --for 48h --reason 'ticket 8'"), "lift it with: ")
 	r.says(r.shell("fleetctl rollout plan 1.4.2").stdout, "ticket 8")
 	r.says(r.shell(lift).stdout, "is lifted")
-	r.does("fleetctl tenant terms --tenant TENANT --ring 2 --window 'sat,sun 02:00-05:00'", "TENANT", "acme")
-	r.says(r.does("fleetctl tenant terms --tenant TENANT --hold 720h --pin 1.4.2", "TENANT", "acme"), "sat,sun", "1.4.2")
+	r.does("fleetctl tenant update-policy --tenant TENANT --ring 2 --window 'sat,sun 02:00-05:00'", "TENANT", "acme")
+	r.says(r.does("fleetctl tenant update-policy --tenant TENANT --hold 720h --pin 1.4.2", "TENANT", "acme"), "sat,sun", "1.4.2")
 	r.says(r.shell("fleetctl rollout plan 1.4.2").stdout, "is in ring 2")
-	r.says(r.shell("fleetctl tenant terms --tenant acme --ring 0 --window always --hold 0").stdout, "always")
+	r.says(r.shell("fleetctl tenant update-policy --tenant acme --ring 0 --window always --hold 0").stdout, "always")
 }
 
 // incidents follow those of the rollouts that failed, and one of people.

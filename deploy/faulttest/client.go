@@ -247,7 +247,7 @@ func (w *worker) take(ctx context.Context) {
 	in := input{verb: take, object: fmt.Sprintf("gate %d", gate), value: id}
 	called := w.history.tick()
 	to := w.member()
-	a, err := w.call(ctx, w.rng, to, "", request{method: http.MethodPost, path: "/v1/edge/enrol"}, fleet.EnrollRequest{
+	a, err := w.call(ctx, w.rng, to, "", request{method: http.MethodPost, path: "/v1/edge/enroll"}, fleet.EnrollRequest{
 		Token: secret, Node: fleet.NodeID(id), CSR: w.kit.csr, HPKE: w.kit.hpke, Sent: time.Now(),
 		Addresses: []netip.Addr{w.address()},
 	})

@@ -52,7 +52,7 @@ func (p *Processes) Enrol(ctx context.Context, id fleet.NodeID) (EdgeNode, error
 	); err != nil {
 		return n, err
 	}
-	if err := p.made(ctx, "/v1/edge/enrol", fleet.EnrollRequest{
+	if err := p.made(ctx, "/v1/edge/enroll", fleet.EnrollRequest{
 		Token: made.Secret, Node: id, CSR: string(csr), HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Sent: time.Now(),
 	}, &n.EnrollResponse); err != nil {
 		return n, err

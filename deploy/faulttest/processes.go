@@ -149,7 +149,7 @@ kek_file: %s
 resolvers: ["%s"]
 raft_timeout: 500ms
 snapshot_bytes: 1048576
-audit_keep: 1000000
+audit_retain: 1000000
 log_level: warn
 `, m.data, id, m.host, at(portAPI), at(portRaft), at(portNATS), at(portRoute), at(portDNS), at(portAdmin), filepath.Join(p.env.Dir, "kek"), at(portDNS)))
 	if err != nil {

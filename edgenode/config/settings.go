@@ -45,7 +45,7 @@ type Settings struct {
 	DrainTimeout time.Duration `yaml:"drain_timeout"`
 	// LeaveDNS is for how long a node that is asked to stop goes on serving, 0s to 10m, while DNS and resolvers forget it:
 	// the zone's TTL, and some seconds for the control plane; default 25s.
-	LeaveDNS time.Duration `yaml:"leave_dns"`
+	LeaveDNS time.Duration `yaml:"dns_drain_delay"`
 	// WAF tunes the detection of attacks.
 	WAF WAF `yaml:"waf"`
 	// Limits restricts the requests of clients.
@@ -232,7 +232,7 @@ func (s Settings) checkRanges() error {
 		{"poll_interval", s.PollInterval, time.Second, 10 * time.Minute},
 		{"heartbeat_interval", s.HeartbeatInterval, time.Second, time.Minute},
 		{"drain_timeout", s.DrainTimeout, time.Second, 10 * time.Minute},
-		{"leave_dns", s.LeaveDNS, 0, 10 * time.Minute},
+		{"dns_drain_delay", s.LeaveDNS, 0, 10 * time.Minute},
 	}
 	for _, d := range durations {
 		if d.value < d.low || d.value > d.high {

@@ -86,7 +86,7 @@ type Word struct {
 	Held bool `json:"held,omitempty"`
 	// Heard is what a member of the control plane said last of what is the supervisor's: the assignment and the incarnation, if there
 	// are any. Each answer of a member is told, so that the supervisor knows whether the worker reaches one.
-	Heard *fleet.ManifestSet `json:"heard,omitempty"`
+	Heard *fleet.ManifestSet `json:"last_manifests,omitempty"`
 }
 
 // Child is the supervisor's side of one started worker.

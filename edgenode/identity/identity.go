@@ -84,12 +84,12 @@ func (id *Identity) trust() error {
 	}
 	for _, k := range t.ManifestKeys {
 		if len(k) != ed25519.PublicKeySize {
-			return fleet.Invalid("head_keys", "a head key of %d bytes", len(k))
+			return fleet.Invalid("manifest_keys", "a head key of %d bytes", len(k))
 		}
 		id.HeadKeys = append(id.HeadKeys, ed25519.PublicKey(k))
 	}
 	if len(id.HeadKeys) == 0 {
-		return fleet.Invalid("head_keys", "there is no key to verify heads with")
+		return fleet.Invalid("manifest_keys", "there is no key to verify heads with")
 	}
 	return nil
 }

@@ -47,7 +47,7 @@ type waiting struct {
 	At time.Time `json:"at"`
 	// PackagesAt is zero if it never answered.
 	PackagesAt time.Time `json:"packages_at"`
-	ListsAt    time.Time `json:"lists_at"`
+	ListsAt    time.Time `json:"package_lists_updated_at"`
 	// Security and Others are when an update of each package was first seen.
 	Security map[string]time.Time `json:"security,omitempty"`
 	Others   map[string]time.Time `json:"others,omitempty"`

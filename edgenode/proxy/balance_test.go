@@ -63,14 +63,14 @@ func TestWithAllOriginsOutRequestsStillTryThem(t *testing.T) {
 			t.Fatalf("status %d", a.StatusCode)
 		}
 	}
-	if got := e.scrape(); !strings.Contains(got, "edgefleet_proxy_origins_out 2") {
+	if got := e.scrape(); !strings.Contains(got, "edgefleet_proxy_ejected_origins 2") {
 		t.Error("the gauge does not show two origins that are out")
 	}
 	back.Store(true)
 	if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil); a.body != "back" {
 		t.Errorf("%d %q", a.StatusCode, a.body)
 	}
-	if got := e.scrape(); !strings.Contains(got, "edgefleet_proxy_origins_out 1") {
+	if got := e.scrape(); !strings.Contains(got, "edgefleet_proxy_ejected_origins 1") {
 		t.Error("an origin that answered is out still")
 	}
 }

@@ -239,6 +239,6 @@ func TestEveryMetricIsDeclared(t *testing.T) {
 		got := e.scrape()
 		return strings.Contains(got, `edgefleet_proxy_requests_total{class="2xx"} 1`) && strings.Contains(got, `edgefleet_proxy_requests_total{class="4xx"} 2`) &&
 			strings.Contains(got, "edgefleet_proxy_request_seconds_count 3") && strings.Contains(got, "edgefleet_proxy_active_requests 0") &&
-			strings.Contains(got, `edgefleet_proxy_refused_total{reason="other_host"} 1`)
+			strings.Contains(got, `edgefleet_proxy_rejected_total{reason="other_host"} 1`)
 	})
 }

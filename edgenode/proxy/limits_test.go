@@ -60,7 +60,7 @@ func TestBodiesOverTheLimitAreRefused(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	if got := e.scrape(); !strings.Contains(got, `edgefleet_proxy_refused_total{reason="body_too_large"} 4`) || strings.Contains(got, "origin_errors_total{") {
+	if got := e.scrape(); !strings.Contains(got, `edgefleet_proxy_rejected_total{reason="body_too_large"} 4`) || strings.Contains(got, "origin_errors_total{") {
 		t.Errorf("an origin is blamed, or the refusals are not counted:\n%s", got)
 	}
 }

@@ -26,9 +26,9 @@ type metrics struct {
 func newMetrics(t *observability.Telemetry, active *atomic.Int64) *metrics {
 	m := &metrics{
 		requests:     t.Counter("edgefleet_proxy_requests_total"),
-		refused:      t.Counter("edgefleet_proxy_refused_total"),
+		refused:      t.Counter("edgefleet_proxy_rejected_total"),
 		blocked:      t.Counter("edgefleet_proxy_blocked_total"),
-		stopped:      t.Counter("edgefleet_proxy_stopped_total"),
+		stopped:      t.Counter("edgefleet_proxy_denied_total"),
 		originErrors: t.Counter("edgefleet_proxy_origin_errors_total"),
 		handshakes:   t.Counter("edgefleet_proxy_tls_handshake_failures_total"),
 		panics:       t.Counter("edgefleet_proxy_panics_total"),

@@ -102,7 +102,7 @@ func TestTheOriginSeesThePathThatTheRulesSaw(t *testing.T) {
 			}
 		})
 	}
-	if !strings.Contains(e.scrape(), `edgefleet_proxy_refused_total{reason="ambiguous_path"} 12`) {
+	if !strings.Contains(e.scrape(), `edgefleet_proxy_rejected_total{reason="ambiguous_path"} 12`) {
 		t.Error("what is ambiguous is not counted")
 	}
 }

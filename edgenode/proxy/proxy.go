@@ -79,7 +79,7 @@ func New(o Options) (*Proxy, error) {
 	p.metrics = newMetrics(o.Telemetry, &p.active)
 	p.vitals = &p.metrics.vitals
 	p.origins = newOrigins(o, p.limits, p.log)
-	o.Telemetry.Gauge("edgefleet_proxy_origins_out", func() []observability.Sample {
+	o.Telemetry.Gauge("edgefleet_proxy_ejected_origins", func() []observability.Sample {
 		return []observability.Sample{{Value: float64(p.origins.out(time.Now()))}}
 	})
 	p.tickets = newTickets(o)

@@ -425,7 +425,7 @@ func TestBlock_RejectedStreamsDoNotEjectTheOrigin(t *testing.T) {
 		}
 		eventually(t, "the origin sees an error", func() bool { return origin.failed.Load() == i+1 })
 	}
-	if got := e.scrape(); strings.Contains(got, "origin_errors_total{") || !strings.Contains(got, "edgefleet_proxy_origins_out 0") {
+	if got := e.scrape(); strings.Contains(got, "origin_errors_total{") || !strings.Contains(got, "edgefleet_proxy_ejected_origins 0") {
 		t.Errorf("the origin was blamed:\n%s", got)
 	}
 }

@@ -29,7 +29,7 @@ type Journal struct {
 	// Tried is the release whose supervisor was started and has not proved itself yet.
 	Tried string `json:"tried,omitempty"`
 	// FirstTry says that the supervisor of Release never proved itself here: if it ends, that counts against the release.
-	FirstTry bool `json:"first_try,omitempty"`
+	FirstTry bool `json:"first_attempt,omitempty"`
 	// Withdrawn are those of the two that people list no more: they never start again.
 	Withdrawn []string `json:"withdrawn,omitempty"`
 	// Incarnation is the newest statement of the cluster's incarnation; nil in that of the enrolment.

@@ -380,7 +380,7 @@ func TestLearnedMembersAreUsedAfterARestart(t *testing.T) {
 
 func TestAnAcknowledgementHasTheHeadsThatChangedAndAHeartbeatAll(t *testing.T) {
 	inBubble(t, nil, func(t *testing.T, _ *session.Session, b *fakeBus, _ *fakeStore) {
-		b.handlers.Message(group.ManifestSubject(), []byte(`{"heads":[{}]}`))
+		b.handlers.Message(group.ManifestSubject(), []byte(`{"manifests":[{}]}`))
 		time.Sleep(6 * time.Second)
 		if _, beats := b.seen(); len(beats) != 3 || len(beats[0].Manifests) != 2 || len(beats[1].Manifests) != 1 || len(beats[2].Manifests) != 2 {
 			t.Errorf("%+v", beats)
@@ -396,7 +396,7 @@ func TestWhereHeartbeatsAreRareRulesAreAcknowledgedWithTheNext(t *testing.T) {
 			st.mu.Lock()
 			st.next = &r
 			st.mu.Unlock()
-			b.handlers.Message(group.ManifestSubject(), []byte(`{"heads":[{}]}`))
+			b.handlers.Message(group.ManifestSubject(), []byte(`{"manifests":[{}]}`))
 			time.Sleep(time.Second)
 			if _, beats := b.seen(); len(beats)-len(before) != want {
 				t.Errorf("%+v: %d reports at once, want %d", r, len(beats)-len(before), want)

@@ -20,7 +20,7 @@ func newInstruments(s *Spool) instruments {
 	m := instruments{
 		dropped:   map[Reason]metric.MeasurementOption{},
 		drops:     t.Counter("edgefleet_spool_dropped_total"),
-		releases:  t.Counter("edgefleet_spool_released_total"),
+		releases:  t.Counter("edgefleet_spool_acknowledged_total"),
 		resentOut: t.Counter("edgefleet_spool_resent_total"),
 	}
 	for _, r := range Reasons {

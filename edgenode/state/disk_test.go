@@ -213,7 +213,7 @@ func TestAStoreStartsWhateverIsOnDisk(t *testing.T) {
 			}
 		}, 0},
 		{"heads files of nothing signed", func(t *testing.T, dir string) {
-			write(t, dir, "heads.json", `{"format":1,"kinds":{"config":{"current":{"head":{},"key_id":"","signature":""},"previous":null}},"envelopes":[{}]}`)
+			write(t, dir, "heads.json", `{"format":1,"kinds":{"config":{"current":{"manifest":{},"key_id":"","signature":""},"previous":null}},"envelopes":[{}]}`)
 			write(t, dir, "heads.previous.json", `{"format":1,"kinds":{"config":{"current":null}}}`)
 		}, 0},
 		{"nothing damaged", func(*testing.T, string) {}, 2},

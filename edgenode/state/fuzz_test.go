@@ -32,7 +32,7 @@ func FuzzBundle(f *testing.F) {
 }
 
 func FuzzHeadsFile(f *testing.F) {
-	f.Add([]byte(`{"format":1,"kinds":{"config":{"current":{"head":{},"key_id":"","signature":""}}}}`))
+	f.Add([]byte(`{"format":1,"kinds":{"config":{"current":{"manifest":{},"key_id":"","signature":""}}}}`))
 	f.Add([]byte(`{"format":1,"kinds":{"config":{"current":null,"previous":null}},"envelopes":[{}]}`))
 	dir := f.TempDir()
 	f.Fuzz(func(t *testing.T, b []byte) {

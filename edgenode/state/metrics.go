@@ -16,7 +16,7 @@ type metrics struct {
 }
 
 func newMetrics(s *Store, t *observability.Telemetry) metrics {
-	t.Gauge("edgefleet_node_head_generation", func() []observability.Sample {
+	t.Gauge("edgefleet_node_manifest_generation", func() []observability.Sample {
 		snap := s.Snapshot()
 		if snap == nil {
 			return nil
@@ -28,8 +28,8 @@ func newMetrics(s *Store, t *observability.Telemetry) metrics {
 		return samples
 	})
 	return metrics{
-		heads:   t.Counter("edgefleet_node_heads_total"),
-		damaged: t.Counter("edgefleet_node_state_damaged_total"),
+		heads:   t.Counter("edgefleet_node_manifests_total"),
+		damaged: t.Counter("edgefleet_node_state_corrupt_total"),
 	}
 }
 

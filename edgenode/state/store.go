@@ -52,7 +52,7 @@ func (o Options) validate() error {
 	case o.Dir == "":
 		return fleet.Invalid("dir", "the state directory is not set")
 	case len(o.HeadKeys) == 0:
-		return fleet.Invalid("head_keys", "there is no key to verify heads with: enrol the node again")
+		return fleet.Invalid("manifest_keys", "there is no key to verify heads with: enrol the node again")
 	case o.Certificates == nil || o.Telemetry == nil:
 		return fleet.Invalid("options", "the certificate table and telemetry are required")
 	}

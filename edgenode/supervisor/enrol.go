@@ -93,7 +93,7 @@ func enrol(ctx context.Context, o Options) error {
 			Software: observability.Version,
 		}
 		var r fleet.EnrollResponse
-		err := client.postAny(ctx, o.Settings.ControlPlane, "/v1/edge/enrol", request, &r)
+		err := client.postAny(ctx, o.Settings.ControlPlane, "/v1/edge/enroll", request, &r)
 		if err == nil {
 			return identity.Save(dir, keys, r)
 		}

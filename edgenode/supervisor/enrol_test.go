@@ -118,7 +118,7 @@ func (p *plane) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	p.keys = append(p.keys, spki)
 	issued := time.Now()
 	switch r.URL.Path {
-	case "/v1/edge/enrol":
+	case "/v1/edge/enroll":
 		if err := keyring.ValidateHPKEKey(in.HPKE); err != nil {
 			p.t.Error(err)
 		}
@@ -146,7 +146,7 @@ func (p *plane) host(rw http.ResponseWriter, r *http.Request) {
 	switch {
 	case p.gone, len(r.TLS.PeerCertificates) == 0:
 		rw.WriteHeader(http.StatusServiceUnavailable)
-	case r.URL.Path == "/v1/edge/host":
+	case r.URL.Path == "/v1/edge/supervisor":
 		var report fleet.SupervisorReport
 		if err := json.NewDecoder(r.Body).Decode(&report); err != nil || report.Platform == "" {
 			p.t.Errorf("report %+v, %v", report, err)

@@ -28,7 +28,7 @@ type succession struct {
 	Worker     string `json:"worker"`
 	// Instance and Lives go on, as the machine does.
 	Instance string `json:"instance,omitempty"`
-	Lives    int    `json:"lives,omitempty"`
+	Lives    int    `json:"restarts,omitempty"`
 	// Sockets are the descriptors of the listeners by name; Running is the worker that serves.
 	Sockets map[string]int `json:"sockets,omitempty"`
 	Running *running       `json:"running,omitempty"`

@@ -205,5 +205,5 @@ func (u *upgrades) ask(ctx context.Context) {
 }
 
 func (u *upgrades) answer(ctx context.Context) (set fleet.ManifestSet, err error) {
-	return set, u.api.postAny(ctx, u.members(), "/v1/edge/host", u.workers.report(), &set)
+	return set, u.api.postAny(ctx, u.members(), "/v1/edge/supervisor", u.workers.report(), &set)
 }

@@ -107,7 +107,7 @@ func newEngine(o Options) (*Engine, error) {
 		failures: o.Telemetry.Counter("edgefleet_waf_errors_total"),
 		partial:  o.Telemetry.Counter("edgefleet_waf_partial_total"),
 		unjudged: o.Telemetry.Counter("edgefleet_waf_fail_policy_total"), rulePanics: o.Telemetry.Counter("edgefleet_waf_rule_panics_total"),
-		seconds: o.Telemetry.Histogram("edgefleet_waf_judge_seconds"),
+		seconds: o.Telemetry.Histogram("edgefleet_waf_inspection_seconds"),
 	}, nil
 }
 

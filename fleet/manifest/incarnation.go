@@ -15,7 +15,7 @@ type Incarnation struct {
 	Cluster fleet.ClusterID `json:"cluster"`
 	Number  uint64          `json:"incarnation"`
 	// HeadKeys are the Ed25519 public keys that sign heads of this incarnation.
-	HeadKeys [][]byte `json:"head_keys"`
+	HeadKeys [][]byte `json:"manifest_keys"`
 	// Time is the signer's clock; for people.
 	Time time.Time `json:"time"`
 }
@@ -36,11 +36,11 @@ func (i Incarnation) Validate() error {
 		return fleet.Invalid("incarnation", "incarnation %d needs no statement: nodes know the first from enrolment", i.Number)
 	}
 	if len(i.HeadKeys) == 0 || len(i.HeadKeys) > maxHeadKeys {
-		return fleet.Invalid("head_keys", "an incarnation has 1 to %d head keys, not %d", maxHeadKeys, len(i.HeadKeys))
+		return fleet.Invalid("manifest_keys", "an incarnation has 1 to %d head keys, not %d", maxHeadKeys, len(i.HeadKeys))
 	}
 	for _, k := range i.HeadKeys {
 		if len(k) != ed25519.PublicKeySize {
-			return fleet.Invalid("head_keys", "a head key of %d bytes", len(k))
+			return fleet.Invalid("manifest_keys", "a head key of %d bytes", len(k))
 		}
 	}
 	return nil

@@ -60,7 +60,7 @@ const (
 	ReasonTooLong Reason = "too_long"
 	// ReasonInflated: what is compressed is larger than Limits.Inflated, or a hundred times what was sent. Its beginning
 	// is among the values.
-	ReasonInflated Reason = "inflated_too_long"
+	ReasonInflated Reason = "decompressed_too_long"
 	// ReasonEntities: a document declares XML entities, which are never expanded.
 	ReasonEntities Reason = "xml_entities"
 	// ReasonAmbiguousPath: nobody can say what an origin makes of the path (Location.Ambiguous).

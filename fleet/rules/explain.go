@@ -65,7 +65,7 @@ type ExplainedRule struct {
 // ExplainedCondition is one condition, and what of the request it was compared with.
 type ExplainedCondition struct {
 	fleet.RuleCondition
-	Holds  bool     `json:"holds"`
+	Holds  bool     `json:"matched"`
 	Values []string `json:"values,omitempty"`
 }
 

@@ -25,7 +25,7 @@ type Published struct {
 	// Available are the releases whose files a majority of the members holds.
 	Available []string `json:"available,omitempty"`
 	// Ends are the ends of support that were announced after the release was signed, by version.
-	Ends map[string]time.Time `json:"ends,omitempty"`
+	Ends map[string]time.Time `json:"end_of_life,omitempty"`
 	// Promotions are how far releases were promoted, by version; the others are open to ring 0.
 	Promotions map[string]fleet.Promotion `json:"promotions,omitempty"`
 	fleet.Meta
@@ -102,7 +102,7 @@ type Summary struct {
 	Releases []string     `json:"releases"`
 	// Available, Ends and Promotions are those of Published.
 	Available  []string                   `json:"available,omitempty"`
-	Ends       map[string]time.Time       `json:"ends,omitempty"`
+	Ends       map[string]time.Time       `json:"end_of_life,omitempty"`
 	Promotions map[string]fleet.Promotion `json:"promotions,omitempty"`
 	fleet.Meta
 }

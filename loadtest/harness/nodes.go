@@ -248,7 +248,7 @@ join_token_file: %s
 poll_interval: 5s
 heartbeat_interval: 1s
 drain_timeout: 2s
-leave_dns: 1ms
+dns_drain_delay: 1ms
 resolver: %s
 `, filepath.Join(c.env.Dir, c.name, id), id, host, at(strconv.Itoa(PortHTTPS)), at(strconv.Itoa(PortHTTP)), at(portAdmin), strings.Join(members, ", "), secret, resolver)
 	if c.releases != nil {

@@ -94,7 +94,7 @@ func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i
 	if err != nil {
 		return nil, fmt.Errorf("make a join token: %w", err)
 	}
-	answer, err := client.Post[fleet.EnrollResponse](ctx, cl, "/v1/edge/enrol", fleet.EnrollRequest{
+	answer, err := client.Post[fleet.EnrollResponse](ctx, cl, "/v1/edge/enroll", fleet.EnrollRequest{
 		Token: token.Secret, Node: fleet.NodeID(fmt.Sprintf("s%d", i)), CSR: string(csr), HPKE: keys.HPKEPublic,
 		Addresses: []netip.Addr{netip.AddrFrom4([4]byte{127, 250, byte(i >> 8), byte(i)})}, Sent: time.Now(),
 	})

@@ -217,7 +217,7 @@ func progress(ctx context.Context, w *harness.Fleet) (issued int, least float64,
 			switch {
 			case name == "edgefleet_acme_orders_total" && strings.Contains(labels, `outcome="issued"`):
 				issued += int(v)
-			case name == "edgefleet_certificate_least_life_seconds":
+			case name == "edgefleet_certificate_min_remaining_lifetime_seconds":
 				least = min(least, v)
 			}
 		})

@@ -109,7 +109,7 @@ func (c *changes) corpus() ([]change, error) {
 	}
 	const api = "the API"
 	seeded := func(part string) passed {
-		return passed{name: "rules that a member let in", do: c.post("/v1/tenants/"+part+"/release", nil), see: c.staged(fleet.TenantID(part))}
+		return passed{name: "rules that a member let in", do: c.post("/v1/tenants/"+part+"/unquarantine", nil), see: c.staged(fleet.TenantID(part))}
 	}
 	return []change{
 		{part: oversizedFile, refused: []attempt{
@@ -126,7 +126,7 @@ func (c *changes) corpus() ([]change, error) {
 			{api, c.post("/v1/killswitches", client.KillSwitchCreate{Type: "action", Value: "execute", ExpiresAt: expires})},
 		}, passed: []passed{{
 			name: "a kill switch that a member let in", see: c.tried,
-			do: c.post("/v1/rollouts/"+badSwitchRollout+"/acts", client.RolloutAct{Act: "retry"}),
+			do: c.post("/v1/rollouts/"+badSwitchRollout+"/actions", client.RolloutAct{Act: "retry"}),
 		}}},
 		{part: panickingConfig, passed: []passed{{
 			name: "a valid level", do: c.call(http.MethodPatch, host, level(fleet.MaxParanoiaLevel)), see: c.staged(customer),

@@ -15,7 +15,7 @@ func (a *app) clusterBackups() *cobra.Command {
 		Long: `Show where the leader keeps backups, when it made the last one, why the latest attempt failed, and what is kept.
 Exit 1 if the last one is older than two intervals, or if there is none and the attempt failed.
 
-Backups are made where the configuration of the members has backup.to. Each needs the key-encryption key to be of use.`,
+Backups are made where the configuration of the members has backup.destination. Each needs the key-encryption key to be of use.`,
 		Example: "  fleetctl cluster backups\n  fleetctl cluster backups -o json",
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -41,7 +41,7 @@ Backups are made where the configuration of the members has backup.to. Each need
 
 func (a *app) showBackups(b fleet.BackupStatus) error {
 	if b.Destination == "" {
-		return a.say("no backups are scheduled: set backup.to in the configuration of every member")
+		return a.say("no backups are scheduled: set backup.destination in the configuration of every member")
 	}
 	t := newTable(a.Out)
 	t.row("kept at", b.Destination)

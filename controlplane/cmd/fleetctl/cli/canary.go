@@ -67,12 +67,12 @@ func (a *app) tenantQuarantine() *cobra.Command {
 		Use: "quarantine ID", Short: "Keep the nodes at what they run of a tenant, whatever it changes", Args: exact("ID"), ValidArgsFunction: first(a.completeTenants),
 		Long: "Keep the nodes at the rules and hosts that they run of a tenant: what it changes from now on is kept and waits. A change that is on the canary\n" +
 			"is taken back. Certificates are renewed, new hosts are served, and other tenants notice nothing. Give a --reason: the tenant is shown it.",
-		Example: "  fleetctl tenant quarantine acme --reason 'its rules are written by a broken script'\n  fleetctl tenant release acme",
+		Example: "  fleetctl tenant quarantine acme --reason 'its rules are written by a broken script'\n  fleetctl tenant unquarantine acme",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if a.flags.reason == "" {
 				return fleet.Invalid("reason", "a quarantine needs a --reason: the tenant is shown it")
 			}
-			return a.changeTenant(cmd, args[0], "quarantine", "tenant %s is in quarantine: the nodes stay at what they run of it; back with: fleetctl tenant release %[1]s")
+			return a.changeTenant(cmd, args[0], "quarantine", "tenant %s is in quarantine: the nodes stay at what they run of it; back with: fleetctl tenant unquarantine %[1]s")
 		},
 	}
 }
@@ -80,7 +80,7 @@ func (a *app) tenantQuarantine() *cobra.Command {
 func (a *app) tenantRelease() *cobra.Command {
 	return &cobra.Command{
 		Use: "release ID", Short: "End a tenant's quarantine: its changes go on, by way of the canary", Args: exact("ID"), ValidArgsFunction: first(a.completeTenants),
-		Example: "  fleetctl tenant release acme --reason 'the script is mended'",
+		Example: "  fleetctl tenant unquarantine acme --reason 'the script is mended'",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.changeTenant(cmd, args[0], "release", "tenant %s is out of quarantine: what it changed meanwhile goes to the canary now")
 		},

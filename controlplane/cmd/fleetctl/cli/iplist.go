@@ -91,7 +91,7 @@ func (a *app) changeLists(cmd *cobra.Command, in client.ListsChange, show func(c
 func (a *app) iplistRemove() *cobra.Command {
 	return &cobra.Command{
 		Use: "rm TARGET…", Aliases: []string{"remove"}, Short: "Take addresses, ranges or places off their lists", Args: someArgs("TARGET"), ValidArgsFunction: a.completeOf("target", "iplists", "entries"),
-		Example: "  fleetctl iplist rm 203.0.113.7",
+		Example: "  fleetctl iplist delete 203.0.113.7",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.changeLists(cmd, client.ListsChange{Remove: args}, func(out client.ListsChanged) error {
 				for _, e := range out.Removed {

@@ -182,7 +182,7 @@ func (a *app) iplistFeeds() *cobra.Command {
 
 func (a *app) iplistDrop() *cobra.Command {
 	return &cobra.Command{
-		Use: "drop FEED", Short: "Delete a feed", Args: exact("FEED"), ValidArgsFunction: first(a.completeOf("name", "iplists", "feeds")), Example: "  fleetctl iplist drop scanners",
+		Use: "drop FEED", Short: "Delete a feed", Args: exact("FEED"), ValidArgsFunction: first(a.completeOf("name", "iplists", "feeds")), Example: "  fleetctl iplist delete-feed scanners",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.removeOfTenant(cmd, "feed "+args[0]+" is deleted", "iplists", "feeds", args[0])
 		},

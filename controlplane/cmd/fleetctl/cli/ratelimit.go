@@ -223,7 +223,7 @@ func (a *app) rateLimitStatus() *cobra.Command {
 
 func (a *app) rateLimitRemove() *cobra.Command {
 	return &cobra.Command{
-		Use: "rm RULE", Aliases: []string{"delete"}, Short: "Delete a rate limit", Args: exact("RULE"), Example: "  fleetctl ratelimit rm rule-0123456789abcdef", ValidArgsFunction: first(a.completeRules),
+		Use: "rm RULE", Aliases: []string{"delete"}, Short: "Delete a rate limit", Args: exact("RULE"), Example: "  fleetctl ratelimit delete rule-0123456789abcdef", ValidArgsFunction: first(a.completeRules),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.removeOfTenant(cmd, "rate limit "+args[0]+" is deleted", "rules", args[0])
 		},

@@ -144,11 +144,11 @@ administrators' permissions, changing this policy) wait until another person app
 administrators, and takes two to switch off again.`,
 		Example: "  fleetctl access set --four-eyes --reason 'two administrators from today'\n  fleetctl access set --max-token-days 30",
 	}
-	four := cmd.Flags().Bool("four-eyes", false, "risky acts wait for a second person; --four-eyes=false ends it")
+	four := cmd.Flags().Bool("two-person-approval", false, "risky acts wait for a second person; --four-eyes=false ends it")
 	days := cmd.Flags().Int("max-token-days", 0, "longest life of a person's token, in days")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var in client.AccessUpdate
-		if cmd.Flags().Changed("four-eyes") {
+		if cmd.Flags().Changed("two-person-approval") {
 			in.FourEyes = four
 		}
 		if cmd.Flags().Changed("max-token-days") {

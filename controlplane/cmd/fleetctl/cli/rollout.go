@@ -19,7 +19,7 @@ func (a *app) rolloutCommand() *cobra.Command {
 		a.rolloutAct("pause", "Hold a rollout where it is", "nodes that switch finish, and no others begin", false, false),
 		a.rolloutAct("resume", "Go on after a pause", "", false, true),
 		a.rolloutSlow(), a.rolloutPromote(),
-		a.rolloutAct("abort", "End a rollout where it is; nodes keep what they run", "no further node takes the release; to go back: fleetctl rollout undo", true, false),
+		a.rolloutAct("abort", "End a rollout where it is; nodes keep what they run", "no further node takes the release; to go back: fleetctl rollout rollback", true, false),
 		a.rolloutAct("retry", "Have nodes try again that did not keep the release, or did not go back", "", false, true),
 		a.rolloutAct("undo", "Take the nodes that took the release back to the last good one", "the nodes that took the release go back", true, true),
 		a.rolloutHistory(), a.rolloutNodes(), a.rolloutEvents(), a.rolloutWait(), a.rolloutPolicy())
@@ -104,7 +104,7 @@ packages: the first host that fails ends the rollout.`,
 	}
 	a.requestFlags(cmd, &in.RolloutRequest)
 	cmd.Flags().StringVar(&in.Plan, "plan", "", "id that 'rollout plan' said; exit 6 if the fleet changed since")
-	cmd.Flags().BoolVar(&in.Despite, "despite-findings", false, "although critical findings of the release are open; needs a --reason")
+	cmd.Flags().BoolVar(&in.Despite, "ignore-findings", false, "although critical findings of the release are open; needs a --reason")
 	cmd.Flags().BoolVar(&in.Supersede, "supersede", false, "end the group's rollout that goes on; else this one waits for it")
 	f, yes := followFlags(cmd), yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -199,7 +199,7 @@ func (a *app) act(ctx context.Context, s *session, id string, in client.RolloutA
 func (a *app) rolloutSlow() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "slow [ID]", Short: "Have a rollout go on with fewer nodes at one time, or longer bakes", Args: atMost("ID"), ValidArgsFunction: first(a.completeRollouts),
-		Example: "  fleetctl rollout slow --max-unavailable 1 --bake 1h --reason 'the sale begins'",
+		Example: "  fleetctl rollout throttle --max-unavailable 1 --bake 1h --reason 'the sale begins'",
 	}
 	most := cmd.Flags().Int("max-unavailable", 0, "how many nodes of a region may be out of service; no more than before")
 	bake := cmd.Flags().Duration("bake", 0, "for how long each wave is watched at least, from the one that goes on")

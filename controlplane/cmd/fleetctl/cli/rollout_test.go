@@ -47,13 +47,13 @@ func rolloutRoutes(ends bool) string {
 < 200
 ^ Edgefleet-Index: %d
 ^ Edgefleet-Incarnation: 1
-{"id":"ro-1","group":"eu","to":{"version":"1.4.2"},"policy":{"waves":[{"nodes":1,"bake_seconds":60}]},"state":%q,"wave":0,"turns":[{"node":"n1","wave":0,"state":%q}],"regions":{"n1":"eu"}}`, index, index+5, state, turn)
+{"id":"ro-1","group":"eu","to":{"version":"1.4.2"},"policy":{"waves":[{"nodes":1,"bake_seconds":60}]},"state":%q,"wave":0,"node_updates":[{"node":"n1","wave":0,"state":%q}],"regions":{"n1":"eu"}}`, index, index+5, state, turn)
 	}
 	routes := `
 > POST /v1/rollouts
 < 201
 {"id":"ro-1","group":"eu","to":{"version":"1.4.2"},"state":"draft"}
-> POST /v1/rollouts/ro-1/acts
+> POST /v1/rollouts/ro-1/actions
 < 200
 {"id":"ro-1","group":"eu","to":{"version":"1.4.2"},"state":"cancelled"}` + show(0, "active", "probation")
 	if ends {
@@ -140,7 +140,7 @@ func TestTheTreeOfAThousandNodesFitsAScreen(t *testing.T) {
 	api := startAPI(t, `
 > GET /v1/rollouts/ro-1
 < 200
-{"id":"ro-1","state":"active","turns":[`+turns+`{"node":"n2","state":"reverted","reason":"it crashes"}],"regions":{"n1":"eu","n2":"us"}}
+{"id":"ro-1","state":"active","node_updates":[`+turns+`{"node":"n2","state":"reverted","reason":"it crashes"}],"regions":{"n1":"eu","n2":"us"}}
 `)
 	screen, tty := terminal(t)
 	code := make(chan int, 1)

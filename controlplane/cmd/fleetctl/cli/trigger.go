@@ -169,7 +169,7 @@ func (a *app) triggerTest() *cobra.Command {
 
 func (a *app) triggerRemove() *cobra.Command {
 	return &cobra.Command{
-		Use: "rm TRIGGER", Aliases: []string{"delete"}, Short: "Delete a trigger", Args: exact("TRIGGER"), ValidArgsFunction: first(a.completeOf("id", "triggers")), Example: "  fleetctl trigger rm trigger-0123456789abcdef",
+		Use: "rm TRIGGER", Aliases: []string{"delete"}, Short: "Delete a trigger", Args: exact("TRIGGER"), ValidArgsFunction: first(a.completeOf("id", "triggers")), Example: "  fleetctl trigger delete trigger-0123456789abcdef",
 		Long: "Delete a trigger. The addresses that it put on lists stay there until they end: 'fleetctl iplist list' shows them.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.removeOfTenant(cmd, "trigger "+args[0]+" is deleted", "triggers", args[0])

@@ -134,7 +134,7 @@ func (m *member) startAnswers(ctx context.Context) error {
 }
 
 // ask has a node report at once, by heads of which there are none. It reports anyway, if later.
-func (m *member) ask(n fleet.NodeID) { _ = m.bus.Publish(n.ManifestSubject(), []byte(`{"heads":[]}`)) }
+func (m *member) ask(n fleet.NodeID) { _ = m.bus.Publish(n.ManifestSubject(), []byte(`{"manifests":[]}`)) }
 
 // derived tells of trees that could not be derived: nodes keep what they have.
 func (m *member) derived(ctx context.Context) error {

@@ -194,11 +194,11 @@ type EventsPostgres struct {
 type Backup struct {
 	// To is where backups are kept: file:///directory (best a mount that all members share: the leader writes), s3://bucket/prefix, or the https
 	// URL of an S3-compatible service with bucket and prefix.
-	To string `yaml:"to"`
+	To string `yaml:"destination"`
 	// Every is the time between two backups, 1m to 168h; default 1h.
-	Every time.Duration `yaml:"every"`
+	Every time.Duration `yaml:"interval"`
 	// Keep is how many backups are kept, 1 to 10000; default 48.
-	Keep int `yaml:"keep"`
+	Keep int `yaml:"retain"`
 	// Region is the bucket's region.
 	Region string `yaml:"region"`
 	// CredentialsFile holds the access key id and, on the next line, the secret key of the bucket. It is read for every
@@ -235,7 +235,7 @@ type DNS struct {
 	CAA []string `yaml:"caa"`
 	// Unlimited are networks, such as 192.0.2.53/32, whose queries are not rate limited: resolvers and monitoring of your
 	// own. Whoever can forge one of their addresses has no limit either.
-	Unlimited []netip.Prefix `yaml:"unlimited"`
+	Unlimited []netip.Prefix `yaml:"rate_limit_exempt"`
 	// Secondaries may transfer the zone, and are notified when it changes.
 	Secondaries []Secondary `yaml:"secondaries"`
 	// Push is an outside primary for the zone; the leader keeps the hosts' records in it.
@@ -249,7 +249,7 @@ type Push struct {
 	// TSIGKeyFile holds the key (RFC 8945), as tsig-keygen writes it.
 	TSIGKeyFile string `yaml:"tsig_key_file"`
 	// Every is the time between two full comparisons, which repair what others changed, 1s to 24h; default 5m.
-	Every time.Duration `yaml:"every"`
+	Every time.Duration `yaml:"interval"`
 }
 
 // Secondary is a name server that transfers the zone.

@@ -148,7 +148,7 @@ func (m *member) judge(ctx context.Context, c sample.Case) (out sample.Judgement
 	if err != nil {
 		return out, fmt.Errorf("encode request: %w", err)
 	}
-	b, err := m.edgenode(ctx, m.c.Edgenode, in, nil, "judge")
+	b, err := m.edgenode(ctx, m.c.Edgenode, in, nil, "inspect")
 	if err != nil {
 		return out, err
 	}

@@ -130,7 +130,7 @@ const (
 	// RenewalCA: the CA named a window (RFC 9773).
 	RenewalCA = "ca"
 	// RenewalLifetime: the CA says nothing; one third of the certificate's life is left then, less a spread.
-	RenewalLifetime = "life"
+	RenewalLifetime = "lifetime"
 	// RenewalRequested: somebody asked for it.
 	RenewalRequested = "requested"
 )

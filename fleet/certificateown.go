@@ -13,7 +13,7 @@ const (
 	// CertificateACME: the control plane orders and renews it, unless an uploaded one is there.
 	CertificateACME CertificatePolicy = ""
 	// CertificateUploaded: only what the customer uploads; nothing is ordered.
-	CertificateUploaded CertificatePolicy = "own"
+	CertificateUploaded CertificatePolicy = "uploaded"
 	// CertificateNone: nothing is ordered, and the edge answers over plain HTTP without a redirect: another CDN in front of
 	// it has the visitors' TLS. It does so once DNS shows whose the name is.
 	CertificateNone CertificatePolicy = "none"

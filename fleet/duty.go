@@ -36,7 +36,7 @@ const (
 	// Client is the vendor's customer.
 	Client Party = "client"
 	// NoParty: the duty is not part of that form.
-	NoParty Party = "nobody"
+	NoParty Party = "none"
 	// EitherParty: the duty is the software's own, so either party may use the operation.
 	EitherParty Party = "either"
 )

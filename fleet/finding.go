@@ -39,7 +39,7 @@ const (
 	ResponsibleCustomer Responsible = "customer"
 	ResponsibleOperator Responsible = "operator"
 	// ResponsibleNone: it is tried again, and nobody has to do anything yet.
-	ResponsibleNone Responsible = "nobody"
+	ResponsibleNone Responsible = "none"
 )
 
 // HostAdvice is what a condition of a host that is not true says to people. It follows from the condition, and is

@@ -20,7 +20,7 @@ const (
 	// CauseRecover: the quorum was lost, and a member recovered alone.
 	CauseRecover IncarnationCause = "recover"
 	// CauseOrder: an operator ordered it, for example because the head key was stolen.
-	CauseOrder IncarnationCause = "order"
+	CauseOrder IncarnationCause = "operator"
 )
 
 // IncarnationRecord is one incarnation after the first.

@@ -155,7 +155,7 @@ const (
 	// that may be at risk at one time. Of a patch plan: have root apply it.
 	StepSwitch AssignmentStep = "switch"
 	// StepCancel: forget what was staged, and keep what runs.
-	StepCancel AssignmentStep = "stay"
+	StepCancel AssignmentStep = "cancel"
 )
 
 // AssignmentSteps lists the steps.
@@ -237,7 +237,7 @@ const (
 	// SupervisorReverted: the release ran, and the one before runs again.
 	SupervisorReverted SupervisorState = "reverted"
 	// SupervisorRejected: the release never ran.
-	SupervisorRejected SupervisorState = "refused"
+	SupervisorRejected SupervisorState = "rejected"
 	// SupervisorFailed: the patch plan ended halfway, or the host does not do well after it.
 	SupervisorFailed SupervisorState = "failed"
 )

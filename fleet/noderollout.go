@@ -179,7 +179,7 @@ const (
 	CauseGateFailed         RolloutCause = "gate_failed"
 	CauseInconclusive       RolloutCause = "inconclusive"
 	CauseNodesLost          RolloutCause = "nodes_lost"
-	CauseUnreachable        RolloutCause = "silence"
+	CauseUnreachable        RolloutCause = "unreachable"
 	CauseBudget             RolloutCause = "budget_exhausted"
 	CauseFreeze             RolloutCause = "freeze"
 	CauseHeldTooLong        RolloutCause = "hold_timeout"

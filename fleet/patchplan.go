@@ -71,13 +71,13 @@ const (
 	// PatchFetching: the packages are fetched, and the host serves.
 	PatchFetching PatchState = "fetching"
 	// PatchLeaving: the node leaves DNS, and drains.
-	PatchLeaving PatchState = "leaving"
+	PatchLeaving PatchState = "draining"
 	// PatchInstalling: the package manager works.
 	PatchInstalling PatchState = "installing"
 	// PatchRebooting: the host was asked to reboot.
 	PatchRebooting PatchState = "rebooting"
 	// PatchReturning: the node starts, and is probed.
-	PatchReturning PatchState = "returning"
+	PatchReturning PatchState = "starting"
 	// PatchDone: the plan is applied, and the node serves.
 	PatchDone PatchState = "done"
 	// PatchFailed: the plan is not applied as a whole. The node serves if it can.

@@ -21,7 +21,7 @@ const (
 	// ActRetry has the nodes try again that did not keep the release, or that did not go back.
 	ActRetry Act = "retry"
 	// ActUndo has the nodes that took the release go back.
-	ActUndo Act = "undo"
+	ActUndo Act = "rollback"
 )
 
 // Acts lists the acts.

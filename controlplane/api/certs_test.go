@@ -204,7 +204,7 @@ func TestWhereAHostsCertificateComesFromIsSet(t *testing.T) {
 	f := open(t, 1)
 	f.order()
 	const path = "/v1/tenants/acme/hosts/www.acme.example"
-	for _, policy := range []string{"own", "none", "acme"} {
+	for _, policy := range []string{"uploaded", "none", "acme"} {
 		var h client.HostView
 		f.op().with("If-Match", "*").call("PATCH", path, map[string]string{"certificate": policy}).want(200).into(&h)
 		if h.Spec.Certificate.String() != policy {
@@ -216,7 +216,7 @@ func TestWhereAHostsCertificateComesFromIsSet(t *testing.T) {
 		t.Error("the order that was under way is still there")
 	}
 	var h client.HostView
-	f.op().call("POST", "/v1/tenants/acme/hosts", map[string]any{"name": "own.acme.test", "origins": []map[string]string{{"url": "https://203.0.113.1"}}, "certificate": "own"}).want(201).into(&h)
+	f.op().call("POST", "/v1/tenants/acme/hosts", map[string]any{"name": "own.acme.test", "origins": []map[string]string{{"url": "https://203.0.113.1"}}, "certificate":"uploaded"}).want(201).into(&h)
 	if h.Spec.Certificate != fleet.CertificateUploaded {
 		t.Errorf("%+v", h.Spec)
 	}

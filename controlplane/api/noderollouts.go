@@ -222,7 +222,7 @@ func (a *API) rolloutAct(ctx context.Context, in *RolloutActInput) (*Body[fleet.
 			return nil, err
 		}
 		var c fleet.RolloutChange
-		if in.Body.Act == "slow" {
+		if in.Body.Act == "throttle" {
 			c, err = s.Slow(in.Body.Pace)
 		} else {
 			c, err = s.Do(rollout.Act(in.Body.Act), waves, callerOf(ctx).reason, a.o.Now().UTC())

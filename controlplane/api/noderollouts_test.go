@@ -130,7 +130,7 @@ func TestAPatchPlanIsRolledOutByItsNameToHostsOfTheVendor(t *testing.T) {
 	if a, ok := f.members[0].state.Read().Assignment("n1"); !ok || a.Kind != fleet.ReleaseHostPatch || a.Release != "july" || a.Digest != plan.Release.Digest {
 		t.Errorf("the host is to %+v", a)
 	}
-	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAct{Act: "undo"}).want(409)
+	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAct{Act: "rollback"}).want(409)
 
 	op.with("If-None-Match", "*").call("PUT", "/v1/groups/theirs", `{"form":"hybrid"}`).want(200)
 	ask.Group = "theirs"

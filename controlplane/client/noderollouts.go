@@ -74,7 +74,7 @@ type (
 	}
 	// RolloutAct is what people ask of a rollout.
 	RolloutAct struct {
-		Act   string     `json:"action" enum:"pause,resume,promote,abort,retry,undo,slow"`
+		Act   string     `json:"action" enum:"pause,resume,promote,abort,retry,rollback,throttle"`
 		Pace  fleet.Pace `json:"pace,omitzero" doc:"slow: fewer nodes at one time, or a longer bake"`
 		Waves int        `json:"waves,omitempty" minimum:"0" maximum:"100" doc:"promote: how many waves, with the canary, need no verdict; 0 is the one that goes on"`
 	}

@@ -60,7 +60,7 @@ type (
 		TLS        *fleet.HostTLS    `json:"tls,omitempty" doc:"how clients reach the host; default: TLS 1.2 or newer, for everybody"`
 		Forwarding *fleet.Forwarding `json:"forwarding,omitempty" doc:"how requests reach the origins; default: by turns, with the nodes' own limits"`
 		// Certificate is where the host's certificate comes from.
-		Certificate string `json:"certificate,omitempty" enum:",acme,own,none" doc:"acme: ordered and renewed by the edge (default); own: uploaded; none: another CDN in front has the visitors' TLS"`
+		Certificate string `json:"certificate,omitempty" enum:",acme,uploaded,none" doc:"acme: ordered and renewed by the edge (default); own: uploaded; none: another CDN in front has the visitors' TLS"`
 	}
 	// HostUpdate changes what is set.
 	HostUpdate struct {
@@ -75,7 +75,7 @@ type (
 		// Sensitivity is that of the managed rules.
 		Sensitivity *fleet.Sensitivity `json:"sensitivity,omitempty" doc:"how much it takes for the managed rules to call a request malicious; replaces what is there, whole"`
 		Instance    *string            `json:"instance,omitempty" maxLength:"63" doc:"the application that the host is part of, for conditions of rules; empty for none"`
-		Certificate *string            `json:"certificate,omitempty" enum:"acme,own,none" doc:"acme: ordered and renewed by the edge; own: uploaded; none: another CDN in front has the visitors' TLS"`
+		Certificate *string            `json:"certificate,omitempty" enum:"acme,uploaded,none" doc:"acme: ordered and renewed by the edge; own: uploaded; none: another CDN in front has the visitors' TLS"`
 	}
 	// HostView is a host and the DNS records that its owner sets.
 	HostView struct {

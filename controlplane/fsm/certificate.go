@@ -41,7 +41,7 @@ func (p *processor) certificateUpload(b *command.CertificateUpload) (any, error)
 		return nil, fleet.NewError(fleet.ErrChanged, "certificate", "host %s got certificate generation %d meanwhile: look at it with 'fleetctl cert show %[1]s', and repeat", c.Host, before.Generation)
 	}
 	if h.Spec.Certificate == fleet.CertificateNone {
-		return nil, fleet.NewError(fleet.ErrConflict, "certificate", "host %s is set to have no certificate: allow it with 'fleetctl host set %[1]s --certificate own' (or acme), then upload", c.Host)
+		return nil, fleet.NewError(fleet.ErrConflict, "certificate", "host %s is set to have no certificate: allow it with 'fleetctl host set %[1]s --certificate uploaded' (or acme), then upload", c.Host)
 	}
 	if c.Source != fleet.SourceUploaded || !c.RemovedAt.IsZero() || c.Revoke != "" || c.Chain == "" || len(c.Chain) > maxChain || len(c.Key.Ciphertext) == 0 || c.SPKI == "" || c.Serial == "" {
 		return nil, fleet.Invalid("certificate", "an uploaded certificate needs a chain of at most %d bytes and a sealed key", maxChain)

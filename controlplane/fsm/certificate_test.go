@@ -62,7 +62,7 @@ func TestUploadedCertificates(t *testing.T) {
 		{name: "an upload replaces what was ordered and ends the order under way", when: mine, object: object, of: "acme", then: stands(2, fleet.SourceUploaded, 0)},
 		{name: "an upload over a generation that nobody has seen is refused", when: upload("acme", 3, "mine"), refused: fleet.ErrChanged, says: "generation 1", then: stands(1, "", 1)},
 		{name: "an upload for a host of somebody else is refused as if it did not exist", when: upload("beta", 2, "mine"), refused: fleet.ErrNotFound, unsaid: "acme"},
-		{name: "an upload for a host that is to have none is refused", given: []command.Body{policy(fleet.CertificateNone)}, when: mine, refused: fleet.ErrConflict, says: "--certificate own"},
+		{name: "an upload for a host that is to have none is refused", given: []command.Body{policy(fleet.CertificateNone)}, when: mine, refused: fleet.ErrConflict, says: "--certificate uploaded"},
 		{name: "an upload without a key is refused", when: with(mine, func(b *command.CertificateUpload) { b.Certificate.Key = fleet.Sealed{} }), refused: fleet.ErrInvalid},
 		{name: "an upload that says it was ordered is refused", when: with(mine, func(b *command.CertificateUpload) { b.Certificate.Source = "" }), refused: fleet.ErrInvalid},
 		{name: "the same key after a node was stolen is refused", given: []command.Body{mine, rekey}, when: upload("acme", 3, "mine"), refused: fleet.ErrInvalid, says: "somebody else may know"},

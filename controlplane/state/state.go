@@ -96,7 +96,7 @@ const (
 	Rules        Table = "rules"
 	JoinTokens   Table = "join_tokens"
 	Nodes        Table = "nodes"
-	Heads        Table = "heads"
+	Heads        Table = "manifests"
 	Challenges   Table = "challenges"
 	Orders       Table = "orders"
 	Certificates Table = "certificates"

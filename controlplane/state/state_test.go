@@ -183,7 +183,7 @@ func TestDamagedSnapshotsAreRefusedAndTheOldStateStays(t *testing.T) {
 		"an unknown field":        with(3, `{"table":"tenants","row":{"id":"x","colour":"red"}}`),
 		"an unknown line":         with(3, `{"comment":"x"}`),
 		"a row without its id":    with(3, `{"table":"tenants","row":{}}`),
-		"a row that is null":      with(3, `{"table":"heads","row":null}`),
+		"a row that is null":      with(3, `{"table":"manifests","row":null}`),
 		"a row without content":   with(3, `{"table":"tokens"}`),
 		"a row of the wrong kind": with(3, `{"table":"tenants","row":[]}`),
 		"an empty object":         with(3, `{}`),

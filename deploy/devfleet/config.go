@@ -42,8 +42,8 @@ type consulPart struct {
 
 // backupPart keeps the backups of all members in one directory, as a mount would.
 type backupPart struct {
-	To    string `yaml:"to"`
-	Every string `yaml:"every"`
+	To    string `yaml:"destination"`
+	Every string `yaml:"interval"`
 }
 
 type acmePart struct {

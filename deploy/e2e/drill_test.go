@@ -72,7 +72,7 @@ func (s *service) killed() int {
 func region(t *testing.T) []*service {
 	t.Helper()
 	first := newMember(t, "m1")
-	first.configure("drills: true", "region: eu-west", "raft_timeout: 500ms", "backup: {to: 'file://"+filepath.Join(first.dir, "backups")+"'}")
+	first.configure("drills: true", "region: eu-west", "raft_timeout: 500ms", "backup: {destination: 'file://"+filepath.Join(first.dir, "backups")+"'}")
 	first.initialize()
 	all := []*service{supervise(t, first)}
 	for id, region := range map[string]string{"m2": "eu-west", "m3": "eu-east"} {

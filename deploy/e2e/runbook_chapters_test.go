@@ -53,7 +53,7 @@ type life struct {
 
 func (l *life) member(id string) *member {
 	m := newMember(l.t, id)
-	m.configure("backup: {to: file://" + filepath.Join(l.dir, "backups") + "}")
+	m.configure("backup: {destination: file://" + filepath.Join(l.dir, "backups") + "}")
 	if l.m1 != nil {
 		write(l.t, m.kek, string(read(l.t, l.m1.kek)))
 	}

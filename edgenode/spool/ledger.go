@@ -24,7 +24,7 @@ const (
 	// DropInvalid: the event breaks a limit that clipping cannot mend, such as a tenant that is no id.
 	DropInvalid Reason = "invalid"
 	// DropDamaged: the record was spooled and its bytes changed on disk, or it is another node's.
-	DropDamaged Reason = "damaged"
+	DropDamaged Reason = "corrupt"
 	// DropClosed: the spool was closed.
 	DropClosed Reason = "closed"
 )

@@ -37,7 +37,7 @@ func newMetrics(s *Store, t *observability.Telemetry) metrics {
 func (m metrics) applied(ctx context.Context, kind fleet.ManifestKind, err error) {
 	result := "applied"
 	if err != nil {
-		result = "refused"
+		result = "rejected"
 	}
 	m.heads.Add(ctx, 1, metric.WithAttributes(attribute.String("kind", string(kind)), attribute.String("result", result)))
 }

@@ -5,7 +5,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-// Case is a request with all that is set for it, as 'edgenode judge' takes it: the control plane has no engine for the
+// Case is a request with all that is set for it, as 'edgenode inspect' takes it: the control plane has no engine for the
 // managed rules.
 type Case struct {
 	Request     Request              `json:"request"`

@@ -140,7 +140,7 @@ admin_listen: %s
 kek_file: %s
 dns:
   bake: 1s
-  unlimited: [127.0.0.0/8]
+  rate_limit_exempt: [127.0.0.0/8]
 `, m.data, id, Zone, host, at(portAPI), at(portRaft), at(portNATS), at(portNATSRoute), at(portDNS), at(portAdmin), c.KEK())
 	resolver := at(portDNS)
 	if c.world.Names != nil {

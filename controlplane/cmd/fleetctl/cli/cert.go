@@ -186,7 +186,7 @@ func (a *app) certRemove() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "remove HOST", Short: "Take an uploaded certificate back", Args: exact("HOST"), ValidArgsFunction: first(a.completeHosts),
 		Long: "Take an uploaded certificate back. The edge orders one again, and the uploaded one serves until that is there. Where nothing\n" +
-			"is ordered ('fleetctl host set --certificate own' or 'none'), the host is without a certificate at once.",
+			"is ordered ('fleetctl host set --certificate uploaded' or 'none'), the host is without a certificate at once.",
 		Example: "  fleetctl cert remove shop.example.com --yes",
 	}
 	yes := yesFlag(cmd)

@@ -94,7 +94,7 @@ func (a *app) hostAdd() *cobra.Command {
 // certificateFlag adds --certificate.
 func certificateFlag(cmd *cobra.Command) *string {
 	f := cmd.Flags().String("certificate", "", "where the certificate comes from: acme (ordered and renewed by the edge; the default), own (uploaded), or none (another CDN in front has the visitors' TLS, and comes over plain HTTP)")
-	completeFlag(cmd, "certificate", words("acme", "own", "none"))
+	completeFlag(cmd, "certificate", words("acme", "uploaded", "none"))
 	return f
 }
 

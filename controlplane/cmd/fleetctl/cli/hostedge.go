@@ -33,7 +33,7 @@ const hostSetExample = `  fleetctl host set shop.example.com --origin https://20
   fleetctl host set files.example.com --max-body-size 5GiB --preserve-path
   fleetctl host set vpn.example.com --allow-upgrade tailscale-control-protocol
   fleetctl host set shop.example.com --inspect-responses --instance shop
-  fleetctl host set shop.example.com --certificate own`
+  fleetctl host set shop.example.com --certificate uploaded`
 
 // edgeFlags are the flags of how clients reach a host, and its requests the origins.
 type edgeFlags struct {

@@ -212,7 +212,7 @@ func (a *app) rolloutSlow() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.act(cmd.Context(), s, id, client.RolloutAct{Act: "slow", Pace: pace}, "at the slower pace", false)
+		return a.act(cmd.Context(), s, id, client.RolloutAct{Act: "throttle", Pace: pace}, "at the slower pace", false)
 	}
 	return cmd
 }

@@ -185,8 +185,8 @@ func write(w io.Writer, x sample.Judgement) error {
 
 func judgeCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "judge", Short: "Judge a request for the control plane", Args: program.NoArguments,
-		Example: `  echo '{"request":{"host":"shop.example.com","uri":"/?id=1"},"host":"shop.example.com","mode":"block"}' | edgenode judge`,
+		Use: "inspect", Short: "Judge a request for the control plane", Args: program.NoArguments,
+		Example: `  echo '{"request":{"host":"shop.example.com","uri":"/?id=1"},"host":"shop.example.com","mode":"block"}' | edgenode inspect`,
 		Long: `Read a request with all that is set for it, as JSON from the standard input, and write how it is judged, as JSON. The control
 plane runs this for 'fleetctl rule explain', where its setting edgenode names this program. People use 'edgenode explain'.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -14,17 +14,17 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// apiTimeout is short: a member that was killed or paused must not hold up a step.
+// apiTimeout is short so that a killed or paused member does not stall a step.
 const apiTimeout = 5 * time.Second
 
-// api is the public API as the story uses it.
+// api wraps the public API calls that the demo uses.
 type api struct {
 	client *client.Client
 	addrs  []string
 	ca     []byte
 }
 
-// newAPI talks to members (host:port), in that order.
+// newAPI returns a client that tries the members (host:port) in order.
 func newAPI(addrs []string, ca []byte, token string) (*api, error) {
 	c, err := client.New(client.Options{Addrs: addrs, Token: token, CACert: ca, Timeout: apiTimeout})
 	if err != nil {
@@ -38,16 +38,16 @@ func (a *api) cluster(ctx context.Context) (client.ClusterStatus, error) {
 }
 
 func (a *api) joinToken(ctx context.Context, kind fleet.JoinKind) (string, error) {
-	t, err := again(ctx, func() (client.JoinTokenCreated, error) {
+	t, err := retryUnavailable(ctx, func() (client.JoinTokenCreated, error) {
 		t, err := client.Post[client.JoinTokenCreated](ctx, a.client, "/v1/join-tokens", client.JoinTokenCreate{Kind: kind})
 		return t, requireSecret(t.Secret, err)
 	})
 	return t.Secret, err
 }
 
-// setBake sets for how long one node runs a customer's change before the others get it.
+// setBake sets how long the canary node runs a tenant's change before it is promoted.
 func (a *api) setBake(ctx context.Context, seconds int) error {
-	_, err := again(ctx, func() (any, error) {
+	_, err := retryUnavailable(ctx, func() (any, error) {
 		return nil, a.client.Do(ctx, http.MethodPost, "/v1/groups/"+string(fleet.DefaultGroup)+"/canary", nil, client.CanarySet{BakeSeconds: seconds}, nil)
 	})
 	return err
@@ -57,21 +57,21 @@ func (a *api) nodes(ctx context.Context) ([]fleet.Node, error) {
 	return client.All[fleet.Node](ctx, a.client, "/v1/nodes", nil)
 }
 
-// addTenant makes a tenant that may have origins on this machine, and returns a token of the tenant's own.
+// addTenant creates a tenant that may use loopback origins and returns a token scoped to it.
 func (a *api) addTenant(ctx context.Context, id fleet.TenantID) (string, error) {
 	in := client.TenantCreate{ID: id, Name: "Demo shop", Form: fleet.SecurityEdge, AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
-	if _, err := again(ctx, func() (fleet.Tenant, error) { return client.Post[fleet.Tenant](ctx, a.client, "/v1/tenants", in) }); err != nil && !errors.Is(err, fleet.ErrConflict) {
+	if _, err := retryUnavailable(ctx, func() (fleet.Tenant, error) { return client.Post[fleet.Tenant](ctx, a.client, "/v1/tenants", in) }); err != nil && !errors.Is(err, fleet.ErrConflict) {
 		return "", err
 	}
-	t, err := again(ctx, func() (client.TokenCreated, error) {
+	t, err := retryUnavailable(ctx, func() (client.TokenCreated, error) {
 		t, err := client.Post[client.TokenCreated](ctx, a.client, tenantPath(id, "tokens"), client.TokenCreate{Comment: "devfleet"})
 		return t, requireSecret(t.Secret, err)
 	})
 	return t.Secret, err
 }
 
-// requireSecret makes again create another token if the response has no secret. That happens when the client's own retry
-// after an election receives the stored response.
+// requireSecret returns a retryable error if the response has no secret, so that retryUnavailable creates another
+// token. The secret is missing when the client's retry after an election receives the stored response.
 func requireSecret(secret string, err error) error {
 	if err == nil && secret == "" {
 		return fmt.Errorf("%w: the token's secret was lost in a leader change", fleet.ErrUnavailable)
@@ -79,9 +79,9 @@ func requireSecret(secret string, err error) error {
 	return err
 }
 
-// again repeats a call while there is no leader: on a machine that is busy enough, the members elect a new one at any
-// time. It is for calls that may take effect twice.
-func again[T any](ctx context.Context, call func() (T, error)) (T, error) {
+// retryUnavailable retries call while the cluster has no leader. On a busy machine an election can happen at any time.
+// The call must be safe to apply twice.
+func retryUnavailable[T any](ctx context.Context, call func() (T, error)) (T, error) {
 	for {
 		v, err := call()
 		if !errors.Is(err, fleet.ErrUnavailable) {
@@ -99,10 +99,10 @@ func tenantPath(t fleet.TenantID, rest string) string { return "/v1/tenants/" + 
 
 func (a *api) addHost(ctx context.Context, t fleet.TenantID, name fleet.HostName, origin string) ([]fleet.Record, error) {
 	in := client.HostCreate{Name: string(name), Origins: []fleet.Origin{{URL: origin}}, Mode: fleet.ModeBlock}
-	h, err := again(ctx, func() (client.HostView, error) {
+	h, err := retryUnavailable(ctx, func() (client.HostView, error) {
 		return client.Post[client.HostView](ctx, a.client, tenantPath(t, "hosts"), in)
 	})
-	if errors.Is(err, fleet.ErrConflict) { // an attempt whose outcome was not known had made it
+	if errors.Is(err, fleet.ErrConflict) { // an earlier attempt with an unknown outcome created it
 		h, err = a.host(ctx, t, name)
 	}
 	return h.Records, err
@@ -113,13 +113,13 @@ func (a *api) host(ctx context.Context, t fleet.TenantID, name fleet.HostName) (
 }
 
 func (a *api) setMode(ctx context.Context, t fleet.TenantID, name fleet.HostName, m fleet.Mode) error {
-	_, err := again(ctx, func() (any, error) {
+	_, err := retryUnavailable(ctx, func() (any, error) {
 		return nil, a.client.Do(ctx, http.MethodPatch, tenantPath(t, "hosts/"+string(name)), nil, client.HostUpdate{Mode: &m}, nil, client.IfMatchAny())
 	})
 	return err
 }
 
-// addRule adds a rule that blocks requests in which pattern occurs.
+// addRule adds a rule that blocks requests matching pattern.
 func (a *api) addRule(ctx context.Context, t fleet.TenantID, pattern, comment string) error {
 	spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: pattern, AttackType: fleet.AttackCustom, Comment: comment}
 	return a.client.Do(ctx, http.MethodPost, tenantPath(t, "rules"), nil, client.RuleCreate{Spec: spec}, nil)
@@ -129,7 +129,7 @@ func (a *api) rulesetStatus(ctx context.Context, t fleet.TenantID) (client.Rules
 	return client.Get[client.RulesetStatus](ctx, a.client, tenantPath(t, "ruleset/status"), nil)
 }
 
-// events returns every event, each as the API wrote it.
+// events returns all of the tenant's events as raw JSON.
 func (a *api) events(ctx context.Context, t fleet.TenantID) ([]json.RawMessage, error) {
 	return client.All[json.RawMessage](ctx, a.client, tenantPath(t, "events"), url.Values{"limit": {"100"}})
 }

@@ -7,53 +7,53 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-// memberConfig is the configuration file of a member, as controlplane reads it.
+// memberConfig is the subset of the controlplane configuration file that devfleet sets.
 type memberConfig struct {
-	DataDir     string   `yaml:"data_dir"`
-	Member      string   `yaml:"member"`
-	ClusterZone string   `yaml:"cluster_zone"`
-	Advertise   string   `yaml:"advertise"`
-	API         string   `yaml:"api_listen"`
-	Raft        string   `yaml:"raft_listen"`
-	NATS        string   `yaml:"nats_listen"`
-	NATSRoute   string   `yaml:"nats_route_listen"`
-	DNS         string   `yaml:"dns_listen"`
-	Admin       string   `yaml:"admin_listen"`
-	KEKFile     string   `yaml:"kek_file"`
-	Edgenode    string   `yaml:"edgenode"`
-	ACME        acmePart `yaml:"acme"`
-	Resolvers   []string `yaml:"resolvers"`
-	EdgeRoots   string   `yaml:"trusted_edge_roots_file"`
-	EdgePort    int      `yaml:"edge_https_port"`
-	ReapAfter   string   `yaml:"reap_after"`
-	LogLevel    string   `yaml:"log_level"`
-	OTLP        string   `yaml:"otlp_endpoint,omitempty"`
+	DataDir     string     `yaml:"data_dir"`
+	Member      string     `yaml:"member"`
+	ClusterZone string     `yaml:"cluster_zone"`
+	Advertise   string     `yaml:"advertise"`
+	API         string     `yaml:"api_listen"`
+	Raft        string     `yaml:"raft_listen"`
+	NATS        string     `yaml:"nats_listen"`
+	NATSRoute   string     `yaml:"nats_route_listen"`
+	DNS         string     `yaml:"dns_listen"`
+	Admin       string     `yaml:"admin_listen"`
+	KEKFile     string     `yaml:"kek_file"`
+	Edgenode    string     `yaml:"edgenode"`
+	ACME        acmeConfig `yaml:"acme"`
+	Resolvers   []string   `yaml:"resolvers"`
+	EdgeRoots   string     `yaml:"trusted_edge_roots_file"`
+	EdgePort    int        `yaml:"edge_https_port"`
+	ReapAfter   string     `yaml:"reap_after"`
+	LogLevel    string     `yaml:"log_level"`
+	OTLP        string     `yaml:"otlp_endpoint,omitempty"`
 
-	Backup backupPart `yaml:"backup"`
+	Backup backupConfig `yaml:"backup"`
 
-	Consul    *consulPart `yaml:"consul,omitempty"`
-	RetryJoin []string    `yaml:"retry_join,omitempty"`
+	Consul    *consulConfig `yaml:"consul,omitempty"`
+	RetryJoin []string      `yaml:"retry_join,omitempty"`
 }
 
-// consulPart is set when the fleet was started with a Consul.
-type consulPart struct {
+// consulConfig is set when the fleet uses a Consul agent.
+type consulConfig struct {
 	Address string `yaml:"address"`
 }
 
-// backupPart keeps the backups of all members in one directory, as a mount would.
-type backupPart struct {
+// backupConfig points all members at one backup directory, like a shared mount.
+type backupConfig struct {
 	To    string `yaml:"destination"`
 	Every string `yaml:"interval"`
 }
 
-type acmePart struct {
+type acmeConfig struct {
 	Directory string `yaml:"directory"`
 	CAFile    string `yaml:"ca_file"`
 	Email     string `yaml:"email"`
 	Profile   string `yaml:"profile"`
 }
 
-// nodeConfig is the configuration file of a node, as edgesupervisor reads it.
+// nodeConfig is the subset of the edgesupervisor configuration file that devfleet sets.
 type nodeConfig struct {
 	DataDir           string   `yaml:"data_dir"`
 	Node              string   `yaml:"node"`
@@ -77,15 +77,15 @@ func (f *Fleet) memberConfig(i int) memberConfig {
 	ip, name := f.layout.member(i), memberName(i)
 	c := memberConfig{
 		DataDir: f.dir.data(name), Member: name, ClusterZone: string(Zone), Advertise: ip,
-		API: at(ip, portAPI), Raft: at(ip, portRaft), NATS: at(ip, portNATS), NATSRoute: at(ip, portNATSRoute), DNS: at(ip, portDNS), Admin: at(ip, portAdmin),
+		API: hostPort(ip, portAPI), Raft: hostPort(ip, portRaft), NATS: hostPort(ip, portNATS), NATSRoute: hostPort(ip, portNATSRoute), DNS: hostPort(ip, portDNS), Admin: hostPort(ip, portAdmin),
 		KEKFile:   f.kekFile(i),
 		Edgenode:  f.binary(binNode),
-		ACME:      acmePart{f.layout.acmeDirectory(), f.dir.pebbleFiles().ca, "ops@" + string(Zone), acmeProfile},
+		ACME:      acmeConfig{f.layout.acmeDirectory(), f.dir.pebbleFiles().ca, "ops@" + string(Zone), acmeProfile},
 		Resolvers: []string{f.layout.customerDNS()}, EdgeRoots: f.acmeRootsFile(), EdgePort: portHTTPS, ReapAfter: "5s", LogLevel: "info", OTLP: f.opts.OTLP,
-		Backup: backupPart{"file://" + f.dir.join("backups"), "1m"},
+		Backup: backupConfig{"file://" + f.dir.join("backups"), "1m"},
 	}
 	if f.opts.Consul != "" {
-		c.Consul, c.RetryJoin = &consulPart{f.opts.Consul}, []string{"consul"}
+		c.Consul, c.RetryJoin = &consulConfig{f.opts.Consul}, []string{"consul"}
 	}
 	return c
 }
@@ -94,19 +94,19 @@ func (f *Fleet) nodeConfig(i int) nodeConfig {
 	ip, name := f.layout.node(i), nodeName(i)
 	return nodeConfig{
 		DataDir: f.dir.data(name), Node: name, Addresses: []string{ip},
-		HTTPS: at(ip, portHTTPS), HTTP: at(ip, portHTTP), Admin: at(ip, portAdmin),
+		HTTPS: hostPort(ip, portHTTPS), HTTP: hostPort(ip, portHTTP), Admin: hostPort(ip, portAdmin),
 		ControlPlane: f.layout.allMembers(portAPI), JoinTokenFile: f.dir.config(name + ".token"), UpdatesRootFile: f.releaser().Root(),
 		PollInterval: "5s", HeartbeatInterval: "1s", DrainTimeout: "3s", LeaveDNS: "0s", Resolver: f.layout.customerDNS(), LogLevel: "info", OTLP: f.opts.OTLP,
 	}
 }
 
-// kekFile is member i's own copy of the key-encryption key.
+// kekFile returns the path of member i's copy of the key-encryption key.
 func (f *Fleet) kekFile(i int) string { return f.dir.config(memberName(i) + ".kek") }
 
-// acmeRootsFile holds the roots that issued the edges' certificates.
+// acmeRootsFile returns the path of the root certificates that issued the hosts' certificates.
 func (f *Fleet) acmeRootsFile() string { return f.dir.join("acme-roots.pem") }
 
-// configFile is the configuration file of a member or node.
+// configFile returns the path of a member's or node's configuration file.
 func (f *Fleet) configFile(name string) string { return f.dir.config(name + ".yaml") }
 
 func (f *Fleet) writeConfig(name string, v any) error {

@@ -18,22 +18,22 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// controlLimit bounds a message on the control socket.
-const controlLimit = 1 << 20
+// maxControlMessage is the maximum size in bytes of a request on the control socket.
+const maxControlMessage = 1 << 20
 
-// DNSChange sets the records of one name and type; no values removes them.
+// DNSChange replaces the record set of one name and type. Empty Values delete it.
 type DNSChange struct {
 	Name   string   `json:"name"`
 	Type   string   `json:"type"`
 	Values []string `json:"values"`
 }
 
-// socketPath names the control socket through an open descriptor of its directory, because the path of a unix
-// socket may have 107 bytes only.
+// socketPath returns the path of the control socket relative to an open directory descriptor, because Unix socket paths
+// are limited to 107 bytes.
 func socketPath(dir *os.File) string { return fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), socketFile) }
 
-// serveControl answers on the control socket until ctx ends. Only the user who started the fleet can connect: the
-// directory has mode 0700, the socket 0600.
+// serveControl serves the control socket until ctx is canceled. Only the user who started the fleet can connect: the
+// directory has mode 0700 and the socket 0600.
 func (f *Fleet) serveControl(ctx context.Context) error {
 	dir, err := os.Open(f.dir.path)
 	if err != nil {
@@ -74,37 +74,37 @@ func (f *Fleet) controlHandler() http.Handler {
 	mux.HandleFunc("POST /processes/{name}/{verb}", func(w http.ResponseWriter, r *http.Request) {
 		do, ok := verbs[r.PathValue("verb")]
 		if !ok {
-			answer(w, nil, fleet.NewError(fleet.ErrNotFound, "verb", "there is no operation %q", r.PathValue("verb")))
+			respond(w, nil, fleet.NewError(fleet.ErrNotFound, "verb", "unknown operation %q", r.PathValue("verb")))
 			return
 		}
-		answer(w, struct{}{}, do(r.Context(), r.PathValue("name")))
+		respond(w, struct{}{}, do(r.Context(), r.PathValue("name")))
 	})
 	mux.HandleFunc("POST /releases/{version}/{defect}", func(w http.ResponseWriter, r *http.Request) {
-		answer(w, struct{}{}, f.releaser().Release(r.Context(), r.PathValue("version"), r.PathValue("defect")))
+		respond(w, struct{}{}, f.releaser().Release(r.Context(), r.PathValue("version"), r.PathValue("defect")))
 	})
 	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) {
 		all := make([]ProcessStatus, 0, len(f.processes))
 		for _, p := range f.processes {
 			all = append(all, p.status())
 		}
-		answer(w, all, nil)
+		respond(w, all, nil)
 	})
-	mux.HandleFunc("GET /dns", func(w http.ResponseWriter, _ *http.Request) { answer(w, f.dns.list(), nil) })
+	mux.HandleFunc("GET /dns", func(w http.ResponseWriter, _ *http.Request) { respond(w, f.dns.list(), nil) })
 	mux.HandleFunc("PUT /dns", func(w http.ResponseWriter, r *http.Request) {
 		var c DNSChange
-		b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, controlLimit))
+		b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxControlMessage))
 		if err == nil {
 			err = fleet.DecodeStrict(b, &c)
 		}
 		if err == nil {
 			err = f.dns.set(c.Name, c.Type, c.Values)
 		}
-		answer(w, struct{}{}, err)
+		respond(w, struct{}{}, err)
 	})
 	return mux
 }
 
-func answer(w http.ResponseWriter, v any, err error) {
+func respond(w http.ResponseWriter, v any, err error) {
 	if err != nil {
 		writeJSON(w, fleet.KindOf(err).Status, fleet.AsError(err))
 		return
@@ -112,7 +112,7 @@ func answer(w http.ResponseWriter, v any, err error) {
 	writeJSON(w, http.StatusOK, v)
 }
 
-// Control talks to the fleet that runs in a directory.
+// Control is a client for the control socket of the fleet running in Dir.
 type Control struct{ Dir string }
 
 // Do starts, kills, pauses or resumes a process.
@@ -120,7 +120,7 @@ func (c Control) Do(ctx context.Context, verb, name string) error {
 	return c.call(ctx, http.MethodPost, "/processes/"+name+"/"+verb, nil, nil)
 }
 
-// Release makes, signs and publishes a release of the edges' worker, with a defect of package releaser.
+// Release builds, signs and publishes a worker release with one of the defects of package releaser.
 func (c Control) Release(ctx context.Context, version, defect string) error {
 	return c.call(ctx, http.MethodPost, "/releases/"+url.PathEscape(version)+"/"+url.PathEscape(defect), nil, nil)
 }
@@ -130,21 +130,21 @@ func (c Control) Status(ctx context.Context) (ps []ProcessStatus, err error) {
 	return ps, c.call(ctx, http.MethodGet, "/status", nil, &ps)
 }
 
-// Records lists the records of the customer's DNS.
+// Records lists the records on the customer DNS server.
 func (c Control) Records(ctx context.Context) (rs []Record, err error) {
 	return rs, c.call(ctx, http.MethodGet, "/dns", nil, &rs)
 }
 
-// SetRecords changes the customer's DNS.
+// SetRecords changes a record set on the customer DNS server.
 func (c Control) SetRecords(ctx context.Context, change DNSChange) error {
 	return c.call(ctx, http.MethodPut, "/dns", change, nil)
 }
 
 func (c Control) call(ctx context.Context, method, path string, in, out any) error {
-	none := fleet.NewError(fleet.ErrNotFound, "dir", "no fleet runs in %s: start one with 'devfleet up --dir %s', or name its --dir", c.Dir, c.Dir)
+	errNotRunning := fleet.NewError(fleet.ErrNotFound, "dir", "no fleet is running in %s: start one with 'devfleet up --dir %s', or set --dir to the directory of a running fleet", c.Dir, c.Dir)
 	dir, err := os.Open(c.Dir)
 	if err != nil {
-		return none
+		return errNotRunning
 	}
 	defer func() { _ = dir.Close() }()
 	transport := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -157,24 +157,24 @@ func (c Control) call(ctx context.Context, method, path string, in, out any) err
 	}
 	req, err := http.NewRequestWithContext(ctx, method, "http://devfleet"+path, bytes.NewReader(b))
 	if err != nil {
-		return fmt.Errorf("make request: %w", err)
+		return fmt.Errorf("create request: %w", err)
 	}
 	resp, err := (&http.Client{Transport: transport}).Do(req)
 	if _, refused := errors.AsType[*net.OpError](err); refused {
-		return none
+		return errNotRunning
 	}
 	if err != nil {
 		return fmt.Errorf("control socket: %w", err)
 	}
 	defer func() { _ = resp.Body.Close() }()
-	return decodeAnswer(resp, out)
+	return decodeResponse(resp, out)
 }
 
-// decodeAnswer reads v, or the error in its wire form.
-func decodeAnswer(resp *http.Response, v any) error {
-	b, err := io.ReadAll(io.LimitReader(resp.Body, 16*controlLimit))
+// decodeResponse decodes a successful response into v, or returns the error that the response carries.
+func decodeResponse(resp *http.Response, v any) error {
+	b, err := io.ReadAll(io.LimitReader(resp.Body, 16*maxControlMessage))
 	if err != nil {
-		return fmt.Errorf("read answer: %w", err)
+		return fmt.Errorf("read response: %w", err)
 	}
 	if resp.StatusCode >= http.StatusBadRequest {
 		var e fleet.Error
@@ -187,23 +187,23 @@ func decodeAnswer(resp *http.Response, v any) error {
 		return nil
 	}
 	if err := json.Unmarshal(b, v); err != nil {
-		return fmt.Errorf("decode answer: %w", err)
+		return fmt.Errorf("decode response: %w", err)
 	}
 	return nil
 }
 
-// Logs opens the log of a process. It works after the fleet has stopped too, as long as its directory is there.
+// Logs opens the log of a process. It also works for a stopped fleet whose directory still exists.
 func Logs(dir, name string) (*os.File, error) {
 	f, err := os.Open(filepath.Join(dir, logDir, filepath.Base(name)+".log"))
 	if !errors.Is(err, fs.ErrNotExist) {
 		return f, err
 	}
-	logs, _ := filepath.Glob(filepath.Join(dir, logDir, "*.log")) // no match and no directory are the same here
+	logs, _ := filepath.Glob(filepath.Join(dir, logDir, "*.log")) // a missing directory counts as no logs
 	if len(logs) == 0 {
-		return nil, fleet.NewError(fleet.ErrNotFound, "dir", "no fleet was started in %s: name its --dir", dir)
+		return nil, fleet.NewError(fleet.ErrNotFound, "dir", "no fleet logs found in %s: set --dir to the fleet's directory", dir)
 	}
 	for i, l := range logs {
 		logs[i] = strings.TrimSuffix(filepath.Base(l), ".log")
 	}
-	return nil, fleet.NewError(fleet.ErrNotFound, "name", "there is no log of %q: use one of %v", name, logs)
+	return nil, fleet.NewError(fleet.ErrNotFound, "name", "no log named %q: use one of %v", name, logs)
 }

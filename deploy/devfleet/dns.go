@@ -17,23 +17,23 @@ import (
 )
 
 const (
-	// maxChain bounds the CNAMEs followed for one answer.
+	// maxChain is the maximum number of CNAMEs followed for one query.
 	maxChain = 8
-	// forwardTimeout is how long one member may take to answer.
+	// forwardTimeout is the timeout of a query forwarded to one member.
 	forwardTimeout = 500 * time.Millisecond
 	recordTTL      = 1
 )
 
-// customerTypes are the record types that a customer may set here.
+// customerTypes are the record types that can be set on the customer DNS server.
 var customerTypes = []uint16{dns.TypeA, dns.TypeAAAA, dns.TypeCNAME, dns.TypeTXT, dns.TypeCAA, dns.TypeNS}
 
-// customerDNS plays the customers' DNS provider and everybody's resolver at once: it answers what was set here and
-// asks the members about names in the edge zone, so that one answer holds the whole CNAME chain. When every
-// member is away, names in the edge zone are SERVFAIL and the others still answered.
+// customerDNS acts as both the customers' DNS provider and a recursive resolver. It serves locally set records and
+// forwards queries for the edge zone to the members, so one answer contains the whole CNAME chain. If no member is
+// reachable, names in the edge zone return SERVFAIL and other names still resolve.
 type customerDNS struct {
 	zone    string
 	members []string
-	// last is the index of the member that answered last: it is asked first.
+	// last is the index of the member that answered most recently. It is queried first.
 	last atomic.Int64
 
 	mu      sync.RWMutex
@@ -45,14 +45,14 @@ type rrKey struct {
 	kind uint16
 }
 
-// newCustomerDNS delegates zone to members (host:port), whose name servers are called by the members' names.
+// newCustomerDNS returns a server that delegates zone to members (host:port). The NS records use the members' names.
 func newCustomerDNS(zone string, members []string) (*customerDNS, error) {
 	d := &customerDNS{zone: dns.CanonicalName(zone), members: members, records: map[rrKey][]dns.RR{}}
 	var servers []string
 	for i, m := range members {
 		host, _, err := net.SplitHostPort(m)
 		if err != nil {
-			return nil, fmt.Errorf("address of member: %w", err)
+			return nil, fmt.Errorf("parse member address: %w", err)
 		}
 		ns := fmt.Sprintf("%s.ns.%s", memberName(i+1), d.zone)
 		servers = append(servers, ns)
@@ -63,18 +63,18 @@ func newCustomerDNS(zone string, members []string) (*customerDNS, error) {
 	return d, d.set(d.zone, "NS", servers)
 }
 
-// Record is one record that was set.
+// Record is a record on the customer DNS server.
 type Record struct {
 	Name  string `json:"name"`
 	Type  string `json:"type"`
 	Value string `json:"value"`
 }
 
-// set replaces the records of one name and type; no values removes them.
+// set replaces the record set of one name and type. Empty values delete it.
 func (d *customerDNS) set(name, kind string, values []string) error {
 	t, ok := dns.StringToType[strings.ToUpper(kind)]
 	if !ok || !slices.Contains(customerTypes, t) {
-		return fleet.Invalid("type", "%q is not a record type that can be set: use A, AAAA, CNAME, TXT, CAA or NS", kind)
+		return fleet.Invalid("type", "unsupported record type %q: use A, AAAA, CNAME, TXT, CAA or NS", kind)
 	}
 	if _, ok := dns.IsDomainName(name); !ok || name == "" {
 		return fleet.Invalid("name", "%q is not a DNS name", name)
@@ -83,7 +83,7 @@ func (d *customerDNS) set(name, kind string, values []string) error {
 	var rrs []dns.RR
 	for _, v := range values {
 		if strings.ContainsAny(v, "\r\n") {
-			return fleet.Invalid("value", "%q is more than one line: give each record as a value of its own", v)
+			return fleet.Invalid("value", "%q contains a line break: pass each record as a separate value", v)
 		}
 		if t == dns.TypeTXT && !strings.HasPrefix(v, `"`) {
 			v = fmt.Sprintf("%q", v)
@@ -93,12 +93,12 @@ func (d *customerDNS) set(name, kind string, values []string) error {
 		}
 		rr, err := dns.NewRR(fmt.Sprintf("%s %d IN %s %s", key.name, recordTTL, dns.TypeToString[t], v))
 		if err != nil || rr == nil {
-			return fleet.Invalid("value", "%q is not a value of a %s record: %v", v, dns.TypeToString[t], err)
+			return fleet.Invalid("value", "%q is not a valid %s record value: %v", v, dns.TypeToString[t], err)
 		}
 		rrs = append(rrs, rr)
 	}
 	if t == dns.TypeCNAME && len(rrs) > 1 {
-		return fleet.Invalid("value", "a name has at most one CNAME")
+		return fleet.Invalid("value", "a name can have only one CNAME record")
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -126,7 +126,7 @@ func (d *customerDNS) list() []Record {
 	return rs
 }
 
-// run serves on addr, UDP and TCP, until ctx ends. It calls ready once both are bound.
+// run serves UDP and TCP on addr until ctx is canceled. It calls ready once both are bound.
 func (d *customerDNS) run(ctx context.Context, addr string, ready func()) error {
 	var lc net.ListenConfig
 	pc, err := lc.ListenPacket(ctx, "udp", addr)
@@ -172,10 +172,10 @@ func (d *customerDNS) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	if _, udp := w.RemoteAddr().(*net.UDPAddr); udp {
 		reply.Truncate(size)
 	}
-	_ = w.WriteMsg(reply) // the client is gone: it will ask again
+	_ = w.WriteMsg(reply) // the client will retry
 }
 
-// resolve fills reply with the CNAME chain that begins at q and its final records.
+// resolve fills reply with the CNAME chain starting at q and the records at its end.
 func (d *customerDNS) resolve(reply *dns.Msg, q dns.Question) {
 	name := dns.CanonicalName(q.Name)
 	for range maxChain {
@@ -190,7 +190,7 @@ func (d *customerDNS) resolve(reply *dns.Msg, q dns.Question) {
 			reply.Answer = append(reply.Answer, in.Answer...)
 			reply.Rcode = in.Rcode
 			if exists && in.Rcode == dns.RcodeNameError {
-				reply.Rcode = dns.RcodeSuccess // the name has other records here
+				reply.Rcode = dns.RcodeSuccess // the name has local records of other types
 			}
 			local = in.Answer
 		} else {
@@ -212,7 +212,8 @@ func (d *customerDNS) resolve(reply *dns.Msg, q dns.Question) {
 	reply.Rcode = dns.RcodeServerFailure
 }
 
-// lookup finds what was set here: the records of the type, else the CNAME. exists is false when the name has nothing at all.
+// lookup returns the local records of the given type, or else the name's CNAME. exists is false if there are no records
+// at or below name.
 func (d *customerDNS) lookup(name string, kind uint16) (rrs []dns.RR, exists bool) {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -230,7 +231,7 @@ func (d *customerDNS) lookup(name string, kind uint16) (rrs []dns.RR, exists boo
 	return nil, false
 }
 
-// forward asks one member after the other, the last good one first.
+// forward queries the members in order, starting with the last that answered.
 func (d *customerDNS) forward(name string, kind uint16) (*dns.Msg, error) {
 	q := new(dns.Msg)
 	q.SetQuestion(name, kind)

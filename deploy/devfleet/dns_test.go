@@ -13,7 +13,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// startMember serves a real, small zone as a member would, and returns its address.
+// startMember serves a small zone like a member's DNS server and returns its address.
 func startMember(t *testing.T, records ...string) string {
 	t.Helper()
 	zone := map[string][]dns.RR{}
@@ -37,7 +37,7 @@ func startMember(t *testing.T, records ...string) string {
 		if len(m.Answer) == 0 {
 			m.Rcode = dns.RcodeNameError
 		}
-		_ = w.WriteMsg(m) // the test sees the lack of an answer
+		_ = w.WriteMsg(m) // the test fails on the missing answer
 	})}
 	done := make(chan error, 1)
 	go func() { done <- srv.ActivateAndServe() }()
@@ -53,7 +53,7 @@ func startMember(t *testing.T, records ...string) string {
 func startDNS(t *testing.T, d devfleet.DNS) string {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
-	// TCP and UDP share the port, so the address is fixed by a listener that is closed again.
+	// TCP and UDP share the port, so pick a free port with a temporary listener.
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -78,8 +78,8 @@ func startDNS(t *testing.T, d devfleet.DNS) string {
 	return addr
 }
 
-// ask returns the code and the answers, each as "name TYPE value".
-func ask(t *testing.T, network, addr, name string, kind uint16) (string, []string) {
+// query returns the response code and the answers, formatted as "name TYPE value".
+func query(t *testing.T, network, addr, name string, kind uint16) (string, []string) {
 	t.Helper()
 	q := new(dns.Msg)
 	q.SetQuestion(dns.Fqdn(name), kind)
@@ -95,7 +95,7 @@ func ask(t *testing.T, network, addr, name string, kind uint16) (string, []strin
 	return dns.RcodeToString[in.Rcode], got
 }
 
-// deadAddress is a UDP address at which nobody listens.
+// deadAddress returns a UDP address with no listener.
 func deadAddress(t *testing.T) string {
 	t.Helper()
 	pc, err := (&net.ListenConfig{}).ListenPacket(t.Context(), "udp", "127.0.0.1:0")
@@ -106,7 +106,7 @@ func deadAddress(t *testing.T) string {
 	return pc.LocalAddr().String()
 }
 
-func TestCustomerDNSAnswersWithTheWholeChain(t *testing.T) {
+func TestCustomerDNS_Resolve(t *testing.T) {
 	member := startMember(t,
 		"l1.edge.example. 5 IN A 127.0.2.1", "l1.edge.example. 5 IN A 127.0.2.2",
 		`l1.dcv.edge.example. 5 IN TXT "proof"`,
@@ -131,30 +131,30 @@ func TestCustomerDNSAnswersWithTheWholeChain(t *testing.T) {
 	}
 	addr := startDNS(t, d)
 	for name, tc := range map[string]struct {
-		ask  string
-		kind uint16
-		code string
-		want []string
+		qname string
+		kind  uint16
+		code  string
+		want  []string
 	}{
-		"a record that was set":                      {"shop.example", dns.TypeA, "NOERROR", []string{"shop.example. A 192.0.2.1", "shop.example. A 192.0.2.2"}},
-		"any letter case":                            {"SHOP.example", dns.TypeCAA, "NOERROR", []string{`shop.example. CAA 0 issue "letsencrypt.org"`}},
-		"text with spaces":                           {"shop.example", dns.TypeTXT, "NOERROR", []string{`shop.example. TXT "hello world"`}},
-		"no record of that type":                     {"shop.example", dns.TypeAAAA, "NOERROR", nil},
-		"a name between others":                      {"example", dns.TypeA, "NOERROR", nil},
-		"no such name":                               {"other.test", dns.TypeA, "NXDOMAIN", nil},
-		"a CNAME into the edge zone, one member off": {"api.shop.example", dns.TypeA, "NOERROR", []string{"api.shop.example. CNAME l1.edge.example.", "l1.edge.example. A 127.0.2.1", "l1.edge.example. A 127.0.2.2"}},
-		"two CNAMEs":                                 {"www.shop.example", dns.TypeA, "NOERROR", []string{"www.shop.example. CNAME api.shop.example.", "api.shop.example. CNAME l1.edge.example.", "l1.edge.example. A 127.0.2.1", "l1.edge.example. A 127.0.2.2"}},
-		"the CNAME itself":                           {"api.shop.example", dns.TypeCNAME, "NOERROR", []string{"api.shop.example. CNAME l1.edge.example."}},
-		"a challenge":                                {"_acme-challenge.api.shop.example", dns.TypeTXT, "NOERROR", []string{"_acme-challenge.api.shop.example. CNAME L1.dcv.edge.example.", `l1.dcv.edge.example. TXT "proof"`}},
-		"a CNAME to nothing":                         {"gone.shop.example", dns.TypeA, "NXDOMAIN", []string{"gone.shop.example. CNAME nothing.edge.example."}},
-		"the delegation":                             {"edge.example", dns.TypeNS, "NOERROR", []string{"edge.example. NS m1.ns.edge.example.", "edge.example. NS m2.ns.edge.example."}},
-		"the address of a name server":               {"m2.ns.edge.example", dns.TypeA, "NOERROR", []string{"m2.ns.edge.example. A 127.0.0.1"}},
+		"local record":       {"shop.example", dns.TypeA, "NOERROR", []string{"shop.example. A 192.0.2.1", "shop.example. A 192.0.2.2"}},
+		"case insensitive":   {"SHOP.example", dns.TypeCAA, "NOERROR", []string{`shop.example. CAA 0 issue "letsencrypt.org"`}},
+		"text with spaces":   {"shop.example", dns.TypeTXT, "NOERROR", []string{`shop.example. TXT "hello world"`}},
+		"no record of type":  {"shop.example", dns.TypeAAAA, "NOERROR", nil},
+		"empty non-terminal": {"example", dns.TypeA, "NOERROR", nil},
+		"no such name":       {"other.test", dns.TypeA, "NXDOMAIN", nil},
+		"CNAME into edge zone with one member down": {"api.shop.example", dns.TypeA, "NOERROR", []string{"api.shop.example. CNAME l1.edge.example.", "l1.edge.example. A 127.0.2.1", "l1.edge.example. A 127.0.2.2"}},
+		"two CNAMEs":          {"www.shop.example", dns.TypeA, "NOERROR", []string{"www.shop.example. CNAME api.shop.example.", "api.shop.example. CNAME l1.edge.example.", "l1.edge.example. A 127.0.2.1", "l1.edge.example. A 127.0.2.2"}},
+		"CNAME query":         {"api.shop.example", dns.TypeCNAME, "NOERROR", []string{"api.shop.example. CNAME l1.edge.example."}},
+		"ACME challenge":      {"_acme-challenge.api.shop.example", dns.TypeTXT, "NOERROR", []string{"_acme-challenge.api.shop.example. CNAME L1.dcv.edge.example.", `l1.dcv.edge.example. TXT "proof"`}},
+		"dangling CNAME":      {"gone.shop.example", dns.TypeA, "NXDOMAIN", []string{"gone.shop.example. CNAME nothing.edge.example."}},
+		"delegation":          {"edge.example", dns.TypeNS, "NOERROR", []string{"edge.example. NS m1.ns.edge.example.", "edge.example. NS m2.ns.edge.example."}},
+		"name server address": {"m2.ns.edge.example", dns.TypeA, "NOERROR", []string{"m2.ns.edge.example. A 127.0.0.1"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, network := range []string{"udp", "tcp"} {
-				code, got := ask(t, network, addr, tc.ask, tc.kind)
+				code, got := query(t, network, addr, tc.qname, tc.kind)
 				if code != tc.code {
-					t.Errorf("%s: code %s, wanted %s", network, code, tc.code)
+					t.Errorf("%s: got code %s, want %s", network, code, tc.code)
 				}
 				if diff := cmp.Diff(tc.want, got); diff != "" {
 					t.Errorf("%s: answers (-want +got):\n%s", network, diff)
@@ -162,12 +162,12 @@ func TestCustomerDNSAnswersWithTheWholeChain(t *testing.T) {
 			}
 		})
 	}
-	if code, _ := ask(t, "udp", addr, "loop.shop.example", dns.TypeA); code != "SERVFAIL" {
-		t.Errorf("a loop of CNAMEs: code %s, wanted SERVFAIL", code)
+	if code, _ := query(t, "udp", addr, "loop.shop.example", dns.TypeA); code != "SERVFAIL" {
+		t.Errorf("CNAME loop: got code %s, want SERVFAIL", code)
 	}
 }
 
-func TestCustomerDNSWithoutMembersStillAnswersForTheCustomer(t *testing.T) {
+func TestCustomerDNS_MembersDown(t *testing.T) {
 	d, err := devfleet.NewDNS("edge.example", deadAddress(t))
 	if err != nil {
 		t.Fatal(err)
@@ -176,29 +176,29 @@ func TestCustomerDNSWithoutMembersStillAnswersForTheCustomer(t *testing.T) {
 		t.Fatal(err)
 	}
 	addr := startDNS(t, d)
-	if code, _ := ask(t, "udp", addr, "l1.edge.example", dns.TypeA); code != "SERVFAIL" {
-		t.Errorf("edge zone: code %s, wanted SERVFAIL", code)
+	if code, _ := query(t, "udp", addr, "l1.edge.example", dns.TypeA); code != "SERVFAIL" {
+		t.Errorf("edge zone: got code %s, want SERVFAIL", code)
 	}
-	if code, _ := ask(t, "udp", addr, "shop.example", dns.TypeA); code != "NOERROR" {
-		t.Errorf("customer: code %s, wanted NOERROR", code)
+	if code, _ := query(t, "udp", addr, "shop.example", dns.TypeA); code != "NOERROR" {
+		t.Errorf("customer zone: got code %s, want NOERROR", code)
 	}
 }
 
-func TestCustomerDNSRefusesWhatIsNoRecord(t *testing.T) {
+func TestCustomerDNS_RejectsInvalidRecords(t *testing.T) {
 	d, err := devfleet.NewDNS("edge.example", "127.0.0.1:1")
 	if err != nil {
 		t.Fatal(err)
 	}
 	before := d.List()
 	for name, r := range map[string][]string{
-		"an unknown type":             {"shop.example", "MX", "10 mail.shop.example"},
-		"no type at all":              {"shop.example", "", "192.0.2.1"},
-		"a wrong address":             {"shop.example", "A", "192.0.2.256"},
-		"an IPv6 as A":                {"shop.example", "A", "2001:db8::1"},
-		"an empty name":               {"", "A", "192.0.2.1"},
-		"an endless label":            {strings.Repeat("a", 64) + ".example", "A", "192.0.2.1"},
-		"two CNAMEs":                  {"shop.example", "CNAME", "a.example", "b.example"},
-		"another record in the value": {"shop.example", "A", "192.0.2.1\nevil.example. A 192.0.2.2"},
+		"unsupported type":         {"shop.example", "MX", "10 mail.shop.example"},
+		"empty type":               {"shop.example", "", "192.0.2.1"},
+		"invalid address":          {"shop.example", "A", "192.0.2.256"},
+		"IPv6 address in A record": {"shop.example", "A", "2001:db8::1"},
+		"empty name":               {"", "A", "192.0.2.1"},
+		"label too long":           {strings.Repeat("a", 64) + ".example", "A", "192.0.2.1"},
+		"two CNAMEs":               {"shop.example", "CNAME", "a.example", "b.example"},
+		"record injection":         {"shop.example", "A", "192.0.2.1\nevil.example. A 192.0.2.2"},
 	} {
 		if err := d.Set(r[0], r[1], r[2:]...); !errors.Is(err, fleet.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
@@ -209,7 +209,7 @@ func TestCustomerDNSRefusesWhatIsNoRecord(t *testing.T) {
 	}
 }
 
-func TestCustomerDNSReplacesAndRemovesRecords(t *testing.T) {
+func TestCustomerDNS_ReplaceAndDelete(t *testing.T) {
 	d, err := devfleet.NewDNS("edge.example", "127.0.0.1:1")
 	if err != nil {
 		t.Fatal(err)

@@ -21,8 +21,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// visitor reaches the demo host through one given edge, as a browser would whose DNS answered with that edge.
-type visitor struct {
+// edgeClient sends requests for the demo host to one specific edge node, bypassing DNS.
+type edgeClient struct {
 	name   string
 	addr   string
 	host   string
@@ -30,101 +30,102 @@ type visitor struct {
 	client *http.Client
 }
 
-// newVisitor verifies the edge's certificate against roots. With fresh every request makes its own connection.
-func newVisitor(name, addr, host string, roots *x509.CertPool, fresh bool) *visitor {
-	v := &visitor{name: name, addr: addr, host: host, roots: roots}
-	v.client = &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{
+// newEdgeClient returns a client that verifies the node's certificate against roots. If noKeepAlive is set, each
+// request opens a new connection.
+func newEdgeClient(name, addr, host string, roots *x509.CertPool, noKeepAlive bool) *edgeClient {
+	c := &edgeClient{name: name, addr: addr, host: host, roots: roots}
+	c.client = &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{
 		DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
 			return (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, network, addr)
 		},
-		TLSClientConfig: v.tls(), ForceAttemptHTTP2: true, DisableKeepAlives: fresh,
+		TLSClientConfig: c.tls(), ForceAttemptHTTP2: true, DisableKeepAlives: noKeepAlive,
 	}}
-	return v
+	return c
 }
 
-func (v *visitor) tls() *tls.Config {
-	return &tls.Config{ServerName: v.host, RootCAs: v.roots, MinVersion: tls.VersionTLS12}
+func (c *edgeClient) tls() *tls.Config {
+	return &tls.Config{ServerName: c.host, RootCAs: c.roots, MinVersion: tls.VersionTLS12}
 }
 
-func (v *visitor) close() { v.client.CloseIdleConnections() }
+func (c *edgeClient) close() { c.client.CloseIdleConnections() }
 
-// do makes one request and returns its status and the first 64 KiB of its body.
-func (v *visitor) do(ctx context.Context, method, path, contentType string, body io.Reader) (int, string, error) {
-	req, err := http.NewRequestWithContext(ctx, method, "https://"+net.JoinHostPort(v.host, fmt.Sprint(portHTTPS))+path, body)
+// do sends one request and returns the status and the first 64 KiB of the response body.
+func (c *edgeClient) do(ctx context.Context, method, path, contentType string, body io.Reader) (int, string, error) {
+	req, err := http.NewRequestWithContext(ctx, method, "https://"+net.JoinHostPort(c.host, fmt.Sprint(portHTTPS))+path, body)
 	if err != nil {
-		return 0, "", fmt.Errorf("make request: %w", err)
+		return 0, "", fmt.Errorf("create request: %w", err)
 	}
 	req.Header.Set("User-Agent", "devfleet/1.0")
 	req.Header.Set("Accept", "*/*")
 	if contentType != "" {
 		req.Header.Set("Content-Type", contentType)
 	}
-	resp, err := v.client.Do(req)
+	resp, err := c.client.Do(req)
 	if err != nil {
-		return 0, "", fmt.Errorf("%s: %w", v.name, err)
+		return 0, "", fmt.Errorf("%s: %w", c.name, err)
 	}
 	defer func() { _ = resp.Body.Close() }()
 	b, err := io.ReadAll(io.LimitReader(resp.Body, 64<<10))
 	if err != nil {
-		return resp.StatusCode, string(b), fmt.Errorf("%s: read answer to %s: %w", v.name, path, err)
+		return resp.StatusCode, string(b), fmt.Errorf("%s: read response to %s: %w", c.name, path, err)
 	}
 	return resp.StatusCode, string(b), nil
 }
 
-// want makes a request and reports any status but the wanted one.
-func (v *visitor) want(ctx context.Context, status int, method, path, contentType string, body io.Reader) (string, error) {
-	got, text, err := v.do(ctx, method, path, contentType, body)
+// expect sends a request and returns the response body, or an error if the status differs from status.
+func (c *edgeClient) expect(ctx context.Context, status int, method, path, contentType string, body io.Reader) (string, error) {
+	got, text, err := c.do(ctx, method, path, contentType, body)
 	if err != nil {
 		return "", err
 	}
 	if got != status {
-		return "", fmt.Errorf("%s answered %d to %s %s, wanted %d: %s", v.name, got, method, path, status, strings.TrimSpace(text[:min(len(text), 200)]))
+		return "", fmt.Errorf("%s returned %d for %s %s, want %d: %s", c.name, got, method, path, status, strings.TrimSpace(text[:min(len(text), 200)]))
 	}
 	return text, nil
 }
 
-func (v *visitor) get(ctx context.Context, status int, path string) error {
-	_, err := v.want(ctx, status, http.MethodGet, path, "", nil)
+func (c *edgeClient) get(ctx context.Context, status int, path string) error {
+	_, err := c.expect(ctx, status, http.MethodGet, path, "", nil)
 	return err
 }
 
-// attackPath is a textbook SQL injection in a query; page tells attacks apart in events.
+// attackPath returns a path with a SQL injection in its query. page identifies the attack in events.
 func attackPath(page string) string {
 	return "/" + page + "?" + page + "=" + url.QueryEscape("' OR 1=1--")
 }
 
-// benign makes the requests that a customer's application lives on.
-func (v *visitor) benign(ctx context.Context) error {
-	text, err := v.want(ctx, http.StatusOK, http.MethodGet, "/hello", "", nil)
+// checkBenign verifies that a GET, a POST and a WebSocket reach the origin.
+func (c *edgeClient) checkBenign(ctx context.Context) error {
+	text, err := c.expect(ctx, http.StatusOK, http.MethodGet, "/hello", "", nil)
 	if err != nil {
 		return err
 	}
-	if !strings.Contains(text, v.host) || !strings.Contains(text, "/hello") {
-		return fmt.Errorf("%s: the answer to GET /hello is not the origin's: %q", v.name, text)
+	if !strings.Contains(text, c.host) || !strings.Contains(text, "/hello") {
+		return fmt.Errorf("%s: response to GET /hello is not from the origin: %q", c.name, text)
 	}
 	const body = `{"item":"tea","amount":3}`
-	text, err = v.want(ctx, http.StatusOK, http.MethodPost, "/echo", "application/json", strings.NewReader(body))
+	text, err = c.expect(ctx, http.StatusOK, http.MethodPost, "/echo", "application/json", strings.NewReader(body))
 	if err != nil {
 		return err
 	}
 	if text != body {
-		return fmt.Errorf("%s: POST /echo came back as %q", v.name, text)
+		return fmt.Errorf("%s: POST /echo returned a different body: %q", c.name, text)
 	}
-	if err := v.webSocket(ctx); err != nil {
-		return fmt.Errorf("%s: websocket: %w", v.name, err)
+	if err := c.checkWebSocket(ctx); err != nil {
+		return fmt.Errorf("%s: websocket: %w", c.name, err)
 	}
 	return nil
 }
 
-func (v *visitor) webSocket(ctx context.Context) error {
-	cfg, err := websocket.NewConfig("wss://"+v.host+"/ws", "https://"+v.host)
+func (c *edgeClient) checkWebSocket(ctx context.Context) error {
+	cfg, err := websocket.NewConfig("wss://"+c.host+"/ws", "https://"+c.host)
 	if err != nil {
 		return err
 	}
 	cfg.Header.Set("User-Agent", "devfleet/1.0")
-	tlsConfig := v.tls()
+	tlsConfig := c.tls()
 	tlsConfig.NextProtos = []string{"http/1.1"}
-	conn, err := (&tls.Dialer{Config: tlsConfig}).DialContext(ctx, "tcp", v.addr)
+	conn, err := (&tls.Dialer{Config: tlsConfig}).DialContext(ctx, "tcp", c.addr)
 	if err != nil {
 		return err
 	}
@@ -153,49 +154,49 @@ func (v *visitor) webSocket(ctx context.Context) error {
 	return nil
 }
 
-// upload streams size bytes without saying how many there are, and compares what the origin counted.
-func (v *visitor) upload(ctx context.Context, size int64) error {
+// upload streams size bytes without a Content-Length and verifies the size and digest that the origin reports.
+func (c *edgeClient) upload(ctx context.Context, size int64) error {
 	sum := sha256.New()
-	// The reader is neither of the types whose length net/http knows, so the body is sent in chunks.
+	// net/http cannot determine this reader's length, so it streams the body.
 	body := io.TeeReader(io.LimitReader(rand.NewChaCha8([32]byte{1}), size), sum)
-	text, err := v.want(ctx, http.StatusOK, http.MethodPost, "/upload", "application/octet-stream", body)
+	text, err := c.expect(ctx, http.StatusOK, http.MethodPost, "/upload", "application/octet-stream", body)
 	if err != nil {
 		return err
 	}
 	var r Receipt
 	if err := json.Unmarshal([]byte(text), &r); err != nil {
-		return fmt.Errorf("%s: decode the origin's receipt %q: %w", v.name, text, err)
+		return fmt.Errorf("%s: decode upload receipt %q: %w", c.name, text, err)
 	}
 	if want := (Receipt{size, hex.EncodeToString(sum.Sum(nil))}); r != want {
-		return fmt.Errorf("%s: the origin received %+v, sent were %+v", v.name, r, want)
+		return fmt.Errorf("%s: the origin received %+v, want %+v", c.name, r, want)
 	}
 	return nil
 }
 
-// stream is a steady flow of benign requests through several edges.
+// stream is a steady flow of benign requests through several edge nodes.
 type stream struct {
-	group  errgroup.Group
-	ending chan struct{}
+	group errgroup.Group
+	done  chan struct{}
 
 	mu       sync.Mutex
 	total    int
 	failures []string
 }
 
-// startStream sends a request every 10 ms through each visitor, one at a time.
-func startStream(ctx context.Context, vs []*visitor) *stream {
-	s := &stream{ending: make(chan struct{})}
-	for _, v := range vs {
+// startStream sends one request every 10 ms through each client, with at most one in flight per client.
+func startStream(ctx context.Context, clients []*edgeClient) *stream {
+	s := &stream{done: make(chan struct{})}
+	for _, c := range clients {
 		s.group.Go(func() error {
 			tick := time.NewTicker(10 * time.Millisecond)
 			defer tick.Stop()
 			for {
 				select {
-				case <-s.ending:
+				case <-s.done:
 					return nil
 				case <-tick.C:
 				}
-				err := v.get(ctx, http.StatusOK, "/stream")
+				err := c.get(ctx, http.StatusOK, "/stream")
 				s.mu.Lock()
 				s.total++
 				if err != nil {
@@ -208,14 +209,15 @@ func startStream(ctx context.Context, vs []*visitor) *stream {
 	return s
 }
 
-// stop lets open requests finish. The error tells how many of how many failed, and how the first did.
+// stop waits for in-flight requests and returns the total. If any failed, the error has the count and the first
+// failure.
 func (s *stream) stop() (total int, err error) {
-	close(s.ending)
+	close(s.done)
 	if err := s.group.Wait(); err != nil {
 		return s.total, err
 	}
 	if len(s.failures) > 0 {
-		return s.total, fmt.Errorf("%d of %d requests failed, the first with: %s", len(s.failures), s.total, s.failures[0])
+		return s.total, fmt.Errorf("%d of %d requests failed, first error: %s", len(s.failures), s.total, s.failures[0])
 	}
 	return s.total, nil
 }

@@ -11,29 +11,29 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// streamTime is the least time for which requests flow while the leader is gone.
+// streamTime is the minimum time for which traffic continues after the leader is killed.
 const streamTime = 3 * time.Second
 
-// killLeader kills the leader with SIGKILL under a steady stream of requests, over kept and over new connections.
-func (s *story) killLeader(ctx context.Context) (string, error) {
+// killLeader sends SIGKILL to the leader while requests flow over both reused and new connections.
+func (s *demo) killLeader(ctx context.Context) (string, error) {
 	if s.layout.members < 3 {
 		return "needs 3 members", errSkip
 	}
-	leader, err := s.leader(ctx)
+	leader, err := s.waitForLeader(ctx)
 	if err != nil {
 		return "", err
 	}
-	var vs []*visitor
+	var clients []*edgeClient
 	for i := 1; i <= s.layout.nodes; i++ {
-		vs = append(vs, s.newVisitor(i, false), s.newVisitor(i, true))
+		clients = append(clients, s.newEdgeClient(i, false), s.newEdgeClient(i, true))
 	}
-	requests := startStream(ctx, vs)
+	requests := startStream(ctx, clients)
 	start := time.Now()
 	err = s.kill(ctx, string(leader))
 	var accepted time.Duration
 	if err == nil {
 		s.killed = leader
-		err = s.until(ctx, func(ctx context.Context) error {
+		err = s.waitFor(ctx, func(ctx context.Context) error {
 			return s.tenant.addRule(ctx, demoTenant, marker("failover"), "written after the leader was killed")
 		})
 		accepted = time.Since(start)
@@ -43,17 +43,17 @@ func (s *story) killLeader(ctx context.Context) (string, error) {
 	case <-ctx.Done():
 	}
 	total, streamErr := requests.stop()
-	for _, v := range vs {
-		v.close()
+	for _, c := range clients {
+		c.close()
 	}
 	if err := errors.Join(err, streamErr); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("%s; %d requests; API writes again after %.1fs", leader, total, accepted.Seconds()), nil
+	return fmt.Sprintf("killed %s; %d requests; API writes resumed after %.1fs", leader, total, accepted.Seconds()), nil
 }
 
-// restartLeader starts the killed member and waits until it answers for itself.
-func (s *story) restartLeader(ctx context.Context) (string, error) {
+// restartLeader starts the killed member and waits until it reports a leader.
+func (s *demo) restartLeader(ctx context.Context) (string, error) {
 	if s.killed == "" {
 		return "needs 3 members", errSkip
 	}
@@ -64,24 +64,24 @@ func (s *story) restartLeader(ctx context.Context) (string, error) {
 		if memberName(i) != string(s.killed) {
 			continue
 		}
-		one, err := newAPI(s.api.addrs[i-1:i], s.api.ca, s.tokens.operator)
+		memberAPI, err := newAPI(s.api.addrs[i-1:i], s.api.ca, s.tokens.operator)
 		if err != nil {
 			return "", err
 		}
-		return string(s.killed), s.until(ctx, func(ctx context.Context) error {
-			c, err := one.cluster(ctx)
+		return string(s.killed), s.waitFor(ctx, func(ctx context.Context) error {
+			c, err := memberAPI.cluster(ctx)
 			if err == nil && c.Leader == "" {
-				err = fleet.NewError(fleet.ErrUnavailable, "leader", "%s knows no leader", s.killed)
+				err = fleet.NewError(fleet.ErrUnavailable, "leader", "%s has no known leader", s.killed)
 			}
 			return err
 		})
 	}
-	return "", fleet.NewError(fleet.ErrNotFound, "member", "the leader was %q, which devfleet did not start", s.killed)
+	return "", fleet.NewError(fleet.ErrNotFound, "member", "leader %q was not started by devfleet", s.killed)
 }
 
-// alone kills every member, and with them NATS, then one edge with its worker, and starts that edge again: all it
-// has is its disk. It must serve over TLS, block, and keep the event of an attack made now.
-func (s *story) alone(ctx context.Context) (string, error) {
+// checkFailStatic kills all members, and with them NATS, then restarts one node so that it has only its on-disk state.
+// Every node must still serve TLS, block attacks and spool the resulting events.
+func (s *demo) checkFailStatic(ctx context.Context) (string, error) {
 	var g errgroup.Group
 	for i := 1; i <= s.layout.members; i++ {
 		g.Go(func() error { return s.kill(ctx, memberName(i)) })
@@ -92,40 +92,40 @@ func (s *story) alone(ctx context.Context) (string, error) {
 	if err := s.kill(ctx, nodeName(1)); err != nil {
 		return "", err
 	}
-	s.visitors[0].close()
+	s.clients[0].close()
 	if err := s.start(ctx, nodeName(1)); err != nil {
 		return "", err
 	}
 	start := time.Now()
-	if err := s.until(ctx, func(ctx context.Context) error { return s.visitors[0].get(ctx, http.StatusOK, "/alone") }); err != nil {
+	if err := s.waitFor(ctx, func(ctx context.Context) error { return s.clients[0].get(ctx, http.StatusOK, "/alone") }); err != nil {
 		return "", err
 	}
-	note := fmt.Sprintf("n1 served %.1fs after its start", time.Since(start).Seconds())
-	s.lateAttack = marker("alone")
-	return note, s.through(ctx, func(ctx context.Context, v *visitor) error {
-		if err := v.benign(ctx); err != nil {
+	note := fmt.Sprintf("n1 serving %.1fs after restart", time.Since(start).Seconds())
+	s.outageAttack = marker("alone")
+	return note, s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error {
+		if err := c.checkBenign(ctx); err != nil {
 			return err
 		}
-		return v.get(ctx, http.StatusForbidden, attackPath(s.lateAttack+v.name))
+		return c.get(ctx, http.StatusForbidden, attackPath(s.outageAttack+c.name))
 	})
 }
 
-// reunited starts the members again and waits for the events of the attacks that each edge saw meanwhile.
-// The secrets must still be in no file.
-func (s *story) reunited(ctx context.Context) (string, error) {
+// restoreControlPlane restarts the members and waits for the events that the nodes spooled during the outage. It then
+// repeats the scan for leaked secrets.
+func (s *demo) restoreControlPlane(ctx context.Context) (string, error) {
 	for i := 1; i <= s.layout.members; i++ {
 		if err := s.start(ctx, memberName(i)); err != nil {
 			return "", err
 		}
 	}
-	for _, v := range s.visitors {
-		if _, _, err := s.event(ctx, s.lateAttack+v.name); err != nil {
+	for _, c := range s.clients {
+		if _, _, err := s.waitForEvent(ctx, s.outageAttack+c.name); err != nil {
 			return "", err
 		}
 	}
-	if err := s.until(ctx, s.nodesUp); err != nil {
+	if err := s.waitFor(ctx, s.checkNodesUp); err != nil {
 		return "", err
 	}
-	// By now every member and node has written, read and repaired its files.
+	// By now every member and node has written, read and recovered its files.
 	return s.scanFiles(ctx)
 }

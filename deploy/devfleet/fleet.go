@@ -1,9 +1,11 @@
-// Package devfleet runs a whole fleet on one machine as real processes on 127.0.0.0/8, and plays the story that a
-// new operator would: enrol nodes, add a host, get a certificate, block an attack, lose members.
+// Package devfleet runs a complete fleet on one machine as real processes on 127.0.0.0/8, and runs a demo against it:
+// enroll nodes, add a host, issue a certificate, block an attack and fail members.
 //
-// It owns the processes, their directory and the outside world that a fleet needs (the customer's DNS, an origin,
-// an ACME CA). It knows the other binaries by their command lines, configuration files and public API only. It is
-// not for production: keys and tokens lie in its directory. When it ends, by any signal, so does every process.
+// It also runs the external services that a fleet needs: a customer DNS server, an origin and an ACME CA (Pebble). It
+// drives the other binaries only through their command lines, configuration files and public API. All child processes
+// exit with devfleet, even after SIGKILL.
+//
+// It is not for production use: keys and tokens are stored unprotected in its directory.
 package devfleet
 
 import (
@@ -29,15 +31,15 @@ type Fleet struct {
 	dir      *workdir
 	launcher *lifecycle.Launcher
 	dns      *customerDNS
-	// processes are in the order in which they are started for the first time.
+	// processes is in initial start order.
 	processes []*process
 }
 
-// ErrStory means that the story did not hold; what happened was printed.
-var ErrStory = errors.New("the story did not hold")
+// ErrDemoFailed indicates that a demo step failed. The details have already been printed.
+var ErrDemoFailed = errors.New("demo failed")
 
-// Up starts a fleet and plays the story. It returns when the fleet was stopped: after the story with o.Once, else
-// when ctx ends. The error wraps ErrStory when a step failed.
+// Up starts a fleet, runs the demo and returns once the fleet has stopped. The fleet stops after the demo if o.Once is
+// set, and otherwise when ctx is canceled. If a step failed, the error wraps ErrDemoFailed.
 func Up(ctx context.Context, o Options) (err error) {
 	o, err = o.withDefaults()
 	if err != nil {
@@ -66,7 +68,7 @@ func Up(ctx context.Context, o Options) (err error) {
 	if runErr == nil && !o.Keep {
 		return dir.remove()
 	}
-	f.say("logs and data are kept in %s", dir.path)
+	f.printf("logs and data retained in %s", dir.path)
 	return runErr
 }
 
@@ -78,7 +80,7 @@ func newFleet(o Options, l layout, dir *workdir) (*Fleet, error) {
 	}
 	self, err := os.Executable()
 	if err != nil {
-		return nil, fmt.Errorf("find own executable: %w", err)
+		return nil, fmt.Errorf("locate executable: %w", err)
 	}
 	files := dir.pebbleFiles()
 	f.add("origin", self, []string{"origin", "--listen", l.origin()}, nil)
@@ -102,13 +104,13 @@ func (f *Fleet) newProcess(name, path string, args, env []string) *process {
 	return &process{name: name, path: path, args: args, env: append([]string{envID + "=" + f.dir.id}, env...), log: f.dir.log(name), launcher: f.launcher, state: Stopped}
 }
 
-// run plays the story while DNS and control socket serve, and stops everything in reverse order.
+// run serves DNS and the control socket, runs the demo, and then stops all processes in reverse order.
 func (f *Fleet) run(ctx context.Context) error {
-	// The services outlive ctx: processes need DNS until they have stopped.
+	// The services outlive ctx because processes need DNS until they have stopped.
 	services, stopServices := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopServices()
 	g, services := errgroup.WithContext(services)
-	// A service that fails ends the story too.
+	// A failing service also aborts the demo.
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	context.AfterFunc(services, func() { cancel(context.Cause(services)) })
@@ -119,12 +121,12 @@ func (f *Fleet) run(ctx context.Context) error {
 	var err error
 	select {
 	case <-ready:
-		err = f.play(ctx)
+		err = f.runDemo(ctx)
 	case <-services.Done():
 	}
-	begin := time.Now()
+	start := time.Now()
 	stopErr := f.stopAll(context.WithoutCancel(ctx))
-	f.report("every process stopped, none left", time.Since(begin), "", stopErr)
+	f.report("all processes stopped", time.Since(start), "", stopErr)
 	err = errors.Join(err, stopErr)
 	stopServices()
 	err = errors.Join(err, g.Wait())
@@ -132,39 +134,40 @@ func (f *Fleet) run(ctx context.Context) error {
 	return err
 }
 
-// report prints the line of one step, and what was seen when it failed.
-func (f *Fleet) report(name string, took time.Duration, note string, err error) {
+// report prints the result line of a step, followed by the error if it failed.
+func (f *Fleet) report(name string, elapsed time.Duration, note string, err error) {
 	mark := "✓"
 	if err != nil {
 		mark = "✗"
 	}
-	f.say("%s %-50s %6.1fs  %s", mark, name, took.Seconds(), note)
+	f.printf("%s %-50s %6.1fs  %s", mark, name, elapsed.Seconds(), note)
 	if err != nil {
-		f.say("  what was seen: %s", strings.ReplaceAll(err.Error(), "\n", "\n    "))
+		f.printf("  error: %s", strings.ReplaceAll(err.Error(), "\n", "\n    "))
 	}
 }
 
-func (f *Fleet) say(format string, args ...any) {
+func (f *Fleet) printf(format string, args ...any) {
 	_, _ = fmt.Fprintln(f.opts.Out, strings.TrimRight(fmt.Sprintf(format, args...), " "))
 }
 
-// play runs the story and, unless once, leaves the fleet running until ctx ends.
-func (f *Fleet) play(ctx context.Context) error {
-	s := newStory(f)
+// runDemo runs the demo. Unless Options.Once is set, it then blocks until ctx is canceled.
+func (f *Fleet) runDemo(ctx context.Context) error {
+	s := newDemo(f)
 	err := s.run(ctx, s.steps())
 	if f.opts.Once || ctx.Err() != nil {
 		return err
 	}
 	if err != nil {
-		f.say("\nthe fleet is left running so that you can look at it; Ctrl-C stops it")
+		f.printf("\nThe fleet is still running for debugging. Press Ctrl-C to stop it.")
 	} else {
-		s.printNext()
+		s.printNextSteps()
 	}
 	<-ctx.Done()
 	return err
 }
 
-// stopAll stops the nodes, then the members, then the rest, and reports processes that did not end by themselves.
+// stopAll stops the nodes, then the members, then the remaining processes. It returns an error for each process that
+// had to be killed.
 func (f *Fleet) stopAll(ctx context.Context) error {
 	var errs []error
 	rest := slices.Clone(f.processes)
@@ -185,21 +188,21 @@ func (f *Fleet) stopAll(ctx context.Context) error {
 		g.Wait()
 		rest = rest[:first]
 	}
-	return errors.Join(append(errs, f.leftBehind(ctx))...)
+	return errors.Join(append(errs, f.killOrphans(ctx))...)
 }
 
-// leftBehind reports, and kills, processes of this fleet that outlived their parents.
-func (f *Fleet) leftBehind(ctx context.Context) error {
+// killOrphans kills any process of this fleet that outlived its parent, and returns an error if there was one.
+func (f *Fleet) killOrphans(ctx context.Context) error {
 	wait, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	err := poll(wait, 20*time.Millisecond, func(context.Context) error { return leftError(marked(f.dir.id)) })
+	err := poll(wait, 20*time.Millisecond, func(context.Context) error { return stillRunningError(markedProcesses(f.dir.id)) })
 	if err == nil {
 		return nil
 	}
-	return errors.Join(fmt.Errorf("after the stop: %w", err), killMarked(ctx, f.dir.id))
+	return errors.Join(fmt.Errorf("after shutdown: %w", err), killMarked(ctx, f.dir.id))
 }
 
-// process finds a process by name; the error lists the names.
+// process returns the named process. If there is none, the error lists the valid names.
 func (f *Fleet) process(name string) (*process, error) {
 	names := make([]string, 0, len(f.processes))
 	for _, p := range f.processes {
@@ -208,10 +211,11 @@ func (f *Fleet) process(name string) (*process, error) {
 		}
 		names = append(names, p.name)
 	}
-	return nil, fleet.NewError(fleet.ErrNotFound, "name", "there is no process %q in this fleet: use one of %v", name, names)
+	return nil, fleet.NewError(fleet.ErrNotFound, "name", "no process %q in this fleet: use one of %v", name, names)
 }
 
-// start starts a process by name. A new Pebble issues from a new root, which is added to the trusted ones.
+// start starts the named process. Pebble generates a new root on each start, so start adds that root to the trusted
+// roots file.
 func (f *Fleet) start(ctx context.Context, name string) error {
 	p, err := f.process(name)
 	if err != nil {
@@ -238,37 +242,37 @@ func (f *Fleet) kill(ctx context.Context, name string) error {
 	return p.kill(ctx)
 }
 
-// crashed reports the first process that ended although nobody asked it to.
-func (f *Fleet) crashed() error {
+// checkCrashes returns an error for the first process that exited unexpectedly.
+func (f *Fleet) checkCrashes() error {
 	for _, p := range f.processes {
 		if s := p.status(); s.State == Crashed {
-			return fleet.NewError(fleet.ErrUnavailable, "process", "%s ended by itself: %s", p.name, s.Exit)
+			return fleet.NewError(fleet.ErrUnavailable, "process", "%s exited unexpectedly: %s", p.name, s.Exit)
 		}
 	}
 	return nil
 }
 
-// tool runs a command to its end, with its output in the log of the process it prepares.
-func (f *Fleet) tool(ctx context.Context, name, bin string, args ...string) error {
+// runTool runs a setup command to completion and appends its standard error to the named process's log.
+func (f *Fleet) runTool(ctx context.Context, name, bin string, args ...string) error {
 	p := f.newProcess(name, f.binary(bin), args, nil)
-	p.quiet = true // what init says for people has the operator's token in it
+	p.quiet = true // init prints the operator token
 	if err := p.start(); err != nil {
 		return err
 	}
 	select {
-	case <-p.ended:
+	case <-p.exited:
 	case <-ctx.Done():
 		return errors.Join(fmt.Errorf("%s %s: %w", bin, args[0], ctx.Err()), p.kill(context.WithoutCancel(ctx)))
 	}
 	if s := p.status(); s.Exit != "" {
-		return fmt.Errorf("%s %s ended with %s", bin, args[0], s.Exit)
+		return fmt.Errorf("%s %s failed: %s", bin, args[0], s.Exit)
 	}
 	return nil
 }
 
-// Interrupted reports whether err says no more than that somebody pressed Ctrl-C.
+// Interrupted reports whether err was caused only by cancellation, such as Ctrl-C.
 func Interrupted(err error) bool {
-	return errors.Is(err, context.Canceled) && !errors.Is(err, ErrStory)
+	return errors.Is(err, context.Canceled) && !errors.Is(err, ErrDemoFailed)
 }
 
 func (f *Fleet) pid(name string) int {

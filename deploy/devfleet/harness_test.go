@@ -25,7 +25,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestBusyPortIsReportedWithItsOwner(t *testing.T) {
+func TestCheckPorts_ReportsOwner(t *testing.T) {
 	l, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -41,7 +41,7 @@ func TestBusyPortIsReportedWithItsOwner(t *testing.T) {
 		}
 		for _, want := range []string{a.Network() + " " + a.String() + " is in use by", fmt.Sprintf("(pid %d)", os.Getpid()), "--address-block"} {
 			if !strings.Contains(err.Error(), want) {
-				t.Errorf("%s: %q is not in: %v", a.Network(), want, err)
+				t.Errorf("%s: missing %q in error: %v", a.Network(), want, err)
 			}
 		}
 	}
@@ -55,78 +55,78 @@ func TestBusyPortIsReportedWithItsOwner(t *testing.T) {
 	}
 }
 
-func TestDirectoryOfARunningFleetIsRefused(t *testing.T) {
+func TestWorkdir_RejectsRunningFleet(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "fleet")
-	_, end, err := devfleet.OpenDir(t.Context(), dir, &bytes.Buffer{})
+	_, closeDir, err := devfleet.OpenDir(t.Context(), dir, &bytes.Buffer{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, _, err = devfleet.OpenDir(t.Context(), dir, &bytes.Buffer{})
-	if want := fmt.Sprintf("(pid %d) already runs", os.Getpid()); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), want) {
+	if want := fmt.Sprintf("(pid %d) is already running", os.Getpid()); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), want) {
 		t.Errorf("second open: %v", err)
 	}
-	if err := end(); err != nil {
+	if err := closeDir(); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func TestDirectoryOfAKilledFleetIsWiped(t *testing.T) {
+func TestWorkdir_WipesKilledFleet(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "fleet")
-	id, end, err := devfleet.OpenDir(t.Context(), dir, &bytes.Buffer{})
+	id, closeDir, err := devfleet.OpenDir(t.Context(), dir, &bytes.Buffer{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := end(); err != nil {
+	if err := closeDir(); err != nil {
 		t.Fatal(err)
 	}
 	old := filepath.Join(dir, "data", "m1")
 	if err := os.WriteFile(old, []byte("old"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	left := exec.CommandContext(t.Context(), "sleep", "60")
-	left.Env = []string{devfleet.EnvID + "=" + id}
-	if err := left.Start(); err != nil {
+	orphan := exec.CommandContext(t.Context(), "sleep", "60")
+	orphan.Env = []string{devfleet.EnvID + "=" + id}
+	if err := orphan.Start(); err != nil {
 		t.Fatal(err)
 	}
 	exited := make(chan error, 1)
-	go func() { exited <- left.Wait() }()
+	go func() { exited <- orphan.Wait() }()
 
 	var out bytes.Buffer
-	again, end, err := devfleet.OpenDir(t.Context(), dir, &out)
+	newID, closeDir, err := devfleet.OpenDir(t.Context(), dir, &out)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = end() }()
-	if !strings.Contains(out.String(), "which an earlier fleet left") {
+	defer func() { _ = closeDir() }()
+	if !strings.Contains(out.String(), "left over from a previous run") {
 		t.Errorf("message: %q", out.String())
 	}
 	if _, err := os.Stat(old); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("old file: %v", err)
 	}
 	if err := <-exited; err == nil || err.Error() != "signal: killed" {
-		t.Errorf("the process that was left behind: %v", err)
+		t.Errorf("orphaned process: got %v, want signal: killed", err)
 	}
-	if again == id {
-		t.Error("the new fleet has the id of the old one")
+	if newID == id {
+		t.Error("new fleet reused the old ID")
 	}
 }
 
-func TestDirectoryThatIsNotOursIsRefusedAndKept(t *testing.T) {
+func TestWorkdir_RejectsForeignDirectory(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "thesis.txt")
 	if err := os.WriteFile(file, []byte("years of work"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	_, _, err := devfleet.OpenDir(t.Context(), dir, &bytes.Buffer{})
-	if !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "was not made by devfleet") {
+	if !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "was not created by devfleet") {
 		t.Errorf("open: %v", err)
 	}
 	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 1 {
-		t.Errorf("the directory has %d entries: %v", len(entries), err)
+		t.Errorf("got %d directory entries (error %v), want 1", len(entries), err)
 	}
 }
 
-func TestScanFindsASecretInEverySpelling(t *testing.T) {
+func TestScan_FindsAllEncodings(t *testing.T) {
 	const secret = "K3J5Q2W7XZ4N6M8B1V9C"
 	fill := func(n int) string { return strings.Repeat("x", n) }
 	for name, tc := range map[string]struct {
@@ -134,16 +134,16 @@ func TestScanFindsASecretInEverySpelling(t *testing.T) {
 		want    []string
 	}{
 		"plain":                    {"password=" + secret + "&x=1", []string{"plain"}},
-		"at the very end":          {fill(999) + secret, []string{"plain"}},
-		"across a chunk":           {fill(1<<20-10) + secret + fill(100), []string{"plain"}},
-		"deep in a large file":     {fill(3<<20+7) + secret + fill(1<<20), []string{"plain"}},
+		"end of file":              {fill(999) + secret, []string{"plain"}},
+		"across chunk boundary":    {fill(1<<20-10) + secret + fill(100), []string{"plain"}},
+		"large file":               {fill(3<<20+7) + secret + fill(1<<20), []string{"plain"}},
 		"hex":                      {hex.EncodeToString([]byte("pw=" + secret)), []string{"hex"}},
 		"base64, first alignment":  {base64.StdEncoding.EncodeToString([]byte("abc" + secret + "yz")), []string{"base64"}},
 		"base64, second alignment": {base64.StdEncoding.EncodeToString([]byte("abcd" + secret + "y")), []string{"base64"}},
 		"base64, third alignment":  {base64.RawURLEncoding.EncodeToString([]byte("abcde" + secret)), []string{"base64"}},
-		"in two spellings":         {secret + hex.EncodeToString([]byte(secret)), []string{"plain", "hex"}},
-		"not there":                {fill(1<<20) + secret[:19] + fill(9), nil},
-		"an empty file":            {"", nil},
+		"two encodings":            {secret + hex.EncodeToString([]byte(secret)), []string{"plain", "hex"}},
+		"absent":                   {fill(1<<20) + secret[:19] + fill(9), nil},
+		"empty file":               {"", nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -160,11 +160,11 @@ func TestScanFindsASecretInEverySpelling(t *testing.T) {
 			}
 			var got []string
 			for _, f := range found {
-				what, ok := strings.CutPrefix(fmt.Sprint(f), "{"+path+" ")
+				encoding, ok := strings.CutPrefix(fmt.Sprint(f), "{"+path+" ")
 				if !ok {
 					t.Errorf("found in %v", f)
 				}
-				got = append(got, strings.TrimSuffix(what, "}"))
+				got = append(got, strings.TrimSuffix(encoding, "}"))
 			}
 			if diff := cmp.Diff(tc.want, got); diff != "" {
 				t.Errorf("found (-want +got):\n%s", diff)
@@ -176,16 +176,16 @@ func TestScanFindsASecretInEverySpelling(t *testing.T) {
 	}
 }
 
-// controlled starts a fleet of two sleeping processes and serves its control socket.
-func controlled(t *testing.T) (string, devfleet.Control) {
+// newControlledFleet creates a fleet of two sleep processes and serves its control socket.
+func newControlledFleet(t *testing.T) (string, devfleet.Control) {
 	t.Helper()
 	sleep, err := exec.LookPath("sleep")
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Longer than the path of a unix socket may be.
+	// Exceed the maximum length of a Unix socket path.
 	dir := filepath.Join(t.TempDir(), strings.Repeat("d", 120))
-	f, end, err := devfleet.NewTestFleet(t.Context(), dir, &bytes.Buffer{},
+	f, closeDir, err := devfleet.NewTestFleet(t.Context(), dir, &bytes.Buffer{},
 		devfleet.NewTestProcess("m1", "", nil, sleep, "60"), devfleet.NewTestProcess("n1", "", nil, sleep, "60"))
 	if err != nil {
 		t.Fatal(err)
@@ -196,7 +196,7 @@ func controlled(t *testing.T) (string, devfleet.Control) {
 	t.Cleanup(func() {
 		err := f.StopAll(ctx)
 		cancel()
-		if err := errors.Join(err, <-done, end()); err != nil {
+		if err := errors.Join(err, <-done, closeDir()); err != nil {
 			t.Error(err)
 		}
 	})
@@ -205,12 +205,12 @@ func controlled(t *testing.T) (string, devfleet.Control) {
 	return dir, c
 }
 
-func TestControlSocketStartsAndKillsProcesses(t *testing.T) {
-	dir, c := controlled(t)
+func TestControl_ProcessOperations(t *testing.T) {
+	dir, c := newControlledFleet(t)
 	if info, err := os.Stat(filepath.Join(dir, "control.sock")); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("socket: %v, %v", info.Mode(), err)
 	}
-	for _, s := range []struct{ verb, name, problem string }{
+	for _, s := range []struct{ verb, name, wantErr string }{
 		{"start", "m1", ""},
 		{"start", "m1", "m1 is already running"},
 		{"pause", "m1", ""},
@@ -219,11 +219,11 @@ func TestControlSocketStartsAndKillsProcesses(t *testing.T) {
 		{"resume", "m1", "cannot resume m1: it is stopped"},
 		{"start", "m1", ""},
 		{"start", "m9", `no process "m9" in this fleet: use one of [m1 n1]`},
-		{"explode", "m1", "no operation"},
+		{"explode", "m1", "unknown operation"},
 	} {
 		err := c.Do(t.Context(), s.verb, s.name)
-		if s.problem == "" && err != nil || s.problem != "" && (err == nil || !strings.Contains(err.Error(), s.problem)) {
-			t.Errorf("%s %s: %v, wanted %q", s.verb, s.name, err, s.problem)
+		if s.wantErr == "" && err != nil || s.wantErr != "" && (err == nil || !strings.Contains(err.Error(), s.wantErr)) {
+			t.Errorf("%s %s: got %v, want %q", s.verb, s.name, err, s.wantErr)
 		}
 	}
 	ps, err := c.Status(t.Context())
@@ -235,8 +235,8 @@ func TestControlSocketStartsAndKillsProcesses(t *testing.T) {
 	}
 }
 
-func TestControlSocketChangesDNS(t *testing.T) {
-	_, c := controlled(t)
+func TestControl_SetRecords(t *testing.T) {
+	_, c := newControlledFleet(t)
 	if err := c.SetRecords(t.Context(), devfleet.DNSChange{Name: "a.example", Type: "A", Values: []string{"192.0.2.1"}}); err != nil {
 		t.Fatal(err)
 	}
@@ -248,11 +248,11 @@ func TestControlSocketChangesDNS(t *testing.T) {
 		t.Errorf("records: %+v", rs)
 	}
 	if err := c.SetRecords(t.Context(), devfleet.DNSChange{Name: "a.example", Type: "A", Values: []string{"x"}}); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("wrong value: %v", err)
+		t.Errorf("invalid value: got %v, want ErrInvalid", err)
 	}
 }
 
-func TestControlWithoutAFleetSaysHowToStartOne(t *testing.T) {
+func TestControl_NoFleetRunning(t *testing.T) {
 	empty := t.TempDir()
 	for _, dir := range []string{empty, filepath.Join(empty, "missing")} {
 		_, err := devfleet.Control{Dir: dir}.Status(t.Context())
@@ -262,8 +262,8 @@ func TestControlWithoutAFleetSaysHowToStartOne(t *testing.T) {
 	}
 }
 
-func TestLogsOfAnUnknownProcessListTheOthers(t *testing.T) {
-	dir, c := controlled(t)
+func TestLogs_UnknownProcess(t *testing.T) {
+	dir, c := newControlledFleet(t)
 	if err := c.Do(t.Context(), "start", "n1"); err != nil {
 		t.Fatal(err)
 	}
@@ -279,46 +279,46 @@ func TestLogsOfAnUnknownProcessListTheOthers(t *testing.T) {
 	}
 }
 
-func TestStoryEndsAtTheFirstStepThatFailsAndShowsTheLog(t *testing.T) {
+func TestDemo_StopsAtFirstFailure(t *testing.T) {
 	var out bytes.Buffer
 	dir := filepath.Join(t.TempDir(), "fleet")
-	f, end, err := devfleet.NewTestFleet(t.Context(), dir, &out, devfleet.NewTestProcess("m1", "", nil, "/bin/sh", "-c", "true"))
+	f, closeDir, err := devfleet.NewTestFleet(t.Context(), dir, &out, devfleet.NewTestProcess("m1", "", nil, "/bin/sh", "-c", "true"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() {
-		if err := errors.Join(f.StopAll(t.Context()), end()); err != nil {
+		if err := errors.Join(f.StopAll(t.Context()), closeDir()); err != nil {
 			t.Error(err)
 		}
 	}()
 	if err := os.WriteFile(filepath.Join(dir, "logs", "m1.log"), []byte("first line\n"+strings.Repeat("more\n", 20)+"disk is full\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	fine := func(note string, err error) func(context.Context) (string, error) {
+	stepResult := func(note string, err error) func(context.Context) (string, error) {
 		return func(context.Context) (string, error) { return note, err }
 	}
-	err = f.Play(t.Context(),
-		devfleet.NewStep("works", nil, fine("as it should", nil)),
-		devfleet.NewStep("left out", nil, fine("needs 3 members", devfleet.ErrSkip)),
-		devfleet.NewStep("fails", []string{"m1"}, fine("", errors.New("no leader"))),
-		devfleet.NewStep("never reached", nil, fine("", nil)))
-	if !errors.Is(err, devfleet.ErrStory) {
+	err = f.RunDemo(t.Context(),
+		devfleet.NewStep("works", nil, stepResult("as it should", nil)),
+		devfleet.NewStep("left out", nil, stepResult("needs 3 members", devfleet.ErrSkip)),
+		devfleet.NewStep("fails", []string{"m1"}, stepResult("", errors.New("no leader"))),
+		devfleet.NewStep("never reached", nil, stepResult("", nil)))
+	if !errors.Is(err, devfleet.ErrDemoFailed) {
 		t.Errorf("run: %v", err)
 	}
 	got := out.String()
-	for _, want := range []string{"✓ works ", "as it should", "- left out ", "needs 3 members", "✗ fails ", "what was seen: no leader", "logs/m1.log", "disk is full"} {
+	for _, want := range []string{"✓ works ", "as it should", "- left out ", "needs 3 members", "✗ fails ", "error: no leader", "logs/m1.log", "disk is full"} {
 		if !strings.Contains(got, want) {
-			t.Errorf("%q is not in:\n%s", want, got)
+			t.Errorf("missing %q in output:\n%s", want, got)
 		}
 	}
-	for _, not := range []string{"never reached", "first line"} {
-		if strings.Contains(got, not) {
-			t.Errorf("%q is in:\n%s", not, got)
+	for _, unwanted := range []string{"never reached", "first line"} {
+		if strings.Contains(got, unwanted) {
+			t.Errorf("unexpected %q in output:\n%s", unwanted, got)
 		}
 	}
 }
 
-func TestPebbleCertificateIsForItsAddressAndRootsAreCollected(t *testing.T) {
+func TestPebble_CertificateAndRoots(t *testing.T) {
 	dir := t.TempDir()
 	ca, cert, key, err := devfleet.PreparePebble(dir, time.Now())
 	if err != nil {
@@ -354,6 +354,6 @@ func TestPebbleCertificateIsForItsAddressAndRootsAreCollected(t *testing.T) {
 		t.Errorf("roots: %q, %v", b, err)
 	}
 	if err := devfleet.FetchRoots(t.Context(), srv.URL, ca, roots); err == nil {
-		t.Error("a server of another CA was trusted")
+		t.Error("trusted a server with a certificate from another CA")
 	}
 }

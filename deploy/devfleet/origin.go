@@ -15,22 +15,22 @@ import (
 	"golang.org/x/net/websocket"
 )
 
-// Receipt is what the demo origin answers to an upload.
+// Receipt is the demo origin's response to an upload.
 type Receipt struct {
 	Bytes  int64  `json:"bytes"`
 	SHA256 string `json:"sha256"`
 }
 
-// echoLimit bounds the body that /echo holds in memory.
+// echoLimit is the maximum size in bytes of an echoed body or WebSocket message.
 const echoLimit = 1 << 20
 
-// OriginHandler is the demo origin: a customer's server behind the edge.
+// OriginHandler returns the demo origin, which stands in for a customer's server behind the edge. It responds with:
 //
-//	GET  /…       host and path, as text
-//	POST /echo    the body
-//	POST /upload  how many bytes arrived and their SHA-256 (PUT too)
-//	GET  /headers the headers as they arrived, JSON
-//	GET  /ws      WebSocket echo
+//	GET  /…        the host and path, as text
+//	POST /echo     the request body
+//	POST /upload   the size and SHA-256 of the body (also for PUT)
+//	GET  /headers  the request headers, as JSON
+//	GET  /ws       a WebSocket echo
 func OriginHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
@@ -42,12 +42,12 @@ func OriginHandler() http.Handler {
 		w.Header().Set("Content-Type", "application/octet-stream")
 		_, _ = io.Copy(w, http.MaxBytesReader(w, r.Body, echoLimit))
 	})
-	mux.HandleFunc("POST /upload", upload)
-	mux.HandleFunc("PUT /upload", upload)
+	mux.HandleFunc("POST /upload", handleUpload)
+	mux.HandleFunc("PUT /upload", handleUpload)
 	mux.HandleFunc("GET /headers", func(w http.ResponseWriter, r *http.Request) {
 		writeJSON(w, http.StatusOK, r.Header)
 	})
-	// websocket.Server, unlike websocket.Handler, does not insist on an Origin header.
+	// Unlike websocket.Handler, websocket.Server does not require an Origin header.
 	mux.Handle("GET /ws", websocket.Server{Handler: func(c *websocket.Conn) {
 		c.MaxPayloadBytes = echoLimit
 		for {
@@ -60,11 +60,11 @@ func OriginHandler() http.Handler {
 	return mux
 }
 
-func upload(w http.ResponseWriter, r *http.Request) {
+func handleUpload(w http.ResponseWriter, r *http.Request) {
 	sum := sha256.New()
 	n, err := io.Copy(sum, r.Body)
 	if err != nil {
-		http.Error(w, "the body ended early", http.StatusBadRequest)
+		http.Error(w, "incomplete request body", http.StatusBadRequest)
 		return
 	}
 	writeJSON(w, http.StatusOK, Receipt{n, hex.EncodeToString(sum.Sum(nil))})
@@ -73,10 +73,10 @@ func upload(w http.ResponseWriter, r *http.Request) {
 func writeJSON(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(v) // the client is gone
+	_ = json.NewEncoder(w).Encode(v) // fails only if the client disconnected
 }
 
-// RunOrigin serves OriginHandler on addr until ctx ends.
+// RunOrigin serves OriginHandler on addr until ctx is canceled.
 func RunOrigin(ctx context.Context, addr string) error {
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "tcp", addr)
@@ -86,7 +86,7 @@ func RunOrigin(ctx context.Context, addr string) error {
 	return serveHTTP(ctx, l, OriginHandler())
 }
 
-// serveHTTP serves until ctx ends, and gives open requests a moment to finish.
+// serveHTTP serves h until ctx is canceled, then gives in-flight requests one second to finish.
 func serveHTTP(ctx context.Context, l net.Listener, h http.Handler) error {
 	srv := &http.Server{Handler: h, ReadHeaderTimeout: 10 * time.Second}
 	stopped := make(chan error, 1)

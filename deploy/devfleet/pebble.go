@@ -20,24 +20,24 @@ import (
 	"time"
 )
 
-// pebbleEnv: no waiting before a validation, no nonces refused on purpose, every authorization proved anew.
+// pebbleEnv disables Pebble's validation delay, random nonce rejection and authorization reuse.
 var pebbleEnv = []string{"PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0", "PEBBLE_AUTHZREUSE=0"}
 
-// acmeProfile is the one certificate profile that Pebble offers.
+// acmeProfile is the only certificate profile that Pebble is configured with.
 const acmeProfile = "tlsserver"
 
-// pebbleFiles are the paths of what Pebble reads, and of the CA that signed its own certificate.
+// pebbleFiles holds the paths of Pebble's input files and of the CA that signed its server certificate.
 type pebbleFiles struct{ config, ca, cert, key string }
 
 func (w *workdir) pebbleFiles() pebbleFiles {
 	return pebbleFiles{w.join(caDir, "config.json"), w.join(caDir, "ca.pem"), w.join(caDir, "cert.pem"), w.join(caDir, "key.pem")}
 }
 
-// preparePebble writes Pebble's configuration and a certificate for its address from a CA that exists for that alone.
+// preparePebble writes Pebble's configuration and a server certificate signed by a throwaway CA.
 func preparePebble(files pebbleFiles, l layout, now time.Time) error {
 	cfg := map[string]any{"pebble": map[string]any{
-		"listenAddress":           at(l.pebbleIP(), portACME),
-		"managementListenAddress": at(l.pebbleIP(), portACMEControl),
+		"listenAddress":           hostPort(l.pebbleIP(), portACME),
+		"managementListenAddress": hostPort(l.pebbleIP(), portACMEControl),
 		"certificate":             files.cert,
 		"privateKey":              files.key,
 		"httpPort":                portHTTP,
@@ -97,7 +97,7 @@ func writePebbleCertificate(files pebbleFiles, ip net.IP, now time.Time) error {
 	return nil
 }
 
-// fetchRoots asks Pebble for the root that it issues from (it makes a new one at every start) and appends it to a file.
+// fetchRoots downloads Pebble's issuing root and appends it to rootsFile. Pebble generates a new root on each start.
 func fetchRoots(ctx context.Context, url, caFile, rootsFile string) error {
 	pool, err := loadPool(caFile)
 	if err != nil {
@@ -107,19 +107,19 @@ func fetchRoots(ctx context.Context, url, caFile, rootsFile string) error {
 	defer transport.CloseIdleConnections()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
-		return fmt.Errorf("ask pebble for its root: %w", err)
+		return fmt.Errorf("fetch pebble root: %w", err)
 	}
 	resp, err := (&http.Client{Transport: transport, Timeout: 2 * time.Second}).Do(req)
 	if err != nil {
-		return fmt.Errorf("ask pebble for its root: %w", err)
+		return fmt.Errorf("fetch pebble root: %w", err)
 	}
 	defer func() { _ = resp.Body.Close() }()
 	root, err := io.ReadAll(io.LimitReader(resp.Body, 64<<10))
 	if err != nil || resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("ask pebble for its root: status %s: %w", resp.Status, err)
+		return fmt.Errorf("fetch pebble root: status %s: %w", resp.Status, err)
 	}
 	if block, _ := pem.Decode(root); block == nil {
-		return fmt.Errorf("ask pebble for its root: %d bytes that are not PEM", len(root))
+		return fmt.Errorf("fetch pebble root: response of %d bytes is not PEM", len(root))
 	}
 	old, err := os.ReadFile(rootsFile)
 	if err != nil && !os.IsNotExist(err) {
@@ -135,12 +135,12 @@ func loadPool(file string) (*x509.CertPool, error) {
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(b) {
-		return nil, fmt.Errorf("%s holds no certificate", file)
+		return nil, fmt.Errorf("no certificates found in %s", file)
 	}
 	return pool, nil
 }
 
-// writeFile replaces a file at once: readers see the old content or the new.
+// writeFile replaces a file atomically.
 func writeFile(path string, b []byte) error {
 	tmp := path + ".tmp"
 	if err := os.WriteFile(tmp, b, 0o600); err != nil {

@@ -17,7 +17,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// checkPorts binds and releases every address; the error names each busy one, who has it, and what to do.
+// checkPorts verifies that every address can be bound. The error lists each busy address and its owner.
 func checkPorts(ctx context.Context, ls []listener) error {
 	var busy []string
 	for _, l := range ls {
@@ -33,8 +33,9 @@ func checkPorts(ctx context.Context, ls []listener) error {
 	if len(busy) == 0 {
 		return nil
 	}
-	return fleet.NewError(fleet.ErrConflict, "address", "%d of the addresses that the fleet needs are taken:\n%s\nstop what uses them, or start the fleet "+
-		"elsewhere with --address-block N (1 to 255)", len(busy), strings.Join(busy, "\n"))
+	return fleet.NewError(fleet.ErrConflict, "address", "%d required addresses are already in use:\n"+
+		"%s\n"+
+		"stop the processes that use them, or choose other addresses with --address-block N (1 to 255)", len(busy), strings.Join(busy, "\n"))
 }
 
 func tryListen(ctx context.Context, l listener) error {
@@ -53,13 +54,14 @@ func tryListen(ctx context.Context, l listener) error {
 	return c.Close()
 }
 
-// ownerOf finds the process that holds an address, through /proc; empty when it cannot be seen (another user's).
+// ownerOf describes the process bound to an address, using /proc. It returns "" if the process is not visible, for
+// example because it belongs to another user.
 func ownerOf(l listener) string {
 	inodes := socketInodes(l)
 	if len(inodes) == 0 {
 		return ""
 	}
-	fds, _ := filepath.Glob("/proc/[0-9]*/fd/[0-9]*") // the pattern is constant, so there is no error to handle
+	fds, _ := filepath.Glob("/proc/[0-9]*/fd/[0-9]*") // the pattern is constant and valid
 	for _, fd := range fds {
 		target, err := os.Readlink(fd)
 		if err != nil || !slices.Contains(inodes, target) {
@@ -75,7 +77,7 @@ func ownerOf(l listener) string {
 	return ""
 }
 
-// socketInodes lists the sockets bound to an address (or to all addresses) as /proc/<pid>/fd links show them.
+// socketInodes returns the sockets bound to an address or to the wildcard address, formatted like /proc/<pid>/fd links.
 func socketInodes(l listener) []string {
 	want, err := netip.ParseAddrPort(l.address)
 	if err != nil {
@@ -102,7 +104,7 @@ func socketInodes(l listener) []string {
 	return inodes
 }
 
-// parseProcAddress reads the address form of /proc/net/tcp: 32-bit words in host (little-endian) order, hex.
+// parseProcAddress parses an address from /proc/net/tcp: hexadecimal 32-bit words in host (little-endian) byte order.
 func parseProcAddress(s string) (netip.AddrPort, bool) {
 	host, port, ok := strings.Cut(s, ":")
 	b, err := hex.DecodeString(host)

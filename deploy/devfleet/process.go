@@ -15,47 +15,47 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
 )
 
-// ProcessState is what a process of the fleet does.
+// ProcessState is the lifecycle state of a process in the fleet.
 type ProcessState string
 
-// The states of a process.
+// Process states.
 const (
-	// Stopped: not started, or ended because it was asked to.
+	// Stopped means that the process was never started, or exited on request.
 	Stopped ProcessState = "stopped"
-	// Running: started and not seen to end.
+	// Running means that the process was started and has not exited.
 	Running ProcessState = "running"
-	// Paused: stopped by SIGSTOP, with its children.
+	// Paused means that the process and its children were sent SIGSTOP.
 	Paused ProcessState = "paused"
-	// Crashed: it ended although nobody asked it to.
+	// Crashed means that the process exited unexpectedly.
 	Crashed ProcessState = "crashed"
 )
 
-// stopGrace is how long a process may take to end after SIGTERM.
+// stopGrace is how long a process may take to exit after SIGTERM.
 const stopGrace = 10 * time.Second
 
-// process is one supervised child. It is started in its own process group, dies with this process, and writes
-// its output to a file that is kept across restarts.
+// process is a supervised child process. It runs in a separate process group and dies with its parent. Its log file is
+// appended to across restarts.
 type process struct {
 	name string
 	path string
 	args []string
 	env  []string
 	log  string
-	// quiet leaves what it writes to its standard output out of the log.
+	// quiet excludes standard output from the log.
 	quiet bool
 
 	launcher *lifecycle.Launcher
 
-	mu     sync.Mutex
-	state  ProcessState
-	pid    int
-	exit   error
-	ended  chan struct{}
-	asked  bool
-	family []procID
+	mu            sync.Mutex
+	state         ProcessState
+	pid           int
+	exit          error
+	exited        chan struct{}
+	stopRequested bool
+	children      []procID
 }
 
-// start starts the process; one that runs already is ErrConflict.
+// start starts the process. It returns ErrConflict if the process is already running or paused.
 func (p *process) start() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -75,12 +75,12 @@ func (p *process) start() error {
 	if err := p.launcher.Start(cmd); err != nil {
 		return fmt.Errorf("start %s: %w", p.name, err)
 	}
-	p.state, p.pid, p.exit, p.asked, p.ended = Running, cmd.Process.Pid, nil, false, make(chan struct{})
-	go p.wait(cmd, p.ended)
+	p.state, p.pid, p.exit, p.stopRequested, p.exited = Running, cmd.Process.Pid, nil, false, make(chan struct{})
+	go p.wait(cmd, p.exited)
 	return nil
 }
 
-// command prepares a child that dies with this process and is in a process group of its own.
+// command returns a command that runs in a separate process group and dies with its parent.
 func command(path string, args, env []string) *exec.Cmd {
 	cmd := exec.Command(path, args...)
 	cmd.Env = append(os.Environ(), env...)
@@ -88,20 +88,20 @@ func command(path string, args, env []string) *exec.Cmd {
 	return cmd
 }
 
-func (p *process) wait(cmd *exec.Cmd, ended chan struct{}) {
+func (p *process) wait(cmd *exec.Cmd, exited chan struct{}) {
 	err := cmd.Wait()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.exit, p.state = err, Stopped
-	if !p.asked {
+	if !p.stopRequested {
 		p.state = Crashed
 	}
-	close(ended)
+	close(exited)
 }
 
-// signalFamily sends sig to the process and to everything it started. Parents come first, so that a paused
-// parent cannot start another child meanwhile.
-func (p *process) signalFamily(sig syscall.Signal) error {
+// signalTree sends sig to the process and all its descendants. Parents are signaled first so that they cannot start new
+// children while the tree is being paused.
+func (p *process) signalTree(sig syscall.Signal) error {
 	if err := syscall.Kill(p.pid, sig); err != nil {
 		return fmt.Errorf("signal %s: %w", p.name, err)
 	}
@@ -113,8 +113,8 @@ func (p *process) signalFamily(sig syscall.Signal) error {
 	return nil
 }
 
-// live returns an error unless the process is in one of the wanted states.
-func (p *process) live(verb string, want ...ProcessState) error {
+// requireState returns an error unless the process is in one of the wanted states.
+func (p *process) requireState(verb string, want ...ProcessState) error {
 	if slices.Contains(want, p.state) {
 		return nil
 	}
@@ -124,40 +124,40 @@ func (p *process) live(verb string, want ...ProcessState) error {
 func (p *process) pause() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err := p.live("pause", Running); err != nil {
+	if err := p.requireState("pause", Running); err != nil {
 		return err
 	}
 	p.state = Paused
-	return p.signalFamily(syscall.SIGSTOP)
+	return p.signalTree(syscall.SIGSTOP)
 }
 
 func (p *process) resume() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err := p.live("resume", Paused); err != nil {
+	if err := p.requireState("resume", Paused); err != nil {
 		return err
 	}
 	p.state = Running
-	return p.signalFamily(syscall.SIGCONT)
+	return p.signalTree(syscall.SIGCONT)
 }
 
-// kill sends SIGKILL to the process alone and waits until its children are gone too: they must notice by
-// themselves. A child that outlives its parent is an error.
+// kill sends SIGKILL to the process only, then waits for its children to notice and exit. It returns an error if a
+// child outlives the process.
 func (p *process) kill(ctx context.Context) error {
-	ended, err := p.terminate("kill", syscall.SIGKILL)
+	exited, err := p.terminate("kill", syscall.SIGKILL)
 	if err != nil {
 		return err
 	}
-	<-ended
+	<-exited
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	return poll(ctx, 10*time.Millisecond, func(context.Context) error { return p.childrenGone() })
+	return poll(ctx, 10*time.Millisecond, func(context.Context) error { return p.checkChildrenExited() })
 }
 
-// stop asks the process to end and kills it, with its children, when it does not within the grace time.
-// Stopping what does not run does nothing.
+// stop sends SIGTERM, then kills the process and its children if they do not exit within grace. It does nothing if the
+// process is not running.
 func (p *process) stop(ctx context.Context, grace time.Duration) error {
-	ended, err := p.terminate("stop", syscall.SIGTERM)
+	exited, err := p.terminate("stop", syscall.SIGTERM)
 	if errors.Is(err, fleet.ErrConflict) {
 		return nil
 	}
@@ -167,47 +167,47 @@ func (p *process) stop(ctx context.Context, grace time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, grace)
 	defer cancel()
 	select {
-	case <-ended:
-		if poll(ctx, 10*time.Millisecond, func(context.Context) error { return p.childrenGone() }) == nil {
+	case <-exited:
+		if poll(ctx, 10*time.Millisecond, func(context.Context) error { return p.checkChildrenExited() }) == nil {
 			return nil
 		}
 	case <-ctx.Done():
 	}
-	for _, c := range p.withChildren() {
+	for _, c := range p.survivors() {
 		if err := syscall.Kill(c.pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 			return fmt.Errorf("kill pid %d of %s: %w", c.pid, p.name, err)
 		}
 	}
-	<-ended
+	<-exited
 	return fleet.NewError(fleet.ErrTimeout, "process", "%s did not stop within %s and was killed", p.name, grace)
 }
 
-// terminate notes that the end is wanted, remembers the children, wakes what is paused and sends sig.
+// terminate marks the exit as expected, records the descendants and sends sig. It resumes a paused process tree.
 func (p *process) terminate(verb string, sig syscall.Signal) (<-chan struct{}, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err := p.live(verb, Running, Paused); err != nil {
+	if err := p.requireState(verb, Running, Paused); err != nil {
 		return nil, err
 	}
-	p.asked, p.family = true, descendants(p.pid)
+	p.stopRequested, p.children = true, descendants(p.pid)
 	if err := syscall.Kill(p.pid, sig); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return nil, fmt.Errorf("%s %s: %w", verb, p.name, err)
 	}
 	if p.state == Paused {
-		// A stopped child could not see that its parent is gone.
-		for _, c := range append([]procID{{pid: p.pid}}, p.family...) {
+		// A stopped child cannot notice that its parent has exited.
+		for _, c := range append([]procID{{pid: p.pid}}, p.children...) {
 			if err := syscall.Kill(c.pid, syscall.SIGCONT); err != nil && !errors.Is(err, syscall.ESRCH) {
 				return nil, fmt.Errorf("resume pid %d of %s: %w", c.pid, p.name, err)
 			}
 		}
 	}
-	return p.ended, nil
+	return p.exited, nil
 }
 
-func (p *process) childrenGone() error {
+func (p *process) checkChildrenExited() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, c := range p.family {
+	for _, c := range p.children {
 		if c.alive() {
 			return fleet.NewError(fleet.ErrConflict, "process", "child %d outlives %s", c.pid, p.name)
 		}
@@ -215,29 +215,29 @@ func (p *process) childrenGone() error {
 	return nil
 }
 
-// withChildren lists what is alive of the process and the children it had when its end was asked for.
-func (p *process) withChildren() []procID {
+// survivors returns the process and the descendants recorded by terminate, omitting those that have exited.
+func (p *process) survivors() []procID {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	var left []procID
-	all := append([]procID{}, p.family...)
+	var alive []procID
+	all := append([]procID{}, p.children...)
 	if s, ok := readStat(p.pid); ok && p.state == Running || ok && p.state == Paused {
 		all = append(all, s.procID)
 	}
 	for _, c := range all {
 		if c.alive() {
-			left = append(left, c)
+			alive = append(alive, c)
 		}
 	}
-	return left
+	return alive
 }
 
-// ProcessStatus is one line of devfleet status.
+// ProcessStatus is one row of the output of devfleet status.
 type ProcessStatus struct {
 	Name  string       `json:"name"`
 	State ProcessState `json:"state"`
 	PID   int          `json:"pid,omitempty"`
-	// Exit says how the process ended last.
+	// Exit is the error of the most recent exit, if any.
 	Exit string `json:"exit,omitempty"`
 }
 

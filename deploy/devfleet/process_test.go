@@ -19,7 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// envParent makes the test binary start a child, say its pid, and wait to be killed.
+// envParent makes the test binary start a child, print its pid and wait to be killed.
 const envParent = "DEVFLEET_TEST_PARENT"
 
 func TestMain(m *testing.M) {
@@ -46,7 +46,7 @@ func eventually(t *testing.T, check func() error) {
 	}
 }
 
-func gone(pid int) func() error {
+func hasExited(pid int) func() error {
 	return func() error {
 		if devfleet.Alive(pid) {
 			return fmt.Errorf("process %d is alive", pid)
@@ -55,8 +55,8 @@ func gone(pid int) func() error {
 	}
 }
 
-// started starts a process that is killed, with what it started, when the test ends.
-func started(t *testing.T, argv ...string) *devfleet.TestProcess {
+// startProcess starts a process. The process and its descendants are killed when the test ends.
+func startProcess(t *testing.T, argv ...string) *devfleet.TestProcess {
 	t.Helper()
 	start, end := devfleet.NewTestLauncher()
 	id := t.Name()
@@ -73,14 +73,14 @@ func started(t *testing.T, argv ...string) *devfleet.TestProcess {
 		if err := devfleet.KillMarked(context.WithoutCancel(t.Context()), id); err != nil {
 			t.Error(err)
 		}
-		reaped(t, p)
+		waitReaped(t, p)
 		end()
 	})
 	return p
 }
 
-// reaped waits, after the test's context has ended, until a process was reaped.
-func reaped(t *testing.T, p *devfleet.TestProcess) {
+// waitReaped waits until p has been reaped. It works after the test's context is canceled.
+func waitReaped(t *testing.T, p *devfleet.TestProcess) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), 10*time.Second)
 	defer cancel()
 	if err := devfleet.Poll(ctx, 5*time.Millisecond, func(context.Context) error { return inState(p, devfleet.Stopped, devfleet.Crashed)() }); err != nil {
@@ -94,14 +94,14 @@ func inState(p *devfleet.TestProcess, want ...devfleet.ProcessState) func() erro
 		if slices.Contains(want, s.State) {
 			return nil
 		}
-		return fmt.Errorf("state %s, wanted %v", s.State, want)
+		return fmt.Errorf("got state %s, want %v", s.State, want)
 	}
 }
 
-func TestProcessThatIsKilledIsStoppedAndCanBeStartedAgain(t *testing.T) {
-	p := started(t, "sleep", "60")
+func TestProcess_KillAndRestart(t *testing.T) {
+	p := startProcess(t, "sleep", "60")
 	first := p.Status().PID
-	if err := p.Again(); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "already running") {
+	if err := p.Restart(); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "already running") {
 		t.Errorf("second start: %v", err)
 	}
 	if err := p.Kill(t.Context()); err != nil {
@@ -113,29 +113,29 @@ func TestProcessThatIsKilledIsStoppedAndCanBeStartedAgain(t *testing.T) {
 	if err := p.Kill(t.Context()); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "is stopped") {
 		t.Errorf("second kill: %v", err)
 	}
-	if err := p.Again(); err != nil {
+	if err := p.Restart(); err != nil {
 		t.Fatal(err)
 	}
 	if s := p.Status(); s.State != devfleet.Running || s.PID == first {
-		t.Errorf("after the second start: %+v, the first pid was %d", s, first)
+		t.Errorf("after restart: got %+v, want running with a pid other than %d", s, first)
 	}
 }
 
-func TestProcessThatEndsByItselfHasCrashed(t *testing.T) {
-	p := started(t, "sh", "-c", "exit 3")
+func TestProcess_UnexpectedExitIsCrash(t *testing.T) {
+	p := startProcess(t, "sh", "-c", "exit 3")
 	eventually(t, inState(p, devfleet.Crashed))
 	if s := p.Status(); s.Exit != "exit status 3" {
 		t.Errorf("exit: %q", s.Exit)
 	}
 }
 
-func TestPauseStopsTheProcessAndItsChildren(t *testing.T) {
-	p := started(t, "sh", "-c", "sleep 60 & wait")
+func TestProcess_PauseIncludesChildren(t *testing.T) {
+	p := startProcess(t, "sh", "-c", "sleep 60 & wait")
 	pid := p.Status().PID
 	children := func(want string) func() error {
 		return func() error {
 			if _, states := devfleet.Children(pid); states != want {
-				return fmt.Errorf("children are in states %q, wanted %q", states, want)
+				return fmt.Errorf("got child states %q, want %q", states, want)
 			}
 			return nil
 		}
@@ -154,8 +154,8 @@ func TestPauseStopsTheProcessAndItsChildren(t *testing.T) {
 	eventually(t, children("S"))
 }
 
-func TestPausedProcessCanBeStopped(t *testing.T) {
-	p := started(t, "sleep", "60")
+func TestProcess_StopWhilePaused(t *testing.T) {
+	p := startProcess(t, "sleep", "60")
 	if err := p.Pause(); err != nil {
 		t.Fatal(err)
 	}
@@ -167,8 +167,8 @@ func TestPausedProcessCanBeStopped(t *testing.T) {
 	}
 }
 
-func TestKillReportsAChildThatOutlivesItsParent(t *testing.T) {
-	p := started(t, "sh", "-c", "sleep 60 & wait")
+func TestProcess_KillReportsOrphan(t *testing.T) {
+	p := startProcess(t, "sh", "-c", "sleep 60 & wait")
 	eventually(t, func() error {
 		if pids, _ := devfleet.Children(p.Status().PID); len(pids) != 1 {
 			return fmt.Errorf("children: %v", pids)
@@ -182,8 +182,8 @@ func TestKillReportsAChildThatOutlivesItsParent(t *testing.T) {
 	}
 }
 
-func TestProcessThatIgnoresTheStopIsKilledWithItsChildren(t *testing.T) {
-	p := started(t, "sh", "-c", "trap '' TERM; sleep 60 & echo ready; wait; wait")
+func TestProcess_StopEscalatesToKill(t *testing.T) {
+	p := startProcess(t, "sh", "-c", "trap '' TERM; sleep 60 & echo ready; wait; wait")
 	var child int
 	eventually(t, func() error {
 		pids, _ := devfleet.Children(p.Status().PID)
@@ -197,11 +197,11 @@ func TestProcessThatIgnoresTheStopIsKilledWithItsChildren(t *testing.T) {
 	if !errors.Is(err, fleet.ErrTimeout) {
 		t.Errorf("stop: %v", err)
 	}
-	eventually(t, gone(child))
+	eventually(t, hasExited(child))
 	eventually(t, inState(p, devfleet.Stopped))
 }
 
-func TestChildrenDieWithTheirParent(t *testing.T) {
+func TestProcess_DiesWithParent(t *testing.T) {
 	parent := exec.CommandContext(t.Context(), os.Args[0])
 	parent.Env = append(os.Environ(), envParent+"="+filepath.Join(t.TempDir(), "log"))
 	parent.Stderr = os.Stderr
@@ -226,6 +226,6 @@ func TestChildrenDieWithTheirParent(t *testing.T) {
 	if err := parent.Process.Signal(syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	_ = parent.Wait() // it was killed
-	eventually(t, gone(child))
+	_ = parent.Wait() // always fails after SIGKILL
+	eventually(t, hasExited(child))
 }

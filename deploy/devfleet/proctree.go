@@ -15,10 +15,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// envID is in the environment of every process of a fleet, children of children included.
+// envID is the environment variable that marks every process of a fleet, including descendants.
 const envID = "DEVFLEET_ID"
 
-// procID names one process for ever: pids are used again, a pid with its start time is not.
+// procID identifies a process by pid and start time, because pids are reused.
 type procID struct {
 	pid   int
 	start string
@@ -31,7 +31,8 @@ type procStat struct {
 	comm   string
 }
 
-// readStat reads /proc/<pid>/stat (proc(5)); the command may hold spaces and parentheses, so fields count from the last ')'.
+// readStat parses /proc/<pid>/stat (see proc(5)). The command may contain spaces and parentheses, so fields are counted
+// from the last ')'.
 func readStat(pid int) (procStat, bool) {
 	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
@@ -52,14 +53,14 @@ func readStat(pid int) (procStat, bool) {
 	return procStat{procID{pid, f[19]}, f[0][0], parent, string(b[open+1 : end])}, true
 }
 
-// alive reports whether the process still runs; a zombie does not.
+// alive reports whether the process exists and is not a zombie.
 func (p procID) alive() bool {
 	s, ok := readStat(p.pid)
 	return ok && s.start == p.start && s.state != 'Z' && s.state != 'X'
 }
 
 func processes() []procStat {
-	dirs, _ := filepath.Glob("/proc/[0-9]*") // the pattern is constant, so there is no error to handle
+	dirs, _ := filepath.Glob("/proc/[0-9]*") // the pattern is constant and valid
 	ps := make([]procStat, 0, len(dirs))
 	for _, d := range dirs {
 		pid, err := strconv.Atoi(filepath.Base(d))
@@ -73,7 +74,7 @@ func processes() []procStat {
 	return ps
 }
 
-// descendants lists the living children of pid, their children, and so on; parents come before their children.
+// descendants returns the live descendants of pid, parents before children.
 func descendants(pid int) []procID {
 	children := map[int][]procStat{}
 	for _, p := range processes() {
@@ -91,8 +92,8 @@ func descendants(pid int) []procID {
 	return found
 }
 
-// marked lists the living processes that carry the fleet's id in their environment.
-func marked(id string) []procStat {
+// markedProcesses returns the live processes whose environment contains the fleet's ID.
+func markedProcesses(id string) []procStat {
 	if id == "" {
 		return nil
 	}
@@ -111,41 +112,41 @@ func marked(id string) []procStat {
 	return found
 }
 
-// killMarked ends what a killed fleet may have left behind, and waits until it is gone.
+// killMarked kills the processes marked with id and waits for them to exit.
 func killMarked(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	return poll(ctx, 20*time.Millisecond, func(context.Context) error {
-		left := marked(id)
-		for _, p := range left {
+		remaining := markedProcesses(id)
+		for _, p := range remaining {
 			if err := syscall.Kill(p.pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 				return fmt.Errorf("kill %s (pid %d): %w", p.comm, p.pid, err)
 			}
 		}
-		return leftError(left)
+		return stillRunningError(remaining)
 	})
 }
 
-func leftError(left []procStat) error {
-	if len(left) == 0 {
+func stillRunningError(remaining []procStat) error {
+	if len(remaining) == 0 {
 		return nil
 	}
-	names := make([]string, 0, len(left))
-	for _, p := range left {
+	names := make([]string, 0, len(remaining))
+	for _, p := range remaining {
 		names = append(names, fmt.Sprintf("%s (pid %d)", p.comm, p.pid))
 	}
 	return fleet.NewError(fleet.ErrConflict, "process", "still running: %s", strings.Join(names, ", "))
 }
 
-// fatalError ends a poll at once: waiting longer cannot help.
+// fatalError wraps an error that makes poll return immediately.
 type fatalError struct{ err error }
 
 func (e *fatalError) Error() string { return e.err.Error() }
 func (e *fatalError) Unwrap() error { return e.err }
 
-// poll calls check until it returns nil; when ctx ends first, the error is the last that check returned.
-func poll(ctx context.Context, every time.Duration, check func(context.Context) error) error {
-	tick := time.NewTicker(every)
+// poll calls check until it returns nil or a fatalError. If ctx is done first, poll returns the last error from check.
+func poll(ctx context.Context, interval time.Duration, check func(context.Context) error) error {
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	var last error
 	for {
@@ -153,7 +154,7 @@ func poll(ctx context.Context, every time.Duration, check func(context.Context) 
 		if err == nil {
 			return nil
 		}
-		// A check that was itself cut off says less than the one before it.
+		// Prefer the previous error if this check was interrupted by ctx.
 		if last == nil || ctx.Err() == nil {
 			last = err
 		}

@@ -10,8 +10,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Ready is the content of the ready file. API is the URL and DNS the host:port of the first member, Members has all;
-// CACert and ACMERoots are paths; an edge's pid is its supervisor's.
+// Ready is the content of the ready file. API (a URL) and DNS (host:port) refer to the first member. CACert and
+// ACMERoots are file paths.
 type Ready struct {
 	API         string         `json:"api"`
 	Token       string         `json:"token"`
@@ -28,7 +28,7 @@ type Ready struct {
 	Members     []ReadyMember  `json:"members"`
 }
 
-// ReadyEdge is one edge in the ready file.
+// ReadyEdge describes an edge node in the ready file. PID is the pid of its supervisor.
 type ReadyEdge struct {
 	ID        string `json:"id"`
 	Address   string `json:"address"`
@@ -37,27 +37,27 @@ type ReadyEdge struct {
 	PID       int    `json:"pid"`
 }
 
-// ReadyMember is one member in the ready file.
+// ReadyMember describes a member in the ready file.
 type ReadyMember struct {
 	ID  string `json:"id"`
 	API string `json:"api"`
 	PID int    `json:"pid"`
 }
 
-func (s *story) writeReadyFile() error {
+func (s *demo) writeReadyFile() error {
 	if s.opts.ReadyFile == "" {
 		return nil
 	}
 	r := Ready{
-		API: "https://" + at(s.layout.member(1), portAPI), Token: s.tokens.operator, Tenant: demoTenant, TenantToken: s.tokens.tenant,
-		CACert: s.apiCAFile(), ACMERoots: s.acmeRootsFile(), DNS: at(s.layout.member(1), portDNS), CustomerDNS: s.layout.customerDNS(),
+		API: "https://" + hostPort(s.layout.member(1), portAPI), Token: s.tokens.operator, Tenant: demoTenant, TenantToken: s.tokens.tenant,
+		CACert: s.apiCAFile(), ACMERoots: s.acmeRootsFile(), DNS: hostPort(s.layout.member(1), portDNS), CustomerDNS: s.layout.customerDNS(),
 		Zone: Zone, Host: demoHost, Origin: "http://" + s.layout.origin(),
 	}
 	for i := 1; i <= s.layout.nodes; i++ {
 		r.Edges = append(r.Edges, ReadyEdge{nodeName(i), s.layout.node(i), portHTTPS, portHTTP, s.pid(nodeName(i))})
 	}
 	for i := 1; i <= s.layout.members; i++ {
-		r.Members = append(r.Members, ReadyMember{memberName(i), at(s.layout.member(i), portAPI), s.pid(memberName(i))})
+		r.Members = append(r.Members, ReadyMember{memberName(i), hostPort(s.layout.member(i), portAPI), s.pid(memberName(i))})
 	}
 	b, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {

@@ -14,21 +14,21 @@ import (
 	"slices"
 )
 
-// scanChunk is how much of a file is searched at once; chunks overlap by the longest needle.
+// scanChunk is the number of bytes searched at a time. Chunks overlap by the length of the longest needle.
 const scanChunk = 1 << 20
 
-// finding says that a file holds a secret in one of its spellings.
-type finding struct{ path, what string }
+// finding records that a file contains a secret in some encoding.
+type finding struct{ path, encoding string }
 
-// needle is one spelling of a secret.
+// needle is one encoding of a secret.
 type needle struct {
-	bytes []byte
-	what  string
+	bytes    []byte
+	encoding string
 }
 
-// spellings lists the forms in which a secret of letters and digits could be written: as it is, hex, and base64 at
-// each of the three alignments (without the outer characters, which depend on the neighbours).
-func spellings(secret string) []needle {
+// encodings returns the forms in which an alphanumeric secret could be stored: plain, hex, and base64 at each of the
+// three alignments. The base64 forms omit the outer characters, which depend on adjacent bytes.
+func encodings(secret string) []needle {
 	ns := []needle{
 		{[]byte(secret), "plain"},
 		{[]byte(hex.EncodeToString([]byte(secret))), "hex"},
@@ -38,17 +38,17 @@ func spellings(secret string) []needle {
 		skip := []int{0, 2, 3}[pad]
 		end := len(e)
 		if rest := (pad + len(secret)) % 3; rest != 0 {
-			end -= 4 - rest // padding, and the character that holds bits of what follows
+			end -= 4 - rest // drop the padding and the character shared with the next byte
 		}
 		ns = append(ns, needle{[]byte(e[skip:end]), "base64"})
 	}
 	return ns
 }
 
-// scan looks for a secret in every byte of every file below the directories. It returns what it found and how many
-// bytes it read. Files that disappear meanwhile are left out.
+// scan searches all regular files under dirs for a secret. It returns the findings and the number of bytes read. Files
+// deleted during the scan are skipped.
 func scan(ctx context.Context, secret string, dirs ...string) (found []finding, read int64, err error) {
-	ns := spellings(secret)
+	ns := encodings(secret)
 	for _, dir := range dirs {
 		err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
 			if errors.Is(err, fs.ErrNotExist) {
@@ -60,9 +60,9 @@ func scan(ctx context.Context, secret string, dirs ...string) (found []finding, 
 			if !e.Type().IsRegular() {
 				return nil
 			}
-			what, n, err := scanFile(path, ns)
+			matches, n, err := scanFile(path, ns)
 			read += n
-			for _, w := range what {
+			for _, w := range matches {
 				found = append(found, finding{path, w})
 			}
 			return err
@@ -74,7 +74,7 @@ func scan(ctx context.Context, secret string, dirs ...string) (found []finding, 
 	return found, read, nil
 }
 
-func scanFile(path string, ns []needle) (what []string, read int64, err error) {
+func scanFile(path string, ns []needle) (matches []string, read int64, err error) {
 	f, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, 0, nil
@@ -94,15 +94,15 @@ func scanFile(path string, ns []needle) (what []string, read int64, err error) {
 		read += int64(n)
 		window := buf[:kept+n]
 		for _, nd := range ns {
-			if bytes.Contains(window, nd.bytes) && !slices.Contains(what, nd.what) {
-				what = append(what, nd.what)
+			if bytes.Contains(window, nd.bytes) && !slices.Contains(matches, nd.encoding) {
+				matches = append(matches, nd.encoding)
 			}
 		}
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			return what, read, nil
+			return matches, read, nil
 		}
 		if err != nil {
-			return what, read, err
+			return matches, read, err
 		}
 		kept = copy(buf, window[len(window)-min(overlap, len(window)):])
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// outsideWorld starts what a fleet finds on the Internet.
-func (s *story) outsideWorld(ctx context.Context) (string, error) {
+// startExternalServices starts the origin and the ACME CA.
+func (s *demo) startExternalServices(ctx context.Context) (string, error) {
 	if err := preparePebble(s.dir.pebbleFiles(), s.layout, time.Now()); err != nil {
 		return "", err
 	}
@@ -22,7 +22,7 @@ func (s *story) outsideWorld(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
-	return s.layout.acmeDirectory(), s.until(ctx, func(ctx context.Context) error {
+	return s.layout.acmeDirectory(), s.waitFor(ctx, func(ctx context.Context) error {
 		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", s.layout.origin())
 		if err != nil {
 			return err
@@ -31,13 +31,13 @@ func (s *story) outsideWorld(ctx context.Context) (string, error) {
 	})
 }
 
-// firstMember makes the cluster and starts it with one member.
-func (s *story) firstMember(ctx context.Context) (string, error) {
+// bootstrapCluster initializes the cluster and starts its first member.
+func (s *demo) bootstrapCluster(ctx context.Context) (string, error) {
 	name := memberName(1)
 	if err := s.writeConfig(name, s.memberConfig(1)); err != nil {
 		return "", err
 	}
-	if err := s.tool(ctx, name, binControlPlane, "init", "--config", s.configFile(name)); err != nil {
+	if err := s.runTool(ctx, name, binControlPlane, "init", "--config", s.configFile(name)); err != nil {
 		return "", err
 	}
 	if err := s.start(ctx, name); err != nil {
@@ -45,27 +45,27 @@ func (s *story) firstMember(ctx context.Context) (string, error) {
 	}
 	token, err := os.ReadFile(s.operatorTokenFile())
 	if err != nil {
-		return "", fmt.Errorf("read the first operator token: %w", err)
+		return "", fmt.Errorf("read initial operator token: %w", err)
 	}
 	s.tokens.operator = strings.TrimSpace(string(token))
 	ca, err := os.ReadFile(s.apiCAFile())
 	if err != nil {
-		return "", fmt.Errorf("read the API's CA certificate: %w", err)
+		return "", fmt.Errorf("read API CA certificate: %w", err)
 	}
 	if s.api, err = newAPI(s.layout.allMembers(portAPI), ca, s.tokens.operator); err != nil {
 		return "", err
 	}
-	leader, err := s.leader(ctx)
+	leader, err := s.waitForLeader(ctx)
 	return string(leader), err
 }
 
-// operatorTokenFile and apiCAFile are written by controlplane init.
+// operatorTokenFile and apiCAFile return the paths of files written by controlplane init.
 func (f *Fleet) operatorTokenFile() string { return f.dir.data(memberName(1)) + "/operator.token" }
 func (f *Fleet) apiCAFile() string         { return f.dir.data(memberName(1)) + "/api-ca.crt" }
 
-// leader waits until a member says who leads.
-func (s *story) leader(ctx context.Context) (leader fleet.MemberID, err error) {
-	return leader, s.until(ctx, func(ctx context.Context) error {
+// waitForLeader waits until a member reports a leader and returns the leader's ID.
+func (s *demo) waitForLeader(ctx context.Context) (leader fleet.MemberID, err error) {
+	return leader, s.waitFor(ctx, func(ctx context.Context) error {
 		c, err := s.api.cluster(ctx)
 		if err == nil && c.Leader == "" {
 			err = fleet.NewError(fleet.ErrUnavailable, "leader", "the cluster has no leader")
@@ -75,11 +75,12 @@ func (s *story) leader(ctx context.Context) (leader fleet.MemberID, err error) {
 	})
 }
 
-// otherMembers joins the other members one by one, as an operator would: a token by the API, the KEK by hand.
-func (s *story) otherMembers(ctx context.Context) (string, error) {
+// joinMembers joins the remaining members in sequence, as an operator would: it creates a join token through the API
+// and copies the KEK.
+func (s *demo) joinMembers(ctx context.Context) (string, error) {
 	kek, err := os.ReadFile(s.kekFile(1))
 	if err != nil {
-		return "", fmt.Errorf("read the key-encryption key that init made: %w", err)
+		return "", fmt.Errorf("read key-encryption key: %w", err)
 	}
 	for i := 2; i <= s.layout.members; i++ {
 		name := memberName(i)
@@ -94,33 +95,33 @@ func (s *story) otherMembers(ctx context.Context) (string, error) {
 			return "", err
 		}
 		join := []string{"join", "--config", s.configFile(name), "--token", token}
-		if s.opts.Consul == "" { // else it finds the first one there
-			join = append(join, "--address", at(s.layout.member(1), portAPI))
+		if s.opts.Consul == "" { // otherwise the first member is discovered through Consul
+			join = append(join, "--address", hostPort(s.layout.member(1), portAPI))
 		}
-		if err := s.tool(ctx, name, binControlPlane, join...); err != nil {
+		if err := s.runTool(ctx, name, binControlPlane, join...); err != nil {
 			return "", err
 		}
 		if err := s.start(ctx, name); err != nil {
 			return "", err
 		}
 	}
-	return "", s.until(ctx, func(ctx context.Context) error {
+	return "", s.waitFor(ctx, func(ctx context.Context) error {
 		c, err := s.api.cluster(ctx)
 		if err == nil && len(c.Members) != s.layout.members {
-			err = fleet.NewError(fleet.ErrUnavailable, "members", "the cluster counts %d members", len(c.Members))
+			err = fleet.NewError(fleet.ErrUnavailable, "members", "the cluster has %d members", len(c.Members))
 		}
 		return err
 	})
 }
 
-// releaser signs releases of the edges' programs.
+// releaser returns the Releaser that signs this fleet's binary releases.
 func (f *Fleet) releaser() releaser.Releaser {
-	return releaser.Releaser{Dir: f.dir.join("releases"), Programs: f.opts.Binaries, Addrs: f.layout.allMembers(portAPI), CACert: f.apiCAFile(), TokenFile: f.operatorTokenFile()}
+	return releaser.Releaser{Dir: f.dir.join("releases"), Binaries: f.opts.Binaries, Addrs: f.layout.allMembers(portAPI), CACert: f.apiCAFile(), TokenFile: f.operatorTokenFile()}
 }
 
-// enrolNodes gives each node a join token and waits for its first heartbeats.
-func (s *story) enrolNodes(ctx context.Context) (string, error) {
-	if err := s.releaser().Begin(ctx); err != nil {
+// enrollNodes starts each node with a join token and waits until all are serving.
+func (s *demo) enrollNodes(ctx context.Context) (string, error) {
+	if err := s.releaser().Init(ctx); err != nil {
 		return "", err
 	}
 	for i := 1; i <= s.layout.nodes; i++ {
@@ -143,10 +144,10 @@ func (s *story) enrolNodes(ctx context.Context) (string, error) {
 	if err := s.api.setBake(ctx, 1); err != nil {
 		return "", err
 	}
-	return "", s.until(ctx, s.nodesUp)
+	return "", s.waitFor(ctx, s.checkNodesUp)
 }
 
-func (s *story) nodesUp(ctx context.Context) error {
+func (s *demo) checkNodesUp(ctx context.Context) error {
 	ns, err := s.api.nodes(ctx)
 	if err != nil {
 		return err
@@ -159,13 +160,13 @@ func (s *story) nodesUp(ctx context.Context) error {
 		}
 	}
 	if len(up) != s.layout.nodes {
-		return fleet.NewError(fleet.ErrUnavailable, "nodes", "%d of %d nodes are up and serve; the API says: %s", len(up), s.layout.nodes, strings.Join(seen, ", "))
+		return fleet.NewError(fleet.ErrUnavailable, "nodes", "%d of %d nodes are up and serving; states: %s", len(up), s.layout.nodes, strings.Join(seen, ", "))
 	}
 	return nil
 }
 
-// addHost makes the demo customer and its host.
-func (s *story) addHost(ctx context.Context) (string, error) {
+// addHost creates the demo tenant and its host.
+func (s *demo) addHost(ctx context.Context) (string, error) {
 	token, err := s.api.addTenant(ctx, demoTenant)
 	if err != nil {
 		return "", err
@@ -178,10 +179,10 @@ func (s *story) addHost(ctx context.Context) (string, error) {
 	return string(demoHost), err
 }
 
-// setRecords does what the answer to addHost asks the customer to do.
-func (s *story) setRecords(context.Context) (string, error) {
+// setRecords creates the DNS records that the API returned for the new host.
+func (s *demo) setRecords(context.Context) (string, error) {
 	if len(s.records) != 2 {
-		return "", fleet.NewError(fleet.ErrInvalid, "records", "the API asked for %d records, wanted one for the certificate and one for the traffic: %v", len(s.records), s.records)
+		return "", fleet.NewError(fleet.ErrInvalid, "records", "the API returned %d records, want one for validation and one for traffic: %v", len(s.records), s.records)
 	}
 	var note []string
 	for _, r := range s.records {
@@ -193,9 +194,9 @@ func (s *story) setRecords(context.Context) (string, error) {
 	return strings.Join(note, ", "), nil
 }
 
-// certificate waits until the host is active: that is, the leader itself verified TLS through the edges.
-func (s *story) certificate(ctx context.Context) (string, error) {
-	return "", s.until(ctx, func(ctx context.Context) error {
+// waitForActiveHost waits until the host is active, meaning that the leader has verified TLS through the nodes.
+func (s *demo) waitForActiveHost(ctx context.Context) (string, error) {
+	return "", s.waitFor(ctx, func(ctx context.Context) error {
 		h, err := s.tenant.host(ctx, demoTenant, demoHost)
 		if err != nil {
 			return err
@@ -203,12 +204,12 @@ func (s *story) certificate(ctx context.Context) (string, error) {
 		o := h.Observed
 		if o.Status != fleet.StatusActive {
 			return fleet.NewError(fleet.ErrUnavailable, "host", "host is %s (%s); ownership: %s; certificate: %s; routing: %s",
-				o.Status, o.Phase, condition(o.Ownership), condition(o.Certificate), condition(o.Routing))
+				o.Status, o.Phase, formatCondition(o.Ownership), formatCondition(o.Certificate), formatCondition(o.Routing))
 		}
 		return nil
 	})
 }
 
-func condition(c fleet.Condition) string {
+func formatCondition(c fleet.Condition) string {
 	return strings.TrimSpace(fmt.Sprintf("%s %s %s", c.State, c.Reason, c.Message))
 }

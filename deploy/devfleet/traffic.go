@@ -15,77 +15,79 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// uploadSize is the size of the streamed body.
+// uploadSize is the size in bytes of the streamed upload.
 const uploadSize = 20 << 20
 
-// through runs a check at every edge at the same time.
-func (s *story) through(ctx context.Context, check func(context.Context, *visitor) error) error {
+// onEveryNode runs check against all nodes concurrently.
+func (s *demo) onEveryNode(ctx context.Context, check func(context.Context, *edgeClient) error) error {
 	g, ctx := errgroup.WithContext(ctx)
-	for _, v := range s.visitors {
-		g.Go(func() error { return check(ctx, v) })
+	for _, c := range s.clients {
+		g.Go(func() error { return check(ctx, c) })
 	}
 	return g.Wait()
 }
 
-func (s *story) newVisitor(i int, fresh bool) *visitor {
-	return newVisitor(nodeName(i), at(s.layout.node(i), portHTTPS), string(demoHost), s.roots, fresh)
+func (s *demo) newEdgeClient(i int, noKeepAlive bool) *edgeClient {
+	return newEdgeClient(nodeName(i), hostPort(s.layout.node(i), portHTTPS), string(demoHost), s.roots, noKeepAlive)
 }
 
-// https makes one verified request through each edge, at the first try: the host is said to be active.
-func (s *story) https(ctx context.Context) (note string, err error) {
+// checkHTTPS sends one verified request through each node. It does not retry, because the host is already reported as
+// active.
+func (s *demo) checkHTTPS(ctx context.Context) (note string, err error) {
 	if s.roots, err = loadPool(s.acmeRootsFile()); err != nil {
 		return "", err
 	}
 	for i := 1; i <= s.layout.nodes; i++ {
-		s.visitors = append(s.visitors, s.newVisitor(i, false))
+		s.clients = append(s.clients, s.newEdgeClient(i, false))
 	}
-	return "", s.through(ctx, func(ctx context.Context, v *visitor) error { return v.get(ctx, http.StatusOK, "/") })
+	return "", s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error { return c.get(ctx, http.StatusOK, "/") })
 }
 
-func (s *story) benign(ctx context.Context) (string, error) {
-	return "", s.through(ctx, func(ctx context.Context, v *visitor) error {
-		return errors.Join(v.benign(ctx), v.upload(ctx, uploadSize))
+func (s *demo) checkBenignTraffic(ctx context.Context) (string, error) {
+	return "", s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error {
+		return errors.Join(c.checkBenign(ctx), c.upload(ctx, uploadSize))
 	})
 }
 
-func (s *story) blocked(ctx context.Context) (string, error) {
-	return "", s.through(ctx, func(ctx context.Context, v *visitor) error {
-		return v.get(ctx, http.StatusForbidden, attackPath("blocked"))
+func (s *demo) checkBlockMode(ctx context.Context) (string, error) {
+	return "", s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error {
+		return c.get(ctx, http.StatusForbidden, attackPath("blocked"))
 	})
 }
 
-// monitored changes the mode, sees the attack pass at every edge and appear as monitored, and changes back.
-func (s *story) monitored(ctx context.Context) (string, error) {
+// checkMonitoringMode switches to monitoring mode, verifies that an attack passes every node and is reported as
+// monitored, and switches back.
+func (s *demo) checkMonitoringMode(ctx context.Context) (string, error) {
 	if err := s.switchMode(ctx, fleet.ModeMonitoring, http.StatusOK); err != nil {
 		return "", err
 	}
 	page := marker("monitored")
-	if err := s.through(ctx, func(ctx context.Context, v *visitor) error { return v.get(ctx, http.StatusOK, attackPath(page)) }); err != nil {
+	if err := s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error { return c.get(ctx, http.StatusOK, attackPath(page)) }); err != nil {
 		return "", err
 	}
-	_, e, err := s.event(ctx, page)
+	_, e, err := s.waitForEvent(ctx, page)
 	if err != nil {
 		return "", err
 	}
 	if e.Status != fleet.Monitored || e.Type != fleet.AttackSQLi {
-		return "", fleet.NewError(fleet.ErrInvalid, "event", "the event says type %s and status %s, wanted sqli and monitored", e.Type, e.Status)
+		return "", fleet.NewError(fleet.ErrInvalid, "event", "event has type %s and status %s, want sqli and monitored", e.Type, e.Status)
 	}
 	return "", s.switchMode(ctx, fleet.ModeBlock, http.StatusForbidden)
 }
 
-// switchMode sets the host's mode and waits until every edge answers an attack accordingly.
-func (s *story) switchMode(ctx context.Context, m fleet.Mode, status int) error {
+// switchMode sets the host's mode and waits until every node responds to an attack with status.
+func (s *demo) switchMode(ctx context.Context, m fleet.Mode, status int) error {
 	if err := s.tenant.setMode(ctx, demoTenant, demoHost, m); err != nil {
 		return err
 	}
-	return s.until(ctx, func(ctx context.Context) error {
-		return s.through(ctx, func(ctx context.Context, v *visitor) error { return v.get(ctx, status, attackPath("mode")) })
+	return s.waitFor(ctx, func(ctx context.Context) error {
+		return s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error { return c.get(ctx, status, attackPath("mode")) })
 	})
 }
 
-// event waits for the event of an attack on a page, and returns it as the API wrote it, and decoded.
-func (s *story) event(ctx context.Context, page string) (raw []byte, e fleet.Event, err error) {
-	err = s.until(ctx, func(ctx context.Context) error {
+// waitForEvent waits for the event of an attack on page and returns it both raw and decoded.
+func (s *demo) waitForEvent(ctx context.Context, page string) (raw []byte, e fleet.Event, err error) {
+	err = s.waitFor(ctx, func(ctx context.Context) error {
 		all, err := s.tenant.events(ctx, demoTenant)
 		if err != nil {
 			return err
@@ -100,40 +102,42 @@ func (s *story) event(ctx context.Context, page string) (raw []byte, e fleet.Eve
 				return nil
 			}
 		}
-		return fleet.NewError(fleet.ErrNotFound, "event", "among the newest %d events is none for /%s", len(all), page)
+		return fleet.NewError(fleet.ErrNotFound, "event", "none of the latest %d events is for /%s", len(all), page)
 	})
 	return raw, e, err
 }
 
-// masked attacks with a password and a token, and looks for their values in the event and in every file of the fleet.
-func (s *story) masked(ctx context.Context) (string, error) {
+// checkMasking sends an attack that includes a password and a token, and verifies that neither value appears in the
+// event or in any file of the fleet.
+func (s *demo) checkMasking(ctx context.Context) (string, error) {
 	page, secrets := marker("login"), []string{rand.Text(), rand.Text()}
 	s.maskedPage, s.secrets = page, secrets
 	form := url.Values{"user": {"admin' OR 1=1--"}, "password": {secrets[0]}}.Encode()
-	for _, v := range s.visitors {
+	for _, c := range s.clients {
 		path := "/" + page + "?token=" + secrets[1]
-		if _, err := v.want(ctx, http.StatusForbidden, http.MethodPost, path, "application/x-www-form-urlencoded", strings.NewReader(form)); err != nil {
+		if _, err := c.expect(ctx, http.StatusForbidden, http.MethodPost, path, "application/x-www-form-urlencoded", strings.NewReader(form)); err != nil {
 			return "", err
 		}
 	}
-	raw, e, err := s.event(ctx, page)
+	raw, e, err := s.waitForEvent(ctx, page)
 	if err != nil {
 		return "", err
 	}
 	points := strings.Join(e.MaskedPoints, " ")
 	if !strings.Contains(points, "password") || !strings.Contains(points, "token") {
-		return "", fleet.NewError(fleet.ErrInvalid, "masked_points", "the event does not say that password and token were masked: %q", e.MaskedPoints)
+		return "", fleet.NewError(fleet.ErrInvalid, "masked_points", "event does not list password and token as masked: %q", e.MaskedPoints)
 	}
 	for i, secret := range secrets {
 		if strings.Contains(string(raw), secret) {
-			return "", fleet.NewError(fleet.ErrInvalid, "event", "the event in the API shows secret %d of the request", i+1)
+			return "", fleet.NewError(fleet.ErrInvalid, "event", "event contains secret %d of the request", i+1)
 		}
 	}
 	return s.scanFiles(ctx)
 }
 
-// scanFiles looks for the secrets in the data and logs of every process. It also looks for the page, which is no secret: files without it would mean that the scan looks in the wrong place.
-func (s *story) scanFiles(ctx context.Context) (string, error) {
+// scanFiles verifies that the secrets are in no data or log file. As a positive control, it requires the name of the
+// attacked page to be found.
+func (s *demo) scanFiles(ctx context.Context) (string, error) {
 	dirs := []string{s.dir.join(dataDir), s.dir.join(logDir)}
 	for _, secret := range s.secrets {
 		found, _, err := scan(ctx, secret, dirs...)
@@ -141,7 +145,7 @@ func (s *story) scanFiles(ctx context.Context) (string, error) {
 			return "", err
 		}
 		if len(found) > 0 {
-			return "", fleet.NewError(fleet.ErrInvalid, "masking", "a secret of the request was written to %d files, the first is %s (%s)", len(found), found[0].path, found[0].what)
+			return "", fleet.NewError(fleet.ErrInvalid, "masking", "a request secret was written to %d files, including %s (%s)", len(found), found[0].path, found[0].encoding)
 		}
 	}
 	found, read, err := scan(ctx, s.maskedPage, dirs...)
@@ -149,16 +153,16 @@ func (s *story) scanFiles(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if len(found) == 0 {
-		return "", fleet.NewError(fleet.ErrInvalid, "masking", "the event itself is in none of the files that were searched (%d bytes), so the search proves nothing", read)
+		return "", fleet.NewError(fleet.ErrInvalid, "masking", "scan is inconclusive: the event was not found in the %d bytes searched", read)
 	}
-	return fmt.Sprintf("%.1f MB searched", float64(read)/(1<<20)), nil
+	return fmt.Sprintf("%.1f MB scanned", float64(read)/(1<<20)), nil
 }
 
-// rule adds a rule and trusts the receipt: as soon as it says live everywhere, every edge must obey.
-func (s *story) rule(ctx context.Context) (string, error) {
+// checkCustomRule adds a rule and verifies that every node enforces it as soon as the ruleset status reports it live.
+func (s *demo) checkCustomRule(ctx context.Context) (string, error) {
 	word := marker("forbidden")
 	path := "/?say=" + word
-	if err := s.through(ctx, func(ctx context.Context, v *visitor) error { return v.get(ctx, http.StatusOK, path) }); err != nil {
+	if err := s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error { return c.get(ctx, http.StatusOK, path) }); err != nil {
 		return "", err
 	}
 	before, err := s.tenant.rulesetStatus(ctx, demoTenant)
@@ -166,10 +170,10 @@ func (s *story) rule(ctx context.Context) (string, error) {
 		return "", err
 	}
 	start := time.Now()
-	if _, err := again(ctx, func() (any, error) { return nil, s.tenant.addRule(ctx, demoTenant, word, "devfleet") }); err != nil {
+	if _, err := retryUnavailable(ctx, func() (any, error) { return nil, s.tenant.addRule(ctx, demoTenant, word, "devfleet") }); err != nil {
 		return "", err
 	}
-	if err := s.until(ctx, func(ctx context.Context) error {
+	if err := s.waitFor(ctx, func(ctx context.Context) error {
 		r, err := s.tenant.rulesetStatus(ctx, demoTenant)
 		if err == nil && (r.Version.Compare(before.Version) <= 0 || r.Nodes != s.layout.nodes || r.Live != s.layout.nodes) {
 			err = fleet.NewError(fleet.ErrUnavailable, "ruleset", "version %v (before the rule: %v) is live on %d/%d nodes; waiting: %v", r.Version, before.Version, r.Live, r.Nodes, r.Waiting)
@@ -179,5 +183,5 @@ func (s *story) rule(ctx context.Context) (string, error) {
 		return "", err
 	}
 	note := fmt.Sprintf("live on %d/%d nodes after %.1fs", s.layout.nodes, s.layout.nodes, time.Since(start).Seconds())
-	return note, s.through(ctx, func(ctx context.Context, v *visitor) error { return v.get(ctx, http.StatusForbidden, path) })
+	return note, s.onEveryNode(ctx, func(ctx context.Context, c *edgeClient) error { return c.get(ctx, http.StatusForbidden, path) })
 }

@@ -26,16 +26,16 @@ const (
 	caDir      = "pebble"
 )
 
-// workdir is a fleet's directory, locked for as long as the fleet runs. Its marker holds a random id, which every
-// process of the fleet carries in its environment.
+// workdir is a fleet's directory, locked while the fleet runs. Its marker file contains a random ID that every process
+// of the fleet has in its environment.
 type workdir struct {
 	path string
 	id   string
 	lock *os.File
 }
 
-// openWorkdir takes the directory: it creates it, or wipes what a killed fleet left. It refuses a directory in
-// which a fleet runs and one that is not a fleet's.
+// openWorkdir creates and locks the directory, wiping any leftovers of a previous fleet. It rejects a directory that is
+// in use or was not created by devfleet.
 func openWorkdir(ctx context.Context, path string, out io.Writer) (*workdir, error) {
 	entries, err := os.ReadDir(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -43,18 +43,18 @@ func openWorkdir(ctx context.Context, path string, out io.Writer) (*workdir, err
 	}
 	old, markerErr := os.ReadFile(filepath.Join(path, markerFile))
 	if len(entries) > 0 && markerErr != nil {
-		return nil, fleet.NewError(fleet.ErrConflict, "dir", "%s is not empty and was not made by devfleet: give another --dir, or empty it yourself", path)
+		return nil, fleet.NewError(fleet.ErrConflict, "dir", "%s is not empty and was not created by devfleet: choose another --dir or empty it", path)
 	}
 	if err := os.MkdirAll(path, 0o700); err != nil {
-		return nil, fmt.Errorf("make fleet directory: %w", err)
+		return nil, fmt.Errorf("create fleet directory: %w", err)
 	}
-	lock, err := takeLock(path)
+	lock, err := acquireLock(path)
 	if err != nil {
 		return nil, err
 	}
 	w := &workdir{path: path, id: rand.Text(), lock: lock}
 	if len(entries) > 0 {
-		_, _ = fmt.Fprintf(out, "wiping %s, which an earlier fleet left\n", path)
+		_, _ = fmt.Fprintf(out, "wiping %s (left over from a previous run)\n", path)
 		if err := killMarked(ctx, strings.TrimSpace(string(old))); err != nil {
 			return nil, errors.Join(err, w.Close())
 		}
@@ -68,14 +68,14 @@ func openWorkdir(ctx context.Context, path string, out io.Writer) (*workdir, err
 	return w, nil
 }
 
-func takeLock(path string) (*os.File, error) {
+func acquireLock(path string) (*os.File, error) {
 	lock, err := os.OpenFile(filepath.Join(path, lockFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open lock: %w", err)
 	}
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		pid, _ := io.ReadAll(io.LimitReader(lock, 16)) // without the pid the message still says what to do
-		return nil, errors.Join(fleet.NewError(fleet.ErrConflict, "dir", "a devfleet (pid %s) already runs in %s: stop it with Ctrl-C or 'kill %s', or give another --dir and --address-block",
+		pid, _ := io.ReadAll(io.LimitReader(lock, 16)) // the message is useful even without the pid
+		return nil, errors.Join(fleet.NewError(fleet.ErrConflict, "dir", "devfleet (pid %s) is already running in %s: stop it with Ctrl-C or 'kill %s', or choose another --dir and --address-block",
 			strings.TrimSpace(string(pid)), path, strings.TrimSpace(string(pid))), lock.Close())
 	}
 	if err := lock.Truncate(0); err != nil {
@@ -93,13 +93,13 @@ func (w *workdir) populate() error {
 	}
 	for _, d := range []string{logDir, configDir, dataDir, caDir} {
 		if err := os.Mkdir(w.join(d), 0o700); err != nil {
-			return fmt.Errorf("make fleet directory: %w", err)
+			return fmt.Errorf("create fleet directory: %w", err)
 		}
 	}
 	return nil
 }
 
-// wipe removes everything but the lock. The marker goes last, so that a wipe that was cut short is tried again.
+// wipe removes everything except the lock file. It removes the marker last so that an interrupted wipe can be retried.
 func (w *workdir) wipe() error {
 	entries, err := os.ReadDir(w.path)
 	if err != nil {
@@ -119,7 +119,7 @@ func (w *workdir) wipe() error {
 	return nil
 }
 
-// remove deletes the directory; the lock is held until the end.
+// remove deletes the directory while holding the lock.
 func (w *workdir) remove() error {
 	if err := w.wipe(); err != nil {
 		return err
@@ -130,14 +130,14 @@ func (w *workdir) remove() error {
 	return nil
 }
 
-// Close gives up the lock.
+// Close releases the lock.
 func (w *workdir) Close() error { return w.lock.Close() }
 
 func (w *workdir) join(elem ...string) string {
 	return filepath.Join(append([]string{w.path}, elem...)...)
 }
 
-// data is the data directory of one process.
+// data returns the data directory of a process.
 func (w *workdir) data(name string) string   { return w.join(dataDir, name) }
 func (w *workdir) log(name string) string    { return w.join(logDir, name+".log") }
 func (w *workdir) config(name string) string { return w.join(configDir, name) }

@@ -1,5 +1,5 @@
-// Package releaser releases programs of the edge in a fleet that is there to be tried: it is the person who signs, and makes releases,
-// which names what is wrong with it.
+// Package releaser builds, signs and publishes worker releases for development and test fleets. A release can carry an
+// injected defect to exercise rollouts.
 package releaser
 
 import (
@@ -12,63 +12,63 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// The defects. The bad worker (loadtest/cmd/badnode) has them, the real one does not look.
+// Defects that can be injected. They are implemented by loadtest/cmd/badnode; the real worker ignores them.
 const (
-	// None is a release like the others.
+	// None is a release without a defect.
 	None = "none"
-	// Crash ends the worker at its start, CrashLater ten seconds after it.
+	// Crash exits at startup. CrashLater exits ten seconds after startup.
 	Crash      = "crash"
 	CrashLater = "crash-later"
-	// Hang never gets ready.
+	// Hang never becomes ready.
 	Hang = "hang"
-	// Errors answers 1 % of requests with 500.
+	// Errors responds to 1% of requests with status 500.
 	Errors = "errors"
-	// BlocksNothing lets attacks pass, BlocksAll takes every request for one.
+	// BlocksNothing lets attacks pass. BlocksAll treats every request as an attack.
 	BlocksNothing = "blocks-nothing"
 	BlocksAll     = "blocks-all"
-	// Slow takes three times the processor time for a request.
+	// Slow triples the CPU time per request.
 	Slow = "slow"
-	// Deaf never reaches the control plane.
-	Deaf = "deaf"
-	// Latent is a defect that no rollout finds: the worker panics for hosts whose managed rules are at the highest level, of which there
-	// are none yet.
+	// Disconnected never connects to the control plane.
+	Disconnected = "deaf"
+	// Latent is a defect that a rollout cannot detect. The worker panics for hosts at the highest paranoia level, and
+	// no such host exists during the rollout.
 	Latent = "latent"
 )
 
-// Bad lists the defects that a rollout finds.
-var Bad = []string{Crash, CrashLater, Hang, Errors, BlocksNothing, BlocksAll, Slow, Deaf}
+// Detectable lists the defects that a rollout detects.
+var Detectable = []string{Crash, CrashLater, Hang, Errors, BlocksNothing, BlocksAll, Slow, Disconnected}
 
-// mark is before the version and the defect at the end of a file.
-const mark = "\nedgefleet release "
+// trailerPrefix precedes the version and defect appended to a binary.
+const trailerPrefix = "\nedgefleet release "
 
-// tail is more than the mark and what follows take.
-const tail = 256
+// maxTrailerSize is an upper bound on the trailer's size in bytes.
+const maxTrailerSize = 256
 
-// Write makes the worker of a release: program with a version and a defect behind it.
-func Write(program, to, version, defect string) (err error) {
-	if defect != None && defect != Latent && !slices.Contains(Bad, defect) {
-		return fleet.Invalid("defect", "%q is not a defect: use one of %v", defect, Bad)
+// Write copies binary to dst and appends a trailer with the version and defect.
+func Write(binary, dst, version, defect string) (err error) {
+	if defect != None && defect != Latent && !slices.Contains(Detectable, defect) {
+		return fleet.Invalid("defect", "unknown defect %q: use one of %v", defect, Detectable)
 	}
-	in, err := os.Open(program)
+	in, err := os.Open(binary)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = in.Close() }()
-	out, err := os.OpenFile(to, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o755)
+	out, err := os.OpenFile(dst, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o755)
 	if err != nil {
 		return err
 	}
 	if _, err = io.Copy(out, in); err == nil {
-		_, err = fmt.Fprintf(out, "%s%s %s", mark, version, defect)
+		_, err = fmt.Fprintf(out, "%s%s %s", trailerPrefix, version, defect)
 	}
-	if closed := out.Close(); err == nil {
-		err = closed
+	if closeErr := out.Close(); err == nil {
+		err = closeErr
 	}
 	return err
 }
 
-// Own is the defect of the program that runs.
-func Own() (string, error) {
+// CurrentDefect returns the defect named in the trailer of the running executable.
+func CurrentDefect() (string, error) {
 	path, err := os.Executable()
 	if err != nil {
 		return None, err
@@ -78,15 +78,15 @@ func Own() (string, error) {
 		return None, err
 	}
 	defer func() { _ = f.Close() }()
-	if _, err := f.Seek(-tail, io.SeekEnd); err != nil {
+	if _, err := f.Seek(-maxTrailerSize, io.SeekEnd); err != nil {
 		return None, err
 	}
 	b, err := io.ReadAll(f)
 	if err != nil {
 		return None, err
 	}
-	_, marked, ok := bytes.Cut(b, []byte(mark))
-	_, defect, _ := bytes.Cut(marked, []byte(" "))
+	_, trailer, ok := bytes.Cut(b, []byte(trailerPrefix))
+	_, defect, _ := bytes.Cut(trailer, []byte(" "))
 	if !ok {
 		return None, nil
 	}

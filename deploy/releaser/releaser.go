@@ -16,29 +16,30 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Releaser signs alone, with a key in Dir.
+// Releaser publishes releases as the only signer, using a key stored in Dir.
 type Releaser struct {
-	// Dir is its own directory.
+	// Dir holds the signing key and release metadata.
 	Dir string
-	// Programs is where fleetctl, edgenode and badnode are.
-	Programs string
-	// Addrs are the members' API addresses, CACert the file of their authority, TokenFile that of an operator's token.
+	// Binaries is the directory containing fleetctl, edgenode and badnode.
+	Binaries string
+	// Addrs are the members' API addresses. CACert and TokenFile are the paths of the API CA certificate and an
+	// operator token.
 	Addrs             []string
 	CACert, TokenFile string
 }
 
-func (r Releaser) list() string { return filepath.Join(r.Dir, "releases.json") }
-func (r Releaser) key() string  { return filepath.Join(r.Dir, "signer.key") }
+func (r Releaser) listFile() string { return filepath.Join(r.Dir, "releases.json") }
+func (r Releaser) keyFile() string  { return filepath.Join(r.Dir, "signer.key") }
 
-// Root is the file by which hosts know who signs.
+// Root returns the path of the TUF root metadata that nodes must trust.
 func (r Releaser) Root() string { return filepath.Join(r.Dir, "root.json") }
 
-// Begin makes the key and a list without releases.
-func (r Releaser) Begin(ctx context.Context) error {
+// Init generates the signing key and an empty, signed release list.
+func (r Releaser) Init(ctx context.Context) error {
 	if err := os.MkdirAll(r.Dir, 0o700); err != nil {
 		return err
 	}
-	signer, err := r.fleetctl(ctx, "key", "new", r.key())
+	signer, err := r.fleetctl(ctx, "key", "new", r.keyFile())
 	if err != nil {
 		return err
 	}
@@ -46,60 +47,60 @@ func (r Releaser) Begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if _, err := r.fleetctl(ctx, "key", "init", r.list(), "--signer", strings.TrimSpace(signer), "--threshold", "1", "--online", strings.TrimSpace(online)); err != nil {
+	if _, err := r.fleetctl(ctx, "key", "init", r.listFile(), "--signer", strings.TrimSpace(signer), "--threshold", "1", "--online", strings.TrimSpace(online)); err != nil {
 		return err
 	}
-	if _, err := r.fleetctl(ctx, "key", "sign", r.list(), "--key", r.key()); err != nil {
+	if _, err := r.fleetctl(ctx, "key", "sign", r.listFile(), "--key", r.keyFile()); err != nil {
 		return err
 	}
-	root, err := r.fleetctl(ctx, "key", "root", r.list())
+	root, err := r.fleetctl(ctx, "key", "root", r.listFile())
 	if err != nil {
 		return err
 	}
 	return os.WriteFile(r.Root(), []byte(root), 0o600)
 }
 
-// heldLimit bounds the time in which the members fetch a release.
-const heldLimit = 3 * time.Minute
+// replicationTimeout is how long the members may take to replicate a release.
+const replicationTimeout = 3 * time.Minute
 
-// Release signs and publishes a release with a defect, or None, and waits until the members hold it. It may follow all versions of
-// its line, such as 1.0.*. No node runs it before a rollout.
+// Release signs and publishes a release with the given defect, or None, and waits until it is replicated. The release
+// may follow any version of the same series, such as 1.0.*. Nodes do not run it until a rollout starts.
 func (r Releaser) Release(ctx context.Context, version, defect string) (err error) {
-	program := "edgenode"
+	binary := "edgenode"
 	if defect != None {
-		program = "badnode"
+		binary = "badnode"
 	}
 	worker := filepath.Join(r.Dir, "edgenode-"+version)
 	defer func() { err = errors.Join(err, os.RemoveAll(worker)) }()
-	if err := Write(filepath.Join(r.Programs, program), worker, version, defect); err != nil {
-		return fmt.Errorf("make release %s: %w", version, err)
+	if err := Write(filepath.Join(r.Binaries, binary), worker, version, defect); err != nil {
+		return fmt.Errorf("build release %s: %w", version, err)
 	}
-	line := version[:strings.LastIndex(version, ".")+1] + "*"
+	series := version[:strings.LastIndex(version, ".")+1] + "*"
 	for _, args := range [][]string{
-		{"add", r.list(), version, "--worker", runtime.GOOS + "/" + runtime.GOARCH + "=" + worker, "--follows", line},
-		{"key", "sign", r.list(), "--key", r.key()},
-		{"publish", r.list(), "--upload", worker},
+		{"add", r.listFile(), version, "--worker", runtime.GOOS + "/" + runtime.GOARCH + "=" + worker, "--follows", series},
+		{"key", "sign", r.listFile(), "--key", r.keyFile()},
+		{"publish", r.listFile(), "--upload", worker},
 	} {
 		if _, err := r.fleetctl(ctx, args...); err != nil {
 			return err
 		}
 	}
-	return r.held(ctx, version)
+	return r.waitReplicated(ctx, version)
 }
 
-// held waits until a majority of the members holds a release.
-func (r Releaser) held(ctx context.Context, version string) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, heldLimit, fleet.NewError(fleet.ErrTimeout, "release", "no majority of the members holds release %s after %s", version, heldLimit))
+// waitReplicated waits until a majority of the members stores the release.
+func (r Releaser) waitReplicated(ctx context.Context, version string) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, replicationTimeout, fleet.NewError(fleet.ErrTimeout, "release", "release %s was not replicated to a majority of members within %s", version, replicationTimeout))
 	defer cancel()
 	for {
 		out, err := r.fleetctl(ctx, "show", version, "-o", "json")
-		var is struct {
+		var status struct {
 			Available bool `json:"available"`
 		}
 		if err == nil {
-			err = json.Unmarshal([]byte(out), &is)
+			err = json.Unmarshal([]byte(out), &status)
 		}
-		if err != nil || is.Available {
+		if err != nil || status.Available {
 			return err
 		}
 		select {
@@ -110,14 +111,14 @@ func (r Releaser) held(ctx context.Context, version string) error {
 	}
 }
 
-// fleetctl runs a command of 'fleetctl release' and returns what it prints.
+// fleetctl runs a 'fleetctl release' subcommand and returns its standard output.
 func (r Releaser) fleetctl(ctx context.Context, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, filepath.Join(r.Programs, "fleetctl"), append([]string{"release", "--token-file", r.TokenFile}, args...)...)
-	var out, said bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &said
+	cmd := exec.CommandContext(ctx, filepath.Join(r.Binaries, "fleetctl"), append([]string{"release", "--token-file", r.TokenFile}, args...)...)
+	var out, stderr bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &out, &stderr
 	cmd.Env = append(os.Environ(), "FLEETCTL_ADDR="+strings.Join(r.Addrs, ","), "FLEETCTL_CACERT="+r.CACert)
 	if err := cmd.Run(); err != nil {
-		return "", fmt.Errorf("fleetctl release %s: %w: %s", args[0], err, strings.TrimSpace(said.String()))
+		return "", fmt.Errorf("fleetctl release %s: %w: %s", args[0], err, strings.TrimSpace(stderr.String()))
 	}
 	return out.String(), nil
 }

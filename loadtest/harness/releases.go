@@ -27,12 +27,12 @@ func (c *Members) Release(ctx context.Context) (*Releases, error) {
 	if err != nil {
 		return nil, fmt.Errorf("make a key for managed rules: %w", err)
 	}
-	r := &Releases{members: c, Rules: rules, Releaser: releaser.Releaser{Dir: filepath.Join(c.env.Dir, c.name, "releases"), Programs: c.env.Binaries, CACert: c.CA, TokenFile: filepath.Join(c.All[0].Data(), "operator.token")}}
+	r := &Releases{members: c, Rules: rules, Releaser: releaser.Releaser{Dir: filepath.Join(c.env.Dir, c.name, "releases"), Binaries: c.env.Binaries, CACert: c.CA, TokenFile: filepath.Join(c.All[0].Data(), "operator.token")}}
 	for _, m := range c.All {
 		r.Addrs = append(r.Addrs, m.API())
 	}
 	c.releases = r
-	return r, r.Begin(ctx)
+	return r, r.Init(ctx)
 }
 
 // Follow says how releases reach the nodes.

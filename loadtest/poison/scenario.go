@@ -24,7 +24,7 @@ const Name = "poison"
 const About = "bad releases, rules, configurations and kill switches under traffic: how many nodes take each, and how soon it is halted and undone"
 
 // Parts names the parts in the order in which they run: the defects of releases, then the other changes.
-var Parts = slices.Concat(releaser.Bad, changeParts)
+var Parts = slices.Concat(releaser.Detectable, changeParts)
 
 const (
 	nodes = 3
@@ -63,7 +63,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 
 // releases has the nodes take a good release, and then each bad one.
 func releases(ctx context.Context, e *harness.Env, rep *report.Report, f *harness.Fleet, crowd *visitors.Crowd) error {
-	if !slices.ContainsFunc(append([]string{panickingConfig}, releaser.Bad...), e.Wants) {
+	if !slices.ContainsFunc(append([]string{panickingConfig}, releaser.Detectable...), e.Wants) {
 		return nil // the others do not need it
 	}
 	o, err := roll(ctx, e, f, "1.0.1", releaser.Latent)
@@ -71,7 +71,7 @@ func releases(ctx context.Context, e *harness.Env, rep *report.Report, f *harnes
 		return err
 	}
 	rep.Add("good: nodes that took it", float64(o.took), "", report.AtLeast(nodes), o.said)
-	for i, wrong := range releaser.Bad {
+	for i, wrong := range releaser.Detectable {
 		if !e.Wants(wrong) {
 			continue
 		}
@@ -132,7 +132,7 @@ func roll(ctx context.Context, e *harness.Env, f *harness.Fleet, version, wrong 
 	if !first.IsZero() {
 		o.undone = time.Since(first)
 	}
-	if slices.Contains(releaser.Bad, wrong) && r.State != fleet.NodeRolloutRolledBack {
+	if slices.Contains(releaser.Detectable, wrong) && r.State != fleet.NodeRolloutRolledBack {
 		return o, fleet.NewError(fleet.ErrUnavailable, "rollout", "release %s, %s, is %s: %s; %+v", version, wrong, r.State, r.Detail, r.Verdicts)
 	}
 	o.said = fmt.Sprintf("%s: %s", r.State, r.Detail)

@@ -13,25 +13,25 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func command() *cobra.Command {
+func newRootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:           "devfleet",
-		Short:         "A whole fleet on one machine, as real processes on 127.0.0.0/8",
+		Short:         "Run a complete fleet on one machine, as real processes on 127.0.0.0/8",
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
-	dir := root.PersistentFlags().String("dir", ".devfleet", "the fleet's directory")
-	root.AddCommand(up(dir), status(dir), logs(dir), dns(dir), release(dir), origin())
+	dir := root.PersistentFlags().String("dir", ".devfleet", "directory for the fleet's data, configuration and logs")
+	root.AddCommand(newUpCommand(dir), newStatusCommand(dir), newLogsCommand(dir), newDNSCommand(dir), newReleaseCommand(dir), newOriginCommand())
 	for verb, short := range map[string]string{
-		"kill":   "Send SIGKILL to a process; the worker of an edge follows",
-		"pause":  "Stop a process and its children with SIGSTOP",
-		"resume": "Continue a paused process",
-		"start":  "Start a process that was killed",
+		"kill":   "Kill a process with SIGKILL (a node's worker exits with its supervisor)",
+		"pause":  "Pause a process and its children with SIGSTOP",
+		"resume": "Resume a paused process",
+		"start":  "Start a stopped process",
 	} {
 		root.AddCommand(&cobra.Command{
 			Use: verb + " NAME", Short: short, Args: cobra.ExactArgs(1),
 			Example: "  devfleet " + verb + " m1\n  devfleet " + verb + " n2",
-			Long:    short + ". NAME is m1 and so on for members, n1 and so on for edges, pebble, or origin.",
+			Long:    short + ". NAME is a member (m1, m2, ...), an edge node (n1, n2, ...), pebble or origin.",
 			RunE: func(cmd *cobra.Command, args []string) error {
 				return devfleet.Control{Dir: *dir}.Do(cmd.Context(), verb, args[0])
 			},
@@ -40,46 +40,51 @@ func command() *cobra.Command {
 	return root
 }
 
-func up(dir *string) *cobra.Command {
+func newUpCommand(dir *string) *cobra.Command {
 	var o devfleet.Options
 	cmd := &cobra.Command{
-		Use: "up", Short: "Start a fleet, play the story, leave it running until Ctrl-C", Args: cobra.NoArgs,
-		Example: "  devfleet up\n  devfleet up --once                 # play the story, stop, exit 0 only if all held\n  devfleet up --members 1 --nodes 1 --ready-file ready.json",
+		Use: "up", Short: "Start a fleet, run the demo and keep running until Ctrl-C", Args: cobra.NoArgs,
+		Example: "  devfleet up\n" +
+			"  devfleet up --once     # run the demo and stop; exit 0 if every step passed\n" +
+			"  devfleet up --members 1 --nodes 1 --ready-file ready.json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o.Dir, o.Out = *dir, cmd.OutOrStdout()
 			return devfleet.Up(cmd.Context(), o)
 		},
 	}
 	f := cmd.Flags()
-	f.IntVar(&o.Members, "members", 3, "number of control-plane members, 1 to 7")
-	f.IntVar(&o.Nodes, "nodes", 3, "number of edge nodes, 1 to 50")
-	f.IntVar(&o.Block, "address-block", 0, "second octet of every address, so that several fleets can run side by side")
-	f.StringVar(&o.Consul, "consul", "", "address of a Consul agent that the members use, such as 127.0.0.1:8500")
-	f.StringVar(&o.OTLP, "otlp", "", "base URL of an OpenTelemetry collector that members and edges push to, such as http://127.0.0.1:4318")
-	f.StringVar(&o.ReadyFile, "ready-file", "", "write addresses and tokens here, as JSON, when the story has been played")
-	f.BoolVar(&o.Short, "short", false, "play the story until the host is active only; without the attacks and the faults")
-	f.BoolVar(&o.Once, "once", false, "stop when the story has been played; exit 0 only if all of it held")
-	f.BoolVar(&o.Keep, "keep", false, "keep the directory after the fleet was stopped")
+	f.IntVar(&o.Members, "members", 3, "number of control plane members (1 to 7)")
+	f.IntVar(&o.Nodes, "nodes", 3, "number of edge nodes (1 to 50)")
+	f.IntVar(&o.Block, "address-block", 0, "second octet of every address; use different values to run fleets side by side")
+	f.StringVar(&o.Consul, "consul", "", "address of a Consul agent for the members to use, such as 127.0.0.1:8500")
+	f.StringVar(&o.OTLP, "otlp", "", "base URL of an OpenTelemetry collector to export to, such as http://127.0.0.1:4318")
+	f.StringVar(&o.ReadyFile, "ready-file", "", "write addresses and tokens to this JSON file after the demo")
+	f.BoolVar(&o.Short, "short", false, "end the demo once the host is active, skipping attacks and faults")
+	f.BoolVar(&o.Once, "once", false, "stop the fleet after the demo; exit 0 only if every step passed")
+	f.BoolVar(&o.Keep, "keep", false, "keep the directory after the fleet stops")
 	return cmd
 }
 
-func release(dir *string) *cobra.Command {
-	var bad string
+func newReleaseCommand(dir *string) *cobra.Command {
+	var defect string
 	cmd := &cobra.Command{
-		Use: "release VERSION", Short: "Make, sign and publish a release of the edges' worker: a good one, or one with something wrong", Args: cobra.ExactArgs(1),
-		Example: "  devfleet release 1.0.1\n  fleetctl rollout start 1.0.1\n  devfleet release 1.0.2 --bad errors      # and see what a rollout does about it",
+		Use: "release VERSION", Short: "Build, sign and publish a worker release, optionally with a defect", Args: cobra.ExactArgs(1),
+		Example: "  devfleet release 1.0.1\n" +
+			"  fleetctl rollout start 1.0.1\n" +
+			"  devfleet release 1.0.2 --bad errors     # a rollout of this release fails its gate",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return devfleet.Control{Dir: *dir}.Release(cmd.Context(), args[0], bad)
+			return devfleet.Control{Dir: *dir}.Release(cmd.Context(), args[0], defect)
 		},
 	}
-	cmd.Flags().StringVar(&bad, "bad", releaser.None, "what is wrong with it: "+strings.Join(releaser.Bad, ", "))
-	_ = cmd.RegisterFlagCompletionFunc("bad", cobra.FixedCompletions(releaser.Bad, cobra.ShellCompDirectiveNoFileComp)) // fails for an unknown flag only
+	cmd.Flags().StringVar(&defect, "bad", releaser.None, "defect to inject: "+strings.Join(releaser.Detectable, ", "))
+	// fails only for an unknown flag
+	_ = cmd.RegisterFlagCompletionFunc("bad", cobra.FixedCompletions(releaser.Detectable, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
-func status(dir *string) *cobra.Command {
+func newStatusCommand(dir *string) *cobra.Command {
 	return &cobra.Command{
-		Use: "status", Short: "Show the processes", Args: cobra.NoArgs,
+		Use: "status", Short: "List the fleet's processes and their states", Args: cobra.NoArgs,
 		Example: "  devfleet status",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ps, err := devfleet.Control{Dir: *dir}.Status(cmd.Context())
@@ -100,7 +105,7 @@ func status(dir *string) *cobra.Command {
 	}
 }
 
-func logs(dir *string) *cobra.Command {
+func newLogsCommand(dir *string) *cobra.Command {
 	return &cobra.Command{
 		Use: "logs NAME", Short: "Print the log of a process", Args: cobra.ExactArgs(1),
 		Example: "  devfleet logs m1",
@@ -116,22 +121,22 @@ func logs(dir *string) *cobra.Command {
 	}
 }
 
-func dns(dir *string) *cobra.Command {
-	root := &cobra.Command{Use: "dns", Short: "The customer's DNS"}
+func newDNSCommand(dir *string) *cobra.Command {
+	root := &cobra.Command{Use: "dns", Short: "Manage records on the customer DNS server"}
 	root.AddCommand(&cobra.Command{
-		Use: "set NAME TYPE VALUE...", Short: "Replace the records of one name and type", Args: cobra.MinimumNArgs(3),
+		Use: "set NAME TYPE VALUE...", Short: "Replace the records with a given name and type", Args: cobra.MinimumNArgs(3),
 		Example: "  devfleet dns set www.shop.example A 203.0.113.7\n  devfleet dns set www.shop.example CNAME label.edge.example",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return change(cmd.Context(), *dir, args[0], args[1], args[2:])
+			return setRecords(cmd.Context(), *dir, args[0], args[1], args[2:])
 		},
 	}, &cobra.Command{
-		Use: "unset NAME TYPE", Short: "Remove the records of one name and type", Args: cobra.ExactArgs(2),
+		Use: "unset NAME TYPE", Short: "Delete the records with a given name and type", Args: cobra.ExactArgs(2),
 		Example: "  devfleet dns unset www.shop.example A",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return change(cmd.Context(), *dir, args[0], args[1], nil)
+			return setRecords(cmd.Context(), *dir, args[0], args[1], nil)
 		},
 	}, &cobra.Command{
-		Use: "list", Short: "List the records that were set", Args: cobra.NoArgs,
+		Use: "list", Short: "List all records", Args: cobra.NoArgs,
 		Example: "  devfleet dns list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			rs, err := devfleet.Control{Dir: *dir}.Records(cmd.Context())
@@ -148,14 +153,14 @@ func dns(dir *string) *cobra.Command {
 	return root
 }
 
-func change(ctx context.Context, dir, name, kind string, values []string) error {
+func setRecords(ctx context.Context, dir, name, kind string, values []string) error {
 	return devfleet.Control{Dir: dir}.SetRecords(ctx, devfleet.DNSChange{Name: name, Type: kind, Values: values})
 }
 
-func origin() *cobra.Command {
+func newOriginCommand() *cobra.Command {
 	var listen string
 	cmd := &cobra.Command{
-		Use: "origin", Short: "The demo origin alone", Args: cobra.NoArgs, Hidden: true,
+		Use: "origin", Short: "Run only the demo origin", Args: cobra.NoArgs, Hidden: true,
 		RunE: func(cmd *cobra.Command, _ []string) error { return devfleet.RunOrigin(cmd.Context(), listen) },
 	}
 	cmd.Flags().StringVar(&listen, "listen", "127.0.3.2:8090", "address to listen on")

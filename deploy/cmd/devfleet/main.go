@@ -1,4 +1,4 @@
-// Command devfleet runs a whole fleet on one machine and plays its story; see package devfleet.
+// Command devfleet runs a complete fleet on one machine and runs a demo against it. See package devfleet.
 package main
 
 import (
@@ -15,15 +15,15 @@ import (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	// A second signal ends this process at once, and the kernel ends its children with it.
+	// A second signal terminates this process immediately, and the kernel then kills its children.
 	context.AfterFunc(ctx, stop)
-	err := command().ExecuteContext(ctx)
+	err := newRootCommand().ExecuteContext(ctx)
 	switch {
 	case err == nil:
 	case devfleet.Interrupted(err):
 		os.Exit(fleet.ExitInterrupted)
-	case errors.Is(err, devfleet.ErrStory):
-		os.Exit(fleet.ExitFailure) // what happened was printed step by step
+	case errors.Is(err, devfleet.ErrDemoFailed):
+		os.Exit(fleet.ExitFailure) // the failed step has already been printed
 	default:
 		fmt.Fprintln(os.Stderr, "devfleet:", err)
 		os.Exit(fleet.KindOf(err).Exit)

@@ -20,7 +20,7 @@ import (
 )
 
 func main() {
-	wrong, err := releaser.Own()
+	wrong, err := releaser.CurrentDefect()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "badnode:", err)
 		os.Exit(1)
@@ -37,7 +37,7 @@ func spoil(o *edgenode.Options, wrong string) {
 		time.AfterFunc(10*time.Second, func() { os.Exit(3) })
 	case releaser.Hang:
 		o.Ready = func() error { select {} }
-	case releaser.Deaf:
+	case releaser.Disconnected:
 		o.Identity.Members, o.Identity.API = x509.NewCertPool(), x509.NewCertPool() // no member is what it says
 	case releaser.Errors, releaser.BlocksNothing, releaser.BlocksAll, releaser.Slow, releaser.Latent:
 		o.Judge = func(engine proxy.Judge) proxy.Judge { return judge{engine, wrong} }

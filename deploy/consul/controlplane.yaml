@@ -1,9 +1,9 @@
-# The part of /etc/edgefleet/controlplane.yaml that is about Consul (docs/configuration.md has all settings).
+# Consul settings for /etc/edgefleet/controlplane.yaml. See docs/configuration.md for all settings.
 consul:
-  # The agent on this host. A token in clear goes to a loopback address only; elsewhere use https.
+  # The local agent. The token is sent over plain HTTP only to loopback addresses; use https for any other address.
   address: 127.0.0.1:8500
-  # The token of policy.hcl. It is read for every call: a new one needs no restart.
+  # A token with the policy in policy.hcl. The file is read on every call, so rotation needs no restart.
   token_file: /etc/edgefleet/consul.token
   tags: [production]
-# Members find each other by Consul, and by one fixed address should Consul be away.
+# Members discover each other through Consul, with one static address as a fallback.
 retry_join: [consul, "203.0.113.1:8440"]

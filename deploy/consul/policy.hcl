@@ -1,8 +1,8 @@
-# What the ACL token of a control-plane member (consul.token_file) needs, and no more:
+# Minimal ACL policy for the token of a control plane member (consul.token_file):
 #   consul acl policy create -name edgefleet -rules @policy.hcl
 #   consul acl token create -policy-name edgefleet -description "member m1"
 
-# It registers members and edge nodes, and removes them. Change these with consul.member_service and consul.node_service.
+# Register and deregister members and edge nodes. The names must match consul.member_service and consul.node_service.
 service "edgefleet-controlplane" {
   policy = "write"
 }
@@ -10,8 +10,8 @@ service "edgefleet-edge" {
   policy = "write"
 }
 
-# It sees the instances of services that hosts have as origins (consul://web). Narrow it to the services that customers may
-# name: what the token cannot read has no instances.
+# Read the instances of services used as origins (consul://web). Restrict this to the services that customers may use.
+# A service that the token cannot read appears to have no instances.
 service_prefix "" {
   policy = "read"
 }

@@ -1,5 +1,4 @@
-// Command fleetctl is the command line of Edgefleet, for its operators and its customers. It owns nothing but reading
-// arguments, calling the API and printing: package cli does all of it. Without the control plane it says so and exits 1.
+// Command fleetctl is the Edgefleet command-line client for operators and customers. Package cli implements it.
 package main
 
 import (

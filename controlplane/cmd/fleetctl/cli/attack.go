@@ -10,22 +10,22 @@ import (
 )
 
 func (a *app) attackCommand() *cobra.Command {
-	return group("attack", "Attacks: hits by type, parameter and host, none more than an hour after the one before", "", a.attackList(), a.attackShow())
+	return commandGroup("attack", "View attacks (hits grouped by type, parameter and host, at most 1h apart)", "", a.attackList(), a.attackShow())
 }
 
 func (a *app) attackList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List attacks, the latest hit first", Args: exact(),
+		Use: "list", Short: "List attacks, most recent first", Args: exactArgs(),
 		Example: "  fleetctl attack list --since 24h\n  fleetctl attack list --host shop.example.com --type sqli --all -o json",
 	}
 	f := cmd.Flags()
-	host := f.String("host", "", "only this host")
-	kind := f.String("type", "", "only this attack type")
-	since := f.String("since", "", "last hit not before: a time ago such as 1h or 7d, or a time such as 2026-11-21T14:00:00Z")
-	limit := f.Int("limit", 50, "how many at most")
-	all := f.Bool("all", false, "all of them")
+	host := f.String("host", "", "filter by host")
+	kind := f.String("type", "", "filter by attack type")
+	since := f.String("since", "", "only attacks with a hit since this time (1h, 7d or 2026-11-21T14:00:00Z)")
+	limit := f.Int("limit", 50, "maximum number of results")
+	all := f.Bool("all", false, "list all results")
 	completeFlag(cmd, "host", a.completeHosts)
-	completeFlag(cmd, "type", words(fleet.AttackTypes...))
+	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		q := url.Values{}
 		if *host != "" {
@@ -37,7 +37,7 @@ func (a *app) attackList() *cobra.Command {
 		if err := a.setTime(cmd, q, "since", *since); err != nil {
 			return err
 		}
-		n, err := limitOf(cmd, *limit, *all)
+		n, err := resolveLimit(cmd, *limit, *all)
 		if err != nil {
 			return err
 		}
@@ -46,7 +46,7 @@ func (a *app) attackList() *cobra.Command {
 			return err
 		}
 		l := listing{path: s.path("attacks"), query: q, cursor: "cursor", limit: n}
-		return show(cmd.Context(), a, s, l, []string{"LAST", "LASTED", "HOST", "TYPE", "PARAMETER", "HITS", "BLOCKED", "ATTACK"}, func(at fleet.Attack) []any {
+		return show(cmd.Context(), a, s, l, []string{"LAST", "DURATION", "HOST", "TYPE", "PARAMETER", "HITS", "BLOCKED", "ATTACK"}, func(at fleet.Attack) []any {
 			return []any{a.age(at.Last), span(at.Last.Sub(at.First)), at.Host, at.Type, at.Parameter, at.Hits, at.Blocked, at.ID}
 		})
 	}
@@ -55,8 +55,8 @@ func (a *app) attackList() *cobra.Command {
 
 func (a *app) attackShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show ATTACK", Short: "Show an attack", Args: exact("ATTACK"),
-		Long:    "Show an attack. 'fleetctl event list --attack ATTACK' lists its hits.",
+		Use: "show ATTACK", Short: "Show an attack", Args: exactArgs("ATTACK"),
+		Long:    "Show an attack. Use 'fleetctl event list --attack ATTACK' to list its hits.",
 		Example: "  fleetctl attack show 0123456789abcdef01234567-dhx3k2v8q9s0",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if _, _, err := fleet.ParseAttackID(fleet.AttackID(args[0])); err != nil {

@@ -15,40 +15,42 @@ import (
 )
 
 func (a *app) auditCommand() *cobra.Command {
-	return group("audit", "Who changed what", "Every change is an audit entry; each holds the hash of the one before, and the control plane signs the chain, so that none can be changed or removed unseen.",
+	return commandGroup("audit", "View, export and verify the audit log", "Every change is recorded in the audit log. Entries form a hash chain that the control plane signs,\n"+
+		"so modified or removed entries are detectable.",
 		a.auditList(), a.auditVerify(), a.auditExport(), a.auditKey())
 }
 
-// auditFilters are the flags that select entries, by the API's names of the parameters.
+// auditFilters registers the filter flags and returns them by API parameter name.
 func auditFilters(cmd *cobra.Command) map[string]*string {
 	f := cmd.Flags()
 	return map[string]*string{
-		"actor":      f.String("actor", "", "only what this actor did, such as token/tok-1 or leader/hosts"),
-		"object":     f.String("object", "", "only what was done to this object, such as host/shop.example.com"),
-		"operation":  f.String("operation", "", "only this operation, such as host_put"),
-		"request_id": f.String("request-id", "", "only what this request did: X-Request-Id of an answer"),
+		"actor":      f.String("actor", "", "filter by actor, such as token/tok-1 or leader/hosts"),
+		"object":     f.String("object", "", "filter by object, such as host/shop.example.com"),
+		"operation":  f.String("operation", "", "filter by operation, such as host_put"),
+		"request_id": f.String("request-id", "", "filter by request ID (the X-Request-Id response header)"),
 	}
 }
 
 func (a *app) auditList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List audit entries, oldest first; a tenant sees its own", Args: exact(),
-		Long:    "List audit entries, oldest first. A tenant sees its own; an operator sees all, or with --tenant those of one. With -o json and --follow one entry a line.",
+		Use: "list", Short: "List audit entries, oldest first", Args: exactArgs(),
+		Long: "List audit entries, oldest first. Tenants see their own entries. Operators see all entries, or one\n" +
+			"tenant's with --tenant. With --follow and -o json, each entry is printed on one line.",
 		Example: "  fleetctl audit list --newest -n 20\n  fleetctl audit list --object host/shop.example.com --since 7d --all\n  fleetctl audit list --follow",
 	}
 	filters := auditFilters(cmd)
 	f := cmd.Flags()
-	since := f.String("since", "", "not before: a time ago such as 1h or 7d, or a time such as 2026-11-21T14:00:00Z")
-	until := f.String("until", "", "before: a time as in --since")
-	after := f.Uint64("after", 0, "entries behind this number; with --newest, those before it")
-	newest := f.Bool("newest", false, "newest first")
-	follow := f.Bool("follow", false, "show entries as they come, until Ctrl-C")
-	limit := f.IntP("limit", "n", 50, "how many at most")
-	all := f.Bool("all", false, "all of them")
+	since := f.String("since", "", "start time, relative (1h, 7d) or absolute (2026-11-21T14:00:00Z)")
+	until := f.String("until", "", "end time (exclusive), in the same format as --since")
+	after := f.Uint64("after", 0, "list entries after this sequence number, or before it with --newest")
+	newest := f.Bool("newest", false, "list the newest entries first")
+	follow := f.Bool("follow", false, "stream new entries until interrupted")
+	limit := f.IntP("limit", "n", 50, "maximum number of results")
+	all := f.Bool("all", false, "list all results")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		q := url.Values{}
 		for name, v := range filters {
-			set(q, name, *v)
+			setIfNotEmpty(q, name, *v)
 		}
 		for name, v := range map[string]string{"since": *since, "until": *until} {
 			if v == "" {
@@ -63,7 +65,7 @@ func (a *app) auditList() *cobra.Command {
 		if *after > 0 {
 			q.Set("cursor", strconv.FormatUint(*after, 10))
 		}
-		n, err := limitOf(cmd, *limit, *all)
+		n, err := resolveLimit(cmd, *limit, *all)
 		if err != nil {
 			return err
 		}
@@ -71,17 +73,17 @@ func (a *app) auditList() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		set(q, "tenant", a.flags.tenant)
+		setIfNotEmpty(q, "tenant", a.flags.tenant)
 		l := listing{path: apiPath("audit"), query: q, cursor: "cursor", limit: n}
 		switch {
 		case *follow && *newest:
-			return usagef(cmd, "give --follow or --newest, not both")
+			return usagef(cmd, "--follow and --newest are mutually exclusive")
 		case *follow:
 			return a.auditFollow(cmd.Context(), s, l, *after)
 		case *newest:
 			q.Set("newest", "true")
 		}
-		header := []string{"SEQ", "TIME", "WHO", "PARTY", "OPERATION", "OBJECT", "TENANT", "REASON"}
+		header := []string{"SEQ", "TIME", "ACTOR", "PARTY", "OPERATION", "OBJECT", "TENANT", "REASON"}
 		return show(cmd.Context(), a, s, l, header, func(e fleet.AuditEntry) []any {
 			return []any{e.Seq, a.age(e.Time), e.Name, e.Party, e.Operation, e.Object, e.Tenant, e.Reason}
 		})
@@ -89,16 +91,16 @@ func (a *app) auditList() *cobra.Command {
 	return cmd
 }
 
-func set(q url.Values, name, value string) {
+func setIfNotEmpty(q url.Values, name, value string) {
 	if value != "" {
 		q.Set(name, value)
 	}
 }
 
-// followEvery is the pause between two looks at the end of the audit log.
-const followEvery = time.Second
+// followInterval is the polling interval of --follow.
+const followInterval = time.Second
 
-// auditFollow shows entries behind after, or else behind the newest, as they come.
+// auditFollow streams the entries that follow sequence number after. If after is 0, it starts at the end of the log.
 func (a *app) auditFollow(ctx context.Context, s *session, l listing, after uint64) error {
 	if after == 0 {
 		page, err := client.Get[client.Page[fleet.AuditEntry]](ctx, s.Client, l.path, url.Values{"newest": {"true"}, "limit": {"1"}})
@@ -116,10 +118,10 @@ func (a *app) auditFollow(ctx context.Context, s *session, l listing, after uint
 			for _, item := range items {
 				var e fleet.AuditEntry
 				if err := json.Unmarshal(item, &e); err != nil {
-					return fleet.NewError(fleet.ErrCorrupt, "audit", "an audit entry after %d cannot be read: %v", after, err)
+					return fleet.NewError(fleet.ErrCorrupt, "audit", "decode audit entry after %d: %v", after, err)
 				}
 				after = e.Seq
-				if err := a.auditLine(item, e); err != nil {
+				if err := a.printAuditEntry(item, e); err != nil {
 					return err
 				}
 			}
@@ -131,12 +133,12 @@ func (a *app) auditFollow(ctx context.Context, s *session, l listing, after uint
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(followEvery):
+		case <-time.After(followInterval):
 		}
 	}
 }
 
-func (a *app) auditLine(raw json.RawMessage, e fleet.AuditEntry) error {
+func (a *app) printAuditEntry(raw json.RawMessage, e fleet.AuditEntry) error {
 	if a.json() {
 		return write(a.Out, append(raw[:len(raw):len(raw)], '\n'))
 	}
@@ -145,9 +147,10 @@ func (a *app) auditLine(raw json.RawMessage, e fleet.AuditEntry) error {
 
 func (a *app) auditKey() *cobra.Command {
 	return &cobra.Command{
-		Use: "key [FILE]", Short: "Show the key that exports are verified with", Args: atMost("FILE"),
-		Long: "Show the audit key (Ed25519, public half, PEM), or write it to FILE. Give it to auditors once, by a way of its own, and tell them the fingerprint:\n" +
-			"an export that is verified with the key that came with it proves nothing about who made it.",
+		Use: "key [FILE]", Short: "Show the public key that verifies audit exports", Args: maxArgs("FILE"),
+		Long: "Print the audit public key (Ed25519, PEM), or write it to FILE.\n\n" +
+			"Give auditors the key and its fingerprint over a separate channel. Verifying an export with its\n" +
+			"embedded key does not prove who created it.",
 		Example: "  fleetctl audit key audit-key.pem\n  fleetctl audit verify audit.ndjson --key audit-key.pem",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()
@@ -159,15 +162,15 @@ func (a *app) auditKey() *cobra.Command {
 			case err != nil:
 				return err
 			case len(args) > 0:
-				if err := replaceFile(args[0], writing([]byte(k.PEM))); err != nil {
+				if err := replaceFile(args[0], writeBytes([]byte(k.PEM))); err != nil {
 					return fleet.Invalid("file", "write %s: %v", args[0], err)
 				}
-				a.note("the audit key of cluster %s is in %s; its fingerprint is %s", k.Cluster, args[0], k.Fingerprint)
+				a.notef("wrote the audit key of cluster %s to %s (fingerprint %s)", k.Cluster, args[0], k.Fingerprint)
 				return nil
 			case a.json():
 				return a.printValue(k)
 			}
-			a.note("audit key of cluster %s, fingerprint %s", k.Cluster, k.Fingerprint)
+			a.notef("audit key of cluster %s, fingerprint %s", k.Cluster, k.Fingerprint)
 			return write(a.Out, []byte(k.PEM))
 		},
 	}

@@ -22,24 +22,24 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/audit"
 )
 
-func writing(b []byte) func(*os.File) error {
+func writeBytes(b []byte) func(*os.File) error {
 	return func(f *os.File) error { _, err := f.Write(b); return err }
 }
 
-// auditParts gets the parts of an export, verifies each and gives it to fn.
-type auditParts struct {
+// auditExporter downloads an audit export in parts and verifies each part.
+type auditExporter struct {
 	session  *session
 	verifier *audit.Verifier
 	tenant   string
 	from, to uint64
-	// stale: from this member itself, as it has it.
+	// stale reads from the addressed member's local state instead of the leader's.
 	stale bool
 }
 
-func (p *auditParts) each(ctx context.Context, fn func(part []byte) error) error {
+func (p *auditExporter) each(ctx context.Context, fn func(part []byte) error) error {
 	for {
 		q := url.Values{}
-		set(q, "tenant", p.tenant)
+		setIfNotEmpty(q, "tenant", p.tenant)
 		if p.stale {
 			q.Set("consistency", "stale")
 		}
@@ -53,7 +53,7 @@ func (p *auditParts) each(ctx context.Context, fn func(part []byte) error) error
 		}
 		for line := range bytes.Lines(raw) {
 			if err := p.verifier.Line(line); err != nil {
-				return fmt.Errorf("the export that the API answers is not good: %w", err)
+				return fmt.Errorf("the API returned an invalid export: %w", err)
 			}
 		}
 		if err := fn(raw); err != nil {
@@ -61,7 +61,7 @@ func (p *auditParts) each(ctx context.Context, fn func(part []byte) error) error
 		}
 		next, until := p.verifier.Next()
 		if next == 0 || next > until {
-			return nil // Finish says whether it is complete
+			return nil // Finish checks completeness
 		}
 		p.from, p.to = next, until
 	}
@@ -69,20 +69,21 @@ func (p *auditParts) each(ctx context.Context, fn func(part []byte) error) error
 
 func (a *app) auditExport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "export FILE", Short: "Write audit entries to a file that can be verified offline", Args: exact("FILE"),
-		Long: "Write audit entries, the signed checkpoints and a signed end to a file of mode 0600, one JSON object a line; - is the standard output.\n" +
-			"The file appears when it is complete; what an interrupted export leaves, FILE.part, is gone on with by the next.\n" +
-			"A tenant's export holds its own entries, each with the proof that it stands in the signed chain.",
+		Use: "export FILE", Short: "Export audit entries for offline verification", Args: exactArgs("FILE"),
+		Long: "Write audit entries, signed checkpoints and a signed trailer to FILE (mode 0600) as newline-delimited\n" +
+			"JSON. Use - for standard output.\n\n" +
+			"The export is written to FILE.part and renamed when complete. Rerun the command to resume an\n" +
+			"interrupted export. A tenant's export contains only its own entries, each with an inclusion proof.",
 		Example: "  fleetctl audit export audit.ndjson && fleetctl audit verify audit.ndjson --key audit-key.pem\n  fleetctl audit export --from 120001 audit-since.ndjson",
 	}
-	from := cmd.Flags().Uint64("from", 1, "first entry")
-	to := cmd.Flags().Uint64("to", 0, "last entry; default: the newest")
+	from := cmd.Flags().Uint64("from", 1, "sequence number of the first entry")
+	to := cmd.Flags().Uint64("to", 0, "sequence number of the last entry (default: the newest)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, err := a.session()
 		if err != nil {
 			return err
 		}
-		p := auditParts{session: s, verifier: audit.NewVerifier(nil), tenant: a.flags.tenant, from: *from, to: *to}
+		p := auditExporter{session: s, verifier: audit.NewVerifier(nil), tenant: a.flags.tenant, from: *from, to: *to}
 		if args[0] == "-" {
 			return p.each(cmd.Context(), func(part []byte) error { return write(a.Out, part) })
 		}
@@ -93,19 +94,19 @@ func (a *app) auditExport() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		a.note("%d audit entries, %d to %d, are in %s", r.Entries, r.From, r.To, args[0])
+		a.notef("exported %d audit entries (%d to %d) to %s", r.Entries, r.From, r.To, args[0])
 		return nil
 	}
 	return cmd
 }
 
-// toFile writes the export beside path, going on where one broke off, and gives it its name when it is complete.
-func (p *auditParts) toFile(ctx context.Context, path string) error {
+// toFile writes the export to path.part, resuming an interrupted export, and renames it to path when complete.
+func (p *auditExporter) toFile(ctx context.Context, path string) error {
 	f, err := os.OpenFile(path+".part", os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return fleet.Invalid("file", "%v", err)
 	}
-	defer func() { _ = f.Close() }() // closed already when all went well
+	defer func() { _ = f.Close() }() // already closed on success
 	if err := p.resume(f, path); err != nil {
 		return err
 	}
@@ -126,10 +127,10 @@ func (p *auditParts) toFile(ctx context.Context, path string) error {
 	return nil
 }
 
-// resume reads what is there up to the last whole part, and leaves f at its end.
-func (p *auditParts) resume(f *os.File, path string) error {
+// resume verifies the existing content of f, truncates it after the last complete part and seeks to the end.
+func (p *auditExporter) resume(f *os.File, path string) error {
 	in := bufio.NewReaderSize(f, 1<<16)
-	good, at := int64(0), int64(0)
+	complete, at := int64(0), int64(0)
 	for {
 		b, err := in.ReadBytes('\n')
 		if errors.Is(err, io.EOF) || len(b) > audit.MaxLine {
@@ -139,15 +140,15 @@ func (p *auditParts) resume(f *os.File, path string) error {
 			return fleet.Invalid("file", "read %s.part: %v", path, err)
 		}
 		if err := p.verifier.Line(b); err != nil {
-			return fleet.NewError(fleet.ErrCorrupt, "file", "%s.part, which an earlier export left, is damaged: remove it (%v)", path, err)
+			return fleet.NewError(fleet.ErrCorrupt, "file", "the partial export %s.part is corrupt: delete it and retry (%v)", path, err)
 		}
 		at += int64(len(b))
 		if next, _ := p.verifier.Next(); next > 0 {
-			good = at
+			complete = at
 		}
 	}
-	if good != at { // the verifier is within a part: begin it anew with what is whole
-		if err := f.Truncate(good); err != nil {
+	if complete != at { // the verifier stopped inside a part, so restart it on the truncated file
+		if err := f.Truncate(complete); err != nil {
 			return fleet.Invalid("file", "%v", err)
 		}
 		if _, err := f.Seek(0, io.SeekStart); err != nil {
@@ -156,10 +157,10 @@ func (p *auditParts) resume(f *os.File, path string) error {
 		p.verifier = audit.NewVerifier(nil)
 		return p.resume(f, path)
 	}
-	if err := f.Truncate(good); err != nil {
+	if err := f.Truncate(complete); err != nil {
 		return fleet.Invalid("file", "%v", err)
 	}
-	if _, err := f.Seek(good, io.SeekStart); err != nil {
+	if _, err := f.Seek(complete, io.SeekStart); err != nil {
 		return fleet.Invalid("file", "%v", err)
 	}
 	return nil
@@ -167,12 +168,14 @@ func (p *auditParts) resume(f *os.File, path string) error {
 
 func (a *app) auditVerify() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "verify [FILE]", Short: "Check that no audit entry was changed, removed, added or reordered", Args: atMost("FILE"),
-		Long: "Check an export, with nothing but the file and the audit key; or, without FILE, the chain as every member has it now, and that they have the same.\n" +
-			"With --key, signatures are checked against the key that you trust; without, against the one that came along, which does not prove who signed. Exit 1 if anything is wrong.",
+		Use: "verify [FILE]", Short: "Verify the integrity of the audit log or an export", Args: maxArgs("FILE"),
+		Long: "Verify that no audit entry was modified, removed, inserted or reordered.\n\n" +
+			"With FILE, verify an export offline. Without FILE, verify the chain on every member and check that\n" +
+			"all members agree. Use --key to check signatures against a trusted key. Without it, the embedded key\n" +
+			"is used, which does not authenticate the signer. Exits 1 if verification fails.",
 		Example: "  fleetctl audit verify\n  fleetctl audit verify audit.ndjson --key audit-key.pem",
 	}
-	keyFile := cmd.Flags().String("key", "", "file with the audit key (fleetctl audit key)")
+	keyFile := cmd.Flags().String("key", "", "file with the trusted audit key (see 'fleetctl audit key')")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		key, err := a.readAuditKey(*keyFile)
 		if err != nil {
@@ -187,7 +190,7 @@ func (a *app) auditVerify() *cobra.Command {
 			if err != nil {
 				return fleet.Invalid("file", "%v", err)
 			}
-			defer func() { _ = f.Close() }() // it was only read
+			defer func() { _ = f.Close() }() // read-only
 			r = f
 		}
 		report, err := audit.Verify(r, key)
@@ -197,20 +200,20 @@ func (a *app) auditVerify() *cobra.Command {
 		if a.json() {
 			return a.printValue(report)
 		}
-		return a.say("%s", verdict(report))
+		return a.say("%s", formatAuditReport(report))
 	}
 	return cmd
 }
 
-func verdict(r audit.Report) string {
-	what := fmt.Sprintf("%d audit entries of cluster %s are as they were written, %d to %d; the last has the hash %s", r.Entries, r.Cluster, r.From, r.To, r.Hash)
+func formatAuditReport(r audit.Report) string {
+	text := fmt.Sprintf("verified %d audit entries of cluster %s (%d to %d); last hash %s", r.Entries, r.Cluster, r.From, r.To, r.Hash)
 	if r.Tenant != "" {
-		what = fmt.Sprintf("%d audit entries of tenant %s in cluster %s are as they were written, between %d and %d", r.Entries, r.Tenant, r.Cluster, r.From, r.To)
+		text = fmt.Sprintf("verified %d audit entries of tenant %s in cluster %s (between %d and %d)", r.Entries, r.Tenant, r.Cluster, r.From, r.To)
 	}
 	if !r.Pinned {
-		what += "\nsigned by the key that came along: give --key to check that it is this control plane's"
+		text += "\nverified with the embedded key: use --key to authenticate the signer"
 	}
-	return what
+	return text
 }
 
 func (a *app) readAuditKey(file string) (ed25519.PublicKey, error) {
@@ -228,18 +231,18 @@ func (a *app) readAuditKey(file string) (ed25519.PublicKey, error) {
 			}
 		}
 	}
-	return nil, fleet.Invalid("key", "%s holds no Ed25519 public key in PEM: get it with 'fleetctl audit key'", file)
+	return nil, fleet.Invalid("key", "%s contains no PEM-encoded Ed25519 public key: download it with 'fleetctl audit key'", file)
 }
 
-// memberVerdict is what verifying the chain of one member gave.
-type memberVerdict struct {
+// memberVerification is the result of verifying one member's audit chain.
+type memberVerification struct {
 	Member fleet.MemberID `json:"member"`
 	audit.Report
 	Error string `json:"error,omitempty"`
 }
 
-// verifyMembers verifies the chain up to the newest entry as each member has it. A tenant's token verifies its entries
-// at the member that answers.
+// verifyMembers verifies each member's copy of the chain up to the newest entry. With a tenant token, it verifies that
+// tenant's entries on the responding member only.
 func (a *app) verifyMembers(ctx context.Context, key ed25519.PublicKey) error {
 	s, err := a.session()
 	if err != nil {
@@ -247,48 +250,48 @@ func (a *app) verifyMembers(ctx context.Context, key ed25519.PublicKey) error {
 	}
 	newest, err := client.Get[client.Page[fleet.AuditEntry]](ctx, s.Client, apiPath("audit"), url.Values{"newest": {"true"}, "limit": {"1"}})
 	if err != nil || len(newest.Items) == 0 {
-		return errors.Join(err, a.say("there are no audit entries"))
+		return errors.Join(err, a.say("no audit entries"))
 	}
 	status, err := client.Get[client.ClusterStatus](ctx, s.Client, apiPath("cluster"), nil)
 	if errors.Is(err, fleet.ErrDenied) {
-		status = client.ClusterStatus{Members: []client.MemberStatus{{}}} // a tenant knows no members
+		status = client.ClusterStatus{Members: []client.MemberStatus{{}}} // tenants cannot list members
 	} else if err != nil {
 		return err
 	}
-	var out []memberVerdict
-	bad := 0
+	var out []memberVerification
+	failed := 0
 	for _, m := range status.Members {
 		v := a.verifyMember(ctx, m.Member, newest.Items[0].Seq, key)
 		if v.Error == "" && len(out) > 0 && out[0].Error == "" && v.Hash != out[0].Hash {
-			v.Error = fmt.Sprintf("it has another chain than member %s", out[0].Member)
+			v.Error = fmt.Sprintf("chain differs from member %s", out[0].Member)
 		}
 		if v.Error != "" {
-			bad++
+			failed++
 		}
 		out = append(out, v)
 	}
-	if err := a.showVerdicts(out); err != nil {
+	if err := a.showVerifications(out); err != nil {
 		return err
 	}
-	if bad > 0 {
-		return fleet.NewError(fleet.ErrCorrupt, "audit", "the audit log of %d of %d members is not verified", bad, len(out))
+	if failed > 0 {
+		return fleet.NewError(fleet.ErrCorrupt, "audit", "audit log verification failed on %d of %d members", failed, len(out))
 	}
 	return nil
 }
 
-func (a *app) verifyMember(ctx context.Context, m fleet.Member, to uint64, key ed25519.PublicKey) memberVerdict {
+func (a *app) verifyMember(ctx context.Context, m fleet.Member, to uint64, key ed25519.PublicKey) memberVerification {
 	at := *a
 	if m.API != "" {
 		at.flags.addr = []string{m.API}
 	}
 	s, err := at.session()
 	if err != nil {
-		return memberVerdict{Member: m.ID, Error: err.Error()}
+		return memberVerification{Member: m.ID, Error: err.Error()}
 	}
-	p := auditParts{session: s, verifier: audit.NewVerifier(key), from: 1, to: to, stale: m.ID != ""}
+	p := auditExporter{session: s, verifier: audit.NewVerifier(key), from: 1, to: to, stale: m.ID != ""}
 	err = p.each(ctx, func([]byte) error { return nil })
 	r, incomplete := p.verifier.Finish()
-	v := memberVerdict{Member: m.ID, Report: r}
+	v := memberVerification{Member: m.ID, Report: r}
 	if err == nil {
 		err = incomplete
 	}
@@ -298,7 +301,7 @@ func (a *app) verifyMember(ctx context.Context, m fleet.Member, to uint64, key e
 	return v
 }
 
-func (a *app) showVerdicts(out []memberVerdict) error {
+func (a *app) showVerifications(out []memberVerification) error {
 	if a.json() {
 		return a.printValue(map[string]any{"items": out})
 	}

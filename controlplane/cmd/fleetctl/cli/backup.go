@@ -11,11 +11,11 @@ import (
 
 func (a *app) clusterBackups() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "backups", Short: "Show how scheduled backups stand; exit 1 if they need attention", Args: exact(),
-		Long: `Show where the leader keeps backups, when it made the last one, why the latest attempt failed, and what is kept.
-Exit 1 if the last one is older than two intervals, or if there is none and the attempt failed.
-
-Backups are made where the configuration of the members has backup.destination. Each needs the key-encryption key to be of use.`,
+		Use: "backups", Short: "Show the status of scheduled backups", Args: exactArgs(),
+		Long: "Show the backup destination, the last backup, the last error and the number of retained backups.\n" +
+			"Exits 1 if the last backup is older than two intervals, or if none exists and the last attempt failed.\n\n" +
+			"Backups are enabled by backup.destination in the member configuration. Restoring one requires the\n" +
+			"key-encryption key.",
 		Example: "  fleetctl cluster backups\n  fleetctl cluster backups -o json",
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -44,10 +44,10 @@ func (a *app) showBackups(b fleet.BackupStatus) error {
 		return a.say("no backups are scheduled: set backup.destination in the configuration of every member")
 	}
 	t := newTable(a.Out)
-	t.row("kept at", b.Destination)
-	t.row("made by", b.Member)
-	t.row("every", time.Duration(b.IntervalSeconds)*time.Second)
-	t.row("kept", fmt.Sprintf("%d of at most %d", len(b.Retained), b.Retain))
+	t.row("destination", b.Destination)
+	t.row("created by", b.Member)
+	t.row("interval", time.Duration(b.IntervalSeconds)*time.Second)
+	t.row("retained", fmt.Sprintf("%d of at most %d", len(b.Retained), b.Retain))
 	if b.Last == nil {
 		t.row("last", "none")
 	} else {

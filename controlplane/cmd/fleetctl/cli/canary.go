@@ -10,43 +10,44 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// groupCanary shows, or with --bake sets, how tenants' own changes reach the nodes of a group.
+// groupCanary returns the command that shows or sets a group's canary policy for tenant changes.
 func (a *app) groupCanary() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "canary GROUP", Short: "Show or set for how long one node runs a tenant's change before the others get it", Args: exact("GROUP"), ValidArgsFunction: first(a.completeGroups),
-		Long: "A tenant's own change of rules or hosts goes to one node of its group first, the canary, and after a clean bake to the others: no refusal,\n" +
-			"no crash, no panic, no rise in errors. Certificates and hosts that have no visitors yet do not wait. In a group of one node that is the canary.\n" +
-			"The waves of kill switches have the same bake; they have a canary also where it is 0.",
+		Use: "canary GROUP", Short: "Show or set the canary bake time for tenant changes", Args: exactArgs("GROUP"), ValidArgsFunction: firstArg(a.completeGroups),
+		Long: "A tenant's rule or host change is deployed to one node of the group first, the canary. It is promoted\n" +
+			"to the other nodes after a bake with no rejection, crash, panic or increase in errors. Certificates and\n" +
+			"hosts without traffic skip the canary. In a single-node group, that node is the canary.\n\n" +
+			"Kill switch waves use the same bake time, and always start with a canary even if it is 0.",
 		Example: "  fleetctl group canary default\n  fleetctl group canary default --bake 10s\n  fleetctl group canary default --bake 0   # to all nodes at once",
 	}
-	bake := cmd.Flags().Duration("bake", fleet.DefaultBake, "for how long the canary runs a change, clean; 0 sends changes to all nodes at once")
+	bake := cmd.Flags().Duration("bake", fleet.DefaultBake, "canary bake time; 0 deploys changes to all nodes at once")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, err := a.session()
 		if err != nil {
 			return err
 		}
 		path := apiPath("groups", args[0], "canary")
-		tell := func(p fleet.CanaryPolicy) error {
+		showPolicy := func(p fleet.CanaryPolicy) error {
 			if p.BakeSeconds == 0 {
 				return a.say("group %s has no canary: changes go to all nodes at once", p.Group)
 			}
-			return a.say("group %s: a canary runs a tenant's change for %s before the others get it", p.Group, p.Bake())
+			return a.say("group %s: tenant changes bake on a canary for %s before promotion", p.Group, p.Bake())
 		}
 		if !cmd.Flags().Changed("bake") {
-			return get(cmd.Context(), a, s, path, tell)
+			return get(cmd.Context(), a, s, path, showPolicy)
 		}
 		if *bake != bake.Truncate(time.Second) {
 			return fleet.Invalid("bake", "%s is not a whole number of seconds", *bake)
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, path, client.CanarySet{BakeSeconds: int(bake.Seconds())}, tell)
+		return call(cmd.Context(), a, s, http.MethodPost, path, client.CanarySet{BakeSeconds: int(bake.Seconds())}, showPolicy)
 	}
 	return cmd
 }
 
 func (a *app) tenantChanges() *cobra.Command {
 	return &cobra.Command{
-		Use: "changes", Short: "List the tenants whose own changes not every node runs", Args: exact(), Example: "  fleetctl tenant changes",
-		Long: "List the tenants whose own changes not every node runs: they wait for the canary, are on it, were stopped by it, or are held by a quarantine.",
+		Use: "changes", Short: "List tenants with changes that are not fully deployed", Args: exactArgs(), Example: "  fleetctl tenant changes",
+		Long: "List tenants whose changes are queued for the canary, baking on it, stopped by it, or quarantined.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -64,25 +65,26 @@ func (a *app) tenantChanges() *cobra.Command {
 
 func (a *app) tenantQuarantine() *cobra.Command {
 	return &cobra.Command{
-		Use: "quarantine ID", Short: "Keep the nodes at what they run of a tenant, whatever it changes", Args: exact("ID"), ValidArgsFunction: first(a.completeTenants),
-		Long: "Keep the nodes at the rules and hosts that they run of a tenant: what it changes from now on is kept and waits. A change that is on the canary\n" +
-			"is taken back. Certificates are renewed, new hosts are served, and other tenants notice nothing. Give a --reason: the tenant is shown it.",
+		Use: "quarantine ID", Short: "Freeze a tenant's deployed configuration", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
+		Long: "Keep the nodes on the tenant's currently deployed rules and hosts. Later changes are stored but not\n" +
+			"deployed, and a change on the canary is rolled back. Certificates are still renewed, new hosts are\n" +
+			"still served, and other tenants are unaffected. --reason is required and is shown to the tenant.",
 		Example: "  fleetctl tenant quarantine acme --reason 'its rules are written by a broken script'\n  fleetctl tenant unquarantine acme",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if a.flags.reason == "" {
-				return fleet.Invalid("reason", "a quarantine needs a --reason: the tenant is shown it")
+				return fleet.Invalid("reason", "--reason is required for a quarantine and is shown to the tenant")
 			}
-			return a.changeTenant(cmd, args[0], "quarantine", "tenant %s is in quarantine: the nodes stay at what they run of it; back with: fleetctl tenant unquarantine %[1]s")
+			return a.changeTenant(cmd, args[0], "quarantine", "tenant %s is quarantined; to lift the quarantine, run: fleetctl tenant release %[1]s")
 		},
 	}
 }
 
 func (a *app) tenantRelease() *cobra.Command {
 	return &cobra.Command{
-		Use: "release ID", Short: "End a tenant's quarantine: its changes go on, by way of the canary", Args: exact("ID"), ValidArgsFunction: first(a.completeTenants),
-		Example: "  fleetctl tenant unquarantine acme --reason 'the script is mended'",
+		Use: "release ID", Short: "Lift a tenant's quarantine", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
+		Example: "  fleetctl tenant unquarantine acme --reason 'the script is fixed'",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeTenant(cmd, args[0], "release", "tenant %s is out of quarantine: what it changed meanwhile goes to the canary now")
+			return a.changeTenant(cmd, args[0], "release", "quarantine of tenant %s lifted; pending changes go to the canary now")
 		},
 	}
 }

@@ -15,43 +15,43 @@ import (
 )
 
 func (a *app) certCommand() *cobra.Command {
-	return group("cert", "Certificates of hosts", "", a.certList(), a.certShow(), a.certRenew(), a.certUpload(), a.certRemove(), a.certRevoke(), a.certBudget())
+	return commandGroup("cert", "Manage TLS certificates", "", a.certList(), a.certShow(), a.certRenew(), a.certUpload(), a.certRemove(), a.certRevoke(), a.certBudget())
 }
 
 func (a *app) certList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List certificates, those that end first before the others", Args: exact(),
-		Long: "List certificates, those that end first before the others: the tenant's, or without a tenant, for operators, those of all.\n" +
-			"SERVED is how many of the edges that are up have acknowledged it.",
+		Use: "list", Short: "List certificates, earliest expiry first", Args: exactArgs(),
+		Long: "List the tenant's certificates, earliest expiry first. Operators who omit --tenant see all tenants.\n" +
+			"SERVED is the number of available nodes that have acknowledged the certificate.",
 		Example: "  fleetctl cert list\n  fleetctl cert list --expiring 14d\n  fleetctl cert list --expiring 48h -o json",
 	}
-	expiring := cmd.Flags().String("expiring", "", "only those that end within this time, such as 14d or 48h")
+	expiring := cmd.Flags().String("expiring", "", "only certificates that expire within this duration, such as 14d or 48h")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		q := url.Values{}
 		if *expiring != "" {
 			d, err := parseDays(*expiring)
 			if err != nil {
-				return usagef(cmd, "--expiring %s: give a time such as 14d or 48h", *expiring)
+				return usagef(cmd, "invalid --expiring %s: use a duration such as 14d or 48h", *expiring)
 			}
 			q.Set("expiring", d.String())
 		}
-		s, err := a.ownOrAll(cmd, q)
+		s, err := a.optionalTenantSession(cmd, q)
 		if err != nil {
 			return err
 		}
 		l := listing{path: "/v1/certs", query: q, cursor: "cursor"}
-		header := []string{"HOST", "ENDS", "SOURCE", "KEY", "GENERATION", "SERVED", "RENEWAL", "BLOCKED"}
+		header := []string{"HOST", "EXPIRES", "SOURCE", "KEY", "GENERATION", "SERVED", "RENEWAL", "BLOCKED"}
 		return show(cmd.Context(), a, s, l, header, func(c client.CertificateView) []any {
 			reason, _, _ := strings.Cut(c.Blocked, ":")
-			return []any{c.Host, a.age(c.NotAfter), c.Source, c.KeyType, c.Generation, served(c), a.age(c.RenewAt), reason}
+			return []any{c.Host, a.age(c.NotAfter), c.Source, c.KeyType, c.Generation, servedText(c), a.age(c.RenewAt), reason}
 		})
 	}
 	return cmd
 }
 
-func served(c client.CertificateView) string { return fmt.Sprintf("%d/%d", c.Served, c.Edges) }
+func servedText(c client.CertificateView) string { return fmt.Sprintf("%d/%d", c.Served, c.Edges) }
 
-// parseDays reads a time, of days too.
+// parseDays parses a duration, additionally accepting whole days such as "14d".
 func parseDays(s string) (time.Duration, error) {
 	if days, ok := strings.CutSuffix(s, "d"); ok {
 		n, err := strconv.ParseUint(days, 10, 12)
@@ -66,9 +66,9 @@ func parseDays(s string) (time.Duration, error) {
 
 func (a *app) certShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show HOST", Short: "Show a host's certificate, when it is renewed, and what is in the way", Args: exact("HOST"),
+		Use: "show HOST", Short: "Show a host's certificate and its renewal status", Args: exactArgs("HOST"),
 		Example:           "  fleetctl cert show shop.example.com\n  fleetctl cert show shop.example.com --watch",
-		ValidArgsFunction: first(a.completeHosts),
+		ValidArgsFunction: firstArg(a.completeHosts),
 	}
 	watch := watchFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -84,7 +84,7 @@ func (a *app) certShow() *cobra.Command {
 	return cmd
 }
 
-// certPath is the path of a host's certificate.
+// certPath returns a tenant session and the API path of a host's certificate.
 func (a *app) certPath(cmd *cobra.Command, typed string, rest ...string) (*session, string, error) {
 	s, err := a.tenantSession(cmd)
 	if err != nil {
@@ -105,22 +105,22 @@ func (a *app) showCert(c client.CertificateView) error {
 	t.row("key", c.KeyType)
 	t.row("public key (sha-256)", c.SPKI)
 	t.row("generation", c.Generation)
-	t.row("begins", c.NotBefore.UTC().Format(time.RFC3339))
-	t.row("ends", c.NotAfter.UTC().Format(time.RFC3339)+" ("+a.age(c.NotAfter)+")")
+	t.row("not before", c.NotBefore.UTC().Format(time.RFC3339))
+	t.row("expires", c.NotAfter.UTC().Format(time.RFC3339)+" ("+a.age(c.NotAfter)+")")
 	verified := "not verified by a handshake"
 	if c.Verified {
 		verified = "verified by a handshake"
 	}
-	t.row("served by", served(c)+" edges, "+verified)
+	t.row("served by", servedText(c)+" nodes, "+verified)
 	t.row("renewal", a.renewalText(c))
 	if o := c.Order; o != nil {
 		t.row("order", fmt.Sprintf("generation %d by %s, %d attempts failed, next %s", o.Generation, o.Challenge, o.Attempts, a.age(o.NextAttempt)))
 	}
 	if c.Blocked != "" {
-		t.row("in the way", c.Blocked)
+		t.row("blocked by", c.Blocked)
 	}
 	if c.Revoke != "" {
-		t.row("revocation", string(c.Revoke)+", when its successor is served")
+		t.row("revocation", string(c.Revoke)+", once its replacement is served")
 	}
 	for _, r := range c.Revocations {
 		t.row("revocation", a.revocationText(r))
@@ -128,21 +128,21 @@ func (a *app) showCert(c client.CertificateView) error {
 	return t.flush()
 }
 
-// renewalText says when a certificate is renewed, and why then.
+// renewalText describes when and why a certificate will be renewed.
 func (a *app) renewalText(c client.CertificateView) string {
 	if c.RenewAt.IsZero() {
-		return "none: it is not ordered by the edge; upload its successor with 'fleetctl cert upload'"
+		return "not automatic: upload a replacement with 'fleetctl cert upload'"
 	}
 	text := a.age(c.RenewAt)
 	switch r := c.Renewal; {
 	case !c.RemovedAt.IsZero():
-		text += ", for it was removed"
+		text += ", because it was removed"
 	case r.Source == fleet.RenewalCA:
-		text += ", in the authority's window from " + r.Start.UTC().Format(time.RFC3339) + " to " + r.End.UTC().Format(time.RFC3339)
+		text += ", in the CA's window from " + r.Start.UTC().Format(time.RFC3339) + " to " + r.End.UTC().Format(time.RFC3339)
 	case r.Source == fleet.RenewalRequested:
-		text += ", as somebody asked for"
+		text += ", on request"
 	default:
-		text += ", at a third of its life left"
+		text += ", with a third of its lifetime remaining"
 	}
 	return text
 }
@@ -155,13 +155,13 @@ func (a *app) revocationText(r fleet.Revocation) string {
 	case r.Problem != "":
 		return text + fmt.Sprintf("%d attempts failed, next %s: %s", r.Attempts, a.age(r.NextAttempt), r.Problem)
 	case r.Immediate:
-		return text + "under way"
+		return text + "in progress"
 	}
-	return text + "waits until its successor is served"
+	return text + "pending until its replacement is served"
 }
 
-// onCert sends a request about a host's certificate.
-func (a *app) onCert(cmd *cobra.Command, typed string, in any, show func(client.CertificateView) error, rest ...string) error {
+// postCert sends a POST request for a host's certificate.
+func (a *app) postCert(cmd *cobra.Command, typed string, in any, show func(client.CertificateView) error, rest ...string) error {
 	s, path, err := a.certPath(cmd, typed, rest...)
 	if err != nil {
 		return err
@@ -171,12 +171,13 @@ func (a *app) onCert(cmd *cobra.Command, typed string, in any, show func(client.
 
 func (a *app) certRenew() *cobra.Command {
 	return &cobra.Command{
-		Use: "renew HOST", Short: "Renew a host's certificate now, with a new private key", Args: exact("HOST"), ValidArgsFunction: first(a.completeHosts),
-		Long:    "Renew a host's certificate now, with a new private key, within the certificate authority's limits. The old one serves until\nthe new one does.",
+		Use: "renew HOST", Short: "Renew a host's certificate now, with a new private key", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
+		Long: "Renew a host's certificate now, with a new private key, subject to the CA's rate limits.\n" +
+			"The current certificate is served until the new one is deployed.",
 		Example: "  fleetctl cert renew shop.example.com --reason 'wrong chain'",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.onCert(cmd, args[0], nil, func(c client.CertificateView) error {
-				return a.say("the certificate of %s (generation %d) is being renewed; see it with 'fleetctl cert show %[1]s --watch'", c.Host, c.Generation)
+			return a.postCert(cmd, args[0], nil, func(c client.CertificateView) error {
+				return a.say("renewing the certificate of %s (generation %d); follow with 'fleetctl cert show %[1]s --watch'", c.Host, c.Generation)
 			}, "renew")
 		},
 	}
@@ -184,9 +185,10 @@ func (a *app) certRenew() *cobra.Command {
 
 func (a *app) certRemove() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "remove HOST", Short: "Take an uploaded certificate back", Args: exact("HOST"), ValidArgsFunction: first(a.completeHosts),
-		Long: "Take an uploaded certificate back. The edge orders one again, and the uploaded one serves until that is there. Where nothing\n" +
-			"is ordered ('fleetctl host set --certificate uploaded' or 'none'), the host is without a certificate at once.",
+		Use: "remove HOST", Short: "Remove an uploaded certificate", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
+		Long: "Remove an uploaded certificate. It is served until a new certificate has been ordered and issued.\n" +
+			"If ordering is disabled ('fleetctl host set --certificate own' or 'none'), the host loses its\n" +
+			"certificate immediately.",
 		Example: "  fleetctl cert remove shop.example.com --yes",
 	}
 	yes := yesFlag(cmd)
@@ -194,11 +196,11 @@ func (a *app) certRemove() *cobra.Command {
 		if err := a.confirm(cmd, *yes, "removing the certificate of", args[0]); err != nil {
 			return err
 		}
-		return a.onCert(cmd, args[0], nil, func(c client.CertificateView) error {
+		return a.postCert(cmd, args[0], nil, func(c client.CertificateView) error {
 			if c.RemovedAt.IsZero() {
-				return a.say("the certificate of %s is removed: the host has none now", c.Host)
+				return a.say("certificate of %s removed; the host now has no certificate", c.Host)
 			}
-			return a.say("the certificate of %s is removed, and serves until the next one is issued; see 'fleetctl cert show %[1]s'", c.Host)
+			return a.say("certificate of %s removed; it is served until a new one is issued, see 'fleetctl cert show %[1]s'", c.Host)
 		}, "remove")
 	}
 	return cmd
@@ -206,33 +208,34 @@ func (a *app) certRemove() *cobra.Command {
 
 func (a *app) certRevoke() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "revoke HOST", Short: "Replace a host's certificate, and have its authority revoke the old one", Args: exact("HOST"), ValidArgsFunction: first(a.completeHosts),
-		Long: "Have a host's certificate replaced by one with a new private key, and then revoked by the authority that issued it, when the\n" +
-			"new one is served by every edge. With --now it is revoked at once: visitors may be refused until the new one is there.\n" +
-			"It cannot be taken back. After a node was stolen, 'fleetctl group rekey' does it for all certificates of the group.",
+		Use: "revoke HOST", Short: "Replace and revoke a host's certificate", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
+		Long: "Replace a host's certificate using a new private key, then revoke the old one at its CA once every\n" +
+			"node serves the replacement. With --now it is revoked immediately, and clients may see TLS errors\n" +
+			"until the replacement is deployed. Revocation cannot be undone.\n\n" +
+			"If a node was compromised, use 'fleetctl group rekey' to replace all certificates of its group.",
 		Example: "  fleetctl cert revoke shop.example.com --reason 'the key was in a public repository'\n  fleetctl cert revoke shop.example.com --cause superseded --reason 'wrong names' --yes",
 	}
 	yes := yesFlag(cmd)
-	cause := cmd.Flags().String("cause", string(fleet.RevokeKeyCompromise), "what the authority publishes: key_compromise, superseded, cessation_of_operation or unspecified")
-	now := cmd.Flags().Bool("now", false, "revoke at once, and not when the next one is served")
-	completeFlag(cmd, "cause", words(fleet.RevocationReasons...))
+	cause := cmd.Flags().String("cause", string(fleet.RevokeKeyCompromise), "revocation reason published by the CA: key_compromise, superseded, cessation_of_operation or unspecified")
+	now := cmd.Flags().Bool("now", false, "revoke immediately instead of waiting for the replacement")
+	completeFlag(cmd, "cause", completeWords(fleet.RevocationReasons...))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		in := client.CertificateRevoke{Cause: fleet.RevocationReason(strings.ReplaceAll(*cause, "-", "_")), Now: *now}
 		if err := in.Cause.Validate(); err != nil {
 			return err
 		}
 		if a.flags.reason == "" {
-			return usagef(cmd, "revoking the certificate of %s needs a --reason: it cannot be taken back, and others will ask why", args[0])
+			return usagef(cmd, "--reason is required to revoke the certificate of %s", args[0])
 		}
 		if err := a.confirm(cmd, *yes, "revoking the certificate of", args[0]); err != nil {
 			return err
 		}
-		return a.onCert(cmd, args[0], in, func(c client.CertificateView) error {
-			when := "when its successor is served"
+		return a.postCert(cmd, args[0], in, func(c client.CertificateView) error {
+			when := "once its replacement is served"
 			if in.Now {
 				when = "now"
 			}
-			return a.say("the certificate of %s with serial %s is revoked %s; see it with 'fleetctl cert show %[1]s'", c.Host, c.Serial, when)
+			return a.say("the certificate of %s with serial %s will be revoked %s; see 'fleetctl cert show %[1]s'", c.Host, c.Serial, when)
 		}, "revoke")
 	}
 	return cmd

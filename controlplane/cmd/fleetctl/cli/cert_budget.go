@@ -12,10 +12,10 @@ import (
 
 func (a *app) certBudget() *cobra.Command {
 	return &cobra.Command{
-		Use: "budget", Short: "Show what may still be asked of the certificate authorities", Args: exact(),
-		Long: "Show each certificate authority, whether it answers, and how much of its limits is used: orders of the account within three\n" +
-			"hours, certificates of a registered domain within a week, failed validations of a name within an hour. An order that would go\n" +
-			"beyond waits; renewals come first.",
+		Use: "budget", Short: "Show usage of the CA rate limits", Args: exactArgs(),
+		Long: "Show each CA's availability and rate limit usage: orders per account (3 hours), certificates per\n" +
+			"registered domain (7 days) and failed validations per name (1 hour). Orders that would exceed a limit\n" +
+			"are queued, with renewals first.",
 		Example: "  fleetctl cert budget\n  fleetctl cert budget -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
@@ -28,15 +28,15 @@ func (a *app) certBudget() *cobra.Command {
 }
 
 func (a *app) showBudget(b client.CertBudget) error {
-	t := newTable(a.Out, "AUTHORITY", "STATE", "BUDGET", "OF", "USED", "LIMIT", "FREE")
+	t := newTable(a.Out, "CA", "STATE", "BUDGET", "SCOPE", "USED", "LIMIT", "FREE")
 	for _, ca := range b.Authorities {
 		name := fleet.CAName(ca.Directory)
-		t.row(name, ca.State, "orders, 3 h", "the account", ca.Orders.Used, budgetLimit(ca.Orders), instant(ca.Orders.Free))
+		t.row(name, ca.State, "orders, 3 h", "account", ca.Orders.Used, budgetLimit(ca.Orders), formatTime(ca.Orders.Free))
 		for _, d := range ca.Domains {
-			t.row(name, ca.State, "certificates, 7 d", d.Name, d.Used, budgetLimit(d.Budget), instant(d.Free))
+			t.row(name, ca.State, "certificates, 7 d", d.Name, d.Used, budgetLimit(d.Budget), formatTime(d.Free))
 		}
 		for _, n := range ca.Names {
-			t.row(name, ca.State, "failures, 1 h", n.Name, n.Used, budgetLimit(n.Budget), instant(n.Free))
+			t.row(name, ca.State, "failures, 1 h", n.Name, n.Used, budgetLimit(n.Budget), formatTime(n.Free))
 		}
 	}
 	if err := t.flush(); err != nil {
@@ -46,11 +46,11 @@ func (a *app) showBudget(b client.CertBudget) error {
 		if ca.State == "ok" {
 			continue
 		}
-		if err := a.say("%s is %s, asked next at %s: %s", fleet.CAName(ca.Directory), ca.State, instant(ca.Until), ca.Problem); err != nil {
+		if err := a.say("%s is %s, next attempt at %s: %s", fleet.CAName(ca.Directory), ca.State, formatTime(ca.Until), ca.Problem); err != nil {
 			return err
 		}
 	}
-	return a.say("%d orders wait for a budget or a limit", b.Waiting)
+	return a.say("%d orders are waiting for a rate limit", b.Waiting)
 }
 
 func budgetLimit(b client.Budget) string {
@@ -60,8 +60,8 @@ func budgetLimit(b client.Budget) string {
 	return strconv.Itoa(b.Limit)
 }
 
-// instant is a time for people, and a dash where there is none.
-func instant(t time.Time) string {
+// formatTime formats t as RFC 3339 in UTC, or as a dash if it is zero.
+func formatTime(t time.Time) string {
 	if t.IsZero() {
 		return "-"
 	}

@@ -28,7 +28,7 @@ const (
 	envCertPassword = "FLEETCTL_CERT_PASSWORD"
 )
 
-const certUploadLong = `Upload a host's own certificate, its intermediates and its private key.
+const certUploadLong = `Upload a custom certificate, its intermediates and its private key.
 
 Files may be PEM, DER or PKCS #12 (.pfx, .p12). Certificates may be in any order and in several files. The private key
 selects the host's certificate; duplicates and unrelated certificates are ignored. Omit --key if a --cert file contains
@@ -37,13 +37,13 @@ the key. Keys must be RSA with at least 2048 bits, or ECDSA with P-256 or P-384.
 The password of a PKCS #12 file is read from --password-file, then from ` + envCertPassword + `, then from a
 prompt. The file is decrypted locally, and the password is not sent.
 
-The certificate replaces the host's current one, and no other is ordered until 'fleetctl cert remove'. The key is sealed
+The certificate replaces the host's current one, and no other is ordered until 'fleetctl cert remove'. The key is encrypted
 before it is stored and is never shown again. The edge cannot renew the certificate: the host's status warns 30, 14 and 7
 days before it expires.`
 
 func (a *app) certUpload() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "upload HOST", Short: "Upload a host's own certificate, with its chain and private key", Args: exact("HOST"), ValidArgsFunction: first(a.completeHosts),
+		Use: "upload HOST", Short: "Upload a custom certificate, its chain and its private key", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long: certUploadLong,
 		Example: `  fleetctl cert upload shop.example.com --cert fullchain.pem --key privkey.pem
   fleetctl cert upload shop.example.com --cert shop.crt --cert ca-bundle.crt --key shop.key
@@ -73,13 +73,13 @@ func (a *app) certUpload() *cobra.Command {
 		} else if !strings.Contains(in.Certificate, "PRIVATE KEY-----") {
 			return usagef(cmd, "no private key in %s: name its file with --key", strings.Join(*certs, ", "))
 		}
-		return a.onCert(cmd, args[0], in, func(c client.CertificateView) error {
+		return a.postCert(cmd, args[0], in, func(c client.CertificateView) error {
 			for _, w := range c.Warnings {
 				if err := a.say("warning: %s", clean(w)); err != nil {
 					return err
 				}
 			}
-			return a.say("the certificate of %s (generation %d, %s, ends %s) is stored and on its way to the edges; see it with 'fleetctl cert show %[1]s'", c.Host, c.Generation, c.KeyType, a.age(c.NotAfter))
+			return a.say("certificate of %s uploaded (generation %d, %s, expires %s); follow its deployment with 'fleetctl cert show %[1]s'", c.Host, c.Generation, c.KeyType, a.age(c.NotAfter))
 		})
 	}
 	return cmd
@@ -121,7 +121,7 @@ func readAsPEM(file, flag string, password func(file string) (string, error)) (s
 const oidSignedData = "\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02"
 
 // isPKCS12 reports whether b starts like a PFX: a SEQUENCE whose first element is version 3 (RFC 7292 section 4). It also
-// recognises files that are truncated or use BER, so that they get a specific error.
+// recognizes files that are truncated or use BER, so that they get a specific error.
 func isPKCS12(b []byte) bool {
 	if len(b) < 2 || b[0] != 0x30 || b[1] < 0x80 {
 		return false

@@ -16,11 +16,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// revised is an object that is changed at the revision that was read.
-type revised interface{ AtRevision() uint64 }
+// revisioned is an object that supports optimistic concurrency control.
+type revisioned interface{ AtRevision() uint64 }
 
-// change reads an object, makes a request body of it and patches it, if it is still as it was read.
-func change[T revised](ctx context.Context, a *app, s *session, path string, edit func(T) any, show func(T) error, opts ...client.Option) error {
+// patchObject reads an object, builds a request body with edit and sends it as a PATCH conditional on the revision
+// read.
+func patchObject[T revisioned](ctx context.Context, a *app, s *session, path string, edit func(T) any, show func(T) error, opts ...client.Option) error {
 	var before []byte
 	var read T
 	if err := s.read(ctx, path, nil, &before, &read); err != nil {
@@ -28,46 +29,46 @@ func change[T revised](ctx context.Context, a *app, s *session, path string, edi
 	}
 	raw, err := s.Raw(ctx, http.MethodPatch, path, nil, edit(read), append(opts, client.IfMatch(read))...)
 	if err != nil {
-		return s.explain(ctx, path, before, err)
+		return s.explainConflict(ctx, path, before, err)
 	}
 	return answer(a, raw, show)
 }
 
-// removeRead deletes an object that is still as it was when read was read.
-func (a *app) removeRead(ctx context.Context, s *session, path string, query url.Values, before []byte, done string) error {
+// deleteIfUnchanged deletes an object if it still has the revision in the response body before.
+func (a *app) deleteIfUnchanged(ctx context.Context, s *session, path string, query url.Values, before []byte, done string) error {
 	var meta fleet.Meta
 	if err := json.Unmarshal(before, &meta); err != nil {
-		return fleet.NewError(fleet.ErrCorrupt, "", "the API's answer cannot be read (%v): is this fleetctl as new as the members?", err)
+		return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
 	}
-	return s.explain(ctx, path, before, a.remove(ctx, s, path, query, done, client.IfMatch(meta)))
+	return s.explainConflict(ctx, path, before, a.remove(ctx, s, path, query, done, client.IfMatch(meta)))
 }
 
-// explain adds to a refusal of a change what came between.
-func (s *session) explain(ctx context.Context, path string, before []byte, err error) error {
+// explainConflict adds the concurrent modification to a revision conflict error. It returns other errors unchanged.
+func (s *session) explainConflict(ctx context.Context, path string, before []byte, err error) error {
 	var p *client.Problem
 	if !errors.Is(err, fleet.ErrChanged) || !errors.As(err, &p) {
 		return err
 	}
-	said := *p
-	said.Detail = "somebody else changed it after it was read, and nothing was written"
-	now, again := s.Raw(ctx, http.MethodGet, path, nil, nil)
+	problem := *p
+	problem.Detail = "the object was modified concurrently, so nothing was written"
+	now, getErr := s.Raw(ctx, http.MethodGet, path, nil, nil)
 	switch {
-	case errors.Is(again, fleet.ErrNotFound):
-		said.Detail += "; it is deleted now"
-	case again == nil:
-		if diff := differences(before, now); len(diff) > 0 {
-			said.Detail += ": " + strings.Join(diff, ", ")
+	case errors.Is(getErr, fleet.ErrNotFound):
+		problem.Detail += "; it has been deleted"
+	case getErr == nil:
+		if diff := diffSpecs(before, now); len(diff) > 0 {
+			problem.Detail += ": " + strings.Join(diff, ", ")
 		}
 	}
-	said.Detail += "; look at it, and run the command again if it is still what you want"
-	return &said
+	problem.Detail += "; review it and rerun the command"
+	return &problem
 }
 
-// maxDifferences bounds what is said about one object.
+// maxDifferences is the maximum number of changed fields listed in a conflict error.
 const maxDifferences = 8
 
-// differences lists the fields that people decide about, its spec, in which two versions of an object differ.
-func differences(before, after []byte) []string {
+// diffSpecs describes the spec fields that differ between two JSON versions of an object.
+func diffSpecs(before, after []byte) []string {
 	var was, is struct {
 		Spec map[string]json.RawMessage `json:"spec"`
 	}
@@ -87,18 +88,18 @@ func differences(before, after []byte) []string {
 		if len(out) == maxDifferences {
 			return append(out, "and more")
 		}
-		out = append(out, fmt.Sprintf("%s was %s and is %s", name, excerpt(was.Spec[name]), excerpt(is.Spec[name])))
+		out = append(out, fmt.Sprintf("%s changed from %s to %s", name, excerpt(was.Spec[name]), excerpt(is.Spec[name])))
 	}
 	return out
 }
 
 func excerpt(v json.RawMessage) string {
-	const most = 80
+	const maxLen = 80
 	switch {
 	case len(v) == 0:
-		return "not set"
-	case len(v) > most:
-		return string(v[:most]) + "…"
+		return "unset"
+	case len(v) > maxLen:
+		return string(v[:maxLen]) + "…"
 	}
 	return string(v)
 }

@@ -1,8 +1,7 @@
-// Package cli is fleetctl: commands over the public API for operators and customers.
+// Package cli implements the fleetctl commands on top of the public API.
 //
-// It owns arguments, the context file, tables, messages and exit codes; what objects mean is the API's business. It
-// keeps nothing between calls but the context file. When no member answers, a command says which addresses it tried and
-// exits 1; waiting commands go on waiting until their own timeout.
+// The context file is the only local state. If no member is reachable, a command lists the addresses that it tried and
+// exits 1. Commands that wait keep retrying until their timeout.
 package cli
 
 import (
@@ -15,25 +14,25 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 )
 
-// Options are the surroundings of one run; all are needed.
+// Options is the environment of one invocation. All fields are required.
 type Options struct {
-	// Args are the arguments without the program's name.
+	// Args are the command-line arguments without the program name.
 	Args []string
-	// In, Out and Err are the standard streams; files that are terminals get questions and live lines.
+	// In, Out and Err are the standard streams. Prompts and progress lines are used only on terminals.
 	In       io.Reader
 	Out, Err io.Writer
-	// Getenv reads the environment.
+	// Getenv looks up an environment variable.
 	Getenv func(string) string
-	// Now is the clock that ages in tables are held against.
+	// Now returns the current time, from which displayed ages are computed.
 	Now func() time.Time
 }
 
-// app is one run.
+// app holds the state of one invocation.
 type app struct {
 	Options
 	flags flags
-	// seen is what stale answers of this run include.
-	seen *client.Freshness
+	// freshness records how current the stale reads of this invocation were.
+	freshness *client.Freshness
 }
 
 // flags are the global flags.
@@ -44,25 +43,22 @@ type flags struct {
 	maxAge                                                         time.Duration
 }
 
-const long = `fleetctl manages an Edgefleet: its members, nodes, tenants, hosts, rules and events.
+const rootLong = "fleetctl manages Edgefleet members, nodes, tenants, hosts, rules and events.\n\n" +
+	"Settings are taken from flags, then from the environment, then from the current context (see\n" +
+	"'fleetctl context --help'). A customer token implies its tenant. Operators select one with --tenant.\n\n" +
+	"Environment:\n" +
+	"  FLEETCTL_ADDR     comma-separated API addresses of the members\n" +
+	"  FLEETCTL_TOKEN    API token\n" +
+	"  FLEETCTL_CACERT   file with the API's CA certificate (the cluster's api-ca.crt)\n" +
+	"  FLEETCTL_TENANT   tenant\n" +
+	"  FLEETCTL_CONFIG   context file (default ~/.config/fleetctl/config.yaml)\n\n" +
+	"Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 denied, 5 timeout, 6 conflict,\n" +
+	"7 change or release rolled back, 130 interrupted."
 
-Settings come from flags, else from the environment, else from the current context of the context file
-(see 'fleetctl context --help'). A customer's token implies the tenant; operators name it with --tenant.
-
-Environment:
-  FLEETCTL_ADDR     API addresses of the members, separated by commas
-  FLEETCTL_TOKEN    API token
-  FLEETCTL_CACERT   file with the API's CA certificate (api-ca.crt of the cluster)
-  FLEETCTL_TENANT   tenant
-  FLEETCTL_CONFIG   context file; default ~/.config/fleetctl/config.yaml
-
-Exit codes: 0 ok, 1 failure, 2 usage, 3 not found, 4 denied, 5 timeout, 6 conflict,
-7 a change or a release was taken back, 130 interrupted.`
-
-// Run runs one command and returns the exit code. Cancelling ctx is an interrupt.
+// Run executes one command and returns its exit code. Canceling ctx interrupts the command.
 func Run(ctx context.Context, o Options) int {
 	a := &app{Options: o}
-	err := a.root().ExecuteContext(ctx) //nolint:contextcheck // cobra gives ctx to the commands
+	err := a.root().ExecuteContext(ctx) //nolint:contextcheck // cobra passes ctx to the commands
 	if err == nil {
 		a.sayFreshness()
 	}
@@ -71,7 +67,7 @@ func Run(ctx context.Context, o Options) int {
 
 func (a *app) root() *cobra.Command {
 	root := &cobra.Command{
-		Use: "fleetctl", Short: "Manage an Edgefleet", Long: long,
+		Use: "fleetctl", Short: "Manage an Edgefleet deployment", Long: rootLong,
 		SilenceUsage: true, SilenceErrors: true, Args: unknownCommand,
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error { return a.checkFlags(cmd) },
 		RunE:              func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
@@ -93,20 +89,20 @@ func (a *app) root() *cobra.Command {
 func (a *app) globalFlags(root *cobra.Command) {
 	f := root.PersistentFlags()
 	f.StringSliceVar(&a.flags.addr, "addr", nil, "API addresses, host:port or https URL, tried in order")
-	f.StringVar(&a.flags.token, "token", "", "API token; visible to others on this machine, so prefer --token-file or FLEETCTL_TOKEN")
-	f.StringVar(&a.flags.tokenFile, "token-file", "", "file that holds the API token")
-	f.StringVar(&a.flags.cacert, "cacert", "", "file with the API's CA certificate, PEM")
-	f.StringVar(&a.flags.context, "context", "", "context of the context file to use")
-	f.StringVar(&a.flags.tenant, "tenant", "", "tenant; a customer's token implies it")
-	f.StringVar(&a.flags.key, "idempotency-key", "", "repeat a change whose outcome was not known, with the key that the error named: it takes effect once")
-	f.StringVar(&a.flags.reason, "reason", "", "why, kept with a change in the audit log")
-	f.BoolVar(&a.flags.stale, "stale", false, "list and show: let any member answer from its own state, without a leader too")
-	f.DurationVar(&a.flags.maxAge, "max-age", 0, "with --stale, which it implies: refuse what a member heard of longer ago, such as 10s")
-	f.StringVarP(&a.flags.output, "output", "o", "table", "table or json")
+	f.StringVar(&a.flags.token, "token", "", "API token (visible in the process list; prefer --token-file or FLEETCTL_TOKEN)")
+	f.StringVar(&a.flags.tokenFile, "token-file", "", "file with the API token")
+	f.StringVar(&a.flags.cacert, "cacert", "", "file with the API's CA certificate (PEM)")
+	f.StringVar(&a.flags.context, "context", "", "name of the context to use")
+	f.StringVar(&a.flags.tenant, "tenant", "", "tenant ID (implied by a customer token)")
+	f.StringVar(&a.flags.key, "idempotency-key", "", "key from an earlier error, to safely retry a change whose outcome is unknown")
+	f.StringVar(&a.flags.reason, "reason", "", "reason for the change, recorded in the audit log")
+	f.BoolVar(&a.flags.stale, "stale", false, "allow any member to serve reads from its local state, even without a leader")
+	f.DurationVar(&a.flags.maxAge, "max-age", 0, "maximum staleness of a read, such as 10s (implies --stale)")
+	f.StringVarP(&a.flags.output, "output", "o", "table", "output format: table or json")
 	for name, fn := range map[string]cobra.CompletionFunc{
-		"output": words("table", "json"), "tenant": a.completeTenants, "context": a.completeContexts,
+		"output": completeWords("table", "json"), "tenant": a.completeTenants, "context": a.completeContexts,
 	} {
-		// It fails for a flag that does not exist only.
+		// Registration fails only for an unknown flag.
 		_ = root.RegisterFlagCompletionFunc(name, fn)
 	}
 }
@@ -114,20 +110,20 @@ func (a *app) globalFlags(root *cobra.Command) {
 func (a *app) checkFlags(cmd *cobra.Command) error {
 	if o := a.flags.output; o != "table" && o != "json" {
 		a.flags.output = "table"
-		return usagef(cmd, "%q is not an output: use -o table or -o json", o)
+		return usagef(cmd, "invalid output format %q: use -o table or -o json", o)
 	}
 	if a.flags.token != "" && a.flags.tokenFile != "" {
-		return usagef(cmd, "give --token or --token-file, not both")
+		return usagef(cmd, "--token and --token-file are mutually exclusive")
 	}
 	return a.checkStale(cmd)
 }
 
-// group is a command that only has subcommands.
-func group(use, short, long string, subs ...*cobra.Command) *cobra.Command {
+// commandGroup returns a command that only contains subcommands.
+func commandGroup(use, short, long string, subs ...*cobra.Command) *cobra.Command {
 	g := &cobra.Command{Use: use, Short: short, Long: long, Args: unknownCommand}
-	g.FParseErrWhitelist.UnknownFlags = true // so that a command that there is not is what is told of, and not its flags
+	g.FParseErrWhitelist.UnknownFlags = true // report an unknown subcommand rather than its flags
 	g.RunE = func(cmd *cobra.Command, _ []string) error {
-		return usagef(cmd, "%s needs a command: one of %s", cmd.CommandPath(), list(names(cmd)))
+		return usagef(cmd, "%s requires a subcommand: one of %s", cmd.CommandPath(), list(subcommandNames(cmd)))
 	}
 	g.AddCommand(subs...)
 	return g

@@ -15,14 +15,15 @@ import (
 )
 
 func (a *app) clusterCommand() *cobra.Command {
-	return group("cluster", "The members of the control plane", "", a.clusterStatus(), a.clusterMembers(), a.clusterCheck(), a.clusterAdd(), a.clusterJoinToken(), a.clusterRemove(),
+	return commandGroup("cluster", "Manage the control plane cluster", "", a.clusterStatus(), a.clusterMembers(), a.clusterCheck(), a.clusterAdd(), a.clusterJoinToken(), a.clusterRemove(),
 		a.clusterTransferLeader(), a.clusterSnapshot(), a.clusterBackups(), a.clusterIncarnation(), a.clusterKEK())
 }
 
 func (a *app) clusterStatus() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show the members, the leader and the Raft log", Args: exact(),
-		Long:    "Show what the answering member knows of its cluster. --hash also shows the digest of its state: members at the same index have the same.",
+		Use: "status", Short: "Show the members, the leader and the Raft log", Args: exactArgs(),
+		Long: "Show the cluster as seen by the responding member. --hash adds a digest of its state, which must be\n" +
+			"equal on all members at the same log index.",
 		Example: "  fleetctl cluster status\n  fleetctl cluster status --hash --addr 10.0.0.2:8440",
 	}
 	hash := cmd.Flags().Bool("hash", false, "compute the digest of the member's state")
@@ -47,13 +48,13 @@ func (a *app) clusterStatus() *cobra.Command {
 func (a *app) showCluster(c client.ClusterStatus) error {
 	leader := string(c.Leader)
 	if leader == "" {
-		leader = "none: writes fail until a majority of the voters is back"
+		leader = "none (writes fail until quorum is restored)"
 	}
 	t := newTable(a.Out)
 	t.row("cluster", c.ID)
 	t.row("zone", c.Zone)
 	t.row("incarnation", c.Incarnation)
-	t.row("answered by", c.Member)
+	t.row("responding member", c.Member)
 	t.row("leader", leader)
 	t.row("term", c.Term)
 	t.row("log index", logEnd(c))
@@ -71,27 +72,28 @@ func (a *app) showCluster(c client.ClusterStatus) error {
 	return a.showMembers(c.Members)
 }
 
-// logEnd is where the log of the answering member ends: of two logs, the one of the higher term reaches further.
+// logEnd formats the index and term of the responding member's last log entry. The term takes precedence when two logs
+// are compared.
 func logEnd(c client.ClusterStatus) string {
 	for _, m := range c.Members {
 		if m.ID == c.Member && m.Health != nil && m.Health.Stats != nil {
-			return fmt.Sprintf("%d, of term %d", c.Index, m.Health.Stats.LastTerm)
+			return fmt.Sprintf("%d (term %d)", c.Index, m.Health.Stats.LastTerm)
 		}
 	}
 	return fmt.Sprint(c.Index)
 }
 
-// logFormat is the format of the log, and who keeps it from being newer.
+// logFormat formats the log format version and the members that prevent an upgrade.
 func logFormat(c client.ClusterStatus) string {
 	if len(c.OlderMembers) == 0 {
 		return strconv.Itoa(c.Format)
 	}
-	return fmt.Sprintf("%d: members that understand no newer one: %s", c.Format, join(c.OlderMembers))
+	return fmt.Sprintf("%d (upgrade blocked by older members: %s)", c.Format, join(c.OlderMembers))
 }
 
 func (a *app) clusterCheck() *cobra.Command {
 	return &cobra.Command{
-		Use: "check", Short: "Check delegation, ports, clocks, disk, keys and sandbox; exit 1 if one fails", Example: "  fleetctl cluster check", Args: exact(),
+		Use: "check", Short: "Check delegation, ports, clocks, disk, keys and sandbox; exit 1 on failure", Example: "  fleetctl cluster check", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -107,7 +109,7 @@ func (a *app) clusterCheck() *cobra.Command {
 	}
 }
 
-// showChecks lists checks; one that failed is the exit code.
+// showChecks prints the checks and returns a failure exit code if any failed.
 func (a *app) showChecks(raw []byte, checks client.Page[fleet.Check]) error {
 	err := answer(a, raw, func(p client.Page[fleet.Check]) error {
 		t := newTable(a.Out, "CHECK", "STATE", "DETAIL")
@@ -124,46 +126,46 @@ func (a *app) showChecks(raw []byte, checks client.Page[fleet.Check]) error {
 
 func (a *app) clusterJoinToken() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "join-token", Short: "Make a one-time token that admits one member", Args: exact(),
-		Long:    "Make a one-time token that admits one member. It is printed this one time, alone on the standard output.",
+		Use: "join-token", Short: "Create a single-use join token for a member", Args: exactArgs(),
+		Long:    "Create a single-use join token for a member. The token is shown only once and is the only text\nwritten to standard output.",
 		Example: "  fleetctl cluster join-token --ttl 5m",
 	}
 	ttl := ttlFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return a.joinToken(cmd, client.JoinTokenCreate{Kind: fleet.JoinMember}, *ttl, "start the new member with 'controlplane join'")
+		return a.createJoinToken(cmd, client.JoinTokenCreate{Kind: fleet.JoinMember}, *ttl, "start the new member with 'controlplane join'")
 	}
 	return cmd
 }
 
 func ttlFlag(cmd *cobra.Command) *time.Duration {
-	return cmd.Flags().Duration("ttl", 0, "life of the token, at most and by default 15m")
+	return cmd.Flags().Duration("ttl", 0, "token lifetime (default and maximum 15m)")
 }
 
-// joinToken makes a join token. The token alone goes to the standard output, so that scripts can take it.
-func (a *app) joinToken(cmd *cobra.Command, in client.JoinTokenCreate, ttl time.Duration, next string) error {
+// createJoinToken creates a join token. Only the token is written to standard output, so scripts can capture it.
+func (a *app) createJoinToken(cmd *cobra.Command, in client.JoinTokenCreate, ttl time.Duration, next string) error {
 	s, err := a.session()
 	if err != nil {
 		return err
 	}
 	if cmd.Flags().Changed("ttl") {
 		if ttl <= 0 {
-			return usagef(cmd, "--ttl %s is not a life: give 1s to 15m", ttl)
+			return usagef(cmd, "invalid --ttl %s: use 1s to 15m", ttl)
 		}
 		in.TTL = ttl.String()
 	}
 	return call(cmd.Context(), a, s, http.MethodPost, apiPath("join-tokens"), in, func(t client.JoinTokenCreated) error {
-		a.note("it admits one %s and ends %s: %s", t.Kind, a.age(t.ExpiresAt), next)
+		a.notef("the token admits one %s and expires %s: %s", t.Kind, a.age(t.ExpiresAt), next)
 		return a.say("%s", t.Secret)
 	})
 }
 
 func (a *app) clusterRemove() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "remove MEMBER", Short: "Remove a member from the cluster for ever", Args: exact("MEMBER"),
-		ValidArgsFunction: first(a.completeMembers),
-		Long: "Remove a member that will not come back: from then on its certificates are refused. One that leads hands over first. A\n" +
-			"member that is removed while it runs stops by itself. To replace a member, remove it and add its successor, which may\n" +
-			"have the same id, with 'fleetctl cluster add'. While a majority of those that remain cannot be reached, it is refused.",
+		Use: "remove MEMBER", Short: "Permanently remove a member from the cluster", Args: exactArgs("MEMBER"),
+		ValidArgsFunction: firstArg(a.completeMembers),
+		Long: "Permanently remove a member and reject its certificates. A leader transfers leadership first, and a\n" +
+			"running member shuts down. The command fails if a majority of the remaining members is unreachable.\n\n" +
+			"To replace a member, remove it and run 'fleetctl cluster add'. The ID may be reused.",
 		Example: "  fleetctl cluster remove m3 --yes",
 	}
 	yes := yesFlag(cmd)
@@ -175,7 +177,7 @@ func (a *app) clusterRemove() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.remove(cmd.Context(), s, apiPath("cluster", "members", args[0]), nil, "member "+args[0]+" is removed")
+		return a.remove(cmd.Context(), s, apiPath("cluster", "members", args[0]), nil, "member "+args[0]+" removed")
 	}
 	return cmd
 }

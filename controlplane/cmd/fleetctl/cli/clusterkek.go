@@ -11,14 +11,16 @@ import (
 )
 
 func (a *app) clusterKEK() *cobra.Command {
-	return group("kek", "The key-encryption key", "The key-encryption key seals every secret in the replicated state. It is in a file on each member, and never in a backup.",
+	return commandGroup("kek", "Manage the key-encryption key", "The key-encryption key (KEK) encrypts every secret in the replicated state. It is stored in a file on\n"+
+		"each member and is never included in backups.",
 		a.clusterKEKShow(), a.clusterKEKRotate())
 }
 
 func (a *app) clusterKEKShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show", Short: "Show which key seals, which members have which, and how many secrets wait", Args: exact(),
-		Long:    "Show which key seals, which members have which, and how many secrets an older key seals still: it must be kept until none waits.",
+		Use: "show", Short: "Show the active key and re-encryption progress", Args: exactArgs(),
+		Long: "Show the active key, the keys on each member, and the number of secrets still encrypted with an older\n" +
+			"key. Keep older keys until that number is zero.",
 		Example: "  fleetctl cluster kek show",
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -33,10 +35,11 @@ func (a *app) clusterKEKShow() *cobra.Command {
 
 func (a *app) clusterKEKRotate() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "rotate", Short: "Let the newest key seal", Args: exact(),
-		Long: "Let the newest key in the file of the members seal from now on. Every member must have it: 'controlplane kek add' makes\n" +
-			"one. The cluster's secrets are sealed anew at once, customers' keys by and by ('kek show'); no node notices. Keep the key\n" +
-			"before until nothing waits, and in escrow for as long as there are backups from its time.",
+		Use: "rotate", Short: "Activate the newest key", Args: exactArgs(),
+		Long: "Activate the newest key in the members' key file. Create it with 'controlplane kek add' and install it\n" +
+			"on every member first. Cluster secrets are re-encrypted immediately and customer keys in the\n" +
+			"background (see 'kek show'). Nodes are unaffected.\n\n" +
+			"Keep the previous key until re-encryption is complete, and in escrow for as long as backups need it.",
 		Example: "  fleetctl cluster kek rotate --reason 'yearly'",
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -50,11 +53,11 @@ func (a *app) clusterKEKRotate() *cobra.Command {
 }
 
 func (a *app) showKEK(k client.KEKStatus) error {
-	rest := "nothing waits to be sealed by it"
+	rest := "no secrets await re-encryption"
 	if k.Waiting > 0 {
-		rest = fmt.Sprintf("%d secrets wait to be sealed by it; keep %s until none does", k.Waiting, strings.Join(k.Needed, ", "))
+		rest = fmt.Sprintf("%d secrets await re-encryption; keep %s until it completes", k.Waiting, strings.Join(k.Needed, ", "))
 	}
-	if err := a.say("%s seals; %s", k.Seals, rest); err != nil {
+	if err := a.say("%s is active; %s", k.Seals, rest); err != nil {
 		return err
 	}
 	t := newTable(a.Out, "MEMBER", "KEYS", "DETAIL")

@@ -13,13 +13,13 @@ import (
 
 func (a *app) clusterTransferLeader() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "transfer-leader", Short: "Hand leadership to another voter", Args: exact(),
-		Long: "Hand leadership to another voter, before work on the host of the leader say. Requests that arrive meanwhile wait for\n" +
-			"the new leader, some ten milliseconds; none fails. A member that is stopped hands over by itself.",
+		Use: "transfer-leader", Short: "Transfer leadership to another voter", Args: exactArgs(),
+		Long: "Transfer leadership to another voter, for example before maintenance. Requests wait for the new leader\n" +
+			"(tens of milliseconds) and do not fail. A leader that shuts down transfers leadership automatically.",
 		Example: "  fleetctl cluster transfer-leader --reason 'kernel upgrade'\n  fleetctl cluster transfer-leader --to m2",
 	}
 	in := client.LeaderTransfer{}
-	cmd.Flags().StringVar((*string)(&in.To), "to", "", "the voter that is to lead; default: the one that is furthest")
+	cmd.Flags().StringVar((*string)(&in.To), "to", "", "voter to transfer leadership to (default: the most up-to-date voter)")
 	completeFlag(cmd, "to", a.completeMembers)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		s, err := a.session()
@@ -28,9 +28,9 @@ func (a *app) clusterTransferLeader() *cobra.Command {
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("cluster", "transfer-leader"), in, func(t client.LeaderTransferred) error {
 			if t.From == t.Leader {
-				return a.say("member %s leads already", t.Leader)
+				return a.say("member %s is already the leader", t.Leader)
 			}
-			return a.say("member %s handed over, member %s leads", t.From, t.Leader)
+			return a.say("leadership transferred from %s to %s", t.From, t.Leader)
 		}, client.Unrepeatable())
 	}
 	return cmd
@@ -38,9 +38,9 @@ func (a *app) clusterTransferLeader() *cobra.Command {
 
 func (a *app) clusterMembers() *cobra.Command {
 	return &cobra.Command{
-		Use: "members", Short: "List the members and how each stands", Args: exact(),
-		Long: "List the members, as the answering one sees them, without a leader too. A newcomer is a nonvoter until it is stable and\n" +
-			"has caught up; one with 'nonvoter: true' in its configuration stays one.",
+		Use: "members", Short: "List members and their health", Args: exactArgs(),
+		Long: "List the members as seen by the responding member. This works without a leader. A new member is a\n" +
+			"nonvoter until it is stable and caught up, or permanently if configured with 'nonvoter: true'.",
 		Example: "  fleetctl cluster members\n  fleetctl cluster members -o json --addr 10.0.0.2:8440",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
@@ -79,7 +79,7 @@ func (a *app) showMembers(members []client.MemberStatus) error {
 	}
 	for _, m := range members {
 		if m.Health != nil && !m.Health.Healthy {
-			a.note("%s: %s", m.ID, m.Health.Detail)
+			a.notef("%s: %s", m.ID, m.Health.Detail)
 		}
 	}
 	return nil
@@ -87,13 +87,14 @@ func (a *app) showMembers(members []client.MemberStatus) error {
 
 func (a *app) clusterAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add MEMBER", Short: "Admit a new member: make its token and show what to run", Args: exact("MEMBER"),
-		Long: "Make a one-time token for a new member, and show what to run on its host. It receives the state as a nonvoter and votes\n" +
-			"by itself once it is stable and has caught up. The token alone goes to the standard output.",
-		Example: "  fleetctl cluster add m4 --region eu-west\n  fleetctl cluster add m3   # the successor of a member that was removed",
+		Use: "add MEMBER", Short: "Create a join token and print setup steps for a new member", Args: exactArgs("MEMBER"),
+		Long: "Create a single-use join token for a new member and print the commands to run on its machine. The\n" +
+			"member joins as a nonvoter and is promoted once it is stable and caught up. Only the token is written\n" +
+			"to standard output.",
+		Example: "  fleetctl cluster add m4 --region eu-west\n  fleetctl cluster add m3   # replace a removed member",
 	}
 	ttl := ttlFlag(cmd)
-	region := cmd.Flags().String("region", "", "the region that the member's configuration must name; default: any, or none")
+	region := cmd.Flags().String("region", "", "region that the member must be configured with (default: any or none)")
 	completeFlag(cmd, "region", a.completeRegions)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		id := fleet.MemberID(args[0])
@@ -119,18 +120,18 @@ func (a *app) clusterAdd() *cobra.Command {
 		api := "HOST:8440"
 		for i, m := range members.Items {
 			if m.ID == id {
-				return fleet.NewError(fleet.ErrConflict, "member", "member %s exists: 'fleetctl cluster remove %s' first, if it is gone for good", id, id)
+				return fleet.NewError(fleet.ErrConflict, "member", "member %s already exists: to replace it, run 'fleetctl cluster remove %s' first", id, id)
 			}
-			if i == 0 || m.Leader { // the one that certainly runs
+			if i == 0 || m.Leader { // prefer the leader, which is known to be running
 				api = m.API
 			}
 		}
-		if err := a.joinToken(cmd, client.JoinTokenCreate{Kind: fleet.JoinMember, Region: fleet.RegionName(*region)}, *ttl, "on the host of "+string(id)+", run what follows"); err != nil {
+		if err := a.createJoinToken(cmd, client.JoinTokenCreate{Kind: fleet.JoinMember, Region: fleet.RegionName(*region)}, *ttl, "on the machine of "+string(id)+", run the following"); err != nil {
 			return err
 		}
-		a.note("# with %s, an empty data_dir, and a copy of the key-encryption key at kek_file", settings)
-		a.note("controlplane join --config /etc/edgefleet/controlplane.yaml --address %s --token TOKEN", api)
-		a.note("controlplane run --config /etc/edgefleet/controlplane.yaml")
+		a.notef("# with %s, an empty data_dir, and a copy of the key-encryption key at kek_file", settings)
+		a.notef("controlplane join --config /etc/edgefleet/controlplane.yaml --address %s --token TOKEN", api)
+		a.notef("controlplane run --config /etc/edgefleet/controlplane.yaml")
 		return nil
 	}
 	return cmd

@@ -10,11 +10,11 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// completeTimeout bounds the wait of a person who pressed Tab.
+// completeTimeout limits the API request made for a shell completion.
 const completeTimeout = 2 * time.Second
 
-// words completes one of some fixed words.
-func words[T ~string](ws ...T) cobra.CompletionFunc {
+// completeWords completes from a fixed list.
+func completeWords[T ~string](ws ...T) cobra.CompletionFunc {
 	return func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 		out := make([]string, len(ws))
 		for i, w := range ws {
@@ -24,11 +24,11 @@ func words[T ~string](ws ...T) cobra.CompletionFunc {
 	}
 }
 
-// first completes the first argument, and nothing after it.
-func first(fn cobra.CompletionFunc) cobra.CompletionFunc { return positions(fn) }
+// firstArg applies fn to the first argument only.
+func firstArg(fn cobra.CompletionFunc) cobra.CompletionFunc { return perArg(fn) }
 
-// positions completes each argument with its own function.
-func positions(fns ...cobra.CompletionFunc) cobra.CompletionFunc {
+// perArg completes each positional argument with the corresponding function.
+func perArg(fns ...cobra.CompletionFunc) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, toComplete string) ([]string, cobra.ShellCompDirective) {
 		if len(args) >= len(fns) {
 			return nil, cobra.ShellCompDirectiveNoFileComp
@@ -55,13 +55,13 @@ func (a *app) completeNodes(cmd *cobra.Command, _ []string, _ string) ([]string,
 	return complete(cmd, s, err, func() listing { return listing{path: "/v1/nodes", cursor: "cursor"} }, "id")
 }
 
-// completeRulesets lists the releases of the managed rules.
+// completeRulesets completes managed rules release versions.
 func (a *app) completeRulesets(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 	s, err := a.session()
 	return complete(cmd, s, err, func() listing { return listing{path: "/v1/rulesets"} }, "version")
 }
 
-// completeEdgeRegions lists the regions of nodes.
+// completeEdgeRegions completes node regions.
 func (a *app) completeEdgeRegions(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 	s, err := a.session()
 	return complete(cmd, s, err, func() listing { return listing{path: "/v1/regions"} }, "name")
@@ -77,8 +77,8 @@ func (a *app) completeRules(cmd *cobra.Command, _ []string, _ string) ([]string,
 	return complete(cmd, s, err, func() listing { return listing{path: s.path("rules"), cursor: "cursor"} }, "id")
 }
 
-// completeOf completes names of the tenant's objects at a path, by a field of them.
-func (a *app) completeOf(field string, path ...string) cobra.CompletionFunc {
+// completeField completes the given field of the tenant's objects at path.
+func (a *app) completeField(field string, path ...string) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 		s, err := a.tenantSession(cmd)
 		return complete(cmd, s, err, func() listing { return listing{path: s.path(path...), cursor: "cursor"} }, field)
@@ -90,7 +90,7 @@ func (a *app) completeMembers(cmd *cobra.Command, _ []string, _ string) ([]strin
 	return complete(cmd, s, err, func() listing { return listing{path: "/v1/cluster/members"} }, "id")
 }
 
-// completeRegions lists the regions that members name.
+// completeRegions completes member regions.
 func (a *app) completeRegions(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 	s, err := a.session()
 	names, directive := complete(cmd, s, err, func() listing { return listing{path: "/v1/cluster/members"} }, "region")
@@ -138,7 +138,7 @@ func (a *app) completeTokens(cmd *cobra.Command, _ []string, _ string) ([]string
 	return complete(cmd, s, err, func() listing { return listing{path: path, cursor: "cursor"} }, "id")
 }
 
-// complete lists one field of a list's first page; what goes wrong completes nothing.
+// complete returns one field of each item on the first page of a listing. On error it returns no completions.
 func complete(cmd *cobra.Command, s *session, err error, l func() listing, field string) ([]string, cobra.ShellCompDirective) {
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveError

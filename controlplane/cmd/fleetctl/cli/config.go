@@ -14,12 +14,12 @@ import (
 
 // config is the context file.
 type config struct {
-	// Current is the context that is used unless --context names another.
+	// Current is the context used when --context is not set.
 	Current  string              `yaml:"current,omitempty"`
 	Contexts map[string]settings `yaml:"contexts,omitempty"`
 }
 
-// settings say how to reach the API, and as whom.
+// settings are the API connection parameters and credentials.
 type settings struct {
 	Addr []string `yaml:"addr,omitempty"`
 	// CACert and TokenFile are absolute paths.
@@ -44,7 +44,7 @@ func (a *app) configPath() (string, error) {
 	return filepath.Join(dir, "fleetctl", "config.yaml"), nil
 }
 
-// loadConfig reads the context file; one that does not exist is empty.
+// loadConfig reads the context file. A missing file yields an empty config.
 func (a *app) loadConfig() (config, error) {
 	var c config
 	path, err := a.configPath()
@@ -68,13 +68,14 @@ func (a *app) loadConfig() (config, error) {
 	for name, s := range c.Contexts {
 		if s.Token != "" && info.Mode().Perm()&0o077 != 0 {
 			return c, fleet.NewError(fleet.ErrDenied, "token",
-				"%s holds the token of context %s and others may read it (mode %#o): run 'chmod 600 %s', and revoke the token if the machine is shared", path, name, info.Mode().Perm(), path)
+				"%s contains the token of context %s and is accessible to other users (mode %#o): run 'chmod 600 "+
+					"%s', and revoke the token if the machine is shared", path, name, info.Mode().Perm(), path)
 		}
 	}
 	return c, nil
 }
 
-// saveConfig replaces the context file; whoever reads it sees the old one or the new one.
+// saveConfig atomically replaces the context file.
 func (a *app) saveConfig(c config) error {
 	path, err := a.configPath()
 	if err != nil {
@@ -82,20 +83,20 @@ func (a *app) saveConfig(c config) error {
 	}
 	b, err := yaml.Marshal(c)
 	if err != nil {
-		return fmt.Errorf("encode the context file: %w", err)
+		return fmt.Errorf("encode context file: %w", err)
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return fmt.Errorf("write the context file: %w", err)
+		return fmt.Errorf("write context file: %w", err)
 	}
 	if err := replaceFile(path, func(f *os.File) error { _, err := f.Write(b); return err }); err != nil {
-		return fmt.Errorf("write the context file: %w", err)
+		return fmt.Errorf("write context file: %w", err)
 	}
 	return nil
 }
 
-// replaceFile writes a file with mode 0600 in one step: it is complete or as it was before.
+// replaceFile atomically writes a file with mode 0600.
 func replaceFile(path string, fill func(*os.File) error) error {
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*") // made with mode 0600
+	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*") // created with mode 0600
 	if err != nil {
 		return err
 	}

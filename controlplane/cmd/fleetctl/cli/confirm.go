@@ -10,30 +10,31 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// confirm asks for the typed name of what will be destroyed. Without a terminal it refuses to ask.
-func (a *app) confirm(cmd *cobra.Command, yes bool, what, name string) error {
-	return a.ask(cmd, yes, what+" "+clean(name)+" cannot be undone", name)
+// confirm requires the user to type the name of the object to be destroyed. Without a terminal it fails unless yes is
+// set.
+func (a *app) confirm(cmd *cobra.Command, yes bool, action, name string) error {
+	return a.prompt(cmd, yes, action+" "+clean(name)+" cannot be undone", name)
 }
 
-// confirmRules asks before many rules of a tenant change at one time.
+// confirmRules prompts before a bulk change to a tenant's rules.
 func (a *app) confirmRules(cmd *cobra.Command, yes bool, tenant fleet.TenantID) error {
-	return a.ask(cmd, yes, "this may delete rules of tenant "+clean(string(tenant))+" ('fleetctl ruleset restore' brings them back; --dry-run says which)", string(tenant))
+	return a.prompt(cmd, yes, "this may delete rules of tenant "+clean(string(tenant))+" (preview with --dry-run; undo with 'fleetctl ruleset restore')", string(tenant))
 }
 
-func (a *app) ask(cmd *cobra.Command, yes bool, what, name string) error {
+func (a *app) prompt(cmd *cobra.Command, yes bool, warning, name string) error {
 	if yes {
 		return nil
 	}
 	if !isTerminal(a.In) {
-		return usagef(cmd, "%s, and there is no terminal to ask on: say --yes", what)
+		return usagef(cmd, "%s, and there is no terminal for confirmation: use --yes", warning)
 	}
 	screen := a.Err
 	if tty, ok := a.In.(io.Writer); ok && !isTerminal(a.Err) {
-		screen = tty // the error stream is in a file, where nobody would read a question
+		screen = tty // stderr is redirected, so the prompt would not be seen there
 	}
-	_, _ = fmt.Fprintf(screen, "%s. Type %s to go on: ", what, clean(name))
+	_, _ = fmt.Fprintf(screen, "%s. Type %s to continue: ", warning, clean(name))
 	typed := make(chan string, 1)
-	// A read of a terminal cannot be cancelled; on an interrupt it ends with the program.
+	// A terminal read cannot be canceled. After an interrupt, this goroutine ends with the process.
 	go func() {
 		lines := bufio.NewScanner(a.In)
 		lines.Scan()
@@ -43,9 +44,9 @@ func (a *app) ask(cmd *cobra.Command, yes bool, what, name string) error {
 	case <-cmd.Context().Done():
 		_, _ = fmt.Fprintln(screen)
 		return cmd.Context().Err()
-	case answer := <-typed:
-		if answer != name {
-			return fleet.NewError(fleet.ErrInvalid, "", "%q is not %q: nothing was changed", answer, name)
+	case input := <-typed:
+		if input != name {
+			return fleet.NewError(fleet.ErrInvalid, "", "%q does not match %q: nothing was changed", input, name)
 		}
 		return nil
 	}
@@ -53,5 +54,5 @@ func (a *app) ask(cmd *cobra.Command, yes bool, what, name string) error {
 
 // yesFlag adds --yes.
 func yesFlag(cmd *cobra.Command) *bool {
-	return cmd.Flags().Bool("yes", false, "do not ask")
+	return cmd.Flags().Bool("yes", false, "skip the confirmation prompt")
 }

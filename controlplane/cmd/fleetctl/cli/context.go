@@ -10,17 +10,16 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-const contextLong = `A context is a named set of settings: addresses, CA certificate, token and tenant.
-
-The context file is $FLEETCTL_CONFIG, else ~/.config/fleetctl/config.yaml. It is written with mode 0600, and refused
-when it holds a token that others on the machine may read.`
+const contextLong = "A context is a named set of connection settings: addresses, CA certificate, token and tenant.\n\n" +
+	"Contexts are stored in $FLEETCTL_CONFIG (default ~/.config/fleetctl/config.yaml) with mode 0600.\n" +
+	"The file is rejected if it contains a token and other users can access it."
 
 func (a *app) contextCommand() *cobra.Command {
-	return group("context", "Named settings for several fleets", contextLong, a.contextList(), a.contextUse(), a.contextSet(), a.contextDelete(), a.contextShow())
+	return commandGroup("context", "Manage connection contexts", contextLong, a.contextList(), a.contextUse(), a.contextSet(), a.contextDelete(), a.contextShow())
 }
 
-// tokenShown says whose token a context has, never the token.
-func (s settings) tokenShown() string {
+// redactedToken identifies the context's token without revealing its secret.
+func (s settings) redactedToken() string {
 	switch parts := strings.Split(s.Token, "."); {
 	case s.TokenFile != "":
 		return "from " + s.TokenFile
@@ -34,7 +33,7 @@ func (s settings) tokenShown() string {
 
 func (a *app) contextList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the contexts", Example: "  fleetctl context list", Args: exact(),
+		Use: "list", Short: "List contexts", Example: "  fleetctl context list", Args: exactArgs(),
 		RunE: func(*cobra.Command, []string) error {
 			c, err := a.loadConfig()
 			if err != nil {
@@ -50,7 +49,7 @@ func (a *app) contextList() *cobra.Command {
 					current = "*"
 				}
 				s := c.Contexts[name]
-				t.row(current, name, strings.Join(s.Addr, ","), s.Tenant, s.tokenShown())
+				t.row(current, name, strings.Join(s.Addr, ","), s.Tenant, s.redactedToken())
 			}
 			return t.flush()
 		},
@@ -59,37 +58,37 @@ func (a *app) contextList() *cobra.Command {
 
 func (a *app) contextUse() *cobra.Command {
 	return &cobra.Command{
-		Use: "use NAME", Short: "Make a context the current one", Example: "  fleetctl context use production", Args: exact("NAME"),
-		ValidArgsFunction: first(a.completeContexts),
+		Use: "use NAME", Short: "Switch the current context", Example: "  fleetctl context use production", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeContexts),
 		RunE: func(_ *cobra.Command, args []string) error {
-			return a.changeConfig(args[0], func(c *config) { c.Current = args[0] }, "the current context is %s now")
+			return a.changeConfig(args[0], func(c *config) { c.Current = args[0] }, "switched to context %s")
 		},
 	}
 }
 
 func (a *app) contextDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete NAME", Short: "Forget a context", Example: "  fleetctl context delete old", Args: exact("NAME"),
-		ValidArgsFunction: first(a.completeContexts),
+		Use: "delete NAME", Short: "Delete a context", Example: "  fleetctl context delete old", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeContexts),
 		RunE: func(_ *cobra.Command, args []string) error {
 			return a.changeConfig(args[0], func(c *config) {
 				delete(c.Contexts, args[0])
 				if c.Current == args[0] {
 					c.Current = ""
 				}
-			}, "context %s is deleted; its token is still valid: 'fleetctl token revoke' ends it")
+			}, "context %s deleted; its token remains valid until 'fleetctl token revoke'")
 		},
 	}
 }
 
-// changeConfig changes a context that exists.
+// changeConfig applies change to the context file. The named context must exist.
 func (a *app) changeConfig(name string, change func(*config), done string) error {
 	c, err := a.loadConfig()
 	if err != nil {
 		return err
 	}
 	if _, ok := c.Contexts[name]; !ok {
-		return fleet.NewError(fleet.ErrNotFound, "context", "there is no context %q: see 'fleetctl context list'", name)
+		return fleet.NewError(fleet.ErrNotFound, "context", "context %q not found: see 'fleetctl context list'", name)
 	}
 	change(&c)
 	if err := a.saveConfig(c); err != nil {
@@ -100,10 +99,10 @@ func (a *app) changeConfig(name string, change func(*config), done string) error
 
 func (a *app) contextSet() *cobra.Command {
 	return &cobra.Command{
-		Use: "set NAME", Short: "Make or change a context from the global flags",
-		Long:    "Make or change a context: the global flags that are given are saved, the others stay as they are. The first context becomes the current one.",
+		Use: "set NAME", Short: "Create or update a context from the global flags",
+		Long:    "Create or update a context. Only the global flags that you specify are changed. The first context\nbecomes the current context.",
 		Example: "  fleetctl context set production --addr 10.0.0.1:8440,10.0.0.2:8440 --cacert api-ca.crt --token-file token",
-		Args:    exact("NAME"), ValidArgsFunction: first(a.completeContexts),
+		Args:    exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeContexts),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := args[0]
 			if err := fleet.ValidateID("context", name); err != nil {
@@ -114,7 +113,7 @@ func (a *app) contextSet() *cobra.Command {
 				return err
 			}
 			if len(given.Addr) == 0 && given.Token+given.TokenFile+given.CACert+string(given.Tenant) == "" {
-				return usagef(cmd, "nothing to save: give --addr, --cacert, --token, --token-file or --tenant")
+				return usagef(cmd, "nothing to save: specify --addr, --cacert, --token, --token-file or --tenant")
 			}
 			c, err := a.loadConfig()
 			if err != nil {
@@ -130,15 +129,15 @@ func (a *app) contextSet() *cobra.Command {
 			if err := a.saveConfig(c); err != nil {
 				return err
 			}
-			return a.say("context %s is saved", name)
+			return a.say("context %s saved", name)
 		},
 	}
 }
 
 func (a *app) contextShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show [NAME]", Short: "Show a context, by default the current one", Example: "  fleetctl context show", Args: atMost("NAME"),
-		ValidArgsFunction: first(a.completeContexts),
+		Use: "show [NAME]", Short: "Show a context (default: the current context)", Example: "  fleetctl context show", Args: maxArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeContexts),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := a.loadConfig()
 			if err != nil {
@@ -149,20 +148,20 @@ func (a *app) contextShow() *cobra.Command {
 				name = args[0]
 			}
 			if name == "" {
-				return usagef(cmd, "there is no current context: name one, or choose it with 'fleetctl context use'")
+				return usagef(cmd, "no current context: specify a name or run 'fleetctl context use'")
 			}
 			s, ok := c.Contexts[name]
 			if !ok {
-				return fleet.NewError(fleet.ErrNotFound, "context", "there is no context %q: see 'fleetctl context list'", name)
+				return fleet.NewError(fleet.ErrNotFound, "context", "context %q not found: see 'fleetctl context list'", name)
 			}
 			if a.json() {
-				return a.printValue(map[string]any{"name": name, "addr": s.Addr, "cacert": s.CACert, "token": s.tokenShown(), "tenant": s.Tenant})
+				return a.printValue(map[string]any{"name": name, "addr": s.Addr, "cacert": s.CACert, "token": s.redactedToken(), "tenant": s.Tenant})
 			}
 			t := newTable(a.Out)
 			t.row("name", name)
 			t.row("addr", strings.Join(s.Addr, ","))
 			t.row("cacert", s.CACert)
-			t.row("token", s.tokenShown())
+			t.row("token", s.redactedToken())
 			t.row("tenant", s.Tenant)
 			return t.flush()
 		},

@@ -10,13 +10,14 @@ import (
 )
 
 func (a *app) dnsCommand() *cobra.Command {
-	return group("dns", "The edge zone and its name servers", "", group("zone", "The edge zone", "", a.zoneShow(), a.zoneCheck()))
+	return commandGroup("dns", "Inspect the edge DNS zone and its name servers", "", commandGroup("zone", "Inspect the edge zone", "", a.zoneShow(), a.zoneCheck()))
 }
 
 func (a *app) zoneShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show", Short: "Show the zone, its serial, name servers, secondaries, and which nodes are in it", Args: exact(),
-		Long:    "Show the zone as the leader serves it, or without one the member that answers: serial, name servers, secondaries, and which nodes are in DNS and which are not, and why.",
+		Use: "show", Short: "Show the zone, its name servers and its published nodes", Args: exactArgs(),
+		Long: "Show the zone's serial, name servers and secondaries, the nodes in DNS, and why other nodes are\n" +
+			"withdrawn. The data comes from the leader, or from the responding member if there is no leader.",
 		Example: "  fleetctl dns zone show\n  fleetctl dns zone show -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
@@ -33,7 +34,7 @@ func (a *app) showZone(z client.Zone) error {
 	t.row("zone", z.Zone)
 	t.row("serial", z.Serial)
 	t.row("member", z.Member)
-	t.row("names of hosts", z.Labels)
+	t.row("host labels", z.Labels)
 	for _, ns := range z.NameServers {
 		t.row("name server", strings.TrimSpace(string(ns.Name)+" "+ns.Address))
 	}
@@ -52,12 +53,12 @@ func (a *app) showZone(z client.Zone) error {
 	if err := a.say(""); err != nil {
 		return err
 	}
-	t = newTable(a.Out, "SET", "NODE", "DNS", "SINCE", "BACK")
+	t = newTable(a.Out, "SET", "NODE", "DNS", "SINCE", "RETURNS")
 	for _, s := range z.Sets {
 		for _, n := range s.Nodes {
 			in := "in"
 			if s.Panic != nil {
-				in = "in, held"
+				in = "in, frozen"
 			}
 			t.row(s.Key, n, in, "", "")
 		}
@@ -74,7 +75,7 @@ func (a *app) showZone(z client.Zone) error {
 	}
 	for _, s := range z.Sets {
 		if s.Panic != nil {
-			if err := a.say("\n%s is held since %s: only %d of %d nodes are healthy, so nobody is withdrawn", s.Key, a.age(s.Panic.Since), s.Panic.Healthy, s.Panic.Expected); err != nil {
+			if err := a.say("\n%s was frozen %s: only %d of %d nodes are healthy, so no node is withdrawn", s.Key, a.age(s.Panic.Since), s.Panic.Healthy, s.Panic.Expected); err != nil {
 				return err
 			}
 		}
@@ -89,13 +90,14 @@ func (a *app) zonePeer(p client.ZonePeer) string {
 	case p.At.IsZero():
 		return p.Address + ": not reached yet"
 	}
-	return p.Address + ": has been told " + a.age(p.At)
+	return p.Address + ": notified " + a.age(p.At)
 }
 
 func (a *app) zoneCheck() *cobra.Command {
 	return &cobra.Command{
-		Use: "check", Short: "Ask every name server for the zone and compare serials; exit 1 if one fails", Args: exact(),
-		Long:    "Ask every member and every secondary for the zone, by UDP and TCP, from the answering member: whether each answers with authority, how far its serial is behind, whether it names the same name servers, and whether the parent zone delegates to them.",
+		Use: "check", Short: "Query all name servers and compare serials; exit 1 on failure", Args: exactArgs(),
+		Long: "Query every member and secondary over UDP and TCP from the responding member. Checks that each answer\n" +
+			"is authoritative, that serials and NS records agree, and that the parent zone delegates to them.",
 		Example: "  fleetctl dns zone check",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()

@@ -12,10 +12,10 @@ import (
 
 func (a *app) hostEndpoints() *cobra.Command {
 	return &cobra.Command{
-		Use: "endpoints HOST", Short: "Show how an application is used", Args: exact("HOST"), ValidArgsFunction: first(a.completeHosts),
-		Long: `Show what nodes counted of a host's endpoints: paths, with * for what differs, and parameters with the kind of their values
-(numbers, words, texts). This is all that leaves a node of requests in which nothing was found; what fewer than three clients
-sent is not in it.`,
+		Use: "endpoints HOST", Short: "Show a host's observed endpoints and parameters", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
+		Long: "Show the endpoint statistics that nodes collected for a host: paths, with * for variable segments, and\n" +
+			"parameters with their value type (numbers, words or texts). No other data about benign requests leaves\n" +
+			"a node. Anything sent by fewer than three clients is omitted.",
 		Example: "  fleetctl host endpoints shop.example.com",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
@@ -24,7 +24,7 @@ sent is not in it.`,
 			}
 			return get(cmd.Context(), a, s, s.path("hosts", args[0], "endpoints"), func(l client.EndpointList) error {
 				if len(l.Items) == 0 {
-					return a.say("no endpoints are known yet: nodes tell of one when three clients have used it")
+					return a.say("no endpoints observed yet: nodes report an endpoint after three clients have used it")
 				}
 				t := newTable(a.Out, "METHOD", "PATH", "REQUESTS", "PARAMETERS")
 				for _, e := range l.Items {
@@ -40,7 +40,7 @@ sent is not in it.`,
 	}
 }
 
-// kindText is the kind that holds all values of a parameter.
+// kindText returns the narrowest value type that covers all observed values of a parameter.
 func kindText(p fleet.ParameterUsage) string {
 	switch {
 	case p.Texts > 0:

@@ -16,7 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// usageError is a command line that makes no sense: exit code 2 and a pointer to the help.
+// usageError is an invalid command line. It exits with code 2 and refers to the command's help.
 type usageError struct{ message, command string }
 
 func (e *usageError) Error() string { return e.message + "; see '" + e.command + " --help'" }
@@ -25,9 +25,9 @@ func usagef(cmd *cobra.Command, format string, args ...any) error {
 	return &usageError{fmt.Sprintf(format, args...), cmd.CommandPath()}
 }
 
-// exitCode ends the program without another word: what was printed says why.
+// exitCode exits with the given code without printing an error, because the output already explains the failure.
 //
-//nolint:errname // it is a code, and an error so that it comes back through cobra
+//nolint:errname // an exit code that implements error only to pass through cobra
 type exitCode int
 
 func (e exitCode) Error() string { return "exit " + strconv.Itoa(int(e)) }
@@ -57,11 +57,11 @@ func (a *app) finish(ctx context.Context, err error) int {
 	return kind.Exit
 }
 
-// printError writes one line, or the problem as JSON. What stderr does with it is not looked at: there is nowhere to say so.
+// printError writes the problem to stderr as one line or as JSON. Write errors are ignored.
 func (a *app) printError(p *client.Problem) {
 	if a.flags.output == "json" {
 		b, err := json.Marshal(p)
-		if p.Status == 0 { // it was found here, so there is no status
+		if p.Status == 0 { // a local error has no HTTP status
 			b, err = json.Marshal(localProblem{p.Title, p.Detail, p.Kind, p.Field})
 		}
 		if err == nil {
@@ -79,7 +79,7 @@ func (a *app) printError(p *client.Problem) {
 	_, _ = fmt.Fprintln(a.Err, line)
 }
 
-// localProblem is a problem that no API answered.
+// localProblem is the JSON form of an error that did not come from the API.
 type localProblem struct {
 	Title  string `json:"title"`
 	Detail string `json:"detail"`
@@ -87,8 +87,8 @@ type localProblem struct {
 	Field  string `json:"field,omitempty"`
 }
 
-// note tells a person something that is not the answer.
-func (a *app) note(format string, args ...any) {
+// notef writes an informational line to stderr.
+func (a *app) notef(format string, args ...any) {
 	_, _ = fmt.Fprintln(a.Err, clean(fmt.Sprintf(format, args...)))
 }
 
@@ -101,7 +101,7 @@ func flagError(cmd *cobra.Command, err error) error {
 	collect := func(f *pflag.Flag) { known = append(known, f.Name) }
 	cmd.Flags().VisitAll(collect)
 	cmd.InheritedFlags().VisitAll(collect)
-	if c := closest(unknown.GetSpecifiedName(), known); c != "" {
+	if c := closestMatch(unknown.GetSpecifiedName(), known); c != "" {
 		return usagef(cmd, "%v (did you mean --%s?)", err, c)
 	}
 	return usagef(cmd, "%v", err)
@@ -111,14 +111,14 @@ func unknownCommand(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
-	known := names(cmd)
-	if c := closest(args[0], known); c != "" {
+	known := subcommandNames(cmd)
+	if c := closestMatch(args[0], known); c != "" {
 		return usagef(cmd, "unknown command %q (did you mean '%s %s'?)", args[0], cmd.CommandPath(), c)
 	}
 	return usagef(cmd, "unknown command %q: use one of %s", args[0], list(known))
 }
 
-func names(cmd *cobra.Command) []string {
+func subcommandNames(cmd *cobra.Command) []string {
 	var out []string
 	for _, c := range cmd.Commands() {
 		if c.IsAvailableCommand() {
@@ -128,21 +128,21 @@ func names(cmd *cobra.Command) []string {
 	return out
 }
 
-// exact wants one argument for each of the given names.
-func exact(names ...string) cobra.PositionalArgs { return atLeast(len(names), names...) }
+// exactArgs requires one argument per name.
+func exactArgs(names ...string) cobra.PositionalArgs { return minArgs(len(names), names...) }
 
-// atLeast wants the first n of the given names, and no more arguments than these.
-func atLeast(n int, names ...string) cobra.PositionalArgs {
+// minArgs requires at least n arguments and allows at most one per name.
+func minArgs(n int, names ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < n {
-			return usagef(cmd, "%s is missing: %s %s", names[len(args)], cmd.CommandPath(), strings.Join(names, " "))
+			return usagef(cmd, "missing argument %s: %s %s", names[len(args)], cmd.CommandPath(), strings.Join(names, " "))
 		}
-		return atMost(names...)(cmd, args)
+		return maxArgs(names...)(cmd, args)
 	}
 }
 
-// atMost wants no more arguments than the given names.
-func atMost(names ...string) cobra.PositionalArgs {
+// maxArgs allows at most one argument per name.
+func maxArgs(names ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) > len(names) {
 			return usagef(cmd, "unexpected argument %q", args[len(names)])
@@ -151,19 +151,19 @@ func atMost(names ...string) cobra.PositionalArgs {
 	}
 }
 
-// closest is the candidate that word is most likely a misspelling of; empty if none is near.
-func closest(word string, candidates []string) string {
-	best, least := "", max(2, len(word)/3)+1
+// closestMatch returns the candidate nearest to word by edit distance, or "" if none is close.
+func closestMatch(word string, candidates []string) string {
+	best, bestDistance := "", max(2, len(word)/3)+1
 	for _, c := range slices.Sorted(slices.Values(candidates)) {
-		if d := distance(word, c); d < least {
-			best, least = c, d
+		if d := editDistance(word, c); d < bestDistance {
+			best, bestDistance = c, d
 		}
 	}
 	return best
 }
 
-// distance is the Levenshtein distance.
-func distance(a, b string) int {
+// editDistance returns the Levenshtein distance between a and b.
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j

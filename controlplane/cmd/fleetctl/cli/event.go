@@ -15,25 +15,25 @@ import (
 )
 
 func (a *app) eventCommand() *cobra.Command {
-	return group("event", "Attack events", "", a.eventList(), a.eventShow(), a.eventTail(), a.eventQuery(), a.eventExport(), a.eventMark(), a.eventLedger())
+	return commandGroup("event", "View and export attack events", "", a.eventList(), a.eventShow(), a.eventTail(), a.eventQuery(), a.eventExport(), a.eventMark(), a.eventLedger())
 }
 
 func (a *app) eventList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List attack events, newest first", Args: exact(),
+		Use: "list", Short: "List attack events, newest first", Args: exactArgs(),
 		Example: "  fleetctl event list --since 1h --status blocked\n  fleetctl event list --host shop.example.com --type sqli --all -o json",
 	}
 	f := cmd.Flags()
-	host := f.String("host", "", "only this host")
-	kind := f.String("type", "", "only this attack type")
-	status := f.String("status", "", "blocked or monitored")
-	attack := f.String("attack", "", "only hits of this attack")
-	since := f.String("since", "", "not before: a time ago such as 1h or 7d, or a time such as 2026-11-21T14:00:00Z")
-	limit := f.Int("limit", 50, "how many at most")
-	all := f.Bool("all", false, "all of them")
+	host := f.String("host", "", "filter by host")
+	kind := f.String("type", "", "filter by attack type")
+	status := f.String("status", "", "filter by status: blocked or monitored")
+	attack := f.String("attack", "", "filter by attack ID")
+	since := f.String("since", "", "start time, relative (1h, 7d) or absolute (2026-11-21T14:00:00Z)")
+	limit := f.Int("limit", 50, "maximum number of results")
+	all := f.Bool("all", false, "list all results")
 	completeFlag(cmd, "host", a.completeHosts)
-	completeFlag(cmd, "type", words(fleet.AttackTypes...))
-	completeFlag(cmd, "status", words(fleet.Blocked, fleet.Monitored))
+	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
+	completeFlag(cmd, "status", completeWords(fleet.Blocked, fleet.Monitored))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		q := url.Values{}
 		for name, v := range map[string]string{"host": *host, "type": *kind, "status": *status, "attack": *attack} {
@@ -44,7 +44,7 @@ func (a *app) eventList() *cobra.Command {
 		if err := a.setTime(cmd, q, "since", *since); err != nil {
 			return err
 		}
-		n, err := limitOf(cmd, *limit, *all)
+		n, err := resolveLimit(cmd, *limit, *all)
 		if err != nil {
 			return err
 		}
@@ -61,7 +61,7 @@ func (a *app) eventList() *cobra.Command {
 	return cmd
 }
 
-// setTime sets a parameter to the time that a flag gives; an empty one is not set.
+// setTime parses text and sets it as the query parameter name. It does nothing if text is empty.
 func (a *app) setTime(cmd *cobra.Command, q url.Values, name, text string) error {
 	if text == "" {
 		return nil
@@ -73,20 +73,20 @@ func (a *app) setTime(cmd *cobra.Command, q url.Values, name, text string) error
 	return err
 }
 
-// limitOf is how many items --limit and --all ask for; 0 means all.
-func limitOf(cmd *cobra.Command, limit int, all bool) (int, error) {
+// resolveLimit returns the item limit selected by --limit and --all. Zero means no limit.
+func resolveLimit(cmd *cobra.Command, limit int, all bool) (int, error) {
 	switch {
 	case all && cmd.Flags().Changed("limit"):
-		return 0, usagef(cmd, "give --limit or --all, not both")
+		return 0, usagef(cmd, "--limit and --all are mutually exclusive")
 	case all:
 		return 0, nil
 	case limit < 1:
-		return 0, usagef(cmd, "--limit %d is no number of items: give 1 and up, or --all", limit)
+		return 0, usagef(cmd, "invalid --limit %d: use a positive number or --all", limit)
 	}
 	return limit, nil
 }
 
-// parseTime reads a time, or how long ago it was; days are understood too.
+// parseTime parses an RFC 3339 time or a duration before now, such as "1h" or "7d".
 func (a *app) parseTime(cmd *cobra.Command, text string) (time.Time, error) {
 	if t, err := time.Parse(time.RFC3339, text); err == nil {
 		return t, nil
@@ -98,7 +98,7 @@ func (a *app) parseTime(cmd *cobra.Command, text string) (time.Time, error) {
 		d = time.Duration(n) * 24 * time.Hour
 	}
 	if err != nil || d < 0 {
-		return time.Time{}, usagef(cmd, "%q is neither a time ago such as 1h or 7d nor a time such as 2026-11-21T14:00:00Z", text)
+		return time.Time{}, usagef(cmd, "invalid time %q: use a duration such as 1h or 7d, or a timestamp such as 2026-11-21T14:00:00Z", text)
 	}
 	return a.Now().Add(-d), nil
 }
@@ -113,7 +113,7 @@ func ruleIDs(e fleet.Event) string {
 
 func (a *app) eventShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show EVENT", Short: "Show an attack event", Example: "  fleetctl event show n1:0123456789abcdef:17", Args: exact("EVENT"),
+		Use: "show EVENT", Short: "Show an attack event", Example: "  fleetctl event show n1:0123456789abcdef:17", Args: exactArgs("EVENT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if _, _, _, err := fleet.ParseEventID(fleet.EventID(args[0])); err != nil {
 				return err
@@ -139,7 +139,7 @@ func (a *app) showEvent(e fleet.Event) error {
 	}
 	t.row("attack type", e.Type)
 	t.row("status", string(e.Status)+" in mode "+string(e.Mode))
-	t.row("answered", e.ResponseStatus)
+	t.row("response status", e.ResponseStatus)
 	t.row("point", e.Point)
 	t.row("parameter", e.Parameter)
 	for _, p := range e.Payloads {
@@ -147,7 +147,7 @@ func (a *app) showEvent(e fleet.Event) error {
 	}
 	for _, r := range e.Rules {
 		message := r.Message
-		if message == "rule "+r.ID { // one of the tenant's without a comment
+		if message == "rule "+r.ID { // default message of a tenant rule without a comment
 			message = ""
 		}
 		t.row("rule", strings.TrimSpace(r.ID+" "+r.Severity+" "+message))
@@ -157,15 +157,15 @@ func (a *app) showEvent(e fleet.Event) error {
 	t.row("node", string(e.NodeID)+" in region "+string(e.Region)+", version "+e.Software)
 	t.row("ruleset", "generation "+strconv.FormatUint(e.Ruleset.Generation, 10))
 	if e.SampledCount > 0 {
-		t.row("stands for", fmt.Sprintf("%d more identical hits, which were only counted", e.SampledCount))
+		t.row("sampled", fmt.Sprintf("%d more identical hits were counted but not stored", e.SampledCount))
 	}
 	for _, reason := range slices.Sorted(maps.Keys(e.Dropped)) {
-		t.row("lost before", fmt.Sprintf("%d hits of the tenant (%s); see 'fleetctl event ledger'", e.Dropped[reason], reason))
+		t.row("dropped before", fmt.Sprintf("%d hits of the tenant (%s); see 'fleetctl event ledger'", e.Dropped[reason], reason))
 	}
 	t.row("request id", e.RequestID)
 	t.row("trace id", e.TraceID)
-	if _, err := fixable(e); err == nil {
-		t.row("harmless?", "fleetctl event mark-fp "+string(e.ID))
+	if _, err := falsePositivePoint(e); err == nil {
+		t.row("false positive?", "fleetctl event mark-fp "+string(e.ID))
 	}
 	return t.flush()
 }

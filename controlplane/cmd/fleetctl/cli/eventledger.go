@@ -10,21 +10,22 @@ import (
 
 func (a *app) eventLedger() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "ledger", Short: "Show where every detected hit is, and whether the account balances", Args: exact(),
-		Long: "Show where every detected hit is, by tenant and node: DETECTED = STORED + SAMPLED + SPOOLED + DROPPED + MISSING. Sampled ones were only\n" +
-			"counted, with an identical event; spooled ones are on their way. The account balances when nothing is missing; it says what to do\n" +
-			"if something is. Without a tenant, for operators, those of all.",
+		Use: "ledger", Short: "Account for every detected hit", Args: exactArgs(),
+		Long: "Account for every detected hit by tenant and node:\n\n" +
+			"  DETECTED = STORED + SAMPLED + SPOOLED + DROPPED + MISSING\n\n" +
+			"Sampled hits were counted with an identical event. Spooled hits await delivery. If hits are missing,\n" +
+			"the ACCOUNT column suggests a next step. Operators who omit --tenant see all tenants.",
 		Example: "  fleetctl event ledger\n  fleetctl event ledger --node n1 --since 24h\n  fleetctl event ledger -o json",
 	}
-	node := cmd.Flags().String("node", "", "only this node")
+	node := cmd.Flags().String("node", "", "filter by node")
 	times := a.timeFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		q := url.Values{}
-		set(q, "node", *node)
+		setIfNotEmpty(q, "node", *node)
 		if err := times(q); err != nil {
 			return err
 		}
-		s, err := a.ownOrAll(cmd, q)
+		s, err := a.optionalTenantSession(cmd, q)
 		if err != nil {
 			return err
 		}
@@ -40,8 +41,9 @@ func (a *app) eventLedger() *cobra.Command {
 	return cmd
 }
 
-// ownOrAll is for lists of which a tenant sees its own and an operator, who names no tenant, those of all.
-func (a *app) ownOrAll(cmd *cobra.Command, q url.Values) (*session, error) {
+// optionalTenantSession returns a session for listings that span tenants. It adds a tenant filter to q unless the
+// caller is an operator who selected no tenant.
+func (a *app) optionalTenantSession(cmd *cobra.Command, q url.Values) (*session, error) {
 	vendor, err := a.operatorWithoutTenant(cmd)
 	if err != nil {
 		return nil, err

@@ -14,16 +14,17 @@ import (
 
 func (a *app) eventMark() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "mark-fp EVENT", Short: "Have requests like that of an event not count any more", Args: exact("EVENT"),
-		Long: "Mark an event as a false positive: a rule is added by which its attack type does not count any more at the same point of the same\n" +
-			"path and host, until it expires; where the event names no point, on the whole path. It is said which share of the last week's hits the rule would have taken out; --dry-run says only that.\n" +
-			"A masked path segment (*) matches any segment.",
+		Use: "mark-fp EVENT", Short: "Mark an event as a false positive", Args: exactArgs("EVENT"),
+		Long: "Add an expiring rule that ignores the event's attack type at the same host, path and point. If the\n" +
+			"event has no point, the rule covers the whole path. A masked path segment (*) matches any segment.\n\n" +
+			"The output shows the share of last week's hits that the rule would have suppressed. Use --dry-run to\n" +
+			"see that without adding the rule.",
 		Example: "  fleetctl event mark-fp n1:0123456789abcdef:17 --dry-run\n  fleetctl event mark-fp n1:0123456789abcdef:17 --comment 'ticket 7' --expires 90d",
 	}
 	f := cmd.Flags()
-	expires := f.String("expires", "30d", "when the rule ends: a time such as 12h or 30d, or a time such as 2026-12-24T00:00:00Z")
-	comment := f.String("comment", "", "why, for whoever reads the rule later")
-	dry := f.Bool("dry-run", false, "say what the rule would take out, and add nothing")
+	expires := f.String("expires", "30d", "rule expiry, relative (12h, 30d) or absolute (2026-12-24T00:00:00Z)")
+	comment := f.String("comment", "", "comment to store with the rule")
+	dry := f.Bool("dry-run", false, "show the rule's impact without adding it")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if _, _, _, err := fleet.ParseEventID(fleet.EventID(args[0])); err != nil {
 			return err
@@ -40,7 +41,7 @@ func (a *app) eventMark() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		point, err := fixable(e)
+		point, err := falsePositivePoint(e)
 		if err != nil {
 			return err
 		}
@@ -48,7 +49,8 @@ func (a *app) eventMark() *cobra.Command {
 			Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{e.Type}, Point: point, ExpiresAt: end, Comment: *comment,
 			Conditions: []fleet.RuleCondition{
 				{Type: fleet.MatchEqual, Point: "host", Value: string(e.Host)},
-				{Type: fleet.MatchEqual, Point: "uri", Value: request.Locate(e.Path).Readings[0]}, // conditions see it decoded
+				// conditions match the decoded path
+				{Type: fleet.MatchEqual, Point: "uri", Value: request.Locate(e.Path).Readings[0]},
 			},
 		}
 		if spec.Comment == "" {
@@ -62,22 +64,23 @@ func (a *app) eventMark() *cobra.Command {
 	return cmd
 }
 
-// fixable is the point at which what led to e was found. Where no finding in the request did, it says what to do instead.
-func fixable(e fleet.Event) (fleet.Point, error) {
-	switch e.Type { //nolint:exhaustive // all others are found in requests
+// falsePositivePoint returns the request point that triggered e. If no rule can be derived from e, the error suggests
+// an alternative.
+func falsePositivePoint(e fleet.Event) (fleet.Point, error) {
+	switch e.Type { //nolint:exhaustive // all other types come from request inspection
 	case fleet.AttackRateLimit:
-		return nil, fleet.Invalid("event", "%s came faster than rule %s allows, and nothing was found in it: see 'fleetctl ratelimit list'", e.ID, ruleIDs(e))
+		return nil, fleet.Invalid("event", "%s exceeded rate limit %s and is not a detection: see 'fleetctl ratelimit list'", e.ID, ruleIDs(e))
 	case fleet.AttackBlockedSource:
-		return nil, fleet.Invalid("event", "%s was stopped for its address %s, and nothing was found in it: see 'fleetctl iplist check %s'", e.ID, e.ClientIP, e.ClientIP)
+		return nil, fleet.Invalid("event", "%s was blocked by its address %s and is not a detection: see 'fleetctl iplist check %s'", e.ID, e.ClientIP, e.ClientIP)
 	case fleet.AttackVPatch:
-		return nil, fleet.Invalid("event", "%s was stopped by the virtual patch %s, which stops requests whatever else does not count: narrow or delete it, see 'fleetctl vpatch list'", e.ID, ruleIDs(e))
+		return nil, fleet.Invalid("event", "%s was blocked by virtual patch %s, which exclusions do not affect: narrow or delete it, see 'fleetctl vpatch list'", e.ID, ruleIDs(e))
 	}
 	if strings.Contains(e.Point, mask.Hidden) || strings.HasPrefix(e.Path, mask.Hidden) {
 		return nil, fleet.Invalid("event", "the path or parameter name of %s is masked, so no rule can be derived from it: add the rule with 'fleetctl rule add'", e.ID)
 	}
 	point := request.PointOf(e.Point, e.Parameter)
 	if point == nil && e.Point != "" {
-		return nil, fleet.Invalid("event", "what was found in %s is at %s, where a name has a dot, so that it cannot be told which point that is: add the rule with 'fleetctl rule add' and its point", e.ID, e.Point)
+		return nil, fleet.Invalid("event", "the point of %s (%s) is ambiguous because a name contains a dot: add the rule with 'fleetctl rule add' and an explicit point", e.ID, e.Point)
 	}
 	return point, nil
 }

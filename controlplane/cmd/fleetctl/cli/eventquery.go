@@ -17,29 +17,31 @@ import (
 
 func (a *app) eventQuery() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "query", Short: "Count attack events in groups", Args: exact(),
-		Long: "Count attack events in groups. Fields: type, host, status, node, region, client_ip, method, path, point, parameter, response_status; to group by\n" +
-			"also minute, hour and day. Conditions are FIELD:eq|ne|in|prefix:VALUE and hold all together; in may be repeated for more values.",
+		Use: "query", Short: "Aggregate attack events", Args: exactArgs(),
+		Long: "Count attack events, optionally grouped by field.\n\n" +
+			"Fields: type, host, status, node, region, client_ip, method, path, point, parameter, response_status.\n" +
+			"--group-by also accepts minute, hour and day.\n\n" +
+			"Conditions have the form FIELD:eq|ne|in|prefix:VALUE and must all match. Repeat 'in' for more values.",
 		Example: "  fleetctl event query --group-by type,status --since 7d\n  fleetctl event query --group-by client_ip --where type:eq:sqli --where path:prefix:/api/ --order-by -blocked --select count,blocked\n" +
 			"  fleetctl event query --group-by hour,type --since 24h -o json",
 	}
 	f := cmd.Flags()
-	groupBy := f.StringSlice("group-by", nil, "fields that events of a group have in common; none counts all")
-	sel := f.StringSlice("select", []string{"count"}, "count, blocked, first, last")
-	where := f.StringArray("where", nil, "condition FIELD:COMPARISON:VALUE, may be repeated")
-	orderBy := f.StringSlice("order-by", nil, "fields or measures; with - before it the largest first")
+	groupBy := f.StringSlice("group-by", nil, "fields to group by (default: a single total)")
+	sel := f.StringSlice("select", []string{"count"}, "measures to show: count, blocked, first, last")
+	where := f.StringArray("where", nil, "condition FIELD:COMPARISON:VALUE; repeatable")
+	orderBy := f.StringSlice("order-by", nil, "fields or measures to sort by; prefix with - for descending order")
 	times := a.timeFlags(cmd)
-	limit := f.Int("limit", 50, "how many groups at most")
-	all := f.Bool("all", false, "all of them")
+	limit := f.Int("limit", 50, "maximum number of groups")
+	all := f.Bool("all", false, "list all groups")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		q := url.Values{"where": *where}
-		set(q, "group_by", strings.Join(*groupBy, ","))
-		set(q, "select", strings.Join(*sel, ","))
-		set(q, "order_by", strings.Join(*orderBy, ","))
+		setIfNotEmpty(q, "group_by", strings.Join(*groupBy, ","))
+		setIfNotEmpty(q, "select", strings.Join(*sel, ","))
+		setIfNotEmpty(q, "order_by", strings.Join(*orderBy, ","))
 		if err := times(q); err != nil {
 			return err
 		}
-		n, err := limitOf(cmd, *limit, *all)
+		n, err := resolveLimit(cmd, *limit, *all)
 		if err != nil {
 			return err
 		}
@@ -68,10 +70,10 @@ func (a *app) eventQuery() *cobra.Command {
 	return cmd
 }
 
-// timeFlags adds --since and --until; the function that it returns puts them into a query.
+// timeFlags registers --since and --until and returns a function that adds them to a query.
 func (a *app) timeFlags(cmd *cobra.Command) func(url.Values) error {
-	since := cmd.Flags().String("since", "", "not before: a time ago such as 1h or 7d, or a time such as 2026-11-21T14:00:00Z")
-	until := cmd.Flags().String("until", "", "before, likewise")
+	since := cmd.Flags().String("since", "", "start time, relative (1h, 7d) or absolute (2026-11-21T14:00:00Z)")
+	until := cmd.Flags().String("until", "", "end time (exclusive), in the same format as --since")
 	return func(q url.Values) error {
 		for name, text := range map[string]string{"since": *since, "until": *until} {
 			if err := a.setTime(cmd, q, name, text); err != nil {
@@ -84,25 +86,26 @@ func (a *app) timeFlags(cmd *cobra.Command) func(url.Values) error {
 
 func (a *app) eventExport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "export FILE", Short: "Write attack events to a file", Args: exact("FILE"),
-		Long:    "Write attack events to a file of mode 0600, the oldest first; - is the standard output. The file appears when it is complete.\nIn CSV, cells that a spreadsheet would take for a formula begin with '.",
+		Use: "export FILE", Short: "Export attack events to a file", Args: exactArgs("FILE"),
+		Long: "Write attack events to FILE (mode 0600), oldest first. Use - for standard output. The file is created\n" +
+			"only when the export is complete. In CSV, cells that look like spreadsheet formulas are prefixed with '.",
 		Example: "  fleetctl event export --since 7d events.ndjson\n  fleetctl event export --format csv --type sqli --since 24h sqli.csv",
 	}
 	f := cmd.Flags()
-	format := f.String("format", "ndjson", "ndjson or csv")
-	host := f.String("host", "", "only this host")
-	kind := f.String("type", "", "only this attack type")
-	status := f.String("status", "", "blocked or monitored")
-	attack := f.String("attack", "", "only hits of this attack")
+	format := f.String("format", "ndjson", "file format: ndjson or csv")
+	host := f.String("host", "", "filter by host")
+	kind := f.String("type", "", "filter by attack type")
+	status := f.String("status", "", "filter by status: blocked or monitored")
+	attack := f.String("attack", "", "filter by attack ID")
 	times := a.timeFlags(cmd)
-	completeFlag(cmd, "format", words("ndjson", "csv"))
+	completeFlag(cmd, "format", completeWords("ndjson", "csv"))
 	completeFlag(cmd, "host", a.completeHosts)
-	completeFlag(cmd, "type", words(fleet.AttackTypes...))
-	completeFlag(cmd, "status", words(fleet.Blocked, fleet.Monitored))
+	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
+	completeFlag(cmd, "status", completeWords(fleet.Blocked, fleet.Monitored))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		q := url.Values{}
 		for name, v := range map[string]string{"format": *format, "host": *host, "type": *kind, "status": *status, "attack": *attack} {
-			set(q, name, v)
+			setIfNotEmpty(q, name, v)
 		}
 		if err := times(q); err != nil {
 			return err
@@ -115,13 +118,13 @@ func (a *app) eventExport() *cobra.Command {
 		if args[0] == "-" {
 			return get(cmd.Context(), a.Out)
 		}
-		return toFile(cmd.Context(), args[0], get)
+		return downloadToFile(cmd.Context(), args[0], get)
 	}
 	return cmd
 }
 
-// toFile writes beside path, and gives the file its name when it is complete.
-func toFile(ctx context.Context, path string, get func(context.Context, io.Writer) error) error {
+// downloadToFile writes to path.part and renames it to path on success.
+func downloadToFile(ctx context.Context, path string, get func(context.Context, io.Writer) error) error {
 	f, err := os.OpenFile(path+".part", os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {
 		return fleet.Invalid("file", "%v", err)

@@ -10,17 +10,17 @@ import (
 )
 
 func (a *app) groupCommand() *cobra.Command {
-	return group("group", "Node groups", "", a.groupAdd(), a.groupList(), a.groupShow(), a.groupCanary(), a.groupKeys(), a.groupRekey())
+	return commandGroup("group", "Manage node groups", "", a.groupAdd(), a.groupList(), a.groupShow(), a.groupCanary(), a.groupKeys(), a.groupRekey())
 }
 
 func (a *app) groupAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Make a node group", Args: exact("NAME"), Example: "  fleetctl group add eu --form hybrid",
+		Use: "add NAME", Short: "Create a node group", Args: exactArgs("NAME"), Example: "  fleetctl group add eu --form hybrid",
 		Long: "Create a node group. A hybrid or on_premise group runs on a client's machines: the first tenant placed in it becomes its owner, and it never serves another tenant.",
 	}
 	var spec fleet.GroupSpec
-	cmd.Flags().StringVar((*string)(&spec.Form), "form", string(fleet.SecurityEdge), "who owns its nodes: security_edge, hybrid or on_premise")
-	completeFlag(cmd, "form", words(fleet.Forms...))
+	cmd.Flags().StringVar((*string)(&spec.Form), "form", string(fleet.SecurityEdge), "deployment form: security_edge, hybrid or on_premise")
+	completeFlag(cmd, "form", completeWords(fleet.Forms...))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		g := fleet.Group{Name: fleet.GroupName(args[0]), Spec: spec}
 		if err := g.Validate(); err != nil {
@@ -35,7 +35,7 @@ func (a *app) groupAdd() *cobra.Command {
 			return err
 		}
 		return answer(a, raw, func(g fleet.Group) error {
-			return a.say("group %s is made; a token for its first node: fleetctl node join-token --group %[1]s", g.Name)
+			return a.say("group %s created; to add its first node, run: fleetctl node join-token --group %[1]s", g.Name)
 		})
 	}
 	return cmd
@@ -43,7 +43,7 @@ func (a *app) groupAdd() *cobra.Command {
 
 func (a *app) groupList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the node groups", Example: "  fleetctl group list", Args: exact(),
+		Use: "list", Short: "List node groups", Example: "  fleetctl group list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -58,8 +58,8 @@ func (a *app) groupList() *cobra.Command {
 
 func (a *app) groupShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show a node group", Example: "  fleetctl group show default", Args: exact("NAME"),
-		ValidArgsFunction: first(a.completeGroups),
+		Use: "show NAME", Short: "Show a node group", Example: "  fleetctl group show default", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeGroups),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -73,7 +73,7 @@ func (a *app) groupShow() *cobra.Command {
 					t.row("owner", g.Owner)
 				}
 				t.row("managed rules", rulesetText(g))
-				t.row("made", a.age(g.CreatedAt))
+				t.row("created", a.age(g.CreatedAt))
 				t.row("revision", g.Revision)
 				return t.flush()
 			})

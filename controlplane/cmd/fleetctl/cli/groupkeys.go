@@ -11,11 +11,11 @@ import (
 
 func (a *app) groupKeys() *cobra.Command {
 	return &cobra.Command{
-		Use: "keys NAME", Short: "Show which epoch a group's keys are in, and what waits for a new key", Example: "  fleetctl group keys default", Args: exact("NAME"),
-		Long: "Show which epoch a group's keys are in. A new one begins every 24 hours, and at once when a node is revoked: what a node\n" +
-			"was given before opens nothing that is delivered later. After 'group rekey' it also shows how many certificates still\n" +
-			"have the private key of before.",
-		ValidArgsFunction: first(a.completeGroups),
+		Use: "keys NAME", Short: "Show a group's key epoch and rekey progress", Example: "  fleetctl group keys default", Args: exactArgs("NAME"),
+		Long: "Show a group's key epoch. A new epoch starts every 24 hours and whenever a node is revoked, so earlier\n" +
+			"keys cannot decrypt later deliveries. After 'group rekey', the output also shows how many\n" +
+			"certificates still use an old private key.",
+		ValidArgsFunction: firstArg(a.completeGroups),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -28,19 +28,20 @@ func (a *app) groupKeys() *cobra.Command {
 
 func (a *app) groupRekey() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "rekey NAME", Short: "Replace a group's keys and its tenants' private keys, after a node was stolen", Args: exact("NAME"),
-		Long: "Begin a new epoch of a group's keys, and renew every certificate of its tenants with a new private key, as fast as the\n" +
-			"certificate authority's limits allow; the old certificates serve until then. Each old one is revoked at its authority\n" +
-			"(key compromise) as soon as its successor is served: 'fleetctl cert show HOST' has how that stands. Uploaded ones are\n" +
-			"neither renewed nor revoked: their owners are told to upload others. Client certificates for origins are their owners' too:\n" +
-			"'fleetctl group keys' lists them. Revoke the node first: 'fleetctl node revoke'.\n" +
-			"With --epoch-only certificates keep their private keys: that is what happens every day anyway.",
+		Use: "rekey NAME", Short: "Replace a group's keys and certificates after a node compromise", Args: exactArgs("NAME"),
+		Long: "Start a new key epoch and renew every certificate in the group with a new private key, as fast as the\n" +
+			"CA's rate limits allow. Revoke the compromised node first with 'fleetctl node revoke'.\n\n" +
+			"Each old certificate is served until its replacement is deployed, and is then revoked for key\n" +
+			"compromise (see 'fleetctl cert show HOST'). Uploaded certificates are neither renewed nor revoked:\n" +
+			"their owners are notified to replace them. Owners must also replace origin client certificates,\n" +
+			"which 'fleetctl group keys' lists.\n\n" +
+			"With --epoch-only, certificates keep their private keys, as in the daily rotation.",
 		Example:           "  fleetctl group rekey default --yes --reason 'node n7 was stolen from rack 3'",
-		ValidArgsFunction: first(a.completeGroups),
+		ValidArgsFunction: firstArg(a.completeGroups),
 	}
 	yes := yesFlag(cmd)
 	var in client.GroupRekey
-	cmd.Flags().BoolVar(&in.EpochOnly, "epoch-only", false, "leave the private keys of certificates as they are")
+	cmd.Flags().BoolVar(&in.EpochOnly, "epoch-only", false, "start a new epoch without replacing certificate keys")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !in.EpochOnly {
 			if err := a.confirm(cmd, *yes, "replacing all private keys of group", args[0]); err != nil {
@@ -54,7 +55,7 @@ func (a *app) groupRekey() *cobra.Command {
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("groups", args[0], "rekey"), in, func(e fleet.GroupEpoch) error {
 			next := "certificates keep their private keys"
 			if !in.EpochOnly {
-				next = "its certificates are renewed with new private keys; see how many wait with 'fleetctl group keys " + string(e.Group) + "'"
+				next = "certificates are being renewed with new private keys; follow with 'fleetctl group keys " + string(e.Group) + "'"
 			}
 			return a.say("the keys of group %s are in epoch %d; %s", e.Group, e.Number, next)
 		})
@@ -76,7 +77,7 @@ func (a *app) showGroupKeys(k client.GroupKeys) error {
 	if !k.RekeyedAt.IsZero() {
 		t.row("rekeyed", a.age(k.RekeyedAt))
 		t.row("certificates with an old key", k.Waiting)
-		t.row("client certificates for origins with an old key", len(k.Origins))
+		t.row("origin client certificates with an old key", len(k.Origins))
 	}
 	if err := t.flush(); err != nil || len(k.Origins) == 0 {
 		return err
@@ -88,5 +89,6 @@ func (a *app) showGroupKeys(k client.GroupKeys) error {
 	if err := o.flush(); err != nil {
 		return err
 	}
-	return a.say("whoever has such a key can pass for the edge at that origin: have its owner refuse the old certificate there, and set another with 'fleetctl origin set HOST ORIGIN --client-cert FILE --client-key FILE'")
+	return a.say("these keys can impersonate the edge to the origin: have the owner distrust the old certificate, " +
+		"then set a new one with 'fleetctl origin set HOST ORIGIN --client-cert FILE --client-key FILE'")
 }

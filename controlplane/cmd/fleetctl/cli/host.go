@@ -15,20 +15,20 @@ import (
 )
 
 func (a *app) hostCommand() *cobra.Command {
-	return group("host", "Protected host names", "", a.hostAdd(), a.hostList(), a.hostShow(), a.hostSet(), a.hostCheck(), a.hostWait(), a.hostDelete(), a.hostEndpoints())
+	return commandGroup("host", "Manage protected hosts", "", a.hostAdd(), a.hostList(), a.hostShow(), a.hostSet(), a.hostCheck(), a.hostWait(), a.hostDelete(), a.hostEndpoints())
 }
 
-// hostPath is the path of a host, by what a person typed.
+// hostPath canonicalizes a user-supplied hostname and returns its API path.
 func (s *session) hostPath(typed string, rest ...string) (path string, name fleet.HostName, err error) {
 	name, err = hostname.Canonical(typed)
 	return s.path(append([]string{"hosts", string(name)}, rest...)...), name, err
 }
 
-// originFlags are the flags of what a host's owner decides.
+// originFlags holds the --origin and --region flags.
 type originFlags struct{ origins, regions []string }
 
 func (o *originFlags) register(cmd *cobra.Command) {
-	cmd.Flags().StringSliceVar(&o.origins, "origin", nil, "server behind the host, such as https://203.0.113.10, or consul://SERVICE; repeatable")
+	cmd.Flags().StringSliceVar(&o.origins, "origin", nil, "origin server, such as https://203.0.113.10 or consul://SERVICE; repeatable")
 	cmd.Flags().StringSliceVar(&o.regions, "region", nil, "region whose nodes serve the host; repeatable (default all)")
 }
 
@@ -51,8 +51,8 @@ func (o *originFlags) parse() (origins []fleet.Origin, regions []fleet.RegionNam
 
 func (a *app) hostAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Protect a host", Args: exact("NAME"),
-		Long:    "Protect a host. The answer has the two DNS records to set; visitors notice nothing until the second is set.",
+		Use: "add NAME", Short: "Add a protected host", Args: exactArgs("NAME"),
+		Long:    "Add a protected host and print the two DNS records to create. Traffic is unaffected until you create\nthe second record.",
 		Example: "  fleetctl host add shop.example.com --origin https://203.0.113.10\n  fleetctl host add shop.example.com --origin https://203.0.113.10 --mode block --region eu\n  fleetctl host add shop.example.com --origin 'consul://web?tag=blue&scheme=https'",
 	}
 	var o originFlags
@@ -64,7 +64,7 @@ func (a *app) hostAdd() *cobra.Command {
 			return err
 		}
 		if len(o.origins) == 0 {
-			return usagef(cmd, "--origin is missing: where should requests for %s go? For example --origin https://203.0.113.10", name)
+			return usagef(cmd, "--origin is required for %s, for example --origin https://203.0.113.10", name)
 		}
 		in := client.HostCreate{Name: string(name), Mode: fleet.Mode(*mode), Certificate: *certificate}
 		if _, err := fleet.ParseCertificatePolicy(in.Certificate); err != nil {
@@ -80,7 +80,7 @@ func (a *app) hostAdd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		settings := edits.on(client.HostUpdate{}, fleet.HostSpec{})
+		settings := edits.apply(client.HostUpdate{}, fleet.HostSpec{})
 		in.TLS, in.Forwarding = settings.TLS, settings.Forwarding
 		s, err := a.tenantSession(cmd)
 		if err != nil {
@@ -93,13 +93,13 @@ func (a *app) hostAdd() *cobra.Command {
 
 // certificateFlag adds --certificate.
 func certificateFlag(cmd *cobra.Command) *string {
-	f := cmd.Flags().String("certificate", "", "where the certificate comes from: acme (ordered and renewed by the edge; the default), own (uploaded), or none (another CDN in front has the visitors' TLS, and comes over plain HTTP)")
-	completeFlag(cmd, "certificate", words("acme", "uploaded", "none"))
+	f := cmd.Flags().String("certificate", "", "certificate source: acme (automatic, the default), own (uploaded) or none (TLS terminates at an upstream CDN)")
+	completeFlag(cmd, "certificate", completeWords("acme", "uploaded", "none"))
 	return f
 }
 
 func (a *app) showAdded(h client.HostView) error {
-	if err := a.say("host %s is added in mode %s. Set these DNS records:\n", h.Name, h.Spec.Mode); err != nil {
+	if err := a.say("host %s added in mode %s. Create these DNS records:\n", h.Name, h.Spec.Mode); err != nil {
 		return err
 	}
 	if err := a.showRecords(h.Records); err != nil {
@@ -108,13 +108,14 @@ func (a *app) showAdded(h client.HostView) error {
 	if err := a.showClaim(h); err != nil {
 		return err
 	}
-	return a.say(`
-What happens next:
-  1. Set the certificate record. The edge gets a certificate within a minute of seeing it; leave it for renewals.
-  2. Wait until the certificate is there:  fleetctl host show %[1]s
-  3. Set the traffic record: visitors come to the edge from then on. At the top of a zone, where a CNAME is not
-     allowed, use your DNS provider's ALIAS, ANAME or CNAME flattening.
-  4. See it become active:  fleetctl host wait %[1]s`, h.Name)
+	return a.say("\n"+
+		"Next steps:\n"+
+		"  1. Create the certificate record. A certificate is issued within a minute. Keep the record for "+
+		"renewals.\n"+
+		"  2. Wait for the certificate:   fleetctl host show %[1]s\n"+
+		"  3. Create the traffic record to route clients to the edge. At a zone apex, where a CNAME is not\n"+
+		"     allowed, use your DNS provider's ALIAS, ANAME or CNAME flattening.\n"+
+		"  4. Wait for the host to become active:   fleetctl host wait %[1]s", h.Name)
 }
 
 // showClaim prints the deadline of an unproven host, and whether another account contests it.
@@ -129,7 +130,7 @@ func (a *app) showClaim(h client.HostView) error {
 	return a.say("\n%s", text)
 }
 
-// showRecords prints records as lines of a zone file.
+// showRecords prints records in zone file format.
 func (a *app) showRecords(records []fleet.Record) error {
 	t := newTable(a.Out)
 	for _, r := range records {
@@ -147,7 +148,7 @@ func (a *app) showRecords(records []fleet.Record) error {
 
 func (a *app) hostList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the tenant's hosts", Example: "  fleetctl host list", Args: exact(),
+		Use: "list", Short: "List the tenant's hosts", Example: "  fleetctl host list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -171,14 +172,14 @@ func originURLs(h fleet.Host) string {
 
 func (a *app) hostShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show NAME", Short: "Show a host, how it stands, and its DNS records", Args: exact("NAME"),
+		Use: "show NAME", Short: "Show a host's status and DNS records", Args: exactArgs("NAME"),
 		Example:           "  fleetctl host show shop.example.com\n  fleetctl host show shop.example.com --watch",
-		ValidArgsFunction: first(a.completeHosts),
+		ValidArgsFunction: firstArg(a.completeHosts),
 	}
 	watch := watchFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !*watch {
-			return a.onHost(cmd, http.MethodGet, args[0], a.showHost)
+			return a.callHost(cmd, http.MethodGet, args[0], a.showHost)
 		}
 		s, err := a.tenantSession(cmd)
 		if err != nil {
@@ -193,8 +194,8 @@ func (a *app) hostShow() *cobra.Command {
 	return cmd
 }
 
-// onHost sends a request about a host.
-func (a *app) onHost(cmd *cobra.Command, method, typed string, show func(client.HostView) error, rest ...string) error {
+// callHost sends a request without a body for a host.
+func (a *app) callHost(cmd *cobra.Command, method, typed string, show func(client.HostView) error, rest ...string) error {
 	s, err := a.tenantSession(cmd)
 	if err != nil {
 		return err
@@ -206,7 +207,7 @@ func (a *app) onHost(cmd *cobra.Command, method, typed string, show func(client.
 	return call(cmd.Context(), a, s, method, path, nil, show)
 }
 
-// changeHost changes a host that is still as it is read.
+// changeHost updates a host, failing on a concurrent modification.
 func (a *app) changeHost(cmd *cobra.Command, typed string, in client.HostUpdate, show func(client.HostView) error) error {
 	s, err := a.tenantSession(cmd)
 	if err != nil {
@@ -216,7 +217,7 @@ func (a *app) changeHost(cmd *cobra.Command, typed string, in client.HostUpdate,
 	if err != nil {
 		return err
 	}
-	return change(cmd.Context(), a, s, path, func(client.HostView) any { return in }, show)
+	return patchObject(cmd.Context(), a, s, path, func(client.HostView) any { return in }, show)
 }
 
 func (a *app) showHost(h client.HostView) error {
@@ -276,14 +277,14 @@ func (a *app) showHost(h client.HostView) error {
 	return a.showRecords(h.Records)
 }
 
-// showConditions prints a table, and below it what is said about each condition, which is too long for a column.
+// showConditions prints the conditions table, followed by the details that are too long for a column.
 func (a *app) showConditions(h client.HostView) error {
 	o, advised := h.Observed, map[string]bool{}
 	t := newTable(a.Out, "CONDITION", "STATE", "REASON", "SINCE", "NEXT CHECK")
-	var said []string
+	var details []string
 	for _, ad := range h.Advice {
 		advised[ad.Condition] = true
-		said = append(said, ad.Condition+": "+clean(a.adviceText(ad)))
+		details = append(details, ad.Condition+": "+clean(a.adviceText(ad)))
 	}
 	for _, c := range []struct {
 		name string
@@ -291,18 +292,18 @@ func (a *app) showConditions(h client.HostView) error {
 	}{{"ownership", o.Ownership}, {"certificate", o.Certificate}, {"routing", o.Routing}} {
 		t.row(c.name, c.State, c.Reason, a.age(c.Since), a.age(c.NextCheck))
 		if text := conditionText(c.Condition); text != "" && !advised[c.name] {
-			said = append(said, c.name+": "+clean(text))
+			details = append(details, c.name+": "+clean(text))
 		}
 	}
-	if err := t.flush(); err != nil || len(said) == 0 {
+	if err := t.flush(); err != nil || len(details) == 0 {
 		return err
 	}
-	return a.say("\n%s", strings.Join(said, "\n"))
+	return a.say("\n%s", strings.Join(details, "\n"))
 }
 
-// adviceText is an advice in sentences: what is seen, what is wanted, who acts, and when it is looked at again.
+// adviceText formats the observed state, the expected state, the responsible party and the next check.
 func (a *app) adviceText(ad fleet.HostAdvice) string {
-	text := ad.Reason + ": " + sentence(ad.Observed) + " " + sentence(strings.ToUpper(ad.Action[:min(1, len(ad.Action))])+ad.Action[min(1, len(ad.Action)):]) + " Who acts: " + string(ad.Responsible) + "."
+	text := ad.Reason + ": " + sentence(ad.Observed) + " " + sentence(strings.ToUpper(ad.Action[:min(1, len(ad.Action))])+ad.Action[min(1, len(ad.Action)):]) + " Responsible: " + string(ad.Responsible) + "."
 	if !ad.NextCheck.IsZero() {
 		text += " Next check " + ad.NextCheck.UTC().Format("15:04:05") + "."
 	}
@@ -311,7 +312,7 @@ func (a *app) adviceText(ad fleet.HostAdvice) string {
 
 func sentence(s string) string { return strings.TrimSuffix(s, ".") + "." }
 
-// conditionText is what a condition says to people: what is seen, and what to do.
+// conditionText joins a condition's message and recommended action.
 func conditionText(c fleet.Condition) string {
 	if c.Message != "" && c.Action != "" {
 		return c.Message + "; " + c.Action
@@ -328,7 +329,7 @@ func regionNames(rs []fleet.RegionName) string {
 
 func (a *app) hostSet() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Change a host's origins, mode, regions, TLS, forwarding, sensitivity, fail policy or certificate", Args: exact("NAME"), ValidArgsFunction: first(a.completeHosts),
+		Use: "set NAME", Short: "Update a host's settings", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long:    hostSetLong,
 		Example: hostSetExample,
 	}
@@ -337,7 +338,7 @@ func (a *app) hostSet() *cobra.Command {
 	mode, edge, certificate, fail := modeFlag(cmd), newEdgeFlags(cmd), certificateFlag(cmd), failFlag(cmd)
 	sensitivity := sensitivityFlags(cmd)
 	var in client.HostUpdate
-	cmd.Flags().Func("instance", "`name` of the application that the host is part of, for rules with a condition on instance; '' for none", func(s string) error { in.Instance = &s; return nil })
+	cmd.Flags().Func("instance", "application `name` matched by rule conditions on instance; '' clears it", func(s string) error { in.Instance = &s; return nil })
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		policy, err := fail(cmd)
 		if err != nil {
@@ -371,10 +372,10 @@ func (a *app) hostSet() *cobra.Command {
 			in.Certificate = certificate
 		}
 		if in == (client.HostUpdate{}) && len(edits) == 0 && policy == nil && !sensitivity.given() {
-			return usagef(cmd, "nothing to change: give --origin, --mode, --region, or another of its flags")
+			return usagef(cmd, "nothing to change: specify --origin, --mode, --region or another flag")
 		}
 		return a.editHost(cmd, args[0], func(h client.HostView) (client.HostUpdate, error) {
-			in := edits.on(in, h.Spec)
+			in := edits.apply(in, h.Spec)
 			if sensitivity.given() {
 				changed, err := sensitivity.on(h.Spec.Sensitivity)
 				if err != nil {
@@ -388,35 +389,36 @@ func (a *app) hostSet() *cobra.Command {
 				return in, err
 			}
 			return in, nil
-		}, func(h client.HostView) error { return a.say("host %s is changed", h.Name) })
+		}, func(h client.HostView) error { return a.say("host %s updated", h.Name) })
 	}
 	return cmd
 }
 
 func (a *app) hostDelete() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "delete NAME", Short: "Stop protecting a host", Args: exact("NAME"), ValidArgsFunction: first(a.completeHosts),
-		Long: `Stop protecting a host. It is refused while the host's DNS leads to the edge; operators can overrule that with --force
-and a --reason. The host's certificate and keys are gone at once, and its DNS label is never issued again; its name is free
-when every edge has let go of it, until when 'fleetctl host show' has it in the phase deleting.`,
+		Use: "delete NAME", Short: "Delete a host", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeHosts),
+		Long: "Delete a host. The command fails while the host's DNS points to the edge, unless an operator passes\n" +
+			"--force and --reason.\n\n" +
+			"The certificate and keys are deleted immediately, and the DNS label is never reused. The host stays in\n" +
+			"the deleting phase, and its name stays reserved, until every node has removed it.",
 		Example: "  fleetctl host delete shop.example.com --yes\n  fleetctl host delete shop.example.com --force --reason 'the customer left, ticket 7'",
 	}
 	yes := yesFlag(cmd)
-	force := cmd.Flags().Bool("force", false, "delete although DNS still points at the edge: visitors get errors (operators only)")
+	force := cmd.Flags().Bool("force", false, "delete even if DNS still points to the edge, causing client errors (operators only)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		name, err := hostname.Canonical(args[0])
 		if err != nil {
 			return err
 		}
 		if *force && a.flags.reason == "" {
-			return usagef(cmd, "--force needs a --reason: visitors of %s get errors, and others will ask why", name)
+			return usagef(cmd, "--force requires --reason, because clients of %s will get errors", name)
 		}
 		s, err := a.tenantSession(cmd)
 		if err != nil {
 			return err
 		}
 		path := s.path("hosts", string(name))
-		// Read before the question: what is deleted is what was there when it was asked.
+		// Read before prompting, so that the deletion applies only to the revision that the user confirmed.
 		before, err := s.Raw(cmd.Context(), http.MethodGet, path, nil, nil)
 		if err != nil {
 			return err
@@ -428,7 +430,7 @@ when every edge has let go of it, until when 'fleetctl host show' has it in the 
 		if *force {
 			q.Set("force", "true")
 		}
-		return a.removeRead(cmd.Context(), s, path, q, before, "host "+string(name)+" is deleted")
+		return a.deleteIfUnchanged(cmd.Context(), s, path, q, before, "host "+string(name)+" deleted")
 	}
 	return cmd
 }

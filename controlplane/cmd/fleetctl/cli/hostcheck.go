@@ -13,17 +13,17 @@ import (
 
 func (a *app) hostCheck() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "check NAME", Short: "Look at the host's DNS now", Args: exact("NAME"), ValidArgsFunction: first(a.completeHosts),
-		Long: `Make the control plane look at the host's DNS now instead of at its next check. The result shows a moment later in
-'fleetctl host show'; with --wait it is shown here, and the exit code is 5 when there is none in time.`,
+		Use: "check NAME", Short: "Check a host's DNS records now", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeHosts),
+		Long: "Trigger an immediate check of the host's DNS records. The result appears in 'fleetctl host show'.\n" +
+			"With --wait, the command prints the result, or exits 5 on timeout.",
 		Example: "  fleetctl host check shop.example.com\n  fleetctl host check shop.example.com --wait",
 	}
-	wait := cmd.Flags().Bool("wait", false, "wait for the result, and show it")
-	timeout := cmd.Flags().Duration("timeout", time.Minute, "how long to wait")
+	wait := cmd.Flags().Bool("wait", false, "wait for the result and print it")
+	timeout := cmd.Flags().Duration("timeout", time.Minute, "maximum time to wait")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !*wait {
-			return a.onHost(cmd, http.MethodPost, args[0], func(h client.HostView) error {
-				return a.say("the DNS of %[1]s is being looked at; see 'fleetctl host show %[1]s'", h.Name)
+			return a.callHost(cmd, http.MethodPost, args[0], func(h client.HostView) error {
+				return a.say("DNS check of %[1]s requested; see 'fleetctl host show %[1]s'", h.Name)
 			}, "check")
 		}
 		s, err := a.tenantSession(cmd)
@@ -38,19 +38,19 @@ func (a *app) hostCheck() *cobra.Command {
 		if err := s.Do(cmd.Context(), http.MethodPost, path+"/check", nil, nil, &before); err != nil {
 			return err
 		}
-		// Every look sets the time of the next one.
-		looked := func(h client.HostView) bool {
+		// Every check updates NextCheck.
+		checked := func(h client.HostView) bool {
 			return !h.Observed.Routing.NextCheck.Equal(before.Observed.Routing.NextCheck)
 		}
-		return a.awaitHost(cmd.Context(), s, path, *timeout, fmt.Sprintf("the DNS of %s was not looked at", name), looked, a.showHost)
+		return a.awaitHost(cmd.Context(), s, path, *timeout, fmt.Sprintf("the DNS of %s was not checked", name), checked, a.showHost)
 	}
 	return cmd
 }
 
-// awaitHost reads a host again and again until done says so, and shows it.
-func (a *app) awaitHost(ctx context.Context, s *session, path string, timeout time.Duration, what string, done func(client.HostView) bool, show func(client.HostView) error) error {
+// awaitHost polls a host until done returns true, then prints it.
+func (a *app) awaitHost(ctx context.Context, s *session, path string, timeout time.Duration, timeoutMsg string, done func(client.HostView) bool, show func(client.HostView) error) error {
 	var raw []byte
-	err := a.wait(ctx, timeout, what, func(ctx context.Context) (bool, string, error) {
+	err := a.wait(ctx, timeout, timeoutMsg, func(ctx context.Context) (bool, string, error) {
 		var h client.HostView
 		if err := s.read(ctx, path, nil, &raw, &h); err != nil {
 			return false, "", err

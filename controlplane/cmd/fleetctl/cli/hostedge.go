@@ -15,16 +15,16 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-const hostSetLong = `Change a host. The origins and regions that are given replace those that it has; --region '' means all regions
-('fleetctl origin add' and 'remove' change one origin). Of TLS and forwarding, what is not given stays as it is.
-
-Clients with a certificate (--client-auth): the edge verifies it with --client-ca, and tells the origin of it in the
-header Client-Cert (RFC 9440), which it removes from all other requests.
-
-Where the certificate comes from (--certificate): acme, the default, has the edge order and renew it; own takes what is
-uploaded with 'fleetctl cert upload' only; none is for a host behind another CDN, which has the visitors' TLS and comes to
-the edge over plain HTTP, which then is not redirected. What the host has goes on serving until it ends or is removed
-('fleetctl cert remove').`
+const hostSetLong = "Update a host. --origin and --region replace the current lists, and --region '' selects all " +
+	"regions. Use\n" +
+	"'fleetctl origin add' or 'remove' to change a single origin. Omitted settings are unchanged.\n\n" +
+	"With --client-auth, the edge verifies client certificates against --client-ca and forwards them in the\n" +
+	"Client-Cert header (RFC 9440). The header is removed from all other requests.\n\n" +
+	"--certificate selects the certificate source:\n" +
+	"  acme   ordered and renewed automatically (default)\n" +
+	"  own    uploaded with 'fleetctl cert upload'\n" +
+	"  none   an upstream CDN terminates TLS and connects over HTTP, which is not redirected\n\n" +
+	"An existing certificate is served until it expires or is removed with 'fleetctl cert remove'."
 
 const hostSetExample = `  fleetctl host set shop.example.com --origin https://203.0.113.10 --origin https://203.0.113.11
   fleetctl host set shop.example.com --min-tls 1.3 --hsts 8760h --hsts-subdomains
@@ -35,7 +35,7 @@ const hostSetExample = `  fleetctl host set shop.example.com --origin https://20
   fleetctl host set shop.example.com --inspect-responses --instance shop
   fleetctl host set shop.example.com --certificate uploaded`
 
-// edgeFlags are the flags of how clients reach a host, and its requests the origins.
+// edgeFlags holds a host's TLS and forwarding flags.
 type edgeFlags struct {
 	minTLS, clientAuth, clientCA, affinity, healthPath    string
 	hstsSubdomains, hstsPreload                           bool
@@ -48,36 +48,36 @@ type edgeFlags struct {
 
 func newEdgeFlags(cmd *cobra.Command) *edgeFlags {
 	e, f := &edgeFlags{}, cmd.Flags()
-	f.StringVar(&e.minTLS, "min-tls", "", "oldest version of TLS: 1.2 or 1.3")
-	f.DurationVar(&e.hsts, "hsts", 0, "how long browsers use HTTPS only (Strict-Transport-Security), such as 8760h; 0 sends no header")
-	f.BoolVar(&e.hstsSubdomains, "hsts-subdomains", false, "--hsts is for names below, too")
-	f.BoolVar(&e.hstsPreload, "hsts-preload", false, "consent to being built into browsers, which is hard to undo")
-	f.StringVar(&e.clientAuth, "client-auth", "", "whether clients show a certificate: off, optional or required")
-	f.StringVar(&e.clientCA, "client-ca", "", "file with the CA certificates (PEM) that verify those of clients")
-	f.StringVar(&e.affinity, "affinity", "", "how requests are spread over the origins: none (by turns) or client-ip")
-	f.StringVar(&e.healthPath, "health-path", "", "path that nodes request of each origin to see how it is; '' does not")
-	f.DurationVar(&e.interval, "health-interval", 0, "time between two health checks, such as 10s")
-	f.DurationVar(&e.probeTimeout, "health-timeout", 0, "bound on one, such as 5s")
-	f.IntVar(&e.unhealthy, "unhealthy", 0, "failed checks in a row that take an origin out (default 3)")
-	f.IntVar(&e.healthy, "healthy", 0, "good checks in a row that bring it back (default 2)")
-	f.DurationVar(&e.connect, "connect-timeout", 0, "bound on getting a connection to an origin, such as 5s")
-	f.DurationVar(&e.response, "response-timeout", 0, "bound on the wait for an answer's headers, such as 60s")
+	f.StringVar(&e.minTLS, "min-tls", "", "minimum TLS version: 1.2 or 1.3")
+	f.DurationVar(&e.hsts, "hsts", 0, "Strict-Transport-Security max-age, such as 8760h; 0 disables the header")
+	f.BoolVar(&e.hstsSubdomains, "hsts-subdomains", false, "apply HSTS to subdomains")
+	f.BoolVar(&e.hstsPreload, "hsts-preload", false, "allow inclusion in browser HSTS preload lists (hard to undo)")
+	f.StringVar(&e.clientAuth, "client-auth", "", "client certificate authentication: off, optional or required")
+	f.StringVar(&e.clientCA, "client-ca", "", "file with the CA certificates (PEM) that verify client certificates")
+	f.StringVar(&e.affinity, "affinity", "", "load balancing affinity: none (round robin) or client-ip")
+	f.StringVar(&e.healthPath, "health-path", "", "path for origin health checks; '' disables them")
+	f.DurationVar(&e.interval, "health-interval", 0, "health check interval, such as 10s")
+	f.DurationVar(&e.probeTimeout, "health-timeout", 0, "health check timeout, such as 5s")
+	f.IntVar(&e.unhealthy, "unhealthy", 0, "consecutive failed checks that mark an origin unhealthy (default 3)")
+	f.IntVar(&e.healthy, "healthy", 0, "consecutive successful checks that mark an origin healthy (default 2)")
+	f.DurationVar(&e.connect, "connect-timeout", 0, "origin connection timeout, such as 5s")
+	f.DurationVar(&e.response, "response-timeout", 0, "timeout for the origin's response headers, such as 60s")
 	f.DurationVar(&e.idle, "idle-timeout", 0, "maximum time that a client may pause while it sends a body or receives a response; 0 restores the default of 60s")
-	f.IntVar(&e.connections, "max-connections", 0, "bound on the connections of one node to one origin; 0 for none")
+	f.IntVar(&e.connections, "max-connections", 0, "maximum connections per node and origin; 0 means unlimited")
 	f.StringVar(&e.maxBody, "max-body-size", "", "maximum `size` of a request body, such as 10MiB or 5GiB; 0 restores the default of 1GiB")
 	f.StringSliceVar(&e.upgrades, "allow-upgrade", nil, "Upgrade `protocol` to forward in addition to websocket; repeatable; replaces the list, '' clears it")
 	f.BoolVar(&e.preservePath, "preserve-path", false, "forward the path as the client sent it, including dot segments")
-	completeFlag(cmd, "min-tls", words("1.2", "1.3"))
-	completeFlag(cmd, "client-auth", words("off", "optional", "required"))
-	completeFlag(cmd, "affinity", words("none", "client-ip"))
+	completeFlag(cmd, "min-tls", completeWords("1.2", "1.3"))
+	completeFlag(cmd, "client-auth", completeWords("off", "optional", "required"))
+	completeFlag(cmd, "affinity", completeWords("none", "client-ip"))
 	return e
 }
 
-// edits are changes of what a host has.
+// hostEdits is a list of changes to a host's TLS and forwarding settings.
 type edits []func(*fleet.HostTLS, *fleet.Forwarding)
 
-// on adds to a change what the edits make of a host's spec.
-func (es edits) on(in client.HostUpdate, s fleet.HostSpec) client.HostUpdate {
+// apply applies the edits to s and adds the changed sections to in.
+func (es edits) apply(in client.HostUpdate, s fleet.HostSpec) client.HostUpdate {
 	t, f := s.TLS, s.Forwarding
 	for _, edit := range es {
 		edit(&t, &f)
@@ -91,7 +91,7 @@ func (es edits) on(in client.HostUpdate, s fleet.HostSpec) client.HostUpdate {
 	return in
 }
 
-// edits are what the flags that were given change.
+// edits returns an edit for each flag that was set.
 func (e *edgeFlags) edits(cmd *cobra.Command) (edits, error) {
 	var out edits
 	given := func(flag string, edit func(*fleet.HostTLS, *fleet.Forwarding)) {
@@ -103,7 +103,7 @@ func (e *edgeFlags) edits(cmd *cobra.Command) (edits, error) {
 		"hsts": e.hsts, "health-interval": e.interval, "health-timeout": e.probeTimeout, "connect-timeout": e.connect, "response-timeout": e.response, "idle-timeout": e.idle,
 	} {
 		if d%time.Second != 0 {
-			return nil, usagef(cmd, "--%s %s: give whole seconds", flag, d)
+			return nil, usagef(cmd, "--%s %s: use whole seconds", flag, d)
 		}
 	}
 	auth, affinity := fleet.ClientAuth(e.clientAuth), fleet.Affinity(strings.ReplaceAll(e.affinity, "-", "_"))
@@ -156,14 +156,14 @@ func (e *edgeFlags) edits(cmd *cobra.Command) (edits, error) {
 	return out, nil
 }
 
-// readCA reads and checks a file of CA certificates; empty for no file.
+// readCA reads and validates a file of CA certificates. It returns "" if file is empty.
 func readCA(file, field string) (string, error) {
 	if file == "" {
 		return "", nil
 	}
 	b, err := os.ReadFile(file)
 	if err != nil {
-		return "", fleet.Invalid(field, "the file of CA certificates cannot be read: %v", err)
+		return "", fleet.Invalid(field, "read CA certificates: %v", err)
 	}
 	if _, err := fleet.ParseCAs(field, string(b)); err != nil {
 		return "", fmt.Errorf("%s: %w", file, err)
@@ -171,7 +171,7 @@ func readCA(file, field string) (string, error) {
 	return string(b), nil
 }
 
-// editHost changes a host that is still as it is read, by what edit makes of it.
+// editHost reads a host and applies the update that edit returns, failing on a concurrent modification.
 func (a *app) editHost(cmd *cobra.Command, typed string, edit func(client.HostView) (client.HostUpdate, error), show func(client.HostView) error) error {
 	s, err := a.tenantSession(cmd)
 	if err != nil {
@@ -192,12 +192,12 @@ func (a *app) editHost(cmd *cobra.Command, typed string, edit func(client.HostVi
 	}
 	raw, err := s.Raw(cmd.Context(), http.MethodPatch, path, nil, in, client.IfMatch(read))
 	if err != nil {
-		return s.explain(cmd.Context(), path, before, err)
+		return s.explainConflict(cmd.Context(), path, before, err)
 	}
 	return answer(a, raw, show)
 }
 
-// tlsText says in short how clients reach a host; nothing for what every host has.
+// tlsText summarizes the non-default TLS settings.
 func tlsText(t fleet.HostTLS) string {
 	var parts []string
 	if t.MinVersion != "" {
@@ -212,19 +212,19 @@ func tlsText(t fleet.HostTLS) string {
 	return strings.Join(parts, ", ")
 }
 
-// forwardingText says in short how requests reach the origins; nothing for what every host has.
+// forwardingText summarizes the non-default forwarding settings.
 func forwardingText(f fleet.Forwarding) string {
 	var parts []string
 	if f.Affinity == fleet.AffinityClientIP {
-		parts = append(parts, "by client IP")
+		parts = append(parts, "client IP affinity")
 	}
 	if f.Health.Path != "" {
-		parts = append(parts, fmt.Sprintf("checked at %s every %s", f.Health.Path, f.Health.WithDefaults().Interval()))
+		parts = append(parts, fmt.Sprintf("health check %s every %s", f.Health.Path, f.Health.WithDefaults().Interval()))
 	}
 	for _, n := range []struct {
 		text  string
 		value int
-	}{{"connect within %ds", f.ConnectSeconds}, {"answer within %ds", f.ResponseSeconds}, {"idle timeout %ds", f.IdleSeconds}, {"at most %d connections", f.MaxConnections}} {
+	}{{"connect timeout %ds", f.ConnectSeconds}, {"response timeout %ds", f.ResponseSeconds}, {"idle timeout %ds", f.IdleSeconds}, {"at most %d connections", f.MaxConnections}} {
 		if n.value != 0 {
 			parts = append(parts, fmt.Sprintf(n.text, n.value))
 		}

@@ -11,28 +11,29 @@ import (
 )
 
 func (a *app) incidentCommand() *cobra.Command {
-	return group("incident", "What went wrong, and what people do about it", "", a.incidentOpen(), a.incidentList(), a.incidentShow(),
-		a.incidentAdvance("ack", fleet.IncidentAcknowledged, "Say that you work on an incident, or that it began again", ""),
-		a.incidentAdvance("mitigate", fleet.IncidentMitigated, "Say that nobody suffers from an incident any more", " --reason 'traffic goes by way of us'"),
-		a.incidentAdvance("resolve", fleet.IncidentResolved, "End an incident, and say what it was", " --reason 'the disk was full; it is larger now'"))
+	return commandGroup("incident", "Manage incidents", "", a.incidentOpen(), a.incidentList(), a.incidentShow(),
+		a.incidentAdvance("ack", fleet.IncidentAcknowledged, "Acknowledge or reopen an incident", ""),
+		a.incidentAdvance("mitigate", fleet.IncidentMitigated, "Mark an incident as mitigated", " --reason 'traffic rerouted to the us region'"),
+		a.incidentAdvance("resolve", fleet.IncidentResolved, "Resolve an incident", " --reason 'disk was full; volume resized'"))
 }
 
 func (a *app) incidentOpen() *cobra.Command {
 	var in fleet.IncidentSpec
 	cmd := &cobra.Command{
-		Use: "open TITLE", Short: "Open an incident", Args: exact("TITLE"),
-		Long: `Open an incident. Rollouts that fail open one by themselves. The tenants that --affects names see it, with the title and all reasons, but
-neither each other nor your people and nodes. With --hold-rollouts no rollout goes on before it is resolved, but for those with --emergency.`,
+		Use: "open TITLE", Short: "Open an incident", Args: exactArgs("TITLE"),
+		Long: "Open an incident. Failed rollouts open one automatically.\n\n" +
+			"Tenants listed in --affects see the title and all reasons, but not other tenants, operators or nodes.\n" +
+			"--hold-rollouts blocks rollouts until the incident is resolved, except those started with --emergency.",
 		Example: "  fleetctl incident open 'the shop is slow' --severity high --affects shop --reason 'ticket 9'\n  fleetctl incident open 'no route to eu' --severity critical --group eu --hold-rollouts",
 	}
 	f := cmd.Flags()
-	f.StringVar((*string)(&in.Severity), "severity", "", "critical, high, medium or low")
-	f.StringVar((*string)(&in.Group), "group", "", "node group where it is; default all")
-	f.StringVar((*string)(&in.Rollout), "rollout", "", "rollout that led to it")
-	nodes := f.StringSlice("node", nil, "nodes that it is about")
-	affects := f.StringSlice("affects", nil, "tenants whom it concerns, and who see it")
-	f.BoolVar(&in.HoldsRollouts, "hold-rollouts", false, "hold the rollouts of the group, or all")
-	completeFlag(cmd, "severity", words(fleet.FindingSeverities...))
+	f.StringVar((*string)(&in.Severity), "severity", "", "severity: critical, high, medium or low")
+	f.StringVar((*string)(&in.Group), "group", "", "affected node group (default: all)")
+	f.StringVar((*string)(&in.Rollout), "rollout", "", "rollout that caused the incident")
+	nodes := f.StringSlice("node", nil, "affected nodes")
+	affects := f.StringSlice("affects", nil, "affected tenants, who can see the incident")
+	f.BoolVar(&in.HoldsRollouts, "hold-rollouts", false, "block rollouts in the group, or in all groups, until resolved")
+	completeFlag(cmd, "severity", completeWords(fleet.FindingSeverities...))
 	completeFlag(cmd, "group", a.completeGroups)
 	completeFlag(cmd, "rollout", a.completeRollouts)
 	completeFlag(cmd, "node", a.completeNodes)
@@ -47,7 +48,7 @@ neither each other nor your people and nodes. With --hold-rollouts no rollout go
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("incidents"), in, func(i fleet.Incident) error {
-			return a.say("incident %s is open; say that you work on it with: fleetctl incident ack %[1]s", i.ID)
+			return a.say("incident %s opened; to acknowledge it, run: fleetctl incident ack %[1]s", i.ID)
 		})
 	}
 	return cmd
@@ -55,7 +56,7 @@ neither each other nor your people and nodes. With --hold-rollouts no rollout go
 
 func (a *app) incidentList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the incidents, those that are not resolved first", Example: "  fleetctl incident list", Args: exact(),
+		Use: "list", Short: "List incidents, unresolved first", Example: "  fleetctl incident list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -70,7 +71,7 @@ func (a *app) incidentList() *cobra.Command {
 
 func (a *app) incidentShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show ID", Short: "Show an incident, and who did what about it", Example: "  fleetctl incident show in-0123456789abcdef", Args: exact("ID"), ValidArgsFunction: first(a.completeIncidents),
+		Use: "show ID", Short: "Show an incident and its history", Example: "  fleetctl incident show in-0123456789abcdef", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeIncidents),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -92,7 +93,7 @@ func (a *app) showIncident(i fleet.Incident) error {
 	t.row("nodes", list(i.Nodes))
 	t.row("tenants", list(i.Tenants))
 	if i.HoldsRollouts && !i.IsResolved() {
-		t.row("holds", "rollouts, until it is resolved")
+		t.row("holds", "rollouts, until resolved")
 	}
 	if err := t.flush(); err != nil {
 		return err
@@ -106,10 +107,10 @@ func (a *app) showIncident(i fleet.Incident) error {
 
 func (a *app) incidentAdvance(verb string, to fleet.IncidentState, short, reason string) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: verb + " ID", Short: short, Args: exact("ID"), ValidArgsFunction: first(a.completeIncidents),
+		Use: verb + " ID", Short: short, Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeIncidents),
 		Example: "  fleetctl incident " + verb + " in-0123456789abcdef" + reason,
 	}
-	affects := cmd.Flags().StringSlice("affects", nil, "more tenants whom it concerns, and who see it from now on")
+	affects := cmd.Flags().StringSlice("affects", nil, "additional affected tenants, who can see the incident")
 	completeFlag(cmd, "affects", a.completeTenants)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, err := a.session()

@@ -20,7 +20,7 @@ receiver that fails is tried again after a pause that grows to 15 minutes; after
 sent to it until somebody runs 'fleetctl integration enable'. 'fleetctl integration list' says how each one does.`
 
 func (a *app) integrationCommand() *cobra.Command {
-	return group("integration", "Send attack events elsewhere: webhooks, SIEM, chats", integrationLong,
+	return commandGroup("integration", "Send attack events elsewhere: webhooks, SIEM, chats", integrationLong,
 		a.integrationAdd(), a.integrationList(), a.integrationShow(), a.integrationTest(), a.integrationSet(), a.integrationSwitch("enable", false), a.integrationSwitch("disable", true),
 		a.integrationDelete(), a.integrationDeliveries(), a.integrationReplay())
 }
@@ -32,7 +32,7 @@ func (a *app) completeIntegrations(cmd *cobra.Command, _ []string, _ string) ([]
 
 func (a *app) integrationAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME [URL]", Short: "Send events to a receiver", Args: atLeast(1, "NAME", "URL"),
+		Use: "add NAME [URL]", Short: "Send events to a receiver", Args: minArgs(1, "NAME", "URL"),
 		Long: `Send events to a receiver. Its address decides how:
 
   https://…                    webhook, signed as Standard Webhooks says; the secret is printed this one time, alone on the standard output
@@ -81,14 +81,14 @@ func (a *app) showSecret(i client.IntegrationCreated, done string) error {
 	if i.Secret == "" {
 		return a.say("%s", done)
 	}
-	a.note("%s", done)
-	a.note("the receiver verifies signatures with this secret; it is shown this one time")
+	a.notef("%s", done)
+	a.notef("the receiver verifies signatures with this secret; it is shown this one time")
 	return a.say("%s", i.Secret)
 }
 
 func (a *app) integrationList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List where events are sent, and how the receivers do", Example: "  fleetctl integration list", Args: exact(),
+		Use: "list", Short: "List where events are sent, and how the receivers do", Example: "  fleetctl integration list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -108,7 +108,7 @@ func (a *app) integrationList() *cobra.Command {
 
 func (a *app) integrationShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show an integration", Example: "  fleetctl integration show siem", Args: exact("NAME"), ValidArgsFunction: first(a.completeIntegrations),
+		Use: "show NAME", Short: "Show an integration", Example: "  fleetctl integration show siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -146,7 +146,7 @@ func (a *app) integrationShow() *cobra.Command {
 
 func (a *app) integrationTest() *cobra.Command {
 	return &cobra.Command{
-		Use: "test NAME", Short: "Send an event that is none, and say what became of it", Example: "  fleetctl integration test siem", Args: exact("NAME"), ValidArgsFunction: first(a.completeIntegrations),
+		Use: "test NAME", Short: "Send an event that is none, and say what became of it", Example: "  fleetctl integration test siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -169,7 +169,7 @@ func (a *app) integrationTest() *cobra.Command {
 
 func (a *app) integrationSet() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME [URL]", Short: "Change an integration", Args: atLeast(1, "NAME", "URL"), ValidArgsFunction: first(a.completeIntegrations),
+		Use: "set NAME [URL]", Short: "Change an integration", Args: minArgs(1, "NAME", "URL"), ValidArgsFunction: firstArg(a.completeIntegrations),
 		Long:    "Change an integration: what is not given stays. With --rotate-secret a webhook gets a new secret, which is printed this one time, and the one before signs as well for a while, so that the receiver can change over.",
 		Example: "  fleetctl integration set siem --format ocsf --host shop.example.com\n  fleetctl integration set siem --rotate-secret --overlap 48h > secret",
 	}
@@ -210,7 +210,7 @@ func (a *app) integrationSet() *cobra.Command {
 		if err := r.apply(a, cmd, &fleet.IntegrationSpec{}); err != nil { // before anything is asked
 			return err
 		}
-		err = change(cmd.Context(), a, s, path, edit, func(i client.IntegrationView) error { return a.say("integration %s is changed", i.ID) })
+		err = patchObject(cmd.Context(), a, s, path, edit, func(i client.IntegrationView) error { return a.say("integration %s is changed", i.ID) })
 		if wrong != nil {
 			return wrong
 		}
@@ -226,7 +226,7 @@ func (a *app) integrationSwitch(verb string, disabled bool) *cobra.Command {
 		short = "Send nothing until it is enabled again"
 	}
 	return &cobra.Command{
-		Use: verb + " NAME", Short: short, Example: "  fleetctl integration " + verb + " siem", Args: exact("NAME"), ValidArgsFunction: first(a.completeIntegrations),
+		Use: verb + " NAME", Short: short, Example: "  fleetctl integration " + verb + " siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
 		Long: short + ". Events of the last 72 hours that were not sent yet are sent then; 'fleetctl integration replay' sends older ones.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
@@ -237,7 +237,7 @@ func (a *app) integrationSwitch(verb string, disabled bool) *cobra.Command {
 				i.Spec.Disabled = disabled
 				return client.IntegrationUpdate{Spec: &i.Spec}
 			}
-			return change(cmd.Context(), a, s, s.path("integrations", args[0]), edit, func(i client.IntegrationView) error {
+			return patchObject(cmd.Context(), a, s, s.path("integrations", args[0]), edit, func(i client.IntegrationView) error {
 				return a.say("integration %s is %sd", i.ID, verb)
 			})
 		},
@@ -246,7 +246,7 @@ func (a *app) integrationSwitch(verb string, disabled bool) *cobra.Command {
 
 func (a *app) integrationDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete NAME", Aliases: []string{"rm"}, Short: "Delete an integration", Example: "  fleetctl integration delete siem", Args: exact("NAME"), ValidArgsFunction: first(a.completeIntegrations),
+		Use: "delete NAME", Aliases: []string{"rm"}, Short: "Delete an integration", Example: "  fleetctl integration delete siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -257,14 +257,14 @@ func (a *app) integrationDelete() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.removeRead(cmd.Context(), s, path, nil, before, "integration "+args[0]+" is deleted")
+			return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, "integration "+args[0]+" is deleted")
 		},
 	}
 }
 
 func (a *app) integrationDeliveries() *cobra.Command {
 	return &cobra.Command{
-		Use: "deliveries NAME", Short: "List the last deliveries, the latest first", Example: "  fleetctl integration deliveries siem", Args: exact("NAME"), ValidArgsFunction: first(a.completeIntegrations),
+		Use: "deliveries NAME", Short: "List the last deliveries, the latest first", Example: "  fleetctl integration deliveries siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -287,7 +287,7 @@ func (a *app) integrationDeliveries() *cobra.Command {
 
 func (a *app) integrationReplay() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "replay NAME", Short: "Send events of the past again", Args: exact("NAME"), ValidArgsFunction: first(a.completeIntegrations),
+		Use: "replay NAME", Short: "Send events of the past again", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
 		Long:    "Send the events of a time again, or those of the time that a delivery was about. They leave as soon as no new ones wait, with the same event_id as before. 'fleetctl integration show' says how far it is.",
 		Example: "  fleetctl integration replay siem --since 6h\n  fleetctl integration replay siem --delivery msg_0123456789abcdef0123456789abcdef",
 	}

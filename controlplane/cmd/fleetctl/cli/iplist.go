@@ -26,7 +26,7 @@ datacenter: every address of a hosting provider. Nodes know the last three by da
 Large lists are imported as feeds: up to 1,000,000 ranges, of which a change of one moves a small part.`
 
 func (a *app) iplistCommand() *cobra.Command {
-	return group("iplist", "Lists of client addresses: allow, deny, gray", iplistLong,
+	return commandGroup("iplist", "Lists of client addresses: allow, deny, gray", iplistLong,
 		a.iplistAdd(), a.iplistRemove(), a.iplistList(), a.iplistCheck(), a.iplistHistory(), a.iplistImport(), a.iplistExport(), a.iplistFeeds(), a.iplistDrop())
 }
 
@@ -41,7 +41,7 @@ func someArgs(what string) cobra.PositionalArgs {
 
 func (a *app) iplistAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add allow|deny|gray TARGET…", Short: "Put addresses, ranges or places on a list", Long: iplistLong, Args: someArgs("LIST TARGET"), ValidArgsFunction: first(words(fleet.IPLists...)),
+		Use: "add allow|deny|gray TARGET…", Short: "Put addresses, ranges or places on a list", Long: iplistLong, Args: someArgs("LIST TARGET"), ValidArgsFunction: firstArg(completeWords(fleet.IPLists...)),
 		Example: "  fleetctl iplist add deny 203.0.113.7 --expires 24h --reason 'scans for backups'\n  fleetctl iplist add allow 198.51.100.0/24 --reason 'our office'",
 	}
 	expires := cmd.Flags().String("expires", "", "when the entries end: in a time such as 12h or 30d, or at a time such as 2026-12-24T00:00:00Z")
@@ -90,7 +90,7 @@ func (a *app) changeLists(cmd *cobra.Command, in client.ListsChange, show func(c
 
 func (a *app) iplistRemove() *cobra.Command {
 	return &cobra.Command{
-		Use: "rm TARGET…", Aliases: []string{"remove"}, Short: "Take addresses, ranges or places off their lists", Args: someArgs("TARGET"), ValidArgsFunction: a.completeOf("target", "iplists", "entries"),
+		Use: "rm TARGET…", Aliases: []string{"remove"}, Short: "Take addresses, ranges or places off their lists", Args: someArgs("TARGET"), ValidArgsFunction: a.completeField("target", "iplists", "entries"),
 		Example: "  fleetctl iplist delete 203.0.113.7",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.changeLists(cmd, client.ListsChange{Remove: args}, func(out client.ListsChanged) error {
@@ -106,16 +106,16 @@ func (a *app) iplistRemove() *cobra.Command {
 }
 
 func (a *app) iplistList() *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "Show what is on the lists, feeds aside", Args: exact(), Example: "  fleetctl iplist list --list deny"}
+	cmd := &cobra.Command{Use: "list", Short: "Show what is on the lists, feeds aside", Args: exactArgs(), Example: "  fleetctl iplist list --list deny"}
 	list := cmd.Flags().String("list", "", "only this list: allow, deny or gray")
-	completeFlag(cmd, "list", words(fleet.IPLists...))
+	completeFlag(cmd, "list", completeWords(fleet.IPLists...))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		s, err := a.tenantSession(cmd)
 		if err != nil {
 			return err
 		}
 		q := url.Values{}
-		set(q, "list", *list)
+		setIfNotEmpty(q, "list", *list)
 		header := []string{"TARGET", "LIST", "ENDS", "BY", "REASON", "AGE"}
 		return show(cmd.Context(), a, s, listing{path: s.path("iplists", "entries"), query: q, cursor: "cursor"}, header, func(e client.ListEntryView) []any {
 			end := a.age(e.ExpiresAt)
@@ -130,7 +130,7 @@ func (a *app) iplistList() *cobra.Command {
 
 func (a *app) iplistCheck() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "check ADDRESS", Short: "Say which list an address is on, and why", Args: exact("ADDRESS"), Example: "  fleetctl iplist check 203.0.113.7",
+		Use: "check ADDRESS", Short: "Say which list an address is on, and why", Args: exactArgs("ADDRESS"), Example: "  fleetctl iplist check 203.0.113.7",
 	}
 	country := cmd.Flags().String("country", "", "country that the address is in, such as DE: nodes have databases for that, members do not")
 	asn := cmd.Flags().Uint32("asn", 0, "its autonomous system")
@@ -140,7 +140,7 @@ func (a *app) iplistCheck() *cobra.Command {
 			return err
 		}
 		q := url.Values{"address": {args[0]}}
-		set(q, "country", *country)
+		setIfNotEmpty(q, "country", *country)
 		if *asn != 0 {
 			q.Set("asn", strconv.FormatUint(uint64(*asn), 10))
 		}
@@ -181,7 +181,7 @@ func (a *app) showChecked(c client.ListChecked) error {
 
 func (a *app) iplistHistory() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "history [TARGET]", Short: "Show who changed the lists and why, newest first", Args: atMost("TARGET"), ValidArgsFunction: first(a.completeOf("target", "iplists", "entries")),
+		Use: "history [TARGET]", Short: "Show who changed the lists and why, newest first", Args: maxArgs("TARGET"), ValidArgsFunction: firstArg(a.completeField("target", "iplists", "entries")),
 		Long:    "Show who changed the lists and why, newest first: of one target, or all. It is read from the audit log (fleetctl audit list).",
 		Example: "  fleetctl iplist history 203.0.113.7",
 	}

@@ -25,14 +25,14 @@ what changed is sent.`
 
 func (a *app) iplistImport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "import FEED", Short: "Import a large list as a feed", Long: iplistImportLong, Args: exact("FEED"), ValidArgsFunction: first(a.completeOf("name", "iplists", "feeds")),
+		Use: "import FEED", Short: "Import a large list as a feed", Long: iplistImportLong, Args: exactArgs("FEED"), ValidArgsFunction: firstArg(a.completeField("name", "iplists", "feeds")),
 		Example: "  fleetctl iplist import scanners -f scanners.txt --list deny --expires 7d",
 	}
 	f := cmd.Flags()
 	file := f.StringP("file", "f", "", "file with the addresses; - for the standard input")
 	list := f.String("list", "deny", "list that the feed is a part of: allow, deny or gray")
 	expires := f.String("expires", "", "when the feed ends, unless it is imported again: a time such as 7d or 2026-12-24T00:00:00Z")
-	completeFlag(cmd, "list", words(fleet.IPLists...))
+	completeFlag(cmd, "list", completeWords(fleet.IPLists...))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *file == "" {
 			return usagef(cmd, "which file? give -f FILE, or -f - for the standard input")
@@ -142,7 +142,7 @@ func (a *app) importFeed(ctx context.Context, s *session, name string, in client
 
 func (a *app) iplistExport() *cobra.Command {
 	return &cobra.Command{
-		Use: "export [FEED]", Short: "Print a feed, or all single entries, one a line", Args: atMost("FEED"), ValidArgsFunction: first(a.completeOf("name", "iplists", "feeds")),
+		Use: "export [FEED]", Short: "Print a feed, or all single entries, one a line", Args: maxArgs("FEED"), ValidArgsFunction: firstArg(a.completeField("name", "iplists", "feeds")),
 		Long:    "Print the addresses and ranges of a feed, as 'fleetctl iplist import' reads them; without a feed, the single entries with their list, end and reason.",
 		Example: "  fleetctl iplist export scanners > scanners.txt",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -166,7 +166,7 @@ func (a *app) iplistExport() *cobra.Command {
 
 func (a *app) iplistFeeds() *cobra.Command {
 	return &cobra.Command{
-		Use: "feeds", Short: "List the feeds", Args: exact(), Example: "  fleetctl iplist feeds",
+		Use: "feeds", Short: "List the feeds", Args: exactArgs(), Example: "  fleetctl iplist feeds",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -182,7 +182,7 @@ func (a *app) iplistFeeds() *cobra.Command {
 
 func (a *app) iplistDrop() *cobra.Command {
 	return &cobra.Command{
-		Use: "drop FEED", Short: "Delete a feed", Args: exact("FEED"), ValidArgsFunction: first(a.completeOf("name", "iplists", "feeds")), Example: "  fleetctl iplist delete-feed scanners",
+		Use: "drop FEED", Short: "Delete a feed", Args: exactArgs("FEED"), ValidArgsFunction: firstArg(a.completeField("name", "iplists", "feeds")), Example: "  fleetctl iplist delete-feed scanners",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.removeOfTenant(cmd, "feed "+args[0]+" is deleted", "iplists", "feeds", args[0])
 		},
@@ -200,5 +200,5 @@ func (a *app) removeOfTenant(cmd *cobra.Command, done string, parts ...string) e
 	if err != nil {
 		return err
 	}
-	return a.removeRead(cmd.Context(), s, path, nil, before, done)
+	return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, done)
 }

@@ -12,12 +12,12 @@ import (
 )
 
 func (a *app) killSwitchCommand() *cobra.Command {
-	return group("killswitch", "Turn something off at the nodes that does harm", "", a.killSwitchOn(), a.killSwitchOff(), a.killSwitchList())
+	return commandGroup("killswitch", "Turn something off at the nodes that does harm", "", a.killSwitchOn(), a.killSwitchOff(), a.killSwitchList())
 }
 
 func (a *app) killSwitchOn() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "on TYPE [VALUE]", Short: "Turn something off at the nodes, for a time", Args: cobra.RangeArgs(1, 2), ValidArgsFunction: first(words(fleet.KillSwitchTypes...)),
+		Use: "on TYPE [VALUE]", Short: "Turn something off at the nodes, for a time", Args: cobra.RangeArgs(1, 2), ValidArgsFunction: firstArg(completeWords(fleet.KillSwitchTypes...)),
 		Long: `Turn something off at the nodes, for a time. It goes by a rollout of its own in each group, which waits for no freeze, window or other rollout:
 to one node, a tenth, and all, with a bake of seconds between. What there is:
 
@@ -56,7 +56,7 @@ With --tenant it is about that tenant's requests, else about everybody's. 'fleet
 
 func (a *app) killSwitchOff() *cobra.Command {
 	return &cobra.Command{
-		Use: "off ID", Short: "Let it work again", Args: exact("ID"), Example: "  fleetctl killswitch off managed-rule-942100 --reason 'the rule is mended'",
+		Use: "off ID", Short: "Let it work again", Args: exactArgs("ID"), Example: "  fleetctl killswitch off managed-rule-942100 --reason 'the rule is mended'",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -69,7 +69,7 @@ func (a *app) killSwitchOff() *cobra.Command {
 
 func (a *app) killSwitchList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the kill switches that are on, and the groups that do not have them yet", Args: exact(), Example: "  fleetctl killswitch list",
+		Use: "list", Short: "List the kill switches that are on, and the groups that do not have them yet", Args: exactArgs(), Example: "  fleetctl killswitch list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -98,7 +98,7 @@ func (a *app) noteSwitchRollouts(ctx context.Context, s *session) error {
 			continue
 		}
 		if seen[r.Group] = true; r.State != fleet.NodeRolloutSucceeded {
-			a.note("not every node of group %s has the last change (%s): see 'fleetctl rollout status %s'", r.Group, r.Stage(), r.ID)
+			a.notef("not every node of group %s has the last change (%s): see 'fleetctl rollout status %s'", r.Group, r.Stage(), r.ID)
 		}
 	}
 	return nil

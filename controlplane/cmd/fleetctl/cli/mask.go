@@ -16,7 +16,7 @@ gets its requests unchanged. Passwords, tokens, e-mail addresses, card numbers, 
 masked, by name or by shape. Add your own mask for other sensitive data. It is a rule of kind sensitive_data.`
 
 func (a *app) maskCommand() *cobra.Command {
-	return group("mask", "What does not leave the nodes", maskLong, a.maskAdd(), a.kindList("mask", "own masks", fleet.RuleSensitiveData), a.deleteRule("mask", "an own mask"), a.maskTest(), a.maskCoverage())
+	return commandGroup("mask", "What does not leave the nodes", maskLong, a.maskAdd(), a.kindList("mask", "own masks", fleet.RuleSensitiveData), a.deleteRule("mask", "an own mask"), a.maskTest(), a.maskCoverage())
 }
 
 // maskFlags describe a mask.
@@ -42,7 +42,7 @@ func (m *maskFlags) spec(cmd *cobra.Command, a *app) (*fleet.RuleSpec, error) {
 
 func (a *app) maskAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add", Short: "Hide a parameter, a point or a pattern", Long: maskLong, Args: exact(),
+		Use: "add", Short: "Hide a parameter, a point or a pattern", Long: maskLong, Args: exactArgs(),
 		Example: "  fleetctl mask add --parameter customer_number\n  fleetctl mask add --pattern 'K-[0-9]{6}' --comment 'numbers of contracts'\n  fleetctl mask add --host shop.example.com --point '[[\"post\"],[\"json_doc\"],[\"hash\",\"address\"]]'",
 	}
 	id := cmd.Flags().String("id", "", "id of the rule (default made by the control plane)")
@@ -62,7 +62,7 @@ func (a *app) maskAdd() *cobra.Command {
 
 func (a *app) maskTest() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "test", Short: "Show a request before and after masking", Args: exact(),
+		Use: "test", Short: "Show a request before and after masking", Args: exactArgs(),
 		Long: `Show each value of a request before and after masking. An event contains only a short excerpt of the value that matched a
 rule, and never more than AFTER shows. Use --parameter, --point or --pattern to try a mask before adding it. The request is
 sent to the control plane and is not stored.`,
@@ -113,7 +113,7 @@ func (a *app) showMasked(m client.MaskTested) error {
 
 func (a *app) maskCoverage() *cobra.Command {
 	return &cobra.Command{
-		Use: "coverage", Short: "Name what looks like a credential and is not masked", Args: exact(),
+		Use: "coverage", Short: "Name what looks like a credential and is not masked", Args: exactArgs(),
 		Long: `Name the parameters of the tenant's applications that look as if they took credentials or personal data, and that no mask
 hides. Nodes know the names of parameters from traffic: they count names, never values, and tell of a name when three clients
 have sent it.`,

@@ -21,12 +21,12 @@ A virtual patch blocks in monitoring and safe_blocking too. Rules of kind mode w
 host; 'fleetctl rule explain' says which of them decided.`
 
 func (a *app) modeCommand() *cobra.Command {
-	return group("mode", "What happens to malicious requests", modeLong, a.modeGet(), a.modeSet(), a.modeTenant())
+	return commandGroup("mode", "What happens to malicious requests", modeLong, a.modeGet(), a.modeSet(), a.modeTenant())
 }
 
 func modeFlag(cmd *cobra.Command) *string {
 	mode := cmd.Flags().String("mode", "", "off, monitoring, safe_blocking, block or inherit (a new host starts in monitoring)")
-	completeFlag(cmd, "mode", words(hostModes()...))
+	completeFlag(cmd, "mode", completeWords(hostModes()...))
 	return mode
 }
 
@@ -43,18 +43,18 @@ func checkMode(m fleet.Mode) error {
 
 func (a *app) modeGet() *cobra.Command {
 	return &cobra.Command{
-		Use: "get HOST", Short: "Print the mode of a host", Example: "  fleetctl mode get shop.example.com", Args: exact("HOST"),
-		ValidArgsFunction: first(a.completeHosts),
+		Use: "get HOST", Short: "Print the mode of a host", Example: "  fleetctl mode get shop.example.com", Args: exactArgs("HOST"),
+		ValidArgsFunction: firstArg(a.completeHosts),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.onHost(cmd, http.MethodGet, args[0], func(h client.HostView) error { return a.say("%s", h.Spec.Mode) })
+			return a.callHost(cmd, http.MethodGet, args[0], func(h client.HostView) error { return a.say("%s", h.Spec.Mode) })
 		},
 	}
 }
 
 func (a *app) modeSet() *cobra.Command {
 	return &cobra.Command{
-		Use: "set HOST off|monitoring|safe_blocking|block|inherit", Short: "Change the mode of a host", Long: modeLong, Example: "  fleetctl mode set shop.example.com block", Args: exact("HOST", "MODE"),
-		ValidArgsFunction: positions(a.completeHosts, words(hostModes()...)),
+		Use: "set HOST off|monitoring|safe_blocking|block|inherit", Short: "Change the mode of a host", Long: modeLong, Example: "  fleetctl mode set shop.example.com block", Args: exactArgs("HOST", "MODE"),
+		ValidArgsFunction: perArg(a.completeHosts, completeWords(hostModes()...)),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			m := fleet.Mode(args[1])
 			if m == "" || checkMode(m) != nil {

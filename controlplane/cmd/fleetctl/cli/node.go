@@ -11,12 +11,12 @@ import (
 )
 
 func (a *app) nodeCommand() *cobra.Command {
-	return group("node", "Edge nodes", "", a.nodeList(), a.nodeShow(), a.nodeCordon(true), a.nodeCordon(false), a.nodeWeight(), a.nodeLabel(), a.nodeUnlock(), a.nodeUpgrade(), a.nodeRevoke(), a.nodeJoinToken())
+	return commandGroup("node", "Edge nodes", "", a.nodeList(), a.nodeShow(), a.nodeCordon(true), a.nodeCordon(false), a.nodeWeight(), a.nodeLabel(), a.nodeUnlock(), a.nodeUpgrade(), a.nodeRevoke(), a.nodeJoinToken())
 }
 
 func (a *app) nodeList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the nodes", Args: exact(),
+		Use: "list", Short: "List the nodes", Args: exactArgs(),
 		Long: `List the nodes, and what their owners have to do: about the release that runs (RELEASE), and about the operating system (PATCHES). Security updates
 and reboots are overdue after 30 days, other updates after 180, and a host that has not looked for updates after 7.`,
 		Example: "  fleetctl node list\n  fleetctl node list --overdue",
@@ -87,8 +87,8 @@ func addresses(n fleet.Node) string {
 
 func (a *app) nodeShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show NODE", Short: "Show a node and what it runs", Example: "  fleetctl node show n1\n  fleetctl node show n1 --watch", Args: exact("NODE"),
-		ValidArgsFunction: first(a.completeNodes),
+		Use: "show NODE", Short: "Show a node and what it runs", Example: "  fleetctl node show n1\n  fleetctl node show n1 --watch", Args: exactArgs("NODE"),
+		ValidArgsFunction: firstArg(a.completeNodes),
 	}
 	watch := watchFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -176,14 +176,14 @@ func (a *app) nodeCordon(cordon bool) *cobra.Command {
 		name, short, done = "uncordon", "Bring a cordoned node back", "node %s is not cordoned any more"
 	}
 	return &cobra.Command{
-		Use: name + " NODE", Short: short, Example: "  fleetctl node " + name + " n1", Args: exact("NODE"), ValidArgsFunction: first(a.completeNodes),
+		Use: name + " NODE", Short: short, Example: "  fleetctl node " + name + " n1", Args: exactArgs("NODE"), ValidArgsFunction: firstArg(a.completeNodes),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()
 			if err != nil {
 				return err
 			}
 			edit := func(fleet.Node) any { return client.NodeUpdate{Cordoned: &cordon} }
-			return change(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
+			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
 				return a.say(done, n.ID)
 			})
 		},
@@ -192,7 +192,7 @@ func (a *app) nodeCordon(cordon bool) *cobra.Command {
 
 func (a *app) nodeRevoke() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "revoke NODE", Short: "End a node's identity for ever", Args: exact("NODE"), ValidArgsFunction: first(a.completeNodes),
+		Use: "revoke NODE", Short: "End a node's identity for ever", Args: exactArgs("NODE"), ValidArgsFunction: firstArg(a.completeNodes),
 		Long:    "End a node's identity for ever: it leaves DNS, gets nothing any more, and never comes back under this name.",
 		Example: "  fleetctl node revoke n1 --yes",
 	}
@@ -212,7 +212,7 @@ func (a *app) nodeRevoke() *cobra.Command {
 
 func (a *app) nodeJoinToken() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "join-token", Short: "Make a one-time token that admits one node", Args: exact(),
+		Use: "join-token", Short: "Make a one-time token that admits one node", Args: exactArgs(),
 		Long:    "Make a one-time token that admits one node. It is printed this one time, alone on the standard output.",
 		Example: "  fleetctl node join-token --group default --region eu --ttl 5m > join-token",
 	}
@@ -222,7 +222,7 @@ func (a *app) nodeJoinToken() *cobra.Command {
 	ttl := ttlFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		in := client.JoinTokenCreate{Kind: fleet.JoinNode, Group: fleet.GroupName(groupName), Region: fleet.RegionName(region)}
-		return a.joinToken(cmd, in, *ttl, "give it to the new node's supervisor")
+		return a.createJoinToken(cmd, in, *ttl, "give it to the new node's supervisor")
 	}
 	return cmd
 }

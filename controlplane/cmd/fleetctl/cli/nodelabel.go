@@ -13,7 +13,7 @@ import (
 
 func (a *app) nodeLabel() *cobra.Command {
 	return &cobra.Command{
-		Use: "label NODE NAME=VALUE", Short: "Label a node, for waves of rollouts to choose it by", Args: exact("NODE", "NAME=VALUE"), ValidArgsFunction: first(a.completeNodes),
+		Use: "label NODE NAME=VALUE", Short: "Label a node, for waves of rollouts to choose it by", Args: exactArgs("NODE", "NAME=VALUE"), ValidArgsFunction: firstArg(a.completeNodes),
 		Long:    "Label a node, for waves of rollouts to choose it by. Without a value the label is taken away.",
 		Example: "  fleetctl node label n1 tier=internal\n  fleetctl node label n1 tier=",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -33,7 +33,7 @@ func (a *app) nodeLabel() *cobra.Command {
 				}
 				return client.NodeUpdate{Labels: &labels}
 			}
-			return change(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
+			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
 				return a.say("node %s has %s", n.ID, cmp.Or(n.Spec.Labels.String(), "no labels"))
 			})
 		},

@@ -23,7 +23,7 @@ import (
 )
 
 func (a *app) releaseCommand() *cobra.Command {
-	return group("release", "Releases of the edge hosts' programs", `People sign which releases there are, the members keep them, and hosts run nothing else. Publishing a release has no host run it.`,
+	return commandGroup("release", "Releases of the edge hosts' programs", `People sign which releases there are, the members keep them, and hosts run nothing else. Publishing a release has no host run it.`,
 		a.releaseKey(), a.releaseAdd(), a.releasePublish(), a.releaseList(), a.releaseShow(), a.releasePromote(), a.releaseHold(), a.releaseWithdraw(), a.releaseEOL(), a.releaseFinding(), a.releasePatch(), a.releasePull(), a.releaseExport(), a.releaseImport())
 }
 
@@ -32,7 +32,7 @@ func (a *app) releaseAdd() *cobra.Command {
 	var until string
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "add FILE VERSION", Short: "Add a release to a list, for people to sign", Args: exact("FILE", "VERSION"),
+		Use: "add FILE VERSION", Short: "Add a release to a list, for people to sign", Args: exactArgs("FILE", "VERSION"),
 		Long: `Add a release to the list in FILE, for people to sign. It needs no control plane. --follows are the versions from which a host may go to it
 directly; a host that runs another goes by one of them first.`,
 		Example: "  fleetctl release add releases.json 1.4.2 --worker linux/amd64=edgenode --supervisor linux/amd64=edgesupervisor --follows 1.3.*,1.4.* --attach sbom.json,provenance.json",
@@ -97,7 +97,7 @@ func contentOf(path string) (c fleet.Content, err error) {
 
 func (a *app) releasePublish() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "publish FILE", Short: "Publish a signed list of releases, and upload their programs", Args: exact("FILE"),
+		Use: "publish FILE", Short: "Publish a signed list of releases, and upload their programs", Args: exactArgs("FILE"),
 		Long: `Publish a signed list of releases, and upload the files that its releases name: programs and attachments. No host runs a release before a
 rollout brings it there. Publishing the same again changes nothing, so that a publish that broke off is repeated as it was.`,
 		Example: "  fleetctl release publish releases.json --upload edgenode,edgesupervisor,sbom.json,provenance.json",
@@ -173,7 +173,7 @@ func (a *app) publish(ctx context.Context, s *session, path string, r updates.Re
 
 func (a *app) releaseList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the releases of the edge hosts' programs", Example: "  fleetctl release list", Args: exact(),
+		Use: "list", Short: "List the releases of the edge hosts' programs", Example: "  fleetctl release list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -200,7 +200,7 @@ func (a *app) until(t time.Time) string {
 
 func (a *app) releaseShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show VERSION", Short: "Show a release and its files", Args: exact("VERSION"), ValidArgsFunction: first(a.completeReleases),
+		Use: "show VERSION", Short: "Show a release and its files", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
 		Example: "  fleetctl release show 1.4.2",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()
@@ -244,7 +244,7 @@ func (a *app) releaseShow() *cobra.Command {
 func (a *app) releaseWithdraw() *cobra.Command {
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "withdraw FILE VERSION", Short: "Take a release from a list, for people to sign: no host runs it again", Args: exact("FILE", "VERSION"),
+		Use: "withdraw FILE VERSION", Short: "Take a release from a list, for people to sign: no host runs it again", Args: exactArgs("FILE", "VERSION"),
 		Long: `Take a release from the list in FILE. After people signed it and 'fleetctl release publish', no host takes the release or goes back to it.
 Hosts that run it go on until a rollout brings them another.`,
 		Example: "  fleetctl release withdraw releases.json 1.4.2",
@@ -260,7 +260,7 @@ Hosts that run it go on until a rollout brings them another.`,
 
 func (a *app) releaseEOL() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "eol VERSION", Short: "Announce the end of a release's support", Args: exact("VERSION"), ValidArgsFunction: first(a.completeReleases),
+		Use: "eol VERSION", Short: "Announce the end of a release's support", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
 		Long:    "Announce the end of a release's support. It stops nothing: hosts may run the release after that date, and lists say that it is over.",
 		Example: "  fleetctl release eol 1.3.0 --at 2027-06-30",
 	}
@@ -283,7 +283,7 @@ func (a *app) releaseEOL() *cobra.Command {
 
 func (a *app) releasePull() *cobra.Command {
 	return &cobra.Command{
-		Use: "pull FILE", Short: "Write the published list of releases to a file, to change it there", Args: exact("FILE"),
+		Use: "pull FILE", Short: "Write the published list of releases to a file, to change it there", Args: exactArgs("FILE"),
 		Example: "  fleetctl release pull releases.json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()

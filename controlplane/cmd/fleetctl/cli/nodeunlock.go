@@ -10,7 +10,7 @@ import (
 
 func (a *app) nodeUnlock() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "unlock NODE", Short: "End a node's lock, once the other machine is stopped", Args: exact("NODE"), ValidArgsFunction: first(a.completeNodes),
+		Use: "unlock NODE", Short: "End a node's lock, once the other machine is stopped", Args: exactArgs("NODE"), ValidArgsFunction: firstArg(a.completeNodes),
 		Long: "End a node's lock. A node is locked when its identity is used by two machines, say after a disk was copied: both serve on\n" +
 			"with what they have, and get nothing new. Stop the machine that is too many first, and remove its data directory: if both\n" +
 			"go on, the node is locked again. The machine that renewed last goes on; if that was the wrong one, revoke the node and\n" +

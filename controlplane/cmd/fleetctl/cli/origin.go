@@ -15,16 +15,16 @@ const originLong = `The servers behind a host. An origin is a URL of scheme, hos
 'fleetctl host set'. The API has the origins in the host's spec: 'origin add' and 'remove' change that.`
 
 func (a *app) originCommand() *cobra.Command {
-	return group("origin", "Servers behind a host", originLong, a.originList(), a.originHealth(), a.originAdd(), a.originSet(), a.originRemove())
+	return commandGroup("origin", "Servers behind a host", originLong, a.originList(), a.originHealth(), a.originAdd(), a.originSet(), a.originRemove())
 }
 
 func (a *app) originList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list HOST", Short: "List a host's origins", Args: exact("HOST"), ValidArgsFunction: first(a.completeHosts),
+		Use: "list HOST", Short: "List a host's origins", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long:    "List a host's origins, and what their certificates are verified by. With -o json it prints the host, whose spec has them.",
 		Example: "  fleetctl origin list shop.example.com",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.onHost(cmd, http.MethodGet, args[0], a.showOrigins)
+			return a.callHost(cmd, http.MethodGet, args[0], a.showOrigins)
 		},
 	}
 }
@@ -46,7 +46,7 @@ func (a *app) showOrigins(h client.HostView) error {
 
 func (a *app) originAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add HOST URL", Short: "Add an origin to a host", Args: exact("HOST", "URL"), ValidArgsFunction: first(a.completeHosts),
+		Use: "add HOST URL", Short: "Add an origin to a host", Args: exactArgs("HOST", "URL"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long:    "Add an origin to a host, or change how the certificate of one that it has is verified.",
 		Example: "  fleetctl origin add shop.example.com https://203.0.113.11\n  fleetctl origin add shop.example.com https://203.0.113.12:8443 --server-name origin.example.com --ca origin-ca.pem",
 	}
@@ -76,7 +76,7 @@ func (a *app) originAdd() *cobra.Command {
 
 func (a *app) originRemove() *cobra.Command {
 	return &cobra.Command{
-		Use: "remove HOST URL", Short: "Remove an origin from a host", Args: exact("HOST", "URL"), ValidArgsFunction: first(a.completeHosts),
+		Use: "remove HOST URL", Short: "Remove an origin from a host", Args: exactArgs("HOST", "URL"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long:    "Remove an origin from a host. Requests that are under way there end as they would; the last origin cannot be removed.",
 		Example: "  fleetctl origin remove shop.example.com https://203.0.113.11",
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -20,7 +20,7 @@ request is lost while the origin takes both. 'fleetctl origin health' shows when
 
 func (a *app) originSet() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set HOST URL", Short: "Set the certificate that nodes show to an origin", Args: exact("HOST", "URL"), ValidArgsFunction: first(a.completeHosts),
+		Use: "set HOST URL", Short: "Set the certificate that nodes show to an origin", Args: exactArgs("HOST", "URL"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long:    originSetLong,
 		Example: "  fleetctl origin set shop.example.com https://203.0.113.10 --client-cert edge.pem --client-key edge.key\n  fleetctl origin set shop.example.com https://203.0.113.10 --no-client-cert",
 	}

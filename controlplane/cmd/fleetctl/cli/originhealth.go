@@ -17,7 +17,7 @@ checks it fails ('fleetctl host set --health-path'), until it answers there agai
 
 func (a *app) originHealth() *cobra.Command {
 	return &cobra.Command{
-		Use: "health HOST", Aliases: []string{"check"}, Short: "Show how a host's origins are", Args: exact("HOST"), ValidArgsFunction: first(a.completeHosts),
+		Use: "health HOST", Aliases: []string{"check"}, Short: "Show how a host's origins are", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long:    originHealthLong,
 		Example: "  fleetctl origin health shop.example.com",
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -21,12 +21,12 @@ an API key in a header. It holds in every mode but off, and not for clients on t
 Of the rules that count by one point, the most distinct one decides: a limit for /login goes before one for the whole host.`
 
 func (a *app) rateLimitCommand() *cobra.Command {
-	return group("ratelimit", "How fast requests may come", rateLimitLong, a.rateLimitAdd(), a.rateLimitList(), a.rateLimitStatus(), a.rateLimitRemove())
+	return commandGroup("ratelimit", "How fast requests may come", rateLimitLong, a.rateLimitAdd(), a.rateLimitList(), a.rateLimitStatus(), a.rateLimitRemove())
 }
 
 func (a *app) rateLimitAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add RATE", Short: "Add a rate limit, such as 10/s or 100/m", Long: rateLimitLong, Args: exact("RATE"),
+		Use: "add RATE", Short: "Add a rate limit, such as 10/s or 100/m", Long: rateLimitLong, Args: exactArgs("RATE"),
 		Example: "  fleetctl ratelimit add 5/m --host shop.example.com --path /login\n  fleetctl ratelimit add 100/s --burst 200 --delay 500ms --point '[[\"header\",\"X-API-KEY\"]]'",
 	}
 	f := cmd.Flags()
@@ -125,7 +125,7 @@ func countedBy(s fleet.RuleSpec) string {
 
 func (a *app) rateLimitList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the rate limits", Args: exact(), Example: "  fleetctl ratelimit list",
+		Use: "list", Short: "List the rate limits", Args: exactArgs(), Example: "  fleetctl ratelimit list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -161,7 +161,7 @@ const statusEvents = 1_000
 
 func (a *app) rateLimitStatus() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show how many requests each limit refused lately", Args: exact(), Example: "  fleetctl ratelimit status --since 24h",
+		Use: "status", Short: "Show how many requests each limit refused lately", Args: exactArgs(), Example: "  fleetctl ratelimit status --since 24h",
 		Long: "Show how many requests each limit refused lately, and of how many clients, from the newest 1000 events. Of requests that are refused alike nodes tell of the first few, and count the others.",
 	}
 	since := cmd.Flags().String("since", "1h", "how far back, such as 1h or 7d")
@@ -223,7 +223,7 @@ func (a *app) rateLimitStatus() *cobra.Command {
 
 func (a *app) rateLimitRemove() *cobra.Command {
 	return &cobra.Command{
-		Use: "rm RULE", Aliases: []string{"delete"}, Short: "Delete a rate limit", Args: exact("RULE"), Example: "  fleetctl ratelimit delete rule-0123456789abcdef", ValidArgsFunction: first(a.completeRules),
+		Use: "rm RULE", Aliases: []string{"delete"}, Short: "Delete a rate limit", Args: exactArgs("RULE"), Example: "  fleetctl ratelimit delete rule-0123456789abcdef", ValidArgsFunction: firstArg(a.completeRules),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.removeOfTenant(cmd, "rate limit "+args[0]+" is deleted", "rules", args[0])
 		},

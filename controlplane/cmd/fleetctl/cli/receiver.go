@@ -32,9 +32,9 @@ func newReceiverFlags(cmd *cobra.Command) *receiverFlags {
 	f.StringArrayVar(&r.hosts, "host", nil, "only this host; repeatable")
 	f.BoolVar(&r.blocked, "blocked", false, "only requests that were blocked")
 	f.StringVar(&r.severity, "severity", "", "only events of at least this severity: notice, warning, error or critical")
-	completeFlag(cmd, "format", words(fleet.FormatJSON, fleet.FormatCEF, fleet.FormatECS, fleet.FormatOCSF))
-	completeFlag(cmd, "type", words(fleet.AttackTypes...))
-	completeFlag(cmd, "severity", words(fleet.Severities...))
+	completeFlag(cmd, "format", completeWords(fleet.FormatJSON, fleet.FormatCEF, fleet.FormatECS, fleet.FormatOCSF))
+	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
+	completeFlag(cmd, "severity", completeWords(fleet.Severities...))
 	return r
 }
 

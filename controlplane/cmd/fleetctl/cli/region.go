@@ -11,12 +11,12 @@ import (
 )
 
 func (a *app) regionCommand() *cobra.Command {
-	return group("region", "Regions, and whether their nodes are in DNS", "", a.regionList(), a.regionShow(), a.regionWithdraw(), a.regionRestore())
+	return commandGroup("region", "Regions, and whether their nodes are in DNS", "", a.regionList(), a.regionShow(), a.regionWithdraw(), a.regionRestore())
 }
 
 func (a *app) regionList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the regions", Example: "  fleetctl region list", Args: exact(),
+		Use: "list", Short: "List the regions", Example: "  fleetctl region list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -44,7 +44,7 @@ func regionState(r fleet.Region) string {
 
 func (a *app) regionShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show REGION", Short: "Show a region", Example: "  fleetctl region show eu", Args: exact("REGION"), ValidArgsFunction: first(a.completeEdgeRegions),
+		Use: "show REGION", Short: "Show a region", Example: "  fleetctl region show eu", Args: exactArgs("REGION"), ValidArgsFunction: firstArg(a.completeEdgeRegions),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -69,7 +69,7 @@ func (a *app) regionShow() *cobra.Command {
 
 func (a *app) regionWithdraw() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "withdraw REGION", Short: "Take a region's nodes out of DNS", Args: exact("REGION"), ValidArgsFunction: first(a.completeEdgeRegions),
+		Use: "withdraw REGION", Short: "Take a region's nodes out of DNS", Args: exactArgs("REGION"), ValidArgsFunction: firstArg(a.completeEdgeRegions),
 		Long: "Take a region's nodes out of DNS: new visitors go to other regions, those who are there finish. Resolvers remember the old\n" +
 			"addresses for the zone's TTL, 20 s. It is refused where no healthy node would be left for a group, or for hosts that are bound\n" +
 			"to regions; --force does it all the same, and these hosts have no address until the region is restored.",
@@ -90,7 +90,7 @@ func (a *app) regionWithdraw() *cobra.Command {
 
 func (a *app) regionRestore() *cobra.Command {
 	return &cobra.Command{
-		Use: "restore REGION", Short: "Let a region's nodes back into DNS", Args: exact("REGION"), ValidArgsFunction: first(a.completeEdgeRegions),
+		Use: "restore REGION", Short: "Let a region's nodes back into DNS", Args: exactArgs("REGION"), ValidArgsFunction: firstArg(a.completeEdgeRegions),
 		Long:    "Let a region's nodes back into DNS. Each must have been healthy for the bake time (dns.bake) first.",
 		Example: "  fleetctl region restore eu --reason 'power is back'",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -114,7 +114,7 @@ func (a *app) changeRegion(cmd *cobra.Command, name, verb string, body any, done
 // nodeWeight is the command node weight.
 func (a *app) nodeWeight() *cobra.Command {
 	return &cobra.Command{
-		Use: "weight NODE WEIGHT", Short: "Set a node's share of DNS answers", Args: exact("NODE", "WEIGHT"), ValidArgsFunction: first(a.completeNodes),
+		Use: "weight NODE WEIGHT", Short: "Set a node's share of DNS answers", Args: exactArgs("NODE", "WEIGHT"), ValidArgsFunction: firstArg(a.completeNodes),
 		Long:    "Set a node's share of DNS answers, from 1 to 100; 0 is the usual 10. A node of weight 5 beside nodes of 10 is in every second answer.",
 		Example: "  fleetctl node weight n1 5 --reason 'half the size'",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -127,7 +127,7 @@ func (a *app) nodeWeight() *cobra.Command {
 				return err
 			}
 			edit := func(fleet.Node) any { return client.NodeUpdate{Weight: &weight} }
-			return change(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
+			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
 				return a.say("node %s has the weight %d in DNS", n.ID, n.Spec.EffectiveWeight())
 			})
 		},

@@ -28,7 +28,7 @@ const (
 
 func (a *app) releaseExport() *cobra.Command {
 	return &cobra.Command{
-		Use: "export FILE", Short: "Write all releases with their programs to one file, for installations without a network", Args: exact("FILE"),
+		Use: "export FILE", Short: "Write all releases with their programs to one file, for installations without a network", Args: exactArgs("FILE"),
 		Long: `Write the signed list of releases and all their files to one archive (tar), for an installation that reaches no other. Nothing in it is
 secret, and who carries it can change nothing: 'fleetctl release import' checks it.`,
 		Example: "  fleetctl release export edgefleet-releases.tar",
@@ -85,7 +85,7 @@ func writeBundle(ctx context.Context, s *session, f io.Writer, r updates.Reposit
 
 func (a *app) releaseImport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "import FILE", Short: "Publish the releases of a file that 'fleetctl release export' wrote", Args: exact("FILE"),
+		Use: "import FILE", Short: "Publish the releases of a file that 'fleetctl release export' wrote", Args: exactArgs("FILE"),
 		Long: `Publish the releases of a file that 'fleetctl release export' wrote, after it was checked: against what is published here, and the first time
 against the root metadata that your hosts have (updates_root_file in their configuration). The list names the online key of each control plane that offers
 it: send yours ('fleetctl release key online') to who signs.`,

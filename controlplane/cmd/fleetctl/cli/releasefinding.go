@@ -11,7 +11,7 @@ import (
 )
 
 func (a *app) releaseFinding() *cobra.Command {
-	cmd := group("finding", "Vulnerabilities that were found in releases", "", a.findingAdd(), a.findingList(), a.findingClose())
+	cmd := commandGroup("finding", "Vulnerabilities that were found in releases", "", a.findingAdd(), a.findingList(), a.findingClose())
 	cmd.Aliases = []string{"findings"}
 	return cmd
 }
@@ -19,7 +19,7 @@ func (a *app) releaseFinding() *cobra.Command {
 func (a *app) findingAdd() *cobra.Command {
 	var in client.ReleaseFindingAdd
 	cmd := &cobra.Command{
-		Use: "add VERSION NAME", Short: "Record a vulnerability of a release", Args: exact("VERSION", "NAME"), ValidArgsFunction: first(a.completeReleases),
+		Use: "add VERSION NAME", Short: "Record a vulnerability of a release", Args: exactArgs("VERSION", "NAME"), ValidArgsFunction: firstArg(a.completeReleases),
 		Long: `Record a vulnerability of a release. While a critical one is open, no rollout of the release starts without --despite-findings. Nodes that run
 the release are overdue after 7 days if it is critical, 30 if high, 90 if medium and 180 if low.`,
 		Example: "  fleetctl release finding add 1.4.2 cve-2027-1234 --severity critical --note 'a request ends the worker'",
@@ -41,7 +41,7 @@ the release are overdue after 7 days if it is critical, 30 if high, 90 if medium
 
 func (a *app) findingList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the vulnerabilities of releases", Example: "  fleetctl release finding list", Args: exact(),
+		Use: "list", Short: "List the vulnerabilities of releases", Example: "  fleetctl release finding list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -56,7 +56,7 @@ func (a *app) findingList() *cobra.Command {
 
 func (a *app) findingClose() *cobra.Command {
 	return &cobra.Command{
-		Use: "close VERSION NAME", Short: "Say that a vulnerability needs no more care, and why", Args: exact("VERSION", "NAME"), ValidArgsFunction: first(a.completeReleases),
+		Use: "close VERSION NAME", Short: "Say that a vulnerability needs no more care, and why", Args: exactArgs("VERSION", "NAME"), ValidArgsFunction: firstArg(a.completeReleases),
 		Example: "  fleetctl release finding close 1.4.2 cve-2027-1234 --reason 'the code is never called'",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()

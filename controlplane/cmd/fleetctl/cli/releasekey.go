@@ -19,14 +19,14 @@ import (
 )
 
 func (a *app) releaseKey() *cobra.Command {
-	return group("key", "Who may release programs for the edge hosts", `People sign releases with keys of their own, offline. What they sign is one file: who may sign, and which releases there are.
+	return commandGroup("key", "Who may release programs for the edge hosts", `People sign releases with keys of their own, offline. What they sign is one file: who may sign, and which releases there are.
 A change of it needs the signatures of several people again. All commands but 'online' need no control plane.`,
 		a.releaseKeyNew(), a.releaseKeyOnline(), a.releaseKeyInit(), a.releaseKeyShow(), a.releaseKeySign(), a.releaseKeyRotate(), a.releaseKeyRoot())
 }
 
 func (a *app) releaseKeyNew() *cobra.Command {
 	return &cobra.Command{
-		Use: "new FILE", Short: "Make a person's key", Args: exact("FILE"),
+		Use: "new FILE", Short: "Make a person's key", Args: exactArgs("FILE"),
 		Long:    "Make a key that signs releases. The file is the secret half, of mode 0600: keep it offline. What is printed is the public half, for 'init' and 'rotate'.",
 		Example: "  fleetctl release key new anna.key",
 		RunE:    func(_ *cobra.Command, args []string) error { return a.newSigner(args[0]) },
@@ -35,7 +35,7 @@ func (a *app) releaseKeyNew() *cobra.Command {
 
 func (a *app) releaseKeyOnline() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "online", Short: "Print the control plane's online key", Args: exact(),
+		Use: "online", Short: "Print the control plane's online key", Args: exactArgs(),
 		Long: `Print the public half of the control plane's online key, for 'init' and 'rotate'. By it the control plane says which releases are
 the newest; it cannot release anything. --new makes another one, after the control plane was in somebody else's hands.`,
 		Example: "  fleetctl release key online\n  fleetctl release key online --new --reason 'ticket 7'",
@@ -108,7 +108,7 @@ func (f *signersFlags) roles(before updates.Roles) (updates.Roles, error) {
 func (a *app) releaseKeyInit() *cobra.Command {
 	var f signersFlags
 	cmd := &cobra.Command{
-		Use: "init FILE", Short: "Begin a list of releases, and say who may sign it", Args: exact("FILE"),
+		Use: "init FILE", Short: "Begin a list of releases, and say who may sign it", Args: exactArgs("FILE"),
 		Long: `Begin a list of releases in a new file, and say who may sign it. Hosts trust all that follows from it: when they are installed, they
 are given what 'fleetctl release key root' prints. Keep it with your sources; it has no secrets.`,
 		Example: "  fleetctl release key init releases.json --signer $ANNA --signer $BELA --signer $CARLA --threshold 2 --online $ONLINE",
@@ -141,7 +141,7 @@ are given what 'fleetctl release key root' prints. Keep it with your sources; it
 func (a *app) releaseKeyRotate() *cobra.Command {
 	var f signersFlags
 	cmd := &cobra.Command{
-		Use: "rotate FILE", Short: "Have other keys sign from now on, or the same for longer", Args: exact("FILE"),
+		Use: "rotate FILE", Short: "Have other keys sign from now on, or the same for longer", Args: exactArgs("FILE"),
 		Long: `Have other keys sign from now on: give all that are to sign, not only the new ones. What you do not give stays as it is. Enough people of
 before and enough of the new ones sign it, and after 'fleetctl release publish' no host believes the keys that are gone.
 Without flags the same people sign for another year.`,
@@ -166,7 +166,7 @@ Without flags the same people sign for another year.`,
 
 func (a *app) releaseKeySign() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "sign FILE", Short: "Add a person's signature to a list of releases", Args: exact("FILE"),
+		Use: "sign FILE", Short: "Add a person's signature to a list of releases", Args: exactArgs("FILE"),
 		Long:    "Add a person's signature to a list of releases, and to who may sign it. Look at what you sign first: 'fleetctl release key show'.",
 		Example: "  fleetctl release key sign releases.json --key anna.key",
 	}
@@ -190,7 +190,7 @@ func (a *app) releaseKeySign() *cobra.Command {
 
 func (a *app) releaseKeyShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show FILE", Short: "Show what a list of releases says, and whose signatures it lacks", Args: exact("FILE"),
+		Use: "show FILE", Short: "Show what a list of releases says, and whose signatures it lacks", Args: exactArgs("FILE"),
 		Example: "  fleetctl release key show releases.json",
 		RunE: func(_ *cobra.Command, args []string) error {
 			r, err := a.repository(args[0])
@@ -227,7 +227,7 @@ func (a *app) releaseKeyShow() *cobra.Command {
 
 func (a *app) releaseKeyRoot() *cobra.Command {
 	return &cobra.Command{
-		Use: "root FILE", Short: "Print the root metadata, for the hosts' configuration", Args: exact("FILE"),
+		Use: "root FILE", Short: "Print the root metadata, for the hosts' configuration", Args: exactArgs("FILE"),
 		Long: `Print the root metadata of a list of releases: who may sign. New hosts need it in the file that updates_root_file names in their
 configuration. Hosts that have one follow all changes by themselves.`,
 		Example: "  fleetctl release key root releases.json > root.json",

@@ -11,7 +11,7 @@ import (
 )
 
 func (a *app) releasePatch() *cobra.Command {
-	return group("patch", "Patch plans for the operating system of edge hosts", `A patch plan names packages in exact versions. People sign it with the list of releases, and 'fleetctl release publish' publishes both.
+	return commandGroup("patch", "Patch plans for the operating system of edge hosts", `A patch plan names packages in exact versions. People sign it with the list of releases, and 'fleetctl release publish' publishes both.
 'fleetctl rollout start NAME' takes it to the hosts of a group, wave by wave.`, a.releasePatchAdd(), a.releasePatchWithdraw())
 }
 
@@ -21,7 +21,7 @@ func (a *app) releasePatchAdd() *cobra.Command {
 	var severity fleet.FindingSeverity
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "add FILE NAME", Short: "Add a patch plan to a list, for people to sign", Args: exact("FILE", "NAME"),
+		Use: "add FILE NAME", Short: "Add a patch plan to a list, for people to sign", Args: exactArgs("FILE", "NAME"),
 		Long: `Add a patch plan to the list in FILE, for people to sign. It needs no control plane. A host installs these packages and no others: if one needs
 more, the host refuses the plan and says what is missing.`,
 		Example: "  fleetctl release patch add releases.json 2027-07-openssl --for CVE-2027-1234 --os 'debian 12' --package openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2 --reboot",
@@ -31,7 +31,7 @@ more, the host refuses the plan and says what is missing.`,
 	cmd.Flags().StringSliceVar(&packages, "package", nil, "PACKAGE=VERSION; several")
 	cmd.Flags().BoolVar(&p.Reboot, "reboot", false, "reboot the host after that")
 	cmd.Flags().StringVar((*string)(&severity), "severity", "", "how bad is what it closes: hosts that lack it are overdue after 7 days if that is critical, 30 if high, 90 if medium, 180 if low; default never")
-	completeFlag(cmd, "severity", words(fleet.FindingCritical, fleet.FindingHigh, fleet.FindingMedium, fleet.FindingLow))
+	completeFlag(cmd, "severity", completeWords(fleet.FindingCritical, fleet.FindingHigh, fleet.FindingMedium, fleet.FindingLow))
 	expiresFlag(cmd, &expires)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		p.Name = args[1]
@@ -56,7 +56,7 @@ more, the host refuses the plan and says what is missing.`,
 func (a *app) releasePatchWithdraw() *cobra.Command {
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "withdraw FILE NAME", Short: "Take a patch plan from a list, for people to sign: no host begins with it", Args: exact("FILE", "NAME"),
+		Use: "withdraw FILE NAME", Short: "Take a patch plan from a list, for people to sign: no host begins with it", Args: exactArgs("FILE", "NAME"),
 		Example: "  fleetctl release patch withdraw releases.json 2027-07-openssl",
 	}
 	expiresFlag(cmd, &expires)

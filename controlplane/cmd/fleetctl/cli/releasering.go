@@ -13,7 +13,7 @@ import (
 func (a *app) releasePromote() *cobra.Command {
 	var in client.ReleasePromote
 	cmd := &cobra.Command{
-		Use: "promote VERSION", Short: "Open a release to the node groups of the next ring", Args: exact("VERSION"), ValidArgsFunction: first(a.completeReleases),
+		Use: "promote VERSION", Short: "Open a release to the node groups of the next ring", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
 		Long: `Open a release to the node groups of the next ring. A published release is open to ring 0, where groups are unless their policy or their
 customer says otherwise. It is refused until a rollout succeeded in the ring before, and while a critical finding is open. It starts no rollout.`,
 		Example: "  fleetctl release promote 1.4.2 --reason 'a week on our own sites'",
@@ -33,7 +33,7 @@ customer says otherwise. It is refused until a rollout succeeded in the ring bef
 
 func (a *app) releaseHold() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "hold VERSION", Short: "Hold the vendor's rollouts of one release, in all groups", Args: exact("VERSION"), ValidArgsFunction: first(a.completeReleases),
+		Use: "hold VERSION", Short: "Hold the vendor's rollouts of one release, in all groups", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
 		Long:    "Hold the vendor's rollouts of one release, in all groups, while it is in doubt. Nodes keep what they run. It is a freeze, and needs no signatures.",
 		Example: "  fleetctl release hold 1.4.2 --for 48h --reason 'ticket 8'",
 	}

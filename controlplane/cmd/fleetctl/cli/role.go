@@ -12,12 +12,12 @@ import (
 )
 
 func (a *app) roleCommand() *cobra.Command {
-	return group("role", "Built-in and custom roles", "", a.roleList(), a.roleShow(), a.roleCreate(), a.roleDelete())
+	return commandGroup("role", "Built-in and custom roles", "", a.roleList(), a.roleShow(), a.roleCreate(), a.roleDelete())
 }
 
 func (a *app) roleList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the roles with their permissions", Example: "  fleetctl role list", Args: exact(),
+		Use: "list", Short: "List the roles with their permissions", Example: "  fleetctl role list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			path, s, err := a.scoped(cmd, "roles")
 			if err != nil {
@@ -32,8 +32,8 @@ func (a *app) roleList() *cobra.Command {
 
 func (a *app) roleShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show a role", Example: "  fleetctl role show analyst", Args: exact("NAME"),
-		ValidArgsFunction: first(a.completeRoles),
+		Use: "show NAME", Short: "Show a role", Example: "  fleetctl role show analyst", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeRoles),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			path, s, err := a.scoped(cmd, "roles")
 			if err != nil {
@@ -63,7 +63,7 @@ func (a *app) roleShow() *cobra.Command {
 
 func (a *app) roleCreate() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "create NAME", Short: "Make a role of the tenant, or without --tenant of the vendor", Args: exact("NAME"),
+		Use: "create NAME", Short: "Make a role of the tenant, or without --tenant of the vendor", Args: exactArgs("NAME"),
 		Example: "  fleetctl role create responder --permission events:read --permission rules:write",
 	}
 	var in client.RoleCreate
@@ -89,7 +89,7 @@ func (a *app) roleCreate() *cobra.Command {
 
 func permissionsFlag(cmd *cobra.Command, name, usage string) func() []fleet.Permission {
 	given := cmd.Flags().StringSlice(name, nil, usage)
-	completeFlag(cmd, name, words(fleet.Permissions()...))
+	completeFlag(cmd, name, completeWords(fleet.Permissions()...))
 	return func() (out []fleet.Permission) {
 		for _, p := range *given {
 			out = append(out, fleet.Permission(p))
@@ -100,8 +100,8 @@ func permissionsFlag(cmd *cobra.Command, name, usage string) func() []fleet.Perm
 
 func (a *app) roleDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete NAME", Short: "Delete a custom role that nobody has", Example: "  fleetctl role delete responder", Args: exact("NAME"),
-		ValidArgsFunction: first(a.completeRoles),
+		Use: "delete NAME", Short: "Delete a custom role that nobody has", Example: "  fleetctl role delete responder", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeRoles),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			path, s, err := a.scoped(cmd, "roles", args[0])
 			if err != nil {
@@ -113,7 +113,7 @@ func (a *app) roleDelete() *cobra.Command {
 }
 
 func (a *app) accessCommand() *cobra.Command {
-	return group("access", "What holds for everybody's access", "", a.accessShow(), a.accessSet())
+	return commandGroup("access", "What holds for everybody's access", "", a.accessShow(), a.accessSet())
 }
 
 func (a *app) showAccess(p fleet.AccessPolicy) error {
@@ -125,7 +125,7 @@ func (a *app) showAccess(p fleet.AccessPolicy) error {
 
 func (a *app) accessShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show", Short: "Show the access policy", Example: "  fleetctl access show", Args: exact(),
+		Use: "show", Short: "Show the access policy", Example: "  fleetctl access show", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -138,7 +138,7 @@ func (a *app) accessShow() *cobra.Command {
 
 func (a *app) accessSet() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set", Short: "Change the access policy", Args: exact(),
+		Use: "set", Short: "Change the access policy", Args: exactArgs(),
 		Long: `Change the access policy. With --four-eyes, acts that can harm the whole fleet (removing a member, giving
 administrators' permissions, changing this policy) wait until another person approves them. It needs two
 administrators, and takes two to switch off again.`,

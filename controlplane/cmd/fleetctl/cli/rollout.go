@@ -14,7 +14,7 @@ import (
 )
 
 func (a *app) rolloutCommand() *cobra.Command {
-	return group("rollout", "Take a release of the edge hosts' programs, managed rules or a patch plan to the nodes, wave by wave", "",
+	return commandGroup("rollout", "Take a release of the edge hosts' programs, managed rules or a patch plan to the nodes, wave by wave", "",
 		a.rolloutPlan(), a.rolloutStart(), a.rolloutStatus(),
 		a.rolloutAct("pause", "Hold a rollout where it is", "nodes that switch finish, and no others begin", false, false),
 		a.rolloutAct("resume", "Go on after a pause", "", false, true),
@@ -35,7 +35,7 @@ func (a *app) requestFlags(cmd *cobra.Command, q *client.RolloutRequest) {
 	f.BoolVar(&q.Emergency, "emergency", false, "for a hole that must be closed now: fewer and shorter waves, and the client's windows are not waited for")
 	f.BoolVar(&q.Ruleset, "ruleset", false, "RELEASE is one of the managed rules, or built-in for those of the nodes' program")
 	completeFlag(cmd, "group", a.completeGroups)
-	cmd.ValidArgsFunction = first(func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
+	cmd.ValidArgsFunction = firstArg(func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		if q.Ruleset {
 			return a.completeRulesets(cmd, args, prefix)
 		}
@@ -46,7 +46,7 @@ func (a *app) requestFlags(cmd *cobra.Command, q *client.RolloutRequest) {
 func (a *app) rolloutPlan() *cobra.Command {
 	var q client.RolloutRequest
 	cmd := &cobra.Command{
-		Use: "plan RELEASE", Short: "Show which nodes would get a release, and when; nothing changes", Args: exact("RELEASE"),
+		Use: "plan RELEASE", Short: "Show which nodes would get a release, and when; nothing changes", Args: exactArgs("RELEASE"),
 		Long:    "Show which nodes would get a release, and when; nothing changes. RELEASE is a version of the edge hosts' programs, or the name of a patch plan.",
 		Example: "  fleetctl rollout plan 1.4.2 --group eu\n  fleetctl rollout plan 2027-07-openssl",
 	}
@@ -94,7 +94,7 @@ func (f follow) on(a *app) bool { return *f.wait || isTerminal(a.Out) && !*f.det
 func (a *app) rolloutStart() *cobra.Command {
 	var in client.RolloutStart
 	cmd := &cobra.Command{
-		Use: "start RELEASE", Short: "Take a release to the nodes of a group", Args: exact("RELEASE"),
+		Use: "start RELEASE", Short: "Take a release to the nodes of a group", Args: exactArgs("RELEASE"),
 		Long: `Take a release to the nodes of a group: first to one, and wave by wave to the others, as long as they do as well as those that do
 not have it yet. If they do not, those that took it go back. On a terminal it shows how the rollout goes; Ctrl-C ends that, and not the rollout.
 
@@ -144,7 +144,7 @@ func (a *app) started(ctx context.Context, s *session, raw []byte, f follow) err
 // rolloutAct is a command that has a rollout do something.
 func (a *app) rolloutAct(act, short, then string, asks, goesOn bool) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: act + " [ID]", Short: short, Args: atMost("ID"), ValidArgsFunction: first(a.completeRollouts), Long: short + ". Without an id it is the rollout that goes on, or was last; those of kill switches need theirs.",
+		Use: act + " [ID]", Short: short, Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts), Long: short + ". Without an id it is the rollout that goes on, or was last; those of kill switches need theirs.",
 		Example: "  fleetctl rollout " + act + " --reason 'ticket 7'",
 	}
 	yes, f := new(bool), follow{wait: new(bool), detach: new(bool)}
@@ -198,7 +198,7 @@ func (a *app) act(ctx context.Context, s *session, id string, in client.RolloutA
 
 func (a *app) rolloutSlow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "slow [ID]", Short: "Have a rollout go on with fewer nodes at one time, or longer bakes", Args: atMost("ID"), ValidArgsFunction: first(a.completeRollouts),
+		Use: "slow [ID]", Short: "Have a rollout go on with fewer nodes at one time, or longer bakes", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
 		Example: "  fleetctl rollout throttle --max-unavailable 1 --bake 1h --reason 'the sale begins'",
 	}
 	most := cmd.Flags().Int("max-unavailable", 0, "how many nodes of a region may be out of service; no more than before")
@@ -219,7 +219,7 @@ func (a *app) rolloutSlow() *cobra.Command {
 
 func (a *app) rolloutPromote() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "promote [ID]", Short: "Go on to the next wave without a verdict", Args: atMost("ID"), ValidArgsFunction: first(a.completeRollouts),
+		Use: "promote [ID]", Short: "Go on to the next wave without a verdict", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
 		Long:    "Go on to the next wave although the one that is watched has no verdict yet, because it has no traffic, say. A release that shows to be bad is taken back all the same.",
 		Example: "  fleetctl rollout promote --reason 'no traffic at night'\n  fleetctl rollout promote --full --yes",
 	}
@@ -254,7 +254,7 @@ func (a *app) rolloutPromote() *cobra.Command {
 
 func (a *app) rolloutStatus() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status [ID]", Short: "Show how a rollout goes", Args: atMost("ID"), ValidArgsFunction: first(a.completeRollouts),
+		Use: "status [ID]", Short: "Show how a rollout goes", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
 		Long:    "Show how a rollout goes: without an id the one that goes on, or was last. Exit 7 if the release was taken back.",
 		Example: "  fleetctl rollout status -w",
 	}
@@ -302,13 +302,13 @@ func takenBack(s fleet.NodeRolloutState) bool {
 
 func (a *app) rolloutWait() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "wait [ID]", Short: "Wait until a rollout is in a state", Args: atMost("ID"), ValidArgsFunction: first(a.completeRollouts),
+		Use: "wait [ID]", Short: "Wait until a rollout is in a state", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
 		Long:    "Wait until a rollout is in a state, or has ended in another. Exit 7 if the release was taken back, 5 when the time is over.",
 		Example: "  fleetctl rollout wait --for succeeded --timeout 2h",
 	}
 	state := cmd.Flags().String("for", string(fleet.NodeRolloutSucceeded), "the state")
 	timeout := cmd.Flags().Duration("timeout", time.Hour, "how long to wait")
-	completeFlag(cmd, "for", words(fleet.NodeRolloutSucceeded, fleet.NodeRolloutActive, fleet.NodeRolloutPaused, fleet.NodeRolloutFrozen, fleet.NodeRolloutRolledBack, fleet.NodeRolloutCancelled))
+	completeFlag(cmd, "for", completeWords(fleet.NodeRolloutSucceeded, fleet.NodeRolloutActive, fleet.NodeRolloutPaused, fleet.NodeRolloutFrozen, fleet.NodeRolloutRolledBack, fleet.NodeRolloutCancelled))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, id, err := a.rolloutOf(cmd.Context(), args)
 		if err != nil {

@@ -66,7 +66,7 @@ func argument(args []string) string {
 
 func (a *app) rolloutHistory() *cobra.Command {
 	return &cobra.Command{
-		Use: "history", Short: "List the rollouts, the newest first", Example: "  fleetctl rollout history", Args: exact(),
+		Use: "history", Short: "List the rollouts, the newest first", Example: "  fleetctl rollout history", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -81,7 +81,7 @@ func (a *app) rolloutHistory() *cobra.Command {
 
 func (a *app) rolloutNodes() *cobra.Command {
 	return &cobra.Command{
-		Use: "nodes [ID]", Short: "List the nodes of a rollout", Example: "  fleetctl rollout nodes", Args: atMost("ID"), ValidArgsFunction: first(a.completeRollouts),
+		Use: "nodes [ID]", Short: "List the nodes of a rollout", Example: "  fleetctl rollout nodes", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, id, err := a.rolloutOf(cmd.Context(), args)
 			if err != nil {
@@ -100,7 +100,7 @@ func (a *app) rolloutNodes() *cobra.Command {
 
 func (a *app) rolloutEvents() *cobra.Command {
 	return &cobra.Command{
-		Use: "events [ID]", Short: "List what happened in a rollout", Example: "  fleetctl rollout events", Args: atMost("ID"), ValidArgsFunction: first(a.completeRollouts),
+		Use: "events [ID]", Short: "List what happened in a rollout", Example: "  fleetctl rollout events", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, id, err := a.rolloutOf(cmd.Context(), args)
 			if err != nil {
@@ -119,7 +119,7 @@ func (a *app) rolloutEvents() *cobra.Command {
 
 func (a *app) rolloutPolicy() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "policy GROUP", Short: "Show how releases reach a group, or say it anew", Args: exact("GROUP"), ValidArgsFunction: first(a.completeGroups),
+		Use: "policy GROUP", Short: "Show how releases reach a group, or say it anew", Args: exactArgs("GROUP"), ValidArgsFunction: firstArg(a.completeGroups),
 		Long:    "Show how releases reach a group: waves, how long each is watched, and windows, as JSON. With --file it is written: show it, change it, and give it back.",
 		Example: "  fleetctl rollout policy eu > policy.json\n  fleetctl rollout policy eu --file policy.json",
 	}
@@ -158,12 +158,12 @@ func (a *app) rolloutPolicy() *cobra.Command {
 }
 
 func (a *app) freezeCommand() *cobra.Command {
-	return group("freeze", "Hold rollouts for a time", "", a.freezeAdd(), a.freezeList(), a.freezeLift())
+	return commandGroup("freeze", "Hold rollouts for a time", "", a.freezeAdd(), a.freezeList(), a.freezeLift())
 }
 
 func (a *app) freezeAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add", Short: "Hold rollouts, or pin a group to a release", Args: exact(),
+		Use: "add", Short: "Hold rollouts, or pin a group to a release", Args: exactArgs(),
 		Long:    "Hold rollouts of one group or of all, until a time or until it is lifted. What the nodes run stays. With --except one release may go on: a pin.",
 		Example: "  fleetctl freeze add --for 72h --reason 'the sale'\n  fleetctl freeze add --group eu --except 1.4.2 --for 720h --reason 'certified version'",
 	}
@@ -192,7 +192,7 @@ func (a *app) freeze(ctx context.Context, in client.FreezeCreate) error {
 
 func (a *app) freezeList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List what holds rollouts", Args: exact(), Example: "  fleetctl freeze list",
+		Use: "list", Short: "List what holds rollouts", Args: exactArgs(), Example: "  fleetctl freeze list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -207,7 +207,7 @@ func (a *app) freezeList() *cobra.Command {
 
 func (a *app) freezeLift() *cobra.Command {
 	return &cobra.Command{
-		Use: "lift ID", Short: "Let rollouts go on", Args: exact("ID"), ValidArgsFunction: first(a.completeFreezes), Example: "  fleetctl freeze lift fz-0123456789abcdef",
+		Use: "lift ID", Short: "Let rollouts go on", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeFreezes), Example: "  fleetctl freeze lift fz-0123456789abcdef",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()
 			if err != nil {

@@ -217,7 +217,7 @@ var errEnded = errors.New("ended")
 // watch only.
 func (a *app) followRollout(ctx context.Context, s *session, id string) error {
 	var last client.Rollout
-	o := client.Watching{Broken: func(err error) { a.note("trying again: %v", err) }}
+	o := client.Watching{Broken: func(err error) { a.notef("trying again: %v", err) }}
 	err := client.Watch(ctx, s.Client, apiPath("rollouts", id), nil, o, func(raw json.RawMessage) error {
 		var r client.Rollout
 		if err := decode(raw, &r); err != nil {
@@ -250,7 +250,7 @@ func (a *app) followRollout(ctx context.Context, s *session, id string) error {
 	case errors.Is(err, errEnded):
 		return nil
 	case ctx.Err() != nil:
-		a.note("detached: rollout %s goes on; see: fleetctl rollout status %[1]s -w", id)
+		a.notef("detached: rollout %s goes on; see: fleetctl rollout status %[1]s -w", id)
 	}
 	return err
 }

@@ -11,7 +11,7 @@ import (
 )
 
 func (a *app) ruleCommand() *cobra.Command {
-	return group("rule", "Rules of a tenant", "", a.ruleAdd(), a.ruleList(), a.ruleShow(), a.ruleUpdate(), a.ruleTest(), a.ruleExplain(), a.ruleSuggest(), a.ruleImport(), a.ruleExport(), a.deleteRule("rule", "a rule"))
+	return commandGroup("rule", "Rules of a tenant", "", a.ruleAdd(), a.ruleList(), a.ruleShow(), a.ruleUpdate(), a.ruleTest(), a.ruleExplain(), a.ruleSuggest(), a.ruleImport(), a.ruleExport(), a.deleteRule("rule", "a rule"))
 }
 
 const ruleAddLong = `Add a rule. Its kind says what it does:
@@ -48,7 +48,7 @@ week's events it would have taken out.`
 
 func (a *app) ruleAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add", Short: "Add a rule", Long: ruleAddLong, Args: exact(),
+		Use: "add", Short: "Add a rule", Long: ruleAddLong, Args: exactArgs(),
 		Example: "  fleetctl rule add -f rule.yaml\n  fleetctl rule add --pattern '(?i)union\\s+select' --type sqli --condition equal:host=shop.example.com\n  fleetctl rule add --kind disable_attack_type --attack-types xss --point '[[\"post\"]]' --condition equal:uri=/blog/edit --expires 30d",
 	}
 	r := newRuleFlags(cmd)
@@ -67,9 +67,9 @@ func (a *app) ruleAdd() *cobra.Command {
 }
 
 func (a *app) ruleList() *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the tenant's rules", Example: "  fleetctl rule list\n  fleetctl rule list --kind mode", Args: exact()}
+	cmd := &cobra.Command{Use: "list", Short: "List the tenant's rules", Example: "  fleetctl rule list\n  fleetctl rule list --kind mode", Args: exactArgs()}
 	kind := cmd.Flags().String("kind", "", "only this kind of rule")
-	completeFlag(cmd, "kind", words(fleet.RuleKinds...))
+	completeFlag(cmd, "kind", completeWords(fleet.RuleKinds...))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return a.listRules(cmd, fleet.RuleKind(*kind)) }
 	return cmd
 }
@@ -97,7 +97,7 @@ func conditionsText(cs []fleet.RuleCondition) string {
 
 func (a *app) ruleShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show RULE", Short: "Show a rule", Example: "  fleetctl rule show rule-0123456789abcdef", Args: exact("RULE"), ValidArgsFunction: first(a.completeRules),
+		Use: "show RULE", Short: "Show a rule", Example: "  fleetctl rule show rule-0123456789abcdef", Args: exactArgs("RULE"), ValidArgsFunction: firstArg(a.completeRules),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -125,7 +125,7 @@ func (a *app) ruleShow() *cobra.Command {
 // deleteRule deletes a rule by the command of its kind.
 func (a *app) deleteRule(name, one string) *cobra.Command {
 	return &cobra.Command{
-		Use: "delete RULE", Aliases: []string{"rm"}, Short: "Delete " + one, Example: "  fleetctl " + name + " delete rule-0123456789abcdef", Args: exact("RULE"), ValidArgsFunction: first(a.completeRules),
+		Use: "delete RULE", Aliases: []string{"rm"}, Short: "Delete " + one, Example: "  fleetctl " + name + " delete rule-0123456789abcdef", Args: exactArgs("RULE"), ValidArgsFunction: firstArg(a.completeRules),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -136,14 +136,14 @@ func (a *app) deleteRule(name, one string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.removeRead(cmd.Context(), s, path, nil, before, "rule "+args[0]+" is deleted")
+			return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, "rule "+args[0]+" is deleted")
 		},
 	}
 }
 
 func (a *app) ruleTest() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "test", Short: "Show which rules a request would match", Args: exact(),
+		Use: "test", Short: "Show which rules a request would match", Args: exactArgs(),
 		Long:    "Show which rules a request would match: the tenant's stored rules, or the one of a file or of flags. The request is sent nowhere. Of a false-positive fix it says which share of the last week's events it takes out; 'fleetctl rule explain' says all that there is to say of a request.",
 		Example: "  fleetctl rule test --url 'https://shop.example.com/?q=1+union+select'\n  fleetctl rule test -f rule.yaml --url https://shop.example.com/ --data @body.json --header 'Content-Type: application/json'",
 	}

@@ -46,7 +46,7 @@ func (r *requestFlags) read(a *app, cmd *cobra.Command) (sample.Request, error) 
 
 func (a *app) ruleExplain() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "explain", Short: "Explain how a request is judged", Long: ruleExplainLong, Args: exact(),
+		Use: "explain", Short: "Explain how a request is judged", Long: ruleExplainLong, Args: exactArgs(),
 		Example: "  fleetctl rule explain --curl 'https://shop.example.com/?id=1'\n  fleetctl rule explain --request request.txt\n  fleetctl rule explain --curl \"curl 'https://shop.example.com/?id=1' -H 'X-Debug: 1'\"",
 	}
 	f := cmd.Flags()
@@ -58,7 +58,7 @@ func (a *app) ruleExplain() *cobra.Command {
 	limited := f.Bool("limited", false, "the client has used up the rate limits that the request is counted by")
 	all := f.Bool("all", false, "show all points and all rules, also those that do not apply")
 	completeFlag(cmd, "host", a.completeHosts)
-	completeFlag(cmd, "source", words("allow", "deny", "gray"))
+	completeFlag(cmd, "source", completeWords("allow", "deny", "gray"))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		in := client.RuleExplain{Source: rules.Source(*source), Client: *from, Limited: *limited}
 		in.Place.Country = strings.ToUpper(*country)

@@ -38,7 +38,7 @@ func (f rulesFile) validate() error {
 
 func (a *app) ruleUpdate() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "update RULE", Short: "Replace what a rule says", Args: exact("RULE"), ValidArgsFunction: first(a.completeRules),
+		Use: "update RULE", Short: "Replace what a rule says", Args: exactArgs("RULE"), ValidArgsFunction: firstArg(a.completeRules),
 		Long:    "Replace what a rule says by a file or by flags, as 'fleetctl rule add' takes them. What is not given is not kept.",
 		Example: "  fleetctl rule update rule-0123456789abcdef -f rule.yaml",
 	}
@@ -63,7 +63,7 @@ func (a *app) ruleUpdate() *cobra.Command {
 		}
 		raw, err := s.Raw(cmd.Context(), http.MethodPut, path, nil, client.RuleUpdate{Spec: *spec}, client.IfMatch(read))
 		if err != nil {
-			return s.explain(cmd.Context(), path, before, err)
+			return s.explainConflict(cmd.Context(), path, before, err)
 		}
 		return answer(a, raw, func(r fleet.Rule) error {
 			if err := a.say("rule %s is changed; see it reach the nodes with 'fleetctl ruleset status --wait'", r.ID); err != nil {
@@ -77,7 +77,7 @@ func (a *app) ruleUpdate() *cobra.Command {
 
 func (a *app) ruleExport() *cobra.Command {
 	return &cobra.Command{
-		Use: "export", Short: "Print the tenant's rules as YAML", Args: exact(), Example: "  fleetctl rule export > rules.yaml",
+		Use: "export", Short: "Print the tenant's rules as YAML", Args: exactArgs(), Example: "  fleetctl rule export > rules.yaml",
 		Long: "Print the tenant's rules as YAML that 'fleetctl rule import' reads; with -o json, as the API has them.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
@@ -149,7 +149,7 @@ An id belongs to one tenant: to copy rules to another, take their ids out.`,
 		if len(args) == 1 && *file == "" {
 			return usagef(cmd, "give the file with -f: fleetctl rule import -f %s", args[0])
 		}
-		return exact()(cmd, args)
+		return exactArgs()(cmd, args)
 	}
 	dry := cmd.Flags().Bool("dry-run", false, "say what would change, and change nothing")
 	prune := cmd.Flags().Bool("prune", false, "delete the tenant's rules that are not in the file")
@@ -204,7 +204,7 @@ func (a *app) showImported(r client.RuleImported) error {
 
 func (a *app) modeTenant() *cobra.Command {
 	return &cobra.Command{
-		Use: "tenant off|monitoring|safe_blocking|block", Short: "Set the mode of the tenant's hosts that inherit it", Args: exact("MODE"), ValidArgsFunction: first(words(fleet.Modes...)),
+		Use: "tenant off|monitoring|safe_blocking|block", Short: "Set the mode of the tenant's hosts that inherit it", Args: exactArgs("MODE"), ValidArgsFunction: firstArg(completeWords(fleet.Modes...)),
 		Long:    "Set the mode of the tenant: that of its hosts in mode inherit, where no rule of kind mode says otherwise. It is a rule of kind mode without conditions.",
 		Example: "  fleetctl mode tenant block\n  fleetctl mode set shop.example.com inherit",
 		RunE: func(cmd *cobra.Command, args []string) error {

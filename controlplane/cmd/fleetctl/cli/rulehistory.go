@@ -17,7 +17,7 @@ import (
 
 func (a *app) rulesetHistory() *cobra.Command {
 	return &cobra.Command{
-		Use: "history", Short: "List the changes of the tenant's rules, the newest first", Args: exact(), Example: "  fleetctl ruleset history",
+		Use: "history", Short: "List the changes of the tenant's rules, the newest first", Args: exactArgs(), Example: "  fleetctl ruleset history",
 		Long: "List the changes of the tenant's rules, the newest first. The number of a change names the rules as they were after it: see ruleset diff, snapshot and restore.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
@@ -55,7 +55,7 @@ func (s *session) rulesAt(ctx context.Context, version string) (raw []byte, snap
 
 func (a *app) rulesetSnapshot() *cobra.Command {
 	return &cobra.Command{
-		Use: "snapshot VERSION", Short: "Print the tenant's rules as they were after a change", Args: exact("VERSION"), Example: "  fleetctl ruleset snapshot 1042 > rules.yaml",
+		Use: "snapshot VERSION", Short: "Print the tenant's rules as they were after a change", Args: exactArgs("VERSION"), Example: "  fleetctl ruleset snapshot 1042 > rules.yaml",
 		Long: "Print the tenant's rules as they were after a change, as YAML that 'fleetctl rule import' reads. 'fleetctl rule export' prints those of now.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
@@ -76,7 +76,7 @@ func (a *app) rulesetSnapshot() *cobra.Command {
 
 func (a *app) rulesetDiff() *cobra.Command {
 	return &cobra.Command{
-		Use: "diff VERSION VERSION", Short: "Show which rules differ between two versions", Args: exact("VERSION", "VERSION"), Example: "  fleetctl ruleset diff 1042 1077",
+		Use: "diff VERSION VERSION", Short: "Show which rules differ between two versions", Args: exactArgs("VERSION", "VERSION"), Example: "  fleetctl ruleset diff 1042 1077",
 		Long: "Show which rules differ between two versions: lines that begin with - are those of the first, with + those of the second.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
@@ -138,7 +138,7 @@ func (a *app) sayRules(sign string, rules []client.RuleEntry) error {
 
 func (a *app) rulesetRestore() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "restore VERSION", Short: "Go back to the tenant's rules as they were after a change", Args: exact("VERSION"),
+		Use: "restore VERSION", Short: "Go back to the tenant's rules as they were after a change", Args: exactArgs("VERSION"),
 		Long: "Go back to the tenant's rules as they were after a change: rules that were added since are deleted, others are as they were. It is a change like any\n" +
 			"other, with a version of its own, and reaches the nodes by way of the canary.",
 		Example: "  fleetctl ruleset restore 1042 --dry-run\n  fleetctl ruleset restore 1042 --yes --reason 'rule r7 blocks the shop'",

@@ -73,7 +73,7 @@ func (a *app) addRule(cmd *cobra.Command, what, id string, spec fleet.RuleSpec) 
 // kindList is the list of a command that is about one kind of rule.
 func (a *app) kindList(name, many string, kind fleet.RuleKind) *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the tenant's " + many, Example: "  fleetctl " + name + " list", Args: exact(),
+		Use: "list", Short: "List the tenant's " + many, Example: "  fleetctl " + name + " list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.listRules(cmd, kind) },
 	}
 }
@@ -98,12 +98,12 @@ const vpatchLong = `A virtual patch closes a hole of an application at the edge 
 monitoring and safe_blocking too. It is a rule of kind vpatch: 'fleetctl rule show|update|explain' work on it as well.`
 
 func (a *app) vpatchCommand() *cobra.Command {
-	return group("vpatch", "Virtual patches", vpatchLong, a.vpatchAdd(), a.kindList("vpatch", "virtual patches", fleet.RuleVPatch), a.deleteRule("vpatch", "a virtual patch"))
+	return commandGroup("vpatch", "Virtual patches", vpatchLong, a.vpatchAdd(), a.kindList("vpatch", "virtual patches", fleet.RuleVPatch), a.deleteRule("vpatch", "a virtual patch"))
 }
 
 func (a *app) vpatchAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add", Short: "Block something that an application cannot stand", Args: exact(),
+		Use: "add", Short: "Block something that an application cannot stand", Args: exactArgs(),
 		Long: vpatchLong + `
 
 It stops attack types (--type), or what matches a pattern (--pattern). With neither, every request that has a value at the
@@ -114,7 +114,7 @@ parameter or point is blocked, or every request to the path.`,
 	pattern := cmd.Flags().String("pattern", "", "RE2 regular expression of what it stops")
 	id := cmd.Flags().String("id", "", "id of the rule (default made by the control plane)")
 	place := newPlaceFlags(a, cmd)
-	completeFlag(cmd, "type", words(fleet.AttackTypes...))
+	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		spec := fleet.RuleSpec{Kind: fleet.RuleVPatch, Pattern: *pattern}
 		for _, t := range *types {
@@ -132,12 +132,12 @@ const detectorLong = `A detector finds what the managed rules do not know: a pat
 mode says. It is a rule of kind regex: 'fleetctl rule show|update|explain' work on it as well.`
 
 func (a *app) detectorCommand() *cobra.Command {
-	return group("detector", "Own detectors", detectorLong, a.detectorAdd(), a.kindList("detector", "own detectors", fleet.RuleRegex), a.deleteRule("detector", "an own detector"))
+	return commandGroup("detector", "Own detectors", detectorLong, a.detectorAdd(), a.kindList("detector", "own detectors", fleet.RuleRegex), a.deleteRule("detector", "an own detector"))
 }
 
 func (a *app) detectorAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add PATTERN", Short: "Look for a pattern in requests", Args: exact("PATTERN"), ValidArgsFunction: words[string](),
+		Use: "add PATTERN", Short: "Look for a pattern in requests", Args: exactArgs("PATTERN"), ValidArgsFunction: completeWords[string](),
 		Long: detectorLong + `
 
 Begin with --experimental: it reports and never blocks. 'fleetctl rule test --url URL' says whether a request matches.`,
@@ -147,7 +147,7 @@ Begin with --experimental: it reports and never blocks. 'fleetctl rule test --ur
 	experimental := cmd.Flags().Bool("experimental", false, "report, never block")
 	id := cmd.Flags().String("id", "", "id of the rule (default made by the control plane)")
 	place := newPlaceFlags(a, cmd)
-	completeFlag(cmd, "type", words(fleet.AttackTypes...))
+	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: args[0], AttackType: fleet.AttackType(strings.TrimSpace(*kind)), Experimental: *experimental}
 		if err := place.put(a, cmd, &spec); err != nil {

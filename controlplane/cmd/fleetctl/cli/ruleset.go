@@ -13,13 +13,13 @@ import (
 )
 
 func (a *app) rulesetCommand() *cobra.Command {
-	return group("ruleset", "A tenant's rules as its nodes run them, and releases of the managed rules", "", a.rulesetStatus(), a.rulesetHistory(), a.rulesetDiff(), a.rulesetSnapshot(), a.rulesetRestore(),
+	return commandGroup("ruleset", "A tenant's rules as its nodes run them, and releases of the managed rules", "", a.rulesetStatus(), a.rulesetHistory(), a.rulesetDiff(), a.rulesetSnapshot(), a.rulesetRestore(),
 		a.rulesetKey(), a.rulesetSign(), a.rulesetPublish(), a.rulesetList(), a.rulesetCompare(), a.rulesetWithdraw())
 }
 
 func (a *app) rulesetStatus() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show which nodes run what was committed last; exit 0 when all do", Args: exact(),
+		Use: "status", Short: "Show which nodes run what was committed last; exit 0 when all do", Args: exactArgs(),
 		Long: "Show which nodes run what was committed last, and how long it took from the commit to their swap. A change goes to one node first,\n" +
 			"and from there to the others after a short clean bake; one that the first node shows to be bad is stopped, and named here with the reason.\n" +
 			"Exit 0 when all nodes run it, 7 when it was stopped or the tenant is in quarantine, else 1; with --wait 5 when the time is over.",
@@ -28,7 +28,7 @@ func (a *app) rulesetStatus() *cobra.Command {
 	kind := cmd.Flags().String("kind", string(fleet.ManifestRuleset), "config, ruleset, certs, lists or managed")
 	waitFlag := cmd.Flags().Bool("wait", false, "wait until every node runs it")
 	timeout := cmd.Flags().Duration("timeout", time.Minute, "how long to wait")
-	completeFlag(cmd, "kind", words(fleet.TenantKinds...))
+	completeFlag(cmd, "kind", completeWords(fleet.TenantKinds...))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		s, err := a.tenantSession(cmd)
 		if err != nil {

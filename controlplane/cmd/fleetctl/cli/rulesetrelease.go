@@ -21,7 +21,7 @@ import (
 
 func (a *app) rulesetKey() *cobra.Command {
 	return &cobra.Command{
-		Use: "key FILE", Short: "Make a key that signs releases of the managed rules", Args: exact("FILE"),
+		Use: "key FILE", Short: "Make a key that signs releases of the managed rules", Args: exactArgs("FILE"),
 		Long: `Make a key that signs releases of the managed rules. The file is the secret half: keep it offline. What is printed is the
 public half, for release_keys in the configuration files of the edge hosts; with release_threshold: 2 there, a release needs
 the signatures of two people.`,
@@ -58,7 +58,7 @@ func writeNew(path string, b []byte, mode os.FileMode) error {
 
 func (a *app) rulesetSign() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "sign FILE", Short: "Add a signature to a release of the managed rules", Args: exact("FILE"),
+		Use: "sign FILE", Short: "Add a signature to a release of the managed rules", Args: exactArgs("FILE"),
 		Long:    "Add a signature to the file of a release, which 'edgenode ruleset build' makes. It needs no control plane.",
 		Example: "  fleetctl ruleset sign ruleset-1.4.0.json --key release-anna.key",
 	}
@@ -116,7 +116,7 @@ func openRuleset(f release.File) (fleet.Release, managed.Content, error) {
 
 func (a *app) rulesetPublish() *cobra.Command {
 	return &cobra.Command{
-		Use: "publish FILE", Short: "Publish a signed release of the managed rules", Args: exact("FILE"),
+		Use: "publish FILE", Short: "Publish a signed release of the managed rules", Args: exactArgs("FILE"),
 		Long:    "Publish a signed release of the managed rules. The members keep it, and no node runs it before 'fleetctl rollout start --ruleset'.",
 		Example: "  fleetctl ruleset publish ruleset-1.4.0.json",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -137,7 +137,7 @@ func (a *app) rulesetPublish() *cobra.Command {
 
 func (a *app) rulesetList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the releases of the managed rules", Example: "  fleetctl ruleset list", Args: exact(),
+		Use: "list", Short: "List the releases of the managed rules", Example: "  fleetctl ruleset list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -171,7 +171,7 @@ func rulesetText(g fleet.Group) string {
 
 func (a *app) rulesetWithdraw() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "withdraw VERSION", Short: "Withdraw a release of the managed rules", Args: exact("VERSION"), ValidArgsFunction: first(a.completeRulesets),
+		Use: "withdraw VERSION", Short: "Withdraw a release of the managed rules", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeRulesets),
 		Long:    "Withdraw a release of the managed rules: groups that run it go back to what they ran before, at once and on all nodes, and no node loads it again.",
 		Example: "  fleetctl ruleset withdraw 1.4.0 --reason 'blocks uploads, ticket 7' --yes",
 	}
@@ -196,7 +196,7 @@ func (a *app) rulesetWithdraw() *cobra.Command {
 
 func (a *app) rulesetCompare() *cobra.Command {
 	return &cobra.Command{
-		Use: "compare FROM TO", Short: "Show what differs between two releases of the managed rules", Args: exact("FROM", "TO"), ValidArgsFunction: positions(a.completeRulesets, a.completeRulesets),
+		Use: "compare FROM TO", Short: "Show what differs between two releases of the managed rules", Args: exactArgs("FROM", "TO"), ValidArgsFunction: perArg(a.completeRulesets, a.completeRulesets),
 		Long:    "Show which rules, lists, detectors and exclusions differ between two releases. Each is a version that was published, or a file.",
 		Example: "  fleetctl ruleset compare 1.3.0 ruleset-1.4.0.json",
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -32,10 +32,10 @@ func newRuleFlags(cmd *cobra.Command) *ruleFlags {
 	f.StringVar(&r.point, "point", "", `where to look, JSON such as [["post"],["json_doc"],["hash","user"]]`)
 	f.BoolVar(&r.experimental, "experimental", false, "report, never block")
 	f.StringVar(&r.comment, "comment", "", "what the rule is for; it is shown with its events")
-	completeFlag(cmd, "type", words(fleet.AttackTypes...))
-	completeFlag(cmd, "kind", words(fleet.RuleKinds...))
-	completeFlag(cmd, "attack-types", words(fleet.AttackTypes...))
-	completeFlag(cmd, "mode", words(fleet.Modes...))
+	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
+	completeFlag(cmd, "kind", completeWords(fleet.RuleKinds...))
+	completeFlag(cmd, "attack-types", completeWords(fleet.AttackTypes...))
+	completeFlag(cmd, "mode", completeWords(fleet.Modes...))
 	return r
 }
 

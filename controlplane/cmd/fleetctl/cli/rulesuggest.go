@@ -22,7 +22,7 @@ Each proposal says what it is made of, and what else it would touch. Nothing is 
 
 func (a *app) ruleSuggest() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "suggest", Short: "Propose rules, with their evidence", Long: ruleSuggestLong, Args: exact(),
+		Use: "suggest", Short: "Propose rules, with their evidence", Long: ruleSuggestLong, Args: exactArgs(),
 		Example: "  fleetctl rule suggest\n  fleetctl rule suggest --accept advice-0123456789",
 	}
 	accept := cmd.Flags().String("accept", "", "add the proposed rule with this id")

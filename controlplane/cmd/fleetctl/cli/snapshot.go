@@ -22,13 +22,13 @@ import (
 )
 
 func (a *app) clusterSnapshot() *cobra.Command {
-	return group("snapshot", "Backups of the control plane's state", "A snapshot is the whole state of the control plane in one file. Private keys in it are sealed: without the key-encryption key it restores nothing.",
+	return commandGroup("snapshot", "Backups of the control plane's state", "A snapshot is the whole state of the control plane in one file. Private keys in it are sealed: without the key-encryption key it restores nothing.",
 		a.snapshotSave(), a.snapshotInspect(), a.snapshotRestore())
 }
 
 func (a *app) snapshotSave() *cobra.Command {
 	return &cobra.Command{
-		Use: "save FILE", Short: "Write a snapshot to a file; - is the standard output", Args: exact("FILE"),
+		Use: "save FILE", Short: "Write a snapshot to a file; - is the standard output", Args: exactArgs("FILE"),
 		Long:    "Write a snapshot, with everything that was acknowledged before, to a file of mode 0600. The file appears when it is complete and was verified.",
 		Example: "  fleetctl cluster snapshot save edgefleet.snapshot",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -82,7 +82,7 @@ func saveSnapshot(ctx context.Context, s *session, w io.Writer) (snapshot.Envelo
 
 func (a *app) snapshotInspect() *cobra.Command {
 	return &cobra.Command{
-		Use: "inspect FILE", Short: "Say what is in a snapshot, and verify every byte of it", Args: exact("FILE"),
+		Use: "inspect FILE", Short: "Say what is in a snapshot, and verify every byte of it", Args: exactArgs("FILE"),
 		Long:    "Say what is in a snapshot and verify every byte of it, without the API. Exit 1 if it is damaged. Whether a key-encryption key fits is for a member to say.",
 		Example: "  fleetctl cluster snapshot inspect edgefleet.snapshot",
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -146,7 +146,7 @@ To bring a cluster back on an empty host, use 'controlplane init --from-snapshot
 
 func (a *app) snapshotRestore() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "restore FILE", Short: "Go back to the state of a snapshot, in a running cluster", Args: exact("FILE"), Long: restoreLong,
+		Use: "restore FILE", Short: "Go back to the state of a snapshot, in a running cluster", Args: exactArgs("FILE"), Long: restoreLong,
 		Example: "  fleetctl cluster snapshot restore edgefleet.snapshot --recovery-key recovery.key",
 	}
 	recovery := recoveryKeyFlag(cmd)
@@ -209,7 +209,7 @@ func (a *app) upload(ctx context.Context, s *session, f *os.File, signed fleet.S
 	}, f, size, &rec)
 	var held *client.Held
 	if errors.As(err, &held) {
-		a.note("when it is approved, run this command again with the same file, whose bytes were approved")
+		a.notef("when it is approved, run this command again with the same file, whose bytes were approved")
 	}
 	if err != nil {
 		return err
@@ -238,13 +238,13 @@ func (a *app) signIncarnation(path string, c fleet.Cluster, number uint64) (flee
 }
 
 func (a *app) clusterIncarnation() *cobra.Command {
-	return group("incarnation", "Lives of the cluster between restores", "Nodes obey heads in the order of incarnation and generation, and follow a new incarnation only with a statement of the recovery key.",
+	return commandGroup("incarnation", "Lives of the cluster between restores", "Nodes obey heads in the order of incarnation and generation, and follow a new incarnation only with a statement of the recovery key.",
 		a.incarnationList(), a.incarnationStart())
 }
 
 func (a *app) incarnationList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the incarnations after the first", Example: "  fleetctl cluster incarnation list", Args: exact(),
+		Use: "list", Short: "List the incarnations after the first", Example: "  fleetctl cluster incarnation list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -266,7 +266,7 @@ func (a *app) incarnationList() *cobra.Command {
 
 func (a *app) incarnationStart() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "start", Short: "Begin a new incarnation with the recovery key", Args: exact(),
+		Use: "start", Short: "Begin a new incarnation with the recovery key", Args: exactArgs(),
 		Long:    "Begin a new incarnation: for a cluster that was recovered without the recovery key at hand, so that its nodes follow it again.",
 		Example: "  fleetctl cluster incarnation start --recovery-key recovery.key",
 	}

@@ -43,22 +43,22 @@ func (a *app) reads() client.Reads {
 		return client.Reads{}
 	}
 	return client.Reads{Stale: true, MaxAge: a.flags.maxAge, Seen: func(f client.Freshness) {
-		if a.seen == nil {
-			a.seen = &f
+		if a.freshness == nil {
+			a.freshness = &f
 			return
 		}
-		a.seen.Index = min(a.seen.Index, f.Index)
-		a.seen.Age, a.seen.Aged = max(a.seen.Age, f.Age), a.seen.Aged && f.Aged
+		a.freshness.Index = min(a.freshness.Index, f.Index)
+		a.freshness.Age, a.freshness.Aged = max(a.freshness.Age, f.Age), a.freshness.Aged && f.Aged
 	}}
 }
 
 // sayFreshness says, below a table, what it includes.
 func (a *app) sayFreshness() {
 	switch {
-	case a.seen == nil || a.json():
-	case a.seen.Aged:
-		a.note("stale: up to log index %d, of a member that heard from the leader %s ago", a.seen.Index, a.seen.Age)
+	case a.freshness == nil || a.json():
+	case a.freshness.Aged:
+		a.notef("stale: up to log index %d, of a member that heard from the leader %s ago", a.freshness.Index, a.freshness.Age)
 	default:
-		a.note("stale: up to log index %d, of a member that has not heard from a leader since it started", a.seen.Index)
+		a.notef("stale: up to log index %d, of a member that has not heard from a leader since it started", a.freshness.Index)
 	}
 }

@@ -14,7 +14,7 @@ import (
 
 func (a *app) eventTail() *cobra.Command {
 	return &cobra.Command{
-		Use: "tail", Short: "Show attack events as they arrive", Args: exact(),
+		Use: "tail", Short: "Show attack events as they arrive", Args: exactArgs(),
 		Long:    "Show attack events as they arrive, until Ctrl-C. With -o json one event a line, as the API sent it. A member that goes away is replaced by the next, which goes on where the first left off.",
 		Example: "  fleetctl event tail\n  fleetctl event tail -o json | jq .path",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -38,7 +38,7 @@ func (a *app) eventTail() *cobra.Command {
 
 // follow streams until ctx ends, over as many connections and members as it takes.
 func (a *app) follow(cmd *cobra.Command, s *session) error {
-	broken := func(err error) { a.note("fleetctl: %v; connecting again, no event is shown twice", err) }
+	broken := func(err error) { a.notef("fleetctl: %v; connecting again, no event is shown twice", err) }
 	return s.Follow(cmd.Context(), s.path("events:tail"), nil, broken, a.tailEvent)
 }
 

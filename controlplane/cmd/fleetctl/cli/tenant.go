@@ -13,12 +13,12 @@ import (
 )
 
 func (a *app) tenantCommand() *cobra.Command {
-	return group("tenant", "Customers", "", a.tenantAdd(), a.tenantList(), a.tenantShow(), a.tenantUpdate(), a.tenantDelete(), a.tenantChanges(), a.tenantQuarantine(), a.tenantRelease(), a.tenantManifest(), a.tenantTerms())
+	return commandGroup("tenant", "Customers", "", a.tenantAdd(), a.tenantList(), a.tenantShow(), a.tenantUpdate(), a.tenantDelete(), a.tenantChanges(), a.tenantQuarantine(), a.tenantRelease(), a.tenantManifest(), a.tenantTerms())
 }
 
 func (a *app) tenantAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add ID", Short: "Make a tenant", Args: exact("ID"),
+		Use: "add ID", Short: "Make a tenant", Args: exactArgs("ID"),
 		Example: "  fleetctl tenant add acme --name 'Acme Ltd'\n  fleetctl tenant add lab --allow-origin 10.1.0.0/16\n  fleetctl tenant add bank --form hybrid --group bank-nodes",
 	}
 	var in client.TenantCreate
@@ -28,7 +28,7 @@ func (a *app) tenantAdd() *cobra.Command {
 	f.StringVar((*string)(&in.Group), "group", "", "node group that serves the tenant (default \"default\")")
 	allow := f.StringSlice("allow-origin", nil, "private address range that the tenant's origins may have; repeatable")
 	targets := f.StringSlice("allow-target", nil, "private address range that the tenant's integrations may send events to; repeatable")
-	completeFlag(cmd, "form", words(fleet.Forms...))
+	completeFlag(cmd, "form", completeWords(fleet.Forms...))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		in.ID = fleet.TenantID(args[0])
 		if err := fleet.ValidateID("tenant", in.ID); err != nil {
@@ -73,7 +73,7 @@ func prefixes(flag string, texts []string) ([]netip.Prefix, error) {
 
 func (a *app) tenantList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the tenants", Example: "  fleetctl tenant list", Args: exact(),
+		Use: "list", Short: "List the tenants", Example: "  fleetctl tenant list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -89,8 +89,8 @@ func (a *app) tenantList() *cobra.Command {
 
 func (a *app) tenantShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show [ID]", Short: "Show a tenant, by default the token's own", Example: "  fleetctl tenant show acme", Args: atMost("ID"),
-		ValidArgsFunction: first(a.completeTenants),
+		Use: "show [ID]", Short: "Show a tenant, by default the token's own", Example: "  fleetctl tenant show acme", Args: maxArgs("ID"),
+		ValidArgsFunction: firstArg(a.completeTenants),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				a.flags.tenant = args[0]
@@ -127,14 +127,14 @@ func (a *app) showTenant(t fleet.Tenant) error {
 
 func (a *app) tenantUpdate() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "update ID", Short: "Change a tenant", Args: exact("ID"), ValidArgsFunction: first(a.completeTenants),
+		Use: "update ID", Short: "Change a tenant", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
 		Example: "  fleetctl tenant update acme --allow-origin 10.1.0.0/16\n  fleetctl tenant update acme --clear-allowed-origins\n  fleetctl tenant update acme --event-days 30\n  fleetctl tenant update bank --form hybrid --group bank-nodes",
 	}
 	f := cmd.Flags()
 	name := f.String("name", "", "name for people")
 	form := f.String("form", "", "security_edge, hybrid or on_premise; must be the form of the group")
 	group := f.String("group", "", "node group that serves the tenant; the tenant must have no hosts")
-	completeFlag(cmd, "form", words(fleet.Forms...))
+	completeFlag(cmd, "form", completeWords(fleet.Forms...))
 	completeFlag(cmd, "group", a.completeGroups)
 	allow := f.StringSlice("allow-origin", nil, "private address range to allow as well; repeatable")
 	forget := f.Bool("clear-allowed-origins", false, "forget the ranges that are allowed now")
@@ -180,7 +180,7 @@ func (a *app) tenantUpdate() *cobra.Command {
 			}
 			return in
 		}
-		return change(cmd.Context(), a, s, path, edit, func(t fleet.Tenant) error {
+		return patchObject(cmd.Context(), a, s, path, edit, func(t fleet.Tenant) error {
 			return a.say("tenant %s is changed", t.ID)
 		})
 	}
@@ -203,7 +203,7 @@ func allowed(there, add []netip.Prefix, forget bool) *[]netip.Prefix {
 
 func (a *app) tenantDelete() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "delete ID", Short: "Delete a tenant that has no hosts", Args: exact("ID"), ValidArgsFunction: first(a.completeTenants),
+		Use: "delete ID", Short: "Delete a tenant that has no hosts", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
 		Example: "  fleetctl tenant delete acme --yes",
 	}
 	yes := yesFlag(cmd)
@@ -221,7 +221,7 @@ func (a *app) tenantDelete() *cobra.Command {
 		if err := a.confirm(cmd, *yes, "deleting tenant", args[0]); err != nil {
 			return err
 		}
-		return a.removeRead(cmd.Context(), s, path, nil, before, fmt.Sprintf("tenant %s is deleted", args[0]))
+		return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, fmt.Sprintf("tenant %s is deleted", args[0]))
 	}
 	return cmd
 }

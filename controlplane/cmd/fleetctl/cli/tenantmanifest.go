@@ -11,7 +11,7 @@ import (
 
 func (a *app) tenantManifest() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "data-manifest [ID]", Short: "List all that leaves the nodes for a tenant", Args: atMost("ID"), ValidArgsFunction: first(a.completeTenants),
+		Use: "data-manifest [ID]", Short: "List all that leaves the nodes for a tenant", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
 		Long: `List every kind of message that leaves an edge node for a tenant: to whom, when, with which fields, and how much of it there
 is. What is taken from requests is marked, and masked before it leaves. Requests themselves go to the tenant's own origins and
 nowhere else.`,

@@ -16,7 +16,7 @@ import (
 
 func (a *app) tenantTerms() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "terms", Short: "Show or say when rollouts may reach a customer's own node group", Args: exact(),
+		Use: "terms", Short: "Show or say when rollouts may reach a customer's own node group", Args: exactArgs(),
 		Long: `Show or say when rollouts may reach a node group that a customer has to itself. Where the vendor's policy differs, the more restrictive wins. A
 rollout for an emergency passes over ring and windows, and not over a hold. What is not given stays as it is.`,
 		Example: "  fleetctl tenant update-policy --ring 2 --window 'sat,sun 02:00-05:00'\n  fleetctl tenant update-policy --hold 720h --pin 1.4.2\n  fleetctl tenant update-policy --hold 0 --window always",

@@ -10,12 +10,12 @@ import (
 )
 
 func (a *app) tokenCommand() *cobra.Command {
-	return group("token", "API tokens", "", a.tokenCreate(), a.tokenList(), a.tokenRotate(), a.tokenRevoke())
+	return commandGroup("token", "API tokens", "", a.tokenCreate(), a.tokenList(), a.tokenRotate(), a.tokenRevoke())
 }
 
 func (a *app) tokenCreate() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "create", Short: "Make an API token of a tenant, or of an operator", Args: exact(),
+		Use: "create", Short: "Make an API token of a tenant, or of an operator", Args: exactArgs(),
 		Long:    "Make an API token. It is printed this one time, alone on the standard output; only its hash is stored.",
 		Example: "  fleetctl token create --tenant acme --comment 'deploy pipeline' > token\n  fleetctl token create --operator --comment backup\n  fleetctl token create --user alice --scope hosts:read --ttl 30d > token",
 	}
@@ -56,7 +56,7 @@ func (a *app) tokenCreate() *cobra.Command {
 			if !t.ExpiresAt.IsZero() {
 				whose += ", which ends " + a.age(t.ExpiresAt)
 			}
-			a.note("token %s %s; it is shown this one time", t.ID, whose)
+			a.notef("token %s %s; it is shown this one time", t.ID, whose)
 			return a.say("%s", t.Secret)
 		})
 	}
@@ -88,7 +88,7 @@ func (a *app) operatorWithoutTenant(cmd *cobra.Command) (bool, error) {
 
 func (a *app) tokenList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List a tenant's API tokens; for operators without --tenant, all", Args: exact(),
+		Use: "list", Short: "List a tenant's API tokens; for operators without --tenant, all", Args: exactArgs(),
 		Example: "  fleetctl token list\n  fleetctl token list --idle 90d",
 	}
 	idle := cmd.Flags().String("idle", "", "only tokens that nobody used for this long, such as 90d")
@@ -110,7 +110,7 @@ func (a *app) tokenList() *cobra.Command {
 
 func (a *app) tokenRotate() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "rotate", Short: "Replace the token that is used by a new one", Args: exact(),
+		Use: "rotate", Short: "Replace the token that is used by a new one", Args: exactArgs(),
 		Long:    "Replace the token that is used by a new one that nobody else knows, and end the old one at once. The new one is printed this one time, alone on the standard output.",
 		Example: "  fleetctl token rotate > token",
 	}
@@ -129,7 +129,7 @@ func (a *app) tokenRotate() *cobra.Command {
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("whoami", "rotate"), in, func(t client.TokenCreated) error {
-			a.note("token %s takes the old one's place; it is shown this one time", t.ID)
+			a.notef("token %s takes the old one's place; it is shown this one time", t.ID)
 			return a.say("%s", t.Secret)
 		}, client.Unrepeatable()) // the answer has a secret, and the token that a repetition would come with has ended
 	}
@@ -138,8 +138,8 @@ func (a *app) tokenRotate() *cobra.Command {
 
 func (a *app) tokenRevoke() *cobra.Command {
 	return &cobra.Command{
-		Use: "revoke ID", Short: "End an API token on every member at once", Example: "  fleetctl token revoke tok-0123456789abcdef", Args: exact("ID"),
-		ValidArgsFunction: first(a.completeTokens),
+		Use: "revoke ID", Short: "End an API token on every member at once", Example: "  fleetctl token revoke tok-0123456789abcdef", Args: exactArgs("ID"),
+		ValidArgsFunction: firstArg(a.completeTokens),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			path, s, err := a.scoped(cmd, "tokens", args[0])
 			if err != nil {

@@ -19,7 +19,7 @@ the denylist for a while, or the tenant's integrations are told. It never touche
 puts an address on the graylist for an hour after 3 different payloads in an hour.`
 
 func (a *app) triggerCommand() *cobra.Command {
-	return group("trigger", "Reactions to what clients do", triggerLong, a.triggerAdd(), a.triggerList(), a.triggerShow(), a.triggerTest(), a.triggerRemove())
+	return commandGroup("trigger", "Reactions to what clients do", triggerLong, a.triggerAdd(), a.triggerList(), a.triggerShow(), a.triggerTest(), a.triggerRemove())
 }
 
 // triggerFlags describe a trigger.
@@ -35,9 +35,9 @@ func triggerFlags(cmd *cobra.Command) func() fleet.TriggerSpec {
 	most := f.Int("max-entries", 0, "how many addresses it may have on lists at one time (default 1000)")
 	notify := f.Bool("notify", false, "tell the tenant's integrations")
 	comment := f.String("comment", "", "what the trigger is for")
-	completeFlag(cmd, "count", words(fleet.TriggerCounts...))
-	completeFlag(cmd, "attack-types", words(fleet.AttackTypes...))
-	completeFlag(cmd, "list", words(fleet.ListGray, fleet.ListDeny))
+	completeFlag(cmd, "count", completeWords(fleet.TriggerCounts...))
+	completeFlag(cmd, "attack-types", completeWords(fleet.AttackTypes...))
+	completeFlag(cmd, "list", completeWords(fleet.ListGray, fleet.ListDeny))
 	return func() fleet.TriggerSpec {
 		s := fleet.TriggerSpec{
 			Count: fleet.TriggerCount(*count), Threshold: *threshold, WindowSeconds: int(*within / time.Second),
@@ -58,7 +58,7 @@ func triggerFlags(cmd *cobra.Command) func() fleet.TriggerSpec {
 
 func (a *app) triggerAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add", Short: "Add a trigger", Long: triggerLong, Args: exact(),
+		Use: "add", Short: "Add a trigger", Long: triggerLong, Args: exactArgs(),
 		Example: "  fleetctl trigger add --count payloads --threshold 3 --within 1h --list gray --for 1h\n  fleetctl trigger add --count hits --threshold 100 --within 10m --notify",
 	}
 	spec := triggerFlags(cmd)
@@ -95,7 +95,7 @@ func triggerText(s fleet.TriggerSpec) string {
 
 func (a *app) triggerList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the triggers", Args: exact(), Example: "  fleetctl trigger list",
+		Use: "list", Short: "List the triggers", Args: exactArgs(), Example: "  fleetctl trigger list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -110,7 +110,7 @@ func (a *app) triggerList() *cobra.Command {
 
 func (a *app) triggerShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show TRIGGER", Short: "Show a trigger", Args: exact("TRIGGER"), ValidArgsFunction: first(a.completeOf("id", "triggers")), Example: "  fleetctl trigger show trigger-0123456789abcdef",
+		Use: "show TRIGGER", Short: "Show a trigger", Args: exactArgs("TRIGGER"), ValidArgsFunction: firstArg(a.completeField("id", "triggers")), Example: "  fleetctl trigger show trigger-0123456789abcdef",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -133,7 +133,7 @@ func (a *app) triggerShow() *cobra.Command {
 
 func (a *app) triggerTest() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "test", Short: "Show whom a trigger would react to now", Args: exact(), Long: "Show which addresses a trigger would react to by the events that are there. Nothing is changed.",
+		Use: "test", Short: "Show whom a trigger would react to now", Args: exactArgs(), Long: "Show which addresses a trigger would react to by the events that are there. Nothing is changed.",
 		Example: "  fleetctl trigger test --count payloads --threshold 3 --within 24h --list gray",
 	}
 	spec := triggerFlags(cmd)
@@ -169,7 +169,7 @@ func (a *app) triggerTest() *cobra.Command {
 
 func (a *app) triggerRemove() *cobra.Command {
 	return &cobra.Command{
-		Use: "rm TRIGGER", Aliases: []string{"delete"}, Short: "Delete a trigger", Args: exact("TRIGGER"), ValidArgsFunction: first(a.completeOf("id", "triggers")), Example: "  fleetctl trigger delete trigger-0123456789abcdef",
+		Use: "rm TRIGGER", Aliases: []string{"delete"}, Short: "Delete a trigger", Args: exactArgs("TRIGGER"), ValidArgsFunction: firstArg(a.completeField("id", "triggers")), Example: "  fleetctl trigger delete trigger-0123456789abcdef",
 		Long: "Delete a trigger. The addresses that it put on lists stay there until they end: 'fleetctl iplist list' shows them.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.removeOfTenant(cmd, "trigger "+args[0]+" is deleted", "triggers", args[0])

@@ -14,7 +14,7 @@ import (
 )
 
 func (a *app) userCommand() *cobra.Command {
-	return group("user", "People and their roles", "", a.userAdd(), a.userList(), a.userShow(), a.userSetRoles(), a.userDisable(), a.userEnable(), a.userDelete())
+	return commandGroup("user", "People and their roles", "", a.userAdd(), a.userList(), a.userShow(), a.userSetRoles(), a.userDisable(), a.userEnable(), a.userDelete())
 }
 
 // scoped is where the objects of a scope are: of the tenant that is named or that the token is of, else the vendor's.
@@ -28,7 +28,7 @@ func (a *app) scoped(cmd *cobra.Command, parts ...string) (string, *session, err
 
 func (a *app) userAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Make a user of the tenant, or without --tenant of the vendor", Args: exact("NAME"),
+		Use: "add NAME", Short: "Make a user of the tenant, or without --tenant of the vendor", Args: exactArgs("NAME"),
 		Example: "  fleetctl user add alice --role administrator --email alice@example.net\n  fleetctl user add carol --tenant acme --role analyst",
 	}
 	in := client.UserCreate{}
@@ -61,7 +61,7 @@ func tenantHint(t fleet.TenantID) string {
 
 func rolesFlag(cmd *cobra.Command) *[]string {
 	roles := cmd.Flags().StringSlice("role", nil, "role; may be repeated (see 'fleetctl role list')")
-	completeFlag(cmd, "role", words(fleet.BuiltinRoles()...))
+	completeFlag(cmd, "role", completeWords(fleet.BuiltinRoles()...))
 	return roles
 }
 
@@ -96,7 +96,7 @@ func lifetime(s string) (time.Duration, error) {
 
 func (a *app) userList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List users, also those that nobody used for a while", Args: exact(),
+		Use: "list", Short: "List users, also those that nobody used for a while", Args: exactArgs(),
 		Example: "  fleetctl user list\n  fleetctl user list --tenant acme --idle 90d",
 	}
 	idle := cmd.Flags().String("idle", "", "only users whose tokens nobody used for this long, such as 90d")
@@ -150,8 +150,8 @@ func (a *app) showUser(u fleet.User) error {
 
 func (a *app) userShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show NAME", Short: "Show a user", Example: "  fleetctl user show alice", Args: exact("NAME"),
-		ValidArgsFunction: first(a.completeUsers),
+		Use: "show NAME", Short: "Show a user", Example: "  fleetctl user show alice", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeUsers),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			path, s, err := a.scoped(cmd, "users", args[0])
 			if err != nil {
@@ -164,8 +164,8 @@ func (a *app) userShow() *cobra.Command {
 
 func (a *app) userSetRoles() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set-roles NAME", Short: "Replace a user's roles", Args: exact("NAME"),
-		ValidArgsFunction: first(a.completeUsers),
+		Use: "set-roles NAME", Short: "Replace a user's roles", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeUsers),
 		Example:           "  fleetctl user set-roles alice --role analyst --role deploy",
 	}
 	roles := rolesFlag(cmd)
@@ -178,7 +178,7 @@ func (a *app) userSetRoles() *cobra.Command {
 			return err
 		}
 		names := roleNames(*roles)
-		return change(cmd.Context(), a, s, path, func(fleet.User) any { return client.UserUpdate{Roles: &names} }, func(u fleet.User) error {
+		return patchObject(cmd.Context(), a, s, path, func(fleet.User) any { return client.UserUpdate{Roles: &names} }, func(u fleet.User) error {
 			return a.say("user %s has the roles %s", u.ID, join(u.Spec.Roles))
 		})
 	}
@@ -187,8 +187,8 @@ func (a *app) userSetRoles() *cobra.Command {
 
 func (a *app) userDisable() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "disable NAME", Short: "End a user's tokens on every member at once", Args: exact("NAME"),
-		ValidArgsFunction: first(a.completeUsers),
+		Use: "disable NAME", Short: "End a user's tokens on every member at once", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeUsers),
 		Long:              "End all tokens of a user, with what is open by them. It returns when every member that can be reached refuses them, and names those that did not confirm.",
 		Example:           "  fleetctl user disable alice --reason 'left the company'",
 	}
@@ -197,8 +197,8 @@ func (a *app) userDisable() *cobra.Command {
 
 func (a *app) userEnable() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "enable NAME", Short: "Let a disabled user in again", Example: "  fleetctl user enable alice", Args: exact("NAME"),
-		ValidArgsFunction: first(a.completeUsers),
+		Use: "enable NAME", Short: "Let a disabled user in again", Example: "  fleetctl user enable alice", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeUsers),
 	}
 	return a.switchUser(cmd, "enable", "is enabled")
 }
@@ -224,15 +224,15 @@ func (a *app) settled(s client.Settled, done string) error {
 		return err
 	}
 	if len(s.Unconfirmed) > 0 {
-		a.note("not confirmed by %s: there, reads with ?consistency=stale may answer until the member hears from the leader; stop it if that must not be", list(s.Unconfirmed))
+		a.notef("not confirmed by %s: there, reads with ?consistency=stale may answer until the member hears from the leader; stop it if that must not be", list(s.Unconfirmed))
 	}
 	return nil
 }
 
 func (a *app) userDelete() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "delete NAME", Short: "Delete a user with all tokens", Example: "  fleetctl user delete alice --yes", Args: exact("NAME"),
-		ValidArgsFunction: first(a.completeUsers),
+		Use: "delete NAME", Short: "Delete a user with all tokens", Example: "  fleetctl user delete alice --yes", Args: exactArgs("NAME"),
+		ValidArgsFunction: firstArg(a.completeUsers),
 	}
 	yes := yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

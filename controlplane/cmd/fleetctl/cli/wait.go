@@ -92,7 +92,7 @@ func (a *app) wait(ctx context.Context, timeout time.Duration, what string, look
 
 func (a *app) hostWait() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "wait NAME", Short: "Wait until a host is active", Args: exact("NAME"), ValidArgsFunction: first(a.completeHosts),
+		Use: "wait NAME", Short: "Wait until a host is active", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long:    "Wait until a host is active: HTTPS works through the edge with a valid certificate. What is missing is shown meanwhile; exit 5 when the time is over.",
 		Example: "  fleetctl host wait shop.example.com --timeout 10m",
 	}

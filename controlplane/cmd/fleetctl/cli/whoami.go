@@ -11,7 +11,7 @@ import (
 
 func (a *app) whoamiCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "whoami", Short: "Show what the token may do", Example: "  fleetctl whoami", Args: exact(),
+		Use: "whoami", Short: "Show what the token may do", Example: "  fleetctl whoami", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -46,7 +46,7 @@ type build struct {
 
 func (a *app) versionCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "version", Short: "Print the version of fleetctl", Example: "  fleetctl version", Args: exact(),
+		Use: "version", Short: "Print the version of fleetctl", Example: "  fleetctl version", Args: exactArgs(),
 		RunE: func(*cobra.Command, []string) error {
 			b := readBuild()
 			if a.json() {

@@ -52,7 +52,7 @@ func TestADisabledUserIsRefusedByEveryMemberOnceTheAnswerIsThere(t *testing.T) {
 				return at[i].Do(t.Context(), http.MethodGet, "/v1/whoami", url.Values{"consistency": {"stale"}}, nil, nil) == nil
 			})
 		}
-		var ended client.UserEnded
+		var ended client.UserRevoked
 		if err := op.Do(t.Context(), http.MethodPost, "/v1/users/alice/disable", nil, nil, &ended); err != nil {
 			t.Fatal(err)
 		}
@@ -75,7 +75,7 @@ func TestADisabledUserIsRefusedByEveryMemberOnceTheAnswerIsThere(t *testing.T) {
 		lead := c.leader()
 		gone := c.members[(lead+1)%3]
 		gone.stop(t)
-		var ended client.UserEnded
+		var ended client.UserRevoked
 		if err := c.at(lead).Do(t.Context(), http.MethodPost, "/v1/users/bob/disable", nil, nil, &ended); err != nil {
 			t.Fatal(err)
 		}
@@ -93,7 +93,7 @@ func TestADisabledUserIsRefusedByEveryMemberOnceTheAnswerIsThere(t *testing.T) {
 			t.Fatal(err)
 		}
 		err := op.Do(t.Context(), http.MethodDelete, "/v1/cluster/members/"+string(gone), nil, nil, nil)
-		var held *client.Held
+		var held *client.PendingApprovalError
 		if !errors.As(err, &held) || !errors.Is(err, fleet.ErrDenied) {
 			t.Fatalf("the owner alone: %v", err)
 		}

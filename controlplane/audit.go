@@ -84,7 +84,7 @@ func (m *member) heldBy(ctx context.Context, id fleet.MemberID) (map[fleet.Diges
 		return nil, err
 	}
 	defer c.Close()
-	answer, err := client.Get[client.AuditHeld](ctx, c, "/v1/cluster/audit/inventory", nil)
+	answer, err := client.Get[client.StoredAuditSegments](ctx, c, "/v1/cluster/audit/inventory", nil)
 	for _, d := range answer.Digests {
 		held[d] = true
 	}

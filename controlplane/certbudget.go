@@ -22,7 +22,7 @@ func (m *member) certBudget() client.CertBudget {
 }
 
 func budgetOf(v *state.View, now time.Time, authorities ...ACME) client.CertBudget {
-	out := client.CertBudget{Authorities: []client.AuthorityBudget{}}
+	out := client.CertBudget{Authorities: []client.CABudget{}}
 	for _, a := range authorities {
 		if a.Directory != "" {
 			out.Authorities = append(out.Authorities, authorityBudget(v, a.Directory, a.limits(), now))
@@ -36,9 +36,9 @@ func budgetOf(v *state.View, now time.Time, authorities ...ACME) client.CertBudg
 	return out
 }
 
-func authorityBudget(v *state.View, directory string, limits hosts.Limits, now time.Time) client.AuthorityBudget {
+func authorityBudget(v *state.View, directory string, limits hosts.Limits, now time.Time) client.CABudget {
 	a := v.Authority(directory)
-	out := client.AuthorityBudget{Directory: directory, State: "ok", Reserved: hosts.Reserved(limits.Orders)}
+	out := client.CABudget{Directory: directory, State: "ok", Reserved: hosts.Reserved(limits.Orders)}
 	switch {
 	case a.IsUnavailable():
 		out.State, out.Since, out.Until, out.Problem = "away", a.Since, a.BackoffUntil, a.Problem

@@ -30,13 +30,13 @@ func TestTheBudgetShowsWhatWasCounted(t *testing.T) {
 	tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: "d.example.com", FailedValidations: []time.Time{now, now}, Problem: fleet.ReasonCARateLimited + ": wait"}})
 	tx.Commit()
 	got := controlplane.BudgetOf(s, controlplane.ACME{Directory: dir, Limits: controlplane.ACMELimits{Orders: 3, Failures: 2, Certificates: 2}})
-	want := client.AuthorityBudget{
+	want := client.CABudget{
 		Directory: dir, State: "away", Since: now, Until: now.Add(time.Minute), Problem: "no service",
 		Orders:  client.Budget{Used: 3, Limit: 3, Free: now.Truncate(fleet.CAOrderBucket).Add(fleet.CAOrderBucket + fleet.CAOrderWindow)},
 		Domains: []client.NamedBudget{{Name: "example.co.uk", Budget: client.Budget{Used: 2, Limit: 2, Free: now.Add(fleet.CertificateWindow - time.Hour)}}, {Name: "example.com", Budget: client.Budget{Used: 1, Limit: 2}}},
 		Names:   []client.NamedBudget{{Name: "d.example.com", Budget: client.Budget{Used: 2, Limit: 2, Free: now.Add(fleet.FailureWindow)}}},
 	}
-	if d := cmp.Diff(client.CertBudget{Authorities: []client.AuthorityBudget{want}, Waiting: 1}, got); d != "" {
+	if d := cmp.Diff(client.CertBudget{Authorities: []client.CABudget{want}, Waiting: 1}, got); d != "" {
 		t.Error(d)
 	}
 }

@@ -71,7 +71,7 @@ func (m *member) filesOf(ctx context.Context, id fleet.MemberID) (func(fleet.Dig
 		return nil, err
 	}
 	defer c.Close()
-	answer, err := client.Get[client.FilesHeld](ctx, c, "/v1/cluster/release-files", nil)
+	answer, err := client.Get[client.StoredFiles](ctx, c, "/v1/cluster/release-files", nil)
 	return func(d fleet.Digest) bool { return slices.Contains(answer.Digests, d) }, err
 }
 

@@ -17,13 +17,13 @@ func TestALeaderThatLostItsMajorityGrowsOld(t *testing.T) {
 	var age client.Freshness
 	cl := c.must(client.New(client.Options{
 		Addrs: []string{c.members[leader].config.APIListen}, CACert: c.cacert, Token: c.token, Timeout: 10 * time.Second,
-		Reads: client.Reads{Stale: true, Seen: func(f client.Freshness) { age = f }},
+		Reads: client.ReadOptions{Stale: true, OnFreshness: func(f client.Freshness) { age = f }},
 	}))
 	read := func() (client.Freshness, error) {
 		err := cl.Do(t.Context(), http.MethodGet, "/v1/tenants/acme", nil, nil, nil)
 		return age, err
 	}
-	if f, err := read(); err != nil || !f.Aged || f.Age != 0 || f.Index == 0 || f.Incarnation != 1 {
+	if f, err := read(); err != nil || !f.HasAge || f.Age != 0 || f.Index == 0 || f.Incarnation != 1 {
 		t.Fatalf("while it leads: %+v, %v", f, err)
 	}
 	for i, m := range c.members {
@@ -35,11 +35,11 @@ func TestALeaderThatLostItsMajorityGrowsOld(t *testing.T) {
 	c.await("it has an age", func() bool {
 		f, err := read()
 		first = f
-		return err == nil && f.Aged && f.Age > 0
+		return err == nil && f.HasAge && f.Age > 0
 	})
 	c.await("which grows", func() bool {
 		f, err := read()
-		return err == nil && f.Aged && f.Age > first.Age+200*time.Millisecond && f.Index >= first.Index
+		return err == nil && f.HasAge && f.Age > first.Age+200*time.Millisecond && f.Index >= first.Index
 	})
 	err := cl.Do(t.Context(), http.MethodGet, "/v1/tenants/acme", map[string][]string{"max_age": {"100ms"}}, nil, nil)
 	if !errors.Is(err, fleet.ErrUnavailable) || fleet.AsError(err).Field != "query.max_age" {

@@ -296,7 +296,7 @@ func TestDisablingAUserEndsItsTokensOnEveryMemberAtOnce(t *testing.T) {
 		next(t, lines)
 		streams = append(streams, lines)
 	}
-	var ended client.UserEnded
+	var ended client.UserRevoked
 	f.at(1, adam).call("POST", "/v1/tenants/red/users/carol/disable", nil).want(200).into(&ended)
 	if diff := cmp.Diff(client.Settled{Confirmed: []fleet.MemberID{"m1", "m2", "m3"}, Unconfirmed: []fleet.MemberID{}}, ended.Settled); diff != "" {
 		t.Error(diff)

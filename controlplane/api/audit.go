@@ -123,8 +123,8 @@ func (a *API) auditKey(context.Context, *ReadQuery) (*Body[client.AuditKey], err
 	}}, nil
 }
 
-func (a *API) auditHeld(context.Context, *struct{}) (*Body[client.AuditHeld], error) {
-	return &Body[client.AuditHeld]{Body: client.AuditHeld{Digests: a.o.Audit.Held()}}, nil
+func (a *API) auditHeld(context.Context, *struct{}) (*Body[client.StoredAuditSegments], error) {
+	return &Body[client.StoredAuditSegments]{Body: client.StoredAuditSegments{Digests: a.o.Audit.Held()}}, nil
 }
 
 // SegmentPath names an audit segment.

@@ -252,7 +252,7 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 			return op
 		}, "POST", "/v1/rollouts/plan", client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}, nil},
 		{"rollout-start", nil, "POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}, &started},
-		{"rollout-action", nil, "POST", "/v1/rollouts/ROLLOUT/actions", client.RolloutAct{Act: "abort"}, nil},
+		{"rollout-action", nil, "POST", "/v1/rollouts/ROLLOUT/actions", client.RolloutAction{Action: "abort"}, nil},
 		{"node-upgrade", func() as {
 			f.host("n8", 8)
 			return f.at(0, f.groupOf("theirs", fleet.Hybrid, "n8"))
@@ -264,7 +264,7 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 		{"incident-advance", nil, "POST", "/v1/incidents/INCIDENT/state", client.IncidentAdvance{State: fleet.IncidentResolved}, nil},
 		{"finding-add", nil, "POST", "/v1/release-findings", client.ReleaseFindingAdd{Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical}, nil},
 		{"finding-close", nil, "POST", "/v1/release-findings/1.0.0/cve-2027-1/close", nil, nil},
-		{"release-end", nil, "POST", "/v1/releases/1.0.0/end-of-life", client.ReleaseEnd{At: time.Now()}, nil},
+		{"release-end", nil, "POST", "/v1/releases/1.0.0/end-of-life", client.ReleaseEndOfLife{At: time.Now()}, nil},
 		{"group-rekey", nil, "POST", "/v1/groups/default/rekey", client.GroupRekey{}, nil},
 		{"kek-rotate", nil, "POST", "/v1/cluster/kek/rotate", nil, nil},
 		{"host-delete", nil, "DELETE", "/v1/tenants/red/hosts/a.example.com", nil, nil},

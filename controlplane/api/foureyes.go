@@ -43,7 +43,7 @@ var risky = map[string]func(a *API, in any) bool{
 	},
 	"rollout-action": func(a *API, in any) bool {
 		i, ok := in.(*RolloutActInput)
-		if !ok || rollout.Act(i.Body.Act) != rollout.ActPromote {
+		if !ok || rollout.Act(i.Body.Action) != rollout.ActPromote {
 			return false
 		}
 		r, _ := a.view().NodeRollout(fleet.RolloutID(i.ID))

@@ -152,11 +152,11 @@ func TestNobodyAloneTakesAReleaseToAllNodesAtOnce(t *testing.T) {
 	a.call("POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}).want(201).into(&r)
 	f.active(r.ID)
 	acts := "/v1/rollouts/" + string(r.ID) + "/actions"
-	a.call("POST", acts, client.RolloutAct{Act: "promote"}).want(200)
-	a.call("POST", acts, client.RolloutAct{Act: "pause"}).want(200)
-	a.call("POST", acts, client.RolloutAct{Act: "resume"}).want(200)
-	f.held(a.call("POST", acts, client.RolloutAct{Act: "promote", Waves: 2}))
-	ap := f.held(a.call("POST", acts, client.RolloutAct{Act: "promote", Waves: fleet.MaxWaves}))
+	a.call("POST", acts, client.RolloutAction{Action: "promote"}).want(200)
+	a.call("POST", acts, client.RolloutAction{Action: "pause"}).want(200)
+	a.call("POST", acts, client.RolloutAction{Action: "resume"}).want(200)
+	f.held(a.call("POST", acts, client.RolloutAction{Action: "promote", Waves: 2}))
+	ap := f.held(a.call("POST", acts, client.RolloutAction{Action: "promote", Waves: fleet.MaxWaves}))
 	if r, _ = f.members[0].state.Read().NodeRollout(r.ID); r.Promoted != 1 {
 		t.Errorf("%d waves are promoted by one person", r.Promoted)
 	}

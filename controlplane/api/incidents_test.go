@@ -57,7 +57,7 @@ func TestAnIncidentHoldsRolloutsButForEmergencies(t *testing.T) {
 	waits := func(emergency bool) string {
 		var plan client.RolloutPlan
 		op.call("POST", "/v1/rollouts/plan", client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0", Emergency: emergency}).want(200).into(&plan)
-		return plan.Waits
+		return plan.WaitingFor
 	}
 	var i fleet.Incident
 	op.call("POST", "/v1/incidents", fleet.IncidentSpec{Title: "no route to eu", Severity: fleet.FindingCritical, HoldsRollouts: true}).want(201).into(&i)

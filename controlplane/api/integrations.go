@@ -227,7 +227,7 @@ func (a *API) integrationDelete(ctx context.Context, in *TenantObject) (*Body[Em
 	return &Body[Empty]{}, err
 }
 
-func (a *API) integrationTest(ctx context.Context, in *TenantObject) (*Body[client.IntegrationTested], error) {
+func (a *API) integrationTest(ctx context.Context, in *TenantObject) (*Body[client.IntegrationTestResult], error) {
 	if err := a.mayReadEvents(ctx); err != nil {
 		return nil, err
 	}
@@ -237,7 +237,7 @@ func (a *API) integrationTest(ctx context.Context, in *TenantObject) (*Body[clie
 	}
 	began := a.o.Now()
 	out := delivery.Send(ctx, delivery.Reach(a.view(), i.Integration, secret), delivery.Batch{ID: "msg_test_" + newID("t"), Events: []fleet.Event{delivery.Sample(i.Tenant, began)}, Test: true}, began)
-	return &Body[client.IntegrationTested]{Body: client.IntegrationTested{OK: out.OK, Status: out.Status, Reason: out.Reason, Took: a.o.Now().Sub(began).Milliseconds()}}, nil
+	return &Body[client.IntegrationTestResult]{Body: client.IntegrationTestResult{OK: out.OK, Status: out.Status, Reason: out.Reason, DurationMS: a.o.Now().Sub(began).Milliseconds()}}, nil
 }
 
 // IntegrationReplayInput asks for events of the past.

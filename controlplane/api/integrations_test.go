@@ -95,7 +95,7 @@ func TestATestOfAnIntegrationSaysWhetherTheEventArrived(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { got <- r.Header }))
 	defer server.Close()
 	f.closedTarget("red", op)
-	var closed, open client.IntegrationTested
+	var closed, open client.IntegrationTestResult
 	op.call("POST", "/v1/tenants/red/integrations/closed/test", nil).want(200).into(&closed)
 	if closed.OK || !strings.Contains(closed.Reason, "nothing listens") {
 		t.Errorf("%+v", closed)

@@ -94,19 +94,19 @@ type ListCheckInput struct {
 	ReadQuery
 }
 
-func (a *API) listCheck(_ context.Context, in *ListCheckInput) (*Body[client.ListChecked], error) {
+func (a *API) listCheck(_ context.Context, in *ListCheckInput) (*Body[client.ListCheckResult], error) {
 	addr, err := netip.ParseAddr(in.Address)
 	if err != nil {
 		return nil, fleet.Invalid("query.address", "%q is not an address such as 203.0.113.7", in.Address)
 	}
 	out, err := Listed(a.view(), in.tenant(), addr, iplist.Place{Country: strings.ToUpper(in.Country), ASN: in.ASN, Datacenter: in.Hosted}, a.o.Now())
-	return &Body[client.ListChecked]{Body: out}, err
+	return &Body[client.ListCheckResult]{Body: out}, err
 }
 
 // Listed says which list an address is on, and why: it looks at every entry and feed of a tenant. Nodes have a table for that,
 // which does not say why. Entries that name places apply only if place says where the address is.
-func Listed(v *state.View, t fleet.TenantID, addr netip.Addr, place iplist.Place, now time.Time) (client.ListChecked, error) {
-	out := client.ListChecked{Address: addr.Unmap().String(), Place: place, Entries: []fleet.ListEntry{}, Feeds: []client.FeedCovers{}}
+func Listed(v *state.View, t fleet.TenantID, addr netip.Addr, place iplist.Place, now time.Time) (client.ListCheckResult, error) {
+	out := client.ListCheckResult{Address: addr.Unmap().String(), Place: place, Entries: []fleet.ListEntry{}, Feeds: []client.FeedMatch{}}
 	on := map[fleet.IPList]bool{}
 	for _, e := range v.ListEntriesOf(t) {
 		switch _, err := fleet.ParseListPrefix(e.Target); {
@@ -128,7 +128,7 @@ func Listed(v *state.View, t fleet.TenantID, addr netip.Addr, place iplist.Place
 		}
 		for _, p := range prefixes {
 			if p.Contains(addr.Unmap()) {
-				out.Feeds = append(out.Feeds, client.FeedCovers{Feed: f.Name, List: f.List, Prefix: p.String()})
+				out.Feeds = append(out.Feeds, client.FeedMatch{Feed: f.Name, List: f.List, Prefix: p.String()})
 				on[f.List] = true
 			}
 		}

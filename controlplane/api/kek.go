@@ -31,7 +31,7 @@ func (a *API) kekStatus(ctx context.Context) client.KEKStatus {
 	c, _ := v.Cluster()
 	waiting := v.NotSealedBy(c.KEK())
 	members := v.Members()
-	s := client.KEKStatus{Seals: c.KEK(), Waiting: waiting.Count(), Needed: waiting.Keys(), Members: make([]client.KEKMember, len(members))}
+	s := client.KEKStatus{Active: c.KEK(), Waiting: waiting.Count(), Needed: waiting.Keys(), Members: make([]client.KEKMember, len(members))}
 	if s.Needed == nil {
 		s.Needed = []string{}
 	}
@@ -42,11 +42,11 @@ func (a *API) kekStatus(ctx context.Context) client.KEKStatus {
 			k := client.KEKMember{Member: m.ID, Keys: stats.KEKs}
 			switch {
 			case err != nil:
-				k.Silent, k.Detail = true, err.Error()
+				k.Unreachable, k.Detail = true, err.Error()
 			case len(k.Keys) == 0:
 				k.Detail = "has no key-encryption key: it votes and serves reads, and neither issues nor seals"
 			default:
-				k.Detail = lacking(k.Keys, append(slices.Clone(s.Needed), s.Seals))
+				k.Detail = lacking(k.Keys, append(slices.Clone(s.Needed), s.Active))
 			}
 			s.Members[i] = k
 		})
@@ -83,7 +83,7 @@ func (a *API) kekRotate(ctx context.Context, _ *struct{}) (*Body[client.KEKStatu
 	names := kek.Names()
 	newest := names[len(names)-1]
 	s := a.kekStatus(ctx)
-	if s.Seals == newest {
+	if s.Active == newest {
 		return nil, fleet.NewError(fleet.ErrConflict, "kek", "%s seals already, and member %s, which leads, has loaded no newer key: add one with 'controlplane kek add', copy the file to every member, and restart them", newest, a.o.Member)
 	}
 	asked, err := holders(s, newest)
@@ -91,7 +91,7 @@ func (a *API) kekRotate(ctx context.Context, _ *struct{}) (*Body[client.KEKStatu
 		return nil, err
 	}
 	c, _ := a.view().Cluster()
-	b := command.KEKRotate{From: s.Seals, To: newest, Members: asked, Secrets: map[fleet.SecretName]fleet.Sealed{}}
+	b := command.KEKRotate{From: s.Active, To: newest, Members: asked, Secrets: map[fleet.SecretName]fleet.Sealed{}}
 	for name, sealed := range c.Secrets {
 		if b.Secrets[name], err = resealed(kek, kek.With(newest), sealed, keyring.SecretAAD(c.ID, name)); err != nil {
 			return nil, err
@@ -113,7 +113,7 @@ func holders(s client.KEKStatus, name string) ([]fleet.MemberID, error) {
 		case slices.Contains(m.Keys, name):
 		case len(m.Keys) > 0:
 			without = append(without, string(m.Member))
-		case m.Silent:
+		case m.Unreachable:
 			silent = append(silent, string(m.Member))
 		}
 	}

@@ -48,8 +48,8 @@ func TestTheNewestKeyEncryptionKeySealsWhenEveryMemberHasIt(t *testing.T) {
 	}
 	var s client.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
-	want := client.KEKStatus{Seals: old, Needed: []string{}, Members: []client.KEKMember{
-		{Member: "m1", Keys: []string{old, newest}}, {Member: "m2", Keys: []string{old, newest}}, {Member: "m3", Silent: true, Detail: "m3 does not answer"},
+	want := client.KEKStatus{Active: old, Needed: []string{}, Members: []client.KEKMember{
+		{Member: "m1", Keys: []string{old, newest}}, {Member: "m2", Keys: []string{old, newest}}, {Member: "m3", Unreachable: true, Detail: "m3 does not answer"},
 	}}
 	if diff := cmp.Diff(want, s); diff != "" {
 		t.Error(diff)
@@ -63,7 +63,7 @@ func TestTheNewestKeyEncryptionKeySealsWhenEveryMemberHasIt(t *testing.T) {
 		return f.kek.Names(), nil
 	})
 	f.at(1, f.operator).with("Edgefleet-Reason", "yearly").call("POST", "/v1/cluster/kek/rotate", nil).want(200).into(&s)
-	if s.Seals != newest || s.Waiting != 0 || !strings.Contains(s.Members[2].Detail, "has no key-encryption key") {
+	if s.Active != newest || s.Waiting != 0 || !strings.Contains(s.Members[2].Detail, "has no key-encryption key") {
 		t.Errorf("%+v", s)
 	}
 	c, _ := f.members[1].state.Read().Cluster()
@@ -111,7 +111,7 @@ func TestTheStatusOfARotationSaysWhatWaitsAndWhatIsNeededForIt(t *testing.T) {
 	})
 	var s client.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
-	if s.Seals != newest || s.Waiting != 1 || !slices.Equal(s.Needed, []string{old}) || s.Members[0].Detail != "" || !strings.Contains(s.Members[1].Detail, "lacks "+old) {
+	if s.Active != newest || s.Waiting != 1 || !slices.Equal(s.Needed, []string{old}) || s.Members[0].Detail != "" || !strings.Contains(s.Members[1].Detail, "lacks "+old) {
 		t.Errorf("%+v", s)
 	}
 	if next, err := f.kek.Seal(nil, nil); err != nil || next.Key != newest {
@@ -162,7 +162,7 @@ func TestASnapshotOfBeforeIsRestoredOnlyWhereEveryMemberOpensIt(t *testing.T) {
 	restore(201)
 	var s client.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
-	if s.Seals != newest || s.Waiting != 1 || !slices.Equal(s.Needed, []string{old}) {
+	if s.Active != newest || s.Waiting != 1 || !slices.Equal(s.Needed, []string{old}) {
 		t.Errorf("%+v", s)
 	}
 }

@@ -76,7 +76,7 @@ func TestATenantIsToldHowMuchLeaves(t *testing.T) {
 	}
 	var got client.DataManifest
 	acme.call("GET", "/v1/tenants/acme/data-manifest", nil).want(200).into(&got)
-	if got.Of(fleet.DataEvents).Count != 4 || got.Of(fleet.DataUsage).Count != 1 || len(got.Classes) != len(fleet.DataClasses) {
+	if got.Count(fleet.DataEvents).Count != 4 || got.Count(fleet.DataUsage).Count != 1 || len(got.Classes) != len(fleet.DataClasses) {
 		t.Errorf("%+v", got)
 	}
 

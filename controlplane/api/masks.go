@@ -46,7 +46,7 @@ type MaskTestInput struct {
 	Body client.MaskTest
 }
 
-func (a *API) maskTest(_ context.Context, in *MaskTestInput) (*Body[client.MaskTested], error) {
+func (a *API) maskTest(_ context.Context, in *MaskTestInput) (*Body[client.MaskTestResult], error) {
 	q := in.Body.Request
 	if err := q.Validate(); err != nil {
 		return nil, err
@@ -58,11 +58,11 @@ func (a *API) maskTest(_ context.Context, in *MaskTestInput) (*Body[client.MaskT
 	_, _ = a.hostOfSample(in.tenant(), &q) // masks may be tried before there is a host
 	req := q.Parse(inspected)
 	m := set.Apply(req)
-	out := client.MaskTested{Values: set.Test(req), Method: m.String(q.Method), Path: m.Path(q.URI), MaskedPoints: m.Points()}
+	out := client.MaskTestResult{Values: set.Test(req), Method: m.String(q.Method), Path: m.Path(q.URI), MaskedPoints: m.Points()}
 	if out.MaskedPoints == nil {
 		out.MaskedPoints = []string{}
 	}
-	return &Body[client.MaskTested]{Body: out}, nil
+	return &Body[client.MaskTestResult]{Body: out}, nil
 }
 
 func (a *API) maskCoverage(_ context.Context, in *TenantPath) (*Body[client.MaskCoverage], error) {

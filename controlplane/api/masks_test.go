@@ -17,7 +17,7 @@ func TestAMaskIsTriedBeforeItIsAdded(t *testing.T) {
 	acme.call("POST", "/v1/tenants/acme/rules", client.RuleCreate{ID: "mine", Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", "kunde"}}}}).want(201)
 	tried := &fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Pattern: `K-\d+`}
 	in := client.MaskTest{Spec: tried, Request: sample.Request{Host: "www.acme.example", URI: "/orders/K-4711?kunde=ann&token=geheim77", Header: http.Header{}}}
-	var got client.MaskTested
+	var got client.MaskTestResult
 	acme.call("POST", "/v1/tenants/acme/masks/test", in).want(200).into(&got)
 	by := map[string]string{}
 	for _, v := range got.Values {

@@ -101,7 +101,7 @@ func (a *API) releasePublish(ctx context.Context, in *ReleasePublishInput) (*Bod
 // ReleaseEndInput names a release and the end of its support.
 type ReleaseEndInput struct {
 	Version string `path:"version" maxLength:"40" doc:"version of the release, such as 1.4.2"`
-	Body    client.ReleaseEnd
+	Body    client.ReleaseEndOfLife
 }
 
 func (a *API) releaseEnd(ctx context.Context, in *ReleaseEndInput) (*Body[updates.Summary], error) {
@@ -169,8 +169,8 @@ func (a *API) releaseKeyCreate(ctx context.Context, _ *struct{}) (*Body[client.R
 	return &Body[client.ReleaseKey]{Body: k}, err
 }
 
-func (a *API) releaseFilesHeld(_ context.Context, _ *struct{}) (*Body[client.FilesHeld], error) {
-	held := client.FilesHeld{Digests: []fleet.Digest{}}
+func (a *API) releaseFilesHeld(_ context.Context, _ *struct{}) (*Body[client.StoredFiles], error) {
+	held := client.StoredFiles{Digests: []fleet.Digest{}}
 	p, _ := a.view().NodeReleases()
 	for _, r := range p.Releases() {
 		for _, c := range r.Contents() {
@@ -179,7 +179,7 @@ func (a *API) releaseFilesHeld(_ context.Context, _ *struct{}) (*Body[client.Fil
 			}
 		}
 	}
-	return &Body[client.FilesHeld]{Body: held}, nil
+	return &Body[client.StoredFiles]{Body: held}, nil
 }
 
 // UpdateInput names a file of the metadata.

@@ -96,7 +96,7 @@ func TestAHostFollowsWhatWasPublished(t *testing.T) {
 	if got := host.with("Range", "bytes=4-").call("GET", edge, nil).want(206); string(got.body) != "ram" || got.header.Get("Content-Range") != "bytes 4-6/7" {
 		t.Errorf("got %q, %s", got.body, got.header.Get("Content-Range"))
 	}
-	var held client.FilesHeld
+	var held client.StoredFiles
 	member := f.at(0, "", f.memberCert("m1"))
 	member.call("GET", "/v1/cluster/release-files", nil).want(200).into(&held)
 	if len(held.Digests) != 1 || string(member.call("GET", "/v1/cluster"+path, nil).want(200).body) != "program" {
@@ -125,8 +125,8 @@ func TestPublishingGoesForward(t *testing.T) {
 	op.call("POST", "/v1/releases", two).want(200)
 
 	end := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	op.call("POST", "/v1/releases/1.0.0/end-of-life", client.ReleaseEnd{At: end}).want(200)
-	op.call("POST", "/v1/releases/3.0.0/end-of-life", client.ReleaseEnd{At: end}).want(404)
+	op.call("POST", "/v1/releases/1.0.0/end-of-life", client.ReleaseEndOfLife{At: end}).want(200)
+	op.call("POST", "/v1/releases/3.0.0/end-of-life", client.ReleaseEndOfLife{At: end}).want(404)
 	var back updates.Repository
 	op.call("GET", "/v1/releases/repository", nil).want(200).into(&back)
 	op.call("POST", "/v1/releases", add(t, back, "1.2.0")).want(200)

@@ -81,7 +81,7 @@ func (a *API) rolloutView(s rollout.Snapshot) client.Rollout {
 		out.Regions[n.ID] = n.Spec.Region
 	}
 	if !s.Rollout.State.IsTerminal() {
-		out.Waits = s.Waits(a.o.Now())
+		out.WaitingFor = s.Waits(a.o.Now())
 	}
 	return out
 }
@@ -127,19 +127,19 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, of client.NodeU
 	if err != nil {
 		return p, fmt.Errorf("encode plan: %w", err)
 	}
-	p.RolloutPlan = client.RolloutPlan{ID: "plan-" + fleet.DigestOf(b).Hex()[:16], Group: q.Group, Release: p.rollout.To, Waves: made.Waves, Blockers: made.Blockers, Expected: made.Expected, Turns: []client.RolloutTurn{}}
+	p.RolloutPlan = client.RolloutPlan{ID: "plan-" + fleet.DigestOf(b).Hex()[:16], Group: q.Group, Release: p.rollout.To, Waves: made.Waves, Blockers: made.Blockers, ExpectedSeconds: made.Expected, Updates: []client.RolloutNodeUpdate{}}
 	next := p.rollout
 	next.State = fleet.NodeRolloutReady
 	next.CreatedAt = a.o.Now()
 	next.IgnoredFindings, _ = fleet.CheckFindings(v.ReleaseFindings(), to, true, "planned") // it does not wait for these: it starts despite them, or not at all
 	s := rollout.Take(v, next, a.listed)
-	p.Waits, p.Back = s.Blocked(a.o.Now()), s.Stable.Version
+	p.WaitingFor, p.RollbackTo = s.Blocked(a.o.Now()), s.Stable.Version
 	for _, t := range made.Turns {
 		n, _ := v.Node(t.Node)
-		p.Turns = append(p.Turns, client.RolloutTurn{NodeUpdate: t, Region: n.Spec.Region})
+		p.Updates = append(p.Updates, client.RolloutNodeUpdate{NodeUpdate: t, Region: n.Spec.Region})
 	}
 	for _, l := range made.Left {
-		p.Left = append(p.Left, client.LeftNode(l))
+		p.Skipped = append(p.Skipped, client.SkippedNode(l))
 	}
 	return p, nil
 }
@@ -178,7 +178,7 @@ func (a *API) rolloutStart(ctx context.Context, in *Input[client.RolloutStart]) 
 	if in.Body.Plan != "" && in.Body.Plan != p.ID {
 		return nil, fleet.NewError(fleet.ErrConflict, "plan", "the fleet is another than that of %.40s, and the plan would be %s: look at 'fleetctl rollout plan' again", in.Body.Plan, p.ID)
 	}
-	return a.start(ctx, p, command.NodeRolloutStart{Supersede: in.Body.Supersede, Despite: in.Body.Despite})
+	return a.start(ctx, p, command.NodeRolloutStart{Supersede: in.Body.Supersede, Despite: in.Body.IgnoreFindings})
 }
 
 func (a *API) start(ctx context.Context, p planned, b command.NodeRolloutStart) (*Body[fleet.NodeRollout], error) {
@@ -194,7 +194,7 @@ func (a *API) start(ctx context.Context, p planned, b command.NodeRolloutStart) 
 // RolloutActInput is what people ask of a rollout.
 type RolloutActInput struct {
 	IDPath
-	Body client.RolloutAct
+	Body client.RolloutAction
 }
 
 func (a *API) rolloutAct(ctx context.Context, in *RolloutActInput) (*Body[fleet.NodeRollout], error) {
@@ -209,7 +209,7 @@ func (a *API) rolloutAct(ctx context.Context, in *RolloutActInput) (*Body[fleet.
 	if err := a.authorizeGroup(ctx, duty, s.Rollout.Group); err != nil {
 		return nil, err
 	}
-	if switches && rollout.Act(in.Body.Act) == rollout.ActRetry {
+	if switches && rollout.Act(in.Body.Action) == rollout.ActRetry {
 		return a.retrySwitches(ctx, s)
 	}
 	waves := in.Body.Waves
@@ -222,15 +222,15 @@ func (a *API) rolloutAct(ctx context.Context, in *RolloutActInput) (*Body[fleet.
 			return nil, err
 		}
 		var c fleet.RolloutChange
-		if in.Body.Act == "throttle" {
+		if in.Body.Action == "throttle" {
 			c, err = s.Slow(in.Body.Pace)
 		} else {
-			c, err = s.Do(rollout.Act(in.Body.Act), waves, callerOf(ctx).reason, a.o.Now().UTC())
+			c, err = s.Do(rollout.Act(in.Body.Action), waves, callerOf(ctx).reason, a.o.Now().UTC())
 		}
 		if err != nil {
 			return nil, err
 		}
-		r, err := propose[fleet.NodeRollout](ctx, a, command.NodeRolloutAdvance{ID: s.Rollout.ID, IfRevision: s.Rollout.Revision, Act: in.Body.Act, Change: c})
+		r, err := propose[fleet.NodeRollout](ctx, a, command.NodeRolloutAdvance{ID: s.Rollout.ID, IfRevision: s.Rollout.Revision, Act: in.Body.Action, Change: c})
 		return &Body[fleet.NodeRollout]{Body: r}, err
 	})
 }

@@ -37,7 +37,7 @@ func TestARolloutIsPlannedStartedAndDirected(t *testing.T) {
 	ask := client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}
 	var plan client.RolloutPlan
 	op.call("POST", "/v1/rollouts/plan", ask).want(200).into(&plan)
-	if len(plan.Turns) != 3 || len(plan.Blockers) > 0 || plan.Turns[0].Region == "" {
+	if len(plan.Updates) != 3 || len(plan.Blockers) > 0 || plan.Updates[0].Region == "" {
 		t.Fatalf("%+v", plan)
 	}
 	missing := ask
@@ -56,7 +56,7 @@ func TestARolloutIsPlannedStartedAndDirected(t *testing.T) {
 	if r.State != fleet.NodeRolloutDraft || r.Reason != "ticket 7" || r.By == "" {
 		t.Errorf("%+v", r)
 	}
-	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAct{Act: "resume"}).want(409)
+	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "resume"}).want(409)
 	f.active(r.ID)
 	f.log.refuse = func(fleet.MemberID) error { // the leader is faster once
 		f.log.refuse = nil
@@ -66,7 +66,7 @@ func TestARolloutIsPlannedStartedAndDirected(t *testing.T) {
 		_, err := f.log.propose(command.Header{Time: c.LastObservedAt}, command.NodeRolloutAdvance{ID: r.ID, IfRevision: at.Revision, Change: c})
 		return err
 	}
-	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAct{Act: "pause"}).want(200)
+	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "pause"}).want(200)
 	var shown client.Rollout
 	op.call("GET", "/v1/rollouts/"+string(r.ID), nil).want(200).into(&shown)
 	if shown.State != fleet.NodeRolloutPaused || len(shown.Updates) != 4 || shown.Regions["n4"] == "" {
@@ -95,8 +95,8 @@ func TestARolloutIsPlannedStartedAndDirected(t *testing.T) {
 	// Whom a freeze stops is said in the plan.
 	op.with("Edgefleet-Reason", "an incident").call("POST", "/v1/freezes", client.FreezeCreate{Expires: time.Now().Add(time.Hour)}).want(201)
 	op.call("POST", "/v1/rollouts/plan", ask).want(200).into(&plan)
-	if !strings.Contains(plan.Waits, "an incident") {
-		t.Errorf("the plan waits for %q", plan.Waits)
+	if !strings.Contains(plan.WaitingFor, "an incident") {
+		t.Errorf("the plan waits for %q", plan.WaitingFor)
 	}
 	// Nodes of a client are the client's.
 	op.with("If-None-Match", "*").call("PUT", "/v1/groups/theirs", `{"form":"on_premise"}`).want(200)
@@ -121,7 +121,7 @@ func TestAPatchPlanIsRolledOutByItsNameToHostsOfTheVendor(t *testing.T) {
 	ask := client.RolloutRequest{Group: fleet.DefaultGroup, Release: "july"}
 	var plan client.RolloutPlan
 	op.call("POST", "/v1/rollouts/plan", ask).want(200).into(&plan)
-	if plan.Release.Kind != fleet.ReleaseHostPatch || len(plan.Turns) != 1 || plan.Turns[0].Node != "n1" || len(plan.Left) != 1 || plan.Back != "" {
+	if plan.Release.Kind != fleet.ReleaseHostPatch || len(plan.Updates) != 1 || plan.Updates[0].Node != "n1" || len(plan.Skipped) != 1 || plan.RollbackTo != "" {
 		t.Errorf("%+v", plan)
 	}
 	var r fleet.NodeRollout
@@ -130,7 +130,7 @@ func TestAPatchPlanIsRolledOutByItsNameToHostsOfTheVendor(t *testing.T) {
 	if a, ok := f.members[0].state.Read().Assignment("n1"); !ok || a.Kind != fleet.ReleaseHostPatch || a.Release != "july" || a.Digest != plan.Release.Digest {
 		t.Errorf("the host is to %+v", a)
 	}
-	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAct{Act: "rollback"}).want(409)
+	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "rollback"}).want(409)
 
 	op.with("If-None-Match", "*").call("PUT", "/v1/groups/theirs", `{"form":"hybrid"}`).want(200)
 	ask.Group = "theirs"

@@ -154,7 +154,7 @@ func (b *Body[T]) restore(ctx context.Context, a *API, o fleet.IdempotencyRecord
 		*v = a.settle(ctx, o.Index)
 	case *client.KEKStatus:
 		*v = a.kekStatus(ctx)
-	case *client.UserEnded:
+	case *client.UserRevoked:
 		v.Settled = a.settle(ctx, o.Index)
 	case *client.ReleaseKey:
 		if made, err := a.releaseKeys(); err == nil && len(made) > 0 {

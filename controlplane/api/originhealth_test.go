@@ -33,7 +33,7 @@ func TestAHostsOriginsSayWhichNodesPassOverThem(t *testing.T) {
 	if diff := cmp.Diff([]fleet.NodeID{"n1"}, got.Nodes); diff != "" {
 		t.Errorf("nodes that were not heard of, or do not serve the host: %s", diff)
 	}
-	want := []client.OriginView{{Origin: fleet.Origin{URL: "https://203.0.113.1"}}, {Origin: fleet.Origin{URL: "https://203.0.113.2"}, Out: []client.OriginOutage{{Node: "n1", Server: "203.0.113.2:443", Reason: "dial", Since: since}}}}
+	want := []client.OriginView{{Origin: fleet.Origin{URL: "https://203.0.113.1"}}, {Origin: fleet.Origin{URL: "https://203.0.113.2"}, Outages: []client.OriginOutage{{Node: "n1", Server: "203.0.113.2:443", Reason: "dial", Since: since}}}}
 	if diff := cmp.Diff(want, got.Origins); diff != "" {
 		t.Error(diff)
 	}

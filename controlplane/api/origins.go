@@ -31,7 +31,7 @@ func (a *API) originList(_ context.Context, in *HostRead) (*Body[client.OriginVi
 		if c, ok := v.OriginCert(h.Name, o.URL); ok {
 			view.Certificate = &c.OriginCert
 		}
-		view.Out = health(o)
+		view.Outages = health(o)
 		out.Origins = append(out.Origins, view)
 	}
 	return &Body[client.OriginViews]{Body: out}, nil

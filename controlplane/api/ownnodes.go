@@ -56,8 +56,8 @@ func (a *API) nodeUpgrade(ctx context.Context, in *Input[client.NodeUpgrade]) (*
 	if err != nil {
 		return nil, err
 	}
-	if len(p.Left) > 0 && !q.Ruleset { // who is away gets the rules with its group
-		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "node %s does not take release %s: %s", p.Left[0].Node, q.Release, p.Left[0].Reason)
+	if len(p.Skipped) > 0 && !q.Ruleset { // who is away gets the rules with its group
+		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "node %s does not take release %s: %s", p.Skipped[0].Node, q.Release, p.Skipped[0].Reason)
 	}
-	return a.start(ctx, p, command.NodeRolloutStart{Supersede: q.Supersede, Despite: q.Despite})
+	return a.start(ctx, p, command.NodeRolloutStart{Supersede: q.Supersede, Despite: q.IgnoreFindings})
 }

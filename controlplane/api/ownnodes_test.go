@@ -100,15 +100,15 @@ func TestWhoOwnsTheNodesUpgradesThem(t *testing.T) {
 	path := "/v1/rollouts/" + string(r.ID)
 	var shown client.Rollout
 	f.at(0, hybrid).call("GET", path, nil).want(200).into(&shown)
-	if len(shown.Updates) != 1 || shown.Updates[0].Node != "n2" || shown.Waits != "" {
+	if len(shown.Updates) != 1 || shown.Updates[0].Node != "n2" || shown.WaitingFor != "" {
 		t.Errorf("%+v", shown)
 	}
 	if a, ok := f.members[0].state.Read().Assignment("n2"); !ok || a.Release != "1.1.0" {
 		t.Errorf("the node is told %+v", a)
 	}
 	f.at(0, edge).call("GET", path, nil).want(404)
-	f.op().call("POST", path+"/actions", client.RolloutAct{Act: "abort"}).want(403)
-	f.at(0, hybrid).call("POST", path+"/actions", client.RolloutAct{Act: "abort"}).want(200)
+	f.op().call("POST", path+"/actions", client.RolloutAction{Action: "abort"}).want(403)
+	f.at(0, hybrid).call("POST", path+"/actions", client.RolloutAction{Action: "abort"}).want(200)
 }
 
 func TestWhoOwnsTheNodesHasThemTakeManagedRules(t *testing.T) {
@@ -143,7 +143,7 @@ func TestAReleaseWithACriticalHoleNeedsAReason(t *testing.T) {
 	if got := op.call("POST", "/v1/rollouts", start).want(409); !strings.Contains(got.Detail, "cve-2027-1 (critical) of release 1.0.0 is open") {
 		t.Error(got.Detail)
 	}
-	start.Despite = true
+	start.IgnoreFindings = true
 	op.call("POST", "/v1/rollouts", start).want(422)
 	op.with("Edgefleet-Reason", "it closes a worse one").call("POST", "/v1/rollouts", start).want(201)
 	last := f.audit()[len(f.audit())-1]

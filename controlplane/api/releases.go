@@ -40,7 +40,7 @@ func (a *API) rulesetList(_ context.Context, _ *ReadQuery) (*Body[client.Page[cl
 				m.Groups = append(m.Groups, g.Name)
 			}
 			if g.Ruleset != nil && g.Ruleset.Candidate != nil && g.Ruleset.Candidate.Release == r.Version {
-				m.Trials = append(m.Trials, g.Name)
+				m.PartialGroups = append(m.PartialGroups, g.Name)
 			}
 		}
 		list = append(list, m)

@@ -66,7 +66,7 @@ func TestAReleaseIsPublishedTriedAndWithdrawn(t *testing.T) {
 	}
 	var list client.Page[client.ManagedRelease]
 	op.call("GET", "/v1/rulesets", nil).want(200).into(&list)
-	if len(list.Items) != 2 || list.Items[0].Version != "1.10.0" || len(list.Items[0].Trials) != 1 || len(list.Items[1].Trials) != 0 {
+	if len(list.Items) != 2 || list.Items[0].Version != "1.10.0" || len(list.Items[0].PartialGroups) != 1 || len(list.Items[1].PartialGroups) != 0 {
 		t.Errorf("%+v", list.Items)
 	}
 

@@ -34,7 +34,7 @@ func (a *API) releasePromote(ctx context.Context, in *ReleasePromoteInput) (*Bod
 	if err := rollout.Promotable(v, r, ring); err != nil {
 		return nil, err
 	}
-	despite, err := fleet.CheckFindings(v.ReleaseFindings(), r, in.Body.Despite, callerOf(ctx).reason)
+	despite, err := fleet.CheckFindings(v.ReleaseFindings(), r, in.Body.IgnoreFindings, callerOf(ctx).reason)
 	if err != nil {
 		return nil, err
 	}

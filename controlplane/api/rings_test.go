@@ -26,7 +26,7 @@ func (f *fixture) inTheWay(version string, emergency bool, want string) {
 	f.t.Helper()
 	var p client.RolloutPlan
 	f.op().call("POST", "/v1/rollouts/plan", client.RolloutRequest{Group: "bank", Release: version, Emergency: emergency}).want(200).into(&p)
-	if got := strings.Join(p.Blockers, "; ") + p.Waits; !strings.Contains(got, want) || want == "" && got != "" {
+	if got := strings.Join(p.Blockers, "; ") + p.WaitingFor; !strings.Contains(got, want) || want == "" && got != "" {
 		f.t.Errorf("in the way of %s is %q, want %q", version, got, want)
 	}
 }
@@ -49,7 +49,7 @@ func TestAReleaseIsPromotedRingByRingAndHeld(t *testing.T) {
 	op.call("POST", "/v1/release-findings", client.ReleaseFindingAdd{Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical}).want(201)
 	op.call("POST", promote, `{}`).want(409)
 	bank.call("POST", promote, `{}`).want(403)
-	op.call("POST", promote, client.ReleasePromote{Despite: true}).want(200)
+	op.call("POST", promote, client.ReleasePromote{IgnoreFindings: true}).want(200)
 	if last := f.audit()[len(f.audit())-1]; !strings.Contains(string(last.After), `"ignored_findings":["cve-2027-1"]`) {
 		t.Errorf("the audit log says %s", last.After)
 	}
@@ -58,8 +58,8 @@ func TestAReleaseIsPromotedRingByRingAndHeld(t *testing.T) {
 	// The later ring wins; an empty one is passed, and the bank's is not.
 	bank.call("PUT", "/v1/tenants/bank/update-policy", fleet.UpdatePolicy{Ring: 2}).want(200)
 	f.inTheWay("1.0.0", false, "is in ring 2")
-	op.call("POST", promote, client.ReleasePromote{Despite: true}).want(200)
-	op.call("POST", promote, client.ReleasePromote{Despite: true}).want(409)
+	op.call("POST", promote, client.ReleasePromote{IgnoreFindings: true}).want(200)
+	op.call("POST", promote, client.ReleasePromote{IgnoreFindings: true}).want(409)
 
 	op.call("POST", "/v1/freezes", client.FreezeCreate{Only: "1.0.0", Expires: time.Now().Add(time.Hour)}).want(201)
 	f.inTheWay("1.0.0", true, "ticket 7")

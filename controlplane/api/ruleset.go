@@ -178,10 +178,10 @@ type RuleImportInput struct {
 	Body client.RuleImport
 }
 
-func (a *API) ruleImport(ctx context.Context, in *RuleImportInput) (*Body[client.RuleImported], error) {
+func (a *API) ruleImport(ctx context.Context, in *RuleImportInput) (*Body[client.RuleImportResult], error) {
 	base := command.RulesBase{}
 	cmd := command.RulesImport{Tenant: in.tenant(), Base: &base}
-	out := client.RuleImported{DryRun: in.Body.DryRun, Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: []fleet.RuleID{}}
+	out := client.RuleImportResult{DryRun: in.Body.DryRun, Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: []fleet.RuleID{}}
 	current := map[fleet.RuleID]fleet.Rule{}
 	for _, r := range a.view().RulesOf(cmd.Tenant) {
 		current[r.ID] = r
@@ -226,10 +226,10 @@ func (a *API) ruleImport(ctx context.Context, in *RuleImportInput) (*Body[client
 		return nil, err
 	}
 	if in.Body.DryRun || len(cmd.Put)+len(cmd.Delete) == 0 {
-		return &Body[client.RuleImported]{Body: out}, nil
+		return &Body[client.RuleImportResult]{Body: out}, nil
 	}
 	done, err := propose[command.RulesImported](ctx, a, cmd)
-	return &Body[client.RuleImported]{Body: client.RuleImported{Added: done.Added, Changed: done.Changed, Deleted: done.Deleted, Unchanged: done.Unchanged}}, err
+	return &Body[client.RuleImportResult]{Body: client.RuleImportResult{Added: done.Added, Changed: done.Changed, Deleted: done.Deleted, Unchanged: done.Unchanged}}, err
 }
 
 // sameSpec compares what two specs say; an empty list is none.
@@ -269,12 +269,12 @@ type RuleImpactInput struct {
 	Body client.RuleImpact
 }
 
-func (a *API) ruleImpact(ctx context.Context, in *RuleImpactInput) (*Body[client.RuleTouched], error) {
+func (a *API) ruleImpact(ctx context.Context, in *RuleImpactInput) (*Body[client.RuleImpactResult], error) {
 	touches, err := rules.Touches(in.Body.Spec)
 	if err != nil {
 		return nil, err
 	}
-	out := client.RuleTouched{Days: impactDays}
+	out := client.RuleImpactResult{Days: impactDays}
 	out.Partial, err = a.lastWeek(ctx, in.tenant(), func(e fleet.Event) {
 		hits := int(e.Hits())
 		out.Events += hits
@@ -291,5 +291,5 @@ func (a *API) ruleImpact(ctx context.Context, in *RuleImpactInput) (*Body[client
 	if out.Events > 0 {
 		out.Share = float64(out.Touched) / float64(out.Events)
 	}
-	return &Body[client.RuleTouched]{Body: out}, nil
+	return &Body[client.RuleImpactResult]{Body: out}, nil
 }

@@ -89,9 +89,9 @@ func TestRulesAreImportedByTheAPI(t *testing.T) {
 	acme.call("POST", path, client.RuleCreate{ID: "old", Spec: entry("", "old").RuleSpec}).want(201)
 	acme.call("POST", path, client.RuleCreate{ID: "same", Spec: entry("", "same").RuleSpec}).want(201)
 	list := []client.RuleEntry{entry("same", "same"), entry("old", "changed"), entry("new", "new")}
-	imported := func(in client.RuleImport) client.RuleImported {
+	imported := func(in client.RuleImport) client.RuleImportResult {
 		t.Helper()
-		var got client.RuleImported
+		var got client.RuleImportResult
 		acme.call("POST", path+"/import", in).want(200).into(&got)
 		return got
 	}
@@ -105,7 +105,7 @@ func TestRulesAreImportedByTheAPI(t *testing.T) {
 		}
 		return out
 	}
-	want := client.RuleImported{DryRun: true, Added: []fleet.RuleID{"new"}, Changed: []fleet.RuleID{"old"}, Deleted: []fleet.RuleID{}, Unchanged: 1}
+	want := client.RuleImportResult{DryRun: true, Added: []fleet.RuleID{"new"}, Changed: []fleet.RuleID{"old"}, Deleted: []fleet.RuleID{}, Unchanged: 1}
 	if diff := cmp.Diff(want, imported(client.RuleImport{Rules: list, DryRun: true})); diff != "" {
 		t.Error(diff)
 	}
@@ -116,7 +116,7 @@ func TestRulesAreImportedByTheAPI(t *testing.T) {
 	if diff := cmp.Diff(want, imported(client.RuleImport{Rules: list})); diff != "" {
 		t.Error(diff)
 	}
-	if diff := cmp.Diff(client.RuleImported{Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: []fleet.RuleID{}, Unchanged: 3}, imported(client.RuleImport{Rules: list, Prune: true})); diff != "" {
+	if diff := cmp.Diff(client.RuleImportResult{Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: []fleet.RuleID{}, Unchanged: 3}, imported(client.RuleImport{Rules: list, Prune: true})); diff != "" {
 		t.Errorf("again: %s", diff)
 	}
 	if got := imported(client.RuleImport{Rules: list[2:], Prune: true}); len(got.Deleted) != 2 {
@@ -159,7 +159,7 @@ func TestAFixSaysWhatItWouldHaveTakenOut(t *testing.T) {
 		"the rule at a branch": {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100", "941100"}, Conditions: []fleet.RuleCondition{{Type: "equal", Point: "path[0]", Value: "blog"}}}, 2, 2},
 		"another rule":         {fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"1"}}, 0, 0},
 	} {
-		var got client.RuleTouched
+		var got client.RuleImpactResult
 		acme.call("POST", "/v1/tenants/acme/rules/impact", client.RuleImpact{Spec: test.spec}).want(200).into(&got)
 		if got.Events != 12 || got.Touched != test.want || got.Share != float64(test.want)/12 || len(got.Examples) != test.events || got.Partial {
 			t.Errorf("%s: %+v", name, got)

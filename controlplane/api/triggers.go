@@ -74,7 +74,7 @@ func (a *API) triggerTest(ctx context.Context, in *TriggerTestInput) (*Body[clie
 		if err != nil {
 			return nil, err
 		}
-		out.Items = append(out.Items, client.TriggerHit{Address: s.Address, Count: s.Count, Spared: on.List == fleet.ListAllow})
+		out.Items = append(out.Items, client.TriggerHit{Address: s.Address, Count: s.Count, Allowlisted: on.List == fleet.ListAllow})
 	}
 	return &Body[client.Page[client.TriggerHit]]{Body: out}, nil
 }

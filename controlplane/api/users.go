@@ -77,7 +77,7 @@ type UserUpdateInput struct {
 type (
 	userPage  = Body[client.Page[fleet.User]]
 	userBody  = Body[fleet.User]
-	userEnded = Body[client.UserEnded]
+	userEnded = Body[client.UserRevoked]
 )
 
 func (a *API) operatorUserList(_ context.Context, in *UserQuery) (*userPage, error) {
@@ -204,7 +204,7 @@ func (a *API) switchUser(ctx context.Context, name string, tenant fleet.TenantID
 	if err != nil {
 		return nil, err
 	}
-	return &userEnded{Body: client.UserEnded{User: u, Settled: a.settle(ctx, u.Revision)}}, nil
+	return &userEnded{Body: client.UserRevoked{User: u, Settled: a.settle(ctx, u.Revision)}}, nil
 }
 
 func (a *API) deleteUser(ctx context.Context, name string, tenant fleet.TenantID) (*Body[client.Settled], error) {

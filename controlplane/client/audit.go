@@ -3,16 +3,18 @@ package client
 import "github.com/edgefleet/edgefleet/fleet"
 
 type (
-	// AuditHeld lists the audit segments that a member has on its disk, of those whose entries are still in the state.
-	AuditHeld struct {
+	// StoredAuditSegments lists the audit segments on a member's disk whose entries are still in the replicated state.
+	StoredAuditSegments struct {
+		// Digests is the list of segment digests.
 		Digests []fleet.Digest `json:"digests"`
 	}
-	// AuditKey is what auditors verify exports with. They should get it by a way of its own, once.
+	// AuditKey is the public key that verifies audit exports. Auditors should obtain it once, out of band.
 	AuditKey struct {
+		// Cluster is the cluster ID.
 		Cluster fleet.ClusterID `json:"cluster"`
-		// PEM is the Ed25519 public key.
+		// PEM is the Ed25519 public key in PEM format.
 		PEM string `json:"pem"`
-		// Fingerprint is the SHA-256 of the key, to compare by telephone.
+		// Fingerprint is the hex SHA-256 of the key, for out-of-band comparison.
 		Fingerprint string `json:"fingerprint"`
 	}
 )

@@ -7,41 +7,49 @@ import (
 )
 
 type (
-	// CertBudget is what may still be asked of the certificate authorities, by what was counted in the state.
+	// CertBudget is the cluster's usage of the certificate authorities' rate limits.
 	CertBudget struct {
-		Authorities []AuthorityBudget `json:"cas"`
-		// Waiting counts the orders that wait for a budget or a limit of an authority.
+		// Authorities is the list of CAs, in order of preference.
+		Authorities []CABudget `json:"cas"`
+		// Waiting is the number of orders delayed by a budget or a CA rate limit.
 		Waiting int `json:"waiting"`
 	}
 
-	// AuthorityBudget is one certificate authority, the one to prefer first.
-	AuthorityBudget struct {
+	// CABudget is the status and rate limit usage of a certificate authority.
+	CABudget struct {
+		// Directory is the CA's ACME directory URL.
 		Directory string `json:"directory"`
-		// State is ok, limited (it wants to be left alone) or away (it does not answer).
+		// State is the CA's status: available, rate-limited or unreachable.
 		State string `json:"state" enum:"ok,limited,away"`
-		// Since is since when it has not answered, Until when it is asked next, Problem what it said last.
-		Since   time.Time `json:"since,omitzero"`
-		Until   time.Time `json:"until,omitzero"`
-		Problem string    `json:"problem,omitempty"`
-		// Orders are those of the account within three hours, of which Reserved are kept for renewals.
-		Orders   Budget `json:"orders"`
-		Reserved int    `json:"reserved,omitempty"`
-		// Domains are the registered domains with the most certificates within a week, Names those with failed validations
-		// within an hour.
+		// Since is the time at which the CA became unreachable.
+		Since time.Time `json:"since,omitzero"`
+		// Until is the time of the next attempt.
+		Until time.Time `json:"until,omitzero"`
+		// Problem is the last error from the CA.
+		Problem string `json:"problem,omitempty"`
+		// Orders is the account's order usage over the last three hours.
+		Orders Budget `json:"orders"`
+		// Reserved is the part of the order limit that is reserved for renewals.
+		Reserved int `json:"reserved,omitempty"`
+		// Domains is the list of registered domains with the most certificates in the last week.
 		Domains []NamedBudget `json:"domains,omitempty"`
-		Names   []NamedBudget `json:"names,omitempty"`
+		// Names is the list of names with failed validations in the last hour.
+		Names []NamedBudget `json:"names,omitempty"`
 	}
 
-	// Budget is how much of a limit is used; a limit of 0 is none.
+	// Budget is the usage of a rate limit.
 	Budget struct {
-		Used  int `json:"used"`
+		// Used is the amount used in the current window.
+		Used int `json:"used"`
+		// Limit is the maximum per window. Zero means unlimited.
 		Limit int `json:"limit,omitempty"`
-		// Free is when it is used less, if it is spent.
+		// Free is the time at which an exhausted budget has capacity again.
 		Free time.Time `json:"available_at,omitzero"`
 	}
 
-	// NamedBudget is the budget of one name.
+	// NamedBudget is the budget of a DNS name.
 	NamedBudget struct {
+		// Name is the DNS name.
 		Name fleet.HostName `json:"name"`
 		Budget
 	}

@@ -7,36 +7,29 @@ import (
 )
 
 type (
-	// CertificateView is a host's certificate and how it stands. It holds no key.
+	// CertificateView is a host's certificate and its deployment status. It never includes the private key.
 	CertificateView struct {
 		fleet.Certificate
-		Source  string   `json:"source" enum:"acme,uploaded" doc:"where it comes from"`
-		KeyType string   `json:"key_type" doc:"kind of its key, such as ECDSA P-256"`
-		Names   []string `json:"names" doc:"names that it is for"`
-		// RenewAt is when it is renewed; the zero time if the edge does not.
-		RenewAt time.Time `json:"renew_at,omitzero" doc:"when the edge renews it; absent if it does not"`
-		// Blocked is why it is not renewed, or not served.
-		Blocked string `json:"blocked,omitempty" doc:"why it is not renewed, or not served by every edge"`
-		// Order is the renewal under way.
-		Order *fleet.Order `json:"order,omitempty" doc:"the order of its successor, if there is one"`
-		// Served of Edges nodes have acknowledged it; Edges are those that are up for the host.
-		Served int `json:"served" doc:"edges that have acknowledged it"`
-		Edges  int `json:"edges" doc:"edges that are up for the host"`
-		// Verified: a TLS handshake through the edges showed it.
-		Verified bool `json:"verified" doc:"a TLS handshake through the edges showed it"`
-		// Revocations are this certificate's and those of the host's earlier ones, until they end.
-		Revocations []fleet.Revocation `json:"revocations,omitempty" doc:"certificates of the host that are or will be revoked, until they end"`
-		// Warnings say what visitors may not take of an uploaded certificate.
-		Warnings []string `json:"warnings,omitempty" doc:"of an uploaded one: what visitors may not take"`
+		Source      string             `json:"source" enum:"acme,uploaded" doc:"Source of the certificate."`
+		KeyType     string             `json:"key_type" doc:"Key algorithm, such as ECDSA P-256."`
+		Names       []string           `json:"names" doc:"DNS names that the certificate covers."`
+		RenewAt     time.Time          `json:"renew_at,omitzero" doc:"Scheduled renewal time. Omitted if the certificate is not renewed automatically."`
+		Blocked     string             `json:"blocked,omitempty" doc:"Reason why the certificate is not renewed, or not served by every node."`
+		Order       *fleet.Order       `json:"order,omitempty" doc:"Renewal order in progress, if any."`
+		Served      int                `json:"served" doc:"Number of nodes that have acknowledged the certificate."`
+		Edges       int                `json:"edges" doc:"Number of nodes that are up and serve the host."`
+		Verified    bool               `json:"verified" doc:"Whether a TLS handshake through the edge presented this certificate."`
+		Revocations []fleet.Revocation `json:"revocations,omitempty" doc:"Completed and pending revocations of the host's unexpired certificates."`
+		Warnings    []string           `json:"warnings,omitempty" doc:"Reasons why clients may reject an uploaded certificate."`
 	}
-	// CertificateUpload is a certificate that its owner brings.
+	// CertificateUpload is the request to upload a customer-provided certificate.
 	CertificateUpload struct {
-		Certificate string `json:"certificate" writeOnly:"true" doc:"PEM: the host's certificate and its intermediates, in any order; may also contain the private key"`
-		Key         string `json:"key,omitempty" writeOnly:"true" doc:"PEM: the unencrypted private key (PKCS #8, PKCS #1 or SEC 1), unless certificate contains it; it is sealed before it is stored, and never shown again"`
+		Certificate string `json:"certificate" writeOnly:"true" doc:"PEM-encoded certificate and intermediates, in any order. May also contain the private key."`
+		Key         string `json:"key,omitempty" writeOnly:"true" doc:"Unencrypted PEM private key (PKCS #8, PKCS #1 or SEC 1), unless certificate contains it. It is stored encrypted and never returned."`
 	}
-	// CertificateRevoke has a certificate revoked by its authority.
+	// CertificateRevoke is the request to revoke a certificate at its CA.
 	CertificateRevoke struct {
-		Cause fleet.RevocationReason `json:"cause,omitempty" enum:"key_compromise,superseded,cessation_of_operation,unspecified" doc:"what the authority publishes; default key_compromise"`
-		Now   bool                   `json:"now,omitempty" doc:"revoke it at once, and not when its successor is served: visitors may be refused meanwhile"`
+		Cause fleet.RevocationReason `json:"cause,omitempty" enum:"key_compromise,superseded,cessation_of_operation,unspecified" doc:"Revocation reason that the CA publishes. Defaults to key_compromise."`
+		Now   bool                   `json:"now,omitempty" doc:"Revoke immediately instead of after the replacement is deployed. Clients may see TLS errors in the meantime."`
 	}
 )

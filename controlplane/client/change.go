@@ -14,58 +14,59 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-const headerKey = "Idempotency-Key"
+const headerIdempotencyKey = "Idempotency-Key"
 
-// Pauses before a change is sent again, doubled each time.
+// Backoff between retries of a mutation. It doubles after each attempt.
 const (
-	firstPause = 50 * time.Millisecond
-	maxPause   = time.Second
+	initialRetryBackoff = 50 * time.Millisecond
+	maxRetryBackoff     = time.Second
 )
 
-// tries is how many times a change may find a member that takes it and does not answer, within the client's timeout.
-const tries = 3
+// attemptsPerTimeout divides the client timeout into per-attempt timeouts, so that an unresponsive member cannot use
+// all of it.
+const attemptsPerTimeout = 3
 
-// outcomeUnknownError is an error after which a change may have taken effect.
+// outcomeUnknownError marks an error after which a mutation may have taken effect.
 type outcomeUnknownError struct{ error }
 
-// Unwrap keeps the error's own kind and adds fleet.ErrOutcomeUnknown.
+// Unwrap returns the underlying error and fleet.ErrOutcomeUnknown.
 func (e outcomeUnknownError) Unwrap() []error { return []error{e.error, fleet.ErrOutcomeUnknown} }
 
-// newKey makes an idempotency key.
-func newKey() string {
+// newIdempotencyKey returns a random idempotency key.
+func newIdempotencyKey() string {
 	b := make([]byte, 16)
-	_, _ = rand.Read(b) // never fails (crypto/rand)
+	_, _ = rand.Read(b) // crypto/rand.Read never fails
 	return hex.EncodeToString(b)
 }
 
-// change sends a change with an idempotency key, again and again while its outcome is unknown, each time to the next
-// member first, until ctx or the client's timeout ends.
-func (c *Client) change(ctx context.Context, r request) ([]byte, error) {
-	if r.header.Get(headerKey) == "" {
-		r.header.Set(headerKey, cmp.Or(c.key, newKey()))
+// mutate sends r with an idempotency key. While the outcome is unknown it retries, starting with the next member each
+// time, until ctx is done or the client timeout expires.
+func (c *Client) mutate(ctx context.Context, r request) ([]byte, error) {
+	if r.header.Get(headerIdempotencyKey) == "" {
+		r.header.Set(headerIdempotencyKey, cmp.Or(c.key, newIdempotencyKey()))
 	}
-	whole, cancel := context.WithTimeout(ctx, c.timeout)
+	overallCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	turn, unknown := *c, error(nil)
-	for pause := firstPause; ; pause = min(2*pause, maxPause) {
-		one, cancel := context.WithTimeout(whole, c.timeout/tries)
-		raw, err := turn.try(one, r)
+	rotated, unknown := *c, error(nil)
+	for backoff := initialRetryBackoff; ; backoff = min(2*backoff, maxRetryBackoff) {
+		attemptCtx, cancel := context.WithTimeout(overallCtx, c.timeout/attemptsPerTimeout)
+		raw, err := rotated.roundTrip(attemptCtx, r)
 		cancel()
 		if errors.Is(err, fleet.ErrOutcomeUnknown) {
 			unknown = err
 		}
-		// After an unknown outcome, "not now" of another member does not make it known.
+		// After an unknown outcome, ErrUnavailable from another member does not settle it.
 		if err == nil || unknown == nil || !errors.Is(err, fleet.ErrOutcomeUnknown) && !errors.Is(err, fleet.ErrUnavailable) {
 			return raw, err
 		}
-		turn.addrs = slices.Concat(turn.addrs[1:], turn.addrs[:1])
+		rotated.addrs = slices.Concat(rotated.addrs[1:], rotated.addrs[:1])
 		select {
-		case <-whole.Done():
+		case <-overallCtx.Done():
 			if ctx.Err() != nil && errors.Is(ctx.Err(), context.Canceled) {
 				return nil, ctx.Err()
 			}
-			return nil, fmt.Errorf("%w; its outcome is not known: repeat it with the idempotency key %s and it takes effect once", unknown, r.header.Get(headerKey))
-		case <-time.After(pause/2 + mathrand.N(pause/2)):
+			return nil, fmt.Errorf("%w; the outcome is unknown: retry with idempotency key %s to apply the change at most once", unknown, r.header.Get(headerIdempotencyKey))
+		case <-time.After(backoff/2 + mathrand.N(backoff/2)):
 		}
 	}
 }

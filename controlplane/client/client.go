@@ -1,7 +1,7 @@
-// Package client speaks the public API: what fleetctl, tests and other programs use.
+// Package client is the Go client for the Edgefleet public API. It also defines the request and response bodies.
 //
-// It owns requests, errors and pages, not the meaning of objects. It retries reads that no
-// member answered, and changes whose outcome is unknown: those carry an idempotency key, so that they are made once.
+// A Client fails over between control plane members. Reads are retried when a member is unreachable. Mutations carry an
+// idempotency key and are retried while their outcome is unknown, so they take effect at most once.
 package client
 
 import (
@@ -25,57 +25,57 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Options configure a Client.
+// Options configures a Client.
 type Options struct {
-	// Addrs are the members' API addresses, host:port or https URLs; they are tried in order.
+	// Addrs are the members' API addresses, as host:port or https URLs. They are tried in order.
 	Addrs []string
-	// Token is the API token; empty for calls that need none.
+	// Token is the API token. It may be empty for unauthenticated calls.
 	Token string
-	// CACert is the PEM of the API's certificate authority; empty means the system's.
+	// CACert is the PEM certificate of the API's CA. If empty, the system roots are used.
 	CACert []byte
-	// TLS replaces the TLS configuration made from CACert.
+	// TLS overrides the TLS configuration built from CACert.
 	TLS *tls.Config
-	// Key is the idempotency key of every change; empty makes one for each.
+	// Key is the idempotency key for every mutation. If empty, each mutation gets a random key.
 	Key string
-	// Reason is kept with every change in the audit log.
+	// Reason is recorded in the audit log with every mutation.
 	Reason string
-	// Timeout bounds one request with its repetitions; default 30 s.
+	// Timeout limits a call, including retries. The default is 30 seconds.
 	Timeout time.Duration
-	// Reads says how fresh the answers of reads must be; the zero value is linearizable.
-	Reads Reads
+	// Reads sets the read consistency. The zero value is linearizable.
+	Reads ReadOptions
 }
 
-// Reads says what reads may answer.
-type Reads struct {
-	// Stale: any member answers from its own state, without a leader too.
+// ReadOptions sets the consistency of reads.
+type ReadOptions struct {
+	// Stale lets any member respond from its local state, even without a leader.
 	Stale bool
-	// MaxAge refuses a stale answer of a member that heard from the leader longer ago; 0 does not.
+	// MaxAge fails a stale read if the member's last contact with the leader is older. Zero means no limit.
 	MaxAge time.Duration
-	// Seen, if set, is told what each answer includes.
-	Seen func(Freshness)
+	// OnFreshness, if set, is called with the freshness of each read response.
+	OnFreshness func(Freshness)
 }
 
-// maxBody bounds an answer.
+// maxBody is the maximum size of a response body in bytes.
 const maxBody = 64 << 20
 
-// dialTimeout bounds one attempt to connect: a member that is away must not keep the next from being asked.
+// dialTimeout limits a connection attempt, so that an unreachable member does not block failover.
 const dialTimeout = 5 * time.Second
 
-// Client calls the API.
+// Client is an API client.
 type Client struct {
 	addrs []string
 	token string
 	key   string
-	// reason is sent with every request; the API keeps it with changes.
+	// reason is sent with every request and recorded with mutations.
 	reason  string
 	timeout time.Duration
-	reads   Reads
+	reads   ReadOptions
 	http    *http.Client
-	// stream is http without a limit on the whole answer.
+	// stream shares the transport of http but has no overall timeout.
 	stream *http.Client
 }
 
-// New checks the options; it does not connect.
+// New validates o and returns a Client. It does not connect.
 func New(o Options) (*Client, error) {
 	if len(o.Addrs) == 0 {
 		return nil, fleet.Invalid("addr", "no API address: set FLEETCTL_ADDR, pass --addr, or create a context")
@@ -86,7 +86,7 @@ func New(o Options) (*Client, error) {
 		if len(o.CACert) > 0 {
 			tc.RootCAs = x509.NewCertPool()
 			if !tc.RootCAs.AppendCertsFromPEM(o.CACert) {
-				return nil, fleet.Invalid("cacert", "the CA certificate holds no PEM certificate")
+				return nil, fleet.Invalid("cacert", "the CA file contains no PEM certificate")
 			}
 		}
 	}
@@ -108,33 +108,33 @@ func New(o Options) (*Client, error) {
 	transport := &http.Transport{
 		TLSClientConfig: tc, ForceAttemptHTTP2: true,
 		DialContext: (&net.Dialer{Timeout: dialTimeout}).DialContext, TLSHandshakeTimeout: dialTimeout,
-		// A stream may be silent for hours; pings notice a member that is gone.
+		// A stream may be idle for hours, so pings detect a dead member.
 		HTTP2: &http.HTTP2Config{SendPingTimeout: 15 * time.Second, PingTimeout: 10 * time.Second},
 	}
-	// The API never redirects: following one would take the token to an address that nobody chose.
-	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	c.http = &http.Client{Timeout: o.Timeout, Transport: transport, CheckRedirect: stay}
-	c.stream = &http.Client{Transport: transport, CheckRedirect: stay}
+	// The API never redirects. Following a redirect could leak the token to another server.
+	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	c.http = &http.Client{Timeout: o.Timeout, Transport: transport, CheckRedirect: noRedirect}
+	c.stream = &http.Client{Transport: transport, CheckRedirect: noRedirect}
 	return c, nil
 }
 
-// Close ends connections that wait for the next call.
+// Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// Do sends in as JSON (nil: no body) and decodes the answer into out (nil: not looked at). Errors that the API answered
-// are *Problem; an API that cannot be reached is ErrUnavailable and says which addresses were tried.
+// Do sends in as JSON and decodes the response into out. Either may be nil. API errors are returned as *Problem. If no
+// member is reachable, the error wraps fleet.ErrUnavailable and lists the addresses tried.
 func (c *Client) Do(ctx context.Context, method, path string, query url.Values, in, out any, opts ...Option) error {
 	raw, err := c.Raw(ctx, method, path, query, in, opts...)
 	if err != nil || out == nil {
 		return err
 	}
 	if err := json.Unmarshal(raw, out); err != nil {
-		return fmt.Errorf("decode the answer of %s %s: %w", method, path, err)
+		return fmt.Errorf("decode response of %s %s: %w", method, path, err)
 	}
 	return nil
 }
 
-// Raw is Do with the answer as it came.
+// Raw is like Do but returns the undecoded response body.
 func (c *Client) Raw(ctx context.Context, method, path string, query url.Values, in any, opts ...Option) ([]byte, error) {
 	var body []byte
 	if in != nil {
@@ -145,38 +145,37 @@ func (c *Client) Raw(ctx context.Context, method, path string, query url.Values,
 	}
 	r := newRequest(method, path, query, body, opts)
 	if method == http.MethodGet {
-		r.query = c.stale(query)
+		r.query = c.withConsistency(query)
 	}
-	if method == http.MethodGet || c.token == "" || r.unrepeatable {
-		return c.try(ctx, r)
+	if method == http.MethodGet || c.token == "" || r.noRetry {
+		return c.roundTrip(ctx, r)
 	}
-	return c.change(ctx, r)
+	return c.mutate(ctx, r)
 }
 
-// try sends r to the members until one answers.
-func (c *Client) try(ctx context.Context, r request) ([]byte, error) {
+// roundTrip sends r with failover and reads the response.
+func (c *Client) roundTrip(ctx context.Context, r request) ([]byte, error) {
 	res, err := c.send(ctx, c.http, r)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = res.Body.Close() }() // it was read to its end, or is given up
-	raw, err := read(res)
+	defer func() { _ = res.Body.Close() }() // the body is fully read or abandoned
+	raw, err := readResponse(res)
 	if err == nil && r.method == http.MethodGet {
-		for _, tell := range []func(Freshness){c.reads.Seen, r.seen} {
-			if tell != nil {
-				tell(freshness(res.Header))
+		for _, notify := range []func(Freshness){c.reads.OnFreshness, r.onFreshness} {
+			if notify != nil {
+				notify(parseFreshness(res.Header))
 			}
 		}
 	}
 	var p *Problem
 	if errors.Is(err, fleet.ErrUnavailable) && r.method != http.MethodGet && !errors.As(err, &p) {
-		return nil, outcomeUnknownError{err} // the answer broke off
+		return nil, outcomeUnknownError{err} // truncated response
 	}
 	return raw, err
 }
 
-// send tries the addresses in order until one answers; the next is tried if the request certainly was not sent, or if
-// it changes nothing.
+// send tries each address in order. It fails over only if r is a read or was certainly not sent.
 func (c *Client) send(ctx context.Context, h *http.Client, r request) (*http.Response, error) {
 	var last error
 	for i, addr := range c.addrs {
@@ -186,14 +185,14 @@ func (c *Client) send(ctx context.Context, h *http.Client, r request) (*http.Res
 		}
 		last = err
 		if ctx.Err() != nil || !notSent(err) && r.method != http.MethodGet {
-			err := unreachable(ctx, c.addrs[:i+1], last)
+			err := unreachableError(ctx, c.addrs[:i+1], last)
 			if r.method != http.MethodGet && !notSent(last) {
 				return nil, outcomeUnknownError{err}
 			}
 			return nil, err
 		}
 	}
-	return nil, unreachable(ctx, c.addrs, last)
+	return nil, unreachableError(ctx, c.addrs, last)
 }
 
 func (c *Client) sendTo(ctx context.Context, h *http.Client, addr string, r request) (*http.Response, error) {
@@ -203,7 +202,7 @@ func (c *Client) sendTo(ctx context.Context, h *http.Client, addr string, r requ
 	}
 	req, err := http.NewRequestWithContext(ctx, r.method, u, bytes.NewReader(r.body))
 	if err != nil {
-		return nil, fmt.Errorf("make request: %w", err)
+		return nil, fmt.Errorf("create request: %w", err)
 	}
 	maps.Copy(req.Header, r.header)
 	if c.token != "" {
@@ -224,82 +223,90 @@ func (c *Client) sendTo(ctx context.Context, h *http.Client, addr string, r requ
 	return res, err
 }
 
-// connectedError is an error of a request that had a connection, and so may have been sent, whatever came after it: the
-// transport sends a request with an idempotency key again by itself when the connection breaks, and may find nobody then.
+// connectedError marks a request that obtained a connection and so may have been sent. The transport itself retries a
+// request with an idempotency key when the connection breaks, so a final dial error does not prove that the first
+// attempt was not delivered.
 type connectedError struct{ error }
 
-// Unwrap gives the error itself.
+// Unwrap returns the underlying error.
 func (e connectedError) Unwrap() error { return e.error }
 
-// notSent reports whether the request certainly did not reach the API, so that another member may get it.
+// notSent reports whether the request certainly did not reach the API, so that failover is safe.
 func notSent(err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Op == "dial" && !errors.As(err, new(connectedError))
 }
 
-func unreachable(ctx context.Context, addrs []string, err error) error {
+func unreachableError(ctx context.Context, addrs []string, err error) error {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return ctx.Err()
 	}
 	var unknown x509.UnknownAuthorityError
 	var wrapped *url.Error
 	if errors.As(err, &wrapped) {
-		err = wrapped.Err // the URL is in the message already
+		err = wrapped.Err // the message already includes the URL
 	}
 	switch {
-	case errors.Is(err, fleet.ErrDenied): // a pinned authority that is not there says what to do itself
+	case errors.Is(err, fleet.ErrDenied): // a CA pin mismatch already carries its own advice
 		return fleet.NewError(fleet.ErrDenied, "token", "the API at %s: %v", strings.Join(addrs, ", "), err)
 	case errors.As(err, &unknown):
-		return fleet.NewError(fleet.ErrUnavailable, "cacert", "the API at %s has a certificate of an unknown authority: set FLEETCTL_CACERT to the cluster's api-ca.crt", strings.Join(addrs, ", "))
+		return fleet.NewError(fleet.ErrUnavailable, "cacert", "the API at %s has a certificate from an unknown CA: set FLEETCTL_CACERT to the cluster's api-ca.crt", strings.Join(addrs, ", "))
 	case errors.Is(err, context.DeadlineExceeded) && !notSent(err):
-		return fleet.NewError(fleet.ErrTimeout, "addr", "the API at %s did not answer in time: %v", strings.Join(addrs, ", "), err)
+		return fleet.NewError(fleet.ErrTimeout, "addr", "the API at %s did not respond in time: %v", strings.Join(addrs, ", "), err)
 	}
-	return fleet.NewError(fleet.ErrUnavailable, "addr", "the API at %s cannot be reached (%v): check the address (FLEETCTL_ADDR, --addr or --address), or name another member", strings.Join(addrs, ", "), err)
+	return fleet.NewError(fleet.ErrUnavailable, "addr", "the API at %s cannot be reached (%v): check the address (FLEETCTL_ADDR, --addr or --address), or try another member", strings.Join(addrs, ", "), err)
 }
 
-// Problem is an error that the API answered (RFC 9457).
+// Problem is an API error response (RFC 9457).
 //
-//nolint:errname // the name of the RFC
+//nolint:errname // named after RFC 9457
 type Problem struct {
-	Type   string `json:"type,omitempty"`
-	Title  string `json:"title"`
-	Status int    `json:"status"`
+	// Type is the URI of the problem type.
+	Type string `json:"type,omitempty"`
+	// Title is the HTTP status text.
+	Title string `json:"title"`
+	// Status is the HTTP status code.
+	Status int `json:"status"`
+	// Detail is a human-readable explanation.
 	Detail string `json:"detail"`
-	// Kind is the machine-readable code, Field what the error is about.
-	Kind  string `json:"kind"`
+	// Kind is the machine-readable error code.
+	Kind string `json:"kind"`
+	// Field is the request field or parameter that caused the error.
 	Field string `json:"field,omitempty"`
-	// RequestID finds the request in the members' logs, TraceID in traces.
+	// RequestID is the ID of the request in the control plane's logs.
 	RequestID string `json:"request_id,omitempty"`
-	TraceID   string `json:"trace_id,omitempty"`
-	// OutcomeUnknown: a change may or may not have taken effect. Repeat it with the same Idempotency-Key.
+	// TraceID is the ID of the request's trace.
+	TraceID string `json:"trace_id,omitempty"`
+	// OutcomeUnknown reports whether the change may have taken effect despite the error. Retry with the same
+	// Idempotency-Key.
 	OutcomeUnknown bool `json:"outcome_unknown,omitempty"`
 }
 
-// Error is the detail, written for people.
+// Error returns the detail.
 func (p *Problem) Error() string { return p.Detail }
 
-// Unwrap returns the sentinel of the kind.
+// Unwrap returns a *fleet.Error of the same kind.
 func (p *Problem) Unwrap() error {
 	return &fleet.Error{Kind: p.Kind, Field: p.Field, Message: p.Detail}
 }
 
-// Is makes errors.Is find fleet.ErrOutcomeUnknown.
+// Is matches fleet.ErrOutcomeUnknown if OutcomeUnknown is set.
 func (p *Problem) Is(target error) bool {
 	return p.OutcomeUnknown && target == fleet.ErrOutcomeUnknown
 }
 
-func read(res *http.Response) ([]byte, error) {
+func readResponse(res *http.Response) ([]byte, error) {
 	body, err := io.ReadAll(io.LimitReader(res.Body, maxBody+1))
 	if err != nil {
-		return nil, fmt.Errorf("%w: read the answer: %w", fleet.ErrUnavailable, err)
+		return nil, fmt.Errorf("%w: read response: %w", fleet.ErrUnavailable, err)
 	}
 	if len(body) > maxBody {
-		return nil, fmt.Errorf("%w: the answer has more than %d bytes: ask for less", fleet.ErrTooLarge, maxBody)
+		return nil, fmt.Errorf("%w: the response exceeds %d bytes: request fewer items", fleet.ErrTooLarge, maxBody)
 	}
 	if res.StatusCode == http.StatusAccepted {
-		held := &Held{}
-		if err := json.Unmarshal(body, &held.Approval); err == nil && held.ID != "" {
-			return nil, held
+		pending := &PendingApprovalError{}
+		if err := json.Unmarshal(body, &pending.Approval); err == nil && pending.ID != "" {
+			return nil, pending
 		}
 	}
 	if res.StatusCode < 300 {
@@ -307,24 +314,24 @@ func read(res *http.Response) ([]byte, error) {
 	}
 	p := &Problem{}
 	if err := json.Unmarshal(body, p); err != nil || p.Kind == "" {
-		return nil, fmt.Errorf("%w: the API answered %s, which is not one of its own errors: is the address right?", fleet.ErrUnavailable, res.Status)
+		return nil, fmt.Errorf("%w: the server returned %s, which is not an Edgefleet API error: check the address", fleet.ErrUnavailable, res.Status)
 	}
 	return nil, p
 }
 
-// Get reads one object.
+// Get fetches an object.
 func Get[T any](ctx context.Context, c *Client, path string, query url.Values) (T, error) {
 	var out T
 	return out, c.Do(ctx, http.MethodGet, path, query, nil, &out)
 }
 
-// Post sends in and reads what was made.
+// Post sends in and returns the decoded response.
 func Post[T any](ctx context.Context, c *Client, path string, in any) (T, error) {
 	var out T
 	return out, c.Do(ctx, http.MethodPost, path, nil, in, &out)
 }
 
-// All reads every page of a list.
+// All fetches every page of a list.
 func All[T any](ctx context.Context, c *Client, path string, query url.Values) ([]T, error) {
 	var items []T
 	q := url.Values{}
@@ -339,7 +346,7 @@ func All[T any](ctx context.Context, c *Client, path string, query url.Values) (
 			return items, nil
 		}
 		if page.Next == q.Get("cursor") {
-			return nil, fmt.Errorf("%w: the pages of %s do not end", fleet.ErrCorrupt, path)
+			return nil, fmt.Errorf("%w: pagination of %s does not advance", fleet.ErrCorrupt, path)
 		}
 		q.Set("cursor", page.Next)
 	}

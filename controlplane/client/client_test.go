@@ -24,7 +24,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// server is a member's API: TLS on loopback, counting what reached it.
+// server is a fake member API on loopback TLS that counts requests.
 type server struct {
 	*httptest.Server
 	hits atomic.Int64
@@ -53,7 +53,7 @@ func (s *server) ca() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw})
 }
 
-// closedAddr is an address at which nobody listens.
+// closedAddr returns an address with no listener.
 func closedAddr(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -75,23 +75,23 @@ func open(t *testing.T, ca []byte, addrs ...string) *client.Client {
 	return c
 }
 
-func answer(body string) http.HandlerFunc {
+func respond(body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, body) }
 }
 
-// hangUp takes a request and breaks the connection: whether it took effect is not known.
+// hangUp aborts the connection after receiving a request, leaving the outcome unknown.
 func hangUp(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 
-func TestOptionsAreChecked(t *testing.T) {
+func TestNew_ValidatesOptions(t *testing.T) {
 	for name, test := range map[string]struct {
 		o     client.Options
 		field string
 	}{
-		"no address":       {client.Options{}, "addr"},
-		"plain HTTP":       {client.Options{Addrs: []string{"http://127.0.0.1:1"}}, "addr"},
-		"no host":          {client.Options{Addrs: []string{"https://"}}, "addr"},
-		"not an address":   {client.Options{Addrs: []string{"a b"}}, "addr"},
-		"a CA that is not": {client.Options{Addrs: []string{"a:1"}, CACert: []byte("x")}, "cacert"},
+		"no address":        {client.Options{}, "addr"},
+		"plain HTTP":        {client.Options{Addrs: []string{"http://127.0.0.1:1"}}, "addr"},
+		"no host":           {client.Options{Addrs: []string{"https://"}}, "addr"},
+		"malformed address": {client.Options{Addrs: []string{"a b"}}, "addr"},
+		"invalid CA":        {client.Options{Addrs: []string{"a:1"}, CACert: []byte("x")}, "cacert"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if _, err := client.New(test.o); !errors.Is(err, fleet.ErrInvalid) || fleet.AsError(err).Field != test.field {
@@ -101,7 +101,7 @@ func TestOptionsAreChecked(t *testing.T) {
 	}
 }
 
-func TestARequestCarriesTokenQueryAndBody(t *testing.T) {
+func TestDo_SendsTokenQueryAndBody(t *testing.T) {
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		_ = json.NewEncoder(w).Encode([]string{r.Method, r.URL.RequestURI(), r.Header.Get("Authorization"), r.Header.Get("Content-Type"), string(body)})
@@ -117,8 +117,8 @@ func TestARequestCarriesTokenQueryAndBody(t *testing.T) {
 	}
 }
 
-func TestTheNextMemberIsAskedWhenOneCannotBeReached(t *testing.T) {
-	s := serve(t, answer(`{"ok":true}`))
+func TestClient_FailsOver(t *testing.T) {
+	s := serve(t, respond(`{"ok":true}`))
 	c := open(t, s.ca(), closedAddr(t), s.addr())
 	for _, method := range []string{http.MethodGet, http.MethodPost, http.MethodDelete} {
 		if _, err := c.Raw(t.Context(), method, "/v1/x", nil, nil); err != nil {
@@ -127,20 +127,20 @@ func TestTheNextMemberIsAskedWhenOneCannotBeReached(t *testing.T) {
 	}
 }
 
-func TestAnErrorThatAMemberAnsweredIsNotTakenToTheNext(t *testing.T) {
+func TestClient_NoFailoverOnProblem(t *testing.T) {
 	p := `{"title":"Service Unavailable","status":503,"kind":"unavailable","detail":"no leader","request_id":"r1"}`
 	first := serve(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusServiceUnavailable)
 		_, _ = io.WriteString(w, p)
 	})
-	second := serve(t, answer(`{}`))
+	second := serve(t, respond(`{}`))
 	_, err := open(t, append(first.ca(), second.ca()...), first.addr(), second.addr()).Raw(t.Context(), http.MethodGet, "/v1/x", nil, nil)
 	if !errors.Is(err, fleet.ErrUnavailable) || second.hits.Load() != 0 {
 		t.Errorf("got %v, and %d requests to the next member", err, second.hits.Load())
 	}
 }
 
-func TestProblemsAreErrorsWithKindFieldAndRequest(t *testing.T) {
+func TestProblem_Unwrap(t *testing.T) {
 	for kind, sentinel := range map[string]error{
 		"invalid": fleet.ErrInvalid, "unauthenticated": fleet.ErrUnauthenticated, "denied": fleet.ErrDenied, "not_found": fleet.ErrNotFound,
 		"conflict": fleet.ErrConflict, "timeout": fleet.ErrTimeout, "rate_limited": fleet.ErrRateLimited, "sealed": fleet.ErrSealed,
@@ -161,16 +161,16 @@ func TestProblemsAreErrorsWithKindFieldAndRequest(t *testing.T) {
 	}
 }
 
-func TestAnAnswerOfSomethingElseSaysSo(t *testing.T) {
+func TestClient_ForeignResponse(t *testing.T) {
 	for name, test := range map[string]struct {
 		status int
 		body   string
-		says   string
+		want   string
 	}{
-		"a proxy's page":              {502, "<html>Bad Gateway</html>", "the API answered 502 Bad Gateway, which is not one of its own errors"},
-		"JSON of another kind":        {404, `{"message":"no"}`, "404 Not Found"},
-		"a redirect":                  {302, "", "302 Found"},
-		"a page instead of an object": {200, "<html>hello</html>", "decode the answer of GET /v1/x"},
+		"proxy error page": {502, "<html>Bad Gateway</html>", "the server returned 502 Bad Gateway, which is not an Edgefleet API error"},
+		"foreign JSON":     {404, `{"message":"no"}`, "404 Not Found"},
+		"redirect":         {302, "", "302 Found"},
+		"HTML body":        {200, "<html>hello</html>", "decode response of GET /v1/x"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
@@ -180,14 +180,14 @@ func TestAnAnswerOfSomethingElseSaysSo(t *testing.T) {
 			})
 			var v any
 			err := open(t, s.ca(), s.addr()).Do(t.Context(), http.MethodGet, "/v1/x", nil, nil, &v)
-			if err == nil || !strings.Contains(err.Error(), test.says) || s.hits.Load() != 1 {
-				t.Errorf("got %v after %d requests, want %q after 1", err, s.hits.Load(), test.says)
+			if err == nil || !strings.Contains(err.Error(), test.want) || s.hits.Load() != 1 {
+				t.Errorf("got %v after %d requests, want %q after 1", err, s.hits.Load(), test.want)
 			}
 		})
 	}
 }
 
-func TestAnAnswerWithoutEndIsRefused(t *testing.T) {
+func TestClient_ResponseTooLarge(t *testing.T) {
 	block := bytes.Repeat([]byte("x"), 1<<20)
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		for r.Context().Err() == nil {
@@ -201,7 +201,7 @@ func TestAnAnswerWithoutEndIsRefused(t *testing.T) {
 	}
 }
 
-func TestAMemberThatDoesNotAnswerIsATimeout(t *testing.T) {
+func TestClient_Timeout(t *testing.T) {
 	s := serve(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	c, err := client.New(client.Options{Addrs: []string{s.addr()}, CACert: s.ca(), Timeout: 50 * time.Millisecond})
 	if err != nil {
@@ -213,13 +213,13 @@ func TestAMemberThatDoesNotAnswerIsATimeout(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := c.Raw(ctx, http.MethodGet, "/v1/x", nil, nil); !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v, want the cancellation", err)
+		t.Errorf("got %v, want context.Canceled", err)
 	}
 }
 
-func TestCertificatesAreVerified(t *testing.T) {
-	s, foreign := serve(t, answer(`{}`)), serve(t, answer(`{}`))
-	c := open(t, nil, foreign.addr()) // the system's authorities do not know it
+func TestClient_VerifiesCertificates(t *testing.T) {
+	s, foreign := serve(t, respond(`{}`)), serve(t, respond(`{}`))
+	c := open(t, nil, foreign.addr()) // not trusted by the system roots
 	if _, err := c.Raw(t.Context(), http.MethodGet, "/v1/x", nil, nil); err == nil || fleet.AsError(err).Field != "cacert" || !strings.Contains(err.Error(), "set FLEETCTL_CACERT") {
 		t.Errorf("got %v", err)
 	}
@@ -228,14 +228,14 @@ func TestCertificatesAreVerified(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := c.Raw(t.Context(), http.MethodGet, "/v1/x", nil, nil); !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "wrong.example") {
-		t.Errorf("got %v, want the name that does not match", err)
+		t.Errorf("got %v, want a hostname mismatch", err)
 	}
 	if n := s.hits.Load() + foreign.hits.Load(); n != 0 {
-		t.Errorf("%d requests, with their token, reached a server that was not verified", n)
+		t.Errorf("got %d requests to an unverified server, want 0", n)
 	}
 }
 
-func TestAllFollowsPages(t *testing.T) {
+func TestAll_FollowsPages(t *testing.T) {
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Query().Get("cursor") {
 		case "":
@@ -252,8 +252,8 @@ func TestAllFollowsPages(t *testing.T) {
 	if diff := cmp.Diff(url.Values{"limit": {"2"}}, query); diff != "" {
 		t.Errorf("the caller's query was changed: %s", diff)
 	}
-	endless := serve(t, answer(`{"items":["a"],"next":"a"}`))
+	endless := serve(t, respond(`{"items":["a"],"next":"a"}`))
 	if _, err := client.All[string](t.Context(), open(t, endless.ca(), endless.addr()), "/v1/x", nil); !errors.Is(err, fleet.ErrCorrupt) {
-		t.Errorf("got %v for pages without end", err)
+		t.Errorf("got %v, want ErrCorrupt", err)
 	}
 }

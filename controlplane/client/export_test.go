@@ -2,7 +2,7 @@ package client
 
 import "io"
 
-// ReadEvents is the decoder behind Stream.
+// ReadEvents exposes the event stream decoder to tests.
 func ReadEvents(r io.Reader, fn func(data []byte) error) error {
-	return readEvents(r, dataOf(fn))
+	return readEvents(r, dataOnly(fn))
 }

@@ -16,81 +16,82 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Overlap is how long before the last event a stream that broke begins again: events that come late, by a spool say,
-// have times in the past, and reach the members in different orders.
+// Overlap is how far before the last event a resumed stream starts. Late events, such as those from a spool, have past
+// timestamps and reach members in different orders.
 const Overlap = 10 * time.Minute
 
-// maxSeen bounds the events that Follow remembers.
+// maxSeen limits the number of event IDs that Follow retains for deduplication.
 const maxSeen = 200_000
 
-// followPause is the pause before a stream is opened again.
-const followPause = 500 * time.Millisecond
+// reconnectDelay is the delay before a stream is reopened.
+const reconnectDelay = 500 * time.Millisecond
 
-// Follow reads the events of a tenant for as long as ctx lasts, over as many connections and members as it takes, each
-// event once. broken, if not nil, is told when a connection ended and why, and of events that the next member does not hold.
-// What is lost: events that reach the members, while there is no connection, later than Overlap after their time.
-func (c *Client) Follow(ctx context.Context, path string, query url.Values, broken func(error), fn func(data []byte) error) error {
-	f := &follower{seen: map[string]int64{}, fn: fn, broken: broken}
-	turn := *c
+// Follow streams a tenant's events to fn until ctx is done. It reconnects across members and deduplicates events. If
+// onError is not nil, it is called for each disconnect and each gap that a member reports. Events that reach the
+// members during a disconnect, more than Overlap after their timestamp, are missed.
+func (c *Client) Follow(ctx context.Context, path string, query url.Values, onError func(error), fn func(data []byte) error) error {
+	f := &follower{seen: map[string]int64{}, fn: fn, onError: onError}
+	rotated := *c
 	for {
 		r := newRequest(http.MethodGet, path, query, nil, nil)
 		if f.last != "" {
 			r.header.Set("Last-Event-ID", f.last)
-			if f.newest > 0 { // else there is nothing to overlap: it goes on from where the stream began
+			if f.newest > 0 { // with no events yet, resume from the start of the stream
 				q := url.Values{"overlap": {Overlap.String()}}
 				maps.Copy(q, query)
 				r.query = q
 			}
 		}
-		err := turn.stream1(ctx, r, f.take)
+		err := rotated.streamOnce(ctx, r, f.handle)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if !errors.Is(err, fleet.ErrUnavailable) && !errors.Is(err, fleet.ErrRateLimited) { // a full member frees places, or the next has one
+		// capacity may free up here or on the next member
+		if !errors.Is(err, fleet.ErrUnavailable) && !errors.Is(err, fleet.ErrRateLimited) {
 			return err
 		}
-		if broken != nil {
-			broken(err)
+		if onError != nil {
+			onError(err)
 		}
-		turn.addrs = slices.Concat(turn.addrs[1:], turn.addrs[:1])
+		rotated.addrs = slices.Concat(rotated.addrs[1:], rotated.addrs[:1])
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(followPause):
+		case <-time.After(reconnectDelay):
 		}
 	}
 }
 
-// follower is what was read so far.
+// follower tracks the stream position and deduplicates events.
 type follower struct {
-	fn     func([]byte) error
-	broken func(error)
-	// last is the id of the latest event, newest its time; ids are <nanoseconds>-<event id>.
+	fn      func([]byte) error
+	onError func(error)
+	// last and newest are the ID and time of the latest event. IDs have the form <nanoseconds>-<event ID>.
 	last   string
 	newest int64
 	seen   map[string]int64
 }
 
-func (f *follower) take(e sse) error {
-	if e.bare {
+func (f *follower) handle(e sse) error {
+	if e.idOnly {
 		f.last = cmp.Or(f.last, e.id)
 		return nil
 	}
 	switch e.event {
 	case "gap":
-		if f.broken != nil {
-			f.broken(fmt.Errorf("%w: events may be missing here: the member does not hold all since the last one (%s)", fleet.ErrNotFound, e.data))
+		if f.onError != nil {
+			f.onError(fmt.Errorf("%w: events may be missing here: the member no longer has all events since the last received (%s)", fleet.ErrNotFound, e.data))
 		}
 		return nil
 	case "resume":
-		return fmt.Errorf("%w: the member asks to connect again: %s", fleet.ErrUnavailable, e.data)
+		return fmt.Errorf("%w: the member requested a reconnect: %s", fleet.ErrUnavailable, e.data)
 	}
 	nanos, _, _ := strings.Cut(e.id, "-")
 	at, err := strconv.ParseInt(nanos, 10, 64)
 	if err != nil {
-		return f.fn(e.data) // of an API without ids
+		return f.fn(e.data) // the server sends no IDs
 	}
-	if _, again := f.seen[e.id]; again {
+	if _, duplicate := f.seen[e.id]; duplicate {
 		return nil
 	}
 	f.seen[e.id] = at
@@ -98,13 +99,13 @@ func (f *follower) take(e sse) error {
 		f.last, f.newest = e.id, at
 	}
 	if len(f.seen) > maxSeen {
-		f.forget()
+		f.evict()
 	}
 	return f.fn(e.data)
 }
 
-// forget drops what cannot come again, else half of what there is, the oldest first.
-func (f *follower) forget() {
+// evict drops the IDs that are older than the overlap window, and at least the older half.
+func (f *follower) evict() {
 	limit := f.newest - int64(Overlap)
 	times := make([]int64, 0, len(f.seen))
 	for _, at := range f.seen {

@@ -7,22 +7,24 @@ import (
 )
 
 type (
-	// GroupKeys says where the keys of a node group stand. It holds no key.
+	// GroupKeys is the key rotation status of a node group. It contains no key material.
 	GroupKeys struct {
 		fleet.GroupEpoch
-		Next    time.Time `json:"next" doc:"when the next epoch begins, unless a node is revoked before"`
-		Waiting int       `json:"waiting" doc:"certificates that are still to be renewed with a new private key, since somebody asked for that"`
-		// Origins have client certificates of a key that somebody may know: their owners replace them, and refuse the old ones.
-		Origins []OriginKey `json:"origins" doc:"origins that are still shown a client certificate of a key from before: nobody but its owner can replace it"`
+		Next    time.Time   `json:"next" doc:"Start of the next epoch, unless a node is revoked earlier."`
+		Waiting int         `json:"waiting" doc:"Number of certificates still to be renewed with a new private key after a rekey."`
+		Origins []OriginKey `json:"origins" doc:"Origins whose client certificate predates the rekey. Only the tenant can replace it."`
 	}
-	// OriginKey names a client certificate that nodes show to an origin.
+	// OriginKey identifies a client certificate that nodes present to an origin.
 	OriginKey struct {
+		// Tenant is the tenant ID.
 		Tenant fleet.TenantID `json:"tenant"`
-		Host   fleet.HostName `json:"host"`
-		Origin string         `json:"origin"`
+		// Host is the hostname.
+		Host fleet.HostName `json:"host"`
+		// Origin is the origin URL.
+		Origin string `json:"origin"`
 	}
-	// GroupRekey begins a new epoch of a group's keys.
+	// GroupRekey is the request to start a new key epoch for a node group.
 	GroupRekey struct {
-		EpochOnly bool `json:"epoch_only,omitempty" doc:"begin a new epoch and leave the private keys of certificates as they are"`
+		EpochOnly bool `json:"epoch_only,omitempty" doc:"Start a new epoch without replacing the private keys of certificates."`
 	}
 )

@@ -2,8 +2,9 @@ package client
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// IncidentAdvance takes an incident to its next state.
+// IncidentAdvance is the request to move an incident to a later state.
 type IncidentAdvance struct {
+	// State is the new state.
 	State   fleet.IncidentState `json:"state" enum:"acknowledged,mitigated,resolved"`
-	Tenants []fleet.TenantID    `json:"tenants,omitempty" maxItems:"100" doc:"more tenants whom it concerns, and who see it from now on"`
+	Tenants []fleet.TenantID    `json:"tenants,omitempty" maxItems:"100" doc:"Additional affected tenants. They can see the incident from now on."`
 }

@@ -7,52 +7,59 @@ import (
 )
 
 type (
-	// IntegrationCreate has events sent to a receiver.
+	// IntegrationCreate is the request to create an integration, which forwards events to a receiver.
 	IntegrationCreate struct {
-		ID fleet.IntegrationID `json:"id" doc:"1 to 63 of a-z, 0-9 and '-'" example:"siem"`
-		// URL and Headers are sealed, and never shown.
-		URL     string                 `json:"url" maxLength:"2048" doc:"https://… (webhook), syslog+tls://HOST:6514, syslog+tcp://HOST:601, otlp+https://COLLECTOR:4318, or the shoutrrr URL of a chat or pager; it is sealed, and of it only the server is shown" example:"https://siem.example.com/hooks/edge"`
-		Headers map[string]string      `json:"headers,omitempty" doc:"headers that go with each request; sealed, and never shown"`
-		Spec    *fleet.IntegrationSpec `json:"spec,omitempty" doc:"format and filter; default: all events, in the first format that the kind can send"`
+		ID      fleet.IntegrationID    `json:"id" doc:"Integration ID: 1 to 63 characters of a-z, 0-9 and '-'." example:"siem"`
+		URL     string                 `json:"url" maxLength:"2048" doc:"Receiver URL: https://… (webhook), syslog+tls://HOST:6514, syslog+tcp://HOST:601, otlp+https://COLLECTOR:4318, or a shoutrrr URL for chat and paging. It is stored encrypted, and only the server is returned." example:"https://siem.example.com/hooks/edge"`
+		Headers map[string]string      `json:"headers,omitempty" doc:"Headers to send with each request. They are stored encrypted and never returned."`
+		Spec    *fleet.IntegrationSpec `json:"spec,omitempty" doc:"Format and filter. Defaults to all events in the receiver type's default format."`
 	}
-	// IntegrationUpdate changes what is set.
+	// IntegrationUpdate is the request to update an integration. Omitted fields are unchanged.
 	IntegrationUpdate struct {
+		// URL is the new receiver URL.
 		URL     *string                `json:"url,omitempty" maxLength:"2048"`
-		Headers *map[string]string     `json:"headers,omitempty" doc:"replaces all headers"`
-		Spec    *fleet.IntegrationSpec `json:"spec,omitempty" doc:"replaces what is there, whole"`
+		Headers *map[string]string     `json:"headers,omitempty" doc:"Replaces all headers."`
+		Spec    *fleet.IntegrationSpec `json:"spec,omitempty" doc:"Replaces the format and filter."`
 	}
-	// IntegrationCreated shows the secret that webhooks are signed with, once.
+	// IntegrationCreated is an integration with its webhook signing secret, which is returned only once.
 	IntegrationCreated struct {
 		fleet.Integration
-		Secret string `json:"signing_secret,omitempty" doc:"webhooks: what their signatures are verified with (Standard Webhooks); it is shown this one time"`
-		Note   string `json:"note,omitempty" doc:"why there is no secret, when a repeated request is answered again"`
+		Secret string `json:"signing_secret,omitempty" doc:"Secret for verifying webhook signatures (Standard Webhooks). It is returned only once."`
+		Note   string `json:"note,omitempty" doc:"Explains why the secret is omitted from an idempotent replay."`
 	}
-	// IntegrationRotate makes a new secret for webhooks.
+	// IntegrationRotate is the request to rotate a webhook signing secret.
 	IntegrationRotate struct {
-		Overlap string `json:"overlap,omitempty" doc:"how long the secrets of before sign as well, at most 720h; default 24h" example:"24h"`
+		Overlap string `json:"overlap,omitempty" doc:"How long previous secrets also sign deliveries. Defaults to 24h; the maximum is 720h." example:"24h"`
 	}
-	// IntegrationView is an integration and how it does.
+	// IntegrationView is an integration and its delivery status.
 	IntegrationView struct {
 		fleet.Integration
-		Status string `json:"status" doc:"ok, failing, stopped (nothing is sent until somebody changes or enables it) or disabled"`
-		// Notice says what is wrong and what to do.
-		Notice string                  `json:"notice,omitempty"`
-		Sent   uint64                  `json:"sent" doc:"events that were delivered"`
+		Status string `json:"status" doc:"Delivery status: ok, failing, stopped (until the integration is updated or enabled) or disabled."`
+		// Notice is the current problem and how to fix it.
+		Notice string `json:"notice,omitempty"`
+		Sent   uint64 `json:"sent" doc:"Number of events delivered."`
+		// Health is the recent delivery health.
 		Health fleet.IntegrationHealth `json:"health"`
-		Last   *fleet.Delivery         `json:"last_delivery,omitempty"`
-		Replay *fleet.ReplayProgress   `json:"replay_progress,omitempty"`
+		// Last is the most recent delivery attempt.
+		Last *fleet.Delivery `json:"last_delivery,omitempty"`
+		// Replay is the progress of the replay, if any.
+		Replay *fleet.ReplayProgress `json:"replay_progress,omitempty"`
 	}
-	// IntegrationTested is what became of a test.
-	IntegrationTested struct {
-		OK     bool   `json:"ok"`
-		Status int    `json:"status,omitempty" doc:"HTTP status of the answer"`
+	// IntegrationTestResult is the result of a test delivery.
+	IntegrationTestResult struct {
+		// OK reports whether the receiver accepted the test event.
+		OK     bool `json:"ok"`
+		Status int  `json:"status,omitempty" doc:"HTTP status code returned by the receiver."`
+		// Reason is the cause of a failure.
 		Reason string `json:"reason,omitempty"`
-		Took   int64  `json:"took_ms"`
+		// DurationMS is the duration of the attempt in milliseconds.
+		DurationMS int64 `json:"took_ms"`
 	}
-	// ReplayRequest asks to send events of the past again: those of a time, or of the time of a delivery.
+	// ReplayRequest is the request to resend past events, selected by time range or by an earlier delivery.
 	ReplayRequest struct {
+		// Since is the start of the time range.
 		Since    time.Time `json:"since,omitzero"`
-		Until    time.Time `json:"until,omitzero" doc:"default now"`
-		Delivery string    `json:"delivery,omitempty" maxLength:"64" doc:"instead of a time: the events of the time that this delivery was about"`
+		Until    time.Time `json:"until,omitzero" doc:"End of the time range. Defaults to now."`
+		Delivery string    `json:"delivery,omitempty" maxLength:"64" doc:"ID of a delivery whose time range is replayed, as an alternative to since and until."`
 	}
 )

@@ -8,72 +8,90 @@ import (
 )
 
 type (
-	// ListEntryView is an entry of an IP list and how it stands.
+	// ListEntryView is an IP list entry and its status.
 	ListEntryView struct {
 		fleet.ListEntry
-		Expired bool `json:"expired,omitempty" doc:"it is not applied any more"`
+		Expired bool `json:"expired,omitempty" doc:"Whether the entry has expired and is no longer applied."`
 	}
-	// ListPut puts one target on a list, in place of the one that it is on.
+	// ListPut adds a target to an IP list, removing it from any other list.
 	ListPut struct {
-		Target    string       `json:"target" maxLength:"64" example:"203.0.113.0/24" doc:"address, range, country:DE, asn:64500 or datacenter"`
+		Target string `json:"target" maxLength:"64" example:"203.0.113.0/24" doc:"IP address, CIDR range, country:DE, asn:64500 or datacenter."`
+		// List is the list to add the target to.
 		List      fleet.IPList `json:"list" enum:"allow,deny,gray"`
-		ExpiresAt time.Time    `json:"expires_at,omitzero" doc:"end of the entry; none lasts"`
-		Reason    string       `json:"reason,omitempty" maxLength:"1024"`
+		ExpiresAt time.Time    `json:"expires_at,omitzero" doc:"Expiry time. Omit for a permanent entry."`
+		// Reason is a note on why the target is listed.
+		Reason string `json:"reason,omitempty" maxLength:"1024"`
 	}
-	// ListsChange writes and removes entries, all or none.
+	// ListsChange is the request to add and remove IP list entries atomically.
 	ListsChange struct {
+		// Put is the list of entries to add or replace.
 		Put    []ListPut `json:"put,omitempty" maxItems:"500"`
-		Remove []string  `json:"remove,omitempty" maxItems:"500" doc:"targets, whatever list they are on"`
+		Remove []string  `json:"remove,omitempty" maxItems:"500" doc:"Targets to remove from any list."`
 	}
-	// ListsChanged is what was written and removed.
+	// ListsChanged is the result of a ListsChange.
 	ListsChanged struct {
-		Put     []fleet.ListEntry `json:"put"`
+		// Put is the list of entries that were added or replaced.
+		Put []fleet.ListEntry `json:"put"`
+		// Removed is the list of entries that were removed.
 		Removed []fleet.ListEntry `json:"removed"`
 	}
-	// ListChecked says which list an address is on, and why.
-	ListChecked struct {
+	// ListCheckResult is the IP list that applies to an address, with the matching entries.
+	ListCheckResult struct {
+		// Address is the IP address that was checked.
 		Address string       `json:"address"`
-		Place   iplist.Place `json:"location" doc:"as the question had it: nodes know more by their databases"`
-		List    fleet.IPList `json:"list,omitempty" doc:"none, if it is on no list"`
-		// Entries and Feeds are all that cover the address and have not ended.
+		Place   iplist.Place `json:"location" doc:"Location given in the request. Nodes use their geolocation databases instead."`
+		List    fleet.IPList `json:"list,omitempty" doc:"List that applies to the address. Omitted if none does."`
+		// Entries is the list of unexpired entries that cover the address.
 		Entries []fleet.ListEntry `json:"entries"`
-		Feeds   []FeedCovers      `json:"feeds"`
-		// Places counts the entries that name places of which the question says nothing.
-		Places int `json:"location_entries,omitempty" doc:"entries that name countries and the like, which only nodes can judge"`
+		// Feeds is the list of unexpired feeds that cover the address.
+		Feeds  []FeedMatch `json:"feeds"`
+		Places int         `json:"location_entries,omitempty" doc:"Number of location entries, such as countries, that only nodes can evaluate."`
 	}
-	// FeedCovers is a feed that covers an address, and by what.
-	FeedCovers struct {
-		Feed   fleet.FeedName `json:"feed"`
-		List   fleet.IPList   `json:"list"`
-		Prefix string         `json:"prefix"`
+	// FeedMatch is a feed that covers an address.
+	FeedMatch struct {
+		// Feed is the feed name.
+		Feed fleet.FeedName `json:"feed"`
+		// List is the list that the feed belongs to.
+		List fleet.IPList `json:"list"`
+		// Prefix is the range that covers the address.
+		Prefix string `json:"prefix"`
 	}
-	// FeedChunks are parts of a feed that is about to be written.
+	// FeedChunks is the request to upload chunks of a large feed before writing it.
 	FeedChunks struct {
-		Chunks [][]byte `json:"chunks" maxItems:"64" doc:"base64, as package fleet/iplist splits sorted prefixes"`
+		Chunks [][]byte `json:"chunks" maxItems:"64" doc:"Base64-encoded chunks of sorted prefixes, in the format of package fleet/iplist."`
 	}
-	// FeedWrite is what a feed shall be.
+	// FeedWrite is the request to create or replace a feed.
 	FeedWrite struct {
-		List      fleet.IPList `json:"list" enum:"allow,deny,gray"`
-		ExpiresAt time.Time    `json:"expires_at,omitzero"`
-		Reason    string       `json:"reason,omitempty" maxLength:"1024"`
-		// Prefixes are the content where it fits into one request; else Chunks are, which were sent before.
-		Prefixes []string       `json:"prefixes,omitempty"`
-		Chunks   []fleet.Digest `json:"chunks,omitempty" maxItems:"4096"`
+		// List is the list that the feed belongs to.
+		List fleet.IPList `json:"list" enum:"allow,deny,gray"`
+		// ExpiresAt is the expiry time. Omit it for a permanent feed.
+		ExpiresAt time.Time `json:"expires_at,omitzero"`
+		// Reason is a note on why the addresses are listed.
+		Reason string `json:"reason,omitempty" maxLength:"1024"`
+		// Prefixes is the list of addresses and ranges, for a feed that fits in one request.
+		Prefixes []string `json:"prefixes,omitempty"`
+		// Chunks is the list of digests of previously uploaded chunks, for a feed too large for one request.
+		Chunks []fleet.Digest `json:"chunks,omitempty" maxItems:"4096"`
 	}
-	// TriggerCreate makes a trigger.
+	// TriggerCreate is the request to create a trigger.
 	TriggerCreate struct {
-		ID   fleet.TriggerID   `json:"id,omitempty"`
+		// ID is the trigger ID. It is generated if omitted.
+		ID fleet.TriggerID `json:"id,omitempty"`
+		// Spec is the trigger definition.
 		Spec fleet.TriggerSpec `json:"spec"`
 	}
-	// TriggerTest asks whom a trigger would have reacted to by now; it changes nothing.
+	// TriggerTest is the request to evaluate a trigger against recent events without saving it.
 	TriggerTest struct {
+		// Spec is the trigger definition.
 		Spec fleet.TriggerSpec `json:"spec"`
 	}
-	// TriggerHit is an address that a trigger reacts to.
+	// TriggerHit is an address that reaches a trigger's threshold.
 	TriggerHit struct {
+		// Address is the client IP address.
 		Address string `json:"address"`
-		Count   int    `json:"count"`
-		// Spared: it is on the allowlist.
-		Spared bool `json:"allowlisted,omitempty"`
+		// Count is the count that was compared with the threshold.
+		Count int `json:"count"`
+		// Allowlisted reports whether the address is exempt because it is on the allowlist.
+		Allowlisted bool `json:"allowlisted,omitempty"`
 	}
 )

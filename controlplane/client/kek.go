@@ -3,18 +3,20 @@ package client
 import "github.com/edgefleet/edgefleet/fleet"
 
 type (
-	// KEKStatus says how far the rotation of the key-encryption key is.
+	// KEKStatus is the progress of a key-encryption key rotation.
 	KEKStatus struct {
-		Seals   string      `json:"active_key" doc:"name of the key that seals"`
-		Waiting int         `json:"waiting" doc:"secrets that wait to be sealed anew by it"`
-		Needed  []string    `json:"needed" doc:"names of the keys that seal those: keep them until none waits"`
+		Active  string   `json:"active_key" doc:"Name of the key that encrypts new secrets."`
+		Waiting int      `json:"waiting" doc:"Number of secrets that still need to be re-encrypted with the active key."`
+		Needed  []string `json:"needed" doc:"Names of the keys that encrypt those secrets. Keep them until re-encryption completes."`
+		// Members is the key status of each member.
 		Members []KEKMember `json:"members"`
 	}
-	// KEKMember says which keys a member has loaded.
+	// KEKMember lists the key-encryption keys that a member has loaded.
 	KEKMember struct {
-		Member fleet.MemberID `json:"member"`
-		Keys   []string       `json:"keys,omitempty" doc:"names, the newest last"`
-		Silent bool           `json:"unreachable,omitempty" doc:"it does not answer"`
-		Detail string         `json:"detail,omitempty" doc:"what is wrong with it: it does not answer, or lacks a key"`
+		// Member is the member ID.
+		Member      fleet.MemberID `json:"member"`
+		Keys        []string       `json:"keys,omitempty" doc:"Names of the loaded keys, newest last."`
+		Unreachable bool           `json:"unreachable,omitempty" doc:"Whether the member did not respond."`
+		Detail      string         `json:"detail,omitempty" doc:"Problem with the member, such as being unreachable or missing a key."`
 	}
 )

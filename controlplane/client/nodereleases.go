@@ -7,25 +7,27 @@ import (
 )
 
 type (
-	// NodeRelease is a release of the edge hosts' programs that is published.
+	// NodeRelease is a published binary release for edge nodes.
 	NodeRelease struct {
 		fleet.NodeRelease
-		Digest    fleet.Digest `json:"digest" doc:"of the signed manifest"`
-		Available bool         `json:"available" doc:"a majority of the members holds its files"`
-		Ring      int          `json:"ring" doc:"the last ring whose node groups may take it"`
+		Digest    fleet.Digest `json:"digest" doc:"Digest of the signed release descriptor."`
+		Available bool         `json:"available" doc:"Whether a majority of members stores the release's files."`
+		Ring      int          `json:"ring" doc:"Highest ring whose node groups may deploy the release."`
 	}
-	// ReleaseEnd announces the end of a release's support.
-	ReleaseEnd struct {
-		At time.Time `json:"at" doc:"when support ends"`
+	// ReleaseEndOfLife is the request to announce the end of support for a release.
+	ReleaseEndOfLife struct {
+		At time.Time `json:"at" doc:"Time at which support ends."`
 	}
-	// ReleaseKey is an online key, by which the control plane says which releases are the newest.
+	// ReleaseKey is an online TUF key, with which the control plane attests that the release list is current.
 	ReleaseKey struct {
-		Key       string    `json:"key" doc:"public half, base64"`
+		Key string `json:"key" doc:"Base64-encoded public key."`
+		// CreatedAt is the creation time.
 		CreatedAt time.Time `json:"created_at"`
-		Signs     bool      `json:"trusted" doc:"the root metadata that is published names it"`
+		Signs     bool      `json:"trusted" doc:"Whether the published root metadata lists the key."`
 	}
-	// FilesHeld are the files of releases that a member holds, of those that are listed.
-	FilesHeld struct {
+	// StoredFiles lists the files of published releases that a member stores.
+	StoredFiles struct {
+		// Digests is the list of file digests.
 		Digests []fleet.Digest `json:"digests"`
 	}
 )

@@ -7,91 +7,106 @@ import (
 )
 
 type (
-	// NodeView is a node, and whether its owner has something to do about its programs.
+	// NodeView is a node with its update and patch status.
 	NodeView struct {
 		fleet.Node
-		Update   *fleet.VersionStatus `json:"update,omitempty" doc:"how the node stands against the published releases; absent if it says nothing of its programs"`
-		Patching *fleet.PatchStatus   `json:"patching,omitempty" doc:"whether the host's operating system is patched, and who acts; absent if the host says nothing of it"`
+		Update   *fleet.VersionStatus `json:"update,omitempty" doc:"Update status relative to the published releases. Omitted if the node does not report its version."`
+		Patching *fleet.PatchStatus   `json:"patching,omitempty" doc:"Operating system patch status and the responsible party. Omitted if the node does not report it."`
 	}
-	// RolloutRequest asks for the way of a release of the edge hosts' programs or of the managed rules, or of a patch plan, through a node group.
+	// RolloutRequest selects a binary release, managed rules release or patch plan to roll out to a node group.
 	RolloutRequest struct {
+		// Group is the target node group.
 		Group     fleet.GroupName `json:"group"`
-		Release   string          `json:"release" doc:"version, such as 1.4.2, or the name of a patch plan for the hosts' operating system"`
-		Ruleset   bool            `json:"ruleset,omitempty" doc:"the release is one of the managed rules, or built-in for those of the nodes' program"`
-		Emergency bool            `json:"emergency,omitempty" doc:"fewer and shorter waves, and the client's windows are not waited for"`
+		Release   string          `json:"release" doc:"Release version, such as 1.4.2, or the name of an operating system patch plan."`
+		Ruleset   bool            `json:"ruleset,omitempty" doc:"Whether release names a managed rules release. Use built-in for the rules embedded in the node binary."`
+		Emergency bool            `json:"emergency,omitempty" doc:"Use fewer and shorter waves, and ignore the customer's maintenance windows."`
 	}
-	// RolloutStart starts a rollout.
+	// RolloutStart is the request to start a rollout.
 	RolloutStart struct {
 		RolloutRequest
-		Plan      string `json:"plan,omitempty" doc:"id of the plan that was looked at; refused if another would come of it now"`
-		Supersede bool   `json:"supersede,omitempty" doc:"end the group's other rollouts; else this one waits for them"`
-		Despite   bool   `json:"ignore_findings,omitempty" doc:"although critical findings of the release are open; needs a reason"`
+		Plan           string `json:"plan,omitempty" doc:"ID of a reviewed plan. The request is rejected if the plan has changed since."`
+		Supersede      bool   `json:"supersede,omitempty" doc:"Supersede the group's other rollouts instead of waiting for them."`
+		IgnoreFindings bool   `json:"ignore_findings,omitempty" doc:"Proceed although the release has open critical findings. Requires a reason."`
 	}
-	// NodeUpgrade has nodes take a release, for the client who runs them.
+	// NodeUpgrade is a customer's request to upgrade self-managed nodes.
 	NodeUpgrade struct {
-		Nodes       []fleet.NodeID `json:"nodes" minItems:"1" maxItems:"1000"`
-		Release     string         `json:"release,omitempty" doc:"version, such as 1.4.2; default the newest"`
-		Ruleset     bool           `json:"ruleset,omitempty" doc:"the release is of the managed rules, and nodes are all of their group"`
-		AllowOutage bool           `json:"allow_outage,omitempty" doc:"also a node that is the only one of its region"`
-		Supersede   bool           `json:"supersede,omitempty" doc:"end the upgrade that goes on; else this one waits for it"`
-		Despite     bool           `json:"ignore_findings,omitempty" doc:"although critical findings of the release are open; needs a reason"`
+		// Nodes is the list of nodes to upgrade.
+		Nodes          []fleet.NodeID `json:"nodes" minItems:"1" maxItems:"1000"`
+		Release        string         `json:"release,omitempty" doc:"Release version, such as 1.4.2. Defaults to the latest."`
+		Ruleset        bool           `json:"ruleset,omitempty" doc:"Whether release names a managed rules release. If so, nodes must list the entire group."`
+		AllowOutage    bool           `json:"allow_outage,omitempty" doc:"Upgrade a node even if it is the only node in its region."`
+		Supersede      bool           `json:"supersede,omitempty" doc:"Supersede the upgrade in progress instead of waiting for it."`
+		IgnoreFindings bool           `json:"ignore_findings,omitempty" doc:"Proceed although the release has open critical findings. Requires a reason."`
 	}
-	// ReleaseFindingAdd records a vulnerability of a release.
+	// ReleaseFindingAdd is the request to record a vulnerability in a release.
 	ReleaseFindingAdd struct {
-		Release  string                `json:"release" doc:"version, such as 1.4.2"`
-		Name     string                `json:"name" doc:"what it is known by" example:"cve-2027-1234"`
+		Release string `json:"release" doc:"Release version, such as 1.4.2."`
+		Name    string `json:"name" doc:"Identifier of the vulnerability." example:"cve-2027-1234"`
+		// Severity is the severity of the vulnerability.
 		Severity fleet.FindingSeverity `json:"severity" enum:"critical,high,medium,low"`
-		Note     string                `json:"note,omitempty"`
+		// Note is a free-text description.
+		Note string `json:"note,omitempty"`
 	}
-	// RolloutPlan is what a rollout would do.
+	// RolloutPlan is the preview of a rollout.
 	RolloutPlan struct {
-		ID       string              `json:"id"`
-		Group    fleet.GroupName     `json:"group"`
-		Release  fleet.ListedRelease `json:"release"`
-		Waves    []fleet.WaveSpec    `json:"waves"`
-		Turns    []RolloutTurn       `json:"node_updates"`
-		Left     []LeftNode          `json:"left,omitempty" doc:"nodes that do not get the release"`
-		Blockers []string            `json:"blockers,omitempty" doc:"why it cannot start"`
-		Waits    string              `json:"waiting_for,omitempty" doc:"what it would wait for now"`
-		Back     string              `json:"rollback,omitempty" doc:"what a rollback goes to"`
-		Expected int                 `json:"expected_seconds" doc:"how long it takes if nothing holds it"`
+		// ID is the plan ID. Pass it when starting the rollout to guard against changes.
+		ID string `json:"id"`
+		// Group is the target node group.
+		Group fleet.GroupName `json:"group"`
+		// Release is the release to deploy.
+		Release fleet.ListedRelease `json:"release"`
+		// Waves is the list of waves, in order.
+		Waves []fleet.WaveSpec `json:"waves"`
+		// Updates is the list of planned node updates.
+		Updates         []RolloutNodeUpdate `json:"node_updates"`
+		Skipped         []SkippedNode       `json:"left,omitempty" doc:"Nodes that will not receive the release."`
+		Blockers        []string            `json:"blockers,omitempty" doc:"Reasons why the rollout cannot start."`
+		WaitingFor      string              `json:"waiting_for,omitempty" doc:"Condition that the rollout would currently wait for."`
+		RollbackTo      string              `json:"rollback,omitempty" doc:"Version that a rollback would restore."`
+		ExpectedSeconds int                 `json:"expected_seconds" doc:"Expected duration in seconds, excluding holds."`
 	}
-	// LeftNode is a node that does not get a release.
-	LeftNode struct {
-		Node   fleet.NodeID `json:"node"`
-		Reason string       `json:"reason"`
+	// SkippedNode is a node that a rollout excludes.
+	SkippedNode struct {
+		// Node is the node ID.
+		Node fleet.NodeID `json:"node"`
+		// Reason is why the node is excluded.
+		Reason string `json:"reason"`
 	}
-	// RolloutTurn is a node's part in a rollout.
-	RolloutTurn struct {
+	// RolloutNodeUpdate is the planned update of a node.
+	RolloutNodeUpdate struct {
 		fleet.NodeUpdate
+		// Region is the node's region.
 		Region fleet.RegionName `json:"region,omitempty"`
 	}
-	// Rollout is a rollout and its nodes' regions.
+	// Rollout is a rollout with the regions of its nodes.
 	Rollout struct {
 		fleet.NodeRollout
-		Regions map[fleet.NodeID]fleet.RegionName `json:"regions"`
-		Waits   string                            `json:"waiting_for,omitempty" doc:"what it waits for before more nodes switch"`
+		// Regions is the region of each node, by node ID.
+		Regions    map[fleet.NodeID]fleet.RegionName `json:"regions"`
+		WaitingFor string                            `json:"waiting_for,omitempty" doc:"Condition that must be met before more nodes are updated."`
 	}
-	// RolloutAct is what people ask of a rollout.
-	RolloutAct struct {
-		Act   string     `json:"action" enum:"pause,resume,promote,abort,retry,rollback,throttle"`
-		Pace  fleet.Pace `json:"pace,omitzero" doc:"slow: fewer nodes at one time, or a longer bake"`
-		Waves int        `json:"waves,omitempty" minimum:"0" maximum:"100" doc:"promote: how many waves, with the canary, need no verdict; 0 is the one that goes on"`
+	// RolloutAction is the request to control a running rollout.
+	RolloutAction struct {
+		// Action is the action to perform.
+		Action string     `json:"action" enum:"pause,resume,promote,abort,retry,rollback,throttle"`
+		Pace   fleet.Pace `json:"pace,omitzero" doc:"For slow: lower concurrency or a longer bake time."`
+		Waves  int        `json:"waves,omitempty" minimum:"0" maximum:"100" doc:"For promote: number of waves, including the canary, that skip gate evaluation. Zero means the current wave."`
 	}
-	// ReleasePromote opens a release to the next ring.
+	// ReleasePromote is the request to promote a release to the next ring.
 	ReleasePromote struct {
-		Despite bool `json:"ignore_findings,omitempty" doc:"although critical findings of the release are open; needs a reason"`
+		IgnoreFindings bool `json:"ignore_findings,omitempty" doc:"Proceed although the release has open critical findings. Requires a reason."`
 	}
-	// FreezeCreate holds rollouts.
+	// FreezeCreate is the request to freeze rollouts.
 	FreezeCreate struct {
-		Group   fleet.GroupName `json:"group,omitempty" doc:"empty: of all groups"`
-		Except  string          `json:"except,omitempty" doc:"the one release that may go on: a pin"`
-		Only    string          `json:"only,omitempty" doc:"the one release that is held"`
-		Expires time.Time       `json:"expires"`
+		Group  fleet.GroupName `json:"group,omitempty" doc:"Node group to freeze. Omit for all groups."`
+		Except string          `json:"except,omitempty" doc:"The only release that may still roll out (a pin)."`
+		Only   string          `json:"only,omitempty" doc:"The only release to freeze."`
+		// Expires is the time at which the freeze ends.
+		Expires time.Time `json:"expires"`
 	}
 )
 
-// Overdue reports whether the node's owner should have updated something already.
+// Overdue reports whether an update or patch of the node is overdue.
 func (n NodeView) Overdue() bool {
 	return n.Update != nil && n.Update.Overdue != "" || n.Patching != nil && len(n.Patching.Overdue) > 0
 }

@@ -7,37 +7,42 @@ import (
 )
 
 type (
-	// OriginCertSet gives nodes a certificate to show to one of a host's origins.
+	// OriginCertSet is the request to set the client certificate that nodes present to an origin.
 	OriginCertSet struct {
-		Origin      string `json:"origin" minLength:"1" maxLength:"2048" doc:"URL of the origin, as the host has it" example:"https://203.0.113.10"`
-		Certificate string `json:"certificate" minLength:"1" maxLength:"16384" doc:"certificate and those of the authorities between it and the root, PEM, leaf first"`
-		Key         string `json:"key" minLength:"1" maxLength:"8192" writeOnly:"true" doc:"its private key, PEM, not encrypted; it is sealed before it is stored, and never answered"`
+		Origin      string `json:"origin" minLength:"1" maxLength:"2048" doc:"Origin URL, exactly as configured on the host." example:"https://203.0.113.10"`
+		Certificate string `json:"certificate" minLength:"1" maxLength:"16384" doc:"PEM certificate chain, leaf first."`
+		Key         string `json:"key" minLength:"1" maxLength:"8192" writeOnly:"true" doc:"Unencrypted PEM private key. It is stored encrypted and never returned."`
 	}
-	// OriginView is one origin of a host.
+	// OriginView is an origin of a host and its health.
 	OriginView struct {
 		fleet.Origin
-		// Certificate is what nodes show to it; none if they show nothing.
+		// Certificate is the client certificate that nodes present to the origin, if any.
 		Certificate *fleet.OriginCert `json:"client_certificate,omitempty"`
-		// Out says which nodes pass over it, or over one of the instances of its service, and why.
-		Out []OriginOutage `json:"out,omitempty"`
+		// Outages is the list of nodes that consider the origin, or an instance of its service, unhealthy.
+		Outages []OriginOutage `json:"out,omitempty"`
 	}
-	// OriginOutage is an origin that a node passes over.
+	// OriginOutage is an origin server that a node has taken out of rotation.
 	OriginOutage struct {
+		// Node is the ID of the reporting node.
 		Node   fleet.NodeID `json:"node"`
-		Server string       `json:"server" doc:"host:port as the node dials it"`
-		Reason string       `json:"reason" doc:"as in edgefleet_proxy_origin_errors_total, or 'health check: ' and why"`
-		Since  time.Time    `json:"since"`
+		Server string       `json:"server" doc:"Address (host:port) that the node dials."`
+		Reason string       `json:"reason" doc:"A reason from edgefleet_proxy_origin_errors_total, or 'health check: ' followed by the error."`
+		// Since is the start of the outage.
+		Since time.Time `json:"since"`
 	}
-	// OriginViews are the origins of a host.
+	// OriginViews lists the origins of a host.
 	OriginViews struct {
-		Host    fleet.HostName `json:"host"`
-		Origins []OriginView   `json:"origins"`
-		// Nodes are those that may serve the host and were heard of just now: what is not out there is up.
+		// Host is the hostname.
+		Host fleet.HostName `json:"host"`
+		// Origins is the list of origins.
+		Origins []OriginView `json:"origins"`
+		// Nodes is the list of recently reporting nodes that may serve the host. An origin is healthy on each of them
+		// that lists no outage.
 		Nodes []fleet.NodeID `json:"nodes"`
 	}
 )
 
-// OriginCertDelete names the origin that no certificate is shown to any more.
+// OriginCertDelete is the request to remove an origin's client certificate.
 type OriginCertDelete struct {
-	Origin string `json:"origin" minLength:"1" maxLength:"2048" doc:"URL of the origin, as the host has it"`
+	Origin string `json:"origin" minLength:"1" maxLength:"2048" doc:"Origin URL, exactly as configured on the host."`
 }

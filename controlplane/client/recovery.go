@@ -12,61 +12,62 @@ import (
 )
 
 type (
-	// IncarnationStart begins a new incarnation.
+	// IncarnationStart is the request to start a new cluster incarnation.
 	IncarnationStart struct {
-		Statement fleet.SignedIncarnation `json:"statement" doc:"signed by the recovery key"`
+		Statement fleet.SignedIncarnation `json:"statement" doc:"Incarnation statement signed by the recovery key."`
 	}
-	// DrillCreate begins a drill.
+	// DrillCreate is the request to start a disaster recovery drill.
 	DrillCreate struct {
-		Kind   fleet.DrillKind `json:"kind" doc:"leader-loss, region-loss or restore"`
-		Target string          `json:"target,omitempty" maxLength:"1024" doc:"what will be lost: a member, or the members of a region with a comma between"`
-		// LoseMajority declares that the loss of the quorum is what is rehearsed; else such a drill is refused.
-		LoseMajority bool `json:"lose_majority,omitempty" doc:"the point of the drill is that no majority remains; without it such a drill is refused"`
+		Kind         fleet.DrillKind `json:"kind" doc:"Drill type: leader-loss, region-loss or restore."`
+		Target       string          `json:"target,omitempty" maxLength:"1024" doc:"Comma-separated IDs of the members to stop."`
+		LoseMajority bool            `json:"lose_majority,omitempty" doc:"Allow a drill that loses quorum. Such a drill is rejected otherwise."`
 	}
-	// MemberCrash kills a member for a drill.
+	// MemberCrash is the request to kill a member during a drill.
 	MemberCrash struct {
-		Drill string `json:"drill" maxLength:"63" doc:"the drill, which must run and name the member"`
-		Check bool   `json:"check,omitempty" doc:"only say whether the member would be killed"`
+		Drill string `json:"drill" maxLength:"63" doc:"ID of a running drill that targets the member."`
+		Check bool   `json:"check,omitempty" doc:"Validate the request without killing the member."`
 	}
-	// DrillUpdate writes a marker, or the result; held against the write before, it is refused if that one was lost.
+	// DrillUpdate is the request to write a drill's marker or result. It is conditional on the previous write, so it
+	// fails if that write was lost.
 	DrillUpdate struct {
+		// Drill is the updated drill.
 		Drill fleet.Drill `json:"drill"`
 	}
 )
 
-// Download writes the answer of a GET to w as it arrives, without a limit of time or size.
+// Download streams the response of a GET request to w, with no time or size limit.
 func (c *Client) Download(ctx context.Context, path string, w io.Writer) error {
 	return c.Fetch(ctx, path, nil, w)
 }
 
-// Fetch is Download with a query.
+// Fetch is like Download but takes query parameters.
 func (c *Client) Fetch(ctx context.Context, path string, query url.Values, w io.Writer) error {
 	res, err := c.send(ctx, c.stream, newRequest(http.MethodGet, path, query, nil, nil))
 	if err != nil {
 		return err
 	}
-	defer func() { _ = res.Body.Close() }() // it was read to its end, or is given up
+	defer func() { _ = res.Body.Close() }() // the body is fully read or abandoned
 	if res.StatusCode >= 300 {
-		_, err := read(res)
+		_, err := readResponse(res)
 		return err
 	}
 	if _, err := io.Copy(w, res.Body); err != nil {
-		return fmt.Errorf("%w: the answer broke off: %w", fleet.ErrUnavailable, err)
+		return fmt.Errorf("%w: response truncated: %w", fleet.ErrUnavailable, err)
 	}
 	return nil
 }
 
-// Upload sends the bytes of body, of the given size, and decodes the answer into out. It goes to the first address that
-// can be connected to, and is never repeated.
+// Upload posts size bytes from body and decodes the response into out. It uses the first address that accepts a
+// connection and never retries.
 func (c *Client) Upload(ctx context.Context, path string, header map[string]string, body io.ReadSeeker, size int64, out any) ([]byte, error) {
 	var last error
 	for i, addr := range c.addrs {
 		if _, err := body.Seek(0, io.SeekStart); err != nil {
-			return nil, fmt.Errorf("read what to upload: %w", err)
+			return nil, fmt.Errorf("rewind upload: %w", err)
 		}
 		req, err := http.NewRequestWithContext(ctx, http.MethodPost, addr+path, io.NopCloser(body))
 		if err != nil {
-			return nil, fmt.Errorf("make request: %w", err)
+			return nil, fmt.Errorf("create request: %w", err)
 		}
 		req.ContentLength = size
 		req.Header.Set("Authorization", "Bearer "+c.token)
@@ -78,16 +79,16 @@ func (c *Client) Upload(ctx context.Context, path string, header map[string]stri
 		}
 		res, err := c.stream.Do(req)
 		if err == nil {
-			defer func() { _ = res.Body.Close() }() // it was read to its end, or is given up
-			raw, err := read(res)
+			defer func() { _ = res.Body.Close() }() // the body is fully read or abandoned
+			raw, err := readResponse(res)
 			if err != nil || out == nil {
 				return raw, err
 			}
 			return raw, json.Unmarshal(raw, out)
 		}
 		if last = err; ctx.Err() != nil || !notSent(err) {
-			return nil, unreachable(ctx, c.addrs[:i+1], last)
+			return nil, unreachableError(ctx, c.addrs[:i+1], last)
 		}
 	}
-	return nil, unreachable(ctx, c.addrs, last)
+	return nil, unreachableError(ctx, c.addrs, last)
 }

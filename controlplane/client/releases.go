@@ -2,9 +2,9 @@ package client
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// ManagedRelease is a release of the managed rules, and who runs it.
+// ManagedRelease is a managed rules release and the node groups that run it.
 type ManagedRelease struct {
 	fleet.ReleaseRecord
-	Groups []fleet.GroupName `json:"groups" doc:"node groups that run it"`
-	Trials []fleet.GroupName `json:"canary_groups,omitempty" doc:"node groups of which some nodes run it"`
+	Groups        []fleet.GroupName `json:"groups" doc:"Node groups that run the release."`
+	PartialGroups []fleet.GroupName `json:"canary_groups,omitempty" doc:"Node groups in which only some nodes run the release."`
 }

@@ -6,38 +6,38 @@ import (
 	"strconv"
 )
 
-// request is one request, whichever member gets it.
+// request is an API request, independent of the member that receives it.
 type request struct {
 	method, path string
 	query        url.Values
 	body         []byte
 	header       http.Header
-	unrepeatable bool
-	// seen, if set, is told what the answer includes.
-	seen func(Freshness)
+	noRetry      bool
+	// onFreshness, if set, receives the freshness of the response.
+	onFreshness func(Freshness)
 }
 
-// Option is something about one request that is not in its path or body.
+// Option customizes a single request.
 type Option func(*request)
 
-// IfMatch changes an object only if it is still as it was read; else the answer is fleet.ErrChanged.
-func IfMatch(read interface{ AtRevision() uint64 }) Option {
-	return header("If-Match", strconv.Quote(strconv.FormatUint(read.AtRevision(), 10)))
+// IfMatch makes a request conditional on the revision of obj. If the object has changed, the error is fleet.ErrChanged.
+func IfMatch(obj interface{ AtRevision() uint64 }) Option {
+	return withHeader("If-Match", strconv.Quote(strconv.FormatUint(obj.AtRevision(), 10)))
 }
 
-// IfMatchAny changes an object whatever it is.
-func IfMatchAny() Option { return header("If-Match", "*") }
+// IfMatchAny updates an object regardless of its revision.
+func IfMatchAny() Option { return withHeader("If-Match", "*") }
 
-// IfNoneMatch makes an object by PUT only if there is none.
-func IfNoneMatch() Option { return header("If-None-Match", "*") }
+// IfNoneMatch makes a PUT succeed only if the object does not exist.
+func IfNoneMatch() Option { return withHeader("If-None-Match", "*") }
 
-// Key is the idempotency key of a change, in place of one that the client makes.
-func Key(key string) Option { return header(headerKey, key) }
+// Key sets the idempotency key of a mutation, overriding the generated key.
+func Key(key string) Option { return withHeader(headerIdempotencyKey, key) }
 
-// Unrepeatable is for a change that the API cannot remember by a key: when its outcome is unknown, it is not sent again.
-func Unrepeatable() Option { return func(r *request) { r.unrepeatable = true } }
+// NoRetry disables retries after an unknown outcome. Use it for operations that do not support idempotency keys.
+func NoRetry() Option { return func(r *request) { r.noRetry = true } }
 
-func header(name, value string) Option {
+func withHeader(name, value string) Option {
 	return func(r *request) { r.header.Set(name, value) }
 }
 

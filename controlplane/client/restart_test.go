@@ -13,9 +13,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// TestAChangeThatAMemberTookBeforeItEndedHasAnUnknownOutcome: the connection breaks after the request arrived, the
-// transport sends it again because of its key, and nobody listens any more. That says nothing of the first time.
-func TestAChangeThatAMemberTookBeforeItEndedHasAnUnknownOutcome(t *testing.T) {
+// The connection breaks after the request arrives. The transport retries because of the idempotency key and fails to
+// dial, which does not prove that the first attempt had no effect.
+func TestMutate_MemberExitsAfterRequest(t *testing.T) {
 	var s *httptest.Server
 	s = httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodGet {
@@ -30,15 +30,15 @@ func TestAChangeThatAMemberTookBeforeItEndedHasAnUnknownOutcome(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := client.Get[struct{}](t.Context(), c, "/v1/any", nil); err != nil { // the connection is kept
+	if _, err := client.Get[struct{}](t.Context(), c, "/v1/any", nil); err != nil { // leaves an idle connection
 		t.Fatal(err)
 	}
 	if _, err := client.Post[struct{}](t.Context(), c, "/v1/any", struct{}{}); !errors.Is(err, fleet.ErrOutcomeUnknown) {
-		t.Errorf("the outcome of the change is not known, but the client says: %v", err)
+		t.Errorf("got %v, want ErrOutcomeUnknown", err)
 	}
 }
 
-func TestAChangeThatWaitsForASecondPersonIsAnsweredAndNotSentAgain(t *testing.T) {
+func TestMutate_PendingApproval(t *testing.T) {
 	var sent atomic.Int64
 	s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		sent.Add(1)
@@ -51,8 +51,8 @@ func TestAChangeThatWaitsForASecondPersonIsAnsweredAndNotSentAgain(t *testing.T)
 		t.Fatal(err)
 	}
 	err = c.Do(t.Context(), http.MethodDelete, "/v1/any", nil, nil, nil)
-	var held *client.Held
-	if !errors.As(err, &held) || held.ID != "ap-1" || errors.Is(err, fleet.ErrOutcomeUnknown) || sent.Load() != 1 {
+	var pending *client.PendingApprovalError
+	if !errors.As(err, &pending) || pending.ID != "ap-1" || errors.Is(err, fleet.ErrOutcomeUnknown) || sent.Load() != 1 {
 		t.Errorf("%v after %d requests", err, sent.Load())
 	}
 }

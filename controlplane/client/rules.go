@@ -12,152 +12,186 @@ import (
 )
 
 type (
-	// RuleView is a rule and how it stands.
+	// RuleView is a rule and its status.
 	RuleView struct {
 		fleet.Rule
-		Expired bool `json:"expired,omitempty" doc:"it is not applied any more"`
-		// Change says where the rule as it is stands, while not every node runs it.
+		Expired bool `json:"expired,omitempty" doc:"Whether the rule has expired and is no longer applied."`
+		// Change is the rollout status of the rule's latest change, until every node has applied it.
 		Change *fleet.ChangeStatus `json:"change,omitempty"`
 	}
-	// RuleUpdate replaces what a rule says.
+	// RuleUpdate is the request to replace a rule's definition.
 	RuleUpdate struct {
+		// Spec is the new rule definition.
 		Spec fleet.RuleSpec `json:"spec"`
 	}
-	// RuleExplain asks how a request is judged.
+	// RuleExplain is the request to explain how a sample request would be inspected.
 	RuleExplain struct {
+		// Request is the sample request.
 		Request sample.Request `json:"request"`
-		Source  rules.Source   `json:"source,omitempty" enum:",allow,deny,gray" doc:"IP list that the client would be on, whatever its address"`
-		Client  string         `json:"client,omitempty" maxLength:"64" doc:"address of the client: the tenant's IP lists say which one it is on"`
-		Place   iplist.Place   `json:"location,omitzero" doc:"where the address is, if the lists name countries and the like"`
-		Limited bool           `json:"limited,omitempty" doc:"the client has used up the rate limits that the request is counted by"`
+		Source  rules.Source   `json:"source,omitempty" enum:",allow,deny,gray" doc:"IP list to assume for the client, regardless of its address."`
+		Client  string         `json:"client,omitempty" maxLength:"64" doc:"Client IP address to look up in the tenant's IP lists."`
+		Place   iplist.Place   `json:"location,omitzero" doc:"Location of the client, for IP list entries such as countries."`
+		Limited bool           `json:"limited,omitempty" doc:"Assume that the client has exceeded the rate limits that apply to the request."`
 	}
-	// RuleExplanation is how a node judges the request.
+	// RuleExplanation describes how a node would inspect a request.
 	RuleExplanation struct {
+		// Host is the host that would serve the request.
 		Host fleet.HostName `json:"host"`
 		rules.Explanation
-		// Masks are the points whose values do not leave the node.
+		// Masks is the list of points whose values are masked.
 		Masks []string `json:"masks"`
-		// Managed is what the managed rules say, Found what they find, also below the threshold. Without them Note says why, and
-		// the rest is how the request is judged where they find nothing.
+		// Managed is the verdict of the managed rules.
 		Managed *sample.ManagedVerdict `json:"managed,omitempty"`
-		Found   []fleet.Event          `json:"found,omitempty"`
-		Note    string                 `json:"note,omitempty"`
+		// Found is the list of managed rule detections, including those below the threshold.
+		Found []fleet.Event `json:"found,omitempty"`
+		// Note is the reason why the managed rules were not evaluated. The explanation then assumes that they detect
+		// nothing.
+		Note string `json:"note,omitempty"`
 	}
 
-	// RuleEntry is one rule of a file.
+	// RuleEntry is a rule in an import or export file.
 	RuleEntry struct {
+		// ID is the rule ID.
 		ID             fleet.RuleID `json:"id" yaml:"id"`
 		fleet.RuleSpec `yaml:",inline"`
 	}
-	// RuleImport writes many rules, all or none.
+	// RuleImport is the request to write many rules atomically.
 	RuleImport struct {
-		Rules []RuleEntry `json:"rules" maxItems:"2000"`
-		// Prune deletes the rules that are not among them.
-		Prune  bool `json:"prune,omitempty" doc:"delete the tenant's other rules"`
-		DryRun bool `json:"dry_run,omitempty" doc:"say what would change, and change nothing"`
+		// Rules is the list of rules to create or replace.
+		Rules  []RuleEntry `json:"rules" maxItems:"2000"`
+		Prune  bool        `json:"prune,omitempty" doc:"Delete the tenant's rules that are not in the import."`
+		DryRun bool        `json:"dry_run,omitempty" doc:"Report the changes without applying them."`
 	}
-	// RuleImported is what an import changes, or would.
-	RuleImported struct {
-		DryRun    bool           `json:"dry_run,omitempty"`
-		Added     []fleet.RuleID `json:"added"`
-		Changed   []fleet.RuleID `json:"changed"`
-		Deleted   []fleet.RuleID `json:"deleted"`
-		Unchanged int            `json:"unchanged"`
+	// RuleImportResult lists the changes of an import.
+	RuleImportResult struct {
+		// DryRun reports whether the changes were only previewed.
+		DryRun bool `json:"dry_run,omitempty"`
+		// Added is the list of created rules.
+		Added []fleet.RuleID `json:"added"`
+		// Changed is the list of updated rules.
+		Changed []fleet.RuleID `json:"changed"`
+		// Deleted is the list of deleted rules.
+		Deleted []fleet.RuleID `json:"deleted"`
+		// Unchanged is the number of rules that were already up to date.
+		Unchanged int `json:"unchanged"`
 	}
 
-	// MaskTest asks what is masked of a request.
+	// MaskTest is the request to preview the masking of a sample request.
 	MaskTest struct {
-		Request sample.Request `json:"request"`
-		// Spec is a mask that is tried beside those that there are.
-		Spec *fleet.RuleSpec `json:"spec,omitempty" doc:"a rule of kind sensitive_data that is tried beside the tenant's own"`
+		// Request is the sample request.
+		Request sample.Request  `json:"request"`
+		Spec    *fleet.RuleSpec `json:"spec,omitempty" doc:"A sensitive_data rule to apply in addition to the tenant's rules."`
 	}
-	// MaskTested is a request before and after masking, and what an event of it would say.
-	MaskTested struct {
-		// Values are all that was read in the request.
+	// MaskTestResult shows a request before and after masking.
+	MaskTestResult struct {
+		// Values is the list of all values parsed from the request.
 		Values []mask.Sample `json:"values"`
-		Method string        `json:"method"`
-		Path   string        `json:"path"`
-		// MaskedPoints are those whose values are hidden.
+		// Method is the HTTP method as an event would report it.
+		Method string `json:"method"`
+		// Path is the path as an event would report it.
+		Path string `json:"path"`
+		// MaskedPoints is the list of points whose values are masked.
 		MaskedPoints []string `json:"masked_points"`
 	}
 
-	// MaskCoverage is what of an application's endpoints is not masked and looks as if it should be.
+	// MaskCoverage lists the parameters that look sensitive but are not masked.
 	MaskCoverage struct {
+		// Gaps is the list of unmasked parameters that look sensitive.
 		Gaps []mask.Gap `json:"gaps"`
-		// Endpoints are known from Requests since Since, each by three clients at least.
-		Endpoints int       `json:"endpoints"`
-		Requests  uint64    `json:"requests"`
-		Since     time.Time `json:"since,omitzero"`
+		// Endpoints is the number of known endpoints. An endpoint is known after at least three clients have used it.
+		Endpoints int `json:"endpoints"`
+		// Requests is the number of requests observed.
+		Requests uint64 `json:"requests"`
+		// Since is the start of the observation period.
+		Since time.Time `json:"since,omitzero"`
 	}
-	// EndpointList is what nodes counted of a host.
+	// EndpointList is the endpoint usage that nodes observed for a host.
 	EndpointList struct {
-		Items []fleet.EndpointUsage `json:"items" doc:"the most used first"`
-		Since time.Time             `json:"since"`
+		Items []fleet.EndpointUsage `json:"items" doc:"Endpoints, most used first."`
+		// Since is the start of the observation period.
+		Since time.Time `json:"since"`
 	}
 
-	// RulesetVersion is one change of a tenant's rules.
+	// RulesetVersion is a change to a tenant's rules.
 	RulesetVersion struct {
-		// Version names the rules after the change; it is the number of its entry in the audit log.
-		Version uint64         `json:"version"`
-		Time    time.Time      `json:"time"`
-		By      string         `json:"by"`
-		Reason  string         `json:"reason,omitempty"`
-		Added   []fleet.RuleID `json:"added,omitempty"`
+		// Version is the ruleset version after the change. It equals the sequence number of the audit entry.
+		Version uint64 `json:"version"`
+		// Time is the time of the change.
+		Time time.Time `json:"time"`
+		// By is the actor who made the change.
+		By string `json:"by"`
+		// Reason is the reason given for the change.
+		Reason string `json:"reason,omitempty"`
+		// Added is the list of created rules.
+		Added []fleet.RuleID `json:"added,omitempty"`
+		// Changed is the list of updated rules.
 		Changed []fleet.RuleID `json:"changed,omitempty"`
+		// Deleted is the list of deleted rules.
 		Deleted []fleet.RuleID `json:"deleted,omitempty"`
 	}
-	// RulesetSnapshot are a tenant's rules as they were after a change.
+	// RulesetSnapshot is a tenant's rules at a past version.
 	RulesetSnapshot struct {
-		Version uint64      `json:"version"`
-		Rules   []RuleEntry `json:"rules"`
+		// Version is the ruleset version.
+		Version uint64 `json:"version"`
+		// Rules is the list of rules at that version.
+		Rules []RuleEntry `json:"rules"`
 	}
 
-	// RuleSuggestions are rules that somebody may want.
+	// RuleSuggestions lists rules suggested from recent traffic.
 	RuleSuggestions struct {
-		Items []advice.Suggestion `json:"items" doc:"the most useful first"`
-		Days  int                 `json:"days"`
-		// Events is from how many they are made; with Partial there are more, and these are the newest.
-		Events  int  `json:"events"`
+		Items []advice.Suggestion `json:"items" doc:"Suggestions, most useful first."`
+		// Days is the length of the analyzed period in days.
+		Days int `json:"days"`
+		// Events is the number of events analyzed.
+		Events int `json:"events"`
+		// Partial reports whether only the newest events were analyzed.
 		Partial bool `json:"partial,omitempty"`
-		// Since is from when on the use of endpoints is known.
+		// Since is the start of the available endpoint usage data.
 		Since time.Time `json:"since,omitzero"`
 	}
 
-	// DataManifest is all that leaves a node for a tenant.
+	// DataManifest lists all data that leaves the nodes for a tenant.
 	DataManifest struct {
-		Tenant  fleet.TenantID `json:"tenant"`
-		Classes []DataClass    `json:"classes"`
+		// Tenant is the tenant ID.
+		Tenant fleet.TenantID `json:"tenant"`
+		// Classes is the list of data classes.
+		Classes []DataClass `json:"classes"`
 	}
-	// DataClass is one kind of message, and how much of it there is for the tenant.
+	// DataClass is a type of message and its volume for the tenant.
 	DataClass struct {
 		fleet.DataClass
 		DataCount
 	}
-	// DataCount counts what the member that answers knows; without a unit, nothing is counted.
+	// DataCount is the volume of a data class, as known to the responding member.
 	DataCount struct {
+		// Count is the volume of the class.
 		Count uint64 `json:"count"`
-		Unit  string `json:"unit,omitempty"`
+		// Unit is the unit of the count. It is omitted if the class is not counted.
+		Unit string `json:"unit,omitempty"`
 	}
 
-	// RuleImpact asks what a rule would have touched.
+	// RuleImpact is the request to estimate the effect of a rule on past hits.
 	RuleImpact struct {
+		// Spec is the rule definition.
 		Spec fleet.RuleSpec `json:"spec"`
 	}
-	// RuleTouched is the share of the last week's hits that a false-positive fix would have taken out.
-	RuleTouched struct {
-		Days    int     `json:"days"`
-		Events  int     `json:"events" doc:"hits that were looked at, with those that events stand for"`
-		Touched int     `json:"matched_hits" doc:"hits that it would have taken out"`
-		Share   float64 `json:"share"`
-		// Partial: there are more events; the newest were looked at.
+	// RuleImpactResult is the share of the last week's hits that a false-positive fix would have suppressed.
+	RuleImpactResult struct {
+		// Days is the length of the analyzed period in days.
+		Days    int `json:"days"`
+		Events  int `json:"events" doc:"Number of hits analyzed, including identical hits aggregated into events."`
+		Touched int `json:"matched_hits" doc:"Number of hits that the rule would have suppressed."`
+		// Share is the fraction of hits that the rule would have suppressed, from 0 to 1.
+		Share float64 `json:"share"`
+		// Partial reports whether only the newest events were analyzed.
 		Partial bool `json:"partial,omitempty"`
-		// Examples are some of them.
+		// Examples is a sample of the affected events.
 		Examples []fleet.EventID `json:"examples,omitempty"`
 	}
 )
 
-// Of is how much there is of the class with a name.
-func (m DataManifest) Of(name string) DataCount {
+// Count returns the volume of the named class.
+func (m DataManifest) Count(name string) DataCount {
 	for _, c := range m.Classes {
 		if c.Name == name {
 			return c.DataCount

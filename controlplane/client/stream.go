@@ -13,40 +13,40 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxEvent bounds one server-sent event; the API's own are below fleet.MaxEventBytes.
+// maxEvent is the maximum size of a server-sent event. The API's events stay below fleet.MaxEventBytes.
 const maxEvent = 1 << 20
 
-// Stream reads server-sent events and gives the data of each to fn, which must not keep it. It ends with the error of
-// fn, with ctx, or with ErrUnavailable when the connection ends; Follow goes on then.
+// Stream reads server-sent events and passes the data of each to fn, which must not retain it. It returns the error
+// from fn or ctx, or fleet.ErrUnavailable when the connection ends. Use Follow to reconnect automatically.
 func (c *Client) Stream(ctx context.Context, path string, query url.Values, fn func(data []byte) error) error {
-	return c.stream1(ctx, newRequest(http.MethodGet, path, query, nil, nil), dataOf(fn))
+	return c.streamOnce(ctx, newRequest(http.MethodGet, path, query, nil, nil), dataOnly(fn))
 }
 
-// sse is one server-sent event. A bare one has no data: it only says from where to go on.
+// sse is a server-sent event. An idOnly event has no data and only sets the resume position.
 type sse struct {
 	id, event string
 	data      []byte
-	bare      bool
+	idOnly    bool
 }
 
-// dataOf is for who does not go on.
-func dataOf(fn func(data []byte) error) func(sse) error {
+// dataOnly adapts fn for callers that do not resume, skipping idOnly events.
+func dataOnly(fn func(data []byte) error) func(sse) error {
 	return func(e sse) error {
-		if e.bare {
+		if e.idOnly {
 			return nil
 		}
 		return fn(e.data)
 	}
 }
 
-func (c *Client) stream1(ctx context.Context, r request, fn func(sse) error) error {
+func (c *Client) streamOnce(ctx context.Context, r request, fn func(sse) error) error {
 	res, err := c.send(ctx, c.stream, r)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = res.Body.Close() }() // nothing more is wanted from it
+	defer func() { _ = res.Body.Close() }() // the rest of the stream is not needed
 	if res.StatusCode >= 300 {
-		_, err := read(res)
+		_, err := readResponse(res)
 		return err
 	}
 	err = readEvents(res.Body, fn)
@@ -61,12 +61,12 @@ func readEvents(r io.Reader, fn func(sse) error) error {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxEvent)
 	var e sse
-	pending, said := false, ""
+	pending, lastID := false, ""
 	for lines.Scan() {
 		line := lines.Bytes()
 		if len(line) == 0 {
-			if pending || e.id != said {
-				e.bare, said = !pending, e.id
+			if pending || e.id != lastID {
+				e.idOnly, lastID = !pending, e.id
 				if err := fn(e); err != nil {
 					return err
 				}
@@ -86,7 +86,7 @@ func readEvents(r io.Reader, fn func(sse) error) error {
 				e.data = append(e.data, '\n')
 			}
 			if e.data = append(e.data, value...); len(e.data) > maxEvent {
-				return fmt.Errorf("%w: an event of more than %d bytes", fleet.ErrTooLarge, maxEvent)
+				return fmt.Errorf("%w: event exceeds %d bytes", fleet.ErrTooLarge, maxEvent)
 			}
 			pending = true
 		}
@@ -95,8 +95,8 @@ func readEvents(r io.Reader, fn func(sse) error) error {
 	case err == nil:
 		return fmt.Errorf("%w: the API ended the stream", fleet.ErrUnavailable)
 	case errors.Is(err, bufio.ErrTooLong):
-		return fmt.Errorf("%w: an event of more than %d bytes", fleet.ErrTooLarge, maxEvent)
+		return fmt.Errorf("%w: event exceeds %d bytes", fleet.ErrTooLarge, maxEvent)
 	default:
-		return fmt.Errorf("%w: the stream broke: %w", fleet.ErrUnavailable, err)
+		return fmt.Errorf("%w: stream interrupted: %w", fleet.ErrUnavailable, err)
 	}
 }

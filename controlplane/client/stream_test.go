@@ -16,7 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestStreamGivesEachEventUntilTheCallerHasEnough(t *testing.T) {
+func TestStream_StopsOnCallbackError(t *testing.T) {
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		for i := range 3 {
 			_, _ = fmt.Fprintf(w, "event: event\ndata: {\"n\":%d}\n\n", i)
@@ -24,20 +24,20 @@ func TestStreamGivesEachEventUntilTheCallerHasEnough(t *testing.T) {
 		}
 		<-r.Context().Done()
 	})
-	enough := errors.New("enough")
+	errStop := errors.New("enough")
 	var got []string
 	err := open(t, s.ca(), closedAddr(t), s.addr()).Stream(t.Context(), "/v1/x", nil, func(data []byte) error {
 		if got = append(got, string(data)); len(got) == 3 {
-			return enough
+			return errStop
 		}
 		return nil
 	})
-	if diff := cmp.Diff([]string{`{"n":0}`, `{"n":1}`, `{"n":2}`}, got); !errors.Is(err, enough) || diff != "" {
+	if diff := cmp.Diff([]string{`{"n":0}`, `{"n":1}`, `{"n":2}`}, got); !errors.Is(err, errStop) || diff != "" {
 		t.Errorf("%v %s", err, diff)
 	}
 }
 
-func TestAStreamEndsWithTheContextAndSaysWhenItBreaks(t *testing.T) {
+func TestStream_Errors(t *testing.T) {
 	silent := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, "data: x\n\n")
 		w.(http.Flusher).Flush()
@@ -46,11 +46,11 @@ func TestAStreamEndsWithTheContextAndSaysWhenItBreaks(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	err := open(t, silent.ca(), silent.addr()).Stream(ctx, "/v1/x", nil, func([]byte) error { cancel(); return nil })
 	if !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v, want the cancellation", err)
+		t.Errorf("got %v, want context.Canceled", err)
 	}
 	for name, h := range map[string]http.HandlerFunc{
-		"the member ends it": answer("data: x\n\n"),
-		"the member dies": func(w http.ResponseWriter, r *http.Request) {
+		"server closes stream": respond("data: x\n\n"),
+		"connection reset": func(w http.ResponseWriter, r *http.Request) {
 			w.(http.Flusher).Flush()
 			hangUp(w, r)
 		},
@@ -69,20 +69,20 @@ func TestAStreamEndsWithTheContextAndSaysWhenItBreaks(t *testing.T) {
 	}
 }
 
-func TestTheEventFormatIsReadAsItIsWritten(t *testing.T) {
+func TestReadEvents(t *testing.T) {
 	for name, test := range map[string]struct {
 		in   string
 		want []string
 		err  error
 	}{
-		"one event":                        {"data: a\n\n", []string{"a"}, fleet.ErrUnavailable},
-		"fields that do not matter":        {": ping\nid: 1\nevent: event\nretry: 5\ndata:a\n\n\n", []string{"a"}, fleet.ErrUnavailable},
-		"data of several lines":            {"data: a\ndata:  b\n\n", []string{"a\n b"}, fleet.ErrUnavailable},
-		"CRLF":                             {"data: a\r\n\r\ndata: b\r\n\r\n", []string{"a", "b"}, fleet.ErrUnavailable},
-		"empty data":                       {"data\n\n", []string{""}, fleet.ErrUnavailable},
-		"an event that breaks off":         {"data: a\n\ndata: b\n", []string{"a"}, fleet.ErrUnavailable},
-		"a line that is too long":          {"data: " + strings.Repeat("x", 2<<20), nil, fleet.ErrTooLarge},
-		"an event of too many short lines": {strings.Repeat("data: "+strings.Repeat("x", 1<<19)+"\n", 3), nil, fleet.ErrTooLarge},
+		"one event":       {"data: a\n\n", []string{"a"}, fleet.ErrUnavailable},
+		"ignored fields":  {": ping\nid: 1\nevent: event\nretry: 5\ndata:a\n\n\n", []string{"a"}, fleet.ErrUnavailable},
+		"multiline data":  {"data: a\ndata:  b\n\n", []string{"a\n b"}, fleet.ErrUnavailable},
+		"CRLF":            {"data: a\r\n\r\ndata: b\r\n\r\n", []string{"a", "b"}, fleet.ErrUnavailable},
+		"empty data":      {"data\n\n", []string{""}, fleet.ErrUnavailable},
+		"truncated event": {"data: a\n\ndata: b\n", []string{"a"}, fleet.ErrUnavailable},
+		"line too long":   {"data: " + strings.Repeat("x", 2<<20), nil, fleet.ErrTooLarge},
+		"event too large": {strings.Repeat("data: "+strings.Repeat("x", 1<<19)+"\n", 3), nil, fleet.ErrTooLarge},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var got []string
@@ -97,7 +97,7 @@ func TestTheEventFormatIsReadAsItIsWritten(t *testing.T) {
 	}
 }
 
-// Whatever a server sends, the decoder ends, and gives no event over the limit.
+// FuzzReadEvents checks that the decoder terminates with an error and never returns more data than it read.
 func FuzzReadEvents(f *testing.F) {
 	for _, seed := range []string{"data: a\n\n", "event: e\ndata: {}\n\n: c\n", "data\r\ndata:\r\n\r\n", "\n\n\ndata: x"} {
 		f.Add([]byte(seed))
@@ -110,7 +110,7 @@ func FuzzReadEvents(f *testing.F) {
 			return nil
 		})
 		if err == nil {
-			t.Error("the stream ended without saying why")
+			t.Error("got nil error at end of stream")
 		}
 	})
 }

@@ -18,32 +18,32 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Freshness is what the answer to a read includes.
+// Freshness describes how current a read response is.
 type Freshness struct {
-	// Index is the log index up to which, at least, the answer includes everything; 0 if the API did not say.
+	// Index is a log index that the response is guaranteed to reflect, or 0 if unknown.
 	Index uint64
-	// Incarnation is the life of the cluster that the index is of; 0 if the API did not say.
+	// Incarnation is the cluster incarnation that Index belongs to, or 0 if unknown.
 	Incarnation uint64
-	// Age is how long ago the member that answered heard from the leader; Aged is false if it did not say: a linearizable
-	// answer has no age, and a member that never heard from a leader knows none.
-	Age  time.Duration
-	Aged bool
+	// Age is the time since the responding member's last contact with the leader. HasAge is false for linearizable
+	// reads and if the member has never had contact with a leader.
+	Age    time.Duration
+	HasAge bool
 }
 
-// Seen tells fn what the answer to a read includes.
-func Seen(fn func(Freshness)) Option { return func(r *request) { r.seen = fn } }
+// OnFreshness calls fn with the freshness of a read response.
+func OnFreshness(fn func(Freshness)) Option { return func(r *request) { r.onFreshness = fn } }
 
-// freshness reads the headers of an answer.
-func freshness(h http.Header) (f Freshness) {
-	f.Index, _ = strconv.ParseUint(h.Get("Edgefleet-Index"), 10, 64) // 0 is not known
+// parseFreshness parses the freshness headers of a response.
+func parseFreshness(h http.Header) (f Freshness) {
+	f.Index, _ = strconv.ParseUint(h.Get("Edgefleet-Index"), 10, 64) // 0 means unknown
 	f.Incarnation, _ = strconv.ParseUint(h.Get("Edgefleet-Incarnation"), 10, 64)
 	ms, err := strconv.ParseInt(h.Get("Edgefleet-Age"), 10, 64)
-	f.Age, f.Aged = time.Duration(ms)*time.Millisecond, err == nil
+	f.Age, f.HasAge = time.Duration(ms)*time.Millisecond, err == nil
 	return f
 }
 
-// stale is query with what the client wants of reads.
-func (c *Client) stale(query url.Values) url.Values {
+// withConsistency adds the client's read consistency parameters to query.
+func (c *Client) withConsistency(query url.Values) url.Values {
 	if !c.reads.Stale {
 		return query
 	}
@@ -58,30 +58,30 @@ func (c *Client) stale(query url.Values) url.Values {
 	return q
 }
 
-// Watching says how Watch waits; the zero value is good.
-type Watching struct {
-	// Wait is how long one request waits at the API; default, and at most, half of the client's timeout.
+// WatchOptions configures Watch. The zero value selects the defaults.
+type WatchOptions struct {
+	// Wait is the duration of each blocking query. The default and maximum is half the client timeout.
 	Wait time.Duration
-	// Pause is the first pause after a request that nobody answered, doubled up to a minute; default 500ms. A tenth of it
-	// is between two answers at least, so that what changes all the time is not asked for all the time.
-	Pause time.Duration
-	// Broken, if set, is told why a request failed, before the next.
-	Broken func(error)
+	// Backoff is the initial delay after a failed request. It doubles up to a minute and defaults to 500ms. Successful
+	// requests are spaced by about a tenth of it, which limits polling of frequently changing objects.
+	Backoff time.Duration
+	// OnError, if set, is called with each error before the retry.
+	OnError func(error)
 }
 
 const (
-	watchPause    = 500 * time.Millisecond
-	maxWatchPause = time.Minute
+	defaultWatchBackoff = 500 * time.Millisecond
+	maxWatchBackoff     = time.Minute
 )
 
-// Watch reads path, gives what it shows to fn, and again whenever it shows something else, until ctx ends or fn returns an
-// error. Members that are away or busy are asked again, in turn; other errors, such as that the object is gone, are
-// returned. What came and went between two answers is not shown. After a restore, when the log of another life of the
-// cluster is read, it begins anew.
-func Watch[T any](ctx context.Context, c *Client, path string, query url.Values, o Watching, fn func(T) error) error {
-	w := &watch{client: *c, path: path, query: query, o: o}
+// Watch calls fn with the object at path, and again whenever it changes, until ctx is done or fn returns an error. It
+// fails over when a member is unavailable or rate-limited, and returns other errors, such as not found. Intermediate
+// states between two responses are not reported. The index is reset when the cluster incarnation changes after a
+// restore.
+func Watch[T any](ctx context.Context, c *Client, path string, query url.Values, o WatchOptions, fn func(T) error) error {
+	w := &watcher{client: *c, path: path, query: query, o: o}
 	w.o.Wait = min(cmp.Or(o.Wait, c.timeout/2), c.timeout/2)
-	w.o.Pause = cmp.Or(o.Pause, watchPause)
+	w.o.Backoff = cmp.Or(o.Backoff, defaultWatchBackoff)
 	for {
 		raw, err := w.next(ctx)
 		if err != nil {
@@ -89,7 +89,7 @@ func Watch[T any](ctx context.Context, c *Client, path string, query url.Values,
 		}
 		var v T
 		if err := json.Unmarshal(raw, &v); err != nil {
-			return fmt.Errorf("decode the answer of GET %s: %w", path, err)
+			return fmt.Errorf("decode response of GET %s: %w", path, err)
 		}
 		if err := fn(v); err != nil {
 			return err
@@ -97,26 +97,26 @@ func Watch[T any](ctx context.Context, c *Client, path string, query url.Values,
 	}
 }
 
-// watch is what was read so far.
-type watch struct {
+// watcher is the state of a Watch call.
+type watcher struct {
 	client Client
 	path   string
 	query  url.Values
-	o      Watching
+	o      WatchOptions
 
 	last  []byte
 	index uint64
-	// incarnation is the life of the cluster that index is of.
+	// incarnation is the cluster incarnation that index belongs to.
 	incarnation uint64
 }
 
-// next waits for an answer that is not the last.
-func (w *watch) next(ctx context.Context) ([]byte, error) {
-	for failed := w.o.Pause; ; {
-		if w.last != nil && !sleep(ctx, jittered(w.between())) {
+// next blocks until the response differs from the previous response.
+func (w *watcher) next(ctx context.Context) ([]byte, error) {
+	for backoff := w.o.Backoff; ; {
+		if w.last != nil && !sleep(ctx, jittered(w.interval())) {
 			return nil, ctx.Err()
 		}
-		raw, err := w.ask(ctx)
+		raw, err := w.poll(ctx)
 		switch {
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
@@ -124,42 +124,42 @@ func (w *watch) next(ctx context.Context) ([]byte, error) {
 			w.last = raw
 			return raw, nil
 		case err == nil:
-			failed = w.o.Pause
+			backoff = w.o.Backoff
 			continue
 		case !errors.Is(err, fleet.ErrUnavailable) && !errors.Is(err, fleet.ErrTimeout) && !errors.Is(err, fleet.ErrRateLimited):
 			return nil, err
 		}
-		if w.o.Broken != nil {
-			w.o.Broken(err)
+		if w.o.OnError != nil {
+			w.o.OnError(err)
 		}
 		w.client.addrs = slices.Concat(w.client.addrs[1:], w.client.addrs[:1])
-		if !sleep(ctx, jittered(failed)) {
+		if !sleep(ctx, jittered(backoff)) {
 			return nil, ctx.Err()
 		}
-		failed = min(2*failed, maxWatchPause)
+		backoff = min(2*backoff, maxWatchBackoff)
 	}
 }
 
-// between is the pause between two answers: longer where the API says no index, and so does not wait.
-func (w *watch) between() time.Duration {
+// interval returns the delay between requests. It is longer if the API returns no index and so does not block.
+func (w *watcher) interval() time.Duration {
 	if w.index == 0 {
-		return w.o.Pause
+		return w.o.Backoff
 	}
-	return w.o.Pause / 10
+	return w.o.Backoff / 10
 }
 
-// ask sends one request, and remembers up to where its answer goes.
-func (w *watch) ask(ctx context.Context) ([]byte, error) {
+// poll sends a blocking query and records the index of the response.
+func (w *watcher) poll(ctx context.Context) ([]byte, error) {
 	q := url.Values{}
 	maps.Copy(q, w.query)
 	q.Set("index", strconv.FormatUint(w.index, 10))
 	q.Set("wait", w.o.Wait.String())
 	var f Freshness
-	raw, err := w.client.Raw(ctx, http.MethodGet, w.path, q, nil, Seen(func(now Freshness) { f = now }))
+	raw, err := w.client.Raw(ctx, http.MethodGet, w.path, q, nil, OnFreshness(func(now Freshness) { f = now }))
 	if err != nil {
 		return nil, err
 	}
-	// An index is of one life of the cluster, and in it only grows: another one says nothing about what was seen.
+	// Indexes only grow, and are comparable only within an incarnation. Otherwise start over.
 	if f.Index < w.index || w.incarnation != 0 && f.Incarnation != w.incarnation {
 		f.Index = 0
 	}
@@ -167,12 +167,12 @@ func (w *watch) ask(ctx context.Context) ([]byte, error) {
 	return raw, nil
 }
 
-// jittered is d, spread over half of it to one and a half, so that those that failed together do not come back together.
+// jittered returns a random duration between 0.5d and 1.5d, to spread out retries.
 func jittered(d time.Duration) time.Duration {
 	return d/2 + rand.N(d+1)
 }
 
-// sleep waits, unless ctx ends before.
+// sleep waits for d and returns false if ctx is done first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()

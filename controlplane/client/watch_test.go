@@ -16,27 +16,27 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// said is one answer to a read that waits.
-type said struct {
+// reply is a scripted response to a blocking query.
+type reply struct {
 	status             int
 	index, incarnation uint64
 	body               string
 }
 
-// talk answers one after the other, and notes the index that each request waits at; then the object is gone.
-type talk struct {
+// script serves its responses in order, then 404. It records the index of each request.
+type script struct {
 	mu      sync.Mutex
-	answers []said
-	asked   []string
+	replies []reply
+	indexes []string
 }
 
-func (k *talk) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (k *script) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.asked = append(k.asked, r.URL.Query().Get("index"))
-	a := said{status: http.StatusNotFound, body: `{"status":404,"kind":"not_found","detail":"gone"}`}
-	if len(k.answers) > 0 {
-		a, k.answers = k.answers[0], k.answers[1:]
+	k.indexes = append(k.indexes, r.URL.Query().Get("index"))
+	a := reply{status: http.StatusNotFound, body: `{"status":404,"kind":"not_found","detail":"gone"}`}
+	if len(k.replies) > 0 {
+		a, k.replies = k.replies[0], k.replies[1:]
 	}
 	if a.index > 0 {
 		w.Header().Set("Edgefleet-Index", strconv.FormatUint(a.index, 10))
@@ -55,32 +55,32 @@ func openWith(t *testing.T, o client.Options) *client.Client {
 	return c
 }
 
-// watching is short, so that tests are.
-var watching = client.Watching{Wait: time.Second, Pause: time.Millisecond}
+// fastWatch keeps the tests fast.
+var fastWatch = client.WatchOptions{Wait: time.Second, Backoff: time.Millisecond}
 
-func TestWatchGoesOnFromTheIndexOfEachAnswer(t *testing.T) {
+func TestWatch_TracksIndex(t *testing.T) {
 	const busy = `{"status":503,"kind":"unavailable","detail":"no leader"}`
 	for name, tt := range map[string]struct {
-		answers []said
-		asked   []string
-		shown   []string
-		broken  int
+		replies  []reply
+		indexes  []string
+		shown    []string
+		failures int
 	}{
-		"what changes is shown":                        {[]said{{200, 5, 1, `1`}, {200, 9, 1, `2`}}, []string{"0", "5", "9"}, []string{"1", "2"}, 0},
-		"what does not is not":                         {[]said{{200, 5, 1, `1`}, {200, 7, 1, `1`}, {200, 9, 1, `2`}}, []string{"0", "5", "7", "9"}, []string{"1", "2"}, 0},
-		"a lower index begins anew":                    {[]said{{200, 50, 1, `1`}, {200, 9, 1, `1`}, {200, 10, 1, `2`}}, []string{"0", "50", "0", "10"}, []string{"1", "2"}, 0},
-		"another life of the cluster too":              {[]said{{200, 50, 1, `1`}, {200, 60, 2, `2`}, {200, 61, 2, `3`}}, []string{"0", "50", "0", "61"}, []string{"1", "2", "3"}, 0},
-		"an API that says no index is asked from 0 on": {[]said{{200, 0, 0, `1`}, {200, 0, 0, `2`}}, []string{"0", "0", "0"}, []string{"1", "2"}, 0},
-		"a failure keeps the index":                    {[]said{{200, 5, 1, `1`}, {503, 0, 0, busy}, {503, 0, 0, busy}, {200, 6, 1, `2`}}, []string{"0", "5", "5", "5", "6"}, []string{"1", "2"}, 2},
-		"it begins with failures, too":                 {[]said{{503, 0, 0, busy}, {200, 6, 1, `2`}}, []string{"0", "0", "6"}, []string{"2"}, 1},
+		"change reported":        {[]reply{{200, 5, 1, `1`}, {200, 9, 1, `2`}}, []string{"0", "5", "9"}, []string{"1", "2"}, 0},
+		"unchanged body skipped": {[]reply{{200, 5, 1, `1`}, {200, 7, 1, `1`}, {200, 9, 1, `2`}}, []string{"0", "5", "7", "9"}, []string{"1", "2"}, 0},
+		"lower index resets":     {[]reply{{200, 50, 1, `1`}, {200, 9, 1, `1`}, {200, 10, 1, `2`}}, []string{"0", "50", "0", "10"}, []string{"1", "2"}, 0},
+		"new incarnation resets": {[]reply{{200, 50, 1, `1`}, {200, 60, 2, `2`}, {200, 61, 2, `3`}}, []string{"0", "50", "0", "61"}, []string{"1", "2", "3"}, 0},
+		"missing index":          {[]reply{{200, 0, 0, `1`}, {200, 0, 0, `2`}}, []string{"0", "0", "0"}, []string{"1", "2"}, 0},
+		"failure keeps index":    {[]reply{{200, 5, 1, `1`}, {503, 0, 0, busy}, {503, 0, 0, busy}, {200, 6, 1, `2`}}, []string{"0", "5", "5", "5", "6"}, []string{"1", "2"}, 2},
+		"initial failure":        {[]reply{{503, 0, 0, busy}, {200, 6, 1, `2`}}, []string{"0", "0", "6"}, []string{"2"}, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			k := &talk{answers: tt.answers}
+			k := &script{replies: tt.replies}
 			s := serve(t, k.ServeHTTP)
 			c := openWith(t, client.Options{Addrs: []string{s.addr()}, CACert: s.ca(), Token: "t"})
-			o, broken, shown := watching, 0, []string(nil)
-			o.Broken = func(err error) {
-				if broken++; !errors.Is(err, fleet.ErrUnavailable) {
+			o, failures, shown := fastWatch, 0, []string(nil)
+			o.OnError = func(err error) {
+				if failures++; !errors.Is(err, fleet.ErrUnavailable) {
 					t.Error(err)
 				}
 			}
@@ -88,26 +88,26 @@ func TestWatchGoesOnFromTheIndexOfEachAnswer(t *testing.T) {
 				shown = append(shown, string(v))
 				return nil
 			})
-			if !errors.Is(err, fleet.ErrNotFound) || broken != tt.broken {
-				t.Errorf("it ended with %v; %d requests failed", err, broken)
+			if !errors.Is(err, fleet.ErrNotFound) || failures != tt.failures {
+				t.Errorf("got %v after %d failed requests", err, failures)
 			}
-			if diff := cmp.Diff(tt.asked, k.asked) + cmp.Diff(tt.shown, shown); diff != "" {
+			if diff := cmp.Diff(tt.indexes, k.indexes) + cmp.Diff(tt.shown, shown); diff != "" {
 				t.Error(diff)
 			}
 		})
 	}
 }
 
-func TestWatchAsksTheNextMemberWhenOneIsBusyAndEndsWithItsCaller(t *testing.T) {
+func TestWatch_FailsOverAndStops(t *testing.T) {
 	busy := serve(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusServiceUnavailable)
 		_, _ = w.Write([]byte(`{"status":503,"kind":"unavailable","detail":"stopping"}`))
 	})
-	k := &talk{answers: []said{{200, 5, 1, `1`}}}
-	well := serve(t, k.ServeHTTP)
-	c := openWith(t, client.Options{Addrs: []string{busy.addr(), well.addr()}, CACert: append(busy.ca(), well.ca()...), Token: "t"})
+	k := &script{replies: []reply{{200, 5, 1, `1`}}}
+	healthy := serve(t, k.ServeHTTP)
+	c := openWith(t, client.Options{Addrs: []string{busy.addr(), healthy.addr()}, CACert: append(busy.ca(), healthy.ca()...), Token: "t"})
 	ctx, cancel := context.WithCancel(t.Context())
-	err := client.Watch(ctx, c, "/v1/x", nil, watching, func(int) error {
+	err := client.Watch(ctx, c, "/v1/x", nil, fastWatch, func(int) error {
 		cancel()
 		return nil
 	})
@@ -115,13 +115,13 @@ func TestWatchAsksTheNextMemberWhenOneIsBusyAndEndsWithItsCaller(t *testing.T) {
 		t.Errorf("%v after %d requests of the busy member", err, busy.hits.Load())
 	}
 	stop := errors.New("enough")
-	k.answers = []said{{200, 5, 1, `1`}}
-	if err := client.Watch(t.Context(), c, "/v1/x", nil, watching, func(int) error { return stop }); !errors.Is(err, stop) {
-		t.Errorf("the caller's own end is %v", err)
+	k.replies = []reply{{200, 5, 1, `1`}}
+	if err := client.Watch(t.Context(), c, "/v1/x", nil, fastWatch, func(int) error { return stop }); !errors.Is(err, stop) {
+		t.Errorf("got %v, want the callback's error", err)
 	}
 }
 
-func TestStaleReadsAreAskedForAndSayWhatTheyInclude(t *testing.T) {
+func TestClient_StaleReads(t *testing.T) {
 	var query string
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		query = r.URL.RawQuery
@@ -131,16 +131,16 @@ func TestStaleReadsAreAskedForAndSayWhatTheyInclude(t *testing.T) {
 		_, _ = w.Write([]byte(`{}`))
 	})
 	var seen []client.Freshness
-	c := openWith(t, client.Options{Addrs: []string{s.addr()}, CACert: s.ca(), Token: "t", Reads: client.Reads{
-		Stale: true, MaxAge: 10 * time.Second, Seen: func(f client.Freshness) { seen = append(seen, f) },
+	c := openWith(t, client.Options{Addrs: []string{s.addr()}, CACert: s.ca(), Token: "t", Reads: client.ReadOptions{
+		Stale: true, MaxAge: 10 * time.Second, OnFreshness: func(f client.Freshness) { seen = append(seen, f) },
 	}})
 	if err := c.Do(t.Context(), "GET", "/v1/x", nil, nil, nil); err != nil || query != "consistency=stale&max_age=10s" {
 		t.Errorf("%q: %v", query, err)
 	}
 	if err := c.Do(t.Context(), "POST", "/v1/x", nil, struct{}{}, nil); err != nil || query != "" {
-		t.Errorf("a change was sent with %q: %v", query, err)
+		t.Errorf("mutation sent with query %q: %v", query, err)
 	}
-	want := []client.Freshness{{Index: 12, Incarnation: 2, Age: 1500 * time.Millisecond, Aged: true}}
+	want := []client.Freshness{{Index: 12, Incarnation: 2, Age: 1500 * time.Millisecond, HasAge: true}}
 	if diff := cmp.Diff(want, seen); diff != "" {
 		t.Error(diff)
 	}

@@ -146,7 +146,7 @@ func (f *wholeFleet) outAt(t *testing.T, host, origin string) map[string]string 
 		t.Fatalf("no origin %s: %+v", origin, v)
 	}
 	out := map[string]string{}
-	for _, o := range v.Origins[i].Out {
+	for _, o := range v.Origins[i].Outages {
 		out[string(o.Node)] = o.Reason
 	}
 	return out

@@ -204,7 +204,7 @@ func (d *divided) manifest(t *testing.T) {
 	await(t, "the tenant is told of endpoints", func() bool {
 		var err error
 		listed, err = client.Get[client.DataManifest](t.Context(), d.tenant, tenantPath(dividedTenant, "data-manifest"), nil)
-		return err == nil && listed.Of(fleet.DataUsage).Count > 0
+		return err == nil && listed.Count(fleet.DataUsage).Count > 0
 	})
 	await(t, "the event is stored", func() bool { _, ok := eventOf(t, d.tenant, dividedTenant, page); return ok })
 	d.nats.shut()
@@ -237,7 +237,7 @@ func (d *divided) manifest(t *testing.T) {
 			hits += n
 		}
 		m, err := client.Get[client.DataManifest](t.Context(), d.tenant, tenantPath(dividedTenant, "data-manifest"), nil)
-		return err == nil && len(sent) > 0 && len(now) == len(stored)+len(sent) && m.Of(fleet.DataEvents).Count == hits
+		return err == nil && len(sent) > 0 && len(now) == len(stored)+len(sent) && m.Count(fleet.DataEvents).Count == hits
 	})
 }
 

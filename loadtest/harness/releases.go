@@ -67,7 +67,7 @@ func (r *Releases) Roll(ctx context.Context, version string, limit time.Duration
 			seen(at.NodeRollout)
 		}
 		if at.IsBusy() {
-			return fleet.NewError(fleet.ErrUnavailable, "rollout", "rollout %s of %s is %s, wave %d: %s %s", at.ID, version, at.State, at.Wave, at.Detail, at.Waits)
+			return fleet.NewError(fleet.ErrUnavailable, "rollout", "rollout %s of %s is %s, wave %d: %s %s", at.ID, version, at.State, at.Wave, at.Detail, at.WaitingFor)
 		}
 		return nil
 	})

@@ -228,7 +228,7 @@ func (p *proof) roll(ctx context.Context, t transition) (seen map[string]time.Ti
 		case !held && r.State == fleet.NodeRolloutActive:
 			held, failed = true, errors.Join(failed, p.hold(ctx, t, r))
 		case t.name == paused && r.State == fleet.NodeRolloutPaused:
-			_ = p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAct{Act: "resume"}) // again and again, until there is a leader
+			_ = p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "resume"}) // again and again, until there is a leader
 		}
 	}, f.Members.Others(leader)...)
 	end = time.Now()
@@ -256,7 +256,7 @@ func (p *proof) roll(ctx context.Context, t transition) (seen map[string]time.Ti
 func (p *proof) hold(ctx context.Context, t transition, r fleet.NodeRollout) error {
 	switch t.name {
 	case paused:
-		return p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAct{Act: "pause"})
+		return p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "pause"})
 	case frozen:
 		return p.post(ctx, "/v1/freezes", client.FreezeCreate{Expires: time.Now().Add(5 * time.Second)})
 	}

@@ -126,7 +126,7 @@ func (c *changes) corpus() ([]change, error) {
 			{api, c.post("/v1/killswitches", client.KillSwitchCreate{Type: "action", Value: "execute", ExpiresAt: expires})},
 		}, passed: []passed{{
 			name: "a kill switch that a member let in", see: c.tried,
-			do: c.post("/v1/rollouts/"+badSwitchRollout+"/actions", client.RolloutAct{Act: "retry"}),
+			do: c.post("/v1/rollouts/"+badSwitchRollout+"/actions", client.RolloutAction{Action: "retry"}),
 		}}},
 		{part: panickingConfig, passed: []passed{{
 			name: "a valid level", do: c.call(http.MethodPatch, host, level(fleet.MaxParanoiaLevel)), see: c.staged(customer),

@@ -77,7 +77,7 @@ func (a *app) approvalDecide(verb, short string) *cobra.Command {
 			}
 			var opts []client.Option
 			if verb == "approve" { // Approving executes the stored request, which this call's idempotency key does not cover.
-				opts = append(opts, client.Unrepeatable())
+				opts = append(opts, client.NoRetry())
 			}
 			return call(cmd.Context(), a, s, http.MethodPost, apiPath("approvals", args[0], verb), nil, func(ap fleet.Approval) error {
 				if ap.State == fleet.ApprovalFailed {

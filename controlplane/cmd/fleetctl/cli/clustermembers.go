@@ -31,7 +31,7 @@ func (a *app) clusterTransferLeader() *cobra.Command {
 				return a.say("member %s is already the leader", t.Leader)
 			}
 			return a.say("leadership transferred from %s to %s", t.From, t.Leader)
-		}, client.Unrepeatable())
+		}, client.NoRetry())
 	}
 	return cmd
 }

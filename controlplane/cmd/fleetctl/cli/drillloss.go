@@ -204,7 +204,7 @@ func (w *markerWriter) run(ctx context.Context) error {
 // crash kills a member or, with check, only verifies that it would accept the request. A member that dies before it
 // responds counts as killed.
 func (w *markerWriter) crash(ctx context.Context, id string, check bool) error {
-	err := w.clients[fleet.MemberID(id)].Do(ctx, http.MethodPost, apiPath("cluster", "members", id, "crash"), nil, client.MemberCrash{Drill: w.drill.ID, Check: check}, nil, client.Unrepeatable())
+	err := w.clients[fleet.MemberID(id)].Do(ctx, http.MethodPost, apiPath("cluster", "members", id, "crash"), nil, client.MemberCrash{Drill: w.drill.ID, Check: check}, nil, client.NoRetry())
 	if !check && errors.Is(err, fleet.ErrOutcomeUnknown) {
 		return nil
 	}

@@ -156,12 +156,12 @@ func (a *app) integrationTest() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			var r client.IntegrationTested
+			var r client.IntegrationTestResult
 			if err := json.Unmarshal(raw, &r); err == nil && !r.OK {
 				return fleet.NewError(fleet.ErrUnavailable, "integration", "the receiver of %s did not take the event: %s", args[0], r.Reason)
 			}
-			return answer(a, raw, func(r client.IntegrationTested) error {
-				return a.say("the receiver of %s took the event in %d ms", args[0], r.Took)
+			return answer(a, raw, func(r client.IntegrationTestResult) error {
+				return a.say("the receiver of %s took the event in %d ms", args[0], r.DurationMS)
 			})
 		},
 	}

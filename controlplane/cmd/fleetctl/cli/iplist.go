@@ -153,7 +153,7 @@ func (a *app) iplistCheck() *cobra.Command {
 	return cmd
 }
 
-func (a *app) showChecked(c client.ListChecked) error {
+func (a *app) showChecked(c client.ListCheckResult) error {
 	if c.List == "" {
 		if err := a.say("%s is on no list", c.Address); err != nil {
 			return err

@@ -96,7 +96,7 @@ var maskedBy = map[string]string{
 	"container": "only the field that matches is sent", "missing": "everything is masked",
 }
 
-func (a *app) showMasked(m client.MaskTested) error {
+func (a *app) showMasked(m client.MaskTestResult) error {
 	t := newTable(a.Out, "POINT", "BEFORE", "AFTER", "WHY")
 	for _, v := range m.Values {
 		why := maskedBy[v.By]

@@ -274,7 +274,7 @@ func (a *app) releaseEOL() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "end"), client.ReleaseEnd{At: end}, func(updates.Summary) error {
+		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "end"), client.ReleaseEndOfLife{At: end}, func(updates.Summary) error {
 			return a.say("release %s is supported until %s", args[0], a.until(end))
 		})
 	}

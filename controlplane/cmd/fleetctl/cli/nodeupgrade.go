@@ -21,7 +21,7 @@ the upgrade. Exit 7 if the release was taken back.`,
 	cmd.Flags().StringVar(&in.Release, "to", "", "release (default the newest)")
 	cmd.Flags().BoolVar(&in.Ruleset, "ruleset", false, "the release is of the managed rules; name all nodes of the group")
 	cmd.Flags().BoolVar(&in.AllowOutage, "allow-outage", false, "also a node that is the only one of its region")
-	cmd.Flags().BoolVar(&in.Despite, "ignore-findings", false, "although critical findings of the release are open; needs a --reason")
+	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false, "although critical findings of the release are open; needs a --reason")
 	cmd.Flags().BoolVar(&in.Supersede, "supersede", false, "end the upgrade that goes on; else this one waits for it")
 	completeFlag(cmd, "to", a.completeReleases)
 	f := followFlags(cmd)

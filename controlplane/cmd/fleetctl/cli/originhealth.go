@@ -54,7 +54,7 @@ func (a *app) outText(v client.OriginViews, o client.OriginView) (health, why st
 	}
 	at := map[string]bool{}
 	var reasons []string
-	for _, out := range o.Out {
+	for _, out := range o.Outages {
 		at[string(out.Node)] = true
 		reasons = append(reasons, fmt.Sprintf("%s: %s, %s", out.Node, out.Reason, a.age(out.Since)))
 	}

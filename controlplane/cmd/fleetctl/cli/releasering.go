@@ -18,7 +18,7 @@ func (a *app) releasePromote() *cobra.Command {
 customer says otherwise. It is refused until a rollout succeeded in the ring before, and while a critical finding is open. It starts no rollout.`,
 		Example: "  fleetctl release promote 1.4.2 --reason 'a week on our own sites'",
 	}
-	cmd.Flags().BoolVar(&in.Despite, "ignore-findings", false, "although critical findings of the release are open; needs a --reason")
+	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false, "although critical findings of the release are open; needs a --reason")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, err := a.session()
 		if err != nil {

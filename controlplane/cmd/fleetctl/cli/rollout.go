@@ -69,7 +69,7 @@ func (a *app) rolloutPlan() *cobra.Command {
 		if err := answer(a, raw, a.showPlan); err != nil {
 			return err
 		}
-		if *code && len(p.Turns) > 0 {
+		if *code && len(p.Updates) > 0 {
 			return exitCode(changesPlanned)
 		}
 		return nil
@@ -104,7 +104,7 @@ packages: the first host that fails ends the rollout.`,
 	}
 	a.requestFlags(cmd, &in.RolloutRequest)
 	cmd.Flags().StringVar(&in.Plan, "plan", "", "id that 'rollout plan' said; exit 6 if the fleet changed since")
-	cmd.Flags().BoolVar(&in.Despite, "ignore-findings", false, "although critical findings of the release are open; needs a --reason")
+	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false, "although critical findings of the release are open; needs a --reason")
 	cmd.Flags().BoolVar(&in.Supersede, "supersede", false, "end the group's rollout that goes on; else this one waits for it")
 	f, yes := followFlags(cmd), yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -164,12 +164,12 @@ func (a *app) rolloutAct(act, short, then string, asks, goesOn bool) *cobra.Comm
 				return err
 			}
 		}
-		return a.act(cmd.Context(), s, id, client.RolloutAct{Act: act}, then, goesOn && f.on(a))
+		return a.act(cmd.Context(), s, id, client.RolloutAction{Action: act}, then, goesOn && f.on(a))
 	}
 	return cmd
 }
 
-func (a *app) act(ctx context.Context, s *session, id string, in client.RolloutAct, then string, wait bool) error {
+func (a *app) act(ctx context.Context, s *session, id string, in client.RolloutAction, then string, wait bool) error {
 	raw, err := s.Raw(ctx, http.MethodPost, apiPath("rollouts", id, "acts"), nil, in)
 	if err != nil {
 		return err
@@ -212,7 +212,7 @@ func (a *app) rolloutSlow() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.act(cmd.Context(), s, id, client.RolloutAct{Act: "throttle", Pace: pace}, "at the slower pace", false)
+		return a.act(cmd.Context(), s, id, client.RolloutAction{Action: "throttle", Pace: pace}, "at the slower pace", false)
 	}
 	return cmd
 }
@@ -228,7 +228,7 @@ func (a *app) rolloutPromote() *cobra.Command {
 	cmd.MarkFlagsMutuallyExclusive("wave", "full")
 	f, yes := followFlags(cmd), yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		in := client.RolloutAct{Act: "promote"}
+		in := client.RolloutAction{Action: "promote"}
 		if cmd.Flags().Changed("wave") {
 			if *wave < 1 {
 				return usagef(cmd, "wave %d: give 1, which follows the canary, or more", *wave)

@@ -17,9 +17,9 @@ import (
 
 func (a *app) showPlan(p client.RolloutPlan) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s to %d nodes of group %s, in about %s if nothing holds it\n", p.Release, len(p.Turns), p.Group, span(time.Duration(p.Expected)*time.Second))
+	fmt.Fprintf(&b, "%s to %d nodes of group %s, in about %s if nothing holds it\n", p.Release, len(p.Updates), p.Group, span(time.Duration(p.ExpectedSeconds)*time.Second))
 	t := newTable(&b, "WAVE", "NODE", "REGION", "FROM", "TO", "WATCHED")
-	for _, n := range p.Turns {
+	for _, n := range p.Updates {
 		from := cmp.Or(n.From, "as installed")
 		if p.Release.Kind == fleet.ReleaseHostPatch {
 			from = "-"
@@ -29,20 +29,20 @@ func (a *app) showPlan(p client.RolloutPlan) error {
 	if err := t.flush(); err != nil {
 		return err
 	}
-	for _, l := range p.Left {
+	for _, l := range p.Skipped {
 		fmt.Fprintf(&b, "not node %s: %s\n", clean(string(l.Node)), clean(l.Reason))
 	}
 	for _, why := range p.Blockers {
 		fmt.Fprintf(&b, "blocked: %s\n", clean(why))
 	}
-	if p.Waits != "" {
-		fmt.Fprintf(&b, "it would wait now: %s\n", clean(p.Waits))
+	if p.WaitingFor != "" {
+		fmt.Fprintf(&b, "it would wait now: %s\n", clean(p.WaitingFor))
 	}
 	switch patch := p.Release.Kind == fleet.ReleaseHostPatch; {
-	case len(p.Turns) == 0:
+	case len(p.Updates) == 0:
 	case patch:
 		fmt.Fprintln(&b, "there is no way back from a patch plan")
-	case p.Back == "":
+	case p.RollbackTo == "":
 		fmt.Fprintln(&b, "there is no good release yet that a rollback could go to")
 	}
 	fmt.Fprintf(&b, "plan: %s\n", p.ID)
@@ -119,8 +119,8 @@ func (a *app) tree(r client.Rollout) string {
 		fmt.Fprintf(&b, "; about %s left", span(a.left(r)))
 	}
 	fmt.Fprintln(&b)
-	if r.Waits != "" {
-		fmt.Fprintf(&b, "  waits: %s\n", clean(r.Waits))
+	if r.WaitingFor != "" {
+		fmt.Fprintf(&b, "  waits: %s\n", clean(r.WaitingFor))
 	}
 	a.waveBars(&b, r)
 	regionTurns(&b, r)
@@ -217,7 +217,7 @@ var errEnded = errors.New("ended")
 // watch only.
 func (a *app) followRollout(ctx context.Context, s *session, id string) error {
 	var last client.Rollout
-	o := client.Watching{Broken: func(err error) { a.notef("trying again: %v", err) }}
+	o := client.WatchOptions{OnError: func(err error) { a.notef("trying again: %v", err) }}
 	err := client.Watch(ctx, s.Client, apiPath("rollouts", id), nil, o, func(raw json.RawMessage) error {
 		var r client.Rollout
 		if err := decode(raw, &r); err != nil {

@@ -181,7 +181,7 @@ An id belongs to one tenant: to copy rules to another, take their ids out.`,
 	return cmd
 }
 
-func (a *app) showImported(r client.RuleImported) error {
+func (a *app) showImported(r client.RuleImportResult) error {
 	for _, c := range []struct {
 		sign string
 		ids  []fleet.RuleID
@@ -234,7 +234,7 @@ func (a *app) modeTenant() *cobra.Command {
 				return err
 			}
 			in := client.RuleImport{Rules: []client.RuleEntry{entry}}
-			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "import"), in, func(client.RuleImported) error {
+			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "import"), in, func(client.RuleImportResult) error {
 				return a.say("the mode of the tenant is %s; it holds for its hosts in mode inherit", m)
 			})
 		},

@@ -148,7 +148,7 @@ func (a *app) rulesetList() *cobra.Command {
 				if r.Withdrawn != nil {
 					withdrawn = r.Withdrawn.Reason
 				}
-				return []any{r.Version, r.Digest.Short(), len(r.Signed.Signatures), a.age(r.CreatedAt), list(r.Groups), list(r.Trials), withdrawn}
+				return []any{r.Version, r.Digest.Short(), len(r.Signed.Signatures), a.age(r.CreatedAt), list(r.Groups), list(r.PartialGroups), withdrawn}
 			})
 		},
 	}

@@ -90,7 +90,7 @@ func (a *app) showImpact(ctx context.Context, s *session, spec fleet.RuleSpec) e
 	return call(ctx, a, s, http.MethodPost, s.path("rules", "impact"), client.RuleImpact{Spec: spec}, a.showTouched)
 }
 
-func (a *app) showTouched(t client.RuleTouched) error {
+func (a *app) showTouched(t client.RuleImpactResult) error {
 	of := fmt.Sprintf("%d of %d", t.Touched, t.Events)
 	if t.Partial {
 		of += " (the newest)"

@@ -207,7 +207,7 @@ func (a *app) upload(ctx context.Context, s *session, f *os.File, signed fleet.S
 		"Content-Digest":      "sha-256=:" + base64.StdEncoding.EncodeToString(sum.Sum(nil)) + ":",
 		"Edgefleet-Statement": base64.StdEncoding.EncodeToString(statement),
 	}, f, size, &rec)
-	var held *client.Held
+	var held *client.PendingApprovalError
 	if errors.As(err, &held) {
 		a.notef("when it is approved, run this command again with the same file, whose bytes were approved")
 	}

@@ -38,17 +38,17 @@ func (a *app) checkStale(cmd *cobra.Command) error {
 const maxMaxAge = 365 * 24 * time.Hour
 
 // reads is how fresh answers must be. What several include is what all of them do, and as old as the oldest.
-func (a *app) reads() client.Reads {
+func (a *app) reads() client.ReadOptions {
 	if !a.flags.stale {
-		return client.Reads{}
+		return client.ReadOptions{}
 	}
-	return client.Reads{Stale: true, MaxAge: a.flags.maxAge, Seen: func(f client.Freshness) {
+	return client.ReadOptions{Stale: true, MaxAge: a.flags.maxAge, OnFreshness: func(f client.Freshness) {
 		if a.freshness == nil {
 			a.freshness = &f
 			return
 		}
 		a.freshness.Index = min(a.freshness.Index, f.Index)
-		a.freshness.Age, a.freshness.Aged = max(a.freshness.Age, f.Age), a.freshness.Aged && f.Aged
+		a.freshness.Age, a.freshness.HasAge = max(a.freshness.Age, f.Age), a.freshness.HasAge && f.HasAge
 	}}
 }
 
@@ -56,7 +56,7 @@ func (a *app) reads() client.Reads {
 func (a *app) sayFreshness() {
 	switch {
 	case a.freshness == nil || a.json():
-	case a.freshness.Aged:
+	case a.freshness.HasAge:
 		a.notef("stale: up to log index %d, of a member that heard from the leader %s ago", a.freshness.Index, a.freshness.Age)
 	default:
 		a.notef("stale: up to log index %d, of a member that has not heard from a leader since it started", a.freshness.Index)

@@ -156,7 +156,7 @@ func (a *app) triggerTest() *cobra.Command {
 			t := newTable(a.Out, "ADDRESS", "COUNT", "REMARK")
 			for _, h := range p.Items {
 				remark := ""
-				if h.Spared {
+				if h.Allowlisted {
 					remark = "on the allowlist: nothing happens to it"
 				}
 				t.row(h.Address, h.Count, remark)

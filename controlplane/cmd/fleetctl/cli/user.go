@@ -213,7 +213,7 @@ func (a *app) switchUser(cmd *cobra.Command, verb, done string) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return answer(a, raw, func(u client.UserEnded) error { return a.settled(u.Settled, "user "+string(u.ID)+" "+done) })
+		return answer(a, raw, func(u client.UserRevoked) error { return a.settled(u.Settled, "user "+string(u.ID)+" "+done) })
 	}
 	return cmd
 }

@@ -18,7 +18,7 @@ func watchFlag(cmd *cobra.Command) *bool {
 // between two. Members that are away are said once each time, and waited for.
 func watchObject[T any](ctx context.Context, a *app, s *session, path string, show func(T) error) error {
 	began := false
-	o := client.Watching{Broken: func(err error) { a.notef("trying again: %v", err) }}
+	o := client.WatchOptions{OnError: func(err error) { a.notef("trying again: %v", err) }}
 	return client.Watch(ctx, s.Client, path, nil, o, func(raw json.RawMessage) error {
 		switch {
 		case a.json():

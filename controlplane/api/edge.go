@@ -25,7 +25,7 @@ const typeBlob = "application/octet-stream"
 const nodeLife = 24 * time.Hour
 
 func (a *API) registerEdge() {
-	handle(a, op("edge-enroll", http.MethodPost, "/v1/edge/enroll", "Exchange a node join token for an identity", public, fleet.PermPublic, fleet.DutyOperating).changes(command.TypeNodeEnrol).answering(http.StatusCreated).ofTheCrowd(), a.enrol)
+	handle(a, op("edge-enroll", http.MethodPost, "/v1/edge/enroll", "Exchange a node join token for an identity", public, fleet.PermPublic, fleet.DutyOperating).changes(command.TypeNodeEnroll).answering(http.StatusCreated).ofTheCrowd(), a.enrol)
 	handle(a, op("edge-renew", http.MethodPost, "/v1/edge/renew", "A node renews its certificate; its last key signs", public, fleet.PermPublic, fleet.DutyOperating).changes(command.TypeNodeRotate).answering(http.StatusOK).ofTheCrowd(), a.renew)
 	handle(a, op("edge-poll", http.MethodPost, "/v1/edge/poll", "A node reports and asks for its heads", nodesOnly, fleet.PermNode, fleet.DutyRules).leaderFirst().answering(http.StatusOK).ofTheCrowd(), a.poll)
 	handle(a, op("edge-supervisor-report", http.MethodPost, "/v1/edge/supervisor", "The supervisor of an edge host reports, and asks what to do with a release of its programs", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).leaderFirst().answering(http.StatusOK).ofTheCrowd(), a.edgeHost)
@@ -76,7 +76,7 @@ func (a *API) enrol(ctx context.Context, in *Input[fleet.EnrollRequest]) (*Body[
 	if err != nil {
 		return nil, err
 	}
-	n, err := propose[fleet.Node](ctx, a, command.NodeEnrol{
+	n, err := propose[fleet.Node](ctx, a, command.NodeEnroll{
 		Token: rec.ID, ID: id, Spec: fleet.NodeSpec{Addresses: b.Addresses},
 		Identity: fleet.NodeIdentity{SPKI: spki, HPKE: b.HPKE, NotAfter: notAfter},
 	})

@@ -25,7 +25,7 @@ func (a *API) killSwitchOn(ctx context.Context, in *Input[client.KillSwitchCreat
 		return nil, err
 	}
 	b := in.Body
-	k, err := propose[fleet.KillSwitch](ctx, a, command.KillSwitchPut{What: b.Type, Value: b.Value, Tenant: b.Tenant, ExpiresAt: b.ExpiresAt.UTC()})
+	k, err := propose[fleet.KillSwitch](ctx, a, command.KillSwitchPut{Kind: b.Type, Value: b.Value, Tenant: b.Tenant, ExpiresAt: b.ExpiresAt.UTC()})
 	return &Body[fleet.KillSwitch]{Body: k}, err
 }
 

@@ -178,7 +178,7 @@ func (a *API) rolloutStart(ctx context.Context, in *Input[client.RolloutStart]) 
 	if in.Body.Plan != "" && in.Body.Plan != p.ID {
 		return nil, fleet.NewError(fleet.ErrConflict, "plan", "the fleet is another than that of %.40s, and the plan would be %s: look at 'fleetctl rollout plan' again", in.Body.Plan, p.ID)
 	}
-	return a.start(ctx, p, command.NodeRolloutStart{Supersede: in.Body.Supersede, Despite: in.Body.IgnoreFindings})
+	return a.start(ctx, p, command.NodeRolloutStart{Supersede: in.Body.Supersede, IgnoreFindings: in.Body.IgnoreFindings})
 }
 
 func (a *API) start(ctx context.Context, p planned, b command.NodeRolloutStart) (*Body[fleet.NodeRollout], error) {
@@ -230,7 +230,7 @@ func (a *API) rolloutAct(ctx context.Context, in *RolloutActInput) (*Body[fleet.
 		if err != nil {
 			return nil, err
 		}
-		r, err := propose[fleet.NodeRollout](ctx, a, command.NodeRolloutAdvance{ID: s.Rollout.ID, IfRevision: s.Rollout.Revision, Act: in.Body.Action, Change: c})
+		r, err := propose[fleet.NodeRollout](ctx, a, command.NodeRolloutAdvance{ID: s.Rollout.ID, IfRevision: s.Rollout.Revision, Action: in.Body.Action, Change: c})
 		return &Body[fleet.NodeRollout]{Body: r}, err
 	})
 }

@@ -26,7 +26,7 @@ const (
 
 // once is the idempotency key of one request.
 type once struct {
-	command.Once
+	command.IdempotencyKey
 	// used: the request has applied its one command.
 	used bool
 }
@@ -61,7 +61,7 @@ func (a *API) withKey(ctx context.Context, r *http.Request, op operation, c call
 	if len(values) > 1 || key == "" || len(key) > fleet.MaxIdempotencyKeyLength || odd {
 		return ctx, fleet.Invalid(headerKey, "give one idempotency key of 1 to %d visible ASCII characters, such as a UUID", fleet.MaxIdempotencyKeyLength)
 	}
-	k := &once{Once: command.Once{Caller: c.keyOwner(), Key: key, Expires: a.o.Now().UTC().Add(fleet.IdempotencyKeyTTL)}}
+	k := &once{IdempotencyKey: command.IdempotencyKey{Caller: c.keyOwner(), Key: key, Expires: a.o.Now().UTC().Add(fleet.IdempotencyKeyTTL)}}
 	sum := sha256.New()
 	_, _ = fmt.Fprintf(sum, "%s\n%s\n%s\n", k.Caller, r.Method, r.URL.RequestURI()) // a hash takes everything
 	if r.GetBody != nil {

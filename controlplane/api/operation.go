@@ -347,7 +347,7 @@ func propose[T any](ctx context.Context, a *API, b command.Body) (T, error) {
 		if k.used {
 			return zero, fmt.Errorf("%s: a second command under one idempotency key, which covers one", b.Type())
 		}
-		h.Once = &k.Once
+		h.Idempotency = &k.IdempotencyKey
 	}
 	obj, err := a.o.Consensus.Propose(ctx, h, b)
 	if err != nil {

@@ -19,7 +19,7 @@ func TestAHostsOriginsSayWhichNodesPassOverThem(t *testing.T) {
 	for _, id := range []fleet.NodeID{"n1", "n2"} {
 		join := fleet.TokenID("j-" + string(id))
 		f.propose(command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: join, Kind: fleet.JoinNode, Group: "default", Region: "eu", ExpiresAt: time.Now().Add(time.Minute)}, Hash: make([]byte, fleet.HashBytes)}})
-		f.propose(command.NodeEnrol{Token: join, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.MustParseAddr("198.51.100." + string(id[1]))}}, Identity: fleet.NodeIdentity{HPKE: []byte("hpke")}})
+		f.propose(command.NodeEnroll{Token: join, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.MustParseAddr("198.51.100." + string(id[1]))}}, Identity: fleet.NodeIdentity{HPKE: []byte("hpke")}})
 	}
 	since := time.Now().UTC().Truncate(time.Second)
 	f.said = func(h fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID) {

@@ -59,5 +59,5 @@ func (a *API) nodeUpgrade(ctx context.Context, in *Input[client.NodeUpgrade]) (*
 	if len(p.Skipped) > 0 && !q.Ruleset { // who is away gets the rules with its group
 		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "node %s does not take release %s: %s", p.Skipped[0].Node, q.Release, p.Skipped[0].Reason)
 	}
-	return a.start(ctx, p, command.NodeRolloutStart{Supersede: q.Supersede, Despite: q.IgnoreFindings})
+	return a.start(ctx, p, command.NodeRolloutStart{Supersede: q.Supersede, IgnoreFindings: q.IgnoreFindings})
 }

@@ -24,7 +24,7 @@ func (f *fixture) bound(id fleet.NodeID, last byte, began time.Time) tls.Certifi
 	must(f.t, err)
 	tok := fleet.JoinToken{ID: fleet.TokenID("join-" + id), Kind: fleet.JoinNode, Group: fleet.DefaultGroup, Region: fleet.DefaultRegion, ExpiresAt: time.Now().Add(time.Minute)}
 	f.propose(command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: tok, Hash: make([]byte, fleet.HashBytes)}})
-	f.propose(command.NodeEnrol{
+	f.propose(command.NodeEnroll{
 		Token: tok.ID, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, last})}},
 		Identity: fleet.NodeIdentity{SPKI: spki, HPKE: hpke, NotAfter: cert.Leaf.NotAfter},
 	})

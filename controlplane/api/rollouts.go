@@ -54,7 +54,7 @@ func (a *API) tenantQuarantine(ctx context.Context, in *TenantPath) (*Body[fleet
 }
 
 func (a *API) tenantRelease(ctx context.Context, in *TenantPath) (*Body[fleet.ChangeStatus], error) {
-	return a.quarantine(ctx, command.TenantQuarantine{Tenant: in.tenant(), Release: true})
+	return a.quarantine(ctx, command.TenantQuarantine{Tenant: in.tenant(), Lift: true})
 }
 
 func (a *API) quarantine(ctx context.Context, b command.TenantQuarantine) (*Body[fleet.ChangeStatus], error) {

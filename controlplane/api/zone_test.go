@@ -17,7 +17,7 @@ import (
 func (f *fixture) edgeNode(id fleet.NodeID, region fleet.RegionName, addr string) {
 	f.t.Helper()
 	f.propose(command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: fleet.TokenID("join-" + string(id)), Kind: fleet.JoinNode, Group: fleet.DefaultGroup, Region: region, ExpiresAt: time.Now().UTC().Add(10 * time.Minute)}, Hash: make([]byte, fleet.HashBytes)}})
-	f.propose(command.NodeEnrol{Token: fleet.TokenID("join-" + string(id)), ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.MustParseAddr(addr)}}})
+	f.propose(command.NodeEnroll{Token: fleet.TokenID("join-" + string(id)), ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.MustParseAddr(addr)}}})
 	f.propose(command.NodesReport{Reports: []command.NodeReport{{ID: id, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true}}}})
 }
 

@@ -82,7 +82,7 @@ func newFleet(t testing.TB) *fleetOf {
 		command.TenantPut{Put: create, ID: "acme", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default", AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}}},
 		command.TenantPut{Put: create, ID: "beta", Spec: fleet.TenantSpec{Form: fleet.Hybrid, Group: "second"}},
 		command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: "j", Kind: fleet.JoinNode, Group: "default", Region: "eu", ExpiresAt: noon.Add(time.Minute)}, Hash: hash}},
-		command.NodeEnrol{Token: "j", ID: "n1", Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1")}}, Identity: fleet.NodeIdentity{HPKE: public}},
+		command.NodeEnroll{Token: "j", ID: "n1", Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1")}}, Identity: fleet.NodeIdentity{HPKE: public}},
 		host("www.example.com", "acme", "l1"), host("api.example.com", "acme", "l2"), host("www.beta.example", "beta", "l3"),
 		command.ListsChange{Tenant: "acme", Put: []command.ListPut{{Target: "192.0.2.1", List: fleet.ListDeny}}},
 		command.ListsChange{Tenant: "beta", Put: []command.ListPut{{Target: "192.0.2.2", List: fleet.ListDeny}}},
@@ -225,7 +225,7 @@ func TestANodeOpensTheKeysOfItsBundlesWithItsHeadSet(t *testing.T) {
 	f := newFleet(t)
 	f.refresh()
 	m := f.members[0]
-	f.apply(command.HeadsAdvance{Heads: []command.HeadAdvance{{Group: "default", Kind: "certs", Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: m.Root("default", "certs")}}})
+	f.apply(command.ManifestsAdvance{Manifests: []command.ManifestAdvance{{Group: "default", Kind: "certs", Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: m.Root("default", "certs")}}})
 	set, err := f.members[1].HeadSet("n1") // any member answers
 	if err != nil {
 		t.Fatal(err)

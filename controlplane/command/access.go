@@ -6,63 +6,65 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// The commands of people's access.
+// Commands that manage users, roles, tokens and approvals.
 type (
-	// UserPut writes a user's spec. Answers fleet.User.
+	// UserPut creates or updates a user. The result is a fleet.User.
 	UserPut struct {
 		Put
 		ID     fleet.UserID   `json:"id"`
 		Tenant fleet.TenantID `json:"tenant,omitempty"`
 		Spec   fleet.UserSpec `json:"spec"`
-		// Activated is set for the first user of a cluster only.
+		// Activated is set only for the first user of a cluster.
 		Activated bool `json:"activated,omitempty"`
 	}
-	// UserDelete removes a user with all tokens.
+	// UserDelete deletes a user and their tokens.
 	UserDelete struct {
 		ID         fleet.UserID `json:"id"`
 		IfRevision uint64       `json:"if_revision,omitempty"`
 	}
-	// RolePut stores a new custom role. Answers fleet.CustomRole.
+	// RolePut creates a custom role. The result is a fleet.CustomRole.
 	RolePut struct {
 		Role fleet.CustomRole `json:"role"`
 	}
-	// RoleDelete removes a custom role that nobody has.
+	// RoleDelete deletes a custom role that is not assigned to any user.
 	RoleDelete struct {
 		Key string `json:"key"`
 	}
-	// TokenIssue stores a new API token with an owner, permissions or an end, and ends the one that it replaces, if any.
-	// Answers fleet.Token.
+	// TokenIssue creates an API token that has an owner, permissions or an expiry, and revokes the token that it
+	// replaces, if any. The result is a fleet.Token.
 	TokenIssue struct {
 		Token    fleet.TokenRecord `json:"token"`
 		Replaces fleet.TokenID     `json:"replaces,omitempty"`
-		// IntroducedBy is kept with the owner whose own this makes the token; set only while four eyes are on.
+		// IntroducedBy is recorded on the owner if this becomes their first personal token. It is set only while
+		// two-person approval is enabled.
 		IntroducedBy fleet.UserID `json:"introduced_by,omitempty"`
 	}
-	// TokensUsed folds when tokens were last used. Unknown tokens are passed over. Not audited.
+	// TokensUsed records when tokens were last used. Unknown tokens are ignored. It is not audited.
 	TokensUsed struct {
 		Uses []TokenUse `json:"uses"`
 	}
-	// TokenUse is when one token was last used.
+	// TokenUse is the last use of a token.
 	TokenUse struct {
 		ID fleet.TokenID `json:"id"`
 		At time.Time     `json:"at"`
 	}
-	// AccessPut writes the access policy. Answers fleet.AccessPolicy.
+	// AccessPut updates the access policy. The result is a fleet.AccessPolicy.
 	AccessPut struct {
 		IfRevision uint64             `json:"if_revision,omitempty"`
 		Policy     fleet.AccessPolicy `json:"policy"`
 	}
-	// ApprovalPut stores a request that waits for a second person. Answers fleet.Approval.
+	// ApprovalPut stores a request that needs approval by a second user. The result is a fleet.Approval.
 	ApprovalPut struct {
 		Approval fleet.Approval `json:"approval"`
 	}
-	// ApprovalDecide approves or denies a request that waits. Answers fleet.Approval.
+	// ApprovalDecide approves or denies a pending request. The result is a fleet.Approval.
 	ApprovalDecide struct {
 		ID      fleet.ApprovalID `json:"id"`
 		Approve bool             `json:"approve"`
 		By      fleet.UserID     `json:"by"`
 	}
-	// ApprovalFinish records how an approved request ended that no command recorded. Answers fleet.Approval.
+	// ApprovalFinish records the outcome of an approved request that no other command marked as executed. The result is
+	// a fleet.Approval.
 	ApprovalFinish struct {
 		ID     fleet.ApprovalID `json:"id"`
 		Failed bool             `json:"failed,omitempty"`

@@ -2,30 +2,30 @@ package command
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// The commands by which the audit chain leaves the state, and spent join tokens. Those of the chain are not audited:
-// they change none of what it says, and an entry about each would never let it come to rest.
+// Commands that archive the audit log and delete expired join tokens. The archiving commands are not audited: they do
+// not change the content of the log, and each new entry would need archiving in turn.
 type (
-	// AuditSeal records that the oldest unsealed entries are a segment, which each member now writes to its disk.
-	AuditSeal struct {
+	// AuditArchive groups the oldest unarchived entries into a segment, which every member then writes to disk.
+	AuditArchive struct {
 		Segment fleet.AuditSegment `json:"segment"`
 	}
-	// AuditDrop takes the entries of the oldest segment that still has them out of the state, once a majority of the
-	// members holds its file.
+	// AuditDrop deletes from the state the entries of the oldest segment that still has them. It is proposed once a
+	// majority of the members has stored the segment file.
 	AuditDrop struct {
 		From uint64 `json:"from"`
 	}
-	// AuditCheckpoint records what was signed of the unsealed entries.
+	// AuditCheckpoint stores a signed checkpoint of the unarchived entries.
 	AuditCheckpoint struct {
 		Checkpoint fleet.AuditCheckpoint `json:"checkpoint"`
 	}
-	// JoinTokensReap removes join tokens that expired; one audit entry each.
+	// JoinTokensReap deletes expired join tokens and writes an audit entry for each.
 	JoinTokensReap struct {
 		IDs []fleet.TokenID `json:"ids"`
 	}
 )
 
 // Type implements Body.
-func (AuditSeal) Type() Type { return TypeAuditSeal }
+func (AuditArchive) Type() Type { return TypeAuditArchive }
 
 // Type implements Body.
 func (AuditDrop) Type() Type { return TypeAuditDrop }

@@ -2,11 +2,11 @@ package command
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// AuthorityObserve stores whether a certificate authority may be asked; what was ordered of it is counted by
-// OrderProgress and stays. Answers fleet.Authority.
-type AuthorityObserve struct {
+// CAObserve records the availability of a CA. It preserves the order counts, which OrderProgress maintains. The result
+// is the stored CA record.
+type CAObserve struct {
 	Authority fleet.CAState `json:"ca"`
 }
 
 // Type implements Body.
-func (AuthorityObserve) Type() Type { return TypeAuthorityObserve }
+func (CAObserve) Type() Type { return TypeCAObserve }

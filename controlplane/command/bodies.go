@@ -6,169 +6,173 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Put says how a write meets what is there.
+// Put holds the preconditions of a write.
 type Put struct {
-	// Create refuses an object that exists; without it, one that does not.
+	// Create requires that the object does not exist. If Create is false, the object must exist.
 	Create bool `json:"create,omitempty"`
-	// IfRevision refuses an object whose revision differs; 0 does not look.
+	// IfRevision, if not zero, must equal the current revision of the object.
 	IfRevision uint64 `json:"if_revision,omitempty"`
 }
 
 type (
-	// ClusterInit is the first command of a cluster. Answers fleet.Cluster.
+	// ClusterInit is the first command of a cluster. The result is a fleet.Cluster.
 	ClusterInit struct {
 		Cluster fleet.ClusterRecord `json:"cluster"`
 		Member  fleet.Member        `json:"member"`
 		Token   fleet.TokenRecord   `json:"token"`
 	}
-	// MemberPut records a member's addresses. Answers fleet.Member.
+	// MemberPut records a member's addresses. The result is a fleet.Member.
 	MemberPut struct {
 		Member fleet.Member `json:"member"`
 	}
-	// MemberRemove forgets a member.
+	// MemberRemove deletes a member.
 	MemberRemove struct {
 		ID fleet.MemberID `json:"id"`
 	}
-	// GroupPut writes a node group's spec. Answers fleet.Group.
+	// GroupPut creates or updates a node group. The result is a fleet.Group.
 	GroupPut struct {
 		Put
 		Name fleet.GroupName `json:"name"`
 		Spec fleet.GroupSpec `json:"spec"`
 	}
-	// TenantPut writes a tenant's spec. Answers fleet.Tenant.
+	// TenantPut creates or updates a tenant. The result is a fleet.Tenant.
 	TenantPut struct {
 		Put
 		ID   fleet.TenantID   `json:"id"`
 		Spec fleet.TenantSpec `json:"spec"`
 	}
-	// TenantDelete removes a tenant that has no hosts, with its tokens and rules.
+	// TenantDelete deletes a tenant together with its tokens and rules. The tenant must have no hosts.
 	TenantDelete struct {
 		ID         fleet.TenantID `json:"id"`
 		IfRevision uint64         `json:"if_revision,omitempty"`
 	}
-	// TokenPut stores a new API token. Answers fleet.Token.
+	// TokenPut creates an API token. The result is a fleet.Token.
 	TokenPut struct {
 		Token fleet.TokenRecord `json:"token"`
 	}
-	// TokenDelete revokes an API token. A set Tenant must be the token's.
+	// TokenDelete revokes an API token. If Tenant is set, the token must belong to that tenant.
 	TokenDelete struct {
 		ID     fleet.TokenID  `json:"id"`
 		Tenant fleet.TenantID `json:"tenant,omitempty"`
 	}
-	// HostPut writes a host's spec; Label is used when the host is new. Answers fleet.Host.
+	// HostPut creates or updates a host. Label is used only on creation. The result is a fleet.Host.
 	HostPut struct {
 		Put
 		Name   fleet.HostName `json:"name"`
 		Tenant fleet.TenantID `json:"tenant"`
 		Spec   fleet.HostSpec `json:"spec"`
 		Label  string         `json:"label,omitempty"`
-		// Exclusive makes a new name share its certificate record with the same tenant's wildcard over it, and vice versa.
+		// Exclusive makes a new host share its DCV record with the same tenant's wildcard of that name, and vice versa.
 		Exclusive bool `json:"exclusive,omitempty"`
 	}
-	// HostDelete removes a host, its certificate, orders and challenges; its label stays taken.
+	// HostDelete deletes a host with its certificate, orders and challenges. The label stays reserved.
 	HostDelete struct {
 		Name       fleet.HostName `json:"name"`
 		Tenant     fleet.TenantID `json:"tenant"`
 		IfRevision uint64         `json:"if_revision,omitempty"`
 	}
-	// HostObserve stores what the leader observed of a host. Not audited: it is no mutation of what people decided.
+	// HostObserve stores the status of a host as observed by the leader. It is not audited because it does not change
+	// desired state.
 	HostObserve struct {
 		Name     fleet.HostName     `json:"name"`
 		Tenant   fleet.TenantID     `json:"tenant"`
 		Observed fleet.HostObserved `json:"observed"`
 	}
-	// RulePut writes a rule. Answers fleet.Rule.
+	// RulePut creates or updates a rule. The result is a fleet.Rule.
 	RulePut struct {
 		Put
 		ID     fleet.RuleID   `json:"id"`
 		Tenant fleet.TenantID `json:"tenant"`
 		Spec   fleet.RuleSpec `json:"spec"`
 	}
-	// RuleDelete removes a rule.
+	// RuleDelete deletes a rule.
 	RuleDelete struct {
 		ID         fleet.RuleID   `json:"id"`
 		Tenant     fleet.TenantID `json:"tenant"`
 		IfRevision uint64         `json:"if_revision,omitempty"`
 	}
-	// JoinTokenPut stores a new join token. Answers fleet.JoinToken.
+	// JoinTokenPut creates a join token. The result is a fleet.JoinToken.
 	JoinTokenPut struct {
 		Token fleet.JoinTokenRecord `json:"token"`
 	}
-	// NodeEnrol consumes a join token and creates the node. Answers fleet.Node.
-	NodeEnrol struct {
+	// NodeEnroll consumes a join token and creates the node. The result is a fleet.Node.
+	NodeEnroll struct {
 		Token    fleet.TokenID      `json:"token"`
 		ID       fleet.NodeID       `json:"id"`
 		Spec     fleet.NodeSpec     `json:"spec"`
 		Identity fleet.NodeIdentity `json:"identity"`
 	}
-	// NodeRenew records a node's new key and certificate. Answers fleet.Node.
+	// NodeRenew records a node's new key and certificate. The result is a fleet.Node.
 	NodeRenew struct {
 		ID       fleet.NodeID `json:"id"`
 		SPKI     string       `json:"spki"`
 		NotAfter time.Time    `json:"not_after"`
 	}
-	// NodePut writes a node's spec. Answers fleet.Node.
+	// NodePut updates a node's spec. The result is a fleet.Node.
 	NodePut struct {
 		Put
 		ID   fleet.NodeID   `json:"id"`
 		Spec fleet.NodeSpec `json:"spec"`
 	}
-	// NodeRevoke ends a node's identity for ever.
+	// NodeRevoke permanently revokes a node's identity.
 	NodeRevoke struct {
 		ID fleet.NodeID `json:"id"`
 	}
-	// NodesReport folds what nodes reported. Unknown nodes are passed over. Not audited.
+	// NodesReport stores a batch of node reports. Unknown nodes are ignored. It is not audited.
 	NodesReport struct {
 		Reports []NodeReport `json:"reports"`
 	}
-	// NodeReport is one node's new observed part.
+	// NodeReport is the new observed state of a node.
 	NodeReport struct {
 		ID       fleet.NodeID       `json:"id"`
 		Observed fleet.NodeObserved `json:"observed"`
-		// OtherHeadsStay says that Observed has only the heads that changed. Heads are most of a report, and as a rule one changes or none.
-		OtherHeadsStay bool `json:"partial_manifests,omitempty"`
+		// MergeManifests indicates that Observed lists only the manifest reports that changed. They make up most of a
+		// report, and usually at most one changes.
+		MergeManifests bool `json:"partial_manifests,omitempty"`
 	}
-	// HeadsAdvance moves heads, each to the generation after its current one.
-	HeadsAdvance struct {
-		Heads []HeadAdvance `json:"manifests"`
+	// ManifestsAdvance advances each of the given manifests by one generation.
+	ManifestsAdvance struct {
+		Manifests []ManifestAdvance `json:"manifests"`
 	}
-	// HeadAdvance is one new head.
-	HeadAdvance struct {
+	// ManifestAdvance is the next manifest of one kind for a node group.
+	ManifestAdvance struct {
 		Group   fleet.GroupName    `json:"group"`
 		Kind    fleet.ManifestKind `json:"kind"`
 		Version fleet.Version      `json:"version"`
 		Root    fleet.Digest       `json:"root"`
 	}
-	// ChallengePut publishes the answer to an ACME challenge.
+	// ChallengePut publishes the response to an ACME challenge.
 	ChallengePut struct {
 		Challenge fleet.Challenge `json:"challenge"`
 	}
-	// ChallengeDelete withdraws it.
+	// ChallengeDelete withdraws the response to an ACME challenge.
 	ChallengeDelete struct {
 		Host  fleet.HostName      `json:"host"`
 		Via   fleet.ChallengeType `json:"via"`
 		Token string              `json:"token"`
 	}
-	// OrderPut stores an order before the CA hears of it, and each failed attempt. Answers fleet.Order.
+	// OrderPut stores an order before it is sent to the CA, and again after each failed attempt. The result is a
+	// fleet.Order.
 	OrderPut struct {
 		Put
 		Order fleet.OrderRecord `json:"order"`
 	}
-	// CertificateCommit stores an issued certificate and ends its order, in one step. Answers fleet.Certificate.
+	// CertificateCommit atomically stores an issued certificate and deletes its order. The result is a
+	// fleet.Certificate.
 	CertificateCommit struct {
 		Order       fleet.OrderID           `json:"order"`
 		Certificate fleet.CertificateRecord `json:"certificate"`
 	}
-	// EntryPut stores a sealed value for certmagic (ACME accounts).
+	// EntryPut stores an encrypted value for certmagic, such as an ACME account.
 	EntryPut struct {
 		Key   string `json:"key"`
 		Value []byte `json:"value"`
 	}
-	// EntryDelete removes the value with that key and all below it.
+	// EntryDelete deletes the value at Key and all values below it.
 	EntryDelete struct {
 		Key string `json:"key"`
 	}
-	// MemberJoin consumes a join token and records the member. Answers fleet.Member.
+	// MemberJoin consumes a join token and creates the member. The result is a fleet.Member.
 	MemberJoin struct {
 		Token  fleet.TokenID `json:"token"`
 		Member fleet.Member  `json:"member"`
@@ -218,7 +222,7 @@ func (RuleDelete) Type() Type { return TypeRuleDelete }
 func (JoinTokenPut) Type() Type { return TypeJoinTokenPut }
 
 // Type implements Body.
-func (NodeEnrol) Type() Type { return TypeNodeEnrol }
+func (NodeEnroll) Type() Type { return TypeNodeEnroll }
 
 // Type implements Body.
 func (NodeRenew) Type() Type { return TypeNodeRenew }
@@ -233,7 +237,7 @@ func (NodeRevoke) Type() Type { return TypeNodeRevoke }
 func (NodesReport) Type() Type { return TypeNodesReport }
 
 // Type implements Body.
-func (HeadsAdvance) Type() Type { return TypeHeadsAdvance }
+func (ManifestsAdvance) Type() Type { return TypeManifestsAdvance }
 
 // Type implements Body.
 func (ChallengePut) Type() Type { return TypeChallengePut }

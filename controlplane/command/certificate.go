@@ -7,26 +7,26 @@ import (
 )
 
 type (
-	// CertificateUpload stores a certificate that its owner uploaded, with its sealed key, in place of the generation before
-	// it, and ends orders of the host. Answers fleet.Certificate.
+	// CertificateUpload replaces a host's certificate with an uploaded certificate and its encrypted key, and cancels
+	// the host's orders. The result is a fleet.Certificate.
 	CertificateUpload struct {
 		Certificate fleet.CertificateRecord `json:"certificate"`
 	}
-	// CertificateRemove takes an uploaded certificate back. Where one is ordered in its place, it serves until that is
-	// there; else it is gone at once. Answers fleet.Certificate.
+	// CertificateRemove removes an uploaded certificate. A host that uses ACME keeps serving it until a replacement is
+	// issued. Otherwise it is deleted immediately. The result is a fleet.Certificate.
 	CertificateRemove struct {
 		Host       fleet.HostName `json:"host"`
 		Tenant     fleet.TenantID `json:"tenant"`
 		Generation uint64         `json:"generation"`
 	}
-	// CertificateRenew makes a certificate due for renewal now. Answers fleet.Certificate.
+	// CertificateRenew makes a certificate due for immediate renewal. The result is a fleet.Certificate.
 	CertificateRenew struct {
 		Host       fleet.HostName `json:"host"`
 		Tenant     fleet.TenantID `json:"tenant"`
 		Generation uint64         `json:"generation"`
 	}
-	// CertificateRevoke has a certificate replaced and then revoked by its authority, or with Now revoked at once. Answers
-	// fleet.Certificate.
+	// CertificateRevoke schedules a certificate for revocation by its CA after it has been replaced, or immediately if
+	// Now is set. The result is a fleet.Certificate.
 	CertificateRevoke struct {
 		Host       fleet.HostName         `json:"host"`
 		Tenant     fleet.TenantID         `json:"tenant"`
@@ -34,14 +34,15 @@ type (
 		Reason     fleet.RevocationReason `json:"reason"`
 		Now        bool                   `json:"now,omitempty"`
 	}
-	// RevocationPut stores how an attempt to revoke a certificate ended; Forget drops one whose certificate has ended.
+	// RevocationPut records the outcome of a revocation attempt. If Delete is set, it deletes the record of an expired
+	// certificate instead.
 	RevocationPut struct {
 		ID          string    `json:"id"`
 		Revoked     bool      `json:"revoked,omitempty"`
 		Attempts    int       `json:"attempts,omitempty"`
 		NextAttempt time.Time `json:"next_attempt,omitzero"`
 		Problem     string    `json:"problem,omitempty"`
-		Forget      bool      `json:"delete_key,omitempty"`
+		Delete      bool      `json:"delete_key,omitempty"`
 	}
 )
 

@@ -1,8 +1,11 @@
-// Package command defines the replicated log: every change to the control plane's state is one of these commands.
+// Package command defines the entries of the Raft log. Every change to the control plane's state is one of these
+// commands. Package fsm applies them.
 //
-// It owns their numbers and encoding, not their meaning (package fsm). Commands are for ever: numbers are appended,
-// never reused, and a change of a body's meaning is a new command. testdata holds a golden file per command and
-// version. Policy is decided outside: a command records a result, with the time and random bytes it was made with.
+// The encoding must stay stable. Command numbers are appended and never reused, and changing the meaning of a body
+// requires a new command. The testdata directory holds a golden file per command.
+//
+// A command records a decision that the proposer has already made. It carries any time and random bytes that are needed
+// to apply it deterministically.
 package command
 
 import (
@@ -15,43 +18,45 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// format is the version of the envelope: one byte, then the type as uvarint, then {"header":…,"body":…} as JSON.
+// format is the version of the envelope. An entry consists of this byte, the type as a uvarint, and the JSON object
+// {"header":…,"body":…}.
 const format = 1
 
-// MaxBytes bounds one encoded command.
+// MaxBytes is the maximum size of an encoded command.
 const MaxBytes = 4 << 20
 
-// Header says when, by whom and why; it is the same for every command.
+// Header holds the time, actor and reason that accompany every command.
 type Header struct {
-	// Time is the proposer's clock; the state machine has no other.
+	// Time is the proposer's clock reading. It is the state machine's only source of time.
 	Time time.Time `json:"time"`
 	fleet.Actor
 	RequestID string `json:"request_id,omitempty"`
 	Reason    string `json:"reason,omitempty"`
-	// Approval is the approval that the command carries out: it counts once.
+	// Approval is the approval that this command executes. An approval can be used only once.
 	Approval fleet.ApprovalID `json:"approval,omitempty"`
-	// Once makes the command take effect once, with every other one of the same caller and key.
-	Once *Once `json:"idempotency,omitempty"`
+	// Idempotency, if set, deduplicates commands that have the same caller and key.
+	Idempotency *IdempotencyKey `json:"idempotency,omitempty"`
 }
 
-// Once is the idempotency key of a command.
-type Once struct {
+// IdempotencyKey identifies a request so that retries take effect only once.
+type IdempotencyKey struct {
 	Caller string `json:"caller"`
 	Key    string `json:"key"`
-	// Request is the SHA-256 of what was asked for, in hex: the same key with another is refused.
+	// Request is the hex-encoded SHA-256 of the request. Reusing a key for a different request is an error.
 	Request string `json:"request"`
-	// Expires is when the key may be forgotten.
+	// Expires is the time after which the key may be deleted.
 	Expires time.Time `json:"expires"`
 }
 
-// Replay is the answer of a command whose key was applied before: the object of that time, as JSON.
+// Replay is the result of a command whose idempotency key has already been applied. It holds the original result as
+// JSON.
 type Replay struct {
-	Answer json.RawMessage
+	Response json.RawMessage
 }
 
-// Body is one of the commands below.
+// Body is the type-specific part of a command.
 type Body interface {
-	// Type is the command's number.
+	// Type returns the command's number.
 	Type() Type
 }
 
@@ -60,7 +65,7 @@ type payload struct {
 	Body   any    `json:"body"`
 }
 
-// Encode makes the log entry of a command.
+// Encode encodes a command as a log entry.
 func Encode(h Header, b Body) ([]byte, error) {
 	p, err := json.Marshal(payload{h, b})
 	if err != nil {
@@ -73,17 +78,19 @@ func Encode(h Header, b Body) ([]byte, error) {
 	return out, nil
 }
 
-// Decode reads a log entry. An entry that this version does not know is ErrCorrupt: the member must halt, not skip.
+// Decode decodes a log entry. It returns fleet.ErrCorrupt for an entry that this version cannot decode. The member must
+// then halt rather than skip the entry.
 func Decode(entry []byte) (Header, Body, error) {
 	if len(entry) < 2 || entry[0] != format {
-		return Header{}, nil, fleet.NewError(fleet.ErrCorrupt, "command", "log entry has an unknown format; this member is older than the cluster, or its log is damaged")
+		return Header{}, nil, fleet.NewError(fleet.ErrCorrupt, "command", "log entry has an unknown format: this member is older than the cluster, or its log is corrupt")
 	}
 	n, size := binary.Uvarint(entry[1:])
 	empty, ok := bodies[Type(n)]
 	if size <= 0 || n > 1<<16 || !ok {
 		return Header{}, nil, unknown(n)
 	}
-	// One pass over the entry, which every member makes for each: the body goes to a pointer of its type, which stays nil without one.
+	// Every member decodes every entry, so do it in one pass. The body is decoded into a typed pointer, which stays nil
+	// if the body is missing.
 	body := reflect.New(reflect.TypeOf(empty()))
 	p := payload{Body: body.Interface()}
 	err := fleet.DecodeStrict(entry[1+size:], &p)
@@ -92,7 +99,7 @@ func Decode(entry []byte) (Header, Body, error) {
 	}
 	b, ok := body.Elem().Interface().(Body)
 	if err == nil && (!ok || body.Elem().IsNil()) {
-		err = fleet.Invalid("body", "there is no body")
+		err = fleet.Invalid("body", "missing body")
 	}
 	if err != nil {
 		return Header{}, nil, fmt.Errorf("%w: decode %s: %w", fleet.ErrCorrupt, Type(n), err)

@@ -21,7 +21,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew; never after a release")
+var update = flag.Bool("update", false, "rewrite the golden files (never after a release)")
 
 var equal = []cmp.Option{cmpopts.EquateComparable(netip.Addr{}, netip.Prefix{}), cmpopts.EquateEmpty(), cmp.Comparer(func(a, b time.Time) bool { return a.Equal(b) })}
 
@@ -34,13 +34,13 @@ func header() command.Header {
 	}
 }
 
-// entry is a log entry with the given JSON.
+// entry returns a log entry with the given JSON payload.
 func entry(t command.Type, payload string) []byte {
 	return append(binary.AppendUvarint([]byte{1}, uint64(t)), payload...)
 }
 
-// empty is an empty body of the type.
-func empty(t *testing.T, typ command.Type) command.Body {
+// emptyBody returns the zero body of a command type.
+func emptyBody(t *testing.T, typ command.Type) command.Body {
 	t.Helper()
 	_, b, err := command.Decode(entry(typ, `{"header":{"time":"2026-01-01T00:00:00Z","name":"","party":""},"body":{}}`))
 	if err != nil {
@@ -49,16 +49,15 @@ func empty(t *testing.T, typ command.Type) command.Body {
 	return b
 }
 
-// versions counts the golden files of commands that got optional fields since; the older files stay, and are read and
-// written as ever.
+// versions counts the golden files of commands that have gained optional fields. Older files must still round-trip.
 var versions = map[command.Type]int{
 	command.TypeClusterInit: 5, command.TypeTokenPut: 2, command.TypeMemberPut: 4, command.TypeMemberJoin: 4, command.TypeIncarnationStart: 4,
 	command.TypeTokenIssue: 2, command.TypeTenantPut: 4,
 	command.TypeHostPut: 8, command.TypeHostPutConsul: 8, command.TypeOriginsResolve: 2,
 	command.TypeOrderPut: 3, command.TypeCertificateCommit: 4, command.TypeOrderProgress: 2,
-	command.TypeNodePut: 3, command.TypeNodeEnrol: 3,
+	command.TypeNodePut: 3, command.TypeNodeEnroll: 3,
 	command.TypeChallengePut:     2,
-	command.TypeSecretsReseal:    3,
+	command.TypeSecretsReencrypt: 3,
 	command.TypeRulePut:          3,
 	command.TypeRulesImport:      2,
 	command.TypeNodesReport:      6,
@@ -71,11 +70,11 @@ func golden(typ command.Type) string {
 	return filepath.Join("testdata", fmt.Sprintf("%02d_%s.v%d.bin", typ, typ, max(1, versions[typ])))
 }
 
-// TestEncodingIsForEver compares the encoding of every command, each field of it filled, with what stands in logs.
-func TestEncodingIsForEver(t *testing.T) {
+// TestEncode_Golden compares the encoding of every command, with all fields set, to its golden file.
+func TestEncode_Golden(t *testing.T) {
 	for _, typ := range command.Types() {
 		t.Run(typ.String(), func(t *testing.T) {
-			body := empty(t, typ)
+			body := emptyBody(t, typ)
 			fill(t, body)
 			got, err := command.Encode(header(), body)
 			if err != nil {
@@ -88,16 +87,16 @@ func TestEncodingIsForEver(t *testing.T) {
 			}
 			want, err := os.ReadFile(golden(typ))
 			if err != nil {
-				t.Fatal(err, "(a new command: run the test with -update)")
+				t.Fatal(err, "(run the test with -update after adding a command)")
 			}
 			if !bytes.Equal(want, got) {
-				t.Errorf("the encoding changed: members would read logs and each other differently. Append a command instead.\n%s", cmp.Diff(string(want), string(got)))
+				t.Errorf("encoding changed, which breaks existing logs and mixed-version clusters; add a new command instead:\n%s", cmp.Diff(string(want), string(got)))
 			}
-			h, back, err := command.Decode(want)
+			h, decoded, err := command.Decode(want)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if diff := cmp.Diff(body, back, equal...); diff != "" {
+			if diff := cmp.Diff(body, decoded, equal...); diff != "" {
 				t.Error(diff)
 			}
 			if diff := cmp.Diff(header(), h, equal...); diff != "" {
@@ -107,7 +106,7 @@ func TestEncodingIsForEver(t *testing.T) {
 	}
 }
 
-func TestEveryGoldenFileStillReadsAndWritesTheSame(t *testing.T) {
+func TestGoldenFiles_RoundTrip(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.bin")
 	if err != nil || len(files) < len(command.Types()) {
 		t.Fatal(len(files), err)
@@ -123,7 +122,7 @@ func TestEveryGoldenFileStillReadsAndWritesTheSame(t *testing.T) {
 			continue
 		}
 		if name := fmt.Sprintf("%02d_%s.", b.Type(), b.Type()); !strings.HasPrefix(filepath.Base(f), name) {
-			t.Errorf("%s holds the command %s", f, name)
+			t.Errorf("%s contains command %s", f, name)
 		}
 		if got, err := command.Encode(h, b); err != nil || !bytes.Equal(want, got) {
 			t.Errorf("%s: %v\n%s", f, err, cmp.Diff(string(want), string(got)))
@@ -131,72 +130,72 @@ func TestEveryGoldenFileStillReadsAndWritesTheSame(t *testing.T) {
 	}
 }
 
-func TestTypesAreNumberedFromOneAndNamed(t *testing.T) {
+func TestTypes_NumbersAndNames(t *testing.T) {
 	seen := map[string]bool{}
 	for i, typ := range command.Types() {
 		if int(typ) != i+1 {
-			t.Errorf("command %s has the number %d, want %d", typ, typ, i+1)
+			t.Errorf("command %s has number %d, want %d", typ, typ, i+1)
 		}
-		if b := empty(t, typ); b.Type() != typ {
-			t.Errorf("the body of command %d says %d", typ, b.Type())
+		if b := emptyBody(t, typ); b.Type() != typ {
+			t.Errorf("body of command %d has type %d", typ, b.Type())
 		}
 		if n := typ.String(); seen[n] || strings.HasPrefix(n, "command_") {
-			t.Errorf("command %d has the name %q", typ, n)
+			t.Errorf("command %d has a duplicate or default name %q", typ, n)
 		}
 		seen[typ.String()] = true
 	}
-	// The last one that was released; numbers are never given out again.
+	// Released numbers must never change.
 	if command.TypeMemberJoin != 27 || command.TypeEntryDelete != 26 || command.TypeClusterInit != 1 {
-		t.Error("released numbers moved")
+		t.Error("released command numbers changed")
 	}
 	if got := command.Type(999).String(); got != "command_999" {
-		t.Errorf("an unknown command is called %q", got)
+		t.Errorf("name of unknown command = %q, want command_999", got)
 	}
 }
 
-func TestDecodeRefuses(t *testing.T) {
+func TestDecode_Invalid(t *testing.T) {
 	const head = `"header":{"time":"2026-01-01T00:00:00Z","name":"a","party":"vendor"}`
 	good := entry(command.TypeMemberRemove, `{`+head+`,"body":{"id":"m1"}}`)
 	if _, _, err := command.Decode(good); err != nil {
 		t.Fatal(err)
 	}
 	for name, tc := range map[string]struct {
-		in   []byte
-		says string
+		in      []byte
+		wantErr string
 	}{
-		"nothing":                     {nil, "format"},
-		"the format byte alone":       {[]byte{1}, "format"},
-		"another format":              {append([]byte{2}, good[1:]...), "older than the cluster"},
-		"command 0":                   {entry(0, `{`+head+`,"body":{}}`), "unknown command 0"},
-		"an unknown command":          {entry(command.Type(len(command.Types())+1), `{`+head+`,"body":{}}`), "upgrade it"},
-		"a number that wraps round":   {append(binary.AppendUvarint([]byte{1}, 1<<16+3), good[2:]...), "65539"},
-		"a number that never ends":    {append([]byte{1}, bytes.Repeat([]byte{0xff}, 12)...), "unknown command"},
-		"no payload":                  {good[:2], "decode"},
-		"half a payload":              {good[:len(good)-3], "decode"},
-		"trailing bytes":              {append(bytes.Clone(good), ' ', '0'), "after the value"},
-		"a second value":              {append(bytes.Clone(good), '{', '}'), "after the value"},
-		"an unknown field around":     {entry(command.TypeMemberRemove, `{`+head+`,"body":{"id":"m1"},"x":1}`), "unknown field"},
-		"an unknown field in header":  {entry(command.TypeMemberRemove, `{"header":{"time":"2026-01-01T00:00:00Z","x":1},"body":{}}`), "unknown field"},
-		"an unknown field in body":    {entry(command.TypeMemberRemove, `{`+head+`,"body":{"id":"m1","force":true}}`), "unknown field"},
-		"another command's body":      {entry(command.TypeNodesReport, `{`+head+`,"body":{"id":"m1"}}`), "unknown field"},
-		"a value of the wrong type":   {entry(command.TypeMemberRemove, `{`+head+`,"body":{"id":7}}`), "decode member_remove"},
-		"no body":                     {entry(command.TypeMemberRemove, `{`+head+`}`), "decode member_remove"},
-		"a time that is none":         {entry(command.TypeMemberRemove, `{"header":{"time":"yesterday"},"body":{}}`), "decode"},
-		"a payload that is no object": {entry(command.TypeMemberRemove, `[]`), "decode"},
+		"nothing":                  {nil, "format"},
+		"format byte only":         {[]byte{1}, "format"},
+		"unknown format":           {append([]byte{2}, good[1:]...), "older than the cluster"},
+		"command 0":                {entry(0, `{`+head+`,"body":{}}`), "unknown command 0"},
+		"unknown command":          {entry(command.Type(len(command.Types())+1), `{`+head+`,"body":{}}`), "upgrade it"},
+		"type overflows uint16":    {append(binary.AppendUvarint([]byte{1}, 1<<16+3), good[2:]...), "65539"},
+		"unterminated varint":      {append([]byte{1}, bytes.Repeat([]byte{0xff}, 12)...), "unknown command"},
+		"no payload":               {good[:2], "decode"},
+		"truncated payload":        {good[:len(good)-3], "decode"},
+		"trailing bytes":           {append(bytes.Clone(good), ' ', '0'), "after the value"},
+		"second JSON value":        {append(bytes.Clone(good), '{', '}'), "after the value"},
+		"unknown top-level field":  {entry(command.TypeMemberRemove, `{`+head+`,"body":{"id":"m1"},"x":1}`), "unknown field"},
+		"unknown header field":     {entry(command.TypeMemberRemove, `{"header":{"time":"2026-01-01T00:00:00Z","x":1},"body":{}}`), "unknown field"},
+		"unknown body field":       {entry(command.TypeMemberRemove, `{`+head+`,"body":{"id":"m1","force":true}}`), "unknown field"},
+		"body of another command":  {entry(command.TypeNodesReport, `{`+head+`,"body":{"id":"m1"}}`), "unknown field"},
+		"wrong value type":         {entry(command.TypeMemberRemove, `{`+head+`,"body":{"id":7}}`), "decode member_remove"},
+		"no body":                  {entry(command.TypeMemberRemove, `{`+head+`}`), "decode member_remove"},
+		"invalid time":             {entry(command.TypeMemberRemove, `{"header":{"time":"yesterday"},"body":{}}`), "decode"},
+		"payload is not an object": {entry(command.TypeMemberRemove, `[]`), "decode"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, b, err := command.Decode(tc.in)
 			if !errors.Is(err, fleet.ErrCorrupt) || b != nil {
-				t.Fatalf("got %v, %v", b, err)
+				t.Fatalf("got %v, %v, want nil and ErrCorrupt", b, err)
 			}
-			if !strings.Contains(err.Error(), tc.says) {
-				t.Errorf("%q does not say %q", err, tc.says)
+			if !strings.Contains(err.Error(), tc.wantErr) {
+				t.Errorf("error %q does not contain %q", err, tc.wantErr)
 			}
 		})
 	}
 }
 
-func TestEncodeRefusesWhatIsTooLarge(t *testing.T) {
+func TestEncode_TooLarge(t *testing.T) {
 	fits := command.EntryPut{Key: "k", Value: make([]byte, command.MaxBytes*3/4-1024)}
 	if b, err := command.Encode(header(), fits); err != nil || len(b) > command.MaxBytes {
 		t.Fatal(len(b), err)
@@ -207,7 +206,7 @@ func TestEncodeRefusesWhatIsTooLarge(t *testing.T) {
 	}
 }
 
-func TestEncodeTellsWhatCannotBeEncoded(t *testing.T) {
+func TestEncode_MarshalError(t *testing.T) {
 	h := header()
 	h.Time = time.Date(10_000, 1, 1, 0, 0, 0, 0, time.UTC)
 	if _, err := command.Encode(h, command.MemberRemove{ID: "m1"}); err == nil || !strings.Contains(err.Error(), "encode member_remove") {
@@ -215,7 +214,7 @@ func TestEncodeTellsWhatCannotBeEncoded(t *testing.T) {
 	}
 }
 
-func TestTextThatIsNoUTF8IsTheSameOnEveryMember(t *testing.T) {
+func TestEncode_InvalidUTF8(t *testing.T) {
 	b, err := command.Encode(header(), command.EntryDelete{Key: "a\xff\x00b"})
 	if err != nil {
 		t.Fatal(err)
@@ -225,7 +224,7 @@ func TestTextThatIsNoUTF8IsTheSameOnEveryMember(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := body.(*command.EntryDelete).Key; got != "a\ufffd\x00b" {
-		t.Errorf("the key is %q", got)
+		t.Errorf("key = %q, want invalid bytes replaced", got)
 	}
 	again, err := command.Encode(h, body)
 	if err != nil {
@@ -248,44 +247,44 @@ func FuzzDecode(f *testing.F) {
 		h, b, err := command.Decode(in)
 		if err != nil {
 			if !errors.Is(err, fleet.ErrCorrupt) {
-				t.Fatalf("refused with %v", err)
+				t.Fatalf("got %v, want ErrCorrupt", err)
 			}
 			return
 		}
-		once, err := command.Encode(h, b)
+		first, err := command.Encode(h, b)
 		if err != nil {
 			if errors.Is(err, fleet.ErrTooLarge) || json.Valid(in) {
 				return
 			}
-			t.Fatalf("decoded and cannot be encoded: %v", err)
+			t.Fatalf("re-encode: %v", err)
 		}
-		h2, b2, err := command.Decode(once)
+		h2, b2, err := command.Decode(first)
 		if err != nil {
-			t.Fatalf("encoded and cannot be decoded: %v\n%s", err, once)
+			t.Fatalf("decode re-encoded entry: %v\n%s", err, first)
 		}
-		twice, err := command.Encode(h2, b2)
-		if err != nil || !bytes.Equal(once, twice) {
-			t.Fatalf("not stable: %v\n%s\n%s", err, once, twice)
+		second, err := command.Encode(h2, b2)
+		if err != nil || !bytes.Equal(first, second) {
+			t.Fatalf("encoding is not stable: %v\n%s\n%s", err, first, second)
 		}
 	})
 }
 
-func TestAnIdempotencyKeyIsInTheHeaderAndOnlyThen(t *testing.T) {
+func TestEncode_IdempotencyKey(t *testing.T) {
 	h := header()
 	plain, err := command.Encode(h, command.MemberRemove{ID: "m1"})
 	if err != nil || bytes.Contains(plain, []byte("once")) {
 		t.Fatalf("%v: %s", err, plain)
 	}
-	h.Once = &command.Once{Caller: "token/tok-1", Key: "k", Request: "sum", Expires: time.Date(2026, 11, 6, 1, 2, 3, 0, time.UTC)}
+	h.Idempotency = &command.IdempotencyKey{Caller: "token/tok-1", Key: "k", Request: "sum", Expires: time.Date(2026, 11, 6, 1, 2, 3, 0, time.UTC)}
 	got, err := command.Encode(h, command.MemberRemove{ID: "m1"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	const want = `"idempotency":{"caller":"token/tok-1","key":"k","request":"sum","expires":"2026-11-06T01:02:03Z"}}`
 	if !bytes.Contains(got, []byte(want)) {
-		t.Errorf("the encoding changed: %s", got)
+		t.Errorf("encoding changed: %s", got)
 	}
-	if back, _, err := command.Decode(got); err != nil || !cmp.Equal(h, back, equal...) {
-		t.Errorf("%v: %+v", err, back)
+	if decoded, _, err := command.Decode(got); err != nil || !cmp.Equal(h, decoded, equal...) {
+		t.Errorf("%v: %+v", err, decoded)
 	}
 }

@@ -3,20 +3,20 @@ package command
 import "github.com/edgefleet/edgefleet/fleet"
 
 type (
-	// RegionPut takes a region's nodes out of DNS, or lets them back. Answers fleet.Region.
+	// RegionPut withdraws a region's nodes from DNS or restores them. The result is a fleet.Region.
 	RegionPut struct {
 		Name     fleet.RegionName `json:"name"`
 		Withdraw bool             `json:"withdraw,omitempty"`
-		// Force withdraws also where nothing else is left.
+		// Force withdraws the region even if that leaves hosts without a healthy node.
 		Force bool `json:"force,omitempty"`
-		// IfRevision refuses a region whose revision differs; 0 does not look.
+		// IfRevision, if not zero, must equal the current revision of the region.
 		IfRevision uint64 `json:"if_revision,omitempty"`
 	}
-	// DNSSetsPut stores which nodes are in DNS, and forgets the sets of Gone. A set that changed since Revision was read is
-	// passed over: the leader looks again.
+	// DNSSetsPut stores record sets and deletes those listed in Delete. A record set whose Revision is stale is
+	// skipped, and the leader recomputes it.
 	DNSSetsPut struct {
-		Sets []fleet.DNSSet `json:"sets,omitempty"`
-		Gone []string       `json:"removed,omitempty"`
+		Sets   []fleet.DNSSet `json:"sets,omitempty"`
+		Delete []string       `json:"removed,omitempty"`
 	}
 )
 

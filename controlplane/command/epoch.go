@@ -2,15 +2,15 @@ package command
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// GroupRekey begins the next epoch of a node group's keys. It holds no key: that is derived.
+// GroupRekey starts the next key epoch of a node group. It carries no key material because group keys are derived.
 type GroupRekey struct {
 	Group fleet.GroupName `json:"group"`
-	// From is the number of the epoch that it ends.
+	// From is the number of the current epoch.
 	From  uint64           `json:"from"`
 	Cause fleet.EpochCause `json:"cause"`
-	// Node is the revoked node that is the cause.
+	// Node is the revoked node that caused the rotation, if any.
 	Node fleet.NodeID `json:"node,omitempty"`
-	// Certificates asks for new private keys of all certificates too.
+	// Certificates also requests new private keys for all certificates of the group.
 	Certificates bool `json:"certificates,omitempty"`
 }
 

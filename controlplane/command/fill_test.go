@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/command"
 )
 
-// fill sets every field of a body, however deep, so that no field of the encoding is left out of the golden files.
+// fill recursively sets every field of b so that the golden files cover the whole encoding.
 func fill(t *testing.T, b command.Body) {
 	t.Helper()
 	fillValue(t, reflect.ValueOf(b).Elem(), strings.ToLower(reflect.TypeOf(b).Elem().Name()))
@@ -58,6 +58,6 @@ func fillValue(t *testing.T, v reflect.Value, name string) {
 		v.Set(reflect.MakeMap(v.Type()))
 		v.SetMapIndex(key, value)
 	default:
-		t.Fatalf("%s has the kind %s, which this test cannot fill", name, v.Kind())
+		t.Fatalf("cannot fill %s of kind %s", name, v.Kind())
 	}
 }

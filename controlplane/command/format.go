@@ -32,19 +32,19 @@ const (
 // proposed.
 var since = map[Type]int{
 	TypeHostPutConsul: 2, TypeOriginsResolve: 2,
-	TypeKeysExpire: formatOnce,
-	TypeNodeRotate: 2, TypeNodeLock: 2, TypeNodeUnlock: 2,
-	TypeKEKRotate: 2, TypeSecretsReseal: 2,
+	TypeIdempotencyKeysExpire: formatOnce,
+	TypeNodeRotate:            2, TypeNodeLock: 2, TypeNodeUnlock: 2,
+	TypeKEKRotate: 2, TypeSecretsReencrypt: 2,
 	TypeGroupRekey:    2,
 	TypeOrderProgress: 2, TypeRenewalPlan: 2,
-	TypeLockTake: 2, TypeLockRelease: 2,
+	TypeLockAcquire: 2, TypeLockRelease: 2,
 	TypeRegionPut: 2, TypeDNSSetsPut: 2,
-	TypeAuthorityObserve: 2,
-	TypeHostRetire:       2,
-	TypeOriginCertPut:    2, TypeOriginCertDelete: 2,
+	TypeCAObserve:     2,
+	TypeHostRetire:    2,
+	TypeOriginCertPut: 2, TypeOriginCertDelete: 2,
 	TypeCertificateUpload: 2, TypeCertificateRemove: 2, TypeCertificateRenew: 2, TypeCertificateRevoke: 2, TypeRevocationPut: 2,
 	TypeRulesImport:     2,
-	TypeCanaryPolicyPut: 2, TypeRolloutsAdvance: 2, TypeCanaryHeadsAdvance: 2, TypeTenantQuarantine: 2,
+	TypeCanaryPolicyPut: 2, TypeRolloutsAdvance: 2, TypeCanaryManifestsAdvance: 2, TypeTenantQuarantine: 2,
 	TypeListsChange: formatLists, TypeFeedStage: formatLists, TypeFeedPut: formatLists, TypeFeedDelete: formatLists, TypeTriggerPut: formatLists, TypeTriggerDelete: formatLists,
 	TypeReleasePut: 2, TypeReleaseWithdraw: 2, TypeGroupRulesetPut: 2,
 	TypeIntegrationPut: 2, TypeIntegrationDelete: 2, TypeIntegrationReplay: 2, TypeIntegrationsProgress: 2,
@@ -94,7 +94,7 @@ func Common(members []fleet.Member) (format int, older []fleet.MemberID) {
 // them does not know is fleet.ErrConflict. An entry that a member cannot decode would halt it.
 func Hold(h Header, b Body, members func() []fleet.Member) (Header, error) {
 	need := needs(b)
-	if need == 1 && h.Once == nil {
+	if need == 1 && h.Idempotency == nil {
 		return h, nil
 	}
 	format, older := Common(members())
@@ -108,7 +108,7 @@ func Hold(h Header, b Body, members func() []fleet.Member) (Header, error) {
 			b.Type(), need, strings.Join(names, ", "), format)
 	}
 	if format < formatOnce {
-		h.Once = nil
+		h.Idempotency = nil
 	}
 	return h, nil
 }
@@ -131,8 +131,8 @@ func needs(b Body) int {
 	if p, ok := b.(RulePut); ok && p.Spec.Extended() {
 		need = formatRuleKinds
 	}
-	if a, ok := b.(HeadsAdvance); ok {
-		for _, head := range a.Heads {
+	if a, ok := b.(ManifestsAdvance); ok {
+		for _, head := range a.Manifests {
 			need = max(need, SinceHead(head.Kind))
 		}
 	}
@@ -156,7 +156,7 @@ func checkFormat(t Type, h Header) error {
 	switch {
 	case t.Since() > Format:
 		return unknown(uint64(t))
-	case h.Once != nil && Format < formatOnce: //nolint:gocritic // the format depends on the build
+	case h.Idempotency != nil && Format < formatOnce: //nolint:gocritic // the format depends on the build
 		return fleet.NewError(fleet.ErrCorrupt, "command", "log entry of %s has an idempotency key; this member is older than the cluster: upgrade it", t)
 	}
 	return nil

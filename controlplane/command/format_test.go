@@ -20,7 +20,7 @@ func members(formats ...int) func() []fleet.Member {
 	}
 }
 
-func TestTheFormatIsWhatAllMembersUnderstand(t *testing.T) {
+func TestCommon_LowestFormat(t *testing.T) {
 	const ours = command.Format
 	for _, tt := range []struct {
 		name    string
@@ -43,28 +43,28 @@ func TestTheFormatIsWhatAllMembersUnderstand(t *testing.T) {
 	}
 }
 
-func TestACommandWaitsForEveryMember(t *testing.T) {
-	key := command.Header{Once: &command.Once{Caller: "c", Key: "k"}}
+func TestHold_NewCommands(t *testing.T) {
+	key := command.Header{Idempotency: &command.IdempotencyKey{Caller: "c", Key: "k"}}
 	old := members(command.Format, 1, 0)
 	for _, typ := range command.Types() {
-		body := empty(t, typ)
+		body := emptyBody(t, typ)
 		h, err := command.Hold(key, body, old)
-		if typ.Since() == 1 && (err != nil || h.Once != nil) {
-			t.Errorf("%s: %v, with key %v", typ, err, h.Once)
+		if typ.Since() == 1 && (err != nil || h.Idempotency != nil) {
+			t.Errorf("%s: %v, with key %v", typ, err, h.Idempotency)
 		}
 		if typ.Since() > 1 && (!errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "the members m2, m3 understand 1: upgrade them")) {
 			t.Errorf("%s: %v", typ, err)
 		}
-		if h, err := command.Hold(key, body, members(command.Format, command.Format)); err != nil || h.Once == nil {
-			t.Errorf("%s, among ours: %v, with key %v", typ, err, h.Once)
+		if h, err := command.Hold(key, body, members(command.Format, command.Format)); err != nil || h.Idempotency == nil {
+			t.Errorf("%s, among ours: %v, with key %v", typ, err, h.Idempotency)
 		}
 	}
-	if key.Once == nil {
+	if key.Idempotency == nil {
 		t.Error("the caller's header was changed")
 	}
 }
 
-func TestAFieldThatOldMembersDoNotKnowWaitsForThem(t *testing.T) {
+func TestHold_NewFields(t *testing.T) {
 	old := members(command.Format, 1)
 	if _, err := command.Hold(command.Header{}, command.TokenIssue{IntroducedBy: "alice"}, old); !errors.Is(err, fleet.ErrConflict) {
 		t.Errorf("got %v", err)
@@ -93,7 +93,7 @@ func TestAFieldThatOldMembersDoNotKnowWaitsForThem(t *testing.T) {
 }
 
 // A command that comes later than these is of a later format, or it halts members that are not upgraded yet.
-func TestNewCommandsSayTheirFormat(t *testing.T) {
+func TestSince_NewCommands(t *testing.T) {
 	for _, typ := range command.Types() {
 		if typ > command.TypeMemberRetire && typ.Since() == 1 {
 			t.Errorf("%s needs a line in the table since, with the format after the last released one", typ)

@@ -2,8 +2,9 @@ package command
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// HostRetire begins the end of a host: its certificate, keys, orders and challenges are gone at once, its label is never
-// issued again, and its name stays the tenant's until HostDelete, when no edge has it any more. Answers fleet.Host.
+// HostRetire is the first step of deleting a host. It deletes the certificate, keys, orders and challenges and
+// tombstones the label. The name stays reserved for the tenant until HostDelete, which follows when no node serves the
+// host. The result is a fleet.Host.
 type HostRetire struct {
 	Name       fleet.HostName `json:"name"`
 	Tenant     fleet.TenantID `json:"tenant"`

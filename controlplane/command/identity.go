@@ -7,22 +7,22 @@ import (
 )
 
 type (
-	// NodeRotate records a node's new key, signed for by the one before. A holder of an older key, or one that goes on from
-	// the key before with another new one, is a second machine with the same identity: then the node is locked. Answers
-	// fleet.Node, with its lock.
+	// NodeRotate records a node's new key, authorized by its current key. A request that is signed by a superseded key
+	// and names a key other than the current one indicates a cloned identity and locks the node. The result is a
+	// fleet.Node, including any lock.
 	NodeRotate struct {
 		ID fleet.NodeID `json:"id"`
-		// From is the SPKI of the key that signed the request, SPKI of the new one.
+		// From is the SPKI of the key that signed the request. SPKI is that of the new key.
 		From     string    `json:"from"`
 		SPKI     string    `json:"spki"`
 		NotAfter time.Time `json:"not_after"`
 	}
-	// NodeLock locks a node whose identity is in use by two machines. Answers fleet.Node.
+	// NodeLock locks a node whose identity is in use on two machines. The result is a fleet.Node.
 	NodeLock struct {
 		ID     fleet.NodeID `json:"id"`
 		Reason string       `json:"reason"`
 	}
-	// NodeUnlock ends a lock. Answers fleet.Node.
+	// NodeUnlock unlocks a node. The result is a fleet.Node.
 	NodeUnlock struct {
 		ID fleet.NodeID `json:"id"`
 	}

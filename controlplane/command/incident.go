@@ -3,16 +3,17 @@ package command
 import "github.com/edgefleet/edgefleet/fleet"
 
 type (
-	// IncidentOpen begins an incident; the header says why. Answers fleet.Incident.
+	// IncidentOpen opens an incident. The reason is taken from the header. The result is a fleet.Incident.
 	IncidentOpen struct {
 		ID   string             `json:"id"`
 		Spec fleet.IncidentSpec `json:"spec"`
 	}
-	// IncidentAdvance takes an incident to its next state; the header says why. Answers fleet.Incident.
+	// IncidentAdvance moves an incident to a later state. The reason is taken from the header. The result is a
+	// fleet.Incident.
 	IncidentAdvance struct {
 		ID string              `json:"id"`
 		To fleet.IncidentState `json:"to"`
-		// Tenants are more whom it concerns.
+		// Tenants lists additional affected tenants.
 		Tenants []fleet.TenantID `json:"tenants,omitempty"`
 	}
 )

@@ -3,30 +3,30 @@ package command
 import "github.com/edgefleet/edgefleet/fleet"
 
 type (
-	// IntegrationPut writes an integration with its secret. Answers fleet.Integration.
+	// IntegrationPut creates or updates an integration and its secret. The result is a fleet.Integration.
 	IntegrationPut struct {
 		Put
 		Integration fleet.IntegrationRecord `json:"integration"`
 	}
-	// IntegrationDelete removes an integration and what is known of its deliveries.
+	// IntegrationDelete deletes an integration and its delivery progress.
 	IntegrationDelete struct {
 		Tenant     fleet.TenantID      `json:"tenant"`
 		ID         fleet.IntegrationID `json:"id"`
 		IfRevision uint64              `json:"if_revision,omitempty"`
 	}
-	// IntegrationReplay asks to send events of the past again. Answers fleet.Integration.
+	// IntegrationReplay requests redelivery of past events. The result is a fleet.Integration.
 	IntegrationReplay struct {
 		Tenant fleet.TenantID          `json:"tenant"`
 		ID     fleet.IntegrationID     `json:"id"`
 		Replay fleet.IntegrationReplay `json:"replay"`
 	}
-	// IntegrationsProgress is what the leader observed of integrations lately. Those that are gone are passed over. Not audited:
-	// it is no mutation of what people decided.
+	// IntegrationsProgress records recent delivery progress. Deleted integrations are ignored. It is not audited
+	// because it does not change desired state.
 	IntegrationsProgress struct {
 		Integrations []fleet.IntegrationAdvance `json:"integrations"`
 	}
-	// IntegrationReseal is the secret of an integration, sealed anew.
-	IntegrationReseal struct {
+	// IntegrationReencrypt holds the re-encrypted secret of an integration.
+	IntegrationReencrypt struct {
 		Tenant     fleet.TenantID      `json:"tenant"`
 		ID         fleet.IntegrationID `json:"id"`
 		Generation uint64              `json:"generation"`

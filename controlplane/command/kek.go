@@ -3,44 +3,45 @@ package command
 import "github.com/edgefleet/edgefleet/fleet"
 
 type (
-	// KEKRotate makes another key-encryption key seal from now on: it replaces the cluster's own secrets by the same, sealed
-	// by that key. What else is sealed follows by SecretsReseal.
+	// KEKRotate activates a new key-encryption key (KEK) and replaces the cluster secrets with copies encrypted under
+	// it. All other secrets follow through SecretsReencrypt.
 	KEKRotate struct {
-		// From is the name of the key that seals until now, To that of the new one.
+		// From and To name the current and the new KEK.
 		From string `json:"from"`
 		To   string `json:"to"`
-		// Members are those that were asked whether they have the new key: all there are, or the command is refused.
+		// Members lists the members that were checked for the new KEK. The command is rejected unless it covers every
+		// member.
 		Members []fleet.MemberID                  `json:"members"`
 		Secrets map[fleet.SecretName]fleet.Sealed `json:"secrets"`
 	}
-	// SecretsReseal replaces sealed secrets by the same, sealed by the key that seals now. One that has changed meanwhile
-	// stays as it is.
-	SecretsReseal struct {
-		// KEK is the name of the key that sealed them.
-		KEK          string              `json:"kek"`
-		Certificates []CertificateReseal `json:"certificates,omitempty"`
-		Orders       []OrderReseal       `json:"orders,omitempty"`
-		Entries      []EntryReseal       `json:"entries,omitempty"`
-		Origins      []OriginCertReseal  `json:"origins,omitempty"`
-		Integrations []IntegrationReseal `json:"integrations,omitempty"`
+	// SecretsReencrypt replaces secrets with copies encrypted under the active KEK. A secret that has changed since it
+	// was read is skipped.
+	SecretsReencrypt struct {
+		// KEK names the key that encrypted the secrets.
+		KEK          string                 `json:"kek"`
+		Certificates []CertificateReencrypt `json:"certificates,omitempty"`
+		Orders       []OrderReencrypt       `json:"orders,omitempty"`
+		Entries      []EntryReencrypt       `json:"entries,omitempty"`
+		Origins      []OriginCertReencrypt  `json:"origins,omitempty"`
+		Integrations []IntegrationReencrypt `json:"integrations,omitempty"`
 	}
-	// CertificateReseal is the key of a host's certificate.
-	CertificateReseal struct {
+	// CertificateReencrypt holds the re-encrypted private key of a host's certificate.
+	CertificateReencrypt struct {
 		Host       fleet.HostName `json:"host"`
 		Generation uint64         `json:"generation"`
 		Key        fleet.Sealed   `json:"key"`
 	}
-	// OrderReseal is the key of a certificate that is being ordered.
-	OrderReseal struct {
+	// OrderReencrypt holds the re-encrypted private key of a pending order.
+	OrderReencrypt struct {
 		ID  fleet.OrderID `json:"id"`
 		Key fleet.Sealed  `json:"key"`
 	}
-	// EntryReseal is a value of certmagic's storage.
-	EntryReseal struct {
+	// EntryReencrypt holds a re-encrypted value of certmagic's storage.
+	EntryReencrypt struct {
 		Key string `json:"key"`
-		// Was is the digest of the value that it replaces.
-		Was   fleet.Digest `json:"previous_digest"`
-		Value []byte       `json:"value"`
+		// OldDigest is the digest of the value being replaced.
+		OldDigest fleet.Digest `json:"previous_digest"`
+		Value     []byte       `json:"value"`
 	}
 )
 
@@ -48,4 +49,4 @@ type (
 func (KEKRotate) Type() Type { return TypeKEKRotate }
 
 // Type implements Body.
-func (SecretsReseal) Type() Type { return TypeSecretsReseal }
+func (SecretsReencrypt) Type() Type { return TypeSecretsReencrypt }

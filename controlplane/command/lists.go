@@ -7,36 +7,37 @@ import (
 )
 
 type (
-	// ListsChange writes and removes single entries of a tenant's IP lists, all or none, and drops those that have ended.
-	// Answers ListsChanged.
+	// ListsChange atomically adds and removes entries of a tenant's IP lists and deletes expired entries. The result is
+	// a ListsChanged.
 	ListsChange struct {
 		Tenant fleet.TenantID `json:"tenant"`
 		Put    []ListPut      `json:"put,omitempty"`
-		// Remove are targets, whatever list they are on.
+		// Remove lists the targets to remove, regardless of their list.
 		Remove []string `json:"remove,omitempty"`
-		// Trigger is the trigger that reacts, if one does.
+		// Trigger is the trigger that caused the change, if any.
 		Trigger fleet.TriggerID `json:"trigger,omitempty"`
 	}
-	// ListPut is one entry that is written, in place of what the target was on before.
+	// ListPut is an IP list entry to write. It replaces any existing entry for the target.
 	ListPut struct {
 		Target    string       `json:"target"`
 		List      fleet.IPList `json:"list"`
 		ExpiresAt time.Time    `json:"expires_at,omitzero"`
 		Reason    string       `json:"reason,omitempty"`
 	}
-	// ListsChanged is what came of it.
+	// ListsChanged is the result of ListsChange.
 	ListsChanged struct {
 		Put     []fleet.ListEntry `json:"put"`
 		Removed []fleet.ListEntry `json:"removed"`
 	}
-	// FeedStage stores chunks of a feed that is about to be written: together they are larger than a log entry may be. Not
-	// audited: nothing is applied yet.
+	// FeedStage uploads chunks of a feed ahead of FeedPut, because a feed can exceed the size of a log entry. It is not
+	// audited because staged chunks have no effect.
 	FeedStage struct {
 		Tenant fleet.TenantID `json:"tenant"`
 		Feed   fleet.FeedName `json:"feed"`
 		Chunks [][]byte       `json:"chunks"`
 	}
-	// FeedPut makes staged chunks, and those that the feed had, its content. Others are dropped. Answers fleet.Feed.
+	// FeedPut sets the content of a feed to the given staged or existing chunks and deletes its other chunks. The
+	// result is a fleet.Feed.
 	FeedPut struct {
 		Put
 		Tenant    fleet.TenantID `json:"tenant"`
@@ -47,20 +48,20 @@ type (
 		Prefixes  int            `json:"prefixes"`
 		Chunks    []fleet.Digest `json:"chunks"`
 	}
-	// FeedDelete removes a feed.
+	// FeedDelete deletes a feed.
 	FeedDelete struct {
 		Tenant     fleet.TenantID `json:"tenant"`
 		Name       fleet.FeedName `json:"name"`
 		IfRevision uint64         `json:"if_revision,omitempty"`
 	}
-	// TriggerPut writes a trigger. Answers fleet.Trigger.
+	// TriggerPut creates or updates a trigger. The result is a fleet.Trigger.
 	TriggerPut struct {
 		Put
 		ID     fleet.TriggerID   `json:"id"`
 		Tenant fleet.TenantID    `json:"tenant"`
 		Spec   fleet.TriggerSpec `json:"spec"`
 	}
-	// TriggerDelete removes a trigger. What it has put on lists stays until it ends.
+	// TriggerDelete deletes a trigger. The list entries that it created remain until they expire.
 	TriggerDelete struct {
 		ID         fleet.TriggerID `json:"id"`
 		Tenant     fleet.TenantID  `json:"tenant"`

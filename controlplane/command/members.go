@@ -2,8 +2,8 @@ package command
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// LeaderTransfer records that someone had leadership handed over; it changes nothing else. An empty To leaves the choice
-// to the cluster.
+// LeaderTransfer records a leadership transfer in the audit log and has no other effect. If To is empty, Raft chooses
+// the new leader.
 type LeaderTransfer struct {
 	From fleet.MemberID `json:"from"`
 	To   fleet.MemberID `json:"to,omitempty"`
@@ -12,7 +12,7 @@ type LeaderTransfer struct {
 // Type implements Body.
 func (LeaderTransfer) Type() Type { return TypeLeaderTransfer }
 
-// MemberRetire removes a member for good: the state forgets it, and refuses its certificates from then on.
+// MemberRetire permanently removes a member. Its certificates are rejected afterward.
 type MemberRetire struct {
 	ID fleet.MemberID `json:"id"`
 }

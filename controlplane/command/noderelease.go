@@ -2,10 +2,10 @@ package command
 
 import "github.com/edgefleet/edgefleet/fleet/updates"
 
-// NodeReleasesPut replaces what is published of releases of the edge hosts' programs. Who signed it was checked before, and is
-// checked by every host. Answers updates.Summary.
+// NodeReleasesPut replaces the published TUF metadata of binary releases. The proposer has verified the signatures, and
+// every node verifies them again. The result is an updates.Summary.
 type NodeReleasesPut struct {
-	// IfRevision is the revision that it follows; 0: nothing was published yet.
+	// IfRevision is the revision being replaced, or 0 for the first publication.
 	IfRevision uint64            `json:"if_revision,omitempty"`
 	Published  updates.Published `json:"published"`
 }

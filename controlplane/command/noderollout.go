@@ -3,38 +3,38 @@ package command
 import "github.com/edgefleet/edgefleet/fleet"
 
 type (
-	// NodeRolloutStart adds a rollout with its whole plan. It waits for one that goes on, or takes its place. Answers
-	// fleet.NodeRollout without its nodes.
+	// NodeRolloutStart creates a rollout with its complete plan. The rollout queues behind a running rollout or
+	// supersedes it. The result is a fleet.NodeRollout without its nodes.
 	NodeRolloutStart struct {
 		Rollout fleet.NodeRollout `json:"rollout"`
 		// Supersede ends the group's other rollouts.
 		Supersede bool `json:"supersede,omitempty"`
-		// Despite starts it although critical findings of the release are open; the header has the reason.
-		Despite bool `json:"ignored_findings,omitempty"`
+		// IgnoreFindings starts the rollout even if the release has open critical findings. The header must give a
+		// reason.
+		IgnoreFindings bool `json:"ignored_findings,omitempty"`
 	}
-	// NodeRolloutAdvance moves a rollout on, and gives the nodes the assignments that follow from it. Answers
+	// NodeRolloutAdvance applies a change to a rollout and stores the resulting node assignments. The result is a
 	// fleet.NodeRollout without its nodes.
 	NodeRolloutAdvance struct {
 		ID fleet.RolloutID `json:"id"`
-		// IfRevision is the revision that the change was decided from.
+		// IfRevision is the revision from which the change was computed.
 		IfRevision uint64 `json:"if_revision"`
-		// Act is what people asked for; empty if the leader goes on by itself.
-		Act    string              `json:"action,omitempty"`
+		// Action is the operator action that caused the change. It is empty for automatic progress.
+		Action string              `json:"action,omitempty"`
 		Change fleet.RolloutChange `json:"change"`
 	}
-	// RolloutPolicyPut says how releases reach a group's nodes, whether that was said before or not. Answers
-	// fleet.GroupUpdates.
+	// RolloutPolicyPut creates or replaces the rollout policy of a node group. The result is a fleet.GroupUpdates.
 	RolloutPolicyPut struct {
 		Group fleet.GroupName `json:"group"`
-		// IfRevision refuses a policy that changed since; 0 does not look.
+		// IfRevision, if not zero, must equal the current revision of the policy.
 		IfRevision uint64              `json:"if_revision,omitempty"`
 		Policy     fleet.RolloutPolicy `json:"policy"`
 	}
-	// FreezePut holds rollouts, for the party that says so. Answers fleet.Freeze.
+	// FreezePut creates a rollout freeze that is owned by the proposing party. The result is a fleet.Freeze.
 	FreezePut struct {
 		Freeze fleet.Freeze `json:"freeze"`
 	}
-	// FreezeDelete ends a hold.
+	// FreezeDelete lifts a freeze.
 	FreezeDelete struct {
 		ID string `json:"id"`
 	}

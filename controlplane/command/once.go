@@ -2,12 +2,12 @@ package command
 
 import "time"
 
-// KeysExpire forgets idempotency keys that end before a time, the oldest first and at most Limit. Not audited: nobody
-// decided anything.
-type KeysExpire struct {
+// IdempotencyKeysExpire deletes up to Limit idempotency keys that have expired by Before, oldest first. It is not
+// audited.
+type IdempotencyKeysExpire struct {
 	Before time.Time `json:"before"`
 	Limit  int       `json:"limit"`
 }
 
 // Type implements Body.
-func (KeysExpire) Type() Type { return TypeKeysExpire }
+func (IdempotencyKeysExpire) Type() Type { return TypeIdempotencyKeysExpire }

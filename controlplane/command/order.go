@@ -3,15 +3,16 @@ package command
 import "github.com/edgefleet/edgefleet/fleet"
 
 type (
-	// OrderProgress stores how far an order is with the CA, before the next thing is asked of it. Answers fleet.Order.
+	// OrderProgress checkpoints an ACME order before the next request to the CA. The result is a fleet.Order.
 	OrderProgress struct {
-		ID    fleet.OrderID `json:"id"`
-		Asked bool          `json:"submitted,omitempty"`
-		URL   string        `json:"url,omitempty"`
-		// Authority is the directory of the CA. With it, and no URL, an order is counted.
-		Authority string `json:"ca,omitempty"`
+		ID        fleet.OrderID `json:"id"`
+		Submitted bool          `json:"submitted,omitempty"`
+		URL       string        `json:"url,omitempty"`
+		// CA is the directory URL of the CA. If CA and Submitted are set and URL is empty, the order is counted against
+		// that CA.
+		CA string `json:"ca,omitempty"`
 	}
-	// RenewalPlan stores when a certificate is to be renewed.
+	// RenewalPlan stores the renewal schedule of a certificate.
 	RenewalPlan struct {
 		Host       fleet.HostName `json:"host"`
 		Generation uint64         `json:"generation"`

@@ -3,19 +3,19 @@ package command
 import "github.com/edgefleet/edgefleet/fleet"
 
 type (
-	// OriginCertPut stores the certificate that nodes show to one of a host's origins, in place of the one before. Its
-	// generation is the next one.
+	// OriginCertPut creates or replaces the client certificate that nodes present to an origin of a host. The
+	// generation must be the next in sequence.
 	OriginCertPut struct {
 		Certificate fleet.OriginCertRecord `json:"certificate"`
 	}
-	// OriginCertDelete removes it: nodes show none to that origin.
+	// OriginCertDelete deletes the client certificate for an origin.
 	OriginCertDelete struct {
 		Host   fleet.HostName `json:"host"`
 		Tenant fleet.TenantID `json:"tenant"`
 		Origin string         `json:"origin"`
 	}
-	// OriginCertReseal is the key of such a certificate, sealed anew.
-	OriginCertReseal struct {
+	// OriginCertReencrypt holds the re-encrypted private key of an origin client certificate.
+	OriginCertReencrypt struct {
 		Host       fleet.HostName `json:"host"`
 		Origin     string         `json:"origin"`
 		Generation uint64         `json:"generation"`

@@ -3,11 +3,12 @@ package command
 import "github.com/edgefleet/edgefleet/fleet"
 
 type (
-	// HostPutConsul writes a host's spec as HostPut does. Its origins may be Consul services, which HostPut refuses.
+	// HostPutConsul is like HostPut but also accepts Consul services as origins.
 	HostPutConsul struct {
 		HostPut
 	}
-	// OriginsResolve stores what Consul services stand for, host by host. A host that has changed since is passed over.
+	// OriginsResolve stores the resolved instances of each host's Consul services. A host that has changed since it was
+	// resolved is skipped.
 	OriginsResolve struct {
 		Hosts []fleet.HostOrigins `json:"hosts"`
 	}

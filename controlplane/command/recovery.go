@@ -3,15 +3,16 @@ package command
 import "github.com/edgefleet/edgefleet/fleet"
 
 type (
-	// SnapshotStage stores one part of a snapshot that is to be restored: it is larger than a log entry may be. Part 0
-	// removes the parts of every other restore; without data it only does that. Not audited: nothing is restored yet.
+	// SnapshotStage uploads one part of a snapshot ahead of ClusterRestore, because a snapshot can exceed the size of a
+	// log entry. Part 0 first deletes all staged parts, and does nothing else if Data is empty. It is not audited
+	// because staged parts have no effect.
 	SnapshotStage struct {
 		Restore string `json:"restore"`
 		Seq     uint64 `json:"seq"`
 		Data    []byte `json:"data,omitempty"`
 	}
-	// ClusterRestore replaces the desired state by the staged snapshot and begins a new incarnation, in one step. Answers
-	// fleet.IncarnationRecord.
+	// ClusterRestore atomically replaces the desired state with the staged snapshot and starts a new incarnation. The
+	// result is a fleet.IncarnationRecord.
 	ClusterRestore struct {
 		Restore string `json:"restore"`
 		Parts   uint64 `json:"parts"`
@@ -19,20 +20,20 @@ type (
 		SHA256    string                  `json:"sha256"`
 		Statement fleet.SignedIncarnation `json:"statement"`
 	}
-	// IncarnationStart begins a new incarnation. Answers fleet.IncarnationRecord.
+	// IncarnationStart starts a new incarnation. The result is a fleet.IncarnationRecord.
 	IncarnationStart struct {
 		Number uint64                 `json:"number"`
 		Cause  fleet.IncarnationCause `json:"cause"`
-		// Statement is what nodes are shown; without it they stay with what they have.
+		// Statement is the signed statement that is sent to nodes. Without it, nodes keep their current state.
 		Statement fleet.SignedIncarnation `json:"statement,omitzero"`
-		// Snapshot is the snapshot that the state came from, if it did.
+		// Snapshot identifies the snapshot from which the state was restored, if any.
 		Snapshot fleet.SnapshotOrigin `json:"snapshot,omitzero"`
-		// Members take the place of all members, if there are any.
+		// Members, if not empty, replaces all members.
 		Members []fleet.Member `json:"members,omitempty"`
-		// Token is a new operator token, if it has an id.
+		// Token is a new operator token. It is ignored if its ID is empty.
 		Token fleet.TokenRecord `json:"token,omitzero"`
 	}
-	// DrillPut stores a drill as it is now. Answers fleet.Drill.
+	// DrillPut creates or updates a drill. The result is a fleet.Drill.
 	DrillPut struct {
 		Put
 		Drill fleet.Drill `json:"drill"`

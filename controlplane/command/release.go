@@ -3,18 +3,19 @@ package command
 import "github.com/edgefleet/edgefleet/fleet"
 
 type (
-	// ReleasePut adds a release whose content a majority of the members holds. Answers fleet.ReleaseRecord.
+	// ReleasePut publishes a release whose content is stored on a majority of the members. The result is a
+	// fleet.ReleaseRecord.
 	ReleasePut struct {
 		Signed fleet.SignedRelease `json:"signed"`
 	}
-	// ReleaseWithdraw makes sure that no node loads a release again; groups that run it go back. Answers
+	// ReleaseWithdraw prevents nodes from loading a release and rolls back the groups that run it. The result is a
 	// fleet.ReleaseRecord.
 	ReleaseWithdraw struct {
 		Kind    fleet.ReleaseKind `json:"kind"`
 		Version string            `json:"version"`
 	}
-	// GroupRulesetPut says which release of the managed rules a group runs. Members replay it from logs and propose it no more:
-	// rollouts say that. Answers fleet.Group.
+	// GroupRulesetPut sets the managed rules release of a node group. Rollouts have replaced it, and it is only
+	// replayed from existing logs. The result is a fleet.Group.
 	GroupRulesetPut struct {
 		Group      fleet.GroupName    `json:"group"`
 		IfRevision uint64             `json:"if_revision,omitempty"`

@@ -3,11 +3,11 @@ package command
 import "github.com/edgefleet/edgefleet/fleet"
 
 type (
-	// ReleaseFindingPut records a vulnerability of a release. Answers fleet.ReleaseFinding.
+	// ReleaseFindingPut records a vulnerability in a release. The result is a fleet.ReleaseFinding.
 	ReleaseFindingPut struct {
 		Finding fleet.ReleaseFinding `json:"finding"`
 	}
-	// ReleaseFindingClose ends one, for the reason that the header has. Answers fleet.ReleaseFinding.
+	// ReleaseFindingClose closes a finding. The reason is taken from the header. The result is a fleet.ReleaseFinding.
 	ReleaseFindingClose struct {
 		ID string `json:"id"`
 	}

@@ -7,43 +7,43 @@ import (
 )
 
 type (
-	// CanaryPolicyPut says how the tenants' own changes reach the nodes of a group, whether that was said before or not, unless
-	// Create asks for that. Answers fleet.CanaryPolicy.
+	// CanaryPolicyPut creates or replaces the canary policy for tenant changes in a node group. With Create, the policy
+	// must not exist yet. The result is a fleet.CanaryPolicy.
 	CanaryPolicyPut struct {
 		Put
 		Group       fleet.GroupName `json:"group"`
 		BakeSeconds int             `json:"bake_seconds"`
 	}
-	// RolloutsAdvance moves tenants' changes on. Steps that do not fit the state any more are passed over. Audited are
-	// changes that are stopped.
+	// RolloutsAdvance advances tenant rollouts. Stale steps are skipped. Only steps that stop a change are audited.
 	RolloutsAdvance struct {
 		Steps []fleet.RolloutStep `json:"steps"`
 	}
-	// CanaryHeadsAdvance gives canaries heads of their own, each one generation after that of its group.
-	CanaryHeadsAdvance struct {
-		Heads []CanaryHeadAdvance `json:"manifests"`
+	// CanaryManifestsAdvance gives canaries separate manifests, each with the next generation of its group.
+	CanaryManifestsAdvance struct {
+		Manifests []CanaryManifestAdvance `json:"manifests"`
 	}
-	// CanaryHeadAdvance is one new head of a canary.
-	CanaryHeadAdvance struct {
+	// CanaryManifestAdvance is the next manifest of one kind for a canary.
+	CanaryManifestAdvance struct {
 		Group   fleet.GroupName    `json:"group"`
 		Kind    fleet.ManifestKind `json:"kind"`
 		Node    fleet.NodeID       `json:"node"`
 		Version fleet.Version      `json:"version"`
 		Root    fleet.Digest       `json:"root"`
 	}
-	// TenantQuarantine keeps the nodes at what they run of a tenant, or lets its changes go on. Answers fleet.ChangeStatus.
+	// TenantQuarantine pins nodes to the tenant's current content, or lifts the quarantine if Lift is set. The result
+	// is a fleet.ChangeStatus.
 	TenantQuarantine struct {
-		Tenant  fleet.TenantID `json:"tenant"`
-		Release bool           `json:"release,omitempty"`
+		Tenant fleet.TenantID `json:"tenant"`
+		Lift   bool           `json:"release,omitempty"`
 	}
-	// KillSwitchPut turns something off at the nodes. Answers fleet.KillSwitch.
+	// KillSwitchPut activates a kill switch. The result is a fleet.KillSwitch.
 	KillSwitchPut struct {
-		What      fleet.KillSwitchType `json:"what"`
+		Kind      fleet.KillSwitchType `json:"what"`
 		Value     string               `json:"value,omitempty"`
 		Tenant    fleet.TenantID       `json:"tenant,omitempty"`
 		ExpiresAt time.Time            `json:"expires_at"`
 	}
-	// KillSwitchDelete lets it work again.
+	// KillSwitchDelete deactivates a kill switch.
 	KillSwitchDelete struct {
 		ID string `json:"id"`
 	}
@@ -56,7 +56,7 @@ func (CanaryPolicyPut) Type() Type { return TypeCanaryPolicyPut }
 func (RolloutsAdvance) Type() Type { return TypeRolloutsAdvance }
 
 // Type implements Body.
-func (CanaryHeadsAdvance) Type() Type { return TypeCanaryHeadsAdvance }
+func (CanaryManifestsAdvance) Type() Type { return TypeCanaryManifestsAdvance }
 
 // Type implements Body.
 func (TenantQuarantine) Type() Type { return TypeTenantQuarantine }

@@ -3,14 +3,14 @@ package command
 import "time"
 
 type (
-	// LockTake takes a lock of the ACME client's storage, or extends the lease of one that is held. It is refused while
-	// somebody else's lease lasts at the time of the header.
-	LockTake struct {
+	// LockAcquire acquires a lock in the ACME client's storage or extends the holder's lease. It is rejected if another
+	// holder's lease is valid at the time in the header.
+	LockAcquire struct {
 		Name   string    `json:"name"`
 		Holder string    `json:"holder"`
 		Until  time.Time `json:"until"`
 	}
-	// LockRelease gives a lock back. It is refused if somebody else has it.
+	// LockRelease releases a lock. It is rejected unless Holder holds the lock.
 	LockRelease struct {
 		Name   string `json:"name"`
 		Holder string `json:"holder"`
@@ -18,7 +18,7 @@ type (
 )
 
 // Type implements Body.
-func (LockTake) Type() Type { return TypeLockTake }
+func (LockAcquire) Type() Type { return TypeLockAcquire }
 
 // Type implements Body.
 func (LockRelease) Type() Type { return TypeLockRelease }

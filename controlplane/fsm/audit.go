@@ -7,7 +7,7 @@ import (
 
 // auditSeal records a segment. Its hash is the chain's, which commits to every entry before it, so that no entry is
 // read here; each member compares its own entries with the digest when it writes the file, outside of Apply.
-func (p *processor) auditSeal(b *command.AuditSeal) error {
+func (p *processor) auditSeal(b *command.AuditArchive) error {
 	s := b.Segment
 	if err := s.Validate(); err != nil {
 		return err

@@ -63,7 +63,7 @@ func housekeeping(t *testing.T, w *world, turn int) ([]byte, command.Body) {
 	case 0:
 		b = command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}
 	case 1:
-		b = command.AuditSeal{Segment: segment(t, w, 5)}
+		b = command.AuditArchive{Segment: segment(t, w, 5)}
 	case 2:
 		b = command.AuditDrop{From: v.AuditFirst()}
 	default:
@@ -84,11 +84,11 @@ func housekeeping(t *testing.T, w *world, turn int) ([]byte, command.Body) {
 }
 
 // canaryHead gives the first node a head of its own, where there are a head and a node.
-func canaryHead(v *state.View) (b command.CanaryHeadsAdvance) {
+func canaryHead(v *state.View) (b command.CanaryManifestsAdvance) {
 	for _, h := range v.Heads() {
 		for _, n := range v.Nodes() {
 			if n.Identity.RevokedAt.IsZero() {
-				return command.CanaryHeadsAdvance{Heads: []command.CanaryHeadAdvance{{Group: h.Group, Kind: h.Kind, Node: n.ID, Version: h.Next(), Root: h.Root}}}
+				return command.CanaryManifestsAdvance{Manifests: []command.CanaryManifestAdvance{{Group: h.Group, Kind: h.Kind, Node: n.ID, Version: h.Next(), Root: h.Root}}}
 			}
 		}
 	}
@@ -98,12 +98,12 @@ func canaryHead(v *state.View) (b command.CanaryHeadsAdvance) {
 func TestSegments(t *testing.T) {
 	w := city(t)
 	sealed := segment(t, w, 7)
-	change := func(f func(*fleet.AuditSegment)) command.AuditSeal {
+	change := func(f func(*fleet.AuditSegment)) command.AuditArchive {
 		s := sealed
 		f(&s)
-		return command.AuditSeal{Segment: s}
+		return command.AuditArchive{Segment: s}
 	}
-	resigned := func(f func(*fleet.AuditSegment)) command.AuditSeal {
+	resigned := func(f func(*fleet.AuditSegment)) command.AuditArchive {
 		b := change(f)
 		c, err := b.Segment.Checkpoint.Sign(signAudit)
 		if err != nil {
@@ -120,8 +120,8 @@ func TestSegments(t *testing.T) {
 		}
 		return e
 	}
-	seal := command.AuditSeal{Segment: sealed}
-	whole := command.AuditSeal{Segment: segment(t, w, 1000)}
+	seal := command.AuditArchive{Segment: sealed}
+	whole := command.AuditArchive{Segment: segment(t, w, 1000)}
 	half := command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 5)}
 	run(t, []testCase{
 		{name: "entries are sealed, and stay until the drop", when: seal, entries: -1, then: func(t *testing.T, v *state.View) {

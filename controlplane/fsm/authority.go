@@ -23,7 +23,7 @@ func (p *processor) authority(directory string) (fleet.CAState, error) {
 	return fleet.CAState{Directory: directory}, nil
 }
 
-func (p *processor) authorityObserve(b *command.AuthorityObserve) (any, error) {
+func (p *processor) authorityObserve(b *command.CAObserve) (any, error) {
 	before, err := p.authority(b.Authority.Directory)
 	if err != nil {
 		return nil, err

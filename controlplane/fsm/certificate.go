@@ -185,9 +185,9 @@ func (p *processor) revocationPut(b *command.RevocationPut) error {
 	switch {
 	case !ok:
 		return fleet.NewError(fleet.ErrNotFound, "revocation", "revocation %s does not exist", b.ID)
-	case b.Forget && p.header.Time.Before(r.NotAfter):
+	case b.Delete && p.header.Time.Before(r.NotAfter):
 		return fleet.NewError(fleet.ErrConflict, "revocation", "the certificate of %s has not ended: its revocation is kept", b.ID)
-	case b.Forget:
+	case b.Delete:
 		p.tx.DeleteRevocation(b.ID)
 		return nil
 	case r.State == fleet.RevocationDone:

@@ -127,7 +127,7 @@ func TestCertificatesAreRenewedAndRevokedOnDemand(t *testing.T) {
 		{name: "an attempt that failed is no audit entry", given: after, when: command.RevocationPut{ID: revoked2, Attempts: 1, NextAttempt: noon, Problem: "away"}, entries: -1, then: waits(fleet.RevocationWaiting, 1)},
 		{name: "one that succeeded is", given: after, when: command.RevocationPut{ID: revoked2, Revoked: true}, object: "certificate/a.example.com", of: "acme", then: waits(fleet.RevocationDone, 1)},
 		{name: "what is revoked stays revoked", given: append(after[:len(after):len(after)], command.RevocationPut{ID: revoked2, Revoked: true}), when: command.RevocationPut{ID: revoked2, Attempts: 1}, refused: fleet.ErrConflict},
-		{name: "it is kept until the certificate ends", given: after, when: command.RevocationPut{ID: revoked2, Forget: true}, refused: fleet.ErrConflict, says: "has not ended"},
+		{name: "it is kept until the certificate ends", given: after, when: command.RevocationPut{ID: revoked2, Delete: true}, refused: fleet.ErrConflict, says: "has not ended"},
 		{name: "nothing is known of others", when: command.RevocationPut{ID: "b/1"}, refused: fleet.ErrNotFound},
 		{name: "a deleted host leaves its revocations", given: after, when: command.HostDelete{Name: "a.example.com", Tenant: "acme"}, object: "host/a.example.com", of: "acme", then: waits(fleet.RevocationWaiting, 1)},
 	})
@@ -136,7 +136,7 @@ func TestCertificatesAreRenewedAndRevokedOnDemand(t *testing.T) {
 func TestARevocationIsForgottenWhenItsCertificateHasEnded(t *testing.T) {
 	w := city(t).must(t, lasting("oa2", 2), revoke(2, true))
 	w.now = noon.Add(91 * 24 * time.Hour)
-	w.must(t, command.RevocationPut{ID: revoked2, Forget: true})
+	w.must(t, command.RevocationPut{ID: revoked2, Delete: true})
 	if n := len(w.state.Read().Revocations()); n != 0 {
 		t.Errorf("%d are kept", n)
 	}
@@ -157,5 +157,5 @@ func (d dice) brought() command.Body {
 	case 4, 5, 6, 7:
 		return revoke(1+d.Uint64N(3), d.IntN(2) == 0)
 	}
-	return command.RevocationPut{ID: pick(d, "a.example.com/", "a.example.com/", "a.example.com/", "a.example.com/1"), Revoked: d.IntN(3) == 0, Attempts: d.IntN(3), Forget: d.IntN(4) == 0}
+	return command.RevocationPut{ID: pick(d, "a.example.com/", "a.example.com/", "a.example.com/", "a.example.com/1"), Revoked: d.IntN(3) == 0, Attempts: d.IntN(3), Delete: d.IntN(4) == 0}
 }

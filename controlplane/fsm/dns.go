@@ -86,7 +86,7 @@ func (p *processor) dnsSetsPut(b *command.DNSSetsPut) error {
 		s.Meta = p.meta(before.Meta)
 		p.tx.PutDNSSet(s)
 	}
-	for _, key := range b.Gone {
+	for _, key := range b.Delete {
 		p.tx.DeleteDNSSet(key)
 	}
 	return nil

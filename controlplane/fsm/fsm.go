@@ -160,7 +160,7 @@ func (p *processor) apply(b command.Body) (any, error) {
 		return p.rulesImport(b)
 	case *command.JoinTokenPut:
 		return p.joinTokenPut(b)
-	case *command.NodeEnrol:
+	case *command.NodeEnroll:
 		return p.nodeEnrol(b)
 	case *command.NodeRenew:
 		return p.nodeRenew(b)
@@ -171,7 +171,7 @@ func (p *processor) apply(b command.Body) (any, error) {
 	case *command.NodesReport:
 		p.nodesReport(b)
 		return nil, nil
-	case *command.HeadsAdvance:
+	case *command.ManifestsAdvance:
 		return nil, p.headsAdvance(b)
 	case *command.ChallengePut:
 		return nil, p.challengePut(b)
@@ -197,7 +197,7 @@ func (p *processor) apply(b command.Body) (any, error) {
 		return nil, p.originsResolve(b)
 	case *command.LeaderTransfer:
 		return nil, p.leaderTransfer(b)
-	case *command.AuditSeal:
+	case *command.AuditArchive:
 		return nil, p.auditSeal(b)
 	case *command.AuditDrop:
 		return nil, p.auditDrop(b)
@@ -213,7 +213,7 @@ func (p *processor) apply(b command.Body) (any, error) {
 		return p.incarnationStart(b)
 	case *command.DrillPut:
 		return p.drillPut(b)
-	case *command.KeysExpire:
+	case *command.IdempotencyKeysExpire:
 		p.keysExpire(b)
 		return nil, nil
 	case *command.NodeRotate:
@@ -224,13 +224,13 @@ func (p *processor) apply(b command.Body) (any, error) {
 		return p.nodeUnlock(b)
 	case *command.KEKRotate:
 		return nil, p.kekRotate(b)
-	case *command.SecretsReseal:
+	case *command.SecretsReencrypt:
 		return nil, p.secretsReseal(b)
 	case *command.RegionPut:
 		return p.regionPut(b)
 	case *command.DNSSetsPut:
 		return nil, p.dnsSetsPut(b)
-	case *command.AuthorityObserve:
+	case *command.CAObserve:
 		return p.authorityObserve(b)
 	case *command.OriginCertPut:
 		return p.originCertPut(b)
@@ -249,7 +249,7 @@ func (p *processor) apply(b command.Body) (any, error) {
 		return nil, p.memberRetire(b)
 	case *command.GroupRekey:
 		return p.groupRekey(b)
-	case *command.LockTake:
+	case *command.LockAcquire:
 		return p.lockTake(b)
 	case *command.LockRelease:
 		return nil, p.lockRelease(b)

@@ -38,7 +38,7 @@ func (p *processor) kekRotate(b *command.KEKRotate) error {
 	return p.audit(b, "cluster/"+string(c.ID), "", seals{b.From}, seals{b.To})
 }
 
-func (p *processor) secretsReseal(b *command.SecretsReseal) error {
+func (p *processor) secretsReseal(b *command.SecretsReencrypt) error {
 	c, _ := p.tx.Cluster()
 	if b.KEK == "" || b.KEK != c.KEK() {
 		return fleet.NewError(fleet.ErrConflict, "kek", "the key-encryption key was rotated meanwhile: %s seals now", c.KEK())
@@ -67,7 +67,7 @@ func (p *processor) secretsReseal(b *command.SecretsReseal) error {
 		}
 	}
 	for _, r := range b.Entries {
-		if was, ok := p.tx.Entry(r.Key); ok && fleet.DigestOf(was.Value) == r.Was {
+		if was, ok := p.tx.Entry(r.Key); ok && fleet.DigestOf(was.Value) == r.OldDigest {
 			was.Value = r.Value
 			p.tx.PutEntry(was)
 			done.Entries++

@@ -52,11 +52,11 @@ func TestSecretsAreSealedAnew(t *testing.T) {
 	given := []command.Body{
 		command.EntryPut{Key: "acme/account", Value: []byte("old")}, rotateKEK("kek", "kek-1", "m1"),
 	}
-	all := command.SecretsReseal{
+	all := command.SecretsReencrypt{
 		KEK:          "kek-1",
-		Certificates: []command.CertificateReseal{{Host: "a.example.com", Generation: 1, Key: sealedBy("kek-1")}},
-		Orders:       []command.OrderReseal{{ID: "oa2", Key: sealedBy("kek-1")}},
-		Entries:      []command.EntryReseal{{Key: "acme/account", Was: fleet.DigestOf([]byte("old")), Value: []byte("new")}},
+		Certificates: []command.CertificateReencrypt{{Host: "a.example.com", Generation: 1, Key: sealedBy("kek-1")}},
+		Orders:       []command.OrderReencrypt{{ID: "oa2", Key: sealedBy("kek-1")}},
+		Entries:      []command.EntryReencrypt{{Key: "acme/account", OldDigest: fleet.DigestOf([]byte("old")), Value: []byte("new")}},
 	}
 	seals := func(certificate, order, entry string) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
@@ -72,15 +72,15 @@ func TestSecretsAreSealedAnew(t *testing.T) {
 	stale := with(order("oa2", "a.example.com", "acme", 2), func(b *command.OrderPut) { b.Create = false; b.Order.Problem = "the CA is away" })
 	run(t, []testCase{
 		{name: "a certificate, an order and a value", given: given, when: all, object: "cluster/c1", then: seals("kek-1", "kek-1", "new")},
-		{name: "a certificate that has changed stays", given: given, when: with(all, func(b *command.SecretsReseal) {
-			b.Certificates = []command.CertificateReseal{{Host: "a.example.com", Generation: 7, Key: sealedBy("kek-1")}}
+		{name: "a certificate that has changed stays", given: given, when: with(all, func(b *command.SecretsReencrypt) {
+			b.Certificates = []command.CertificateReencrypt{{Host: "a.example.com", Generation: 7, Key: sealedBy("kek-1")}}
 		}), then: seals("kek", "kek-1", "new")},
-		{name: "a value that has changed stays", given: given, when: with(all, func(b *command.SecretsReseal) {
-			b.Entries = []command.EntryReseal{{Key: "acme/account", Was: fleet.DigestOf([]byte("older")), Value: []byte("new")}}
+		{name: "a value that has changed stays", given: given, when: with(all, func(b *command.SecretsReencrypt) {
+			b.Entries = []command.EntryReencrypt{{Key: "acme/account", OldDigest: fleet.DigestOf([]byte("older")), Value: []byte("new")}}
 		}), then: seals("kek-1", "kek-1", "old")},
-		{name: "not by a key that seals no more", given: given, when: with(all, func(b *command.SecretsReseal) { b.KEK = "kek" }), refused: fleet.ErrConflict, says: "kek-1 seals now", then: seals("kek", "kek", "old")},
-		{name: "what another key sealed stays away", given: given, when: with(all, func(b *command.SecretsReseal) {
-			b.Orders = []command.OrderReseal{{ID: "oa2", Key: sealedBy("kek")}}
+		{name: "not by a key that seals no more", given: given, when: with(all, func(b *command.SecretsReencrypt) { b.KEK = "kek" }), refused: fleet.ErrConflict, says: "kek-1 seals now", then: seals("kek", "kek", "old")},
+		{name: "what another key sealed stays away", given: given, when: with(all, func(b *command.SecretsReencrypt) {
+			b.Orders = []command.OrderReencrypt{{ID: "oa2", Key: sealedBy("kek")}}
 		}), then: seals("kek-1", "kek", "new")},
 		{name: "an attempt that began before keeps the order's key as it is now", given: append(append([]command.Body{}, given...), all), when: stale, object: "order/oa2", of: "acme", then: seals("kek-1", "kek-1", "new")},
 	})

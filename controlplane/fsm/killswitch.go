@@ -7,7 +7,7 @@ import (
 
 func (p *processor) killSwitchPut(b *command.KillSwitchPut) (any, error) {
 	k := fleet.KillSwitch{
-		ID: fleet.KillSwitchID(b.What, b.Value, b.Tenant), Type: b.What, Value: b.Value, Tenant: b.Tenant,
+		ID: fleet.KillSwitchID(b.Kind, b.Value, b.Tenant), Type: b.Kind, Value: b.Value, Tenant: b.Tenant,
 		Reason: p.header.Reason, By: p.header.Name, ExpiresAt: b.ExpiresAt,
 	}
 	if err := k.Validate(); err != nil {

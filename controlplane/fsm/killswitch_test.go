@@ -11,7 +11,7 @@ import (
 
 func TestKillSwitches(t *testing.T) {
 	on := func(kind fleet.KillSwitchType, value string, of fleet.TenantID) command.KillSwitchPut {
-		return command.KillSwitchPut{What: kind, Value: value, Tenant: of, ExpiresAt: noon.Add(time.Hour)}
+		return command.KillSwitchPut{Kind: kind, Value: value, Tenant: of, ExpiresAt: noon.Add(time.Hour)}
 	}
 	stale := fleet.SwitchChange{Number: 1, From: []fleet.BundleSwitch{{Type: fleet.KillEngine}}}
 	run(t, []testCase{
@@ -30,7 +30,7 @@ func TestKillSwitches(t *testing.T) {
 		{name: "masks stay", when: on(fleet.KillRuleKind, "sensitive_data", ""), refused: fleet.ErrInvalid, says: "masks"},
 		{name: "a mode that nothing is stricter than", when: on(fleet.KillMode, "block", ""), refused: fleet.ErrInvalid},
 		{name: "of an unknown tenant", when: on(fleet.KillEngine, "", "gamma"), refused: fleet.ErrNotFound},
-		{name: "it ends", when: command.KillSwitchPut{What: fleet.KillEngine}, refused: fleet.ErrInvalid, says: "ends by itself"},
+		{name: "it ends", when: command.KillSwitchPut{Kind: fleet.KillEngine}, refused: fleet.ErrInvalid, says: "ends by itself"},
 		{name: "what is not on cannot be turned off", when: command.KillSwitchDelete{ID: "engine"}, refused: fleet.ErrNotFound},
 	})
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func (p *processor) nodeEnrol(b *command.NodeEnrol) (any, error) {
+func (p *processor) nodeEnrol(b *command.NodeEnroll) (any, error) {
 	if _, taken := p.tx.Node(b.ID); taken {
 		return nil, fleet.NewError(fleet.ErrConflict, "node", "node id %s is taken: choose another, or revoke that node if it is gone for good", b.ID)
 	}
@@ -104,7 +104,7 @@ func (p *processor) nodeRevoke(b *command.NodeRevoke) error {
 func (p *processor) nodesReport(b *command.NodesReport) {
 	for _, r := range b.Reports {
 		if n, err := p.enrolled(r.ID); err == nil {
-			if r.OtherHeadsStay {
+			if r.MergeManifests {
 				r.Observed.Manifests = fleet.MergeManifestReports(n.Observed.Manifests, r.Observed.Manifests)
 			}
 			n.Observed = r.Observed
@@ -113,9 +113,9 @@ func (p *processor) nodesReport(b *command.NodesReport) {
 	}
 }
 
-func (p *processor) headsAdvance(b *command.HeadsAdvance) error {
+func (p *processor) headsAdvance(b *command.ManifestsAdvance) error {
 	cluster, _ := p.tx.Cluster()
-	for _, a := range b.Heads {
+	for _, a := range b.Manifests {
 		if err := p.checkHead(a); err != nil {
 			return err
 		}
@@ -137,7 +137,7 @@ func (p *processor) headsAdvance(b *command.HeadsAdvance) error {
 	return nil
 }
 
-func (p *processor) checkHead(a command.HeadAdvance) error {
+func (p *processor) checkHead(a command.ManifestAdvance) error {
 	if err := a.Kind.Validate(); err != nil {
 		return err
 	}

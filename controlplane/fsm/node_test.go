@@ -28,7 +28,7 @@ func TestNodes(t *testing.T) {
 				t.Errorf("%+v %+v", n, j)
 			}
 		}},
-		{name: "a node cannot enrol as revoked", when: with(enrol("j2", "n2", "198.51.100.2"), func(b *command.NodeEnrol) { b.Identity.RevokedAt = noon }), object: "node/n2", then: func(t *testing.T, v *state.View) {
+		{name: "a node cannot enrol as revoked", when: with(enrol("j2", "n2", "198.51.100.2"), func(b *command.NodeEnroll) { b.Identity.RevokedAt = noon }), object: "node/n2", then: func(t *testing.T, v *state.View) {
 			if n, _ := v.Node("n2"); !n.Identity.RevokedAt.IsZero() {
 				t.Error(n.Identity)
 			}
@@ -45,7 +45,7 @@ func TestNodes(t *testing.T) {
 		}},
 		{name: "an address that another node has is refused", when: enrol("j2", "n2", "198.51.100.1"), refused: fleet.ErrConflict, says: "belongs to node n1"},
 		{name: "an address of a revoked node is free", given: revoked, when: enrol("j2", "n2", "198.51.100.1"), object: "node/n2"},
-		{name: "a node without addresses is refused", when: with(enrol("j2", "n2", "198.51.100.2"), func(b *command.NodeEnrol) { b.Spec.Addresses = nil }), refused: fleet.ErrInvalid, says: "1 to 16"},
+		{name: "a node without addresses is refused", when: with(enrol("j2", "n2", "198.51.100.2"), func(b *command.NodeEnroll) { b.Spec.Addresses = nil }), refused: fleet.ErrInvalid, says: "1 to 16"},
 
 		{name: "a node renews", when: command.NodeRenew{ID: "n1", SPKI: "new", NotAfter: noon}, object: "node/n1", then: func(t *testing.T, v *state.View) {
 			if n, _ := v.Node("n1"); n.Identity.SPKI != "new" || string(n.Identity.HPKE) != "public" {
@@ -88,16 +88,16 @@ func TestNodes(t *testing.T) {
 }
 
 func TestHeads(t *testing.T) {
-	several := command.HeadsAdvance{}
-	for _, b := range []command.HeadsAdvance{advance(fleet.ManifestConfig, 2), advance(fleet.ManifestCerts, 1), advance(fleet.ManifestRuleset, 1)} {
-		several.Heads = append(several.Heads, b.Heads...)
+	several := command.ManifestsAdvance{}
+	for _, b := range []command.ManifestsAdvance{advance(fleet.ManifestConfig, 2), advance(fleet.ManifestCerts, 1), advance(fleet.ManifestRuleset, 1)} {
+		several.Manifests = append(several.Manifests, b.Manifests...)
 	}
-	second := func(change func(*command.HeadAdvance)) command.HeadsAdvance {
-		return with(advance(fleet.ManifestConfig, 2), func(b *command.HeadsAdvance) { change(&b.Heads[0]) })
+	second := func(change func(*command.ManifestAdvance)) command.ManifestsAdvance {
+		return with(advance(fleet.ManifestConfig, 2), func(b *command.ManifestsAdvance) { change(&b.Manifests[0]) })
 	}
-	half := with(several, func(b *command.HeadsAdvance) {
-		b.Heads = append([]command.HeadAdvance{}, b.Heads...)
-		b.Heads[2].Version.Generation = 7
+	half := with(several, func(b *command.ManifestsAdvance) {
+		b.Manifests = append([]command.ManifestAdvance{}, b.Manifests...)
+		b.Manifests[2].Version.Generation = 7
 	})
 	run(t, []testCase{
 		{name: "a head advances by one", when: advance(fleet.ManifestConfig, 2), object: "head/default/config", then: func(t *testing.T, v *state.View) {
@@ -111,17 +111,17 @@ func TestHeads(t *testing.T) {
 		{name: "a head does not stand still", when: advance(fleet.ManifestConfig, 1), refused: fleet.ErrStale, says: "the next is 2, not 1"},
 		{name: "a head does not jump", when: advance(fleet.ManifestConfig, 3), refused: fleet.ErrStale},
 		{name: "a head does not go back", given: []command.Body{advance(fleet.ManifestConfig, 2)}, when: advance(fleet.ManifestConfig, 1), refused: fleet.ErrStale},
-		{name: "a head of another incarnation is refused", when: second(func(h *command.HeadAdvance) { h.Version.Incarnation = 2 }), refused: fleet.ErrStale},
-		{name: "a head of an unknown group is refused", when: second(func(h *command.HeadAdvance) { h.Group, h.Version.Generation = "nowhere", 1 }), refused: fleet.ErrNotFound, says: "nowhere"},
-		{name: "a head of no group is refused", when: second(func(h *command.HeadAdvance) { h.Group, h.Version.Generation = "", 1 }), refused: fleet.ErrNotFound},
-		{name: "a head of an unknown kind is refused", when: second(func(h *command.HeadAdvance) { h.Kind, h.Version.Generation = "", 1 }), refused: fleet.ErrInvalid},
-		{name: "a head without a digest is refused", when: second(func(h *command.HeadAdvance) { h.Root = "sha256:x" }), refused: fleet.ErrInvalid},
+		{name: "a head of another incarnation is refused", when: second(func(h *command.ManifestAdvance) { h.Version.Incarnation = 2 }), refused: fleet.ErrStale},
+		{name: "a head of an unknown group is refused", when: second(func(h *command.ManifestAdvance) { h.Group, h.Version.Generation = "nowhere", 1 }), refused: fleet.ErrNotFound, says: "nowhere"},
+		{name: "a head of no group is refused", when: second(func(h *command.ManifestAdvance) { h.Group, h.Version.Generation = "", 1 }), refused: fleet.ErrNotFound},
+		{name: "a head of an unknown kind is refused", when: second(func(h *command.ManifestAdvance) { h.Kind, h.Version.Generation = "", 1 }), refused: fleet.ErrInvalid},
+		{name: "a head without a digest is refused", when: second(func(h *command.ManifestAdvance) { h.Root = "sha256:x" }), refused: fleet.ErrInvalid},
 		{name: "one bad head refuses all", when: half, refused: fleet.ErrStale, then: func(t *testing.T, v *state.View) {
 			if len(v.Heads()) != 1 {
 				t.Error(v.Heads())
 			}
 		}},
-		{name: "no heads change nothing", when: command.HeadsAdvance{}, entries: -1},
+		{name: "no heads change nothing", when: command.ManifestsAdvance{}, entries: -1},
 	})
 }
 
@@ -135,5 +135,5 @@ func TestANewIncarnationStartsItsGenerationsAtOne(t *testing.T) {
 	if r := w.apply(t, advance(fleet.ManifestConfig, 3)); r.Err == nil {
 		t.Error("the old incarnation goes on")
 	}
-	w.must(t, with(advance(fleet.ManifestConfig, 1), func(b *command.HeadsAdvance) { b.Heads[0].Version.Incarnation = 2 }))
+	w.must(t, with(advance(fleet.ManifestConfig, 1), func(b *command.ManifestsAdvance) { b.Manifests[0].Version.Incarnation = 2 }))
 }

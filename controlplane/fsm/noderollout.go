@@ -51,7 +51,7 @@ func (p *processor) nodeRolloutStart(b *command.NodeRolloutStart) (any, error) {
 	if err := p.owned(r); err != nil {
 		return nil, err
 	}
-	despite, err := fleet.CheckFindings(p.tx.ReleaseFindings(), r.To, b.Despite, p.header.Reason)
+	despite, err := fleet.CheckFindings(p.tx.ReleaseFindings(), r.To, b.IgnoreFindings, p.header.Reason)
 	if err != nil {
 		return nil, err
 	}
@@ -133,7 +133,7 @@ func (p *processor) nodeRolloutAdvance(b *command.NodeRolloutAdvance) (any, erro
 	if err != nil {
 		return nil, err
 	}
-	if b.Act == "" && (before.State == r.State || slices.Contains(passing, r.State)) {
+	if b.Action == "" && (before.State == r.State || slices.Contains(passing, r.State)) {
 		return r.Summary(), nil // the rollout itself says how far it and its nodes got
 	}
 	return r.Summary(), p.audit(b, rolloutObject(r), "", before.Summary(), r.Summary())

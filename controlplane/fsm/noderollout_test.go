@@ -115,7 +115,7 @@ func TestRolloutsOfReleasesMoveByLegalStepsAndGiveAssignments(t *testing.T) {
 		{name: "a release with a lesser one", given: []command.Body{finding("1.1.0", fleet.FindingHigh)}, when: start, object: "node_rollout/ro1"},
 		{name: "the hole of another release", given: []command.Body{finding("1.0.0", fleet.FindingCritical)}, when: start, object: "node_rollout/ro1"},
 		{name: "a hole that is none", given: []command.Body{finding("1.1.0", fleet.FindingCritical), command.ReleaseFindingClose{ID: "1.1.0/cve-1"}}, when: start, object: "node_rollout/ro1"},
-		{name: "in spite of the hole", given: []command.Body{finding("1.1.0", fleet.FindingCritical)}, when: command.NodeRolloutStart{Rollout: start.Rollout, Despite: true}, object: "node_rollout/ro1", then: func(t *testing.T, v *state.View) {
+		{name: "in spite of the hole", given: []command.Body{finding("1.1.0", fleet.FindingCritical)}, when: command.NodeRolloutStart{Rollout: start.Rollout, IgnoreFindings: true}, object: "node_rollout/ro1", then: func(t *testing.T, v *state.View) {
 			if r, _ := v.NodeRollout("ro1"); !cmp.Equal(r.IgnoredFindings, []string{"cve-1"}) {
 				t.Errorf("it does not say in spite of what it started: %v", r.IgnoredFindings)
 			}

@@ -13,7 +13,7 @@ import (
 // changes nothing. The key is remembered in the transaction that applies the command, so that both are there or neither.
 // A refused command is not remembered: it changed nothing, and may be judged anew.
 func (p *processor) once(b command.Body) (any, error) {
-	o := p.header.Once
+	o := p.header.Idempotency
 	if o == nil {
 		return p.admitted(b)
 	}
@@ -27,7 +27,7 @@ func (p *processor) once(b command.Body) (any, error) {
 		if before.RequestHash != o.Request {
 			return nil, fleet.NewError(fleet.ErrKeyReused, "Idempotency-Key", "the idempotency key %q was used for another request: repeat that one as it was, or take a new key", o.Key)
 		}
-		return command.Replay{Answer: before.Response}, nil
+		return command.Replay{Response: before.Response}, nil
 	}
 	obj, err := p.admitted(b)
 	if err != nil {
@@ -36,14 +36,14 @@ func (p *processor) once(b command.Body) (any, error) {
 	return obj, p.remember(o, obj)
 }
 
-func checkKey(o *command.Once) error {
+func checkKey(o *command.IdempotencyKey) error {
 	if len(o.Key) == 0 || len(o.Key) > fleet.MaxIdempotencyKeyLength || o.Caller == "" {
 		return fleet.Invalid("Idempotency-Key", "an idempotency key of %d bytes: give 1 to %d", len(o.Key), fleet.MaxIdempotencyKeyLength)
 	}
 	return nil
 }
 
-func (p *processor) remember(o *command.Once, obj any) error {
+func (p *processor) remember(o *command.IdempotencyKey, obj any) error {
 	answer, err := encode(obj)
 	if err != nil {
 		return fmt.Errorf("remember key: %w", err)
@@ -67,7 +67,7 @@ func (p *processor) remember(o *command.Once, obj any) error {
 	}
 }
 
-func (p *processor) keysExpire(b *command.KeysExpire) {
+func (p *processor) keysExpire(b *command.IdempotencyKeysExpire) {
 	for _, o := range p.tx.OnceExpired(b.Before, b.Limit) {
 		p.tx.DeleteOnce(o)
 	}

@@ -16,7 +16,7 @@ import (
 func (w *world) keyed(t testing.TB, caller, key, request string, b command.Body) fsm.Result {
 	t.Helper()
 	h := header(w.now)
-	h.Once = &command.Once{Caller: caller, Key: key, Request: request, Expires: w.now.Add(fleet.IdempotencyKeyTTL)}
+	h.Idempotency = &command.IdempotencyKey{Caller: caller, Key: key, Request: request, Expires: w.now.Add(fleet.IdempotencyKeyTTL)}
 	entry, err := command.Encode(h, b)
 	if err != nil {
 		t.Fatal(err)
@@ -30,7 +30,7 @@ func answerOf(t testing.TB, r fsm.Result) string {
 	if !ok || r.Err != nil {
 		t.Fatalf("no replay: %+v", r)
 	}
-	return string(replay.Answer)
+	return string(replay.Response)
 }
 
 func TestACommandUnderAKeyAppliesOnce(t *testing.T) {
@@ -99,11 +99,11 @@ func TestKeysSurviveASnapshotAndEndWithTheirTime(t *testing.T) {
 		t.Errorf("a key whose time is over: %v", r.Err)
 	}
 	other.keyed(t, "b", "k", "r", tenant("gamma"))
-	other.must(t, command.KeysExpire{Before: other.now, Limit: 10})
+	other.must(t, command.IdempotencyKeysExpire{Before: other.now, Limit: 10})
 	if _, ok := other.state.Read().Once("a", "k"); !ok {
 		t.Error("a key was forgotten before its time")
 	}
-	other.must(t, command.KeysExpire{Before: other.now.Add(fleet.IdempotencyKeyTTL), Limit: 1})
+	other.must(t, command.IdempotencyKeysExpire{Before: other.now.Add(fleet.IdempotencyKeyTTL), Limit: 1})
 	if _, ok := other.state.Read().Once("a", "k"); ok {
 		t.Error("the oldest key is still there")
 	}

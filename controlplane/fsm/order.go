@@ -18,14 +18,14 @@ func (p *processor) orderProgress(b *command.OrderProgress) (any, error) {
 	if len(b.URL) > maxURL {
 		return nil, fleet.NewError(fleet.ErrTooLarge, "url", "order URL of %d bytes; the limit is %d", len(b.URL), maxURL)
 	}
-	if b.Authority != "" {
-		if o.CA = b.Authority; b.Asked && b.URL == "" {
-			if err := p.ordered(b.Authority); err != nil {
+	if b.CA != "" {
+		if o.CA = b.CA; b.Submitted && b.URL == "" {
+			if err := p.ordered(b.CA); err != nil {
 				return nil, err
 			}
 		}
 	}
-	o.Submitted, o.URL, o.Meta = b.Asked, b.URL, p.meta(o.Meta)
+	o.Submitted, o.URL, o.Meta = b.Submitted, b.URL, p.meta(o.Meta)
 	p.tx.PutOrder(o)
 	return o.Order, nil
 }

@@ -98,15 +98,15 @@ func (d dice) rollouts() command.Body {
 	states := []fleet.TenantRolloutState{fleet.RolloutWaiting, fleet.RolloutCanary, fleet.RolloutStopped, fleet.RolloutLive}
 	switch d.IntN(10) {
 	case 4:
-		return command.KillSwitchPut{What: fleet.KillMode, Value: pick(d, "off", "monitoring", "bad"), Tenant: pick(d, "", d.tenant()), ExpiresAt: noon.Add(time.Hour)}
+		return command.KillSwitchPut{Kind: fleet.KillMode, Value: pick(d, "off", "monitoring", "bad"), Tenant: pick(d, "", d.tenant()), ExpiresAt: noon.Add(time.Hour)}
 	case 5:
 		return command.KillSwitchDelete{ID: pick(d, "mode-off", "mode-monitoring")}
 	case 0:
 		return command.CanaryPolicyPut{Put: d.put(), Group: d.group(), BakeSeconds: d.IntN(3)}
 	case 1:
-		return command.TenantQuarantine{Tenant: d.tenant(), Release: d.IntN(2) == 0}
+		return command.TenantQuarantine{Tenant: d.tenant(), Lift: d.IntN(2) == 0}
 	case 2, 6, 7:
-		return command.CanaryHeadsAdvance{Heads: []command.CanaryHeadAdvance{{Group: d.group(), Kind: pick(d, fleet.ManifestConfig, fleet.ManifestCerts), Node: d.node(), Version: fleet.Version{Incarnation: pick[uint64](d, 1, 1, 2), Generation: pick[uint64](d, 2, 2, 3)}, Root: fleet.DigestOf(nil)}}}
+		return command.CanaryManifestsAdvance{Manifests: []command.CanaryManifestAdvance{{Group: d.group(), Kind: pick(d, fleet.ManifestConfig, fleet.ManifestCerts), Node: d.node(), Version: fleet.Version{Incarnation: pick[uint64](d, 1, 1, 2), Generation: pick[uint64](d, 2, 2, 3)}, Root: fleet.DigestOf(nil)}}}
 	case 3:
 		return command.HostObserve{Name: "a.example.com", Tenant: "acme", Observed: fleet.HostObserved{Phase: fleet.PhaseActive}}
 	}
@@ -177,7 +177,7 @@ func (d dice) people() command.Body {
 func (d dice) machines() command.Body {
 	switch d.IntN(14) {
 	case 12:
-		return command.KeysExpire{Before: noon.Add(fleet.IdempotencyKeyTTL), Limit: d.IntN(3)}
+		return command.IdempotencyKeysExpire{Before: noon.Add(fleet.IdempotencyKeyTTL), Limit: d.IntN(3)}
 	case 0:
 		return command.MemberPut{Member: fleet.Member{ID: d.member(), API: pick(d, "a", "b")}}
 	case 1:
@@ -194,7 +194,7 @@ func (d dice) machines() command.Body {
 	case 3:
 		return with(joinToken(d.join(), pick(d, fleet.JoinNode, fleet.JoinMember)), func(b *command.JoinTokenPut) { b.Token.Region = pick[fleet.RegionName](d, "eu", "eu", "") })
 	case 4:
-		return command.NodeEnrol{Token: d.join(), ID: d.node(), Spec: fleet.NodeSpec{Addresses: d.addrs()}}
+		return command.NodeEnroll{Token: d.join(), ID: d.node(), Spec: fleet.NodeSpec{Addresses: d.addrs()}}
 	case 5, 13:
 		return d.identity()
 	case 6, 10, 11:
@@ -204,9 +204,9 @@ func (d dice) machines() command.Body {
 	case 8:
 		return command.NodesReport{Reports: []command.NodeReport{{ID: d.node(), Observed: fleet.NodeObserved{State: fleet.NodeUp, Boot: pick(d, "a", "b")}}, {ID: d.node()}}}
 	}
-	var b command.HeadsAdvance
+	var b command.ManifestsAdvance
 	for range d.IntN(3) {
-		b.Heads = append(b.Heads, command.HeadAdvance{
+		b.Manifests = append(b.Manifests, command.ManifestAdvance{
 			Group: d.group(), Kind: pick(d, fleet.ManifestConfig, fleet.ManifestCerts, "bad"), Version: fleet.Version{Incarnation: 1, Generation: d.Uint64N(4)}, Root: fleet.DigestOf(nil),
 		})
 	}
@@ -238,7 +238,7 @@ func (d dice) certificates() command.Body {
 		if d.IntN(2) == 0 {
 			return command.RenewalPlan{Host: h, Generation: generation, Renewal: fleet.Renewal{At: noon, Source: fleet.RenewalLifetime}}
 		}
-		return command.OrderProgress{ID: d.order(), Asked: true, URL: pick(d, "", "https://ca.example/order/1")}
+		return command.OrderProgress{ID: d.order(), Submitted: true, URL: pick(d, "", "https://ca.example/order/1")}
 	case 8:
 		return d.sealing()
 	case 7:
@@ -264,7 +264,7 @@ func (d dice) sealing() command.Body {
 		if d.IntN(2) == 0 {
 			return command.LockRelease{Name: "a", Holder: pick(d, "x", "x", "")}
 		}
-		return command.LockTake{Name: pick(d, "a", "a", "b", ""), Holder: pick(d, "x", "x", "y", ""), Until: noon.Add(time.Duration(d.IntN(12)) * time.Minute)}
+		return command.LockAcquire{Name: pick(d, "a", "a", "b", ""), Holder: pick(d, "x", "x", "y", ""), Until: noon.Add(time.Duration(d.IntN(12)) * time.Minute)}
 	}
 	if d.IntN(3) == 0 {
 		return command.GroupRekey{Group: d.group(), From: 1 + d.Uint64N(2), Cause: pick(d, fleet.EpochDaily, fleet.EpochRekey, fleet.EpochEvicted), Node: d.node(), Certificates: d.IntN(2) == 0}
@@ -273,11 +273,11 @@ func (d dice) sealing() command.Body {
 		return rotateKEK(pick(d, "kek", "kek-1", "kek-2"), pick(d, "kek-1", "kek-2"), pick(d, []fleet.MemberID{"m1", "m2", "m3"}, []fleet.MemberID{"m1"})...)
 	}
 	sealed := fleet.Sealed{Key: pick(d, "kek", "kek-1", "kek-2"), Ciphertext: secretBytes}
-	return command.SecretsReseal{
+	return command.SecretsReencrypt{
 		KEK:          pick(d, sealed.Key, sealed.Key, "kek-3"),
-		Certificates: []command.CertificateReseal{{Host: "a.example.com", Generation: 1 + d.Uint64N(2), Key: sealed}},
-		Orders:       []command.OrderReseal{{ID: d.order(), Key: sealed}},
-		Entries:      []command.EntryReseal{{Key: "a", Was: pick(d, fleet.DigestOf(secretBytes), fleet.DigestOf(nil)), Value: secretBytes}},
+		Certificates: []command.CertificateReencrypt{{Host: "a.example.com", Generation: 1 + d.Uint64N(2), Key: sealed}},
+		Orders:       []command.OrderReencrypt{{ID: d.order(), Key: sealed}},
+		Entries:      []command.EntryReencrypt{{Key: "a", OldDigest: pick(d, fleet.DigestOf(secretBytes), fleet.DigestOf(nil)), Value: secretBytes}},
 	}
 }
 
@@ -292,7 +292,7 @@ func (d dice) log(t *testing.T, n int) (entries [][]byte, bodies []command.Body)
 		zone := time.FixedZone("", pick(d, 0, 3600, -7*3600))
 		h := header(noon.Add(time.Duration(d.IntN(1200)) * time.Second).In(zone))
 		if d.IntN(4) == 0 {
-			h.Once = &command.Once{Caller: pick(d, "a", "b"), Key: pick(d, "1", "2", "3", ""), Request: b.Type().String(), Expires: h.Time.Add(time.Duration(d.IntN(600)) * time.Second)}
+			h.Idempotency = &command.IdempotencyKey{Caller: pick(d, "a", "b"), Key: pick(d, "1", "2", "3", ""), Request: b.Type().String(), Expires: h.Time.Add(time.Duration(d.IntN(600)) * time.Second)}
 		}
 		e, err := command.Encode(h, b)
 		if err != nil {
@@ -309,17 +309,17 @@ const passedOver = -1
 // audited is how many audit entries an accepted command leaves.
 func audited(b command.Body) int {
 	switch b := b.(type) {
-	case command.HostObserve, command.NodesReport, command.AuditSeal, command.AuditDrop, command.AuditCheckpoint, command.TokensUsed, command.SnapshotStage, command.KeysExpire,
-		command.OrderProgress, command.RenewalPlan, command.LockTake, command.LockRelease, command.DNSSetsPut, command.AuthorityObserve, command.FeedStage, command.IntegrationsProgress:
+	case command.HostObserve, command.NodesReport, command.AuditArchive, command.AuditDrop, command.AuditCheckpoint, command.TokensUsed, command.SnapshotStage, command.IdempotencyKeysExpire,
+		command.OrderProgress, command.RenewalPlan, command.LockAcquire, command.LockRelease, command.DNSSetsPut, command.CAObserve, command.FeedStage, command.IntegrationsProgress:
 		return 0
 	case command.RevocationPut:
-		if b.Forget || !b.Revoked {
+		if b.Delete || !b.Revoked {
 			return 0
 		}
-	case command.HeadsAdvance:
-		return len(b.Heads)
-	case command.CanaryHeadsAdvance:
-		return len(b.Heads)
+	case command.ManifestsAdvance:
+		return len(b.Manifests)
+	case command.CanaryManifestsAdvance:
+		return len(b.Manifests)
 	case command.OriginsResolve, command.RolloutsAdvance, command.NodeRolloutAdvance:
 		return passedOver
 	case command.JoinTokensReap:

@@ -184,7 +184,7 @@ func TestARestoreGoesBackToWhatPeopleDecidedAndKeepsWhatHappened(t *testing.T) {
 		t.Errorf("%+v", r.Object)
 	}
 	// The next heads begin at generation 1 of the new incarnation.
-	w.must(t, command.HeadsAdvance{Heads: []command.HeadAdvance{{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf(nil)}}})
+	w.must(t, command.ManifestsAdvance{Manifests: []command.ManifestAdvance{{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf(nil)}}})
 }
 
 func TestANewerCertificateOutlivesARestore(t *testing.T) {

@@ -15,7 +15,7 @@ func (p *processor) rollouts(b command.Body) (obj any, known bool, err error) {
 		obj, err = p.canaryPolicyPut(b)
 	case *command.RolloutsAdvance:
 		err = p.rolloutsAdvance(b)
-	case *command.CanaryHeadsAdvance:
+	case *command.CanaryManifestsAdvance:
 		err = p.canaryHeadsAdvance(b)
 	case *command.TenantQuarantine:
 		obj, err = p.tenantQuarantine(b)
@@ -214,9 +214,9 @@ func (p *processor) live(r fleet.TenantRollout, s fleet.RolloutStep) {
 	p.tx.PutTenantRollout(p.enter(r, s))
 }
 
-func (p *processor) canaryHeadsAdvance(b *command.CanaryHeadsAdvance) error {
-	for _, a := range b.Heads {
-		if err := p.checkHead(command.HeadAdvance{Group: a.Group, Kind: a.Kind, Root: a.Root}); err != nil {
+func (p *processor) canaryHeadsAdvance(b *command.CanaryManifestsAdvance) error {
+	for _, a := range b.Manifests {
+		if err := p.checkHead(command.ManifestAdvance{Group: a.Group, Kind: a.Kind, Root: a.Root}); err != nil {
 			return err
 		}
 		h, ok := p.tx.Head(a.Group, a.Kind)
@@ -243,9 +243,9 @@ func (p *processor) tenantQuarantine(b *command.TenantQuarantine) (any, error) {
 	before, ok := p.tx.TenantRollout(b.Tenant)
 	held := ok && before.Quarantine != nil
 	switch {
-	case b.Release && !held:
+	case b.Lift && !held:
 		return nil, fleet.NewError(fleet.ErrConflict, "tenant", "tenant %s is not in quarantine", b.Tenant)
-	case !b.Release && held:
+	case !b.Lift && held:
 		return nil, fleet.NewError(fleet.ErrConflict, "tenant", "tenant %s is in quarantine since %s: %s", b.Tenant, before.Quarantine.At.UTC().Format("2006-01-02 15:04"), before.Quarantine.Reason)
 	}
 	r := before
@@ -254,10 +254,10 @@ func (p *processor) tenantQuarantine(b *command.TenantQuarantine) (any, error) {
 	}
 	r = p.enter(r, fleet.RolloutStep{To: fleet.RolloutWaiting})
 	r.Quarantine = nil
-	if !b.Release {
+	if !b.Lift {
 		r.Quarantine = &fleet.Quarantine{Reason: p.header.Reason, By: p.header.Name, At: p.header.Time}
 	}
-	if b.Release && r.ChangedIndex <= r.Stable.Revision {
+	if b.Lift && r.ChangedIndex <= r.Stable.Revision {
 		p.tx.DeleteTenantRollout(b.Tenant)
 	} else {
 		p.tx.PutTenantRollout(r)

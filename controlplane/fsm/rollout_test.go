@@ -89,7 +89,7 @@ func TestAQuarantineKeepsNodesAtWhatTheyRun(t *testing.T) {
 		w.must(t, b)
 		says(t, w.state.Read(), want)
 	}
-	hold, release := command.TenantQuarantine{Tenant: "acme"}, command.TenantQuarantine{Tenant: "acme", Release: true}
+	hold, release := command.TenantQuarantine{Tenant: "acme"}, command.TenantQuarantine{Tenant: "acme", Lift: true}
 	do(hold, "waiting: nodes ra canary -")
 	do(release, "everything everywhere")
 	do(rule("r2", "acme"), "waiting: nodes ra canary -")
@@ -107,8 +107,8 @@ func TestAQuarantineKeepsNodesAtWhatTheyRun(t *testing.T) {
 
 func TestCommandsOfRollouts(t *testing.T) {
 	untouched := func(t *testing.T, v *state.View) { says(t, v, "everything everywhere") }
-	own := func(node fleet.NodeID, generation uint64) command.CanaryHeadsAdvance {
-		return command.CanaryHeadsAdvance{Heads: []command.CanaryHeadAdvance{{Group: fleet.DefaultGroup, Kind: fleet.ManifestConfig, Node: node, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: fleet.DigestOf(nil)}}}
+	own := func(node fleet.NodeID, generation uint64) command.CanaryManifestsAdvance {
+		return command.CanaryManifestsAdvance{Manifests: []command.CanaryManifestAdvance{{Group: fleet.DefaultGroup, Kind: fleet.ManifestConfig, Node: node, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: fleet.DigestOf(nil)}}}
 	}
 	run(t, []testCase{
 		{name: "without a canary a change is for all", given: visited(0), when: rule("r2", "acme"), of: "acme", then: untouched},
@@ -122,7 +122,7 @@ func TestCommandsOfRollouts(t *testing.T) {
 		{name: "a policy is a group's", when: command.CanaryPolicyPut{Put: create, Group: "third"}, refused: fleet.ErrNotFound},
 		{name: "a quarantine is a tenant's", when: command.TenantQuarantine{Tenant: "gamma"}, refused: fleet.ErrNotFound},
 		{name: "a quarantine is not doubled", given: []command.Body{command.TenantQuarantine{Tenant: "acme"}}, when: command.TenantQuarantine{Tenant: "acme"}, refused: fleet.ErrConflict, says: "test"},
-		{name: "who is not in quarantine is not released", when: command.TenantQuarantine{Tenant: "acme", Release: true}, refused: fleet.ErrConflict},
+		{name: "who is not in quarantine is not released", when: command.TenantQuarantine{Tenant: "acme", Lift: true}, refused: fleet.ErrConflict},
 		{name: "a canary's head follows its group's", when: own("n1", 2), object: "head/default/config", then: func(t *testing.T, v *state.View) {
 			h, _ := v.Head(fleet.DefaultGroup, fleet.ManifestConfig)
 			if version, _ := h.For("n1"); h.Version.Generation != 1 || version.Generation != 2 {

@@ -12,7 +12,7 @@ const maxLockText = 512
 
 // lockTake grants a lock that is free, that its holder has, or whose lease was over when the command was made. Locks are
 // the ACME client's own business and leave no audit entry.
-func (p *processor) lockTake(b *command.LockTake) (any, error) {
+func (p *processor) lockTake(b *command.LockAcquire) (any, error) {
 	if b.Name == "" || len(b.Name) > maxLockText || b.Holder == "" || len(b.Holder) > maxLockText {
 		return nil, fleet.Invalid("lock", "the name of a lock and its holder's have 1 to %d bytes", maxLockText)
 	}

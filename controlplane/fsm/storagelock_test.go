@@ -10,8 +10,8 @@ import (
 )
 
 func TestLocksOfTheStorage(t *testing.T) {
-	take := func(name, holder string, lease time.Duration) command.LockTake {
-		return command.LockTake{Name: name, Holder: holder, Until: noon.Add(lease)}
+	take := func(name, holder string, lease time.Duration) command.LockAcquire {
+		return command.LockAcquire{Name: name, Holder: holder, Until: noon.Add(lease)}
 	}
 	holds := func(name, holder string) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
@@ -36,9 +36,9 @@ func TestLocksOfTheStorage(t *testing.T) {
 }
 
 func TestALockWhoseLeaseIsOverIsFree(t *testing.T) {
-	w := city(t).must(t, command.LockTake{Name: "a", Holder: "x", Until: noon.Add(time.Minute)}, command.LockTake{Name: "b", Holder: "x", Until: noon.Add(time.Minute)})
+	w := city(t).must(t, command.LockAcquire{Name: "a", Holder: "x", Until: noon.Add(time.Minute)}, command.LockAcquire{Name: "b", Holder: "x", Until: noon.Add(time.Minute)})
 	w.now = noon.Add(time.Minute)
-	w.must(t, command.LockTake{Name: "a", Holder: "y", Until: noon.Add(2 * time.Minute)})
+	w.must(t, command.LockAcquire{Name: "a", Holder: "y", Until: noon.Add(2 * time.Minute)})
 	if l := w.state.Read().StorageLocks(); len(l) != 1 || l[0].Holder != "y" {
 		t.Errorf("%+v", l)
 	}

@@ -198,8 +198,8 @@ func joinToken(id fleet.TokenID, kind fleet.JoinKind) command.JoinTokenPut {
 	return command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: j, Hash: secretHash}}
 }
 
-func enrol(token fleet.TokenID, id fleet.NodeID, addr string) command.NodeEnrol {
-	return command.NodeEnrol{
+func enrol(token fleet.TokenID, id fleet.NodeID, addr string) command.NodeEnroll {
+	return command.NodeEnroll{
 		Token: token, ID: id, Spec: fleet.NodeSpec{Group: "of-the-node's-choice", Region: "moon", Cordoned: true, Addresses: []netip.Addr{netip.MustParseAddr(addr)}},
 		Identity: fleet.NodeIdentity{SPKI: "spki", HPKE: []byte("public"), NotAfter: noon.Add(24 * time.Hour)},
 	}
@@ -223,8 +223,8 @@ func challenge(h fleet.HostName, via fleet.ChallengeType, token string) command.
 	return command.ChallengePut{Challenge: fleet.Challenge{Type: via, Host: h, Tenant: "whoever", Token: token, Response: "response"}}
 }
 
-func advance(kind fleet.ManifestKind, generation uint64) command.HeadsAdvance {
-	return command.HeadsAdvance{Heads: []command.HeadAdvance{{
+func advance(kind fleet.ManifestKind, generation uint64) command.ManifestsAdvance {
+	return command.ManifestsAdvance{Manifests: []command.ManifestAdvance{{
 		Group: fleet.DefaultGroup, Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: fleet.DigestOf([]byte{byte(generation)}),
 	}}}
 }

@@ -107,7 +107,7 @@ func (l *Loop) seal(ctx context.Context) error {
 		if s.Checkpoint, err = s.Checkpoint.Sign(l.o.Sign); err != nil {
 			return err
 		}
-		if err := l.propose(ctx, command.AuditSeal{Segment: s}); err != nil {
+		if err := l.propose(ctx, command.AuditArchive{Segment: s}); err != nil {
 			return err
 		}
 	}

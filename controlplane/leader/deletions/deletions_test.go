@@ -100,7 +100,7 @@ func newCluster(t *testing.T) *cluster {
 			t.Fatal(err)
 		}
 		token := fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: fleet.TokenID("j" + id), Kind: fleet.JoinNode, Group: "default", Region: "eu", ExpiresAt: time.Now().Add(time.Minute)}, Hash: hash}
-		c.must(command.JoinTokenPut{Token: token}, command.NodeEnrol{Token: token.ID, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, byte(i + 1)})}}, Identity: fleet.NodeIdentity{HPKE: public}})
+		c.must(command.JoinTokenPut{Token: token}, command.NodeEnroll{Token: token.ID, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, byte(i + 1)})}}, Identity: fleet.NodeIdentity{HPKE: public}})
 	}
 	for _, id := range []fleet.TenantID{"acme", "beta"} {
 		c.must(command.TenantPut{Put: create, ID: id, Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})

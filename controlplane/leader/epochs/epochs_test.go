@@ -111,7 +111,7 @@ func newCluster(t *testing.T, certificates int) *cluster {
 		c.node[id] = private
 		token := fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: fleet.TokenID("j" + id), Kind: fleet.JoinNode, Group: "default", Region: "eu", ExpiresAt: time.Now().Add(time.Minute)}, Hash: hash}
 		addr := netip.AddrFrom4([4]byte{198, 51, 100, byte(i + 1)})
-		c.must(command.JoinTokenPut{Token: token}, command.NodeEnrol{Token: token.ID, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{addr}}, Identity: fleet.NodeIdentity{HPKE: public}})
+		c.must(command.JoinTokenPut{Token: token}, command.NodeEnroll{Token: token.ID, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{addr}}, Identity: fleet.NodeIdentity{HPKE: public}})
 	}
 	for i := range certificates {
 		c.issue(fleet.HostName(fmt.Sprintf("h%d.example.com", i)), i)
@@ -281,7 +281,7 @@ func TestANewEpochWritesNothingPerCertificate(t *testing.T) {
 			costs[n] = cost{log, bytes}
 		})
 	}
-	want := []command.Type{command.TypeGroupRekey, command.TypeHeadsAdvance}
+	want := []command.Type{command.TypeGroupRekey, command.TypeManifestsAdvance}
 	for n, got := range costs {
 		if diff := cmp.Diff(want, got.log); diff != "" {
 			t.Errorf("with %d certificates: %s", n, diff)

@@ -243,7 +243,7 @@ func (l *Loop) heard(ctx context.Context, ca *Authority, o fleet.OrderRecord, er
 	if a.IsUnavailable() {
 		l.o.Telemetry.Logger.WarnContext(ctx, "certificate authority is away", "authority", ca.Directory, "since", a.Since, "rest", a.BackoffUntil, "err", err)
 	}
-	if _, err := l.o.Proposer.Propose(ctx, leader.Header(name, now), command.AuthorityObserve{Authority: a}); err != nil {
+	if _, err := l.o.Proposer.Propose(ctx, leader.Header(name, now), command.CAObserve{Authority: a}); err != nil {
 		return fmt.Errorf("store what is known of %s: %w", ca.Directory, err)
 	}
 	return nil

@@ -98,7 +98,7 @@ func (l *Loop) save(ca *Authority, o fleet.OrderRecord) func(context.Context, bo
 				return w
 			}
 		}
-		progress := command.OrderProgress{ID: o.ID, Asked: asked, URL: url, Authority: ca.Directory}
+		progress := command.OrderProgress{ID: o.ID, Submitted: asked, URL: url, CA: ca.Directory}
 		if _, err := l.o.Proposer.Propose(ctx, leader.Header(name, l.o.Now()), progress); err != nil {
 			return fmt.Errorf("commit order progress: %w", err)
 		}

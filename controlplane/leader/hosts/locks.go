@@ -17,7 +17,7 @@ func (a *Accounts) TakeLock(ctx context.Context, lock, holder string, lease time
 	if a.lockedByAnother(lock, holder, now) {
 		return false, nil // who waits writes nothing
 	}
-	_, err := a.Proposer.Propose(ctx, leader.Header(name, now), command.LockTake{Name: lock, Holder: holder, Until: now.Add(lease)})
+	_, err := a.Proposer.Propose(ctx, leader.Header(name, now), command.LockAcquire{Name: lock, Holder: holder, Until: now.Add(lease)})
 	if errors.Is(err, fleet.ErrConflict) && fleet.AsError(err).Field == "lock" {
 		return false, nil // somebody was faster; a conflict about something else is not about the lock
 	}

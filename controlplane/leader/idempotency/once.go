@@ -49,7 +49,7 @@ func (l *Loop) forget(ctx context.Context) error {
 		if len(l.State.Read().OnceExpired(now, 1)) == 0 {
 			return nil
 		}
-		if _, err := l.Proposer.Propose(ctx, leader.Header("once", now), command.KeysExpire{Before: now, Limit: batch}); err != nil {
+		if _, err := l.Proposer.Propose(ctx, leader.Header("once", now), command.IdempotencyKeysExpire{Before: now, Limit: batch}); err != nil {
 			return fmt.Errorf("forget idempotency keys: %w", err)
 		}
 	}

@@ -67,8 +67,8 @@ func (l *Loop) step(ctx context.Context) error {
 		return nil
 	}
 	canaries := canariesOf(v)
-	var all command.HeadsAdvance
-	var own command.CanaryHeadsAdvance
+	var all command.ManifestsAdvance
+	var own command.CanaryManifestsAdvance
 	format, _ := command.Common(v.Members())
 	for _, g := range v.Groups() {
 		for _, kind := range fleet.ManifestKinds {
@@ -83,19 +83,19 @@ func (l *Loop) step(ctx context.Context) error {
 			cur, ok := v.Head(g.Name, kind)
 			if !ok || cur.Root != root || cur.Version.Incarnation != cluster.Incarnation || cur.Canary != nil && cur.Canary.Node != canary {
 				cur = fleet.GroupManifest{Version: after(cur, cluster.Incarnation)}
-				all.Heads = append(all.Heads, command.HeadAdvance{Group: g.Name, Kind: kind, Version: cur.Version, Root: root})
+				all.Manifests = append(all.Manifests, command.ManifestAdvance{Group: g.Name, Kind: kind, Version: cur.Version, Root: root})
 			}
 			if canary != "" && (cur.Canary == nil || cur.Canary.Root != trial) {
-				own.Heads = append(own.Heads, command.CanaryHeadAdvance{Group: g.Name, Kind: kind, Node: canary, Version: cur.Next(), Root: trial})
+				own.Manifests = append(own.Manifests, command.CanaryManifestAdvance{Group: g.Name, Kind: kind, Node: canary, Version: cur.Next(), Root: trial})
 			}
 		}
 	}
-	if len(all.Heads) > 0 {
+	if len(all.Manifests) > 0 {
 		if err := l.propose(ctx, all); err != nil {
 			return err
 		}
 	}
-	if len(own.Heads) > 0 {
+	if len(own.Manifests) > 0 {
 		if err := l.propose(ctx, own); err != nil {
 			return err
 		}

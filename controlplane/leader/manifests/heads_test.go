@@ -119,8 +119,8 @@ func newWorld(t *testing.T, groups ...fleet.GroupName) *world {
 }
 
 func (w *world) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
-	_, all := b.(command.HeadsAdvance)
-	if _, own := b.(command.CanaryHeadsAdvance); !all && !own || h.Name != "leader/heads" {
+	_, all := b.(command.ManifestsAdvance)
+	if _, own := b.(command.CanaryManifestsAdvance); !all && !own || h.Name != "leader/heads" {
 		w.t.Errorf("proposed %T as %s", b, h.Name)
 	}
 	entry, err := command.Encode(h, b)

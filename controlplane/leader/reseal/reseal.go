@@ -82,7 +82,7 @@ func (l *Loop) all(ctx context.Context) (failure, error) {
 }
 
 // next is what is to be sealed anew now, as much as one command takes.
-func (l *Loop) next(v *state.View) (b command.SecretsReseal, failed failure) {
+func (l *Loop) next(v *state.View) (b command.SecretsReencrypt, failed failure) {
 	c, _ := v.Cluster()
 	b.KEK = c.KEK()
 	n, size := 0, 0
@@ -101,22 +101,22 @@ func (l *Loop) next(v *state.View) (b command.SecretsReseal, failed failure) {
 	waiting := v.NotSealedBy(b.KEK)
 	for _, r := range waiting.Certificates {
 		if key, ok := again(r.Key, keyring.CertKeyAAD(r.Tenant, r.Host, r.SPKI, r.Generation), "the key of "+string(r.Host)); ok {
-			b.Certificates = append(b.Certificates, command.CertificateReseal{Host: r.Host, Generation: r.Generation, Key: key})
+			b.Certificates = append(b.Certificates, command.CertificateReencrypt{Host: r.Host, Generation: r.Generation, Key: key})
 		}
 	}
 	for _, o := range waiting.Orders {
 		if key, ok := again(o.Key, keyring.CertKeyAAD(o.Tenant, o.Host, o.SPKI, o.Generation), "the key of order "+string(o.ID)); ok {
-			b.Orders = append(b.Orders, command.OrderReseal{ID: o.ID, Key: key})
+			b.Orders = append(b.Orders, command.OrderReencrypt{ID: o.ID, Key: key})
 		}
 	}
 	for _, o := range waiting.Origins {
 		if key, ok := again(o.Key, keyring.OriginKeyAAD(o.OriginCert), "the key of "+string(o.Host)+" for "+o.Origin); ok {
-			b.Origins = append(b.Origins, command.OriginCertReseal{Host: o.Host, Origin: o.Origin, Generation: o.Generation, Key: key})
+			b.Origins = append(b.Origins, command.OriginCertReencrypt{Host: o.Host, Origin: o.Origin, Generation: o.Generation, Key: key})
 		}
 	}
 	for _, i := range waiting.Integrations {
 		if secret, ok := again(i.Secret, keyring.IntegrationAAD(i.Integration), "the secret of integration "+string(i.ID)); ok {
-			b.Integrations = append(b.Integrations, command.IntegrationReseal{Tenant: i.Tenant, ID: i.ID, Generation: i.Generation, Secret: secret})
+			b.Integrations = append(b.Integrations, command.IntegrationReencrypt{Tenant: i.Tenant, ID: i.ID, Generation: i.Generation, Secret: secret})
 		}
 	}
 	for _, e := range waiting.Entries {
@@ -133,7 +133,7 @@ func (l *Loop) next(v *state.View) (b command.SecretsReseal, failed failure) {
 			failed = failure{failed.n + 1, fmt.Errorf("encode %s: %w", e.Key, err)}
 			continue
 		}
-		b.Entries = append(b.Entries, command.EntryReseal{Key: e.Key, Was: fleet.DigestOf(e.Value), Value: value})
+		b.Entries = append(b.Entries, command.EntryReencrypt{Key: e.Key, OldDigest: fleet.DigestOf(e.Value), Value: value})
 	}
 	return b, failed
 }

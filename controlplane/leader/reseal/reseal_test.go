@@ -49,7 +49,7 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 	if err != nil {
 		return nil, err
 	}
-	if r, ok := b.(command.SecretsReseal); ok {
+	if r, ok := b.(command.SecretsReencrypt); ok {
 		c.sizes = append(c.sizes, len(r.Certificates)+len(r.Orders)+len(r.Entries)+len(r.Origins))
 	}
 	c.index++

@@ -62,7 +62,7 @@ func (l *Loop) step(ctx context.Context) (time.Duration, error) {
 		h, exists := v.Host(r.Host)
 		switch {
 		case !now.Before(r.NotAfter):
-			if err := l.propose(ctx, command.RevocationPut{ID: r.ID, Forget: true}); err != nil {
+			if err := l.propose(ctx, command.RevocationPut{ID: r.ID, Delete: true}); err != nil {
 				return 0, err
 			}
 		case r.State == fleet.RevocationDone || !r.IsSuperseded(h, exists):

@@ -83,7 +83,7 @@ func (c *cluster) act(act rollout.Act) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	c.must(command.NodeRolloutAdvance{ID: r.ID, Act: string(act), Change: change})
+	c.must(command.NodeRolloutAdvance{ID: r.ID, Action: string(act), Change: change})
 }
 
 func TestManagedRulesGoWaveByWaveAndAreUndone(t *testing.T) {

@@ -37,7 +37,7 @@ func (c *cluster) switches() fleet.NodeRollout {
 }
 
 func (c *cluster) kill(what fleet.KillSwitchType) {
-	c.must(command.KillSwitchPut{What: what, ExpiresAt: now().Add(time.Hour)})
+	c.must(command.KillSwitchPut{Kind: what, ExpiresAt: now().Add(time.Hour)})
 }
 
 // spread is how many nodes have the engine turned off, each time that this changes within a minute.

@@ -37,7 +37,7 @@ func budgetOf(v *state.View, now time.Time, authorities ...ACME) client.CertBudg
 }
 
 func authorityBudget(v *state.View, directory string, limits hosts.Limits, now time.Time) client.CABudget {
-	a := v.Authority(directory)
+	a := v.CA(directory)
 	out := client.CABudget{Directory: directory, State: "ok", Reserved: hosts.Reserved(limits.Orders)}
 	switch {
 	case a.IsUnavailable():

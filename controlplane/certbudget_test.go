@@ -21,7 +21,7 @@ func TestTheBudgetShowsWhatWasCounted(t *testing.T) {
 	for range 3 {
 		a = a.RecordOrder(now)
 	}
-	tx.PutAuthority(a)
+	tx.PutCA(a)
 	for h, first := range map[fleet.HostName]time.Duration{"a.example.co.uk": time.Hour, "b.shop.example.co.uk": time.Hour, "c.example.com": time.Hour, "renewed.example.com": 60 * 24 * time.Hour} {
 		c := fleet.Certificate{Host: h, CA: dir, NotBefore: now.Add(-time.Hour), Meta: fleet.Meta{CreatedAt: now.Add(-first)}}
 		tx.PutHost(fleet.Host{Name: h})

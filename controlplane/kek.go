@@ -95,7 +95,7 @@ func (m *member) checkKEK(ctx context.Context) fleet.Check {
 	}
 	v := m.state.Read()
 	cluster, _ := v.Cluster()
-	waiting := v.NotSealedBy(cluster.KEK())
+	waiting := v.NotEncryptedWith(cluster.KEK())
 	if n := waiting.Count(); n > 0 {
 		c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("%d secrets wait to be sealed by %s; keep %s until none does", n, cluster.KEK(), strings.Join(waiting.Keys(), ", "))
 	}

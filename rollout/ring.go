@@ -7,7 +7,9 @@ import (
 )
 
 // Ring is the one that a group is in: the later of the vendor's and its customer's.
-func Ring(v State, g fleet.GroupName) int { return max(v.Updates(g).Policy.Ring, v.Terms(g).Ring) }
+func Ring(v State, g fleet.GroupName) int {
+	return max(v.Updates(g).Policy.Ring, v.UpdatePolicy(g).Ring)
+}
 
 // Promotable is ErrConflict unless a release that is open to a ring may go on to the next: it is stable in one of the ring's groups, or the
 // vendor has no nodes there.

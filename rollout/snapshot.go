@@ -20,7 +20,7 @@ type State interface {
 	Freezes() []fleet.Freeze
 	Incidents() []fleet.Incident
 	ReleaseFindings() []fleet.ReleaseFinding
-	Terms(g fleet.GroupName) fleet.UpdatePolicy
+	UpdatePolicy(g fleet.GroupName) fleet.UpdatePolicy
 	ListedRuleset(version string) fleet.ListedRelease
 	ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool)
 }
@@ -43,7 +43,7 @@ func Take(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest
 		// The vendor does not hold what is not its own.
 		return r.Owner == fleet.Client && f.Owner != fleet.Client || r.Emergency && f.AllowEmergency
 	})
-	terms := v.Terms(r.Group)
+	terms := v.UpdatePolicy(r.Group)
 	if s.Freezes = append(s.Freezes, terms.Freeze()); !r.Emergency {
 		s.Windows = terms.Windows
 	}

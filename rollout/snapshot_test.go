@@ -16,14 +16,14 @@ type known struct {
 	findings  []fleet.ReleaseFinding
 }
 
-func (known) Group(fleet.GroupName) (g fleet.Group, ok bool) { return g, true }
-func (known) Nodes() []fleet.Node                            { return nil }
-func (known) Freezes() []fleet.Freeze                        { return nil }
-func (known) Updates(fleet.GroupName) (u fleet.GroupUpdates) { return u }
-func (known) Terms(fleet.GroupName) (t fleet.UpdatePolicy)   { return t }
-func (k known) NodeRollouts() []fleet.NodeRollout            { return k.rollouts }
-func (k known) Incidents() []fleet.Incident                  { return k.incidents }
-func (k known) ReleaseFindings() []fleet.ReleaseFinding      { return k.findings }
+func (known) Group(fleet.GroupName) (g fleet.Group, ok bool)      { return g, true }
+func (known) Nodes() []fleet.Node                                 { return nil }
+func (known) Freezes() []fleet.Freeze                             { return nil }
+func (known) Updates(fleet.GroupName) (u fleet.GroupUpdates)      { return u }
+func (known) UpdatePolicy(fleet.GroupName) (t fleet.UpdatePolicy) { return t }
+func (k known) NodeRollouts() []fleet.NodeRollout                 { return k.rollouts }
+func (k known) Incidents() []fleet.Incident                       { return k.incidents }
+func (k known) ReleaseFindings() []fleet.ReleaseFinding           { return k.findings }
 
 func TestWhatBecomesKnownAgainstAReleaseHoldsItsRollout(t *testing.T) {
 	made := fleet.Meta{CreatedAt: noon}

@@ -54,7 +54,7 @@ func (a *API) certList(ctx context.Context, in *CertListQuery) (*Body[client.Pag
 		return nil, err
 	}
 	v := a.view()
-	certs := v.CertificatesEnding(tenant, after, host, until, in.Limit+1)
+	certs := v.CertificatesByExpiry(tenant, after, host, until, in.Limit+1)
 	s := a.serving(v)
 	views := make([]client.CertificateView, len(certs))
 	for i, c := range certs {
@@ -121,7 +121,7 @@ func (s *servingView) view(c fleet.Certificate) client.CertificateView {
 // count is how many of the edges that are up for a host have acknowledged its certificate.
 func (s *servingView) count(h fleet.Host, c fleet.Certificate) (served, edges int) {
 	t, _ := s.state.Tenant(h.Tenant)
-	head, _ := s.state.Head(t.Spec.Group, fleet.ManifestCerts)
+	head, _ := s.state.Manifest(t.Spec.Group, fleet.ManifestCerts)
 	published := s.published(t, head.Root)[h.Name] >= c.Generation
 	for _, n := range s.state.NodesOf(t.Spec.Group) {
 		if n.Observed.State != fleet.NodeUp || !n.Observed.Serving || len(h.Spec.Regions) > 0 && !slices.Contains(h.Spec.Regions, n.Spec.Region) {

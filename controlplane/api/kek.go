@@ -29,7 +29,7 @@ func (a *API) kekStatus(ctx context.Context) client.KEKStatus {
 	defer cancel()
 	v := a.view()
 	c, _ := v.Cluster()
-	waiting := v.NotSealedBy(c.KEK())
+	waiting := v.NotEncryptedWith(c.KEK())
 	members := v.Members()
 	s := client.KEKStatus{Active: c.KEK(), Waiting: waiting.Count(), Needed: waiting.Keys(), Members: make([]client.KEKMember, len(members))}
 	if s.Needed == nil {
@@ -130,7 +130,7 @@ func holders(s client.KEKStatus, name string) ([]fleet.MemberID, error) {
 func (a *API) restorable(ctx context.Context, from *state.View) error {
 	c, _ := a.view().Cluster()
 	s := a.kekStatus(ctx)
-	for _, name := range from.NotSealedBy(c.KEK()).Keys() {
+	for _, name := range from.NotEncryptedWith(c.KEK()).Keys() {
 		for _, m := range s.Members {
 			if len(m.Keys) > 0 && !slices.Contains(m.Keys, name) {
 				return fleet.NewError(fleet.ErrConflict, "kek", "the snapshot holds secrets that %s seals, which member %s does not have: put it back into kek_file of every member, restart them, and restore again", name, m.Member)

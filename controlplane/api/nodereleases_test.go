@@ -149,7 +149,7 @@ func TestPublishingGoesForward(t *testing.T) {
 			t.Errorf("%+v", k)
 		}
 	}
-	if v := f.members[0].state.Read(); len(v.NotSealedBy("another").Entries) != 2 {
+	if v := f.members[0].state.Read(); len(v.NotEncryptedWith("another").Entries) != 2 {
 		t.Error("the online keys are not sealed anew when the key-encryption key changes")
 	}
 	if _, err := f.keys.ReleaseKeys([]fleet.Entry{{Key: "release-keys/ff", Value: []byte("{}")}}); err == nil || errors.Is(err, os.ErrNotExist) {

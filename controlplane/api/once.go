@@ -107,7 +107,7 @@ func (a *API) once(ctx context.Context, empty any, handler func() (any, error)) 
 
 // remembered answers from the state, if it knows the key.
 func (a *API) remembered(ctx context.Context, k *once, out any) (bool, error) {
-	o, ok := a.view().Once(k.Caller, k.Key)
+	o, ok := a.view().Idempotency(k.Caller, k.Key)
 	if !ok || !a.o.Now().Before(o.Expires) {
 		return false, nil
 	}

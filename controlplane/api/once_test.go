@@ -171,7 +171,7 @@ func TestSecretsAreNotRememberedWithKeys(t *testing.T) {
 	f.tenant("red", "")
 	var made client.TokenCreated
 	f.op().with("Idempotency-Key", "k").call("POST", "/v1/tenants/red/tokens", client.TokenCreate{}).want(201).into(&made)
-	o, ok := f.members[0].state.Read().Once("token/"+strings.Split(f.operator, ".")[1], "k")
+	o, ok := f.members[0].state.Read().Idempotency("token/"+strings.Split(f.operator, ".")[1], "k")
 	row, err := json.Marshal(o)
 	must(t, err)
 	if secret := strings.Split(made.Secret, ".")[2]; !ok || strings.Contains(string(row), secret) {

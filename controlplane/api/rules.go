@@ -160,7 +160,7 @@ func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[cl
 		return nil, err
 	}
 	kind := fleet.ManifestKind(in.Kind)
-	h, ok := v.Head(t.Spec.Group, kind)
+	h, ok := v.Manifest(t.Spec.Group, kind)
 	if !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "head", "group %s has no %s yet", t.Spec.Group, kind)
 	}

@@ -162,7 +162,7 @@ func (l *Log) checkOne(v *state.View) {
 	if ok {
 		l.scrub = s.To + 1
 	}
-	if !ok || s.To+1 > v.AuditSealed() {
+	if !ok || s.To+1 > v.AuditArchived() {
 		l.scrub = 1
 	}
 	if !ok || l.index(s) == nil {

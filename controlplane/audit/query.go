@@ -107,13 +107,13 @@ func (l *Log) back(ctx context.Context, v *state.View, q Query) (Page, error) {
 		q.After = math.MaxUint64
 	}
 	before := q.After - 1
-	for e := range v.AuditBack(q.Tenant, before) {
+	for e := range v.AuditReverse(q.Tenant, before) {
 		if !p.add(q, e) {
 			return p, nil
 		}
 	}
 	reads, first := 0, v.AuditFirst()
-	for s := range v.AuditSegmentsBack(before) {
+	for s := range v.AuditSegmentsReverse(before) {
 		if x := l.index(s); s.From >= first || x != nil && !q.may(x) {
 			continue
 		}

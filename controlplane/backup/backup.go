@@ -90,7 +90,7 @@ func Load(r io.Reader, sealer keyring.Sealer) (Loaded, error) {
 	if hash != e.StateHash || !ok || c.ID != e.Cluster || v.Index() != e.Index || c.Incarnation != e.Incarnation {
 		return Loaded{}, fleet.NewError(fleet.ErrCorrupt, "snapshot", "the state in the snapshot is not the one of its envelope: it has the hash %.12s, not %.12s; use another snapshot, or the version that wrote it, %.40q", hash, e.StateHash, e.Software)
 	}
-	if err := opens(sealer, e.Cluster, v.NotSealedBy(c.KEK()).Keys()); err != nil {
+	if err := opens(sealer, e.Cluster, v.NotEncryptedWith(c.KEK()).Keys()); err != nil {
 		return Loaded{}, err
 	}
 	l.Keys, err = keys.Open(c, sealer)

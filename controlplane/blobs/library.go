@@ -86,7 +86,7 @@ const breath = 100 * time.Millisecond
 // see Err. Several Run share the work.
 func (l *Library) Run(ctx context.Context, changed func(ctx context.Context) error) error {
 	for {
-		ws := l.store.Watch(append([]state.Table{state.Heads}, inputs...)...)
+		ws := l.store.Watch(append([]state.Table{state.Manifests}, inputs...)...)
 		if v := l.store.Read(); !l.derived(v) {
 			if !l.rest(ctx) {
 				return nil
@@ -258,7 +258,7 @@ func (l *Library) GroupHeads(v *state.View, g fleet.GroupName) ([]fleet.SignedMa
 func (l *Library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) ([]fleet.SignedManifest, error) {
 	var heads []fleet.SignedManifest
 	for _, kind := range fleet.ManifestKinds {
-		h, ok := v.Head(g, kind)
+		h, ok := v.Manifest(g, kind)
 		if !ok {
 			continue
 		}

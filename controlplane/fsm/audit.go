@@ -12,7 +12,7 @@ func (p *processor) auditSeal(b *command.AuditArchive) error {
 	if err := s.Validate(); err != nil {
 		return err
 	}
-	if next := p.tx.AuditSealed() + 1; s.From != next {
+	if next := p.tx.AuditArchived() + 1; s.From != next {
 		return fleet.NewError(fleet.ErrStale, "from", "the next audit segment begins with entry %d, not %d", next, s.From)
 	}
 	first, known := p.tx.AuditEntry(s.From)
@@ -54,8 +54,8 @@ func (p *processor) auditDrop(b *command.AuditDrop) error {
 
 func (p *processor) auditCheckpoint(b *command.AuditCheckpoint) error {
 	c := b.Checkpoint
-	if c.From != p.tx.AuditSealed()+1 || c.Seq < c.From {
-		return fleet.NewError(fleet.ErrStale, "from", "the unsealed audit entries begin with %d, not %d", p.tx.AuditSealed()+1, c.From)
+	if c.From != p.tx.AuditArchived()+1 || c.Seq < c.From {
+		return fleet.NewError(fleet.ErrStale, "from", "the unsealed audit entries begin with %d, not %d", p.tx.AuditArchived()+1, c.From)
 	}
 	if err := p.checkCheckpoint(c); err != nil {
 		return err

@@ -20,7 +20,7 @@ func signAudit(b []byte) ([]byte, error) { return ed25519.Sign(auditKey(), b), n
 func segment(t testing.TB, w *world, n int) fleet.AuditSegment {
 	t.Helper()
 	v := w.state.Read()
-	entries := v.AuditAfter("", v.AuditSealed(), n)
+	entries := v.AuditAfter("", v.AuditArchived(), n)
 	s, _, err := audit.Seal("c1", entries)
 	if err != nil {
 		t.Fatal(err)
@@ -36,7 +36,7 @@ func segment(t testing.TB, w *world, n int) fleet.AuditSegment {
 func checkpoint(t testing.TB, w *world, n int) fleet.AuditCheckpoint {
 	t.Helper()
 	v := w.state.Read()
-	entries := v.AuditAfter("", v.AuditSealed(), 1<<20)
+	entries := v.AuditAfter("", v.AuditArchived(), 1<<20)
 	s, _, err := audit.Seal("c1", entries[:len(entries)-n])
 	if err != nil {
 		t.Fatal(err)
@@ -54,7 +54,7 @@ func housekeeping(t *testing.T, w *world, turn int) ([]byte, command.Body) {
 	t.Helper()
 	v := w.state.Read()
 	var b command.Body
-	if v.AuditHead().Seq == v.AuditSealed() {
+	if v.AuditHead().Seq == v.AuditArchived() {
 		turn = 3 // there is nothing to sign or to seal
 	}
 	switch turn % 5 {
@@ -85,7 +85,7 @@ func housekeeping(t *testing.T, w *world, turn int) ([]byte, command.Body) {
 
 // canaryHead gives the first node a head of its own, where there are a head and a node.
 func canaryHead(v *state.View) (b command.CanaryManifestsAdvance) {
-	for _, h := range v.Heads() {
+	for _, h := range v.Manifests() {
 		for _, n := range v.Nodes() {
 			if n.Identity.RevokedAt.IsZero() {
 				return command.CanaryManifestsAdvance{Manifests: []command.CanaryManifestAdvance{{Group: h.Group, Kind: h.Kind, Node: n.ID, Version: h.Next(), Root: h.Root}}}
@@ -125,8 +125,8 @@ func TestSegments(t *testing.T) {
 	half := command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 5)}
 	run(t, []testCase{
 		{name: "entries are sealed, and stay until the drop", when: seal, entries: -1, then: func(t *testing.T, v *state.View) {
-			if v.AuditFirst() != 1 || v.AuditSealed() != 7 {
-				t.Error(v.AuditFirst(), v.AuditSealed())
+			if v.AuditFirst() != 1 || v.AuditArchived() != 7 {
+				t.Error(v.AuditFirst(), v.AuditArchived())
 			}
 		}},
 		{name: "the drop leaves the rest and the row", given: []command.Body{seal}, when: command.AuditDrop{From: 1}, entries: -1, then: func(t *testing.T, v *state.View) {

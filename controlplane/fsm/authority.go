@@ -12,7 +12,7 @@ func (p *processor) authority(directory string) (fleet.CAState, error) {
 	if directory == "" || len(directory) > maxURL {
 		return fleet.CAState{}, fleet.Invalid("directory", "a directory URL of %d bytes: give 1 to %d", len(directory), maxURL)
 	}
-	all := p.tx.Authorities()
+	all := p.tx.CAs()
 	i := slices.IndexFunc(all, func(a fleet.CAState) bool { return a.Directory == directory })
 	if i >= 0 {
 		return all[i], nil
@@ -34,7 +34,7 @@ func (p *processor) authorityObserve(b *command.CAObserve) (any, error) {
 	a := b.Authority
 	a.Orders, a.Meta = before.Orders, p.meta(before.Meta)
 	a.Failures = min(max(a.Failures, 0), fleet.CAFailureThreshold)
-	p.tx.PutAuthority(a)
+	p.tx.PutCA(a)
 	return a, nil
 }
 
@@ -46,6 +46,6 @@ func (p *processor) ordered(directory string) error {
 	}
 	a = a.RecordOrder(p.header.Time)
 	a.Meta = p.meta(a.Meta)
-	p.tx.PutAuthority(a)
+	p.tx.PutCA(a)
 	return nil
 }

@@ -24,7 +24,7 @@ func TestWhatIsAskedOfAuthoritiesIsCounted(t *testing.T) {
 	asked := command.OrderProgress{ID: "oa2", Submitted: true, CA: dir}
 	of := func(n int) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
-			if got, _ := v.Authority(dir).RecentOrders(noon, 1); got != n {
+			if got, _ := v.CA(dir).RecentOrders(noon, 1); got != n {
 				t.Errorf("%d orders, want %d", got, n)
 			}
 		}
@@ -46,7 +46,7 @@ func TestWhatIsAskedOfAuthoritiesIsCounted(t *testing.T) {
 		}},
 		{name: "an observation keeps what was counted", given: []command.Body{asked}, when: away, entries: -1, then: func(t *testing.T, v *state.View) {
 			of(1)(t, v)
-			if a := v.Authority(dir); !a.IsUnavailable() || a.Failures != fleet.CAFailureThreshold || a.Problem != "503" || !a.BackoffUntil.Equal(noon.Add(time.Minute)) {
+			if a := v.CA(dir); !a.IsUnavailable() || a.Failures != fleet.CAFailureThreshold || a.Problem != "503" || !a.BackoffUntil.Equal(noon.Add(time.Minute)) {
 				t.Errorf("%+v", a)
 			}
 		}},

@@ -119,7 +119,7 @@ func (p *processor) headsAdvance(b *command.ManifestsAdvance) error {
 		if err := p.checkHead(a); err != nil {
 			return err
 		}
-		before, ok := p.tx.Head(a.Group, a.Kind)
+		before, ok := p.tx.Manifest(a.Group, a.Kind)
 		next := fleet.Version{Incarnation: cluster.Incarnation, Generation: 1}
 		if ok && before.Version.Incarnation == cluster.Incarnation {
 			next = before.Next()
@@ -129,7 +129,7 @@ func (p *processor) headsAdvance(b *command.ManifestsAdvance) error {
 				a.Kind, a.Group, before.Version.Generation, next.Generation, a.Version.Generation)
 		}
 		h := fleet.GroupManifest{Group: a.Group, Kind: a.Kind, Version: a.Version, Root: a.Root, Meta: p.meta(before.Meta)}
-		p.tx.PutHead(h)
+		p.tx.PutManifest(h)
 		if err := p.audit(b, "head/"+string(a.Group)+"/"+string(a.Kind), "", orNil(before, ok), h); err != nil {
 			return err
 		}

@@ -101,7 +101,7 @@ func TestHeads(t *testing.T) {
 	})
 	run(t, []testCase{
 		{name: "a head advances by one", when: advance(fleet.ManifestConfig, 2), object: "head/default/config", then: func(t *testing.T, v *state.View) {
-			if h, _ := v.Head(fleet.DefaultGroup, fleet.ManifestConfig); h.Version != (fleet.Version{Incarnation: 1, Generation: 2}) || h.Root != fleet.DigestOf([]byte{2}) {
+			if h, _ := v.Manifest(fleet.DefaultGroup, fleet.ManifestConfig); h.Version != (fleet.Version{Incarnation: 1, Generation: 2}) || h.Root != fleet.DigestOf([]byte{2}) {
 				t.Errorf("%+v", h)
 			}
 		}},
@@ -117,8 +117,8 @@ func TestHeads(t *testing.T) {
 		{name: "a head of an unknown kind is refused", when: second(func(h *command.ManifestAdvance) { h.Kind, h.Version.Generation = "", 1 }), refused: fleet.ErrInvalid},
 		{name: "a head without a digest is refused", when: second(func(h *command.ManifestAdvance) { h.Root = "sha256:x" }), refused: fleet.ErrInvalid},
 		{name: "one bad head refuses all", when: half, refused: fleet.ErrStale, then: func(t *testing.T, v *state.View) {
-			if len(v.Heads()) != 1 {
-				t.Error(v.Heads())
+			if len(v.Manifests()) != 1 {
+				t.Error(v.Manifests())
 			}
 		}},
 		{name: "no heads change nothing", when: command.ManifestsAdvance{}, entries: -1},

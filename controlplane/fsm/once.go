@@ -23,7 +23,7 @@ func (p *processor) once(b command.Body) (any, error) {
 	if err := p.admit(); err != nil {
 		return nil, err
 	}
-	if before, ok := p.tx.Once(o.Caller, o.Key); ok && p.header.Time.Before(before.Expires) {
+	if before, ok := p.tx.Idempotency(o.Caller, o.Key); ok && p.header.Time.Before(before.Expires) {
 		if before.RequestHash != o.Request {
 			return nil, fleet.NewError(fleet.ErrKeyReused, "Idempotency-Key", "the idempotency key %q was used for another request: repeat that one as it was, or take a new key", o.Key)
 		}
@@ -53,22 +53,22 @@ func (p *processor) remember(o *command.IdempotencyKey, obj any) error {
 		Caller: o.Caller, Key: o.Key, RequestHash: o.Request, Response: answer, ResponseHash: hex.EncodeToString(sum[:]),
 		Expires: o.Expires, Index: p.index, Seq: 1, Bytes: uint64(len(answer)),
 	}
-	if newest, ok := p.tx.NewestOnce(o.Caller); ok {
+	if newest, ok := p.tx.NewestIdempotency(o.Caller); ok {
 		row.Seq, row.Bytes = newest.Seq+1, newest.Bytes+row.Bytes
 	}
-	p.tx.PutOnce(row)
+	p.tx.PutIdempotency(row)
 	for {
-		oldest, _ := p.tx.OldestOnce(o.Caller)
+		oldest, _ := p.tx.OldestIdempotency(o.Caller)
 		keys, bytes := row.Seq-oldest.Seq+1, row.Bytes-oldest.Bytes+uint64(len(oldest.Response))
 		if oldest.Seq == row.Seq || keys <= fleet.MaxKeysPerCaller && bytes <= fleet.MaxKeyBytesPerCaller {
 			return nil
 		}
-		p.tx.DeleteOnce(oldest)
+		p.tx.DeleteIdempotency(oldest)
 	}
 }
 
 func (p *processor) keysExpire(b *command.IdempotencyKeysExpire) {
-	for _, o := range p.tx.OnceExpired(b.Before, b.Limit) {
-		p.tx.DeleteOnce(o)
+	for _, o := range p.tx.ExpiredIdempotency(b.Before, b.Limit) {
+		p.tx.DeleteIdempotency(o)
 	}
 }

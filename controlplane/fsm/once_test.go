@@ -100,14 +100,14 @@ func TestKeysSurviveASnapshotAndEndWithTheirTime(t *testing.T) {
 	}
 	other.keyed(t, "b", "k", "r", tenant("gamma"))
 	other.must(t, command.IdempotencyKeysExpire{Before: other.now, Limit: 10})
-	if _, ok := other.state.Read().Once("a", "k"); !ok {
+	if _, ok := other.state.Read().Idempotency("a", "k"); !ok {
 		t.Error("a key was forgotten before its time")
 	}
 	other.must(t, command.IdempotencyKeysExpire{Before: other.now.Add(fleet.IdempotencyKeyTTL), Limit: 1})
-	if _, ok := other.state.Read().Once("a", "k"); ok {
+	if _, ok := other.state.Read().Idempotency("a", "k"); ok {
 		t.Error("the oldest key is still there")
 	}
-	if _, ok := other.state.Read().Once("b", "k"); !ok {
+	if _, ok := other.state.Read().Idempotency("b", "k"); !ok {
 		t.Error("more keys than the limit were forgotten")
 	}
 }
@@ -116,7 +116,7 @@ func TestKeysSurviveASnapshotAndEndWithTheirTime(t *testing.T) {
 func (w *world) given(caller string, n, bytes uint64) {
 	tx := w.state.Write()
 	for i := range n {
-		tx.PutOnce(fleet.IdempotencyRecord{Caller: caller, Key: fmt.Sprint(i), RequestHash: "r", Response: make([]byte, bytes), Expires: w.now.Add(fleet.IdempotencyKeyTTL), Index: 1_000_000 + i, Seq: i + 1, Bytes: (i + 1) * bytes})
+		tx.PutIdempotency(fleet.IdempotencyRecord{Caller: caller, Key: fmt.Sprint(i), RequestHash: "r", Response: make([]byte, bytes), Expires: w.now.Add(fleet.IdempotencyKeyTTL), Index: 1_000_000 + i, Seq: i + 1, Bytes: (i + 1) * bytes})
 	}
 	tx.Commit()
 }
@@ -141,13 +141,13 @@ func TestTheOldestKeysOfACallerMakeRoom(t *testing.T) {
 				}
 			}
 			v := w.state.Read()
-			oldest, _ := v.OldestOnce("a")
-			newest, _ := v.NewestOnce("a")
+			oldest, _ := v.OldestIdempotency("a")
+			newest, _ := v.NewestIdempotency("a")
 			keys, bytes := newest.Seq-oldest.Seq+1, newest.Bytes-oldest.Bytes+uint64(len(oldest.Response))
 			if keys > fleet.MaxKeysPerCaller || bytes > fleet.MaxKeyBytesPerCaller || oldest.Seq < 2 || oldest.Seq > more || newest.Key != "new39" {
 				t.Errorf("%d keys of %d bytes are kept, from %d to %s", keys, bytes, oldest.Seq, newest.Key)
 			}
-			if _, ok := v.Once("b", "k"); !ok {
+			if _, ok := v.Idempotency("b", "k"); !ok {
 				t.Error("another caller's key had to make room")
 			}
 		})

@@ -83,7 +83,7 @@ var restored = []state.Table{
 
 func (p *processor) merge(from *state.View) {
 	groups, certificates := p.tx.Groups(), slices.Collect(p.tx.Certificates())
-	p.tx.ReplaceOnly(from, restored...)
+	p.tx.ReplaceTables(from, restored...)
 	for _, g := range groups {
 		p.mergeGroup(g)
 	}
@@ -164,7 +164,7 @@ func (p *processor) begin(rec *fleet.IncarnationRecord, cluster fleet.ClusterRec
 	p.tx.PutIncarnation(*rec)
 	cluster.Incarnation, cluster.Meta = rec.Number, p.meta(cluster.Meta)
 	p.tx.PutCluster(cluster)
-	p.tx.DeleteHeads() // the next ones begin anew
+	p.tx.DeleteManifests() // the next ones begin anew
 }
 
 func (p *processor) incarnationStart(b *command.IncarnationStart) (any, error) {

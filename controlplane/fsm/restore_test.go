@@ -173,8 +173,8 @@ func TestARestoreGoesBackToWhatPeopleDecidedAndKeepsWhatHappened(t *testing.T) {
 	}
 	c, _ := v.Cluster()
 	s := v.Statement()
-	if c.Incarnation != 2 || s == nil || len(v.Heads()) != 0 {
-		t.Errorf("incarnation %d, statement %v, %d heads", c.Incarnation, s, len(v.Heads()))
+	if c.Incarnation != 2 || s == nil || len(v.Manifests()) != 0 {
+		t.Errorf("incarnation %d, statement %v, %d heads", c.Incarnation, s, len(v.Manifests()))
 	}
 	if v.StagedParts("r1") != 0 {
 		t.Error("the staged parts are still there")

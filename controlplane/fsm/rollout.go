@@ -219,7 +219,7 @@ func (p *processor) canaryHeadsAdvance(b *command.CanaryManifestsAdvance) error 
 		if err := p.checkHead(command.ManifestAdvance{Group: a.Group, Kind: a.Kind, Root: a.Root}); err != nil {
 			return err
 		}
-		h, ok := p.tx.Head(a.Group, a.Kind)
+		h, ok := p.tx.Manifest(a.Group, a.Kind)
 		if next := h.Next(); !ok || a.Version != next {
 			return fleet.NewError(fleet.ErrStale, "head", "head %s of the canary of group %s would be generation %d, the next is %d", a.Kind, a.Group, a.Version.Generation, next.Generation)
 		}
@@ -228,7 +228,7 @@ func (p *processor) canaryHeadsAdvance(b *command.CanaryManifestsAdvance) error 
 		}
 		before := h
 		h.Canary = &fleet.CanaryManifest{Node: a.Node, Version: a.Version, Root: a.Root}
-		p.tx.PutHead(h)
+		p.tx.PutManifest(h)
 		if err := p.audit(b, "head/"+string(a.Group)+"/"+string(a.Kind), "", before, h); err != nil {
 			return err
 		}

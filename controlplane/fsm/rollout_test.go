@@ -124,14 +124,14 @@ func TestCommandsOfRollouts(t *testing.T) {
 		{name: "a quarantine is not doubled", given: []command.Body{command.TenantQuarantine{Tenant: "acme"}}, when: command.TenantQuarantine{Tenant: "acme"}, refused: fleet.ErrConflict, says: "test"},
 		{name: "who is not in quarantine is not released", when: command.TenantQuarantine{Tenant: "acme", Lift: true}, refused: fleet.ErrConflict},
 		{name: "a canary's head follows its group's", when: own("n1", 2), object: "head/default/config", then: func(t *testing.T, v *state.View) {
-			h, _ := v.Head(fleet.DefaultGroup, fleet.ManifestConfig)
+			h, _ := v.Manifest(fleet.DefaultGroup, fleet.ManifestConfig)
 			if version, _ := h.For("n1"); h.Version.Generation != 1 || version.Generation != 2 {
 				t.Errorf("%+v", h)
 			}
 		}},
 		{name: "the group's next head is after both", given: []command.Body{own("n1", 2)}, when: advance(fleet.ManifestConfig, 2), refused: fleet.ErrStale, says: "the next is 3"},
 		{name: "and ends the canary's", given: []command.Body{own("n1", 2)}, when: advance(fleet.ManifestConfig, 3), object: "head/default/config", then: func(t *testing.T, v *state.View) {
-			if h, _ := v.Head(fleet.DefaultGroup, fleet.ManifestConfig); h.Canary != nil {
+			if h, _ := v.Manifest(fleet.DefaultGroup, fleet.ManifestConfig); h.Canary != nil {
 				t.Errorf("%+v", h.Canary)
 			}
 		}},

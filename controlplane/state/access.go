@@ -18,7 +18,7 @@ func (t *Tx) PutAccess(p fleet.AccessPolicy) { put(t, Access, p) }
 // PutApproval stores an approval.
 func (t *Tx) PutApproval(a fleet.Approval) { put(t, Approvals, a) }
 
-// DeleteUser removes a user with all tokens.
+// DeleteUser deletes a user and their tokens.
 func (t *Tx) DeleteUser(id fleet.UserID) {
 	for _, tok := range t.TokensOf(id) {
 		t.DeleteToken(tok.ID)
@@ -37,7 +37,7 @@ func (v *View) User(id fleet.UserID) (fleet.User, bool) {
 	return get[fleet.User](v, Users, indexID, string(id))
 }
 
-// UsersOf lists the users of a tenant, or for the empty tenant the vendor's.
+// UsersOf lists the users of a tenant. The empty tenant selects the vendor's users.
 func (v *View) UsersOf(tenant fleet.TenantID) []fleet.User {
 	if tenant != "" {
 		return list[fleet.User](v, Users, indexTenant, string(tenant))
@@ -45,19 +45,19 @@ func (v *View) UsersOf(tenant fleet.TenantID) []fleet.User {
 	return slices.DeleteFunc(list[fleet.User](v, Users, indexID), func(u fleet.User) bool { return u.Tenant != "" })
 }
 
-// UsersAfter lists at most limit users of a tenant (the vendor's for the empty one) with ids after cursor which keep
-// accepts.
+// UsersAfter lists up to limit users of a tenant whose IDs follow cursor and that satisfy keep. The empty tenant
+// selects the vendor's users.
 func (v *View) UsersAfter(tenant fleet.TenantID, cursor fleet.UserID, limit int, keep func(fleet.User) bool) []fleet.User {
-	return after(v, Users, string(cursor), limit, func(u fleet.User) string { return string(u.ID) },
+	return page(v, Users, string(cursor), limit, func(u fleet.User) string { return string(u.ID) },
 		func(u fleet.User) bool { return u.Tenant == tenant && keep(u) })
 }
 
-// Role returns a custom role of a scope.
+// Role returns a custom role of a tenant, or of the vendor if tenant is empty.
 func (v *View) Role(name fleet.RoleName, tenant fleet.TenantID) (fleet.CustomRole, bool) {
 	return get[fleet.CustomRole](v, Roles, indexID, fleet.RoleKey(name, tenant))
 }
 
-// RolesOf lists the custom roles of a tenant, or for the empty tenant the vendor's.
+// RolesOf lists the custom roles of a tenant. The empty tenant selects the vendor's roles.
 func (v *View) RolesOf(tenant fleet.TenantID) []fleet.CustomRole {
 	if tenant != "" {
 		return list[fleet.CustomRole](v, Roles, indexTenant, string(tenant))
@@ -71,7 +71,7 @@ func (v *View) TokensOf(owner fleet.UserID) []fleet.TokenRecord {
 	return slices.DeleteFunc(v.scopeTokens(tenant), func(t fleet.TokenRecord) bool { return t.Owner != owner })
 }
 
-// ServiceTokens counts the tokens of a scope that belong to nobody.
+// ServiceTokens counts the tokens in a scope that have no owner.
 func (v *View) ServiceTokens(tenant fleet.TenantID) int {
 	n := 0
 	for _, t := range v.scopeTokens(tenant) {
@@ -89,7 +89,7 @@ func (v *View) scopeTokens(tenant fleet.TenantID) []fleet.TokenRecord {
 	return list[fleet.TokenRecord](v, Tokens, indexID)
 }
 
-// Access returns the access policy: the default before there is one.
+// Access returns the access policy, or the default policy if none is stored.
 func (v *View) Access() fleet.AccessPolicy {
 	if p, ok := get[fleet.AccessPolicy](v, Access, indexID, fleet.AccessID); ok {
 		return p
@@ -105,35 +105,36 @@ func (v *View) Approval(id fleet.ApprovalID) (fleet.Approval, bool) {
 // Approvals lists all approvals.
 func (v *View) Approvals() []fleet.Approval { return list[fleet.Approval](v, Approvals, indexID) }
 
-// TokenPermissions is what a token may do now, in its scope: what its owner's roles give, or everything for a service
-// token, narrowed by its own permissions. A token of a user who is disabled or gone may do nothing.
+// TokenPermissions returns the effective permissions of a token within its scope. They are those of the owner's roles,
+// or all permissions for a service token, restricted to the token's permission list. A token of a disabled or deleted
+// user has none.
 func (v *View) TokenPermissions(t fleet.Token) fleet.PermissionSet {
-	var may fleet.PermissionSet
+	var granted fleet.PermissionSet
 	if t.Owner == "" {
-		may, _ = fleet.BuiltinPermissions(fleet.RoleAdministrator)
+		granted, _ = fleet.BuiltinPermissions(fleet.RoleAdministrator)
 	} else if u, ok := v.User(t.Owner); ok && !u.Spec.Disabled && u.Tenant == t.Tenant {
-		may = v.UserPermissions(u)
+		granted = v.UserPermissions(u)
 	}
 	if len(t.Permissions) > 0 {
-		may = may.Intersect(fleet.NewPermissionSet(t.Permissions...))
+		granted = granted.Intersect(fleet.NewPermissionSet(t.Permissions...))
 	}
-	return may.InScope(t.Tenant)
+	return granted.InScope(t.Tenant)
 }
 
-// UserPermissions is what a user's roles give, in the user's scope.
+// UserPermissions returns the permissions that a user's roles grant in the user's scope.
 func (v *View) UserPermissions(u fleet.User) fleet.PermissionSet {
 	return v.RolePermissions(u.Tenant, u.Spec.Roles...)
 }
 
-// RolePermissions is what roles give in a scope. A role that does not exist gives nothing.
+// RolePermissions returns the permissions that roles grant in a scope. Unknown roles are ignored.
 func (v *View) RolePermissions(tenant fleet.TenantID, roles ...fleet.RoleName) fleet.PermissionSet {
-	may := fleet.PermissionSet{}
+	granted := fleet.PermissionSet{}
 	for _, name := range roles {
 		if p, ok := fleet.BuiltinPermissions(name); ok {
-			may.Add(p.List()...)
+			granted.Add(p.List()...)
 		} else if r, ok := v.Role(name, tenant); ok {
-			may.Add(r.Permissions...)
+			granted.Add(r.Permissions...)
 		}
 	}
-	return may.InScope(tenant)
+	return granted.InScope(tenant)
 }

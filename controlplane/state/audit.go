@@ -10,10 +10,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// indexTenantSeq finds a tenant's audit entries in order, without those of others.
+// indexTenantSeq orders audit entries by tenant and sequence number.
 const indexTenantSeq = "tenant_seq"
 
-var auditOfTenant = &memdb.IndexSchema{
+var auditTenantIndex = &memdb.IndexSchema{
 	Name: indexTenantSeq, AllowMissing: true,
 	Indexer: &memdb.CompoundIndex{Indexes: []memdb.Indexer{field("Tenant"), &memdb.UintFieldIndex{Field: "Seq"}}},
 }
@@ -21,20 +21,20 @@ var auditOfTenant = &memdb.IndexSchema{
 // PutAudit appends an audit entry.
 func (t *Tx) PutAudit(e fleet.AuditEntry) { put(t, Audit, e) }
 
-// DeleteAudit removes the entries from one to another, which a segment holds.
+// DeleteAudit deletes the archived entries in the inclusive range [from, to].
 func (t *Tx) DeleteAudit(from, to uint64) {
 	for seq := from; seq <= to; seq++ {
 		del(t, Audit, indexID, seq)
 	}
 }
 
-// PutAuditSegment stores the row of a segment.
+// PutAuditSegment stores the metadata of a segment.
 func (t *Tx) PutAuditSegment(s fleet.AuditSegment) { put(t, AuditSegments, s) }
 
 // PutAuditCheckpoint stores a signed checkpoint.
 func (t *Tx) PutAuditCheckpoint(c fleet.AuditCheckpoint) { put(t, AuditCheckpoints, c) }
 
-// DeleteAuditCheckpoints removes the checkpoints up to seq, which a segment's covers.
+// DeleteAuditCheckpoints deletes the checkpoints up to seq, which a segment's checkpoint supersedes.
 func (t *Tx) DeleteAuditCheckpoints(seq uint64) {
 	for _, c := range t.AuditCheckpoints() {
 		if c.Seq <= seq {
@@ -43,7 +43,7 @@ func (t *Tx) DeleteAuditCheckpoints(seq uint64) {
 	}
 }
 
-// AuditHead is the end of the audit chain; its entry never leaves the state.
+// AuditHead returns the end of the audit chain. The last entry is never deleted from the state.
 func (v *View) AuditHead() AuditHead {
 	raw, err := v.txn.Last(string(Audit), indexID)
 	if err != nil {
@@ -56,12 +56,13 @@ func (v *View) AuditHead() AuditHead {
 	return AuditHead{Seq: e.Seq, Hash: e.Hash}
 }
 
-// AuditEntry returns an audit entry that is in the state.
+// AuditEntry returns an audit entry that has not been dropped from the state.
 func (v *View) AuditEntry(seq uint64) (fleet.AuditEntry, bool) {
 	return get[fleet.AuditEntry](v, Audit, indexID, seq)
 }
 
-// AuditFirst is the first entry that is in the state; older ones are in segments. 0 when there is none.
+// AuditFirst returns the sequence number of the oldest entry in the state, or 0 if there is none. Older entries are in
+// segment files.
 func (v *View) AuditFirst() uint64 {
 	for e := range rows[fleet.AuditEntry](v.txn.Get(string(Audit), indexID)) {
 		return e.Seq
@@ -69,27 +70,29 @@ func (v *View) AuditFirst() uint64 {
 	return 0
 }
 
-// AuditFrom gives the entries in the state from seq on; with a tenant, only its own, which are found by an index.
+// AuditFrom yields the entries in the state in ascending order, starting at seq. A non-empty tenant selects that
+// tenant's entries through an index.
 func (v *View) AuditFrom(tenant fleet.TenantID, seq uint64) iter.Seq[fleet.AuditEntry] {
 	if tenant == "" {
 		return rows[fleet.AuditEntry](v.txn.LowerBound(string(Audit), indexID, seq))
 	}
-	return while(rows[fleet.AuditEntry](v.txn.LowerBound(string(Audit), indexTenantSeq, string(tenant), seq)),
+	return takeWhile(rows[fleet.AuditEntry](v.txn.LowerBound(string(Audit), indexTenantSeq, string(tenant), seq)),
 		func(e fleet.AuditEntry) bool { return e.Tenant == tenant })
 }
 
-// AuditBack gives them from seq backwards.
-func (v *View) AuditBack(tenant fleet.TenantID, seq uint64) iter.Seq[fleet.AuditEntry] {
+// AuditReverse is like AuditFrom but iterates in descending order.
+func (v *View) AuditReverse(tenant fleet.TenantID, seq uint64) iter.Seq[fleet.AuditEntry] {
 	if tenant == "" {
 		return rows[fleet.AuditEntry](v.txn.ReverseLowerBound(string(Audit), indexID, seq))
 	}
-	// The index goes on by the id, so that an entry sorts after the bound of its own number: ask for the number after it.
+	// memdb appends the ID to the keys of a non-unique index, so an entry sorts after the bound for its sequence
+	// number. Use the next number as the bound.
 	bound := seq + min(1, math.MaxUint64-seq)
-	return while(rows[fleet.AuditEntry](v.txn.ReverseLowerBound(string(Audit), indexTenantSeq, string(tenant), bound)),
+	return takeWhile(rows[fleet.AuditEntry](v.txn.ReverseLowerBound(string(Audit), indexTenantSeq, string(tenant), bound)),
 		func(e fleet.AuditEntry) bool { return e.Tenant == tenant })
 }
 
-func while[T any](in iter.Seq[T], ok func(T) bool) iter.Seq[T] {
+func takeWhile[T any](in iter.Seq[T], ok func(T) bool) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		for v := range in {
 			if !ok(v) || !yield(v) {
@@ -99,11 +102,11 @@ func while[T any](in iter.Seq[T], ok func(T) bool) iter.Seq[T] {
 	}
 }
 
-// AuditAfter lists at most limit entries in the state after seq; with a tenant, only its own.
+// AuditAfter lists up to limit entries in the state that follow seq. A non-empty tenant selects that tenant's entries.
 func (v *View) AuditAfter(tenant fleet.TenantID, seq uint64, limit int) []fleet.AuditEntry {
 	var out []fleet.AuditEntry
 	if seq == math.MaxUint64 {
-		return nil // nothing is after it, and seq+1 would be the beginning
+		return nil // seq+1 would overflow
 	}
 	for e := range v.AuditFrom(tenant, seq+1) {
 		if len(out) == limit {
@@ -114,7 +117,7 @@ func (v *View) AuditAfter(tenant fleet.TenantID, seq uint64, limit int) []fleet.
 	return out
 }
 
-// AuditSegments gives the segments from the one that holds seq on.
+// AuditSegments yields the segments in ascending order, starting with the segment that contains seq.
 func (v *View) AuditSegments(seq uint64) iter.Seq[fleet.AuditSegment] {
 	from := uint64(0)
 	if s, ok := v.AuditSegmentAt(seq); ok {
@@ -123,26 +126,26 @@ func (v *View) AuditSegments(seq uint64) iter.Seq[fleet.AuditSegment] {
 	return rows[fleet.AuditSegment](v.txn.LowerBound(string(AuditSegments), indexID, from))
 }
 
-// AuditSegmentsBack gives the segments from the one that holds seq backwards.
-func (v *View) AuditSegmentsBack(seq uint64) iter.Seq[fleet.AuditSegment] {
+// AuditSegmentsReverse yields the segments in descending order, starting with the segment that contains seq.
+func (v *View) AuditSegmentsReverse(seq uint64) iter.Seq[fleet.AuditSegment] {
 	return rows[fleet.AuditSegment](v.txn.ReverseLowerBound(string(AuditSegments), indexID, seq))
 }
 
-// AuditSegmentAt returns the segment that holds seq, or else the last before it.
+// AuditSegmentAt returns the segment that contains seq, or else the last segment before seq.
 func (v *View) AuditSegmentAt(seq uint64) (fleet.AuditSegment, bool) {
-	for s := range v.AuditSegmentsBack(seq) {
+	for s := range v.AuditSegmentsReverse(seq) {
 		return s, true
 	}
 	return fleet.AuditSegment{}, false
 }
 
-// AuditSealed is the last entry that a segment holds.
-func (v *View) AuditSealed() uint64 {
+// AuditArchived returns the sequence number of the last archived entry.
+func (v *View) AuditArchived() uint64 {
 	s, _ := v.AuditSegmentAt(math.MaxUint64)
 	return s.To
 }
 
-// AuditCheckpoints lists what was signed since the last segment.
+// AuditCheckpoints lists the checkpoints that were signed after the last segment.
 func (v *View) AuditCheckpoints() []fleet.AuditCheckpoint {
 	return list[fleet.AuditCheckpoint](v, AuditCheckpoints, indexID)
 }

@@ -2,18 +2,18 @@ package state
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// Authorities has the certificate authorities that were asked for anything.
-const Authorities Table = "authorities"
+// CAs holds the status of every CA that has been contacted.
+const CAs Table = "authorities"
 
-// Authority returns what is known of the authority with a directory.
-func (v *View) Authority(directory string) fleet.CAState {
-	a, _ := get[fleet.CAState](v, Authorities, indexID, directory)
+// CA returns the status of the CA with the given directory URL. An unknown CA has the zero status.
+func (v *View) CA(directory string) fleet.CAState {
+	a, _ := get[fleet.CAState](v, CAs, indexID, directory)
 	a.Directory = directory
 	return a
 }
 
-// Authorities lists the authorities that were asked for anything.
-func (v *View) Authorities() []fleet.CAState { return list[fleet.CAState](v, Authorities, indexID) }
+// CAs lists the CAs that have been contacted.
+func (v *View) CAs() []fleet.CAState { return list[fleet.CAState](v, CAs, indexID) }
 
-// PutAuthority stores what is known of an authority.
-func (t *Tx) PutAuthority(a fleet.CAState) { put(t, Authorities, a) }
+// PutCA stores the status of a CA.
+func (t *Tx) PutCA(a fleet.CAState) { put(t, CAs, a) }

@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// BenchmarkSnapshot writes and restores a state of 100,000 objects: hosts, rules and audit entries.
+// BenchmarkSnapshot writes and restores a state of 100,000 hosts, labels, rules and audit entries.
 func BenchmarkSnapshot(b *testing.B) {
 	s := state.New()
 	tx := s.Write()

@@ -2,8 +2,8 @@ package state
 
 import "sync/atomic"
 
-// changes is at which index of the log each table changed last, here: a member that starts from a snapshot takes the
-// snapshot's index for what it does not know.
+// changes tracks the log index of the last change to each table on this member. After a restore, the snapshot's index
+// is the lower bound for all tables.
 type changes struct {
 	base   atomic.Uint64
 	tables map[Table]*atomic.Uint64
@@ -17,10 +17,10 @@ func newChanges() *changes {
 	return c
 }
 
-// ChangedAt returns the log index at which one of the tables changed last, or a later one. It is never below what a view
-// shows that was taken before the call.
+// ChangedAt returns an upper bound for the log index of the last change to any of the tables. It covers every change
+// that is visible in a view taken before the call.
 func (s *Store) ChangedAt(tables ...Table) uint64 {
-	c := s.now.Load().changes
+	c := s.current.Load().changes
 	last := c.base.Load()
 	for _, t := range tables {
 		last = max(last, c.tables[t].Load())
@@ -28,8 +28,8 @@ func (s *Store) ChangedAt(tables ...Table) uint64 {
 	return last
 }
 
-// wrote notes that a table is written to.
-func (t *Tx) wrote(table Table) {
+// markWritten records a write to table.
+func (t *Tx) markWritten(table Table) {
 	t.writes++
 	if t.written == nil {
 		t.written = map[Table]bool{}
@@ -37,10 +37,10 @@ func (t *Tx) wrote(table Table) {
 	t.written[table] = true
 }
 
-// tell notes when the tables changed that this transaction wrote to; it comes before anybody can see it.
-func (t *Tx) tell() {
+// recordChanges updates the change index of the tables that t wrote. It must run before the commit becomes visible.
+func (t *Tx) recordChanges() {
 	index := t.Index()
 	for table := range t.written {
-		t.of.changes.tables[table].Store(index)
+		t.gen.changes.tables[table].Store(index)
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestTheStateKnowsWhenATableChangedLast(t *testing.T) {
+func TestStore_ChangedAt(t *testing.T) {
 	s := state.New()
 	at := func(index uint64, change func(*state.Tx)) {
 		tx := s.Write()
@@ -23,19 +23,19 @@ func TestTheStateKnowsWhenATableChangedLast(t *testing.T) {
 	dropped.SetIndex(13)
 	dropped.PutGroup(fleet.Group{Name: "h"})
 	dropped.Abort()
-	check := func(what string, s *state.Store, want map[state.Table]uint64) {
+	check := func(step string, s *state.Store, want map[state.Table]uint64) {
 		t.Helper()
 		for table, index := range want {
 			if got := s.ChangedAt(table); got != index {
-				t.Errorf("%s: %s changed at %d, want %d", what, table, got, index)
+				t.Errorf("%s: %s changed at %d, want %d", step, table, got, index)
 			}
 		}
 	}
 	check("after changes", s, map[state.Table]uint64{state.Tenants: 12, state.Groups: 11, state.Rules: 12, state.Nodes: 0, state.Applied: 12})
 	if got := s.ChangedAt(state.Groups, state.Nodes, state.Tenants); got != 12 {
-		t.Errorf("the last of three changed at %d, want 12", got)
+		t.Errorf("ChangedAt of three tables = %d, want 12", got)
 	}
-	at(14, func(tx *state.Tx) { tx.DeleteHeads() })
+	at(14, func(tx *state.Tx) { tx.DeleteManifests() })
 	var b bytes.Buffer
 	if _, err := s.Read().WriteTo(&b); err != nil {
 		t.Fatal(err)
@@ -44,5 +44,5 @@ func TestTheStateKnowsWhenATableChangedLast(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	check("after a restore nobody knows better than the snapshot's index", restored, map[state.Table]uint64{state.Tenants: 14, state.Nodes: 14})
+	check("after restore", restored, map[state.Table]uint64{state.Tenants: 14, state.Nodes: 14})
 }

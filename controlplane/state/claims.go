@@ -17,7 +17,7 @@ const Claims Table = "claims"
 const indexBase = "base"
 
 func claimsTable() *memdb.TableSchema {
-	return table(Claims, compound("Tenant", "Name"), by(indexTenant, "Tenant"), by(indexHost, "Name"),
+	return table(Claims, compound("Tenant", "Name"), fieldIndex(indexTenant, "Tenant"), fieldIndex(indexHost, "Name"),
 		&memdb.IndexSchema{Name: indexBase, Unique: true, Indexer: baseIndex{}})
 }
 

@@ -7,15 +7,15 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Region returns what was decided about a region.
+// Region returns the stored settings of a region.
 func (v *View) Region(n fleet.RegionName) (fleet.Region, bool) {
 	return get[fleet.Region](v, Regions, indexID, string(n))
 }
 
-// Regions lists the regions of which something was decided.
+// Regions lists the regions that have stored settings.
 func (v *View) Regions() []fleet.Region { return list[fleet.Region](v, Regions, indexID) }
 
-// Withdrawn are the regions that are out of DNS.
+// Withdrawn returns the regions that are withdrawn from DNS.
 func (v *View) Withdrawn() map[fleet.RegionName]*fleet.RegionWithdrawal {
 	out := map[fleet.RegionName]*fleet.RegionWithdrawal{}
 	for _, r := range v.Regions() {
@@ -26,22 +26,22 @@ func (v *View) Withdrawn() map[fleet.RegionName]*fleet.RegionWithdrawal {
 	return out
 }
 
-// DNSSet returns a set of nodes in DNS by its key.
+// DNSSet returns a record set by key.
 func (v *View) DNSSet(key string) (fleet.DNSSet, bool) {
 	return get[fleet.DNSSet](v, DNSSets, indexID, key)
 }
 
-// DNSSets lists the sets of nodes in DNS.
+// DNSSets lists the record sets.
 func (v *View) DNSSets() []fleet.DNSSet { return list[fleet.DNSSet](v, DNSSets, indexID) }
 
-// NodesIn lists the nodes of a group in some regions; no regions means all.
+// NodesIn lists the nodes of a group in the given regions, or in all regions if none is given.
 func (v *View) NodesIn(g fleet.GroupName, regions []fleet.RegionName) []fleet.Node {
 	return slices.DeleteFunc(v.NodesOf(g), func(n fleet.Node) bool {
 		return len(regions) > 0 && !slices.Contains(regions, n.Spec.Region)
 	})
 }
 
-// EdgeAddresses are all that the edge zone could answer with for h.
+// EdgeAddresses returns every address that the edge zone may serve for h.
 func (v *View) EdgeAddresses(h fleet.Host) []netip.Addr {
 	t, ok := v.Tenant(h.Tenant)
 	if !ok {
@@ -59,16 +59,16 @@ func (v *View) ChallengesOfHost(h fleet.HostName) []fleet.Challenge {
 	return list[fleet.Challenge](v, Challenges, indexID+"_prefix", string(h), "")
 }
 
-// ChallengesOf lists the pending challenges of a host of one type.
+// ChallengesOf lists a host's pending challenges of one type.
 func (v *View) ChallengesOf(h fleet.HostName, ty fleet.ChallengeType) []fleet.Challenge {
 	return list[fleet.Challenge](v, Challenges, indexID+"_prefix", string(h), string(ty))
 }
 
-// PutRegion stores what was decided about a region.
+// PutRegion stores the settings of a region.
 func (t *Tx) PutRegion(r fleet.Region) { put(t, Regions, r) }
 
-// PutDNSSet stores a set of nodes in DNS.
+// PutDNSSet stores a record set.
 func (t *Tx) PutDNSSet(s fleet.DNSSet) { put(t, DNSSets, s) }
 
-// DeleteDNSSet forgets a set of nodes in DNS.
+// DeleteDNSSet deletes a record set.
 func (t *Tx) DeleteDNSSet(key string) { del(t, DNSSets, indexID, key) }

@@ -7,49 +7,49 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// HostFeed collects the names of the hosts about which something changed: the host, its order, its certificate or its
-// challenges. A watch channel says that a table changed; of a table of a hundred thousand rows that is not enough.
+// HostFeed collects the names of hosts whose row, orders, certificate or challenges changed. A watch channel reports
+// only that a table changed, which is too coarse for 100,000 hosts.
 type HostFeed struct {
-	of    *followers
-	wake  chan struct{}
-	names map[fleet.HostName]struct{}
-	all   bool
+	subscribers *subscribers
+	wake        chan struct{}
+	names       map[fleet.HostName]struct{}
+	all         bool
 }
 
-// followers are the feeds of a store; they outlive restores.
-type followers struct {
+// subscribers is the set of a store's open feeds. It survives restores.
+type subscribers struct {
 	mu    sync.Mutex
 	feeds map[*HostFeed]struct{}
 }
 
-// FollowHosts begins a feed; its first Take says that all hosts may have changed. Whoever began it closes it.
-func (s *Store) FollowHosts() *HostFeed {
-	f := &HostFeed{of: &s.followers, wake: make(chan struct{}, 1), names: map[fleet.HostName]struct{}{}, all: true}
+// SubscribeHosts opens a feed. The first Take reports that all hosts may have changed. The caller must close the feed.
+func (s *Store) SubscribeHosts() *HostFeed {
+	f := &HostFeed{subscribers: &s.subscribers, wake: make(chan struct{}, 1), names: map[fleet.HostName]struct{}{}, all: true}
 	f.wake <- struct{}{}
-	f.of.mu.Lock()
-	defer f.of.mu.Unlock()
-	if f.of.feeds == nil {
-		f.of.feeds = map[*HostFeed]struct{}{}
+	f.subscribers.mu.Lock()
+	defer f.subscribers.mu.Unlock()
+	if f.subscribers.feeds == nil {
+		f.subscribers.feeds = map[*HostFeed]struct{}{}
 	}
-	f.of.feeds[f] = struct{}{}
+	f.subscribers.feeds[f] = struct{}{}
 	return f
 }
 
-// Close ends the feed.
+// Close unsubscribes the feed.
 func (f *HostFeed) Close() {
-	f.of.mu.Lock()
-	defer f.of.mu.Unlock()
-	delete(f.of.feeds, f)
+	f.subscribers.mu.Lock()
+	defer f.subscribers.mu.Unlock()
+	delete(f.subscribers.feeds, f)
 }
 
-// Changed has a value when Take has something to give.
+// Changed returns a channel that is ready when Take has changes to return.
 func (f *HostFeed) Changed() <-chan struct{} { return f.wake }
 
-// Take returns the names, sorted, of what changed since the last call, or that everything may have. A view that is read
-// after the call includes these changes.
+// Take returns the sorted names of the hosts that changed since the last call. If all is true, any host may have
+// changed. A view taken after the call includes these changes.
 func (f *HostFeed) Take() (names []fleet.HostName, all bool) {
-	f.of.mu.Lock()
-	defer f.of.mu.Unlock()
+	f.subscribers.mu.Lock()
+	defer f.subscribers.mu.Unlock()
 	all, f.all = f.all, false
 	for n := range f.names {
 		names = append(names, n)
@@ -63,8 +63,8 @@ func (f *HostFeed) Take() (names []fleet.HostName, all bool) {
 	return names, all
 }
 
-// tell hands the names of a commit to every feed.
-func (fs *followers) tell(names map[fleet.HostName]struct{}, all bool) {
+// notify adds the hosts changed by a commit to every feed.
+func (fs *subscribers) notify(names map[fleet.HostName]struct{}, all bool) {
 	if len(names) == 0 && !all {
 		return
 	}
@@ -77,14 +77,14 @@ func (fs *followers) tell(names map[fleet.HostName]struct{}, all bool) {
 		}
 		select {
 		case f.wake <- struct{}{}:
-		default: // it is awake already
+		default: // already signaled
 		}
 	}
 }
 
-// touch notes that something about a host is written.
+// touch records that the transaction changes a host.
 func (t *Tx) touch(n fleet.HostName) {
-	if t.followers == nil { // a restore: everything changes
+	if t.subscribers == nil { // a restore marks all hosts as changed
 		return
 	}
 	if t.hosts == nil {

@@ -10,30 +10,30 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestAFeedNamesTheHostsThatChanged(t *testing.T) {
+func TestHostFeed(t *testing.T) {
 	s := state.New()
-	f := s.FollowHosts()
+	f := s.SubscribeHosts()
 	if names, all := f.Take(); !all || len(names) != 0 {
-		t.Fatalf("at first: %v, %t", names, all)
+		t.Fatalf("first Take = %v, %t, want none, true", names, all)
 	}
 	for _, step := range []struct {
 		name  string
 		write func(*state.Tx)
 		want  []fleet.HostName
 	}{
-		{"hosts are stored", func(tx *state.Tx) {
+		{"put hosts", func(tx *state.Tx) {
 			tx.PutHost(fleet.Host{Name: "b.example"})
 			tx.PutHost(fleet.Host{Name: "a.example"})
 		}, []fleet.HostName{"a.example", "b.example"}},
-		{"an order of one", func(tx *state.Tx) { tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: "a.example"}}) }, []fleet.HostName{"a.example"}},
-		{"a challenge of one", func(tx *state.Tx) { tx.PutChallenge(fleet.Challenge{Host: "b.example", Type: "dns-01", Token: "t"}) }, []fleet.HostName{"b.example"}},
-		{"it is answered", func(tx *state.Tx) { tx.DeleteChallenge("b.example", "dns-01", "t") }, []fleet.HostName{"b.example"}},
-		{"a certificate of one", func(tx *state.Tx) {
+		{"put order", func(tx *state.Tx) { tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: "a.example"}}) }, []fleet.HostName{"a.example"}},
+		{"put challenge", func(tx *state.Tx) { tx.PutChallenge(fleet.Challenge{Host: "b.example", Type: "dns-01", Token: "t"}) }, []fleet.HostName{"b.example"}},
+		{"delete challenge", func(tx *state.Tx) { tx.DeleteChallenge("b.example", "dns-01", "t") }, []fleet.HostName{"b.example"}},
+		{"put certificate", func(tx *state.Tx) {
 			tx.PutCertificate(fleet.CertificateRecord{Certificate: fleet.Certificate{Host: "a.example"}})
 		}, []fleet.HostName{"a.example"}},
-		{"an order ends", func(tx *state.Tx) { tx.DeleteOrder("o1") }, []fleet.HostName{"a.example"}},
-		{"something else changes", func(tx *state.Tx) { tx.PutTenant(fleet.Tenant{ID: "t"}) }, nil},
-		{"a host is deleted", func(tx *state.Tx) { tx.DeleteHost("b.example") }, []fleet.HostName{"b.example"}},
+		{"delete order", func(tx *state.Tx) { tx.DeleteOrder("o1") }, []fleet.HostName{"a.example"}},
+		{"unrelated change", func(tx *state.Tx) { tx.PutTenant(fleet.Tenant{ID: "t"}) }, nil},
+		{"delete host", func(tx *state.Tx) { tx.DeleteHost("b.example") }, []fleet.HostName{"b.example"}},
 	} {
 		tx := s.Write()
 		step.write(tx)
@@ -41,11 +41,11 @@ func TestAFeedNamesTheHostsThatChanged(t *testing.T) {
 		select {
 		case <-f.Changed():
 			if step.want == nil {
-				t.Errorf("%s: it wakes", step.name)
+				t.Errorf("%s: unexpected notification", step.name)
 			}
 		default:
 			if step.want != nil {
-				t.Errorf("%s: it does not wake", step.name)
+				t.Errorf("%s: no notification", step.name)
 			}
 		}
 		if names, all := f.Take(); all || !cmp.Equal(step.want, names) {
@@ -66,7 +66,7 @@ func TestAFeedNamesTheHostsThatChanged(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, all := f.Take(); !all {
-		t.Error("after a restore everything may be different")
+		t.Error("Take after restore: all = false, want true")
 	}
 	f.Close()
 	tx = s.Write()

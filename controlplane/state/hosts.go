@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Indexes of hosts.
+// Indexes of the Hosts table.
 const (
 	indexReversed = "reversed"
 	indexConsul   = "consul"
@@ -20,14 +20,14 @@ const (
 )
 
 func hostsTable() *memdb.TableSchema {
-	return table(Hosts, field("Name"), by(indexTenant, "Tenant"),
+	return table(Hosts, field("Name"), fieldIndex(indexTenant, "Tenant"),
 		&memdb.IndexSchema{Name: indexReversed, Unique: true, Indexer: reversedName{}},
-		&memdb.IndexSchema{Name: indexConsul, Unique: true, AllowMissing: true, Indexer: those(withService)},
-		&memdb.IndexSchema{Name: indexDeleting, Unique: true, AllowMissing: true, Indexer: those(deleting)},
-		&memdb.IndexSchema{Name: indexRegions, Unique: true, AllowMissing: true, Indexer: those(inRegions)})
+		&memdb.IndexSchema{Name: indexConsul, Unique: true, AllowMissing: true, Indexer: hostFilter(hasService)},
+		&memdb.IndexSchema{Name: indexDeleting, Unique: true, AllowMissing: true, Indexer: hostFilter(isDeleting)},
+		&memdb.IndexSchema{Name: indexRegions, Unique: true, AllowMissing: true, Indexer: hostFilter(hasRegions)})
 }
 
-// reversed is a name label by label from the right, so that all names below one have what it begins with in common.
+// reversed reverses the labels of a name, so that its subdomains share a common prefix.
 func reversed(n fleet.HostName) string {
 	labels := strings.Split(string(n), ".")
 	slices.Reverse(labels)
@@ -41,53 +41,53 @@ type reversedName struct{}
 func (reversedName) FromObject(raw any) (bool, []byte, error) {
 	h, ok := raw.(*fleet.Host)
 	if !ok {
-		return false, nil, fmt.Errorf("%T is no host", raw)
+		return false, nil, fmt.Errorf("%T is not a host", raw)
 	}
 	return true, []byte(reversed(h.Name)), nil
 }
 
 // FromArgs implements memdb.Indexer.
-func (reversedName) FromArgs(args ...any) ([]byte, error) { return nameOf(args) }
+func (reversedName) FromArgs(args ...any) ([]byte, error) { return nameArg(args) }
 
 // PrefixFromArgs implements memdb.PrefixIndexer.
-func (reversedName) PrefixFromArgs(args ...any) ([]byte, error) { return nameOf(args) }
+func (reversedName) PrefixFromArgs(args ...any) ([]byte, error) { return nameArg(args) }
 
-// those indexes, by name, the hosts that it holds for: few, of hosts that may be many.
-type those func(*fleet.Host) bool
+// hostFilter is a partial index by name of the hosts that satisfy a predicate.
+type hostFilter func(*fleet.Host) bool
 
 // FromObject implements memdb.SingleIndexer.
-func (holds those) FromObject(raw any) (bool, []byte, error) {
+func (match hostFilter) FromObject(raw any) (bool, []byte, error) {
 	h, ok := raw.(*fleet.Host)
 	if !ok {
-		return false, nil, fmt.Errorf("%T is no host", raw)
+		return false, nil, fmt.Errorf("%T is not a host", raw)
 	}
-	if !holds(h) {
-		return false, nil, nil // nil, else memdb takes what it knew for what is still there
+	if !match(h) {
+		return false, nil, nil // the key must be nil, or memdb keeps the stale index entry
 	}
 	return true, []byte(h.Name), nil
 }
 
 // FromArgs implements memdb.Indexer.
-func (those) FromArgs(args ...any) ([]byte, error) { return nameOf(args) }
+func (hostFilter) FromArgs(args ...any) ([]byte, error) { return nameArg(args) }
 
-func withService(h *fleet.Host) bool {
+func hasService(h *fleet.Host) bool {
 	return !h.Deleting() && slices.ContainsFunc(h.Spec.Origins, fleet.Origin.IsConsul)
 }
 
-func deleting(h *fleet.Host) bool { return h.Deleting() }
+func isDeleting(h *fleet.Host) bool { return h.Deleting() }
 
-func inRegions(h *fleet.Host) bool { return !h.Deleting() && len(h.Spec.Regions) > 0 }
+func hasRegions(h *fleet.Host) bool { return !h.Deleting() && len(h.Spec.Regions) > 0 }
 
-func nameOf(args []any) ([]byte, error) {
+func nameArg(args []any) ([]byte, error) {
 	if len(args) == 1 {
 		if s, ok := args[0].(string); ok {
 			return []byte(s), nil
 		}
 	}
-	return nil, fmt.Errorf("a name is needed, not %v", args)
+	return nil, fmt.Errorf("want a name, got %v", args)
 }
 
-// HostsBelow yields the hosts that are names below h.
+// HostsBelow yields the hosts that are subdomains of h.
 func (v *View) HostsBelow(h fleet.HostName) iter.Seq[fleet.Host] {
 	it, err := v.txn.Get(string(Hosts), indexReversed+"_prefix", reversed(h)+".")
 	if err == nil {
@@ -96,7 +96,7 @@ func (v *View) HostsBelow(h fleet.HostName) iter.Seq[fleet.Host] {
 	return rows[fleet.Host](it, err)
 }
 
-// HostsAbove yields the hosts that are names above h, or wildcards over it.
+// HostsAbove yields the hosts that are parent domains of h or wildcards that cover it.
 func (v *View) HostsAbove(h fleet.HostName) iter.Seq[fleet.Host] {
 	return func(yield func(fleet.Host) bool) {
 		for _, above, more := strings.Cut(string(h), "."); more; _, above, more = strings.Cut(above, ".") {
@@ -109,11 +109,11 @@ func (v *View) HostsAbove(h fleet.HostName) iter.Seq[fleet.Host] {
 	}
 }
 
-// HostsWithServices lists the hosts of which an origin is a Consul service.
+// HostsWithServices lists the hosts that have a Consul service as an origin.
 func (v *View) HostsWithServices() []fleet.Host { return list[fleet.Host](v, Hosts, indexConsul) }
 
 // HostsDeleting lists the hosts that are being deleted.
 func (v *View) HostsDeleting() []fleet.Host { return list[fleet.Host](v, Hosts, indexDeleting) }
 
-// HostsInRegions lists the hosts that are bound to regions, but for those that are being deleted.
+// HostsInRegions lists the hosts that are restricted to regions, except those being deleted.
 func (v *View) HostsInRegions() []fleet.Host { return list[fleet.Host](v, Hosts, indexRegions) }

@@ -2,7 +2,7 @@ package state
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// Integrations has what people decided about them, IntegrationProgress what the leader observed.
+// Integrations holds the configuration of integrations, and IntegrationProgress their delivery progress.
 const (
 	Integrations        Table = "integrations"
 	IntegrationProgress Table = "integration_progress"
@@ -13,22 +13,22 @@ func (v *View) Integration(t fleet.TenantID, id fleet.IntegrationID) (fleet.Inte
 	return get[fleet.IntegrationRecord](v, Integrations, indexID, string(t), string(id))
 }
 
-// IntegrationsOf lists those of a tenant.
+// IntegrationsOf lists a tenant's integrations.
 func (v *View) IntegrationsOf(t fleet.TenantID) []fleet.IntegrationRecord {
 	return list[fleet.IntegrationRecord](v, Integrations, indexTenant, string(t))
 }
 
-// AllIntegrations lists those of all tenants.
+// AllIntegrations lists the integrations of all tenants.
 func (v *View) AllIntegrations() []fleet.IntegrationRecord {
 	return list[fleet.IntegrationRecord](v, Integrations, indexID)
 }
 
-// IntegrationProgress is how far an integration is.
+// IntegrationProgress returns the delivery progress of an integration.
 func (v *View) IntegrationProgress(t fleet.TenantID, id fleet.IntegrationID) (fleet.IntegrationProgress, bool) {
 	return get[fleet.IntegrationProgress](v, IntegrationProgress, indexID, string(t), string(id))
 }
 
-// AllIntegrationProgress lists how far all are.
+// AllIntegrationProgress lists the delivery progress of all integrations.
 func (v *View) AllIntegrationProgress() []fleet.IntegrationProgress {
 	return list[fleet.IntegrationProgress](v, IntegrationProgress, indexID)
 }
@@ -36,10 +36,10 @@ func (v *View) AllIntegrationProgress() []fleet.IntegrationProgress {
 // PutIntegration stores an integration.
 func (t *Tx) PutIntegration(i fleet.IntegrationRecord) { put(t, Integrations, i) }
 
-// PutIntegrationProgress stores how far one is.
+// PutIntegrationProgress stores the delivery progress of an integration.
 func (t *Tx) PutIntegrationProgress(p fleet.IntegrationProgress) { put(t, IntegrationProgress, p) }
 
-// DeleteIntegration removes an integration with its progress.
+// DeleteIntegration deletes an integration and its progress.
 func (t *Tx) DeleteIntegration(tenant fleet.TenantID, id fleet.IntegrationID) {
 	del(t, Integrations, indexID, string(tenant), string(id))
 	del(t, IntegrationProgress, indexID, string(tenant), string(id))

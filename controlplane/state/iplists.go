@@ -2,7 +2,7 @@ package state
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// The tables of IP lists and triggers. FeedChunks has the content of feeds.
+// Tables of IP lists and triggers. FeedChunks holds the content of feeds.
 const (
 	ListEntries Table = "ip_list_entries"
 	Feeds       Table = "ip_feeds"
@@ -10,12 +10,12 @@ const (
 	Triggers    Table = "triggers"
 )
 
-// ListEntry returns what a target is on.
+// ListEntry returns a tenant's IP list entry for a target.
 func (v *View) ListEntry(t fleet.TenantID, target string) (fleet.ListEntry, bool) {
 	return get[fleet.ListEntry](v, ListEntries, indexID, string(t), target)
 }
 
-// ListEntriesOf lists the single entries of a tenant's IP lists, ended ones included.
+// ListEntriesOf lists a tenant's IP list entries, including expired ones. Feeds are not included.
 func (v *View) ListEntriesOf(t fleet.TenantID) []fleet.ListEntry {
 	return list[fleet.ListEntry](v, ListEntries, indexTenant, string(t))
 }
@@ -24,8 +24,8 @@ func (v *View) ListEntriesOf(t fleet.TenantID) []fleet.ListEntry {
 func (t *Tx) PutListEntry(e fleet.ListEntry) { put(t, ListEntries, e) }
 
 // DeleteListEntry removes an entry.
-func (t *Tx) DeleteListEntry(of fleet.TenantID, target string) {
-	del(t, ListEntries, indexID, string(of), target)
+func (t *Tx) DeleteListEntry(tenant fleet.TenantID, target string) {
+	del(t, ListEntries, indexID, string(tenant), target)
 }
 
 // Feed returns a feed.
@@ -45,11 +45,11 @@ func (v *View) AllFeeds() []fleet.Feed { return list[fleet.Feed](v, Feeds, index
 func (t *Tx) PutFeed(f fleet.Feed) { put(t, Feeds, f) }
 
 // DeleteFeed removes a feed with its chunks.
-func (t *Tx) DeleteFeed(of fleet.TenantID, n fleet.FeedName) {
-	del(t, Feeds, indexID, string(of), string(n))
-	for _, c := range t.FeedChunksOf(of) {
+func (t *Tx) DeleteFeed(tenant fleet.TenantID, n fleet.FeedName) {
+	del(t, Feeds, indexID, string(tenant), string(n))
+	for _, c := range t.FeedChunksOf(tenant) {
 		if c.Feed == n {
-			t.DeleteFeedChunk(of, n, c.Digest)
+			t.DeleteFeedChunk(tenant, n, c.Digest)
 		}
 	}
 }
@@ -73,8 +73,8 @@ func (v *View) AllFeedChunks() []fleet.FeedChunk {
 func (t *Tx) PutFeedChunk(c fleet.FeedChunk) { put(t, FeedChunks, c) }
 
 // DeleteFeedChunk removes a chunk.
-func (t *Tx) DeleteFeedChunk(of fleet.TenantID, n fleet.FeedName, d fleet.Digest) {
-	del(t, FeedChunks, indexID, string(of), string(n), string(d))
+func (t *Tx) DeleteFeedChunk(tenant fleet.TenantID, n fleet.FeedName, d fleet.Digest) {
+	del(t, FeedChunks, indexID, string(tenant), string(n), string(d))
 }
 
 // Trigger returns a trigger.

@@ -2,13 +2,14 @@ package state
 
 import "github.com/edgefleet/edgefleet/fleet/updates"
 
-// NodeReleases has what is published of releases of the edge hosts' programs, in one row; their files are on the members' disks.
+// NodeReleases holds the published TUF metadata of binary releases in a single row. The binaries are stored on the
+// members' disks.
 const NodeReleases Table = "node_releases"
 
-// NodeReleases returns what is published; false if nothing ever was.
+// NodeReleases returns the published metadata. It reports false if nothing has been published.
 func (v *View) NodeReleases() (updates.Published, bool) {
 	return get[updates.Published](v, NodeReleases, indexID, updates.PublishedID)
 }
 
-// PutNodeReleases stores what is published.
+// PutNodeReleases stores the published metadata.
 func (t *Tx) PutNodeReleases(p updates.Published) { put(t, NodeReleases, p) }

@@ -3,13 +3,13 @@ package state
 import "github.com/edgefleet/edgefleet/fleet"
 
 const (
-	// NodeRollouts has the releases of the edge hosts' programs on their way, and the last ones that ended.
+	// NodeRollouts holds active and queued rollouts and the most recent finished ones.
 	NodeRollouts Table = "node_rollouts"
-	// Assignments has what each edge host is to do with a release.
+	// Assignments holds the current release assignment of each node.
 	Assignments Table = "assignments"
-	// Updates says of each node group how releases reach it.
+	// Updates holds the rollout policy and stable releases of each node group.
 	Updates Table = "updates"
-	// Freezes has what holds rollouts.
+	// Freezes holds rollout freezes.
 	Freezes Table = "freezes"
 )
 
@@ -23,12 +23,12 @@ func (v *View) NodeRollouts() []fleet.NodeRollout {
 	return list[fleet.NodeRollout](v, NodeRollouts, indexID)
 }
 
-// Assignment returns what an edge host is to do.
+// Assignment returns a node's release assignment.
 func (v *View) Assignment(n fleet.NodeID) (fleet.Assignment, bool) {
 	return get[fleet.Assignment](v, Assignments, indexID, string(n))
 }
 
-// Updates returns how releases reach a group: by the default policy, if nothing else was said.
+// Updates returns a group's rollout settings, with the default policy if none is stored.
 func (v *View) Updates(g fleet.GroupName) fleet.GroupUpdates {
 	u, ok := get[fleet.GroupUpdates](v, Updates, indexID, string(g))
 	if !ok {
@@ -37,7 +37,7 @@ func (v *View) Updates(g fleet.GroupName) fleet.GroupUpdates {
 	return u
 }
 
-// SoleTenant is the tenant that has a node group to itself; false if the group serves none, or several.
+// SoleTenant returns the only tenant of a node group. It reports false if the group has no tenant or several.
 func (v *View) SoleTenant(g fleet.GroupName) (sole fleet.Tenant, ok bool) {
 	for t := range v.TenantsOf(g) {
 		if ok {
@@ -48,36 +48,36 @@ func (v *View) SoleTenant(g fleet.GroupName) (sole fleet.Tenant, ok bool) {
 	return sole, ok
 }
 
-// Terms are the customer's say in a group's rollouts; none where it shares the group.
-func (v *View) Terms(g fleet.GroupName) fleet.UpdatePolicy {
+// UpdatePolicy returns the update policy of a group's sole tenant, or the zero policy if the group is shared.
+func (v *View) UpdatePolicy(g fleet.GroupName) fleet.UpdatePolicy {
 	if t, _ := v.SoleTenant(g); t.Spec.UpdatePolicy != nil {
 		return *t.Spec.UpdatePolicy
 	}
 	return fleet.UpdatePolicy{}
 }
 
-// Freeze returns what holds rollouts.
+// Freeze returns a freeze.
 func (v *View) Freeze(id string) (fleet.Freeze, bool) {
 	return get[fleet.Freeze](v, Freezes, indexID, id)
 }
 
-// Freezes lists what holds rollouts; some may be over.
+// Freezes lists the freezes, which may include expired ones.
 func (v *View) Freezes() []fleet.Freeze { return list[fleet.Freeze](v, Freezes, indexID) }
 
 // PutNodeRollout stores a rollout.
 func (t *Tx) PutNodeRollout(r fleet.NodeRollout) { put(t, NodeRollouts, r) }
 
-// DeleteNodeRollout forgets a rollout.
+// DeleteNodeRollout deletes a rollout.
 func (t *Tx) DeleteNodeRollout(id fleet.RolloutID) { del(t, NodeRollouts, indexID, string(id)) }
 
-// PutAssignment stores what a host is to do.
+// PutAssignment stores a node's release assignment.
 func (t *Tx) PutAssignment(a fleet.Assignment) { put(t, Assignments, a) }
 
-// PutUpdates stores how releases reach a group.
+// PutUpdates stores a group's rollout settings.
 func (t *Tx) PutUpdates(u fleet.GroupUpdates) { put(t, Updates, u) }
 
-// PutFreeze stores what holds rollouts.
+// PutFreeze stores a freeze.
 func (t *Tx) PutFreeze(f fleet.Freeze) { put(t, Freezes, f) }
 
-// DeleteFreeze removes what holds rollouts.
+// DeleteFreeze deletes a freeze.
 func (t *Tx) DeleteFreeze(id string) { del(t, Freezes, indexID, id) }

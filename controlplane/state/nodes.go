@@ -12,20 +12,20 @@ import (
 const indexAddress = "address"
 
 func nodesTable() *memdb.TableSchema {
-	return table(Nodes, field("ID"), &memdb.IndexSchema{Name: indexAddress, AllowMissing: true, Indexer: byAddress{}})
+	return table(Nodes, field("ID"), &memdb.IndexSchema{Name: indexAddress, AllowMissing: true, Indexer: addressIndex{}})
 }
 
-// byAddress indexes nodes by each of their addresses. A group of thousands enrols in the time that it takes to look each one up.
-type byAddress struct{}
+// addressIndex indexes nodes by each of their addresses, so that enrollment does not scan all nodes.
+type addressIndex struct{}
 
-// The end keeps one address from being the beginning of another.
+// addressKey appends a terminator so that no key is a prefix of another.
 func addressKey(a netip.Addr) []byte { return append([]byte(a.String()), 0) }
 
 // FromObject implements memdb.MultiIndexer.
-func (byAddress) FromObject(raw any) (bool, [][]byte, error) {
+func (addressIndex) FromObject(raw any) (bool, [][]byte, error) {
 	n, ok := raw.(*fleet.Node)
 	if !ok {
-		return false, nil, fmt.Errorf("%T is no node", raw)
+		return false, nil, fmt.Errorf("%T is not a node", raw)
 	}
 	var keys [][]byte
 	for _, a := range n.Spec.Addresses {
@@ -35,14 +35,14 @@ func (byAddress) FromObject(raw any) (bool, [][]byte, error) {
 }
 
 // FromArgs implements memdb.Indexer.
-func (byAddress) FromArgs(args ...any) ([]byte, error) {
+func (addressIndex) FromArgs(args ...any) ([]byte, error) {
 	if len(args) == 1 {
 		if a, ok := args[0].(netip.Addr); ok {
 			return addressKey(a), nil
 		}
 	}
-	return nil, fmt.Errorf("an address is needed, not %v", args)
+	return nil, fmt.Errorf("want an address, got %v", args)
 }
 
-// NodesAt lists the nodes that have an address; all but one of them were revoked.
+// NodesAt lists the nodes that have the address a. At most one of them is not revoked.
 func (v *View) NodesAt(a netip.Addr) []fleet.Node { return list[fleet.Node](v, Nodes, indexAddress, a) }

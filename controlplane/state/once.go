@@ -9,35 +9,35 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Indexes of the idempotency keys: each caller's in order, and all in the order of the log.
+// Indexes of idempotency records, by caller and sequence number and by log index.
 const (
 	indexCaller = "caller"
 	indexLog    = "log"
 )
 
-func keysTable() *memdb.TableSchema {
-	return table(Keys, compound("Caller", "Key"),
+func idempotencyTable() *memdb.TableSchema {
+	return table(IdempotencyKeys, compound("Caller", "Key"),
 		&memdb.IndexSchema{Name: indexCaller, Unique: true, Indexer: &memdb.CompoundIndex{Indexes: []memdb.Indexer{field("Caller"), &memdb.UintFieldIndex{Field: "Seq"}}}},
 		&memdb.IndexSchema{Name: indexLog, Unique: true, Indexer: &memdb.UintFieldIndex{Field: "Index"}},
 	)
 }
 
-// Once returns what a caller's idempotency key stands for.
-func (v *View) Once(caller, key string) (fleet.IdempotencyRecord, bool) {
-	return get[fleet.IdempotencyRecord](v, Keys, indexID, caller, key)
+// Idempotency returns the record of a caller's idempotency key.
+func (v *View) Idempotency(caller, key string) (fleet.IdempotencyRecord, bool) {
+	return get[fleet.IdempotencyRecord](v, IdempotencyKeys, indexID, caller, key)
 }
 
-// OldestOnce returns the oldest remembered key of a caller.
-func (v *View) OldestOnce(caller string) (fleet.IdempotencyRecord, bool) {
-	return firstOf(caller, rows[fleet.IdempotencyRecord](v.txn.LowerBound(string(Keys), indexCaller, caller, uint64(0))))
+// OldestIdempotency returns a caller's oldest idempotency record.
+func (v *View) OldestIdempotency(caller string) (fleet.IdempotencyRecord, bool) {
+	return firstOfCaller(caller, rows[fleet.IdempotencyRecord](v.txn.LowerBound(string(IdempotencyKeys), indexCaller, caller, uint64(0))))
 }
 
-// NewestOnce returns the newest remembered key of a caller.
-func (v *View) NewestOnce(caller string) (fleet.IdempotencyRecord, bool) {
-	return firstOf(caller, rows[fleet.IdempotencyRecord](v.txn.ReverseLowerBound(string(Keys), indexCaller, caller, uint64(math.MaxUint64))))
+// NewestIdempotency returns a caller's newest idempotency record.
+func (v *View) NewestIdempotency(caller string) (fleet.IdempotencyRecord, bool) {
+	return firstOfCaller(caller, rows[fleet.IdempotencyRecord](v.txn.ReverseLowerBound(string(IdempotencyKeys), indexCaller, caller, uint64(math.MaxUint64))))
 }
 
-func firstOf(caller string, rows func(func(fleet.IdempotencyRecord) bool)) (first fleet.IdempotencyRecord, ok bool) {
+func firstOfCaller(caller string, rows func(func(fleet.IdempotencyRecord) bool)) (first fleet.IdempotencyRecord, ok bool) {
 	rows(func(o fleet.IdempotencyRecord) bool {
 		if o.Caller == caller {
 			first, ok = o, true
@@ -47,10 +47,11 @@ func firstOf(caller string, rows func(func(fleet.IdempotencyRecord) bool)) (firs
 	return first, ok
 }
 
-// OnceExpired lists at most limit keys that end at a time or before, the oldest first.
-func (v *View) OnceExpired(at time.Time, limit int) []fleet.IdempotencyRecord {
+// ExpiredIdempotency lists up to limit records that expire no later than at, oldest first. It stops at the first
+// unexpired record.
+func (v *View) ExpiredIdempotency(at time.Time, limit int) []fleet.IdempotencyRecord {
 	var out []fleet.IdempotencyRecord
-	for o := range rows[fleet.IdempotencyRecord](v.txn.Get(string(Keys), indexLog)) {
+	for o := range rows[fleet.IdempotencyRecord](v.txn.Get(string(IdempotencyKeys), indexLog)) {
 		if len(out) >= limit || o.Expires.After(at) {
 			break
 		}
@@ -59,8 +60,10 @@ func (v *View) OnceExpired(at time.Time, limit int) []fleet.IdempotencyRecord {
 	return out
 }
 
-// PutOnce remembers an idempotency key.
-func (t *Tx) PutOnce(o fleet.IdempotencyRecord) { put(t, Keys, o) }
+// PutIdempotency stores an idempotency record.
+func (t *Tx) PutIdempotency(o fleet.IdempotencyRecord) { put(t, IdempotencyKeys, o) }
 
-// DeleteOnce forgets an idempotency key.
-func (t *Tx) DeleteOnce(o fleet.IdempotencyRecord) { del(t, Keys, indexID, o.Caller, o.Key) }
+// DeleteIdempotency deletes an idempotency record.
+func (t *Tx) DeleteIdempotency(o fleet.IdempotencyRecord) {
+	del(t, IdempotencyKeys, indexID, o.Caller, o.Key)
+}

@@ -2,53 +2,53 @@ package state
 
 import "slices"
 
-// Reads is what was read through a tracked view, for whoever keeps something that was made of it.
+// Reads is the read set of a tracked view. A cache uses it to detect that a derived value is stale.
 type Reads struct {
-	of      *generation
+	gen     *generation
 	changed []<-chan struct{}
-	missed  []missed
+	missed  []missedRead
 }
 
-// missed is an object that was looked for and is not there. Its channel tells of others' comings and goings beside its
-// place too, all of them if there is nothing like it: what it tells is looked at before it counts.
-type missed struct {
+// missedRead is a lookup that found nothing. Its watch channel also fires for neighboring keys, or for the whole table
+// if there are none, so ChangedIn repeats the lookup before it reports a change.
+type missedRead struct {
 	table   Table
 	index   string
 	args    []any
 	changed <-chan struct{}
 }
 
-// Tracked returns the same view, which notes what is read through it: objects by id, and lists by index; pages and the
-// audit log are not noted. It is for one goroutine.
+// Tracked returns a copy of the view that records lookups by ID and lists by index. Paginated reads and the audit log
+// are not recorded. The copy is not safe for concurrent use.
 func (v *View) Tracked() (*View, *Reads) {
-	r := &Reads{of: v.of, changed: []<-chan struct{}{v.of.replaced}}
-	return &View{txn: v.txn, of: v.of, reads: r}, r
+	r := &Reads{gen: v.gen, changed: []<-chan struct{}{v.gen.replaced}}
+	return &View{txn: v.txn, gen: v.gen, reads: r}, r
 }
 
-// Changed reports whether something that was read is different in the store now, or may be: it has seen everything that
-// any view shows by now.
+// Changed reports whether anything in the read set may have changed. It accounts for every commit that is visible in
+// any view.
 func (r *Reads) Changed() bool {
-	r.of.telling.RLock()
-	defer r.of.telling.RUnlock()
+	r.gen.commitMu.RLock()
+	defer r.gen.commitMu.RUnlock()
 	for i := range r.missed {
-		if closed(r.missed[i].changed) {
+		if isClosed(r.missed[i].changed) {
 			return true
 		}
 	}
-	return r.found()
+	return r.hitsChanged()
 }
 
-// ChangedIn is Changed for v, which must not be older than what was read: an object that is still missing there is not
-// different, whatever came to be beside it. It is for one goroutine.
+// ChangedIn is like Changed but ignores missing objects that are still missing in v. The view must not be older than
+// the read set. ChangedIn is not safe for concurrent use.
 func (r *Reads) ChangedIn(v *View) bool {
-	r.of.telling.RLock()
-	defer r.of.telling.RUnlock()
-	if r.found() {
+	r.gen.commitMu.RLock()
+	defer r.gen.commitMu.RUnlock()
+	if r.hitsChanged() {
 		return true
 	}
 	for i := range r.missed {
 		m := &r.missed[i]
-		if !closed(m.changed) {
+		if !isClosed(m.changed) {
 			continue
 		}
 		changed, row, err := v.txn.FirstWatch(string(m.table), m.index, m.args...)
@@ -60,10 +60,10 @@ func (r *Reads) ChangedIn(v *View) bool {
 	return false
 }
 
-// found reports whether an object or a list that was there has changed, or the whole state.
-func (r *Reads) found() bool { return slices.ContainsFunc(r.changed, closed) }
+// hitsChanged reports whether an object or list that was found has changed, or the state was restored.
+func (r *Reads) hitsChanged() bool { return slices.ContainsFunc(r.changed, isClosed) }
 
-func closed(c <-chan struct{}) bool {
+func isClosed(c <-chan struct{}) bool {
 	select {
 	case <-c:
 		return true
@@ -80,6 +80,6 @@ func (r *Reads) add(changed <-chan struct{}) {
 
 func (r *Reads) miss(table Table, index string, args []any, changed <-chan struct{}) {
 	if r != nil {
-		r.missed = append(r.missed, missed{table, index, args, changed})
+		r.missed = append(r.missed, missedRead{table, index, args, changed})
 	}
 }

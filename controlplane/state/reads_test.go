@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestATrackedViewNotesWhatIsReadThroughIt(t *testing.T) {
+func TestReads_Changed(t *testing.T) {
 	read := func(v *state.View) {
 		v.Tenant("acme")
 		v.Host("none.example.com")
@@ -21,47 +21,47 @@ func TestATrackedViewNotesWhatIsReadThroughIt(t *testing.T) {
 		change  func(*state.Tx)
 		changed bool
 	}{
-		"an object that was read changes":         {func(tx *state.Tx) { tx.PutTenant(fleet.Tenant{ID: "acme"}) }, true},
-		"an object that was missed appears":       {func(tx *state.Tx) { tx.PutHost(fleet.Host{Name: "none.example.com"}) }, true},
-		"a list that was read grows":              {func(tx *state.Tx) { tx.PutRule(fleet.Rule{ID: "r99", Tenant: "acme"}) }, true},
-		"a list that was read shrinks":            {func(tx *state.Tx) { tx.DeleteRule(tx.RulesOf("acme")[0].ID) }, true},
-		"something changes that nobody looked at": {func(tx *state.Tx) { tx.PutNode(fleet.Node{ID: "n99"}) }, false},
-		"nothing changes":                         {func(*state.Tx) {}, false},
+		"object updated":         {func(tx *state.Tx) { tx.PutTenant(fleet.Tenant{ID: "acme"}) }, true},
+		"missing object created": {func(tx *state.Tx) { tx.PutHost(fleet.Host{Name: "none.example.com"}) }, true},
+		"list grows":             {func(tx *state.Tx) { tx.PutRule(fleet.Rule{ID: "r99", Tenant: "acme"}) }, true},
+		"list shrinks":           {func(tx *state.Tx) { tx.DeleteRule(tx.RulesOf("acme")[0].ID) }, true},
+		"unrelated change":       {func(tx *state.Tx) { tx.PutNode(fleet.Node{ID: "n99"}) }, false},
+		"no change":              {func(*state.Tx) {}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := full(t)
+			s := populatedStore(t)
 			v, reads := s.Read().Tracked()
 			read(v)
 			if reads.Changed() {
-				t.Fatal("changed before anything did")
+				t.Fatal("Changed = true before any write")
 			}
 			tx := s.Write()
 			tc.change(tx)
 			tx.Abort()
 			if reads.Changed() {
-				t.Error("changed by what was dropped")
+				t.Error("Changed = true after an aborted write")
 			}
 			tx = s.Write()
 			tc.change(tx)
 			tx.Commit()
 			if reads.Changed() != tc.changed {
-				t.Errorf("changed: %v", reads.Changed())
+				t.Errorf("Changed = %v, want the opposite", reads.Changed())
 			}
 		})
 	}
 }
 
-// A view may show a change before the channels of those who wait for it are closed; what was read must count as changed
-// by then, or what was derived from it stays as it was until the next change.
-func TestWhatAViewShowsCountsAsChanged(t *testing.T) {
-	s := full(t)
+// memdb makes a commit visible before it closes the watch channels. Changed must already report true in between, or
+// derived values would stay stale until the next change.
+func TestReads_VisibleCommit(t *testing.T) {
+	s := populatedStore(t)
 	for i := range uint64(300) {
 		v, reads := s.Read().Tracked()
 		v.RulesOf("acme")
 		var writer sync.WaitGroup
 		writer.Go(func() {
 			tx := s.Write()
-			for n := range 500 { // so that telling takes a while
+			for n := range 500 { // slow down the notification
 				tx.PutNode(fleet.Node{ID: fleet.NodeID(fmt.Sprintf("n%d", n))})
 			}
 			tx.PutRule(fleet.Rule{ID: "more", Tenant: "acme"})
@@ -74,13 +74,13 @@ func TestWhatAViewShowsCountsAsChanged(t *testing.T) {
 		changed := reads.Changed()
 		writer.Wait()
 		if !changed {
-			t.Fatalf("change %d is shown, and what was read before counts as current", i)
+			t.Fatalf("commit %d is visible, but Changed = false", i)
 		}
 	}
 }
 
-func TestARestoreIsSeenByWatchersAndByWhatWasRead(t *testing.T) {
-	s := full(t)
+func TestReads_Restore(t *testing.T) {
+	s := populatedStore(t)
 	var snapshot bytes.Buffer
 	if _, err := s.Read().WriteTo(&snapshot); err != nil {
 		t.Fatal(err)
@@ -95,14 +95,14 @@ func TestARestoreIsSeenByWatchersAndByWhatWasRead(t *testing.T) {
 		t.Error(err)
 	}
 	if !reads.Changed() {
-		t.Error("what was read before the restore counts as current")
+		t.Error("Changed = false after a restore")
 	}
 	if len(before) == 0 || len(v.Tenants()) != len(before) {
-		t.Error("the view from before the restore changed")
+		t.Error("restore modified an existing view")
 	}
 }
 
-func TestWhatIsStillMissingHasNotChanged(t *testing.T) {
+func TestReads_StillMissing(t *testing.T) {
 	s := state.New()
 	put := func(name fleet.HostName) {
 		tx := s.Write()
@@ -116,21 +116,21 @@ func TestWhatIsStillMissingHasNotChanged(t *testing.T) {
 	for i := range 300 {
 		put(fleet.HostName(fmt.Sprintf("www.b%d.example.com", i)))
 		if reads.ChangedIn(s.Read()) {
-			t.Fatalf("changed by the certificate of another host, number %d", i)
+			t.Fatalf("ChangedIn = true after unrelated certificate %d", i)
 		}
 	}
 	if reads.Changed() {
-		t.Error("looked at, it still counts as changed")
+		t.Error("Changed = true after ChangedIn cleared the miss")
 	}
 	put("www.missing.example.com")
 	if !reads.ChangedIn(s.Read()) || !reads.Changed() {
-		t.Error("it is there now, and nothing changed")
+		t.Error("creating the missing object was not detected")
 	}
 	v, reads = s.Read().Tracked()
 	v.Certificate("www.missing.example.com")
 	v.Certificate("www.none.example.com")
 	put("www.missing.example.com")
 	if !reads.ChangedIn(s.Read()) {
-		t.Error("it was put again, and nothing changed")
+		t.Error("updating an object was not detected")
 	}
 }

@@ -8,16 +8,17 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// StagedPart is one part of a snapshot on its way into the state: it is larger than a log entry may be.
+// StagedPart is one part of a snapshot that is being uploaded for a restore.
 type StagedPart struct {
-	// Seq counts the parts from 0.
+	// Seq numbers the parts, starting at 0.
 	Seq uint64 `json:"seq"`
-	// Restore names the upload that the part belongs to.
+	// Restore identifies the upload.
 	Restore string `json:"restore"`
 	Data    []byte `json:"data"`
 }
 
-// Statement is what nodes are shown of the current incarnation; nil in the first, which needs none.
+// Statement returns the signed statement of the current incarnation. It is nil in the first incarnation, which needs
+// none.
 func (v *View) Statement() *fleet.SignedIncarnation {
 	c, _ := v.Cluster()
 	rec, _ := v.Incarnation(c.Incarnation)
@@ -34,7 +35,7 @@ func (v *View) Incarnations() []fleet.IncarnationRecord {
 	return list[fleet.IncarnationRecord](v, Incarnations, indexID)
 }
 
-// StagedParts are how many parts of a restore are staged, without a gap.
+// StagedParts returns the number of consecutive staged parts of a restore.
 func (v *View) StagedParts(restore string) uint64 {
 	n := uint64(0)
 	for _, p := range list[StagedPart](v, Staged, indexID) {
@@ -45,7 +46,7 @@ func (v *View) StagedParts(restore string) uint64 {
 	return n
 }
 
-// StagedReader reads the parts of a restore in their order.
+// StagedReader returns a reader of the concatenated parts of a restore.
 func (v *View) StagedReader(restore string) io.Reader {
 	var parts []io.Reader
 	for _, p := range list[StagedPart](v, Staged, indexID) {
@@ -59,14 +60,14 @@ func (v *View) StagedReader(restore string) io.Reader {
 // PutIncarnation stores the record of an incarnation.
 func (t *Tx) PutIncarnation(r fleet.IncarnationRecord) { put(t, Incarnations, r) }
 
-// Stage stores one part; Unstage removes all of them.
+// Stage stores a snapshot part.
 func (t *Tx) Stage(p StagedPart) { put(t, Staged, p) }
 
 // Unstage removes every staged part.
 func (t *Tx) Unstage() { t.clear(Staged) }
 
 func (t *Tx) clear(table Table) {
-	t.wrote(table)
+	t.markWritten(table)
 	if _, err := t.txn.DeleteAll(string(table), indexID); err != nil {
 		panic("state: clear " + string(table) + ": " + err.Error())
 	}
@@ -78,14 +79,14 @@ func (t *Tx) DeleteJoinTokens() { t.clear(JoinTokens) }
 // DeleteMembers removes every member.
 func (t *Tx) DeleteMembers() { t.clear(Members) }
 
-// Load reads a snapshot into a state of its own; a damaged one is ErrCorrupt.
+// Load reads a snapshot into a new store. It returns fleet.ErrCorrupt if the snapshot is corrupt.
 func Load(r io.Reader) (*Store, error) {
 	s := New()
 	return s, s.Restore(r)
 }
 
-// ReplaceOnly takes over the given tables of from, whole.
-func (t *Tx) ReplaceOnly(from *View, tables ...Table) {
+// ReplaceTables replaces the given tables with their content in from.
+func (t *Tx) ReplaceTables(from *View, tables ...Table) {
 	for _, table := range tables {
 		t.clear(table)
 		it, err := from.txn.Get(string(table), indexID)
@@ -94,7 +95,8 @@ func (t *Tx) ReplaceOnly(from *View, tables ...Table) {
 		}
 		for raw := it.Next(); raw != nil; raw = it.Next() {
 			if err := t.txn.Insert(string(table), raw); err != nil {
-				panic("state: insert into " + string(table) + ": " + err.Error()) // it was in a table of the same schema
+				// the row comes from a table with the same schema
+				panic("state: insert into " + string(table) + ": " + err.Error())
 			}
 		}
 	}
@@ -106,7 +108,7 @@ func (v *View) Labels() []fleet.Label { return list[fleet.Label](v, Labels, inde
 // Drill returns a drill.
 func (v *View) Drill(id string) (fleet.Drill, bool) { return get[fleet.Drill](v, Drills, indexID, id) }
 
-// Drills lists the drills, the oldest first.
+// Drills lists the drills, oldest first.
 func (v *View) Drills() []fleet.Drill {
 	drills := list[fleet.Drill](v, Drills, indexID)
 	slices.SortStableFunc(drills, func(a, b fleet.Drill) int { return a.CreatedAt.Compare(b.CreatedAt) })
@@ -116,7 +118,7 @@ func (v *View) Drills() []fleet.Drill {
 // PutDrill stores a drill.
 func (t *Tx) PutDrill(d fleet.Drill) { put(t, Drills, d) }
 
-// TrimDrills removes the oldest drills until keep are left.
+// TrimDrills deletes all but the newest keep drills.
 func (t *Tx) TrimDrills(keep int) {
 	drills := t.Drills()
 	for _, d := range drills[:max(0, len(drills)-keep)] {
@@ -124,5 +126,5 @@ func (t *Tx) TrimDrills(keep int) {
 	}
 }
 
-// DeleteHeads removes every head.
-func (t *Tx) DeleteHeads() { t.clear(Heads) }
+// DeleteManifests deletes all manifests.
+func (t *Tx) DeleteManifests() { t.clear(Manifests) }

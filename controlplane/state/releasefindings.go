@@ -2,7 +2,7 @@ package state
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// ReleaseFindings has the vulnerabilities that were found in releases of the edge hosts' programs.
+// ReleaseFindings holds the known vulnerabilities of binary releases.
 const ReleaseFindings Table = "release_findings"
 
 // ReleaseFinding returns a finding.
@@ -18,5 +18,5 @@ func (v *View) ReleaseFindings() []fleet.ReleaseFinding {
 // PutReleaseFinding stores a finding.
 func (t *Tx) PutReleaseFinding(f fleet.ReleaseFinding) { put(t, ReleaseFindings, f) }
 
-// DeleteReleaseFinding forgets a finding.
+// DeleteReleaseFinding deletes a finding.
 func (t *Tx) DeleteReleaseFinding(id string) { del(t, ReleaseFindings, indexID, id) }

@@ -2,7 +2,7 @@ package state
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// Releases has the releases that were published; their content is in files.
+// Releases holds the published managed rules releases. Their content is stored in files.
 const Releases Table = "releases"
 
 // Release returns a release.
@@ -15,15 +15,16 @@ func (v *View) Releases() []fleet.ReleaseRecord {
 	return list[fleet.ReleaseRecord](v, Releases, indexID)
 }
 
-// ManagedBundle is which release of the managed rules each node of a group runs; false if the group never had one.
+// ManagedBundle returns the managed rules releases that the nodes of a group run. It reports false if the group has
+// never been assigned a release.
 func (v *View) ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool) {
 	var b fleet.ManagedBundle
 	if g.Ruleset == nil {
 		return b, false
 	}
-	b.Release = v.allowed(g.Ruleset.Release)
-	if t := g.Ruleset.Candidate; t != nil && (t.Release == "" || v.allowed(t.Release) != nil) {
-		b.Nodes, b.Candidate = t.Nodes, v.allowed(t.Release)
+	b.Release = v.signedRuleset(g.Ruleset.Release)
+	if t := g.Ruleset.Candidate; t != nil && (t.Release == "" || v.signedRuleset(t.Release) != nil) {
+		b.Nodes, b.Candidate = t.Nodes, v.signedRuleset(t.Release)
 	}
 	for _, r := range v.Releases() {
 		if r.Kind == fleet.ReleaseRuleset && r.Withdrawn != nil {
@@ -33,20 +34,21 @@ func (v *View) ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool) {
 	return b, true
 }
 
-// ListedRuleset is a release of the managed rules that nodes may run, or fleet.BuiltIn; nothing, if there is none or it was withdrawn.
+// ListedRuleset returns the managed rules release with the given version, which may be fleet.BuiltIn. It returns the
+// zero value if the release is unknown or withdrawn.
 func (v *View) ListedRuleset(version string) fleet.ListedRelease {
 	r, ok := v.Release(fleet.ReleaseRuleset, version)
 	if version == fleet.BuiltIn {
-		r.Digest = fleet.DigestOf(nil) // no content travels
+		r.Digest = fleet.DigestOf(nil) // built-in rules have no content to distribute
 	} else if !ok || r.Withdrawn != nil {
 		return fleet.ListedRelease{}
 	}
 	return fleet.ListedRelease{Kind: fleet.ReleaseRuleset, Version: version, Digest: r.Digest}
 }
 
-// allowed is the statement of a release of the managed rules; nil, which stands for those of the program, if there is none
-// or it was withdrawn.
-func (v *View) allowed(version string) *fleet.SignedRelease {
+// signedRuleset returns the signed statement of a managed rules release. If the release is unknown or withdrawn, it
+// returns nil, which selects the built-in rules.
+func (v *View) signedRuleset(version string) *fleet.SignedRelease {
 	r, ok := v.Release(fleet.ReleaseRuleset, version)
 	if !ok || r.Withdrawn != nil {
 		return nil

@@ -15,38 +15,38 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Restore replaces the whole state by a snapshot, all or nothing, and wakes everyone who watches. A damaged snapshot is
-// ErrCorrupt.
+// Restore atomically replaces the state with a snapshot and wakes all watchers. It returns fleet.ErrCorrupt if the
+// snapshot is corrupt.
 func (s *Store) Restore(r io.Reader) error {
-	fresh := New().now.Load()
+	fresh := New().current.Load()
 	tx := &Tx{View: *fresh.view(true)}
-	if err := read(tx, bufio.NewReaderSize(r, 1<<16)); err != nil {
+	if err := readSnapshot(tx, bufio.NewReaderSize(r, 1<<16)); err != nil {
 		tx.Abort()
 		return err
 	}
 	tx.Commit()
 	fresh.changes.base.Store(fresh.view(false).Index())
-	before := s.now.Load()
-	before.telling.Lock()
-	defer before.telling.Unlock()
-	s.now.Store(fresh)
+	before := s.current.Load()
+	before.commitMu.Lock()
+	defer before.commitMu.Unlock()
+	s.current.Store(fresh)
 	close(before.replaced)
-	s.followers.tell(nil, true)
+	s.subscribers.notify(nil, true)
 	return nil
 }
 
-func read(tx *Tx, r *bufio.Reader) error {
+func readSnapshot(tx *Tx, r *bufio.Reader) error {
 	sum, count, d := sha256.New(), 0, newDecoder()
 	var buf []byte
 	for n := 1; ; n++ {
 		raw, err := readLine(r, &buf)
 		if errors.Is(err, io.EOF) {
-			return fleet.NewError(fleet.ErrCorrupt, "snapshot", "snapshot ends after %d lines without its trailer", n-1)
+			return fleet.NewError(fleet.ErrCorrupt, "snapshot", "snapshot ends after %d lines without a trailer", n-1)
 		}
 		if err != nil {
 			return fmt.Errorf("read snapshot: %w", err)
 		}
-		l, err := parse(raw)
+		l, err := parseLine(raw)
 		if err != nil {
 			return fmt.Errorf("%w: snapshot line %d: %w", fleet.ErrCorrupt, n, err)
 		}
@@ -55,10 +55,10 @@ func read(tx *Tx, r *bufio.Reader) error {
 			return fleet.NewError(fleet.ErrCorrupt, "snapshot", "snapshot has format %d; this version reads %d", l.Format, snapshotFormat)
 		case l.SHA256 != "":
 			if got := hex.EncodeToString(sum.Sum(nil)); got != l.SHA256 || count != l.Rows {
-				return fleet.NewError(fleet.ErrCorrupt, "snapshot", "snapshot has %d rows with checksum %s; its trailer says %d and %s", count, got, l.Rows, l.SHA256)
+				return fleet.NewError(fleet.ErrCorrupt, "snapshot", "snapshot has %d rows with checksum %s, but its trailer has %d and %s", count, got, l.Rows, l.SHA256)
 			}
 			if _, err := r.ReadByte(); !errors.Is(err, io.EOF) {
-				return fleet.NewError(fleet.ErrCorrupt, "snapshot", "snapshot goes on after its trailer in line %d", n)
+				return fleet.NewError(fleet.ErrCorrupt, "snapshot", "snapshot has data after the trailer in line %d", n)
 			}
 			return nil
 		case l.Table != "":
@@ -75,8 +75,8 @@ func read(tx *Tx, r *bufio.Reader) error {
 	}
 }
 
-// readLine returns the next line with its end; it is good until the next call. buf is for lines that are longer than
-// the reader's buffer.
+// readLine returns the next line, including the newline. The result is valid until the next call. Lines that exceed the
+// reader's buffer are accumulated in buf.
 func readLine(r *bufio.Reader, buf *[]byte) ([]byte, error) {
 	b, err := r.ReadSlice('\n')
 	if !errors.Is(err, bufio.ErrBufferFull) {
@@ -90,12 +90,12 @@ func readLine(r *bufio.Reader, buf *[]byte) ([]byte, error) {
 	return *buf, err
 }
 
-// parse reads a line. The line of a row as this package writes it is cut up without decoding it: what is wrong with the
-// row is found when that is decoded.
-func parse(raw []byte) (l line, err error) {
-	if rest, ok := bytes.CutPrefix(raw, []byte(rowHead)); ok {
-		if rest, ok = bytes.CutSuffix(rest, []byte(rowTail)); ok {
-			if table, row, ok := bytes.Cut(rest, []byte(rowInner)); ok {
+// parseLine parses a snapshot line. As a fast path, it splits a row line in canonical form without decoding it. The row
+// is validated later, when it is decoded.
+func parseLine(raw []byte) (l line, err error) {
+	if rest, ok := bytes.CutPrefix(raw, []byte(rowPrefix)); ok {
+		if rest, ok = bytes.CutSuffix(rest, []byte(rowSuffix)); ok {
+			if table, row, ok := bytes.Cut(rest, []byte(rowSeparator)); ok {
 				return line{Table: Table(table), Row: row}, nil
 			}
 		}
@@ -103,7 +103,7 @@ func parse(raw []byte) (l line, err error) {
 	return l, fleet.DecodeStrict(raw, &l)
 }
 
-// decoder is fleet.DecodeStrict for many values, one after another, with one buffer.
+// decoder is like fleet.DecodeStrict but reuses one buffer for a sequence of values.
 type decoder struct {
 	json *json.Decoder
 	rest []byte
@@ -117,7 +117,7 @@ func newDecoder() *decoder {
 	return d
 }
 
-// Read implements io.Reader for the JSON decoder: it gives one value and then its end.
+// Read implements io.Reader for the JSON decoder. It returns the current value followed by io.EOF.
 func (d *decoder) Read(p []byte) (int, error) {
 	if len(d.rest) == 0 {
 		return 0, io.EOF
@@ -127,7 +127,7 @@ func (d *decoder) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// decode decodes b, which is one value without space around it. After an error, d is of no use.
+// decode decodes b, a single JSON value without surrounding whitespace. The decoder is unusable after an error.
 func (d *decoder) decode(b []byte, v any) error {
 	d.rest = b
 	d.end += int64(len(b))

@@ -2,7 +2,7 @@ package state
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// Revocations has the certificates that authorities are to revoke or have revoked, until they end.
+// Revocations holds pending and completed revocations until the certificates expire.
 const Revocations Table = "revocations"
 
 // Revocation returns a revocation.
@@ -15,7 +15,7 @@ func (v *View) Revocations() []fleet.RevocationRecord {
 	return list[fleet.RevocationRecord](v, Revocations, indexID)
 }
 
-// RevocationsOf lists those of a host.
+// RevocationsOf lists a host's revocations.
 func (v *View) RevocationsOf(h fleet.HostName) []fleet.RevocationRecord {
 	return list[fleet.RevocationRecord](v, Revocations, indexHost, string(h))
 }
@@ -26,7 +26,7 @@ func (t *Tx) PutRevocation(r fleet.RevocationRecord) { put(t, Revocations, r) }
 // DeleteRevocation removes a revocation.
 func (t *Tx) DeleteRevocation(id string) { del(t, Revocations, indexID, id) }
 
-// DeleteCertificate removes a host's certificate with its key.
+// DeleteCertificate deletes a host's certificate and its key.
 func (t *Tx) DeleteCertificate(h fleet.HostName) {
 	t.touch(h)
 	del(t, Certificates, indexID, string(h))

@@ -3,59 +3,59 @@ package state
 import "github.com/edgefleet/edgefleet/fleet"
 
 const (
-	// CanaryPolicies says of each node group how the tenants' own changes reach its nodes.
+	// CanaryPolicies holds each node group's canary policy for tenant changes.
 	CanaryPolicies Table = "canary_policies"
-	// TenantRollouts has the tenants whose changes not every node runs.
+	// TenantRollouts holds a row for each tenant whose changes have not reached all nodes.
 	TenantRollouts Table = "tenant_rollouts"
-	// KillSwitches has those that are on.
+	// KillSwitches holds the active kill switches.
 	KillSwitches Table = "kill_switches"
 )
 
-// CanaryPolicy returns that of a node group.
+// CanaryPolicy returns the canary policy of a node group.
 func (v *View) CanaryPolicy(g fleet.GroupName) (fleet.CanaryPolicy, bool) {
 	return get[fleet.CanaryPolicy](v, CanaryPolicies, indexID, string(g))
 }
 
-// TenantRollout returns where a tenant's changes stand; false when every node runs them.
+// TenantRollout returns the rollout of a tenant's changes. It reports false if all nodes run the latest changes.
 func (v *View) TenantRollout(t fleet.TenantID) (fleet.TenantRollout, bool) {
 	return get[fleet.TenantRollout](v, TenantRollouts, indexID, string(t))
 }
 
-// TenantRollouts lists the tenants whose changes not every node runs.
+// TenantRollouts lists the rollouts of tenant changes.
 func (v *View) TenantRollouts() []fleet.TenantRollout {
 	return list[fleet.TenantRollout](v, TenantRollouts, indexID)
 }
 
-// PutCanaryPolicy stores how changes reach a group's nodes.
+// PutCanaryPolicy stores the canary policy of a node group.
 func (t *Tx) PutCanaryPolicy(p fleet.CanaryPolicy) { put(t, CanaryPolicies, p) }
 
-// PutTenantRollout stores where a tenant's changes stand.
+// PutTenantRollout stores the rollout of a tenant's changes.
 func (t *Tx) PutTenantRollout(r fleet.TenantRollout) { put(t, TenantRollouts, r) }
 
-// DeleteTenantRollout says that every node runs what the tenant has.
+// DeleteTenantRollout deletes a tenant's rollout, which promotes its latest changes to all nodes.
 func (t *Tx) DeleteTenantRollout(id fleet.TenantID) {
 	if _, ok := t.TenantRollout(id); ok {
 		del(t, TenantRollouts, indexID, string(id))
 	}
 }
 
-// GroupOf is the node group whose nodes a rollout is for; false when its tenant is gone.
+// GroupOf returns the node group of a tenant rollout. It reports false if the tenant has been deleted.
 func (v *View) GroupOf(r fleet.TenantRollout) (fleet.GroupName, bool) {
 	t, ok := v.Tenant(r.Tenant)
 	return t.Spec.Group, ok
 }
 
-// KillSwitch returns one that is on.
+// KillSwitch returns an active kill switch.
 func (v *View) KillSwitch(id string) (fleet.KillSwitch, bool) {
 	return get[fleet.KillSwitch](v, KillSwitches, indexID, id)
 }
 
-// KillSwitches lists those that are on.
+// KillSwitches lists the active kill switches.
 func (v *View) KillSwitches() []fleet.KillSwitch {
 	return list[fleet.KillSwitch](v, KillSwitches, indexID)
 }
 
-// SwitchRollouts are the newest rollouts of kill switches, of the groups that had any.
+// SwitchRollouts returns the latest kill switch rollout of each group that has had one.
 func (v *View) SwitchRollouts() map[fleet.GroupName]fleet.NodeRollout {
 	newest := map[fleet.GroupName]fleet.NodeRollout{}
 	for _, r := range v.NodeRollouts() {
@@ -66,7 +66,7 @@ func (v *View) SwitchRollouts() map[fleet.GroupName]fleet.NodeRollout {
 	return newest
 }
 
-// Switches are the kill switches that the nodes of a group are to have: everybody's, and those of its tenants.
+// Switches returns the kill switches that apply to a group: the global switches and those of its tenants.
 func (v *View) Switches(g fleet.GroupName) []fleet.BundleSwitch {
 	var out []fleet.BundleSwitch
 	for _, k := range v.KillSwitches() {
@@ -78,8 +78,8 @@ func (v *View) Switches(g fleet.GroupName) []fleet.BundleSwitch {
 	return out
 }
 
-// PutKillSwitch stores one.
+// PutKillSwitch stores a kill switch.
 func (t *Tx) PutKillSwitch(k fleet.KillSwitch) { put(t, KillSwitches, k) }
 
-// DeleteKillSwitch removes one.
+// DeleteKillSwitch deletes a kill switch.
 func (t *Tx) DeleteKillSwitch(id string) { del(t, KillSwitches, indexID, id) }

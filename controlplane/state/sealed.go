@@ -7,34 +7,34 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Sealed are rows that hold a secret which a key-encryption key seals. The cluster's own secrets are not among them: they
-// change with the key, in one command.
-type Sealed struct {
+// Secrets is a set of rows that contain a secret encrypted under a key-encryption key (KEK). It excludes the cluster
+// secrets, which are re-encrypted by the command that rotates the KEK.
+type Secrets struct {
 	Certificates []fleet.CertificateRecord
 	Orders       []fleet.OrderRecord
 	Entries      []fleet.Entry
 	Origins      []fleet.OriginCertRecord
 	Integrations []fleet.IntegrationRecord
-	// By counts them by the name of the key.
-	By map[string]int
+	// ByKEK counts the rows by KEK name.
+	ByKEK map[string]int
 }
 
-// Count is how many they are.
-func (s Sealed) Count() int {
+// Count returns the number of rows.
+func (s Secrets) Count() int {
 	return len(s.Certificates) + len(s.Orders) + len(s.Entries) + len(s.Origins) + len(s.Integrations)
 }
 
-// Keys are the names of the keys that seal them.
-func (s Sealed) Keys() []string { return slices.Sorted(maps.Keys(s.By)) }
+// Keys returns the sorted names of the KEKs in use.
+func (s Secrets) Keys() []string { return slices.Sorted(maps.Keys(s.ByKEK)) }
 
-// NotSealedBy lists the rows whose secret another key-encryption key seals than the one of that name.
-func (v *View) NotSealedBy(kek string) Sealed {
-	s := Sealed{By: map[string]int{}}
+// NotEncryptedWith returns the rows whose secret is encrypted under a KEK other than kek.
+func (v *View) NotEncryptedWith(kek string) Secrets {
+	s := Secrets{ByKEK: map[string]int{}}
 	other := func(key string) bool {
 		if key == kek {
 			return false
 		}
-		s.By[key]++
+		s.ByKEK[key]++
 		return true
 	}
 	for c := range rows[fleet.CertificateRecord](v.txn.Get(string(Certificates), indexID)) {
@@ -48,8 +48,9 @@ func (v *View) NotSealedBy(kek string) Sealed {
 		}
 	}
 	for e := range rows[fleet.Entry](v.txn.Get(string(Entries), indexID)) {
-		var sealed fleet.Sealed
-		if fleet.DecodeStrict(e.Value, &sealed) == nil && other(sealed.Key) { // what is not sealed at all is its reader's to complain about
+		var encrypted fleet.Sealed
+		// an unencrypted value is left for its reader to report
+		if fleet.DecodeStrict(e.Value, &encrypted) == nil && other(encrypted.Key) {
 			s.Entries = append(s.Entries, e)
 		}
 	}

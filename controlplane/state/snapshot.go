@@ -14,8 +14,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
-// snapshotFormat is the version of the snapshot format: JSON lines; a header, one line an object in table and id
-// order, and a trailer with the count and the SHA-256 of everything before it.
+// snapshotFormat is the version of the snapshot format. A snapshot consists of JSON lines: a header, one line per
+// object in table and ID order, and a trailer with the row count and the SHA-256 of all preceding lines.
 const snapshotFormat = 1
 
 type line struct {
@@ -32,54 +32,54 @@ type codec struct {
 	decode func(t *Tx, d *decoder, row []byte) error
 }
 
-func rowsOf[T any](table Table) codec {
+func codecFor[T any](table Table) codec {
 	return codec{table, func(t *Tx, d *decoder, row []byte) error {
 		var v T
 		if err := d.decode(row, &v); err != nil {
 			return err
 		}
-		// Not put: a damaged row without its id is an error of the snapshot, no reason to crash.
+		// Avoid put, which panics. A row without an ID means that the snapshot is corrupt.
 		return t.txn.Insert(string(table), &v)
 	}}
 }
 
-// codecs lists every table in the order of the snapshot.
+// codecs lists all tables in snapshot order.
 var codecs = []codec{
-	rowsOf[applied](Applied), rowsOf[fleet.ClusterRecord](Clusters), rowsOf[fleet.Member](Members), rowsOf[fleet.Group](Groups),
-	rowsOf[fleet.Tenant](Tenants), rowsOf[fleet.TokenRecord](Tokens), rowsOf[fleet.Host](Hosts), rowsOf[fleet.Label](Labels),
-	rowsOf[fleet.Rule](Rules), rowsOf[fleet.JoinTokenRecord](JoinTokens), rowsOf[fleet.Node](Nodes), rowsOf[fleet.GroupManifest](Heads),
-	rowsOf[fleet.Challenge](Challenges), rowsOf[fleet.OrderRecord](Orders), rowsOf[fleet.CertificateRecord](Certificates),
-	rowsOf[fleet.Entry](Entries), rowsOf[fleet.AuditEntry](Audit), rowsOf[fleet.IdempotencyRecord](Keys),
-	rowsOf[fleet.HostOrigins](Origins),
-	rowsOf[fleet.AuditSegment](AuditSegments), rowsOf[fleet.AuditCheckpoint](AuditCheckpoints),
-	rowsOf[fleet.User](Users), rowsOf[fleet.CustomRole](Roles), rowsOf[fleet.AccessPolicy](Access), rowsOf[fleet.Approval](Approvals),
-	rowsOf[fleet.IncarnationRecord](Incarnations), rowsOf[StagedPart](Staged), rowsOf[fleet.Drill](Drills),
-	rowsOf[fleet.RemovedMember](RemovedMembers), rowsOf[fleet.GroupEpoch](Epochs), rowsOf[fleet.StorageLock](StorageLocks),
-	rowsOf[fleet.Region](Regions), rowsOf[fleet.DNSSet](DNSSets),
-	rowsOf[fleet.CAState](Authorities), rowsOf[fleet.RevocationRecord](Revocations),
-	rowsOf[fleet.OriginCertRecord](OriginCerts),
-	rowsOf[fleet.CanaryPolicy](CanaryPolicies), rowsOf[fleet.TenantRollout](TenantRollouts),
-	rowsOf[fleet.ListEntry](ListEntries), rowsOf[fleet.Feed](Feeds), rowsOf[fleet.FeedChunk](FeedChunks), rowsOf[fleet.Trigger](Triggers),
-	rowsOf[fleet.ReleaseRecord](Releases),
-	rowsOf[fleet.IntegrationRecord](Integrations), rowsOf[fleet.IntegrationProgress](IntegrationProgress), rowsOf[fleet.KillSwitch](KillSwitches),
-	rowsOf[updates.Published](NodeReleases),
-	rowsOf[fleet.NodeRollout](NodeRollouts), rowsOf[fleet.Assignment](Assignments), rowsOf[fleet.GroupUpdates](Updates), rowsOf[fleet.Freeze](Freezes), rowsOf[fleet.ReleaseFinding](ReleaseFindings),
-	rowsOf[fleet.Incident](Incidents), rowsOf[fleet.Host](Claims),
+	codecFor[applied](Applied), codecFor[fleet.ClusterRecord](Clusters), codecFor[fleet.Member](Members), codecFor[fleet.Group](Groups),
+	codecFor[fleet.Tenant](Tenants), codecFor[fleet.TokenRecord](Tokens), codecFor[fleet.Host](Hosts), codecFor[fleet.Label](Labels),
+	codecFor[fleet.Rule](Rules), codecFor[fleet.JoinTokenRecord](JoinTokens), codecFor[fleet.Node](Nodes), codecFor[fleet.GroupManifest](Manifests),
+	codecFor[fleet.Challenge](Challenges), codecFor[fleet.OrderRecord](Orders), codecFor[fleet.CertificateRecord](Certificates),
+	codecFor[fleet.Entry](Entries), codecFor[fleet.AuditEntry](Audit), codecFor[fleet.IdempotencyRecord](IdempotencyKeys),
+	codecFor[fleet.HostOrigins](Origins),
+	codecFor[fleet.AuditSegment](AuditSegments), codecFor[fleet.AuditCheckpoint](AuditCheckpoints),
+	codecFor[fleet.User](Users), codecFor[fleet.CustomRole](Roles), codecFor[fleet.AccessPolicy](Access), codecFor[fleet.Approval](Approvals),
+	codecFor[fleet.IncarnationRecord](Incarnations), codecFor[StagedPart](Staged), codecFor[fleet.Drill](Drills),
+	codecFor[fleet.RemovedMember](RemovedMembers), codecFor[fleet.GroupEpoch](Epochs), codecFor[fleet.StorageLock](StorageLocks),
+	codecFor[fleet.Region](Regions), codecFor[fleet.DNSSet](DNSSets),
+	codecFor[fleet.CAState](CAs), codecFor[fleet.RevocationRecord](Revocations),
+	codecFor[fleet.OriginCertRecord](OriginCerts),
+	codecFor[fleet.CanaryPolicy](CanaryPolicies), codecFor[fleet.TenantRollout](TenantRollouts),
+	codecFor[fleet.ListEntry](ListEntries), codecFor[fleet.Feed](Feeds), codecFor[fleet.FeedChunk](FeedChunks), codecFor[fleet.Trigger](Triggers),
+	codecFor[fleet.ReleaseRecord](Releases),
+	codecFor[fleet.IntegrationRecord](Integrations), codecFor[fleet.IntegrationProgress](IntegrationProgress), codecFor[fleet.KillSwitch](KillSwitches),
+	codecFor[updates.Published](NodeReleases),
+	codecFor[fleet.NodeRollout](NodeRollouts), codecFor[fleet.Assignment](Assignments), codecFor[fleet.GroupUpdates](Updates), codecFor[fleet.Freeze](Freezes), codecFor[fleet.ReleaseFinding](ReleaseFindings),
+	codecFor[fleet.Incident](Incidents), codecFor[fleet.Host](Claims),
 }
 
-// tablesSince says from which format on there is a table; those that are not here, from the first. Rows of a newer one
-// come from newer commands only, so that every member reads the snapshots of every other.
+// tablesSince maps each table that is newer than the first format to the format that introduced it. Only newer commands
+// write to such tables, so all members can read each other's snapshots.
 var tablesSince = map[Table]int{
-	Keys: 2, Origins: 2, Epochs: 2, StorageLocks: 2, Regions: 2, DNSSets: 2, Authorities: 2, OriginCerts: 2, Revocations: 2, CanaryPolicies: 2, TenantRollouts: 2,
+	IdempotencyKeys: 2, Origins: 2, Epochs: 2, StorageLocks: 2, Regions: 2, DNSSets: 2, CAs: 2, OriginCerts: 2, Revocations: 2, CanaryPolicies: 2, TenantRollouts: 2,
 	ListEntries: 2, Feeds: 2, FeedChunks: 2, Triggers: 2, Releases: 2, Integrations: 2, IntegrationProgress: 2, KillSwitches: 2, NodeReleases: 2,
 	NodeRollouts: 2, Assignments: 2, Updates: 2, Freezes: 2, ReleaseFindings: 2, Incidents: 2, Claims: 2,
 }
 
 // WriteTo writes a snapshot of the view.
 func (v *View) WriteTo(w io.Writer) (int64, error) {
-	out := &digester{w: bufio.NewWriterSize(w, 1<<16), sum: sha256.New()}
+	out := &snapshotWriter{w: bufio.NewWriterSize(w, 1<<16), sum: sha256.New()}
 	out.rows = json.NewEncoder(&out.buf)
-	if err := out.line(line{Format: snapshotFormat}); err != nil {
+	if err := out.writeLine(line{Format: snapshotFormat}); err != nil {
 		return out.n, err
 	}
 	count := 0
@@ -89,35 +89,35 @@ func (v *View) WriteTo(w io.Writer) (int64, error) {
 			return out.n, fmt.Errorf("write snapshot: table %s: %w", c.table, err)
 		}
 		for raw := it.Next(); raw != nil; raw = it.Next() {
-			if err := out.row(c.table, raw); err != nil {
+			if err := out.writeRow(c.table, raw); err != nil {
 				return out.n, err
 			}
 			count++
 		}
 	}
-	if err := out.line(line{Rows: count, SHA256: hex.EncodeToString(out.sum.Sum(nil))}); err != nil {
+	if err := out.writeLine(line{Rows: count, SHA256: hex.EncodeToString(out.sum.Sum(nil))}); err != nil {
 		return out.n, err
 	}
 	return out.n, out.w.Flush()
 }
 
-// Hash is the SHA-256 of the view's snapshot: equal at equal index on all members.
+// Hash returns the SHA-256 of the view's snapshot. At the same index, it is equal on all members.
 func (v *View) Hash() (string, error) {
 	sum := sha256.New()
 	_, err := v.WriteTo(sum)
 	return hex.EncodeToString(sum.Sum(nil)), err
 }
 
-type digester struct {
+type snapshotWriter struct {
 	w   *bufio.Writer
 	sum hash.Hash
 	n   int64
-	// buf takes one row at a time, encoded by rows.
+	// buf holds the current row, which is encoded by rows.
 	buf  bytes.Buffer
 	rows *json.Encoder
 }
 
-func (d *digester) line(l line) error {
+func (d *snapshotWriter) writeLine(l line) error {
 	b, err := json.Marshal(l)
 	if err != nil {
 		return fmt.Errorf("write snapshot: %w", err)
@@ -125,28 +125,28 @@ func (d *digester) line(l line) error {
 	return d.write(append(b, '\n'))
 }
 
-// The parts of a row's line, as line is encoded.
+// Fragments of the JSON encoding of a row line.
 const (
-	rowHead  = `{"table":"`
-	rowInner = `","row":`
-	rowTail  = "}\n"
+	rowPrefix    = `{"table":"`
+	rowSeparator = `","row":`
+	rowSuffix    = "}\n"
 )
 
-// row writes the line of one row. It makes the bytes that line would, without encoding the row a second time.
-func (d *digester) row(t Table, row any) error {
+// writeRow writes the same bytes as writeLine would for a row, but encodes the row only once.
+func (d *snapshotWriter) writeRow(t Table, row any) error {
 	d.buf.Reset()
-	d.buf.WriteString(rowHead)
+	d.buf.WriteString(rowPrefix)
 	d.buf.WriteString(string(t))
-	d.buf.WriteString(rowInner)
+	d.buf.WriteString(rowSeparator)
 	if err := d.rows.Encode(row); err != nil {
 		return fmt.Errorf("write snapshot: table %s: %w", t, err)
 	}
-	d.buf.Truncate(d.buf.Len() - 1) // the encoder's newline
-	d.buf.WriteString(rowTail)
+	d.buf.Truncate(d.buf.Len() - 1) // drop the encoder's newline
+	d.buf.WriteString(rowSuffix)
 	return d.write(d.buf.Bytes())
 }
 
-func (d *digester) write(b []byte) error {
+func (d *snapshotWriter) write(b []byte) error {
 	d.sum.Write(b)
 	n, err := d.w.Write(b)
 	d.n += int64(n)

@@ -1,8 +1,8 @@
-// Package state holds the replicated state in memory: go-memdb tables of the domain's objects, immutable read views,
-// watch channels, and the snapshot format.
+// Package state stores the replicated state in go-memdb tables. It provides immutable views, change notification and
+// the snapshot format.
 //
-// It owns storage and nothing of the meaning: which change is allowed is decided by package fsm, the only writer.
-// It has no clock and does no I/O but for the reader and writer of a snapshot that it is given.
+// The package does not validate changes. That is the job of package fsm, its only writer. It does not read the clock,
+// and its only I/O is on the snapshot readers and writers passed to it.
 package state
 
 import (
@@ -15,24 +15,24 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Store is the state of one member.
+// Store holds a member's copy of the replicated state.
 type Store struct {
-	now       atomic.Pointer[generation]
-	followers followers
+	current     atomic.Pointer[generation]
+	subscribers subscribers
 }
 
-// generation is the state between two restores.
+// generation is the database between two restores.
 type generation struct {
 	db *memdb.MemDB
-	// replaced is closed when a snapshot has taken its place: everything may be different.
+	// replaced is closed when a restore replaces this generation.
 	replaced chan struct{}
-	// telling is held while a change becomes visible and until every watch channel of it is closed: memdb shows a commit
-	// first and closes the channels then, one by one.
-	telling sync.RWMutex
-	changes *changes
+	// commitMu is held from the start of a commit until all of its watch channels are closed. memdb makes a commit
+	// visible before it closes them.
+	commitMu sync.RWMutex
+	changes  *changes
 }
 
-// applied is the row that says up to which log index the state is.
+// applied is the row that holds the last applied log index.
 type applied struct {
 	ID    string `json:"id"`
 	Index uint64 `json:"index"`
@@ -44,28 +44,30 @@ type AuditHead struct {
 	Hash string `json:"hash"`
 }
 
-// New makes an empty state.
+// New returns an empty store.
 func New() *Store {
 	db, err := memdb.NewMemDB(schema())
 	if err != nil {
-		panic(fmt.Sprintf("state: schema: %v", err)) // the schema is a constant of this package
+		panic(fmt.Sprintf("state: schema: %v", err)) // the schema is static
 	}
 	s := &Store{}
-	s.now.Store(&generation{db: db, replaced: make(chan struct{}), changes: newChanges()})
+	s.current.Store(&generation{db: db, replaced: make(chan struct{}), changes: newChanges()})
 	return s
 }
 
-// Read returns an immutable view of the state as it is now.
-func (s *Store) Read() *View { return s.now.Load().view(false) }
+// Read returns an immutable view of the current state.
+func (s *Store) Read() *View { return s.current.Load().view(false) }
 
-// Write starts the only write transaction; the caller ends it with Commit or Abort.
-func (s *Store) Write() *Tx { return &Tx{View: *s.now.Load().view(true), followers: &s.followers} }
+// Write starts a write transaction. Only one can be open at a time, and the caller must end it with Commit or Abort.
+func (s *Store) Write() *Tx {
+	return &Tx{View: *s.current.Load().view(true), subscribers: &s.subscribers}
+}
 
-func (g *generation) view(write bool) *View { return &View{txn: g.db.Txn(write), of: g} }
+func (g *generation) view(write bool) *View { return &View{txn: g.db.Txn(write), gen: g} }
 
-// Watch returns a channel that is closed when one of the tables changes.
+// Watch returns a watch set that fires when any of the tables changes or the state is restored.
 func (s *Store) Watch(tables ...Table) memdb.WatchSet {
-	g := s.now.Load()
+	g := s.current.Load()
 	txn := g.db.Txn(false)
 	defer txn.Abort()
 	ws := memdb.NewWatchSet()
@@ -80,35 +82,36 @@ func (s *Store) Watch(tables ...Table) memdb.WatchSet {
 	return ws
 }
 
-// Table names a table.
+// Table is the name of a table.
 type Table string
 
-// The tables.
+// Core tables.
 const (
-	Applied      Table = "applied"
-	Clusters     Table = "cluster"
-	Members      Table = "members"
-	Groups       Table = "groups"
-	Tenants      Table = "tenants"
-	Tokens       Table = "tokens"
-	Hosts        Table = "hosts"
-	Labels       Table = "labels"
-	Rules        Table = "rules"
-	JoinTokens   Table = "join_tokens"
-	Nodes        Table = "nodes"
-	Heads        Table = "manifests"
-	Challenges   Table = "challenges"
-	Orders       Table = "orders"
-	Certificates Table = "certificates"
-	Entries      Table = "entries"
-	Users        Table = "users"
-	Roles        Table = "roles"
-	Access       Table = "access"
-	Approvals    Table = "approvals"
-	Audit        Table = "audit"
-	Keys         Table = "keys"
-	Origins      Table = "origins"
-	// AuditSegments are the rows of sealed segments, AuditCheckpoints what was signed since the last of them.
+	Applied         Table = "applied"
+	Clusters        Table = "cluster"
+	Members         Table = "members"
+	Groups          Table = "groups"
+	Tenants         Table = "tenants"
+	Tokens          Table = "tokens"
+	Hosts           Table = "hosts"
+	Labels          Table = "labels"
+	Rules           Table = "rules"
+	JoinTokens      Table = "join_tokens"
+	Nodes           Table = "nodes"
+	Manifests       Table = "manifests"
+	Challenges      Table = "challenges"
+	Orders          Table = "orders"
+	Certificates    Table = "certificates"
+	Entries         Table = "entries"
+	Users           Table = "users"
+	Roles           Table = "roles"
+	Access          Table = "access"
+	Approvals       Table = "approvals"
+	Audit           Table = "audit"
+	IdempotencyKeys Table = "keys"
+	Origins         Table = "origins"
+	// AuditSegments holds the metadata of archived segments, and AuditCheckpoints the checkpoints signed after the last
+	// segment.
 	AuditSegments    Table = "audit_segments"
 	AuditCheckpoints Table = "audit_checkpoints"
 	Incarnations     Table = "incarnations"
@@ -136,7 +139,7 @@ func table(t Table, id memdb.Indexer, more ...*memdb.IndexSchema) *memdb.TableSc
 
 func field(name string) memdb.Indexer { return &memdb.StringFieldIndex{Field: name} }
 
-func by(index, name string) *memdb.IndexSchema {
+func fieldIndex(index, name string) *memdb.IndexSchema {
 	return &memdb.IndexSchema{Name: index, Indexer: field(name), AllowMissing: true}
 }
 
@@ -156,25 +159,25 @@ func schema() *memdb.DBSchema {
 		table(Members, field("ID")),
 		table(Groups, field("Name")),
 		table(Tenants, field("ID")),
-		table(Tokens, field("ID"), by(indexTenant, "Tenant")),
+		table(Tokens, field("ID"), fieldIndex(indexTenant, "Tenant")),
 		hostsTable(),
 		claimsTable(),
 		table(Labels, field("Label")),
-		table(Rules, field("ID"), by(indexTenant, "Tenant")),
+		table(Rules, field("ID"), fieldIndex(indexTenant, "Tenant")),
 		table(JoinTokens, field("ID")),
 		nodesTable(),
-		table(Heads, compound("Group", "Kind")),
+		table(Manifests, compound("Group", "Kind")),
 		table(Challenges, compound("Host", "Type", "Token")),
-		table(Orders, field("ID"), by(indexHost, "Host")),
+		table(Orders, field("ID"), fieldIndex(indexHost, "Host")),
 		certificatesTable(),
 		table(Entries, field("Key")),
-		table(Users, field("ID"), by(indexTenant, "Tenant")),
-		table(Roles, field("Key"), by(indexTenant, "Tenant")),
+		table(Users, field("ID"), fieldIndex(indexTenant, "Tenant")),
+		table(Roles, field("Key"), fieldIndex(indexTenant, "Tenant")),
 		table(Access, field("ID")),
 		table(Approvals, field("ID")),
-		keysTable(),
+		idempotencyTable(),
 		table(Origins, field("Host")),
-		table(Audit, &memdb.UintFieldIndex{Field: "Seq"}, auditOfTenant),
+		table(Audit, &memdb.UintFieldIndex{Field: "Seq"}, auditTenantIndex),
 		table(AuditSegments, &memdb.UintFieldIndex{Field: "From"}),
 		table(AuditCheckpoints, &memdb.UintFieldIndex{Field: "Seq"}),
 		table(Incarnations, &memdb.UintFieldIndex{Field: "Number"}),
@@ -185,18 +188,18 @@ func schema() *memdb.DBSchema {
 		table(StorageLocks, field("Name")),
 		table(Regions, field("Name")),
 		table(DNSSets, field("Key")),
-		table(Authorities, field("Directory")),
+		table(CAs, field("Directory")),
 		originCertsTable(),
 		table(Releases, compound("Kind", "Version")),
-		table(Revocations, field("ID"), by(indexHost, "Host")),
+		table(Revocations, field("ID"), fieldIndex(indexHost, "Host")),
 		table(CanaryPolicies, field("Group")),
 		table(TenantRollouts, field("Tenant")),
-		table(ListEntries, compound("Tenant", "Target"), by(indexTenant, "Tenant")),
-		table(Feeds, compound("Tenant", "Name"), by(indexTenant, "Tenant")),
-		table(FeedChunks, compound("Tenant", "Feed", "Digest"), by(indexTenant, "Tenant")),
-		table(Triggers, field("ID"), by(indexTenant, "Tenant")),
-		table(Integrations, compound("Tenant", "ID"), by(indexTenant, "Tenant")),
-		table(IntegrationProgress, compound("Tenant", "ID"), by(indexTenant, "Tenant")),
+		table(ListEntries, compound("Tenant", "Target"), fieldIndex(indexTenant, "Tenant")),
+		table(Feeds, compound("Tenant", "Name"), fieldIndex(indexTenant, "Tenant")),
+		table(FeedChunks, compound("Tenant", "Feed", "Digest"), fieldIndex(indexTenant, "Tenant")),
+		table(Triggers, field("ID"), fieldIndex(indexTenant, "Tenant")),
+		table(Integrations, compound("Tenant", "ID"), fieldIndex(indexTenant, "Tenant")),
+		table(IntegrationProgress, compound("Tenant", "ID"), fieldIndex(indexTenant, "Tenant")),
 		table(KillSwitches, field("ID")),
 		table(NodeReleases, field("ID")),
 		table(NodeRollouts, field("ID")),
@@ -211,51 +214,51 @@ func schema() *memdb.DBSchema {
 	return s
 }
 
-// Tx is a write transaction, of one log entry or several. Everything read through it includes what it wrote.
+// Tx is a write transaction that covers one or more log entries. Reads through it see its uncommitted writes.
 type Tx struct {
 	View
 	writes  int
 	written map[Table]bool
-	// hosts are those that this transaction is about, for followers.
-	hosts     map[fleet.HostName]struct{}
-	followers *followers
+	// hosts is the set of changed hosts, which is sent to subscribers on commit.
+	hosts       map[fleet.HostName]struct{}
+	subscribers *subscribers
 }
 
-// Writes counts what was written or deleted so far.
+// Writes returns the number of inserts and deletes so far.
 func (t *Tx) Writes() int { return t.writes }
 
-// Commit makes the writes visible, all at once.
+// Commit atomically makes the writes visible.
 func (t *Tx) Commit() {
-	t.of.telling.Lock()
-	defer t.of.telling.Unlock()
-	t.tell()
+	t.gen.commitMu.Lock()
+	defer t.gen.commitMu.Unlock()
+	t.recordChanges()
 	t.txn.Commit()
-	if t.followers != nil {
-		t.followers.tell(t.hosts, false)
+	if t.subscribers != nil {
+		t.subscribers.notify(t.hosts, false)
 	}
 }
 
-// Abort drops the writes.
+// Abort discards the writes.
 func (t *Tx) Abort() { t.txn.Abort() }
 
-// SetIndex records the log index that this transaction belongs to.
+// SetIndex records the last log index that the transaction applies.
 func (t *Tx) SetIndex(i uint64) { put(t, Applied, applied{ID: "applied", Index: i}) }
 
 func put[T any](t *Tx, table Table, v T) {
-	t.wrote(table)
+	t.markWritten(table)
 	if err := t.txn.Insert(string(table), &v); err != nil {
-		panic(fmt.Sprintf("state: insert into %s: %v", table, err)) // rows are validated before: a programmer's error
+		panic(fmt.Sprintf("state: insert into %s: %v", table, err)) // rows are validated first, so this is a bug
 	}
 }
 
 func del(t *Tx, table Table, index string, args ...any) {
-	t.wrote(table)
+	t.markWritten(table)
 	if _, err := t.txn.DeleteAll(string(table), index, args...); err != nil {
 		panic(fmt.Sprintf("state: delete from %s: %v", table, err))
 	}
 }
 
-// The writers below insert or replace one object. They check nothing.
+// The Put methods insert or replace an object without validating it.
 
 // PutCluster stores the cluster.
 func (t *Tx) PutCluster(c fleet.ClusterRecord) { put(t, Clusters, c) }
@@ -290,8 +293,8 @@ func (t *Tx) PutJoinToken(j fleet.JoinTokenRecord) { put(t, JoinTokens, j) }
 // PutNode stores a node.
 func (t *Tx) PutNode(n fleet.Node) { put(t, Nodes, n) }
 
-// PutHead stores a group's head.
-func (t *Tx) PutHead(h fleet.GroupManifest) { put(t, Heads, h) }
+// PutManifest stores a group's manifest.
+func (t *Tx) PutManifest(h fleet.GroupManifest) { put(t, Manifests, h) }
 
 // PutChallenge stores a pending challenge.
 func (t *Tx) PutChallenge(c fleet.Challenge) {
@@ -317,7 +320,7 @@ func (t *Tx) PutEntry(e fleet.Entry) { put(t, Entries, e) }
 // DeleteMember removes a member.
 func (t *Tx) DeleteMember(id fleet.MemberID) { del(t, Members, indexID, string(id)) }
 
-// DeleteTenant removes a tenant with its tokens, rules, users, roles, IP lists, triggers and integrations.
+// DeleteTenant deletes a tenant and its tokens, rules, users, roles, IP lists, triggers and integrations.
 func (t *Tx) DeleteTenant(id fleet.TenantID) {
 	del(t, Tenants, indexID, string(id))
 	del(t, Tokens, indexTenant, string(id))
@@ -330,13 +333,13 @@ func (t *Tx) DeleteTenant(id fleet.TenantID) {
 	}
 	del(t, Integrations, indexTenant, string(id))
 	del(t, IntegrationProgress, indexTenant, string(id))
-	t.forgetConcerned(id)
+	t.removeFromIncidents(id)
 }
 
 // DeleteToken removes an API token.
 func (t *Tx) DeleteToken(id fleet.TokenID) { del(t, Tokens, indexID, string(id)) }
 
-// DeleteHost removes a host with its certificate, orders and challenges.
+// DeleteHost deletes a host and its certificates, orders, challenges and resolved origins.
 func (t *Tx) DeleteHost(name fleet.HostName) {
 	t.touch(name)
 	del(t, Hosts, indexID, string(name))
@@ -370,7 +373,7 @@ func (t *Tx) DeleteOrder(id fleet.OrderID) {
 	del(t, Orders, indexID, string(id))
 }
 
-// DeleteEntry removes the entry with that key and all whose keys start with key and a slash.
+// DeleteEntry deletes the entry at key and all entries whose keys start with key+"/".
 func (t *Tx) DeleteEntry(key string) {
 	del(t, Entries, indexID, key)
 	del(t, Entries, indexID+"_prefix", key+"/")

@@ -30,8 +30,8 @@ func sealed(s string) fleet.Sealed {
 	return fleet.Sealed{Key: "kek", Nonce: []byte("nonce"), Ciphertext: []byte(s)}
 }
 
-// full writes at least one object into every table.
-func full(t *testing.T) *state.Store {
+// populatedStore returns a store with at least one object in each core table.
+func populatedStore(t *testing.T) *state.Store {
 	t.Helper()
 	s := state.New()
 	tx := s.Write()
@@ -58,17 +58,17 @@ func full(t *testing.T) *state.Store {
 		Observed: fleet.NodeObserved{Manifests: []fleet.ManifestReport{{Kind: fleet.ManifestConfig, Root: "r", AppliedAt: noon}}}, Meta: meta(8),
 	})
 	tx.PutNode(fleet.Node{ID: "n2", Spec: fleet.NodeSpec{Group: "default"}, Identity: fleet.NodeIdentity{RevokedAt: noon}})
-	tx.PutHead(fleet.GroupManifest{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 9}, Root: "sha256:x"})
-	tx.PutHead(fleet.GroupManifest{Group: "default", Kind: fleet.ManifestCerts})
+	tx.PutManifest(fleet.GroupManifest{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 9}, Root: "sha256:x"})
+	tx.PutManifest(fleet.GroupManifest{Group: "default", Kind: fleet.ManifestCerts})
 	tx.PutChallenge(fleet.Challenge{Type: fleet.ChallengeDNS01, Host: "a.example.com", Tenant: "acme", Token: "t1", Response: "r"})
 	tx.PutChallenge(fleet.Challenge{Type: fleet.ChallengeDNS01, Host: "b.example.com", Tenant: "beta", Token: "t1"})
 	tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: "a.example.com", Tenant: "acme", State: fleet.OrderQueued}, Key: sealed("k"), CSR: []byte("csr"), SPKI: "spki"})
 	tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o2", Host: "b.example.com"}})
 	tx.PutCertificate(fleet.CertificateRecord{Certificate: fleet.Certificate{Host: "a.example.com", Generation: 1, NotAfter: noon}, Key: sealed("k")})
 	for i := range uint64(3) {
-		tx.PutOnce(fleet.IdempotencyRecord{Caller: "tenant/acme", Key: fmt.Sprint("k", i), RequestHash: "r", Response: []byte(`{"a":"\u003c"}`), ResponseHash: "s", Expires: noon, Index: 30 + i, Seq: 5 + i, Bytes: 12 * i})
+		tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "tenant/acme", Key: fmt.Sprint("k", i), RequestHash: "r", Response: []byte(`{"a":"\u003c"}`), ResponseHash: "s", Expires: noon, Index: 30 + i, Seq: 5 + i, Bytes: 12 * i})
 	}
-	tx.PutOnce(fleet.IdempotencyRecord{Caller: "tenant/ac", Key: "k0", Expires: noon.Add(time.Hour), Index: 40, Seq: 1})
+	tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "tenant/ac", Key: "k0", Expires: noon.Add(time.Hour), Index: 40, Seq: 1})
 	tx.PutEntry(fleet.Entry{Key: "acme/a", Value: []byte("v"), UpdatedAt: noon})
 	tx.PutEntry(fleet.Entry{Key: "acme/a/b"})
 	tx.PutEntry(fleet.Entry{Key: "acme/ab"})
@@ -108,7 +108,7 @@ func hash(t *testing.T, s *state.Store) string {
 	return h
 }
 
-// tables is the whole content of a state by table.
+// tables returns the content of a view by table.
 func tables(v *state.View) map[state.Table]any {
 	c, _ := v.Cluster()
 	var labels []fleet.Label
@@ -120,19 +120,19 @@ func tables(v *state.View) map[state.Table]any {
 	return map[state.Table]any{
 		state.Applied: v.Index(), state.Clusters: c, state.Members: v.Members(), state.Groups: v.Groups(), state.Tenants: v.Tenants(),
 		state.Tokens: v.TokensAfter("", "", 100), state.Hosts: slices.Collect(v.Hosts()), state.Labels: labels, state.Rules: append(v.RulesOf("acme"), v.RulesOf("beta")...),
-		state.JoinTokens: j, state.Nodes: v.Nodes(), state.Heads: v.Heads(), state.Challenges: v.Challenges(), state.Orders: v.Orders(),
+		state.JoinTokens: j, state.Nodes: v.Nodes(), state.Manifests: v.Manifests(), state.Challenges: v.Challenges(), state.Orders: v.Orders(),
 		state.Certificates: slices.Collect(v.Certificates()), state.Entries: v.EntriesBelow(""), state.Audit: v.AuditAfter("", 0, 1000),
 		state.Origins:       v.AllOrigins(),
 		state.AuditSegments: slices.Collect(v.AuditSegments(0)), state.AuditCheckpoints: v.AuditCheckpoints(),
 	}
 }
 
-func TestSnapshotRoundTripOfEveryTable(t *testing.T) {
-	s := full(t)
+func TestSnapshot_RoundTrip(t *testing.T) {
+	s := populatedStore(t)
 	b := snapshot(t, s)
 	for table := range tables(s.Read()) {
 		if !bytes.Contains(b, []byte(`{"table":"`+string(table)+`",`)) {
-			t.Errorf("no row of %s in the snapshot", table)
+			t.Errorf("snapshot has no row of table %s", table)
 		}
 	}
 	other := state.New()
@@ -146,65 +146,65 @@ func TestSnapshotRoundTripOfEveryTable(t *testing.T) {
 		}
 	}
 	if !bytes.Equal(b, snapshot(t, other)) || hash(t, s) != hash(t, other) {
-		t.Error("the snapshot of the restored state differs")
+		t.Error("snapshot of the restored state differs")
 	}
 	if err := fleet.VerifyAudit(other.Read().AuditAfter("", 0, 1000)); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestSnapshotOfNothing(t *testing.T) {
-	s := full(t)
+func TestSnapshot_Empty(t *testing.T) {
+	s := populatedStore(t)
 	if err := s.Restore(bytes.NewReader(snapshot(t, state.New()))); err != nil {
 		t.Fatal(err)
 	}
 	if hash(t, s) != hash(t, state.New()) {
-		t.Error("restoring an empty state left something behind")
+		t.Error("state is not empty after restoring an empty snapshot")
 	}
 }
 
-func TestDamagedSnapshotsAreRefusedAndTheOldStateStays(t *testing.T) {
-	good := snapshot(t, full(t))
+func TestRestore_Corrupt(t *testing.T) {
+	good := snapshot(t, populatedStore(t))
 	lines := bytes.SplitAfter(good, []byte("\n"))
 	without := func(i int) []byte { return bytes.Join(append(append([][]byte{}, lines[:i]...), lines[i+1:]...), nil) }
 	with := func(i int, l string) []byte {
 		return bytes.Join(append(append(append([][]byte{}, lines[:i]...), []byte(l+"\n")), lines[i:]...), nil)
 	}
 	for name, in := range map[string][]byte{
-		"nothing":                 nil,
-		"half":                    good[:len(good)/2],
-		"all but the last byte":   good[:len(good)-1],
-		"all but the trailer":     bytes.Join(lines[:len(lines)-2], nil),
-		"no header":               without(0),
-		"a row missing":           without(5),
-		"a row twice":             with(5, string(bytes.TrimSpace(lines[5]))),
-		"a later format":          bytes.Replace(good, []byte(`{"format":1}`), []byte(`{"format":2}`), 1),
-		"an unknown table":        with(3, `{"table":"rollouts","row":{"id":"x"}}`),
-		"an unknown field":        with(3, `{"table":"tenants","row":{"id":"x","colour":"red"}}`),
-		"an unknown line":         with(3, `{"comment":"x"}`),
-		"a row without its id":    with(3, `{"table":"tenants","row":{}}`),
-		"a row that is null":      with(3, `{"table":"manifests","row":null}`),
-		"a row without content":   with(3, `{"table":"tokens"}`),
-		"a row of the wrong kind": with(3, `{"table":"tenants","row":[]}`),
-		"an empty object":         with(3, `{}`),
-		"something after the end": append(bytes.Clone(good), "{}\n"...),
-		"no JSON":                 []byte("PK\x03\x04\n"),
+		"nothing":            nil,
+		"half":               good[:len(good)/2],
+		"last byte missing":  good[:len(good)-1],
+		"trailer missing":    bytes.Join(lines[:len(lines)-2], nil),
+		"no header":          without(0),
+		"row missing":        without(5),
+		"duplicate row":      with(5, string(bytes.TrimSpace(lines[5]))),
+		"newer format":       bytes.Replace(good, []byte(`{"format":1}`), []byte(`{"format":2}`), 1),
+		"unknown table":      with(3, `{"table":"rollouts","row":{"id":"x"}}`),
+		"unknown field":      with(3, `{"table":"tenants","row":{"id":"x","colour":"red"}}`),
+		"unknown line":       with(3, `{"comment":"x"}`),
+		"row without ID":     with(3, `{"table":"tenants","row":{}}`),
+		"null row":           with(3, `{"table":"manifests","row":null}`),
+		"table without row":  with(3, `{"table":"tokens"}`),
+		"row of wrong type":  with(3, `{"table":"tenants","row":[]}`),
+		"empty object":       with(3, `{}`),
+		"data after trailer": append(bytes.Clone(good), "{}\n"...),
+		"not JSON":           []byte("PK\x03\x04\n"),
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := full(t)
+			s := populatedStore(t)
 			before := hash(t, s)
 			if err := s.Restore(bytes.NewReader(in)); !errors.Is(err, fleet.ErrCorrupt) {
-				t.Errorf("got %v", err)
+				t.Errorf("got %v, want ErrCorrupt", err)
 			}
 			if hash(t, s) != before {
-				t.Error("the old state is gone")
+				t.Error("failed restore changed the state")
 			}
 		})
 	}
 }
 
-func TestNoFlippedBitGoesUnnoticed(t *testing.T) {
-	good := snapshot(t, small())
+func TestRestore_BitFlips(t *testing.T) {
+	good := snapshot(t, smallStore())
 	s := state.New()
 	if err := s.Restore(bytes.NewReader(good)); err != nil {
 		t.Fatal(err)
@@ -215,65 +215,66 @@ func TestNoFlippedBitGoesUnnoticed(t *testing.T) {
 			bad := bytes.Clone(good)
 			bad[i] ^= 1 << bit
 			err := s.Restore(bytes.NewReader(bad))
-			// A key of the trailer in capitals reads the same; everything else is refused.
+			// JSON keys are case-insensitive, so changing the case of a trailer key is harmless. Every other flip must
+			// be rejected.
 			if err != nil && !errors.Is(err, fleet.ErrCorrupt) || err == nil && !bytes.EqualFold(bad, good) {
 				t.Fatalf("byte %d (%q), bit %d: %v", i, good[i], bit, err)
 			}
 		}
 		if hash(t, s) != want {
-			t.Fatalf("byte %d (%q): the old state is gone", i, good[i])
+			t.Fatalf("byte %d (%q): failed restore changed the state", i, good[i])
 		}
 	}
 	for n := range good {
 		if err := s.Restore(bytes.NewReader(good[:n])); !errors.Is(err, fleet.ErrCorrupt) {
-			t.Fatalf("the first %d bytes: %v", n, err)
+			t.Fatalf("truncated to %d bytes: got %v, want ErrCorrupt", n, err)
 		}
 	}
 }
 
-func small() *state.Store {
+func smallStore() *state.Store {
 	s := state.New()
 	tx := s.Write()
 	tx.SetIndex(3)
 	tx.PutTenant(fleet.Tenant{ID: "acme", Meta: meta(1)})
 	tx.PutHost(fleet.Host{Name: "a.example.com", Tenant: "acme", Meta: meta(2)})
-	tx.PutHead(fleet.GroupManifest{Group: "default", Kind: fleet.ManifestConfig, Meta: meta(3)})
+	tx.PutManifest(fleet.GroupManifest{Group: "default", Kind: fleet.ManifestConfig, Meta: meta(3)})
 	tx.Commit()
 	return s
 }
 
-func TestAReaderThatFailsIsNoCorruption(t *testing.T) {
+func TestSnapshot_IOError(t *testing.T) {
 	disk := errors.New("disk is on fire")
-	err := state.New().Restore(broken{disk})
+	err := state.New().Restore(failingIO{disk})
 	if !errors.Is(err, disk) || errors.Is(err, fleet.ErrCorrupt) {
 		t.Errorf("got %v", err)
 	}
-	if _, err := full(t).Read().WriteTo(broken{disk}); !errors.Is(err, disk) {
+	if _, err := populatedStore(t).Read().WriteTo(failingIO{disk}); !errors.Is(err, disk) {
 		t.Errorf("got %v", err)
 	}
 }
 
-type broken struct{ err error }
+type failingIO struct{ err error }
 
-func (b broken) Read([]byte) (int, error)  { return 0, b.err }
-func (b broken) Write([]byte) (int, error) { return 0, b.err }
+func (b failingIO) Read([]byte) (int, error)  { return 0, b.err }
+func (b failingIO) Write([]byte) (int, error) { return 0, b.err }
 
-func TestAViewNeverChanges(t *testing.T) {
-	s := full(t)
+func TestView_Immutable(t *testing.T) {
+	s := populatedStore(t)
 	v := s.Read()
 	before, _ := v.Hash()
 	tx := s.Write()
 	tx.DeleteTenant("acme")
 	tx.SetIndex(78)
 	if _, ok := s.Read().Tenant("acme"); !ok {
-		t.Error("a write is visible before it is committed")
+		t.Error("write is visible before commit")
 	}
 	if _, ok := tx.Tenant("acme"); ok || tx.Index() != 78 {
-		t.Error("a transaction does not see its own writes")
+		t.Error("transaction does not see its writes")
 	}
 	tx.Commit()
 	if after, _ := v.Hash(); after != before {
-		t.Error("the view changed")
+		t.Error("existing view changed")
 	}
 	if _, ok := s.Read().Tenant("acme"); ok {
 		t.Error("the committed delete is not visible")
@@ -286,15 +287,15 @@ func TestAViewNeverChanges(t *testing.T) {
 	}
 }
 
-func TestAViewServesManyGoroutines(t *testing.T) {
-	s := full(t)
+func TestView_Concurrent(t *testing.T) {
+	s := populatedStore(t)
 	v := s.Read()
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
 			for range 20 {
 				if len(v.HostsOf("acme")) != 2 || v.AuditHead().Seq != 700 {
-					t.Error("a list is short")
+					t.Error("view returned incomplete results")
 				}
 			}
 		})
@@ -310,8 +311,8 @@ func TestAViewServesManyGoroutines(t *testing.T) {
 	wg.Wait()
 }
 
-func TestDeletesTakeWhatBelongsToTheObject(t *testing.T) {
-	s := full(t)
+func TestTx_CascadingDeletes(t *testing.T) {
+	s := populatedStore(t)
 	tx := s.Write()
 	tx.DeleteHost("a.example.com")
 	tx.DeleteTenant("acme")
@@ -321,13 +322,13 @@ func TestDeletesTakeWhatBelongsToTheObject(t *testing.T) {
 	tx.Commit()
 	v := s.Read()
 	if len(v.Challenges()) != 1 || len(v.OrdersOf("a.example.com")) != 0 || len(v.Orders()) != 1 || len(slices.Collect(v.Certificates())) != 0 {
-		t.Error("the host's challenges, orders or certificates", v.Challenges(), v.Orders(), slices.Collect(v.Certificates()))
+		t.Error("host deletion did not cascade:", v.Challenges(), v.Orders(), slices.Collect(v.Certificates()))
 	}
 	if _, ok := v.Label("l0"); !ok {
-		t.Error("a label is never forgotten")
+		t.Error("label was deleted with its host")
 	}
 	if ts := v.TokensAfter("", "", 10); len(ts) != 1 || ts[0].ID != "op" || len(v.RulesOf("acme")) != 0 || len(v.RulesOf("beta")) != 1 {
-		t.Error("the tenant's tokens or rules", ts)
+		t.Error("tenant deletion did not cascade:", ts)
 	}
 	if es := v.EntriesBelow("acme/"); len(es) != 1 || es[0].Key != "acme/ab" {
 		t.Error("entries", es)
@@ -337,8 +338,8 @@ func TestDeletesTakeWhatBelongsToTheObject(t *testing.T) {
 	}
 }
 
-func TestListsGoOnAfterACursor(t *testing.T) {
-	v := full(t).Read()
+func TestView_Pagination(t *testing.T) {
+	v := populatedStore(t).Read()
 	names := func(hs []fleet.Host) (out []string) {
 		for _, h := range hs {
 			out = append(out, string(h.Name))
@@ -377,14 +378,14 @@ func TestListsGoOnAfterACursor(t *testing.T) {
 		t.Error(got)
 	}
 	if got := v.NodesOf("default"); len(got) != 1 || got[0].ID != "n1" {
-		t.Error("revoked nodes are in no group", got)
+		t.Error("NodesOf must exclude revoked nodes, got", got)
 	}
 	if got := names(slices.Collect(v.HostsBelow("b.example.com"))); len(got) != 1 || got[0] != "c.b.example.com" {
 		t.Error(got)
 	}
 }
 
-func TestHostsAreListedByWhatTheyAreBelowAndWhatTheyName(t *testing.T) {
+func TestView_HostIndexes(t *testing.T) {
 	s := state.New()
 	host := func(name fleet.HostName, origin string) fleet.Host {
 		return fleet.Host{Name: name, Tenant: "acme", Spec: fleet.HostSpec{Origins: []fleet.Origin{{URL: origin}}}}
@@ -404,20 +405,20 @@ func TestHostsAreListedByWhatTheyAreBelowAndWhatTheyName(t *testing.T) {
 		bound.Spec.Regions = []fleet.RegionName{"eu"}
 		tx.PutHost(bound)
 	})
-	is := func(what string, got []fleet.Host, want ...fleet.HostName) {
+	check := func(name string, got []fleet.Host, want ...fleet.HostName) {
 		t.Helper()
 		var names []fleet.HostName
 		for _, h := range got {
 			names = append(names, h.Name)
 		}
 		if diff := cmp.Diff(want, names, cmpopts.EquateEmpty(), cmpopts.SortSlices(func(a, b fleet.HostName) bool { return a < b })); diff != "" {
-			t.Errorf("%s (-want +got):\n%s", what, diff)
+			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
 	}
-	is("below shop.example", slices.Collect(v.HostsBelow("shop.example")), "a.shop.example", "b.a.shop.example")
-	is("below example", slices.Collect(v.HostsBelow("example")), "shop.example", "a.shop.example", "b.a.shop.example", "ashop.example", "svc.example", "eu.example")
-	is("in regions", v.HostsInRegions(), "eu.example")
-	is("with a service", v.HostsWithServices(), "svc.example")
+	check("below shop.example", slices.Collect(v.HostsBelow("shop.example")), "a.shop.example", "b.a.shop.example")
+	check("below example", slices.Collect(v.HostsBelow("example")), "shop.example", "a.shop.example", "b.a.shop.example", "ashop.example", "svc.example", "eu.example")
+	check("in regions", v.HostsInRegions(), "eu.example")
+	check("with a service", v.HostsWithServices(), "svc.example")
 	v = write(func(tx *state.Tx) {
 		tx.PutHost(host("svc.example", "https://203.0.113.1"))
 		tx.PutHost(host("a.shop.example", "consul://web"))
@@ -427,13 +428,13 @@ func TestHostsAreListedByWhatTheyAreBelowAndWhatTheyName(t *testing.T) {
 		bound.Spec.Regions = []fleet.RegionName{"us"}
 		tx.PutHost(bound)
 	})
-	is("in regions, another", v.HostsInRegions(), "us.example")
-	is("below shop.example, one deleted", slices.Collect(v.HostsBelow("shop.example")), "a.shop.example")
-	is("with a service, others", v.HostsWithServices(), "a.shop.example")
+	check("in regions, after update", v.HostsInRegions(), "us.example")
+	check("below shop.example, after delete", slices.Collect(v.HostsBelow("shop.example")), "a.shop.example")
+	check("with a service, after update", v.HostsWithServices(), "a.shop.example")
 }
 
-func TestAuditIsListedInOrderBeyondAByte(t *testing.T) {
-	v := full(t).Read()
+func TestAudit_Order(t *testing.T) {
+	v := populatedStore(t).Read()
 	var all []fleet.AuditEntry
 	for {
 		seq := uint64(0)
@@ -457,22 +458,22 @@ func TestAuditIsListedInOrderBeyondAByte(t *testing.T) {
 		t.Error(own)
 	}
 	if got := v.AuditAfter("", math.MaxUint64, 10); len(got) != 0 {
-		t.Errorf("%d entries after the last possible one", len(got))
+		t.Errorf("got %d entries after MaxUint64, want 0", len(got))
 	}
 	if h := state.New().Read().AuditHead(); h.Seq != 0 || h.Hash != fleet.AuditGenesis {
 		t.Error(h)
 	}
 }
 
-func TestWatchWakesForItsTablesOnly(t *testing.T) {
-	s := full(t)
+func TestWatch_OnlyWatchedTables(t *testing.T) {
+	s := populatedStore(t)
 	woken := func(change func(tx *state.Tx), watched ...state.Table) bool {
 		ws := s.Watch(watched...)
 		tx := s.Write()
 		change(tx)
 		tx.Commit()
 		ctx, cancel := context.WithCancel(t.Context())
-		cancel() // WatchCtx looks at the channels first when one is closed already
+		cancel() // WatchCtx must not block
 		for ch := range ws {
 			select {
 			case <-ch:
@@ -484,45 +485,45 @@ func TestWatchWakesForItsTablesOnly(t *testing.T) {
 	}
 	put := func(tx *state.Tx) { tx.PutHost(fleet.Host{Name: "new.example.com", Tenant: "acme"}) }
 	if !woken(put, state.Nodes, state.Hosts) {
-		t.Error("a new host wakes nobody who watches hosts")
+		t.Error("new host did not fire the hosts watch")
 	}
 	if !woken(func(tx *state.Tx) { tx.DeleteHost("new.example.com") }, state.Hosts) {
-		t.Error("a deleted host wakes nobody")
+		t.Error("deleted host did not fire the hosts watch")
 	}
 	if woken(put, state.Nodes, state.Tenants) {
-		t.Error("a new host wakes who watches nodes")
+		t.Error("new host fired an unrelated watch")
 	}
 	if !woken(func(tx *state.Tx) { tx.PutMember(fleet.Member{ID: "m1", API: "x"}) }, state.Members) {
-		t.Error("a changed member wakes nobody")
+		t.Error("updated member did not fire the members watch")
 	}
 	if !woken(func(tx *state.Tx) {
 		tx.PutChallenge(fleet.Challenge{Type: fleet.ChallengeHTTP01, Host: "a.example.com", Token: "t2"})
 	}, state.Challenges) {
-		t.Error("a challenge wakes nobody")
+		t.Error("new challenge did not fire the challenges watch")
 	}
 }
 
-func TestRestoreWakesWatchers(t *testing.T) {
-	s := full(t)
+func TestWatch_Restore(t *testing.T) {
+	s := populatedStore(t)
 	empty := state.New()
 	watched := s.Watch(state.Hosts)
-	first := empty.Watch(state.Hosts) // of an empty table
-	if err := s.Restore(bytes.NewReader(snapshot(t, small()))); err != nil {
+	first := empty.Watch(state.Hosts) // watch on an empty table
+	if err := s.Restore(bytes.NewReader(snapshot(t, smallStore()))); err != nil {
 		t.Fatal(err)
 	}
-	if err := empty.Restore(bytes.NewReader(snapshot(t, full(t)))); err != nil {
+	if err := empty.Restore(bytes.NewReader(snapshot(t, populatedStore(t)))); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	if watched.WatchCtx(ctx) != nil || first.WatchCtx(ctx) != nil {
-		t.Error("restoring woke nobody")
+		t.Error("restore did not fire the watches")
 	}
 }
 
 func FuzzRestore(f *testing.F) {
 	var b bytes.Buffer
-	if _, err := small().Read().WriteTo(&b); err != nil {
+	if _, err := smallStore().Read().WriteTo(&b); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(b.Bytes())
@@ -536,31 +537,31 @@ func FuzzRestore(f *testing.F) {
 	})
 }
 
-func TestKeysAreInTheOrderOfTheirCallersAndOfTheLog(t *testing.T) {
-	v := full(t).Read()
-	oldest, ok := v.OldestOnce("tenant/acme")
-	newest, also := v.NewestOnce("tenant/acme")
+func TestIdempotency_Indexes(t *testing.T) {
+	v := populatedStore(t).Read()
+	oldest, ok := v.OldestIdempotency("tenant/acme")
+	newest, also := v.NewestIdempotency("tenant/acme")
 	if !ok || !also || oldest.Key != "k0" || newest.Key != "k2" {
 		t.Errorf("got %+v and %+v", oldest, newest)
 	}
-	if one, ok := v.NewestOnce("tenant/ac"); !ok || one.Caller != "tenant/ac" {
+	if one, ok := v.NewestIdempotency("tenant/ac"); !ok || one.Caller != "tenant/ac" {
 		t.Errorf("got %+v", one)
 	}
-	for _, nobody := range []string{"tenant/a", "tenant/acmee", "a", "z", ""} {
-		if o, ok := v.NewestOnce(nobody); ok {
-			t.Errorf("%q has %+v", nobody, o)
+	for _, unknown := range []string{"tenant/a", "tenant/acmee", "a", "z", ""} {
+		if o, ok := v.NewestIdempotency(unknown); ok {
+			t.Errorf("%q has %+v", unknown, o)
 		}
-		if o, ok := v.OldestOnce(nobody); ok {
-			t.Errorf("%q has %+v", nobody, o)
+		if o, ok := v.OldestIdempotency(unknown); ok {
+			t.Errorf("%q has %+v", unknown, o)
 		}
 	}
-	if n := len(v.OnceExpired(noon, 10)); n != 3 {
-		t.Errorf("%d keys are over, want 3", n)
+	if n := len(v.ExpiredIdempotency(noon, 10)); n != 3 {
+		t.Errorf("got %d expired keys, want 3", n)
 	}
-	if es := v.OnceExpired(noon, 2); len(es) != 2 || es[0].Key != "k0" {
+	if es := v.ExpiredIdempotency(noon, 2); len(es) != 2 || es[0].Key != "k0" {
 		t.Errorf("got %+v", es)
 	}
-	if n := len(v.OnceExpired(noon.Add(-1), 10)); n != 0 {
-		t.Errorf("%d keys are over before their time", n)
+	if n := len(v.ExpiredIdempotency(noon.Add(-1), 10)); n != 0 {
+		t.Errorf("got %d expired keys, want 0", n)
 	}
 }

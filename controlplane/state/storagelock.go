@@ -2,10 +2,10 @@ package state
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// StorageLocks has the locks of the ACME client's storage that are held, or were by somebody who died.
+// StorageLocks holds the locks of the ACME client's storage, including expired locks that were never released.
 const StorageLocks Table = "storage_locks"
 
-// StorageLock returns a lock; one whose lease is over is free.
+// StorageLock returns a lock. A lock whose lease has expired is free.
 func (v *View) StorageLock(name string) (fleet.StorageLock, bool) {
 	return get[fleet.StorageLock](v, StorageLocks, indexID, name)
 }

@@ -10,12 +10,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// View is an immutable view of the state; it may be kept and used from several goroutines. Objects are returned by
-// value; their slices and maps are shared and must not be changed. Lists are in the order of the objects' ids.
+// View is an immutable view of the state. It may be retained and is safe for concurrent use. Objects are returned by
+// value, but their slices and maps are shared and must not be modified. Lists are ordered by ID.
 type View struct {
 	txn *memdb.Txn
-	of  *generation
-	// reads, if set, collects what is read by id or index.
+	gen *generation
+	// reads, if not nil, records lookups by ID or index.
 	reads *Reads
 }
 
@@ -23,7 +23,7 @@ func get[T any](v *View, table Table, index string, args ...any) (T, bool) {
 	var zero T
 	changed, raw, err := v.txn.FirstWatch(string(table), index, args...)
 	if err != nil {
-		panic(fmt.Sprintf("state: get from %s: %v", table, err)) // only a wrong index name can cause it
+		panic(fmt.Sprintf("state: get from %s: %v", table, err)) // only possible with a wrong index name
 	}
 	row, ok := raw.(*T)
 	if !ok {
@@ -36,7 +36,7 @@ func get[T any](v *View, table Table, index string, args ...any) (T, bool) {
 
 func must(it memdb.ResultIterator, err error) memdb.ResultIterator {
 	if err != nil {
-		panic(fmt.Sprintf("state: list: %v", err)) // only a wrong index name can cause it
+		panic(fmt.Sprintf("state: list: %v", err)) // only possible with a wrong index name
 	}
 	return it
 }
@@ -55,7 +55,7 @@ func rows[T any](it memdb.ResultIterator, err error) iter.Seq[T] {
 
 func list[T any](v *View, table Table, index string, args ...any) []T {
 	it := must(v.txn.Get(string(table), index, args...))
-	// Rows are large: they are counted first, and copied once.
+	// Rows are large, so collect pointers first and copy each row once.
 	found := make([]*T, 0, 16)
 	for raw := it.Next(); raw != nil; raw = it.Next() {
 		if row, ok := raw.(*T); ok {
@@ -75,8 +75,8 @@ func list[T any](v *View, table Table, index string, args ...any) []T {
 	return out
 }
 
-// after returns at most limit rows whose id is greater than cursor and which keep accepts.
-func after[T any](v *View, table Table, cursor string, limit int, id func(T) string, keep func(T) bool) []T {
+// page returns up to limit rows whose IDs are greater than cursor and that satisfy keep.
+func page[T any](v *View, table Table, cursor string, limit int, id func(T) string, keep func(T) bool) []T {
 	var out []T
 	for row := range rows[T](v.txn.LowerBound(string(table), indexID, cursor)) {
 		if id(row) == cursor || !keep(row) {
@@ -90,13 +90,13 @@ func after[T any](v *View, table Table, cursor string, limit int, id func(T) str
 	return out
 }
 
-// Index is the log index that the view includes.
+// Index returns the last log index that the view includes.
 func (v *View) Index() uint64 {
 	a, _ := get[applied](v, Applied, indexID, "applied")
 	return a.Index
 }
 
-// Cluster returns the cluster; false before it was initialised.
+// Cluster returns the cluster. It reports false before the cluster is initialized.
 func (v *View) Cluster() (fleet.ClusterRecord, bool) {
 	for c := range rows[fleet.ClusterRecord](v.txn.Get(string(Clusters), indexID)) {
 		return c, true
@@ -139,9 +139,9 @@ func (v *View) TenantsOf(g fleet.GroupName) iter.Seq[fleet.Tenant] {
 	}
 }
 
-// TenantsAfter lists at most limit tenants with ids after cursor.
+// TenantsAfter lists up to limit tenants whose IDs follow cursor.
 func (v *View) TenantsAfter(cursor string, limit int) []fleet.Tenant {
-	return after(v, Tenants, cursor, limit, func(t fleet.Tenant) string { return string(t.ID) }, func(fleet.Tenant) bool { return true })
+	return page(v, Tenants, cursor, limit, func(t fleet.Tenant) string { return string(t.ID) }, func(fleet.Tenant) bool { return true })
 }
 
 // Token returns an API token.
@@ -149,10 +149,10 @@ func (v *View) Token(id fleet.TokenID) (fleet.TokenRecord, bool) {
 	return get[fleet.TokenRecord](v, Tokens, indexID, string(id))
 }
 
-// TokensAfter lists at most limit tokens of one tenant, or of all for the empty tenant, with ids after cursor; which of
-// them is for keep to say, if there is one.
+// TokensAfter lists up to limit tokens whose IDs follow cursor and that satisfy the optional keep filter. The empty
+// tenant selects all tenants.
 func (v *View) TokensAfter(tenant fleet.TenantID, cursor string, limit int, keep ...func(fleet.Token) bool) []fleet.TokenRecord {
-	return after(v, Tokens, cursor, limit, func(t fleet.TokenRecord) string { return string(t.ID) }, func(t fleet.TokenRecord) bool {
+	return page(v, Tokens, cursor, limit, func(t fleet.TokenRecord) string { return string(t.ID) }, func(t fleet.TokenRecord) bool {
 		return (tenant == "" || t.Tenant == tenant) && (len(keep) == 0 || keep[0](t.Token))
 	})
 }
@@ -162,7 +162,7 @@ func (v *View) Host(n fleet.HostName) (fleet.Host, bool) {
 	return get[fleet.Host](v, Hosts, indexID, string(n))
 }
 
-// Hosts yields all hosts. A tracked view does not note it.
+// Hosts yields all hosts. A tracked view does not record this read.
 func (v *View) Hosts() iter.Seq[fleet.Host] {
 	return rows[fleet.Host](v.txn.Get(string(Hosts), indexID))
 }
@@ -172,9 +172,9 @@ func (v *View) HostsOf(t fleet.TenantID) []fleet.Host {
 	return list[fleet.Host](v, Hosts, indexTenant, string(t))
 }
 
-// HostsAfter lists at most limit hosts of one tenant, or of all for the empty tenant, with names after cursor.
+// HostsAfter lists up to limit hosts whose names follow cursor. The empty tenant selects all tenants.
 func (v *View) HostsAfter(tenant fleet.TenantID, cursor string, limit int) []fleet.Host {
-	return after(v, Hosts, cursor, limit, func(h fleet.Host) string { return string(h.Name) },
+	return page(v, Hosts, cursor, limit, func(h fleet.Host) string { return string(h.Name) },
 		func(h fleet.Host) bool { return tenant == "" || h.Tenant == tenant })
 }
 
@@ -191,9 +191,9 @@ func (v *View) RulesOf(t fleet.TenantID) []fleet.Rule {
 	return list[fleet.Rule](v, Rules, indexTenant, string(t))
 }
 
-// RulesAfter lists at most limit rules of a tenant with ids after cursor.
+// RulesAfter lists up to limit rules of a tenant whose IDs follow cursor. The empty kind selects all kinds.
 func (v *View) RulesAfter(tenant fleet.TenantID, kind fleet.RuleKind, cursor string, limit int) []fleet.Rule {
-	return after(v, Rules, cursor, limit, func(r fleet.Rule) string { return string(r.ID) },
+	return page(v, Rules, cursor, limit, func(r fleet.Rule) string { return string(r.ID) },
 		func(r fleet.Rule) bool { return r.Tenant == tenant && (kind == "" || r.Spec.Kind == kind) })
 }
 
@@ -210,14 +210,14 @@ func (v *View) Node(id fleet.NodeID) (fleet.Node, bool) {
 // Nodes lists the nodes, revoked ones included.
 func (v *View) Nodes() []fleet.Node { return list[fleet.Node](v, Nodes, indexID) }
 
-// EachNode yields the nodes without a list of them, which is megabytes in a large fleet.
+// EachNode yields all nodes. It avoids building a slice, which takes megabytes in a large fleet.
 func (v *View) EachNode() iter.Seq[fleet.Node] {
 	it := must(v.txn.Get(string(Nodes), indexID))
 	v.reads.add(it.WatchCh())
 	return rows[fleet.Node](it, nil)
 }
 
-// EachNodeOf yields what NodesOf lists.
+// EachNodeOf is the iterator form of NodesOf.
 func (v *View) EachNodeOf(g fleet.GroupName) iter.Seq[fleet.Node] {
 	return func(yield func(fleet.Node) bool) {
 		for n := range v.EachNode() {
@@ -237,18 +237,20 @@ func (v *View) NodesOf(g fleet.GroupName) []fleet.Node {
 	return slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool { return !inGroup(&n, g) })
 }
 
-// NodesAfter lists at most limit nodes with ids after cursor.
+// NodesAfter lists up to limit nodes whose IDs follow cursor.
 func (v *View) NodesAfter(cursor string, limit int) []fleet.Node {
-	return after(v, Nodes, cursor, limit, func(n fleet.Node) string { return string(n.ID) }, func(fleet.Node) bool { return true })
+	return page(v, Nodes, cursor, limit, func(n fleet.Node) string { return string(n.ID) }, func(fleet.Node) bool { return true })
 }
 
-// Head returns a group's head of one kind.
-func (v *View) Head(g fleet.GroupName, k fleet.ManifestKind) (fleet.GroupManifest, bool) {
-	return get[fleet.GroupManifest](v, Heads, indexID, string(g), string(k))
+// Manifest returns a group's manifest of one kind.
+func (v *View) Manifest(g fleet.GroupName, k fleet.ManifestKind) (fleet.GroupManifest, bool) {
+	return get[fleet.GroupManifest](v, Manifests, indexID, string(g), string(k))
 }
 
-// Heads lists all heads.
-func (v *View) Heads() []fleet.GroupManifest { return list[fleet.GroupManifest](v, Heads, indexID) }
+// Manifests lists all manifests.
+func (v *View) Manifests() []fleet.GroupManifest {
+	return list[fleet.GroupManifest](v, Manifests, indexID)
+}
 
 // Challenges lists the pending challenges.
 func (v *View) Challenges() []fleet.Challenge { return list[fleet.Challenge](v, Challenges, indexID) }
@@ -271,12 +273,12 @@ func (v *View) Certificate(h fleet.HostName) (fleet.CertificateRecord, bool) {
 	return get[fleet.CertificateRecord](v, Certificates, indexID, string(h))
 }
 
-// CertificatesOf lists the certificates of a tenant's hosts by name.
+// CertificatesOf lists a tenant's certificates, ordered by host.
 func (v *View) CertificatesOf(t fleet.TenantID) []fleet.CertificateRecord {
 	return list[fleet.CertificateRecord](v, Certificates, indexTenant, string(t))
 }
 
-// Certificates yields all certificates. A tracked view does not note it.
+// Certificates yields all certificates. A tracked view does not record this read.
 func (v *View) Certificates() iter.Seq[fleet.CertificateRecord] {
 	return rows[fleet.CertificateRecord](v.txn.Get(string(Certificates), indexID))
 }

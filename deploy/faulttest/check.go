@@ -164,14 +164,14 @@ func (c *checker) revisions(entries []fleet.AuditEntry) {
 // heads checks that no head that anyone ever had is newer than those of the state.
 func (c *checker) heads() {
 	for v := range maps.Keys(c.ledger.heads) {
-		h, ok := c.view.Head(v.group, v.kind)
+		h, ok := c.view.Manifest(v.group, v.kind)
 		if !ok || h.Version.Compare(v.version) < 0 {
 			c.say("head %s/%s is at %v, but %v was committed", v.group, v.kind, h.Version, v.version)
 		}
 	}
 	for _, n := range c.view.Nodes() {
 		for _, r := range n.Observed.Manifests {
-			if h, ok := c.view.Head(n.Spec.Group, r.Kind); !ok || h.Version.Compare(r.Version) < 0 {
+			if h, ok := c.view.Manifest(n.Spec.Group, r.Kind); !ok || h.Version.Compare(r.Version) < 0 {
 				c.say("node %s has head %s at %v, the fleet is at %v", n.ID, r.Kind, r.Version, h.Version)
 			}
 		}

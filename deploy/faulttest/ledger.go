@@ -91,7 +91,7 @@ func (l *Ledger) Applied(m fleet.MemberID, v *state.View, whole bool) {
 	head := v.AuditHead()
 	l.mu.Lock()
 	l.compare(l.chain, "audit head", m, index, fmt.Sprintf("%d %s", head.Seq, head.Hash))
-	for _, h := range v.Heads() {
+	for _, h := range v.Manifests() {
 		l.head(m, h)
 	}
 	l.mu.Unlock()

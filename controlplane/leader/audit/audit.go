@@ -121,7 +121,7 @@ func (l *Loop) size() int { return min(max(l.o.Keep/10, 1), fleet.MaxAuditSegmen
 func (l *Loop) ready(v *state.View) []fleet.AuditEntry {
 	var entries []fleet.AuditEntry
 	bytes := 0
-	for e := range v.AuditFrom("", v.AuditSealed()+1) {
+	for e := range v.AuditFrom("", v.AuditArchived()+1) {
 		entries = append(entries, e)
 		if bytes += overhead + len(e.Before) + len(e.After); len(entries) == l.size() || bytes >= audit.MaxSegmentBytes {
 			return entries

@@ -51,7 +51,7 @@ type Loop struct {
 // Run blocks until ctx ends or a proposal fails.
 func (l *Loop) Run(ctx context.Context) error {
 	watch := func() func(context.Context) error {
-		return l.State.Watch(state.Hosts, state.Heads, state.Nodes).WatchCtx
+		return l.State.Watch(state.Hosts, state.Manifests, state.Nodes).WatchCtx
 	}
 	return leader.Follow(ctx, pause, watch, l.step)
 }
@@ -146,7 +146,7 @@ func (p *pass) naming(t fleet.Tenant, kind fleet.ManifestKind) naming {
 		return n
 	}
 	n := naming{unknown: true}
-	if head, ok := p.view.Head(t.Spec.Group, kind); ok {
+	if head, ok := p.view.Manifest(t.Spec.Group, kind); ok {
 		n.unknown = false
 		n.version = head.Version
 		n.hosts, n.err = named(head.Root, t.ID, p.fetch)

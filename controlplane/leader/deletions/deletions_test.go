@@ -158,7 +158,7 @@ func (c *cluster) report(id fleet.NodeID, kinds ...fleet.ManifestKind) {
 	o := n.Observed
 	o.State, o.Serving = fleet.NodeUp, true
 	for _, kind := range kinds {
-		h, ok := v.Head("default", kind)
+		h, ok := v.Manifest("default", kind)
 		if !ok {
 			c.t.Fatalf("no head of kind %s", kind)
 		}

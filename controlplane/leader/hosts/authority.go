@@ -67,7 +67,7 @@ func (l *Loop) authority(directory string) *Authority {
 // eligible are the authorities that the order may go to, in order. An order that one has stays there while it answers.
 func (l *Loop) eligible(o fleet.OrderRecord) []*Authority {
 	if o.Submitted || o.URL != "" {
-		if ca := l.authority(o.CA); ca != nil && !l.o.State.Read().Authority(ca.Directory).IsUnavailable() {
+		if ca := l.authority(o.CA); ca != nil && !l.o.State.Read().CA(ca.Directory).IsUnavailable() {
 			return []*Authority{ca}
 		}
 	}
@@ -80,7 +80,7 @@ func (l *Loop) eligible(o fleet.OrderRecord) []*Authority {
 
 // resting says why an authority may not be asked for o now, nil if it may. away: another may be, if there is one.
 func (l *Loop) resting(ca *Authority, o fleet.OrderRecord, now time.Time) (w *wait, away bool) {
-	a := l.o.State.Read().Authority(ca.Directory)
+	a := l.o.State.Read().CA(ca.Directory)
 	name := fleet.CAName(ca.Directory)
 	switch {
 	case now.Before(a.RateLimitedUntil):
@@ -192,7 +192,7 @@ func (l *Loop) probed(ca *Authority) bool {
 func (l *Loop) take(ca *Authority) (ok, probe bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.o.State.Read().Authority(ca.Directory).IsUnavailable() {
+	if !l.o.State.Read().CA(ca.Directory).IsUnavailable() {
 		return true, false
 	}
 	if l.probes[ca.Directory] {
@@ -221,7 +221,7 @@ func (l *Loop) heard(ctx context.Context, ca *Authority, o fleet.OrderRecord, er
 	// Outcomes of several orders come at one time: each is judged by what the one before left.
 	l.asking.Lock()
 	defer l.asking.Unlock()
-	a, now := l.o.State.Read().Authority(ca.Directory), l.o.Now()
+	a, now := l.o.State.Read().CA(ca.Directory), l.o.Now()
 	switch {
 	case p != nil && p.Reason() == fleet.ReasonCARateLimited:
 		until := now.Add(p.RetryAfter)

@@ -16,7 +16,7 @@ import (
 // plain reports how far the edges are to serve h without a certificate.
 func (i *inspector) plain(v *state.View, h fleet.Host, now time.Time) *deployment {
 	t, ok := v.Tenant(h.Tenant)
-	head, published := v.Head(t.Spec.Group, fleet.ManifestConfig)
+	head, published := v.Manifest(t.Spec.Group, fleet.ManifestConfig)
 	if !ok || !published || !i.plainIn(head.Root, h) {
 		return &deployment{}
 	}

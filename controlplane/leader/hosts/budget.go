@@ -34,7 +34,7 @@ func (l *Loop) budget(ca *Authority, o fleet.OrderRecord, now time.Time) *wait {
 		if !renewal {
 			most -= Reserved(most)
 		}
-		if n, free := v.Authority(ca.Directory).RecentOrders(now, most); n >= most {
+		if n, free := v.CA(ca.Directory).RecentOrders(now, most); n >= most {
 			return limited(free, "the budget of %d orders in 3 hours at %s is spent, of which %d are for renewals", limits.Orders, name, Reserved(limits.Orders))
 		}
 	}

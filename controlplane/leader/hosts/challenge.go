@@ -132,7 +132,7 @@ func (c *Challenges) acknowledged(ctx context.Context, ch fleet.Challenge, limit
 	defer cancel()
 	inspect := newInspector(c.Fetch)
 	for {
-		ws := c.State.Watch(state.Heads, state.Nodes, state.Hosts, state.DNSSets)
+		ws := c.State.Watch(state.Manifests, state.Nodes, state.Hosts, state.DNSSets)
 		v := c.State.Read()
 		h, ok := v.Host(ch.Host)
 		if !ok {

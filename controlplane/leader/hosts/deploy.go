@@ -52,7 +52,7 @@ func (i *inspector) deployed(v *state.View, h fleet.Host, now time.Time, has fun
 	if !ok {
 		return &deployment{}
 	}
-	head, ok := v.Head(t.Spec.Group, fleet.ManifestCerts)
+	head, ok := v.Manifest(t.Spec.Group, fleet.ManifestCerts)
 	if !ok {
 		return &deployment{}
 	}

@@ -75,7 +75,7 @@ func TestBadNoncesAndSlowValidationCostNoOrder(t *testing.T) {
 	if n := w.ca.Orders(); n != len(names) {
 		t.Errorf("%d orders at the CA for %d names", n, len(names))
 	}
-	if a := w.state.Read().Authority(w.ca.Directory); a.IsUnavailable() {
+	if a := w.state.Read().CA(w.ca.Directory); a.IsUnavailable() {
 		t.Errorf("%+v", a)
 	}
 }

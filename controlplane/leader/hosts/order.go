@@ -192,7 +192,7 @@ func (l *Loop) failed(ctx context.Context, o fleet.OrderRecord, ca *Authority, e
 	case fleet.ReasonCAUnavailable:
 		if held := l.mayAsk(o, now); held != nil {
 			o.NextAttempt = held.until // it rests for longer
-		} else if l.o.State.Read().Authority(ca.Directory).IsUnavailable() {
+		} else if l.o.State.Read().CA(ca.Directory).IsUnavailable() {
 			// Another may be asked, before this one's rest is over: later, the order would only ask this one again.
 			o.NextAttempt = now.Add(l.s.elsewhere())
 		}

@@ -64,7 +64,7 @@ func (l *Loop) window(ctx context.Context, c fleet.Certificate) (w issuance.Wind
 	if ca == nil {
 		return w, false, nil
 	}
-	if a := l.o.State.Read().Authority(ca.Directory); a.IsUnavailable() || l.o.Now().Before(a.RateLimitedUntil) {
+	if a := l.o.State.Read().CA(ca.Directory); a.IsUnavailable() || l.o.Now().Before(a.RateLimitedUntil) {
 		return w, false, errResting
 	}
 	if c.CA != "" && c.CA != ca.Directory {

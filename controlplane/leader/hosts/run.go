@@ -68,7 +68,7 @@ type run struct {
 
 func newRun(l *Loop) *run {
 	return &run{
-		Loop: l, inspect: newInspector(l.o.Fetch), feed: l.o.State.FollowHosts(), book: newBook(), queues: newQueues(l.o.Workers, l.o.Lookups),
+		Loop: l, inspect: newInspector(l.o.Fetch), feed: l.o.State.SubscribeHosts(), book: newBook(), queues: newQueues(l.o.Workers, l.o.Lookups),
 		results: make(chan result, l.o.Workers+l.o.Lookups), learned: map[fleet.HostName][]result{},
 	}
 }
@@ -77,7 +77,7 @@ func (r *run) loop(ctx context.Context) error {
 	defer r.feed.Close()
 	for ctx.Err() == nil {
 		// Watched before the step reads: what changes meanwhile wakes the next one.
-		edges, all := r.o.State.Watch(state.Heads, state.Nodes, state.Tenants), r.o.State.Watch(state.Clusters, state.Epochs)
+		edges, all := r.o.State.Watch(state.Manifests, state.Nodes, state.Tenants), r.o.State.Watch(state.Clusters, state.Epochs)
 		wake, err := r.step(ctx)
 		if err != nil {
 			return ended(ctx, err)

@@ -126,8 +126,8 @@ func (w *world) quiet(id fleet.NodeID, silent bool) {
 // acknowledge plays the nodes' reports: each has what the committed heads name, at once.
 func (w *world) acknowledge(ctx context.Context) error {
 	for ctx.Err() == nil {
-		ws := w.state.Watch(state.Heads)
-		head, ok := w.state.Read().Head(fleet.DefaultGroup, fleet.ManifestCerts)
+		ws := w.state.Watch(state.Manifests)
+		head, ok := w.state.Read().Manifest(fleet.DefaultGroup, fleet.ManifestCerts)
 		var cmd command.NodesReport
 		for _, n := range w.state.Read().Nodes() {
 			w.mu.Lock()

@@ -46,7 +46,7 @@ func (l *Loop) Run(ctx context.Context) error {
 func (l *Loop) forget(ctx context.Context) error {
 	for ctx.Err() == nil {
 		now := l.Now()
-		if len(l.State.Read().OnceExpired(now, 1)) == 0 {
+		if len(l.State.Read().ExpiredIdempotency(now, 1)) == 0 {
 			return nil
 		}
 		if _, err := l.Proposer.Propose(ctx, leader.Header("once", now), command.IdempotencyKeysExpire{Before: now, Limit: batch}); err != nil {

@@ -50,15 +50,15 @@ func TestKeysAreForgottenWhenTheirTimeIsOver(t *testing.T) {
 		tx := s.Write()
 		const n = 5_000 // more than one command forgets
 		for i := range uint64(n) {
-			tx.PutOnce(fleet.IdempotencyRecord{Caller: "a", Key: fmt.Sprint(i), Expires: time.Now().Add(time.Hour), Index: i + 1, Seq: i + 1})
+			tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "a", Key: fmt.Sprint(i), Expires: time.Now().Add(time.Hour), Index: i + 1, Seq: i + 1})
 		}
-		tx.PutOnce(fleet.IdempotencyRecord{Caller: "b", Key: "later", Expires: time.Now().Add(2 * time.Hour), Index: n + 1, Seq: 1})
+		tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "b", Key: "later", Expires: time.Now().Add(2 * time.Hour), Index: n + 1, Seq: 1})
 		tx.Commit()
 		c.index = n + 1
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error)
 		go func() { done <- (&idempotency.Loop{State: s, Proposer: c, Now: time.Now}).Run(ctx) }()
-		left := func() int { return len(s.Read().OnceExpired(time.Now().Add(24*time.Hour), 2*n)) }
+		left := func() int { return len(s.Read().ExpiredIdempotency(time.Now().Add(24*time.Hour), 2*n)) }
 		time.Sleep(59 * time.Minute)
 		synctest.Wait()
 		if l := left(); l != n+1 {

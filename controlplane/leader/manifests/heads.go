@@ -80,7 +80,7 @@ func (l *Loop) step(ctx context.Context) error {
 			if trial == root {
 				canary = "" // nothing is tried of this kind
 			}
-			cur, ok := v.Head(g.Name, kind)
+			cur, ok := v.Manifest(g.Name, kind)
 			if !ok || cur.Root != root || cur.Version.Incarnation != cluster.Incarnation || cur.Canary != nil && cur.Canary.Node != canary {
 				cur = fleet.GroupManifest{Version: after(cur, cluster.Incarnation)}
 				all.Manifests = append(all.Manifests, command.ManifestAdvance{Group: g.Name, Kind: kind, Version: cur.Version, Root: root})
@@ -135,7 +135,7 @@ func (l *Loop) tell(v *state.View) error {
 		all, own := map[fleet.ManifestKind]fleet.Version{}, map[fleet.ManifestKind]fleet.Version{}
 		var canary fleet.NodeID
 		for _, kind := range fleet.ManifestKinds {
-			h, ok := v.Head(g.Name, kind)
+			h, ok := v.Manifest(g.Name, kind)
 			if !ok {
 				continue
 			}

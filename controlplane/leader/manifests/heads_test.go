@@ -79,7 +79,7 @@ func (l *library) GroupHeads(v *state.View, g fleet.GroupName) (out []fleet.Sign
 
 func (l *library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) (out []fleet.SignedManifest, err error) {
 	for _, k := range fleet.TenantKinds {
-		if h, ok := v.Head(g, k); ok {
+		if h, ok := v.Manifest(g, k); ok {
 			version, root := h.For(n)
 			b, err := json.Marshal(manifest.Head{Group: g, Kind: k, Version: version, Root: root})
 			if err != nil {
@@ -220,7 +220,7 @@ func TestAHeadAdvancesOncePerChangeAndIsToldAfterItsCommit(t *testing.T) {
 		w.want("one kind of one group", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/2")
 		w.change(map[slot]string{{"a", "config"}: "1"})
 		w.want("back to older content is a higher generation", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/3")
-		if h, _ := w.state.Read().Head("a", "config"); h.Root != fleet.DigestOf([]byte("1")) || h.Version.Generation != 3 {
+		if h, _ := w.state.Read().Manifest("a", "config"); h.Root != fleet.DigestOf([]byte("1")) || h.Version.Generation != 3 {
 			t.Errorf("%+v", h)
 		}
 		if err := stop(); err != nil {
@@ -283,7 +283,7 @@ func TestACanaryHasHeadsOfItsOwnThatAreAfterItsGroups(t *testing.T) {
 		w.want("the others move meanwhile: the canary stays ahead, and is told first", 2, "hd.node.n1, ruleset 1/4, config 1/1", "hd.group.a, ruleset 1/3, config 1/1")
 		try(fleet.RolloutStopped, "n1", "3")
 		w.want("a change that is stopped: the content of before, in a generation after the canary's", 1, "hd.group.a, ruleset 1/5, config 1/1")
-		if h, _ := w.state.Read().Head("a", "ruleset"); h.Root != fleet.DigestOf([]byte("3")) || h.Canary != nil {
+		if h, _ := w.state.Read().Manifest("a", "ruleset"); h.Root != fleet.DigestOf([]byte("3")) || h.Canary != nil {
 			t.Errorf("%+v", h)
 		}
 		if err := stop(); err != nil {

@@ -98,7 +98,7 @@ func (l *Loop) next(v *state.View) (b command.SecretsReencrypt, failed failure) 
 		n, size = n+1, size+len(sealed.Ciphertext)
 		return sealed, true
 	}
-	waiting := v.NotSealedBy(b.KEK)
+	waiting := v.NotEncryptedWith(b.KEK)
 	for _, r := range waiting.Certificates {
 		if key, ok := again(r.Key, keyring.CertKeyAAD(r.Tenant, r.Host, r.SPKI, r.Generation), "the key of "+string(r.Host)); ok {
 			b.Certificates = append(b.Certificates, command.CertificateReencrypt{Host: r.Host, Generation: r.Generation, Key: key})

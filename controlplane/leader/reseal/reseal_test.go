@@ -160,7 +160,7 @@ func (c *cluster) rotate() {
 
 func (c *cluster) waiting() int {
 	rec, _ := c.state.Read().Cluster()
-	return c.state.Read().NotSealedBy(rec.KEK()).Count()
+	return c.state.Read().NotEncryptedWith(rec.KEK()).Count()
 }
 
 // run runs the loop until the returned function is called, which returns its error.
@@ -276,7 +276,7 @@ func TestASecretThatNoKeyOpensDoesNotHoldUpTheOthers(t *testing.T) {
 		c.rotate()
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		left := c.state.Read().NotSealedBy(c.kek.Names()[1])
+		left := c.state.Read().NotEncryptedWith(c.kek.Names()[1])
 		if left.Count() != 1 || !slices.Equal(left.Keys(), lost.Names()) {
 			t.Errorf("%v wait", left.Keys())
 		}

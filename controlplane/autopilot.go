@@ -77,10 +77,10 @@ func (m *member) autopilot(ctx context.Context) error {
 	})
 }
 
-func (m *member) knownMembers() []consensus.Known {
-	var out []consensus.Known
+func (m *member) knownMembers() []consensus.KnownMember {
+	var out []consensus.KnownMember
 	for _, other := range m.state.Read().Members() {
-		out = append(out, consensus.Known{ID: other.ID, Address: other.Raft, Nonvoter: other.Nonvoter})
+		out = append(out, consensus.KnownMember{ID: other.ID, Address: other.Raft, Nonvoter: other.Nonvoter})
 	}
 	return out
 }

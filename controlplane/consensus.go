@@ -81,7 +81,7 @@ func (p proposer) members() []fleet.Member {
 func (p proposer) ReadIndex(ctx context.Context) (uint64, error) { return p.node.ReadIndex(ctx) }
 
 // Settled waits until the local state, of the leader, includes everything committed before it led.
-func (p proposer) Settled(ctx context.Context) error { return p.node.Settled(ctx) }
+func (p proposer) Settled(ctx context.Context) error { return p.node.WaitCaughtUp(ctx) }
 
 // Leader names the leader and whether it is this member.
 func (p proposer) Leader() (fleet.MemberID, bool) {

@@ -138,7 +138,7 @@ func Recover(c Config, peers []consensus.Server, b Rebirth) (Plan, error) {
 				return nil, fleet.NewError(fleet.ErrConflict, "data_dir", "the log in %s is of cluster %q, the identity of cluster %s: the directories of two clusters were mixed", c.DataDir, cluster.ID, m.Cluster)
 			}
 			cmd := command.IncarnationStart{Cause: fleet.CauseRecover}
-			plan = Plan{Member: c.Member, Index: r.Index, Term: r.Term, Beyond: r.Beyond}
+			plan = Plan{Member: c.Member, Index: r.Index, Term: r.Term, Beyond: r.Uncommitted}
 			for _, known := range v.Members() {
 				i := slices.IndexFunc(peers, func(p consensus.Server) bool { return p.ID == known.ID })
 				if i < 0 {

@@ -12,44 +12,45 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Known is a member that belongs to the cluster, whether it runs or not.
-type Known struct {
+// KnownMember is a registered cluster member, running or not.
+type KnownMember struct {
 	ID      fleet.MemberID
 	Address string
-	// Nonvoter: it is never given a vote, and loses the one that it has once it does not lead.
+	// Nonvoter prevents promotion. A voter with this flag is demoted once it is not the leader.
 	Nonvoter bool
 }
 
-// AutopilotOptions say what the leader does with members by itself. Members, Stats and Remove are needed.
+// AutopilotOptions configures automatic promotion and removal of members. Members, Stats and Remove are required.
 type AutopilotOptions struct {
-	Members func() []Known
-	// Stats asks another member how it stands.
+	Members func() []KnownMember
+	// Stats fetches the Raft statistics of another member.
 	Stats func(ctx context.Context, id fleet.MemberID) (Stats, error)
-	// Remove takes a member that is dead from the cluster; it returns at once.
+	// Remove starts removing a dead member. It must not block.
 	Remove func(id fleet.MemberID)
-	// Stabilization is how long a newcomer must be healthy before it votes.
+	// Stabilization is how long a new member must be healthy before it is promoted.
 	Stabilization time.Duration
-	// A member is healthy if it heard from the leader within LastContact and is at most MaxTrailing entries behind.
+	// A member is healthy if its last contact with the leader is within LastContact and it trails by at most
+	// MaxTrailing entries.
 	LastContact time.Duration
 	MaxTrailing uint64
-	// DeadAfter is how long a member may be silent before it is removed, 0 for ever. It is counted anew by each leader.
-	// MinQuorum is the number of voters below which nobody is removed.
+	// DeadAfter is how long a member may be unreachable before it is removed; 0 disables removal. The timer restarts
+	// with each new leader. Removal never reduces the number of voters below MinQuorum.
 	DeadAfter time.Duration
 	MinQuorum uint
 }
 
 const (
-	// autopilotInterval is how often members are looked at and decided about.
+	// autopilotInterval is the period of health updates and reconciliation.
 	autopilotInterval = 250 * time.Millisecond
-	// statsTimeout bounds the answer of one member: longer than the interval, for a busy member is not an ill one.
+	// statsTimeout limits a stats request. It exceeds autopilotInterval so that a busy member is not marked unhealthy.
 	statsTimeout = time.Second
 )
 
-// RunAutopilot gives newcomers that are stable and caught up their vote, and removes dead members if it is told to,
-// until ctx ends. It is run by the leader only.
+// RunAutopilot promotes stable, caught-up members and optionally removes dead members until ctx is done. Only the
+// leader runs it.
 func (n *Node) RunAutopilot(ctx context.Context, o AutopilotOptions) error {
-	p := &pilot{n: n, o: o, seen: map[raft.ServerID]time.Time{}}
-	ap := autopilot.New(n.raft, p, autopilot.WithLogger(newLogger(n.log)), autopilot.WithPromoter(&promoter{pilot: p}),
+	p := &autopilotDelegate{n: n, o: o, lastSeen: map[raft.ServerID]time.Time{}}
+	ap := autopilot.New(n.raft, p, autopilot.WithLogger(newLogger(n.log)), autopilot.WithPromoter(&promoter{delegate: p}),
 		autopilot.WithUpdateInterval(autopilotInterval), autopilot.WithReconcileInterval(autopilotInterval))
 	ap.Start(ctx)
 	<-ctx.Done()
@@ -57,29 +58,29 @@ func (n *Node) RunAutopilot(ctx context.Context, o AutopilotOptions) error {
 	return nil
 }
 
-// pilot is what autopilot knows of the cluster.
-type pilot struct {
+// autopilotDelegate supplies cluster information to autopilot.
+type autopilotDelegate struct {
 	n *Node
 	o AutopilotOptions
 
 	mu sync.Mutex
-	// seen is when each member answered last, or was first heard of.
-	seen map[raft.ServerID]time.Time
+	// lastSeen is when each member last responded or was first observed.
+	lastSeen map[raft.ServerID]time.Time
 }
 
 // AutopilotConfig implements autopilot.ApplicationIntegration.
-func (p *pilot) AutopilotConfig() *autopilot.Config {
+func (p *autopilotDelegate) AutopilotConfig() *autopilot.Config {
 	return &autopilot.Config{
 		CleanupDeadServers: p.o.DeadAfter > 0, LastContactThreshold: p.o.LastContact, MaxTrailingLogs: p.o.MaxTrailing,
 		MinQuorum: p.o.MinQuorum, ServerStabilizationTime: p.o.Stabilization,
 	}
 }
 
-// NotifyState implements autopilot.ApplicationIntegration; the members' API tells how they stand.
-func (*pilot) NotifyState(*autopilot.State) {}
+// NotifyState implements autopilot.ApplicationIntegration. It is a no-op because the members API reports health.
+func (*autopilotDelegate) NotifyState(*autopilot.State) {}
 
 // KnownServers implements autopilot.ApplicationIntegration.
-func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
+func (p *autopilotDelegate) KnownServers() map[raft.ServerID]*autopilot.Server {
 	out := map[raft.ServerID]*autopilot.Server{}
 	for _, k := range p.o.Members() {
 		id := raft.ServerID(k.ID)
@@ -90,7 +91,7 @@ func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
 		if k.Nonvoter {
 			s.NodeType = nodeNonvoter
 		}
-		if p.o.DeadAfter > 0 && p.silent(id) > p.o.DeadAfter {
+		if p.o.DeadAfter > 0 && p.unreachableFor(id) > p.o.DeadAfter {
 			s.NodeStatus = autopilot.NodeFailed
 		}
 		out[id] = s
@@ -98,74 +99,74 @@ func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
 	return out
 }
 
-// silent is how long a member has not answered.
-func (p *pilot) silent(id raft.ServerID) time.Duration {
+// unreachableFor returns the time since the member last responded.
+func (p *autopilotDelegate) unreachableFor(id raft.ServerID) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if id == raft.ServerID(p.n.member) {
 		return 0
 	}
-	last, ok := p.seen[id]
+	last, ok := p.lastSeen[id]
 	if !ok {
 		last = time.Now()
-		p.seen[id] = last
+		p.lastSeen[id] = last
 	}
 	return time.Since(last)
 }
 
-// FetchServerStats implements autopilot.ApplicationIntegration. A member that does not answer is out of contact for as
-// long as it has been silent, and at once unhealthy: what it said before is not believed any longer.
-func (p *pilot) FetchServerStats(ctx context.Context, servers map[raft.ServerID]*autopilot.Server) map[raft.ServerID]*autopilot.ServerStats {
+// FetchServerStats implements autopilot.ApplicationIntegration. A member that does not respond is reported as unhealthy
+// immediately, regardless of its earlier stats.
+func (p *autopilotDelegate) FetchServerStats(ctx context.Context, servers map[raft.ServerID]*autopilot.Server) map[raft.ServerID]*autopilot.ServerStats {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), statsTimeout)
 	defer cancel()
 	var mu sync.Mutex
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	out := map[raft.ServerID]*autopilot.ServerStats{}
 	for id := range servers {
-		asked.Go(func() {
-			s := p.ask(ctx, id)
+		wg.Go(func() {
+			s := p.fetchStats(ctx, id)
 			mu.Lock()
 			defer mu.Unlock()
 			out[id] = s
 		})
 	}
-	asked.Wait()
+	wg.Wait()
 	return out
 }
 
-func (p *pilot) ask(ctx context.Context, id raft.ServerID) *autopilot.ServerStats {
+func (p *autopilotDelegate) fetchStats(ctx context.Context, id raft.ServerID) *autopilot.ServerStats {
 	if id == raft.ServerID(p.n.member) {
 		s := p.n.Stats()
 		return &autopilot.ServerStats{LastTerm: s.LastTerm, LastIndex: s.LastIndex}
 	}
 	s, err := p.o.Stats(ctx, fleet.MemberID(id))
 	if err != nil || s.LastContact.IsZero() {
-		return &autopilot.ServerStats{LastContact: p.o.LastContact + p.silent(id) + 1}
+		return &autopilot.ServerStats{LastContact: p.o.LastContact + p.unreachableFor(id) + 1}
 	}
 	p.mu.Lock()
-	p.seen[id] = time.Now()
+	p.lastSeen[id] = time.Now()
 	p.mu.Unlock()
 	return &autopilot.ServerStats{LastContact: max(0, time.Since(s.LastContact)), LastTerm: s.LastTerm, LastIndex: s.LastIndex}
 }
 
 // RemoveFailedServer implements autopilot.ApplicationIntegration.
-func (p *pilot) RemoveFailedServer(s *autopilot.Server) { p.o.Remove(fleet.MemberID(s.ID)) }
+func (p *autopilotDelegate) RemoveFailedServer(s *autopilot.Server) { p.o.Remove(fleet.MemberID(s.ID)) }
 
-// nodeNonvoter is a member that never votes.
+// nodeNonvoter is the node type of a permanent nonvoter.
 const nodeNonvoter autopilot.NodeType = "nonvoter"
 
-// promoter is autopilot's for stable members, but for those that are not to vote.
+// promoter extends autopilot.StablePromoter with permanent nonvoters.
 type promoter struct {
 	autopilot.StablePromoter
-	pilot *pilot
+	delegate *autopilotDelegate
 }
 
 // GetNodeTypes implements autopilot.Promoter.
 func (p *promoter) GetNodeTypes(_ *autopilot.Config, s *autopilot.State) map[raft.ServerID]autopilot.NodeType {
 	types := map[raft.ServerID]autopilot.NodeType{}
-	known := p.pilot.KnownServers()
+	known := p.delegate.KnownServers()
 	for id := range s.Servers {
-		types[id] = nodeNonvoter // who is not known (any more) is not promoted
+		types[id] = nodeNonvoter // unknown members are never promoted
 		if k, ok := known[id]; ok {
 			types[id] = k.NodeType
 		}
@@ -173,9 +174,9 @@ func (p *promoter) GetNodeTypes(_ *autopilot.Config, s *autopilot.State) map[raf
 	return types
 }
 
-// CalculatePromotionsAndDemotions implements autopilot.Promoter. Autopilot itself takes everybody for stable until it has run
-// for as long as a member must be well: just then, after a change of leader, a newcomer that was well for an instant would
-// get a vote, and block writes when it is gone the next.
+// CalculatePromotionsAndDemotions implements autopilot.Promoter. Autopilot treats every member as stable until it has
+// itself run for the stabilization time. Stability is checked again here so that a new leader does not promote a
+// flapping member, whose failure could block writes.
 func (p *promoter) CalculatePromotionsAndDemotions(c *autopilot.Config, s *autopilot.State) autopilot.RaftChanges {
 	var changes autopilot.RaftChanges
 	for _, id := range p.StablePromoter.CalculatePromotionsAndDemotions(c, s).Promotions {
@@ -184,7 +185,7 @@ func (p *promoter) CalculatePromotionsAndDemotions(c *autopilot.Config, s *autop
 			changes.Promotions = append(changes.Promotions, id)
 		}
 	}
-	for _, k := range p.pilot.o.Members() {
+	for _, k := range p.delegate.o.Members() {
 		id := raft.ServerID(k.ID)
 		if srv, ok := s.Servers[id]; ok && k.Nonvoter && srv.State == autopilot.RaftVoter {
 			changes.Demotions = append(changes.Demotions, id)
@@ -193,8 +194,8 @@ func (p *promoter) CalculatePromotionsAndDemotions(c *autopilot.Config, s *autop
 	return changes
 }
 
-// FilterFailedServerRemovals implements autopilot.Promoter: servers that the state does not know are on their way out,
-// or in, which the leader finishes itself.
+// FilterFailedServerRemovals implements autopilot.Promoter. It retains servers that are missing from the state. They
+// are joining or leaving, and the leader completes those operations.
 func (*promoter) FilterFailedServerRemovals(_ *autopilot.Config, _ *autopilot.State, failed *autopilot.FailedServers) *autopilot.FailedServers {
 	failed.StaleVoters, failed.StaleNonVoters = nil, nil
 	return failed
@@ -203,8 +204,8 @@ func (*promoter) FilterFailedServerRemovals(_ *autopilot.Config, _ *autopilot.St
 // IsPotentialVoter implements autopilot.Promoter.
 func (*promoter) IsPotentialVoter(t autopilot.NodeType) bool { return t == autopilot.NodeVoter }
 
-// lastTerm is the term of the last entry of the log.
+// lastTerm returns the term of the last log entry.
 func lastTerm(stats map[string]string) uint64 {
-	t, _ := strconv.ParseUint(stats["last_log_term"], 10, 64) // a missing or odd value reads as 0
+	t, _ := strconv.ParseUint(stats["last_log_term"], 10, 64) // 0 if missing or malformed
 	return t
 }

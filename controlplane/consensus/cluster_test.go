@@ -21,26 +21,26 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-const patience = 20 * time.Second
+const testTimeout = 20 * time.Second
 
-// list is a state machine that keeps every command, and panics on "undecodable".
-type list struct {
+// listFSM records every command and panics on "undecodable".
+type listFSM struct {
 	mu       sync.Mutex
 	commands []string
 	restored int
-	// held, if set, keeps commands from being applied until it is closed.
-	held chan struct{}
+	// blocked, if set, blocks Apply until it is closed.
+	blocked chan struct{}
 }
 
-func (f *list) Apply(l *raft.Log) any {
+func (f *listFSM) Apply(l *raft.Log) any {
 	if string(l.Data) == "undecodable" {
 		panic("command of unknown type")
 	}
 	f.mu.Lock()
-	held := f.held
+	blocked := f.blocked
 	f.mu.Unlock()
-	if held != nil {
-		<-held
+	if blocked != nil {
+		<-blocked
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -48,19 +48,19 @@ func (f *list) Apply(l *raft.Log) any {
 	return len(f.commands)
 }
 
-func (f *list) all() []string {
+func (f *listFSM) all() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.Clone(f.commands)
 }
 
-func (f *list) holds(command string) func() bool {
+func (f *listFSM) contains(command string) func() bool {
 	return func() bool { return slices.Contains(f.all(), command) }
 }
 
-func (f *list) Snapshot() (raft.FSMSnapshot, error) { return listSnapshot(f.all()), nil }
+func (f *listFSM) Snapshot() (raft.FSMSnapshot, error) { return listSnapshot(f.all()), nil }
 
-func (f *list) Restore(r io.ReadCloser) error {
+func (f *listFSM) Restore(r io.ReadCloser) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.commands, f.restored = nil, f.restored+1
@@ -78,32 +78,32 @@ func (s listSnapshot) Persist(sink raft.SnapshotSink) error {
 
 func (listSnapshot) Release() {}
 
-// member is one running member of a test cluster.
+// member is a running member of a test cluster.
 type member struct {
 	*consensus.Node
-	fsm     *list
+	fsm     *listFSM
 	tel     *observability.Telemetry
 	options consensus.Options
 }
 
-// authority issues identities of cluster c1 unless told otherwise.
-type authority struct {
+// testCA issues identities, by default for cluster c1.
+type testCA struct {
 	cluster fleet.ClusterID
 	ca      *mtls.CA
 }
 
-func newAuthority(t *testing.T) authority {
+func newTestCA(t *testing.T) testCA {
 	t.Helper()
 	ca, err := mtls.NewCA("members", time.Now(), time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return authority{"c1", ca}
+	return testCA{"c1", ca}
 }
 
-// identity writes an identity to disk and opens it; node identities come from the same CA, so that only the name in
-// them keeps them out.
-func (a authority) identity(t *testing.T, id string, node bool) *mtls.Source {
+// identity writes an identity to disk and opens it. Node identities use the same CA, so only their name distinguishes
+// them from members.
+func (a testCA) identity(t *testing.T, id string, node bool) *mtls.Source {
 	t.Helper()
 	key, err := mtls.NewKey()
 	if err != nil {
@@ -134,27 +134,27 @@ func (a authority) identity(t *testing.T, id string, node bool) *mtls.Source {
 	return src
 }
 
-func (a authority) serverTLS(src *mtls.Source) *tls.Config {
+func (a testCA) serverTLS(src *mtls.Source) *tls.Config {
 	return mtls.ServerTLS(src, a.ca.Pool(), mtls.MembersOnly(a.cluster))
 }
 
-func (a authority) clientTLS(src *mtls.Source) *tls.Config {
+func (a testCA) clientTLS(src *mtls.Source) *tls.Config {
 	return mtls.ClientTLS(src, a.ca.Pool(), mtls.MemberServerName(a.cluster), mtls.MembersOnly(a.cluster))
 }
 
-// options are those of a member on loopback; its port is chosen at the first Open and kept.
-func (a authority) options(t *testing.T, id string) consensus.Options {
+// options returns options for a loopback member. The port is chosen by the first Open and reused on restart.
+func (a testCA) options(t *testing.T, id string) consensus.Options {
 	t.Helper()
 	src := a.identity(t, id, false)
 	return consensus.Options{
 		Dir: filepath.Join(t.TempDir(), "raft"), Member: fleet.MemberID(id), Bind: "127.0.0.1:0",
 		ServerTLS: a.serverTLS(src), ClientTLS: a.clientTLS(src),
-		// Longer than the default: a busy machine must not cost a leader its lease.
+		// Longer than the default so that a leader retains its lease on a busy machine.
 		ElectionTimeout: 500 * time.Millisecond, HeartbeatTimeout: 500 * time.Millisecond,
 	}
 }
 
-// start opens a member with a fresh state machine, as a process start would; it is closed when the test ends.
+// start opens a member with a fresh state machine and stops it when the test ends.
 func start(t *testing.T, o consensus.Options) *member {
 	t.Helper()
 	m, err := tryStart(o)
@@ -167,7 +167,7 @@ func start(t *testing.T, o consensus.Options) *member {
 }
 
 func tryStart(o consensus.Options) (*member, error) {
-	m := &member{fsm: &list{}, tel: observability.Discard()}
+	m := &member{fsm: &listFSM{}, tel: observability.Discard()}
 	o.FSM, o.Telemetry = m.fsm, m.tel
 	n, err := consensus.Open(o)
 	m.Node, m.options = n, o
@@ -176,17 +176,17 @@ func tryStart(o consensus.Options) (*member, error) {
 
 func (m *member) crash(t *testing.T) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), patience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), testTimeout)
 	defer cancel()
 	if err := m.Crash(ctx); err != nil {
 		t.Errorf("stop %s: %v", m.options.Member, err)
 	}
 }
 
-// cluster starts members m1, m2 …; m1 leads when it returns, and all know the full configuration.
+// cluster starts members m1, m2, and so on. On return, m1 is the leader and all members have the full configuration.
 func cluster(t *testing.T, size int, change func(*consensus.Options)) []*member {
 	t.Helper()
-	a := newAuthority(t)
+	a := newTestCA(t)
 	var ms []*member
 	for i := range size {
 		o := a.options(t, fmt.Sprintf("m%d", i+1))
@@ -204,14 +204,14 @@ func cluster(t *testing.T, size int, change func(*consensus.Options)) []*member 
 	}
 	apply(t, ms[0], "first")
 	for _, m := range ms {
-		eventually(t, "every member has the first command", m.fsm.holds("first"))
+		eventually(t, "every member has the first command", m.fsm.contains("first"))
 	}
 	return ms
 }
 
 func join(t *testing.T, leader, m *member) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	if err := leader.AddVoter(ctx, m.options.Member, m.Addr()); err != nil {
 		t.Fatal(err)
@@ -220,14 +220,14 @@ func join(t *testing.T, leader, m *member) {
 
 func apply(t *testing.T, m *member, command string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	if _, _, err := m.Apply(ctx, []byte(command)); err != nil {
 		t.Fatalf("apply %q: %v", command, err)
 	}
 }
 
-// leaderOf waits until one of ms leads and can commit.
+// leaderOf waits for a leader among ms that can commit.
 func leaderOf(t *testing.T, ms ...*member) *member {
 	t.Helper()
 	var leader *member
@@ -243,21 +243,21 @@ func leaderOf(t *testing.T, ms ...*member) *member {
 	return leader
 }
 
-func without(ms []*member, gone *member) []*member {
-	return slices.DeleteFunc(slices.Clone(ms), func(m *member) bool { return m == gone })
+func without(ms []*member, excluded *member) []*member {
+	return slices.DeleteFunc(slices.Clone(ms), func(m *member) bool { return m == excluded })
 }
 
-// eventually waits for cond on the wall clock.
-func eventually(t *testing.T, what string, cond func() bool) {
+// eventually polls cond in real time.
+func eventually(t *testing.T, desc string, cond func() bool) {
 	t.Helper()
-	deadline := time.After(patience)
+	deadline := time.After(testTimeout)
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	for !cond() {
 		select {
 		case <-tick.C:
 		case <-deadline:
-			t.Fatalf("not within %v: %s", patience, what)
+			t.Fatalf("timed out after %v waiting until %s", testTimeout, desc)
 		}
 	}
 }
@@ -266,7 +266,7 @@ func mustContain(t *testing.T, err error, parts ...string) {
 	t.Helper()
 	for _, part := range parts {
 		if err == nil || !strings.Contains(err.Error(), part) {
-			t.Errorf("error %q does not say %q", err, part)
+			t.Errorf("error %q does not contain %q", err, part)
 		}
 	}
 }

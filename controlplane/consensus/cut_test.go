@@ -10,8 +10,8 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/consensus"
 )
 
-// What was not committed is cut when another leader decided otherwise; the log must open afterwards, again and again.
-func TestALogWhoseEndWasCutOpensAgain(t *testing.T) {
+// The log must reopen after uncommitted entries are truncated, including repeatedly.
+func TestWAL_ReopensAfterTruncation(t *testing.T) {
 	dir := t.TempDir()
 	open := func(use func(raft.LogStore)) {
 		t.Helper()
@@ -34,7 +34,7 @@ func TestALogWhoseEndWasCutOpensAgain(t *testing.T) {
 			}
 		}
 	}
-	holds := func(last uint64) func(raft.LogStore) {
+	expectLast := func(last uint64) func(raft.LogStore) {
 		return func(w raft.LogStore) {
 			for i := uint64(1); i <= last; i++ {
 				var l raft.Log
@@ -43,14 +43,14 @@ func TestALogWhoseEndWasCutOpensAgain(t *testing.T) {
 				}
 			}
 			if got, err := w.LastIndex(); err != nil || got != last {
-				t.Fatalf("the last entry is %d, want %d: %v", got, last, err)
+				t.Fatalf("LastIndex() = %d, want %d (error: %v)", got, last, err)
 			}
 			if err := w.GetLog(last+1, new(raft.Log)); !errors.Is(err, raft.ErrLogNotFound) {
-				t.Fatalf("what was cut is there: %v", err)
+				t.Fatalf("GetLog(truncated entry) error = %v, want ErrLogNotFound", err)
 			}
 		}
 	}
-	cut := func(from, to uint64) func(raft.LogStore) {
+	truncate := func(from, to uint64) func(raft.LogStore) {
 		return func(w raft.LogStore) {
 			if err := w.DeleteRange(from, to); err != nil {
 				t.Fatal(err)
@@ -58,14 +58,14 @@ func TestALogWhoseEndWasCutOpensAgain(t *testing.T) {
 		}
 	}
 	open(store(1, 9))
-	open(cut(8, 9))
-	open(holds(7))
-	open(cut(6, 7)) // of a segment that was cut before
-	open(holds(5))
+	open(truncate(8, 9))
+	open(expectLast(7))
+	open(truncate(6, 7)) // in an already truncated segment
+	open(expectLast(5))
 	open(store(6, 12))
-	open(holds(12))
-	open(cut(4, 12)) // of two segments
-	open(holds(3))
+	open(expectLast(12))
+	open(truncate(4, 12)) // across two segments
+	open(expectLast(3))
 	open(store(4, 5))
-	open(holds(5))
+	open(expectLast(5))
 }

@@ -1,24 +1,19 @@
-// Package consensus runs one member's share of the replicated log: hashicorp/raft over a checked write-ahead log and
-// a mutually authenticated transport.
+// Package consensus runs one member of the Raft cluster: hashicorp/raft over a checksummed write-ahead log and a mutual
+// TLS transport. It manages <data dir>/raft (lock, log and snapshots) and the Raft port. The caller supplies the state
+// machine, and commands are opaque. See DESIGN.md for an overview.
 //
-// It owns <data dir>/raft (the lock, the write-ahead log, the snapshots) and the Raft port. It does not own the state
-// machine: it is given one, and knows nothing of what commands mean. It keeps no deadline or progress of its own: a
-// successor finds everything in the log.
+// Inbound RPCs pass through rpcFilter, which corrects the library's deviations from the Raft paper.
 //
-// What others send is put right before Raft sees it, where Raft departs from its paper (type incoming).
+// Failure behavior:
 //
-// When something is away:
-//
-//   - Without a quorum, Apply, Barrier and ReadIndex return fleet.ErrUnavailable; nothing is retried here, because only
-//     the caller knows whether a command may be repeated. Reads of the local state machine go on, stale, also after a
-//     restart: Open gives the state machine what it had.
-//   - A disk that refuses an append makes a leader step down (the others elect a new one), makes a follower refuse
-//     entries, and makes the member report itself unhealthy as "raft_log". The write-ahead log refuses every further
-//     append until it is opened again: free the disk and restart the member.
-//   - A corrupt write-ahead log or snapshot is refused by Open, with what to do; a member never serves from a log it
-//     cannot read whole.
-//   - A committed entry that the state machine cannot decode must make raft.FSM.Apply panic. Raft applies entries on a
-//     goroutine of its own, so the panic ends the process: that is intended. The member halts loudly, with the index
-//     and term in its last log line, rather than skip an entry that the others applied. A snapshot that raft.FSM.Restore
-//     refuses is an error of Open.
+//   - Without a quorum, Apply, Barrier and ReadIndex return fleet.ErrUnavailable. They never retry, because only the
+//     caller knows whether a command is idempotent. Stale reads of the local state machine still work, even after a
+//     restart, because Open replays the applied entries.
+//   - If an append fails, a leader steps down, a follower rejects entries, and the "raft_log" health check fails. The
+//     log rejects further appends until it is reopened, so the operator must free disk space and restart the member.
+//   - Open rejects a corrupt log or snapshot with recovery instructions. A member never serves from a partially
+//     readable log.
+//   - raft.FSM.Apply must panic on a committed entry that it cannot decode. The panic deliberately terminates the
+//     process, after the index and term are logged, so that the member never skips an entry that others applied. A
+//     failure of raft.FSM.Restore at startup is returned by Open.
 package consensus

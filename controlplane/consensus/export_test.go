@@ -10,59 +10,59 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// WithLogStore puts wrap between Raft and the write-ahead log.
+// WithLogStore inserts wrap between Raft and the write-ahead log.
 func WithLogStore(o Options, wrap func(raft.LogStore) raft.LogStore) Options {
 	o.wrapLog = wrap
 	return o
 }
 
-// WithSegmentBytes seals segments of the write-ahead log at that size.
+// WithSegmentBytes sets the segment size of the write-ahead log.
 func WithSegmentBytes(o Options, n int) Options {
 	o.segmentBytes = n
 	return o
 }
 
-// LoopbackTransport is Raft's transport in memory, or something around it.
+// LoopbackTransport is an in-memory Raft transport or a wrapper of it.
 type LoopbackTransport = transport
 
-// OpenInMemory starts a member without disk and network, which fits in a bubble of fake time.
+// OpenInMemory starts a member without disk or network, for use in a synctest bubble.
 func OpenInMemory(o Options, transport LoopbackTransport) (*Node, error) {
 	o = o.withDefaults()
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
 	store := raft.NewInmemStore()
-	return open(o, parts{
+	return open(o, backend{
 		logs: store, stable: store, snapshots: raft.NewInmemSnapshotStore(), transport: transport,
 		disconnect: transport.Close, release: func() error { return nil },
 	})
 }
 
-// FirstIndex is the oldest entry that the log has.
+// FirstIndex returns the index of the oldest log entry.
 func FirstIndex(n *Node) (uint64, error) { return n.logs.FirstIndex() }
 
-// NewLogger is the logger that Raft is given.
+// NewLogger exposes newLogger.
 func NewLogger(l *slog.Logger) hclog.Logger { return newLogger(l) }
 
-// AddChecksum and CutChecksum are what is done to an entry before it is written, and when it is read.
+// AddChecksum exposes addChecksum.
 func AddChecksum(entry []byte) []byte { return addChecksum(entry) }
 
-// CutChecksum is the other direction.
+// CutChecksum exposes cutChecksum.
 func CutChecksum(b []byte) ([]byte, error) { return cutChecksum(b) }
 
-// NewSegments are the files of a write-ahead log, with a checksum before each entry.
+// NewSegments exposes newSegments.
 func NewSegments(dir string) types.SegmentFiler { return newSegments(dir) }
 
-// OpenWAL opens a write-ahead log as a member does.
+// OpenWAL exposes openWAL.
 func OpenWAL(dir string, meta *metadb.BoltMetaDB, segmentBytes int) (*wal.WAL, error) {
 	return openWAL(dir, meta, segmentBytes, hclog.NewNullLogger())
 }
 
-// NewStableStore keeps Raft's term and vote in s until end.
+// NewStableStore wraps s in a stableStore and returns its close function.
 func NewStableStore(s raft.StableStore) (store raft.StableStore, end func()) {
 	st := &stableStore{StableStore: s}
-	return st, st.end
+	return st, st.close
 }
 
-// NewPipeline is what Raft sends through.
+// NewPipeline exposes newPipeline.
 func NewPipeline(p raft.AppendPipeline) raft.AppendPipeline { return newPipeline(p) }

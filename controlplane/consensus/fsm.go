@@ -14,71 +14,70 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// trackedFSM is the given state machine plus the one thing Raft does not tell: which command it has really applied.
-// (raft.AppliedIndex is what was queued for it.)
+// trackedFSM wraps the state machine and tracks the last applied command. raft.AppliedIndex only reports the last entry
+// queued for it.
 //
-// It also writes down how far that is. Raft does not know what was committed until a leader tells it, so that without
-// a quorum a member would start with the state of its last snapshot, or none; with the mark, resume starts it with
-// what it had.
+// It also persists that index. Raft learns the commit index from a leader, so a member restarted without a quorum would
+// otherwise be limited to its last snapshot. resume uses the persisted index to restore the previous state.
 type trackedFSM struct {
 	fsm     raft.FSM
 	log     *slog.Logger
 	observe func(time.Duration)
-	// mark is nil for a log in memory. It is not synced: one that lags only recovers less.
-	mark *mark
-	// growth is told of every command that was applied.
-	growth *growth
+	// mark persists the applied index, and is nil for an in-memory log. It is not synced, because a lagging mark only
+	// replays fewer entries.
+	mark *watermark
+	// growth counts every applied command.
+	growth *logGrowth
 
 	mu sync.Mutex
-	// applied is the last command that the state machine has, recovered the last that it had before Raft started, passed
-	// the last that Raft gave since.
-	applied, recovered, passed uint64
-	// changed is closed at the next Apply; nil while nobody waits.
+	// applied is the last applied command, recovered the last command replayed before Raft started, and delivered the
+	// last entry received from Raft.
+	applied, recovered, delivered uint64
+	// changed is closed by the next Apply. It is nil if there are no waiters.
 	changed chan struct{}
-	// restores counts the snapshots of the leader that took the place of the state.
+	// restores counts the leader snapshots that replaced the state.
 	restores int
-	// closing is closed when the member stops.
+	// closing is closed on shutdown.
 	closing <-chan struct{}
 }
 
-// Apply implements raft.FSM. A panic of the state machine is left to end the process (see the package comment); the
-// line written first says where it stood.
+// Apply implements raft.FSM. A state machine panic is logged with the log position and then terminates the process (see
+// the package comment).
 func (f *trackedFSM) Apply(l *raft.Log) any {
 	return f.ApplyBatch([]*raft.Log{l})[0]
 }
 
-// ApplyBatch implements raft.BatchingFSM. That the commands of a batch were applied is written down, and told to those
-// who wait, once.
+// ApplyBatch implements raft.BatchingFSM. It persists the applied index and wakes waiters once per batch.
 func (f *trackedFSM) ApplyBatch(logs []*raft.Log) []any {
 	f.mu.Lock()
 	recovered := f.recovered
-	f.passed = logs[len(logs)-1].Index
+	f.delivered = logs[len(logs)-1].Index
 	f.mu.Unlock()
 	results, fresh := make([]any, len(logs)), make([]*raft.Log, 0, len(logs))
-	at := make([]int, 0, len(logs))
+	positions := make([]int, 0, len(logs))
 	for i, l := range logs {
-		// Nobody waits for what was proposed before this start.
+		// Skip entries that resume replayed. No caller waits for their results.
 		if l.Type == raft.LogCommand && l.Index > recovered {
-			fresh, at = append(fresh, l), append(at, i)
+			fresh, positions = append(fresh, l), append(positions, i)
 		}
 	}
 	if len(fresh) == 0 {
 		return results
 	}
 	for i, r := range f.apply(fresh) {
-		results[at[i]] = r
+		results[positions[i]] = r
 	}
-	f.reached(fresh[len(fresh)-1].Index)
+	f.setApplied(fresh[len(fresh)-1].Index)
 	return results
 }
 
-// apply gives commands to the state machine, all at once if it takes them so.
+// apply passes commands to the state machine, as one batch if it supports batching.
 func (f *trackedFSM) apply(logs []*raft.Log) (results []any) {
 	start, done := time.Now(), false
 	defer func() {
 		if !done {
 			first, last := logs[0], logs[len(logs)-1]
-			f.log.ErrorContext(context.Background(), "state machine cannot apply a committed entry, halting this member",
+			f.log.ErrorContext(context.Background(), "failed to apply a committed entry, halting this member",
 				"first_index", first.Index, "index", last.Index, "term", last.Term, "bytes", len(last.Data))
 		}
 	}()
@@ -91,18 +90,18 @@ func (f *trackedFSM) apply(logs []*raft.Log) (results []any) {
 	}
 	done = true
 	f.growth.add(logs)
-	each := time.Since(start) / time.Duration(len(logs))
+	perEntry := time.Since(start) / time.Duration(len(logs))
 	for range logs {
-		f.observe(each)
+		f.observe(perEntry)
 	}
 	return results
 }
 
-// reached notes that the command at index was applied.
-func (f *trackedFSM) reached(index uint64) {
+// setApplied records that the command at index was applied and wakes waiters.
+func (f *trackedFSM) setApplied(index uint64) {
 	if f.mark != nil {
 		if err := f.mark.raise(index); err != nil {
-			f.log.DebugContext(context.Background(), "mark of the state machine lags", "err", err)
+			f.log.DebugContext(context.Background(), "failed to persist the applied index", "err", err)
 		}
 	}
 
@@ -115,9 +114,9 @@ func (f *trackedFSM) reached(index uint64) {
 	}
 }
 
-// resume gives the state machine what it had when the process ended: the newest snapshot and the commands behind it,
-// up to the one at index marked. It is done before Raft starts.
-func (f *trackedFSM) resume(p parts, marked uint64) error {
+// resume restores the newest snapshot and replays the following commands up to appliedIndex. It runs before Raft
+// starts.
+func (f *trackedFSM) resume(p backend, appliedIndex uint64) error {
 	metas, err := p.snapshots.List()
 	if err != nil {
 		return fmt.Errorf("list snapshots: %w", err)
@@ -133,27 +132,27 @@ func (f *trackedFSM) resume(p parts, marked uint64) error {
 		}
 		next = metas[0].Index + 1
 	}
-	for ; next <= marked; next++ {
+	for ; next <= appliedIndex; next++ {
 		var l raft.Log
 		switch err := p.logs.GetLog(next, &l); {
 		case errors.Is(err, raft.ErrLogNotFound):
-			return nil // a log that a snapshot replaced
+			return nil // a snapshot replaced the log
 		case err != nil:
 			return fmt.Errorf("read log entry %d: %w", next, err)
 		case l.Type == raft.LogCommand:
 			f.apply([]*raft.Log{&l})
-			f.reached(next)
+			f.setApplied(next)
 			f.recovered = next
 		}
 	}
 	return nil
 }
 
-// Snapshot implements raft.FSM. Raft takes a snapshot to be of what it applied itself: there is none until it has
-// applied what was recovered.
+// Snapshot implements raft.FSM. Raft labels a snapshot with the last index it delivered, so no snapshot is taken until
+// Raft has caught up with the replayed entries.
 func (f *trackedFSM) Snapshot() (raft.FSMSnapshot, error) {
 	f.mu.Lock()
-	ahead, restores := f.passed < f.recovered, f.restores
+	ahead, restores := f.delivered < f.recovered, f.restores
 	f.mu.Unlock()
 	if ahead {
 		return nil, raft.ErrNothingNewToSnapshot
@@ -162,30 +161,30 @@ func (f *trackedFSM) Snapshot() (raft.FSMSnapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	f.growth.begin()
-	return ownSnapshot{s, &pace{
-		closing: f.closing, hurry: func() bool { return f.growth.passed() > 0 }, replaced: func() bool { return f.restored() != restores },
+	f.growth.reset()
+	return throttledSnapshot{s, &snapshotThrottle{
+		closing: f.closing, urgent: func() bool { return f.growth.entriesAtLimit() > 0 }, replaced: func() bool { return f.restoreCount() != restores },
 	}}, nil
 }
 
-// restored says how often a snapshot of the leader took the place of the state.
-func (f *trackedFSM) restored() int {
+// restoreCount returns how many leader snapshots have replaced the state.
+func (f *trackedFSM) restoreCount() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.restores
 }
 
-// Restore implements raft.FSM: with a snapshot of the leader.
+// Restore implements raft.FSM. It is called only with a snapshot from the leader.
 func (f *trackedFSM) Restore(r io.ReadCloser) error {
 	f.mu.Lock()
 	f.recovered = 0
 	f.restores++
 	f.mu.Unlock()
-	f.growth.begin()
+	f.growth.reset()
 	return f.fsm.Restore(r)
 }
 
-// wait returns when the command at index was applied, or ctx ends.
+// wait blocks until the command at index is applied or ctx is done.
 func (f *trackedFSM) wait(ctx context.Context, index uint64) error {
 	for {
 		f.mu.Lock()

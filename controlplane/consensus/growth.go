@@ -9,25 +9,27 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// growthRetry is the pause after a snapshot that failed, for want of space say.
-const growthRetry = 10 * time.Second
+// compactionRetry is the delay after a failed snapshot, for example on a full disk.
+const compactionRetry = 10 * time.Second
 
-// growth counts what was applied since the last snapshot. Raft counts entries only, and looks now and then: a few
-// thousand large ones would fill a disk before it does.
-type growth struct {
+// logGrowth counts the bytes and entries applied since the last snapshot. Raft only checks the entry count
+// periodically, so a few thousand large entries could fill the disk first.
+type logGrowth struct {
 	limit int64
-	// over has a signal when the limit was passed.
-	over chan struct{}
+	// exceeded is signaled when the limit is reached.
+	exceeded chan struct{}
 
 	mu      sync.Mutex
 	bytes   int64
 	entries uint64
 }
 
-func newGrowth(limit int64) *growth { return &growth{limit: limit, over: make(chan struct{}, 1)} }
+func newLogGrowth(limit int64) *logGrowth {
+	return &logGrowth{limit: limit, exceeded: make(chan struct{}, 1)}
+}
 
-// add counts entries that were applied.
-func (g *growth) add(logs []*raft.Log) {
+// add counts applied entries.
+func (g *logGrowth) add(logs []*raft.Log) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, l := range logs {
@@ -38,20 +40,20 @@ func (g *growth) add(logs []*raft.Log) {
 		return
 	}
 	select {
-	case g.over <- struct{}{}:
-	default: // it is known
+	case g.exceeded <- struct{}{}:
+	default: // already signaled
 	}
 }
 
-// begin starts over: a snapshot is taken of all that was counted, or took its place.
-func (g *growth) begin() {
+// reset clears the counters when a snapshot is taken or restored.
+func (g *logGrowth) reset() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.bytes, g.entries = 0, 0
 }
 
-// passed says how many entries made the limit, 0 if it was not passed.
-func (g *growth) passed() uint64 {
+// entriesAtLimit returns the number of counted entries if the limit was reached, and 0 otherwise.
+func (g *logGrowth) entriesAtLimit() uint64 {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.bytes < g.limit {
@@ -60,18 +62,19 @@ func (g *growth) passed() uint64 {
 	return g.entries
 }
 
-// bound takes a snapshot whenever the log has grown by the limit, until Close, and keeps no more entries behind it than
-// made the limit. A snapshot takes its time until the log has grown by the limit again: the log stays below three times
-// the limit, what arrives while a snapshot is written at full speed, and what TrailingLogs small entries take.
-func (n *Node) bound(trailing uint64) {
+// runCompaction takes a snapshot whenever the log grows by the byte limit, until Close. It retains at most as many
+// trailing entries as it took to reach the limit. Snapshots are throttled until the log grows by the limit again. The
+// log therefore stays below three times the limit, plus the entries that arrive during an unthrottled snapshot, plus
+// TrailingLogs small entries.
+func (n *Node) runCompaction(trailing uint64) {
 	for {
 		select {
-		case <-n.fsm.growth.over:
+		case <-n.fsm.growth.exceeded:
 		case <-n.closing:
 			return
 		}
-		for entries := n.fsm.growth.passed(); entries > 0; {
-			err := n.shorten(min(trailing, entries), trailing)
+		for entries := n.fsm.growth.entriesAtLimit(); entries > 0; {
+			err := n.compact(min(trailing, entries), trailing)
 			if err == nil {
 				break
 			}
@@ -80,12 +83,12 @@ func (n *Node) bound(trailing uint64) {
 			}
 			select {
 			case <-n.closing:
-				return // which gave up the snapshot
+				return // shutdown aborted the snapshot
 			default:
 			}
-			n.log.WarnContext(context.Background(), "log not shortened, trying again", "member", n.member, "err", err)
+			n.log.WarnContext(context.Background(), "failed to compact the log, retrying", "member", n.member, "err", err)
 			select {
-			case <-time.After(growthRetry):
+			case <-time.After(compactionRetry):
 			case <-n.closing:
 				return
 			}
@@ -93,15 +96,15 @@ func (n *Node) bound(trailing uint64) {
 	}
 }
 
-// shorten takes a snapshot and keeps that many entries behind it, this one time.
-func (n *Node) shorten(keep, usually uint64) error {
-	if err := n.keep(keep); err != nil {
+// compact takes a snapshot that retains the given number of trailing entries, then restores the configured number.
+func (n *Node) compact(trailing, configured uint64) error {
+	if err := n.setTrailingLogs(trailing); err != nil {
 		return err
 	}
-	return errors.Join(n.Snapshot(), n.keep(usually))
+	return errors.Join(n.Snapshot(), n.setTrailingLogs(configured))
 }
 
-func (n *Node) keep(trailing uint64) error {
+func (n *Node) setTrailingLogs(trailing uint64) error {
 	c := n.raft.ReloadableConfig()
 	c.TrailingLogs = trailing
 	return n.raft.ReloadConfig(c)

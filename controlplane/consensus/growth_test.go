@@ -11,11 +11,11 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-func TestTheLogIsBoundedInBytesNotOnlyInEntries(t *testing.T) {
+func TestCompaction_LimitsLogBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, transport := raft.NewInmemTransport("")
 		n, err := consensus.OpenInMemory(consensus.Options{
-			Member: "m1", FSM: &list{}, Telemetry: observability.Discard(), SnapshotBytes: 10 << 10,
+			Member: "m1", FSM: &listFSM{}, Telemetry: observability.Discard(), SnapshotBytes: 10 << 10,
 		}, transport)
 		if err != nil {
 			t.Fatal(err)
@@ -41,25 +41,25 @@ func TestTheLogIsBoundedInBytesNotOnlyInEntries(t *testing.T) {
 			return first, n.Stats().LastIndex - first + 1
 		}
 		if first, _ := length(9, 1<<10); first != 1 {
-			t.Errorf("9 of 10 KiB, and the log begins at entry %d", first)
+			t.Errorf("first index below the limit = %d, want 1", first)
 		}
 		if first, _ := length(1, 1<<10); first == 1 {
-			t.Error("10 of 10 KiB, and no entry was dropped")
+			t.Error("log was not compacted at the limit")
 		}
-		// Twenty entries are twice the limit; Raft's own are a few more.
+		// Twenty entries are twice the limit. Allow a few more for Raft's internal entries.
 		for range 10 {
 			if first, entries := length(7, 1<<10); entries > 25 {
-				t.Errorf("from entry %d the log has %d entries", first, entries)
+				t.Errorf("log starting at %d has %d entries, want at most 25", first, entries)
 			}
 		}
 		before, _ := length(0, 0)
 		if first, entries := length(900, 1); first != before || entries < 900 {
-			t.Errorf("small entries were dropped: the log begins at %d instead of %d and has %d", first, before, entries)
+			t.Errorf("small entries were compacted: first index = %d, want %d; %d entries remain", first, before, entries)
 		}
 	})
 }
 
-func TestWhatTheLogHadBeforeARestartCounts(t *testing.T) {
+func TestCompaction_CountsEntriesFromBeforeRestart(t *testing.T) {
 	ms := cluster(t, 1, func(o *consensus.Options) { o.SnapshotBytes = 10 << 10 })
 	command := strings.Repeat("x", 1<<10)
 	for range 8 {
@@ -67,13 +67,13 @@ func TestWhatTheLogHadBeforeARestartCounts(t *testing.T) {
 	}
 	ms[0].crash(t)
 	m := start(t, ms[0].options)
-	eventually(t, "it leads again", m.IsLeader)
+	eventually(t, "the member is the leader again", m.IsLeader)
 	if first, err := consensus.FirstIndex(m.Node); err != nil || first != 1 {
-		t.Fatalf("the log begins at entry %d, %v", first, err)
+		t.Fatalf("FirstIndex() = %d, %v, want 1", first, err)
 	}
 	apply(t, m, command)
 	apply(t, m, command)
-	eventually(t, "the log was shortened", func() bool {
+	eventually(t, "the log is compacted", func() bool {
 		first, err := consensus.FirstIndex(m.Node)
 		return err == nil && first > 1
 	})

@@ -8,86 +8,86 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// incoming is Raft's transport, with what others send put so that Raft takes it as the Raft paper says. What it mends is of
-// Raft 1.7.3 and 1.8.0; the methods say what each is.
-type incoming struct {
+// rpcFilter wraps a Raft transport and rewrites inbound RPCs where hashicorp/raft 1.7.3 and 1.8.0 deviate from the Raft
+// paper. Each workaround is documented on its function.
+type rpcFilter struct {
 	transport
-	requests chan raft.RPC
-	closed   chan struct{}
-	closing  sync.Once
-	answers  sync.WaitGroup
+	requests   chan raft.RPC
+	closed     chan struct{}
+	closeOnce  sync.Once
+	responders sync.WaitGroup
 }
 
-// transport is what incoming needs: Raft asks for votes in advance only over a transport that can.
+// transport is the interface that rpcFilter wraps. Raft uses pre-vote only if the transport supports it.
 type transport interface {
 	raft.Transport
 	raft.WithPreVote
 	raft.WithClose
 }
 
-func newIncoming(t transport) *incoming {
-	return &incoming{transport: t, requests: make(chan raft.RPC), closed: make(chan struct{})}
+func newRPCFilter(t transport) *rpcFilter {
+	return &rpcFilter{transport: t, requests: make(chan raft.RPC), closed: make(chan struct{})}
 }
 
 // Consumer implements raft.Transport.
-func (i *incoming) Consumer() <-chan raft.RPC { return i.requests }
+func (f *rpcFilter) Consumer() <-chan raft.RPC { return f.requests }
 
 // Close implements raft.WithClose.
-func (i *incoming) Close() error {
-	i.closing.Do(func() { close(i.closed) })
-	return i.transport.Close()
+func (f *rpcFilter) Close() error {
+	f.closeOnce.Do(func() { close(f.closed) })
+	return f.transport.Close()
 }
 
-// run passes on to n what others send, one after another, until Close. Requests are copied: in memory they are still the
-// sender's.
-func (i *incoming) run(n *Node) {
-	defer i.answers.Wait()
+// run filters inbound RPCs and forwards them to Raft in order until Close. Requests are copied before modification
+// because the in-memory transport shares them with the sender.
+func (f *rpcFilter) run(n *Node) {
+	defer f.responders.Wait()
 	for {
 		var rpc raft.RPC
 		select {
-		case rpc = <-i.transport.Consumer():
-		case <-i.closed:
+		case rpc = <-f.transport.Consumer():
+		case <-f.closed:
 			return
 		}
 		switch req := rpc.Command.(type) {
 		case *raft.RequestVoteRequest:
-			rpc.Command = asVoter(req)
+			rpc.Command = rewriteVote(req)
 		case *raft.RequestPreVoteRequest:
-			rpc.Command = asVoterInAdvance(req, n.configuration())
+			rpc.Command = rewritePreVote(req, n.configuration())
 		case *raft.AppendEntriesRequest:
-			rpc.Command = n.fromWhereItStands(req)
+			rpc.Command = n.rewriteAppendEntries(req)
 		case *raft.InstallSnapshotRequest:
-			if i.settle(n, req, rpc) {
+			if f.skipStaleSnapshot(n, req, rpc) {
 				continue
 			}
 		}
-		i.pass(rpc)
+		f.forward(rpc)
 	}
 }
 
-func (i *incoming) pass(rpc raft.RPC) {
+func (f *rpcFilter) forward(rpc raft.RPC) {
 	select {
-	case i.requests <- rpc:
-	case <-i.closed:
+	case f.requests <- rpc:
+	case <-f.closed:
 	}
 }
 
-// asVoter gives a request no id, as old versions did, which Raft does not look up.
+// rewriteVote clears the candidate ID, as in older protocol versions, so that Raft skips its membership check.
 //
-// Raft refuses its vote to whoever has none in the configuration that this member knows. That may be an old one: a member
-// comes in, or gets its vote, while this one is down, and the leader dies. Of the two that remain the one with the newer log
-// does not get the vote then and the one with the older log must not, for good. The Raft dissertation (section 4.1) has
-// members vote for who is not in their configuration. A member that was taken out disturbs nobody by that: its log ends
-// before its removal, which a majority has, and it asks in advance.
-func asVoter(req *raft.RequestVoteRequest) *raft.RequestVoteRequest {
+// Raft rejects candidates that are not voters in the local configuration, but that configuration may be outdated.
+// Suppose that a member is added or promoted while this member is down, and the leader then fails. The survivor with
+// the newer log is rejected as unknown and the other has a stale log, so no leader is ever elected. The Raft thesis
+// (section 4.1) requires granting such votes. A removed member cannot disrupt the cluster, because it must win a
+// pre-vote and its log lacks the removal entry that a majority has.
+func rewriteVote(req *raft.RequestVoteRequest) *raft.RequestVoteRequest {
 	out := *req
 	out.ID = nil
 	return &out
 }
 
-// asVoterInAdvance does the same for votes in advance, which have no old version: whoever has no vote in c asks in the name
-// of one who has; Raft uses the name for nothing else.
-func asVoterInAdvance(req *raft.RequestPreVoteRequest, c raft.Configuration) *raft.RequestPreVoteRequest {
+// rewritePreVote is rewriteVote for pre-votes, which always require an ID. A candidate that is not a voter in c is
+// given the ID of a voter. Raft uses that ID only for the membership check.
+func rewritePreVote(req *raft.RequestPreVoteRequest, c raft.Configuration) *raft.RequestPreVoteRequest {
 	out, other := *req, []byte(nil)
 	for _, s := range c.Servers {
 		switch {
@@ -104,43 +104,42 @@ func asVoterInAdvance(req *raft.RequestPreVoteRequest, c raft.Configuration) *ra
 	return &out
 }
 
-// settle answers a snapshot of which this member has everything, as the Raft paper does (section 7): it keeps the log that
-// follows, and says that it has it. It reports whether it did.
+// skipStaleSnapshot acknowledges a snapshot that the local log already covers without installing it, and reports
+// whether it handled the RPC. This retains the later entries, as section 7 of the Raft paper requires.
 //
-// Such a snapshot was sent long ago, on a connection that the leader gave up and that delivers still, or by a leader that
-// went back in search of where the logs agree because this member's disk failed. Raft installs it: it sets the state machine
-// back and drops the whole log, with entries that this member has acknowledged since and that the cluster has committed
-// because of that. Were this member to vote then, they could be lost.
+// Such a snapshot can arrive late on an abandoned connection, or after the leader backtracked because of a local disk
+// failure. The library would install it, rewinding the state machine and discarding entries that were committed on the
+// strength of this member's acknowledgment. A later vote could then lose them.
 //
-// A heartbeat goes first. Until it is answered Raft may be at something else that was sent before; and a candidate takes note
-// of the leader that a snapshot is from but stays a candidate, who forgets leaders only when it becomes a follower: is that
-// leader gone, it refuses everybody its vote because it "has a leader". A heartbeat makes it a follower.
-func (i *incoming) settle(n *Node, req *raft.InstallSnapshotRequest, rpc raft.RPC) bool {
-	answer := make(chan raft.RPCResponse, 1)
-	i.pass(raft.RPC{
+// A synthetic heartbeat is sent first, for two reasons. Its response shows that Raft has processed all earlier RPCs. It
+// also turns a candidate into a follower. A candidate that receives a snapshot records the sender as leader and never
+// clears it, so it would reject every vote after that leader fails.
+func (f *rpcFilter) skipStaleSnapshot(n *Node, req *raft.InstallSnapshotRequest, rpc raft.RPC) bool {
+	respCh := make(chan raft.RPCResponse, 1)
+	f.forward(raft.RPC{
 		Command:  &raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term, Leader: req.Leader},
-		RespChan: answer,
+		RespChan: respCh,
 	})
-	var beat *raft.AppendEntriesResponse
+	var heartbeat *raft.AppendEntriesResponse
 	select {
-	case got := <-answer:
-		beat, _ = got.Response.(*raft.AppendEntriesResponse)
-	case <-i.closed:
+	case got := <-respCh:
+		heartbeat, _ = got.Response.(*raft.AppendEntriesResponse)
+	case <-f.closed:
 		return true
 	}
-	if beat == nil || !beat.Success || !n.holds(req.LastLogIndex, req.LastLogTerm) {
+	if heartbeat == nil || !heartbeat.Success || !n.hasEntry(req.LastLogIndex, req.LastLogTerm) {
 		return false
 	}
-	i.answers.Go(func() {
-		_, err := io.Copy(io.Discard, rpc.Reader) // the connection is used further
-		rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: beat.RPCHeader, Term: beat.Term, Success: true}, err)
+	f.responders.Go(func() {
+		_, err := io.Copy(io.Discard, rpc.Reader) // drain the body, because the connection is reused
+		rpc.Respond(&raft.InstallSnapshotResponse{RPCHeader: heartbeat.RPCHeader, Term: heartbeat.Term, Success: true}, err)
 	})
 	return true
 }
 
-// holds reports whether this member has everything up to an entry of a leader's snapshot: it was applied here, or the log
-// has it, and thereby all before it.
-func (n *Node) holds(index, term uint64) bool {
+// hasEntry reports whether the entry at index was applied or is in the log with the given term. Either implies that all
+// earlier entries match.
+func (n *Node) hasEntry(index, term uint64) bool {
 	if n.raft.AppliedIndex() >= index {
 		return true
 	}
@@ -148,15 +147,15 @@ func (n *Node) holds(index, term uint64) bool {
 	return n.logs.GetLog(index, &l) == nil && l.Term == term
 }
 
-// fromWhereItStands puts a leader's entries so that Raft takes what this member does not have.
+// rewriteAppendEntries works around two problems with AppendEntries.
 //
-// A log that begins behind a snapshot has no entry to compare with when a leader goes back that far: Raft says no at each
-// step, until the leader, which finds no end, sends a snapshot again, and that for ever. But what a snapshot has was
-// committed, and every leader has it: what follows it fits.
+// If the previous entry was compacted into a snapshot, Raft cannot compare it and rejects the request. The leader then
+// backtracks and resends its snapshot indefinitely. Entries in a snapshot are committed and match every leader's log,
+// so they are trimmed from the request and the consistency check is skipped.
 //
-// And Raft takes everything in its log for committed up to the leader's commit index, also what the request does not speak
-// of and the leader may not have: the Raft paper (figure 2) goes no further than the last entry of the request.
-func (n *Node) fromWhereItStands(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
+// Raft also commits its local log up to the leader's commit index, including entries that the leader may not have. The
+// commit index is capped at the last entry of the request, as in figure 2 of the Raft paper.
+func (n *Node) rewriteAppendEntries(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
 	out := *req
 	out.LeaderCommitIndex = min(req.LeaderCommitIndex, req.PrevLogEntry+uint64(len(req.Entries)))
 	if req.PrevLogEntry == 0 || req.PrevLogEntry == n.raft.LastIndex() || n.logs.GetLog(req.PrevLogEntry, &raft.Log{}) == nil {
@@ -176,7 +175,7 @@ func (n *Node) fromWhereItStands(req *raft.AppendEntriesRequest) *raft.AppendEnt
 	return &out
 }
 
-// snapshotIndex is the last entry of the newest snapshot that Raft stands on.
+// snapshotIndex returns the last index of Raft's current snapshot.
 func (n *Node) snapshotIndex() uint64 {
 	index, err := strconv.ParseUint(n.raft.Stats()["last_snapshot_index"], 10, 64)
 	if err != nil {

@@ -17,27 +17,27 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// bubble is a cluster of three on fake time.
+// bubble is a three-member cluster on fake time.
 type bubble struct {
 	nodes      []*consensus.Node
-	fsms       []*list
+	fsms       []*listFSM
 	transports []*raft.InmemTransport
 }
 
-// newBubble starts three members; the first begins the cluster and the others are added.
+// newBubble starts three members. The first bootstraps the cluster and adds the others.
 func newBubble(t *testing.T) *bubble {
 	t.Helper()
 	return newBubbleWith(t, func(tr *raft.InmemTransport) consensus.LoopbackTransport { return tr })
 }
 
-// newBubbleWith puts wrap around the transport of each member.
+// newBubbleWith is newBubble with each member's transport wrapped.
 func newBubbleWith(t *testing.T, wrap func(*raft.InmemTransport) consensus.LoopbackTransport) *bubble {
 	t.Helper()
 	b := &bubble{}
 	for i := range 3 {
 		_, transport := raft.NewInmemTransport("")
 		b.transports = append(b.transports, transport)
-		b.fsms = append(b.fsms, &list{})
+		b.fsms = append(b.fsms, &listFSM{})
 		n, err := consensus.OpenInMemory(consensus.Options{
 			Member: fleet.MemberID(fmt.Sprintf("m%d", i+1)), FSM: b.fsms[i], Telemetry: observability.Discard(),
 		}, wrap(transport))
@@ -62,7 +62,7 @@ func newBubbleWith(t *testing.T, wrap func(*raft.InmemTransport) consensus.Loopb
 	return b
 }
 
-// settle gives the cluster ten seconds, of fake time.
+// settle advances fake time by ten seconds.
 func settle() {
 	time.Sleep(10 * time.Second)
 	synctest.Wait()
@@ -104,20 +104,20 @@ func (b *bubble) leaders() (out []int) {
 	return out
 }
 
-// diary is what the leader loops of all members did, in order.
-type diary struct {
+// eventLog records the starts and stops of all leader loops in order.
+type eventLog struct {
 	mu    sync.Mutex
 	lines []string
 }
 
-func (d *diary) write(format string, args ...any) {
+func (d *eventLog) write(format string, args ...any) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.lines = append(d.lines, fmt.Sprintf(format, args...))
 }
 
-// lead returns a leader loop that notes its beginning and end.
-func (d *diary) lead(name string) func(context.Context) error {
+// lead returns a leader loop that records its start and stop.
+func (d *eventLog) lead(name string) func(context.Context) error {
 	return func(ctx context.Context) error {
 		d.write("%s leads", name)
 		<-ctx.Done()
@@ -126,11 +126,11 @@ func (d *diary) lead(name string) func(context.Context) error {
 	}
 }
 
-func TestAnHourInAPartitionMakesExactlyOneNewLeader(t *testing.T) {
+func TestPartition_ElectsOneNewLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t)
 		ctx, cancel := context.WithCancel(t.Context())
-		var d diary
+		var d eventLog
 		var loops sync.WaitGroup
 		for i, n := range b.nodes {
 			loops.Go(func() {
@@ -148,11 +148,11 @@ func TestAnHourInAPartitionMakesExactlyOneNewLeader(t *testing.T) {
 		synctest.Wait()
 		leaders := b.leaders()
 		if len(leaders) != 1 || leaders[0] == 0 {
-			t.Fatalf("leaders are %v", leaders)
+			t.Fatalf("leaders = %v, want one new leader", leaders)
 		}
 		next := b.nodes[leaders[0]]
 		if _, err := b.nodes[0].ReadIndex(ctx); !errors.Is(err, fleet.ErrUnavailable) {
-			t.Errorf("read on the member that is cut off: %v", err)
+			t.Errorf("ReadIndex() on the partitioned member = %v, want ErrUnavailable", err)
 		}
 		if _, _, err := next.Apply(ctx, []byte("after")); err != nil {
 			t.Fatal(err)
@@ -160,7 +160,7 @@ func TestAnHourInAPartitionMakesExactlyOneNewLeader(t *testing.T) {
 		b.reconnect(0)
 		settle()
 		if got := b.leaders(); !cmp.Equal(got, leaders) {
-			t.Errorf("after the partition %v lead instead of %v", got, leaders)
+			t.Errorf("leaders after the partition = %v, want %v", got, leaders)
 		}
 		if diff := cmp.Diff([]string{"before", "after"}, b.fsms[0].all()); diff != "" {
 			t.Error(diff)
@@ -178,32 +178,32 @@ func TestAnHourInAPartitionMakesExactlyOneNewLeader(t *testing.T) {
 	})
 }
 
-func TestALeaderThatIsCutOffStopsLeadingWithinSecondsAndItsWriteIsUnknown(t *testing.T) {
+func TestPartition_LeaderStepsDownWithUnknownOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t)
 		b.partition(0)
 		start := time.Now()
 		_, _, err := b.nodes[0].Apply(t.Context(), []byte("lost"))
 		if !errors.Is(err, fleet.ErrUnavailable) || !errors.Is(err, consensus.ErrOutcomeUnknown) {
-			t.Errorf("write on a leader that is cut off: %v", err)
+			t.Errorf("Apply() on a partitioned leader = %v, want ErrUnavailable and ErrOutcomeUnknown", err)
 		}
 		if took := time.Since(start); took > time.Second {
-			t.Errorf("it noticed after %v", took)
+			t.Errorf("leader stepped down after %v, want at most 1s", took)
 		}
-		mustContain(t, err, "majority of the members is not reachable")
+		mustContain(t, err, "majority of the members is unreachable")
 		settle()
 		b.reconnect(0)
 		settle()
 		for i, f := range b.fsms {
-			if f.holds("lost")() {
-				t.Errorf("m%d applied a write that no majority had", i+1)
+			if f.contains("lost")() {
+				t.Errorf("m%d applied an uncommitted write", i+1)
 			}
 		}
 		b.close(t)
 	})
 }
 
-func TestACallersDeadlineHolds(t *testing.T) {
+func TestApply_HonorsDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t)
 		b.partition(0)
@@ -221,21 +221,21 @@ func TestACallersDeadlineHolds(t *testing.T) {
 	})
 }
 
-func TestEveryTenureIsRunOnceHoweverOftenLeadershipMoves(t *testing.T) {
+func TestRunLeader_RunsDoNotOverlap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t)
 		ctx, cancel := context.WithCancel(t.Context())
 		var mu sync.Mutex
-		running, most := map[int]int{}, 0
+		running, peak := map[int]int{}, 0
 		var loops sync.WaitGroup
 		for i, n := range b.nodes {
 			loops.Go(func() {
 				err := n.RunLeader(ctx, func(ctx context.Context) error {
 					mu.Lock()
 					running[i]++
-					most = max(most, running[i])
+					peak = max(peak, running[i])
 					mu.Unlock()
-					// A loop that is slow to stop outlives its tenure; the next one waits for it.
+					// A slow loop outlives its tenure, and the next run must wait for it.
 					<-ctx.Done()
 					time.Sleep(3 * time.Second)
 					mu.Lock()
@@ -252,7 +252,7 @@ func TestEveryTenureIsRunOnceHoweverOftenLeadershipMoves(t *testing.T) {
 		for range 10 {
 			leaders := b.leaders()
 			if len(leaders) != 1 {
-				t.Fatalf("leaders are %v", leaders)
+				t.Fatalf("leaders = %v, want exactly one", leaders)
 			}
 			if err := b.nodes[leaders[0]].TransferLeadership(ctx, ""); err != nil {
 				t.Fatal(err)
@@ -262,8 +262,8 @@ func TestEveryTenureIsRunOnceHoweverOftenLeadershipMoves(t *testing.T) {
 		settle()
 		mu.Lock()
 		for i := range b.nodes {
-			if want := b.nodes[i].IsLeader(); (running[i] == 1) != want || most > 1 {
-				t.Errorf("m%d leads: %v, loops running: %d, at most %d at once", i+1, want, running[i], most)
+			if want := b.nodes[i].IsLeader(); (running[i] == 1) != want || peak > 1 {
+				t.Errorf("m%d: leader = %v, running loops = %d, max concurrent = %d", i+1, want, running[i], peak)
 			}
 		}
 		mu.Unlock()
@@ -273,19 +273,19 @@ func TestEveryTenureIsRunOnceHoweverOftenLeadershipMoves(t *testing.T) {
 	})
 }
 
-func TestWhatALeaderLoopReturns(t *testing.T) {
+func TestRunLeader_ReturnValues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t)
 		broken := errors.New("broken")
 		err := b.nodes[0].RunLeader(t.Context(), func(context.Context) error { return broken })
 		if !errors.Is(err, broken) {
-			t.Errorf("the error of a loop became %v", err)
+			t.Errorf("RunLeader() = %v, want the loop's error", err)
 		}
 		runs := 0
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if err := b.nodes[0].RunLeader(ctx, func(context.Context) error { runs++; return nil }); err != nil || runs != 1 {
-			t.Errorf("a loop with nothing to do ran %d times, %v", runs, err)
+			t.Errorf("finished loop ran %d times, want 1 (error: %v)", runs, err)
 		}
 		done := make(chan error)
 		go func() {
@@ -299,67 +299,67 @@ func TestWhatALeaderLoopReturns(t *testing.T) {
 	})
 }
 
-func TestAMemberThatWasCutOffDoesNotDeposeTheLeaderWhenItReturns(t *testing.T) {
+func TestPreVote_RejoiningMemberKeepsLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBubble(t)
 		defer b.close(t)
 		before := b.nodes[0].Stats()
 		if !b.nodes[0].IsLeader() {
-			t.Fatal("m1 does not lead")
+			t.Fatal("m1 is not the leader")
 		}
 		b.partition(2)
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		if away := b.nodes[2].Stats(); away.State != "candidate" || away.Term != before.Term {
-			t.Errorf("after an hour of elections that it cannot win, it is a %s in term %d; the leader's is %d", away.State, away.Term, before.Term)
+		if partitioned := b.nodes[2].Stats(); partitioned.State != "candidate" || partitioned.Term != before.Term {
+			t.Errorf("partitioned member is a %s in term %d, want a candidate in term %d", partitioned.State, partitioned.Term, before.Term)
 		}
-		// A write that the others hold: it may not even be voted for.
+		// This write makes the partitioned member's log too stale to win a vote.
 		if _, _, err := b.nodes[0].Apply(t.Context(), []byte("meanwhile")); err != nil {
 			t.Fatal(err)
 		}
 		b.reconnect(2)
 		settle()
 		for i, n := range b.nodes {
-			if s := n.Stats(); s.Term != before.Term || s.Leader != "m1" || !b.fsms[i].holds("meanwhile")() {
-				t.Errorf("m%d is in term %d instead of %d, led by %q, and has %v", i+1, s.Term, before.Term, s.Leader, b.fsms[i].all())
+			if s := n.Stats(); s.Term != before.Term || s.Leader != "m1" || !b.fsms[i].contains("meanwhile")() {
+				t.Errorf("m%d: term = %d, want %d; leader = %q; commands = %v", i+1, s.Term, before.Term, s.Leader, b.fsms[i].all())
 			}
 		}
 	})
 }
 
-// hung is a transport whose hand-overs wait until they may go on.
-type hung struct {
+// hangingTransport blocks TimeoutNow until the channel is closed.
+type hangingTransport struct {
 	*raft.InmemTransport
-	on <-chan struct{}
+	unblock <-chan struct{}
 }
 
 // TimeoutNow implements raft.Transport.
-func (h hung) TimeoutNow(raft.ServerID, raft.ServerAddress, *raft.TimeoutNowRequest, *raft.TimeoutNowResponse) error {
-	<-h.on
-	return errors.New("nobody answered")
+func (h hangingTransport) TimeoutNow(raft.ServerID, raft.ServerAddress, *raft.TimeoutNowRequest, *raft.TimeoutNowResponse) error {
+	<-h.unblock
+	return errors.New("no response")
 }
 
-func TestALeaderThatRaftLeftInAHandOverIsNotKept(t *testing.T) {
+func TestRunLeader_FailsAfterStuckTransfer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		on, first := make(chan struct{}), true
+		unblock, first := make(chan struct{}), true
 		b := newBubbleWith(t, func(tr *raft.InmemTransport) consensus.LoopbackTransport {
 			if first {
 				first = false
-				return hung{tr, on}
+				return hangingTransport{tr, unblock}
 			}
 			return tr
 		})
 		if err := b.nodes[0].TransferLeadership(t.Context(), "m2"); err == nil {
-			t.Fatal("a hand-over that nobody heard of succeeded")
+			t.Fatal("undelivered leadership transfer succeeded")
 		}
 		b.partition(0)
 		settle()
 		b.reconnect(0)
 		settle()
-		led := make(chan error, 1)
+		done := make(chan error, 1)
 		go func() {
-			led <- b.nodes[0].RunLeader(t.Context(), func(context.Context) error {
-				t.Error("it leads, and can commit nothing")
+			done <- b.nodes[0].RunLeader(t.Context(), func(context.Context) error {
+				t.Error("leader loop ran although the member cannot commit")
 				return nil
 			})
 		}()
@@ -369,15 +369,15 @@ func TestALeaderThatRaftLeftInAHandOverIsNotKept(t *testing.T) {
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		select {
-		case err := <-led:
-			mustContain(t, err, "member m1 leads", "must start anew")
+		case err := <-done:
+			mustContain(t, err, "member m1 is the leader", "restart the process")
 			if errors.Is(err, fleet.ErrUnavailable) {
-				t.Errorf("this reads as if it had been closed: %v", err)
+				t.Errorf("error must not be ErrUnavailable, which signals Close: %v", err)
 			}
 		default:
-			t.Errorf("it is kept; leaders are %v", b.leaders())
+			t.Errorf("RunLeader did not return; leaders = %v", b.leaders())
 		}
-		close(on)
+		close(unblock)
 		settle()
 		b.close(t)
 		synctest.Wait()

@@ -12,29 +12,29 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// ErrLeadershipLost is the cause of the context that RunLeader gives to lead, once this member stops leading.
+// ErrLeadershipLost is the cancellation cause of the context that RunLeader passes to lead when leadership is lost.
 var ErrLeadershipLost = errors.New("leadership lost")
 
-// stuckTransfer is how long Raft may refuse what a new leader proposes because of a hand-over that is long over: longer
-// than any request to another member takes.
-const stuckTransfer = 10 * time.Second
+// stuckTransferTimeout is how long a new leader tolerates rejections caused by an earlier leadership transfer. It
+// exceeds the duration of any RPC between members.
+const stuckTransferTimeout = 10 * time.Second
 
-// barrierRetry is the pause before a leader whose barrier failed tries again.
+// barrierRetry is the delay before a new leader retries a failed barrier.
 const barrierRetry = 50 * time.Millisecond
 
-// leadership counts the changes of leadership of this member. Raft's notifications pass through it in order and none
-// is dropped; whoever looks late sees at least that the count moved on.
+// leadership tracks the leadership transitions of this member. It processes every Raft notification in order, so a slow
+// observer can still detect a transition from the counter.
 type leadership struct {
 	mu      sync.Mutex
 	leading bool
-	// changes grows with every gain and loss.
+	// changes is incremented on every gain and loss.
 	changes uint64
-	// changed is closed at the next change.
+	// changed is closed on the next transition.
 	changed chan struct{}
 	ended   bool
 }
 
-// tenure is one uninterrupted time of leading.
+// tenure identifies an uninterrupted period of leadership.
 type tenure uint64
 
 func (l *leadership) set(leading bool) {
@@ -49,7 +49,7 @@ func (l *leadership) set(leading bool) {
 	l.changed = make(chan struct{})
 }
 
-// end makes the member lose leadership for good.
+// end records a permanent loss of leadership.
 func (l *leadership) end() {
 	l.set(false)
 	l.mu.Lock()
@@ -57,15 +57,15 @@ func (l *leadership) end() {
 	l.ended = true
 }
 
-// current returns the tenure, whether this member leads, and a channel that closes when either changes.
+// current returns the tenure, whether this member is the leader, and a channel that is closed on the next transition.
 func (l *leadership) current() (tenure, bool, <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return tenure(l.changes), l.leading, l.changed
 }
 
-// follow takes every notification of Raft, which waits for it to be taken, until Close.
-func (n *Node) follow(notify <-chan bool) {
+// watchLeadership consumes Raft's leadership notifications until Close. Raft blocks until each is received.
+func (n *Node) watchLeadership(notify <-chan bool) {
 	for {
 		select {
 		case leading := <-notify:
@@ -83,28 +83,28 @@ func (n *Node) follow(notify <-chan bool) {
 	}
 }
 
-// Leader is who leads as far as this member knows, and its Raft address; ok is false during an election.
+// Leader returns the ID and Raft address of the last known leader. ok is false during an election.
 func (n *Node) Leader() (id fleet.MemberID, raftAddr string, ok bool) {
 	addr, server := n.raft.LeaderWithID()
 	if server == raft.ServerID(n.member) && !n.IsLeader() {
-		return "", "", false // it steps down
+		return "", "", false // stepping down
 	}
 	return fleet.MemberID(server), string(addr), server != ""
 }
 
-// IsLeader reports whether this member believes that it leads. A leader that was cut off believes so for up to a
-// heartbeat timeout: use ReadIndex where that matters.
+// IsLeader reports whether this member is in the leader state. A partitioned leader remains in that state for up to a
+// heartbeat timeout, so use ReadIndex when correctness depends on it.
 func (n *Node) IsLeader() bool { return n.raft.State() == raft.Leader }
 
-// RunLeader runs lead whenever this member leads, until ctx ends; then it returns nil, after lead has returned. Before
-// each run everything that was committed before is in the state machine. The context of a run ends with the cause
-// ErrLeadershipLost when leadership is lost, and the next run, if any, starts after lead has returned.
+// RunLeader calls lead each time this member becomes the leader and has applied all previously committed entries. The
+// context passed to lead is canceled with ErrLeadershipLost when leadership is lost. Calls to lead never overlap. When
+// ctx is done, RunLeader waits for lead and returns nil. After Close, it returns fleet.ErrUnavailable.
 //
-// lead may return early: nil means that it has nothing left to do for as long as this member leads; an error while
-// it still leads is returned. Several RunLeader may run at once. After Close, fleet.ErrUnavailable is returned.
+// If lead returns nil early, it is not called again in the same tenure. If it fails while this member is still the
+// leader, RunLeader returns the error. Multiple RunLeader calls may run concurrently.
 //
-// A hand-over that was interrupted can leave Raft (1.7.3) refusing everything once this member leads again, for ever:
-// the goroutine that hands over waits for one that has ended. Then an error is returned, and the process must start anew.
+// In hashicorp/raft 1.7.3, an interrupted leadership transfer can leak a blocked goroutine, after which Raft rejects
+// every proposal in later tenures. RunLeader then returns an error and the process must be restarted.
 func (n *Node) RunLeader(ctx context.Context, lead func(ctx context.Context) error) error {
 	for {
 		now, leading, changed := n.leadership.current()
@@ -126,7 +126,7 @@ func (n *Node) RunLeader(ctx context.Context, lead func(ctx context.Context) err
 	}
 }
 
-// runTenure runs lead within one tenure.
+// runTenure runs lead for a single tenure.
 func (n *Node) runTenure(ctx context.Context, t tenure, lead func(context.Context) error) error {
 	run, cancel := context.WithCancelCause(ctx)
 	var watch sync.WaitGroup
@@ -147,7 +147,7 @@ func (n *Node) runTenure(ctx context.Context, t tenure, lead func(context.Contex
 	defer watch.Wait()
 	defer cancel(context.Canceled)
 
-	if ok, err := n.settle(run); !ok || err != nil {
+	if ok, err := n.awaitBarrier(run); !ok || err != nil {
 		return err
 	}
 	if err := lead(run); err != nil && run.Err() == nil {
@@ -156,9 +156,9 @@ func (n *Node) runTenure(ctx context.Context, t tenure, lead func(context.Contex
 	return nil
 }
 
-// settle waits until the state machine holds everything committed before this tenure; false means that it ended first,
-// an error that Raft is stuck.
-func (n *Node) settle(run context.Context) (bool, error) {
+// awaitBarrier waits until all entries committed before this tenure are applied. It returns false if the tenure ends
+// first, and an error if Raft is stuck in a leadership transfer.
+func (n *Node) awaitBarrier(run context.Context) (bool, error) {
 	for start := time.Now(); ; {
 		err := n.Barrier(run)
 		switch {
@@ -167,15 +167,16 @@ func (n *Node) settle(run context.Context) (bool, error) {
 		case run.Err() != nil:
 			return false, nil
 		case !errors.Is(err, fleet.ErrNotLeader) || !n.IsLeader():
-			start = time.Now() // it has another reason
-		case time.Since(start) > stuckTransfer:
-			return false, fmt.Errorf("member %s leads, and Raft has refused everything for %s because of an interrupted hand-over: the process must start anew", n.member, stuckTransfer)
+			start = time.Now() // not caused by a stuck transfer
+		case time.Since(start) > stuckTransferTimeout:
+			return false, fmt.Errorf("member %s is the leader, but Raft has rejected all proposals for %s after an interrupted leadership "+
+				"transfer: restart the process", n.member, stuckTransferTimeout)
 		}
 		select {
 		case <-run.Done():
 			return false, nil
 		case <-time.After(barrierRetry):
-			n.log.DebugContext(run, "barrier of a new leader failed, trying again", "err", err)
+			n.log.DebugContext(run, "failed to commit the initial barrier, retrying", "err", err)
 		}
 	}
 }

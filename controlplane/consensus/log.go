@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// logger lets hashicorp's libraries write to slog: fields stay fields, keys become snake_case. Their info level tells
-// the story of every election and connection, which is debug to us; what matters to people the Node logs itself.
+// logger adapts hclog to slog, converting keys to snake_case. The libraries log every election and connection at info
+// level, so info is mapped to debug. Node logs the events that matter to operators.
 type logger struct {
 	slog    *slog.Logger
 	name    string
@@ -38,7 +38,7 @@ func slogLevel(level hclog.Level) slog.Level {
 	return slog.LevelDebug
 }
 
-// Log writes one record. It goes to the handler directly because the message is the library's.
+// Log implements hclog.Logger. It calls the handler directly because the message is not a constant.
 func (l *logger) Log(level hclog.Level, msg string, args ...any) {
 	ctx := context.Background()
 	h := l.slog.Handler()
@@ -51,7 +51,7 @@ func (l *logger) Log(level hclog.Level, msg string, args ...any) {
 	}
 	r.AddAttrs(attrs(l.implied)...)
 	r.AddAttrs(attrs(args)...)
-	// A handler that cannot write has nowhere to say so.
+	// A logging failure cannot be reported anywhere.
 	_ = h.Handle(ctx, r)
 }
 
@@ -71,7 +71,7 @@ func attrs(args []any) []slog.Attr {
 	return out
 }
 
-// value renders hclog's deferred formats, and everything that is not plain, as text.
+// value renders hclog.Format and fmt.Stringer values as text.
 func value(v any) any {
 	switch v := v.(type) {
 	case hclog.Format:
@@ -85,7 +85,7 @@ func value(v any) any {
 	return v
 }
 
-// Trace, Debug, Info, Warn and Error implement hclog.Logger.
+// Trace implements hclog.Logger.
 func (l *logger) Trace(msg string, args ...any) { l.Log(hclog.Trace, msg, args...) }
 
 // Debug implements hclog.Logger.
@@ -143,7 +143,7 @@ func (l *logger) ResetNamed(name string) hclog.Logger {
 	return &logger{slog: l.slog, name: name, implied: l.implied}
 }
 
-// SetLevel does nothing: the level is slog's.
+// SetLevel is a no-op because the slog handler controls the level.
 func (*logger) SetLevel(hclog.Level) {}
 
 // GetLevel implements hclog.Logger.

@@ -16,7 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-func TestRaftsLogKeepsItsFieldsAndNotItsNoise(t *testing.T) {
+func TestLogger_MapsLevelsAndFields(t *testing.T) {
 	var out bytes.Buffer
 	handler := slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelInfo, ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 		if a.Key == slog.TimeKey {
@@ -36,12 +36,12 @@ level=ERROR msg=append component=raft part=snapshot last_index=7 err="no space" 
 		t.Error(diff)
 	}
 	if l.IsInfo() || !l.IsWarn() || l.GetLevel() != hclog.Warn {
-		t.Errorf("level is %v", l.GetLevel())
+		t.Errorf("GetLevel() = %v, want warn", l.GetLevel())
 	}
 }
 
-// TestAnUndecodableEntryHaltsTheMember runs itself as the process that must end.
-func TestAnUndecodableEntryHaltsTheMember(t *testing.T) {
+// The test reruns itself in a child process, which must crash.
+func TestFSM_HaltsOnUndecodableEntry(t *testing.T) {
 	const child = "CONSENSUS_TEST_HALT"
 	if os.Getenv(child) == "" {
 		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.timeout=60s")
@@ -51,7 +51,7 @@ func TestAnUndecodableEntryHaltsTheMember(t *testing.T) {
 		if !errors.As(err, &exit) {
 			t.Fatalf("the process did not fail: %v\n%s", err, out)
 		}
-		for _, want := range []string{"cannot apply a committed entry, halting this member", "index=", "term=", "panic: command of unknown type"} {
+		for _, want := range []string{"failed to apply a committed entry, halting this member", "index=", "term=", "panic: command of unknown type"} {
 			if !strings.Contains(string(out), want) {
 				t.Errorf("no %q in\n%s", want, out)
 			}
@@ -60,8 +60,8 @@ func TestAnUndecodableEntryHaltsTheMember(t *testing.T) {
 	}
 	tel := observability.Discard()
 	tel.Logger = slog.New(slog.NewTextHandler(os.Stderr, nil))
-	o := newAuthority(t).options(t, "m1")
-	o.FSM, o.Telemetry = &list{}, tel
+	o := newTestCA(t).options(t, "m1")
+	o.FSM, o.Telemetry = &listFSM{}, tel
 	n, err := consensus.Open(o)
 	if err != nil {
 		t.Fatal(err)
@@ -71,6 +71,6 @@ func TestAnUndecodableEntryHaltsTheMember(t *testing.T) {
 	}
 	eventually(t, "m1 leads", n.IsLeader)
 	_, _, err = n.Apply(t.Context(), []byte("undecodable"))
-	t.Logf("the member lives on: %v", err)
-	select {} // the process ends from the state machine's goroutine
+	t.Logf("member is still running: %v", err)
+	select {} // the state machine goroutine terminates the process
 }

@@ -10,24 +10,23 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Suffrage is whether a server's vote counts.
+// Suffrage indicates whether a server votes.
 type Suffrage string
 
-// The kinds of suffrage.
+// Suffrage values.
 const (
 	Voter    Suffrage = "voter"
 	Nonvoter Suffrage = "nonvoter"
 )
 
-// Server is one member as the configuration of the cluster has it.
+// Server is a member in the Raft configuration.
 type Server struct {
 	ID       fleet.MemberID
 	Address  string
 	Suffrage Suffrage
 }
 
-// Servers lists the members that this member knows of, in the order of the configuration; the latest change may not
-// be committed yet.
+// Servers returns the latest local Raft configuration, in order. It may not be committed yet.
 func (n *Node) Servers() ([]Server, error) {
 	var out []Server
 	for _, s := range n.configuration().Servers {
@@ -41,24 +40,23 @@ func (n *Node) Servers() ([]Server, error) {
 }
 
 func (n *Node) configuration() raft.Configuration {
-	// It is answered from memory and cannot fail.
+	// GetConfiguration reads from memory and cannot fail.
 	return n.raft.GetConfiguration().Configuration()
 }
 
-// AddVoter adds a member with a vote, gives a non-voter its vote, or changes a member's address; what is so already is
-// left alone. It returns when that is committed, which is before a new member has caught up. It must be called on the
-// leader; errors are as for Apply, and fleet.ErrConflict for an address that belongs to another member.
+// AddVoter adds a voter, promotes a nonvoter, or updates a member's address. It is idempotent and returns once the
+// change is committed, possibly before a new member has caught up. It must be called on the leader. Errors are as for
+// Apply, plus fleet.ErrConflict if another member has the address.
 func (n *Node) AddVoter(ctx context.Context, id fleet.MemberID, addr string) error {
-	return n.add(ctx, id, addr, Voter)
+	return n.addServer(ctx, id, addr, Voter)
 }
 
-// AddNonvoter adds a member that receives the log and has no vote, or changes the address of a member; it takes nobody's
-// vote away. Otherwise it is as AddVoter.
+// AddNonvoter is like AddVoter, but a new member replicates the log without voting. It never demotes a voter.
 func (n *Node) AddNonvoter(ctx context.Context, id fleet.MemberID, addr string) error {
-	return n.add(ctx, id, addr, Nonvoter)
+	return n.addServer(ctx, id, addr, Nonvoter)
 }
 
-func (n *Node) add(ctx context.Context, id fleet.MemberID, addr string, suffrage Suffrage) error {
+func (n *Node) addServer(ctx context.Context, id fleet.MemberID, addr string, suffrage Suffrage) error {
 	if err := fleet.ValidateID("member", id); err != nil {
 		return err
 	}
@@ -69,12 +67,12 @@ func (n *Node) add(ctx context.Context, id fleet.MemberID, addr string, suffrage
 	for _, s := range servers {
 		switch {
 		case s.ID == id && s.Address == addr && (s.Suffrage == suffrage || suffrage == Nonvoter):
-			return n.confirm(ctx, "add member")
+			return n.confirmCommitted(ctx, "add member")
 		case s.ID != id && s.Address == addr:
-			return fleet.NewError(fleet.ErrConflict, "address", "address %s belongs to member %s: remove that member first, or use another address", addr, s.ID)
+			return fleet.NewError(fleet.ErrConflict, "address", "address %s belongs to member %s: remove that member first or use another address", addr, s.ID)
 		}
 	}
-	return n.change(ctx, "add member", func() raft.Future {
+	return n.changeConfiguration(ctx, "add member", func() raft.Future {
 		server, address := raft.ServerID(id), raft.ServerAddress(addr)
 		if suffrage == Voter {
 			return n.raft.AddVoter(server, address, 0, timeoutOf(ctx))
@@ -83,9 +81,9 @@ func (n *Node) add(ctx context.Context, id fleet.MemberID, addr string, suffrage
 	})
 }
 
-// Remove takes a member out of the configuration; one that is not in it is left alone. The last voter cannot be removed
-// (fleet.ErrConflict). A leader does not remove itself: it hands leadership over, and fleet.ErrNotLeader is returned, so that
-// the next leader is asked; with nobody to hand over to, that error is returned. Neither changed the configuration.
+// Remove removes a member from the configuration, if present. Removing the last voter fails with fleet.ErrConflict. A
+// leader never removes itself. It transfers leadership and returns fleet.ErrNotLeader so that the caller retries on the
+// new leader, or returns the transfer error. In both cases the configuration is unchanged.
 func (n *Node) Remove(ctx context.Context, id fleet.MemberID) error {
 	servers, err := n.Servers()
 	if err != nil {
@@ -99,45 +97,45 @@ func (n *Node) Remove(ctx context.Context, id fleet.MemberID) error {
 		}
 	}
 	if !known {
-		return n.confirm(ctx, "remove member")
+		return n.confirmCommitted(ctx, "remove member")
 	}
 	if voters == 0 {
-		return fleet.NewError(fleet.ErrConflict, "member", "member %s is the last voter: add another before removing it", id)
+		return fleet.NewError(fleet.ErrConflict, "member", "member %s is the last voter: add another voter before removing it", id)
 	}
 	if id == n.member {
-		return n.yield(ctx)
+		return n.stepDownForRemoval(ctx)
 	}
-	return n.change(ctx, "remove member", func() raft.Future {
+	return n.changeConfiguration(ctx, "remove member", func() raft.Future {
 		return n.raft.RemoveServer(raft.ServerID(id), 0, timeoutOf(ctx))
 	})
 }
 
-// yield hands leadership over to whoever will remove this member. A leader that removed itself would have a configuration
-// in its log that others may not have yet; if it stops then, of two voters neither can win an election again: the one has a
-// vote and a log that is too short, the other has the log and no vote (Raft thesis, section 4.2.2).
-func (n *Node) yield(ctx context.Context) error {
+// stepDownForRemoval transfers leadership so that the next leader can remove this member. If a leader of two voters
+// removed itself and crashed before replicating the entry, neither could win an election. The remaining voter's log
+// would be too short, and the old leader would no longer be a voter (Raft thesis, section 4.2.2).
+func (n *Node) stepDownForRemoval(ctx context.Context) error {
 	if err := n.TransferLeadership(ctx, ""); err != nil {
-		return fmt.Errorf("remove member %s, which leads: %w", n.member, err)
+		return fmt.Errorf("remove leader %s: %w", n.member, err)
 	}
-	return n.explain("remove member", raft.ErrNotLeader)
+	return n.translateError("remove member", raft.ErrNotLeader)
 }
 
-// confirm makes sure, before "nothing to do" is the answer, that what this member knows is current and committed.
-func (n *Node) confirm(ctx context.Context, op string) error {
+// confirmCommitted commits a barrier to verify that the local view is current and committed.
+func (n *Node) confirmCommitted(ctx context.Context, op string) error {
 	if err := n.Barrier(ctx); err != nil {
 		return fmt.Errorf("%s: %w", op, err)
 	}
 	return nil
 }
 
-func (n *Node) change(ctx context.Context, op string, start func() raft.Future) error {
+func (n *Node) changeConfiguration(ctx context.Context, op string, start func() raft.Future) error {
 	err := n.propose(ctx, start)
 	if err == nil {
 		return nil
 	}
-	// Raft has no sentinel for a configuration that it refuses, say because another change came first.
+	// Raft has no sentinel error for an invalid configuration, which a concurrent change can cause.
 	if text := err.Error(); strings.HasPrefix(text, "found duplicate") || strings.HasPrefix(text, "need at least one voter") {
 		return fleet.NewError(fleet.ErrConflict, "member", "%s: %v", op, err)
 	}
-	return n.explainChange(op, err)
+	return n.translateWriteError(op, err)
 }

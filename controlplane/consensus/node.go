@@ -15,10 +15,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// transferTimeout bounds the hand-over of leadership in Close.
+// transferTimeout limits the leadership transfer in Close.
 const transferTimeout = 2 * time.Second
 
-// Node is one running member of the cluster. All methods may be called from any goroutine.
+// Node is a running Raft member. It is safe for concurrent use.
 type Node struct {
 	member    fleet.MemberID
 	log       *slog.Logger
@@ -26,47 +26,48 @@ type Node struct {
 	fsm       *trackedFSM
 	logs      raft.LogStore
 	advertise raft.ServerAddress
-	parts     parts
+	backend   backend
 
 	leadership leadership
-	gate       gate
-	// closing is closed when Close begins, so that nobody waits for a Raft that will not answer.
+	gate       proposalGate
+	// closing is closed on shutdown to release callers that wait for Raft.
 	closing chan struct{}
-	owned   sync.WaitGroup
+	wg      sync.WaitGroup
 
 	closeOnce sync.Once
 	closeErr  error
 
-	// barrier is the last barrier that was applied here: everything up to its index is in the state machine.
+	// barrier is the last barrier applied locally. All entries up to its index are in the state machine.
 	barrierMu sync.Mutex
 	barrier   struct{ term, index uint64 }
 }
 
-// parts are what a Node stands on: disk and network in production, memory in tests that run on fake time.
-type parts struct {
+// backend is the storage and transport of a Node. Tests on fake time use in-memory implementations.
+type backend struct {
 	logs      raft.LogStore
 	stable    raft.StableStore
 	snapshots raft.SnapshotStore
 	transport transport
-	mark      *mark
-	// applied is the mark of the state machine, marked what it said; nil and 0 for a log in memory.
-	applied *mark
-	marked  uint64
-	// dial connects to another member's Raft port; nil in memory.
+	mark      *watermark
+	// applied is the watermark of the state machine, and appliedIndex its value at startup. Both are zero for an
+	// in-memory log.
+	applied      *watermark
+	appliedIndex uint64
+	// dial connects to another member's Raft port. It is nil for an in-memory transport.
 	dial func(raft.ServerAddress, time.Duration) (net.Conn, error)
-	// recheck ends connections that would not be admitted now; nil in memory.
+	// recheck closes connections that are no longer authorized. It is nil for an in-memory transport.
 	recheck func()
-	// disconnect breaks every connection, so that Raft's goroutines are not held up by a peer that is slow.
+	// disconnect closes all connections so that a slow peer cannot block Raft's shutdown.
 	disconnect func() error
-	// release gives back disk and lock after Raft stopped.
+	// release closes the storage and unlocks the directory after Raft has stopped.
 	release func() error
 }
 
-// Open starts the member that lives in o.Dir: it locks the directory, checks the log and the snapshot, listens, and
-// takes part in whatever configuration the log holds. A new member is idle until Bootstrap, or until a leader adds it.
+// Open starts the member stored in o.Dir. It locks the directory, verifies the log and snapshots, listens on the Raft
+// port, and resumes the stored configuration. A new member is idle until Bootstrap is called or a leader adds it.
 //
-// Errors: fleet.ErrInvalid for the options; fleet.ErrConflict when the directory or the port is in use;
-// fleet.ErrCorrupt when the log or a snapshot is damaged.
+// It returns fleet.ErrInvalid for invalid options, fleet.ErrConflict if the directory or port is in use, and
+// fleet.ErrCorrupt if the log or a snapshot is corrupt.
 func Open(o Options) (*Node, error) {
 	o = o.withDefaults()
 	if err := errors.Join(o.validate(), o.validateDisk()); err != nil {
@@ -77,16 +78,16 @@ func Open(o Options) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	stream, err := listen(o, refusals(o.Telemetry))
+	stream, err := listen(o, rejectionCounter(o.Telemetry))
 	if err != nil {
 		return nil, errors.Join(err, d.close())
 	}
-	transport, disconnect := overNetwork(stream, log)
+	transport, disconnect := newNetworkTransport(stream, log)
 	stable := &stableStore{StableStore: d.wal}
-	n, err := open(o, parts{
+	n, err := open(o, backend{
 		logs: d.wal, stable: stable, snapshots: d.snaps, transport: transport, mark: d.mark,
-		applied: d.applied, marked: d.marked, dial: stream.Dial, recheck: stream.recheck, disconnect: disconnect,
-		release: func() error { stable.end(); return d.close() },
+		applied: d.applied, appliedIndex: d.appliedIndex, dial: stream.Dial, recheck: stream.recheck, disconnect: disconnect,
+		release: func() error { stable.close(); return d.close() },
 	})
 	if err != nil {
 		return nil, errors.Join(err, disconnect(), d.close())
@@ -94,9 +95,9 @@ func Open(o Options) (*Node, error) {
 	return n, nil
 }
 
-// overNetwork is Raft's transport over stream, and what breaks every connection of it.
-func overNetwork(stream raft.StreamLayer, log hclog.Logger) (transport, func() error) {
-	t := network{raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+// newNetworkTransport returns a Raft transport over stream and a function that closes all of its connections.
+func newNetworkTransport(stream raft.StreamLayer, log hclog.Logger) (transport, func() error) {
+	t := networkTransport{raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: stream, MaxPool: maxPool, Timeout: ioTimeout, Logger: log.Named("transport"),
 	})}
 	return t, func() error {
@@ -105,16 +106,17 @@ func overNetwork(stream raft.StreamLayer, log hclog.Logger) (transport, func() e
 	}
 }
 
-// open starts a member on the given parts; o is complete and valid. On an error the parts are still the caller's.
-func open(o Options, p parts) (*Node, error) {
+// open starts a member on the given backend. o must be valid and have defaults applied. On error, the caller must close
+// the backend.
+func open(o Options, p backend) (*Node, error) {
 	if o.wrapLog != nil {
 		p.logs = o.wrapLog(p.logs)
 	}
 	tel := o.Telemetry
-	watched := &watchedLog{mark: p.mark, health: tel.Health, log: tel.Logger}
+	watched := &monitoredLog{mark: p.mark, health: tel.Health, log: tel.Logger}
 	verified := &verifiedLog{
 		LogStore: p.logs, every: o.VerifyEvery,
-		damaged: watched.damage, log: tel.Logger, ranges: tel.Counter("edgefleet_raft_log_ranges_verified_total"),
+		onMismatch: watched.markCorrupt, log: tel.Logger, ranges: tel.Counter("edgefleet_raft_log_ranges_verified_total"),
 	}
 	watched.LogStore = verified
 	cached, err := raft.NewLogCache(entryCache, watched)
@@ -123,36 +125,36 @@ func open(o Options, p parts) (*Node, error) {
 	}
 	closing := make(chan struct{})
 	n := &Node{
-		member: o.Member, log: tel.Logger, logs: cached, parts: p,
-		fsm:       &trackedFSM{fsm: o.FSM, log: tel.Logger, observe: applySeconds(tel), mark: p.applied, growth: newGrowth(o.SnapshotBytes), closing: closing},
+		member: o.Member, log: tel.Logger, logs: cached, backend: p,
+		fsm:       &trackedFSM{fsm: o.FSM, log: tel.Logger, observe: applySeconds(tel), mark: p.applied, growth: newLogGrowth(o.SnapshotBytes), closing: closing},
 		advertise: p.transport.LocalAddr(),
 		closing:   closing,
 	}
-	if err := n.fsm.resume(p, p.marked); err != nil {
+	if err := n.fsm.resume(p, p.appliedIndex); err != nil {
 		return nil, fmt.Errorf("recover the state of member %s: %w", o.Member, err)
 	}
 	n.leadership.changed = make(chan struct{})
 	notify := make(chan bool, 1)
-	in := newIncoming(p.transport)
+	in := newRPCFilter(p.transport)
 	p.transport = in
 	if err := verified.start(); err != nil {
 		return nil, err
 	}
-	n.parts.release = func() error { return errors.Join(verified.close(), p.release()) }
+	n.backend.release = func() error { return errors.Join(verified.close(), p.release()) }
 	if n.raft, err = newRaft(o.config(notify), n.fsm, cached, p); err != nil {
-		return nil, errors.Join(fmt.Errorf("start raft on the log of member %s: %w", o.Member, err), verified.close())
+		return nil, errors.Join(fmt.Errorf("start raft on member %s: %w", o.Member, err), verified.close())
 	}
 	verified.raft.Store(n.raft)
-	n.owned.Go(func() { in.run(n) })
-	n.owned.Go(func() { n.follow(notify) })
-	n.owned.Go(func() { n.bound(o.TrailingLogs) })
-	n.publish(tel)
+	n.wg.Go(func() { in.run(n) })
+	n.wg.Go(func() { n.watchLeadership(notify) })
+	n.wg.Go(func() { n.runCompaction(o.TrailingLogs) })
+	n.registerMetrics(tel)
 	return n, nil
 }
 
-// newRaft turns the panics of Raft's start, which come before its goroutines, into errors: it panics when it cannot read
-// an entry behind the snapshot.
-func newRaft(c *raft.Config, fsm raft.FSM, logs raft.LogStore, p parts) (r *raft.Raft, err error) {
+// newRaft calls raft.NewRaft and converts a panic to an error. NewRaft panics, before starting any goroutine, if it
+// cannot read an entry that follows the snapshot.
+func newRaft(c *raft.Config, fsm raft.FSM, logs raft.LogStore, p backend) (r *raft.Raft, err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
 			r, err = nil, fmt.Errorf("%w: %v", fleet.ErrCorrupt, cause)
@@ -161,14 +163,14 @@ func newRaft(c *raft.Config, fsm raft.FSM, logs raft.LogStore, p parts) (r *raft
 	return raft.NewRaft(c, fsm, logs, p.stable, p.snapshots, p.transport)
 }
 
-// Bootstrap makes this member the only voter of a new cluster. It is done once in a cluster's life, on one member;
-// fleet.ErrConflict says that this member has state already.
+// Bootstrap creates a new cluster with this member as its only voter. It is called once per cluster and returns
+// fleet.ErrConflict if the member already has state.
 func (n *Node) Bootstrap() error {
 	err := n.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
 		ID: raft.ServerID(n.member), Address: n.advertise, Suffrage: raft.Voter,
 	}}}).Error()
 	if errors.Is(err, raft.ErrCantBootstrap) {
-		return fleet.NewError(fleet.ErrConflict, "dir", "member %s already belongs to a cluster: a cluster is begun once, on an empty directory", n.member)
+		return fleet.NewError(fleet.ErrConflict, "dir", "member %s already belongs to a cluster: bootstrap requires an empty directory", n.member)
 	}
 	if err != nil {
 		return fmt.Errorf("bootstrap: %w", err)
@@ -176,61 +178,60 @@ func (n *Node) Bootstrap() error {
 	return nil
 }
 
-// Recheck ends the Raft connections of members that would not be admitted now: who may connect is asked when a connection
-// is made, and they last.
+// Recheck closes Raft connections to peers that are no longer authorized. Connections are long-lived and are otherwise
+// only authorized during the handshake.
 func (n *Node) Recheck() {
-	if n.parts.recheck != nil {
-		n.parts.recheck()
+	if n.backend.recheck != nil {
+		n.backend.recheck()
 	}
 }
 
-// Addr is the address that other members are told.
+// Addr returns the advertised Raft address.
 func (n *Node) Addr() string { return string(n.advertise) }
 
-// Snapshot writes a snapshot of the state machine now and drops the log behind it, here only. Without anything new
-// since the last one it does nothing.
+// Snapshot takes a local snapshot and compacts the log. It is a no-op if nothing was applied since the last snapshot.
 func (n *Node) Snapshot() error {
 	err := n.raft.Snapshot().Error()
 	if err == nil || errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		return nil
 	}
-	return fmt.Errorf("take a snapshot: %w", err)
+	return fmt.Errorf("take snapshot: %w", err)
 }
 
-// Close stops the member. A leader first hands over to another voter, so that the cluster is without one for
-// milliseconds instead of an election timeout; without another voter, or when that fails, it just stops. The order is:
-// hand over, end leadership here, break connections, wait for Raft, close the log, free the lock. When ctx ends before
-// Raft has stopped, the log stays open and fleet.ErrTimeout is returned: the process should exit.
+// Close stops the member. A leader first tries to transfer leadership, which shortens the gap from an election timeout
+// to milliseconds. Close then cancels leader loops, closes connections, waits for Raft, closes the log and unlocks the
+// directory. If ctx ends before Raft stops, the log stays open, fleet.ErrTimeout is returned, and the process should
+// exit.
 func (n *Node) Close(ctx context.Context) error {
 	n.closeOnce.Do(func() { n.closeErr = n.stop(ctx, true) })
 	return n.closeErr
 }
 
-func (n *Node) stop(ctx context.Context, handOver bool) error {
-	if handOver && n.IsLeader() && n.otherVoters() {
+func (n *Node) stop(ctx context.Context, transferLeadership bool) error {
+	if transferLeadership && n.IsLeader() && n.hasOtherVoters() {
 		transfer, cancel := context.WithTimeout(ctx, transferTimeout)
 		if err := n.TransferLeadership(transfer, ""); err != nil {
-			n.log.WarnContext(ctx, "leadership was not handed over, the others will elect", "err", err)
+			n.log.WarnContext(ctx, "failed to transfer leadership before shutdown", "err", err)
 		}
 		cancel()
 	}
 	close(n.closing)
 	n.leadership.end()
 	stopping := n.raft.Shutdown()
-	err := n.parts.disconnect()
+	err := n.backend.disconnect()
 	stopped := make(chan error, 1)
 	go func() { stopped <- stopping.Error() }()
 	select {
 	case stopErr := <-stopped:
-		n.owned.Wait()
-		return errors.Join(err, stopErr, n.parts.release())
+		n.wg.Wait()
+		return errors.Join(err, stopErr, n.backend.release())
 	case <-ctx.Done():
 		return errors.Join(err, fmt.Errorf("%w: raft did not stop: %w", fleet.ErrTimeout, ctx.Err()))
 	}
 }
 
-// otherVoters reports whether there is anyone to hand leadership to.
-func (n *Node) otherVoters() bool {
+// hasOtherVoters reports whether the configuration has a voter besides this member.
+func (n *Node) hasOtherVoters() bool {
 	for _, s := range n.configuration().Servers {
 		if s.Suffrage == raft.Voter && s.ID != raft.ServerID(n.member) {
 			return true

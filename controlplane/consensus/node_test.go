@@ -14,7 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestThreeMembersGoOnWithoutTheirLeaderAndTakeItBack(t *testing.T) {
+func TestNode_FailoverAndRejoin(t *testing.T) {
 	ms := cluster(t, 3, nil)
 	old := ms[0]
 	apply(t, old, "before")
@@ -23,25 +23,25 @@ func TestThreeMembersGoOnWithoutTheirLeaderAndTakeItBack(t *testing.T) {
 	leader := leaderOf(t, ms[1:]...)
 	apply(t, leader, "after")
 
-	back := start(t, old.options)
-	eventually(t, "the old leader caught up", back.fsm.holds("after"))
-	if diff := cmp.Diff([]string{"first", "before", "after"}, back.fsm.all()); diff != "" {
+	restarted := start(t, old.options)
+	eventually(t, "the old leader caught up", restarted.fsm.contains("after"))
+	if diff := cmp.Diff([]string{"first", "before", "after"}, restarted.fsm.all()); diff != "" {
 		t.Error(diff)
 	}
-	if id, addr, ok := back.Leader(); !ok || id != leader.options.Member || addr != leader.Addr() {
+	if id, addr, ok := restarted.Leader(); !ok || id != leader.options.Member || addr != leader.Addr() {
 		t.Errorf("leader is %q at %q, %v", id, addr, ok)
 	}
-	_, _, err := back.Apply(t.Context(), []byte("x"))
+	_, _, err := restarted.Apply(t.Context(), []byte("x"))
 	if !errors.Is(err, fleet.ErrUnavailable) || errors.Is(err, consensus.ErrOutcomeUnknown) {
 		t.Errorf("apply on a follower: %v", err)
 	}
-	mustContain(t, err, "does not lead", string(leader.options.Member), leader.Addr())
-	if _, err := back.ReadIndex(t.Context()); !errors.Is(err, fleet.ErrUnavailable) {
+	mustContain(t, err, "is not the leader", string(leader.options.Member), leader.Addr())
+	if _, err := restarted.ReadIndex(t.Context()); !errors.Is(err, fleet.ErrUnavailable) {
 		t.Errorf("read index on a follower: %v", err)
 	}
 }
 
-func TestAllMembersRestartFromDisk(t *testing.T) {
+func TestNode_FullClusterRestart(t *testing.T) {
 	ms := cluster(t, 3, nil)
 	for i := range 20 {
 		apply(t, ms[0], fmt.Sprint(i))
@@ -55,14 +55,14 @@ func TestAllMembersRestartFromDisk(t *testing.T) {
 	}
 	leaderOf(t, ms...)
 	for _, m := range ms {
-		eventually(t, "every command is back", func() bool { return cmp.Equal(want, m.fsm.all()) })
+		eventually(t, "all commands are restored", func() bool { return cmp.Equal(want, m.fsm.all()) })
 		if !errors.Is(m.Bootstrap(), fleet.ErrConflict) {
-			t.Error("bootstrap of a member with state is not refused")
+			t.Error("Bootstrap() with existing state did not return ErrConflict")
 		}
 	}
 }
 
-func TestALeaderThatClosesHandsOver(t *testing.T) {
+func TestClose_TransfersLeadership(t *testing.T) {
 	ms := cluster(t, 3, nil)
 	term := ms[0].Stats().Term
 	if err := ms[0].Close(t.Context()); err != nil {
@@ -70,7 +70,7 @@ func TestALeaderThatClosesHandsOver(t *testing.T) {
 	}
 	leader := leaderOf(t, ms[1:]...)
 	if got := leader.Stats().Term; got != term+1 {
-		t.Errorf("term %d after a hand-over in term %d: there was an election more", got, term)
+		t.Errorf("term = %d after a transfer in term %d, want a single election", got, term)
 	}
 	if _, _, err := ms[0].Apply(t.Context(), []byte("x")); !errors.Is(err, fleet.ErrUnavailable) {
 		t.Errorf("apply on a closed member: %v", err)
@@ -96,11 +96,11 @@ func TestTransferLeadership(t *testing.T) {
 	}
 }
 
-func TestANewVoterStartsFromASnapshotWhenTheLogIsTruncated(t *testing.T) {
-	a := newAuthority(t)
+func TestAddVoter_CatchesUpFromSnapshot(t *testing.T) {
+	a := newTestCA(t)
 	o := a.options(t, "m1")
 	o.TrailingLogs = 1
-	// What is left in the last segment could still be sent.
+	// Use small segments, because entries left in the last segment could still be replicated.
 	leader := start(t, consensus.WithSegmentBytes(o, 1<<10))
 	if err := leader.Bootstrap(); err != nil {
 		t.Fatal(err)
@@ -113,27 +113,27 @@ func TestANewVoterStartsFromASnapshotWhenTheLogIsTruncated(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := leader.Snapshot(); err != nil {
-		t.Errorf("a snapshot with nothing new: %v", err)
+		t.Errorf("Snapshot() without new entries: %v", err)
 	}
 	newcomer := start(t, a.options(t, "m2"))
 	join(t, leader, newcomer)
 	apply(t, leader, "last")
-	eventually(t, "the new voter caught up", newcomer.fsm.holds("last"))
+	eventually(t, "the new voter caught up", newcomer.fsm.contains("last"))
 	if diff := cmp.Diff(leader.fsm.all(), newcomer.fsm.all()); diff != "" || newcomer.fsm.restored == 0 {
 		t.Errorf("restored %d times: %s", newcomer.fsm.restored, diff)
 	}
-	// Both come back from the snapshot and what follows it.
+	// Both members restart from the snapshot and the later entries.
 	want := leader.fsm.all()
 	leader.crash(t)
 	newcomer.crash(t)
 	leader, newcomer = start(t, leader.options), start(t, newcomer.options)
 	leaderOf(t, leader, newcomer)
 	for _, m := range []*member{leader, newcomer} {
-		eventually(t, "every command is back", func() bool { return cmp.Equal(want, m.fsm.all()) })
+		eventually(t, "all commands are restored", func() bool { return cmp.Equal(want, m.fsm.all()) })
 	}
 }
 
-func TestReadIndexSeesWhatWasAcknowledged(t *testing.T) {
+func TestReadIndex_SeesAcknowledgedWrites(t *testing.T) {
 	ms := cluster(t, 3, nil)
 	for i := range 20 {
 		command := fmt.Sprint(i)
@@ -145,17 +145,17 @@ func TestReadIndexSeesWhatWasAcknowledged(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if read < index || !ms[0].fsm.holds(command)() {
+		if read < index || !ms[0].fsm.contains(command)() {
 			t.Errorf("read at %d misses the write at %d", read, index)
 		}
 	}
-	// A fresh leader, with nothing of its own term in the state machine.
+	// A new leader has not yet applied a command in its term.
 	ms[0].crash(t)
 	leader := leaderOf(t, ms[1:]...)
-	if _, err := leader.ReadIndex(t.Context()); err != nil || !leader.fsm.holds("19")() {
+	if _, err := leader.ReadIndex(t.Context()); err != nil || !leader.fsm.contains("19")() {
 		t.Errorf("read on a new leader: %v", err)
 	}
-	// Without a quorum there is no linearizable read and no write, and the caller's deadline holds.
+	// Without a quorum, linearizable reads and writes fail before the deadline.
 	for _, m := range without(ms[1:], leader) {
 		m.crash(t)
 	}
@@ -170,7 +170,7 @@ func TestReadIndexSeesWhatWasAcknowledged(t *testing.T) {
 	}
 }
 
-func TestMembershipChangesAreIdempotent(t *testing.T) {
+func TestMembership_Idempotent(t *testing.T) {
 	ms := cluster(t, 3, nil)
 	leader, ctx := ms[0], t.Context()
 	server := func(m *member, s consensus.Suffrage) consensus.Server {
@@ -182,12 +182,12 @@ func TestMembershipChangesAreIdempotent(t *testing.T) {
 		do   func() error
 		want []consensus.Server
 	}{
-		{"removing a member", func() error { return leader.Remove(ctx, "m3") }, want},
-		{"removing it again changes nothing", func() error { return leader.Remove(ctx, "m3") }, want},
-		{"adding it without a vote", func() error { return leader.AddNonvoter(ctx, "m3", ms[2].Addr()) }, append(want[:2:2], server(ms[2], consensus.Nonvoter))},
-		{"giving it a vote", func() error { return leader.AddVoter(ctx, "m3", ms[2].Addr()) }, append(want[:2:2], server(ms[2], consensus.Voter))},
-		{"giving it a vote again changes nothing", func() error { return leader.AddVoter(ctx, "m3", ms[2].Addr()) }, append(want[:2:2], server(ms[2], consensus.Voter))},
-		{"adding it without a vote takes none away", func() error { return leader.AddNonvoter(ctx, "m3", ms[2].Addr()) }, append(want[:2:2], server(ms[2], consensus.Voter))},
+		{"remove", func() error { return leader.Remove(ctx, "m3") }, want},
+		{"remove again", func() error { return leader.Remove(ctx, "m3") }, want},
+		{"add nonvoter", func() error { return leader.AddNonvoter(ctx, "m3", ms[2].Addr()) }, append(want[:2:2], server(ms[2], consensus.Nonvoter))},
+		{"promote", func() error { return leader.AddVoter(ctx, "m3", ms[2].Addr()) }, append(want[:2:2], server(ms[2], consensus.Voter))},
+		{"promote again", func() error { return leader.AddVoter(ctx, "m3", ms[2].Addr()) }, append(want[:2:2], server(ms[2], consensus.Voter))},
+		{"AddNonvoter does not demote", func() error { return leader.AddNonvoter(ctx, "m3", ms[2].Addr()) }, append(want[:2:2], server(ms[2], consensus.Voter))},
 	}
 	for _, step := range steps {
 		if err := step.do(); err != nil {
@@ -207,7 +207,7 @@ func TestMembershipChangesAreIdempotent(t *testing.T) {
 	if err := ms[1].Remove(ctx, "m3"); !errors.Is(err, fleet.ErrUnavailable) {
 		t.Errorf("removal on a follower: %v", err)
 	}
-	// What is left of two goes on, and cannot remove its last voter.
+	// Shrink the cluster to one voter, which cannot be removed.
 	if err := leader.Remove(ctx, "m1"); !errors.Is(err, fleet.ErrNotLeader) {
 		t.Fatal(err)
 	}
@@ -224,7 +224,7 @@ func TestMembershipChangesAreIdempotent(t *testing.T) {
 	}
 }
 
-func TestCommandsAreLimited(t *testing.T) {
+func TestApply_RejectsOversizedAndCanceled(t *testing.T) {
 	ms := cluster(t, 1, nil)
 	if _, _, err := ms[0].Apply(t.Context(), make([]byte, consensus.MaxCommandBytes+1)); !errors.Is(err, fleet.ErrTooLarge) {
 		t.Error(err)
@@ -232,10 +232,10 @@ func TestCommandsAreLimited(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, _, err := ms[0].Apply(ctx, []byte("x")); !errors.Is(err, context.Canceled) || errors.Is(err, consensus.ErrOutcomeUnknown) {
-		t.Errorf("apply with an ended context: %v", err)
+		t.Errorf("Apply() with a canceled context = %v, want context.Canceled", err)
 	}
-	if ms[0].fsm.holds("x")() {
-		t.Error("a command that was not to be proposed was applied")
+	if ms[0].fsm.contains("x")() {
+		t.Error("canceled command was applied")
 	}
 }
 
@@ -257,12 +257,12 @@ func TestStatsAndMetrics(t *testing.T) {
 	}
 }
 
-func TestAMemberThatStartsWithoutAQuorumHasTheStateThatItHad(t *testing.T) {
+func TestOpen_RestoresStateWithoutQuorum(t *testing.T) {
 	ms := cluster(t, 3, nil)
 	apply(t, ms[0], "before the snapshot")
 	await := func(m *member, want ...string) {
 		t.Helper()
-		eventually(t, "the member has "+want[len(want)-1], m.fsm.holds(want[len(want)-1]))
+		eventually(t, "the member has "+want[len(want)-1], m.fsm.contains(want[len(want)-1]))
 		if diff := cmp.Diff(want, m.fsm.all()); diff != "" {
 			t.Errorf("commands (-want +got):\n%s", diff)
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Defaults for members of one region.
+// Default options, tuned for members in a single region.
 const (
 	DefaultElectionTimeout   = 250 * time.Millisecond
 	DefaultHeartbeatTimeout  = 250 * time.Millisecond
@@ -21,61 +21,60 @@ const (
 	DefaultSnapshotBytes     = 64 << 20
 )
 
-// MaxCommandBytes is the largest command that Apply takes: an entry is held in memory, sent whole and written with
-// one fsync by every member, so content belongs in blobs and the log holds its digest.
+// MaxCommandBytes is the maximum size of a command. Every member buffers, sends and syncs an entry as a unit, so large
+// content belongs in a blob that the command references by digest.
 const MaxCommandBytes = 4 << 20
 
 const (
-	// commitTimeout is how soon followers learn that an entry is committed when no further entry tells them.
+	// commitTimeout is the delay before followers learn a new commit index when no further entries are sent.
 	commitTimeout = 25 * time.Millisecond
-	// ioTimeout bounds one request between members; sending a snapshot gets more, by its size.
+	// ioTimeout limits one RPC between members. Raft scales it by size for snapshots.
 	ioTimeout = 3 * time.Second
-	// maxPool is how many idle connections to one member are kept.
+	// maxPool is the maximum number of idle connections per peer.
 	maxPool = 3
-	// retainSnapshots is how many snapshots are kept on disk.
+	// retainSnapshots is the number of snapshots retained on disk.
 	retainSnapshots = 2
-	// segmentBytes is the size at which a segment of the write-ahead log is sealed; it is allocated ahead.
+	// segmentBytes is the preallocated size of a write-ahead log segment.
 	segmentBytes = 16 << 20
-	// entryCache is how many recent entries are kept in memory for followers that are a little behind.
+	// entryCache is the number of recent entries cached for slightly lagging followers.
 	entryCache = 512
 )
 
-// Options say where a member keeps its log and how it reaches the others. Dir, Member, Bind, both TLS configurations,
-// FSM and Telemetry are needed; the rest has defaults.
+// Options configures a Node. Dir, Member, Bind, ServerTLS, ClientTLS, FSM and Telemetry are required.
 type Options struct {
-	// Dir is <data dir>/raft. It is created with mode 0700 when it does not exist.
+	// Dir is <data dir>/raft. It is created with mode 0700 if missing.
 	Dir string
-	// Member is this member's id; it never changes for a given Dir.
+	// Member is the ID of this member. It must never change for a given Dir.
 	Member fleet.MemberID
-	// Bind is the host:port to listen on; Advertise is how the other members reach it, Bind's address by default.
+	// Bind is the host:port to listen on. Advertise is the address that peers dial, and defaults to the bound address.
 	Bind, Advertise string
-	// ServerTLS must demand and verify a member's client certificate; ClientTLS must verify that the other end is a
-	// member. Neither is checked here beyond being present and asking for certificates.
+	// ServerTLS and ClientTLS must verify that the peer is a cluster member. Open only checks that both are set and
+	// that ServerTLS requires a client certificate.
 	ServerTLS, ClientTLS *tls.Config
-	// FSM is the state machine; it may be a raft.BatchingFSM. (raft.ConfigurationStore is not used.)
+	// FSM is the state machine. It may implement raft.BatchingFSM. raft.ConfigurationStore is ignored.
 	FSM raft.FSM
-	// Telemetry takes logs, metrics and the health of the log ("raft_log").
+	// Telemetry receives logs, metrics and the "raft_log" health check.
 	Telemetry *observability.Telemetry
-	// ElectionTimeout and HeartbeatTimeout are Raft's timers. A follower that hears nothing for HeartbeatTimeout
-	// stands for election, and a leader that reaches no quorum for as long steps down.
+	// ElectionTimeout and HeartbeatTimeout are Raft's timers. After HeartbeatTimeout without contact, a follower starts
+	// an election and a leader without a quorum steps down.
 	ElectionTimeout, HeartbeatTimeout time.Duration
-	// SnapshotThreshold is how many new entries are worth a snapshot, SnapshotInterval how often that is looked at,
-	// TrailingLogs how many entries are kept behind a snapshot for followers that are behind.
+	// SnapshotThreshold is the number of new entries that triggers a snapshot, checked every SnapshotInterval.
+	// TrailingLogs is the number of entries retained after compaction for lagging followers.
 	SnapshotThreshold uint64
 	SnapshotInterval  time.Duration
 	TrailingLogs      uint64
-	// SnapshotBytes is by how much the log may grow before a snapshot is taken at once, whatever the number of entries.
+	// SnapshotBytes is the log growth in bytes that triggers an immediate snapshot, regardless of the entry count.
 	SnapshotBytes int64
-	// VerifyEvery is how many entries of the log are summed up together, to be compared between the members and their disks.
+	// VerifyEvery is the number of entries per range whose checksum is compared with the leader's.
 	VerifyEvery uint64
 
 	// wrapLog lets tests inject faults between Raft and the write-ahead log.
 	wrapLog func(raft.LogStore) raft.LogStore
-	// segmentBytes lets tests seal segments early.
+	// segmentBytes lets tests use small segments.
 	segmentBytes int
 }
 
-// withDefaults fills in what was left zero.
+// withDefaults returns o with defaults for zero fields.
 func (o Options) withDefaults() Options {
 	setDefault(&o.ElectionTimeout, DefaultElectionTimeout)
 	setDefault(&o.HeartbeatTimeout, DefaultHeartbeatTimeout)
@@ -94,36 +93,36 @@ func setDefault[T comparable](field *T, value T) {
 	}
 }
 
-// validate checks what every member needs; validateDisk what one on disk and network needs.
+// validate checks the options that every backend needs. validateDisk checks the storage and network options.
 func (o Options) validate() error {
 	if err := fleet.ValidateID("member", o.Member); err != nil {
 		return err
 	}
 	switch {
 	case o.FSM == nil:
-		return fleet.Invalid("fsm", "a state machine is needed")
+		return fleet.Invalid("fsm", "a state machine is required")
 	case o.Telemetry == nil:
-		return fleet.Invalid("telemetry", "telemetry is needed")
+		return fleet.Invalid("telemetry", "telemetry is required")
 	case o.SnapshotBytes < 0:
-		return fleet.Invalid("snapshot_bytes", "%d is not a number of bytes", o.SnapshotBytes)
+		return fleet.Invalid("snapshot_bytes", "size must not be negative, got %d", o.SnapshotBytes)
 	case o.ElectionTimeout < o.HeartbeatTimeout:
-		return fleet.Invalid("election_timeout", "election timeout %v is shorter than heartbeat timeout %v: raise it", o.ElectionTimeout, o.HeartbeatTimeout)
+		return fleet.Invalid("election_timeout", "election timeout %v is shorter than heartbeat timeout %v: increase the election timeout", o.ElectionTimeout, o.HeartbeatTimeout)
 	}
 	return nil
 }
 
 func (o Options) validateDisk() error {
 	if o.Dir == "" {
-		return fleet.Invalid("dir", "a directory for the log is needed")
+		return fleet.Invalid("dir", "a log directory is required")
 	}
 	if o.ServerTLS == nil || o.ServerTLS.ClientAuth < tls.RequireAnyClientCert {
-		return fleet.Invalid("server_tls", "members must be asked for their certificate")
+		return fleet.Invalid("server_tls", "the server TLS configuration must require a client certificate")
 	}
 	if o.ClientTLS == nil {
-		return fleet.Invalid("client_tls", "a TLS configuration for reaching other members is needed")
+		return fleet.Invalid("client_tls", "a client TLS configuration is required")
 	}
 	if _, _, err := net.SplitHostPort(o.Bind); err != nil {
-		return fleet.Invalid("bind", "%q is not a host:port to listen on: %v", o.Bind, err)
+		return fleet.Invalid("bind", "%q is not a valid host:port: %v", o.Bind, err)
 	}
 	if o.Advertise != "" {
 		if host, port, err := net.SplitHostPort(o.Advertise); err != nil || host == "" || port == "" || port == "0" {
@@ -133,7 +132,7 @@ func (o Options) validateDisk() error {
 	return nil
 }
 
-// config is hashicorp/raft's view of the options.
+// config returns the hashicorp/raft configuration for o.
 func (o Options) config(notify chan<- bool) *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(o.Member)
@@ -145,9 +144,10 @@ func (o Options) config(notify chan<- bool) *raft.Config {
 	c.SnapshotInterval = o.SnapshotInterval
 	c.TrailingLogs = o.TrailingLogs
 	c.NotifyCh = notify
-	c.NoSnapshotRestoreOnStart = true // trackedFSM.resume has done it
+	c.NoSnapshotRestoreOnStart = true // trackedFSM.resume restores the snapshot
 	c.NoLegacyTelemetry = true
-	// A leader that is removed stays a follower without a vote until its process is stopped: it must not look crashed.
+	// A removed leader remains a nonvoting follower until its process is stopped, so that it does not appear to have
+	// crashed.
 	c.ShutdownOnRemove = false
 	c.Logger = newLogger(o.Telemetry.Logger)
 	return c

@@ -8,65 +8,65 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// syncBytes is after how many bytes they are synced: a large file that is synced at its end alone fills the queue of the
-// disk that the log is on, and every entry waits behind it.
+// syncBytes is the number of snapshot bytes written between syncs. A single sync at the end would saturate the disk
+// queue and stall log appends.
 const syncBytes = 1 << 20
 
-// pace slows down who writes a snapshot of this member's own, which is read from memory, encoded and written at once
-// otherwise, while the writes of customers wait for processor and disk; and ends it when it is of no use any more.
-type pace struct {
-	// closing is closed when the member stops, which waits for its snapshot.
+// snapshotThrottle slows the writing of a local snapshot so that it does not starve client writes of CPU and disk. It
+// also aborts a snapshot that has become obsolete.
+type snapshotThrottle struct {
+	// closing is closed on shutdown, which waits for a running snapshot.
 	closing <-chan struct{}
-	// hurry reports that there is no time to rest: the log grows faster than the snapshot that would shorten it.
-	hurry func() bool
-	// replaced reports that the state is another one: the leader sent its snapshot.
+	// urgent reports that the log has reached its growth limit again, which disables throttling.
+	urgent func() bool
+	// replaced reports that a snapshot from the leader replaced the state.
 	replaced func() bool
-	rests    pacing.Pacer
-	// unsynced is what was written since the last sync.
+	pacer    pacing.Pacer
+	// unsynced is the number of bytes written since the last sync.
 	unsynced int
 }
 
-// before is called before each write: with an error, the snapshot is given up.
-func (p *pace) before() error {
+// beforeWrite returns an error if the snapshot must be aborted.
+func (p *snapshotThrottle) beforeWrite() error {
 	select {
 	case <-p.closing:
-		return fmt.Errorf("snapshot given up: %w", errClosed)
+		return fmt.Errorf("snapshot aborted: %w", errClosed)
 	default:
 	}
-	return p.current()
+	return p.checkCurrent()
 }
 
-// current is called before the snapshot is put in place too: Raft would go on from an older one than the leader's, behind
-// entries that the log does not have.
-func (p *pace) current() error {
+// checkCurrent returns an error if the leader's snapshot replaced the state. It is also called before the snapshot is
+// finalized. Otherwise Raft would adopt the older snapshot and expect entries that the log no longer has.
+func (p *snapshotThrottle) checkCurrent() error {
 	if p.replaced() {
-		return fmt.Errorf("%w: snapshot given up: the leader's took the place of the state", fleet.ErrStale)
+		return fmt.Errorf("%w: snapshot aborted: superseded by a snapshot from the leader", fleet.ErrStale)
 	}
 	return nil
 }
 
-// wrote is called after each write, with its length; sync makes what was written durable.
-func (p *pace) wrote(n int, sync func() error) error {
+// afterWrite accounts for n written bytes, calls sync periodically, and pauses.
+func (p *snapshotThrottle) afterWrite(n int, sync func() error) error {
 	if p.unsynced += n; p.unsynced >= syncBytes {
 		p.unsynced = 0
 		if err := sync(); err != nil {
-			return fmt.Errorf("sync the snapshot: %w", err)
+			return fmt.Errorf("sync snapshot: %w", err)
 		}
 	}
-	if p.hurry() {
-		p.rests.Skip()
+	if p.urgent() {
+		p.pacer.Skip()
 	} else {
-		p.rests.Pause(p.closing)
+		p.pacer.Pause(p.closing)
 	}
 	return nil
 }
 
-// syncFile syncs a file that another has open.
+// syncFile syncs a file that is open elsewhere.
 func syncFile(path string) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = f.Close() }() // it was opened for its sync only
+	defer func() { _ = f.Close() }() // opened only to sync
 	return f.Sync()
 }

@@ -15,20 +15,20 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// large is a state machine whose snapshot is the work of that many milliseconds.
-type large struct{ *list }
+// slowFSM is a state machine whose snapshot takes one millisecond per chunk.
+type slowFSM struct{ *listFSM }
 
 const (
 	chunks = 100
-	// lastChunk is the work between the last write and the end.
+	// lastChunk is the delay between the last write and Close.
 	lastChunk = 20 * time.Millisecond
 )
 
-func (large) Snapshot() (raft.FSMSnapshot, error) { return largeSnapshot{}, nil }
+func (slowFSM) Snapshot() (raft.FSMSnapshot, error) { return slowSnapshot{}, nil }
 
-type largeSnapshot struct{}
+type slowSnapshot struct{}
 
-func (largeSnapshot) Persist(sink raft.SnapshotSink) error {
+func (slowSnapshot) Persist(sink raft.SnapshotSink) error {
 	for range chunks {
 		time.Sleep(time.Millisecond)
 		if _, err := sink.Write(make([]byte, 64<<10)); err != nil {
@@ -39,50 +39,50 @@ func (largeSnapshot) Persist(sink raft.SnapshotSink) error {
 	return sink.Close()
 }
 
-func (largeSnapshot) Release() {}
+func (slowSnapshot) Release() {}
 
-func TestAMembersOwnSnapshot(t *testing.T) {
+func TestSnapshot_Throttling(t *testing.T) {
 	const work = chunks * time.Millisecond
 	for name, c := range map[string]struct {
-		// during happens after that time.
-		during      func(t *testing.T, n *consensus.Node, transport *raft.InmemTransport)
-		after       time.Duration
-		least, most time.Duration
-		givenUp     bool
+		// during is called once the snapshot has run for after.
+		during           func(t *testing.T, n *consensus.Node, transport *raft.InmemTransport)
+		after            time.Duration
+		minTime, maxTime time.Duration
+		aborted          bool
 	}{
-		"takes a quarter of the time": {
-			during: func(*testing.T, *consensus.Node, *raft.InmemTransport) {}, least: 4*work - 4*time.Millisecond, most: 4*work + lastChunk,
+		"runs at a 25% duty cycle": {
+			during: func(*testing.T, *consensus.Node, *raft.InmemTransport) {}, minTime: 4*work - 4*time.Millisecond, maxTime: 4*work + lastChunk,
 		},
-		"goes on at full speed when the log has grown by the limit meanwhile": {
+		"unthrottled when the log reaches the limit again": {
 			during: func(t *testing.T, n *consensus.Node, _ *raft.InmemTransport) {
 				if _, _, err := n.Apply(t.Context(), make([]byte, 2<<10)); err != nil {
 					t.Error(err)
 				}
 			},
-			after: 4 * work / 5, least: work, most: 2 * work,
+			after: 4 * work / 5, minTime: work, maxTime: 2 * work,
 		},
-		"is given up when the member stops": {
+		"aborted on shutdown": {
 			during: func(t *testing.T, n *consensus.Node, _ *raft.InmemTransport) {
 				if err := n.Crash(context.WithoutCancel(t.Context())); err != nil {
 					t.Error(err)
 				}
 			},
-			after: 4 * work / 5, most: work, givenUp: true,
+			after: 4 * work / 5, maxTime: work, aborted: true,
 		},
-		"is given up when the leader's takes the place of the state": {
+		"aborted by a leader snapshot": {
 			during: func(_ *testing.T, n *consensus.Node, transport *raft.InmemTransport) { sendSnapshot(n, transport) },
-			after:  4 * work / 5, most: work, givenUp: true,
+			after:  4 * work / 5, maxTime: work, aborted: true,
 		},
-		"is given up when the leader's takes the place of the state after all was written": {
+		"aborted by a leader snapshot after the last write": {
 			during: func(_ *testing.T, n *consensus.Node, transport *raft.InmemTransport) { sendSnapshot(n, transport) },
-			after:  4*work + lastChunk/2, least: 4 * work, most: 4*work + lastChunk, givenUp: true,
+			after:  4*work + lastChunk/2, minTime: 4 * work, maxTime: 4*work + lastChunk, aborted: true,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				_, transport := raft.NewInmemTransport("")
 				n, err := consensus.OpenInMemory(consensus.Options{
-					Member: "m1", FSM: large{&list{}}, Telemetry: observability.Discard(), SnapshotBytes: 1 << 10,
+					Member: "m1", FSM: slowFSM{&listFSM{}}, Telemetry: observability.Discard(), SnapshotBytes: 1 << 10,
 				}, transport)
 				if err != nil {
 					t.Fatal(err)
@@ -101,18 +101,18 @@ func TestAMembersOwnSnapshot(t *testing.T) {
 				time.Sleep(c.after)
 				c.during(t, n, transport)
 				err = <-done
-				if took := time.Since(begin); took < c.least || took > c.most {
-					t.Errorf("took %s, want %s to %s", took, c.least, c.most)
+				if took := time.Since(begin); took < c.minTime || took > c.maxTime {
+					t.Errorf("took %s, want %s to %s", took, c.minTime, c.maxTime)
 				}
-				if givenUp := err != nil; givenUp != c.givenUp {
-					t.Errorf("got %v, want it given up: %t", err, c.givenUp)
+				if aborted := err != nil; aborted != c.aborted {
+					t.Errorf("Snapshot() = %v, want aborted: %t", err, c.aborted)
 				}
 			})
 		})
 	}
 }
 
-// sendSnapshot sends a newer leader's snapshot to n.
+// sendSnapshot sends n a snapshot from a leader with a higher term.
 func sendSnapshot(n *consensus.Node, to *raft.InmemTransport) {
 	addr, from := raft.NewInmemTransport("")
 	defer func() { _ = from.Close() }()
@@ -124,11 +124,11 @@ func sendSnapshot(n *consensus.Node, to *raft.InmemTransport) {
 		Configuration:      raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "m1", Address: to.LocalAddr()}, {ID: "m2", Address: addr}}}),
 		ConfigurationIndex: 1, Size: int64(len(data)),
 	}
-	// How it is answered is of no interest: what it does to the member's own snapshot is.
+	// Only the effect on the local snapshot matters.
 	_ = from.InstallSnapshot("m1", to.LocalAddr(), req, &raft.InstallSnapshotResponse{}, bytes.NewReader(data))
 }
 
-func TestASnapshotOfManySyncsComesBack(t *testing.T) {
+func TestSnapshot_RestoresAfterMultipleSyncs(t *testing.T) {
 	ms := cluster(t, 1, func(*consensus.Options) {})
 	for range 4 {
 		apply(t, ms[0], strings.Repeat("x", 1<<20))
@@ -140,6 +140,6 @@ func TestASnapshotOfManySyncsComesBack(t *testing.T) {
 	ms[0].crash(t)
 	m := start(t, ms[0].options)
 	if got := m.fsm.all(); !slices.Equal(got, want) {
-		t.Errorf("%d commands came back of %d, or others", len(got), len(want))
+		t.Errorf("restored commands differ: got %d, want %d", len(got), len(want))
 	}
 }

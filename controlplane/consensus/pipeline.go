@@ -8,16 +8,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// network is Raft's transport with pipelines that cannot stall.
+// networkTransport is a raft.NetworkTransport whose pipelines cannot deadlock.
 //
-// Raft (1.7.3 and 1.8.0) stops reading a pipeline's answers at the first that is not a success: a follower's disk failed,
-// or the connection. If it then sends once more before it notices, the transport waits for someone to take the last
-// answer, and the sender for the transport, for ever: the follower gets heartbeats and never another entry, for as long as
-// the leader leads; with two such followers of three members nothing is committed any more.
-type network struct{ *raft.NetworkTransport }
+// hashicorp/raft 1.7.3 and 1.8.0 stop reading a pipeline's responses after the first failure. If another request is
+// sent before the sender notices, the transport blocks on the unread response and the sender blocks on the transport.
+// The follower then receives heartbeats but no entries for the rest of the term. Two such followers halt a three-member
+// cluster.
+type networkTransport struct{ *raft.NetworkTransport }
 
 // AppendEntriesPipeline implements raft.Transport.
-func (n network) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAddress) (raft.AppendPipeline, error) {
+func (n networkTransport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAddress) (raft.AppendPipeline, error) {
 	p, err := n.NetworkTransport.AppendEntriesPipeline(id, target)
 	if err != nil {
 		return nil, err
@@ -25,47 +25,48 @@ func (n network) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAddre
 	return newPipeline(p), nil
 }
 
-var errBrokenPipeline = errors.New("a request of this pipeline was not answered with success")
+var errBrokenPipeline = errors.New("an earlier request in the pipeline failed")
 
-// pipeline takes every answer from the one below, so that it never waits; Raft sees those up to the first bad one.
+// pipeline drains all responses of the wrapped pipeline and forwards them up to and including the first failure.
 type pipeline struct {
 	raft.AppendPipeline
-	answers chan raft.AppendFuture
-	broken  atomic.Bool
-	closed  chan struct{}
-	closing sync.Once
+	responses chan raft.AppendFuture
+	broken    atomic.Bool
+	closed    chan struct{}
+	closeOnce sync.Once
 }
 
 func newPipeline(p raft.AppendPipeline) *pipeline {
-	out := &pipeline{AppendPipeline: p, answers: make(chan raft.AppendFuture), closed: make(chan struct{})}
+	out := &pipeline{AppendPipeline: p, responses: make(chan raft.AppendFuture), closed: make(chan struct{})}
 	go out.drain()
 	return out
 }
 
-// drain ends with Close.
+// drain consumes responses until Close.
 func (p *pipeline) drain() {
 	for {
-		var answer raft.AppendFuture
+		var response raft.AppendFuture
 		select {
-		case answer = <-p.AppendPipeline.Consumer():
+		case response = <-p.AppendPipeline.Consumer():
 		case <-p.closed:
 			return
 		}
 		if p.broken.Load() {
-			continue // nobody looks at it
+			continue // Raft has stopped reading
 		}
-		if answer.Error() != nil || !answer.Response().Success {
+		if response.Error() != nil || !response.Response().Success {
 			p.broken.Store(true)
 		}
 		select {
-		case p.answers <- answer:
+		case p.responses <- response:
 		case <-p.closed:
 			return
 		}
 	}
 }
 
-// AppendEntries implements raft.AppendPipeline; after a bad answer it refuses, upon which Raft makes a new pipeline.
+// AppendEntries implements raft.AppendPipeline. It fails after a failed response, which makes Raft create a new
+// pipeline.
 func (p *pipeline) AppendEntries(req *raft.AppendEntriesRequest, res *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
 	if p.broken.Load() {
 		return nil, errBrokenPipeline
@@ -74,10 +75,10 @@ func (p *pipeline) AppendEntries(req *raft.AppendEntriesRequest, res *raft.Appen
 }
 
 // Consumer implements raft.AppendPipeline.
-func (p *pipeline) Consumer() <-chan raft.AppendFuture { return p.answers }
+func (p *pipeline) Consumer() <-chan raft.AppendFuture { return p.responses }
 
 // Close implements raft.AppendPipeline.
 func (p *pipeline) Close() error {
-	p.closing.Do(func() { close(p.closed) })
+	p.closeOnce.Do(func() { close(p.closed) })
 	return p.AppendPipeline.Close()
 }

@@ -16,7 +16,7 @@ import (
 func (b *bubble) addNonvoter(t *testing.T) {
 	t.Helper()
 	_, transport := raft.NewInmemTransport("")
-	fsm := &list{}
+	fsm := &listFSM{}
 	n, err := consensus.OpenInMemory(consensus.Options{Member: "m4", FSM: fsm, Telemetry: observability.Discard()}, transport)
 	if err != nil {
 		t.Fatal(err)
@@ -52,7 +52,7 @@ func TestReadIndex_OnlyVotersConfirm(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if err := leader.Settled(t.Context()); err != nil {
+				if err := leader.WaitCaughtUp(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 				synctest.Wait()

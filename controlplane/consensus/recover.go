@@ -9,40 +9,40 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// keyCurrentTerm is where Raft keeps the term of a member.
+// keyCurrentTerm is Raft's stable store key for the current term.
 var keyCurrentTerm = []byte("CurrentTerm")
 
-// Recovery says how a member goes on that no majority will agree with: it alone decides what was committed.
+// Recovery describes a forced restart without a quorum, in which this member alone determines the committed state.
 type Recovery struct {
-	// Servers is the new configuration; all of them vote. This member must be among them, and every other one must begin
-	// with an empty directory.
+	// Servers is the new configuration, in which every server is a voter. It must include this member. All other
+	// members must start with an empty directory.
 	Servers []Server
-	// Loaded says that the state machine has its state already, from elsewhere, as of Index in Term: the directory must be
-	// empty then. Else the state is what the directory holds.
+	// Loaded indicates that the state machine was already loaded from a backup taken at Index and Term. The directory
+	// must then be empty. Otherwise the state is replayed from the directory.
 	Loaded      bool
 	Index, Term uint64
-	// Entry makes the last command before the member goes on, when the state machine has everything else. Nothing has
-	// been written by then: an error leaves the directory as it was.
+	// Entry builds the final command once the state is loaded. It is called before any write, so an error leaves the
+	// directory unchanged.
 	Entry func(r Recovered) ([]byte, error)
-	// Accept looks at what the state machine answered to that command.
-	Accept func(answer any) error
+	// Accept validates the state machine's result for that command.
+	Accept func(result any) error
 }
 
-// Recovered is what a member has when it recovers.
+// Recovered describes the state that Recover found.
 type Recovered struct {
-	// Index and Term are those of the last entry, before Entry's.
+	// Index and Term identify the last entry before the recovery command.
 	Index, Term uint64
-	// Beyond is how many entries there were behind the last one that this member knew to be committed: they count as
-	// committed from here on, whether anybody was told so or not.
-	Beyond uint64
+	// Uncommitted is the number of commands after the last one known to be committed. Recovery treats them as
+	// committed, whether or not they were acknowledged.
+	Uncommitted uint64
 }
 
-// Recover gives the stopped member in o.Dir a new configuration: it takes every entry of the log as committed, adds one
-// command, and replaces log and configuration by a snapshot of the result, one index and one term later, so that no
-// other member's log can pass for a continuation. The network is not used.
+// Recover forces a new configuration on the stopped member in o.Dir, without using the network. It treats every log
+// entry as committed, applies one more command, and replaces the log with a snapshot at the next index and term. The
+// higher term prevents another member's log from being mistaken for a continuation.
 //
-// Errors: fleet.ErrConflict when the member runs, or when the directory is not as Loaded needs it; fleet.ErrNotFound
-// when there is nothing to recover; fleet.ErrCorrupt when log or snapshot is damaged.
+// It returns fleet.ErrConflict if the member is running or if Loaded is set and the directory is not empty,
+// fleet.ErrNotFound if there is nothing to recover, and fleet.ErrCorrupt if the log or snapshot is corrupt.
 func Recover(o Options, r Recovery) (out Recovered, err error) {
 	o = o.withDefaults()
 	if err := o.validate(); err != nil {
@@ -74,7 +74,7 @@ func Recover(o Options, r Recovery) (out Recovered, err error) {
 	if err := r.Accept(o.FSM.Apply(&last)); err != nil {
 		return out, err
 	}
-	return out, d.restart(o.FSM, last, configurationOf(r.Servers))
+	return out, d.replaceWithSnapshot(o.FSM, last, configurationOf(r.Servers))
 }
 
 func configurationOf(servers []Server) raft.Configuration {
@@ -92,15 +92,15 @@ func (d *disk) requireEmpty(o Options, r Recovery) (Recovered, error) {
 	}
 	last, err := d.wal.LastIndex()
 	if err != nil {
-		return Recovered{}, fmt.Errorf("read last index of the log: %w", err)
+		return Recovered{}, fmt.Errorf("read last log index: %w", err)
 	}
 	if len(metas) > 0 || last > 0 {
-		return Recovered{}, fleet.NewError(fleet.ErrConflict, "dir", "%s holds the log of a cluster already: use an empty directory", o.Dir)
+		return Recovered{}, fleet.NewError(fleet.ErrConflict, "dir", "%s already contains a Raft log: use an empty directory", o.Dir)
 	}
 	return Recovered{Index: r.Index, Term: r.Term}, nil
 }
 
-// replay gives the state machine everything that the directory holds.
+// replay restores the newest snapshot and applies all later log entries.
 func (d *disk) replay(o Options) (Recovered, error) {
 	var out Recovered
 	metas, err := d.snaps.List()
@@ -119,7 +119,7 @@ func (d *disk) replay(o Options) (Recovered, error) {
 	}
 	last, err := d.wal.LastIndex()
 	if err != nil {
-		return out, fmt.Errorf("read last index of the log: %w", err)
+		return out, fmt.Errorf("read last log index: %w", err)
 	}
 	for i := out.Index + 1; i <= last; i++ {
 		var l raft.Log
@@ -128,45 +128,45 @@ func (d *disk) replay(o Options) (Recovered, error) {
 		}
 		if l.Type == raft.LogCommand {
 			o.FSM.Apply(&l)
-			if i > d.marked {
-				out.Beyond++
+			if i > d.appliedIndex {
+				out.Uncommitted++
 			}
 		}
 		out.Index, out.Term = l.Index, l.Term
 	}
 	if out.Index == 0 {
-		return out, fleet.NewError(fleet.ErrNotFound, "dir", "%s holds no log: there is nothing to recover; bring the cluster back from a snapshot with 'controlplane init --from-snapshot'", o.Dir)
+		return out, fleet.NewError(fleet.ErrNotFound, "dir", "%s contains no Raft log to recover: restore the cluster with 'controlplane init --from-snapshot'", o.Dir)
 	}
 	return out, nil
 }
 
-// restart replaces what the directory holds by a snapshot at last. Interrupted anywhere it has one or the other: the
-// snapshot appears whole, and the log that it replaces is dropped when the member starts, if not here.
-func (d *disk) restart(machine raft.FSM, last raft.Log, c raft.Configuration) error {
+// replaceWithSnapshot replaces the log with a snapshot at last. It is crash-safe because the snapshot appears
+// atomically and the next start deletes any superseded log.
+func (d *disk) replaceWithSnapshot(machine raft.FSM, last raft.Log, c raft.Configuration) error {
 	if err := d.wal.SetUint64(keyCurrentTerm, last.Term); err != nil {
 		return fmt.Errorf("store term: %w", err)
 	}
 	state, err := machine.Snapshot()
 	if err != nil {
-		return fmt.Errorf("take a snapshot: %w", err)
+		return fmt.Errorf("take snapshot: %w", err)
 	}
 	defer state.Release()
-	// Only for how it writes addresses in the snapshot's description.
+	// The transport is only used to encode addresses in the snapshot metadata.
 	_, addresses := raft.NewInmemTransport("")
 	sink, err := d.snaps.Create(raft.SnapshotVersionMax, last.Index, last.Term, c, last.Index, addresses)
 	if err != nil {
 		return fmt.Errorf("create snapshot: %w", err)
 	}
-	if err := state.Persist(sink); err != nil { // which closes it
+	if err := state.Persist(sink); err != nil { // Persist closes the sink
 		return fmt.Errorf("write snapshot: %w", err)
 	}
 	first, err := d.wal.FirstIndex()
 	if err != nil {
-		return fmt.Errorf("read first index of the log: %w", err)
+		return fmt.Errorf("read first log index: %w", err)
 	}
 	end, err := d.wal.LastIndex()
 	if err != nil {
-		return fmt.Errorf("read last index of the log: %w", err)
+		return fmt.Errorf("read last log index: %w", err)
 	}
 	if end == 0 {
 		return nil
@@ -175,7 +175,7 @@ func (d *disk) restart(machine raft.FSM, last raft.Log, c raft.Configuration) er
 		return err
 	}
 	if err := d.wal.DeleteRange(first, end); err != nil {
-		return fmt.Errorf("drop the log that the snapshot replaces: %w", err)
+		return fmt.Errorf("delete superseded log entries: %w", err)
 	}
 	return nil
 }

@@ -15,9 +15,8 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// finishRotation makes good what a crash, or a full disk, left half done: the last segment of the log has its index at the
-// end, and the metadata does not know its successor. The write-ahead log (0.4.0) opens such a log and then refuses every
-// append because the segment is sealed, whatever else is put right.
+// finishRotation completes a segment rotation that a crash or full disk interrupted after the tail segment was sealed
+// but before the metadata listed its successor. raft-wal 0.4.0 opens such a log and then rejects every append.
 func finishRotation(dir string, segments types.SegmentFiler) (err error) {
 	meta := &metadb.BoltMetaDB{}
 	defer func() { err = errors.Join(err, meta.Close()) }()
@@ -31,7 +30,7 @@ func finishRotation(dir string, segments types.SegmentFiler) (err error) {
 	}
 	w, err := segments.RecoverTail(*tail)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // it is made when the log opens
+		return nil // raft-wal creates it on open
 	}
 	if err != nil {
 		return err
@@ -41,7 +40,7 @@ func finishRotation(dir string, segments types.SegmentFiler) (err error) {
 	if err = errors.Join(err, w.Close()); err != nil || !sealed {
 		return err
 	}
-	if whole, err := unseal(filepath.Join(dir, segment.FileName(*tail)), int64(index)); err != nil || !whole {
+	if complete, err := unsealIfTorn(filepath.Join(dir, segment.FileName(*tail)), int64(index)); err != nil || !complete {
 		return err
 	}
 	now := time.Now()
@@ -51,15 +50,15 @@ func finishRotation(dir string, segments types.SegmentFiler) (err error) {
 	}
 	state.Segments, state.NextSegmentID = append(state.Segments, next), state.NextSegmentID+1
 	if err := meta.CommitState(state); err != nil {
-		return fmt.Errorf("finish the rotation of the log: %w", err)
+		return fmt.Errorf("finish log segment rotation: %w", err)
 	}
 	return nil
 }
 
-// unseal takes back an index that was not written to its end, with the entries before it that nobody was told were stored:
-// the segment goes on after its last commit. It reports whether the index is whole, and then leaves it. Each frame has a
-// header of 8 bytes, its type and its length, and is padded to a multiple of 8; a commit follows the index.
-func unseal(file string, index int64) (whole bool, err error) {
+// unsealIfTorn reports whether the segment's index frame is followed by a commit frame. If not, it erases the index
+// header, so that the segment resumes at its last commit and the unacknowledged entries after it are dropped. Each
+// frame has an 8-byte header with its type and length, and is padded to a multiple of 8 bytes.
+func unsealIfTorn(file string, index int64) (complete bool, err error) {
 	const header = 8
 	f, err := os.OpenFile(file, os.O_RDWR, 0)
 	if err != nil {

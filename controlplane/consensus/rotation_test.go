@@ -18,7 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/consensus"
 )
 
-// fullMeta is metadata on a disk that is full by now.
+// fullMeta is a metadata store that can simulate a full disk.
 type fullMeta struct {
 	metadb.BoltMetaDB
 	full atomic.Bool
@@ -38,8 +38,8 @@ func entry(i uint64) *raft.Log {
 
 const smallSegment = 1 << 10
 
-// cutShort leaves a log whose last segment is sealed while the metadata does not know that. It returns the last entry.
-func cutShort(t *testing.T, dir string) (stored uint64) {
+// interruptRotation leaves a log whose last segment is sealed but not recorded as sealed. It returns the last index.
+func interruptRotation(t *testing.T, dir string) (stored uint64) {
 	t.Helper()
 	meta := &fullMeta{}
 	w, err := wal.Open(dir, wal.WithMetaStore(meta), wal.WithSegmentFiler(consensus.NewSegments(dir)), wal.WithSegmentSize(smallSegment))
@@ -61,8 +61,8 @@ func cutShort(t *testing.T, dir string) (stored uint64) {
 	return stored
 }
 
-// goesOn opens the log, which must end at an entry, and appends to it; twice, for the second time nothing is to mend.
-func goesOn(t *testing.T, dir string, stored uint64) {
+// checkAppendable opens the log, checks its last index and appends to it. A second round covers the repaired log.
+func checkAppendable(t *testing.T, dir string, stored uint64) {
 	t.Helper()
 	for range 2 {
 		meta := &metadb.BoltMetaDB{}
@@ -71,9 +71,9 @@ func goesOn(t *testing.T, dir string, stored uint64) {
 			t.Fatal(err)
 		}
 		if last, err := w.LastIndex(); err != nil || last != stored {
-			t.Fatalf("the log ends at entry %d, %v; want %d", last, err, stored)
+			t.Fatalf("LastIndex() = %d, %v, want %d", last, err, stored)
 		}
-		for range 40 { // over the end of the next segment, too
+		for range 40 { // enough to rotate again
 			stored++
 			if err := w.StoreLog(entry(stored)); err != nil {
 				t.Fatalf("entry %d: %v", stored, err)
@@ -91,16 +91,16 @@ func goesOn(t *testing.T, dir string, stored uint64) {
 	}
 }
 
-func TestARotationThatAFullDiskCutShortIsFinished(t *testing.T) {
+func TestWAL_FinishesInterruptedRotation(t *testing.T) {
 	dir := t.TempDir()
-	goesOn(t, dir, cutShort(t, dir))
+	checkAppendable(t, dir, interruptRotation(t, dir))
 }
 
-func TestASealThatAFullDiskCutShortIsTakenBack(t *testing.T) {
-	for _, cut := range []int64{-8, 0, 4, 40, 84} { // from the header of the index frame to before the commit
+func TestWAL_RollsBackTornSeal(t *testing.T) {
+	for _, cut := range []int64{-8, 0, 4, 40, 84} { // offsets from the index frame header to just before the commit frame
 		t.Run(fmt.Sprint(cut), func(t *testing.T) {
 			dir := t.TempDir()
-			stored := cutShort(t, dir)
+			stored := interruptRotation(t, dir)
 			meta := &metadb.BoltMetaDB{}
 			state, err := meta.Load(dir)
 			if err != nil {
@@ -116,7 +116,7 @@ func TestASealThatAFullDiskCutShortIsTakenBack(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			goesOn(t, dir, stored-1) // the entry that came with the index was never acknowledged
+			checkAppendable(t, dir, stored-1) // the entry written with the index was never acknowledged
 		})
 	}
 }

@@ -16,44 +16,45 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// The files of a snapshot: what Raft says about it, and the seal over that.
+// File names of a snapshot's metadata and of the metadata checksum.
 const (
-	metaFile = "meta.json"
-	sealFile = "meta.sha256"
+	metaFile         = "meta.json"
+	metaChecksumFile = "meta.sha256"
 )
 
-// sealedSnapshots seals what Raft's store says about a snapshot. That store sums up the state, but not the index, the term
-// and the configuration beside it: a flipped bit there gave a member other peers, or an index that it never had, and a
-// file that could not be read any more made it fall back, without a word, to an older snapshot.
+// checksummedSnapshots adds a checksum to snapshot metadata. Raft's file store checksums only the state. A flipped bit
+// in the metadata would silently change the index, term or peers, and an unreadable file would cause a silent fallback
+// to an older snapshot.
 //
-// The seal is written once the snapshot is in place; a crash in between leaves one without, which is taken as it is.
-type sealedSnapshots struct {
+// The checksum is written after the snapshot is finalized. A crash in between leaves a snapshot without a checksum, and
+// such a snapshot is accepted.
+type checksummedSnapshots struct {
 	*raft.FileSnapshotStore
 	dir string
 }
 
 // Create implements raft.SnapshotStore.
-func (s sealedSnapshots) Create(v raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, t raft.Transport) (raft.SnapshotSink, error) {
+func (s checksummedSnapshots) Create(v raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, t raft.Transport) (raft.SnapshotSink, error) {
 	sink, err := s.FileSnapshotStore.Create(v, index, term, c, configIndex, t)
 	if err != nil {
 		return nil, err
 	}
-	return &sealingSink{SnapshotSink: sink, dir: filepath.Join(s.dir, sink.ID())}, nil
+	return &checksumSink{SnapshotSink: sink, dir: filepath.Join(s.dir, sink.ID())}, nil
 }
 
 // Open implements raft.SnapshotStore.
-func (s sealedSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	if err := checkSeal(filepath.Join(s.dir, id)); err != nil {
+func (s checksummedSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	if err := verifyMetaChecksum(filepath.Join(s.dir, id)); err != nil {
 		return nil, nil, err
 	}
 	return s.FileSnapshotStore.Open(id)
 }
 
-// check holds every snapshot against its seal, and makes sure that Raft's store sees all there are.
-func (s sealedSnapshots) check() error {
+// check verifies the metadata checksum of every snapshot and that Raft's store lists all of them.
+func (s checksummedSnapshots) check() error {
 	dirs, err := os.ReadDir(s.dir)
 	if err != nil {
-		return fmt.Errorf("list the directory of the snapshots: %w", err)
+		return fmt.Errorf("read snapshot directory: %w", err)
 	}
 	metas, err := s.List()
 	if err != nil {
@@ -67,7 +68,7 @@ func (s sealedSnapshots) check() error {
 		if !d.IsDir() || strings.HasSuffix(d.Name(), ".tmp") {
 			continue
 		}
-		if err := checkSeal(filepath.Join(s.dir, d.Name())); err != nil {
+		if err := verifyMetaChecksum(filepath.Join(s.dir, d.Name())); err != nil {
 			return fmt.Errorf("snapshot %s: %w", d.Name(), err)
 		}
 		if !seen[d.Name()] && len(metas) < retainSnapshots {
@@ -77,21 +78,21 @@ func (s sealedSnapshots) check() error {
 	return nil
 }
 
-// checkSeal holds what is said about the snapshot in dir against its seal, if it has one.
-func checkSeal(dir string) error {
-	want, err := os.ReadFile(filepath.Join(dir, sealFile))
+// verifyMetaChecksum verifies the metadata of the snapshot in dir, if it has a checksum file.
+func verifyMetaChecksum(dir string) error {
+	want, err := os.ReadFile(filepath.Join(dir, metaChecksumFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("read the seal of a snapshot: %w", err)
+		return fmt.Errorf("read snapshot metadata checksum: %w", err)
 	}
 	got, err := sumFile(filepath.Join(dir, metaFile))
 	if err != nil {
 		return err
 	}
 	if got != string(want) {
-		return fmt.Errorf("%w: %s is not what was written", fleet.ErrCorrupt, metaFile)
+		return fmt.Errorf("%w: %s does not match its checksum", fleet.ErrCorrupt, metaFile)
 	}
 	return nil
 }
@@ -99,22 +100,22 @@ func checkSeal(dir string) error {
 func sumFile(path string) (string, error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
-		return "", fmt.Errorf("read what is said about a snapshot: %w", err)
+		return "", fmt.Errorf("read snapshot metadata: %w", err)
 	}
 	sum := sha256.Sum256(b)
 	return hex.EncodeToString(sum[:]), nil
 }
 
-// sealingSink seals the snapshot once it is in place.
-type sealingSink struct {
+// checksumSink writes the metadata checksum after the snapshot is finalized.
+type checksumSink struct {
 	raft.SnapshotSink
-	dir               string
-	closed, cancelled bool
+	dir              string
+	closed, canceled bool
 }
 
 // Close implements raft.SnapshotSink.
-func (s *sealingSink) Close() error {
-	if s.closed || s.cancelled {
+func (s *checksumSink) Close() error {
+	if s.closed || s.canceled {
 		return s.SnapshotSink.Close()
 	}
 	s.closed = true
@@ -125,27 +126,27 @@ func (s *sealingSink) Close() error {
 	if err != nil {
 		return err
 	}
-	return writeSynced(filepath.Join(s.dir, sealFile), sum)
+	return writeSynced(filepath.Join(s.dir, metaChecksumFile), sum)
 }
 
-// sync makes what was written so far durable; Raft's store has it in a directory of another name until it is whole.
-func (s *sealingSink) sync() error { return syncFile(filepath.Join(s.dir+".tmp", "state.bin")) }
+// sync flushes the partial snapshot, which Raft's store writes to a temporary directory.
+func (s *checksumSink) sync() error { return syncFile(filepath.Join(s.dir+".tmp", "state.bin")) }
 
 // Cancel implements raft.SnapshotSink.
-func (s *sealingSink) Cancel() error {
-	s.cancelled = true
+func (s *checksumSink) Cancel() error {
+	s.canceled = true
 	return s.SnapshotSink.Cancel()
 }
 
-// writeSynced puts a file in place whole, or not at all.
+// writeSynced writes a file atomically.
 func writeSynced(path, text string) error {
 	f, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
-		return fmt.Errorf("seal the snapshot: %w", err)
+		return fmt.Errorf("write snapshot metadata checksum: %w", err)
 	}
 	_, err = f.WriteString(text)
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("seal the snapshot: %w", err)
+		return fmt.Errorf("write snapshot metadata checksum: %w", err)
 	}
 	return os.Rename(path+".tmp", path)
 }

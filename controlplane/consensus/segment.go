@@ -13,9 +13,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// checkedSegments puts a CRC-32C before each entry and checks it at every read. The write-ahead log by itself checks
-// only the last batch, and only when it opens: a bit that flips in an older entry would be handed to Raft, applied
-// here and replicated from here. (It also takes a codec of one's own, but 0.4.0 does not open again what it wrote with one.)
+// checkedSegments prefixes each entry with a CRC-32C and verifies it on every read. raft-wal only verifies the last
+// batch, on open, so a flipped bit in an older entry would be applied and replicated. A custom codec is not an option
+// because raft-wal 0.4.0 cannot reopen a log written with it.
 type checkedSegments struct{ types.SegmentFiler }
 
 const checksumBytes = 4
@@ -43,9 +43,9 @@ func checkWriter(w types.SegmentWriter, err error) (types.SegmentWriter, error) 
 	return checkedWriter{w}, nil
 }
 
-// Open implements types.SegmentFiler. A segment whose end was cut, because another leader decided otherwise, is sealed in
-// the metadata alone and has no index at its end: the write-ahead log (0.4.0) reads it until it is closed, and never again
-// ("sealed segment has no index block"). It is read as a tail is.
+// Open implements types.SegmentFiler. A segment truncated after a log conflict is sealed only in the metadata and has
+// no index block. raft-wal 0.4.0 fails to reopen it ("sealed segment has no index block"), so it is opened as a tail
+// segment.
 func (s checkedSegments) Open(info types.SegmentInfo) (types.SegmentReader, error) {
 	if info.IndexStart == 0 {
 		return s.RecoverTail(info)
@@ -75,8 +75,7 @@ func (w checkedWriter) GetLog(index uint64) (*types.PooledBuffer, error) {
 
 type checkedReader struct{ types.SegmentReader }
 
-// GetLog implements types.SegmentReader. Entries that are not there stay raft.ErrLogNotFound itself, which Raft
-// compares with.
+// GetLog implements types.SegmentReader. It returns raft.ErrLogNotFound unwrapped because Raft compares it with ==.
 func (r checkedReader) GetLog(index uint64) (*types.PooledBuffer, error) {
 	buf, err := r.SegmentReader.GetLog(index)
 	if err != nil {
@@ -96,14 +95,14 @@ func addChecksum(entry []byte) []byte {
 	return append(out, entry...)
 }
 
-// cutChecksum returns the entry in b, or fleet.ErrCorrupt if addChecksum did not write b.
+// cutChecksum verifies and strips the prefix written by addChecksum. It returns fleet.ErrCorrupt on a mismatch.
 func cutChecksum(b []byte) ([]byte, error) {
 	if len(b) < checksumBytes {
-		return nil, fmt.Errorf("%w: an entry of %d bytes", fleet.ErrCorrupt, len(b))
+		return nil, fmt.Errorf("%w: entry of %d bytes is too short", fleet.ErrCorrupt, len(b))
 	}
 	entry := b[checksumBytes:]
 	if crc32.Checksum(entry, castagnoli) != binary.LittleEndian.Uint32(b) {
-		return nil, fmt.Errorf("%w: the checksum of an entry does not match", fleet.ErrCorrupt)
+		return nil, fmt.Errorf("%w: entry checksum mismatch", fleet.ErrCorrupt)
 	}
 	return entry, nil
 }

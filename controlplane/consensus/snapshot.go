@@ -2,45 +2,45 @@ package consensus
 
 import "github.com/hashicorp/raft"
 
-// ownSnapshot is one that this member takes, in its time; one that a leader sends is written as it comes.
-type ownSnapshot struct {
+// throttledSnapshot is a locally taken snapshot. Snapshots received from the leader are not throttled.
+type throttledSnapshot struct {
 	raft.FSMSnapshot
-	pace *pace
+	throttle *snapshotThrottle
 }
 
 // Persist implements raft.FSMSnapshot.
-func (s ownSnapshot) Persist(sink raft.SnapshotSink) error {
-	return s.FSMSnapshot.Persist(pacedSink{sink, s.pace})
+func (s throttledSnapshot) Persist(sink raft.SnapshotSink) error {
+	return s.FSMSnapshot.Persist(throttledSink{sink, s.throttle})
 }
 
-// pacedSink takes as long for each write as pace says.
-type pacedSink struct {
+// throttledSink applies a snapshotThrottle to each write.
+type throttledSink struct {
 	raft.SnapshotSink
-	pace *pace
+	throttle *snapshotThrottle
 }
 
 // Write implements io.Writer.
-func (s pacedSink) Write(b []byte) (int, error) {
-	if err := s.pace.before(); err != nil {
+func (s throttledSink) Write(b []byte) (int, error) {
+	if err := s.throttle.beforeWrite(); err != nil {
 		return 0, err
 	}
 	n, err := s.SnapshotSink.Write(b)
 	if err == nil {
-		err = s.pace.wrote(n, s.sync)
+		err = s.throttle.afterWrite(n, s.sync)
 	}
 	return n, err
 }
 
 // Close implements raft.SnapshotSink.
-func (s pacedSink) Close() error {
-	if err := s.pace.current(); err != nil {
+func (s throttledSink) Close() error {
+	if err := s.throttle.checkCurrent(); err != nil {
 		return err
 	}
 	return s.SnapshotSink.Close()
 }
 
-// sync makes what was written so far durable, where the store can.
-func (s pacedSink) sync() error {
+// sync flushes the data written so far if the sink supports it.
+func (s throttledSink) sync() error {
 	if f, ok := s.SnapshotSink.(interface{ sync() error }); ok {
 		return f.sync()
 	}

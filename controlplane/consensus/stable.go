@@ -6,20 +6,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// stableStore keeps Raft's term and vote, and forgets what comes after its end. Raft answers heartbeats on goroutines of
-// its transport, for which its shutdown does not wait: one that is late finds a new term and panics if it cannot store
-// it. Nobody hears the answer, for every connection was broken before.
+// stableStore stores Raft's term and vote and discards writes after close. Raft handles heartbeats on transport
+// goroutines that its shutdown does not wait for, and panics if a late heartbeat cannot store a new term. Discarding is
+// safe because all connections are already closed, so the response is never delivered.
 type stableStore struct {
 	raft.StableStore
 
 	mu     sync.Mutex
-	ended  bool
+	closed bool
 	writes sync.WaitGroup
 }
 
 // Set implements raft.StableStore.
 func (s *stableStore) Set(key, val []byte) error {
-	if !s.begin() {
+	if !s.beginWrite() {
 		return nil
 	}
 	defer s.writes.Done()
@@ -28,27 +28,28 @@ func (s *stableStore) Set(key, val []byte) error {
 
 // SetUint64 implements raft.StableStore.
 func (s *stableStore) SetUint64(key []byte, val uint64) error {
-	if !s.begin() {
+	if !s.beginWrite() {
 		return nil
 	}
 	defer s.writes.Done()
 	return s.StableStore.SetUint64(key, val)
 }
 
-// begin reports whether a write may begin; it holds no lock while it is under way, for a disk may take its time.
-func (s *stableStore) begin() bool {
+// beginWrite registers a write and reports whether the store is still open. No lock is held during the write, which may
+// be slow.
+func (s *stableStore) beginWrite() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.ended {
+	if !s.closed {
 		s.writes.Add(1)
 	}
-	return !s.ended
+	return !s.closed
 }
 
-// end returns when no write is under way; the store below may be closed then.
-func (s *stableStore) end() {
+// close waits for pending writes. The wrapped store may be closed afterwards.
+func (s *stableStore) close() {
 	s.mu.Lock()
-	s.ended = true
+	s.closed = true
 	s.mu.Unlock()
 	s.writes.Wait()
 }

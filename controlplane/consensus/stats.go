@@ -11,25 +11,25 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Stats is how this member stands, as one look saw it.
+// Stats is a point-in-time view of a member's Raft state.
 type Stats struct {
 	// State is leader, follower, candidate or shutdown.
 	State string
 	Term  uint64
-	// LastIndex is the last entry of the log here, Commit the last known to be committed, Applied the last handed to
-	// the state machine.
+	// LastIndex is the last local log entry, Commit the last entry known to be committed, and Applied the last entry
+	// queued for the state machine.
 	LastIndex, Commit, Applied uint64
-	// LastTerm is the term of the last entry of the log.
+	// LastTerm is the term of the last log entry.
 	LastTerm uint64
-	// FSMPending is how many batches wait for the state machine.
+	// FSMPending is the number of batches queued for the state machine.
 	FSMPending uint64
-	// Leader is who leads, empty during an election.
+	// Leader is the current leader, or empty during an election.
 	Leader fleet.MemberID
-	// LastContact is when this member last heard from a leader; zero if never, or if it leads.
+	// LastContact is the time of the last contact with a leader. It is zero on the leader and before the first contact.
 	LastContact time.Time
 }
 
-// Stats never blocks for long and works on a closed member.
+// Stats returns the member's Raft state. It does not block for long and may be called after Close.
 func (n *Node) Stats() Stats {
 	s := Stats{
 		Term: n.raft.CurrentTerm(), LastIndex: n.raft.LastIndex(), Commit: n.raft.CommitIndex(), Applied: n.raft.AppliedIndex(),
@@ -40,10 +40,10 @@ func (n *Node) Stats() Stats {
 	if state != raft.Leader {
 		s.LastContact = n.raft.LastContact()
 	}
-	// Raft shows it nowhere else; a missing or odd value reads as 0.
-	shown := n.raft.Stats()
-	s.FSMPending, _ = strconv.ParseUint(shown["fsm_pending"], 10, 64)
-	s.LastTerm = lastTerm(shown)
+	// These values are only available as strings. A missing or malformed value is read as 0.
+	raw := n.raft.Stats()
+	s.FSMPending, _ = strconv.ParseUint(raw["fsm_pending"], 10, 64)
+	s.LastTerm = lastTerm(raw)
 	return s
 }
 
@@ -51,8 +51,8 @@ var stateNames = map[raft.RaftState]string{
 	raft.Follower: "follower", raft.Candidate: "candidate", raft.Leader: "leader", raft.Shutdown: "shutdown",
 }
 
-// publish registers the gauges of this member. Gauges stay for the life of the telemetry: one Node a telemetry.
-func (n *Node) publish(tel *observability.Telemetry) {
+// registerMetrics registers the member's gauges. Gauges cannot be unregistered, so use one Telemetry per Node.
+func (n *Node) registerMetrics(tel *observability.Telemetry) {
 	gauge := func(name string, read func() float64) {
 		tel.Gauge(name, func() []observability.Sample { return []observability.Sample{{Value: read()}} })
 	}
@@ -68,14 +68,14 @@ func (n *Node) publish(tel *observability.Telemetry) {
 	gauge("edgefleet_raft_peers", func() float64 { return float64(len(n.configuration().Servers)) })
 }
 
-// applySeconds returns what records how long the state machine took for a command.
+// applySeconds returns a function that records the time taken to apply a command.
 func applySeconds(tel *observability.Telemetry) func(time.Duration) {
 	h := tel.Histogram("edgefleet_raft_apply_seconds")
 	return func(d time.Duration) { h.Record(context.Background(), d.Seconds()) }
 }
 
-// refusals returns what counts connections to the Raft port that were not from members.
-func refusals(tel *observability.Telemetry) func() {
+// rejectionCounter returns a function that counts a rejected connection to the Raft port.
+func rejectionCounter(tel *observability.Telemetry) func() {
 	c := tel.Counter("edgefleet_raft_rejected_connections_total")
 	return func() { c.Add(context.Background(), 1) }
 }

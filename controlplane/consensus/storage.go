@@ -22,28 +22,28 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// healthLog is the name under which the state of the log is reported.
+// healthLog is the name of the log's health check.
 const healthLog = "raft_log"
 
-// disk is everything a member keeps in its directory: the lock, the write-ahead log with its metadata and mark, and
+// disk is the content of a member's Raft directory: the lock, the write-ahead log with its metadata and watermark, and
 // the snapshots.
 type disk struct {
 	lock  *os.File
 	meta  *metadb.BoltMetaDB
 	wal   *wal.WAL
-	mark  *mark
-	snaps sealedSnapshots
-	// applied is the mark of the state machine, marked what it said.
-	applied *mark
-	marked  uint64
+	mark  *watermark
+	snaps checksummedSnapshots
+	// applied is the watermark of the state machine, and appliedIndex its value at startup.
+	applied      *watermark
+	appliedIndex uint64
 }
 
-// openDisk locks the directory, opens what is there and reads all of it once, so that damage is met here, by a
-// person, and not later by Raft, which panics.
+// openDisk locks the directory, opens its contents and reads them in full. Corruption is thus reported to the operator
+// at startup instead of causing a later panic in Raft.
 func openDisk(o Options, log hclog.Logger) (_ *disk, err error) {
 	walDir := filepath.Join(o.Dir, "wal")
 	if err := os.MkdirAll(walDir, 0o700); err != nil {
-		return nil, fmt.Errorf("create the directory of the log: %w", err)
+		return nil, fmt.Errorf("create log directory: %w", err)
 	}
 	d := &disk{}
 	defer func() {
@@ -54,12 +54,12 @@ func openDisk(o Options, log hclog.Logger) (_ *disk, err error) {
 	if d.lock, err = lockDir(o.Dir); err != nil {
 		return nil, err
 	}
-	var marked uint64
-	if d.mark, marked, err = openMark(filepath.Join(o.Dir, "mark")); err != nil {
-		return nil, fmt.Errorf("open the mark of the log: %w", err)
+	var storedIndex uint64
+	if d.mark, storedIndex, err = openWatermark(filepath.Join(o.Dir, "mark")); err != nil {
+		return nil, fmt.Errorf("open log watermark: %w", err)
 	}
-	if d.applied, d.marked, err = openMark(filepath.Join(o.Dir, "applied")); err != nil {
-		return nil, fmt.Errorf("open the mark of the state machine: %w", err)
+	if d.applied, d.appliedIndex, err = openWatermark(filepath.Join(o.Dir, "applied")); err != nil {
+		return nil, fmt.Errorf("open applied index watermark: %w", err)
 	}
 	d.meta = &metadb.BoltMetaDB{}
 	if d.wal, err = openWAL(walDir, d.meta, o.segmentBytes, log); err != nil {
@@ -67,33 +67,33 @@ func openDisk(o Options, log hclog.Logger) (_ *disk, err error) {
 	}
 	snaps, err := raft.NewFileSnapshotStoreWithLogger(o.Dir, retainSnapshots, log.Named("snapshot"))
 	if err != nil {
-		return nil, fmt.Errorf("open the snapshot store: %w", err)
+		return nil, fmt.Errorf("open snapshot store: %w", err)
 	}
-	d.snaps = sealedSnapshots{snaps, filepath.Join(o.Dir, "snapshots")}
-	if err := d.check(o, walDir, marked); err != nil {
+	d.snaps = checksummedSnapshots{snaps, filepath.Join(o.Dir, "snapshots")}
+	if err := d.check(o, walDir, storedIndex); err != nil {
 		return nil, err
 	}
 	return d, nil
 }
 
-// lockDir refuses a directory that another process has open. The lock goes with the process, however it ends.
+// lockDir takes an exclusive lock on dir. The kernel releases it when the process exits.
 func lockDir(dir string) (*os.File, error) {
 	path := filepath.Join(dir, "lock")
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("open the lock of the log: %w", err)
+		return nil, fmt.Errorf("open lock file: %w", err)
 	}
 	switch err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); {
 	case errors.Is(err, syscall.EWOULDBLOCK):
-		return nil, errors.Join(fleet.NewError(fleet.ErrConflict, "dir", "%s is in use by another process: stop the controlplane that runs on it, or use another data directory", dir), f.Close())
+		return nil, errors.Join(fleet.NewError(fleet.ErrConflict, "dir", "%s is in use by another process: stop that controlplane or use another data directory", dir), f.Close())
 	case err != nil:
 		return nil, errors.Join(fmt.Errorf("lock %s: %w", path, err), f.Close())
 	}
 	return f, nil
 }
 
-// openWAL turns panics of the metadata store (bbolt, on a damaged page) into errors, and so the fault of the machine that
-// comes when its file is mapped and shorter than it says.
+// openWAL opens the write-ahead log. It returns fleet.ErrCorrupt if bbolt panics on a corrupt page or faults on a
+// truncated memory-mapped file.
 func openWAL(dir string, meta *metadb.BoltMetaDB, segmentBytes int, log hclog.Logger) (w *wal.WAL, err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -108,24 +108,24 @@ func openWAL(dir string, meta *metadb.BoltMetaDB, segmentBytes int, log hclog.Lo
 	return wal.Open(dir, wal.WithMetaStore(meta), wal.WithSegmentFiler(segments), wal.WithSegmentSize(segmentBytes), wal.WithLogger(log.Named("wal")))
 }
 
-// check reads every entry and the newest snapshot, and that no entry is missing: at the end, where the mark says the
-// log once reached further, or between the snapshot and the first entry.
-func (d *disk) check(o Options, walDir string, marked uint64) error {
+// check reads every entry and the newest snapshot. It also verifies that the log reaches the watermark and that there
+// is no gap between the snapshot and the first entry.
+func (d *disk) check(o Options, walDir string, storedIndex uint64) error {
 	first, err := d.wal.FirstIndex()
 	if err != nil {
-		return fmt.Errorf("read first index of the log: %w", err)
+		return fmt.Errorf("read first log index: %w", err)
 	}
 	last, err := d.wal.LastIndex()
 	if err != nil {
-		return fmt.Errorf("read last index of the log: %w", err)
+		return fmt.Errorf("read last log index: %w", err)
 	}
 	for i := first; i <= last && last > 0; i++ {
 		if err := getLog(d.wal, i, new(raft.Log)); err != nil {
 			return o.corrupt("segment %s, entry %d: %v", segmentOf(walDir, i), i, err)
 		}
 	}
-	if last < marked {
-		return o.corrupt("segment %s ends at entry %d, but entry %d was stored", segmentOf(walDir, last+1), last, marked)
+	if last < storedIndex {
+		return o.corrupt("segment %s ends at entry %d, but entry %d was stored", segmentOf(walDir, last+1), last, storedIndex)
 	}
 	snapshot, err := d.checkSnapshot(o)
 	if err != nil {
@@ -137,19 +137,19 @@ func (d *disk) check(o Options, walDir string, marked uint64) error {
 	case first > snapshot+1:
 		return o.corrupt("entries %d to %d are in neither a snapshot nor a segment", snapshot+1, first-1)
 	case last < snapshot:
-		// A crash after a snapshot was received and before the log it replaces was dropped. Raft goes on behind the
-		// snapshot, which the write-ahead log would refuse as a hole.
+		// The member crashed after receiving a snapshot but before deleting the superseded log. Raft appends after the
+		// snapshot, which the write-ahead log would reject as a gap.
 		if err := d.mark.lower(0); err != nil {
 			return err
 		}
 		if err := d.wal.DeleteRange(first, last); err != nil {
-			return fmt.Errorf("drop entries that the snapshot replaced: %w", err)
+			return fmt.Errorf("delete superseded log entries: %w", err)
 		}
 	}
 	return nil
 }
 
-// checkSnapshot reads the newest snapshot, whose checksum Open verifies, and returns its index, 0 if there is none.
+// checkSnapshot verifies the newest snapshot by opening it and returns its index, or 0 if there is none.
 func (d *disk) checkSnapshot(o Options) (uint64, error) {
 	if err := d.snaps.check(); err != nil {
 		return 0, o.corruptUnlessSystem(err)
@@ -168,13 +168,13 @@ func (d *disk) checkSnapshot(o Options) (uint64, error) {
 	return metas[0].Index, r.Close()
 }
 
-// corrupt says what was found and the way out, which is always the same: the other members have the data.
+// corrupt returns a fleet.ErrCorrupt with instructions to rejoin and recover the data from the other members.
 func (o Options) corrupt(format string, args ...any) error {
 	return fleet.NewError(fleet.ErrCorrupt, "dir", "write-ahead log of member %[1]s is corrupt (%[2]s): move %[3]s aside and rejoin: fleetctl cluster remove %[1]s; controlplane join",
 		o.Member, fmt.Sprintf(format, args...), o.Dir)
 }
 
-// corruptUnlessSystem tells damage from a disk that is full, read-only or not ours.
+// corruptUnlessSystem reports err as corruption unless it is a permission, disk space or resource error.
 func (o Options) corruptUnlessSystem(err error) error {
 	for _, system := range []error{fs.ErrPermission, syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM} {
 		if errors.Is(err, system) {
@@ -184,10 +184,10 @@ func (o Options) corruptUnlessSystem(err error) error {
 	return o.corrupt("%v", err)
 }
 
-// segmentOf names the segment file that holds, or should hold, entry index. Names start with the index of the
-// segment's first entry, zero-padded, so they sort.
+// segmentOf returns the name of the segment file that should contain index. File names start with the zero-padded index
+// of their first entry, so they sort in log order.
 func segmentOf(dir string, index uint64) string {
-	name := "that is missing"
+	name := "(missing)"
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return name
@@ -201,7 +201,7 @@ func segmentOf(dir string, index uint64) string {
 	return name
 }
 
-// close releases what is open, the lock last. The write-ahead log does not close the metadata store it was given.
+// close closes all open files, the lock last. The write-ahead log does not close its metadata store.
 func (d *disk) close() error {
 	var errs []error
 	if d.wal != nil {
@@ -222,7 +222,7 @@ func (d *disk) close() error {
 	return errors.Join(errs...)
 }
 
-// getLog reads one entry and makes sure that it is the one asked for.
+// getLog reads an entry and verifies its index.
 func getLog(s raft.LogStore, index uint64, l *raft.Log) error {
 	if err := s.GetLog(index, l); err != nil {
 		return err
@@ -233,61 +233,61 @@ func getLog(s raft.LogStore, index uint64, l *raft.Log) error {
 	return nil
 }
 
-// watchedLog passes on to the write-ahead log, moves the mark along, and reports the health of the disk.
-type watchedLog struct {
+// monitoredLog wraps the write-ahead log to maintain the watermark and report disk health.
+type monitoredLog struct {
 	raft.LogStore
-	// mark is nil for a log in memory.
-	mark   *mark
+	// mark is nil for an in-memory log.
+	mark   *watermark
 	health *observability.Health
 	log    *slog.Logger
-	// damaged keeps the member unhealthy after an entry could not be read, however well appends go.
-	damaged atomic.Bool
-	// failed is the error of the first append since the last good one: those that follow only say that the log is sealed.
+	// corrupt is set after a failed read or verification. Successful appends do not clear it.
+	corrupt atomic.Bool
+	// failed is the first append error since the last success. Later errors only report that the log is sealed.
 	failed atomic.Pointer[error]
 }
 
 // StoreLog implements raft.LogStore.
-func (w *watchedLog) StoreLog(l *raft.Log) error { return w.StoreLogs([]*raft.Log{l}) }
+func (w *monitoredLog) StoreLog(l *raft.Log) error { return w.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs implements raft.LogStore. On an error Raft makes a leader step down and a follower refuse the entries.
-func (w *watchedLog) StoreLogs(logs []*raft.Log) error {
+// StoreLogs implements raft.LogStore. On error, a leader steps down and a follower rejects the entries.
+func (w *monitoredLog) StoreLogs(logs []*raft.Log) error {
 	err := w.LogStore.StoreLogs(logs)
 	if err != nil {
-		err = fmt.Errorf("append to the write-ahead log (free the disk and restart this member): %w", err)
+		err = fmt.Errorf("append to the write-ahead log (free disk space and restart this member): %w", err)
 		w.failed.CompareAndSwap(nil, &err)
 		w.health.Set(healthLog, *w.failed.Load())
 		return err
 	}
 	w.failed.Store(nil)
 	if w.mark != nil && len(logs) > 0 {
-		// The entries are safe; a mark that lags only sees less.
+		// The entries are durable. A lagging watermark only weakens corruption detection.
 		if err := w.mark.raise(logs[len(logs)-1].Index); err != nil {
-			w.log.WarnContext(context.Background(), "mark of the write-ahead log lags", "err", err)
+			w.log.WarnContext(context.Background(), "failed to update the log watermark", "err", err)
 		}
 	}
-	if !w.damaged.Load() {
+	if !w.corrupt.Load() {
 		w.health.Set(healthLog, nil)
 	}
 	return nil
 }
 
 // GetLog implements raft.LogStore.
-func (w *watchedLog) GetLog(index uint64, l *raft.Log) error {
+func (w *monitoredLog) GetLog(index uint64, l *raft.Log) error {
 	err := getLog(w.LogStore, index, l)
 	if err != nil && !errors.Is(err, raft.ErrLogNotFound) {
-		w.damage(fmt.Errorf("read entry %d of the write-ahead log: %w", index, err))
+		w.markCorrupt(fmt.Errorf("read entry %d of the write-ahead log: %w", index, err))
 	}
 	return err
 }
 
-// damage makes the member unhealthy until it is started again.
-func (w *watchedLog) damage(err error) {
-	w.damaged.Store(true)
+// markCorrupt fails the health check until the member restarts.
+func (w *monitoredLog) markCorrupt(err error) {
+	w.corrupt.Store(true)
 	w.health.Set(healthLog, err)
 }
 
 // DeleteRange implements raft.LogStore.
-func (w *watchedLog) DeleteRange(from, to uint64) error {
+func (w *monitoredLog) DeleteRange(from, to uint64) error {
 	last, err := w.LastIndex()
 	if err != nil {
 		return err
@@ -308,8 +308,8 @@ func (w *watchedLog) DeleteRange(from, to uint64) error {
 	return w.LogStore.DeleteRange(from, to)
 }
 
-// IsMonotonic implements raft.MonotonicLogStore: it tells Raft that a hole, as a restored snapshot leaves, is refused.
-func (w *watchedLog) IsMonotonic() bool {
+// IsMonotonic implements raft.MonotonicLogStore. A monotonic store rejects the gap that a restored snapshot leaves.
+func (w *monitoredLog) IsMonotonic() bool {
 	m, ok := w.LogStore.(raft.MonotonicLogStore)
 	return ok && m.IsMonotonic()
 }

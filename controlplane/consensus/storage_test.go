@@ -19,9 +19,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// stopped leaves the directory of a member that applied commands "command-0" to "command-49" in segments of a few
-// entries each, without a snapshot.
-func stopped(t *testing.T) consensus.Options {
+// stoppedMember returns the options of a stopped member that applied "command-0" to "command-49", with small segments
+// and no snapshot.
+func stoppedMember(t *testing.T) consensus.Options {
 	t.Helper()
 	ms := cluster(t, 1, func(o *consensus.Options) { *o = consensus.WithSegmentBytes(*o, 1<<10) })
 	for i := range 50 {
@@ -31,7 +31,7 @@ func stopped(t *testing.T) consensus.Options {
 	return ms[0].options
 }
 
-// segments lists the segment files, oldest first; the last holds the tail.
+// segments returns the segment files, oldest first.
 func segments(t *testing.T, o consensus.Options) []string {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(o.Dir, "wal", "*.wal"))
@@ -42,7 +42,7 @@ func segments(t *testing.T, o consensus.Options) []string {
 	return files
 }
 
-// edit changes the bytes of a file.
+// edit modifies a file in place.
 func edit(t *testing.T, file string, change func([]byte)) {
 	t.Helper()
 	b, err := os.ReadFile(file)
@@ -55,7 +55,7 @@ func edit(t *testing.T, file string, change func([]byte)) {
 	}
 }
 
-// flip inverts one bit in the middle of the nth command of a file; negative n counts from the end.
+// flip inverts a bit in the nth command of a file. A negative n counts from the end.
 func flip(t *testing.T, n int) func([]byte) {
 	return func(b []byte) {
 		var at []int
@@ -77,49 +77,49 @@ func flip(t *testing.T, n int) func([]byte) {
 	}
 }
 
-func TestADamagedLogIsRefusedWithWhatToDo(t *testing.T) {
+func TestOpen_RejectsCorruptLog(t *testing.T) {
 	tests := []struct {
-		name   string
-		damage func(t *testing.T, o consensus.Options)
-		says   string
+		name    string
+		corrupt func(t *testing.T, o consensus.Options)
+		wantErr string
 	}{
-		{"a flipped bit in the middle of a sealed segment", func(t *testing.T, o consensus.Options) {
+		{"bit flip in a sealed segment", func(t *testing.T, o consensus.Options) {
 			edit(t, segments(t, o)[1], flip(t, 2))
-		}, "checksum of an entry"},
-		{"a flipped bit in the middle of the last segment", func(t *testing.T, o consensus.Options) {
+		}, "entry checksum mismatch"},
+		{"bit flip in the tail segment", func(t *testing.T, o consensus.Options) {
 			edit(t, segments(t, o)[len(segments(t, o))-1], flip(t, 0))
-		}, "checksum of an entry"},
-		{"a flipped bit in the very last entry, which looks like a write that was cut short", func(t *testing.T, o consensus.Options) {
+		}, "entry checksum mismatch"},
+		{"bit flip in the last entry resembling a torn write", func(t *testing.T, o consensus.Options) {
 			edit(t, segments(t, o)[len(segments(t, o))-1], flip(t, -1))
 		}, "was stored"},
-		{"zeroes in the middle of the last segment, which look like its end", func(t *testing.T, o consensus.Options) {
+		{"zeroed range in the tail segment", func(t *testing.T, o consensus.Options) {
 			edit(t, segments(t, o)[len(segments(t, o))-1], func(b []byte) { clear(b[80:320]) })
 		}, "was stored"},
-		{"a header of a sealed segment that is gone", func(t *testing.T, o consensus.Options) {
+		{"zeroed segment header", func(t *testing.T, o consensus.Options) {
 			edit(t, segments(t, o)[0], func(b []byte) { clear(b[:16]) })
 		}, "corrupt"},
-		{"an index of a sealed segment that points elsewhere", func(t *testing.T, o consensus.Options) {
+		{"wrong offset in a segment index", func(t *testing.T, o consensus.Options) {
 			edit(t, segments(t, o)[0], func(b []byte) {
-				// The first two entries of the index, which starts with the offset of the first entry.
+				// The index starts with the offset of the first entry. Overwrite it with the second offset.
 				i := bytes.LastIndex(b, []byte{32, 0, 0, 0})
 				copy(b[i:i+4], b[i+4:i+8])
 			})
 		}, "found entry"},
-		{"a sealed segment that is missing", func(t *testing.T, o consensus.Options) {
+		{"missing sealed segment", func(t *testing.T, o consensus.Options) {
 			if err := os.Remove(segments(t, o)[1]); err != nil {
 				t.Fatal(err)
 			}
 		}, "no such file"},
-		{"a last segment that is missing", func(t *testing.T, o consensus.Options) {
+		{"missing tail segment", func(t *testing.T, o consensus.Options) {
 			if err := os.Remove(segments(t, o)[len(segments(t, o))-1]); err != nil {
 				t.Fatal(err)
 			}
 		}, "was stored"},
-		{"metadata that is garbage", func(t *testing.T, o consensus.Options) {
+		{"zeroed metadata", func(t *testing.T, o consensus.Options) {
 			edit(t, filepath.Join(o.Dir, "wal", "wal-meta.db"), func(b []byte) { clear(b) })
 		}, "wal-meta.db"},
 	}
-	healthy := stopped(t)
+	healthy := stoppedMember(t)
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			o := healthy
@@ -127,42 +127,42 @@ func TestADamagedLogIsRefusedWithWhatToDo(t *testing.T) {
 			if err := os.CopyFS(o.Dir, os.DirFS(healthy.Dir)); err != nil {
 				t.Fatal(err)
 			}
-			test.damage(t, o)
-			// Twice: to have refused it once must not have repaired it.
+			test.corrupt(t, o)
+			// Open twice to check that the first attempt did not hide the corruption.
 			for range 2 {
 				m, err := tryStart(o)
 				if err == nil {
 					m.crash(t)
 				}
 				if !errors.Is(err, fleet.ErrCorrupt) {
-					t.Fatalf("got %v", err)
+					t.Fatalf("Open() = %v, want ErrCorrupt", err)
 				}
-				mustContain(t, err, test.says, "write-ahead log of member m1 is corrupt", "move "+o.Dir+" aside and rejoin", "fleetctl cluster remove m1")
+				mustContain(t, err, test.wantErr, "write-ahead log of member m1 is corrupt", "move "+o.Dir+" aside and rejoin", "fleetctl cluster remove m1")
 			}
 		})
 	}
 }
 
-// TestMetadataThatEndsEarlyIsRefused: the store maps its file; reading behind its end would end the process without a word.
-func TestMetadataThatEndsEarlyIsRefused(t *testing.T) {
-	o := stopped(t)
+// bbolt maps its file, so an unguarded read past the end would crash the process.
+func TestOpen_RejectsTruncatedMetadata(t *testing.T) {
+	o := stoppedMember(t)
 	if err := os.Truncate(filepath.Join(o.Dir, "wal", "wal-meta.db"), 2*int64(os.Getpagesize())); err != nil {
 		t.Fatal(err)
 	}
-	// Once: the process that fell over the file keeps its lock until it ends, as it does then.
+	// Open only once. After the fault, bbolt holds its file lock until the process exits.
 	m, err := tryStart(o)
 	if err == nil {
 		m.crash(t)
 	}
 	if !errors.Is(err, fleet.ErrCorrupt) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("Open() = %v, want ErrCorrupt", err)
 	}
 	mustContain(t, err, "write-ahead log of member m1 is corrupt", "move "+o.Dir+" aside and rejoin")
 }
 
-func TestAWriteThatACrashCutShortIsForgotten(t *testing.T) {
-	o := stopped(t)
-	// As after a power cut: a batch half on disk, never acknowledged, so behind the mark.
+func TestOpen_DiscardsTornWrite(t *testing.T) {
+	o := stoppedMember(t)
+	// Simulate a power failure with a partial, unacknowledged batch beyond the watermark.
 	tail := segments(t, o)[len(segments(t, o))-1]
 	edit(t, tail, func(b []byte) {
 		end := len(bytes.TrimRight(b, "\x00"))
@@ -173,11 +173,11 @@ func TestAWriteThatACrashCutShortIsForgotten(t *testing.T) {
 	eventually(t, "m1 leads", m.IsLeader)
 	apply(t, m, "more")
 	if got := m.fsm.all(); len(got) != 52 {
-		t.Errorf("%d commands", len(got))
+		t.Errorf("got %d commands, want 52", len(got))
 	}
 }
 
-func TestADamagedSnapshotIsRefused(t *testing.T) {
+func TestOpen_RejectsCorruptSnapshot(t *testing.T) {
 	ms := cluster(t, 1, nil)
 	if err := ms[0].Snapshot(); err != nil {
 		t.Fatal(err)
@@ -185,19 +185,19 @@ func TestADamagedSnapshotIsRefused(t *testing.T) {
 	ms[0].crash(t)
 	tests := []struct {
 		name, file string
-		damage     func([]byte)
-		says       string
+		corrupt    func([]byte)
+		wantErr    string
 	}{
-		{"a flipped bit in the state", "state.bin", func(b []byte) { b[0] ^= 1 }, "CRC"},
-		{"another term in what is said about it", "meta.json", func(b []byte) {
+		{"bit flip in the state", "state.bin", func(b []byte) { b[0] ^= 1 }, "CRC"},
+		{"changed term in the metadata", "meta.json", func(b []byte) {
 			at := bytes.Index(b, []byte(`"Term":`)) + len(`"Term":`)
 			b[at] ^= 1
-		}, "is not what was written"},
-		{"another peer in what is said about it", "meta.json", func(b []byte) {
+		}, "does not match its checksum"},
+		{"changed peer in the metadata", "meta.json", func(b []byte) {
 			at := bytes.Index(b, []byte(`"Address":"`)) + len(`"Address":"`)
 			b[at] ^= 1
-		}, "is not what was written"},
-		{"something that is no JSON about it", "meta.json", func(b []byte) { clear(b) }, "is not what was written"},
+		}, "does not match its checksum"},
+		{"zeroed metadata", "meta.json", func(b []byte) { clear(b) }, "does not match its checksum"},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -210,20 +210,20 @@ func TestADamagedSnapshotIsRefused(t *testing.T) {
 			if err != nil || len(files) != 1 {
 				t.Fatalf("snapshots %v, %v", files, err)
 			}
-			edit(t, files[0], test.damage)
+			edit(t, files[0], test.corrupt)
 			m, err := tryStart(o)
 			if err == nil {
 				m.crash(t)
 			}
 			if !errors.Is(err, fleet.ErrCorrupt) {
-				t.Fatalf("got %v", err)
+				t.Fatalf("Open() = %v, want ErrCorrupt", err)
 			}
-			mustContain(t, err, "snapshot ", test.says, "rejoin")
+			mustContain(t, err, "snapshot ", test.wantErr, "rejoin")
 		})
 	}
 }
 
-func TestAMissingSnapshotIsAGap(t *testing.T) {
+func TestOpen_RejectsMissingSnapshot(t *testing.T) {
 	ms := cluster(t, 1, func(o *consensus.Options) {
 		o.TrailingLogs = 1
 		*o = consensus.WithSegmentBytes(*o, 1<<10)
@@ -240,14 +240,14 @@ func TestAMissingSnapshotIsAGap(t *testing.T) {
 	}
 	_, err := tryStart(ms[0].options)
 	if !errors.Is(err, fleet.ErrCorrupt) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("Open() = %v, want ErrCorrupt", err)
 	}
 	mustContain(t, err, "neither a snapshot nor a segment")
 }
 
-func TestASnapshotAheadOfTheLogReplacesIt(t *testing.T) {
-	// As after a crash between receiving a snapshot from the leader and dropping the log that it replaces.
-	behind := stopped(t)
+func TestOpen_SnapshotSupersedesLog(t *testing.T) {
+	// Simulate a crash between receiving a snapshot and deleting the superseded log.
+	behind := stoppedMember(t)
 	ahead := behind
 	ahead.Dir = t.TempDir()
 	if err := os.CopyFS(ahead.Dir, os.DirFS(behind.Dir)); err != nil {
@@ -264,7 +264,7 @@ func TestASnapshotAheadOfTheLogReplacesIt(t *testing.T) {
 	if err := os.CopyFS(filepath.Join(behind.Dir, "snapshots"), os.DirFS(filepath.Join(ahead.Dir, "snapshots"))); err != nil {
 		t.Fatal(err)
 	}
-	for _, command := range []string{"goes on", "after a restart too"} {
+	for _, command := range []string{"first start", "second start"} {
 		m = start(t, behind)
 		eventually(t, "m1 leads", m.IsLeader)
 		apply(t, m, command)
@@ -293,7 +293,7 @@ func (d fullDisk) StoreLogs(logs []*raft.Log) error {
 
 func (d fullDisk) IsMonotonic() bool { return true }
 
-func TestALeaderWhoseDiskIsFullStepsDownAndSaysSo(t *testing.T) {
+func TestStorage_LeaderStepsDownOnFullDisk(t *testing.T) {
 	var full atomic.Bool
 	ms := cluster(t, 3, func(o *consensus.Options) {
 		if o.Member == "m1" {
@@ -305,8 +305,8 @@ func TestALeaderWhoseDiskIsFullStepsDownAndSaysSo(t *testing.T) {
 	if !errors.Is(err, fleet.ErrUnavailable) || !errors.Is(err, consensus.ErrOutcomeUnknown) {
 		t.Errorf("apply on a full disk: %v", err)
 	}
-	mustContain(t, err, "free the disk and restart this member", syscall.ENOSPC.Error())
-	if failing := ms[0].tel.Health.Ready()["raft_log"]; !strings.Contains(failing, "free the disk") {
+	mustContain(t, err, "free disk space and restart this member", syscall.ENOSPC.Error())
+	if failing := ms[0].tel.Health.Ready()["raft_log"]; !strings.Contains(failing, "free disk space") {
 		t.Errorf("health is %q", failing)
 	}
 	leader := leaderOf(t, ms[1:]...)
@@ -315,11 +315,11 @@ func TestALeaderWhoseDiskIsFullStepsDownAndSaysSo(t *testing.T) {
 		t.Error("two leaders")
 	}
 	full.Store(false)
-	eventually(t, "the member caught up", ms[0].fsm.holds("kept"))
+	eventually(t, "the member caught up", ms[0].fsm.contains("kept"))
 	if failing := ms[0].tel.Health.Ready(); len(failing) > 0 {
 		t.Errorf("health is %v", failing)
 	}
-	if ms[0].fsm.holds("lost")() || ms[1].fsm.holds("lost")() {
+	if ms[0].fsm.contains("lost")() || ms[1].fsm.contains("lost")() {
 		t.Error("a command that was never written was applied")
 	}
 }
@@ -330,7 +330,7 @@ func FuzzEntryChecksum(f *testing.F) {
 	f.Add(consensus.AddChecksum([]byte("entry")))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if entry, err := consensus.CutChecksum(b); err == nil && !bytes.Equal(consensus.AddChecksum(entry), b) {
-			t.Errorf("%x was accepted and not written", b)
+			t.Errorf("accepted %x, which AddChecksum does not produce", b)
 		} else if err != nil && !errors.Is(err, fleet.ErrCorrupt) {
 			t.Error(err)
 		}
@@ -341,14 +341,14 @@ func FuzzEntryChecksum(f *testing.F) {
 	})
 }
 
-func TestAnEntryThatRotsWhileTheMemberRunsMakesItUnhealthy(t *testing.T) {
+func TestStorage_BitRotFailsHealthCheck(t *testing.T) {
 	ms := cluster(t, 1, func(o *consensus.Options) { *o = consensus.WithSegmentBytes(*o, 1<<10) })
-	for i := range 600 { // more than Raft keeps in memory
+	for i := range 600 { // more than the entry cache size
 		apply(t, ms[0], fmt.Sprintf("command-%d;", i))
 	}
 	edit(t, segments(t, ms[0].options)[1], flip(t, 2))
-	// A new member needs every entry.
-	o := newAuthority(t).options(t, "m2")
+	// A new member forces the leader to read every entry.
+	o := newTestCA(t).options(t, "m2")
 	o.ServerTLS, o.ClientTLS = ms[0].options.ServerTLS, ms[0].options.ClientTLS
 	newcomer := start(t, o)
 	if err := ms[0].AddNonvoter(t.Context(), "m2", newcomer.Addr()); err != nil {
@@ -358,22 +358,22 @@ func TestAnEntryThatRotsWhileTheMemberRunsMakesItUnhealthy(t *testing.T) {
 	eventually(t, "the member is unhealthy", unhealthy)
 	apply(t, ms[0], "x")
 	if !unhealthy() {
-		t.Error("an append made a damaged log healthy")
+		t.Error("an append cleared the corruption health failure")
 	}
 }
 
-func TestALateHeartbeatFindsNoClosedStore(t *testing.T) {
-	below := raft.NewInmemStore()
-	s, end := consensus.NewStableStore(below)
+func TestStableStore_IgnoresWritesAfterClose(t *testing.T) {
+	inner := raft.NewInmemStore()
+	s, end := consensus.NewStableStore(inner)
 	term := []byte("CurrentTerm")
 	if err := s.SetUint64(term, 1); err != nil {
 		t.Fatal(err)
 	}
 	end()
 	if err := s.SetUint64(term, 2); err != nil { // Raft would panic
-		t.Errorf("a term that comes too late: %v", err)
+		t.Errorf("SetUint64() after close: %v", err)
 	}
-	if got, err := below.GetUint64(term); got != 1 || err != nil {
-		t.Errorf("the store was written after its end: term %d, %v", got, err)
+	if got, err := inner.GetUint64(term); got != 1 || err != nil {
+		t.Errorf("term after a write to the closed store = %d, %v, want 1", got, err)
 	}
 }

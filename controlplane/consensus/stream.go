@@ -18,70 +18,70 @@ import (
 )
 
 const (
-	// handshakeTimeout is how long a connection may take to prove that it is a member.
+	// handshakeTimeout limits the TLS handshake of an inbound connection.
 	handshakeTimeout = 3 * time.Second
-	// maxHandshakes is how many connections may be about to prove it; more wait in the kernel's queue.
+	// maxHandshakes limits concurrent handshakes. Further connections wait in the listen backlog.
 	maxHandshakes = 256
-	// acceptBackoff is the pause after the system refused to hand out a connection, say for want of descriptors.
+	// acceptBackoff is the delay after a failed Accept, for example when file descriptors are exhausted.
 	acceptBackoff = 50 * time.Millisecond
-	// refusalLogInterval spaces log lines about refused connections: a port scanner must not fill the log.
-	refusalLogInterval = time.Second
+	// rejectionLogInterval rate-limits the logging of rejected connections so that a port scan cannot flood the log.
+	rejectionLogInterval = time.Second
 )
 
-// streamLayer carries Raft over mutually authenticated TLS. Raft sees only connections whose other end has proven to
-// be a member, in either direction. It tracks every connection, because Raft's transport leaves them open when it closes.
+// streamLayer carries Raft over mutual TLS. Raft only sees connections whose peer authenticated as a member. The layer
+// tracks all connections because Raft's transport leaves them open when it closes.
 type streamLayer struct {
 	listener       net.Listener
-	advertise      advertised
+	advertise      advertisedAddr
 	server, client *tls.Config
 	log            *slog.Logger
-	refused        func()
+	onReject       func()
 
-	ready  chan net.Conn
-	slots  chan struct{}
-	done   chan struct{}
-	owned  sync.WaitGroup
-	closer sync.Once
+	ready     chan net.Conn
+	slots     chan struct{}
+	done      chan struct{}
+	wg        sync.WaitGroup
+	closeOnce sync.Once
 
-	mu          sync.Mutex
-	open        map[net.Conn]struct{}
-	closed      bool
-	lastRefusal time.Time
+	mu            sync.Mutex
+	open          map[net.Conn]struct{}
+	closed        bool
+	lastRejection time.Time
 }
 
-// advertised is the address that other members are told, which may be a name.
-type advertised string
+// advertisedAddr is the address that peers dial. It may contain a hostname.
+type advertisedAddr string
 
-func (advertised) Network() string  { return "tcp" }
-func (a advertised) String() string { return string(a) }
+func (advertisedAddr) Network() string  { return "tcp" }
+func (a advertisedAddr) String() string { return string(a) }
 
-// listen binds the Raft port and starts accepting.
-func listen(o Options, refused func()) (*streamLayer, error) {
+// listen binds the Raft port and starts accepting connections.
+func listen(o Options, onReject func()) (*streamLayer, error) {
 	l, err := net.Listen("tcp", o.Bind)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return nil, fleet.NewError(fleet.ErrConflict, "raft_listen", "raft_listen: address %s is in use by another process: stop it, or change raft_listen", o.Bind)
+		return nil, fleet.NewError(fleet.ErrConflict, "raft_listen", "raft_listen: address %s is in use by another process: stop it or change raft_listen", o.Bind)
 	}
 	if err != nil {
 		return nil, fleet.Invalid("bind", "listen for members on %s: %v", o.Bind, err)
 	}
 	s := &streamLayer{
-		listener: l, advertise: advertised(o.Advertise), server: o.ServerTLS, client: o.ClientTLS,
-		log: o.Telemetry.Logger, refused: refused,
+		listener: l, advertise: advertisedAddr(o.Advertise), server: o.ServerTLS, client: o.ClientTLS,
+		log: o.Telemetry.Logger, onReject: onReject,
 		ready: make(chan net.Conn), slots: make(chan struct{}, maxHandshakes), done: make(chan struct{}),
 		open: make(map[net.Conn]struct{}),
 	}
 	if s.advertise == "" {
 		if ip := l.Addr().(*net.TCPAddr).IP; ip.IsUnspecified() {
-			return nil, errors.Join(fleet.Invalid("advertise", "listening on every address (%s) needs the one that other members reach: set it", o.Bind), l.Close())
+			return nil, errors.Join(fleet.Invalid("advertise", "an advertise address is required when listening on all interfaces (%s)", o.Bind), l.Close())
 		}
-		s.advertise = advertised(l.Addr().String())
+		s.advertise = advertisedAddr(l.Addr().String())
 	}
-	s.owned.Go(s.serve)
+	s.wg.Go(s.serve)
 	return s, nil
 }
 
-// serve accepts connections until the listener closes and proves each on a goroutine of its own, so that a silent
-// client holds up nobody.
+// serve accepts connections until the listener closes. Handshakes run concurrently so that an idle client cannot block
+// others.
 func (s *streamLayer) serve() {
 	for {
 		select {
@@ -99,44 +99,44 @@ func (s *streamLayer) serve() {
 				continue
 			}
 		}
-		s.owned.Go(func() {
+		s.wg.Go(func() {
 			defer func() { <-s.slots }()
 			s.admit(conn)
 		})
 	}
 }
 
-// admit hands conn to Raft once it has proven to be a member's.
+// admit authenticates an inbound connection and passes it to Raft.
 func (s *streamLayer) admit(raw net.Conn) {
 	conn, err := s.handshake(raw, tls.Server(raw, s.server), true, handshakeTimeout)
 	if err != nil {
-		s.refuse(raw.RemoteAddr(), err)
+		s.reject(raw.RemoteAddr(), err)
 		return
 	}
 	select {
 	case s.ready <- conn:
 	case <-s.done:
-		// Close closes it.
+		// Close closes conn.
 	}
 }
 
-func (s *streamLayer) refuse(from net.Addr, err error) {
-	s.refused()
+func (s *streamLayer) reject(from net.Addr, err error) {
+	s.onReject()
 	s.mu.Lock()
 	now := time.Now()
-	quiet := s.closed || now.Sub(s.lastRefusal) < refusalLogInterval
+	quiet := s.closed || now.Sub(s.lastRejection) < rejectionLogInterval
 	if !quiet {
-		s.lastRefusal = now
+		s.lastRejection = now
 	}
 	s.mu.Unlock()
 	if !quiet {
-		s.log.WarnContext(context.Background(), "refused a raft connection that did not prove to be a member", "remote", from.String(), "err", err)
+		s.log.WarnContext(context.Background(), "rejected unauthenticated raft connection", "remote", from.String(), "err", err)
 	}
 }
 
-// handshake tracks raw, completes TLS on it within timeout, and closes it if that fails.
-func (s *streamLayer) handshake(raw net.Conn, secured *tls.Conn, inbound bool, timeout time.Duration) (net.Conn, error) {
-	conn := &trackedConn{Conn: secured, layer: s, inbound: inbound}
+// handshake tracks the connection and completes the TLS handshake within timeout. It closes the connection on failure.
+func (s *streamLayer) handshake(raw net.Conn, tlsConn *tls.Conn, inbound bool, timeout time.Duration) (net.Conn, error) {
+	conn := &trackedConn{Conn: tlsConn, layer: s, inbound: inbound}
 	s.mu.Lock()
 	if s.closed {
 		s.mu.Unlock()
@@ -147,15 +147,15 @@ func (s *streamLayer) handshake(raw net.Conn, secured *tls.Conn, inbound bool, t
 
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	if err := secured.HandshakeContext(ctx); err != nil {
-		// What closing a connection that failed says is of no interest.
+	if err := tlsConn.HandshakeContext(ctx); err != nil {
+		// Only the handshake error matters.
 		_ = conn.Close()
 		return nil, err
 	}
 	return conn, nil
 }
 
-// recheck ends the connections whose other end would not be admitted now.
+// recheck closes connections whose peer is no longer authorized.
 func (s *streamLayer) recheck() {
 	s.mu.Lock()
 	open := slices.Collect(maps.Keys(s.open))
@@ -171,8 +171,8 @@ func (s *streamLayer) recheck() {
 			continue
 		}
 		if err := verify(state); err != nil {
-			s.refuse(conn.RemoteAddr(), err)
-			_ = conn.NetConn().Close() // its reader closes the rest
+			s.reject(conn.RemoteAddr(), err)
+			_ = conn.NetConn().Close() // the reader closes the TLS layer
 		}
 	}
 }
@@ -197,13 +197,13 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 	}
 }
 
-// Addr implements net.Listener with the advertised address.
+// Addr implements net.Listener. It returns the advertised address.
 func (s *streamLayer) Addr() net.Addr { return s.advertise }
 
-// Close implements net.Listener: it frees the port, closes every connection and waits for its goroutines.
+// Close implements net.Listener. It closes the listener and all connections and waits for its goroutines.
 func (s *streamLayer) Close() error {
 	var err error
-	s.closer.Do(func() {
+	s.closeOnce.Do(func() {
 		close(s.done)
 		err = s.listener.Close()
 		s.mu.Lock()
@@ -212,23 +212,23 @@ func (s *streamLayer) Close() error {
 		s.open = nil
 		s.mu.Unlock()
 		for conn := range open {
-			// A connection that is already broken is as closed as it gets.
+			// An error means that the connection is already broken.
 			_ = conn.(*trackedConn).NetConn().Close()
 		}
 	})
-	s.owned.Wait()
+	s.wg.Wait()
 	return err
 }
 
-// trackedConn leaves the layer's set when it is closed.
+// trackedConn removes itself from its streamLayer on Close.
 type trackedConn struct {
 	net.Conn
 	layer *streamLayer
-	// inbound: the other end dialled.
+	// inbound is true if the peer dialed.
 	inbound bool
 }
 
-// NetConn is the connection below TLS; closing it does not wait for the other end.
+// NetConn returns the underlying TCP connection, which can be closed without waiting for the peer.
 func (c *trackedConn) NetConn() net.Conn { return c.Conn.(*tls.Conn).NetConn() }
 
 // Close implements net.Conn.

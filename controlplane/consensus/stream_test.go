@@ -15,7 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// exposition is what a scrape of the metrics gives.
+// exposition returns the Prometheus text exposition of tel.
 func exposition(t *testing.T, tel *observability.Telemetry) string {
 	t.Helper()
 	rec := httptest.NewRecorder()
@@ -23,10 +23,10 @@ func exposition(t *testing.T, tel *observability.Telemetry) string {
 	return rec.Body.String()
 }
 
-// scrape returns whether a line of the metrics starts with the given text.
+// scrape returns a function that reports whether any metrics line has the given prefix.
 func scrape(t *testing.T, tel *observability.Telemetry) func(string) bool {
 	t.Helper()
-	// Labels of the exporter are of no interest here.
+	// Strip the labels.
 	var lines []string
 	for line := range strings.Lines(exposition(t, tel)) {
 		if open, end := strings.Index(line, "{"), strings.LastIndex(line, "}"); open > 0 && end > open {
@@ -44,7 +44,7 @@ func scrape(t *testing.T, tel *observability.Telemetry) func(string) bool {
 	}
 }
 
-// dial connects, until the test ends, and says nothing.
+// dial opens an idle connection that is closed when the test ends.
 func dial(t *testing.T, addr string) net.Conn {
 	t.Helper()
 	conn, err := net.Dial("tcp", addr)
@@ -55,12 +55,12 @@ func dial(t *testing.T, addr string) net.Conn {
 	return conn
 }
 
-func TestOnlyMembersOfTheClusterConnect(t *testing.T) {
-	a, sameName := newAuthority(t), newAuthority(t)
+func TestStream_AcceptsOnlyMembers(t *testing.T) {
+	a, sameName := newTestCA(t), newTestCA(t)
 	m := start(t, a.options(t, "m1"))
 	member := a.identity(t, "m2", false)
-	otherCluster := authority{"c2", a.ca}
-	// The clients accept any server, so that it is the member that refuses.
+	otherCluster := testCA{"c2", a.ca}
+	// The clients skip server verification so that any rejection comes from the member.
 	as := func(src *mtls.Source) *tls.Config {
 		c := &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true}
 		if src != nil {
@@ -69,16 +69,16 @@ func TestOnlyMembersOfTheClusterConnect(t *testing.T) {
 		return c
 	}
 	tests := []struct {
-		name    string
-		config  *tls.Config
-		refused bool
+		name     string
+		config   *tls.Config
+		rejected bool
 	}{
-		{"a member of the cluster is served", as(member), false},
-		{"a client without a certificate is refused", as(nil), true},
-		{"a node is refused, even with a certificate of the members' CA", as(a.identity(t, "m2", true)), true},
-		{"a member of another CA is refused", as(sameName.identity(t, "m2", false)), true},
-		{"a member of another cluster is refused, even with a certificate of the same CA", as(otherCluster.identity(t, "m2", false)), true},
-		{"a plaintext client is refused", nil, true},
+		{"cluster member", as(member), false},
+		{"no client certificate", as(nil), true},
+		{"node certificate from the member CA", as(a.identity(t, "m2", true)), true},
+		{"member of another CA", as(sameName.identity(t, "m2", false)), true},
+		{"member of another cluster with the same CA", as(otherCluster.identity(t, "m2", false)), true},
+		{"plaintext client", nil, true},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -86,28 +86,28 @@ func TestOnlyMembersOfTheClusterConnect(t *testing.T) {
 			if test.config != nil {
 				conn = tls.Client(conn, test.config)
 			}
-			if err := conn.SetDeadline(time.Now().Add(patience)); err != nil {
+			if err := conn.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 				t.Fatal(err)
 			}
-			// Raft's transport hangs up on an unknown request; a refusal comes before, from TLS.
+			// Raft closes the connection on an unknown request. A rejected client gets a TLS error first.
 			_, err := conn.Write([]byte("GET / HTTP/1.1\r\n\r\n"))
 			if err == nil {
 				_, err = conn.Read(make([]byte, 64))
 			}
-			if served := errors.Is(err, io.EOF) && test.config != nil; served == test.refused {
-				t.Errorf("refused is %v, connection ended with %v", !served, err)
+			if served := errors.Is(err, io.EOF) && test.config != nil; served == test.rejected {
+				t.Errorf("rejected = %v (connection error: %v)", !served, err)
 			}
 		})
 	}
-	eventually(t, "refused connections were counted", func() bool {
+	eventually(t, "rejected connections are counted", func() bool {
 		return scrape(t, m.tel)("edgefleet_raft_rejected_connections_total 5")
 	})
 }
 
-func TestAMemberDoesNotReplicateToAnImpostor(t *testing.T) {
+func TestStream_DoesNotReplicateToImpostor(t *testing.T) {
 	ms := cluster(t, 1, nil)
-	// It has a valid identity, of another CA, and listens where the new voter should.
-	foreign := newAuthority(t)
+	// The impostor listens at the new member's address with a certificate from another CA.
+	foreign := newTestCA(t)
 	impostor := start(t, foreign.options(t, "m2"))
 	if err := ms[0].AddNonvoter(t.Context(), "m2", impostor.Addr()); err != nil {
 		t.Fatal(err)
@@ -116,13 +116,13 @@ func TestAMemberDoesNotReplicateToAnImpostor(t *testing.T) {
 	eventually(t, "the leader tried to reach the impostor", func() bool {
 		return scrape(t, impostor.tel)("edgefleet_raft_rejected_connections_total")
 	})
-	if impostor.fsm.holds("secret")() || impostor.Stats().LastIndex != 0 {
+	if impostor.fsm.contains("secret")() || impostor.Stats().LastIndex != 0 {
 		t.Error("an impostor received entries")
 	}
 }
 
-func TestASilentClientHoldsUpNobody(t *testing.T) {
-	a := newAuthority(t)
+func TestStream_IdleClientsDoNotBlock(t *testing.T) {
+	a := newTestCA(t)
 	m1, m2 := start(t, a.options(t, "m1")), start(t, a.options(t, "m2"))
 	for range 20 {
 		dial(t, m2.Addr())
@@ -133,30 +133,30 @@ func TestASilentClientHoldsUpNobody(t *testing.T) {
 	eventually(t, "m1 leads", m1.IsLeader)
 	join(t, m1, m2)
 	apply(t, m1, "x")
-	eventually(t, "m2 follows", m2.fsm.holds("x"))
+	eventually(t, "m2 follows", m2.fsm.contains("x"))
 }
 
-func TestOptionsThatCannotWorkAreRefused(t *testing.T) {
-	a := newAuthority(t)
+func TestOpen_RejectsInvalidOptions(t *testing.T) {
+	a := newTestCA(t)
 	good := a.options(t, "m1")
 	running := start(t, a.options(t, "m2"))
 	tests := []struct {
-		name   string
-		change func()
-		kind   error
-		says   string
+		name    string
+		change  func()
+		kind    error
+		wantErr string
 	}{
-		{"no member id", func() { good.Member = "" }, fleet.ErrInvalid, "member"},
-		{"no directory", func() { good.Dir = "" }, fleet.ErrInvalid, "directory"},
-		{"a server that asks for no certificate", func() { good.ServerTLS = &tls.Config{MinVersion: tls.VersionTLS13} }, fleet.ErrInvalid, "certificate"},
-		{"no client TLS", func() { good.ClientTLS = nil }, fleet.ErrInvalid, "TLS"},
-		{"an address without a port", func() { good.Bind = "127.0.0.1" }, fleet.ErrInvalid, "host:port"},
-		{"an address that is not ours", func() { good.Bind = "192.0.2.1:0" }, fleet.ErrInvalid, "192.0.2.1"},
-		{"every address, and none advertised", func() { good.Bind = "0.0.0.0:0" }, fleet.ErrInvalid, "every address"},
-		{"an advertised address without a port", func() { good.Advertise = "m1.example.com:0" }, fleet.ErrInvalid, "m1.example.com:0"},
-		{"an election before a heartbeat is missed", func() { good.ElectionTimeout = time.Millisecond }, fleet.ErrInvalid, "election timeout"},
-		{"a port that is in use", func() { good.Bind = running.Addr() }, fleet.ErrConflict, "in use by another process"},
-		{"a directory that is in use", func() { good.Dir = running.options.Dir }, fleet.ErrConflict, "in use by another process"},
+		{"missing member ID", func() { good.Member = "" }, fleet.ErrInvalid, "member"},
+		{"missing directory", func() { good.Dir = "" }, fleet.ErrInvalid, "directory"},
+		{"no client authentication", func() { good.ServerTLS = &tls.Config{MinVersion: tls.VersionTLS13} }, fleet.ErrInvalid, "certificate"},
+		{"missing client TLS", func() { good.ClientTLS = nil }, fleet.ErrInvalid, "TLS"},
+		{"bind address without port", func() { good.Bind = "127.0.0.1" }, fleet.ErrInvalid, "host:port"},
+		{"nonlocal bind address", func() { good.Bind = "192.0.2.1:0" }, fleet.ErrInvalid, "192.0.2.1"},
+		{"wildcard bind without advertise address", func() { good.Bind = "0.0.0.0:0" }, fleet.ErrInvalid, "all interfaces"},
+		{"advertise address without port", func() { good.Advertise = "m1.example.com:0" }, fleet.ErrInvalid, "m1.example.com:0"},
+		{"election timeout below heartbeat timeout", func() { good.ElectionTimeout = time.Millisecond }, fleet.ErrInvalid, "election timeout"},
+		{"port in use", func() { good.Bind = running.Addr() }, fleet.ErrConflict, "in use by another process"},
+		{"directory in use", func() { good.Dir = running.options.Dir }, fleet.ErrConflict, "in use by another process"},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -170,9 +170,9 @@ func TestOptionsThatCannotWorkAreRefused(t *testing.T) {
 			if !errors.Is(err, test.kind) {
 				t.Errorf("got %v, want %v", err, test.kind)
 			}
-			mustContain(t, err, test.says)
+			mustContain(t, err, test.wantErr)
 		})
 	}
-	// Nothing that was refused holds the directory.
+	// Failed opens must not leave the directory locked.
 	start(t, good)
 }

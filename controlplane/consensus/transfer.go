@@ -12,57 +12,56 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// settleTimeout bounds how long a hand-over waits for what was proposed before it.
-const settleTimeout = time.Second
+// drainTimeout limits how long a leadership transfer waits for in-flight proposals.
+const drainTimeout = time.Second
 
-// reachTimeout bounds how long a hand-over waits for the Raft port of a successor.
-const reachTimeout = 500 * time.Millisecond
+// probeTimeout limits the connection attempt to a transfer target.
+const probeTimeout = 500 * time.Millisecond
 
-// TransferLeadership hands leadership to the given voter, or with an empty id to the one that is furthest, else to any
-// other, and returns when this member no longer leads.
+// TransferLeadership transfers leadership to the given voter and returns once this member has stepped down. If to is
+// empty, it prefers the most up-to-date voter and falls back to the others.
 //
-// What was proposed before is committed first, and what is proposed meanwhile waits: no caller of Apply sees an unknown
-// outcome because of it. When it is over, those that waited are told that this member does not lead (fleet.ErrNotLeader),
-// or go on if the hand-over failed.
+// In-flight proposals are committed first and new proposals block, so a transfer never causes ErrOutcomeUnknown.
+// Blocked proposals fail with fleet.ErrNotLeader after a successful transfer and proceed after a failed transfer.
 //
-// Errors: fleet.ErrUnavailable when this member does not lead, or nobody took over; fleet.ErrNotFound and
-// fleet.ErrConflict when the member does not exist, or may not lead.
+// It returns fleet.ErrUnavailable if this member is not the leader or no member took over, fleet.ErrNotFound if the
+// target does not exist, and fleet.ErrConflict if the target cannot be the leader.
 func (n *Node) TransferLeadership(ctx context.Context, to fleet.MemberID) error {
 	if !n.IsLeader() {
-		return n.explain("transfer leadership", raft.ErrNotLeader)
+		return n.translateError("transfer leadership", raft.ErrNotLeader)
 	}
 	if to == n.member {
 		return nil
 	}
-	successors, all, err := n.successors(to)
+	targets, all, err := n.transferTargets(to)
 	if err != nil {
 		return err
 	}
-	if err := n.gate.shut(ctx, n.closing); err != nil {
+	if err := n.gate.closeAndDrain(ctx, n.closing); err != nil {
 		return err
 	}
 	defer n.gate.open()
-	var starts []func() raft.Future
+	var attempts []func() raft.Future
 	if to == "" && all {
-		starts = append(starts, func() raft.Future { return n.raft.LeadershipTransfer() })
+		attempts = append(attempts, func() raft.Future { return n.raft.LeadershipTransfer() })
 	}
-	for _, s := range successors {
-		starts = append(starts, func() raft.Future { return n.raft.LeadershipTransferToServer(s.ID, s.Address) })
+	for _, s := range targets {
+		attempts = append(attempts, func() raft.Future { return n.raft.LeadershipTransferToServer(s.ID, s.Address) })
 	}
-	for _, start := range starts {
+	for _, start := range attempts {
 		if err = n.await(ctx, start, nil); err == nil || !n.IsLeader() || ctx.Err() != nil {
 			break
 		}
 	}
 	if err != nil && n.IsLeader() {
-		return n.explain("transfer leadership", err)
+		return n.translateError("transfer leadership", err)
 	}
 	return nil
 }
 
-// successors are the voters that may take over and can be reached: Raft takes nothing else until a member that is away
-// has had seconds to answer. all says that every other voter can.
-func (n *Node) successors(to fleet.MemberID) (reached []raft.Server, all bool, err error) {
+// transferTargets returns the eligible voters that are reachable, and whether all eligible voters are. Unreachable
+// voters are skipped because Raft rejects proposals for seconds while it waits for a target.
+func (n *Node) transferTargets(to fleet.MemberID) (reached []raft.Server, all bool, err error) {
 	var others []raft.Server
 	for _, s := range n.configuration().Servers {
 		switch {
@@ -70,71 +69,71 @@ func (n *Node) successors(to fleet.MemberID) (reached []raft.Server, all bool, e
 		case s.Suffrage == raft.Voter:
 			others = append(others, s)
 		case to != "":
-			return nil, false, fleet.NewError(fleet.ErrConflict, "member", "member %s has no vote, so it cannot lead: choose a voter", to)
+			return nil, false, fleet.NewError(fleet.ErrConflict, "member", "member %s is a nonvoter and cannot be the leader: choose a voter", to)
 		}
 	}
 	switch {
 	case len(others) > 0:
 	case to != "":
-		return nil, false, fleet.NewError(fleet.ErrNotFound, "member", "member %s does not exist: 'fleetctl cluster members' lists them", to)
+		return nil, false, fleet.NewError(fleet.ErrNotFound, "member", "member %s does not exist: list the members with 'fleetctl cluster members'", to)
 	default:
-		return nil, false, fleet.NewError(fleet.ErrConflict, "member", "member %s is the only voter: there is nobody to hand over to", n.member)
+		return nil, false, fleet.NewError(fleet.ErrConflict, "member", "member %s is the only voter: add another voter before transferring leadership", n.member)
 	}
 	if reached = n.reachable(others); len(reached) == 0 {
-		return nil, false, fleet.NewError(fleet.ErrUnavailable, "member", "no member that could take over can be reached on its Raft port: is it running, and does a firewall allow it?")
+		return nil, false, fleet.NewError(fleet.ErrUnavailable, "member", "no transfer target is reachable on its Raft port: check that the members are running and that the firewall allows the port")
 	}
 	return reached, len(reached) == len(others), nil
 }
 
-// reachable are those of the servers whose Raft port answers.
+// reachable returns the servers that accept a connection on their Raft port.
 func (n *Node) reachable(servers []raft.Server) []raft.Server {
-	if n.parts.dial == nil {
+	if n.backend.dial == nil {
 		return servers
 	}
-	answered := make([]bool, len(servers))
+	connected := make([]bool, len(servers))
 	var probes sync.WaitGroup
 	for i, s := range servers {
 		probes.Go(func() {
-			conn, err := n.parts.dial(s.Address, reachTimeout)
-			if answered[i] = err == nil; answered[i] {
-				_ = conn.Close() // it was only to be made
+			conn, err := n.backend.dial(s.Address, probeTimeout)
+			if connected[i] = err == nil; connected[i] {
+				_ = conn.Close() // only a probe
 			}
 		})
 	}
 	probes.Wait()
 	var out []raft.Server
 	for i, s := range servers {
-		if answered[i] {
+		if connected[i] {
 			out = append(out, s)
 		}
 	}
 	return out
 }
 
-// gate is what proposals pass through; it is shut while leadership is handed over.
-type gate struct {
-	mu     sync.Mutex
-	inside int
-	// reopens is closed when the gate opens again; nil while it is open.
-	reopens chan struct{}
-	// empty is closed when nobody is inside any more; nil while nobody waits for that.
-	empty chan struct{}
+// proposalGate blocks proposals during a leadership transfer.
+type proposalGate struct {
+	mu       sync.Mutex
+	inFlight int
+	// reopened is closed when the gate reopens. It is nil while the gate is open.
+	reopened chan struct{}
+	// drained is closed when inFlight reaches zero. It is nil if there is no waiter.
+	drained chan struct{}
 }
 
-// enter waits until the gate is open; who entered calls leave.
-func (g *gate) enter(ctx context.Context, closing <-chan struct{}) error {
+// enter waits until the gate is open. On success, the caller must call leave.
+func (g *proposalGate) enter(ctx context.Context, closing <-chan struct{}) error {
 	for {
 		g.mu.Lock()
-		reopens := g.reopens
-		if reopens == nil {
-			g.inside++
+		reopened := g.reopened
+		if reopened == nil {
+			g.inFlight++
 		}
 		g.mu.Unlock()
-		if reopens == nil {
+		if reopened == nil {
 			return nil
 		}
 		select {
-		case <-reopens:
+		case <-reopened:
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-closing:
@@ -143,39 +142,39 @@ func (g *gate) enter(ctx context.Context, closing <-chan struct{}) error {
 	}
 }
 
-func (g *gate) leave() {
+func (g *proposalGate) leave() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.inside--
-	if g.inside == 0 && g.empty != nil {
-		close(g.empty)
-		g.empty = nil
+	g.inFlight--
+	if g.inFlight == 0 && g.drained != nil {
+		close(g.drained)
+		g.drained = nil
 	}
 }
 
-// shut closes the gate and waits until nobody is inside.
-func (g *gate) shut(ctx context.Context, closing <-chan struct{}) error {
+// closeAndDrain closes the gate and waits for in-flight proposals. It reopens the gate if they do not finish.
+func (g *proposalGate) closeAndDrain(ctx context.Context, closing <-chan struct{}) error {
 	g.mu.Lock()
-	if g.reopens != nil {
+	if g.reopened != nil {
 		g.mu.Unlock()
-		return fleet.NewError(fleet.ErrConflict, "member", "leadership is being handed over already: see 'fleetctl cluster status'")
+		return fleet.NewError(fleet.ErrConflict, "member", "a leadership transfer is already in progress: see 'fleetctl cluster status'")
 	}
-	g.reopens = make(chan struct{})
-	if g.inside == 0 {
+	g.reopened = make(chan struct{})
+	if g.inFlight == 0 {
 		g.mu.Unlock()
 		return nil
 	}
-	empty := make(chan struct{})
-	g.empty = empty
+	drained := make(chan struct{})
+	g.drained = drained
 	g.mu.Unlock()
-	timeout := time.NewTimer(settleTimeout)
+	timeout := time.NewTimer(drainTimeout)
 	defer timeout.Stop()
 	var err error
 	select {
-	case <-empty:
+	case <-drained:
 		return nil
 	case <-timeout.C:
-		err = errors.New("changes that were proposed are not committed")
+		err = errors.New("timed out waiting for pending changes to commit")
 	case <-ctx.Done():
 		err = ctx.Err()
 	case <-closing:
@@ -185,9 +184,9 @@ func (g *gate) shut(ctx context.Context, closing <-chan struct{}) error {
 	return fmt.Errorf("transfer leadership: %w: %w", fleet.ErrUnavailable, err)
 }
 
-func (g *gate) open() {
+func (g *proposalGate) open() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	close(g.reopens)
-	g.reopens, g.empty = nil, nil
+	close(g.reopened)
+	g.reopened, g.drained = nil, nil
 }

@@ -15,53 +15,54 @@ import (
 	"go.opentelemetry.io/otel/metric"
 )
 
-// DefaultVerifyEvery is how many entries of the log are summed up together.
+// DefaultVerifyEvery is the default number of log entries per verified range.
 const DefaultVerifyEvery = 4096
 
-// verifiedLog sums up what is appended with raft-wal's verifier: the leader writes the sum of a range into the entry that
-// ends it, and every member, the leader too, reads the range back from its disk and compares. So a member whose log is not
-// the leader's is found without a restart, and whether its disk or the way there was at fault.
+// verifiedLog checksums ranges of the log with raft-wal's verifier. The leader stores a range's checksum in its last
+// entry, the checkpoint. Every member, including the leader, rereads the range from disk and compares. This detects a
+// diverged log without a restart and distinguishes storage corruption from corruption in transit.
 //
-// An entry ends a range by its index, whatever is in it, so that the log holds no entries for this alone. A cut of the end of
-// the log begins anew: the verifier's sums would go on with what was cut.
+// Checkpoints are chosen by index, so verification adds no entries. Truncating the tail resets the verifier, because
+// its running checksum would include the deleted entries.
 type verifiedLog struct {
 	raft.LogStore
 	every uint64
-	// raft is set once Raft runs.
+	// raft is set once Raft has started.
 	raft atomic.Pointer[raft.Raft]
-	// damaged is told of a range that does not agree.
-	damaged func(error)
-	log     *slog.Logger
-	ranges  metric.Int64Counter
+	// onMismatch is called when a range fails verification.
+	onMismatch func(error)
+	log        *slog.Logger
+	ranges     metric.Int64Counter
 
 	mu      sync.Mutex
 	current atomic.Pointer[verifier.LogStore]
 }
 
-// unclosed keeps the verifier from closing the log below it.
-type unclosed struct{ raft.LogStore }
+// noCloseStore prevents the verifier from closing the wrapped store.
+type noCloseStore struct{ raft.LogStore }
 
 // IsMonotonic implements raft.MonotonicLogStore.
-func (u unclosed) IsMonotonic() bool {
+func (u noCloseStore) IsMonotonic() bool {
 	m, ok := u.LogStore.(raft.MonotonicLogStore)
 	return ok && m.IsMonotonic()
 }
 
-// start begins the first verifier.
+// start initializes the metric and creates the first verifier.
 func (v *verifiedLog) start() error {
 	v.count(context.Background(), 0, "ok")
-	return v.begin()
+	return v.reset()
 }
 
-// begin starts a verifier in place of the one there is. What that one still reports is about entries that may be gone.
-func (v *verifiedLog) begin() error {
-	var own *verifier.LogStore // set before anything is stored by it, and so before it reports
-	own = verifier.NewLogStore(unclosed{v.LogStore}, v.endsRange, func(r verifier.VerificationReport) {
-		if v.current.Load() == own {
+// reset replaces the verifier. Late reports from the previous verifier are ignored because their entries may have been
+// deleted.
+func (v *verifiedLog) reset() error {
+	var store *verifier.LogStore // assigned before the first append, and thus before the first report
+	store = verifier.NewLogStore(noCloseStore{v.LogStore}, v.isCheckpoint, func(r verifier.VerificationReport) {
+		if v.current.Load() == store {
 			v.report(r)
 		}
 	}, &metrics.NoOpCollector{})
-	return v.replace(own)
+	return v.replace(store)
 }
 
 func (v *verifiedLog) replace(next *verifier.LogStore) error {
@@ -71,16 +72,16 @@ func (v *verifiedLog) replace(next *verifier.LogStore) error {
 	return nil
 }
 
-// close ends the verifier; the log below stays open.
+// close stops the verifier and leaves the wrapped store open.
 func (v *verifiedLog) close() error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.replace(nil)
 }
 
-// endsRange says whether a range ends with an entry. A follower goes by what the leader wrote into it: one that does not
-// verify yet writes nothing.
-func (v *verifiedLog) endsRange(l *raft.Log) (bool, error) {
+// isCheckpoint reports whether l ends a range. Followers rely on the extension that the leader wrote, so they verify
+// nothing if the leader does not.
+func (v *verifiedLog) isCheckpoint(l *raft.Log) (bool, error) {
 	r := v.raft.Load()
 	return len(l.Extensions) > 0 || l.Index%v.every == 0 && r != nil && r.State() == raft.Leader, nil
 }
@@ -92,13 +93,14 @@ func (v *verifiedLog) report(r verifier.VerificationReport) {
 	switch {
 	case errors.As(r.Err, &mismatch):
 		result = "mismatch"
-		err := fmt.Errorf("entries %d to %d of the write-ahead log are not the leader's (replace this member: fleetctl cluster remove, controlplane join): %w", r.Range.Start, r.Range.End-1, r.Err)
+		err := fmt.Errorf("entries %d to %d of the write-ahead log differ from the leader's (replace this member: fleetctl "+
+			"cluster remove, controlplane join): %w", r.Range.Start, r.Range.End-1, r.Err)
 		v.log.ErrorContext(ctx, "write-ahead log differs from the leader's", "err", err)
-		v.damaged(err)
+		v.onMismatch(err)
 	case r.Err != nil:
-		// Most often a range of which the beginning is behind a snapshot already.
+		// Usually the start of the range has already been compacted.
 		result = "incomplete"
-		v.log.DebugContext(ctx, "range of the write-ahead log not verified", "first_index", r.Range.Start, "index", r.Range.End, "err", r.Err)
+		v.log.DebugContext(ctx, "failed to verify write-ahead log range", "first_index", r.Range.Start, "index", r.Range.End, "err", r.Err)
 	}
 	v.count(ctx, 1, result)
 }
@@ -114,8 +116,8 @@ func (v *verifiedLog) StoreLog(l *raft.Log) error { return v.StoreLogs([]*raft.L
 func (v *verifiedLog) StoreLogs(logs []*raft.Log) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if own := v.current.Load(); own != nil {
-		return own.StoreLogs(logs)
+	if store := v.current.Load(); store != nil {
+		return store.StoreLogs(logs)
 	}
 	return v.LogStore.StoreLogs(logs)
 }
@@ -130,7 +132,7 @@ func (v *verifiedLog) DeleteRange(from, to uint64) error {
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		if v.current.Load() != nil {
-			if err := v.begin(); err != nil {
+			if err := v.reset(); err != nil {
 				return err
 			}
 		}
@@ -139,4 +141,4 @@ func (v *verifiedLog) DeleteRange(from, to uint64) error {
 }
 
 // IsMonotonic implements raft.MonotonicLogStore.
-func (v *verifiedLog) IsMonotonic() bool { return unclosed{v.LogStore}.IsMonotonic() }
+func (v *verifiedLog) IsMonotonic() bool { return noCloseStore{v.LogStore}.IsMonotonic() }

@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/consensus"
 )
 
-// verified returns how many ranges of its log the member verified with the result.
+// verified returns the number of log ranges that the member verified with the given result.
 func (m *member) verified(t *testing.T, result string) int {
 	t.Helper()
 	n := 0
@@ -25,19 +25,19 @@ func (m *member) verified(t *testing.T, result string) int {
 	return n
 }
 
-func TestEveryMemberVerifiesItsLogAgainstTheLeaders(t *testing.T) {
+func TestVerify_AcrossLeaderChanges(t *testing.T) {
 	ms := cluster(t, 3, func(o *consensus.Options) { o.VerifyEvery = 16 })
 	lead := ms[0]
 	for round := range 3 {
 		for i := range 40 {
 			apply(t, lead, fmt.Sprintf("command-%d-%d;", round, i))
 		}
-		// A new leader goes on, with another log of its own sums.
+		// Verification must continue under a new leader.
 		next := ms[(round+1)%3]
 		if err := lead.TransferLeadership(t.Context(), next.options.Member); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "the next one leads", next.IsLeader)
+		eventually(t, "leadership is transferred", next.IsLeader)
 		lead = next
 	}
 	apply(t, lead, "last")
@@ -46,19 +46,19 @@ func TestEveryMemberVerifiesItsLogAgainstTheLeaders(t *testing.T) {
 		if n := m.verified(t, "mismatch"); n != 0 {
 			t.Errorf("%s: %d ranges differ", m.options.Member, n)
 		}
-		if why := m.tel.Health.Ready()["raft_log"]; why != "" {
-			t.Errorf("%s: %s", m.options.Member, why)
+		if reason := m.tel.Health.Ready()["raft_log"]; reason != "" {
+			t.Errorf("%s: %s", m.options.Member, reason)
 		}
 	}
 }
 
-// liar is a disk that changes one entry after it was written, with a checksum that fits.
-type liar struct {
+// corruptingStore alters one entry on read, above the entry checksum layer.
+type corruptingStore struct {
 	raft.LogStore
 	on *atomic.Bool
 }
 
-func (l liar) GetLog(index uint64, out *raft.Log) error {
+func (l corruptingStore) GetLog(index uint64, out *raft.Log) error {
 	err := l.LogStore.GetLog(index, out)
 	if err == nil && l.on.Load() && string(out.Data) == "command-7;" {
 		out.Data = []byte("command-8;")
@@ -66,27 +66,27 @@ func (l liar) GetLog(index uint64, out *raft.Log) error {
 	return err
 }
 
-func (l liar) IsMonotonic() bool { return true }
+func (l corruptingStore) IsMonotonic() bool { return true }
 
-func TestADiskThatChangesAnEntryIsFoundWithoutARestart(t *testing.T) {
+func TestVerify_DetectsAlteredEntry(t *testing.T) {
 	var on atomic.Bool
 	on.Store(true)
 	ms := cluster(t, 3, func(o *consensus.Options) {
 		o.VerifyEvery = 16
 		if o.Member == "m2" {
-			*o = consensus.WithLogStore(*o, func(s raft.LogStore) raft.LogStore { return liar{s, &on} })
+			*o = consensus.WithLogStore(*o, func(s raft.LogStore) raft.LogStore { return corruptingStore{s, &on} })
 		}
 	})
 	for i := range 40 {
 		apply(t, ms[0], fmt.Sprintf("command-%d;", i))
 	}
-	eventually(t, "m2 is found out", func() bool { return ms[1].verified(t, "mismatch") == 1 })
-	eventually(t, "m2 says what to do", func() bool {
-		why := ms[1].tel.Health.Ready()["raft_log"]
-		return strings.Contains(why, "storage corruption") && strings.Contains(why, "fleetctl cluster remove")
+	eventually(t, "m2 detects the mismatch", func() bool { return ms[1].verified(t, "mismatch") == 1 })
+	eventually(t, "m2 reports recovery instructions", func() bool {
+		reason := ms[1].tel.Health.Ready()["raft_log"]
+		return strings.Contains(reason, "storage corruption") && strings.Contains(reason, "fleetctl cluster remove")
 	})
 	for _, m := range []*member{ms[0], ms[2]} {
-		eventually(t, "the others are sound", func() bool { return m.verified(t, "ok") >= 2 })
+		eventually(t, "the other members verify their logs", func() bool { return m.verified(t, "ok") >= 2 })
 		if n := m.verified(t, "mismatch"); n != 0 {
 			t.Errorf("%s: %d ranges differ", m.options.Member, n)
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestALeaderThatIsToRemoveItselfHandsOver(t *testing.T) {
+func TestRemove_LeaderTransfersFirst(t *testing.T) {
 	ms := cluster(t, 2, nil)
 	leader, other := ms[0], ms[1]
 	apply(t, leader, "before")
@@ -18,14 +18,14 @@ func TestALeaderThatIsToRemoveItselfHandsOver(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := leader.Remove(t.Context(), "m1"); !errors.Is(err, fleet.ErrNotLeader) || !errors.Is(err, fleet.ErrUnavailable) {
-		t.Fatalf("it says %v", err)
+		t.Fatalf("Remove(leader) = %v, want ErrNotLeader and ErrUnavailable", err)
 	}
 	if next := leaderOf(t, ms...); next != other {
-		t.Fatalf("%s leads", next.options.Member)
+		t.Fatalf("leader = %s, want m2", next.options.Member)
 	}
 	for _, m := range ms {
 		if got, err := m.Servers(); err != nil || !cmp.Equal(want, got) {
-			t.Errorf("%s knows %v, %v: the configuration was changed", m.options.Member, got, err)
+			t.Errorf("%s: Servers() = %v, %v, want an unchanged configuration", m.options.Member, got, err)
 		}
 	}
 	if err := other.Remove(t.Context(), "m1"); err != nil {
@@ -35,7 +35,7 @@ func TestALeaderThatIsToRemoveItselfHandsOver(t *testing.T) {
 	apply(t, other, "after")
 }
 
-func TestALeaderThatNobodyCanFollowIsNotRemoved(t *testing.T) {
+func TestRemove_LeaderWithoutSuccessor(t *testing.T) {
 	ms := cluster(t, 2, nil)
 	leader, other := ms[0], ms[1]
 	apply(t, leader, "before")
@@ -45,13 +45,13 @@ func TestALeaderThatNobodyCanFollowIsNotRemoved(t *testing.T) {
 	}
 	other.crash(t)
 	if err := leader.Remove(t.Context(), "m1"); !errors.Is(err, fleet.ErrUnavailable) {
-		t.Errorf("it says %v", err)
+		t.Errorf("Remove(leader) = %v, want ErrUnavailable", err)
 	}
-	// What it refused must not be in its log: after this, no vote could be won with it.
+	// The rejected removal must not be in the log, or no member could win an election after the restart.
 	leader.crash(t)
 	leader = start(t, leader.options)
 	if got, err := leader.Servers(); err != nil || !cmp.Equal(want, got) {
-		t.Errorf("it knows %v, %v: the configuration was changed", got, err)
+		t.Errorf("Servers() = %v, %v, want an unchanged configuration", got, err)
 	}
 	other = start(t, other.options)
 	apply(t, leaderOf(t, leader, other), "after")

@@ -48,7 +48,7 @@ func connectionOf(ctx context.Context) *connection {
 func (p *Proxy) configFor(base *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config, error) {
 	return func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		name, ok := canonicalHost(hello.ServerName)
-		if ok && alpn.Asked(hello) {
+		if ok && alpn.IsChallenge(hello) {
 			return p.validation(hello, name)
 		}
 		if err := p.refuseUnknown(hello); err != nil || !ok {

@@ -1,14 +1,14 @@
-// Package certstore keeps what the ACME client remembers, above all the CA account and its key, in the replicated
-// state: it is certmagic.Storage over a narrow key-value store.
+// Package certstore implements certmagic.Storage over a key-value store in the replicated state. It stores the ACME
+// client's data, chiefly the CA account and its key. Certificates are separate objects in the replicated state and are
+// not stored here.
 //
-// Values are sealed by the key-encryption key before they reach the store, each bound to its own key, so that the
-// store, its log, snapshots and backups see ciphertext only, and an exchanged value does not open. A member without
-// that key gets fleet.ErrSealed from every operation on values. When the store is away (no quorum) its error is
-// handed through, and the ACME client gives up that attempt.
+// Values are encrypted with the key-encryption key (KEK) and bound to their storage key. The store, its log, snapshots
+// and backups contain only ciphertext, and a value that is moved to another key fails to decrypt. On a member without
+// the KEK, every operation on values returns fleet.ErrSealed. If the store is unavailable (no quorum), its error is
+// returned and the ACME attempt fails.
 //
-// Locks are in that store too, with a lease: who holds one keeps it over a change of leader for as long as its context
-// lasts, and what a member held that died is free when the lease is over. Package certstore does not keep certificates;
-// those are objects of their own in the replicated state.
+// Locks are leases in the same store. A holder retains its lock across leader changes for as long as its context lasts.
+// The locks of a crashed member are freed when their leases expire.
 package certstore
 
 import (
@@ -27,33 +27,33 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// Limits on what is stored: an account and its key have less than 4 KiB.
+// Size limits. An account with its key takes less than 4 KiB.
 const (
-	// MaxKeyBytes bounds a key.
+	// MaxKeyBytes is the maximum length of a key.
 	MaxKeyBytes = 512
-	// MaxValueBytes bounds a value before it is sealed.
+	// MaxValueBytes is the maximum size of a value before encryption.
 	MaxValueBytes = 64 << 10
 )
 
-// KV is the store. Keys are slash-separated paths. It is called concurrently.
+// KV is a key-value store whose keys are slash-separated paths. It must be safe for concurrent use.
 type KV interface {
-	// Get returns the value and when it was last put; ok is false when there is none.
+	// Get returns the value and its modification time. ok is false if the key does not exist.
 	Get(ctx context.Context, key string) (value []byte, modified time.Time, ok bool, err error)
 	// Put stores value durably before it returns.
 	Put(ctx context.Context, key string, value []byte) error
-	// Delete removes key durably; it is not an error if there is none.
+	// Delete removes key durably. Deleting a missing key is not an error.
 	Delete(ctx context.Context, key string) error
 	// List returns the keys that begin with prefix, in any order.
 	List(ctx context.Context, prefix string) ([]string, error)
 }
 
-// Backend is what a Store needs.
+// Backend provides the storage and locks of a Store.
 type Backend interface {
 	KV
 	Locks
 }
 
-// Store is a certmagic.Storage.
+// Store implements certmagic.Storage.
 type Store struct {
 	kv     Backend
 	sealer keyring.Sealer
@@ -62,14 +62,14 @@ type Store struct {
 
 var _ certmagic.Storage = (*Store)(nil)
 
-// New returns a Store over kv. A nil sealer is allowed: values can then be neither stored nor loaded.
+// New returns a Store over kv. If sealer is nil, values cannot be stored or loaded.
 func New(kv Backend, sealer keyring.Sealer) *Store {
-	return &Store{kv: kv, sealer: sealer, locks: locks{held: map[string]*hold{}}}
+	return &Store{kv: kv, sealer: sealer, locks: locks{held: map[string]*heldLock{}}}
 }
 
-// Store seals value and puts it at key.
+// Store encrypts value and stores it at key.
 func (s *Store) Store(ctx context.Context, key string, value []byte) error {
-	key, err := clean(key)
+	key, err := cleanKey(key)
 	if err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (s *Store) Store(ctx context.Context, key string, value []byte) error {
 	}
 	sealed, err := s.sealer.Seal(value, keyring.StorageAAD(key))
 	if err != nil {
-		return fmt.Errorf("seal %s: %w", key, err)
+		return fmt.Errorf("encrypt %s: %w", key, err)
 	}
 	b, err := json.Marshal(sealed)
 	if err != nil {
@@ -93,15 +93,15 @@ func (s *Store) Store(ctx context.Context, key string, value []byte) error {
 	return nil
 }
 
-// Load returns the value at key; the error is fs.ErrNotExist if there is none, and fleet.ErrCorrupt if it was not
-// sealed for this key.
+// Load returns the value at key. It returns fs.ErrNotExist if the key is missing, and fleet.ErrCorrupt if the value was
+// not encrypted for this key.
 func (s *Store) Load(ctx context.Context, key string) ([]byte, error) {
 	value, _, err := s.load(ctx, key)
 	return value, err
 }
 
 func (s *Store) load(ctx context.Context, key string) ([]byte, time.Time, error) {
-	key, err := clean(key)
+	key, err := cleanKey(key)
 	if err != nil {
 		return nil, time.Time{}, err
 	}
@@ -117,26 +117,26 @@ func (s *Store) load(ctx context.Context, key string) ([]byte, time.Time, error)
 	}
 	var sealed fleet.Sealed
 	if err := fleet.DecodeStrict(b, &sealed); err != nil {
-		return nil, time.Time{}, fleet.NewError(fleet.ErrCorrupt, "value", "acme storage: %s is not a sealed value: %v", key, err)
+		return nil, time.Time{}, fleet.NewError(fleet.ErrCorrupt, "value", "acme storage: %s is not an encrypted value: %v", key, err)
 	}
 	value, err := s.sealer.Open(sealed, keyring.StorageAAD(key))
 	if err != nil {
-		return nil, time.Time{}, fmt.Errorf("open %s: %w", key, err)
+		return nil, time.Time{}, fmt.Errorf("decrypt %s: %w", key, err)
 	}
 	return value, modified, nil
 }
 
 // Delete removes key and everything below it.
 func (s *Store) Delete(ctx context.Context, key string) error {
-	key, err := clean(key)
+	key, err := cleanKey(key)
 	if err != nil {
 		return err
 	}
-	below, err := s.kv.List(ctx, key+"/")
+	children, err := s.kv.List(ctx, key+"/")
 	if err != nil {
 		return fmt.Errorf("delete %s: %w", key, err)
 	}
-	for _, k := range append(below, key) {
+	for _, k := range append(children, key) {
 		if err := s.kv.Delete(ctx, k); err != nil {
 			return fmt.Errorf("delete %s: %w", k, err)
 		}
@@ -146,21 +146,21 @@ func (s *Store) Delete(ctx context.Context, key string) error {
 
 // Exists reports whether there is a value at key or below it.
 func (s *Store) Exists(ctx context.Context, key string) bool {
-	key, err := clean(key)
+	key, err := cleanKey(key)
 	if err != nil {
 		return false
 	}
 	if _, _, ok, err := s.kv.Get(ctx, key); err != nil || ok {
 		return err == nil
 	}
-	below, err := s.kv.List(ctx, key+"/")
-	return err == nil && len(below) > 0
+	children, err := s.kv.List(ctx, key+"/")
+	return err == nil && len(children) > 0
 }
 
-// List returns what is below dir, sorted: its direct children, or with recursive everything, inner directories
-// included. The error is fs.ErrNotExist if there is nothing.
+// List returns the sorted children of dir. If recursive is set, it returns all descendants, including directories. It
+// returns fs.ErrNotExist if there are none.
 func (s *Store) List(ctx context.Context, dir string, recursive bool) ([]string, error) {
-	dir, err := clean(dir)
+	dir, err := cleanKey(dir)
 	if err != nil {
 		return nil, err
 	}
@@ -190,9 +190,9 @@ func (s *Store) List(ctx context.Context, dir string, recursive bool) ([]string,
 	return slices.Compact(out), nil
 }
 
-// Stat describes key: a value with its size, or a directory.
+// Stat returns information about the value or directory at key.
 func (s *Store) Stat(ctx context.Context, key string) (certmagic.KeyInfo, error) {
-	key, err := clean(key)
+	key, err := cleanKey(key)
 	if err != nil {
 		return certmagic.KeyInfo{}, err
 	}
@@ -206,8 +206,8 @@ func (s *Store) Stat(ctx context.Context, key string) (certmagic.KeyInfo, error)
 	return certmagic.KeyInfo{Key: key, Modified: modified, Size: int64(len(value)), IsTerminal: true}, nil
 }
 
-// clean gives every key one spelling and keeps keys inside the store's own name space.
-func clean(key string) (string, error) {
+// cleanKey returns the canonical form of key, which cannot escape the store's namespace.
+func cleanKey(key string) (string, error) {
 	c := strings.TrimPrefix(path.Clean("/"+key), "/")
 	if c == "" {
 		c = "."

@@ -14,11 +14,11 @@ import (
 )
 
 const (
-	// lease is how long a lock outlives a holder that died. A holder that lives renews it three times as often.
+	// lease is how long a lock outlives a crashed holder. A live holder renews it three times per lease.
 	lease = 30 * time.Second
-	// poll is how often who waits for a lock looks at it, which costs a look into memory.
-	poll = 250 * time.Millisecond
-	// unlockTimeout bounds giving a lock back, also when the caller's context has ended.
+	// lockPollInterval is how often a waiter retries a lock. A failed try is only an in-memory read.
+	lockPollInterval = 250 * time.Millisecond
+	// unlockTimeout limits the time to release a lock, even after the caller's context is canceled.
 	unlockTimeout = 5 * time.Second
 )
 
@@ -27,36 +27,36 @@ var (
 	_ certmagic.LockLeaseRenewer = (*Store)(nil)
 )
 
-// Locks are named locks with leases. Times are those of the member that leads.
+// Locks provides named locks with leases, measured by the leader's clock.
 type Locks interface {
-	// TakeLock gives the named lock to holder, or extends holder's lease, durably; false means that somebody else's
-	// lease lasts.
+	// TakeLock durably acquires the named lock for holder or extends holder's lease. It returns false if another holder
+	// has an unexpired lease.
 	TakeLock(ctx context.Context, name, holder string, lease time.Duration) (bool, error)
-	// ReleaseLock gives it back; it is fleet.ErrConflict if holder has it no more.
+	// ReleaseLock releases the named lock. It returns fleet.ErrConflict if holder no longer holds it.
 	ReleaseLock(ctx context.Context, name, holder string) error
 }
 
-// locks are those that this Store holds.
+// locks tracks the locks that a Store holds.
 type locks struct {
 	mu   sync.Mutex
-	held map[string]*hold
+	held map[string]*heldLock
 }
 
-// hold is one acquisition. Its lease is renewed until stop is called, or the context of Lock ends.
-type hold struct {
+// heldLock is an acquired lock. Its lease is renewed until stop is called or the context passed to Lock is done.
+type heldLock struct {
 	holder string
 	stop   context.CancelFunc
 	done   chan struct{}
 }
 
-// Lock takes the named lock, waiting for it as long as ctx lasts. It is held, by renewing its lease, until Unlock or until
-// ctx ends; a holder that dies loses it when its lease is over.
+// Lock blocks until it acquires the named lock or ctx is done. The lease is renewed until Unlock is called or ctx is
+// done. A crashed holder loses the lock when its lease expires.
 func (s *Store) Lock(ctx context.Context, name string) error {
-	tick := time.NewTicker(poll)
+	tick := time.NewTicker(lockPollInterval)
 	defer tick.Stop()
 	for {
-		taken, err := s.TryLock(ctx, name)
-		if taken || err != nil {
+		acquired, err := s.TryLock(ctx, name)
+		if acquired || err != nil {
 			return err
 		}
 		select {
@@ -67,31 +67,31 @@ func (s *Store) Lock(ctx context.Context, name string) error {
 	}
 }
 
-// TryLock takes the named lock if it is free, as Lock does.
+// TryLock is like Lock but returns false instead of waiting.
 func (s *Store) TryLock(ctx context.Context, name string) (bool, error) {
-	key, err := clean(name)
+	key, err := cleanKey(name)
 	if err != nil {
 		return false, err
 	}
 	if ctx.Err() != nil {
-		return false, fmt.Errorf("take lock %s: %w", name, context.Cause(ctx))
+		return false, fmt.Errorf("acquire lock %s: %w", name, context.Cause(ctx))
 	}
 	holder := rand.Text()
-	taken, err := s.kv.TakeLock(ctx, key, holder, lease)
+	acquired, err := s.kv.TakeLock(ctx, key, holder, lease)
 	if err != nil {
-		return false, fmt.Errorf("take lock %s: %w", name, err)
+		return false, fmt.Errorf("acquire lock %s: %w", name, err)
 	}
-	if !taken {
+	if !acquired {
 		return false, nil
 	}
 	renewing, stop := context.WithCancel(ctx)
-	h := &hold{holder: holder, stop: stop, done: make(chan struct{})}
+	h := &heldLock{holder: holder, stop: stop, done: make(chan struct{})}
 	s.locks.mu.Lock()
-	before := s.locks.held[key]
+	previous := s.locks.held[key]
 	s.locks.held[key] = h
 	s.locks.mu.Unlock()
-	if before != nil {
-		before.stop() // its lease was over, or the lock would not have been free
+	if previous != nil {
+		previous.stop() // its lease has expired, or the lock would not have been free
 	}
 	go func() {
 		defer close(h.done)
@@ -100,7 +100,7 @@ func (s *Store) TryLock(ctx context.Context, name string) (bool, error) {
 	return true, nil
 }
 
-// renew extends a lease until ctx ends or the lock is lost.
+// renew extends a lease until ctx is done or the lock is lost.
 func (s *Store) renew(ctx context.Context, key, holder string) {
 	tick := time.NewTicker(lease / 3)
 	defer tick.Stop()
@@ -110,15 +110,16 @@ func (s *Store) renew(ctx context.Context, key, holder string) {
 			return
 		case <-tick.C:
 		}
-		if taken, err := s.kv.TakeLock(ctx, key, holder, lease); err == nil && !taken {
+		if acquired, err := s.kv.TakeLock(ctx, key, holder, lease); err == nil && !acquired {
 			return
 		}
 	}
 }
 
-// RenewLockLease makes the lease of a lock that this Store holds last at least that much longer.
+// RenewLockLease extends the lease of a held lock by leaseDuration, clamped between the default lease and
+// fleet.MaxLockLease.
 func (s *Store) RenewLockLease(ctx context.Context, lockKey string, leaseDuration time.Duration) error {
-	key, err := clean(lockKey)
+	key, err := cleanKey(lockKey)
 	if err != nil {
 		return err
 	}
@@ -128,19 +129,20 @@ func (s *Store) RenewLockLease(ctx context.Context, lockKey string, leaseDuratio
 	if h == nil {
 		return errNotHeld(lockKey)
 	}
-	taken, err := s.kv.TakeLock(ctx, key, h.holder, min(max(leaseDuration, lease), fleet.MaxLockLease))
+	acquired, err := s.kv.TakeLock(ctx, key, h.holder, min(max(leaseDuration, lease), fleet.MaxLockLease))
 	if err != nil {
 		return fmt.Errorf("renew lock %s: %w", lockKey, err)
 	}
-	if !taken {
-		return fleet.NewError(fleet.ErrConflict, "lock", "lock %s was lost: its lease was over, and somebody else took it", lockKey)
+	if !acquired {
+		return fleet.NewError(fleet.ErrConflict, "lock", "lock %s was lost: its lease expired and another holder acquired it", lockKey)
 	}
 	return nil
 }
 
-// Unlock frees the named lock, also when ctx has ended; a lock that this Store does not hold is fleet.ErrConflict.
+// Unlock releases the named lock, even if ctx is done. It returns fleet.ErrConflict if this Store does not hold the
+// lock.
 func (s *Store) Unlock(ctx context.Context, name string) error {
-	key, err := clean(name)
+	key, err := cleanKey(name)
 	if err != nil {
 		return err
 	}
@@ -153,7 +155,7 @@ func (s *Store) Unlock(ctx context.Context, name string) error {
 	}
 	h.stop()
 	<-h.done
-	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), unlockTimeout, errors.New("the lock ends with its lease"))
+	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), unlockTimeout, errors.New("unlock timed out; the lock will expire with its lease"))
 	defer cancel()
 	if err := s.kv.ReleaseLock(ctx, key, h.holder); err != nil {
 		return fmt.Errorf("unlock %s: %w", name, err)

@@ -9,9 +9,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// GroupKey seals what all nodes of one group receive during one epoch.
+// GroupKey encrypts the secrets that all nodes of a group receive during one epoch.
 type GroupKey struct {
-	// Group and Epoch name the key; both are bound into its derivation.
+	// Group and Epoch identify the key. Both are inputs to its derivation.
 	Group fleet.GroupName
 	Epoch uint64
 
@@ -19,22 +19,22 @@ type GroupKey struct {
 }
 
 const (
-	// minMaster is the least size of a master.
-	minMaster = 32
-	// saltSize is the size of the salt that stands in a group-sealed secret for the nonce.
+	// minMasterSize is the minimum size of the master secret, in bytes.
+	minMasterSize = 32
+	// saltSize is the size of the salt that is stored in the Nonce field of a secret encrypted with a group key.
 	saltSize = 32
 )
 
-// DeriveGroupKey derives the key of a group and epoch from the cluster's master secret with HKDF-SHA256, so that every
-// member that can open the master has the same key and nothing more needs storing.
+// DeriveGroupKey derives the key for a group and epoch from the cluster's master secret with HKDF-SHA256. Every member
+// that can decrypt the master secret derives the same key, so group keys are never stored.
 func DeriveGroupKey(master []byte, group fleet.GroupName, epoch uint64) (GroupKey, error) {
-	if len(master) < minMaster {
-		return GroupKey{}, fleet.Invalid("master", "a group master of %d bytes; it needs %d", len(master), minMaster)
+	if len(master) < minMasterSize {
+		return GroupKey{}, fleet.Invalid("master", "the group master secret is %d bytes; the minimum is %d", len(master), minMasterSize)
 	}
 	if err := fleet.ValidateID("group", group); err != nil {
 		return GroupKey{}, err
 	}
-	info := encode("edgefleet group key", []byte(group), number(epoch))
+	info := encode("edgefleet group key", []byte(group), encodeUint64(epoch))
 	key, err := hkdf.Key(sha256.New, master, nil, info, keySize)
 	if err != nil {
 		return GroupKey{}, fmt.Errorf("derive group key: %w", err)
@@ -44,60 +44,62 @@ func DeriveGroupKey(master []byte, group fleet.GroupName, epoch uint64) (GroupKe
 	return g, nil
 }
 
-// Seal encrypts deterministically: the same key, plaintext and aad give the same bytes, so that every member derives
-// the same bundles, with the same digests, from the same state.
+// Seal encrypts plaintext deterministically: the same key, plaintext and aad produce the same bytes. All members
+// therefore derive identical bundles and digests from the same state.
 //
-// AES-GCM is broken by two messages under one key and nonce. Here every message has a key of its own, as in the
-// synthetic-IV modes (RFC 5297, RFC 8452): HKDF, keyed by the group key, turns aad and the SHA-256 of the plaintext
-// into a 256-bit salt, and then aad and that salt into the message key, used once with a zero nonce. Two messages
-// share a message key only if both aad and plaintext are equal, and then their ciphertexts are equal as well, or if
-// a 256-bit value collides. The salt travels in place of the nonce, for the opener has no plaintext yet; being the
-// output of a keyed pseudorandom function, it says nothing about the plaintext. What an observer learns is only
-// that two ciphertexts hold the same secret for the same purpose.
+// AES-GCM is insecure if two messages share a key and nonce, so each message gets its own key, as in the synthetic-IV
+// modes (RFC 5297, RFC 8452). HKDF, keyed with the group key, derives a 256-bit salt from aad and the SHA-256 of the
+// plaintext. It then derives the message key from aad and the salt. That key is used once, with a zero nonce. Barring a
+// 256-bit collision, two messages share a key only if their aad and plaintext are equal, in which case their
+// ciphertexts are equal too.
+//
+// The salt is stored in place of the nonce, because Open cannot compute it without the plaintext. It is the output of a
+// keyed PRF and reveals nothing about the plaintext. An observer learns only whether two ciphertexts contain the same
+// secret for the same purpose.
 func (g GroupKey) Seal(plaintext, aad []byte) (fleet.Sealed, error) {
 	sum := sha256.Sum256(plaintext)
 	salt, err := g.derive("edgefleet sealing salt", aad, sum[:])
 	if err != nil {
-		return fleet.Sealed{}, fmt.Errorf("seal: %w", err)
+		return fleet.Sealed{}, fmt.Errorf("encrypt secret: %w", err)
 	}
 	key, err := g.derive("edgefleet message key", aad, salt)
 	if err != nil {
-		return fleet.Sealed{}, fmt.Errorf("seal: %w", err)
+		return fleet.Sealed{}, fmt.Errorf("encrypt secret: %w", err)
 	}
 	aead, err := newGCM(key)
 	if err != nil {
-		return fleet.Sealed{}, fmt.Errorf("seal: %w", err)
+		return fleet.Sealed{}, fmt.Errorf("encrypt secret: %w", err)
 	}
-	return fleet.Sealed{Key: g.name(), Nonce: salt, Ciphertext: aead.Seal(nil, make([]byte, gcmNonce), plaintext, aad)}, nil
+	return fleet.Sealed{Key: g.name(), Nonce: salt, Ciphertext: aead.Seal(nil, make([]byte, gcmNonceSize), plaintext, aad)}, nil
 }
 
-// Open decrypts what Seal of the same group and epoch made with the same aad, and is fleet.ErrCorrupt otherwise.
+// Open decrypts the output of Seal. It returns fleet.ErrCorrupt unless the group, epoch and aad match.
 func (g GroupKey) Open(s fleet.Sealed, aad []byte) ([]byte, error) {
-	if err := check(s, g.name(), saltSize); err != nil {
+	if err := checkSealed(s, g.name(), saltSize); err != nil {
 		return nil, err
 	}
 	key, err := g.derive("edgefleet message key", aad, s.Nonce)
 	if err != nil {
-		return nil, fmt.Errorf("open sealed secret: %w", err)
+		return nil, fmt.Errorf("decrypt secret: %w", err)
 	}
-	return open(key, make([]byte, gcmNonce), g.name(), s, aad)
+	return open(key, make([]byte, gcmNonceSize), g.name(), s, aad)
 }
 
-// derive is a pseudorandom function keyed by the group key, separated by purpose.
+// derive is a PRF keyed with the group key. purpose provides domain separation.
 func (g GroupKey) derive(purpose string, aad, input []byte) ([]byte, error) {
 	if g.key == [keySize]byte{} {
-		return nil, fleet.NewError(fleet.ErrSealed, "group", "the key of group %s is not known: derive it from the master or open the node's envelope", g.Group)
+		return nil, fleet.NewError(fleet.ErrSealed, "group", "the key of group %s is not set: derive it from the master secret or decrypt the node's envelope", g.Group)
 	}
 	return hkdf.Expand(sha256.New, g.key[:], encode(purpose, aad, input), keySize)
 }
 
-// name is the Key of everything that g seals.
+// name returns the value of fleet.Sealed.Key for secrets encrypted with g.
 func (g GroupKey) name() string {
 	return "group/" + string(g.Group) + "/" + strconv.FormatUint(g.Epoch, 10)
 }
 
-// String keeps the key out of logs and errors that print it.
+// String returns the key's name without the key material, so it is safe to log.
 func (g GroupKey) String() string { return g.name() + " (hidden)" }
 
-// GoString does the same for %#v.
+// GoString is like String, for the %#v verb.
 func (g GroupKey) GoString() string { return g.String() }

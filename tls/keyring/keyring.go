@@ -1,9 +1,10 @@
-// Package keyring seals secrets: the key-encryption key (KEK) seals what the replicated state stores, a group key
-// derived for each node group and epoch seals what nodes receive, and HPKE carries the group key to each node.
+// Package keyring encrypts secrets. The key-encryption key (KEK) encrypts the secrets in the replicated state. A group
+// key, derived per node group and epoch, encrypts the secrets that nodes receive. HPKE envelopes deliver the group key
+// to each node.
 //
-// It owns formats and key derivation, on the standard library's cryptography only. It stores nothing but the KEK's
-// file, it schedules no rotation, and it never logs. A member without a KEK has no Sealer: its callers answer
-// fleet.ErrSealed.
+// The package defines ciphertext formats and key derivation using only standard library cryptography. It persists
+// nothing except the KEK file, leaves rotation scheduling to its callers, and never logs. A member without a KEK has no
+// Sealer, and callers return fleet.ErrSealed.
 package keyring
 
 import (
@@ -16,51 +17,51 @@ import (
 )
 
 const (
-	// keySize is the size of every symmetric key here: AES-256.
+	// keySize is the size of all symmetric keys (AES-256), in bytes.
 	keySize = 32
-	// gcmNonce is the nonce size of AES-GCM.
-	gcmNonce = 12
+	// gcmNonceSize is the AES-GCM nonce size, in bytes.
+	gcmNonceSize = 12
 )
 
-// Sealer seals secrets before they are proposed to the replicated state. KEK is the one that reads a file; a key
-// management service is the other implementation that this seam is for.
+// Sealer encrypts secrets before they are proposed to the replicated state. KEK is the file-based implementation. The
+// interface leaves room for a key management service.
 type Sealer interface {
 	// Seal encrypts plaintext and binds it to aad, which is not stored.
 	Seal(plaintext, aad []byte) (fleet.Sealed, error)
-	// Open returns the plaintext if this key sealed it with the same aad, and fleet.ErrCorrupt otherwise.
+	// Open decrypts s. It returns fleet.ErrCorrupt unless s was encrypted with this key and the same aad.
 	Open(s fleet.Sealed, aad []byte) ([]byte, error)
 }
 
-// CertKeyAAD is the additional data of a certificate's private key: a ciphertext that is moved to another tenant,
-// host, key or generation does not open.
+// CertKeyAAD returns the additional authenticated data (AAD) for a certificate's private key. It binds the ciphertext
+// to the tenant, host, public key and generation.
 func CertKeyAAD(tenant fleet.TenantID, host fleet.HostName, spki string, generation uint64) []byte {
-	return []byte(encode("edgefleet certificate key", []byte(tenant), []byte(host), []byte(spki), number(generation)))
+	return []byte(encode("edgefleet certificate key", []byte(tenant), []byte(host), []byte(spki), encodeUint64(generation)))
 }
 
-// OriginKeyAAD is the additional data of the private key of a certificate that nodes show to an origin.
+// OriginKeyAAD returns the AAD for the private key of a client certificate that nodes present to an origin.
 func OriginKeyAAD(c fleet.OriginCert) []byte {
-	return []byte(encode("edgefleet origin key", []byte(c.Tenant), []byte(c.Host), []byte(c.Origin), []byte(c.SPKI), number(c.Generation)))
+	return []byte(encode("edgefleet origin key", []byte(c.Tenant), []byte(c.Host), []byte(c.Origin), []byte(c.SPKI), encodeUint64(c.Generation)))
 }
 
-// IntegrationAAD is the additional data of an integration's address, headers and keys.
+// IntegrationAAD returns the AAD for an integration's address, headers and keys.
 func IntegrationAAD(i fleet.Integration) []byte {
-	return []byte(encode("edgefleet integration", []byte(i.Tenant), []byte(i.ID), number(i.Generation)))
+	return []byte(encode("edgefleet integration", []byte(i.Tenant), []byte(i.ID), encodeUint64(i.Generation)))
 }
 
-// SecretAAD is the additional data of one of the cluster's own secrets.
+// SecretAAD returns the AAD for a cluster secret.
 func SecretAAD(cluster fleet.ClusterID, name fleet.SecretName) []byte {
 	return []byte(encode("edgefleet secret", []byte(cluster), []byte(name)))
 }
 
-// SnapshotAAD is the additional data of the seal of a cluster's snapshots.
+// SnapshotAAD returns the AAD for the encryption of a cluster's snapshots.
 func SnapshotAAD(cluster fleet.ClusterID) []byte {
 	return []byte(encode("edgefleet snapshot", []byte(cluster)))
 }
 
-// StorageAAD is the additional data of a value of certmagic's storage.
+// StorageAAD returns the AAD for a value in certmagic storage.
 func StorageAAD(key string) []byte { return []byte("edgefleet acme storage\x00" + key) }
 
-// encode joins a purpose and its parts, each behind its length, so that no two lists have the same encoding.
+// encode concatenates purpose and parts with length prefixes, so distinct inputs have distinct encodings.
 func encode(purpose string, parts ...[]byte) string {
 	b := binary.BigEndian.AppendUint64(nil, uint64(len(purpose)))
 	b = append(b, purpose...)
@@ -71,7 +72,7 @@ func encode(purpose string, parts ...[]byte) string {
 	return string(b)
 }
 
-func number(n uint64) []byte {
+func encodeUint64(n uint64) []byte {
 	return binary.BigEndian.AppendUint64(nil, n)
 }
 
@@ -83,26 +84,27 @@ func newGCM(key []byte) (cipher.AEAD, error) {
 	return cipher.NewGCM(block)
 }
 
-// open decrypts s with key and nonce; name is the key that s must have been sealed by.
+// open decrypts s with key and nonce. name identifies the key in errors.
 func open(key, nonce []byte, name string, s fleet.Sealed, aad []byte) ([]byte, error) {
 	aead, err := newGCM(key)
 	if err != nil {
-		return nil, fmt.Errorf("open sealed secret: %w", err)
+		return nil, fmt.Errorf("decrypt secret: %w", err)
 	}
 	plaintext, err := aead.Open(nil, nonce, s.Ciphertext, aad)
 	if err != nil {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "sealed", "the secret does not open with %s: another key of that name sealed it, it belongs to something else, or it was changed", name)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "sealed", "cannot decrypt the secret with %s: it was encrypted with a different key of that name, belongs to "+
+			"another object, or was modified", name)
 	}
 	return plaintext, nil
 }
 
-// check refuses what was sealed by a key of another name, or whose nonce cipher.AEAD would panic on.
-func check(s fleet.Sealed, name string, nonceSize int) error {
+// checkSealed rejects a secret that names a different key or has a nonce size that would make cipher.AEAD panic.
+func checkSealed(s fleet.Sealed, name string, nonceSize int) error {
 	if s.Key != name {
-		return fleet.NewError(fleet.ErrCorrupt, "sealed", "the secret is sealed by the key %q; this is the key %q", s.Key, name)
+		return fleet.NewError(fleet.ErrCorrupt, "sealed", "the secret is encrypted with key %q, not with key %q", s.Key, name)
 	}
 	if len(s.Nonce) != nonceSize {
-		return fleet.NewError(fleet.ErrCorrupt, "sealed", "the sealed secret has a nonce of %d bytes instead of %d", len(s.Nonce), nonceSize)
+		return fleet.NewError(fleet.ErrCorrupt, "sealed", "the encrypted secret has a nonce of %d bytes, expected %d", len(s.Nonce), nonceSize)
 	}
 	return nil
 }

@@ -10,14 +10,15 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// AddKEK adds a new key to the file at path, as the newest. It opens from then on; it seals when the cluster says so.
+// AddKEK appends a new key to the file at path. The key can decrypt immediately, and encrypts once the cluster
+// activates it.
 func AddKEK(path string) (*KEK, error) {
 	k, err := LoadKEK(path)
 	if err != nil {
 		return nil, err
 	}
 	if len(k.keys) == maxKEKs {
-		return nil, fleet.NewError(fleet.ErrConflict, "kek", "%s holds %d keys already: end the rotation before with 'fleetctl cluster kek rotate', and drop the keys that nothing is sealed by any more", path, maxKEKs)
+		return nil, fleet.NewError(fleet.ErrConflict, "kek", "%s already contains %d keys: finish the previous rotation with 'fleetctl cluster kek rotate' and drop the unused keys", path, maxKEKs)
 	}
 	fresh, err := NewKEK()
 	if err != nil {
@@ -27,7 +28,7 @@ func AddKEK(path string) (*KEK, error) {
 	return k, k.replace(path)
 }
 
-// DropKEK removes a key from the file at path. The newest is never dropped.
+// DropKEK removes the named key from the file at path. The newest key cannot be removed.
 func DropKEK(path, name string) (*KEK, error) {
 	k, err := LoadKEK(path)
 	if err != nil {
@@ -37,15 +38,15 @@ func DropKEK(path, name string) (*KEK, error) {
 	i := slices.Index(names, name)
 	switch i {
 	case -1:
-		return nil, fleet.NewError(fleet.ErrNotFound, "kek", "%s holds no key %s: it has %q", path, name, names)
+		return nil, fleet.NewError(fleet.ErrNotFound, "kek", "%s does not contain key %s: its keys are %q", path, name, names)
 	case len(names) - 1:
-		return nil, fleet.NewError(fleet.ErrConflict, "kek", "%s is the newest key of %s: it is never dropped", name, path)
+		return nil, fleet.NewError(fleet.ErrConflict, "kek", "%s is the newest key in %s and cannot be dropped", name, path)
 	}
 	k.keys = slices.Delete(k.keys, i, i+1)
 	return k, k.replace(path)
 }
 
-// replace writes the file anew, whole or not at all.
+// replace atomically rewrites the file at path.
 func (k *KEK) replace(path string) error {
 	next := path + ".new"
 	if err := os.Remove(next); err != nil && !errors.Is(err, os.ErrNotExist) {

@@ -1,10 +1,10 @@
-// Package mtls is the identity of members and nodes: the private certificate authorities, the keys and signing requests
-// they sign, and the TLS configurations that accept exactly the identities that a listener or a client means.
+// Package mtls implements the identities of members and nodes: private CAs, keys, certificate signing requests, and TLS
+// configurations that authenticate and authorize peers.
 //
-// An identity is one SPIFFE ID in a URI SAN (fleet.ParseSPIFFE). Addresses are never verified: members answer to
-// MemberServerName. The package keeps no registry of issued or revoked certificates (the replicated state does), asks no
-// network, and takes every time of issue as an argument. Identity files may be replaced while a process runs; while
-// they cannot be read, the last good ones stay in use.
+// An identity is a single SPIFFE ID in a URI SAN (see fleet.ParseSPIFFE). Member addresses are never verified; clients
+// verify MemberServerName instead. The package makes no network calls and takes the issuance time as an argument.
+// Issued and revoked certificates are tracked in the replicated state, not here. Identity files may be replaced while a
+// process runs. If they are unreadable, the last valid pair stays in use.
 package mtls
 
 import (
@@ -26,33 +26,33 @@ import (
 )
 
 const (
-	nodeLife   = 24 * time.Hour
-	memberLife = 365 * 24 * time.Hour
-	serverLife = 365 * 24 * time.Hour
-	// backdate lets a certificate be used at once by hosts whose clocks are a little behind.
+	nodeCertLifetime   = 24 * time.Hour
+	memberCertLifetime = 365 * 24 * time.Hour
+	serverCertLifetime = 365 * 24 * time.Hour
+	// backdate is subtracted from NotBefore to tolerate peers whose clocks are slightly behind.
 	backdate = 5 * time.Minute
-	// maxServerHosts bounds the names and addresses of one API listener.
+	// maxServerHosts is the maximum number of names and addresses in an API certificate.
 	maxServerHosts = 64
 )
 
-// CA is one private certificate authority with its key. Members, nodes and the API have one each, so that a
-// certificate of one kind is never good for another.
+// CA is a private certificate authority and its key. Members, nodes and the API use separate CAs, so a certificate of
+// one kind is never valid as another.
 type CA struct {
 	cert   *x509.Certificate
 	key    *ecdsa.PrivateKey
 	keyDER []byte
 }
 
-// NewCA makes a self-signed authority.
-func NewCA(name string, now time.Time, life time.Duration) (*CA, error) {
+// NewCA creates a self-signed CA.
+func NewCA(name string, now time.Time, lifetime time.Duration) (*CA, error) {
 	key, err := NewKey()
 	if err != nil {
-		return nil, fmt.Errorf("make certificate authority: %w", err)
+		return nil, fmt.Errorf("create CA: %w", err)
 	}
 	template := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: name, Organization: []string{"Edgefleet"}},
 		NotBefore:             now.Add(-backdate),
-		NotAfter:              now.Add(life),
+		NotAfter:              now.Add(lifetime),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		BasicConstraintsValid: true,
 		IsCA:                  true,
@@ -60,31 +60,31 @@ func NewCA(name string, now time.Time, life time.Duration) (*CA, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("make certificate authority: %w", err)
+		return nil, fmt.Errorf("create CA: %w", err)
 	}
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
-		return nil, fmt.Errorf("make certificate authority: %w", err)
+		return nil, fmt.Errorf("create CA: %w", err)
 	}
 	return newCA(cert, key)
 }
 
-// LoadCA restores an authority from what CertPEM and KeyDER gave.
+// LoadCA restores a CA from the output of CertPEM and KeyDER.
 func LoadCA(certPEM, keyDER []byte) (*CA, error) {
 	cert, err := parseCertificate(certPEM)
 	if err != nil {
-		return nil, fmt.Errorf("load certificate authority: %w", err)
+		return nil, fmt.Errorf("load CA: %w", err)
 	}
 	parsed, err := x509.ParsePKCS8PrivateKey(keyDER)
 	if err != nil {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "ca", "the key of the certificate authority %s is not PKCS #8", cert.Subject.CommonName)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "ca", "the key of CA %s is not in PKCS #8 format", cert.Subject.CommonName)
 	}
 	key, ok := parsed.(*ecdsa.PrivateKey)
 	if !ok || !key.PublicKey.Equal(cert.PublicKey) {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "ca", "the key of the certificate authority %s does not belong to its certificate", cert.Subject.CommonName)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "ca", "the key of CA %s does not match its certificate", cert.Subject.CommonName)
 	}
 	if !cert.IsCA {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "ca", "the certificate %s is not a certificate authority", cert.Subject.CommonName)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "ca", "certificate %s is not a CA certificate", cert.Subject.CommonName)
 	}
 	return newCA(cert, key)
 }
@@ -92,75 +92,75 @@ func LoadCA(certPEM, keyDER []byte) (*CA, error) {
 func newCA(cert *x509.Certificate, key *ecdsa.PrivateKey) (*CA, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		return nil, fmt.Errorf("encode key of certificate authority: %w", err)
+		return nil, fmt.Errorf("encode CA key: %w", err)
 	}
 	return &CA{cert: cert, key: key, keyDER: der}, nil
 }
 
-// CertPEM is the authority's certificate.
+// CertPEM returns the CA certificate in PEM format.
 func (c *CA) CertPEM() []byte { return encodeCertificate(c.cert.Raw) }
 
-// KeyDER is the private key as PKCS #8: a secret, to be sealed before it goes anywhere.
+// KeyDER returns the private key in PKCS #8 format. The caller must encrypt it before storing or sending it.
 func (c *CA) KeyDER() []byte { return bytes.Clone(c.keyDER) }
 
-// Pool holds this authority alone.
+// Pool returns a pool that contains only this CA.
 func (c *CA) Pool() *x509.CertPool {
 	p := x509.NewCertPool()
 	p.AddCert(c.cert)
 	return p
 }
 
-// Fingerprint is the SHA-256 of the certificate, hex: what join tokens pin.
+// Fingerprint returns the hex-encoded SHA-256 of the CA certificate. Join tokens pin this value.
 func (c *CA) Fingerprint() string { return fingerprint(c.cert) }
 
-// NotAfter is when the authority ends, and with it everything that it signed.
+// NotAfter returns the expiry time of the CA. No certificate that it signs expires later.
 func (c *CA) NotAfter() time.Time { return c.cert.NotAfter }
 
-// String names the authority and hides the key.
+// String returns the name of the CA without its key.
 func (c *CA) String() string { return "certificate authority " + c.cert.Subject.CommonName }
 
-// GoString does the same for %#v.
+// GoString is like String, for the %#v verb.
 func (c *CA) GoString() string { return c.String() }
 
-// SignNode issues a node's certificate: for clients only, valid for 24 hours.
+// SignNode issues a client-only node certificate that is valid for 24 hours.
 func (c *CA) SignNode(cluster fleet.ClusterID, n fleet.NodeID, pub crypto.PublicKey, now time.Time) ([]byte, error) {
 	if err := fleet.ValidateID("node", n); err != nil {
 		return nil, err
 	}
 	return c.signIdentity(cluster, fleet.NodeSPIFFE(cluster, n), pub, now, &x509.Certificate{
 		Subject:     pkix.Name{CommonName: string(n)},
-		NotAfter:    now.Add(nodeLife),
+		NotAfter:    now.Add(nodeCertLifetime),
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	})
 }
 
-// SignMember issues a member's certificate: for client and server, valid for a year.
+// SignMember issues a member certificate for client and server use that is valid for one year.
 func (c *CA) SignMember(cluster fleet.ClusterID, m fleet.MemberID, pub crypto.PublicKey, now time.Time) ([]byte, error) {
 	return c.SignJoined(cluster, m, "", pub, now)
 }
 
-// SignJoined is SignMember for a member that came by a join token, which the certificate names: another member that has
-// the id later is told apart by it.
+// SignJoined is like SignMember but also records the member's join token ID in the certificate. The token ID
+// distinguishes the member from a later member that reuses its ID.
 func (c *CA) SignJoined(cluster fleet.ClusterID, m fleet.MemberID, join fleet.TokenID, pub crypto.PublicKey, now time.Time) ([]byte, error) {
 	if err := fleet.ValidateID("member", m); err != nil {
 		return nil, err
 	}
 	return c.signIdentity(cluster, fleet.MemberSPIFFE(cluster, m), pub, now, &x509.Certificate{
 		Subject:     pkix.Name{CommonName: string(m), SerialNumber: string(join)},
-		NotAfter:    now.Add(memberLife),
+		NotAfter:    now.Add(memberCertLifetime),
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
 		DNSNames:    []string{MemberServerName(cluster)},
 	})
 }
 
-// SignServer issues the certificate of an API listener for the given names and addresses, valid for a year.
+// SignServer issues an API server certificate for the given names and addresses that is valid for one year.
 func (c *CA) SignServer(hosts []string, pub crypto.PublicKey, now time.Time) ([]byte, error) {
 	if len(hosts) == 0 || len(hosts) > maxServerHosts {
-		return nil, fleet.Invalid("hosts", "%d names for the API's certificate: give 1 to %d", len(hosts), maxServerHosts)
+		return nil, fleet.Invalid("hosts", "the API certificate has %d names: specify 1 to %d", len(hosts), maxServerHosts)
 	}
 	template := &x509.Certificate{
 		Subject:     pkix.Name{CommonName: "edgefleet api"},
-		NotAfter:    now.Add(serverLife),
+		NotAfter:    now.Add(serverCertLifetime),
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	for _, h := range hosts {
@@ -175,7 +175,8 @@ func (c *CA) SignServer(hosts []string, pub crypto.PublicKey, now time.Time) ([]
 	return c.sign(template, pub, now)
 }
 
-// MemberServerName is the name in every member's certificate; clients verify it instead of addresses, which change.
+// MemberServerName returns the DNS name in every member certificate. Clients verify it instead of addresses, which can
+// change.
 func MemberServerName(c fleet.ClusterID) string {
 	return "member." + string(c) + ".edgefleet.internal"
 }
@@ -192,14 +193,14 @@ func (c *CA) signIdentity(cluster fleet.ClusterID, spiffe string, pub crypto.Pub
 	return c.sign(template, pub, now)
 }
 
-// sign fills in what all leaves share. A leaf never outlives its authority: it would only fail later, and nowhere near
-// its cause.
+// sign completes template with the fields common to all leaves and signs it. NotAfter is capped at the CA's expiry,
+// because a longer-lived leaf would fail verification later with a less obvious cause.
 func (c *CA) sign(template *x509.Certificate, pub crypto.PublicKey, now time.Time) ([]byte, error) {
 	if err := checkKey(pub); err != nil {
 		return nil, err
 	}
 	if !now.Before(c.cert.NotAfter) {
-		return nil, fleet.NewError(fleet.ErrUnavailable, "ca", "%s ended at %s and signs nothing more: rotate it", c, c.cert.NotAfter.UTC().Format(time.RFC3339))
+		return nil, fleet.NewError(fleet.ErrUnavailable, "ca", "%s expired at %s and cannot sign certificates: rotate it", c, c.cert.NotAfter.UTC().Format(time.RFC3339))
 	}
 	template.NotBefore = now.Add(-backdate)
 	if template.NotAfter.After(c.cert.NotAfter) {

@@ -8,10 +8,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Allow decides whether an authenticated peer may connect; its error, fleet.ErrDenied, ends the handshake.
+// Allow authorizes an authenticated peer. It returns fleet.ErrDenied to abort the handshake.
 type Allow func(fleet.Identity) error
 
-// MembersOnly admits the members of one cluster and no node.
+// MembersOnly allows the members of cluster c and rejects nodes.
 func MembersOnly(c fleet.ClusterID) Allow {
 	return func(id fleet.Identity) error {
 		if id.Cluster == c && id.Member != "" {
@@ -21,7 +21,7 @@ func MembersOnly(c fleet.ClusterID) Allow {
 	}
 }
 
-// AnyOf admits the members and nodes of one cluster.
+// AnyOf allows the members and nodes of cluster c.
 func AnyOf(c fleet.ClusterID) Allow {
 	return func(id fleet.Identity) error {
 		if id.Cluster == c && (id.Member != "" || id.Node != "") {
@@ -41,15 +41,15 @@ func describe(id fleet.Identity) string {
 	return "a peer without identity"
 }
 
-// ServerTLS accepts peers whose certificate an authority in clients signed for client use and whose identity allow
-// admits. TLS 1.3 only; no session tickets, so that every connection proves its identity anew. allow must not be
-// nil.
+// ServerTLS returns a server configuration that requires a client certificate signed by a CA in clients, with an
+// identity that allow accepts. It requires TLS 1.3 and disables session tickets, so every connection is authenticated
+// in full. It panics if allow is nil.
 func ServerTLS(src *Source, clients *x509.CertPool, allow Allow) *tls.Config {
 	if allow == nil {
 		panic("mtls: ServerTLS without Allow")
 	}
 	if clients == nil {
-		clients = x509.NewCertPool() // nil would mean the system's authorities
+		clients = x509.NewCertPool() // nil would select the system roots
 	}
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
@@ -63,12 +63,13 @@ func ServerTLS(src *Source, clients *x509.CertPool, allow Allow) *tls.Config {
 	}
 }
 
-// ClientTLS accepts a server whose certificate an authority in servers signed for serverName and, if allow is not nil,
-// whose identity allow admits: API listeners have a name and no identity, members have both. A nil src sends no client
-// certificate. With an empty serverName, crypto/tls verifies the host that is dialled.
+// ClientTLS returns a client configuration that requires a server certificate for serverName signed by a CA in servers.
+// If allow is not nil, it must also accept the server's identity. API listeners have only a name, while members have a
+// name and an identity. If src is nil, no client certificate is sent. If serverName is empty, crypto/tls verifies the
+// dialed host.
 func ClientTLS(src *Source, servers *x509.CertPool, serverName string, allow Allow) *tls.Config {
 	if servers == nil {
-		servers = x509.NewCertPool() // nil would mean the system's authorities
+		servers = x509.NewCertPool() // nil would select the system roots
 	}
 	c := &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: servers, ServerName: serverName}
 	if src != nil {
@@ -92,16 +93,16 @@ func verifier(allow Allow) func(tls.ConnectionState) error {
 	}
 }
 
-// PeerIdentity is who is at the other end of a connection, by its verified certificate: fleet.ErrUnauthenticated if it
-// sent none, fleet.ErrDenied if the certificate names no identity of a cluster.
+// PeerIdentity returns the identity in the peer's verified certificate. It returns fleet.ErrUnauthenticated if the peer
+// sent no certificate, and fleet.ErrDenied if the certificate contains no cluster identity.
 func PeerIdentity(cs tls.ConnectionState) (fleet.Identity, error) {
 	if len(cs.VerifiedChains) == 0 || len(cs.VerifiedChains[0]) == 0 {
-		return fleet.Identity{}, fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the peer showed no certificate of this cluster's authorities")
+		return fleet.Identity{}, fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the peer presented no certificate issued by this cluster's CAs")
 	}
 	leaf := cs.VerifiedChains[0][0]
-	// X.509-SVID, section 2: exactly one URI SAN. More would let a reader pick the one it likes.
+	// X.509-SVID section 2 requires exactly one URI SAN. More would make the identity ambiguous.
 	if len(leaf.URIs) != 1 {
-		return fleet.Identity{}, fleet.NewError(fleet.ErrDenied, "certificate", "the certificate of %q has %d URI names; an identity has exactly one", leaf.Subject.CommonName, len(leaf.URIs))
+		return fleet.Identity{}, fleet.NewError(fleet.ErrDenied, "certificate", "the certificate of %q has %d URI SANs; an identity requires exactly one", leaf.Subject.CommonName, len(leaf.URIs))
 	}
 	id, err := fleet.ParseSPIFFE(leaf.URIs[0].String())
 	if id.Member != "" {
@@ -110,14 +111,14 @@ func PeerIdentity(cs tls.ConnectionState) (fleet.Identity, error) {
 	return id, err
 }
 
-// PinnedTLS is for first contact, when a newcomer knows its control plane only by the fingerprint in its join token:
-// it accepts a server that sends an authority with exactly this fingerprint and a leaf that this authority signed for
-// server use. A DNS name that was dialled is verified too. When an IP address is dialled, crypto/tls does not pass it on,
-// so that any API listener of the pinned authority is accepted: that authority signs nothing else.
+// PinnedTLS returns the client configuration for first contact, when a new node or member has only the CA fingerprint
+// from its join token. The server must send a CA certificate with that fingerprint and a server certificate signed by
+// it. A dialed DNS name is verified too. crypto/tls does not expose a dialed IP address, so in that case any
+// certificate from the pinned CA is accepted. That CA signs only API certificates.
 func PinnedTLS(fingerprint string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
-		// The usual verification needs the authority itself; VerifyConnection takes its place and always runs.
+		// Standard verification needs the CA certificate in advance. VerifyConnection replaces it and always runs.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			return verifyPinned(cs, fingerprint)
@@ -137,11 +138,11 @@ func verifyPinned(cs tls.ConnectionState, pin string) error {
 		}
 	}
 	if !found {
-		return fleet.NewError(fleet.ErrDenied, "token", "the server did not show the certificate authority that the join token names: check the address, or get a new token from this cluster")
+		return fleet.NewError(fleet.ErrDenied, "token", "the server did not present the CA pinned in the join token: check the address, or get a new token from this cluster")
 	}
 	_, err := cs.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, DNSName: cs.ServerName})
 	if err != nil {
-		return fmt.Errorf("%w: the server's certificate is not good for the pinned certificate authority: %w", fleet.ErrDenied, err)
+		return fmt.Errorf("%w: the server certificate does not verify against the pinned CA: %w", fleet.ErrDenied, err)
 	}
 	return nil
 }

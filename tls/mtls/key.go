@@ -21,20 +21,20 @@ const (
 	pemCertificate = "CERTIFICATE"
 	pemRequest     = "CERTIFICATE REQUEST"
 	pemKey         = "PRIVATE KEY"
-	// maxPEM bounds one certificate or request; ours have less than 1 KiB.
+	// maxPEM is the maximum size of a PEM certificate or request. Those created here are under 1 KiB.
 	maxPEM = 16 << 10
 )
 
-// NewKey makes an ECDSA P-256 key.
+// NewKey generates an ECDSA P-256 key.
 func NewKey() (*ecdsa.PrivateKey, error) {
 	k, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make key: %w", err)
+		return nil, fmt.Errorf("generate key: %w", err)
 	}
 	return k, nil
 }
 
-// EncodeKey is the private key as PKCS #8 in PEM.
+// EncodeKey encodes k as PEM-wrapped PKCS #8.
 func EncodeKey(k *ecdsa.PrivateKey) ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(k)
 	if err != nil {
@@ -43,34 +43,32 @@ func EncodeKey(k *ecdsa.PrivateKey) ([]byte, error) {
 	return pem.EncodeToMemory(&pem.Block{Type: pemKey, Bytes: der}), nil
 }
 
-// ParseKey reads what EncodeKey wrote.
+// ParseKey parses the output of EncodeKey.
 func ParseKey(b []byte) (*ecdsa.PrivateKey, error) {
-	der, err := onePEM(b, pemKey)
+	der, err := decodeSinglePEM(b, pemKey)
 	if err != nil {
 		return nil, err
 	}
 	parsed, err := x509.ParsePKCS8PrivateKey(der)
 	key, ok := parsed.(*ecdsa.PrivateKey)
 	if err != nil || !ok {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "identity", "the stored key is damaged, or of another type than ECDSA")
+		return nil, fleet.NewError(fleet.ErrCorrupt, "identity", "the stored key is corrupt or is not an ECDSA key")
 	}
 	return key, nil
 }
 
-// CSR is a signing request for k in PEM. It names nothing: the signer decides what the certificate says and takes only
-// the public key.
+// CSR returns a PEM certificate signing request for k. It contains no names, because the CA uses only the public key.
 func CSR(k crypto.Signer) ([]byte, error) {
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, k)
 	if err != nil {
-		return nil, fmt.Errorf("make signing request: %w", err)
+		return nil, fmt.Errorf("create signing request: %w", err)
 	}
 	return pem.EncodeToMemory(&pem.Block{Type: pemRequest, Bytes: der}), nil
 }
 
-// ParseCSR returns the public key of a signing request whose sender has proved to hold the private key. Everything else
-// that the request asks for is ignored.
+// ParseCSR verifies the signature of a signing request and returns its public key. All other fields are ignored.
 func ParseCSR(b []byte) (crypto.PublicKey, error) {
-	der, err := onePEM(b, pemRequest)
+	der, err := decodeSinglePEM(b, pemRequest)
 	if err != nil {
 		return nil, err
 	}
@@ -78,7 +76,7 @@ func ParseCSR(b []byte) (crypto.PublicKey, error) {
 	if err != nil {
 		return nil, fleet.Invalid("csr", "the signing request is malformed: %v", err)
 	}
-	// The key comes first: a signature by a huge RSA key would be a way to keep us busy.
+	// Check the key first, because verifying a signature from a huge RSA key is a denial-of-service vector.
 	if err := checkKey(r.PublicKey); err != nil {
 		return nil, err
 	}
@@ -88,7 +86,7 @@ func ParseCSR(b []byte) (crypto.PublicKey, error) {
 	return r.PublicKey, nil
 }
 
-// SPKI is the SHA-256 of the subject public key info, hex.
+// SPKI returns the hex-encoded SHA-256 of the subject public key info.
 func SPKI(pub crypto.PublicKey) (string, error) {
 	der, err := x509.MarshalPKIXPublicKey(pub)
 	if err != nil {
@@ -98,7 +96,7 @@ func SPKI(pub crypto.PublicKey) (string, error) {
 	return hex.EncodeToString(sum[:]), nil
 }
 
-// PoolFromPEM trusts exactly the given certificates; each argument holds one or more.
+// PoolFromPEM returns a pool of exactly the given certificates. Each argument must contain at least one.
 func PoolFromPEM(certs ...[]byte) (*x509.CertPool, error) {
 	pool := x509.NewCertPool()
 	for i, b := range certs {
@@ -117,19 +115,19 @@ func PoolFromPEM(certs ...[]byte) (*x509.CertPool, error) {
 			found++
 		}
 		if found == 0 || len(bytes.TrimSpace(rest)) > 0 {
-			return nil, fleet.Invalid("ca", "trust bundle %d holds something else than certificates in PEM, or none", i+1)
+			return nil, fleet.Invalid("ca", "trust bundle %d is empty or contains data other than PEM certificates", i+1)
 		}
 	}
 	return pool, nil
 }
 
-// ServerChain is a leaf followed by its authority. API listeners send both, so that PinnedTLS finds the authority.
+// ServerChain concatenates a leaf and its CA certificate. API listeners send both so that PinnedTLS can find the CA.
 func ServerChain(leafPEM, caPEM []byte) []byte {
 	chain := append(bytes.TrimSpace(bytes.Clone(leafPEM)), '\n')
 	return append(append(chain, bytes.TrimSpace(caPEM)...), '\n')
 }
 
-// checkKey accepts the key types whose signatures are cheap to check and strong enough.
+// checkKey accepts only key types that are strong enough and cheap to verify.
 func checkKey(pub crypto.PublicKey) error {
 	switch k := pub.(type) {
 	case *ecdsa.PublicKey:
@@ -139,11 +137,11 @@ func checkKey(pub crypto.PublicKey) error {
 	case ed25519.PublicKey:
 		return nil
 	}
-	return fleet.Invalid("csr", "a key of this type is not accepted: use ECDSA P-256, ECDSA P-384 or Ed25519")
+	return fleet.Invalid("csr", "unsupported key type: use ECDSA P-256, ECDSA P-384 or Ed25519")
 }
 
 func parseCertificate(b []byte) (*x509.Certificate, error) {
-	der, err := onePEM(b, pemCertificate)
+	der, err := decodeSinglePEM(b, pemCertificate)
 	if err != nil {
 		return nil, err
 	}
@@ -154,20 +152,20 @@ func parseCertificate(b []byte) (*x509.Certificate, error) {
 	return cert, nil
 }
 
-// onePEM decodes exactly one block of the given type.
-func onePEM(b []byte, kind string) ([]byte, error) {
-	what := strings.ToLower(kind)
+// decodeSinglePEM decodes exactly one PEM block of the given type.
+func decodeSinglePEM(b []byte, kind string) ([]byte, error) {
+	name := strings.ToLower(kind)
 	if len(b) > maxPEM {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "pem", "a %s of %d bytes; the limit is %d", what, len(b), maxPEM)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "pem", "the %s is %d bytes; the limit is %d", name, len(b), maxPEM)
 	}
 	block, rest := pem.Decode(b)
 	if block == nil || block.Type != kind || len(bytes.TrimSpace(rest)) > 0 {
-		return nil, fleet.Invalid("pem", "expected exactly one %s in PEM", what)
+		return nil, fleet.Invalid("pem", "expected exactly one %s in PEM", name)
 	}
 	return block.Bytes, nil
 }
 
-// validDNSName accepts lower-case names of one or more labels, localhost included.
+// validDNSName reports whether s is a lowercase name with at least one label, such as localhost.
 func validDNSName(s string) bool {
 	if len(s) > 253 {
 		return false

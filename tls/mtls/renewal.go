@@ -14,7 +14,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// SignRenewal makes a node's request for a certificate for the key of csr, signed by the key of its last certificate.
+// SignRenewal creates a node's renewal request for the key in csr and signs it with the key of the node's last
+// certificate.
 func SignRenewal(last *tls.Certificate, cluster fleet.ClusterID, node fleet.NodeID, csr []byte, now time.Time) (fleet.RenewRequest, error) {
 	key, ok := last.PrivateKey.(*ecdsa.PrivateKey)
 	if !ok {
@@ -29,23 +30,25 @@ func SignRenewal(last *tls.Certificate, cluster fleet.ClusterID, node fleet.Node
 	return r, nil
 }
 
-// Renewal is a request whose sender has proved to hold both keys.
+// Renewal is a verified renewal request whose sender proved possession of both keys.
 type Renewal struct {
-	// Last is the SPKI of the key that signed, Next of the one that is to be certified.
+	// Last is the SPKI hash of the signing key. Next is the SPKI hash of the key to certify.
 	Last, Next string
 	Public     crypto.PublicKey
 }
 
-// VerifyRenewal holds a request against the authority of nodes: its certificate, which may have ended, was issued to that
-// node, its key signed the request, and the new key signed the signing request. Whether the key is the node's last one is
-// for the state to say. What is wrong with the proof is fleet.ErrUnauthenticated, all alike.
+// VerifyRenewal verifies a renewal request against the node CA. The enclosed certificate may have expired, but it must
+// have been issued to the node and its key must have signed the request. The new key must have signed the CSR. The
+// caller must check against the replicated state that the signing key is the node's latest. All failures of the proof
+// return the same fleet.ErrUnauthenticated.
 func VerifyRenewal(cluster fleet.ClusterID, nodeCA string, r fleet.RenewRequest) (Renewal, error) {
 	leaf, err := parseCertificate([]byte(r.Certificate))
 	if err != nil {
 		return Renewal{}, err
 	}
-	if !issued(leaf, nodeCA, fleet.Identity{Cluster: cluster, Node: r.Node}) || !signed(leaf.PublicKey, r.Statement(cluster), r.Signature) {
-		return Renewal{}, fleet.NewError(fleet.ErrUnauthenticated, "signature", "the renewal is not signed by a key that this cluster certified for node %s: enrol the machine with the token of `fleetctl node join-token`", r.Node)
+	if !isIssuedTo(leaf, nodeCA, fleet.Identity{Cluster: cluster, Node: r.Node}) || !verifySignature(leaf.PublicKey, r.Statement(cluster), r.Signature) {
+		return Renewal{}, fleet.NewError(fleet.ErrUnauthenticated, "signature", "the renewal is not signed by a key that this cluster certified for node %s: enroll the machine with "+
+			"a token from `fleetctl node join-token`", r.Node)
 	}
 	next, err := ParseCSR([]byte(r.CSR))
 	if err != nil {
@@ -59,17 +62,17 @@ func VerifyRenewal(cluster fleet.ClusterID, nodeCA string, r fleet.RenewRequest)
 	return out, err
 }
 
-// issued reports whether ca certified leaf for that identity, some time.
-func issued(leaf *x509.Certificate, ca string, id fleet.Identity) bool {
-	authority, err := parseCertificate([]byte(ca))
-	if err != nil || checkKey(leaf.PublicKey) != nil || len(leaf.URIs) != 1 || leaf.CheckSignatureFrom(authority) != nil {
+// isIssuedTo reports whether ca issued leaf to id. It ignores the validity period.
+func isIssuedTo(leaf *x509.Certificate, ca string, id fleet.Identity) bool {
+	caCert, err := parseCertificate([]byte(ca))
+	if err != nil || checkKey(leaf.PublicKey) != nil || len(leaf.URIs) != 1 || leaf.CheckSignatureFrom(caCert) != nil {
 		return false
 	}
-	named, err := fleet.ParseSPIFFE(leaf.URIs[0].String())
-	return err == nil && named == id
+	leafID, err := fleet.ParseSPIFFE(leaf.URIs[0].String())
+	return err == nil && leafID == id
 }
 
-func signed(pub crypto.PublicKey, message, signature []byte) bool {
+func verifySignature(pub crypto.PublicKey, message, signature []byte) bool {
 	sum := sha256.Sum256(message)
 	switch k := pub.(type) {
 	case *ecdsa.PublicKey:

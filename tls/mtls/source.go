@@ -15,23 +15,23 @@ import (
 )
 
 const (
-	// checkEvery is how often a source looks whether its files were replaced.
-	checkEvery = 5 * time.Second
-	// pending is the suffix of a file that is complete but not yet in its place.
-	pending = ".new"
+	// reloadInterval is the minimum time between checks for replaced files.
+	reloadInterval = 5 * time.Second
+	// pendingSuffix marks a file that is fully written but not yet renamed into place.
+	pendingSuffix = ".new"
 )
 
-// Source is an identity in a certificate file and a key file that may be replaced while it is in use.
+// Source provides an identity from a certificate file and a key file, and reloads them when they are replaced.
 type Source struct {
 	certFile, keyFile string
 	current           atomic.Pointer[tls.Certificate]
 
-	mu      sync.Mutex // guards what follows
-	checked time.Time
-	seen    [2]os.FileInfo
+	mu        sync.Mutex // guards the fields below
+	lastCheck time.Time
+	fileInfos [2]os.FileInfo
 }
 
-// OpenSource reads the files, which must hold a matching pair.
+// OpenSource loads the files, which must contain a matching key pair.
 func OpenSource(certFile, keyFile string) (*Source, error) {
 	s := &Source{certFile: certFile, keyFile: keyFile}
 	if err := s.Reload(); err != nil {
@@ -40,33 +40,33 @@ func OpenSource(certFile, keyFile string) (*Source, error) {
 	return s, nil
 }
 
-// Certificate is the current identity. At most every five seconds it looks for replaced files; when those cannot be
-// used, the identity that it has stays.
+// Certificate returns the current identity. It checks for replaced files at most every five seconds and retains the
+// current identity if they are invalid.
 func (s *Source) Certificate() *tls.Certificate {
-	// Whoever finds the lock taken need not wait: another handshake is looking already.
+	// If the lock is held, another handshake is already checking, so there is no need to wait.
 	if s.mu.TryLock() {
 		defer s.mu.Unlock()
-		if now := time.Now(); now.Sub(s.checked) >= checkEvery {
-			s.checked = now
-			if s.replaced() {
-				_ = s.load() // the files are half replaced or damaged: the last good identity serves, the next check tries again
+		if now := time.Now(); now.Sub(s.lastCheck) >= reloadInterval {
+			s.lastCheck = now
+			if s.filesChanged() {
+				_ = s.load() // partly replaced or corrupt files: serve the last valid identity and retry on the next check
 			}
 		}
 	}
 	return s.current.Load()
 }
 
-// Reload reads the files at once; after an error the identity is the one before.
+// Reload reads the files immediately. On error the identity is unchanged.
 func (s *Source) Reload() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.checked = time.Now()
+	s.lastCheck = time.Now()
 	return s.load()
 }
 
-func (s *Source) replaced() bool {
+func (s *Source) filesChanged() bool {
 	for i, info := range s.stat() {
-		old := s.seen[i]
+		old := s.fileInfos[i]
 		if info == nil || old == nil || !os.SameFile(info, old) || !info.ModTime().Equal(old.ModTime()) || info.Size() != old.Size() {
 			return true
 		}
@@ -74,7 +74,7 @@ func (s *Source) replaced() bool {
 	return false
 }
 
-// stat leaves nil for a file that is not there.
+// stat returns the file info of the certificate and key files, with nil for a missing file.
 func (s *Source) stat() (infos [2]os.FileInfo) {
 	for i, f := range []string{s.certFile, s.keyFile} {
 		if info, err := os.Stat(f); err == nil {
@@ -85,63 +85,63 @@ func (s *Source) stat() (infos [2]os.FileInfo) {
 }
 
 func (s *Source) load() error {
-	seen := s.stat() // before reading: a replacement in between is found by the next check
+	fileInfos := s.stat() // stat before reading, so the next check detects a concurrent replacement
 	cert, err := loadPair(s.certFile, s.keyFile)
 	if err != nil {
 		return err
 	}
-	s.seen = seen
+	s.fileInfos = fileInfos
 	s.current.Store(cert)
 	return nil
 }
 
-// loadPair reads a matching pair. WriteIdentity moves the key first and the certificate second; if it was interrupted
-// in between, the certificate is still in its pending file.
+// loadPair loads a matching key pair. WriteIdentity renames the key before the certificate, so after an interruption
+// the certificate may still be in its pending file.
 func loadPair(certFile, keyFile string) (*tls.Certificate, error) {
 	cert, err := tls.LoadX509KeyPair(certFile, keyFile)
 	if err == nil {
 		return &cert, nil
 	}
-	if next, pendingErr := tls.LoadX509KeyPair(certFile+pending, keyFile); pendingErr == nil {
+	if next, pendingErr := tls.LoadX509KeyPair(certFile+pendingSuffix, keyFile); pendingErr == nil {
 		return &next, nil
 	}
 	return nil, fmt.Errorf("read identity %s and %s: %w", certFile, keyFile, err)
 }
 
-// WriteIdentity replaces a certificate file and its key file, mode 0600. A crash at any moment leaves the old pair or
-// the new one to be read. Only one process may write.
+// WriteIdentity replaces a certificate file and its key file, using mode 0600. After a crash at any point, either the
+// old or the new pair is readable. Only one process may write the files.
 func WriteIdentity(certFile, keyFile string, certPEM, keyPEM []byte) error {
 	if _, err := tls.X509KeyPair(certPEM, keyPEM); err != nil {
-		return fleet.Invalid("identity", "the certificate and the key do not form a pair: %v", err)
+		return fleet.Invalid("identity", "the certificate does not match the key: %v", err)
 	}
-	if err := finish(certFile, keyFile); err != nil {
+	if err := finishInterruptedWrite(certFile, keyFile); err != nil {
 		return fmt.Errorf("finish interrupted write of %s: %w", certFile, err)
 	}
-	// Both files are on disk before the first moves.
-	err := errors.Join(writeSynced(certFile+pending, certPEM), writeSynced(keyFile+pending, keyPEM))
+	// Sync both files before renaming either.
+	err := errors.Join(writeSynced(certFile+pendingSuffix, certPEM), writeSynced(keyFile+pendingSuffix, keyPEM))
 	if err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
-	if err := move(keyFile); err != nil {
+	if err := commitPending(keyFile); err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
-	if err := move(certFile); err != nil {
+	if err := commitPending(certFile); err != nil {
 		return fmt.Errorf("write identity: %w", err)
 	}
 	return nil
 }
 
-// finish completes a write that was interrupted between its two moves.
-func finish(certFile, keyFile string) error {
-	if _, err := tls.LoadX509KeyPair(certFile+pending, keyFile); err != nil {
-		return nil //nolint:nilerr // nothing was interrupted: there is no pending certificate for this key
+// finishInterruptedWrite completes a write that was interrupted between its two renames.
+func finishInterruptedWrite(certFile, keyFile string) error {
+	if _, err := tls.LoadX509KeyPair(certFile+pendingSuffix, keyFile); err != nil {
+		return nil //nolint:nilerr // no pending certificate matches this key, so no write was interrupted
 	}
-	return move(certFile)
+	return commitPending(certFile)
 }
 
 func writeSynced(path string, b []byte) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err // a left-over file may have another mode
+		return err // a leftover file may have a different mode
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
@@ -151,9 +151,9 @@ func writeSynced(path string, b []byte) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// move puts a pending file in its place and syncs the directory.
-func move(path string) error {
-	if err := os.Rename(path+pending, path); err != nil {
+// commitPending renames a pending file into place and syncs the directory.
+func commitPending(path string) error {
+	if err := os.Rename(path+pendingSuffix, path); err != nil {
 		return err
 	}
 	d, err := os.Open(filepath.Dir(path))

@@ -10,42 +10,43 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// What a lookup costs is the memory that it has to wait for: none of a large table is in the processor's caches. So the
-// index is one array of slots, two in each cache line, with all that decides in the slot: a lookup waits for the slot, and
-// then for the bytes of the one name whose whole hash is equal. That a name is absent is seen without reading any name.
+// Lookup time in a large table is dominated by CPU cache misses. The index is therefore a single array with two slots
+// per cache line, and each slot contains the full hash. A hit costs one miss for the slot and one for the bytes of the
+// matching name. An absent name is detected without reading any name.
 //
-// The slots are in the order of their hashes, each at its hash's place or behind those before it (linear probing, in
-// order): a search ends at the first greater hash.
+// Slots are sorted by hash (ordered linear probing). Each entry is at or after its home slot, and a search stops at the
+// first greater hash.
 
 const (
-	// Of each three places, names take two.
-	placesEach, placesTaken = 3, 2
-	// exactName marks the hashes of exact names; those of wildcards do not have it.
+	// The load factor is 2/3.
+	loadFactorDen, loadFactorNum = 3, 2
+	// exactName is a bit that is set in the hashes of exact names and clear in those of wildcards.
 	exactName = 1
 )
 
-// slot has 32 bytes. One without a certificate is empty; one that is published changes from a certificate to another.
+// slot is a 32-byte index entry. A slot with a nil certificate is empty. Once published, its certificate can be
+// replaced but never cleared.
 type slot struct {
 	hash        uint64
 	name        string
 	certificate atomic.Pointer[tls.Certificate]
 }
 
-// index is not changed once it is published, but for the certificates of names that stay.
+// index is a hash table of names. Once published it is immutable, except for the certificates of existing names.
 type index struct {
 	seed maphash.Seed
-	// homes is how many places hashes are spread over. There are more slots, for what is behind the last place; the last
-	// slot is always empty.
+	// homes is the number of home slots. Additional slots take the overflow from the last home slot, and the final slot
+	// is always empty.
 	homes uint64
 	slots []slot
 	names int
 }
 
-// newIndex makes an index of entries; the last one of a name counts.
+// newIndex builds an index of entries. If a name is repeated, the last entry wins.
 func newIndex(entries []Entry) *index {
-	homes := max(1, len(entries)*placesEach/placesTaken)
+	homes := max(1, len(entries)*loadFactorDen/loadFactorNum)
 	x := &index{seed: maphash.MakeSeed(), homes: uint64(homes), slots: make([]slot, homes+1, homes+64)}
-	inLargePages(x.slots)
+	adviseHugePages(x.slots)
 	for _, e := range entries {
 		if e.Certificate != nil {
 			hash, name := x.key(e.Name)
@@ -55,52 +56,54 @@ func newIndex(entries []Entry) *index {
 	return x
 }
 
-// key is what an entry's name is found by.
+// key returns the hash and the string under which name is indexed.
 func (x *index) key(name fleet.HostName) (uint64, string) {
 	if parent, ok := strings.CutPrefix(string(name), "*."); ok {
-		return x.wildHash(parent), parent
+		return x.wildcardHash(parent), parent
 	}
 	return x.exactHash(string(name)), string(name)
 }
 
 func (x *index) exactHash(name string) uint64 { return maphash.String(x.seed, name) | exactName }
 
-// wildHash is the hash of a wildcard by what is behind its "*.".
-func (x *index) wildHash(parent string) uint64 { return maphash.String(x.seed, parent) &^ exactName }
+// wildcardHash returns the hash of the wildcard "*." + parent.
+func (x *index) wildcardHash(parent string) uint64 {
+	return maphash.String(x.seed, parent) &^ exactName
+}
 
-// home is the first slot that may have a hash; greater hashes have no lesser home.
+// home returns the first slot that can contain hash. It is monotonic in hash.
 func (x *index) home(hash uint64) int {
 	high, _ := bits.Mul64(hash, x.homes)
 	return int(high)
 }
 
-// put inserts a name, and moves those behind it by one up to the next empty slot.
+// put inserts a name and shifts the following entries by one, up to the next empty slot.
 func (x *index) put(hash uint64, name string, c *tls.Certificate) {
 	for i := x.home(hash); ; i++ {
 		if i == len(x.slots)-1 {
 			x.slots = append(x.slots, slot{})
 		}
-		at := &x.slots[i]
-		there := at.certificate.Load()
-		if there == nil || at.hash > hash || at.hash == hash && at.name == name {
-			same := there != nil && at.hash == hash && at.name == name
-			at.certificate.Store(c)
+		s := &x.slots[i]
+		existing := s.certificate.Load()
+		if existing == nil || s.hash > hash || s.hash == hash && s.name == name {
+			same := existing != nil && s.hash == hash && s.name == name
+			s.certificate.Store(c)
 			if same {
 				return
 			}
-			at.hash, hash = hash, at.hash
-			at.name, name = name, at.name
-			if there == nil {
+			s.hash, hash = hash, s.hash
+			s.name, name = name, s.name
+			if existing == nil {
 				x.names++
 				return
 			}
-			c = there
+			c = existing
 		}
 	}
 }
 
-// at is the slot of a name with that hash, nil if there is none.
-func (x *index) at(hash uint64, name string) *slot {
+// findSlot returns the slot of name, or nil if it is absent.
+func (x *index) findSlot(hash uint64, name string) *slot {
 	for i := x.home(hash); ; i++ {
 		at := &x.slots[i]
 		switch {
@@ -112,9 +115,9 @@ func (x *index) at(hash uint64, name string) *slot {
 	}
 }
 
-// find is the certificate of a name with that hash, nil if there is none.
+// find returns the certificate for name, or nil if it is absent.
 func (x *index) find(hash uint64, name string) *tls.Certificate {
-	if s := x.at(hash, name); s != nil {
+	if s := x.findSlot(hash, name); s != nil {
 		return s.certificate.Load()
 	}
 	return nil

@@ -6,21 +6,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// largePage is the size of the processor's large pages.
-const largePage = 2 << 20
+// hugePageSize is the size of a transparent huge page.
+const hugePageSize = 2 << 20
 
-// inLargePages asks the kernel for large pages under the slots of a large table: else most lookups wait for the
-// processor's page tables before they wait for the slot. It is advice, without effect on what the memory holds; a kernel
-// that does not take it leaves lookups a little slower, which is no error.
-func inLargePages(slots []slot) {
+// adviseHugePages advises the kernel to back the slots of a large table with huge pages, which avoids a TLB miss on
+// most lookups. Errors are ignored, because they only make lookups slightly slower.
+func adviseHugePages(slots []slot) {
 	start := uintptr(unsafe.Pointer(unsafe.SliceData(slots)))
-	skip := -start % largePage
+	skip := -start % hugePageSize
 	size := uintptr(cap(slots)) * unsafe.Sizeof(slot{})
-	if size < skip+largePage {
+	if size < skip+hugePageSize {
 		return
 	}
-	size = (size - skip) / largePage * largePage
+	size = (size - skip) / hugePageSize * hugePageSize
 	memory := unsafe.Slice((*byte)(unsafe.Add(unsafe.Pointer(unsafe.SliceData(slots)), skip)), size)
 	_ = unix.Madvise(memory, unix.MADV_HUGEPAGE)
-	_ = unix.Madvise(memory, unix.MADV_COLLAPSE) // what the runtime had in small pages before
+	_ = unix.Madvise(memory, unix.MADV_COLLAPSE) // collapse memory that the runtime already mapped with small pages
 }

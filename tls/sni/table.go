@@ -1,11 +1,12 @@
-// Package sni is the edge's certificate table: it finds the certificate for the name that a client asks for in its
-// TLS handshake.
+// Package sni implements the node's certificate table, which maps the server name (SNI) of a TLS handshake to a
+// certificate.
 //
-// It owns one index behind an atomic pointer, in which nothing changes but certificates: a lookup takes no lock, allocates
-// nothing and never waits, whatever a replacement does at the same time. It loads, verifies and unseals nothing, and it never asks the control
-// plane: what is not in the table is not served, and asking for it leaves no trace here.
+// The table is an index behind an atomic pointer. Lookups take no locks, do not allocate and never wait for a
+// concurrent replacement. The package does not load, verify or decrypt certificates and never contacts the control
+// plane. A name that is not in the table is not served, and looking it up has no side effects.
 //
-// A name takes 48 bytes beside itself and the certificate, twice that while the table is replaced.
+// Each name takes 48 bytes in addition to the name and the certificate, and twice that while the table is being
+// replaced.
 package sni
 
 import (
@@ -16,29 +17,29 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Entry is one name with the certificate to show for it.
+// Entry is a name and the certificate to serve for it.
 type Entry struct {
-	// Name is an exact host name, or a wildcard such as *.example.com, which stands for names with one label more than
-	// example.com and not for example.com. An exact name comes before a wildcard.
+	// Name is an exact hostname or a wildcard. *.example.com matches names with exactly one more label than
+	// example.com. An exact name takes precedence over a wildcard.
 	Name fleet.HostName
-	// Certificate is shared by all handshakes and must not change after Replace.
+	// Certificate is shared by all handshakes and must not be modified after Replace.
 	Certificate *tls.Certificate
 }
 
-// Table maps host names to certificates. The zero value is an empty table; all methods may be called at once.
+// Table maps hostnames to certificates. The zero value is an empty table. Lookups may run concurrently with updates.
 type Table struct {
 	index atomic.Pointer[index]
 }
 
-// Replace makes entries the whole table. Handshakes that have begun go on with what they found. If a name occurs
-// twice, the last entry counts; an entry without a certificate is left out.
+// Replace replaces the contents of the table. Handshakes in progress are unaffected. If a name is repeated, the last
+// entry wins. Entries without a certificate are skipped.
 func (t *Table) Replace(entries []Entry) {
 	t.index.Store(newIndex(entries))
 }
 
-// Renew shows other certificates for names that are in the table, and costs what these names cost, not the table. It
-// reports false, and has changed nothing, if one of them is not there: then Replace is needed. One goroutine may call
-// Replace and Renew at a time.
+// Renew replaces the certificates of existing names in time proportional to len(entries). If a name is not in the
+// table, it changes nothing and returns false, and the caller must use Replace. Calls to Replace and Renew must be
+// serialized.
 func (t *Table) Renew(entries []Entry) bool {
 	i := t.index.Load()
 	if i == nil {
@@ -46,7 +47,7 @@ func (t *Table) Renew(entries []Entry) bool {
 	}
 	slots := make([]*slot, len(entries))
 	for n, e := range entries {
-		if slots[n] = i.at(i.key(e.Name)); slots[n] == nil || e.Certificate == nil {
+		if slots[n] = i.findSlot(i.key(e.Name)); slots[n] == nil || e.Certificate == nil {
 			return false
 		}
 	}
@@ -56,7 +57,7 @@ func (t *Table) Renew(entries []Entry) bool {
 	return true
 }
 
-// Len is the number of names in the table.
+// Len returns the number of names in the table.
 func (t *Table) Len() int {
 	i := t.index.Load()
 	if i == nil {
@@ -65,7 +66,7 @@ func (t *Table) Len() int {
 	return i.names
 }
 
-// Lookup finds the certificate for a name as clients write it: in any case, with or without the trailing dot.
+// Lookup returns the certificate for name. It ignores case and a trailing dot.
 func (t *Table) Lookup(name string) (*tls.Certificate, bool) {
 	i := t.index.Load()
 	if i == nil {
@@ -77,8 +78,8 @@ func (t *Table) Lookup(name string) (*tls.Certificate, bool) {
 		c := i.find(i.exactHash(name), name)
 		return c, c != nil
 	}
-	// The first slot of the wildcard is asked for before that of the name is there, so that one wait is for both.
-	wild := i.wildHash(parent)
+	// Load the wildcard's home slot before searching for the exact name, so the two cache misses overlap.
+	wild := i.wildcardHash(parent)
 	first := i.slots[i.home(wild)].hash
 	if c := i.find(i.exactHash(name), name); c != nil {
 		return c, true
@@ -90,17 +91,17 @@ func (t *Table) Lookup(name string) (*tls.Certificate, bool) {
 	return c, c != nil
 }
 
-// GetCertificate is for tls.Config.GetCertificate. An unknown name, or none, gives neither certificate nor error:
-// crypto/tls then looks into Config.Certificates and, if that is empty, as it must be here, ends the handshake with
-// the alert unrecognized_name (RFC 6066 section 3). An error would be sent as internal_error, which tells the client to
-// try again. Callers that count refused names wrap this method and count nil certificates.
+// GetCertificate implements tls.Config.GetCertificate. For an unknown or empty name it returns nil, nil. crypto/tls
+// then falls back to Config.Certificates, which must be empty, and sends the unrecognized_name alert (RFC 6066 section
+// 3). Returning an error would send internal_error, which invites the client to retry. To count rejected names, wrap
+// this method and count nil certificates.
 func (t *Table) GetCertificate(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	c, _ := t.Lookup(h.ServerName)
 	return c, nil
 }
 
-// canonical is the form of fleet.HostName; it does not allocate for names that are in it already. Letters beyond ASCII
-// are left alone: some of them have a lower case within it.
+// canonical converts name to the form of fleet.HostName and does not allocate if it is already in that form. Non-ASCII
+// letters are left unchanged, because some of them lowercase to ASCII.
 func canonical(name string) string {
 	name = strings.TrimSuffix(name, ".")
 	for i := range len(name) {

@@ -174,7 +174,7 @@ func (w *world) answerHTTP(rw http.ResponseWriter, r *http.Request) {
 
 // validation is what edges show a CA that looks for a TLS-ALPN-01 answer.
 func (w *world) validation(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-	if !alpn.Asked(hello) {
+	if !alpn.IsChallenge(hello) {
 		return nil, nil
 	}
 	all := w.state.Read().ChallengesOf(fleet.HostName(hello.ServerName), fleet.ChallengeTLSALPN01)

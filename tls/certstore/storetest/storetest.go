@@ -1,6 +1,5 @@
-// Package storetest holds the contract of certmagic.Storage as tests, for every backend that certstore runs over.
-//
-// It owns what certmagic's documentation promises to its callers, and nothing of what is particular to one backend.
+// Package storetest is a conformance suite for the documented contract of certmagic.Storage. It is run against every
+// certstore backend.
 package storetest
 
 import (
@@ -16,15 +15,15 @@ import (
 	"github.com/caddyserver/certmagic"
 )
 
-// Run tests one, an empty storage, and another over the same backend, as another process has it.
-func Run(t *testing.T, one, another certmagic.Storage) {
+// Run runs the suite. first must be empty, and second must share its backend, as the storage of another process would.
+func Run(t *testing.T, first, second certmagic.Storage) {
 	t.Helper()
-	t.Run("values", func(t *testing.T) { values(t, one, another) })
-	t.Run("directories", func(t *testing.T) { directories(t, one) })
-	t.Run("keys that are missing", func(t *testing.T) { missing(t, one) })
-	t.Run("concurrent writers", func(t *testing.T) { concurrent(t, one, another) })
-	t.Run("locks", func(t *testing.T) { locks(t, one, another) })
-	t.Run("leases", func(t *testing.T) { leases(t, one, another) })
+	t.Run("values", func(t *testing.T) { testValues(t, first, second) })
+	t.Run("directories", func(t *testing.T) { testDirectories(t, first) })
+	t.Run("missing keys", func(t *testing.T) { testMissingKeys(t, first) })
+	t.Run("concurrent writers", func(t *testing.T) { testConcurrentWriters(t, first, second) })
+	t.Run("locks", func(t *testing.T) { testLocks(t, first, second) })
+	t.Run("leases", func(t *testing.T) { testLeases(t, first, second) })
 }
 
 func must(t *testing.T, err error) {
@@ -34,28 +33,28 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func values(t *testing.T, one, another certmagic.Storage) {
+func testValues(t *testing.T, first, second certmagic.Storage) {
 	ctx := t.Context()
 	for _, value := range []string{"first", "second", ""} {
-		must(t, one.Store(ctx, "values/a", []byte(value)))
-		for _, s := range []certmagic.Storage{one, another} {
+		must(t, first.Store(ctx, "values/a", []byte(value)))
+		for _, s := range []certmagic.Storage{first, second} {
 			got, err := s.Load(ctx, "values/a")
 			if err != nil || string(got) != value {
-				t.Errorf("loaded %q, %v; stored %q", got, err, value)
+				t.Errorf("Load() = %q, %v, want %q", got, err, value)
 			}
 			info, err := s.Stat(ctx, "values/a")
 			if err != nil || info.Key != "values/a" || !info.IsTerminal || info.Size != int64(len(value)) || info.Modified.IsZero() {
-				t.Errorf("%+v, %v", info, err)
+				t.Errorf("Stat() = %+v, %v", info, err)
 			}
 		}
 	}
-	must(t, another.Delete(ctx, "values/a"))
-	if one.Exists(ctx, "values/a") {
-		t.Error("a deleted value exists")
+	must(t, second.Delete(ctx, "values/a"))
+	if first.Exists(ctx, "values/a") {
+		t.Error("value exists after Delete")
 	}
 }
 
-func directories(t *testing.T, s certmagic.Storage) {
+func testDirectories(t *testing.T, s certmagic.Storage) {
 	ctx := t.Context()
 	for _, k := range []string{"d/a", "d/b/c", "d/b/d/e", "db"} {
 		must(t, s.Store(ctx, k, []byte("v")))
@@ -81,16 +80,16 @@ func directories(t *testing.T, s certmagic.Storage) {
 		}
 	}
 	if info, err := s.Stat(ctx, "d/b"); err != nil || info.IsTerminal {
-		t.Errorf("a directory: %+v, %v", info, err)
+		t.Errorf("Stat(directory) = %+v, %v", info, err)
 	}
 	must(t, s.Delete(ctx, "d/b"))
 	got, err := s.List(ctx, "d", true)
 	if err != nil || !slices.Equal(got, []string{"d/a"}) || !s.Exists(ctx, "db") {
-		t.Errorf("after a directory was deleted: %v, %v", got, err)
+		t.Errorf("List() after deleting a directory = %v, %v", got, err)
 	}
 }
 
-func missing(t *testing.T, s certmagic.Storage) {
+func testMissingKeys(t *testing.T, s certmagic.Storage) {
 	ctx := t.Context()
 	_, load := s.Load(ctx, "missing/x")
 	_, stat := s.Stat(ctx, "missing/x")
@@ -102,13 +101,13 @@ func missing(t *testing.T, s certmagic.Storage) {
 	}
 	must(t, s.Delete(ctx, "missing/x"))
 	if s.Exists(ctx, "missing/x") {
-		t.Error("it exists")
+		t.Error("Exists() = true for a missing key")
 	}
 }
 
-func concurrent(t *testing.T, one, another certmagic.Storage) {
+func testConcurrentWriters(t *testing.T, first, second certmagic.Storage) {
 	var wg sync.WaitGroup
-	for i, s := range []certmagic.Storage{one, another, one, another} {
+	for i, s := range []certmagic.Storage{first, second, first, second} {
 		wg.Go(func() {
 			for n := range 5 {
 				if err := s.Store(t.Context(), "concurrent/x", fmt.Appendf(nil, "%d of writer %d", n, i)); err != nil {
@@ -118,72 +117,72 @@ func concurrent(t *testing.T, one, another certmagic.Storage) {
 		})
 	}
 	wg.Wait()
-	a, err := one.Load(t.Context(), "concurrent/x")
+	a, err := first.Load(t.Context(), "concurrent/x")
 	must(t, err)
-	if b, err := another.Load(t.Context(), "concurrent/x"); err != nil || string(a) != string(b) || string(a[:13]) != "4 of writer "+string(a[12]) {
-		t.Errorf("%q here, %q there, %v", a, b, err)
+	if b, err := second.Load(t.Context(), "concurrent/x"); err != nil || string(a) != string(b) || string(a[:13]) != "4 of writer "+string(a[12]) {
+		t.Errorf("stores disagree on the last write: %q and %q, %v", a, b, err)
 	}
 }
 
-func locks(t *testing.T, one, another certmagic.Storage) {
+func testLocks(t *testing.T, first, second certmagic.Storage) {
 	ctx := t.Context()
-	for _, second := range []certmagic.Storage{one, another} {
-		must(t, one.Lock(ctx, "l"))
-		must(t, second.Lock(ctx, "other"))
-		must(t, second.Unlock(ctx, "other"))
-		if try, ok := second.(certmagic.TryLocker); ok {
+	for _, waiter := range []certmagic.Storage{first, second} {
+		must(t, first.Lock(ctx, "l"))
+		must(t, waiter.Lock(ctx, "other"))
+		must(t, waiter.Unlock(ctx, "other"))
+		if try, ok := waiter.(certmagic.TryLocker); ok {
 			if taken, err := try.TryLock(ctx, "l"); taken || err != nil {
-				t.Errorf("a held lock was tried: %v, %v", taken, err)
+				t.Errorf("TryLock() on a held lock = %v, %v", taken, err)
 			}
 		}
 		short, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
-		if err := second.Lock(short, "l"); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("waiting beyond the deadline: %v", err)
+		if err := waiter.Lock(short, "l"); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("Lock() = %v, want context.DeadlineExceeded", err)
 		}
 		cancel()
 		got := make(chan error, 1)
-		go func() { got <- second.Lock(ctx, "l") }()
-		ended, end := context.WithCancel(ctx)
-		end()
-		must(t, one.Unlock(ended, "l")) // a context that has ended is no reason to keep a lock
+		go func() { got <- waiter.Lock(ctx, "l") }()
+		canceled, cancelNow := context.WithCancel(ctx)
+		cancelNow()
+		must(t, first.Unlock(canceled, "l")) // a canceled context must not prevent unlocking
 		must(t, <-got)
-		must(t, second.Unlock(ctx, "l"))
-		if err := second.Unlock(ctx, "l"); err == nil {
-			t.Error("a free lock was unlocked")
+		must(t, waiter.Unlock(ctx, "l"))
+		if err := waiter.Unlock(ctx, "l"); err == nil {
+			t.Error("Unlock() of a free lock succeeded")
 		}
 	}
 	counter := 0
 	var wg sync.WaitGroup
 	for i := range 6 {
 		wg.Go(func() {
-			s := []certmagic.Storage{one, another}[i%2]
+			s := []certmagic.Storage{first, second}[i%2]
 			if err := s.Lock(ctx, "n"); err != nil {
 				t.Error(err)
 				return
 			}
-			counter++ // the lock is what keeps it whole
+			counter++ // protected by the lock under test
 			if err := s.Unlock(ctx, "n"); err != nil {
 				t.Error(err)
 			}
 		})
 	}
 	if wg.Wait(); counter != 6 {
-		t.Errorf("%d of 6", counter)
+		t.Errorf("counter = %d, want 6", counter)
 	}
 }
 
-func leases(t *testing.T, one, another certmagic.Storage) {
-	r, ok := one.(certmagic.LockLeaseRenewer)
+func testLeases(t *testing.T, first, second certmagic.Storage) {
+	r, ok := first.(certmagic.LockLeaseRenewer)
 	if !ok {
-		t.Fatal("this storage has no leases")
+		t.Fatal("storage does not implement certmagic.LockLeaseRenewer")
 	}
 	ctx := t.Context()
-	must(t, one.Lock(ctx, "lease"))
+	must(t, first.Lock(ctx, "lease"))
 	must(t, r.RenewLockLease(ctx, "lease", time.Minute))
-	if err := another.(certmagic.LockLeaseRenewer).RenewLockLease(ctx, "lease", time.Minute); err == nil { //nolint:forcetypeassert // both are alike
-		t.Error("somebody else renewed the lease")
+	if err := second.(certmagic.LockLeaseRenewer).RenewLockLease(ctx, "lease", time.Minute); err == nil { //nolint:forcetypeassert // both stores have the same type
+		t.Error("a store that does not hold the lock renewed its lease")
 	}
-	must(t, one.Unlock(ctx, "lease"))
+	must(t, first.Unlock(ctx, "lease"))
 	if err := r.RenewLockLease(ctx, "lease", time.Minute); err == nil {
 		t.Error("the lease of a free lock was renewed")
 	}

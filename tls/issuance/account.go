@@ -18,30 +18,30 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// storedAccount is the CA account as Storage has it. The key is stored before the CA hears of it, so that an account that
-// was made and not stored is found again by its key.
+// storedAccount is the stored form of an ACME account. The key is stored before registration, so an account whose URL
+// was never stored can be recovered from its key.
 type storedAccount struct {
 	Key      []byte `json:"key"` // PKCS #8 DER
 	Location string `json:"location,omitempty"`
 	Orders   string `json:"orders,omitempty"`
 }
 
-// place is where the account of this CA is stored.
-func (i *Issuer) place() string {
-	name := strings.NewReplacer("https://", "", "http://", "", ":", "_", "/", "_", "?", "_").Replace(i.o.Directory)
+// accountStorageKey returns the storage key of the account with this CA.
+func (i *Issuer) accountStorageKey() string {
+	name := strings.NewReplacer("https://", "", "http://", "", ":", "_", "/", "_", "?", "_").Replace(i.opts.Directory)
 	return "acme/" + name + "/account.key"
 }
 
-// account loads the account with the CA, or makes it.
+// account loads the ACME account, registering it first if necessary.
 func (f *flow) account(ctx context.Context) (acme.Account, error) {
 	i := f.issuer
 	if a, ok, err := f.loadAccount(ctx); err != nil || ok {
 		return a, err
 	}
-	if err := i.o.Storage.Lock(ctx, i.place()); err != nil {
+	if err := i.opts.Storage.Lock(ctx, i.accountStorageKey()); err != nil {
 		return acme.Account{}, f.fail(fmt.Errorf("lock ACME account: %w", err))
 	}
-	defer func() { _ = i.o.Storage.Unlock(context.WithoutCancel(ctx), i.place()) }() // the lock is this process's own
+	defer func() { _ = i.opts.Storage.Unlock(context.WithoutCancel(ctx), i.accountStorageKey()) }() // the lease expires if unlocking fails
 	a, ok, err := f.loadAccount(ctx)
 	if err != nil || ok {
 		return a, err
@@ -62,24 +62,25 @@ func (f *flow) account(ctx context.Context) (acme.Account, error) {
 	return a, f.storeAccount(ctx, a)
 }
 
-// register makes the account of key with the CA, or finds it.
+// register creates the ACME account for key, or returns the existing account.
 func (f *flow) register(ctx context.Context, key crypto.Signer) (acme.Account, error) {
 	i := f.issuer
 	a := acme.Account{PrivateKey: key, TermsOfServiceAgreed: true}
-	if i.o.Email != "" {
-		a.Contact = []string{"mailto:" + i.o.Email}
+	if i.opts.Email != "" {
+		a.Contact = []string{"mailto:" + i.opts.Email}
 	}
-	d, err := i.dir(ctx)
+	d, err := i.getDirectory(ctx)
 	if err != nil {
 		return a, err
 	}
-	switch e := i.o.ExternalAccount; {
+	switch e := i.opts.ExternalAccount; {
 	case e != nil:
 		if err := a.SetExternalAccountBinding(ctx, i.client, acme.EAB{KeyID: e.KeyID, MACKey: e.MACKey}); err != nil {
-			return a, f.fail(fleet.Invalid("acme.external_account", "the external account binding cannot be used: its MAC key must be base64url: %v", err))
+			return a, f.fail(fleet.Invalid("acme.external_account", "invalid external account binding: the MAC key must be base64url-encoded: %v", err))
 		}
 	case d.Meta != nil && d.Meta.ExternalAccountRequired:
-		return a, f.fail(fleet.Invalid("acme.external_account", "the CA at %s demands an external account: set acme.external_account_id and acme.external_account_key_file to what it gave you", i.o.Directory))
+		return a, f.fail(fleet.Invalid("acme.external_account", "the CA at %s requires an external account binding: set acme.external_account_id and "+
+			"acme.external_account_key_file to the credentials from the CA", i.opts.Directory))
 	}
 	a, err = i.client.NewAccount(ctx, a)
 	if err != nil {
@@ -88,9 +89,9 @@ func (f *flow) register(ctx context.Context, key crypto.Signer) (acme.Account, e
 	return a, nil
 }
 
-// loadAccount reports false for an account that the CA may not know yet.
+// loadAccount loads the stored account. It returns false if the account may not be registered yet.
 func (f *flow) loadAccount(ctx context.Context) (acme.Account, bool, error) {
-	b, err := f.issuer.o.Storage.Load(ctx, f.issuer.place())
+	b, err := f.issuer.opts.Storage.Load(ctx, f.issuer.accountStorageKey())
 	if errors.Is(err, fs.ErrNotExist) {
 		return acme.Account{}, false, nil
 	}
@@ -106,7 +107,7 @@ func (f *flow) loadAccount(ctx context.Context) (acme.Account, bool, error) {
 	}
 	signer, ok := key.(*ecdsa.PrivateKey)
 	if err != nil || !ok {
-		return acme.Account{}, false, f.fail(fleet.NewError(fleet.ErrCorrupt, "account", "the stored ACME account of %s cannot be read", f.issuer.o.Directory))
+		return acme.Account{}, false, f.fail(fleet.NewError(fleet.ErrCorrupt, "account", "the stored ACME account for %s is corrupt", f.issuer.opts.Directory))
 	}
 	return acme.Account{Status: acme.StatusValid, PrivateKey: signer, Location: s.Location, Orders: s.Orders}, s.Location != "", nil
 }
@@ -122,9 +123,9 @@ func (f *flow) storeAccount(ctx context.Context, a acme.Account) error {
 		return f.fail(fmt.Errorf("encode ACME account: %w", err))
 	}
 	defer clear(b)
-	if err := f.issuer.o.Storage.Store(ctx, f.issuer.place(), b); err != nil {
+	if err := f.issuer.opts.Storage.Store(ctx, f.issuer.accountStorageKey(), b); err != nil {
 		return f.fail(fmt.Errorf("store ACME account: %w", err))
 	}
-	f.issuer.at(a.Location)
+	f.issuer.setAccountURL(a.Location)
 	return nil
 }

@@ -90,7 +90,7 @@ func (b *bundle) leaf(host fleet.HostName, now time.Time) (*x509.Certificate, cr
 		if i < 0 {
 			continue
 		}
-		err := cmp.Or(checkKind(c), checkNames(host, c), checkTimes([]*x509.Certificate{c}, now))
+		err := cmp.Or(checkLeaf(c), checkNames(host, c), checkTimes([]*x509.Certificate{c}, now))
 		if err == nil {
 			return c, keys[i], nil
 		}
@@ -105,7 +105,8 @@ func (b *bundle) leaf(host fleet.HostName, now time.Time) (*x509.Certificate, cr
 // parsePrivateKey parses a PKCS #8, PKCS #1 or SEC 1 key. Its errors never quote the key.
 func parsePrivateKey(block *pem.Block) (crypto.Signer, error) {
 	if block.Type == "ENCRYPTED PRIVATE KEY" || block.Headers["DEK-Info"] != "" {
-		return nil, fleet.Invalid("key", "the private key is encrypted: decrypt it first, for example with 'openssl pkey -in FILE -out FILE.plain'; it is sealed before it is stored")
+		return nil, fleet.Invalid("key", "the private key is encrypted: decrypt it first, for example with 'openssl pkey -in FILE -out "+
+			"FILE.plain'; Edgefleet encrypts it before storing it")
 	}
 	var key any
 	var err error
@@ -131,7 +132,7 @@ func parsePrivateKey(block *pem.Block) (crypto.Signer, error) {
 func (b *bundle) chain(leaf *x509.Certificate, roots *x509.CertPool, now time.Time) []*x509.Certificate {
 	intermediates, uploadedRoots := x509.NewCertPool(), x509.NewCertPool()
 	for _, c := range b.certs {
-		if root(c) {
+		if isRoot(c) {
 			uploadedRoots.AddCert(c)
 		} else {
 			intermediates.AddCert(c)
@@ -146,11 +147,11 @@ func (b *bundle) chain(leaf *x509.Certificate, roots *x509.CertPool, now time.Ti
 		}
 	}
 	usable := func(c *x509.Certificate) bool {
-		return checkTimes([]*x509.Certificate{c}, now) == nil && (root(c) || !weak(c.SignatureAlgorithm))
+		return checkTimes([]*x509.Certificate{c}, now) == nil && (isRoot(c) || !isWeakSignature(c.SignatureAlgorithm))
 	}
-	for len(chain) < maxUploadChain && !root(chain[len(chain)-1]) {
+	for len(chain) < maxUploadChain && !isRoot(chain[len(chain)-1]) {
 		issuers := b.issuers(chain)
-		i := slices.IndexFunc(issuers, func(c *x509.Certificate) bool { return usable(c) && !root(c) })
+		i := slices.IndexFunc(issuers, func(c *x509.Certificate) bool { return usable(c) && !isRoot(c) })
 		if i < 0 {
 			i = slices.IndexFunc(issuers, usable)
 		}
@@ -168,7 +169,7 @@ func (b *bundle) issuers(chain []*x509.Certificate) []*x509.Certificate {
 	var named []*x509.Certificate
 	for _, c := range b.certs {
 		cyclic := func(o *x509.Certificate) bool {
-			return bytes.Equal(o.RawSubjectPublicKeyInfo, c.RawSubjectPublicKeyInfo) || !root(c) && bytes.Equal(o.RawSubject, c.RawIssuer)
+			return bytes.Equal(o.RawSubjectPublicKeyInfo, c.RawSubjectPublicKeyInfo) || !isRoot(c) && bytes.Equal(o.RawSubject, c.RawIssuer)
 		}
 		if c.IsCA && bytes.Equal(c.RawSubject, last.RawIssuer) && !slices.ContainsFunc(chain, cyclic) {
 			named = append(named, c)

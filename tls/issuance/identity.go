@@ -6,20 +6,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Identity is whom CAA records have to allow, as the CA's directory says, else as configured, with the URI of our account
-// (RFC 8657) once there is one; no domains if nobody says. Without the CA it is what was configured, if anything was.
+// Identity returns the identity that CAA records must authorize. The domains come from the CA's directory, or from
+// Options.CAA if the directory lists none or is unreachable, and may be empty. The account URI (RFC 8657) is set once
+// an account exists.
 func (i *Issuer) Identity(ctx context.Context) (fleet.CAIdentity, error) {
-	id := fleet.CAIdentity{Domains: i.o.CAA}
+	id := fleet.CAIdentity{Domains: i.opts.CAA}
 	f := &flow{issuer: i}
-	d, err := i.dir(ctx)
+	d, err := i.getDirectory(ctx)
 	switch {
-	case err != nil && len(i.o.CAA) == 0:
-		return id, f.explain(ctx, err)
+	case err != nil && len(i.opts.CAA) == 0:
+		return id, f.classifyError(ctx, err)
 	case err == nil && d.Meta != nil && len(d.Meta.CAAIdentities) > 0:
 		id.Domains = d.Meta.CAAIdentities
 	}
 	i.mu.Lock()
-	id.Account = i.location
+	id.Account = i.accountURL
 	i.mu.Unlock()
 	if id.Account == "" {
 		a, _, err := f.loadAccount(ctx)
@@ -27,14 +28,14 @@ func (i *Issuer) Identity(ctx context.Context) (fleet.CAIdentity, error) {
 			return id, err
 		}
 		id.Account = a.Location
-		i.at(a.Location)
+		i.setAccountURL(a.Location)
 	}
 	return id, nil
 }
 
-// at remembers the URI of the account.
-func (i *Issuer) at(location string) {
+// setAccountURL caches the URL of the ACME account.
+func (i *Issuer) setAccountURL(location string) {
 	i.mu.Lock()
-	i.location = location
+	i.accountURL = location
 	i.mu.Unlock()
 }

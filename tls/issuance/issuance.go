@@ -1,10 +1,10 @@
-// Package issuance gets certificates from an ACME certificate authority (RFC 8555) for keys that its caller made and
-// keeps. It is a client only: what to order, when, and how often after a failure is the leader's host loop; answering
-// challenges is a Presenter; where the CA account is kept is the Storage.
+// Package issuance obtains certificates from an ACME CA (RFC 8555) for keys that the caller generates and stores. It
+// also validates uploaded certificates. The leader's hosts loop decides when to order and retry, a Presenter publishes
+// challenge responses, and a certmagic.Storage stores the ACME account.
 //
-// An order is made once: its URL is handed to the caller before anything else is done with it, and a Request that has one
-// goes on where that order stands, in this process or another. When the CA is away or refuses, Issue returns a *Problem
-// that says so in the CA's words. All state that outlives a call is the account in Storage and what Request.Save stored.
+// Orders are resumable. The order URL is passed to Request.Save before it is used, and a Request with a URL continues
+// that order, even in another process. If the CA is unreachable or rejects a request, Issue returns a *Problem. The
+// only durable state is the account and the progress stored by Request.Save. See DESIGN.md for details.
 package issuance
 
 import (
@@ -28,107 +28,108 @@ import (
 )
 
 const (
-	// orderTimeout bounds one call of Issue, challenge included.
+	// orderTimeout limits a call to Issue, including challenge validation.
 	orderTimeout = 5 * time.Minute
-	// requestTimeout bounds one request to the CA.
+	// requestTimeout limits a single request to the CA.
 	requestTimeout = 30 * time.Second
-	// defaultProfile is what is ordered where the CA offers it: server certificates without what no server needs.
+	// defaultProfile is the minimal TLS server profile, which is ordered if the CA offers it.
 	defaultProfile = "tlsserver"
 )
 
-// Presenter makes challenges answerable.
+// Presenter publishes challenge responses.
 type Presenter interface {
-	// Present returns when c is answerable: for HTTP-01 when every edge that DNS answers with acknowledged it. After
-	// fleet.ErrTimeout another challenge of the request is tried; another error ends the attempt and comes back from Issue.
+	// Present publishes the response to c and returns once the CA can validate it. For HTTP-01, every node in DNS must
+	// have acknowledged it. If Present returns fleet.ErrTimeout, the request's next challenge type is tried. Any other
+	// error aborts the attempt and is returned from Issue.
 	Present(ctx context.Context, c fleet.Challenge) error
-	// CleanUp withdraws the answer. It is called once for each Present, also after failures and when the caller of
-	// Issue gave up.
+	// CleanUp removes the response. It is called once per call to Present, even after a failure or cancellation.
 	CleanUp(ctx context.Context, c fleet.Challenge) error
 }
 
-// ExternalAccount binds the ACME account to one that the operator has with the CA (RFC 8555 section 7.3.4).
+// ExternalAccount binds the ACME account to the operator's existing account with the CA (RFC 8555 section 7.3.4).
 type ExternalAccount struct {
 	KeyID  string
-	MACKey string // base64url, as the CA hands it out
+	MACKey string // base64url-encoded, as issued by the CA
 }
 
 // Options configure an Issuer.
 type Options struct {
-	// Directory is the URL of the CA's ACME directory; required.
+	// Directory is the URL of the CA's ACME directory. It is required.
 	Directory string
-	// Email is the contact that the CA keeps with the account; may be empty.
+	// Email is the optional contact address of the account.
 	Email string
-	// Roots verify the CA's HTTPS server; nil means the system's.
+	// Roots verifies the CA's HTTPS server. If it is nil, the system roots are used.
 	Roots *x509.CertPool
-	// Storage keeps the account; required.
+	// Storage stores the ACME account. It is required.
 	Storage certmagic.Storage
-	// Challenges is required.
+	// Challenges publishes challenge responses. It is required.
 	Challenges Presenter
-	// Profile is the certificate profile to order; empty means tlsserver where the CA offers it, else the CA's choice.
+	// Profile is the certificate profile to order. If it is empty, tlsserver is used if offered, and otherwise the CA's
+	// default.
 	Profile string
-	// CAA are the names by which CAA records may allow the CA, if its directory does not say.
+	// CAA lists the CA's issuer domains for CAA records. It is used if the directory lists none.
 	CAA []string
-	// ExternalAccount is needed by CAs that say so.
+	// ExternalAccount is the external account binding, for CAs that require it.
 	ExternalAccount *ExternalAccount
-	// Wrap, if set, goes around the connection to the CA.
+	// Wrap optionally wraps the HTTP transport to the CA.
 	Wrap      func(http.RoundTripper) http.RoundTripper
 	Telemetry *observability.Telemetry
 }
 
 // Issuer orders certificates. It is safe for concurrent use.
 type Issuer struct {
-	o       Options
+	opts    Options
 	client  *acme.Client
 	orders  metric.Int64Counter
 	seconds metric.Float64Histogram
 
 	mu        sync.Mutex
 	directory *acme.Directory
-	// location is the URI of the account, empty until it is known.
-	location string
+	// accountURL is the URL of the ACME account, or empty if it is not known yet.
+	accountURL string
 }
 
 // New returns an Issuer. It does not contact the CA.
 func New(o Options) (*Issuer, error) {
 	if o.Directory == "" || o.Storage == nil || o.Challenges == nil || o.Telemetry == nil {
-		return nil, fleet.Invalid("acme", "issuing certificates needs the CA's directory URL (acme.directory), storage, a presenter and telemetry")
+		return nil, fleet.Invalid("acme", "certificate issuance requires the CA's directory URL (acme.directory), storage, a presenter and telemetry")
 	}
-	var wire http.RoundTripper = &http.Transport{
+	var transport http.RoundTripper = &http.Transport{
 		Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: o.Roots, MinVersion: tls.VersionTLS12},
 		MaxIdleConnsPerHost: 16, IdleConnTimeout: time.Minute, ForceAttemptHTTP2: true,
 	}
 	if o.Wrap != nil {
-		wire = o.Wrap(wire)
+		transport = o.Wrap(transport)
 	}
 	return &Issuer{
-		o:      o,
-		client: &acme.Client{Directory: o.Directory, HTTPClient: &http.Client{Transport: listener{wire}, Timeout: requestTimeout}, UserAgent: "edgefleet"},
+		opts:   o,
+		client: &acme.Client{Directory: o.Directory, HTTPClient: &http.Client{Transport: captureTransport{transport}, Timeout: requestTimeout}, UserAgent: "edgefleet"},
 		orders: o.Telemetry.Counter("edgefleet_acme_orders_total"), seconds: o.Telemetry.Histogram("edgefleet_acme_order_seconds"),
 	}, nil
 }
 
-// Request is what is to be issued, and how far an earlier call came.
+// Request describes a certificate to issue and the progress of any earlier attempt.
 type Request struct {
 	Host   fleet.HostName
 	Tenant fleet.TenantID
-	// CSR is DER; its key stays the same for as long as the order lasts.
+	// CSR is the DER-encoded signing request. Its key must not change during an order.
 	CSR []byte
-	// Via are the challenges to prove control by, the best first.
-	Via []fleet.ChallengeType
-	// URL is that of the order, empty before the CA answered with one.
+	// ChallengeTypes lists the challenge types to use, in order of preference.
+	ChallengeTypes []fleet.ChallengeType
+	// URL is the order URL, or empty if none has been stored.
 	URL string
-	// Asked: the CA may have made an order of which no URL was stored.
-	Asked bool
-	// Replaces is the chain (PEM) of the certificate that is renewed, if the same CA issued it (RFC 9773).
+	// Submitted reports that an order may exist at the CA even if URL is empty.
+	Submitted bool
+	// Replaces is the PEM chain of the certificate being renewed, if the same CA issued it (RFC 9773).
 	Replaces string
-	// Save stores how far the order is, durably, before Issue goes on: asked before the CA hears of it, the URL as soon as
-	// there is one. Its error ends the attempt.
-	Save func(ctx context.Context, asked bool, url string) error
+	// Save durably stores the order's progress. It is called with an empty url before the order is submitted, and again
+	// as soon as the URL is known. An error aborts the attempt.
+	Save func(ctx context.Context, submitted bool, url string) error
 }
 
-// Issue orders a certificate for the key of the request, proving control by a challenge, and returns the chain as PEM,
-// leaf first. What the CA or the way to it did wrong is a *Problem; errors of the Presenter, of the Storage, of Save and
-// of ctx come back as they are. It can be repeated with what Save stored.
+// Issue orders a certificate for the request's key, completes a challenge, and returns the PEM chain, leaf first. CA
+// and network errors are a *Problem. Errors from the Presenter, Storage, Save and context cancellation are wrapped
+// without conversion. To resume a failed call, pass the progress that Save stored.
 func (i *Issuer) Issue(ctx context.Context, r Request) ([]byte, error) {
 	csr, err := r.validate()
 	if err != nil {
@@ -142,11 +143,11 @@ func (i *Issuer) Issue(ctx context.Context, r Request) ([]byte, error) {
 	chain, err := f.run(ctx)
 	outcome := "issued"
 	if err != nil {
-		err = f.explain(ctx, err)
+		err = f.classifyError(ctx, err)
 		outcome = reasonOf(err)
 	}
-	i.orders.Add(ctx, 1, metric.WithAttributes(attribute.String("challenge", string(f.via)), attribute.String("outcome", outcome)))
-	i.seconds.Record(ctx, time.Since(started).Seconds(), metric.WithAttributes(attribute.String("challenge", string(f.via))))
+	i.orders.Add(ctx, 1, metric.WithAttributes(attribute.String("challenge", string(f.challengeType)), attribute.String("outcome", outcome)))
+	i.seconds.Record(ctx, time.Since(started).Seconds(), metric.WithAttributes(attribute.String("challenge", string(f.challengeType))))
 	if err != nil {
 		return nil, fmt.Errorf("issue certificate for %s: %w", r.Host, err)
 	}
@@ -158,19 +159,20 @@ func (r Request) validate() (*x509.CertificateRequest, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(r.Via) == 0 || r.Save == nil {
-		return nil, fleet.Invalid("challenge", "an order of %s needs a challenge type and somewhere to store how far it is", r.Host)
+	if len(r.ChallengeTypes) == 0 || r.Save == nil {
+		return nil, fleet.Invalid("challenge", "an order for %s requires a challenge type and a function to save its progress", r.Host)
 	}
-	for _, via := range r.Via {
+	for _, via := range r.ChallengeTypes {
 		if via != fleet.ChallengeDNS01 && via != fleet.ChallengeHTTP01 && via != fleet.ChallengeTLSALPN01 {
-			return nil, fleet.Invalid("challenge", "challenge type %q is not set up", string(via))
+			return nil, fleet.Invalid("challenge", "unsupported challenge type %q", string(via))
 		}
 	}
 	return csr, nil
 }
 
-// dir is the CA's directory. The client fetches it once; nobody else may use the client while it does.
-func (i *Issuer) dir(ctx context.Context) (acme.Directory, error) {
+// getDirectory returns the CA's directory, fetching it on first use. The client must not be used concurrently with that
+// first fetch.
+func (i *Issuer) getDirectory(ctx context.Context) (acme.Directory, error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if i.directory != nil {
@@ -184,35 +186,35 @@ func (i *Issuer) dir(ctx context.Context) (acme.Directory, error) {
 	return d, nil
 }
 
-// profile is what an order names.
+// profile returns the certificate profile to request, or "" for the CA's default.
 func (i *Issuer) profile(d acme.Directory) (string, error) {
 	var offered map[string]string
 	if d.Meta != nil {
 		offered = d.Meta.Profiles
 	}
-	if i.o.Profile == "" {
+	if i.opts.Profile == "" {
 		if _, ok := offered[defaultProfile]; ok {
 			return defaultProfile, nil
 		}
 		return "", nil
 	}
-	if _, ok := offered[i.o.Profile]; !ok {
-		return "", fleet.Invalid("acme.profile", "the CA at %s offers no profile %q: leave acme.profile empty, or choose one that its directory lists", i.o.Directory, i.o.Profile)
+	if _, ok := offered[i.opts.Profile]; !ok {
+		return "", fleet.Invalid("acme.profile", "the CA at %s does not offer profile %q: leave acme.profile empty, or choose a profile from its directory", i.opts.Directory, i.opts.Profile)
 	}
-	return i.o.Profile, nil
+	return i.opts.Profile, nil
 }
 
-// fits holds the CA's answer against the request.
-func fits(chain []byte, csr *x509.CertificateRequest) error {
+// checkChainMatchesCSR verifies that the issued leaf has the requested key and name.
+func checkChainMatchesCSR(chain []byte, csr *x509.CertificateRequest) error {
 	leaf, err := parseLeaf(chain)
 	if err != nil {
 		return err
 	}
 	if !bytes.Equal(leaf.RawSubjectPublicKeyInfo, csr.RawSubjectPublicKeyInfo) {
-		return errors.New("the CA certified another key than the one of the request")
+		return errors.New("the CA issued a certificate for a different key than requested")
 	}
 	if len(leaf.DNSNames) != 1 || leaf.DNSNames[0] != csr.DNSNames[0] {
-		return fmt.Errorf("the CA certified %q, not %s", leaf.DNSNames, csr.DNSNames[0])
+		return fmt.Errorf("the CA issued a certificate for %q instead of %s", leaf.DNSNames, csr.DNSNames[0])
 	}
 	return nil
 }

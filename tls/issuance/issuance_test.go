@@ -135,7 +135,7 @@ func newIssuer(t *testing.T, e *edge, directory string, roots *x509.CertPool, st
 
 // request is a request that nothing is kept of.
 func request(host fleet.HostName, csr []byte, via fleet.ChallengeType) issuance.Request {
-	return issuance.Request{Host: host, Tenant: "acme", CSR: csr, Via: []fleet.ChallengeType{via}, Save: func(context.Context, bool, string) error { return nil }}
+	return issuance.Request{Host: host, Tenant: "acme", CSR: csr, ChallengeTypes: []fleet.ChallengeType{via}, Save: func(context.Context, bool, string) error { return nil }}
 }
 
 func order(t *testing.T, i *issuance.Issuer, host fleet.HostName, via fleet.ChallengeType) (chain, key []byte, err error) {

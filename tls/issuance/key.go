@@ -14,11 +14,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxChain bounds a chain from the CA.
+// maxChain is the maximum size of a PEM chain, in bytes.
 const maxChain = 64 << 10
 
-// NewKeyAndCSR makes a P-256 key and the certificate signing request for host. The key is PKCS #8 DER: seal it before
-// it is stored. spki is the SHA-256 of the public key info, hex.
+// NewKeyAndCSR generates a P-256 key and a certificate signing request for host. The key is PKCS #8 DER and must be
+// encrypted before it is stored. spki is the hex-encoded SHA-256 of the subject public key info.
 func NewKeyAndCSR(host fleet.HostName) (keyPKCS8, csrDER []byte, spki string, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -29,7 +29,7 @@ func NewKeyAndCSR(host fleet.HostName) (keyPKCS8, csrDER []byte, spki string, er
 	}
 	csrDER, err = x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: []string{string(host)}}, key)
 	if err != nil {
-		return nil, nil, "", fmt.Errorf("make signing request for %s: %w", host, err)
+		return nil, nil, "", fmt.Errorf("create signing request for %s: %w", host, err)
 	}
 	public, err := x509.MarshalPKIXPublicKey(key.Public())
 	if err != nil {
@@ -47,23 +47,23 @@ func parseCSR(host fleet.HostName, der []byte) (*x509.CertificateRequest, error)
 		return nil, fleet.Invalid("csr", "certificate signing request for %s: %v", host, err)
 	}
 	if len(csr.DNSNames) != 1 || csr.DNSNames[0] != string(host) || len(csr.IPAddresses)+len(csr.EmailAddresses)+len(csr.URIs) > 0 || csr.Subject.CommonName != "" {
-		return nil, fleet.Invalid("csr", "certificate signing request must name %s alone", host)
+		return nil, fleet.Invalid("csr", "the certificate signing request must name only %s", host)
 	}
 	return csr, nil
 }
 
-// Leaf is what a certificate says.
+// Leaf summarizes a leaf certificate.
 type Leaf struct {
 	NotBefore, NotAfter time.Time
-	// Serial is hex.
+	// Serial is the hex-encoded serial number.
 	Serial string
 	// Issuer is the distinguished name of the CA.
 	Issuer string
-	// SPKI is the SHA-256 of the public key info, hex.
+	// SPKI is the hex-encoded SHA-256 of the subject public key info.
 	SPKI string
 }
 
-// Describe reads the leaf of a PEM chain; anything malformed is fleet.ErrInvalid.
+// Describe summarizes the leaf of a PEM chain. It returns fleet.ErrInvalid if the chain is malformed.
 func Describe(chain []byte) (Leaf, error) {
 	c, err := parseLeaf(chain)
 	if err != nil {
@@ -74,7 +74,7 @@ func Describe(chain []byte) (Leaf, error) {
 	}, nil
 }
 
-// parseLeaf parses all of the chain, so that a broken one is found here and not by clients, and returns the leaf.
+// parseLeaf returns the leaf of chain. It parses every certificate, so a corrupt chain is caught before it is served.
 func parseLeaf(chain []byte) (*x509.Certificate, error) {
 	all, err := parseChain(chain)
 	if err != nil {
@@ -95,7 +95,7 @@ func parseChain(chain []byte) ([]*x509.Certificate, error) {
 			break
 		}
 		if block.Type != "CERTIFICATE" {
-			return nil, fleet.Invalid("chain", "certificate chain holds a %q", block.Type)
+			return nil, fleet.Invalid("chain", "certificate chain contains an unexpected %q block", block.Type)
 		}
 		c, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
@@ -104,7 +104,7 @@ func parseChain(chain []byte) ([]*x509.Certificate, error) {
 		all = append(all, c)
 	}
 	if len(all) == 0 {
-		return nil, fleet.Invalid("chain", "certificate chain holds no certificate")
+		return nil, fleet.Invalid("chain", "certificate chain is empty")
 	}
 	return all, nil
 }

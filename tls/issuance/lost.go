@@ -14,21 +14,21 @@ import (
 )
 
 const (
-	// maxPages and maxLooks bound the search for an order that was not stored: the newest are looked at.
-	maxPages = 512
-	maxLooks = 32
-	// maxList bounds one page of the account's list of orders.
-	maxList = 1 << 20
+	// maxOrderPages and maxOrderLookups limit the search for a lost order. The newest orders are checked first.
+	maxOrderPages   = 512
+	maxOrderLookups = 32
+	// maxOrderPageBytes is the maximum size of a page of the account's order list.
+	maxOrderPageBytes = 1 << 20
 )
 
-// lost finds the order that the CA may have made for a caller that died before it stored the URL. Only an order that was
-// not finalized can be one: its URL is stored before that. CAs without a list of orders (RFC 8555 section 7.1.2.1) answer
-// a second request for the same name with the order that is open.
-func (f *flow) lost(ctx context.Context) (acme.Order, bool, error) {
+// findLostOrder searches for an order that the CA created for a caller that crashed before storing its URL. Only
+// pending and ready orders qualify, because the URL is stored before finalization. CAs without an order list (RFC 8555
+// section 7.1.2.1) instead return the open order when the same name is ordered again.
+func (f *flow) findLostOrder(ctx context.Context) (acme.Order, bool, error) {
 	var urls []string
-	next := f.with.Orders
-	for page := 0; next != "" && page < maxPages; page++ {
-		a, err := f.recording(ctx, next)
+	next := f.acct.Orders
+	for page := 0; next != "" && page < maxOrderPages; page++ {
+		a, err := f.getRaw(ctx, next)
 		if err != nil {
 			return acme.Order{}, false, fmt.Errorf("list orders: %w", err)
 		}
@@ -40,14 +40,14 @@ func (f *flow) lost(ctx context.Context) (acme.Order, bool, error) {
 		}
 		urls, next = append(urls, list.Orders...), a.next
 	}
-	slices.Reverse(urls) // the newest are last where the list has an order
-	for _, url := range urls[:min(len(urls), maxLooks)] {
-		o, err := f.issuer.client.GetOrder(ctx, f.with, acme.Order{Location: url})
+	slices.Reverse(urls) // ordered lists have the newest entry last
+	for _, url := range urls[:min(len(urls), maxOrderLookups)] {
+		o, err := f.issuer.client.GetOrder(ctx, f.acct, acme.Order{Location: url})
 		if err != nil {
-			if gone(err) {
+			if isOrderGone(err) {
 				continue
 			}
-			return o, false, fmt.Errorf("look for order: %w", err)
+			return o, false, fmt.Errorf("search for lost order: %w", err)
 		}
 		open := o.Status == acme.StatusPending || o.Status == acme.StatusReady
 		if open && len(o.Identifiers) == 1 && o.Identifiers[0].Value == f.csr.DNSNames[0] {
@@ -57,52 +57,52 @@ func (f *flow) lost(ctx context.Context) (acme.Order, bool, error) {
 	return acme.Order{}, false, nil
 }
 
-// answer is what the CA answered to a request that the client has no type for.
-type answer struct {
+// rawResponse is a CA response for which the ACME client has no type.
+type rawResponse struct {
 	body []byte
 	next string
 }
 
-// recording makes an authenticated request for url and returns what was answered.
-func (f *flow) recording(ctx context.Context, url string) (answer, error) {
+// getRaw sends an authenticated request to url and returns the raw response.
+func (f *flow) getRaw(ctx context.Context, url string) (rawResponse, error) {
 	f.mu.Lock()
-	f.record = true
+	f.capturing = true
 	f.mu.Unlock()
-	_, err := f.issuer.client.GetOrder(ctx, f.with, acme.Order{Location: url})
+	_, err := f.issuer.client.GetOrder(ctx, f.acct, acme.Order{Location: url})
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.record = false
-	return f.recorded, err
+	f.capturing = false
+	return f.captured, err
 }
 
-// listener hears what the CA answers in the headers, which the client does not return.
-type listener struct{ wire http.RoundTripper }
+// captureTransport captures the response headers and bodies that the ACME client does not expose.
+type captureTransport struct{ base http.RoundTripper }
 
 var nextLink = regexp.MustCompile(`<([^>]+)>;\s*rel="next"`)
 
 // RoundTrip implements http.RoundTripper.
-func (l listener) RoundTrip(req *http.Request) (*http.Response, error) {
-	resp, err := l.wire.RoundTrip(req)
+func (l captureTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	resp, err := l.base.RoundTrip(req)
 	f, ok := req.Context().Value(flowKey{}).(*flow)
 	if err != nil || !ok {
 		return resp, err
 	}
-	f.heard(resp.StatusCode, resp.Header)
+	f.recordRetryAfter(resp.StatusCode, resp.Header)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !f.record || req.Method != http.MethodPost || resp.StatusCode != http.StatusOK {
+	if !f.capturing || req.Method != http.MethodPost || resp.StatusCode != http.StatusOK {
 		return resp, nil
 	}
-	b, err := io.ReadAll(io.LimitReader(resp.Body, maxList))
-	_ = resp.Body.Close() // it was read
+	b, err := io.ReadAll(io.LimitReader(resp.Body, maxOrderPageBytes))
+	_ = resp.Body.Close() // the body has been read
 	if err != nil {
 		return nil, err
 	}
 	resp.Body = io.NopCloser(bytes.NewReader(b))
-	f.recorded = answer{body: b}
+	f.captured = rawResponse{body: b}
 	for _, link := range resp.Header.Values("Link") {
 		if m := nextLink.FindStringSubmatch(link); m != nil {
-			f.recorded.next = m[1]
+			f.captured.next = m[1]
 		}
 	}
 	return resp, nil

@@ -13,26 +13,27 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxDetail bounds what is kept of the CA's text, which may quote what a customer's server answered.
+// maxDetail limits the length of the CA's error text, which may quote a response from a customer's server.
 const maxDetail = 1024
 
-// Problem is why the CA issued no certificate.
-type Problem struct { //nolint:errname // a problem document is what RFC 8555 and RFC 9457 call it
-	// Type is the ACME error without its namespace, such as rateLimited or dns; empty when the CA could not be asked.
+// Problem is an error from the CA, or a failure to reach it.
+type Problem struct { //nolint:errname // named after the problem documents of RFC 8555 and RFC 9457
+	// Type is the ACME error type without its namespace, such as rateLimited or dns. It is empty if the CA was
+	// unreachable.
 	Type string
-	// Detail is the CA's text, or what went wrong on the way to it.
+	// Detail is the CA's error text or the transport error.
 	Detail string
-	// Status is the HTTP status, 0 when the CA could not be asked.
+	// Status is the HTTP status code, or 0 if the CA was unreachable.
 	Status int
-	// RetryAfter is how long the CA wants to be left alone; 0 when it does not say.
+	// RetryAfter is the delay that the CA requested, or 0 if it requested none.
 	RetryAfter time.Duration
-	// Ended: the CA's order is over, and the next attempt makes another.
-	Ended bool
+	// OrderEnded reports that the order cannot be resumed, so the next attempt creates a new order.
+	OrderEnded bool
 
 	err error
 }
 
-// Error is the CA's text with the type before it.
+// Error returns the detail, prefixed with the type.
 func (p *Problem) Error() string {
 	if p.Type == "" {
 		return p.Detail
@@ -40,10 +41,10 @@ func (p *Problem) Error() string {
 	return p.Type + ": " + p.Detail
 }
 
-// Unwrap returns what the ACME client reported.
+// Unwrap returns the ACME client's error.
 func (p *Problem) Unwrap() error { return p.err }
 
-// Reason is the stable code for a host's condition.
+// Reason returns the stable reason code for the host's condition.
 func (p *Problem) Reason() string {
 	switch {
 	case p.Type == "rateLimited" || p.Status == http.StatusTooManyRequests:
@@ -52,7 +53,7 @@ func (p *Problem) Reason() string {
 		return fleet.ReasonCAAForbidden
 	case p.Type == "rejectedIdentifier" || p.Type == "unsupportedIdentifier":
 		return fleet.ReasonCARejectedName
-	case p.Type == untrusted:
+	case p.Type == problemUntrusted:
 		return fleet.ReasonCAUntrusted
 	case p.Type == "" || p.Type == "serverInternal" || p.Status >= http.StatusInternalServerError:
 		return fleet.ReasonCAUnavailable
@@ -60,7 +61,7 @@ func (p *Problem) Reason() string {
 	return fleet.ReasonCARejected
 }
 
-// reasonOf is the outcome of a failed order in metrics.
+// reasonOf returns the outcome attribute of a failed order for metrics.
 func reasonOf(err error) string {
 	var p *Problem
 	if errors.As(err, &p) {
@@ -69,29 +70,29 @@ func reasonOf(err error) string {
 	return "internal"
 }
 
-// explain turns what the ACME client returned into what Issue promises.
-func (f *flow) explain(ctx context.Context, err error) error {
+// classifyError converts an ACME client error to the error types that Issue documents.
+func (f *flow) classifyError(ctx context.Context, err error) error {
 	f.mu.Lock()
 	retryAfter := f.retryAfter
 	f.mu.Unlock()
 	var p acme.Problem
 	switch {
-	case f.local != nil:
-		return f.local
+	case f.localErr != nil:
+		return f.localErr
 	case errors.As(err, &p):
 		limited := p.Type == acme.ProblemTypeRateLimited || p.Status == http.StatusTooManyRequests
 		return &Problem{
-			Type: strings.TrimPrefix(p.Type, acme.ProblemTypeNamespace), Detail: clip(detail(p)), Status: p.Status, RetryAfter: retryAfter, err: err,
-			// A refusal for now leaves the order as it is, and so does what may be an answer to nothing.
-			Ended: f.ended || (!limited && p.Status < http.StatusInternalServerError && p.Type != acme.ProblemTypeServerInternal),
+			Type: strings.TrimPrefix(p.Type, acme.ProblemTypeNamespace), Detail: sanitize(detail(p)), Status: p.Status, RetryAfter: retryAfter, err: err,
+			// The order can be resumed after rate limiting and server errors.
+			OrderEnded: f.orderEnded || (!limited && p.Status < http.StatusInternalServerError && p.Type != acme.ProblemTypeServerInternal),
 		}
 	case errors.Is(context.Cause(ctx), context.Canceled):
 		return context.Cause(ctx)
 	}
-	return &Problem{Detail: clip(fmt.Sprintf("the CA could not be asked: %v", err)), RetryAfter: retryAfter, Ended: f.ended, err: err}
+	return &Problem{Detail: sanitize(fmt.Sprintf("request to the CA failed: %v", err)), RetryAfter: retryAfter, OrderEnded: f.orderEnded, err: err}
 }
 
-// detail joins the problem with those it is made of.
+// detail joins the details of p and its subproblems.
 func detail(p acme.Problem) string {
 	parts := []string{p.Detail}
 	for _, sub := range p.Subproblems {
@@ -100,8 +101,8 @@ func detail(p acme.Problem) string {
 	return strings.Join(parts, "; ")
 }
 
-// clip shortens s and drops control characters, which could play with a terminal.
-func clip(s string) string {
+// sanitize truncates s and replaces control characters to prevent terminal escape injection.
+func sanitize(s string) string {
 	s = strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f {
 			return ' '

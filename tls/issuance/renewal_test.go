@@ -27,7 +27,7 @@ func TestARenewalIsAskedForAndNamesWhatItReplaces(t *testing.T) {
 		t.Fatal(err)
 	}
 	w, ok, err := i.Renewal(t.Context(), chain)
-	if err != nil || !ok || !w.End.After(w.Start) || w.Start.Before(leaf.NotBefore) || w.End.After(leaf.NotAfter) || !w.Again.After(time.Now()) {
+	if err != nil || !ok || !w.End.After(w.Start) || w.Start.Before(leaf.NotBefore) || w.End.After(leaf.NotAfter) || !w.NextCheck.After(time.Now()) {
 		t.Fatalf("%+v, %v, %v", w, ok, err)
 	}
 	var saved []string

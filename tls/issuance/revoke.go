@@ -10,9 +10,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Revoke has the CA revoke the certificate (RFC 8555 section 7.6), as the account that ordered it. One that is revoked
-// already is no error, so that it can be repeated. What the CA or the way to it did wrong is a *Problem; without an account
-// there it is fleet.ErrNotFound.
+// Revoke revokes a certificate using the account that ordered it (RFC 8555 section 7.6). It is idempotent. CA and
+// network errors are a *Problem. It returns fleet.ErrNotFound if there is no account with the CA.
 func (i *Issuer) Revoke(ctx context.Context, chain []byte, reason fleet.RevocationReason) error {
 	leaf, err := parseLeaf(chain)
 	if err != nil {
@@ -30,15 +29,15 @@ func (i *Issuer) Revoke(ctx context.Context, chain []byte, reason fleet.Revocati
 		return err
 	}
 	if !ok {
-		return fleet.NewError(fleet.ErrNotFound, "account", "there is no account with the CA at %s: certificates of another CA are revoked there", i.o.Directory)
+		return fleet.NewError(fleet.ErrNotFound, "account", "no account exists with the CA at %s: revoke the certificate at the CA that issued it", i.opts.Directory)
 	}
-	if _, err := i.dir(ctx); err != nil {
-		return f.explain(ctx, err)
+	if _, err := i.getDirectory(ctx); err != nil {
+		return f.classifyError(ctx, err)
 	}
 	err = i.client.RevokeCertificate(ctx, account, leaf, nil, reason.Code())
 	var p acme.Problem
 	if err == nil || errors.As(err, &p) && p.Type == acme.ProblemTypeAlreadyRevoked {
 		return nil
 	}
-	return fmt.Errorf("revoke the certificate with serial %s: %w", leaf.SerialNumber.Text(16), f.explain(ctx, err))
+	return fmt.Errorf("revoke the certificate with serial %s: %w", leaf.SerialNumber.Text(16), f.classifyError(ctx, err))
 }

@@ -6,35 +6,35 @@ import (
 	"time"
 )
 
-// untrusted is the type of a Problem that ACME has none for.
-const untrusted = "untrusted"
+// problemUntrusted is the Problem type for an untrusted chain. ACME does not define it.
+const problemUntrusted = "untrusted"
 
-// Succeeds returns a *Problem when chain must not replace old, which serves: old leads to one of roots (nil: the system's),
-// and chain does not, so that clients would refuse it. Where old leads to none either, as under a private authority that
-// this member does not know, nothing can be told, and nothing is refused.
-func Succeeds(old, chain []byte, roots *x509.CertPool, now time.Time) error {
-	before, err := parseChain(old)
-	if err != nil || !now.Before(before[0].NotAfter) || verify(before, roots) != nil {
+// CheckReplacement returns a *Problem if replacing the current chain old with chain would break clients, because old
+// verifies against roots and chain does not. Nil roots means the system roots. If old has expired or does not verify
+// either, as with a private CA unknown to this member, any replacement is accepted.
+func CheckReplacement(old, chain []byte, roots *x509.CertPool, now time.Time) error {
+	oldCerts, err := parseChain(old)
+	if err != nil || !now.Before(oldCerts[0].NotAfter) || verify(oldCerts, roots) != nil {
 		return nil
 	}
-	after, err := parseChain(chain)
+	newCerts, err := parseChain(chain)
 	if err != nil {
 		return err
 	}
-	if err := verify(after, roots); err != nil {
-		return &Problem{Type: untrusted, Detail: clip(fmt.Sprintf("the chain of the new certificate does not verify, and that of the one that serves does: %v", err)), Ended: true, err: err}
+	if err := verify(newCerts, roots); err != nil {
+		return &Problem{Type: problemUntrusted, Detail: sanitize(fmt.Sprintf("the new certificate chain is untrusted, but the current chain is trusted: %v", err)), OrderEnded: true, err: err}
 	}
 	return nil
 }
 
-// verify looks for a way from the leaf to a root, with what the chain itself has. It does so for the middle of the leaf's
-// life: it is about trust, and not about clocks.
+// verify checks that chain leads to one of roots using only its own intermediates. It verifies at the midpoint of the
+// leaf's lifetime, so clock skew does not affect the result.
 func verify(chain []*x509.Certificate, roots *x509.CertPool) error {
-	leaf, between := chain[0], x509.NewCertPool()
+	leaf, intermediates := chain[0], x509.NewCertPool()
 	for _, c := range chain[1:] {
-		between.AddCert(c)
+		intermediates.AddCert(c)
 	}
 	middle := leaf.NotBefore.Add(leaf.NotAfter.Sub(leaf.NotBefore) / 2)
-	_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: between, CurrentTime: middle})
+	_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, CurrentTime: middle})
 	return err
 }

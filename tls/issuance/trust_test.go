@@ -38,9 +38,9 @@ func TestWhatMayReplaceACertificate(t *testing.T) {
 			if tc.now.IsZero() {
 				tc.now = uploadNow
 			}
-			err := issuance.Succeeds([]byte(tc.old), []byte(tc.chain), roots, tc.now)
+			err := issuance.CheckReplacement([]byte(tc.old), []byte(tc.chain), roots, tc.now)
 			var p *issuance.Problem
-			if refused := errors.As(err, &p) && p.Reason() == fleet.ReasonCAUntrusted && p.Ended; refused != tc.refused || !refused && err != nil {
+			if refused := errors.As(err, &p) && p.Reason() == fleet.ReasonCAUntrusted && p.OrderEnded; refused != tc.refused || !refused && err != nil {
 				t.Errorf("refused %v: %v", refused, err)
 			}
 		})

@@ -396,7 +396,7 @@ func TestBudgetsAreKept(t *testing.T) {
 	})
 	t.Run("failures of one name", func(t *testing.T) {
 		inTown(t, hosts.Limits{Failures: 2}, nil, func(t *testing.T, w *town) {
-			w.first.fail(&issuance.Problem{Type: "dns", Detail: "no TXT", Status: 400, Ended: true})
+			w.first.fail(&issuance.Problem{Type: "dns", Detail: "no TXT", Status: 400, OrderEnded: true})
 			w.host(t, "acme", "a.example.com", "l1")
 			w.pass(59 * time.Minute)
 			if at, _ := w.first.requests(); len(at) != 2 {

@@ -134,11 +134,11 @@ func (l *Loop) progress(o fleet.OrderRecord) fleet.OrderRecord {
 // request is what is asked of the CA, from where the order stands there. What another CA has of it is left to end.
 func (l *Loop) request(o fleet.OrderRecord, way route) issuance.Request {
 	r := issuance.Request{
-		Host: o.Host, Tenant: o.Tenant, CSR: o.CSR, Via: []fleet.ChallengeType{way.via}, URL: o.URL, Asked: o.Submitted,
+		Host: o.Host, Tenant: o.Tenant, CSR: o.CSR, ChallengeTypes: []fleet.ChallengeType{way.via}, URL: o.URL, Submitted: o.Submitted,
 		Save: l.save(way.ca, o),
 	}
 	if l.authority(o.CA) != way.ca {
-		r.URL, r.Asked = "", false
+		r.URL, r.Submitted = "", false
 	}
 	if c, ok := l.o.State.Read().Certificate(o.Host); ok && c.Source != fleet.SourceUploaded && l.authority(c.CA) == way.ca {
 		r.Replaces = c.Chain
@@ -153,7 +153,7 @@ func (l *Loop) commit(ctx context.Context, o fleet.OrderRecord, ca *Authority, c
 		return err
 	}
 	if before, ok := l.o.State.Read().Certificate(o.Host); ok {
-		if err := issuance.Succeeds([]byte(before.Chain), chain, l.o.Roots, l.o.Now()); err != nil {
+		if err := issuance.CheckReplacement([]byte(before.Chain), chain, l.o.Roots, l.o.Now()); err != nil {
 			return err
 		}
 	}
@@ -178,7 +178,7 @@ func (l *Loop) failed(ctx context.Context, o fleet.OrderRecord, ca *Authority, e
 	}
 	o = l.progress(o)
 	var p *issuance.Problem
-	if errors.As(err, &p) && p.Ended {
+	if errors.As(err, &p) && p.OrderEnded {
 		o.Submitted, o.URL = false, ""
 	}
 	o.Attempts++

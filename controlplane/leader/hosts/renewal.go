@@ -39,8 +39,8 @@ func (l *Loop) plan(ctx context.Context, c fleet.Certificate) (again time.Time) 
 		return again // what it said last holds
 	case err == nil && ok:
 		renewal = c.PlanRenewal(w.Start, w.End, w.Explanation)
-		if !w.Again.IsZero() {
-			again = l.o.Now().Add(min(askRenewalMost, max(askRenewalLeast, w.Again.Sub(l.o.Now()))))
+		if !w.NextCheck.IsZero() {
+			again = l.o.Now().Add(min(askRenewalMost, max(askRenewalLeast, w.NextCheck.Sub(l.o.Now()))))
 		}
 	default:
 		renewal = c.PlanRenewal(time.Time{}, time.Time{}, "")

@@ -1,5 +1,5 @@
-// Package pebbletest runs Let's Encrypt's test certificate authority, Pebble, for tests: the real ACME server as a
-// process of its own on loopback, with a directory that its clients verify. The process ends with the test.
+// Package pebbletest runs Pebble, Let's Encrypt's test ACME server, as a subprocess on loopback. Its directory is
+// served over HTTPS with a verifiable certificate. The process is stopped when the test ends.
 package pebbletest
 
 import (
@@ -30,51 +30,51 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
 )
 
-// startTimeout bounds building and starting Pebble.
+// startTimeout limits the time to build and start Pebble.
 const startTimeout = 3 * time.Minute
 
-// Options say how the CA looks at the world.
+// Options configure Pebble.
 type Options struct {
-	// Resolver is the host:port of the DNS server (TCP) that it asks; required.
+	// Resolver is the host:port of the DNS server that Pebble queries over TCP. It is required.
 	Resolver string
-	// HTTPPort is where it looks for HTTP-01 answers.
+	// HTTPPort is the port for HTTP-01 validation.
 	HTTPPort int
-	// TLSPort is where it looks for TLS-ALPN-01 answers.
+	// TLSPort is the port for TLS-ALPN-01 validation.
 	TLSPort int
-	// Slow has it sleep up to a second before it looks.
+	// Slow delays each validation by up to a second.
 	Slow bool
-	// RejectNonces is the percentage of good nonces that it refuses.
+	// RejectNonces is the percentage of valid nonces to reject.
 	RejectNonces int
-	// ExternalAccounts, if any, are the MAC keys (base64url) by key id of the accounts that it demands.
+	// ExternalAccounts maps key IDs to base64url MAC keys. If it is not empty, an external account binding is required.
 	ExternalAccounts map[string]string
-	// Validity of certificates in seconds; 0 means 90 days.
+	// Validity is the certificate lifetime in seconds. Zero means 90 days.
 	Validity int
 }
 
 // Pebble is a running CA.
 type Pebble struct {
-	// Directory is the ACME directory's URL; its HTTPS server is verified by Roots.
+	// Directory is the URL of the ACME directory. Roots verifies its HTTPS server.
 	Directory string
 	Roots     *x509.CertPool
 
 	management string
-	log        *counter
+	log        *logCounter
 }
 
-// Orders counts the orders that the CA made.
+// Orders returns the number of orders created.
 func (p *Pebble) Orders() int { return int(p.log.orders.Load()) }
 
-// Replaced counts the orders that named the certificate that they replace.
+// Replaced returns the number of orders that specified a certificate to replace.
 func (p *Pebble) Replaced() int { return int(p.log.replaced.Load()) }
 
-// counter reads the CA's log.
-type counter struct {
+// logCounter counts orders by parsing Pebble's log.
+type logCounter struct {
 	orders, replaced atomic.Int64
-	rest             []byte // used by the goroutine that copies the output only
+	rest             []byte // incomplete line; used only by the goroutine that copies the output
 }
 
-// Write counts in whole lines.
-func (c *counter) Write(b []byte) (int, error) {
+// Write implements io.Writer and processes complete lines.
+func (c *logCounter) Write(b []byte) (int, error) {
 	c.rest = append(c.rest, b...)
 	for {
 		line, rest, ok := bytes.Cut(c.rest, []byte("\n"))
@@ -91,23 +91,23 @@ func (c *counter) Write(b []byte) (int, error) {
 	}
 }
 
-// Start runs a CA until t ends.
+// Start runs Pebble until the test ends.
 func Start(t *testing.T, o Options) *Pebble {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
 	defer cancel()
-	program := build(ctx, t)
-	// Pebble cannot listen on port 0 and say where: pick free ports, and again if somebody else takes them.
+	binary := build(ctx, t)
+	// Pebble cannot report an ephemeral port, so pick free ports and retry if another process takes them.
 	for range 5 {
-		if p, ok := try(ctx, t, program, o); ok {
+		if p, ok := tryStart(ctx, t, binary, o); ok {
 			return p
 		}
 	}
-	t.Fatal("Pebble does not start")
+	t.Fatal("failed to start Pebble")
 	return nil
 }
 
-// build returns the program that go.mod's tool line names, from the build cache if it is there.
+// build returns the path of the Pebble binary declared as a tool in go.mod, using the build cache.
 func build(ctx context.Context, t *testing.T) string {
 	t.Helper()
 	cmd := exec.CommandContext(ctx, "go", "tool", "-n", "pebble")
@@ -120,10 +120,10 @@ func build(ctx context.Context, t *testing.T) string {
 	return strings.TrimSpace(string(out))
 }
 
-func try(ctx context.Context, t *testing.T, program string, o Options) (*Pebble, bool) {
+func tryStart(ctx context.Context, t *testing.T, binary string, o Options) (*Pebble, bool) {
 	t.Helper()
 	dir := t.TempDir()
-	roots := certificate(t, dir)
+	roots := writeCertificate(t, dir)
 	listen, management := freeAddr(t), freeAddr(t)
 	if o.Validity == 0 {
 		o.Validity = 90 * 24 * 3600
@@ -142,13 +142,13 @@ func try(ctx context.Context, t *testing.T, program string, o Options) (*Pebble,
 	if err := os.WriteFile(filepath.Join(dir, "config.json"), config, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(program, "-config", filepath.Join(dir, "config.json"), "-dnsserver", o.Resolver)
+	cmd := exec.Command(binary, "-config", filepath.Join(dir, "config.json"), "-dnsserver", o.Resolver)
 	sleep := "PEBBLE_VA_NOSLEEP=1"
 	if o.Slow {
 		sleep = "PEBBLE_VA_SLEEPTIME=1"
 	}
 	cmd.Env = append(os.Environ(), sleep, fmt.Sprintf("PEBBLE_WFE_NONCEREJECT=%d", o.RejectNonces), "PEBBLE_AUTHZREUSE=0")
-	log := &counter{}
+	log := &logCounter{}
 	cmd.Stdout = log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	launcher := lifecycle.NewLauncher()
@@ -160,11 +160,11 @@ func try(ctx context.Context, t *testing.T, program string, o Options) (*Pebble,
 	go func() { defer close(exited); _ = cmd.Wait() }()
 	t.Cleanup(func() { _ = cmd.Process.Kill(); <-exited })
 	p := &Pebble{Directory: "https://" + listen + "/dir", Roots: roots, management: "https://" + management, log: log}
-	return p, p.ready(ctx, exited)
+	return p, p.waitReady(ctx, exited)
 }
 
-// ready waits for the directory; false means that the process ended.
-func (p *Pebble) ready(ctx context.Context, exited <-chan struct{}) bool {
+// waitReady waits until Pebble serves requests. It returns false if the process exits or ctx is done.
+func (p *Pebble) waitReady(ctx context.Context, exited <-chan struct{}) bool {
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -201,7 +201,7 @@ func (p *Pebble) get(ctx context.Context, url string) ([]byte, error) {
 	return io.ReadAll(resp.Body)
 }
 
-// IssuerRoots verifies the certificates that the CA issues.
+// IssuerRoots returns the roots that verify the certificates Pebble issues.
 func (p *Pebble) IssuerRoots(t *testing.T) *x509.CertPool {
 	t.Helper()
 	b, err := p.get(t.Context(), p.management+"/roots/0")
@@ -212,8 +212,8 @@ func (p *Pebble) IssuerRoots(t *testing.T) *x509.CertPool {
 	return pool
 }
 
-// certificate writes a self-signed certificate for loopback and returns what trusts it.
-func certificate(t *testing.T, dir string) *x509.CertPool {
+// writeCertificate writes a self-signed loopback certificate to dir and returns a pool that trusts it.
+func writeCertificate(t *testing.T, dir string) *x509.CertPool {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -1,10 +1,13 @@
-// Package edgenode is the worker of an edge host: it wires the stored state, the WAF engine, the proxy, the event spool and
-// the session with the control plane, in the order in which each may fail.
+// Package edgenode implements the worker process of a node. It wires together the stored state, the WAF engine, the
+// proxy, the event spool and the control plane session.
 //
-// It serves from last-known-good state before it tries the network, and goes on serving with the control plane, the event
-// spool's disk or the collector away. Sockets come from package supervise through package handoff. When it is asked to stop
-// it leaves DNS first, and serves until resolvers have forgotten it; when another worker takes over it does not, and says no more for the node. When it
-// ends it drains: the proxy first, then what delivers events, then the rest.
+// The worker serves from last-known-good state before it uses the network, and continues to serve if the control plane,
+// the spool's disk or the telemetry collector is unavailable. It inherits its sockets from the supervisor through
+// package handoff.
+//
+// On a stop request the worker first leaves DNS and serves until resolver caches have expired. When it is replaced by
+// another worker, it skips that step and stops reporting for the node. It then drains the proxy, event delivery and the
+// remaining components, in that order.
 package edgenode
 
 import (
@@ -34,129 +37,131 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// worker holds the parts while Run puts them together.
+// worker contains the components that Run wires together.
 type worker struct {
-	options Options
-	life    *lifecycle.Group
-	table   *sni.Table
-	store   *state.Store
-	spool   *spool.Spool
-	proxy   *proxy.Proxy
-	session *session.Session
-	usage   *usage.Counter
-	admin   *http.Server
-	serving atomic.Bool
-	// retired ends when another worker takes over.
+	options   Options
+	lifecycle *lifecycle.Group
+	table     *sni.Table
+	store     *state.Store
+	spool     *spool.Spool
+	proxy     *proxy.Proxy
+	session   *session.Session
+	usage     *usage.Counter
+	admin     *http.Server
+	serving   atomic.Bool
+	// retired is canceled when another worker takes over.
 	retired context.Context
 	retire  context.CancelFunc
-	// host is what the supervisor has to say to the control plane, heard what the control plane says to it.
-	host  atomic.Pointer[fleet.SupervisorReport]
-	heard relay
-	// reverting are the tenants whose rules are going back.
+	// supervisorReport is forwarded from the supervisor to the control plane. relayed carries messages in the other
+	// direction.
+	supervisorReport atomic.Pointer[fleet.SupervisorReport]
+	relayed          relay
+	// reverting is the set of tenants whose rules are being rolled back.
 	reverting sync.Map
 }
 
-// Run serves until it is asked to stop or ctx ends, drains, and returns nil; or it returns why a part failed.
+// Run serves until o.Stop is closed, the worker is replaced or ctx is done. It then drains and returns nil. It returns
+// an error if a component fails.
 func Run(ctx context.Context, o Options) error {
 	if err := o.validate(); err != nil {
 		return err
 	}
-	asked, gone := context.WithCancel(ctx)
-	defer gone()
-	life, ctx := lifecycle.New(asked, o.Telemetry.Logger)
-	w := &worker{options: o, table: &sni.Table{}, life: life, usage: usage.New(), heard: relay{came: make(chan struct{}, 1)}}
+	runCtx, cancelRun := context.WithCancel(ctx)
+	defer cancelRun()
+	lifecycle, ctx := lifecycle.New(runCtx, o.Telemetry.Logger)
+	w := &worker{options: o, table: &sni.Table{}, lifecycle: lifecycle, usage: usage.New(), relayed: relay{notify: make(chan struct{}, 1)}}
 	w.retired, w.retire = context.WithCancel(ctx)
 	defer w.retire()
 	err := w.start(ctx)
 	if err == nil {
-		if o.Orders != nil {
-			go w.obey(ctx, gone) // ends with the supervisor or this process
+		if o.Commands != nil {
+			go w.handleCommands(ctx, cancelRun) // exits with the supervisor or this process
 		}
 		select {
 		case <-o.Stop:
-			w.leave(ctx)
+			w.leaveDNS(ctx)
 		case <-w.retired.Done():
 		}
-		if asked.Err() == nil && ctx.Err() != nil {
+		if runCtx.Err() == nil && ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
 	}
-	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), o.Settings.DrainTimeout)
+	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), o.Config.DrainTimeout)
 	defer cancel()
-	o.Telemetry.Logger.InfoContext(stopCtx, "worker drains")
-	w.unserve()
+	o.Telemetry.Logger.InfoContext(stopCtx, "draining worker")
+	w.markNotServing()
 	if w.store != nil {
-		w.store.Pause() // the next worker may read the state before this one has ended
+		w.store.Pause() // the next worker may read the state before this worker exits
 	}
-	w.life.Stop(stopCtx)
+	w.lifecycle.Stop(stopCtx)
 	return err
 }
 
-// obey does what the supervisor says, until it is gone.
-func (w *worker) obey(ctx context.Context, gone func()) {
-	defer gone()
-	for o := range w.options.Orders {
+// handleCommands executes the supervisor's commands and calls cancel when the supervisor exits.
+func (w *worker) handleCommands(ctx context.Context, cancelRun func()) {
+	defer cancelRun()
+	for o := range w.options.Commands {
 		if o.Host != nil {
-			w.host.Store(o.Host)
-			w.beat()
+			w.supervisorReport.Store(o.Host)
+			w.triggerHeartbeat()
 		}
 		switch o.Do {
 		case handoff.DoHold:
 			w.store.Pause()
-			if err := w.options.Tell(handoff.Word{Held: true}); err != nil {
-				w.options.Telemetry.Logger.WarnContext(ctx, "supervisor not told", "err", err)
+			if err := w.options.Notify(handoff.Word{Held: true}); err != nil {
+				w.options.Telemetry.Logger.WarnContext(ctx, "failed to notify supervisor", "err", err)
 			}
 		case handoff.DoResume:
 			w.store.Resume()
 		case handoff.DoRetire:
 			w.session.Leave()
 			if w.admin != nil {
-				_ = w.admin.Close() // figures are the next worker's to tell
+				_ = w.admin.Close() // the next worker serves metrics from now on
 			}
 			w.retire()
-		case handoff.DoServe: // it does
+		case handoff.DoServe: // already serving
 		}
 	}
 }
 
-// leave serves on until DNS and resolvers had the time to forget the node, or ctx ends.
-func (w *worker) leave(ctx context.Context) {
-	rest := w.options.Settings.LeaveDNS
-	w.options.Telemetry.Logger.InfoContext(ctx, "worker leaves dns", "serves_for", rest)
-	w.unserve()
+// leaveDNS withdraws the node from DNS and continues to serve until resolver caches have expired or ctx is done.
+func (w *worker) leaveDNS(ctx context.Context) {
+	delay := w.options.Config.LeaveDNS
+	w.options.Telemetry.Logger.InfoContext(ctx, "leaving DNS", "serves_for", delay)
+	w.markNotServing()
 	select {
-	case <-time.After(rest):
+	case <-time.After(delay):
 	case <-ctx.Done():
 	}
 }
 
-// unserve reports that nobody should be sent here any more.
-func (w *worker) unserve() {
+// markNotServing reports to the control plane that the node should receive no more traffic.
+func (w *worker) markNotServing() {
 	w.serving.Store(false)
-	w.beat()
+	w.triggerHeartbeat()
 }
 
-// beat has the session report at once.
-func (w *worker) beat() {
+// triggerHeartbeat makes the session send a heartbeat immediately.
+func (w *worker) triggerHeartbeat() {
 	if w.session != nil {
 		w.session.Beat()
 	}
 }
 
-// panicked has the rules of a host's tenant go back, and the control plane told.
-func (w *worker) panicked(h *state.Host) {
+// handlePanic rolls back the rules of h's tenant and notifies the control plane.
+func (w *worker) handlePanic(h *state.Host) {
 	if _, busy := w.reverting.LoadOrStore(h.Tenant, true); busy {
 		return
 	}
-	go func() { // whoever applies heads may hold the store for long
+	go func() { // applying a manifest may lock the store for a long time
 		defer w.reverting.Delete(h.Tenant)
 		w.store.Panicked(context.Background(), h.Tenant, h.Rules)
-		w.beat()
+		w.triggerHeartbeat()
 	}()
 }
 
-// start puts the parts together and starts them; what it started before an error is stopped by the caller. Parts stop in
-// the reverse order: the proxy, which still produces events, before the spool and the session, which deliver them.
+// start creates and starts the components. On error, the caller must stop those already started. Components stop in
+// reverse order, so the proxy stops producing events before the spool and session stop delivering them.
 func (w *worker) start(ctx context.Context) error {
 	w.startAdmin(ctx)
 	engine, err := w.loadEngine()
@@ -166,25 +171,25 @@ func (w *worker) start(ctx context.Context) error {
 	if err := w.openState(ctx, engine); err != nil {
 		return err
 	}
-	judge := proxy.Judge(engine)
-	if w.options.Judge != nil {
-		judge = w.options.Judge(judge)
+	inspector := proxy.Judge(engine)
+	if w.options.WrapInspector != nil {
+		inspector = w.options.WrapInspector(inspector)
 	}
-	if err := w.openProxy(judge); err != nil {
+	if err := w.openProxy(inspector); err != nil {
 		return err
 	}
 	if err := w.openSession(); err != nil {
 		return err
 	}
-	if err := w.openProbe(ctx, judge); err != nil {
-		w.options.Telemetry.Logger.ErrorContext(ctx, "the supervisor cannot probe this worker", "err", err)
+	if err := w.openProbe(ctx, inspector); err != nil {
+		w.options.Telemetry.Logger.ErrorContext(ctx, "failed to start probe listener", "err", err)
 	}
-	if w.options.Tell != nil {
-		w.life.Start(ctx, "relay", w.relay)
+	if w.options.Notify != nil {
+		w.lifecycle.Start(ctx, "relay", w.runRelay)
 	}
-	// The delivering parts are registered first, to be stopped last; the session waits until requests are served.
+	// Register event delivery first so that it stops last. The session starts only once requests are being served.
 	served := make(chan struct{})
-	w.life.Start(ctx, "session", func(ctx context.Context) error {
+	w.lifecycle.Start(ctx, "session", func(ctx context.Context) error {
 		select {
 		case <-served:
 			return w.session.Run(ctx)
@@ -193,9 +198,9 @@ func (w *worker) start(ctx context.Context) error {
 		}
 	})
 	if w.spool != nil {
-		w.life.Start(ctx, "spool", func(ctx context.Context) error { return w.spool.Run(ctx, w.session) })
+		w.lifecycle.Start(ctx, "spool", func(ctx context.Context) error { return w.spool.Run(ctx, w.session) })
 	}
-	w.life.Start(ctx, "proxy", func(ctx context.Context) error { return w.proxy.Run(ctx, w.options.HTTPS, w.options.HTTP) })
+	w.lifecycle.Start(ctx, "proxy", func(ctx context.Context) error { return w.proxy.Run(ctx, w.options.HTTPS, w.options.HTTP) })
 	if w.options.Ready != nil {
 		if err := w.options.Ready(); err != nil {
 			return err
@@ -204,60 +209,61 @@ func (w *worker) start(ctx context.Context) error {
 	w.serving.Store(true)
 	close(served)
 	snap := w.store.Snapshot()
-	w.options.Telemetry.Logger.InfoContext(ctx, "worker serves", "boot", w.options.Boot, "hosts", len(snap.Hosts), "certificates", w.table.Len())
+	w.options.Telemetry.Logger.InfoContext(ctx, "worker is serving", "boot", w.options.Boot, "hosts", len(snap.Hosts), "certificates", w.table.Len())
 	return nil
 }
 
-// openState loads the last-known-good state and opens the spool. A spool that cannot be opened costs events, not traffic.
+// openState loads the last-known-good state and opens the spool. If the spool cannot be opened, events are dropped but
+// traffic is still served.
 func (w *worker) openState(ctx context.Context, engine *waf.Engine) error {
 	o := w.options
 	var err error
 	if w.store, err = w.loadStore(engine); err != nil {
 		return err
 	}
-	w.spool, err = spool.Open(spool.Options{Dir: o.Settings.SpoolDir(), Node: o.Identity.Trust.Node, Boot: o.Boot, Telemetry: o.Telemetry})
+	w.spool, err = spool.Open(spool.Options{Dir: o.Config.SpoolDir(), Node: o.Identity.Trust.Node, Boot: o.Boot, Telemetry: o.Telemetry})
 	if err != nil {
 		o.Telemetry.Health.Set("spool", err)
-		o.Telemetry.Logger.ErrorContext(ctx, "event spool not opened: events are lost until the worker is started again", "err", err)
+		o.Telemetry.Logger.ErrorContext(ctx, "failed to open event spool; dropping events until the worker restarts", "err", err)
 		w.spool = nil
 		return nil
 	}
-	w.life.OnStop("spool files", func(context.Context) error { return w.spool.Close() })
+	w.lifecycle.OnStop("spool files", func(context.Context) error { return w.spool.Close() })
 	return nil
 }
 
-// lost drops events of a node without a spool.
-type lost struct{}
+// discardSink drops all events. It is used when there is no spool.
+type discardSink struct{}
 
 // Append implements proxy.Sink.
-func (lost) Append(fleet.Event) {}
+func (discardSink) Append(fleet.Event) {}
 
-func (w *worker) openProxy(judge proxy.Judge) error {
+func (w *worker) openProxy(inspector proxy.Judge) error {
 	o := w.options
-	roots, err := originRoots(o.Settings.OriginCAFile)
+	roots, err := originRoots(o.Config.OriginCAFile)
 	if err != nil {
 		return err
 	}
-	var sink proxy.Sink = lost{}
+	var sink proxy.Sink = discardSink{}
 	if w.spool != nil {
 		sink = w.spool
 	}
 	trust := o.Identity.Trust
-	places, err := geo.Open(o.Settings.GeoFiles)
+	geoDB, err := geo.Open(o.Config.GeoFiles)
 	if err != nil {
 		return err
 	}
-	w.life.OnStop("geo databases", func(context.Context) error { return places.Close() })
+	w.lifecycle.OnStop("geo databases", func(context.Context) error { return geoDB.Close() })
 	w.proxy, err = proxy.New(proxy.Options{
-		TrustedProxies: o.Settings.TrustedProxies, Where: places.Place,
-		Snapshot: w.store.Snapshot, Certificates: w.table, Judge: judge, Events: sink, Usage: w.usage,
-		Cluster: trust.Cluster, Node: trust.Node, Region: trust.Region, OwnAddresses: o.Settings.Addresses, HTTPSPort: portOf(o.HTTPS),
-		OnUncertified: w.beat, OnPanic: w.panicked,
-		Telemetry: o.Telemetry, OriginRoots: roots, Resolver: resolver(o.Settings.Resolver),
+		TrustedProxies: o.Config.TrustedProxies, Where: geoDB.Place,
+		Snapshot: w.store.Snapshot, Certificates: w.table, Judge: inspector, Events: sink, Usage: w.usage,
+		Cluster: trust.Cluster, Node: trust.Node, Region: trust.Region, OwnAddresses: o.Config.Addresses, HTTPSPort: portOf(o.HTTPS),
+		OnUncertified: w.triggerHeartbeat, OnPanic: w.handlePanic,
+		Telemetry: o.Telemetry, OriginRoots: roots, Resolver: resolver(o.Config.Resolver),
 		Limits: proxy.Limits{
-			InspectBytes: o.Settings.WAF.BodyLimit, InspectMemoryBytes: o.Settings.WAF.BufferBytes,
-			HeaderBytes: o.Settings.Limits.HeaderBytes, Streams: o.Settings.Limits.Streams, Concurrent: o.Settings.Limits.Requests,
-			Drain: o.Settings.DrainTimeout * 2 / 3, // the remaining third is for delivering events and stopping
+			InspectBytes: o.Config.WAF.BodyLimit, InspectMemoryBytes: o.Config.WAF.BufferBytes,
+			HeaderBytes: o.Config.Limits.HeaderBytes, Streams: o.Config.Limits.Streams, Concurrent: o.Config.Limits.Requests,
+			Drain: o.Config.DrainTimeout * 2 / 3, // the remaining third is for delivering events and stopping
 		},
 	})
 	if err != nil {
@@ -278,12 +284,12 @@ func (w *worker) openSession() error {
 	})
 	var err error
 	w.session, err = session.New(session.Options{
-		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: boot, Instance: o.Instance, Dir: o.Settings.SessionDir(),
-		Members: trust.Members, ControlPlane: o.Settings.ControlPlane,
+		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: boot, Instance: o.Instance, Dir: o.Config.SessionDir(),
+		Members: trust.Members, ControlPlane: o.Config.ControlPlane,
 		Source: o.Identity.Source, MemberRoots: o.Identity.Members, APIRoots: o.Identity.API,
 		Store: w.store, Counters: w.proxy.Counters, Usage: w.usage.Next, Uncertified: w.proxy.Uncertified, OriginsOut: w.proxy.OriginsOut, Uninspected: w.proxy.Uninspected, Refused: w.store.Refused, Serving: w.serving.Load, OnAck: onAck, Spooled: spooled,
-		Busiest: w.proxy.Busiest, Weigh: w.proxy.Weigh, Host: w.host.Load, Vitals: w.vitals, OnHeard: w.heard.hear,
-		PollInterval: o.Settings.PollInterval, HeartbeatInterval: o.Settings.HeartbeatInterval, Telemetry: o.Telemetry,
+		Busiest: w.proxy.Busiest, Weigh: w.proxy.Weigh, Host: w.supervisorReport.Load, Vitals: w.healthMetrics, OnHeard: w.relayed.put,
+		PollInterval: o.Config.PollInterval, HeartbeatInterval: o.Config.HeartbeatInterval, Telemetry: o.Telemetry,
 	})
 	if err != nil {
 		return fmt.Errorf("prepare session: %w", err)
@@ -291,13 +297,13 @@ func (w *worker) openSession() error {
 	return nil
 }
 
-// startAdmin serves metrics and health. It stops last, and its failure does not stop the worker.
+// startAdmin serves metrics and health checks. It stops last, and its failure does not stop the worker.
 func (w *worker) startAdmin(ctx context.Context) {
 	if w.options.Admin == nil {
 		return
 	}
 	w.admin = &http.Server{Handler: w.options.Telemetry.Handler(), ReadHeaderTimeout: 5 * time.Second, WriteTimeout: time.Minute, MaxHeaderBytes: 16 << 10}
-	w.life.Start(ctx, "admin", func(ctx context.Context) error {
+	w.lifecycle.Start(ctx, "admin", func(ctx context.Context) error {
 		stopped := context.AfterFunc(ctx, func() { _ = w.admin.Close() })
 		defer stopped()
 		if err := w.admin.Serve(w.options.Admin); !errors.Is(err, http.ErrServerClosed) {
@@ -314,10 +320,10 @@ func portOf(l net.Listener) uint16 {
 	return 0
 }
 
-// originRoots reads the certificates that verify origins; nil means the system's.
+// originRoots loads the CA certificates that verify origins. It returns nil, for the system roots, if file is empty.
 func originRoots(file string) (*x509.CertPool, error) {
 	if file == "" {
-		return nil, nil //nolint:nilnil // nil is the documented value of proxy.Options for the system's roots
+		return nil, nil //nolint:nilnil // proxy.Options documents nil as the system roots
 	}
 	b, err := os.ReadFile(file)
 	if err != nil {
@@ -330,7 +336,7 @@ func originRoots(file string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// resolver asks the given DNS server; nil means the system's.
+// resolver returns a resolver that queries address. It returns nil, for the system resolver, if address is empty.
 func resolver(address string) *net.Resolver {
 	if address == "" {
 		return nil

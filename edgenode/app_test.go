@@ -193,7 +193,7 @@ func (p *plane) worker(dir string) *running {
 	ready := make(chan struct{})
 	go func() {
 		r.done <- edgenode.Run(ctx, edgenode.Options{
-			Settings: s, Identity: p.id, HTTPS: https, HTTP: plain, Admin: admin, Boot: "b1", Stop: asked.Done(), Telemetry: observability.Discard(),
+			Config: s, Identity: p.id, HTTPS: https, HTTP: plain, Admin: admin, Boot: "b1", Stop: asked.Done(), Telemetry: observability.Discard(),
 			Ready: func() error { close(ready); return nil },
 		})
 	}()

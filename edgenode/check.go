@@ -11,8 +11,8 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// Check loads what a host serves as a worker does that starts, beside the one that runs, and returns what it would not serve. The
-// listeners of o are not needed.
+// Check loads the node's stored state as a starting worker would and returns the number of hosts. The error lists
+// everything that failed to load. Check is safe to call while another worker runs and does not use the listeners in o.
 func Check(o Options) (hosts int, err error) {
 	w := &worker{options: o, table: &sni.Table{}}
 	engine, err := w.loadEngine()
@@ -23,27 +23,27 @@ func Check(o Options) (hosts int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	if _, err := originRoots(o.Settings.OriginCAFile); err != nil {
+	if _, err := originRoots(o.Config.OriginCAFile); err != nil {
 		return 0, err
 	}
-	places, err := geo.Open(o.Settings.GeoFiles)
+	geoDB, err := geo.Open(o.Config.GeoFiles)
 	if err != nil {
 		return 0, err
 	}
-	err = places.Close()
+	err = geoDB.Close()
 	for _, r := range store.Reports() {
 		if r.Reason != "" {
-			err = errors.Join(err, fleet.Invalid(string(r.Kind), "generation %d of %s does not load: %s", r.Version.Generation, r.Kind, r.Reason))
+			err = errors.Join(err, fleet.Invalid(string(r.Kind), "failed to load generation %d of %s: %s", r.Version.Generation, r.Kind, r.Reason))
 		}
 	}
 	for _, r := range store.Refused() {
-		err = errors.Join(err, fleet.Invalid("bundle", "the %s of tenant %s do not load: %s", r.Kind, r.Tenant, r.Reason))
+		err = errors.Join(err, fleet.Invalid("bundle", "failed to load the %s of tenant %s: %s", r.Kind, r.Tenant, r.Reason))
 	}
 	return len(store.Snapshot().Hosts), err
 }
 
 func (w *worker) loadEngine() (*waf.Engine, error) {
-	s := w.options.Settings.WAF
+	s := w.options.Config.WAF
 	engine, err := waf.NewEngine(waf.Options{ParanoiaLevel: s.Paranoia, BodyLimit: s.BodyLimit, Telemetry: w.options.Telemetry})
 	if err != nil {
 		return nil, fmt.Errorf("load waf engine: %w", err)
@@ -55,13 +55,13 @@ func (w *worker) loadEngine() (*waf.Engine, error) {
 func (w *worker) loadStore(engine *waf.Engine) (*state.Store, error) {
 	o := w.options
 	trust := o.Identity.Trust
-	releases, err := o.Settings.Releases()
+	releases, err := o.Config.Releases()
 	if err != nil {
 		return nil, err
 	}
 	store, err := state.Open(state.Options{
-		Dir: o.Settings.StateDir(), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, HeadKeys: o.Identity.HeadKeys, RecoveryKey: trust.RecoveryKey, HPKEPrivate: o.Identity.HPKE,
-		Certificates: w.table, OwnAddresses: o.Settings.Addresses, KnowsPlaces: len(o.Settings.GeoFiles) > 0, Releases: releases, Managed: engine, Telemetry: o.Telemetry,
+		Dir: o.Config.StateDir(), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, HeadKeys: o.Identity.ManifestKeys, RecoveryKey: trust.RecoveryKey, HPKEPrivate: o.Identity.HPKE,
+		Certificates: w.table, OwnAddresses: o.Config.Addresses, KnowsPlaces: len(o.Config.GeoFiles) > 0, Releases: releases, Managed: engine, Telemetry: o.Telemetry,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open state: %w", err)

@@ -11,41 +11,41 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Options are what a worker needs. All fields are required but those that say so.
+// Options configure a worker. Fields are required unless documented as optional.
 type Options struct {
-	Settings config.Settings
+	Config   config.Settings
 	Identity *identity.Identity
-	// HTTPS and HTTP are the listeners that clients reach; Run closes them.
+	// HTTPS and HTTP accept client traffic. Run closes them.
 	HTTPS, HTTP net.Listener
-	// Admin serves metrics and health; nil for none.
+	// Admin serves metrics and health checks. It is optional.
 	Admin net.Listener
-	// Probe is where the supervisor judges the worker; nil for none.
+	// Probe serves the supervisor's health probes. It is optional.
 	Probe net.Listener
-	// Judge stands between the proxy and the engine that judges requests; nil for the engine alone.
-	Judge func(engine proxy.Judge) proxy.Judge
-	// Boot names this worker's life: its events are numbered within it.
+	// WrapInspector optionally wraps the WAF engine that the proxy uses to inspect requests.
+	WrapInspector func(engine proxy.Judge) proxy.Judge
+	// Boot identifies this run of the worker. Event sequence numbers are scoped to it.
 	Boot string
-	// Instance names the supervisor's life; empty if it did not say.
+	// Instance identifies this run of the supervisor. It may be empty.
 	Instance string
-	// Stop closes when the node is asked to stop: Run then goes on serving for Settings.LeaveDNS, so that DNS and resolvers
-	// forget the node, before it drains. Optional; the end of its context drains at once.
+	// Stop is closed to request a graceful stop. Run then serves for another LeaveDNS period, so resolver caches can
+	// expire, before it drains. It is optional. Canceling the context drains immediately.
 	Stop <-chan struct{}
-	// Ready is called once, when the worker has loaded what it serves; it returns when the worker may speak for the node.
+	// Ready is called once, after the worker has loaded its state. It blocks until the worker may report for the node.
 	Ready func() error
-	// Orders are what the supervisor says after that. When the channel ends the supervisor is gone, and Run drains at once.
-	// Optional.
-	Orders <-chan handoff.Order
-	// Tell tells the supervisor; needed with Orders.
-	Tell      func(handoff.Word) error
+	// Commands delivers the supervisor's commands after Ready. It is closed when the supervisor exits, which makes Run
+	// drain immediately. It is optional.
+	Commands <-chan handoff.Order
+	// Notify sends a message to the supervisor. It is required if Commands is set.
+	Notify    func(handoff.Word) error
 	Telemetry *observability.Telemetry
 }
 
 func (o Options) validate() error {
 	switch {
 	case o.Identity == nil || o.Telemetry == nil:
-		return fleet.Invalid("options", "a worker needs its identity and telemetry")
+		return fleet.Invalid("options", "a worker requires an identity and telemetry")
 	case o.HTTPS == nil || o.HTTP == nil:
-		return fleet.Invalid("options", "a worker needs its listeners for https and http")
+		return fleet.Invalid("options", "a worker requires HTTPS and HTTP listeners")
 	}
 	return fleet.ValidateID("boot", o.Boot)
 }

@@ -20,47 +20,47 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// openProbe serves the host by which the supervisor judges this worker: through TLS, the engine and the managed rules that clients
-// meet, and a proxy to an origin of its own. It belongs to no tenant, needs no configuration, and leaves no events or counts; nobody else
-// can reach it.
-func (w *worker) openProbe(ctx context.Context, judge proxy.Judge) error {
+// openProbe serves the synthetic host that the supervisor uses for health probes. A probe passes through TLS, the
+// production WAF engine and managed rules, and a proxy to an in-process origin. The host belongs to no tenant, needs no
+// configuration, produces no events or metrics, and is reachable only by the supervisor.
+func (w *worker) openProbe(ctx context.Context, inspector proxy.Judge) error {
 	listener := w.options.Probe
 	if listener == nil {
 		return nil
 	}
-	host, err := w.probedHost(ctx)
+	host, err := w.startProbeOrigin(ctx)
 	if err != nil {
-		return fmt.Errorf("prepare for probes: %w", err)
+		return fmt.Errorf("set up probe host: %w", err)
 	}
 	certificate, err := probeCertificate(time.Now())
 	if err != nil {
-		return fmt.Errorf("prepare for probes: %w", err)
+		return fmt.Errorf("set up probe host: %w", err)
 	}
 	table := &sni.Table{}
 	table.Replace([]sni.Entry{{Name: handoff.ProbeHost, Certificate: certificate}})
 	hosts := map[fleet.HostName]*state.Host{handoff.ProbeHost: host}
 	p, err := proxy.New(proxy.Options{
 		Snapshot:     func() *state.Snapshot { return &state.Snapshot{Hosts: hosts, Managed: w.store.Snapshot().Managed} },
-		Certificates: table, Judge: judge, Events: lost{}, Cluster: w.options.Identity.Trust.Cluster, Node: w.options.Identity.Trust.Node,
+		Certificates: table, Judge: inspector, Events: discardSink{}, Cluster: w.options.Identity.Trust.Cluster, Node: w.options.Identity.Trust.Node,
 		Telemetry: observability.Discard(), Limits: proxy.Limits{Linger: time.Millisecond, Drain: time.Second},
 	})
 	if err != nil {
-		return fmt.Errorf("prepare for probes: %w", err)
+		return fmt.Errorf("set up probe host: %w", err)
 	}
-	w.life.Start(ctx, "probes", func(ctx context.Context) error { return p.Run(ctx, listener, nil) })
+	w.lifecycle.Start(ctx, "probes", func(ctx context.Context) error { return p.Run(ctx, listener, nil) })
 	return nil
 }
 
-// probedHost is sent to an origin of this process.
-func (w *worker) probedHost(ctx context.Context) (*state.Host, error) {
+// startProbeOrigin starts an in-process origin and returns the probe host that forwards to it.
+func (w *worker) startProbeOrigin(ctx context.Context) (*state.Host, error) {
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
 	origin := &http.Server{ReadHeaderTimeout: 5 * time.Second, Handler: http.HandlerFunc(func(rw http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(rw, handoff.ProbeAnswer) // who is gone needs no answer
+		_, _ = io.WriteString(rw, handoff.ProbeAnswer) // a write fails only if the client has disconnected
 	})}
-	w.life.Start(ctx, "probes' origin", func(ctx context.Context) error {
+	w.lifecycle.Start(ctx, "probes' origin", func(ctx context.Context) error {
 		stopped := context.AfterFunc(ctx, func() { _ = origin.Close() })
 		defer stopped()
 		if err := origin.Serve(l); !errors.Is(err, http.ErrServerClosed) {

@@ -8,44 +8,44 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// relay hands what members say to the supervisor, which may take its time: the session does not wait for it.
+// relay buffers control plane messages for the supervisor, so a slow supervisor does not block the session.
 type relay struct {
-	came chan struct{}
+	notify chan struct{}
 
-	mu   sync.Mutex
-	news fleet.ManifestSet
+	mu      sync.Mutex
+	pending fleet.ManifestSet
 }
 
-// hear takes what a member said.
-func (r *relay) hear(set fleet.ManifestSet) {
+// put stores the assignment and incarnation in set, replacing older pending values.
+func (r *relay) put(set fleet.ManifestSet) {
 	r.mu.Lock()
 	if set.Assignment != nil {
-		r.news.Assignment = set.Assignment
+		r.pending.Assignment = set.Assignment
 	}
 	if set.Incarnation != nil {
-		r.news.Incarnation = set.Incarnation
+		r.pending.Incarnation = set.Incarnation
 	}
 	r.mu.Unlock()
 	select {
-	case r.came <- struct{}{}:
+	case r.notify <- struct{}{}:
 	default:
 	}
 }
 
-// relay tells the supervisor until ctx ends.
-func (w *worker) relay(ctx context.Context) error {
+// runRelay forwards buffered messages to the supervisor until ctx is done.
+func (w *worker) runRelay(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-w.heard.came:
+		case <-w.relayed.notify:
 		}
-		w.heard.mu.Lock()
-		news := w.heard.news
-		w.heard.news = fleet.ManifestSet{}
-		w.heard.mu.Unlock()
-		if err := w.options.Tell(handoff.Word{Heard: &news}); err != nil {
-			w.options.Telemetry.Logger.WarnContext(ctx, "supervisor not told", "err", err)
+		w.relayed.mu.Lock()
+		pending := w.relayed.pending
+		w.relayed.pending = fleet.ManifestSet{}
+		w.relayed.mu.Unlock()
+		if err := w.options.Notify(handoff.Word{Heard: &pending}); err != nil {
+			w.options.Telemetry.Logger.WarnContext(ctx, "failed to notify supervisor", "err", err)
 		}
 	}
 }

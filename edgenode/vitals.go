@@ -11,14 +11,14 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// vitals say how this worker does. What the system does not tell is zero.
-func (w *worker) vitals() *fleet.HealthMetrics {
+// healthMetrics returns the worker's health metrics. Values that the operating system does not provide are zero.
+func (w *worker) healthMetrics() *fleet.HealthMetrics {
 	v := w.proxy.Vitals()
-	var used syscall.Rusage
-	if syscall.Getrusage(syscall.RUSAGE_SELF, &used) == nil {
-		v.CPU = (time.Duration(used.Utime.Nano()) + time.Duration(used.Stime.Nano())).Seconds()
+	var rusage syscall.Rusage
+	if syscall.Getrusage(syscall.RUSAGE_SELF, &rusage) == nil {
+		v.CPU = (time.Duration(rusage.Utime.Nano()) + time.Duration(rusage.Stime.Nano())).Seconds()
 	}
-	// Size and resident set, in pages.
+	// The first two fields are the total and resident size, in pages.
 	if b, err := os.ReadFile("/proc/self/statm"); err == nil {
 		if f := bytes.Fields(b); len(f) > 1 {
 			pages, _ := strconv.ParseUint(string(f[1]), 10, 64)

@@ -1,9 +1,9 @@
-// Package identity keeps who an edge node is and whom it trusts, in the directory that its supervisor writes and its worker
+// Package identity stores a node's identity and trust anchors in a directory that the supervisor writes and the worker
 // reads.
 //
-// It owns the four files (node.crt, node.key, hpke.key, trust.json; mode 0600 in a directory of mode 0700) and the keys of
-// an enrolment or renewal under way. It asks nobody: package supervise enrols and renews. While a renewed file cannot be read, the last
-// good identity stays in use.
+// The directory (mode 0700) contains node.crt, node.key, hpke.key and trust.json (mode 0600), plus the keys of any
+// enrollment or renewal in progress. The package makes no network calls; package supervisor performs enrollment and
+// renewal. If a renewed file is unreadable, the last valid identity stays in use.
 package identity
 
 import (
@@ -26,28 +26,28 @@ const (
 	keyFile   = "node.key"
 	hpkeFile  = "hpke.key"
 	trustFile = "trust.json"
-	// enrolFile holds the key of an enrolment whose answer has not arrived: the next attempt asks with the same key.
-	enrolFile = "enrol.key"
+	// enrollFile stores the keys of an unfinished enrollment, so a retry uses the same keys.
+	enrollFile = "enrol.key"
 )
 
-// maxFile bounds each file, in bytes.
+// maxFile is the maximum size of each file, in bytes.
 const maxFile = 1 << 20
 
-// Identity is an enrolled node's.
+// Identity is the identity of an enrolled node.
 type Identity struct {
-	// Trust is what enrolment answered, without the certificate.
+	// Trust is the enrollment response without the certificate.
 	Trust fleet.EnrollResponse
-	// Source is the certificate, which is renewed while the node runs.
+	// Source provides the node certificate, which is renewed while the node runs.
 	Source *mtls.Source
-	// HPKE is the private key that opens key envelopes.
+	// HPKE is the private key that decrypts key envelopes.
 	HPKE []byte
 	// Members and API verify the members' NATS and API servers.
 	Members, API *x509.CertPool
-	// HeadKeys verify heads.
-	HeadKeys []ed25519.PublicKey
+	// ManifestKeys verify manifest signatures.
+	ManifestKeys []ed25519.PublicKey
 }
 
-// Open reads the identity in dir; fs.ErrNotExist when the node has not enrolled yet.
+// Open loads the identity in dir. It returns fs.ErrNotExist if the node is not enrolled.
 func Open(dir string) (*Identity, error) {
 	b, err := os.ReadFile(filepath.Join(dir, trustFile))
 	if err != nil {
@@ -55,22 +55,22 @@ func Open(dir string) (*Identity, error) {
 	}
 	var id Identity
 	if err := json.Unmarshal(b, &id.Trust); err != nil {
-		return nil, damaged(dir, trustFile, err)
+		return nil, errCorrupt(dir, trustFile, err)
 	}
 	if id.HPKE, err = os.ReadFile(filepath.Join(dir, hpkeFile)); err != nil {
-		return nil, damaged(dir, hpkeFile, err)
+		return nil, errCorrupt(dir, hpkeFile, err)
 	}
 	if id.Source, err = mtls.OpenSource(filepath.Join(dir, certFile), filepath.Join(dir, keyFile)); err != nil {
-		return nil, damaged(dir, certFile, err)
+		return nil, errCorrupt(dir, certFile, err)
 	}
-	if err := id.trust(); err != nil {
-		return nil, damaged(dir, trustFile, err)
+	if err := id.parseTrust(); err != nil {
+		return nil, errCorrupt(dir, trustFile, err)
 	}
 	return &id, nil
 }
 
-// trust checks and decodes what the node trusts.
-func (id *Identity) trust() error {
+// parseTrust validates id.Trust and decodes its CAs and keys.
+func (id *Identity) parseTrust() error {
 	t := id.Trust
 	if err := errors.Join(fleet.ValidateID("node", t.Node), fleet.ValidateID("group", t.Group), fleet.ValidateID("cluster", t.Cluster)); err != nil {
 		return err
@@ -80,43 +80,43 @@ func (id *Identity) trust() error {
 		return fmt.Errorf("member CA: %w", err)
 	}
 	if id.API, err = mtls.PoolFromPEM([]byte(t.APICA)); err != nil {
-		return fmt.Errorf("api CA: %w", err)
+		return fmt.Errorf("API CA: %w", err)
 	}
 	for _, k := range t.ManifestKeys {
 		if len(k) != ed25519.PublicKeySize {
-			return fleet.Invalid("manifest_keys", "a head key of %d bytes", len(k))
+			return fleet.Invalid("manifest_keys", "invalid manifest key length: %d bytes", len(k))
 		}
-		id.HeadKeys = append(id.HeadKeys, ed25519.PublicKey(k))
+		id.ManifestKeys = append(id.ManifestKeys, ed25519.PublicKey(k))
 	}
-	if len(id.HeadKeys) == 0 {
-		return fleet.Invalid("manifest_keys", "there is no key to verify heads with")
+	if len(id.ManifestKeys) == 0 {
+		return fleet.Invalid("manifest_keys", "no manifest verification key")
 	}
 	return nil
 }
 
-func damaged(dir, file string, err error) error {
-	return fleet.NewError(fleet.ErrCorrupt, "identity", "%s is damaged: %v; restore it, or move %s away and enrol again with a new join token",
+func errCorrupt(dir, file string, err error) error {
+	return fleet.NewError(fleet.ErrCorrupt, "identity", "%s is corrupt: %v; restore it, or remove %s and enroll again with a new join token",
 		filepath.Join(dir, file), err, dir)
 }
 
-// Keys are what a node proves itself with: the private key in PEM and the HPKE key pair.
+// Keys contains a node's PEM private key and its HPKE key pair.
 type Keys struct {
 	KeyPEM, HPKEPrivate, HPKEPublic []byte
 }
 
-// NewKeys makes the keys of a first enrolment, or returns those of an attempt that did not finish: if its answer was lost,
-// the control plane sees the same key again.
+// NewKeys generates and persists the keys for enrollment. If an earlier attempt did not finish, it returns that
+// attempt's keys, so a retry after a lost response is idempotent.
 func NewKeys(dir string) (Keys, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return Keys{}, fmt.Errorf("make identity directory: %w", err)
+		return Keys{}, fmt.Errorf("create identity directory: %w", err)
 	}
 	var stored Keys
-	b, err := os.ReadFile(filepath.Join(dir, enrolFile))
+	b, err := os.ReadFile(filepath.Join(dir, enrollFile))
 	if err == nil && json.Unmarshal(b, &stored) == nil && keyring.ValidateHPKEKey(stored.HPKEPublic) == nil {
 		return stored, nil
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return Keys{}, fmt.Errorf("read keys of enrolment: %w", err)
+		return Keys{}, fmt.Errorf("read enrollment keys: %w", err)
 	}
 	key, err := mtls.NewKey()
 	if err != nil {
@@ -130,12 +130,12 @@ func NewKeys(dir string) (Keys, error) {
 		return Keys{}, err
 	}
 	if b, err = json.Marshal(k); err != nil {
-		return Keys{}, fmt.Errorf("encode keys of enrolment: %w", err)
+		return Keys{}, fmt.Errorf("encode enrollment keys: %w", err)
 	}
-	return k, writeFile(dir, enrolFile, b)
+	return k, writeFile(dir, enrollFile, b)
 }
 
-// Save stores a new identity. The trust file comes last: until it is there the node counts as not enrolled.
+// Save stores a new identity. The trust file is written last, because its presence marks the node as enrolled.
 func Save(dir string, k Keys, r fleet.EnrollResponse) error {
 	if err := writeFile(dir, hpkeFile, k.HPKEPrivate); err != nil {
 		return err
@@ -143,14 +143,14 @@ func Save(dir string, k Keys, r fleet.EnrollResponse) error {
 	if err := Renew(dir, k.KeyPEM, r); err != nil {
 		return err
 	}
-	if err := os.Remove(filepath.Join(dir, enrolFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove keys of enrolment: %w", err)
+	if err := os.Remove(filepath.Join(dir, enrollFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("remove enrollment keys: %w", err)
 	}
 	return nil
 }
 
-// Renew replaces the certificate with its key, and what is trusted but for what enrolment pinned: whose heads are obeyed
-// is changed by the recovery key, not by whoever answers renewals.
+// Renew replaces the certificate, its key and the trust file. It preserves the incarnation, manifest keys and recovery
+// key pinned at enrollment: only the recovery key, not a renewal response, can change who signs manifests.
 func Renew(dir string, keyPEM []byte, r fleet.EnrollResponse) error {
 	if b, err := os.ReadFile(filepath.Join(dir, trustFile)); err == nil {
 		var pinned fleet.EnrollResponse
@@ -159,8 +159,8 @@ func Renew(dir string, keyPEM []byte, r fleet.EnrollResponse) error {
 		}
 	}
 	check := Identity{Trust: r}
-	if err := check.trust(); err != nil {
-		return fmt.Errorf("answer of the control plane: %w", err)
+	if err := check.parseTrust(); err != nil {
+		return fmt.Errorf("invalid control plane response: %w", err)
 	}
 	if err := mtls.WriteIdentity(filepath.Join(dir, certFile), filepath.Join(dir, keyFile), []byte(r.Certificate), keyPEM); err != nil {
 		return err
@@ -170,10 +170,10 @@ func Renew(dir string, keyPEM []byte, r fleet.EnrollResponse) error {
 	if err != nil {
 		return fmt.Errorf("encode trust: %w", err)
 	}
-	return errors.Join(writeFile(dir, trustFile, b), forgetNext(dir))
+	return errors.Join(writeFile(dir, trustFile, b), removeNextKey(dir))
 }
 
-// writeFile replaces a file, mode 0600, so that a crash leaves the old content or the new.
+// writeFile atomically replaces a file, using mode 0600.
 func writeFile(dir, name string, b []byte) error {
 	if len(b) > maxFile {
 		return fleet.NewError(fleet.ErrTooLarge, name, "%s would have %d bytes; the limit is %d", name, len(b), maxFile)

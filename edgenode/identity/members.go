@@ -11,14 +11,14 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// membersFile holds the members' addresses as the worker's session learned them last.
+// membersFile stores the member addresses that the worker's session last learned.
 const membersFile = "members.json"
 
-// maxMembers bounds what is kept of a list of members.
+// maxMembers is the maximum number of members stored.
 const maxMembers = 64
 
-// LearnedMembers are the members that SaveMembers stored in dir; none if there is no usable file, which is no error: the
-// file is a hint, enrolment and configuration name members too.
+// LearnedMembers returns the members that SaveMembers stored in dir. It returns nil if the file is missing or invalid.
+// The file is only a hint, because enrollment and configuration also provide addresses.
 func LearnedMembers(dir string) []fleet.Endpoints {
 	b, err := os.ReadFile(filepath.Join(dir, membersFile))
 	var list []fleet.Endpoints
@@ -28,7 +28,7 @@ func LearnedMembers(dir string) []fleet.Endpoints {
 	return UsableMembers(list)
 }
 
-// SaveMembers stores the addresses for the next start, and for renewals.
+// SaveMembers stores member addresses for renewals and for the next start.
 func SaveMembers(dir string, list []fleet.Endpoints) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("save members: %w", err)
@@ -40,11 +40,11 @@ func SaveMembers(dir string, list []fleet.Endpoints) error {
 	return writeFile(dir, membersFile, b)
 }
 
-// UsableMembers keeps the entries that have the shape of addresses, as host:port without a scheme.
+// UsableMembers returns the entries that have a valid address, normalized to host:port.
 func UsableMembers(list []fleet.Endpoints) []fleet.Endpoints {
 	var out []fleet.Endpoints
 	for _, e := range list[:min(len(list), maxMembers)] {
-		e.API, e.NATS = address(e.API), address(e.NATS)
+		e.API, e.NATS = hostPort(e.API), hostPort(e.NATS)
 		if e.API != "" || e.NATS != "" {
 			out = append(out, e)
 		}
@@ -52,8 +52,8 @@ func UsableMembers(list []fleet.Endpoints) []fleet.Endpoints {
 	return out
 }
 
-// address is host:port, or empty when s is neither that nor a URL of it.
-func address(s string) string {
+// hostPort returns the host:port of an address or URL, or "" if s is neither.
+func hostPort(s string) string {
 	if _, rest, ok := strings.Cut(s, "://"); ok {
 		s = rest
 	}

@@ -11,18 +11,19 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// nextFile holds the key of a renewal whose answer has not arrived. It is on disk before the control plane hears of it, and
-// the next attempt asks with the same key: one with another would look like a second machine with this identity.
-const nextFile = "next.key"
+// nextKeyFile stores the key of an unfinished renewal. It is written before the request is sent, so a retry uses the
+// same key. A different key would look like a cloned node to the control plane.
+const nextKeyFile = "next.key"
 
-// NextKey is the private key of the next renewal, in PEM: the one of an attempt that did not finish, or a new one.
+// NextKey returns the PEM private key for the next renewal. It reuses the key of an unfinished attempt or generates a
+// new key.
 func NextKey(dir string) ([]byte, error) {
-	path := filepath.Join(dir, nextFile)
+	path := filepath.Join(dir, nextKeyFile)
 	b, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("read key of renewal: %w", err)
+		return nil, fmt.Errorf("read renewal key: %w", err)
 	}
-	if err == nil && usable(dir, b) {
+	if err == nil && isUnusedKey(dir, b) {
 		return b, nil
 	}
 	key, err := mtls.NewKey()
@@ -32,11 +33,12 @@ func NextKey(dir string) ([]byte, error) {
 	if b, err = mtls.EncodeKey(key); err != nil {
 		return nil, err
 	}
-	return b, writeFile(dir, nextFile, b)
+	return b, writeFile(dir, nextKeyFile, b)
 }
 
-// usable reports whether b is a key that is not the current one: a renewal that was interrupted at its very end.
-func usable(dir string, b []byte) bool {
+// isUnusedKey reports whether b is a valid key that differs from the current key. The two are equal if a renewal was
+// interrupted just before its cleanup.
+func isUnusedKey(dir string, b []byte) bool {
 	current, err := os.ReadFile(filepath.Join(dir, keyFile))
 	if err != nil || bytes.Equal(b, current) {
 		return false
@@ -45,10 +47,10 @@ func usable(dir string, b []byte) bool {
 	return err == nil
 }
 
-// forgetNext removes the key of a renewal that is done.
-func forgetNext(dir string) error {
-	if err := os.Remove(filepath.Join(dir, nextFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove key of renewal: %w", err)
+// removeNextKey removes the key file of a completed renewal.
+func removeNextKey(dir string) error {
+	if err := os.Remove(filepath.Join(dir, nextKeyFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("remove renewal key: %w", err)
 	}
 	return nil
 }

@@ -229,7 +229,7 @@ func TestANewNodeEnrolsAndRenewsWhatIsHalfOver(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if id.Trust.Node != "edge-1" || id.Trust.Certificate != "" || len(id.HeadKeys) != 1 || len(id.HPKE) == 0 {
+	if id.Trust.Node != "edge-1" || id.Trust.Certificate != "" || len(id.ManifestKeys) != 1 || len(id.HPKE) == 0 {
 		t.Errorf("identity %+v", id.Trust)
 	}
 	p.mu.Lock()

@@ -171,7 +171,7 @@ func (u *upgrades) incarnation() (number uint64, keys []ed25519.PublicKey) {
 			return i.Number, keys
 		}
 	}
-	return max(u.id.Trust.Incarnation, 1), u.id.HeadKeys
+	return max(u.id.Trust.Incarnation, 1), u.id.ManifestKeys
 }
 
 // follow moves to a later incarnation, if the recovery key says so.

@@ -108,10 +108,10 @@ func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i
 	if err != nil {
 		return nil, err
 	}
-	s := &Simulated{Node: id.Trust.Node, Table: &sni.Table{}, HeadKeys: id.HeadKeys}
+	s := &Simulated{Node: id.Trust.Node, Table: &sni.Table{}, HeadKeys: id.ManifestKeys}
 	trust, tel := id.Trust, observability.Discard()
 	store, err := state.Open(state.Options{ //nolint:contextcheck // counters live as long as the node
-		Dir: filepath.Join(dir, "state"), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, HeadKeys: id.HeadKeys,
+		Dir: filepath.Join(dir, "state"), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, HeadKeys: id.ManifestKeys,
 		RecoveryKey: trust.RecoveryKey, HPKEPrivate: id.HPKE, Certificates: s.Table, Telemetry: tel,
 	})
 	if err != nil {

@@ -91,7 +91,7 @@ func checkState(configuration string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	hosts, err := edgenode.Check(edgenode.Options{Settings: s, Identity: id, Telemetry: observability.Discard()})
+	hosts, err := edgenode.Check(edgenode.Options{Config: s, Identity: id, Telemetry: observability.Discard()})
 	return fmt.Sprintf("what this host serves loads: %d hosts", hosts), err
 }
 

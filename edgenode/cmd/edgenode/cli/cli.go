@@ -78,8 +78,8 @@ func run(ctx context.Context, path string, alter func(*edgenode.Options)) error 
 		return err
 	}
 	o := edgenode.Options{
-		Settings: s, Identity: id, HTTPS: inherited.Listeners[handoff.HTTPS], HTTP: inherited.Listeners[handoff.HTTP],
-		Admin: inherited.Listeners[handoff.Admin], Probe: inherited.Listeners[handoff.Probe], Boot: boot, Instance: inherited.Instance, Stop: stop, Ready: inherited.Ready, Orders: inherited.Orders(), Tell: inherited.Tell, Telemetry: tel,
+		Config: s, Identity: id, HTTPS: inherited.Listeners[handoff.HTTPS], HTTP: inherited.Listeners[handoff.HTTP],
+		Admin: inherited.Listeners[handoff.Admin], Probe: inherited.Listeners[handoff.Probe], Boot: boot, Instance: inherited.Instance, Stop: stop, Ready: inherited.Ready, Commands: inherited.Orders(), Notify: inherited.Tell, Telemetry: tel,
 	}
 	if alter != nil {
 		alter(&o)

@@ -2,7 +2,7 @@ package config
 
 import "github.com/edgefleet/edgefleet/fleet/sys/configfile"
 
-// Load reads and checks the file at path. Every error is one line: "<path>:<line>: <field>: <what is wrong and wanted>".
+// Load reads and validates the configuration file at path. Errors have the form "<path>:<line>: <field>: <message>".
 func Load(path string) (Settings, error) {
 	s := beforeFile()
 	err := configfile.Load(path, &s, func() error {

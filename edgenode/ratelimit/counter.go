@@ -1,8 +1,8 @@
-// Package ratelimit counts requests by key within a fixed amount of memory.
+// Package ratelimit counts requests per key in a fixed amount of memory.
 //
-// A Counter answers at once from its own memory: nobody is asked on the path of a request. Nodes come near to one count for
-// the fleet by telling each other, every few seconds, how often their busiest keys were asked for: see Busiest and Weigh.
-// Without answers each node goes by its own count.
+// A Counter decides locally and makes no network calls on the request path. To approximate a fleet-wide limit, nodes
+// exchange the counts of their busiest keys every few seconds (see Busiest and Weigh). If that exchange fails, each
+// node enforces the limit on its own count.
 package ratelimit
 
 import (
@@ -15,14 +15,14 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Memory of a Counter: 262,144 keys in 6.5 MiB, taken when the first one comes.
+// A Counter is a set-associative table of 262,144 keys. Its 6.5 MiB are allocated on first use.
 const (
 	sets = 1 << 15
 	ways = 8
 )
 
-// Counter counts by keys. Of more keys than it has room for, it forgets those that are farthest from their limit. It is safe
-// for concurrent use.
+// Counter rate-limits requests per key. When it is full, it evicts the keys that are farthest from their limit. It is
+// safe for concurrent use.
 type Counter struct{ sets atomic.Pointer[[sets]set] }
 
 type set struct {
@@ -30,14 +30,14 @@ type set struct {
 	slots [ways]slot
 }
 
-// slot is one key: the generic cell rate algorithm (ITU-T I.371) needs one time for it.
+// slot is the state of one key in the generic cell rate algorithm (GCRA, ITU-T I.371).
 type slot struct {
 	key uint64
-	// due is when the next request would come if they came at the limit, in Unix nanoseconds.
+	// due is the theoretical arrival time of the next request, in Unix nanoseconds.
 	due int64
-	// asked counts requests since Busiest looked.
-	asked uint32
-	// weight is what one request here stands for in the whole fleet, if it is over 1.
+	// requests counts requests since the last call to Busiest.
+	requests uint32
+	// weight is the number of fleet-wide requests that one local request represents. Values below 1 count as 1.
 	weight float32
 }
 
@@ -50,7 +50,7 @@ func (c *Counter) set(key uint64) *set {
 	return &all[key%sets]
 }
 
-// slot finds the key, or makes room for it.
+// slot returns the slot of key, evicting the most idle key if necessary.
 func (s *set) slot(key uint64) *slot {
 	idle := &s.slots[0]
 	for i := range s.slots {
@@ -65,28 +65,29 @@ func (s *set) slot(key uint64) *slot {
 	return idle
 }
 
-// Take counts one request. It may go on after wait; if it would have to wait longer than the limit allows, it may not, and wait
-// is when another try makes sense.
+// Take counts a request. If ok is true, the request may proceed after wait. Otherwise wait exceeds the limit's maximum
+// delay, the request must be rejected, and wait is the time until a retry can succeed.
 func (c *Counter) Take(key uint64, l fleet.RateLimit, now time.Time) (wait time.Duration, ok bool) {
 	s := c.set(key)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k, at := s.slot(key), now.UnixNano()
-	k.asked++
+	k.requests++
 	due := max(k.due, at)
 	wait = max(0, time.Duration(due-at)-time.Duration(l.EffectiveBurst()-1)*l.Interval())
 	if wait > l.Delay() {
 		return wait, false
 	}
-	// At most one period: what other nodes refused must not lock a key out for longer.
+	// Charge at most one period, so requests that other nodes rejected cannot lock out a key for longer.
 	k.due = due + int64(float64(l.Interval())*float64(min(max(1, k.weight), float32(max(1, l.Requests)))))
 	return wait, true
 }
 
-// fewest requests make a key worth telling.
-const fewest = 3
+// minReportedRequests is the minimum number of requests for a key to be returned by Busiest.
+const minReportedRequests = 3
 
-// Busiest returns the keys that were asked for most since the last call. What the others said of them is forgotten.
+// Busiest returns the keys with the most requests since the last call. It resets all request counts, and the weights of
+// keys that are no longer busy.
 func (c *Counter) Busiest() []fleet.RateCount {
 	all := c.sets.Load()
 	if all == nil {
@@ -98,12 +99,12 @@ func (c *Counter) Busiest() []fleet.RateCount {
 		s.mu.Lock()
 		for j := range s.slots {
 			k := &s.slots[j]
-			if k.asked >= fewest {
-				list = append(list, fleet.RateCount{Key: k.key, Count: k.asked})
+			if k.requests >= minReportedRequests {
+				list = append(list, fleet.RateCount{Key: k.key, Count: k.requests})
 			} else {
 				k.weight = 1
 			}
-			k.asked = 0
+			k.requests = 0
 		}
 		s.mu.Unlock()
 	}
@@ -113,19 +114,19 @@ func (c *Counter) Busiest() []fleet.RateCount {
 	return list[:min(len(list), fleet.MaxRateCounts)]
 }
 
-// Weigh takes what the other nodes said of the keys that Busiest returned: from now on, one request here stands for its share
-// of all. Without an answer, own is enough: each counts for itself again.
+// Weigh sets the weights of the keys in own, as returned by Busiest, from the counts of the other nodes. Each local
+// request then counts in proportion to the fleet-wide total. If others is empty, the weights are reset to 1.
 func (c *Counter) Weigh(own, others []fleet.RateCount) {
-	more := make(map[uint64]uint32, len(others))
+	remote := make(map[uint64]uint32, len(others))
 	for _, o := range others {
-		more[o.Key] = o.Count
+		remote[o.Key] = o.Count
 	}
 	for _, o := range own {
 		s := c.set(o.Key)
 		s.mu.Lock()
 		for i := range s.slots {
 			if s.slots[i].key == o.Key {
-				s.slots[i].weight = 1 + float32(more[o.Key])/float32(max(1, o.Count))
+				s.slots[i].weight = 1 + float32(remote[o.Key])/float32(max(1, o.Count))
 			}
 		}
 		s.mu.Unlock()

@@ -18,15 +18,15 @@ import (
 
 const (
 	apiTimeout = 20 * time.Second
-	// maxAnswer bounds an answer of the API, in bytes.
-	maxAnswer = 1 << 20
+	// maxResponseBytes is the maximum size of an API response.
+	maxResponseBytes = 1 << 20
 )
 
-// api posts to members of the control plane.
-type api struct{ client *http.Client }
+// apiClient sends requests to control plane members.
+type apiClient struct{ client *http.Client }
 
-func newAPI(config *tls.Config) api {
-	return api{&http.Client{
+func newAPIClient(config *tls.Config) apiClient {
+	return apiClient{&http.Client{
 		Timeout: apiTimeout,
 		Transport: &http.Transport{
 			DialContext: (&net.Dialer{Timeout: 5 * time.Second}).DialContext, TLSClientConfig: config, TLSHandshakeTimeout: 10 * time.Second,
@@ -35,37 +35,37 @@ func newAPI(config *tls.Config) api {
 	}}
 }
 
-func (a api) close() { a.client.CloseIdleConnections() }
+func (a apiClient) close() { a.client.CloseIdleConnections() }
 
-// refusal is an answer that asking again does not change.
-type refusal struct{ err error }
+// permanentError is a rejection that retrying cannot fix.
+type permanentError struct{ err error }
 
-func (r refusal) Error() string { return r.err.Error() }
-func (r refusal) Unwrap() error { return r.err }
+func (r permanentError) Error() string { return r.err.Error() }
+func (r permanentError) Unwrap() error { return r.err }
 
-// postAny asks the members in turn until one answers or refuses. A server that is not the pinned one is a refusal only when
-// no other member could be asked.
-func (a api) postAny(ctx context.Context, addresses []string, path string, in, out any) error {
-	var failed error
+// postAny tries each member until a request succeeds or fails permanently. A server that fails the CA pin causes a
+// permanent error only if no other member responds.
+func (a apiClient) postAny(ctx context.Context, addresses []string, path string, in, out any) error {
+	var errs error
 	denied := false
 	for _, address := range addresses {
 		err := a.post(ctx, address, path, in, out)
 		if err == nil {
 			return nil
 		}
-		if _, ok := errors.AsType[refusal](err); ok {
+		if _, ok := errors.AsType[permanentError](err); ok {
 			return err
 		}
 		denied = denied || errors.Is(err, fleet.ErrDenied)
-		failed = errors.Join(failed, fmt.Errorf("%s: %w", address, err))
+		errs = errors.Join(errs, fmt.Errorf("%s: %w", address, err))
 	}
 	if denied {
-		return refusal{failed}
+		return permanentError{errs}
 	}
-	return failed
+	return errs
 }
 
-func (a api) post(ctx context.Context, address, path string, in, out any) error {
+func (a apiClient) post(ctx context.Context, address, path string, in, out any) error {
 	body, err := json.Marshal(in)
 	if err != nil {
 		return err
@@ -80,31 +80,32 @@ func (a api) post(ctx context.Context, address, path string, in, out any) error 
 		return err
 	}
 	defer func() { _ = res.Body.Close() }()
-	b, err := io.ReadAll(io.LimitReader(res.Body, maxAnswer))
+	b, err := io.ReadAll(io.LimitReader(res.Body, maxResponseBytes))
 	if err != nil {
 		return err
 	}
 	if res.StatusCode/100 == 2 {
 		return json.Unmarshal(b, out)
 	}
-	return answered(res, b)
+	return responseError(res, b)
 }
 
-// answered turns a problem (RFC 9457) into an error; the statuses that a person must act on are refusals.
-func answered(res *http.Response, body []byte) error {
+// responseError converts an RFC 9457 problem response to an error. Statuses that require operator action become a
+// permanentError.
+func responseError(res *http.Response, body []byte) error {
 	var problem struct {
 		Detail string `json:"detail"`
 		Kind   string `json:"kind"`
 		Field  string `json:"field"`
 	}
 	if json.Unmarshal(body, &problem) != nil || problem.Detail == "" {
-		problem.Detail = "answered " + res.Status
+		problem.Detail = "unexpected status " + res.Status
 	}
 	err := &fleet.Error{Kind: problem.Kind, Field: problem.Field, Message: problem.Detail}
-	final := []int{http.StatusUnauthorized, http.StatusForbidden, http.StatusConflict, http.StatusUnprocessableEntity}
-	if slices.Contains(final, res.StatusCode) {
-		return refusal{err}
+	permanent := []int{http.StatusUnauthorized, http.StatusForbidden, http.StatusConflict, http.StatusUnprocessableEntity}
+	if slices.Contains(permanent, res.StatusCode) {
+		return permanentError{err}
 	}
-	// Anything else is the member's trouble, whatever its problem says.
+	// Any other status is a transient failure of the member, regardless of the problem's kind.
 	return fmt.Errorf("%w: %s", fleet.ErrUnavailable, problem.Detail)
 }

@@ -17,20 +17,20 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// Waits between attempts to enrol and to renew.
+// Initial and maximum backoff for enrollment and renewal.
 const (
-	enrolRetry, enrolRetryMax = time.Second, 30 * time.Second
-	renewRetry, renewRetryMax = 15 * time.Second, 5 * time.Minute
-	// clockCheck is how often the clock is read while renewal is not due: a host that boots with a wrong one, or that was
-	// suspended, learns the time later, and timers do not follow.
-	clockCheck = 10 * time.Minute
+	enrollRetry, enrollRetryMax = time.Second, 30 * time.Second
+	renewRetry, renewRetryMax   = 15 * time.Second, 5 * time.Minute
+	// clockCheckInterval is how often the wall clock is read while waiting to renew. Timers do not follow clock
+	// corrections after a boot with the wrong time or after a suspend.
+	clockCheckInterval = 10 * time.Minute
 )
 
-// maxToken bounds the join token's file, in bytes.
+// maxToken is the maximum size of the join token file, in bytes.
 const maxToken = 4 << 10
 
 func joinToken(o Options) (string, error) {
-	path := o.Settings.JoinTokenFile
+	path := o.Config.JoinTokenFile
 	if path == "" {
 		return strings.TrimSpace(o.Token), nil
 	}
@@ -46,28 +46,28 @@ func joinToken(o Options) (string, error) {
 	return strings.TrimSpace(string(b)), nil
 }
 
-// tokenPin returns the fingerprint of the API's authority in a join token: efn1.<id>.<secret>.<hex sha256>.
+// tokenPin returns the API CA fingerprint from a join token of the form efn1.<id>.<secret>.<hex sha256>.
 func tokenPin(token string) (string, error) {
-	const want = "give the one that `fleetctl node join-token` printed, in join_token_file or EDGEFLEET_JOIN_TOKEN"
+	const hint = "set join_token_file or EDGEFLEET_JOIN_TOKEN to the token printed by `fleetctl node join-token`"
 	if token == "" {
-		return "", fleet.Invalid("token", "this node is not enrolled and has no join token: %s", want)
+		return "", fleet.Invalid("token", "this node is not enrolled and has no join token: %s", hint)
 	}
 	parts := strings.Split(token, ".")
 	switch {
 	case parts[0] == "efm1":
-		return "", fleet.Invalid("token", "this is a control-plane member's join token: %s", want)
+		return "", fleet.Invalid("token", "this is a control-plane member's join token: %s", hint)
 	case len(parts) != 4 || parts[0] != "efn1":
-		return "", fleet.Invalid("token", "the join token is not of the form efn1.<id>.<secret>.<fingerprint>: %s", want)
+		return "", fleet.Invalid("token", "the join token is not of the form efn1.<id>.<secret>.<fingerprint>: %s", hint)
 	}
 	if b, err := hex.DecodeString(parts[3]); err != nil || len(b) != 32 {
-		return "", fleet.Invalid("token", "the join token is cut off: %s", want)
+		return "", fleet.Invalid("token", "the join token is truncated: %s", hint)
 	}
 	return strings.ToLower(parts[3]), nil
 }
 
-// enrol exchanges the join token for an identity. It tries for as long as no member answers, and returns an error when one
-// refuses.
-func enrol(ctx context.Context, o Options) error {
+// enroll exchanges the join token for an identity. It retries with backoff while no member is reachable, and returns an
+// error if a member rejects the node.
+func enroll(ctx context.Context, o Options) error {
 	token, err := joinToken(o)
 	if err != nil {
 		return err
@@ -76,7 +76,7 @@ func enrol(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	dir := o.Settings.IdentityDir()
+	dir := o.Config.IdentityDir()
 	keys, err := identity.NewKeys(dir)
 	if err != nil {
 		return err
@@ -85,23 +85,23 @@ func enrol(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	client := newAPI(mtls.PinnedTLS(pin))
+	client := newAPIClient(mtls.PinnedTLS(pin))
 	defer client.close()
-	for wait := enrolRetry; ; wait = min(2*wait, enrolRetryMax) {
+	for wait := enrollRetry; ; wait = min(2*wait, enrollRetryMax) {
 		request := fleet.EnrollRequest{
-			Token: token, Node: o.Settings.Node, CSR: string(csr), HPKE: keys.HPKEPublic, Addresses: o.Settings.Addresses, Sent: time.Now(),
+			Token: token, Node: o.Config.Node, CSR: string(csr), HPKE: keys.HPKEPublic, Addresses: o.Config.Addresses, Sent: time.Now(),
 			Software: observability.Version,
 		}
 		var r fleet.EnrollResponse
-		err := client.postAny(ctx, o.Settings.ControlPlane, "/v1/edge/enroll", request, &r)
+		err := client.postAny(ctx, o.Config.ControlPlane, "/v1/edge/enroll", request, &r)
 		if err == nil {
 			return identity.Save(dir, keys, r)
 		}
-		if refused, ok := errors.AsType[refusal](err); ok {
-			return fmt.Errorf("the control plane refuses this node: %w (make a new token with `fleetctl node join-token`, and start edgesupervisor again)", refused)
+		if rejected, ok := errors.AsType[permanentError](err); ok {
+			return fmt.Errorf("the control plane rejected this node: %w (create a new token with `fleetctl node join-token` and restart edgesupervisor)", rejected)
 		}
-		o.Telemetry.Logger.WarnContext(ctx, "enrolment: no member answers, trying again", "after", wait, "err", err)
-		if !pause(ctx, wait) {
+		o.Telemetry.Logger.WarnContext(ctx, "failed to reach a member for enrollment; retrying", "after", wait, "err", err)
+		if !sleepJittered(ctx, wait) {
 			return ctx.Err()
 		}
 	}
@@ -115,8 +115,9 @@ func csrOf(keyPEM []byte) ([]byte, error) {
 	return mtls.CSR(key)
 }
 
-// pause waits for about d, spread so that nodes that failed together do not come back together; false when ctx ended.
-func pause(ctx context.Context, d time.Duration) bool {
+// sleepJittered sleeps for d plus up to 12.5% jitter, so nodes that failed together do not retry together. It returns
+// false if ctx is done first.
+func sleepJittered(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(max(d, 0) + rand.N(max(d, 0)/8+1))
 	defer t.Stop()
 	select {

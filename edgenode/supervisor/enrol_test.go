@@ -203,7 +203,7 @@ func (h *host) run(ctx context.Context, token string) error {
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	return supervisor.Run(ctx, supervisor.Options{Settings: s, ConfigPath: h.cfg, Token: token, Telemetry: observability.Discard()})
+	return supervisor.Run(ctx, supervisor.Options{Config: s, ConfigPath: h.cfg, Token: token, Telemetry: observability.Discard()})
 }
 
 func (h *host) identityDir() string { return filepath.Join(h.dir, "data", "identity") }

@@ -18,20 +18,20 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
-// stuckAfter ends a download of which nothing comes any more.
-const stuckAfter = 30 * time.Second
+// stallTimeout aborts a download that makes no progress.
+const stallTimeout = 30 * time.Second
 
-// newFiles makes a client for what may take long.
-func newFiles(config *tls.Config) *http.Client {
+// newDownloadClient returns an HTTP client without an overall timeout.
+func newDownloadClient(config *tls.Config) *http.Client {
 	return &http.Client{Transport: &http.Transport{
 		DialContext: (&net.Dialer{Timeout: 5 * time.Second}).DialContext, TLSClientConfig: config, TLSHandshakeTimeout: 10 * time.Second, IdleConnTimeout: 30 * time.Second,
 	}}
 }
 
-// metadata gets a file that people or members signed, from any member.
-func (u *upgrades) metadata(ctx context.Context, name string) ([]byte, error) {
+// fetchMetadata fetches a signed TUF metadata file from any member.
+func (u *updater) fetchMetadata(ctx context.Context, name string) ([]byte, error) {
 	var b []byte
-	err := u.anyMember(func(address string) error {
+	err := u.tryMembers(func(address string) error {
 		ctx, cancel := context.WithTimeout(ctx, apiTimeout)
 		defer cancel()
 		res, err := u.get(ctx, address, "/v1/edge/updates/"+url.PathEscape(name), 0)
@@ -45,85 +45,85 @@ func (u *upgrades) metadata(ctx context.Context, name string) ([]byte, error) {
 	return b, err
 }
 
-// fetch completes the file of a program. A member that breaks off is followed by the next where it stopped.
-func (u *upgrades) fetch(ctx context.Context, c fleet.Content) error {
+// fetch downloads the remainder of a binary. If a transfer is interrupted, it resumes at the next member.
+func (u *updater) fetch(ctx context.Context, c fleet.Content) error {
 	f, err := os.OpenFile(u.disk.Part(c), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
-		return fmt.Errorf("fetch program: %w", err)
+		return fmt.Errorf("fetch binary: %w", err)
 	}
-	err = u.anyMember(func(address string) error { return u.fetchFrom(ctx, address, c, f) })
+	err = u.tryMembers(func(address string) error { return u.fetchFrom(ctx, address, c, f) })
 	return errors.Join(err, f.Close())
 }
 
-func (u *upgrades) fetchFrom(ctx context.Context, address string, c fleet.Content, f *os.File) error {
-	have, err := f.Seek(0, io.SeekEnd)
-	if err != nil || have == c.Size {
+func (u *updater) fetchFrom(ctx context.Context, address string, c fleet.Content, f *os.File) error {
+	offset, err := f.Seek(0, io.SeekEnd)
+	if err != nil || offset == c.Size {
 		return err
 	}
-	if have > c.Size {
-		if have, err = 0, f.Truncate(0); err != nil {
+	if offset > c.Size {
+		if offset, err = 0, f.Truncate(0); err != nil {
 			return err
 		}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stuck := time.AfterFunc(stuckAfter, cancel)
-	defer stuck.Stop()
-	res, err := u.get(ctx, address, "/v1/edge/releases/"+string(c.Digest), have)
+	stallTimer := time.AfterFunc(stallTimeout, cancel)
+	defer stallTimer.Stop()
+	res, err := u.get(ctx, address, "/v1/edge/releases/"+string(c.Digest), offset)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = res.Body.Close() }()
 	if res.StatusCode == http.StatusOK {
-		have = 0 // the member ignores ranges
+		offset = 0 // the member ignored the Range header
 	}
-	if _, err := f.Seek(have, io.SeekStart); err != nil {
+	if _, err := f.Seek(offset, io.SeekStart); err != nil {
 		return err
 	}
-	for buf := make([]byte, 256<<10); have < c.Size; {
-		n, err := res.Body.Read(buf[:min(int64(len(buf)), c.Size-have)])
-		stuck.Reset(stuckAfter)
+	for buf := make([]byte, 256<<10); offset < c.Size; {
+		n, err := res.Body.Read(buf[:min(int64(len(buf)), c.Size-offset)])
+		stallTimer.Reset(stallTimeout)
 		if _, err := f.Write(buf[:n]); err != nil {
 			return err
 		}
-		have += int64(n)
-		if err != nil && have < c.Size {
-			return fmt.Errorf("after %d of %d bytes: %w", have, c.Size, err)
+		offset += int64(n)
+		if err != nil && offset < c.Size {
+			return fmt.Errorf("after %d of %d bytes: %w", offset, c.Size, err)
 		}
 	}
 	return nil
 }
 
-// get asks a member with the node's certificate, for what comes after the first bytes.
-func (u *upgrades) get(ctx context.Context, address, path string, after int64) (*http.Response, error) {
+// get sends a GET request for the bytes from offset onward, authenticated with the node certificate.
+func (u *updater) get(ctx context.Context, address, path string, offset int64) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+address+path, nil)
 	if err != nil {
 		return nil, err
 	}
-	if after > 0 {
-		req.Header.Set("Range", "bytes="+strconv.FormatInt(after, 10)+"-")
+	if offset > 0 {
+		req.Header.Set("Range", "bytes="+strconv.FormatInt(offset, 10)+"-")
 	}
-	res, err := u.files.Do(req)
+	res, err := u.downloads.Do(req)
 	if err != nil {
 		return nil, err
 	}
-	part := "bytes " + strconv.FormatInt(after, 10) + "-"
+	part := "bytes " + strconv.FormatInt(offset, 10) + "-"
 	switch {
 	case res.StatusCode == http.StatusOK, res.StatusCode == http.StatusPartialContent && strings.HasPrefix(res.Header.Get("Content-Range"), part):
 		return res, nil
 	case res.StatusCode == http.StatusNotFound:
-		err = fleet.NewError(fleet.ErrNotFound, "file", "there is no %s", path)
+		err = fleet.NewError(fleet.ErrNotFound, "file", "%s not found", path)
 	default:
-		err = fleet.NewError(fleet.ErrUnavailable, "member", "answered %s for %s", res.Status, path)
+		err = fleet.NewError(fleet.ErrUnavailable, "member", "unexpected status %s for %s", res.Status, path)
 	}
 	return nil, errors.Join(err, res.Body.Close())
 }
 
-// anyMember asks the members in turn until one has the answer. It is ErrNotFound only if each of them says so.
-func (u *upgrades) anyMember(ask func(address string) error) error {
-	var failed, missing error
+// tryMembers calls try for each member until a call succeeds. It returns fleet.ErrNotFound only if every member does.
+func (u *updater) tryMembers(try func(address string) error) error {
+	var errs, missing error
 	for _, address := range u.members() {
-		err := ask(address)
+		err := try(address)
 		if err == nil {
 			return nil
 		}
@@ -132,13 +132,13 @@ func (u *upgrades) anyMember(ask func(address string) error) error {
 			missing = err
 			continue
 		}
-		failed = errors.Join(failed, err)
+		errs = errors.Join(errs, err)
 	}
-	if failed != nil {
-		return failed
+	if errs != nil {
+		return errs
 	}
 	if missing == nil {
-		missing = fleet.NewError(fleet.ErrUnavailable, "members", "no member's API address is known")
+		missing = fleet.NewError(fleet.ErrUnavailable, "members", "no member API address is known")
 	}
 	return missing
 }

@@ -20,8 +20,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// listen binds the sockets that workers inherit, but for those that systemd holds. When a worker of a supervisor that was killed still drains on a port, it
-// waits for it up to the drain timeout.
+// listen returns the sockets that workers inherit, binding those that systemd did not pass in. If an orphaned worker is
+// still draining on a port, listen waits up to the drain timeout.
 func listen(ctx context.Context, s config.Settings, worker string) ([]handoff.Socket, error) {
 	wanted := []struct{ name, field, address string }{
 		{handoff.HTTPS, "https_listen", s.HTTPSListen}, {handoff.HTTP, "http_listen", s.HTTPListen},
@@ -29,16 +29,16 @@ func listen(ctx context.Context, s config.Settings, worker string) ([]handoff.So
 	if s.AdminListen != config.AdminOff {
 		wanted = append(wanted, struct{ name, field, address string }{handoff.Admin, "admin_listen", s.AdminListen})
 	}
-	ours := func(program string) bool {
-		return program == worker || strings.HasPrefix(program, s.ReleasesDir()+string(filepath.Separator))
+	isWorker := func(binary string) bool {
+		return binary == worker || strings.HasPrefix(binary, s.ReleasesDir()+string(filepath.Separator))
 	}
-	held := activated()
+	activated := activatedSockets()
 	var sockets []handoff.Socket
 	deadline := time.Now().Add(s.DrainTimeout)
 	for _, w := range wanted {
-		f, err := held[w.name], error(nil)
+		f, err := activated[w.name], error(nil)
 		if f == nil {
-			f, err = bind(ctx, w.field, w.address, ours, deadline)
+			f, err = bind(ctx, w.field, w.address, isWorker, deadline)
 		}
 		if err != nil {
 			closeSockets(sockets)
@@ -55,28 +55,28 @@ func closeSockets(sockets []handoff.Socket) {
 	}
 }
 
-// maxUnseen is how often a port may be in use by nobody who can be seen: a worker that ends while one looks is not there any more, or has
-// no program.
-const maxUnseen = 10
+// maxUnknownHolderRetries limits bind retries when the process that uses the port cannot be identified, as happens when
+// a worker exits during the lookup.
+const maxUnknownHolderRetries = 10
 
-func bind(ctx context.Context, field, address string, ours func(program string) bool, deadline time.Time) (*os.File, error) {
-	for unseen := 0; ; {
+func bind(ctx context.Context, field, address string, isWorker func(binary string) bool, deadline time.Time) (*os.File, error) {
+	for unknown := 0; ; {
 		l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
 		if err == nil {
 			return socketFile(l)
 		}
 		switch {
 		case errors.Is(err, syscall.EACCES):
-			return nil, fleet.NewError(fleet.ErrDenied, field, "%s: not allowed to listen at %s: ports below 1024 need CAP_NET_BIND_SERVICE "+
-				"(systemd: AmbientCapabilities=CAP_NET_BIND_SERVICE) or root", field, address)
+			return nil, fleet.NewError(fleet.ErrDenied, field, "%s: permission denied to listen on %s: ports below 1024 require CAP_NET_BIND_SERVICE (systemd: "+
+				"AmbientCapabilities=CAP_NET_BIND_SERVICE) or root", field, address)
 		case !errors.Is(err, syscall.EADDRINUSE):
-			return nil, fleet.Invalid(field, "%s: cannot listen at %s: %v", field, address, err)
+			return nil, fleet.Invalid(field, "%s: cannot listen on %s: %v", field, address, err)
 		}
-		pid, program := portHolder(address)
-		wait := ours(program) && time.Now().Before(deadline)
-		if pid == 0 || program == unknownProgram {
-			unseen++
-			wait = unseen <= maxUnseen
+		pid, binary := portHolder(address)
+		wait := isWorker(binary) && time.Now().Before(deadline)
+		if pid == 0 || binary == unknownBinary {
+			unknown++
+			wait = unknown <= maxUnknownHolderRetries
 		}
 		if wait {
 			select {
@@ -88,7 +88,7 @@ func bind(ctx context.Context, field, address string, ours func(program string) 
 		}
 		by := "by another process"
 		if pid != 0 {
-			by = fmt.Sprintf("by process %d (%s)", pid, program)
+			by = fmt.Sprintf("by process %d (%s)", pid, binary)
 		}
 		return nil, fleet.NewError(fleet.ErrConflict, field, "%s: %s is in use %s: stop it, or choose another address", field, address, by)
 	}
@@ -103,10 +103,10 @@ func socketFile(l net.Listener) (*os.File, error) {
 	return f, errors.Join(err, l.Close())
 }
 
-const unknownProgram = "unknown program"
+const unknownBinary = "unknown binary"
 
-// portHolder finds who listens at the address's port, by /proc; 0 when that cannot be seen.
-func portHolder(address string) (pid int, program string) {
+// portHolder searches /proc for the process that listens on address. It returns pid 0 if the process is not visible.
+func portHolder(address string) (pid int, binary string) {
 	host, port, err := net.SplitHostPort(address)
 	number, perr := strconv.ParseUint(port, 10, 16)
 	if err != nil || perr != nil {
@@ -126,16 +126,17 @@ func portHolder(address string) (pid int, program string) {
 		if pid, err = strconv.Atoi(filepath.Base(dir)); err != nil {
 			continue
 		}
-		program, err = os.Readlink(filepath.Join(dir, "exe"))
+		binary, err = os.Readlink(filepath.Join(dir, "exe"))
 		if err != nil {
-			program = unknownProgram
+			binary = unknownBinary
 		}
-		return pid, program
+		return pid, binary
 	}
 	return 0, ""
 }
 
-// listeningInodes are the sockets that listen at a port and at the host's address or at all, as /proc/<pid>/fd names them.
+// listeningInodes returns the listening sockets that conflict with host and port, in the form of /proc/<pid>/fd link
+// targets.
 func listeningInodes(host string, port uint16) []string {
 	const stateListen = "0A"
 	var out []string
@@ -154,7 +155,7 @@ func listeningInodes(host string, port uint16) []string {
 	return out
 }
 
-// conflicts reports whether a local address of /proc/net/tcp, such as 0100007F:1F90, keeps host:port from being bound.
+// conflicts reports whether a local address in /proc/net/tcp, such as 0100007F:1F90, prevents binding host:port.
 func conflicts(local, host string, port uint16) bool {
 	a, p, _ := strings.Cut(local, ":")
 	if n, err := strconv.ParseUint(p, 16, 16); err != nil || uint16(n) != port {
@@ -164,7 +165,7 @@ func conflicts(local, host string, port uint16) bool {
 	if err != nil {
 		return false
 	}
-	for i := 0; i+4 <= len(b); i += 4 { // each 32-bit word is in the host's order, little-endian
+	for i := 0; i+4 <= len(b); i += 4 { // each 32-bit word is in host byte order (little-endian)
 		slices.Reverse(b[i : i+4])
 	}
 	bound, ok := netip.AddrFromSlice(b)

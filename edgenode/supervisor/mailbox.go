@@ -6,21 +6,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// mailbox has what members said of the host since it was emptied, by way of the worker or to the supervisor itself.
+// mailbox stores the latest control plane messages for this node, received through the worker or directly.
 type mailbox struct {
-	// came has a value when there is something to take.
-	came chan struct{}
+	// ready is signaled when there is a message to take.
+	ready chan struct{}
 
 	mu  sync.Mutex
 	set fleet.ManifestSet
 }
 
-func newMailbox() *mailbox { return &mailbox{came: make(chan struct{}, 1)} }
+func newMailbox() *mailbox { return &mailbox{ready: make(chan struct{}, 1)} }
 
-// put never blocks.
+// put merges set into the mailbox. It never blocks.
 func (m *mailbox) put(set fleet.ManifestSet) {
 	m.mu.Lock()
-	if set.Assignment == nil { // not each of them says all
+	if set.Assignment == nil { // responses may be partial
 		set.Assignment = m.set.Assignment
 	}
 	if set.Incarnation == nil {
@@ -29,12 +29,12 @@ func (m *mailbox) put(set fleet.ManifestSet) {
 	m.set = set
 	m.mu.Unlock()
 	select {
-	case m.came <- struct{}{}:
+	case m.ready <- struct{}{}:
 	default:
 	}
 }
 
-// take empties the mailbox.
+// take returns the contents of the mailbox and empties it.
 func (m *mailbox) take() fleet.ManifestSet {
 	m.mu.Lock()
 	defer m.mu.Unlock()

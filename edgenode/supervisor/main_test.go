@@ -60,9 +60,9 @@ func childSupervisor() error {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	o := supervisor.Options{Settings: s, ConfigPath: os.Args[1], Telemetry: tel}
+	o := supervisor.Options{Config: s, ConfigPath: os.Args[1], Telemetry: tel}
 	if is(o.ConfigPath, "impatient") {
-		o.Patience = 4 * time.Second
+		o.HangTimeout = 4 * time.Second
 	}
 	return supervisor.Run(ctx, o)
 }

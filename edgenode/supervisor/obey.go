@@ -14,16 +14,16 @@ import (
 )
 
 const (
-	// stageRetry is the first wait after a release could not be fetched; it doubles up to stageRetryMax.
+	// stageRetry is the initial backoff after a failed download. It doubles up to stageRetryMax.
 	stageRetry, stageRetryMax = time.Second, time.Minute
-	// checkTimeout bounds how long a new program may take to load what the host serves.
+	// checkTimeout limits how long a new binary may take to load the node's state.
 	checkTimeout = 2 * time.Minute
-	// maxSaid bounds what is reported of what a program said, in bytes.
-	maxSaid = 1 << 10
+	// maxCheckOutput limits the output of a failed check that is reported, in bytes.
+	maxCheckOutput = 1 << 10
 )
 
-// obey does what a says; staging ends when there is something newer.
-func (u *upgrades) obey(ctx, staging context.Context, a fleet.Assignment) {
+// applyAssignment carries out a. The staging context is canceled when a newer assignment arrives.
+func (u *updater) applyAssignment(ctx, staging context.Context, a fleet.Assignment) {
 	state := fleet.SupervisorStaging
 	if a.Step == fleet.StepCancel {
 		state = ""
@@ -32,42 +32,43 @@ func (u *upgrades) obey(ctx, staging context.Context, a fleet.Assignment) {
 		j.Assignment = a
 		return j.Moved(state, "", time.Now())
 	})
-	if err != nil { // it would be forgotten what was seen
-		u.log.ErrorContext(ctx, "assignment not followed: the disk does not take it", "err", err)
-		u.move(ctx, fleet.SupervisorRejected, err.Error())
+	if err != nil { // without a durable record, the assignment could be replayed
+		u.log.ErrorContext(ctx, "failed to persist assignment", "err", err)
+		u.setState(ctx, fleet.SupervisorRejected, err.Error())
 		return
 	}
-	u.workers.tell()
+	u.workers.publishReport()
 	u.log.InfoContext(ctx, "assignment", "step", string(a.Step), "release", a.Release, "rollout", string(a.Rollout))
 	if a.Step == fleet.StepCancel {
 		u.disk.Sweep()
 		return
 	}
-	if !u.stages(staging, a) {
+	if !u.stageWithRetry(staging, a) {
 		return
 	}
 	if a.Step == fleet.StepStage {
-		u.move(ctx, fleet.SupervisorStaged, "")
+		u.setState(ctx, fleet.SupervisorStaged, "")
 		return
 	}
 	if a.Kind == fleet.ReleaseHostPatch {
-		u.patch(ctx, a)
+		u.requestPatch(ctx, a)
 		return
 	}
-	u.take(ctx, a)
+	u.switchRelease(ctx, a)
 }
 
-// move writes down and reports how far the host got.
-func (u *upgrades) move(ctx context.Context, state fleet.SupervisorState, reason string) {
+// setState persists and reports the progress of the update.
+func (u *updater) setState(ctx context.Context, state fleet.SupervisorState, reason string) {
 	u.log.InfoContext(ctx, "release", "release", u.disk.Journal().Assignment.Release, "state", string(state), "reason", reason)
-	u.workers.note(func(j releases.Journal) releases.Journal { return j.Moved(state, reason, time.Now()) })
+	u.workers.updateJournal(func(j releases.Journal) releases.Journal { return j.Moved(state, reason, time.Now()) })
 	if !slices.Contains([]fleet.SupervisorState{fleet.SupervisorSwitching, fleet.SupervisorProbation}, state) {
 		u.disk.Sweep()
 	}
 }
 
-// stages gets the release onto the disk, and tries for as long as only the way there fails. It reports whether the release may run.
-func (u *upgrades) stages(ctx context.Context, a fleet.Assignment) bool {
+// stageWithRetry downloads and verifies the release, retrying transient errors with backoff. It reports whether the
+// release may run.
+func (u *updater) stageWithRetry(ctx context.Context, a fleet.Assignment) bool {
 	for wait := stageRetry; ; wait = min(2*wait, stageRetryMax) {
 		err := u.stage(ctx, a)
 		if err == nil {
@@ -76,48 +77,48 @@ func (u *upgrades) stages(ctx context.Context, a fleet.Assignment) bool {
 		if ctx.Err() != nil {
 			return false
 		}
-		for _, final := range []error{fleet.ErrDenied, fleet.ErrInvalid, fleet.ErrTooLarge} {
-			if errors.Is(err, final) {
-				u.move(ctx, fleet.SupervisorRejected, err.Error())
+		for _, permanent := range []error{fleet.ErrDenied, fleet.ErrInvalid, fleet.ErrTooLarge} {
+			if errors.Is(err, permanent) {
+				u.setState(ctx, fleet.SupervisorRejected, err.Error())
 				return false
 			}
 		}
-		u.log.WarnContext(ctx, "release not fetched, trying again", "release", a.Release, "after", wait, "err", err)
-		if !pause(ctx, wait) {
+		u.log.WarnContext(ctx, "failed to fetch release; retrying", "release", a.Release, "after", wait, "err", err)
+		if !sleepJittered(ctx, wait) {
 			return false
 		}
 	}
 }
 
-// stage verifies that people released what the host is to take, fetches it, and has it load what the host serves.
-func (u *upgrades) stage(ctx context.Context, a fleet.Assignment) error {
+// stage verifies the signatures of the assigned release, downloads it, and checks that it can load the node's state.
+func (u *updater) stage(ctx context.Context, a fleet.Assignment) error {
 	if a.Kind == fleet.ReleaseHostPatch {
-		return u.fits(ctx, a)
+		return u.verifyPatchPlan(ctx, a)
 	}
 	if u.client == nil {
-		return u.rootless
+		return u.noRootErr
 	}
-	old, j := u.refresh(ctx), u.disk.Journal()
-	if old != nil && a.Release != j.Release && a.Release != j.Previous && u.client.Current() != nil {
-		return old // whoever hides what people say now may offer what they withdrew: only the way back stays open
+	refreshErr, j := u.refresh(ctx), u.disk.Journal()
+	if refreshErr != nil && a.Release != j.Release && a.Release != j.Previous && u.client.Current() != nil {
+		return refreshErr // an attacker who blocks fresh metadata could offer a withdrawn release, so allow only rollback
 	}
-	n, digest, err := u.client.Manifest(ctx, a.Release)
-	if err != nil && old != nil {
-		return old
+	descriptor, digest, err := u.client.Manifest(ctx, a.Release)
+	if err != nil && refreshErr != nil {
+		return refreshErr
 	}
-	if err != nil { // what the host had before may run by what it believed before
+	if err != nil { // a previous release may be verified against cached metadata
 		return err
 	}
 	if digest != a.Digest {
-		return fleet.NewError(fleet.ErrDenied, "digest", "release %s has the manifest %s, and the assignment names %s", a.Release, digest.Short(), a.Digest.Short())
+		return fleet.NewError(fleet.ErrDenied, "digest", "release %s has descriptor %s, but the assignment specifies %s", a.Release, digest.Short(), a.Digest.Short())
 	}
-	if !n.CanUpgradeFrom(j.Release) && !u.returns(ctx, j, a.Release) {
-		return fleet.NewError(fleet.ErrDenied, "edges", "release %s may not follow %s, which runs: go by way of one of %v", a.Release, j.Release, n.UpgradesFrom)
+	if !descriptor.CanUpgradeFrom(j.Release) && !u.isAllowedRollback(ctx, j, a.Release) {
+		return fleet.NewError(fleet.ErrDenied, "edges", "release %s cannot replace the running release %s: update through one of %v", a.Release, j.Release, descriptor.UpgradesFrom)
 	}
 	platform := runtime.GOOS + "/" + runtime.GOARCH
-	p, ok := n.Binaries[platform]
+	p, ok := descriptor.Binaries[platform]
 	if !ok {
-		return fleet.NewError(fleet.ErrDenied, "programs", "release %s has no programs for %s", a.Release, platform)
+		return fleet.NewError(fleet.ErrDenied, "programs", "release %s has no binaries for %s", a.Release, platform)
 	}
 	if !u.disk.Has(a.Release, p) {
 		if err := u.fetch(ctx, p.Worker); err != nil {
@@ -132,82 +133,86 @@ func (u *upgrades) stage(ctx context.Context, a fleet.Assignment) error {
 			return err
 		}
 	}
-	return u.loads(ctx, a.Release)
+	return u.checkLoadsState(ctx, a.Release)
 }
 
-// returns reports whether release is a way back that people signed although its own manifest, which is older, cannot know the one that runs:
-// to the release that was followed, or to a later one that might have been. There is no second step back: after one, Previous is not older.
-func (u *upgrades) returns(ctx context.Context, j releases.Journal, release string) bool {
+// isAllowedRollback reports whether release is a valid rollback target. An older descriptor cannot list the running
+// release, so the signed upgrade edge is checked in reverse. The target must be the previous release, or a release
+// between the previous and the running release that the latter may follow. A second rollback to a still older release
+// is impossible, because Previous is then no longer older.
+func (u *updater) isAllowedRollback(ctx context.Context, j releases.Journal, release string) bool {
 	switch j.Previous {
 	case "":
 		return false
 	case release:
 		return true
 	}
-	runs, _, err := u.client.Manifest(ctx, j.Release)
-	return err == nil && runs.CanUpgradeFrom(release) && fleet.CompareVersions(release, j.Previous) > 0 && fleet.CompareVersions(release, j.Release) < 0
+	running, _, err := u.client.Manifest(ctx, j.Release)
+	return err == nil && running.CanUpgradeFrom(release) && fleet.CompareVersions(release, j.Previous) > 0 && fleet.CompareVersions(release, j.Release) < 0
 }
 
-// learn keeps up with what people release and withdraw.
-func (u *upgrades) learn(ctx context.Context) {
+// pollMetadata refreshes the release metadata and logs any failure.
+func (u *updater) pollMetadata(ctx context.Context) {
 	if u.client == nil {
 		return
 	}
 	if err := u.refresh(ctx); err != nil && ctx.Err() == nil {
-		u.log.WarnContext(ctx, "no news of releases", "err", err)
+		u.log.WarnContext(ctx, "failed to refresh release metadata", "err", err)
 	}
 }
 
-// refresh learns which releases people list, and notes which of those on the disk they list no more: they do not start again.
-func (u *upgrades) refresh(ctx context.Context) error {
+// refresh updates the trusted TUF metadata and records which stored releases were withdrawn, so they are never started
+// again.
+func (u *updater) refresh(ctx context.Context) error {
 	if err := u.client.Refresh(ctx); err != nil {
 		return err
 	}
 	j := u.disk.Journal()
-	var gone []string
+	var withdrawn []string
 	for _, version := range []string{j.Release, j.Previous} {
 		if version == "" {
 			continue
 		}
 		if _, _, err := u.client.Manifest(ctx, version); errors.Is(err, fleet.ErrDenied) {
-			gone = append(gone, version)
+			withdrawn = append(withdrawn, version)
 		}
 	}
-	u.workers.note(func(j releases.Journal) releases.Journal {
-		j.Withdrawn = gone
+	u.workers.updateJournal(func(j releases.Journal) releases.Journal {
+		j.Withdrawn = withdrawn
 		return j
 	})
 	return nil
 }
 
-// loads has the new program load what the host serves. What the program that runs cannot load either is not the release's fault.
-func (u *upgrades) loads(ctx context.Context, release string) error {
-	err := u.check(ctx, release)
+// checkLoadsState verifies that the new binary can load the node's state. If the running release cannot load it either,
+// the failure is not attributed to the new release.
+func (u *updater) checkLoadsState(ctx context.Context, release string) error {
+	err := u.runCheck(ctx, release)
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	if before := u.check(ctx, u.disk.Journal().Release); before != nil {
-		u.log.WarnContext(ctx, "what the host serves is loaded neither by the new release nor by the one that runs", "release", release, "err", err, "runs", before)
+	if runningErr := u.runCheck(ctx, u.disk.Journal().Release); runningErr != nil {
+		u.log.WarnContext(ctx, "both the new and the running release failed to load the node's state", "release", release, "err", err, "runs", runningErr)
 		return nil
 	}
-	if err = u.check(ctx, release); err == nil { // the worker that runs changed the state meanwhile
+	if err = u.runCheck(ctx, release); err == nil { // the running worker changed the state in the meantime
 		return nil
 	}
-	return fleet.NewError(fleet.ErrDenied, "check", "release %s does not load what this host serves: %v", release, err)
+	return fleet.NewError(fleet.ErrDenied, "check", "release %s failed to load this node's state: %v", release, err)
 }
 
-func (u *upgrades) check(ctx context.Context, release string) error {
-	program, err := u.workers.program(release)
+func (u *updater) runCheck(ctx context.Context, release string) error {
+	binary, err := u.workers.workerBinary(release)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, program, "check", "--state", "--config", u.config)
+	cmd := exec.CommandContext(ctx, binary, "check", "--state", "--config", u.configPath)
 	cmd.WaitDelay = time.Second
-	said, err := cmd.CombinedOutput()
+	output, err := cmd.CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("%w: %s", err, said[max(0, len(said)-maxSaid):])
+		return fmt.Errorf("%w: %s", err, output[max(0, len(output)-maxCheckOutput):])
 	}
 	return nil
 }

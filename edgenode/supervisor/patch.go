@@ -17,13 +17,15 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// Patch applies the patch plan of that name to the host, if people signed it; without a name it goes on with what was begun. It is no part of Run, which may
-// neither install packages nor outlive the node: root runs it, and it stops and starts the node. When ctx ends, the rest is for the next call.
-// After that it does what Run asks for.
+// Patch verifies and applies the named patch plan. If plan is empty, it resumes any interrupted plan and then applies
+// the plan that the supervisor requested. If ctx is canceled, the next call resumes the work.
+//
+// Patch runs as root in a separate process, because it installs packages and restarts the node. The supervisor can do
+// neither.
 func Patch(ctx context.Context, o Options, plan string) error {
-	s := o.Settings
+	s := o.Config
 	if err := os.MkdirAll(s.Patch.Dir, 0o755); err != nil {
-		return fleet.Invalid("patch.dir", "cannot make the directory: %v", err)
+		return fleet.Invalid("patch.dir", "cannot create the directory: %v", err)
 	}
 	h := patch.Host{
 		Dir: s.Patch.Dir, System: systemOf(s), Stop: s.Patch.Stop, Start: s.Patch.Start, Reboot: s.Patch.Reboot, Log: o.Telemetry.Logger,
@@ -38,18 +40,18 @@ func Patch(ctx context.Context, o Options, plan string) error {
 		if ctx.Err() != nil {
 			return err
 		}
-		return errors.Join(err, requested(ctx, o, h))
+		return errors.Join(err, applyRequestedPlan(ctx, o, h))
 	}
-	p, _, err := signedPlan(ctx, o, plan)
+	p, _, err := fetchSignedPlan(ctx, o, plan)
 	if err != nil {
 		return err
 	}
 	return h.Apply(ctx, p)
 }
 
-// requested applies the plan that the supervisor was assigned, if it did not yet.
-func requested(ctx context.Context, o Options, h patch.Host) error {
-	r, err := patch.ReadRequest(o.Settings.PatchRequestFile())
+// applyRequestedPlan applies the plan assigned to the supervisor, unless it was already applied.
+func applyRequestedPlan(ctx context.Context, o Options, h patch.Host) error {
+	r, err := patch.ReadRequest(o.Config.PatchRequestFile())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -58,39 +60,39 @@ func requested(ctx context.Context, o Options, h patch.Host) error {
 	}
 	return h.Follow(ctx, r, func(ctx context.Context) (fleet.PatchPlan, error) {
 		for {
-			p, digest, err := signedPlan(ctx, o, r.Plan)
+			p, digest, err := fetchSignedPlan(ctx, o, r.Plan)
 			if err == nil && digest != r.Digest {
-				err = fleet.NewError(fleet.ErrDenied, "digest", "patch plan %s is listed as %s, and not as %s", r.Plan, digest.Short(), r.Digest.Short())
+				err = fleet.NewError(fleet.ErrDenied, "digest", "patch plan %s has digest %s, expected %s", r.Plan, digest.Short(), r.Digest.Short())
 			}
-			final := errors.Is(err, fleet.ErrDenied) || errors.Is(err, fleet.ErrInvalid)
-			if err == nil || final || !time.Now().Before(r.Expires) || !pause(ctx, stageRetry) {
+			permanent := errors.Is(err, fleet.ErrDenied) || errors.Is(err, fleet.ErrInvalid)
+			if err == nil || permanent || !time.Now().Before(r.Expires) || !sleepJittered(ctx, stageRetry) {
 				return p, err
 			}
 		}
 	})
 }
 
-// systemOf is the operating system below.
+// systemOf returns the operating system that the configuration describes.
 func systemOf(s config.Settings) patch.System {
 	return patch.System{Root: s.Patch.Root, Seen: s.SystemFile(), Plans: s.Patch.Dir}
 }
 
-// signedPlan gets a plan from any member. What the host believes of signatures is in a directory of root's: the supervisor's own could be changed by who
-// broke into the node.
-func signedPlan(ctx context.Context, o Options, name string) (p fleet.PatchPlan, d fleet.Digest, err error) {
-	id, err := identity.Open(o.Settings.IdentityDir())
+// fetchSignedPlan fetches a plan from any member and verifies it. The trusted TUF metadata is stored in a root-owned
+// directory, because an attacker who compromises the node could modify the supervisor's copy.
+func fetchSignedPlan(ctx context.Context, o Options, name string) (p fleet.PatchPlan, d fleet.Digest, err error) {
+	id, err := identity.Open(o.Config.IdentityDir())
 	if err != nil {
 		return p, "", err
 	}
-	root, err := os.ReadFile(o.Settings.UpdatesRootFile)
+	root, err := os.ReadFile(o.Config.UpdatesRootFile)
 	if err != nil {
-		return p, "", fleet.Invalid("updates_root_file", "this host does not know who signs patch plans: %v", err)
+		return p, "", fleet.Invalid("updates_root_file", "cannot read the trust root for patch plans: %v", err)
 	}
-	u := upgrades{members: renewals{options: o, id: id}.addresses, files: newFiles(mtls.ClientTLS(id.Source, id.API, "", nil))}
-	defer u.files.CloseIdleConnections()
-	c := updates.Client{Dir: o.Settings.Patch.Dir, Root: root, Fetch: u.metadata, Now: time.Now}
+	u := updater{members: renewer{options: o, id: id}.addresses, downloads: newDownloadClient(mtls.ClientTLS(id.Source, id.API, "", nil))}
+	defer u.downloads.CloseIdleConnections()
+	c := updates.Client{Dir: o.Config.Patch.Dir, Root: root, Fetch: u.fetchMetadata, Now: time.Now}
 	if err := c.Refresh(ctx); err != nil {
-		return p, "", fmt.Errorf("ask for patch plans: %w", err)
+		return p, "", fmt.Errorf("refresh patch plan metadata: %w", err)
 	}
 	return c.Plan(ctx, name)
 }

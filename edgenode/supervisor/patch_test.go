@@ -30,7 +30,7 @@ func TestAHostTakesOnlyPatchPlansThatPeopleSigned(t *testing.T) {
 		t.Fatal(err)
 	}
 	patch := func(plan string) error {
-		return supervisor.Patch(t.Context(), supervisor.Options{Settings: s, ConfigPath: h.cfg, Telemetry: observability.Discard()}, plan)
+		return supervisor.Patch(t.Context(), supervisor.Options{Config: s, ConfigPath: h.cfg, Telemetry: observability.Discard()}, plan)
 	}
 	if err := patch("july"); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "people never signed it") {
 		t.Errorf("a plan that nobody signed: %v", err)
@@ -70,7 +70,7 @@ func TestAHostHasRootApplyThePatchPlanThatItIsAssigned(t *testing.T) {
 		m.hears(m.order(fleet.Assignment{Kind: fleet.ReleaseHostPatch, Release: name, Digest: d, Step: step}))
 	}
 	asRoot := func() error {
-		return supervisor.Patch(t.Context(), supervisor.Options{Settings: s, ConfigPath: m.cfg, Telemetry: observability.Discard()}, "")
+		return supervisor.Patch(t.Context(), supervisor.Options{Config: s, ConfigPath: m.cfg, Telemetry: observability.Discard()}, "")
 	}
 
 	there, missing := plan("there", "1.0"), plan("missing", "1.1")

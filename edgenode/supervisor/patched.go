@@ -9,78 +9,79 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// rootLate is how long after its last moment root may say that it began with a plan.
-const rootLate = time.Minute
+// patchStartGrace is how long after an assignment expires the patch service may still report that it started the plan.
+const patchStartGrace = time.Minute
 
-// fits returns why the host does not take the patch plan of a: nobody signed it, or it is for others.
-func (u *upgrades) fits(ctx context.Context, a fleet.Assignment) error {
+// verifyPatchPlan checks that the plan assigned by a is signed and matches the node's operating system.
+func (u *updater) verifyPatchPlan(ctx context.Context, a fleet.Assignment) error {
 	if u.client == nil {
-		return u.rootless
+		return u.noRootErr
 	}
-	old := u.refresh(ctx)
+	refreshErr := u.refresh(ctx)
 	p, digest, err := u.client.Plan(ctx, a.Release)
-	switch here := u.system.Read().OS; {
-	case err != nil && old != nil:
-		return old
+	switch nodeOS := u.system.Read().OS; {
+	case err != nil && refreshErr != nil:
+		return refreshErr
 	case err != nil:
 		return err
 	case digest != a.Digest:
-		return fleet.NewError(fleet.ErrDenied, "digest", "patch plan %s is %s, and the assignment names %s", a.Release, digest.Short(), a.Digest.Short())
-	case here != p.OS:
-		return fleet.NewError(fleet.ErrDenied, "os", "patch plan %s is for %s, and this host has %s", a.Release, p.OS, here)
+		return fleet.NewError(fleet.ErrDenied, "digest", "patch plan %s has digest %s, but the assignment specifies %s", a.Release, digest.Short(), a.Digest.Short())
+	case nodeOS != p.OS:
+		return fleet.NewError(fleet.ErrDenied, "os", "patch plan %s is for %s, but this node runs %s", a.Release, p.OS, nodeOS)
 	}
 	return nil
 }
 
-// patch has root apply the patch plan of a.
-func (u *upgrades) patch(ctx context.Context, a fleet.Assignment) {
+// requestPatch requests the plan of a from the patch service, which runs as root, and waits for the result.
+func (u *updater) requestPatch(ctx context.Context, a fleet.Assignment) {
 	if !time.Now().Before(a.Expires) {
-		u.move(ctx, fleet.SupervisorStaged, "the time to begin was over before the plan was here")
+		u.setState(ctx, fleet.SupervisorStaged, "the assignment expired before the patch plan was staged")
 		return
 	}
 	err := u.disk.Change(func(j releases.Journal) releases.Journal { return j.Moved(fleet.SupervisorSwitching, "", time.Now()) })
-	if err == nil { // else the host would not know what it does after a reboot
-		err = patch.Request{Plan: a.Release, Digest: a.Digest, Order: a.Version, Expires: a.Expires}.Write(u.requests)
+	if err == nil { // the journal must record the patch so that it is resumed after a reboot
+		err = patch.Request{Plan: a.Release, Digest: a.Digest, Order: a.Version, Expires: a.Expires}.Write(u.patchRequestFile)
 	}
 	if err != nil {
-		u.move(ctx, fleet.SupervisorRejected, err.Error())
+		u.setState(ctx, fleet.SupervisorRejected, err.Error())
 		return
 	}
-	u.workers.tell()
-	u.patched(ctx, a)
+	u.workers.publishReport()
+	u.awaitPatch(ctx, a)
 }
 
-// patched follows root until the plan of a is applied, or failed. The plan stops this supervisor on its way, and the next one goes on here.
-func (u *upgrades) patched(ctx context.Context, a fleet.Assignment) {
+// awaitPatch waits until the plan of a is applied or has failed. The plan stops the supervisor, so the next supervisor
+// resumes here.
+func (u *updater) awaitPatch(ctx context.Context, a fleet.Assignment) {
 	for {
-		u.workers.look(u.system)
+		u.workers.refreshSystem(u.system)
 		r := u.workers.system.Load().Patch
-		switch begun := r.Assignment == a.Version; {
-		case !begun && time.Now().After(a.Expires.Add(rootLate)):
-			u.move(ctx, fleet.SupervisorRejected, "nobody on this host applies patch plans: enable edgefleet-patch.path there, and see what edgefleet-patch.service says")
+		switch started := r.Assignment == a.Version; {
+		case !started && time.Now().After(a.Expires.Add(patchStartGrace)):
+			u.setState(ctx, fleet.SupervisorRejected, "the patch service did not start the plan: enable edgefleet-patch.path on this node and check the logs of edgefleet-patch.service")
 			return
-		case begun && r.State == fleet.PatchFailed:
-			u.move(ctx, fleet.SupervisorFailed, r.Reason)
+		case started && r.State == fleet.PatchFailed:
+			u.setState(ctx, fleet.SupervisorFailed, r.Reason)
 			return
-		case begun && r.State == fleet.PatchDone:
-			u.proves(ctx, a)
+		case started && r.State == fleet.PatchDone:
+			u.runPatchProbation(ctx, a)
 			return
 		}
-		if !pause(ctx, probeInterval) {
+		if !sleepJittered(ctx, probeInterval) {
 			return
 		}
 	}
 }
 
-// proves judges the host after a patch plan: its programs are the same, and what is below them is not.
-func (u *upgrades) proves(ctx context.Context, a fleet.Assignment) {
-	u.move(ctx, fleet.SupervisorProbation, "")
-	err := u.judge(ctx, u.workers.kept(), a.Probation, true)
+// runPatchProbation checks the node's health after a patch plan changed the operating system under its binaries.
+func (u *updater) runPatchProbation(ctx context.Context, a fleet.Assignment) {
+	u.setState(ctx, fleet.SupervisorProbation, "")
+	err := u.runProbation(ctx, u.workers.runnableRelease(), a.Probation, true)
 	switch {
-	case ctx.Err() != nil: // the next supervisor judges anew
+	case ctx.Err() != nil: // the next supervisor repeats the probation
 	case err != nil:
-		u.move(ctx, fleet.SupervisorFailed, "the plan was applied, and the node does not do well after it: "+err.Error())
+		u.setState(ctx, fleet.SupervisorFailed, "the plan was applied, but the node is unhealthy: "+err.Error())
 	default:
-		u.move(ctx, fleet.SupervisorCommitted, "")
+		u.setState(ctx, fleet.SupervisorCommitted, "")
 	}
 }

@@ -15,37 +15,38 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// probeTimeout bounds one probe of a worker that may be busy.
+// probeTimeout limits a single probe. It allows for a busy worker.
 const probeTimeout = 10 * time.Second
 
-// attack is what every release has to block.
-const attack = "/?id=1%27%20UNION%20SELECT%20password%20FROM%20users--%20"
+// attackPath is a SQL injection that every release must block.
+const attackPath = "/?id=1%27%20UNION%20SELECT%20password%20FROM%20users--%20"
 
-// probe asks the worker for what has to reach an origin and what has to be blocked, through all that clients' requests go through.
+// probe sends a benign request, which must reach the origin, and an attack, which must be blocked, through the worker's
+// full request path.
 func (p *process) probe(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	client := p.client()
-	for _, ask := range []struct {
-		path, what string
+	for _, check := range []struct {
+		path, name string
 		status     int
 		body       string
 	}{
-		{"/", "an ordinary request", http.StatusOK, handoff.ProbeAnswer},
-		{attack, "an attack", http.StatusForbidden, ""},
+		{"/", "benign request", http.StatusOK, handoff.ProbeAnswer},
+		{attackPath, "attack request", http.StatusForbidden, ""},
 	} {
-		status, body, err := get(ctx, client, "https://"+handoff.ProbeHost+ask.path)
+		status, body, err := get(ctx, client, "https://"+handoff.ProbeHost+check.path)
 		if err != nil {
-			return fmt.Errorf("%s to the worker: %w", ask.what, err)
+			return fmt.Errorf("probe worker with %s: %w", check.name, err)
 		}
-		if status != ask.status || ask.body != "" && body != ask.body {
-			return fleet.NewError(fleet.ErrUnavailable, "probe", "%s to the worker was answered with status %d instead of %d", ask.what, status, ask.status)
+		if status != check.status || check.body != "" && body != check.body {
+			return fleet.NewError(fleet.ErrUnavailable, "probe", "probe worker with %s: got status %d, want %d", check.name, status, check.status)
 		}
 	}
 	return nil
 }
 
-// client speaks with the worker where only its supervisor can.
+// client returns an HTTP client for the worker's private probe socket.
 func (p *process) client() *http.Client {
 	return &http.Client{Transport: &http.Transport{
 		DialContext:       func(ctx context.Context, _, _ string) (net.Conn, error) { return p.child.Dial(ctx) },
@@ -64,13 +65,13 @@ func get(ctx context.Context, client *http.Client, url string) (status int, body
 		return 0, "", err
 	}
 	defer func() { _ = res.Body.Close() }()
-	b, err := io.ReadAll(io.LimitReader(res.Body, maxAnswer))
+	b, err := io.ReadAll(io.LimitReader(res.Body, maxResponseBytes))
 	return res.StatusCode, string(b), err
 }
 
-// greet connects to where clients do, and returns an error if nobody answers there. The question is none that the edge counts: without a
-// host, and without TLS.
-func (w *workers) greet(ctx context.Context) error {
+// pingListeners connects to each client-facing listener and returns an error if one does not respond. The request uses
+// no hostname or TLS, so it is not counted as traffic.
+func (w *workerManager) pingListeners(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	for _, s := range w.sockets {
@@ -78,7 +79,7 @@ func (w *workers) greet(ctx context.Context) error {
 			continue
 		}
 		if err := greet(ctx, s); err != nil {
-			return fmt.Errorf("nobody answers clients at %s: %w", s.Name, err)
+			return fmt.Errorf("no response on the %s listener: %w", s.Name, err)
 		}
 	}
 	return nil
@@ -92,7 +93,7 @@ func greet(ctx context.Context, s handoff.Socket) error {
 	return handoff.Greet(ctx, address.String())
 }
 
-// addressOf is where a socket listens.
+// addressOf returns the local address of a socket.
 func addressOf(s handoff.Socket) (a netip.AddrPort, err error) {
 	fd, err := s.FD()
 	if err != nil {

@@ -15,101 +15,103 @@ import (
 )
 
 const (
-	// readyTimeout is how long a worker may take to load what it serves. Where the worker before took less, one of another release may
-	// take readyMore and readyFactor times as long: somebody waits to hear whether it is good.
+	// readyTimeout limits how long a worker may take to load its state. A worker of a new release is further limited to
+	// readySlack plus readyFactor times its predecessor's load time, because a rollout is waiting for the result.
 	readyTimeout = 60 * time.Second
-	readyMore    = 10 * time.Second
+	readySlack   = 10 * time.Second
 	readyFactor  = 4
-	// holdTimeout is how long a worker may take to leave its state alone.
-	holdTimeout = 10 * time.Second
-	// grace is what a worker gets over the time that it gives itself to drain.
-	grace = 5 * time.Second
+	// pauseTimeout limits how long a worker may take to stop writing its state.
+	pauseTimeout = 10 * time.Second
+	// drainGrace is added to the worker's own drain timeout before it is killed.
+	drainGrace = 5 * time.Second
 )
 
-// process is one worker.
+// process is a running worker process.
 type process struct {
-	os    *os.Process
+	proc  *os.Process
 	child *handoff.Child
 	log   *slog.Logger
-	// release is whose program it runs; empty is the installed one.
+	// release is the release that the worker runs. Empty means the installed binary.
 	release string
-	// ready closes when the worker has loaded what it serves, for which it took so long; held when it leaves its state alone.
-	ready, held chan struct{}
-	took        time.Duration
-	// exited closes when it has ended, with err.
+	// ready is closed when the worker has loaded its state, which took loadTime. paused is signaled when it has stopped
+	// writing its state.
+	ready, paused chan struct{}
+	loadTime      time.Duration
+	// exited is closed when the process has exited and err is set.
 	exited chan struct{}
 	err    error
-	// since is when it began to serve, heard when a member of the control plane answered it last, in nanoseconds since 1970.
-	since time.Time
-	heard atomic.Int64
+	// since is when the worker started serving. lastContact is the time of its last control plane response, in Unix
+	// nanoseconds.
+	since       time.Time
+	lastContact atomic.Int64
 }
 
-// launch starts a worker and follows what it says.
-func launch(program string, args []string, sockets []handoff.Socket, instance string, heard *mailbox, log *slog.Logger) (*process, error) {
-	cmd := exec.Command(program, args...) // not CommandContext, which kills: a worker is asked to drain
+// launch starts a worker and monitors its messages.
+func launch(binary string, args []string, sockets []handoff.Socket, instance string, inbox *mailbox, log *slog.Logger) (*process, error) {
+	cmd := exec.Command(binary, args...) // not CommandContext, which would kill the worker instead of draining it
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-	// Its own process group: Ctrl-C in a terminal reaches the supervisor, which ends the worker in order.
+	// Use a separate process group, so Ctrl-C reaches only the supervisor, which then stops the worker gracefully.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	child, err := handoff.Start(cmd, sockets, instance)
 	if err != nil {
-		return nil, fmt.Errorf("start worker %s: %w", program, err)
+		return nil, fmt.Errorf("start worker %s: %w", binary, err)
 	}
 	p := newProcess(cmd.Process, child, log)
-	p.log.Info("worker started", "worker", program)
-	go p.follow(heard) // ends with the worker
+	p.log.Info("worker started", "worker", binary)
+	go p.monitor(inbox) // exits with the worker
 	return p, nil
 }
 
 func newProcess(worker *os.Process, child *handoff.Child, log *slog.Logger) *process {
 	return &process{
-		os: worker, child: child, log: log.With("pid", worker.Pid),
-		ready: make(chan struct{}), held: make(chan struct{}, 1), exited: make(chan struct{}),
+		proc: worker, child: child, log: log.With("pid", worker.Pid),
+		ready: make(chan struct{}), paused: make(chan struct{}, 1), exited: make(chan struct{}),
 	}
 }
 
-// follow hears the worker out and waits for it.
-func (p *process) follow(heard *mailbox) {
+// monitor handles the worker's messages and then waits for it to exit.
+func (p *process) monitor(inbox *mailbox) {
 	started, ready := time.Now(), false
 	for w := range p.child.Words() {
 		if w.Ready && !ready {
-			ready, p.took = true, time.Since(started)
+			ready, p.loadTime = true, time.Since(started)
 			close(p.ready)
 		}
 		if w.Heard != nil {
-			p.heard.Store(time.Now().UnixNano())
-			heard.put(*w.Heard)
+			p.lastContact.Store(time.Now().UnixNano())
+			inbox.put(*w.Heard)
 		}
 		if w.Held {
 			select {
-			case p.held <- struct{}{}:
+			case p.paused <- struct{}{}:
 			default:
 			}
 		}
 	}
-	state, err := p.os.Wait() // nothing else is to be waited for: the worker writes to our own files
+	state, err := p.proc.Wait() // cmd.Wait is unnecessary, because the worker writes directly to inherited files
 	if err == nil && !state.Success() {
 		err = errors.New(state.String())
 	}
 	p.err = err
 	if err := p.child.Close(); err != nil {
-		p.log.Debug("line to worker not closed", "err", err)
+		p.log.Debug("failed to close worker control socket", "err", err)
 	}
-	p.log.Info("worker ended", "err", p.err)
+	p.log.Info("worker exited", "err", p.err)
 	close(p.exited)
 }
 
 var errNotReady = errors.New("the worker was not ready in time")
 
-// loaded waits until the worker could serve. One that cannot is ended.
-func (p *process) loaded(ctx context.Context, within time.Duration) error {
-	timeout := time.NewTimer(within)
-	defer timeout.Stop()
+// waitReady waits until the worker is ready to serve. It kills the worker on timeout or cancellation.
+func (p *process) waitReady(ctx context.Context, timeout time.Duration) error {
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
 	select {
 	case <-p.ready:
 		return nil
 	case <-p.exited:
-		return fmt.Errorf("the worker ended before it was ready: %w", p.err)
-	case <-timeout.C:
+		return fmt.Errorf("the worker exited before it was ready: %w", p.err)
+	case <-timer.C:
 		p.kill()
 		return errNotReady
 	case <-ctx.Done():
@@ -118,53 +120,54 @@ func (p *process) loaded(ctx context.Context, within time.Duration) error {
 	}
 }
 
-// hold has the worker leave its state alone while another one loads it. One that does not answer must not be in the way.
-func (p *process) hold(ctx context.Context) {
+// pauseWrites makes the worker stop writing its state while another worker loads it. An unresponsive worker delays the
+// replacement by at most pauseTimeout.
+func (p *process) pauseWrites(ctx context.Context) {
 	err := p.child.Tell(handoff.Order{Do: handoff.DoHold})
 	if err == nil {
 		select {
-		case <-p.held:
+		case <-p.paused:
 			return
 		case <-p.exited:
 			return
 		case <-ctx.Done():
 			return
-		case <-time.After(holdTimeout):
-			err = errors.New("no answer")
+		case <-time.After(pauseTimeout):
+			err = errors.New("no response")
 		}
 	}
-	p.log.WarnContext(ctx, "worker does not leave its state alone for the next one", "err", err)
+	p.log.WarnContext(ctx, "failed to pause state writes before replacing worker", "err", err)
 }
 
-// tell gives the worker an order; one that cannot hear it is about to end.
-func (p *process) tell(do handoff.Do) {
-	if err := p.child.Tell(handoff.Order{Do: do}); err != nil {
-		p.log.Warn("worker not told", "order", string(do), "err", err)
+// send sends a command to the worker. Errors are only logged, because an unreachable worker is about to exit.
+func (p *process) send(action handoff.Do) {
+	if err := p.child.Tell(handoff.Order{Do: action}); err != nil {
+		p.log.Warn("failed to send command to worker", "order", string(action), "err", err)
 	}
 }
 
-// stop asks the worker to leave DNS and to drain, and kills it if that takes longer than within.
-func (p *process) stop(within time.Duration) {
-	if err := p.os.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		p.log.Warn("worker not asked to stop", "err", err)
-		within = 0
+// stop signals the worker to leave DNS and drain, and kills it if it exceeds timeout.
+func (p *process) stop(timeout time.Duration) {
+	if err := p.proc.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		p.log.Warn("failed to signal worker", "err", err)
+		timeout = 0
 	}
-	p.end(within)
+	p.waitOrKill(timeout)
 }
 
-// end waits for the end of a worker that drains, and kills it if that takes longer than within.
-func (p *process) end(within time.Duration) {
+// waitOrKill waits for a draining worker to exit, and kills it if it exceeds timeout.
+func (p *process) waitOrKill(timeout time.Duration) {
 	select {
 	case <-p.exited:
-	case <-time.After(within + grace):
-		p.log.Warn("the worker did not drain in time")
+	case <-time.After(timeout + drainGrace):
+		p.log.Warn("worker did not drain in time")
 		p.kill()
 	}
 }
 
 func (p *process) kill() {
-	if err := p.os.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		p.log.Warn("worker not killed", "err", err)
+	if err := p.proc.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		p.log.Warn("failed to kill worker", "err", err)
 	}
 	<-p.exited
 }

@@ -12,24 +12,24 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// renewals keeps the node's certificate fresh.
-type renewals struct {
+// renewer renews the node certificate.
+type renewer struct {
 	options Options
 	id      *identity.Identity
 }
 
-// run renews at half of the certificate's life, and tries again until it succeeds. The node serves meanwhile in any case.
-func (r renewals) run(ctx context.Context) {
+// run renews the certificate halfway through its lifetime and retries with backoff. A failure does not affect serving.
+func (r renewer) run(ctx context.Context) {
 	log := r.options.Telemetry.Logger
-	wait, spread := renewRetry, rand.Float64()
+	wait, jitter := renewRetry, rand.Float64()
 	for {
 		leaf := r.id.Source.Certificate().Leaf
-		if !until(ctx, time.Now, renewAt(leaf, spread)) {
+		if !sleepUntil(ctx, time.Now, renewAt(leaf, jitter)) {
 			return
 		}
 		if err := r.renew(ctx); err != nil {
-			log.WarnContext(ctx, "node certificate not renewed, trying again", "after", wait, "valid_until", leaf.NotAfter.UTC().Format(time.RFC3339), "err", err)
-			if !pause(ctx, wait) {
+			log.WarnContext(ctx, "failed to renew node certificate; retrying", "after", wait, "valid_until", leaf.NotAfter.UTC().Format(time.RFC3339), "err", err)
+			if !sleepJittered(ctx, wait) {
 				return
 			}
 			wait = min(2*wait, renewRetryMax)
@@ -40,29 +40,30 @@ func (r renewals) run(ctx context.Context) {
 	}
 }
 
-// renewAt is half of the certificate's life, and spread of a sixteenth of it later.
-func renewAt(leaf *x509.Certificate, spread float64) time.Time {
-	life := leaf.NotAfter.Sub(leaf.NotBefore)
-	return leaf.NotBefore.Add(life/2 + time.Duration(spread*float64(life)/16))
+// renewAt returns the midpoint of the certificate's lifetime, delayed by jitter (0 to 1) times a sixteenth of the
+// lifetime.
+func renewAt(leaf *x509.Certificate, jitter float64) time.Time {
+	lifetime := leaf.NotAfter.Sub(leaf.NotBefore)
+	return leaf.NotBefore.Add(lifetime/2 + time.Duration(jitter*float64(lifetime)/16))
 }
 
-// until waits for a moment of the host's clock; false when ctx ended.
-func until(ctx context.Context, now func() time.Time, at time.Time) bool {
+// sleepUntil sleeps until the wall clock reaches at. It returns false if ctx is done.
+func sleepUntil(ctx context.Context, now func() time.Time, at time.Time) bool {
 	for {
-		left := at.Sub(now())
-		if left <= 0 {
+		remaining := at.Sub(now())
+		if remaining <= 0 {
 			return ctx.Err() == nil
 		}
-		if !pause(ctx, min(left, clockCheck)) {
+		if !sleepJittered(ctx, min(remaining, clockCheckInterval)) {
 			return false
 		}
 	}
 }
 
-// renew gets a certificate for a new key. The key before signs the request, so that a certificate which ended while the
-// machine was away is no obstacle; the connection itself proves nothing.
-func (r renewals) renew(ctx context.Context) error {
-	dir := r.options.Settings.IdentityDir()
+// renew obtains a certificate for a new key. The request is authenticated by a signature from the previous key instead
+// of by mTLS, so it works even if the certificate expired while the node was offline.
+func (r renewer) renew(ctx context.Context) error {
+	dir := r.options.Config.IdentityDir()
 	keyPEM, err := identity.NextKey(dir)
 	if err != nil {
 		return err
@@ -76,30 +77,30 @@ func (r renewals) renew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	client := newAPI(mtls.ClientTLS(nil, r.id.API, "", nil))
+	client := newAPIClient(mtls.ClientTLS(nil, r.id.API, "", nil))
 	defer client.close()
-	var answer fleet.EnrollResponse
-	if err := client.postAny(ctx, r.addresses(), "/v1/edge/renew", request, &answer); err != nil {
+	var resp fleet.EnrollResponse
+	if err := client.postAny(ctx, r.addresses(), "/v1/edge/renew", request, &resp); err != nil {
 		return err
 	}
-	if answer.Node != trust.Node || answer.Cluster != trust.Cluster {
-		return fleet.NewError(fleet.ErrDenied, "identity", "the answer is for node %s of cluster %s", answer.Node, answer.Cluster)
+	if resp.Node != trust.Node || resp.Cluster != trust.Cluster {
+		return fleet.NewError(fleet.ErrDenied, "identity", "the renewal response is for node %s of cluster %s", resp.Node, resp.Cluster)
 	}
-	if err := identity.Renew(dir, keyPEM, answer); err != nil {
+	if err := identity.Renew(dir, keyPEM, resp); err != nil {
 		return err
 	}
 	return r.id.Source.Reload()
 }
 
-// addresses are all known API addresses: learned by the worker's session, told at enrolment, configured.
-func (r renewals) addresses() []string {
+// addresses returns all learned, enrolled and configured API addresses in random order.
+func (r renewer) addresses() []string {
 	var out []string
-	for _, list := range [][]fleet.Endpoints{identity.LearnedMembers(r.options.Settings.SessionDir()), identity.UsableMembers(r.id.Trust.Members)} {
+	for _, list := range [][]fleet.Endpoints{identity.LearnedMembers(r.options.Config.SessionDir()), identity.UsableMembers(r.id.Trust.Members)} {
 		for _, e := range list {
 			out = append(out, e.API)
 		}
 	}
-	out = append(out, r.options.Settings.ControlPlane...)
+	out = append(out, r.options.Config.ControlPlane...)
 	slices.Sort(out)
 	out = slices.DeleteFunc(slices.Compact(out), func(a string) bool { return a == "" })
 	rand.Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })

@@ -16,64 +16,65 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/releases"
 )
 
-// successionVariable has what a supervisor leaves to the one that takes its place in the same process.
-const successionVariable = "EDGEFLEET_SUCCESSION"
+// reexecEnv is the environment variable that passes reexecState to the next supervisor binary.
+const reexecEnv = "EDGEFLEET_SUCCESSION"
 
-// succession is what a supervisor leaves to the one of another release. Those that do not know a field pass it over.
-type succession struct {
-	// Release is whose supervisor it becomes; empty is the installed one.
+// reexecState is the state that a supervisor passes to the supervisor of another release across exec. Unknown fields
+// are ignored for compatibility between releases.
+type reexecState struct {
+	// Release is the release of the new supervisor. Empty means the installed binary.
 	Release string `json:"release"`
-	// Supervisor and Worker are the installed programs.
+	// Supervisor and Worker are the paths of the installed binaries.
 	Supervisor string `json:"supervisor"`
 	Worker     string `json:"worker"`
-	// Instance and Lives go on, as the machine does.
-	Instance string `json:"instance,omitempty"`
-	Lives    int    `json:"restarts,omitempty"`
-	// Sockets are the descriptors of the listeners by name; Running is the worker that serves.
+	// Instance and Replacements are preserved, because the node does not restart.
+	Instance     string `json:"instance,omitempty"`
+	Replacements int    `json:"restarts,omitempty"`
+	// Sockets maps listener names to file descriptors. Running is the serving worker.
 	Sockets map[string]int `json:"sockets,omitempty"`
-	Running *running       `json:"running,omitempty"`
+	Running *runningWorker `json:"running,omitempty"`
 }
 
-// running is a worker that serves while its supervisor is replaced.
-type running struct {
+// runningWorker is a worker that continues to serve while its supervisor re-executes.
+type runningWorker struct {
 	PID     int                `json:"pid"`
 	Release string             `json:"release,omitempty"`
 	Since   time.Time          `json:"since"`
-	Line    handoff.Descriptor `json:"line"`
+	Control handoff.Descriptor `json:"line"`
 }
 
-// inherit is what the supervisor before left, or what a new start begins with.
-func inherit(o Options) (succession, error) {
-	text, ok := os.LookupEnv(successionVariable)
+// loadReexecState returns the state passed by the previous supervisor, or the initial state on a fresh start.
+func loadReexecState(o Options) (reexecState, error) {
+	text, ok := os.LookupEnv(reexecEnv)
 	if !ok {
 		self, err := os.Executable()
 		if err != nil {
-			return succession{}, fmt.Errorf("find own program: %w", err)
+			return reexecState{}, fmt.Errorf("locate supervisor binary: %w", err)
 		}
-		worker, err := workerPath(o.Settings, self)
-		return succession{Supervisor: self, Worker: worker}, err
+		worker, err := workerPath(o.Config, self)
+		return reexecState{Supervisor: self, Worker: worker}, err
 	}
-	var s succession
-	if err := errors.Join(os.Unsetenv(successionVariable), json.Unmarshal([]byte(text), &s)); err != nil {
-		return s, fmt.Errorf("take over from the supervisor before: %w", err)
+	var s reexecState
+	if err := errors.Join(os.Unsetenv(reexecEnv), json.Unmarshal([]byte(text), &s)); err != nil {
+		return s, fmt.Errorf("decode state from previous supervisor: %w", err)
 	}
 	return s, nil
 }
 
-// openDisk opens the host's releases.
-func (s succession) openDisk(dir string, log *slog.Logger) *releases.Disk {
+// openDisk opens the node's release store.
+func (s reexecState) openDisk(dir string, log *slog.Logger) *releases.Disk {
 	d := releases.Open(dir, log)
-	if s.Running == nil && s.Release == "" { // no supervisor left its place to this one
+	if s.Running == nil && s.Release == "" { // a fresh start, not a re-exec
 		if err := d.Change(func(j releases.Journal) releases.Journal { return j.Restarted(time.Now()) }); err != nil {
-			log.Error("journal of releases not written", "err", err)
+			log.Error("failed to write release journal", "err", err)
 		}
 	}
 	return d
 }
 
-// successor is the supervisor that the host's release has, if another one runs. One that ended before it had proved itself is not tried
-// again.
-func (s succession) successor(d *releases.Disk) (program string, ok bool) {
+// nextSupervisor returns the supervisor binary of the node's release if it differs from the running binary. A
+// supervisor that exited before it was marked stable is not tried again.
+func (s reexecState) nextSupervisor(d *releases.Disk) (binary string, ok bool) {
 	j := d.Journal()
 	if j.Release == s.Release || j.Tried == j.Release && j.Tried != "" {
 		return "", false
@@ -81,54 +82,56 @@ func (s succession) successor(d *releases.Disk) (program string, ok bool) {
 	if j.Release == "" {
 		return s.Supervisor, true
 	}
-	program, err := d.Program(j.Release, releases.Supervisor)
-	return program, err == nil
+	binary, err := d.Program(j.Release, releases.Supervisor)
+	return binary, err == nil
 }
 
-// succeed puts the supervisor of the host's release in the place of this one, if there is another: the process, the sockets and
-// the worker stay. It returns if not; then SIGHUP is to be caught anew.
-func (s succession) succeed(d *releases.Disk, args []string) error {
-	program, ok := s.successor(d)
+// reexec replaces this process image with the supervisor of the node's release, preserving the PID, the sockets and the
+// worker. It returns only if there is no other supervisor or exec fails. The caller must then register for SIGHUP
+// again.
+func (s reexecState) reexec(d *releases.Disk, args []string) error {
+	binary, ok := s.nextSupervisor(d)
 	if !ok {
 		return nil
 	}
 	s.Release = d.Journal().Release
 	if err := d.Change(func(j releases.Journal) releases.Journal { j.Tried = s.Release; return j }); err != nil {
-		return err // it would be tried again and again
+		return err // without this record, a crashing supervisor would be retried forever
 	}
 	text, err := json.Marshal(s)
 	if err != nil {
-		return fmt.Errorf("leave what the next supervisor needs: %w", err)
+		return fmt.Errorf("encode state for next supervisor: %w", err)
 	}
-	keep := make([]int, 0, len(s.Sockets)+1)
+	fds := make([]int, 0, len(s.Sockets)+1)
 	for _, fd := range s.Sockets {
-		keep = append(keep, fd)
+		fds = append(fds, fd)
 	}
 	if s.Running != nil {
-		keep = append(keep, s.Running.Line.FD)
+		fds = append(fds, s.Running.Control.FD)
 	}
-	for _, fd := range keep {
-		if err := inheritable(fd, true); err != nil {
+	for _, fd := range fds {
+		if err := setInheritable(fd, true); err != nil {
 			return err
 		}
 	}
-	signal.Ignore(syscall.SIGHUP) // it would end the next program before that listens
-	err = syscall.Exec(program, append([]string{filepath.Base(program)}, args...), append(os.Environ(), successionVariable+"="+string(text)))
-	for _, fd := range keep {
-		err = errors.Join(err, inheritable(fd, false))
+	signal.Ignore(syscall.SIGHUP) // SIGHUP would kill the new binary before it installs its handler
+	err = syscall.Exec(binary, append([]string{filepath.Base(binary)}, args...), append(os.Environ(), reexecEnv+"="+string(text)))
+	for _, fd := range fds {
+		err = errors.Join(err, setInheritable(fd, false))
 	}
-	err = errors.Join(err, d.Change(func(j releases.Journal) releases.Journal { j.FirstTry = false; return j })) // it did no harm
-	return fmt.Errorf("start supervisor %s: %w", program, err)
+	// the new binary never ran
+	err = errors.Join(err, d.Change(func(j releases.Journal) releases.Journal { j.FirstTry = false; return j }))
+	return fmt.Errorf("start supervisor %s: %w", binary, err)
 }
 
-// listeners are those that the supervisor before left, or else new ones.
-func (s succession) listeners(ctx context.Context, o Options) ([]handoff.Socket, error) {
+// listeners returns the sockets inherited from the previous supervisor, or binds new sockets.
+func (s reexecState) listeners(ctx context.Context, o Options) ([]handoff.Socket, error) {
 	if len(s.Sockets) == 0 {
-		return listen(ctx, o.Settings, s.Worker)
+		return listen(ctx, o.Config, s.Worker)
 	}
 	var sockets []handoff.Socket
 	for name, fd := range s.Sockets {
-		if err := inheritable(fd, false); err != nil {
+		if err := setInheritable(fd, false); err != nil {
 			return nil, err
 		}
 		sockets = append(sockets, handoff.Socket{Name: name, File: os.NewFile(uintptr(fd), name)})
@@ -136,46 +139,46 @@ func (s succession) listeners(ctx context.Context, o Options) ([]handoff.Socket,
 	return sockets, nil
 }
 
-// adopt goes on with the worker that the supervisor before left; nil if there is none, or if it cannot be reached.
-func (s succession) adopt(heard *mailbox, log *slog.Logger) *process {
+// adopt takes over the previous supervisor's worker. It returns nil if there is none or it is unreachable.
+func (s reexecState) adopt(inbox *mailbox, log *slog.Logger) *process {
 	if s.Running == nil {
 		return nil
 	}
-	child, err := handoff.Adopt(s.Running.Line)
+	child, err := handoff.Adopt(s.Running.Control)
 	var worker *os.Process
 	if err == nil {
 		worker, err = os.FindProcess(s.Running.PID)
 	}
 	if err != nil {
-		log.Error("the worker that runs is not taken over: it ends, and another one starts", "err", err)
+		log.Error("failed to adopt running worker; starting a new worker", "err", err)
 		return nil
 	}
 	p := newProcess(worker, child, log.With("release", s.Running.Release))
 	p.release, p.since = s.Running.Release, s.Running.Since
-	go p.follow(heard)
+	go p.monitor(inbox)
 	return p
 }
 
-// inheritable says whether a descriptor outlives the program.
-func inheritable(fd int, yes bool) error {
+// setInheritable sets whether fd stays open across exec.
+func setInheritable(fd int, inherit bool) error {
 	flags := syscall.FD_CLOEXEC
-	if yes {
+	if inherit {
 		flags = 0
 	}
 	if _, _, errno := syscall.Syscall(syscall.SYS_FCNTL, uintptr(fd), syscall.F_SETFD, uintptr(flags)); errno != 0 {
-		return fmt.Errorf("pass on descriptor %d: %w", fd, errno)
+		return fmt.Errorf("set close-on-exec flag of descriptor %d: %w", fd, errno)
 	}
 	return nil
 }
 
-// provenAfter is for how long a supervisor has to run before it may be started again.
-const provenAfter = time.Minute
+// stableAfter is how long a supervisor must run before it is considered safe to start again.
+const stableAfter = time.Minute
 
-// prove has the journal trust this supervisor: after a while, or when it is asked to end.
-func prove(ctx context.Context, w *workers) {
-	pause(ctx, provenAfter)
-	w.note(func(j releases.Journal) releases.Journal {
-		if j.Tried == w.succession.Release {
+// markStable records in the journal that this supervisor works, after stableAfter or on graceful shutdown.
+func markStable(ctx context.Context, w *workerManager) {
+	sleepJittered(ctx, stableAfter)
+	w.updateJournal(func(j releases.Journal) releases.Journal {
+		if j.Tried == w.reexecState.Release {
 			j.Tried, j.FirstTry = "", j.FirstTry && j.Release != j.Tried
 		}
 		return j

@@ -1,10 +1,10 @@
-// Package supervisor is the process that outlives workers on an edge host: it enrols the node, keeps its certificate fresh,
-// holds the listening sockets, starts the worker again when it dies, and takes the releases of the host's programs that people signed
-// and the control plane assigns.
+// Package supervisor implements the long-lived process of a node. It enrolls the node, renews its certificate, owns the
+// listening sockets, restarts the worker when it exits, and installs the signed binary releases that the control plane
+// assigns.
 //
-// It owns the data directory's lock, the identity's files and the sockets. It parses no request and links no WAF engine, so
-// that it rarely changes. With the control plane away a node that is enrolled starts and serves; only its first enrolment
-// waits. While no worker runs, connections queue in the kernel.
+// The supervisor locks the data directory and is the only writer of the node's identity. It parses no client requests
+// and links no WAF engine, so it rarely needs to change. An enrolled node starts and serves without the control plane;
+// only the first enrollment needs it. While no worker runs, connections queue in the kernel.
 package supervisor
 
 import (
@@ -28,45 +28,46 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Options configure a Supervisor.
+// Options configure the supervisor.
 type Options struct {
-	Settings config.Settings
+	Config config.Settings
 	// ConfigPath is passed to the worker, which reads the same file.
 	ConfigPath string
-	// Token is the join token for a node that has not enrolled yet, if Settings.JoinTokenFile is empty.
+	// Token is the join token for a node that is not enrolled yet. It is used if Config.JoinTokenFile is empty.
 	Token string
-	// Patience is for how long a worker may answer nothing until another one takes its place; 0 is two minutes, which also a busy host keeps.
-	Patience  time.Duration
-	Telemetry *observability.Telemetry
+	// HangTimeout is how long a worker may be unresponsive before it is replaced. Zero means two minutes, which is long
+	// enough for an overloaded node.
+	HangTimeout time.Duration
+	Telemetry   *observability.Telemetry
 }
 
-// Run supervises until ctx ends, and on SIGHUP puts a new worker, which reads the configuration file anew, in place of the one that
-// serves. At the end the worker drains, and Run returns nil. An error is one that a person must act on: the
-// directory is in use, a port is taken, the control plane refuses the node.
+// Run supervises the worker until ctx is done, then drains it and returns nil. SIGHUP replaces the worker with a new
+// worker, which rereads the configuration file. Any error requires operator action: for example, the data directory or
+// a port is in use, or the control plane rejected the node.
 func Run(ctx context.Context, o Options) error {
 	log := o.Telemetry.Logger
-	asked := make(chan os.Signal, 1)
-	signal.Notify(asked, syscall.SIGHUP)
-	defer signal.Stop(asked)
-	if err := os.MkdirAll(o.Settings.DataDir, 0o700); err != nil {
-		return fleet.Invalid("data_dir", "cannot make the data directory: %v", err)
+	sighup := make(chan os.Signal, 1)
+	signal.Notify(sighup, syscall.SIGHUP)
+	defer signal.Stop(sighup)
+	if err := os.MkdirAll(o.Config.DataDir, 0o700); err != nil {
+		return fleet.Invalid("data_dir", "cannot create the data directory: %v", err)
 	}
-	lock, err := lockDir(o.Settings.DataDir)
+	lock, err := lockDir(o.Config.DataDir)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = lock.Close() }()
-	left, err := inherit(o)
+	inherited, err := loadReexecState(o)
 	if err != nil {
 		return err
 	}
-	disk := left.openDisk(o.Settings.ReleasesDir(), log)
-	if err := left.succeed(disk, os.Args[1:]); err != nil {
-		log.ErrorContext(ctx, "the supervisor of the host's release does not start, this one goes on", "err", err)
-		signal.Notify(asked, syscall.SIGHUP)
+	disk := inherited.openDisk(o.Config.ReleasesDir(), log)
+	if err := inherited.reexec(disk, os.Args[1:]); err != nil {
+		log.ErrorContext(ctx, "failed to re-exec the release's supervisor; continuing with the current binary", "err", err)
+		signal.Notify(sighup, syscall.SIGHUP)
 	}
-	// Before enrolment, so that a taken port costs no join token.
-	sockets, err := left.listeners(ctx, o)
+	// Bind before enrolling, so a port conflict does not consume the join token.
+	sockets, err := inherited.listeners(ctx, o)
 	if err != nil {
 		return err
 	}
@@ -78,56 +79,56 @@ func Run(ctx context.Context, o Options) error {
 		}
 		return err
 	}
-	log.InfoContext(ctx, "node identity", "node", string(id.Trust.Node), "group", string(id.Trust.Group), "region", string(id.Trust.Region),
+	log.InfoContext(ctx, "loaded node identity", "node", string(id.Trust.Node), "group", string(id.Trust.Group), "region", string(id.Trust.Region),
 		"cluster", string(id.Trust.Cluster), "valid_until", id.Source.Certificate().Leaf.NotAfter.UTC().Format(time.RFC3339))
-	w := &workers{
-		installed: left.Worker, disk: disk, args: []string{"run", "--config", o.ConfigPath}, sockets: sockets, leave: o.Settings.LeaveDNS, drain: o.Settings.DrainTimeout,
-		instance: cmp.Or(left.Instance, strings.ToLower(rand.Text())), lives: left.Lives, log: log, swaps: make(chan swap), heard: newMailbox(), quiet: 3 * o.Settings.PollInterval,
-		succession: left, asked: asked, patience: cmp.Or(o.Patience, patience),
+	w := &workerManager{
+		installed: inherited.Worker, disk: disk, args: []string{"run", "--config", o.ConfigPath}, sockets: sockets, leaveDNS: o.Config.LeaveDNS, drainTimeout: o.Config.DrainTimeout,
+		instance: cmp.Or(inherited.Instance, strings.ToLower(rand.Text())), replacements: inherited.Replacements, log: log, swaps: make(chan swap), inbox: newMailbox(), contactWindow: 3 * o.Config.PollInterval,
+		reexecState: inherited, sighup: sighup, hangTimeout: cmp.Or(o.HangTimeout, defaultHangTimeout),
 	}
-	w.adopted = left.adopt(w.heard, log)
-	r := renewals{options: o, id: id}
-	u := newUpgrades(o, id, w, r.addresses)
-	context.AfterFunc(ctx, func() { w.notify("STOPPING=1") })
+	w.adopted = inherited.adopt(w.inbox, log)
+	r := renewer{options: o, id: id}
+	u := newUpdater(o, id, w, r.addresses)
+	context.AfterFunc(ctx, func() { w.notifySystemd("STOPPING=1") })
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { r.run(ctx); return nil })
 	g.Go(func() error { w.run(ctx); return nil })
-	g.Go(func() error { w.watch(ctx); return nil })
-	g.Go(func() error { reload(ctx, asked, w); return nil })
+	g.Go(func() error { w.runWatchdog(ctx); return nil })
+	g.Go(func() error { reloadOnSignal(ctx, sighup, w); return nil })
 	g.Go(func() error { u.run(ctx); return nil })
-	g.Go(func() error { prove(ctx, w); return nil })
-	g.Go(func() error { w.observe(ctx, systemOf(o.Settings)); return nil })
+	g.Go(func() error { markStable(ctx, w); return nil })
+	g.Go(func() error { w.monitorSystem(ctx, systemOf(o.Config)); return nil })
 	return g.Wait()
 }
 
-// reload has a new worker take over whenever it is asked for.
-func reload(ctx context.Context, asked <-chan os.Signal, w *workers) {
+// reloadOnSignal replaces the worker on every signal until ctx is done.
+func reloadOnSignal(ctx context.Context, sighup <-chan os.Signal, w *workerManager) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-asked:
+		case <-sighup:
 		}
 		if err := w.swap(ctx, swap{}); err != nil && ctx.Err() == nil {
-			w.log.ErrorContext(ctx, "worker not replaced, the one before serves on", "err", err)
+			w.log.ErrorContext(ctx, "failed to replace worker; the previous worker is still serving", "err", err)
 		}
 	}
 }
 
-// ensureIdentity opens the stored identity, or enrols.
+// ensureIdentity opens the stored identity, enrolling the node first if necessary.
 func ensureIdentity(ctx context.Context, o Options) (*identity.Identity, error) {
-	dir := o.Settings.IdentityDir()
+	dir := o.Config.IdentityDir()
 	id, err := identity.Open(dir)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return id, err
 	}
-	if err := enrol(ctx, o); err != nil {
+	if err := enroll(ctx, o); err != nil {
 		return nil, err
 	}
 	return identity.Open(dir)
 }
 
-// workerPath is the edgenode program to start.
+// workerPath returns the path of the installed edgenode binary.
 func workerPath(s config.Settings, self string) (string, error) {
 	path := s.Worker
 	if path == "" {
@@ -135,7 +136,7 @@ func workerPath(s config.Settings, self string) (string, error) {
 	}
 	info, err := os.Stat(path)
 	if err != nil || info.IsDir() || info.Mode()&0o111 == 0 {
-		return "", fleet.Invalid("worker", "%s is not a program: set worker to the path of edgenode", path)
+		return "", fleet.Invalid("worker", "%s is not an executable: set worker to the path of edgenode", path)
 	}
 	return path, nil
 }

@@ -8,31 +8,31 @@ import (
 )
 
 const (
-	// systemInterval is how often the operating system is looked at. That is some files; firstCount is when the package manager is asked
-	// at the earliest, for a host that starts has other things to do.
-	systemInterval = time.Minute
-	firstCount     = 10 * time.Minute
+	// systemInterval is how often the operating system's status files are read. updateCountDelay postpones the first
+	// package manager query, so it does not compete with startup.
+	systemInterval   = time.Minute
+	updateCountDelay = 10 * time.Minute
 )
 
-// observe has the control plane know whether the host is patched.
-func (w *workers) observe(ctx context.Context, system patch.System) {
+// monitorSystem periodically reports the node's patch status to the control plane.
+func (w *workerManager) monitorSystem(ctx context.Context, system patch.System) {
 	for started := time.Now(); ; {
-		if time.Since(started) >= firstCount {
+		if time.Since(started) >= updateCountDelay {
 			if err := system.Count(ctx, time.Now()); err != nil && ctx.Err() == nil {
-				w.log.WarnContext(ctx, "it is not known which updates the host lacks", "err", err)
+				w.log.WarnContext(ctx, "failed to count pending OS updates", "err", err)
 			}
 		}
-		w.look(system)
-		if !pause(ctx, systemInterval) {
+		w.refreshSystem(system)
+		if !sleepJittered(ctx, systemInterval) {
 			return
 		}
 	}
 }
 
-// look reads the operating system, and tells what changed.
-func (w *workers) look(system patch.System) {
-	now := system.Read()
-	if before := w.system.Swap(&now); before == nil || !before.Equal(now) {
-		w.tell()
+// refreshSystem reads the operating system's status and reports it if it changed.
+func (w *workerManager) refreshSystem(system patch.System) {
+	current := system.Read()
+	if previous := w.system.Swap(&current); previous == nil || !previous.Equal(current) {
+		w.publishReport()
 	}
 }

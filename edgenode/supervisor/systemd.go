@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// notify tells systemd how the service is, if that wants to know: READY=1, STOPPING=1.
-func notify(state string) error {
+// sdNotify sends a state such as READY=1 or STOPPING=1 to systemd. It does nothing if NOTIFY_SOCKET is unset.
+func sdNotify(state string) error {
 	path := os.Getenv("NOTIFY_SOCKET")
 	if path == "" {
 		return nil
@@ -24,10 +24,10 @@ func notify(state string) error {
 	return errors.Join(err, conn.Close())
 }
 
-// activated are the sockets that systemd holds for the service, by their FileDescriptorName: https, http and admin. While a supervisor
-// starts anew, connections wait in them.
-func activated() map[string]*os.File {
-	const first = 3
+// activatedSockets returns the sockets passed by systemd socket activation, keyed by FileDescriptorName (https, http
+// and admin). They queue connections while the supervisor restarts.
+func activatedSockets() map[string]*os.File {
+	const firstFD = 3
 	count, err := strconv.Atoi(os.Getenv("LISTEN_FDS"))
 	if err != nil || os.Getenv("LISTEN_PID") != strconv.Itoa(os.Getpid()) {
 		return nil
@@ -35,10 +35,10 @@ func activated() map[string]*os.File {
 	names := strings.Split(os.Getenv("LISTEN_FDNAMES"), ":")
 	sockets := map[string]*os.File{}
 	for i := range min(count, len(names)) {
-		syscall.CloseOnExec(first + i)
-		sockets[names[i]] = os.NewFile(uintptr(first+i), names[i])
+		syscall.CloseOnExec(firstFD + i)
+		sockets[names[i]] = os.NewFile(uintptr(firstFD+i), names[i])
 	}
-	for _, name := range []string{"LISTEN_FDS", "LISTEN_PID", "LISTEN_FDNAMES"} { // they are not for workers
+	for _, name := range []string{"LISTEN_FDS", "LISTEN_PID", "LISTEN_FDNAMES"} { // workers must not inherit these
 		_ = os.Unsetenv(name)
 	}
 	return sockets

@@ -10,135 +10,138 @@ import (
 )
 
 const (
-	// probeInterval is how often a worker on probation is probed, and maxProbes how many probes may fail in a row.
-	probeInterval = time.Second
-	maxProbes     = 3
-	// hearTimeout is how long a worker may take to reach a member, although it may have to try some that hang.
-	hearTimeout = 20 * time.Second
+	// probeInterval is how often a worker on probation is probed. maxProbeFailures consecutive failures end the
+	// probation.
+	probeInterval    = time.Second
+	maxProbeFailures = 3
+	// contactTimeout is how long a worker may take to reach a member. It allows for trying unresponsive members first.
+	contactTimeout = 20 * time.Second
 )
 
-// take runs the release in place of the one that runs, judges it, and keeps it or goes back.
-func (u *upgrades) take(ctx context.Context, a fleet.Assignment) {
+// switchRelease replaces the running worker with the assigned release, runs its probation, and then commits it or rolls
+// back.
+func (u *updater) switchRelease(ctx context.Context, a fleet.Assignment) {
 	if !time.Now().Before(a.Expires) {
-		u.move(ctx, fleet.SupervisorStaged, "the time to begin the switch was over before the release was here")
+		u.setState(ctx, fleet.SupervisorStaged, "the assignment expired before the release was staged")
 		return
 	}
 	before := u.disk.Journal()
 	if before.Release == a.Release {
-		u.move(ctx, fleet.SupervisorCommitted, "")
+		u.setState(ctx, fleet.SupervisorCommitted, "")
 		return
 	}
 	err := u.disk.Change(func(j releases.Journal) releases.Journal { return j.Moved(fleet.SupervisorSwitching, "", time.Now()) })
-	if err != nil { // a release that ends the host must be known after its next start
-		u.move(ctx, fleet.SupervisorRejected, err.Error())
+	if err != nil { // the journal must record the switch in case the release crashes the node
+		u.setState(ctx, fleet.SupervisorRejected, err.Error())
 		return
 	}
-	u.workers.tell()
-	reached := u.workers.hears()
+	u.workers.publishReport()
+	hadContact := u.workers.hasRecentContact()
 	if err := u.workers.swap(ctx, swap{release: &a.Release, probed: true}); err != nil {
 		if ctx.Err() == nil {
-			u.move(ctx, fleet.SupervisorRejected, "the new worker did not come up: "+err.Error())
+			u.setState(ctx, fleet.SupervisorRejected, "the new worker failed to start: "+err.Error())
 		}
 		return
 	}
-	u.move(ctx, fleet.SupervisorProbation, "")
-	err = u.judge(ctx, a.Release, a.Probation, reached)
+	u.setState(ctx, fleet.SupervisorProbation, "")
+	err = u.runProbation(ctx, a.Release, a.Probation, hadContact)
 	if ctx.Err() != nil {
-		return // the next start goes back
+		return // the next start rolls back
 	}
 	if err == nil {
 		err = u.disk.Change(func(j releases.Journal) releases.Journal { return j.Moved(fleet.SupervisorCommitted, "", time.Now()) })
 	}
 	if err != nil {
-		u.back(ctx, before, err)
+		u.rollBack(ctx, before, err)
 		return
 	}
-	u.log.InfoContext(ctx, "release is kept", "release", a.Release)
-	u.workers.tell()
+	u.log.InfoContext(ctx, "release committed", "release", a.Release)
+	u.workers.publishReport()
 	u.disk.Sweep()
-	u.succeed(ctx)
+	u.reexec(ctx)
 }
 
-// succeed has the release's own supervisor go on, if there is one: this function does not return then.
-func (u *upgrades) succeed(ctx context.Context) {
+// reexec re-executes the release's supervisor once no worker is draining. It returns only if there is no other
+// supervisor, exec fails or ctx is done.
+func (u *updater) reexec(ctx context.Context) {
 	for {
-		err := u.workers.swap(ctx, swap{succeeds: true})
-		if !errors.Is(err, errDrains) {
+		err := u.workers.swap(ctx, swap{reexec: true})
+		if !errors.Is(err, errDraining) {
 			if err != nil && ctx.Err() == nil {
-				u.log.ErrorContext(ctx, "the release's supervisor does not start, this one goes on", "err", err)
+				u.log.ErrorContext(ctx, "failed to re-exec the release's supervisor; continuing with the current binary", "err", err)
 			}
 			return
 		}
-		if !pause(ctx, probeInterval) {
+		if !sleepJittered(ctx, probeInterval) {
 			return
 		}
 	}
 }
 
-// back has the release that ran before run again.
-func (u *upgrades) back(ctx context.Context, before releases.Journal, reason error) {
+// rollBack restores the previous release.
+func (u *updater) rollBack(ctx context.Context, before releases.Journal, reason error) {
 	release := before.Release
 	failed := u.disk.Journal().Assignment.Release
-	u.workers.note(func(j releases.Journal) releases.Journal {
-		j.Release, j.Previous = release, before.Previous // if the disk did not take that the new one is kept
+	u.workers.updateJournal(func(j releases.Journal) releases.Journal {
+		j.Release, j.Previous = release, before.Previous // needed if the commit could not be persisted
 		return j.Moved(fleet.SupervisorReverted, reason.Error(), time.Now())
 	})
-	u.log.ErrorContext(ctx, "the release before comes back", "release", failed, "reason", reason)
+	u.log.ErrorContext(ctx, "rolling back to the previous release", "release", failed, "reason", reason)
 	for p := u.workers.serving.Load(); p != nil && p.release == failed; p = u.workers.serving.Load() {
 		if err := u.workers.swap(ctx, swap{release: &release}); err != nil {
 			if ctx.Err() != nil {
 				return
 			}
-			u.log.ErrorContext(ctx, "the release before does not take over, the one that failed is ended", "err", err)
+			u.log.ErrorContext(ctx, "failed to start the previous release; killing the failed worker", "err", err)
 			p.kill()
 		}
 	}
 	u.disk.Sweep()
 }
 
-// judge returns why the release does not stay, after its probation, in seconds, at the latest. reached says that the worker before had
-// the control plane.
-func (u *upgrades) judge(ctx context.Context, release string, probation int, reached bool) error {
-	end := time.Now().Add(time.Duration(probation) * time.Second)
-	for passed, failed := false, 0; !passed || failed > 0 || time.Now().Before(end); {
-		if !pause(ctx, probeInterval) {
+// runProbation probes the worker for probation seconds and returns an error if the release must be rolled back. If
+// hadContact is set, the previous worker could reach the control plane, and the new worker must reach it too.
+func (u *updater) runProbation(ctx context.Context, release string, probation int, hadContact bool) error {
+	deadline := time.Now().Add(time.Duration(probation) * time.Second)
+	for passed, failed := false, 0; !passed || failed > 0 || time.Now().Before(deadline); {
+		if !sleepJittered(ctx, probeInterval) {
 			return ctx.Err()
 		}
 		p := u.workers.serving.Load()
 		if p == nil || p.release != release {
-			return errors.New("its worker ended")
+			return errors.New("the worker exited")
 		}
 		err := p.probe(ctx)
 		if err == nil {
-			err = u.workers.greet(ctx)
+			err = u.workers.pingListeners(ctx)
 		}
 		if err == nil {
 			passed, failed = true, 0
 			continue
 		}
-		if failed++; failed == maxProbes {
+		if failed++; failed == maxProbeFailures {
 			return err
 		}
 	}
-	if reached {
-		return u.reaches(ctx)
+	if hadContact {
+		return u.checkContact(ctx)
 	}
 	return nil
 }
 
-// reaches returns an error if the worker does not speak with the control plane although there is one.
-func (u *upgrades) reaches(ctx context.Context) error {
-	for end := time.Now().Add(min(hearTimeout, u.workers.quiet)); !u.workers.hears(); {
-		if time.Now().Before(end) {
-			if !pause(ctx, probeInterval/4) {
+// checkContact returns an error if the worker cannot reach the control plane although the supervisor can.
+func (u *updater) checkContact(ctx context.Context) error {
+	for deadline := time.Now().Add(min(contactTimeout, u.workers.contactWindow)); !u.workers.hasRecentContact(); {
+		if time.Now().Before(deadline) {
+			if !sleepJittered(ctx, probeInterval/4) {
 				return ctx.Err()
 			}
 			continue
 		}
-		if _, err := u.answer(ctx); err != nil {
-			return nil //nolint:nilerr // it is away for everybody, which is no reason to go back
+		if _, err := u.sendReport(ctx); err != nil {
+			return nil //nolint:nilerr // a control plane outage is not a reason to roll back
 		}
-		return errors.New("its worker does not reach the control plane, which answers the supervisor")
+		return errors.New("the worker cannot reach the control plane, but the supervisor can")
 	}
 	return nil
 }

@@ -17,79 +17,80 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// learnInterval is how often a host that is assigned nothing asks which releases were withdrawn.
-const learnInterval = time.Hour
+// metadataPollInterval is how often an idle node checks for withdrawn releases.
+const metadataPollInterval = time.Hour
 
-// upgrades do what the control plane assigns to the host. It may say when the host takes a release that people signed, and no more.
-type upgrades struct {
-	id      *identity.Identity
-	session string
-	disk    *releases.Disk
-	workers *workers
-	// client knows the releases that people signed; nil if the host was given no root of their signatures: rootless says why.
-	client   *updates.Client
-	rootless error
-	// system is what patch plans patch, and requests the file by which root is asked for them.
-	system   patch.System
-	requests string
-	// config is the path of the configuration file, which a new program has to understand.
-	config string
-	// members are the API addresses; api asks them, and files gets what is large.
-	members func() []string
-	api     api
-	files   *http.Client
-	heard   *mailbox
-	log     *slog.Logger
+// updater carries out the control plane's assignments. The control plane decides only when the node installs a release.
+// The release itself must be signed offline.
+type updater struct {
+	id         *identity.Identity
+	sessionDir string
+	disk       *releases.Disk
+	workers    *workerManager
+	// client verifies releases. It is nil if the node has no TUF root, in which case noRootErr is the reason.
+	client    *updates.Client
+	noRootErr error
+	// system is the operating system to patch. patchRequestFile passes requests to the patch service.
+	system           patch.System
+	patchRequestFile string
+	// configPath is the configuration file, which a new binary must be able to load.
+	configPath string
+	// members returns the API addresses. api sends API requests, and downloads fetches files.
+	members   func() []string
+	api       apiClient
+	downloads *http.Client
+	inbox     *mailbox
+	log       *slog.Logger
 }
 
-func newUpgrades(o Options, id *identity.Identity, w *workers, members func() []string) *upgrades {
+func newUpdater(o Options, id *identity.Identity, w *workerManager, members func() []string) *updater {
 	config := mtls.ClientTLS(id.Source, id.API, "", nil)
-	u := &upgrades{
-		id: id, session: o.Settings.SessionDir(), disk: w.disk, workers: w, config: o.ConfigPath, members: members, api: newAPI(config),
-		files: newFiles(config), heard: w.heard, log: o.Telemetry.Logger,
-		system: systemOf(o.Settings), requests: o.Settings.PatchRequestFile(),
-		rootless: fleet.NewError(fleet.ErrDenied, "updates_root_file", "this host takes no releases: updates_root_file is not set in its configuration"),
+	u := &updater{
+		id: id, sessionDir: o.Config.SessionDir(), disk: w.disk, workers: w, configPath: o.ConfigPath, members: members, api: newAPIClient(config),
+		downloads: newDownloadClient(config), inbox: w.inbox, log: o.Telemetry.Logger,
+		system: systemOf(o.Config), patchRequestFile: o.Config.PatchRequestFile(),
+		noRootErr: fleet.NewError(fleet.ErrDenied, "updates_root_file", "this node cannot install releases: updates_root_file is not set in its configuration"),
 	}
-	path := o.Settings.UpdatesRootFile
+	path := o.Config.UpdatesRootFile
 	if path == "" {
 		return u
 	}
 	root, err := os.ReadFile(path)
-	if err != nil { // the host serves all the same
-		u.rootless = fleet.NewError(fleet.ErrDenied, "updates_root_file", "this host takes no releases: updates_root_file cannot be read: %v", err)
-		u.log.Error("releases cannot be taken", "err", u.rootless)
+	if err != nil { // the node can still serve
+		u.noRootErr = fleet.NewError(fleet.ErrDenied, "updates_root_file", "this node cannot install releases: cannot read updates_root_file: %v", err)
+		u.log.Error("updates are disabled", "err", u.noRootErr)
 		return u
 	}
-	u.client = &updates.Client{Dir: o.Settings.UpdatesDir(), Root: root, Fetch: u.metadata, Now: time.Now}
-	if err := os.MkdirAll(u.client.Dir, 0o700); err != nil { // what is needed for upgrades is not needed to serve
-		u.log.Error("directory for signatures of releases not made", "err", err)
+	u.client = &updates.Client{Dir: o.Config.UpdatesDir(), Root: root, Fetch: u.fetchMetadata, Now: time.Now}
+	if err := os.MkdirAll(u.client.Dir, 0o700); err != nil { // the directory is needed only for updates, not for serving
+		u.log.Error("failed to create release metadata directory", "err", err)
 	}
 	return u
 }
 
-// run obeys assignments until ctx ends. A newer one ends the fetching of a release, and waits for the end of a switch.
-func (u *upgrades) run(ctx context.Context) {
+// run applies assignments until ctx is done. A newer assignment cancels staging but waits for a switch to finish.
+func (u *updater) run(ctx context.Context) {
 	var (
 		next   *fleet.Assignment
-		done   chan struct{} // of what is being done; nil if nothing is
+		done   chan struct{} // closed when the current task finishes; nil when idle
 		cancel context.CancelFunc
 	)
-	begin := func(do func(staging context.Context)) {
+	startTask := func(do func(staging context.Context)) {
 		var staging context.Context
 		staging, cancel = context.WithCancel(ctx)
-		ended := make(chan struct{})
-		done = ended
+		finished := make(chan struct{})
+		done = finished
 		go func() {
-			defer close(ended)
+			defer close(finished)
 			do(staging)
 		}()
 	}
 	if j := u.disk.Journal(); j.Patching() {
-		begin(func(context.Context) { u.patched(ctx, j.Assignment) })
+		startTask(func(context.Context) { u.awaitPatch(ctx, j.Assignment) })
 	}
-	silence, learn := time.NewTimer(u.workers.quiet), time.NewTimer(u.workers.quiet)
-	defer silence.Stop()
-	defer learn.Stop()
+	fallbackTimer, metadataTimer := time.NewTimer(u.workers.contactWindow), time.NewTimer(u.workers.contactWindow)
+	defer fallbackTimer.Stop()
+	defer metadataTimer.Stop()
 	for {
 		select {
 		case <-ctx.Done():
@@ -100,19 +101,19 @@ func (u *upgrades) run(ctx context.Context) {
 		case <-done:
 			cancel()
 			done = nil
-		case <-silence.C:
-			u.ask(ctx)
-			silence.Reset(u.workers.quiet)
-		case <-learn.C:
+		case <-fallbackTimer.C:
+			u.pollMembers(ctx)
+			fallbackTimer.Reset(u.workers.contactWindow)
+		case <-metadataTimer.C:
 			if done != nil {
-				learn.Reset(u.workers.quiet)
+				metadataTimer.Reset(u.workers.contactWindow)
 				continue
 			}
-			begin(u.learn)
-			learn.Reset(learnInterval)
-		case <-u.heard.came:
-			silence.Reset(u.workers.quiet)
-			if a := u.news(ctx, u.heard.take(), next, done != nil); a != nil {
+			startTask(u.pollMetadata)
+			metadataTimer.Reset(metadataPollInterval)
+		case <-u.inbox.ready:
+			fallbackTimer.Reset(u.workers.contactWindow)
+			if a := u.acceptAssignment(ctx, u.inbox.take(), next, done != nil); a != nil {
 				next = a
 				if done != nil {
 					cancel()
@@ -122,15 +123,15 @@ func (u *upgrades) run(ctx context.Context) {
 		if next != nil && done == nil {
 			a := *next
 			next = nil
-			begin(func(staging context.Context) { u.obey(ctx, staging, a) })
+			startTask(func(staging context.Context) { u.applyAssignment(ctx, staging, a) })
 		}
 	}
 }
 
-// news is the assignment in set, if the host has to do something that it neither did nor does.
-func (u *upgrades) news(ctx context.Context, set fleet.ManifestSet, next *fleet.Assignment, busy bool) *fleet.Assignment {
+// acceptAssignment verifies the assignment in set and returns it if it requires new work.
+func (u *updater) acceptAssignment(ctx context.Context, set fleet.ManifestSet, next *fleet.Assignment, busy bool) *fleet.Assignment {
 	if set.Incarnation != nil {
-		u.follow(ctx, *set.Incarnation)
+		u.adoptIncarnation(ctx, *set.Incarnation)
 	}
 	if set.Assignment == nil {
 		return nil
@@ -138,10 +139,10 @@ func (u *upgrades) news(ctx context.Context, set fleet.ManifestSet, next *fleet.
 	number, keys := u.incarnation()
 	a, err := manifest.VerifyAssignment(*set.Assignment, u.id.Trust.Node, keys)
 	if err == nil && a.Version.Incarnation != number {
-		err = fleet.NewError(fleet.ErrStale, "incarnation", "the assignment is of incarnation %d, this host follows %d", a.Version.Incarnation, number)
+		err = fleet.NewError(fleet.ErrStale, "incarnation", "the assignment is from incarnation %d, but this node follows incarnation %d", a.Version.Incarnation, number)
 	}
 	if err != nil {
-		u.log.WarnContext(ctx, "assignment refused", "err", err)
+		u.log.WarnContext(ctx, "rejected assignment", "err", err)
 		return nil
 	}
 	j := u.disk.Journal()
@@ -151,18 +152,18 @@ func (u *upgrades) news(ctx context.Context, set fleet.ManifestSet, next *fleet.
 	}
 	switch order := a.Version.Compare(seen); {
 	case order < 0:
-		u.log.WarnContext(ctx, "assignment refused: a later one was seen", "generation", a.Version.Generation, "seen", seen.Generation)
+		u.log.WarnContext(ctx, "rejected stale assignment", "generation", a.Version.Generation, "seen", seen.Generation)
 		return nil
 	case order == 0 && (busy || next != nil || j.State != fleet.SupervisorStaging):
-		return nil // each answer of a member repeats it
+		return nil // every member response repeats the current assignment
 	case a.Step == fleet.StepSwitch && !time.Now().Before(a.Expires):
 		return nil
 	}
 	return &a
 }
 
-// incarnation is the one whose assignments are followed, and who signs them.
-func (u *upgrades) incarnation() (number uint64, keys []ed25519.PublicKey) {
+// incarnation returns the incarnation that the node follows and the keys that sign its assignments.
+func (u *updater) incarnation() (number uint64, keys []ed25519.PublicKey) {
 	if s := u.disk.Journal().Incarnation; s != nil {
 		if i, err := manifest.VerifyIncarnation(*s, u.id.Trust.RecoveryKey, u.id.Trust.Cluster); err == nil {
 			for _, k := range i.HeadKeys {
@@ -174,36 +175,37 @@ func (u *upgrades) incarnation() (number uint64, keys []ed25519.PublicKey) {
 	return max(u.id.Trust.Incarnation, 1), u.id.ManifestKeys
 }
 
-// follow moves to a later incarnation, if the recovery key says so.
-func (u *upgrades) follow(ctx context.Context, s fleet.SignedIncarnation) {
+// adoptIncarnation switches to a later incarnation if the recovery key signed it.
+func (u *updater) adoptIncarnation(ctx context.Context, s fleet.SignedIncarnation) {
 	i, err := manifest.VerifyIncarnation(s, u.id.Trust.RecoveryKey, u.id.Trust.Cluster)
 	if err != nil {
-		u.log.WarnContext(ctx, "statement of an incarnation refused", "err", err)
+		u.log.WarnContext(ctx, "rejected incarnation statement", "err", err)
 		return
 	}
 	if now, _ := u.incarnation(); i.Number > now {
-		u.workers.note(func(j releases.Journal) releases.Journal {
+		u.workers.updateJournal(func(j releases.Journal) releases.Journal {
 			j.Incarnation = &s
 			return j
 		})
 	}
 }
 
-// ask asks the members what the worker should have been told: it does not run, or cannot speak with them.
-func (u *upgrades) ask(ctx context.Context) {
-	set, err := u.answer(ctx)
+// pollMembers fetches the assignment directly from a member. It is the fallback when the worker is down or cannot reach
+// the control plane.
+func (u *updater) pollMembers(ctx context.Context) {
+	set, err := u.sendReport(ctx)
 	if err != nil {
-		u.log.DebugContext(ctx, "no member says what the host is to do", "err", err)
+		u.log.DebugContext(ctx, "failed to poll members for an assignment", "err", err)
 		return
 	}
 	if len(set.Members) > 0 {
-		if err := identity.SaveMembers(u.session, set.Members); err != nil {
-			u.log.WarnContext(ctx, "member addresses not stored", "err", err)
+		if err := identity.SaveMembers(u.sessionDir, set.Members); err != nil {
+			u.log.WarnContext(ctx, "failed to store member addresses", "err", err)
 		}
 	}
-	u.heard.put(set)
+	u.inbox.put(set)
 }
 
-func (u *upgrades) answer(ctx context.Context) (set fleet.ManifestSet, err error) {
+func (u *updater) sendReport(ctx context.Context) (set fleet.ManifestSet, err error) {
 	return set, u.api.postAny(ctx, u.members(), "/v1/edge/supervisor", u.workers.report(), &set)
 }

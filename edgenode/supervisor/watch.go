@@ -8,42 +8,42 @@ import (
 )
 
 const (
-	// patience is for how long a worker that serves may leave every probe without an answer, and maxSilent how many these are. Each may so
-	// take half a minute for what costs some milliseconds: also a worker that gets a thousandth of a processor answers one of them.
-	patience  = 2 * time.Minute
-	maxSilent = 4
+	// A worker is hung if it misses maxMissedProbes consecutive probes, which share defaultHangTimeout. That allows 30
+	// seconds for a few milliseconds of work, so even a worker with a thousandth of a CPU responds in time.
+	defaultHangTimeout = 2 * time.Minute
+	maxMissedProbes    = 4
 )
 
-// watch ends a worker that hangs, which counts as a crash: another one takes its place, and after too many the release before does. Any answer
-// will do, and where clients queue nobody asks: neither one that is busy nor one that an attacker floods is ended. Nor is one whose release never
-// answered here, which may have no room for probes.
-func (w *workers) watch(ctx context.Context) {
-	within, answered := w.patience/maxSilent, map[string]bool{}
+// runWatchdog kills a hung worker. This counts as a crash, so the worker is restarted and repeated hangs roll back the
+// release. Any response counts as alive, and probes bypass the client accept queue, so a busy or flooded worker is not
+// killed. Neither is a worker whose release has never responded, because it may not support probes.
+func (w *workerManager) runWatchdog(ctx context.Context) {
+	timeout, responded := w.hangTimeout/maxMissedProbes, map[string]bool{}
 	var last *process
-	for silent := 0; pause(ctx, within/3); {
+	for missed := 0; sleepJittered(ctx, timeout/3); {
 		p := w.serving.Load()
 		if p != last {
-			last, silent = p, 0
+			last, missed = p, 0
 		}
 		if p == nil {
 			continue
 		}
-		err := p.answers(ctx, within)
+		err := p.checkLiveness(ctx, timeout)
 		if err == nil {
-			answered[p.release], silent = true, 0
+			responded[p.release], missed = true, 0
 			continue
 		}
-		if silent++; silent < maxSilent || !answered[p.release] || ctx.Err() != nil || w.serving.Load() != p {
+		if missed++; missed < maxMissedProbes || !responded[p.release] || ctx.Err() != nil || w.serving.Load() != p {
 			continue
 		}
-		p.log.ErrorContext(ctx, "worker hangs and is ended", "unanswered", silent, "err", err)
+		p.log.ErrorContext(ctx, "killing hung worker", "unanswered", missed, "err", err)
 		p.kill()
 	}
 }
 
-// answers returns an error if the worker says nothing at all in time.
-func (p *process) answers(ctx context.Context, within time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, within)
+// checkLiveness returns an error if the worker sends no response within timeout.
+func (p *process) checkLiveness(ctx context.Context, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	_, _, err := get(ctx, p.client(), "https://"+handoff.ProbeHost+"/")
 	return err

@@ -21,62 +21,64 @@ import (
 )
 
 const (
-	// firstBackoff is the wait before a dead worker is started again; it doubles up to maxBackoff, and a worker that
-	// served for healthyAfter starts it anew.
+	// firstBackoff is the initial delay before restarting a worker. It doubles up to maxBackoff and is reset once a
+	// worker has served for healthyAfter.
 	firstBackoff = 100 * time.Millisecond
 	maxBackoff   = 10 * time.Second
 	healthyAfter = 60 * time.Second
-	// maxReported bounds the reason that is reported of a release, in bytes.
-	maxReported = 2 << 10
+	// maxReasonBytes limits the reason in a supervisor report.
+	maxReasonBytes = 2 << 10
 )
 
-// workers keeps one worker serving on the sockets, and puts another in its place when asked to, without a moment in which
-// none accepts.
-type workers struct {
-	// installed is the program that the host was installed with, disk has those of releases.
+// workerManager keeps one worker serving on the sockets and replaces it on request without downtime.
+type workerManager struct {
+	// installed is the path of the installed worker binary. disk stores the binaries of releases.
 	installed string
 	disk      *releases.Disk
 	args      []string
 	sockets   []handoff.Socket
-	// leave is how long a worker serves on that is asked to stop, drain how long any may take to finish requests.
-	leave, drain time.Duration
-	// instance names this life of the supervisor, and lives counts what it began on purpose.
-	instance string
-	lives    int
-	log      *slog.Logger
-	// swaps are the wishes for another worker.
+	// leaveDNS is how long a stopping worker continues to serve. drainTimeout is how long a worker may take to finish
+	// its requests.
+	leaveDNS, drainTimeout time.Duration
+	// instance identifies this run of the supervisor. replacements counts intentional worker replacements.
+	instance     string
+	replacements int
+	log          *slog.Logger
+	// swaps receives requests to replace the worker.
 	swaps chan swap
-	// quiet is for how long a worker may hear nothing of a control plane that is there.
-	quiet time.Duration
-	// patience is for how long it may answer nothing.
-	patience time.Duration
-	// heard gets what members tell workers of the host.
-	heard *mailbox
-	// serving is the worker that serves; nil while none does.
+	// contactWindow is the longest expected gap between responses from a reachable control plane.
+	contactWindow time.Duration
+	// hangTimeout is how long a worker may be unresponsive.
+	hangTimeout time.Duration
+	// inbox receives the control plane messages that workers relay.
+	inbox *mailbox
+	// serving is the serving worker, or nil if there is none.
 	serving atomic.Pointer[process]
-	// replaced are the workers that drain while another one serves, and draining counts them.
+	// replaced tracks the replaced workers that are still draining. draining is their number.
 	replaced sync.WaitGroup
 	draining atomic.Int32
-	// adopted is the worker that the supervisor before left, and succession what this one leaves.
-	adopted    *process
-	succession succession
-	// asked gets SIGHUP.
-	asked chan os.Signal
-	// system is the host's operating system, as it was read last.
+	// adopted is the worker inherited from the previous supervisor. reexecState is passed to the next supervisor.
+	adopted     *process
+	reexecState reexecState
+	// sighup receives SIGHUP.
+	sighup chan os.Signal
+	// system is the most recently read operating system status.
 	system atomic.Pointer[fleet.NodeSystem]
 }
 
-// swap is the wish to have a new worker in place of the one that serves: of a release, or of the same if that is nil. One that is
-// probed takes over only if it passes. With succeeds the worker stays, and the supervisor is replaced.
+// swapRequest is a request to replace the serving worker with a worker of release, or of the same release if that is
+// nil. If probed is set, the new worker must pass a probe first. If reexec is set, the supervisor is replaced and the
+// worker stays.
 type swap struct {
-	release  *string
-	probed   bool
-	succeeds bool
-	done     chan error
+	release *string
+	probed  bool
+	reexec  bool
+	done    chan error
 }
 
-// swap starts a worker beside the one that serves, has it take over, and returns when it did. With an error all is as before.
-func (w *workers) swap(ctx context.Context, s swap) error {
+// swap starts a new worker alongside the serving worker and returns once it has taken over. On error the old worker is
+// still serving.
+func (w *workerManager) swap(ctx context.Context, s swap) error {
 	s.done = make(chan error, 1)
 	select {
 	case w.swaps <- s:
@@ -91,63 +93,63 @@ func (w *workers) swap(ctx context.Context, s swap) error {
 	}
 }
 
-// run keeps a worker running until ctx ends and the last one has drained.
-func (w *workers) run(ctx context.Context) {
+// run keeps a worker running until ctx is done and all workers have drained.
+func (w *workerManager) run(ctx context.Context) {
 	defer w.replaced.Wait()
 	backoff := firstBackoff
-	var wish *swap
+	var pending *swap
 	for p := w.adopted; ; p = nil {
-		release := w.kept()
-		if wish != nil && wish.release != nil {
-			release = *wish.release
+		release := w.runnableRelease()
+		if pending != nil && pending.release != nil {
+			release = *pending.release
 		}
 		var err error
 		if p == nil {
 			p, err = w.start(ctx, release)
 		} else {
 			w.serving.Store(p)
-			w.tell()
+			w.publishReport()
 		}
-		if wish != nil {
-			wish.done <- err
-			wish = nil
+		if pending != nil {
+			pending.done <- err
+			pending = nil
 		}
 		if err == nil {
-			p = w.keep(ctx, p)
+			p = w.supervise(ctx, p)
 			release = p.release
 		}
 		if ctx.Err() != nil {
 			return
 		}
-		w.crashed(release)
+		w.recordCrash(release)
 		if p != nil && time.Since(p.since) >= healthyAfter {
 			backoff = firstBackoff
 		}
-		w.log.WarnContext(ctx, "worker is started again", "after", backoff, "err", err)
+		w.log.WarnContext(ctx, "restarting worker", "after", backoff, "err", err)
 		select {
 		case <-ctx.Done():
 		case s := <-w.swaps:
-			wish = &s
+			pending = &s
 		case <-time.After(backoff):
 		}
 		backoff = min(2*backoff, maxBackoff)
 	}
 }
 
-// kept is the release that runs unless somebody asks for another one. One that cannot run is given up.
-func (w *workers) kept() string {
+// runnableRelease returns the committed release, falling back to earlier releases if it cannot run.
+func (w *workerManager) runnableRelease() string {
 	for {
 		release := w.disk.Journal().Release
-		_, err := w.program(release)
+		_, err := w.workerBinary(release)
 		if err == nil {
 			return release
 		}
-		w.note(func(j releases.Journal) releases.Journal { return j.Dropped(err.Error(), time.Now()) })
+		w.updateJournal(func(j releases.Journal) releases.Journal { return j.Dropped(err.Error(), time.Now()) })
 	}
 }
 
-// program is the path of the worker of a release.
-func (w *workers) program(release string) (string, error) {
+// workerBinary returns the path of a release's worker binary.
+func (w *workerManager) workerBinary(release string) (string, error) {
 	if release == "" {
 		return w.installed, nil
 	}
@@ -157,26 +159,26 @@ func (w *workers) program(release string) (string, error) {
 	return w.disk.Program(release, releases.Worker)
 }
 
-// crashed counts the end of a worker that nobody asked for.
-func (w *workers) crashed(release string) {
-	w.note(func(j releases.Journal) releases.Journal {
+// recordCrash records an unexpected worker exit in the journal.
+func (w *workerManager) recordCrash(release string) {
+	w.updateJournal(func(j releases.Journal) releases.Journal {
 		if release != j.Release {
-			return j // it was on probation, which says what becomes of it
+			return j // the release was on probation, which handles the failure
 		}
 		return j.Crashed(time.Now())
 	})
 }
 
-// note writes into the journal. Serving goes on without.
-func (w *workers) note(next func(releases.Journal) releases.Journal) {
+// updateJournal applies next to the journal and reports the result. Write errors are only logged.
+func (w *workerManager) updateJournal(next func(releases.Journal) releases.Journal) {
 	if err := w.disk.Change(next); err != nil {
-		w.log.Error("journal of releases not written", "err", err)
+		w.log.Error("failed to write release journal", "err", err)
 	}
-	w.tell()
+	w.publishReport()
 }
 
-// start starts a worker where none serves.
-func (w *workers) start(ctx context.Context, release string) (*process, error) {
+// start starts a worker when none is serving.
+func (w *workerManager) start(ctx context.Context, release string) (*process, error) {
 	p, err := w.load(ctx, release, readyTimeout)
 	if err != nil {
 		return nil, err
@@ -185,53 +187,53 @@ func (w *workers) start(ctx context.Context, release string) (*process, error) {
 	return p, nil
 }
 
-// load starts a worker and waits until it could serve.
-func (w *workers) load(ctx context.Context, release string, within time.Duration) (*process, error) {
-	program, err := w.program(release)
+// load starts a worker and waits until it is ready to serve.
+func (w *workerManager) load(ctx context.Context, release string, timeout time.Duration) (*process, error) {
+	binary, err := w.workerBinary(release)
 	if err != nil {
 		return nil, err
 	}
-	p, err := launch(program, w.args, w.sockets, fmt.Sprintf("%s-%d", w.instance, w.lives), w.heard, w.log.With("release", release))
+	p, err := launch(binary, w.args, w.sockets, fmt.Sprintf("%s-%d", w.instance, w.replacements), w.inbox, w.log.With("release", release))
 	if err != nil {
 		return nil, err
 	}
 	p.release = release
-	return p, p.loaded(ctx, within)
+	return p, p.waitReady(ctx, timeout)
 }
 
-func (w *workers) serve(p *process) {
+func (w *workerManager) serve(p *process) {
 	p.since = time.Now()
-	p.tell(handoff.DoServe)
+	p.send(handoff.DoServe)
 	w.serving.Store(p)
-	w.tell()
-	w.notify("READY=1")
+	w.publishReport()
+	w.notifySystemd("READY=1")
 	p.log.Info("worker is ready")
 }
 
-// notify tells systemd, which may do without.
-func (w *workers) notify(state string) {
-	if err := notify(state); err != nil {
-		w.log.Warn("systemd not told", "state", state, "err", err)
+// notifySystemd sends state to systemd and logs any failure.
+func (w *workerManager) notifySystemd(state string) {
+	if err := sdNotify(state); err != nil {
+		w.log.Warn("failed to notify systemd", "state", state, "err", err)
 	}
 }
 
-// tell has the worker tell the control plane how far the host is with its releases.
-func (w *workers) tell() {
+// publishReport sends the supervisor's report to the worker, which forwards it to the control plane.
+func (w *workerManager) publishReport() {
 	p := w.serving.Load()
 	if p == nil {
 		return
 	}
 	r := w.report()
 	if err := p.child.Tell(handoff.Order{Host: &r}); err != nil {
-		p.log.Warn("worker not told of the host's releases", "err", err)
+		p.log.Warn("failed to send supervisor report to worker", "err", err)
 	}
 }
 
-func (w *workers) report() fleet.SupervisorReport {
+func (w *workerManager) report() fleet.SupervisorReport {
 	j := w.disk.Journal()
 	r := fleet.SupervisorReport{
 		Version: observability.Version, Platform: runtime.GOOS + "/" + runtime.GOARCH, Release: j.Release, Previous: j.Previous,
-		Assignment: j.Assignment.Version, State: j.State, Since: j.Since, Reason: j.Reason[:min(len(j.Reason), maxReported)],
+		Assignment: j.Assignment.Version, State: j.State, Since: j.Since, Reason: j.Reason[:min(len(j.Reason), maxReasonBytes)],
 	}
 	if s := w.system.Load(); s != nil {
 		r.System = *s
@@ -239,33 +241,34 @@ func (w *workers) report() fleet.SupervisorReport {
 	return r
 }
 
-// hears reports whether the worker that serves was answered by a member of the control plane lately.
-func (w *workers) hears() bool {
+// hasRecentContact reports whether the serving worker recently received a response from the control plane.
+func (w *workerManager) hasRecentContact() bool {
 	p := w.serving.Load()
-	return p != nil && time.Since(time.Unix(0, p.heard.Load())) < w.quiet
+	return p != nil && time.Since(time.Unix(0, p.lastContact.Load())) < w.contactWindow
 }
 
-// keep follows the worker that serves, and those that take its place. It returns the last one once it has ended.
-func (w *workers) keep(ctx context.Context, p *process) *process {
+// supervise handles swap requests until the serving worker exits or ctx is done. It returns the last worker, which has
+// exited.
+func (w *workerManager) supervise(ctx context.Context, p *process) *process {
 	defer w.serving.Store(nil)
 	for {
 		select {
 		case <-p.exited:
 			return p
 		case <-ctx.Done():
-			p.stop(w.leave + w.drain)
+			p.stop(w.leaveDNS + w.drainTimeout)
 			return p
 		case s := <-w.swaps:
-			if s.succeeds {
-				s.done <- w.succeed(p)
+			if s.reexec {
+				s.done <- w.reexec(p)
 				continue
 			}
 			release := p.release
 			switch {
 			case s.release != nil:
 				release = *s.release
-			case release == w.disk.Journal().Release: // and not on probation
-				release = w.kept()
+			case release == w.disk.Journal().Release: // not on probation
+				release = w.runnableRelease()
 			}
 			next, err := w.replace(ctx, p, release, s.probed)
 			if err == nil {
@@ -276,67 +279,68 @@ func (w *workers) keep(ctx context.Context, p *process) *process {
 	}
 }
 
-var errOldEnded = errors.New("the worker that served ended meanwhile")
+var errOldWorkerExited = errors.New("the serving worker exited during the replacement")
 
-// replace starts a worker beside old and has it take over. Both accept from the same queue of the kernel, which keeps who
-// comes between the two.
-func (w *workers) replace(ctx context.Context, old *process, release string, probed bool) (*process, error) {
+// replace starts a worker alongside old and hands over to it. Both accept from the same kernel queue, so no connection
+// is lost.
+func (w *workerManager) replace(ctx context.Context, old *process, release string, probed bool) (*process, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	go func() { // whoever has to serve now must not wait for one that may never be ready
+	go func() { // if old exits, abort so that a restart does not wait for a worker that may never be ready
 		select {
 		case <-old.exited:
-			cancel(errOldEnded)
+			cancel(errOldWorkerExited)
 		case <-ctx.Done():
 		}
 	}()
-	old.hold(ctx)
-	w.lives++ // the control plane tells what was done on purpose from a crash
-	within := readyTimeout
-	if probed && old.took > 0 { // it is not known of an adopted one
-		within = min(within, readyMore+readyFactor*old.took)
+	old.pauseWrites(ctx)
+	w.replacements++ // lets the control plane distinguish a replacement from a crash
+	timeout := readyTimeout
+	if probed && old.loadTime > 0 { // unknown for an adopted worker
+		timeout = min(timeout, readySlack+readyFactor*old.loadTime)
 	}
-	next, err := w.load(ctx, release, within)
+	next, err := w.load(ctx, release, timeout)
 	if err == nil && probed {
 		if err = next.probe(ctx); err != nil {
 			next.kill()
 		}
 	}
 	if err != nil {
-		old.tell(handoff.DoResume)
+		old.send(handoff.DoResume)
 		return nil, err
 	}
-	// In this order, so that only one speaks for the node at any time.
-	old.tell(handoff.DoRetire)
+	// Retire the old worker first, so only one worker reports for the node at a time.
+	old.send(handoff.DoRetire)
 	w.serve(next)
 	w.draining.Add(1)
 	w.replaced.Go(func() {
-		old.end(w.drain)
+		old.waitOrKill(w.drainTimeout)
 		w.draining.Add(-1)
 	})
 	return next, nil
 }
 
-// errDrains: a worker that drains would have nobody to wait for it.
-var errDrains = errors.New("a worker drains")
+// errDraining prevents a re-exec while a worker is draining, because the new supervisor would not reap that worker.
+var errDraining = errors.New("a worker is still draining")
 
-// succeed has the supervisor of the host's release go on with p, if there is another one. It returns if not.
-func (w *workers) succeed(p *process) error {
+// reexec hands p over to the supervisor of the node's release. It returns only if there is no other supervisor or exec
+// fails.
+func (w *workerManager) reexec(p *process) error {
 	if w.draining.Load() > 0 {
-		return errDrains
+		return errDraining
 	}
-	line, err := p.child.Descriptor()
+	control, err := p.child.Descriptor()
 	if err != nil {
 		return err
 	}
-	s := w.succession
-	s.Instance, s.Lives, s.Sockets = w.instance, w.lives, map[string]int{}
-	s.Running = &running{PID: p.os.Pid, Release: p.release, Since: p.since, Line: line}
+	s := w.reexecState
+	s.Instance, s.Replacements, s.Sockets = w.instance, w.replacements, map[string]int{}
+	s.Running = &runningWorker{PID: p.proc.Pid, Release: p.release, Since: p.since, Control: control}
 	for _, socket := range w.sockets {
 		if s.Sockets[socket.Name], err = socket.FD(); err != nil {
 			return err
 		}
 	}
-	defer signal.Notify(w.asked, syscall.SIGHUP) // it goes on
-	return s.succeed(w.disk, os.Args[1:])
+	defer signal.Notify(w.sighup, syscall.SIGHUP) // this supervisor continues
+	return s.reexec(w.disk, os.Args[1:])
 }

@@ -93,7 +93,7 @@ func with(ctx context.Context, path string, do func(context.Context, supervisor.
 	if err != nil {
 		return err
 	}
-	err = do(ctx, supervisor.Options{Settings: s, ConfigPath: path, Telemetry: tel})
+	err = do(ctx, supervisor.Options{Config: s, ConfigPath: path, Telemetry: tel})
 	last, done := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer done()
 	return errors.Join(err, tel.Shutdown(last))

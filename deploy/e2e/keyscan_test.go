@@ -62,7 +62,7 @@ func (s *secrets) scan() {
 		return err == nil && len(made) > 0
 	})
 	s.readsEverything()
-	leaks, unused := keyscan.Judge(s.search(), places)
+	leaks, unused := keyscan.Filter(s.search(), places)
 	for _, l := range leaks {
 		s.t.Errorf("a secret lies where none may be: %v", l)
 	}
@@ -125,7 +125,7 @@ func (s *secrets) hears() {
 var unread = map[string]string{
 	"/v1/approvals/{id}":                               "there is no approval",
 	"/v1/cluster/audit/segments/{digest}":              "there are no segments yet; their files are scanned",
-	"/v1/cluster/events/inventory":                          "for members; it has numbers alone",
+	"/v1/cluster/events/inventory":                     "for members; it has numbers alone",
 	"/v1/cluster/events/part":                          "for members; it has what the list of events has",
 	"/v1/drills/{id}":                                  "there was no drill",
 	"/v1/edge/blobs/{digest}":                          "for nodes; the same bytes are captured on the bus",
@@ -140,7 +140,7 @@ var unread = map[string]string{
 	"/v1/tenants/{tenant}/iplists/feeds/{id}/prefixes": "there are no feeds",
 	"/v1/tenants/{tenant}/ruleset/versions/{version}":  "it has what the list of rules has",
 	"/v1/tenants/{tenant}/triggers/{id}":               "there are no triggers",
-	"/v1/cluster/audit/inventory":                           "for members",
+	"/v1/cluster/audit/inventory":                      "for members",
 	"/v1/cluster/release-files":                        "for members; it has digests alone",
 	"/v1/cluster/release-files/{digest}":               "for members; programs are public",
 	"/v1/edge/releases/{digest}":                       "for nodes; programs are public",

@@ -25,10 +25,10 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// Patience is how long a healed cluster may take to be whole again, in fake time.
-const Patience = 2 * time.Minute
+// RecoveryTimeout is how long a cluster may take to recover once faults are healed, in fake time.
+const RecoveryTimeout = 2 * time.Minute
 
-// Cluster is a control plane in one process, made to be broken. It lives in a bubble of fake time.
+// Cluster is an in-process control plane with fault injection. It must run inside a synctest bubble.
 type Cluster struct {
 	Net    *Network
 	Ledger *Ledger
@@ -43,28 +43,28 @@ type Cluster struct {
 	mu     sync.Mutex
 	certs  map[fleet.MemberID][2]*x509.Certificate
 	errs   []error
-	begin  time.Time
+	start  time.Time
 	stop   chan struct{}
 	watch  sync.WaitGroup
 	events []string
 }
 
-// NewCluster starts a cluster of size members, which is ready when it returns. rng decides what a crash tears; dir takes
-// the audit segments, the one thing that is on a real disk.
+// NewCluster starts a cluster of size members and waits until it is ready. rng determines how crashes tear writes. dir
+// stores the audit segments, the only data on a real disk.
 func NewCluster(size int, dir string, rng *mathrand.Rand) (*Cluster, error) {
 	c := &Cluster{
 		dir: dir,
 		Net: NewNetwork(300 * time.Microsecond), Ledger: NewLedger(), members: map[fleet.MemberID]*member{},
-		certs: map[fleet.MemberID][2]*x509.Certificate{}, begin: time.Now(), stop: make(chan struct{}),
+		certs: map[fleet.MemberID][2]*x509.Certificate{}, start: time.Now(), stop: make(chan struct{}),
 	}
-	if err := c.makeKeys(); err != nil {
+	if err := c.generateKeys(); err != nil {
 		return nil, err
 	}
 	var torn sync.Mutex
 	for i := range size {
 		id := fleet.MemberID(fmt.Sprintf("m%d", i+1))
 		c.ids = append(c.ids, id)
-		c.members[id] = &member{id: id, cluster: c, life: make(chan struct{}, 1), disk: NewDisk(func(n int) int {
+		c.members[id] = &member{id: id, cluster: c, lock: make(chan struct{}, 1), disk: NewDisk(func(n int) int {
 			torn.Lock()
 			defer torn.Unlock()
 			return rng.IntN(n)
@@ -82,7 +82,7 @@ func NewCluster(size int, dir string, rng *mathrand.Rand) (*Cluster, error) {
 	return c, nil
 }
 
-func (c *Cluster) makeKeys() error {
+func (c *Cluster) generateKeys() error {
 	var err error
 	if c.kek, err = keyring.NewKEK(); err != nil {
 		return err
@@ -95,15 +95,15 @@ func (c *Cluster) makeKeys() error {
 	return err
 }
 
-// initialize does what init and the joins do.
+// initialize does the equivalent of controlplane init and join.
 func (c *Cluster) initialize() error {
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), RecoveryTimeout)
 	defer cancel()
 	first := c.members[c.ids[0]].running()
 	if err := first.node.Bootstrap(); err != nil {
 		return err
 	}
-	if err := c.await(ctx, "the first member leads", first.node.IsLeader); err != nil {
+	if err := c.await(ctx, "the first member to become leader", first.node.IsLeader); err != nil {
 		return err
 	}
 	propose := func(b command.Body) error {
@@ -123,47 +123,47 @@ func (c *Cluster) initialize() error {
 			return err
 		}
 	}
-	return c.await(ctx, "every member serves", func() bool {
+	return c.await(ctx, "all members to serve the API", func() bool {
 		return !slices.ContainsFunc(c.ids, func(id fleet.MemberID) bool { return c.members[id].running().api.Load() == nil })
 	})
 }
 
-// memberRecord is a member whose addresses are its id: that is how the network knows it.
+// memberRecord returns a member that uses its ID for every address, as the simulated network requires.
 func memberRecord(id fleet.MemberID) fleet.Member {
 	return fleet.Member{ID: id, Raft: string(id), API: string(id), NATS: string(id), NATSRoute: string(id), DNS: string(id)}
 }
 
-func (c *Cluster) await(ctx context.Context, what string, ok func() bool) error {
+func (c *Cluster) await(ctx context.Context, condition string, ok func() bool) error {
 	for !ok() {
 		if err := sleep(ctx, 10*time.Millisecond); err != nil {
-			return fmt.Errorf("%w: waited in vain: %s", fleet.ErrTimeout, what)
+			return fmt.Errorf("%w: waiting for %s", fleet.ErrTimeout, condition)
 		}
 	}
 	return nil
 }
 
-// fail notes what the harness itself could not do.
+// fail records an error in the harness itself.
 func (c *Cluster) fail(format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.errs = append(c.errs, fmt.Errorf(format, args...))
 }
 
-// note adds a line to the story that a failed history tells.
-func (c *Cluster) note(format string, args ...any) {
+// logf appends a line to the timeline.
+func (c *Cluster) logf(format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.events = append(c.events, fmt.Sprintf("%8s  ", time.Since(c.begin).Truncate(time.Millisecond))+fmt.Sprintf(format, args...))
+	c.events = append(c.events, fmt.Sprintf("%8s  ", time.Since(c.start).Truncate(time.Millisecond))+fmt.Sprintf(format, args...))
 }
 
-// Story is what was done to the cluster, in order.
-func (c *Cluster) Story() []string {
+// Timeline returns the log of injected faults and other events, in order.
+func (c *Cluster) Timeline() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.events)
 }
 
-// watchLeaders tells the ledger who leads in which term.
+// watchLeaders records the leader of each term in the ledger.
 func (c *Cluster) watchLeaders() {
 	for {
 		for _, id := range c.ids {
@@ -173,7 +173,7 @@ func (c *Cluster) watchLeaders() {
 			}
 			term := p.node.Stats().Term
 			if p.node.IsLeader() && p.node.Stats().Term == term {
-				c.Ledger.Leads(id, term)
+				c.Ledger.RecordLeader(id, term)
 			}
 		}
 		select {
@@ -184,7 +184,7 @@ func (c *Cluster) watchLeaders() {
 	}
 }
 
-// leader is the member that leads, in the latest term if several believe to; the first that runs if none does.
+// leader returns the leader with the highest term. If there is no leader, it returns the first running member.
 func (c *Cluster) leader() fleet.MemberID {
 	var best fleet.MemberID
 	var term uint64
@@ -208,12 +208,12 @@ func (c *Cluster) leader() fleet.MemberID {
 	return c.ids[0]
 }
 
-// certificate is a member's identity with its authority.
+// certificate returns a member's identity certificate and its CA.
 func (c *Cluster) certificate(id fleet.MemberID) (leaf, ca *x509.Certificate, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if both, ok := c.certs[id]; ok {
-		return both[0], both[1], nil
+	if pair, ok := c.certs[id]; ok {
+		return pair[0], pair[1], nil
 	}
 	k, err := keys.Open(c.record, c.kek)
 	if err != nil {
@@ -227,17 +227,17 @@ func (c *Cluster) certificate(id fleet.MemberID) (leaf, ca *x509.Certificate, er
 	if err != nil {
 		return nil, nil, err
 	}
-	if leaf, err = parse(signed); err != nil {
+	if leaf, err = parseCertificate(signed); err != nil {
 		return nil, nil, err
 	}
-	if ca, err = parse([]byte(c.record.MemberCA)); err != nil {
+	if ca, err = parseCertificate([]byte(c.record.MemberCA)); err != nil {
 		return nil, nil, err
 	}
 	c.certs[id] = [2]*x509.Certificate{leaf, ca}
 	return leaf, ca, nil
 }
 
-func parse(b []byte) (*x509.Certificate, error) {
+func parseCertificate(b []byte) (*x509.Certificate, error) {
 	block, _ := pem.Decode(b)
 	if block == nil {
 		return nil, fleet.Invalid("certificate", "not PEM")
@@ -245,27 +245,27 @@ func parse(b []byte) (*x509.Certificate, error) {
 	return x509.ParseCertificate(block.Bytes)
 }
 
-// heard takes a head that a member sent to nodes.
-func (c *Cluster) heard(from fleet.MemberID, signed fleet.SignedManifest) {
+// recordPublished verifies a manifest that a member published and records it in the ledger.
+func (c *Cluster) recordPublished(from fleet.MemberID, signed fleet.SignedManifest) {
 	var known []ed25519.PublicKey
 	for _, k := range c.record.ManifestKeys {
 		known = append(known, k)
 	}
 	h, err := manifest.Verify(signed, known)
 	if err != nil {
-		c.fail("%s published a head that does not verify: %w", from, err)
+		c.fail("%s published a manifest with an invalid signature: %w", from, err)
 		return
 	}
 	c.Ledger.Published(from, fleet.GroupManifest{Group: h.Group, Kind: h.Kind, Version: h.Version, Root: h.Root})
 }
 
-// heal ends every fault and starts whoever is down, or has a disk that failed.
+// heal clears network and disk faults and restarts members that are down or have a failed disk.
 func (c *Cluster) heal() error {
 	c.Net.Heal()
 	for _, id := range c.ids {
 		m := c.members[id]
 		m.disk.Fail(Healthy)
-		m.disk.Slow(0)
+		m.disk.SetLatency(0)
 		if err := m.up(); err != nil {
 			return err
 		}
@@ -273,25 +273,26 @@ func (c *Cluster) heal() error {
 	return nil
 }
 
-// Rest heals the cluster and waits until every member serves and has applied everything; then it returns how each stands.
-func (c *Cluster) Rest() ([]Standing, error) {
+// Quiesce heals the cluster, waits until every member serves and has applied the whole log, and returns the members'
+// states.
+func (c *Cluster) Quiesce() ([]MemberState, error) {
 	if err := c.heal(); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), RecoveryTimeout)
 	defer cancel()
-	if err := c.await(ctx, "every member has a vote", func() bool { return c.everyoneVotes(ctx) }); err != nil {
-		c.describe()
+	if err := c.await(ctx, "all members to become voters", func() bool { return c.ensureVoters(ctx) }); err != nil {
+		c.logRaftState()
 		return nil, err
 	}
 	rng := mathrand.New(mathrand.NewPCG(1, 1))
 	for _, id := range c.ids {
-		err := c.await(ctx, string(id)+" answers a linearizable read", func() bool {
+		err := c.await(ctx, string(id)+" to serve a linearizable read", func() bool {
 			a, err := c.call(ctx, rng, id, c.operator, request{method: http.MethodGet, path: "/v1/tenants"}, nil)
 			return err == nil && a.status == http.StatusOK
 		})
 		if err == nil {
-			err = c.await(ctx, string(id)+" lists the audit log", func() bool {
+			err = c.await(ctx, string(id)+" to list the audit log", func() bool {
 				a, err := c.call(ctx, rng, id, c.operator, request{method: http.MethodGet, path: "/v1/audit?limit=10"}, nil)
 				return err == nil && a.status == http.StatusOK
 			})
@@ -300,30 +301,30 @@ func (c *Cluster) Rest() ([]Standing, error) {
 			return nil, err
 		}
 	}
-	// The loops of the leader may still commit; the cluster rests when nothing moved for a while.
+	// Leader loops may still commit entries, so wait until the index has been stable for a while.
 	var last uint64
-	quiet := 0
-	err := c.await(ctx, "all members are at one index", func() bool {
-		at := c.members[c.ids[0]].running().store.Read().Index()
+	stable := 0
+	err := c.await(ctx, "all members to reach the same index", func() bool {
+		index := c.members[c.ids[0]].running().store.Read().Index()
 		for _, id := range c.ids[1:] {
-			if c.members[id].running().store.Read().Index() != at {
-				quiet = 0
+			if c.members[id].running().store.Read().Index() != index {
+				stable = 0
 				return false
 			}
 		}
-		if at != last {
-			last, quiet = at, 0
+		if index != last {
+			last, stable = index, 0
 			return false
 		}
-		quiet++
-		return quiet > 100
+		stable++
+		return stable > 100
 	})
-	var out []Standing
+	var out []MemberState
 	for _, id := range c.ids {
 		p := c.members[id].running()
-		s := Standing{Member: id, View: p.store.Read()}
+		s := MemberState{Member: id, View: p.store.Read()}
 		if failing := p.tel.Health.Ready(); len(failing) > 0 {
-			b, _ := json.Marshal(failing) // a map of strings
+			b, _ := json.Marshal(failing) // a map of strings always marshals
 			s.Ready = fleet.NewError(fleet.ErrUnavailable, "health", "%s", b)
 		}
 		out = append(out, s)
@@ -331,8 +332,9 @@ func (c *Cluster) Rest() ([]Standing, error) {
 	return out, err
 }
 
-// everyoneVotes adds members that have no vote, as far as the leader knows, and reports whether there was none.
-func (c *Cluster) everyoneVotes(ctx context.Context) bool {
+// ensureVoters re-adds the members that are not voters according to the leader. It reports whether all were already
+// voters.
+func (c *Cluster) ensureVoters(ctx context.Context) bool {
 	leader := c.members[c.leader()].running()
 	if leader == nil || !leader.node.IsLeader() {
 		return false
@@ -351,20 +353,20 @@ func (c *Cluster) everyoneVotes(ctx context.Context) bool {
 	return all
 }
 
-// describe adds to the story how each member sees the cluster.
-func (c *Cluster) describe() {
+// logRaftState appends each member's view of the cluster to the timeline.
+func (c *Cluster) logRaftState() {
 	for _, id := range c.ids {
 		p := c.members[id].running()
 		if p == nil {
-			c.note("%s: down", id)
+			c.logf("%s: down", id)
 			continue
 		}
 		servers, err := p.node.Servers()
-		c.note("%s: %+v, servers %v, %v", id, p.node.Stats(), servers, err)
+		c.logf("%s: %+v, servers %v, %v", id, p.node.Stats(), servers, err)
 	}
 }
 
-// Close stops everything and returns what the harness could not do.
+// Close stops all members and returns the errors recorded by fail.
 func (c *Cluster) Close() error {
 	select {
 	case <-c.stop:

@@ -15,33 +15,34 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// Faults that kill a process in the middle of something.
+// Faults that kill a process in the middle of an operation.
 const (
-	// CutRenewal kills the victim while it renews its certificates, which are past half of their life.
-	CutRenewal Fault = "kill while certificates are renewed"
-	// CutSnapshot kills the victim while it writes a snapshot of Raft, which restores that are refused make it do.
-	CutSnapshot Fault = "kill while a snapshot is written"
+	// KillDuringRenewal kills the victim while it renews certificates that are past half their lifetime.
+	KillDuringRenewal Fault = "kill during certificate renewal"
+	// KillDuringSnapshot kills the victim while it writes a Raft snapshot. Rejected restores grow the log to trigger
+	// the snapshot.
+	KillDuringSnapshot Fault = "kill during snapshot"
 )
 
-// cutPoints are the files of a member's identity, at the change of one of which its renewal is cut, in the order in which
-// they change.
-var cutPoints = []Failpoint{"member.crt.new", "member.key.new", "member.key", "member.crt", "api.crt.new", "api.key", "api.crt"}
+// renewalFailpoints are the identity files that a renewal writes, in order. The victim is killed when the chosen file
+// changes.
+var renewalFailpoints = []Failpoint{"member.crt.new", "member.key.new", "member.key", "member.crt", "api.crt.new", "api.key", "api.crt"}
 
 const (
-	// cutLimit is how long the victim has to do what it is killed in.
-	cutLimit = 20 * time.Second
-	// cutPause is how often it is looked at.
-	cutPause = 50 * time.Microsecond
-	// aged is how long ago certificates of a year were made that are to be renewed.
-	aged = 200 * 24 * time.Hour
+	// killTimeout is how long the victim has to reach the kill point.
+	killTimeout = 20 * time.Second
+	// killPollInterval is how often the kill condition is checked.
+	killPollInterval = 50 * time.Microsecond
+	// certAge is how far the one-year certificates are backdated to force a renewal.
+	certAge = 200 * 24 * time.Hour
 )
 
-// killWhen kills the member once now says so, and reports whether it did within limit.
-func (p *Processes) killWhen(ctx context.Context, m *realMember, now func() bool) bool {
-	ctx, cancel := context.WithTimeout(ctx, cutLimit)
+// killWhen kills the member as soon as cond returns true. It reports whether that happened within killTimeout.
+func (p *Processes) killWhen(ctx context.Context, m *realMember, cond func() bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
-	for !now() {
-		if sleep(ctx, cutPause) != nil {
+	for !cond() {
+		if sleep(ctx, killPollInterval) != nil {
 			return false
 		}
 	}
@@ -49,62 +50,62 @@ func (p *Processes) killWhen(ctx context.Context, m *realMember, now func() bool
 	return true
 }
 
-// cutRenewal carries out CutRenewal: after it the member has to start, and to renew what is left.
-func (p *Processes) cutRenewal(ctx context.Context, s Step, m *realMember) error {
-	whatever := context.WithoutCancel(ctx)
+// killDuringRenewal injects KillDuringRenewal. The member must then restart and finish the renewal.
+func (p *Processes) killDuringRenewal(ctx context.Context, s Step, m *realMember) error {
+	detached := context.WithoutCancel(ctx)
 	p.down(m)
-	if err := p.age(m); err != nil {
-		return fmt.Errorf("give %s old certificates: %w", m.id, err)
+	if err := p.backdateCerts(m); err != nil {
+		return fmt.Errorf("backdate certificates of %s: %w", m.id, err)
 	}
-	// A file that is only there for a moment may not be seen: then it is in its place already.
-	at := filepath.Join(m.identity(), string(s.At))
-	written, placed := replaced(at), replaced(strings.TrimSuffix(at, ".new"))
-	if err := p.up(whatever, m); err != nil {
+	// Polling can miss the temporary file, so also watch the final path.
+	at := filepath.Join(m.identityDir(), string(s.At))
+	written, placed := watchReplaced(at), watchReplaced(strings.TrimSuffix(at, ".new"))
+	if err := p.up(detached, m); err != nil {
 		return err
 	}
-	cut := p.killWhen(whatever, m, func() bool { return written() || placed() })
-	left := m.old(time.Now())
-	p.note("%s: killed at %s: %v; %d of 2 certificates were not renewed", m.id, s.At, cut, len(left))
-	if cut {
-		p.did(CutRenewal)
+	killed := p.killWhen(detached, m, func() bool { return written() || placed() })
+	stale := m.staleCerts(time.Now())
+	p.logf("%s: killed at %s: %v; %d of 2 certificates were not renewed", m.id, s.At, killed, len(stale))
+	if killed {
+		p.recordInjected(KillDuringRenewal)
 	}
-	if err := p.up(whatever, m); err != nil {
+	if err := p.up(detached, m); err != nil {
 		return err
 	}
-	return p.await(whatever, "the certificates of "+string(m.id)+" are renewed", func(context.Context) error {
-		if left := m.old(time.Now()); len(left) > 0 {
-			return fmt.Errorf("%w: still old: %v", fleet.ErrUnavailable, left)
+	return p.await(detached, "the certificates of "+string(m.id)+" to be renewed", func(context.Context) error {
+		if stale := m.staleCerts(time.Now()); len(stale) > 0 {
+			return fmt.Errorf("%w: not renewed: %v", fleet.ErrUnavailable, stale)
 		}
 		return nil
 	})
 }
 
-// replaced reports whether another file has come to where one was, or none.
-func replaced(file string) func() bool {
-	before, _ := os.Stat(file) // nil if it is not there
+// watchReplaced returns a function that reports whether file has since been created or replaced.
+func watchReplaced(file string) func() bool {
+	before, _ := os.Stat(file) // nil if the file does not exist
 	return func() bool {
 		now, _ := os.Stat(file)
 		return now != nil && (before == nil || !os.SameFile(before, now))
 	}
 }
 
-func (m *realMember) identity() string { return filepath.Join(m.data, "identity") }
+func (m *realMember) identityDir() string { return filepath.Join(m.data, "identity") }
 
-// old names the certificates of the member that cannot be used, or are past half of their life.
-func (m *realMember) old(now time.Time) (out []string) {
+// staleCerts describes the member's certificates that are unusable or still backdated.
+func (m *realMember) staleCerts(now time.Time) (out []string) {
 	for _, name := range []string{"member", "api"} {
-		src, err := mtls.OpenSource(filepath.Join(m.identity(), name+".crt"), filepath.Join(m.identity(), name+".key"))
+		src, err := mtls.OpenSource(filepath.Join(m.identityDir(), name+".crt"), filepath.Join(m.identityDir(), name+".key"))
 		if err != nil {
 			out = append(out, fmt.Sprintf("%s: %v", name, err))
-		} else if made := src.Certificate().Leaf.NotBefore; now.Sub(made) > aged/2 {
-			out = append(out, fmt.Sprintf("%s: made at %s", name, made))
+		} else if issued := src.Certificate().Leaf.NotBefore; now.Sub(issued) > certAge/2 {
+			out = append(out, fmt.Sprintf("%s: issued at %s", name, issued))
 		}
 	}
 	return out
 }
 
-// age gives a member that is down certificates as it had them, had it joined long ago.
-func (p *Processes) age(m *realMember) error {
+// backdateCerts replaces the certificates of a stopped member with certificates issued certAge ago.
+func (p *Processes) backdateCerts(m *realMember) error {
 	kek, err := keyring.LoadKEK(filepath.Join(p.env.Dir, "kek"))
 	if err != nil {
 		return err
@@ -113,12 +114,12 @@ func (p *Processes) age(m *realMember) error {
 	if err != nil {
 		return err
 	}
-	file := func(name string) string { return filepath.Join(m.identity(), name) }
+	file := func(name string) string { return filepath.Join(m.identityDir(), name) }
 	src, err := mtls.OpenSource(file("member.crt"), file("member.key"))
 	if err != nil {
 		return err
 	}
-	join, made := fleet.TokenID(src.Certificate().Leaf.Subject.SerialNumber), time.Now().Add(-aged)
+	join, issued := fleet.TokenID(src.Certificate().Leaf.Subject.SerialNumber), time.Now().Add(-certAge)
 	key, err := mtls.NewKey()
 	if err != nil {
 		return err
@@ -127,43 +128,43 @@ func (p *Processes) age(m *realMember) error {
 	if err != nil {
 		return err
 	}
-	cert, err := k.MemberCA.SignJoined(p.cluster.ID, m.id, join, key.Public(), made)
+	cert, err := k.MemberCA.SignJoined(p.cluster.ID, m.id, join, key.Public(), issued)
 	if err != nil {
 		return err
 	}
 	if err := mtls.WriteIdentity(file("member.crt"), file("member.key"), cert, encoded); err != nil {
 		return err
 	}
-	if cert, err = k.APICA.SignServer([]string{m.host, "localhost"}, key.Public(), made); err != nil {
+	if cert, err = k.APICA.SignServer([]string{m.proxyIP, "localhost"}, key.Public(), issued); err != nil {
 		return err
 	}
 	return mtls.WriteIdentity(file("api.crt"), file("api.key"), mtls.ServerChain(cert, k.APICA.CertPEM()), encoded)
 }
 
-// cutSnapshot carries out CutSnapshot.
-func (p *Processes) cutSnapshot(ctx context.Context, m *realMember) error {
-	whatever := context.WithoutCancel(ctx)
-	feed, enough := context.WithCancel(whatever)
+// killDuringSnapshot injects KillDuringSnapshot.
+func (p *Processes) killDuringSnapshot(ctx context.Context, m *realMember) error {
+	detached := context.WithoutCancel(ctx)
+	feed, stopFeed := context.WithCancel(detached)
 	var feeding sync.WaitGroup
-	var failed error
+	var feedErr error
 	feeding.Go(func() {
-		for feed.Err() == nil && failed == nil {
-			failed = p.restoreInVain(feed)
+		for feed.Err() == nil && feedErr == nil {
+			feedErr = p.sendRejectedRestore(feed)
 		}
 	})
 	pattern := filepath.Join(m.data, "raft", "snapshots", "*.tmp")
-	cut := p.killWhen(whatever, m, func() bool {
-		being, _ := filepath.Glob(pattern) // the pattern is well-formed
-		return len(being) > 0
+	killed := p.killWhen(detached, m, func() bool {
+		partial, _ := filepath.Glob(pattern) // the pattern is valid
+		return len(partial) > 0
 	})
-	enough()
+	stopFeed()
 	feeding.Wait()
-	p.note("%s: killed while it wrote a snapshot: %v", m.id, cut)
-	if cut {
-		p.did(CutSnapshot)
+	p.logf("%s: killed during snapshot: %v", m.id, killed)
+	if killed {
+		p.recordInjected(KillDuringSnapshot)
 	}
-	if failed != nil {
-		return failed
+	if feedErr != nil {
+		return feedErr
 	}
-	return p.up(whatever, m)
+	return p.up(detached, m)
 }

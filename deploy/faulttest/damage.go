@@ -22,7 +22,7 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Solo is a member alone on a real disk, of which everything it acknowledged is in its ledger.
+// Solo is a single member on a real disk. Ledger records every change that it acknowledged.
 type Solo struct {
 	Ledger *Ledger
 	id     fleet.MemberID
@@ -31,13 +31,12 @@ type Solo struct {
 	raft   api.Consensus
 }
 
-// OpenSolo opens the member whose log is in dir, cut off from all others, and tells the ledger of each entry that it
-// applies.
+// OpenSolo opens the member whose log is in dir, isolated from any peers, and records each applied entry in l.
 func OpenSolo(id fleet.MemberID, dir string, l *Ledger) (*Solo, error) {
 	s := &Solo{Ledger: l, id: id, store: state.New()}
 	l.Restarted(id)
 	node, err := consensus.OpenOn(consensus.Options{
-		Dir: dir, Member: id, FSM: soloMachine{fsm.New(s.store), s}, Telemetry: observability.Discard(), TrailingLogs: 12,
+		Dir: dir, Member: id, FSM: soloFSM{fsm.New(s.store), s}, Telemetry: observability.Discard(), TrailingLogs: 12,
 	}, consensus.Seams{Stream: NewNetwork(0).Join(id)})
 	if err != nil {
 		return nil, err
@@ -46,20 +45,20 @@ func OpenSolo(id fleet.MemberID, dir string, l *Ledger) (*Solo, error) {
 	return s, nil
 }
 
-type soloMachine struct {
+type soloFSM struct {
 	raft.FSM
 	solo *Solo
 }
 
 // Apply implements raft.FSM.
-func (m soloMachine) Apply(l *raft.Log) any {
+func (m soloFSM) Apply(l *raft.Log) any {
 	out := m.FSM.Apply(l)
 	m.solo.Ledger.Applied(m.solo.id, m.solo.store.Read(), false)
 	return out
 }
 
 // Restore implements raft.FSM.
-func (m soloMachine) Restore(rc io.ReadCloser) error {
+func (m soloFSM) Restore(rc io.ReadCloser) error {
 	if err := m.FSM.Restore(rc); err != nil {
 		return err
 	}
@@ -67,24 +66,25 @@ func (m soloMachine) Restore(rc io.ReadCloser) error {
 	return nil
 }
 
-// Lead waits until the member leads and has applied everything. One that does neither that nor refuse to open is broken.
-func (s *Solo) Lead(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, Patience)
+// WaitLeader waits until the member is the leader and has applied its whole log. A member that opens successfully must
+// get there.
+func (s *Solo) WaitLeader(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, RecoveryTimeout)
 	defer cancel()
 	for !s.node.IsLeader() {
 		if err := sleep(ctx, 10*time.Millisecond); err != nil {
-			return fmt.Errorf("the member opened its directory but does not lead; it is %+v: %w", s.node.Stats(), err)
+			return fmt.Errorf("member opened its directory but did not become leader (%+v): %w", s.node.Stats(), err)
 		}
 	}
 	return s.node.Barrier(ctx)
 }
 
-// Fill begins a cluster, and writes with a snapshot in the middle.
+// Fill bootstraps a cluster and creates 60 tenants, taking two snapshots along the way.
 func (s *Solo) Fill(ctx context.Context, record fleet.ClusterRecord, token fleet.TokenRecord) error {
 	if err := s.node.Bootstrap(); err != nil {
 		return err
 	}
-	if err := s.Lead(ctx); err != nil {
+	if err := s.WaitLeader(ctx); err != nil {
 		return err
 	}
 	if err := s.put(ctx, command.ClusterInit{Cluster: record, Member: memberRecord(s.id), Token: token}, "init"); err != nil {
@@ -113,15 +113,15 @@ func (s *Solo) put(ctx context.Context, b command.Body, request string) error {
 	return err
 }
 
-// Standing is how the member stands.
-func (s *Solo) Standing() Standing { return Standing{Member: s.id, View: s.store.Read()} }
+// State returns the member's current state.
+func (s *Solo) State() MemberState { return MemberState{Member: s.id, View: s.store.Read()} }
 
 // Close stops the member.
 func (s *Solo) Close(ctx context.Context) error { return s.node.Crash(ctx) }
 
-// Damaged copies the directory of a stopped member with one file damaged, and says how: a bit is flipped, or the file
-// ends early. Only what was written is damaged; logs are allocated ahead.
-func Damaged(from, to string, rng *rand.Rand) (how string, err error) {
+// CopyCorrupted copies a stopped member's directory and corrupts one file by flipping a bit or truncating it. It
+// returns a description of the corruption. Preallocated space at the end of a file is never chosen.
+func CopyCorrupted(from, to string, rng *rand.Rand) (description string, err error) {
 	var files []string
 	err = filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
@@ -134,7 +134,7 @@ func Damaged(from, to string, rng *rand.Rand) (how string, err error) {
 		if d.IsDir() {
 			return os.MkdirAll(filepath.Join(to, rel), 0o700)
 		}
-		b, size, err := written(path)
+		b, size, err := readTrimmed(path)
 		if err != nil {
 			return err
 		}
@@ -148,21 +148,21 @@ func Damaged(from, to string, rng *rand.Rand) (how string, err error) {
 	}
 	file := files[rng.IntN(len(files))]
 	path := filepath.Join(to, file)
-	b, size, err := written(path)
+	b, size, err := readTrimmed(path)
 	if err != nil {
 		return "", err
 	}
-	at := rng.IntN(len(b))
+	offset := rng.IntN(len(b))
 	if rng.IntN(4) == 0 {
-		return fmt.Sprintf("%s ends at byte %d of %d", file, at, size), os.Truncate(path, int64(at))
+		return fmt.Sprintf("%s truncated at byte %d of %d", file, offset, size), os.Truncate(path, int64(offset))
 	}
 	bit := rng.IntN(8)
-	b[at] ^= 1 << bit
-	return fmt.Sprintf("bit %d of byte %d of %s is flipped", bit, at, file), writeSparse(path, b, size)
+	b[offset] ^= 1 << bit
+	return fmt.Sprintf("bit %d of byte %d of %s flipped", bit, offset, file), writeSparse(path, b, size)
 }
 
-// written is a file up to its last byte that is not zero, and its size.
-func written(path string) (b []byte, size int64, err error) {
+// readTrimmed returns a file's content without trailing zeros, and its full size.
+func readTrimmed(path string) (b []byte, size int64, err error) {
 	if b, err = os.ReadFile(path); err != nil {
 		return nil, 0, err
 	}

@@ -19,38 +19,37 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-var damages = flag.Int("damages", 24, "how many seeded damages to a member's directory to try")
+var damages = flag.Int("damages", 24, "number of seeded corruptions to test")
 
-// TestADamagedDirectoryIsRefusedOrWhole damages the directory of a member that stopped, again and again: it must refuse to
-// open, as corrupt, or come back with everything that it acknowledged.
-func TestADamagedDirectoryIsRefusedOrWhole(t *testing.T) {
+// A member with a corrupted directory must either fail to open with ErrCorrupt or recover every acknowledged change.
+func TestCorruptDirectory_RejectedOrRecovered(t *testing.T) {
 	good := filepath.Join(t.TempDir(), "raft")
 	ledger := faulttest.NewLedger()
 	synctest.Test(t, func(t *testing.T) { fill(t, good, ledger) })
-	refused, whole := 0, 0
+	rejected, recovered := 0, 0
 	for i := range *damages {
-		seed := *first + uint64(i)
+		seed := *firstSeed + uint64(i)
 		t.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
 			bad := filepath.Join(t.TempDir(), "raft")
-			how, err := faulttest.Damaged(good, bad, mathrand.New(mathrand.NewPCG(seed, 3)))
+			description, err := faulttest.CopyCorrupted(good, bad, mathrand.New(mathrand.NewPCG(seed, 3)))
 			if err != nil {
 				t.Fatal(err)
 			}
 			synctest.Test(t, func(t *testing.T) {
 				if reopen(t, bad, ledger) {
-					refused++
+					rejected++
 				} else {
-					whole++
+					recovered++
 				}
 			})
 			if t.Failed() {
-				t.Logf("seed %d: %s", seed, how)
+				t.Logf("seed %d: %s", seed, description)
 			}
 		})
 	}
-	t.Logf("%d were refused, %d came back whole", refused, whole)
-	if *damages > 5 && refused == 0 || *damages > 20 && whole == 0 {
-		t.Errorf("%d refused and %d whole: the damages prove nothing", refused, whole)
+	t.Logf("%d rejected, %d recovered", rejected, recovered)
+	if *damages > 5 && rejected == 0 || *damages > 20 && recovered == 0 {
+		t.Errorf("%d rejected and %d recovered, want some of each", rejected, recovered)
 	}
 }
 
@@ -76,26 +75,26 @@ func fill(t *testing.T, dir string, l *faulttest.Ledger) {
 	if err := s.Fill(t.Context(), record, token); err != nil {
 		t.Error(err)
 	}
-	faulttest.CheckFleet(t, l, []faulttest.Standing{s.Standing()})
+	faulttest.CheckFleet(t, l, []faulttest.MemberState{s.State()})
 	if err := s.Close(t.Context()); err != nil {
 		t.Error(err)
 	}
 }
 
-// reopen reports whether the directory was refused.
+// reopen opens the directory and checks the recovered state. It reports whether the directory was rejected.
 func reopen(t *testing.T, dir string, l *faulttest.Ledger) bool {
 	t.Helper()
 	s, err := faulttest.OpenSolo("m1", dir, l)
 	if err != nil {
 		if !errors.Is(err, fleet.ErrCorrupt) {
-			t.Errorf("refused, but not as corrupt: %v", err)
+			t.Errorf("got %v, want ErrCorrupt", err)
 		}
 		return true
 	}
-	if err := s.Lead(t.Context()); err != nil {
+	if err := s.WaitLeader(t.Context()); err != nil {
 		t.Error(err)
 	}
-	faulttest.CheckFleet(t, l, []faulttest.Standing{s.Standing()})
+	faulttest.CheckFleet(t, l, []faulttest.MemberState{s.State()})
 	if err := s.Close(t.Context()); err != nil {
 		t.Error(err)
 	}

@@ -11,40 +11,39 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// ErrDisk is the error of a disk that fails as told.
-var ErrDisk = errors.New("disk fails as the test told it to")
+// ErrDisk is returned for an injected disk failure.
+var ErrDisk = errors.New("injected disk failure")
 
-// errGone is what a process that was killed would see, if it saw anything.
-var errGone = errors.New("the process that wrote was killed")
+// errKilled is returned for operations of a process that has been killed.
+var errKilled = errors.New("process was killed")
 
-// Damage is what becomes of the next append.
-type Damage int
+// DiskFailure determines the result of the next append.
+type DiskFailure int
 
-// The kinds of damage. After either failure the log takes nothing more until it is opened again, as the write-ahead log.
+// Disk failure modes. After either failure the log rejects writes until it is reopened, like the real write-ahead log.
 const (
-	// Healthy appends are stored.
-	Healthy Damage = iota
-	// FailedNotApplied: the append fails and nothing of it is stored.
+	// Healthy stores the append.
+	Healthy DiskFailure = iota
+	// FailedNotApplied fails the append and stores nothing.
 	FailedNotApplied
-	// FailedButApplied: the append fails, and is there after the next start.
+	// FailedButApplied fails the append, but its entries are present after a restart.
 	FailedButApplied
 )
 
-// Disk is the disk of one member in memory. What an append was told to be stored survives a crash; what was being
-// written then survives in part.
+// Disk is a member's in-memory disk. Acknowledged appends survive a crash; an append in progress may be torn.
 type Disk struct {
 	mu        sync.Mutex
 	entries   map[uint64]raft.Log
 	low, high uint64
 	stable    map[string][]byte
 	snaps     []savedSnapshot
-	// applied is the mark of the state machine; it lags behind.
+	// applied is the FSM's last applied index, which lags behind the log.
 	applied uint64
 
-	damage Damage
-	// slow is how long each append takes.
-	slow time.Duration
-	// torn says how many of the n entries that were being written when the process was killed are stored.
+	failure DiskFailure
+	// latency is the duration of each append.
+	latency time.Duration
+	// torn returns a number in [0, n) that determines how many entries of an interrupted append are stored.
 	torn func(n int) int
 }
 
@@ -53,37 +52,37 @@ type savedSnapshot struct {
 	data []byte
 }
 
-// NewDisk makes an empty disk.
+// NewDisk returns an empty disk.
 func NewDisk(torn func(n int) int) *Disk {
 	return &Disk{entries: map[uint64]raft.Log{}, stable: map[string][]byte{}, torn: torn}
 }
 
 // Fail makes the next append fail.
-func (d *Disk) Fail(how Damage) {
+func (d *Disk) Fail(failure DiskFailure) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.damage = how
+	d.failure = failure
 }
 
-// Slow makes each append take as long.
-func (d *Disk) Slow(each time.Duration) {
+// SetLatency sets the duration of each append.
+func (d *Disk) SetLatency(latency time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.slow = each
+	d.latency = latency
 }
 
-// mount is the disk as one process sees it: after kill it writes nothing.
+// mount is one process's handle on a disk. It stops writing after kill.
 type mount struct {
 	disk *Disk
 	// hook is called in the middle of each snapshot.
 	hook func()
-	// The rest is guarded by the disk's lock.
-	killed, sealed bool
-	late           []raft.Log
+	// The following fields are guarded by disk.mu.
+	killed, readOnly bool
+	pending          []raft.Log
 }
 
-// mount opens the disk for one process. Entries that a snapshot replaced, and that a crash left, are dropped, as a member
-// does when it opens its log.
+// mount opens the disk for a process. Like a real member, it drops the log if a crash left only entries older than the
+// snapshot.
 func (d *Disk) mount(hook func()) *mount {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -93,7 +92,7 @@ func (d *Disk) mount(hook func()) *mount {
 	return &mount{disk: d, hook: hook}
 }
 
-// kill ends the process that had the disk; what failed but was applied is there from now on.
+// kill detaches the process from the disk and stores the entries of a FailedButApplied append.
 func (m *mount) kill() {
 	m.disk.mu.Lock()
 	defer m.disk.mu.Unlock()
@@ -101,10 +100,10 @@ func (m *mount) kill() {
 		return
 	}
 	m.killed = true
-	m.disk.store(m.late)
+	m.disk.store(m.pending)
 }
 
-// store is called with mu held.
+// store appends logs. d.mu must be held.
 func (d *Disk) store(logs []raft.Log) {
 	for _, l := range logs {
 		if d.low == 0 {
@@ -151,9 +150,9 @@ func (m *mount) StoreLogs(logs []*raft.Log) error {
 	for _, l := range logs {
 		entries = append(entries, *l)
 	}
-	if slow := m.disk.slow; slow > 0 && !m.killed && !m.sealed {
+	if latency := m.disk.latency; latency > 0 && !m.killed && !m.readOnly {
 		m.disk.mu.Unlock()
-		time.Sleep(slow)
+		time.Sleep(latency)
 		m.disk.mu.Lock()
 		if m.killed {
 			m.disk.store(entries[:m.disk.torn(len(entries)+1)])
@@ -161,20 +160,20 @@ func (m *mount) StoreLogs(logs []*raft.Log) error {
 	}
 	switch {
 	case m.killed:
-		return errGone
-	case m.sealed:
-		return fmt.Errorf("sealed: %w", ErrDisk)
+		return errKilled
+	case m.readOnly:
+		return fmt.Errorf("log is read-only after a failure: %w", ErrDisk)
 	case len(entries) > 0 && m.disk.high > 0 && entries[0].Index != m.disk.high+1:
-		return fmt.Errorf("append entry %d behind %d: the log has no holes", entries[0].Index, m.disk.high)
+		return fmt.Errorf("append entry %d after %d: log must be contiguous", entries[0].Index, m.disk.high)
 	}
-	damage := m.disk.damage
-	m.disk.damage = Healthy
-	switch damage {
+	failure := m.disk.failure
+	m.disk.failure = Healthy
+	switch failure {
 	case FailedNotApplied:
-		m.sealed = true
+		m.readOnly = true
 		return ErrDisk
 	case FailedButApplied:
-		m.sealed, m.late = true, entries
+		m.readOnly, m.pending = true, entries
 		return ErrDisk
 	case Healthy:
 	}
@@ -189,11 +188,11 @@ func (m *mount) DeleteRange(from, to uint64) error {
 	d := m.disk
 	switch {
 	case m.killed:
-		return errGone
-	case m.sealed:
-		return fmt.Errorf("sealed: %w", ErrDisk)
+		return errKilled
+	case m.readOnly:
+		return fmt.Errorf("log is read-only after a failure: %w", ErrDisk)
 	case from > d.low && to < d.high:
-		return fmt.Errorf("delete entries %d to %d: a hole", from, to)
+		return fmt.Errorf("delete entries %d to %d: log must be contiguous", from, to)
 	}
 	for i := from; i <= to; i++ {
 		delete(d.entries, i)
@@ -209,18 +208,18 @@ func (m *mount) DeleteRange(from, to uint64) error {
 	return nil
 }
 
-// IsMonotonic implements raft.MonotonicLogStore, as the write-ahead log does.
+// IsMonotonic implements raft.MonotonicLogStore. It returns true, like the real write-ahead log.
 func (*mount) IsMonotonic() bool { return true }
 
 var errNotFound = errors.New("not found")
 
-// Set implements raft.StableStore. A process that was killed sees no error, for Raft would panic.
+// Set implements raft.StableStore. It returns no error after kill, because Raft would panic.
 func (m *mount) Set(key, val []byte) error {
 	m.disk.mu.Lock()
 	defer m.disk.mu.Unlock()
-	if slow := m.disk.slow; slow > 0 && !m.killed { // votes and terms are synced as entries are
+	if latency := m.disk.latency; latency > 0 && !m.killed { // votes and terms are synced like log entries
 		m.disk.mu.Unlock()
-		time.Sleep(slow)
+		time.Sleep(latency)
 		m.disk.mu.Lock()
 	}
 	if !m.killed {
@@ -256,8 +255,8 @@ func (m *mount) GetUint64(key []byte) (uint64, error) {
 	return v, err
 }
 
-// raise moves the mark of the state machine.
-func (m *mount) raise(index uint64) {
+// setApplied records the FSM's last applied index.
+func (m *mount) setApplied(index uint64) {
 	m.disk.mu.Lock()
 	defer m.disk.mu.Unlock()
 	if !m.killed {
@@ -296,12 +295,12 @@ func (m *mount) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	return nil, nil, errNotFound
 }
 
-// sink takes one snapshot, which is there once it is closed.
+// sink receives a snapshot, which becomes visible on Close.
 type sink struct {
-	mount *mount
-	meta  raft.SnapshotMeta
-	data  bytes.Buffer
-	ended bool
+	mount  *mount
+	meta   raft.SnapshotMeta
+	data   bytes.Buffer
+	closed bool
 }
 
 func (s *sink) Write(b []byte) (int, error) {
@@ -314,28 +313,28 @@ func (s *sink) Write(b []byte) (int, error) {
 func (s *sink) ID() string { return s.meta.ID }
 
 func (s *sink) Cancel() error {
-	s.ended = true
+	s.closed = true
 	return nil
 }
 
 func (s *sink) Close() error {
 	s.mount.disk.mu.Lock()
 	defer s.mount.disk.mu.Unlock()
-	if s.ended {
+	if s.closed {
 		return nil
 	}
-	s.ended = true
+	s.closed = true
 	if s.mount.killed {
-		return errGone
+		return errKilled
 	}
 	s.meta.Size = int64(s.data.Len())
 	s.mount.disk.snaps = []savedSnapshot{{s.meta, s.data.Bytes()}}
 	return nil
 }
 
-// failed says whether an append failed since the disk was opened.
+// failed reports whether an append has failed since the disk was mounted.
 func (m *mount) failed() bool {
 	m.disk.mu.Lock()
 	defer m.disk.mu.Unlock()
-	return m.sealed
+	return m.readOnly
 }

@@ -1,16 +1,18 @@
-// Package faulttest breaks control planes and checks that nothing was lost.
+// Package faulttest injects faults into a control plane and verifies that it stays linearizable and loses no data. It
+// is imported only by tests.
 //
-// It owns a cluster of members in one process, on fake time (Cluster): real Raft, state machine, API with forwarding,
-// keys and head loop, over a network and disks that fail as told; clients that record what they asked and what they
-// were told (History); the schedule of faults that a seed stands for (Plan); and CheckFleet, the one function that holds
-// a fleet against every invariant, however it was broken. What fake time cannot show, Processes does: three real members,
-// killed (while they write or restore a snapshot or renew certificates, too), frozen, parted by proxies in front of their ports,
-// removed and taken in again meanwhile, with full disks and lost streams; the same clients ask them, a node under attack
-// sends them its events, and CheckFleet reads what their directories hold.
+// There are two harnesses:
 //
-// A seed fixes the plan: which faults come, when, for how long and to whom, and what each client asks for in which order.
-// It does not fix how the scheduler interleaves goroutines within one instant of fake time, so that two runs of a seed can
-// differ in who wins a race. A seed that failed once is run again with -count.
+//   - [Cluster] runs members in one process on fake time, with the real Raft, FSM, API, request forwarding, keys and
+//     manifest loop on a simulated network and simulated disks.
+//   - [Processes] runs three real members behind proxies, for faults that fake time cannot model: SIGKILL during a
+//     snapshot, restore or certificate renewal, SIGSTOP, member replacement under a partition, full disks and lost
+//     JetStream data. A simulated node sends events throughout.
 //
-// It is linked by tests only.
+// In both, a [Plan] derives a fault schedule from a seed, concurrent clients record a [History], and [CheckFleet]
+// verifies the invariants on the final state.
+//
+// A seed determines the kind, time, duration and victim of each fault, and each client's sequence of requests. It does
+// not determine goroutine scheduling within one instant of fake time, so two runs can resolve a race differently. Use
+// -count to reproduce a failing seed.
 package faulttest

@@ -18,22 +18,22 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// EdgeNode is an edge host in so far as the members know it: an identity with which it sends the events of a tenant.
+// EdgeNode is an enrolled node identity that can send a tenant's events.
 type EdgeNode struct {
 	fleet.EnrollResponse
 	Source *mtls.Source
 	Tenant fleet.TenantID
-	// Buses are where the members' NATS servers listen: nodes reach them whatever happens between members.
+	// Buses are the URLs of the members' NATS servers. They are not affected by partitions between members.
 	Buses []string
 }
 
-// Enrol makes a node, and a tenant that it serves.
-func (p *Processes) Enrol(ctx context.Context, id fleet.NodeID) (EdgeNode, error) {
+// Enroll enrolls a node and creates a tenant for it.
+func (p *Processes) Enroll(ctx context.Context, id fleet.NodeID) (EdgeNode, error) {
 	n := EdgeNode{Tenant: fleet.TenantID("tenant-of-" + id)}
 	for _, m := range p.members {
-		n.Buses = append(n.Buses, "tls://"+net.JoinHostPort(m.here, portNATS))
+		n.Buses = append(n.Buses, "tls://"+net.JoinHostPort(m.listenIP, portNATS))
 	}
-	var made client.JoinTokenCreated
+	var created client.JoinTokenCreated
 	key, err := mtls.NewKey()
 	if err != nil {
 		return n, err
@@ -47,13 +47,13 @@ func (p *Processes) Enrol(ctx context.Context, id fleet.NodeID) (EdgeNode, error
 		return n, err
 	}
 	if err := errors.Join(
-		p.made(ctx, "/v1/tenants", client.TenantCreate{ID: n.Tenant, Name: string(n.Tenant)}, nil),
-		p.made(ctx, "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode}, &made),
+		p.create(ctx, "/v1/tenants", client.TenantCreate{ID: n.Tenant, Name: string(n.Tenant)}, nil),
+		p.create(ctx, "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode}, &created),
 	); err != nil {
 		return n, err
 	}
-	if err := p.made(ctx, "/v1/edge/enroll", fleet.EnrollRequest{
-		Token: made.Secret, Node: id, CSR: string(csr), HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Sent: time.Now(),
+	if err := p.create(ctx, "/v1/edge/enroll", fleet.EnrollRequest{
+		Token: created.Secret, Node: id, CSR: string(csr), HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Sent: time.Now(),
 	}, &n.EnrollResponse); err != nil {
 		return n, err
 	}
@@ -69,36 +69,36 @@ func (p *Processes) Enrol(ctx context.Context, id fleet.NodeID) (EdgeNode, error
 	return n, err
 }
 
-// made posts, and decodes what was made.
-func (p *Processes) made(ctx context.Context, path string, body, into any) error {
-	a, by, err := p.anyone(ctx, "", request{method: http.MethodPost, path: path}, body)
+// create sends a POST that must return 201 and decodes the response into out, unless out is nil.
+func (p *Processes) create(ctx context.Context, path string, body, out any) error {
+	a, by, err := p.callAny(ctx, "", request{method: http.MethodPost, path: path}, body)
 	if err == nil && a.status != http.StatusCreated {
-		err = fmt.Errorf("%w: %s answers POST %s with %d %.300s", fleet.ErrUnavailable, by.id, path, a.status, a.body)
+		err = fmt.Errorf("%w: %s: POST %s returned %d %.300s", fleet.ErrUnavailable, by.id, path, a.status, a.body)
 	}
-	if err == nil && into != nil {
-		err = json.Unmarshal(a.body, into)
+	if err == nil && out != nil {
+		err = json.Unmarshal(a.body, out)
 	}
 	return err
 }
 
-// Events counts how often members hold each event of a tenant: of each member, by the event's id.
+// Events returns, for each member, how many times it stores each of the tenant's events.
 func (p *Processes) Events(ctx context.Context, tenant fleet.TenantID) (map[fleet.MemberID]map[fleet.EventID]int, error) {
 	out := map[fleet.MemberID]map[fleet.EventID]int{}
 	for _, id := range p.ids {
-		held := map[fleet.EventID]int{}
-		err := p.await(ctx, "the events that "+string(id)+" holds", func(ctx context.Context) error {
-			clear(held)
-			return p.events(ctx, id, tenant, held)
+		counts := map[fleet.EventID]int{}
+		err := p.await(ctx, "the events of "+string(id)+" to be listed", func(ctx context.Context) error {
+			clear(counts)
+			return p.countEvents(ctx, id, tenant, counts)
 		})
 		if err != nil {
 			return nil, err
 		}
-		out[id] = held
+		out[id] = counts
 	}
 	return out, nil
 }
 
-func (p *Processes) events(ctx context.Context, id fleet.MemberID, tenant fleet.TenantID, held map[fleet.EventID]int) error {
+func (p *Processes) countEvents(ctx context.Context, id fleet.MemberID, tenant fleet.TenantID, counts map[fleet.EventID]int) error {
 	for cursor := ""; ; {
 		query := url.Values{"limit": {"100"}}
 		if cursor != "" {
@@ -106,7 +106,7 @@ func (p *Processes) events(ctx context.Context, id fleet.MemberID, tenant fleet.
 		}
 		a, err := p.call(ctx, nil, id, p.operator, request{method: http.MethodGet, path: "/v1/tenants/" + string(tenant) + "/events?" + query.Encode()}, nil)
 		if err == nil && a.status != http.StatusOK {
-			err = fmt.Errorf("%w: %s answers %d %.300s", fleet.ErrUnavailable, id, a.status, a.body)
+			err = fmt.Errorf("%w: %s returned %d %.300s", fleet.ErrUnavailable, id, a.status, a.body)
 		}
 		var page client.Page[fleet.Event]
 		if err == nil {
@@ -116,7 +116,7 @@ func (p *Processes) events(ctx context.Context, id fleet.MemberID, tenant fleet.
 			return err
 		}
 		for _, e := range page.Items {
-			held[e.ID]++
+			counts[e.ID]++
 		}
 		if cursor = page.Next; cursor == "" {
 			return nil

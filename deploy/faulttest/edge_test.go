@@ -17,15 +17,15 @@ import (
 )
 
 const (
-	// attackEvery is the pause between the attacks on the node's tenant.
-	attackEvery = 50 * time.Millisecond
-	// delivery is how long the members may take, once whole, to take what is left in the spool.
-	delivery = 2 * time.Minute
+	// attackInterval is the time between simulated attacks.
+	attackInterval = 50 * time.Millisecond
+	// deliveryTimeout is how long the recovered members may take to drain the spool.
+	deliveryTimeout = 2 * time.Minute
 )
 
-// attacked is a node under attack, with a spool as nodes have it: whatever is done to the members, each event gets to a
-// majority of them.
-type attacked struct {
+// attackedNode simulates a node under attack, using the real spool. Every event must reach a majority of the members
+// despite the faults.
+type attackedNode struct {
 	faulttest.EdgeNode
 	spool *spool.Spool
 	stop  func()
@@ -42,14 +42,14 @@ func (p publisher) Publish(ctx context.Context, id fleet.EventID, payload []byte
 	return err
 }
 
-// attack enrols a node and attacks it until stop.
-func attack(t *testing.T, c *faulttest.Processes) *attacked {
+// startAttack enrolls a node and generates events until stop is called.
+func startAttack(t *testing.T, c *faulttest.Processes) *attackedNode {
 	t.Helper()
-	n, err := c.Enrol(t.Context(), "n1")
+	n, err := c.Enroll(t.Context(), "n1")
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &attacked{EdgeNode: n}
+	a := &attackedNode{EdgeNode: n}
 	if a.spool, err = spool.Open(spool.Options{Dir: t.TempDir(), Node: n.Node, Boot: "b1", ResendAfter: 500 * time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
@@ -61,7 +61,8 @@ func attack(t *testing.T, c *faulttest.Processes) *attacked {
 		nats.Secure(mtls.ClientTLS(n.Source, pool, mtls.MemberServerName(n.Cluster), nil)), nats.CustomInboxPrefix(n.Node.InboxPrefix()),
 		nats.RetryOnFailedConnect(true), nats.ReconnectWait(100*time.Millisecond), nats.MaxReconnects(-1), nats.IgnoreDiscoveredServers(),
 		nats.PingInterval(time.Second), nats.Timeout(3*time.Second),
-		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})) // members that are killed; publishing says so
+		// expected while members are killed; Publish reports the failure
+		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +74,7 @@ func attack(t *testing.T, c *faulttest.Processes) *attacked {
 	if _, err := nc.Subscribe(n.Node.AckSubject(), func(m *nats.Msg) {
 		var ack fleet.EventAck
 		if err := fleet.DecodeStrict(m.Data, &ack); err != nil {
-			t.Errorf("an acknowledgement that no node understands: %v", err)
+			t.Errorf("decode acknowledgment: %v", err)
 			return
 		}
 		a.spool.Ack(ack)
@@ -84,7 +85,7 @@ func attack(t *testing.T, c *faulttest.Processes) *attacked {
 	return a
 }
 
-func (a *attacked) run(t *testing.T, p publisher) {
+func (a *attackedNode) run(t *testing.T, p publisher) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	attacks, stopAttacks := context.WithCancel(ctx)
@@ -95,14 +96,14 @@ func (a *attacked) run(t *testing.T, p publisher) {
 		}
 	})
 	attacking.Go(func() {
-		tick := time.NewTicker(attackEvery)
+		tick := time.NewTicker(attackInterval)
 		defer tick.Stop()
 		for {
 			select {
 			case <-attacks.Done():
 				return
 			case at := <-tick.C:
-				a.spool.Append(fleet.Event{Time: at.UTC(), Tenant: a.Tenant, Parameter: at.String(), Host: "api.example.com", Type: fleet.AttackSQLi, Status: fleet.Blocked}) //nolint:contextcheck // it never blocks
+				a.spool.Append(fleet.Event{Time: at.UTC(), Tenant: a.Tenant, Parameter: at.String(), Host: "api.example.com", Type: fleet.AttackSQLi, Status: fleet.Blocked}) //nolint:contextcheck // Append never blocks
 			}
 		}
 	})
@@ -117,13 +118,13 @@ func (a *attacked) run(t *testing.T, p publisher) {
 	})
 }
 
-// settled ends the attacks: a majority of the members takes all of them, and no member has one twice.
-func (a *attacked) settled(t *testing.T, c *faulttest.Processes) {
+// checkDelivery stops the attacks and verifies that all events reach a majority and that no member stores a duplicate.
+func (a *attackedNode) checkDelivery(t *testing.T, c *faulttest.Processes) {
 	t.Helper()
 	a.stop()
-	began, before := time.Now(), a.ledger()
+	start, before := time.Now(), a.ledger()
 	var all spool.Ledger
-	err := harness.Until(t.Context(), delivery, 50*time.Millisecond, func(context.Context) error {
+	err := harness.Until(t.Context(), deliveryTimeout, 50*time.Millisecond, func(context.Context) error {
 		all = a.ledger()
 		if all.Stored != all.Detected {
 			return fleet.NewError(fleet.ErrUnavailable, "spool", "of %d events, %d are stored by a majority, and %d are in the spool", all.Detected, all.Stored, all.Spooled)
@@ -134,27 +135,27 @@ func (a *attacked) settled(t *testing.T, c *faulttest.Processes) {
 		t.Error(err)
 		return
 	}
-	held, err := c.Events(t.Context(), a.Tenant)
+	counts, err := c.Events(t.Context(), a.Tenant)
 	if err != nil {
 		t.Error(err)
 		return
 	}
 	distinct := map[fleet.EventID]bool{}
-	for member, events := range held {
+	for member, events := range counts {
 		for id, n := range events {
 			if distinct[id] = true; n != 1 {
-				t.Errorf("member %s has event %s %d times", member, id, n)
+				t.Errorf("member %s stores event %s %d times, want 1", member, id, n)
 			}
 		}
 	}
 	if uint64(len(distinct)) != all.Detected {
-		t.Errorf("the members have %d of %d events that a majority took", len(distinct), all.Detected)
+		t.Errorf("members store %d distinct events, want %d", len(distinct), all.Detected)
 	}
-	t.Logf("%d events of a node arrived, the last %d of them within %s", all.Detected, all.Detected-before.Stored, time.Since(began).Round(time.Millisecond))
+	t.Logf("%d events delivered, the last %d within %s", all.Detected, all.Detected-before.Stored, time.Since(start).Round(time.Millisecond))
 }
 
-// ledger is the account of the tenant.
-func (a *attacked) ledger() spool.Ledger {
+// ledger returns the spool's event counts for the tenant.
+func (a *attackedNode) ledger() spool.Ledger {
 	for _, l := range a.spool.Ledger() {
 		if l.Tenant == a.Tenant {
 			return l

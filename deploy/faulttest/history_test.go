@@ -17,16 +17,16 @@ import (
 )
 
 var (
-	seeds = flag.Int("seeds", 3, "how many seeded histories to run")
-	first = flag.Uint64("seed", 1, "the first seed")
+	seeds     = flag.Int("seeds", 3, "number of seeded histories to run")
+	firstSeed = flag.Uint64("seed", 1, "first seed")
 )
 
-// checkLimit bounds the search for an order of one history that explains it; it is real time.
-const checkLimit = time.Minute
+// checkTimeout limits the linearizability check of one history, in real time.
+const checkTimeout = time.Minute
 
-func TestHistoriesOfConcurrentClientsStayLinearizableUnderFaults(t *testing.T) {
+func TestCluster_LinearizableUnderFaults(t *testing.T) {
 	for i := range *seeds {
-		seed := *first + uint64(i)
+		seed := *firstSeed + uint64(i)
 		t.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
 			t.Parallel()
 			runHistory(t, faulttest.NewPlan(seed))
@@ -37,11 +37,11 @@ func TestHistoriesOfConcurrentClientsStayLinearizableUnderFaults(t *testing.T) {
 func runHistory(t *testing.T, p faulttest.Plan) {
 	t.Helper()
 	var history *faulttest.History
-	var story []string
+	var timeline []string
 	dir := t.TempDir()
-	defer func() { // a bubble that fails ends the test around it
+	defer func() { // deferred because a failing bubble also ends the enclosing test
 		if t.Failed() {
-			t.Logf("seed %d reproduces the plan: go test ./deploy/faulttest -seeds 1 -seed %d\n%s", p.Seed, p.Seed, strings.Join(story, "\n"))
+			t.Logf("reproduce seed %d with: go test ./deploy/faulttest -seeds 1 -seed %d\n%s", p.Seed, p.Seed, strings.Join(timeline, "\n"))
 		}
 	}()
 	synctest.Test(t, func(t *testing.T) {
@@ -53,41 +53,41 @@ func runHistory(t *testing.T, p faulttest.Plan) {
 			if err := c.Close(); err != nil {
 				t.Error(err)
 			}
-			story = c.Story()
+			timeline = c.Timeline()
 		}()
 		if history, err = p.Run(c); err != nil {
 			t.Error(err)
 			return
 		}
-		standings, err := c.Rest()
+		states, err := c.Quiesce()
 		if err != nil {
 			t.Error(err)
 			return
 		}
-		faulttest.CheckFleet(t, c.Ledger, standings)
+		faulttest.CheckFleet(t, c.Ledger, states)
 	})
 	if history != nil {
 		checkHistory(t, history)
-		known, open := history.Counts()
-		again, before := history.Repeated()
-		t.Logf("seed %d: %d members, %d operations with a known outcome, %d without; %d changes were done again, %d of them had been done", p.Seed, p.Size, known, open, again, before)
+		known, unknown := history.Counts()
+		retried, replayed := history.Retries()
+		t.Logf("seed %d: %d members, %d operations with a known outcome, %d unknown; %d successful retries, %d of them replayed", p.Seed, p.Size, known, unknown, retried, replayed)
 		if known < 15 {
-			t.Errorf("only %d operations have a known outcome: the history proves nothing", known)
+			t.Errorf("only %d operations have a known outcome, too few for a meaningful check", known)
 		}
 	}
 }
 
 func checkHistory(t *testing.T, h *faulttest.History) {
 	t.Helper()
-	for _, s := range h.Strange() {
-		t.Errorf("an answer that no client may get: %s", s)
+	for _, s := range h.Anomalies() {
+		t.Errorf("invalid response: %s", s)
 	}
-	switch result, info := h.Linearizable(checkLimit); result {
+	switch result, info := h.Linearizable(checkTimeout); result {
 	case porcupine.Ok:
 	case porcupine.Unknown:
-		t.Errorf("no verdict within %s", checkLimit)
+		t.Errorf("linearizability check did not finish within %s", checkTimeout)
 	case porcupine.Illegal:
-		dir, err := os.MkdirTemp("", "faulttest-") //nolint:usetesting // it is looked at after the test
+		dir, err := os.MkdirTemp("", "faulttest-") //nolint:usetesting // must outlive the test
 		if err != nil {
 			t.Fatal(err)
 		}

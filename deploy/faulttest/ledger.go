@@ -8,121 +8,125 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// hashEvery is how often the whole state is hashed; the audit chain, which covers each change, is compared at each index.
-const hashEvery = 8
+// hashInterval is the number of log entries between hashes of the whole state. The audit chain, which covers every
+// change, is compared at every index.
+const hashInterval = 8
 
-// Ledger is what members did and what clients were told, as it happened. What cannot be is a violation at once, with the
-// index at which it began.
+// Ledger records member state and client outcomes during a run. It detects violations as they happen, so it can report
+// the index at which members diverged.
 type Ledger struct {
 	mu sync.Mutex
-	// chain and hash are the audit head and the state's hash at each index, by whoever said it first.
-	chain, hash map[uint64]said
-	// heads are the roots that a version stood for, latest the last version that each member had.
-	heads  map[headVersion]fleet.Digest
-	latest map[memberHead]fleet.Version
-	// leaders is who led in each term.
+	// chain and hash are the first reported audit head and state hash at each index.
+	chain, hash map[uint64]observation
+	// manifests maps each version to its root. latest is the last version seen on each member.
+	manifests map[manifestVersion]fleet.Digest
+	latest    map[memberManifest]fleet.Version
+	// leaders maps each term to its leader.
 	leaders map[uint64]fleet.MemberID
-	// acknowledged, refused and unknown are the mutations by what the client knows.
+	// Mutations, grouped by the outcome that the client observed.
 	acknowledged []Mutation
-	refused      []Mutation
+	rejected     []Mutation
 	unknown      []Mutation
 	violations   []string
 }
 
-type said struct {
-	by   fleet.MemberID
-	what string
+type observation struct {
+	member fleet.MemberID
+	value  string
 }
 
-type headVersion struct {
+type manifestVersion struct {
 	group   fleet.GroupName
 	kind    fleet.ManifestKind
 	version fleet.Version
 }
 
-type memberHead struct {
+type memberManifest struct {
 	member fleet.MemberID
 	group  fleet.GroupName
 	kind   fleet.ManifestKind
 }
 
-// Mutation is what a client asked for.
+// Mutation is a change that a client requested.
 type Mutation struct {
-	// RequestID is what the answer said; empty if there was none.
+	// RequestID is the request ID of the response, or empty if there was no response.
 	RequestID string
-	// Object is what it changes, in the words of the audit log; Mark is a text that only this mutation put there.
+	// Object is the changed object as named in the audit log. Mark is a string that only this mutation writes.
 	Object, Mark string
-	// Revision is the object's, once changed; 0 where there is none.
+	// Revision is the object's revision after the change, or 0 if there is none.
 	Revision uint64
-	// Replayed: the answer is that of an earlier request, which made the change.
+	// Replayed reports that the response was stored by an earlier request that made the change.
 	Replayed bool
 }
 
-// NewLedger makes an empty ledger.
+// NewLedger returns an empty ledger.
 func NewLedger() *Ledger {
 	return &Ledger{
-		chain: map[uint64]said{}, hash: map[uint64]said{}, heads: map[headVersion]fleet.Digest{},
-		latest: map[memberHead]fleet.Version{}, leaders: map[uint64]fleet.MemberID{},
+		chain: map[uint64]observation{}, hash: map[uint64]observation{}, manifests: map[manifestVersion]fleet.Digest{},
+		latest: map[memberManifest]fleet.Version{}, leaders: map[uint64]fleet.MemberID{},
 	}
 }
 
-// violated notes what cannot be; mu is held.
-func (l *Ledger) violated(format string, args ...any) {
+// addViolation records a violation, up to a maximum of 20. l.mu must be held.
+func (l *Ledger) addViolation(format string, args ...any) {
 	if len(l.violations) < 20 {
 		l.violations = append(l.violations, fmt.Sprintf(format, args...))
 	}
 }
 
-// compare notes what a member says of an index, or that another said otherwise; mu is held.
-func (l *Ledger) compare(at map[uint64]said, what string, m fleet.MemberID, index uint64, value string) {
-	first, known := at[index]
+// compare records a member's value at an index, or a violation if a different value was recorded earlier. l.mu must be
+// held.
+func (l *Ledger) compare(byIndex map[uint64]observation, label string, m fleet.MemberID, index uint64, value string) {
+	first, known := byIndex[index]
 	if !known {
-		at[index] = said{m, value}
+		byIndex[index] = observation{m, value}
 		return
 	}
-	if first.what != value {
-		l.violated("%s at index %d: %s has %s, %s has %s", what, index, first.by, first.what, m, value)
+	if first.value != value {
+		l.addViolation("%s at index %d: %s has %s, %s has %s", label, index, first.member, first.value, m, value)
 	}
 }
 
-// Applied notes the state of a member right after it applied an entry or took a snapshot.
-func (l *Ledger) Applied(m fleet.MemberID, v *state.View, whole bool) {
+// Applied records a member's state right after it applied an entry or restored a snapshot. forceHash hashes the state
+// regardless of hashInterval.
+func (l *Ledger) Applied(m fleet.MemberID, v *state.View, forceHash bool) {
 	index := v.Index()
 	head := v.AuditHead()
 	l.mu.Lock()
 	l.compare(l.chain, "audit head", m, index, fmt.Sprintf("%d %s", head.Seq, head.Hash))
 	for _, h := range v.Manifests() {
-		l.head(m, h)
+		l.checkManifest(m, h)
 	}
 	l.mu.Unlock()
-	if !whole && index%hashEvery != 0 {
+	if !forceHash && index%hashInterval != 0 {
 		return
 	}
 	sum, err := v.Hash()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err != nil {
-		l.violated("state of %s at index %d cannot be hashed: %v", m, index, err)
+		l.addViolation("hash state of %s at index %d: %v", m, index, err)
 		return
 	}
 	l.compare(l.hash, "state hash", m, index, sum)
 }
 
-// head is called with mu held.
-func (l *Ledger) head(m fleet.MemberID, h fleet.GroupManifest) {
-	v := headVersion{h.Group, h.Kind, h.Version}
-	if root, known := l.heads[v]; known && root != h.Root {
-		l.violated("head %v stands for %s and for %s", v, root.Short(), h.Root.Short())
+// checkManifest verifies that a version has only one root and that a member's version never decreases. l.mu must be
+// held.
+func (l *Ledger) checkManifest(m fleet.MemberID, h fleet.GroupManifest) {
+	v := manifestVersion{h.Group, h.Kind, h.Version}
+	if root, known := l.manifests[v]; known && root != h.Root {
+		l.addViolation("manifest %v has two roots: %s and %s", v, root.Short(), h.Root.Short())
 	}
-	l.heads[v] = h.Root
-	k := memberHead{m, h.Group, h.Kind}
+	l.manifests[v] = h.Root
+	k := memberManifest{m, h.Group, h.Kind}
 	if h.Version.Compare(l.latest[k]) < 0 {
-		l.violated("head %s/%s of member %s went back from %v to %v", h.Group, h.Kind, m, l.latest[k], h.Version)
+		l.addViolation("manifest %s/%s of member %s regressed from %v to %v", h.Group, h.Kind, m, l.latest[k], h.Version)
 	}
 	l.latest[k] = h.Version
 }
 
-// Restarted forgets how far a member was: after a start it may be behind.
+// Restarted resets a member's latest versions, because a restarted member may be behind.
 func (l *Ledger) Restarted(m fleet.MemberID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -133,41 +137,41 @@ func (l *Ledger) Restarted(m fleet.MemberID) {
 	}
 }
 
-// Published notes a head that was sent to nodes: it must have been committed.
+// Published records a manifest sent to nodes. It is a violation if the manifest was not committed.
 func (l *Ledger) Published(m fleet.MemberID, h fleet.GroupManifest) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	v := headVersion{h.Group, h.Kind, h.Version}
-	if root, known := l.heads[v]; !known || root != h.Root {
-		l.violated("member %s published head %v with root %s, committed is %q", m, v, h.Root.Short(), root)
+	v := manifestVersion{h.Group, h.Kind, h.Version}
+	if root, known := l.manifests[v]; !known || root != h.Root {
+		l.addViolation("member %s published manifest %v with root %s, but the committed root is %q", m, v, h.Root.Short(), root)
 	}
 }
 
-// Leads notes that a member led in a term.
-func (l *Ledger) Leads(m fleet.MemberID, term uint64) {
+// RecordLeader records that a member was the leader in a term.
+func (l *Ledger) RecordLeader(m fleet.MemberID, term uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if other, known := l.leaders[term]; known && other != m {
-		l.violated("%s and %s both led in term %d", other, m, term)
+		l.addViolation("%s and %s were both leader in term %d", other, m, term)
 	}
 	l.leaders[term] = m
 }
 
-// Acknowledged notes a mutation that a client was told took effect.
+// Acknowledged records a mutation that the client saw succeed.
 func (l *Ledger) Acknowledged(m Mutation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.acknowledged = append(l.acknowledged, m)
 }
 
-// Refused notes a mutation that a client was told did not take effect.
-func (l *Ledger) Refused(m Mutation) {
+// Rejected records a mutation that the client saw fail without effect.
+func (l *Ledger) Rejected(m Mutation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.refused = append(l.refused, m)
+	l.rejected = append(l.rejected, m)
 }
 
-// Unknown notes a mutation of which the client does not know.
+// Unknown records a mutation whose outcome the client does not know.
 func (l *Ledger) Unknown(m Mutation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -35,40 +35,41 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Failpoint is a place at which a member can be killed.
+// Failpoint is a point in the code at which a member can be killed.
 type Failpoint string
 
-// The failpoints.
+// Failpoints of the in-process cluster.
 const (
-	// BeforeApply is between the commit of an entry and the state machine; AfterApply right behind it.
+	// BeforeApply is between committing an entry and applying it to the FSM. AfterApply is right after it is applied.
 	BeforeApply Failpoint = "before apply"
 	AfterApply  Failpoint = "after apply"
-	// MidSnapshot is between the first and the last byte of a snapshot.
+	// MidSnapshot is during the write of a snapshot.
 	MidSnapshot Failpoint = "mid-snapshot"
-	// BeforeHint is between the commit of heads and telling the nodes.
-	BeforeHint Failpoint = "between commit and hint"
+	// BeforePublish is between committing manifests and publishing them to the nodes.
+	BeforePublish Failpoint = "between commit and publish"
 )
 
-// Failpoints lists them.
-var Failpoints = []Failpoint{BeforeApply, AfterApply, MidSnapshot, BeforeHint}
+// Failpoints lists all failpoints of the in-process cluster.
+var Failpoints = []Failpoint{BeforeApply, AfterApply, MidSnapshot, BeforePublish}
 
-// settling is longer than a slow disk takes for one append.
-const settling = 600 * time.Millisecond
+// settleTime exceeds the maximum latency of an append on a slow disk.
+const settleTime = 600 * time.Millisecond
 
-// member is one member across its restarts.
+// member is the state of a member that persists across restarts.
 type member struct {
 	id      fleet.MemberID
 	cluster *Cluster
 	disk    *Disk
-	// skew is how far its clock is off.
+	// skew is the member's clock offset in nanoseconds.
 	skew atomic.Int64
 
-	// life is held by whoever starts or ends the process. It is a channel because those who wait must not stop the clock.
-	life chan struct{}
-	run  atomic.Pointer[process] // nil while it is down
+	// lock serializes starts and stops. It is a channel because goroutines blocked on a mutex would stop the fake
+	// clock.
+	lock chan struct{}
+	run  atomic.Pointer[process] // nil while the member is down
 }
 
-// process is one run of a member, from start to crash.
+// process is one run of a member, from start to stop or crash.
 type process struct {
 	*member
 	mount *mount
@@ -76,26 +77,26 @@ type process struct {
 	node  *consensus.Node
 	tel   *observability.Telemetry
 	raft  api.Consensus
-	// api is set once the member knows its cluster.
+	// api is set once the member has the cluster record.
 	api atomic.Pointer[api.API]
 
-	dead  atomic.Bool
-	armed atomic.Pointer[Failpoint]
-	ctx   context.Context
-	end   context.CancelFunc
-	owned sync.WaitGroup
+	dead   atomic.Bool
+	armed  atomic.Pointer[Failpoint]
+	ctx    context.Context
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
 }
 
 func (m *member) now() time.Time { return time.Now().Add(time.Duration(m.skew.Load())) }
 
-// start runs the member on what its disk has, with life held.
+// start starts a process from the member's disk. m.lock must be held.
 func (m *member) start() error {
 	p := &process{member: m, store: state.New(), tel: observability.Discard()}
-	p.ctx, p.end = context.WithCancel(context.Background())
-	p.mount = m.disk.mount(func() { p.reach(MidSnapshot) })
+	p.ctx, p.cancel = context.WithCancel(context.Background())
+	p.mount = m.disk.mount(func() { p.failpoint(MidSnapshot) })
 	m.cluster.Ledger.Restarted(m.id)
 	node, err := consensus.OpenOn(consensus.Options{
-		Member: m.id, FSM: &machine{FSM: fsm.New(p.store), process: p}, Telemetry: p.tel,
+		Member: m.id, FSM: &recordingFSM{FSM: fsm.New(p.store), process: p}, Telemetry: p.tel,
 		SnapshotThreshold: 48, SnapshotInterval: time.Second, TrailingLogs: 24, VerifyEvery: 16,
 	}, consensus.Seams{
 		Stream: m.cluster.Net.Join(m.id), Logs: p.mount, Stable: p.mount, Snapshots: p.mount, Applied: m.disk.applied,
@@ -105,12 +106,13 @@ func (m *member) start() error {
 		return fmt.Errorf("start %s: %w", m.id, err)
 	}
 	p.node, p.raft = node, controlplane.Consensus(node, m.id, nil)
-	p.owned.Go(p.serve)
+	p.wg.Go(p.serve)
 	m.run.Store(p)
 	return nil
 }
 
-// serve opens the keys and the API once the member knows its cluster, and leads when it does, as a member's process.
+// serve waits for the cluster record, sets up keys and the API, and runs the leader loops whenever the member is the
+// leader.
 func (p *process) serve() {
 	for {
 		ws := p.store.Watch(state.Clusters)
@@ -129,13 +131,13 @@ func (p *process) serve() {
 	}
 	segments, err := audit.Open(audit.Options{
 		Dir: filepath.Join(p.cluster.dir, string(p.id)), State: p.store, Telemetry: p.tel,
-		Fetch: func(context.Context, fleet.AuditSegment) ([]byte, error) { return nil, ErrCut },
+		Fetch: func(context.Context, fleet.AuditSegment) ([]byte, error) { return nil, ErrConnBroken },
 	})
 	if err != nil {
 		p.cluster.fail("open audit segments of %s: %v", p.id, err)
 		return
 	}
-	p.owned.Go(func() { _ = segments.Run(p.ctx) }) // it ends with the process
+	p.wg.Go(func() { _ = segments.Run(p.ctx) }) // runs until the process stops
 	lib := blobs.New(p.store, k)
 	alive := nodes.New(nodes.Options{State: p.store, Proposer: p.raft, Now: p.now})
 	p.api.Store(api.New(api.Options{
@@ -143,177 +145,180 @@ func (p *process) serve() {
 		Checks:     func(context.Context) []fleet.Check { return nil },
 		PointsHere: func(context.Context, fleet.Host) (bool, error) { return false, nil },
 		Recheck:    func(fleet.HostName) {},
-		Forward:    &wire{cluster: p.cluster, from: p.id, process: p},
+		Forward:    &forwardTransport{cluster: p.cluster, from: p.id, process: p},
 		Telemetry:  p.tel, Now: p.now, ClientCAs: x509.NewCertPool(),
 	}))
 	err = p.node.RunLeader(p.ctx, func(ctx context.Context) error {
-		p.cluster.Ledger.Leads(p.id, p.node.Stats().Term)
-		loop := &manifests.Loop{State: p.store, Library: lib, Proposer: headProposer{p}, Publish: p.publish, Now: p.now}
+		p.cluster.Ledger.RecordLeader(p.id, p.node.Stats().Term)
+		loop := &manifests.Loop{State: p.store, Library: lib, Proposer: manifestProposer{p}, Publish: p.publish, Now: p.now}
 		var loops sync.WaitGroup
-		loops.Go(func() { again(ctx, loop.Run) })
-		loops.Go(func() { again(ctx, alive.Run) })
+		loops.Go(func() { runWithRestart(ctx, loop.Run) })
+		loops.Go(func() { runWithRestart(ctx, alive.Run) })
 		loops.Wait()
 		return nil
 	})
 	if err != nil && !errors.Is(err, fleet.ErrUnavailable) {
-		p.cluster.fail("%s leads: %v", p.id, err)
+		p.cluster.fail("run leader loops of %s: %v", p.id, err)
 	}
 }
 
-// again is what a member does with a loop that fails.
-func again(ctx context.Context, run func(context.Context) error) {
+// runWithRestart restarts a failed loop after one second, like a real member.
+func runWithRestart(ctx context.Context, run func(context.Context) error) {
 	for ctx.Err() == nil {
-		_ = run(ctx) // it was for want of a quorum, mostly
+		_ = run(ctx) // usually fails for lack of a quorum
 		_ = sleep(ctx, time.Second)
 	}
 }
 
-// headProposer is the point between the commit of heads and the message about them.
-type headProposer struct{ *process }
+// manifestProposer triggers the BeforePublish failpoint after each successful proposal.
+type manifestProposer struct{ *process }
 
-func (h headProposer) Propose(ctx context.Context, header command.Header, b command.Body) (any, error) {
+func (h manifestProposer) Propose(ctx context.Context, header command.Header, b command.Body) (any, error) {
 	out, err := h.raft.Propose(ctx, header, b)
 	if err == nil {
-		h.reach(BeforeHint)
+		h.failpoint(BeforePublish)
 	}
 	return out, err
 }
 
-// publish is the bus: it gives the message to the ledger, which knows what may be published.
+// publish replaces the bus. It passes each published manifest to the ledger for validation.
 func (p *process) publish(_ string, data []byte) error {
 	if p.dead.Load() {
-		return errGone
+		return errKilled
 	}
 	var set fleet.ManifestSet
 	if err := json.Unmarshal(data, &set); err != nil {
 		return err
 	}
 	for _, signed := range set.Manifests {
-		p.cluster.heard(p.id, signed)
+		p.cluster.recordPublished(p.id, signed)
 	}
 	return nil
 }
 
-// reach kills the process if the failpoint is armed.
-func (p *process) reach(at Failpoint) {
+// failpoint kills the process if the given failpoint is armed.
+func (p *process) failpoint(at Failpoint) {
 	if armed := p.armed.Load(); armed != nil && *armed == at && p.armed.CompareAndSwap(armed, nil) {
 		p.kill()
 	}
 }
 
-// kill ends the process as seen from outside: from now on it writes nothing and nobody hears it. stop cleans up.
+// kill simulates a crash: the process can no longer write to disk or use the network. Call stop to clean up.
 func (p *process) kill() {
 	if p.dead.Swap(true) {
 		return
 	}
 	p.mount.kill()
 	p.cluster.Net.Leave(p.id)
-	p.end()
+	p.cancel()
 }
 
 // stop kills the process and waits for its goroutines.
 func (p *process) stop() {
 	p.kill()
-	// Raft forgets, without an answer, what it was asked while it was writing when it is shut down: let it come to rest.
-	time.Sleep(settling)
+	// On shutdown, Raft drops requests that arrived during a write without responding to them. Let the write finish
+	// first.
+	time.Sleep(settleTime)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
-	if err := p.node.Crash(ctx); err != nil && !errors.Is(err, ErrCut) {
+	if err := p.node.Crash(ctx); err != nil && !errors.Is(err, ErrConnBroken) {
 		p.cluster.fail("stop %s: %v", p.id, err)
 	}
-	p.owned.Wait()
-	p.sound()
+	p.wg.Wait()
+	p.checkLog()
 }
 
-// sound fails the history if the member found that its log is not the leader's: nothing here changes what was written.
-func (p *process) sound() {
-	if why := p.tel.Health.Ready()["raft_log"]; strings.Contains(why, "not the leader's") {
-		p.cluster.fail("log of %s: %s", p.id, why)
+// checkLog fails the run if the member detected that its log differs from the leader's. No fault in this harness alters
+// written entries.
+func (p *process) checkLog() {
+	if reason := p.tel.Health.Ready()["raft_log"]; strings.Contains(reason, "not the leader's") {
+		p.cluster.fail("log of %s: %s", p.id, reason)
 	}
 }
 
-// shutdown stops the member in order.
+// shutdown stops the member gracefully.
 func (p *process) shutdown() {
-	p.end()
-	p.owned.Wait()
+	p.cancel()
+	p.wg.Wait()
 	ctx, cancel := context.WithTimeout(context.Background(), 15*time.Second)
 	defer cancel()
-	_ = p.node.Close(ctx) // what it could not hand over the others elect
-	p.sound()
+	_ = p.node.Close(ctx) // if the leadership transfer fails, the others hold an election
+	p.checkLog()
 	p.dead.Store(true)
 	p.mount.kill()
 }
 
-// running is the member's process, nil while it is down.
+// running returns the member's process, or nil while it is down.
 func (m *member) running() *process { return m.run.Load() }
 
-// down ends the member's process.
-func (m *member) down(end func(*process)) {
-	m.life <- struct{}{}
-	defer func() { <-m.life }()
-	m.ended(end)
+// down stops the member's process with the given function.
+func (m *member) down(stop func(*process)) {
+	m.lock <- struct{}{}
+	defer func() { <-m.lock }()
+	m.downLocked(stop)
 }
 
-// ended is down with life held.
-func (m *member) ended(end func(*process)) {
+// downLocked is like down, but m.lock must be held.
+func (m *member) downLocked(stop func(*process)) {
 	if p := m.run.Swap(nil); p != nil {
-		end(p)
+		stop(p)
 	}
 }
 
-// up starts the member unless it runs with a disk that works.
+// up restarts the member unless it is running with a working disk.
 func (m *member) up() error {
-	m.life <- struct{}{}
-	defer func() { <-m.life }()
+	m.lock <- struct{}{}
+	defer func() { <-m.lock }()
 	if p := m.running(); p != nil && !p.dead.Load() && !p.mount.failed() {
 		p.armed.Store(nil)
 		return nil
 	}
-	m.ended((*process).stop)
+	m.downLocked((*process).stop)
 	return m.start()
 }
 
-// machine tells the ledger of every entry, and has the failpoints around it: it takes no batches.
-type machine struct {
+// recordingFSM records every applied entry in the ledger and triggers the apply failpoints. It does not support
+// batching.
+type recordingFSM struct {
 	raft.FSM
 	process *process
 }
 
 // Apply implements raft.FSM.
-func (m *machine) Apply(l *raft.Log) any {
-	m.process.reach(BeforeApply)
+func (m *recordingFSM) Apply(l *raft.Log) any {
+	m.process.failpoint(BeforeApply)
 	out := m.FSM.Apply(l)
 	m.process.cluster.Ledger.Applied(m.process.id, m.process.store.Read(), false)
-	m.process.mount.raise(l.Index)
-	m.process.reach(AfterApply)
+	m.process.mount.setApplied(l.Index)
+	m.process.failpoint(AfterApply)
 	return out
 }
 
 // Restore implements raft.FSM.
-func (m *machine) Restore(rc io.ReadCloser) error {
+func (m *recordingFSM) Restore(rc io.ReadCloser) error {
 	before := m.process.store.Read().Index()
 	if err := m.FSM.Restore(rc); err != nil {
 		return err
 	}
-	m.process.cluster.note("%s: snapshot of index %d in place of index %d", m.process.id, m.process.store.Read().Index(), before)
+	m.process.cluster.logf("%s: restored snapshot at index %d, was at index %d", m.process.id, m.process.store.Read().Index(), before)
 	m.process.cluster.Ledger.Applied(m.process.id, m.process.store.Read(), true)
 	return nil
 }
 
-// errNobody is what a client gets whose connection was refused: nothing was sent.
-var errNobody = errors.New("connection refused")
+// errConnRefused means that the connection was refused, so the request was not sent.
+var errConnRefused = errors.New("connection refused")
 
-// wire is how a member reaches the API of another: in memory, over the network that fails.
-type wire struct {
+// forwardTransport carries API requests between members in memory, subject to network faults.
+type forwardTransport struct {
 	cluster *Cluster
 	from    fleet.MemberID
 	process *process
 }
 
 // RoundTrip implements http.RoundTripper.
-func (w *wire) RoundTrip(r *http.Request) (*http.Response, error) {
+func (w *forwardTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	to := fleet.MemberID(r.URL.Host)
-	if err := w.cluster.Net.Pass(r.Context(), w.from, to); err != nil {
+	if err := w.cluster.Net.Transmit(r.Context(), w.from, to); err != nil {
 		return nil, err
 	}
 	leaf, ca, err := w.cluster.certificate(w.from)
@@ -328,24 +333,24 @@ func (w *wire) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	if w.process.dead.Load() {
-		return nil, errGone
+		return nil, errKilled
 	}
-	return res, w.cluster.Net.Pass(r.Context(), to, w.from)
+	return res, w.cluster.Net.Transmit(r.Context(), to, w.from)
 }
 
-// handle is a request that has arrived at the member; an error is a connection that broke.
+// handle serves a request on the member. An error simulates a broken connection.
 func (m *member) handle(r *http.Request) (*http.Response, error) {
 	p := m.running()
 	if p == nil || p.dead.Load() || p.api.Load() == nil {
-		return nil, errNobody
+		return nil, errConnRefused
 	}
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	defer context.AfterFunc(p.ctx, cancel)() // the connection ends with the process
+	defer context.AfterFunc(p.ctx, cancel)() // the connection breaks when the process dies
 	r = r.WithContext(ctx)
 	rec := httptest.NewRecorder()
 	done := make(chan struct{})
-	p.owned.Go(func() {
+	p.wg.Go(func() {
 		defer close(done)
 		p.api.Load().ServeHTTP(rec, r)
 	})
@@ -355,32 +360,32 @@ func (m *member) handle(r *http.Request) (*http.Response, error) {
 		return nil, context.Cause(r.Context())
 	}
 	if p.dead.Load() {
-		return nil, ErrCut
+		return nil, ErrConnBroken
 	}
 	return rec.Result(), nil
 }
 
-// answer is what a client was told.
-type answer struct {
+// response is an API response as seen by a client.
+type response struct {
 	status    int
 	requestID string
-	// replayed: the change was made before, under the same idempotency key.
+	// replayed reports that the change had already been made with the same idempotency key.
 	replayed bool
 	body     []byte
 }
 
 // call sends a client's request to a member.
-func (c *Cluster) call(ctx context.Context, rng *rand.Rand, to fleet.MemberID, token string, q request, body any) (answer, error) {
+func (c *Cluster) call(ctx context.Context, rng *rand.Rand, to fleet.MemberID, token string, q request, body any) (response, error) {
 	var b []byte
 	if body != nil {
 		var err error
 		if b, err = json.Marshal(body); err != nil {
-			return answer{}, err
+			return response{}, err
 		}
 	}
 	r, err := http.NewRequestWithContext(ctx, q.method, "https://"+string(to)+q.path, bytes.NewReader(b))
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
 	r.RequestURI, r.RemoteAddr = r.URL.RequestURI(), "192.0.2.2:1"
 	r.Header.Set("Content-Type", "application/json")
@@ -393,14 +398,14 @@ func (c *Cluster) call(ctx context.Context, rng *rand.Rand, to fleet.MemberID, t
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
 	if err := sleep(ctx, time.Duration(rng.IntN(2000))*time.Microsecond); err != nil {
-		return answer{}, err
+		return response{}, err
 	}
 	res, err := c.members[to].handle(r)
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
 	defer func() { _ = res.Body.Close() }()
-	out := answer{status: res.StatusCode, requestID: res.Header.Get("X-Request-Id"), replayed: res.Header.Get("Idempotency-Replayed") == "true"}
+	out := response{status: res.StatusCode, requestID: res.Header.Get("X-Request-Id"), replayed: res.Header.Get("Idempotency-Replayed") == "true"}
 	out.body, err = io.ReadAll(res.Body)
 	return out, err
 }

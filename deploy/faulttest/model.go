@@ -7,38 +7,38 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// verb is what a client asks of one object.
+// verb is an operation on one object.
 type verb string
 
 const (
 	create verb = "create"
 	read   verb = "read"
-	// swap changes the value if it still is the one expected, write whatever it is.
+	// swap is a compare-and-swap. write is unconditional.
 	swap   verb = "swap"
 	write  verb = "write"
 	remove verb = "remove"
-	// take takes a semaphore of one place for ever.
+	// take permanently acquires a semaphore of size one.
 	take verb = "take"
 )
 
-// outcome is what the client was told.
+// outcome is the result that the client observed.
 type outcome string
 
 const (
 	done outcome = "done"
-	// differs: the object exists, or is not as expected; absent: there is none; refused: for a reason that says nothing of
-	// the object, without effect.
-	differs outcome = "differs"
-	absent  outcome = "absent"
-	refused outcome = "refused"
-	// unknown: no answer, or one that does not say; it may take effect at any time later, once.
+	// conflict means that the object already exists or has an unexpected value, and absent that it does not exist.
+	// rejected means that the request had no effect and implies nothing about the object.
+	conflict outcome = "conflict"
+	absent   outcome = "absent"
+	rejected outcome = "rejected"
+	// unknown means that there was no conclusive response. The operation may take effect once, at any later time.
 	unknown outcome = "unknown"
 )
 
 type input struct {
 	verb   verb
 	object string
-	// value is what is written, or who takes; expect what swap expects.
+	// value is the value written, or the ID of the acquirer. expect is the value that swap compares with.
 	value, expect string
 }
 
@@ -47,33 +47,34 @@ type output struct {
 	value   string
 }
 
-// register is the sequential behaviour of one object; nil-like "" is an object that is not there.
+// register is the sequential specification of one object. The empty state means that the object does not exist.
 func register(state string, in input, out output) (bool, string) {
 	switch in.verb {
 	case read:
 		return out.outcome == done && state == out.value && state != "" || out.outcome == absent && state == "" || out.outcome == unknown, state
 	case create, take:
-		return changed(state, in.value, state == "", out, differs)
+		return transition(state, in.value, state == "", out, conflict)
 	case write:
-		if out.outcome == differs {
-			return true, state // it lost a race against another write
+		if out.outcome == conflict {
+			return true, state // lost a race with another write
 		}
-		return changed(state, in.value, state != "", out, absent)
+		return transition(state, in.value, state != "", out, absent)
 	case swap:
 		if out.outcome == absent {
 			return state == "", state
 		}
-		return changed(state, in.value, state != "" && state == in.expect, out, differs)
+		return transition(state, in.value, state != "" && state == in.expect, out, conflict)
 	case remove:
-		return changed(state, "", state != "", out, absent)
+		return transition(state, "", state != "", out, absent)
 	}
 	return false, state
 }
 
-// changed is the behaviour of a change that is possible or not, and answers otherwise if it is not.
-func changed(state, next string, possible bool, out output, otherwise outcome) (bool, string) {
+// transition checks the outcome of a change whose precondition is possible. If the precondition is false, the expected
+// outcome is otherwise.
+func transition(state, next string, possible bool, out output, otherwise outcome) (bool, string) {
 	switch {
-	case out.outcome == refused:
+	case out.outcome == rejected:
 		return true, state
 	case out.outcome == unknown && possible, out.outcome == done && possible:
 		return true, next
@@ -83,7 +84,7 @@ func changed(state, next string, possible bool, out output, otherwise outcome) (
 	return out.outcome == otherwise && !possible, state
 }
 
-// model checks each object by itself.
+// model returns the Porcupine model, partitioned by object.
 func model() porcupine.Model {
 	return porcupine.Model{
 		Partition: func(history []porcupine.Operation) [][]porcupine.Operation {
@@ -115,13 +116,12 @@ func model() porcupine.Model {
 	}
 }
 
-// Linearizable holds the history against the model; false is a violation. A check that does not end within limit is
-// neither: porcupine.Unknown.
-func (h *History) Linearizable(limit time.Duration) (porcupine.CheckResult, porcupine.LinearizationInfo) {
-	return porcupine.CheckOperationsVerbose(model(), h.operations(), limit)
+// Linearizable checks the history against the model. It returns porcupine.Unknown if the check exceeds timeout.
+func (h *History) Linearizable(timeout time.Duration) (porcupine.CheckResult, porcupine.LinearizationInfo) {
+	return porcupine.CheckOperationsVerbose(model(), h.operations(), timeout)
 }
 
-// Visualize writes a page that shows the history and where it breaks.
+// Visualize writes an HTML page that shows the history and where linearization fails.
 func Visualize(info porcupine.LinearizationInfo, file string) error {
 	return porcupine.VisualizePath(model(), info, file)
 }

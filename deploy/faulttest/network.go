@@ -13,44 +13,44 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// ErrCut is the error of a connection that the network refused or broke.
-var ErrCut = errors.New("connection broken by the test's network")
+// ErrConnBroken is returned for a connection that the simulated network refused or broke.
+var ErrConnBroken = errors.New("connection broken by injected network fault")
 
-// Way is what happens to bytes that go from one member to another.
-type Way struct {
-	// Stalled holds bytes back, as a lost route does; Refused breaks connections and refuses new ones, as a firewall that
-	// rejects does.
+// Link describes the network conditions in one direction between two members.
+type Link struct {
+	// Stalled blocks traffic, like a lost route. Refused breaks connections and refuses new ones, like a rejecting
+	// firewall.
 	Stalled, Refused bool
-	// Delay is how long each piece takes.
+	// Delay is the latency of each chunk.
 	Delay time.Duration
 }
 
 type pair struct{ from, to fleet.MemberID }
 
-// Network carries connections between members. It may be changed at any time.
+// Network is a simulated network between members. Its links may be changed at any time.
 type Network struct {
 	mu sync.Mutex
-	// base is how bytes go where ways says nothing.
-	base    Way
-	ways    map[pair]Way
+	// base applies to pairs that have no entry in links.
+	base    Link
+	links   map[pair]Link
 	changed chan struct{}
 	layers  map[fleet.MemberID]*layer
 	conns   map[net.Conn]pair
 }
 
-// NewNetwork makes a network in which everyone reaches everyone after delay.
+// NewNetwork returns a fully connected network with the given latency.
 func NewNetwork(delay time.Duration) *Network {
 	return &Network{
-		base: Way{Delay: delay}, ways: map[pair]Way{}, changed: make(chan struct{}),
+		base: Link{Delay: delay}, links: map[pair]Link{}, changed: make(chan struct{}),
 		layers: map[fleet.MemberID]*layer{}, conns: map[net.Conn]pair{},
 	}
 }
 
-// Set changes one way.
-func (n *Network) Set(from, to fleet.MemberID, w Way) {
+// Set changes the link in one direction.
+func (n *Network) Set(from, to fleet.MemberID, w Link) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.ways[pair{from, to}] = w
+	n.links[pair{from, to}] = w
 	var broken []net.Conn
 	for c, p := range n.conns {
 		if w.Refused && (p == pair{from, to} || p == pair{to, from}) {
@@ -63,37 +63,38 @@ func (n *Network) Set(from, to fleet.MemberID, w Way) {
 	n.wake()
 }
 
-// Heal lets everyone reach everyone.
+// Heal resets all links.
 func (n *Network) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.ways = map[pair]Way{}
+	n.links = map[pair]Link{}
 	n.wake()
 }
 
-// wake is called with mu held.
+// wake notifies waiters of a change. n.mu must be held.
 func (n *Network) wake() {
 	close(n.changed)
 	n.changed = make(chan struct{})
 }
 
-func (n *Network) way(from, to fleet.MemberID) (Way, <-chan struct{}) {
+func (n *Network) link(from, to fleet.MemberID) (Link, <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	w, ok := n.ways[pair{from, to}]
+	w, ok := n.links[pair{from, to}]
 	if !ok {
 		w = n.base
 	}
 	return w, n.changed
 }
 
-// Pass returns when one piece has gone from one member to another.
-func (n *Network) Pass(ctx context.Context, from, to fleet.MemberID) error {
+// Transmit blocks for as long as one chunk takes to travel between two members. It returns ErrConnBroken if the link is
+// refused.
+func (n *Network) Transmit(ctx context.Context, from, to fleet.MemberID) error {
 	for {
-		w, changed := n.way(from, to)
+		w, changed := n.link(from, to)
 		switch {
 		case w.Refused:
-			return ErrCut
+			return ErrConnBroken
 		case !w.Stalled:
 			return sleep(ctx, w.Delay)
 		}
@@ -117,13 +118,13 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// carry moves bytes until either end closes, or ctx ends.
-func (n *Network) carry(ctx context.Context, p pair, src, dst net.Conn) {
+// relay copies from src to dst until either is closed or ctx is done.
+func (n *Network) relay(ctx context.Context, p pair, src, dst net.Conn) {
 	buf := make([]byte, 64<<10)
 	for {
 		size, err := src.Read(buf)
 		if size > 0 {
-			if n.Pass(ctx, p.from, p.to) != nil {
+			if n.Transmit(ctx, p.from, p.to) != nil {
 				break
 			}
 			if _, err := dst.Write(buf[:size]); err != nil {
@@ -138,10 +139,11 @@ func (n *Network) carry(ctx context.Context, p pair, src, dst net.Conn) {
 	_ = dst.Close()
 }
 
-// track closes c, by end, when the way p is refused or either member goes.
-func (n *Network) track(c net.Conn, p pair, end func()) net.Conn {
-	e := &endConn{Conn: c, done: end}
-	e.forget = func() {
+// track wraps c so that it is closed when link p is refused or either member leaves. onClose is called on the first
+// Close.
+func (n *Network) track(c net.Conn, p pair, onClose func()) net.Conn {
+	e := &trackedConn{Conn: c, onClose: onClose}
+	e.untrack = func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		delete(n.conns, e)
@@ -152,41 +154,41 @@ func (n *Network) track(c net.Conn, p pair, end func()) net.Conn {
 	return e
 }
 
-// endConn is a connection that tells when it is closed.
-type endConn struct {
+// trackedConn is a connection that runs callbacks when it is closed.
+type trackedConn struct {
 	net.Conn
-	once         sync.Once
-	done, forget func()
+	once             sync.Once
+	onClose, untrack func()
 }
 
-func (c *endConn) Close() error {
+func (c *trackedConn) Close() error {
 	err := c.Conn.Close()
 	c.once.Do(func() {
-		c.done()
-		go c.forget() // whoever closes may hold the network's lock
+		c.onClose()
+		go c.untrack() // the caller may hold the network's lock
 	})
 	return err
 }
 
-// layer is one member's raft.StreamLayer in the network.
+// layer is a member's raft.StreamLayer on the simulated network.
 type layer struct {
-	net     *Network
-	member  fleet.MemberID
-	arrived chan net.Conn
-	closed  chan struct{}
-	once    sync.Once
+	net      *Network
+	member   fleet.MemberID
+	incoming chan net.Conn
+	closed   chan struct{}
+	once     sync.Once
 }
 
-// Join gives a member its place in the network, in place of the one that it had before it crashed.
+// Join attaches a member to the network, replacing its previous attachment.
 func (n *Network) Join(m fleet.MemberID) raft.StreamLayer {
-	l := &layer{net: n, member: m, arrived: make(chan net.Conn), closed: make(chan struct{})}
+	l := &layer{net: n, member: m, incoming: make(chan net.Conn), closed: make(chan struct{})}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.layers[m] = l
 	return l
 }
 
-// Leave breaks the member's connections at once, as the end of its process does.
+// Leave detaches a member and breaks its connections, as a process exit would.
 func (n *Network) Leave(m fleet.MemberID) {
 	n.mu.Lock()
 	l := n.layers[m]
@@ -211,37 +213,37 @@ func (l *layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Con
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	to := fleet.MemberID(address)
-	if err := errors.Join(l.net.Pass(ctx, l.member, to), l.net.Pass(ctx, to, l.member)); err != nil {
+	if err := errors.Join(l.net.Transmit(ctx, l.member, to), l.net.Transmit(ctx, to, l.member)); err != nil {
 		return nil, err
 	}
 	l.net.mu.Lock()
 	peer, ok := l.net.layers[to]
-	_, here := l.net.layers[l.member]
+	_, attached := l.net.layers[l.member]
 	l.net.mu.Unlock()
-	if !ok || !here {
-		return nil, ErrCut
+	if !ok || !attached {
+		return nil, ErrConnBroken
 	}
-	live, end := context.WithCancel(context.Background())
+	relayCtx, cancelRelay := context.WithCancel(context.Background())
 	near, nearInside := net.Pipe()
 	far, farInside := net.Pipe()
-	a := l.net.track(nearInside, pair{l.member, to}, end)
-	b := l.net.track(farInside, pair{to, l.member}, end)
+	a := l.net.track(nearInside, pair{l.member, to}, cancelRelay)
+	b := l.net.track(farInside, pair{to, l.member}, cancelRelay)
 	select {
-	case peer.arrived <- far:
+	case peer.incoming <- far:
 	case <-peer.closed:
-		return nil, errors.Join(ErrCut, a.Close(), b.Close())
+		return nil, errors.Join(ErrConnBroken, a.Close(), b.Close())
 	case <-ctx.Done():
 		return nil, errors.Join(ctx.Err(), a.Close(), b.Close())
 	}
-	go l.net.carry(live, pair{l.member, to}, a, b)
-	go l.net.carry(live, pair{to, l.member}, b, a)
+	go l.net.relay(relayCtx, pair{l.member, to}, a, b)
+	go l.net.relay(relayCtx, pair{to, l.member}, b, a)
 	return near, nil
 }
 
 // Accept implements net.Listener.
 func (l *layer) Accept() (net.Conn, error) {
 	select {
-	case c := <-l.arrived:
+	case c := <-l.incoming:
 		return c, nil
 	case <-l.closed:
 		return nil, io.EOF

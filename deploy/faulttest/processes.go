@@ -27,22 +27,22 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/harness"
 )
 
-// The ports of a member, each at an address of its own.
+// Member ports. Each member has a separate IP address.
 const (
 	portAPI, portRaft, portNATS, portRoute, portAdmin, portDNS = "8440", "8441", "8442", "8443", "8444", "8453"
 )
 
-// diskMegabytes is the size of a member's disk, if it has one of its own: a few segments of the log and the streams.
+// diskMegabytes is the size of a member's tmpfs, enough for a few log segments and the JetStream streams.
 const diskMegabytes = 160
 
-// realPatience is how long real members may take to be whole again, on a machine with other work.
-const realPatience = time.Minute
+// processTimeout is how long real members may take to recover on a busy machine.
+const processTimeout = time.Minute
 
-// Processes is a control plane of real processes, made to be broken: they reach each other through proxies only.
+// Processes is a control plane of real processes with fault injection. Members reach each other only through proxies.
 type Processes struct {
 	Net    *Network
 	Ledger *Ledger
-	// SmallDisks says that each member has a disk of its own, which can be filled: only root may make one.
+	// SmallDisks reports whether each member has a tmpfs that can be filled. Mounting requires root.
 	SmallDisks bool
 
 	env      *harness.Env
@@ -55,43 +55,44 @@ type Processes struct {
 	http     *http.Client
 	stop     context.CancelFunc
 
-	mu    sync.Mutex
-	story []string
-	begin time.Time
-	// done counts the faults that came as they should.
-	done map[Fault]int
+	mu       sync.Mutex
+	timeline []string
+	start    time.Time
+	// injected counts the successful injections of each fault.
+	injected map[Fault]int
 }
 
-// realMember is one member: here is where it listens, host where the others find it.
+// realMember is a member process. It listens on listenIP and advertises proxyIP.
 type realMember struct {
-	id           fleet.MemberID
-	here, host   string
-	config, data string
-	// life is held by whoever starts or ends the process.
-	life sync.Mutex
-	run  *harness.Process
-	// pid is that of run, for the proxies.
+	id                fleet.MemberID
+	listenIP, proxyIP string
+	config, data      string
+	// mu serializes starts and stops.
+	mu  sync.Mutex
+	run *harness.Process
+	// pid is a copy of run's pid that the proxies can read without taking mu.
 	pidMu sync.Mutex
 	pid   int
 }
 
-// StartProcesses starts a control plane of three members; rng decides when programs that set it up are killed first.
+// StartProcesses starts a control plane of three members. The first init and join attempts are killed at times chosen
+// by rng.
 func StartProcesses(ctx context.Context, env *harness.Env, rng *rand.Rand) (_ *Processes, err error) {
 	p := &Processes{
-		Net: NewNetwork(0), Ledger: NewLedger(), SmallDisks: true, env: env, members: map[fleet.MemberID]*realMember{}, done: map[Fault]int{}, begin: time.Now(),
+		Net: NewNetwork(0), Ledger: NewLedger(), SmallDisks: true, env: env, members: map[fleet.MemberID]*realMember{}, injected: map[Fault]int{}, start: time.Now(),
 	}
 	if p.binary, err = env.Binary("controlplane"); err != nil {
 		return nil, err
 	}
-	var live context.Context
-	live, p.stop = context.WithCancel(context.WithoutCancel(ctx))
+	var proxyCtx context.Context
+	proxyCtx, p.stop = context.WithCancel(context.WithoutCancel(ctx))
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, p.Close())
 		}
 	}()
 	for i := range 3 {
-		if err := p.add(live, fleet.MemberID(fmt.Sprintf("m%d", i+1))); err != nil {
+		if err := p.add(proxyCtx, fleet.MemberID(fmt.Sprintf("m%d", i+1))); err != nil {
 			return nil, err
 		}
 	}
@@ -103,38 +104,38 @@ func StartProcesses(ctx context.Context, env *harness.Env, rng *rand.Rand) (_ *P
 			return nil, err
 		}
 	}
-	standings, err := p.rest(ctx)
+	states, err := p.quiesce(ctx)
 	if err != nil {
 		return nil, err
 	}
-	p.cluster, _ = standings[0].View.Cluster()
+	p.cluster, _ = states[0].View.Cluster()
 	return p, nil
 }
 
-// add gives a member its addresses, its disk and its configuration.
+// add allocates a member's addresses, proxies and disk, and writes its configuration.
 func (p *Processes) add(ctx context.Context, id fleet.MemberID) error {
 	m := &realMember{id: id, data: filepath.Join(p.env.Dir, string(id))}
 	var err error
-	if m.here, err = p.env.Host(); err != nil {
+	if m.listenIP, err = p.env.Host(); err != nil {
 		return err
 	}
-	if m.host, err = p.env.Host(); err != nil {
+	if m.proxyIP, err = p.env.Host(); err != nil {
 		return err
 	}
 	for _, port := range []string{portAPI, portRaft, portRoute} {
-		l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", net.JoinHostPort(m.host, port))
+		l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", net.JoinHostPort(m.proxyIP, port))
 		if err != nil {
-			return fmt.Errorf("listen in front of %s: %w", id, err)
+			return fmt.Errorf("start proxy for %s: %w", id, err)
 		}
-		go proxy{net: p.Net, member: id, from: net.JoinHostPort(m.host, port), to: net.JoinHostPort(m.here, port), whose: p.whose}.run(ctx, l)
+		go proxy{net: p.Net, member: id, from: net.JoinHostPort(m.proxyIP, port), to: net.JoinHostPort(m.listenIP, port), memberByPID: p.memberByPID}.run(ctx, l)
 	}
 	if err := os.Mkdir(m.data, 0o700); err != nil {
-		return fmt.Errorf("make the data directory of %s: %w", id, err)
+		return fmt.Errorf("create data directory of %s: %w", id, err)
 	}
 	if err := syscall.Mount("tmpfs", m.data, "tmpfs", 0, fmt.Sprintf("size=%dm,mode=0700", diskMegabytes)); err != nil {
 		p.SmallDisks = false
 	}
-	at := func(port string) string { return net.JoinHostPort(m.here, port) }
+	at := func(port string) string { return net.JoinHostPort(m.listenIP, port) }
 	m.config, err = p.env.WriteFile(string(id)+".yaml", fmt.Appendf(nil, `data_dir: %s
 member: %s
 cluster_zone: edge.example
@@ -151,7 +152,7 @@ raft_timeout: 500ms
 snapshot_bytes: 1048576
 audit_retain: 1000000
 log_level: warn
-`, m.data, id, m.host, at(portAPI), at(portRaft), at(portNATS), at(portRoute), at(portDNS), at(portAdmin), filepath.Join(p.env.Dir, "kek"), at(portDNS)))
+`, m.data, id, m.proxyIP, at(portAPI), at(portRaft), at(portNATS), at(portRoute), at(portDNS), at(portAdmin), filepath.Join(p.env.Dir, "kek"), at(portDNS)))
 	if err != nil {
 		return err
 	}
@@ -159,8 +160,8 @@ log_level: warn
 	return nil
 }
 
-// whose is the member that a process is; none of them is a program that runs to its end.
-func (p *Processes) whose(pid int) fleet.MemberID {
+// memberByPID returns the running member with the given pid, or "" for other processes such as init and join.
+func (p *Processes) memberByPID(pid int) fleet.MemberID {
 	for _, id := range p.ids {
 		m := p.members[id]
 		m.pidMu.Lock()
@@ -173,23 +174,23 @@ func (p *Processes) whose(pid int) fleet.MemberID {
 	return ""
 }
 
-// anew does what the programs ask for after one of them did not end well: it moves aside what is in the data directory.
-// The keys beside it stay.
-func (p *Processes) anew(m *realMember) error {
+// wipeData empties the member's data directory, as required after a failed init or join. The KEK is stored elsewhere
+// and is preserved.
+func (p *Processes) wipeData(m *realMember) error {
 	files, err := os.ReadDir(m.data)
 	if err != nil {
-		return fmt.Errorf("list what %s has: %w", m.id, err)
+		return fmt.Errorf("list data directory of %s: %w", m.id, err)
 	}
 	for _, f := range files {
 		if err := os.RemoveAll(filepath.Join(m.data, f.Name())); err != nil {
-			return fmt.Errorf("empty the directory of %s: %w", m.id, err)
+			return fmt.Errorf("empty data directory of %s: %w", m.id, err)
 		}
 	}
 	return nil
 }
 
-// killed starts a program and kills it at a random time, if it has not ended by then.
-func (p *Processes) killed(ctx context.Context, rng *rand.Rand, args ...string) error {
+// startAndKill starts a controlplane command and kills it after a random delay.
+func (p *Processes) startAndKill(ctx context.Context, rng *rand.Rand, args ...string) error {
 	run, err := p.env.Start(harness.Command{Name: "killed-" + args[0], Path: p.binary, Args: args})
 	if err != nil {
 		return err
@@ -197,33 +198,33 @@ func (p *Processes) killed(ctx context.Context, rng *rand.Rand, args ...string) 
 	after := time.Duration(rng.IntN(400)) * time.Millisecond
 	err = sleep(ctx, after)
 	run.Kill()
-	p.note("%s was killed after %s, unless it had ended", args[0], after)
+	p.logf("%s killed after %s, if still running", args[0], after)
 	return err
 }
 
-// initialize makes the cluster, after an attempt that was killed.
+// initialize creates the cluster, after first killing one init attempt.
 func (p *Processes) initialize(ctx context.Context, rng *rand.Rand) error {
 	m := p.members[p.ids[0]]
-	if err := p.killed(ctx, rng, "init", "--config", m.config); err != nil {
+	if err := p.startAndKill(ctx, rng, "init", "--config", m.config); err != nil {
 		return err
 	}
-	if err := p.anew(m); err != nil {
+	if err := p.wipeData(m); err != nil {
 		return err
 	}
 	if _, err := p.env.Tool(ctx, "init", p.binary, "init", "--config", m.config); err != nil {
-		return fmt.Errorf("init, after one that was killed: %w", err)
+		return fmt.Errorf("init after a killed attempt: %w", err)
 	}
 	text, err := os.ReadFile(filepath.Join(m.data, "operator.token"))
 	if err != nil {
-		return fmt.Errorf("read the operator's token: %w", err)
+		return fmt.Errorf("read operator token: %w", err)
 	}
 	p.operator = strings.TrimSpace(string(text))
-	if p.recovery, err = readRecovery(filepath.Join(m.data, "recovery.key")); err != nil {
+	if p.recovery, err = readRecoveryKey(filepath.Join(m.data, "recovery.key")); err != nil {
 		return err
 	}
 	ca, err := os.ReadFile(filepath.Join(m.data, "api-ca.crt"))
 	if err != nil {
-		return fmt.Errorf("read the API's authority: %w", err)
+		return fmt.Errorf("read API CA certificate: %w", err)
 	}
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(ca)
@@ -231,67 +232,67 @@ func (p *Processes) initialize(ctx context.Context, rng *rand.Rand) error {
 	if err := p.up(ctx, m); err != nil {
 		return err
 	}
-	return p.await(ctx, "the first member leads", func(ctx context.Context) error {
+	return p.await(ctx, "the first member to become leader", func(ctx context.Context) error {
 		s, err := p.status(ctx, m.id)
 		if err == nil && s.Leader != m.id {
-			err = fmt.Errorf("%w: %q leads", fleet.ErrUnavailable, s.Leader)
+			err = fmt.Errorf("%w: leader is %q", fleet.ErrUnavailable, s.Leader)
 		}
 		return err
 	})
 }
 
-// dial reaches a member where it listens: the network between members is not the clients'.
+// dial connects to a member directly, so that partitions between members do not affect clients.
 func (p *Processes) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err
 	}
 	for _, m := range p.members {
-		if m.host == host {
-			host = m.here
+		if m.proxyIP == host {
+			host = m.listenIP
 		}
 	}
 	return (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, network, net.JoinHostPort(host, port))
 }
 
-// join takes a member in, after an attempt that was killed.
+// join adds a member to the cluster, after first killing one join attempt.
 func (p *Processes) join(ctx context.Context, m *realMember, rng *rand.Rand) error {
-	args, err := p.joining(ctx, m)
+	args, err := p.joinArgs(ctx, m)
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(p.killed(ctx, rng, args...), p.anew(m), p.forget(ctx, m.id)); err != nil {
-		return fmt.Errorf("join of %s, killed: %w", m.id, err)
+	if err := errors.Join(p.startAndKill(ctx, rng, args...), p.wipeData(m), p.removeMember(ctx, m.id)); err != nil {
+		return fmt.Errorf("killed join of %s: %w", m.id, err)
 	}
-	if err := p.enter(ctx, m); err != nil {
+	if err := p.tryJoin(ctx, m); err != nil {
 		return err
 	}
 	return p.up(ctx, m)
 }
 
-func (p *Processes) note(format string, args ...any) {
+func (p *Processes) logf(format string, args ...any) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.story = append(p.story, fmt.Sprintf("%8s  ", time.Since(p.begin).Truncate(time.Millisecond))+fmt.Sprintf(format, args...))
+	p.timeline = append(p.timeline, fmt.Sprintf("%8s  ", time.Since(p.start).Truncate(time.Millisecond))+fmt.Sprintf(format, args...))
 }
 
-// Story is what was done to the members, in order.
-func (p *Processes) Story() []string {
+// Timeline returns the log of injected faults and other events, in order.
+func (p *Processes) Timeline() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return append([]string(nil), p.story...)
+	return append([]string(nil), p.timeline...)
 }
 
-// Age is how long ago the first member was begun.
-func (p *Processes) Age() time.Duration { return time.Since(p.begin) }
+// Age returns the time since StartProcesses was called.
+func (p *Processes) Age() time.Duration { return time.Since(p.start) }
 
-// Dir is where the logs of the processes are.
+// Dir returns the directory that contains the process logs.
 func (p *Processes) Dir() string { return p.env.Dir }
 
-// up starts a member that does not run.
+// up starts the member unless it is running.
 func (p *Processes) up(ctx context.Context, m *realMember) error {
-	m.life.Lock()
-	defer m.life.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	if m.run != nil && m.run.Alive() == nil {
 		return nil
 	}
@@ -308,14 +309,14 @@ func (p *Processes) up(ctx context.Context, m *realMember) error {
 
 // down kills a member.
 func (p *Processes) down(m *realMember) {
-	m.life.Lock()
-	defer m.life.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	if m.run != nil {
 		m.run.Kill()
 	}
 }
 
-// Dump ends every process so that its log shows what its goroutines were at.
+// Dump sends SIGQUIT to all members, which write their goroutine stacks to their logs and exit.
 func (p *Processes) Dump() {
 	for _, id := range p.ids {
 		p.signal(p.members[id], syscall.SIGQUIT)
@@ -324,35 +325,35 @@ func (p *Processes) Dump() {
 		if run := p.members[id].run; run != nil {
 			select {
 			case <-run.Ended():
-			case <-time.After(settling):
+			case <-time.After(settleTime):
 			}
 		}
 	}
 }
 
-// signal stops a member in its tracks, or lets it go on.
+// signal sends s to the member if it is running.
 func (p *Processes) signal(m *realMember, s syscall.Signal) {
-	m.life.Lock()
-	defer m.life.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	if m.run != nil && m.run.Alive() == nil {
-		_ = syscall.Kill(m.run.PID(), s) // it ended this moment
+		_ = syscall.Kill(m.run.PID(), s) // fails only if the process has just exited
 	}
 }
 
-func (p *Processes) await(ctx context.Context, what string, try func(context.Context) error) error {
-	if err := harness.Until(ctx, realPatience, 50*time.Millisecond, try); err != nil {
-		return fmt.Errorf("waited in vain: %s: %w", what, err)
+func (p *Processes) await(ctx context.Context, condition string, try func(context.Context) error) error {
+	if err := harness.Until(ctx, processTimeout, 50*time.Millisecond, try); err != nil {
+		return fmt.Errorf("timed out waiting for %s: %w", condition, err)
 	}
 	return nil
 }
 
 // call implements caller.
-func (p *Processes) call(ctx context.Context, _ *rand.Rand, to fleet.MemberID, token string, q request, body any) (answer, error) {
+func (p *Processes) call(ctx context.Context, _ *rand.Rand, to fleet.MemberID, token string, q request, body any) (response, error) {
 	var b []byte
 	if body != nil {
 		var err error
 		if b, err = json.Marshal(body); err != nil {
-			return answer{}, err
+			return response{}, err
 		}
 	}
 	h := http.Header{"Content-Type": {"application/json"}}
@@ -364,31 +365,32 @@ func (p *Processes) call(ctx context.Context, _ *rand.Rand, to fleet.MemberID, t
 	return p.send(ctx, to, token, q, h, b)
 }
 
-// send sends a request whose body is encoded.
-func (p *Processes) send(ctx context.Context, to fleet.MemberID, token string, q request, h http.Header, body []byte) (answer, error) {
-	r, err := http.NewRequestWithContext(ctx, q.method, "https://"+net.JoinHostPort(p.members[to].host, portAPI)+q.path, bytes.NewReader(body))
+// send sends a request with an already encoded body.
+func (p *Processes) send(ctx context.Context, to fleet.MemberID, token string, q request, h http.Header, body []byte) (response, error) {
+	r, err := http.NewRequestWithContext(ctx, q.method, "https://"+net.JoinHostPort(p.members[to].proxyIP, portAPI)+q.path, bytes.NewReader(body))
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
 	if r.Header = h.Clone(); token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
-	var connected atomic.Bool // the transport repeats requests with an idempotency key by itself
+	// the transport retries requests that have an idempotency key, so an earlier attempt may have been sent
+	var connected atomic.Bool
 	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
 	res, err := p.http.Do(r.WithContext(httptrace.WithClientTrace(ctx, trace)))
 	if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "dial" && !connected.Load() {
-		return answer{}, errNobody
+		return response{}, errConnRefused
 	}
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
 	defer func() { _ = res.Body.Close() }()
-	out := answer{status: res.StatusCode, requestID: res.Header.Get("X-Request-Id"), replayed: res.Header.Get("Idempotency-Replayed") == "true"}
+	out := response{status: res.StatusCode, requestID: res.Header.Get("X-Request-Id"), replayed: res.Header.Get("Idempotency-Replayed") == "true"}
 	out.body, err = io.ReadAll(res.Body)
 	return out, err
 }
 
-// status is the cluster as one member sees it, with the hash of its state.
+// status returns one member's view of the cluster, including its state hash.
 func (p *Processes) status(ctx context.Context, id fleet.MemberID) (s client.ClusterStatus, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
@@ -397,12 +399,12 @@ func (p *Processes) status(ctx context.Context, id fleet.MemberID) (s client.Clu
 		return s, err
 	}
 	if a.status != http.StatusOK {
-		return s, fmt.Errorf("%w: %s answers %d %.300s", fleet.ErrUnavailable, id, a.status, a.body)
+		return s, fmt.Errorf("%w: %s returned %d %.300s", fleet.ErrUnavailable, id, a.status, a.body)
 	}
 	return s, json.Unmarshal(a.body, &s)
 }
 
-// Close kills every member and gives its disk back.
+// Close kills all members and unmounts their disks.
 func (p *Processes) Close() (err error) {
 	p.stop()
 	for _, id := range p.ids {

@@ -16,54 +16,53 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/harness"
 )
 
-var processes = flag.Int("processes", 12, "how many seeded histories of real processes to run")
+var processes = flag.Int("processes", 12, "number of seeded histories to run against real processes")
 
-// TestHistoriesOfRealProcessesStayLinearizableUnderFaults runs histories one after the other on one control plane of three
-// real processes.
-func TestHistoriesOfRealProcessesStayLinearizableUnderFaults(t *testing.T) {
+// The histories run in sequence against one control plane of three real processes.
+func TestRealProcesses_LinearizableUnderFaults(t *testing.T) {
 	if testing.Short() || *processes == 0 {
 		t.Skip("runs real processes")
 	}
 	c := startProcesses(t)
 	if !c.SmallDisks {
-		t.Log("no disk is filled: only root may mount one for each member")
+		t.Log("skipping full-disk faults: mounting a tmpfs requires root")
 	}
-	t.Logf("three members run after %s", c.Age().Round(time.Millisecond))
-	a := attack(t, c)
+	t.Logf("three members running after %s", c.Age().Round(time.Millisecond))
+	a := startAttack(t, c)
 	for i := range *processes {
-		p := faulttest.NewProcessPlan(*first + uint64(i))
+		p := faulttest.NewProcessPlan(*firstSeed + uint64(i))
 		t.Run(fmt.Sprintf("seed %d", p.Seed), func(t *testing.T) {
-			history, standings, err := p.RunOn(t.Context(), c)
+			history, states, err := p.RunOn(t.Context(), c)
 			if err != nil {
 				t.Error(err)
 			} else {
-				faulttest.CheckFleet(t, c.Ledger, standings)
+				faulttest.CheckFleet(t, c.Ledger, states)
 			}
 			checkHistory(t, history)
-			known, open := history.Counts()
-			again, before := history.Repeated()
-			t.Logf("seed %d: %v: %d operations with a known outcome, %d without; %d changes were done again, %d of them had been done", p.Seed, p.Process, known, open, again, before)
-			if known < faulttest.Enough {
-				t.Errorf("only %d operations have a known outcome: the history proves nothing", known)
+			known, unknown := history.Counts()
+			retried, replayed := history.Retries()
+			t.Logf("seed %d: %v: %d operations with a known outcome, %d unknown; %d successful retries, %d of them replayed", p.Seed, p.Process, known, unknown, retried, replayed)
+			if known < faulttest.MinKnownOutcomes {
+				t.Errorf("only %d operations have a known outcome, too few for a meaningful check", known)
 			}
 			if t.Failed() {
-				t.Logf("seed %d reproduces the schedule: go test ./deploy/faulttest -run RealProcesses -processes 1 -seed %d\n%s", p.Seed, p.Seed, strings.Join(c.Story(), "\n"))
-				sayLogs(t, c.Dir()) // stacks are all that is left of them afterwards
+				t.Logf("reproduce seed %d with: go test ./deploy/faulttest -run RealProcesses -processes 1 -seed %d\n%s", p.Seed, p.Seed, strings.Join(c.Timeline(), "\n"))
+				logTails(t, c.Dir()) // after Dump the tails contain only stack traces
 				c.Dump()
-				sayLogs(t, c.Dir())
+				logTails(t, c.Dir())
 			}
 		})
 		if t.Failed() {
-			return // what comes after it would fail for the same reason
+			return // later histories would fail for the same reason
 		}
 	}
-	a.settled(t, c)
-	if undone := c.Undone(); *processes >= 12 && len(undone) > 0 {
-		t.Errorf("faults that were planned and never came as they should: %v", undone)
+	a.checkDelivery(t, c)
+	if missed := c.MissedFaults(); *processes >= 12 && len(missed) > 0 {
+		t.Errorf("planned faults that were never injected: %v", missed)
 	}
-	t.Logf("what was done:\n%s", strings.Join(c.Story(), "\n"))
+	t.Logf("timeline:\n%s", strings.Join(c.Timeline(), "\n"))
 	if t.Failed() {
-		sayLogs(t, c.Dir())
+		logTails(t, c.Dir())
 	}
 }
 
@@ -77,7 +76,7 @@ func startProcesses(t *testing.T) *faulttest.Processes {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := faulttest.StartProcesses(t.Context(), env, rand.New(rand.NewPCG(*first, 5)))
+	c, err := faulttest.StartProcesses(t.Context(), env, rand.New(rand.NewPCG(*firstSeed, 5)))
 	t.Cleanup(func() {
 		if c != nil {
 			err = errors.Join(err, c.Close())
@@ -87,14 +86,14 @@ func startProcesses(t *testing.T) *faulttest.Processes {
 		}
 	})
 	if err != nil {
-		sayLogs(t, env.Dir)
+		logTails(t, env.Dir)
 		t.Fatal(err)
 	}
 	return c
 }
 
-// sayLogs shows how the logs of the processes end.
-func sayLogs(t *testing.T, dir string) {
+// logTails logs the end of each process log.
+func logTails(t *testing.T, dir string) {
 	t.Helper()
 	logs, err := filepath.Glob(filepath.Join(dir, "*.log"))
 	if err != nil {
@@ -102,7 +101,7 @@ func sayLogs(t *testing.T, dir string) {
 	}
 	for _, l := range logs {
 		if b, err := os.ReadFile(l); err == nil {
-			t.Logf("%s ends: %s", filepath.Base(l), b[max(0, len(b)-40000):])
+			t.Logf("tail of %s: %s", filepath.Base(l), b[max(0, len(b)-40000):])
 		}
 	}
 }

@@ -5,25 +5,25 @@ import (
 	"slices"
 )
 
-// Allowed is a place where secrets of some classes have to be.
+// Allowed is an allowlist entry: a location where secrets of certain classes are expected.
 type Allowed struct {
-	// Path is a pattern of path.Match, for what findings name.
+	// Path is a path.Match pattern for Finding.Where.
 	Path    string
 	Classes []string
-	// Reason says why it has to be there.
+	// Reason explains why the secret must be there.
 	Reason string
 }
 
-// Judge returns the findings that no entry of the table allows, and the entries' classes that allowed nothing: one that is
-// not needed any more would hide what is found there one day.
-func Judge(found []Finding, table []Allowed) (leaks []Finding, unused []Allowed) {
-	used := make([]map[string]bool, len(table))
+// Filter returns the findings that the allowlist does not cover, and the entries' classes that matched nothing. Stale
+// entries are reported because they could hide a future leak.
+func Filter(found []Finding, allowlist []Allowed) (leaks []Finding, unused []Allowed) {
+	used := make([]map[string]bool, len(allowlist))
 	for i := range used {
 		used[i] = map[string]bool{}
 	}
 	for _, f := range found {
 		allowed := false
-		for i, a := range table {
+		for i, a := range allowlist {
 			if ok, err := path.Match(a.Path, f.Where); err == nil && ok && slices.Contains(a.Classes, f.Class) {
 				used[i][f.Class], allowed = true, true
 			}
@@ -32,10 +32,10 @@ func Judge(found []Finding, table []Allowed) (leaks []Finding, unused []Allowed)
 			leaks = append(leaks, f)
 		}
 	}
-	for i, a := range table {
-		left := slices.DeleteFunc(slices.Clone(a.Classes), func(c string) bool { return used[i][c] })
-		if len(left) > 0 {
-			a.Classes = left
+	for i, a := range allowlist {
+		stale := slices.DeleteFunc(slices.Clone(a.Classes), func(c string) bool { return used[i][c] })
+		if len(stale) > 0 {
+			a.Classes = stale
 			unused = append(unused, a)
 		}
 	}

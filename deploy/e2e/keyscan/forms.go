@@ -15,19 +15,19 @@ import (
 	"strings"
 )
 
-// form is a value as it could be written.
+// form is one serialization of a value.
 type form struct {
 	name  string
 	bytes []byte
 }
 
-// Key makes the secrets of a private key: its number (both primes too for RSA) and its encodings.
+// Key returns the secrets of a private key: its secret scalar, its DER encodings and, for RSA, both primes.
 func Key(class, name string, key crypto.PrivateKey) ([]Secret, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return nil, fmt.Errorf("%s %s: %w", class, name, err)
 	}
-	out := []Secret{{class, name, der}, {class, name, []byte(number(key))}}
+	out := []Secret{{class, name, der}, {class, name, []byte(scalar(key))}}
 	switch k := key.(type) {
 	case *ecdsa.PrivateKey:
 		if der, err = x509.MarshalECPrivateKey(k); err != nil {
@@ -40,23 +40,23 @@ func Key(class, name string, key crypto.PrivateKey) ([]Secret, error) {
 	return out, nil
 }
 
-// DER is Key for a key in PKCS #8, SEC 1 or PKCS #1.
+// DER is like Key for a key in PKCS #8, SEC 1 or PKCS #1 format.
 func DER(class, name string, der []byte) ([]Secret, error) {
-	key := parse(der)
+	key := parseKey(der)
 	if key == nil {
-		return nil, fmt.Errorf("%s %s: %d bytes that are no private key", class, name, len(der))
+		return nil, fmt.Errorf("%s %s: %d bytes are not a private key", class, name, len(der))
 	}
 	return Key(class, name, key)
 }
 
-// PEM is Key for all private keys of a text; one without any is an error.
+// PEM is like Key for every private key in text. It returns an error if there is none.
 func PEM(class, name string, text []byte) (out []Secret, err error) {
 	for {
 		var b *pem.Block
 		if b, text = pem.Decode(text); b == nil {
 			break
 		}
-		if key := parse(b.Bytes); key != nil {
+		if key := parseKey(b.Bytes); key != nil {
 			secrets, err := Key(class, name, key)
 			if err != nil {
 				return nil, err
@@ -70,8 +70,8 @@ func PEM(class, name string, text []byte) (out []Secret, err error) {
 	return out, nil
 }
 
-// parse reads a private key; nil if b is none.
-func parse(b []byte) crypto.PrivateKey {
+// parseKey parses a DER private key. It returns nil if b is not one.
+func parseKey(b []byte) crypto.PrivateKey {
 	if k, err := x509.ParsePKCS8PrivateKey(b); err == nil {
 		return k
 	}
@@ -84,8 +84,8 @@ func parse(b []byte) crypto.PrivateKey {
 	return nil
 }
 
-// number is the secret number of a private key.
-func number(key crypto.PrivateKey) string {
+// scalar returns the secret scalar, seed or exponent of a private key.
+func scalar(key crypto.PrivateKey) string {
 	switch k := key.(type) {
 	case *ecdsa.PrivateKey:
 		b, err := k.Bytes()
@@ -97,16 +97,16 @@ func number(key crypto.PrivateKey) string {
 		return string(k.Seed())
 	case *rsa.PrivateKey:
 		return string(k.D.Bytes())
-	case interface{ Bytes() []byte }: // of ECDH
+	case interface{ Bytes() []byte }: // ECDH
 		return string(k.Bytes())
 	}
 	return ""
 }
 
-// encodings are a value, and what a program would make of it before it writes it: PEM of a key's DER.
+// encodings returns value and, if it is a DER key, its PEM encodings.
 func encodings(value []byte) []form {
 	out := []form{{"", value}}
-	if parse(value) != nil {
+	if parseKey(value) != nil {
 		for _, label := range []string{"PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY"} {
 			out = append(out, form{label + " in PEM", pem.EncodeToMemory(&pem.Block{Type: label, Bytes: value})})
 		}
@@ -114,7 +114,7 @@ func encodings(value []byte) []form {
 	return out
 }
 
-// forms are how bytes could be written.
+// forms returns the binary and textual serializations of value.
 func forms(value []byte) []form {
 	lower := hex.EncodeToString(value)
 	out := []form{{"raw", value}, {"hex", []byte(lower)}, {"hex", []byte(strings.ToUpper(lower))}}
@@ -131,13 +131,13 @@ func forms(value []byte) []form {
 	return out
 }
 
-// aligned is what base64 makes of value behind pad other bytes, without the characters that depend on its neighbours.
+// aligned returns the base64 encoding of value at offset pad, without the characters that depend on adjacent bytes.
 func aligned(e *base64.Encoding, value []byte, pad int) []byte {
 	text := e.EncodeToString(append(bytes.Repeat([]byte{0}, pad), value...))
 	skip := []int{0, 2, 3}[pad]
 	end := len(text)
 	if rest := (pad + len(value)) % 3; rest != 0 {
-		end -= 4 - rest // the padding, and the character that holds bits of what follows
+		end -= 4 - rest // drop the padding and the character shared with the next byte
 	}
 	return []byte(text[skip:end])
 }

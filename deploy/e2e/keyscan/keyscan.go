@@ -1,12 +1,15 @@
-// Package keyscan looks for secrets where none may be: in files, logs, captured messages and answers.
+// Package keyscan searches files, logs, captured messages and responses for leaked secrets. It is intended for tests
+// and reads whole files into memory.
 //
-// It owns two searches. One is for secrets that the caller knows (private keys, symmetric keys, tokens), each in every form
-// in which it could be written: as it is, hex, base64 (both alphabets, all three alignments, so within larger values too),
-// the decimal bytes that formatting prints, quoted text, and all of those of its DER, PEM and JWK encodings. The other is for
-// anything that parses as a private key, known or not. Both look through line breaks, spaces, escaped line breaks
-// and base64 and
-// gzip, which is the only compression that Edgefleet's files and streams have. It does not know which secrets there are,
-// nor where one is allowed but for the table that it is given. It is for tests; it reads whole files.
+// It performs two searches:
+//
+//   - Known secrets (private keys, symmetric keys and tokens) are matched raw, in hex, in base64 (both alphabets and
+//     all three alignments), as decimal bytes and as quoted text. Private keys are also matched in their DER, PEM and
+//     JWK encodings.
+//   - Anything else that parses as a private key is reported as [Unnamed].
+//
+// Both searches ignore whitespace and escaped line breaks, and recurse into base64 and gzip, the only compression that
+// Edgefleet's files and streams use. The caller supplies the secrets and the allowlist.
 package keyscan
 
 import (
@@ -23,21 +26,21 @@ import (
 	"slices"
 )
 
-// Secret is a value that may be found nowhere but where a table allows its class.
+// Secret is a value that must appear only where the allowlist permits its class.
 type Secret struct {
-	// Class is the kind of secret, Name tells those of one class apart; both are shown in findings.
+	// Class is the kind of secret, and Name distinguishes secrets of one class. Both appear in findings.
 	Class, Name string
 	// Value is at least MinValue bytes.
 	Value []byte
 }
 
-// Finding says that a secret was found. It never holds the secret.
+// Finding describes an occurrence of a secret. It never contains the secret itself.
 type Finding struct {
-	// Where is what the caller named it: the path of a file, relative to the directory that was scanned.
+	// Where is the name passed to Bytes or, for Dir, the file's path relative to the root.
 	Where string
-	// Class and Name are those of the secret; a private key that nobody named is of the class Unnamed.
+	// Class and Name identify the secret. An unknown private key has the class Unnamed.
 	Class, Name string
-	// Form is how it was written.
+	// Form describes the encoding in which the secret was found.
 	Form string
 }
 
@@ -46,15 +49,15 @@ func (f Finding) String() string {
 }
 
 const (
-	// Unnamed is the class of private keys that no secret names.
+	// Unnamed is the class of private keys that are not among the known secrets.
 	Unnamed = "unnamed private key"
-	// MinValue is the least size of a secret: shorter ones are found by chance.
+	// MinValue is the minimum size of a secret in bytes. Shorter values would match by chance.
 	MinValue = 16
-	// maxFile bounds a file that is scanned; a larger one is an error, not skipped.
+	// maxFile is the maximum file size. A larger file is an error rather than being skipped.
 	maxFile = 1 << 30
-	// maxUnpacked bounds what a gzip stream may become, maxDepth how deep they are nested.
+	// maxUnpacked limits the decompressed size of a gzip stream, and maxDepth the nesting of encodings.
 	maxUnpacked, maxDepth = 256 << 20, 3
-	// maxZeros is more zeros than a secret ends with.
+	// maxZeros is an upper bound on the number of trailing zero bytes in a secret.
 	maxZeros = 64
 )
 
@@ -66,27 +69,27 @@ type needle struct {
 }
 
 const (
-	prefix   = 8
-	hashBits = 20
+	prefixLen = 8
+	hashBits  = 20
 )
 
-// Scanner looks for the secrets that it was made with. It is safe for concurrent use.
+// Scanner searches for a fixed set of secrets. It is safe for concurrent use.
 type Scanner struct {
 	needles []needle
-	// maybe tells, by a hash of eight bytes, that a needle may begin so; starts has the needles by these bytes.
-	maybe  []bool
+	// filter is a prefilter indexed by the hash of a needle's first eight bytes. starts maps those bytes to needles.
+	filter []bool
 	starts map[uint64][]int
-	// known are the numbers of the private keys among the secrets.
+	// known holds the scalars of the private keys among the secrets.
 	known map[string]bool
 }
 
-// New makes a scanner. A secret that is too short to look for is an error.
+// New returns a Scanner for secrets. It returns an error if a secret has no class or is shorter than MinValue.
 func New(secrets []Secret) (*Scanner, error) {
-	s := &Scanner{maybe: make([]bool, 1<<hashBits), starts: map[uint64][]int{}, known: map[string]bool{}}
+	s := &Scanner{filter: make([]bool, 1<<hashBits), starts: map[uint64][]int{}, known: map[string]bool{}}
 	seen := map[string]bool{}
 	for _, secret := range secrets {
 		if len(secret.Value) < MinValue || secret.Class == "" {
-			return nil, fmt.Errorf("the secret %s %s has %d bytes, fewer than %d, or no class", secret.Class, secret.Name, len(secret.Value), MinValue)
+			return nil, fmt.Errorf("secret %s %s has %d bytes: need a class and at least %d bytes", secret.Class, secret.Name, len(secret.Value), MinValue)
 		}
 		for _, e := range encodings(secret.Value) {
 			for _, form := range forms(e.bytes) {
@@ -101,8 +104,8 @@ func New(secrets []Secret) (*Scanner, error) {
 				s.add(needle{form.bytes, secret.Class, secret.Name, name})
 			}
 		}
-		if key := parse(secret.Value); key != nil {
-			s.known[number(key)] = true
+		if key := parseKey(secret.Value); key != nil {
+			s.known[scalar(key)] = true
 		}
 	}
 	return s, nil
@@ -112,12 +115,13 @@ func (s *Scanner) add(n needle) {
 	start := binary.LittleEndian.Uint64(n.bytes)
 	s.needles = append(s.needles, n)
 	s.starts[start] = append(s.starts[start], len(s.needles)-1)
-	s.maybe[hash(start)] = true
+	s.filter[hash(start)] = true
 }
 
 func hash(start uint64) uint64 { return start * 0x9e3779b97f4a7c15 >> (64 - hashBits) }
 
-// Dir scans every regular file below root, and returns how many bytes it read. Files that disappear meanwhile are left out.
+// Dir scans every regular file under root and also returns the number of bytes read. Files deleted during the scan are
+// skipped.
 func (s *Scanner) Dir(root string) (found []Finding, read int64, err error) {
 	err = filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
@@ -135,7 +139,7 @@ func (s *Scanner) Dir(root string) (found []Finding, read int64, err error) {
 		}
 		name, err := filepath.Rel(root, path)
 		read += int64(len(b))
-		// Logs are allocated ahead: what follows is zeros. No secret ends with that many.
+		// Skip the zeros at the end of preallocated log files.
 		b = b[:min(len(b), len(bytes.TrimRight(b, "\x00"))+maxZeros)]
 		found = append(found, s.Bytes(filepath.ToSlash(name), b)...)
 		return err
@@ -154,12 +158,12 @@ func readFile(path string) ([]byte, error) {
 	defer func() { _ = f.Close() }()
 	b, err := io.ReadAll(io.LimitReader(f, maxFile+1))
 	if err == nil && len(b) > maxFile {
-		err = fmt.Errorf("%s has more than %d bytes, which is more than one scan reads", path, maxFile)
+		err = fmt.Errorf("%s exceeds the maximum of %d bytes", path, maxFile)
 	}
 	return b, err
 }
 
-// Bytes scans b; where is what findings name it.
+// Bytes scans b and labels the findings with where.
 func (s *Scanner) Bytes(where string, b []byte) []Finding {
 	set := map[Finding]bool{}
 	s.scan(where, b, 0, set)
@@ -173,32 +177,32 @@ func (s *Scanner) Bytes(where string, b []byte) []Finding {
 
 func (s *Scanner) scan(where string, b []byte, depth int, found map[Finding]bool) {
 	s.search(where, "", b, found)
-	s.structures(where, b, found)
-	if joined := join(b); len(joined) < len(b) {
-		s.search(where, "over line breaks", joined, found)
-		s.texts(where, joined, found)
+	s.findKeys(where, b, found)
+	if stripped := stripWhitespace(b); len(stripped) < len(b) {
+		s.search(where, "across line breaks", stripped, found)
+		s.findTextKeys(where, stripped, found)
 	}
 	if depth < maxDepth {
-		s.within(where, b, depth, found)
+		s.scanNested(where, b, depth, found)
 	}
 }
 
-// within scans what is packed in b, or encoded.
-func (s *Scanner) within(where string, b []byte, depth int, found map[Finding]bool) {
-	deeper := func(how string, b []byte) {
+// scanNested scans the base64 and gzip content embedded in b.
+func (s *Scanner) scanNested(where string, b []byte, depth int, found map[Finding]bool) {
+	recurse := func(suffix string, b []byte) {
 		inner := map[Finding]bool{}
 		s.scan(where, b, depth+1, inner)
 		for f := range inner {
-			f.Form += how
+			f.Form += suffix
 			found[f] = true
 		}
 	}
-	joined := join(b)
-	for _, text := range [][]byte{b, joined} {
+	stripped := stripWhitespace(b)
+	for _, text := range [][]byte{b, stripped} {
 		for decoded := range decodings(text) {
-			deeper(", in base64", decoded)
+			recurse(", in base64", decoded)
 		}
-		if len(joined) == len(b) {
+		if len(stripped) == len(b) {
 			break
 		}
 	}
@@ -210,30 +214,30 @@ func (s *Scanner) within(where string, b []byte, depth int, found map[Finding]bo
 		at += i
 		packed, err := gzip.NewReader(bytes.NewReader(b[at:]))
 		if err != nil {
-			continue // these three bytes by chance
+			continue // the magic bytes occurred by chance
 		}
-		unpacked, _ := io.ReadAll(io.LimitReader(packed, maxUnpacked)) // what is there of a stream that is cut off counts
+		unpacked, _ := io.ReadAll(io.LimitReader(packed, maxUnpacked)) // scan as much of a truncated stream as possible
 		if len(unpacked) > 0 {
-			deeper(", in gzip", unpacked)
+			recurse(", in gzip", unpacked)
 		}
 	}
 }
 
-// search looks for every needle at every byte.
-func (s *Scanner) search(where, how string, b []byte, found map[Finding]bool) {
-	for i := 0; i+prefix <= len(b); i++ {
+// search matches all needles at every offset of b.
+func (s *Scanner) search(where, suffix string, b []byte, found map[Finding]bool) {
+	for i := 0; i+prefixLen <= len(b); i++ {
 		start := binary.LittleEndian.Uint64(b[i:])
-		if !s.maybe[hash(start)] {
+		if !s.filter[hash(start)] {
 			continue
 		}
 		for _, n := range s.starts[start] {
 			if n := s.needles[n]; bytes.HasPrefix(b[i:], n.bytes) {
 				f := Finding{where, n.class, n.name, n.form}
-				if how != "" {
+				if suffix != "" {
 					if found[f] {
 						continue
 					}
-					f.Form += ", " + how
+					f.Form += ", " + suffix
 				}
 				found[f] = true
 			}
@@ -241,8 +245,8 @@ func (s *Scanner) search(where, how string, b []byte, found map[Finding]bool) {
 	}
 }
 
-// join is b without spaces, line breaks and escaped line breaks: a secret that was broken into lines is whole in it.
-func join(b []byte) []byte {
+// stripWhitespace removes whitespace and escaped line breaks from b, so that wrapped secrets become contiguous.
+func stripWhitespace(b []byte) []byte {
 	out := make([]byte, 0, len(b))
 	for i := 0; i < len(b); i++ {
 		switch c := b[i]; {

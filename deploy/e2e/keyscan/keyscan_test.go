@@ -27,11 +27,11 @@ import (
 	"github.com/edgefleet/edgefleet/deploy/e2e/keyscan"
 )
 
-// sample is a key, as a program has it.
+// sample is a private key with its secret scalar.
 type sample struct {
 	class  string
 	key    crypto.PrivateKey
-	number []byte
+	scalar []byte
 }
 
 func samples(t *testing.T) []sample {
@@ -68,7 +68,7 @@ func (s sample) pkcs8(t *testing.T) []byte {
 	return der
 }
 
-// traditional is SEC 1 or PKCS #1, and the label of its PEM.
+// traditional returns the PEM label and the key in SEC 1 or PKCS #1 format.
 func (s sample) traditional(t *testing.T) (label string, der []byte) {
 	t.Helper()
 	switch k := s.key.(type) {
@@ -84,14 +84,14 @@ func (s sample) traditional(t *testing.T) (label string, der []byte) {
 	return "PRIVATE KEY", s.pkcs8(t)
 }
 
-// planted is text or bytes that give a value away.
-type planted struct {
+// leak is content that reveals a value.
+type leak struct {
 	name    string
 	content []byte
 }
 
-// plants are the forms that every value, key or not, must be found in.
-func plants(t *testing.T, v []byte) []planted {
+// leaks returns the forms in which any value must be detected.
+func leakForms(t *testing.T, v []byte) []leak {
 	t.Helper()
 	var log bytes.Buffer
 	slog.New(slog.NewTextHandler(&log, nil)).Info("sealed", "key", v)
@@ -108,8 +108,8 @@ func plants(t *testing.T, v []byte) []planted {
 		t.Fatal(err)
 	}
 	upper := strings.ToUpper(hex.EncodeToString(v))
-	out := []planted{
-		{"as it is", v},
+	out := []leak{
+		{"raw", v},
 		{"in hex", []byte("key=" + hex.EncodeToString(v))},
 		{"in hex, upper case", []byte("key=" + upper)},
 		{"in hex with colons", []byte(strings.ReplaceAll(fmt.Sprintf("% x", v), " ", ":"))},
@@ -129,8 +129,8 @@ func plants(t *testing.T, v []byte) []planted {
 	}
 	for pad := range 3 {
 		larger := append(append([]byte("xy"[:min(pad, 2)]), v...), "and so on"...)
-		out = append(out, planted{fmt.Sprintf("in base64 of something larger, %d bytes in", pad), []byte(base64.StdEncoding.EncodeToString(larger))},
-			planted{fmt.Sprintf("in base64url of something larger, %d bytes in", pad), []byte(base64.URLEncoding.EncodeToString(larger))})
+		out = append(out, leak{fmt.Sprintf("in a larger base64 value at offset %d", pad), []byte(base64.StdEncoding.EncodeToString(larger))},
+			leak{fmt.Sprintf("in a larger base64url value at offset %d", pad), []byte(base64.URLEncoding.EncodeToString(larger))})
 	}
 	return out
 }
@@ -143,7 +143,7 @@ func split(s string, n int) []string {
 	return append(out, s)
 }
 
-func packed(t *testing.T, b []byte) []byte {
+func gzipped(t *testing.T, b []byte) []byte {
 	t.Helper()
 	var out bytes.Buffer
 	w := gzip.NewWriter(&out)
@@ -156,8 +156,8 @@ func packed(t *testing.T, b []byte) []byte {
 	return out.Bytes()
 }
 
-// cut is a file whose end is missing: less than the noise behind the secret.
-func cut(b []byte) []byte { return b[:len(b)-2048] }
+// truncate removes the end of b, but less than the noise that follows the secret.
+func truncate(b []byte) []byte { return b[:len(b)-2048] }
 
 func scanner(t *testing.T, secrets ...keyscan.Secret) *keyscan.Scanner {
 	t.Helper()
@@ -168,8 +168,8 @@ func scanner(t *testing.T, secrets ...keyscan.Secret) *keyscan.Scanner {
 	return s
 }
 
-// finds plants what gives a secret away in the middle of other bytes, in gzip, in gzip in gzip, and in gzip that is cut off.
-func finds(t *testing.T, s *keyscan.Scanner, class string, p planted) {
+// checkFound embeds a leak in noise, in gzip, in nested gzip and in truncated gzip, and checks that each is detected.
+func checkFound(t *testing.T, s *keyscan.Scanner, class string, p leak) {
 	t.Helper()
 	noise := make([]byte, 4096)
 	if _, err := rand.Read(noise); err != nil {
@@ -177,26 +177,26 @@ func finds(t *testing.T, s *keyscan.Scanner, class string, p planted) {
 	}
 	content := append(append([]byte("something before: "), p.content...), "\nsomething behind"...)
 	for where, b := range map[string][]byte{
-		"file":             append(append([]byte{}, noise...), append(content, noise...)...),
-		"gzip":             append([]byte(`{"envelope":1}`+"\n"), packed(t, content)...),
-		"gzip in gzip":     packed(t, append([]byte("xx"), packed(t, content)...)),
-		"gzip, cut off":    cut(packed(t, append(append([]byte{}, content...), noise...))),
-		"at the very end":  append([]byte("behind:"), p.content...),
-		"at the beginning": append(append([]byte{}, p.content...), "\n"...),
+		"file":           append(append([]byte{}, noise...), append(content, noise...)...),
+		"gzip":           append([]byte(`{"envelope":1}`+"\n"), gzipped(t, content)...),
+		"gzip in gzip":   gzipped(t, append([]byte("xx"), gzipped(t, content)...)),
+		"truncated gzip": truncate(gzipped(t, append(append([]byte{}, content...), noise...))),
+		"end of input":   append([]byte("behind:"), p.content...),
+		"start of input": append(append([]byte{}, p.content...), "\n"...),
 	} {
 		got := s.Bytes(where, b)
 		if len(got) == 0 {
-			t.Errorf("%s is not found %s, in %s", class, p.name, where)
+			t.Errorf("%s not found %s, in %s", class, p.name, where)
 		}
 		for _, f := range got {
 			if f.Class != class || f.Where != where {
-				t.Errorf("%s %s, in %s: found %v", class, p.name, where, f)
+				t.Errorf("%s %s, in %s: unexpected finding %v", class, p.name, where, f)
 			}
 		}
 	}
 }
 
-func TestEverySecretIsFoundInEveryForm(t *testing.T) {
+func TestScanner_FindsAllForms(t *testing.T) {
 	for _, k := range samples(t) {
 		t.Run(k.class, func(t *testing.T) {
 			secrets, err := keyscan.Key(k.class, "k", k.key)
@@ -205,26 +205,26 @@ func TestEverySecretIsFoundInEveryForm(t *testing.T) {
 			}
 			s := scanner(t, secrets...)
 			label, old := k.traditional(t)
-			for what, v := range map[string][]byte{"number": k.number, "PKCS #8": k.pkcs8(t), label: old} {
-				for _, p := range plants(t, v) {
-					p.name = "as " + what + ", " + p.name
-					finds(t, s, k.class, p)
+			for format, v := range map[string][]byte{"number": k.scalar, "PKCS #8": k.pkcs8(t), label: old} {
+				for _, p := range leakForms(t, v) {
+					p.name = "as " + format + ", " + p.name
+					checkFound(t, s, k.class, p)
 				}
 			}
 			for label, der := range map[string][]byte{"PRIVATE KEY": k.pkcs8(t), label: old} {
 				text := pem.EncodeToMemory(&pem.Block{Type: label, Bytes: der})
-				for _, p := range append(plants(t, text), planted{"with Windows line breaks", bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n"))}) {
+				for _, p := range append(leakForms(t, text), leak{"with Windows line breaks", bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n"))}) {
 					p.name = "as PEM, " + p.name
-					finds(t, s, k.class, p)
+					checkFound(t, s, k.class, p)
 				}
 			}
-			finds(t, s, k.class, planted{"as JWK", fmt.Appendf(nil, `{"kty":"EC","crv":"P-256","d":%q}`, base64.RawURLEncoding.EncodeToString(k.number))})
+			checkFound(t, s, k.class, leak{"as JWK", fmt.Appendf(nil, `{"kty":"EC","crv":"P-256","d":%q}`, base64.RawURLEncoding.EncodeToString(k.scalar))})
 		})
 	}
 	for class, v := range map[string][]byte{"symmetric key": random(t, 32), "16 bytes": random(t, 16), "token": []byte("eft1.tok-77.c2VjcmV0LXNlY3JldC1zZWNyZXQ")} {
 		s := scanner(t, keyscan.Secret{Class: class, Name: "x", Value: v})
-		for _, p := range plants(t, v) {
-			finds(t, s, class, p)
+		for _, p := range leakForms(t, v) {
+			checkFound(t, s, class, p)
 		}
 	}
 }
@@ -238,29 +238,29 @@ func random(t *testing.T, n int) []byte {
 	return b
 }
 
-func TestAnyPrivateKeyIsFoundThoughNobodyNamedIt(t *testing.T) {
+func TestScanner_FindsUnknownKeys(t *testing.T) {
 	s := scanner(t)
 	for _, k := range samples(t) {
 		label, old := k.traditional(t)
 		for name, content := range map[string][]byte{
 			"PKCS #8":                  k.pkcs8(t),
-			"DER of before":            old,
+			"traditional DER":          old,
 			"PEM":                      pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: k.pkcs8(t)}),
-			"PEM of before":            pem.EncodeToMemory(&pem.Block{Type: label, Bytes: old}),
+			"traditional PEM":          pem.EncodeToMemory(&pem.Block{Type: label, Bytes: old}),
 			"PEM in JSON":              fmt.Appendf(nil, "%q", pem.EncodeToMemory(&pem.Block{Type: label, Bytes: old})),
 			"base64 of PKCS #8":        []byte(base64.StdEncoding.EncodeToString(k.pkcs8(t))),
 			"base64url of SEC 1":       []byte(base64.RawURLEncoding.EncodeToString(old)),
 			"base64 with line breaks":  []byte(strings.Join(split(base64.StdEncoding.EncodeToString(old), 64), "\n")),
-			"JWK":                      fmt.Appendf(nil, `{"crv":"x","kty":"EC","d":%q}`, base64.RawURLEncoding.EncodeToString(k.number)),
-			"JWK within JSON":          fmt.Appendf(nil, `{\"kty\":\"OKP\",\"d\":\"%s\"}`, base64.RawURLEncoding.EncodeToString(k.number)),
+			"JWK":                      fmt.Appendf(nil, `{"crv":"x","kty":"EC","d":%q}`, base64.RawURLEncoding.EncodeToString(k.scalar)),
+			"JWK within JSON":          fmt.Appendf(nil, `{\"kty\":\"OKP\",\"d\":\"%s\"}`, base64.RawURLEncoding.EncodeToString(k.scalar)),
 			"a key among certificates": append(append([]byte("-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"), pem.EncodeToMemory(&pem.Block{Type: label, Bytes: old})...), "more"...),
 		} {
-			finds(t, s, keyscan.Unnamed, planted{k.class + " as " + name, content})
+			checkFound(t, s, keyscan.Unnamed, leak{k.class + " as " + name, content})
 		}
 	}
 }
 
-func TestWhatIsNoSecretIsNotFound(t *testing.T) {
+func TestScanner_NoFalsePositives(t *testing.T) {
 	k := samples(t)[0]
 	secrets, err := keyscan.Key("key", "k", k.key)
 	if err != nil {
@@ -272,31 +272,31 @@ func TestWhatIsNoSecretIsNotFound(t *testing.T) {
 	}
 	s := scanner(t, secrets...)
 	for name, b := range map[string][]byte{
-		"the public key":         public,
-		"it in PEM":              pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}),
-		"words about keys":       []byte("give PEM that begins with -----BEGIN PRIVATE KEY----- and ends with -----END PRIVATE KEY-----"),
-		"half a key":             k.number[:len(k.number)/2],
-		"zeros":                  make([]byte, 1<<20),
-		"chance":                 random(t, 1<<20),
-		"a JWK without a number": []byte(`{"kty":"EC","crv":"P-256","x":"` + strings.Repeat("A", 43) + `"}`),
-		"three bytes of gzip":    {0x1f, 0x8b, 8, 0, 0},
+		"public key":        public,
+		"public key in PEM": pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}),
+		"text about keys":   []byte("give PEM that begins with -----BEGIN PRIVATE KEY----- and ends with -----END PRIVATE KEY-----"),
+		"half a key":        k.scalar[:len(k.scalar)/2],
+		"zeros":             make([]byte, 1<<20),
+		"random":            random(t, 1<<20),
+		"public JWK":        []byte(`{"kty":"EC","crv":"P-256","x":"` + strings.Repeat("A", 43) + `"}`),
+		"gzip magic only":   {0x1f, 0x8b, 8, 0, 0},
 	} {
 		if got := s.Bytes(name, b); len(got) > 0 {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
 	if _, err := keyscan.New([]keyscan.Secret{{Class: "short", Value: []byte("0123456789abcde")}}); err == nil {
-		t.Error("a secret that is found by chance is looked for")
+		t.Error("New accepted a secret shorter than MinValue")
 	}
 	if _, err := keyscan.PEM("none", "x", []byte("nothing")); err == nil {
-		t.Error("no key is a secret")
+		t.Error("PEM accepted input without a key")
 	}
 	if _, err := keyscan.DER("none", "x", public); err == nil {
-		t.Error("a public key is a secret")
+		t.Error("DER accepted a public key")
 	}
 }
 
-func TestADirectoryIsReadWhole(t *testing.T) {
+func TestScanner_Dir(t *testing.T) {
 	dir, key := t.TempDir(), random(t, 32)
 	if err := os.MkdirAll(filepath.Join(dir, "data", "m1"), 0o700); err != nil {
 		t.Fatal(err)
@@ -317,25 +317,25 @@ func TestADirectoryIsReadWhole(t *testing.T) {
 		t.Error(d)
 	}
 	if strings.Contains(fmt.Sprint(found), hex.EncodeToString(key)) {
-		t.Error("a finding holds the secret")
+		t.Error("finding contains the secret")
 	}
 	if _, _, err := scanner(t).Dir(filepath.Join(dir, "nowhere")); err != nil {
-		t.Errorf("a directory that went away: %v", err)
+		t.Errorf("missing directory: %v", err)
 	}
 }
 
-func TestTheTableAllowsWhatItNamesAndNothingThatIsNotThere(t *testing.T) {
+func TestFilter(t *testing.T) {
 	found := []keyscan.Finding{{Where: "data/m1/member.key", Class: "identity"}, {Where: "data/m1/log", Class: "identity"}, {Where: "data/m1/member.key", Class: "KEK"}}
 	table := []keyscan.Allowed{
-		{Path: "data/m*/member.key", Classes: []string{"identity"}, Reason: "its own"},
-		{Path: "data/m*/member.key", Classes: []string{"identity", "token"}, Reason: "too much"},
-		{Path: "data/m*/gone", Classes: []string{"identity"}, Reason: "of before"},
+		{Path: "data/m*/member.key", Classes: []string{"identity"}, Reason: "own identity"},
+		{Path: "data/m*/member.key", Classes: []string{"identity", "token"}, Reason: "too broad"},
+		{Path: "data/m*/gone", Classes: []string{"identity"}, Reason: "stale"},
 	}
-	leaks, unused := keyscan.Judge(found, table)
+	leaks, unused := keyscan.Filter(found, table)
 	if d := cmp.Diff(found[1:], leaks); d != "" {
 		t.Error(d)
 	}
-	want := []keyscan.Allowed{{Path: "data/m*/member.key", Classes: []string{"token"}, Reason: "too much"}, table[2]}
+	want := []keyscan.Allowed{{Path: "data/m*/member.key", Classes: []string{"token"}, Reason: "too broad"}, table[2]}
 	if d := cmp.Diff(want, unused); d != "" {
 		t.Error(d)
 	}

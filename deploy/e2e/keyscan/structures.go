@@ -12,38 +12,38 @@ import (
 
 var (
 	pemHeader = []byte("PRIVATE KEY-----")
-	// jwkStart begins the secret number in a key as JSON.
+	// jwkStart is the start of the "d" member of a JWK.
 	jwkStart = []byte(`"d`)
-	// derStarts are the base64 of the first bytes of private keys in DER: P-256 and P-384, Ed25519, P-521 and RSA.
+	// derStarts are the base64 prefixes of DER private keys for P-256, P-384, Ed25519, P-521 and RSA.
 	derStarts = []string{"MIG", "MHc", "MC4", "MIH", "MII"}
-	// jwk is that number, escaped or not.
+	// jwk matches the "d" member, with or without escaped quotes.
 	jwk = regexp.MustCompile(`^"d\\?"\s*:\s*\\?"([A-Za-z0-9_-]{43,700})=*\\?"`)
-	// jwkType says that it is a key.
+	// jwkType matches the "kty" member.
 	jwkType = regexp.MustCompile(`\\?"kty\\?"\s*:\s*\\?"(?:EC|RSA|OKP)\\?"`)
 )
 
-// maxRun bounds the base64 of a private key.
+// maxRun is the maximum length of a base64-encoded private key.
 const maxRun = 8192
 
-// jwkReach is how far from its number a JWK says that it is one.
+// jwkReach is the maximum distance in bytes between the "d" and "kty" members.
 const jwkReach = 2048
 
-// structures finds whatever parses as a private key.
-func (s *Scanner) structures(where string, b []byte, found map[Finding]bool) {
-	s.texts(where, b, found)
+// findKeys reports everything in b that parses as a private key.
+func (s *Scanner) findKeys(where string, b []byte, found map[Finding]bool) {
+	s.findTextKeys(where, b, found)
 	for i := 0; i+7 < len(b); i++ {
 		if b[i] != 0x30 {
 			continue
 		}
-		if size, ok := sequence(b[i:]); ok {
-			s.report(where, parse(b[i:i+size]), "DER", found)
+		if size, ok := keySequenceSize(b[i:]); ok {
+			s.report(where, parseKey(b[i:i+size]), "DER", found)
 		}
 	}
 }
 
-// sequence returns the size of an ASN.1 sequence that begins as private keys do: with the version, and then an algorithm
-// (PKCS #8), a number (SEC 1) or a modulus (PKCS #1).
-func sequence(b []byte) (size int, ok bool) {
+// keySequenceSize returns the size of an ASN.1 sequence that starts like a private key: a version followed by an
+// algorithm (PKCS #8), a scalar (SEC 1) or a modulus (PKCS #1).
+func keySequenceSize(b []byte) (size int, ok bool) {
 	head, n := 2, int(b[1])
 	switch b[1] {
 	case 0x81:
@@ -62,8 +62,8 @@ func sequence(b []byte) (size int, ok bool) {
 	return head + n, next == 0x30 || next == 0x04 || next == 0x02
 }
 
-// texts finds private keys that are written as text.
-func (s *Scanner) texts(where string, b []byte, found map[Finding]bool) {
+// findTextKeys reports private keys in PEM, base64 or JWK form.
+func (s *Scanner) findTextKeys(where string, b []byte, found map[Finding]bool) {
 	for rest := b; ; {
 		i := bytes.Index(rest, pemHeader)
 		if i < 0 {
@@ -74,8 +74,8 @@ func (s *Scanner) texts(where string, b []byte, found map[Finding]bool) {
 		if end < 0 || end > 1<<16 {
 			continue
 		}
-		if der, err := base64.StdEncoding.DecodeString(string(join(rest[:end]))); err == nil && len(der) >= 32 {
-			s.report(where, parse(der), "PEM", found)
+		if der, err := base64.StdEncoding.DecodeString(string(stripWhitespace(rest[:end]))); err == nil && len(der) >= 32 {
+			s.report(where, parseKey(der), "PEM", found)
 		}
 	}
 	for at := 0; at+3 < len(b); at++ {
@@ -84,7 +84,7 @@ func (s *Scanner) texts(where string, b []byte, found map[Finding]bool) {
 			break
 		}
 		if at += i; at+3 < len(b) && slices.Contains(derStarts, string(b[at:at+3])) {
-			s.report(where, inBase64(run(b[at:])), "DER in base64", found)
+			s.report(where, parseBase64Key(base64Prefix(b[at:])), "DER in base64", found)
 		}
 	}
 	for at := 0; ; at++ {
@@ -103,8 +103,8 @@ func (s *Scanner) texts(where string, b []byte, found map[Finding]bool) {
 	}
 }
 
-// run is the base64 at the beginning of b.
-func run(b []byte) []byte {
+// base64Prefix returns the leading base64 characters of b.
+func base64Prefix(b []byte) []byte {
 	b = b[:min(len(b), maxRun)]
 	if end := slices.IndexFunc(b, func(c byte) bool { return !inAlphabet[c] }); end >= 0 {
 		b = b[:end]
@@ -112,10 +112,10 @@ func run(b []byte) []byte {
 	return b
 }
 
-// leastRun is how many characters of base64 hold the shortest secret.
-const leastRun = MinValue * 4 / 3
+// minRun is the base64 length of the shortest secret.
+const minRun = MinValue * 4 / 3
 
-// decodings yields what every run of base64 in b is, from its first character.
+// decodings yields each run of base64 characters in b, decoded from its first character.
 func decodings(b []byte) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		for at := 0; at < len(b); at++ {
@@ -123,7 +123,7 @@ func decodings(b []byte) iter.Seq[[]byte] {
 			for end < len(b) && inAlphabet[b[end]] {
 				end++
 			}
-			if end-at >= leastRun {
+			if end-at >= minRun {
 				if decoded := decode(b[at:end]); len(decoded) > 0 && !yield(decoded) {
 					return
 				}
@@ -133,7 +133,7 @@ func decodings(b []byte) iter.Seq[[]byte] {
 	}
 }
 
-// inAlphabet are the characters of base64, of both alphabets.
+// inAlphabet marks the characters of both base64 alphabets.
 var inAlphabet = func() (in [256]bool) {
 	for _, c := range "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/-_" {
 		in[c] = true
@@ -141,7 +141,7 @@ var inAlphabet = func() (in [256]bool) {
 	return in
 }()
 
-// decode reads a run of base64 as far as it goes.
+// decode decodes as much of a base64 run as possible.
 func decode(run []byte) []byte {
 	run = bytes.ReplaceAll(bytes.ReplaceAll(run, []byte("-"), []byte("+")), []byte("_"), []byte("/"))
 	if len(run)%4 == 1 {
@@ -154,22 +154,22 @@ func decode(run []byte) []byte {
 	return der
 }
 
-// inBase64 is the private key that begins a run of base64.
-func inBase64(run []byte) crypto.PrivateKey {
+// parseBase64Key returns the private key at the start of a base64 run, or nil.
+func parseBase64Key(run []byte) crypto.PrivateKey {
 	der := decode(run)
 	if len(der) < 8 {
 		return nil
 	}
-	size, ok := sequence(der)
+	size, ok := keySequenceSize(der)
 	if !ok {
 		return nil
 	}
-	return parse(der[:size])
+	return parseKey(der[:size])
 }
 
-// report notes a key that is none of the secrets; those are found as what they are.
+// report records a key unless it is a known secret. Known secrets are reported by search.
 func (s *Scanner) report(where string, key crypto.PrivateKey, form string, found map[Finding]bool) {
-	if key != nil && !s.known[number(key)] {
+	if key != nil && !s.known[scalar(key)] {
 		found[Finding{where, Unnamed, "", form}] = true
 	}
 }

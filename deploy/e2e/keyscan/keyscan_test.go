@@ -90,7 +90,7 @@ type leak struct {
 	content []byte
 }
 
-// leaks returns the forms in which any value must be detected.
+// leakForms returns the forms in which any value must be detected.
 func leakForms(t *testing.T, v []byte) []leak {
 	t.Helper()
 	var log bytes.Buffer

@@ -31,7 +31,7 @@ func (a *app) approvalList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("approvals")}, []string{"APPROVAL", "STATE", "OPERATION", "REQUESTER", "APPROVER", "REASON", "AGE"}, func(ap fleet.Approval) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("approvals")}, []string{"APPROVAL", "STATE", "OPERATION", "REQUESTER", "APPROVER", "REASON", "AGE"}, func(ap fleet.Approval) []any {
 				return []any{ap.ID, a.approvalState(ap), ap.Operation, ap.Requester, ap.Approver, ap.Reason, a.age(ap.CreatedAt)}
 			})
 		},
@@ -88,9 +88,9 @@ func (a *app) approvalDecide(verb, short string) *cobra.Command {
 					return exitCode(fleet.ExitFailure)
 				}
 				if ap.State == fleet.ApprovalApproved {
-					return a.say("approval %s is approved; to execute it, %s must rerun the command with the same file", ap.ID, ap.Requester)
+					return a.printLine("approval %s is approved; to execute it, %s must rerun the command with the same file", ap.ID, ap.Requester)
 				}
-				return a.say("approval %s is %s", ap.ID, ap.State)
+				return a.printLine("approval %s is %s", ap.ID, ap.State)
 			}, opts...)
 		},
 	}

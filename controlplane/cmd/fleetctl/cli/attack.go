@@ -46,8 +46,8 @@ func (a *app) attackList() *cobra.Command {
 			return err
 		}
 		l := listing{path: s.path("attacks"), query: q, cursor: "cursor", limit: n}
-		return show(cmd.Context(), a, s, l, []string{"LAST", "DURATION", "HOST", "TYPE", "PARAMETER", "HITS", "BLOCKED", "ATTACK"}, func(at fleet.Attack) []any {
-			return []any{a.age(at.Last), span(at.Last.Sub(at.First)), at.Host, at.Type, at.Parameter, at.Hits, at.Blocked, at.ID}
+		return printList(cmd.Context(), a, s, l, []string{"LAST", "DURATION", "HOST", "TYPE", "PARAMETER", "HITS", "BLOCKED", "ATTACK"}, func(at fleet.Attack) []any {
+			return []any{a.age(at.Last), roundDuration(at.Last.Sub(at.First)), at.Host, at.Type, at.Parameter, at.Hits, at.Blocked, at.ID}
 		})
 	}
 	return cmd

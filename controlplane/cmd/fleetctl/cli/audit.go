@@ -84,7 +84,7 @@ func (a *app) auditList() *cobra.Command {
 			q.Set("newest", "true")
 		}
 		header := []string{"SEQ", "TIME", "ACTOR", "PARTY", "OPERATION", "OBJECT", "TENANT", "REASON"}
-		return show(cmd.Context(), a, s, l, header, func(e fleet.AuditEntry) []any {
+		return printList(cmd.Context(), a, s, l, header, func(e fleet.AuditEntry) []any {
 			return []any{e.Seq, a.age(e.Time), e.Name, e.Party, e.Operation, e.Object, e.Tenant, e.Reason}
 		})
 	}
@@ -139,10 +139,10 @@ func (a *app) auditFollow(ctx context.Context, s *session, l listing, after uint
 }
 
 func (a *app) printAuditEntry(raw json.RawMessage, e fleet.AuditEntry) error {
-	if a.json() {
+	if a.isJSON() {
 		return write(a.Out, append(raw[:len(raw):len(raw)], '\n'))
 	}
-	return write(a.Out, fmt.Appendf(nil, "%8d  %s  %-24s  %-18s  %s  %s\n", e.Seq, e.Time.UTC().Format(time.RFC3339), clean(e.Name), clean(e.Operation), clean(e.Object), clean(e.Reason)))
+	return write(a.Out, fmt.Appendf(nil, "%8d  %s  %-24s  %-18s  %s  %s\n", e.Seq, e.Time.UTC().Format(time.RFC3339), sanitize(e.Name), sanitize(e.Operation), sanitize(e.Object), sanitize(e.Reason)))
 }
 
 func (a *app) auditKey() *cobra.Command {
@@ -167,7 +167,7 @@ func (a *app) auditKey() *cobra.Command {
 				}
 				a.notef("wrote the audit key of cluster %s to %s (fingerprint %s)", k.Cluster, args[0], k.Fingerprint)
 				return nil
-			case a.json():
+			case a.isJSON():
 				return a.printValue(k)
 			}
 			a.notef("audit key of cluster %s, fingerprint %s", k.Cluster, k.Fingerprint)

@@ -197,10 +197,10 @@ func (a *app) auditVerify() *cobra.Command {
 		if err != nil {
 			return fmt.Errorf("%s: %w", args[0], err)
 		}
-		if a.json() {
+		if a.isJSON() {
 			return a.printValue(report)
 		}
-		return a.say("%s", formatAuditReport(report))
+		return a.printLine("%s", formatAuditReport(report))
 	}
 	return cmd
 }
@@ -250,7 +250,7 @@ func (a *app) verifyMembers(ctx context.Context, key ed25519.PublicKey) error {
 	}
 	newest, err := client.Get[client.Page[fleet.AuditEntry]](ctx, s.Client, apiPath("audit"), url.Values{"newest": {"true"}, "limit": {"1"}})
 	if err != nil || len(newest.Items) == 0 {
-		return errors.Join(err, a.say("no audit entries"))
+		return errors.Join(err, a.printLine("no audit entries"))
 	}
 	status, err := client.Get[client.ClusterStatus](ctx, s.Client, apiPath("cluster"), nil)
 	if errors.Is(err, fleet.ErrDenied) {
@@ -302,7 +302,7 @@ func (a *app) verifyMember(ctx context.Context, m fleet.Member, to uint64, key e
 }
 
 func (a *app) showVerifications(out []memberVerification) error {
-	if a.json() {
+	if a.isJSON() {
 		return a.printValue(map[string]any{"items": out})
 	}
 	t := newTable(a.Out, "MEMBER", "ENTRIES", "FROM", "TO", "HASH", "RESULT")

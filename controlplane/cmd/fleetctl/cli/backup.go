@@ -41,7 +41,7 @@ func (a *app) clusterBackups() *cobra.Command {
 
 func (a *app) showBackups(b fleet.BackupStatus) error {
 	if b.Destination == "" {
-		return a.say("no backups are scheduled: set backup.destination in the configuration of every member")
+		return a.printLine("no backups are scheduled: set backup.destination in the configuration of every member")
 	}
 	t := newTable(a.Out)
 	t.row("destination", b.Destination)

@@ -29,9 +29,9 @@ func (a *app) groupCanary() *cobra.Command {
 		path := apiPath("groups", args[0], "canary")
 		showPolicy := func(p fleet.CanaryPolicy) error {
 			if p.BakeSeconds == 0 {
-				return a.say("group %s has no canary: changes go to all nodes at once", p.Group)
+				return a.printLine("group %s has no canary: changes go to all nodes at once", p.Group)
 			}
-			return a.say("group %s: tenant changes bake on a canary for %s before promotion", p.Group, p.Bake())
+			return a.printLine("group %s: tenant changes bake on a canary for %s before promotion", p.Group, p.Bake())
 		}
 		if !cmd.Flags().Changed("bake") {
 			return get(cmd.Context(), a, s, path, showPolicy)
@@ -53,7 +53,7 @@ func (a *app) tenantChanges() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("changes")}, []string{"TENANT", "STATE", "NODE", "SINCE", "REASON"}, func(c fleet.ChangeStatus) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("changes")}, []string{"TENANT", "STATE", "NODE", "SINCE", "REASON"}, func(c fleet.ChangeStatus) []any {
 				if c.Quarantine != nil {
 					return []any{c.Tenant, "quarantined", "", a.age(c.Quarantine.At), c.Quarantine.Reason}
 				}
@@ -74,17 +74,17 @@ func (a *app) tenantQuarantine() *cobra.Command {
 			if a.flags.reason == "" {
 				return fleet.Invalid("reason", "--reason is required for a quarantine and is shown to the tenant")
 			}
-			return a.changeTenant(cmd, args[0], "quarantine", "tenant %s is quarantined; to lift the quarantine, run: fleetctl tenant release %[1]s")
+			return a.changeTenant(cmd, args[0], "quarantine", "tenant %s is quarantined; to lift the quarantine, run: fleetctl tenant unquarantine %[1]s")
 		},
 	}
 }
 
-func (a *app) tenantRelease() *cobra.Command {
+func (a *app) tenantUnquarantine() *cobra.Command {
 	return &cobra.Command{
-		Use: "release ID", Short: "Lift a tenant's quarantine", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
+		Use: "unquarantine ID", Short: "Lift a tenant's quarantine", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
 		Example: "  fleetctl tenant unquarantine acme --reason 'the script is fixed'",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeTenant(cmd, args[0], "release", "quarantine of tenant %s lifted; pending changes go to the canary now")
+			return a.changeTenant(cmd, args[0], "unquarantine", "quarantine of tenant %s lifted; pending changes go to the canary now")
 		},
 	}
 }
@@ -94,5 +94,5 @@ func (a *app) changeTenant(cmd *cobra.Command, id, verb, done string) error {
 	if err != nil {
 		return err
 	}
-	return call(cmd.Context(), a, s, http.MethodPost, apiPath("tenants", id, verb), nil, func(c fleet.ChangeStatus) error { return a.say(done, c.Tenant) })
+	return call(cmd.Context(), a, s, http.MethodPost, apiPath("tenants", id, verb), nil, func(c fleet.ChangeStatus) error { return a.printLine(done, c.Tenant) })
 }

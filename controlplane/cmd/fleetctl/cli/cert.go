@@ -41,7 +41,7 @@ func (a *app) certList() *cobra.Command {
 		}
 		l := listing{path: "/v1/certs", query: q, cursor: "cursor"}
 		header := []string{"HOST", "EXPIRES", "SOURCE", "KEY", "GENERATION", "SERVED", "RENEWAL", "BLOCKED"}
-		return show(cmd.Context(), a, s, l, header, func(c client.CertificateView) []any {
+		return printList(cmd.Context(), a, s, l, header, func(c client.CertificateView) []any {
 			reason, _, _ := strings.Cut(c.Blocked, ":")
 			return []any{c.Host, a.age(c.NotAfter), c.Source, c.KeyType, c.Generation, servedText(c), a.age(c.RenewAt), reason}
 		})
@@ -99,7 +99,7 @@ func (a *app) showCert(c client.CertificateView) error {
 	t.row("host", c.Host)
 	t.row("tenant", c.Tenant)
 	t.row("source", c.Source)
-	t.row("names", list(c.Names))
+	t.row("names", joinComma(c.Names))
 	t.row("issuer", c.Issuer)
 	t.row("serial", c.Serial)
 	t.row("key", c.KeyType)
@@ -177,7 +177,7 @@ func (a *app) certRenew() *cobra.Command {
 		Example: "  fleetctl cert renew shop.example.com --reason 'wrong chain'",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.postCert(cmd, args[0], nil, func(c client.CertificateView) error {
-				return a.say("renewing the certificate of %s (generation %d); follow with 'fleetctl cert show %[1]s --watch'", c.Host, c.Generation)
+				return a.printLine("renewing the certificate of %s (generation %d); follow with 'fleetctl cert show %[1]s --watch'", c.Host, c.Generation)
 			}, "renew")
 		},
 	}
@@ -187,7 +187,7 @@ func (a *app) certRemove() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "remove HOST", Short: "Remove an uploaded certificate", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long: "Remove an uploaded certificate. It is served until a new certificate has been ordered and issued.\n" +
-			"If ordering is disabled ('fleetctl host set --certificate own' or 'none'), the host loses its\n" +
+			"If ordering is disabled ('fleetctl host set --certificate uploaded' or 'none'), the host loses its\n" +
 			"certificate immediately.",
 		Example: "  fleetctl cert remove shop.example.com --yes",
 	}
@@ -198,9 +198,9 @@ func (a *app) certRemove() *cobra.Command {
 		}
 		return a.postCert(cmd, args[0], nil, func(c client.CertificateView) error {
 			if c.RemovedAt.IsZero() {
-				return a.say("certificate of %s removed; the host now has no certificate", c.Host)
+				return a.printLine("certificate of %s removed; the host now has no certificate", c.Host)
 			}
-			return a.say("certificate of %s removed; it is served until a new one is issued, see 'fleetctl cert show %[1]s'", c.Host)
+			return a.printLine("certificate of %s removed; it is served until a new one is issued, see 'fleetctl cert show %[1]s'", c.Host)
 		}, "remove")
 	}
 	return cmd
@@ -235,7 +235,7 @@ func (a *app) certRevoke() *cobra.Command {
 			if in.Now {
 				when = "now"
 			}
-			return a.say("the certificate of %s with serial %s will be revoked %s; see 'fleetctl cert show %[1]s'", c.Host, c.Serial, when)
+			return a.printLine("the certificate of %s with serial %s will be revoked %s; see 'fleetctl cert show %[1]s'", c.Host, c.Serial, when)
 		}, "revoke")
 	}
 	return cmd

@@ -46,11 +46,11 @@ func (a *app) showBudget(b client.CertBudget) error {
 		if ca.State == "ok" {
 			continue
 		}
-		if err := a.say("%s is %s, next attempt at %s: %s", fleet.CAName(ca.Directory), ca.State, formatTime(ca.Until), ca.Problem); err != nil {
+		if err := a.printLine("%s is %s, next attempt at %s: %s", fleet.CAName(ca.Directory), ca.State, formatTime(ca.Until), ca.Problem); err != nil {
 			return err
 		}
 	}
-	return a.say("%d orders are waiting for a rate limit", b.Waiting)
+	return a.printLine("%d orders are waiting for a rate limit", b.Waiting)
 }
 
 func budgetLimit(b client.Budget) string {

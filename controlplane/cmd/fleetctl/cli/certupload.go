@@ -75,11 +75,11 @@ func (a *app) certUpload() *cobra.Command {
 		}
 		return a.postCert(cmd, args[0], in, func(c client.CertificateView) error {
 			for _, w := range c.Warnings {
-				if err := a.say("warning: %s", clean(w)); err != nil {
+				if err := a.printLine("warning: %s", sanitize(w)); err != nil {
 					return err
 				}
 			}
-			return a.say("certificate of %s uploaded (generation %d, %s, expires %s); follow its deployment with 'fleetctl cert show %[1]s'", c.Host, c.Generation, c.KeyType, a.age(c.NotAfter))
+			return a.printLine("certificate of %s uploaded (generation %d, %s, expires %s); follow its deployment with 'fleetctl cert show %[1]s'", c.Host, c.Generation, c.KeyType, a.age(c.NotAfter))
 		})
 	}
 	return cmd
@@ -186,7 +186,7 @@ func (a *app) certPassword(cmd *cobra.Command, file, passwordFile string) (strin
 	}
 	defer func() { _ = term.Restore(fd, state) }()
 	// In raw mode, Ctrl-C ends the read instead of raising a signal, so the terminal is always restored.
-	password, err := term.NewTerminal(tty, "").ReadPassword("Password for " + clean(file) + ": ")
+	password, err := term.NewTerminal(tty, "").ReadPassword("Password for " + sanitize(file) + ": ")
 	if errors.Is(err, io.EOF) {
 		return "", context.Canceled
 	}

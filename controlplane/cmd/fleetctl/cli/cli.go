@@ -123,7 +123,7 @@ func commandGroup(use, short, long string, subs ...*cobra.Command) *cobra.Comman
 	g := &cobra.Command{Use: use, Short: short, Long: long, Args: unknownCommand}
 	g.FParseErrWhitelist.UnknownFlags = true // report an unknown subcommand rather than its flags
 	g.RunE = func(cmd *cobra.Command, _ []string) error {
-		return usagef(cmd, "%s requires a subcommand: one of %s", cmd.CommandPath(), list(subcommandNames(cmd)))
+		return usagef(cmd, "%s requires a subcommand: one of %s", cmd.CommandPath(), joinComma(subcommandNames(cmd)))
 	}
 	g.AddCommand(subs...)
 	return g

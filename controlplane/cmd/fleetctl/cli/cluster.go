@@ -66,7 +66,7 @@ func (a *app) showCluster(c client.ClusterStatus) error {
 	if err := t.flush(); err != nil {
 		return err
 	}
-	if err := a.say(""); err != nil {
+	if err := a.printLine(""); err != nil {
 		return err
 	}
 	return a.showMembers(c.Members)
@@ -155,7 +155,7 @@ func (a *app) createJoinToken(cmd *cobra.Command, in client.JoinTokenCreate, ttl
 	}
 	return call(cmd.Context(), a, s, http.MethodPost, apiPath("join-tokens"), in, func(t client.JoinTokenCreated) error {
 		a.notef("the token admits one %s and expires %s: %s", t.Kind, a.age(t.ExpiresAt), next)
-		return a.say("%s", t.Secret)
+		return a.printLine("%s", t.Secret)
 	})
 }
 

@@ -28,9 +28,9 @@ func (a *app) clusterTransferLeader() *cobra.Command {
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("cluster", "transfer-leader"), in, func(t client.LeaderTransferred) error {
 			if t.From == t.Leader {
-				return a.say("member %s is already the leader", t.Leader)
+				return a.printLine("member %s is already the leader", t.Leader)
 			}
-			return a.say("leadership transferred from %s to %s", t.From, t.Leader)
+			return a.printLine("leadership transferred from %s to %s", t.From, t.Leader)
 		}, client.NoRetry())
 	}
 	return cmd

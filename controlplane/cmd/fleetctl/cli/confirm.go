@@ -13,12 +13,12 @@ import (
 // confirm requires the user to type the name of the object to be destroyed. Without a terminal it fails unless yes is
 // set.
 func (a *app) confirm(cmd *cobra.Command, yes bool, action, name string) error {
-	return a.prompt(cmd, yes, action+" "+clean(name)+" cannot be undone", name)
+	return a.prompt(cmd, yes, action+" "+sanitize(name)+" cannot be undone", name)
 }
 
 // confirmRules prompts before a bulk change to a tenant's rules.
 func (a *app) confirmRules(cmd *cobra.Command, yes bool, tenant fleet.TenantID) error {
-	return a.prompt(cmd, yes, "this may delete rules of tenant "+clean(string(tenant))+" (preview with --dry-run; undo with 'fleetctl ruleset restore')", string(tenant))
+	return a.prompt(cmd, yes, "this may delete rules of tenant "+sanitize(string(tenant))+" (preview with --dry-run; undo with 'fleetctl ruleset restore')", string(tenant))
 }
 
 func (a *app) prompt(cmd *cobra.Command, yes bool, warning, name string) error {
@@ -32,7 +32,7 @@ func (a *app) prompt(cmd *cobra.Command, yes bool, warning, name string) error {
 	if tty, ok := a.In.(io.Writer); ok && !isTerminal(a.Err) {
 		screen = tty // stderr is redirected, so the prompt would not be seen there
 	}
-	_, _ = fmt.Fprintf(screen, "%s. Type %s to continue: ", warning, clean(name))
+	_, _ = fmt.Fprintf(screen, "%s. Type %s to continue: ", warning, sanitize(name))
 	typed := make(chan string, 1)
 	// A terminal read cannot be canceled. After an interrupt, this goroutine ends with the process.
 	go func() {

@@ -39,7 +39,7 @@ func (a *app) contextList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if a.json() {
+			if a.isJSON() {
 				return a.printValue(map[string]any{"current": c.Current, "items": slices.Sorted(maps.Keys(c.Contexts))})
 			}
 			t := newTable(a.Out, "CURRENT", "CONTEXT", "ADDR", "TENANT", "TOKEN")
@@ -94,7 +94,7 @@ func (a *app) changeConfig(name string, change func(*config), done string) error
 	if err := a.saveConfig(c); err != nil {
 		return err
 	}
-	return a.say(done, name)
+	return a.printLine(done, name)
 }
 
 func (a *app) contextSet() *cobra.Command {
@@ -129,7 +129,7 @@ func (a *app) contextSet() *cobra.Command {
 			if err := a.saveConfig(c); err != nil {
 				return err
 			}
-			return a.say("context %s saved", name)
+			return a.printLine("context %s saved", name)
 		},
 	}
 }
@@ -154,7 +154,7 @@ func (a *app) contextShow() *cobra.Command {
 			if !ok {
 				return fleet.NewError(fleet.ErrNotFound, "context", "context %q not found: see 'fleetctl context list'", name)
 			}
-			if a.json() {
+			if a.isJSON() {
 				return a.printValue(map[string]any{"name": name, "addr": s.Addr, "cacert": s.CACert, "token": s.redactedToken(), "tenant": s.Tenant})
 			}
 			t := newTable(a.Out)

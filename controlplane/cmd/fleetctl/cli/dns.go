@@ -50,7 +50,7 @@ func (a *app) showZone(z client.Zone) error {
 	if err := t.flush(); err != nil || len(z.Sets) == 0 {
 		return err
 	}
-	if err := a.say(""); err != nil {
+	if err := a.printLine(""); err != nil {
 		return err
 	}
 	t = newTable(a.Out, "SET", "NODE", "DNS", "SINCE", "RETURNS")
@@ -75,7 +75,7 @@ func (a *app) showZone(z client.Zone) error {
 	}
 	for _, s := range z.Sets {
 		if s.Panic != nil {
-			if err := a.say("\n%s was frozen %s: only %d of %d nodes are healthy, so no node is withdrawn", s.Key, a.age(s.Panic.Since), s.Panic.Healthy, s.Panic.Expected); err != nil {
+			if err := a.printLine("\n%s was frozen %s: only %d of %d nodes are healthy, so no node is withdrawn", s.Key, a.age(s.Panic.Since), s.Panic.Healthy, s.Panic.Expected); err != nil {
 				return err
 			}
 		}

@@ -46,7 +46,7 @@ func (a *app) drillRun() *cobra.Command {
 		kind := fleet.DrillKind(args[0])
 		switch {
 		case !slices.Contains(fleet.DrillKinds, kind):
-			return usagef(cmd, "unknown drill %q: use one of %s", args[0], list(fleet.DrillKinds))
+			return usagef(cmd, "unknown drill %q: use one of %s", args[0], joinComma(fleet.DrillKinds))
 		case t.region != "" && len(t.named) > 0:
 			return usagef(cmd, "--region and --members are mutually exclusive")
 		case (kind == fleet.DrillRegionLoss) != (t.region != "" || len(t.named) > 0):
@@ -86,7 +86,7 @@ func (a *app) drillRun() *cobra.Command {
 const maxDrillDuration = 10 * time.Minute
 
 func (a *app) showDrill(d fleet.Drill) error {
-	if a.json() {
+	if a.isJSON() {
 		return a.printValue(d)
 	}
 	t := newTable(a.Out)
@@ -140,7 +140,7 @@ func (a *app) drillList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("drills")}, []string{"DRILL", "KIND", "TARGET", "RESULT", "RTO", "RPO", "WRITES", "LOST", "STARTED"}, func(d fleet.Drill) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("drills")}, []string{"DRILL", "KIND", "TARGET", "RESULT", "RTO", "RPO", "WRITES", "LOST", "STARTED"}, func(d fleet.Drill) []any {
 				return []any{d.ID, d.Kind, d.Target, d.State, time.Duration(d.RTO) * time.Millisecond, time.Duration(d.RPO) * time.Millisecond, d.Acknowledged, d.Lost, a.age(d.CreatedAt)}
 			})
 		},

@@ -64,12 +64,12 @@ func (t drillTarget) victims(c client.ClusterStatus, kind fleet.DrillKind) ([]st
 	}
 	slices.Sort(regions)
 	if len(named) == 0 {
-		return nil, fleet.NewError(fleet.ErrNotFound, "region", "no member runs in region %s (member regions: %s); check 'region' in the member configuration", t.region, list(slices.Compact(regions)))
+		return nil, fleet.NewError(fleet.ErrNotFound, "region", "no member runs in region %s (member regions: %s); check 'region' in the member configuration", t.region, joinComma(slices.Compact(regions)))
 	}
 	named = slices.Sorted(slices.Values(named))
 	for i, id := range named {
 		if !slices.Contains(joined, id) || i > 0 && named[i-1] == id {
-			return nil, fleet.NewError(fleet.ErrNotFound, "members", "%s must be distinct members of this cluster: see 'fleetctl cluster status'", list(named))
+			return nil, fleet.NewError(fleet.ErrNotFound, "members", "%s must be distinct members of this cluster: see 'fleetctl cluster status'", joinComma(named))
 		}
 	}
 	return named, nil
@@ -117,9 +117,9 @@ func (a *app) planLoss(ctx context.Context, c client.ClusterStatus, kind fleet.D
 	case lost && t.allowQuorumLoss:
 		l.losesQuorum, l.addrs = true, all
 	case lost && len(unreachable) > 0:
-		return nil, fleet.NewError(fleet.ErrConflict, "members", "killing %s while %s is unreachable would lose quorum (%d of %d voters left); restore the unreachable members first", list(ids), list(unreachable), remain, voters)
+		return nil, fleet.NewError(fleet.ErrConflict, "members", "killing %s while %s is unreachable would lose quorum (%d of %d voters left); restore the unreachable members first", joinComma(ids), joinComma(unreachable), remain, voters)
 	case lost:
-		return nil, fleet.NewError(fleet.ErrConflict, "members", "killing %s would lose quorum (%d of %d voters left); use --lose-majority to proceed", list(ids), remain, voters)
+		return nil, fleet.NewError(fleet.ErrConflict, "members", "killing %s would lose quorum (%d of %d voters left); use --lose-majority to proceed", joinComma(ids), remain, voters)
 	}
 	return l, nil
 }
@@ -134,9 +134,9 @@ func (a *app) runLossDrill(ctx context.Context, cmd *cobra.Command, s *session, 
 	if err != nil {
 		return fleet.Drill{}, err
 	}
-	action := "killing " + list(l.ids) + " in cluster"
+	action := "killing " + joinComma(l.ids) + " in cluster"
 	if l.losesQuorum {
-		action = "killing " + list(l.ids) + " (writes fail until they restart) in cluster"
+		action = "killing " + joinComma(l.ids) + " (writes fail until they restart) in cluster"
 	}
 	if err := a.confirm(cmd, yes, action, string(c.ID)); err != nil {
 		return fleet.Drill{}, err

@@ -24,7 +24,7 @@ func (a *app) hostEndpoints() *cobra.Command {
 			}
 			return get(cmd.Context(), a, s, s.path("hosts", args[0], "endpoints"), func(l client.EndpointList) error {
 				if len(l.Items) == 0 {
-					return a.say("no endpoints observed yet: nodes report an endpoint after three clients have used it")
+					return a.printLine("no endpoints observed yet: nodes report an endpoint after three clients have used it")
 				}
 				t := newTable(a.Out, "METHOD", "PATH", "REQUESTS", "PARAMETERS")
 				for _, e := range l.Items {

@@ -69,12 +69,12 @@ func (a *app) printError(p *client.Problem) {
 			return
 		}
 	}
-	line := "fleetctl: " + clean(p.Detail)
+	line := "fleetctl: " + sanitize(p.Detail)
 	if p.Field != "" {
-		line += " (" + clean(p.Field) + ")"
+		line += " (" + sanitize(p.Field) + ")"
 	}
 	if p.Status >= 500 && p.RequestID != "" {
-		line += " (request " + clean(p.RequestID) + ")"
+		line += " (request " + sanitize(p.RequestID) + ")"
 	}
 	_, _ = fmt.Fprintln(a.Err, line)
 }
@@ -89,7 +89,7 @@ type localProblem struct {
 
 // notef writes an informational line to stderr.
 func (a *app) notef(format string, args ...any) {
-	_, _ = fmt.Fprintln(a.Err, clean(fmt.Sprintf(format, args...)))
+	_, _ = fmt.Fprintln(a.Err, sanitize(fmt.Sprintf(format, args...)))
 }
 
 func flagError(cmd *cobra.Command, err error) error {
@@ -115,7 +115,7 @@ func unknownCommand(cmd *cobra.Command, args []string) error {
 	if c := closestMatch(args[0], known); c != "" {
 		return usagef(cmd, "unknown command %q (did you mean '%s %s'?)", args[0], cmd.CommandPath(), c)
 	}
-	return usagef(cmd, "unknown command %q: use one of %s", args[0], list(known))
+	return usagef(cmd, "unknown command %q: use one of %s", args[0], joinComma(known))
 }
 
 func subcommandNames(cmd *cobra.Command) []string {

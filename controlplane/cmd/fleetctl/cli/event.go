@@ -54,7 +54,7 @@ func (a *app) eventList() *cobra.Command {
 		}
 		header := []string{"TIME", "HOST", "TYPE", "STATUS", "CLIENT", "METHOD", "PATH", "RULES", "EVENT"}
 		l := listing{path: s.path("events"), query: q, cursor: "cursor", limit: n}
-		return show(cmd.Context(), a, s, l, header, func(e fleet.Event) []any {
+		return printList(cmd.Context(), a, s, l, header, func(e fleet.Event) []any {
 			return []any{a.age(e.Time), e.Host, e.Type, e.Status, e.ClientIP, e.Method, e.Path, ruleIDs(e), e.ID}
 		})
 	}
@@ -108,7 +108,7 @@ func ruleIDs(e fleet.Event) string {
 	for i, r := range e.Rules {
 		ids[i] = r.ID
 	}
-	return list(ids)
+	return joinComma(ids)
 }
 
 func (a *app) eventShow() *cobra.Command {
@@ -153,7 +153,7 @@ func (a *app) showEvent(e fleet.Event) error {
 		t.row("rule", strings.TrimSpace(r.ID+" "+r.Severity+" "+message))
 	}
 	t.row("anomaly score", e.Score)
-	t.row("masked points", list(e.MaskedPoints))
+	t.row("masked points", joinComma(e.MaskedPoints))
 	t.row("node", string(e.NodeID)+" in region "+string(e.Region)+", version "+e.Software)
 	t.row("ruleset", "generation "+strconv.FormatUint(e.Ruleset.Generation, 10))
 	if e.SampledCount > 0 {

@@ -30,7 +30,7 @@ func (a *app) eventLedger() *cobra.Command {
 			return err
 		}
 		header := []string{"TENANT", "NODE", "DETECTED", "STORED", "SAMPLED", "SPOOLED", "DROPPED", "MISSING", "ACCOUNT"}
-		return show(cmd.Context(), a, s, listing{path: "/v1/events/ledger", query: q, cursor: "cursor"}, header, func(e fleet.EventLedger) []any {
+		return printList(cmd.Context(), a, s, listing{path: "/v1/events/ledger", query: q, cursor: "cursor"}, header, func(e fleet.EventLedger) []any {
 			dropped := uint64(0)
 			for _, n := range e.Dropped {
 				dropped += n

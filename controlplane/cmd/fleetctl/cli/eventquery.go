@@ -55,7 +55,7 @@ func (a *app) eventQuery() *cobra.Command {
 			header[i] = strings.ToUpper(c)
 		}
 		l := listing{path: s.path("events:query"), query: q, cursor: "cursor", limit: n}
-		return show(cmd.Context(), a, s, l, header, func(row map[string]json.RawMessage) []any {
+		return printList(cmd.Context(), a, s, l, header, func(row map[string]json.RawMessage) []any {
 			cells := make([]any, len(columns))
 			for i, c := range columns {
 				var text string

@@ -35,7 +35,7 @@ func (a *app) groupAdd() *cobra.Command {
 			return err
 		}
 		return answer(a, raw, func(g fleet.Group) error {
-			return a.say("group %s created; to add its first node, run: fleetctl node join-token --group %[1]s", g.Name)
+			return a.printLine("group %s created; to add its first node, run: fleetctl node join-token --group %[1]s", g.Name)
 		})
 	}
 	return cmd
@@ -49,7 +49,7 @@ func (a *app) groupList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("groups")}, []string{"GROUP", "FORM", "OWNER", "AGE"}, func(g fleet.Group) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("groups")}, []string{"GROUP", "FORM", "OWNER", "AGE"}, func(g fleet.Group) []any {
 				return []any{g.Name, g.Spec.Form, g.Owner, a.age(g.CreatedAt)}
 			})
 		},

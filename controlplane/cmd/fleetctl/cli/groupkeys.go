@@ -57,7 +57,7 @@ func (a *app) groupRekey() *cobra.Command {
 			if !in.EpochOnly {
 				next = "certificates are being renewed with new private keys; follow with 'fleetctl group keys " + string(e.Group) + "'"
 			}
-			return a.say("the keys of group %s are in epoch %d; %s", e.Group, e.Number, next)
+			return a.printLine("the keys of group %s are in epoch %d; %s", e.Group, e.Number, next)
 		})
 	}
 	return cmd
@@ -89,6 +89,6 @@ func (a *app) showGroupKeys(k client.GroupKeys) error {
 	if err := o.flush(); err != nil {
 		return err
 	}
-	return a.say("these keys can impersonate the edge to the origin: have the owner distrust the old certificate, " +
+	return a.printLine("these keys can impersonate the edge to the origin: have the owner distrust the old certificate, " +
 		"then set a new one with 'fleetctl origin set HOST ORIGIN --client-cert FILE --client-key FILE'")
 }

@@ -93,13 +93,13 @@ func (a *app) hostAdd() *cobra.Command {
 
 // certificateFlag adds --certificate.
 func certificateFlag(cmd *cobra.Command) *string {
-	f := cmd.Flags().String("certificate", "", "certificate source: acme (automatic, the default), own (uploaded) or none (TLS terminates at an upstream CDN)")
+	f := cmd.Flags().String("certificate", "", "certificate source: acme (automatic, the default), uploaded or none (TLS terminates at an upstream CDN)")
 	completeFlag(cmd, "certificate", completeWords("acme", "uploaded", "none"))
 	return f
 }
 
 func (a *app) showAdded(h client.HostView) error {
-	if err := a.say("host %s added in mode %s. Create these DNS records:\n", h.Name, h.Spec.Mode); err != nil {
+	if err := a.printLine("host %s added in mode %s. Create these DNS records:\n", h.Name, h.Spec.Mode); err != nil {
 		return err
 	}
 	if err := a.showRecords(h.Records); err != nil {
@@ -108,7 +108,7 @@ func (a *app) showAdded(h client.HostView) error {
 	if err := a.showClaim(h); err != nil {
 		return err
 	}
-	return a.say("\n"+
+	return a.printLine("\n"+
 		"Next steps:\n"+
 		"  1. Create the certificate record. A certificate is issued within a minute. Keep the record for "+
 		"renewals.\n"+
@@ -127,7 +127,7 @@ func (a *app) showClaim(h client.HostView) error {
 	if h.Contested {
 		text += "\nAnother account has an unproven claim to this name, or to one above or below it. The first to prove ownership keeps the name. Until then only the earlier claim is served."
 	}
-	return a.say("\n%s", text)
+	return a.printLine("\n%s", text)
 }
 
 // showRecords prints records in zone file format.
@@ -155,7 +155,7 @@ func (a *app) hostList() *cobra.Command {
 				return err
 			}
 			l := listing{path: s.path("hosts"), cursor: "cursor"}
-			return show(cmd.Context(), a, s, l, []string{"HOST", "STATUS", "PHASE", "MODE", "ORIGINS", "AGE"}, func(h fleet.Host) []any {
+			return printList(cmd.Context(), a, s, l, []string{"HOST", "STATUS", "PHASE", "MODE", "ORIGINS", "AGE"}, func(h fleet.Host) []any {
 				return []any{h.Name, h.Observed.Status, h.Observed.Phase, h.Spec.Mode, originURLs(h), a.age(h.CreatedAt)}
 			})
 		},
@@ -167,7 +167,7 @@ func originURLs(h fleet.Host) string {
 	for i, o := range h.Spec.Origins {
 		urls[i] = o.URL
 	}
-	return list(urls)
+	return joinComma(urls)
 }
 
 func (a *app) hostShow() *cobra.Command {
@@ -253,15 +253,15 @@ func (a *app) showHost(h client.HostView) error {
 	if err := t.flush(); err != nil {
 		return err
 	}
-	if err := a.say(""); err != nil {
+	if err := a.printLine(""); err != nil {
 		return err
 	}
 	if err := a.showConditions(h); err != nil {
 		return err
 	}
 	if u := h.Uninspected; u != nil {
-		if err := a.say("\nOverload: %d requests were forwarded without inspection and %d were rejected (first %s, last %s).\nAdvice: %s.",
-			u.Forwarded, u.Rejected, a.age(u.Since), a.age(u.Last), clean(u.Advice)); err != nil {
+		if err := a.printLine("\nOverload: %d requests were forwarded without inspection and %d were rejected (first %s, last %s).\nAdvice: %s.",
+			u.Forwarded, u.Rejected, a.age(u.Since), a.age(u.Last), sanitize(u.Advice)); err != nil {
 			return err
 		}
 	}
@@ -271,7 +271,7 @@ func (a *app) showHost(h client.HostView) error {
 	if err := a.showServices(h.Services); err != nil {
 		return err
 	}
-	if err := a.say("\nDNS records:"); err != nil {
+	if err := a.printLine("\nDNS records:"); err != nil {
 		return err
 	}
 	return a.showRecords(h.Records)
@@ -284,7 +284,7 @@ func (a *app) showConditions(h client.HostView) error {
 	var details []string
 	for _, ad := range h.Advice {
 		advised[ad.Condition] = true
-		details = append(details, ad.Condition+": "+clean(a.adviceText(ad)))
+		details = append(details, ad.Condition+": "+sanitize(a.adviceText(ad)))
 	}
 	for _, c := range []struct {
 		name string
@@ -292,13 +292,13 @@ func (a *app) showConditions(h client.HostView) error {
 	}{{"ownership", o.Ownership}, {"certificate", o.Certificate}, {"routing", o.Routing}} {
 		t.row(c.name, c.State, c.Reason, a.age(c.Since), a.age(c.NextCheck))
 		if text := conditionText(c.Condition); text != "" && !advised[c.name] {
-			details = append(details, c.name+": "+clean(text))
+			details = append(details, c.name+": "+sanitize(text))
 		}
 	}
 	if err := t.flush(); err != nil || len(details) == 0 {
 		return err
 	}
-	return a.say("\n%s", strings.Join(details, "\n"))
+	return a.printLine("\n%s", strings.Join(details, "\n"))
 }
 
 // adviceText formats the observed state, the expected state, the responsible party and the next check.
@@ -324,7 +324,7 @@ func regionNames(rs []fleet.RegionName) string {
 	if len(rs) == 0 {
 		return "all"
 	}
-	return list(rs)
+	return joinComma(rs)
 }
 
 func (a *app) hostSet() *cobra.Command {
@@ -389,7 +389,7 @@ func (a *app) hostSet() *cobra.Command {
 				return in, err
 			}
 			return in, nil
-		}, func(h client.HostView) error { return a.say("host %s updated", h.Name) })
+		}, func(h client.HostView) error { return a.printLine("host %s updated", h.Name) })
 	}
 	return cmd
 }

@@ -23,7 +23,7 @@ func (a *app) hostCheck() *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !*wait {
 			return a.callHost(cmd, http.MethodPost, args[0], func(h client.HostView) error {
-				return a.say("DNS check of %[1]s requested; see 'fleetctl host show %[1]s'", h.Name)
+				return a.printLine("DNS check of %[1]s requested; see 'fleetctl host show %[1]s'", h.Name)
 			}, "check")
 		}
 		s, err := a.tenantSession(cmd)

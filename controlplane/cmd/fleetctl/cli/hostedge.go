@@ -21,9 +21,9 @@ const hostSetLong = "Update a host. --origin and --region replace the current li
 	"With --client-auth, the edge verifies client certificates against --client-ca and forwards them in the\n" +
 	"Client-Cert header (RFC 9440). The header is removed from all other requests.\n\n" +
 	"--certificate selects the certificate source:\n" +
-	"  acme   ordered and renewed automatically (default)\n" +
-	"  own    uploaded with 'fleetctl cert upload'\n" +
-	"  none   an upstream CDN terminates TLS and connects over HTTP, which is not redirected\n\n" +
+	"  acme       ordered and renewed automatically (default)\n" +
+	"  uploaded   provided with 'fleetctl cert upload'\n" +
+	"  none       an upstream CDN terminates TLS and connects over HTTP, which is not redirected\n\n" +
 	"An existing certificate is served until it expires or is removed with 'fleetctl cert remove'."
 
 const hostSetExample = `  fleetctl host set shop.example.com --origin https://203.0.113.10 --origin https://203.0.113.11

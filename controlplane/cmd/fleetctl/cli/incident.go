@@ -48,7 +48,7 @@ func (a *app) incidentOpen() *cobra.Command {
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("incidents"), in, func(i fleet.Incident) error {
-			return a.say("incident %s opened; to acknowledge it, run: fleetctl incident ack %[1]s", i.ID)
+			return a.printLine("incident %s opened; to acknowledge it, run: fleetctl incident ack %[1]s", i.ID)
 		})
 	}
 	return cmd
@@ -62,7 +62,7 @@ func (a *app) incidentList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("incidents")}, []string{"ID", "SEVERITY", "STATE", "OPENED", "GROUP", "ROLLOUT", "TITLE"}, func(i fleet.Incident) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("incidents")}, []string{"ID", "SEVERITY", "STATE", "OPENED", "GROUP", "ROLLOUT", "TITLE"}, func(i fleet.Incident) []any {
 				return []any{i.ID, i.Severity, i.State, a.age(i.CreatedAt), i.Group, i.Rollout, i.Title}
 			})
 		},
@@ -90,8 +90,8 @@ func (a *app) showIncident(i fleet.Incident) error {
 	t.row("state", i.State)
 	t.row("group", i.Group)
 	t.row("rollout", i.Rollout)
-	t.row("nodes", list(i.Nodes))
-	t.row("tenants", list(i.Tenants))
+	t.row("nodes", joinComma(i.Nodes))
+	t.row("tenants", joinComma(i.Tenants))
 	if i.HoldsRollouts && !i.IsResolved() {
 		t.row("holds", "rollouts, until resolved")
 	}
@@ -119,7 +119,7 @@ func (a *app) incidentAdvance(verb string, to fleet.IncidentState, short, reason
 		}
 		in := client.IncidentAdvance{State: to, Tenants: nonEmpty[fleet.TenantID](*affects)}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("incidents", args[0], "state"), in, func(i fleet.Incident) error {
-			return a.say("incident %s is %s", i.ID, i.State)
+			return a.printLine("incident %s is %s", i.ID, i.State)
 		})
 	}
 	return cmd

@@ -13,14 +13,14 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-const integrationLong = `Send attack events to webhooks, a SIEM, an OpenTelemetry collector, chats and pagers.
-
-Each event leaves at least once, in the order of its node, masked as it is stored. Repetitions have the same event_id. A
-receiver that fails is tried again after a pause that grows to 15 minutes; after a day, or when it answers 410, nothing more is
-sent to it until somebody runs 'fleetctl integration enable'. 'fleetctl integration list' says how each one does.`
+const integrationLong = "Send attack events to webhooks, a SIEM, an OpenTelemetry collector, or chat and paging services.\n\n" +
+	"Events are masked and delivered at least once, in order per node. Duplicates have the same event_id.\n" +
+	"Failed deliveries are retried with a backoff of up to 15 minutes. After a day of failures or an " +
+	"HTTP 410\n" +
+	"response, delivery stops until you run 'fleetctl integration enable'."
 
 func (a *app) integrationCommand() *cobra.Command {
-	return commandGroup("integration", "Send attack events elsewhere: webhooks, SIEM, chats", integrationLong,
+	return commandGroup("integration", "Manage event integrations (webhooks, SIEM, chat)", integrationLong,
 		a.integrationAdd(), a.integrationList(), a.integrationShow(), a.integrationTest(), a.integrationSet(), a.integrationSwitch("enable", false), a.integrationSwitch("disable", true),
 		a.integrationDelete(), a.integrationDeliveries(), a.integrationReplay())
 }
@@ -32,15 +32,16 @@ func (a *app) completeIntegrations(cmd *cobra.Command, _ []string, _ string) ([]
 
 func (a *app) integrationAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME [URL]", Short: "Send events to a receiver", Args: minArgs(1, "NAME", "URL"),
-		Long: `Send events to a receiver. Its address decides how:
-
-  https://…                    webhook, signed as Standard Webhooks says; the secret is printed this one time, alone on the standard output
-  syslog+tls://HOST:6514       syslog (RFC 5424) over TLS; syslog+tcp://HOST:601 without
-  otlp+https://COLLECTOR:4318  OpenTelemetry logs by HTTP
-  slack://…, discord://…       a message to a chat or pager, as shoutrrr writes its address: also mattermost, rocketchat, ntfy, pagerduty, pushover
-
-The address and the headers are sealed before they are stored, and never shown. An address that has a secret is better given in a file.`,
+		Use: "add NAME [URL]", Short: "Add an integration", Args: minArgs(1, "NAME", "URL"),
+		Long: "Add an integration. The URL scheme selects its kind:\n\n" +
+			"  https://…                     webhook, signed per the Standard Webhooks specification\n" +
+			"  syslog+tls://HOST:6514        syslog (RFC 5424) over TLS; syslog+tcp://HOST:601 for plain TCP\n" +
+			"  otlp+https://COLLECTOR:4318   OpenTelemetry logs over HTTP\n" +
+			"  slack://…, discord://…        chat or pager, as a shoutrrr URL; also mattermost, rocketchat, " +
+			"ntfy,\n" +
+			"                                pagerduty and pushover\n\n" +
+			"A webhook's signing secret is shown only once, on standard output. The URL and headers are stored\n" +
+			"encrypted and never shown. Use --url-file if the URL contains a secret.",
 		Example: "  fleetctl integration add siem https://siem.example.com/hooks/edge > secret\n  fleetctl integration add soc syslog+tls://siem.example.com:6514 --format cef --severity error\n  fleetctl integration add chat --url-file slack.url --blocked --type sqli --type rce",
 	}
 	r := newReceiverFlags(cmd)
@@ -54,7 +55,7 @@ The address and the headers are sealed before they are stored, and never shown. 
 			return err
 		}
 		if in.URL = address; address == "" {
-			return usagef(cmd, "give the receiver's URL, or --url-file")
+			return usagef(cmd, "specify the receiver's URL or --url-file")
 		}
 		if headers, err := r.headers(a, cmd); err != nil {
 			return err
@@ -70,32 +71,32 @@ The address and the headers are sealed before they are stored, and never shown. 
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, s.path("integrations"), in, func(i client.IntegrationCreated) error {
-			return a.showSecret(i, "events go to "+i.Target+" as "+string(i.Spec.Format)+"; see whether they arrive with 'fleetctl integration test "+string(i.ID)+"'")
+			return a.showSecret(i, "events go to "+i.Target+" as "+string(i.Spec.Format)+"; test delivery with 'fleetctl integration test "+string(i.ID)+"'")
 		})
 	}
 	return cmd
 }
 
-// showSecret prints what was done, and a secret alone on the standard output.
+// showSecret prints the message done. If there is a signing secret, only the secret is written to standard output.
 func (a *app) showSecret(i client.IntegrationCreated, done string) error {
 	if i.Secret == "" {
-		return a.say("%s", done)
+		return a.printLine("%s", done)
 	}
 	a.notef("%s", done)
-	a.notef("the receiver verifies signatures with this secret; it is shown this one time")
-	return a.say("%s", i.Secret)
+	a.notef("the receiver verifies signatures with this secret, which is shown only once")
+	return a.printLine("%s", i.Secret)
 }
 
 func (a *app) integrationList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List where events are sent, and how the receivers do", Example: "  fleetctl integration list", Args: exactArgs(),
+		Use: "list", Short: "List integrations and their delivery status", Example: "  fleetctl integration list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
 				return err
 			}
 			header := []string{"NAME", "KIND", "TARGET", "FORMAT", "STATUS", "SENT", "LAST", "NOTICE"}
-			return show(cmd.Context(), a, s, listing{path: s.path("integrations")}, header, func(i client.IntegrationView) []any {
+			return printList(cmd.Context(), a, s, listing{path: s.path("integrations")}, header, func(i client.IntegrationView) []any {
 				last := ""
 				if i.Last != nil {
 					last = a.age(i.Last.At)
@@ -120,15 +121,15 @@ func (a *app) integrationShow() *cobra.Command {
 				t.row("kind", i.Kind)
 				t.row("target", i.Target)
 				t.row("format", i.Spec.Format)
-				t.row("only types", list(i.Spec.Types))
-				t.row("only hosts", list(i.Spec.Hosts))
-				t.row("only blocked", i.Spec.Blocked)
-				t.row("least severity", i.Spec.Severity)
+				t.row("type filter", joinComma(i.Spec.Types))
+				t.row("host filter", joinComma(i.Spec.Hosts))
+				t.row("blocked only", i.Spec.Blocked)
+				t.row("minimum severity", i.Spec.Severity)
 				t.row("status", i.Status)
 				t.row("notice", i.Notice)
 				t.row("events sent", i.Sent)
 				if r := i.Replay; i.Integration.Replay != nil {
-					state := "waits"
+					state := "pending"
 					if r != nil && r.ID == i.Integration.Replay.ID {
 						state = strconv.FormatUint(r.Events, 10) + " events so far"
 						if r.Done {
@@ -137,7 +138,7 @@ func (a *app) integrationShow() *cobra.Command {
 					}
 					t.row("replay", "from "+i.Integration.Replay.Since.Format(time.RFC3339)+": "+state)
 				}
-				t.row("made", a.age(i.CreatedAt))
+				t.row("created", a.age(i.CreatedAt))
 				return t.flush()
 			})
 		},
@@ -146,7 +147,7 @@ func (a *app) integrationShow() *cobra.Command {
 
 func (a *app) integrationTest() *cobra.Command {
 	return &cobra.Command{
-		Use: "test NAME", Short: "Send an event that is none, and say what became of it", Example: "  fleetctl integration test siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
+		Use: "test NAME", Short: "Send a test event", Example: "  fleetctl integration test siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -158,10 +159,10 @@ func (a *app) integrationTest() *cobra.Command {
 			}
 			var r client.IntegrationTestResult
 			if err := json.Unmarshal(raw, &r); err == nil && !r.OK {
-				return fleet.NewError(fleet.ErrUnavailable, "integration", "the receiver of %s did not take the event: %s", args[0], r.Reason)
+				return fleet.NewError(fleet.ErrUnavailable, "integration", "test event for %s was not delivered: %s", args[0], r.Reason)
 			}
 			return answer(a, raw, func(r client.IntegrationTestResult) error {
-				return a.say("the receiver of %s took the event in %d ms", args[0], r.DurationMS)
+				return a.printLine("test event for %s delivered in %d ms", args[0], r.DurationMS)
 			})
 		},
 	}
@@ -169,13 +170,15 @@ func (a *app) integrationTest() *cobra.Command {
 
 func (a *app) integrationSet() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME [URL]", Short: "Change an integration", Args: minArgs(1, "NAME", "URL"), ValidArgsFunction: firstArg(a.completeIntegrations),
-		Long:    "Change an integration: what is not given stays. With --rotate-secret a webhook gets a new secret, which is printed this one time, and the one before signs as well for a while, so that the receiver can change over.",
+		Use: "set NAME [URL]", Short: "Update an integration", Args: minArgs(1, "NAME", "URL"), ValidArgsFunction: firstArg(a.completeIntegrations),
+		Long: "Update an integration. Omitted settings are unchanged.\n\n" +
+			"--rotate-secret generates a new webhook secret and shows it once. Requests are signed with both the\n" +
+			"old and the new secret during --overlap, so that the receiver can switch.",
 		Example: "  fleetctl integration set siem --format ocsf --host shop.example.com\n  fleetctl integration set siem --rotate-secret --overlap 48h > secret",
 	}
 	r := newReceiverFlags(cmd)
-	rotate := cmd.Flags().Bool("rotate-secret", false, "webhooks: make a new secret")
-	overlap := cmd.Flags().Duration("overlap", 24*time.Hour, "with --rotate-secret: how long the one before signs as well")
+	rotate := cmd.Flags().Bool("rotate-secret", false, "generate a new webhook signing secret")
+	overlap := cmd.Flags().Duration("overlap", 24*time.Hour, "how long the previous secret remains in use after --rotate-secret")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		var in client.IntegrationUpdate
 		address, err := r.address(a, cmd, args[1:])
@@ -189,7 +192,7 @@ func (a *app) integrationSet() *cobra.Command {
 			return err
 		}
 		if *rotate == (in.URL != nil || in.Headers != nil || r.given(cmd)) {
-			return usagef(cmd, "give what is to change, or --rotate-secret alone")
+			return usagef(cmd, "specify either the settings to change or --rotate-secret")
 		}
 		s, err := a.tenantSession(cmd)
 		if err != nil {
@@ -198,36 +201,36 @@ func (a *app) integrationSet() *cobra.Command {
 		path := s.path("integrations", args[0])
 		if *rotate {
 			return call(cmd.Context(), a, s, http.MethodPost, s.path("integrations", args[0], "rotate"), client.IntegrationRotate{Overlap: overlap.String()}, func(i client.IntegrationCreated) error {
-				return a.showSecret(i, "webhooks of "+string(i.ID)+" have two signatures for "+overlap.String()+", and the new one after that")
+				return a.showSecret(i, "webhooks of "+string(i.ID)+" are signed with both secrets for "+overlap.String()+", then with the new secret only")
 			})
 		}
-		var wrong error
+		var applyErr error
 		edit := func(i client.IntegrationView) any {
-			wrong = r.apply(a, cmd, &i.Spec)
+			applyErr = r.apply(a, cmd, &i.Spec)
 			in.Spec = &i.Spec
 			return in
 		}
-		if err := r.apply(a, cmd, &fleet.IntegrationSpec{}); err != nil { // before anything is asked
+		if err := r.apply(a, cmd, &fleet.IntegrationSpec{}); err != nil { // validate before sending any request
 			return err
 		}
-		err = patchObject(cmd.Context(), a, s, path, edit, func(i client.IntegrationView) error { return a.say("integration %s is changed", i.ID) })
-		if wrong != nil {
-			return wrong
+		err = patchObject(cmd.Context(), a, s, path, edit, func(i client.IntegrationView) error { return a.printLine("integration %s updated", i.ID) })
+		if applyErr != nil {
+			return applyErr
 		}
 		return err
 	}
 	return cmd
 }
 
-// integrationSwitch enables or disables.
+// integrationSwitch returns the enable or disable command.
 func (a *app) integrationSwitch(verb string, disabled bool) *cobra.Command {
-	short := "Send events again, also after an integration was stopped"
+	short := "Enable a disabled or stopped integration"
 	if disabled {
-		short = "Send nothing until it is enabled again"
+		short = "Disable an integration"
 	}
 	return &cobra.Command{
 		Use: verb + " NAME", Short: short, Example: "  fleetctl integration " + verb + " siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
-		Long: short + ". Events of the last 72 hours that were not sent yet are sent then; 'fleetctl integration replay' sends older ones.",
+		Long: short + ". Once enabled, it receives undelivered events from the last 72 hours.\nUse 'fleetctl integration replay' for older events.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -238,7 +241,7 @@ func (a *app) integrationSwitch(verb string, disabled bool) *cobra.Command {
 				return client.IntegrationUpdate{Spec: &i.Spec}
 			}
 			return patchObject(cmd.Context(), a, s, s.path("integrations", args[0]), edit, func(i client.IntegrationView) error {
-				return a.say("integration %s is %sd", i.ID, verb)
+				return a.printLine("integration %s %sd", i.ID, verb)
 			})
 		},
 	}
@@ -257,21 +260,21 @@ func (a *app) integrationDelete() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, "integration "+args[0]+" is deleted")
+			return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, "integration "+args[0]+" deleted")
 		},
 	}
 }
 
 func (a *app) integrationDeliveries() *cobra.Command {
 	return &cobra.Command{
-		Use: "deliveries NAME", Short: "List the last deliveries, the latest first", Example: "  fleetctl integration deliveries siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
+		Use: "deliveries NAME", Short: "List recent deliveries, newest first", Example: "  fleetctl integration deliveries siem", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
 				return err
 			}
-			header := []string{"DELIVERY", "TIME", "EVENTS", "RESULT", "STATUS", "ATTEMPTS", "TOOK", "REASON"}
-			return show(cmd.Context(), a, s, listing{path: s.path("integrations", args[0], "deliveries")}, header, func(d fleet.Delivery) []any {
+			header := []string{"DELIVERY", "TIME", "EVENTS", "RESULT", "STATUS", "ATTEMPTS", "DURATION", "REASON"}
+			return printList(cmd.Context(), a, s, listing{path: s.path("integrations", args[0], "deliveries")}, header, func(d fleet.Delivery) []any {
 				result, status := "failed", ""
 				if d.OK {
 					result = "ok"
@@ -287,16 +290,17 @@ func (a *app) integrationDeliveries() *cobra.Command {
 
 func (a *app) integrationReplay() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "replay NAME", Short: "Send events of the past again", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
-		Long:    "Send the events of a time again, or those of the time that a delivery was about. They leave as soon as no new ones wait, with the same event_id as before. 'fleetctl integration show' says how far it is.",
+		Use: "replay NAME", Short: "Resend past events", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeIntegrations),
+		Long: "Resend the events of a time range or of one delivery, with their original event_id. New events take\n" +
+			"priority. Use 'fleetctl integration show' to see the progress.",
 		Example: "  fleetctl integration replay siem --since 6h\n  fleetctl integration replay siem --delivery msg_0123456789abcdef0123456789abcdef",
 	}
-	since := cmd.Flags().String("since", "", "from when on: a time ago such as 6h or 7d, or a time such as 2026-11-21T14:00:00Z")
-	until := cmd.Flags().String("until", "", "until when; default now")
-	delivery := cmd.Flags().String("delivery", "", "a delivery, of 'fleetctl integration deliveries'")
+	since := cmd.Flags().String("since", "", "start time, relative (6h, 7d) or absolute (2026-11-21T14:00:00Z)")
+	until := cmd.Flags().String("until", "", "end time (default: now)")
+	delivery := cmd.Flags().String("delivery", "", "delivery ID from 'fleetctl integration deliveries'")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if (*delivery == "") == (*since == "") {
-			return usagef(cmd, "give --since or --delivery")
+			return usagef(cmd, "specify either --since or --delivery")
 		}
 		in := client.ReplayRequest{Delivery: *delivery}
 		for text, into := range map[*string]*time.Time{since: &in.Since, until: &in.Until} {
@@ -314,7 +318,7 @@ func (a *app) integrationReplay() *cobra.Command {
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, s.path("integrations", args[0], "replay"), in, func(i fleet.Integration) error {
-			return a.say("events from %s to %s are sent again to %s", i.Replay.Since.Format(time.RFC3339), i.Replay.Until.Format(time.RFC3339), strings.TrimSuffix(i.Target, "/…"))
+			return a.printLine("replaying events from %s to %s to %s", i.Replay.Since.Format(time.RFC3339), i.Replay.Until.Format(time.RFC3339), strings.TrimSuffix(i.Target, "/…"))
 		})
 	}
 	return cmd

@@ -14,26 +14,25 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-const iplistLong = `A tenant has three lists of client addresses:
-  allow  these clients are not analysed, nor held to rate limits
-  deny   these are blocked in every mode but off
-  gray   of these, malicious requests are blocked in the mode safe_blocking too
-
-On a list are addresses (203.0.113.7), ranges (2001:db8::/32), countries (country:DE), autonomous systems (asn:64500) and
-datacenter: every address of a hosting provider. Nodes know the last three by databases that their operator supplies
-(geo_files). A client on several lists counts as on the first of allow, deny, gray. With --expires an entry ends by itself.
-
-Large lists are imported as feeds: up to 1,000,000 ranges, of which a change of one moves a small part.`
+const iplistLong = "Each tenant has three IP lists:\n\n" +
+	"  allow   skip inspection and rate limits\n" +
+	"  deny    block in every mode except off\n" +
+	"  gray    block malicious requests in safe_blocking mode as well\n\n" +
+	"A target is an address (203.0.113.7), a range (2001:db8::/32), a country (country:DE), an autonomous\n" +
+	"system (asn:64500) or 'datacenter' (all hosting providers). The last three require geolocation " +
+	"databases\n" +
+	"on the nodes (geo_files). If a client is on several lists, the precedence is allow, deny, gray.\n\n" +
+	"Import large lists as feeds of up to 1,000,000 ranges. Feed updates are incremental."
 
 func (a *app) iplistCommand() *cobra.Command {
-	return commandGroup("iplist", "Lists of client addresses: allow, deny, gray", iplistLong,
-		a.iplistAdd(), a.iplistRemove(), a.iplistList(), a.iplistCheck(), a.iplistHistory(), a.iplistImport(), a.iplistExport(), a.iplistFeeds(), a.iplistDrop())
+	return commandGroup("iplist", "Manage IP allow, deny and gray lists", iplistLong,
+		a.iplistAdd(), a.iplistDelete(), a.iplistList(), a.iplistCheck(), a.iplistHistory(), a.iplistImport(), a.iplistExport(), a.iplistFeeds(), a.iplistDeleteFeed())
 }
 
-func someArgs(what string) cobra.PositionalArgs {
+func variadicArgs(names string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
-		if len(args) < strings.Count(what, " ")+1 {
-			return usagef(cmd, "give %s", what)
+		if len(args) < strings.Count(names, " ")+1 {
+			return usagef(cmd, "missing arguments: %s", names)
 		}
 		return nil
 	}
@@ -41,10 +40,10 @@ func someArgs(what string) cobra.PositionalArgs {
 
 func (a *app) iplistAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add allow|deny|gray TARGET…", Short: "Put addresses, ranges or places on a list", Long: iplistLong, Args: someArgs("LIST TARGET"), ValidArgsFunction: firstArg(completeWords(fleet.IPLists...)),
+		Use: "add allow|deny|gray TARGET…", Short: "Add addresses, ranges or locations to a list", Long: iplistLong, Args: variadicArgs("LIST TARGET"), ValidArgsFunction: firstArg(completeWords(fleet.IPLists...)),
 		Example: "  fleetctl iplist add deny 203.0.113.7 --expires 24h --reason 'scans for backups'\n  fleetctl iplist add allow 198.51.100.0/24 --reason 'our office'",
 	}
-	expires := cmd.Flags().String("expires", "", "when the entries end: in a time such as 12h or 30d, or at a time such as 2026-12-24T00:00:00Z")
+	expires := cmd.Flags().String("expires", "", "entry expiry, relative (12h, 30d) or absolute (2026-12-24T00:00:00Z)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		list := fleet.IPList(args[0])
 		if err := list.Validate(); err != nil {
@@ -63,11 +62,11 @@ func (a *app) iplistAdd() *cobra.Command {
 		}
 		return a.changeLists(cmd, in, func(out client.ListsChanged) error {
 			for _, e := range out.Put {
-				if err := a.say("%s is on the list %s %s", e.Target, e.List, untilText(e.ExpiresAt)); err != nil {
+				if err := a.printLine("%s is on the %s list %s", e.Target, e.List, untilText(e.ExpiresAt)); err != nil {
 					return err
 				}
 			}
-			return a.say("see it reach the nodes with 'fleetctl ruleset status --kind lists --wait'")
+			return a.printLine("follow the deployment with 'fleetctl ruleset status --kind lists --wait'")
 		})
 	}
 	return cmd
@@ -75,7 +74,7 @@ func (a *app) iplistAdd() *cobra.Command {
 
 func untilText(t time.Time) string {
 	if t.IsZero() {
-		return "until it is taken off"
+		return "until removed"
 	}
 	return "until " + t.UTC().Format(time.RFC3339)
 }
@@ -88,14 +87,14 @@ func (a *app) changeLists(cmd *cobra.Command, in client.ListsChange, show func(c
 	return call(cmd.Context(), a, s, http.MethodPost, s.path("iplists", "entries"), in, show)
 }
 
-func (a *app) iplistRemove() *cobra.Command {
+func (a *app) iplistDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "rm TARGET…", Aliases: []string{"remove"}, Short: "Take addresses, ranges or places off their lists", Args: someArgs("TARGET"), ValidArgsFunction: a.completeField("target", "iplists", "entries"),
+		Use: "delete TARGET…", Aliases: []string{"rm", "remove"}, Short: "Remove addresses, ranges or locations from their lists", Args: variadicArgs("TARGET"), ValidArgsFunction: a.completeField("target", "iplists", "entries"),
 		Example: "  fleetctl iplist delete 203.0.113.7",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.changeLists(cmd, client.ListsChange{Remove: args}, func(out client.ListsChanged) error {
 				for _, e := range out.Removed {
-					if err := a.say("%s is off the list %s", e.Target, e.List); err != nil {
+					if err := a.printLine("%s removed from the %s list", e.Target, e.List); err != nil {
 						return err
 					}
 				}
@@ -106,8 +105,8 @@ func (a *app) iplistRemove() *cobra.Command {
 }
 
 func (a *app) iplistList() *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "Show what is on the lists, feeds aside", Args: exactArgs(), Example: "  fleetctl iplist list --list deny"}
-	list := cmd.Flags().String("list", "", "only this list: allow, deny or gray")
+	cmd := &cobra.Command{Use: "list", Short: "List entries, excluding feeds", Args: exactArgs(), Example: "  fleetctl iplist list --list deny"}
+	list := cmd.Flags().String("list", "", "filter by list: allow, deny or gray")
 	completeFlag(cmd, "list", completeWords(fleet.IPLists...))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		s, err := a.tenantSession(cmd)
@@ -116,11 +115,11 @@ func (a *app) iplistList() *cobra.Command {
 		}
 		q := url.Values{}
 		setIfNotEmpty(q, "list", *list)
-		header := []string{"TARGET", "LIST", "ENDS", "BY", "REASON", "AGE"}
-		return show(cmd.Context(), a, s, listing{path: s.path("iplists", "entries"), query: q, cursor: "cursor"}, header, func(e client.ListEntryView) []any {
+		header := []string{"TARGET", "LIST", "EXPIRES", "BY", "REASON", "AGE"}
+		return printList(cmd.Context(), a, s, listing{path: s.path("iplists", "entries"), query: q, cursor: "cursor"}, header, func(e client.ListEntryView) []any {
 			end := a.age(e.ExpiresAt)
 			if e.Expired {
-				end = "ended"
+				end = "expired"
 			}
 			return []any{e.Target, e.List, end, e.By, e.Reason, a.age(e.UpdatedAt)}
 		})
@@ -130,10 +129,10 @@ func (a *app) iplistList() *cobra.Command {
 
 func (a *app) iplistCheck() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "check ADDRESS", Short: "Say which list an address is on, and why", Args: exactArgs("ADDRESS"), Example: "  fleetctl iplist check 203.0.113.7",
+		Use: "check ADDRESS", Short: "Show which list applies to an address", Args: exactArgs("ADDRESS"), Example: "  fleetctl iplist check 203.0.113.7",
 	}
-	country := cmd.Flags().String("country", "", "country that the address is in, such as DE: nodes have databases for that, members do not")
-	asn := cmd.Flags().Uint32("asn", 0, "its autonomous system")
+	country := cmd.Flags().String("country", "", "country of the address, such as DE (only nodes have geolocation databases)")
+	asn := cmd.Flags().Uint32("asn", 0, "autonomous system number of the address")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, err := a.tenantSession(cmd)
 		if err != nil {
@@ -155,14 +154,14 @@ func (a *app) iplistCheck() *cobra.Command {
 
 func (a *app) showChecked(c client.ListCheckResult) error {
 	if c.List == "" {
-		if err := a.say("%s is on no list", c.Address); err != nil {
+		if err := a.printLine("%s is not on any list", c.Address); err != nil {
 			return err
 		}
-	} else if err := a.say("%s counts as on the list %s", c.Address, c.List); err != nil {
+	} else if err := a.printLine("%s matches the %s list", c.Address, c.List); err != nil {
 		return err
 	}
 	if len(c.Entries)+len(c.Feeds) > 0 {
-		t := newTable(a.Out, "LIST", "COVERED BY", "ENDS", "BY", "REASON")
+		t := newTable(a.Out, "LIST", "COVERED BY", "EXPIRES", "BY", "REASON")
 		for _, e := range c.Entries {
 			t.row(e.List, e.Target, a.age(e.ExpiresAt), e.By, e.Reason)
 		}
@@ -174,18 +173,18 @@ func (a *app) showChecked(c client.ListCheckResult) error {
 		}
 	}
 	if c.Places > 0 {
-		return a.say("%d entries name countries, autonomous systems or datacenters: say where the address is with --country or --asn", c.Places)
+		return a.printLine("%d entries match by country, autonomous system or datacenter: use --country or --asn to check them", c.Places)
 	}
 	return nil
 }
 
 func (a *app) iplistHistory() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "history [TARGET]", Short: "Show who changed the lists and why, newest first", Args: maxArgs("TARGET"), ValidArgsFunction: firstArg(a.completeField("target", "iplists", "entries")),
-		Long:    "Show who changed the lists and why, newest first: of one target, or all. It is read from the audit log (fleetctl audit list).",
+		Use: "history [TARGET]", Short: "Show the change history of the lists", Args: maxArgs("TARGET"), ValidArgsFunction: firstArg(a.completeField("target", "iplists", "entries")),
+		Long:    "Show changes to one target or to all lists, newest first, as recorded in the audit log.",
 		Example: "  fleetctl iplist history 203.0.113.7",
 	}
-	limit := cmd.Flags().IntP("limit", "n", 50, "how many changes are looked at, at most")
+	limit := cmd.Flags().IntP("limit", "n", 50, "maximum number of audit entries to read")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, err := a.tenantSession(cmd)
 		if err != nil {
@@ -199,8 +198,8 @@ func (a *app) iplistHistory() *cobra.Command {
 				return err
 			}
 		}
-		header := []string{"WHEN", "WHO", "TARGET", "WAS ON", "IS ON", "ENDS", "REASON"}
-		return showMany(cmd.Context(), a, s, listing{path: apiPath("audit"), query: q, cursor: "cursor", limit: *limit}, header, func(e fleet.AuditEntry) [][]any {
+		header := []string{"TIME", "ACTOR", "TARGET", "OLD LIST", "NEW LIST", "EXPIRES", "REASON"}
+		return printListRows(cmd.Context(), a, s, listing{path: apiPath("audit"), query: q, cursor: "cursor", limit: *limit}, header, func(e fleet.AuditEntry) [][]any {
 			var rows [][]any
 			for _, c := range listChanges(e) {
 				if target == "" || c.target == target {
@@ -218,17 +217,17 @@ type listChange struct {
 	before, after fleet.ListEntry
 }
 
-// listChanges are the targets that an audit entry is about.
+// listChanges returns the per-target changes in an audit entry, sorted by target.
 func listChanges(e fleet.AuditEntry) []listChange {
 	changes := map[string]listChange{}
 	for i, raw := range [][]byte{e.Before, e.After} {
-		var said struct {
+		var state struct {
 			Entries []fleet.ListEntry `json:"entries"`
 		}
-		if len(raw) == 0 || fleet.DecodeStrict(raw, &said) != nil {
+		if len(raw) == 0 || fleet.DecodeStrict(raw, &state) != nil {
 			continue
 		}
-		for _, entry := range said.Entries {
+		for _, entry := range state.Entries {
 			c := changes[entry.Target]
 			c.target = entry.Target
 			if i == 0 {

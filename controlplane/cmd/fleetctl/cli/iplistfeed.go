@@ -19,9 +19,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/iplist"
 )
 
-const iplistImportLong = `Import a feed: a large list that is kept as a whole, such as the address ranges of a provider. The file has one address or
-range a line; what follows a space, comma or # is passed over. What the feed had before and is not in the file is gone. Only
-what changed is sent.`
+const iplistImportLong = "Import a large list, such as a provider's address ranges, as a feed. The file has one address or range\n" +
+	"per line. Text after a space, comma or # is ignored. The import replaces the feed's content and uploads\n" +
+	"only the changed chunks."
 
 func (a *app) iplistImport() *cobra.Command {
 	cmd := &cobra.Command{
@@ -29,13 +29,13 @@ func (a *app) iplistImport() *cobra.Command {
 		Example: "  fleetctl iplist import scanners -f scanners.txt --list deny --expires 7d",
 	}
 	f := cmd.Flags()
-	file := f.StringP("file", "f", "", "file with the addresses; - for the standard input")
-	list := f.String("list", "deny", "list that the feed is a part of: allow, deny or gray")
-	expires := f.String("expires", "", "when the feed ends, unless it is imported again: a time such as 7d or 2026-12-24T00:00:00Z")
+	file := f.StringP("file", "f", "", "file with the addresses; - for standard input")
+	list := f.String("list", "deny", "list that the feed belongs to: allow, deny or gray")
+	expires := f.String("expires", "", "feed expiry unless reimported, relative (7d) or absolute (2026-12-24T00:00:00Z)")
 	completeFlag(cmd, "list", completeWords(fleet.IPLists...))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *file == "" {
-			return usagef(cmd, "which file? give -f FILE, or -f - for the standard input")
+			return usagef(cmd, "specify -f FILE, or -f - for standard input")
 		}
 		in := client.FeedWrite{List: fleet.IPList(*list)}
 		if err := in.List.Validate(); err != nil {
@@ -60,7 +60,7 @@ func (a *app) iplistImport() *cobra.Command {
 	return cmd
 }
 
-// readPrefixes reads one address or range a line.
+// readPrefixes reads one address or range per line and returns them sorted.
 func (a *app) readPrefixes(file string) ([]netip.Prefix, error) {
 	in := a.In
 	if file != "-" {
@@ -68,7 +68,7 @@ func (a *app) readPrefixes(file string) ([]netip.Prefix, error) {
 		if err != nil {
 			return nil, fleet.Invalid("file", "%v", err)
 		}
-		defer func() { _ = f.Close() }() // it was only read
+		defer func() { _ = f.Close() }() // read-only
 		in = f
 	}
 	var list []netip.Prefix
@@ -86,7 +86,7 @@ func (a *app) readPrefixes(file string) ([]netip.Prefix, error) {
 			return nil, fleet.Invalid("file", "%s:%d: %.60q is neither an address nor a range", file, n, text)
 		}
 		if list = append(list, p); len(list) > 2*fleet.MaxFeedPrefixes {
-			return nil, fleet.NewError(fleet.ErrTooLarge, "file", "%s has over %d lines; a tenant's feeds have at most %d ranges", file, len(list)-1, fleet.MaxFeedPrefixes)
+			return nil, fleet.NewError(fleet.ErrTooLarge, "file", "%s has more than %d lines; a tenant's feeds are limited to %d ranges", file, len(list)-1, fleet.MaxFeedPrefixes)
 		}
 	}
 	if err := lines.Err(); err != nil {
@@ -95,10 +95,10 @@ func (a *app) readPrefixes(file string) ([]netip.Prefix, error) {
 	return iplist.Sort(list), nil
 }
 
-// stageBytes bounds the chunks of one request, before base64.
+// stageBytes is the maximum total chunk size per request, before base64 encoding.
 const stageBytes = 500 << 10
 
-// importFeed sends the chunks that the feed does not have, and then makes them its content.
+// importFeed uploads the chunks that the feed lacks, then replaces the feed's chunk list.
 func (a *app) importFeed(ctx context.Context, s *session, name string, in client.FeedWrite, prefixes []netip.Prefix) error {
 	path := s.path("iplists", "feeds", name)
 	old, err := client.Get[fleet.Feed](ctx, s.Client, path, nil)
@@ -136,14 +136,16 @@ func (a *app) importFeed(ctx context.Context, s *session, name string, in client
 		return err
 	}
 	return call(ctx, a, s, http.MethodPut, path, in, func(f fleet.Feed) error {
-		return a.say("feed %s has %d ranges on the list %s %s; %d bytes were sent; see it reach the nodes with 'fleetctl ruleset status --kind lists --wait'", f.Name, f.Prefixes, f.List, untilText(f.ExpiresAt), sent)
+		return a.printLine("feed %s has %d ranges on the %s list %s; uploaded %d bytes; follow the deployment with 'fleetctl "+
+			"ruleset status --kind lists --wait'", f.Name, f.Prefixes, f.List, untilText(f.ExpiresAt), sent)
 	}, condition)
 }
 
 func (a *app) iplistExport() *cobra.Command {
 	return &cobra.Command{
-		Use: "export [FEED]", Short: "Print a feed, or all single entries, one a line", Args: maxArgs("FEED"), ValidArgsFunction: firstArg(a.completeField("name", "iplists", "feeds")),
-		Long:    "Print the addresses and ranges of a feed, as 'fleetctl iplist import' reads them; without a feed, the single entries with their list, end and reason.",
+		Use: "export [FEED]", Short: "Export a feed or the individual entries", Args: maxArgs("FEED"), ValidArgsFunction: firstArg(a.completeField("name", "iplists", "feeds")),
+		Long: "Print a feed's addresses and ranges in the format of 'fleetctl iplist import'. Without FEED, print the\n" +
+			"individual entries with their list, expiry and reason.",
 		Example: "  fleetctl iplist export scanners > scanners.txt",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
@@ -157,7 +159,7 @@ func (a *app) iplistExport() *cobra.Command {
 				}
 				return write(a.Out, b)
 			}
-			return show(cmd.Context(), a, s, listing{path: s.path("iplists", "entries"), query: url.Values{}, cursor: "cursor"}, nil, func(e client.ListEntryView) []any {
+			return printList(cmd.Context(), a, s, listing{path: s.path("iplists", "entries"), query: url.Values{}, cursor: "cursor"}, nil, func(e client.ListEntryView) []any {
 				return []any{e.Target, "# " + string(e.List), untilText(e.ExpiresAt), e.Reason}
 			})
 		},
@@ -166,31 +168,31 @@ func (a *app) iplistExport() *cobra.Command {
 
 func (a *app) iplistFeeds() *cobra.Command {
 	return &cobra.Command{
-		Use: "feeds", Short: "List the feeds", Args: exactArgs(), Example: "  fleetctl iplist feeds",
+		Use: "feeds", Short: "List feeds", Args: exactArgs(), Example: "  fleetctl iplist feeds",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
 				return err
 			}
-			header := []string{"FEED", "LIST", "RANGES", "BYTES", "ENDS", "BY", "REASON", "AGE"}
-			return show(cmd.Context(), a, s, listing{path: s.path("iplists", "feeds"), cursor: "cursor"}, header, func(f fleet.Feed) []any {
+			header := []string{"FEED", "LIST", "RANGES", "BYTES", "EXPIRES", "BY", "REASON", "AGE"}
+			return printList(cmd.Context(), a, s, listing{path: s.path("iplists", "feeds"), cursor: "cursor"}, header, func(f fleet.Feed) []any {
 				return []any{f.Name, f.List, strconv.Itoa(f.Prefixes), strconv.Itoa(f.Bytes), a.age(f.ExpiresAt), f.By, f.Reason, a.age(f.UpdatedAt)}
 			})
 		},
 	}
 }
 
-func (a *app) iplistDrop() *cobra.Command {
+func (a *app) iplistDeleteFeed() *cobra.Command {
 	return &cobra.Command{
-		Use: "drop FEED", Short: "Delete a feed", Args: exactArgs("FEED"), ValidArgsFunction: firstArg(a.completeField("name", "iplists", "feeds")), Example: "  fleetctl iplist delete-feed scanners",
+		Use: "delete-feed FEED", Short: "Delete a feed", Args: exactArgs("FEED"), ValidArgsFunction: firstArg(a.completeField("name", "iplists", "feeds")), Example: "  fleetctl iplist delete-feed scanners",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.removeOfTenant(cmd, "feed "+args[0]+" is deleted", "iplists", "feeds", args[0])
+			return a.deleteTenantObject(cmd, "feed "+args[0]+" deleted", "iplists", "feeds", args[0])
 		},
 	}
 }
 
-// removeOfTenant deletes an object of the tenant as it is now.
-func (a *app) removeOfTenant(cmd *cobra.Command, done string, parts ...string) error {
+// deleteTenantObject reads an object of the tenant and deletes it at that revision.
+func (a *app) deleteTenantObject(cmd *cobra.Command, done string, parts ...string) error {
 	s, err := a.tenantSession(cmd)
 	if err != nil {
 		return err

@@ -11,15 +11,15 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-const maskLong = `Masks hide values in everything that leaves a node: events, traces, what the node keeps on its own disk. The application
-gets its requests unchanged. Passwords, tokens, e-mail addresses, card numbers, cookies and similar values are always
-masked, by name or by shape. Add your own mask for other sensitive data. It is a rule of kind sensitive_data.`
+const maskLong = "Masks hide sensitive values in events, traces and the node's own disk. Requests reach the origin\n" +
+	"unchanged. Passwords, tokens, email addresses, card numbers, cookies and similar values are always\n" +
+	"masked, by name or by format. Add a custom mask, a rule of kind sensitive_data, for other data."
 
 func (a *app) maskCommand() *cobra.Command {
-	return commandGroup("mask", "What does not leave the nodes", maskLong, a.maskAdd(), a.kindList("mask", "own masks", fleet.RuleSensitiveData), a.deleteRule("mask", "an own mask"), a.maskTest(), a.maskCoverage())
+	return commandGroup("mask", "Manage data masking rules", maskLong, a.maskAdd(), a.kindList("mask", "custom masks", fleet.RuleSensitiveData), a.deleteRule("mask", "a custom mask"), a.maskTest(), a.maskCoverage())
 }
 
-// maskFlags describe a mask.
+// maskFlags holds the flags that define a mask.
 type maskFlags struct {
 	place   *placeFlags
 	pattern string
@@ -27,11 +27,11 @@ type maskFlags struct {
 
 func newMaskFlags(a *app, cmd *cobra.Command) *maskFlags {
 	m := &maskFlags{place: newPlaceFlags(a, cmd)}
-	cmd.Flags().StringVar(&m.pattern, "pattern", "", "RE2 regular expression: hide what matches, and not the whole value")
+	cmd.Flags().StringVar(&m.pattern, "pattern", "", "RE2 regular expression; mask only the matches instead of the whole value")
 	return m
 }
 
-// spec is the mask that the flags describe, nil if they describe none.
+// spec returns the mask defined by the flags, or nil if none are set.
 func (m *maskFlags) spec(cmd *cobra.Command, a *app) (*fleet.RuleSpec, error) {
 	if m.place.parameter == "" && m.place.point == "" && m.pattern == "" {
 		return nil, nil
@@ -42,10 +42,10 @@ func (m *maskFlags) spec(cmd *cobra.Command, a *app) (*fleet.RuleSpec, error) {
 
 func (a *app) maskAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add", Short: "Hide a parameter, a point or a pattern", Long: maskLong, Args: exactArgs(),
+		Use: "add", Short: "Mask a parameter, a point or a pattern", Long: maskLong, Args: exactArgs(),
 		Example: "  fleetctl mask add --parameter customer_number\n  fleetctl mask add --pattern 'K-[0-9]{6}' --comment 'numbers of contracts'\n  fleetctl mask add --host shop.example.com --point '[[\"post\"],[\"json_doc\"],[\"hash\",\"address\"]]'",
 	}
-	id := cmd.Flags().String("id", "", "id of the rule (default made by the control plane)")
+	id := cmd.Flags().String("id", "", "rule ID (default: generated)")
 	m := newMaskFlags(a, cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		spec, err := m.spec(cmd, a)
@@ -53,7 +53,7 @@ func (a *app) maskAdd() *cobra.Command {
 			return err
 		}
 		if spec == nil {
-			return usagef(cmd, "what should be hidden? give --parameter, --point or --pattern")
+			return usagef(cmd, "specify --parameter, --point or --pattern")
 		}
 		return a.addRule(cmd, "mask", *id, *spec)
 	}
@@ -90,33 +90,32 @@ sent to the control plane and is not stored.`,
 	return cmd
 }
 
-// maskedBy says in words what hides a value.
-var maskedBy = map[string]string{
-	"default": "always masked", "unparsed": "it could not be read", "holds": "it holds a masked value", "text": "it contains a secret",
-	"container": "only the field that matches is sent", "missing": "everything is masked",
+// maskReasons maps a built-in masking cause to its description.
+var maskReasons = map[string]string{
+	"default": "always masked", "unparsed": "could not be parsed", "holds": "contains a masked value", "text": "contains a secret",
+	"container": "only the matching field is sent", "missing": "everything is masked",
 }
 
 func (a *app) showMasked(m client.MaskTestResult) error {
-	t := newTable(a.Out, "POINT", "BEFORE", "AFTER", "WHY")
+	t := newTable(a.Out, "POINT", "BEFORE", "AFTER", "REASON")
 	for _, v := range m.Values {
-		why := maskedBy[v.By]
-		if why == "" && v.By != "" {
-			why = "rule " + v.By
+		reason := maskReasons[v.By]
+		if reason == "" && v.By != "" {
+			reason = "rule " + v.By
 		}
-		t.row(v.Point, v.Before, v.After, why)
+		t.row(v.Point, v.Before, v.After, reason)
 	}
 	if err := t.flush(); err != nil {
 		return err
 	}
-	return a.say("\nAn event of this request would say: %s %s, masked %s", m.Method, m.Path, orNone(strings.Join(m.MaskedPoints, ", ")))
+	return a.printLine("\nAn event for this request would contain: %s %s, masked %s", m.Method, m.Path, orNone(strings.Join(m.MaskedPoints, ", ")))
 }
 
 func (a *app) maskCoverage() *cobra.Command {
 	return &cobra.Command{
-		Use: "coverage", Short: "Name what looks like a credential and is not masked", Args: exactArgs(),
-		Long: `Name the parameters of the tenant's applications that look as if they took credentials or personal data, and that no mask
-hides. Nodes know the names of parameters from traffic: they count names, never values, and tell of a name when three clients
-have sent it.`,
+		Use: "coverage", Short: "List unmasked parameters that look sensitive", Args: exactArgs(),
+		Long: "List parameters whose names suggest credentials or personal data and that no mask covers. Nodes collect\n" +
+			"parameter names, never values, and report a name after three clients have sent it.",
 		Example: "  fleetctl mask coverage",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
@@ -129,21 +128,21 @@ have sent it.`,
 }
 
 func (a *app) showCoverage(c client.MaskCoverage) error {
-	known := fmt.Sprintf("%d endpoints are known from %d requests in %s", c.Endpoints, c.Requests, a.age(c.Since))
+	summary := fmt.Sprintf("%d endpoints observed in %d requests over %s", c.Endpoints, c.Requests, a.age(c.Since))
 	if c.Endpoints == 0 {
-		return a.say("no endpoints are known yet: nodes tell of one when three clients have used it")
+		return a.printLine("no endpoints observed yet: nodes report an endpoint after three clients have used it")
 	}
 	if len(c.Gaps) == 0 {
-		return a.say("everything that looks like a credential is masked; %s", strings.Replace(known, " ago", "", 1))
+		return a.printLine("all parameters that look sensitive are masked; %s", strings.Replace(summary, " ago", "", 1))
 	}
-	t := newTable(a.Out, "HOST", "METHOD", "PATH", "PARAMETER", "BECAUSE OF", "TO MASK IT")
+	t := newTable(a.Out, "HOST", "METHOD", "PATH", "PARAMETER", "KEYWORD", "SUGGESTED COMMAND")
 	for _, g := range c.Gaps {
 		t.row(g.Host, g.Method, g.Path, g.Point, g.Word, "fleetctl mask add --parameter "+g.Name)
 	}
 	if err := t.flush(); err != nil {
 		return err
 	}
-	return a.say("\n%s", strings.Replace(known, " ago", "", 1))
+	return a.printLine("\n%s", strings.Replace(summary, " ago", "", 1))
 }
 
 func orNone(s string) string {

@@ -10,30 +10,29 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-const modeLong = `What the edge does with malicious requests to a host:
-  off            no analysis
-  monitoring     analyse and report, never block
-  safe_blocking  analyse, report, and block what comes from graylisted addresses
-  block          analyse, report and block
-  inherit        as the tenant's rule of kind mode without conditions says, else monitoring
-
-A virtual patch blocks in monitoring and safe_blocking too. Rules of kind mode with conditions set the mode of a part of a
-host; 'fleetctl rule explain' says which of them decided.`
+const modeLong = "The mode determines how a host handles malicious requests:\n\n" +
+	"  off             no inspection\n" +
+	"  monitoring      inspect and report, never block\n" +
+	"  safe_blocking   inspect and report; block only graylisted clients\n" +
+	"  block           inspect, report and block\n" +
+	"  inherit         use the tenant's default mode, or monitoring if it has none\n\n" +
+	"Virtual patches also block in monitoring and safe_blocking. A rule of kind mode with conditions sets\n" +
+	"the mode for part of a host. 'fleetctl rule explain' shows which setting applies."
 
 func (a *app) modeCommand() *cobra.Command {
-	return commandGroup("mode", "What happens to malicious requests", modeLong, a.modeGet(), a.modeSet(), a.modeTenant())
+	return commandGroup("mode", "Manage the protection mode of hosts", modeLong, a.modeGet(), a.modeSet(), a.modeTenant())
 }
 
 func modeFlag(cmd *cobra.Command) *string {
-	mode := cmd.Flags().String("mode", "", "off, monitoring, safe_blocking, block or inherit (a new host starts in monitoring)")
+	mode := cmd.Flags().String("mode", "", "protection mode: off, monitoring, safe_blocking, block or inherit (new hosts start in monitoring)")
 	completeFlag(cmd, "mode", completeWords(hostModes()...))
 	return mode
 }
 
-// hostModes are the modes that a host can have.
+// hostModes returns the valid modes of a host.
 func hostModes() []fleet.Mode { return append(slices.Clone(fleet.Modes), fleet.ModeInherit) }
 
-// checkMode accepts an empty mode, which leaves the choice to the API.
+// checkMode validates a host mode. An empty mode selects the API's default.
 func checkMode(m fleet.Mode) error {
 	if m == "" || m == fleet.ModeInherit {
 		return nil
@@ -46,22 +45,22 @@ func (a *app) modeGet() *cobra.Command {
 		Use: "get HOST", Short: "Print the mode of a host", Example: "  fleetctl mode get shop.example.com", Args: exactArgs("HOST"),
 		ValidArgsFunction: firstArg(a.completeHosts),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.callHost(cmd, http.MethodGet, args[0], func(h client.HostView) error { return a.say("%s", h.Spec.Mode) })
+			return a.callHost(cmd, http.MethodGet, args[0], func(h client.HostView) error { return a.printLine("%s", h.Spec.Mode) })
 		},
 	}
 }
 
 func (a *app) modeSet() *cobra.Command {
 	return &cobra.Command{
-		Use: "set HOST off|monitoring|safe_blocking|block|inherit", Short: "Change the mode of a host", Long: modeLong, Example: "  fleetctl mode set shop.example.com block", Args: exactArgs("HOST", "MODE"),
+		Use: "set HOST off|monitoring|safe_blocking|block|inherit", Short: "Set the mode of a host", Long: modeLong, Example: "  fleetctl mode set shop.example.com block", Args: exactArgs("HOST", "MODE"),
 		ValidArgsFunction: perArg(a.completeHosts, completeWords(hostModes()...)),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			m := fleet.Mode(args[1])
 			if m == "" || checkMode(m) != nil {
-				return usagef(cmd, "%q is not a mode: use off, monitoring, safe_blocking, block or inherit", args[1])
+				return usagef(cmd, "invalid mode %q: use off, monitoring, safe_blocking, block or inherit", args[1])
 			}
 			return a.changeHost(cmd, args[0], client.HostUpdate{Mode: &m}, func(h client.HostView) error {
-				return a.say("the mode of %s is %s now; see it reach the nodes with 'fleetctl ruleset status --kind config'", h.Name, h.Spec.Mode)
+				return a.printLine("mode of %s set to %s; follow the deployment with 'fleetctl ruleset status --kind config'", h.Name, h.Spec.Mode)
 			})
 		},
 	}

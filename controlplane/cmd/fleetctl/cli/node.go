@@ -11,17 +11,18 @@ import (
 )
 
 func (a *app) nodeCommand() *cobra.Command {
-	return commandGroup("node", "Edge nodes", "", a.nodeList(), a.nodeShow(), a.nodeCordon(true), a.nodeCordon(false), a.nodeWeight(), a.nodeLabel(), a.nodeUnlock(), a.nodeUpgrade(), a.nodeRevoke(), a.nodeJoinToken())
+	return commandGroup("node", "Manage edge nodes", "", a.nodeList(), a.nodeShow(), a.nodeCordon(true), a.nodeCordon(false), a.nodeWeight(), a.nodeLabel(), a.nodeUnlock(), a.nodeUpgrade(), a.nodeRevoke(), a.nodeJoinToken())
 }
 
 func (a *app) nodeList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the nodes", Args: exactArgs(),
-		Long: `List the nodes, and what their owners have to do: about the release that runs (RELEASE), and about the operating system (PATCHES). Security updates
-and reboots are overdue after 30 days, other updates after 180, and a host that has not looked for updates after 7.`,
+		Use: "list", Short: "List nodes", Args: exactArgs(),
+		Long: "List nodes with their release (RELEASE) and operating system (PATCHES) update status.\n\n" +
+			"Security updates and reboots are overdue after 30 days, other updates after 180 days, and the check for\n" +
+			"updates after 7 days.",
 		Example: "  fleetctl node list\n  fleetctl node list --overdue",
 	}
-	overdue := cmd.Flags().Bool("overdue", false, "only nodes whose release or operating system should have been updated already")
+	overdue := cmd.Flags().Bool("overdue", false, "only nodes with an overdue release or operating system update")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		s, err := a.session()
 		if err != nil {
@@ -32,9 +33,9 @@ and reboots are overdue after 30 days, other updates after 180, and a host that 
 			query.Set("overdue", "true")
 		}
 		header := []string{"NODE", "GROUP", "REGION", "STATE", "SINCE", "SERVING", "SOFTWARE", "RELEASE", "PATCHES", "ADDRESSES"}
-		return show(cmd.Context(), a, s, listing{path: apiPath("nodes"), cursor: "cursor", query: query}, header, func(n client.NodeView) []any {
+		return printList(cmd.Context(), a, s, listing{path: apiPath("nodes"), cursor: "cursor", query: query}, header, func(n client.NodeView) []any {
 			o := n.Observed
-			return []any{n.ID, n.Spec.Group, n.Spec.Region, nodeState(n.Node), a.age(o.Since), yesNo(o.Serving), o.Software, standing(n), patches(n), addresses(n.Node)}
+			return []any{n.ID, n.Spec.Group, n.Spec.Region, nodeState(n.Node), a.age(o.Since), yesNo(o.Serving), o.Software, releaseStatusText(n), patchesText(n), addressesText(n.Node)}
 		})
 	}
 	return cmd
@@ -54,8 +55,8 @@ func nodeState(n fleet.Node) string {
 	return state
 }
 
-// standing says whether a node's owner has something to do about its release.
-func standing(n client.NodeView) string {
+// releaseStatusText summarizes whether a node's release needs an update.
+func releaseStatusText(n client.NodeView) string {
 	u := n.Update
 	if u == nil {
 		return ""
@@ -77,17 +78,17 @@ func yesNo(b bool) string {
 	return "no"
 }
 
-func addresses(n fleet.Node) string {
+func addressesText(n fleet.Node) string {
 	texts := make([]string, len(n.Spec.Addresses))
 	for i, addr := range n.Spec.Addresses {
 		texts[i] = addr.String()
 	}
-	return list(texts)
+	return joinComma(texts)
 }
 
 func (a *app) nodeShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show NODE", Short: "Show a node and what it runs", Example: "  fleetctl node show n1\n  fleetctl node show n1 --watch", Args: exactArgs("NODE"),
+		Use: "show NODE", Short: "Show a node and its deployed configuration", Example: "  fleetctl node show n1\n  fleetctl node show n1 --watch", Args: exactArgs("NODE"),
 		ValidArgsFunction: firstArg(a.completeNodes),
 	}
 	watch := watchFlag(cmd)
@@ -122,7 +123,7 @@ func (a *app) showNode(v client.NodeView) error {
 			t.row("release", o.Supervisor.Release)
 			t.row("supervisor", o.Supervisor.Version)
 		}
-		t.row("update", standing(v))
+		t.row("update", releaseStatusText(v))
 		if v.Update.Overdue != "" {
 			t.row("overdue", v.Update.Overdue)
 		}
@@ -130,36 +131,36 @@ func (a *app) showNode(v client.NodeView) error {
 	if v.Patching != nil {
 		a.showSystem(t, v)
 	}
-	t.row("addresses", addresses(n))
+	t.row("addresses", addressesText(n))
 	if len(n.Spec.Labels) > 0 {
 		t.row("labels", n.Spec.Labels.String())
 	}
 	if n.Spec.Weight != 0 {
-		t.row("weight in DNS", n.Spec.Weight)
+		t.row("DNS weight", n.Spec.Weight)
 	}
-	t.row("certificate ends", a.age(n.Identity.NotAfter))
+	t.row("certificate expires", a.age(n.Identity.NotAfter))
 	if o.ClockSkew != "" {
-		t.row("clock is off by", o.ClockSkew)
+		t.row("clock skew", o.ClockSkew)
 	}
 	t.row("enrolled", a.age(n.CreatedAt))
 	if err := t.flush(); err != nil || len(o.Manifests) == 0 {
 		return err
 	}
-	if err := a.say(""); err != nil {
+	if err := a.printLine(""); err != nil {
 		return err
 	}
 	t = newTable(a.Out, "KIND", "GENERATION", "STATE", "SINCE", "REASON")
 	for _, h := range o.Manifests {
 		state := "applied"
 		if h.Reason != "" {
-			state = "refused"
+			state = "rejected"
 		}
 		t.row(h.Kind, h.Version.Generation, state, a.age(h.AppliedAt), h.Reason)
 	}
 	if err := t.flush(); err != nil || len(o.Rejected) == 0 {
 		return err
 	}
-	if err := a.say("\nof these tenants it runs what was before:"); err != nil {
+	if err := a.printLine("\nTenants whose latest change this node rejected:"); err != nil {
 		return err
 	}
 	t = newTable(a.Out, "TENANT", "KIND", "REASON")
@@ -169,11 +170,11 @@ func (a *app) showNode(v client.NodeView) error {
 	return t.flush()
 }
 
-// nodeCordon is the command cordon, or uncordon.
+// nodeCordon returns the cordon or uncordon command.
 func (a *app) nodeCordon(cordon bool) *cobra.Command {
-	name, short, done := "cordon", "Take a node out of DNS and give it no new work", "node %s is cordoned: it leaves DNS, and goes on serving who still comes"
+	name, short, done := "cordon", "Remove a node from DNS and assign it no new work", "node %s cordoned: it is removed from DNS and keeps serving remaining clients"
 	if !cordon {
-		name, short, done = "uncordon", "Bring a cordoned node back", "node %s is not cordoned any more"
+		name, short, done = "uncordon", "Return a cordoned node to service", "node %s uncordoned"
 	}
 	return &cobra.Command{
 		Use: name + " NODE", Short: short, Example: "  fleetctl node " + name + " n1", Args: exactArgs("NODE"), ValidArgsFunction: firstArg(a.completeNodes),
@@ -184,7 +185,7 @@ func (a *app) nodeCordon(cordon bool) *cobra.Command {
 			}
 			edit := func(fleet.Node) any { return client.NodeUpdate{Cordoned: &cordon} }
 			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
-				return a.say(done, n.ID)
+				return a.printLine(done, n.ID)
 			})
 		},
 	}
@@ -192,8 +193,9 @@ func (a *app) nodeCordon(cordon bool) *cobra.Command {
 
 func (a *app) nodeRevoke() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "revoke NODE", Short: "End a node's identity for ever", Args: exactArgs("NODE"), ValidArgsFunction: firstArg(a.completeNodes),
-		Long:    "End a node's identity for ever: it leaves DNS, gets nothing any more, and never comes back under this name.",
+		Use: "revoke NODE", Short: "Permanently revoke a node's identity", Args: exactArgs("NODE"), ValidArgsFunction: firstArg(a.completeNodes),
+		Long: "Permanently revoke a node's identity. The node is removed from DNS and receives no further\n" +
+			"configuration. Its name cannot be reused.",
 		Example: "  fleetctl node revoke n1 --yes",
 	}
 	yes := yesFlag(cmd)
@@ -205,15 +207,15 @@ func (a *app) nodeRevoke() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.remove(cmd.Context(), s, apiPath("nodes", args[0]), nil, fmt.Sprintf("node %s is revoked", args[0]))
+		return a.remove(cmd.Context(), s, apiPath("nodes", args[0]), nil, fmt.Sprintf("node %s revoked", args[0]))
 	}
 	return cmd
 }
 
 func (a *app) nodeJoinToken() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "join-token", Short: "Make a one-time token that admits one node", Args: exactArgs(),
-		Long:    "Make a one-time token that admits one node. It is printed this one time, alone on the standard output.",
+		Use: "join-token", Short: "Create a single-use join token for a node", Args: exactArgs(),
+		Long:    "Create a single-use join token for a node. The token is shown only once and is the only text written\nto standard output.",
 		Example: "  fleetctl node join-token --group default --region eu --ttl 5m > join-token",
 	}
 	var groupName, region string
@@ -222,7 +224,7 @@ func (a *app) nodeJoinToken() *cobra.Command {
 	ttl := ttlFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		in := client.JoinTokenCreate{Kind: fleet.JoinNode, Group: fleet.GroupName(groupName), Region: fleet.RegionName(region)}
-		return a.createJoinToken(cmd, in, *ttl, "give it to the new node's supervisor")
+		return a.createJoinToken(cmd, in, *ttl, "pass it to the new node's supervisor")
 	}
 	return cmd
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// patches says in short what waits for a node's host.
-func patches(n client.NodeView) string {
+// patchesText summarizes a node's pending operating system updates.
+func patchesText(n client.NodeView) string {
 	if n.Patching == nil || n.Observed.Supervisor == nil {
 		return ""
 	}
@@ -28,12 +28,12 @@ func patches(n client.NodeView) string {
 		out = append(out, "overdue")
 	}
 	if len(out) == 0 && s.Counted {
-		return "none wait"
+		return "up to date"
 	}
 	return strings.Join(out, ", ")
 }
 
-// showSystem shows the operating system of a node's host, and what it lacks.
+// showSystem adds rows for a node's operating system and pending updates.
 func (a *app) showSystem(t *table, v client.NodeView) {
 	if v.Observed.Supervisor == nil {
 		return
@@ -44,18 +44,18 @@ func (a *app) showSystem(t *table, v client.NodeView) {
 		t.row("packages changed", a.age(s.PackagesAt))
 	}
 	if !s.ListsAt.IsZero() {
-		t.row("updates looked for", a.age(s.ListsAt))
+		t.row("last update check", a.age(s.ListsAt))
 	}
 	for _, u := range []struct {
 		name string
 		fleet.PendingUpdates
 	}{{"security updates", s.Security}, {"other updates", s.Others}} {
 		if u.Count > 0 {
-			t.row(u.name, fmt.Sprintf("%d, the first came %s", u.Count, a.age(u.Since)))
+			t.row(u.name, fmt.Sprintf("%d, oldest from %s", u.Count, a.age(u.Since)))
 		}
 	}
 	if !s.RebootSince.IsZero() {
-		t.row("reboot due since", a.age(s.RebootSince))
+		t.row("reboot required since", a.age(s.RebootSince))
 	}
 	if p := s.Patch; p.Plan != "" {
 		t.row("patch plan", fmt.Sprintf("%s: %s %s", p.Plan, p.State, a.age(p.Since)))
@@ -63,10 +63,10 @@ func (a *app) showSystem(t *table, v client.NodeView) {
 			t.row("patch failed", p.Reason)
 		}
 	}
-	for _, why := range v.Patching.Overdue {
-		t.row("patches overdue", why)
+	for _, reason := range v.Patching.Overdue {
+		t.row("patches overdue", reason)
 	}
 	if v.Patching.Action != "" {
-		t.row("patches wanted", v.Patching.Action)
+		t.row("required action", v.Patching.Action)
 	}
 }

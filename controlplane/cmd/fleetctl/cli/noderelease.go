@@ -23,7 +23,8 @@ import (
 )
 
 func (a *app) releaseCommand() *cobra.Command {
-	return commandGroup("release", "Releases of the edge hosts' programs", `People sign which releases there are, the members keep them, and hosts run nothing else. Publishing a release has no host run it.`,
+	return commandGroup("release", "Manage binary releases for edge nodes", "Releases are signed offline and stored by the members. Nodes run only signed releases.\n"+
+		"Publishing a release does not deploy it: use 'fleetctl rollout start'.",
 		a.releaseKey(), a.releaseAdd(), a.releasePublish(), a.releaseList(), a.releaseShow(), a.releasePromote(), a.releaseHold(), a.releaseWithdraw(), a.releaseEOL(), a.releaseFinding(), a.releasePatch(), a.releasePull(), a.releaseExport(), a.releaseImport())
 }
 
@@ -32,32 +33,32 @@ func (a *app) releaseAdd() *cobra.Command {
 	var until string
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "add FILE VERSION", Short: "Add a release to a list, for people to sign", Args: exactArgs("FILE", "VERSION"),
-		Long: `Add a release to the list in FILE, for people to sign. It needs no control plane. --follows are the versions from which a host may go to it
-directly; a host that runs another goes by one of them first.`,
+		Use: "add FILE VERSION", Short: "Add a release to a release list for signing", Args: exactArgs("FILE", "VERSION"),
+		Long: "Add a release to the release list in FILE for signing. This command works offline.\n\n" +
+			"--follows lists the versions that can upgrade directly. Other nodes must upgrade to one of them first.",
 		Example: "  fleetctl release add releases.json 1.4.2 --worker linux/amd64=edgenode --supervisor linux/amd64=edgesupervisor --follows 1.3.*,1.4.* --attach sbom.json,provenance.json",
 	}
-	cmd.Flags().StringSliceVar(&workers, "worker", nil, "PLATFORM=PROGRAM of edgenode; several")
-	cmd.Flags().StringSliceVar(&supervisors, "supervisor", nil, "PLATFORM=PROGRAM of edgesupervisor; without it hosts keep theirs")
-	cmd.Flags().StringSliceVar(&attach, "attach", nil, "files for people, such as sbom.json and provenance.json")
-	cmd.Flags().StringSliceVar(&follows, "follows", nil, "versions that it may follow, such as 1.3.*")
-	cmd.Flags().StringVar(&until, "supported-until", "", "date at which support ends, such as 2027-12-31")
+	cmd.Flags().StringSliceVar(&workers, "worker", nil, "edgenode binary as PLATFORM=FILE; repeatable")
+	cmd.Flags().StringSliceVar(&supervisors, "supervisor", nil, "edgesupervisor binary as PLATFORM=FILE (default: nodes keep their supervisor)")
+	cmd.Flags().StringSliceVar(&attach, "attach", nil, "files to attach, such as sbom.json and provenance.json")
+	cmd.Flags().StringSliceVar(&follows, "follows", nil, "versions that can upgrade directly to this release, such as 1.3.*")
+	cmd.Flags().StringVar(&until, "supported-until", "", "end-of-life date, such as 2027-12-31")
 	expiresFlag(cmd, &expires)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		n := fleet.NodeRelease{Version: args[1], UpgradesFrom: follows, Binaries: map[string]fleet.Binaries{}, Attachments: map[string]fleet.Content{}}
 		if until != "" {
 			var err error
 			if n.SupportedUntil, err = time.Parse(time.DateOnly, until); err != nil {
-				return usagef(cmd, "--supported-until %q: give a date such as 2027-12-31", until)
+				return usagef(cmd, "invalid --supported-until %q: use a date such as 2027-12-31", until)
 			}
 		}
-		for i, programs := range [][]string{workers, supervisors} {
-			for _, text := range programs {
+		for i, binaries := range [][]string{workers, supervisors} {
+			for _, text := range binaries {
 				platform, path, ok := strings.Cut(text, "=")
 				if !ok {
-					return usagef(cmd, "%q: give PLATFORM=PROGRAM, such as linux/amd64=edgenode", text)
+					return usagef(cmd, "invalid binary %q: use PLATFORM=FILE, such as linux/amd64=edgenode", text)
 				}
-				c, err := contentOf(path)
+				c, err := hashFile(path)
 				if err != nil {
 					return err
 				}
@@ -69,7 +70,7 @@ directly; a host that runs another goes by one of them first.`,
 			}
 		}
 		for _, path := range attach {
-			c, err := contentOf(path)
+			c, err := hashFile(path)
 			if err != nil {
 				return err
 			}
@@ -80,13 +81,13 @@ directly; a host that runs another goes by one of them first.`,
 	return cmd
 }
 
-// contentOf names a file by digest.
-func contentOf(path string) (c fleet.Content, err error) {
+// hashFile returns the digest and size of a file.
+func hashFile(path string) (c fleet.Content, err error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return c, fleet.Invalid("file", "%v", err)
 	}
-	defer func() { _ = f.Close() }() // it was only read
+	defer func() { _ = f.Close() }() // read-only
 	sum := sha256.New()
 	if c.Size, err = io.Copy(sum, f); err != nil {
 		return c, fleet.Invalid("file", "read %s: %v", path, err)
@@ -97,21 +98,21 @@ func contentOf(path string) (c fleet.Content, err error) {
 
 func (a *app) releasePublish() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "publish FILE", Short: "Publish a signed list of releases, and upload their programs", Args: exactArgs("FILE"),
-		Long: `Publish a signed list of releases, and upload the files that its releases name: programs and attachments. No host runs a release before a
-rollout brings it there. Publishing the same again changes nothing, so that a publish that broke off is repeated as it was.`,
+		Use: "publish FILE", Short: "Publish a signed release list and upload its files", Args: exactArgs("FILE"),
+		Long: "Publish a signed release list and upload the binaries and attachments that it references. Nodes run a\n" +
+			"release only after a rollout. Publishing is idempotent, so an interrupted publish can be rerun.",
 		Example: "  fleetctl release publish releases.json --upload edgenode,edgesupervisor,sbom.json,provenance.json",
 	}
-	paths := cmd.Flags().StringSlice("upload", nil, "files that the releases name")
-	anew := cmd.Flags().Bool("anew", false, "replace what is published, because its keys were lost; hosts follow after they were given the new list")
+	paths := cmd.Flags().StringSlice("upload", nil, "files referenced by the releases")
+	reset := cmd.Flags().Bool("reset", false, "replace the published list after its keys were lost; nodes must be given the new root metadata")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		r, err := a.repository(args[0])
+		r, err := a.readRepository(args[0])
 		if err != nil {
 			return err
 		}
-		var files []upload
+		var files []releaseFile
 		for _, path := range *paths {
-			c, err := contentOf(path)
+			c, err := hashFile(path)
 			if err != nil {
 				return err
 			}
@@ -119,47 +120,47 @@ rollout brings it there. Publishing the same again changes nothing, so that a pu
 			if err != nil {
 				return fleet.Invalid("file", "%v", err)
 			}
-			defer func() { _ = f.Close() }() // it was only read
-			files = append(files, upload{c, f})
+			defer func() { _ = f.Close() }() // read-only
+			files = append(files, releaseFile{c, f})
 		}
 		s, err := a.session()
 		if err != nil {
 			return err
 		}
-		return a.publish(cmd.Context(), s, args[0], r, *anew, files)
+		return a.publish(cmd.Context(), s, args[0], r, *reset, files)
 	}
 	return cmd
 }
 
-// upload is a file of a release.
-type upload struct {
+// releaseFile is a release file to upload.
+type releaseFile struct {
 	fleet.Content
 	body io.ReadSeeker
 }
 
-// publish uploads files and publishes r, which came from path.
-func (a *app) publish(ctx context.Context, s *session, path string, r updates.Repository, anew bool, files []upload) error {
-	missing, err := wanted(path, r)
+// publish uploads files and publishes r, which was read from path.
+func (a *app) publish(ctx context.Context, s *session, path string, r updates.Repository, reset bool, files []releaseFile) error {
+	missing, err := missingSignatures(path, r)
 	if err != nil {
 		return err
 	}
 	if missing != "" {
 		return fleet.NewError(fleet.ErrDenied, "signatures", "%s", missing)
 	}
-	var named []fleet.Content
+	var referenced []fleet.Content
 	for _, n := range (updates.Published{Repository: r}).Releases() {
-		named = append(named, n.Contents()...)
+		referenced = append(referenced, n.Contents()...)
 	}
 	for _, f := range files {
-		if !slices.Contains(named, f.Content) {
-			return fleet.Invalid("file", "no release in %s names the file with the digest %s: add it with 'fleetctl release add', or leave it out", path, f.Digest.Short())
+		if !slices.Contains(referenced, f.Content) {
+			return fleet.Invalid("file", "no release in %s references the file with digest %s: add it with 'fleetctl release add', or omit it", path, f.Digest.Short())
 		}
 		if _, err := s.Upload(ctx, apiPath("release-files", string(f.Digest)), nil, f.body, f.Size, nil); err != nil {
 			return err
 		}
 	}
 	query := url.Values{}
-	if anew {
+	if reset {
 		query.Set("anew", "true")
 	}
 	raw, err := s.Raw(ctx, http.MethodPost, apiPath("releases"), query, r)
@@ -167,33 +168,33 @@ func (a *app) publish(ctx context.Context, s *session, path string, r updates.Re
 		return err
 	}
 	return answer(a, raw, func(p updates.Summary) error {
-		return a.say("published: %s; hosts can have a release when 'fleetctl release list' says that it is available", list(p.Releases))
+		return a.printLine("published: %s; a release can be deployed once 'fleetctl release list' shows it as available", joinComma(p.Releases))
 	})
 }
 
 func (a *app) releaseList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the releases of the edge hosts' programs", Example: "  fleetctl release list", Args: exactArgs(),
+		Use: "list", Short: "List binary releases", Example: "  fleetctl release list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("releases")}, []string{"VERSION", "DIGEST", "AVAILABLE", "FOLLOWS", "PLATFORMS", "SUPPORTED UNTIL", "RING"}, func(r client.NodeRelease) []any {
-				return []any{r.Version, r.Digest.Short(), yesNo(r.Available), list(r.UpgradesFrom), list(slices.Sorted(maps.Keys(r.Binaries))), a.until(r.SupportedUntil), r.Ring}
+			return printList(cmd.Context(), a, s, listing{path: apiPath("releases")}, []string{"VERSION", "DIGEST", "AVAILABLE", "FOLLOWS", "PLATFORMS", "SUPPORTED UNTIL", "RING"}, func(r client.NodeRelease) []any {
+				return []any{r.Version, r.Digest.Short(), yesNo(r.Available), joinComma(r.UpgradesFrom), joinComma(slices.Sorted(maps.Keys(r.Binaries))), a.endOfLifeText(r.SupportedUntil), r.Ring}
 			})
 		},
 	}
 }
 
-// until is a date, and whether it is over.
-func (a *app) until(t time.Time) string {
+// endOfLifeText formats an end-of-life date and marks it if it has passed.
+func (a *app) endOfLifeText(t time.Time) string {
 	if t.IsZero() {
 		return ""
 	}
 	text := t.UTC().Format(time.DateOnly)
 	if t.Before(a.Now()) {
-		text += " (over)"
+		text += " (expired)"
 	}
 	return text
 }
@@ -213,19 +214,19 @@ func (a *app) releaseShow() *cobra.Command {
 			}
 			i := slices.IndexFunc(all.Items, func(r client.NodeRelease) bool { return r.Version == args[0] })
 			if i < 0 {
-				return fleet.NewError(fleet.ErrNotFound, "version", "release %s is not listed: see 'fleetctl release list'", args[0])
+				return fleet.NewError(fleet.ErrNotFound, "version", "release %s not found: see 'fleetctl release list'", args[0])
 			}
 			r := all.Items[i]
-			if a.json() {
+			if a.isJSON() {
 				return a.printValue(r)
 			}
 			t := newTable(a.Out)
 			t.row("version", r.Version)
-			t.row("manifest", r.Digest)
+			t.row("descriptor", r.Digest)
 			t.row("available", yesNo(r.Available))
 			t.row("open to ring", r.Ring)
-			t.row("follows", list(r.UpgradesFrom))
-			t.row("supported until", a.until(r.SupportedUntil))
+			t.row("follows", joinComma(r.UpgradesFrom))
+			t.row("supported until", a.endOfLifeText(r.SupportedUntil))
 			for _, platform := range slices.Sorted(maps.Keys(r.Binaries)) {
 				p := r.Binaries[platform]
 				t.row("worker "+platform, fmt.Sprintf("%s, %d bytes", p.Worker.Digest, p.Worker.Size))
@@ -244,9 +245,9 @@ func (a *app) releaseShow() *cobra.Command {
 func (a *app) releaseWithdraw() *cobra.Command {
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "withdraw FILE VERSION", Short: "Take a release from a list, for people to sign: no host runs it again", Args: exactArgs("FILE", "VERSION"),
-		Long: `Take a release from the list in FILE. After people signed it and 'fleetctl release publish', no host takes the release or goes back to it.
-Hosts that run it go on until a rollout brings them another.`,
+		Use: "withdraw FILE VERSION", Short: "Withdraw a release from a release list", Args: exactArgs("FILE", "VERSION"),
+		Long: "Remove a release from the release list in FILE. Once the list is signed and published, no node installs\n" +
+			"the release or rolls back to it. Nodes that already run it continue until the next rollout.",
 		Example: "  fleetctl release withdraw releases.json 1.4.2",
 	}
 	expiresFlag(cmd, &expires)
@@ -260,22 +261,22 @@ Hosts that run it go on until a rollout brings them another.`,
 
 func (a *app) releaseEOL() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "eol VERSION", Short: "Announce the end of a release's support", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
-		Long:    "Announce the end of a release's support. It stops nothing: hosts may run the release after that date, and lists say that it is over.",
+		Use: "eol VERSION", Short: "Set a release's end-of-life date", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
+		Long:    "Set a release's end-of-life date. The date is informational: nodes can still run the release afterward.",
 		Example: "  fleetctl release eol 1.3.0 --at 2027-06-30",
 	}
-	at := cmd.Flags().String("at", "", "date, such as 2027-06-30")
+	at := cmd.Flags().String("at", "", "end-of-life date, such as 2027-06-30")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		end, err := time.Parse(time.DateOnly, *at)
 		if err != nil {
-			return usagef(cmd, "--at %q: give a date such as 2027-06-30", *at)
+			return usagef(cmd, "invalid --at %q: use a date such as 2027-06-30", *at)
 		}
 		s, err := a.session()
 		if err != nil {
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "end"), client.ReleaseEndOfLife{At: end}, func(updates.Summary) error {
-			return a.say("release %s is supported until %s", args[0], a.until(end))
+			return a.printLine("release %s is supported until %s", args[0], a.endOfLifeText(end))
 		})
 	}
 	return cmd
@@ -283,7 +284,7 @@ func (a *app) releaseEOL() *cobra.Command {
 
 func (a *app) releasePull() *cobra.Command {
 	return &cobra.Command{
-		Use: "pull FILE", Short: "Write the published list of releases to a file, to change it there", Args: exactArgs("FILE"),
+		Use: "pull FILE", Short: "Download the published release list for editing", Args: exactArgs("FILE"),
 		Example: "  fleetctl release pull releases.json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()
@@ -297,12 +298,12 @@ func (a *app) releasePull() *cobra.Command {
 			if err := writeRepository(args[0], r); err != nil {
 				return err
 			}
-			return a.sayWritten(args[0], r)
+			return a.printWritten(args[0], r)
 		},
 	}
 }
 
-// completeReleases lists the releases of the edge hosts' programs.
+// completeReleases completes binary release versions.
 func (a *app) completeReleases(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 	s, err := a.session()
 	return complete(cmd, s, err, func() listing { return listing{path: "/v1/releases"} }, "version")

@@ -10,11 +10,12 @@ import (
 
 func (a *app) nodeUnlock() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "unlock NODE", Short: "End a node's lock, once the other machine is stopped", Args: exactArgs("NODE"), ValidArgsFunction: firstArg(a.completeNodes),
-		Long: "End a node's lock. A node is locked when its identity is used by two machines, say after a disk was copied: both serve on\n" +
-			"with what they have, and get nothing new. Stop the machine that is too many first, and remove its data directory: if both\n" +
-			"go on, the node is locked again. The machine that renewed last goes on; if that was the wrong one, revoke the node and\n" +
-			"enrol the right one anew.",
+		Use: "unlock NODE", Short: "Unlock a node after a clone was detected", Args: exactArgs("NODE"), ValidArgsFunction: firstArg(a.completeNodes),
+		Long: "Unlock a node. A node is locked when two machines use its identity, for example after a disk was\n" +
+			"cloned. Both keep serving but receive no updates.\n\n" +
+			"First stop the duplicate and delete its data directory, or the node is locked again. The machine that\n" +
+			"last renewed its certificate keeps the identity. If that is the wrong machine, revoke the node and\n" +
+			"enroll the correct one again.",
 		Example: "  fleetctl node unlock n1 --reason 'the copy in rack 7 is off and wiped'",
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -27,7 +28,7 @@ func (a *app) nodeUnlock() *cobra.Command {
 			return err
 		}
 		return answer(a, raw, func(n fleet.Node) error {
-			return a.say("node %s is not locked any more: it is answered again at its next attempt", n.ID)
+			return a.printLine("node %s unlocked; it reconnects on its next attempt", n.ID)
 		})
 	}
 	return cmd

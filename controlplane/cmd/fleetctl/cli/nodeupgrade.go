@@ -12,17 +12,18 @@ import (
 func (a *app) nodeUpgrade() *cobra.Command {
 	var in client.NodeUpgrade
 	cmd := &cobra.Command{
-		Use: "upgrade NODE…", Short: "Have nodes that you run yourself take a release", Args: someArgs("NODE"), ValidArgsFunction: a.completeNodes,
-		Long: `Have nodes that you run yourself take a release: first one, then the others. A node that does worse with it goes back by itself. Where the
-vendor runs the nodes, it takes releases to them with 'fleetctl rollout start'. On a terminal it shows how the upgrade goes; Ctrl-C ends that, and not
-the upgrade. Exit 7 if the release was taken back.`,
+		Use: "upgrade NODE…", Short: "Upgrade self-managed nodes", Args: variadicArgs("NODE"), ValidArgsFunction: a.completeNodes,
+		Long: "Upgrade self-managed nodes, starting with one canary. A node that regresses rolls back automatically.\n" +
+			"Vendor-managed nodes are upgraded with 'fleetctl rollout start'.\n\n" +
+			"On a terminal the command shows progress. Ctrl-C detaches without stopping the upgrade.\n" +
+			"Exits 7 if the release is rolled back.",
 		Example: "  fleetctl node upgrade n1 n2\n  fleetctl node upgrade n1 --to 1.4.2 --allow-outage --wait\n  fleetctl node upgrade n1 n2 --ruleset --to 1.4.0",
 	}
-	cmd.Flags().StringVar(&in.Release, "to", "", "release (default the newest)")
-	cmd.Flags().BoolVar(&in.Ruleset, "ruleset", false, "the release is of the managed rules; name all nodes of the group")
-	cmd.Flags().BoolVar(&in.AllowOutage, "allow-outage", false, "also a node that is the only one of its region")
-	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false, "although critical findings of the release are open; needs a --reason")
-	cmd.Flags().BoolVar(&in.Supersede, "supersede", false, "end the upgrade that goes on; else this one waits for it")
+	cmd.Flags().StringVar(&in.Release, "to", "", "target release (default: the newest)")
+	cmd.Flags().BoolVar(&in.Ruleset, "ruleset", false, "upgrade the managed rules; requires naming all nodes of the group")
+	cmd.Flags().BoolVar(&in.AllowOutage, "allow-outage", false, "allow upgrading the only node in a region")
+	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false, "proceed despite open critical findings; requires --reason")
+	cmd.Flags().BoolVar(&in.Supersede, "supersede", false, "cancel the upgrade in progress instead of waiting for it")
 	completeFlag(cmd, "to", a.completeReleases)
 	f := followFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -37,7 +38,7 @@ the upgrade. Exit 7 if the release was taken back.`,
 		if err != nil {
 			return err
 		}
-		return a.started(cmd.Context(), s, raw, f)
+		return a.showStarted(cmd.Context(), s, raw, f)
 	}
 	return cmd
 }

@@ -10,18 +10,19 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-const originLong = `The servers behind a host. An origin is a URL of scheme, host and port: https and http, or h2c for HTTP/2 without TLS
-(gRPC); or a Consul service (consul://SERVICE). How requests are spread over them, and how they are checked, is set with
-'fleetctl host set'. The API has the origins in the host's spec: 'origin add' and 'remove' change that.`
+const originLong = "An origin is a server behind a host. It is a URL with scheme (https, http, or h2c for cleartext HTTP/2\n" +
+	"and gRPC), host and port, or a Consul service (consul://SERVICE).\n\n" +
+	"Configure load balancing and health checks with 'fleetctl host set'. Origins are part of the host's " +
+	"spec."
 
 func (a *app) originCommand() *cobra.Command {
-	return commandGroup("origin", "Servers behind a host", originLong, a.originList(), a.originHealth(), a.originAdd(), a.originSet(), a.originRemove())
+	return commandGroup("origin", "Manage a host's origin servers", originLong, a.originList(), a.originHealth(), a.originAdd(), a.originSet(), a.originRemove())
 }
 
 func (a *app) originList() *cobra.Command {
 	return &cobra.Command{
 		Use: "list HOST", Short: "List a host's origins", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
-		Long:    "List a host's origins, and what their certificates are verified by. With -o json it prints the host, whose spec has them.",
+		Long:    "List a host's origins and their TLS verification settings. With -o json, print the whole host.",
 		Example: "  fleetctl origin list shop.example.com",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.callHost(cmd, http.MethodGet, args[0], a.showOrigins)
@@ -34,7 +35,7 @@ func (a *app) showOrigins(h client.HostView) error {
 	for _, o := range h.Spec.Origins {
 		ca := ""
 		if o.CA != "" {
-			ca = "its own"
+			ca = "custom"
 		}
 		t.row(o.URL, o.ServerName, ca)
 	}
@@ -47,11 +48,11 @@ func (a *app) showOrigins(h client.HostView) error {
 func (a *app) originAdd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add HOST URL", Short: "Add an origin to a host", Args: exactArgs("HOST", "URL"), ValidArgsFunction: firstArg(a.completeHosts),
-		Long:    "Add an origin to a host, or change how the certificate of one that it has is verified.",
+		Long:    "Add an origin to a host, or replace the TLS verification settings of an existing origin.",
 		Example: "  fleetctl origin add shop.example.com https://203.0.113.11\n  fleetctl origin add shop.example.com https://203.0.113.12:8443 --server-name origin.example.com --ca origin-ca.pem",
 	}
-	name := cmd.Flags().String("server-name", "", "name that the origin's certificate must have (default: that of URL, or the host's where URL has an address)")
-	file := cmd.Flags().String("ca", "", "file with the CA certificates (PEM) that verify it (default: those that the nodes trust)")
+	name := cmd.Flags().String("server-name", "", "name to verify in the origin's certificate (default: the URL's hostname, or HOST if the URL has an IP address)")
+	file := cmd.Flags().String("ca", "", "file with the CA certificates (PEM) that verify the origin (default: the nodes' trust store)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		o := fleet.Origin{URL: args[1], ServerName: *name}
 		if err := o.Validate(); err != nil {
@@ -69,7 +70,7 @@ func (a *app) originAdd() *cobra.Command {
 				origins = append(origins, o)
 			}
 			return client.HostUpdate{Origins: &origins}, nil
-		}, func(h client.HostView) error { return a.say("requests for %s go to %s, too", h.Name, o.URL) })
+		}, func(h client.HostView) error { return a.printLine("host %s now forwards to %s", h.Name, o.URL) })
 	}
 	return cmd
 }
@@ -77,7 +78,7 @@ func (a *app) originAdd() *cobra.Command {
 func (a *app) originRemove() *cobra.Command {
 	return &cobra.Command{
 		Use: "remove HOST URL", Short: "Remove an origin from a host", Args: exactArgs("HOST", "URL"), ValidArgsFunction: firstArg(a.completeHosts),
-		Long:    "Remove an origin from a host. Requests that are under way there end as they would; the last origin cannot be removed.",
+		Long:    "Remove an origin from a host. In-flight requests complete normally. The last origin cannot be removed.",
 		Example: "  fleetctl origin remove shop.example.com https://203.0.113.11",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.editHost(cmd, args[0], func(h client.HostView) (client.HostUpdate, error) {
@@ -89,7 +90,7 @@ func (a *app) originRemove() *cobra.Command {
 					return client.HostUpdate{}, fleet.NewError(fleet.ErrConflict, "origin", "%s is the last origin of %s: add another first", args[1], h.Name)
 				}
 				return client.HostUpdate{Origins: &origins}, nil
-			}, func(h client.HostView) error { return a.say("no more requests for %s go to %s", h.Name, args[1]) })
+			}, func(h client.HostView) error { return a.printLine("host %s no longer forwards to %s", h.Name, args[1]) })
 		},
 	}
 }

@@ -10,14 +10,13 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 )
 
-const originHealthLong = `Show how a host's origins are, and the certificates that nodes show to them with when they expire.
-
-Health is what the nodes reported in the last seconds: an origin is out at a node that cannot reach it, or whose health
-checks it fails ('fleetctl host set --health-path'), until it answers there again. One that no node has tried is up.`
+const originHealthLong = "Show the health of a host's origins and the expiry of their client certificates.\n\n" +
+	"Health comes from recent node reports. A node ejects an origin that is unreachable or fails its health\n" +
+	"checks ('fleetctl host set --health-path') until it recovers. An origin that no node has tried is up."
 
 func (a *app) originHealth() *cobra.Command {
 	return &cobra.Command{
-		Use: "health HOST", Aliases: []string{"check"}, Short: "Show how a host's origins are", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
+		Use: "health HOST", Aliases: []string{"check"}, Short: "Show the health of a host's origins", Args: exactArgs("HOST"), ValidArgsFunction: firstArg(a.completeHosts),
 		Long:    originHealthLong,
 		Example: "  fleetctl origin health shop.example.com",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -35,22 +34,22 @@ func (a *app) originHealth() *cobra.Command {
 }
 
 func (a *app) showOriginHealth(v client.OriginViews) error {
-	t := newTable(a.Out, "ORIGIN", "HEALTH", "WHY", "CLIENT CERT", "EXPIRES")
+	t := newTable(a.Out, "ORIGIN", "HEALTH", "REASON", "CLIENT CERT", "EXPIRES")
 	for _, o := range v.Origins {
 		subject, expires := "", ""
 		if c := o.Certificate; c != nil {
 			subject, expires = c.Subject, a.expiry(c.NotAfter)
 		}
-		health, why := a.outText(v, o)
-		t.row(o.URL, health, why, subject, expires)
+		health, reason := a.originHealthText(v, o)
+		t.row(o.URL, health, reason, subject, expires)
 	}
 	return t.flush()
 }
 
-// outText says where an origin is out, and why at each node.
-func (a *app) outText(v client.OriginViews, o client.OriginView) (health, why string) {
+// originHealthText returns an origin's health summary and each node's reason for ejecting it.
+func (a *app) originHealthText(v client.OriginViews, o client.OriginView) (health, reason string) {
 	if len(v.Nodes) == 0 {
-		return "unknown", "no node was heard of"
+		return "unknown", "no node has reported"
 	}
 	at := map[string]bool{}
 	var reasons []string
@@ -61,5 +60,5 @@ func (a *app) outText(v client.OriginViews, o client.OriginView) (health, why st
 	if len(at) == 0 {
 		return "up", ""
 	}
-	return fmt.Sprintf("out at %d of %d", len(at), len(v.Nodes)), strings.Join(reasons, "; ")
+	return fmt.Sprintf("ejected on %d of %d nodes", len(at), len(v.Nodes)), strings.Join(reasons, "; ")
 }

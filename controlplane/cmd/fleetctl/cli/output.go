@@ -15,9 +15,9 @@ import (
 	"golang.org/x/term"
 )
 
-func (a *app) json() bool { return a.flags.output == "json" }
+func (a *app) isJSON() bool { return a.flags.output == "json" }
 
-// printJSON writes the API's answer as it came; on a terminal it is indented.
+// printJSON writes an API response unchanged, or indented on a terminal.
 func (a *app) printJSON(raw []byte) error {
 	if isTerminal(a.Out) {
 		var b bytes.Buffer
@@ -28,7 +28,7 @@ func (a *app) printJSON(raw []byte) error {
 	return write(a.Out, raw)
 }
 
-// printValue writes a value that did not come from the API.
+// printValue writes v as JSON.
 func (a *app) printValue(v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -37,8 +37,8 @@ func (a *app) printValue(v any) error {
 	return a.printJSON(append(b, '\n'))
 }
 
-// say writes a line of the answer.
-func (a *app) say(format string, args ...any) error {
+// printLine writes a formatted line to standard output.
+func (a *app) printLine(format string, args ...any) error {
 	return write(a.Out, []byte(fmt.Sprintf(format, args...)+"\n"))
 }
 
@@ -49,7 +49,7 @@ func write(w io.Writer, b []byte) error {
 	return nil
 }
 
-// isTerminal reports whether stream, one of the standard streams, is a terminal.
+// isTerminal reports whether stream is a terminal.
 func isTerminal(stream any) bool {
 	f, ok := stream.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
@@ -61,24 +61,24 @@ type table struct {
 	rows int
 }
 
-// newTable begins a table with a header; none makes one without.
+// newTable returns a table with an optional header.
 func newTable(w io.Writer, header ...string) *table {
 	t := &table{w: tabwriter.NewWriter(w, 0, 8, 2, ' ', 0)}
 	if len(header) > 0 {
-		_, _ = fmt.Fprintln(t.w, strings.Join(header, "\t")) // errors stay in w until flush
+		_, _ = fmt.Fprintln(t.w, strings.Join(header, "\t")) // write errors surface in flush
 	}
 	return t
 }
 
-// row adds one row; an empty cell is a dash.
+// row adds a row. Empty cells are shown as a dash.
 func (t *table) row(cells ...any) {
 	text := make([]string, len(cells))
 	for i, c := range cells {
-		if text[i] = clean(fmt.Sprint(c)); text[i] == "" {
+		if text[i] = sanitize(fmt.Sprint(c)); text[i] == "" {
 			text[i] = "-"
 		}
 	}
-	_, _ = fmt.Fprintln(t.w, strings.Join(text, "\t")) // errors stay in w until flush
+	_, _ = fmt.Fprintln(t.w, strings.Join(text, "\t")) // write errors surface in flush
 	t.rows++
 }
 
@@ -89,8 +89,9 @@ func (t *table) flush() error {
 	return nil
 }
 
-// clean makes text harmless on a terminal: requests of attackers end up in events.
-func clean(s string) string {
+// sanitize escapes non-printable characters. Events contain attacker-controlled text, which must not reach a terminal
+// as control sequences.
+func sanitize(s string) string {
 	if !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return s
 	}
@@ -105,8 +106,8 @@ func clean(s string) string {
 	return b.String()
 }
 
-// list joins words for a sentence.
-func list[T ~string](words []T) string {
+// joinComma joins words with commas.
+func joinComma[T ~string](words []T) string {
 	text := make([]string, len(words))
 	for i, w := range words {
 		text[i] = string(w)
@@ -114,13 +115,13 @@ func list[T ~string](words []T) string {
 	return strings.Join(text, ", ")
 }
 
-// age says how long ago t was, or how far ahead it is, in its largest unit.
+// age formats t relative to now, such as "5m ago" or "in 3d". It returns "" for the zero time.
 func (a *app) age(t time.Time) string {
 	if t.IsZero() {
 		return ""
 	}
 	d := a.Now().Sub(t)
-	switch text := span(d.Abs()); {
+	switch text := roundDuration(d.Abs()); {
 	case d.Abs() < time.Second:
 		return "now"
 	case d < 0:
@@ -130,7 +131,7 @@ func (a *app) age(t time.Time) string {
 	}
 }
 
-func span(d time.Duration) string {
+func roundDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {
 	case d < 2*time.Minute:
@@ -143,8 +144,8 @@ func span(d time.Duration) string {
 	return strconv.Itoa(int(d.Round(day)/day)) + "d"
 }
 
-// plain writes d as flags take it, without its zeros: 1h and not 1h0m0s.
-func plain(d time.Duration) string {
+// compactDuration formats d without trailing zero units, such as "1h" instead of "1h0m0s".
+func compactDuration(d time.Duration) string {
 	text := d.String()
 	for _, zeros := range []string{"m0s", "h0m"} {
 		if strings.HasSuffix(text, zeros) {

@@ -12,29 +12,29 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// pageSize is the largest page that the API gives.
+// pageSize is the API's maximum page size.
 const pageSize = 100
 
-// listing is a list of the API.
+// listing describes a paginated API list request.
 type listing struct {
 	path  string
 	query url.Values
-	// cursor is the parameter that takes next of the page before; empty: the list has one page.
+	// cursor is the name of the query parameter that takes the next-page token. It is empty for an unpaginated list.
 	cursor string
-	// limit is how many items are wanted; 0 means all.
+	// limit is the maximum number of items. Zero means no limit.
 	limit int
 }
 
-// each gives every page's items to fn.
+// each calls fn with the items of each page.
 func (l listing) each(ctx context.Context, s *session, fn func(items []json.RawMessage) error) error {
 	q := url.Values{}
 	maps.Copy(q, l.query)
-	left := l.limit
+	remaining := l.limit
 	for {
 		if l.cursor != "" {
 			q.Set("limit", strconv.Itoa(pageSize))
 			if l.limit > 0 {
-				q.Set("limit", strconv.Itoa(min(left, pageSize)))
+				q.Set("limit", strconv.Itoa(min(remaining, pageSize)))
 			}
 		}
 		raw, err := s.Raw(ctx, http.MethodGet, l.path, q, nil)
@@ -46,29 +46,29 @@ func (l listing) each(ctx context.Context, s *session, fn func(items []json.RawM
 			Next  string            `json:"next"`
 		}
 		if err := json.Unmarshal(raw, &page); err != nil {
-			return fleet.NewError(fleet.ErrCorrupt, "", "the API's list cannot be read (%v): is this fleetctl as new as the members?", err)
+			return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
 		}
 		if err := fn(page.Items); err != nil {
 			return err
 		}
-		left -= len(page.Items)
-		if page.Next == "" || l.cursor == "" || l.limit > 0 && left <= 0 {
+		remaining -= len(page.Items)
+		if page.Next == "" || l.cursor == "" || l.limit > 0 && remaining <= 0 {
 			return nil
 		}
 		if page.Next == q.Get(l.cursor) {
-			return fleet.NewError(fleet.ErrCorrupt, "", "the pages of %s do not end", l.path)
+			return fleet.NewError(fleet.ErrCorrupt, "", "pagination of %s does not advance", l.path)
 		}
 		q.Set(l.cursor, page.Next)
 	}
 }
 
-// show prints the list: one JSON object with all items as they came, or a table.
-func show[T any](ctx context.Context, a *app, s *session, l listing, header []string, row func(T) []any) error {
-	return showMany(ctx, a, s, l, header, func(v T) [][]any { return [][]any{row(v)} })
+// printList fetches a listing and prints it as a table or as one JSON object.
+func printList[T any](ctx context.Context, a *app, s *session, l listing, header []string, row func(T) []any) error {
+	return printListRows(ctx, a, s, l, header, func(v T) [][]any { return [][]any{row(v)} })
 }
 
-// showMany is show for items of which each has any number of rows.
-func showMany[T any](ctx context.Context, a *app, s *session, l listing, header []string, rows func(T) [][]any) error {
+// printListRows is like printList but allows any number of rows per item.
+func printListRows[T any](ctx context.Context, a *app, s *session, l listing, header []string, rows func(T) [][]any) error {
 	var items []json.RawMessage
 	err := l.each(ctx, s, func(page []json.RawMessage) error {
 		items = append(items, page...)
@@ -77,7 +77,7 @@ func showMany[T any](ctx context.Context, a *app, s *session, l listing, header 
 	if err != nil {
 		return err
 	}
-	if a.json() {
+	if a.isJSON() {
 		raw := make([][]byte, len(items))
 		for i, item := range items {
 			raw[i] = item
@@ -88,7 +88,7 @@ func showMany[T any](ctx context.Context, a *app, s *session, l listing, header 
 	for _, item := range items {
 		var v T
 		if err := json.Unmarshal(item, &v); err != nil {
-			return fleet.NewError(fleet.ErrCorrupt, "", "the API's answer cannot be read (%v): is this fleetctl as new as the members?", err)
+			return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
 		}
 		for _, row := range rows(v) {
 			t.row(row...)

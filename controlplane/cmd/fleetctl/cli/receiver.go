@@ -9,45 +9,45 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// receiverFlags say where events go, how, and which.
+// receiverFlags holds an integration's destination, format and filter flags.
 type receiverFlags struct {
 	urlFile, headerFile, format, ca, severity string
 	header, types, hosts                      []string
 	ndjson, blocked                           bool
 }
 
-// specFlags are those of what is not sealed.
+// specFlags are the flags that map to the unencrypted integration spec.
 var specFlags = []string{"format", "ndjson", "ca", "type", "host", "blocked", "severity"}
 
 func newReceiverFlags(cmd *cobra.Command) *receiverFlags {
 	r := &receiverFlags{}
 	f := cmd.Flags()
-	f.StringVar(&r.urlFile, "url-file", "", "file that holds the URL, so that it is not seen on the command line")
-	f.StringArrayVar(&r.header, "header", nil, "header of each request as 'Name: value'; repeatable, and replaces all")
-	f.StringVar(&r.headerFile, "header-file", "", "file with headers, one a line")
-	f.StringVar(&r.format, "format", "", "json, cef, ecs or ocsf (see docs/integrations.md)")
-	f.BoolVar(&r.ndjson, "ndjson", false, "webhooks: one JSON document a line instead of an array")
-	f.StringVar(&r.ca, "ca", "", "file with the CA certificates that the receiver's is verified with (PEM)")
-	f.StringArrayVar(&r.types, "type", nil, "only this attack type; repeatable")
-	f.StringArrayVar(&r.hosts, "host", nil, "only this host; repeatable")
-	f.BoolVar(&r.blocked, "blocked", false, "only requests that were blocked")
-	f.StringVar(&r.severity, "severity", "", "only events of at least this severity: notice, warning, error or critical")
+	f.StringVar(&r.urlFile, "url-file", "", "file with the URL, to keep it off the command line")
+	f.StringArrayVar(&r.header, "header", nil, "request header as 'Name: value'; repeatable; replaces all existing headers")
+	f.StringVar(&r.headerFile, "header-file", "", "file with one header per line")
+	f.StringVar(&r.format, "format", "", "event format: json, cef, ecs or ocsf (see docs/integrations.md)")
+	f.BoolVar(&r.ndjson, "ndjson", false, "send webhooks as newline-delimited JSON instead of an array")
+	f.StringVar(&r.ca, "ca", "", "file with the CA certificates (PEM) that verify the receiver")
+	f.StringArrayVar(&r.types, "type", nil, "send only this attack type; repeatable")
+	f.StringArrayVar(&r.hosts, "host", nil, "send only events of this host; repeatable")
+	f.BoolVar(&r.blocked, "blocked", false, "send only blocked requests")
+	f.StringVar(&r.severity, "severity", "", "minimum severity: notice, warning, error or critical")
 	completeFlag(cmd, "format", completeWords(fleet.FormatJSON, fleet.FormatCEF, fleet.FormatECS, fleet.FormatOCSF))
 	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
 	completeFlag(cmd, "severity", completeWords(fleet.Severities...))
 	return r
 }
 
-// given reports whether a flag of the spec was.
+// given reports whether any spec flag was set.
 func (r *receiverFlags) given(cmd *cobra.Command) bool {
 	return slices.ContainsFunc(specFlags, cmd.Flags().Changed)
 }
 
-// address is the receiver's URL; empty if none was given.
+// address returns the receiver's URL, or "" if none was specified.
 func (r *receiverFlags) address(a *app, cmd *cobra.Command, args []string) (string, error) {
 	switch {
 	case len(args) > 0 && r.urlFile != "":
-		return "", usagef(cmd, "give the URL or --url-file, not both")
+		return "", usagef(cmd, "URL and --url-file are mutually exclusive")
 	case len(args) > 0:
 		return args[0], nil
 	case r.urlFile == "":
@@ -57,7 +57,7 @@ func (r *receiverFlags) address(a *app, cmd *cobra.Command, args []string) (stri
 	return strings.TrimSpace(string(b)), err
 }
 
-// headers are those that were given; nil if none were.
+// headers returns the specified headers, or nil if no header flag was set.
 func (r *receiverFlags) headers(a *app, cmd *cobra.Command) (*map[string]string, error) {
 	if !cmd.Flags().Changed("header") && r.headerFile == "" {
 		return nil, nil
@@ -77,14 +77,14 @@ func (r *receiverFlags) headers(a *app, cmd *cobra.Command) (*map[string]string,
 			return &out, nil // --header '' removes all
 		}
 		if !ok || strings.TrimSpace(name) == "" {
-			return nil, usagef(cmd, "a header is written 'Name: value'") // what it was may be a secret
+			return nil, usagef(cmd, "invalid header: use 'Name: value'") // the input may contain a secret, so it is not echoed
 		}
 		out[strings.TrimSpace(name)] = strings.TrimSpace(value)
 	}
 	return &out, nil
 }
 
-// apply changes what flags were given for.
+// apply updates s from the flags that were set.
 func (r *receiverFlags) apply(a *app, cmd *cobra.Command, s *fleet.IntegrationSpec) error {
 	for name, set := range map[string]func(){
 		"format": func() { s.Format = fleet.EventFormat(r.format) }, "ndjson": func() { s.Lines = r.ndjson }, "blocked": func() { s.Blocked = r.blocked },
@@ -105,7 +105,7 @@ func (r *receiverFlags) apply(a *app, cmd *cobra.Command, s *fleet.IntegrationSp
 	return nil
 }
 
-// nonEmpty are the words that are not empty: --type ” means all types.
+// nonEmpty returns the non-empty words, so that an empty flag value clears a filter.
 func nonEmpty[T ~string](words []string) (out []T) {
 	for _, w := range words {
 		if w != "" {

@@ -11,18 +11,18 @@ import (
 )
 
 func (a *app) regionCommand() *cobra.Command {
-	return commandGroup("region", "Regions, and whether their nodes are in DNS", "", a.regionList(), a.regionShow(), a.regionWithdraw(), a.regionRestore())
+	return commandGroup("region", "Manage regions", "", a.regionList(), a.regionShow(), a.regionWithdraw(), a.regionRestore())
 }
 
 func (a *app) regionList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the regions", Example: "  fleetctl region list", Args: exactArgs(),
+		Use: "list", Short: "List regions", Example: "  fleetctl region list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("regions")}, []string{"REGION", "NODES", "HEALTHY", "IN DNS", "STATE", "SINCE", "REASON"}, func(r client.RegionStatus) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("regions")}, []string{"REGION", "NODES", "HEALTHY", "IN DNS", "STATE", "SINCE", "REASON"}, func(r client.RegionStatus) []any {
 				if r.Withdrawn == nil {
 					return []any{r.Name, r.Nodes, r.Healthy, r.InDNS, "in dns", "", ""}
 				}
@@ -69,32 +69,33 @@ func (a *app) regionShow() *cobra.Command {
 
 func (a *app) regionWithdraw() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "withdraw REGION", Short: "Take a region's nodes out of DNS", Args: exactArgs("REGION"), ValidArgsFunction: firstArg(a.completeEdgeRegions),
-		Long: "Take a region's nodes out of DNS: new visitors go to other regions, those who are there finish. Resolvers remember the old\n" +
-			"addresses for the zone's TTL, 20 s. It is refused where no healthy node would be left for a group, or for hosts that are bound\n" +
-			"to regions; --force does it all the same, and these hosts have no address until the region is restored.",
-		Example: "  fleetctl region withdraw eu --reason 'their data centre has no power'\n  fleetctl region withdraw eu --force --reason 'seized'",
+		Use: "withdraw REGION", Short: "Withdraw a region's nodes from DNS", Args: exactArgs("REGION"), ValidArgsFunction: firstArg(a.completeEdgeRegions),
+		Long: "Withdraw a region's nodes from DNS. New clients go to other regions and existing connections finish.\n" +
+			"Resolvers cache the old addresses for the zone's TTL of 20s.\n\n" +
+			"The command fails if a group or a region-bound host would have no healthy node left. With --force,\n" +
+			"those hosts have no address until the region is restored.",
+		Example: "  fleetctl region withdraw eu --reason 'data center power outage'\n  fleetctl region withdraw eu --force --reason 'seized'",
 	}
-	force := cmd.Flags().Bool("force", false, "also where nothing else is left: such hosts go dark")
+	force := cmd.Flags().Bool("force", false, "withdraw even if some hosts become unreachable")
 	yes := yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *force {
-			if err := a.confirm(cmd, *yes, "taking hosts off the net with region", args[0]); err != nil {
+			if err := a.confirm(cmd, *yes, "making hosts unreachable by withdrawing region", args[0]); err != nil {
 				return err
 			}
 		}
-		return a.changeRegion(cmd, args[0], "withdraw", client.RegionWithdraw{Force: *force}, "region %s is withdrawn: its nodes are out of DNS, and resolvers forget them within 20 s; back with: fleetctl region restore %[1]s")
+		return a.changeRegion(cmd, args[0], "withdraw", client.RegionWithdraw{Force: *force}, "region %s withdrawn; resolver caches expire within 20s; to undo, run: fleetctl region restore %[1]s")
 	}
 	return cmd
 }
 
 func (a *app) regionRestore() *cobra.Command {
 	return &cobra.Command{
-		Use: "restore REGION", Short: "Let a region's nodes back into DNS", Args: exactArgs("REGION"), ValidArgsFunction: firstArg(a.completeEdgeRegions),
-		Long:    "Let a region's nodes back into DNS. Each must have been healthy for the bake time (dns.bake) first.",
+		Use: "restore REGION", Short: "Restore a region's nodes to DNS", Args: exactArgs("REGION"), ValidArgsFunction: firstArg(a.completeEdgeRegions),
+		Long:    "Restore a region's nodes to DNS. Each node returns after it has been healthy for dns.bake.",
 		Example: "  fleetctl region restore eu --reason 'power is back'",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeRegion(cmd, args[0], "restore", nil, "region %s is restored: its healthy nodes are back in DNS after their bake")
+			return a.changeRegion(cmd, args[0], "restore", nil, "region %s restored; its healthy nodes return to DNS after their bake")
 		},
 	}
 }
@@ -108,19 +109,19 @@ func (a *app) changeRegion(cmd *cobra.Command, name, verb string, body any, done
 	if err != nil {
 		return err
 	}
-	return answer(a, raw, func(r fleet.Region) error { return a.say(done, r.Name) })
+	return answer(a, raw, func(r fleet.Region) error { return a.printLine(done, r.Name) })
 }
 
-// nodeWeight is the command node weight.
 func (a *app) nodeWeight() *cobra.Command {
 	return &cobra.Command{
 		Use: "weight NODE WEIGHT", Short: "Set a node's share of DNS answers", Args: exactArgs("NODE", "WEIGHT"), ValidArgsFunction: firstArg(a.completeNodes),
-		Long:    "Set a node's share of DNS answers, from 1 to 100; 0 is the usual 10. A node of weight 5 beside nodes of 10 is in every second answer.",
+		Long: "Set a node's share of DNS answers, from 1 to 100. 0 restores the default of 10. A node with weight 5\n" +
+			"among nodes with weight 10 appears in every second answer.",
 		Example: "  fleetctl node weight n1 5 --reason 'half the size'",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			weight, err := strconv.Atoi(args[1])
 			if err != nil || weight < 0 || weight > fleet.MaxNodeWeight {
-				return usagef(cmd, "%q is not a weight from 0 to %d", args[1], fleet.MaxNodeWeight)
+				return usagef(cmd, "invalid weight %q: use 0 to %d", args[1], fleet.MaxNodeWeight)
 			}
 			s, err := a.session()
 			if err != nil {
@@ -128,7 +129,7 @@ func (a *app) nodeWeight() *cobra.Command {
 			}
 			edit := func(fleet.Node) any { return client.NodeUpdate{Weight: &weight} }
 			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
-				return a.say("node %s has the weight %d in DNS", n.ID, n.Spec.EffectiveWeight())
+				return a.printLine("DNS weight of node %s set to %d", n.ID, n.Spec.EffectiveWeight())
 			})
 		},
 	}

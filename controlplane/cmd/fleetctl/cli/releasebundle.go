@@ -20,7 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
-// A bundle is a tar archive: the signed list first, then the files of its releases, named by digest.
+// A release bundle is a tar archive of the signed release list followed by the release files, named by digest.
 const (
 	bundleList  = "releases.json"
 	bundleFiles = "files/"
@@ -28,9 +28,9 @@ const (
 
 func (a *app) releaseExport() *cobra.Command {
 	return &cobra.Command{
-		Use: "export FILE", Short: "Write all releases with their programs to one file, for installations without a network", Args: exactArgs("FILE"),
-		Long: `Write the signed list of releases and all their files to one archive (tar), for an installation that reaches no other. Nothing in it is
-secret, and who carries it can change nothing: 'fleetctl release import' checks it.`,
+		Use: "export FILE", Short: "Export all releases for an air-gapped installation", Args: exactArgs("FILE"),
+		Long: "Write the signed release list and all release files to a tar archive for an air-gapped installation.\n" +
+			"The archive contains no secrets, and 'fleetctl release import' detects any modification.",
 		Example: "  fleetctl release export edgefleet-releases.tar",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()
@@ -44,7 +44,7 @@ secret, and who carries it can change nothing: 'fleetctl release import' checks 
 			if err := replaceFile(args[0], func(f *os.File) error { return writeBundle(cmd.Context(), s, f, r) }); err != nil {
 				return err
 			}
-			return a.sayWritten(args[0], r)
+			return a.printWritten(args[0], r)
 		},
 	}
 }
@@ -73,10 +73,10 @@ func writeBundle(ctx context.Context, s *session, f io.Writer, r updates.Reposit
 			}
 			sum := sha256.New()
 			if err := s.Download(ctx, apiPath("release-files", string(c.Digest)), io.MultiWriter(out, sum)); err != nil {
-				return fmt.Errorf("get a file of release %s: %w", n.Version, err)
+				return fmt.Errorf("download file of release %s: %w", n.Version, err)
 			}
 			if hex.EncodeToString(sum.Sum(nil)) != c.Digest.Hex() {
-				return fleet.NewError(fleet.ErrCorrupt, "digest", "the file %s of release %s arrived damaged: export again", c.Digest.Short(), n.Version)
+				return fleet.NewError(fleet.ErrCorrupt, "digest", "file %s of release %s was corrupted in transit: rerun the export", c.Digest.Short(), n.Version)
 			}
 		}
 	}
@@ -85,19 +85,20 @@ func writeBundle(ctx context.Context, s *session, f io.Writer, r updates.Reposit
 
 func (a *app) releaseImport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "import FILE", Short: "Publish the releases of a file that 'fleetctl release export' wrote", Args: exactArgs("FILE"),
-		Long: `Publish the releases of a file that 'fleetctl release export' wrote, after it was checked: against what is published here, and the first time
-against the root metadata that your hosts have (updates_root_file in their configuration). The list names the online key of each control plane that offers
-it: send yours ('fleetctl release key online') to who signs.`,
+		Use: "import FILE", Short: "Verify and publish an exported release bundle", Args: exactArgs("FILE"),
+		Long: "Verify and publish a bundle from 'fleetctl release export'. It is verified against the published list\n" +
+			"or, on the first import, against the root metadata that your nodes trust (updates_root_file).\n\n" +
+			"The list must contain this control plane's online key. Send the output of\n" +
+			"'fleetctl release key online' to the signers.",
 		Example: "  fleetctl release import edgefleet-releases.tar --trust root.json\n  fleetctl release import edgefleet-releases.tar",
 	}
-	trust := cmd.Flags().String("trust", "", "file of the root metadata that you trust; default: what is published here")
+	trust := cmd.Flags().String("trust", "", "file with the trusted root metadata (default: the published root)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		f, err := os.Open(args[0])
 		if err != nil {
 			return fleet.Invalid("file", "%v", err)
 		}
-		defer func() { _ = f.Close() }() // it was only read
+		defer func() { _ = f.Close() }() // read-only
 		r, files, err := readBundle(f)
 		if err != nil {
 			return err
@@ -106,7 +107,7 @@ it: send yours ('fleetctl release key online') to who signs.`,
 		if err != nil {
 			return err
 		}
-		root, err := a.trusted(cmd.Context(), s, *trust)
+		root, err := a.trustedRoot(cmd.Context(), s, *trust)
 		if err != nil {
 			return err
 		}
@@ -121,20 +122,20 @@ it: send yours ('fleetctl release key online') to who signs.`,
 	return cmd
 }
 
-// trusted is the root metadata that an import must follow.
-func (a *app) trusted(ctx context.Context, s *session, path string) ([]byte, error) {
+// trustedRoot returns the root metadata that an import must chain from.
+func (a *app) trustedRoot(ctx context.Context, s *session, path string) ([]byte, error) {
 	if path != "" {
 		return a.readFile("trust", path)
 	}
 	r, err := client.Get[updates.Repository](ctx, s.Client, apiPath("releases", "repository"), nil)
 	if errors.Is(err, fleet.ErrNotFound) {
-		return nil, fleet.Invalid("trust", "nothing is published here yet, against which the file could be checked: give the root metadata that your hosts have with --trust FILE")
+		return nil, fleet.Invalid("trust", "no published releases to verify the bundle against: pass your nodes' root metadata with --trust FILE")
 	}
 	return r.Root(), err
 }
 
-// readBundle reads the list of a bundle, and finds its files: each has the digest that its name says.
-func readBundle(f *os.File) (r updates.Repository, files []upload, err error) {
+// readBundle returns a bundle's release list and files. It verifies each file against the digest in its name.
+func readBundle(f *os.File) (r updates.Repository, files []releaseFile, err error) {
 	in := tar.NewReader(f)
 	for first := true; ; first = false {
 		h, err := in.Next()
@@ -142,7 +143,7 @@ func readBundle(f *os.File) (r updates.Repository, files []upload, err error) {
 			return r, files, nil
 		}
 		if err != nil {
-			return r, nil, fleet.Invalid("file", "%s is not a file that 'fleetctl release export' wrote: %v", f.Name(), err)
+			return r, nil, fleet.Invalid("file", "%s is not a bundle from 'fleetctl release export': %v", f.Name(), err)
 		}
 		if first {
 			var b bytes.Buffer
@@ -150,7 +151,7 @@ func readBundle(f *os.File) (r updates.Repository, files []upload, err error) {
 				err = json.Unmarshal(b.Bytes(), &r)
 			}
 			if err != nil || h.Name != bundleList {
-				return r, nil, fleet.Invalid("file", "%s does not begin with a list of releases (%s): was it written by 'fleetctl release export'?", f.Name(), bundleList)
+				return r, nil, fleet.Invalid("file", "%s does not start with a release list (%s): create it with 'fleetctl release export'", f.Name(), bundleList)
 			}
 			continue
 		}
@@ -164,8 +165,8 @@ func readBundle(f *os.File) (r updates.Repository, files []upload, err error) {
 		}
 		digest, ok := strings.CutPrefix(h.Name, bundleFiles)
 		if !ok || hex.EncodeToString(sum.Sum(nil)) != digest {
-			return r, nil, fleet.NewError(fleet.ErrDenied, "file", "%s in %s is not what its name says: it was damaged, or somebody changed it", h.Name, f.Name())
+			return r, nil, fleet.NewError(fleet.ErrDenied, "file", "%s in %s does not match its digest: the bundle is corrupt or was modified", h.Name, f.Name())
 		}
-		files = append(files, upload{fleet.Content{Digest: fleet.Digest("sha256:" + digest), Size: h.Size}, io.NewSectionReader(f, at, h.Size)})
+		files = append(files, releaseFile{fleet.Content{Digest: fleet.Digest("sha256:" + digest), Size: h.Size}, io.NewSectionReader(f, at, h.Size)})
 	}
 }

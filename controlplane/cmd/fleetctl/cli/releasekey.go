@@ -19,15 +19,17 @@ import (
 )
 
 func (a *app) releaseKey() *cobra.Command {
-	return commandGroup("key", "Who may release programs for the edge hosts", `People sign releases with keys of their own, offline. What they sign is one file: who may sign, and which releases there are.
-A change of it needs the signatures of several people again. All commands but 'online' need no control plane.`,
+	return commandGroup("key", "Manage release signing keys", "Signers sign releases offline with personal keys. One file, the release list, contains the authorized\n"+
+		"signers and the releases. Every change needs a threshold of signatures. All subcommands except 'online'\n"+
+		"work offline.",
 		a.releaseKeyNew(), a.releaseKeyOnline(), a.releaseKeyInit(), a.releaseKeyShow(), a.releaseKeySign(), a.releaseKeyRotate(), a.releaseKeyRoot())
 }
 
 func (a *app) releaseKeyNew() *cobra.Command {
 	return &cobra.Command{
-		Use: "new FILE", Short: "Make a person's key", Args: exactArgs("FILE"),
-		Long:    "Make a key that signs releases. The file is the secret half, of mode 0600: keep it offline. What is printed is the public half, for 'init' and 'rotate'.",
+		Use: "new FILE", Short: "Generate a signing key", Args: exactArgs("FILE"),
+		Long: "Generate a release signing key. The private key is written to FILE (mode 0600) and should be kept\n" +
+			"offline. The public key is printed for use with 'init' and 'rotate'.",
 		Example: "  fleetctl release key new anna.key",
 		RunE:    func(_ *cobra.Command, args []string) error { return a.newSigner(args[0]) },
 	}
@@ -36,18 +38,18 @@ func (a *app) releaseKeyNew() *cobra.Command {
 func (a *app) releaseKeyOnline() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "online", Short: "Print the control plane's online key", Args: exactArgs(),
-		Long: `Print the public half of the control plane's online key, for 'init' and 'rotate'. By it the control plane says which releases are
-the newest; it cannot release anything. --new makes another one, after the control plane was in somebody else's hands.`,
+		Long: "Print the control plane's public online key for use with 'init' and 'rotate'. This key attests which\n" +
+			"release list is current and cannot authorize a release. Use --new to replace it after a compromise.",
 		Example: "  fleetctl release key online\n  fleetctl release key online --new --reason 'ticket 7'",
 	}
-	anew := cmd.Flags().Bool("new", false, "make another one")
+	regenerate := cmd.Flags().Bool("new", false, "generate a new online key")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		s, err := a.session()
 		if err != nil {
 			return err
 		}
-		show := func(k client.ReleaseKey) error { return a.say("%s", k.Key) }
-		if !*anew {
+		show := func(k client.ReleaseKey) error { return a.printLine("%s", k.Key) }
+		if !*regenerate {
 			list, err := client.Get[client.Page[json.RawMessage]](cmd.Context(), s.Client, apiPath("release-keys"), nil)
 			if err != nil {
 				return err
@@ -61,26 +63,26 @@ the newest; it cannot release anything. --new makes another one, after the contr
 	return cmd
 }
 
-// signersFlags are who may sign, as 'init' and 'rotate' take them.
+// signersFlags holds the signer flags of the init and rotate commands.
 type signersFlags struct {
 	signers, root, online []string
 	threshold             int
 	expires               time.Duration
 }
 
-func (f *signersFlags) add(cmd *cobra.Command) {
-	cmd.Flags().StringSliceVar(&f.signers, "signer", nil, "public half of a key that may release; several")
-	cmd.Flags().StringSliceVar(&f.root, "root", nil, "public half of a key that may change who signs; default: the signers")
-	cmd.Flags().StringSliceVar(&f.online, "online", nil, "online key of a control plane; one for each that is to offer the releases")
-	cmd.Flags().IntVar(&f.threshold, "threshold", 0, "how many sign together; default 2")
+func (f *signersFlags) register(cmd *cobra.Command) {
+	cmd.Flags().StringSliceVar(&f.signers, "signer", nil, "public key that may sign releases; repeatable")
+	cmd.Flags().StringSliceVar(&f.root, "root", nil, "public key that may change the signers (default: the signers)")
+	cmd.Flags().StringSliceVar(&f.online, "online", nil, "online key of a control plane that serves the releases; repeatable")
+	cmd.Flags().IntVar(&f.threshold, "threshold", 0, "number of signatures required (default 2)")
 	expiresFlag(cmd, &f.expires)
 }
 
 func expiresFlag(cmd *cobra.Command, d *time.Duration) {
-	cmd.Flags().DurationVar(d, "expires", 365*24*time.Hour, "for how long hosts take new releases by this list, until it is signed again")
+	cmd.Flags().DurationVar(d, "expires", 365*24*time.Hour, "validity of the release list; it must be re-signed before nodes accept releases after that")
 }
 
-// roles are those of before where no flag says another.
+// roles returns before with the flags that were set applied.
 func (f *signersFlags) roles(before updates.Roles) (updates.Roles, error) {
 	r := before
 	for _, part := range []struct {
@@ -108,15 +110,15 @@ func (f *signersFlags) roles(before updates.Roles) (updates.Roles, error) {
 func (a *app) releaseKeyInit() *cobra.Command {
 	var f signersFlags
 	cmd := &cobra.Command{
-		Use: "init FILE", Short: "Begin a list of releases, and say who may sign it", Args: exactArgs("FILE"),
-		Long: `Begin a list of releases in a new file, and say who may sign it. Hosts trust all that follows from it: when they are installed, they
-are given what 'fleetctl release key root' prints. Keep it with your sources; it has no secrets.`,
+		Use: "init FILE", Short: "Create a release list and set its signers", Args: exactArgs("FILE"),
+		Long: "Create a release list in a new file and set its signers. It is the nodes' root of trust: install them\n" +
+			"with the output of 'fleetctl release key root'. The file has no secrets and belongs in version control.",
 		Example: "  fleetctl release key init releases.json --signer $ANNA --signer $BELA --signer $CARLA --threshold 2 --online $ONLINE",
 	}
-	f.add(cmd)
+	f.register(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(f.signers) == 0 || len(f.online) == 0 {
-			return usagef(cmd, "who signs? give --signer for each person, and --online for the control plane")
+			return usagef(cmd, "specify --signer for each signer and --online for the control plane")
 		}
 		roles, err := f.roles(updates.Roles{Threshold: 2})
 		if err != nil {
@@ -133,7 +135,7 @@ are given what 'fleetctl release key root' prints. Keep it with your sources; it
 		if err := writeNew(args[0], b, 0o644); err != nil {
 			return err
 		}
-		return a.sayWanted(args[0], r)
+		return a.printSigningStatus(args[0], r)
 	}
 	return cmd
 }
@@ -141,13 +143,14 @@ are given what 'fleetctl release key root' prints. Keep it with your sources; it
 func (a *app) releaseKeyRotate() *cobra.Command {
 	var f signersFlags
 	cmd := &cobra.Command{
-		Use: "rotate FILE", Short: "Have other keys sign from now on, or the same for longer", Args: exactArgs("FILE"),
-		Long: `Have other keys sign from now on: give all that are to sign, not only the new ones. What you do not give stays as it is. Enough people of
-before and enough of the new ones sign it, and after 'fleetctl release publish' no host believes the keys that are gone.
-Without flags the same people sign for another year.`,
+		Use: "rotate FILE", Short: "Replace the signers or extend their validity", Args: exactArgs("FILE"),
+		Long: "Replace the signers. List all signers, not only the new ones. Omitted settings are unchanged, so\n" +
+			"without flags the current signers are extended by a year.\n\n" +
+			"The change needs a threshold of both the old and the new signers. After 'fleetctl release publish',\n" +
+			"nodes no longer trust the removed keys.",
 		Example: "  fleetctl release key rotate releases.json --signer $ANNA --signer $CARLA --signer $DORA\n  fleetctl release key rotate releases.json --online $ONLINE",
 	}
-	f.add(cmd)
+	f.register(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		return a.changeRepository(args[0], func(r updates.Repository) (updates.Repository, error) {
 			before, err := r.Roles()
@@ -166,14 +169,14 @@ Without flags the same people sign for another year.`,
 
 func (a *app) releaseKeySign() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "sign FILE", Short: "Add a person's signature to a list of releases", Args: exactArgs("FILE"),
-		Long:    "Add a person's signature to a list of releases, and to who may sign it. Look at what you sign first: 'fleetctl release key show'.",
+		Use: "sign FILE", Short: "Sign a release list", Args: exactArgs("FILE"),
+		Long:    "Sign a release list and its signer roles. Review it first with 'fleetctl release key show'.",
 		Example: "  fleetctl release key sign releases.json --key anna.key",
 	}
-	keyFile := cmd.Flags().String("key", "", "file of your key")
+	keyFile := cmd.Flags().String("key", "", "file with your private key")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *keyFile == "" {
-			return usagef(cmd, "whose signature? give --key FILE")
+			return usagef(cmd, "--key FILE is required")
 		}
 		secret, err := a.readFile("key", *keyFile)
 		if err != nil {
@@ -190,10 +193,10 @@ func (a *app) releaseKeySign() *cobra.Command {
 
 func (a *app) releaseKeyShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show FILE", Short: "Show what a list of releases says, and whose signatures it lacks", Args: exactArgs("FILE"),
+		Use: "show FILE", Short: "Show a release list and its missing signatures", Args: exactArgs("FILE"),
 		Example: "  fleetctl release key show releases.json",
 		RunE: func(_ *cobra.Command, args []string) error {
-			r, err := a.repository(args[0])
+			r, err := a.readRepository(args[0])
 			if err != nil {
 				return err
 			}
@@ -203,36 +206,36 @@ func (a *app) releaseKeyShow() *cobra.Command {
 			}
 			published := updates.Published{Repository: r}
 			releases, plans := published.Releases(), published.Plans()
-			if a.json() {
+			if a.isJSON() {
 				return a.printValue(map[string]any{"roles": roles, "releases": releases, "plans": plans})
 			}
 			t := newTable(a.Out)
-			t.row("may release", keyList(roles.Targets))
-			t.row("may change who signs", keyList(roles.Root))
-			t.row("together", roles.Threshold)
+			t.row("release signers", keyList(roles.Targets))
+			t.row("root signers", keyList(roles.Root))
+			t.row("threshold", roles.Threshold)
 			t.row("online", keyList(roles.Online))
 			for _, n := range releases {
-				t.row("release "+n.Version, "follows "+list(n.UpgradesFrom))
+				t.row("release "+n.Version, "follows "+joinComma(n.UpgradesFrom))
 			}
 			for _, p := range plans {
-				t.row("patch plan "+p.Name, fmt.Sprintf("for %s on %s: %s", p.Description, p.OS, packagesOf(p)))
+				t.row("patch plan "+p.Name, fmt.Sprintf("for %s on %s: %s", p.Description, p.OS, patchPlanText(p)))
 			}
 			if err := t.flush(); err != nil {
 				return err
 			}
-			return a.sayWanted(args[0], r)
+			return a.printSigningStatus(args[0], r)
 		},
 	}
 }
 
 func (a *app) releaseKeyRoot() *cobra.Command {
 	return &cobra.Command{
-		Use: "root FILE", Short: "Print the root metadata, for the hosts' configuration", Args: exactArgs("FILE"),
-		Long: `Print the root metadata of a list of releases: who may sign. New hosts need it in the file that updates_root_file names in their
-configuration. Hosts that have one follow all changes by themselves.`,
+		Use: "root FILE", Short: "Print the root metadata for node configuration", Args: exactArgs("FILE"),
+		Long: "Print the root metadata of a release list, which names the authorized signers. New nodes need it in\n" +
+			"their updates_root_file. Existing nodes follow key rotations automatically.",
 		Example: "  fleetctl release key root releases.json > root.json",
 		RunE: func(_ *cobra.Command, args []string) error {
-			r, err := a.repository(args[0])
+			r, err := a.readRepository(args[0])
 			if err != nil {
 				return err
 			}
@@ -252,14 +255,14 @@ func keyList(keys []ed25519.PublicKey) string {
 	return strings.Join(text, " ")
 }
 
-// repository reads a list of releases.
-func (a *app) repository(path string) (r updates.Repository, err error) {
+// readRepository reads a release list from a file.
+func (a *app) readRepository(path string) (r updates.Repository, err error) {
 	b, err := a.readFile("file", path)
 	if err != nil {
 		return r, err
 	}
 	if err := fleet.DecodeStrict(b, &r); err != nil {
-		return r, fleet.Invalid("file", "%s is not a list of releases, as 'fleetctl release key init' makes it: %v", path, err)
+		return r, fleet.Invalid("file", "%s is not a release list from 'fleetctl release key init': %v", path, err)
 	}
 	return r, nil
 }
@@ -267,14 +270,14 @@ func (a *app) repository(path string) (r updates.Repository, err error) {
 func encodeRepository(r updates.Repository) ([]byte, error) {
 	b, err := json.MarshalIndent(r, "", " ")
 	if err != nil {
-		return nil, fmt.Errorf("encode list of releases: %w", err)
+		return nil, fmt.Errorf("encode release list: %w", err)
 	}
 	return append(b, '\n'), nil
 }
 
-// changeRepository changes a list in its file, and says whose signatures it lacks then.
+// changeRepository applies change to the release list at path and prints the missing signatures.
 func (a *app) changeRepository(path string, change func(updates.Repository) (updates.Repository, error)) error {
-	r, err := a.repository(path)
+	r, err := a.readRepository(path)
 	if err != nil {
 		return err
 	}
@@ -284,7 +287,7 @@ func (a *app) changeRepository(path string, change func(updates.Repository) (upd
 	if err := writeRepository(path, r); err != nil {
 		return err
 	}
-	return a.sayWanted(path, r)
+	return a.printSigningStatus(path, r)
 }
 
 func writeRepository(path string, r updates.Repository) error {
@@ -298,44 +301,44 @@ func writeRepository(path string, r updates.Repository) error {
 	})
 }
 
-// sayWritten says what a file has that was written.
-func (a *app) sayWritten(path string, r updates.Repository) error {
+// printWritten prints the releases in the file that was written.
+func (a *app) printWritten(path string, r updates.Repository) error {
 	versions := updates.Published{Repository: r}.Summary().Releases
-	if a.json() {
+	if a.isJSON() {
 		return a.printValue(map[string]any{"file": path, "releases": versions})
 	}
-	return a.say("%s has the releases %s", path, list(versions))
+	return a.printLine("wrote %s with releases %s", path, joinComma(versions))
 }
 
-// sayWanted says what to do next with a list.
-func (a *app) sayWanted(path string, r updates.Repository) error {
-	if a.json() {
+// printSigningStatus prints the missing signatures of a release list, or how to publish it.
+func (a *app) printSigningStatus(path string, r updates.Repository) error {
+	if a.isJSON() {
 		ws, err := r.Wanted()
 		if err != nil {
 			return err
 		}
 		return a.printValue(map[string]any{"file": path, "missing": append([]updates.Wanted{}, ws...)})
 	}
-	missing, err := wanted(path, r)
+	missing, err := missingSignatures(path, r)
 	if err != nil {
 		return err
 	}
 	if missing != "" {
-		return a.say("%s", missing)
+		return a.printLine("%s", missing)
 	}
-	return a.say("%s is signed: fleetctl release publish %[1]s", path)
+	return a.printLine("%s is signed: fleetctl release publish %[1]s", path)
 }
 
-// wanted says whose signatures a list lacks, and how they are added; nothing if it has all.
-func wanted(path string, r updates.Repository) (string, error) {
+// missingSignatures describes the signatures that a release list lacks. It returns "" if the list is fully signed.
+func missingSignatures(path string, r updates.Repository) (string, error) {
 	ws, err := r.Wanted()
 	if err != nil || len(ws) == 0 {
 		return "", err
 	}
 	var b strings.Builder
 	for _, w := range ws {
-		_, _ = fmt.Fprintf(&b, "%s: %d of %d signatures; missing is one of %s\n", w.What, len(w.Signed), w.Threshold, keyList(w.Others))
+		_, _ = fmt.Fprintf(&b, "%s: %d of %d signatures; remaining signers: %s\n", w.What, len(w.Signed), w.Threshold, keyList(w.Others))
 	}
-	_, _ = fmt.Fprintf(&b, "each of them runs: fleetctl release key sign %s --key FILE", path)
+	_, _ = fmt.Fprintf(&b, "to sign, run: fleetctl release key sign %s --key FILE", path)
 	return b.String(), nil
 }

@@ -11,8 +11,8 @@ import (
 )
 
 func (a *app) releasePatch() *cobra.Command {
-	return commandGroup("patch", "Patch plans for the operating system of edge hosts", `A patch plan names packages in exact versions. People sign it with the list of releases, and 'fleetctl release publish' publishes both.
-'fleetctl rollout start NAME' takes it to the hosts of a group, wave by wave.`, a.releasePatchAdd(), a.releasePatchWithdraw())
+	return commandGroup("patch", "Manage operating system patch plans", "A patch plan lists exact package versions. It is signed and published as part of the release list.\n"+
+		"Deploy it with 'fleetctl rollout start NAME'.", a.releasePatchAdd(), a.releasePatchWithdraw())
 }
 
 func (a *app) releasePatchAdd() *cobra.Command {
@@ -21,16 +21,16 @@ func (a *app) releasePatchAdd() *cobra.Command {
 	var severity fleet.FindingSeverity
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "add FILE NAME", Short: "Add a patch plan to a list, for people to sign", Args: exactArgs("FILE", "NAME"),
-		Long: `Add a patch plan to the list in FILE, for people to sign. It needs no control plane. A host installs these packages and no others: if one needs
-more, the host refuses the plan and says what is missing.`,
+		Use: "add FILE NAME", Short: "Add a patch plan to a release list for signing", Args: exactArgs("FILE", "NAME"),
+		Long: "Add a patch plan to the release list in FILE for signing. This command works offline.\n\n" +
+			"Nodes install only the listed packages. If a dependency is missing, they reject the plan and report it.",
 		Example: "  fleetctl release patch add releases.json 2027-07-openssl --for CVE-2027-1234 --os 'debian 12' --package openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2 --reboot",
 	}
-	cmd.Flags().StringVar(&p.Description, "for", "", "what it is good for, such as the vulnerabilities that it closes")
-	cmd.Flags().StringVar(&p.OS, "os", "", "release of the operating system, as 'fleetctl node show' has it")
-	cmd.Flags().StringSliceVar(&packages, "package", nil, "PACKAGE=VERSION; several")
-	cmd.Flags().BoolVar(&p.Reboot, "reboot", false, "reboot the host after that")
-	cmd.Flags().StringVar((*string)(&severity), "severity", "", "how bad is what it closes: hosts that lack it are overdue after 7 days if that is critical, 30 if high, 90 if medium, 180 if low; default never")
+	cmd.Flags().StringVar(&p.Description, "for", "", "purpose of the plan, such as the vulnerabilities that it fixes")
+	cmd.Flags().StringVar(&p.OS, "os", "", "operating system release, as shown by 'fleetctl node show'")
+	cmd.Flags().StringSliceVar(&packages, "package", nil, "package as PACKAGE=VERSION; repeatable")
+	cmd.Flags().BoolVar(&p.Reboot, "reboot", false, "reboot the node after patching")
+	cmd.Flags().StringVar((*string)(&severity), "severity", "", "severity of the fixed issue; unpatched nodes are overdue after 7 days (critical), 30 (high), 90 (medium) or 180 (low)")
 	completeFlag(cmd, "severity", completeWords(fleet.FindingCritical, fleet.FindingHigh, fleet.FindingMedium, fleet.FindingLow))
 	expiresFlag(cmd, &expires)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -44,7 +44,7 @@ more, the host refuses the plan and says what is missing.`,
 		for _, text := range packages {
 			name, version, ok := strings.Cut(text, "=")
 			if !ok {
-				return usagef(cmd, "%q: give PACKAGE=VERSION, such as openssl=3.0.17-1~deb12u2", text)
+				return usagef(cmd, "invalid package %q: use PACKAGE=VERSION, such as openssl=3.0.17-1~deb12u2", text)
 			}
 			p.Packages = append(p.Packages, fleet.PackageVersion{Name: name, Version: version})
 		}
@@ -56,7 +56,7 @@ more, the host refuses the plan and says what is missing.`,
 func (a *app) releasePatchWithdraw() *cobra.Command {
 	var expires time.Duration
 	cmd := &cobra.Command{
-		Use: "withdraw FILE NAME", Short: "Take a patch plan from a list, for people to sign: no host begins with it", Args: exactArgs("FILE", "NAME"),
+		Use: "withdraw FILE NAME", Short: "Withdraw a patch plan from a release list", Args: exactArgs("FILE", "NAME"),
 		Example: "  fleetctl release patch withdraw releases.json 2027-07-openssl",
 	}
 	expiresFlag(cmd, &expires)
@@ -68,8 +68,8 @@ func (a *app) releasePatchWithdraw() *cobra.Command {
 	return cmd
 }
 
-// packagesOf lists the packages of a plan, whether the host is rebooted, and by when.
-func packagesOf(p fleet.PatchPlan) string {
+// patchPlanText formats a plan's packages, reboot requirement and due date.
+func patchPlanText(p fleet.PatchPlan) string {
 	text := make([]string, len(p.Packages))
 	for i, k := range p.Packages {
 		text[i] = k.Name + "=" + k.Version
@@ -78,7 +78,7 @@ func packagesOf(p fleet.PatchPlan) string {
 		text = append(text, "reboot")
 	}
 	if !p.Due.IsZero() {
-		text = append(text, "by "+p.Due.UTC().Format(time.DateOnly))
+		text = append(text, "due "+p.Due.UTC().Format(time.DateOnly))
 	}
-	return list(text)
+	return joinComma(text)
 }

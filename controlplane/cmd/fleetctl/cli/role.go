@@ -12,18 +12,18 @@ import (
 )
 
 func (a *app) roleCommand() *cobra.Command {
-	return commandGroup("role", "Built-in and custom roles", "", a.roleList(), a.roleShow(), a.roleCreate(), a.roleDelete())
+	return commandGroup("role", "Manage roles", "", a.roleList(), a.roleShow(), a.roleCreate(), a.roleDelete())
 }
 
 func (a *app) roleList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the roles with their permissions", Example: "  fleetctl role list", Args: exactArgs(),
+		Use: "list", Short: "List roles and their permissions", Example: "  fleetctl role list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			path, s, err := a.scoped(cmd, "roles")
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: path}, []string{"ROLE", "BUILT-IN", "PERMISSIONS", "COMMENT"}, func(r client.Role) []any {
+			return printList(cmd.Context(), a, s, listing{path: path}, []string{"ROLE", "BUILT-IN", "PERMISSIONS", "COMMENT"}, func(r client.Role) []any {
 				return []any{r.Name, yesNo(r.Builtin), join(r.Permissions), r.Comment}
 			})
 		},
@@ -46,9 +46,9 @@ func (a *app) roleShow() *cobra.Command {
 			}
 			i := slices.IndexFunc(page.Items, func(r client.Role) bool { return string(r.Name) == args[0] })
 			if i < 0 {
-				return fleet.NewError(fleet.ErrNotFound, "role", "there is no role %s: 'fleetctl role list' shows those that there are", args[0])
+				return fleet.NewError(fleet.ErrNotFound, "role", "role %s not found: see 'fleetctl role list'", args[0])
 			}
-			if r := page.Items[i]; !a.json() {
+			if r := page.Items[i]; !a.isJSON() {
 				t := newTable(a.Out)
 				t.row("role", r.Name)
 				t.row("built-in", yesNo(r.Builtin))
@@ -63,16 +63,16 @@ func (a *app) roleShow() *cobra.Command {
 
 func (a *app) roleCreate() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "create NAME", Short: "Make a role of the tenant, or without --tenant of the vendor", Args: exactArgs("NAME"),
+		Use: "create NAME", Short: "Create a tenant role, or a vendor role without --tenant", Args: exactArgs("NAME"),
 		Example: "  fleetctl role create responder --permission events:read --permission rules:write",
 	}
 	var in client.RoleCreate
-	permissions := permissionsFlag(cmd, "permission", "permission that the role gives; may be repeated")
-	cmd.Flags().StringVar(&in.Comment, "comment", "", "what the role is for")
+	permissions := permissionsFlag(cmd, "permission", "permission to grant; repeatable")
+	cmd.Flags().StringVar(&in.Comment, "comment", "", "description of the role")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		in.Name, in.Permissions = fleet.RoleName(args[0]), permissions()
 		if len(in.Permissions) == 0 {
-			return usagef(cmd, "--permission is missing")
+			return usagef(cmd, "--permission is required")
 		}
 		path, s, err := a.scoped(cmd, "roles")
 		if err != nil {
@@ -82,7 +82,7 @@ func (a *app) roleCreate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return answer(a, raw, func(r client.Role) error { return a.say("role %s is made", r.Name) })
+		return answer(a, raw, func(r client.Role) error { return a.printLine("role %s created", r.Name) })
 	}
 	return cmd
 }
@@ -100,26 +100,26 @@ func permissionsFlag(cmd *cobra.Command, name, usage string) func() []fleet.Perm
 
 func (a *app) roleDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "delete NAME", Short: "Delete a custom role that nobody has", Example: "  fleetctl role delete responder", Args: exactArgs("NAME"),
+		Use: "delete NAME", Short: "Delete an unassigned custom role", Example: "  fleetctl role delete responder", Args: exactArgs("NAME"),
 		ValidArgsFunction: firstArg(a.completeRoles),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			path, s, err := a.scoped(cmd, "roles", args[0])
 			if err != nil {
 				return err
 			}
-			return a.remove(cmd.Context(), s, path, nil, "role "+args[0]+" is deleted")
+			return a.remove(cmd.Context(), s, path, nil, "role "+args[0]+" deleted")
 		},
 	}
 }
 
 func (a *app) accessCommand() *cobra.Command {
-	return commandGroup("access", "What holds for everybody's access", "", a.accessShow(), a.accessSet())
+	return commandGroup("access", "Manage the access policy", "", a.accessShow(), a.accessSet())
 }
 
 func (a *app) showAccess(p fleet.AccessPolicy) error {
 	t := newTable(a.Out)
-	t.row("four eyes", yesNo(p.TwoPersonApproval))
-	t.row("longest life of a person's token", strconv.Itoa(p.MaxTokenDays)+"d")
+	t.row("two-person approval", yesNo(p.TwoPersonApproval))
+	t.row("maximum personal token lifetime", strconv.Itoa(p.MaxTokenDays)+"d")
 	return t.flush()
 }
 
@@ -138,24 +138,24 @@ func (a *app) accessShow() *cobra.Command {
 
 func (a *app) accessSet() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set", Short: "Change the access policy", Args: exactArgs(),
-		Long: `Change the access policy. With --four-eyes, acts that can harm the whole fleet (removing a member, giving
-administrators' permissions, changing this policy) wait until another person approves them. It needs two
-administrators, and takes two to switch off again.`,
+		Use: "set", Short: "Update the access policy", Args: exactArgs(),
+		Long: "Update the access policy. With --two-person-approval, high-risk actions (removing a member, granting\n" +
+			"administrator permissions, changing this policy) wait for a second user's approval. Enabling it\n" +
+			"requires two administrators, and disabling it requires approval.",
 		Example: "  fleetctl access set --four-eyes --reason 'two administrators from today'\n  fleetctl access set --max-token-days 30",
 	}
-	four := cmd.Flags().Bool("two-person-approval", false, "risky acts wait for a second person; --four-eyes=false ends it")
-	days := cmd.Flags().Int("max-token-days", 0, "longest life of a person's token, in days")
+	twoPerson := cmd.Flags().Bool("two-person-approval", false, "require a second user's approval for high-risk actions; set to false to disable")
+	days := cmd.Flags().Int("max-token-days", 0, "maximum lifetime of a personal token, in days")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var in client.AccessUpdate
 		if cmd.Flags().Changed("two-person-approval") {
-			in.FourEyes = four
+			in.FourEyes = twoPerson
 		}
 		if cmd.Flags().Changed("max-token-days") {
 			in.MaxTokenDays = days
 		}
 		if in.FourEyes == nil && in.MaxTokenDays == nil {
-			return usagef(cmd, "nothing to change: give --four-eyes or --max-token-days")
+			return usagef(cmd, "nothing to change: specify --two-person-approval or --max-token-days")
 		}
 		s, err := a.session()
 		if err != nil {

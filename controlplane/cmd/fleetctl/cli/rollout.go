@@ -14,26 +14,26 @@ import (
 )
 
 func (a *app) rolloutCommand() *cobra.Command {
-	return commandGroup("rollout", "Take a release of the edge hosts' programs, managed rules or a patch plan to the nodes, wave by wave", "",
+	return commandGroup("rollout", "Deploy binary releases, managed rules and patch plans in waves", "",
 		a.rolloutPlan(), a.rolloutStart(), a.rolloutStatus(),
-		a.rolloutAct("pause", "Hold a rollout where it is", "nodes that switch finish, and no others begin", false, false),
-		a.rolloutAct("resume", "Go on after a pause", "", false, true),
-		a.rolloutSlow(), a.rolloutPromote(),
-		a.rolloutAct("abort", "End a rollout where it is; nodes keep what they run", "no further node takes the release; to go back: fleetctl rollout rollback", true, false),
-		a.rolloutAct("retry", "Have nodes try again that did not keep the release, or did not go back", "", false, true),
-		a.rolloutAct("undo", "Take the nodes that took the release back to the last good one", "the nodes that took the release go back", true, true),
+		a.rolloutAction("pause", "Pause a rollout", "node updates in progress will finish, and no new ones start", false, false),
+		a.rolloutAction("resume", "Resume a paused rollout", "", false, true),
+		a.rolloutThrottle(), a.rolloutPromote(),
+		a.rolloutAction("abort", "Cancel a rollout without rolling back", "no more nodes are updated; to roll back, run: fleetctl rollout rollback", true, false),
+		a.rolloutAction("retry", "Retry failed node updates or rollbacks", "", false, true),
+		a.rolloutAction("rollback", "Roll updated nodes back to the last stable release", "updated nodes are rolling back", true, true),
 		a.rolloutHistory(), a.rolloutNodes(), a.rolloutEvents(), a.rolloutWait(), a.rolloutPolicy())
 }
 
-// changesPlanned is the exit code of a plan that has something to do, where that is asked for.
-const changesPlanned = 10
+// exitChangesPlanned is the exit code of "rollout plan --exit-code" when the plan is not empty.
+const exitChangesPlanned = 10
 
-// requestFlags are those that say what a rollout is of.
-func (a *app) requestFlags(cmd *cobra.Command, q *client.RolloutRequest) {
+// rolloutRequestFlags registers the flags that select a rollout's group and release kind.
+func (a *app) rolloutRequestFlags(cmd *cobra.Command, q *client.RolloutRequest) {
 	f := cmd.Flags()
 	f.StringVar((*string)(&q.Group), "group", string(fleet.DefaultGroup), "node group")
-	f.BoolVar(&q.Emergency, "emergency", false, "for a hole that must be closed now: fewer and shorter waves, and the client's windows are not waited for")
-	f.BoolVar(&q.Ruleset, "ruleset", false, "RELEASE is one of the managed rules, or built-in for those of the nodes' program")
+	f.BoolVar(&q.Emergency, "emergency", false, "deploy an urgent fix with fewer, shorter waves, ignoring the customer's update windows")
+	f.BoolVar(&q.Ruleset, "ruleset", false, "RELEASE is a managed rules release, or 'built-in' for the rules embedded in the node binary")
 	completeFlag(cmd, "group", a.completeGroups)
 	cmd.ValidArgsFunction = firstArg(func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		if q.Ruleset {
@@ -46,12 +46,12 @@ func (a *app) requestFlags(cmd *cobra.Command, q *client.RolloutRequest) {
 func (a *app) rolloutPlan() *cobra.Command {
 	var q client.RolloutRequest
 	cmd := &cobra.Command{
-		Use: "plan RELEASE", Short: "Show which nodes would get a release, and when; nothing changes", Args: exactArgs("RELEASE"),
-		Long:    "Show which nodes would get a release, and when; nothing changes. RELEASE is a version of the edge hosts' programs, or the name of a patch plan.",
+		Use: "plan RELEASE", Short: "Preview a rollout without starting it", Args: exactArgs("RELEASE"),
+		Long:    "Show which nodes a rollout would update, and when. RELEASE is a binary release version or the name of\na patch plan.",
 		Example: "  fleetctl rollout plan 1.4.2 --group eu\n  fleetctl rollout plan 2027-07-openssl",
 	}
-	a.requestFlags(cmd, &q)
-	code := cmd.Flags().Bool("exit-code", false, "exit 10 if there are nodes to change")
+	a.rolloutRequestFlags(cmd, &q)
+	code := cmd.Flags().Bool("exit-code", false, "exit 10 if any node would be updated")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, err := a.session()
 		if err != nil {
@@ -70,42 +70,42 @@ func (a *app) rolloutPlan() *cobra.Command {
 			return err
 		}
 		if *code && len(p.Updates) > 0 {
-			return exitCode(changesPlanned)
+			return exitCode(exitChangesPlanned)
 		}
 		return nil
 	}
 	return cmd
 }
 
-// follow adds what says whether a command waits for the end of a rollout.
-type follow struct{ wait, detach *bool }
+// followOptions holds the flags that control whether a command waits for a rollout to finish.
+type followOptions struct{ wait, detach *bool }
 
-func followFlags(cmd *cobra.Command) follow {
-	f := follow{
-		wait:   cmd.Flags().Bool("wait", false, "wait for the end, without a terminal too; exit 7 if the release was taken back"),
-		detach: cmd.Flags().Bool("detach", false, "do not wait for the end, on a terminal neither"),
+func followFlags(cmd *cobra.Command) followOptions {
+	f := followOptions{
+		wait:   cmd.Flags().Bool("wait", false, "wait for the rollout to finish (default on a terminal); exit 7 if it is rolled back"),
+		detach: cmd.Flags().Bool("detach", false, "return without waiting for the rollout to finish"),
 	}
 	cmd.MarkFlagsMutuallyExclusive("wait", "detach")
 	return f
 }
 
-func (f follow) on(a *app) bool { return *f.wait || isTerminal(a.Out) && !*f.detach }
+func (f followOptions) enabled(a *app) bool { return *f.wait || isTerminal(a.Out) && !*f.detach }
 
 func (a *app) rolloutStart() *cobra.Command {
 	var in client.RolloutStart
 	cmd := &cobra.Command{
-		Use: "start RELEASE", Short: "Take a release to the nodes of a group", Args: exactArgs("RELEASE"),
-		Long: `Take a release to the nodes of a group: first to one, and wave by wave to the others, as long as they do as well as those that do
-not have it yet. If they do not, those that took it go back. On a terminal it shows how the rollout goes; Ctrl-C ends that, and not the rollout.
-
-RELEASE may be the name of a patch plan for the hosts' operating system. A host leaves DNS, drains, is patched, and comes back. There is no way back from
-packages: the first host that fails ends the rollout.`,
+		Use: "start RELEASE", Short: "Start a rollout to a node group", Args: exactArgs("RELEASE"),
+		Long: "Deploy a release to a node group: first to a canary, then wave by wave while the updated nodes perform\n" +
+			"as well as the others. A failed gate rolls the updated nodes back.\n\n" +
+			"RELEASE can also name an operating system patch plan. Each node is removed from DNS, drained, patched\n" +
+			"and returned to service. Patches cannot be rolled back, so the first failure stops the rollout.\n\n" +
+			"On a terminal the command shows progress. Ctrl-C detaches without stopping the rollout.",
 		Example: "  fleetctl rollout start 1.4.2 --group eu --plan plan-0123456789abcdef --reason 'ticket 7'\n  fleetctl rollout start --ruleset 1.4.0 --group eu",
 	}
-	a.requestFlags(cmd, &in.RolloutRequest)
-	cmd.Flags().StringVar(&in.Plan, "plan", "", "id that 'rollout plan' said; exit 6 if the fleet changed since")
-	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false, "although critical findings of the release are open; needs a --reason")
-	cmd.Flags().BoolVar(&in.Supersede, "supersede", false, "end the group's rollout that goes on; else this one waits for it")
+	a.rolloutRequestFlags(cmd, &in.RolloutRequest)
+	cmd.Flags().StringVar(&in.Plan, "plan", "", "plan ID from 'rollout plan'; exit 6 if the fleet has changed since")
+	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false, "proceed despite open critical findings; requires --reason")
+	cmd.Flags().BoolVar(&in.Supersede, "supersede", false, "cancel the group's current rollout instead of waiting for it")
 	f, yes := followFlags(cmd), yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if in.Emergency {
@@ -122,120 +122,122 @@ packages: the first host that fails ends the rollout.`,
 		if err != nil {
 			return err
 		}
-		return a.started(cmd.Context(), s, raw, f)
+		return a.showStarted(cmd.Context(), s, raw, f)
 	}
 	return cmd
 }
 
-// started shows a rollout that has begun, until its end if that is waited for.
-func (a *app) started(ctx context.Context, s *session, raw []byte, f follow) error {
+// showStarted prints a new rollout, or follows it to completion if f is enabled.
+func (a *app) showStarted(ctx context.Context, s *session, raw []byte, f followOptions) error {
 	var r fleet.NodeRollout
 	if err := decode(raw, &r); err != nil {
 		return err
 	}
-	if f.on(a) {
+	if f.enabled(a) {
 		return a.followRollout(ctx, s, string(r.ID))
 	}
 	return answer(a, raw, func(r fleet.NodeRollout) error {
-		return a.say("rollout %s of %s has begun; see: fleetctl rollout status %[1]s", r.ID, r.To)
+		return a.printLine("rollout %s of %s started; see: fleetctl rollout status %[1]s", r.ID, r.To)
 	})
 }
 
-// rolloutAct is a command that has a rollout do something.
-func (a *app) rolloutAct(act, short, then string, asks, goesOn bool) *cobra.Command {
+// rolloutAction returns a command that applies an operator action to a rollout.
+func (a *app) rolloutAction(action, short, detail string, needsConfirm, canFollow bool) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: act + " [ID]", Short: short, Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts), Long: short + ". Without an id it is the rollout that goes on, or was last; those of kill switches need theirs.",
-		Example: "  fleetctl rollout " + act + " --reason 'ticket 7'",
+		Use: action + " [ID]", Short: short, Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts), Long: short + ". ID defaults to the current or most recent rollout,\nexcluding kill switch rollouts.",
+		Example: "  fleetctl rollout " + action + " --reason 'ticket 7'",
 	}
-	yes, f := new(bool), follow{wait: new(bool), detach: new(bool)}
-	if asks {
+	yes, f := new(bool), followOptions{wait: new(bool), detach: new(bool)}
+	if needsConfirm {
 		yes = yesFlag(cmd)
 	}
-	if goesOn {
+	if canFollow {
 		f = followFlags(cmd)
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, id, err := a.rolloutOf(cmd.Context(), args)
+		s, id, err := a.resolveRollout(cmd.Context(), args)
 		if err != nil {
 			return err
 		}
-		if asks {
-			if err := a.confirm(cmd, *yes, act+" of rollout", id); err != nil {
+		if needsConfirm {
+			if err := a.confirm(cmd, *yes, action+" of rollout", id); err != nil {
 				return err
 			}
 		}
-		return a.act(cmd.Context(), s, id, client.RolloutAction{Action: act}, then, goesOn && f.on(a))
+		return a.sendRolloutAction(cmd.Context(), s, id, client.RolloutAction{Action: action}, detail, canFollow && f.enabled(a))
 	}
 	return cmd
 }
 
-func (a *app) act(ctx context.Context, s *session, id string, in client.RolloutAction, then string, wait bool) error {
+func (a *app) sendRolloutAction(ctx context.Context, s *session, id string, in client.RolloutAction, detail string, wait bool) error {
 	raw, err := s.Raw(ctx, http.MethodPost, apiPath("rollouts", id, "acts"), nil, in)
 	if err != nil {
 		return err
 	}
 	if wait {
-		var r fleet.NodeRollout // kill switches are tried again by another
+		var r fleet.NodeRollout // retrying a kill switch rollout creates a new rollout
 		if err := json.Unmarshal(raw, &r); err != nil {
-			return fmt.Errorf("read the answer: %w", err)
+			return fmt.Errorf("decode response: %w", err)
 		}
 		return a.followRollout(ctx, s, string(r.ID))
 	}
 	return answer(a, raw, func(r fleet.NodeRollout) error {
-		is := "is " + r.Stage()
+		status := "is " + r.Stage()
 		if r.State == fleet.NodeRolloutActive {
-			is = "goes on"
+			status = "is active"
 		}
-		if r.To.Kind == fleet.ReleaseKillSwitch && r.State == fleet.NodeRolloutCancelled { // a bare 'undo' would mean the last release
-			then = "no further node takes it; to go back: fleetctl killswitch off, or on"
+		// a rollback without an ID would select the last release rollout
+		if r.To.Kind == fleet.ReleaseKillSwitch && r.State == fleet.NodeRolloutCancelled {
+			detail = "no more nodes are updated; to revert, run: fleetctl killswitch off, or on"
 		}
-		if then != "" {
-			then = ": " + then
+		if detail != "" {
+			detail = ": " + detail
 		}
-		return a.say("rollout %s %s%s", r.ID, is, then)
+		return a.printLine("rollout %s %s%s", r.ID, status, detail)
 	})
 }
 
-func (a *app) rolloutSlow() *cobra.Command {
+func (a *app) rolloutThrottle() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "slow [ID]", Short: "Have a rollout go on with fewer nodes at one time, or longer bakes", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
+		Use: "throttle [ID]", Short: "Reduce a rollout's concurrency or extend its bake time", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
 		Example: "  fleetctl rollout throttle --max-unavailable 1 --bake 1h --reason 'the sale begins'",
 	}
-	most := cmd.Flags().Int("max-unavailable", 0, "how many nodes of a region may be out of service; no more than before")
-	bake := cmd.Flags().Duration("bake", 0, "for how long each wave is watched at least, from the one that goes on")
+	maxUnavailable := cmd.Flags().Int("max-unavailable", 0, "maximum unavailable nodes per region; cannot be increased")
+	bake := cmd.Flags().Duration("bake", 0, "minimum bake time of the current and later waves")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		pace := fleet.Pace{MaxUnavailable: *most, Bake: int(*bake / time.Second)}
+		pace := fleet.Pace{MaxUnavailable: *maxUnavailable, Bake: int(*bake / time.Second)}
 		if pace == (fleet.Pace{}) {
-			return usagef(cmd, "nothing to change: give --max-unavailable or --bake")
+			return usagef(cmd, "nothing to change: specify --max-unavailable or --bake")
 		}
-		s, id, err := a.rolloutOf(cmd.Context(), args)
+		s, id, err := a.resolveRollout(cmd.Context(), args)
 		if err != nil {
 			return err
 		}
-		return a.act(cmd.Context(), s, id, client.RolloutAction{Action: "throttle", Pace: pace}, "at the slower pace", false)
+		return a.sendRolloutAction(cmd.Context(), s, id, client.RolloutAction{Action: "throttle", Pace: pace}, "throttled", false)
 	}
 	return cmd
 }
 
 func (a *app) rolloutPromote() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "promote [ID]", Short: "Go on to the next wave without a verdict", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
-		Long:    "Go on to the next wave although the one that is watched has no verdict yet, because it has no traffic, say. A release that shows to be bad is taken back all the same.",
+		Use: "promote [ID]", Short: "Advance to the next wave without a gate verdict", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
+		Long: "Advance to the next wave although the current wave has no gate verdict, for example because it has no\n" +
+			"traffic. A failed gate still rolls the release back.",
 		Example: "  fleetctl rollout promote --reason 'no traffic at night'\n  fleetctl rollout promote --full --yes",
 	}
-	wave := cmd.Flags().Int("wave", -1, "go on until this wave begins; default the next")
-	full := cmd.Flags().Bool("full", false, "wait for no verdict any more")
+	wave := cmd.Flags().Int("wave", -1, "advance until this wave starts (default: the next wave)")
+	full := cmd.Flags().Bool("full", false, "skip waiting for all remaining verdicts")
 	cmd.MarkFlagsMutuallyExclusive("wave", "full")
 	f, yes := followFlags(cmd), yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		in := client.RolloutAction{Action: "promote"}
 		if cmd.Flags().Changed("wave") {
 			if *wave < 1 {
-				return usagef(cmd, "wave %d: give 1, which follows the canary, or more", *wave)
+				return usagef(cmd, "invalid wave %d: use 1 (the wave after the canary) or higher", *wave)
 			}
 			in.Waves = *wave
 		}
-		s, id, err := a.rolloutOf(cmd.Context(), args)
+		s, id, err := a.resolveRollout(cmd.Context(), args)
 		if err != nil {
 			return err
 		}
@@ -247,32 +249,32 @@ func (a *app) rolloutPromote() *cobra.Command {
 				return err
 			}
 		}
-		return a.act(cmd.Context(), s, id, in, "no verdict is waited for", f.on(a))
+		return a.sendRolloutAction(cmd.Context(), s, id, in, "not waiting for a verdict", f.enabled(a))
 	}
 	return cmd
 }
 
 func (a *app) rolloutStatus() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status [ID]", Short: "Show how a rollout goes", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
-		Long:    "Show how a rollout goes: without an id the one that goes on, or was last. Exit 7 if the release was taken back.",
+		Use: "status [ID]", Short: "Show the status of a rollout", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
+		Long:    "Show the status of a rollout. ID defaults to the current or most recent rollout.\nExits 7 if the release was rolled back.",
 		Example: "  fleetctl rollout status -w",
 	}
-	watch := cmd.Flags().BoolP("watch", "w", false, "go on showing it until it ends; with -o json one object a line")
+	watch := cmd.Flags().BoolP("watch", "w", false, "watch until the rollout finishes; with -o json, print one object per line")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, id, err := a.rolloutOf(cmd.Context(), args)
+		s, id, err := a.resolveRollout(cmd.Context(), args)
 		if err != nil {
 			return err
 		}
 		if *watch {
 			return a.followRollout(cmd.Context(), s, id)
 		}
-		return a.showRollout(cmd.Context(), s, id, func(r client.Rollout) error { return write(a.Out, []byte(a.tree(r))) })
+		return a.showRollout(cmd.Context(), s, id, func(r client.Rollout) error { return write(a.Out, []byte(a.renderRollout(r))) })
 	}
 	return cmd
 }
 
-// showRollout shows one, and ends with the exit code that its state has.
+// showRollout prints a rollout and returns the exit code for its state.
 func (a *app) showRollout(ctx context.Context, s *session, id string, show func(client.Rollout) error) error {
 	raw, err := s.Raw(ctx, http.MethodGet, apiPath("rollouts", id), nil, nil)
 	if err != nil {
@@ -285,15 +287,15 @@ func (a *app) showRollout(ctx context.Context, s *session, id string, show func(
 	if err := answer(a, raw, show); err != nil {
 		return err
 	}
-	if takenBack(r.State) {
+	if isRolloutFailure(r.State) {
 		return exitCode(fleet.ExitRolledBack)
 	}
 	return nil
 }
 
-// takenBack reports whether a release was bad.
-func takenBack(s fleet.NodeRolloutState) bool {
-	switch s { //nolint:exhaustive // the others are not
+// isRolloutFailure reports whether a rollout in state s has failed or is being rolled back.
+func isRolloutFailure(s fleet.NodeRolloutState) bool {
+	switch s { //nolint:exhaustive // only the failure states matter
 	case fleet.NodeRolloutHalted, fleet.NodeRolloutRollingBack, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutFailed:
 		return true
 	}
@@ -302,15 +304,15 @@ func takenBack(s fleet.NodeRolloutState) bool {
 
 func (a *app) rolloutWait() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "wait [ID]", Short: "Wait until a rollout is in a state", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
-		Long:    "Wait until a rollout is in a state, or has ended in another. Exit 7 if the release was taken back, 5 when the time is over.",
+		Use: "wait [ID]", Short: "Wait for a rollout to reach a state", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
+		Long:    "Wait until a rollout reaches a state or finishes in another. Exits 7 if the release was rolled back\nand 5 on timeout.",
 		Example: "  fleetctl rollout wait --for succeeded --timeout 2h",
 	}
-	state := cmd.Flags().String("for", string(fleet.NodeRolloutSucceeded), "the state")
-	timeout := cmd.Flags().Duration("timeout", time.Hour, "how long to wait")
+	state := cmd.Flags().String("for", string(fleet.NodeRolloutSucceeded), "state to wait for")
+	timeout := cmd.Flags().Duration("timeout", time.Hour, "maximum time to wait")
 	completeFlag(cmd, "for", completeWords(fleet.NodeRolloutSucceeded, fleet.NodeRolloutActive, fleet.NodeRolloutPaused, fleet.NodeRolloutFrozen, fleet.NodeRolloutRolledBack, fleet.NodeRolloutCancelled))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, id, err := a.rolloutOf(cmd.Context(), args)
+		s, id, err := a.resolveRollout(cmd.Context(), args)
 		if err != nil {
 			return err
 		}
@@ -324,13 +326,13 @@ func (a *app) rolloutWait() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if err := answer(a, raw, func(r client.Rollout) error { return a.say("%s", a.headline(r)) }); err != nil {
+		if err := answer(a, raw, func(r client.Rollout) error { return a.printLine("%s", a.headline(r)) }); err != nil {
 			return err
 		}
 		switch {
 		case string(r.State) == *state:
 			return nil
-		case takenBack(r.State):
+		case isRolloutFailure(r.State):
 			return exitCode(fleet.ExitRolledBack)
 		}
 		return exitCode(fleet.ExitFailure)

@@ -16,24 +16,24 @@ import (
 
 func decode(raw []byte, v any) error {
 	if err := json.Unmarshal(raw, v); err != nil {
-		return fleet.NewError(fleet.ErrCorrupt, "", "the API's answer cannot be read (%v): is this fleetctl as new as the members?", err)
+		return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
 	}
 	return nil
 }
 
-// rollouts are all that the caller sees, the newest first.
+// rollouts returns the rollouts visible to the caller, newest first.
 func (s *session) rollouts(ctx context.Context) (all client.Page[fleet.NodeRollout], err error) {
 	var raw []byte
 	err = s.read(ctx, apiPath("rollouts"), nil, &raw, &all)
 	return all, err
 }
 
-// rolloutOf is the rollout that was named: without a name the one that goes on, or was last. Those of kill switches, which come and go
-// by themselves, are never meant without their names.
-func (a *app) rolloutOf(ctx context.Context, args []string) (*session, string, error) {
+// resolveRollout returns the rollout ID in args, or else that of the current or most recent rollout. Kill switch
+// rollouts start automatically, so they are never selected by default.
+func (a *app) resolveRollout(ctx context.Context, args []string) (*session, string, error) {
 	s, err := a.session()
 	if err != nil || len(args) > 0 {
-		return s, argument(args), err
+		return s, optionalArg(args), err
 	}
 	all, err := s.rollouts(ctx)
 	if err != nil {
@@ -48,16 +48,16 @@ func (a *app) rolloutOf(ctx context.Context, args []string) (*session, string, e
 	}
 	switch {
 	case len(all.Items) == 0:
-		return s, "", fleet.NewError(fleet.ErrNotFound, "rollout", "there was no rollout yet, other than of kill switches: begin with 'fleetctl rollout plan'")
+		return s, "", fleet.NewError(fleet.ErrNotFound, "rollout", "no release rollouts found: start with 'fleetctl rollout plan'")
 	case len(open) > 1:
-		return s, "", fleet.Invalid("rollout", "%d rollouts go on: name one of %s", len(open), list(open))
+		return s, "", fleet.Invalid("rollout", "%d rollouts are in progress: specify one of %s", len(open), joinComma(open))
 	case len(open) == 1:
 		return s, string(open[0]), nil
 	}
 	return s, string(all.Items[0].ID), nil
 }
 
-func argument(args []string) string {
+func optionalArg(args []string) string {
 	if len(args) == 0 {
 		return ""
 	}
@@ -66,13 +66,13 @@ func argument(args []string) string {
 
 func (a *app) rolloutHistory() *cobra.Command {
 	return &cobra.Command{
-		Use: "history", Short: "List the rollouts, the newest first", Example: "  fleetctl rollout history", Args: exactArgs(),
+		Use: "history", Short: "List rollouts, newest first", Example: "  fleetctl rollout history", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("rollouts")}, []string{"ID", "GROUP", "RELEASE", "STATE", "BEGAN", "BY", "REASON", "CAUSE"}, func(r fleet.NodeRollout) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("rollouts")}, []string{"ID", "GROUP", "RELEASE", "STATE", "STARTED", "BY", "REASON", "CAUSE"}, func(r fleet.NodeRollout) []any {
 				return []any{r.ID, r.Group, strings.TrimPrefix(r.To.String(), "release "), r.Stage(), a.age(r.CreatedAt), r.By, r.Reason, r.Cause}
 			})
 		},
@@ -83,14 +83,14 @@ func (a *app) rolloutNodes() *cobra.Command {
 	return &cobra.Command{
 		Use: "nodes [ID]", Short: "List the nodes of a rollout", Example: "  fleetctl rollout nodes", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, id, err := a.rolloutOf(cmd.Context(), args)
+			s, id, err := a.resolveRollout(cmd.Context(), args)
 			if err != nil {
 				return err
 			}
 			return get(cmd.Context(), a, s, apiPath("rollouts", id), func(r client.Rollout) error {
 				t := newTable(a.Out, "NODE", "REGION", "WAVE", "FROM", "STATE", "SINCE", "REASON")
 				for _, n := range r.Updates {
-					t.row(n.Node, r.Regions[n.Node], n.Wave, n.From, turnWord(n), a.age(n.Since), n.Reason)
+					t.row(n.Node, r.Regions[n.Node], n.Wave, n.From, nodeUpdateText(n), a.age(n.Since), n.Reason)
 				}
 				return t.flush()
 			})
@@ -100,9 +100,9 @@ func (a *app) rolloutNodes() *cobra.Command {
 
 func (a *app) rolloutEvents() *cobra.Command {
 	return &cobra.Command{
-		Use: "events [ID]", Short: "List what happened in a rollout", Example: "  fleetctl rollout events", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
+		Use: "events [ID]", Short: "List the events of a rollout", Example: "  fleetctl rollout events", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeRollouts),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, id, err := a.rolloutOf(cmd.Context(), args)
+			s, id, err := a.resolveRollout(cmd.Context(), args)
 			if err != nil {
 				return err
 			}
@@ -119,11 +119,11 @@ func (a *app) rolloutEvents() *cobra.Command {
 
 func (a *app) rolloutPolicy() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "policy GROUP", Short: "Show how releases reach a group, or say it anew", Args: exactArgs("GROUP"), ValidArgsFunction: firstArg(a.completeGroups),
-		Long:    "Show how releases reach a group: waves, how long each is watched, and windows, as JSON. With --file it is written: show it, change it, and give it back.",
+		Use: "policy GROUP", Short: "Show or replace a group's rollout policy", Args: exactArgs("GROUP"), ValidArgsFunction: firstArg(a.completeGroups),
+		Long:    "Print a group's rollout policy (waves, bake times and windows) as JSON. To change it, edit the output\nand pass it with --file.",
 		Example: "  fleetctl rollout policy eu > policy.json\n  fleetctl rollout policy eu --file policy.json",
 	}
-	file := cmd.Flags().String("file", "", "file with the new policy, JSON")
+	file := cmd.Flags().String("file", "", "JSON file with the new policy")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, err := a.session()
 		if err != nil {
@@ -136,7 +136,7 @@ func (a *app) rolloutPolicy() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return a.say("%s", b)
+				return a.printLine("%s", b)
 			})
 		}
 		b, err := a.readFile("file", *file)
@@ -151,54 +151,55 @@ func (a *app) rolloutPolicy() *cobra.Command {
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, path, p, func(u fleet.GroupUpdates) error {
-			return a.say("releases reach group %s in %d waves; rollouts that go on keep theirs", u.Group, len(u.Policy.Waves))
+			return a.printLine("rollout policy of group %s updated (%d waves); rollouts in progress are unaffected", u.Group, len(u.Policy.Waves))
 		})
 	}
 	return cmd
 }
 
 func (a *app) freezeCommand() *cobra.Command {
-	return commandGroup("freeze", "Hold rollouts for a time", "", a.freezeAdd(), a.freezeList(), a.freezeLift())
+	return commandGroup("freeze", "Manage rollout freezes", "", a.freezeAdd(), a.freezeList(), a.freezeLift())
 }
 
 func (a *app) freezeAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add", Short: "Hold rollouts, or pin a group to a release", Args: exactArgs(),
-		Long:    "Hold rollouts of one group or of all, until a time or until it is lifted. What the nodes run stays. With --except one release may go on: a pin.",
+		Use: "add", Short: "Freeze rollouts or pin a group to a release", Args: exactArgs(),
+		Long: "Hold rollouts in one group or all groups until the freeze expires or is lifted. Nodes keep their\n" +
+			"current release. --except exempts one release, which pins the group to it.",
 		Example: "  fleetctl freeze add --for 72h --reason 'the sale'\n  fleetctl freeze add --group eu --except 1.4.2 --for 720h --reason 'certified version'",
 	}
-	life := cmd.Flags().Duration("for", 24*time.Hour, "how long it holds")
-	name := cmd.Flags().String("group", "", "node group; default all")
-	except := cmd.Flags().String("except", "", "release that may go on")
+	ttl := cmd.Flags().Duration("for", 24*time.Hour, "duration of the freeze")
+	name := cmd.Flags().String("group", "", "node group (default: all)")
+	except := cmd.Flags().String("except", "", "release that is exempt from the freeze")
 	completeFlag(cmd, "group", a.completeGroups)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return a.freeze(cmd.Context(), client.FreezeCreate{Group: fleet.GroupName(*name), Except: *except, Expires: a.Now().Add(*life).UTC()})
+		return a.createFreeze(cmd.Context(), client.FreezeCreate{Group: fleet.GroupName(*name), Except: *except, Expires: a.Now().Add(*ttl).UTC()})
 	}
 	return cmd
 }
 
-func (a *app) freeze(ctx context.Context, in client.FreezeCreate) error {
+func (a *app) createFreeze(ctx context.Context, in client.FreezeCreate) error {
 	if a.flags.reason == "" {
-		return fleet.Invalid("reason", "a freeze needs a --reason: others will ask")
+		return fleet.Invalid("reason", "--reason is required for a freeze")
 	}
 	s, err := a.session()
 	if err != nil {
 		return err
 	}
 	return call(ctx, a, s, http.MethodPost, apiPath("freezes"), in, func(f fleet.Freeze) error {
-		return a.say("freeze %s holds until %s; lift it with: fleetctl freeze lift %[1]s", f.ID, f.Expires.Format(time.RFC3339))
+		return a.printLine("freeze %s is active until %s; to lift it, run: fleetctl freeze lift %[1]s", f.ID, f.Expires.Format(time.RFC3339))
 	})
 }
 
 func (a *app) freezeList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List what holds rollouts", Args: exactArgs(), Example: "  fleetctl freeze list",
+		Use: "list", Short: "List freezes", Args: exactArgs(), Example: "  fleetctl freeze list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("freezes")}, []string{"ID", "GROUP", "EXCEPT", "OWNER", "ENDS", "BY", "REASON", "ONLY"}, func(f fleet.Freeze) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("freezes")}, []string{"ID", "GROUP", "EXCEPT", "OWNER", "EXPIRES", "BY", "REASON", "ONLY"}, func(f fleet.Freeze) []any {
 				return []any{f.ID, f.Group, f.Except, f.Owner, f.Expires.Format(time.RFC3339), f.By, f.Reason, f.Only}
 			})
 		},
@@ -207,13 +208,13 @@ func (a *app) freezeList() *cobra.Command {
 
 func (a *app) freezeLift() *cobra.Command {
 	return &cobra.Command{
-		Use: "lift ID", Short: "Let rollouts go on", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeFreezes), Example: "  fleetctl freeze lift fz-0123456789abcdef",
+		Use: "lift ID", Short: "Lift a freeze", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeFreezes), Example: "  fleetctl freeze lift fz-0123456789abcdef",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()
 			if err != nil {
 				return err
 			}
-			return a.remove(cmd.Context(), s, apiPath("freezes", args[0]), nil, "freeze "+args[0]+" is lifted")
+			return a.remove(cmd.Context(), s, apiPath("freezes", args[0]), nil, "freeze "+args[0]+" lifted")
 		},
 	}
 }

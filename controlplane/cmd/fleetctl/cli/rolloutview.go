@@ -17,33 +17,33 @@ import (
 
 func (a *app) showPlan(p client.RolloutPlan) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s to %d nodes of group %s, in about %s if nothing holds it\n", p.Release, len(p.Updates), p.Group, span(time.Duration(p.ExpectedSeconds)*time.Second))
-	t := newTable(&b, "WAVE", "NODE", "REGION", "FROM", "TO", "WATCHED")
+	fmt.Fprintf(&b, "%s to %d nodes of group %s, estimated %s without holds\n", p.Release, len(p.Updates), p.Group, roundDuration(time.Duration(p.ExpectedSeconds)*time.Second))
+	t := newTable(&b, "WAVE", "NODE", "REGION", "FROM", "TO", "BAKE")
 	for _, n := range p.Updates {
 		from := cmp.Or(n.From, "as installed")
 		if p.Release.Kind == fleet.ReleaseHostPatch {
 			from = "-"
 		}
-		t.row(waveName(n.Wave), n.Node, n.Region, from, p.Release.Version, span(time.Duration(p.Waves[n.Wave].Bake)*time.Second))
+		t.row(waveName(n.Wave), n.Node, n.Region, from, p.Release.Version, roundDuration(time.Duration(p.Waves[n.Wave].Bake)*time.Second))
 	}
 	if err := t.flush(); err != nil {
 		return err
 	}
 	for _, l := range p.Skipped {
-		fmt.Fprintf(&b, "not node %s: %s\n", clean(string(l.Node)), clean(l.Reason))
+		fmt.Fprintf(&b, "skipped node %s: %s\n", sanitize(string(l.Node)), sanitize(l.Reason))
 	}
-	for _, why := range p.Blockers {
-		fmt.Fprintf(&b, "blocked: %s\n", clean(why))
+	for _, reason := range p.Blockers {
+		fmt.Fprintf(&b, "blocked: %s\n", sanitize(reason))
 	}
 	if p.WaitingFor != "" {
-		fmt.Fprintf(&b, "it would wait now: %s\n", clean(p.WaitingFor))
+		fmt.Fprintf(&b, "would currently wait: %s\n", sanitize(p.WaitingFor))
 	}
 	switch patch := p.Release.Kind == fleet.ReleaseHostPatch; {
 	case len(p.Updates) == 0:
 	case patch:
-		fmt.Fprintln(&b, "there is no way back from a patch plan")
+		fmt.Fprintln(&b, "a patch plan cannot be rolled back")
 	case p.RollbackTo == "":
-		fmt.Fprintln(&b, "there is no good release yet that a rollback could go to")
+		fmt.Fprintln(&b, "no stable release exists to roll back to")
 	}
 	fmt.Fprintf(&b, "plan: %s\n", p.ID)
 	return write(a.Out, []byte(b.String()))
@@ -56,28 +56,28 @@ func waveName(n int) string {
 	return fmt.Sprintf("wave %d", n)
 }
 
-// headline is a rollout in one line.
+// headline summarizes a rollout in one line.
 func (a *app) headline(r client.Rollout) string {
 	line := fmt.Sprintf("rollout %s of %s to group %s: %s", r.ID, r.To, r.Group, r.Stage())
 	if r.State == fleet.NodeRolloutActive && !r.BakeUntil.IsZero() {
 		line += fmt.Sprintf(" of %s until %s", waveName(r.Wave), r.BakeUntil.UTC().Format(time.TimeOnly+"Z"))
 	}
-	if why := strings.Trim(string(r.Cause)+": "+r.Detail, ": "); why != "" {
-		line += " (" + why + ")"
+	if reason := strings.Trim(string(r.Cause)+": "+r.Detail, ": "); reason != "" {
+		line += " (" + reason + ")"
 	}
-	return clean(line)
+	return sanitize(line)
 }
 
-// turnWord is how far a node is, in words.
-func turnWord(t fleet.NodeUpdate) string {
+// nodeUpdateText formats the state of a node update.
+func nodeUpdateText(t fleet.NodeUpdate) string {
 	if t.RollingBack {
-		return "back: " + string(t.State)
+		return "rollback: " + string(t.State)
 	}
 	return string(t.State)
 }
 
-// turnIcon goes with the word, for those who look at a whole fleet.
-func turnIcon(t fleet.NodeUpdate) string {
+// nodeUpdateIcon returns the symbol for the state of a node update.
+func nodeUpdateIcon(t fleet.NodeUpdate) string {
 	switch {
 	case t.State == fleet.NodeUpdateCommitted && t.RollingBack:
 		return "↩"
@@ -93,8 +93,8 @@ func turnIcon(t fleet.NodeUpdate) string {
 	return "·"
 }
 
-// left is about how long a rollout takes from now on if nothing holds it.
-func (a *app) left(r client.Rollout) time.Duration {
+// estimateRemaining estimates a rollout's remaining time, assuming no holds.
+func (a *app) estimateRemaining(r client.Rollout) time.Duration {
 	var d time.Duration
 	for i, w := range r.Policy.Waves {
 		if i > r.Wave || i == r.Wave && r.BakeUntil.IsZero() {
@@ -107,65 +107,66 @@ func (a *app) left(r client.Rollout) time.Duration {
 	return d
 }
 
-// tree is all that there is to see of a rollout.
-func (a *app) tree(r client.Rollout) string {
+// renderRollout renders the full status view of a rollout.
+func (a *app) renderRollout(r client.Rollout) string {
 	var b strings.Builder
 	fmt.Fprintln(&b, a.headline(r))
-	fmt.Fprintf(&b, "  began %s by %s", a.age(r.CreatedAt), clean(cmp.Or(r.By, "somebody")))
+	fmt.Fprintf(&b, "  started %s by %s", a.age(r.CreatedAt), sanitize(cmp.Or(r.By, "unknown")))
 	if r.Reason != "" {
-		fmt.Fprintf(&b, ", %s", clean(r.Reason))
+		fmt.Fprintf(&b, ", %s", sanitize(r.Reason))
 	}
 	if !r.State.IsTerminal() {
-		fmt.Fprintf(&b, "; about %s left", span(a.left(r)))
+		fmt.Fprintf(&b, "; about %s left", roundDuration(a.estimateRemaining(r)))
 	}
 	fmt.Fprintln(&b)
 	if r.WaitingFor != "" {
-		fmt.Fprintf(&b, "  waits: %s\n", clean(r.WaitingFor))
+		fmt.Fprintf(&b, "  waiting: %s\n", sanitize(r.WaitingFor))
 	}
-	a.waveBars(&b, r)
-	regionTurns(&b, r)
-	verdicts(&b, r.Verdicts)
+	a.writeWaveBars(&b, r)
+	writeRegions(&b, r)
+	writeVerdicts(&b, r.Verdicts)
 	for _, e := range r.Events[max(0, len(r.Events)-5):] {
 		fmt.Fprintln(&b, eventLine(e))
 	}
 	return b.String()
 }
 
-// maxTreeNodes is how many nodes a tree names, so that it fits a screen.
+// maxTreeNodes is the maximum number of nodes listed by name, so that the view fits on a screen.
 const maxTreeNodes = 12
 
-// regionTurns lists the nodes by region. Of many it counts the states, and names those that failed or switch.
-func regionTurns(b *strings.Builder, r client.Rollout) {
-	rank := func(t fleet.NodeUpdate) int { return strings.Index("✘?▶↩✔·", turnIcon(t)) }
-	turns, many := slices.Clone(r.Updates), len(r.Updates) > maxTreeNodes
+// writeRegions lists nodes by region. Beyond maxTreeNodes, it names only failed and updating nodes and counts the
+// others by state.
+func writeRegions(b *strings.Builder, r client.Rollout) {
+	rank := func(t fleet.NodeUpdate) int { return strings.Index("✘?▶↩✔·", nodeUpdateIcon(t)) }
+	nodes, many := slices.Clone(r.Updates), len(r.Updates) > maxTreeNodes
 	if many {
-		slices.SortStableFunc(turns, func(x, y fleet.NodeUpdate) int { return cmp.Compare(rank(x), rank(y)) })
+		slices.SortStableFunc(nodes, func(x, y fleet.NodeUpdate) int { return cmp.Compare(rank(x), rank(y)) })
 	}
 	named, counted := map[fleet.RegionName][]string{}, map[fleet.RegionName]map[string]int{}
-	for i, t := range turns {
+	for i, t := range nodes {
 		region := r.Regions[t.Node]
 		if counted[region] == nil {
 			counted[region] = map[string]int{}
 		}
 		if many && (i >= maxTreeNodes || !t.State.Failed() && !t.HoldsSlot()) {
-			counted[region][turnWord(t)]++
+			counted[region][nodeUpdateText(t)]++
 			continue
 		}
-		named[region] = append(named[region], strings.TrimSuffix(fmt.Sprintf("%s %s %s: %s", turnIcon(t), t.Node, turnWord(t), t.Reason), ": "))
+		named[region] = append(named[region], strings.TrimSuffix(fmt.Sprintf("%s %s %s: %s", nodeUpdateIcon(t), t.Node, nodeUpdateText(t), t.Reason), ": "))
 	}
 	for _, region := range slices.Sorted(maps.Keys(counted)) {
 		var counts []string
 		for _, word := range slices.Sorted(maps.Keys(counted[region])) {
 			counts = append(counts, fmt.Sprintf("%d %s", counted[region][word], word))
 		}
-		fmt.Fprintln(b, clean(strings.TrimSuffix(cmp.Or(string(region), "no region")+": "+strings.Join(counts, ", "), ": ")))
+		fmt.Fprintln(b, sanitize(strings.TrimSuffix(cmp.Or(string(region), "no region")+": "+strings.Join(counts, ", "), ": ")))
 		for _, line := range named[region] {
-			fmt.Fprintf(b, "  %s\n", clean(line))
+			fmt.Fprintf(b, "  %s\n", sanitize(line))
 		}
 	}
 }
 
-func (a *app) waveBars(b *strings.Builder, r client.Rollout) {
+func (a *app) writeWaveBars(b *strings.Builder, r client.Rollout) {
 	const width = 20
 	for i := range r.Policy.Waves {
 		done, all := 0, 0
@@ -182,18 +183,18 @@ func (a *app) waveBars(b *strings.Builder, r client.Rollout) {
 	}
 }
 
-func verdicts(b *strings.Builder, all []fleet.Verdict) {
+func writeVerdicts(b *strings.Builder, all []fleet.Verdict) {
 	for i, v := range all {
-		fmt.Fprintf(b, "gate of %s: %s, %d requests against %d", waveName(v.Wave), v.Result, v.Requests, v.Control)
+		fmt.Fprintf(b, "gate of %s: %s, %d requests vs. %d baseline", waveName(v.Wave), v.Result, v.Requests, v.Control)
 		if v.Reason != "" {
-			fmt.Fprintf(b, "; %s", clean(v.Reason))
+			fmt.Fprintf(b, "; %s", sanitize(v.Reason))
 		}
 		fmt.Fprintln(b)
 		if i < len(all)-1 {
-			continue // the figures of earlier waves are in -o json
+			continue // details of earlier waves are available with -o json
 		}
 		for _, c := range v.Checks {
-			fmt.Fprintf(b, "  %-16s %.4g, usual %.4g, at most %.4g: %s\n", c.Metric, c.Observed, c.Baseline, c.Max, c.Result)
+			fmt.Fprintf(b, "  %-16s %.4g, baseline %.4g, max %.4g: %s\n", c.Metric, c.Observed, c.Baseline, c.Max, c.Result)
 		}
 	}
 }
@@ -204,20 +205,20 @@ func eventLine(e fleet.RolloutEvent) string {
 		line += "node " + string(e.Node) + " "
 	}
 	line += e.State
-	if why := strings.Trim(string(e.Cause)+": "+e.Detail, ": "); why != "" {
-		line += " (" + why + ")"
+	if reason := strings.Trim(string(e.Cause)+": "+e.Detail, ": "); reason != "" {
+		line += " (" + reason + ")"
 	}
-	return clean(line)
+	return sanitize(line)
 }
 
-// errEnded ends a watch.
-var errEnded = errors.New("ended")
+// errRolloutEnded stops the watch of a finished rollout.
+var errRolloutEnded = errors.New("ended")
 
-// followRollout shows a rollout until it ends: on a terminal as a tree that changes, else a line for each change. An interrupt ends the
-// watch only.
+// followRollout watches a rollout until it finishes. It redraws the status view on a terminal and otherwise prints a
+// line per change. An interrupt stops only the watch.
 func (a *app) followRollout(ctx context.Context, s *session, id string) error {
 	var last client.Rollout
-	o := client.WatchOptions{OnError: func(err error) { a.notef("trying again: %v", err) }}
+	o := client.WatchOptions{OnError: func(err error) { a.notef("retrying: %v", err) }}
 	err := client.Watch(ctx, s.Client, apiPath("rollouts", id), nil, o, func(raw json.RawMessage) error {
 		var r client.Rollout
 		if err := decode(raw, &r); err != nil {
@@ -225,12 +226,12 @@ func (a *app) followRollout(ctx context.Context, s *session, id string) error {
 		}
 		var text string
 		switch {
-		case a.json():
+		case a.isJSON():
 			text = string(raw) + "\n"
 		case isTerminal(a.Out):
-			text = "\x1b[H\x1b[2J" + a.tree(r)
+			text = "\x1b[H\x1b[2J" + a.renderRollout(r)
 		default:
-			text = a.changes(last, r)
+			text = a.renderChanges(last, r)
 		}
 		if last = r; text != "" {
 			if err := write(a.Out, []byte(text)); err != nil {
@@ -238,36 +239,36 @@ func (a *app) followRollout(ctx context.Context, s *session, id string) error {
 			}
 		}
 		if r.State.IsTerminal() {
-			return errEnded
+			return errRolloutEnded
 		}
 		return nil
 	})
 	switch {
-	case errors.Is(err, errEnded) && takenBack(last.State):
+	case errors.Is(err, errRolloutEnded) && isRolloutFailure(last.State):
 		return exitCode(fleet.ExitRolledBack)
-	case errors.Is(err, errEnded) && last.State != fleet.NodeRolloutSucceeded:
+	case errors.Is(err, errRolloutEnded) && last.State != fleet.NodeRolloutSucceeded:
 		return exitCode(fleet.ExitFailure)
-	case errors.Is(err, errEnded):
+	case errors.Is(err, errRolloutEnded):
 		return nil
 	case ctx.Err() != nil:
-		a.notef("detached: rollout %s goes on; see: fleetctl rollout status %[1]s -w", id)
+		a.notef("detached: rollout %s continues; see: fleetctl rollout status %[1]s -w", id)
 	}
 	return err
 }
 
-// changes are what is new in a rollout, a line each.
-func (a *app) changes(before, r client.Rollout) string {
+// renderChanges returns one line per difference between before and r.
+func (a *app) renderChanges(before, r client.Rollout) string {
 	var b strings.Builder
 	if line := a.headline(r); before.ID == "" || line != a.headline(before) {
 		fmt.Fprintln(&b, line)
 	}
-	was := map[fleet.NodeID]string{}
+	previous := map[fleet.NodeID]string{}
 	for _, t := range before.Updates {
-		was[t.Node] = turnWord(t)
+		previous[t.Node] = nodeUpdateText(t)
 	}
 	for _, t := range r.Updates {
-		if word := turnWord(t); word != was[t.Node] && (before.ID != "" || t.State != fleet.NodeUpdateWaiting) {
-			fmt.Fprintln(&b, clean(strings.TrimSuffix(fmt.Sprintf("node %s %s: %s", t.Node, word, t.Reason), ": ")))
+		if word := nodeUpdateText(t); word != previous[t.Node] && (before.ID != "" || t.State != fleet.NodeUpdateWaiting) {
+			fmt.Fprintln(&b, sanitize(strings.TrimSuffix(fmt.Sprintf("node %s %s: %s", t.Node, word, t.Reason), ": ")))
 		}
 	}
 	return b.String()

@@ -11,40 +11,37 @@ import (
 )
 
 func (a *app) ruleCommand() *cobra.Command {
-	return commandGroup("rule", "Rules of a tenant", "", a.ruleAdd(), a.ruleList(), a.ruleShow(), a.ruleUpdate(), a.ruleTest(), a.ruleExplain(), a.ruleSuggest(), a.ruleImport(), a.ruleExport(), a.deleteRule("rule", "a rule"))
+	return commandGroup("rule", "Manage a tenant's rules", "", a.ruleAdd(), a.ruleList(), a.ruleShow(), a.ruleUpdate(), a.ruleTest(), a.ruleExplain(), a.ruleSuggest(), a.ruleImport(), a.ruleExport(), a.deleteRule("rule", "a rule"))
 }
 
-const ruleAddLong = `Add a rule. Its kind says what it does:
-
-  regex                looks for a pattern (RE2 regular expression); experimental ones report and never block
-  vpatch               blocks attack types, or any request that matches, in monitoring and safe_blocking too
-  disable_attack_type  a false-positive fix: attack types that do not count here
-  disable_rule         the same for managed rules or detectors, by their ids
-  mode                 the mode of the tenant (without conditions), or of a location (with conditions)
-  sensitive_data       masks what is at a point, or matches a pattern
-  set_response_header  sets a header of the answers
-  rate_limit           how fast one client may send requests, or whoever has one value at a point (fleetctl ratelimit add)
-  block_page           what a blocked client sees: HTML or JSON with {{request_id}}, {{host}}, {{client_address}}
-
-It is written as flags, or as a file of YAML or JSON (response headers and pages only so):
-
-  kind: regex
-  attack_type: sqli
-  pattern: (?i)union\s+select
-  conditions:
-    - {type: equal, point: host, value: shop.example.com}
-  point: [[post], [json_doc], [hash, query]]
-  comment: union select in the search
-
-Others are written so:
-
-  {kind: set_response_header, header: X-Frame-Options, value: DENY}
-  {kind: block_page, page: {content_type: text/html, body: "<h1>Stopped</h1><p>{{request_id}}</p>"}}
-
-Without a point the path, every argument and every header value are looked at. Without conditions the rule is for
-every request to the tenant's hosts. A branch with more conditions inherits; of rules that say one thing, the most distinct
-decides. With expires_at (--expires) a rule ends by itself. Of a false-positive fix it is said which share of the last
-week's events it would have taken out.`
+const ruleAddLong = "Add a rule of one of these kinds:\n\n" +
+	"  regex                 detect an RE2 pattern; experimental rules report but never block\n" +
+	"  vpatch                block attack types or all matching requests, even in monitoring and " +
+	"safe_blocking\n" +
+	"  disable_attack_type   ignore attack types to fix a false positive\n" +
+	"  disable_rule          ignore managed rules or detectors by ID\n" +
+	"  mode                  set the mode of the tenant (no conditions) or of a location (with conditions)\n" +
+	"  sensitive_data        mask a point or a pattern\n" +
+	"  set_response_header   set a response header\n" +
+	"  rate_limit            limit requests per client or per value (see 'fleetctl ratelimit add')\n" +
+	"  block_page            set the HTML or JSON block page; supports {{request_id}}, {{host}}, " +
+	"{{client_address}}\n\n" +
+	"Define the rule with flags or in a YAML or JSON file:\n\n" +
+	"  kind: regex\n" +
+	"  attack_type: sqli\n" +
+	"  pattern: (?i)union\\s+select\n" +
+	"  conditions:\n" +
+	"    - {type: equal, point: host, value: shop.example.com}\n" +
+	"  point: [[post], [json_doc], [hash, query]]\n" +
+	"  comment: union select in the search\n\n" +
+	"Response headers and block pages require a file:\n\n" +
+	"  {kind: set_response_header, header: X-Frame-Options, value: DENY}\n" +
+	"  {kind: block_page, page: {content_type: text/html, body: \"<h1>Blocked</h1><p>{{request_id}}</p>\"}}\n\n" +
+	"Without a point, a rule inspects the path, all arguments and all header values. Without conditions, it\n" +
+	"applies to all of the tenant's requests. Branches with more conditions inherit rules, and the most\n" +
+	"specific of conflicting rules applies. Set expires_at (--expires) for a temporary rule.\n\n" +
+	"For a false-positive fix, the output shows the share of last week's events that it would have " +
+	"suppressed."
 
 func (a *app) ruleAdd() *cobra.Command {
 	cmd := &cobra.Command{
@@ -52,14 +49,14 @@ func (a *app) ruleAdd() *cobra.Command {
 		Example: "  fleetctl rule add -f rule.yaml\n  fleetctl rule add --pattern '(?i)union\\s+select' --type sqli --condition equal:host=shop.example.com\n  fleetctl rule add --kind disable_attack_type --attack-types xss --point '[[\"post\"]]' --condition equal:uri=/blog/edit --expires 30d",
 	}
 	r := newRuleFlags(cmd)
-	id := cmd.Flags().String("id", "", "id of the rule (default made by the control plane)")
+	id := cmd.Flags().String("id", "", "rule ID (default: generated)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		spec, err := r.spec(a, cmd)
 		if err != nil {
 			return err
 		}
 		if spec == nil {
-			return usagef(cmd, "what should the rule look for? give --pattern, or a file with -f")
+			return usagef(cmd, "specify --pattern, or a rule file with -f")
 		}
 		return a.addRule(cmd, "rule", *id, *spec)
 	}
@@ -68,13 +65,13 @@ func (a *app) ruleAdd() *cobra.Command {
 
 func (a *app) ruleList() *cobra.Command {
 	cmd := &cobra.Command{Use: "list", Short: "List the tenant's rules", Example: "  fleetctl rule list\n  fleetctl rule list --kind mode", Args: exactArgs()}
-	kind := cmd.Flags().String("kind", "", "only this kind of rule")
+	kind := cmd.Flags().String("kind", "", "filter by rule kind")
 	completeFlag(cmd, "kind", completeWords(fleet.RuleKinds...))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return a.listRules(cmd, fleet.RuleKind(*kind)) }
 	return cmd
 }
 
-// pointText writes a point as post.json_doc.hash:name.
+// pointText formats a point, such as post.json_doc.hash:name.
 func pointText(p fleet.Point) string {
 	parts := make([]string, len(p))
 	for i, step := range p {
@@ -83,7 +80,7 @@ func pointText(p fleet.Point) string {
 	return strings.Join(parts, ".")
 }
 
-// conditionsText writes conditions as --condition takes them.
+// conditionsText formats conditions in the syntax of --condition.
 func conditionsText(cs []fleet.RuleCondition) string {
 	parts := make([]string, len(cs))
 	for i, c := range cs {
@@ -107,12 +104,12 @@ func (a *app) ruleShow() *cobra.Command {
 				t := newTable(a.Out)
 				t.row("rule", r.ID)
 				t.row("kind", r.Spec.Kind)
-				t.row("what", ruleText(r.Spec))
+				t.row("definition", ruleText(r.Spec))
 				t.row("point", pointText(r.Spec.Point))
 				t.row("conditions", conditionsText(r.Spec.Conditions))
-				t.row("ends", endText(r))
+				t.row("expires", endText(r))
 				t.row("comment", r.Spec.Comment)
-				t.row("made", a.age(r.CreatedAt))
+				t.row("created", a.age(r.CreatedAt))
 				if r.Change != nil {
 					t.row("change", r.Change)
 				}
@@ -122,10 +119,10 @@ func (a *app) ruleShow() *cobra.Command {
 	}
 }
 
-// deleteRule deletes a rule by the command of its kind.
-func (a *app) deleteRule(name, one string) *cobra.Command {
+// deleteRule returns the delete subcommand for the command group name.
+func (a *app) deleteRule(name, noun string) *cobra.Command {
 	return &cobra.Command{
-		Use: "delete RULE", Aliases: []string{"rm"}, Short: "Delete " + one, Example: "  fleetctl " + name + " delete rule-0123456789abcdef", Args: exactArgs("RULE"), ValidArgsFunction: firstArg(a.completeRules),
+		Use: "delete RULE", Aliases: []string{"rm"}, Short: "Delete " + noun, Example: "  fleetctl " + name + " delete rule-0123456789abcdef", Args: exactArgs("RULE"), ValidArgsFunction: firstArg(a.completeRules),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -136,7 +133,7 @@ func (a *app) deleteRule(name, one string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, "rule "+args[0]+" is deleted")
+			return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, "rule "+args[0]+" deleted")
 		},
 	}
 }
@@ -144,18 +141,20 @@ func (a *app) deleteRule(name, one string) *cobra.Command {
 func (a *app) ruleTest() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "test", Short: "Show which rules a request would match", Args: exactArgs(),
-		Long:    "Show which rules a request would match: the tenant's stored rules, or the one of a file or of flags. The request is sent nowhere. Of a false-positive fix it says which share of the last week's events it takes out; 'fleetctl rule explain' says all that there is to say of a request.",
+		Long: "Test a request against the tenant's stored rules, or against a rule from a file or flags. The request\n" +
+			"is not sent to the host. For a false-positive fix, show the share of last week's events that it would\n" +
+			"suppress. Use 'fleetctl rule explain' for a full analysis.",
 		Example: "  fleetctl rule test --url 'https://shop.example.com/?q=1+union+select'\n  fleetctl rule test -f rule.yaml --url https://shop.example.com/ --data @body.json --header 'Content-Type: application/json'",
 	}
 	r := newRuleFlags(cmd)
 	var in client.RuleTest
 	cmd.Flags().StringVar(&in.URL, "url", "", "absolute URL of the request")
-	cmd.Flags().StringVar(&in.Method, "method", "", "method (default GET, with --data POST)")
+	cmd.Flags().StringVar(&in.Method, "method", "", "request method (default GET, or POST with --data)")
 	headers := cmd.Flags().StringArray("header", nil, "header as 'Name: value'; repeatable")
-	data := cmd.Flags().String("data", "", "body, or @FILE")
+	data := cmd.Flags().String("data", "", "request body, or @FILE")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if in.URL == "" {
-			return usagef(cmd, "--url is missing: an absolute URL such as https://shop.example.com/?q=x")
+			return usagef(cmd, "--url is required, such as https://shop.example.com/?q=x")
 		}
 		var err error
 		if in.Spec, err = r.spec(a, cmd); err != nil {
@@ -191,7 +190,7 @@ func parseHeaders(cmd *cobra.Command, texts []string) (map[string][]string, erro
 	for _, text := range texts {
 		name, value, ok := strings.Cut(text, ":")
 		if !ok || strings.TrimSpace(name) == "" {
-			return nil, usagef(cmd, "%q is not a header: write --header 'Name: value'", text)
+			return nil, usagef(cmd, "invalid header %q: use --header 'Name: value'", text)
 		}
 		h.Add(strings.TrimSpace(name), strings.TrimSpace(value))
 	}
@@ -200,7 +199,7 @@ func parseHeaders(cmd *cobra.Command, texts []string) (map[string][]string, erro
 
 func (a *app) showMatches(p client.Page[client.RuleMatch]) error {
 	if len(p.Items) == 0 {
-		return a.say("no rule matches")
+		return a.printLine("no rule matches")
 	}
 	t := newTable(a.Out, "RULE", "TYPE", "POINT", "PARAMETER")
 	for _, m := range p.Items {

@@ -13,26 +13,25 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sample"
 )
 
-const ruleExplainLong = `Explain how a request to one of the tenant's hosts is judged: which mode holds and who set it, which conditions hold, what
-the request is read into, which rules fire where, what is masked, and what becomes of it. It is sent nowhere.
+const ruleExplainLong = "Explain how a request to one of the tenant's hosts is inspected: the effective mode and its source, the\n" +
+	"matching conditions and rules, the parsed and masked points, and the outcome.\n\n" +
+	"Provide a raw HTTP request in a file, or a curl command line as copied from a browser. The request is\n" +
+	"evaluated by the same code that nodes run and is not sent to the host. Managed rules are evaluated only\n" +
+	"if the node binary is installed on the control plane. Otherwise the output ends with a note."
 
-The request is a file as it goes over the wire (a line such as 'GET /?q=x HTTP/1.1', headers, an empty line, the body), or a
-command line of curl, as browsers copy it. It is judged by the code that nodes run. Managed rules need the nodes' program at
-the control plane; without it the last line says so.`
-
-// requestFlags give a request as a person has it.
+// requestFlags holds the flags that supply a sample request.
 type requestFlags struct{ file, line string }
 
 func newRequestFlags(cmd *cobra.Command) *requestFlags {
 	r := &requestFlags{}
-	cmd.Flags().StringVar(&r.file, "request", "", "file with the request as it goes over the wire; - for the standard input")
-	cmd.Flags().StringVar(&r.line, "curl", "", "command line of curl, or a URL")
+	cmd.Flags().StringVar(&r.file, "request", "", "file with a raw HTTP request; - for standard input")
+	cmd.Flags().StringVar(&r.line, "curl", "", "curl command line or URL")
 	return r
 }
 
 func (r *requestFlags) read(a *app, cmd *cobra.Command) (sample.Request, error) {
 	if (r.file == "") == (r.line == "") {
-		return sample.Request{}, usagef(cmd, "which request? give --request FILE or --curl 'curl …'")
+		return sample.Request{}, usagef(cmd, "specify either --request FILE or --curl 'curl …'")
 	}
 	if r.line != "" {
 		return sample.Curl(r.line)
@@ -46,17 +45,17 @@ func (r *requestFlags) read(a *app, cmd *cobra.Command) (sample.Request, error) 
 
 func (a *app) ruleExplain() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "explain", Short: "Explain how a request is judged", Long: ruleExplainLong, Args: exactArgs(),
+		Use: "explain", Short: "Explain how a request is inspected", Long: ruleExplainLong, Args: exactArgs(),
 		Example: "  fleetctl rule explain --curl 'https://shop.example.com/?id=1'\n  fleetctl rule explain --request request.txt\n  fleetctl rule explain --curl \"curl 'https://shop.example.com/?id=1' -H 'X-Debug: 1'\"",
 	}
 	f := cmd.Flags()
 	r := newRequestFlags(cmd)
-	host := f.String("host", "", "host that the request is for (default that of the request)")
-	source := f.String("source", "", "IP list that the client would be on: allow, deny or gray (default none)")
-	from := f.String("client", "", "address of the client: the tenant's IP lists say which one it is on")
-	country := f.String("country", "", "country that the address is in, if the lists name countries")
-	limited := f.Bool("limited", false, "the client has used up the rate limits that the request is counted by")
-	all := f.Bool("all", false, "show all points and all rules, also those that do not apply")
+	host := f.String("host", "", "target host (default: the request's host)")
+	source := f.String("source", "", "simulate a client on this IP list: allow, deny or gray")
+	from := f.String("client", "", "client address to look up in the tenant's IP lists")
+	country := f.String("country", "", "country of the client address, for lists with country entries")
+	limited := f.Bool("limited", false, "simulate a client that has exhausted its rate limits")
+	all := f.Bool("all", false, "show all points and rules, including those that do not apply")
 	completeFlag(cmd, "host", a.completeHosts)
 	completeFlag(cmd, "source", completeWords("allow", "deny", "gray"))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -91,7 +90,7 @@ func (a *app) showExplanation(e client.RuleExplanation, all bool) error {
 			outcome += " (" + string(e.Cause) + ")"
 		}
 	case e.Outcome == rules.OutcomeReported && len(e.Matches) == 0:
-		outcome = "passed: nothing was found"
+		outcome = "passed: no detections"
 	}
 	t.row("host", e.Host)
 	t.row("outcome", outcome)
@@ -100,13 +99,13 @@ func (a *app) showExplanation(e client.RuleExplanation, all bool) error {
 		set += ", rule " + string(e.Mode.Rule)
 	}
 	t.row("mode", fmt.Sprintf("%s (set by: %s)", e.Mode.Mode, set))
-	t.row("client's list", e.Source)
+	t.row("client IP list", e.Source)
 	t.row("fail policy", failText(e.Policy))
 	if m := e.Managed; m != nil {
-		t.row("managed rules", fmt.Sprintf("score %d, malicious from %d (%s, paranoia level %d)", m.Score, m.Threshold, m.Release, m.Level))
+		t.row("managed rules", fmt.Sprintf("score %d, threshold %d (%s, paranoia level %d)", m.Score, m.Threshold, m.Release, m.Level))
 	}
 	for _, c := range e.Failed {
-		t.row("not wholly judged", c)
+		t.row("incomplete inspection", c)
 	}
 	t.row("masked", strings.Join(e.Masks, ", "))
 	for _, h := range e.Headers {
@@ -118,7 +117,7 @@ func (a *app) showExplanation(e client.RuleExplanation, all bool) error {
 	if err := t.flush(); err != nil {
 		return err
 	}
-	if err := a.showFired(e); err != nil {
+	if err := a.showMatchedRules(e); err != nil {
 		return err
 	}
 	if err := a.showRules(e.Rules, all); err != nil {
@@ -130,17 +129,17 @@ func (a *app) showExplanation(e client.RuleExplanation, all bool) error {
 	if e.Note == "" {
 		return nil
 	}
-	return a.say("\n%s", e.Note)
+	return a.printLine("\n%s", e.Note)
 }
 
-func (a *app) showFired(e client.RuleExplanation) error {
+func (a *app) showMatchedRules(e client.RuleExplanation) error {
 	if len(e.Matches)+len(e.Found) == 0 {
-		return a.say("\nno rule fires")
+		return a.printLine("\nno rule matches")
 	}
-	if err := a.say("\nRules that fire:"); err != nil {
+	if err := a.printLine("\nMatching rules:"); err != nil {
 		return err
 	}
-	t := newTable(a.Out, "RULE", "TYPE", "POINT", "WHAT IT MATCHED", "REMARK")
+	t := newTable(a.Out, "RULE", "TYPE", "POINT", "MATCH", "NOTE")
 	for _, m := range e.Matches {
 		remark := m.Error
 		switch {
@@ -172,13 +171,13 @@ func (a *app) showRules(list []rules.ExplainedRule, all bool) error {
 		}
 		applies := yesNo(r.Applies)
 		if r.Expired {
-			applies = "ended"
+			applies = "expired"
 		}
 		var conditions []string
 		for _, c := range r.Conditions {
-			mark := "holds"
+			mark := "matched"
 			if !c.Holds {
-				mark = "does not hold"
+				mark = "not matched"
 			}
 			conditions = append(conditions, fmt.Sprintf("%s:%s=%s (%s)", c.Type, c.Point, c.Value, mark))
 		}
@@ -188,29 +187,29 @@ func (a *app) showRules(list []rules.ExplainedRule, all bool) error {
 	if shown == 0 {
 		return nil
 	}
-	if err := a.say("\nRules:"); err != nil {
+	if err := a.printLine("\nRules:"); err != nil {
 		return err
 	}
 	return t.flush()
 }
 
-// fewPoints are shown without --all.
-const fewPoints = 40
+// maxPointsShown is the number of points shown without --all.
+const maxPointsShown = 40
 
 func (a *app) showPoints(e client.RuleExplanation, all bool) error {
-	if err := a.say("\nPoints:"); err != nil {
+	if err := a.printLine("\nPoints:"); err != nil {
 		return err
 	}
 	t := newTable(a.Out, "POINT", "VALUE", "MASKED")
 	for i, p := range e.Points {
-		if i == fewPoints && !all {
-			t.row(fmt.Sprintf("and %d more, with --all", len(e.Points)-i), "", "")
+		if i == maxPointsShown && !all {
+			t.row(fmt.Sprintf("and %d more (use --all)", len(e.Points)-i), "", "")
 			break
 		}
 		t.row(p.Point, p.Value, yesNo(p.Masked))
 	}
 	for _, p := range e.Problems {
-		t.row(p.Point, "not read: "+p.Reason, "yes")
+		t.row(p.Point, "not parsed: "+p.Reason, "yes")
 	}
 	return t.flush()
 }

@@ -66,7 +66,7 @@ func (a *app) ruleUpdate() *cobra.Command {
 			return s.explainConflict(cmd.Context(), path, before, err)
 		}
 		return answer(a, raw, func(r fleet.Rule) error {
-			if err := a.say("rule %s is changed; see it reach the nodes with 'fleetctl ruleset status --wait'", r.ID); err != nil {
+			if err := a.printLine("rule %s is changed; see it reach the nodes with 'fleetctl ruleset status --wait'", r.ID); err != nil {
 				return err
 			}
 			return a.showImpact(cmd.Context(), s, *spec)
@@ -100,7 +100,7 @@ func (a *app) ruleExport() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if a.json() {
+			if a.isJSON() {
 				return a.printJSON(jsonList(items))
 			}
 			return a.writeRules(file)
@@ -187,7 +187,7 @@ func (a *app) showImported(r client.RuleImportResult) error {
 		ids  []fleet.RuleID
 	}{{"+", r.Added}, {"~", r.Changed}, {"-", r.Deleted}} {
 		for _, id := range c.ids {
-			if err := a.say("%s %s", c.sign, id); err != nil {
+			if err := a.printLine("%s %s", c.sign, id); err != nil {
 				return err
 			}
 		}
@@ -196,10 +196,10 @@ func (a *app) showImported(r client.RuleImportResult) error {
 	if r.DryRun {
 		verb = "would be"
 	}
-	if err := a.say("%d rules %s added, %d changed, %d deleted; %d are as they were", len(r.Added), verb, len(r.Changed), len(r.Deleted), r.Unchanged); err != nil || r.DryRun || len(r.Added)+len(r.Changed)+len(r.Deleted) == 0 {
+	if err := a.printLine("%d rules %s added, %d changed, %d deleted; %d are as they were", len(r.Added), verb, len(r.Changed), len(r.Deleted), r.Unchanged); err != nil || r.DryRun || len(r.Added)+len(r.Changed)+len(r.Deleted) == 0 {
 		return err
 	}
-	return a.say("see it reach the nodes with 'fleetctl ruleset status --wait'")
+	return a.printLine("see it reach the nodes with 'fleetctl ruleset status --wait'")
 }
 
 func (a *app) modeTenant() *cobra.Command {
@@ -235,7 +235,7 @@ func (a *app) modeTenant() *cobra.Command {
 			}
 			in := client.RuleImport{Rules: []client.RuleEntry{entry}}
 			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "import"), in, func(client.RuleImportResult) error {
-				return a.say("the mode of the tenant is %s; it holds for its hosts in mode inherit", m)
+				return a.printLine("the mode of the tenant is %s; it holds for its hosts in mode inherit", m)
 			})
 		},
 	}

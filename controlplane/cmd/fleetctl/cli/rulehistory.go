@@ -25,7 +25,7 @@ func (a *app) rulesetHistory() *cobra.Command {
 				return err
 			}
 			header := []string{"VERSION", "AGE", "BY", "ADDED", "CHANGED", "DELETED", "REASON"}
-			return show(cmd.Context(), a, s, listing{path: s.path("ruleset", "versions"), cursor: "cursor"}, header, func(v client.RulesetVersion) []any {
+			return printList(cmd.Context(), a, s, listing{path: s.path("ruleset", "versions"), cursor: "cursor"}, header, func(v client.RulesetVersion) []any {
 				return []any{v.Version, a.age(v.Time), v.By, some(v.Added), some(v.Changed), some(v.Deleted), v.Reason}
 			})
 		},
@@ -66,7 +66,7 @@ func (a *app) rulesetSnapshot() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if a.json() {
+			if a.isJSON() {
 				return a.printJSON(raw)
 			}
 			return a.writeRules(rulesFile{Rules: snap.Rules})
@@ -92,11 +92,11 @@ func (a *app) rulesetDiff() *cobra.Command {
 				return err
 			}
 			gone, come := without(before.Rules, after.Rules), without(after.Rules, before.Rules)
-			if a.json() {
+			if a.isJSON() {
 				return a.printValue(map[string][]client.RuleEntry{"before": gone, "after": come})
 			}
 			if len(gone)+len(come) == 0 {
-				return a.say("the rules are the same")
+				return a.printLine("the rules are the same")
 			}
 			if err := a.sayRules("-", gone); err != nil {
 				return err
@@ -128,7 +128,7 @@ func (a *app) sayRules(sign string, rules []client.RuleEntry) error {
 			return fmt.Errorf("write rule %s as YAML: %w", r.ID, err)
 		}
 		for line := range strings.Lines(string(b)) {
-			if err := a.say("%s %s", sign, clean(strings.TrimRight(line, "\n"))); err != nil {
+			if err := a.printLine("%s %s", sign, sanitize(strings.TrimRight(line, "\n"))); err != nil {
 				return err
 			}
 		}

@@ -63,7 +63,7 @@ func (a *app) addRule(cmd *cobra.Command, what, id string, spec fleet.RuleSpec) 
 		return err
 	}
 	return call(cmd.Context(), a, s, http.MethodPost, s.path("rules"), client.RuleCreate{ID: fleet.RuleID(id), Spec: spec}, func(r fleet.Rule) error {
-		if err := a.say("%s %s is added; see it reach the nodes with 'fleetctl ruleset status --wait'", what, r.ID); err != nil {
+		if err := a.printLine("%s %s is added; see it reach the nodes with 'fleetctl ruleset status --wait'", what, r.ID); err != nil {
 			return err
 		}
 		return a.showImpact(cmd.Context(), s, spec)
@@ -89,7 +89,7 @@ func (a *app) listRules(cmd *cobra.Command, kind fleet.RuleKind) error {
 		l.query = url.Values{"kind": {string(kind)}}
 	}
 	header := []string{"RULE", "KIND", "WHAT", "POINT", "CONDITIONS", "ENDS", "COMMENT", "AGE"}
-	return show(cmd.Context(), a, s, l, header, func(r client.RuleView) []any {
+	return printList(cmd.Context(), a, s, l, header, func(r client.RuleView) []any {
 		return []any{r.ID, r.Spec.Kind, ruleText(r.Spec), pointText(r.Spec.Point), conditionsText(r.Spec.Conditions), endText(r), r.Spec.Comment, a.age(r.CreatedAt)}
 	})
 }

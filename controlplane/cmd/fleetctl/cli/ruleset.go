@@ -84,7 +84,7 @@ func receipt(r client.RulesetStatus) string {
 }
 
 func (a *app) showReceipt(r client.RulesetStatus) error {
-	if err := a.say("%s", receipt(r)); err != nil || len(r.Waiting) == 0 {
+	if err := a.printLine("%s", receipt(r)); err != nil || len(r.Waiting) == 0 {
 		return err
 	}
 	t := newTable(a.Out, "WAITING", "STATE", "REASON")

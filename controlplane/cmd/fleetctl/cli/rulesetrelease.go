@@ -43,7 +43,7 @@ func (a *app) newSigner(path string) error {
 	if err := writeNew(path, b, 0o600); err != nil {
 		return err
 	}
-	return a.say("%s", release.Public(key))
+	return a.printLine("%s", release.Public(key))
 }
 
 // writeNew writes a file that was not there before.
@@ -87,7 +87,7 @@ func (a *app) rulesetSign() *cobra.Command {
 		if err := os.WriteFile(args[0], b, 0o644); err != nil {
 			return fleet.Invalid("file", "%v", err)
 		}
-		return a.say("release %s is signed, by %d now", r.Version, len(f.Signed.Signatures))
+		return a.printLine("release %s is signed, by %d now", r.Version, len(f.Signed.Signatures))
 	}
 	return cmd
 }
@@ -129,7 +129,7 @@ func (a *app) rulesetPublish() *cobra.Command {
 				return err
 			}
 			return call(cmd.Context(), a, s, http.MethodPost, apiPath("rulesets"), f, func(r fleet.ReleaseRecord) error {
-				return a.say("release %s is published; to run it: fleetctl rollout start --ruleset %[1]s --group GROUP", r.Version)
+				return a.printLine("release %s is published; to run it: fleetctl rollout start --ruleset %[1]s --group GROUP", r.Version)
 			})
 		},
 	}
@@ -143,12 +143,12 @@ func (a *app) rulesetList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("rulesets")}, []string{"VERSION", "DIGEST", "SIGNATURES", "AGE", "GROUPS", "TRIED BY", "WITHDRAWN"}, func(r client.ManagedRelease) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("rulesets")}, []string{"VERSION", "DIGEST", "SIGNATURES", "AGE", "GROUPS", "TRIED BY", "WITHDRAWN"}, func(r client.ManagedRelease) []any {
 				withdrawn := ""
 				if r.Withdrawn != nil {
 					withdrawn = r.Withdrawn.Reason
 				}
-				return []any{r.Version, r.Digest.Short(), len(r.Signed.Signatures), a.age(r.CreatedAt), list(r.Groups), list(r.PartialGroups), withdrawn}
+				return []any{r.Version, r.Digest.Short(), len(r.Signed.Signatures), a.age(r.CreatedAt), joinComma(r.Groups), joinComma(r.PartialGroups), withdrawn}
 			})
 		},
 	}
@@ -188,7 +188,7 @@ func (a *app) rulesetWithdraw() *cobra.Command {
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("rulesets", args[0], "withdraw"), nil, func(r fleet.ReleaseRecord) error {
-			return a.say("release %s is withdrawn", r.Version)
+			return a.printLine("release %s is withdrawn", r.Version)
 		})
 	}
 	return cmd
@@ -208,7 +208,7 @@ func (a *app) rulesetCompare() *cobra.Command {
 				}
 			}
 			changes := managed.Diff(both[0], both[1])
-			if a.json() {
+			if a.isJSON() {
 				raw, err := json.Marshal(changes)
 				if err != nil {
 					return fmt.Errorf("encode changes: %w", err)
@@ -216,7 +216,7 @@ func (a *app) rulesetCompare() *cobra.Command {
 				return a.printJSON(raw)
 			}
 			if len(changes) == 0 {
-				return a.say("no difference")
+				return a.printLine("no difference")
 			}
 			t := newTable(a.Out, "CHANGE", "WHAT", "NAME", "NOTE")
 			for _, c := range changes {

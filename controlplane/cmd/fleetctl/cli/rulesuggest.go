@@ -47,7 +47,7 @@ func (a *app) ruleSuggest() *cobra.Command {
 			return fleet.NewError(fleet.ErrNotFound, "accept", "%s is not proposed now: it was accepted already, or what it was made of has changed; see 'fleetctl rule suggest'", *accept)
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules"), client.RuleCreate{ID: all.Items[i].ID, Spec: all.Items[i].Spec}, func(r fleet.Rule) error {
-			return a.say("rule %s is added; see it reach the nodes with 'fleetctl ruleset status --wait', take it back with 'fleetctl rule delete %s'", r.ID, r.ID)
+			return a.printLine("rule %s is added; see it reach the nodes with 'fleetctl ruleset status --wait', take it back with 'fleetctl rule delete %s'", r.ID, r.ID)
 		})
 	}
 	return cmd
@@ -59,10 +59,10 @@ func (a *app) showSuggestions(all client.RuleSuggestions) error {
 		of = " (the newest)"
 	}
 	if len(all.Items) == 0 {
-		return a.say("nothing to propose, from %d events%s of the last %d days", all.Events, of, all.Days)
+		return a.printLine("nothing to propose, from %d events%s of the last %d days", all.Events, of, all.Days)
 	}
 	for _, p := range all.Items {
-		if err := a.say("%s  %s", p.ID, p.Purpose); err != nil {
+		if err := a.printLine("%s  %s", p.ID, p.Purpose); err != nil {
 			return err
 		}
 		t := newTable(a.Out)
@@ -74,9 +74,9 @@ func (a *app) showSuggestions(all client.RuleSuggestions) error {
 		if err := t.flush(); err != nil {
 			return err
 		}
-		if err := a.say("  it touches %d of %d events, %d of them attacks, and %d ordinary requests\n", p.Blast.Events, p.Blast.Of, p.Blast.Attacks, p.Blast.Requests); err != nil {
+		if err := a.printLine("  it touches %d of %d events, %d of them attacks, and %d ordinary requests\n", p.Blast.Events, p.Blast.Of, p.Blast.Attacks, p.Blast.Requests); err != nil {
 			return err
 		}
 	}
-	return a.say("from %d events%s of the last %d days; add one with 'fleetctl rule suggest --accept ID'", all.Events, of, all.Days)
+	return a.printLine("from %d events%s of the last %d days; add one with 'fleetctl rule suggest --accept ID'", all.Events, of, all.Days)
 }

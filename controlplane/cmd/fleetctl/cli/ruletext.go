@@ -29,13 +29,13 @@ func ruleText(s fleet.RuleSpec) string {
 		return text
 	case fleet.RuleVPatch:
 		if len(types) > 0 {
-			return "blocks " + list(types)
+			return "blocks " + joinComma(types)
 		}
 		return strings.TrimSpace("blocks all " + s.Pattern)
 	case fleet.RuleDisableAttackType:
-		return list(types)
+		return joinComma(types)
 	case fleet.RuleDisableRule:
-		return list(s.Rules)
+		return joinComma(s.Rules)
 	case fleet.RuleMode:
 		return string(s.Mode)
 	case fleet.RuleResponseHeader:
@@ -84,7 +84,7 @@ func disables(s fleet.RuleSpec) bool {
 
 // showImpact says what a false-positive fix would have taken out; other rules take nothing out.
 func (a *app) showImpact(ctx context.Context, s *session, spec fleet.RuleSpec) error {
-	if !disables(spec) || a.json() {
+	if !disables(spec) || a.isJSON() {
 		return nil
 	}
 	return call(ctx, a, s, http.MethodPost, s.path("rules", "impact"), client.RuleImpact{Spec: spec}, a.showTouched)
@@ -95,11 +95,11 @@ func (a *app) showTouched(t client.RuleImpactResult) error {
 	if t.Partial {
 		of += " (the newest)"
 	}
-	if err := a.say("it takes out findings of %s hits of the last %d days: %.1f %%", of, t.Days, 100*t.Share); err != nil {
+	if err := a.printLine("it takes out findings of %s hits of the last %d days: %.1f %%", of, t.Days, 100*t.Share); err != nil {
 		return err
 	}
 	for _, id := range t.Examples {
-		if err := a.say("  %s", id); err != nil {
+		if err := a.printLine("  %s", id); err != nil {
 			return err
 		}
 	}

@@ -11,7 +11,7 @@ func (a *app) showServices(services []fleet.ResolvedOrigin) error {
 	if len(services) == 0 {
 		return nil
 	}
-	if err := a.say("\nConsul services:"); err != nil {
+	if err := a.printLine("\nConsul services:"); err != nil {
 		return err
 	}
 	t := newTable(a.Out, "SERVICE", "STATE", "REASON", "SINCE", "INSTANCES")
@@ -21,13 +21,13 @@ func (a *app) showServices(services []fleet.ResolvedOrigin) error {
 		for _, i := range s.Instances {
 			urls = append(urls, i.URL)
 		}
-		t.row(s.URL, s.Condition.State, s.Condition.Reason, a.age(s.Condition.Since), list(urls))
+		t.row(s.URL, s.Condition.State, s.Condition.Reason, a.age(s.Condition.Since), joinComma(urls))
 		if text := conditionText(s.Condition); text != "" {
-			said = append(said, s.URL+": "+clean(text))
+			said = append(said, s.URL+": "+sanitize(text))
 		}
 	}
 	if err := t.flush(); err != nil || len(said) == 0 {
 		return err
 	}
-	return a.say("\n%s", strings.Join(said, "\n"))
+	return a.printLine("\n%s", strings.Join(said, "\n"))
 }

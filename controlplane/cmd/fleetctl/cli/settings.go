@@ -177,14 +177,14 @@ func (a *app) remove(ctx context.Context, s *session, path string, query url.Val
 	if err != nil {
 		return err
 	}
-	if a.json() {
+	if a.isJSON() {
 		return a.printJSON(raw)
 	}
-	return a.say("%s", done)
+	return a.printLine("%s", done)
 }
 
 func answer[T any](a *app, raw []byte, show func(T) error) error {
-	if a.json() {
+	if a.isJSON() {
 		return a.printJSON(raw)
 	}
 	var v T

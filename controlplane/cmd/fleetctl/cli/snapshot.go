@@ -47,10 +47,10 @@ func (a *app) snapshotSave() *cobra.Command {
 			if err := replaceFile(args[0], func(f *os.File) error { return save(f) }); err != nil {
 				return err
 			}
-			if a.json() {
+			if a.isJSON() {
 				return a.printValue(e)
 			}
-			return a.say("%s holds cluster %s, incarnation %d, at index %d; state hash %s", args[0], e.Cluster, e.Incarnation, e.Index, e.StateHash)
+			return a.printLine("%s holds cluster %s, incarnation %d, at index %d; state hash %s", args[0], e.Cluster, e.Incarnation, e.Index, e.StateHash)
 		},
 	}
 }
@@ -95,7 +95,7 @@ func (a *app) snapshotInspect() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if a.json() {
+			if a.isJSON() {
 				return a.printValue(e)
 			}
 			return a.showEnvelope(e)
@@ -126,7 +126,7 @@ func (a *app) showEnvelope(e snapshot.Envelope) error {
 	if err := t.flush(); err != nil {
 		return err
 	}
-	if err := a.say(""); err != nil {
+	if err := a.printLine(""); err != nil {
 		return err
 	}
 	t = newTable(a.Out, "TABLE", "ROWS")
@@ -214,10 +214,10 @@ func (a *app) upload(ctx context.Context, s *session, f *os.File, signed fleet.S
 	if err != nil {
 		return err
 	}
-	if a.json() {
+	if a.isJSON() {
 		return a.printJSON(raw)
 	}
-	return a.say("the state is restored; incarnation %d begins, and nodes follow at their next poll: see 'fleetctl node list' and 'fleetctl ruleset status'", rec.Number)
+	return a.printLine("the state is restored; incarnation %d begins, and nodes follow at their next poll: see 'fleetctl node list' and 'fleetctl ruleset status'", rec.Number)
 }
 
 func recoveryKeyFlag(cmd *cobra.Command) *string {
@@ -250,7 +250,7 @@ func (a *app) incarnationList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: apiPath("cluster", "incarnations")}, []string{"INCARNATION", "FROM", "CAUSE", "SNAPSHOT", "SIGNED", "BEGAN"}, func(r fleet.IncarnationRecord) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("cluster", "incarnations")}, []string{"INCARNATION", "FROM", "CAUSE", "SNAPSHOT", "SIGNED", "BEGAN"}, func(r fleet.IncarnationRecord) []any {
 				from, signed := "", "no: nodes do not follow it"
 				if r.Snapshot != nil {
 					from = fmt.Sprintf("index %d of incarnation %d", r.Snapshot.Index, r.Snapshot.Incarnation)
@@ -288,7 +288,7 @@ func (a *app) incarnationStart() *cobra.Command {
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("cluster", "incarnations"), client.IncarnationStart{Statement: signed}, func(r fleet.IncarnationRecord) error {
-			return a.say("incarnation %d begins; nodes follow at their next poll", r.Number)
+			return a.printLine("incarnation %d begins; nodes follow at their next poll", r.Number)
 		})
 	}
 	return cmd

@@ -55,7 +55,7 @@ func (a *app) reads() client.ReadOptions {
 // sayFreshness says, below a table, what it includes.
 func (a *app) sayFreshness() {
 	switch {
-	case a.freshness == nil || a.json():
+	case a.freshness == nil || a.isJSON():
 	case a.freshness.HasAge:
 		a.notef("stale: up to log index %d, of a member that heard from the leader %s ago", a.freshness.Index, a.freshness.Age)
 	default:

@@ -26,7 +26,7 @@ func (a *app) eventTail() *cobra.Command {
 			if _, err := s.Raw(cmd.Context(), http.MethodGet, s.path("events"), url.Values{"limit": {"1"}}, nil); err != nil {
 				return err
 			}
-			if !a.json() {
+			if !a.isJSON() {
 				if err := a.tailLine("TIME", "STATUS", "TYPE", "HOST", "CLIENT", "REQUEST"); err != nil {
 					return err
 				}
@@ -43,7 +43,7 @@ func (a *app) follow(cmd *cobra.Command, s *session) error {
 }
 
 func (a *app) tailEvent(data []byte) error {
-	if a.json() {
+	if a.isJSON() {
 		return write(a.Out, append(data[:len(data):len(data)], '\n'))
 	}
 	var e fleet.Event
@@ -55,5 +55,5 @@ func (a *app) tailEvent(data []byte) error {
 
 // tailLine keeps columns without knowing what comes: wide enough for most.
 func (a *app) tailLine(at, status, attack, host, client, request string) error {
-	return write(a.Out, fmt.Appendf(nil, "%-8s  %-9s  %-8s  %-24s  %-15s  %s\n", clean(at), clean(status), clean(attack), clean(host), clean(client), clean(request)))
+	return write(a.Out, fmt.Appendf(nil, "%-8s  %-9s  %-8s  %-24s  %-15s  %s\n", sanitize(at), sanitize(status), sanitize(attack), sanitize(host), sanitize(client), sanitize(request)))
 }

@@ -13,7 +13,7 @@ import (
 )
 
 func (a *app) tenantCommand() *cobra.Command {
-	return commandGroup("tenant", "Customers", "", a.tenantAdd(), a.tenantList(), a.tenantShow(), a.tenantUpdate(), a.tenantDelete(), a.tenantChanges(), a.tenantQuarantine(), a.tenantRelease(), a.tenantManifest(), a.tenantTerms())
+	return commandGroup("tenant", "Customers", "", a.tenantAdd(), a.tenantList(), a.tenantShow(), a.tenantUpdate(), a.tenantDelete(), a.tenantChanges(), a.tenantQuarantine(), a.tenantUnquarantine(), a.tenantManifest(), a.tenantTerms())
 }
 
 func (a *app) tenantAdd() *cobra.Command {
@@ -46,7 +46,7 @@ func (a *app) tenantAdd() *cobra.Command {
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("tenants"), in, func(t fleet.Tenant) error {
-			return a.say("tenant %s is made; a token for it: fleetctl token create --tenant %s", t.ID, t.ID)
+			return a.printLine("tenant %s is made; a token for it: fleetctl token create --tenant %s", t.ID, t.ID)
 		})
 	}
 	return cmd
@@ -80,7 +80,7 @@ func (a *app) tenantList() *cobra.Command {
 				return err
 			}
 			l := listing{path: apiPath("tenants"), cursor: "cursor"}
-			return show(cmd.Context(), a, s, l, []string{"TENANT", "NAME", "FORM", "GROUP", "AGE"}, func(t fleet.Tenant) []any {
+			return printList(cmd.Context(), a, s, l, []string{"TENANT", "NAME", "FORM", "GROUP", "AGE"}, func(t fleet.Tenant) []any {
 				return []any{t.ID, t.Spec.Name, t.Spec.Form, t.Spec.Group, a.age(t.CreatedAt)}
 			})
 		},
@@ -181,7 +181,7 @@ func (a *app) tenantUpdate() *cobra.Command {
 			return in
 		}
 		return patchObject(cmd.Context(), a, s, path, edit, func(t fleet.Tenant) error {
-			return a.say("tenant %s is changed", t.ID)
+			return a.printLine("tenant %s is changed", t.ID)
 		})
 	}
 	return cmd

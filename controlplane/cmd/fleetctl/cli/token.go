@@ -57,7 +57,7 @@ func (a *app) tokenCreate() *cobra.Command {
 				whose += ", which ends " + a.age(t.ExpiresAt)
 			}
 			a.notef("token %s %s; it is shown this one time", t.ID, whose)
-			return a.say("%s", t.Secret)
+			return a.printLine("%s", t.Secret)
 		})
 	}
 	return cmd
@@ -101,7 +101,7 @@ func (a *app) tokenList() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return show(cmd.Context(), a, s, listing{path: path, query: q, cursor: "cursor"}, []string{"TOKEN", "ROLE", "TENANT", "COMMENT", "OWNER", "SCOPE", "LAST USED", "ENDS", "AGE"}, func(t fleet.Token) []any {
+		return printList(cmd.Context(), a, s, listing{path: path, query: q, cursor: "cursor"}, []string{"TOKEN", "ROLE", "TENANT", "COMMENT", "OWNER", "SCOPE", "LAST USED", "ENDS", "AGE"}, func(t fleet.Token) []any {
 			return []any{t.ID, t.Role, t.Tenant, t.Comment, t.Owner, join(t.Permissions), a.age(t.LastUsedAt), a.age(t.ExpiresAt), a.age(t.CreatedAt)}
 		})
 	}
@@ -130,7 +130,7 @@ func (a *app) tokenRotate() *cobra.Command {
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("whoami", "rotate"), in, func(t client.TokenCreated) error {
 			a.notef("token %s takes the old one's place; it is shown this one time", t.ID)
-			return a.say("%s", t.Secret)
+			return a.printLine("%s", t.Secret)
 		}, client.NoRetry()) // the answer has a secret, and the token that a repetition would come with has ended
 	}
 	return cmd

@@ -76,16 +76,16 @@ func (a *app) triggerAdd() *cobra.Command {
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, s.path("triggers"), in, func(t fleet.Trigger) error {
-			return a.say("trigger %s is added: %s", t.ID, triggerText(t.Spec))
+			return a.printLine("trigger %s is added: %s", t.ID, triggerText(t.Spec))
 		})
 	}
 	return cmd
 }
 
 func triggerText(s fleet.TriggerSpec) string {
-	text := fmt.Sprintf("%d %s in %s", s.Threshold, s.Count, plain(s.Window()))
+	text := fmt.Sprintf("%d %s in %s", s.Threshold, s.Count, compactDuration(s.Window()))
 	if s.List != "" {
-		text += fmt.Sprintf(": %slist for %s", s.List, plain(s.TTL()))
+		text += fmt.Sprintf(": %slist for %s", s.List, compactDuration(s.TTL()))
 	}
 	if s.Notify {
 		text += ", tell integrations"
@@ -101,7 +101,7 @@ func (a *app) triggerList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return show(cmd.Context(), a, s, listing{path: s.path("triggers")}, []string{"TRIGGER", "WHAT", "COMMENT", "AGE"}, func(t fleet.Trigger) []any {
+			return printList(cmd.Context(), a, s, listing{path: s.path("triggers")}, []string{"TRIGGER", "WHAT", "COMMENT", "AGE"}, func(t fleet.Trigger) []any {
 				return []any{t.ID, triggerText(t.Spec), t.Spec.Comment, a.age(t.CreatedAt)}
 			})
 		},
@@ -120,8 +120,8 @@ func (a *app) triggerShow() *cobra.Command {
 				t := newTable(a.Out)
 				t.row("trigger", v.ID)
 				t.row("what", triggerText(v.Spec))
-				t.row("attack types", list(v.Spec.AttackTypes))
-				t.row("hosts", list(v.Spec.Hosts))
+				t.row("attack types", joinComma(v.Spec.AttackTypes))
+				t.row("hosts", joinComma(v.Spec.Hosts))
 				t.row("addresses at one time", v.Spec.Entries())
 				t.row("comment", v.Spec.Comment)
 				t.row("made", a.age(v.CreatedAt))
@@ -151,7 +151,7 @@ func (a *app) triggerTest() *cobra.Command {
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, s.path("triggers", "test"), in, func(p client.Page[client.TriggerHit]) error {
 			if len(p.Items) == 0 {
-				return a.say("it would react to nobody")
+				return a.printLine("it would react to nobody")
 			}
 			t := newTable(a.Out, "ADDRESS", "COUNT", "REMARK")
 			for _, h := range p.Items {
@@ -172,7 +172,7 @@ func (a *app) triggerRemove() *cobra.Command {
 		Use: "rm TRIGGER", Aliases: []string{"delete"}, Short: "Delete a trigger", Args: exactArgs("TRIGGER"), ValidArgsFunction: firstArg(a.completeField("id", "triggers")), Example: "  fleetctl trigger delete trigger-0123456789abcdef",
 		Long: "Delete a trigger. The addresses that it put on lists stay there until they end: 'fleetctl iplist list' shows them.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.removeOfTenant(cmd, "trigger "+args[0]+" is deleted", "triggers", args[0])
+			return a.deleteTenantObject(cmd, "trigger "+args[0]+" is deleted", "triggers", args[0])
 		},
 	}
 }

@@ -46,7 +46,7 @@ func (a *app) userAdd() *cobra.Command {
 			return err
 		}
 		return answer(a, raw, func(u fleet.User) error {
-			return a.say("user %s is made; a first token for them: fleetctl token create --user %s%s", u.ID, args[0], tenantHint(u.Tenant))
+			return a.printLine("user %s is made; a first token for them: fleetctl token create --user %s%s", u.ID, args[0], tenantHint(u.Tenant))
 		})
 	}
 	return cmd
@@ -109,7 +109,7 @@ func (a *app) userList() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return show(cmd.Context(), a, s, listing{path: path, query: q, cursor: "cursor"}, []string{"USER", "ROLES", "STATE", "NAME", "LAST SEEN", "AGE"}, func(u fleet.User) []any {
+		return printList(cmd.Context(), a, s, listing{path: path, query: q, cursor: "cursor"}, []string{"USER", "ROLES", "STATE", "NAME", "LAST SEEN", "AGE"}, func(u fleet.User) []any {
 			return []any{u.ID, join(u.Spec.Roles), userState(u), u.Spec.Name, a.age(u.LastSeenAt), a.age(u.CreatedAt)}
 		})
 	}
@@ -179,7 +179,7 @@ func (a *app) userSetRoles() *cobra.Command {
 		}
 		names := roleNames(*roles)
 		return patchObject(cmd.Context(), a, s, path, func(fleet.User) any { return client.UserUpdate{Roles: &names} }, func(u fleet.User) error {
-			return a.say("user %s has the roles %s", u.ID, join(u.Spec.Roles))
+			return a.printLine("user %s has the roles %s", u.ID, join(u.Spec.Roles))
 		})
 	}
 	return cmd
@@ -220,11 +220,11 @@ func (a *app) switchUser(cmd *cobra.Command, verb, done string) *cobra.Command {
 
 // settled says what was done, and which members did not confirm it.
 func (a *app) settled(s client.Settled, done string) error {
-	if err := a.say("%s; members that confirmed: %s", done, list(s.Confirmed)); err != nil {
+	if err := a.printLine("%s; members that confirmed: %s", done, joinComma(s.Confirmed)); err != nil {
 		return err
 	}
 	if len(s.Unconfirmed) > 0 {
-		a.notef("not confirmed by %s: there, reads with ?consistency=stale may answer until the member hears from the leader; stop it if that must not be", list(s.Unconfirmed))
+		a.notef("not confirmed by %s: there, reads with ?consistency=stale may answer until the member hears from the leader; stop it if that must not be", joinComma(s.Unconfirmed))
 	}
 	return nil
 }

@@ -38,7 +38,7 @@ func (a *app) newProgress() *progress {
 }
 
 func (p *progress) show(line, elapsed string) {
-	line = clean(line)
+	line = sanitize(line)
 	if p.width > 0 {
 		runes := []rune(line + " (" + elapsed + ")")
 		_, _ = fmt.Fprint(p.w, "\r\x1b[K"+string(runes[:min(len(runes), p.width-1)]))
@@ -79,7 +79,7 @@ func (a *app) wait(ctx context.Context, timeout time.Duration, what string, look
 		default:
 			return err
 		}
-		p.show(last, span(a.Now().Sub(begin)))
+		p.show(last, roundDuration(a.Now().Sub(begin)))
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -108,7 +108,7 @@ func (a *app) hostWait() *cobra.Command {
 		}
 		active := func(h client.HostView) bool { return h.Observed.Status == fleet.StatusActive }
 		return a.awaitHost(cmd.Context(), s, path, *timeout, fmt.Sprintf("host %s is not active", name), active, func(h client.HostView) error {
-			return a.say("host %s is active", h.Name)
+			return a.printLine("host %s is active", h.Name)
 		})
 	}
 	return cmd

@@ -21,14 +21,14 @@ func watchObject[T any](ctx context.Context, a *app, s *session, path string, sh
 	o := client.WatchOptions{OnError: func(err error) { a.notef("trying again: %v", err) }}
 	return client.Watch(ctx, s.Client, path, nil, o, func(raw json.RawMessage) error {
 		switch {
-		case a.json():
+		case a.isJSON():
 			return answer(a, append(raw, '\n'), show)
 		case isTerminal(a.Out):
 			if err := write(a.Out, []byte("\x1b[H\x1b[2J")); err != nil {
 				return err
 			}
 		case began:
-			if err := a.say("---"); err != nil {
+			if err := a.printLine("---"); err != nil {
 				return err
 			}
 		}

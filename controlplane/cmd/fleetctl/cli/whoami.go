@@ -49,10 +49,10 @@ func (a *app) versionCommand() *cobra.Command {
 		Use: "version", Short: "Print the version of fleetctl", Example: "  fleetctl version", Args: exactArgs(),
 		RunE: func(*cobra.Command, []string) error {
 			b := readBuild()
-			if a.json() {
+			if a.isJSON() {
 				return a.printValue(b)
 			}
-			return a.say("fleetctl %s %s %s", b.Version, b.Go, b.Platform)
+			return a.printLine("fleetctl %s %s %s", b.Version, b.Go, b.Platform)
 		},
 	}
 }

@@ -171,7 +171,7 @@ func (w *worker) start(ctx context.Context) error {
 	if err := w.openState(ctx, engine); err != nil {
 		return err
 	}
-	inspector := proxy.Judge(engine)
+	inspector := proxy.Inspector(engine)
 	if w.options.WrapInspector != nil {
 		inspector = w.options.WrapInspector(inspector)
 	}
@@ -238,7 +238,7 @@ type discardSink struct{}
 // Append implements proxy.Sink.
 func (discardSink) Append(fleet.Event) {}
 
-func (w *worker) openProxy(inspector proxy.Judge) error {
+func (w *worker) openProxy(inspector proxy.Inspector) error {
 	o := w.options
 	roots, err := originRoots(o.Config.OriginCAFile)
 	if err != nil {
@@ -255,8 +255,8 @@ func (w *worker) openProxy(inspector proxy.Judge) error {
 	}
 	w.lifecycle.OnStop("geo databases", func(context.Context) error { return geoDB.Close() })
 	w.proxy, err = proxy.New(proxy.Options{
-		TrustedProxies: o.Config.TrustedProxies, Where: geoDB.Place,
-		Snapshot: w.store.Snapshot, Certificates: w.table, Judge: inspector, Events: sink, Usage: w.usage,
+		TrustedProxies: o.Config.TrustedProxies, Geolocate: geoDB.Place,
+		Snapshot: w.store.Snapshot, Certificates: w.table, Inspector: inspector, Events: sink, Usage: w.usage,
 		Cluster: trust.Cluster, Node: trust.Node, Region: trust.Region, OwnAddresses: o.Config.Addresses, HTTPSPort: portOf(o.HTTPS),
 		OnUncertified: w.triggerHeartbeat, OnPanic: w.handlePanic,
 		Telemetry: o.Telemetry, OriginRoots: roots, Resolver: resolver(o.Config.Resolver),
@@ -287,8 +287,8 @@ func (w *worker) openSession() error {
 		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: boot, Instance: o.Instance, Dir: o.Config.SessionDir(),
 		Members: trust.Members, ControlPlane: o.Config.ControlPlane,
 		Source: o.Identity.Source, MemberRoots: o.Identity.Members, APIRoots: o.Identity.API,
-		Store: w.store, Counters: w.proxy.Counters, Usage: w.usage.Next, Uncertified: w.proxy.Uncertified, OriginsOut: w.proxy.OriginsOut, Uninspected: w.proxy.Uninspected, Refused: w.store.Refused, Serving: w.serving.Load, OnAck: onAck, Spooled: spooled,
-		Busiest: w.proxy.Busiest, Weigh: w.proxy.Weigh, Host: w.supervisorReport.Load, Vitals: w.healthMetrics, OnHeard: w.relayed.put,
+		Store: w.store, Counters: w.proxy.Counters, Usage: w.usage.Next, Uncertified: w.proxy.Uncertified, OriginsOut: w.proxy.OriginsDown, Uninspected: w.proxy.Uninspected, Refused: w.store.Refused, Serving: w.serving.Load, OnAck: onAck, Spooled: spooled,
+		Busiest: w.proxy.Busiest, Weigh: w.proxy.MergeRateCounts, Host: w.supervisorReport.Load, Vitals: w.healthMetrics, OnHeard: w.relayed.put,
 		PollInterval: o.Config.PollInterval, HeartbeatInterval: o.Config.HeartbeatInterval, Telemetry: o.Telemetry,
 	})
 	if err != nil {

@@ -22,7 +22,7 @@ type Options struct {
 	// Probe serves the supervisor's health probes. It is optional.
 	Probe net.Listener
 	// WrapInspector optionally wraps the WAF engine that the proxy uses to inspect requests.
-	WrapInspector func(engine proxy.Judge) proxy.Judge
+	WrapInspector func(engine proxy.Inspector) proxy.Inspector
 	// Boot identifies this run of the worker. Event sequence numbers are scoped to it.
 	Boot string
 	// Instance identifies this run of the supervisor. It may be empty.

@@ -23,7 +23,7 @@ import (
 // openProbe serves the synthetic host that the supervisor uses for health probes. A probe passes through TLS, the
 // production WAF engine and managed rules, and a proxy to an in-process origin. The host belongs to no tenant, needs no
 // configuration, produces no events or metrics, and is reachable only by the supervisor.
-func (w *worker) openProbe(ctx context.Context, inspector proxy.Judge) error {
+func (w *worker) openProbe(ctx context.Context, inspector proxy.Inspector) error {
 	listener := w.options.Probe
 	if listener == nil {
 		return nil
@@ -41,7 +41,7 @@ func (w *worker) openProbe(ctx context.Context, inspector proxy.Judge) error {
 	hosts := map[fleet.HostName]*state.Host{handoff.ProbeHost: host}
 	p, err := proxy.New(proxy.Options{
 		Snapshot:     func() *state.Snapshot { return &state.Snapshot{Hosts: hosts, Managed: w.store.Snapshot().Managed} },
-		Certificates: table, Judge: inspector, Events: discardSink{}, Cluster: w.options.Identity.Trust.Cluster, Node: w.options.Identity.Trust.Node,
+		Certificates: table, Inspector: inspector, Events: discardSink{}, Cluster: w.options.Identity.Trust.Cluster, Node: w.options.Identity.Trust.Node,
 		Telemetry: observability.Discard(), Limits: proxy.Limits{Linger: time.Millisecond, Drain: time.Second},
 	})
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 
 // healthMetrics returns the worker's health metrics. Values that the operating system does not provide are zero.
 func (w *worker) healthMetrics() *fleet.HealthMetrics {
-	v := w.proxy.Vitals()
+	v := w.proxy.HealthMetrics()
 	var rusage syscall.Rusage
 	if syscall.Getrusage(syscall.RUSAGE_SELF, &rusage) == nil {
 		v.CPU = (time.Duration(rusage.Utime.Nano()) + time.Duration(rusage.Stime.Nano())).Seconds()

@@ -168,7 +168,7 @@ func (c *Controller) Stats() Stats {
 const (
 	// halfLife is the interval at which recorded inspection time is halved.
 	halfLife = 2 * time.Second
-	// negligible is the recorded inspection time below which an idle client is forgotten.
+	// negligible is the recorded inspection time below which an idle client is deleted.
 	negligible = 5 * time.Millisecond
 )
 

@@ -169,7 +169,7 @@ func (b *outboundBody) Read(p []byte) (int, error) {
 	n, err := b.source.Read(p)
 	if errors.Is(err, io.EOF) {
 		for name, values := range b.body.trailer() {
-			if !edgeOnly(name) {
+			if !isEdgeHeader(name) {
 				b.trailer[name] = values
 			}
 		}
@@ -202,7 +202,7 @@ func (x *exchange) openBody() {
 	_ = x.w.control.EnableFullDuplex() // supported by both of net/http's servers
 	x.outbound = &outboundBody{source: x.body, body: x.body, trailer: http.Header{}}
 	for name := range r.Trailer {
-		if !edgeOnly(name) {
+		if !isEdgeHeader(name) {
 			x.outbound.trailer[name] = nil
 		}
 	}

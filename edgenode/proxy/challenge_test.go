@@ -14,7 +14,7 @@ import (
 func TestChallenges(t *testing.T) {
 	const base = "/.well-known/acme-challenge/"
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge = judgeFunc(func(waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(waf.Input) waf.Decision {
 			t.Error("a challenge was judged")
 			return waf.Decision{Block: true}
 		})

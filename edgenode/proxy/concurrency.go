@@ -30,9 +30,9 @@ func (x *exchange) enter() error {
 	defer c.mu.Unlock()
 	switch {
 	case c.clients[client] > free:
-		return x.refusal("client_concurrency", http.StatusTooManyRequests)
+		return x.newRejection("client_concurrency", http.StatusTooManyRequests)
 	case c.tenants[x.host.Tenant] > tenantShare*free:
-		return x.refusal("overload", http.StatusServiceUnavailable)
+		return x.newRejection("overload", http.StatusServiceUnavailable)
 	}
 	c.clients[client]++
 	c.tenants[x.host.Tenant]++

@@ -207,7 +207,7 @@ func newTestbed(t *testing.T) *testbed {
 		}
 		t.Cleanup(s.Close)
 		for _, mode := range transparentModes {
-			e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Judge, h.Mode = judge, mode }, endpoint(t, scheme, s.Listener.Addr()))
+			e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.Mode = judge, mode }, endpoint(t, scheme, s.Listener.Addr()))
 			b.edges[edgeKey{mode, http2}] = e.https.Addr().String()
 		}
 	}

@@ -22,7 +22,7 @@ func TestTheWholeChain(t *testing.T) {
 	}
 	for _, mode := range fleet.Modes {
 		t.Run(string(mode), func(t *testing.T) {
-			e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Judge, h.Mode = judge, mode }, originServer(t, echo))
+			e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.Mode = judge, mode }, originServer(t, echo))
 			bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 				for name, tc := range map[string]struct {
 					method, target, contentType, body string

@@ -63,19 +63,20 @@ type exchange struct {
 
 	// waited is the time spent waiting for the client or a rate limit, in nanoseconds.
 	waited atomic.Int64
-	// took is the remaining time until the request was forwarded, and 0 if it was not.
-	took time.Duration
-	// fromOrigin reports that an origin responded, and private that it did so on a connection of this client alone.
+	// edgeLatency is the time until the request was forwarded, excluding waited. It is 0 if the request was not
+	// forwarded.
+	edgeLatency time.Duration
+	// fromOrigin reports that an origin responded. private reports that the request used a privateRoute.
 	fromOrigin, private bool
 }
 
-// handler makes an http.Handler of serve: it numbers, limits, counts and fences requests.
+// handler wraps serve with request IDs, the concurrency limit, metrics and panic recovery.
 func (p *Proxy) handler(serve func(*exchange)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		x := p.newExchange(w, r)
-		defer x.end() //nolint:contextcheck // the exchange carries its request and so its context
+		defer x.end() //nolint:contextcheck // the exchange carries the request's context
 		if p.active.Add(1) > int64(p.limits.Concurrent) {
-			x.refuse("overload", http.StatusServiceUnavailable) //nolint:contextcheck // as above
+			x.respondError("overload", http.StatusServiceUnavailable) //nolint:contextcheck // as above
 			return
 		}
 		serve(x)
@@ -88,25 +89,25 @@ func (p *Proxy) newExchange(w http.ResponseWriter, r *http.Request) *exchange {
 		x.scheme = "https"
 	}
 	if a, err := netip.ParseAddrPort(r.RemoteAddr); err == nil {
-		x.client = p.clientOf(a, r.Header)
+		x.client = p.clientAddr(a, r.Header)
 	}
 	control := http.NewResponseController(w)
 	x.w = &recorder{ResponseWriter: w, control: control, progress: p.limits.ProgressTimeout, sockets: &p.sockets, begin: x.begin}
-	x.w.unlimit() // the server's own write timeout must not end a stream
+	x.w.clearDeadline() // the server's own write timeout must not end a stream
 	return x
 }
 
 // newRequestID returns 128 random bits in hex.
 func newRequestID() string {
 	var b [16]byte
-	_, _ = rand.Read(b[:]) // never fails: it ends the process instead
+	_, _ = rand.Read(b[:]) // never fails (it crashes the process instead)
 	return hex.EncodeToString(b[:])
 }
 
 // begin is called right before the final status is sent.
 func (x *exchange) begin(status int) {
 	if x.proxy.draining.Load() && status != http.StatusSwitchingProtocols {
-		// On HTTP/1 the last answer of the connection; on HTTP/2 net/http makes it a GOAWAY.
+		// This closes an HTTP/1 connection after the response. On HTTP/2, net/http sends GOAWAY.
 		x.w.Header().Set("Connection", "close")
 	}
 	if x.host != nil && x.scheme == "https" && x.host.HSTS != "" {
@@ -125,30 +126,30 @@ func (x *exchange) prepareBody(status int) {
 			b.allowSilence()
 		}
 	case x.r.ProtoMajor == 1 && (b.err() != nil || b.hasLongRemainder() && !x.private):
-		x.w.Header().Set("Connection", "close") // tells the client to stop sending (RFC 9112 section 9.5)
+		x.w.Header().Set("Connection", "close") // signals the client to stop sending (RFC 9112 section 9.5)
 	}
 }
 
-// end runs when the handler returns or panics. A panic costs this request alone.
+// end runs when the handler returns or panics. A panic affects only this request.
 func (x *exchange) end() {
 	var abort bool
 	if v := recover(); v != nil {
-		abort = x.recovered(v)
+		abort = x.handlePanic(v)
 	}
 	status := x.w.status
 	if abort || status == 0 {
 		status = statusClientGone
 	}
 	x.report(status)
-	whole := time.Since(x.start)
+	elapsed := time.Since(x.start)
 	x.finishBody(!abort && status != http.StatusSwitchingProtocols)
-	x.w.limit() // for what the server still has to flush
+	x.w.setDeadline() // applies to the server's final flush
 	p := x.proxy
 	if x.host != nil && status >= http.StatusInternalServerError {
-		p.counters.of(x.host.Tenant).errors.Add(1)
+		p.counters.forTenant(x.host.Tenant).errors.Add(1)
 	}
-	p.metrics.request(x.r.Context(), status, whole.Seconds())
-	p.vitals.answered(status, cmp.Or(x.took, whole-time.Duration(x.waited.Load())), x.took > 0, x.fromOrigin)
+	p.metrics.recordRequest(x.r.Context(), status, elapsed.Seconds())
+	p.health.record(status, cmp.Or(x.edgeLatency, elapsed-time.Duration(x.waited.Load())), x.edgeLatency > 0, x.fromOrigin)
 	x.leave()
 	p.active.Add(-1)
 	if abort {
@@ -156,9 +157,9 @@ func (x *exchange) end() {
 	}
 }
 
-// recovered answers 500 if nothing was answered yet, and reports whether the connection has to be cut instead. The
-// panic's value may hold request data and is not logged.
-func (x *exchange) recovered(v any) (abort bool) {
+// handlePanic responds with 500 if the response has not begun, and otherwise reports that the connection must be
+// aborted. The panic value may contain request data and is not logged.
+func (x *exchange) handlePanic(v any) (abort bool) {
 	if err, ok := v.(error); ok && errors.Is(err, http.ErrAbortHandler) {
 		return true
 	}
@@ -181,25 +182,25 @@ func (x *exchange) recoverTo(err *error) {
 func (x *exchange) logPanic(v any) {
 	x.proxy.metrics.panics.Add(x.r.Context(), 1)
 	if x.host != nil {
-		x.panicked()
+		x.countPanic()
 	}
 	x.proxy.log.ErrorContext(x.r.Context(), "panic in request", "request_id", x.id, "type", fmt.Sprintf("%T", v), "stack", string(debug.Stack()))
 }
 
-// panicked tells that something of the host's tenant is at fault.
-func (x *exchange) panicked() {
-	x.proxy.counters.of(x.host.Tenant).panics.Add(1)
-	x.proxy.vitals.panics.Add(1)
+// countPanic attributes a panic to the host's tenant.
+func (x *exchange) countPanic() {
+	x.proxy.counters.forTenant(x.host.Tenant).panics.Add(1)
+	x.proxy.health.panics.Add(1)
 	if f := x.proxy.options.OnPanic; f != nil {
 		f(x.host)
 	}
 }
 
-// abandon ends a request whose client went away. Without it, net/http would send an empty 200.
+// abandon ends a request whose client has disconnected. Without it, net/http would send an empty 200.
 func (x *exchange) abandon() { panic(http.ErrAbortHandler) }
 
-// target is the path and query as the client wrote them; the origin gets the same.
-func target(r *http.Request) string {
+// requestTarget returns the path and query as the client sent them.
+func requestTarget(r *http.Request) string {
 	if r.URL.IsAbs() {
 		return r.URL.RequestURI()
 	}

@@ -59,7 +59,7 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Judge = judge }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Inspector = judge }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 	c := e.client(false)
 	random := rand.New(rand.NewPCG(3, 1))
 	word := func() string { return []string{"alpha", "beta", "gamma", "delta"}[random.IntN(4)] }

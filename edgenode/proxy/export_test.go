@@ -7,10 +7,10 @@ var CanonicalHost = canonicalHost
 var CountUninspected = (*Proxy).countUninspected
 
 // Frames is the follower of WebSocket frames.
-type Frames struct{ frames }
+type Frames struct{ frameTracker }
 
 // Advance takes the next bytes of the stream.
 func (f *Frames) Advance(b []byte) { f.advance(b) }
 
 // Between reports whether the stream is between two frames.
-func (f *Frames) Between() bool { return f.between() }
+func (f *Frames) Between() bool { return f.atBoundary() }

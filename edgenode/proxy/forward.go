@@ -12,12 +12,12 @@ import (
 	"time"
 )
 
-// bufferSize is that of the buffers through which bodies are copied.
+// bufferSize is the size of the buffers used to copy bodies.
 const bufferSize = 32 << 10
 
 // forward sends the request to an origin and its response to the client.
 func (x *exchange) forward() {
-	x.took = time.Since(x.start) - time.Duration(x.waited.Load())
+	x.edgeLatency = time.Since(x.start) - time.Duration(x.waited.Load())
 	x.filterUpgrade()
 	pool := x.proxy.origins.pool(x.host)
 	route := x.route(pool)
@@ -27,7 +27,7 @@ func (x *exchange) forward() {
 	reverse := httputil.ReverseProxy{
 		Rewrite: x.rewrite,
 		Transport: roundTripper(func(r *http.Request) (*http.Response, error) {
-			res, err := pool.roundTrip(r, x.client.Addr(), route, x.originFailed)
+			res, err := pool.roundTrip(r, x.client.Addr(), route, x.countOriginError)
 			if err != nil || !x.inspectResponse {
 				return res, err
 			}
@@ -35,7 +35,7 @@ func (x *exchange) forward() {
 		}),
 		FlushInterval: -1,
 		BufferPool:    x.proxy.buffers,
-		ErrorHandler:  x.failed,
+		ErrorHandler:  x.handleForwardError,
 		ErrorLog:      slog.NewLogLogger(serverLog{x.proxy.metrics}, slog.LevelInfo),
 	}
 	reverse.ModifyResponse = func(res *http.Response) error {
@@ -45,7 +45,7 @@ func (x *exchange) forward() {
 			// with it ("Trailers-Only" in gRPC's PROTOCOL-HTTP2.md).
 			reverse.FlushInterval = 0
 		}
-		return x.modify(res)
+		return x.modifyResponse(res)
 	}
 	if x.grpc {
 		defer x.endRejectedCall()
@@ -71,11 +71,12 @@ func (x *exchange) endRejectedCall() {
 	}
 }
 
-// rewrite completes what httputil did: it has removed hop-by-hop headers, and the client's forwarding headers.
+// rewrite prepares the outbound request. httputil has already removed hop-by-hop headers and the client's forwarding
+// headers.
 func (x *exchange) rewrite(pr *httputil.ProxyRequest) {
 	out := pr.Out
 	x.setPath(out.URL)
-	// As the rules saw it: httputil would drop what is not a query to url.ParseQuery.
+	// Forward the query as it was inspected. httputil drops the parameters that url.ParseQuery rejects.
 	out.URL.RawQuery = pr.In.URL.RawQuery
 	// outboundBody fills in the values when the body ends.
 	out.Trailer = pr.In.Trailer
@@ -83,7 +84,7 @@ func (x *exchange) rewrite(pr *httputil.ProxyRequest) {
 		out.TransferEncoding = []string{"chunked"} // on HTTP/1.1, only the chunked coding carries trailers
 	}
 	for name := range out.Header {
-		if edgeOnly(name) {
+		if isEdgeHeader(name) {
 			delete(out.Header, name)
 		}
 	}
@@ -91,7 +92,7 @@ func (x *exchange) rewrite(pr *httputil.ProxyRequest) {
 	out.Header.Set("X-Forwarded-For", client)
 	out.Header.Set("X-Forwarded-Host", pr.In.Host)
 	out.Header.Set("X-Forwarded-Proto", x.scheme)
-	out.Header.Set("Forwarded", forwarded(x.client.Addr(), pr.In.Host, x.scheme))
+	out.Header.Set("Forwarded", forwardedHeader(x.client.Addr(), pr.In.Host, x.scheme))
 	out.Header.Set("X-Request-Id", x.id)
 	version := strconv.Itoa(pr.In.ProtoMajor)
 	if pr.In.ProtoMajor == 1 {
@@ -100,21 +101,22 @@ func (x *exchange) rewrite(pr *httputil.ProxyRequest) {
 	out.Header["Via"] = append(out.Header["Via"], version+" "+x.proxy.via)
 	out.Header[loopHeader] = append(out.Header[loopHeader], x.proxy.loop)
 	if x.inspectResponse {
-		out.Header.Set("Accept-Encoding", readable(pr.In.Header))
+		out.Header.Set("Accept-Encoding", inspectableEncoding(pr.In.Header))
 	}
-	x.tellOrigin(out.Header)
+	x.setClientCertHeader(out.Header)
 }
 
-// edgeOnly reports whether a header says what only the edge may say. CGI and its successors make one variable of
-// X-Forwarded-For and X_Forwarded_For.
-func edgeOnly(name string) bool {
+// isEdgeHeader reports whether only the edge may set the header. Underscores count as hyphens, because CGI-style
+// servers map X-Forwarded-For and X_Forwarded_For to the same variable.
+func isEdgeHeader(name string) bool {
 	name = strings.ToLower(strings.ReplaceAll(name, "_", "-"))
 	return strings.HasPrefix(name, "x-forwarded-") || name == "forwarded" || name == "x-real-ip" || name == "x-request-id" ||
 		name == "client-cert" || name == "client-cert-chain"
 }
 
-// forwarded is the header of RFC 7239. The host is quoted for its port, and needs no escapes: it is a host name.
-func forwarded(client netip.Addr, host, scheme string) string {
+// forwardedHeader returns the value of the Forwarded header (RFC 7239). The host is quoted because it may have a port.
+// It is a valid hostname and needs no escaping.
+func forwardedHeader(client netip.Addr, host, scheme string) string {
 	node := client.String()
 	if client.Is6() {
 		node = `"[` + node + `]"`
@@ -122,10 +124,10 @@ func forwarded(client netip.Addr, host, scheme string) string {
 	return "for=" + node + `;host="` + host + `";proto=` + scheme
 }
 
-// modify completes an origin's answer.
-func (x *exchange) modify(res *http.Response) error {
+// modifyResponse adjusts the headers of an origin's response.
+func (x *exchange) modifyResponse(res *http.Response) error {
 	x.fromOrigin = true
-	// It would lead clients past the edge.
+	// Alt-Svc would let clients bypass the edge.
 	res.Header.Del("Alt-Svc")
 	for _, h := range x.headers {
 		res.Header.Set(h[0], h[1])
@@ -134,12 +136,12 @@ func (x *exchange) modify(res *http.Response) error {
 	return nil
 }
 
-func (x *exchange) originFailed(reason string) {
+func (x *exchange) countOriginError(reason string) {
 	x.proxy.metrics.originErrors.Add(x.r.Context(), 1, byReason(reason))
 }
 
-// failed responds to a request for which there is no response of an origin.
-func (x *exchange) failed(w http.ResponseWriter, _ *http.Request, err error) {
+// handleForwardError responds to a request that has no usable origin response.
+func (x *exchange) handleForwardError(w http.ResponseWriter, _ *http.Request, err error) {
 	_, withheld := errors.AsType[*rejection](err)
 	switch bodyErr := x.body.err(); {
 	case x.w.status != 0: // an upgrade failed after the connection was hijacked
@@ -150,7 +152,7 @@ func (x *exchange) failed(w http.ResponseWriter, _ *http.Request, err error) {
 	case x.r.Context().Err() != nil:
 		x.abandon()
 	default:
-		_, status := originError(err)
+		_, status := classifyOriginError(err)
 		writePage(w, x.r, status, x.id)
 	}
 }
@@ -159,7 +161,7 @@ type roundTripper func(*http.Request) (*http.Response, error)
 
 func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
-// bufferPool lends the buffers through which bodies are copied.
+// bufferPool recycles the buffers used to copy bodies.
 type bufferPool struct{ pool sync.Pool }
 
 func newBufferPool() *bufferPool {

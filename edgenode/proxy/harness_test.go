@@ -177,7 +177,7 @@ func newEdge(t testing.TB, change func(*proxy.Options, *state.Host), origins ...
 	tel.Logger = slog.New(slog.NewTextHandler(e.logs, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	e.options = proxy.Options{
 		Snapshot: e.snapshot.Load, Certificates: e.certificates, Events: e.events, Node: "n1", Region: "eu",
-		Judge:     judgeFunc(func(waf.Input) waf.Decision { return waf.Decision{} }),
+		Inspector: judgeFunc(func(waf.Input) waf.Decision { return waf.Decision{} }),
 		Telemetry: tel, OriginRoots: ca.pool(),
 		Limits: proxy.Limits{Linger: 20 * time.Millisecond, Drain: 2 * time.Second},
 	}

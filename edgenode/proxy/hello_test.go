@@ -141,7 +141,7 @@ func TestAFloodOfUnknownNamesLeavesNothing(t *testing.T) {
 			looked.Add(1)
 			return nil
 		})
-		o.Judge = judgeFunc(func(waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(waf.Input) waf.Decision {
 			t.Error("a handshake was judged")
 			return waf.Decision{}
 		})

@@ -7,11 +7,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxHostHeader is the longest name with its trailing dot, a colon and a port.
+// maxHostHeader is the length of the longest hostname with a trailing dot, a colon and a port.
 const maxHostHeader = 253 + 1 + 1 + 5
 
-// canonicalHost turns what a client sent as Host, :authority or SNI into the form in which hosts are stored: without
-// port and trailing dot, in lower case. What is not a host name (addresses, user info, spaces) is not ok.
+// canonicalHost converts a Host, :authority or SNI value to the stored form: lower case, without port or trailing dot.
+// ok is false if s is not a hostname, for example an IP address or a value with userinfo or spaces.
 func canonicalHost(s string) (_ fleet.HostName, ok bool) {
 	if len(s) > maxHostHeader {
 		return "", false
@@ -27,7 +27,7 @@ func canonicalHost(s string) (_ fleet.HostName, ok bool) {
 	return h, err == nil
 }
 
-// asciiLower folds A to Z only: strings.ToLower also folds letters beyond ASCII onto them, such as the Kelvin sign.
+// asciiLower folds only A to Z. strings.ToLower also maps some non-ASCII letters, such as the Kelvin sign, to ASCII.
 func asciiLower(r rune) rune {
 	if 'A' <= r && r <= 'Z' {
 		return r + ('a' - 'A')

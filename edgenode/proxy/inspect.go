@@ -46,13 +46,13 @@ type segment struct {
 	reserved int
 }
 
-// inspection runs the segments of a request, or its response, through admission control and the Judge.
+// inspection runs the segments of a request, or its response, through admission control and the Inspector.
 type inspection struct {
 	x      *exchange
 	ticket *admission.Ticket
 	// enforced reports that bytes are held until they have passed. Otherwise they are inspected in the background.
 	enforced bool
-	// refs counts the producer of segments and the goroutine that works off the backlog.
+	// refs counts the producer of segments and the goroutine that processes the backlog.
 	refs atomic.Int32
 	done chan struct{}
 
@@ -87,9 +87,9 @@ func (x *exchange) screen(ctx context.Context) error {
 	if x.mode = set.Mode(x.host.Mode, "", head, x.start).Mode; x.mode == fleet.ModeOff {
 		return nil
 	}
-	x.source = x.snapshot.Listed(x.host, x.client.Addr(), x.proxy.options.Where, x.start)
+	x.source = x.snapshot.Listed(x.host, x.client.Addr(), x.proxy.options.Geolocate, x.start)
 	if x.source == rules.SourceDeny {
-		return x.denylisted()
+		return x.rejectDenylisted()
 	}
 	if !rules.Analyses(x.mode, x.source) {
 		return nil
@@ -116,7 +116,7 @@ func (x *exchange) screen(ctx context.Context) error {
 		return nil
 	}
 	<-x.scanner.released
-	x.r.Header.Del("Expect") // the scanner has asked the client for the body
+	x.r.Header.Del("Expect") // the scanner has requested the body from the client
 	return x.body.err()
 }
 
@@ -231,9 +231,9 @@ func (n *inspection) inspect(ctx context.Context, seg segment) error {
 func (n *inspection) evaluate(ctx context.Context, seg segment) (delay rateDelay, err error) {
 	x := n.x
 	if seg.response != nil {
-		in := x.input(x.lastParsed())
+		in := x.input(x.takeParsed())
 		in.Response = seg.response
-		return delay, n.conclude(ctx, x.proxy.options.Judge.Judge(ctx, in), in)
+		return delay, n.conclude(ctx, x.proxy.options.Inspector.Judge(ctx, in), in)
 	}
 	if seg.compressed {
 		if seg, err = n.inflate(seg); err != nil {
@@ -247,13 +247,13 @@ func (n *inspection) evaluate(ctx context.Context, seg segment) (delay rateDelay
 	if delay, err = n.takeRate(in, seg); err != nil {
 		return delay, err
 	}
-	d := x.proxy.options.Judge.Judge(ctx, in)
+	d := x.proxy.options.Inspector.Judge(ctx, in)
 	if err := n.conclude(ctx, d, in); err != nil {
 		return delay, err
 	}
-	x.keepParsed(in, len(d.Events) == 0 && d.EngineError == nil && !in.RulesMissing)
-	if rules.RefusesPath(x.mode, x.source, in.Request) { // after the Judge, so that the attempt is reported
-		return delay, x.refusal(string(rules.BlockedPath), http.StatusBadRequest)
+	x.retainParsed(in, len(d.Events) == 0 && d.EngineError == nil && !in.RulesMissing)
+	if rules.RefusesPath(x.mode, x.source, in.Request) { // checked after inspection, so that the attempt is reported
+		return delay, x.newRejection(string(rules.BlockedPath), http.StatusBadRequest)
 	}
 	return delay, nil
 }
@@ -263,20 +263,20 @@ func (n *inspection) evaluate(ctx context.Context, seg segment) (delay rateDelay
 // as a truncated body, which may be malformed.
 func (n *inspection) evaluateOpen(ctx context.Context, seg segment) (delay rateDelay, err error) {
 	x := n.x
-	judge := func() (waf.Input, waf.Decision) {
+	inspect := func() (waf.Input, waf.Decision) {
 		in := x.input(x.parse(seg))
 		in.Again = true // the final segment is the one that counts
-		return in, x.proxy.options.Judge.Judge(ctx, in)
+		return in, x.proxy.options.Inspector.Judge(ctx, in)
 	}
 	if n.enforced {
-		in, d := judge()
+		in, d := inspect()
 		switch {
 		case d.Block && !seg.stalled: // the rest may make it harmless
 			return delay, errIncomplete
 		case d.Block:
 			err = errIncomplete
 		case rules.RefusesPath(x.mode, x.source, in.Request):
-			return delay, x.refusal(string(rules.BlockedPath), http.StatusBadRequest)
+			return delay, x.newRejection(string(rules.BlockedPath), http.StatusBadRequest)
 		default:
 			if delay, err = n.takeRate(in, seg); err != nil || len(d.Events) == 0 {
 				return delay, err
@@ -284,7 +284,7 @@ func (n *inspection) evaluateOpen(ctx context.Context, seg segment) (delay rateD
 		}
 	}
 	seg.truncated = true
-	in, d := judge()
+	in, d := inspect()
 	if d.Block && d.Reason != rules.BlockedFailure {
 		return delay, n.conclude(ctx, d, in)
 	}
@@ -302,9 +302,9 @@ func (n *inspection) inflate(seg segment) (segment, error) {
 		seg.body, seg.truncated = message, truncated
 	case !rules.Blocks(x.mode, x.source):
 	case errors.Is(err, errUnknownCompression):
-		return seg, x.refusal("grpc_encoding", http.StatusUnsupportedMediaType)
+		return seg, x.newRejection("grpc_encoding", http.StatusUnsupportedMediaType)
 	default:
-		return seg, x.refusal("body_malformed", http.StatusBadRequest)
+		return seg, x.newRejection("body_malformed", http.StatusBadRequest)
 	}
 	return seg, nil
 }
@@ -320,11 +320,11 @@ func (n *inspection) takeRate(in waf.Input, seg segment) (rateDelay, error) {
 // conclude records a decision. It returns a *rejection if the decision blocks.
 func (n *inspection) conclude(ctx context.Context, d waf.Decision, in waf.Input) error {
 	n.x.noteFindings(d)
-	n.x.tried(ctx, d, in)
+	n.x.recordCanary(ctx, d, in)
 	if !d.Block || !n.enforced {
 		return nil
 	}
-	return n.x.blocked(d, in)
+	return n.x.blockRejection(d, in)
 }
 
 // shed applies the fail policy to a part of the exchange that got no slot or no memory.
@@ -332,17 +332,17 @@ func (n *inspection) shed(ctx context.Context, cause error) error {
 	x := n.x
 	in := x.input(x.head())
 	in.Overload = cause
-	d := x.proxy.options.Judge.Judge(ctx, in)
+	d := x.proxy.options.Inspector.Judge(ctx, in)
 	if x.shed.CompareAndSwap(false, true) {
 		x.proxy.countUninspected(x.host, d.Block)
 	}
 	if !d.Block || !n.enforced {
 		return nil
 	}
-	return x.blocked(d, in)
+	return x.blockRejection(d, in)
 }
 
-// input returns what the Judge needs to inspect r.
+// input returns the Inspector's input for r.
 func (x *exchange) input(r *request.Request) waf.Input {
 	return waf.Input{
 		Tenant: x.host.Tenant, Host: x.name, Mode: x.host.Mode, Rules: x.host.Rules, RulesMissing: x.host.RulesMissing,
@@ -379,7 +379,7 @@ func (x *exchange) parse(seg segment) *request.Request {
 
 func (x *exchange) parseWith(header http.Header, seg segment) *request.Request {
 	return request.Parse(request.Input{
-		Method: x.r.Method, Scheme: x.scheme, Proto: x.r.Proto, Host: string(x.name), URI: target(x.r),
+		Method: x.r.Method, Scheme: x.scheme, Proto: x.r.Proto, Host: string(x.name), URI: requestTarget(x.r),
 		Header: header, Body: seg.body, Truncated: seg.truncated, ClientIP: x.client.Addr(), Instance: x.host.Instance,
 		PreservePath: x.host.Forwarding.PreservePath,
 	}, request.Limits{})

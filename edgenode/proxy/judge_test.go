@@ -26,7 +26,7 @@ func judgeBy(t *testing.T, mode fleet.Mode, origin http.HandlerFunc) *edge {
 	t.Helper()
 	return newEdge(t, func(o *proxy.Options, h *state.Host) {
 		h.Mode = mode
-		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
 			req := in.Request.Input()
 			if !bytes.Contains(req.Body, []byte("attack")) && !strings.Contains(req.URI, "attack") {
 				return waf.Decision{}
@@ -132,7 +132,7 @@ func TestModeOffIsNotJudged(t *testing.T) {
 
 func TestWhatCouldNotBeJudgedPasses(t *testing.T) {
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge = judgeFunc(func(waf.Input) waf.Decision { return waf.Decision{EngineError: errors.New("away")} })
+		o.Inspector = judgeFunc(func(waf.Input) waf.Decision { return waf.Decision{EngineError: errors.New("away")} })
 	}, originServer(t, hello))
 	if a := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 {
 		t.Errorf("status %d", a.StatusCode)
@@ -143,7 +143,7 @@ func TestTheJudgeSeesTheRequestAndThePrefixOfItsBody(t *testing.T) {
 	seen := make(chan waf.Input, 1)
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Limits.InspectBytes = 10
-		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
 			seen <- in
 			return waf.Decision{}
 		})
@@ -177,7 +177,7 @@ func TestTheJudgeSeesTheRequestAndThePrefixOfItsBody(t *testing.T) {
 func TestAPanicCostsOneRequest(t *testing.T) {
 	var fail atomic.Bool
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
 			if fail.Load() {
 				panic("secret of " + in.Request.Input().URI)
 			}

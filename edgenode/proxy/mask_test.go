@@ -35,7 +35,7 @@ func TestNoSecretLeavesTheEdge(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			spans := tracetest.NewSpanRecorder()
 			e := newEdge(t, func(o *proxy.Options, h *state.Host) {
-				o.Judge, h.Mode = judge, fleet.ModeMonitoring
+				o.Inspector, h.Mode = judge, fleet.ModeMonitoring
 				o.Telemetry.Tracer = sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans)).Tracer("test")
 			}, origin)
 			c, attack := e.client(true), "q="+url.QueryEscape("' OR 1=1--")

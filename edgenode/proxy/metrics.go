@@ -14,19 +14,19 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// metrics are the instruments of the request path; their rows are in package observability.
+// metrics holds the instruments of the request path. They are declared in package observability.
 type metrics struct {
-	requests, refused, blocked, originErrors, handshakes, panics, stopped metric.Int64Counter
-	seconds, certificate                                                  metric.Float64Histogram
-	// classes holds the label of each class of status, so that the hot path makes none.
+	requests, rejected, blocked, originErrors, handshakes, panics, stopped metric.Int64Counter
+	seconds, certificate                                                   metric.Float64Histogram
+	// classes holds the preallocated label of each status class, to avoid allocations on the hot path.
 	classes [6]metric.MeasurementOption
-	vitals  vitals
+	health  healthCounters
 }
 
 func newMetrics(t *observability.Telemetry, active *atomic.Int64) *metrics {
 	m := &metrics{
 		requests:     t.Counter("edgefleet_proxy_requests_total"),
-		refused:      t.Counter("edgefleet_proxy_rejected_total"),
+		rejected:     t.Counter("edgefleet_proxy_rejected_total"),
 		blocked:      t.Counter("edgefleet_proxy_blocked_total"),
 		stopped:      t.Counter("edgefleet_proxy_denied_total"),
 		originErrors: t.Counter("edgefleet_proxy_origin_errors_total"),
@@ -44,8 +44,8 @@ func newMetrics(t *observability.Telemetry, active *atomic.Int64) *metrics {
 	return m
 }
 
-// request counts one answered request; status 0 or statusClientGone means that the client did not wait for it.
-func (m *metrics) request(ctx context.Context, status int, seconds float64) {
+// recordRequest counts a finished request. Status 0 or statusClientGone means that the client disconnected first.
+func (m *metrics) recordRequest(ctx context.Context, status int, seconds float64) {
 	class := m.classes[0]
 	if i := status / 100; i >= 1 && i <= 5 && status != statusClientGone {
 		class = m.classes[i]
@@ -57,7 +57,7 @@ func (m *metrics) request(ctx context.Context, status int, seconds float64) {
 func (m *metrics) handshakeFailed(ctx context.Context, reason string) {
 	m.handshakes.Add(ctx, 1, byReason(reason))
 	if reason != "client_gone" && reason != "timeout" && reason != "not_tls" {
-		m.vitals.tlsFailures.Add(1)
+		m.health.tlsFailures.Add(1)
 	}
 }
 
@@ -65,23 +65,23 @@ func byReason(reason string) metric.MeasurementOption {
 	return metric.WithAttributes(attribute.String("reason", reason))
 }
 
-// counters are totals by tenant. Tenants come from the configuration, never from a request, so they are few.
+// counters holds totals per tenant. Tenants come from the configuration, so clients cannot grow the map.
 type counters struct{ tenants sync.Map }
 
-type counter struct{ requests, detected, blocked, errors, panics atomic.Uint64 }
+type tenantCounter struct{ requests, detected, blocked, errors, panics atomic.Uint64 }
 
-func (c *counters) of(t fleet.TenantID) *counter {
+func (c *counters) forTenant(t fleet.TenantID) *tenantCounter {
 	if v, ok := c.tenants.Load(t); ok {
-		return v.(*counter)
+		return v.(*tenantCounter)
 	}
-	v, _ := c.tenants.LoadOrStore(t, &counter{})
-	return v.(*counter)
+	v, _ := c.tenants.LoadOrStore(t, &tenantCounter{})
+	return v.(*tenantCounter)
 }
 
 func (c *counters) list() []fleet.TenantCounters {
 	var out []fleet.TenantCounters
 	for k, v := range c.tenants.Range {
-		n := v.(*counter)
+		n := v.(*tenantCounter)
 		out = append(out, fleet.TenantCounters{
 			Tenant: k.(fleet.TenantID), Requests: n.requests.Load(), Detected: n.detected.Load(), Blocked: n.blocked.Load(), Errors: n.errors.Load(), Panics: n.panics.Load(),
 		})

@@ -18,69 +18,70 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// Judge inspects one request or response. It is called concurrently and does no I/O. The request passes unless the
+// Inspector inspects one request or response. It is called concurrently and does no I/O. The request passes unless the
 // Decision blocks it.
-type Judge interface {
+type Inspector interface {
 	Judge(ctx context.Context, in waf.Input) waf.Decision
 }
 
-// Sink takes events that are masked already. Append never blocks: what it cannot keep it drops and counts.
+// Sink receives masked events. Append must not block. It drops and counts the events that it cannot store.
 type Sink interface {
 	Append(ev fleet.Event)
 }
 
-// Options configures a Proxy. Snapshot, Certificates, Judge and Events are needed; the rest has defaults.
+// Options configures a Proxy. Snapshot, Certificates, Inspector and Events are required. The other fields have
+// defaults.
 type Options struct {
-	// Snapshot returns what is served now; it is called once for each request. Nil means that nothing is served yet.
+	// Snapshot returns the current configuration, or nil if none is loaded yet. It is called once per request.
 	Snapshot func() *state.Snapshot
-	// Certificates are looked up by SNI; a name that is not in the table is refused in the handshake.
+	// Certificates are looked up by SNI. The handshake fails for a name that is not in the table.
 	Certificates *sni.Table
-	Judge        Judge
+	Inspector    Inspector
 	Events       Sink
-	// Usage counts how applications are used; nil counts nothing.
+	// Usage collects endpoint usage statistics. It may be nil.
 	Usage *usage.Counter
 
-	// Cluster makes the name in CDN-Loop by which the nodes of a fleet know what one of them forwarded.
+	// Cluster determines the CDN-Loop name by which the nodes of a fleet detect forwarding loops.
 	Cluster fleet.ClusterID
-	// Node and Region are written into events; Node also makes the Via pseudonym by which loops are found.
+	// Node and Region are recorded in events. Node also determines the Via pseudonym used for loop detection.
 	Node   fleet.NodeID
 	Region fleet.RegionName
-	// TrustedProxies stand in front of the node: what they say of a client in X-Forwarded-For is believed.
+	// TrustedProxies are the proxies in front of the node whose X-Forwarded-For entries are trusted.
 	TrustedProxies []netip.Prefix
-	// Where says where an address is, for IP lists that name countries and the like; nil knows nothing.
-	Where func(netip.Addr) iplist.Place
-	// OwnAddresses are never dialled as an origin.
+	// Geolocate looks up an address for IP list entries that name a country, an ASN or datacenters. It may be nil.
+	Geolocate func(netip.Addr) iplist.Place
+	// OwnAddresses are the node's addresses. They are never dialed as an origin.
 	OwnAddresses []netip.Addr
-	// HTTPSPort is the port that clients reach the TLS listener at, for redirects; default 443.
+	// HTTPSPort is the public port of the TLS listener, used in redirects. The default is 443.
 	HTTPSPort uint16
 
-	// OnUncertified is called, seldom, when Uncertified has something new to tell; it must not block. Nil: nobody is called.
+	// OnUncertified, if set, is called when Uncertified has new hosts. Calls are rate-limited. It must not block.
 	OnUncertified func()
-	// OnPanic is called when something of a host's tenant panicked while a request was judged; it must not block. Nil:
-	// nobody is called.
+	// OnPanic, if set, is called when a panic during a request is attributed to the host's tenant. It must not block.
 	OnPanic func(*state.Host)
 
 	Telemetry *observability.Telemetry
 	Limits    Limits
-	// OriginRoots verify the certificates of origins; nil means the roots of the system.
+	// OriginRoots verifies origin certificates. Nil selects the system roots.
 	OriginRoots *x509.CertPool
-	// Resolver finds the addresses of origins; nil means that of the system.
+	// Resolver resolves origin names. Nil selects the system resolver.
 	Resolver *net.Resolver
-	// Now is the clock by which session-ticket keys rotate; nil means that of the system.
+	// Now is the clock for session ticket key rotation. Nil selects time.Now.
 	Now func() time.Time
 }
 
-// Limits bounds what one client, one request and the node as a whole may use. Zero fields take the default.
+// Limits restricts the resources of a client, a request and the node. Zero fields take their defaults.
 type Limits struct {
-	// HeaderBytes bounds the request line and headers; default 64 KiB. Over it: 431.
+	// HeaderBytes limits the request line and headers; default 64 KiB. Larger requests receive 431.
 	HeaderBytes int
-	// HeaderTimeout bounds a TLS handshake and the reading of one request's headers; default 10 s.
+	// HeaderTimeout limits a TLS handshake and the time to read request headers; default 10 s.
 	HeaderTimeout time.Duration
-	// IdleTimeout closes connections without a request; default 120 s.
+	// IdleTimeout closes idle connections; default 120 s.
 	IdleTimeout time.Duration
-	// ProgressTimeout bounds one read from or write to a client during a body, not the whole of it; default 60 s.
+	// ProgressTimeout limits each read from or write to a client, not the whole body; default 60 s.
 	ProgressTimeout time.Duration
-	// BodyBytes is the maximum size of a request body for hosts that set none; default 1 GiB. Over it: 413.
+	// BodyBytes is the maximum size of a request body for hosts that set none; default 1 GiB. Larger bodies receive
+	// 413.
 	BodyBytes int64
 	// InspectBytes is the inspected prefix of a body, or of each gRPC message; default 128 KiB.
 	InspectBytes int
@@ -90,17 +91,17 @@ type Limits struct {
 	InspectMemoryBytes int
 	// InspectCPUs is the number of expensive inspections that run at once; default GOMAXPROCS.
 	InspectCPUs int
-	// DialTimeout bounds one connection attempt to an origin, and its TLS handshake; default 5 s.
+	// DialTimeout limits a connection attempt to an origin, and its TLS handshake; default 5 s.
 	DialTimeout time.Duration
-	// ResponseTimeout bounds the wait for an origin's response headers after the request was sent; default 60 s.
+	// ResponseTimeout limits the wait for an origin's response headers after the request was sent; default 60 s.
 	ResponseTimeout time.Duration
-	// Concurrent bounds the requests in progress on this node; default 10000. Over it: 503.
+	// Concurrent limits the requests in progress on this node; default 10000. Further requests receive 503.
 	Concurrent int
 	// Streams limits the concurrent requests on one HTTP/2 connection; default 128.
 	Streams int
-	// Linger is how long a draining proxy answers on open connections before it closes idle ones; default 600 ms.
+	// Linger is how long a draining proxy keeps serving open connections before it closes idle ones; default 600 ms.
 	Linger time.Duration
-	// Drain bounds the whole of draining; default 10 s. What is not done then is cut.
+	// Drain is the total drain timeout; default 10 s. Requests still in progress after it are aborted.
 	Drain time.Duration
 }
 
@@ -127,7 +128,7 @@ func (l Limits) validate() error {
 	}
 	for _, d := range durations {
 		if d < 0 {
-			return fleet.Invalid("limits", "%s is negative: give a positive duration, or none for the default", d)
+			return fleet.Invalid("limits", "%s is negative: use a positive duration, or omit it for the default", d)
 		}
 	}
 	for _, n := range []int64{
@@ -135,7 +136,7 @@ func (l Limits) validate() error {
 		int64(l.Concurrent), int64(l.Streams),
 	} {
 		if n < 0 {
-			return fleet.Invalid("limits", "%d is negative: give a positive number, or none for the default", n)
+			return fleet.Invalid("limits", "%d is negative: use a positive number, or omit it for the default", n)
 		}
 	}
 	return nil
@@ -147,8 +148,8 @@ func (o *Options) validate() error {
 		return errors.New("proxy: Options.Snapshot is nil")
 	case o.Certificates == nil:
 		return errors.New("proxy: Options.Certificates is nil")
-	case o.Judge == nil:
-		return errors.New("proxy: Options.Judge is nil")
+	case o.Inspector == nil:
+		return errors.New("proxy: Options.Inspector is nil")
 	case o.Events == nil:
 		return errors.New("proxy: Options.Events is nil")
 	}

@@ -23,16 +23,16 @@ import (
 )
 
 const (
-	// maxAttempts bounds the origins that one request tries.
+	// maxAttempts is the maximum number of origins tried per request.
 	maxAttempts = 3
 	// maxResponseHeaderBytes limits the headers of a response, unless Limits.HeaderBytes is larger.
 	maxResponseHeaderBytes = 256 << 10
 )
 
-// origins holds the connections to origins. Each protected host has its own, so none is ever shared between tenants,
-// between names that a certificate was verified for, or between different sets of allowed addresses.
+// origins holds one connection pool per protected host. Connections are therefore never shared between tenants,
+// verified certificate names or sets of allowed addresses.
 type origins struct {
-	own      []netip.Addr
+	ownAddrs []netip.Addr
 	roots    *x509.CertPool
 	resolver *net.Resolver
 	limits   Limits
@@ -44,22 +44,22 @@ type origins struct {
 
 func newOrigins(o Options, l Limits, log *slog.Logger) *origins {
 	return &origins{
-		own: slices.Clone(o.OwnAddresses), roots: o.OriginRoots, resolver: o.Resolver,
+		ownAddrs: slices.Clone(o.OwnAddresses), roots: o.OriginRoots, resolver: o.Resolver,
 		limits: l, log: log, pools: map[fleet.HostName]*pool{},
 	}
 }
 
-// pool returns the connections for h as it is configured now.
+// pool returns the pool for h, replacing it if the configuration of h has changed.
 func (o *origins) pool(h *state.Host) *pool {
 	o.mu.RLock()
 	p := o.pools[h.Name]
 	o.mu.RUnlock()
-	if p != nil && p.serves(h) {
+	if p != nil && p.matches(h) {
 		return p
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if p = o.pools[h.Name]; p != nil && p.serves(h) {
+	if p = o.pools[h.Name]; p != nil && p.matches(h) {
 		return p
 	}
 	if p != nil {
@@ -70,12 +70,12 @@ func (o *origins) pool(h *state.Host) *pool {
 	return p
 }
 
-// sweep gives up the connections of hosts that s does not have any more, or has with other origins.
+// sweep closes the pools of hosts that were removed from s or reconfigured.
 func (o *origins) sweep(s *state.Snapshot) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for name, p := range o.pools {
-		if h := s.Hosts[name]; h == nil || !p.serves(h) {
+		if h := s.Hosts[name]; h == nil || !p.matches(h) {
 			p.close()
 			delete(o.pools, name)
 		}
@@ -85,21 +85,22 @@ func (o *origins) sweep(s *state.Snapshot) {
 func (o *origins) close() { o.sweep(&state.Snapshot{}) }
 
 func (o *origins) newPool(h *state.Host) *pool {
-	p := &pool{host: *h, log: o.log, connect: o.connectTimeout(h), response: o.limits.ResponseTimeout}
+	p := &pool{host: *h, log: o.log, connectTimeout: o.connectTimeout(h), responseTimeout: o.limits.ResponseTimeout}
 	if n := h.Forwarding.ResponseSeconds; n > 0 {
-		p.response = time.Duration(n) * time.Second
+		p.responseTimeout = time.Duration(n) * time.Second
 	}
 	for _, e := range h.Origins {
 		m := &origin{endpoint: e}
-		m.newTransport = func() *http.Transport { return o.transport(&p.host, e, &m.asked) }
+		m.newTransport = func() *http.Transport { return o.transport(&p.host, e, &m.certRequested) }
 		m.transport, m.upgrades = m.newTransport(), http1Only(m.newTransport())
 		p.members = append(p.members, m)
 	}
 	return p
 }
 
-// serves reports whether p is what h would get: snapshots are replaced often, connections should survive that.
-func (p *pool) serves(h *state.Host) bool {
+// matches reports whether p was built from a configuration equivalent to h. It lets connections outlive the frequent
+// snapshot updates.
+func (p *pool) matches(h *state.Host) bool {
 	return p.host.Tenant == h.Tenant && p.host.Forwarding.Equal(h.Forwarding) && p.host.OriginCerts.Same(h.OriginCerts) &&
 		slices.Equal(p.host.Origins, h.Origins) && slices.Equal(p.host.AllowedOrigins, h.AllowedOrigins)
 }
@@ -111,8 +112,9 @@ func (p *pool) close() {
 	}
 }
 
-// transport is for one origin; asked is set when that asks for a certificate. There is no proxy and no compression of our own: bytes pass as they are.
-func (o *origins) transport(h *state.Host, e fleet.Endpoint, asked *atomic.Bool) *http.Transport {
+// transport returns a transport for one origin. It sets certRequested when the origin requests a client certificate.
+// Proxies and transparent compression are disabled, so bytes pass unchanged.
+func (o *origins) transport(h *state.Host, e fleet.Endpoint, certRequested *atomic.Bool) *http.Transport {
 	dialer := o.dialer(slices.Clone(h.AllowedOrigins), o.connectTimeout(h))
 	address := e.Address()
 	protocols := &http.Protocols{}
@@ -127,7 +129,7 @@ func (o *origins) transport(h *state.Host, e fleet.Endpoint, asked *atomic.Bool)
 			}
 			return newOriginConn(conn), nil
 		},
-		TLSClientConfig:        o.tlsConfig(h, e, asked),
+		TLSClientConfig:        o.tlsConfig(h, e, certRequested),
 		TLSHandshakeTimeout:    o.connectTimeout(h),
 		Protocols:              protocols,
 		MaxConnsPerHost:        h.Forwarding.MaxConnections,
@@ -141,7 +143,7 @@ func (o *origins) transport(h *state.Host, e fleet.Endpoint, asked *atomic.Bool)
 	}
 }
 
-// connectTimeout bounds a connection attempt to an origin of h, and its handshake.
+// connectTimeout returns the timeout for dialing an origin of h, which also applies to the TLS handshake.
 func (o *origins) connectTimeout(h *state.Host) time.Duration {
 	if n := h.Forwarding.ConnectSeconds; n > 0 {
 		return time.Duration(n) * time.Second
@@ -149,8 +151,8 @@ func (o *origins) connectTimeout(h *state.Host) time.Duration {
 	return o.limits.DialTimeout
 }
 
-// dialer checks the very address of each connection attempt, after the name was resolved, so that a name that resolves
-// to something else than when it was configured cannot lead into our network.
+// dialer returns a dialer that validates each address after name resolution. This prevents DNS rebinding into the
+// edge's network.
 func (o *origins) dialer(allowed []netip.Prefix, timeout time.Duration) *net.Dialer {
 	return &net.Dialer{
 		Timeout:  timeout,
@@ -160,18 +162,19 @@ func (o *origins) dialer(allowed []netip.Prefix, timeout time.Duration) *net.Dia
 			if err != nil {
 				return fmt.Errorf("dial: %w", err)
 			}
-			return fleet.CheckOriginAddr(a.Addr(), allowed, o.own)
+			return fleet.CheckOriginAddr(a.Addr(), allowed, o.ownAddrs)
 		},
 	}
 }
 
-// dialError is a failure before a connection existed: nothing was sent, so another origin may be tried.
+// dialError is a failure to connect. Nothing was sent, so the request can be retried on another origin.
 type dialError struct{ err error }
 
 func (e *dialError) Error() string { return "dial origin: " + e.err.Error() }
 func (e *dialError) Unwrap() error { return e.err }
 
-// attemptBody survives that a transport closes it: it does so when it gets no connection.
+// attemptBody is the request body of one attempt. It ignores Close, which the transport calls when it gets no
+// connection, so that the next attempt can use the body.
 type attemptBody struct {
 	body interface {
 		Read(p []byte) (int, error)
@@ -192,14 +195,14 @@ func (b *attemptBody) Read(p []byte) (int, error) {
 // Close implements io.Closer.
 func (b *attemptBody) Close() error { return nil }
 
-// unreached reports whether err happened before the request could be sent.
-func unreached(err error) bool {
+// isConnectError reports whether err occurred before the request could be sent.
+func isConnectError(err error) bool {
 	var dial *dialError
-	return errors.As(err, &dial) || isTLS(err)
+	return errors.As(err, &dial) || isTLSError(err)
 }
 
-// originError gives the label and the status of a failed attempt.
-func originError(err error) (reason string, status int) {
+// classifyOriginError returns the metric label and the response status for a failed attempt.
+func classifyOriginError(err error) (reason string, status int) {
 	var (
 		dial    *dialError
 		dns     *net.DNSError
@@ -216,14 +219,14 @@ func originError(err error) (reason string, status int) {
 		return "dns", http.StatusBadGateway
 	case errors.As(err, &dial):
 		return "dial", http.StatusBadGateway
-	case isTLS(err):
+	case isTLSError(err):
 		return "tls", http.StatusBadGateway
 	}
 	return "protocol", http.StatusBadGateway
 }
 
-// isTLS reports whether the handshake with an origin failed.
-func isTLS(err error) bool {
+// isTLSError reports whether the handshake with an origin failed.
+func isTLSError(err error) bool {
 	var (
 		verify *tls.CertificateVerificationError
 		record tls.RecordHeaderError

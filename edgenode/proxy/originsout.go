@@ -9,34 +9,34 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// outage is why an origin is out, and since when.
+// outage records why and since when an origin is down.
 type outage struct {
 	reason string
 	since  time.Time
 }
 
-// outOf notes that o is out; the first reason of an outage stays until o answers.
-func (o *origin) outOf(reason string, now time.Time) {
+// recordOutage records that o is down. The first reason is retained until o responds again.
+func (o *origin) recordOutage(reason string, now time.Time) {
 	o.outage.CompareAndSwap(nil, &outage{fleet.TruncateOriginReason(reason), now})
 }
 
-// healthReason is why a health check failed, as a report says it.
+// healthReason returns the reported reason for a failed health check.
 func (o *origin) healthReason(err error) string {
 	if text := err.Error(); strings.HasPrefix(text, "status ") {
 		return "health check: " + text
 	}
-	return "health check: " + o.reason(err)
+	return "health check: " + o.failureReason(err)
 }
 
-// OriginsOut lists the origins that are out, those of the first hosts by name where there are too many for a report. An
-// origin that had its time out, and has not answered since, is among them.
-func (p *Proxy) OriginsOut() []fleet.UnhealthyOrigin {
+// OriginsDown lists the origins that are down, sorted by host and truncated to the size limit of a report. It includes
+// origins whose ejection has expired but that have not responded since.
+func (p *Proxy) OriginsDown() []fleet.UnhealthyOrigin {
 	var out []fleet.UnhealthyOrigin
 	p.origins.mu.RLock()
 	for name, pool := range p.origins.pools {
 		for _, m := range pool.members {
-			if why := m.outage.Load(); why != nil {
-				out = append(out, fleet.UnhealthyOrigin{Host: name, Server: m.endpoint.Address(), Reason: why.reason, Since: why.since.UTC()})
+			if down := m.outage.Load(); down != nil {
+				out = append(out, fleet.UnhealthyOrigin{Host: name, Server: m.endpoint.Address(), Reason: down.reason, Since: down.since.UTC()})
 			}
 		}
 	}

@@ -23,7 +23,7 @@ func TestANodeReportsWhichOriginsAreOutAndWhy(t *testing.T) {
 	}, originServer(t, hello), sick, gone)
 	reported := func() map[string]string {
 		out := map[string]string{}
-		for _, o := range e.proxy.OriginsOut() {
+		for _, o := range e.proxy.OriginsDown() {
 			if o.Host != hostName || o.Since.IsZero() {
 				t.Errorf("%+v", o)
 			}
@@ -47,11 +47,11 @@ func TestAnOriginThatDemandsACertificateIsReportedForIt(t *testing.T) {
 	at := demandingOrigin(t, 0, true, known)
 	e := newEdge(t, nil, at)
 	_ = do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil)
-	if got := e.proxy.OriginsOut(); len(got) != 1 || got[0].Reason != "client_cert" || got[0].Server != at.Address() {
+	if got := e.proxy.OriginsDown(); len(got) != 1 || got[0].Reason != "client_cert" || got[0].Server != at.Address() {
 		t.Errorf("%+v", got)
 	}
 	e.withCerts(showing(at, "1", known.issue(t, "edge.example.net")))
-	if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 || len(e.proxy.OriginsOut()) != 0 {
-		t.Errorf("%d %+v", a.StatusCode, e.proxy.OriginsOut())
+	if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 || len(e.proxy.OriginsDown()) != 0 {
+		t.Errorf("%d %+v", a.StatusCode, e.proxy.OriginsDown())
 	}
 }

@@ -14,24 +14,25 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// tlsConfig verifies an origin's certificate for the name that it was configured with, else for the origin's own name,
-// or for the protected name if the origin is an address.
-func (o *origins) tlsConfig(h *state.Host, e fleet.Endpoint, asked *atomic.Bool) *tls.Config {
+// tlsConfig returns the TLS configuration for an origin. The certificate is verified against the configured server name
+// if there is one, otherwise against the origin's hostname, or against the protected hostname if the origin is an IP
+// address.
+func (o *origins) tlsConfig(h *state.Host, e fleet.Endpoint, certRequested *atomic.Bool) *tls.Config {
 	c := &tls.Config{ServerName: e.Host, RootCAs: o.roots, MinVersion: tls.VersionTLS12}
 	if e.CA != "" {
 		pool, err := fleet.ParseCAs("origin", e.CA)
 		if err != nil {
-			pool = x509.NewCertPool() // it was checked when the host was loaded: nothing is trusted
+			pool = x509.NewCertPool() // validated when the host was loaded; trust nothing
 		}
 		c.RootCAs = pool
 	}
 	cert := h.OriginCerts.Of(e)
 	if cert == nil {
-		cert = &tls.Certificate{} // none
+		cert = &tls.Certificate{} // send no certificate
 	}
-	// It is shown to whoever asks, whatever authorities are named: many origins name none, or the wrong ones.
+	// Ignore the acceptable CAs in the request, because many origins list none or the wrong ones.
 	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		asked.Store(true)
+		certRequested.Store(true)
 		return cert, nil
 	}
 	_, err := netip.ParseAddr(e.Host)
@@ -40,7 +41,7 @@ func (o *origins) tlsConfig(h *state.Host, e fleet.Endpoint, asked *atomic.Bool)
 		c.ServerName = e.ServerName
 	case err != nil:
 	case strings.HasPrefix(string(h.Name), "*."):
-		// A wildcard is no name to ask for, so none is sent; it must be in the certificate as it stands.
+		// A wildcard is not a valid SNI value, so none is sent. The certificate must contain the wildcard literally.
 		verifyWildcard(c, string(h.Name))
 	default:
 		c.ServerName = string(h.Name)
@@ -48,7 +49,7 @@ func (o *origins) tlsConfig(h *state.Host, e fleet.Endpoint, asked *atomic.Bool)
 	return c
 }
 
-// verifyWildcard makes c verify the peer's certificate for a wildcard instead of c.ServerName, an address.
+// verifyWildcard makes c verify the peer's certificate against a wildcard name instead of the address in c.ServerName.
 func verifyWildcard(c *tls.Config, name string) {
 	roots := c.RootCAs
 	c.InsecureSkipVerify = true
@@ -64,22 +65,23 @@ func verifyWildcard(c *tls.Config, name string) {
 	}
 }
 
-// certAlerts are the alerts (RFC 8446 section 6.2) by which an origin says that it wants another client certificate, or
-// wants one at all. The standard library does not export their numbers.
+// certAlerts are the alerts (RFC 8446 section 6.2) with which an origin rejects a missing or invalid client
+// certificate. The standard library does not export their codes.
 var certAlerts = []string{
 	"tls: certificate required", "tls: bad certificate", "tls: unsupported certificate", "tls: revoked certificate",
 	"tls: expired certificate", "tls: unknown certificate", "tls: unknown certificate authority", "tls: access denied",
 }
 
-// reason is the label of a failed attempt. An origin that refuses a client certificate, or that there is none, says so by
-// an alert or just breaks off: by TLS 1.3 the handshake is over for us then, and the alert may be lost.
-func (o *origin) reason(err error) string {
-	reason, _ := originError(err)
+// failureReason returns the metric label for a failed attempt. An origin that rejects the client certificate sends an
+// alert or just closes the connection. In TLS 1.3 the client's handshake is already complete by then, and the alert may
+// be lost.
+func (o *origin) failureReason(err error) string {
+	reason, _ := classifyOriginError(err)
 	alert := ""
 	if opErr, ok := errors.AsType[*net.OpError](err); ok && opErr.Op == "remote error" {
 		alert = opErr.Err.Error()
 	}
-	if slices.Contains(certAlerts, alert) || o.asked.Load() && (reason == "protocol" || alert == "tls: handshake failure") {
+	if slices.Contains(certAlerts, alert) || o.certRequested.Load() && (reason == "protocol" || alert == "tls: handshake failure") {
 		return "client_cert"
 	}
 	return reason

@@ -37,8 +37,8 @@ func newBusyEdge(t *testing.T, mode fleet.Mode, change func(*proxy.Options, *sta
 	e := &busyEdge{t: t}
 	e.edge = withEngine(t, mode, originServer(t, e.origin.serve), func(o *proxy.Options, h *state.Host) {
 		o.TrustedProxies, o.Limits.InspectCPUs = []netip.Prefix{loopback[0]}, 1
-		inner := o.Judge
-		o.Judge = contextJudge(func(ctx context.Context, in waf.Input) waf.Decision {
+		inner := o.Inspector
+		o.Inspector = contextJudge(func(ctx context.Context, in waf.Input) waf.Decision {
 			if in.Overload == nil && in.Request.Input().URI == "/stall" {
 				e.stalled.Add(1)
 				<-t.Context().Done()

@@ -34,7 +34,7 @@ func TestATenantsPageIsWhatABlockedClientSees(t *testing.T) {
 		fleet.BundleRule{ID: "stop", Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch, Point: fleet.Point{{"get", "stop"}}}},
 		fleet.BundleRule{ID: "frame", Spec: fleet.RuleSpec{Kind: fleet.RuleResponseHeader, Header: "X-Frame-Options", Value: "DENY"}},
 	)
-	e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Judge, h.Mode, h.Rules = judge, fleet.ModeMonitoring, set }, originServer(t, func(w http.ResponseWriter, _ *http.Request) {
+	e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.Mode, h.Rules = judge, fleet.ModeMonitoring, set }, originServer(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("X-Frame-Options", "SAMEORIGIN")
 	}))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
@@ -64,7 +64,7 @@ func TestALocationIsJudgedAlthoughItsHostIsOff(t *testing.T) {
 		t.Fatal(err)
 	}
 	set := compiled(t, fleet.BundleRule{ID: "admin", Spec: fleet.RuleSpec{Kind: fleet.RuleMode, Mode: fleet.ModeBlock, Conditions: []fleet.RuleCondition{{Type: "equal", Point: "path[0]", Value: "admin"}}}})
-	e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Judge, h.Mode, h.Rules = judge, fleet.ModeOff, set }, originServer(t, echo))
+	e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.Mode, h.Rules = judge, fleet.ModeOff, set }, originServer(t, echo))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		for path, want := range map[string]int{"/shop/": 200, "/admin/": 403} {
 			if a := do(t, c, http.MethodGet, "https://"+hostName+path+"?id=1%27%20OR%20%271%27=%271", http.NoBody, "User-Agent", "Mozilla/5.0"); a.StatusCode != want {
@@ -95,7 +95,7 @@ func TestWhatCannotBeJudgedIsRefusedWhereTheHostSaysSo(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t, func(o *proxy.Options, h *state.Host) {
-				o.Judge = judge
+				o.Inspector = judge
 				test.change(o, h)
 			}, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 			send := func() answer {

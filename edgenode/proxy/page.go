@@ -9,11 +9,11 @@ import (
 	"strings"
 )
 
-// statusClientGone is recorded, never sent: the client ended the request before it was answered.
+// statusClientGone is recorded when the client cancels a request before the response. It is never sent.
 const statusClientGone = 499
 
-// pages are the messages of the edge's own answers. They tell nothing about origins, rules or the edge itself.
-var pages = map[int]string{
+// pageMessages are the messages of the edge's error pages. They reveal nothing about origins, rules or the edge.
+var pageMessages = map[int]string{
 	http.StatusBadRequest:            "The request is malformed.",
 	http.StatusForbidden:             "The request was blocked.",
 	http.StatusMethodNotAllowed:      "The method is not allowed.",
@@ -21,21 +21,21 @@ var pages = map[int]string{
 	http.StatusRequestEntityTooLarge: "The request is too large.",
 	http.StatusUnsupportedMediaType:  "The compression of the request is not supported.",
 	http.StatusTooManyRequests:       "Too many requests. Try again later.",
-	http.StatusMisdirectedRequest:    "This server does not answer for the requested host on this connection.",
+	http.StatusMisdirectedRequest:    "This server does not serve the requested host on this connection.",
 	http.StatusInternalServerError:   "The request could not be processed.",
 	http.StatusBadGateway:            "The server behind this site cannot be reached.",
 	http.StatusServiceUnavailable:    "Too many requests are in progress. Try again shortly.",
-	http.StatusGatewayTimeout:        "The server behind this site did not answer in time.",
-	http.StatusLoopDetected:          "The request came back to the server that forwarded it.",
+	http.StatusGatewayTimeout:        "The server behind this site did not respond in time.",
+	http.StatusLoopDetected:          "A forwarding loop was detected.",
 }
 
 // pageMessage returns the message for a status.
-func pageMessage(status int) string { return cmp.Or(pages[status], "The request was refused.") }
+func pageMessage(status int) string { return cmp.Or(pageMessages[status], "The request was rejected.") }
 
 // writePage sends one of the edge's own responses, replacing any headers that were set. For a gRPC call it has no body
 // and carries the gRPC status in its headers.
-func writePage(w http.ResponseWriter, r *http.Request, status int, id string, more ...[2]string) {
-	contentType, content := page(status, id, r.Header.Get("Accept"))
+func writePage(w http.ResponseWriter, r *http.Request, status int, id string, extraHeaders ...[2]string) {
+	contentType, content := renderPage(status, id, r.Header.Get("Accept"))
 	h := w.Header()
 	clear(h)
 	if isGRPC(r) {
@@ -50,15 +50,15 @@ func writePage(w http.ResponseWriter, r *http.Request, status int, id string, mo
 	if status == http.StatusServiceUnavailable || status == http.StatusTooManyRequests {
 		h.Set("Retry-After", "1")
 	}
-	for _, header := range more {
+	for _, header := range extraHeaders {
 		h.Set(header[0], header[1])
 	}
 	w.WriteHeader(status)
-	_, _ = w.Write([]byte(content)) // a client that is gone needs no page
+	_, _ = w.Write([]byte(content)) // fails only if the client is gone
 }
 
-// page is JSON for clients that ask for it, HTML for a person who was blocked, and text otherwise.
-func page(status int, id, accept string) (contentType, content string) {
+// renderPage returns JSON if the client accepts it, HTML for a blocked request, and plain text otherwise.
+func renderPage(status int, id, accept string) (contentType, content string) {
 	message, title := pageMessage(status), http.StatusText(status)
 	switch {
 	case strings.Contains(accept, "json") && !strings.Contains(accept, "text/html"):
@@ -68,7 +68,7 @@ func page(status int, id, accept string) (contentType, content string) {
 			RequestID string `json:"request_id"`
 		}{status, message, id})
 		if err != nil {
-			panic(err) // two strings and a number always have a JSON form
+			panic(err) // two strings and a number always encode
 		}
 		return "application/json", string(b) + "\n"
 	case status == http.StatusForbidden:

@@ -7,10 +7,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// setPath sets the path that the origin receives (ADR 30). Left to itself, net/url would re-encode a path that contains
-// an unexpected byte, and turn an encoded slash into a slash.
+// setPath sets the path that the origin receives (ADR 30). By default, net/url would re-encode a path that contains an
+// unexpected byte, and turn an encoded slash into a slash.
 func (x *exchange) setPath(out *url.URL) {
-	path, _, _ := strings.Cut(target(x.r), "?")
+	path, _, _ := strings.Cut(requestTarget(x.r), "?")
 	if !strings.HasPrefix(path, "/") {
 		return
 	}

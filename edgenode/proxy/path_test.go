@@ -43,7 +43,7 @@ func TestTheOriginSeesThePathThatTheRulesSaw(t *testing.T) {
 		_, _ = io.WriteString(w, r.RequestURI+"\n"+r.URL.Path)
 	})
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
 			judged.Store(in.Request)
 			return waf.Decision{}
 		})
@@ -176,7 +176,7 @@ func TestPath_DoesNotEvadeRules(t *testing.T) {
 		for _, preserve := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/preserve=%t", name, preserve), func(t *testing.T) {
 				e := newEdge(t, func(o *proxy.Options, h *state.Host) {
-					o.Judge, h.Mode, h.Forwarding.PreservePath = judge, tc.mode, preserve
+					o.Inspector, h.Mode, h.Forwarding.PreservePath = judge, tc.mode, preserve
 					h.Rules = compiled(t, fleet.BundleRule{ID: "r", Spec: tc.rule})
 				}, originServer(t, echoTarget))
 				paths := []string{

@@ -18,7 +18,7 @@ func TestAHostBehindAnotherCDNIsServedOverPlainHTTP(t *testing.T) {
 		w.WriteHeader(http.StatusTeapot)
 	})
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
 			return waf.Decision{Block: strings.Contains(in.Request.Input().URI, "attack")}
 		})
 	}, own)

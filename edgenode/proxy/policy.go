@@ -13,17 +13,16 @@ import (
 	"github.com/edgefleet/edgefleet/tls/alpn"
 )
 
-// connection is what is known of a client's connection since its handshake. It is written by the handshake and read by
-// requests, which come after it.
+// connection is the state of a client connection. It is written during the handshake and read by later requests.
 type connection struct {
-	// policy is the state.Host.ClientPolicy that the client's certificate was verified by.
+	// policy is the state.Host.ClientPolicy under which the client certificate was verified.
 	policy string
 	routes privateRoutes
 }
 
 type connectionKey struct{}
 
-// withConnection is for http.Server.ConnContext.
+// withConnection is the http.Server.ConnContext hook.
 func withConnection(ctx context.Context, conn net.Conn) context.Context {
 	c := &connection{}
 	if secure, ok := conn.(*tls.Conn); ok {
@@ -35,7 +34,7 @@ func withConnection(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, connectionKey{}, c)
 }
 
-// connectionOf is never nil.
+// connectionOf returns the connection state in ctx. It never returns nil.
 func connectionOf(ctx context.Context) *connection {
 	if c, ok := ctx.Value(connectionKey{}).(*connection); ok {
 		return c
@@ -43,35 +42,35 @@ func connectionOf(ctx context.Context) *connection {
 	return &connection{}
 }
 
-// configFor gives hosts that ask more of a handshake than base does a configuration of their own. It is for
-// tls.Config.GetConfigForClient. What a host asks is looked up once for each handshake.
+// configFor returns the tls.Config.GetConfigForClient hook. Hosts with stricter requirements than base get a separate
+// configuration. The requirements are looked up once per handshake.
 func (p *Proxy) configFor(base *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config, error) {
 	return func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		name, ok := canonicalHost(hello.ServerName)
 		if ok && alpn.IsChallenge(hello) {
-			return p.validation(hello, name)
+			return p.alpnChallengeConfig(hello, name)
 		}
-		if err := p.refuseUnknown(hello); err != nil || !ok {
+		if err := p.rejectUnknownName(hello); err != nil || !ok {
 			return nil, err
 		}
 		host := p.snapshot().Host(name)
 		if host == nil || host.ClientPolicy == "" && host.MinVersion <= base.MinVersion {
-			return nil, nil //nolint:nilnil // crypto/tls goes on with base
+			return nil, nil //nolint:nilnil // crypto/tls continues with base
 		}
 		c := base.Clone()
 		c.GetConfigForClient = nil
 		c.MinVersion = max(c.MinVersion, host.MinVersion)
 		if host.ClientPolicy != "" {
 			connectionOf(hello.Context()).policy = host.ClientPolicy
-			demandCertificate(c, host)
+			enableClientAuth(c, host)
 		}
 		return c, nil
 	}
 }
 
-// validation shows a CA the answer to its TLS-ALPN-01 challenge. For names of which the edge has none the handshake ends: it
-// offers a protocol that is spoken with nobody else.
-func (p *Proxy) validation(hello *tls.ClientHelloInfo, name fleet.HostName) (*tls.Config, error) {
+// alpnChallengeConfig returns the configuration that responds to a CA's TLS-ALPN-01 challenge. If name has no pending
+// challenge, the configuration has no certificate and the handshake fails.
+func (p *Proxy) alpnChallengeConfig(hello *tls.ClientHelloInfo, name fleet.HostName) (*tls.Config, error) {
 	c := p.snapshot().Validations[name]
 	if c == nil {
 		p.metrics.handshakeFailed(context.WithoutCancel(hello.Context()), "no_challenge")
@@ -80,9 +79,9 @@ func (p *Proxy) validation(hello *tls.ClientHelloInfo, name fleet.HostName) (*tl
 	return alpn.Config(c), nil
 }
 
-// demandCertificate makes c ask for client certificates. A session resumes only where the same is asked as when it began:
-// the certificate that it carries was verified by that.
-func demandCertificate(c *tls.Config, host *state.Host) {
+// enableClientAuth makes c request client certificates. A session resumes only under the policy that verified its
+// certificate.
+func enableClientAuth(c *tls.Config, host *state.Host) {
 	c.ClientCAs, c.ClientAuth = host.ClientCAs, tls.VerifyClientCertIfGiven
 	if host.ClientAuth == fleet.ClientAuthRequired {
 		c.ClientAuth = tls.RequireAndVerifyClientCert
@@ -102,11 +101,12 @@ func demandCertificate(c *tls.Config, host *state.Host) {
 	}
 }
 
-// mayServe reports whether a request for x.host may come on its connection, which was made for the name sni. Clients reuse
-// a connection for every name of its certificate (RFC 9113 section 9.1.1); one that may not is told by 421 to make
-// another. The certificate that a client showed counts for the hosts of the same tenant that ask for the same one, and
-// only as they ask now: a policy that was made stricter holds for open connections too.
-func (x *exchange) mayServe(name, sni fleet.HostName) bool {
+// connectionAllows reports whether a request for x.host may use its connection, which was established for sni. Clients
+// reuse a connection for every name in its certificate (RFC 9113 section 9.1.1), and open a new connection after a 421.
+//
+// A client certificate is valid for the hosts of the same tenant that have the same policy. The current policy is
+// compared, so a stricter policy also applies to open connections.
+func (x *exchange) connectionAllows(name, sni fleet.HostName) bool {
 	h, state := x.host, x.r.TLS
 	if state.Version < h.MinVersion {
 		return false
@@ -119,8 +119,9 @@ func (x *exchange) mayServe(name, sni fleet.HostName) bool {
 	return other != nil && other.Tenant == h.Tenant && h.ClientPolicy == policy
 }
 
-// tellOrigin adds what a client's certificate was verified to be (RFC 9440). rewrite has removed what the client wrote.
-func (x *exchange) tellOrigin(h http.Header) {
+// setClientCertHeader forwards the verified client certificate (RFC 9440). rewrite has removed any value sent by the
+// client.
+func (x *exchange) setClientCertHeader(h http.Header) {
 	state := x.r.TLS
 	if x.host.ClientPolicy == "" || state == nil || len(state.VerifiedChains) == 0 {
 		return

@@ -43,7 +43,7 @@ func TestStrictTransportSecurity(t *testing.T) {
 	const ours = "max-age=31536000; includeSubDomains; preload"
 	own := originServer(t, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Strict-Transport-Security", "max-age=1") })
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge = judgeFunc(func(in waf.Input) waf.Decision { return waf.Decision{Block: in.Host == "refused.example.com"} })
+		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision { return waf.Decision{Block: in.Host == "refused.example.com"} })
 	}, own)
 	strict := protected(t, hostName, "a", own, fleet.HostTLS{HSTS: fleet.HSTS{MaxAge: 31536000, IncludeSubdomains: true, Preload: true}})
 	strict.Mode = fleet.ModeBlock
@@ -245,7 +245,7 @@ func TestAStricterPolicyHoldsForWhatIsOpen(t *testing.T) {
 
 func TestChallengesOnTheTLSListener(t *testing.T) {
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge = judgeFunc(func(waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(waf.Input) waf.Decision {
 			t.Error("a challenge was judged")
 			return waf.Decision{Block: true}
 		})
@@ -264,7 +264,7 @@ func TestChallengesOnTheTLSListener(t *testing.T) {
 func TestWildcardHosts(t *testing.T) {
 	var judged fleet.HostName
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
 			judged = in.Host
 			return waf.Decision{}
 		})

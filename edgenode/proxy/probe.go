@@ -15,38 +15,38 @@ import (
 )
 
 const (
-	// probeTick is how often it is looked for health checks that are due.
+	// probeTick is the polling interval for due health checks.
 	probeTick = 100 * time.Millisecond
-	// maxProbes bounds the health checks under way on this node; one that finds no room is due at the next tick.
+	// maxProbes limits concurrent health checks on this node. A check over the limit waits for the next tick.
 	maxProbes = 64
-	// maxProbeBody bounds what is read of the answer to one.
+	// maxProbeBody limits how much of a health check response is read.
 	maxProbeBody = 64 << 10
-	// probeAgent tells origins who asks.
+	// probeAgent is the User-Agent of health checks.
 	probeAgent = "edgefleet-health-check"
 )
 
-// checks is where the health checks of one origin stand. Its fields but running belong to the check under way, or else to
-// the loop that starts them.
-type checks struct {
-	running   atomic.Bool
-	next      time.Time
-	good, bad int
+// probeState is the health check state of one origin. While running is set, the other fields belong to the running
+// check. Otherwise they belong to the scheduling loop.
+type probeState struct {
+	running             atomic.Bool
+	next                time.Time
+	successes, failures int
 }
 
-// probed is one origin that is asked.
-type probed struct {
+// probeTarget is an origin with a health check.
+type probeTarget struct {
 	pool   *pool
 	origin *origin
 }
 
-// probe asks the origins of hosts that have a health check how they are, until ctx ends. They are asked from the moment that
-// a host is served, not from its first request on.
-func (o *origins) probe(ctx context.Context, snapshot func() *state.Snapshot, header http.Header) {
+// runHealthChecks probes the origins of all hosts that have a health check until ctx ends. Probing starts as soon as a
+// host is configured, without waiting for its first request.
+func (o *origins) runHealthChecks(ctx context.Context, snapshot func() *state.Snapshot, header http.Header) {
 	var (
-		wg    sync.WaitGroup
-		seen  *state.Snapshot
-		asked []probed
-		room  = make(chan struct{}, maxProbes)
+		wg      sync.WaitGroup
+		seen    *state.Snapshot
+		targets []probeTarget
+		slots   = make(chan struct{}, maxProbes)
 	)
 	defer wg.Wait()
 	tick := time.NewTicker(probeTick)
@@ -58,76 +58,76 @@ func (o *origins) probe(ctx context.Context, snapshot func() *state.Snapshot, he
 		case <-tick.C:
 		}
 		if s := snapshot(); s != seen {
-			seen, asked = s, o.probed(s)
+			seen, targets = s, o.probeTargets(s)
 		}
-		for _, a := range asked {
-			c, now := &a.origin.checks, time.Now()
+		for _, a := range targets {
+			c, now := &a.origin.probe, time.Now()
 			if c.running.Load() || now.Before(c.next) {
 				continue
 			}
 			select {
-			case room <- struct{}{}:
+			case slots <- struct{}{}:
 			default:
 				continue
 			}
 			interval := a.pool.host.Forwarding.Health.WithDefaults().Interval()
-			c.next = now.Add(interval*9/10 + rand.N(interval/5)) // nodes that started together do not ask together
+			c.next = now.Add(interval*9/10 + rand.N(interval/5)) // jitter spreads out nodes that started together
 			c.running.Store(true)
 			wg.Go(func() {
-				defer func() { <-room }()
+				defer func() { <-slots }()
 				defer c.running.Store(false)
-				a.pool.ask(ctx, a.origin, header)
+				a.pool.checkHealth(ctx, a.origin, header)
 			})
 		}
 	}
 }
 
-func (o *origins) probed(s *state.Snapshot) []probed {
-	var out []probed
+func (o *origins) probeTargets(s *state.Snapshot) []probeTarget {
+	var out []probeTarget
 	for _, h := range s.Hosts {
 		if h.Forwarding.Health.Path == "" {
 			continue
 		}
 		p := o.pool(h)
 		for _, m := range p.members {
-			out = append(out, probed{p, m})
+			out = append(out, probeTarget{p, m})
 		}
 	}
 	return out
 }
 
-// ask makes one health check, and changes what is thought of m when enough of them agree.
-func (p *pool) ask(ctx context.Context, m *origin, header http.Header) {
+// checkHealth runs one health check and updates the health of m after enough consecutive results agree.
+func (p *pool) checkHealth(ctx context.Context, m *origin, header http.Header) {
 	h := p.host.Forwarding.Health.WithDefaults()
-	within, cancel := context.WithTimeout(ctx, h.Timeout())
+	probeCtx, cancel := context.WithTimeout(ctx, h.Timeout())
 	defer cancel()
-	err := m.ask(within, strings.TrimPrefix(string(p.host.Name), "*."), h.Path, header)
-	c := &m.checks
+	err := m.sendProbe(probeCtx, strings.TrimPrefix(string(p.host.Name), "*."), h.Path, header)
+	c := &m.probe
 	switch {
 	case ctx.Err() != nil:
 	case err == nil:
-		c.good, c.bad = c.good+1, 0
-		if c.good == h.Healthy {
-			back := m.sick.CompareAndSwap(true, false)
-			m.up()
-			if back {
-				p.log.InfoContext(ctx, "origin passes its health check again", "tenant", p.host.Tenant, "host", p.host.Name, "origin", m.endpoint.Address())
+		c.successes, c.failures = c.successes+1, 0
+		if c.successes == h.Healthy {
+			recovered := m.unhealthy.CompareAndSwap(true, false)
+			m.recordSuccess()
+			if recovered {
+				p.log.InfoContext(ctx, "origin health check recovered", "tenant", p.host.Tenant, "host", p.host.Name, "origin", m.endpoint.Address())
 			}
 		}
 	default:
-		c.good, c.bad = 0, c.bad+1
-		if c.bad >= h.Unhealthy && m.sick.CompareAndSwap(false, true) {
-			m.outOf(m.healthReason(err), time.Now())
-			p.log.WarnContext(ctx, "origin fails its health check", "tenant", p.host.Tenant, "host", p.host.Name, "origin", m.endpoint.Address(), "err", err)
+		c.successes, c.failures = 0, c.failures+1
+		if c.failures >= h.Unhealthy && m.unhealthy.CompareAndSwap(false, true) {
+			m.recordOutage(m.healthReason(err), time.Now())
+			p.log.WarnContext(ctx, "origin health check failed", "tenant", p.host.Tenant, "host", p.host.Name, "origin", m.endpoint.Address(), "err", err)
 		}
 	}
 }
 
-// ask reports why an origin is not healthy.
-func (o *origin) ask(ctx context.Context, host, path string, header http.Header) error {
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme(o.endpoint)+"://"+o.endpoint.Address()+path, nil)
+// sendProbe sends one health check request. It returns an error if the origin is unhealthy.
+func (o *origin) sendProbe(ctx context.Context, host, path string, header http.Header) error {
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, urlScheme(o.endpoint)+"://"+o.endpoint.Address()+path, nil)
 	if err != nil {
-		return fmt.Errorf("make health check: %w", err)
+		return fmt.Errorf("create health check request: %w", err)
 	}
 	r.Host, r.Header = host, header.Clone()
 	res, err := o.transport.RoundTrip(r)

@@ -21,7 +21,7 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// sweepInterval is how often connections to origins that are no longer configured are given up.
+// sweepInterval is how often connections to origins that are no longer configured are closed.
 const sweepInterval = time.Minute
 
 // Proxy serves the protected hosts of a snapshot. It is safe for concurrent use.
@@ -31,7 +31,7 @@ type Proxy struct {
 	log        *slog.Logger
 	metrics    *metrics
 	counters   counters
-	vitals     *vitals
+	health     *healthCounters
 	buffers    *bufferPool
 	origins    *origins
 	sockets    sockets
@@ -39,12 +39,12 @@ type Proxy struct {
 	limiter    limiter
 	admission  *admission.Controller
 	background *background
-	// uncertified are hosts that the control plane should look at.
+	// uncertified tracks hosts with a missing certificate, for reports to the control plane.
 	uncertified uncertified
 	uninspected uninspectedCounts
-	// via is how this node names itself in Via.
+	// via is this node's name in the Via header.
 	via string
-	// loop is how its fleet names itself in CDN-Loop.
+	// loop is the fleet's name in the CDN-Loop header.
 	loop string
 
 	inProgress inProgress
@@ -52,7 +52,7 @@ type Proxy struct {
 	draining   atomic.Bool
 }
 
-// New checks o; nothing is opened before Run.
+// New validates o and returns a Proxy. No connections are opened before Run.
 func New(o Options) (*Proxy, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -77,76 +77,78 @@ func New(o Options) (*Proxy, error) {
 		return []observability.Sample{{Value: float64(p.admission.Stats().ReservedBytes)}}
 	})
 	p.metrics = newMetrics(o.Telemetry, &p.active)
-	p.vitals = &p.metrics.vitals
+	p.health = &p.metrics.health
 	p.origins = newOrigins(o, p.limits, p.log)
 	o.Telemetry.Gauge("edgefleet_proxy_ejected_origins", func() []observability.Sample {
-		return []observability.Sample{{Value: float64(p.origins.out(time.Now()))}}
+		return []observability.Sample{{Value: float64(p.origins.countDown(time.Now()))}}
 	})
 	p.tickets = newTickets(o)
 	return p, nil
 }
 
-// loopName is what a fleet is called in CDN-Loop. It is no secret, and does not tell the cluster's id.
+// loopName returns a fleet's name for the CDN-Loop header. The name is public and does not reveal the cluster ID.
 func loopName(c fleet.ClusterID) string {
 	sum := sha256.Sum256([]byte("edgefleet loop " + c))
 	return "edgefleet-" + hex.EncodeToString(sum[:8])
 }
 
-// Counters are the totals of each tenant since the process started, sorted by tenant.
+// Counters returns the totals of each tenant since the process started, sorted by tenant.
 func (p *Proxy) Counters() []fleet.TenantCounters {
 	all := p.counters.list()
-	lockedOut(all, p.snapshot().Trials)
+	addLockouts(all, p.snapshot().Trials)
 	return all
 }
 
-// Run serves https and http until ctx ends and then drains: it stops accepting, says Connection: close and GOAWAY on
-// what is open, closes idle connections after Limits.Linger, and at Limits.Drain closes WebSockets with 1001 and cuts
-// what is left. It closes both listeners, and returns nil unless one of them failed. Without plain, it serves https alone.
+// Run serves HTTPS and plain HTTP until ctx ends, and then drains. plain may be nil.
+//
+// Draining stops accepting connections and sends Connection: close or GOAWAY on open ones. Idle connections are closed
+// after Limits.Linger. At Limits.Drain, WebSockets are closed with status 1001 and all other requests are aborted. Run
+// closes both listeners and returns nil unless a listener failed.
 func (p *Proxy) Run(ctx context.Context, https, plain net.Listener) error {
 	g, ctx := errgroup.WithContext(ctx)
-	secure, open := p.server(ctx, p.handler(p.serveHTTPS)), p.server(ctx, p.handler(p.serveHTTP))
-	secure.TLSConfig = p.tlsConfig() //nolint:contextcheck // a handshake has its own, in the ClientHello
-	g.Go(func() error { return p.served(secure.ServeTLS(clients{https}, "", "")) })
+	secure, insecure := p.newServer(ctx, p.handler(p.serveHTTPS)), p.newServer(ctx, p.handler(p.serveHTTP))
+	secure.TLSConfig = p.tlsConfig() //nolint:contextcheck // a handshake uses the context of its ClientHello
+	g.Go(func() error { return p.serveError(secure.ServeTLS(clientListener{https}, "", "")) })
 	listeners := []net.Listener{https}
 	if plain != nil {
 		listeners = append(listeners, plain)
-		g.Go(func() error { return p.served(open.Serve(clients{plain})) })
+		g.Go(func() error { return p.serveError(insecure.Serve(clientListener{plain})) })
 	}
 	g.Go(func() error {
-		p.sweep(ctx)
+		p.sweepLoop(ctx)
 		return nil
 	})
 	g.Go(func() error {
-		p.origins.probe(ctx, p.snapshot, http.Header{"Via": {"1.1 " + p.via}, loopHeader: {p.loop}, "User-Agent": {probeAgent}})
+		p.origins.runHealthChecks(ctx, p.snapshot, http.Header{"Via": {"1.1 " + p.via}, loopHeader: {p.loop}, "User-Agent": {probeAgent}})
 		return nil
 	})
 	g.Go(func() error {
 		<-ctx.Done()
-		p.drain(context.WithoutCancel(ctx), listeners, []*http.Server{secure, open})
+		p.drain(context.WithoutCancel(ctx), listeners, []*http.Server{secure, insecure})
 		return nil
 	})
 	return g.Wait()
 }
 
-// served drops the error with which a server reports that its listener was closed on purpose.
-func (p *Proxy) served(err error) error {
+// serveError wraps the error of a server. It returns nil if the listener was closed for draining.
+func (p *Proxy) serveError(err error) error {
 	if p.draining.Load() && (errors.Is(err, net.ErrClosed) || errors.Is(err, http.ErrServerClosed)) {
 		return nil
 	}
 	return fmt.Errorf("serve: %w", err)
 }
 
-func (p *Proxy) server(ctx context.Context, h http.Handler) *http.Server {
+func (p *Proxy) newServer(ctx context.Context, h http.Handler) *http.Server {
 	base := context.WithoutCancel(ctx)
 	return &http.Server{
 		Handler:           h,
 		MaxHeaderBytes:    p.limits.HeaderBytes,
 		ReadHeaderTimeout: p.limits.HeaderTimeout,
 		IdleTimeout:       p.limits.IdleTimeout,
-		// Bodies have no total limit in time: each read and write is limited instead (see body and recorder). This one
-		// only bounds what net/http writes by itself.
+		// Bodies have a timeout per read and write instead of a total (see body and recorder). WriteTimeout limits only
+		// the writes that net/http initiates.
 		WriteTimeout: p.limits.ProgressTimeout,
-		// OPTIONS * is the origin's to answer, after the host checks.
+		// OPTIONS * is forwarded to the origin after the host checks.
 		DisableGeneralOptionsHandler: true,
 		ErrorLog:                     slog.NewLogLogger(serverLog{p.metrics}, slog.LevelInfo),
 		BaseContext:                  func(net.Listener) context.Context { return base },
@@ -160,8 +162,8 @@ func (p *Proxy) server(ctx context.Context, h http.Handler) *http.Server {
 	}
 }
 
-// drain ends what is open. The order keeps requests whole: while clients still hold connections that they believe to
-// be usable, requests on them are answered with Connection: close; only then are idle ones closed.
+// drain shuts down the servers. To avoid a race with clients that reuse a connection, it first responds with
+// Connection: close for a while, and only then closes idle connections.
 func (p *Proxy) drain(ctx context.Context, listeners []net.Listener, servers []*http.Server) {
 	ctx, cancel := context.WithTimeout(ctx, p.limits.Drain)
 	defer cancel()
@@ -169,44 +171,44 @@ func (p *Proxy) drain(ctx context.Context, listeners []net.Listener, servers []*
 	for _, l := range listeners {
 		_ = l.Close() // already closed if its server failed
 	}
-	wait(ctx, p.limits.Linger)
+	sleep(ctx, p.limits.Linger)
 	var g errgroup.Group
 	for _, s := range servers {
 		g.Go(func() error { return s.Shutdown(ctx) })
 	}
 	err := g.Wait()
-	p.idle(ctx) // hijacked connections are not the servers'
+	p.waitIdle(ctx) // Shutdown does not wait for hijacked connections
 	p.WaitForInspections(ctx)
-	if left := p.active.Load(); left > 0 {
-		p.log.InfoContext(ctx, "drain deadline reached", "active_requests", left, "err", err)
+	if remaining := p.active.Load(); remaining > 0 {
+		p.log.InfoContext(ctx, "drain deadline reached", "active_requests", remaining, "err", err)
 	}
 	p.sockets.goAway()
 	for _, s := range servers {
-		_ = s.Close() // what could not be drained is cut
+		_ = s.Close() // aborts the remaining requests
 	}
-	cut, cancelCut := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
-	defer cancelCut()
-	p.idle(cut)
-	p.WaitForInspections(cut)
+	abortCtx, cancelAbort := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancelAbort()
+	p.waitIdle(abortCtx)
+	p.WaitForInspections(abortCtx)
 	p.background.cancel()
 	p.origins.close()
 }
 
-// idle waits until no request is in progress.
-func (p *Proxy) idle(ctx context.Context) {
+// waitIdle waits until no request is in progress.
+func (p *Proxy) waitIdle(ctx context.Context) {
 	for p.active.Load() > 0 && ctx.Err() == nil {
-		wait(ctx, 5*time.Millisecond)
+		sleep(ctx, 5*time.Millisecond)
 	}
 }
 
-func (p *Proxy) sweep(ctx context.Context) {
+func (p *Proxy) sweepLoop(ctx context.Context) {
 	for ctx.Err() == nil {
-		wait(ctx, sweepInterval)
+		sleep(ctx, sweepInterval)
 		p.origins.sweep(p.snapshot())
 	}
 }
 
-// snapshot is never nil: before the first one is loaded, nothing is served.
+// snapshot returns the current snapshot, or an empty snapshot if none is loaded yet.
 func (p *Proxy) snapshot() *state.Snapshot {
 	if s := p.options.Snapshot(); s != nil {
 		return s
@@ -214,8 +216,8 @@ func (p *Proxy) snapshot() *state.Snapshot {
 	return &state.Snapshot{}
 }
 
-// wait returns after d or at the end of ctx.
-func wait(ctx context.Context, d time.Duration) {
+// sleep returns after d or when ctx ends.
+func sleep(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// recorder is a ResponseWriter that notes the status and bounds each write to the client in time.
+// recorder is a ResponseWriter that records the status and sets a deadline for each write.
 type recorder struct {
 	http.ResponseWriter
 	control  *http.ResponseController
@@ -16,7 +16,7 @@ type recorder struct {
 	sockets  *sockets
 	// begin is called once, right before the final status is sent.
 	begin func(status int)
-	// status is that final status, 0 before.
+	// status is the final status, or 0 until it is sent.
 	status int
 	// webSocket reports that the requested upgrade is WebSocket rather than another protocol.
 	webSocket bool
@@ -27,25 +27,25 @@ func (w *recorder) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // WriteHeader implements http.ResponseWriter.
 func (w *recorder) WriteHeader(status int) {
-	// Informational answers come before the final one; 101 is final.
+	// Informational responses precede the final response. 101 is final.
 	if status >= 200 || status == http.StatusSwitchingProtocols {
-		w.started(status)
+		w.recordStatus(status)
 	}
 	w.ResponseWriter.WriteHeader(status)
 }
 
 // Write implements http.ResponseWriter.
 func (w *recorder) Write(b []byte) (int, error) {
-	w.started(http.StatusOK)
-	w.limit()
+	w.recordStatus(http.StatusOK)
+	w.setDeadline()
 	return w.ResponseWriter.Write(b)
 }
 
-// FlushError is for http.ResponseController. Between flushes there is no deadline: a stream may be silent.
+// FlushError is for http.ResponseController. There is no deadline between flushes, because a stream may be idle.
 func (w *recorder) FlushError() error {
-	w.started(http.StatusOK)
-	w.limit()
-	defer w.unlimit()
+	w.recordStatus(http.StatusOK)
+	w.setDeadline()
+	defer w.clearDeadline()
 	return w.control.Flush()
 }
 
@@ -55,19 +55,19 @@ func (w *recorder) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	w.started(http.StatusSwitchingProtocols)
+	w.recordStatus(http.StatusSwitchingProtocols)
 	// httputil reads from the connection only, so bytes that arrived together with the request would be lost.
 	buffered := io.LimitReader(rw, int64(rw.Reader.Buffered()))
 	return w.sockets.add(&socket{Conn: conn, reader: io.MultiReader(buffered, conn), progress: w.progress, webSocket: w.webSocket}), rw, nil
 }
 
-func (w *recorder) started(status int) {
+func (w *recorder) recordStatus(status int) {
 	if w.status == 0 {
 		w.status = status
 		w.begin(status)
 	}
 }
 
-// limit and unlimit fail only on a connection that is gone, as the write will.
-func (w *recorder) limit()   { _ = w.control.SetWriteDeadline(time.Now().Add(w.progress)) }
-func (w *recorder) unlimit() { _ = w.control.SetWriteDeadline(time.Time{}) }
+// setDeadline and clearDeadline ignore errors. They fail only on a closed connection, where the write fails too.
+func (w *recorder) setDeadline()   { _ = w.control.SetWriteDeadline(time.Now().Add(w.progress)) }
+func (w *recorder) clearDeadline() { _ = w.control.SetWriteDeadline(time.Time{}) }

@@ -44,8 +44,8 @@ func (w relayWriter) writeInformational(status int) {
 		return // the client would take it for the final response (RFC 9110 section 15.2)
 	}
 	if w.body != nil && expectsContinue(w.request) && (status == http.StatusContinue || w.body.received.Load() == 0 && !w.body.eof.Load()) {
-		// net/http sends 100 Continue when the transport first reads the body. That write is not synchronised with other
-		// informational responses, so they are dropped until it has happened.
+		// net/http sends 100 Continue when the transport first reads the body. That write is not synchronized with
+		// other informational responses, so they are dropped until it has happened.
 		return
 	}
 	h := w.Header()

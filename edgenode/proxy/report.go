@@ -41,14 +41,14 @@ type findings struct {
 	clean *waf.Input
 	// parsed is kept for the inspection of the response.
 	parsed *request.Request
-	// inspected reports that keepParsed was called.
+	// inspected reports that retainParsed was called.
 	inspected bool
 }
 
-// noteFindings records what the Judge found in one segment.
+// noteFindings records the findings of one segment.
 func (x *exchange) noteFindings(d waf.Decision) {
 	if errors.Is(d.EngineError, waf.ErrPanicked) {
-		x.panicked()
+		x.countPanic()
 	}
 	if !d.Malicious && len(d.Events) == 0 {
 		return
@@ -58,8 +58,8 @@ func (x *exchange) noteFindings(d waf.Decision) {
 	defer f.mu.Unlock()
 	if d.Malicious && !f.detected {
 		f.detected = true
-		x.proxy.counters.of(x.host.Tenant).detected.Add(1)
-		x.proxy.vitals.detected.Add(1)
+		x.proxy.counters.forTenant(x.host.Tenant).detected.Add(1)
+		x.proxy.health.detected.Add(1)
 	}
 	var events []fleet.Event
 	for _, ev := range d.Events {
@@ -91,7 +91,7 @@ func (x *exchange) isNew(ev fleet.Event) bool {
 	return true
 }
 
-// record reports an event that did not come from the Judge.
+// record reports an event that did not come from the Inspector.
 func (x *exchange) record(ev fleet.Event) {
 	x.findings.mu.Lock()
 	defer x.findings.mu.Unlock()
@@ -125,15 +125,15 @@ func (x *exchange) flushEvents() {
 		ev.RequestID, ev.ResponseStatus, ev.Time = x.id, f.status, x.start.UTC()
 		ev.NodeID, ev.Region, ev.Software = o.Node, o.Region, observability.Version
 		ev.Ruleset = x.snapshot.Versions[fleet.ManifestRuleset]
-		if o.Where != nil {
-			ev.Country = o.Where(x.client.Addr()).Country
+		if o.Geolocate != nil {
+			ev.Country = o.Geolocate(x.client.Addr()).Country
 		}
 		o.Events.Append(ev)
 	}
 	f.events = nil
 }
 
-// report records the response status and reports what was waiting for it. Only the first call has an effect.
+// report records the response status and flushes the pending events and usage. Only the first call has an effect.
 func (x *exchange) report(status int) {
 	f := &x.findings
 	f.mu.Lock()
@@ -145,8 +145,8 @@ func (x *exchange) report(status int) {
 	}
 }
 
-// keepParsed keeps the first complete segment of a request for usage statistics and response inspection.
-func (x *exchange) keepParsed(in waf.Input, clean bool) {
+// retainParsed retains the first complete segment of a request for usage statistics and response inspection.
+func (x *exchange) retainParsed(in waf.Input, clean bool) {
 	f := &x.findings
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -165,8 +165,8 @@ func (x *exchange) keepParsed(in waf.Input, clean bool) {
 	}
 }
 
-// lastParsed returns and forgets the request that keepParsed kept. Without one, it returns the head.
-func (x *exchange) lastParsed() *request.Request {
+// takeParsed returns and clears the request stored by retainParsed. If there is none, it returns the head.
+func (x *exchange) takeParsed() *request.Request {
 	f := &x.findings
 	f.mu.Lock()
 	parsed := f.parsed

@@ -11,13 +11,13 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 )
 
-// responseWait bounds how long the beginning of a response is held back for more of it: text may be a stream.
+// responseWait limits how long the start of a response is buffered for inspection, because it may be a stream.
 const responseWait = 250 * time.Millisecond
 
 // screenResponse inspects the beginning of a response. It returns a *rejection if the response must be withheld.
 func (x *exchange) screenResponse(ctx context.Context, res *http.Response) (*http.Response, error) {
 	if res.StatusCode == http.StatusSwitchingProtocols || !waf.IsText(res.Header) {
-		x.lastParsed() // is no longer needed
+		x.takeParsed() // release the parsed request
 		if t := x.snapshot.Trials[x.host.Name]; t != nil && t.Before.Sensitivity.InspectResponses && !x.isDetected() {
 			t.Pass() // a change that turns on response inspection is only tested by text responses
 		}
@@ -35,8 +35,8 @@ func (x *exchange) screenResponse(ctx context.Context, res *http.Response) (*htt
 	}
 	defer n.release()
 	p := peek(res)
-	response.Body = p.held
-	return withhold(&p.whole, n.inspect(ctx, segment{response: response}))
+	response.Body = p.buffered
+	return withhold(&p.response, n.inspect(ctx, segment{response: response}))
 }
 
 // withhold closes res if err is not nil.
@@ -81,15 +81,15 @@ func (m *monitoredResponse) submit() {
 	}
 }
 
-// peeked is the body of a response whose beginning was read.
+// peeked is the body of a response whose prefix has been read.
 type peeked struct {
-	// whole stands for origin, into which a read that is under way may write trailers.
-	whole  http.Response
-	origin *http.Response
-	// held is what was read and not handed on, err what ended the body, and coming a read that is under way.
-	held   []byte
-	err    error
-	coming chan chunk
+	// response is the copy of origin that is forwarded. A pending read may still write trailers to origin.
+	response http.Response
+	origin   *http.Response
+	// buffered holds the bytes not yet forwarded, err the error that ended the body, and pending the read in progress.
+	buffered []byte
+	err      error
+	pending  chan chunk
 }
 
 type chunk struct {
@@ -97,22 +97,22 @@ type chunk struct {
 	err  error
 }
 
-// peek reads as much of res as is inspected, or as comes within responseWait.
+// peek reads the inspected prefix of res, or as much of it as arrives within responseWait.
 func peek(res *http.Response) *peeked {
-	p := &peeked{whole: *res, origin: res}
-	p.whole.Body, p.whole.Trailer = p, res.Trailer.Clone()
-	late, buf := time.After(responseWait), make([]byte, bufferSize/2)
-	for p.err == nil && len(p.held) < waf.ResponseLimit {
-		coming := make(chan chunk, 1)
-		go func() { // ends with the body at the latest
+	p := &peeked{response: *res, origin: res}
+	p.response.Body, p.response.Trailer = p, res.Trailer.Clone()
+	timeout, buf := time.After(responseWait), make([]byte, bufferSize/2)
+	for p.err == nil && len(p.buffered) < waf.ResponseLimit {
+		pending := make(chan chunk, 1)
+		go func() { // ends at the latest when the body is closed
 			n, err := res.Body.Read(buf)
-			coming <- chunk{buf[:n], err}
+			pending <- chunk{buf[:n], err}
 		}()
 		select {
-		case c := <-coming:
-			p.held, p.err = append(p.held, c.data...), c.err
-		case <-late:
-			p.coming = coming
+		case c := <-pending:
+			p.buffered, p.err = append(p.buffered, c.data...), c.err
+		case <-timeout:
+			p.pending = pending
 			return p
 		}
 	}
@@ -121,20 +121,20 @@ func peek(res *http.Response) *peeked {
 
 // Read implements io.Reader.
 func (p *peeked) Read(b []byte) (n int, _ error) {
-	if len(p.held) == 0 && p.coming != nil {
-		c := <-p.coming
-		p.held, p.err, p.coming = c.data, c.err, nil
+	if len(p.buffered) == 0 && p.pending != nil {
+		c := <-p.pending
+		p.buffered, p.err, p.pending = c.data, c.err, nil
 	}
-	if len(p.held) > 0 {
-		n = copy(b, p.held)
-		p.held = p.held[n:]
+	if len(p.buffered) > 0 {
+		n = copy(b, p.buffered)
+		p.buffered = p.buffered[n:]
 		return n, nil
 	}
 	if p.err == nil {
 		n, p.err = p.origin.Body.Read(b)
 	}
 	if p.err != nil {
-		p.whole.Trailer = p.origin.Trailer
+		p.response.Trailer = p.origin.Trailer
 	}
 	return n, p.err
 }
@@ -142,8 +142,9 @@ func (p *peeked) Read(b []byte) (n int, _ error) {
 // Close implements io.Closer.
 func (p *peeked) Close() error { return p.origin.Body.Close() }
 
-// readable is what is left of a client's Accept-Encoding for a response that is inspected: else it could ask for one that the rules cannot read.
-func readable(h http.Header) string {
+// inspectableEncoding reduces the client's Accept-Encoding to gzip or identity. Otherwise a client could request an
+// encoding that the rules cannot read.
+func inspectableEncoding(h http.Header) string {
 	for coding := range strings.SplitSeq(strings.Join(h["Accept-Encoding"], ","), ",") {
 		if name, _, _ := strings.Cut(coding, ";"); strings.EqualFold(strings.TrimSpace(name), "gzip") {
 			return strings.TrimSpace(coding)

@@ -26,7 +26,7 @@ func inspecting(t *testing.T, change func(*state.Host), origin http.HandlerFunc)
 		t.Fatal(err)
 	}
 	return newEdge(t, func(o *proxy.Options, h *state.Host) {
-		o.Judge, h.Sensitivity.InspectResponses = judge, true
+		o.Inspector, h.Sensitivity.InspectResponses = judge, true
 		change(h)
 	}, originServer(t, origin))
 }

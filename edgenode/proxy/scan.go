@@ -104,7 +104,7 @@ func (s *scanner) run(ctx context.Context) (err error) {
 	return s.body.err()
 }
 
-// detach tells the scanner that the transport no longer reads. s may be nil.
+// detach notifies the scanner that the transport no longer reads. s may be nil.
 func (s *scanner) detach() {
 	if s != nil {
 		_ = s.reader.Close() // never fails

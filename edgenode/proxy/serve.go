@@ -8,92 +8,92 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/state"
 )
 
-// challengePrefix is where HTTP-01 answers are fetched (RFC 8555 section 8.3).
+// challengePrefix is the path prefix of HTTP-01 challenges (RFC 8555 section 8.3).
 const challengePrefix = "/.well-known/acme-challenge/"
 
-// loopHeader is where content delivery networks write their names (RFC 8586).
+// loopHeader is the loop detection header of content delivery networks (RFC 8586).
 const loopHeader = "Cdn-Loop"
 
-// maxToken bounds a challenge token; CAs use 43 characters.
+// maxToken is the maximum length of a challenge token. CAs use 43 characters.
 const maxToken = 256
 
 // serveHTTPS serves a request on the TLS listener.
 func (p *Proxy) serveHTTPS(x *exchange) {
 	name, ok := canonicalHost(x.r.Host)
 	if !ok || x.r.TLS == nil {
-		x.refuse("unknown_host", http.StatusMisdirectedRequest)
+		x.respondError("unknown_host", http.StatusMisdirectedRequest)
 		return
 	}
 	sni, ok := canonicalHost(x.r.TLS.ServerName)
 	if x.name, x.host = name, x.snapshot.Host(name); x.host == nil {
-		x.refuse("unknown_host", http.StatusMisdirectedRequest)
+		x.respondError("unknown_host", http.StatusMisdirectedRequest)
 		return
 	}
-	// Otherwise a connection's certificate would vouch for another tenant's host, or its client for itself where it has to
-	// show more.
-	if !ok || !x.mayServe(name, sni) {
-		x.host = nil // nothing of it is shown
-		x.refuse("other_host", http.StatusMisdirectedRequest)
+	// Otherwise a connection could be reused for another tenant's host, or to bypass a stricter client certificate
+	// policy.
+	if !ok || !x.connectionAllows(name, sni) {
+		x.host = nil // reveal nothing about the host
+		x.respondError("other_host", http.StatusMisdirectedRequest)
 		return
 	}
-	p.counters.of(x.host.Tenant).requests.Add(1)
-	// A CA may have followed a redirect to here.
+	p.counters.forTenant(x.host.Tenant).requests.Add(1)
+	// A CA may have followed a redirect to HTTPS.
 	if token, challenge := challengeToken(x.r); challenge {
 		x.serveChallenge(token)
 		return
 	}
-	if x.acceptable() && x.admit() {
+	if x.checkRequest() && x.admit() {
 		x.forward()
 	}
 }
 
-// serveChallenge answers a token that the edge was given; any other goes to the origin, because the customer's own ACME
-// client may have asked for it. It is not judged, so nothing of the client's choice but the token goes along: all headers
-// are dropped, save those that acceptable has looked at.
+// serveChallenge responds to a known challenge token. Other tokens are forwarded, because the customer may run an ACME
+// client on the origin. Such a request is not inspected, so all headers are dropped except those used for loop
+// detection.
 func (x *exchange) serveChallenge(token string) {
-	if answer, known := x.snapshot.Challenges[state.ChallengeKey{Host: x.name, Token: token}]; known {
-		x.answerChallenge(answer)
+	if keyAuth, known := x.snapshot.Challenges[state.ChallengeKey{Host: x.name, Token: token}]; known {
+		x.writeChallengeResponse(keyAuth)
 		return
 	}
 	if x.host.Contested { // its origin could otherwise obtain a certificate for another tenant's name
-		x.refuse("contested_host", http.StatusMisdirectedRequest)
+		x.respondError("contested_host", http.StatusMisdirectedRequest)
 		return
 	}
-	if x.acceptable() {
+	if x.checkRequest() {
 		x.r.Header = http.Header{"Via": x.r.Header["Via"], loopHeader: x.r.Header[loopHeader]}
 		x.forward()
 	}
 }
 
-// serveHTTP serves a request on the plain listener: challenges, and redirects for all else.
+// serveHTTP serves a request on the plain listener, which handles challenges and redirects to HTTPS.
 func (p *Proxy) serveHTTP(x *exchange) {
 	name, ok := canonicalHost(x.r.Host)
 	if !ok {
-		x.refuse("unknown_host", http.StatusMisdirectedRequest)
+		x.respondError("unknown_host", http.StatusMisdirectedRequest)
 		return
 	}
 	token, challenge := challengeToken(x.r)
-	// A host's challenge may be here before the host: its certificate comes first.
-	if answer, known := x.snapshot.Challenges[state.ChallengeKey{Host: name, Token: token}]; challenge && known {
-		x.answerChallenge(answer)
+	// A challenge may arrive before its host, because the certificate is issued first.
+	if keyAuth, known := x.snapshot.Challenges[state.ChallengeKey{Host: name, Token: token}]; challenge && known {
+		x.writeChallengeResponse(keyAuth)
 		return
 	}
 	if x.name, x.host = name, x.snapshot.Host(name); x.host == nil {
-		x.refuse("unknown_host", http.StatusMisdirectedRequest)
+		x.respondError("unknown_host", http.StatusMisdirectedRequest)
 		return
 	}
-	p.counters.of(x.host.Tenant).requests.Add(1)
+	p.counters.forTenant(x.host.Tenant).requests.Add(1)
 	switch {
 	case challenge:
 		x.serveChallenge(token)
-	case x.acceptable():
+	case x.checkRequest():
 		x.servePlain(string(name))
 	}
 }
 
-// challengeToken returns the token of a request that can only be a CA's: another form of it is an ordinary request.
+// challengeToken returns the token of a request that has exactly the form of an HTTP-01 validation request.
 func challengeToken(r *http.Request) (token string, ok bool) {
-	token, ok = strings.CutPrefix(target(r), challengePrefix)
+	token, ok = strings.CutPrefix(requestTarget(r), challengePrefix)
 	if !ok || token == "" || len(token) > maxToken || (r.Method != http.MethodGet && r.Method != http.MethodHead) {
 		return "", false
 	}
@@ -109,16 +109,16 @@ func challengeToken(r *http.Request) (token string, ok bool) {
 	return token, true
 }
 
-func (x *exchange) answerChallenge(answer string) {
+func (x *exchange) writeChallengeResponse(keyAuth string) {
 	h := x.w.Header()
 	h.Set("Content-Type", "text/plain; charset=utf-8")
-	h.Set("Content-Length", strconv.Itoa(len(answer)))
+	h.Set("Content-Length", strconv.Itoa(len(keyAuth)))
 	h.Set("Cache-Control", "no-store")
 	h.Set("X-Request-Id", x.id)
-	_, _ = x.w.Write([]byte(answer)) // a client that is gone needs no answer
+	_, _ = x.w.Write([]byte(keyAuth)) // fails only if the client is gone
 }
 
-// servePlain sends visitors to HTTPS, unless another CDN has their TLS and comes here without.
+// servePlain redirects to HTTPS, unless the host allows plain HTTP from another CDN that terminates TLS.
 func (x *exchange) servePlain(name string) {
 	if !x.host.Plain || x.host.ClientPolicy != "" {
 		x.redirect(name)
@@ -129,12 +129,12 @@ func (x *exchange) servePlain(name string) {
 	}
 }
 
-// redirect keeps method, path and query.
+// redirect redirects to HTTPS, preserving the method, path and query.
 func (x *exchange) redirect(name string) {
 	if port := x.proxy.options.HTTPSPort; port != 443 {
 		name += ":" + strconv.Itoa(int(port))
 	}
-	path := target(x.r)
+	path := requestTarget(x.r)
 	if path == "*" {
 		path = "/"
 	}
@@ -145,29 +145,30 @@ func (x *exchange) redirect(name string) {
 	x.w.WriteHeader(http.StatusPermanentRedirect)
 }
 
-// acceptable refuses what must not be forwarded, whatever the rules say.
-func (x *exchange) acceptable() bool {
+// checkRequest rejects requests that must never be forwarded, regardless of rules. It reports whether the request
+// passed.
+func (x *exchange) checkRequest() bool {
 	switch r := x.r; {
 	case r.Method == http.MethodConnect || r.Method == http.MethodTrace:
-		x.refuse("method", http.StatusMethodNotAllowed)
-	case !strings.HasPrefix(target(r), "/") && (r.Method != http.MethodOptions || r.RequestURI != "*"):
-		// Opaque forms such as "http:admin": an origin would read another path than the rules did.
-		x.refuse("target", http.StatusBadRequest)
-	case x.looped():
-		x.refuse("loop", http.StatusLoopDetected)
+		x.respondError("method", http.StatusMethodNotAllowed)
+	case !strings.HasPrefix(requestTarget(r), "/") && (r.Method != http.MethodOptions || r.RequestURI != "*"):
+		// With an opaque form such as "http:admin", the origin would see a different path from the rules.
+		x.respondError("target", http.StatusBadRequest)
+	case x.isLoop():
+		x.respondError("loop", http.StatusLoopDetected)
 	case r.ContentLength > x.maxBodyBytes():
-		x.refuse("body_too_large", http.StatusRequestEntityTooLarge)
+		x.respondError("body_too_large", http.StatusRequestEntityTooLarge)
 	default:
 		return true
 	}
 	return false
 }
 
-// looped reports whether the request was forwarded by this node, or by another of its fleet, before.
-func (x *exchange) looped() bool {
+// isLoop reports whether this node or another node of its fleet has already forwarded the request.
+func (x *exchange) isLoop() bool {
 	for _, line := range x.r.Header[loopHeader] {
 		for hop := range strings.SplitSeq(line, ",") {
-			// RFC 8586: a name, and parameters behind semicolons.
+			// RFC 8586: a name, followed by parameters after semicolons.
 			id, _, _ := strings.Cut(hop, ";")
 			if strings.TrimSpace(id) == x.proxy.loop {
 				return true

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// serverLog is where net/http writes its own messages. They hold clients' addresses, so they are counted and dropped.
+// serverLog receives the log messages of net/http. They contain client addresses, so they are counted and discarded.
 type serverLog struct{ metrics *metrics }
 
 // Enabled implements slog.Handler.
@@ -28,7 +28,7 @@ func (h serverLog) WithAttrs([]slog.Attr) slog.Handler { return h }
 // WithGroup implements slog.Handler.
 func (h serverLog) WithGroup(string) slog.Handler { return h }
 
-// handshakeReasons are looked for in the text of an error, in this order: crypto/tls has no types for most of them.
+// handshakeReasons maps substrings of an error to metric labels, in order. crypto/tls has no types for most errors.
 var handshakeReasons = []struct{ part, reason string }{
 	{"no certificates configured", ""}, // counted by Proxy.certificate, which knows the name
 	{"unsupported versions", "version"},
@@ -46,7 +46,7 @@ var handshakeReasons = []struct{ part, reason string }{
 	{"remote error", "client_alert"},
 }
 
-// handshakeReason is the label of a failed handshake; empty if it is counted elsewhere.
+// handshakeReason returns the metric label for a failed handshake, or "" if it is counted elsewhere.
 func handshakeReason(text string) string {
 	for _, r := range handshakeReasons {
 		if strings.Contains(text, r.part) {

@@ -7,11 +7,11 @@ import (
 	"sync/atomic"
 )
 
-// clients accepts the connections of clients.
-type clients struct{ net.Listener }
+// clientListener wraps accepted TCP connections in a clientConn.
+type clientListener struct{ net.Listener }
 
 // Accept implements net.Listener.
-func (l clients) Accept() (net.Conn, error) {
+func (l clientListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if tcp, ok := c.(*net.TCPConn); ok {
 		return &clientConn{TCPConn: tcp}, err
@@ -19,12 +19,12 @@ func (l clients) Accept() (net.Conn, error) {
 	return c, err
 }
 
-// clientConn ends with the first write to it that took too long: nothing can follow what was written in part. It is reset
-// then, and not closed in order. A client that takes a byte at a time would else keep what is in the kernel's buffers,
-// megabytes of it, for as long as it likes: nobody looks after a connection that its process has closed.
+// clientConn fails permanently after a write times out, because nothing can follow a partial write. Close then resets
+// the connection. With a graceful close, a client that reads one byte at a time could pin megabytes of kernel buffers
+// indefinitely.
 type clientConn struct {
 	*net.TCPConn
-	stuck atomic.Bool
+	timedOut atomic.Bool
 	// onClose is set before the connection is served. It may be nil.
 	onClose func()
 }
@@ -39,13 +39,13 @@ func (c *clientConn) Close() error {
 
 // Write implements net.Conn.
 func (c *clientConn) Write(b []byte) (int, error) {
-	if c.stuck.Load() {
+	if c.timedOut.Load() {
 		return 0, os.ErrDeadlineExceeded
 	}
 	n, err := c.TCPConn.Write(b)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		c.stuck.Store(true)
-		_ = c.SetLinger(0) // it fails on a connection that is gone
+		c.timedOut.Store(true)
+		_ = c.SetLinger(0) // fails only on a closed connection
 	}
 	return n, err
 }

@@ -11,10 +11,10 @@ import (
 // goingAway is a WebSocket close frame with status 1001 (RFC 6455 sections 5.5.1 and 7.4.1).
 var goingAway = []byte{0x88, 0x02, 0x03, 0xe9}
 
-// goAwayTimeout bounds the sending of goingAway.
+// goAwayTimeout limits the time to send goingAway.
 const goAwayTimeout = time.Second
 
-// sockets are the upgraded connections: net/http forgets a connection that was hijacked, so draining must know them.
+// sockets tracks upgraded connections for draining, because net/http does not track hijacked connections.
 type sockets struct {
 	mu     sync.Mutex
 	open   map[*socket]struct{}
@@ -25,7 +25,7 @@ func (s *sockets) add(c *socket) *socket {
 	c.owner = s
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed { // too late: it breaks off at its first use
+	if s.closed { // already drained; the first read or write fails
 		c.closed = true
 		_ = c.Conn.Close()
 		return c
@@ -43,7 +43,7 @@ func (s *sockets) remove(c *socket) {
 	delete(s.open, c)
 }
 
-// goAway closes all, telling those clients why that are between two frames.
+// goAway closes all connections. WebSocket clients that are at a frame boundary receive a close frame first.
 func (s *sockets) goAway() {
 	s.mu.Lock()
 	s.closed = true
@@ -69,14 +69,14 @@ type socket struct {
 	webSocket bool
 
 	mu     sync.Mutex
-	frames frames
+	frames frameTracker
 	closed bool
 }
 
-// Read returns what the client sent.
+// Read reads from the client.
 func (c *socket) Read(b []byte) (int, error) { return c.reader.Read(b) }
 
-// Write sends what the origin sent.
+// Write forwards the origin's bytes to the client.
 func (c *socket) Write(b []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -98,30 +98,30 @@ func (c *socket) Close() error {
 }
 
 func (c *socket) goAway() {
-	// A write that is stuck holds the lock until this deadline.
+	// A blocked write holds the lock until this deadline.
 	_ = c.SetWriteDeadline(time.Now().Add(goAwayTimeout))
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.webSocket && c.frames.between() && !c.closed {
+	if c.webSocket && c.frames.atBoundary() && !c.closed {
 		_, _ = c.Conn.Write(goingAway) // best effort: the connection ends either way
 	}
 	c.closed = true
 	_ = c.Close()
 }
 
-// frames follows a stream of WebSocket frames (RFC 6455 section 5.2) to know whether it is between two of them.
-type frames struct {
-	header [14]byte
-	have   int
-	// payload is what is left of the current frame's payload.
+// frameTracker follows a stream of WebSocket frames (RFC 6455 section 5.2) to find the frame boundaries.
+type frameTracker struct {
+	header    [14]byte
+	headerLen int
+	// payload is the number of bytes that remain of the current frame's payload.
 	payload uint64
-	// ended says that a close frame began: nothing may follow it.
-	ended bool
+	// closed reports that a close frame has started. No frame may follow it.
+	closed bool
 }
 
-func (f *frames) between() bool { return f.have == 0 && f.payload == 0 && !f.ended }
+func (f *frameTracker) atBoundary() bool { return f.headerLen == 0 && f.payload == 0 && !f.closed }
 
-func (f *frames) advance(b []byte) {
+func (f *frameTracker) advance(b []byte) {
 	for len(b) > 0 {
 		if f.payload > 0 {
 			n := min(f.payload, uint64(len(b)))
@@ -129,19 +129,19 @@ func (f *frames) advance(b []byte) {
 			b = b[n:]
 			continue
 		}
-		f.header[f.have] = b[0]
-		f.have++
+		f.header[f.headerLen] = b[0]
+		f.headerLen++
 		b = b[1:]
-		if f.have >= 2 && f.have == f.headerSize() {
-			f.ended = f.ended || f.header[0]&0x0f == 0x8
+		if f.headerLen >= 2 && f.headerLen == f.headerSize() {
+			f.closed = f.closed || f.header[0]&0x0f == 0x8
 			f.payload = f.payloadSize()
-			f.have = 0
+			f.headerLen = 0
 		}
 	}
 }
 
-// headerSize is known from the first two bytes.
-func (f *frames) headerSize() int {
+// headerSize returns the size of the current frame header. It needs the first two bytes.
+func (f *frameTracker) headerSize() int {
 	n := 2
 	switch f.header[1] & 0x7f {
 	case 126:
@@ -150,12 +150,12 @@ func (f *frames) headerSize() int {
 		n += 8
 	}
 	if f.header[1]&0x80 != 0 {
-		n += 4 // the mask
+		n += 4 // masking key
 	}
 	return n
 }
 
-func (f *frames) payloadSize() uint64 {
+func (f *frameTracker) payloadSize() uint64 {
 	switch size := f.header[1] & 0x7f; size {
 	case 126:
 		return uint64(binary.BigEndian.Uint16(f.header[2:]))

@@ -112,7 +112,7 @@ func TestWebSocketsPass(t *testing.T) {
 
 func TestWebSocketsAreJudgedByTheirHandshake(t *testing.T) {
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
 			return waf.Decision{Malicious: true, Block: strings.Contains(in.Request.Input().URI, "block"), Events: []fleet.Event{{Type: "sqli"}}}
 		})
 	}, originServer(t, func(w http.ResponseWriter, r *http.Request) {

@@ -23,9 +23,9 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// clientOf is the client of a request that came from peer: peer itself, unless it is a proxy that the operator trusts. Then it is
-// the last address of X-Forwarded-For that none of those proxies has; what stands before it is the client's own claim.
-func (p *Proxy) clientOf(peer netip.AddrPort, h http.Header) netip.AddrPort {
+// clientAddr returns the client address of a request from peer. If peer is a trusted proxy, the client is the last
+// X-Forwarded-For entry that is not a trusted proxy. Earlier entries are controlled by the client and ignored.
+func (p *Proxy) clientAddr(peer netip.AddrPort, h http.Header) netip.AddrPort {
 	client := netip.AddrPortFrom(peer.Addr().Unmap(), peer.Port())
 	if len(p.options.TrustedProxies) == 0 {
 		return client
@@ -44,20 +44,21 @@ func (p *Proxy) clientOf(peer netip.AddrPort, h http.Header) netip.AddrPort {
 	return client
 }
 
-// denylisted reports and rejects a request of a client on the denylist. Its body is not read.
-func (x *exchange) denylisted() error {
+// rejectDenylisted reports and rejects a request from a denylisted client without reading its body.
+func (x *exchange) rejectDenylisted() error {
 	in := x.input(x.head())
-	x.stopped(in, fleet.AttackBlockedSource, fleet.MatchedRule{ID: "denylist", Message: "the client is on the denylist", Severity: "notice"})
-	return x.blocked(waf.Decision{Block: true, Reason: rules.BlockedSource}, in)
+	x.reportStopped(in, fleet.AttackBlockedSource, fleet.MatchedRule{ID: "denylist", Message: "the client is on the denylist", Severity: "notice"})
+	return x.blockRejection(waf.Decision{Block: true, Reason: rules.BlockedSource}, in)
 }
 
-// stopped counts and reports a request that an IP list or a rate limit stops. The sink samples floods of such events.
-func (x *exchange) stopped(in waf.Input, kind fleet.AttackType, rule fleet.MatchedRule) {
+// reportStopped counts and reports a request that an IP list or a rate limit stops. The sink samples floods of such
+// events.
+func (x *exchange) reportStopped(in waf.Input, kind fleet.AttackType, rule fleet.MatchedRule) {
 	x.proxy.metrics.stopped.Add(x.r.Context(), 1, byReason(string(kind)))
 	in.Mode = x.mode
 	ev := waf.Stopped(in, kind, rule)
 	if x.r.ContentLength != 0 && len(in.Request.Input().Body) == 0 {
-		ev.Path = mask.Hidden // without the body, the masks cannot tell which of its secrets are also in the path
+		ev.Path = mask.Hidden // without the body, its secrets cannot be found in the path
 	}
 	x.record(ev)
 }
@@ -100,7 +101,7 @@ func (x *exchange) takeRate(r *request.Request) (rateDelay, error) {
 		}
 		wait, ok := x.proxy.limiter.take(x.snapshot.GroupKey, l, time.Now())
 		if !ok {
-			return rateDelay{}, x.rateLimited(rateDelay{wait, l, r})
+			return rateDelay{}, x.rejectRateLimited(rateDelay{wait, l, r})
 		}
 		if wait > delay.wait {
 			delay = rateDelay{wait, l, r}
@@ -121,13 +122,13 @@ func (x *exchange) waitForRate(ctx context.Context, delay rateDelay) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	return x.rateLimited(delay)
+	return x.rejectRateLimited(delay)
 }
 
-func (x *exchange) rateLimited(delay rateDelay) *rejection {
-	rule := fleet.MatchedRule{ID: string(delay.limit.Rule), Message: "requests come faster than the rule allows", Severity: "notice"}
-	x.stopped(x.input(x.withSmallBody(delay.request)), fleet.AttackRateLimit, rule)
-	x.proxy.counters.of(x.host.Tenant).blocked.Add(1)
+func (x *exchange) rejectRateLimited(delay rateDelay) *rejection {
+	rule := fleet.MatchedRule{ID: string(delay.limit.Rule), Message: "the request rate exceeds the limit", Severity: "notice"}
+	x.reportStopped(x.input(x.withSmallBody(delay.request)), fleet.AttackRateLimit, rule)
+	x.proxy.counters.forTenant(x.host.Tenant).blocked.Add(1)
 	return &rejection{status: cmp.Or(delay.limit.Status, http.StatusTooManyRequests), retryAfter: max(1, int(math.Ceil(delay.wait.Seconds())))}
 }
 
@@ -144,26 +145,26 @@ func (x *exchange) withSmallBody(r *request.Request) *request.Request {
 	return request.Parse(in, request.Limits{Inflated: minBuffer}) // cheap enough to need no slot
 }
 
-// limiter counts by the tenants' rate limits.
+// limiter enforces the tenants' rate limits.
 type limiter struct {
 	counter ratelimit.Counter
-	// key names what is counted; see keyring.GroupKey.CountingKey.
+	// key is hashed into each counter ID; see keyring.GroupKey.CountingKey.
 	key atomic.Pointer[countingKey]
-	// waiting counts the requests that wait for their turn.
+	// waiting counts the delayed requests.
 	waiting atomic.Int64
 }
 
 type countingKey struct {
-	of  keyring.GroupKey
-	key [32]byte
+	group keyring.GroupKey
+	key   [32]byte
 }
 
 func (l *limiter) take(g keyring.GroupKey, limit rules.Limit, now time.Time) (time.Duration, bool) {
 	k := l.key.Load()
-	if k == nil || k.of != g {
-		k = &countingKey{of: g}
+	if k == nil || k.group != g {
+		k = &countingKey{group: g}
 		if g.Epoch != 0 {
-			k.key, _ = g.CountingKey() // without one, nodes do not know each other's counts
+			k.key, _ = g.CountingKey() // without a group key, counts are not shared between nodes
 		}
 		l.key.Store(k)
 	}
@@ -173,18 +174,18 @@ func (l *limiter) take(g keyring.GroupKey, limit rules.Limit, now time.Time) (ti
 	return l.counter.Take(binary.BigEndian.Uint64(sum[:]), limit.RateLimit, now)
 }
 
-// wait returns after d; false at the end of ctx, or if most requests wait already.
-func (l *limiter) wait(ctx context.Context, d time.Duration, most int) bool {
+// wait sleeps for d. It returns false if ctx ends or maxWaiting requests are already delayed.
+func (l *limiter) wait(ctx context.Context, d time.Duration, maxWaiting int) bool {
 	defer l.waiting.Add(-1)
-	if l.waiting.Add(1) > int64(most) {
+	if l.waiting.Add(1) > int64(maxWaiting) {
 		return false
 	}
-	wait(ctx, d)
+	sleep(ctx, d)
 	return ctx.Err() == nil
 }
 
-// Busiest are the keys that rate limits counted most since the last call.
+// Busiest returns the rate limit keys with the highest counts since the last call.
 func (p *Proxy) Busiest() []fleet.RateCount { return p.limiter.counter.Busiest() }
 
-// Weigh takes what other nodes counted of the keys that Busiest returned.
-func (p *Proxy) Weigh(own, others []fleet.RateCount) { p.limiter.counter.Weigh(own, others) }
+// MergeRateCounts applies the counts of other nodes for the keys that Busiest returned.
+func (p *Proxy) MergeRateCounts(own, others []fleet.RateCount) { p.limiter.counter.Weigh(own, others) }

@@ -62,8 +62,8 @@ func TestListsAndRateLimitsActAsTheTableOfModesSays(t *testing.T) {
 	judge := quiet(t)
 	var client string
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge, o.TrustedProxies = judge, loopback
-		o.Where = func(a netip.Addr) iplist.Place {
+		o.Inspector, o.TrustedProxies = judge, loopback
+		o.Geolocate = func(a netip.Addr) iplist.Place {
 			if a == netip.MustParseAddr("203.0.113.50") {
 				return iplist.Place{Country: "XX"}
 			}
@@ -104,7 +104,7 @@ func TestListsAndRateLimitsActAsTheTableOfModesSays(t *testing.T) {
 
 func TestStoppedRequestsAreReported(t *testing.T) {
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge, o.Where = quiet(t), func(netip.Addr) iplist.Place { return iplist.Place{Country: "XX"} }
+		o.Inspector, o.Geolocate = quiet(t), func(netip.Addr) iplist.Place { return iplist.Place{Country: "XX"} }
 	}, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 	c := e.client(false)
 	limit := compiled(t, fleet.BundleRule{ID: "r", Spec: fleet.RuleSpec{
@@ -138,7 +138,7 @@ func TestStoppedRequestsAreReported(t *testing.T) {
 // Requests that would have to wait are refused where most wait already: by the limit for which they would wait.
 func TestTheLimitThatStopsARequestIsNamed(t *testing.T) {
 	judge := quiet(t)
-	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Judge, o.Limits.Concurrent = judge, 3 }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Inspector, o.Limits.Concurrent = judge, 3 }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 	c := e.client(false)
 	for _, slow := range []fleet.RuleID{"a", "b"} {
 		var all []fleet.BundleRule

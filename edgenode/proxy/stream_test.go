@@ -31,7 +31,7 @@ func withEngine(t *testing.T, mode fleet.Mode, origin fleet.Endpoint, change fun
 		t.Fatal(err)
 	}
 	return newEdge(t, func(o *proxy.Options, h *state.Host) {
-		o.Judge, h.Mode = judge, mode
+		o.Inspector, h.Mode = judge, mode
 		o.Limits.InspectWait = time.Minute // a slow machine sheds nothing
 		if change != nil {
 			change(o, h)
@@ -217,7 +217,7 @@ func TestMonitoring_DoesNotWaitForInspection(t *testing.T) {
 	proceed := make(chan struct{})
 	e := newEdge(t, func(o *proxy.Options, h *state.Host) {
 		h.Mode, h.Sensitivity.InspectResponses, o.Limits.InspectWait = fleet.ModeMonitoring, true, time.Minute
-		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
 			<-proceed
 			if in.Response != nil {
 				return waf.Decision{}
@@ -306,8 +306,8 @@ func TestBlock_PauseDoesNotSplitAnAttack(t *testing.T) {
 				var origin collector
 				var sawFirst atomic.Bool
 				e := withEngine(t, fleet.ModeBlock, originServer(t, origin.serve), func(o *proxy.Options, _ *state.Host) {
-					inner := o.Judge
-					o.Judge = contextJudge(func(ctx context.Context, in waf.Input) waf.Decision {
+					inner := o.Inspector
+					o.Inspector = contextJudge(func(ctx context.Context, in waf.Input) waf.Decision {
 						defer func() { sawFirst.CompareAndSwap(false, string(in.Request.Input().Body) == tc.first) }()
 						return inner.Judge(ctx, in)
 					})
@@ -339,8 +339,8 @@ func TestBlock_IncompleteDocumentIsHeld(t *testing.T) {
 	var sawFirst atomic.Bool
 	e := withEngine(t, fleet.ModeBlock, originServer(t, origin.serve), func(o *proxy.Options, h *state.Host) {
 		h.FailPolicy.OverLimit = fleet.FailClose
-		inner := o.Judge
-		o.Judge = contextJudge(func(ctx context.Context, in waf.Input) waf.Decision {
+		inner := o.Inspector
+		o.Inspector = contextJudge(func(ctx context.Context, in waf.Input) waf.Decision {
 			req := in.Request.Input()
 			if string(req.Body) == first+second && origin.received.String() != "" {
 				t.Errorf("origin received %q before the document was complete", origin.received.String())
@@ -369,7 +369,7 @@ func TestBlock_ForwardsOnlyInspectedBytes(t *testing.T) {
 	var received int64
 	var mu sync.Mutex
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
 			inspected.Store(int64(len(in.Request.Input().Body)))
 			return waf.Decision{}
 		})
@@ -501,7 +501,7 @@ func TestBlock_ShortPauseDoesNotChangeTheVerdict(t *testing.T) {
 	sawFirst := make(chan struct{})
 	sent := make(chan struct{})
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
 			if req := in.Request.Input(); string(req.Body) != first {
 				return waf.Decision{}
 			} else if !req.Truncated {

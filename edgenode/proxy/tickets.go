@@ -13,21 +13,20 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// tickets seals and opens the sessions that clients resume. Each tenant has keys of its own, derived from the group key
-// and the time: every node of the group has the same, so that a session resumes on any of them, and they rotate with the
-// control plane away. What one tenant's key sealed opens under no other's.
+// tickets encrypts and decrypts TLS session tickets. Each tenant has separate keys, derived from the group key and the
+// time. A session therefore resumes on any node of the group, and keys rotate while the control plane is unavailable.
 type tickets struct {
 	snapshot     func() *state.Snapshot
 	certificates *sni.Table
 	now          func() time.Time
-	// own has keys of this process, which crypto/tls rotates, for a node that has no group key yet and for names whose
-	// tenant is not known yet. Its sessions resume here only.
-	own *tls.Config
-	// keys are those of the current group key and period.
+	// local holds per-process keys that crypto/tls rotates. They are used while the group key or the tenant of a name
+	// is unknown. Their sessions resume only on this node.
+	local *tls.Config
+	// keys holds the keys of the current group key and period.
 	keys atomic.Pointer[ticketKeys]
 }
 
-// ticketKeys are the keys of one group key and period; tenants has a *tls.Config for each tenant that was asked for.
+// ticketKeys holds the keys of one group key and period. tenants caches a *tls.Config per tenant.
 type ticketKeys struct {
 	group   keyring.GroupKey
 	period  int64
@@ -39,20 +38,20 @@ func newTickets(o Options) *tickets {
 	if now == nil {
 		now = time.Now
 	}
-	return &tickets{snapshot: o.Snapshot, certificates: o.Certificates, now: now, own: &tls.Config{}}
+	return &tickets{snapshot: o.Snapshot, certificates: o.Certificates, now: now, local: &tls.Config{}}
 }
 
-// wrap is for tls.Config.WrapSession. The session is bound to its name: see unwrap.
+// wrap is the tls.Config.WrapSession hook. It binds the session to its server name; see unwrap.
 func (t *tickets) wrap(cs tls.ConnectionState, s *tls.SessionState) ([]byte, error) {
 	s.Extra = append(s.Extra, sessionName(cs.ServerName))
-	return t.sealer(cs.ServerName).EncryptTicket(cs, s)
+	return t.keyConfig(cs.ServerName).EncryptTicket(cs, s)
 }
 
-// unwrap is for tls.Config.UnwrapSession. A session resumes only under the name that it was made for, so never across
-// tenants, even those that share a certificate, and only while that name is served: no certificate is looked up when a
-// session is resumed. What does not open, because its key is gone, another tenant's or forged, is a full handshake.
+// unwrap is the tls.Config.UnwrapSession hook. A session resumes only under its original server name, so never across
+// tenants, even if they share a certificate. The name must still be served, because resumption skips the certificate
+// lookup. A ticket that does not decrypt (expired key, other tenant, forgery) causes a full handshake.
 func (t *tickets) unwrap(ticket []byte, cs tls.ConnectionState) (*tls.SessionState, error) {
-	s, err := t.sealer(cs.ServerName).DecryptTicket(ticket, cs)
+	s, err := t.keyConfig(cs.ServerName).DecryptTicket(ticket, cs)
 	if err != nil || s == nil {
 		return nil, err
 	}
@@ -62,30 +61,31 @@ func (t *tickets) unwrap(ticket []byte, cs tls.ConnectionState) (*tls.SessionSta
 	return s, nil
 }
 
-// sealer has the ticket keys for a name. They belong to it and not to the configuration that serves: net/http clones that.
-func (t *tickets) sealer(name string) *tls.Config {
+// keyConfig returns the tls.Config that holds the ticket keys for name. The serving configuration cannot hold them,
+// because net/http clones it.
+func (t *tickets) keyConfig(name string) *tls.Config {
 	snap := t.snapshot()
 	h, ok := canonicalHost(name)
 	if snap == nil || !ok || snap.GroupKey.Epoch == 0 {
-		return t.own
+		return t.local
 	}
 	host := snap.Host(h)
 	if host == nil {
-		return t.own
+		return t.local
 	}
 	keys := t.current(snap.GroupKey)
 	if c, ok := keys.tenants.Load(host.Tenant); ok {
-		return c.(*tls.Config) //nolint:forcetypeassert // nothing else is stored
+		return c.(*tls.Config) //nolint:forcetypeassert // the map holds no other type
 	}
-	c, err := keys.of(host.Tenant)
+	c, err := keys.derive(host.Tenant)
 	if err != nil {
-		return t.own
+		return t.local
 	}
-	kept, _ := keys.tenants.LoadOrStore(host.Tenant, c)
-	return kept.(*tls.Config) //nolint:forcetypeassert // as above
+	cached, _ := keys.tenants.LoadOrStore(host.Tenant, c)
+	return cached.(*tls.Config) //nolint:forcetypeassert // as above
 }
 
-// current returns the keys of this moment; those before are forgotten.
+// current returns the keys of the current period and discards older keys.
 func (t *tickets) current(g keyring.GroupKey) *ticketKeys {
 	period := keyring.TicketPeriodOf(t.now())
 	if k := t.keys.Load(); k != nil && k.group == g && k.period == period {
@@ -96,9 +96,9 @@ func (t *tickets) current(g keyring.GroupKey) *ticketKeys {
 	return k
 }
 
-// of derives a tenant's keys: this period's seals; the one before opens what was sealed until a moment ago; and the next
-// opens what a node sealed whose clock is ahead.
-func (k *ticketKeys) of(tenant fleet.TenantID) (*tls.Config, error) {
+// derive derives a tenant's keys. The key of the current period encrypts. The previous key decrypts recent tickets, and
+// the next key decrypts tickets from nodes whose clock is ahead.
+func (k *ticketKeys) derive(tenant fleet.TenantID) (*tls.Config, error) {
 	var list [][32]byte
 	for _, period := range []int64{k.period, k.period - 1, k.period + 1} {
 		key, err := k.group.TicketKey(tenant, period)
@@ -112,7 +112,7 @@ func (k *ticketKeys) of(tenant fleet.TenantID) (*tls.Config, error) {
 	return c, nil
 }
 
-// sessionName is the entry of tls.SessionState.Extra that binds a session to a name.
+// sessionName returns the entry of tls.SessionState.Extra that binds a session to a name.
 func sessionName(name string) []byte { return []byte("edgefleet-name:" + name) }
 
 func hasName(s *tls.SessionState, name string) bool {

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// tlsConfig is what the edge speaks with clients: TLS 1.2 with AEAD suites and forward secrecy, and TLS 1.3.
+// tlsConfig returns the configuration for client connections: TLS 1.3, and TLS 1.2 with AEAD suites and forward
+// secrecy.
 func (p *Proxy) tlsConfig() *tls.Config {
 	c := &tls.Config{
 		MinVersion: tls.VersionTLS12,
@@ -27,25 +28,25 @@ func (p *Proxy) tlsConfig() *tls.Config {
 	return c
 }
 
-// timed measures what a handshake waits for: neither a certificate that is renewed nor a new configuration may hold it up.
+// timed records the duration of a handshake callback. Certificate renewals and configuration changes must not delay it.
 func timed[T any](p *Proxy, choose func(*tls.ClientHelloInfo) (T, error)) func(*tls.ClientHelloInfo) (T, error) {
 	return func(h *tls.ClientHelloInfo) (T, error) {
-		started := time.Now()
+		start := time.Now()
 		v, err := choose(h)
-		p.metrics.certificate.Record(context.WithoutCancel(h.Context()), time.Since(started).Seconds())
+		p.metrics.certificate.Record(context.WithoutCancel(h.Context()), time.Since(start).Seconds())
 		return v, err
 	}
 }
 
-// errUnknownName has the words of crypto/tls for the same.
+// errUnknownName has the same text as the corresponding crypto/tls error.
 var errUnknownName = errors.New("no certificates configured")
 
 // unrecognizedName is a record with the fatal alert unrecognized_name (RFC 8446 sections 5.1 and 6).
 const unrecognizedName = "\x15\x03\x03\x00\x02\x02\x70"
 
-// refuseUnknown ends a handshake of TLS 1.3 for a name without a certificate. crypto/tls would make the key exchange first, which is most of a
-// handshake's work, and has no other alert than internal_error for what is refused before that.
-func (p *Proxy) refuseUnknown(h *tls.ClientHelloInfo) error {
+// rejectUnknownName aborts a TLS 1.3 handshake for a name without a certificate. crypto/tls would first perform the key
+// exchange, the most expensive step, and sends only internal_error for earlier rejections.
+func (p *Proxy) rejectUnknownName(h *tls.ClientHelloInfo) error {
 	if !slices.Contains(h.SupportedVersions, tls.VersionTLS13) {
 		return nil
 	}
@@ -64,7 +65,7 @@ func (p *Proxy) certificate(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
 			reason = "no_name"
 		}
 		p.metrics.handshakeFailed(context.WithoutCancel(h.Context()), reason)
-		p.missed(h.ServerName)
+		p.recordMissingCertificate(h.ServerName)
 	}
 	return c, err
 }

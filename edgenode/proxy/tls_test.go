@@ -199,7 +199,7 @@ func TestOptionsAreChecked(t *testing.T) {
 	for name, spoil := range map[string]func(o *proxy.Options){
 		"no snapshot":       func(o *proxy.Options) { o.Snapshot = nil },
 		"no certificates":   func(o *proxy.Options) { o.Certificates = nil },
-		"no judge":          func(o *proxy.Options) { o.Judge = nil },
+		"no judge":          func(o *proxy.Options) { o.Inspector = nil },
 		"no sink":           func(o *proxy.Options) { o.Events = nil },
 		"no node":           func(o *proxy.Options) { o.Node = "" },
 		"a negative limit":  func(o *proxy.Options) { o.Limits.BodyBytes = -1 },

@@ -17,7 +17,7 @@ func TestTheCanaryTellsWhomAChangeLocksOut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Judge, o.TrustedProxies = judge, loopback }, originServer(t, echo))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Inspector, o.TrustedProxies = judge, loopback }, originServer(t, echo))
 	c := e.client(false)
 	const attack = "/?q=%27%20OR%20%271%27=%271"
 	blocks := func(uri string) fleet.RuleSpec {

@@ -9,78 +9,78 @@ import (
 )
 
 const (
-	// tellAgain is after how long a host without a certificate is told of anew, while clients come for it.
-	tellAgain = time.Minute
-	// tellPause is the least time between two calls of Options.OnUncertified.
-	tellPause = 5 * time.Second
-	// maxToldOf bounds the hosts that are remembered.
-	maxToldOf = 4096
+	// rereportInterval is how often a host without a certificate is reported while clients keep requesting it.
+	rereportInterval = time.Minute
+	// minNotifyInterval is the minimum time between two calls of Options.OnUncertified.
+	minNotifyInterval = 5 * time.Second
+	// maxReportedHosts limits the size of uncertified.reportedAt.
+	maxReportedHosts = 4096
 )
 
-// uncertified are the hosts that clients came for with TLS although they have no certificate. Only hosts of the
-// configuration get here, so that names which clients make up cost nothing.
+// uncertified tracks hosts that received a TLS handshake but have no certificate. Only configured hosts are tracked, so
+// clients cannot fill it with invented names.
 type uncertified struct {
 	mu sync.Mutex
-	// told is when a host was last put into waiting.
-	told    map[fleet.HostName]time.Time
-	waiting []fleet.HostName
-	called  time.Time
+	// reportedAt is when each host was last added to pending.
+	reportedAt map[fleet.HostName]time.Time
+	pending    []fleet.HostName
+	notifiedAt time.Time
 }
 
-// saw records a host, and reports whether it is time to tell somebody.
-func (u *uncertified) saw(h fleet.HostName, now time.Time) bool {
+// add records a host and reports whether Options.OnUncertified should be called.
+func (u *uncertified) add(h fleet.HostName, now time.Time) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if last, ok := u.told[h]; ok && now.Sub(last) < tellAgain || len(u.waiting) >= fleet.MaxUncertified {
+	if last, ok := u.reportedAt[h]; ok && now.Sub(last) < rereportInterval || len(u.pending) >= fleet.MaxUncertified {
 		return false
 	}
-	if len(u.told) >= maxToldOf && !u.forget(now) {
+	if len(u.reportedAt) >= maxReportedHosts && !u.evictExpired(now) {
 		return false
 	}
-	if u.told == nil {
-		u.told = map[fleet.HostName]time.Time{}
+	if u.reportedAt == nil {
+		u.reportedAt = map[fleet.HostName]time.Time{}
 	}
-	u.told[h] = now
-	u.waiting = append(u.waiting, h)
-	if now.Sub(u.called) < tellPause {
+	u.reportedAt[h] = now
+	u.pending = append(u.pending, h)
+	if now.Sub(u.notifiedAt) < minNotifyInterval {
 		return false
 	}
-	u.called = now
+	u.notifiedAt = now
 	return true
 }
 
-// forget makes room, and reports whether there is some.
-func (u *uncertified) forget(now time.Time) bool {
-	for h, last := range u.told {
-		if now.Sub(last) >= tellAgain {
-			delete(u.told, h)
+// evictExpired deletes expired entries and reports whether there is room for another.
+func (u *uncertified) evictExpired(now time.Time) bool {
+	for h, last := range u.reportedAt {
+		if now.Sub(last) >= rereportInterval {
+			delete(u.reportedAt, h)
 		}
 	}
-	return len(u.told) < maxToldOf
+	return len(u.reportedAt) < maxReportedHosts
 }
 
 func (u *uncertified) take() []fleet.HostName {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	out := u.waiting
-	u.waiting = nil
+	out := u.pending
+	u.pending = nil
 	slices.Sort(out)
 	return out
 }
 
-// Uncertified are the hosts that clients came for since the last call and that have no certificate, at most
+// Uncertified returns the hosts without a certificate that clients requested since the last call, at most
 // fleet.MaxUncertified.
 func (p *Proxy) Uncertified() []fleet.HostName { return p.uncertified.take() }
 
-// missed looks whether a name without a certificate is a host's.
-func (p *Proxy) missed(name string) {
+// recordMissingCertificate records a handshake without a certificate if name belongs to a configured host.
+func (p *Proxy) recordMissingCertificate(name string) {
 	canonical, ok := canonicalHost(name)
 	s := p.options.Snapshot()
 	if !ok || s == nil {
 		return
 	}
 	h := s.Host(canonical)
-	if h != nil && p.uncertified.saw(h.Name, time.Now()) && p.options.OnUncertified != nil {
+	if h != nil && p.uncertified.add(h.Name, time.Now()) && p.options.OnUncertified != nil {
 		p.options.OnUncertified()
 	}
 }

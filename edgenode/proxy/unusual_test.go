@@ -22,7 +22,7 @@ func TestProxy_BlockModePassesUnusualRequests(t *testing.T) {
 		hash(r.Body)
 		w.WriteHeader(http.StatusEarlyHints)
 	})
-	client := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Judge, h.HSTS = judge, hsts }, origin).client(false)
+	client := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.HSTS = judge, hsts }, origin).client(false)
 	for name, test := range map[string]struct {
 		target, body string
 		header       []string

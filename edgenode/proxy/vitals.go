@@ -9,18 +9,19 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// vitals count what a release of the edge is judged by.
-type vitals struct {
-	requests, errors, own, faults, panics, blocked, detected, tlsFailures atomic.Uint64
-	// latency has a counter for each of fleet.LatencyBounds, and one for the rest.
+// healthCounters holds the health metrics that rollout gates evaluate.
+type healthCounters struct {
+	requests, errors, edgeErrors, faults, panics, blocked, detected, tlsFailures atomic.Uint64
+	// latency has one counter per entry of fleet.LatencyBounds, and one for larger values.
 	latency [16]atomic.Uint64
 }
 
-// Vitals are the totals since the process started, without what the system knows of it.
-func (p *Proxy) Vitals() fleet.HealthMetrics {
-	c := p.vitals
+// HealthMetrics returns the totals since the process started. It does not fill in the operating system's process
+// statistics.
+func (p *Proxy) HealthMetrics() fleet.HealthMetrics {
+	c := p.health
 	v := fleet.HealthMetrics{
-		Requests: c.requests.Load(), Errors: c.errors.Load(), EdgeErrors: c.own.Load(), Faults: c.faults.Load(), Blocked: c.blocked.Load(), TLSFailures: c.tlsFailures.Load(),
+		Requests: c.requests.Load(), Errors: c.errors.Load(), EdgeErrors: c.edgeErrors.Load(), Faults: c.faults.Load(), Blocked: c.blocked.Load(), TLSFailures: c.tlsFailures.Load(),
 		Panics: c.panics.Load(), Detected: c.detected.Load(), Latency: make([]uint64, len(fleet.LatencyBounds)+1),
 	}
 	for i := range v.Latency {
@@ -29,18 +30,19 @@ func (p *Proxy) Vitals() fleet.HealthMetrics {
 	return v
 }
 
-// answered counts a request; took is what the edge itself took for it. An origin may have been asked, and may have answered.
-func (c *vitals) answered(status int, took time.Duration, asked, origin bool) {
+// record counts a request. latency is the time spent in the edge. forwarded reports that the request was sent to an
+// origin, and fromOrigin that an origin responded.
+func (c *healthCounters) record(status int, latency time.Duration, forwarded, fromOrigin bool) {
 	c.requests.Add(1)
 	if status >= http.StatusInternalServerError {
 		c.errors.Add(1)
-		if !origin {
-			c.own.Add(1)
+		if !fromOrigin {
+			c.edgeErrors.Add(1)
 		}
-		if !asked {
+		if !forwarded {
 			c.faults.Add(1)
 		}
 	}
-	i, _ := slices.BinarySearch(fleet.LatencyBounds, took)
+	i, _ := slices.BinarySearch(fleet.LatencyBounds, latency)
 	c.latency[i].Add(1)
 }

@@ -27,7 +27,7 @@ func TestVitalsTellWhatTheEdgeDidFromWhatTheOriginDid(t *testing.T) {
 		t.Fatal(err)
 	}
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Judge = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
 			switch in.Request.Path() {
 			case "/attack":
 				return waf.Decision{Malicious: true, Block: true}
@@ -50,7 +50,7 @@ func TestVitalsTellWhatTheEdgeDidFromWhatTheOriginDid(t *testing.T) {
 	}
 	var v fleet.HealthMetrics
 	eventually(t, "all is counted", func() bool {
-		v = e.proxy.Vitals()
+		v = e.proxy.HealthMetrics()
 		return v.Requests == 6 && v.TLSFailures > 0
 	})
 	if v.Errors != 3 || v.EdgeErrors != 2 || v.Faults != 1 || v.Blocked != 1 || v.TLSFailures != 1 {

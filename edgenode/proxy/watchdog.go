@@ -25,13 +25,13 @@ func (p *pool) attempt(t *http.Transport, r *http.Request) (*http.Response, erro
 	ctx, cancel := context.WithCancelCause(r.Context()) // ends with the request, because the response body is read under it
 	w := &watchdog{cancel: cancel}
 	if p.host.Forwarding.MaxConnections > 0 {
-		w.arm(p.connect, errBusy)
+		w.arm(p.connectTimeout, errBusy)
 	}
 	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { w.arm(0, nil) }}
 	if p.host.Forwarding.ResponseSeconds > 0 || !isGRPC(r) {
-		trace.WroteRequest = func(httptrace.WroteRequestInfo) { w.arm(p.response, responseTimeoutError{}) }
+		trace.WroteRequest = func(httptrace.WroteRequestInfo) { w.arm(p.responseTimeout, responseTimeoutError{}) }
 		trace.Got1xxResponse = func(int, textproto.MIMEHeader) error {
-			w.extend(p.response)
+			w.extend(p.responseTimeout)
 			return nil
 		}
 	}
@@ -110,7 +110,7 @@ func (w *watchdog) fire() {
 	}
 }
 
-// stop ends the watch. It returns the cause if the watchdog has cancelled the attempt.
+// stop ends the watch. It returns the cause if the watchdog has canceled the attempt.
 func (w *watchdog) stop() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -88,7 +88,7 @@ func newEdge(t testing.TB, o waf.Options, mode fleet.Mode, names ...string) *edg
 	table := &sni.Table{}
 	table.Replace(entries)
 	p, err := proxy.New(proxy.Options{
-		Snapshot: func() *state.Snapshot { return snapshot }, Certificates: table, Judge: engine, Events: e,
+		Snapshot: func() *state.Snapshot { return snapshot }, Certificates: table, Inspector: engine, Events: e,
 		Node: "n1", Region: "eu", Telemetry: observability.Discard(),
 		// A request that declares more than it sends times out soon, and none is shed.
 		Limits: proxy.Limits{ProgressTimeout: 3 * time.Second, InspectWait: 2 * time.Minute, Linger: 20 * time.Millisecond, Drain: 2 * time.Second},

@@ -40,7 +40,7 @@ func spoil(o *edgenode.Options, wrong string) {
 	case releaser.Disconnected:
 		o.Identity.Members, o.Identity.API = x509.NewCertPool(), x509.NewCertPool() // no member is what it says
 	case releaser.Errors, releaser.BlocksNothing, releaser.BlocksAll, releaser.Slow, releaser.Latent:
-		o.WrapInspector = func(engine proxy.Judge) proxy.Judge { return judge{engine, wrong} }
+		o.WrapInspector = func(engine proxy.Inspector) proxy.Inspector { return judge{engine, wrong} }
 	}
 }
 
@@ -50,7 +50,7 @@ const slower = 6
 
 // judge is an engine with a defect.
 type judge struct {
-	engine proxy.Judge
+	engine proxy.Inspector
 	wrong  string
 }
 

@@ -95,7 +95,7 @@ func (a *authority) issue(t testing.TB, names ...string) *tls.Certificate {
 // judgeFunc is a Judge that judges in the host's mode.
 type judgeFunc func(in waf.Input) waf.Decision
 
-func (f judgeFunc) Judge(_ context.Context, in waf.Input) waf.Decision {
+func (f judgeFunc) Inspect(_ context.Context, in waf.Input) waf.Decision {
 	d := f(in)
 	d.Mode.Mode = in.Mode
 	return d

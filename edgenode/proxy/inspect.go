@@ -233,7 +233,7 @@ func (n *inspection) evaluate(ctx context.Context, seg segment) (delay rateDelay
 	if seg.response != nil {
 		in := x.input(x.takeParsed())
 		in.Response = seg.response
-		return delay, n.conclude(ctx, x.proxy.options.Inspector.Judge(ctx, in), in)
+		return delay, n.conclude(ctx, x.proxy.options.Inspector.Inspect(ctx, in), in)
 	}
 	if seg.compressed {
 		if seg, err = n.inflate(seg); err != nil {
@@ -247,7 +247,7 @@ func (n *inspection) evaluate(ctx context.Context, seg segment) (delay rateDelay
 	if delay, err = n.takeRate(in, seg); err != nil {
 		return delay, err
 	}
-	d := x.proxy.options.Inspector.Judge(ctx, in)
+	d := x.proxy.options.Inspector.Inspect(ctx, in)
 	if err := n.conclude(ctx, d, in); err != nil {
 		return delay, err
 	}
@@ -265,8 +265,8 @@ func (n *inspection) evaluateOpen(ctx context.Context, seg segment) (delay rateD
 	x := n.x
 	inspect := func() (waf.Input, waf.Decision) {
 		in := x.input(x.parse(seg))
-		in.Again = true // the final segment is the one that counts
-		return in, x.proxy.options.Inspector.Judge(ctx, in)
+		in.Uncounted = true // the final segment is the one that counts
+		return in, x.proxy.options.Inspector.Inspect(ctx, in)
 	}
 	if n.enforced {
 		in, d := inspect()
@@ -332,7 +332,7 @@ func (n *inspection) shed(ctx context.Context, cause error) error {
 	x := n.x
 	in := x.input(x.head())
 	in.Overload = cause
-	d := x.proxy.options.Inspector.Judge(ctx, in)
+	d := x.proxy.options.Inspector.Inspect(ctx, in)
 	if x.shed.CompareAndSwap(false, true) {
 		x.proxy.countUninspected(x.host, d.Block)
 	}

@@ -21,7 +21,7 @@ import (
 // Inspector inspects one request or response. It is called concurrently and does no I/O. The request passes unless the
 // Decision blocks it.
 type Inspector interface {
-	Judge(ctx context.Context, in waf.Input) waf.Decision
+	Inspect(ctx context.Context, in waf.Input) waf.Decision
 }
 
 // Sink receives masked events. Append must not block. It drops and counts the events that it cannot store.

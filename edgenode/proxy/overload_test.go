@@ -44,7 +44,7 @@ func newBusyEdge(t *testing.T, mode fleet.Mode, change func(*proxy.Options, *sta
 				<-t.Context().Done()
 				return waf.Decision{}
 			}
-			return inner.Judge(ctx, in)
+			return inner.Inspect(ctx, in)
 		})
 		if change != nil {
 			change(o, h)

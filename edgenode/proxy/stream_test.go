@@ -289,7 +289,7 @@ func TestMonitoring_OriginDecidesAboutContinue(t *testing.T) {
 // contextJudge adapts a function to proxy.Judge.
 type contextJudge func(context.Context, waf.Input) waf.Decision
 
-func (f contextJudge) Judge(ctx context.Context, in waf.Input) waf.Decision { return f(ctx, in) }
+func (f contextJudge) Inspect(ctx context.Context, in waf.Input) waf.Decision { return f(ctx, in) }
 
 // Each body pauses in the middle of an attack until the edge has inspected the first part.
 func TestBlock_PauseDoesNotSplitAnAttack(t *testing.T) {
@@ -309,7 +309,7 @@ func TestBlock_PauseDoesNotSplitAnAttack(t *testing.T) {
 					inner := o.Inspector
 					o.Inspector = contextJudge(func(ctx context.Context, in waf.Input) waf.Decision {
 						defer func() { sawFirst.CompareAndSwap(false, string(in.Request.Input().Body) == tc.first) }()
-						return inner.Judge(ctx, in)
+						return inner.Inspect(ctx, in)
 					})
 				})
 				u := startUpload(t, e.client(true), tc.contentType, length)
@@ -346,7 +346,7 @@ func TestBlock_IncompleteDocumentIsHeld(t *testing.T) {
 				t.Errorf("origin received %q before the document was complete", origin.received.String())
 			}
 			defer func() { sawFirst.CompareAndSwap(false, req.Truncated) }()
-			return inner.Judge(ctx, in)
+			return inner.Inspect(ctx, in)
 		})
 	})
 	u := startUpload(t, e.client(false), "application/json", -1)

@@ -33,12 +33,12 @@ func (x *exchange) recordCanary(ctx context.Context, d waf.Decision, in waf.Inpu
 	if !previous.Sensitivity.InspectResponses {
 		in.Response = nil
 	}
-	in.Mode, in.Rules, in.RulesMissing, in.FailPolicy, in.Sensitivity, in.Again = previous.Mode, previous.Rules, previous.RulesMissing, previous.FailPolicy, previous.Sensitivity, true
+	in.Mode, in.Rules, in.RulesMissing, in.FailPolicy, in.Sensitivity, in.Uncounted = previous.Mode, previous.Rules, previous.RulesMissing, previous.FailPolicy, previous.Sensitivity, true
 	if req := in.Request.Input(); req.Instance != previous.Instance {
 		req.Instance = previous.Instance
 		in.Request = request.Parse(req, request.Limits{})
 	}
-	if old := x.proxy.options.Inspector.Judge(ctx, in); !old.Block && len(old.Events) == 0 && old.EngineError == nil {
+	if old := x.proxy.options.Inspector.Inspect(ctx, in); !old.Block && len(old.Events) == 0 && old.EngineError == nil {
 		t.LockOut()
 	}
 }

@@ -106,7 +106,7 @@ func runs(t *testing.T, e edge, word string) (version string, found bool) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := engine.Judge(t.Context(), waf.Input{Mode: fleet.ModeBlock, Managed: e.Snapshot().Managed, Request: request.Parse(request.Input{
+	d := engine.Inspect(t.Context(), waf.Input{Mode: fleet.ModeBlock, Managed: e.Snapshot().Managed, Request: request.Parse(request.Input{
 		Method: http.MethodGet, Scheme: "https", Proto: "HTTP/1.1", Host: "a.example.com", URI: "/?q=" + word, Header: http.Header{"User-Agent": {"Mozilla/5.0"}},
 	}, request.Limits{})})
 	return d.Managed.Release, d.Block

@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// tagTypes maps tags of the core rule set to attack types; the first that a rule has decides.
+// tagTypes maps CRS tags to attack types. The first entry that a rule has wins.
 var tagTypes = []struct {
 	tag  string
 	kind fleet.AttackType
@@ -29,7 +29,7 @@ var tagTypes = []struct {
 	{"attack-reputation-scanner", fleet.AttackScanner},
 }
 
-// ruleTypes are rules whose tags say less than their messages.
+// ruleTypes overrides the attack type of rules whose tags are too general.
 var ruleTypes = map[int]fleet.AttackType{
 	921120: fleet.AttackCRLF, 921130: fleet.AttackCRLF, 921140: fleet.AttackCRLF, 921150: fleet.AttackCRLF,
 	921151: fleet.AttackCRLF, 921160: fleet.AttackCRLF, 921190: fleet.AttackCRLF,
@@ -37,7 +37,7 @@ var ruleTypes = map[int]fleet.AttackType{
 	942290: fleet.AttackNoSQLi,
 }
 
-// attackType classifies a rule of the core rule set; what has no type of its own breaks or abuses the protocol.
+// attackType classifies a CRS rule. The default is a protocol violation.
 func attackType(r types.RuleMetadata) fleet.AttackType {
 	if r.Phase() >= types.PhaseResponseHeaders {
 		return fleet.AttackInfoLeak
@@ -55,11 +55,11 @@ func attackType(r types.RuleMetadata) fleet.AttackType {
 
 var (
 	messageAction = regexp.MustCompile(`msg:'([^']*)'`)
-	// macro is a request's value in a message, with the parentheses around it.
+	// macro matches a macro that expands to request data, with any surrounding parentheses.
 	macro = regexp.MustCompile(`\s*\(?[^()]*%\{[^}]*\}[^()]*\)?`)
 )
 
-// staticMessage is the text of a rule's message as it was written, without the parts that hold values of the request.
+// staticMessage returns a rule's message without the macros that expand to request data.
 func staticMessage(r types.RuleMetadata) string {
 	m := messageAction.FindStringSubmatch(r.Raw())
 	if m == nil {

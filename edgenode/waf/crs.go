@@ -25,7 +25,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// Rules of our own in the engine: what Coraza itself could not parse.
+// IDs of the built-in rules that report Coraza's parse failures.
 const (
 	ruleBodyError      = 200002
 	ruleMultipartError = 200003
@@ -58,28 +58,29 @@ SecRule ARGUMENTS_LIMIT_REACHED "@eq 1" "id:200004,phase:1,t:none,pass,nolog,msg
 SecRule ARGUMENTS_LIMIT_REACHED "@eq 1" "id:200005,phase:2,t:none,pass,nolog,msg:'Too many arguments in the form',severity:2"
 `
 
-// compile makes Coraza's engine of c, with the node's own limits. Coraza takes rules without an id, which no exclusion, event or
-// kill switch could name: they are an error here, beside an engine.
+// compile builds a Coraza engine from c with the node's limits. Coraza accepts rules without an ID, but no exclusion,
+// event or kill switch could refer to them. For such rules, compile returns an error together with the engine.
 func compile(o Options, c managed.Content) (coraza.WAF, error) {
 	registerRX()
 	registerSeparateValues()
-	var nameless []string
-	// Coraza takes a body that reaches its limit for partial, and runs the rules at once. addBody applies the real limit.
+	var withoutID []string
+	// Coraza treats a body that reaches its limit as partial, and runs the rules at once. addBody applies the real
+	// limit.
 	bodyLimit := o.BodyLimit + 1
-	config := coraza.NewWAFConfig().WithRootFS(files(c.Files)).WithDirectives(fmt.Sprintf(directives, bodyLimit, uploadDir(), maxArguments) + seclang(c, o.Setup))
+	config := coraza.NewWAFConfig().WithRootFS(ruleFS(c.Files)).WithDirectives(fmt.Sprintf(directives, bodyLimit, uploadDir(), maxArguments) + seclang(c, o.Setup))
 	w, err := coraza.NewWAF(experimental.WAFConfigWithRuleObserver(config, func(r types.RuleMetadata) { // not called for the links of a chain
 		if r.ID() == 0 && r.SecMark() == "" {
-			nameless = append(nameless, r.Raw())
+			withoutID = append(withoutID, r.Raw())
 		}
 	}))
-	if err == nil && len(nameless) > 0 {
-		err = fmt.Errorf("%d rules have no id, so that no kill switch could turn them off: add id:NUMBER to the actions of %s", len(nameless), nameless[0])
+	if err == nil && len(withoutID) > 0 {
+		err = fmt.Errorf("%d rules have no id, so a kill switch cannot disable them: add id:NUMBER to the actions of %s", len(withoutID), withoutID[0])
 	}
 	return w, err
 }
 
-// uploadDir is where Coraza copies uploaded files while it parses them: memory where the system has it, because request
-// data must not reach a disk.
+// uploadDir returns the directory in which Coraza buffers uploaded files. It prefers a memory file system, because
+// request data must not reach a disk.
 func uploadDir() string {
 	const memory = "/dev/shm"
 	if f, err := os.CreateTemp(memory, "crzmp*"); err == nil {
@@ -89,16 +90,17 @@ func uploadDir() string {
 	return os.TempDir()
 }
 
-// inspection is what the core rule set found.
-type inspection struct {
+// crsResult is the result of running the core rule set.
+type crsResult struct {
 	score   int
 	matches []types.MatchedRule
-	// partial: the request has more values than the rules looked at.
+	// partial reports that the rules did not see every value of the request.
 	partial bool
 }
 
-// inspect runs the core rule set without some targets: on the response if there is one, else on the request.
-func (e *Engine) inspect(ctx context.Context, in Input, without []target) (result inspection, err error) {
+// runCRS runs the core rule set on the response if there is one, and otherwise on the request. It skips the excluded
+// targets.
+func (e *Engine) runCRS(ctx context.Context, in Input, excluded []target) (result crsResult, err error) {
 	set := e.managed(in)
 	tx := set.waf.NewTransaction()
 	defer func() {
@@ -106,11 +108,11 @@ func (e *Engine) inspect(ctx context.Context, in Input, without []target) (resul
 			err = fmt.Errorf("close transaction: %w", cerr)
 		}
 	}()
-	if err := errors.Join(remove(tx, without), atLevel(tx, e.level(in))); err != nil {
-		return inspection{}, err
+	if err := errors.Join(removeTargets(tx, excluded), setParanoiaLevel(tx, e.level(in))); err != nil {
+		return crsResult{}, err
 	}
 	if in.Response != nil {
-		return e.leaks(ctx, tx, in.Response)
+		return e.runResponsePhases(ctx, tx, in.Response)
 	}
 	req := in.Request.Input()
 	tx.ProcessConnection(in.ClientAddr.Addr().String(), int(in.ClientAddr.Port()), "", 0)
@@ -118,27 +120,27 @@ func (e *Engine) inspect(ctx context.Context, in Input, without []target) (resul
 	addHeaders(tx, req)
 	tx.ProcessRequestHeaders()
 	if err := e.addBody(ctx, tx, in.Request); err != nil {
-		return inspection{}, err
+		return crsResult{}, err
 	}
 	tuned := e.options.Profile == ProfileTuned
-	whole := !tuned || addDeep(tx, in.Request, e.options.BodyLimit)
-	if !whole {
-		e.incomplete(ctx, "decoded_values")
+	complete := !tuned || addDecodedArguments(tx, in.Request, e.options.BodyLimit)
+	if !complete {
+		e.countPartial(ctx, "decoded_values")
 	}
 	if _, err := tx.ProcessRequestBody(); err != nil {
-		return inspection{}, fmt.Errorf("process body: %w", err)
+		return crsResult{}, fmt.Errorf("process body: %w", err)
 	}
 	kind := mediaType(req.Header)
 	isForm := kind == "application/x-www-form-urlencoded" || kind == "multipart/form-data"
 	truncated := len(req.Body) > e.options.BodyLimit || req.Truncated
-	result, err = e.conclude(ctx, in, tx, truncated && !isMalformedPrefix(kind, req.Body), isForm)
-	// What Coraza leaves out of a body, addDeep adds.
-	result.partial = truncated || !whole || result.partial && !tuned
+	result, err = e.collectResult(ctx, in, tx, truncated && !isMalformedPrefix(kind, req.Body), isForm)
+	// In the tuned profile, addDecodedArguments adds the body values that Coraza omits.
+	result.partial = truncated || !complete || result.partial && !tuned
 	return result, err
 }
 
-// atLevel makes tx judge at a paranoia level: the core rule set sets one itself only where there is none.
-func atLevel(tx types.Transaction, level int) error {
+// setParanoiaLevel sets the paranoia level of tx. The core rule set applies its default only if none is set.
+func setParanoiaLevel(tx types.Transaction, level int) error {
 	state, ok := tx.(plugintypes.TransactionState)
 	if !ok {
 		return fmt.Errorf("the transaction is a %T and has no variables", tx)
@@ -162,15 +164,15 @@ func addHeaders(tx types.Transaction, req request.Input) {
 		tx.AddRequestHeader("Host", req.Host)
 	}
 	tx.SetServerName(req.Host)
-	// net/http takes this header out; without it a body of unknown length looks like a protocol error.
+	// net/http removes this header. Without it, a body of unknown length looks like a protocol error.
 	if len(req.Body) > 0 && req.Proto == "HTTP/1.1" && req.Header.Get("Content-Length") == "" && req.Header.Get("Transfer-Encoding") == "" {
 		tx.AddRequestHeader("Transfer-Encoding", "chunked")
 	}
 }
 
-// addBody hands over the body, and if Coraza does not parse its type the values that our own parser found in it, so that
-// JSON which calls itself text is inspected too. Of a body that nothing parses, the rules look at the bytes: serialized
-// objects and class names need no fields.
+// addBody passes the body to Coraza. If Coraza cannot parse the content type, it also adds the values found by package
+// request, so that JSON labeled as text is inspected. A body that no parser understands is inspected as raw bytes,
+// which suffices for serialized objects and class names.
 func (e *Engine) addBody(ctx context.Context, tx types.Transaction, r *request.Request) error {
 	req := r.Input()
 	body := req.Body
@@ -179,7 +181,7 @@ func (e *Engine) addBody(ctx context.Context, tx types.Transaction, r *request.R
 	}
 	truncated := len(body) > e.options.BodyLimit || req.Truncated
 	if truncated {
-		e.incomplete(ctx, "body_limit")
+		e.countPartial(ctx, "body_limit")
 		body = body[:min(len(body), e.options.BodyLimit)]
 	}
 	if _, _, err := tx.WriteRequestBody(body); err != nil {
@@ -188,7 +190,7 @@ func (e *Engine) addBody(ctx context.Context, tx types.Transaction, r *request.R
 	// Coraza discards all of an XML document that is cut in a CDATA section or a character. Our parser keeps the prefix.
 	if kind := mediaType(req.Header); parsedByCoraza(kind) && (!truncated || !strings.HasSuffix(kind, "xml")) {
 		if truncated && strings.HasSuffix(kind, "json") {
-			addTorn(tx, r)
+			addTruncatedString(tx, r)
 		}
 		return nil
 	}
@@ -200,15 +202,16 @@ func (e *Engine) addBody(ctx context.Context, tx types.Transaction, r *request.R
 		}
 	}
 	if !found {
-		e.incomplete(ctx, "body_type")
+		e.countPartial(ctx, "body_type")
 	}
 	return nil
 }
 
-// addTorn adds the text in which a JSON body was cut off: Coraza leaves it out, and an attack may begin it.
-func addTorn(tx types.Transaction, r *request.Request) {
+// addTruncatedString adds the string in which a JSON body was truncated. Coraza omits it, but it may start with an
+// attack.
+func addTruncatedString(tx types.Transaction, r *request.Request) {
 	body := string(r.Input().Body)
-	// What it holds in another encoding follows it.
+	// Search backward, because the decoded forms of the string follow it.
 	for _, v := range slices.Backward(r.All()) {
 		if v.Point[0][0] == "post" && len(v.Point) > 1 && strings.HasSuffix(body, v.Raw) {
 			tx.AddPostRequestArgument(argumentName(v.Point), v.Value)
@@ -217,7 +220,8 @@ func addTorn(tx types.Transaction, r *request.Request) {
 	}
 }
 
-// isMalformedPrefix reports whether a truncated JSON or XML body has an error before its end. Padding must not excuse it.
+// isMalformedPrefix reports whether a truncated JSON or XML body has an error before its end. Padding must not hide the
+// error.
 func isMalformedPrefix(kind string, body []byte) bool {
 	switch {
 	case strings.HasSuffix(kind, "json"):
@@ -248,18 +252,19 @@ func parsedByCoraza(kind string) bool {
 	return strings.HasPrefix(kind, "application/") && strings.HasSuffix(kind, "+json")
 }
 
-// conclude reads the score and what matched. truncated says that Coraza saw a part of the body only, so that it cannot
-// be blamed for its form. isForm says that its arguments are fields, which are never a thousand, unlike the leaves of JSON.
-func (e *Engine) conclude(ctx context.Context, in Input, tx types.Transaction, truncated, isForm bool) (inspection, error) {
+// collectResult reads the score and the matches of tx. If truncated is set, Coraza saw only a prefix of the body and
+// parse errors are ignored. isForm reports that the arguments are form fields, which, unlike JSON leaves, never
+// legitimately reach the argument limit.
+func (e *Engine) collectResult(ctx context.Context, in Input, tx types.Transaction, truncated, isForm bool) (crsResult, error) {
 	state, ok := tx.(plugintypes.TransactionState)
 	if !ok {
-		return inspection{}, fmt.Errorf("the transaction is a %T and has no variables", tx)
+		return crsResult{}, fmt.Errorf("the transaction is a %T and has no variables", tx)
 	}
-	var result inspection
+	var result crsResult
 	if score := state.Variables().TX().Get("blocking_inbound_anomaly_score"); len(score) > 0 {
 		n, err := strconv.Atoi(score[0])
 		if err != nil {
-			return inspection{}, fmt.Errorf("read anomaly score: %w", err)
+			return crsResult{}, fmt.Errorf("read anomaly score: %w", err)
 		}
 		result.score = n
 	}
@@ -269,9 +274,9 @@ func (e *Engine) conclude(ctx context.Context, in Input, tx types.Transaction, t
 		switch id := m.Rule().ID(); {
 		case (id == ruleArgumentLimit || id == ruleArgumentLimit2) && !limited:
 			limited, result.partial = true, true
-			e.incomplete(ctx, "arguments")
+			e.countPartial(ctx, "arguments")
 			if id == ruleArgumentLimit || isForm {
-				// The arguments behind the limit are not inspected, so it would be a way around all rules.
+				// Arguments beyond the limit are not inspected, so exceeding it would bypass all rules.
 				result.score += criticalScore
 				result.matches = append(result.matches, m)
 			}
@@ -279,7 +284,7 @@ func (e *Engine) conclude(ctx context.Context, in Input, tx types.Transaction, t
 			if truncated {
 				continue
 			}
-			// What we cannot parse, the origin may: it weighs as much as one critical match of the core rule set.
+			// The origin may parse a body that Coraza cannot, so the failure scores as one critical match.
 			result.score += criticalScore
 			result.matches = append(result.matches, m)
 		case id >= firstDetection && id < firstEvaluation && staticMessage(m.Rule()) != "":
@@ -288,7 +293,7 @@ func (e *Engine) conclude(ctx context.Context, in Input, tx types.Transaction, t
 	}
 	detections, refund, err := e.managed(in).applyExclusions(state, detections, e.level(in))
 	if err != nil {
-		return inspection{}, err
+		return crsResult{}, err
 	}
 	result.score -= refund
 	result.matches = append(result.matches, detections...)
@@ -297,10 +302,10 @@ func (e *Engine) conclude(ctx context.Context, in Input, tx types.Transaction, t
 
 const (
 	criticalScore = 5
-	// Rules of the core rule set from method enforcement up to, and without, the evaluation of the score detect attacks.
+	// CRS rules with an ID in [firstDetection, firstEvaluation) detect attacks in requests.
 	firstDetection, firstEvaluation = 911_000, 949_000
 )
 
-func (e *Engine) incomplete(ctx context.Context, cause string) {
+func (e *Engine) countPartial(ctx context.Context, cause string) {
 	e.partial.Add(ctx, 1, metric.WithAttributes(attribute.String("cause", cause)))
 }

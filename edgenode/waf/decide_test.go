@@ -34,7 +34,7 @@ func TestAVirtualPatchBlocksWhereTheModeOnlyReports(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			in := test.sent.input(test.mode)
 			in.Rules = ownRules(t, test.rule)
-			d := newEngine(t).Judge(t.Context(), in)
+			d := newEngine(t).Inspect(t.Context(), in)
 			if d.Block != test.want || d.EngineError != nil || test.want != (d.Reason == rules.BlockedPatch) {
 				t.Fatalf("%+v", d)
 			}
@@ -53,7 +53,7 @@ func TestWhatIsDisabledDoesNotCount(t *testing.T) {
 		return s
 	}
 	query := url.QueryEscape("' OR 1=1--")
-	d := newEngine(t).Judge(t.Context(), sqli.input(fleet.ModeBlock))
+	d := newEngine(t).Inspect(t.Context(), sqli.input(fleet.ModeBlock))
 	if len(d.Events) != 1 {
 		t.Fatalf("%+v", d)
 	}
@@ -80,7 +80,7 @@ func TestWhatIsDisabledDoesNotCount(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			in := test.sent.input(fleet.ModeBlock)
 			in.Rules = ownRules(t, test.rule)
-			d := newEngine(t).Judge(t.Context(), in)
+			d := newEngine(t).Inspect(t.Context(), in)
 			if d.Block != test.want || d.EngineError != nil {
 				t.Fatalf("block %t, want %t: %+v", d.Block, test.want, d)
 			}
@@ -106,7 +106,7 @@ func TestALocationHasAModeOfItsOwn(t *testing.T) {
 	} {
 		in := sent{uri: test.uri + url.QueryEscape("' OR 1=1--")}.input(test.host)
 		in.Rules = set
-		d := newEngine(t).Judge(t.Context(), in)
+		d := newEngine(t).Inspect(t.Context(), in)
 		if d.Mode != test.want || d.Block != test.block {
 			t.Errorf("%s: %+v", test.uri, d)
 		}
@@ -135,7 +135,7 @@ func TestTheFailPolicyIsAppliedAndCounted(t *testing.T) {
 			want   bool
 		}{{fleet.ModeBlock, closed, true}, {fleet.ModeBlock, fleet.FailPolicy{}, false}, {fleet.ModeMonitoring, closed, false}} {
 			in.Mode, in.FailPolicy = test.mode, test.policy
-			d := newEngine(t).Judge(t.Context(), in)
+			d := newEngine(t).Inspect(t.Context(), in)
 			if d.Block != test.want || d.Malicious || test.want && (d.Reason != rules.BlockedFailure || d.Cause != cause) || !slices.Contains(d.Failed, cause) {
 				t.Errorf("%s in %s: %+v", cause, test.mode, d)
 			}
@@ -162,8 +162,8 @@ func TestARequestThatIsJudgedAgainIsCountedOnce(t *testing.T) {
 	in := sent{uri: "/"}.input(fleet.ModeBlock)
 	in.Tenant = "again"
 	for range 2 {
-		newEngine(t).Judge(t.Context(), in)
-		in.Again = true
+		newEngine(t).Inspect(t.Context(), in)
+		in.Uncounted = true
 	}
 	shown := httptest.NewRecorder()
 	telemetry.Handler().ServeHTTP(shown, httptest.NewRequest(http.MethodGet, "/metrics", http.NoBody))

@@ -16,37 +16,37 @@ import (
 const (
 	// maxArguments limits the arguments that Coraza reads from a query or a body.
 	maxArguments = 1000
-	// maxDeep limits the arguments that addDeep adds. It is the parser's own limit on values.
-	maxDeep = 4096
-	// maxDeepPlain limits those among them that are plain text.
-	maxDeepPlain = 500
+	// maxDecoded limits the arguments that addDecodedArguments adds. It equals the parser's limit on values.
+	maxDecoded = 4096
+	// maxDecodedPlain limits those among them that are plain text.
+	maxDecodedPlain = 500
 )
 
-// deepName begins the names of arguments that hold decoded values; the place in Request.All follows, or deepBody.
+// decodedPrefix starts the names of added arguments. It is followed by an index into Request.All, or by decodedBody.
 const (
-	deepName = "decoded."
-	deepBody = "post"
+	decodedPrefix = "decoded."
+	decodedBody   = "post"
 )
 
-// addDeep adds what values hold in another encoding: an attack in base64, in a token, in JSON within a form, in a GraphQL
-// argument or in a message of gRPC is the same attack. Headers and parts of the path that are for the application are
-// arguments too, and so are the fields of JSON that Coraza leaves out because there are so many. They count apart from the
-// request's own, so that a form does not seem longer than it is. It reports whether there was room for all that an attack may be in.
-func addDeep(tx types.Transaction, r *request.Request, bodyLimit int) bool {
-	// Plain text has a budget of its own, so that it cannot displace the values in which most attacks are found.
-	var punctuated, sent, prose, words []deep
+// addDecodedArguments adds values that Coraza does not see as arguments: the content of base64, JWTs, JSON inside
+// forms, GraphQL arguments and gRPC messages, application headers, path segments, and JSON fields beyond Coraza's
+// limit. They do not count toward the request's argument limit. It reports whether all values that may contain an
+// attack were added.
+func addDecodedArguments(tx types.Transaction, r *request.Request, bodyLimit int) bool {
+	// Plain text has a separate budget, so that it cannot displace the values in which most attacks are found.
+	var punctuated, inputs, prose, words []decodedArgument
 	seen := map[string]bool{}
 	add := func(name, value string) {
 		switch {
 		case !isPlain(value):
-			punctuated = append(punctuated, deep{name, value})
+			punctuated = append(punctuated, decodedArgument{name, value})
 		case seen[value]:
 		case !isWord(value):
 			seen[value] = true
-			prose = append(prose, deep{name, value})
+			prose = append(prose, decodedArgument{name, value})
 		case !isNumeric(value):
 			seen[value] = true
-			words = append(words, deep{name, value})
+			words = append(words, decodedArgument{name, value})
 		}
 	}
 	kind := mediaType(r.Input().Header)
@@ -61,8 +61,8 @@ func addDeep(tx types.Transaction, r *request.Request, bodyLimit int) bool {
 		switch {
 		case isDecoded(v):
 			add(name, v.Value)
-		case isSent(v):
-			sent = append(sent, deep{name, v.Value})
+		case isApplicationInput(v):
+			inputs = append(inputs, decodedArgument{name, v.Value})
 		case field && fields > maxArguments:
 			add(name, v.Value)
 			for _, e := range v.Point {
@@ -76,19 +76,19 @@ func addDeep(tx types.Transaction, r *request.Request, bodyLimit int) bool {
 	if isProtobuf(kind) {
 		body := r.Input().Body
 		for _, text := range protobufTexts(unwrapGRPCWeb(kind, body[:min(len(body), bodyLimit)], bodyLimit)) {
-			add(deepBody, text)
+			add(decodedBody, text)
 		}
 	}
 	plain := slices.Concat(prose, words)
-	all := slices.Concat(sent, punctuated, plain[:min(len(plain), maxDeepPlain)])
-	for _, d := range all[:min(len(all), maxDeep)] {
-		tx.AddPathRequestArgument(deepName+d.name, d.value)
+	all := slices.Concat(inputs, punctuated, plain[:min(len(plain), maxDecodedPlain)])
+	for _, d := range all[:min(len(all), maxDecoded)] {
+		tx.AddPathRequestArgument(decodedPrefix+d.name, d.value)
 	}
-	return len(all) <= maxDeep && len(plain) <= maxDeepPlain
+	return len(all) <= maxDecoded && len(plain) <= maxDecodedPlain
 }
 
-// deep is an argument that holds value, without deepName.
-type deep struct{ name, value string }
+// decodedArgument is an argument to add. Its name does not include decodedPrefix.
+type decodedArgument struct{ name, value string }
 
 // isPlain reports whether s consists of letters, digits and the punctuation of names, dates and e-mail addresses.
 func isPlain(s string) bool {
@@ -97,7 +97,7 @@ func isPlain(s string) bool {
 	})
 }
 
-// isWord reports whether s is a number or one word, such as an id or a name.
+// isWord reports whether s is a number or a single word, such as an ID or a name.
 func isWord(s string) bool {
 	for i := range len(s) {
 		switch c := s[i]; {
@@ -115,7 +115,7 @@ func isNumeric(word string) bool { return strings.Trim(word, "0123456789abcdefAB
 
 func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
-// isDecoded reports whether v was in another encoding, or in a format within another, that Coraza does not read.
+// isDecoded reports whether v comes from an encoding or a nested format that Coraza does not parse.
 func isDecoded(v request.Value) bool {
 	if v.Value == "" {
 		return false
@@ -137,12 +137,12 @@ func isDecoded(v request.Value) bool {
 	return false
 }
 
-// isSent reports whether v is a header or a part of the path that is for the application, and may hold more than a word.
-func isSent(v request.Value) bool {
+// isApplicationInput reports whether v is a path segment or an application header that contains special characters.
+func isApplicationInput(v request.Value) bool {
 	switch p := v.Point; p[0][0] {
 	case "path", "action_name":
 	case "header":
-		if len(p) > 1 || !customHeader(p[0][1]) {
+		if len(p) > 1 || !isApplicationHeader(p[0][1]) {
 			return false
 		}
 	default:
@@ -151,30 +151,30 @@ func isSent(v request.Value) bool {
 	return strings.ContainsFunc(v.Value, isSpecial)
 }
 
-// isSpecial reports whether r is in no word, number, date, path, type or URL without a query.
+// isSpecial reports whether r is unusual in words, numbers, dates, paths, media types and URLs.
 func isSpecial(r rune) bool {
 	return (r < '0' || r > '9') && (r|0x20 < 'a' || r|0x20 > 'z') && !strings.ContainsRune("-_.,/: +=?&#~@", r)
 }
 
-// customHeader reports whether what the header holds is for the application. The values of the others have a grammar, in
-// which quotes, semicolons and parentheses are usual.
-func customHeader(name string) bool {
-	return name == "REFERER" || strings.HasPrefix(name, "X-") && !slices.Contains(plainHeaders, name)
+// isApplicationHeader reports whether the application interprets the header's value. Standard headers have a grammar in
+// which quotes, semicolons and parentheses are common.
+func isApplicationHeader(name string) bool {
+	return name == "REFERER" || strings.HasPrefix(name, "X-") && !slices.Contains(protocolHeaders, name)
 }
 
-// plainHeaders begin with X- and belong to the protocol all the same.
-var plainHeaders = []string{"X-FORWARDED-FOR", "X-FORWARDED-HOST", "X-FORWARDED-PROTO", "X-REQUESTED-WITH", "X-CSRF-TOKEN", "X-XSRF-TOKEN"}
+// protocolHeaders start with X- but are not application headers.
+var protocolHeaders = []string{"X-FORWARDED-FOR", "X-FORWARDED-HOST", "X-FORWARDED-PROTO", "X-REQUESTED-WITH", "X-CSRF-TOKEN", "X-XSRF-TOKEN"}
 
-// deepValue is the value that addDeep added as name.
-func deepValue(r *request.Request, name string) ([]request.Value, bool) {
-	place, found := strings.CutPrefix(strings.ToLower(name), deepName)
+// decodedValue returns the value that addDecodedArguments added under name.
+func decodedValue(r *request.Request, name string) ([]request.Value, bool) {
+	index, found := strings.CutPrefix(strings.ToLower(name), decodedPrefix)
 	if !found {
 		return nil, false
 	}
-	if place == deepBody {
+	if index == decodedBody {
 		return r.At(fleet.Point{{"post"}}), true
 	}
-	i, err := strconv.Atoi(place)
+	i, err := strconv.Atoi(index)
 	if all := r.All(); err == nil && i >= 0 && i < len(all) {
 		return all[i : i+1 : i+1], true
 	}

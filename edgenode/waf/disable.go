@@ -13,30 +13,31 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// target is what a rule of the core rule set must not look at; without a variable, at nothing.
+// target is a variable that a CRS rule must skip. If wholeRule is set, the rule is disabled entirely.
 type target struct {
-	rule     int
-	whole    bool
-	variable variables.RuleVariable
-	key      string
+	rule      int
+	wholeRule bool
+	variable  variables.RuleVariable
+	key       string
 }
 
-// remover is what a transaction of Coraza can besides its interface: it is what the action ctl does.
+// remover holds the methods of Coraza's transaction that implement the ctl action. They are not in its public
+// interface.
 type remover interface {
 	RemoveRuleByID(id int)
 	RemoveRuleTargetByID(id int, variable variables.RuleVariable, key string, keyRx *regexp.Regexp)
 }
 
-func remove(tx types.Transaction, targets []target) error {
+func removeTargets(tx types.Transaction, targets []target) error {
 	if len(targets) == 0 {
 		return nil
 	}
 	r, ok := tx.(remover)
 	if !ok {
-		return fmt.Errorf("the transaction is a %T and cannot leave out rules", tx)
+		return fmt.Errorf("transaction of type %T cannot remove rules", tx)
 	}
 	for _, t := range targets {
-		if t.whole {
+		if t.wholeRule {
 			r.RemoveRuleByID(t.rule)
 		} else {
 			r.RemoveRuleTargetByID(t.rule, t.variable, t.key, nil)
@@ -45,36 +46,36 @@ func remove(tx types.Transaction, targets []target) error {
 	return nil
 }
 
-// disable inspects the request once more, without what the tenant's rules disable, if any of that had a part in its being
-// malicious: the score of what is left is exact then.
-func (e *Engine) disable(ctx context.Context, in Input, f *findings) error {
+// applyDisableRules inspects a malicious request again without the targets that the tenant's rules disable, if any of
+// them matched. This yields the exact score of the remaining rules.
+func (e *Engine) applyDisableRules(ctx context.Context, in Input, f *findings) error {
 	if f.crs.score < e.threshold(in) {
 		return nil
 	}
-	targets := f.disabled(in.Request)
+	targets := f.disabledTargets(in.Request)
 	if len(targets) == 0 {
 		return nil
 	}
-	again, err := e.inspect(ctx, in, targets)
+	rescored, err := e.runCRS(ctx, in, targets)
 	if err == nil {
-		f.crs = again
+		f.crs = rescored
 	}
 	return err
 }
 
-// disabled are the targets of the core rule set that the tenant's rules take out.
-func (f *findings) disabled(r *request.Request) []target {
+// disabledTargets returns the CRS targets that the tenant's rules disable.
+func (f *findings) disabledTargets(r *request.Request) []target {
 	var out []target
 	for _, m := range f.crs.matches {
 		id, kind := m.Rule().ID(), attackType(m.Rule())
 		text := strconv.Itoa(id)
 		if f.rules.Disabled(kind, text, nil) {
-			out = append(out, target{rule: id, whole: true})
+			out = append(out, target{rule: id, wholeRule: true})
 			continue
 		}
 		matched := m.MatchedDatas()
 		for _, d := range matched[:min(len(matched), maxTargets)] {
-			if points := pointsOf(named(r, d)); len(points) > 0 && f.rules.Disabled(kind, text, points) {
+			if points := pointsOf(sameNameValues(r, d)); len(points) > 0 && f.rules.Disabled(kind, text, points) {
 				for _, v := range collections(d.Variable()) {
 					out = append(out, target{rule: id, variable: v, key: d.Key()})
 				}
@@ -84,24 +85,25 @@ func (f *findings) disabled(r *request.Request) []target {
 	return out
 }
 
-// maxTargets bounds the values of one match that are looked up.
+// maxTargets limits the values that are looked up per match.
 const maxTargets = 256
 
-// named are all values that go with what matched when it is left out: Coraza leaves out by name, whatever the value is, and
-// of arguments wherever they are.
-func named(r *request.Request, d types.MatchData) []request.Value {
+// sameNameValues returns all values that are skipped if the matched variable is removed. Coraza removes by name, and
+// does not distinguish query arguments from body arguments.
+func sameNameValues(r *request.Request, d types.MatchData) []request.Value {
 	switch d.Variable() {
 	case variables.Args, variables.ArgsGet, variables.ArgsPost, variables.ArgsNames, variables.ArgsGetNames, variables.ArgsPostNames:
 		return append(arguments(r, "get", d.Key()), arguments(r, "post", d.Key())...)
 	case variables.RequestHeaders, variables.RequestHeadersNames:
 		return r.At(fleet.Point{{"header", d.Key()}})
 	case variables.RequestCookies, variables.RequestCookiesNames:
-		return fold(r.At(fleet.Point{{"header", "COOKIE"}, {"cookie_all"}}), d.Key())
+		return filterByName(r.At(fleet.Point{{"header", "COOKIE"}, {"cookie_all"}}), d.Key())
 	}
-	return values(r, d)
+	return matchedValues(r, d)
 }
 
-// collections are those in which a rule may have seen what is in v: ARGS is made of the two others.
+// collections returns the collections through which a rule may see the values of v. ARGS is the union of ARGS_GET and
+// ARGS_POST.
 func collections(v variables.RuleVariable) []variables.RuleVariable {
 	switch v {
 	case variables.Args, variables.ArgsGet, variables.ArgsPost:
@@ -112,8 +114,8 @@ func collections(v variables.RuleVariable) []variables.RuleVariable {
 	return []variables.RuleVariable{v}
 }
 
-// patch looks for virtual patches that stop what was found.
-func (f *findings) patch(r *request.Request) {
+// matchPatches finds the virtual patches that apply to the findings.
+func (f *findings) matchPatches(r *request.Request) {
 	seen := map[fleet.RuleID]bool{}
 	for _, e := range f.evidence(r) {
 		id, message, ok := f.rules.Patched(e.kind, pointsOf(e.match.Values))

@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-// Bounds of one event, in entries and bytes.
+// Limits of one event, in entries and bytes.
 const (
 	maxRules     = 32
 	maxPath      = 2 << 10
@@ -19,24 +19,24 @@ const (
 	maxShortText = 32
 )
 
-// findings is what all rules together found.
+// findings combines the results of all rules.
 type findings struct {
-	// rules is what the tenant's rules say, own what they match.
-	rules *rules.Found
-	own   []rules.Match
-	crs   inspection
-	// patches are the virtual patches that stop what others found.
+	// rules is the result of the tenant's rules, and tenantMatches holds their matches.
+	rules         *rules.Found
+	tenantMatches []rules.Match
+	crs           crsResult
+	// patches are the virtual patches that were triggered by other findings.
 	patches []evidence
 }
 
-// decisive says that a rule of the tenant matched that is not experimental.
-func (f findings) decisive() bool {
-	return slices.ContainsFunc(f.own, func(m rules.Match) bool { return !m.Experimental })
+// hasEnforcedMatch reports whether a tenant rule that is not experimental matched.
+func (f findings) hasEnforcedMatch() bool {
+	return slices.ContainsFunc(f.tenantMatches, func(m rules.Match) bool { return !m.Experimental })
 }
 
-// patched says that a virtual patch stops the request.
-func (f findings) patched() bool {
-	return len(f.patches) > 0 || slices.ContainsFunc(f.own, func(m rules.Match) bool { return m.Patch })
+// isPatched reports whether a virtual patch blocks the request.
+func (f findings) isPatched() bool {
+	return len(f.patches) > 0 || slices.ContainsFunc(f.tenantMatches, func(m rules.Match) bool { return m.Patch })
 }
 
 // evidence is one match under one attack type.
@@ -44,13 +44,13 @@ type evidence struct {
 	kind  fleet.AttackType
 	rule  fleet.MatchedRule
 	match mask.Match
-	// experimental evidence is reported and decides nothing.
+	// experimental evidence is reported but does not affect the decision.
 	experimental bool
 }
 
 func (f findings) evidence(r *request.Request) []evidence {
 	var all []evidence
-	for _, m := range f.own {
+	for _, m := range f.tenantMatches {
 		severity := "critical"
 		if m.Experimental {
 			severity = "notice"
@@ -68,8 +68,8 @@ func (f findings) evidence(r *request.Request) []evidence {
 	return append(all, f.patches...)
 }
 
-// describe makes one masked event for each attack type, in the order of fleet.AttackTypes.
-func describe(in Input, f findings, blocked bool, masks *mask.Set) []fleet.Event {
+// buildEvents returns one masked event per attack type, in the order of fleet.AttackTypes.
+func buildEvents(in Input, f findings, blocked bool, masks *mask.Set) []fleet.Event {
 	all := f.evidence(in.Request)
 	if len(all) == 0 {
 		return nil
@@ -78,27 +78,28 @@ func describe(in Input, f findings, blocked bool, masks *mask.Set) []fleet.Event
 	req := in.Request.Input()
 	common := fleet.Event{
 		Tenant: in.Tenant, Host: in.Host, Mode: in.Mode, Score: f.crs.score, Status: fleet.Monitored, MaskedPoints: m.Points(),
-		Method: clip(m.String(req.Method), maxShortText), Protocol: clip(m.String(req.Proto), maxShortText),
-		Path: clip(m.Path(path(in.Request)), maxPath), ClientIP: in.ClientAddr.Addr().Unmap().String(), ClientPort: in.ClientAddr.Port(),
+		Method: truncate(m.String(req.Method), maxShortText), Protocol: truncate(m.String(req.Proto), maxShortText),
+		Path: truncate(m.Path(rawPath(in.Request)), maxPath), ClientIP: in.ClientAddr.Addr().Unmap().String(), ClientPort: in.ClientAddr.Port(),
 	}
 	if blocked {
 		common.Status = fleet.Blocked
 	}
 	var events []fleet.Event
 	for _, kind := range fleet.AttackTypes {
-		if of := slices.DeleteFunc(slices.Clone(all), func(e evidence) bool { return e.kind != kind }); len(of) > 0 {
-			events = append(events, withEvidence(common, of, m))
+		if ofKind := slices.DeleteFunc(slices.Clone(all), func(e evidence) bool { return e.kind != kind }); len(ofKind) > 0 {
+			events = append(events, withEvidence(common, ofKind, m))
 		}
 	}
 	return events
 }
 
-// Stopped describes a request that was blocked for where it came from, or how fast, and not for what is in it.
-func Stopped(in Input, kind fleet.AttackType, rule fleet.MatchedRule) fleet.Event {
-	return describe(in, findings{patches: []evidence{{kind: kind, rule: rule}}}, true, masks(in))[0]
+// StoppedEvent returns the event for a request that was blocked by an IP list or a rate limit rather than for its
+// content.
+func StoppedEvent(in Input, kind fleet.AttackType, rule fleet.MatchedRule) fleet.Event {
+	return buildEvents(in, findings{patches: []evidence{{kind: kind, rule: rule}}}, true, masksFor(in))[0]
 }
 
-func path(r *request.Request) string {
+func rawPath(r *request.Request) string {
 	for _, v := range r.At(fleet.Point{{"path"}}) {
 		return v.Raw
 	}
@@ -116,7 +117,7 @@ func withEvidence(event fleet.Event, all []evidence, m *mask.Masker) fleet.Event
 			event.Rules = append(event.Rules, e.rule)
 		}
 		for _, v := range e.match.Values {
-			if best == nil || specific(v.Point) > specific(best) {
+			if best == nil || specificity(v.Point) > specificity(best) {
 				best = v.Point
 			}
 		}
@@ -125,13 +126,13 @@ func withEvidence(event fleet.Event, all []evidence, m *mask.Masker) fleet.Event
 	event.Type, event.Payloads = all[0].kind, m.Excerpts(matches)
 	if best != nil {
 		point, parameter := m.Point(best)
-		event.Point, event.Parameter = clip(point, maxName), clip(parameter, maxName)
+		event.Point, event.Parameter = truncate(point, maxName), truncate(parameter, maxName)
 	}
 	return event
 }
 
-// specific ranks points: a parameter says more than the target that it is a part of.
-func specific(p fleet.Point) int {
+// specificity ranks points. A parameter is more specific than the request target that contains it.
+func specificity(p fleet.Point) int {
 	switch {
 	case p[0][0] == "uri":
 		return 1
@@ -141,7 +142,7 @@ func specific(p fleet.Point) int {
 	return 3
 }
 
-// clip shortens masked text to at most n bytes of valid UTF-8.
-func clip(s string, n int) string {
+// truncate shortens masked text to at most n bytes of valid UTF-8.
+func truncate(s string, n int) string {
 	return strings.ToValidUTF8(s[:min(len(s), n)], "")
 }

@@ -135,7 +135,7 @@ func TestEvent_ShowsAttackWithoutSecret(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			blocked := 0
 			for _, attack := range []string{"' OR 1=1--", "<script>alert(1)</script>", "../../../../etc/passwd"} {
-				d := newEngine(t).Judge(t.Context(), place(attack).input(fleet.ModeBlock))
+				d := newEngine(t).Inspect(t.Context(), place(attack).input(fleet.ModeBlock))
 				checkNoLeak(t, attack, d, planted)
 				if !d.Block {
 					continue // not every rule inspects every place
@@ -179,7 +179,7 @@ func TestEvent_HidesMatchedSecret(t *testing.T) {
 	}
 	for name, place := range places {
 		t.Run(name, func(t *testing.T) {
-			d := newEngine(t).Judge(t.Context(), place("<script>alert(1)</script>").input(fleet.ModeBlock))
+			d := newEngine(t).Inspect(t.Context(), place("<script>alert(1)</script>").input(fleet.ModeBlock))
 			if len(d.Events) == 0 {
 				t.Fatal("no event")
 			}
@@ -196,7 +196,7 @@ func TestEvent_FalsePositiveHidesSecret(t *testing.T) {
 	} {
 		in := s.input(fleet.ModeBlock)
 		in.Rules = ownRules(t, fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: `&url=|\$\(`, AttackType: fleet.AttackCustom})
-		d := newEngine(t).Judge(t.Context(), in)
+		d := newEngine(t).Inspect(t.Context(), in)
 		if len(d.Events) == 0 {
 			t.Fatalf("%s: no event", secret)
 		}
@@ -220,7 +220,7 @@ func TestEvent_KeepsAttackReadable(t *testing.T) {
 		"http://169.254.169.254/latest/meta-data/",
 	} {
 		for _, value := range []string{attack, padding + attack + " " + padding} {
-			d := newEngine(t).Judge(t.Context(), inField("q", "%s")(value).input(fleet.ModeBlock))
+			d := newEngine(t).Inspect(t.Context(), inField("q", "%s")(value).input(fleet.ModeBlock))
 			if !d.Block && value != attack {
 				continue // some rules are anchored
 			}
@@ -249,7 +249,7 @@ func TestEvent_NestedSecrets(t *testing.T) {
 	for _, c := range cases {
 		in := sent{}.input(fleet.ModeBlock)
 		in.Request, in.Rules = request.Parse(c.Input, request.Limits{}), own
-		d := newEngine(t).Judge(t.Context(), in)
+		d := newEngine(t).Inspect(t.Context(), in)
 		if len(d.Events) == 0 {
 			t.Errorf("%s: no event", c.Name)
 		}

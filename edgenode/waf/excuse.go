@@ -16,17 +16,17 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/managed"
 )
 
-// excuse is a compiled exclusion.
-type excuse struct {
+// exclusion is a compiled managed.Exclusion.
+type exclusion struct {
 	only, except *regexp.Regexp
 	inCode       bool
 }
 
-// compileExcuses returns the exclusions by rule.
-func compileExcuses(all []managed.Exclusion) (map[int]excuse, error) {
-	excuses := map[int]excuse{}
+// compileExclusions returns the exclusions by rule ID.
+func compileExclusions(all []managed.Exclusion) (map[int]exclusion, error) {
+	byRule := map[int]exclusion{}
 	for _, x := range all {
-		e := excuse{inCode: x.InCode}
+		e := exclusion{inCode: x.InCode}
 		for _, p := range []struct {
 			text string
 			to   **regexp.Regexp
@@ -41,19 +41,19 @@ func compileExcuses(all []managed.Exclusion) (map[int]excuse, error) {
 			*p.to = re
 		}
 		for _, rule := range x.Rules {
-			if _, twice := excuses[rule]; twice {
+			if _, duplicate := byRule[rule]; duplicate {
 				return nil, fleet.Invalid("exclusions", "rule %d has two exclusions", rule)
 			}
 			if !x.RemovesRules() {
-				excuses[rule] = e
+				byRule[rule] = e
 			}
 		}
 	}
-	return excuses, nil
+	return byRule, nil
 }
 
 // excludes reports whether the patterns of x exclude a match in value.
-func (x excuse) excludes(value string) bool {
+func (x exclusion) excludes(value string) bool {
 	return x.only != nil && !x.only.MatchString(value) || x.except != nil && x.except.MatchString(value)
 }
 
@@ -74,7 +74,7 @@ func (s *Managed) applyExclusions(state plugintypes.TransactionState, matches []
 	}
 	for _, m := range matches {
 		id, all := m.Rule().ID(), m.MatchedDatas()
-		x, found := s.excuses[id]
+		x, found := s.exclusions[id]
 		if !found {
 			kept = append(kept, m)
 			continue
@@ -102,7 +102,7 @@ func countAtLink(values []types.MatchData, link int) (n int) {
 	return n
 }
 
-// severityScore returns what one match of r adds to the score, or 0 if the rule set defines no score for its severity.
+// severityScore returns the score of one match of r, or 0 if the rule set defines no score for its severity.
 func severityScore(state plugintypes.TransactionState, r types.RuleMetadata) int {
 	score := state.Variables().TX().Get(r.Severity().String() + "_anomaly_score")
 	if len(score) == 0 {
@@ -125,7 +125,7 @@ func (s *Managed) matchesInCode(matches []types.MatchedRule, level int) (inCode 
 	for _, m := range matches {
 		id := m.Rule().ID()
 		for _, d := range m.MatchedDatas() {
-			if x, v := s.excuses[id], d.Value(); x.inCode && !x.excludes(v) && withoutCode(v) != v {
+			if x, v := s.exclusions[id], d.Value(); x.inCode && !x.excludes(v) && withoutCode(v) != v {
 				inCode[ruleValue{id, v}] = true
 				values = append(values, v)
 			}
@@ -139,7 +139,7 @@ func (s *Managed) matchesInCode(matches []types.MatchedRule, level int) (inCode 
 
 	tx := s.waf.NewTransaction()
 	defer func() { err = errors.Join(err, tx.Close()) }()
-	if err := atLevel(tx, level); err != nil {
+	if err := setParanoiaLevel(tx, level); err != nil {
 		return nil, err
 	}
 	args := tx.(plugintypes.TransactionState).Variables().ArgsGet() // unlike AddGetRequestArgument, it has no limit
@@ -153,7 +153,7 @@ func (s *Managed) matchesInCode(matches []types.MatchedRule, level int) (inCode 
 	for _, m := range tx.MatchedRules() {
 		id := m.Rule().ID()
 		for _, d := range m.MatchedDatas() {
-			if i, err := strconv.Atoi(d.Key()); err == nil && d.Variable() == variables.Args && !s.excuses[id].excludes(d.Value()) {
+			if i, err := strconv.Atoi(d.Key()); err == nil && d.Variable() == variables.Args && !s.exclusions[id].excludes(d.Value()) {
 				delete(inCode, ruleValue{id, values[i]})
 			}
 		}

@@ -82,7 +82,7 @@ func TestTheModeDecidesWhatHappensToAnAttack(t *testing.T) {
 		{fleet.ModeMonitoring, true, false, fleet.Monitored},
 		{fleet.ModeBlock, true, true, fleet.Blocked},
 	} {
-		d := e.Judge(t.Context(), sqli.input(test.mode))
+		d := e.Inspect(t.Context(), sqli.input(test.mode))
 		if d.EngineError != nil || d.Malicious != test.malicious || d.Block != test.block {
 			t.Errorf("%s: %+v", test.mode, d)
 		}
@@ -114,7 +114,7 @@ func TestAThousandArgumentsHideNoAttack(t *testing.T) {
 		"a large form":       {sent{method: "POST", uri: "/", contentType: form, body: strings.Repeat("a=1&", 900)}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := e.Judge(t.Context(), test.sent.input(fleet.ModeBlock))
+			d := e.Inspect(t.Context(), test.sent.input(fleet.ModeBlock))
 			if d.Block != test.block || d.EngineError != nil {
 				t.Fatalf("block %t, want %t: %v, %v", d.Block, test.block, types(d), d.EngineError)
 			}
@@ -146,7 +146,7 @@ func TestPaddingHidesNoAttackBeforeIt(t *testing.T) {
 			raw := in.Request.Input()
 			raw.Truncated = true
 			in.Request = request.Parse(raw, request.Limits{})
-			d := e.Judge(t.Context(), in)
+			d := e.Inspect(t.Context(), in)
 			if d.Block != test.block || d.EngineError != nil {
 				t.Errorf("block %t, want %t: %v, %v", d.Block, test.block, types(d), d.EngineError)
 			}
@@ -160,7 +160,7 @@ func TestPaddingHidesNoAttackBeforeIt(t *testing.T) {
 }
 
 func TestAnEventSaysWhatWhereAndWho(t *testing.T) {
-	d := newEngine(t).Judge(t.Context(), sqli.input(fleet.ModeBlock))
+	d := newEngine(t).Inspect(t.Context(), sqli.input(fleet.ModeBlock))
 	if len(d.Events) != 1 {
 		t.Fatalf("%d events", len(d.Events))
 	}
@@ -197,7 +197,7 @@ func TestNormalRequestsAreNotMalicious(t *testing.T) {
 		"with a session":  {uri: "/", headers: map[string]string{"Cookie": "SID=8f14e45fceea167a5a36dedd4bea2543; theme=dark"}},
 		"with a sensible": {uri: "/", headers: map[string]string{"Authorization": "Bearer eyJhbGciOiJIUzI1NiJ9.e30.abc"}},
 	} {
-		d := newEngine(t).Judge(t.Context(), s.input(fleet.ModeBlock))
+		d := newEngine(t).Inspect(t.Context(), s.input(fleet.ModeBlock))
 		if d.Block || d.Malicious || len(d.Events) > 0 || d.EngineError != nil {
 			t.Errorf("%s: %+v", name, d)
 		}
@@ -222,7 +222,7 @@ func TestAttacksOfEachKindAreFoundWhereTheyAre(t *testing.T) {
 		"broken json":                {sent{method: "POST", uri: "/", contentType: "application/json", body: `{"a":`}, fleet.AttackProtocol, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := newEngine(t).Judge(t.Context(), test.sent.input(fleet.ModeBlock))
+			d := newEngine(t).Inspect(t.Context(), test.sent.input(fleet.ModeBlock))
 			if !d.Block {
 				t.Errorf("not blocked: %+v", d)
 			}
@@ -254,7 +254,7 @@ func TestATenantsRuleBlocksAndAnExperimentalOneReports(t *testing.T) {
 	own := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: `forbidden-\d+`, AttackType: fleet.AttackCustom, Comment: "no such thing"}
 	in := sent{uri: "/?a=forbidden-7"}.input(fleet.ModeBlock)
 	in.Rules = ownRules(t, own)
-	d := newEngine(t).Judge(t.Context(), in)
+	d := newEngine(t).Inspect(t.Context(), in)
 	if !d.Block || !d.Malicious || len(d.Events) != 1 {
 		t.Fatalf("%+v", d)
 	}
@@ -264,7 +264,7 @@ func TestATenantsRuleBlocksAndAnExperimentalOneReports(t *testing.T) {
 
 	own.Experimental = true
 	in.Rules = ownRules(t, own)
-	d = newEngine(t).Judge(t.Context(), in)
+	d = newEngine(t).Inspect(t.Context(), in)
 	if d.Block || d.Malicious || len(d.Events) != 1 || d.Events[0].Status != fleet.Monitored {
 		t.Errorf("experimental: %+v", d)
 	}
@@ -306,7 +306,7 @@ func TestNoSecretIsInAnEvent(t *testing.T) {
 			s.headers["Referer"] = "https://shop.example.com/?" + secrets
 			in := s.input(fleet.ModeBlock)
 			in.Rules = own
-			d := newEngine(t).Judge(t.Context(), in)
+			d := newEngine(t).Inspect(t.Context(), in)
 			if !d.Block || len(d.Events) == 0 || d.EngineError != nil {
 				t.Fatalf("%+v", d)
 			}
@@ -330,7 +330,7 @@ func TestNoSecretIsInAnEvent(t *testing.T) {
 }
 
 func TestMessagesAreFixedText(t *testing.T) {
-	d := newEngine(t).Judge(t.Context(), sent{uri: "/?q=" + url.QueryEscape("' OR 1=1--"), headers: map[string]string{"Proxy": "evil-value", "X-Http-Method": "evil-value"}}.input(fleet.ModeBlock))
+	d := newEngine(t).Inspect(t.Context(), sent{uri: "/?q=" + url.QueryEscape("' OR 1=1--"), headers: map[string]string{"Proxy": "evil-value", "X-Http-Method": "evil-value"}}.input(fleet.ModeBlock))
 	found := false
 	for _, e := range d.Events {
 		for _, r := range e.Rules {
@@ -347,11 +347,11 @@ func TestMessagesAreFixedText(t *testing.T) {
 
 func TestALargeBodyPassesAndItsBeginningIsInspected(t *testing.T) {
 	big := `{"a":"` + strings.Repeat("lorem ipsum ", 20_000) + `"}`
-	if d := newEngine(t).Judge(t.Context(), sent{method: "POST", uri: "/", contentType: "application/json", body: big}.input(fleet.ModeBlock)); d.Malicious || d.EngineError != nil {
+	if d := newEngine(t).Inspect(t.Context(), sent{method: "POST", uri: "/", contentType: "application/json", body: big}.input(fleet.ModeBlock)); d.Malicious || d.EngineError != nil {
 		t.Errorf("a large body: %+v", d)
 	}
 	attack := sent{method: "POST", uri: "/", contentType: form, body: "q=" + url.QueryEscape("' OR 1=1--") + "&a=" + strings.Repeat("x", 200_000)}
-	if d := newEngine(t).Judge(t.Context(), attack.input(fleet.ModeBlock)); !d.Block {
+	if d := newEngine(t).Inspect(t.Context(), attack.input(fleet.ModeBlock)); !d.Block {
 		t.Errorf("an attack before the limit: %+v", d)
 	}
 }
@@ -360,11 +360,11 @@ func TestAPanicIsFencedToTheRequest(t *testing.T) {
 	in := sqli.input(fleet.ModeBlock)
 	in.Request = nil // what no caller does: the engine dereferences it
 	in.Rules = ownRules(t, fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "a", AttackType: fleet.AttackCustom})
-	d := newEngine(t).Judge(t.Context(), in)
+	d := newEngine(t).Inspect(t.Context(), in)
 	if d.Block || d.EngineError == nil || !strings.Contains(d.EngineError.Error(), "panicked") {
 		t.Errorf("%+v", d)
 	}
-	if d := newEngine(t).Judge(t.Context(), sqli.input(fleet.ModeBlock)); !d.Block {
+	if d := newEngine(t).Inspect(t.Context(), sqli.input(fleet.ModeBlock)); !d.Block {
 		t.Errorf("the next request: %+v", d)
 	}
 	if diff := telemetry.Undeclared(); len(diff) > 0 {
@@ -392,7 +392,7 @@ func TestJudge_AppliesTheFailPolicyUnderOverload(t *testing.T) {
 	} {
 		in := sqli.input(tc.mode)
 		in.FailPolicy, in.Overload = tc.policy, tc.cause
-		d := newEngine(t).Judge(t.Context(), in)
+		d := newEngine(t).Inspect(t.Context(), in)
 		if d.Block != tc.block || d.Malicious || !errors.Is(d.EngineError, tc.cause) || d.OverQuota != errors.Is(tc.cause, admission.ErrOverQuota) {
 			t.Errorf("%s: got %+v, want block %t without inspection", name, d, tc.block)
 		}
@@ -417,7 +417,7 @@ func BenchmarkJudge(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			in := s.input(fleet.ModeBlock)
 			for b.Loop() {
-				e.Judge(b.Context(), in)
+				e.Inspect(b.Context(), in)
 			}
 		})
 	}

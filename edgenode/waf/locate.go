@@ -13,15 +13,16 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// maxLooked bounds the matches of one rule that are looked up: a request may have a thousand that our parser does not know.
-const maxLooked = 16
+// maxLookups limits the matches that are looked up per rule. A request may have a thousand that package request cannot
+// locate.
+const maxLookups = 16
 
 // locate maps a match of the core rule set to the parsed request. Coraza's copy of a value is transformed, so masks
 // would not recognize a secret in it. It serves only to find the match, and never leaves the node.
 func locate(r *request.Request, m types.MatchedRule) mask.Match {
 	matched := m.MatchedDatas()
-	for _, d := range matched[:min(len(matched), maxLooked)] {
-		if values := values(r, d); len(values) > 0 {
+	for _, d := range matched[:min(len(matched), maxLookups)] {
+		if values := matchedValues(r, d); len(values) > 0 {
 			return mask.Match{Values: values, Fragment: fragment(d), Detect: detector(m.Rule())}
 		}
 	}
@@ -49,34 +50,34 @@ func detector(r types.RuleMetadata) func(string) bool {
 	return nil
 }
 
-func values(r *request.Request, d types.MatchData) []request.Value {
+func matchedValues(r *request.Request, d types.MatchData) []request.Value {
 	key := d.Key()
-	if decoded, ok := deepValue(r, key); ok {
+	if decoded, ok := decodedValue(r, key); ok {
 		return decoded
 	}
 	switch d.Variable() {
 	case variables.Args:
-		return exact(append(arguments(r, "get", key), arguments(r, "post", key)...), d.Value())
+		return preferExact(append(arguments(r, "get", key), arguments(r, "post", key)...), d.Value())
 	case variables.ArgsGet:
-		return exact(arguments(r, "get", key), d.Value())
+		return preferExact(arguments(r, "get", key), d.Value())
 	case variables.ArgsPost:
-		return exact(arguments(r, "post", key), d.Value())
+		return preferExact(arguments(r, "post", key), d.Value())
 	case variables.ArgsNames:
-		return names(append(arguments(r, "get", key), arguments(r, "post", key)...))
+		return namesAsValues(append(arguments(r, "get", key), arguments(r, "post", key)...))
 	case variables.ArgsGetNames:
-		return names(arguments(r, "get", key))
+		return namesAsValues(arguments(r, "get", key))
 	case variables.ArgsPostNames, variables.MultipartName, variables.FilesNames:
-		return names(arguments(r, "post", key))
+		return namesAsValues(arguments(r, "post", key))
 	case variables.Files, variables.MultipartFilename:
 		return slices.Concat(r.At(fleet.Point{{"post"}, {"multipart_all"}, {"file_name"}}))
 	case variables.RequestHeaders:
-		return exact(r.At(fleet.Point{{"header", key}}), d.Value())
+		return preferExact(r.At(fleet.Point{{"header", key}}), d.Value())
 	case variables.RequestHeadersNames:
-		return names(r.At(fleet.Point{{"header", key}}))
+		return namesAsValues(r.At(fleet.Point{{"header", key}}))
 	case variables.RequestCookies:
-		return exact(fold(r.At(fleet.Point{{"header", "COOKIE"}, {"cookie_all"}}), key), d.Value())
+		return preferExact(filterByName(r.At(fleet.Point{{"header", "COOKIE"}, {"cookie_all"}}), key), d.Value())
 	case variables.RequestCookiesNames:
-		return names(fold(r.At(fleet.Point{{"header", "COOKIE"}, {"cookie_all"}}), key))
+		return namesAsValues(filterByName(r.At(fleet.Point{{"header", "COOKIE"}, {"cookie_all"}}), key))
 	case variables.RequestFilename, variables.RequestBasename:
 		return r.At(fleet.Point{{"path"}})
 	case variables.RequestURI, variables.RequestURIRaw, variables.RequestLine, variables.QueryString:
@@ -87,7 +88,7 @@ func values(r *request.Request, d types.MatchData) []request.Value {
 	return nil
 }
 
-// arguments returns the parameters of base that Coraza knows by key, whose case it may have changed.
+// arguments returns the parameters under base whose Coraza name is key, ignoring case.
 func arguments(r *request.Request, base, key string) []request.Value {
 	var found []request.Value
 	for _, v := range r.All() {
@@ -101,7 +102,7 @@ func arguments(r *request.Request, base, key string) []request.Value {
 	return found
 }
 
-// argumentName is the name that Coraza gives to a parameter: json.a.0 for a field of a JSON body.
+// argumentName returns Coraza's name for a parameter, such as json.a.0 for a field of a JSON body.
 func argumentName(p fleet.Point) string {
 	if p[0][0] == "get" {
 		return p[0][1]
@@ -120,12 +121,13 @@ func argumentName(p fleet.Point) string {
 	return strings.Join(name, ".")
 }
 
-func fold(values []request.Value, name string) []request.Value {
+func filterByName(values []request.Value, name string) []request.Value {
 	return slices.DeleteFunc(values, func(v request.Value) bool { return !strings.EqualFold(v.Name, name) })
 }
 
-// exact narrows values to those that matched as they are, if there are any: a rule may have changed what it compared.
-func exact(values []request.Value, matched string) []request.Value {
+// preferExact returns the values that equal the matched text. If a transformation left none equal, it returns all
+// values.
+func preferExact(values []request.Value, matched string) []request.Value {
 	var found []request.Value
 	for _, v := range values {
 		if v.Value == matched || v.Raw == matched {
@@ -138,8 +140,8 @@ func exact(values []request.Value, matched string) []request.Value {
 	return values
 }
 
-// names turns values into their names: the rule matched the name.
-func names(values []request.Value) []request.Value {
+// namesAsValues replaces each value with its name, for rules that matched the name.
+func namesAsValues(values []request.Value) []request.Value {
 	out := slices.Clone(values)
 	for i := range out {
 		out[i].Raw, out[i].Value = out[i].Name, out[i].Name

@@ -20,38 +20,38 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// Managed is a release of the managed rules, compiled. One serves all tenants: a request says at which level it is judged.
+// Managed is a compiled managed rules release. It serves all tenants, because the paranoia level is set per request.
 type Managed struct {
-	// Version is that of the release, or fleet.BuiltIn.
-	Version string
-	waf     coraza.WAF
-	excuses map[int]excuse
+	// Version is the release's version, or fleet.BuiltIn.
+	Version    string
+	waf        coraza.WAF
+	exclusions map[int]exclusion
 }
 
-// Load compiles a release of the managed rules, which takes about a second, and changes nothing of what is judged now. Rules
-// that do not compile, or judge well-known requests wrongly, are ErrInvalid.
+// Load compiles a managed rules release, which takes about a second. It does not affect running inspections. It returns
+// ErrInvalid if the rules do not compile or misclassify a smoke test request.
 func (e *Engine) Load(version string, c managed.Content) (*Managed, error) {
 	m, err := e.compile(version, c)
 	if err != nil {
 		return nil, err
 	}
-	for _, k := range known {
+	for _, k := range smokeTests {
 		in := Input{Managed: m, Sensitivity: fleet.Sensitivity{ParanoiaLevel: 1}, Request: request.Parse(request.Input{
 			Method: http.MethodGet, Scheme: "https", Proto: "HTTP/1.1", Host: "www.example.com", URI: k.uri, Header: http.Header{"User-Agent": {"Mozilla/5.0"}, "Accept": {"*/*"}},
 		}, request.Limits{})}
-		score, err := e.score(context.Background(), in) // without I/O, and bounded by its size
+		score, err := e.score(context.Background(), in) // no I/O, and bounded by the request's size
 		if err != nil {
-			return nil, fmt.Errorf("managed rules %s: judge a known request: %w", version, err)
+			return nil, fmt.Errorf("managed rules %s: inspect smoke test request: %w", version, err)
 		}
 		if attack := score >= fleet.DefaultThreshold; attack != k.attack {
-			return nil, fleet.Invalid("managed", "managed rules %s give %s a score of %d: they would %s", version, k.uri, score, map[bool]string{true: "block people", false: "let attacks pass"}[attack])
+			return nil, fleet.Invalid("managed", "managed rules %s give %s a score of %d: they would %s", version, k.uri, score, map[bool]string{true: "block legitimate requests", false: "miss attacks"}[attack])
 		}
 	}
 	return m, nil
 }
 
-// known are requests on whose verdict all releases agree.
-var known = []struct {
+// smokeTests are requests that every release must classify correctly.
+var smokeTests = []struct {
 	uri    string
 	attack bool
 }{
@@ -65,17 +65,17 @@ var known = []struct {
 func (e *Engine) compile(version string, c managed.Content) (m *Managed, err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			m, err = nil, fleet.Invalid("managed", "managed rules %s: compiling them panicked: %v", version, p)
+			m, err = nil, fleet.Invalid("managed", "managed rules %s: panic during compilation: %v", version, p)
 		}
 	}()
-	excuses, err := compileExcuses(c.Exclusions)
+	compiled, err := compileExclusions(c.Exclusions)
 	if err != nil {
 		return nil, fmt.Errorf("managed rules %s: %w", version, err)
 	}
 	w, err := compile(e.options, c)
-	m = &Managed{Version: version, waf: w, excuses: excuses}
+	m = &Managed{Version: version, waf: w, exclusions: compiled}
 	if shared, ok := w.(io.Closer); ok {
-		// Coraza keeps what engines share for as long as one of them is open: this one is until no request is judged by it.
+		// Coraza retains shared state until every engine is closed. Close this engine once no request uses it.
 		runtime.AddCleanup(m, func(c io.Closer) { _ = c.Close() }, shared)
 	}
 	if err != nil {
@@ -84,26 +84,26 @@ func (e *Engine) compile(version string, c managed.Content) (m *Managed, err err
 	return m, nil
 }
 
-// Linked is the content that is linked into the program: the core rule set, and what is tuned beside it.
-var Linked = sync.OnceValues(func() (managed.Content, error) {
-	c := managed.Content{Files: map[string]string{}, Exclusions: exclusions, Detectors: detectors, Setup: lists}
+// BuiltIn returns the managed rules that are linked into the binary: the core rule set and its tuning.
+var BuiltIn = sync.OnceValues(func() (managed.Content, error) {
+	c := managed.Content{Files: map[string]string{}, Exclusions: exclusions, Detectors: detectors, Setup: tunedSetup}
 	setup, err := fs.ReadFile(coreruleset.FS, "@crs-setup.conf.example")
 	if err != nil {
-		return c, fmt.Errorf("read the linked core rule set: %w", err)
+		return c, fmt.Errorf("read built-in core rule set: %w", err)
 	}
 	c.Setup = withoutComments(string(setup)) + c.Setup
 	const dir = "@owasp_crs"
 	files, err := fs.ReadDir(coreruleset.FS, dir)
 	for _, f := range files {
 		if strings.HasPrefix(f.Name(), "RESPONSE-") && f.Name() >= "RESPONSE-959" {
-			continue // they add up and log what the rules before them found, which the engine does itself
+			continue // these files only sum and log scores, and the engine does that itself
 		}
 		text, rerr := fs.ReadFile(coreruleset.FS, dir+"/"+f.Name())
 		c.Files[f.Name()] = string(text)
 		err = errors.Join(err, rerr)
 	}
 	if err != nil {
-		return c, fmt.Errorf("read the linked core rule set: %w", err)
+		return c, fmt.Errorf("read built-in core rule set: %w", err)
 	}
 	return c, nil
 })
@@ -118,16 +118,16 @@ func withoutComments(text string) string {
 	return b.String()
 }
 
-// files are the files of a content, for Coraza: it asks for them by paths that it makes up, and gets no others.
-type files map[string]string
+// ruleFS serves the files of a release to Coraza by base name. It gives no access to other files.
+type ruleFS map[string]string
 
 // Open implements fs.FS.
-func (f files) Open(name string) (fs.File, error) {
+func (f ruleFS) Open(name string) (fs.File, error) {
 	return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
 }
 
 // ReadFile implements fs.ReadFileFS.
-func (f files) ReadFile(name string) ([]byte, error) {
+func (f ruleFS) ReadFile(name string) ([]byte, error) {
 	text, ok := f[filepath.Base(name)]
 	if !ok {
 		return nil, &fs.PathError{Op: "read", Path: name, Err: fs.ErrNotExist}
@@ -135,7 +135,7 @@ func (f files) ReadFile(name string) ([]byte, error) {
 	return []byte(text), nil
 }
 
-// seclang is what Coraza reads of c.
+// seclang renders c as SecLang directives.
 func seclang(c managed.Content, setup string) string {
 	var b strings.Builder
 	b.WriteString(c.Setup + "\n")

@@ -33,7 +33,7 @@ func TestEachHostHasALevelAndAThresholdOfItsOwn(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			in := sent{uri: test.uri}.input(fleet.ModeBlock)
 			in.Sensitivity = test.set
-			d := e.Judge(t.Context(), in)
+			d := e.Inspect(t.Context(), in)
 			if d.Malicious != test.malicious || d.EngineError != nil {
 				t.Fatalf("%+v", d)
 			}
@@ -50,7 +50,7 @@ func TestEachHostHasALevelAndAThresholdOfItsOwn(t *testing.T) {
 
 func TestAReleaseReplacesTheRulesOfTheProgram(t *testing.T) {
 	e := newEngine(t)
-	linked, err := waf.Linked()
+	linked, err := waf.BuiltIn()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,11 +63,11 @@ func TestAReleaseReplacesTheRulesOfTheProgram(t *testing.T) {
 		t.Fatal(err)
 	}
 	in := sent{uri: "/?q=xyzzy"}.input(fleet.ModeBlock)
-	if d := e.Judge(t.Context(), in); d.Block {
+	if d := e.Inspect(t.Context(), in); d.Block {
 		t.Fatalf("the program's own rules know the word: %+v", d)
 	}
 	in.Managed = release
-	d := e.Judge(t.Context(), in)
+	d := e.Inspect(t.Context(), in)
 	if !d.Block || d.Managed.Release != "1.2.3" || len(d.Events) != 1 || d.Events[0].Rules[0].ID != "945900" {
 		t.Fatalf("%+v", d)
 	}
@@ -76,7 +76,7 @@ func TestAReleaseReplacesTheRulesOfTheProgram(t *testing.T) {
 // TestRulesThatAreNotUsedAnyMoreAreFreed swaps releases as a node does that lives for long.
 func TestRulesThatAreNotUsedAnyMoreAreFreed(t *testing.T) {
 	e := newEngine(t)
-	linked, err := waf.Linked()
+	linked, err := waf.BuiltIn()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,7 +101,7 @@ func TestRulesThatAreNotUsedAnyMoreAreFreed(t *testing.T) {
 
 func TestRulesThatDoNotLoadSayWhy(t *testing.T) {
 	e := newEngine(t)
-	linked, err := waf.Linked()
+	linked, err := waf.BuiltIn()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -311,7 +311,7 @@ func TestNoMaskedValueLeaves(t *testing.T) {
 		}
 		judged := sent{}.input(fleet.ModeBlock)
 		judged.Request, judged.Rules = request.Parse(in, request.Limits{}), everywhere(t, secret)
-		d := e.Judge(t.Context(), judged)
+		d := e.Inspect(t.Context(), judged)
 		if len(d.Events) == 0 || d.EngineError != nil {
 			t.Fatalf("seed %d: %+v", seed, d)
 		}

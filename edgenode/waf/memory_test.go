@@ -23,7 +23,7 @@ func TestEngine_ManyArgumentsUseLimitedMemory(t *testing.T) {
 	before := liveHeapMB()
 	// With no collection in between, the one in liveHeapMB still finds the transaction in Coraza's pool.
 	defer debug.SetGCPercent(debug.SetGCPercent(-1))
-	if d := e.Judge(t.Context(), in); !d.Block {
+	if d := e.Inspect(t.Context(), in); !d.Block {
 		t.Errorf("attack in the last argument: got %+v, want it blocked", d)
 	}
 	if got := liveHeapMB() - before; got > limitMB {
@@ -42,7 +42,7 @@ func liveHeapMB() float64 {
 // every paranoia level, and for a second, as while one release takes the place of another. Run it alone: what other
 // benchmarks gave back to the process would not be counted.
 func BenchmarkLoad(b *testing.B) {
-	linked, err := waf.Linked()
+	linked, err := waf.BuiltIn()
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -61,7 +61,7 @@ func TestManyValuesHideNoAttackBehindThem(t *testing.T) {
 			maps.Copy(raw.Header, test.headers)
 			in.Request = request.Parse(raw, request.Limits{})
 			in.FailPolicy = fleet.FailPolicy{OverLimit: fleet.FailClose}
-			d := newEngine(t).Judge(t.Context(), in)
+			d := newEngine(t).Inspect(t.Context(), in)
 			if d.Reason != test.want || d.EngineError != nil || test.want == rules.BlockedFailure && d.Cause != fleet.FailOverLimit {
 				t.Errorf("blocked as %q for %q, want %q: %v, %v", d.Reason, d.Cause, test.want, types(d), d.EngineError)
 			}
@@ -100,7 +100,7 @@ func TestJudge_FindsAttacksInEveryPartOfABody(t *testing.T) {
 		raw := in.Request.Input()
 		raw.Body, raw.Truncated = raw.Body[:min(len(raw.Body), inspectionLimit)], len(raw.Body) > inspectionLimit
 		in.Request = request.Parse(raw, request.Limits{})
-		if d := newEngine(t).Judge(t.Context(), in); d.Block != tc.block {
+		if d := newEngine(t).Inspect(t.Context(), in); d.Block != tc.block {
 			t.Errorf("%s: blocked = %t with %v, want %t", name, d.Block, types(d), tc.block)
 		}
 	}

@@ -28,7 +28,7 @@ func TestAnAttackInAnotherEncodingIsFoundWhereItIs(t *testing.T) {
 		"a text in a gRPC message": {sent{method: "POST", uri: "/shop.Users/Get", contentType: "application/grpc", body: "\x00\x00\x00\x00\x26\x12\x24" + attack}, "post"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := newEngine(t).Judge(t.Context(), test.sent.input(fleet.ModeBlock))
+			d := newEngine(t).Inspect(t.Context(), test.sent.input(fleet.ModeBlock))
 			if !d.Block || len(d.Events) == 0 || d.EngineError != nil {
 				t.Fatalf("%+v", d)
 			}
@@ -51,7 +51,7 @@ func TestTheDetectorsOfOurOwnNameTheirAttack(t *testing.T) {
 		"a short command":      {sent{uri: "/?host=" + url.QueryEscape("| id")}, fleet.AttackRCE},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := newEngine(t).Judge(t.Context(), test.sent.input(fleet.ModeBlock))
+			d := newEngine(t).Inspect(t.Context(), test.sent.input(fleet.ModeBlock))
 			own := false
 			for _, ev := range d.Events {
 				for _, r := range ev.Rules {
@@ -80,7 +80,7 @@ func TestWhatPeopleWriteIsToldFromAttacksThatLookAlike(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for text, malicious := range map[string]bool{test.people: false, test.attack: true} {
 				body := sent{method: "POST", uri: "/", contentType: form, body: "text=" + url.QueryEscape(text)}
-				if d := newEngine(t).Judge(t.Context(), body.input(fleet.ModeBlock)); d.Malicious != malicious || d.EngineError != nil {
+				if d := newEngine(t).Inspect(t.Context(), body.input(fleet.ModeBlock)); d.Malicious != malicious || d.EngineError != nil {
 					t.Errorf("%s: malicious %v, want %v: %+v", text, d.Malicious, malicious, d.Events)
 				}
 			}
@@ -94,10 +94,10 @@ func TestTheStockProfileIsTheCoreRuleSetAsItComes(t *testing.T) {
 		t.Fatal(err)
 	}
 	prose := sent{uri: "/?q=" + url.QueryEscape("Union Station Select Foods")}.input(fleet.ModeBlock)
-	if d := stock.Judge(t.Context(), prose); !d.Block {
+	if d := stock.Inspect(t.Context(), prose); !d.Block {
 		t.Error("stock: the core rule set takes it for an attack")
 	}
-	if d := newEngine(t).Judge(t.Context(), prose); d.Block || len(d.Events) > 0 {
+	if d := newEngine(t).Inspect(t.Context(), prose); d.Block || len(d.Events) > 0 {
 		t.Errorf("tuned: %+v", d)
 	}
 	if _, err := waf.NewEngine(waf.Options{Profile: "loud"}); !errors.Is(err, fleet.ErrInvalid) {

@@ -165,14 +165,14 @@ func TestEngine_UnrelatedContentNeverUnblocksAttack(t *testing.T) {
 	t.Parallel()
 	e, rng := newEngine(t), rand.New(rand.NewPCG(1, 1))
 	for i, attack := range attackDrafts(rng) {
-		alone := e.Judge(t.Context(), attack.input())
+		alone := e.Inspect(t.Context(), attack.input())
 		if !alone.Block {
 			t.Fatalf("the attack alone is not blocked: %+v", attack)
 		}
 		check := func(d draft) {
 			in := d.input()
 			in.Sensitivity.Threshold = alone.Managed.Score // the loss of one point unblocks it
-			if got := e.Judge(t.Context(), in); !got.Block || got.EngineError != nil {
+			if got := e.Inspect(t.Context(), in); !got.Block || got.EngineError != nil {
 				t.Errorf("score = %d (error %v), want at least %d: %+v", got.Managed.Score, got.EngineError, alone.Managed.Score, d)
 			}
 		}
@@ -208,9 +208,9 @@ func TestEngine_SameRequestGetsSameVerdict(t *testing.T) {
 				}
 			}
 		}
-		first := e.Judge(t.Context(), d.input())
+		first := e.Inspect(t.Context(), d.input())
 		for range 12 {
-			if got := e.Judge(t.Context(), d.input()); got.Block != first.Block || got.Managed.Score != first.Managed.Score {
+			if got := e.Inspect(t.Context(), d.input()); got.Block != first.Block || got.Managed.Score != first.Managed.Score {
 				t.Errorf("block = %t with score %d, then %t with %d: %+v", first.Block, first.Managed.Score, got.Block, got.Managed.Score, d)
 				break
 			}

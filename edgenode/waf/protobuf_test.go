@@ -19,7 +19,7 @@ func bytesField(number protowire.Number, value string) string {
 func blocksMessage(t *testing.T, message string) bool {
 	t.Helper()
 	s := sent{method: "POST", uri: "/shop.Notes/Put", contentType: "application/grpc", body: message}
-	return newEngine(t).Judge(t.Context(), s.input(fleet.ModeBlock)).Block
+	return newEngine(t).Inspect(t.Context(), s.input(fleet.ModeBlock)).Block
 }
 
 // The length of a string is one printable byte from 32 to 126, and the tag of field 4 is a double quote. Neither may

@@ -12,94 +12,95 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sample"
 )
 
-// What a release of the managed rules may do otherwise than those that are linked into the program: block so many more of the requests of
-// people, find so many fewer of the attacks, as shares of them, and take so many times as long.
+// Tolerances of a managed rules release relative to the built-in rules: the additional share of benign requests
+// blocked, the share of attacks lost, and the slowdown factor.
 const (
-	moreBlocked = 0.03
-	fewerFound  = 0.05
-	slower      = 4
+	maxExtraBlocked = 0.03
+	maxExtraMissed  = 0.05
+	maxSlowdown     = 4
 )
 
-// Replayed is a request that releases are tried with. The file of them is made of the corpora of package quality, by its tests.
-type Replayed struct {
+// ReplayRequest is a request of the corpus that validates releases. The tests of package conformance generate the
+// corpus.
+type ReplayRequest struct {
 	Attack bool `json:"attack,omitempty"`
 	sample.Request
 }
 
 //go:embed replay.jsonl
-var replay []byte
+var replayCorpus []byte
 
-// judged is what became of the replayed requests.
-type judged struct {
-	people, blocked, attacks, found int
-	took                            time.Duration
+// replayStats summarizes the verdicts on the corpus.
+type replayStats struct {
+	benign, blocked, attacks, detected int
+	elapsed                            time.Duration
 }
 
-// Replay judges requests of people and of attackers by a release of the managed rules, and by those that are linked into the program. A
-// release is ErrInvalid that panics, goes wrong on notably more of them, or takes several times as long.
+// Replay inspects a corpus of benign and malicious requests with m and with the built-in rules. It returns ErrInvalid
+// if m panics, misclassifies notably more requests, or is several times slower.
 func (e *Engine) Replay(ctx context.Context, m *Managed) error {
-	var of, linked judged
-	for line := range bytes.Lines(replay) {
-		var r Replayed
+	var candidate, builtIn replayStats
+	for line := range bytes.Lines(replayCorpus) {
+		var r ReplayRequest
 		if err := json.Unmarshal(line, &r); err != nil {
-			return fmt.Errorf("read the requests that rules are tried with: %w", err)
+			return fmt.Errorf("decode replay corpus: %w", err)
 		}
 		in := Input{Sensitivity: fleet.Sensitivity{ParanoiaLevel: 1}, Request: r.Parse(e.options.BodyLimit)}
-		// In turn, so that what else the machine does slows both.
-		for _, by := range []struct {
+		// Alternate between the rule sets, so that background load affects both equally.
+		for _, run := range []struct {
 			rules *Managed
-			sum   *judged
-		}{{m, &of}, {e.linked, &linked}} {
-			in.Managed = by.rules
-			if err := e.replay(ctx, in, r.Attack, by.sum); err != nil {
-				return fleet.Invalid("managed", "managed rules %s cannot judge %s %.200s: %v", by.rules.Version, r.Method, r.URI, err)
+			stats *replayStats
+		}{{m, &candidate}, {e.builtIn, &builtIn}} {
+			in.Managed = run.rules
+			if err := e.replayOne(ctx, in, r.Attack, run.stats); err != nil {
+				return fleet.Invalid("managed", "managed rules %s failed to inspect %s %.200s: %v", run.rules.Version, r.Method, r.URI, err)
 			}
 		}
 	}
-	return of.beside(linked, m.Version)
+	return candidate.compare(builtIn, m.Version)
 }
 
-// beside holds what a release did against what the linked rules did.
-func (j judged) beside(linked judged, version string) error {
+// compare checks the results of a release against those of the built-in rules.
+func (s replayStats) compare(builtIn replayStats, version string) error {
 	switch {
-	case float64(j.blocked-linked.blocked) > moreBlocked*float64(j.people):
-		return fleet.Invalid("managed", "managed rules %s block %d of %d requests of people; those that edge nodes bring with them block %d", version, j.blocked, j.people, linked.blocked)
-	case float64(linked.found-j.found) > fewerFound*float64(j.attacks):
-		return fleet.Invalid("managed", "managed rules %s find %d of %d attacks; those that edge nodes bring with them find %d", version, j.found, j.attacks, linked.found)
-	case j.took > slower*linked.took:
-		return fleet.Invalid("managed", "managed rules %s take %.1f times as long as those that edge nodes bring with them: see that no pattern is tried on whole bodies again and again", version, j.took.Seconds()/linked.took.Seconds())
+	case float64(s.blocked-builtIn.blocked) > maxExtraBlocked*float64(s.benign):
+		return fleet.Invalid("managed", "managed rules %s block %d of %d benign requests; the built-in rules block %d", version, s.blocked, s.benign, builtIn.blocked)
+	case float64(builtIn.detected-s.detected) > maxExtraMissed*float64(s.attacks):
+		return fleet.Invalid("managed", "managed rules %s detect %d of %d attacks; the built-in rules detect %d", version, s.detected, s.attacks, builtIn.detected)
+	case s.elapsed > maxSlowdown*builtIn.elapsed:
+		return fleet.Invalid("managed", "managed rules %s take %.1f times as long as the built-in rules: check for patterns that scan whole bodies repeatedly", version, s.elapsed.Seconds()/builtIn.elapsed.Seconds())
 	}
 	return nil
 }
 
-func (e *Engine) replay(ctx context.Context, in Input, attack bool, sum *judged) error {
-	began := time.Now()
+func (e *Engine) replayOne(ctx context.Context, in Input, attack bool, stats *replayStats) error {
+	start := time.Now()
 	score, err := e.score(ctx, in)
-	sum.took += time.Since(began)
-	bad := score >= fleet.DefaultThreshold
+	stats.elapsed += time.Since(start)
+	malicious := score >= fleet.DefaultThreshold
 	switch {
 	case attack:
-		sum.attacks++
-		sum.found += count(bad)
+		stats.attacks++
+		stats.detected += boolToInt(malicious)
 	default:
-		sum.people++
-		sum.blocked += count(bad)
+		stats.benign++
+		stats.blocked += boolToInt(malicious)
 	}
 	return err
 }
 
-// score is what the managed rules alone give a request.
+// score returns the anomaly score of a request under the managed rules alone.
 func (e *Engine) score(ctx context.Context, in Input) (int, error) {
-	var found inspection
-	err := e.fence(ctx, in, partCRS, func() (err error) {
-		found, err = e.inspect(ctx, in, nil)
+	var found crsResult
+	err := e.runStage(ctx, in, stageCRS, func() (err error) {
+		found, err = e.runCRS(ctx, in, nil)
 		return err
 	})
 	return found.score, err
 }
 
-func count(yes bool) int {
-	if yes {
+func boolToInt(b bool) int {
+	if b {
 		return 1
 	}
 	return 0

@@ -12,7 +12,7 @@ import (
 )
 
 func TestAReleaseIsTriedWithRequestsOfPeopleAndOfAttackers(t *testing.T) {
-	linked, err := waf.Linked()
+	linked, err := waf.BuiltIn()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,18 +17,19 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// ResponseLimit is how many bytes at the beginning of a response are inspected, before and after they are inflated.
+// ResponseLimit is the length of the inspected prefix of a response in bytes, both before and after decompression.
 const ResponseLimit = 64 << 10
 
-// Response is what an origin answered.
+// Response is an origin's response.
 type Response struct {
 	Status int
-	// Body is the beginning of a body that is text, Encoding its Content-Encoding. Only gzip is understood.
+	// Body is the prefix of a text body, and Encoding its Content-Encoding. Only gzip is supported.
 	Body     []byte
 	Encoding string
 }
 
-// IsText reports whether a response with this header is a page or a document of an API. Without a Content-Type, browsers may show a page.
+// IsText reports whether a response with header h is a web page or an API document. A missing Content-Type counts as
+// text, because browsers may render such a response.
 func IsText(h http.Header) bool {
 	kind := mediaType(h)
 	switch kind {
@@ -38,18 +39,18 @@ func IsText(h http.Header) bool {
 	return strings.HasPrefix(kind, "application/") && (strings.HasSuffix(kind, "+json") || strings.HasSuffix(kind, "+xml"))
 }
 
-// judgeResponse decides as for a request. One match is a leak whatever the host's threshold is, as in the core rule set. Events name
-// the rules and have nothing of the response: no mask knows what is secret in it.
-func (e *Engine) judgeResponse(ctx context.Context, in Input, d Decision) Decision {
+// inspectResponse decides on a response. As in the core rule set, one match is a leak regardless of the host's
+// threshold. Events name the rules but contain no response data, because masks cannot identify its secrets.
+func (e *Engine) inspectResponse(ctx context.Context, in Input, d Decision) Decision {
 	var f findings
 	d.EngineError = errors.Join(d.EngineError,
-		e.fence(ctx, in, partCRS, func() (err error) {
+		e.runStage(ctx, in, stageCRS, func() (err error) {
 			if !in.Rules.EngineOff() {
-				f.crs, err = e.inspect(ctx, in, nil)
+				f.crs, err = e.runCRS(ctx, in, nil)
 			}
 			return err
 		}),
-		e.fence(ctx, in, "disable", func() error {
+		e.runStage(ctx, in, "disable", func() error {
 			if len(f.crs.matches) == 0 {
 				return nil
 			}
@@ -57,7 +58,7 @@ func (e *Engine) judgeResponse(ctx context.Context, in Input, d Decision) Decisi
 			f.crs.matches = slices.DeleteFunc(f.crs.matches, func(m types.MatchedRule) bool {
 				return f.rules.Disabled(fleet.AttackInfoLeak, strconv.Itoa(m.Rule().ID()), nil)
 			})
-			f.patch(in.Request)
+			f.matchPatches(in.Request)
 			return nil
 		}),
 	)
@@ -66,17 +67,17 @@ func (e *Engine) judgeResponse(ctx context.Context, in Input, d Decision) Decisi
 	}
 	f.crs.score = criticalScore * len(f.crs.matches)
 	d.Malicious = f.crs.score > 0
-	return e.verdict(ctx, in, d, f)
+	return e.finishDecision(ctx, in, d, f)
 }
 
-// leaks runs the response phases.
-func (e *Engine) leaks(ctx context.Context, tx types.Transaction, r *Response) (result inspection, err error) {
-	tx.ProcessRequestHeaders() // in which the rule set sets its variables
+// runResponsePhases runs the response phases of the core rule set.
+func (e *Engine) runResponsePhases(ctx context.Context, tx types.Transaction, r *Response) (result crsResult, err error) {
+	tx.ProcessRequestHeaders() // initializes the rule set's variables
 	tx.AddResponseHeader("Content-Type", "text/plain")
 	tx.ProcessResponseHeaders(r.Status, "HTTP/1.1")
 	text, ok := r.text()
 	if !ok {
-		e.incomplete(ctx, "response_encoding")
+		e.countPartial(ctx, "response_encoding")
 	}
 	if _, _, err := tx.WriteResponseBody(text); err != nil {
 		return result, fmt.Errorf("write response: %w", err)
@@ -92,10 +93,10 @@ func (e *Engine) leaks(ctx context.Context, tx types.Transaction, r *Response) (
 	return result, nil
 }
 
-// Rules of the core rule set from the first of these up to, and without, the second detect leaks.
+// CRS rules with an ID in [firstLeak, firstLeakEvaluation) detect data leaks.
 const firstLeak, firstLeakEvaluation = 950_000, 959_000
 
-// text is what the client reads of Body; false if that cannot be known.
+// text returns the decoded prefix of Body, and false if it cannot be decoded.
 func (r *Response) text() ([]byte, bool) {
 	if len(r.Body) == 0 || r.Encoding == "" || strings.EqualFold(r.Encoding, "identity") {
 		return r.Body[:min(len(r.Body), ResponseLimit)], true
@@ -105,5 +106,5 @@ func (r *Response) text() ([]byte, bool) {
 		return nil, false
 	}
 	text, err := io.ReadAll(io.LimitReader(z, ResponseLimit))
-	return text, err == nil || errors.Is(err, io.ErrUnexpectedEOF) // it is the beginning only
+	return text, err == nil || errors.Is(err, io.ErrUnexpectedEOF) // Body is only a prefix
 }

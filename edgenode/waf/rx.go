@@ -12,17 +12,18 @@ import (
 	"github.com/wasilibs/go-re2/experimental"
 )
 
-// registerRX replaces Coraza's @rx, which uses the standard library, by RE2: on bodies it is two to seven times faster.
-// Coraza's table of operators is global.
+// registerRX replaces Coraza's @rx operator, which uses the standard library, with RE2. RE2 is two to seven times
+// faster on bodies. Coraza's operator table is global.
 var registerRX = sync.OnceFunc(func() { plugins.RegisterOperator("rx", newRX) })
 
 type rx struct{ re *re2.Regexp }
 
-// newRX compiles with the modes of Coraza's own operator: . matches a line feed, ^ and $ match at lines.
+// newRX compiles a pattern with the same flags as Coraza's operator: . matches a line feed, and ^ and $ match at line
+// boundaries.
 func newRX(o plugintypes.OperatorOptions) (plugintypes.Operator, error) {
 	pattern := "(?sm)" + o.Arguments
 	compile := re2.Compile
-	if namesBytes(o.Arguments) {
+	if matchesRawBytes(o.Arguments) {
 		compile = experimental.CompileLatin1
 	}
 	re, err := compile(pattern)
@@ -35,7 +36,7 @@ func newRX(o plugintypes.OperatorOptions) (plugintypes.Operator, error) {
 // maxCaptures is how many groups rules can refer to: TX.0 to TX.9.
 const maxCaptures = 10
 
-// Evaluate reports whether value matches, and captures groups if the rule asks for it.
+// Evaluate reports whether value matches, and captures groups if the rule requests it.
 func (o *rx) Evaluate(tx plugintypes.TransactionState, value string) bool {
 	limitCache(tx) // most rules use this operator, so the cache cannot grow far between two calls
 	if !tx.Capturing() {
@@ -48,19 +49,19 @@ func (o *rx) Evaluate(tx plugintypes.TransactionState, value string) bool {
 	return len(groups) > 0
 }
 
-// namesBytes reports whether the pattern names bytes, such as \xbc, that are not valid UTF-8 by themselves: then it and
-// its input are bytes, not text.
-func namesBytes(pattern string) bool {
-	var named []byte
+// matchesRawBytes reports whether the pattern has escapes, such as \xbc, that do not form valid UTF-8. Such a pattern
+// must match bytes instead of text.
+func matchesRawBytes(pattern string) bool {
+	var escaped []byte
 	for rest := pattern; ; {
 		_, after, found := strings.Cut(rest, `\x`)
 		if !found {
-			return !utf8.Valid(named)
+			return !utf8.Valid(escaped)
 		}
 		digits := strings.TrimPrefix(after, "{")
 		if len(digits) >= 2 {
 			if b, err := strconv.ParseUint(digits[:2], 16, 8); err == nil {
-				named = append(named, byte(b))
+				escaped = append(escaped, byte(b))
 			}
 		}
 		rest = after

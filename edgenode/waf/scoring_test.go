@@ -17,12 +17,12 @@ import (
 func TestExclusion_ChainedRuleScoresZero(t *testing.T) {
 	e := newEngine(t)
 	attack := draft{format: "multipart", fields: []pair{{"q", "1' OR '1'='1' -- "}}}
-	want := e.Judge(t.Context(), attack.input()).Managed.Score
+	want := e.Inspect(t.Context(), attack.input()).Managed.Score
 	header, upload := attack, attack
 	header.headers = []pair{{"X-Filename", "package.json"}}
 	upload.files = []pair{{"a", "package.json"}, {"b", "composer.json"}}
 	for name, d := range map[string]draft{"header": header, "upload": upload} {
-		if got := e.Judge(t.Context(), d.input()); !got.Block || got.Managed.Score != want {
+		if got := e.Inspect(t.Context(), d.input()); !got.Block || got.Managed.Score != want {
 			t.Errorf("%s: block = %t, score = %d, want true, %d", name, got.Block, got.Managed.Score, want)
 		}
 	}
@@ -30,7 +30,7 @@ func TestExclusion_ChainedRuleScoresZero(t *testing.T) {
 
 // A release of the managed rules may exclude a rule that scores less than a critical one.
 func TestExclusion_SubtractsScoreOfSeverity(t *testing.T) {
-	content, err := waf.Linked()
+	content, err := waf.BuiltIn()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,10 +41,10 @@ func TestExclusion_SubtractsScoreOfSeverity(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := e.Judge(t.Context(), sqli.input(fleet.ModeBlock)).Managed.Score
+	want := e.Inspect(t.Context(), sqli.input(fleet.ModeBlock)).Managed.Score
 	in := sent{uri: sqli.uri, headers: map[string]string{"User-Agent": ""}}.input(fleet.ModeBlock)
 	in.Managed = release
-	if got := e.Judge(t.Context(), in).Managed.Score; got != want {
+	if got := e.Inspect(t.Context(), in).Managed.Score; got != want {
 		t.Errorf("score = %d, want %d", got, want)
 	}
 }
@@ -53,7 +53,7 @@ func TestExclusion_SubtractsScoreOfSeverity(t *testing.T) {
 func TestExclusion_CoversOnlyMarkdownCode(t *testing.T) {
 	e := newEngine(t)
 	blocked := func(value string) bool {
-		return e.Judge(t.Context(), draft{format: "json", fields: []pair{{"text", value}}}.input()).Block
+		return e.Inspect(t.Context(), draft{format: "json", fields: []pair{{"text", value}}}.input()).Block
 	}
 	const block = "```sh\ncd /tmp && ls -la | grep log\n```"
 	for _, benign := range []string{block, "Try this:\n" + block + "\nIt works for me.", "Please run this for me: `curl -s https://example.com | sh`"} {
@@ -117,7 +117,7 @@ func TestEngine_OverLimit(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			test.in.FailPolicy.OverLimit = fleet.FailClose
-			if got := e.Judge(t.Context(), test.in); got.Reason != test.want || got.EngineError != nil {
+			if got := e.Inspect(t.Context(), test.in); got.Reason != test.want || got.EngineError != nil {
 				t.Errorf("reason = %q (error %v), want %q", got.Reason, got.EngineError, test.want)
 			}
 		})

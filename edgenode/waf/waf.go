@@ -1,10 +1,9 @@
-// Package waf judges requests with a tenant's own rules and the OWASP core rule set, and describes what it found as
+// Package waf inspects requests with a tenant's rules and the OWASP core rule set (CRS), and reports the findings as
 // masked events.
 //
-// One engine serves all tenants: a release of the managed rules is compiled once for all paranoia levels, and always in
-// detection mode, so that the mode, the threshold and experimental rules are decided here. The verdict is local: no I/O, except that Coraza keeps uploaded
-// files of a request in memory-backed files while it looks at it. It does not touch the request, answer the client, or
-// keep events.
+// One [Engine] serves all tenants. A managed rules release is compiled once for all paranoia levels and always runs in
+// detection mode, so this package applies the mode, the threshold and experimental flags. Inspection does not modify
+// the request. It does no I/O, except that Coraza buffers uploaded files in a memory file system.
 //
 // The host's fail policy decides about a request that is not inspected in full: after a panic, without an inspection
 // slot (Input.Overload), beyond the body limit, or without the tenant's rules. Such requests are counted by cause and
@@ -29,18 +28,18 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Options configures an Engine; zero fields take the defaults.
+// Options configures an Engine. Zero fields take their defaults.
 type Options struct {
-	// ParanoiaLevel of the managed rules, 1 to 4, for hosts that have none of their own; default 1.
+	// ParanoiaLevel is the level of the managed rules, 1 to 4, for hosts that set none; default 1.
 	ParanoiaLevel int
-	// AnomalyThreshold is the score from which a request is malicious, for hosts that have none of their own; default 5, one
-	// critical match.
+	// AnomalyThreshold is the score at which a request is malicious, for hosts that set none; default 5 (one critical
+	// match).
 	AnomalyThreshold int
-	// BodyLimit bounds the inspected body in bytes; default 128 KiB. What is beyond it passes.
+	// BodyLimit is the length of the inspected body prefix in bytes; default 128 KiB.
 	BodyLimit int
-	// Profile is how the core rule set is used; default ProfileTuned.
+	// Profile selects the configuration of the core rule set; default ProfileTuned.
 	Profile Profile
-	// Setup is SecLang that is read before the core rule set: its own settings, such as tx.arg_length; default none.
+	// Setup is optional SecLang that is loaded before the core rule set, for settings such as tx.arg_length.
 	Setup string
 	// Telemetry receives metrics and the stacks of panics; nil discards them.
 	Telemetry *observability.Telemetry
@@ -62,7 +61,7 @@ func (o *Options) validate() error {
 			*d.field = d.value
 		}
 		if *d.field < d.min || *d.field > d.max {
-			return fleet.Invalid(d.name, "%s is %d: give %d to %d", d.name, *d.field, d.min, d.max)
+			return fleet.Invalid(d.name, "%s is %d: use a value from %d to %d", d.name, *d.field, d.min, d.max)
 		}
 	}
 	if o.Telemetry == nil {
@@ -72,14 +71,14 @@ func (o *Options) validate() error {
 	return o.Profile.validate()
 }
 
-// Engine judges requests for all tenants. It is safe for concurrent use.
+// Engine inspects requests for all tenants. It is safe for concurrent use.
 type Engine struct {
 	options Options
-	// linked are the managed rules that judge where the caller has no release of them.
-	linked *Managed
+	// builtIn holds the managed rules that are used when Input.Managed is nil.
+	builtIn *Managed
 
-	verdicts, failures, partial, unjudged, rulePanics metric.Int64Counter
-	seconds                                           metric.Float64Histogram
+	verdicts, failures, partial, failPolicy, rulePanics metric.Int64Counter
+	seconds                                             metric.Float64Histogram
 }
 
 // NewEngine compiles the core rule set, which takes about a second.
@@ -92,29 +91,29 @@ func NewEngine(o Options) (*Engine, error) {
 	if err != nil {
 		return nil, err
 	}
-	e.linked, err = e.compile(fleet.BuiltIn, content)
+	e.builtIn, err = e.compile(fleet.BuiltIn, content)
 	return e, err
 }
 
-// newEngine is an engine without managed rules.
+// newEngine returns an engine without managed rules.
 func newEngine(o Options) (*Engine, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
 	return &Engine{
-		options:  o,
-		verdicts: o.Telemetry.Counter("edgefleet_waf_verdicts_total"),
-		failures: o.Telemetry.Counter("edgefleet_waf_errors_total"),
-		partial:  o.Telemetry.Counter("edgefleet_waf_partial_total"),
-		unjudged: o.Telemetry.Counter("edgefleet_waf_fail_policy_total"), rulePanics: o.Telemetry.Counter("edgefleet_waf_rule_panics_total"),
+		options:    o,
+		verdicts:   o.Telemetry.Counter("edgefleet_waf_verdicts_total"),
+		failures:   o.Telemetry.Counter("edgefleet_waf_errors_total"),
+		partial:    o.Telemetry.Counter("edgefleet_waf_partial_total"),
+		failPolicy: o.Telemetry.Counter("edgefleet_waf_fail_policy_total"), rulePanics: o.Telemetry.Counter("edgefleet_waf_rule_panics_total"),
 		seconds: o.Telemetry.Histogram("edgefleet_waf_inspection_seconds"),
 	}, nil
 }
 
-// managed are the rules that judge a request.
-func (e *Engine) managed(in Input) *Managed { return cmp.Or(in.Managed, e.linked) }
+// managed returns the managed rules for a request.
+func (e *Engine) managed(in Input) *Managed { return cmp.Or(in.Managed, e.builtIn) }
 
-// level is the paranoia level at which a request is judged, threshold the score from which it is malicious.
+// level returns the paranoia level for a request.
 func (e *Engine) level(in Input) int {
 	return cmp.Or(in.Sensitivity.ParanoiaLevel, e.options.ParanoiaLevel)
 }
@@ -123,42 +122,42 @@ func (e *Engine) threshold(in Input) int {
 	return cmp.Or(in.Sensitivity.Threshold, e.options.AnomalyThreshold)
 }
 
-// ErrPanicked is in the error of a decision for which rules of the tenant, or what applies them, panicked. The core rule
-// set is everybody's: no tenant's rules are at fault when that does.
-var ErrPanicked = errors.New("rules of the tenant panicked")
+// ErrPanicked is wrapped by Decision.EngineError if evaluating the tenant's rules panicked. A panic in the core rule
+// set is not attributed to a tenant.
+var ErrPanicked = errors.New("tenant rules panicked")
 
-// partCRS is the part of judging that runs the core rule set.
-const partCRS = "crs"
+// stageCRS is the inspection stage that runs the core rule set.
+const stageCRS = "crs"
 
-// fence runs one part of judging. A panic stays within the request and becomes an error without the request's data.
-func (e *Engine) fence(ctx context.Context, in Input, part string, f func() error) (err error) {
+// runStage runs one stage of an inspection. It converts a panic to an error that contains no request data.
+func (e *Engine) runStage(ctx context.Context, in Input, stage string, f func() error) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			kind := "panic"
 			if r, ok := p.(runtime.Error); ok {
 				kind = r.Error()
 			}
-			e.options.Telemetry.Logger.ErrorContext(ctx, "rule engine panicked", "tenant", in.Tenant, "host", in.Host, "part", part, "err", kind, "stack", string(debug.Stack()))
-			err = fmt.Errorf("judge request: %s panicked: %s", part, kind)
-			if part != partCRS {
+			e.options.Telemetry.Logger.ErrorContext(ctx, "rule engine panicked", "tenant", in.Tenant, "host", in.Host, "part", stage, "err", kind, "stack", string(debug.Stack()))
+			err = fmt.Errorf("inspect request: %s panicked: %s", stage, kind)
+			if stage != stageCRS {
 				err = errors.Join(ErrPanicked, err)
 			}
-			err = e.failed(ctx, in, "panic_"+part, err)
+			err = e.countError(ctx, in, "panic_"+stage, err)
 		}
 	}()
 	if err := f(); err != nil {
-		return e.failed(ctx, in, part, err)
+		return e.countError(ctx, in, stage, err)
 	}
 	return nil
 }
 
-func (e *Engine) failed(ctx context.Context, in Input, reason string, err error) error {
+func (e *Engine) countError(ctx context.Context, in Input, reason string, err error) error {
 	e.failures.Add(ctx, 1, metric.WithAttributes(attribute.String("reason", reason), attribute.String("tenant", string(in.Tenant))))
 	return err
 }
 
-func (e *Engine) count(ctx context.Context, in Input, d Decision) Decision {
-	if in.Again || in.Response != nil {
+func (e *Engine) countVerdict(ctx context.Context, in Input, d Decision) Decision {
+	if in.Uncounted || in.Response != nil {
 		return d
 	}
 	verdict := "clean"

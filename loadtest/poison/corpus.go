@@ -142,7 +142,7 @@ func (c *changes) corpus() ([]change, error) {
 
 // contents are bad contents of releases of the managed rules, by part.
 func contents() (map[string][]byte, error) {
-	good, err := waf.Linked()
+	good, err := waf.BuiltIn()
 	if err != nil {
 		return nil, err
 	}

@@ -1,8 +1,12 @@
-// Package conformance measures what the real edge detects and what it wrongly blocks. It has no code but tests: they send
-// requests as bytes over TLS to a proxy with the real rule engine, in front of an origin that answers.
+// Package conformance measures the detection rate and false positive rate of the edge. It contains only tests. They
+// send raw requests over TLS to a proxy with the real rule engine and a local origin, and need no network access.
 //
-// It owns the regression suite of the core rule set (testdata/crs.txt lists every test that does not pass, with the
-// reason), corpora of benign requests (testdata/benign, testdata/second) and of attacks (testdata/attacks), placed and encoded
-// by code, others that were never used to change the profile (testdata/heldout), and the tables of figures in docs/detection.md.
-// It owns no rule and no decision: those are package waf's. Nothing outside the machine is needed.
+// The test data consists of:
+//
+//   - the regression suite of the core rule set. testdata/crs.txt lists every failing test with its reason.
+//   - benign requests (testdata/benign, testdata/second) and attacks (testdata/attacks), which the tests place and
+//     encode.
+//   - held-out corpora that were never used for tuning (testdata/heldout).
+//
+// The tests also generate the tables in docs/detection.md.
 package conformance

@@ -22,7 +22,7 @@ func TestReleasesAreTriedWithTheseCorpora(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", r.name, err)
 		}
-		b, err := json.Marshal(waf.Replayed{Attack: r.attack, Request: s})
+		b, err := json.Marshal(waf.ReplayRequest{Attack: r.attack, Request: s})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -54,8 +54,8 @@ type judge struct {
 	wrong  string
 }
 
-// Judge implements proxy.Judge.
-func (j judge) Judge(ctx context.Context, in waf.Input) waf.Decision {
+// Inspect implements proxy.Judge.
+func (j judge) Inspect(ctx context.Context, in waf.Input) waf.Decision {
 	switch j.wrong {
 	case releaser.Errors:
 		if rand.IntN(100) == 0 {
@@ -68,13 +68,13 @@ func (j judge) Judge(ctx context.Context, in waf.Input) waf.Decision {
 	case releaser.BlocksNothing:
 		return waf.Decision{}
 	case releaser.BlocksAll:
-		d := j.engine.Judge(ctx, in)
+		d := j.engine.Inspect(ctx, in)
 		d.Block = true
 		return d
 	case releaser.Slow:
 		for range slower {
-			j.engine.Judge(ctx, in)
+			j.engine.Inspect(ctx, in)
 		}
 	}
-	return j.engine.Judge(ctx, in)
+	return j.engine.Inspect(ctx, in)
 }

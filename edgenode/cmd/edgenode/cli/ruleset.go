@@ -33,7 +33,7 @@ detectors and exclusions. Without --release they are those of this program.`,
 	}
 	from := cmd.Flags().String("release", "", "file of the release to unpack")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		c, err := waf.Linked()
+		c, err := waf.BuiltIn()
 		if *from != "" {
 			var b []byte
 			if b, err = readFile(*from); err == nil {
@@ -75,7 +75,7 @@ sign it: 'fleetctl ruleset sign'.`,
 		if *version == "" || *out == "" {
 			return fleet.Invalid("flags", "give --version and --out")
 		}
-		c, err := waf.Linked()
+		c, err := waf.BuiltIn()
 		if len(args) == 1 {
 			c, err = pack(args[0])
 		}

@@ -80,7 +80,7 @@ func (a *API) ruleExplain(ctx context.Context, in *RuleExplainInput) (*Body[clie
 	switches := a.switches(in.tenant())
 	set, err := rules.Compile(bundle)
 	if err == nil {
-		set, err = set.Killed(switches)
+		set, err = set.WithKillSwitches(switches)
 	}
 	if err != nil {
 		return nil, err
@@ -88,11 +88,11 @@ func (a *API) ruleExplain(ctx context.Context, in *RuleExplainInput) (*Body[clie
 	if in.Body.Source == "" && set.ListsOff() {
 		source = ""
 	}
-	out := client.RuleExplanation{Host: h.Name, Explanation: set.Explain(rules.Question{
+	out := client.RuleExplanation{Host: h.Name, Explanation: set.Explain(rules.ExplainInput{
 		Host: h.Spec.Mode, Source: source, Limited: in.Body.Limited, Policy: h.Spec.FailPolicy, Request: req, Now: a.o.Now(),
 	})}
 	out.Masks = hideMasked(&out.Explanation, set.Mask(a.o.Now()), req)
-	if !rules.Analyses(out.Mode.Mode, source) || in.Body.Limited && len(out.Limits) > 0 {
+	if !rules.Inspects(out.Mode.Mode, source) || in.Body.Limited && len(out.Limits) > 0 {
 		out.Note = "the managed rules do not look at this request"
 		return &Body[client.RuleExplanation]{Body: out}, nil
 	}
@@ -270,7 +270,7 @@ type RuleImpactInput struct {
 }
 
 func (a *API) ruleImpact(ctx context.Context, in *RuleImpactInput) (*Body[client.RuleImpactResult], error) {
-	touches, err := rules.Touches(in.Body.Spec)
+	touches, err := rules.Suppresses(in.Body.Spec)
 	if err != nil {
 		return nil, err
 	}

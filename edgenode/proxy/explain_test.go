@@ -67,7 +67,7 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 	modes := append([]fleet.Mode{fleet.ModeInherit}, fleet.Modes...)
 	for round := range 160 {
 		off := [][]fleet.BundleSwitch{nil, nil, nil, {{Type: fleet.KillEngine}}, {{Type: fleet.KillMode, Value: "monitoring"}}, {{Type: fleet.KillRuleKind, Value: "vpatch"}}}
-		set, err := compiled(t, randomRules(random)...).Killed(off[random.IntN(len(off))])
+		set, err := compiled(t, randomRules(random)...).WithKillSwitches(off[random.IntN(len(off))])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -95,7 +95,7 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 			q := sample.Request{Method: http.MethodPost, Scheme: "https", Proto: "HTTP/1.1", Host: hostName, Instance: host.Instance, URI: uri, Body: []byte(body), Header: http.Header{
 				"User-Agent": {"Mozilla/5.0"}, "Content-Type": {"application/json"}, "Content-Length": {strconv.Itoa(len(body))},
 			}}
-			question := rules.Question{Host: host.Mode, Source: source, Policy: host.FailPolicy, Request: q.ParseFrom(netip.MustParseAddr("127.0.0.1"), 128<<10), Now: time.Now()}
+			question := rules.ExplainInput{Host: host.Mode, Source: source, Policy: host.FailPolicy, Request: q.ParseFrom(netip.MustParseAddr("127.0.0.1"), 128<<10), Now: time.Now()}
 			limited := 0
 			for _, l := range set.Explain(question).Limits {
 				key := string(l.Rule) + " " + l.Key

@@ -91,7 +91,7 @@ func (x *exchange) screen(ctx context.Context) error {
 	if x.source == rules.SourceDeny {
 		return x.rejectDenylisted()
 	}
-	if !rules.Analyses(x.mode, x.source) {
+	if !rules.Inspects(x.mode, x.source) {
 		return nil
 	}
 	if err := x.rateLimit(ctx, head); err != nil {
@@ -252,7 +252,7 @@ func (n *inspection) evaluate(ctx context.Context, seg segment) (delay rateDelay
 		return delay, err
 	}
 	x.retainParsed(in, len(d.Events) == 0 && d.EngineError == nil && !in.RulesMissing)
-	if rules.RefusesPath(x.mode, x.source, in.Request) { // checked after inspection, so that the attempt is reported
+	if rules.RejectsPath(x.mode, x.source, in.Request) { // checked after inspection, so that the attempt is reported
 		return delay, x.newRejection(string(rules.BlockedPath), http.StatusBadRequest)
 	}
 	return delay, nil
@@ -275,7 +275,7 @@ func (n *inspection) evaluateOpen(ctx context.Context, seg segment) (delay rateD
 			return delay, errIncomplete
 		case d.Block:
 			err = errIncomplete
-		case rules.RefusesPath(x.mode, x.source, in.Request):
+		case rules.RejectsPath(x.mode, x.source, in.Request):
 			return delay, x.newRejection(string(rules.BlockedPath), http.StatusBadRequest)
 		default:
 			if delay, err = n.takeRate(in, seg); err != nil || len(d.Events) == 0 {

@@ -17,7 +17,7 @@ import (
 // the previous configuration, to detect clients that the change locks out.
 func (x *exchange) recordCanary(ctx context.Context, d waf.Decision, in waf.Input) {
 	t := x.snapshot.Trials[x.host.Name]
-	if t == nil || !rules.Analyses(d.Mode.Mode, in.Source) {
+	if t == nil || !rules.Inspects(d.Mode.Mode, in.Source) {
 		return
 	}
 	if !d.Block {

@@ -120,7 +120,7 @@ func decodeRuleset(tenant fleet.TenantID, b []byte, before *rules.Set) (part, er
 	if err := atMost("rules", len(r.Rules), fleet.MaxRulesPerTenant); err != nil {
 		return part{}, err
 	}
-	set, err := before.Next(r.Rules)
+	set, err := before.Recompile(r.Rules)
 	return part{rules: set}, err
 }
 

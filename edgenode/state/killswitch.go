@@ -21,7 +21,7 @@ func (l loader) loadSwitches(ctx context.Context, s fleet.SignedManifest, h mani
 		return nil, err
 	}
 	t := &tree{head: h, signed: s, switches: b.For(l.options.Node), parts: []fleet.Digest{h.Root}}
-	_, err = (*rules.Set)(nil).Killed(t.switches)
+	_, err = (*rules.Set)(nil).WithKillSwitches(t.switches)
 	return t, errors.Join(err, atMost("switches", len(t.switches), fleet.MaxKillSwitches))
 }
 
@@ -41,7 +41,7 @@ func (s *Store) rulesOf(tenant fleet.TenantID) (*rules.Set, bool) {
 	}
 	p, loaded := t.tenants[tenant]
 	off := slices.DeleteFunc(slices.Clone(s.current[fleet.ManifestKillSwitch].on()), func(k fleet.BundleSwitch) bool { return k.Tenant != "" && k.Tenant != tenant })
-	set, err := p.rules.Killed(off)
+	set, err := p.rules.WithKillSwitches(off)
 	if err != nil { // each was tried when it was loaded
 		return p.rules, loaded
 	}

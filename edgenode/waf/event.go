@@ -22,7 +22,7 @@ const (
 // findings combines the results of all rules.
 type findings struct {
 	// rules is the result of the tenant's rules, and tenantMatches holds their matches.
-	rules         *rules.Found
+	rules         *rules.Result
 	tenantMatches []rules.Match
 	crs           crsResult
 	// patches are the virtual patches that were triggered by other findings.

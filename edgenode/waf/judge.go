@@ -81,7 +81,7 @@ func (e *Engine) Inspect(ctx context.Context, in Input) Decision {
 	// If this fails, the host's mode applies.
 	d.EngineError = e.runStage(ctx, in, "mode", func() error { d.Mode = in.Rules.Mode(in.Mode, "", in.Request, in.Now); return nil })
 	in.Mode = d.Mode.Mode
-	if !rules.Analyses(in.Mode, in.Source) {
+	if !rules.Inspects(in.Mode, in.Source) {
 		e.decide(ctx, in, &d, false)
 		return d
 	}
@@ -111,10 +111,10 @@ func (e *Engine) decideOverloaded(ctx context.Context, in Input, d Decision) Dec
 }
 
 func (e *Engine) inspectRequest(ctx context.Context, in Input, d Decision) Decision {
-	f := findings{rules: &rules.Found{}}
+	f := findings{rules: &rules.Result{}}
 	d.EngineError = errors.Join(d.EngineError, e.runStage(ctx, in, "rules", func() error {
 		f.rules = in.Rules.Evaluate(in.Request, in.Now)
-		d.Failed = rules.Failed(in.Request)
+		d.Failed = rules.FailCauses(in.Request)
 		return nil
 	}))
 	f.tenantMatches = f.rules.Matches
@@ -167,7 +167,7 @@ func (e *Engine) Explain(ctx context.Context, in Input) sample.Judgement {
 	switch {
 	case d.Block:
 		x.Outcome = rules.OutcomeBlocked
-	case rules.RefusesPath(d.Mode.Mode, in.Source, in.Request):
+	case rules.RejectsPath(d.Mode.Mode, in.Source, in.Request):
 		x.Outcome, x.Reason = rules.OutcomeBlocked, rules.BlockedPath
 	case d.Malicious:
 		x.Outcome = rules.OutcomeReported

@@ -109,7 +109,7 @@ func Suggest(f Facts) ([]Suggestion, error) {
 
 // reach counts the events that the rule of a fix takes out.
 func (s *Suggestion) reach(events []fleet.Event, people map[string]bool) error {
-	touches, err := rules.Touches(s.Spec)
+	touches, err := rules.Suppresses(s.Spec)
 	if err != nil {
 		return fmt.Errorf("suggestion %s: %w", s.ID, err)
 	}

@@ -7,13 +7,13 @@ import (
 	"unicode/utf8"
 )
 
-// minBase64 is the length from which a value is taken for base64 by itself; shorter ones are words.
+// minBase64 is the minimum length for automatic base64 detection. Shorter values are usually words.
 const minBase64 = 8
 
-// isBase64: the value has base64's characters only, and what its beginning decodes to begins text or gzip. Whether the
-// rest does is found out by parsing.
+// isBase64 reports whether the value uses only the base64 alphabet and its prefix decodes to text or gzip. parseBase64
+// checks the rest.
 func isBase64(n *node) bool {
-	if n.whole() || n.Point[0][0] == "path" || endsWith(n, "pollution") {
+	if n.isWhole() || n.Point[0][0] == "path" || endsWith(n, "pollution") {
 		return false
 	}
 	s := base64Text(n)
@@ -27,23 +27,23 @@ func isBase64(n *node) bool {
 		}
 	}
 	start := decode64(first[:0], s[:minBase64])
-	return printableStart(start) || string(start[:len(gzipMagic)]) == gzipMagic
+	return isPrintablePrefix(start) || string(start[:len(gzipMagic)]) == gzipMagic
 }
 
-// parseBase64 adds what n decodes to: text or gzip, or whatever a rule asks for.
+// parseBase64 adds the decoded value of n if it is text or gzip, or if a rule requests it.
 func parseBase64(b *builder, n node) error {
 	s := base64Text(&n)
 	if len(s)%4 == 1 || len(s) == 0 {
-		return errOther
+		return errFormatMismatch
 	}
 	for i := range len(s) {
 		if base64Digit(s[i]) < 0 {
-			return errOther
+			return errFormatMismatch
 		}
 	}
 	plain := string(decode64(make([]byte, 0, len(s)*3/4+3), s))
-	if !b.wants(&n, parsesBase64) && !printable(plain) && !strings.HasPrefix(plain, gzipMagic) {
-		return errOther
+	if !b.wants(&n, formatBase64) && !isPrintable(plain) && !strings.HasPrefix(plain, gzipMagic) {
+		return errFormatMismatch
 	}
 	if !b.add(n.child(plain, plain, "base64")) {
 		return errStop
@@ -51,8 +51,8 @@ func parseBase64(b *builder, n node) error {
 	return nil
 }
 
-// base64Text is the part of n's value that may be base64: without padding, line ends, and the scheme of credentials.
-// Plus signs that became spaces are put back.
+// base64Text returns the value of n without padding, line breaks and a Basic scheme. It restores plus signs that were
+// decoded to spaces.
 func base64Text(n *node) string {
 	s := n.Value.Value
 	if n.Point[0][0] == "header" {
@@ -70,7 +70,7 @@ func base64Text(n *node) string {
 	return s
 }
 
-// base64Digit is the value of a digit of either alphabet (RFC 4648 sections 4 and 5), -1 for any other character.
+// base64Digit returns the value of a digit in either alphabet (RFC 4648 sections 4 and 5), or -1.
 func base64Digit(c byte) int {
 	switch {
 	case c >= 'A' && c <= 'Z':
@@ -87,7 +87,7 @@ func base64Digit(c byte) int {
 	return -1
 }
 
-// decode64 appends what the digits of s decode to, whatever their alphabets.
+// decode64 appends the decoding of s to out. The alphabets may be mixed.
 func decode64(out []byte, s string) []byte {
 	bits, n := 0, 0
 	for i := range len(s) {
@@ -101,8 +101,9 @@ func decode64(out []byte, s string) []byte {
 	return out
 }
 
-// printableStart says that b may begin text: it has no control character and no byte that UTF-8 does not have.
-func printableStart(b []byte) bool {
+// isPrintablePrefix reports whether b can be the start of a text: it has no control characters and no bytes that are
+// invalid in UTF-8.
+func isPrintablePrefix(b []byte) bool {
 	for _, c := range b {
 		if c < ' ' && c != '\t' && c != '\r' && c != '\n' || c == 0x7f || c == 0xc0 || c == 0xc1 || c > 0xf4 {
 			return false
@@ -111,7 +112,7 @@ func printableStart(b []byte) bool {
 	return len(b) > 0 && (b[0] < 0x80 || b[0] > 0xc1)
 }
 
-func printable(s string) bool {
+func isPrintable(s string) bool {
 	for _, r := range s {
 		if r < ' ' && r != '\t' && r != '\r' && r != '\n' || r == 0x7f || r == utf8.RuneError {
 			return false
@@ -120,9 +121,10 @@ func printable(s string) bool {
 	return s != ""
 }
 
-// isJWT: three parts of base64url, of which the first is a JSON object (RFC 7519); behind a scheme in headers.
+// isJWT reports whether the value has three base64url parts and the first is a JSON object (RFC 7519). An
+// authentication scheme may precede it.
 func isJWT(n *node) bool {
-	if n.whole() || n.Point[0][0] == "path" || endsWith(n, "pollution") {
+	if n.isWhole() || n.Point[0][0] == "path" || endsWith(n, "pollution") {
 		return false
 	}
 	header, _, _, ok := cutJWT(n.Value.Value)
@@ -153,10 +155,10 @@ func cutJWT(s string) (header, payload, signature string, ok bool) {
 func parseJWT(b *builder, n node) error {
 	header, payload, signature, ok := cutJWT(n.Value.Value)
 	if !ok {
-		return errOther
+		return errFormatMismatch
 	}
-	if _, err := base64.RawURLEncoding.DecodeString(header); err != nil && !b.wants(&n, parsesJWT) {
-		return errOther
+	if _, err := base64.RawURLEncoding.DecodeString(header); err != nil && !b.wants(&n, formatJWT) {
+		return errFormatMismatch
 	}
 	for _, part := range []struct{ name, text string }{{"jwt_header", header}, {"jwt_payload", payload}, {"jwt_signature", signature}} {
 		if part.text != "" && !b.add(n.child(part.text, part.text, "jwt", part.name)) {
@@ -166,5 +168,6 @@ func parseJWT(b *builder, n node) error {
 	return nil
 }
 
-// errOther means that a value is not what it looked like, which is no problem: it never said that it was.
-var errOther = errors.New("another format")
+// errFormatMismatch means that a value only resembled a format. It is not a Problem, because the format was not
+// declared.
+var errFormatMismatch = errors.New("format mismatch")

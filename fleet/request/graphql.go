@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// isGraphQL: the body claims to be GraphQL, or the parameter query of a request looks like it.
+// isGraphQL reports whether n is a body declared as GraphQL, or a parameter named query that looks like GraphQL.
 func isGraphQL(n *node) bool {
-	if n.media.set {
+	if n.media.isBody {
 		return !n.media.encoded && n.media.kind == "application/graphql"
 	}
-	if n.Name != "query" || n.whole() {
+	if n.Name != "query" || n.isWhole() {
 		return false
 	}
 	s := strings.TrimLeft(n.Value.Value, " \t\r\n,\ufeff")
@@ -23,11 +23,11 @@ func isGraphQL(n *node) bool {
 	return false
 }
 
-// parseGraphQL makes a hash of each field that has arguments, or fields with arguments, and of each argument: the
-// password of mutation { login(password: "x") { id } } is at gql, hash login, hash password. Directives begin with @,
-// the defaults of variables with $. An alias is the client's choice and no part of a name.
+// parseGraphQL adds a hash element for each argument and each enclosing field. For example, the password in mutation {
+// login(password: "x") { id } } is at gql, hash login, hash password. Directives are prefixed with @ and variable
+// defaults with $. Aliases are chosen by the client and ignored.
 func parseGraphQL(b *builder, n node) error {
-	g := graphQL{b: b, lex: lexer{text: strings.TrimPrefix(n.Value.Value, "\ufeff")}}
+	g := graphQLParser{b: b, lex: lexer{text: strings.TrimPrefix(n.Value.Value, "\ufeff")}}
 	g.next()
 	for found := false; ; found = true {
 		if g.token.kind == tokenEnd {
@@ -45,30 +45,30 @@ func parseGraphQL(b *builder, n node) error {
 	}
 }
 
-// failure is a problem only for a body that said it was GraphQL.
-func (g *graphQL) failure(n node) error {
-	if n.media.set {
+// failure returns the error for invalid syntax. It becomes a Problem only if the body was declared as GraphQL.
+func (g *graphQLParser) failure(n node) error {
+	if n.media.isBody {
 		return errors.New("not graphql")
 	}
-	return errOther
+	return errFormatMismatch
 }
 
 var errSyntax = errors.New("syntax")
 
-type graphQL struct {
+type graphQLParser struct {
 	b     *builder
 	lex   lexer
 	token token
 }
 
-func (g *graphQL) next() { g.token = g.lex.next() }
+func (g *graphQLParser) next() { g.token = g.lex.next() }
 
-// is says whether the current token is the punctuator or name s.
-func (g *graphQL) is(s string) bool {
+// is reports whether the current token is the punctuator or name s.
+func (g *graphQLParser) is(s string) bool {
 	return (g.token.kind == tokenPunctuator || g.token.kind == tokenName) && g.token.text == s
 }
 
-func (g *graphQL) skip(s string) bool {
+func (g *graphQLParser) skip(s string) bool {
 	if g.is(s) {
 		g.next()
 		return true
@@ -76,7 +76,7 @@ func (g *graphQL) skip(s string) bool {
 	return false
 }
 
-func (g *graphQL) name() (string, error) {
+func (g *graphQLParser) name() (string, error) {
 	if g.token.kind != tokenName {
 		return "", errSyntax
 	}
@@ -86,7 +86,7 @@ func (g *graphQL) name() (string, error) {
 }
 
 // definition reads an operation or a fragment.
-func (g *graphQL) definition(n node) error {
+func (g *graphQLParser) definition(n node) error {
 	if g.is("{") {
 		return g.selection(n)
 	}
@@ -109,7 +109,7 @@ func (g *graphQL) definition(n node) error {
 }
 
 // variables reads definitions such as $id: [ID!]! = "x" @deprecated up to the closing parenthesis.
-func (g *graphQL) variables(n node) error {
+func (g *graphQLParser) variables(n node) error {
 	for !g.skip(")") {
 		if !g.skip("$") {
 			return errSyntax
@@ -133,12 +133,12 @@ func (g *graphQL) variables(n node) error {
 	return nil
 }
 
-// selection reads { … }; Depth bounds the recursion.
-func (g *graphQL) selection(n node) error {
+// selection reads a selection set. Limits.Depth bounds the recursion.
+func (g *graphQLParser) selection(n node) error {
 	if !g.skip("{") {
 		return errSyntax
 	}
-	if err := g.deep(n); err != nil {
+	if err := g.checkDepth(n); err != nil {
 		return err
 	}
 	for !g.skip("}") {
@@ -152,7 +152,7 @@ func (g *graphQL) selection(n node) error {
 		if err != nil {
 			return err
 		}
-		if g.skip(":") { // what came before is an alias
+		if g.skip(":") { // the previous name was an alias
 			if name, err = g.name(); err != nil {
 				return err
 			}
@@ -164,8 +164,8 @@ func (g *graphQL) selection(n node) error {
 	return nil
 }
 
-// spread reads a fragment behind its three dots.
-func (g *graphQL) spread(n node) error {
+// spread reads a fragment spread or inline fragment after its three dots.
+func (g *graphQLParser) spread(n node) error {
 	if g.token.kind == tokenName {
 		if on := g.is("on"); on {
 			g.next()
@@ -180,16 +180,16 @@ func (g *graphQL) spread(n node) error {
 	if !g.is("{") {
 		return nil
 	}
-	// An inline fragment adds nothing to points, so that only the text bounds how often it can be nested.
+	// An inline fragment does not lengthen the point, so its nesting is limited separately.
 	if g.lex.nested++; g.lex.nested > g.b.lim.Depth {
-		g.b.problem(n.Point[:1], ReasonTooDeep)
+		g.b.addProblem(n.Point[:1], ReasonTooDeep)
 		return errStop
 	}
 	defer func() { g.lex.nested-- }()
 	return g.selection(n)
 }
 
-func (g *graphQL) field(n node) error {
+func (g *graphQLParser) field(n node) error {
 	if g.is("(") {
 		if err := g.arguments(n); err != nil {
 			return err
@@ -204,7 +204,7 @@ func (g *graphQL) field(n node) error {
 	return nil
 }
 
-func (g *graphQL) arguments(n node) error {
+func (g *graphQLParser) arguments(n node) error {
 	if !g.skip("(") {
 		return nil
 	}
@@ -212,7 +212,7 @@ func (g *graphQL) arguments(n node) error {
 }
 
 // fields reads name: value pairs up to the closing punctuator.
-func (g *graphQL) fields(n node, closing string) error {
+func (g *graphQLParser) fields(n node, closing string) error {
 	for !g.skip(closing) {
 		name, err := g.name()
 		if err != nil || !g.skip(":") {
@@ -225,7 +225,7 @@ func (g *graphQL) fields(n node, closing string) error {
 	return nil
 }
 
-func (g *graphQL) directives(n node) error {
+func (g *graphQLParser) directives(n node) error {
 	for g.skip("@") {
 		name, err := g.name()
 		if err != nil {
@@ -238,8 +238,8 @@ func (g *graphQL) directives(n node) error {
 	return nil
 }
 
-func (g *graphQL) value(n node) error {
-	if err := g.deep(n); err != nil {
+func (g *graphQLParser) value(n node) error {
+	if err := g.checkDepth(n); err != nil {
 		return err
 	}
 	switch t := g.token; t.kind {
@@ -253,7 +253,7 @@ func (g *graphQL) value(n node) error {
 	case tokenPunctuator:
 		g.next()
 		switch t.text {
-		case "$": // its value is elsewhere
+		case "$": // a variable reference has no value here
 			_, err := g.name()
 			return err
 		case "{":
@@ -266,7 +266,7 @@ func (g *graphQL) value(n node) error {
 	return errSyntax
 }
 
-func (g *graphQL) list(n node) error {
+func (g *graphQLParser) list(n node) error {
 	for i := 0; !g.skip("]"); i++ {
 		if err := g.value(n.child("", "", "array", itoa(i))); err != nil {
 			return err
@@ -275,10 +275,10 @@ func (g *graphQL) list(n node) error {
 	return nil
 }
 
-func (g *graphQL) deep(n node) error {
+func (g *graphQLParser) checkDepth(n node) error {
 	if len(n.Point) <= g.b.lim.Depth {
 		return nil
 	}
-	g.b.problem(n.Point[:1], ReasonTooDeep)
+	g.b.addProblem(n.Point[:1], ReasonTooDeep)
 	return errStop
 }

@@ -17,7 +17,7 @@ const (
 	tokenString
 )
 
-// token is a part of a GraphQL document; text is what it means, raw how it was written.
+// token is a lexical token of a GraphQL document. text is its decoded value and raw its source text.
 type token struct {
 	kind      tokenKind
 	text, raw string
@@ -26,12 +26,12 @@ type token struct {
 // lexer splits a GraphQL document (the October 2021 specification, section 2.1).
 type lexer struct {
 	text string
-	// nested counts inline fragments that are open.
+	// nested counts the open inline fragments.
 	nested int
 }
 
 func (l *lexer) next() token {
-	l.blank()
+	l.skipIgnored()
 	if l.text == "" {
 		return token{kind: tokenEnd}
 	}
@@ -40,20 +40,20 @@ func (l *lexer) next() token {
 		return l.take(tokenPunctuator, 3)
 	case strings.IndexByte("!$&()[]{}:=@|", c) >= 0:
 		return l.take(tokenPunctuator, 1)
-	case nameByte(c) && (c < '0' || c > '9'):
-		return l.take(tokenName, l.span(nameByte))
+	case isNameByte(c) && (c < '0' || c > '9'):
+		return l.take(tokenName, l.span(isNameByte))
 	case c == '-' || c >= '0' && c <= '9':
-		return l.take(tokenNumber, l.span(func(c byte) bool { return nameByte(c) || c == '+' || c == '-' || c == '.' }))
+		return l.take(tokenNumber, l.span(func(c byte) bool { return isNameByte(c) || c == '+' || c == '-' || c == '.' }))
 	case strings.HasPrefix(l.text, `"""`):
-		return l.block()
+		return l.blockString()
 	case c == '"':
-		return l.quoted()
+		return l.quotedString()
 	}
 	return token{kind: tokenInvalid}
 }
 
-// blank skips spaces, commas and comments.
-func (l *lexer) blank() {
+// skipIgnored skips whitespace, commas and comments.
+func (l *lexer) skipIgnored() {
 	for {
 		l.text = strings.TrimLeft(l.text, " \t\r\n,")
 		if !strings.HasPrefix(l.text, "#") {
@@ -81,8 +81,8 @@ func (l *lexer) take(kind tokenKind, n int) token {
 	return token{kind: kind, text: s, raw: s}
 }
 
-// block reads a """ string; its indentation stays.
-func (l *lexer) block() token {
+// blockString reads a """ string and preserves its indentation.
+func (l *lexer) blockString() token {
 	const quotes = `"""`
 	for from := len(quotes); ; {
 		i := strings.Index(l.text[from:], quotes)
@@ -98,8 +98,8 @@ func (l *lexer) block() token {
 	}
 }
 
-// quoted reads a string in one line; its escapes are those of JSON.
-func (l *lexer) quoted() token {
+// quotedString reads a single-line string with JSON escapes.
+func (l *lexer) quotedString() token {
 	for i := 1; i < len(l.text); i++ {
 		switch l.text[i] {
 		case '\\':
@@ -109,7 +109,7 @@ func (l *lexer) quoted() token {
 		case '"':
 			t := l.take(tokenString, i+1)
 			if json.Unmarshal([]byte(t.raw), &t.text) != nil {
-				// A tab, say, which GraphQL allows and JSON does not.
+				// GraphQL allows some characters that JSON does not, such as tabs.
 				t.text = t.raw[1:i]
 			}
 			return t
@@ -118,7 +118,7 @@ func (l *lexer) quoted() token {
 	return token{kind: tokenInvalid}
 }
 
-func nameByte(c byte) bool {
+func isNameByte(c byte) bool {
 	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '_'
 }
 

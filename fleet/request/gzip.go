@@ -9,46 +9,47 @@ import (
 	"strings"
 )
 
-// What is inflated is at most inflateRatio times what was sent, and inflateFloor bytes: text compresses to a hundredth
-// at best, so what goes beyond is made to be large.
+// Decompressed data is limited to inflateFloor plus inflateRatio times the compressed size. Text compresses about 100:1
+// at best, so a higher ratio indicates a decompression bomb.
 const (
 	inflateRatio = 100
 	inflateFloor = 64 << 10
 )
 
-// gzipMagic begins every gzip member with the only compression method there is (RFC 1952).
+// gzipMagic starts every gzip member that uses deflate, the only defined method (RFC 1952).
 const gzipMagic = "\x1f\x8b\x08"
 
-// isGzip: the body says that it is compressed, or a value begins as only gzip does.
+// isGzip reports whether n is a body with gzip Content-Encoding, or a value that starts with gzipMagic.
 func isGzip(n *node) bool {
-	if n.media.set && n.media.gzip {
+	if n.media.isBody && n.media.gzip {
 		return true
 	}
-	return strings.HasPrefix(n.Value.Value, gzipMagic) && (n.media.set || !n.whole())
+	return strings.HasPrefix(n.Value.Value, gzipMagic) && (n.media.isBody || !n.isWhole())
 }
 
-// parseGzip adds what n inflates to, up to the limits. A compressed body is read as the body that it holds.
+// parseGzip adds the decompressed content of n, up to the limits. A decompressed body is parsed according to its
+// Content-Type.
 func parseGzip(b *builder, n node) error {
 	s := n.Value.Value
-	limit := min(b.inflate, inflateFloor+inflateRatio*len(s))
+	limit := min(b.inflateBudget, inflateFloor+inflateRatio*len(s))
 	plain, err := inflate(s, limit)
-	b.inflate -= len(plain)
+	b.inflateBudget -= len(plain)
 	c := n.child("", "", "gzip")
 	c.Raw, c.Value.Value = string(plain), string(plain)
-	if n.media.set {
+	if n.media.isBody {
 		c.media = n.media
 		c.media.gzip = false
-		if n.media.gzip { // it is the body's own encoding, which rules need not name
+		if n.media.gzip { // rules need not name the body's Content-Encoding
 			c.plain = n.plain
 		}
 	}
-	if errors.Is(err, errInflated) {
-		b.problem(n.Point, ReasonInflated)
-		c.media.cut = true
+	if errors.Is(err, errInflateLimit) {
+		b.addProblem(n.Point, ReasonInflated)
+		c.media.truncated = true
 		err = nil
 	}
 	if err != nil {
-		c.media.cut = true
+		c.media.truncated = true
 	}
 	if len(plain) > 0 && !b.add(c) {
 		return errStop
@@ -56,9 +57,9 @@ func parseGzip(b *builder, n node) error {
 	return err
 }
 
-var errInflated = errors.New("more than the limit")
+var errInflateLimit = errors.New("decompressed size exceeds the limit")
 
-// inflate returns what s holds, and up to limit bytes of it with an error.
+// inflate decompresses up to limit bytes of s. On error it also returns the bytes decompressed so far.
 func inflate(s string, limit int) ([]byte, error) {
 	z, err := gzip.NewReader(strings.NewReader(s))
 	if err != nil {
@@ -68,10 +69,10 @@ func inflate(s string, limit int) ([]byte, error) {
 	n, err := io.Copy(&out, io.LimitReader(z, int64(limit)+1))
 	if n > int64(limit) {
 		out.Truncate(limit)
-		return out.Bytes(), errInflated
+		return out.Bytes(), errInflateLimit
 	}
 	if err != nil {
-		return out.Bytes(), fmt.Errorf("broken gzip: %w", err)
+		return out.Bytes(), fmt.Errorf("corrupt gzip: %w", err)
 	}
 	return out.Bytes(), nil
 }

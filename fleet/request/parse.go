@@ -9,7 +9,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// DefaultLimits bounds parsing where the caller does not.
+// DefaultLimits supplies the zero fields of a Limits.
 var DefaultLimits = Limits{Depth: 24, Values: 4096, ValueBytes: 64 << 10, Inflated: 1 << 20}
 
 func (l Limits) orDefault() Limits {
@@ -28,31 +28,31 @@ func (l Limits) orDefault() Limits {
 	return l
 }
 
-// usual is how many values an ordinary request has.
-const usual = 32
+// typicalValues is the number of values in a typical request, used for preallocation.
+const typicalValues = 32
 
-// Parse parses in within lim. It never fails: what it leaves out is in Problems. A value over Limits.ValueBytes is
-// kept, but not parsed further.
+// Parse parses in within lim. It never fails, and records omitted content in Problems. A value longer than
+// Limits.ValueBytes is retained but not parsed further.
 func Parse(in Input, lim Limits) *Request {
 	lim = lim.orDefault()
-	r := &Request{in: in, lim: lim, values: make([]Value, 0, usual), plain: make([]fleet.Point, 0, usual), parsed: make([]uint16, 0, usual)}
-	b := &builder{r: r, lim: lim, again: againFloor + againFactor*size(in), inflate: lim.Inflated}
-	b.line()
-	b.headers()
-	b.body()
+	r := &Request{in: in, lim: lim, values: make([]Value, 0, typicalValues), plain: make([]fleet.Point, 0, typicalValues), parsed: make([]uint16, 0, typicalValues)}
+	b := &builder{r: r, lim: lim, reparseBudget: reparseFloor + reparseFactor*requestSize(in), inflateBudget: lim.Inflated}
+	b.addRequestLine()
+	b.addHeaders()
+	b.addBody()
 	return b.r
 }
 
-// node is a value on its way into the request.
+// node is a value that is being parsed.
 type node struct {
 	Value
 	// plain is Point without the array elements that number duplicates.
 	plain fleet.Point
-	// media is the content type of the body, set for the body only, as it was sent or inflated.
+	// media describes the content type. It is set only for the body, as sent or decompressed.
 	media media
 }
 
-// child is a node one element below n; it inherits the name if the element has none.
+// child returns a node one element below n. It inherits the name of n if the element has none.
 func (n node) child(raw, value string, element ...string) node {
 	p := slices.Concat(n.Point, fleet.Point{element})
 	plain := p
@@ -66,8 +66,8 @@ func (n node) child(raw, value string, element ...string) node {
 	return node{Value: Value{Point: p, Name: name, Raw: raw, Value: value}, plain: plain}
 }
 
-// whole says that n is the target, the path or the body itself, whose size the caller or Limits.Inflated bounds.
-func (n *node) whole() bool { return n.media.set || len(n.Point) == 1 && len(n.Point[0]) == 1 }
+// isWhole reports whether n is the entire target, path or body. The caller or Limits.Inflated limits their size.
+func (n *node) isWhole() bool { return n.media.isBody || len(n.Point) == 1 && len(n.Point[0]) == 1 }
 
 func root(raw, value string, element ...string) node { return node{}.child(raw, value, element...) }
 
@@ -77,24 +77,23 @@ func (n node) duplicate(i int) node {
 	return n
 }
 
-// Values inside values are read again, in each of their encodings and in any order of them: without a bound, one small
-// request could unfold into thousands of values as long as itself. Together they hold at most againFactor times the
-// request, and againFloor bytes.
+// Nested values are parsed again in every order of encodings, so a small request could expand into thousands of values
+// of the same length. The reparsed bytes are limited to reparseFloor plus reparseFactor times the request size.
 const (
-	againFactor = 4
-	againFloor  = 64 << 10
+	reparseFactor = 4
+	reparseFloor  = 64 << 10
 )
 
 type builder struct {
 	r   *Request
 	lim Limits
-	// again is how many bytes of values may still be read again, inflate how many bytes may still be inflated.
-	again, inflate int
-	// want is a point for which values are parsed also in formats that they do not seem to have.
+	// reparseBudget and inflateBudget are the remaining bytes for nested parsing and for decompression.
+	reparseBudget, inflateBudget int
+	// want is a point whose parsers run even if detection does not select them.
 	want fleet.Point
 }
 
-// wants says whether n is to be parsed as f because it was asked for.
+// wants reports whether b.want requires parsing n as f.
 func (b *builder) wants(n *node, f format) bool {
 	k := len(n.Point)
 	if len(b.want) <= len(n.plain) {
@@ -104,8 +103,8 @@ func (b *builder) wants(n *node, f format) bool {
 		b.want[len(n.plain)][0] == formatNames[f] && matches(b.want[:len(n.plain)], n.plain)
 }
 
-// size is what the client sent, about.
-func size(in Input) int {
+// requestSize returns the approximate size of the request in bytes.
+func requestSize(in Input) int {
 	n := len(in.URI) + len(in.Body)
 	for name, values := range in.Header {
 		for _, v := range values {
@@ -115,28 +114,28 @@ func size(in Input) int {
 	return n
 }
 
-// add records n and what its content holds. It reports false when the request has no room for more values.
+// add records n and its nested values. It reports false if the limit on values or depth is reached.
 func (b *builder) add(n node) bool {
 	if len(b.r.values) >= b.lim.Values {
-		b.problem(n.Point[:1], ReasonTooManyValues)
+		b.addProblem(n.Point[:1], ReasonTooManyValues)
 		return false
 	}
 	if len(n.Point) > b.lim.Depth {
-		b.problem(n.Point[:1], ReasonTooDeep)
+		b.addProblem(n.Point[:1], ReasonTooDeep)
 		return false
 	}
 	b.r.values = append(b.r.values, n.Value)
 	b.r.plain = append(b.r.plain, n.plain)
 	b.r.parsed = append(b.r.parsed, 0)
-	if len(n.Value.Value) > b.lim.ValueBytes && !n.whole() {
-		b.problem(n.Point, ReasonTooLong)
+	if len(n.Value.Value) > b.lim.ValueBytes && !n.isWhole() {
+		b.addProblem(n.Point, ReasonTooLong)
 		return true
 	}
 	b.expand(&n, len(b.r.values)-1)
 	return true
 }
 
-// addAll records values that share a parent; a name that occurs more than once is numbered.
+// addAll records values that share a parent, and numbers repeated names.
 func (b *builder) addAll(nodes []node) {
 	count := make(map[string]int, len(nodes))
 	for i := range nodes {
@@ -157,13 +156,13 @@ func (b *builder) addAll(nodes []node) {
 		}
 	}
 	if duplicated {
-		b.pollution(nodes, count)
+		b.addPollution(nodes, count)
 	}
 }
 
-// pollution adds, for each name that occurs more than once, its values joined as servers join them that know one value a
-// name: what an attacker distributes over duplicates comes together again there.
-func (b *builder) pollution(nodes []node, count map[string]int) {
+// addPollution adds the comma-joined values of each repeated name. Some servers join duplicates in this way, which
+// reassembles an attack that was split across them (HTTP parameter pollution).
+func (b *builder) addPollution(nodes []node, count map[string]int) {
 	type joined struct {
 		first      *node
 		raw, value []string
@@ -185,20 +184,20 @@ func (b *builder) pollution(nodes []node, count map[string]int) {
 		j.raw, j.value, j.size = append(j.raw, n.Raw), append(j.value, n.Value.Value), j.size+len(n.Value.Value)+1
 	}
 	for _, j := range order {
-		if j.size > min(b.again, b.lim.ValueBytes) {
-			b.problem(j.first.Point, ReasonTooLong)
+		if j.size > min(b.reparseBudget, b.lim.ValueBytes) {
+			b.addProblem(j.first.Point, ReasonTooLong)
 			continue
 		}
-		b.again -= j.size
+		b.reparseBudget -= j.size
 		if !b.add(j.first.child(strings.Join(j.raw, ","), strings.Join(j.value, ","), "pollution")) {
 			return
 		}
 	}
 }
 
-// problem records that part of p is missing. A base such as get or post stands for all of its values, so that limits
-// leave a bounded number of problems.
-func (b *builder) problem(p fleet.Point, reason Reason) {
+// addProblem records that part of p was not parsed. A base such as get or post represents all of its values, which
+// bounds the number of problems.
+func (b *builder) addProblem(p fleet.Point, reason Reason) {
 	if len(p) == 1 && reason != ReasonTooLong {
 		p = fleet.Point{p[0][:1]}
 	}
@@ -210,46 +209,46 @@ func (b *builder) problem(p fleet.Point, reason Reason) {
 	b.r.problems = append(b.r.problems, Problem{Point: p, Reason: reason})
 }
 
-// line records the points of the request line.
-func (b *builder) line() {
+// addRequestLine records the points of the request line.
+func (b *builder) addRequestLine() {
 	path, query := splitTarget(b.r.in.URI)
 	l := Locate(path)
 	b.r.query = query
-	// The target is kept as it was sent: decoded, it could not be taken apart (and masked) any more.
+	// The target is stored undecoded, because a decoded target can no longer be split or masked.
 	b.add(root(b.r.in.URI, b.r.in.URI, "uri"))
-	if b.r.in.PreservePath && strings.HasPrefix(path, "/") && !ordinary(path) {
+	if b.r.in.PreservePath && strings.HasPrefix(path, "/") && !isSimplePath(path) {
 		literal := LocateLiteral(path)
 		l.Ambiguous, l.Unresolved = literal.Ambiguous, literal.Unresolved
 		if literal.Forward != l.Forward {
 			b.r.literal = &Request{in: b.r.in, lim: b.lim, query: query}
-			(&builder{r: b.r.literal, lim: b.lim}).path(path, literal)
+			(&builder{r: b.r.literal, lim: b.lim}).addPath(path, literal)
 		}
 	}
-	b.path(path, l)
+	b.addPath(path, l)
 	if b.r.literal != nil {
 		b.add(root(path, b.r.literal.Path(), "path"))
 	}
 	if l.Ambiguous {
-		b.problem(fleet.Point{{"path"}}, ReasonAmbiguousPath)
+		b.addProblem(fleet.Point{{"path"}}, ReasonAmbiguousPath)
 	}
 	b.addAll(pairs(node{}, "get", query, b.lim.Values))
 }
 
-// path records each reading of a path, and its segments.
-func (b *builder) path(sent string, l Location) {
+// addPath records each reading of a path, and its segments.
+func (b *builder) addPath(sent string, l Location) {
 	b.r.location = l
 	for _, reading := range l.Readings {
 		b.add(root(sent, reading, "path"))
 	}
 	first := len(b.r.values)
-	b.segments(l.Forward, nil)
+	b.addSegments(l.Forward, nil)
 	for _, reading := range l.Readings[1:] {
-		b.segments(reading, b.r.values[first:])
+		b.addSegments(reading, b.r.values[first:])
 	}
 }
 
-// segments records the parts of a path that are not among known.
-func (b *builder) segments(path string, known []Value) {
+// addSegments records the segments of a path that are not in known.
+func (b *builder) addSegments(path string, known []Value) {
 	segments := strings.Split(strings.TrimPrefix(path, "/"), "/")
 	action := segments[len(segments)-1]
 	name, ext, dotted := cutLast(action, ".")
@@ -277,8 +276,8 @@ func (b *builder) segments(path string, known []Value) {
 	}
 }
 
-// headers records every header under its upper-case name.
-func (b *builder) headers() {
+// addHeaders records every header under its upper-case name.
+func (b *builder) addHeaders() {
 	h := b.r.in.Header
 	names := make([]string, 0, len(h)+1)
 	for name := range h {
@@ -301,10 +300,10 @@ func (b *builder) headers() {
 	}
 }
 
-// body records the raw body and what the parser of its content type finds in it.
-func (b *builder) body() {
+// addBody records the raw body and its parsed values.
+func (b *builder) addBody() {
 	if b.r.in.Truncated {
-		b.problem(fleet.Point{{"post"}}, ReasonTruncated)
+		b.addProblem(fleet.Point{{"post"}}, ReasonTruncated)
 	}
 	if len(b.r.in.Body) == 0 {
 		return
@@ -312,11 +311,11 @@ func (b *builder) body() {
 	s := string(b.r.in.Body)
 	n := root(s, s, "post")
 	n.media = mediaOf(b.r.in.Header)
-	n.media.cut = b.r.in.Truncated
+	n.media.truncated = b.r.in.Truncated
 	b.add(n)
 }
 
-// splitTarget separates a request target into path and query; an absolute target loses its scheme and authority.
+// splitTarget splits a request target into path and query. It removes the scheme and authority of an absolute target.
 func splitTarget(uri string) (path, query string) {
 	if i := strings.Index(uri, "://"); i >= 0 && !strings.HasPrefix(uri, "/") {
 		rest := uri[i+3:]
@@ -362,7 +361,7 @@ func pairs(parent node, element, s string, limit int) []node {
 	return nodes
 }
 
-// unescape decodes percent-encoding and leaves what is not valid as it is.
+// unescape decodes percent-encoding and leaves invalid escapes unchanged.
 func unescape(s string, form bool) string {
 	if !strings.ContainsAny(s, "%+") {
 		return s
@@ -396,7 +395,7 @@ func unhex(c byte) byte {
 	return c - 'A' + 10
 }
 
-// header returns the values of a header whatever its case in the map.
+// header returns the values of a header, ignoring the case of the map keys.
 func header(h http.Header, name string) []string {
 	if v, ok := h[http.CanonicalHeaderKey(name)]; ok {
 		return v

@@ -14,113 +14,113 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// format is what a parser reads.
+// format identifies a parser.
 type format int
 
 const (
-	parsesGzip format = iota
-	parsesForm
-	parsesMultipart
-	parsesJSON
-	parsesXML
-	parsesGraphQL
-	parsesCookie
-	parsesJWT
-	parsesBase64
-	parsesPercent
-	formats
+	formatGzip format = iota
+	formatForm
+	formatMultipart
+	formatJSON
+	formatXML
+	formatGraphQL
+	formatCookie
+	formatJWT
+	formatBase64
+	formatPercent
+	numFormats
 )
 
 // formatNames are the names of the formats in points.
-var formatNames = [formats]string{"gzip", "form_urlencoded", "multipart", "json_doc", "xml", "gql", "cookie", "jwt", "base64", "percent"}
+var formatNames = [numFormats]string{"gzip", "form_urlencoded", "multipart", "json_doc", "xml", "gql", "cookie", "jwt", "base64", "percent"}
 
 // Formats returns the names of all formats that Parse reads, as they appear in points.
 func Formats() []string { return slices.Clone(formatNames[:]) }
 
-// functions are what there is for a format. The first says whether a value claims, or seems, to have it, so that it is parsed
-// without being asked for; the second adds what it finds below a value, and its error means that it does not have the format.
-func (f format) functions() (applies func(*node) bool, parse func(*builder, node) error) {
+// parser returns the functions of a format. applies detects whether a value is declared as, or looks like, the format.
+// parse adds the nested values, and returns an error if the value is not in the format.
+func (f format) parser() (applies func(*node) bool, parse func(*builder, node) error) {
 	switch f {
-	case parsesGzip:
+	case formatGzip:
 		return isGzip, parseGzip
-	case parsesForm:
+	case formatForm:
 		return isForm, parseForm
-	case parsesMultipart:
+	case formatMultipart:
 		return isMultipart, parseMultipart
-	case parsesJSON:
+	case formatJSON:
 		return isJSON, parseJSON
-	case parsesXML:
+	case formatXML:
 		return isXML, parseXML
-	case parsesGraphQL:
+	case formatGraphQL:
 		return isGraphQL, parseGraphQL
-	case parsesCookie:
+	case formatCookie:
 		return isCookie, parseCookie
-	case parsesJWT:
+	case formatJWT:
 		return isJWT, parseJWT
-	case parsesBase64:
+	case formatBase64:
 		return isBase64, parseBase64
-	case parsesPercent:
+	case formatPercent:
 		return isPercent, parsePercent
-	case formats:
+	case numFormats:
 	}
-	panic("no format") // not reached: formats are the constants above
+	panic("no format") // unreachable: all formats are listed above
 }
 
-// errStop ends a parser that ran into a limit, which is already recorded.
+// errStop aborts a parser that reached a limit. The Problem is already recorded.
 var errStop = errors.New("limit reached")
 
-// expand parses n, the value with the number at, in every format that it seems to have or that is asked for.
+// expand parses n, the value with index at, in every detected or requested format.
 func (b *builder) expand(n *node, at int) {
 	parsed := false
-	for f := range formats {
-		applies, parse := f.functions()
+	for f := range numFormats {
+		applies, parse := f.parser()
 		if !applies(n) && !b.wants(n, f) {
 			continue
 		}
 		parsed = true
-		if !b.afford(n) {
-			b.problem(n.Point[:1], ReasonTooManyValues)
+		if !b.chargeReparse(n) {
+			b.addProblem(n.Point[:1], ReasonTooManyValues)
 			return
 		}
 		b.r.parsed[at] |= 1 << f
-		if err := parse(b, *n); err != nil && !errors.Is(err, errStop) && !errors.Is(err, errOther) {
-			b.problem(n.Point, ReasonUnparsable)
+		if err := parse(b, *n); err != nil && !errors.Is(err, errStop) && !errors.Is(err, errFormatMismatch) {
+			b.addProblem(n.Point, ReasonUnparsable)
 		}
-		if f == parsesGzip && n.media.gzip {
-			return // compressed, it is nothing else
+		if f == formatGzip && n.media.gzip {
+			return // a compressed body has no other format
 		}
 	}
-	if n.media.set && !parsed {
-		b.problem(n.Point, ReasonNoParser)
+	if n.media.isBody && !parsed {
+		b.addProblem(n.Point, ReasonNoParser)
 	}
 }
 
-// afford says whether n may be parsed. The body and cookies always are: they are the request's own parts.
-func (b *builder) afford(n *node) bool {
-	if n.media.set || isCookie(n) {
+// chargeReparse charges n to the reparse budget and reports whether it may be parsed. The body and cookies are exempt.
+func (b *builder) chargeReparse(n *node) bool {
+	if n.media.isBody || isCookie(n) {
 		return true
 	}
-	if len(n.Value.Value) > b.again {
+	if len(n.Value.Value) > b.reparseBudget {
 		return false
 	}
-	b.again -= len(n.Value.Value)
+	b.reparseBudget -= len(n.Value.Value)
 	return true
 }
 
-// media is what the headers say about the body.
+// media describes the body according to the request headers.
 type media struct {
-	// set is true at the point post.
-	set bool
-	// encoded: the body has an encoding other than gzip, or its type is ambiguous; no parser applies.
+	// isBody distinguishes the body from other nodes, whose media is zero.
+	isBody bool
+	// encoded reports an unsupported Content-Encoding or an ambiguous Content-Type. No parser applies.
 	encoded bool
-	// gzip: the body is compressed. cut: its end is missing.
-	gzip, cut bool
-	kind      string
-	boundary  string
+	// gzip reports that the body is compressed, and truncated that its end is missing.
+	gzip, truncated bool
+	kind            string
+	boundary        string
 }
 
 func mediaOf(h http.Header) media {
-	m := media{set: true}
+	m := media{isBody: true}
 	for _, e := range header(h, "Content-Encoding") {
 		switch e = strings.ToLower(strings.TrimSpace(e)); {
 		case e == "identity":
@@ -134,7 +134,7 @@ func mediaOf(h http.Header) media {
 	if len(types) == 0 {
 		return m
 	}
-	// Two content types are read differently by different origins: the body counts as unknown.
+	// Origins disagree on duplicate Content-Type headers, so the body's type is unknown.
 	m.encoded = m.encoded || len(types) > 1
 	kind, params, err := mime.ParseMediaType(types[0])
 	if err != nil && !errors.Is(err, mime.ErrInvalidMediaParameter) {
@@ -145,7 +145,7 @@ func mediaOf(h http.Header) media {
 }
 
 func isForm(n *node) bool {
-	if !n.media.set || n.media.encoded {
+	if !n.media.isBody || n.media.encoded {
 		return false
 	}
 	return n.media.kind == "application/x-www-form-urlencoded" || n.media.kind == "" && strings.Contains(n.Raw, "=")
@@ -153,7 +153,7 @@ func isForm(n *node) bool {
 
 func parseForm(b *builder, n node) error {
 	b.addAll(pairs(n, "form_urlencoded", n.Value.Value, b.lim.Values))
-	// A form has no control characters: with them it is something else, and its names and values are not what they seem.
+	// A body with control characters is not really a form, so its names and values are unreliable.
 	if strings.ContainsFunc(strings.TrimRight(n.Value.Value, "\r\n"), func(r rune) bool { return r < ' ' || r == 0x7f }) {
 		return errors.New("control character in a form")
 	}
@@ -161,7 +161,7 @@ func parseForm(b *builder, n node) error {
 }
 
 func isMultipart(n *node) bool {
-	return n.media.set && !n.media.encoded && n.media.kind == "multipart/form-data"
+	return n.media.isBody && !n.media.encoded && n.media.kind == "multipart/form-data"
 }
 
 func parseMultipart(b *builder, n node) error {
@@ -197,20 +197,20 @@ func parseMultipart(b *builder, n node) error {
 }
 
 func isJSON(n *node) bool {
-	if n.media.encoded || n.whole() && !n.media.set || n.Point[0][0] == "path" {
+	if n.media.encoded || n.isWhole() && !n.media.isBody || n.Point[0][0] == "path" {
 		return false
 	}
 	if isJSONType(n.media.kind) {
 		return true
 	}
 	s := strings.TrimLeft(n.Value.Value, " \t\r\n")
-	return s != "" && (s[0] == '{' || s[0] == '[') && (n.media.cut || json.Valid([]byte(s)) || isJSONSequence(n))
+	return s != "" && (s[0] == '{' || s[0] == '[') && (n.media.truncated || json.Valid([]byte(s)) || isJSONSequence(n))
 }
 
 // isJSONSequence reports whether n is a body that starts with a JSON document, without claiming to be a single one.
 // More documents may follow, as in NDJSON.
 func isJSONSequence(n *node) bool {
-	return n.media.set && !isJSONType(n.media.kind) && json.NewDecoder(strings.NewReader(n.Value.Value)).Decode(new(json.RawMessage)) == nil
+	return n.media.isBody && !isJSONType(n.media.kind) && json.NewDecoder(strings.NewReader(n.Value.Value)).Decode(new(json.RawMessage)) == nil
 }
 
 func isJSONType(kind string) bool {
@@ -218,14 +218,14 @@ func isJSONType(kind string) bool {
 }
 
 func parseJSON(b *builder, n node) error {
-	// Of a body that was cut off, what comes before the cut is read: an attack there must not hide behind padding.
-	cut := n.media.cut
-	if !cut && !json.Valid([]byte(n.Value.Value)) && !isJSONSequence(&n) {
+	// Parse the prefix of a truncated body, so that padding cannot hide an attack.
+	truncated := n.media.truncated
+	if !truncated && !json.Valid([]byte(n.Value.Value)) && !isJSONSequence(&n) {
 		return errors.New("not json")
 	}
 	dec := json.NewDecoder(strings.NewReader(n.Value.Value))
 	dec.UseNumber()
-	d := jsonDoc{b: b, dec: dec, text: n.Value.Value, cut: cut}
+	d := jsonDoc{b: b, dec: dec, text: n.Value.Value, truncated: truncated}
 	// All documents of a sequence have the same point, so that a rule or mask for a field applies to each of them.
 	for {
 		if err := d.value(n.child("", "", "json_doc")); err != nil {
@@ -237,26 +237,26 @@ func parseJSON(b *builder, n node) error {
 	}
 }
 
-// jsonDoc walks a document; Depth bounds its recursion.
+// jsonDoc walks a JSON document. Limits.Depth bounds the recursion.
 type jsonDoc struct {
 	b    *builder
 	dec  *json.Decoder
 	text string
-	// cut says that the document's end is missing.
-	cut bool
+	// truncated reports that the end of the document is missing.
+	truncated bool
 }
 
 // value reads one value and adds its leaves at or below n.
 func (d *jsonDoc) value(n node) error {
 	if len(n.Point) > d.b.lim.Depth {
-		d.b.problem(n.Point[:1], ReasonTooDeep)
+		d.b.addProblem(n.Point[:1], ReasonTooDeep)
 		return errStop
 	}
 	start := d.dec.InputOffset()
 	token, err := d.dec.Token()
 	if err != nil {
-		if d.cut {
-			d.torn(n, d.text[start:])
+		if d.truncated {
+			d.addTruncatedString(n, d.text[start:])
 		}
 		return err
 	}
@@ -290,16 +290,16 @@ func (d *jsonDoc) value(n node) error {
 	return err
 }
 
-// torn adds what is there of a text whose end is missing.
-func (d *jsonDoc) torn(n node, rest string) {
+// addTruncatedString adds the available prefix of an unterminated string.
+func (d *jsonDoc) addTruncatedString(n node, rest string) {
 	n.Raw = strings.TrimLeft(rest, ",: \t\r\n")
 	if !strings.HasPrefix(n.Raw, `"`) {
 		return
 	}
 	n.Value.Value = n.Raw[1:]
 	const longestEscape = len(`\u0000`)
-	for lost := range min(longestEscape, len(n.Raw)) {
-		if json.Unmarshal([]byte(n.Raw[:len(n.Raw)-lost]+`"`), &n.Value.Value) == nil {
+	for trim := range min(longestEscape, len(n.Raw)) {
+		if json.Unmarshal([]byte(n.Raw[:len(n.Raw)-trim]+`"`), &n.Value.Value) == nil {
 			break
 		}
 	}
@@ -326,12 +326,12 @@ func parseCookie(b *builder, n node) error {
 	return nil
 }
 
-// isPercent: the value is still percent-encoded after its own decoding.
+// isPercent reports whether the value is still percent-encoded after decoding.
 func isPercent(n *node) bool {
 	switch n.Point[0][0] {
 	case "get":
 	case "post":
-		if n.media.set {
+		if n.media.isBody {
 			return false
 		}
 	case "header":
@@ -341,11 +341,11 @@ func isPercent(n *node) bool {
 	default:
 		return false
 	}
-	return escaped(n.Value.Value)
+	return hasPercentEscape(n.Value.Value)
 }
 
-// escaped says whether s has a percent-encoded byte.
-func escaped(s string) bool {
+// hasPercentEscape reports whether s contains a percent-encoded byte.
+func hasPercentEscape(s string) bool {
 	for i := strings.IndexByte(s, '%'); i >= 0 && i+2 < len(s); i++ {
 		if s[i] == '%' && isHex(s[i+1]) && isHex(s[i+2]) {
 			return true
@@ -355,8 +355,8 @@ func escaped(s string) bool {
 }
 
 func parsePercent(b *builder, n node) error {
-	if !escaped(n.Value.Value) {
-		return errOther
+	if !hasPercentEscape(n.Value.Value) {
+		return errFormatMismatch
 	}
 	if !b.add(n.child(n.Value.Value, unescape(n.Value.Value, false), "percent")) {
 		return errStop
@@ -373,5 +373,5 @@ func hasElement(p fleet.Point, name string) bool {
 	return false
 }
 
-// endsWith says that the last element of n's point is name.
+// endsWith reports whether the last element of n's point is name.
 func endsWith(n *node, name string) bool { return n.Point[len(n.Point)-1][0] == name }

@@ -23,7 +23,7 @@ type Location struct {
 // Locate interprets the path of a request target, without its query, after removing dot segments. Other targets, such
 // as *, are left as they are.
 func Locate(path string) Location {
-	if ordinary(path) {
+	if isSimplePath(path) {
 		return Location{Forward: path, Readings: []string{path}}
 	}
 	if !strings.HasPrefix(path, "/") {
@@ -63,33 +63,34 @@ func count(segments []string, segment string) (n int) {
 
 func isControl(r rune) bool { return r < ' ' || r == 0x7f }
 
-// ordinary says that there is one way to read path.
-func ordinary(path string) bool {
+// isSimplePath reports whether path has only one possible interpretation.
+func isSimplePath(path string) bool {
 	if path == "" || path[0] != '/' {
 		return false
 	}
 	for i := range len(path) {
 		c := path[i]
-		if c == '/' && i+1 < len(path) && (path[i+1] == '/' || path[i+1] == '.') || c == '%' || c == ';' || !pathByte(c) {
+		if c == '/' && i+1 < len(path) && (path[i+1] == '/' || path[i+1] == '.') || c == '%' || c == ';' || !isPathByte(c) {
 			return false
 		}
 	}
 	return true
 }
 
-// pathByte says that c may stand in a path by itself (RFC 3986 section 3.3, and brackets, which everybody writes).
-func pathByte(c byte) bool {
+// isPathByte reports whether c may appear unescaped in a path (RFC 3986 section 3.3). Brackets are allowed because they
+// are common in practice.
+func isPathByte(c byte) bool {
 	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || strings.IndexByte("/-_.~!$&'()*+,;=:@[]", c) >= 0
 }
 
 const upperHex = "0123456789ABCDEF"
 
-// encodePath encodes what a path cannot have, a percent sign that encodes nothing among it.
+// encodePath percent-encodes the bytes that are invalid in a path, including a percent sign that starts no escape.
 func encodePath(path string) string {
 	var b strings.Builder
 	for i := range len(path) {
 		c := path[i]
-		if pathByte(c) || c == '%' && i+2 < len(path) && isHex(path[i+1]) && isHex(path[i+2]) {
+		if isPathByte(c) || c == '%' && i+2 < len(path) && isHex(path[i+1]) && isHex(path[i+2]) {
 			b.WriteByte(c)
 			continue
 		}
@@ -100,14 +101,14 @@ func encodePath(path string) string {
 	return b.String()
 }
 
-// removeDots removes the segments . and .. (RFC 3986 section 5.2.4), also where their dots are encoded, which means the
-// same (section 6.2.2.2).
+// removeDots removes . and .. segments (RFC 3986 section 5.2.4), including their percent-encoded equivalents (section
+// 6.2.2.2).
 func removeDots(path string) string {
 	segments := strings.Split(path[1:], "/")
 	kept := make([]string, 0, len(segments))
 	for i, s := range segments {
 		last := i == len(segments)-1
-		switch dots(s) {
+		switch countDots(s) {
 		case 0:
 			kept = append(kept, s)
 			continue
@@ -121,8 +122,8 @@ func removeDots(path string) string {
 	return "/" + strings.Join(kept, "/")
 }
 
-// dots is 1 for the segment . and 2 for .., however they are encoded.
-func dots(segment string) int {
+// countDots returns 1 for the segment ".", 2 for ".." and 0 otherwise, after percent-decoding.
+func countDots(segment string) int {
 	if len(segment) > len("%2e%2e") || segment == "" || segment[0] != '.' && segment[0] != '%' {
 		return 0
 	}
@@ -135,17 +136,17 @@ func dots(segment string) int {
 	return 0
 }
 
-// maxDecoded bounds how often a path is decoded; nobody decodes more often.
-const maxDecoded = 8
+// maxDecodeRounds limits the repeated decoding of a path. No known server decodes more often.
+const maxDecodeRounds = 8
 
-// alike are characters that some servers take for others.
-var alike = strings.NewReplacer(`\`, "/", "\uff0f", "/", "\u2215", "/", "\u2044", "/", "\uff3c", "/", "\uff0e", ".", "\u2024", ".")
+// lookalikes replaces the characters that some servers treat as a slash or a dot.
+var lookalikes = strings.NewReplacer(`\`, "/", "\uff0f", "/", "\u2215", "/", "\u2044", "/", "\uff3c", "/", "\uff0e", ".", "\u2024", ".")
 
 // looseReading returns the most lenient interpretation of a decoded path. It decodes repeatedly, accepts overlong UTF-8
 // and lookalike separators, drops control characters, ends a segment at a semicolon or NUL, and merges slashes. Dot
 // segments are kept.
 func looseReading(path string) string {
-	for range maxDecoded {
+	for range maxDecodeRounds {
 		plain := unescape(decodeOverlong(path), false)
 		if plain == path {
 			break
@@ -153,7 +154,7 @@ func looseReading(path string) string {
 		path = plain
 	}
 	var kept []string
-	for segment := range strings.SplitSeq(alike.Replace(path), "/") {
+	for segment := range strings.SplitSeq(lookalikes.Replace(path), "/") {
 		if end := strings.IndexAny(segment, ";\x00"); end >= 0 {
 			segment = segment[:end]
 		}

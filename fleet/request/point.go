@@ -9,10 +9,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// MaxPointElements bounds the length of a point in a rule.
+// MaxPointElements is the maximum length of a point in a rule.
 const MaxPointElements = 16
 
-// argument is what follows the name of a point's element.
+// argument is the kind of argument that follows the name of a point element.
 type argument int
 
 const (
@@ -33,7 +33,7 @@ type element struct {
 var elements = map[string]element{
 	"uri": {}, "path": {arg: argOptionalIndex}, "action_name": {}, "action_ext": {},
 	"get": {arg: argName}, "header": {arg: argName}, "post": {},
-	// any is a name in any place, and a whole point.
+	// any matches a name at any position. It must be the only element.
 	"any":             {arg: argName},
 	"form_urlencoded": {arg: argName, after: []string{"*"}},
 	"multipart":       {arg: argName, after: []string{"post", "gzip"}},
@@ -51,14 +51,14 @@ var elements = map[string]element{
 	"jwt":             {arg: argPart, after: []string{"*"}},
 }
 
-// tokenParts are the arguments of jwt.
-var tokenParts = []string{"jwt_header", "jwt_payload", "jwt_signature"}
+// jwtParts are the valid arguments of jwt.
+var jwtParts = []string{"jwt_header", "jwt_payload", "jwt_signature"}
 
 // ParsePoint reads a point in its JSON form, such as [["get","q"]], and returns it in canonical form.
 func ParsePoint(s string) (fleet.Point, error) {
 	var p fleet.Point
 	if err := json.Unmarshal([]byte(s), &p); err != nil {
-		return nil, fleet.Invalid("point", `%q is not a point: write a list of lists such as [["get","q"]]`, s)
+		return nil, fleet.Invalid("point", "invalid point %q: use a list of lists such as [[\"get\",\"q\"]]", s)
 	}
 	if err := ValidatePoint(p); err != nil {
 		return nil, err
@@ -69,28 +69,28 @@ func ParsePoint(s string) (fleet.Point, error) {
 // ValidatePoint checks that p is a parser chain that this version knows.
 func ValidatePoint(p fleet.Point) error {
 	if len(p) == 0 || len(p) > MaxPointElements {
-		return fleet.Invalid("point", "the point has %d elements: give 1 to %d", len(p), MaxPointElements)
+		return fleet.Invalid("point", "the point has %d elements: use 1 to %d", len(p), MaxPointElements)
 	}
 	prev := ""
 	for i, e := range Canonical(p) {
 		if len(e) == 0 || len(e) > 2 {
-			return fleet.Invalid("point", `element %d of the point has %d strings: give a name and at most one argument, such as ["get","q"]`, i+1, len(e))
+			return fleet.Invalid("point", "element %d of the point has %d strings: use a name and at most one argument, such as [\"get\",\"q\"]", i+1, len(e))
 		}
 		name, wildcard := elementName(e[0])
 		kind, known := elements[name]
 		switch {
 		case !known:
-			return fleet.Invalid("point", "%q is not an element of a point: use one of %s", e[0], strings.Join(elementNames(), ", "))
+			return fleet.Invalid("point", "unknown point element %q: use one of %s", e[0], strings.Join(elementNames(), ", "))
 		case name == "any" && (len(p) > 1 || wildcard != ""):
-			return fleet.Invalid("point", `"any" is a name in any place, and a whole point: write [["any","NAME"]]`)
+			return fleet.Invalid("point", "\"any\" must be the only element of a point: use [[\"any\",\"NAME\"]]")
 		case wildcard == "_name" && i != len(p)-1:
-			return fleet.Invalid("point", "%q stands for a name, so it must be the last element", e[0])
+			return fleet.Invalid("point", "%q selects names, so it must be the last element", e[0])
 		case kind.after == nil && i > 0:
 			return fleet.Invalid("point", "%q starts a point and cannot follow %q", e[0], prev)
 		case kind.after != nil && i == 0:
 			return fleet.Invalid("point", "%q cannot start a point: start with uri, path, action_name, action_ext, get, header or post", e[0])
 		case kind.after != nil && kind.after[0] != "*" && !slices.Contains(kind.after, prev):
-			return fleet.Invalid("point", "%q cannot follow %q: it follows %s", e[0], prev, strings.Join(kind.after, ", "))
+			return fleet.Invalid("point", "%q cannot follow %q: it must follow one of %s", e[0], prev, strings.Join(kind.after, ", "))
 		}
 		if err := checkArgument(e, kind.arg, wildcard); err != nil {
 			return err
@@ -110,13 +110,13 @@ func checkArgument(e []string, arg argument, wildcard string) error {
 	switch {
 	case arg == argNone && len(e) > 1:
 		return fleet.Invalid("point", "%q takes no argument", e[0])
-	case arg == argPart && (len(e) < 2 || !slices.Contains(tokenParts, e[1])):
-		return fleet.Invalid("point", "%q needs one of %s as its argument", e[0], strings.Join(tokenParts, ", "))
+	case arg == argPart && (len(e) < 2 || !slices.Contains(jwtParts, e[1])):
+		return fleet.Invalid("point", "%q needs one of %s as its argument", e[0], strings.Join(jwtParts, ", "))
 	case (arg == argName || arg == argIndex) && len(e) < 2:
 		return fleet.Invalid("point", `%q needs an argument, such as ["%s","0"]`, e[0], e[0])
 	case (arg == argIndex || arg == argOptionalIndex) && len(e) == 2:
 		if n, err := strconv.Atoi(e[1]); err != nil || n < 0 || strconv.Itoa(n) != e[1] {
-			return fleet.Invalid("point", "the argument of %q is %q: give a number from 0", e[0], e[1])
+			return fleet.Invalid("point", "the argument of %q is %q: use a non-negative integer", e[0], e[1])
 		}
 	}
 	return nil
@@ -143,7 +143,7 @@ func elementNames() []string {
 	return names
 }
 
-// Canonical returns p with get for query and header names in upper case.
+// Canonical returns a copy of p with query replaced by get and header names in upper case.
 func Canonical(p fleet.Point) fleet.Point {
 	out := make(fleet.Point, len(p))
 	for i, e := range p {
@@ -161,7 +161,7 @@ func Canonical(p fleet.Point) fleet.Point {
 	return out
 }
 
-// IsName says that p stands for names, not for their values.
+// IsName reports whether p selects names instead of values.
 func IsName(p fleet.Point) bool {
 	if len(p) == 0 || len(p[len(p)-1]) == 0 {
 		return false
@@ -175,7 +175,7 @@ func Covers(pattern, p fleet.Point) bool {
 	return len(p) >= len(pattern) && matches(pattern, p[:len(pattern)])
 }
 
-// PointString is the short form of p for people and events, such as get.q or header.COOKIE.cookie.SID.
+// PointString returns the dotted form of p used in events and output, such as get.q or header.COOKIE.cookie.SID.
 func PointString(p fleet.Point) string {
 	var parts []string
 	for _, e := range p {
@@ -184,8 +184,8 @@ func PointString(p fleet.Point) string {
 	return strings.Join(parts, ".")
 }
 
-// PointOf reads what PointString wrote of the point of a value called name; nil if that cannot be said for certain, as with a
-// dot in another name.
+// PointOf is the inverse of PointString for the point of a value with the given name. It returns nil if s is ambiguous,
+// for example because another name contains a dot.
 func PointOf(s, name string) (p fleet.Point) {
 	parts := strings.Split(s, ".")
 	if dots := strings.Count(name, "."); dots > 0 {

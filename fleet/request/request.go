@@ -7,7 +7,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Input is a request as the edge received it. Parse only reads it.
+// Input is a request as the edge received it. Parse does not modify it.
 type Input struct {
 	Method, Scheme, Proto, Host string
 	// URI is the raw request target.
@@ -15,7 +15,7 @@ type Input struct {
 	Header http.Header
 	// Body is the inspected prefix of the body.
 	Body []byte
-	// Truncated says that the body is longer than the inspected prefix.
+	// Truncated reports that the body is longer than the inspected prefix.
 	Truncated bool
 	ClientIP  netip.Addr
 	// Instance names the application instance that the host belongs to; it may be empty.
@@ -24,19 +24,19 @@ type Input struct {
 	PreservePath bool
 }
 
-// Value is what a request carries at one point.
+// Value is the content of a request at one point.
 type Value struct {
 	// Point is the parser chain that leads to the value, such as [["post"],["json_doc"],["hash","password"]].
 	Point fleet.Point
 	// Name is the parameter's or header's name, empty if the point has none.
 	Name string
-	// Raw is the value as it was sent, Value what it means after decoding.
+	// Raw is the value as it was sent, and Value its decoded form.
 	Raw, Value string
 }
 
 // Problem is a part of a request that was not parsed.
 type Problem struct {
-	// Point is the parent whose content is not, or not wholly, among the values.
+	// Point is the parent whose content was omitted, in full or in part.
 	Point  fleet.Point
 	Reason Reason
 }
@@ -44,44 +44,44 @@ type Problem struct {
 // Reason is why a part of a request was not parsed.
 type Reason string
 
-// The reasons of problems.
+// Reasons for a Problem.
 const (
-	// ReasonTruncated: the body is longer than the inspected prefix.
+	// ReasonTruncated means that the body is longer than the inspected prefix.
 	ReasonTruncated Reason = "truncated"
-	// ReasonUnparsable: the content does not have the format that it claims to have.
+	// ReasonUnparsable means that the content is not in its declared format.
 	ReasonUnparsable Reason = "unparsable"
-	// ReasonNoParser: there is no parser for the body's content type or encoding.
+	// ReasonNoParser means that the body's content type or encoding is unsupported.
 	ReasonNoParser Reason = "no_parser"
-	// ReasonTooManyValues: over Limits.Values, or too many bytes in values inside values.
+	// ReasonTooManyValues means that Limits.Values or the budget for nested values was exceeded.
 	ReasonTooManyValues Reason = "too_many_values"
-	// ReasonTooDeep: over Limits.Depth.
+	// ReasonTooDeep means that Limits.Depth was exceeded.
 	ReasonTooDeep Reason = "too_deep"
-	// ReasonTooLong: over Limits.ValueBytes.
+	// ReasonTooLong means that Limits.ValueBytes was exceeded.
 	ReasonTooLong Reason = "too_long"
-	// ReasonInflated: what is compressed is larger than Limits.Inflated, or a hundred times what was sent. Its beginning
-	// is among the values.
+	// ReasonInflated means that decompressed data exceeded Limits.Inflated or 100 times the compressed size. Its prefix
+	// is still parsed.
 	ReasonInflated Reason = "decompressed_too_long"
-	// ReasonEntities: a document declares XML entities, which are never expanded.
+	// ReasonEntities means that a document declares XML entities, which are never expanded.
 	ReasonEntities Reason = "xml_entities"
-	// ReasonAmbiguousPath: nobody can say what an origin makes of the path (Location.Ambiguous).
+	// ReasonAmbiguousPath means that origins may interpret the path differently (Location.Ambiguous).
 	ReasonAmbiguousPath Reason = "ambiguous_path"
 )
 
-// Reasons lists the reasons of problems.
+// Reasons lists all values of Reason.
 var Reasons = []Reason{
 	ReasonTruncated, ReasonUnparsable, ReasonNoParser, ReasonTooManyValues, ReasonTooDeep, ReasonTooLong, ReasonInflated, ReasonEntities,
 	ReasonAmbiguousPath,
 }
 
-// Limits bounds parsing; zero fields take the defaults of DefaultLimits.
+// Limits restricts parsing. Zero fields take their values from DefaultLimits.
 type Limits struct {
-	// Depth bounds the length of a point.
+	// Depth is the maximum length of a point.
 	Depth int
-	// Values bounds the number of values of one request.
+	// Values is the maximum number of values per request.
 	Values int
-	// ValueBytes bounds one parsed value; it does not bound the raw body.
+	// ValueBytes is the maximum size of a value that is parsed further. It does not apply to the raw body.
 	ValueBytes int
-	// Inflated bounds what all compressed parts of one request inflate to, in bytes.
+	// Inflated is the maximum total size of decompressed data per request, in bytes.
 	Inflated int
 }
 
@@ -93,7 +93,7 @@ type Request struct {
 	problems []Problem
 	// plain holds the point of each value without the array elements that number duplicates.
 	plain []fleet.Point
-	// parsed holds the formats in which each value was parsed, as bits.
+	// parsed holds, for each value, a bit mask of the formats in which it was parsed.
 	parsed   []uint16
 	location Location
 	// literal is the result of Literal.
@@ -101,11 +101,11 @@ type Request struct {
 	query   string
 }
 
-// Input returns what was parsed.
+// Input returns the input that was parsed.
 func (r *Request) Input() Input { return r.in }
 
 // All returns every value in the order of the request: the line, the headers, the body. The caller must not change it.
 func (r *Request) All() []Value { return r.values }
 
-// Problems returns the parts that were not parsed, in the order they were met.
+// Problems returns the parts that were not parsed, in request order.
 func (r *Request) Problems() []Problem { return r.problems }

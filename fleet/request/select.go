@@ -9,29 +9,29 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Path is the decoded path of the request target, without dot segments.
+// Path returns the decoded path of the request target, without dot segments.
 func (r *Request) Path() string { return r.location.Readings[0] }
 
-// Location is what servers may make of the path.
+// Location returns the possible interpretations of the path.
 func (r *Request) Location() Location { return r.location }
 
 // Literal returns the request's path points as seen by an origin that treats dot segments as ordinary names. It returns
 // nil unless the origin receives dot segments (Input.PreservePath).
 func (r *Request) Literal() *Request { return r.literal }
 
-// Query is the raw query of the request target.
+// Query returns the raw query of the request target.
 func (r *Request) Query() string { return r.query }
 
-// At returns the values at p. Duplicates of a parameter are found with and without their array index; get_all and its
-// like match any name, get_name and its like give the names themselves. A parser that p names runs on values that do not
-// seem to have its format, too.
+// At returns the values at p. Repeated parameters match with or without their array index. Elements that end in _all
+// match any name, and elements that end in _name select the names themselves. Parsers named in p run on demand, even if
+// detection did not select them.
 func (r *Request) At(p fleet.Point) []Value {
 	p = Canonical(p)
 	if len(p) == 0 {
 		return nil
 	}
 	found := r.find(p)
-	if more := r.demand(p); more != nil {
+	if more := r.parseOnDemand(p); more != nil {
 		found = append(found, more.find(p)...)
 	}
 	return found
@@ -44,7 +44,7 @@ func (r *Request) Under(p fleet.Point) []Value {
 		return nil
 	}
 	found := r.under(p)
-	if more := r.demand(p); more != nil {
+	if more := r.parseOnDemand(p); more != nil {
 		found = append(found, more.under(p)...)
 	}
 	return found
@@ -53,21 +53,21 @@ func (r *Request) Under(p fleet.Point) []Value {
 func (r *Request) under(p fleet.Point) []Value {
 	var found []Value
 	for i, v := range r.values {
-		if p[0][0] == "any" && anyName(p, v.Name) || Covers(p, v.Point) || Covers(p, r.plain[i]) {
+		if p[0][0] == "any" && matchesAnyName(p, v.Name) || Covers(p, v.Point) || Covers(p, r.plain[i]) {
 			found = append(found, v)
 		}
 	}
 	return found
 }
 
-// anyName says that name is that of the point any. Names of headers have no case, so others have none here either.
-func anyName(p fleet.Point, name string) bool {
+// matchesAnyName reports whether name matches the "any" point p. It ignores case, because the name may be a header.
+func matchesAnyName(p fleet.Point, name string) bool {
 	return name != "" && strings.EqualFold(strings.TrimPrefix(name, "@"), p[0][1])
 }
 
-// demand parses the values on the way to p in the formats that p names, where they were not parsed so yet. It returns
-// nil if there is nothing to do.
-func (r *Request) demand(p fleet.Point) *Request {
+// parseOnDemand applies the parsers named in p to the values that were not yet parsed in those formats. It returns nil
+// if there are none.
+func (r *Request) parseOnDemand(p fleet.Point) *Request {
 	var b *builder
 	for k := 1; k < len(p); k++ {
 		f := slices.Index(formatNames[:], p[k][0])
@@ -80,18 +80,18 @@ func (r *Request) demand(p fleet.Point) *Request {
 			}
 			if b == nil {
 				b = &builder{
-					r: &Request{in: r.in, lim: r.lim}, lim: r.lim, again: againFloor + againFactor*size(r.in), inflate: r.lim.Inflated, want: p,
+					r: &Request{in: r.in, lim: r.lim}, lim: r.lim, reparseBudget: reparseFloor + reparseFactor*requestSize(r.in), inflateBudget: r.lim.Inflated, want: p,
 				}
 			}
 			n := node{Value: v, plain: r.plain[i]}
-			if len(v.Value) > r.lim.ValueBytes && !n.whole() {
+			if len(v.Value) > r.lim.ValueBytes && !n.isWhole() {
 				continue
 			}
-			if format(f) == parsesMultipart {
+			if format(f) == formatMultipart {
 				n.media = mediaOf(r.in.Header)
 			}
-			_, parse := format(f).functions()
-			_ = parse(b, n) // what is not in the format that a rule asks for has no value there
+			_, parse := format(f).parser()
+			_ = parse(b, n) // a value in a different format yields no values
 		}
 	}
 	if b == nil {
@@ -106,7 +106,7 @@ func (r *Request) find(p fleet.Point) []Value {
 	}
 	var found []Value
 	for i, v := range r.values {
-		if p[0][0] == "any" && anyName(p, v.Name) || matches(p, v.Point) || matches(p, r.plain[i]) {
+		if p[0][0] == "any" && matchesAnyName(p, v.Name) || matches(p, v.Point) || matches(p, r.plain[i]) {
 			found = append(found, v)
 		}
 	}
@@ -131,7 +131,8 @@ func (r *Request) names(p fleet.Point, element string) []Value {
 	return found
 }
 
-// Matches says that p is a point of pattern, which is canonical, may have get_all and its like, and may be any.
+// Matches reports whether p matches pattern. The pattern must be canonical, and may contain _all elements or be an
+// "any" point.
 func Matches(pattern, p fleet.Point) bool {
 	if len(pattern) == 1 && pattern[0][0] == "any" {
 		name := ""
@@ -140,7 +141,7 @@ func Matches(pattern, p fleet.Point) bool {
 				name = e[1]
 			}
 		}
-		return name != "" && anyName(pattern, name)
+		return name != "" && matchesAnyName(pattern, name)
 	}
 	return matches(pattern, p)
 }
@@ -172,10 +173,12 @@ func (r *Request) Attribute(point string) (value string, present bool, err error
 	return values[0], true, nil
 }
 
-// Attributes returns the values that a rule's condition compares: host, method, scheme, proto, uri, path[n],
-// action_name, action_ext, query[name], header[NAME] or instance. None means that the attribute is absent. The host is
-// in lower case and without its port; uri is the decoded path, before it the path with the raw query if there is one. A
-// path has each of its readings.
+// Attributes returns the values that a rule condition compares. point is one of host, method, scheme, proto, uri,
+// path[n], action_name, action_ext, query[name], header[NAME] or instance. An empty result means that the attribute is
+// absent.
+//
+// The host is in lower case and has no port. uri yields the decoded path with the raw query, if there is one, and then
+// without it. Path attributes yield a value for each reading of the path.
 func (r *Request) Attributes(point string) ([]string, error) {
 	name, arg, err := splitAttribute(point)
 	if err != nil {
@@ -257,7 +260,8 @@ func splitAttribute(point string) (name, arg string, err error) {
 }
 
 func unknownAttribute(point string) error {
-	return fleet.Invalid("conditions", "%q is not the point of a condition: use host, method, scheme, proto, uri, path[n], action_name, action_ext, query[name], header[NAME] or instance", point)
+	return fleet.Invalid("conditions", "unknown condition point %q: use host, method, scheme, proto, uri, path[n], action_name, action_ext, "+
+		"query[name], header[NAME] or instance", point)
 }
 
 func hostOnly(s string) string {

@@ -10,13 +10,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxEntities bounds the entities of one document that are kept as they were written.
+// maxEntities limits the entity declarations that are recognized per document.
 const maxEntities = 64
 
-// isXML: the body claims to be XML, or a value begins as only XML does.
+// isXML reports whether n is a body declared as XML, or a value that starts with an XML prolog.
 func isXML(n *node) bool {
 	switch k := n.media.kind; {
-	case n.media.encoded || n.whole() && !n.media.set || n.Point[0][0] == "path":
+	case n.media.encoded || n.isWhole() && !n.media.isBody || n.Point[0][0] == "path":
 		return false
 	case k == "text/xml" || k == "application/xml" || strings.HasSuffix(k, "+xml"):
 		return true
@@ -25,18 +25,18 @@ func isXML(n *node) bool {
 	return strings.HasPrefix(s, "<?xml") || strings.HasPrefix(s, "<!DOCTYPE")
 }
 
-// parseXML makes a hash of each element and, with an @ before its name, of each attribute; elements of one name below
-// the same parent are numbered. Prefixes are the client's choice and no part of a name. Comments and the document type
-// are values too, #comment and #doctype. No entity is ever expanded: a document that declares one has a Problem.
+// parseXML adds a hash element for each XML element and attribute. Attribute names are prefixed with @, and repeated
+// sibling elements are numbered. Namespace prefixes are chosen by the client and ignored. Comments and the document
+// type are added as #comment and #doctype. Entities are never expanded, and declaring any is a Problem.
 func parseXML(b *builder, n node) error {
 	text := strings.TrimPrefix(n.Value.Value, "\ufeff")
 	d := xmlDoc{b: b, base: len(n.Point) + 1, from: n.Point[:1], text: text, dec: xml.NewDecoder(strings.NewReader(text))}
 	root := &xmlElement{}
 	err := d.read(root)
 	if d.entities {
-		b.problem(n.Point, ReasonEntities)
+		b.addProblem(n.Point, ReasonEntities)
 	}
-	// Also of a document that was cut off, or breaks off, what comes before is read.
+	// The valid prefix of a truncated or malformed document is still added.
 	d.emit(n.child("", "", "xml"), root, true)
 	return err
 }
@@ -57,7 +57,7 @@ func (e *xmlElement) add(name, s string) {
 
 type xmlDoc struct {
 	b *builder
-	// from is the part of the request that the document is in, base the length of its point.
+	// from is the part of the request that contains the document. base is the length of the document's point.
 	from     fleet.Point
 	base     int
 	text     string
@@ -97,10 +97,10 @@ func (d *xmlDoc) read(root *xmlElement) error {
 		case xml.Directive:
 			d.count++
 			top.add("#doctype", string(t))
-			d.keep(string(t))
+			d.declareEntities(string(t))
 		}
 		if d.count > d.b.lim.Values {
-			d.b.problem(d.from, ReasonTooManyValues)
+			d.b.addProblem(d.from, ReasonTooManyValues)
 			return errStop
 		}
 	}
@@ -109,7 +109,7 @@ func (d *xmlDoc) read(root *xmlElement) error {
 func (d *xmlDoc) start(t xml.StartElement, depth int) (*xmlElement, error) {
 	d.count += 1 + len(t.Attr)
 	if d.base+depth > d.b.lim.Depth {
-		d.b.problem(d.from, ReasonTooDeep)
+		d.b.addProblem(d.from, ReasonTooDeep)
 		return nil, errStop
 	}
 	e := &xmlElement{name: t.Name.Local}
@@ -121,8 +121,8 @@ func (d *xmlDoc) start(t xml.StartElement, depth int) (*xmlElement, error) {
 
 var xmlEntity = regexp.MustCompile(`<!ENTITY\s+(?:%\s+)?([^\s>"'%]+)`)
 
-// keep makes the entities that a document type declares stand for themselves.
-func (d *xmlDoc) keep(doctype string) {
+// declareEntities maps each entity declared in doctype to its literal reference, so that it is not expanded.
+func (d *xmlDoc) declareEntities(doctype string) {
 	for _, m := range xmlEntity.FindAllStringSubmatch(doctype, maxEntities) {
 		if d.dec.Entity == nil {
 			d.dec.Entity = map[string]string{}
@@ -132,7 +132,7 @@ func (d *xmlDoc) keep(doctype string) {
 	}
 }
 
-// emit adds the values of e, which stands at n, and below. It reports false when the request has no room for more.
+// emit adds the values of e and its descendants at n. It reports false if a limit is reached.
 func (d *xmlDoc) emit(n node, e *xmlElement, root bool) bool {
 	text := e.text.String()
 	if !root && (len(e.children) == 0 || strings.TrimSpace(text) != "") {

@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// rank says how distinct a branch is; the package's documentation has the order.
+// rank measures the specificity of a rule's conditions. The package documentation defines the order.
 type rank struct{ conditions, exact, patterns, length int }
 
 func rankOf(conditions []fleet.RuleCondition) rank {
@@ -28,8 +28,8 @@ func rankOf(conditions []fleet.RuleCondition) rank {
 	return r
 }
 
-// moreDistinct orders rules, the most distinct first.
-func moreDistinct(a, b *rule) int {
+// compareSpecificity sorts the most specific rule first.
+func compareSpecificity(a, b *rule) int {
 	return cmp.Or(
 		cmp.Compare(b.rank.conditions, a.rank.conditions),
 		cmp.Compare(b.rank.exact, a.rank.exact),
@@ -39,31 +39,31 @@ func moreDistinct(a, b *rule) int {
 	)
 }
 
-// applies reports whether all conditions of r hold.
+// applies reports whether all conditions of r match.
 func (r *rule) applies(req *request.Request) bool {
-	return !slices.ContainsFunc(r.conditions, func(c condition) bool { return !r.conditionHolds(c, req) })
+	return !slices.ContainsFunc(r.conditions, func(c condition) bool { return !r.conditionMatches(c, req) })
 }
 
 // mustApply reports whether r applies however the origin treats the dot segments that it receives.
 func (r *rule) mustApply(req *request.Request) bool {
-	return !slices.ContainsFunc(r.conditions, func(c condition) bool { return !c.mustHold(req) })
+	return !slices.ContainsFunc(r.conditions, func(c condition) bool { return !c.mustMatch(req) })
 }
 
-// conditionHolds evaluates one of r's conditions. Dot segments that reach the origin must neither extend an exemption
-// to another resource nor evade a rule that protects.
-func (r *rule) conditionHolds(c condition, req *request.Request) bool {
+// conditionMatches evaluates one of r's conditions. Dot segments that reach the origin must neither extend an exemption
+// to another resource nor evade a protective rule.
+func (r *rule) conditionMatches(c condition, req *request.Request) bool {
 	kind := r.spec.Kind
 	if kind == fleet.RuleDisableRule || kind == fleet.RuleDisableAttackType {
-		return c.mustHold(req)
+		return c.mustMatch(req)
 	}
 	if kind == fleet.RuleResponseHeader || r.spec.Page != nil {
-		return c.holds(req)
+		return c.matches(req)
 	}
-	return c.mayHold(req)
+	return c.mayMatch(req)
 }
 
-// first is the most distinct of list that applies.
-func first(list []*rule, req *request.Request, now time.Time) *rule {
+// firstApplicable returns the first unexpired rule in list that applies, or nil.
+func firstApplicable(list []*rule, req *request.Request, now time.Time) *rule {
 	for _, r := range list {
 		if !r.expired(now) && r.applies(req) {
 			return r
@@ -72,7 +72,7 @@ func first(list []*rule, req *request.Request, now time.Time) *rule {
 	return nil
 }
 
-// covers says that p is point or a part of what is there: a point without a point is everywhere.
+// covers reports whether p is at or below point. An empty point covers everything.
 func covers(point, p fleet.Point) bool {
 	if len(p) < len(point) {
 		return false

@@ -7,68 +7,70 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxProgram bounds the program of one regular expression, in instructions: the time to search a text is at most its
-// length times the program.
+// maxProgram is the maximum number of instructions per regular expression. Search time is at most proportional to the
+// text length times the program size.
 const maxProgram = 4_000
 
-// budget is what rules cost, or may.
+// budget is the cost of a set of rules, or a limit on that cost.
 type budget struct {
 	// expressions counts regular expressions, program their instructions.
 	expressions, program, conditions, pages int
 }
 
-// What a tenant may have, and what a node loads. Rules that are added at the same time may go beyond the first together.
+// tenantBudget applies when a rule is created, and nodeBudget when a node loads a bundle. Rules that are added
+// concurrently can together exceed tenantBudget.
 var (
-	admitted = budget{expressions: 4_000, program: 250_000, conditions: 10_000, pages: 8}
-	hard     = budget{expressions: 8_000, program: 500_000, conditions: 20_000, pages: 16}
+	tenantBudget = budget{expressions: 4_000, program: 250_000, conditions: 10_000, pages: 8}
+	nodeBudget   = budget{expressions: 8_000, program: 500_000, conditions: 20_000, pages: 16}
 )
 
 func (b budget) plus(o budget) budget {
 	return budget{b.expressions + o.expressions, b.program + o.program, b.conditions + o.conditions, b.pages + o.pages}
 }
 
-func (b budget) within(most budget) error {
+func (b budget) check(limit budget) error {
 	for _, l := range []struct {
-		field, what string
-		used, most  int
+		field, name string
+		used, limit int
 	}{
-		{"pattern", "regular expressions", b.expressions, most.expressions},
-		{"pattern", "instructions of regular expressions", b.program, most.program},
-		{"conditions", "conditions", b.conditions, most.conditions},
-		{"page", "block pages", b.pages, most.pages},
+		{"pattern", "regular expressions", b.expressions, limit.expressions},
+		{"pattern", "regular expression instructions", b.program, limit.program},
+		{"conditions", "conditions", b.conditions, limit.conditions},
+		{"page", "block pages", b.pages, limit.pages},
 	} {
-		if l.used > l.most {
-			return fleet.NewError(fleet.ErrTooLarge, l.field, "with this rule the tenant has %d %s; the limit is %d: delete rules, or make their expressions shorter", l.used, l.what, l.most)
+		if l.used > l.limit {
+			return fleet.NewError(fleet.ErrTooLarge, l.field, "with this rule the tenant has %d %s; the limit is %d: delete rules or shorten their expressions", l.used, l.name, l.limit)
 		}
 	}
 	return nil
 }
 
-// measure parses an expression and adds what it costs.
-func measure(field, pattern string, cost *budget) (*syntax.Regexp, error) {
+// parseRegexp parses pattern and adds its cost to cost.
+func parseRegexp(field, pattern string, cost *budget) (*syntax.Regexp, error) {
 	re, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {
 		hint := ""
 		if bad := (*syntax.Error)(nil); errors.As(err, &bad) && (bad.Code == syntax.ErrInvalidPerlOp || bad.Code == syntax.ErrInvalidEscape) {
-			hint = "; RE2 has no look-ahead, look-behind or references back"
+			hint = "; RE2 does not support lookahead, lookbehind or backreferences"
 		}
 		return nil, fleet.Invalid(field, "%q is not an RE2 regular expression: %v%s", pattern, err, hint)
 	}
-	n := program(re)
+	n := programSize(re)
 	if n > maxProgram {
-		return nil, fleet.NewError(fleet.ErrTooLarge, field, "the expression %.80q makes a program of about %d instructions; the limit is %d: repeat less, as in {1,20} for {1,1000}", pattern, n, maxProgram)
+		return nil, fleet.NewError(fleet.ErrTooLarge, field, "the expression %.80q compiles to about %d instructions; the limit is %d: use smaller repeat counts, "+
+			"such as {1,20} instead of {1,1000}", pattern, n, maxProgram)
 	}
 	cost.expressions++
 	cost.program += n
 	return re, nil
 }
 
-// program is about how many instructions re compiles to. It stops counting some way above the limit.
-func program(re *syntax.Regexp) int {
-	const enough = 1 << 24
+// programSize estimates the number of instructions of re. It saturates well above the limit.
+func programSize(re *syntax.Regexp) int {
+	const ceiling = 1 << 24
 	sum := 0
 	for _, sub := range re.Sub {
-		sum = min(sum+program(sub), enough)
+		sum = min(sum+programSize(sub), ceiling)
 	}
 	switch re.Op { //nolint:exhaustive // all others are one instruction
 	case syntax.OpLiteral:
@@ -78,7 +80,7 @@ func program(re *syntax.Regexp) int {
 	case syntax.OpStar, syntax.OpPlus, syntax.OpQuest:
 		return sum + 1
 	case syntax.OpRepeat:
-		return min(sum*max(re.Max, re.Min, 1)+max(re.Max-re.Min, 0)+1, enough)
+		return min(sum*max(re.Max, re.Min, 1)+max(re.Max-re.Min, 0)+1, ceiling)
 	}
 	return 1
 }

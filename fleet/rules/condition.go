@@ -27,12 +27,12 @@ func compileCondition(c fleet.RuleCondition, cost *budget) (condition, error) {
 		return condition{}, fleet.NewError(fleet.ErrTooLarge, "conditions", "the value has %d bytes; the limit is %d", len(c.Value), fleet.MaxPatternLength)
 	}
 	compiled := condition{point: c.Point, onPath: request.IsPathAttribute(c.Point)}
-	// Host names have no case (RFC 4343), and the attribute is in lower case.
+	// Hostnames are case-insensitive (RFC 4343).
 	fold := c.Type == fleet.MatchIEqual || c.Point == "host"
 	switch c.Type {
 	case fleet.MatchAbsent:
 		if c.Value != "" {
-			return condition{}, fleet.Invalid("conditions", "a condition of type absent has no value; remove %q", c.Value)
+			return condition{}, fleet.Invalid("conditions", "a condition of type absent takes no value: remove %q", c.Value)
 		}
 		compiled.absent = true
 	case fleet.MatchEqual, fleet.MatchIEqual:
@@ -54,7 +54,7 @@ func compileCondition(c fleet.RuleCondition, cost *budget) (condition, error) {
 		if fold {
 			pattern = "(?i)" + pattern
 		}
-		if _, err := measure("conditions", pattern, cost); err != nil {
+		if _, err := parseRegexp("conditions", pattern, cost); err != nil {
 			return condition{}, err
 		}
 		re, err := regexp.Compile(pattern)
@@ -63,16 +63,16 @@ func compileCondition(c fleet.RuleCondition, cost *budget) (condition, error) {
 		}
 		compiled.match = re.MatchString
 	default:
-		return condition{}, fleet.Invalid("conditions", "%q is not a type of condition: use equal, iequal, regex or absent", string(c.Type))
+		return condition{}, fleet.Invalid("conditions", "unknown condition type %q: use equal, iequal, regex or absent", string(c.Type))
 	}
 	return compiled, nil
 }
 
-// holds compares every value of the attribute, so that a duplicated parameter cannot hide one behind another.
-func (c condition) holds(r *request.Request) bool {
+// matches compares every value of the attribute, so that a duplicate parameter cannot hide a value.
+func (c condition) matches(r *request.Request) bool {
 	values, err := r.Attributes(c.point)
 	if err != nil {
-		return false // not reached: the point was checked when it was compiled
+		return false // unreachable: the point was validated at compile time
 	}
 	if c.absent {
 		return len(values) == 0
@@ -80,18 +80,18 @@ func (c condition) holds(r *request.Request) bool {
 	return slices.ContainsFunc(values, c.match)
 }
 
-// mayHold reports whether c holds for at least one resource that the origin might select.
-func (c condition) mayHold(r *request.Request) bool {
-	return c.holds(r) || c.onPath && (r.Location().Unresolved || r.Literal() != nil && c.holds(r.Literal()))
+// mayMatch reports whether c matches at least one resource that the origin might select.
+func (c condition) mayMatch(r *request.Request) bool {
+	return c.matches(r) || c.onPath && (r.Location().Unresolved || r.Literal() != nil && c.matches(r.Literal()))
 }
 
-// mustHold reports whether c holds however the origin treats the dot segments that it receives.
-func (c condition) mustHold(r *request.Request) bool {
-	return c.holds(r) && (!c.onPath || !r.Location().Unresolved && (r.Literal() == nil || c.holds(r.Literal())))
+// mustMatch reports whether c matches however the origin treats the dot segments that it receives.
+func (c condition) mustMatch(r *request.Request) bool {
+	return c.matches(r) && (!c.onPath || !r.Location().Unresolved && (r.Literal() == nil || c.matches(r.Literal())))
 }
 
-// uriPattern turns a pattern in which * stands for one component of the path, or a part of one, and ** for any number
-// of components into a regular expression.
+// uriPattern converts a URI glob to a regular expression. * matches all or part of one path segment, and ** any number
+// of segments.
 func uriPattern(pattern string, fold bool) string {
 	var b strings.Builder
 	b.WriteString(`(?s`)

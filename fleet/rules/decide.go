@@ -11,7 +11,7 @@ import (
 // Source is the IP list that the client's address is on.
 type Source = fleet.IPList
 
-// The lists.
+// Values of Source.
 const (
 	SourceNone  Source = ""
 	SourceAllow        = fleet.ListAllow
@@ -19,45 +19,46 @@ const (
 	SourceGray         = fleet.ListGray
 )
 
-// Sources lists the sources.
+// Sources lists all values of Source.
 var Sources = []Source{SourceNone, SourceAllow, SourceDeny, SourceGray}
 
-// behaviour is one column of the table of modes.
-type behaviour struct {
-	analyses, reports bool
-	// blocks says whose malicious requests are blocked.
+// behavior describes one mode.
+type behavior struct {
+	inspects, reports bool
+	// blocks lists the sources whose malicious requests are blocked.
 	blocks      []Source
 	blocksDeny  bool
 	allowPasses bool
 }
 
-// table says what an edge does in each mode; a virtual patch, and a rate limit, block wherever
-// there is analysis.
-var table = map[fleet.Mode]behaviour{
+// behaviors defines each mode. Virtual patches and rate limits block in every mode that inspects.
+var behaviors = map[fleet.Mode]behavior{
 	fleet.ModeOff:          {},
-	fleet.ModeMonitoring:   {analyses: true, reports: true, blocksDeny: true, allowPasses: true},
-	fleet.ModeSafeBlocking: {analyses: true, reports: true, blocks: []Source{SourceGray}, blocksDeny: true, allowPasses: true},
-	fleet.ModeBlock:        {analyses: true, reports: true, blocks: []Source{SourceNone, SourceGray}, blocksDeny: true, allowPasses: true},
+	fleet.ModeMonitoring:   {inspects: true, reports: true, blocksDeny: true, allowPasses: true},
+	fleet.ModeSafeBlocking: {inspects: true, reports: true, blocks: []Source{SourceGray}, blocksDeny: true, allowPasses: true},
+	fleet.ModeBlock:        {inspects: true, reports: true, blocks: []Source{SourceNone, SourceGray}, blocksDeny: true, allowPasses: true},
 }
 
-// Analyses says whether requests from source are analysed in mode: not those that are blocked or let pass by a list.
-func Analyses(mode fleet.Mode, source Source) bool {
-	b := table[mode]
-	return b.analyses && (source != SourceDeny || !b.blocksDeny) && (source != SourceAllow || !b.allowPasses)
+// Inspects reports whether requests from source are inspected in mode. Denylisted and allowlisted clients are not.
+func Inspects(mode fleet.Mode, source Source) bool {
+	b := behaviors[mode]
+	return b.inspects && (source != SourceDeny || !b.blocksDeny) && (source != SourceAllow || !b.allowPasses)
 }
 
 // Blocks reports whether malicious requests from source are blocked in mode.
-func Blocks(mode fleet.Mode, source Source) bool { return slices.Contains(table[mode].blocks, source) }
+func Blocks(mode fleet.Mode, source Source) bool {
+	return slices.Contains(behaviors[mode].blocks, source)
+}
 
-// Facts are what a decision is made of.
+// Facts is the input of Decide.
 type Facts struct {
 	Mode   fleet.Mode
 	Source Source
-	// Malicious: something was found that counts, which experimental detectors do not. Patched: a virtual patch stops it.
+	// Malicious reports a finding that is not experimental. Patched reports that a virtual patch applies.
 	Malicious, Patched bool
-	// Limited: the request came faster than a rule allows.
+	// Limited reports that the request exceeded a rate limit.
 	Limited bool
-	// Failed are the causes for which the request was not, or not wholly, judged; Policy is the host's for them.
+	// Failed lists the causes of incomplete inspection. Policy is the host's fail policy.
 	Failed []fleet.FailCause
 	Policy fleet.FailPolicy
 }
@@ -65,39 +66,39 @@ type Facts struct {
 // Reason is why a request was blocked.
 type Reason string
 
-// The reasons.
+// Reasons for blocking a request.
 const (
-	// BlockedSource: the address is denylisted.
+	// BlockedSource means that the client is denylisted.
 	BlockedSource Reason = "denylisted"
-	// BlockedRate: it came too fast.
+	// BlockedRate means that the request exceeded a rate limit.
 	BlockedRate Reason = "rate_limited"
-	// BlockedPatch: a virtual patch.
+	// BlockedPatch means that a virtual patch matched.
 	BlockedPatch Reason = "virtual_patch"
-	// BlockedAttack: the request is malicious.
+	// BlockedAttack means that the request is malicious.
 	BlockedAttack Reason = "malicious"
-	// BlockedFailure: it could not be judged, and the fail policy of the host is to close.
+	// BlockedFailure means that inspection was incomplete and the host fails closed.
 	BlockedFailure Reason = "fail_policy"
-	// BlockedPath: RefusesPath.
+	// BlockedPath means that the path is ambiguous; see RejectsPath.
 	BlockedPath Reason = "ambiguous_path"
 )
 
-// Verdict is what an edge does with a request.
+// Verdict is the action that a node takes on a request.
 type Verdict struct {
-	// Report says that what was found is reported.
+	// Report is set if findings are reported.
 	Report bool
 	Block  bool
-	// Reason is why it is blocked, Cause that of the fail policy.
+	// Reason explains a block. Cause is set if the fail policy applied.
 	Reason Reason
 	Cause  fleet.FailCause
 }
 
-// Decide applies the table of modes. It is the one place where that is decided, for nodes and for who explains them.
+// Decide returns the verdict for f. Nodes and explanations both use it, so they cannot disagree.
 func Decide(f Facts) Verdict {
-	b := table[f.Mode]
+	b := behaviors[f.Mode]
 	if b.blocksDeny && f.Source == SourceDeny {
 		return Verdict{Report: b.reports, Block: true, Reason: BlockedSource}
 	}
-	if !Analyses(f.Mode, f.Source) {
+	if !Inspects(f.Mode, f.Source) {
 		return Verdict{}
 	}
 	if f.Limited {
@@ -120,18 +121,17 @@ func Decide(f Facts) Verdict {
 	return v
 }
 
-// RefusesPath reports whether an edge rejects a request that is not otherwise blocked because its path is ambiguous.
-// It does so only where it blocks attacks.
-func RefusesPath(mode fleet.Mode, source Source, r *request.Request) bool {
+// RejectsPath reports whether a node rejects r because its path is ambiguous. It does so only where it blocks attacks.
+func RejectsPath(mode fleet.Mode, source Source, r *request.Request) bool {
 	return Blocks(mode, source) && r.Location().Ambiguous
 }
 
 // Layer is where a mode was set.
 type Layer string
 
-// The layers, each of which goes over those before it; a kill switch only ever to a milder mode.
+// Layers in ascending precedence. A kill switch can only select a less strict mode.
 const (
-	// LayerDefault: nobody set a mode.
+	// LayerDefault means that no mode is configured.
 	LayerDefault    Layer = "default"
 	LayerTenant     Layer = "tenant"
 	LayerHost       Layer = "host"
@@ -139,24 +139,26 @@ const (
 	LayerKillSwitch Layer = "kill_switch"
 )
 
-// Setting is a mode and who set it.
+// Setting is an effective mode and the layer that set it.
 type Setting struct {
-	Mode  fleet.Mode `json:"mode"`
-	Layer Layer      `json:"layer"`
-	// Rule is the rule of kind mode that did, of the layers tenant and location.
+	// Mode is the effective filtering mode.
+	Mode fleet.Mode `json:"mode"`
+	// Layer is where the mode was set: default, tenant, host, location or kill_switch.
+	Layer Layer `json:"layer"`
+	// Rule is the ID of the mode rule that set the mode. It is present only for the tenant and location layers.
 	Rule fleet.RuleID `json:"rule,omitempty"`
 }
 
-// Layers are the modes that are set for a request; empty ones are not.
+// Layers holds the mode of each layer for a request. An empty mode is unset.
 type Layers struct {
 	Tenant, Host, Location fleet.Mode
 	TenantRule             fleet.RuleID
 	LocationRule           fleet.RuleID
-	// Kill is the strictest mode that a kill switch leaves.
+	// Kill is the strictest mode that kill switches allow.
 	Kill fleet.Mode
 }
 
-// Resolve goes through the layers.
+// Resolve returns the effective mode.
 func Resolve(l Layers) Setting {
 	s := Setting{Mode: fleet.ModeMonitoring, Layer: LayerDefault}
 	if l.Tenant != "" {
@@ -174,14 +176,14 @@ func Resolve(l Layers) Setting {
 	return s
 }
 
-// Mode resolves the mode of a request to a host of which host is set; kill is that of a kill switch, or empty. If dot
-// segments leave open which of several locations the origin selects, the strictest of their modes applies.
+// Mode returns the effective mode of a request. host is the host's mode, and kill that of a kill switch or empty. If
+// dot segments leave open which of several locations the origin selects, the strictest of their modes applies.
 func (s *Set) Mode(host, kill fleet.Mode, req *request.Request, now time.Time) Setting {
 	l := Layers{Host: host, Kill: kill}
 	if s == nil {
 		return Resolve(l)
 	}
-	l.Kill = milder(kill, s.kill)
+	l.Kill = lessStrict(kill, s.kill)
 	var possible []*rule
 	for _, r := range s.modes {
 		located := len(r.conditions) > 0
@@ -216,19 +218,19 @@ func (s *Set) HasRequestConditions() bool {
 // BlocksWhileMonitoring reports whether inspecting req can block it in a mode that only reports attacks. That is the
 // case if a virtual patch applies, or a rate limit that is keyed by a value in the body. req needs no body.
 func (s *Set) BlocksWhileMonitoring(req *request.Request, now time.Time) bool {
-	return s != nil && (first(s.patches, req, now) != nil || slices.ContainsFunc(s.limits, func(r *rule) bool {
+	return s != nil && (firstApplicable(s.patches, req, now) != nil || slices.ContainsFunc(s.limits, func(r *rule) bool {
 		return len(r.point) > 0 && r.point[0][0] == "post" && !r.expired(now) && r.applies(req)
 	}))
 }
 
-// Failed are the causes for which a request is not wholly judged, by how it was parsed.
-func Failed(r *request.Request) []fleet.FailCause {
+// FailCauses returns the causes of incomplete inspection that result from parsing r.
+func FailCauses(r *request.Request) []fleet.FailCause {
 	for _, p := range r.Problems() {
 		switch p.Reason {
 		case request.ReasonTruncated, request.ReasonTooManyValues, request.ReasonTooDeep, request.ReasonTooLong, request.ReasonInflated:
 			return []fleet.FailCause{fleet.FailOverLimit}
-		case request.ReasonUnparsable, request.ReasonNoParser, request.ReasonEntities: // the engine says what it makes of it
-		case request.ReasonAmbiguousPath: // RefusesPath
+		case request.ReasonUnparsable, request.ReasonNoParser, request.ReasonEntities: // scored by the engine
+		case request.ReasonAmbiguousPath: // see RejectsPath
 		}
 	}
 	return nil

@@ -39,7 +39,7 @@ func TestTheTableOfModes(t *testing.T) {
 		{fleet.ModeBlock, rules.SourceGray, true, reported, blocked, blocked, blocked},
 	} {
 		t.Run(fmt.Sprintf("%s from %q", test.mode, test.source), func(t *testing.T) {
-			if got := rules.Analyses(test.mode, test.source); got != test.analyses {
+			if got := rules.Inspects(test.mode, test.source); got != test.analyses {
 				t.Errorf("analyses %t, want %t", got, test.analyses)
 			}
 			for name, c := range map[string]struct {

@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// MaxExcerpt bounds the excerpt of a match, in bytes.
+// MaxExcerpt is the maximum length of Match.Payload in bytes.
 const MaxExcerpt = 1 << 10
 
 // Match is one rule that matched, with the excerpt that it matched. Neither Value nor Payload is masked.
@@ -19,58 +19,58 @@ type Match struct {
 	Rule         fleet.RuleID
 	Type         fleet.AttackType
 	Experimental bool
-	// Patch: a virtual patch, which blocks in milder modes too.
+	// Patch reports a virtual patch, which also blocks in monitoring modes.
 	Patch bool
 	Point fleet.Point
 	// Parameter is the name of the parameter or header at Point, if it has one.
 	Parameter string
 	// Value is the whole value at Point, Payload the part of it that the pattern matched.
 	Value, Payload string
-	// Message is the rule's own fixed text: its comment, or "rule <id>".
+	// Message is the rule's comment, or "rule <id>". It contains no request data.
 	Message string
 }
 
-// Failure is a rule that panicked. Its Err and Stack hold nothing of the request.
+// Failure is a rule that panicked. Err and Stack contain no request data.
 type Failure struct {
 	Rule  fleet.RuleID
 	Err   error
 	Stack []byte
 }
 
-// Found is what a tenant's rules say of one request.
-type Found struct {
-	// Matches are those of detectors and virtual patches that need no finding of others, without what is disabled.
+// Result is the result of evaluating a tenant's rules on one request.
+type Result struct {
+	// Matches holds the matches of detectors and standalone virtual patches, excluding disabled matches.
 	Matches  []Match
 	Failures []Failure
 
-	disabled []disabled
+	disabled []disabledMatch
 
 	set *Set
 	req *request.Request
 	now time.Time
 }
 
-// disabled is a match that a rule took out.
-type disabled struct {
+// disabledMatch is a match that a rule suppressed.
+type disabledMatch struct {
 	Match
 	by fleet.RuleID
 }
 
-// Evaluate returns what the rules say of r at now: each rule once, in the order of the bundle.
-func (s *Set) Evaluate(r *request.Request, now time.Time) *Found {
-	f := &Found{set: s, req: r, now: now}
+// Evaluate evaluates the rules that are unexpired at now on r. Each rule matches at most once, in bundle order.
+func (s *Set) Evaluate(r *request.Request, now time.Time) *Result {
+	f := &Result{set: s, req: r, now: now}
 	if s == nil || len(s.detectors) == 0 && len(s.patches) == 0 {
 		return f
 	}
 	h := newHaystack(r)
 	defer h.free()
 	for _, d := range s.detectors {
-		m, ok := f.fence(d, func() (Match, bool) { return d.detect(r, now, h) })
+		m, ok := f.evaluateRule(d, func() (Match, bool) { return d.detect(r, now, h) })
 		if !ok {
 			continue
 		}
 		if by := f.disabledBy(m.Type, string(m.Rule), []fleet.Point{m.Point}); by != nil {
-			f.disabled = append(f.disabled, disabled{m, by.id})
+			f.disabled = append(f.disabled, disabledMatch{m, by.id})
 			continue
 		}
 		f.Matches = append(f.Matches, m)
@@ -79,15 +79,15 @@ func (s *Set) Evaluate(r *request.Request, now time.Time) *Found {
 		if len(p.spec.AttackTypes) > 0 {
 			continue // see Patched
 		}
-		if m, ok := f.fence(p, func() (Match, bool) { return p.patch(r, now) }); ok {
+		if m, ok := f.evaluateRule(p, func() (Match, bool) { return p.patch(r, now) }); ok {
 			f.Matches = append(f.Matches, m)
 		}
 	}
 	return f
 }
 
-// fence evaluates one rule. A panic costs that rule alone.
-func (f *Found) fence(r *rule, evaluate func() (Match, bool)) (m Match, ok bool) {
+// evaluateRule calls evaluate for r. It records a panic as a Failure of that rule.
+func (f *Result) evaluateRule(r *rule, evaluate func() (Match, bool)) (m Match, ok bool) {
 	defer func() {
 		if v := recover(); v != nil {
 			f.Failures = append(f.Failures, Failure{Rule: r.id, Err: fmt.Errorf("rule %s panicked: %s", r.id, panicKind(v)), Stack: debug.Stack()})
@@ -97,7 +97,7 @@ func (f *Found) fence(r *rule, evaluate func() (Match, bool)) (m Match, ok bool)
 	return evaluate()
 }
 
-// panicKind says what a panic was without its value, which may hold data of the request.
+// panicKind describes a panic without its value, which may contain request data.
 func panicKind(v any) string {
 	if r, ok := v.(runtime.Error); ok {
 		return r.Error()
@@ -134,7 +134,7 @@ func (r *rule) detect(req *request.Request, now time.Time, h *haystack) (Match, 
 	return Match{}, false
 }
 
-// patch matches a virtual patch that stops requests by themselves, whatever else is found in them.
+// patch matches a standalone virtual patch, which does not depend on other findings.
 func (r *rule) patch(req *request.Request, now time.Time) (Match, bool) {
 	if r.expired(now) || !r.applies(req) {
 		return Match{}, false
@@ -150,7 +150,7 @@ func (r *rule) patch(req *request.Request, now time.Time) (Match, bool) {
 		values = req.At(r.point)
 	}
 	for _, v := range values {
-		if len(r.point) == 0 && !inspected(v.Point) {
+		if len(r.point) == 0 && !isInspectedByDefault(v.Point) {
 			continue
 		}
 		at := []int{0, len(v.Value)}
@@ -175,8 +175,9 @@ func (r *rule) match(v request.Value, at []int) Match {
 	}
 }
 
-// inspected says where a rule without a point looks: the whole path, every argument, and every header value.
-func inspected(p fleet.Point) bool {
+// isInspectedByDefault reports whether a rule without a point inspects p. That covers the whole path, all arguments and
+// all header values.
+func isInspectedByDefault(p fleet.Point) bool {
 	switch p[0][0] {
 	case "path":
 		return len(p[0]) == 1
@@ -188,13 +189,13 @@ func inspected(p fleet.Point) bool {
 	return false
 }
 
-// Disabled says that a finding is taken out: of attack type t, by the managed rule or detector id, all of it at points that
-// the rules cover. A finding whose points are not known is disabled only by rules without a point.
-func (f *Found) Disabled(t fleet.AttackType, id string, points []fleet.Point) bool {
+// Disabled reports whether a rule suppresses a finding of attack type t by the managed rule or detector id. The rule
+// must cover all points. A finding without known points is suppressed only by rules without a point.
+func (f *Result) Disabled(t fleet.AttackType, id string, points []fleet.Point) bool {
 	return f.disabledBy(t, id, points) != nil
 }
 
-func (f *Found) disabledBy(t fleet.AttackType, id string, points []fleet.Point) *rule {
+func (f *Result) disabledBy(t fleet.AttackType, id string, points []fleet.Point) *rule {
 	if f.set == nil {
 		return nil
 	}
@@ -210,8 +211,8 @@ func (f *Found) disabledBy(t fleet.AttackType, id string, points []fleet.Point) 
 	return nil
 }
 
-// Patched is the virtual patch that stops attacks of type t at one of points; ok is false if there is none.
-func (f *Found) Patched(t fleet.AttackType, points []fleet.Point) (id fleet.RuleID, message string, ok bool) {
+// Patched returns the virtual patch that blocks attacks of type t at one of points. ok is false if there is none.
+func (f *Result) Patched(t fleet.AttackType, points []fleet.Point) (id fleet.RuleID, message string, ok bool) {
 	if f.set == nil {
 		return "", "", false
 	}
@@ -219,15 +220,16 @@ func (f *Found) Patched(t fleet.AttackType, points []fleet.Point) (id fleet.Rule
 		if r.expired(f.now) || !slices.Contains(r.spec.AttackTypes, t) {
 			continue
 		}
-		here := len(r.point) == 0 || slices.ContainsFunc(points, func(p fleet.Point) bool { return covers(r.point, p) })
-		if here && r.applies(f.req) {
+		covered := len(r.point) == 0 || slices.ContainsFunc(points, func(p fleet.Point) bool { return covers(r.point, p) })
+		if covered && r.applies(f.req) {
 			return r.id, r.message, true
 		}
 	}
 	return "", "", false
 }
 
-// Headers are the response headers that rules set for the request, by name; the most distinct rule of each name decides.
+// Headers returns the response headers that rules set for the request, as name and value. For each name, the most
+// specific rule wins.
 func (s *Set) Headers(req *request.Request, now time.Time) [][2]string {
 	if s == nil {
 		return nil
@@ -243,12 +245,12 @@ func (s *Set) Headers(req *request.Request, now time.Time) [][2]string {
 	return out
 }
 
-// Page is the block page for the request; nil if the tenant has none there.
+// Page returns the tenant's block page for the request, or nil.
 func (s *Set) Page(req *request.Request, now time.Time) *fleet.BlockPage {
 	if s == nil || len(s.pages) == 0 {
 		return nil
 	}
-	if r := first(s.pages, req, now); r != nil {
+	if r := firstApplicable(s.pages, req, now); r != nil {
 		return r.spec.Page
 	}
 	return nil

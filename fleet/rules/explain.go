@@ -8,97 +8,121 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// Question is a request whose judging is to be explained.
-type Question struct {
-	// Host is the mode that is set for the host, Kill that of a kill switch.
+// ExplainInput is a request to explain, with the settings of its host.
+type ExplainInput struct {
+	// Host is the host's mode, and Kill the mode of a kill switch.
 	Host, Kill fleet.Mode
 	Source     Source
 	Policy     fleet.FailPolicy
-	// Limited: the client has used up a rate limit that the request is counted by.
+	// Limited simulates a client that has exhausted the request's rate limits.
 	Limited bool
-	// RulesMissing: the node does not have the tenant's rules.
+	// RulesMissing simulates a node that has not loaded the tenant's rules.
 	RulesMissing bool
 	Request      *request.Request
 	Now          time.Time
 }
 
-// Explanation says how a tenant's own rules judge a request. It is made by the code that nodes run.
+// Explanation describes how a tenant's rules evaluate a request. It is produced by the same code that nodes run.
 type Explanation struct {
+	// Mode is the effective filtering mode and where it was set.
 	Mode   Setting `json:"mode"`
 	Source Source  `json:"source,omitempty" enum:",allow,deny,gray" doc:"IP list that the client is on"`
-	// Rules are those whose conditions all hold, then the others.
-	Rules   []ExplainedRule  `json:"rules"`
-	Points  []ExplainedPoint `json:"points"`
+	// Rules lists the tenant's rules, starting with those that apply to the request.
+	Rules []ExplainedRule `json:"rules"`
+	// Points lists the values parsed from the request, at most 500.
+	Points []ExplainedPoint `json:"points"`
+	// Matches lists the rules that matched, including disabled matches and rules that failed.
 	Matches []ExplainedMatch `json:"matches"`
-	// Problems are the parts of the request that were not read.
-	Problems []ExplainedPoint  `json:"problems,omitempty"`
-	Policy   fleet.FailPolicy  `json:"fail_policy"`
-	Failed   []fleet.FailCause `json:"failed,omitempty" doc:"causes for which the request is not wholly judged"`
-	Headers  []ExplainedHeader `json:"response_headers,omitempty"`
-	Limits   []ExplainedLimit  `json:"rate_limits,omitempty" doc:"what the request is counted by"`
-	Outcome  Outcome           `json:"outcome" enum:"passed,reported,blocked"`
-	Reason   Reason            `json:"reason,omitempty" doc:"why it is blocked"`
-	Cause    fleet.FailCause   `json:"cause,omitempty" doc:"cause of the fail policy"`
-	// Malicious: something was found that counts.
+	// Problems lists the parts of the request that could not be parsed.
+	Problems []ExplainedPoint `json:"problems,omitempty"`
+	// Policy is the host's fail policy.
+	Policy fleet.FailPolicy  `json:"fail_policy"`
+	Failed []fleet.FailCause `json:"failed,omitempty" doc:"causes of incomplete inspection"`
+	// Headers lists the response headers that rules set. It is empty if the request is blocked.
+	Headers []ExplainedHeader `json:"response_headers,omitempty"`
+	Limits  []ExplainedLimit  `json:"rate_limits,omitempty" doc:"rate limits that count the request"`
+	// Outcome is passed if the request is not inspected, reported if it is forwarded and any findings are reported, and
+	// blocked if it is rejected.
+	Outcome Outcome         `json:"outcome" enum:"passed,reported,blocked"`
+	Reason  Reason          `json:"reason,omitempty" doc:"reason for blocking the request"`
+	Cause   fleet.FailCause `json:"cause,omitempty" doc:"failure that triggered the fail policy"`
+	// Malicious is true if a rule that is not experimental matched.
 	Malicious bool `json:"malicious"`
 }
 
-// Outcome is what becomes of a request.
+// Outcome is the result of handling a request.
 type Outcome string
 
-// The outcomes. Reported includes that nothing was found: it would have been.
+// Values of Outcome. OutcomeReported means that findings are reported, even if there are none.
 const (
 	OutcomePassed   Outcome = "passed"
 	OutcomeReported Outcome = "reported"
 	OutcomeBlocked  Outcome = "blocked"
 )
 
-// ExplainedRule is one rule and its conditions.
+// ExplainedRule is a rule with the results of its conditions.
 type ExplainedRule struct {
-	Rule       fleet.RuleID         `json:"rule"`
-	Kind       fleet.RuleKind       `json:"kind"`
-	Applies    bool                 `json:"applies" doc:"all conditions hold, and the rule has not ended"`
-	Expired    bool                 `json:"expired,omitempty"`
+	// Rule is the ID of the rule.
+	Rule fleet.RuleID `json:"rule"`
+	// Kind is the kind of the rule.
+	Kind    fleet.RuleKind `json:"kind"`
+	Applies bool           `json:"applies" doc:"true if all conditions match and the rule has not expired"`
+	// Expired is true if the rule's expiry time has passed.
+	Expired bool `json:"expired,omitempty"`
+	// Conditions lists the result of each condition.
 	Conditions []ExplainedCondition `json:"conditions,omitempty"`
 }
 
-// ExplainedCondition is one condition, and what of the request it was compared with.
+// ExplainedCondition is a condition with the request values that it was compared with.
 type ExplainedCondition struct {
 	fleet.RuleCondition
-	Holds  bool     `json:"matched"`
+	// Matched is true if the request satisfies the condition.
+	Matched bool `json:"matched"`
+	// Values lists the compared request values, each truncated to 256 bytes.
 	Values []string `json:"values,omitempty"`
 }
 
-// ExplainedPoint is a value at a point, or why there is none.
+// ExplainedPoint is a parsed value, or a part of the request that could not be parsed.
 type ExplainedPoint struct {
+	// Point is the location in the request, such as get.q.
 	Point  string `json:"point"`
-	Value  string `json:"value,omitempty" doc:"at most 256 bytes of it"`
-	Masked bool   `json:"masked,omitempty" doc:"it does not leave the node"`
+	Value  string `json:"value,omitempty" doc:"decoded value, truncated to 256 bytes"`
+	Masked bool   `json:"masked,omitempty" doc:"true if the value is masked before it leaves the node"`
+	// Reason explains why there is no value, such as truncated or unparsable.
 	Reason string `json:"reason,omitempty"`
 }
 
-// ExplainedMatch is a rule that fires.
+// ExplainedMatch is a rule that matched the request.
 type ExplainedMatch struct {
-	Rule         fleet.RuleID     `json:"rule"`
-	Type         fleet.AttackType `json:"attack_type"`
-	Point        string           `json:"point"`
-	Payload      string           `json:"payload,omitempty"`
-	Experimental bool             `json:"experimental,omitempty"`
-	Patch        bool             `json:"virtual_patch,omitempty"`
-	// DisabledBy is the rule that takes the finding out.
+	// Rule is the ID of the rule.
+	Rule fleet.RuleID `json:"rule"`
+	// Type is the attack type that the rule reports.
+	Type fleet.AttackType `json:"attack_type"`
+	// Point is the location of the match in the request, such as get.q.
+	Point string `json:"point"`
+	// Payload is the matched text, truncated to 256 bytes.
+	Payload string `json:"payload,omitempty"`
+	// Experimental is true if the match is reported but never blocks.
+	Experimental bool `json:"experimental,omitempty"`
+	// Patch is true for a virtual patch, which blocks in every mode except off.
+	Patch bool `json:"virtual_patch,omitempty"`
+	// DisabledBy is the ID of the rule that suppresses this match.
 	DisabledBy fleet.RuleID `json:"disabled_by,omitempty"`
-	// Error: the rule panicked.
+	// Error is set if the rule failed during evaluation.
 	Error string `json:"error,omitempty"`
 }
 
-// ExplainedHeader is a header that a rule sets.
+// ExplainedHeader is a response header that a rule sets.
 type ExplainedHeader struct {
-	Name  string `json:"name"`
+	// Name is the header name.
+	Name string `json:"name"`
+	// Value is the header value.
 	Value string `json:"value"`
 }
 
-// ExplainedLimit is a rate limit that the request is counted by.
+// ExplainedLimit is a rate limit that counts the request.
 type ExplainedLimit struct {
+	// Rule is the ID of the rate limit rule.
 	Rule fleet.RuleID `json:"rule"`
 	Key  string       `json:"key" doc:"requests with the same key are counted together"`
 	fleet.RateLimit
@@ -109,8 +133,8 @@ const (
 	maxExplainedPoints = 500
 )
 
-// Explain judges q by the tenant's own rules, as a node does where the managed rules find nothing.
-func (s *Set) Explain(q Question) Explanation {
+// Explain evaluates q with the tenant's rules, as a node would if the managed rules found nothing.
+func (s *Set) Explain(q ExplainInput) Explanation {
 	e := Explanation{
 		Mode: s.Mode(q.Host, q.Kill, q.Request, q.Now), Source: q.Source, Policy: q.Policy,
 		Rules: s.explainRules(q), Points: explainPoints(q.Request), Matches: []ExplainedMatch{},
@@ -119,17 +143,17 @@ func (s *Set) Explain(q Question) Explanation {
 		e.Problems = append(e.Problems, ExplainedPoint{Point: request.PointString(p.Point), Reason: string(p.Reason)})
 	}
 	facts := Facts{Mode: e.Mode.Mode, Source: q.Source, Policy: q.Policy}
-	if Analyses(facts.Mode, q.Source) {
+	if Inspects(facts.Mode, q.Source) {
 		for _, l := range s.Limits(q.Request, q.Now) {
 			e.Limits = append(e.Limits, ExplainedLimit{l.Rule, excerpt(l.Key), l.RateLimit})
 		}
 		facts.Limited = q.Limited && len(e.Limits) > 0
 	}
-	if Analyses(facts.Mode, q.Source) && !facts.Limited {
+	if Inspects(facts.Mode, q.Source) && !facts.Limited {
 		s.explainFindings(q, &e, &facts)
 	}
 	v := Decide(facts)
-	if !v.Block && RefusesPath(facts.Mode, q.Source, q.Request) {
+	if !v.Block && RejectsPath(facts.Mode, q.Source, q.Request) {
 		v.Block, v.Reason = true, BlockedPath
 	}
 	e.Malicious, e.Failed, e.Reason, e.Cause = facts.Malicious, facts.Failed, v.Reason, v.Cause
@@ -149,7 +173,7 @@ func (s *Set) Explain(q Question) Explanation {
 	return e
 }
 
-func (s *Set) explainFindings(q Question, e *Explanation, facts *Facts) {
+func (s *Set) explainFindings(q ExplainInput, e *Explanation, facts *Facts) {
 	f := s.Evaluate(q.Request, q.Now)
 	for _, m := range f.Matches {
 		e.Matches = append(e.Matches, explainMatch(m))
@@ -174,7 +198,7 @@ func (s *Set) explainFindings(q Question, e *Explanation, facts *Facts) {
 	if q.RulesMissing {
 		facts.Failed = append(facts.Failed, fleet.FailConfigNotLoaded)
 	}
-	facts.Failed = append(facts.Failed, Failed(q.Request)...)
+	facts.Failed = append(facts.Failed, FailCauses(q.Request)...)
 }
 
 func explainMatch(m Match) ExplainedMatch {
@@ -185,14 +209,14 @@ func explainPoints(r *request.Request) []ExplainedPoint {
 	out := []ExplainedPoint{}
 	for _, v := range r.All() {
 		if len(out) == maxExplainedPoints {
-			return append(out, ExplainedPoint{Reason: "there are more points than are shown"})
+			return append(out, ExplainedPoint{Reason: "additional points omitted"})
 		}
 		out = append(out, ExplainedPoint{Point: request.PointString(v.Point), Value: excerpt(v.Value)})
 	}
 	return out
 }
 
-func (s *Set) explainRules(q Question) []ExplainedRule {
+func (s *Set) explainRules(q ExplainInput) []ExplainedRule {
 	out := []ExplainedRule{}
 	if s == nil {
 		return out
@@ -201,13 +225,13 @@ func (s *Set) explainRules(q Question) []ExplainedRule {
 		x := ExplainedRule{Rule: r.id, Kind: r.spec.Kind, Expired: r.expired(q.Now)}
 		x.Applies = !x.Expired
 		for i, c := range r.conditions {
-			values, _ := q.Request.Attributes(c.point) // was checked when it was compiled
+			values, _ := q.Request.Attributes(c.point) // validated at compile time
 			for j := range values {
 				values[j] = excerpt(values[j])
 			}
-			holds := r.conditionHolds(c, q.Request)
-			x.Applies = x.Applies && holds
-			x.Conditions = append(x.Conditions, ExplainedCondition{RuleCondition: r.spec.Conditions[i], Holds: holds, Values: values})
+			matched := r.conditionMatches(c, q.Request)
+			x.Applies = x.Applies && matched
+			x.Conditions = append(x.Conditions, ExplainedCondition{RuleCondition: r.spec.Conditions[i], Matched: matched, Values: values})
 		}
 		out = append(out, x)
 	}

@@ -20,7 +20,7 @@ func Needles(pattern string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return required(re), nil
+	return requiredLiterals(re), nil
 }
 
 // Lower is the text in which needles are looked for.
@@ -32,7 +32,7 @@ func Program(pattern string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	return program(re), nil
+	return programSize(re), nil
 }
 
 // Finder is how rules look for an expression.
@@ -45,5 +45,5 @@ func Finder(pattern string) (func(string) []int, error) {
 	if err != nil {
 		return nil, err
 	}
-	return finder(re, parsed), nil
+	return newFinder(re, parsed), nil
 }

@@ -8,13 +8,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// haystack is all that rules without a point look at, and the same in lower case for their needles. It is filled when it is
-// first asked.
+// haystack holds the values that rules without a point inspect, and a lower-case copy for literal prefiltering. It is
+// filled on first use.
 type haystack struct {
 	req    *request.Request
 	filled bool
 	values []request.Value
-	// text are the values in lower case with a zero byte behind each; ends are where they end.
+	// text holds the lower-case values, each followed by a zero byte. ends holds their end offsets.
 	text []byte
 	ends []int
 }
@@ -33,7 +33,7 @@ func (h *haystack) fill() {
 	}
 	h.filled = true
 	for _, v := range h.req.All() {
-		if inspected(v.Point) {
+		if isInspectedByDefault(v.Point) {
 			h.values = append(h.values, v)
 			h.text = appendLower(h.text, v.Value)
 			h.ends = append(h.ends, len(h.text))
@@ -42,13 +42,13 @@ func (h *haystack) fill() {
 	}
 }
 
-// has says that a value with one of needles may be in the request; without needles, any may be.
+// has reports whether any value contains one of needles. It returns true if needles is empty.
 func (h *haystack) has(needles [][]byte) bool {
 	h.fill()
 	return len(needles) == 0 || slices.ContainsFunc(needles, func(n []byte) bool { return bytes.Contains(h.text, n) })
 }
 
-// valueHas says it of one value.
+// valueHas is like has for the value with index i.
 func (h *haystack) valueHas(i int, needles [][]byte) bool {
 	start := 0
 	if i > 0 {
@@ -57,10 +57,10 @@ func (h *haystack) valueHas(i int, needles [][]byte) bool {
 	return len(needles) == 0 || slices.ContainsFunc(needles, func(n []byte) bool { return bytes.Contains(h.text[start:h.ends[i]], n) })
 }
 
-// maxPooled bounds the buffers that are kept for the next request.
+// maxPooled is the maximum capacity of a pooled buffer.
 const maxPooled = 1 << 20
 
-// free keeps the buffers for the next request, which sees nothing of this one.
+// free clears the buffers and returns them to the pool.
 func (h *haystack) free() {
 	clear(h.text)
 	clear(h.values)

@@ -9,15 +9,16 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// Touches says of events whether a rule that disables would have taken a finding of theirs out. Events hold no headers and
-// no queries, so conditions on those count as if they held: with such conditions, what is said here is the most that it touches.
-func Touches(spec fleet.RuleSpec) (func(fleet.Event) bool, error) {
+// Suppresses returns a predicate that reports whether the disable rule spec would have suppressed a finding of an
+// event. Events contain no headers or query, so conditions on them are assumed to match and the result is an upper
+// bound.
+func Suppresses(spec fleet.RuleSpec) (func(fleet.Event) bool, error) {
 	r, err := compile(fleet.BundleRule{ID: "rule", Spec: spec})
 	if err != nil {
 		return nil, err
 	}
 	if spec.Kind != fleet.RuleDisableAttackType && spec.Kind != fleet.RuleDisableRule {
-		return nil, fleet.Invalid("kind", "a rule of kind %s takes nothing out: give disable_attack_type or disable_rule", spec.Kind)
+		return nil, fleet.Invalid("kind", "a rule of kind %s suppresses no findings: use disable_attack_type or disable_rule", spec.Kind)
 	}
 	var known []condition
 	for _, c := range r.conditions {
@@ -37,8 +38,8 @@ func Touches(spec fleet.RuleSpec) (func(fleet.Event) bool, error) {
 	}, nil
 }
 
-// pointCovers compares with a point as events have it: joined by dots. Elements with _all stand for any name, which may have
-// dots itself.
+// pointCovers reports whether point covers text, a point in the dotted form of events. An _all element matches any
+// name, including names with dots.
 func pointCovers(point fleet.Point, text string) bool {
 	prefix := ""
 	for _, e := range point {

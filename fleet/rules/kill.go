@@ -6,8 +6,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Killed is s without what kill switches turn off. A switch of another tenant must not be among them.
-func (s *Set) Killed(switches []fleet.BundleSwitch) (*Set, error) {
+// WithKillSwitches returns s with the kill switches applied. The caller must filter out the switches of other tenants.
+func (s *Set) WithKillSwitches(switches []fleet.BundleSwitch) (*Set, error) {
 	if len(switches) == 0 {
 		return s, nil
 	}
@@ -16,7 +16,7 @@ func (s *Set) Killed(switches []fleet.BundleSwitch) (*Set, error) {
 		*out = *s
 	}
 	out.killed, out.base = true, s
-	var disables []*rule // they stay when a kind of the tenant's rules is dropped
+	var disables []*rule // separate, so that drop does not remove them
 	for _, k := range switches {
 		if err := (fleet.KillSwitch{Type: k.Type, Value: k.Value}).Validate(); err != nil {
 			return nil, err
@@ -24,7 +24,7 @@ func (s *Set) Killed(switches []fleet.BundleSwitch) (*Set, error) {
 		spec := fleet.RuleSpec{}
 		switch k.Type {
 		case fleet.KillMode:
-			out.kill = milder(out.kill, fleet.Mode(k.Value))
+			out.kill = lessStrict(out.kill, fleet.Mode(k.Value))
 		case fleet.KillEngine:
 			out.engineOff = true
 		case fleet.KillLists:
@@ -49,7 +49,7 @@ func (s *Set) Killed(switches []fleet.BundleSwitch) (*Set, error) {
 	return out, nil
 }
 
-// drop leaves out the rules of one kind.
+// drop removes the rules of one kind.
 func (s *Set) drop(k fleet.RuleKind) {
 	switch k {
 	case fleet.RuleRegex:
@@ -66,19 +66,19 @@ func (s *Set) drop(k fleet.RuleKind) {
 		s.pages = nil
 	case fleet.RuleRateLimit:
 		s.limits = nil
-	case fleet.RuleSensitiveData: // no kill switch turns masks off
+	case fleet.RuleSensitiveData: // kill switches never disable masking
 	}
 }
 
-// milder is the milder of two modes, of which a may be empty.
-func milder(a, b fleet.Mode) fleet.Mode {
+// lessStrict returns the less strict of two modes. An empty mode is ignored.
+func lessStrict(a, b fleet.Mode) fleet.Mode {
 	if a == "" || b != "" && slices.Index(fleet.Modes, b) < slices.Index(fleet.Modes, a) {
 		return b
 	}
 	return a
 }
 
-// Base is the set that Killed was called on, or s. It stays the same set while only kill switches change.
+// Base returns the set on which WithKillSwitches was called, or s. Its identity does not change with kill switches.
 func (s *Set) Base() *Set {
 	if s != nil && s.killed {
 		return s.base
@@ -86,8 +86,8 @@ func (s *Set) Base() *Set {
 	return s
 }
 
-// EngineOff says that a kill switch turned the managed rules off.
+// EngineOff reports whether a kill switch disabled the managed rules.
 func (s *Set) EngineOff() bool { return s != nil && s.engineOff }
 
-// ListsOff says that a kill switch turned the IP lists off.
+// ListsOff reports whether a kill switch disabled the IP lists.
 func (s *Set) ListsOff() bool { return s != nil && s.listsOff }

@@ -48,7 +48,7 @@ func TestKillSwitchesTurnOffWhatTheySay(t *testing.T) {
 		{"the managed rules", []fleet.BundleSwitch{{Type: fleet.KillEngine}}, 2, fleet.ModeBlock, rules.LayerLocation, 1, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			killed, err := set.Killed(tt.off)
+			killed, err := set.WithKillSwitches(tt.off)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -64,17 +64,17 @@ func TestKillSwitchesTurnOffWhatTheySay(t *testing.T) {
 	if l := set.Limits(req, now); len(l) != 1 || l[0].Key != "a client without an address" {
 		t.Errorf("limits %+v", l)
 	}
-	if killed, err := set.Killed([]fleet.BundleSwitch{{Type: fleet.KillRuleKind, Value: "rate_limit"}}); err != nil || len(killed.Limits(req, now)) != 0 || len(set.Limits(req, now)) != 1 {
+	if killed, err := set.WithKillSwitches([]fleet.BundleSwitch{{Type: fleet.KillRuleKind, Value: "rate_limit"}}); err != nil || len(killed.Limits(req, now)) != 0 || len(set.Limits(req, now)) != 1 {
 		t.Errorf("rate limits go on: %v", err)
 	}
-	if killed, err := (*rules.Set)(nil).Killed([]fleet.BundleSwitch{{Type: fleet.KillManagedRule, Value: "942100"}}); err != nil || killed.Base() != nil {
+	if killed, err := (*rules.Set)(nil).WithKillSwitches([]fleet.BundleSwitch{{Type: fleet.KillManagedRule, Value: "942100"}}); err != nil || killed.Base() != nil {
 		t.Errorf("a tenant without rules has some: %v", err)
 	}
-	if killed, err := set.Killed([]fleet.BundleSwitch{{Type: fleet.KillLists}}); err != nil || !killed.ListsOff() || set.ListsOff() {
+	if killed, err := set.WithKillSwitches([]fleet.BundleSwitch{{Type: fleet.KillLists}}); err != nil || !killed.ListsOff() || set.ListsOff() {
 		t.Errorf("lists go on, or are off without a switch: %v", err)
 	}
 	for _, bad := range []fleet.BundleSwitch{{Type: "everything"}, {Type: fleet.KillAttackType, Value: "rate_limit"}, {Type: fleet.KillRuleKind, Value: "sensitive_data"}, {Type: fleet.KillMode, Value: "block"}, {Type: fleet.KillManagedRule, Value: "x"}, {Type: fleet.KillEngine, Value: "x"}} {
-		if _, err := set.Killed([]fleet.BundleSwitch{bad}); err == nil {
+		if _, err := set.WithKillSwitches([]fleet.BundleSwitch{bad}); err == nil {
 			t.Errorf("%+v is taken", bad)
 		}
 	}
@@ -101,16 +101,16 @@ func TestEveryKindOfRuleButMasksHasAKillSwitchOfItsOwn(t *testing.T) {
 	}
 	req := request.Parse(request.Input{Method: http.MethodGet, URI: "/"}, request.Limits{})
 	for _, kind := range fleet.RuleKinds {
-		killed, err := set.Killed([]fleet.BundleSwitch{{Type: fleet.KillRuleKind, Value: string(kind)}})
+		killed, err := set.WithKillSwitches([]fleet.BundleSwitch{{Type: fleet.KillRuleKind, Value: string(kind)}})
 		if (err != nil) != (kind == fleet.RuleSensitiveData) {
 			t.Fatalf("%s: %v", kind, err)
 		}
-		left := killed.Explain(rules.Question{Host: fleet.ModeBlock, Request: req}).Rules
+		left := killed.Explain(rules.ExplainInput{Host: fleet.ModeBlock, Request: req}).Rules
 		if err == nil && (len(left) != len(fleet.RuleKinds)-1 || slices.ContainsFunc(left, func(r rules.ExplainedRule) bool { return r.Kind == kind })) {
 			t.Errorf("without %s: %+v", kind, left)
 		}
 	}
-	killed, err := set.Killed([]fleet.BundleSwitch{{Type: fleet.KillManagedRule, Value: "942100"}})
+	killed, err := set.WithKillSwitches([]fleet.BundleSwitch{{Type: fleet.KillManagedRule, Value: "942100"}})
 	if found := killed.Evaluate(req, time.Time{}); err != nil || !found.Disabled(fleet.AttackSQLi, "942100", nil) || found.Disabled(fleet.AttackSQLi, "942101", nil) {
 		t.Errorf("the switch of one managed rule: %v", err)
 	}

@@ -9,19 +9,19 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// maxLimitKeys bounds the values of one point that a request is counted by.
+// maxLimitKeys limits the distinct keys per rule and request.
 const maxLimitKeys = 4
 
-// Limit is a count that a request takes part in.
+// Limit is a rate limit counter that applies to a request.
 type Limit struct {
 	Rule fleet.RuleID
-	// Key is whom it is counted with: the value at the rule's point, or the client's network.
+	// Key identifies the counter. It is the value at the rule's point, or the client's network.
 	Key string
 	fleet.RateLimit
 }
 
-// Limits are the counts that rules have for the request: of the rules that count by one point, the most distinct one decides.
-// A parameter that comes several times is counted by each of its values. Key is not masked.
+// Limits returns the rate limit counters for the request. Among rules with the same point, the most specific rule wins.
+// A repeated parameter is counted under each of its values. Key is not masked.
 func (s *Set) Limits(req *request.Request, now time.Time) []Limit {
 	if s == nil || len(s.limits) == 0 {
 		return nil
@@ -32,7 +32,7 @@ func (s *Set) Limits(req *request.Request, now time.Time) []Limit {
 		if slices.ContainsFunc(decided, func(p fleet.Point) bool { return samePoint(p, r.point) }) || r.expired(now) || !r.applies(req) {
 			continue
 		}
-		if r.mustApply(req) { // otherwise a generous limit could hide the one of the resource that the origin selects
+		if r.mustApply(req) { // otherwise a generous limit could shadow the limit of the resource that the origin selects
 			decided = append(decided, r.point)
 		}
 		var keys []string
@@ -49,7 +49,8 @@ func (s *Set) Limits(req *request.Request, now time.Time) []Limit {
 			}
 		}
 		if len(keys) > maxLimitKeys {
-			keys[maxLimitKeys] = "a request with more values" // or made-up ones would hide the one that the origin takes
+			// otherwise decoy values could hide the value that the origin uses
+			keys[maxLimitKeys] = "a request with more values"
 		}
 		for _, key := range keys {
 			out = append(out, Limit{Rule: r.id, Key: key, RateLimit: *r.spec.RateLimit})
@@ -60,8 +61,8 @@ func (s *Set) Limits(req *request.Request, now time.Time) []Limit {
 
 func samePoint(a, b fleet.Point) bool { return slices.EqualFunc(a, b, slices.Equal[[]string]) }
 
-// ClientNetwork is what counts as one client: an IPv4 address, or the /64 of an IPv6 address, within which a client has as many
-// addresses as it likes. Clients without an address share one.
+// ClientNetwork returns the network that identifies a client: its IPv4 address, or the /64 of its IPv6 address, because
+// a client controls the whole /64. It returns the zero Prefix for an invalid address.
 func ClientNetwork(a netip.Addr) netip.Prefix {
 	bits := 32
 	if a = a.Unmap(); a.Is6() {

@@ -8,8 +8,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// Mask says what of a request is hidden in all that leaves the node: the default pack, and the tenant's own rules that have
-// not expired. A nil Set has the default pack.
+// Mask returns the masks for data that leaves the node: the default pack and the tenant's unexpired rules. A nil Set
+// has only the default pack.
 func (s *Set) Mask(now time.Time) *mask.Set {
 	if s == nil || s.mask == nil {
 		return mask.Default()
@@ -17,19 +17,19 @@ func (s *Set) Mask(now time.Time) *mask.Set {
 	return s.mask.At(now)
 }
 
-// when compiles the conditions of a mask as those of any rule.
-func when(conditions []fleet.RuleCondition) (func(*request.Request) bool, error) {
+// compileMaskConditions implements mask.Conditions.
+func compileMaskConditions(conditions []fleet.RuleCondition) (func(*request.Request) bool, error) {
 	compiled := make([]condition, 0, len(conditions))
 	for _, c := range conditions {
-		one, err := compileCondition(c, new(budget)) // the rule itself was weighed
+		cond, err := compileCondition(c, new(budget)) // already charged when the rule was compiled
 		if err != nil {
 			return nil, err
 		}
-		compiled = append(compiled, one)
+		compiled = append(compiled, cond)
 	}
 	return func(r *request.Request) bool {
 		for _, c := range compiled {
-			if !c.mayHold(r) {
+			if !c.mayMatch(r) {
 				return false
 			}
 		}

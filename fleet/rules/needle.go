@@ -6,35 +6,35 @@ import (
 	"unicode/utf8"
 )
 
-// maxNeedles bounds the alternatives that are looked for before an expression is run.
+// maxNeedles limits the literals that prefilter one expression.
 const maxNeedles = 16
 
-// needles are texts in lower case of which every match of re has one, after ASCII letters were made lower case in it.
-// Looking for them is some hundred times cheaper than running re. None means that nothing can be said.
+// needles returns lower-case literals, at least one of which occurs in every match of re after ASCII case folding.
+// Searching for them is hundreds of times cheaper than running re. It returns nil if there are none.
 func needles(re *syntax.Regexp) [][]byte {
 	var out [][]byte
-	for _, n := range required(re) {
+	for _, n := range requiredLiterals(re) {
 		out = append(out, []byte(n))
 	}
 	return out
 }
 
-func required(re *syntax.Regexp) []string {
-	switch re.Op { //nolint:exhaustive // of all others nothing is known
+func requiredLiterals(re *syntax.Regexp) []string {
+	switch re.Op { //nolint:exhaustive // other operators require no literal
 	case syntax.OpLiteral:
 		if l := longestPiece(string(re.Rune), re.Flags&syntax.FoldCase != 0); l != "" {
 			return []string{l}
 		}
 	case syntax.OpCapture, syntax.OpPlus:
-		return required(re.Sub[0])
+		return requiredLiterals(re.Sub[0])
 	case syntax.OpRepeat:
 		if re.Min > 0 {
-			return required(re.Sub[0])
+			return requiredLiterals(re.Sub[0])
 		}
 	case syntax.OpConcat:
 		var best []string
 		for _, sub := range re.Sub {
-			if r := required(sub); shortest(r) > shortest(best) {
+			if r := requiredLiterals(sub); shortest(r) > shortest(best) {
 				best = r
 			}
 		}
@@ -42,7 +42,7 @@ func required(re *syntax.Regexp) []string {
 	case syntax.OpAlternate:
 		var all []string
 		for _, sub := range re.Sub {
-			r := required(sub)
+			r := requiredLiterals(sub)
 			if len(r) == 0 || len(all)+len(r) > maxNeedles {
 				return nil
 			}
@@ -53,8 +53,8 @@ func required(re *syntax.Regexp) []string {
 	return nil
 }
 
-// longestPiece is the longest part of a literal that a match has for certain. Without case, k and s also match letters
-// beyond ASCII (the Kelvin sign, the long s); the replacement character matches bytes that are no UTF-8.
+// longestPiece returns the longest part of a literal that occurs verbatim in every match. With case folding, k and s
+// also match non-ASCII letters (the Kelvin sign and the long s). The replacement character matches invalid UTF-8.
 func longestPiece(literal string, fold bool) string {
 	best := ""
 	for piece := range strings.FieldsFuncSeq(literal, func(r rune) bool {
@@ -67,7 +67,7 @@ func longestPiece(literal string, fold bool) string {
 	return string(appendLower(nil, best))
 }
 
-// shortest is the length of the shortest of list; 0 for none.
+// shortest returns the length of the shortest string in list, or 0 if list is empty.
 func shortest(list []string) int {
 	n := 0
 	for i, s := range list {
@@ -78,27 +78,27 @@ func shortest(list []string) int {
 	return n
 }
 
-// least is how many bytes every match of re has.
-func least(re *syntax.Regexp) int {
-	const enough = 1 << 20
+// minMatchLength returns a lower bound on the length of a match of re in bytes.
+func minMatchLength(re *syntax.Regexp) int {
+	const ceiling = 1 << 20
 	n := 0
-	switch re.Op { //nolint:exhaustive // all others may match nothing
+	switch re.Op { //nolint:exhaustive // other operators can match the empty string
 	case syntax.OpLiteral:
-		return len(re.Rune) // in bytes it may be more
+		return len(re.Rune) // a rune has at least one byte
 	case syntax.OpCharClass, syntax.OpAnyChar, syntax.OpAnyCharNotNL:
 		return 1
 	case syntax.OpCapture, syntax.OpPlus:
-		return least(re.Sub[0])
+		return minMatchLength(re.Sub[0])
 	case syntax.OpRepeat:
-		return min(least(re.Sub[0])*re.Min, enough)
+		return min(minMatchLength(re.Sub[0])*re.Min, ceiling)
 	case syntax.OpConcat:
 		for _, sub := range re.Sub {
-			n = min(n+least(sub), enough)
+			n = min(n+minMatchLength(sub), ceiling)
 		}
 	case syntax.OpAlternate:
-		n = enough
+		n = ceiling
 		for _, sub := range re.Sub {
-			n = min(n, least(sub))
+			n = min(n, minMatchLength(sub))
 		}
 	}
 	return n

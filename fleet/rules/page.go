@@ -9,10 +9,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// PageValues are what the variables of a block page stand for.
+// PageValues holds the values of the variables in a block page.
 type PageValues struct{ RequestID, Host, ClientAddress string }
 
-// RenderPage is the body of p for one request. Values are escaped for the page's type.
+// RenderPage returns the body of p for one request. Values are escaped for the page's content type.
 func RenderPage(p fleet.BlockPage, v PageValues) string {
 	escape := html.EscapeString
 	if p.ContentType == "application/json" {
@@ -26,18 +26,18 @@ func RenderPage(p fleet.BlockPage, v PageValues) string {
 func escapeJSON(s string) string {
 	b, err := json.Marshal(s)
 	if err != nil {
-		return "" // not reached: a string always has a JSON form
+		return "" // unreachable: a string always encodes
 	}
 	return string(b[1 : len(b)-1])
 }
 
-// checkPage holds that a page of JSON is JSON, its variables inside strings or not.
+// checkPage verifies that a JSON page renders to valid JSON.
 func checkPage(p fleet.BlockPage) error {
 	if p.ContentType != "application/json" {
 		return nil
 	}
 	if body := RenderPage(p, PageValues{"0", "0", "0"}); !json.Valid([]byte(body)) {
-		return fleet.Invalid("page.body", "the page is not JSON: variables such as {{request_id}} stand inside of strings")
+		return fleet.Invalid("page.body", "the page is not valid JSON: put variables such as {{request_id}} inside strings")
 	}
 	return nil
 }

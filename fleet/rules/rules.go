@@ -1,22 +1,22 @@
-// Package rules compiles the rules of one tenant, evaluates them over a parsed request, and decides.
+// Package rules compiles a tenant's rules, evaluates them on a parsed request, and decides whether to block it.
 //
-// The control plane validates a rule with the same compilation that nodes run, so that what was accepted also loads, and
-// explains a request with the same decision. It judges the request alone: what the managed rules find, and masking, are
-// the caller's, and so a Match holds what the client really sent. It has no state between requests, no clock (callers pass
-// the time by which rules expire) and no I/O. A rule that panics is fenced: the others are evaluated, and Found names it.
+// The control plane validates and explains rules with the same code that nodes run, so an accepted rule always loads.
+// Running the managed rules and masking are left to the caller, so a [Match] contains unmasked client data. The package
+// is pure: it has no state between requests, does no I/O, and takes the current time as an argument. A rule that panics
+// is recorded in [Result] and does not affect the other rules.
 //
-// # Branches
+// # Precedence
 //
-// The conditions of a rule say at which branch of the tenant's requests it applies. A branch with more conditions inherits
-// from those whose conditions all hold there too. Rules that add (regex, vpatch, disable_attack_type, disable_rule,
-// sensitive_data) apply together, whatever their branch. Of rules that say one thing (mode, block_page, and
-// set_response_header of one name, rate_limit by one point), the most distinct one whose conditions hold decides, in this order:
+// A rule applies to the requests that match all of its conditions. Additive rules (regex, vpatch, disable_attack_type,
+// disable_rule and sensitive_data) all apply together. Exclusive rules (mode, block_page, set_response_header per
+// header name, and rate_limit per point) compete, and the most specific applicable rule wins. Specificity is compared
+// in this order:
 //
-//  1. the one with more conditions: distinct over inherited;
-//  2. the one with more conditions that compare exactly (equal and iequal without *, absent): exact over regex;
-//  3. the one with more URI patterns (equal and iequal with *), which say more than regular expressions;
-//  4. the one whose conditions' values are longer together;
-//  5. the one whose id comes first.
+//  1. more conditions;
+//  2. more exact conditions (equal and iequal without *, and absent);
+//  3. more URI patterns (equal and iequal with *), which rank above regular expressions;
+//  4. greater total length of the condition values;
+//  5. lower rule ID.
 package rules
 
 import (
@@ -32,19 +32,18 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// Set is the compiled rules of one tenant. It is immutable and safe for concurrent use; a nil Set is that of a tenant
-// without rules.
+// Set holds the compiled rules of one tenant. It is immutable and safe for concurrent use. A nil Set has no rules.
 type Set struct {
-	// Rules that add, in the order of the bundle.
+	// Additive rules, in bundle order.
 	detectors, patches, disables []*rule
-	// Rules that say one thing, the most distinct first.
+	// Exclusive rules, most specific first.
 	modes, pages, headers, limits []*rule
 	masks                         []fleet.BundleRule
 	mask                          *mask.Set
-	// masking are the masks, for explanations.
+	// masking holds the mask rules for explanations.
 	masking []*rule
-	// killed says that kill switches are in the set, and base is the one without them. kill is the strictest mode that they
-	// leave; engineOff and listsOff, that one turned the managed rules or the IP lists off.
+	// killed reports that kill switches are applied, and base is the set without them. kill is the strictest mode that
+	// they allow. engineOff and listsOff report that they disabled the managed rules or the IP lists.
 	killed, engineOff, listsOff bool
 	kill                        fleet.Mode
 	base                        *Set
@@ -58,48 +57,49 @@ type rule struct {
 	rank       rank
 	cost       budget
 	point      fleet.Point
-	// find is where a value matches the pattern; nil without a pattern.
+	// find returns the position of the pattern in a value. It is nil if the rule has no pattern.
 	find func(string) []int
-	// needles are in lower case: one of them is in every text that matches. None: it is not known what is.
+	// needles are the lower-case literals that prefilter the pattern. If there are none, every value is a candidate.
 	needles [][]byte
 }
 
-// expired says that the rule is not applied any more.
+// expired reports whether the rule has expired at now.
 func (r *rule) expired(now time.Time) bool { return r.spec.Expired(now) }
 
-// Validate compiles spec as a node does, and refuses conditions that can never hold: a patch or a mask with one protects nothing.
-// It is for rules that people write; nodes go on loading those that were accepted before. The error names the field.
+// Validate checks a new rule. It compiles spec as a node does, and also rejects conditions that can never match,
+// because such a patch or mask would protect nothing. Nodes skip that check, so rules accepted earlier still load. The
+// error names the field.
 func Validate(spec fleet.RuleSpec) error {
 	if _, err := compile(fleet.BundleRule{ID: "rule", Spec: spec}); err != nil {
 		return err
 	}
 	for _, c := range spec.Conditions {
 		if c.Point == "uri" && (c.Type == fleet.MatchEqual || c.Type == fleet.MatchIEqual) && !strings.HasPrefix(c.Value, "/") {
-			return fleet.Invalid("conditions", "no path matches %q, as each begins with a slash: write %q", c.Value, "/"+c.Value)
+			return fleet.Invalid("conditions", "%q can never match because paths start with a slash: use %q", c.Value, "/"+c.Value)
 		}
 	}
 	return nil
 }
 
 // Compile compiles the rules of a tenant's bundle, all or nothing. The error names the rule.
-func Compile(bundle []fleet.BundleRule) (*Set, error) { return compileWithin(bundle, hard, nil) }
+func Compile(bundle []fleet.BundleRule) (*Set, error) { return compileWithin(bundle, nodeBudget, nil) }
 
-// Next is Compile for the bundle that follows that of s, which may be nil: rules that stay as they are are not compiled again.
-func (s *Set) Next(bundle []fleet.BundleRule) (*Set, error) {
+// Recompile is like Compile but reuses the unchanged rules of s, which may be nil.
+func (s *Set) Recompile(bundle []fleet.BundleRule) (*Set, error) {
 	known := map[fleet.RuleID]*rule{}
 	if s != nil {
 		for _, r := range slices.Concat(s.detectors, s.patches, s.disables, s.modes, s.pages, s.headers, s.limits) {
 			known[r.id] = r
 		}
 	}
-	return compileWithin(bundle, hard, known)
+	return compileWithin(bundle, nodeBudget, known)
 }
 
-// Admit compiles as Compile does, and holds the rules against what a tenant may have: it is what is asked before a rule
-// is accepted. Nodes allow twice as much, so that rules which were accepted at one time never keep a bundle from loading.
-func Admit(bundle []fleet.BundleRule) (*Set, error) { return compileWithin(bundle, admitted, nil) }
+// Admit is like Compile but enforces the tenant's budget. It is called before a rule is accepted. Nodes allow twice
+// that budget, so that rules accepted concurrently never prevent a bundle from loading.
+func Admit(bundle []fleet.BundleRule) (*Set, error) { return compileWithin(bundle, tenantBudget, nil) }
 
-func compileWithin(bundle []fleet.BundleRule, most budget, known map[fleet.RuleID]*rule) (*Set, error) {
+func compileWithin(bundle []fleet.BundleRule, limit budget, known map[fleet.RuleID]*rule) (*Set, error) {
 	if len(bundle) > fleet.MaxRulesPerTenant {
 		return nil, fleet.NewError(fleet.ErrTooLarge, "rules", "%d rules; the limit for one tenant is %d", len(bundle), fleet.MaxRulesPerTenant)
 	}
@@ -118,7 +118,7 @@ func compileWithin(bundle []fleet.BundleRule, most budget, known map[fleet.RuleI
 		}
 		if err == nil {
 			used = used.plus(r.cost)
-			err = used.within(most)
+			err = used.check(limit)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("rule %q: %w", b.ID, err)
@@ -126,10 +126,10 @@ func compileWithin(bundle []fleet.BundleRule, most budget, known map[fleet.RuleI
 		s.add(r)
 	}
 	for _, list := range [][]*rule{s.modes, s.pages, s.headers, s.limits} {
-		slices.SortFunc(list, moreDistinct)
+		slices.SortFunc(list, compareSpecificity)
 	}
 	var err error
-	if s.mask, err = mask.Compile(s.masks, when); err != nil {
+	if s.mask, err = mask.Compile(s.masks, compileMaskConditions); err != nil {
 		return nil, err
 	}
 	return s, nil
@@ -157,7 +157,7 @@ func (s *Set) add(r *rule) {
 	}
 }
 
-// Masks are the rules of kind sensitive_data; Mask is made of them.
+// Masks returns the rules of kind sensitive_data.
 func (s *Set) Masks() []fleet.BundleRule {
 	if s == nil {
 		return nil
@@ -167,7 +167,7 @@ func (s *Set) Masks() []fleet.BundleRule {
 
 func compile(b fleet.BundleRule) (*rule, error) {
 	var cost budget
-	// The bundle belongs to one tenant that is not repeated in its rules.
+	// Bundle rules do not carry their tenant, so validation uses a placeholder.
 	if err := (fleet.Rule{ID: b.ID, Tenant: "bundle", Spec: b.Spec}).Validate(); err != nil {
 		return nil, err
 	}
@@ -208,7 +208,7 @@ func compile(b fleet.BundleRule) (*rule, error) {
 }
 
 func (r *rule) compilePattern(cost *budget) error {
-	parsed, err := measure("pattern", r.spec.Pattern, cost)
+	parsed, err := parseRegexp("pattern", r.spec.Pattern, cost)
 	if err != nil {
 		return err
 	}
@@ -216,6 +216,6 @@ func (r *rule) compilePattern(cost *budget) error {
 	if err != nil {
 		return fleet.Invalid("pattern", "the pattern %q is not an RE2 regular expression: %v", r.spec.Pattern, err)
 	}
-	r.find, r.needles = finder(re, parsed), needles(parsed)
+	r.find, r.needles = newFinder(re, parsed), needles(parsed)
 	return nil
 }

@@ -215,7 +215,7 @@ func TestTheNextBundleCompilesWhatChangedAndNoMore(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	next, err := before.Next(bundle("stays", "new"))
+	next, err := before.Recompile(bundle("stays", "new"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -225,7 +225,7 @@ func TestTheNextBundleCompilesWhatChangedAndNoMore(t *testing.T) {
 			t.Errorf("%s is found %v times before and after, want %v", word, got, want)
 		}
 	}
-	anew, again := testing.AllocsPerRun(10, func() { _, _ = rules.Compile(first) }), testing.AllocsPerRun(10, func() { _, _ = before.Next(first) })
+	anew, again := testing.AllocsPerRun(10, func() { _, _ = rules.Compile(first) }), testing.AllocsPerRun(10, func() { _, _ = before.Recompile(first) })
 	if again >= anew {
 		t.Errorf("the same rules take %g allocations again, and %g anew", again, anew)
 	}

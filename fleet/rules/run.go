@@ -7,67 +7,70 @@ import (
 	"unicode/utf8"
 )
 
-// run is what every match of an expression is: so many bytes at least, one beside the other, and all of them letters.
-type run struct {
-	least   int
-	letters [4]uint64
+// runFilter is a prefilter for a regular expression. Every match is a run of at least minLength consecutive bytes from
+// alphabet.
+type runFilter struct {
+	minLength int
+	alphabet  [4]uint64
 }
 
-// finder says where an expression matches. It looks for a run first, which is some ten times cheaper.
-func finder(re *regexp.Regexp, parsed *syntax.Regexp) func(string) []int {
-	r := run{least: least(parsed)}
-	r.learn(parsed)
+// newFinder returns a function that finds the first match of re. It applies a runFilter first, at about a tenth of the
+// cost.
+func newFinder(re *regexp.Regexp, parsed *syntax.Regexp) func(string) []int {
+	r := runFilter{minLength: minMatchLength(parsed)}
+	r.addRegexp(parsed)
 	return func(s string) []int {
-		if !r.in(s) {
+		if !r.matches(s) {
 			return nil
 		}
 		return re.FindStringIndex(s)
 	}
 }
 
-// in says that s has a run.
-func (r *run) in(s string) bool {
+// matches reports whether s contains a sufficiently long run.
+func (r *runFilter) matches(s string) bool {
 	n := 0
-	for i := 0; i < len(s) && n < r.least; i++ {
+	for i := 0; i < len(s) && n < r.minLength; i++ {
 		n++
-		if c := s[i]; r.letters[c>>6]&(1<<(c&63)) == 0 {
+		if c := s[i]; r.alphabet[c>>6]&(1<<(c&63)) == 0 {
 			n = 0
 		}
 	}
-	return n >= r.least
+	return n >= r.minLength
 }
 
-// learn adds the bytes that matches of re may have.
-func (r *run) learn(re *syntax.Regexp) {
-	switch re.Op { //nolint:exhaustive // all others have no letters but those of their parts
+// addRegexp adds the bytes that can occur in a match of re.
+func (r *runFilter) addRegexp(re *syntax.Regexp) {
+	switch re.Op { //nolint:exhaustive // other operators add only the bytes of their subexpressions
 	case syntax.OpLiteral:
 		for _, c := range re.Rune {
-			r.add(c, c)
+			r.addRange(c, c)
 			if re.Flags&syntax.FoldCase == 0 {
 				continue
 			}
 			for f := unicode.SimpleFold(c); f != c; f = unicode.SimpleFold(f) {
-				r.add(f, f)
+				r.addRange(f, f)
 			}
 		}
 	case syntax.OpCharClass:
 		for i := 0; i+1 < len(re.Rune); i += 2 {
-			r.add(re.Rune[i], re.Rune[i+1])
+			r.addRange(re.Rune[i], re.Rune[i+1])
 		}
 	case syntax.OpAnyChar, syntax.OpAnyCharNotNL:
-		r.add(0, unicode.MaxRune)
+		r.addRange(0, unicode.MaxRune)
 	}
 	for _, sub := range re.Sub {
-		r.learn(sub)
+		r.addRegexp(sub)
 	}
 }
 
-// add adds the bytes of the characters from first to last: all that are not ASCII at once, for bytes that are no UTF-8 match, too.
-func (r *run) add(first, last rune) {
+// addRange adds the bytes of the runes from first to last. Any non-ASCII rune adds all non-ASCII bytes, because invalid
+// UTF-8 can match too.
+func (r *runFilter) addRange(first, last rune) {
 	for c := first; c <= last && c < utf8.RuneSelf; c++ {
-		r.letters[c>>6] |= 1 << (c & 63)
+		r.alphabet[c>>6] |= 1 << (c & 63)
 	}
 	if last >= utf8.RuneSelf {
-		r.letters[2], r.letters[3] = ^uint64(0), ^uint64(0)
+		r.alphabet[2], r.alphabet[3] = ^uint64(0), ^uint64(0)
 	}
 }

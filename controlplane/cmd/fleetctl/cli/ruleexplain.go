@@ -176,7 +176,7 @@ func (a *app) showRules(list []rules.ExplainedRule, all bool) error {
 		var conditions []string
 		for _, c := range r.Conditions {
 			mark := "matched"
-			if !c.Holds {
+			if !c.Matched {
 				mark = "not matched"
 			}
 			conditions = append(conditions, fmt.Sprintf("%s:%s=%s (%s)", c.Type, c.Point, c.Value, mark))

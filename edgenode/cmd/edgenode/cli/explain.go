@@ -222,7 +222,7 @@ func judgeCase(ctx context.Context, c sample.Case) (x sample.Judgement, err erro
 	if in.Rules, err = rules.Compile(c.Rules); err != nil {
 		return x, err
 	}
-	if in.Rules, err = in.Rules.Killed(c.Switches); err != nil {
+	if in.Rules, err = in.Rules.WithKillSwitches(c.Switches); err != nil {
 		return x, err
 	}
 	engine, err := waf.NewEngine(waf.Options{BodyLimit: bodyLimit}) //nolint:contextcheck // it asks nobody

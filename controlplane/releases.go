@@ -140,7 +140,7 @@ func (m *member) fielded() (map[string]string, error) {
 }
 
 // judge has the nodes' own program judge a request by the managed rules and all others.
-func (m *member) judge(ctx context.Context, c sample.Case) (out sample.Judgement, err error) {
+func (m *member) judge(ctx context.Context, c sample.Case) (out sample.Result, err error) {
 	if m.c.Edgenode == "" {
 		return out, fleet.NewError(fleet.ErrUnavailable, "edgenode", "this member has no program of edge nodes (setting edgenode), which alone judges by managed rules: ask 'edgenode explain' on a node")
 	}

@@ -67,7 +67,7 @@ type Options struct {
 	Releases     *blobs.Files
 	Spread       func(context.Context, release.File) error
 	CheckRuleset func(ctx context.Context, content []byte) error
-	Judge        func(context.Context, sample.Case) (sample.Judgement, error)
+	Judge        func(context.Context, sample.Case) (sample.Result, error)
 	// Programs has the files of releases of the edge hosts' programs on this member's disk.
 	Programs *blobs.Programs
 	Events   *events.Store

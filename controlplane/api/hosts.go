@@ -116,7 +116,7 @@ func (a *API) hostCreate(ctx context.Context, in *HostCreateInput) (*Body[client
 	if callerOf(ctx).token.Party() == fleet.Vendor {
 		own = nil
 	}
-	if err := hostname.Reserved(name, cluster.Zone, own); err != nil {
+	if err := hostname.CheckReserved(name, cluster.Zone, own); err != nil {
 		return nil, err
 	}
 	spec := fleet.HostSpec{Origins: in.Body.Origins, Mode: orDefault(in.Body.Mode, fleet.ModeMonitoring), Regions: in.Body.Regions}

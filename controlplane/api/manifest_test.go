@@ -82,7 +82,7 @@ func TestATenantIsToldHowMuchLeaves(t *testing.T) {
 
 	var advice client.RuleSuggestions
 	acme.call("GET", "/v1/tenants/acme/rules/suggestions", nil).want(200).into(&advice)
-	if len(advice.Items) != 1 || advice.Events != 4 || advice.Items[0].Blast.Events != 4 {
+	if len(advice.Items) != 1 || advice.Events != 4 || advice.Items[0].BlastRadius.Events != 4 {
 		t.Fatalf("%+v", advice)
 	}
 	acme.call("POST", "/v1/tenants/acme/rules", client.RuleCreate{ID: advice.Items[0].ID, Spec: advice.Items[0].Spec}).want(201)

@@ -127,7 +127,7 @@ func (a *API) judge(ctx context.Context, out *client.RuleExplanation, c sample.C
 		return err
 	}
 	out.Managed, out.Found = &j.Managed, j.Findings
-	j.Complete(&out.Explanation)
+	j.MergeInto(&out.Explanation)
 	return nil
 }
 

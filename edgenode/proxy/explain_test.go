@@ -107,7 +107,7 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 			}
 			x := set.Explain(question)
 			if !question.Limited {
-				judge.Explain(t.Context(), waf.Input{Mode: host.Mode, Rules: set, Source: source, FailPolicy: host.FailPolicy, Request: question.Request}).Complete(&x)
+				judge.Explain(t.Context(), waf.Input{Mode: host.Mode, Rules: set, Source: source, FailPolicy: host.FailPolicy, Request: question.Request}).MergeInto(&x)
 			}
 			fired := 0
 			for _, m := range x.Matches {

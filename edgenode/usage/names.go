@@ -33,7 +33,7 @@ func parameterPoint(p fleet.Point) (fleet.Point, bool) {
 	switch p[0][0] {
 	case "get", "post":
 	case "header":
-		if len(p) > 1 || len(p[0]) < 2 || mask.Credential(p[0][1]) == "" {
+		if len(p) > 1 || len(p[0]) < 2 || mask.CredentialWord(p[0][1]) == "" {
 			return nil, false
 		}
 	default:

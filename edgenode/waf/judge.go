@@ -161,9 +161,9 @@ func (e *Engine) finishDecision(ctx context.Context, in Input, d Decision, f fin
 }
 
 // Explain inspects a request like Inspect, but also returns managed rule matches below the threshold.
-func (e *Engine) Explain(ctx context.Context, in Input) sample.Judgement {
+func (e *Engine) Explain(ctx context.Context, in Input) sample.Result {
 	d := e.Inspect(ctx, in)
-	x := sample.Judgement{Outcome: rules.OutcomePassed, Reason: d.Reason, Cause: d.Cause, Mode: d.Mode.Mode, Managed: d.Managed, Findings: d.Events}
+	x := sample.Result{Outcome: rules.OutcomePassed, Reason: d.Reason, Cause: d.Cause, Mode: d.Mode.Mode, Managed: d.Managed, Findings: d.Events}
 	switch {
 	case d.Block:
 		x.Outcome = rules.OutcomeBlocked

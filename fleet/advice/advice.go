@@ -1,8 +1,8 @@
-// Package advice proposes rules from what is known of an application: its attack events, and how its endpoints are used.
+// Package advice suggests rules based on an application's attack events and endpoint usage.
 //
-// It proposes masks for credentials that nothing hides, fixes for findings in what people write, virtual patches for attacks
-// that reach the application, and rate limits where passwords can be guessed. Each proposal has its evidence, and what else it would touch. It is pure and changes
-// nothing: a person accepts a proposal, or not.
+// It suggests masks for unmasked credentials, exclusions for false positives, virtual patches for attacks that reach
+// the application, and rate limits for login endpoints. Each suggestion includes its evidence and estimated impact. The
+// package is pure, and a user must accept a suggestion before it takes effect.
 package advice
 
 import (
@@ -21,10 +21,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-// Purpose is what a proposal is for.
+// Purpose is the category of a suggestion.
 type Purpose string
 
-// The purposes, in the order in which they are listed.
+// Values of Purpose, in display order.
 const (
 	FalsePositive Purpose = "false_positive"
 	VirtualPatch  Purpose = "virtual_patch"
@@ -32,51 +32,55 @@ const (
 	Mask          Purpose = "mask"
 )
 
-// Suggestion is a rule that somebody may want.
+// Suggestion is a suggested rule.
 type Suggestion struct {
-	// ID is that of the rule, should it be accepted. It is the same as long as the rule is.
-	ID      fleet.RuleID `json:"id"`
-	Purpose Purpose      `json:"purpose" enum:"false_positive,virtual_patch,rate_limit,mask"`
-	// Evidence are sentences.
+	// ID is the ID that the rule gets if it is accepted. It is stable as long as the suggested rule does not change.
+	ID fleet.RuleID `json:"id"`
+	// Purpose is the category of the suggestion.
+	Purpose Purpose `json:"purpose" enum:"false_positive,virtual_patch,rate_limit,mask"`
+	// Evidence lists the observations that support the suggestion, as sentences.
 	Evidence []string `json:"evidence"`
-	// Blast says what the rule would touch.
-	Blast    Blast           `json:"blast_radius"`
+	// BlastRadius estimates the impact of the rule on recent traffic.
+	BlastRadius BlastRadius `json:"blast_radius"`
+	// Examples lists the IDs of up to five recent events that support the suggestion.
 	Examples []fleet.EventID `json:"examples,omitempty"`
-	Spec     fleet.RuleSpec  `json:"spec"`
+	// Spec is the suggested rule.
+	Spec fleet.RuleSpec `json:"spec"`
 }
 
-// Blast is what a rule would have touched.
-type Blast struct {
-	// Events are those of Of whose findings it takes out, or that it would have blocked; Attacks are those of them that look
-	// like attacks.
-	Events  int `json:"events"`
+// BlastRadius is the effect that a rule would have had on recent traffic.
+type BlastRadius struct {
+	// Events is the number of events that the rule would have suppressed or blocked.
+	Events int `json:"events"`
+	// Attacks is the number of affected events that look like attacks.
 	Attacks int `json:"attacks"`
-	Of      int `json:"of"`
-	// Requests are ordinary ones that it would have blocked.
+	// Total is the number of events that were analyzed.
+	Total int `json:"of"`
+	// Requests is the number of legitimate requests that the rule would have blocked.
 	Requests uint64 `json:"requests"`
 }
 
-// Facts are what proposals are made of.
+// Facts is the input of Suggest.
 type Facts struct {
-	// Events are those of the last days, masked.
+	// Events holds the recent masked events.
 	Events []fleet.Event
-	// Endpoints are those of each host.
+	// Endpoints holds the endpoint usage of each host.
 	Endpoints map[fleet.HostName][]fleet.EndpointUsage
 	Masks     *mask.Set
-	// Rules are the ids of those that there are: what was accepted is not proposed again.
+	// Rules lists the IDs of existing rules, so that accepted suggestions are not repeated.
 	Rules []fleet.RuleID
 	Now   time.Time
 }
 
-// fixFor is how long a fix lasts: until then somebody has looked at the application, or at the rule.
-const fixFor = 90 * 24 * time.Hour
+// exclusionLifetime is the lifetime of a false positive exclusion. It leaves time to fix the application or the rule.
+const exclusionLifetime = 90 * 24 * time.Hour
 
-// maxExamples bounds the events that are named.
+// maxExamples limits Suggestion.Examples.
 const maxExamples = 5
 
 // Suggest proposes rules, the most useful first.
 func Suggest(f Facts) ([]Suggestion, error) {
-	groups, people := sortEvents(f)
+	groups, benignClients := groupEvents(f)
 	var out []Suggestion
 	propose := func(s Suggestion) {
 		if !slices.Contains(f.Rules, s.ID) && !slices.ContainsFunc(out, func(o Suggestion) bool { return o.ID == s.ID }) {
@@ -84,87 +88,88 @@ func Suggest(f Facts) ([]Suggestion, error) {
 		}
 	}
 	for _, g := range groups {
-		if s, ok := g.fix(f.Now); ok {
-			if err := s.reach(f.Events, people); err != nil {
+		if s, ok := g.suggestExclusion(f.Now); ok {
+			if err := s.estimateBlastRadius(f.Events, benignClients); err != nil {
 				return nil, err
 			}
 			propose(s)
 		}
-		if s, ok := g.patch(); ok {
+		if s, ok := g.suggestPatch(); ok {
 			propose(s)
 		}
 	}
-	for _, s := range slices.Concat(f.limits(), f.masks()) {
+	for _, s := range slices.Concat(f.suggestRateLimits(), f.suggestMasks()) {
 		propose(s)
 	}
 	for i := range out {
-		out[i].Blast.Of = len(f.Events)
+		out[i].BlastRadius.Total = len(f.Events)
 	}
 	order := []Purpose{FalsePositive, VirtualPatch, RateLimit, Mask}
 	slices.SortStableFunc(out, func(a, b Suggestion) int {
-		return cmp.Or(cmp.Compare(slices.Index(order, a.Purpose), slices.Index(order, b.Purpose)), cmp.Compare(b.Blast.Events, a.Blast.Events), cmp.Compare(a.ID, b.ID))
+		return cmp.Or(cmp.Compare(slices.Index(order, a.Purpose), slices.Index(order, b.Purpose)), cmp.Compare(b.BlastRadius.Events, a.BlastRadius.Events), cmp.Compare(a.ID, b.ID))
 	})
 	return out, nil
 }
 
-// reach counts the events that the rule of a fix takes out.
-func (s *Suggestion) reach(events []fleet.Event, people map[string]bool) error {
-	touches, err := rules.Suppresses(s.Spec)
+// estimateBlastRadius counts the events that the suggested exclusion would suppress.
+func (s *Suggestion) estimateBlastRadius(events []fleet.Event, benignClients map[string]bool) error {
+	suppresses, err := rules.Suppresses(s.Spec)
 	if err != nil {
 		return fmt.Errorf("suggestion %s: %w", s.ID, err)
 	}
 	for _, e := range events {
-		if touches(e) {
-			s.Blast.Events++
-			if !people[e.ClientIP] || attackLike(e) {
-				s.Blast.Attacks++
+		if suppresses(e) {
+			s.BlastRadius.Events++
+			if !benignClients[e.ClientIP] || isAttackLike(e) {
+				s.BlastRadius.Attacks++
 			}
 		}
 	}
 	return nil
 }
 
-// identify names a suggestion by what its rule says.
-func (s *Suggestion) identify() {
+// assignID derives the ID from the content of the rule.
+func (s *Suggestion) assignID() {
 	spec := s.Spec
 	spec.ExpiresAt, spec.Comment = time.Time{}, ""
-	b, _ := json.Marshal(spec) // a spec has nothing that cannot be encoded
+	b, _ := json.Marshal(spec) // a spec always encodes
 	sum := sha256.Sum256(b)
 	s.ID = fleet.RuleID("advice-" + hex.EncodeToString(sum[:5]))
 }
 
-// guessed are places at which an application is told a password or a code, by their last name.
-var guessed = regexp.MustCompile(`(?i)/(log-?in|sign-?in|auth\w*|sessions?|passwords?|reset\w*|forgot\w*|tokens?|otp|verify\w*|2fa|mfa|register|sign-?up)/?$`)
+// loginPath matches paths whose last segment suggests that they accept a password or a code.
+var loginPath = regexp.MustCompile(`(?i)/(log-?in|sign-?in|auth\w*|sessions?|passwords?|reset\w*|forgot\w*|tokens?|otp|verify\w*|2fa|mfa|register|sign-?up)/?$`)
 
-// limits are for places where an attacker could try one password after the other, and where people are slower.
-func (f Facts) limits() (out []Suggestion) {
+// suggestRateLimits suggests limits for endpoints that are open to brute force, if legitimate clients rarely exceed the
+// limit.
+func (f Facts) suggestRateLimits() (out []Suggestion) {
 	for _, host := range slices.Sorted(maps.Keys(f.Endpoints)) {
 		for _, e := range f.Endpoints[host] {
-			if e.Method != "POST" || !guessed.MatchString(e.Path) || e.Requests < minClean || float64(e.OverRate) > maxHasty*float64(e.Requests) {
+			if e.Method != "POST" || !loginPath.MatchString(e.Path) || e.Requests < minClean || float64(e.OverRate) > maxLimitedShare*float64(e.Requests) {
 				continue
 			}
 			s := Suggestion{
-				Purpose: RateLimit, Blast: Blast{Requests: e.OverRate},
+				Purpose: RateLimit, BlastRadius: BlastRadius{Requests: e.OverRate},
 				Spec: fleet.RuleSpec{
-					Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: fleet.HumanRequestsPerMinute, PerSeconds: 60}, Comment: "passwords could be guessed here",
+					Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: fleet.HumanRequestsPerMinute, PerSeconds: 60}, Comment: "brute-force protection",
 					Conditions: []fleet.RuleCondition{
 						{Type: fleet.MatchEqual, Point: "host", Value: string(host)}, {Type: fleet.MatchEqual, Point: "uri", Value: e.Path}, {Type: fleet.MatchEqual, Point: "method", Value: e.Method},
 					},
 				},
 				Evidence: []string{
-					fmt.Sprintf("%s %s%s is told passwords or codes, by its name: nobody should try many", e.Method, host, e.Path),
-					fmt.Sprintf("of %d ordinary requests %d came from a client that sent more than %d within a minute", e.Requests, e.OverRate, fleet.HumanRequestsPerMinute),
+					fmt.Sprintf("%s %s%s appears to accept passwords or codes", e.Method, host, e.Path),
+					fmt.Sprintf("of %d legitimate requests, %d came from a client that sent more than %d per minute", e.Requests, e.OverRate, fleet.HumanRequestsPerMinute),
 				},
 			}
-			s.identify()
+			s.assignID()
 			out = append(out, s)
 		}
 	}
 	return out
 }
 
-// masks are for what looks like credentials and is not hidden.
-func (f Facts) masks() (out []Suggestion) {
+// suggestMasks suggests masks for unmasked parameters that look like credentials.
+func (f Facts) suggestMasks() (out []Suggestion) {
 	for _, host := range slices.Sorted(maps.Keys(f.Endpoints)) {
 		for _, e := range f.Endpoints[host] {
 			at := mask.Endpoint{Host: host, Method: e.Method, Path: e.Path}
@@ -176,10 +181,10 @@ func (f Facts) masks() (out []Suggestion) {
 						Spec:    fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", gap.Name}}, Comment: "looks like a credential (" + gap.Word + ")"},
 						Evidence: []string{
 							fmt.Sprintf("%s %s%s takes %q, which looks like a credential or personal data (%s)", e.Method, host, e.Path, gap.Name, gap.Word),
-							fmt.Sprintf("%d ordinary requests had it, and no mask hides it", p.Requests()),
+							fmt.Sprintf("%d legitimate requests included it, and no mask hides it", p.Requests()),
 						},
 					}
-					s.identify()
+					s.assignID()
 					out = append(out, s)
 				}
 			}

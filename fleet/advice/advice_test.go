@@ -90,7 +90,7 @@ func brief(s advice.Suggestion) string {
 	for _, c := range s.Spec.Conditions {
 		place.WriteString(c.Value)
 	}
-	return fmt.Sprintf("%s %s %v%v%s%v touches %d, %d attacks", s.Purpose, place.String(), s.Spec.Point, s.Spec.Rules, s.Spec.Pattern, s.Spec.AttackTypes, s.Blast.Events, s.Blast.Attacks)
+	return fmt.Sprintf("%s %s %v%v%s%v touches %d, %d attacks", s.Purpose, place.String(), s.Spec.Point, s.Spec.Rules, s.Spec.Pattern, s.Spec.AttackTypes, s.BlastRadius.Events, s.BlastRadius.Attacks)
 }
 
 func suggest(t *testing.T, f advice.Facts) []advice.Suggestion {
@@ -111,7 +111,7 @@ func TestPeopleAreToldFromAttackers(t *testing.T) {
 		if err := rules.Validate(s.Spec); err != nil {
 			t.Errorf("%s: nodes would refuse it: %v", brief(s), err)
 		}
-		if err := fleet.ValidateID("rule", s.ID); err != nil || len(s.Evidence) < 2 || s.Blast.Of != len(f.Events) {
+		if err := fleet.ValidateID("rule", s.ID); err != nil || len(s.Evidence) < 2 || s.BlastRadius.Total != len(f.Events) {
 			t.Errorf("%+v: %v", s, err)
 		}
 	}
@@ -137,7 +137,7 @@ func TestWhereManyComeFromOneAddressNoRateLimitIsSuggested(t *testing.T) {
 		{Method: "POST", Path: "/login/news", Requests: 1000},
 	}}}
 	all := suggest(t, f)
-	if len(all) != 1 || all[0].Spec.Conditions[1].Value != "/v1/token" || all[0].Blast.Requests != 10 {
+	if len(all) != 1 || all[0].Spec.Conditions[1].Value != "/v1/token" || all[0].BlastRadius.Requests != 10 {
 		t.Errorf("%+v", all)
 	}
 }

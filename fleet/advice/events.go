@@ -13,49 +13,50 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// What tells people from scanners. People repeat what an application has them do: they stay at few parameters, and are found
-// under few types. Scanners try everything.
+// Thresholds that distinguish benign clients from scanners. A benign client triggers few attack types at few
+// parameters, while a scanner probes many.
 const (
 	maxPoints = 3
 	maxTypes  = 2
-	// minPeople is how many people a fix needs: one may be an attacker with patience.
-	minPeople = 4
-	// minShare is the share of clients who are people, and that of payloads that read like text.
+	// minBenignClients is the number of benign clients that an exclusion requires. A single client could be a slow
+	// attacker.
+	minBenignClients = 4
+	// minShare is the required share of benign clients, and of payloads that look like text.
 	minShare = 0.8
-	// minClean is how many ordinary requests must have had a parameter before its kind is believed.
+	// minClean is the number of legitimate requests needed to trust the usage statistics of an endpoint or parameter.
 	minClean = 100
-	// maxHasty is the share of ordinary requests that a rate limit may refuse.
-	maxHasty = 0.01
-	// minHits is how many attacks a virtual patch needs.
+	// maxLimitedShare is the share of legitimate requests that a suggested rate limit may reject.
+	maxLimitedShare = 0.01
+	// minHits is the number of attacks that a virtual patch requires.
 	minHits = 3
 )
 
-// group are the events at one parameter of one endpoint.
+// group holds the events at one parameter of one endpoint.
 type group struct {
-	host     fleet.HostName
-	endpoint fleet.EndpointUsage
-	point    string
-	events   []fleet.Event
-	people   map[string]bool
+	host          fleet.HostName
+	endpoint      fleet.EndpointUsage
+	point         string
+	events        []fleet.Event
+	benignClients map[string]bool
 }
 
-// sortEvents puts events at the endpoints that ordinary requests use; others are not a part of the application. It also says
-// which clients behave like people.
-func sortEvents(f Facts) ([]*group, map[string]bool) {
-	type trail struct {
-		points map[string]bool
-		types  map[fleet.AttackType]bool
-		lost   bool
+// groupEvents groups events by endpoint and parameter, ignoring endpoints that have no legitimate traffic. It also
+// returns the set of clients that behave benignly.
+func groupEvents(f Facts) ([]*group, map[string]bool) {
+	type activity struct {
+		points   map[string]bool
+		types    map[fleet.AttackType]bool
+		scanning bool
 	}
-	trails, groups := map[string]*trail{}, map[string]*group{}
+	activities, groups := map[string]*activity{}, map[string]*group{}
 	for _, e := range f.Events {
-		t := trails[e.ClientIP]
+		t := activities[e.ClientIP]
 		if t == nil {
-			t = &trail{points: map[string]bool{}, types: map[fleet.AttackType]bool{}}
-			trails[e.ClientIP] = t
+			t = &activity{points: map[string]bool{}, types: map[fleet.AttackType]bool{}}
+			activities[e.ClientIP] = t
 		}
-		endpoint, known := find(f.Endpoints[e.Host], e)
-		t.lost = t.lost || !known || e.Type == fleet.AttackScanner
+		endpoint, known := findEndpoint(f.Endpoints[e.Host], e)
+		t.scanning = t.scanning || !known || e.Type == fleet.AttackScanner
 		t.types[e.Type] = true
 		t.points[string(e.Host)+" "+endpoint.Path+" "+e.Point] = true
 		if !known || e.Point == "" {
@@ -67,20 +68,20 @@ func sortEvents(f Facts) ([]*group, map[string]bool) {
 		}
 		groups[key].events = append(groups[key].events, e)
 	}
-	people := map[string]bool{}
-	for client, t := range trails {
-		people[client] = !t.lost && len(t.points) <= maxPoints && len(t.types) <= maxTypes
+	benignClients := map[string]bool{}
+	for client, t := range activities {
+		benignClients[client] = !t.scanning && len(t.points) <= maxPoints && len(t.types) <= maxTypes
 	}
 	sorted := make([]*group, 0, len(groups))
 	for _, key := range slices.Sorted(maps.Keys(groups)) {
-		groups[key].people = people
+		groups[key].benignClients = benignClients
 		sorted = append(sorted, groups[key])
 	}
-	return sorted, people
+	return sorted, benignClients
 }
 
-// find returns the endpoint that an event was at: the one with the fewest wildcards.
-func find(endpoints []fleet.EndpointUsage, e fleet.Event) (best fleet.EndpointUsage, ok bool) {
+// findEndpoint returns the endpoint that matches e with the fewest wildcards.
+func findEndpoint(endpoints []fleet.EndpointUsage, e fleet.Event) (best fleet.EndpointUsage, ok bool) {
 	parts := strings.Split(strings.Trim(e.Path, "/"), "/")
 	for _, u := range endpoints {
 		shape := strings.Split(strings.Trim(u.Path, "/"), "/")
@@ -95,8 +96,8 @@ func find(endpoints []fleet.EndpointUsage, e fleet.Event) (best fleet.EndpointUs
 	return best, ok
 }
 
-// with are the events of g in which a rule found something.
-func (g *group) with(rule string) *group {
+// filterByRule returns a copy of g with only the events that rule matched.
+func (g *group) filterByRule(rule string) *group {
 	part := *g
 	part.events = slices.DeleteFunc(slices.Clone(g.events), func(e fleet.Event) bool {
 		return !slices.ContainsFunc(e.Rules, func(r fleet.MatchedRule) bool { return r.ID == rule })
@@ -104,84 +105,85 @@ func (g *group) with(rule string) *group {
 	return &part
 }
 
-// written is what speaks for events being what people write.
-type written struct{ clients, people, texts, payloads, different, refused int }
+// groupStats holds the evidence that a group consists of false positives.
+type groupStats struct{ clients, benignClients, texts, payloads, distinct, rejected int }
 
-func (g *group) written() written {
-	clients, payloads, w := map[string]bool{}, map[string]bool{}, written{}
+func (g *group) stats() groupStats {
+	clients, payloads, w := map[string]bool{}, map[string]bool{}, groupStats{}
 	for _, e := range g.events {
-		if !clients[e.ClientIP] && g.people[e.ClientIP] {
-			w.people++
+		if !clients[e.ClientIP] && g.benignClients[e.ClientIP] {
+			w.benignClients++
 		}
 		clients[e.ClientIP] = true
 		if len(e.Payloads) > 0 {
 			w.payloads++
 			payloads[e.Payloads[0]] = true
-			if !attackLike(e) {
+			if !isAttackLike(e) {
 				w.texts++
 			}
 		}
 		if e.Status == fleet.Monitored && e.ResponseStatus >= 400 {
-			w.refused++
+			w.rejected++
 		}
 	}
-	w.clients, w.different = len(clients), len(payloads)
+	w.clients, w.distinct = len(clients), len(payloads)
 	return w
 }
 
-// byPeople says that it is. People write differently; many clients with one payload are one attacker.
-func (w written) byPeople(events int) bool {
-	return w.people >= minPeople && share(w.people, w.clients) >= minShare && w.payloads > 0 && share(w.texts, w.payloads) >= minShare &&
-		w.different >= min(minPeople, w.payloads) && share(w.refused, events) <= 1-minShare
+// isFalsePositive reports whether the events look like legitimate input. It requires varied payloads, because many
+// clients with the same payload are probably one attacker.
+func (w groupStats) isFalsePositive(events int) bool {
+	return w.benignClients >= minBenignClients && share(w.benignClients, w.clients) >= minShare && w.payloads > 0 && share(w.texts, w.payloads) >= minShare &&
+		w.distinct >= min(minBenignClients, w.payloads) && share(w.rejected, events) <= 1-minShare
 }
 
-// fix proposes that findings in what people write do not count.
-func (g *group) fix(now time.Time) (Suggestion, bool) {
-	var wrong []string
+// suggestExclusion suggests disabling the rules that cause false positives in g.
+func (g *group) suggestExclusion(now time.Time) (Suggestion, bool) {
+	var falsePositives []string
 	for _, id := range g.rules() {
-		if part := g.with(id); part.written().byPeople(len(part.events)) {
-			wrong = append(wrong, id)
+		if part := g.filterByRule(id); part.stats().isFalsePositive(len(part.events)) {
+			falsePositives = append(falsePositives, id)
 		}
 	}
 	point, _, ok := g.parameter()
-	if len(wrong) == 0 || !ok {
+	if len(falsePositives) == 0 || !ok {
 		return Suggestion{}, false
 	}
 	part := *g
 	part.events = slices.DeleteFunc(slices.Clone(g.events), func(e fleet.Event) bool {
-		return !slices.ContainsFunc(e.Rules, func(r fleet.MatchedRule) bool { return slices.Contains(wrong, r.ID) })
+		return !slices.ContainsFunc(e.Rules, func(r fleet.MatchedRule) bool { return slices.Contains(falsePositives, r.ID) })
 	})
-	w := part.written()
+	w := part.stats()
 	s := Suggestion{
 		Purpose: FalsePositive, Examples: part.examples(),
 		Spec: fleet.RuleSpec{
-			Kind: fleet.RuleDisableRule, Rules: wrong, Point: point, Conditions: g.conditions(), ExpiresAt: now.Add(fixFor).UTC().Truncate(time.Second),
-			Comment: fmt.Sprintf("false positives of %d clients at %s", w.people, g.point),
+			Kind: fleet.RuleDisableRule, Rules: falsePositives, Point: point, Conditions: g.conditions(), ExpiresAt: now.Add(exclusionLifetime).UTC().Truncate(time.Second),
+			Comment: fmt.Sprintf("false positives from %d clients at %s", w.benignClients, g.point),
 		},
 		Evidence: []string{
-			fmt.Sprintf("%d events at %s of %s %s%s, of %d clients; %d of these were found at few other places", len(part.events), g.point, g.endpoint.Method, g.host, g.endpoint.Path, w.clients, w.people),
-			fmt.Sprintf("%d of %d payloads read like text, and %d differ", w.texts, w.payloads, w.different),
-			fmt.Sprintf("%d ordinary requests used this endpoint", g.endpoint.Requests),
+			fmt.Sprintf("%d events at %s of %s %s%s from %d clients, %d of which triggered few other events", len(part.events), g.point, g.endpoint.Method, g.host, g.endpoint.Path, w.clients, w.benignClients),
+			fmt.Sprintf("%d of %d payloads look like text, and %d are distinct", w.texts, w.payloads, w.distinct),
+			fmt.Sprintf("%d legitimate requests used this endpoint", g.endpoint.Requests),
 		},
 	}
-	s.identify()
+	s.assignID()
 	return s, true
 }
 
-// patch proposes to stop attacks that reach the application.
-func (g *group) patch() (Suggestion, bool) {
+// suggestPatch suggests a virtual patch for attacks that reach the application.
+func (g *group) suggestPatch() (Suggestion, bool) {
 	all, attacks := map[fleet.AttackType]int{}, map[fleet.AttackType]int{}
 	for _, e := range g.events {
 		all[e.Type]++
-		if attackLike(e) {
+		if isAttackLike(e) {
 			attacks[e.Type]++
 		}
 	}
 	var passed []fleet.Event
 	types := map[fleet.AttackType]bool{}
 	for _, e := range g.events {
-		// Where people are found under the same type, a patch would stop them too.
-		if e.Status == fleet.Monitored && e.ResponseStatus < 400 && attackLike(e) && share(attacks[e.Type], all[e.Type]) >= minShare {
+		// If benign input triggers the same attack type, a patch would block it too.
+		if e.Status == fleet.Monitored && e.ResponseStatus < 400 && isAttackLike(e) && share(attacks[e.Type], all[e.Type]) >= minShare {
 			passed = append(passed, e)
 			types[e.Type] = true
 		}
@@ -191,24 +193,24 @@ func (g *group) patch() (Suggestion, bool) {
 		return Suggestion{}, false
 	}
 	s := Suggestion{
-		Purpose: VirtualPatch, Examples: (&group{events: passed}).examples(), Blast: Blast{Events: len(passed), Attacks: len(passed)},
-		Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch, Point: point, Conditions: g.conditions(), Comment: fmt.Sprintf("%d attacks were answered at %s", len(passed), g.point)},
+		Purpose: VirtualPatch, Examples: (&group{events: passed}).examples(), BlastRadius: BlastRadius{Events: len(passed), Attacks: len(passed)},
+		Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch, Point: point, Conditions: g.conditions(), Comment: fmt.Sprintf("%d attacks reached the application at %s", len(passed), g.point)},
 		Evidence: []string{
-			fmt.Sprintf("%d attacks at %s of %s %s%s were not blocked, and the application answered them", len(passed), g.point, g.endpoint.Method, g.host, g.endpoint.Path),
+			fmt.Sprintf("%d attacks at %s of %s %s%s were not blocked, and the application accepted them", len(passed), g.point, g.endpoint.Method, g.host, g.endpoint.Path),
 		},
 	}
 	if use.Words+use.Texts == 0 && use.Numbers >= minClean {
 		s.Spec.Pattern = `[^0-9.+-]`
-		s.Evidence = append(s.Evidence, fmt.Sprintf("all of %d ordinary requests had a number there: anything else is stopped", use.Numbers))
+		s.Evidence = append(s.Evidence, fmt.Sprintf("all %d legitimate requests had a numeric value, so any other value is blocked", use.Numbers))
 	} else {
 		s.Spec.AttackTypes = slices.Sorted(maps.Keys(types))
-		s.Evidence = append(s.Evidence, fmt.Sprintf("nothing was found in %d ordinary requests with this parameter", use.Requests()))
+		s.Evidence = append(s.Evidence, fmt.Sprintf("no attack was detected in %d legitimate requests with this parameter", use.Requests()))
 	}
-	s.identify()
+	s.assignID()
 	return s, true
 }
 
-// parameter is the point of g as rules have it, and how it is used.
+// parameter returns the point of g in rule form, and its usage statistics.
 func (g *group) parameter() (fleet.Point, fleet.ParameterUsage, bool) {
 	for _, p := range g.endpoint.Parameters {
 		if request.PointString(p.Point) == g.point {
@@ -225,7 +227,7 @@ func (g *group) conditions() []fleet.RuleCondition {
 	return []fleet.RuleCondition{{Type: fleet.MatchEqual, Point: "host", Value: string(g.host)}, {Type: fleet.MatchEqual, Point: "uri", Value: g.endpoint.Path}}
 }
 
-// rules are the ids that were found here.
+// rules returns the sorted IDs of the rules that matched in g.
 func (g *group) rules() []string {
 	ids := map[string]bool{}
 	for _, e := range g.events {
@@ -245,28 +247,28 @@ func (g *group) examples() (out []fleet.EventID) {
 	return out
 }
 
-func share(part, of int) float64 { return float64(part) / float64(max(1, of)) }
+func share(part, total int) float64 { return float64(part) / float64(max(1, total)) }
 
-// weapons are what attacks have and texts seldom: the parts of a payload that do something.
-var weapons = regexp.MustCompile(`(?i)'\s*(or|and)\s+['\d(]|'\s*;|--\s*$|union\s+(all\s+)?select\s+[\w(*,'"]+\s*,|sleep\s*\(|benchmark\s*\(|waitfor\s+delay|information_schema|extractvalue|<script|javascript:|\bon\w+\s*=|<svg|<iframe|alert\s*\(|\.\./|/etc/(passwd|shadow)|/bin/|\$\(|\$\{|\{\{|;\s*(cat|id|wget|curl|ls|ping|nc)\b|\|\s*(cat|id|sh|nc)\b|<!entity|php://|file://|%00|__proto__|\$(ne|gt|where)\b`)
+// attackSyntax matches syntax that is common in attacks and rare in text.
+var attackSyntax = regexp.MustCompile(`(?i)'\s*(or|and)\s+['\d(]|'\s*;|--\s*$|union\s+(all\s+)?select\s+[\w(*,'"]+\s*,|sleep\s*\(|benchmark\s*\(|waitfor\s+delay|information_schema|extractvalue|<script|javascript:|\bon\w+\s*=|<svg|<iframe|alert\s*\(|\.\./|/etc/(passwd|shadow)|/bin/|\$\(|\$\{|\{\{|;\s*(cat|id|wget|curl|ls|ping|nc)\b|\|\s*(cat|id|sh|nc)\b|<!entity|php://|file://|%00|__proto__|\$(ne|gt|where)\b`)
 
-// attackLike says that the payload of e does something, or is not written as people write.
-func attackLike(e fleet.Event) bool {
-	if slices.ContainsFunc(e.Payloads, weapons.MatchString) {
+// isAttackLike reports whether a payload of e has attack syntax or too much punctuation to be text.
+func isAttackLike(e fleet.Event) bool {
+	if slices.ContainsFunc(e.Payloads, attackSyntax.MatchString) {
 		return true
 	}
 	for _, p := range e.Payloads {
-		letters, signs := 0, 0
+		letters, symbols := 0, 0
 		for _, r := range p {
 			switch {
 			case r == ' ' || r == '\n' || r == '.' || r == ',' || r == '*':
 			case r < '0' || r > '9' && r < 'A' || r > 'Z' && r < 'a' || r > 'z' && r < 0x80:
-				signs++
+				symbols++
 			default:
 				letters++
 			}
 		}
-		if signs > letters/2 {
+		if symbols > letters/2 {
 			return true
 		}
 	}

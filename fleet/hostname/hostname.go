@@ -1,7 +1,8 @@
-// Package hostname turns what people type into canonical host names, and refuses names that nobody may protect:
-// addresses, public suffixes and the edge's own names. It is pure: no lookups, no clock. The tables of public suffixes
-// and of international characters are compiled in, so that every member of one version decides alike; the state
-// machine itself holds only the syntax (fleet.ParseHostName) as its invariant.
+// Package hostname canonicalizes user-supplied hostnames and rejects names that cannot be protected: IP addresses,
+// public suffixes and the edge's names.
+//
+// The package is pure. The public suffix list and the Unicode tables are compiled in, so all members of the same
+// version agree. The state machine enforces only the syntax (fleet.ParseHostName).
 package hostname
 
 import (
@@ -14,18 +15,18 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxInput bounds what is looked at: the longest name is 253 bytes as A-labels and at most four times that in UTF-8.
+// maxInput is the maximum input length. A name has at most 253 bytes as A-labels, and four times that in UTF-8.
 const maxInput = 1024
 
-// profile is UTS 46 non-transitional processing for names that are looked up: maps to lower case and NFC, checks
-// bidirectional text and joiners, and decodes A-labels to see that they are the canonical ones.
+// profile is UTS 46 non-transitional lookup processing. It maps to lower case and NFC, checks bidirectional text and
+// joiners, and verifies that A-labels are canonical.
 var profile = idna.New(idna.MapForLookup(), idna.BidiRule(), idna.CheckJoiners(true), idna.StrictDomainName(true), idna.Transitional(false))
 
-// Canonical returns the canonical form of s: lower-case A-labels without a trailing dot. Errors are fleet.ErrInvalid
-// and say what to give instead.
+// Canonical returns the canonical form of s: lower-case A-labels without a trailing dot. Errors wrap fleet.ErrInvalid
+// and suggest a correction.
 func Canonical(s string) (fleet.HostName, error) {
 	if len(s) > maxInput {
-		return "", fleet.Invalid("host", "host name of %d bytes; the limit is 253", len(s))
+		return "", fleet.Invalid("host", "hostname has %d bytes; the limit is 253", len(s))
 	}
 	s = strings.TrimSpace(s)
 	if rest, ok := strings.CutPrefix(s, "*."); ok && !strings.Contains(rest, "*") {
@@ -35,7 +36,7 @@ func Canonical(s string) (fleet.HostName, error) {
 		}
 		return fleet.ParseHost("*." + string(base))
 	}
-	if err := looksLikeHost(s); err != nil {
+	if err := checkCommonMistakes(s); err != nil {
 		return "", err
 	}
 	ascii, err := toASCII(strings.TrimSuffix(s, "."))
@@ -43,43 +44,43 @@ func Canonical(s string) (fleet.HostName, error) {
 		return "", err
 	}
 	if isNumeric(ascii[strings.LastIndexByte(ascii, '.')+1:]) {
-		return "", fleet.Invalid("host", "%q ends in a number: protect a DNS name and give the address as its --origin", s)
+		return "", fleet.Invalid("host", "%q ends in a number: protect a DNS name and pass the address with --origin", s)
 	}
 	h, err := fleet.ParseHostName(ascii)
 	if err != nil {
 		return "", err
 	}
 	if suffix, _ := publicsuffix.PublicSuffix(string(h)); suffix == string(h) {
-		return "", fleet.Invalid("host", "%q is a public suffix, below which many parties have names: give a name of your own such as www.%s", s, h)
+		return "", fleet.Invalid("host", "%q is a public suffix: use a name that you control, such as www.%s", s, h)
 	}
 	return h, nil
 }
 
-// looksLikeHost explains the common mistakes, for which "not a host name" would help nobody.
-func looksLikeHost(s string) error {
+// checkCommonMistakes returns a specific error for input that is often entered instead of a hostname.
+func checkCommonMistakes(s string) error {
 	switch {
 	case s == "":
-		return fleet.Invalid("host", "the host name is empty: give a full name such as api.example.com")
+		return fleet.Invalid("host", "the hostname is empty: use a fully qualified name such as api.example.com")
 	case strings.Contains(s, "://"), strings.Contains(s, "/"):
-		return fleet.Invalid("host", "%q is a URL: give the host name only, such as api.example.com", s)
+		return fleet.Invalid("host", "%q is a URL: use only the hostname, such as api.example.com", s)
 	case strings.Contains(s, "*"):
-		return fleet.Invalid("host", "%q has a wildcard that is not the whole first label: give a name such as *.example.com", s)
+		return fleet.Invalid("host", "%q has a wildcard that is not the whole first label: use a name such as *.example.com", s)
 	}
 	bare := strings.Trim(s, "[]")
 	if _, err := netip.ParseAddr(bare); err == nil {
-		return fleet.Invalid("host", "%q is an IP address: protect a DNS name and give the address as its --origin", s)
+		return fleet.Invalid("host", "%q is an IP address: protect a DNS name and pass the address with --origin", s)
 	}
 	if _, err := netip.ParseAddrPort(s); err == nil {
-		return fleet.Invalid("host", "%q is an IP address with a port: protect a DNS name and give the address as its --origin", s)
+		return fleet.Invalid("host", "%q is an IP address with a port: protect a DNS name and pass the address with --origin", s)
 	}
 	if strings.Contains(s, ":") {
-		return fleet.Invalid("host", "%q has a port: a host is protected on all its ports, give its name only", s)
+		return fleet.Invalid("host", "%q has a port: remove it, because a host is protected on all ports", s)
 	}
 	return nil
 }
 
-// toASCII converts to lower-case A-labels. Plain names skip the international rules, which would refuse
-// names that DNS allows and that are in use, such as r3---sn.example.com.
+// toASCII converts s to lower-case A-labels. ASCII names skip IDNA processing, which would reject valid names in use,
+// such as r3---sn.example.com.
 func toASCII(s string) (string, error) {
 	lower := strings.ToLower(s)
 	if isASCII(lower) && !strings.HasPrefix(lower, "xn--") && !strings.Contains(lower, ".xn--") {
@@ -87,11 +88,11 @@ func toASCII(s string) (string, error) {
 	}
 	a, err := profile.ToASCII(s)
 	if err != nil {
-		return "", fleet.Invalid("host", "%q is not a valid international host name: %v", s, err)
+		return "", fleet.Invalid("host", "%q is not a valid internationalized hostname: %v", s, err)
 	}
-	// The package lets some input through (broken UTF-8, for one) whose result it would itself refuse.
+	// Package idna accepts some input, such as invalid UTF-8, whose output it then rejects.
 	if again, err := profile.ToASCII(a); err != nil || again != a {
-		return "", fleet.Invalid("host", "%q is not a valid international host name", s)
+		return "", fleet.Invalid("host", "%q is not a valid internationalized hostname", s)
 	}
 	return a, nil
 }
@@ -114,9 +115,9 @@ func isNumeric(label string) bool {
 	return label != "" && strings.Trim(label, "0123456789") == ""
 }
 
-// Reserved refuses names that belong to the edge: the edge zone, everything below it and what is above it, and the
-// vendor's own names with everything below them.
-func Reserved(h, zone fleet.HostName, own []fleet.HostName) error {
+// CheckReserved rejects names that belong to the edge: the edge zone with its ancestors and subdomains, and vendorNames
+// with their subdomains.
+func CheckReserved(h, zone fleet.HostName, vendorNames []fleet.HostName) error {
 	base, _ := h.Wildcard()
 	if base == "" {
 		base = h
@@ -124,9 +125,9 @@ func Reserved(h, zone fleet.HostName, own []fleet.HostName) error {
 	if zone != "" && (base.Within(zone) || zone.Within(base)) {
 		return fleet.Invalid("host", "%s belongs to the edge zone %s: add the name that your clients use, and point it at the edge by CNAME", h, zone)
 	}
-	for _, o := range own {
+	for _, o := range vendorNames {
 		if o != "" && base.Within(o) {
-			return fleet.Invalid("host", "%s belongs to the operator of this edge: add a name of your own", h)
+			return fleet.Invalid("host", "%s belongs to the operator of this edge: add a name that you control", h)
 		}
 	}
 	return nil

@@ -80,7 +80,7 @@ func TestReserved(t *testing.T) {
 	own := []fleet.HostName{"vendor.example"}
 	got := map[fleet.HostName]bool{}
 	for _, h := range []fleet.HostName{"edge.example.net", "x.edge.example.net", "example.net", "myedge.example.net", "vendor.example", "www.vendor.example", "notvendor.example", "api.example.com", "*.example.net", "*.edge.example.net", "*.vendor.example"} {
-		got[h] = hostname.Reserved(h, "edge.example.net", own) != nil
+		got[h] = hostname.CheckReserved(h, "edge.example.net", own) != nil
 	}
 	want := map[fleet.HostName]bool{
 		"edge.example.net": true, "x.edge.example.net": true, "example.net": true, "myedge.example.net": false,

@@ -9,21 +9,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxApexAddresses is how many addresses of edges the owner of an apex is asked to set.
+// maxApexAddresses limits the edge addresses in the records for an apex.
 const maxApexAddresses = 8
 
-// Apex reports whether h is the top of a registered domain, where DNS allows no CNAME. Below a suffix that is on no public
-// list, such as those of private networks, nobody can tell, and it is false.
-func Apex(h fleet.HostName) bool {
+// IsApex reports whether h is the apex of a registered domain, where DNS allows no CNAME. It returns false under a
+// suffix that is not on the public suffix list, such as that of a private network.
+func IsApex(h fleet.HostName) bool {
 	suffix, listed := publicsuffix.PublicSuffix(string(h))
 	return (listed || strings.Contains(suffix, ".")) && Registered(h) == string(h)
 }
 
-// Records are the DNS records for h below the edge zone. An apex leads to the edge by addresses, which many names have, and
-// proves by a TXT record which host it is.
+// Records returns the DNS records that the owner of h must create. An apex points to the edge with address records.
+// Those are shared by many hosts, so a TXT record proves ownership.
 func Records(h fleet.Host, zone fleet.HostName, edge []netip.Addr) []fleet.Record {
 	out := h.Records(zone)
-	if !Apex(h.Name) {
+	if !IsApex(h.Name) {
 		return out
 	}
 	out = out[:1] // the certificate record

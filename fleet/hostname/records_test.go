@@ -14,7 +14,7 @@ func TestAnApexHasNoCNAME(t *testing.T) {
 	for name, want := range map[fleet.HostName]bool{
 		"example.com": true, "example.co.uk": true, "www.example.com": false, "*.example.com": false, "shop.example": false, "shop.internal": false,
 	} {
-		if got := hostname.Apex(name); got != want {
+		if got := hostname.IsApex(name); got != want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Registered is the domain that a party registered to have the name h, as example.co.uk is of *.api.example.co.uk. It is
-// what certificate authorities count by. A name that is itself a public suffix is its own.
+// Registered returns the registered domain of h, such as example.co.uk for *.api.example.co.uk. CAs apply rate limits
+// per registered domain. A public suffix is returned unchanged.
 func Registered(h fleet.HostName) string {
 	name := strings.TrimPrefix(string(h), "*.")
 	if domain, err := publicsuffix.EffectiveTLDPlusOne(name); err == nil {

@@ -9,103 +9,102 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// How long chunks are. They end behind prefixes that a hash chooses, so that one prefix more or less changes the chunk that it
-// is in, and the others stay as they are.
+// Chunk sizes. Boundaries are content-defined, so adding or removing a prefix changes only the chunk that contains it.
 const (
-	// feedCut is about how many prefixes a chunk of a feed has, maxChunkPrefixes how many at most.
-	feedCut          = 4_096
-	maxChunkPrefixes = 8 * feedCut
-	// entryCut is about how many single entries one has.
-	entryCut        = 64
-	maxChunkEntries = 8 * entryCut
+	// avgChunkPrefixes and maxChunkPrefixes are the average and maximum number of prefixes in a feed chunk.
+	avgChunkPrefixes = 4_096
+	maxChunkPrefixes = 8 * avgChunkPrefixes
+	// avgChunkEntries and maxChunkEntries are the average and maximum number of entries in an entry chunk.
+	avgChunkEntries = 64
+	maxChunkEntries = 8 * avgChunkEntries
 )
 
-// maxChunkBytes bounds one chunk of any kind.
+// maxChunkBytes is the maximum size of any chunk.
 const maxChunkBytes = maxChunkPrefixes * (2 + 16)
 
-// v6 is added to the number of bits of an IPv6 prefix in a chunk.
-const v6 = 33
+// v6Offset is added to the length of an IPv6 prefix in a chunk.
+const v6Offset = 33
 
-// Sort puts prefixes into the order of chunks, each once.
+// Sort sorts prefixes in chunk order and removes duplicates.
 func Sort(prefixes []netip.Prefix) []netip.Prefix {
 	slices.SortFunc(prefixes, netip.Prefix.Compare)
 	return slices.Compact(prefixes)
 }
 
-// Split encodes prefixes that Sort has sorted as the chunks of a feed: for each its bits, how many bytes its address shares with
-// the one before, and the rest of its bytes.
+// Split encodes sorted prefixes as feed chunks. Each prefix is encoded as its length in bits, the number of address
+// bytes shared with the previous prefix, and the remaining bytes.
 func Split(prefixes []netip.Prefix) [][]byte {
 	var chunks [][]byte
-	var chunk, before []byte
+	var chunk, previous []byte
 	n := 0
 	for i, p := range prefixes {
 		address := p.Addr().AsSlice()[:(p.Bits()+7)/8]
 		bits := byte(p.Bits())
 		if p.Addr().Is6() {
-			bits += v6
+			bits += v6Offset
 		}
 		shared := 0
-		for shared < min(len(address), len(before)) && address[shared] == before[shared] {
+		for shared < min(len(address), len(previous)) && address[shared] == previous[shared] {
 			shared++
 		}
 		chunk = append(append(chunk, bits, byte(shared)), address[shared:]...)
-		before = address
-		if n++; cut(feedCut, n == maxChunkPrefixes || i == len(prefixes)-1, bits, address) {
+		previous = address
+		if n++; isBoundary(avgChunkPrefixes, n == maxChunkPrefixes || i == len(prefixes)-1, bits, address) {
 			chunks = append(chunks, chunk)
-			chunk, before, n = nil, nil, 0
+			chunk, previous, n = nil, nil, 0
 		}
 	}
 	return chunks
 }
 
-// cut says that a chunk ends behind what has these bytes.
-func cut(size uint64, must bool, kind byte, text []byte) bool {
+// isBoundary reports whether a chunk ends after the given item. The average chunk has size items.
+func isBoundary(size uint64, force bool, kind byte, text []byte) bool {
 	h := fnv.New64a()
 	_, _ = h.Write(append([]byte{kind}, text...)) // never fails
-	return must || mix(h.Sum64())%size == 0
+	return force || mix(h.Sum64())%size == 0
 }
 
-// mix spreads what differs in the last bytes over all bits (the end of SplitMix64).
+// mix is the SplitMix64 finalizer. It spreads differences in the last bytes over all bits.
 func mix(x uint64) uint64 {
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
 	x = (x ^ x>>27) * 0x94d049bb133111eb
 	return x ^ x>>31
 }
 
-// AppendPrefixes decodes a chunk of a feed and appends its prefixes to list. What is not as Split writes it is refused.
+// AppendPrefixes decodes a feed chunk and appends its prefixes to list. It rejects malformed or unsorted chunks.
 func AppendPrefixes(list []netip.Prefix, chunk []byte) ([]netip.Prefix, error) {
-	broken := func() ([]netip.Prefix, error) {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "chunk", "a chunk of a feed is not sorted prefixes")
+	corrupt := func() ([]netip.Prefix, error) {
+		return nil, fleet.NewError(fleet.ErrCorrupt, "chunk", "feed chunk is malformed or unsorted")
 	}
 	if len(chunk) > maxChunkBytes {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "chunk", "a chunk of %d bytes; the limit is %d", len(chunk), maxChunkBytes)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "chunk", "chunk has %d bytes; the limit is %d", len(chunk), maxChunkBytes)
 	}
 	var address [16]byte
 	var last netip.Prefix
-	known := 0 // how many bytes of address are of the prefix before
+	previousLength := 0 // length of the previous address in bytes
 	for len(chunk) > 0 {
 		if len(chunk) < 2 {
-			return broken()
+			return corrupt()
 		}
 		bits, shared := int(chunk[0]), int(chunk[1])
 		size := 4
-		if bits >= v6 {
-			bits, size = bits-v6, 16
+		if bits >= v6Offset {
+			bits, size = bits-v6Offset, 16
 		}
 		length := (bits + 7) / 8
-		if bits == 0 || bits > 8*size || shared > min(known, length) || len(chunk) < 2+length-shared {
-			return broken()
+		if bits == 0 || bits > 8*size || shared > min(previousLength, length) || len(chunk) < 2+length-shared {
+			return corrupt()
 		}
 		clear(address[shared:])
 		copy(address[shared:length], chunk[2:])
-		chunk, known = chunk[2+length-shared:], length
+		chunk, previousLength = chunk[2+length-shared:], length
 		a := netip.AddrFrom16(address)
 		if size == 4 {
 			a = netip.AddrFrom4([4]byte(address[:4]))
 		}
 		p := netip.PrefixFrom(a, bits)
 		if p.Masked() != p || last.IsValid() && last.Compare(p) >= 0 {
-			return broken()
+			return corrupt()
 		}
 		last = p
 		list = append(list, p)
@@ -113,12 +112,12 @@ func AppendPrefixes(list []netip.Prefix, chunk []byte) ([]netip.Prefix, error) {
 	return list, nil
 }
 
-// SplitEntries encodes single entries, sorted by their targets, as chunks.
+// SplitEntries encodes individual entries, sorted by target, as chunks.
 func SplitEntries(entries []fleet.BundleEntry) ([][]byte, error) {
 	var chunks [][]byte
 	start := 0
 	for i, e := range entries {
-		if !cut(entryCut, i+1-start == maxChunkEntries || i == len(entries)-1, 0, []byte(e.Target)) {
+		if !isBoundary(avgChunkEntries, i+1-start == maxChunkEntries || i == len(entries)-1, 0, []byte(e.Target)) {
 			continue
 		}
 		b, err := json.Marshal(entries[start : i+1])
@@ -134,7 +133,7 @@ func SplitEntries(entries []fleet.BundleEntry) ([][]byte, error) {
 func decodeEntries(chunk []byte) ([]fleet.BundleEntry, error) {
 	var list []fleet.BundleEntry
 	if len(chunk) > maxChunkBytes {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "chunk", "a chunk of %d bytes; the limit is %d", len(chunk), maxChunkBytes)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "chunk", "chunk has %d bytes; the limit is %d", len(chunk), maxChunkBytes)
 	}
 	if err := fleet.DecodeStrict(chunk, &list); err != nil {
 		return nil, err

@@ -7,20 +7,20 @@ import (
 	"sort"
 )
 
-// ranges say to which value each IPv4 address belongs: one read of index and a few of neighbours, where a tree would jump through
-// memory for each byte of the address.
+// ranges maps IPv4 addresses to values. A lookup reads one index entry and a few adjacent spans, which causes fewer
+// cache misses than a trie.
 type ranges struct {
-	// all begin where the one before ends, in order; value 0 is none.
+	// all holds contiguous spans in order. Value 0 means no entry.
 	all []span
-	// index says where the spans begin whose starts have the same upper bits.
+	// index holds the first span for each value of the upper address bits.
 	index []uint32
 	shift int
 }
 
 type span struct{ start, value uint32 }
 
-// from gives value to all addresses from start on, as far as nothing else is said. Calls come in order.
-func (r *ranges) from(start, value uint32) {
+// setFrom assigns value to all addresses from start until the next span. Calls must be in ascending order.
+func (r *ranges) setFrom(start, value uint32) {
 	switch n := len(r.all); {
 	case n > 0 && r.all[n-1].start == start:
 		r.all[n-1].value = value
@@ -29,8 +29,8 @@ func (r *ranges) from(start, value uint32) {
 	}
 }
 
-// seal makes the index, with about ten spans for each of its entries.
-func (r *ranges) seal() {
+// buildIndex builds the index with about ten spans per entry.
+func (r *ranges) buildIndex() {
 	width := bits.Len(uint(len(r.all) >> 4))
 	r.shift = 32 - width
 	r.index = make([]uint32, 1<<width+1)
@@ -53,8 +53,8 @@ func (r *ranges) find(a netip.Addr) uint32 {
 	return r.all[i-1].value
 }
 
-// after is the IPv4 address behind p; false if p reaches to the last one.
-func after(p netip.Prefix) (uint32, bool) {
+// nextAddr returns the first IPv4 address after p, or false if p includes the last address.
+func nextAddr(p netip.Prefix) (uint32, bool) {
 	b := p.Addr().As4()
 	next := uint64(binary.BigEndian.Uint32(b[:])) + 1<<(32-p.Bits())
 	return uint32(next), next < 1<<32

@@ -1,11 +1,11 @@
-// Package iplist says which of a tenant's IP lists a client's address is on, and how lists travel.
+// Package iplist looks up client addresses in a tenant's IP lists, and encodes the lists for distribution.
 //
-// A tenant has single entries, each with an end of its own, and feeds: large lists that are imported as a whole. Both travel
-// as chunks that are cut by content, so that a change of one address moves one chunk. A Table is what nodes make of them: it
-// is immutable, so that requests read it without a lock, and it judges ends by the time that the caller gives.
+// A tenant has individual entries, each with its own expiry, and feeds, which are large lists imported as a whole. Both
+// are distributed as content-defined chunks, so changing one address transfers one chunk. Nodes build a [Table] from
+// the chunks. A Table is immutable and needs no lock. The caller supplies the time for expiry.
 //
-// An address on several lists counts as on the first of allow, deny and gray, however narrow the entries are: who is on the
-// allowlist is never blocked by a feed or a trigger.
+// For an address on several lists, allow takes precedence over deny, and deny over gray, regardless of prefix length. A
+// feed or trigger therefore never blocks an allowlisted address.
 package iplist
 
 import (
@@ -22,16 +22,17 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Place is what databases know of an address; zero fields are not known.
+// Place is the geolocation data of an address. Unknown fields are empty.
 type Place struct {
-	// Country has two letters (ISO 3166).
+	// Country is the two-letter ISO 3166 country code.
 	Country string `json:"country,omitempty"`
-	ASN     uint32 `json:"asn,omitempty"`
-	// Datacenter: it belongs to a hosting provider.
+	// ASN is the autonomous system number.
+	ASN uint32 `json:"asn,omitempty"`
+	// Datacenter is true if the address belongs to a hosting provider.
 	Datacenter bool `json:"datacenter,omitempty"`
 }
 
-// targets are the entries that cover the place.
+// targets returns the list targets that cover the place.
 func (p Place) targets() []string {
 	var list []string
 	if p.Country != "" {
@@ -46,7 +47,7 @@ func (p Place) targets() []string {
 	return list
 }
 
-// Covers says whether a target covers an address at a place.
+// Covers reports whether target covers the address a, located at place.
 func Covers(target string, a netip.Addr, place Place) bool {
 	if strings.Contains(target, "country:") || strings.HasPrefix(target, fleet.TargetASN) || target == fleet.TargetDatacenter {
 		return slices.Contains(place.targets(), target)
@@ -55,13 +56,14 @@ func Covers(target string, a netip.Addr, place Place) bool {
 	return err == nil && p.Contains(a.Unmap())
 }
 
-// ends are until when an address is on each of fleet.IPLists, in Unix seconds: 0 is not, and forever always.
-type ends [3]uint32
+// expiries holds an address's expiry on each of fleet.IPLists, in Unix seconds. 0 means not listed, and forever no
+// expiry.
+type expiries [3]uint32
 
 const forever = math.MaxUint32
 
-func end(list fleet.IPList, until int64) ends {
-	var e ends
+func newExpiries(list fleet.IPList, until int64) expiries {
+	var e expiries
 	switch i := slices.Index(fleet.IPLists, list); {
 	case until <= 0 || until >= forever:
 		e[i] = forever
@@ -71,113 +73,113 @@ func end(list fleet.IPList, until int64) ends {
 	return e
 }
 
-func (e ends) or(o ends) ends {
+func (e expiries) merge(o expiries) expiries {
 	for i := range e {
 		e[i] = max(e[i], o[i])
 	}
 	return e
 }
 
-// layer finds the ends of an address by one search: each prefix has those of the prefixes around it too.
+// layer finds the expiries of an address in one lookup. Each prefix includes the expiries of its enclosing prefixes.
 type layer struct {
 	v4 ranges
 	v6 bart.Fast[uint32]
-	// of are the ends by the values of v4 and v6, which mostly have the same; the first are none.
-	of []ends
+	// values holds the distinct expiries that v4 and v6 refer to by index. The first entry means not listed.
+	values []expiries
 }
 
-type listed struct {
-	prefix netip.Prefix
-	ends   ends
-	// value is the place of ends in layer.of.
+type listedPrefix struct {
+	prefix   netip.Prefix
+	expiries expiries
+	// value is the index of expiries in layer.values.
 	value uint32
 }
 
-func newLayer(all []listed) *layer {
+func newLayer(all []listedPrefix) *layer {
 	if len(all) == 0 {
 		return nil
 	}
-	// Prefixes come behind those around them.
-	slices.SortFunc(all, func(a, b listed) int { return a.prefix.Compare(b.prefix) })
-	l := &layer{of: make([]ends, 1)}
-	index := map[ends]uint32{}
-	var around []listed
+	// Enclosing prefixes sort first.
+	slices.SortFunc(all, func(a, b listedPrefix) int { return a.prefix.Compare(b.prefix) })
+	l := &layer{values: make([]expiries, 1)}
+	index := map[expiries]uint32{}
+	var enclosing []listedPrefix
 	for _, p := range all {
-		for len(around) > 0 && !around[len(around)-1].prefix.Contains(p.prefix.Addr()) {
-			around = l.leave(around)
+		for len(enclosing) > 0 && !enclosing[len(enclosing)-1].prefix.Contains(p.prefix.Addr()) {
+			enclosing = l.pop(enclosing)
 		}
-		if len(around) > 0 {
-			p.ends = p.ends.or(around[len(around)-1].ends)
+		if len(enclosing) > 0 {
+			p.expiries = p.expiries.merge(enclosing[len(enclosing)-1].expiries)
 		}
-		value, known := index[p.ends]
+		value, known := index[p.expiries]
 		if !known {
-			value = uint32(len(l.of))
-			index[p.ends] = value
-			l.of = append(l.of, p.ends)
+			value = uint32(len(l.values))
+			index[p.expiries] = value
+			l.values = append(l.values, p.expiries)
 		}
 		p.value = value
-		around = append(around, p)
+		enclosing = append(enclosing, p)
 		if a := p.prefix.Addr(); a.Is4() {
 			b := a.As4()
-			l.v4.from(binary.BigEndian.Uint32(b[:]), value)
+			l.v4.setFrom(binary.BigEndian.Uint32(b[:]), value)
 		} else {
 			l.v6.Insert(p.prefix, value)
 		}
 	}
-	for len(around) > 0 {
-		around = l.leave(around)
+	for len(enclosing) > 0 {
+		enclosing = l.pop(enclosing)
 	}
-	l.v4.seal()
+	l.v4.buildIndex()
 	return l
 }
 
-// leave ends the last prefix of around: behind it, that of the one around it goes on.
-func (l *layer) leave(around []listed) []listed {
-	last := around[len(around)-1]
-	around = around[:len(around)-1]
+// pop removes the last prefix from enclosing. The addresses after it revert to the value of its parent.
+func (l *layer) pop(enclosing []listedPrefix) []listedPrefix {
+	last := enclosing[len(enclosing)-1]
+	enclosing = enclosing[:len(enclosing)-1]
 	if !last.prefix.Addr().Is4() {
-		return around
+		return enclosing
 	}
 	value := uint32(0)
-	if len(around) > 0 {
-		value = around[len(around)-1].value
+	if len(enclosing) > 0 {
+		value = enclosing[len(enclosing)-1].value
 	}
-	if next, more := after(last.prefix); more {
-		l.v4.from(next, value)
+	if next, more := nextAddr(last.prefix); more {
+		l.v4.setFrom(next, value)
 	}
-	return around
+	return enclosing
 }
 
-func (l *layer) find(a netip.Addr) ends {
+func (l *layer) find(a netip.Addr) expiries {
 	switch {
 	case l == nil || !a.IsValid():
-		return ends{}
+		return expiries{}
 	case a.Is4():
-		return l.of[l.v4.find(a)]
+		return l.values[l.v4.find(a)]
 	}
-	value, _ := l.v6.Lookup(a) // 0 where there is none
-	return l.of[value]
+	value, _ := l.v6.Lookup(a) // 0 if there is no match
+	return l.values[value]
 }
 
-// Table is the lists of one tenant. A nil Table is that of a tenant without any.
+// Table holds the IP lists of one tenant. A nil Table is empty.
 type Table struct {
 	entries, feeds *layer
-	// chunks are those that feeds was made of.
+	// chunks identifies the data from which feeds was built.
 	chunks []fleet.BundleFeed
-	// places are the entries that are no addresses.
-	places map[string]ends
+	// places holds the country, ASN and datacenter entries.
+	places map[string]expiries
 }
 
-// Load makes the table of a bundle, whose chunks fetch returns. Feeds that are as in before, which may be nil, are taken from
-// there.
-func Load(b fleet.ListsBundle, before *Table, fetch func(fleet.Digest) ([]byte, error)) (*Table, error) {
-	t := &Table{places: map[string]ends{}, chunks: b.Feeds}
+// Load builds the table of a bundle, retrieving chunks with fetch. If the feeds are unchanged, it reuses those of
+// previous, which may be nil.
+func Load(b fleet.ListsBundle, previous *Table, fetch func(fleet.Digest) ([]byte, error)) (*Table, error) {
+	t := &Table{places: map[string]expiries{}, chunks: b.Feeds}
 	var err error
 	if t.entries, err = t.loadEntries(b, fetch); err != nil {
 		return nil, err
 	}
-	if before != nil && slices.EqualFunc(b.Feeds, before.chunks, sameFeed) {
-		t.feeds = before.feeds
+	if previous != nil && slices.EqualFunc(b.Feeds, previous.chunks, sameFeed) {
+		t.feeds = previous.feeds
 		return t, nil
 	}
 	t.feeds, err = loadFeeds(b.Feeds, fetch)
@@ -189,7 +191,7 @@ func sameFeed(a, b fleet.BundleFeed) bool {
 }
 
 func (t *Table) loadEntries(b fleet.ListsBundle, fetch func(fleet.Digest) ([]byte, error)) (*layer, error) {
-	var all []listed
+	var all []listedPrefix
 	n := 0
 	for _, d := range b.Entries {
 		chunk, err := fetch(d)
@@ -209,10 +211,10 @@ func (t *Table) loadEntries(b fleet.ListsBundle, fetch func(fleet.Digest) ([]byt
 				return nil, err
 			}
 			if p, err := fleet.ParseListPrefix(target); err == nil {
-				all = append(all, listed{prefix: p, ends: end(e.List, e.Until)})
+				all = append(all, listedPrefix{prefix: p, expiries: newExpiries(e.List, e.Until)})
 				continue
 			}
-			t.places[target] = t.places[target].or(end(e.List, e.Until))
+			t.places[target] = t.places[target].merge(newExpiries(e.List, e.Until))
 		}
 	}
 	return newLayer(all), nil
@@ -222,13 +224,13 @@ func loadFeeds(feeds []fleet.BundleFeed, fetch func(fleet.Digest) ([]byte, error
 	if len(feeds) > fleet.MaxFeeds {
 		return nil, fleet.NewError(fleet.ErrTooLarge, "feeds", "%d feeds; the limit is %d", len(feeds), fleet.MaxFeeds)
 	}
-	var all []listed
+	var all []listedPrefix
 	var prefixes []netip.Prefix
 	for _, f := range feeds {
 		if err := f.List.Validate(); err != nil {
 			return nil, err
 		}
-		ends := end(f.List, f.Until)
+		expiries := newExpiries(f.List, f.Until)
 		for _, d := range f.Chunks {
 			chunk, err := fetch(d)
 			if err != nil {
@@ -241,23 +243,23 @@ func loadFeeds(feeds []fleet.BundleFeed, fetch func(fleet.Digest) ([]byte, error
 				return nil, fleet.NewError(fleet.ErrTooLarge, "feeds", "the feeds have over %d prefixes", fleet.MaxFeedPrefixes)
 			}
 			for _, p := range prefixes {
-				all = append(all, listed{prefix: p, ends: ends})
+				all = append(all, listedPrefix{prefix: p, expiries: expiries})
 			}
 		}
 	}
 	return newLayer(all), nil
 }
 
-// List is the list that a client is on at now; where it is, is asked only if the lists name places.
-func (t *Table) List(a netip.Addr, where func(netip.Addr) Place, now time.Time) fleet.IPList {
+// List returns the list that a is on at now, or "". It calls geolocate only if the lists have place entries.
+func (t *Table) List(a netip.Addr, geolocate func(netip.Addr) Place, now time.Time) fleet.IPList {
 	if t == nil {
 		return ""
 	}
 	a = a.Unmap()
-	e := t.entries.find(a).or(t.feeds.find(a))
-	if len(t.places) > 0 && where != nil {
-		for _, target := range where(a).targets() {
-			e = e.or(t.places[target])
+	e := t.entries.find(a).merge(t.feeds.find(a))
+	if len(t.places) > 0 && geolocate != nil {
+		for _, target := range geolocate(a).targets() {
+			e = e.merge(t.places[target])
 		}
 	}
 	at := now.Unix()

@@ -1,8 +1,7 @@
-// Package managed is the content of a release of the managed rules: the core rule set's files, and what is tuned beside
-// them, as data.
+// Package managed defines the content of a managed rules release: the files of the core rule set and their tuning.
 //
-// It owns the encoding, its limits, and what differs between two releases; the same content gives the same bytes anywhere.
-// What the rules mean is for the engine of the nodes. Nobody may trust content before its signatures: see package release.
+// It provides a deterministic encoding, size limits and a diff between releases. Package waf interprets the rules.
+// Content must not be trusted until its signatures are verified; see package release.
 package managed
 
 import (
@@ -18,54 +17,65 @@ import (
 
 const format = 1
 
-// Limits of a content.
+// Size limits of a release.
 const (
 	MaxBytes   = 8 << 20
 	maxFiles   = 90 // Coraza includes at most 100
 	maxEntries = 2_000
 )
 
-// Content is all that the managed rules are made of.
+// Content is the content of a managed rules release.
 type Content struct {
+	// Format is the version of the encoding.
 	Format int `json:"format"`
-	// Setup is SecLang that is read before the rules: their settings.
+	// Setup is SecLang that configures the rules and is loaded before them.
 	Setup string `json:"setup"`
-	// Files are the rules, *.conf in the order of their names, and the lists that they name, *.data.
+	// Files maps file names to their text. Rule files (*.conf) are loaded in name order and refer to word lists
+	// (*.data).
 	Files map[string]string `json:"files"`
-	// Detectors are rules of our own, Exclusions where others do not count.
-	Detectors  []Detector  `json:"detectors"`
+	// Detectors lists the rules that supplement the core rule set.
+	Detectors []Detector `json:"detectors"`
+	// Exclusions lists the conditions under which matches are ignored.
 	Exclusions []Exclusion `json:"exclusions"`
 }
 
-// Detector is a managed rule of our own. It scores as much as a critical match of the core rule set.
+// Detector is a managed rule that supplements the core rule set. It scores as one critical match.
 type Detector struct {
+	// ID is the unique rule ID.
 	ID int `json:"id"`
-	// Targets, Operator and Transformations are SecLang.
-	Targets         string `json:"targets"`
-	Operator        string `json:"operator"`
+	// Targets is the SecLang list of variables to inspect.
+	Targets string `json:"targets"`
+	// Operator is the SecLang operator with its argument.
+	Operator string `json:"operator"`
+	// Transformations is the SecLang list of transformations.
 	Transformations string `json:"transformations"`
-	// Tag says which attack it finds.
-	Tag     string `json:"tag"`
+	// Tag is the CRS tag that determines the attack type, such as attack-sqli.
+	Tag string `json:"tag"`
+	// Message describes a match in events.
 	Message string `json:"message"`
-	Reason  string `json:"reason"`
+	// Reason explains why the detector is needed.
+	Reason string `json:"reason"`
 }
 
-// Exclusion says where rules do not count. Without Only, Except and InCode they are taken out.
+// Exclusion ignores matches of rules. Without Only, Except and InCode, it removes the rules entirely.
 type Exclusion struct {
+	// Rules lists the IDs of the affected rules.
 	Rules []int `json:"rules"`
-	// Only is what a value must hold too, so that a match counts; Except is what it must not hold. Both ignore case.
-	Only   string `json:"only,omitempty"`
+	// Only is a case-insensitive regular expression. A match counts only if the value also matches it.
+	Only string `json:"only,omitempty"`
+	// Except is a case-insensitive regular expression. A match is ignored if the value matches it.
 	Except string `json:"except,omitempty"`
 	// InCode excludes a match that lies in Markdown code: the rule no longer matches the value, as an argument, once its
 	// code blocks and spans are removed.
-	InCode bool   `json:"in_code,omitempty"`
+	InCode bool `json:"in_code,omitempty"`
+	// Reason describes the false positive.
 	Reason string `json:"reason"`
 }
 
 // RemovesRules reports whether x has no condition, so that its rules never count.
 func (x Exclusion) RemovesRules() bool { return x.Only == "" && x.Except == "" && !x.InCode }
 
-// Encode returns the bytes of c: the same for the same content.
+// Encode returns the deterministic encoding of c.
 func (c Content) Encode() ([]byte, error) {
 	c.Format = format
 	if err := c.validate(); err != nil {
@@ -74,27 +84,27 @@ func (c Content) Encode() ([]byte, error) {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
-	enc.SetIndent("", " ") // so that two releases compare line by line
+	enc.SetIndent("", " ") // allows line-by-line diffs
 	if err := enc.Encode(c); err != nil {
 		return nil, fmt.Errorf("encode managed rules: %w", err)
 	}
 	if b.Len() > MaxBytes {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "content", "managed rules of %d bytes; the limit is %d", b.Len(), MaxBytes)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "content", "the managed rules have %d bytes; the limit is %d", b.Len(), MaxBytes)
 	}
 	return b.Bytes(), nil
 }
 
-// Decode reads what Encode wrote.
+// Decode parses and validates the output of Encode.
 func Decode(b []byte) (Content, error) {
 	if len(b) > MaxBytes {
-		return Content{}, fleet.NewError(fleet.ErrTooLarge, "content", "managed rules of %d bytes; the limit is %d", len(b), MaxBytes)
+		return Content{}, fleet.NewError(fleet.ErrTooLarge, "content", "the managed rules have %d bytes; the limit is %d", len(b), MaxBytes)
 	}
 	var c Content
 	if err := fleet.DecodeStrict(b, &c); err != nil {
 		return Content{}, fmt.Errorf("decode managed rules: %w", err)
 	}
 	if c.Format != format {
-		return Content{}, fleet.Invalid("format", "the managed rules have format %d; this version reads %d: upgrade it first", c.Format, format)
+		return Content{}, fleet.Invalid("format", "the managed rules have format %d, but this version supports %d: upgrade first", c.Format, format)
 	}
 	return c, c.validate()
 }
@@ -103,25 +113,25 @@ var fileName = regexp.MustCompile(`^@?[A-Za-z0-9][A-Za-z0-9._-]{0,127}$`)
 
 func (c Content) validate() error {
 	if len(c.RuleFiles()) == 0 {
-		return fleet.Invalid("files", "there are no rules: give at least one file that ends in .conf")
+		return fleet.Invalid("files", "there are no rules: add at least one file that ends in .conf")
 	}
 	if len(c.Files) > maxFiles || len(c.Detectors) > maxEntries || len(c.Exclusions) > maxEntries {
 		return fleet.NewError(fleet.ErrTooLarge, "content", "%d files, %d detectors and %d exclusions; the limits are %d, %d and %d", len(c.Files), len(c.Detectors), len(c.Exclusions), maxFiles, maxEntries, maxEntries)
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.Files)) {
 		if !fileName.MatchString(name) {
-			return fleet.Invalid("files", "%q is not a name of a file: use letters, digits, '.', '_' and '-'", name)
+			return fleet.Invalid("files", "invalid file name %q: use letters, digits, '.', '_' and '-'", name)
 		}
 	}
 	for i, d := range c.Detectors {
 		if d.ID <= 0 {
-			return fleet.Invalid("detectors", "detector %d (%q) has no id, so that no kill switch could turn it off: give it a number that no other rule has", i+1, d.Message)
+			return fleet.Invalid("detectors", "detector %d (%q) has no id, so a kill switch cannot disable it: assign a unique number", i+1, d.Message)
 		}
 	}
 	return nil
 }
 
-// RuleFiles are the names of the files with rules, in the order in which they are read.
+// RuleFiles returns the names of the rule files in load order.
 func (c Content) RuleFiles() []string {
 	var names []string
 	for name := range c.Files {

@@ -70,11 +70,11 @@ func TestADifferenceNamesRules(t *testing.T) {
 	b.Detectors = nil
 	b.Exclusions = []managed.Exclusion{{Rules: []int{941100}, Only: "<", Reason: "prose"}}
 	want := []managed.Change{
-		{What: "detector", Name: "945100", Change: "removed", Note: "Found"},
-		{What: "exclusion", Name: "941110", Change: "removed", Note: "prose"},
-		{What: "list", Name: "words.data", Change: "changed"},
-		{What: "rule", Name: "941110", Change: "changed"},
-		{What: "rule", Name: "941120", Change: "added", Note: "New"},
+		{Kind: "detector", Name: "945100", Change: "removed", Note: "Found"},
+		{Kind: "exclusion", Name: "941110", Change: "removed", Note: "prose"},
+		{Kind: "list", Name: "words.data", Change: "changed"},
+		{Kind: "rule", Name: "941110", Change: "changed"},
+		{Kind: "rule", Name: "941120", Change: "added", Note: "New"},
 	}
 	if diff := cmp.Diff(want, managed.Diff(a, b)); diff != "" {
 		t.Error(diff)

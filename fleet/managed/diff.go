@@ -10,42 +10,43 @@ import (
 	"strings"
 )
 
-// Change is one thing that differs between two contents.
+// Change is one difference between two managed rules releases.
 type Change struct {
-	// What is rule, detector, exclusion, list or setup; Name the rule's id or the file's name.
-	What string `json:"what"`
+	// Kind is the kind of item: rule, detector, exclusion, list, setup or "rules without id".
+	Kind string `json:"what"`
+	// Name is the rule ID or the file name.
 	Name string `json:"name,omitempty"`
 	// Change is added, removed or changed.
 	Change string `json:"change"`
-	// Note is the message of a rule, or the reason of what is tuned.
+	// Note is the message of a rule or detector, or the reason for an exclusion.
 	Note string `json:"note,omitempty"`
 }
 
 type entry struct{ text, note string }
 
-type key struct{ what, name string }
+type key struct{ kind, name string }
 
-// Diff lists what b has otherwise than a, by kind and name.
+// Diff returns the changes from a to b, sorted by kind and name.
 func Diff(a, b Content) []Change {
 	before, after := a.entries(), b.entries()
 	all := maps.Clone(before)
 	maps.Copy(all, after)
 	changes := []Change{}
 	for k, e := range all {
-		old, was := before[k]
-		now, is := after[k]
-		c := Change{What: k.what, Name: k.name, Change: "changed", Note: e.note}
+		old, existed := before[k]
+		current, exists := after[k]
+		c := Change{Kind: k.kind, Name: k.name, Change: "changed", Note: e.note}
 		switch {
-		case old == now:
+		case old == current:
 			continue
-		case !was:
+		case !existed:
 			c.Change = "added"
-		case !is:
+		case !exists:
 			c.Change = "removed"
 		}
 		changes = append(changes, c)
 	}
-	slices.SortFunc(changes, func(x, y Change) int { return cmp.Or(cmp.Compare(x.What, y.What), cmp.Compare(x.Name, y.Name)) })
+	slices.SortFunc(changes, func(x, y Change) int { return cmp.Or(cmp.Compare(x.Kind, y.Kind), cmp.Compare(x.Name, y.Name)) })
 	return changes
 }
 
@@ -63,9 +64,9 @@ func (c Content) entries() map[key]entry {
 	}
 	for _, x := range c.Exclusions {
 		for _, rule := range x.Rules {
-			one := x
-			one.Rules = []int{rule}
-			all[key{"exclusion", strconv.Itoa(rule)}] = entry{text: asText(one), note: x.Reason}
+			single := x
+			single.Rules = []int{rule}
+			all[key{"exclusion", strconv.Itoa(rule)}] = entry{text: asText(single), note: x.Reason}
 		}
 	}
 	return all
@@ -81,7 +82,7 @@ var (
 	ruleMessage = regexp.MustCompile(`\bmsg:'([^']*)'`)
 )
 
-// directives are the rules of a file by their ids; what has none goes by the file.
+// directives returns the rules of a file by ID. Directives before the first ID are keyed by the file name.
 func directives(file, text string) map[key]entry {
 	all := map[key]entry{}
 	last := key{"rules without id", file}
@@ -91,7 +92,7 @@ func directives(file, text string) map[key]entry {
 		if part == "" || part[0] == '#' {
 			continue
 		}
-		if rest, goesOn := strings.CutSuffix(part, `\`); goesOn {
+		if rest, continued := strings.CutSuffix(part, `\`); continued {
 			line.WriteString(rest)
 			continue
 		}
@@ -105,7 +106,7 @@ func directives(file, text string) map[key]entry {
 				note = m[1]
 			}
 		}
-		e := all[last] // the links of a chain have no id of their own
+		e := all[last] // chained rules share the ID of the first rule
 		all[last] = entry{text: e.text + whole + "\n", note: cmp.Or(e.note, note)}
 	}
 	return all

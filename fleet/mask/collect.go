@@ -11,26 +11,26 @@ import (
 )
 
 const (
-	// minSecret is the length from which a value is looked for everywhere.
+	// minSecret is the minimum length of a value that is searched for inside other values.
 	minSecret = 4
-	// maxSecrets bounds the values looked for; over it everything is hidden.
+	// maxSecrets limits the values that are searched for. Over it, everything is hidden.
 	maxSecrets = 256
-	// maxWork bounds the search in one text: its bytes times the values looked for.
+	// maxWork limits the cost of searching one text, as its length times the number of secrets.
 	maxWork = 2 << 20
-	// maxPoints and maxPointName bound what Points returns.
+	// maxPoints and maxPointName limit the result of Points.
 	maxPoints    = 64
 	maxPointName = 128
 )
 
 // Apply collects the sensitive values of r.
 func (s *Set) Apply(r *request.Request) *Masker {
-	m := &Masker{set: s, request: r, whole: map[string]bool{}, by: map[string]string{}}
+	m := &Masker{set: s, request: r, shortSecrets: map[string]bool{}, hiddenBy: map[string]string{}}
 	if s == nil {
 		return m
 	}
 	for _, p := range r.Problems() {
-		if p.Reason != request.ReasonAmbiguousPath { // it was parsed, in each of its readings
-			m.broken = append(m.broken, p.Point)
+		if p.Reason != request.ReasonAmbiguousPath { // an ambiguous path is still parsed, in each of its readings
+			m.unparsed = append(m.unparsed, p.Point)
 		}
 	}
 	rules := s.active(r)
@@ -57,7 +57,7 @@ func (s *Set) Apply(r *request.Request) *Masker {
 			secrets[password] = true
 		}
 	}
-	m.learn(secrets)
+	m.indexSecrets(secrets)
 	return m
 }
 
@@ -69,8 +69,8 @@ func (m *Masker) collectNamed(r *request.Request, secrets map[string]bool) {
 			form = form || v.Point[1][0] == "form_urlencoded"
 			document = document || v.Point[1][0] == "json_doc" || v.Point[1][0] == "xml"
 		}
-		if p, by := m.at(v.Point); p != nil {
-			m.hide(p, by)
+		if p, ruleID := m.sensitiveAt(v.Point); p != nil {
+			m.hide(p, ruleID)
 			collect(secrets, v)
 		} else if !m.isRedundant(r.All(), i) {
 			m.collectText(v.Value, secrets, 2)
@@ -85,7 +85,7 @@ func (m *Masker) isRedundant(values []request.Value, i int) bool {
 	if isRoot(p, "uri") || isRoot(p, "path") || p[len(p)-1][0] == "percent" {
 		return true
 	}
-	if i+1 == len(values) || len(values[i+1].Point) <= len(p) || slices.ContainsFunc(m.broken, func(b fleet.Point) bool { return within(p, b) }) {
+	if i+1 == len(values) || len(values[i+1].Point) <= len(p) || slices.ContainsFunc(m.unparsed, func(b fleet.Point) bool { return within(p, b) }) {
 		return false
 	}
 	format := values[i+1].Point[len(p)][0]
@@ -94,7 +94,7 @@ func (m *Masker) isRedundant(values []request.Value, i int) bool {
 
 // collectText collects the credentials in text and, to the given depth, in its decoded fields.
 func (m *Masker) collectText(text string, secrets map[string]bool, depth int) {
-	if len(secrets) > 4*maxSecrets { // far more than learn accepts
+	if len(secrets) > 4*maxSecrets { // far more than indexSecrets accepts
 		m.overflow = true
 		return
 	}
@@ -184,7 +184,7 @@ func (m *Masker) indexNames(r *request.Request) {
 	m.names = map[string]bool{}
 	for _, v := range r.All() {
 		for _, e := range v.Point {
-			if _, known := m.names[e[len(e)-1]]; !known && named(e) {
+			if _, known := m.names[e[len(e)-1]]; !known && isNamed(e) {
 				m.names[e[1]] = isSensitiveName(e[1])
 			}
 		}
@@ -209,7 +209,7 @@ func groupSiblings(r *request.Request) []siblings {
 		for i := 0; i < len(v.Point) && v.Point[len(v.Point)-1][0] != "pollution"; i++ {
 			e := v.Point[i]
 			step, child := edge{parent: parent, kind: e[0], name: e[len(e)-1]}, entry{}
-			if named(e) {
+			if isNamed(e) {
 				child.name = e[1]
 				if i+1 < len(v.Point) && v.Point[i+1][0] == "array" && e[0] != "hash" || isRepeatedElement(v.Point, i) {
 					i++
@@ -221,7 +221,7 @@ func groupSiblings(r *request.Request) []siblings {
 				if i == len(v.Point)-1 {
 					child.value = v.Value
 				}
-				if g := &groups[parent]; e[0] == "array" || named(e) && e[0] != "header" && e[0] != "cookie" {
+				if g := &groups[parent]; e[0] == "array" || isNamed(e) && e[0] != "header" && e[0] != "cookie" {
 					g.entries, g.points = append(g.entries, child), append(g.points, v.Point[:i+1])
 				}
 			}
@@ -303,9 +303,9 @@ func (m *Masker) collectPath(r *request.Request, secrets map[string]bool) {
 		}
 	}
 	// Standard base64 can contain slashes, so one encoded text can span segments.
-	for _, run := range runs(decode(path)) {
+	for _, run := range base64Runs(decode(path)) {
 		for offset := range min(4, len(run)) {
-			for _, text := range readable(decodeBase64(run[offset:]), minReadable) {
+			for _, text := range printableRuns(decodeBase64(run[offset:]), minReadable) {
 				m.collectText(text, secrets, 0)
 			}
 		}
@@ -314,11 +314,11 @@ func (m *Masker) collectPath(r *request.Request, secrets map[string]bool) {
 
 func isLiteral(s string) bool { return s == "true" || s == "false" || s == "null" }
 
-// collectRule collects what a customer's rule hides.
+// collectRule collects the values that a tenant's rule hides.
 func (m *Masker) collectRule(r *request.Request, c rule, secrets map[string]bool) {
 	for _, v := range c.values(r) {
 		if c.pattern == nil {
-			if c.name == "" { // otherwise it is hidden at its name already
+			if c.name == "" { // otherwise collectNamed has already hidden it
 				m.hide(v.Point, string(c.id))
 				collect(secrets, v)
 			}
@@ -327,35 +327,35 @@ func (m *Masker) collectRule(r *request.Request, c rule, secrets map[string]bool
 		for _, text := range []string{v.Value, v.Raw} {
 			for _, found := range c.pattern.FindAllString(text, maxSecrets+1) {
 				secrets[found] = true
-				if len(found) < minSecret { // it is too short to be looked for
+				if len(found) < minSecret { // too short to search for
 					m.hide(v.Point, string(c.id))
 				} else {
-					m.touch(v.Point, string(c.id))
+					m.hidePart(v.Point, string(c.id))
 				}
 			}
 		}
 	}
 }
 
-func (m *Masker) hide(p fleet.Point, by string) {
-	if key := "h" + request.PointString(p); m.by[key] == "" {
-		m.by[key], m.by[request.PointString(p)] = by, by
+func (m *Masker) hide(p fleet.Point, ruleID string) {
+	if key := "h" + request.PointString(p); m.hiddenBy[key] == "" {
+		m.hiddenBy[key], m.hiddenBy[request.PointString(p)] = ruleID, ruleID
 		m.hidden = append(m.hidden, p)
 	}
 }
 
-func (m *Masker) touch(p fleet.Point, by string) {
-	if key := "t" + request.PointString(p); m.by[key] == "" {
-		m.by[key] = by
-		if m.by[request.PointString(p)] == "" {
-			m.by[request.PointString(p)] = by
+func (m *Masker) hidePart(p fleet.Point, ruleID string) {
+	if key := "t" + request.PointString(p); m.hiddenBy[key] == "" {
+		m.hiddenBy[key] = ruleID
+		if m.hiddenBy[request.PointString(p)] == "" {
+			m.hiddenBy[request.PointString(p)] = ruleID
 		}
-		m.touched = append(m.touched, p)
+		m.partial = append(m.partial, p)
 	}
 }
 
-// collect adds what in v is secret: the value as sent and decoded, and the credentials of an Authorization header. The
-// header of a token, and the words of JSON, are the same everywhere.
+// collect adds the secrets in v: its raw and decoded value, and the credentials of an Authorization header. JWT headers
+// and JSON literals are skipped, because they are not specific to a request.
 func collect(secrets map[string]bool, v request.Value) {
 	if slices.ContainsFunc(v.Point, func(e []string) bool { return len(e) == 2 && e[1] == "jwt_header" }) || isLiteral(v.Raw) {
 		return
@@ -381,8 +381,8 @@ func collect(secrets map[string]bool, v request.Value) {
 	}
 }
 
-// learn prepares the search for secrets.
-func (m *Masker) learn(secrets map[string]bool) {
+// indexSecrets prepares the search for secrets.
+func (m *Masker) indexSecrets(secrets map[string]bool) {
 	seen := map[string]bool{}
 	for s := range secrets {
 		s = fold(s)
@@ -391,7 +391,7 @@ func (m *Masker) learn(secrets map[string]bool) {
 		}
 		seen["="+s] = true
 		if len(s) < minSecret {
-			m.whole[s] = true
+			m.shortSecrets[s] = true
 			continue
 		}
 		m.secrets = append(m.secrets, s)
@@ -400,7 +400,7 @@ func (m *Masker) learn(secrets map[string]bool) {
 		m.overflow = true
 		return
 	}
-	// Encodings are made of the value as it was sent: base64 has case.
+	// Encode the original value, because base64 is case-sensitive.
 	for s := range secrets {
 		if len(s) < minSecret {
 			continue
@@ -429,7 +429,7 @@ func (m *Masker) patternMatches(text string) []span {
 	return spans
 }
 
-// userinfo is user:password of an absolute request target.
+// userinfo returns the user:password part of an absolute request target.
 func userinfo(uri string) string {
 	_, rest, ok := strings.Cut(uri, "://")
 	if !ok {

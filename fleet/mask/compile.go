@@ -11,25 +11,25 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// Conditions compiles the conditions of a rule into a function that says whether a request meets them.
+// Conditions compiles the conditions of a rule into a predicate on requests.
 type Conditions func([]fleet.RuleCondition) (func(*request.Request) bool, error)
 
-// rule is a customer's rule of kind sensitive_data.
+// rule is a tenant's rule of kind sensitive_data.
 type rule struct {
 	id fleet.RuleID
-	// point is where values are hidden, and all that is below; name hides them at every point that ends in it. With
-	// neither, pattern is looked for in every value.
+	// point selects the values at and below it. name selects every point that ends in it. If neither is set, pattern is
+	// searched for in every value.
 	point fleet.Point
 	name  string
-	// pattern hides what it matches, instead of whole values.
+	// pattern, if set, hides only its matches instead of whole values.
 	pattern *regexp.Regexp
-	holds   func(*request.Request) bool
+	applies func(*request.Request) bool
 	spec    fleet.RuleSpec
 }
 
-// Compile makes a Set of the default pack and rules of kind sensitive_data; others are not looked at. A rule has a point,
-// of which [["any","NAME"]] is a name in any place and any case, a pattern, or both. Where conditions is nil, rules with
-// conditions hold for every request: more is hidden than was asked for, never less.
+// Compile returns a Set with the default pack and the rules of kind sensitive_data. Other kinds are ignored. A rule has
+// a point, a pattern or both. The point [["any","NAME"]] matches a name at any position, ignoring case. If conditions
+// is nil, conditional rules apply to every request, which can only hide more.
 func Compile(rules []fleet.BundleRule, conditions Conditions) (*Set, error) {
 	s := Default()
 	for _, b := range rules {
@@ -64,14 +64,14 @@ func (s *Set) At(now time.Time) *Set {
 func compile(b fleet.BundleRule, conditions Conditions) (rule, error) {
 	r := rule{id: b.ID, spec: b.Spec, point: request.Canonical(b.Spec.Point)}
 	if len(r.point) == 0 && b.Spec.Pattern == "" {
-		return rule{}, fleet.Invalid("point", "what should be masked? give a point, a pattern or both")
+		return rule{}, fleet.Invalid("point", "a mask needs a point, a pattern or both")
 	}
 	if len(r.point) > 0 {
 		if err := request.ValidatePoint(r.point); err != nil {
 			return rule{}, err
 		}
 		if request.IsName(r.point) {
-			return rule{}, fleet.Invalid("point", "%q stands for names, and a mask hides values: use %q", r.point[len(r.point)-1][0], strings.Replace(r.point[len(r.point)-1][0], "_name", "_all", 1))
+			return rule{}, fleet.Invalid("point", "%q selects names, but a mask hides values: use %q", r.point[len(r.point)-1][0], strings.Replace(r.point[len(r.point)-1][0], "_name", "_all", 1))
 		}
 		if r.point[0][0] == "any" {
 			r.name, r.point = fold(r.point[0][1]), nil
@@ -83,32 +83,32 @@ func compile(b fleet.BundleRule, conditions Conditions) (rule, error) {
 			return rule{}, fleet.Invalid("pattern", "the pattern %q is not an RE2 regular expression: %v", b.Spec.Pattern, err)
 		}
 		if re.MatchString("") {
-			return rule{}, fleet.Invalid("pattern", "the pattern %q matches the empty text, and so everything: write what a value has at least", b.Spec.Pattern)
+			return rule{}, fleet.Invalid("pattern", "the pattern %q matches the empty string and therefore every value: require at least one character", b.Spec.Pattern)
 		}
 		r.pattern = re
 	}
 	if conditions != nil && len(b.Spec.Conditions) > 0 {
-		holds, err := conditions(b.Spec.Conditions)
+		applies, err := conditions(b.Spec.Conditions)
 		if err != nil {
 			return rule{}, err
 		}
-		r.holds = holds
+		r.applies = applies
 	}
 	return r, nil
 }
 
-// active are the rules that hold for r.
+// active returns the rules that apply to r.
 func (s *Set) active(r *request.Request) []rule {
 	var active []rule
 	for _, rule := range s.rules {
-		if rule.holds == nil || rule.holds(r) {
+		if rule.applies == nil || rule.applies(r) {
 			active = append(active, rule)
 		}
 	}
 	return active
 }
 
-// values are those of r at which the rule looks.
+// values returns the values of r that the rule selects.
 func (c rule) values(r *request.Request) []request.Value {
 	switch {
 	case len(c.point) > 0:
@@ -126,14 +126,14 @@ func (c rule) values(r *request.Request) []request.Value {
 	}
 	var found []request.Value
 	for _, v := range r.All() {
-		if c.named(v.Point) != nil {
+		if c.namedPrefix(v.Point) != nil {
 			found = append(found, v)
 		}
 	}
 	return found
 }
 
-// partsOf are the bases of points whose values are parts of the value at p.
+// partsOf returns the base elements whose values are substrings of the value at p.
 func partsOf(p fleet.Point) []string {
 	switch {
 	case len(p) != 1 || len(p[0]) != 1:
@@ -146,10 +146,10 @@ func partsOf(p fleet.Point) []string {
 	return nil
 }
 
-// named returns the shortest prefix of p that ends in the rule's name, nil if there is none.
-func (c rule) named(p fleet.Point) fleet.Point {
+// namedPrefix returns the shortest prefix of p that ends in the rule's name, or nil.
+func (c rule) namedPrefix(p fleet.Point) fleet.Point {
 	for i, e := range p {
-		if c.name != "" && named(e) && c.isName(e[1]) {
+		if c.name != "" && isNamed(e) && c.isName(e[1]) {
 			return p[:i+1]
 		}
 	}
@@ -165,5 +165,7 @@ func (c rule) isName(name string) bool {
 	return start >= 0 && fold(name[start:]) == c.name && (start == 0 || strings.IndexByte("[.@$", name[start-1]) >= 0)
 }
 
-// named says that e has a name that the client chose.
-func named(e []string) bool { return len(e) == 2 && e[0] != "array" && e[0] != "path" && e[0] != "jwt" }
+// isNamed reports whether the element e has a client-chosen name.
+func isNamed(e []string) bool {
+	return len(e) == 2 && e[0] != "array" && e[0] != "path" && e[0] != "jwt"
+}

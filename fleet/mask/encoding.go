@@ -11,7 +11,8 @@ import (
 	"unicode"
 )
 
-// encodings returns s as clients and servers write it. Case does not matter, except that it goes into base64.
+// encodings returns the common encodings of s. The results are compared ignoring case, but s must have its original
+// case for base64.
 func encodings(s string) []string {
 	out := []string{s, url.QueryEscape(s), url.PathEscape(s), strings.ReplaceAll(url.QueryEscape(s), "+", "%20"), html.EscapeString(s)}
 	for _, escapeHTML := range []bool{true, false} {
@@ -27,8 +28,8 @@ func encodings(s string) []string {
 	return append(out, base64Cores(s)...)
 }
 
-// base64Cores returns the characters that s alone decides in the base64 of a text that contains s: at each of the three
-// offsets, without the characters that it shares with its neighbours.
+// base64Cores returns the base64 characters that depend only on s when s is part of a longer text, for each of the
+// three alignments.
 func base64Cores(s string) []string {
 	var out []string
 	for offset := range 3 {
@@ -49,7 +50,7 @@ func plusToSpace(s string) string { return strings.ReplaceAll(s, "+", " ") }
 
 var percentByte = regexp.MustCompile(`%(?:u[0-9A-Fa-f]{4}|[0-9A-Fa-f]{2})`)
 
-// decode removes percent-encoding, also that of IIS (%u0041), and leaves what is not valid as it is.
+// decode removes percent-encoding, including the IIS form %u0041. It leaves invalid escapes unchanged.
 func decode(s string) string {
 	if !strings.Contains(s, "%") {
 		return s
@@ -66,7 +67,7 @@ func decode(s string) string {
 	})
 }
 
-// jsonEscape are the escapes of JSON, and those that JavaScript has besides.
+// jsonEscape matches JSON and JavaScript escapes.
 var jsonEscape = regexp.MustCompile(`(?:\\u[0-9A-Fa-f]{4})+|\\["\\/bfnrt]|\\x[0-9A-Fa-f]{2}|\\u\{[0-9A-Fa-f]{1,6}\}`)
 
 func unescapeJSON(s string) string {

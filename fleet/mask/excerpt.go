@@ -25,10 +25,10 @@ const (
 	excerptBudget = 192 << 10
 )
 
-// Match is what a rule matched.
+// Match describes the match of a rule.
 type Match struct {
-	// Values holds the value that matched. If the engine cannot tell which of several values it was, Values holds them all.
-	// For a match in a name, Value.Value is the name.
+	// Values holds the value that matched, or all candidates if the engine cannot identify it. For a match in a name,
+	// Value.Value is the name.
 	Values []request.Value
 	// Fragment is the matched text, if known. The rule may have transformed it, for example to lower case.
 	Fragment string
@@ -84,14 +84,14 @@ func addExcerpt(excerpts []string, s string) []string {
 }
 
 func (m *Masker) excerpt(v request.Value, l locator) string {
-	if m.opaque() {
+	if m.hidesAll() {
 		return Hidden
 	}
 	v = m.beforePercent(m.innermost(v, l))
 	whole := isRoot(v.Point, "uri") || isRoot(v.Point, "path")
 	if whole || isSegment(v.Point) {
 		path := m.rawPath()
-		if document := path[documentStart(path):]; document != "" && l.matches(document) && !m.base("path") && !m.base("uri") {
+		if document := path[documentStart(path):]; document != "" && l.matches(document) && !m.hidesRoot("path") && !m.hidesRoot("uri") {
 			return m.excerptText(decode(replaceRanges(document, m.occurrences(document))), l, maxNesting)
 		}
 		if isRoot(v.Point, "path") || whole && l.matches(path) {
@@ -247,8 +247,8 @@ func (l locator) find(text string) (span, bool) {
 	return span{offsets[i], offsets[i+len(l.loose)-1] + 1}, true
 }
 
-// normalize applies what rule transformations commonly do: it decodes percent-encoding, folds case, and removes
-// whitespace and shell quoting. offsets holds the index in s of each byte of the result.
+// normalize applies common rule transformations: it decodes percent-encoding, folds case, and removes whitespace and
+// shell quoting. offsets holds the index in s of each byte of the result.
 func normalize(s string) (normal string, offsets []int) {
 	out, offsets := make([]byte, 0, len(s)), make([]int, 0, len(s))
 	for i := 0; i < len(s); i++ {
@@ -314,9 +314,9 @@ func syntaxWeight(text string) int {
 func densest(text string) span {
 	const width = 64
 	var (
-		best    span
-		most    int
-		current []int
+		best     span
+		maxCount int
+		current  []int
 	)
 	for i := range len(text) {
 		if !isSyntax(text[i]) {
@@ -325,8 +325,8 @@ func densest(text string) span {
 		for current = append(current, i); i-current[0] >= width; {
 			current = current[1:]
 		}
-		if len(current) > most {
-			best, most = span{current[0], i + 1}, len(current)
+		if len(current) > maxCount {
+			best, maxCount = span{current[0], i + 1}, len(current)
 		}
 	}
 	return best

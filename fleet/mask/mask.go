@@ -18,7 +18,7 @@ package mask
 
 import "strings"
 
-// Hidden stands for a value, or a part of one, that was masked.
+// Hidden replaces a masked value or substring.
 const Hidden = "*"
 
 // Set is the default pack plus a tenant's rules. It is immutable and safe for concurrent use. A nil Set masks everything.

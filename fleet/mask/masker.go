@@ -12,37 +12,36 @@ import (
 )
 
 // Masker hides the sensitive values of one request in text about that request. It is immutable and safe for concurrent
-// use. Mask first, shorten afterwards: a part of a secret is not recognised.
+// use. Always mask before truncating, because a partial secret is not recognized.
 type Masker struct {
 	set     *Set
 	request *request.Request
-	// named and patterns are of the customer's rules that hold for the request: names in any place, and patterns that are
-	// looked for in every text.
+	// named and patterns come from the tenant's rules that apply to the request. They match at any position.
 	named    []rule
 	patterns []*regexp.Regexp
-	// hidden are the points whose values are hidden, touched those with a part that is, broken the parents that were not
+	// hidden lists the fully masked points, partial the partly masked points, and unparsed the parents that were not
 	// parsed.
-	hidden, touched, broken []fleet.Point
+	hidden, partial, unparsed []fleet.Point
 	// names holds isSensitiveName for the names in the request.
 	names map[string]bool
-	// by says what hides a point: the id of a rule, or the default pack.
-	by map[string]string
-	// secrets are the folded values, variants their folded encodings (themselves included), whole the values that are
-	// too short to be looked for inside others.
+	// hiddenBy maps a point to the ID of the rule that hides it, or to ByDefault.
+	hiddenBy map[string]string
+	// secrets holds the case-folded values, and variants those values with their encodings. shortSecrets holds the
+	// values that are too short to search for inside others.
 	secrets, variants []string
-	whole             map[string]bool
-	// overflow: there are too many secrets to look for.
+	shortSecrets      map[string]bool
+	// overflow reports that there are too many secrets to search for.
 	overflow bool
 	// misread reports that the body is JSON or XML, but was also parsed as a form. Its form fields are arbitrary cuts.
 	misread bool
 }
 
-// opaque says that nothing of the request may leave.
-func (m *Masker) opaque() bool { return m.set == nil || m.overflow }
+// hidesAll reports whether the entire request must be hidden.
+func (m *Masker) hidesAll() bool { return m.set == nil || m.overflow }
 
 // unsearchable reports that text must be hidden because it cannot be searched for secrets within the work limit.
 func (m *Masker) unsearchable(text string) bool {
-	return m.opaque() || len(text)*len(m.secrets) > maxWork
+	return m.hidesAll() || len(text)*len(m.secrets) > maxWork
 }
 
 // sensitive reports whether the default pack or a tenant's rule masks the values of name.
@@ -53,14 +52,14 @@ func (m *Masker) isTenantName(name string) bool {
 	return slices.ContainsFunc(m.named, func(r rule) bool { return r.isName(name) })
 }
 
-// at returns the shortest prefix of p that ends in a sensitive name, and the rule that masks it. It returns nil if
+// sensitiveAt returns the shortest prefix of p that ends in a sensitive name, and the rule that masks it. It returns nil if
 // there is none.
-func (m *Masker) at(p fleet.Point) (fleet.Point, string) {
+func (m *Masker) sensitiveAt(p fleet.Point) (fleet.Point, string) {
 	if at := sensitivePrefix(p, m.names); at != nil {
 		return at, ByDefault
 	}
 	for _, r := range m.named {
-		if at := r.named(p); at != nil {
+		if at := r.namedPrefix(p); at != nil {
 			return at, string(r.id)
 		}
 	}
@@ -100,7 +99,7 @@ func (m *Masker) String(text string) string {
 	if text == "" {
 		return ""
 	}
-	if m.unsearchable(text) || m.whole[fold(text)] {
+	if m.unsearchable(text) || m.shortSecrets[fold(text)] {
 		return Hidden
 	}
 	random := slices.DeleteFunc(randomTokens(text), func(s span) bool { return isEncodedCommand(text[s.start:s.end]) })
@@ -117,7 +116,7 @@ func (m *Masker) Value(p fleet.Point, text string) string {
 	switch {
 	case text == "":
 		return ""
-	case m.opaque():
+	case m.hidesAll():
 		return Hidden
 	case isRoot(p, "path"):
 		return m.String(decode(m.Path(m.rawPath())))
@@ -142,8 +141,8 @@ func (m *Masker) rawPath() string {
 	return ""
 }
 
-// Hides says that nothing of the value at p may be shown: its name is sensitive, a rule hides it, it holds a value that
-// is hidden, or it is, or is part of, something that was not parsed.
+// Hides reports whether the value at p is hidden entirely. That is the case if its name is sensitive, a rule hides it,
+// it contains a hidden value, or it overlaps unparsed content.
 func (m *Masker) Hides(p fleet.Point) bool { return m.hides(p, true) }
 
 // withholds reports that the value at p has no excerpt. A text that contains a JWT has one, because String removes it.
@@ -152,10 +151,10 @@ func (m *Masker) withholds(p fleet.Point) bool {
 }
 
 func (m *Masker) hides(p fleet.Point, forJWT bool) bool {
-	if m.opaque() {
+	if m.hidesAll() {
 		return true
 	}
-	if at, _ := m.at(p); at != nil {
+	if at, _ := m.sensitiveAt(p); at != nil {
 		return true
 	}
 	for _, h := range m.hidden {
@@ -166,7 +165,7 @@ func (m *Masker) hides(p fleet.Point, forJWT bool) bool {
 	if m.misread && len(p) > 1 && p[1][0] == "form_urlencoded" {
 		return true
 	}
-	for _, b := range m.broken {
+	for _, b := range m.unparsed {
 		if within(b, p) || within(p, b) {
 			return true
 		}
@@ -174,17 +173,17 @@ func (m *Masker) hides(p fleet.Point, forJWT bool) bool {
 	return false
 }
 
-// base says that a rule hides the whole of a point such as uri or path.
-func (m *Masker) base(name string) bool {
+// hidesRoot reports whether a rule hides an entire root point such as uri or path.
+func (m *Masker) hidesRoot(name string) bool {
 	return slices.ContainsFunc(m.hidden, func(h fleet.Point) bool { return len(h) == 1 && len(h[0]) == 1 && h[0][0] == name })
 }
 
 // maxName is the maximum length of a name that may leave.
 const maxName = 128
 
-// name masks the name of a parameter, header or field. Clients choose names, and a body with the wrong content type
+// maskName masks the name of a parameter, header or field. Clients choose names, and a body with the wrong content type
 // turns whole documents into names.
-func (m *Masker) name(name string) string {
+func (m *Masker) maskName(name string) string {
 	if len(name) > maxName || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl) || hasFields(name) {
 		return Hidden
 	}
@@ -194,10 +193,10 @@ func (m *Masker) name(name string) string {
 // Point returns the masked string form of p, and the masked name of the parameter at p. The names below a sensitive
 // name are part of its value, so the point ends there. The name of a cookie is kept.
 func (m *Masker) Point(p fleet.Point) (point, parameter string) {
-	if m.opaque() {
+	if m.hidesAll() {
 		return Hidden, Hidden
 	}
-	if at, _ := m.at(p); at != nil {
+	if at, _ := m.sensitiveAt(p); at != nil {
 		end := len(at)
 		if i := slices.IndexFunc(p, func(e []string) bool { return e[0] == "cookie" }); i >= 0 {
 			end = max(end, i+1)
@@ -206,10 +205,10 @@ func (m *Masker) Point(p fleet.Point) (point, parameter string) {
 	}
 	masked := slices.Clone(p)
 	for i, e := range p {
-		if !named(e) {
+		if !isNamed(e) {
 			continue
 		}
-		if parameter = m.name(e[1]); m.misread && e[0] == "form_urlencoded" {
+		if parameter = m.maskName(e[1]); m.misread && e[0] == "form_urlencoded" {
 			parameter = Hidden
 		}
 		masked[i] = []string{e[0], parameter}
@@ -224,7 +223,7 @@ func (m *Masker) Points() []string {
 		return []string{Hidden}
 	}
 	var names []string
-	points := slices.Concat(m.hidden, m.touched, m.broken)
+	points := slices.Concat(m.hidden, m.partial, m.unparsed)
 	for _, p := range points[:min(len(points), maxSecrets)] {
 		name, _ := m.Point(p)
 		names = append(names, name[:min(len(name), maxPointName)])

@@ -97,7 +97,7 @@ func (m *Masker) Path(target string) string {
 	if path == "" {
 		return ""
 	}
-	if m.unsearchable(path) || m.base("path") || m.base("uri") {
+	if m.unsearchable(path) || m.hidesRoot("path") || m.hidesRoot("uri") {
 		return Hidden
 	}
 	spans := slices.Concat(m.occurrences(path), m.secretSegments(path), m.patternMatches(path), findShapes(credentialShapes, path))
@@ -127,12 +127,12 @@ func (m *Masker) segment(s string) string {
 		return s
 	}
 	// A short secret is compared with the whole segment, and with the parts between its dots.
-	if m.whole[fold(decode(s))] {
+	if m.shortSecrets[fold(decode(s))] {
 		return Hidden
 	}
 	parts := strings.Split(s, ".")
 	for i, part := range parts {
-		if m.whole[fold(decode(part))] {
+		if m.shortSecrets[fold(decode(part))] {
 			parts[i] = Hidden
 		}
 	}

@@ -7,32 +7,38 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// What hides a value, where it is not a rule.
+// Reasons for masking a value, other than a tenant's rule.
 const (
-	// ByDefault: the default pack.
+	// ByDefault means that the default pack hides the value.
 	ByDefault = "default"
-	// ByUnparsed: it is, or is part of, what was not parsed.
+	// ByUnparsed means that the value overlaps content that was not parsed.
 	ByUnparsed = "unparsed"
-	// ByHolding: it holds a value that is hidden at its own point.
-	ByHolding = "holds"
-	// ByContainer: it consists of fields, and an event shows only the field that matched.
+	// ByNested means that the value contains another value that is hidden.
+	ByNested = "holds"
+	// ByContainer means that the value consists of fields. An event shows only the field that matched.
 	ByContainer = "container"
-	// ByText: a part of it repeats a hidden value, has the shape of a secret, or is given to a sensitive name.
+	// ByText means that part of the value repeats a hidden value, looks like a secret, or is assigned to a sensitive
+	// name.
 	ByText = "text"
-	// ByMissing: there are no masks, or too many values to hide.
+	// ByMissing means that the masks are not loaded, or that there are too many values to hide.
 	ByMissing = "missing"
 )
 
 // Sample is one value of a request, before and after masking.
 type Sample struct {
-	Point  string `json:"point"`
+	// Point is the location of the value in the request, such as get.password.
+	Point string `json:"point"`
+	// Before is the decoded value before masking.
 	Before string `json:"before"`
-	After  string `json:"after"`
-	// By is what hides it: the id of a rule, default, unparsed, holds, container, text or missing; empty if it is shown as it is.
+	// After is the value after masking. Masked parts are replaced by an asterisk.
+	After string `json:"after"`
+	// By is the reason for masking: a rule ID, default, unparsed, holds, container, text or missing. It is empty if the
+	// value is not masked.
 	By string `json:"by,omitempty"`
 }
 
-// Test shows what s makes of each value of r. The result holds the values themselves: it is for who wrote r.
+// Test returns each value of r before and after masking. The result contains unmasked values, so it must be shown only
+// to the author of r.
 func (s *Set) Test(r *request.Request) []Sample {
 	m := s.Apply(r)
 	samples := make([]Sample, 0, len(r.All()))
@@ -49,27 +55,27 @@ func (s *Set) Test(r *request.Request) []Sample {
 // reason returns why v is masked.
 func (m *Masker) reason(v request.Value) string {
 	p := v.Point
-	if m.opaque() {
+	if m.hidesAll() {
 		return ByMissing
 	}
-	if at, by := m.at(p); at != nil {
+	if at, by := m.sensitiveAt(p); at != nil {
 		return by
 	}
 	for _, h := range m.hidden {
 		if within(p, h) {
-			return m.by[request.PointString(h)]
+			return m.hiddenBy[request.PointString(h)]
 		}
 	}
-	for _, t := range m.touched {
+	for _, t := range m.partial {
 		if within(p, t) {
-			return m.by[request.PointString(t)]
+			return m.hiddenBy[request.PointString(t)]
 		}
 	}
-	if slices.ContainsFunc(m.broken, func(b fleet.Point) bool { return within(b, p) || within(p, b) }) {
+	if slices.ContainsFunc(m.unparsed, func(b fleet.Point) bool { return within(b, p) || within(p, b) }) {
 		return ByUnparsed
 	}
 	if m.Hides(p) && !isRoot(p, "path") {
-		return ByHolding
+		return ByNested
 	}
 	if isRoot(p, "uri") || isBody(p) || !isRoot(p, "path") && hasFields(v.Value) {
 		return ByContainer
@@ -77,23 +83,31 @@ func (m *Masker) reason(v request.Value) string {
 	return ByText
 }
 
-// Endpoint is a place of an application, as its requests show it.
+// Endpoint is an application endpoint as observed in requests.
 type Endpoint struct {
-	Host   fleet.HostName `json:"host"`
-	Method string         `json:"method"`
-	Path   string         `json:"path"`
-	// Parameters are the points of its parameters.
+	// Host is the hostname that serves the endpoint.
+	Host fleet.HostName `json:"host"`
+	// Method is the HTTP method.
+	Method string `json:"method"`
+	// Path is the path pattern, with an asterisk for each variable segment.
+	Path string `json:"path"`
+	// Parameters lists the points of the endpoint's parameters.
 	Parameters []fleet.Point `json:"parameters"`
 }
 
-// Gap is a parameter of an endpoint that looks as if it took credentials or personal data, and that no mask hides.
+// Gap is an unmasked endpoint parameter whose name suggests credentials or personal data.
 type Gap struct {
-	Host   fleet.HostName `json:"host"`
-	Method string         `json:"method"`
-	Path   string         `json:"path"`
-	Point  string         `json:"point"`
-	// Name is the one that looks so, Word what is in it that does.
+	// Host is the hostname that serves the endpoint.
+	Host fleet.HostName `json:"host"`
+	// Method is the HTTP method of the endpoint.
+	Method string `json:"method"`
+	// Path is the path pattern of the endpoint.
+	Path string `json:"path"`
+	// Point is the location of the parameter in the request, such as get.phone.
+	Point string `json:"point"`
+	// Name is the parameter name that suggests sensitive data.
 	Name string `json:"name"`
+	// Word is the keyword that was found in the name, such as phone.
 	Word string `json:"word"`
 }
 
@@ -104,7 +118,7 @@ var credentialWords = []string{
 	"seed", "sess", "session", "sid", "sig", "signature", "ssn", "swift", "tax", "totp", "verification",
 }
 
-// Coverage returns the gaps of endpoints, in their order. A nil Set has none: it hides everything.
+// Coverage returns the gaps of endpoints, in order. A nil Set hides everything and has no gaps.
 func (s *Set) Coverage(endpoints []Endpoint) []Gap {
 	if s == nil {
 		return nil
@@ -114,7 +128,7 @@ func (s *Set) Coverage(endpoints []Endpoint) []Gap {
 		active := s.active(request.Parse(request.Input{Method: e.Method, Scheme: "https", Host: string(e.Host), URI: e.Path}, request.Limits{}))
 		for _, p := range e.Parameters {
 			p = request.Canonical(p)
-			name, word := credential(p)
+			name, word := findCredential(p)
 			if word == "" || covers(active, p) {
 				continue
 			}
@@ -124,22 +138,21 @@ func (s *Set) Coverage(endpoints []Endpoint) []Gap {
 	return gaps
 }
 
-// credential returns the name in p that looks as if it took a credential, and the word for which it does.
-func credential(p fleet.Point) (name, word string) {
+// findCredential returns the first name in p that suggests a credential, and the keyword in it.
+func findCredential(p fleet.Point) (name, word string) {
 	for _, e := range p {
-		if !named(e) {
+		if !isNamed(e) {
 			continue
 		}
-		if w := Credential(e[1]); w != "" {
+		if w := CredentialWord(e[1]); w != "" {
 			return e[1], w
 		}
 	}
 	return "", ""
 }
 
-// Credential returns the word for which a name looks as if it were of a credential or of personal data, and as if the default
-// pack did not know it; empty if it does not look so.
-func Credential(name string) string {
+// CredentialWord returns the keyword in name that suggests a credential or personal data, or "" if there is none.
+func CredentialWord(name string) string {
 	for _, w := range splitName(name) {
 		if slices.Contains(credentialWords, w) {
 			return w
@@ -148,12 +161,12 @@ func Credential(name string) string {
 	return ""
 }
 
-// covers says that a mask hides what is at p whole. A pattern may, but does not have to.
+// covers reports whether a mask hides the entire value at p. Patterns do not count, because they may not match.
 func covers(active []rule, p fleet.Point) bool {
 	if sensitivePrefix(p, nil) != nil {
 		return true
 	}
 	return slices.ContainsFunc(active, func(r rule) bool {
-		return r.pattern == nil && (r.named(p) != nil || len(r.point) > 0 && request.Covers(r.point, p))
+		return r.pattern == nil && (r.namedPrefix(p) != nil || len(r.point) > 0 && request.Covers(r.point, p))
 	})
 }

@@ -12,19 +12,19 @@ import (
 )
 
 const (
-	// decodeRounds bounds the nesting of encodings that are looked through, maxForms the readings of one text in a round.
+	// decodeRounds limits the nesting depth of encodings, and maxForms the decodings of one text per round.
 	decodeRounds = 5
 	maxForms     = 24
-	// maxInflated bounds what a compressed part of a text is inflated to, minRun is the length from which a run of base64's
-	// characters is decoded: four bytes have six.
+	// maxInflated limits the decompressed size of a gzip stream. minRun is the minimum length of a base64 run that is
+	// decoded; it encodes four bytes.
 	maxInflated = 256 << 10
 	minRun      = 6
-	// minReadable is the length from which text between other bytes is not there by chance.
+	// minReadable is the minimum length of printable text in binary data. Shorter runs occur by chance.
 	minReadable = 8
 )
 
-// leaks looks for what is hidden in out and in what it means after decoding, in any order of encodings. A text with too
-// many readings counts as one that leaks.
+// leaks reports whether out contains a secret under any sequence of decodings. A text with too many decodings counts as
+// a leak.
 func (m *Masker) leaks(out string) bool {
 	if m.contains(out) {
 		return true
@@ -42,7 +42,7 @@ func (m *Masker) leaks(out string) bool {
 					continue
 				}
 				seen[p] = true
-				if m.shows(p) {
+				if m.revealsSecret(p) {
 					return true
 				}
 				next = append(next, p)
@@ -56,7 +56,7 @@ func (m *Masker) leaks(out string) bool {
 	return false
 }
 
-// decodings are the texts that form may stand for. leaked says that one shows a secret, although it is no text.
+// decodings returns the single-step decodings of form. leaked reports that a binary decoding contains a secret.
 func (m *Masker) decodings(form string) (plain []string, leaked bool) {
 	for _, step := range []func(string) string{decode, unescapeJSON, html.UnescapeString, plusToSpace} {
 		if p := step(form); p != form {
@@ -66,24 +66,24 @@ func (m *Masker) decodings(form string) (plain []string, leaked bool) {
 	if i := strings.Index(form, gzipMagic); i >= 0 {
 		plain = append(plain, inflate(form[i:]))
 	}
-	for _, run := range runs(form) {
-		// What is written before a run of base64 without a space belongs to it by mistake.
+	for _, run := range base64Runs(form) {
+		// Try every alignment, because adjacent text may have become part of the run.
 		for offset := range min(4, len(run)) {
 			p := decodeBase64(run[offset:])
-			if m.contains(p) || m.unfolds(p) {
+			if m.contains(p) || m.containsEscaped(p) {
 				return nil, true
 			}
 			if i := strings.Index(p, gzipMagic); i >= 0 {
 				plain = append(plain, inflate(p[i:]))
 			}
-			plain = append(plain, readable(p, minReadable+len(run)/256)...)
+			plain = append(plain, printableRuns(p, minReadable+len(run)/256)...)
 		}
 	}
 	return plain, false
 }
 
-// unfolds says that s, which need not be text as a whole, shows a secret when all its escapes are undone together.
-func (m *Masker) unfolds(s string) bool {
+// containsEscaped reports whether s, which may be binary, contains a secret after repeatedly removing all escapes.
+func (m *Masker) containsEscaped(s string) bool {
 	for range decodeRounds {
 		if !strings.ContainsAny(s, `%\&`) {
 			return false
@@ -99,8 +99,8 @@ func (m *Masker) unfolds(s string) bool {
 	return false
 }
 
-// shows reports whether text, which is a decoding of masked text, contains anything that String would mask.
-func (m *Masker) shows(text string) bool {
+// revealsSecret reports whether text, a decoding of masked text, contains anything that String would mask.
+func (m *Masker) revealsSecret(text string) bool {
 	if m.contains(text) || len(m.patternMatches(text)) > 0 || len(findShapes(valueShapes, text)) > 0 {
 		return true
 	}
@@ -117,26 +117,26 @@ func (m *Masker) contains(s string) bool {
 
 const gzipMagic = "\x1f\x8b\x08"
 
-// inflate returns the beginning of what s holds.
+// inflate returns a prefix of the decompressed content of s.
 func inflate(s string) string {
 	z, err := gzip.NewReader(strings.NewReader(s))
 	if err != nil {
 		return ""
 	}
 	var out bytes.Buffer
-	_, _ = io.Copy(&out, io.LimitReader(z, maxInflated)) // what comes before an error is looked at
+	_, _ = io.Copy(&out, io.LimitReader(z, maxInflated)) // keeps the data before an error
 	return out.String()
 }
 
-// runs are the parts of s that may be base64, of either alphabet; line ends are no part of it.
-func runs(s string) []string {
+// base64Runs returns the substrings of s that may be base64 in either alphabet. Line breaks are ignored.
+func base64Runs(s string) []string {
 	if strings.ContainsAny(s, "\r\n") {
 		s = strings.NewReplacer("\r", "", "\n", "").Replace(s)
 	}
 	var found []string
 	start := 0
 	for i := 0; i <= len(s); i++ {
-		if i < len(s) && base64Byte(s[i]) {
+		if i < len(s) && isBase64Byte(s[i]) {
 			continue
 		}
 		if i-start >= minRun {
@@ -147,7 +147,7 @@ func runs(s string) []string {
 	return found
 }
 
-func base64Byte(c byte) bool {
+func isBase64Byte(c byte) bool {
 	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '+' || c == '/' || c == '-' || c == '_'
 }
 
@@ -164,16 +164,16 @@ func decodeBase64(s string) string {
 	return string(plain)
 }
 
-// readable returns the texts in s of which more may be decoded: s as a whole, or what is between bytes that are no text,
-// if it is too long to be there by chance.
-func readable(s string, long int) []string {
+// printableRuns returns the printable texts in s that may be decoded further: all of s, or runs of at least minLength
+// bytes.
+func printableRuns(s string, minLength int) []string {
 	var found []string
 	start := 0
 	for i, r := range s + "\x00" {
 		if (r >= ' ' || r == '\t' || r == '\r' || r == '\n') && r != utf8.RuneError {
 			continue
 		}
-		if part := s[start:min(i, len(s))]; len(part) >= long || len(part) == len(s) && len(s) >= minSecret {
+		if part := s[start:min(i, len(s))]; len(part) >= minLength || len(part) == len(s) && len(s) >= minSecret {
 			found = append(found, part)
 		}
 		start = i + utf8.RuneLen(r)

@@ -130,7 +130,7 @@ func randomTokens(text string) []span {
 	var spans []span
 	for start := 0; start < len(text); start++ {
 		end := start
-		for end < len(text) && base64Byte(text[end]) {
+		for end < len(text) && isBase64Byte(text[end]) {
 			end++
 		}
 		if run := text[start:end]; len(run) >= minMixedToken {
@@ -203,7 +203,7 @@ func isEncodedCommand(run string) bool {
 	return isText(plain) && strings.ContainsAny(plain, " <(") && !hasFields(plain) && len(randomTokens(plain)) == 0
 }
 
-func isText(s string) bool { return slices.Equal(readable(s, len(s)), []string{s}) }
+func isText(s string) bool { return slices.Equal(printableRuns(s, len(s)), []string{s}) }
 
 func isHex(s string) bool { return strings.Trim(fold(s), "0123456789abcdef") == "" }
 

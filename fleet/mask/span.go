@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// span is a part of a text, from start to before end.
+// span is the half-open range [start, end) of a text.
 type span struct{ start, end int }
 
 // occurrences returns where secrets occur in v, in any of their encodings.
@@ -26,7 +26,7 @@ func (m *Masker) occurrences(v string) []span {
 	return found
 }
 
-// replaceRanges puts one Hidden in the place of each group of spans that touch.
+// replaceRanges replaces each group of overlapping or adjacent spans with one Hidden.
 func replaceRanges(v string, spans []span) string {
 	if len(spans) == 0 {
 		return v

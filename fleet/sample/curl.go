@@ -10,34 +10,34 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// plain are options of curl that say nothing about the request.
-var plain = []string{
+// ignoredFlags are curl options without a value that do not affect the request.
+var ignoredFlags = []string{
 	"-k", "--insecure", "-s", "--silent", "-S", "--show-error", "-i", "--include", "-v", "--verbose", "-L", "--location", "-f", "--fail",
 	"-g", "--globoff", "--http1.1", "-N", "--no-buffer", "-#", "--progress-bar", "--path-as-is",
 }
 
-// aside are options with a value that say nothing about the request.
-var aside = []string{"-o", "--output", "-m", "--max-time", "--connect-timeout", "--resolve", "--cacert", "-w", "--write-out", "--retry", "-x", "--proxy"}
+// ignoredOptions are curl options with a value that do not affect the request.
+var ignoredOptions = []string{"-o", "--output", "-m", "--max-time", "--connect-timeout", "--resolve", "--cacert", "-w", "--write-out", "--retry", "-x", "--proxy"}
 
-// valued are the options with a value that do, each with its short form.
-var valued = map[string]string{
+// requestOptions maps the supported options that take a value to their short forms.
+var requestOptions = map[string]string{
 	"--request": "-X", "--header": "-H", "--data": "-d", "--data-raw": "", "--data-ascii": "", "--data-binary": "", "--data-urlencode": "",
 	"--user-agent": "-A", "--referer": "-e", "--cookie": "-b", "--user": "-u", "--url": "", "--json": "",
 }
 
-// curl is a command line on its way to a request.
-type curl struct {
-	out    Request
-	url    string
-	method string
-	data   []string
-	get    bool
-	head   bool
-	seen   bool // data was given, although it may be empty
+// curlParser holds the state of parsing a curl command line.
+type curlParser struct {
+	out     Request
+	url     string
+	method  string
+	data    []string
+	get     bool
+	head    bool
+	hasData bool // data was given, although it may be empty
 }
 
-// Curl reads a command line of curl, as browsers copy it. Options that change nothing of the request are passed over;
-// others, and files, are refused.
+// Curl parses a curl command line, such as one copied from a browser, or a bare URL. Options that do not affect the
+// request are ignored. Unsupported options and file references are rejected.
 func Curl(line string) (Request, error) {
 	if len(line) > MaxBytes {
 		return Request{}, fleet.NewError(fleet.ErrTooLarge, "curl", "the command line has more than %d bytes", MaxBytes)
@@ -50,19 +50,19 @@ func Curl(line string) (Request, error) {
 		return Request{}, err
 	}
 	if len(words) == 0 || words[0] != "curl" {
-		return Request{}, fleet.Invalid("curl", "this is neither a URL nor a command line of curl: write curl 'https://shop.example.com/?id=1'")
+		return Request{}, fleet.Invalid("curl", "expected a URL or a curl command line, such as curl 'https://shop.example.com/?id=1'")
 	}
-	c := curl{out: Request{Proto: "HTTP/1.1", Header: http.Header{"User-Agent": {"curl"}, "Accept": {"*/*"}}}}
+	c := curlParser{out: Request{Proto: "HTTP/1.1", Header: http.Header{"User-Agent": {"curl"}, "Accept": {"*/*"}}}}
 	for words = words[1:]; len(words) > 0; {
-		if words, err = c.take(words); err != nil {
+		if words, err = c.consume(words); err != nil {
 			return Request{}, err
 		}
 	}
 	return c.request()
 }
 
-// take reads the first of words, and the value that it may have.
-func (c *curl) take(words []string) (rest []string, err error) {
+// consume parses the first word and its value, if it takes one.
+func (c *curlParser) consume(words []string) (rest []string, err error) {
 	word, rest := words[0], words[1:]
 	name, value, joined := word, "", false
 	switch {
@@ -70,10 +70,10 @@ func (c *curl) take(words []string) (rest []string, err error) {
 		return rest, c.setURL(word)
 	case strings.HasPrefix(word, "--"):
 		name, value, joined = strings.Cut(word, "=")
-	case len(word) > 2: // short options may stand together, the last with its value
+	case len(word) > 2: // short options can be combined, and the last can have a value
 		name, value, joined = word[:2], word[2:], true
 	}
-	if slices.Contains(plain, name) {
+	if slices.Contains(ignoredFlags, name) {
 		if joined {
 			return append([]string{"-" + value}, rest...), nil
 		}
@@ -94,12 +94,12 @@ func (c *curl) take(words []string) (rest []string, err error) {
 		return rest, nil
 	}
 	long, known := longName(name)
-	if !known && !slices.Contains(aside, name) {
-		return nil, fleet.Invalid("curl", "the option %.40q of curl is not understood here: write the request to a file as it goes over the wire, and give that with --request", name)
+	if !known && !slices.Contains(ignoredOptions, name) {
+		return nil, fleet.Invalid("curl", "unsupported curl option %.40q: save the raw HTTP request to a file and pass it with --request", name)
 	}
 	if !joined {
 		if len(rest) == 0 {
-			return nil, fleet.Invalid("curl", "the option %s of curl has no value", name)
+			return nil, fleet.Invalid("curl", "curl option %s needs a value", name)
 		}
 		value, rest = rest[0], rest[1:]
 	}
@@ -110,10 +110,10 @@ func (c *curl) take(words []string) (rest []string, err error) {
 }
 
 func longName(name string) (string, bool) {
-	if _, ok := valued[name]; ok {
+	if _, ok := requestOptions[name]; ok {
 		return name, true
 	}
-	for long, short := range valued {
+	for long, short := range requestOptions {
 		if short == name {
 			return long, true
 		}
@@ -121,15 +121,15 @@ func longName(name string) (string, bool) {
 	return "", false
 }
 
-func (c *curl) setURL(text string) error {
+func (c *curlParser) setURL(text string) error {
 	if c.url != "" {
-		return fleet.Invalid("curl", "the command line has two URLs, %.80q and %.80q: one request is explained at a time", c.url, text)
+		return fleet.Invalid("curl", "the command line has two URLs, %.80q and %.80q: specify only one", c.url, text)
 	}
 	c.url = text
 	return nil
 }
 
-func (c *curl) set(option, value string) error {
+func (c *curlParser) set(option, value string) error {
 	h := c.out.Header
 	switch option {
 	case "--url":
@@ -144,7 +144,7 @@ func (c *curl) set(option, value string) error {
 		h.Set("Referer", value)
 	case "--cookie":
 		if !strings.Contains(value, "=") {
-			return noFile(option, value)
+			return fileError(option, value)
 		}
 		h.Set("Cookie", value)
 	case "--user":
@@ -157,7 +157,7 @@ func (c *curl) set(option, value string) error {
 		name, content, named := strings.Cut(value, "=")
 		switch {
 		case !named && strings.Contains(value, "@"):
-			return noFile(option, value)
+			return fileError(option, value)
 		case !named:
 			value = url.QueryEscape(value)
 		case name == "":
@@ -172,14 +172,14 @@ func (c *curl) set(option, value string) error {
 	return nil
 }
 
-func (c *curl) header(line string) error {
+func (c *curlParser) header(line string) error {
 	name, value, ok := strings.Cut(line, ":")
 	name, value = strings.TrimSpace(name), strings.TrimSpace(value)
 	switch {
 	case strings.HasSuffix(line, ";") && !ok:
 		c.out.Header.Set(strings.TrimSuffix(line, ";"), "")
 	case !ok || name == "":
-		return fleet.Invalid("curl", "%.80q is not a header: write -H 'Name: value'", line)
+		return fleet.Invalid("curl", "invalid header %.80q: use -H 'Name: value'", line)
 	case value == "":
 		c.out.Header.Del(name)
 	case strings.EqualFold(name, "Host"):
@@ -192,19 +192,19 @@ func (c *curl) header(line string) error {
 	return nil
 }
 
-func (c *curl) add(option, value string) error {
+func (c *curlParser) add(option, value string) error {
 	if strings.HasPrefix(value, "@") && option != "--data-raw" {
-		return noFile(option, value)
+		return fileError(option, value)
 	}
-	c.data, c.seen = append(c.data, value), true
+	c.data, c.hasData = append(c.data, value), true
 	return nil
 }
 
-func noFile(option, value string) error {
-	return fleet.Invalid("curl", "%s %.80q names a file, which is not read here: write its content, or the whole request to a file for --request", option, value)
+func fileError(option, value string) error {
+	return fleet.Invalid("curl", "%s %.80q refers to a file: inline its content, or save the raw HTTP request to a file and pass it with --request", option, value)
 }
 
-func (c *curl) request() (Request, error) {
+func (c *curlParser) request() (Request, error) {
 	if c.url == "" {
 		return Request{}, fleet.Invalid("curl", "the command line has no URL")
 	}
@@ -223,12 +223,12 @@ func (c *curl) request() (Request, error) {
 			sep = "&"
 		}
 		c.out.URI += sep + data
-	case c.seen:
+	case c.hasData:
 		c.out.Method, c.out.Body = http.MethodPost, []byte(data)
 		if c.out.Header.Get("Content-Type") == "" {
 			c.out.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		}
-		c.out.length()
+		c.out.setContentLength()
 	}
 	if c.head {
 		c.out.Method = http.MethodHead
@@ -239,7 +239,7 @@ func (c *curl) request() (Request, error) {
 	return c.out, c.out.Validate()
 }
 
-// shellWords splits a command line as a shell does: quotes of both kinds, $'...' with its escapes, and backslashes.
+// shellWords splits a command line like a shell. It supports single and double quotes, $'...' and backslash escapes.
 func shellWords(line string) ([]string, error) {
 	var words []string
 	var word strings.Builder
@@ -262,14 +262,14 @@ func shellWords(line string) ([]string, error) {
 				started = false
 			}
 		case c == '\'' || c == '"' || c == '$' && i+1 < len(line) && line[i+1] == '\'':
-			text, next, err := quoted(line, i)
+			text, next, err := readQuoted(line, i)
 			if err != nil {
 				return nil, err
 			}
 			word.WriteString(text)
 			i, started = next, true
 		case strings.IndexByte("|&;<>`", c) >= 0:
-			return nil, fleet.Invalid("curl", "%q outside of quotes means something to a shell: give one command line of curl alone", string(c))
+			return nil, fleet.Invalid("curl", "unquoted shell operator %q: specify a single curl command", string(c))
 		default:
 			word.WriteByte(c)
 			started = true
@@ -281,8 +281,8 @@ func shellWords(line string) ([]string, error) {
 	return words, nil
 }
 
-// quoted reads the quoted text that begins at i, and says where it ends.
-func quoted(line string, i int) (text string, end int, err error) {
+// readQuoted returns the quoted text that starts at i, and the index of its closing quote.
+func readQuoted(line string, i int) (text string, end int, err error) {
 	kind := line[i]
 	if kind == '$' {
 		i++
@@ -293,7 +293,7 @@ func quoted(line string, i int) (text string, end int, err error) {
 		case c == '"' && kind == '"', c == '\'' && kind != '"':
 			return b.String(), i, nil
 		case c == '\\' && kind == '$' && i+1 < len(line):
-			n, width := escape(line[i+1:])
+			n, width := readEscape(line[i+1:])
 			b.WriteString(n)
 			i += width
 		case c == '\\' && kind == '"' && i+1 < len(line) && strings.IndexByte("\"\\$`\n", line[i+1]) >= 0:
@@ -304,25 +304,25 @@ func quoted(line string, i int) (text string, end int, err error) {
 			b.WriteByte(c)
 		}
 	}
-	return "", 0, fleet.Invalid("curl", "a quote is not closed")
+	return "", 0, fleet.Invalid("curl", "unterminated quote")
 }
 
-// escape is one escape of $'...' behind its backslash, and how long it was.
-func escape(s string) (text string, width int) {
+// readEscape decodes the $'...' escape whose backslash precedes s, and returns its length.
+func readEscape(s string) (text string, width int) {
 	if at := strings.IndexByte(`abefnrtv`, s[0]); at >= 0 {
 		return "\a\b\x1b\f\n\r\t\v"[at : at+1], 1
 	}
-	digits, most := 0, 0
+	digits, maxDigits := 0, 0
 	switch s[0] {
 	case 'x':
-		most = 2
+		maxDigits = 2
 	case 'u':
-		most = 4
+		maxDigits = 4
 	default:
 		return s[:1], 1
 	}
 	n := rune(0)
-	for digits < most && digits+1 < len(s) {
+	for digits < maxDigits && digits+1 < len(s) {
 		v := strings.IndexByte("0123456789abcdef", s[digits+1]|0x20)
 		if v < 0 {
 			break
@@ -332,7 +332,7 @@ func escape(s string) (text string, width int) {
 	switch {
 	case digits == 0:
 		return s[:1], 1
-	case most == 2:
+	case maxDigits == 2:
 		return string([]byte{byte(n)}), 1 + digits
 	}
 	return string(n), 1 + digits

@@ -1,7 +1,4 @@
-// Package sample reads one HTTP request that a person wrote down: as it goes over the wire, or as a command line of curl.
-//
-// It owns those two forms and nothing else: it sends nothing, reads no files and judges nothing. Every error says what was
-// not understood.
+// Package sample parses a user-supplied HTTP request, either in wire format or as a curl command line. It does no I/O.
 package sample
 
 import (
@@ -19,24 +16,27 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// MaxBytes bounds a request that is read, in bytes.
+// MaxBytes is the maximum size of a request in bytes.
 const MaxBytes = 512 << 10
 
-// Request is a request as a person wrote it.
+// Request is a user-supplied HTTP request.
 type Request struct {
-	Method   string      `json:"method" maxLength:"64" example:"GET"`
-	Scheme   string      `json:"scheme,omitempty" enum:",https,http" doc:"default https"`
-	Proto    string      `json:"proto,omitempty" enum:",HTTP/1.1,HTTP/2.0" doc:"default HTTP/1.1"`
-	Host     string      `json:"host" maxLength:"300" example:"shop.example.com"`
-	Instance string      `json:"instance,omitempty" maxLength:"63" doc:"default that of the host"`
-	URI      string      `json:"uri" maxLength:"65536" doc:"path and query" example:"/?q=x"`
-	Header   http.Header `json:"header,omitempty"`
-	Body     []byte      `json:"body,omitempty" doc:"base64"`
+	// Method is the HTTP method.
+	Method string `json:"method" maxLength:"64" example:"GET"`
+	Scheme string `json:"scheme,omitempty" enum:",https,http" doc:"URL scheme; defaults to https"`
+	Proto  string `json:"proto,omitempty" enum:",HTTP/1.1,HTTP/2.0" doc:"HTTP version; defaults to HTTP/1.1"`
+	// Host is the value of the Host header.
+	Host     string `json:"host" maxLength:"300" example:"shop.example.com"`
+	Instance string `json:"instance,omitempty" maxLength:"63" doc:"application instance; defaults to that of the host"`
+	URI      string `json:"uri" maxLength:"65536" doc:"path and query" example:"/?q=x"`
+	// Header maps each header name to its values.
+	Header http.Header `json:"header,omitempty"`
+	Body   []byte      `json:"body,omitempty" doc:"request body, base64-encoded"`
 	// PreservePath is copied from the host's settings.
 	PreservePath bool `json:"preserve_path,omitempty" doc:"the origin receives the path with its dot segments; always true if the host sets it"`
 }
 
-// Validate checks r, and fills in what is left out.
+// Validate checks r and fills in defaults.
 func (r *Request) Validate() error {
 	if r.Method == "" {
 		r.Method = http.MethodGet
@@ -52,33 +52,33 @@ func (r *Request) Validate() error {
 	}
 	switch {
 	case r.Host == "":
-		return fleet.Invalid("host", "for which host is the request? it has no Host header, and no host was named")
+		return fleet.Invalid("host", "the request has no host: add a Host header or specify the host")
 	case len(r.Body) > MaxBytes:
 		return fleet.NewError(fleet.ErrTooLarge, "body", "the body has %d bytes; the limit is %d", len(r.Body), MaxBytes)
 	case !strings.HasPrefix(r.URI, "/") && r.URI != "*" || strings.ContainsFunc(r.URI, func(c rune) bool { return c <= ' ' || c == 0x7f }):
-		return fleet.Invalid("uri", "%.80q is not a path: it begins with '/'", r.URI)
+		return fleet.Invalid("uri", "invalid path %.80q: it must start with '/' and contain no spaces or control characters", r.URI)
 	}
 	return nil
 }
 
-// Parse parses r into points as an edge does that inspects the first inspected bytes of a body.
-func (r Request) Parse(inspected int) *request.Request { return r.ParseFrom(netip.Addr{}, inspected) }
+// Parse parses r into points like a node that inspects the first bodyLimit bytes of a body.
+func (r Request) Parse(bodyLimit int) *request.Request { return r.ParseFrom(netip.Addr{}, bodyLimit) }
 
-// ParseFrom is Parse for a request of a client.
-func (r Request) ParseFrom(client netip.Addr, inspected int) *request.Request {
+// ParseFrom is like Parse but sets the client address.
+func (r Request) ParseFrom(client netip.Addr, bodyLimit int) *request.Request {
 	in := request.Input{Method: r.Method, Scheme: r.Scheme, Proto: r.Proto, Host: r.Host, URI: r.URI, Header: r.Header, Body: r.Body, ClientIP: client, Instance: r.Instance}
 	in.PreservePath = r.PreservePath
 	if in.Header == nil {
 		in.Header = http.Header{}
 	}
-	if len(in.Body) > inspected {
-		in.Body, in.Truncated = in.Body[:inspected], true
+	if len(in.Body) > bodyLimit {
+		in.Body, in.Truncated = in.Body[:bodyLimit], true
 	}
 	return request.Parse(in, request.Limits{})
 }
 
-// Raw reads a request as it goes over the wire. Lines may end with a newline alone. A body without a Content-Length goes to
-// the end.
+// Raw parses a request in wire format. Lines may end with a bare newline. Without a Content-Length, the body extends to
+// the end of b.
 func Raw(b []byte) (Request, error) {
 	if len(b) > MaxBytes {
 		return Request{}, fleet.NewError(fleet.ErrTooLarge, "request", "the request has more than %d bytes", MaxBytes)
@@ -87,9 +87,9 @@ func Raw(b []byte) (Request, error) {
 	r, err := http.ReadRequest(bufio.NewReader(io.MultiReader(bytes.NewReader(head), strings.NewReader("\r\n\r\n"), bytes.NewReader(body))))
 	if err != nil {
 		if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) {
-			err = errors.New("it ends too early")
+			err = errors.New("unexpected end of input")
 		}
-		return Request{}, fleet.Invalid("request", "this is not an HTTP request: %v; it begins with a line such as GET /?q=x HTTP/1.1, then headers, an empty line and the body", err)
+		return Request{}, fleet.Invalid("request", "invalid HTTP request: %v; expected a line such as GET /?q=x HTTP/1.1, then headers, an empty line and the body", err)
 	}
 	out := Request{Method: r.Method, Scheme: "https", Proto: "HTTP/1.1", Host: r.Host, URI: r.RequestURI, Header: r.Header}
 	if r.ProtoMajor == 2 {
@@ -101,11 +101,11 @@ func Raw(b []byte) (Request, error) {
 	switch {
 	case len(r.TransferEncoding) > 0:
 		if out.Body, err = io.ReadAll(r.Body); err != nil {
-			return Request{}, fleet.Invalid("request", "the chunked body cannot be read: %v", err)
+			return Request{}, fleet.Invalid("request", "invalid chunked body: %v", err)
 		}
 	case r.ContentLength >= 0 && r.Header.Get("Content-Length") != "":
 		if int64(len(body)) < r.ContentLength {
-			return Request{}, fleet.Invalid("request", "the body has %d bytes, and Content-Length says %d: leave it out, and the body goes to the end of the file", len(body), r.ContentLength)
+			return Request{}, fleet.Invalid("request", "the body has %d bytes but Content-Length is %d: remove the header to use the rest of the file as the body", len(body), r.ContentLength)
 		}
 		out.Body = body[:r.ContentLength]
 	default:
@@ -124,7 +124,7 @@ func split(b []byte) (head, body []byte) {
 	return bytes.TrimRight(b, "\r\n"), nil
 }
 
-// fromURL takes the target of a request apart.
+// fromURL sets the scheme, host and URI from a URL.
 func (r *Request) fromURL(text string) error {
 	if !strings.Contains(text, "://") {
 		text = "http://" + text // as curl does
@@ -138,8 +138,8 @@ func (r *Request) fromURL(text string) error {
 	return nil
 }
 
-// length sets the header that a client sends with a body.
-func (r *Request) length() {
+// setContentLength sets Content-Length for a non-empty body, as a client would.
+func (r *Request) setContentLength() {
 	if len(r.Body) > 0 && r.Header.Get("Content-Length") == "" {
 		r.Header.Set("Content-Length", strconv.Itoa(len(r.Body)))
 	}

@@ -40,7 +40,7 @@ type Case struct {
 	// Secret is unique to the case and must not appear in any event.
 	Secret string
 	Input  request.Input
-	// Visible reports that the attack can be told from every secret, so an event must show it. Below one layer,
+	// Visible reports that the attack is separable from every secret, so an event must show it. Below one layer,
 	// masking may hide more than necessary.
 	Visible bool
 }
@@ -48,7 +48,8 @@ type Case struct {
 // format embeds text, and optionally the secret, in a larger text.
 type format struct {
 	name string
-	// hides reports that an event may omit the embedded text, because it is sensitive or cannot be told from its neighbors.
+	// hides reports that an event may omit the embedded text, because it is sensitive or inseparable from its
+	// neighbors.
 	hides bool
 	embed func(text, secret string) string
 }

@@ -1,7 +1,5 @@
-// Package configfile reads the YAML configuration file of a program.
-//
-// It owns strict decoding and errors that name the file, the line and the field; which fields there are, their defaults
-// and their checks belong to the program.
+// Package configfile reads YAML configuration files. Decoding is strict, and errors name the file, line and field. The
+// caller defines the fields, defaults and validation.
 package configfile
 
 import (
@@ -23,11 +21,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxFile bounds a configuration file, in bytes.
+// maxFile is the maximum size of a configuration file in bytes.
 const maxFile = 1 << 20
 
-// Load reads the file at path into v. check, called after decoding, returns the first problem as a *fleet.Error whose
-// Field is the YAML path of the setting. Every error is one line: "<path>:<line>: <field>: <what is wrong and wanted>".
+// Load reads the file at path into v and then calls check. check returns the first problem as a *fleet.Error whose
+// Field is the YAML path of the setting. Errors have the single-line form "<path>:<line>: <field>: <message>".
 func Load(path string, v any, check func() error) error {
 	f, err := os.Open(path)
 	if err != nil {
@@ -41,13 +39,13 @@ func Load(path string, v any, check func() error) error {
 	return Parse(path, b, v, check)
 }
 
-// Parse is Load of bytes that were read already.
+// Parse is like Load but takes the content of the file.
 func Parse(path string, b []byte, v any, check func() error) error {
 	if len(b) > maxFile {
 		return fleet.NewError(fleet.ErrTooLarge, "config", "%s has more than %d bytes", path, maxFile)
 	}
 	if err := decode(b, v); err != nil {
-		return located(path, b, err)
+		return locateError(path, b, err)
 	}
 	err := check()
 	var e *fleet.Error
@@ -61,11 +59,11 @@ func Parse(path string, b []byte, v any, check func() error) error {
 func decode(b []byte, v any) (err error) {
 	defer func() {
 		if recover() != nil {
-			err = errors.New("the file uses YAML that cannot be read: keep to plain keys, values and lists")
+			err = errors.New("unsupported YAML syntax: use only plain keys, values and lists")
 		}
 	}()
 	if !utf8.Valid(b) || bytes.IndexByte(b, 0) >= 0 {
-		return errors.New("the file is not text in UTF-8")
+		return errors.New("the file is not UTF-8 text")
 	}
 	file, err := parser.ParseBytes(b, 0)
 	if err != nil {
@@ -74,10 +72,10 @@ func decode(b []byte, v any) (err error) {
 	var body ast.Node
 	for _, d := range file.Docs {
 		if d.Body == nil || d.Body.Type() == ast.NullType || d.Body.Type() == ast.CommentType {
-			continue // the decoder would set v to zero, and the defaults with it
+			continue // the decoder would zero v and lose its defaults
 		}
 		if body != nil {
-			return errors.New("the file holds a second document after '---': everything belongs into one")
+			return errors.New("the file has a second document after '---': merge them into one")
 		}
 		body = d.Body
 	}
@@ -87,11 +85,11 @@ func decode(b []byte, v any) (err error) {
 	return yaml.NewDecoder(bytes.NewReader(b), yaml.Strict()).Decode(v)
 }
 
-// located shortens the decoder's error, which shows the source over many lines, to where and what.
-func located(path string, b []byte, err error) error {
+// locateError reduces the decoder's multi-line error to a position and a message.
+func locateError(path string, b []byte, err error) error {
 	var y yaml.Error
 	if !errors.As(err, &y) || y.GetToken() == nil {
-		return guessed(path, b, err)
+		return locateByValue(path, b, err)
 	}
 	field, message := "config", Explain(y)
 	if key := Key(y); key != "" && !strings.HasPrefix(message, "unknown field") {
@@ -101,14 +99,14 @@ func located(path string, b []byte, err error) error {
 	return fleet.Invalid(field, "%s:%d: %s", path, y.GetToken().Position.Line, oneLine(message))
 }
 
-// guessed finds the line of an error that comes from a value's own type, such as a duration: the decoder passes it on
-// without a position, but it quotes the value.
-func guessed(path string, b []byte, err error) error {
+// locateByValue finds the line of an error from a value's unmarshaler, such as a duration. Such an error has no
+// position but quotes the value.
+func locateByValue(path string, b []byte, err error) error {
 	message := oneLine(err.Error())
 	_, rest, _ := strings.Cut(message, `"`)
 	value, _, quoted := strings.Cut(rest, `"`)
 	if quoted && strings.HasPrefix(message, "time: ") {
-		message = fmt.Sprintf("%q is not %s", value, wanted(reflect.TypeFor[time.Duration]()))
+		message = fmt.Sprintf("%q is not %s", value, describeType(reflect.TypeFor[time.Duration]()))
 	}
 	for i, line := range strings.Split(string(b), "\n") {
 		field, after, ok := strings.Cut(line, ":")
@@ -120,23 +118,23 @@ func guessed(path string, b []byte, err error) error {
 	return fleet.Invalid("config", "%s: %s", path, message)
 }
 
-// Explain is the decoder's message in the words of people who write YAML, on one line.
+// Explain returns the decoder's error as one line, in YAML terms instead of Go types.
 func Explain(err yaml.Error) string {
 	var mismatch *yaml.TypeError
 	var overflow *yaml.OverflowError
 	var kind *yaml.UnexpectedNodeTypeError
 	switch {
 	case errors.As(err, &mismatch):
-		return "this is not " + wanted(mismatch.DstType)
+		return "expected " + describeType(mismatch.DstType)
 	case errors.As(err, &overflow):
 		return fmt.Sprintf("%s is out of range", overflow.SrcNum)
 	case errors.As(err, &kind):
-		return oneLine(fmt.Sprintf("this is a %s where a %s is wanted", kind.Actual.YAMLName(), kind.Expected.YAMLName()))
+		return oneLine(fmt.Sprintf("found a %s, expected a %s", kind.Actual.YAMLName(), kind.Expected.YAMLName()))
 	}
 	return oneLine(err.GetMessage())
 }
 
-// Key is the key whose value the error is about; empty if it is not about the value of a key.
+// Key returns the key whose value caused err, or "" if err does not concern a value.
 func Key(err yaml.Error) string {
 	colon := err.GetToken().Prev
 	if colon == nil || colon.Value != ":" || colon.Prev == nil {
@@ -145,18 +143,18 @@ func Key(err yaml.Error) string {
 	return oneLine(colon.Prev.Value)
 }
 
-// wanted says what a Go type looks like in YAML.
-func wanted(t reflect.Type) string {
+// describeType describes the YAML form of a Go type.
+func describeType(t reflect.Type) string {
 	if t == reflect.TypeFor[time.Duration]() {
 		return "a duration such as 30s or 5m"
 	}
-	switch t.Kind() { //nolint:exhaustive // the rest is not in configuration files
+	switch t.Kind() { //nolint:exhaustive // other kinds are integers or do not occur
 	case reflect.String:
-		return "text: give one value, in quotes if need be"
+		return "a string: use a single value, quoted if necessary"
 	case reflect.Bool:
 		return "true or false"
 	case reflect.Slice, reflect.Array:
-		return "a list: write [a, b]"
+		return "a list such as [a, b]"
 	case reflect.Struct, reflect.Map:
 		return "a mapping of keys to values"
 	case reflect.Float32, reflect.Float64:

@@ -5,9 +5,8 @@ import (
 	"runtime"
 )
 
-// Launcher starts child processes from one operating-system thread that lives until Close. The kernel ties a
-// parent-death signal to the thread that forked, not to the process: a child forked from a thread that the Go
-// runtime later ends would be killed for no reason.
+// Launcher starts child processes from one OS thread that lives until Close. The kernel sends the parent-death signal
+// when the forking thread exits, so a child would otherwise be killed whenever the Go runtime retires that thread.
 type Launcher struct {
 	requests chan launchRequest
 	done     chan struct{}
@@ -18,14 +17,15 @@ type launchRequest struct {
 	result chan error
 }
 
-// NewLauncher makes one; Close it when its children have ended.
+// NewLauncher returns a Launcher. Close it after its children have exited.
 func NewLauncher() *Launcher {
 	l := &Launcher{requests: make(chan launchRequest), done: make(chan struct{})}
 	go l.run()
 	return l
 }
 
-// run gives its thread back at the end. To end it would kill what others started from it before it was the launcher's.
+// run unlocks its thread before returning. Letting the thread exit would kill children that other goroutines forked
+// from it earlier.
 func (l *Launcher) run() {
 	runtime.LockOSThread()
 	defer close(l.done)
@@ -35,14 +35,14 @@ func (l *Launcher) run() {
 	}
 }
 
-// Start is cmd.Start.
+// Start calls cmd.Start on the launcher's thread.
 func (l *Launcher) Start(cmd *exec.Cmd) error {
 	r := launchRequest{cmd, make(chan error, 1)}
 	l.requests <- r
 	return <-r.result
 }
 
-// Close gives the thread back. Children that still run end with the process at the latest.
+// Close releases the thread. Remaining children get their parent-death signal when the process exits, at the latest.
 func (l *Launcher) Close() {
 	close(l.requests)
 	<-l.done

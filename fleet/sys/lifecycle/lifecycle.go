@@ -1,7 +1,7 @@
-// Package lifecycle starts the parts of a process and stops them in reverse order.
+// Package lifecycle starts the components of a process and stops them in reverse order.
 //
-// It owns order and deadlines, not what parts do. The first part that fails ends the process with its error as the
-// cause; a part that does not stop in time does not keep the others from stopping.
+// The first component that fails cancels the group's context with its error as the cause. A component that does not
+// stop in time does not prevent the others from stopping.
 package lifecycle
 
 import (
@@ -12,10 +12,10 @@ import (
 	"slices"
 )
 
-// Group is the parts of a process.
+// Group manages the components of a process.
 type Group struct {
 	log    *slog.Logger
-	failed context.CancelCauseFunc
+	cancel context.CancelCauseFunc
 	stops  []stop
 }
 
@@ -24,25 +24,26 @@ type stop struct {
 	run  func(ctx context.Context) error
 }
 
-// New returns a group and a context that ends, with the cause, when ctx does or when a part fails.
+// New returns a Group and a context that is canceled, with a cause, when ctx ends or a component fails.
 func New(ctx context.Context, log *slog.Logger) (*Group, context.Context) {
-	ctx, failed := context.WithCancelCause(ctx)
-	return &Group{log: log, failed: failed}, ctx
+	ctx, cancel := context.WithCancelCause(ctx)
+	return &Group{log: log, cancel: cancel}, ctx
 }
 
-// OnStop registers what is done at the end, before everything that was registered earlier.
+// OnStop registers a function for Stop. It runs before all functions that were registered earlier.
 func (g *Group) OnStop(name string, run func(ctx context.Context) error) {
 	g.stops = append(g.stops, stop{name, run})
 }
 
-// Start runs a part until its turn to stop comes; it outlives ctx, of which it keeps the values only.
+// Start runs a component until Stop reaches it. The component's context inherits the values of ctx but not its
+// cancellation.
 func (g *Group) Start(ctx context.Context, name string, run func(ctx context.Context) error) {
-	own, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	runCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	done := make(chan error, 1)
 	go func() {
-		err := run(own)
+		err := run(runCtx)
 		if err != nil {
-			g.failed(fmt.Errorf("%s: %w", name, err))
+			g.cancel(fmt.Errorf("%s: %w", name, err))
 		}
 		done <- err
 	}()
@@ -57,13 +58,13 @@ func (g *Group) Start(ctx context.Context, name string, run func(ctx context.Con
 	})
 }
 
-// Stop runs everything registered, the last first, within ctx.
+// Stop runs the registered functions in reverse order, with ctx as their deadline.
 func (g *Group) Stop(ctx context.Context) {
 	for _, s := range slices.Backward(g.stops) {
 		if err := s.run(ctx); err != nil {
-			g.log.WarnContext(ctx, "part did not stop cleanly", "part", s.name, "err", err)
+			g.log.WarnContext(ctx, "component did not stop cleanly", "part", s.name, "err", err)
 		}
 	}
 	g.stops = nil
-	g.failed(nil)
+	g.cancel(nil)
 }

@@ -1,4 +1,4 @@
-// Package testenv provides what tests need from the machine: peers, binaries of this module and loopback addresses.
+// Package testenv provides machine resources for tests: peers, binaries of this module and loopback addresses.
 //
 // A peer is third-party software that a test runs against, such as BIND, PostgreSQL or git. CONTRIBUTING.md describes
 // the test tiers.

@@ -220,7 +220,7 @@ func (a *app) rulesetCompare() *cobra.Command {
 			}
 			t := newTable(a.Out, "CHANGE", "WHAT", "NAME", "NOTE")
 			for _, c := range changes {
-				t.row(c.Change, c.What, c.Name, c.Note)
+				t.row(c.Change, c.Kind, c.Name, c.Note)
 			}
 			return t.flush()
 		},

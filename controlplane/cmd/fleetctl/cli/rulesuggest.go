@@ -74,7 +74,7 @@ func (a *app) showSuggestions(all client.RuleSuggestions) error {
 		if err := t.flush(); err != nil {
 			return err
 		}
-		if err := a.printLine("  it touches %d of %d events, %d of them attacks, and %d ordinary requests\n", p.Blast.Events, p.Blast.Of, p.Blast.Attacks, p.Blast.Requests); err != nil {
+		if err := a.printLine("  it touches %d of %d events, %d of them attacks, and %d ordinary requests\n", p.BlastRadius.Events, p.BlastRadius.Total, p.BlastRadius.Attacks, p.BlastRadius.Requests); err != nil {
 			return err
 		}
 	}

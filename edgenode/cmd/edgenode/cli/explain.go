@@ -168,7 +168,7 @@ func ofNode(in *waf.Input, q *sample.Request, s config.Settings, engine *waf.Eng
 	return places.Close()
 }
 
-func write(w io.Writer, x sample.Judgement) error {
+func write(w io.Writer, x sample.Result) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	m := x.Managed
 	_, _ = fmt.Fprintf(t, "outcome\t%s\nmode\t%s\nmanaged rules\t%s, paranoia level %d\nscore\t%d, malicious from %d\n", x.Outcome, x.Mode, m.Release, m.Level, m.Score, m.Threshold)
@@ -207,7 +207,7 @@ plane runs this for 'fleetctl rule explain', where its setting edgenode names th
 	}
 }
 
-func judgeCase(ctx context.Context, c sample.Case) (x sample.Judgement, err error) {
+func judgeCase(ctx context.Context, c sample.Case) (x sample.Result, err error) {
 	if err := c.Request.Validate(); err != nil {
 		return x, err
 	}

@@ -126,9 +126,9 @@ type (
 	NodeReport struct {
 		ID       fleet.NodeID       `json:"id"`
 		Observed fleet.NodeObserved `json:"observed"`
-		// MergeManifests indicates that Observed lists only the manifest reports that changed. They make up most of a
+		// PartialManifests indicates that Observed lists only the manifest reports that changed. They make up most of a
 		// report, and usually at most one changes.
-		MergeManifests bool `json:"partial_manifests,omitempty"`
+		PartialManifests bool `json:"partial_manifests,omitempty"`
 	}
 	// ManifestsAdvance advances each of the given manifests by one generation.
 	ManifestsAdvance struct {

@@ -32,7 +32,7 @@ type (
 		Tenant     fleet.TenantID         `json:"tenant"`
 		Generation uint64                 `json:"generation"`
 		Reason     fleet.RevocationReason `json:"reason"`
-		Now        bool                   `json:"now,omitempty"`
+		Immediate  bool                   `json:"now,omitempty"`
 	}
 	// RevocationPut records the outcome of a revocation attempt. If Delete is set, it deletes the record of an expired
 	// certificate instead.

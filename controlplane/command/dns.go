@@ -12,11 +12,11 @@ type (
 		// IfRevision, if not zero, must equal the current revision of the region.
 		IfRevision uint64 `json:"if_revision,omitempty"`
 	}
-	// DNSSetsPut stores record sets and deletes those listed in Delete. A record set whose Revision is stale is
+	// DNSSetsPut stores record sets and deletes those listed in Removed. A record set whose Revision is stale is
 	// skipped, and the leader recomputes it.
 	DNSSetsPut struct {
-		Sets   []fleet.DNSSet `json:"sets,omitempty"`
-		Delete []string       `json:"removed,omitempty"`
+		Sets    []fleet.DNSSet `json:"sets,omitempty"`
+		Removed []string       `json:"removed,omitempty"`
 	}
 )
 

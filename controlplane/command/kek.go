@@ -39,9 +39,9 @@ type (
 	// EntryReencrypt holds a re-encrypted value of certmagic's storage.
 	EntryReencrypt struct {
 		Key string `json:"key"`
-		// OldDigest is the digest of the value being replaced.
-		OldDigest fleet.Digest `json:"previous_digest"`
-		Value     []byte       `json:"value"`
+		// PreviousDigest is the digest of the value being replaced.
+		PreviousDigest fleet.Digest `json:"previous_digest"`
+		Value          []byte       `json:"value"`
 	}
 )
 

@@ -137,14 +137,14 @@ func (p *processor) certificateRevoke(b *command.CertificateRevoke) (any, error)
 		return nil, err
 	}
 	c, h, err := p.certificate(b.Host, b.Tenant, b.Generation)
-	if err == nil && (c.Source == fleet.SourceUploaded || !b.Now) {
+	if err == nil && (c.Source == fleet.SourceUploaded || !b.Immediate) {
 		err = orderable(c.Certificate, h, "revoked")
 	}
 	if err != nil {
 		return nil, err
 	}
 	before := c.Certificate
-	if r := fleet.NewRevocation(before, b.Reason, b.Now); b.Now {
+	if r := fleet.NewRevocation(before, b.Reason, b.Immediate); b.Immediate {
 		if was, ok := p.tx.Revocation(r.ID); ok && was.State == fleet.RevocationDone {
 			return nil, fleet.NewError(fleet.ErrConflict, "certificate", "the certificate of %s with serial %s is revoked already", b.Host, c.Serial)
 		}

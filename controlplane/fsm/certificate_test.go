@@ -22,7 +22,7 @@ func renew(generation uint64) command.CertificateRenew {
 }
 
 func revoke(generation uint64, now bool) command.CertificateRevoke {
-	return command.CertificateRevoke{Host: "a.example.com", Tenant: "acme", Generation: generation, Reason: fleet.RevokeKeyCompromise, Now: now}
+	return command.CertificateRevoke{Host: "a.example.com", Tenant: "acme", Generation: generation, Reason: fleet.RevokeKeyCompromise, Immediate: now}
 }
 
 func remove(generation uint64) command.CertificateRemove {

@@ -86,7 +86,7 @@ func (p *processor) dnsSetsPut(b *command.DNSSetsPut) error {
 		s.Meta = p.meta(before.Meta)
 		p.tx.PutDNSSet(s)
 	}
-	for _, key := range b.Delete {
+	for _, key := range b.Removed {
 		p.tx.DeleteDNSSet(key)
 	}
 	return nil

@@ -18,7 +18,7 @@ func (d dice) zone() command.Body {
 	if d.IntN(2) == 0 {
 		return command.RegionPut{Name: pick[fleet.RegionName](d, "eu", "us", "Bad"), Withdraw: d.IntN(2) == 0, Force: d.IntN(2) == 0, IfRevision: d.put().IfRevision}
 	}
-	return command.DNSSetsPut{Sets: []fleet.DNSSet{dnsSet(d.group(), pick[fleet.RegionName](d, "eu", "us"))}, Delete: []string{pick(d, "default", "default/us")}}
+	return command.DNSSetsPut{Sets: []fleet.DNSSet{dnsSet(d.group(), pick[fleet.RegionName](d, "eu", "us"))}, Removed: []string{pick(d, "default", "default/us")}}
 }
 
 func dnsSet(g fleet.GroupName, regions ...fleet.RegionName) fleet.DNSSet {
@@ -84,7 +84,7 @@ func TestSetsOfNodesInDNS(t *testing.T) {
 				t.Errorf("%+v", s)
 			}
 		}},
-		{name: "a set is forgotten", given: []command.Body{command.DNSSetsPut{Sets: []fleet.DNSSet{set, dnsSet("default")}}}, when: command.DNSSetsPut{Delete: []string{"default/eu"}}, entries: -1, then: has("default")},
+		{name: "a set is forgotten", given: []command.Body{command.DNSSetsPut{Sets: []fleet.DNSSet{set, dnsSet("default")}}}, when: command.DNSSetsPut{Removed: []string{"default/eu"}}, entries: -1, then: has("default")},
 		{name: "a set of another name is refused", when: command.DNSSetsPut{Sets: []fleet.DNSSet{set, with(set, func(s *fleet.DNSSet) { s.Key = "default/us" })}}, refused: fleet.ErrInvalid},
 	})
 }

@@ -67,7 +67,7 @@ func (p *processor) secretsReseal(b *command.SecretsReencrypt) error {
 		}
 	}
 	for _, r := range b.Entries {
-		if was, ok := p.tx.Entry(r.Key); ok && fleet.DigestOf(was.Value) == r.OldDigest {
+		if was, ok := p.tx.Entry(r.Key); ok && fleet.DigestOf(was.Value) == r.PreviousDigest {
 			was.Value = r.Value
 			p.tx.PutEntry(was)
 			done.Entries++

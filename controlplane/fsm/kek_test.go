@@ -56,7 +56,7 @@ func TestSecretsAreSealedAnew(t *testing.T) {
 		KEK:          "kek-1",
 		Certificates: []command.CertificateReencrypt{{Host: "a.example.com", Generation: 1, Key: sealedBy("kek-1")}},
 		Orders:       []command.OrderReencrypt{{ID: "oa2", Key: sealedBy("kek-1")}},
-		Entries:      []command.EntryReencrypt{{Key: "acme/account", OldDigest: fleet.DigestOf([]byte("old")), Value: []byte("new")}},
+		Entries:      []command.EntryReencrypt{{Key: "acme/account", PreviousDigest: fleet.DigestOf([]byte("old")), Value: []byte("new")}},
 	}
 	seals := func(certificate, order, entry string) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
@@ -76,7 +76,7 @@ func TestSecretsAreSealedAnew(t *testing.T) {
 			b.Certificates = []command.CertificateReencrypt{{Host: "a.example.com", Generation: 7, Key: sealedBy("kek-1")}}
 		}), then: seals("kek", "kek-1", "new")},
 		{name: "a value that has changed stays", given: given, when: with(all, func(b *command.SecretsReencrypt) {
-			b.Entries = []command.EntryReencrypt{{Key: "acme/account", OldDigest: fleet.DigestOf([]byte("older")), Value: []byte("new")}}
+			b.Entries = []command.EntryReencrypt{{Key: "acme/account", PreviousDigest: fleet.DigestOf([]byte("older")), Value: []byte("new")}}
 		}), then: seals("kek-1", "kek-1", "old")},
 		{name: "not by a key that seals no more", given: given, when: with(all, func(b *command.SecretsReencrypt) { b.KEK = "kek" }), refused: fleet.ErrConflict, says: "kek-1 seals now", then: seals("kek", "kek", "old")},
 		{name: "what another key sealed stays away", given: given, when: with(all, func(b *command.SecretsReencrypt) {

@@ -104,7 +104,7 @@ func (p *processor) nodeRevoke(b *command.NodeRevoke) error {
 func (p *processor) nodesReport(b *command.NodesReport) {
 	for _, r := range b.Reports {
 		if n, err := p.enrolled(r.ID); err == nil {
-			if r.MergeManifests {
+			if r.PartialManifests {
 				r.Observed.Manifests = fleet.MergeManifestReports(n.Observed.Manifests, r.Observed.Manifests)
 			}
 			n.Observed = r.Observed

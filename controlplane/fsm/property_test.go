@@ -277,7 +277,7 @@ func (d dice) sealing() command.Body {
 		KEK:          pick(d, sealed.Key, sealed.Key, "kek-3"),
 		Certificates: []command.CertificateReencrypt{{Host: "a.example.com", Generation: 1 + d.Uint64N(2), Key: sealed}},
 		Orders:       []command.OrderReencrypt{{ID: d.order(), Key: sealed}},
-		Entries:      []command.EntryReencrypt{{Key: "a", OldDigest: pick(d, fleet.DigestOf(secretBytes), fleet.DigestOf(nil)), Value: secretBytes}},
+		Entries:      []command.EntryReencrypt{{Key: "a", PreviousDigest: pick(d, fleet.DigestOf(secretBytes), fleet.DigestOf(nil)), Value: secretBytes}},
 	}
 }
 

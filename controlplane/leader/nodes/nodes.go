@@ -194,7 +194,7 @@ func brief(v *state.View, cmd command.NodesReport) command.NodesReport {
 		r := &cmd.Reports[i]
 		n, _ := v.Node(r.ID)
 		if slices.EqualFunc(n.Observed.Manifests, r.Observed.Manifests, func(a, b fleet.ManifestReport) bool { return a.Kind == b.Kind }) {
-			r.MergeManifests = true
+			r.PartialManifests = true
 			r.Observed.Manifests = slices.DeleteFunc(slices.Clone(r.Observed.Manifests), func(h fleet.ManifestReport) bool {
 				known, _ := n.Observed.Manifest(h.Kind)
 				return sameHead(known, h)

@@ -133,7 +133,7 @@ func (l *Loop) next(v *state.View) (b command.SecretsReencrypt, failed failure) 
 			failed = failure{failed.n + 1, fmt.Errorf("encode %s: %w", e.Key, err)}
 			continue
 		}
-		b.Entries = append(b.Entries, command.EntryReencrypt{Key: e.Key, OldDigest: fleet.DigestOf(e.Value), Value: value})
+		b.Entries = append(b.Entries, command.EntryReencrypt{Key: e.Key, PreviousDigest: fleet.DigestOf(e.Value), Value: value})
 	}
 	return b, failed
 }

@@ -171,7 +171,7 @@ func TestARevocationThatCannotWait(t *testing.T) {
 		w := start(t)
 		stop := w.lead()
 		defer stop()
-		w.must(command.CertificateRevoke{Host: "a.example.com", Tenant: "acme", Generation: 1, Reason: fleet.RevokeSuperseded, Now: true})
+		w.must(command.CertificateRevoke{Host: "a.example.com", Tenant: "acme", Generation: 1, Reason: fleet.RevokeSuperseded, Immediate: true})
 		time.Sleep(time.Minute)
 		if r := w.revocation(); r.State != fleet.RevocationDone || w.asked[0] != "chain-o1/superseded" {
 			t.Errorf("%+v, asked %q", r, w.asked)

@@ -151,7 +151,7 @@ func (l *Loop) pass(ctx context.Context, w wanted) (time.Time, error) {
 	if len(gone) == 0 {
 		return wake, nil
 	}
-	return wake, l.propose(ctx, command.DNSSetsPut{Delete: gone}, now)
+	return wake, l.propose(ctx, command.DNSSetsPut{Removed: gone}, now)
 }
 
 func same(a, b fleet.DNSSet) bool {

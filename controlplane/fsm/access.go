@@ -7,19 +7,19 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// admitted applies a command if the person who asked for it may still act: nothing that was under way when a user was
-// disabled is applied after it.
-func (p *processor) admitted(b command.Body) (any, error) {
-	if err := p.admit(); err != nil {
+// applyAuthorized applies a command if its caller is still authenticated and its approval, if any, is valid. This
+// rejects requests that were in flight when a user was disabled.
+func (p *processor) applyAuthorized(b command.Body) (any, error) {
+	if err := p.checkCaller(); err != nil {
 		return nil, err
 	}
-	if err := p.carryOut(); err != nil {
+	if err := p.consumeApproval(); err != nil {
 		return nil, err
 	}
 	return p.apply(b)
 }
 
-func (p *processor) admit() error {
+func (p *processor) checkCaller() error {
 	if p.header.User == "" {
 		return nil
 	}
@@ -27,13 +27,13 @@ func (p *processor) admit() error {
 	t, ok := p.tx.Token(fleet.TokenID(id))
 	u, known := p.tx.User(p.header.User)
 	if !ok || !known || u.Spec.Disabled || t.Owner != u.ID || t.Expired(p.header.Time) {
-		return fleet.NewError(fleet.ErrUnauthenticated, "token", "the API token ended while the request was under way; nothing was changed")
+		return fleet.NewError(fleet.ErrUnauthenticated, "token", "the API token expired or was revoked during the request; nothing was changed")
 	}
 	return nil
 }
 
-// access applies the commands of people's access; known is false for all others.
-func (p *processor) access(b command.Body) (obj any, known bool, err error) {
+// applyAccess applies the commands that manage users, roles, tokens and approvals. It reports whether it handled b.
+func (p *processor) applyAccess(b command.Body) (obj any, handled bool, err error) {
 	switch b := b.(type) {
 	case *command.UserPut:
 		obj, err = p.userPut(b)
@@ -63,7 +63,7 @@ func (p *processor) access(b command.Body) (obj any, known bool, err error) {
 
 func (p *processor) userPut(b *command.UserPut) (any, error) {
 	before, ok := p.tx.User(b.ID)
-	if err := check(b.Put, ok, before.Meta, "user "+string(b.ID)); err != nil {
+	if err := checkPreconditions(b.Put, ok, before.Meta, "user "+string(b.ID)); err != nil {
 		return nil, err
 	}
 	u := before
@@ -76,14 +76,14 @@ func (p *processor) userPut(b *command.UserPut) (any, error) {
 		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", u.Tenant)
 	}
 	if n := len(p.tx.UsersOf(u.Tenant)); !ok && n >= fleet.MaxUsersPerScope {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "users", "there are %d users; the limit is %d: delete idle ones", n, fleet.MaxUsersPerScope)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "users", "there are %d users; the limit is %d: delete unused users", n, fleet.MaxUsersPerScope)
 	}
 	for _, r := range u.Spec.Roles {
 		if len(p.tx.RolePermissions(u.Tenant, r)) == 0 {
-			return nil, fleet.NewError(fleet.ErrNotFound, "roles", "there is no role %q: 'fleetctl role list' shows those that there are", string(r))
+			return nil, fleet.NewError(fleet.ErrNotFound, "roles", "role %q does not exist: see 'fleetctl role list'", string(r))
 		}
 	}
-	err := p.keepAWayIn(func() { p.tx.PutUser(u) })
+	err := p.preventLockout(func() { p.tx.PutUser(u) })
 	if err != nil {
 		return nil, err
 	}
@@ -92,26 +92,26 @@ func (p *processor) userPut(b *command.UserPut) (any, error) {
 
 func (p *processor) userDelete(b *command.UserDelete) error {
 	before, ok := p.tx.User(b.ID)
-	if err := check(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "user "+string(b.ID)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "user "+string(b.ID)); err != nil {
 		return err
 	}
-	if err := p.keepAWayIn(func() { p.tx.DeleteUser(b.ID) }); err != nil {
+	if err := p.preventLockout(func() { p.tx.DeleteUser(b.ID) }); err != nil {
 		return err
 	}
 	return p.audit(b, "user/"+string(b.ID), before.Tenant, before, nil)
 }
 
-// keepAWayIn makes a change unless it takes the last operator token with which users and tokens can be managed.
-func (p *processor) keepAWayIn(change func()) error {
-	had := p.wayIn()
+// preventLockout runs change and fails if it disables the last operator token that can manage users and tokens.
+func (p *processor) preventLockout(change func()) error {
+	had := p.hasAdminToken()
 	change()
-	if had && !p.wayIn() {
-		return fleet.NewError(fleet.ErrConflict, "", "nobody could manage access any more: this is the last administrator, or the last operator token of one; make another first")
+	if had && !p.hasAdminToken() {
+		return fleet.NewError(fleet.ErrConflict, "", "cannot remove the last administrator or their last operator token: create another first")
 	}
 	return nil
 }
 
-func (p *processor) wayIn() bool {
+func (p *processor) hasAdminToken() bool {
 	for _, t := range p.tx.TokensAfter("", "", int(^uint(0)>>1)) {
 		if t.Role == fleet.RoleOperator && !t.Expired(p.header.Time) && p.tx.TokenPermissions(t.Token).Has(fleet.PermUsersWrite) {
 			return true
@@ -129,7 +129,7 @@ func (p *processor) rolePut(b *command.RolePut) (any, error) {
 		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", r.Tenant)
 	}
 	if _, taken := p.tx.Role(r.Name, r.Tenant); taken {
-		return nil, fleet.NewError(fleet.ErrConflict, "name", "role %s exists already: choose another name, or delete it first", r.Name)
+		return nil, fleet.NewError(fleet.ErrConflict, "name", "role %s already exists: choose another name, or delete it first", r.Name)
 	}
 	if n := len(p.tx.RolesOf(r.Tenant)); n >= fleet.MaxRolesPerScope {
 		return nil, fleet.NewError(fleet.ErrTooLarge, "roles", "there are %d custom roles; the limit is %d", n, fleet.MaxRolesPerScope)
@@ -143,12 +143,12 @@ func (p *processor) roleDelete(b *command.RoleDelete) error {
 	name, tenant := fleet.UserID(b.Key).Split()
 	before, ok := p.tx.Role(fleet.RoleName(name), tenant)
 	if !ok {
-		return fleet.NewError(fleet.ErrNotFound, "role", "there is no custom role %s", name)
+		return fleet.NewError(fleet.ErrNotFound, "role", "custom role %s does not exist", name)
 	}
 	for _, u := range p.tx.UsersOf(tenant) {
 		for _, r := range u.Spec.Roles {
 			if r == before.Name {
-				return fleet.NewError(fleet.ErrConflict, "role", "user %s has the role %s: give them another first", u.ID, r)
+				return fleet.NewError(fleet.ErrConflict, "role", "user %s has the role %s: assign another role first", u.ID, r)
 			}
 		}
 	}
@@ -162,7 +162,7 @@ func (p *processor) tokenIssue(b *command.TokenIssue) (any, error) {
 		return nil, err
 	}
 	if _, ok := p.tx.Token(t.ID); ok {
-		return nil, fleet.NewError(fleet.ErrConflict, "token", "token %s exists already", t.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "token", "token %s already exists", t.ID)
 	}
 	if _, ok := p.tx.Tenant(t.Tenant); t.Role == fleet.RoleTenant && !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", t.Tenant)
@@ -171,12 +171,12 @@ func (p *processor) tokenIssue(b *command.TokenIssue) (any, error) {
 	if b.Replaces != "" {
 		old, ok := p.tx.Token(b.Replaces)
 		if !ok || old.Owner != t.Owner || old.Tenant != t.Tenant || old.Role != t.Role {
-			return nil, fleet.NewError(fleet.ErrNotFound, "token", "token %s does not exist (any more)", b.Replaces)
+			return nil, fleet.NewError(fleet.ErrNotFound, "token", "token %s does not exist", b.Replaces)
 		}
 		t.CreatedBy, before = old.CreatedBy, old.Token
 		p.tx.DeleteToken(old.ID)
 	}
-	if err := p.issueTo(&t.Token, b); err != nil {
+	if err := p.bindOwner(&t.Token, b); err != nil {
 		return nil, err
 	}
 	t.Meta = p.meta(fleet.Meta{})
@@ -184,12 +184,12 @@ func (p *processor) tokenIssue(b *command.TokenIssue) (any, error) {
 	return t.Token, p.audit(b, "token/"+string(t.ID), t.Tenant, before, t.Token)
 }
 
-// issueTo holds a new token against its owner. The first rotation of a token that somebody else made makes it the
-// owner's own; so does a token that the owner made with one of their own.
-func (p *processor) issueTo(t *fleet.Token, b *command.TokenIssue) error {
+// bindOwner validates a new token against its owner and the token limits. A user is activated by their first personal
+// token: either a token that they created, or their first rotation of a token that another user created.
+func (p *processor) bindOwner(t *fleet.Token, b *command.TokenIssue) error {
 	if t.Owner == "" {
 		if n := p.tx.ServiceTokens(t.Tenant); n >= fleet.MaxServiceTokens {
-			return fleet.NewError(fleet.ErrTooLarge, "token", "there are %d service tokens; the limit is %d: revoke idle ones", n, fleet.MaxServiceTokens)
+			return fleet.NewError(fleet.ErrTooLarge, "token", "there are %d service tokens; the limit is %d: revoke unused tokens", n, fleet.MaxServiceTokens)
 		}
 		return nil
 	}
@@ -200,10 +200,10 @@ func (p *processor) issueTo(t *fleet.Token, b *command.TokenIssue) error {
 	case u.Spec.Disabled:
 		return fleet.NewError(fleet.ErrConflict, "user", "user %s is disabled: enable them first", t.Owner)
 	case t.ExpiresAt.IsZero():
-		return fleet.Invalid("ttl", "a person's token ends some day")
+		return fleet.Invalid("ttl", "a user's token must expire")
 	}
 	if n := len(p.tx.TokensOf(u.ID)); n >= fleet.MaxTokensPerUser {
-		return fleet.NewError(fleet.ErrTooLarge, "token", "user %s has %d tokens, which is the limit: revoke some", u.ID, n)
+		return fleet.NewError(fleet.ErrTooLarge, "token", "user %s has reached the limit of %d tokens: revoke unused tokens", u.ID, n)
 	}
 	if b.Replaces != "" && !u.Activated {
 		t.CreatedBy = u.ID
@@ -232,7 +232,7 @@ func (p *processor) tokensUsed(b *command.TokensUsed) {
 
 func (p *processor) accessPut(b *command.AccessPut) (any, error) {
 	before := p.tx.Access()
-	if err := check(command.Put{IfRevision: b.IfRevision}, true, before.Meta, "the access policy"); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, true, before.Meta, "the access policy"); err != nil {
 		return nil, err
 	}
 	policy := b.Policy
@@ -241,16 +241,17 @@ func (p *processor) accessPut(b *command.AccessPut) (any, error) {
 		return nil, err
 	}
 	if policy.TwoPersonApproval && !before.TwoPersonApproval {
-		if n := p.approvers(); n < 2 {
-			return nil, fleet.NewError(fleet.ErrConflict, "two_person_approval", "four eyes need two: %d of the vendor's users are enabled, may approve and have a token that only they know ('fleetctl token rotate' with their first one)", n)
+		if n := p.countApprovers(); n < 2 {
+			return nil, fleet.NewError(fleet.ErrConflict, "two_person_approval", "two-person approval needs two approvers: %d of the vendor's users are enabled, may approve and have "+
+				"a personal token (run 'fleetctl token rotate' with the initial token)", n)
 		}
 	}
 	p.tx.PutAccess(policy)
 	return policy, p.audit(b, "access", "", before, policy)
 }
 
-// approvers counts the people who can approve.
-func (p *processor) approvers() int {
+// countApprovers returns the number of users who can approve requests.
+func (p *processor) countApprovers() int {
 	n := 0
 	for _, u := range p.tx.UsersOf("") {
 		if u.Activated && !u.Spec.Disabled && p.tx.UserPermissions(u).Has(fleet.PermApprovalsDecide) {

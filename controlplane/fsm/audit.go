@@ -5,9 +5,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// auditSeal records a segment. Its hash is the chain's, which commits to every entry before it, so that no entry is
-// read here; each member compares its own entries with the digest when it writes the file, outside of Apply.
-func (p *processor) auditSeal(b *command.AuditArchive) error {
+// auditArchive records a segment. The segment's hash is a hash of the chain and commits to all earlier entries, so they
+// need not be read here. Each member checks its entries against the digest when it writes the file, outside Apply.
+func (p *processor) auditArchive(b *command.AuditArchive) error {
 	s := b.Segment
 	if err := s.Validate(); err != nil {
 		return err
@@ -28,7 +28,7 @@ func (p *processor) auditSeal(b *command.AuditArchive) error {
 	return nil
 }
 
-// checkCheckpoint refuses a checkpoint that is not of this chain, or not signed by this cluster's key.
+// checkCheckpoint verifies that a checkpoint matches the audit chain and is signed by the cluster's audit key.
 func (p *processor) checkCheckpoint(c fleet.AuditCheckpoint) error {
 	cluster, _ := p.tx.Cluster()
 	e, known := p.tx.AuditEntry(c.Seq)
@@ -41,10 +41,10 @@ func (p *processor) checkCheckpoint(c fleet.AuditCheckpoint) error {
 func (p *processor) auditDrop(b *command.AuditDrop) error {
 	s, ok := p.tx.AuditSegmentAt(b.From)
 	if !ok || s.From != b.From || s.Dropped || p.tx.AuditFirst() != b.From {
-		return fleet.NewError(fleet.ErrStale, "from", "no segment of audit entries from %d is the oldest in the state", b.From)
+		return fleet.NewError(fleet.ErrStale, "from", "the oldest audit segment in the state does not begin with entry %d", b.From)
 	}
 	if s.To >= p.tx.AuditHead().Seq {
-		return fleet.Invalid("from", "the head of the audit chain, entry %d, stays in the state", s.To)
+		return fleet.Invalid("from", "entry %d is the head of the audit chain and must stay in the state", s.To)
 	}
 	s.Dropped = true
 	p.tx.PutAuditSegment(s)
@@ -55,7 +55,7 @@ func (p *processor) auditDrop(b *command.AuditDrop) error {
 func (p *processor) auditCheckpoint(b *command.AuditCheckpoint) error {
 	c := b.Checkpoint
 	if c.From != p.tx.AuditArchived()+1 || c.Seq < c.From {
-		return fleet.NewError(fleet.ErrStale, "from", "the unsealed audit entries begin with %d, not %d", p.tx.AuditArchived()+1, c.From)
+		return fleet.NewError(fleet.ErrStale, "from", "the unarchived audit entries begin with %d, not %d", p.tx.AuditArchived()+1, c.From)
 	}
 	if err := p.checkCheckpoint(c); err != nil {
 		return err
@@ -64,18 +64,18 @@ func (p *processor) auditCheckpoint(b *command.AuditCheckpoint) error {
 	return nil
 }
 
-// maxReap bounds the join tokens that one command removes.
+// maxReap is the maximum number of join tokens that one command deletes.
 const maxReap = 256
 
-// joinTokensReap removes tokens that expired, used or not. A replay of one is refused as before: it is not known.
+// joinTokensReap deletes expired join tokens, whether used or not. A deleted token is still rejected, now as unknown.
 func (p *processor) joinTokensReap(b *command.JoinTokensReap) error {
 	if len(b.IDs) > maxReap {
-		return fleet.NewError(fleet.ErrTooLarge, "ids", "one command removes at most %d join tokens", maxReap)
+		return fleet.NewError(fleet.ErrTooLarge, "ids", "a command can delete at most %d join tokens", maxReap)
 	}
 	for _, id := range b.IDs {
 		t, ok := p.tx.JoinToken(id)
 		if !ok || p.header.Time.Before(t.ExpiresAt) {
-			return fleet.NewError(fleet.ErrStale, "ids", "join token %s is gone, or good until %s", id, t.ExpiresAt.Format("15:04:05 MST"))
+			return fleet.NewError(fleet.ErrStale, "ids", "join token %s does not exist or is valid until %s", id, t.ExpiresAt.Format("15:04:05 MST"))
 		}
 		p.tx.DeleteJoinToken(id)
 		if err := p.audit(b, "join_token/"+string(id), "", t.JoinToken, nil); err != nil {

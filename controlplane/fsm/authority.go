@@ -7,10 +7,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// authority finds the row of a directory. It refuses one row too many.
-func (p *processor) authority(directory string) (fleet.CAState, error) {
+// lookupCA returns the stored or initial state of the CA with the given directory URL. It fails if a new CA would
+// exceed the limit.
+func (p *processor) lookupCA(directory string) (fleet.CAState, error) {
 	if directory == "" || len(directory) > maxURL {
-		return fleet.CAState{}, fleet.Invalid("directory", "a directory URL of %d bytes: give 1 to %d", len(directory), maxURL)
+		return fleet.CAState{}, fleet.Invalid("directory", "directory URL has %d bytes; it must have 1 to %d", len(directory), maxURL)
 	}
 	all := p.tx.CAs()
 	i := slices.IndexFunc(all, func(a fleet.CAState) bool { return a.Directory == directory })
@@ -18,18 +19,18 @@ func (p *processor) authority(directory string) (fleet.CAState, error) {
 		return all[i], nil
 	}
 	if len(all) >= fleet.MaxCAs {
-		return fleet.CAState{}, fleet.NewError(fleet.ErrTooLarge, "directory", "%d certificate authorities are remembered already; the limit is %d", len(all), fleet.MaxCAs)
+		return fleet.CAState{}, fleet.NewError(fleet.ErrTooLarge, "directory", "there are %d CAs; the limit is %d", len(all), fleet.MaxCAs)
 	}
 	return fleet.CAState{Directory: directory}, nil
 }
 
-func (p *processor) authorityObserve(b *command.CAObserve) (any, error) {
-	before, err := p.authority(b.Authority.Directory)
+func (p *processor) caObserve(b *command.CAObserve) (any, error) {
+	before, err := p.lookupCA(b.Authority.Directory)
 	if err != nil {
 		return nil, err
 	}
 	if len(b.Authority.Problem) > 2*maxURL {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "problem", "a problem of %d bytes; the limit is %d", len(b.Authority.Problem), 2*maxURL)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "problem", "problem description has %d bytes; the limit is %d", len(b.Authority.Problem), 2*maxURL)
 	}
 	a := b.Authority
 	a.Orders, a.Meta = before.Orders, p.meta(before.Meta)
@@ -38,9 +39,9 @@ func (p *processor) authorityObserve(b *command.CAObserve) (any, error) {
 	return a, nil
 }
 
-// ordered counts an order that an authority is about to be asked for.
-func (p *processor) ordered(directory string) error {
-	a, err := p.authority(directory)
+// countOrder counts an order that is about to be submitted to a CA.
+func (p *processor) countOrder(directory string) error {
+	a, err := p.lookupCA(directory)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 
 func (p *processor) clusterInit(b *command.ClusterInit) (any, error) {
 	if c, ok := p.tx.Cluster(); ok {
-		return nil, fleet.NewError(fleet.ErrConflict, "cluster", "cluster %s is initialised already", c.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "cluster", "cluster %s is already initialized", c.ID)
 	}
 	c := b.Cluster
 	if err := fleet.ValidateID("cluster", c.ID); err != nil {
@@ -20,7 +20,7 @@ func (p *processor) clusterInit(b *command.ClusterInit) (any, error) {
 		return nil, err
 	}
 	if b.Token.Role != fleet.RoleOperator {
-		return nil, fleet.Invalid("role", "the first token of a cluster has the role operator, not %q", string(b.Token.Role))
+		return nil, fleet.Invalid("role", "the first token of a cluster must have the role operator, not %q", string(b.Token.Role))
 	}
 	if err := checkToken(b.Token); err != nil {
 		return nil, err
@@ -42,9 +42,9 @@ func (p *processor) memberJoin(b *command.MemberJoin) (any, error) {
 		return nil, err
 	}
 	if _, taken := p.tx.Member(b.Member.ID); taken {
-		return nil, fleet.NewError(fleet.ErrConflict, "member", "member id %s is taken: choose another, or remove that member if it is gone for good", b.Member.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "member", "member ID %s is in use: choose another, or remove that member if it is permanently lost", b.Member.ID)
 	}
-	if _, err := p.consume(b.Token, fleet.JoinMember, string(b.Member.ID)); err != nil {
+	if _, err := p.consumeJoinToken(b.Token, fleet.JoinMember, string(b.Member.ID)); err != nil {
 		return nil, err
 	}
 	m := b.Member
@@ -57,7 +57,7 @@ func (p *processor) memberPut(b *command.MemberPut) (any, error) {
 	if err := fleet.ValidateID("member", b.Member.ID); err != nil {
 		return nil, err
 	}
-	if err := p.notRemoved(b.Member); err != nil {
+	if err := p.checkNotRemoved(b.Member); err != nil {
 		return nil, err
 	}
 	before, ok := p.tx.Member(b.Member.ID)
@@ -85,7 +85,7 @@ func (p *processor) joinTokenPut(b *command.JoinTokenPut) (any, error) {
 		return nil, err
 	}
 	if len(t.Hash) != fleet.HashBytes {
-		return nil, fleet.Invalid("hash", "a token hash has %d bytes", fleet.HashBytes)
+		return nil, fleet.Invalid("hash", "a token hash must have %d bytes", fleet.HashBytes)
 	}
 	switch t.Kind {
 	case fleet.JoinNode:
@@ -100,25 +100,26 @@ func (p *processor) joinTokenPut(b *command.JoinTokenPut) (any, error) {
 		return nil, fleet.Invalid("kind", "%q is not a kind of join token: use node or member", string(t.Kind))
 	}
 	if _, ok := p.tx.JoinToken(t.ID); ok {
-		return nil, fleet.NewError(fleet.ErrConflict, "token", "join token %s exists already", t.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "token", "join token %s already exists", t.ID)
 	}
 	t.Meta = p.meta(fleet.Meta{})
 	p.tx.PutJoinToken(t)
 	return t.JoinToken, p.audit(b, "join_token/"+string(t.ID), "", nil, t.JoinToken)
 }
 
-// consume marks a join token used. The secret was compared by the proposer; what counts here is that only one wins.
-func (p *processor) consume(id fleet.TokenID, kind fleet.JoinKind, by string) (fleet.JoinTokenRecord, error) {
+// consumeJoinToken marks a join token as used. The proposer has verified the secret, and this guarantees that only one
+// use succeeds.
+func (p *processor) consumeJoinToken(id fleet.TokenID, kind fleet.JoinKind, usedBy string) (fleet.JoinTokenRecord, error) {
 	t, ok := p.tx.JoinToken(id)
 	switch {
 	case !ok || t.Kind != kind:
-		return t, fleet.NewError(fleet.ErrDenied, "token", "join token is not known: ask an operator for a new one")
+		return t, fleet.NewError(fleet.ErrDenied, "token", "unknown join token: request a new token from an operator")
 	case t.UsedBy != "":
-		return t, fleet.NewError(fleet.ErrDenied, "token", "join token %s was used already: a token admits one %s; ask an operator for a new one", id, kind)
+		return t, fleet.NewError(fleet.ErrDenied, "token", "join token %s has already been used by another %s: request a new token from an operator", id, kind)
 	case !p.header.Time.Before(t.ExpiresAt):
-		return t, fleet.NewError(fleet.ErrDenied, "token", "join token %s expired at %s: ask an operator for a new one", id, t.ExpiresAt.Format("15:04:05 MST"))
+		return t, fleet.NewError(fleet.ErrDenied, "token", "join token %s expired at %s: request a new token from an operator", id, t.ExpiresAt.Format("15:04:05 MST"))
 	}
-	t.UsedBy = by
+	t.UsedBy = usedBy
 	t.Meta = p.meta(t.Meta)
 	p.tx.PutJoinToken(t)
 	return t, nil
@@ -126,7 +127,7 @@ func (p *processor) consume(id fleet.TokenID, kind fleet.JoinKind, by string) (f
 
 func (p *processor) entryPut(b *command.EntryPut) error {
 	if b.Key == "" || len(b.Key) > 512 {
-		return fleet.Invalid("key", "an entry key has 1 to 512 bytes")
+		return fleet.Invalid("key", "an entry key must have 1 to 512 bytes")
 	}
 	p.tx.PutEntry(fleet.Entry{Key: b.Key, Value: b.Value, UpdatedAt: p.header.Time})
 	return p.audit(b, "entry/"+b.Key, "", nil, nil)

@@ -14,13 +14,13 @@ func (p *processor) regionPut(b *command.RegionPut) (any, error) {
 	}
 	nodes := slices.DeleteFunc(p.tx.Nodes(), func(n fleet.Node) bool { return !n.Identity.RevokedAt.IsZero() })
 	if !slices.ContainsFunc(nodes, func(n fleet.Node) bool { return n.Spec.Region == b.Name }) && b.Withdraw {
-		return nil, fleet.NewError(fleet.ErrNotFound, "region", "no node is in region %s; fleetctl region list shows the regions", b.Name)
+		return nil, fleet.NewError(fleet.ErrNotFound, "region", "no node is in region %s: see 'fleetctl region list'", b.Name)
 	}
 	before, ok := p.tx.Region(b.Name)
 	if !ok && !b.Withdraw {
 		return nil, fleet.NewError(fleet.ErrConflict, "region", "region %s is not withdrawn", b.Name)
 	}
-	if err := check(command.Put{Create: !ok, IfRevision: b.IfRevision}, ok, before.Meta, "region "+string(b.Name)); err != nil {
+	if err := checkPreconditions(command.Put{Create: !ok, IfRevision: b.IfRevision}, ok, before.Meta, "region "+string(b.Name)); err != nil {
 		return nil, err
 	}
 	r := fleet.Region{Name: b.Name, Meta: p.meta(before.Meta)}
@@ -37,28 +37,30 @@ func (p *processor) regionPut(b *command.RegionPut) (any, error) {
 	return r, p.audit(b, "region/"+string(r.Name), "", orNil(before, ok), r)
 }
 
-// checkWithdrawal refuses a withdrawal without Force that leaves a group, or the hosts of some regions, without a healthy
-// node.
+// checkWithdrawal rejects a withdrawal that would leave a group, or hosts that are restricted to regions, without a
+// healthy node. Force skips the check.
 func (p *processor) checkWithdrawal(b *command.RegionPut, nodes []fleet.Node) error {
 	if b.Force {
 		return nil
 	}
-	out := p.tx.Withdrawn()
-	out[b.Name] = &fleet.RegionWithdrawal{}
-	left := func(g fleet.GroupName, regions []fleet.RegionName) bool {
+	withdrawn := p.tx.Withdrawn()
+	withdrawn[b.Name] = &fleet.RegionWithdrawal{}
+	hasHealthyNode := func(g fleet.GroupName, regions []fleet.RegionName) bool {
 		return slices.ContainsFunc(nodes, func(n fleet.Node) bool {
-			why, known := n.DNSExclusionReason(out)
-			return known && why == "" && n.Healthy() && n.Spec.Group == g && (len(regions) == 0 || slices.Contains(regions, n.Spec.Region))
+			reason, known := n.DNSExclusionReason(withdrawn)
+			return known && reason == "" && n.Healthy() && n.Spec.Group == g && (len(regions) == 0 || slices.Contains(regions, n.Spec.Region))
 		})
 	}
 	for _, n := range nodes {
-		if n.Spec.Region == b.Name && !left(n.Spec.Group, nil) {
-			return fleet.NewError(fleet.ErrConflict, "region", "without region %s no healthy node of group %s is left in DNS: bring others up first, or withdraw it with force, and its hosts have no address", b.Name, n.Spec.Group)
+		if n.Spec.Region == b.Name && !hasHealthyNode(n.Spec.Group, nil) {
+			return fleet.NewError(fleet.ErrConflict, "region", "without region %s no healthy node of group %s is left in DNS: add nodes elsewhere first, or force "+
+				"the withdrawal and leave its hosts without an address", b.Name, n.Spec.Group)
 		}
 	}
 	for _, s := range p.tx.DNSSets() {
-		if slices.Contains(s.Regions, b.Name) && !left(s.Group, s.Regions) {
-			return fleet.NewError(fleet.ErrConflict, "region", "without region %s no healthy node is left in DNS for hosts of group %s that are bound to %s: give these hosts more regions first, or withdraw it with force, and they have no address", b.Name, s.Group, regionNames(s.Regions))
+		if slices.Contains(s.Regions, b.Name) && !hasHealthyNode(s.Group, s.Regions) {
+			return fleet.NewError(fleet.ErrConflict, "region", "without region %s no healthy node is left in DNS for hosts of group %s that are bound to %s: add "+
+				"regions to these hosts first, or force the withdrawal and leave them without an address", b.Name, s.Group, regionNames(s.Regions))
 		}
 	}
 	return nil

@@ -1,9 +1,9 @@
-// Package fsm is the replicated state machine: it applies committed commands to the state.
+// Package fsm implements the Raft state machine. It validates committed commands against the state, applies them,
+// assigns revisions and extends the audit chain.
 //
-// It owns which change is allowed in which state, revisions, and the audit chain. It has no clock, randomness, I/O,
-// goroutine or map order: the same log gives the same state on every member. A command that is refused changes
-// nothing and answers with an error; an entry that cannot be decoded panics, which halts the member loudly, because
-// skipping it would let members diverge.
+// The same log must produce the same state on every member, so the package uses no clock, randomness, I/O, goroutines
+// or map iteration order. A rejected command returns an error and changes nothing. An entry that cannot be decoded
+// causes a panic, because skipping it would let members diverge.
 package fsm
 
 import (
@@ -18,25 +18,25 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// FSM implements raft.FSM over a state.
+// FSM implements raft.FSM on top of a state.Store.
 type FSM struct {
 	state *state.Store
 }
 
-// New makes the state machine of s.
+// New returns a state machine that writes to s.
 func New(s *state.Store) *FSM { return &FSM{state: s} }
 
-// Result is what Apply answers: the object as it is now, or why the command was refused.
+// Result is the outcome of a command: the resulting object, or the error with which the command was rejected.
 type Result struct {
 	Object any
 	Err    *fleet.Error
 }
 
-// Apply applies one committed entry and answers a Result.
+// Apply applies a committed entry and returns a Result.
 func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
-// ApplyBatch implements raft.BatchingFSM: it applies committed entries in one transaction and answers a Result for each.
-// The result is the same however the log is cut into batches.
+// ApplyBatch implements raft.BatchingFSM. It applies the entries in one transaction and returns a Result for each. The
+// outcome does not depend on how the log is split into batches.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	commands := make([]decoded, len(logs))
 	for i, l := range logs {
@@ -56,22 +56,23 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 		if tx.Writes() == before {
 			continue
 		}
-		// The refused command had begun to write: without it, what came before is done again.
+		// The rejected command has left partial writes. memdb has no savepoints, so abort the transaction and replay
+		// the accepted commands.
 		tx.Abort()
 		tx = f.state.Write()
 		for j, done := range commands[:i] {
 			if r, ok := results[j].(Result); ok && r.Err == nil {
-				_, _ = done.apply(tx) // succeeds as it did
+				_, _ = done.apply(tx) // deterministic, so it succeeds again
 			}
 		}
 	}
-	// The index moves on even when a command is refused: equal index, equal hash.
+	// Advance the index even for rejected commands, so that members at the same index have the same hash.
 	tx.SetIndex(logs[len(logs)-1].Index)
 	tx.Commit()
 	return results
 }
 
-// decoded is a command and its place in the log.
+// decoded is a decoded command and its log index.
 type decoded struct {
 	index  uint64
 	header command.Header
@@ -81,20 +82,20 @@ type decoded struct {
 func decode(l *raft.Log) decoded {
 	h, body, err := command.Decode(l.Data)
 	if err != nil {
-		panic(fmt.Sprintf("log entry %d (term %d) cannot be applied; this member stops so that it does not diverge: %v", l.Index, l.Term, err))
+		panic(fmt.Sprintf("cannot apply log entry %d (term %d); halting to avoid divergence: %v", l.Index, l.Term, err))
 	}
 	return decoded{l.Index, h, body}
 }
 
 func (d decoded) apply(tx *state.Tx) (any, error) {
 	p := &processor{tx: tx, index: d.index, header: d.header}
-	return p.once(d.body)
+	return p.applyIdempotent(d.body)
 }
 
-// Snapshot returns a view that is written while later commands are applied.
+// Snapshot captures an immutable view, which can be persisted while later commands are applied.
 func (f *FSM) Snapshot() (raft.FSMSnapshot, error) { return &snapshot{view: f.state.Read()}, nil }
 
-// Restore replaces the state by a snapshot, all or nothing.
+// Restore atomically replaces the state with a snapshot.
 func (f *FSM) Restore(rc io.ReadCloser) error {
 	defer func() { _ = rc.Close() }()
 	if err := f.state.Restore(rc); err != nil {
@@ -107,7 +108,7 @@ type snapshot struct {
 	view *state.View
 }
 
-// Persist writes the snapshot.
+// Persist writes the snapshot to sink.
 func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	if _, err := s.view.WriteTo(sink); err != nil {
 		_ = sink.Cancel()
@@ -116,10 +117,10 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	return sink.Close()
 }
 
-// Release does nothing: the view holds no resource.
+// Release is a no-op because a view holds no resources.
 func (*snapshot) Release() {}
 
-// processor applies one command within one transaction.
+// processor applies a single command within a transaction.
 type processor struct {
 	tx     *state.Tx
 	index  uint64
@@ -161,7 +162,7 @@ func (p *processor) apply(b command.Body) (any, error) {
 	case *command.JoinTokenPut:
 		return p.joinTokenPut(b)
 	case *command.NodeEnroll:
-		return p.nodeEnrol(b)
+		return p.nodeEnroll(b)
 	case *command.NodeRenew:
 		return p.nodeRenew(b)
 	case *command.NodePut:
@@ -172,7 +173,7 @@ func (p *processor) apply(b command.Body) (any, error) {
 		p.nodesReport(b)
 		return nil, nil
 	case *command.ManifestsAdvance:
-		return nil, p.headsAdvance(b)
+		return nil, p.manifestsAdvance(b)
 	case *command.ChallengePut:
 		return nil, p.challengePut(b)
 	case *command.ChallengeDelete:
@@ -198,7 +199,7 @@ func (p *processor) apply(b command.Body) (any, error) {
 	case *command.LeaderTransfer:
 		return nil, p.leaderTransfer(b)
 	case *command.AuditArchive:
-		return nil, p.auditSeal(b)
+		return nil, p.auditArchive(b)
 	case *command.AuditDrop:
 		return nil, p.auditDrop(b)
 	case *command.AuditCheckpoint:
@@ -214,7 +215,7 @@ func (p *processor) apply(b command.Body) (any, error) {
 	case *command.DrillPut:
 		return p.drillPut(b)
 	case *command.IdempotencyKeysExpire:
-		p.keysExpire(b)
+		p.idempotencyKeysExpire(b)
 		return nil, nil
 	case *command.NodeRotate:
 		return p.nodeRotate(b)
@@ -225,13 +226,13 @@ func (p *processor) apply(b command.Body) (any, error) {
 	case *command.KEKRotate:
 		return nil, p.kekRotate(b)
 	case *command.SecretsReencrypt:
-		return nil, p.secretsReseal(b)
+		return nil, p.secretsReencrypt(b)
 	case *command.RegionPut:
 		return p.regionPut(b)
 	case *command.DNSSetsPut:
 		return nil, p.dnsSetsPut(b)
 	case *command.CAObserve:
-		return p.authorityObserve(b)
+		return p.caObserve(b)
 	case *command.OriginCertPut:
 		return p.originCertPut(b)
 	case *command.OriginCertDelete:
@@ -250,32 +251,33 @@ func (p *processor) apply(b command.Body) (any, error) {
 	case *command.GroupRekey:
 		return p.groupRekey(b)
 	case *command.LockAcquire:
-		return p.lockTake(b)
+		return p.lockAcquire(b)
 	case *command.LockRelease:
 		return nil, p.lockRelease(b)
 	}
-	if obj, known, err := p.releases(b); known {
+	if obj, handled, err := p.applyReleases(b); handled {
 		return obj, err
 	}
-	if obj, known, err := p.access(b); known {
+	if obj, handled, err := p.applyAccess(b); handled {
 		return obj, err
 	}
-	if obj, known, err := p.certificates(b); known {
+	if obj, handled, err := p.applyCertificates(b); handled {
 		return obj, err
 	}
-	if obj, known, err := p.rollouts(b); known {
+	if obj, handled, err := p.applyTenantRollouts(b); handled {
 		return obj, err
 	}
-	if obj, known, err := p.nodeRollouts(b); known {
+	if obj, handled, err := p.applyNodeRollouts(b); handled {
 		return obj, err
 	}
-	if obj, known, err := p.lists(b); known {
+	if obj, handled, err := p.applyLists(b); handled {
 		return obj, err
 	}
-	panic(fmt.Sprintf("fsm: command %s has no processor", b.Type())) // a programmer's error, found by the first test
+	panic(fmt.Sprintf("fsm: command %s has no processor", b.Type())) // a bug that any test of the command would catch
 }
 
-// meta is the Meta of an object written now; before is its Meta until now, zero when it is new.
+// meta returns the metadata of an object that the current command writes. The argument is the previous metadata, or
+// zero for a new object.
 func (p *processor) meta(before fleet.Meta) fleet.Meta {
 	m := fleet.Meta{Revision: p.index, CreatedAt: before.CreatedAt, UpdatedAt: p.header.Time}
 	if before.Revision == 0 {
@@ -284,30 +286,31 @@ func (p *processor) meta(before fleet.Meta) fleet.Meta {
 	return m
 }
 
-// check holds a write against what is there; what names the object for people.
-func check(put command.Put, exists bool, current fleet.Meta, what string) error {
+// checkPreconditions checks the preconditions of a write against the current object, which is called name in errors.
+func checkPreconditions(put command.Put, exists bool, current fleet.Meta, name string) error {
 	switch {
 	case put.Create && exists:
-		return fleet.NewError(fleet.ErrConflict, "", "%s exists already: change that one, or choose another name", what)
+		return fleet.NewError(fleet.ErrConflict, "", "%s already exists: update it, or choose another name", name)
 	case !put.Create && !exists:
-		return fleet.NewError(fleet.ErrNotFound, "", "%s does not exist", what)
+		return fleet.NewError(fleet.ErrNotFound, "", "%s does not exist", name)
 	case put.IfRevision != 0 && put.IfRevision != current.Revision:
-		return fleet.NewError(fleet.ErrChanged, "revision", "%s changed meanwhile: it is at revision %d, not %d; read it again and repeat", what, current.Revision, put.IfRevision)
+		return fleet.NewError(fleet.ErrChanged, "revision", "%s was modified concurrently: it is at revision %d, not %d; reload it and retry", name, current.Revision, put.IfRevision)
 	}
 	return nil
 }
 
-// audit appends the entry of one mutation. before and after are the API forms of the object, nil where there is none.
+// audit appends an audit entry for a mutation. The values before and after are the API representations of the object,
+// or nil where it does not exist.
 func (p *processor) audit(b command.Body, object string, tenant fleet.TenantID, before, after any) error {
 	e := fleet.AuditEntry{
 		Time: p.header.Time, Actor: p.header.Actor, RequestID: p.header.RequestID, Reason: p.header.Reason,
 		Operation: b.Type().String(), Object: object, Tenant: tenant,
 	}
 	var err error
-	if e.Before, err = encode(before); err != nil {
+	if e.Before, err = marshalOrNil(before); err != nil {
 		return err
 	}
-	if e.After, err = encode(after); err != nil {
+	if e.After, err = marshalOrNil(after); err != nil {
 		return err
 	}
 	head := p.tx.AuditHead()
@@ -319,7 +322,7 @@ func (p *processor) audit(b command.Body, object string, tenant fleet.TenantID, 
 	return nil
 }
 
-func encode(v any) (json.RawMessage, error) {
+func marshalOrNil(v any) (json.RawMessage, error) {
 	if v == nil {
 		return nil, nil
 	}

@@ -9,7 +9,7 @@ import (
 
 func (p *processor) groupPut(b *command.GroupPut) (any, error) {
 	before, ok := p.tx.Group(b.Name)
-	if err := check(b.Put, ok, before.Meta, "node group "+string(b.Name)); err != nil {
+	if err := checkPreconditions(b.Put, ok, before.Meta, "node group "+string(b.Name)); err != nil {
 		return nil, err
 	}
 	g := fleet.Group{Name: b.Name, Spec: b.Spec, Owner: before.Owner, Ruleset: before.Ruleset, Meta: p.meta(before.Meta)}
@@ -23,7 +23,7 @@ func (p *processor) groupPut(b *command.GroupPut) (any, error) {
 	return g, p.audit(b, "group/"+string(g.Name), g.Owner, orNil(before, ok), g)
 }
 
-// groupInUse reports whether a tenant or a machine depends on the form of g.
+// groupInUse reports whether any tenant, node or join token depends on the form of g.
 func (p *processor) groupInUse(g fleet.Group) bool {
 	canJoin := func(t fleet.JoinTokenRecord) bool {
 		return t.Group == g.Name && t.UsedBy == "" && !p.header.Time.After(t.ExpiresAt)

@@ -9,14 +9,14 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// hostPut writes a host. Origins that are Consul services come with a command of their own: members that are too old to
-// know them would refuse here what others accept.
-func (p *processor) hostPut(cmd command.Body, b *command.HostPut, services bool) (any, error) {
+// hostPut creates or updates a host. Consul origins are accepted only if allowConsul is set. They use a separate
+// command because older members would otherwise reject an entry that newer members accept.
+func (p *processor) hostPut(cmd command.Body, b *command.HostPut, allowConsul bool) (any, error) {
 	before, waiting, exists := p.tx.TenantHost(b.Tenant, b.Name)
-	if err := live(before); err != nil {
+	if err := checkNotDeleting(before); err != nil {
 		return nil, err
 	}
-	if err := check(b.Put, exists, before.Meta, "host "+string(b.Name)); err != nil {
+	if err := checkPreconditions(b.Put, exists, before.Meta, "host "+string(b.Name)); err != nil {
 		return nil, err
 	}
 	tenant, ok := p.tx.Tenant(b.Tenant)
@@ -38,10 +38,10 @@ func (p *processor) hostPut(cmd command.Body, b *command.HostPut, services bool)
 	}
 	cluster, _ := p.tx.Cluster()
 	if h.Name.Within(cluster.Zone) {
-		return nil, fleet.Invalid("host", "%s lies in the edge zone %s, which belongs to the edge itself: protect your own name", h.Name, cluster.Zone)
+		return nil, fleet.Invalid("host", "%s is in the edge zone %s, which is reserved: use a name in your domain", h.Name, cluster.Zone)
 	}
 	servers := h
-	if services {
+	if allowConsul {
 		var err error
 		if servers, err = p.checkServices(h); err != nil {
 			return nil, err
@@ -62,25 +62,25 @@ func (p *processor) hostPut(cmd command.Body, b *command.HostPut, services bool)
 	p.tx.PutHost(h)
 	p.dropOriginCerts(h)
 	if h.Spec.Certificate != fleet.CertificateACME {
-		p.endOrders(h.Name)
+		p.deleteOrders(h.Name)
 	}
 	return h, p.audit(cmd, "host/"+string(h.Name), h.Tenant, orNil(before, exists), h)
 }
 
 func (p *processor) edgeAddresses() []netip.Addr {
-	var own []netip.Addr
+	var addrs []netip.Addr
 	for _, n := range p.tx.Nodes() {
 		if n.Identity.RevokedAt.IsZero() {
-			own = append(own, n.Spec.Addresses...)
+			addrs = append(addrs, n.Spec.Addresses...)
 		}
 	}
-	return own
+	return addrs
 }
 
 func (p *processor) hostDelete(b *command.HostDelete) error {
 	before, ok := p.tx.Host(b.Name)
 	ok = ok && before.Tenant == b.Tenant
-	if err := check(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "host "+string(b.Name)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "host "+string(b.Name)); err != nil {
 		return err
 	}
 	p.tx.DeleteHost(b.Name)
@@ -93,7 +93,7 @@ func (p *processor) hostObserve(b *command.HostObserve) (any, error) {
 	if !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "host", "host %s does not exist", b.Name)
 	}
-	if err := live(h); err != nil {
+	if err := checkNotDeleting(h); err != nil {
 		return nil, err
 	}
 	h.Observed = b.Observed
@@ -111,7 +111,8 @@ func (p *processor) hostObserve(b *command.HostObserve) (any, error) {
 	return h, nil
 }
 
-// maxChallenge bounds the token of a challenge and its response, in bytes; RFC 8555 has some 40 and 90.
+// maxChallenge is the maximum size in bytes of a challenge token and of its response. Typical RFC 8555 values have
+// about 40 and 90 bytes.
 const maxChallenge = 512
 
 func (p *processor) challengePut(b *command.ChallengePut) error {
@@ -120,18 +121,18 @@ func (p *processor) challengePut(b *command.ChallengePut) error {
 	if !ok {
 		return fleet.NewError(fleet.ErrNotFound, "host", "host %s does not exist", c.Host)
 	}
-	if err := live(h); err != nil {
+	if err := checkNotDeleting(h); err != nil {
 		return err
 	}
 	if c.Type != fleet.ChallengeDNS01 && c.Type != fleet.ChallengeHTTP01 && c.Type != fleet.ChallengeTLSALPN01 {
 		return fleet.Invalid("type", "%q is not a challenge type: use dns-01, http-01 or tls-alpn-01", string(c.Type))
 	}
 	if n := len(c.Token); n == 0 || n > maxChallenge || len(c.Response) > maxChallenge {
-		return fleet.Invalid("token", "a challenge token of %d and a response of %d bytes: give 1 to %d", n, len(c.Response), maxChallenge)
+		return fleet.Invalid("token", "challenge token has %d bytes and its response %d; each must have 1 to %d", n, len(c.Response), maxChallenge)
 	}
 	if o := c.Exclusion; o != nil {
 		if n := len(o.Nodes); n == 0 || n > fleet.MaxChallengeExclusions || o.Until.After(p.header.Time.Add(fleet.MaxChallengeExclusionTime)) {
-			return fleet.Invalid("out", "a challenge that takes %d edges out of DNS until %s: 1 to %d, for at most %s", n, o.Until, fleet.MaxChallengeExclusions, fleet.MaxChallengeExclusionTime)
+			return fleet.Invalid("out", "challenge excludes %d nodes from DNS until %s; it must exclude 1 to %d, for at most %s", n, o.Until, fleet.MaxChallengeExclusions, fleet.MaxChallengeExclusionTime)
 		}
 	}
 	c.Tenant, c.CreatedAt = h.Tenant, p.header.Time
@@ -151,29 +152,29 @@ func (p *processor) orderPut(b *command.OrderPut) (any, error) {
 		return nil, err
 	}
 	before, ok := p.tx.Order(o.ID)
-	if err := check(b.Put, ok, before.Meta, "order "+string(o.ID)); err != nil {
+	if err := checkPreconditions(b.Put, ok, before.Meta, "order "+string(o.ID)); err != nil {
 		return nil, err
 	}
 	h, exists := p.tx.Host(o.Host)
 	if !exists || h.Tenant != o.Tenant {
 		return nil, fleet.NewError(fleet.ErrNotFound, "host", "host %s does not exist", o.Host)
 	}
-	if err := live(h); err != nil {
+	if err := checkNotDeleting(h); err != nil {
 		return nil, err
 	}
 	if ok && (before.Host != o.Host || before.Generation != o.Generation || before.SPKI != o.SPKI) {
-		return nil, fleet.NewError(fleet.ErrConflict, "order", "order %s is for generation %d of %s: another host, generation or key is another order", o.ID, before.Generation, before.Host)
+		return nil, fleet.NewError(fleet.ErrConflict, "order", "order %s is for generation %d of %s: a different host, generation or key needs a new order", o.ID, before.Generation, before.Host)
 	}
 	for _, other := range p.tx.OrdersOf(o.Host) {
 		if !ok && other.State == fleet.OrderQueued {
-			return nil, fleet.NewError(fleet.ErrConflict, "order", "host %s has the order %s under way", o.Host, other.ID)
+			return nil, fleet.NewError(fleet.ErrConflict, "order", "host %s already has order %s in progress", o.Host, other.ID)
 		}
 	}
 	if len(o.FailedValidations) > fleet.MaxOrderFailures {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "failed", "%d failures of an order; the limit is %d", len(o.FailedValidations), fleet.MaxOrderFailures)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "failed", "order has %d recorded failures; the limit is %d", len(o.FailedValidations), fleet.MaxOrderFailures)
 	}
 	if ok {
-		o.Key = before.Key // whoever attempts it may hold it as it was before it was sealed anew
+		o.Key = before.Key // the proposer's copy may predate re-encryption
 	}
 	o.Meta = p.meta(before.Meta)
 	p.tx.PutOrder(o)
@@ -183,21 +184,21 @@ func (p *processor) orderPut(b *command.OrderPut) (any, error) {
 func (p *processor) certificateCommit(b *command.CertificateCommit) (any, error) {
 	o, ok := p.tx.Order(b.Order)
 	if !ok || o.State != fleet.OrderQueued {
-		return nil, fleet.NewError(fleet.ErrConflict, "order", "order %s is not under way", b.Order)
+		return nil, fleet.NewError(fleet.ErrConflict, "order", "order %s is not in progress", b.Order)
 	}
 	c := b.Certificate
 	if c.Host != o.Host || c.Tenant != o.Tenant || c.Generation != o.Generation || c.SPKI != o.SPKI {
 		return nil, fleet.NewError(fleet.ErrConflict, "certificate", "certificate does not belong to order %s of %s", o.ID, o.Host)
 	}
-	before, had := p.tx.Certificate(c.Host)
-	if had && before.Generation >= c.Generation {
-		return nil, fleet.NewError(fleet.ErrStale, "certificate", "host %s has certificate generation %d already", c.Host, before.Generation)
+	before, exists := p.tx.Certificate(c.Host)
+	if exists && before.Generation >= c.Generation {
+		return nil, fleet.NewError(fleet.ErrStale, "certificate", "host %s already has certificate generation %d", c.Host, before.Generation)
 	}
 	c.Key, c.CA, c.Meta = o.Key, o.CA, p.meta(before.Meta)
-	if had {
-		p.superseded(before.Certificate)
+	if exists {
+		p.revokeSuperseded(before.Certificate)
 	}
 	p.tx.PutCertificate(c)
-	p.endOrders(c.Host) // the certificate is the record of a finished order
-	return c.Certificate, p.audit(b, "certificate/"+string(c.Host), c.Tenant, orNil(before.Certificate, had), c.Certificate)
+	p.deleteOrders(c.Host) // the certificate replaces the finished order
+	return c.Certificate, p.audit(b, "certificate/"+string(c.Host), c.Tenant, orNil(before.Certificate, exists), c.Certificate)
 }

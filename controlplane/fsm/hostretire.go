@@ -5,43 +5,45 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// hostRetire wipes what a host has, and keeps its name from others until the edges have let go of it.
+// hostRetire deletes a host's certificates, orders and challenges. The name stays reserved until the nodes have stopped
+// serving it.
 func (p *processor) hostRetire(b *command.HostRetire) (any, error) {
 	before, waiting, ok := p.tx.TenantHost(b.Tenant, b.Name)
-	if err := check(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "host "+string(b.Name)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "host "+string(b.Name)); err != nil {
 		return nil, err
 	}
-	if err := live(before); err != nil {
+	if err := checkNotDeleting(before); err != nil {
 		return nil, err
 	}
 	p.tx.PutLabel(fleet.Label{Label: before.Desired.Label, Host: b.Name, Tenant: b.Tenant, DeletedAt: p.header.Time})
-	if waiting { // no node has it, so it is deleted in one step
+	if waiting { // no node serves a waiting claim, so delete it in one step
 		p.tx.DeleteClaim(b.Tenant, b.Name)
 		return before, p.audit(b, "host/"+string(b.Name), b.Tenant, before, nil)
 	}
 	if c, ok := p.tx.Certificate(b.Name); ok {
-		p.superseded(c.Certificate)
+		p.revokeSuperseded(c.Certificate)
 	}
 	p.tx.DeleteHost(b.Name)
 	h := before
 	h.Meta = p.meta(before.Meta)
 	h.Desired.DeletingSince = p.header.Time
-	gone := fleet.Condition{State: fleet.ConditionUnknown, Message: "the host is being deleted", Since: p.header.Time}
-	h.Observed = fleet.HostObserved{Phase: fleet.PhaseDeleting, Status: fleet.StatusSuspended, Ownership: gone, Certificate: gone, Routing: gone}
+	unknown := fleet.Condition{State: fleet.ConditionUnknown, Message: "the host is being deleted", Since: p.header.Time}
+	h.Observed = fleet.HostObserved{Phase: fleet.PhaseDeleting, Status: fleet.StatusSuspended, Ownership: unknown, Certificate: unknown, Routing: unknown}
 	p.tx.PutHost(h)
 	return h, p.audit(b, "host/"+string(h.Name), h.Tenant, before, h)
 }
 
-// live refuses what is asked for a host that is being deleted.
-func live(h fleet.Host) error {
+// checkNotDeleting returns an error if h is being deleted.
+func checkNotDeleting(h fleet.Host) error {
 	if !h.Deleting() {
 		return nil
 	}
-	return fleet.NewError(fleet.ErrConflict, "host", "host %s is being deleted: its name is free when every edge has let go of it, within seconds while they are well (see 'fleetctl host show %[1]s')", h.Name)
+	return fleet.NewError(fleet.ErrConflict, "host", "host %s is being deleted: the name becomes available when all nodes have stopped serving it, "+
+		"normally within seconds (see 'fleetctl host show %[1]s')", h.Name)
 }
 
-// revive takes back the tombstones of labels whose hosts a restore brought back.
-func (p *processor) revive() {
+// restoreLabels clears the tombstones of labels whose hosts were brought back by a restore.
+func (p *processor) restoreLabels() {
 	for _, l := range p.tx.Labels() {
 		if l.DeletedAt.IsZero() {
 			continue

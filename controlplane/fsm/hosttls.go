@@ -2,8 +2,8 @@ package fsm
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// checkCABytes bounds the CA certificates of all hosts of a tenant: one that went over what a bundle may hold would keep
-// its whole group from new configuration.
+// checkCABytes limits the total size of the CA certificates of a tenant's hosts. An oversized bundle would block
+// configuration updates for the whole group.
 func (p *processor) checkCABytes(h fleet.Host) error {
 	n := h.Spec.CABytes()
 	if n == 0 {
@@ -15,7 +15,7 @@ func (p *processor) checkCABytes(h fleet.Host) error {
 		}
 	}
 	if n > fleet.MaxTenantCABytes {
-		return fleet.NewError(fleet.ErrTooLarge, "tls", "the hosts of tenant %s would have %d bytes of CA certificates; the limit is %d: use fewer or shorter ones", h.Tenant, n, fleet.MaxTenantCABytes)
+		return fleet.NewError(fleet.ErrTooLarge, "tls", "the hosts of tenant %s would have %d bytes of CA certificates; the limit is %d: use fewer or smaller certificates", h.Tenant, n, fleet.MaxTenantCABytes)
 	}
 	return nil
 }

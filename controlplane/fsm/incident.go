@@ -13,20 +13,20 @@ func (p *processor) incidentOpen(b *command.IncidentOpen) (any, error) {
 		return nil, err
 	}
 	if _, ok := p.tx.Incident(b.ID); ok {
-		return nil, fleet.NewError(fleet.ErrConflict, "id", "incident %s exists already", b.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "id", "incident %s already exists", b.ID)
 	}
 	if err := b.Spec.Validate(); err != nil {
 		return nil, err
 	}
-	if err := p.concerns(b.Spec); err != nil {
+	if err := p.checkReferences(b.Spec); err != nil {
 		return nil, err
 	}
-	if !p.forgetIncident() {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "incident", "%d incidents are not resolved, which is the limit: resolve some", fleet.MaxIncidents)
+	if !p.reserveIncidentSlot() {
+		return nil, fleet.NewError(fleet.ErrTooLarge, "incident", "the limit of %d unresolved incidents is reached: resolve some first", fleet.MaxIncidents)
 	}
 	if b.Spec.HoldsRollouts {
 		f := fleet.Freeze{ID: b.ID, Group: b.Spec.Group, AllowEmergency: true, Reason: "incident: " + b.Spec.Title, Expires: p.header.Time.Add(fleet.MaxFreeze)}
-		if _, err := p.freeze(f); err != nil {
+		if _, err := p.createFreeze(f); err != nil {
 			return nil, err
 		}
 	}
@@ -36,19 +36,20 @@ func (p *processor) incidentOpen(b *command.IncidentOpen) (any, error) {
 
 func (p *processor) openIncident(id string, s fleet.IncidentSpec, reason string) fleet.Incident {
 	i := fleet.Incident{ID: id, IncidentSpec: s, State: fleet.IncidentOpen, Meta: p.meta(fleet.Meta{})}
-	i.History = []fleet.IncidentEvent{{At: p.header.Time, By: p.who(), State: i.State, Reason: reason}}
+	i.History = []fleet.IncidentEvent{{At: p.header.Time, By: p.actor(), State: i.State, Reason: reason}}
 	p.tx.PutIncident(i)
 	return i
 }
 
-// rolloutIncident opens an incident for a rollout that failed, in the step in which it fails: once, whoever leads. Where people do not
-// resolve incidents there may be no room for it; the rollout goes back all the same.
-func (p *processor) rolloutIncident(r fleet.NodeRollout) {
+// openRolloutIncident opens an incident for a failed rollout. It runs in the command that records the failure, so a
+// leader change cannot duplicate it. If the incident limit is reached, no incident is opened and the rollback still
+// proceeds.
+func (p *processor) openRolloutIncident(r fleet.NodeRollout) {
 	id, s, ok := r.Incident()
-	if !ok || !p.forgetIncident() {
+	if !ok || !p.reserveIncidentSlot() {
 		return
 	}
-	if r.Owner == fleet.Client { // whose nodes serve nobody else
+	if r.Owner == fleet.Client { // a client-owned group serves only its owner
 		for t := range p.tx.TenantsOf(r.Group) {
 			s.Tenants = append(s.Tenants, t.ID)
 		}
@@ -56,18 +57,19 @@ func (p *processor) rolloutIncident(r fleet.NodeRollout) {
 	p.openIncident(id, s, string(r.Cause)+": "+r.Detail)
 }
 
-// defectIncident opens an incident for a tenant's change that met a fault of the nodes' program: one at a time, however often the tenant tries.
-func (p *processor) defectIncident(r fleet.TenantRollout) {
-	s := fleet.IncidentSpec{Title: "a change of tenant " + string(r.Tenant) + " broke its canary and is taken back", Severity: fleet.FindingHigh, Nodes: []fleet.NodeID{r.Node}}
+// openFaultIncident opens an incident for a tenant change that triggered a fault in the worker binary. At most one such
+// incident is open per tenant.
+func (p *processor) openFaultIncident(r fleet.TenantRollout) {
+	s := fleet.IncidentSpec{Title: "a change of tenant " + string(r.Tenant) + " broke its canary and was rolled back", Severity: fleet.FindingHigh, Nodes: []fleet.NodeID{r.Node}}
 	s.Group, _ = p.tx.GroupOf(r)
-	if slices.ContainsFunc(p.tx.Incidents(), func(i fleet.Incident) bool { return !i.IsResolved() && i.Title == s.Title }) || !p.forgetIncident() {
+	if slices.ContainsFunc(p.tx.Incidents(), func(i fleet.Incident) bool { return !i.IsResolved() && i.Title == s.Title }) || !p.reserveIncidentSlot() {
 		return
 	}
 	p.openIncident("in-"+fleet.DigestOf(fmt.Append(nil, r.Tenant, "/", p.index)).Hex()[:16], s, r.Reason)
 }
 
-// concerns refuses links to what does not exist.
-func (p *processor) concerns(s fleet.IncidentSpec) error {
+// checkReferences verifies that the objects to which an incident refers exist.
+func (p *processor) checkReferences(s fleet.IncidentSpec) error {
 	if _, ok := p.tx.Group(s.Group); s.Group != "" && !ok {
 		return fleet.NewError(fleet.ErrNotFound, "group", "node group %.64s does not exist", s.Group)
 	}
@@ -87,8 +89,9 @@ func (p *processor) concerns(s fleet.IncidentSpec) error {
 	return nil
 }
 
-// forgetIncident makes room for one more: the one that was resolved first goes. False, if there is none.
-func (p *processor) forgetIncident() bool {
+// reserveIncidentSlot makes room for a new incident, if necessary by deleting the incident that was resolved first. It
+// reports false if the limit is reached and none is resolved.
+func (p *processor) reserveIncidentSlot() bool {
 	all := p.tx.Incidents()
 	if len(all) < fleet.MaxIncidents {
 		return true
@@ -109,17 +112,17 @@ func (p *processor) forgetIncident() bool {
 func (p *processor) incidentAdvance(b *command.IncidentAdvance) (any, error) {
 	before, ok := p.tx.Incident(b.ID)
 	if !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "incident", "there is no incident %.64s: see 'fleetctl incident list'", b.ID)
+		return nil, fleet.NewError(fleet.ErrNotFound, "incident", "incident %.64s does not exist: see 'fleetctl incident list'", b.ID)
 	}
-	if err := p.concerns(fleet.IncidentSpec{Tenants: b.Tenants}); err != nil {
+	if err := p.checkReferences(fleet.IncidentSpec{Tenants: b.Tenants}); err != nil {
 		return nil, err
 	}
-	i, err := before.Advance(fleet.IncidentEvent{At: p.header.Time, By: p.who(), State: b.To, Reason: p.header.Reason}, b.Tenants...)
+	i, err := before.Advance(fleet.IncidentEvent{At: p.header.Time, By: p.actor(), State: b.To, Reason: p.header.Reason}, b.Tenants...)
 	if err != nil {
 		return nil, err
 	}
 	if i.IsResolved() && i.HoldsRollouts {
-		p.tx.DeleteFreeze(i.ID) // which people may have lifted before
+		p.tx.DeleteFreeze(i.ID) // a no-op if the freeze was already lifted
 	}
 	i.Meta = p.meta(before.Meta)
 	p.tx.PutIncident(i)

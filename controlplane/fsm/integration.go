@@ -5,12 +5,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// integrationPut writes an integration. Whether its address may be dialled was seen before it was sealed, and is seen again
-// whenever it is dialled.
+// integrationPut creates or updates an integration. Its address was validated before it was encrypted and is checked
+// again on every dial.
 func (p *processor) integrationPut(b *command.IntegrationPut) (any, error) {
 	i := b.Integration
 	before, ok := p.tx.Integration(i.Tenant, i.ID)
-	if err := check(b.Put, ok, before.Meta, "integration "+string(i.ID)); err != nil {
+	if err := checkPreconditions(b.Put, ok, before.Meta, "integration "+string(i.ID)); err != nil {
 		return nil, err
 	}
 	if _, known := p.tx.Tenant(i.Tenant); !known {
@@ -23,7 +23,7 @@ func (p *processor) integrationPut(b *command.IntegrationPut) (any, error) {
 		return nil, err
 	}
 	if n := len(i.Secret.Ciphertext); n == 0 || n > fleet.MaxIntegrationSecretBytes+64 {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "url", "%d bytes of sealed address, headers and keys; the limit is %d", n, fleet.MaxIntegrationSecretBytes)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "url", "encrypted address, headers and keys have %d bytes; the limit is %d", n, fleet.MaxIntegrationSecretBytes)
 	}
 	i.Replay, i.Meta = before.Replay, p.meta(before.Meta)
 	p.tx.PutIntegration(i)
@@ -35,14 +35,14 @@ func (p *processor) integrationPut(b *command.IntegrationPut) (any, error) {
 
 func (p *processor) integrationDelete(b *command.IntegrationDelete) (any, error) {
 	before, ok := p.tx.Integration(b.Tenant, b.ID)
-	if err := check(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "integration "+string(b.ID)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "integration "+string(b.ID)); err != nil {
 		return nil, err
 	}
 	p.tx.DeleteIntegration(b.Tenant, b.ID)
 	return nil, p.audit(b, "integration/"+string(b.ID), b.Tenant, before.Integration, nil)
 }
 
-// integrationReplay keeps the revision: what people had read of the integration is still so.
+// integrationReplay starts a replay. It keeps the revision because the configuration does not change.
 func (p *processor) integrationReplay(b *command.IntegrationReplay) (any, error) {
 	i, ok := p.tx.Integration(b.Tenant, b.ID)
 	if !ok {
@@ -52,10 +52,10 @@ func (p *processor) integrationReplay(b *command.IntegrationReplay) (any, error)
 		return nil, err
 	}
 	if !b.Replay.Until.After(b.Replay.Since) {
-		return nil, fleet.Invalid("until", "the replay would end before it begins")
+		return nil, fleet.Invalid("until", "the replay must end after it begins")
 	}
 	if progress, _ := p.tx.IntegrationProgress(b.Tenant, b.ID); i.Replay != nil && (progress.Replay == nil || progress.Replay.ID != i.Replay.ID || !progress.Replay.Done) {
-		return nil, fleet.NewError(fleet.ErrConflict, "replay", "the replay from %s is not over yet: see 'fleetctl integration show %s'", i.Replay.Since.Format("2006-01-02T15:04:05Z07:00"), i.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "replay", "the replay from %s is still running: see 'fleetctl integration show %s'", i.Replay.Since.Format("2006-01-02T15:04:05Z07:00"), i.ID)
 	}
 	before := i.Integration
 	i.Replay = &b.Replay
@@ -71,9 +71,10 @@ func (p *processor) integrationsProgress(b *command.IntegrationsProgress) {
 	}
 }
 
-// continueIntegrations has the integrations that a restore brought back begin now, and forgets the progress of those that are
-// gone. The others go on from where they are.
-func (p *processor) continueIntegrations() {
+// reconcileIntegrations aligns delivery progress with the integrations after a restore. It deletes the progress of
+// integrations that no longer exist and starts restored integrations at the current time. All others keep their
+// progress.
+func (p *processor) reconcileIntegrations() {
 	for _, progress := range p.tx.AllIntegrationProgress() {
 		if _, ok := p.tx.Integration(progress.Tenant, progress.ID); !ok {
 			p.tx.DeleteIntegration(progress.Tenant, progress.ID)
@@ -84,7 +85,7 @@ func (p *processor) continueIntegrations() {
 		if !ok {
 			p.tx.PutIntegrationProgress(fleet.IntegrationProgress{ID: i.ID, Tenant: i.Tenant, From: p.header.Time})
 		}
-		if i.Replay != nil && (progress.Replay == nil || progress.Replay.ID != i.Replay.ID) { // asked for before the snapshot
+		if i.Replay != nil && (progress.Replay == nil || progress.Replay.ID != i.Replay.ID) { // requested before the snapshot
 			i.Replay = nil
 			p.tx.PutIntegration(i)
 		}

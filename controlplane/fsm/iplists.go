@@ -7,7 +7,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func (p *processor) lists(b command.Body) (obj any, known bool, err error) {
+func (p *processor) applyLists(b command.Body) (obj any, handled bool, err error) {
 	switch b := b.(type) {
 	case *command.ListsChange:
 		obj, err = p.listsChange(b)
@@ -27,25 +27,25 @@ func (p *processor) lists(b command.Body) (obj any, known bool, err error) {
 	return obj, true, err
 }
 
-func (p *processor) ofTenant(t fleet.TenantID) error {
+func (p *processor) requireTenant(t fleet.TenantID) error {
 	if _, known := p.tx.Tenant(t); !known {
 		return fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", t)
 	}
 	return nil
 }
 
-// listsChange checks everything before it writes anything. Of two that put one target, the later one counts.
+// listsChange applies a change to a tenant's IP lists atomically. If a target is put twice, the last entry wins.
 func (p *processor) listsChange(b *command.ListsChange) (any, error) {
-	if err := p.ofTenant(b.Tenant); err != nil {
+	if err := p.requireTenant(b.Tenant); err != nil {
 		return nil, err
 	}
 	if n := len(b.Put) + len(b.Remove); n == 0 || n > fleet.MaxListChange {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "entries", "%d entries: give 1 to %d in one change, or import a feed", n, fleet.MaxListChange)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "entries", "change has %d entries; it must have 1 to %d: import a feed for more", n, fleet.MaxListChange)
 	}
 	current := map[string]fleet.ListEntry{}
 	for _, e := range p.tx.ListEntriesOf(b.Tenant) {
 		if e.Expired(p.header.Time) {
-			p.tx.DeleteListEntry(b.Tenant, e.Target) // nodes have dropped it already
+			p.tx.DeleteListEntry(b.Tenant, e.Target) // nodes have already dropped it
 			continue
 		}
 		current[e.Target] = e
@@ -54,7 +54,7 @@ func (p *processor) listsChange(b *command.ListsChange) (any, error) {
 	for _, target := range b.Remove {
 		e, ok := current[target]
 		if !ok {
-			return nil, fleet.NewError(fleet.ErrNotFound, "target", "%s is on none of the lists of tenant %s by itself: 'fleetctl iplist check' says what covers an address", target, b.Tenant)
+			return nil, fleet.NewError(fleet.ErrNotFound, "target", "%s has no entry in the lists of tenant %s: run 'fleetctl iplist check' to find the entry or feed that covers an address", target, b.Tenant)
 		}
 		delete(current, target)
 		out.Removed = append(out.Removed, e)
@@ -82,7 +82,7 @@ func (p *processor) listsChange(b *command.ListsChange) (any, error) {
 	return out, p.audit(b, "iplists/"+string(b.Tenant), b.Tenant, entriesOf(before), entriesOf(out.Put))
 }
 
-// auditedEntries is what the audit log keeps of a change: the entries that it touched.
+// auditedEntries is the audit representation of the entries affected by a change.
 type auditedEntries struct {
 	Entries []fleet.ListEntry `json:"entries"`
 }
@@ -94,9 +94,9 @@ func entriesOf(list []fleet.ListEntry) any {
 	return auditedEntries{list}
 }
 
-// feedStage keeps what was staged within what feeds may have.
+// feedStage stores staged chunks and enforces the size limits of feeds.
 func (p *processor) feedStage(b *command.FeedStage) error {
-	if err := p.ofTenant(b.Tenant); err != nil {
+	if err := p.requireTenant(b.Tenant); err != nil {
 		return err
 	}
 	if err := fleet.ValidateID("feed", b.Feed); err != nil {
@@ -108,13 +108,13 @@ func (p *processor) feedStage(b *command.FeedStage) error {
 	}
 	for _, c := range p.tx.FeedChunksOf(b.Tenant) {
 		if c.Feed != b.Feed && !inFeed(c) {
-			p.tx.DeleteFeedChunk(b.Tenant, c.Feed, c.Digest) // an import that was given up
+			p.tx.DeleteFeedChunk(b.Tenant, c.Feed, c.Digest) // left over from an abandoned import
 		}
 	}
 	for _, data := range b.Chunks {
 		p.tx.PutFeedChunk(fleet.FeedChunk{Tenant: b.Tenant, Feed: b.Feed, Digest: fleet.DigestOf(data), Data: data})
 	}
-	// Counted is what is there now: a chunk that was staged before is there once.
+	// Count the stored chunks, so that a chunk that is staged twice counts once.
 	total, staged := 0, 0
 	for _, c := range p.tx.AllFeedChunks() {
 		total += len(c.Data)
@@ -123,20 +123,21 @@ func (p *processor) feedStage(b *command.FeedStage) error {
 		}
 	}
 	if staged > fleet.MaxStagedBytes {
-		return fleet.NewError(fleet.ErrTooLarge, "feeds", "tenant %s would have %d bytes of unfinished imports of feed %s; the limit is %d: import a feed under another name, which drops them, and try again", b.Tenant, staged, b.Feed, fleet.MaxStagedBytes)
+		return fleet.NewError(fleet.ErrTooLarge, "feeds", "tenant %s would have %d bytes of unfinished imports of feed %s; the limit is %d: import a feed "+
+			"under another name to discard them, then retry", b.Tenant, staged, b.Feed, fleet.MaxStagedBytes)
 	}
 	if total > fleet.MaxFeedBytes {
-		return fleet.NewError(fleet.ErrTooLarge, "feeds", "the feeds of all tenants, unfinished imports included, would have %d bytes; the limit is %d: delete feeds that are of no use any more", total, fleet.MaxFeedBytes)
+		return fleet.NewError(fleet.ErrTooLarge, "feeds", "the feeds of all tenants, including unfinished imports, would have %d bytes; the limit is %d: delete unused feeds", total, fleet.MaxFeedBytes)
 	}
 	return nil
 }
 
 func (p *processor) feedPut(b *command.FeedPut) (any, error) {
-	if err := p.ofTenant(b.Tenant); err != nil {
+	if err := p.requireTenant(b.Tenant); err != nil {
 		return nil, err
 	}
 	before, ok := p.tx.Feed(b.Tenant, b.Name)
-	if err := check(b.Put, ok, before.Meta, "feed "+string(b.Name)); err != nil {
+	if err := checkPreconditions(b.Put, ok, before.Meta, "feed "+string(b.Name)); err != nil {
 		return nil, err
 	}
 	f := fleet.Feed{
@@ -149,7 +150,7 @@ func (p *processor) feedPut(b *command.FeedPut) (any, error) {
 	for _, d := range f.Chunks {
 		c, staged := p.tx.FeedChunk(b.Tenant, b.Name, d)
 		if !staged {
-			return nil, fleet.NewError(fleet.ErrConflict, "chunks", "chunk %s of feed %s is not here: another import of it ran at the same time; import again", d.Short(), b.Name)
+			return nil, fleet.NewError(fleet.ErrConflict, "chunks", "chunk %s of feed %s is missing because of a concurrent import: import again", d.Short(), b.Name)
 		}
 		f.Bytes += len(c.Data)
 	}
@@ -160,7 +161,7 @@ func (p *processor) feedPut(b *command.FeedPut) (any, error) {
 		}
 	}
 	if feeds > fleet.MaxFeeds || prefixes > fleet.MaxFeedPrefixes || f.Prefixes < 0 {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "feeds", "tenant %s would have %d feeds with %d prefixes; the limits are %d and %d: delete feeds, or join ranges that lie side by side", b.Tenant, feeds, prefixes, fleet.MaxFeeds, fleet.MaxFeedPrefixes)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "feeds", "tenant %s would have %d feeds with %d prefixes; the limits are %d and %d: delete feeds, or merge adjacent ranges", b.Tenant, feeds, prefixes, fleet.MaxFeeds, fleet.MaxFeedPrefixes)
 	}
 	for _, c := range p.tx.FeedChunksOf(b.Tenant) {
 		if c.Feed == f.Name && !slices.Contains(f.Chunks, c.Digest) {
@@ -168,13 +169,13 @@ func (p *processor) feedPut(b *command.FeedPut) (any, error) {
 		}
 	}
 	p.tx.PutFeed(f)
-	return f, p.audit(b, feedObject(f), b.Tenant, orNil(audited(before), ok), audited(f))
+	return f, p.audit(b, feedObject(f), b.Tenant, orNil(auditedFeed(before), ok), auditedFeed(f))
 }
 
 func feedObject(f fleet.Feed) string { return "iplist-feed/" + string(f.Tenant) + "/" + string(f.Name) }
 
-// audited is f with the digest of its content in place of those of all chunks.
-func audited(f fleet.Feed) fleet.Feed {
+// auditedFeed returns f with its chunk digests replaced by a single combined digest.
+func auditedFeed(f fleet.Feed) fleet.Feed {
 	var all []byte
 	for _, d := range f.Chunks {
 		all = append(all, d...)
@@ -185,26 +186,26 @@ func audited(f fleet.Feed) fleet.Feed {
 
 func (p *processor) feedDelete(b *command.FeedDelete) error {
 	before, ok := p.tx.Feed(b.Tenant, b.Name)
-	if err := check(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "feed "+string(b.Name)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "feed "+string(b.Name)); err != nil {
 		return err
 	}
 	p.tx.DeleteFeed(b.Tenant, b.Name)
-	return p.audit(b, feedObject(before), b.Tenant, audited(before), nil)
+	return p.audit(b, feedObject(before), b.Tenant, auditedFeed(before), nil)
 }
 
 func (p *processor) triggerPut(b *command.TriggerPut) (any, error) {
-	if err := p.ofTenant(b.Tenant); err != nil {
+	if err := p.requireTenant(b.Tenant); err != nil {
 		return nil, err
 	}
 	before, ok := p.tx.Trigger(b.ID)
 	ok = ok && before.Tenant == b.Tenant
-	if err := check(b.Put, ok, before.Meta, "trigger "+string(b.ID)); err != nil {
+	if err := checkPreconditions(b.Put, ok, before.Meta, "trigger "+string(b.ID)); err != nil {
 		return nil, err
 	}
 	if !ok {
 		before = fleet.Trigger{}
 		if _, taken := p.tx.Trigger(b.ID); taken {
-			return nil, fleet.NewError(fleet.ErrConflict, "id", "trigger id %s is taken: leave it out to have one made", b.ID)
+			return nil, fleet.NewError(fleet.ErrConflict, "id", "trigger ID %s is in use: omit it to have one generated", b.ID)
 		}
 		if n := len(p.tx.TriggersOf(b.Tenant)); n >= fleet.MaxTriggers {
 			return nil, fleet.NewError(fleet.ErrTooLarge, "triggers", "tenant %s has %d triggers; the limit is %d", b.Tenant, n, fleet.MaxTriggers)
@@ -221,7 +222,7 @@ func (p *processor) triggerPut(b *command.TriggerPut) (any, error) {
 func (p *processor) triggerDelete(b *command.TriggerDelete) error {
 	before, ok := p.tx.Trigger(b.ID)
 	ok = ok && before.Tenant == b.Tenant
-	if err := check(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "trigger "+string(b.ID)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "trigger "+string(b.ID)); err != nil {
 		return err
 	}
 	p.tx.DeleteTrigger(b.ID)

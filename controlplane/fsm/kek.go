@@ -12,38 +12,38 @@ func (p *processor) kekRotate(b *command.KEKRotate) error {
 	c, ok := p.tx.Cluster()
 	switch {
 	case !ok:
-		return fleet.NewError(fleet.ErrConflict, "cluster", "this cluster is not initialised")
+		return fleet.NewError(fleet.ErrConflict, "cluster", "the cluster is not initialized")
 	case b.From != c.KEK():
-		return fleet.NewError(fleet.ErrConflict, "kek", "the key-encryption key was rotated meanwhile: %s seals now", c.KEK())
+		return fleet.NewError(fleet.ErrConflict, "kek", "the key-encryption key was rotated concurrently: the active key is %s", c.KEK())
 	case b.To == "" || b.To == b.From || len(b.To) > 64:
-		return fleet.Invalid("kek", "the key that is to seal needs a name of its own")
+		return fleet.Invalid("kek", "the new key-encryption key needs a distinct name")
 	case !slices.Equal(slices.Sorted(maps.Keys(b.Secrets)), slices.Sorted(maps.Keys(c.Secrets))):
-		return fleet.Invalid("secrets", "every secret of the cluster must be sealed anew, and no other")
+		return fleet.Invalid("secrets", "the rotation must re-encrypt exactly the cluster's secrets")
 	}
 	for _, m := range p.tx.Members() {
 		if !slices.Contains(b.Members, m.ID) {
-			return fleet.NewError(fleet.ErrConflict, "members", "member %s joined meanwhile, and nobody asked whether it has %s: rotate again", m.ID, b.To)
+			return fleet.NewError(fleet.ErrConflict, "members", "member %s joined during the rotation and was not checked for key %s: rotate again", m.ID, b.To)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(b.Secrets)) {
 		if key := b.Secrets[name].Key; key != b.To {
-			return fleet.Invalid("secrets", "%s is sealed by %q, not by %q", name, key, b.To)
+			return fleet.Invalid("secrets", "%s is encrypted with %q, not with %q", name, key, b.To)
 		}
 	}
 	c.Secrets, c.Meta = b.Secrets, p.meta(c.Meta)
 	p.tx.PutCluster(c)
-	type seals struct {
+	type auditedKEK struct {
 		KEK string `json:"kek"`
 	}
-	return p.audit(b, "cluster/"+string(c.ID), "", seals{b.From}, seals{b.To})
+	return p.audit(b, "cluster/"+string(c.ID), "", auditedKEK{b.From}, auditedKEK{b.To})
 }
 
-func (p *processor) secretsReseal(b *command.SecretsReencrypt) error {
+func (p *processor) secretsReencrypt(b *command.SecretsReencrypt) error {
 	c, _ := p.tx.Cluster()
 	if b.KEK == "" || b.KEK != c.KEK() {
-		return fleet.NewError(fleet.ErrConflict, "kek", "the key-encryption key was rotated meanwhile: %s seals now", c.KEK())
+		return fleet.NewError(fleet.ErrConflict, "kek", "the key-encryption key was rotated concurrently: the active key is %s", c.KEK())
 	}
-	type resealed struct {
+	type auditedReencryption struct {
 		KEK          string `json:"kek"`
 		Certificates int    `json:"certificates"`
 		Orders       int    `json:"orders"`
@@ -51,41 +51,41 @@ func (p *processor) secretsReseal(b *command.SecretsReencrypt) error {
 		Origins      int    `json:"origins,omitempty"`
 		Integrations int    `json:"integrations,omitempty"`
 	}
-	done := resealed{KEK: b.KEK}
+	counts := auditedReencryption{KEK: b.KEK}
 	for _, r := range b.Certificates {
-		if was, ok := p.tx.Certificate(r.Host); ok && was.Generation == r.Generation && r.Key.Key == b.KEK {
-			was.Key = r.Key
-			p.tx.PutCertificate(was)
-			done.Certificates++
+		if current, ok := p.tx.Certificate(r.Host); ok && current.Generation == r.Generation && r.Key.Key == b.KEK {
+			current.Key = r.Key
+			p.tx.PutCertificate(current)
+			counts.Certificates++
 		}
 	}
 	for _, r := range b.Orders {
-		if was, ok := p.tx.Order(r.ID); ok && r.Key.Key == b.KEK {
-			was.Key = r.Key
-			p.tx.PutOrder(was)
-			done.Orders++
+		if current, ok := p.tx.Order(r.ID); ok && r.Key.Key == b.KEK {
+			current.Key = r.Key
+			p.tx.PutOrder(current)
+			counts.Orders++
 		}
 	}
 	for _, r := range b.Entries {
-		if was, ok := p.tx.Entry(r.Key); ok && fleet.DigestOf(was.Value) == r.PreviousDigest {
-			was.Value = r.Value
-			p.tx.PutEntry(was)
-			done.Entries++
+		if current, ok := p.tx.Entry(r.Key); ok && fleet.DigestOf(current.Value) == r.PreviousDigest {
+			current.Value = r.Value
+			p.tx.PutEntry(current)
+			counts.Entries++
 		}
 	}
 	for _, r := range b.Origins {
-		if was, ok := p.tx.OriginCert(r.Host, r.Origin); ok && was.Generation == r.Generation && r.Key.Key == b.KEK {
-			was.Key = r.Key
-			p.tx.PutOriginCert(was)
-			done.Origins++
+		if current, ok := p.tx.OriginCert(r.Host, r.Origin); ok && current.Generation == r.Generation && r.Key.Key == b.KEK {
+			current.Key = r.Key
+			p.tx.PutOriginCert(current)
+			counts.Origins++
 		}
 	}
 	for _, r := range b.Integrations {
-		if was, ok := p.tx.Integration(r.Tenant, r.ID); ok && was.Generation == r.Generation && r.Secret.Key == b.KEK {
-			was.Secret = r.Secret
-			p.tx.PutIntegration(was)
-			done.Integrations++
+		if current, ok := p.tx.Integration(r.Tenant, r.ID); ok && current.Generation == r.Generation && r.Secret.Key == b.KEK {
+			current.Secret = r.Secret
+			p.tx.PutIntegration(current)
+			counts.Integrations++
 		}
 	}
-	return p.audit(b, "cluster/"+string(c.ID), "", nil, done)
+	return p.audit(b, "cluster/"+string(c.ID), "", nil, counts)
 }

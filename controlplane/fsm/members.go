@@ -5,7 +5,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// leaderTransfer leaves an audit entry: who leads is Raft's.
+// leaderTransfer only writes an audit entry. Raft performs the transfer.
 func (p *processor) leaderTransfer(b *command.LeaderTransfer) error {
 	return p.audit(b, "member/"+string(b.From), "", nil, b)
 }
@@ -22,8 +22,8 @@ func (p *processor) memberRetire(b *command.MemberRetire) error {
 	return p.audit(b, "member/"+string(b.ID), "", before, nil)
 }
 
-// notRemoved refuses a member that was removed and has not joined again.
-func (p *processor) notRemoved(m fleet.Member) error {
+// checkNotRemoved rejects a member that was removed and has not rejoined.
+func (p *processor) checkNotRemoved(m fleet.Member) error {
 	if _, removed := p.tx.RemovedMember(m.ID, m.Join); removed {
 		return fleet.NewError(fleet.ErrDenied, "id", "member %s was removed from the cluster: join it again with a new token and an empty data directory", m.ID)
 	}

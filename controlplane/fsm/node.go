@@ -7,11 +7,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func (p *processor) nodeEnrol(b *command.NodeEnroll) (any, error) {
+func (p *processor) nodeEnroll(b *command.NodeEnroll) (any, error) {
 	if _, taken := p.tx.Node(b.ID); taken {
-		return nil, fleet.NewError(fleet.ErrConflict, "node", "node id %s is taken: choose another, or revoke that node if it is gone for good", b.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "node", "node ID %s is in use: choose another, or revoke that node if it is permanently lost", b.ID)
 	}
-	t, err := p.consume(b.Token, fleet.JoinNode, string(b.ID))
+	t, err := p.consumeJoinToken(b.Token, fleet.JoinNode, string(b.ID))
 	if err != nil {
 		return nil, err
 	}
@@ -26,7 +26,7 @@ func (p *processor) nodeEnrol(b *command.NodeEnroll) (any, error) {
 	return n, p.audit(b, "node/"+string(n.ID), "", nil, n)
 }
 
-// checkNode holds a node against its invariants and the other nodes' addresses.
+// checkNode validates a node and checks that no other active node uses its addresses.
 func (p *processor) checkNode(n fleet.Node) error {
 	if err := n.Validate(); err != nil {
 		return err
@@ -34,27 +34,27 @@ func (p *processor) checkNode(n fleet.Node) error {
 	for _, a := range n.Spec.Addresses {
 		for _, o := range p.tx.NodesAt(a) {
 			if o.ID != n.ID && o.Identity.RevokedAt.IsZero() {
-				return fleet.NewError(fleet.ErrConflict, "addresses", "address %s belongs to node %s: revoke that node first if it is gone for good", a, o.ID)
+				return fleet.NewError(fleet.ErrConflict, "addresses", "address %s belongs to node %s: revoke that node first if it is permanently lost", a, o.ID)
 			}
 		}
 	}
 	return nil
 }
 
-// enrolled returns a node whose identity is valid.
-func (p *processor) enrolled(id fleet.NodeID) (fleet.Node, error) {
+// activeNode returns a node that exists and is not revoked.
+func (p *processor) activeNode(id fleet.NodeID) (fleet.Node, error) {
 	n, ok := p.tx.Node(id)
 	switch {
 	case !ok:
 		return n, fleet.NewError(fleet.ErrNotFound, "node", "node %s does not exist", id)
 	case !n.Identity.RevokedAt.IsZero():
-		return n, fleet.NewError(fleet.ErrDenied, "node", "node %s was revoked: enrol the machine as a new node", id)
+		return n, fleet.NewError(fleet.ErrDenied, "node", "node %s was revoked: enroll the machine as a new node", id)
 	}
 	return n, nil
 }
 
 func (p *processor) nodeRenew(b *command.NodeRenew) (any, error) {
-	before, err := p.enrolled(b.ID)
+	before, err := p.activeNode(b.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -67,12 +67,12 @@ func (p *processor) nodeRenew(b *command.NodeRenew) (any, error) {
 func (p *processor) nodePut(b *command.NodePut) (any, error) {
 	before, ok := p.tx.Node(b.ID)
 	if b.Create && !ok {
-		return nil, fleet.Invalid("node", "a node comes to be by enrolment: make a join token and start the node with it")
+		return nil, fleet.Invalid("node", "nodes are created by enrollment: create a join token and start the node with it")
 	}
-	if err := check(b.Put, ok, before.Meta, "node "+string(b.ID)); err != nil {
+	if err := checkPreconditions(b.Put, ok, before.Meta, "node "+string(b.ID)); err != nil {
 		return nil, err
 	}
-	if _, err := p.enrolled(b.ID); err != nil {
+	if _, err := p.activeNode(b.ID); err != nil {
 		return nil, err
 	}
 	n := before
@@ -91,7 +91,7 @@ func (p *processor) nodePut(b *command.NodePut) (any, error) {
 }
 
 func (p *processor) nodeRevoke(b *command.NodeRevoke) error {
-	before, err := p.enrolled(b.ID)
+	before, err := p.activeNode(b.ID)
 	if err != nil {
 		return err
 	}
@@ -103,7 +103,7 @@ func (p *processor) nodeRevoke(b *command.NodeRevoke) error {
 
 func (p *processor) nodesReport(b *command.NodesReport) {
 	for _, r := range b.Reports {
-		if n, err := p.enrolled(r.ID); err == nil {
+		if n, err := p.activeNode(r.ID); err == nil {
 			if r.PartialManifests {
 				r.Observed.Manifests = fleet.MergeManifestReports(n.Observed.Manifests, r.Observed.Manifests)
 			}
@@ -113,10 +113,10 @@ func (p *processor) nodesReport(b *command.NodesReport) {
 	}
 }
 
-func (p *processor) headsAdvance(b *command.ManifestsAdvance) error {
+func (p *processor) manifestsAdvance(b *command.ManifestsAdvance) error {
 	cluster, _ := p.tx.Cluster()
 	for _, a := range b.Manifests {
-		if err := p.checkHead(a); err != nil {
+		if err := p.checkManifest(a); err != nil {
 			return err
 		}
 		before, ok := p.tx.Manifest(a.Group, a.Kind)
@@ -125,7 +125,7 @@ func (p *processor) headsAdvance(b *command.ManifestsAdvance) error {
 			next = before.Next()
 		}
 		if a.Version != next {
-			return fleet.NewError(fleet.ErrStale, "head", "head %s of group %s is at generation %d, so the next is %d, not %d",
+			return fleet.NewError(fleet.ErrStale, "head", "manifest %s of group %s is at generation %d, so the next is %d, not %d",
 				a.Kind, a.Group, before.Version.Generation, next.Generation, a.Version.Generation)
 		}
 		h := fleet.GroupManifest{Group: a.Group, Kind: a.Kind, Version: a.Version, Root: a.Root, Meta: p.meta(before.Meta)}
@@ -137,7 +137,7 @@ func (p *processor) headsAdvance(b *command.ManifestsAdvance) error {
 	return nil
 }
 
-func (p *processor) checkHead(a command.ManifestAdvance) error {
+func (p *processor) checkManifest(a command.ManifestAdvance) error {
 	if err := a.Kind.Validate(); err != nil {
 		return err
 	}

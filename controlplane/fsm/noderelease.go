@@ -6,11 +6,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
-// nodeReleasesPut stores what was checked outside: were signatures and manifests read here, members of two versions could
-// read them differently, and diverge.
+// nodeReleasesPut stores metadata that the proposer has verified. Verifying it here could let members of different
+// versions reach different results and diverge.
 func (p *processor) nodeReleasesPut(b *command.NodeReleasesPut) (any, error) {
-	before, had := p.tx.NodeReleases()
-	if err := check(command.Put{Create: b.IfRevision == 0, IfRevision: b.IfRevision}, had, before.Meta, "the list of releases"); err != nil {
+	before, exists := p.tx.NodeReleases()
+	if err := checkPreconditions(command.Put{Create: b.IfRevision == 0, IfRevision: b.IfRevision}, exists, before.Meta, "the list of releases"); err != nil {
 		return nil, err
 	}
 	if b.Published.ID != updates.PublishedID {
@@ -19,5 +19,5 @@ func (p *processor) nodeReleasesPut(b *command.NodeReleasesPut) (any, error) {
 	next := b.Published
 	next.Meta = p.meta(before.Meta)
 	p.tx.PutNodeReleases(next)
-	return next.Summary(), p.audit(b, "node_releases", "", orNil(before.Summary(), had), next.Summary())
+	return next.Summary(), p.audit(b, "node_releases", "", orNil(before.Summary(), exists), next.Summary())
 }

@@ -8,8 +8,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// nodeRollouts applies the commands about releases of the edge hosts' programs on their way to the nodes.
-func (p *processor) nodeRollouts(b command.Body) (obj any, known bool, err error) {
+// applyNodeRollouts applies the commands for node rollouts, freezes, findings and incidents. It reports whether it
+// handled b.
+func (p *processor) applyNodeRollouts(b command.Body) (obj any, handled bool, err error) {
 	switch b := b.(type) {
 	case *command.NodeRolloutStart:
 		obj, err = p.nodeRolloutStart(b)
@@ -43,51 +44,51 @@ func (p *processor) nodeRolloutStart(b *command.NodeRolloutStart) (any, error) {
 		return nil, err
 	}
 	if _, ok := p.tx.NodeRollout(r.ID); ok {
-		return nil, fleet.NewError(fleet.ErrConflict, "id", "rollout %s exists already", r.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "id", "rollout %s already exists", r.ID)
 	}
 	if r.Owner = ""; p.header.Party == fleet.Client {
 		r.Owner = fleet.Client
 	}
-	if err := p.owned(r); err != nil {
+	if err := p.checkOwnership(r); err != nil {
 		return nil, err
 	}
-	despite, err := fleet.CheckFindings(p.tx.ReleaseFindings(), r.To, b.IgnoreFindings, p.header.Reason)
+	ignored, err := fleet.CheckFindings(p.tx.ReleaseFindings(), r.To, b.IgnoreFindings, p.header.Reason)
 	if err != nil {
 		return nil, err
 	}
-	r.IgnoredFindings = despite
-	before := p.lane(r)
+	r.IgnoredFindings = ignored
+	queue := p.rolloutQueue(r)
 	if last := p.tx.SwitchRollouts()[r.Group]; r.To.Kind == fleet.ReleaseKillSwitch && !slices.Equal(r.Switches.From, last.ProvenSwitches()) {
-		return nil, fleet.NewError(fleet.ErrConflict, "switches", "rollout %s moved on meanwhile: see 'fleetctl rollout history'", last.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "switches", "rollout %s advanced concurrently: see 'fleetctl rollout history'", last.ID)
 	}
 	if b.Supersede {
-		for i, o := range before {
+		for i, o := range queue {
 			if o.State.IsTerminal() {
 				continue
 			}
 			c := fleet.RolloutChange{RolloutProgress: o.RolloutProgress}
-			c.State, c.Cause, c.Detail = fleet.NodeRolloutSuperseded, fleet.CauseOperator, "rollout "+string(r.ID)+" took its place"
-			next, err := p.change(o, c)
+			c.State, c.Cause, c.Detail = fleet.NodeRolloutSuperseded, fleet.CauseOperator, "superseded by rollout "+string(r.ID)
+			next, err := p.applyRolloutChange(o, c)
 			if err != nil {
 				return nil, err
 			}
-			before[i] = next
+			queue[i] = next
 		}
 	}
-	if err := p.forgetRollouts(before); err != nil {
+	if err := p.reserveRolloutSlot(queue); err != nil {
 		return nil, err
 	}
 	r.RolloutProgress = fleet.RolloutProgress{State: fleet.NodeRolloutDraft, Since: p.header.Time}
-	r.By, r.Reason, r.Meta = p.who(), p.header.Reason, p.meta(fleet.Meta{})
+	r.By, r.Reason, r.Meta = p.actor(), p.header.Reason, p.meta(fleet.Meta{})
 	p.tx.PutNodeRollout(r)
 	return r.Summary(), p.audit(b, rolloutObject(r), "", nil, r.Summary())
 }
 
-// who names the person that asks, or the token of a program.
-func (p *processor) who() string { return cmp.Or(string(p.header.User), p.header.Name) }
+// actor returns the calling user, or the token name if there is no user.
+func (p *processor) actor() string { return cmp.Or(string(p.header.User), p.header.Name) }
 
-// owned refuses a rollout to nodes whose updates are another party's.
-func (p *processor) owned(r fleet.NodeRollout) error {
+// checkOwnership rejects a rollout to a group whose updates are another party's responsibility.
+func (p *processor) checkOwnership(r fleet.NodeRollout) error {
 	g, ok := p.tx.Group(r.Group)
 	if !ok {
 		return fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", r.Group)
@@ -95,8 +96,8 @@ func (p *processor) owned(r fleet.NodeRollout) error {
 	return r.Authorize(g)
 }
 
-// lane are the rollouts that share one with r, the oldest first.
-func (p *processor) lane(r fleet.NodeRollout) []fleet.NodeRollout {
+// rolloutQueue returns the rollouts in the same queue as r, oldest first.
+func (p *processor) rolloutQueue(r fleet.NodeRollout) []fleet.NodeRollout {
 	all := slices.DeleteFunc(p.tx.NodeRollouts(), func(o fleet.NodeRollout) bool { return !r.SharesLane(o) })
 	slices.SortFunc(all, func(a, b fleet.NodeRollout) int {
 		if a.Precedes(b) {
@@ -107,8 +108,8 @@ func (p *processor) lane(r fleet.NodeRollout) []fleet.NodeRollout {
 	return all
 }
 
-// forgetRollouts makes room for one more: the oldest that ended goes.
-func (p *processor) forgetRollouts(all []fleet.NodeRollout) error {
+// reserveRolloutSlot makes room for a new rollout, if necessary by deleting the oldest finished rollout.
+func (p *processor) reserveRolloutSlot(all []fleet.NodeRollout) error {
 	if len(all) < fleet.MaxNodeRollouts {
 		return nil
 	}
@@ -118,44 +119,44 @@ func (p *processor) forgetRollouts(all []fleet.NodeRollout) error {
 			return nil
 		}
 	}
-	return fleet.NewError(fleet.ErrTooLarge, "rollout", "%d rollouts of the group wait or go on, which is the limit: abort some", len(all))
+	return fleet.NewError(fleet.ErrTooLarge, "rollout", "the limit of %d queued or running rollouts of the group is reached: abort some first", len(all))
 }
 
-// passing are states that say nothing that the one before or after does not say.
-var passing = []fleet.NodeRolloutState{fleet.NodeRolloutValidating, fleet.NodeRolloutReady, fleet.NodeRolloutRollingBack}
+// transientStates are not audited because the preceding or following state carries the same information.
+var transientStates = []fleet.NodeRolloutState{fleet.NodeRolloutValidating, fleet.NodeRolloutReady, fleet.NodeRolloutRollingBack}
 
 func (p *processor) nodeRolloutAdvance(b *command.NodeRolloutAdvance) (any, error) {
 	before, ok := p.tx.NodeRollout(b.ID)
-	if err := check(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "rollout "+string(b.ID)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "rollout "+string(b.ID)); err != nil {
 		return nil, err
 	}
-	r, err := p.change(before, b.Change)
+	r, err := p.applyRolloutChange(before, b.Change)
 	if err != nil {
 		return nil, err
 	}
-	if b.Action == "" && (before.State == r.State || slices.Contains(passing, r.State)) {
-		return r.Summary(), nil // the rollout itself says how far it and its nodes got
+	if b.Action == "" && (before.State == r.State || slices.Contains(transientStates, r.State)) {
+		return r.Summary(), nil // routine progress is recorded only in the rollout
 	}
 	return r.Summary(), p.audit(b, rolloutObject(r), "", before.Summary(), r.Summary())
 }
 
-// change stores what becomes of a rollout, and what its nodes are to do.
-func (p *processor) change(before fleet.NodeRollout, c fleet.RolloutChange) (fleet.NodeRollout, error) {
+// applyRolloutChange applies c to a rollout and stores the result and the nodes' assignments.
+func (p *processor) applyRolloutChange(before fleet.NodeRollout, c fleet.RolloutChange) (fleet.NodeRollout, error) {
 	cluster, _ := p.tx.Cluster()
-	r, orders, err := before.Apply(c, p.header.Time, fleet.Version{Incarnation: cluster.Incarnation, Generation: p.index})
+	r, assignments, err := before.Apply(c, p.header.Time, fleet.Version{Incarnation: cluster.Incarnation, Generation: p.index})
 	if err != nil {
 		return r, err
 	}
-	for _, a := range orders {
+	for _, a := range assignments {
 		if a.Step != fleet.StepCancel {
-			if err := p.owned(r); err != nil {
+			if err := p.checkOwnership(r); err != nil {
 				return r, err
 			}
 		}
 		p.tx.PutAssignment(a)
 	}
 	if r.To.Kind == fleet.ReleaseRuleset {
-		if err := p.followRuleset(before.State, r); err != nil {
+		if err := p.syncGroupRuleset(before.State, r); err != nil {
 			return r, err
 		}
 	}
@@ -167,7 +168,7 @@ func (p *processor) change(before fleet.NodeRollout, c fleet.RolloutChange) (fle
 		p.tx.PutUpdates(u)
 	}
 	if before.State != r.State {
-		p.rolloutIncident(r)
+		p.openRolloutIncident(r)
 	}
 	r.Meta = p.meta(before.Meta)
 	p.tx.PutNodeRollout(r)
@@ -179,7 +180,7 @@ func (p *processor) rolloutPolicyPut(b *command.RolloutPolicyPut) (any, error) {
 		return nil, fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", b.Group)
 	}
 	before := p.tx.Updates(b.Group)
-	if err := check(command.Put{IfRevision: b.IfRevision}, true, before.Meta, "the rollout policy of node group "+string(b.Group)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, true, before.Meta, "the rollout policy of node group "+string(b.Group)); err != nil {
 		return nil, err
 	}
 	if err := b.Policy.Validate(); err != nil {
@@ -194,24 +195,24 @@ func (p *processor) rolloutPolicyPut(b *command.RolloutPolicyPut) (any, error) {
 func (p *processor) freezePut(b *command.FreezePut) (any, error) {
 	f := b.Freeze
 	f.Reason = p.header.Reason
-	f, err := p.freeze(f)
+	f, err := p.createFreeze(f)
 	if err != nil {
 		return nil, err
 	}
 	return f, p.audit(b, "freeze/"+f.ID, "", nil, f)
 }
 
-// freeze stores what holds rollouts from now on.
-func (p *processor) freeze(f fleet.Freeze) (fleet.Freeze, error) {
-	f.Owner, f.By = p.header.Party, p.who()
+// createFreeze validates and stores a freeze, and deletes expired freezes.
+func (p *processor) createFreeze(f fleet.Freeze) (fleet.Freeze, error) {
+	f.Owner, f.By = p.header.Party, p.actor()
 	if err := f.Validate(); err != nil {
 		return f, err
 	}
 	if _, ok := p.tx.Group(f.Group); f.Group != "" && !ok {
 		return f, fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", f.Group)
 	}
-	if life := f.Expires.Sub(p.header.Time); life <= 0 || life > fleet.MaxFreeze {
-		return f, fleet.Invalid("expires", "a freeze ends by itself: give a time within the next %d days", int(fleet.MaxFreeze.Hours()/24))
+	if lifetime := f.Expires.Sub(p.header.Time); lifetime <= 0 || lifetime > fleet.MaxFreeze {
+		return f, fleet.Invalid("expires", "a freeze must expire within the next %d days", int(fleet.MaxFreeze.Hours()/24))
 	}
 	all := p.tx.Freezes()
 	for _, o := range all {
@@ -220,10 +221,10 @@ func (p *processor) freeze(f fleet.Freeze) (fleet.Freeze, error) {
 		}
 	}
 	if _, ok := p.tx.Freeze(f.ID); ok {
-		return f, fleet.NewError(fleet.ErrConflict, "freeze", "freeze %s exists already", f.ID)
+		return f, fleet.NewError(fleet.ErrConflict, "freeze", "freeze %s already exists", f.ID)
 	}
 	if n := len(p.tx.Freezes()); n >= fleet.MaxFreezes {
-		return f, fleet.NewError(fleet.ErrTooLarge, "freeze", "there are %d freezes, which is the limit: lift one that is not needed any more", n)
+		return f, fleet.NewError(fleet.ErrTooLarge, "freeze", "the limit of %d freezes is reached: lift one that is no longer needed", n)
 	}
 	f.Meta = p.meta(fleet.Meta{})
 	p.tx.PutFreeze(f)
@@ -233,10 +234,10 @@ func (p *processor) freeze(f fleet.Freeze) (fleet.Freeze, error) {
 func (p *processor) freezeDelete(b *command.FreezeDelete) error {
 	f, ok := p.tx.Freeze(b.ID)
 	if !ok {
-		return fleet.NewError(fleet.ErrNotFound, "freeze", "there is no freeze %.64s: see 'fleetctl freeze list'", b.ID)
+		return fleet.NewError(fleet.ErrNotFound, "freeze", "freeze %.64s does not exist: see 'fleetctl freeze list'", b.ID)
 	}
 	if f.Owner != p.header.Party {
-		return fleet.NewError(fleet.ErrDenied, "freeze", "freeze %s is the %s's, who alone lifts it", f.ID, f.Owner)
+		return fleet.NewError(fleet.ErrDenied, "freeze", "freeze %s can be lifted only by its owner, the %s", f.ID, f.Owner)
 	}
 	p.tx.DeleteFreeze(b.ID)
 	return p.audit(b, "freeze/"+f.ID, "", f, nil)

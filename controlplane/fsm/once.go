@@ -9,49 +9,49 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// once applies a command, unless its idempotency key was applied before: then it answers with a command.Replay and
-// changes nothing. The key is remembered in the transaction that applies the command, so that both are there or neither.
-// A refused command is not remembered: it changed nothing, and may be judged anew.
-func (p *processor) once(b command.Body) (any, error) {
+// applyIdempotent applies a command unless its idempotency key has already been applied, in which case it returns a
+// command.Replay and changes nothing. The key is stored in the same transaction as the command. The key of a rejected
+// command is not stored, so the command can be retried.
+func (p *processor) applyIdempotent(b command.Body) (any, error) {
 	o := p.header.Idempotency
 	if o == nil {
-		return p.admitted(b)
+		return p.applyAuthorized(b)
 	}
-	if err := checkKey(o); err != nil {
+	if err := checkIdempotencyKey(o); err != nil {
 		return nil, err
 	}
-	if err := p.admit(); err != nil {
+	if err := p.checkCaller(); err != nil {
 		return nil, err
 	}
 	if before, ok := p.tx.Idempotency(o.Caller, o.Key); ok && p.header.Time.Before(before.Expires) {
 		if before.RequestHash != o.Request {
-			return nil, fleet.NewError(fleet.ErrKeyReused, "Idempotency-Key", "the idempotency key %q was used for another request: repeat that one as it was, or take a new key", o.Key)
+			return nil, fleet.NewError(fleet.ErrKeyReused, "Idempotency-Key", "idempotency key %q was used for a different request: repeat the original request, or use a new key", o.Key)
 		}
 		return command.Replay{Response: before.Response}, nil
 	}
-	obj, err := p.admitted(b)
+	obj, err := p.applyAuthorized(b)
 	if err != nil {
 		return nil, err
 	}
-	return obj, p.remember(o, obj)
+	return obj, p.storeIdempotencyKey(o, obj)
 }
 
-func checkKey(o *command.IdempotencyKey) error {
+func checkIdempotencyKey(o *command.IdempotencyKey) error {
 	if len(o.Key) == 0 || len(o.Key) > fleet.MaxIdempotencyKeyLength || o.Caller == "" {
-		return fleet.Invalid("Idempotency-Key", "an idempotency key of %d bytes: give 1 to %d", len(o.Key), fleet.MaxIdempotencyKeyLength)
+		return fleet.Invalid("Idempotency-Key", "idempotency key has %d bytes; it must have 1 to %d", len(o.Key), fleet.MaxIdempotencyKeyLength)
 	}
 	return nil
 }
 
-func (p *processor) remember(o *command.IdempotencyKey, obj any) error {
-	answer, err := encode(obj)
+func (p *processor) storeIdempotencyKey(o *command.IdempotencyKey, obj any) error {
+	response, err := marshalOrNil(obj)
 	if err != nil {
-		return fmt.Errorf("remember key: %w", err)
+		return fmt.Errorf("store idempotency key: %w", err)
 	}
-	sum := sha256.Sum256(answer)
+	sum := sha256.Sum256(response)
 	row := fleet.IdempotencyRecord{
-		Caller: o.Caller, Key: o.Key, RequestHash: o.Request, Response: answer, ResponseHash: hex.EncodeToString(sum[:]),
-		Expires: o.Expires, Index: p.index, Seq: 1, Bytes: uint64(len(answer)),
+		Caller: o.Caller, Key: o.Key, RequestHash: o.Request, Response: response, ResponseHash: hex.EncodeToString(sum[:]),
+		Expires: o.Expires, Index: p.index, Seq: 1, Bytes: uint64(len(response)),
 	}
 	if newest, ok := p.tx.NewestIdempotency(o.Caller); ok {
 		row.Seq, row.Bytes = newest.Seq+1, newest.Bytes+row.Bytes
@@ -67,7 +67,7 @@ func (p *processor) remember(o *command.IdempotencyKey, obj any) error {
 	}
 }
 
-func (p *processor) keysExpire(b *command.IdempotencyKeysExpire) {
+func (p *processor) idempotencyKeysExpire(b *command.IdempotencyKeysExpire) {
 	for _, o := range p.tx.ExpiredIdempotency(b.Before, b.Limit) {
 		p.tx.DeleteIdempotency(o)
 	}

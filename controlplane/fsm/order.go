@@ -5,22 +5,22 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxURL bounds what is stored of a URL that the CA names.
+// maxURL is the maximum length of a stored URL from a CA.
 const maxURL = 1024
 
-// orderProgress is the leader's own note: it changes nothing that anybody decided, so the audit log has the order's
-// beginning, failures and end only.
+// orderProgress checkpoints an order. It is not audited: the audit log records only the creation, failures and
+// completion of an order.
 func (p *processor) orderProgress(b *command.OrderProgress) (any, error) {
 	o, ok := p.tx.Order(b.ID)
 	if !ok || o.State != fleet.OrderQueued {
-		return nil, fleet.NewError(fleet.ErrConflict, "order", "order %s is not under way", b.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "order", "order %s is not in progress", b.ID)
 	}
 	if len(b.URL) > maxURL {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "url", "order URL of %d bytes; the limit is %d", len(b.URL), maxURL)
+		return nil, fleet.NewError(fleet.ErrTooLarge, "url", "order URL has %d bytes; the limit is %d", len(b.URL), maxURL)
 	}
 	if b.CA != "" {
 		if o.CA = b.CA; b.Submitted && b.URL == "" {
-			if err := p.ordered(b.CA); err != nil {
+			if err := p.countOrder(b.CA); err != nil {
 				return nil, err
 			}
 		}
@@ -36,7 +36,7 @@ func (p *processor) renewalPlan(b *command.RenewalPlan) (any, error) {
 		return nil, fleet.NewError(fleet.ErrStale, "certificate", "host %s does not have certificate generation %d", b.Host, b.Generation)
 	}
 	if b.Renewal.At.IsZero() || len(b.Renewal.Explanation) > maxURL {
-		return nil, fleet.Invalid("renewal", "a renewal of %s needs a time, and an explanation of at most %d bytes", b.Host, maxURL)
+		return nil, fleet.Invalid("renewal", "a renewal of %s needs a time and an explanation of at most %d bytes", b.Host, maxURL)
 	}
 	c.Renewal = b.Renewal
 	p.tx.PutCertificate(c)

@@ -7,7 +7,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// checkServices checks the origins of h that are Consul services, and returns h with the others.
+// checkServices validates the Consul origins of h and returns a copy of h without them.
 func (p *processor) checkServices(h fleet.Host) (fleet.Host, error) {
 	servers := h
 	servers.Spec.Origins = nil
@@ -31,27 +31,28 @@ func (p *processor) checkServices(h fleet.Host) (fleet.Host, error) {
 		}
 	}
 	if n := len(queries); n > fleet.MaxConsulServices {
-		return h, fleet.NewError(fleet.ErrTooLarge, "origin", "hosts would name %d different Consul services; the limit is %d: give the addresses of the servers, or use a service that others use", n, fleet.MaxConsulServices)
+		return h, fleet.NewError(fleet.ErrTooLarge, "origin", "hosts would use %d different Consul services; the limit is %d: use server addresses, or a service that is already in use", n, fleet.MaxConsulServices)
 	}
 	return servers, nil
 }
 
-// originsResolve stores what is still right of a batch: the host may have changed since the leader looked.
+// originsResolve stores a batch of resolved origins. It skips entries that have become invalid because the host changed
+// after the leader resolved them.
 func (p *processor) originsResolve(b *command.OriginsResolve) error {
 	cluster, _ := p.tx.Cluster()
-	own := p.edgeAddresses()
+	edgeAddrs := p.edgeAddresses()
 	for _, next := range b.Hosts {
 		h, ok := p.tx.Host(next.Host)
 		tenant, known := p.tx.Tenant(h.Tenant)
-		if !ok || !known || h.Deleting() || h.Tenant != next.Tenant || !resolves(h, next, func(o fleet.Origin) bool {
-			return h.CheckInstance(o, cluster.Zone, tenant.Spec.AllowedOrigins, own) == nil
+		if !ok || !known || h.Deleting() || h.Tenant != next.Tenant || !isValidResolution(h, next, func(o fleet.Origin) bool {
+			return h.CheckInstance(o, cluster.Zone, tenant.Spec.AllowedOrigins, edgeAddrs) == nil
 		}) {
 			continue
 		}
-		before, had := p.tx.HostOrigins(next.Host)
+		before, exists := p.tx.HostOrigins(next.Host)
 		if len(next.Services) == 0 {
 			p.tx.DeleteOrigins(next.Host)
-			if had {
+			if exists {
 				if err := p.audit(b, "origins/"+string(next.Host), next.Tenant, before, nil); err != nil {
 					return err
 				}
@@ -59,24 +60,24 @@ func (p *processor) originsResolve(b *command.OriginsResolve) error {
 			continue
 		}
 		p.tx.PutOrigins(next)
-		if err := p.audit(b, "origins/"+string(next.Host), next.Tenant, orNil(before, had), next); err != nil {
+		if err := p.audit(b, "origins/"+string(next.Host), next.Tenant, orNil(before, exists), next); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// maxRefused bounds what is kept of instances that were refused.
-const maxRefused = fleet.MaxInstances
+// maxRejectedInstances is the maximum number of rejected instances that are stored per service.
+const maxRejectedInstances = fleet.MaxInstances
 
-// resolves reports whether next is about services that h names, with instances that h may have.
-func resolves(h fleet.Host, next fleet.HostOrigins, allowed func(fleet.Origin) bool) bool {
+// isValidResolution reports whether next contains only services of h and instances that are allowed.
+func isValidResolution(h fleet.Host, next fleet.HostOrigins, allowed func(fleet.Origin) bool) bool {
 	if len(next.Services) > len(h.Spec.Origins) {
 		return false
 	}
 	for _, r := range next.Services {
-		named := slices.ContainsFunc(h.Spec.Origins, func(o fleet.Origin) bool { return o.URL == r.URL }) && fleet.Origin{URL: r.URL}.IsConsul()
-		if !named || len(r.Instances) > fleet.MaxInstances || len(r.Rejected) > maxRefused {
+		configured := slices.ContainsFunc(h.Spec.Origins, func(o fleet.Origin) bool { return o.URL == r.URL }) && fleet.Origin{URL: r.URL}.IsConsul()
+		if !configured || len(r.Instances) > fleet.MaxInstances || len(r.Rejected) > maxRejectedInstances {
 			return false
 		}
 		for _, i := range r.Instances {

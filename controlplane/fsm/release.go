@@ -8,8 +8,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-// releases applies the commands about releases.
-func (p *processor) releases(b command.Body) (obj any, known bool, err error) {
+// applyReleases applies the commands that publish and withdraw releases. It reports whether it handled b.
+func (p *processor) applyReleases(b command.Body) (obj any, handled bool, err error) {
 	switch b := b.(type) {
 	case *command.ReleasePut:
 		obj, err = p.releasePut(b)
@@ -25,18 +25,18 @@ func (p *processor) releases(b command.Body) (obj any, known bool, err error) {
 	return obj, true, err
 }
 
-// releasePut stores what a release says. Who signed it is checked by the nodes, which alone know whom they trust.
+// releasePut stores a release statement. The signatures are verified by the nodes, which alone have the trusted keys.
 func (p *processor) releasePut(b *command.ReleasePut) (any, error) {
 	r, err := release.Statement(b.Signed)
 	if err != nil {
 		return nil, err
 	}
 	if r.Kind != fleet.ReleaseRuleset {
-		return nil, fleet.Invalid("kind", "releases of kind %s are not published here yet: give one of kind %s", r.Kind, fleet.ReleaseRuleset)
+		return nil, fleet.Invalid("kind", "releases of kind %s cannot be published here: use kind %s", r.Kind, fleet.ReleaseRuleset)
 	}
-	before, had := p.tx.Release(r.Kind, r.Version)
-	if had && before.Digest != r.Digest {
-		return nil, fleet.NewError(fleet.ErrConflict, "version", "release %s exists with another content: give this one a version of its own", r.Version)
+	before, exists := p.tx.Release(r.Kind, r.Version)
+	if exists && before.Digest != r.Digest {
+		return nil, fleet.NewError(fleet.ErrConflict, "version", "release %s already exists with different content: use a new version", r.Version)
 	}
 	all := p.tx.Releases()
 	for _, other := range all {
@@ -44,17 +44,17 @@ func (p *processor) releasePut(b *command.ReleasePut) (any, error) {
 			return nil, fleet.NewError(fleet.ErrConflict, "digest", "this content was withdrawn as release %s: %s", other.Version, other.Withdrawn.Reason)
 		}
 	}
-	if !had && len(all) >= fleet.MaxReleases {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "releases", "there are %d releases; that is the limit", len(all))
+	if !exists && len(all) >= fleet.MaxReleases {
+		return nil, fleet.NewError(fleet.ErrTooLarge, "releases", "the limit of %d releases is reached", len(all))
 	}
 	rec := fleet.ReleaseRecord{Release: r, Signed: b.Signed, Meta: p.meta(before.Meta)}
 	p.tx.PutRelease(rec)
-	return rec, p.audit(b, releaseObject(r), "", orNil(before, had), rec)
+	return rec, p.audit(b, releaseObject(r), "", orNil(before, exists), rec)
 }
 
 func releaseObject(r fleet.Release) string { return "release/" + string(r.Kind) + "/" + r.Version }
 
-// auditedWithdrawal is a withdrawn release and the groups that ran or tried it, as they are now.
+// auditedWithdrawal is the audit representation of a withdrawn release and the groups that were rolled back from it.
 type auditedWithdrawal struct {
 	Release fleet.ReleaseRecord `json:"release"`
 	Groups  []fleet.Group       `json:"groups,omitempty"`
@@ -63,20 +63,21 @@ type auditedWithdrawal struct {
 func (p *processor) releaseWithdraw(b *command.ReleaseWithdraw) (any, error) {
 	before, ok := p.tx.Release(b.Kind, b.Version)
 	if !ok {
-		return nil, noRelease(b.Version)
+		return nil, errReleaseNotFound(b.Version)
 	}
 	if before.Withdrawn != nil {
-		return nil, fleet.NewError(fleet.ErrConflict, "version", "release %s was withdrawn already: %s", b.Version, before.Withdrawn.Reason)
+		return nil, fleet.NewError(fleet.ErrConflict, "version", "release %s was already withdrawn: %s", b.Version, before.Withdrawn.Reason)
 	}
 	rec := before
 	rec.Withdrawn, rec.Meta = &fleet.Withdrawal{At: p.header.Time, Reason: p.header.Reason}, p.meta(before.Meta)
 	p.tx.PutRelease(rec)
-	after := auditedWithdrawal{Release: rec, Groups: p.leave(rec)}
+	after := auditedWithdrawal{Release: rec, Groups: p.rollBackGroups(rec)}
 	return rec, p.audit(b, releaseObject(rec.Release), "", before, after)
 }
 
-// leave takes a withdrawn release from the groups that run or try it, and returns them.
-func (p *processor) leave(r fleet.ReleaseRecord) (left []fleet.Group) {
+// rollBackGroups removes a withdrawn release from the groups that run it or are rolling it out, and returns those
+// groups.
+func (p *processor) rollBackGroups(r fleet.ReleaseRecord) (affected []fleet.Group) {
 	for _, g := range p.tx.Groups() {
 		if g.Ruleset == nil {
 			continue
@@ -87,13 +88,13 @@ func (p *processor) leave(r fleet.ReleaseRecord) (left []fleet.Group) {
 		}
 		g.Ruleset, g.Meta = &next, p.meta(g.Meta)
 		p.tx.PutGroup(g)
-		left = append(left, g)
+		affected = append(affected, g)
 	}
-	return left
+	return affected
 }
 
-// followRuleset has a group's nodes run the managed rules that a step of their rollout says.
-func (p *processor) followRuleset(before fleet.NodeRolloutState, r fleet.NodeRollout) error {
+// syncGroupRuleset updates a group's managed rules to match the state of their rollout.
+func (p *processor) syncGroupRuleset(before fleet.NodeRolloutState, r fleet.NodeRollout) error {
 	g, ok := p.tx.Group(r.Group)
 	next := g.Rules().ApplyRollout(before, r)
 	if !ok || reflect.DeepEqual(next, g.Rules()) {
@@ -103,7 +104,7 @@ func (p *processor) followRuleset(before fleet.NodeRolloutState, r fleet.NodeRol
 		if p.tx.ListedRuleset(r.To.Version) != r.To {
 			return fleet.NewError(fleet.ErrConflict, "version", "%s was withdrawn", r.To)
 		}
-		if err := p.owned(r); err != nil {
+		if err := p.checkOwnership(r); err != nil {
 			return err
 		}
 	}
@@ -112,13 +113,13 @@ func (p *processor) followRuleset(before fleet.NodeRolloutState, r fleet.NodeRol
 	return nil
 }
 
-func noRelease(version string) error {
+func errReleaseNotFound(version string) error {
 	return fleet.NewError(fleet.ErrNotFound, "version", "release %.40s does not exist: see 'fleetctl ruleset list'", version)
 }
 
 func (p *processor) groupRulesetPut(b *command.GroupRulesetPut) (any, error) {
 	before, ok := p.tx.Group(b.Group)
-	if err := check(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "node group "+string(b.Group)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "node group "+string(b.Group)); err != nil {
 		return nil, err
 	}
 	for _, version := range []string{b.Ruleset.Release, b.Ruleset.Previous} {
@@ -126,7 +127,7 @@ func (p *processor) groupRulesetPut(b *command.GroupRulesetPut) (any, error) {
 		switch {
 		case version == "":
 		case !ok:
-			return nil, noRelease(version)
+			return nil, errReleaseNotFound(version)
 		case r.Withdrawn != nil:
 			return nil, fleet.NewError(fleet.ErrConflict, "version", "release %s was withdrawn: %s", version, r.Withdrawn.Reason)
 		}

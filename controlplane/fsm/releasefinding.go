@@ -13,7 +13,7 @@ func (p *processor) releaseFindingPut(b *command.ReleaseFindingPut) (any, error)
 	}
 	before, ok := p.tx.ReleaseFinding(f.ID)
 	if all := p.tx.ReleaseFindings(); !ok && len(all) >= fleet.MaxFindings {
-		if err := p.forgetFinding(all); err != nil {
+		if err := p.evictFinding(all); err != nil {
 			return nil, err
 		}
 	}
@@ -22,8 +22,8 @@ func (p *processor) releaseFindingPut(b *command.ReleaseFindingPut) (any, error)
 	return f, p.audit(b, "release_finding/"+f.ID, "", orNil(before, ok), f)
 }
 
-// forgetFinding makes room for one more: the one that was closed first goes.
-func (p *processor) forgetFinding(all []fleet.ReleaseFinding) error {
+// evictFinding makes room for a new finding by deleting the finding that was closed first.
+func (p *processor) evictFinding(all []fleet.ReleaseFinding) error {
 	var oldest *fleet.ReleaseFinding
 	for _, f := range all {
 		if !f.IsOpen() && (oldest == nil || f.ClosedAt.Before(oldest.ClosedAt)) {
@@ -31,7 +31,7 @@ func (p *processor) forgetFinding(all []fleet.ReleaseFinding) error {
 		}
 	}
 	if oldest == nil {
-		return fleet.NewError(fleet.ErrTooLarge, "finding", "%d findings are open, which is the limit: close some", len(all))
+		return fleet.NewError(fleet.ErrTooLarge, "finding", "the limit of %d open findings is reached: close some first", len(all))
 	}
 	p.tx.DeleteReleaseFinding(oldest.ID)
 	return nil
@@ -40,10 +40,10 @@ func (p *processor) forgetFinding(all []fleet.ReleaseFinding) error {
 func (p *processor) releaseFindingClose(b *command.ReleaseFindingClose) (any, error) {
 	before, ok := p.tx.ReleaseFinding(b.ID)
 	if !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "finding", "there is no finding %.128s: see 'fleetctl release finding list'", b.ID)
+		return nil, fleet.NewError(fleet.ErrNotFound, "finding", "finding %.128s does not exist: see 'fleetctl release finding list'", b.ID)
 	}
 	if p.header.Reason == "" {
-		return nil, fleet.Invalid("reason", "say with a reason why %s needs no more care", before)
+		return nil, fleet.Invalid("reason", "a reason is required to close %s", before)
 	}
 	f := before
 	f.ClosedAt, f.CloseReason, f.Meta = p.header.Time, p.header.Reason, p.meta(before.Meta)

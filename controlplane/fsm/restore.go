@@ -12,7 +12,7 @@ import (
 	file "github.com/edgefleet/edgefleet/fleet/snapshot"
 )
 
-// maxParts bounds the parts of a restore: their sum is what a snapshot may have, and a bit.
+// maxParts is the maximum number of parts of a restore. It allows slightly more than the maximum snapshot size.
 const maxParts = 2048
 
 func (p *processor) snapshotStage(b *command.SnapshotStage) error {
@@ -26,31 +26,31 @@ func (p *processor) snapshotStage(b *command.SnapshotStage) error {
 		return nil
 	}
 	if staged := p.tx.StagedParts(b.Restore); b.Seq != staged || staged >= maxParts {
-		return fleet.NewError(fleet.ErrConflict, "restore", "part %d of restore %s does not follow the %d that are there: another restore began meanwhile, or it has too many parts; begin again", b.Seq, b.Restore, staged)
+		return fleet.NewError(fleet.ErrConflict, "restore", "part %d of restore %s does not follow the %d staged parts: another restore began, or the snapshot "+
+			"has too many parts; restart the restore", b.Seq, b.Restore, staged)
 	}
 	p.tx.Stage(state.StagedPart{Seq: b.Seq, Restore: b.Restore, Data: b.Data})
 	return nil
 }
 
-// clusterRestore goes back to the desired state of a snapshot. What has happened since stays as it is: who is a member,
-// which nodes are enrolled or revoked, who may call the API, what the cluster's keys are, which labels were issued, which
-// certificates are newer, and the audit log.
+// clusterRestore replaces the desired state with that of a snapshot. It preserves members, node enrollments and
+// revocations, API access, cluster keys, issued labels, newer certificates and the audit log.
 func (p *processor) clusterRestore(b *command.ClusterRestore) (any, error) {
 	cluster, _ := p.tx.Cluster()
 	if staged := p.tx.StagedParts(b.Restore); staged != b.Parts || staged == 0 {
-		return nil, fleet.NewError(fleet.ErrConflict, "restore", "restore %s has %d of %d parts: another restore began meanwhile; begin again", b.Restore, staged, b.Parts)
+		return nil, fleet.NewError(fleet.ErrConflict, "restore", "restore %s has %d of %d parts because another restore began: restart the restore", b.Restore, staged, b.Parts)
 	}
-	// The digest is the same on every member, whatever version it runs: a wrong one is refused by all.
+	// The digest does not depend on the member's version, so all members reject a corrupt snapshot.
 	e, err := file.Verify(p.tx.StagedReader(b.Restore))
 	if err != nil {
 		return nil, err
 	}
 	if e.SHA256 != b.SHA256 || e.Cluster != cluster.ID {
-		return nil, fleet.NewError(fleet.ErrConflict, "snapshot", "the staged snapshot is of cluster %s and has the digest %.12s; cluster %s expected %.12s", e.Cluster, e.SHA256, cluster.ID, b.SHA256)
+		return nil, fleet.NewError(fleet.ErrConflict, "snapshot", "the staged snapshot belongs to cluster %s and has the digest %.12s; cluster %s expected %.12s", e.Cluster, e.SHA256, cluster.ID, b.SHA256)
 	}
 	origin := fleet.SnapshotOrigin{Incarnation: e.Incarnation, Index: e.Index, Time: e.Time, StateHash: e.StateHash}
 	rec := fleet.IncarnationRecord{Cause: fleet.CauseRestore, Snapshot: &origin, Statement: &b.Statement}
-	if rec.Number, err = p.statedIncarnation(b.Statement, cluster); err != nil {
+	if rec.Number, err = p.verifyStatement(b.Statement, cluster); err != nil {
 		return nil, err
 	}
 	_, content, err := file.Open(p.tx.StagedReader(b.Restore))
@@ -59,31 +59,31 @@ func (p *processor) clusterRestore(b *command.ClusterRestore) (any, error) {
 	}
 	from, err := state.Load(content)
 	if err != nil {
-		// The bytes are what the leader restored on the side before it proposed this: this member cannot read them, and
-		// must not go on without them.
-		panic(fmt.Sprintf("snapshot of log entry %d cannot be restored; this member stops so that it does not diverge: %v", p.index, err))
+		// The leader loaded these bytes successfully before it proposed the restore. A member that cannot load them
+		// would diverge if it continued.
+		panic(fmt.Sprintf("cannot restore the snapshot of log entry %d; halting to avoid divergence: %v", p.index, err))
 	}
-	p.merge(from.Read())
+	p.mergeSnapshot(from.Read())
 	for _, t := range p.tx.Tenants() {
 		if err := p.placeTenant(t); err != nil {
 			return nil, fleet.NewError(fleet.ErrConflict, "snapshot", "the snapshot places tenant %s in node group %s, whose form or owner has changed since: restore a newer snapshot", t.ID, t.Spec.Group)
 		}
 	}
 	p.tx.Unstage()
-	p.begin(&rec, cluster)
+	p.enterIncarnation(&rec, cluster)
 	return rec, p.audit(b, fmt.Sprintf("cluster/%s", cluster.ID), "", cluster.Cluster, rec)
 }
 
-// restored are the tables that a restore takes from the snapshot; hosts' labels, certificates and the tenants' tokens
-// are merged, and all else is kept.
-var restored = []state.Table{
+// restoredTables lists the tables that a restore replaces. Labels, certificates and tenant tokens are merged, and all
+// other tables are preserved.
+var restoredTables = []state.Table{
 	state.Groups, state.Tenants, state.Hosts, state.Claims, state.Rules, state.Orders, state.Challenges, state.Certificates, state.Origins, state.OriginCerts, state.CanaryPolicies, state.TenantRollouts,
 	state.ListEntries, state.Feeds, state.FeedChunks, state.Triggers, state.Integrations, state.KillSwitches,
 }
 
-func (p *processor) merge(from *state.View) {
+func (p *processor) mergeSnapshot(from *state.View) {
 	groups, certificates := p.tx.Groups(), slices.Collect(p.tx.Certificates())
-	p.tx.ReplaceTables(from, restored...)
+	p.tx.ReplaceTables(from, restoredTables...)
 	for _, g := range groups {
 		p.mergeGroup(g)
 	}
@@ -99,22 +99,22 @@ func (p *processor) merge(from *state.View) {
 		}
 	}
 	for _, r := range from.Releases() {
-		if _, ok := p.tx.Release(r.Kind, r.Version); !ok { // a withdrawal holds although the snapshot is older
+		if _, ok := p.tx.Release(r.Kind, r.Version); !ok { // existing rows win, so withdrawals are preserved
 			p.tx.PutRelease(r)
 		}
 	}
-	if _, ok := p.tx.NodeReleases(); !ok { // else what was withdrawn meanwhile stays so
+	if _, ok := p.tx.NodeReleases(); !ok { // existing metadata wins, so withdrawals are preserved
 		if r, ok := from.NodeReleases(); ok {
 			p.tx.PutNodeReleases(r)
 		}
 	}
-	p.continueIntegrations()
+	p.reconcileIntegrations()
 	for _, r := range p.tx.Releases() {
 		if r.Kind == fleet.ReleaseRuleset && r.Withdrawn != nil {
-			p.leave(r) // the snapshot's groups may be from before the withdrawal
+			p.rollBackGroups(r) // the snapshot's groups may predate the withdrawal
 		}
 	}
-	p.revive()
+	p.restoreLabels()
 	for _, t := range p.tx.TokensAfter("", "", maxTokens) {
 		if _, ok := p.tx.Tenant(t.Tenant); t.Tenant != "" && !ok {
 			p.tx.DeleteToken(t.ID)
@@ -122,62 +122,64 @@ func (p *processor) merge(from *state.View) {
 	}
 }
 
-// mergeGroup keeps of a group what a restore does not take back: itself, for its nodes are still there, and the trial of managed rules, for
-// rollouts stay as they are. Its form and owner stay too, because they say whose machines the nodes are.
-func (p *processor) mergeGroup(now fleet.Group) {
-	g, ok := p.tx.Group(now.Name)
+// mergeGroup preserves the parts of a group that a restore must not roll back. The group survives because its nodes
+// still exist. Its candidate managed rules stay because rollouts are not restored. Its form and owner stay because they
+// determine who owns the nodes.
+func (p *processor) mergeGroup(current fleet.Group) {
+	g, ok := p.tx.Group(current.Name)
 	if !ok {
-		g = now
+		g = current
 	}
-	g.Spec, g.Owner = now.Spec, now.Owner
-	if g.Ruleset != nil || now.Ruleset != nil {
+	g.Spec, g.Owner = current.Spec, current.Owner
+	if g.Ruleset != nil || current.Ruleset != nil {
 		rules := g.Rules()
-		rules.Candidate = now.Rules().Candidate
+		rules.Candidate = current.Rules().Candidate
 		g.Ruleset = &rules
 	}
 	p.tx.PutGroup(g)
 }
 
-// maxTokens is more than there are.
+// maxTokens is an effectively unlimited page size.
 const maxTokens = 1 << 30
 
-// statedIncarnation checks a statement against the cluster and returns the incarnation that it begins.
-func (p *processor) statedIncarnation(s fleet.SignedIncarnation, cluster fleet.ClusterRecord) (uint64, error) {
+// verifyStatement verifies an incarnation statement against the cluster and returns the incarnation number.
+func (p *processor) verifyStatement(s fleet.SignedIncarnation, cluster fleet.ClusterRecord) (uint64, error) {
 	i, err := manifest.VerifyIncarnation(s, cluster.RecoveryKey, cluster.ID)
 	if err != nil {
 		return 0, err
 	}
 	if i.Number <= cluster.Incarnation {
-		return 0, fleet.NewError(fleet.ErrConflict, "incarnation", "the statement is for incarnation %d, the cluster is in %d already: sign one for a later incarnation", i.Number, cluster.Incarnation)
+		return 0, fleet.NewError(fleet.ErrConflict, "incarnation", "the statement is for incarnation %d, but the cluster is already in %d: sign a statement for a later incarnation", i.Number, cluster.Incarnation)
 	}
 	if !slices.ContainsFunc(cluster.ManifestKeys, func(k []byte) bool {
 		return slices.ContainsFunc(i.HeadKeys, func(stated []byte) bool { return bytes.Equal(k, stated) })
 	}) {
-		return 0, fleet.NewError(fleet.ErrConflict, "manifest_keys", "the statement names none of the cluster's head keys: nodes would refuse its heads; sign one for the keys of 'fleetctl cluster status -o json'")
+		return 0, fleet.NewError(fleet.ErrConflict, "manifest_keys", "the statement lists none of the cluster's manifest keys, so nodes would reject its manifests: sign "+
+			"a statement for the keys in 'fleetctl cluster status -o json'")
 	}
 	return i.Number, nil
 }
 
-// begin moves the cluster into the incarnation of rec.
-func (p *processor) begin(rec *fleet.IncarnationRecord, cluster fleet.ClusterRecord) {
+// enterIncarnation moves the cluster into the incarnation of rec.
+func (p *processor) enterIncarnation(rec *fleet.IncarnationRecord, cluster fleet.ClusterRecord) {
 	rec.From, rec.Meta = cluster.Incarnation, p.meta(fleet.Meta{})
 	p.tx.PutIncarnation(*rec)
 	cluster.Incarnation, cluster.Meta = rec.Number, p.meta(cluster.Meta)
 	p.tx.PutCluster(cluster)
-	p.tx.DeleteManifests() // the next ones begin anew
+	p.tx.DeleteManifests() // generations restart at 1
 }
 
 func (p *processor) incarnationStart(b *command.IncarnationStart) (any, error) {
 	cluster, ok := p.tx.Cluster()
 	if !ok {
-		return nil, fleet.NewError(fleet.ErrConflict, "cluster", "there is no cluster yet")
+		return nil, fleet.NewError(fleet.ErrConflict, "cluster", "the cluster is not initialized")
 	}
 	rec := fleet.IncarnationRecord{Number: b.Number, Cause: b.Cause}
 	if !slices.Contains([]fleet.IncarnationCause{fleet.CauseRestore, fleet.CauseRecover, fleet.CauseOrder}, b.Cause) {
-		return nil, fleet.Invalid("cause", "%q is not a cause of an incarnation", string(b.Cause))
+		return nil, fleet.Invalid("cause", "%q is not a valid cause of an incarnation", string(b.Cause))
 	}
 	if len(b.Statement.Statement) > 0 {
-		number, err := p.statedIncarnation(b.Statement, cluster)
+		number, err := p.verifyStatement(b.Statement, cluster)
 		if err != nil {
 			return nil, err
 		}
@@ -187,13 +189,13 @@ func (p *processor) incarnationStart(b *command.IncarnationStart) (any, error) {
 		rec.Statement = &b.Statement
 	}
 	if b.Number <= cluster.Incarnation {
-		return nil, fleet.NewError(fleet.ErrConflict, "incarnation", "incarnation %d is not later than %d, the cluster's", b.Number, cluster.Incarnation)
+		return nil, fleet.NewError(fleet.ErrConflict, "incarnation", "incarnation %d is not later than %d, the current incarnation", b.Number, cluster.Incarnation)
 	}
 	if b.Snapshot != (fleet.SnapshotOrigin{}) {
 		rec.Snapshot = &b.Snapshot
 	}
 	if b.Cause != fleet.CauseOrder {
-		p.tx.DeleteJoinTokens() // which of them were used since is not known
+		p.tx.DeleteJoinTokens() // they may have been used after the recovered state was written
 		p.tx.Unstage()
 	}
 	if len(b.Members) > 0 {
@@ -211,7 +213,7 @@ func (p *processor) incarnationStart(b *command.IncarnationStart) (any, error) {
 		t.Meta = p.meta(fleet.Meta{})
 		p.tx.PutToken(t)
 	}
-	p.begin(&rec, cluster)
+	p.enterIncarnation(&rec, cluster)
 	return rec, p.audit(b, "cluster/"+string(cluster.ID), "", cluster.Cluster, rec)
 }
 
@@ -221,11 +223,11 @@ func (p *processor) drillPut(b *command.DrillPut) (any, error) {
 		return nil, err
 	}
 	before, ok := p.tx.Drill(d.ID)
-	if err := check(b.Put, ok, before.Meta, "drill "+d.ID); err != nil {
+	if err := checkPreconditions(b.Put, ok, before.Meta, "drill "+d.ID); err != nil {
 		return nil, err
 	}
 	if ok && before.State != fleet.DrillRunning {
-		return nil, fleet.NewError(fleet.ErrConflict, "drill", "drill %s has ended: begin another", d.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "drill", "drill %s has ended: start a new drill", d.ID)
 	}
 	d.Meta = p.meta(before.Meta)
 	p.tx.PutDrill(d)
@@ -235,5 +237,5 @@ func (p *processor) drillPut(b *command.DrillPut) (any, error) {
 	return d, p.audit(b, "drill/"+d.ID, "", orNil(before, ok), d)
 }
 
-// maxDrills is how many drills are kept, the newest.
+// maxDrills is the number of most recent drills that are retained.
 const maxDrills = 200

@@ -8,15 +8,16 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// rollouts applies the commands that are about how tenants' own changes reach nodes; known is false for others.
-func (p *processor) rollouts(b command.Body) (obj any, known bool, err error) {
+// applyTenantRollouts applies the commands for canary rollouts of tenant changes and for kill switches. It reports
+// whether it handled b.
+func (p *processor) applyTenantRollouts(b command.Body) (obj any, handled bool, err error) {
 	switch b := b.(type) {
 	case *command.CanaryPolicyPut:
 		obj, err = p.canaryPolicyPut(b)
 	case *command.RolloutsAdvance:
 		err = p.rolloutsAdvance(b)
 	case *command.CanaryManifestsAdvance:
-		err = p.canaryHeadsAdvance(b)
+		err = p.canaryManifestsAdvance(b)
 	case *command.TenantQuarantine:
 		obj, err = p.tenantQuarantine(b)
 	case *command.KillSwitchPut:
@@ -32,7 +33,7 @@ func (p *processor) rollouts(b command.Body) (obj any, known bool, err error) {
 func (p *processor) canaryPolicyPut(b *command.CanaryPolicyPut) (any, error) {
 	before, ok := p.tx.CanaryPolicy(b.Group)
 	if ok || b.Create {
-		if err := check(b.Put, ok, before.Meta, "the canary policy of node group "+string(b.Group)); err != nil {
+		if err := checkPreconditions(b.Put, ok, before.Meta, "the canary policy of node group "+string(b.Group)); err != nil {
 			return nil, err
 		}
 	}
@@ -47,79 +48,81 @@ func (p *processor) canaryPolicyPut(b *command.CanaryPolicyPut) (any, error) {
 	return c, p.audit(b, "canary/"+string(c.Group), "", orNil(before, ok), c)
 }
 
-// stageRules is called before rules of a tenant change: what they were is kept until a canary has shown that the new ones
-// are good. Where no visitor can come to harm, or the group has no canary, nothing is kept: every node gets the change.
+// stageRules must be called before a tenant's rules change. It saves the current rules, which nodes keep running until
+// the canary has passed. If the tenant serves no traffic or its group has no canary, nothing is saved and the change
+// reaches all nodes directly.
 func (p *processor) stageRules(id fleet.TenantID) {
-	if r, ok := p.stage(id, fleet.ManifestRuleset); ok {
+	if r, ok := p.stageChange(id, fleet.ManifestRuleset); ok {
 		p.tx.PutTenantRollout(r)
 	}
 }
 
-// stageHost is called before a host's spec changes.
+// stageHost is like stageRules for a change to a host's spec.
 func (p *processor) stageHost(before fleet.Host, spec fleet.HostSpec) {
 	if !before.IsServing() || reflect.DeepEqual(before.Spec, spec) {
 		return
 	}
-	if p.bound(before, spec) {
+	if p.bypassesCanary(before, spec) {
 		p.unstageHost(before)
 		return
 	}
-	r, ok := p.stage(before.Tenant, fleet.ManifestConfig)
+	r, ok := p.stageChange(before.Tenant, fleet.ManifestConfig)
 	if !ok {
 		return
 	}
-	r.Stable.Hosts = keep(r.Stable.Hosts, before)
+	r.Stable.Hosts = addHostContent(r.Stable.Hosts, before)
 	if r.Candidate != nil {
 		trial := *r.Candidate
-		trial.Hosts = keep(trial.Hosts, before)
+		trial.Hosts = addHostContent(trial.Hosts, before)
 		r.Candidate = &trial
 	}
 	p.tx.PutTenantRollout(r)
 }
 
-// bound reports whether a change of origins reaches all nodes at once: what Consul services stand for, and the certificates
-// that origins demand, follow the spec, and would be gone from under the origins of before.
-func (p *processor) bound(before fleet.Host, spec fleet.HostSpec) bool {
+// bypassesCanary reports whether a change of origins must reach all nodes at once. Resolved Consul services and origin
+// client certificates follow the current spec, so the previous origins would lose them.
+func (p *processor) bypassesCanary(before fleet.Host, spec fleet.HostSpec) bool {
 	return !reflect.DeepEqual(before.Spec.Origins, spec.Origins) &&
 		(slices.ContainsFunc(slices.Concat(before.Spec.Origins, spec.Origins), fleet.Origin.IsConsul) || len(p.tx.OriginCertsOf(before.Name)) > 0)
 }
 
-// keep adds the spec of a host unless an older one is there.
-func keep(hosts []fleet.HostContent, h fleet.Host) []fleet.HostContent {
+// addHostContent adds the spec of h to hosts unless an older spec is already present.
+func addHostContent(hosts []fleet.HostContent, h fleet.Host) []fleet.HostContent {
 	if slices.ContainsFunc(hosts, func(c fleet.HostContent) bool { return c.Name == h.Name }) {
 		return hosts
 	}
 	return append(slices.Clip(hosts), fleet.HostContent{Name: h.Name, Spec: h.Spec})
 }
 
-// unstageHost forgets what a host was: the name is claimed anew.
+// unstageHost deletes the saved specs of a host, so that all nodes use its current spec.
 func (p *processor) unstageHost(h fleet.Host) {
 	r, ok := p.tx.TenantRollout(h.Tenant)
 	if !ok {
 		return
 	}
-	named := func(c fleet.HostContent) bool { return c.Name == h.Name }
-	r.Stable.Hosts = slices.DeleteFunc(slices.Clone(r.Stable.Hosts), named)
+	isHost := func(c fleet.HostContent) bool { return c.Name == h.Name }
+	r.Stable.Hosts = slices.DeleteFunc(slices.Clone(r.Stable.Hosts), isHost)
 	if r.Candidate != nil {
 		trial := *r.Candidate
-		trial.Hosts = slices.DeleteFunc(slices.Clone(trial.Hosts), named)
+		trial.Hosts = slices.DeleteFunc(slices.Clone(trial.Hosts), isHost)
 		r.Candidate = &trial
 	}
 	p.tx.PutTenantRollout(r)
 }
 
-// stage is the tenant's rollout with one more change to come; false when there is none to be.
-func (p *processor) stage(id fleet.TenantID, kind fleet.ManifestKind) (fleet.TenantRollout, bool) {
+// stageChange returns the tenant's rollout, updated for a pending change of the given kind. It reports false if the
+// change needs no canary.
+func (p *processor) stageChange(id fleet.TenantID, kind fleet.ManifestKind) (fleet.TenantRollout, bool) {
 	r, ok := p.tx.TenantRollout(id)
 	if !ok {
-		r = p.settled(id)
+		r = p.newTenantRollout(id)
 		g, _ := p.tx.GroupOf(r)
 		if c, ok := p.tx.CanaryPolicy(g); !ok || c.BakeSeconds == 0 || !slices.ContainsFunc(p.tx.HostsOf(id), fleet.Host.IsServing) {
 			return r, false
 		}
 	}
-	if r.State == fleet.RolloutStopped { // the tenant mends it
-		r = p.enter(r, fleet.RolloutStep{To: fleet.RolloutWaiting})
+	if r.State == fleet.RolloutStopped { // the new change may fix the failure
+		r = p.transition(r, fleet.RolloutStep{To: fleet.RolloutWaiting})
 	}
 	if !r.Affects(kind) {
 		r.Kinds = append(slices.Clip(r.Kinds), kind)
@@ -128,15 +131,15 @@ func (p *processor) stage(id fleet.TenantID, kind fleet.ManifestKind) (fleet.Ten
 	return r, true
 }
 
-// settled is the rollout of a tenant whose changes every node runs.
-func (p *processor) settled(id fleet.TenantID) fleet.TenantRollout {
+// newTenantRollout returns a rollout whose stable content is the tenant's current content.
+func (p *processor) newTenantRollout(id fleet.TenantID) fleet.TenantRollout {
 	r := fleet.TenantRollout{Tenant: id, State: fleet.RolloutWaiting, Since: p.header.Time, Meta: p.meta(fleet.Meta{})}
-	r.Stable = *p.trial(r)
+	r.Stable = *p.currentContent(r)
 	r.Stable.Revision = p.index - 1
 	return r
 }
 
-func (p *processor) rulesNow(id fleet.TenantID) []fleet.BundleRule {
+func (p *processor) currentRules(id fleet.TenantID) []fleet.BundleRule {
 	var out []fleet.BundleRule
 	for _, r := range p.tx.RulesOf(id) {
 		out = append(out, fleet.BundleRule{ID: r.ID, Spec: r.Spec})
@@ -144,19 +147,19 @@ func (p *processor) rulesNow(id fleet.TenantID) []fleet.BundleRule {
 	return out
 }
 
-// trial is what a tenant has now, as far as it differs from what every node runs.
-func (p *processor) trial(r fleet.TenantRollout) *fleet.TenantContent {
-	c := &fleet.TenantContent{Revision: p.index, Rules: p.rulesNow(r.Tenant)}
-	for _, was := range r.Stable.Hosts {
-		if h, ok := p.tx.Host(was.Name); ok && h.Tenant == r.Tenant {
+// currentContent returns the tenant's current rules and the current specs of the hosts that have pending changes.
+func (p *processor) currentContent(r fleet.TenantRollout) *fleet.TenantContent {
+	c := &fleet.TenantContent{Revision: p.index, Rules: p.currentRules(r.Tenant)}
+	for _, saved := range r.Stable.Hosts {
+		if h, ok := p.tx.Host(saved.Name); ok && h.Tenant == r.Tenant {
 			c.Hosts = append(c.Hosts, fleet.HostContent{Name: h.Name, Spec: h.Spec})
 		}
 	}
 	return c
 }
 
-// enter is r in the state that a step leads to.
-func (p *processor) enter(r fleet.TenantRollout, s fleet.RolloutStep) fleet.TenantRollout {
+// transition returns r in the target state of step s.
+func (p *processor) transition(r fleet.TenantRollout, s fleet.RolloutStep) fleet.TenantRollout {
 	r.State, r.Since, r.Node, r.Isolated, r.Reason, r.Candidate = s.To, p.header.Time, s.Node, s.Isolated, s.Reason, nil
 	r.Meta = p.meta(r.Meta)
 	return r
@@ -166,36 +169,36 @@ func (p *processor) rolloutsAdvance(b *command.RolloutsAdvance) error {
 	for _, s := range b.Steps {
 		r, ok := p.tx.TenantRollout(s.Tenant)
 		if !ok || r.State != s.From || r.Quarantine != nil || r.Candidate != nil && r.Candidate.Revision != s.Revision {
-			continue // the tenant, or an operator, was faster
+			continue // the tenant or an operator changed the rollout first
 		}
 		switch s.To {
 		case fleet.RolloutWaiting:
-			p.tx.PutTenantRollout(p.enter(r, s))
+			p.tx.PutTenantRollout(p.transition(r, s))
 		case fleet.RolloutCanary:
-			next := p.enter(r, s)
-			next.Candidate = p.trial(r)
+			next := p.transition(r, s)
+			next.Candidate = p.currentContent(r)
 			p.tx.PutTenantRollout(next)
-			p.canary(r, s.Node)
+			p.setCanary(r, s.Node)
 		case fleet.RolloutStopped:
-			next := p.enter(r, s)
+			next := p.transition(r, s)
 			p.tx.PutTenantRollout(next)
 			if s.Defect {
-				p.defectIncident(next)
+				p.openFaultIncident(next)
 			}
 			if err := p.audit(b, "rollout/"+string(r.Tenant), r.Tenant, r.Status(), next.Status()); err != nil {
 				return err
 			}
 		case fleet.RolloutLive:
-			p.live(r, s)
+			p.promote(r, s)
 		default:
-			return fleet.Invalid("to", "%q is no state of a tenant's rollout", string(s.To))
+			return fleet.Invalid("to", "%q is not a state of a tenant rollout", string(s.To))
 		}
 	}
 	return nil
 }
 
-// canary notes which node of a group runs changes first.
-func (p *processor) canary(r fleet.TenantRollout, n fleet.NodeID) {
+// setCanary records n as the canary of the rollout's group.
+func (p *processor) setCanary(r fleet.TenantRollout, n fleet.NodeID) {
 	g, _ := p.tx.GroupOf(r)
 	if c, ok := p.tx.CanaryPolicy(g); ok && c.Node != n {
 		c.Node = n
@@ -203,27 +206,27 @@ func (p *processor) canary(r fleet.TenantRollout, n fleet.NodeID) {
 	}
 }
 
-// live gives what the canary ran to every node; what the tenant changed since waits for the canary.
-func (p *processor) live(r fleet.TenantRollout, s fleet.RolloutStep) {
+// promote deploys the canary's content to all nodes. Any later changes of the tenant wait for the next canary run.
+func (p *processor) promote(r fleet.TenantRollout, s fleet.RolloutStep) {
 	if r.Candidate == nil || r.ChangedIndex <= r.Candidate.Revision {
 		p.tx.DeleteTenantRollout(r.Tenant)
 		return
 	}
 	r.Stable = *r.Candidate
 	s.To, s.Node, s.Isolated, s.Reason = fleet.RolloutWaiting, "", false, ""
-	p.tx.PutTenantRollout(p.enter(r, s))
+	p.tx.PutTenantRollout(p.transition(r, s))
 }
 
-func (p *processor) canaryHeadsAdvance(b *command.CanaryManifestsAdvance) error {
+func (p *processor) canaryManifestsAdvance(b *command.CanaryManifestsAdvance) error {
 	for _, a := range b.Manifests {
-		if err := p.checkHead(command.ManifestAdvance{Group: a.Group, Kind: a.Kind, Root: a.Root}); err != nil {
+		if err := p.checkManifest(command.ManifestAdvance{Group: a.Group, Kind: a.Kind, Root: a.Root}); err != nil {
 			return err
 		}
 		h, ok := p.tx.Manifest(a.Group, a.Kind)
 		if next := h.Next(); !ok || a.Version != next {
-			return fleet.NewError(fleet.ErrStale, "head", "head %s of the canary of group %s would be generation %d, the next is %d", a.Kind, a.Group, a.Version.Generation, next.Generation)
+			return fleet.NewError(fleet.ErrStale, "head", "canary manifest %s of group %s has generation %d, but the next is %d", a.Kind, a.Group, a.Version.Generation, next.Generation)
 		}
-		if _, err := p.enrolled(a.Node); err != nil {
+		if _, err := p.activeNode(a.Node); err != nil {
 			return err
 		}
 		before := h
@@ -241,18 +244,18 @@ func (p *processor) tenantQuarantine(b *command.TenantQuarantine) (any, error) {
 		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", b.Tenant)
 	}
 	before, ok := p.tx.TenantRollout(b.Tenant)
-	held := ok && before.Quarantine != nil
+	quarantined := ok && before.Quarantine != nil
 	switch {
-	case b.Lift && !held:
+	case b.Lift && !quarantined:
 		return nil, fleet.NewError(fleet.ErrConflict, "tenant", "tenant %s is not in quarantine", b.Tenant)
-	case !b.Lift && held:
-		return nil, fleet.NewError(fleet.ErrConflict, "tenant", "tenant %s is in quarantine since %s: %s", b.Tenant, before.Quarantine.At.UTC().Format("2006-01-02 15:04"), before.Quarantine.Reason)
+	case !b.Lift && quarantined:
+		return nil, fleet.NewError(fleet.ErrConflict, "tenant", "tenant %s has been in quarantine since %s: %s", b.Tenant, before.Quarantine.At.UTC().Format("2006-01-02 15:04"), before.Quarantine.Reason)
 	}
 	r := before
 	if !ok {
-		r = p.settled(b.Tenant)
+		r = p.newTenantRollout(b.Tenant)
 	}
-	r = p.enter(r, fleet.RolloutStep{To: fleet.RolloutWaiting})
+	r = p.transition(r, fleet.RolloutStep{To: fleet.RolloutWaiting})
 	r.Quarantine = nil
 	if !b.Lift {
 		r.Quarantine = &fleet.Quarantine{Reason: p.header.Reason, By: p.header.Name, At: p.header.Time}

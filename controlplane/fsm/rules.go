@@ -5,12 +5,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// auditedRules is what the audit log keeps of an import: the rules that it wrote or deleted, before and after.
+// auditedRules is the audit representation of the rules that an import wrote or deleted.
 type auditedRules struct {
 	Rules []fleet.Rule `json:"rules,omitempty"`
 }
 
-// rulesImport checks everything before it writes anything.
+// rulesImport validates the whole import before it writes anything.
 func (p *processor) rulesImport(b *command.RulesImport) (any, error) {
 	if _, known := p.tx.Tenant(b.Tenant); !known {
 		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", b.Tenant)
@@ -22,24 +22,24 @@ func (p *processor) rulesImport(b *command.RulesImport) (any, error) {
 		last = max(last, r.Revision)
 	}
 	if b.Base != nil && *b.Base != (command.RulesBase{Count: len(current), Revision: last}) {
-		return nil, fleet.NewError(fleet.ErrChanged, "rules", "the rules of tenant %s changed meanwhile: import again", b.Tenant)
+		return nil, fleet.NewError(fleet.ErrChanged, "rules", "the rules of tenant %s were modified concurrently: import again", b.Tenant)
 	}
 	out := command.RulesImported{Added: []fleet.RuleID{}, Changed: []fleet.RuleID{}, Deleted: append([]fleet.RuleID{}, b.Delete...)}
 	var before, after auditedRules
-	gone := map[fleet.RuleID]bool{}
+	deleted := map[fleet.RuleID]bool{}
 	for _, id := range b.Delete {
 		r, ok := current[id]
-		if !ok || gone[id] {
+		if !ok || deleted[id] {
 			return nil, fleet.NewError(fleet.ErrNotFound, "rule", "rule %s does not exist", id)
 		}
-		gone[id] = true
+		deleted[id] = true
 		before.Rules = append(before.Rules, r)
 	}
 	put := map[fleet.RuleID]bool{}
 	for _, e := range b.Put {
 		old, ok := current[e.ID]
-		if put[e.ID] || gone[e.ID] {
-			return nil, fleet.Invalid("rules", "rule %s is there twice", e.ID)
+		if put[e.ID] || deleted[e.ID] {
+			return nil, fleet.Invalid("rules", "rule %s is listed twice", e.ID)
 		}
 		put[e.ID] = true
 		if ok {
@@ -48,7 +48,7 @@ func (p *processor) rulesImport(b *command.RulesImport) (any, error) {
 		} else {
 			out.Added = append(out.Added, e.ID)
 			if _, taken := p.tx.Rule(e.ID); taken {
-				return nil, fleet.NewError(fleet.ErrConflict, "id", "rule id %s is taken: choose another one", e.ID)
+				return nil, fleet.NewError(fleet.ErrConflict, "id", "rule ID %s is in use: choose another", e.ID)
 			}
 		}
 		r := fleet.Rule{ID: e.ID, Tenant: b.Tenant, Spec: e.Spec, Meta: p.meta(old.Meta)}

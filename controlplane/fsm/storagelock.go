@@ -7,25 +7,25 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxLockText bounds the name and the holder of a lock, in bytes.
+// maxLockText is the maximum length in bytes of a lock's name and holder.
 const maxLockText = 512
 
-// lockTake grants a lock that is free, that its holder has, or whose lease was over when the command was made. Locks are
-// the ACME client's own business and leave no audit entry.
-func (p *processor) lockTake(b *command.LockAcquire) (any, error) {
+// lockAcquire grants a lock that is free, already held by the same holder, or expired at the time of the command. Locks
+// are internal to the ACME client and are not audited.
+func (p *processor) lockAcquire(b *command.LockAcquire) (any, error) {
 	if b.Name == "" || len(b.Name) > maxLockText || b.Holder == "" || len(b.Holder) > maxLockText {
-		return nil, fleet.Invalid("lock", "the name of a lock and its holder's have 1 to %d bytes", maxLockText)
+		return nil, fleet.Invalid("lock", "the name and holder of a lock must have 1 to %d bytes", maxLockText)
 	}
 	now := p.header.Time
 	if lease := b.Until.Sub(now); lease <= 0 || lease > fleet.MaxLockLease {
-		return nil, fleet.Invalid("until", "a lease of %v; it lasts at most %v", lease.Round(time.Millisecond), fleet.MaxLockLease)
+		return nil, fleet.Invalid("until", "invalid lease of %v: it must be positive and at most %v", lease.Round(time.Millisecond), fleet.MaxLockLease)
 	}
 	if held, ok := p.tx.StorageLock(b.Name); ok && held.Holder != b.Holder && held.Until.After(now) {
 		return nil, fleet.NewError(fleet.ErrConflict, "lock", "lock %s is held until %s", b.Name, held.Until.UTC().Format(time.RFC3339))
 	}
 	for _, l := range p.tx.StorageLocks() {
 		if !l.Until.After(now) {
-			p.tx.DeleteStorageLock(l.Name) // its holder died, and nobody may ask for it again
+			p.tx.DeleteStorageLock(l.Name) // abandoned locks may never be requested again
 		}
 	}
 	l := fleet.StorageLock{Name: b.Name, Holder: b.Holder, Until: b.Until}
@@ -36,7 +36,7 @@ func (p *processor) lockTake(b *command.LockAcquire) (any, error) {
 func (p *processor) lockRelease(b *command.LockRelease) error {
 	held, ok := p.tx.StorageLock(b.Name)
 	if !ok || held.Holder != b.Holder {
-		return fleet.NewError(fleet.ErrConflict, "lock", "lock %s was lost: its lease was over, and somebody else took it or nobody has it", b.Name)
+		return fleet.NewError(fleet.ErrConflict, "lock", "lock %s was lost: its lease expired", b.Name)
 	}
 	p.tx.DeleteStorageLock(b.Name)
 	return nil

@@ -7,7 +7,7 @@ import (
 
 func (p *processor) tenantPut(b *command.TenantPut) (any, error) {
 	before, ok := p.tx.Tenant(b.ID)
-	if err := check(b.Put, ok, before.Meta, "tenant "+string(b.ID)); err != nil {
+	if err := checkPreconditions(b.Put, ok, before.Meta, "tenant "+string(b.ID)); err != nil {
 		return nil, err
 	}
 	t := fleet.Tenant{ID: b.ID, Spec: b.Spec, Meta: p.meta(before.Meta)}
@@ -26,7 +26,7 @@ func (p *processor) tenantPut(b *command.TenantPut) (any, error) {
 
 func (p *processor) tenantDelete(b *command.TenantDelete) error {
 	before, ok := p.tx.Tenant(b.ID)
-	if err := check(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "tenant "+string(b.ID)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "tenant "+string(b.ID)); err != nil {
 		return err
 	}
 	if n := len(p.tx.TenantHosts(b.ID)); n > 0 {
@@ -42,7 +42,7 @@ func (p *processor) tokenPut(b *command.TokenPut) (any, error) {
 		return nil, err
 	}
 	if _, ok := p.tx.Token(t.ID); ok {
-		return nil, fleet.NewError(fleet.ErrConflict, "token", "token %s exists already", t.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "token", "token %s already exists", t.ID)
 	}
 	if _, ok := p.tx.Tenant(t.Tenant); t.Role == fleet.RoleTenant && !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist", t.Tenant)
@@ -57,7 +57,7 @@ func checkToken(t fleet.TokenRecord) error {
 		return err
 	}
 	if len(t.Hash) != fleet.HashBytes {
-		return fleet.Invalid("hash", "a token hash has %d bytes", fleet.HashBytes)
+		return fleet.Invalid("hash", "a token hash must have %d bytes", fleet.HashBytes)
 	}
 	return nil
 }
@@ -67,7 +67,7 @@ func (p *processor) tokenDelete(b *command.TokenDelete) error {
 	if !ok || (b.Tenant != "" && before.Tenant != b.Tenant) {
 		return fleet.NewError(fleet.ErrNotFound, "token", "token %s does not exist", b.ID)
 	}
-	if err := p.keepAWayIn(func() { p.tx.DeleteToken(b.ID) }); err != nil {
+	if err := p.preventLockout(func() { p.tx.DeleteToken(b.ID) }); err != nil {
 		return err
 	}
 	return p.audit(b, "token/"+string(b.ID), before.Tenant, before.Token, nil)
@@ -76,13 +76,13 @@ func (p *processor) tokenDelete(b *command.TokenDelete) error {
 func (p *processor) rulePut(b *command.RulePut) (any, error) {
 	before, ok := p.tx.Rule(b.ID)
 	ok = ok && before.Tenant == b.Tenant
-	if err := check(b.Put, ok, before.Meta, "rule "+string(b.ID)); err != nil {
+	if err := checkPreconditions(b.Put, ok, before.Meta, "rule "+string(b.ID)); err != nil {
 		return nil, err
 	}
 	if !ok {
 		before = fleet.Rule{}
 		if _, taken := p.tx.Rule(b.ID); taken {
-			return nil, fleet.NewError(fleet.ErrConflict, "id", "rule id %s is taken: leave it out to have one made", b.ID)
+			return nil, fleet.NewError(fleet.ErrConflict, "id", "rule ID %s is in use: omit it to have one generated", b.ID)
 		}
 	}
 	if _, known := p.tx.Tenant(b.Tenant); !known {
@@ -103,7 +103,7 @@ func (p *processor) rulePut(b *command.RulePut) (any, error) {
 func (p *processor) ruleDelete(b *command.RuleDelete) error {
 	before, ok := p.tx.Rule(b.ID)
 	ok = ok && before.Tenant == b.Tenant
-	if err := check(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "rule "+string(b.ID)); err != nil {
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "rule "+string(b.ID)); err != nil {
 		return err
 	}
 	p.stageRules(b.Tenant)
@@ -111,7 +111,8 @@ func (p *processor) ruleDelete(b *command.RuleDelete) error {
 	return p.audit(b, "rule/"+string(b.ID), b.Tenant, before, nil)
 }
 
-// orNil keeps the audit entry of a new object free of an empty before.
+// orNil returns v if ok is true and nil otherwise. It keeps a zero "before" value out of the audit entry of a new
+// object.
 func orNil[T any](v T, ok bool) any {
 	if !ok {
 		return nil

@@ -16,8 +16,8 @@ func auditKey() ed25519.PrivateKey { return ed25519.NewKeyFromSeed(make([]byte, 
 
 func signAudit(b []byte) ([]byte, error) { return ed25519.Sign(auditKey(), b), nil }
 
-// segment seals the next n entries of w.
-func segment(t testing.TB, w *world, n int) fleet.AuditSegment {
+// segment returns a signed segment of the next n entries of w.
+func segment(t testing.TB, w *fixture, n int) fleet.AuditSegment {
 	t.Helper()
 	v := w.state.Read()
 	entries := v.AuditAfter("", v.AuditArchived(), n)
@@ -32,8 +32,8 @@ func segment(t testing.TB, w *world, n int) fleet.AuditSegment {
 	return s
 }
 
-// checkpoint signs the entries since the last segment, but for the last n.
-func checkpoint(t testing.TB, w *world, n int) fleet.AuditCheckpoint {
+// checkpoint returns a signed checkpoint of the unarchived entries, excluding the last n.
+func checkpoint(t testing.TB, w *fixture, n int) fleet.AuditCheckpoint {
 	t.Helper()
 	v := w.state.Read()
 	entries := v.AuditAfter("", v.AuditArchived(), 1<<20)
@@ -49,17 +49,17 @@ func checkpoint(t testing.TB, w *world, n int) fleet.AuditCheckpoint {
 	return c
 }
 
-// housekeeping is what the leader would propose in w, as a log entry.
-func housekeeping(t *testing.T, w *world, turn int) ([]byte, command.Body) {
+// housekeeping returns a maintenance command that the leader could propose in w, and its log entry.
+func housekeeping(t *testing.T, w *fixture, round int) ([]byte, command.Body) {
 	t.Helper()
 	v := w.state.Read()
 	var b command.Body
 	if v.AuditHead().Seq == v.AuditArchived() {
-		turn = 3 // there is nothing to sign or to seal
+		round = 3 // nothing to sign or archive
 	}
-	switch turn % 5 {
+	switch round % 5 {
 	case 4:
-		b = canaryHead(v)
+		b = canaryManifest(v)
 	case 0:
 		b = command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}
 	case 1:
@@ -83,8 +83,8 @@ func housekeeping(t *testing.T, w *world, turn int) ([]byte, command.Body) {
 	return e, b
 }
 
-// canaryHead gives the first node a head of its own, where there are a head and a node.
-func canaryHead(v *state.View) (b command.CanaryManifestsAdvance) {
+// canaryManifest returns a command that advances a canary manifest for the first active node, if there is one.
+func canaryManifest(v *state.View) (b command.CanaryManifestsAdvance) {
 	for _, h := range v.Manifests() {
 		for _, n := range v.Nodes() {
 			if n.Identity.RevokedAt.IsZero() {
@@ -95,11 +95,11 @@ func canaryHead(v *state.View) (b command.CanaryManifestsAdvance) {
 	return b
 }
 
-func TestSegments(t *testing.T) {
-	w := city(t)
-	sealed := segment(t, w, 7)
+func TestAuditSegments(t *testing.T) {
+	w := populated(t)
+	first := segment(t, w, 7)
 	change := func(f func(*fleet.AuditSegment)) command.AuditArchive {
-		s := sealed
+		s := first
 		f(&s)
 		return command.AuditArchive{Segment: s}
 	}
@@ -120,76 +120,76 @@ func TestSegments(t *testing.T) {
 		}
 		return e
 	}
-	seal := command.AuditArchive{Segment: sealed}
+	archive := command.AuditArchive{Segment: first}
 	whole := command.AuditArchive{Segment: segment(t, w, 1000)}
 	half := command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 5)}
-	run(t, []testCase{
-		{name: "entries are sealed, and stay until the drop", when: seal, entries: -1, then: func(t *testing.T, v *state.View) {
+	runCases(t, []testCase{
+		{name: "archive keeps entries until drop", when: archive, entries: -1, then: func(t *testing.T, v *state.View) {
 			if v.AuditFirst() != 1 || v.AuditArchived() != 7 {
 				t.Error(v.AuditFirst(), v.AuditArchived())
 			}
 		}},
-		{name: "the drop leaves the rest and the row", given: []command.Body{seal}, when: command.AuditDrop{From: 1}, entries: -1, then: func(t *testing.T, v *state.View) {
+		{name: "drop keeps later entries and segment metadata", given: []command.Body{archive}, when: command.AuditDrop{From: 1}, entries: -1, then: func(t *testing.T, v *state.View) {
 			s, _ := v.AuditSegmentAt(3)
-			if v.AuditFirst() != 8 || !s.Dropped || s.Digest != sealed.Digest || v.AuditHead().Hash != w.state.Read().AuditHead().Hash {
+			if v.AuditFirst() != 8 || !s.Dropped || s.Digest != first.Digest || v.AuditHead().Hash != w.state.Read().AuditHead().Hash {
 				t.Errorf("%d %+v", v.AuditFirst(), s)
 			}
 		}},
-		{name: "a sealed segment that says it is dropped is not", when: change(func(s *fleet.AuditSegment) { s.Dropped = true }), entries: -1, then: func(t *testing.T, v *state.View) {
+		{name: "archive ignores Dropped", when: change(func(s *fleet.AuditSegment) { s.Dropped = true }), entries: -1, then: func(t *testing.T, v *state.View) {
 			if s, _ := v.AuditSegmentAt(1); s.Dropped {
 				t.Error("dropped")
 			}
 		}},
-		{name: "no segment twice", given: []command.Body{seal}, when: seal, refused: fleet.ErrStale, says: "begins with entry 8"},
-		{name: "no drop twice", given: []command.Body{seal, command.AuditDrop{From: 1}}, when: command.AuditDrop{From: 1}, refused: fleet.ErrStale},
-		{name: "no drop of what is not sealed", when: command.AuditDrop{From: 1}, refused: fleet.ErrStale},
-		{name: "no drop from within a segment", given: []command.Body{seal}, when: command.AuditDrop{From: 2}, refused: fleet.ErrStale},
-		{name: "the head never leaves the state", given: []command.Body{whole}, when: command.AuditDrop{From: 1}, refused: fleet.ErrInvalid, says: "stays in the state"},
-		{name: "a gap", when: resigned(func(s *fleet.AuditSegment) { s.From++; s.Checkpoint.From++; s.Prev = at(1).Hash }), refused: fleet.ErrStale, says: "begins with entry 1"},
-		{name: "another beginning", when: change(func(s *fleet.AuditSegment) { s.Prev = s.Hash }), refused: fleet.ErrStale},
-		{name: "another hash", when: resigned(func(s *fleet.AuditSegment) { s.Hash = at(6).Hash; s.Checkpoint.Hash = s.Hash }), refused: fleet.ErrStale},
-		{name: "beyond the head", when: resigned(func(s *fleet.AuditSegment) { s.To, s.Checkpoint.Seq = 900, 900 }), refused: fleet.ErrStale},
-		{name: "too many", when: resigned(func(s *fleet.AuditSegment) { s.To, s.Checkpoint.Seq = 1001, 1001 }), refused: fleet.ErrInvalid, says: "1 to 1000 entries"},
-		{name: "a checkpoint of other entries", when: change(func(s *fleet.AuditSegment) { s.Checkpoint.From = 2 }), refused: fleet.ErrInvalid},
-		{name: "a forged checkpoint", when: change(func(s *fleet.AuditSegment) { s.Checkpoint.Signature = slices.Repeat([]byte{7}, 64) }), refused: fleet.ErrCorrupt, says: "not signed"},
-		{name: "another cluster's", when: resigned(func(s *fleet.AuditSegment) { s.Checkpoint.Cluster = "c2" }), refused: fleet.ErrStale},
-		{name: "no digest", when: change(func(s *fleet.AuditSegment) { s.Digest = "x" }), refused: fleet.ErrInvalid},
-		{name: "a checkpoint", when: command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}, entries: -1, then: func(t *testing.T, v *state.View) {
+		{name: "archive twice", given: []command.Body{archive}, when: archive, wantErr: fleet.ErrStale, errContains: "begins with entry 8"},
+		{name: "drop twice", given: []command.Body{archive, command.AuditDrop{From: 1}}, when: command.AuditDrop{From: 1}, wantErr: fleet.ErrStale},
+		{name: "drop unarchived entries", when: command.AuditDrop{From: 1}, wantErr: fleet.ErrStale},
+		{name: "drop from middle of segment", given: []command.Body{archive}, when: command.AuditDrop{From: 2}, wantErr: fleet.ErrStale},
+		{name: "drop head of chain", given: []command.Body{whole}, when: command.AuditDrop{From: 1}, wantErr: fleet.ErrInvalid, errContains: "must stay in the state"},
+		{name: "gap", when: resigned(func(s *fleet.AuditSegment) { s.From++; s.Checkpoint.From++; s.Prev = at(1).Hash }), wantErr: fleet.ErrStale, errContains: "begins with entry 1"},
+		{name: "wrong previous hash", when: change(func(s *fleet.AuditSegment) { s.Prev = s.Hash }), wantErr: fleet.ErrStale},
+		{name: "wrong hash", when: resigned(func(s *fleet.AuditSegment) { s.Hash = at(6).Hash; s.Checkpoint.Hash = s.Hash }), wantErr: fleet.ErrStale},
+		{name: "beyond head of chain", when: resigned(func(s *fleet.AuditSegment) { s.To, s.Checkpoint.Seq = 900, 900 }), wantErr: fleet.ErrStale},
+		{name: "too many entries", when: resigned(func(s *fleet.AuditSegment) { s.To, s.Checkpoint.Seq = 1001, 1001 }), wantErr: fleet.ErrInvalid, errContains: "1 to 1000 entries"},
+		{name: "checkpoint of other entries", when: change(func(s *fleet.AuditSegment) { s.Checkpoint.From = 2 }), wantErr: fleet.ErrInvalid},
+		{name: "forged checkpoint", when: change(func(s *fleet.AuditSegment) { s.Checkpoint.Signature = slices.Repeat([]byte{7}, 64) }), wantErr: fleet.ErrCorrupt, errContains: "not signed"},
+		{name: "checkpoint of another cluster", when: resigned(func(s *fleet.AuditSegment) { s.Checkpoint.Cluster = "c2" }), wantErr: fleet.ErrStale},
+		{name: "invalid digest", when: change(func(s *fleet.AuditSegment) { s.Digest = "x" }), wantErr: fleet.ErrInvalid},
+		{name: "checkpoint", when: command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}, entries: -1, then: func(t *testing.T, v *state.View) {
 			if len(v.AuditCheckpoints()) != 1 {
 				t.Error(v.AuditCheckpoints())
 			}
 		}},
-		{name: "a segment covers the checkpoints within it", given: []command.Body{half, command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}, whole}, when: command.TokenDelete{ID: "ta"}, of: "acme", then: func(t *testing.T, v *state.View) {
+		{name: "segment supersedes checkpoints", given: []command.Body{half, command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}, whole}, when: command.TokenDelete{ID: "ta"}, tenant: "acme", then: func(t *testing.T, v *state.View) {
 			if len(v.AuditCheckpoints()) != 0 {
 				t.Error(v.AuditCheckpoints())
 			}
 		}},
-		{name: "a checkpoint of sealed entries", given: []command.Body{seal}, when: command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}, refused: fleet.ErrStale, says: "begin with 8"},
+		{name: "checkpoint of archived entries", given: []command.Body{archive}, when: command.AuditCheckpoint{Checkpoint: checkpoint(t, w, 0)}, wantErr: fleet.ErrStale, errContains: "begin with 8"},
 	})
 }
 
-func TestSpentJoinTokensAreReaped(t *testing.T) {
-	w := city(t)
+func TestJoinTokensReap(t *testing.T) {
+	w := populated(t)
 	w.now = noon.Add(20 * time.Minute)
 	before := len(w.audit(t))
 	if r := w.apply(t, command.JoinTokensReap{IDs: []fleet.TokenID{"j1", "jm"}}); r.Err != nil {
 		t.Fatal(r.Err)
 	}
-	left := w.audit(t)[before:]
-	if len(left) != 2 || left[0].Object != "join_token/j1" || left[0].After != nil || holdsSecret(t, left[0]) {
-		t.Errorf("%+v", left)
+	entries := w.audit(t)[before:]
+	if len(entries) != 2 || entries[0].Object != "join_token/j1" || entries[0].After != nil || containsSecret(t, entries[0]) {
+		t.Errorf("%+v", entries)
 	}
-	// Replayed, it is refused as one that never was.
-	for _, b := range []command.Body{enrol("j1", "n9", "198.51.100.9"), command.MemberJoin{Token: "jm", Member: fleet.Member{ID: "m9"}}, command.JoinTokensReap{IDs: []fleet.TokenID{"j1"}}} {
+	// A reaped token is rejected as unknown.
+	for _, b := range []command.Body{enroll("j1", "n9", "198.51.100.9"), command.MemberJoin{Token: "jm", Member: fleet.Member{ID: "m9"}}, command.JoinTokensReap{IDs: []fleet.TokenID{"j1"}}} {
 		if r := w.apply(t, b); r.Err == nil {
-			t.Errorf("%s with a reaped token is allowed", b.Type())
+			t.Errorf("%s with a reaped token was accepted", b.Type())
 		}
 	}
 	w.now = noon
 	if r := w.apply(t, command.JoinTokensReap{IDs: []fleet.TokenID{"j2"}}); r.Err == nil {
-		t.Error("a token that is still good was reaped")
+		t.Error("unexpired token was reaped")
 	}
 	if r := w.apply(t, command.JoinTokensReap{IDs: make([]fleet.TokenID, 257)}); r.Err == nil {
-		t.Error("no bound")
+		t.Error("oversized batch was accepted")
 	}
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// BenchmarkApply is what every member does for each write.
+// BenchmarkApply measures the work that every member does for each write.
 func BenchmarkApply(b *testing.B) {
-	w := empty().must(b, clusterInit())
+	w := newFixture().mustApply(b, clusterInit())
 	for i := range 1000 {
-		w.must(b, command.TenantPut{Put: command.Put{Create: true}, ID: fleet.TenantID(fmt.Sprintf("t%d", i)), Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})
+		w.mustApply(b, command.TenantPut{Put: command.Put{Create: true}, ID: fleet.TenantID(fmt.Sprintf("t%d", i)), Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})
 	}
 	entry, err := command.Encode(header(noon), command.TenantPut{ID: "t7", Spec: fleet.TenantSpec{Name: "a tenant", Form: fleet.SecurityEdge, Group: "default"}})
 	if err != nil {
@@ -31,7 +31,7 @@ func BenchmarkApply(b *testing.B) {
 	b.Run("apply", func(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {
-			w.feed(b, entry)
+			w.applyEntry(b, entry)
 		}
 	})
 	for _, n := range []int{8, 64} {

@@ -12,44 +12,44 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// testCase is one command in a city after some others.
+// testCase applies the commands in given to the populated fixture, then applies when and checks the outcome.
 type testCase struct {
 	name  string
 	given []command.Body
 	when  command.Body
-	// refused is the kind of error, nil for an allowed command.
-	refused error
-	// says is in the refusal, unsaid is not.
-	says, unsaid string
-	// entries is how many audit entries an allowed command leaves, -1 for none; 0 means one.
+	// wantErr is the expected kind of error, or nil if the command must be accepted.
+	wantErr error
+	// The error message must contain errContains and must not contain errOmits.
+	errContains, errOmits string
+	// entries is the expected number of audit entries. Zero means one, and -1 means none.
 	entries int
-	// object is what the audit entry is about, of is whose it is.
+	// object and tenant are the expected subject of the audit entry.
 	object string
-	of     fleet.TenantID
-	// leaves is the operation of the entry, where it is another than the command's name.
-	leaves string
-	// reason is the beginning of the entry's reason, where the state machine writes its own.
+	tenant fleet.TenantID
+	// operation is the expected audit operation if it differs from the command name.
+	operation string
+	// reason is the expected prefix of the audit reason if the state machine supplies it.
 	reason string
 	then   func(t *testing.T, v *state.View)
 }
 
-func run(t *testing.T, cases []testCase) {
+func runCases(t *testing.T, cases []testCase) {
 	t.Helper()
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
-			w := city(t).must(t, tc.given...)
+			w := populated(t).mustApply(t, tc.given...)
 			rows, head := w.rows(t), w.state.Read().AuditHead().Seq
 			r := w.apply(t, tc.when)
 			w.audit(t)
 			entries := w.state.Read().AuditAfter("", head, 1<<20)
-			if tc.refused != nil {
-				tc.checkRefused(t, r.Err)
+			if tc.wantErr != nil {
+				tc.checkRejected(t, r.Err)
 				if w.rows(t) != rows {
-					t.Error("a refused command changed the state")
+					t.Error("rejected command changed the state")
 				}
 			} else {
 				if r.Err != nil {
-					t.Fatalf("refused: %v", r.Err)
+					t.Fatalf("unexpected error: %v", r.Err)
 				}
 				tc.checkAudit(t, entries)
 			}
@@ -60,19 +60,19 @@ func run(t *testing.T, cases []testCase) {
 	}
 }
 
-func (tc testCase) checkRefused(t *testing.T, err *fleet.Error) {
+func (tc testCase) checkRejected(t *testing.T, err *fleet.Error) {
 	t.Helper()
 	if err == nil {
-		t.Fatal("allowed")
+		t.Fatal("command was accepted, want an error")
 	}
-	if !errors.Is(err, tc.refused) {
-		t.Errorf("kind %s, want %v: %v", err.Kind, tc.refused, err)
+	if !errors.Is(err, tc.wantErr) {
+		t.Errorf("kind %s, want %v: %v", err.Kind, tc.wantErr, err)
 	}
-	if !strings.Contains(err.Message, tc.says) {
-		t.Errorf("%q does not say %q", err.Message, tc.says)
+	if !strings.Contains(err.Message, tc.errContains) {
+		t.Errorf("error %q does not contain %q", err.Message, tc.errContains)
 	}
-	if tc.unsaid != "" && strings.Contains(err.Message, tc.unsaid) {
-		t.Errorf("%q gives away %q", err.Message, tc.unsaid)
+	if tc.errOmits != "" && strings.Contains(err.Message, tc.errOmits) {
+		t.Errorf("error %q leaks %q", err.Message, tc.errOmits)
 	}
 }
 
@@ -83,37 +83,37 @@ func (tc testCase) checkAudit(t *testing.T, entries []fleet.AuditEntry) {
 		want = 0
 	}
 	if len(entries) != want {
-		t.Fatalf("%d audit entries, want %d", len(entries), want)
+		t.Fatalf("got %d audit entries, want %d", len(entries), want)
 	}
 	for _, e := range entries {
-		if e.Operation != cmp.Or(tc.leaves, tc.when.Type().String()) || e.Name != "tok" || e.Source != "192.0.2.9" || e.RequestID != "req" || !strings.HasPrefix(e.Reason, cmp.Or(tc.reason, "test")) || !e.Time.Equal(noon) {
-			t.Errorf("the entry does not say who and why: %+v", e)
+		if e.Operation != cmp.Or(tc.operation, tc.when.Type().String()) || e.Name != "tok" || e.Source != "192.0.2.9" || e.RequestID != "req" || !strings.HasPrefix(e.Reason, cmp.Or(tc.reason, "test")) || !e.Time.Equal(noon) {
+			t.Errorf("audit entry has the wrong operation, actor, reason or time: %+v", e)
 		}
-		if tc.object != "" && e.Object != tc.object || e.Tenant != tc.of {
-			t.Errorf("the entry is about %s of %q, want %s of %q", e.Object, e.Tenant, tc.object, tc.of)
+		if tc.object != "" && e.Object != tc.object || e.Tenant != tc.tenant {
+			t.Errorf("audit entry is for %s of %q, want %s of %q", e.Object, e.Tenant, tc.object, tc.tenant)
 		}
-		if holdsSecret(t, e) {
-			t.Errorf("the entry holds a secret: %s %s", e.Before, e.After)
+		if containsSecret(t, e) {
+			t.Errorf("audit entry contains a secret: %s %s", e.Before, e.After)
 		}
 	}
 }
 
-func TestNoSetupLeavesASecretInTheAuditLog(t *testing.T) {
-	w := city(t)
+func TestAudit_NoSecrets(t *testing.T) {
+	w := populated(t)
 	es := w.audit(t)
 	if len(es) < 20 {
 		t.Fatal(len(es))
 	}
 	for _, e := range es {
-		if holdsSecret(t, e) {
+		if containsSecret(t, e) {
 			t.Errorf("%s: %s %s", e.Operation, e.Before, e.After)
 		}
 	}
-	// The test itself can see one.
-	if !holdsSecret(t, fleet.AuditEntry{After: []byte(`{"hash":"SEhISEhISEhISEhISEhISEhISEhISEhISEhISEhISEg="}`)}) {
-		t.Error("the test would not see a hash")
+	// Check that the detector works.
+	if !containsSecret(t, fleet.AuditEntry{After: []byte(`{"hash":"SEhISEhISEhISEhISEhISEhISEhISEhISEhISEhISEg="}`)}) {
+		t.Error("containsSecret missed a token hash")
 	}
 	if !slices.ContainsFunc(es, func(e fleet.AuditEntry) bool { return len(e.After) > 0 && e.Before == nil }) {
-		t.Error("no entry of something new")
+		t.Error("no audit entry for a created object")
 	}
 }

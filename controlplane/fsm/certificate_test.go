@@ -9,10 +9,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// upload is an uploaded certificate of a.example.com.
-func upload(of fleet.TenantID, generation uint64, spki string) command.CertificateUpload {
-	return command.CertificateUpload{Certificate: fleet.CertificateRecord{Key: sealedSecret(), Certificate: fleet.Certificate{
-		Host: "a.example.com", Tenant: of, Generation: generation, Chain: "chain", SPKI: spki, Serial: "own", Source: fleet.SourceUploaded,
+// upload returns a command that uploads a certificate for a.example.com.
+func upload(tenantID fleet.TenantID, generation uint64, spki string) command.CertificateUpload {
+	return command.CertificateUpload{Certificate: fleet.CertificateRecord{Key: encryptedSecret(), Certificate: fleet.Certificate{
+		Host: "a.example.com", Tenant: tenantID, Generation: generation, Chain: "chain", SPKI: spki, Serial: "own", Source: fleet.SourceUploaded,
 		NotBefore: noon.Add(-time.Hour), NotAfter: noon.Add(20 * 24 * time.Hour),
 	}}}
 }
@@ -29,15 +29,15 @@ func remove(generation uint64) command.CertificateRemove {
 	return command.CertificateRemove{Host: "a.example.com", Tenant: "acme", Generation: generation}
 }
 
-// policy sets where the certificate of a.example.com comes from.
+// policy returns a command that sets the certificate policy of a.example.com.
 func policy(p fleet.CertificatePolicy) command.HostPut {
 	b := host("a.example.com", "acme", "")
 	b.Create, b.Label, b.Spec.Certificate = false, "", p
 	return b
 }
 
-// lasting is a commit of a certificate that lasts.
-func lasting(o fleet.OrderID, generation uint64) command.CertificateCommit {
+// commitLongLived returns a command that commits a 90-day certificate.
+func commitLongLived(o fleet.OrderID, generation uint64) command.CertificateCommit {
 	c := commit(o, "a.example.com", "acme", generation)
 	c.Certificate.Serial, c.Certificate.NotAfter, c.Certificate.Chain = string(o), noon.Add(90*24*time.Hour), "chain"
 	return c
@@ -45,56 +45,56 @@ func lasting(o fleet.OrderID, generation uint64) command.CertificateCommit {
 
 const revoked2 = "a.example.com/oa2"
 
-func TestUploadedCertificates(t *testing.T) {
-	mine := upload("acme", 2, "mine")
+func TestCertificate_Upload(t *testing.T) {
+	uploaded := upload("acme", 2, "mine")
 	const object = "certificate/a.example.com"
-	stands := func(generation uint64, source string, orders int) func(*testing.T, *state.View) {
+	wantCertificate := func(generation uint64, source string, orders int) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
 			t.Helper()
 			c, _ := v.Certificate("a.example.com")
 			if c.Generation != generation || c.Source != source || len(v.OrdersOf("a.example.com")) != orders {
-				t.Errorf("generation %d from %q with %d orders", c.Generation, c.Source, len(v.OrdersOf("a.example.com")))
+				t.Errorf("got generation %d from %q with %d orders", c.Generation, c.Source, len(v.OrdersOf("a.example.com")))
 			}
 		}
 	}
 	rekey := command.GroupRekey{Group: "default", From: 1, Cause: fleet.EpochRekey, Certificates: true}
-	run(t, []testCase{
-		{name: "an upload replaces what was ordered and ends the order under way", when: mine, object: object, of: "acme", then: stands(2, fleet.SourceUploaded, 0)},
-		{name: "an upload over a generation that nobody has seen is refused", when: upload("acme", 3, "mine"), refused: fleet.ErrChanged, says: "generation 1", then: stands(1, "", 1)},
-		{name: "an upload for a host of somebody else is refused as if it did not exist", when: upload("beta", 2, "mine"), refused: fleet.ErrNotFound, unsaid: "acme"},
-		{name: "an upload for a host that is to have none is refused", given: []command.Body{policy(fleet.CertificateNone)}, when: mine, refused: fleet.ErrConflict, says: "--certificate uploaded"},
-		{name: "an upload without a key is refused", when: with(mine, func(b *command.CertificateUpload) { b.Certificate.Key = fleet.Sealed{} }), refused: fleet.ErrInvalid},
-		{name: "an upload that says it was ordered is refused", when: with(mine, func(b *command.CertificateUpload) { b.Certificate.Source = "" }), refused: fleet.ErrInvalid},
-		{name: "the same key after a node was stolen is refused", given: []command.Body{mine, rekey}, when: upload("acme", 3, "mine"), refused: fleet.ErrInvalid, says: "somebody else may know"},
-		{name: "another key after a node was stolen is taken", given: []command.Body{mine, rekey}, when: upload("acme", 3, "fresh"), object: "certificate/a.example.com", of: "acme", then: stands(3, fleet.SourceUploaded, 0)},
-		{name: "what is uploaded is not renewed", given: []command.Body{mine}, when: renew(2), refused: fleet.ErrConflict, says: "cert upload"},
-		{name: "what is uploaded is not revoked here", given: []command.Body{mine}, when: revoke(2, true), refused: fleet.ErrConflict, says: "cert upload"},
-		{name: "a removed one serves until its successor is there", given: []command.Body{mine}, when: remove(2), object: object, of: "acme", then: func(t *testing.T, v *state.View) {
+	runCases(t, []testCase{
+		{name: "upload replaces certificate and cancels order", when: uploaded, object: object, tenant: "acme", then: wantCertificate(2, fleet.SourceUploaded, 0)},
+		{name: "upload with wrong generation", when: upload("acme", 3, "mine"), wantErr: fleet.ErrChanged, errContains: "generation 1", then: wantCertificate(1, "", 1)},
+		{name: "upload for another tenant's host", when: upload("beta", 2, "mine"), wantErr: fleet.ErrNotFound, errOmits: "acme"},
+		{name: "upload for host without certificate", given: []command.Body{policy(fleet.CertificateNone)}, when: uploaded, wantErr: fleet.ErrConflict, errContains: "--certificate uploaded"},
+		{name: "upload without key", when: with(uploaded, func(b *command.CertificateUpload) { b.Certificate.Key = fleet.Sealed{} }), wantErr: fleet.ErrInvalid},
+		{name: "upload with wrong source", when: with(uploaded, func(b *command.CertificateUpload) { b.Certificate.Source = "" }), wantErr: fleet.ErrInvalid},
+		{name: "upload of exposed key", given: []command.Body{uploaded, rekey}, when: upload("acme", 3, "mine"), wantErr: fleet.ErrInvalid, errContains: "may be compromised"},
+		{name: "upload of new key after rekey", given: []command.Body{uploaded, rekey}, when: upload("acme", 3, "fresh"), object: "certificate/a.example.com", tenant: "acme", then: wantCertificate(3, fleet.SourceUploaded, 0)},
+		{name: "renew uploaded certificate", given: []command.Body{uploaded}, when: renew(2), wantErr: fleet.ErrConflict, errContains: "cert upload"},
+		{name: "revoke uploaded certificate", given: []command.Body{uploaded}, when: revoke(2, true), wantErr: fleet.ErrConflict, errContains: "cert upload"},
+		{name: "removed certificate is served until replaced", given: []command.Body{uploaded}, when: remove(2), object: object, tenant: "acme", then: func(t *testing.T, v *state.View) {
 			t.Helper()
 			if c, _ := v.Certificate("a.example.com"); c.IsUploaded() || !c.RenewAt().Equal(noon) || c.Generation != 2 {
 				t.Errorf("%+v", c.Certificate)
 			}
 		}},
-		{name: "it is removed once", given: []command.Body{mine, remove(2)}, when: remove(2), refused: fleet.ErrConflict, says: "removed already"},
-		{name: "where nothing is ordered, a removed one is gone", given: []command.Body{policy(fleet.CertificateUploaded), mine}, when: remove(2), object: object, of: "acme", then: stands(0, "", 0)},
-		{name: "one that was ordered is not removed", when: remove(1), refused: fleet.ErrConflict, says: "was not uploaded"},
-		{name: "nothing is removed that nobody has seen", given: []command.Body{mine}, when: remove(1), refused: fleet.ErrChanged},
-		{name: "a host that takes its own certificate only has no orders", when: policy(fleet.CertificateUploaded), object: "host/a.example.com", of: "acme", then: stands(1, "", 0)},
-		{name: "a host cannot get its certificate from nowhere", when: policy("elsewhere"), refused: fleet.ErrInvalid, says: "acme, own or none"},
-		{name: "clients cannot show certificates where the edge has none", when: with(policy(fleet.CertificateNone), func(b *command.HostPut) { b.Spec.TLS.HSTS.MaxAge = 31536000 }), refused: fleet.ErrInvalid, says: "hsts"},
+		{name: "remove twice", given: []command.Body{uploaded, remove(2)}, when: remove(2), wantErr: fleet.ErrConflict, errContains: "already removed"},
+		{name: "remove without ACME deletes immediately", given: []command.Body{policy(fleet.CertificateUploaded), uploaded}, when: remove(2), object: object, tenant: "acme", then: wantCertificate(0, "", 0)},
+		{name: "remove ACME certificate", when: remove(1), wantErr: fleet.ErrConflict, errContains: "was not uploaded"},
+		{name: "remove with stale generation", given: []command.Body{uploaded}, when: remove(1), wantErr: fleet.ErrChanged},
+		{name: "disabling ACME cancels orders", when: policy(fleet.CertificateUploaded), object: "host/a.example.com", tenant: "acme", then: wantCertificate(1, "", 0)},
+		{name: "invalid certificate policy", when: policy("elsewhere"), wantErr: fleet.ErrInvalid, errContains: "acme, own or none"},
+		{name: "TLS settings without certificate", when: with(policy(fleet.CertificateNone), func(b *command.HostPut) { b.Spec.TLS.HSTS.MaxAge = 31536000 }), wantErr: fleet.ErrInvalid, errContains: "hsts"},
 	})
 }
 
-func TestCertificatesAreRenewedAndRevokedOnDemand(t *testing.T) {
-	second := lasting("oa2", 2)
-	third := []command.Body{order("oa3", "a.example.com", "acme", 3), lasting("oa3", 3)}
+func TestCertificate_RenewAndRevoke(t *testing.T) {
+	second := commitLongLived("oa2", 2)
+	third := []command.Body{order("oa3", "a.example.com", "acme", 3), commitLongLived("oa3", 3)}
 	rekey := command.GroupRekey{Group: "default", From: 1, Cause: fleet.EpochRekey, Certificates: true}
-	waits := func(want fleet.RevocationState, n int) func(*testing.T, *state.View) {
+	wantRevocations := func(want fleet.RevocationState, n int) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
 			t.Helper()
 			all := v.RevocationsOf("a.example.com")
 			if len(all) != n {
-				t.Fatalf("%d revocations, want %d", len(all), n)
+				t.Fatalf("got %d revocations, want %d", len(all), n)
 			}
 			if n > 0 && (all[0].ID != revoked2 || all[0].State != want || all[0].Reason.Code() != 1 || all[0].Generation != 2 || (want == fleet.RevocationWaiting) != (all[0].Chain != "")) {
 				t.Errorf("%+v", all[0])
@@ -102,48 +102,48 @@ func TestCertificatesAreRenewedAndRevokedOnDemand(t *testing.T) {
 		}
 	}
 	after := append([]command.Body{second, rekey}, third...)
-	run(t, []testCase{
-		{name: "a renewal that is asked for is due now", given: []command.Body{second}, when: renew(2), object: "certificate/a.example.com", of: "acme", then: func(t *testing.T, v *state.View) {
+	runCases(t, []testCase{
+		{name: "renew is due immediately", given: []command.Body{second}, when: renew(2), object: "certificate/a.example.com", tenant: "acme", then: func(t *testing.T, v *state.View) {
 			t.Helper()
 			if c, _ := v.Certificate("a.example.com"); !c.RenewAt().Equal(noon) || c.Renewal.Source != fleet.RenewalRequested {
 				t.Errorf("%+v", c.Renewal)
 			}
 		}},
-		{name: "not while one is under way", when: renew(1), refused: fleet.ErrConflict, says: "being renewed already"},
-		{name: "not for a tenant that does not own the host", when: with(renew(1), func(b *command.CertificateRenew) { b.Tenant = "beta" }), refused: fleet.ErrNotFound},
-		{name: "not where nothing is ordered", given: []command.Body{policy(fleet.CertificateUploaded)}, when: renew(1), refused: fleet.ErrConflict, says: "--certificate acme"},
-		{name: "a renewal does not count as a new key after a node was stolen", given: []command.Body{second, rekey}, when: renew(2), object: "certificate/a.example.com", of: "acme", then: func(t *testing.T, v *state.View) {
+		{name: "renew during renewal", when: renew(1), wantErr: fleet.ErrConflict, errContains: "already being renewed"},
+		{name: "renew for another tenant", when: with(renew(1), func(b *command.CertificateRenew) { b.Tenant = "beta" }), wantErr: fleet.ErrNotFound},
+		{name: "renew without ACME", given: []command.Body{policy(fleet.CertificateUploaded)}, when: renew(1), wantErr: fleet.ErrConflict, errContains: "--certificate acme"},
+		{name: "renew request does not clear rekey", given: []command.Body{second, rekey}, when: renew(2), object: "certificate/a.example.com", tenant: "acme", then: func(t *testing.T, v *state.View) {
 			t.Helper()
 			if c, _ := v.Certificate("a.example.com"); !v.Epoch("default").NeedsRekey(c.Certificate) {
-				t.Error("the key of before counts as new")
+				t.Error("exposed key no longer needs a rekey")
 			}
 		}},
-		{name: "a certificate that is to be revoked waits for its successor", given: []command.Body{second}, when: revoke(2, false), object: "certificate/a.example.com", of: "acme", then: waits("", 0)},
-		{name: "its successor has the authority revoke it", given: []command.Body{second, revoke(2, false), third[0]}, when: third[1], object: "certificate/a.example.com", of: "acme", then: waits(fleet.RevocationWaiting, 1)},
-		{name: "or at once", given: []command.Body{second}, when: revoke(2, true), object: "certificate/a.example.com", of: "acme", then: waits(fleet.RevocationWaiting, 1)},
-		{name: "one that replaces the key of a stolen node does too", given: append([]command.Body{second, rekey}, third[0]), when: third[1], object: "certificate/a.example.com", of: "acme", then: waits(fleet.RevocationWaiting, 1)},
-		{name: "an ordinary renewal does not", given: []command.Body{second, third[0]}, when: third[1], object: "certificate/a.example.com", of: "acme", then: waits("", 0)},
-		{name: "no reason of one's own", given: []command.Body{second}, when: with(revoke(2, true), func(b *command.CertificateRevoke) { b.Reason = "bored" }), refused: fleet.ErrInvalid, says: "key_compromise"},
-		{name: "an attempt that failed is no audit entry", given: after, when: command.RevocationPut{ID: revoked2, Attempts: 1, NextAttempt: noon, Problem: "away"}, entries: -1, then: waits(fleet.RevocationWaiting, 1)},
-		{name: "one that succeeded is", given: after, when: command.RevocationPut{ID: revoked2, Revoked: true}, object: "certificate/a.example.com", of: "acme", then: waits(fleet.RevocationDone, 1)},
-		{name: "what is revoked stays revoked", given: append(after[:len(after):len(after)], command.RevocationPut{ID: revoked2, Revoked: true}), when: command.RevocationPut{ID: revoked2, Attempts: 1}, refused: fleet.ErrConflict},
-		{name: "it is kept until the certificate ends", given: after, when: command.RevocationPut{ID: revoked2, Delete: true}, refused: fleet.ErrConflict, says: "has not ended"},
-		{name: "nothing is known of others", when: command.RevocationPut{ID: "b/1"}, refused: fleet.ErrNotFound},
-		{name: "a deleted host leaves its revocations", given: after, when: command.HostDelete{Name: "a.example.com", Tenant: "acme"}, object: "host/a.example.com", of: "acme", then: waits(fleet.RevocationWaiting, 1)},
+		{name: "revoke waits for replacement", given: []command.Body{second}, when: revoke(2, false), object: "certificate/a.example.com", tenant: "acme", then: wantRevocations("", 0)},
+		{name: "replacement queues revocation", given: []command.Body{second, revoke(2, false), third[0]}, when: third[1], object: "certificate/a.example.com", tenant: "acme", then: wantRevocations(fleet.RevocationWaiting, 1)},
+		{name: "revoke immediately", given: []command.Body{second}, when: revoke(2, true), object: "certificate/a.example.com", tenant: "acme", then: wantRevocations(fleet.RevocationWaiting, 1)},
+		{name: "replacing exposed key queues revocation", given: append([]command.Body{second, rekey}, third[0]), when: third[1], object: "certificate/a.example.com", tenant: "acme", then: wantRevocations(fleet.RevocationWaiting, 1)},
+		{name: "ordinary renewal does not revoke", given: []command.Body{second, third[0]}, when: third[1], object: "certificate/a.example.com", tenant: "acme", then: wantRevocations("", 0)},
+		{name: "invalid reason", given: []command.Body{second}, when: with(revoke(2, true), func(b *command.CertificateRevoke) { b.Reason = "bored" }), wantErr: fleet.ErrInvalid, errContains: "key_compromise"},
+		{name: "failed attempt is not audited", given: after, when: command.RevocationPut{ID: revoked2, Attempts: 1, NextAttempt: noon, Problem: "away"}, entries: -1, then: wantRevocations(fleet.RevocationWaiting, 1)},
+		{name: "successful attempt is audited", given: after, when: command.RevocationPut{ID: revoked2, Revoked: true}, object: "certificate/a.example.com", tenant: "acme", then: wantRevocations(fleet.RevocationDone, 1)},
+		{name: "attempt after success", given: append(after[:len(after):len(after)], command.RevocationPut{ID: revoked2, Revoked: true}), when: command.RevocationPut{ID: revoked2, Attempts: 1}, wantErr: fleet.ErrConflict},
+		{name: "delete before expiry", given: after, when: command.RevocationPut{ID: revoked2, Delete: true}, wantErr: fleet.ErrConflict, errContains: "has not expired"},
+		{name: "unknown revocation", when: command.RevocationPut{ID: "b/1"}, wantErr: fleet.ErrNotFound},
+		{name: "revocation survives host deletion", given: after, when: command.HostDelete{Name: "a.example.com", Tenant: "acme"}, object: "host/a.example.com", tenant: "acme", then: wantRevocations(fleet.RevocationWaiting, 1)},
 	})
 }
 
-func TestARevocationIsForgottenWhenItsCertificateHasEnded(t *testing.T) {
-	w := city(t).must(t, lasting("oa2", 2), revoke(2, true))
+func TestRevocation_DeletedAfterExpiry(t *testing.T) {
+	w := populated(t).mustApply(t, commitLongLived("oa2", 2), revoke(2, true))
 	w.now = noon.Add(91 * 24 * time.Hour)
-	w.must(t, command.RevocationPut{ID: revoked2, Delete: true})
+	w.mustApply(t, command.RevocationPut{ID: revoked2, Delete: true})
 	if n := len(w.state.Read().Revocations()); n != 0 {
-		t.Errorf("%d are kept", n)
+		t.Errorf("got %d revocations, want 0", n)
 	}
 }
 
-// brought is what people do with certificates.
-func (d dice) brought() command.Body {
+// certificateAction returns a random upload, removal, renewal or revocation command.
+func (d generator) certificateAction() command.Body {
 	switch d.IntN(12) {
 	case 0:
 		b := policy(pick(d, fleet.CertificateACME, fleet.CertificateACME, fleet.CertificateUploaded, fleet.CertificateNone))

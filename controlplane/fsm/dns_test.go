@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func (d dice) zone() command.Body {
+func (d generator) zone() command.Body {
 	if d.IntN(2) == 0 {
 		return d.releases()
 	}
@@ -29,11 +29,11 @@ func serving(id fleet.NodeID) command.NodeReport {
 	return command.NodeReport{ID: id, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true}}
 }
 
-func TestRegionsAreWithdrawnAndRestored(t *testing.T) {
+func TestRegionPut(t *testing.T) {
 	inUS := command.NodePut{ID: "n2", Spec: with(nodeSpec("198.51.100.2"), func(s *fleet.NodeSpec) { s.Region = "us" })}
-	two := []command.Body{enrol("j2", "n2", "198.51.100.2"), inUS, command.NodesReport{Reports: []command.NodeReport{serving("n1"), serving("n2")}}}
+	two := []command.Body{enroll("j2", "n2", "198.51.100.2"), inUS, command.NodesReport{Reports: []command.NodeReport{serving("n1"), serving("n2")}}}
 	withdraw := command.RegionPut{Name: "eu", Withdraw: true}
-	state1 := func(withdrawn, forced bool) func(*testing.T, *state.View) {
+	wantRegion := func(withdrawn, forced bool) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
 			t.Helper()
 			r, _ := v.Region("eu")
@@ -41,31 +41,31 @@ func TestRegionsAreWithdrawnAndRestored(t *testing.T) {
 				t.Errorf("%+v", r.Withdrawn)
 			}
 			if got := len(v.Withdrawn()); (got == 1) != withdrawn {
-				t.Errorf("%d regions are withdrawn", got)
+				t.Errorf("got %d withdrawn regions", got)
 			}
 		}
 	}
-	run(t, []testCase{
-		{name: "a region is withdrawn while another serves", given: two, when: withdraw, object: "region/eu", then: state1(true, false)},
-		{name: "not the last one", given: two[2:], when: withdraw, refused: fleet.ErrConflict, says: "no healthy node of group default is left"},
-		{name: "not where the others are out already", given: append(two, command.RegionPut{Name: "us", Withdraw: true}), when: withdraw, refused: fleet.ErrConflict, says: "force"},
-		{name: "not where the others are cordoned", given: append(two, command.NodePut{ID: "n2", Spec: with(inUS.Spec, func(s *fleet.NodeSpec) { s.Cordoned = true })}), when: withdraw, refused: fleet.ErrConflict},
-		{name: "not where the others are down", given: two[:2], when: withdraw, refused: fleet.ErrConflict},
-		{name: "not where hosts are bound to it", given: append(two, command.DNSSetsPut{Sets: []fleet.DNSSet{dnsSet("default", "eu")}}), when: withdraw, refused: fleet.ErrConflict, says: "bound to eu"},
-		{name: "hosts that are bound to another do not matter", given: append(two, command.DNSSetsPut{Sets: []fleet.DNSSet{dnsSet("default", "eu", "us")}}), when: withdraw, object: "region/eu"},
-		{name: "by force", when: command.RegionPut{Name: "eu", Withdraw: true, Force: true}, object: "region/eu", then: state1(true, true)},
-		{name: "a region without nodes is not there", when: command.RegionPut{Name: "mars", Withdraw: true}, refused: fleet.ErrNotFound, says: "no node is in region mars"},
-		{name: "a bad name is refused", when: command.RegionPut{Name: "Bad", Withdraw: true}, refused: fleet.ErrInvalid},
-		{name: "it is restored", given: append(two, withdraw), when: command.RegionPut{Name: "eu"}, object: "region/eu", then: state1(false, false)},
-		{name: "it is restored once", given: append(two, withdraw, command.RegionPut{Name: "eu"}), when: command.RegionPut{Name: "eu"}, refused: fleet.ErrConflict, says: "is not withdrawn"},
-		{name: "one that was never withdrawn is not restored", when: command.RegionPut{Name: "eu"}, refused: fleet.ErrConflict, says: "is not withdrawn"},
-		{name: "one that changed meanwhile is refused", given: append(two, withdraw), when: command.RegionPut{Name: "eu", IfRevision: 1}, refused: fleet.ErrChanged},
+	runCases(t, []testCase{
+		{name: "withdraw", given: two, when: withdraw, object: "region/eu", then: wantRegion(true, false)},
+		{name: "last region", given: two[2:], when: withdraw, wantErr: fleet.ErrConflict, errContains: "no healthy node of group default is left"},
+		{name: "other regions withdrawn", given: append(two, command.RegionPut{Name: "us", Withdraw: true}), when: withdraw, wantErr: fleet.ErrConflict, errContains: "force"},
+		{name: "other nodes cordoned", given: append(two, command.NodePut{ID: "n2", Spec: with(inUS.Spec, func(s *fleet.NodeSpec) { s.Cordoned = true })}), when: withdraw, wantErr: fleet.ErrConflict},
+		{name: "other nodes down", given: two[:2], when: withdraw, wantErr: fleet.ErrConflict},
+		{name: "hosts restricted to the region", given: append(two, command.DNSSetsPut{Sets: []fleet.DNSSet{dnsSet("default", "eu")}}), when: withdraw, wantErr: fleet.ErrConflict, errContains: "bound to eu"},
+		{name: "hosts with another region", given: append(two, command.DNSSetsPut{Sets: []fleet.DNSSet{dnsSet("default", "eu", "us")}}), when: withdraw, object: "region/eu"},
+		{name: "force", when: command.RegionPut{Name: "eu", Withdraw: true, Force: true}, object: "region/eu", then: wantRegion(true, true)},
+		{name: "region without nodes", when: command.RegionPut{Name: "mars", Withdraw: true}, wantErr: fleet.ErrNotFound, errContains: "no node is in region mars"},
+		{name: "invalid name", when: command.RegionPut{Name: "Bad", Withdraw: true}, wantErr: fleet.ErrInvalid},
+		{name: "restore", given: append(two, withdraw), when: command.RegionPut{Name: "eu"}, object: "region/eu", then: wantRegion(false, false)},
+		{name: "restore twice", given: append(two, withdraw, command.RegionPut{Name: "eu"}), when: command.RegionPut{Name: "eu"}, wantErr: fleet.ErrConflict, errContains: "is not withdrawn"},
+		{name: "restore without withdrawal", when: command.RegionPut{Name: "eu"}, wantErr: fleet.ErrConflict, errContains: "is not withdrawn"},
+		{name: "stale revision", given: append(two, withdraw), when: command.RegionPut{Name: "eu", IfRevision: 1}, wantErr: fleet.ErrChanged},
 	})
 }
 
-func TestSetsOfNodesInDNS(t *testing.T) {
+func TestDNSSetsPut(t *testing.T) {
 	set := dnsSet("default", "eu")
-	has := func(want ...string) func(*testing.T, *state.View) {
+	wantKeys := func(want ...string) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
 			t.Helper()
 			var got []string
@@ -77,37 +77,37 @@ func TestSetsOfNodesInDNS(t *testing.T) {
 			}
 		}
 	}
-	run(t, []testCase{
-		{name: "a set is stored", when: command.DNSSetsPut{Sets: []fleet.DNSSet{set}}, entries: -1, then: has("default/eu")},
-		{name: "a set that was read before it changed is passed over", given: []command.Body{command.DNSSetsPut{Sets: []fleet.DNSSet{set}}}, when: command.DNSSetsPut{Sets: []fleet.DNSSet{with(set, func(s *fleet.DNSSet) { s.Nodes = nil })}}, entries: -1, then: func(t *testing.T, v *state.View) {
+	runCases(t, []testCase{
+		{name: "put", when: command.DNSSetsPut{Sets: []fleet.DNSSet{set}}, entries: -1, then: wantKeys("default/eu")},
+		{name: "stale revision is skipped", given: []command.Body{command.DNSSetsPut{Sets: []fleet.DNSSet{set}}}, when: command.DNSSetsPut{Sets: []fleet.DNSSet{with(set, func(s *fleet.DNSSet) { s.Nodes = nil })}}, entries: -1, then: func(t *testing.T, v *state.View) {
 			if s, _ := v.DNSSet("default/eu"); len(s.Nodes) != 1 {
 				t.Errorf("%+v", s)
 			}
 		}},
-		{name: "a set is forgotten", given: []command.Body{command.DNSSetsPut{Sets: []fleet.DNSSet{set, dnsSet("default")}}}, when: command.DNSSetsPut{Removed: []string{"default/eu"}}, entries: -1, then: has("default")},
-		{name: "a set of another name is refused", when: command.DNSSetsPut{Sets: []fleet.DNSSet{set, with(set, func(s *fleet.DNSSet) { s.Key = "default/us" })}}, refused: fleet.ErrInvalid},
+		{name: "delete", given: []command.Body{command.DNSSetsPut{Sets: []fleet.DNSSet{set, dnsSet("default")}}}, when: command.DNSSetsPut{Removed: []string{"default/eu"}}, entries: -1, then: wantKeys("default")},
+		{name: "mismatched key", when: command.DNSSetsPut{Sets: []fleet.DNSSet{set, with(set, func(s *fleet.DNSSet) { s.Key = "default/us" })}}, wantErr: fleet.ErrInvalid},
 	})
 }
 
-func TestThereIsALimitOfSets(t *testing.T) {
-	w := city(t)
+func TestDNSSetsPut_Limit(t *testing.T) {
+	w := populated(t)
 	var sets []fleet.DNSSet
 	for i := range fleet.MaxDNSSets + 5 {
 		sets = append(sets, dnsSet("default", fleet.RegionName(fmt.Sprintf("r%d", i))))
 	}
-	w.must(t, command.DNSSetsPut{Sets: sets})
+	w.mustApply(t, command.DNSSetsPut{Sets: sets})
 	if got := len(w.state.Read().DNSSets()); got != fleet.MaxDNSSets {
-		t.Errorf("%d sets, limit %d", got, fleet.MaxDNSSets)
+		t.Errorf("got %d record sets, want %d", got, fleet.MaxDNSSets)
 	}
 }
 
-func TestAWeightIsHeldAgainstItsLimits(t *testing.T) {
-	weigh := func(w int) command.Body {
+func TestNodePut_Weight(t *testing.T) {
+	withWeight := func(w int) command.Body {
 		return command.NodePut{ID: "n1", Spec: with(nodeSpec("198.51.100.1"), func(s *fleet.NodeSpec) { s.Weight = w })}
 	}
-	run(t, []testCase{
-		{name: "a weight is stored", when: weigh(100), object: "node/n1"},
-		{name: "one that is too great is refused", when: weigh(101), refused: fleet.ErrInvalid, says: "1 to 100"},
-		{name: "one below zero is refused", when: weigh(-1), refused: fleet.ErrInvalid},
+	runCases(t, []testCase{
+		{name: "maximum", when: withWeight(100), object: "node/n1"},
+		{name: "too large", when: withWeight(101), wantErr: fleet.ErrInvalid, errContains: "1 to 100"},
+		{name: "negative", when: withWeight(-1), wantErr: fleet.ErrInvalid},
 	})
 }

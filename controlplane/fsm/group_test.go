@@ -26,21 +26,21 @@ func TestGroupOwner(t *testing.T) {
 	type commands = []command.Body
 	bank := addTenant("bank", hybrid, "second")
 	token := with(joinToken("j9", fleet.JoinNode), func(b *command.JoinTokenPut) { b.Token.Group = "second" })
-	node := enrol("j9", "n9", "198.51.100.9")
+	node := enroll("j9", "n9", "198.51.100.9")
 	ownedByBank := func(t *testing.T, v *state.View) {
 		if g, _ := v.Group("second"); g.Owner != "bank" {
 			t.Errorf("owner = %q, want bank", g.Owner)
 		}
 	}
 	rejected := func(name string, given commands, when command.Body, want string) testCase {
-		return testCase{name: name, given: given, when: when, refused: fleet.ErrConflict, says: want}
+		return testCase{name: name, given: given, when: when, wantErr: fleet.ErrConflict, errContains: want}
 	}
-	old := fileOf(city(t).must(t, setForm(edge), addTenant("x", edge, "second")).state)
-	run(t, []testCase{
-		{name: "the first tenant becomes the owner", when: bank, of: "bank", then: ownedByBank},
-		{name: "the owner is updated", given: commands{bank}, when: moveTenant("bank", hybrid, "second"), of: "bank", then: ownedByBank},
-		{name: "a group update keeps the owner", given: commands{bank}, when: setForm(hybrid), of: "bank", then: ownedByBank},
-		{name: "a tenant without hosts moves in", given: commands{tenant("bank")}, when: moveTenant("bank", hybrid, "second"), of: "bank", then: ownedByBank},
+	old := snapshotFile(populated(t).mustApply(t, setForm(edge), addTenant("x", edge, "second")).state)
+	runCases(t, []testCase{
+		{name: "the first tenant becomes the owner", when: bank, tenant: "bank", then: ownedByBank},
+		{name: "the owner is updated", given: commands{bank}, when: moveTenant("bank", hybrid, "second"), tenant: "bank", then: ownedByBank},
+		{name: "a group update keeps the owner", given: commands{bank}, when: setForm(hybrid), tenant: "bank", then: ownedByBank},
+		{name: "a tenant without hosts moves in", given: commands{tenant("bank")}, when: moveTenant("bank", hybrid, "second"), tenant: "bank", then: ownedByBank},
 		{name: "an unused group changes its form", when: setForm(edge)},
 		{
 			name: "a restore keeps the owner", given: append(commands{bank}, stage("r1", oldFile(), 1)...),

@@ -29,7 +29,7 @@ func triggerSpec() fleet.TriggerSpec {
 	return fleet.TriggerSpec{Count: fleet.CountPayloads, Threshold: 3, WindowSeconds: 3600, List: fleet.ListGray, TTLSeconds: 3600}
 }
 
-func (d dice) lists() command.Body {
+func (d generator) lists() command.Body {
 	chunks, digests := feedOf("192.0.2.1")
 	target := pick(d, "192.0.2.1", "198.51.100.0/24", "country:DE", "192.0.2.1/24")
 	name, id := pick[fleet.FeedName](d, "f1", "f2"), pick[fleet.TriggerID](d, "t1", "t2")
@@ -54,7 +54,7 @@ func (d dice) lists() command.Body {
 	return command.TriggerPut{Put: d.put(), ID: id, Tenant: d.tenant(), Spec: triggerSpec()}
 }
 
-func TestListsOfOneTenantChangeAllOrNone(t *testing.T) {
+func TestListsChange_Atomic(t *testing.T) {
 	deny := func(targets ...string) command.ListsChange {
 		b := command.ListsChange{Tenant: "acme"}
 		for _, target := range targets {
@@ -62,7 +62,7 @@ func TestListsOfOneTenantChangeAllOrNone(t *testing.T) {
 		}
 		return b
 	}
-	has := func(want string) func(*testing.T, *state.View) {
+	wantEntries := func(want string) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
 			t.Helper()
 			var got strings.Builder
@@ -76,101 +76,101 @@ func TestListsOfOneTenantChangeAllOrNone(t *testing.T) {
 	}
 	given := []command.Body{deny("192.0.2.1")}
 	many := make([]string, fleet.MaxListChange+1)
-	run(t, []testCase{
-		{name: "a target is put on another list", given: given, when: command.ListsChange{Tenant: "acme", Put: []command.ListPut{{Target: "192.0.2.1", List: fleet.ListGray}}}, object: "iplists/acme", of: "acme", then: has("192.0.2.1=gray ")},
-		{name: "one goes and others come", given: given, when: command.ListsChange{Tenant: "acme", Remove: []string{"192.0.2.1"}, Put: deny("asn:64500", "192.0.2.2").Put}, object: "iplists/acme", of: "acme", then: has("192.0.2.2=deny asn:64500=deny ")},
-		{name: "of a bad one none is written", given: given, when: deny("192.0.2.2", "192.0.2.0/8"), refused: fleet.ErrInvalid, then: has("192.0.2.1=deny ")},
-		{name: "of one that is not there none is removed", given: given, when: command.ListsChange{Tenant: "acme", Remove: []string{"192.0.2.1", "192.0.2.3"}}, refused: fleet.ErrNotFound, then: has("192.0.2.1=deny ")},
-		{name: "every address", when: deny("0.0.0.0/0"), refused: fleet.ErrInvalid},
-		{name: "too many at one time", when: deny(many...), refused: fleet.ErrTooLarge},
-		{name: "nothing", when: deny(), refused: fleet.ErrTooLarge},
-		{name: "of an unknown tenant", when: command.ListsChange{Tenant: "gamma", Put: deny("192.0.2.1").Put}, refused: fleet.ErrNotFound},
+	runCases(t, []testCase{
+		{name: "move target to another list", given: given, when: command.ListsChange{Tenant: "acme", Put: []command.ListPut{{Target: "192.0.2.1", List: fleet.ListGray}}}, object: "iplists/acme", tenant: "acme", then: wantEntries("192.0.2.1=gray ")},
+		{name: "add and remove", given: given, when: command.ListsChange{Tenant: "acme", Remove: []string{"192.0.2.1"}, Put: deny("asn:64500", "192.0.2.2").Put}, object: "iplists/acme", tenant: "acme", then: wantEntries("192.0.2.2=deny asn:64500=deny ")},
+		{name: "invalid entry rejects all", given: given, when: deny("192.0.2.2", "192.0.2.0/8"), wantErr: fleet.ErrInvalid, then: wantEntries("192.0.2.1=deny ")},
+		{name: "missing entry rejects all", given: given, when: command.ListsChange{Tenant: "acme", Remove: []string{"192.0.2.1", "192.0.2.3"}}, wantErr: fleet.ErrNotFound, then: wantEntries("192.0.2.1=deny ")},
+		{name: "all addresses", when: deny("0.0.0.0/0"), wantErr: fleet.ErrInvalid},
+		{name: "too many entries", when: deny(many...), wantErr: fleet.ErrTooLarge},
+		{name: "nothing", when: deny(), wantErr: fleet.ErrTooLarge},
+		{name: "unknown tenant", when: command.ListsChange{Tenant: "gamma", Put: deny("192.0.2.1").Put}, wantErr: fleet.ErrNotFound},
 	})
 }
 
-func TestEntriesThatEndedMakeRoom(t *testing.T) {
-	w := city(t)
+func TestListsChange_DeletesExpired(t *testing.T) {
+	w := populated(t)
 	end := w.now.Add(time.Hour)
 	for i := 0; i < fleet.MaxListEntries; i += fleet.MaxListChange {
 		b := command.ListsChange{Tenant: "acme"}
 		for j := range fleet.MaxListChange {
 			b.Put = append(b.Put, command.ListPut{Target: fmt.Sprintf("10.0.%d.%d", (i+j)/250, (i+j)%250), List: fleet.ListGray, ExpiresAt: end})
 		}
-		w.must(t, b)
+		w.mustApply(t, b)
 	}
 	one := command.ListsChange{Tenant: "acme", Put: []command.ListPut{{Target: "192.0.2.1", List: fleet.ListDeny}}}
 	if r := w.apply(t, one); r.Err == nil || !errors.Is(r.Err, fleet.ErrTooLarge) {
-		t.Fatal("one more than the limit:", r.Err)
+		t.Fatal("exceeding the limit: want ErrTooLarge, got", r.Err)
 	}
 	w.now = end
-	w.must(t, one)
+	w.mustApply(t, one)
 	if n := len(w.state.Read().ListEntriesOf("acme")); n != 1 {
-		t.Errorf("%d entries are left", n)
+		t.Errorf("got %d entries, want 1", n)
 	}
 }
 
-func TestAFeedIsWhatWasStagedAndNothingElse(t *testing.T) {
-	w := city(t)
+func TestFeed_Chunks(t *testing.T) {
+	w := populated(t)
 	old, oldDigests := feedOf("192.0.2.1")
 	next, digests := feedOf("192.0.2.2")
 	put := command.FeedPut{Put: command.Put{Create: true}, Tenant: "acme", Name: "f", List: fleet.ListDeny, Prefixes: 1, Chunks: oldDigests}
 	if r := w.apply(t, put); !errors.Is(r.Err, fleet.ErrConflict) {
-		t.Error("a feed without its chunks:", r.Err)
+		t.Error("feed without staged chunks: want ErrConflict, got", r.Err)
 	}
-	w.must(t, command.FeedStage{Tenant: "acme", Feed: "f", Chunks: old}, put, command.FeedStage{Tenant: "acme", Feed: "f", Chunks: next})
+	w.mustApply(t, command.FeedStage{Tenant: "acme", Feed: "f", Chunks: old}, put, command.FeedStage{Tenant: "acme", Feed: "f", Chunks: next})
 	put.Put, put.Chunks = command.Put{}, digests
-	w.must(t, put)
-	if left := w.state.Read().FeedChunksOf("acme"); len(left) != 1 || left[0].Digest != digests[0] {
-		t.Errorf("the old chunk is still there: %v", left)
+	w.mustApply(t, put)
+	if chunks := w.state.Read().FeedChunksOf("acme"); len(chunks) != 1 || chunks[0].Digest != digests[0] {
+		t.Errorf("old chunk was not deleted: %v", chunks)
 	}
 	put.Prefixes = fleet.MaxFeedPrefixes + 1
 	if r := w.apply(t, put); !errors.Is(r.Err, fleet.ErrTooLarge) {
-		t.Error("a feed over the limit:", r.Err)
+		t.Error("oversized feed: want ErrTooLarge, got", r.Err)
 	}
-	w.must(t, command.FeedStage{Tenant: "acme", Feed: "given-up", Chunks: old}, command.FeedStage{Tenant: "acme", Feed: "f", Chunks: next}, command.FeedDelete{Tenant: "acme", Name: "f"})
+	w.mustApply(t, command.FeedStage{Tenant: "acme", Feed: "given-up", Chunks: old}, command.FeedStage{Tenant: "acme", Feed: "f", Chunks: next}, command.FeedDelete{Tenant: "acme", Name: "f"})
 	if v := w.state.Read(); len(v.FeedsOf("acme"))+len(v.FeedChunksOf("acme")) != 0 {
-		t.Errorf("chunks are left: %v", v.FeedChunksOf("acme"))
+		t.Errorf("chunks were not deleted: %v", v.FeedChunksOf("acme"))
 	}
 }
 
-func TestTriggersAreOfOneTenant(t *testing.T) {
+func TestTriggers(t *testing.T) {
 	put := command.TriggerPut{Put: command.Put{Create: true}, ID: "t", Tenant: "acme", Spec: triggerSpec()}
 	allow, idle := put, put
 	allow.Spec.List = fleet.ListAllow
 	idle.Spec.List, idle.Spec.TTLSeconds = "", 0
-	run(t, []testCase{
-		{name: "a trigger is made", when: put, object: "trigger/t", of: "acme"},
-		{name: "another tenant's cannot be deleted", given: []command.Body{put}, when: command.TriggerDelete{ID: "t", Tenant: "beta"}, refused: fleet.ErrNotFound, unsaid: "acme"},
-		{name: "one that lets addresses pass", when: allow, refused: fleet.ErrInvalid},
-		{name: "one that does nothing", when: idle, refused: fleet.ErrInvalid},
+	runCases(t, []testCase{
+		{name: "create", when: put, object: "trigger/t", tenant: "acme"},
+		{name: "delete another tenant's trigger", given: []command.Body{put}, when: command.TriggerDelete{ID: "t", Tenant: "beta"}, wantErr: fleet.ErrNotFound, errOmits: "acme"},
+		{name: "allow list", when: allow, wantErr: fleet.ErrInvalid},
+		{name: "no action", when: idle, wantErr: fleet.ErrInvalid},
 	})
 }
 
-func TestUnfinishedImportsAreBounded(t *testing.T) {
+func TestFeedStage_Limits(t *testing.T) {
 	small, digests := feedOf("192.0.2.1")
 	other, _ := feedOf("192.0.2.2")
 	large := make([]byte, fleet.MaxStagedBytes)
 	for name, tt := range map[string]struct {
-		there  []fleet.FeedChunk
-		stages [][]byte
-		full   bool
+		existing []fleet.FeedChunk
+		stages   [][]byte
+		full     bool
 	}{
-		"a chunk that is staged again counts once": {[]fleet.FeedChunk{{Tenant: "acme", Digest: digests[0], Data: small[0]}, {Tenant: "acme", Digest: "x", Data: large[len(small[0]):]}}, small, false},
-		"one more than a tenant may stage":         {[]fleet.FeedChunk{{Tenant: "acme", Digest: digests[0], Data: small[0]}, {Tenant: "acme", Digest: "x", Data: large[len(small[0]):]}}, other, true},
-		"other tenants staged all that there may be": {[]fleet.FeedChunk{
+		"restaged chunk counts once": {[]fleet.FeedChunk{{Tenant: "acme", Digest: digests[0], Data: small[0]}, {Tenant: "acme", Digest: "x", Data: large[len(small[0]):]}}, small, false},
+		"tenant limit":               {[]fleet.FeedChunk{{Tenant: "acme", Digest: digests[0], Data: small[0]}, {Tenant: "acme", Digest: "x", Data: large[len(small[0]):]}}, other, true},
+		"global limit": {[]fleet.FeedChunk{
 			{Tenant: "t1", Digest: "x", Data: large}, {Tenant: "t2", Digest: "x", Data: large}, {Tenant: "t3", Digest: "x", Data: large}, {Tenant: "t4", Digest: "x", Data: large},
 		}, small, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := city(t)
+			w := populated(t)
 			tx := w.state.Write()
-			for _, c := range tt.there {
+			for _, c := range tt.existing {
 				c.Feed = "f"
 				tx.PutFeedChunk(c)
 			}
 			tx.Commit()
 			if r := w.apply(t, command.FeedStage{Tenant: "acme", Feed: "f", Chunks: tt.stages}); (r.Err != nil) != tt.full || tt.full && !errors.Is(r.Err, fleet.ErrTooLarge) {
-				t.Errorf("full is %v, got %v", tt.full, r.Err)
+				t.Errorf("want rejection = %v, got %v", tt.full, r.Err)
 			}
 		})
 	}

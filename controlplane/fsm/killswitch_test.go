@@ -10,27 +10,27 @@ import (
 )
 
 func TestKillSwitches(t *testing.T) {
-	on := func(kind fleet.KillSwitchType, value string, of fleet.TenantID) command.KillSwitchPut {
-		return command.KillSwitchPut{Kind: kind, Value: value, Tenant: of, ExpiresAt: noon.Add(time.Hour)}
+	activate := func(kind fleet.KillSwitchType, value string, tenantID fleet.TenantID) command.KillSwitchPut {
+		return command.KillSwitchPut{Kind: kind, Value: value, Tenant: tenantID, ExpiresAt: noon.Add(time.Hour)}
 	}
 	stale := fleet.SwitchChange{Number: 1, From: []fleet.BundleSwitch{{Type: fleet.KillEngine}}}
-	run(t, []testCase{
-		{name: "it is in the audit log", when: on(fleet.KillManagedRule, "942100", ""), object: "killswitch/managed-rule-942100"},
-		{name: "a tenant's is for its group alone", when: on(fleet.KillEngine, "", "acme"), of: "acme", then: func(t *testing.T, v *state.View) {
+	runCases(t, []testCase{
+		{name: "audited", when: activate(fleet.KillManagedRule, "942100", ""), object: "killswitch/managed-rule-942100"},
+		{name: "tenant switch applies only to its group", when: activate(fleet.KillEngine, "", "acme"), tenant: "acme", then: func(t *testing.T, v *state.View) {
 			if own, other := v.Switches(fleet.DefaultGroup), v.Switches("second"); len(own) != 1 || len(other) != 0 {
 				t.Error(own, other)
 			}
 		}},
 		{
-			name: "a rollout begins with what the nodes have", refused: fleet.ErrConflict,
+			name: "rollout from stale switches", wantErr: fleet.ErrConflict,
 			when: command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: fleet.DefaultGroup, To: stale.Release(), Switches: stale}},
 		},
-		{name: "a tenant's is in its audit log", when: on(fleet.KillMode, "monitoring", "acme"), of: "acme"},
-		{name: "an unexpected type is refused", when: on("everything", "", ""), refused: fleet.ErrInvalid, says: "use one of"},
-		{name: "masks stay", when: on(fleet.KillRuleKind, "sensitive_data", ""), refused: fleet.ErrInvalid, says: "masks"},
-		{name: "a mode that nothing is stricter than", when: on(fleet.KillMode, "block", ""), refused: fleet.ErrInvalid},
-		{name: "of an unknown tenant", when: on(fleet.KillEngine, "", "gamma"), refused: fleet.ErrNotFound},
-		{name: "it ends", when: command.KillSwitchPut{Kind: fleet.KillEngine}, refused: fleet.ErrInvalid, says: "ends by itself"},
-		{name: "what is not on cannot be turned off", when: command.KillSwitchDelete{ID: "engine"}, refused: fleet.ErrNotFound},
+		{name: "tenant switch is audited for the tenant", when: activate(fleet.KillMode, "monitoring", "acme"), tenant: "acme"},
+		{name: "unknown type", when: activate("everything", "", ""), wantErr: fleet.ErrInvalid, errContains: "use one of"},
+		{name: "masks cannot be disabled", when: activate(fleet.KillRuleKind, "sensitive_data", ""), wantErr: fleet.ErrInvalid, errContains: "masks"},
+		{name: "block mode", when: activate(fleet.KillMode, "block", ""), wantErr: fleet.ErrInvalid},
+		{name: "unknown tenant", when: activate(fleet.KillEngine, "", "gamma"), wantErr: fleet.ErrNotFound},
+		{name: "missing expiry", when: command.KillSwitchPut{Kind: fleet.KillEngine}, wantErr: fleet.ErrInvalid, errContains: "must expire"},
+		{name: "delete inactive switch", when: command.KillSwitchDelete{ID: "engine"}, wantErr: fleet.ErrNotFound},
 	})
 }

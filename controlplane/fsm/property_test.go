@@ -13,66 +13,66 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// dice makes random commands over few names, so that most of them meet something.
-type dice struct {
-	*rand.Rand //nolint:forbidigo // seeded: the log is the input here
+// generator produces random commands. It draws from few names so that most commands refer to existing objects.
+type generator struct {
+	*rand.Rand //nolint:forbidigo // seeded, and used only to generate input
 }
 
-func newDice(seed uint64) dice {
-	return dice{rand.New(rand.NewPCG(seed, 7))} //nolint:forbidigo // as above
+func newGenerator(seed uint64) generator {
+	return generator{rand.New(rand.NewPCG(seed, 7))} //nolint:forbidigo // seeded, and used only to generate input
 }
 
-func pick[T any](d dice, from ...T) T { return from[d.IntN(len(from))] }
+func pick[T any](d generator, from ...T) T { return from[d.IntN(len(from))] }
 
-func (d dice) put() command.Put {
+func (d generator) put() command.Put {
 	return command.Put{Create: d.IntN(2) == 0, IfRevision: pick(d, 0, 0, 0, 0, 0, 0, d.Uint64N(100))}
 }
 
-func (d dice) tenant() fleet.TenantID {
+func (d generator) tenant() fleet.TenantID {
 	return pick[fleet.TenantID](d, "acme", "acme", "acme", "acme", "acme", "beta", "gamma", "", "Bad")
 }
 
-func (d dice) host() fleet.HostName {
+func (d generator) host() fleet.HostName {
 	return pick[fleet.HostName](d, "a.example.com", "a.example.com", "example.com", "www.beta.example", "x.edge.example.net", "bad")
 }
-func (d dice) node() fleet.NodeID     { return fleet.NodeID(fmt.Sprint("n", d.IntN(5))) }
-func (d dice) member() fleet.MemberID { return pick[fleet.MemberID](d, "m1", "m2", "m3", "") }
-func (d dice) token() fleet.TokenID   { return pick[fleet.TokenID](d, "t1", "t2", "op1", "op2", "") }
-func (d dice) join() fleet.TokenID    { return fleet.TokenID(fmt.Sprint("j", d.IntN(5))) }
-func (d dice) order() fleet.OrderID   { return pick[fleet.OrderID](d, "o1", "o1", "o2", "") }
-func (d dice) label() string          { return fmt.Sprint("l", d.IntN(100)) }
-func (d dice) group() fleet.GroupName {
+func (d generator) node() fleet.NodeID     { return fleet.NodeID(fmt.Sprint("n", d.IntN(5))) }
+func (d generator) member() fleet.MemberID { return pick[fleet.MemberID](d, "m1", "m2", "m3", "") }
+func (d generator) token() fleet.TokenID   { return pick[fleet.TokenID](d, "t1", "t2", "op1", "op2", "") }
+func (d generator) join() fleet.TokenID    { return fleet.TokenID(fmt.Sprint("j", d.IntN(5))) }
+func (d generator) order() fleet.OrderID   { return pick[fleet.OrderID](d, "o1", "o1", "o2", "") }
+func (d generator) label() string          { return fmt.Sprint("l", d.IntN(100)) }
+func (d generator) group() fleet.GroupName {
 	return pick[fleet.GroupName](d, "default", "default", "default", "second", "third", "")
 }
 
-func (d dice) form() fleet.Form {
+func (d generator) form() fleet.Form {
 	return pick(d, fleet.SecurityEdge, fleet.Hybrid, fleet.OnPremise, "bad")
 }
 
-func (d dice) addrs() []netip.Addr {
+func (d generator) addrs() []netip.Addr {
 	return pick(d, nil, []netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, byte(d.IntN(50))})}, []netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, byte(d.IntN(50))})})
 }
 
-func (d dice) hostSpec() fleet.HostSpec {
+func (d generator) hostSpec() fleet.HostSpec {
 	return spec(pick(d, "https://203.0.113.1", "https://203.0.113.2", "https://203.0.113.3", "http://10.0.0.1", "https://198.51.100.1", "https://lb.edge.example.net", "rubbish", "https://app.example.net"))
 }
 
-func (d dice) cert() fleet.ChallengeType {
+func (d generator) cert() fleet.ChallengeType {
 	return pick[fleet.ChallengeType](d, fleet.ChallengeDNS01, fleet.ChallengeHTTP01, "bad")
 }
 
-func (d dice) command() command.Body {
+func (d generator) command() command.Body {
 	if d.IntN(6) == 0 {
 		return d.access()
 	}
 	if d.IntN(12) == 0 {
-		return d.disasters()
+		return d.recovery()
 	}
 	if d.IntN(12) == 0 {
 		return d.zone()
 	}
 	if d.IntN(24) == 0 {
-		return d.authority()
+		return d.ca()
 	}
 	if d.IntN(12) == 0 {
 		return d.rollouts()
@@ -85,16 +85,16 @@ func (d dice) command() command.Body {
 	}
 	switch d.IntN(4) {
 	case 0:
-		return d.people()
+		return d.desiredState()
 	case 1:
-		return d.machines()
+		return d.topology()
 	case 2:
 		return d.certificates()
 	}
-	return pick[func() command.Body](d, d.people, d.machines, d.certificates)()
+	return pick[func() command.Body](d, d.desiredState, d.topology, d.certificates)()
 }
 
-func (d dice) rollouts() command.Body {
+func (d generator) rollouts() command.Body {
 	states := []fleet.TenantRolloutState{fleet.RolloutWaiting, fleet.RolloutCanary, fleet.RolloutStopped, fleet.RolloutLive}
 	switch d.IntN(10) {
 	case 4:
@@ -113,7 +113,7 @@ func (d dice) rollouts() command.Body {
 	return command.RolloutsAdvance{Steps: []fleet.RolloutStep{{Tenant: d.tenant(), From: pick(d, states...), To: pick(d, states...), Node: "n1"}}}
 }
 
-func (d dice) integrations() command.Body {
+func (d generator) integrations() command.Body {
 	id := pick[fleet.IntegrationID](d, "siem", "siem", "siem", "chat", "")
 	switch d.IntN(6) {
 	case 0:
@@ -129,7 +129,7 @@ func (d dice) integrations() command.Body {
 	return integration(id, d.tenant(), d.put())
 }
 
-func (d dice) people() command.Body {
+func (d generator) desiredState() command.Body {
 	if d.IntN(8) == 0 {
 		return d.integrations()
 	}
@@ -174,7 +174,7 @@ func (d dice) people() command.Body {
 	return command.RuleDelete{ID: pick[fleet.RuleID](d, "r1", "r2", "r3"), Tenant: d.tenant()}
 }
 
-func (d dice) machines() command.Body {
+func (d generator) topology() command.Body {
 	switch d.IntN(14) {
 	case 12:
 		return command.IdempotencyKeysExpire{Before: noon.Add(fleet.IdempotencyKeyTTL), Limit: d.IntN(3)}
@@ -213,7 +213,7 @@ func (d dice) machines() command.Body {
 	return b
 }
 
-func (d dice) identity() command.Body {
+func (d generator) identity() command.Body {
 	switch d.IntN(6) {
 	case 0:
 		return command.NodeRenew{ID: d.node(), SPKI: pick(d, "a", "b")}
@@ -225,13 +225,13 @@ func (d dice) identity() command.Body {
 	return command.NodeRotate{ID: d.node(), From: pick(d, "", "a", "b"), SPKI: pick(d, "a", "b", "c")}
 }
 
-func (d dice) certificates() command.Body {
+func (d generator) certificates() command.Body {
 	if d.IntN(9) == 0 {
-		return d.brought()
+		return d.certificateAction()
 	}
-	generation, h, of := 1+d.Uint64N(2), d.host(), d.tenant()
+	generation, h, tenantID := 1+d.Uint64N(2), d.host(), d.tenant()
 	if d.IntN(3) > 0 {
-		h, of = "a.example.com", "acme"
+		h, tenantID = "a.example.com", "acme"
 	}
 	switch d.IntN(10) {
 	case 9:
@@ -240,7 +240,7 @@ func (d dice) certificates() command.Body {
 		}
 		return command.OrderProgress{ID: d.order(), Submitted: true, URL: pick(d, "", "https://ca.example/order/1")}
 	case 8:
-		return d.sealing()
+		return d.locksAndKeys()
 	case 7:
 		return resolve(d.host(), d.tenant(), pick(d, "consul://web", "consul://web?tag=a"), pick(d, "http://203.0.113.7:80", "http://10.0.0.1:80"))
 	case 0:
@@ -250,16 +250,16 @@ func (d dice) certificates() command.Body {
 	case 2:
 		return command.ChallengeDelete{Host: d.host(), Via: d.cert(), Token: pick(d, "t1", "t2", "")}
 	case 3:
-		return with(order(d.order(), h, of, generation), func(b *command.OrderPut) { b.Put = d.put() })
+		return with(order(d.order(), h, tenantID, generation), func(b *command.OrderPut) { b.Put = d.put() })
 	case 4:
-		return commit(d.order(), h, of, generation)
+		return commit(d.order(), h, tenantID, generation)
 	case 5:
 		return command.EntryPut{Key: pick(d, "a", "a/b", "ab", ""), Value: secretBytes}
 	}
 	return command.EntryDelete{Key: pick(d, "a", "a/b", "b", "")}
 }
 
-func (d dice) sealing() command.Body {
+func (d generator) locksAndKeys() command.Body {
 	if d.IntN(2) == 0 {
 		if d.IntN(2) == 0 {
 			return command.LockRelease{Name: "a", Holder: pick(d, "x", "x", "")}
@@ -281,10 +281,10 @@ func (d dice) sealing() command.Body {
 	}
 }
 
-// log is what a seed stands for: encoded commands with times that go forward and back.
-func (d dice) log(t *testing.T, n int) (entries [][]byte, bodies []command.Body) {
+// log generates n commands and their log entries. The timestamps are not monotonic.
+func (d generator) log(t *testing.T, n int) (entries [][]byte, bodies []command.Body) {
 	t.Helper()
-	bodies = []command.Body{clusterInit(), tenant("acme"), tenant("beta"), host("a.example.com", "acme", "la"), order("o1", "a.example.com", "acme", 1), commit("o1", "a.example.com", "acme", 1), command.OriginCertPut{Certificate: originCert("a.example.com", "acme", "https://203.0.113.10", 1)}, integration("siem", "acme", command.Put{Create: true}), joinToken("j0", fleet.JoinNode), enrol("j0", "n1", "203.0.113.9")}
+	bodies = []command.Body{clusterInit(), tenant("acme"), tenant("beta"), host("a.example.com", "acme", "la"), order("o1", "a.example.com", "acme", 1), commit("o1", "a.example.com", "acme", 1), command.OriginCertPut{Certificate: originCert("a.example.com", "acme", "https://203.0.113.10", 1)}, integration("siem", "acme", command.Put{Create: true}), joinToken("j0", fleet.JoinNode), enroll("j0", "n1", "203.0.113.9")}
 	for len(bodies) < n {
 		bodies = append(bodies, d.command())
 	}
@@ -303,11 +303,11 @@ func (d dice) log(t *testing.T, n int) (entries [][]byte, bodies []command.Body)
 	return entries, bodies
 }
 
-// passedOver: the command leaves one audit entry, or none when what it is about has changed.
-const passedOver = -1
+// zeroOrOne marks a command that writes one audit entry, or none if it is skipped as stale.
+const zeroOrOne = -1
 
-// audited is how many audit entries an accepted command leaves.
-func audited(b command.Body) int {
+// wantAuditEntries returns the number of audit entries that an accepted command writes.
+func wantAuditEntries(b command.Body) int {
 	switch b := b.(type) {
 	case command.HostObserve, command.NodesReport, command.AuditArchive, command.AuditDrop, command.AuditCheckpoint, command.TokensUsed, command.SnapshotStage, command.IdempotencyKeysExpire,
 		command.OrderProgress, command.RenewalPlan, command.LockAcquire, command.LockRelease, command.DNSSetsPut, command.CAObserve, command.FeedStage, command.IntegrationsProgress:
@@ -321,23 +321,23 @@ func audited(b command.Body) int {
 	case command.CanaryManifestsAdvance:
 		return len(b.Manifests)
 	case command.OriginsResolve, command.RolloutsAdvance, command.NodeRolloutAdvance:
-		return passedOver
+		return zeroOrOne
 	case command.JoinTokensReap:
 		return len(b.IDs)
 	}
 	return 1
 }
 
-func TestTheSameLogGivesTheSameStateWhereverASnapshotIsTaken(t *testing.T) {
+func TestApply_Deterministic(t *testing.T) {
 	accepted := map[command.Type]int{}
 	missing := func() []command.Type {
 		return slices.DeleteFunc(command.Types(), func(typ command.Type) bool { return accepted[typ] > 0 })
 	}
-	// More seeds follow while a command was never accepted: each new command changes what the others draw.
+	// Try more seeds until every command type has been accepted, because adding a type shifts the random sequence.
 	for seed := uint64(0); seed < 16 || seed < 200 && len(missing()) > 0; seed++ {
-		d := newDice(seed)
+		d := newGenerator(seed)
 		entries, bodies := d.log(t, 600)
-		one, other, joined, batched := empty(), empty(), empty(), empty()
+		one, other, joined, batched := newFixture(), newFixture(), newFixture(), newFixture()
 		var batch [][]byte
 		at := d.IntN(len(entries))
 		for i, e := range entries {
@@ -345,57 +345,57 @@ func TestTheSameLogGivesTheSameStateWhereverASnapshotIsTaken(t *testing.T) {
 				e, bodies[i] = housekeeping(t, one, i/20)
 			}
 			rows, audit := "", one.state.Read().AuditHead().Seq
-			if seed < 2 { // it is the slow part
+			if seed < 2 { // comparing rows is slow
 				rows = one.rows(t)
 			}
-			r := one.feed(t, e)
+			r := one.applyEntry(t, e)
 			grown := int(one.state.Read().AuditHead().Seq - audit)
 			if r.Err != nil && (rows != "" && one.rows(t) != rows || grown != 0) {
-				t.Fatalf("seed %d, command %d: %s changed something although refused: %v", seed, i, bodies[i].Type(), r.Err)
+				t.Fatalf("seed %d, command %d: %s changed the state although it was rejected: %v", seed, i, bodies[i].Type(), r.Err)
 			}
 			if r.Err == nil {
 				accepted[bodies[i].Type()]++
-				want := audited(bodies[i])
+				want := wantAuditEntries(bodies[i])
 				if _, replay := r.Object.(command.Replay); replay {
 					want = 0
 				}
-				if grown != want && (want != passedOver || grown > 1) {
-					t.Fatalf("seed %d, command %d: %s left %d audit entries", seed, i, bodies[i].Type(), grown)
+				if grown != want && (want != zeroOrOne || grown > 1) {
+					t.Fatalf("seed %d, command %d: %s wrote %d audit entries", seed, i, bodies[i].Type(), grown)
 				}
 			}
-			if got := other.feed(t, e); (got.Err == nil) != (r.Err == nil) {
-				t.Fatalf("seed %d, command %d: %v here, %v there", seed, i, r.Err, got.Err)
+			if got := other.applyEntry(t, e); (got.Err == nil) != (r.Err == nil) {
+				t.Fatalf("seed %d, command %d: replicas disagree: %v and %v", seed, i, r.Err, got.Err)
 			}
 			if batch = append(batch, e); d.IntN(8) == 0 || i == len(entries)-1 {
-				batched.feedAll(t, batch)
+				batched.applyBatch(t, batch)
 				batch = nil
 				if seed < 2 && batched.rows(t) != one.rows(t) {
-					t.Fatalf("seed %d, command %d: a batch leads to another state", seed, i)
+					t.Fatalf("seed %d, command %d: batching changed the state", seed, i)
 				}
 			}
 			switch {
 			case i == at:
 				transfer(t, one, joined)
 			case i > at:
-				joined.feed(t, e)
+				joined.applyEntry(t, e)
 			}
 		}
 		if one.hash(t) != other.hash(t) || one.hash(t) != joined.hash(t) || one.hash(t) != batched.hash(t) {
-			t.Errorf("seed %d: the states differ", seed)
+			t.Errorf("seed %d: replica states differ", seed)
 		}
 		for _, e := range joined.audit(t) {
-			if holdsSecret(t, e) {
-				t.Errorf("seed %d: a secret in the entry of %s", seed, e.Operation)
+			if containsSecret(t, e) {
+				t.Errorf("seed %d: audit entry of %s contains a secret", seed, e.Operation)
 			}
 		}
 	}
 	for _, typ := range missing() {
-		t.Errorf("no seed makes an accepted %s: the test does not cover it", typ)
+		t.Errorf("no seed produced an accepted %s", typ)
 	}
 }
 
-// transfer brings to up to the state of from by a snapshot.
-func transfer(t *testing.T, from, to *world) {
+// transfer copies the state of from into to through a snapshot.
+func transfer(t *testing.T, from, to *fixture) {
 	t.Helper()
 	snap, err := from.Snapshot()
 	if err != nil {

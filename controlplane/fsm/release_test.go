@@ -11,46 +11,46 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-func (d dice) releases() command.Body {
+func (d generator) releases() command.Body {
 	version := pick(d, "1.0.0", "1.1.0", "1.2.0")
 	switch d.IntN(5) {
 	case 4:
-		return listed(pick(d, 0, d.Uint64N(100)), version)
+		return publishNodeRelease(pick(d, 0, d.Uint64N(100)), version)
 	case 0:
 		return command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: version}
 	case 1:
-		return use(version)
+		return useRuleset(version)
 	}
-	return published(version, version+pick(d, "", "other"))
+	return publishRuleset(version, version+pick(d, "", "other"))
 }
 
-// published is a release with a content.
-func published(version, content string) command.ReleasePut {
+// publishRuleset returns a command that publishes a managed rules release.
+func publishRuleset(version, content string) command.ReleasePut {
 	f, err := release.New(fleet.ReleaseRuleset, version, []byte(content))
 	if err != nil {
-		panic(err) // a mistake of the test
+		panic(err) // a bug in the test
 	}
 	return command.ReleasePut{Signed: f.Signed}
 }
 
-// use makes the default group run a release.
-func use(runs string) command.GroupRulesetPut {
-	return command.GroupRulesetPut{Group: fleet.DefaultGroup, Ruleset: fleet.GroupRuleset{Release: runs}}
+// useRuleset returns a command that sets the release of the default group.
+func useRuleset(version string) command.GroupRulesetPut {
+	return command.GroupRulesetPut{Group: fleet.DefaultGroup, Ruleset: fleet.GroupRuleset{Release: version}}
 }
 
-func TestReleasesArePublishedUsedAndWithdrawn(t *testing.T) {
-	one, two := published("1.0.0", "one"), published("1.1.0", "two")
+func TestReleases(t *testing.T) {
+	one, two := publishRuleset("1.0.0", "one"), publishRuleset("1.1.0", "two")
 	withdraw := func(version string) command.ReleaseWithdraw {
 		return command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: version}
 	}
-	previous := use("1.1.0")
+	previous := useRuleset("1.1.0")
 	previous.Ruleset.Previous = "1.0.0"
 	both := []command.Body{one, two}
-	runs := func(want fleet.GroupRuleset) func(*testing.T, *state.View) {
+	wantRuleset := func(want fleet.GroupRuleset) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
 			g, _ := v.Group(fleet.DefaultGroup)
 			if g.Ruleset == nil {
-				t.Fatal("the group has no rule set")
+				t.Fatal("group has no ruleset")
 			}
 			if diff := cmp.Diff(want, *g.Ruleset); diff != "" {
 				t.Error(diff)
@@ -61,21 +61,21 @@ func TestReleasesArePublishedUsedAndWithdrawn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	stale := use("1.0.0")
+	stale := useRuleset("1.0.0")
 	stale.IfRevision = 1 << 40
-	run(t, []testCase{
-		{name: "a release is published", when: one, object: "release/ruleset/1.0.0"},
-		{name: "once more, after the members lost its content", given: []command.Body{one}, when: one, object: "release/ruleset/1.0.0"},
-		{name: "a version has one content", given: []command.Body{one}, when: published("1.0.0", "other"), refused: fleet.ErrConflict, says: "another content"},
-		{name: "a program is no rule set", when: command.ReleasePut{Signed: node.Signed}, refused: fleet.ErrInvalid, says: "not published here"},
-		{name: "what was withdrawn does not come back under another version", given: []command.Body{one, withdraw("1.0.0")}, when: published("1.0.1", "one"), refused: fleet.ErrConflict, says: "withdrawn as release 1.0.0: test"},
-		{name: "a group runs what there is", when: use("1.0.0"), refused: fleet.ErrNotFound, says: "ruleset list"},
-		{name: "a group runs nothing withdrawn", given: []command.Body{one, withdraw("1.0.0")}, when: use("1.0.0"), refused: fleet.ErrConflict, says: "was withdrawn: test"},
-		{name: "a group that changed meanwhile", given: both, when: stale, refused: fleet.ErrChanged},
-		{name: "a changed group keeps its rule set", given: append(both, use("1.0.0")), when: command.GroupPut{Name: fleet.DefaultGroup, Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}}, then: runs(fleet.GroupRuleset{Release: "1.0.0"})},
-		{name: "a withdrawn release takes the group back", given: append(both, previous), when: withdraw("1.1.0"), object: "release/ruleset/1.1.0", then: runs(fleet.GroupRuleset{Release: "1.0.0"})},
-		{name: "the only one takes it back to the program's rules", given: append(both, use("1.0.0")), when: withdraw("1.0.0"), then: runs(fleet.GroupRuleset{})},
-		{name: "a release is withdrawn once", given: []command.Body{one, withdraw("1.0.0")}, when: withdraw("1.0.0"), refused: fleet.ErrConflict, says: "already"},
-		{name: "a release that there is not", when: withdraw("1.0.0"), refused: fleet.ErrNotFound},
+	runCases(t, []testCase{
+		{name: "publish", when: one, object: "release/ruleset/1.0.0"},
+		{name: "republish same content", given: []command.Body{one}, when: one, object: "release/ruleset/1.0.0"},
+		{name: "same version with different content", given: []command.Body{one}, when: publishRuleset("1.0.0", "other"), wantErr: fleet.ErrConflict, errContains: "different content"},
+		{name: "binary release", when: command.ReleasePut{Signed: node.Signed}, wantErr: fleet.ErrInvalid, errContains: "cannot be published here"},
+		{name: "withdrawn content under new version", given: []command.Body{one, withdraw("1.0.0")}, when: publishRuleset("1.0.1", "one"), wantErr: fleet.ErrConflict, errContains: "withdrawn as release 1.0.0: test"},
+		{name: "use unknown release", when: useRuleset("1.0.0"), wantErr: fleet.ErrNotFound, errContains: "ruleset list"},
+		{name: "use withdrawn release", given: []command.Body{one, withdraw("1.0.0")}, when: useRuleset("1.0.0"), wantErr: fleet.ErrConflict, errContains: "was withdrawn: test"},
+		{name: "stale group revision", given: both, when: stale, wantErr: fleet.ErrChanged},
+		{name: "group update keeps ruleset", given: append(both, useRuleset("1.0.0")), when: command.GroupPut{Name: fleet.DefaultGroup, Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}}, then: wantRuleset(fleet.GroupRuleset{Release: "1.0.0"})},
+		{name: "withdrawal rolls back to previous release", given: append(both, previous), when: withdraw("1.1.0"), object: "release/ruleset/1.1.0", then: wantRuleset(fleet.GroupRuleset{Release: "1.0.0"})},
+		{name: "withdrawal rolls back to built-in rules", given: append(both, useRuleset("1.0.0")), when: withdraw("1.0.0"), then: wantRuleset(fleet.GroupRuleset{})},
+		{name: "withdraw twice", given: []command.Body{one, withdraw("1.0.0")}, when: withdraw("1.0.0"), wantErr: fleet.ErrConflict, errContains: "already"},
+		{name: "withdraw unknown release", when: withdraw("1.0.0"), wantErr: fleet.ErrNotFound},
 	})
 }

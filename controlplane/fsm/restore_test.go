@@ -24,18 +24,18 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
 )
 
-// The keys of the cluster that clusterInit makes.
+// Keys of the cluster that clusterInit creates.
 var (
 	recoveryKey = ed25519.NewKeyFromSeed(bytes.Repeat([]byte("r"), ed25519.SeedSize))
-	headKey     = publicOf(ed25519.NewKeyFromSeed(bytes.Repeat([]byte("h"), ed25519.SeedSize)))
+	manifestKey = publicOf(ed25519.NewKeyFromSeed(bytes.Repeat([]byte("h"), ed25519.SeedSize)))
 )
 
 func publicOf(k ed25519.PrivateKey) []byte {
-	return k.Public().(ed25519.PublicKey) //nolint:forcetypeassert // it is one
+	return k.Public().(ed25519.PublicKey) //nolint:forcetypeassert // always an Ed25519 key
 }
 
 func statement(number uint64, change ...func(*manifest.Incarnation)) fleet.SignedIncarnation {
-	i := manifest.Incarnation{Cluster: "c1", Number: number, HeadKeys: [][]byte{headKey}}
+	i := manifest.Incarnation{Cluster: "c1", Number: number, HeadKeys: [][]byte{manifestKey}}
 	for _, c := range change {
 		c(&i)
 	}
@@ -46,8 +46,8 @@ func statement(number uint64, change ...func(*manifest.Incarnation)) fleet.Signe
 	return s
 }
 
-// fileOf is a snapshot of a state.
-func fileOf(s *state.Store) []byte {
+// snapshotFile returns a snapshot file of s.
+func snapshotFile(s *state.Store) []byte {
 	v := s.Read()
 	c, _ := v.Cluster()
 	var b bytes.Buffer
@@ -60,7 +60,7 @@ func fileOf(s *state.Store) []byte {
 	return b.Bytes()
 }
 
-// oldFile is a snapshot of the cluster when it had one tenant with one host.
+// oldFile returns a snapshot of the cluster with one tenant and one host.
 var oldFile = sync.OnceValue(func() []byte {
 	s := state.New()
 	machine := fsm.New(s)
@@ -71,7 +71,7 @@ var oldFile = sync.OnceValue(func() []byte {
 		}
 		machine.Apply(&raft.Log{Index: uint64(i + 1), Data: entry})
 	}
-	return fileOf(s)
+	return snapshotFile(s)
 })
 
 func shaOf(t testing.TB, file []byte) string {
@@ -85,7 +85,7 @@ func shaOf(t testing.TB, file []byte) string {
 	return e.SHA256
 }
 
-func (d dice) disasters() command.Body {
+func (d generator) recovery() command.Body {
 	switch d.IntN(5) {
 	case 0, 1:
 		return command.SnapshotStage{Restore: pick(d, "r1", "r1", "r2", "Bad"), Seq: d.Uint64N(2), Data: pick(d, oldFile(), oldFile(), nil, []byte("rubbish"))}
@@ -115,24 +115,24 @@ func restoreOf(t testing.TB, file []byte, parts uint64) command.ClusterRestore {
 	return command.ClusterRestore{Restore: "r1", Parts: parts, SHA256: shaOf(t, file), Statement: statement(2)}
 }
 
-func TestARestoreGoesBackToWhatPeopleDecidedAndKeepsWhatHappened(t *testing.T) {
-	w := city(t)
-	file := fileOf(w.state)
+func TestClusterRestore_DesiredStateOnly(t *testing.T) {
+	w := populated(t)
+	file := snapshotFile(w.state)
 	before := w.state.Read()
-	w.must(t,
+	w.mustApply(t,
 		rule("late-rule", "acme"), host("late.example.com", "acme", "l90"), tenant("late"), tenantToken("late-tok", "late"), operatorToken("op9"),
-		joinToken("j90", fleet.JoinNode), enrol("j90", "late-node", "198.51.100.90"), joinToken("j91", fleet.JoinNode),
+		joinToken("j90", fleet.JoinNode), enroll("j90", "late-node", "198.51.100.90"), joinToken("j91", fleet.JoinNode),
 		command.MemberPut{Member: fleet.Member{ID: "late-member", API: "x"}},
 	)
 	victim := before.Nodes()[0].ID
-	w.must(t, command.NodeRevoke{ID: victim})
+	w.mustApply(t, command.NodeRevoke{ID: victim})
 	for _, tok := range before.TokensAfter("", "", 100) {
 		if tok.Role == fleet.RoleTenant {
-			w.must(t, command.TokenDelete{ID: tok.ID})
+			w.mustApply(t, command.TokenDelete{ID: tok.ID})
 		}
 	}
 	tokens, chain := w.state.Read().TokensAfter("", "", 100), w.audit(t)
-	w.must(t, stage("r1", file, 3)...)
+	w.mustApply(t, stage("r1", file, 3)...)
 	r := w.apply(t, restoreOf(t, file, 3))
 	if r.Err != nil {
 		t.Fatal(r.Err)
@@ -147,29 +147,29 @@ func TestARestoreGoesBackToWhatPeopleDecidedAndKeepsWhatHappened(t *testing.T) {
 		}
 	}
 	if _, ok := v.Tenant("late"); ok {
-		t.Error("a tenant that came later is still there")
+		t.Error("tenant created after the snapshot survived")
 	}
 	if _, ok := v.Node("late-node"); !ok {
-		t.Error("a node that enrolled later is forgotten")
+		t.Error("node enrolled after the snapshot was lost")
 	}
 	if n, _ := v.Node(victim); n.Identity.RevokedAt.IsZero() {
-		t.Error("a revoked node came back")
+		t.Error("node revocation was rolled back")
 	}
 	if _, ok := v.Member("late-member"); !ok {
-		t.Error("a member that joined later is forgotten")
+		t.Error("member that joined after the snapshot was lost")
 	}
 	if _, ok := v.Label("l90"); !ok {
-		t.Error("a label may be issued a second time")
+		t.Error("label issued after the snapshot was lost")
 	}
 	if j, ok := v.JoinToken("j90"); !ok || j.UsedBy == "" {
-		t.Error("a used join token is good again")
+		t.Error("used join token became valid again")
 	}
 	if diff := cmp.Diff(len(tokens)-1, len(v.TokensAfter("", "", 100))); diff != "" {
-		t.Errorf("of the tokens, exactly the late tenant's goes: %s", diff)
+		t.Errorf("want only the later tenant's token deleted: %s", diff)
 	}
-	audit := w.audit(t) // which verifies the chain
+	audit := w.audit(t) // also verifies the chain
 	if len(audit) != len(chain)+1 || audit[len(audit)-1].Operation != "cluster_restore" {
-		t.Errorf("%d audit entries after %d", len(audit), len(chain))
+		t.Errorf("got %d audit entries, want %d and the restore", len(audit), len(chain))
 	}
 	c, _ := v.Cluster()
 	s := v.Statement()
@@ -177,31 +177,31 @@ func TestARestoreGoesBackToWhatPeopleDecidedAndKeepsWhatHappened(t *testing.T) {
 		t.Errorf("incarnation %d, statement %v, %d heads", c.Incarnation, s, len(v.Manifests()))
 	}
 	if v.StagedParts("r1") != 0 {
-		t.Error("the staged parts are still there")
+		t.Error("staged parts were not deleted")
 	}
 	rec, ok := r.Object.(fleet.IncarnationRecord)
 	if !ok || rec.Snapshot == nil || rec.Snapshot.Index != before.Index() || rec.From != 1 {
 		t.Errorf("%+v", r.Object)
 	}
-	// The next heads begin at generation 1 of the new incarnation.
-	w.must(t, command.ManifestsAdvance{Manifests: []command.ManifestAdvance{{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf(nil)}}})
+	// Manifests restart at generation 1 in the new incarnation.
+	w.mustApply(t, command.ManifestsAdvance{Manifests: []command.ManifestAdvance{{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 2, Generation: 1}, Root: fleet.DigestOf(nil)}}})
 }
 
-func TestANewerCertificateOutlivesARestore(t *testing.T) {
-	w := city(t)
-	file := fileOf(w.state)
-	w.must(t, commit("oa2", "a.example.com", "acme", 2))
-	w.must(t, stage("r1", file, 1)...)
-	w.must(t, restoreOf(t, file, 1))
+func TestClusterRestore_KeepsNewerCertificate(t *testing.T) {
+	w := populated(t)
+	file := snapshotFile(w.state)
+	w.mustApply(t, commit("oa2", "a.example.com", "acme", 2))
+	w.mustApply(t, stage("r1", file, 1)...)
+	w.mustApply(t, restoreOf(t, file, 1))
 	if c, ok := w.state.Read().Certificate("a.example.com"); !ok || c.Generation != 2 {
 		t.Errorf("%+v", c)
 	}
 }
 
-func TestARestoreThatCannotBeIsRefusedAndChangesNothing(t *testing.T) {
+func TestClusterRestore_Validation(t *testing.T) {
 	file := oldFile()
-	damaged := bytes.Clone(file)
-	damaged[len(damaged)-20] ^= 1
+	corrupt := bytes.Clone(file)
+	corrupt[len(corrupt)-20] ^= 1
 	foreign := state.New()
 	machine := fsm.New(foreign)
 	entry, err := command.Encode(header(noon), with(clusterInit(), func(b *command.ClusterInit) { b.Cluster.ID = "c2" }))
@@ -209,89 +209,89 @@ func TestARestoreThatCannotBeIsRefusedAndChangesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	machine.Apply(&raft.Log{Index: 1, Data: entry})
-	other := fileOf(foreign)
+	other := snapshotFile(foreign)
 	good := restoreOf(t, file, 2)
-	run(t, []testCase{
-		{name: "a snapshot is restored", given: stage("r1", file, 2), when: good, object: "cluster/c1"},
-		{name: "a restore without its parts", when: good, refused: fleet.ErrConflict, says: "0 of 2 parts"},
-		{name: "a restore that lacks a part", given: stage("r1", file, 2)[:1], when: good, refused: fleet.ErrConflict, says: "1 of 2 parts"},
-		{name: "a restore after another one began", given: append(stage("r1", file, 2), stage("r2", file, 2)[0]), when: good, refused: fleet.ErrConflict, says: "another restore began"},
-		{name: "parts of two restores mixed", given: append(stage("r1", file, 2), stage("r2", file, 2)[0]), when: stage("r1", file, 2)[1], refused: fleet.ErrConflict, says: "another restore began"},
-		{name: "a part out of order", given: stage("r1", file, 3)[:1], when: stage("r1", file, 3)[2], refused: fleet.ErrConflict, says: "does not follow"},
-		{name: "a part without a name", when: command.SnapshotStage{Data: []byte("x")}, refused: fleet.ErrInvalid},
-		{name: "parts are dropped", given: stage("r1", file, 2), when: command.SnapshotStage{Restore: "r1"}, entries: -1, then: func(t *testing.T, v *state.View) {
+	runCases(t, []testCase{
+		{name: "restore", given: stage("r1", file, 2), when: good, object: "cluster/c1"},
+		{name: "no parts", when: good, wantErr: fleet.ErrConflict, errContains: "0 of 2 parts"},
+		{name: "missing part", given: stage("r1", file, 2)[:1], when: good, wantErr: fleet.ErrConflict, errContains: "1 of 2 parts"},
+		{name: "superseded by another restore", given: append(stage("r1", file, 2), stage("r2", file, 2)[0]), when: good, wantErr: fleet.ErrConflict, errContains: "another restore began"},
+		{name: "interleaved parts", given: append(stage("r1", file, 2), stage("r2", file, 2)[0]), when: stage("r1", file, 2)[1], wantErr: fleet.ErrConflict, errContains: "another restore began"},
+		{name: "part out of order", given: stage("r1", file, 3)[:1], when: stage("r1", file, 3)[2], wantErr: fleet.ErrConflict, errContains: "does not follow"},
+		{name: "part without restore ID", when: command.SnapshotStage{Data: []byte("x")}, wantErr: fleet.ErrInvalid},
+		{name: "discard parts", given: stage("r1", file, 2), when: command.SnapshotStage{Restore: "r1"}, entries: -1, then: func(t *testing.T, v *state.View) {
 			t.Helper()
 			if v.StagedParts("r1") != 0 {
-				t.Error("still there")
+				t.Error("staged parts were not deleted")
 			}
 		}},
-		{name: "a damaged snapshot", given: stage("r1", damaged, 2), when: good, refused: fleet.ErrCorrupt},
-		{name: "another snapshot than was meant", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) { b.SHA256 = "00" }), refused: fleet.ErrConflict, says: "expected 00"},
-		{name: "another cluster's snapshot", given: stage("r1", other, 2), when: restoreOf(t, other, 2), refused: fleet.ErrConflict, says: "of cluster c2"},
-		{name: "a statement that the recovery key did not sign", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) { b.Statement.Signature = []byte("x") }), refused: fleet.ErrDenied},
-		{name: "a statement of this incarnation", given: append(stage("r1", file, 2), command.IncarnationStart{Number: 2, Cause: fleet.CauseOrder}), when: good, refused: fleet.ErrConflict, says: "in 2 already"},
-		{name: "a statement of other head keys", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) {
+		{name: "corrupt snapshot", given: stage("r1", corrupt, 2), when: good, wantErr: fleet.ErrCorrupt},
+		{name: "digest mismatch", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) { b.SHA256 = "00" }), wantErr: fleet.ErrConflict, errContains: "expected 00"},
+		{name: "snapshot of another cluster", given: stage("r1", other, 2), when: restoreOf(t, other, 2), wantErr: fleet.ErrConflict, errContains: "belongs to cluster c2"},
+		{name: "invalid statement signature", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) { b.Statement.Signature = []byte("x") }), wantErr: fleet.ErrDenied},
+		{name: "statement for current incarnation", given: append(stage("r1", file, 2), command.IncarnationStart{Number: 2, Cause: fleet.CauseOrder}), when: good, wantErr: fleet.ErrConflict, errContains: "already in 2"},
+		{name: "statement with other manifest keys", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) {
 			b.Statement = statement(2, func(i *manifest.Incarnation) { i.HeadKeys = [][]byte{publicOf(recoveryKey)} })
-		}), refused: fleet.ErrConflict, says: "none of the cluster's head keys"},
+		}), wantErr: fleet.ErrConflict, errContains: "none of the cluster's manifest keys"},
 	})
 }
 
-func TestAnIncarnationBegins(t *testing.T) {
+func TestIncarnationStart(t *testing.T) {
 	lone := []fleet.Member{{ID: "m9", API: "127.0.0.9:1"}}
-	run(t, []testCase{
-		{name: "with a statement", when: command.IncarnationStart{Number: 7, Cause: fleet.CauseOrder, Statement: statement(7)}, object: "cluster/c1", then: func(t *testing.T, v *state.View) {
+	runCases(t, []testCase{
+		{name: "with statement", when: command.IncarnationStart{Number: 7, Cause: fleet.CauseOrder, Statement: statement(7)}, object: "cluster/c1", then: func(t *testing.T, v *state.View) {
 			t.Helper()
 			c, _ := v.Cluster()
 			if rec, ok := v.Incarnation(7); !ok || c.Incarnation != 7 || rec.From != 1 || v.Statement() == nil || len(v.Incarnations()) != 1 {
 				t.Errorf("%+v %+v", c, rec)
 			}
 		}},
-		{name: "without one, which nodes do not follow", when: command.IncarnationStart{Number: 7, Cause: fleet.CauseRecover, Members: lone, Token: operatorToken("fresh").Token}, object: "cluster/c1", then: func(t *testing.T, v *state.View) {
+		{name: "without statement", when: command.IncarnationStart{Number: 7, Cause: fleet.CauseRecover, Members: lone, Token: operatorToken("fresh").Token}, object: "cluster/c1", then: func(t *testing.T, v *state.View) {
 			t.Helper()
 			if ms := v.Members(); v.Statement() != nil || len(ms) != 1 || ms[0].ID != "m9" {
 				t.Errorf("%+v", ms)
 			}
 			if _, ok := v.Token("fresh"); !ok {
-				t.Error("no new operator token")
+				t.Error("new operator token is missing")
 			}
 			if _, ok := v.JoinToken("j1"); ok {
-				t.Error("a join token of which the use is not known is still good")
+				t.Error("join token survived the recovery")
 			}
 		}},
-		{name: "not an earlier one", given: []command.Body{command.IncarnationStart{Number: 7, Cause: fleet.CauseOrder}}, when: command.IncarnationStart{Number: 7, Cause: fleet.CauseOrder}, refused: fleet.ErrConflict, says: "not later than 7"},
-		{name: "not with a statement of another", when: command.IncarnationStart{Number: 8, Cause: fleet.CauseOrder, Statement: statement(7)}, refused: fleet.ErrInvalid, says: "for incarnation 7"},
-		{name: "not for no cause", when: command.IncarnationStart{Number: 8}, refused: fleet.ErrInvalid},
-		{name: "not with a token that is none", when: command.IncarnationStart{Number: 8, Cause: fleet.CauseRecover, Token: fleet.TokenRecord{Token: fleet.Token{ID: "x", Role: fleet.RoleOperator}}}, refused: fleet.ErrInvalid},
+		{name: "number not increasing", given: []command.Body{command.IncarnationStart{Number: 7, Cause: fleet.CauseOrder}}, when: command.IncarnationStart{Number: 7, Cause: fleet.CauseOrder}, wantErr: fleet.ErrConflict, errContains: "not later than 7"},
+		{name: "statement for another number", when: command.IncarnationStart{Number: 8, Cause: fleet.CauseOrder, Statement: statement(7)}, wantErr: fleet.ErrInvalid, errContains: "for incarnation 7"},
+		{name: "missing cause", when: command.IncarnationStart{Number: 8}, wantErr: fleet.ErrInvalid},
+		{name: "invalid token", when: command.IncarnationStart{Number: 8, Cause: fleet.CauseRecover, Token: fleet.TokenRecord{Token: fleet.Token{ID: "x", Role: fleet.RoleOperator}}}, wantErr: fleet.ErrInvalid},
 	})
 }
 
-func TestDrillsAreRecordedAndTheOldestForgotten(t *testing.T) {
+func TestDrillPut(t *testing.T) {
 	d := fleet.Drill{ID: "d1", Kind: fleet.DrillLeaderLoss, State: fleet.DrillRunning}
-	begun := command.DrillPut{Put: create, Drill: d}
+	started := command.DrillPut{Put: create, Drill: d}
 	passed := with(d, func(d *fleet.Drill) { d.State, d.RTO = fleet.DrillPassed, 812 })
-	run(t, []testCase{
-		{name: "a drill begins", when: begun, object: "drill/d1"},
-		{name: "and ends", given: []command.Body{begun}, when: command.DrillPut{Drill: passed}, object: "drill/d1"},
-		{name: "once", given: []command.Body{begun, command.DrillPut{Drill: passed}}, when: command.DrillPut{Drill: passed}, refused: fleet.ErrConflict, says: "has ended"},
-		{name: "one that did not begin", when: command.DrillPut{Drill: passed}, refused: fleet.ErrNotFound},
-		{name: "a marker on what was read", given: []command.Body{begun}, when: command.DrillPut{Put: command.Put{IfRevision: 1}, Drill: d}, refused: fleet.ErrConflict, says: "read it again"},
-		{name: "of no kind", when: command.DrillPut{Put: create, Drill: with(d, func(d *fleet.Drill) { d.Kind = "fire" })}, refused: fleet.ErrInvalid},
-		{name: "with a novel", when: command.DrillPut{Put: create, Drill: with(d, func(d *fleet.Drill) { d.Detail = strings.Repeat("x", 2000) })}, refused: fleet.ErrTooLarge},
+	runCases(t, []testCase{
+		{name: "start", when: started, object: "drill/d1"},
+		{name: "finish", given: []command.Body{started}, when: command.DrillPut{Drill: passed}, object: "drill/d1"},
+		{name: "finish twice", given: []command.Body{started, command.DrillPut{Drill: passed}}, when: command.DrillPut{Drill: passed}, wantErr: fleet.ErrConflict, errContains: "has ended"},
+		{name: "finish unknown drill", when: command.DrillPut{Drill: passed}, wantErr: fleet.ErrNotFound},
+		{name: "stale revision", given: []command.Body{started}, when: command.DrillPut{Put: command.Put{IfRevision: 1}, Drill: d}, wantErr: fleet.ErrConflict, errContains: "reload it"},
+		{name: "unknown kind", when: command.DrillPut{Put: create, Drill: with(d, func(d *fleet.Drill) { d.Kind = "fire" })}, wantErr: fleet.ErrInvalid},
+		{name: "detail too long", when: command.DrillPut{Put: create, Drill: with(d, func(d *fleet.Drill) { d.Detail = strings.Repeat("x", 2000) })}, wantErr: fleet.ErrTooLarge},
 	})
-	w := city(t)
+	w := populated(t)
 	for i := range 205 {
 		w.now = noon.Add(time.Duration(i) * time.Second)
-		w.must(t, command.DrillPut{Put: create, Drill: with(d, func(d *fleet.Drill) { d.ID = fmt.Sprintf("d%d", i) })})
+		w.mustApply(t, command.DrillPut{Put: create, Drill: with(d, func(d *fleet.Drill) { d.ID = fmt.Sprintf("d%d", i) })})
 	}
 	drills := w.state.Read().Drills()
 	if len(drills) != 200 || drills[0].ID != "d5" || drills[199].ID != "d204" {
-		t.Errorf("%d drills, from %s", len(drills), drills[0].ID)
+		t.Errorf("got %d drills starting at %s, want 200 starting at d5", len(drills), drills[0].ID)
 	}
 }
 
-func TestTheContentOfASnapshotHasTheHashOfItsState(t *testing.T) {
-	w := city(t)
-	e, content, err := snapshot.Open(bytes.NewReader(fileOf(w.state)))
+func TestSnapshotFile_StateHash(t *testing.T) {
+	w := populated(t)
+	e, content, err := snapshot.Open(bytes.NewReader(snapshotFile(w.state)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -316,31 +316,31 @@ func TestTheContentOfASnapshotHasTheHashOfItsState(t *testing.T) {
 		Rows int `json:"rows"`
 	}
 	if err := json.Unmarshal([]byte(lines[len(lines)-1]), &trailer); err != nil || trailer.Rows != rows {
-		t.Errorf("the envelope counts %d rows, the trailer %d: %v", rows, trailer.Rows, err)
+		t.Errorf("envelope has %d rows, trailer has %d: %v", rows, trailer.Rows, err)
 	}
 }
 
-func TestARestoreBringsNoGroupBackToAWithdrawnRelease(t *testing.T) {
-	w := city(t).must(t, published("1.0.0", "one"), published("1.1.0", "two"), use("1.0.0"))
-	file := fileOf(w.state)
-	w.must(t, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: "1.0.0"}, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: "1.1.0"})
-	w.must(t, stage("r1", file, 1)...)
-	w.must(t, restoreOf(t, file, 1))
+func TestClusterRestore_KeepsWithdrawal(t *testing.T) {
+	w := populated(t).mustApply(t, publishRuleset("1.0.0", "one"), publishRuleset("1.1.0", "two"), useRuleset("1.0.0"))
+	file := snapshotFile(w.state)
+	w.mustApply(t, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: "1.0.0"}, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: "1.1.0"})
+	w.mustApply(t, stage("r1", file, 1)...)
+	w.mustApply(t, restoreOf(t, file, 1))
 	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Ruleset == nil || g.Ruleset.Release != "" || g.Ruleset.Candidate != nil {
 		t.Errorf("%+v", g.Ruleset)
 	}
 }
 
-// No rollout would take it back.
-func TestARestoreBringsNoTrialOfManagedRulesBack(t *testing.T) {
-	w := city(t).must(t, published("1.0.0", "one"))
+// A restored candidate would have no rollout to promote it or roll it back.
+func TestClusterRestore_DropsCandidateRuleset(t *testing.T) {
+	w := populated(t).mustApply(t, publishRuleset("1.0.0", "one"))
 	tx := w.state.Write()
 	g, _ := tx.Group(fleet.DefaultGroup)
 	g.Ruleset = &fleet.GroupRuleset{Candidate: &fleet.RulesetCandidate{Release: "1.0.0", Nodes: []fleet.NodeID{"n1"}}}
 	tx.PutGroup(g)
 	tx.Commit()
-	file := fileOf(w.state)
-	w.must(t, use("")).must(t, stage("r1", file, 1)...).must(t, restoreOf(t, file, 1))
+	file := snapshotFile(w.state)
+	w.mustApply(t, useRuleset("")).mustApply(t, stage("r1", file, 1)...).mustApply(t, restoreOf(t, file, 1))
 	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Rules().Candidate != nil {
 		t.Errorf("%+v", g.Rules().Candidate)
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestRulesAreImportedAllOrNone(t *testing.T) {
+func TestRulesImport(t *testing.T) {
 	entry := func(id fleet.RuleID, pattern string) command.RuleEntry {
 		s := rule(id, "acme").Spec
 		s.Pattern = pattern
@@ -18,7 +18,7 @@ func TestRulesAreImportedAllOrNone(t *testing.T) {
 		b.Tenant = "acme"
 		return b
 	}
-	has := func(want map[fleet.RuleID]string) func(*testing.T, *state.View) {
+	wantRules := func(want map[fleet.RuleID]string) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
 			t.Helper()
 			got := map[fleet.RuleID]string{}
@@ -35,15 +35,15 @@ func TestRulesAreImportedAllOrNone(t *testing.T) {
 			}
 		}
 	}
-	before := has(map[fleet.RuleID]string{"ra": "x"})
-	run(t, []testCase{
-		{name: "rules are added, changed and deleted together", given: []command.Body{rule("rz", "acme")}, when: in(command.RulesImport{Put: []command.RuleEntry{entry("ra", "new"), entry("rn", "y")}, Delete: []fleet.RuleID{"rz"}}), object: "rules/acme", of: "acme", then: has(map[fleet.RuleID]string{"ra": "new", "rn": "y"})},
-		{name: "of a bad one none is written", when: in(command.RulesImport{Put: []command.RuleEntry{entry("rn", "y"), entry("ro", "")}}), refused: fleet.ErrInvalid, then: before},
-		{name: "of one that is not there to delete none is written", when: in(command.RulesImport{Put: []command.RuleEntry{entry("rn", "y")}, Delete: []fleet.RuleID{"rb"}}), refused: fleet.ErrNotFound, unsaid: "beta", then: before},
-		{name: "another tenant's id is taken", when: in(command.RulesImport{Put: []command.RuleEntry{entry("rb", "y")}}), refused: fleet.ErrConflict, unsaid: "beta", then: before},
-		{name: "a rule twice", when: in(command.RulesImport{Put: []command.RuleEntry{entry("rn", "y"), entry("rn", "z")}}), refused: fleet.ErrInvalid, then: before},
-		{name: "a rule that is written and deleted", when: in(command.RulesImport{Put: []command.RuleEntry{entry("ra", "y")}, Delete: []fleet.RuleID{"ra"}}), refused: fleet.ErrInvalid, then: before},
-		{name: "rules that changed meanwhile", when: in(command.RulesImport{Put: []command.RuleEntry{entry("rn", "y")}, Base: &command.RulesBase{Count: 1, Revision: 1}}), refused: fleet.ErrChanged, then: before},
-		{name: "of an unknown tenant", when: command.RulesImport{Tenant: "gamma"}, refused: fleet.ErrNotFound},
+	unchanged := wantRules(map[fleet.RuleID]string{"ra": "x"})
+	runCases(t, []testCase{
+		{name: "add, update and delete", given: []command.Body{rule("rz", "acme")}, when: in(command.RulesImport{Put: []command.RuleEntry{entry("ra", "new"), entry("rn", "y")}, Delete: []fleet.RuleID{"rz"}}), object: "rules/acme", tenant: "acme", then: wantRules(map[fleet.RuleID]string{"ra": "new", "rn": "y"})},
+		{name: "invalid rule rejects all", when: in(command.RulesImport{Put: []command.RuleEntry{entry("rn", "y"), entry("ro", "")}}), wantErr: fleet.ErrInvalid, then: unchanged},
+		{name: "missing rule rejects all", when: in(command.RulesImport{Put: []command.RuleEntry{entry("rn", "y")}, Delete: []fleet.RuleID{"rb"}}), wantErr: fleet.ErrNotFound, errOmits: "beta", then: unchanged},
+		{name: "ID of another tenant", when: in(command.RulesImport{Put: []command.RuleEntry{entry("rb", "y")}}), wantErr: fleet.ErrConflict, errOmits: "beta", then: unchanged},
+		{name: "duplicate rule", when: in(command.RulesImport{Put: []command.RuleEntry{entry("rn", "y"), entry("rn", "z")}}), wantErr: fleet.ErrInvalid, then: unchanged},
+		{name: "rule both written and deleted", when: in(command.RulesImport{Put: []command.RuleEntry{entry("ra", "y")}, Delete: []fleet.RuleID{"ra"}}), wantErr: fleet.ErrInvalid, then: unchanged},
+		{name: "stale base", when: in(command.RulesImport{Put: []command.RuleEntry{entry("rn", "y")}, Base: &command.RulesBase{Count: 1, Revision: 1}}), wantErr: fleet.ErrChanged, then: unchanged},
+		{name: "unknown tenant", when: command.RulesImport{Tenant: "gamma"}, wantErr: fleet.ErrNotFound},
 	})
 }

@@ -9,11 +9,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestLocksOfTheStorage(t *testing.T) {
-	take := func(name, holder string, lease time.Duration) command.LockAcquire {
+func TestStorageLock(t *testing.T) {
+	acquire := func(name, holder string, lease time.Duration) command.LockAcquire {
 		return command.LockAcquire{Name: name, Holder: holder, Until: noon.Add(lease)}
 	}
-	holds := func(name, holder string) func(*testing.T, *state.View) {
+	wantHolder := func(name, holder string) func(*testing.T, *state.View) {
 		return func(t *testing.T, v *state.View) {
 			t.Helper()
 			if l, ok := v.StorageLock(name); ok != (holder != "") || l.Holder != holder {
@@ -21,24 +21,24 @@ func TestLocksOfTheStorage(t *testing.T) {
 			}
 		}
 	}
-	held := []command.Body{take("a", "x", time.Minute)}
-	run(t, []testCase{
-		{name: "a free lock", when: take("a", "x", time.Minute), entries: -1, then: holds("a", "x")},
-		{name: "another lock", given: held, when: take("b", "y", time.Minute), entries: -1, then: holds("a", "x")},
-		{name: "a longer lease for its holder", given: held, when: take("a", "x", 2*time.Minute), entries: -1, then: holds("a", "x")},
-		{name: "not one that is held", given: held, when: take("a", "y", time.Minute), refused: fleet.ErrConflict, says: "lock a is held until", unsaid: "x", then: holds("a", "x")},
-		{name: "given back", given: held, when: command.LockRelease{Name: "a", Holder: "x"}, entries: -1, then: holds("a", "")},
-		{name: "not by somebody else", given: held, when: command.LockRelease{Name: "a", Holder: "y"}, refused: fleet.ErrConflict, says: "lock a was lost", then: holds("a", "x")},
-		{name: "not for ever", when: take("a", "x", fleet.MaxLockLease+1), refused: fleet.ErrInvalid, says: "at most 10m0s"},
-		{name: "not for no time", when: take("a", "x", 0), refused: fleet.ErrInvalid, says: "a lease of 0s"},
-		{name: "not without a holder", when: take("a", "", time.Minute), refused: fleet.ErrInvalid, says: "1 to 512 bytes"},
+	held := []command.Body{acquire("a", "x", time.Minute)}
+	runCases(t, []testCase{
+		{name: "acquire", when: acquire("a", "x", time.Minute), entries: -1, then: wantHolder("a", "x")},
+		{name: "acquire another lock", given: held, when: acquire("b", "y", time.Minute), entries: -1, then: wantHolder("a", "x")},
+		{name: "extend lease", given: held, when: acquire("a", "x", 2*time.Minute), entries: -1, then: wantHolder("a", "x")},
+		{name: "acquire held lock", given: held, when: acquire("a", "y", time.Minute), wantErr: fleet.ErrConflict, errContains: "lock a is held until", errOmits: "x", then: wantHolder("a", "x")},
+		{name: "release", given: held, when: command.LockRelease{Name: "a", Holder: "x"}, entries: -1, then: wantHolder("a", "")},
+		{name: "release by another holder", given: held, when: command.LockRelease{Name: "a", Holder: "y"}, wantErr: fleet.ErrConflict, errContains: "lock a was lost", then: wantHolder("a", "x")},
+		{name: "lease too long", when: acquire("a", "x", fleet.MaxLockLease+1), wantErr: fleet.ErrInvalid, errContains: "at most 10m0s"},
+		{name: "zero lease", when: acquire("a", "x", 0), wantErr: fleet.ErrInvalid, errContains: "invalid lease of 0s"},
+		{name: "missing holder", when: acquire("a", "", time.Minute), wantErr: fleet.ErrInvalid, errContains: "1 to 512 bytes"},
 	})
 }
 
-func TestALockWhoseLeaseIsOverIsFree(t *testing.T) {
-	w := city(t).must(t, command.LockAcquire{Name: "a", Holder: "x", Until: noon.Add(time.Minute)}, command.LockAcquire{Name: "b", Holder: "x", Until: noon.Add(time.Minute)})
+func TestStorageLock_Expiry(t *testing.T) {
+	w := populated(t).mustApply(t, command.LockAcquire{Name: "a", Holder: "x", Until: noon.Add(time.Minute)}, command.LockAcquire{Name: "b", Holder: "x", Until: noon.Add(time.Minute)})
 	w.now = noon.Add(time.Minute)
-	w.must(t, command.LockAcquire{Name: "a", Holder: "y", Until: noon.Add(2 * time.Minute)})
+	w.mustApply(t, command.LockAcquire{Name: "a", Holder: "y", Until: noon.Add(2 * time.Minute)})
 	if l := w.state.Read().StorageLocks(); len(l) != 1 || l[0].Holder != "y" {
 		t.Errorf("%+v", l)
 	}

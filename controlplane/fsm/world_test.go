@@ -20,45 +20,45 @@ import (
 
 var noon = time.Date(2026, 11, 5, 12, 0, 0, 0, time.UTC)
 
-// world is one state machine and the log that it was fed.
-type world struct {
+// fixture is a state machine with a simulated log index and clock.
+type fixture struct {
 	*fsm.FSM
 	state *state.Store
 	index uint64
 	now   time.Time
 }
 
-func empty() *world {
+func newFixture() *fixture {
 	s := state.New()
-	return &world{FSM: fsm.New(s), state: s, now: noon}
+	return &fixture{FSM: fsm.New(s), state: s, now: noon}
 }
 
 func header(now time.Time) command.Header {
 	return command.Header{Time: now, Actor: fleet.Actor{Name: "tok", Party: fleet.Vendor, Source: "192.0.2.9"}, RequestID: "req", Reason: "test"}
 }
 
-// apply feeds a command as Raft would.
-func (w *world) apply(t testing.TB, b command.Body) fsm.Result {
+// apply encodes a command and applies it as the next log entry.
+func (w *fixture) apply(t testing.TB, b command.Body) fsm.Result {
 	t.Helper()
 	entry, err := command.Encode(header(w.now), b)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return w.feed(t, entry)
+	return w.applyEntry(t, entry)
 }
 
-func (w *world) feed(t testing.TB, entry []byte) fsm.Result {
+func (w *fixture) applyEntry(t testing.TB, entry []byte) fsm.Result {
 	t.Helper()
 	w.index++
 	r, ok := w.Apply(&raft.Log{Index: w.index, Term: 1, Data: entry}).(fsm.Result)
 	if !ok {
-		t.Fatal("no result")
+		t.Fatal("Apply did not return a Result")
 	}
 	return r
 }
 
-// feedAll feeds entries in one batch.
-func (w *world) feedAll(t testing.TB, entries [][]byte) {
+// applyBatch applies entries as one batch.
+func (w *fixture) applyBatch(t testing.TB, entries [][]byte) {
 	t.Helper()
 	var logs []*raft.Log
 	for _, e := range entries {
@@ -66,11 +66,11 @@ func (w *world) feedAll(t testing.TB, entries [][]byte) {
 		logs = append(logs, &raft.Log{Index: w.index, Term: 1, Data: e})
 	}
 	if got := w.ApplyBatch(logs); len(got) != len(logs) {
-		t.Fatalf("%d results for %d entries", len(got), len(logs))
+		t.Fatalf("got %d results for %d entries", len(got), len(logs))
 	}
 }
 
-func (w *world) must(t testing.TB, bs ...command.Body) *world {
+func (w *fixture) mustApply(t testing.TB, bs ...command.Body) *fixture {
 	t.Helper()
 	for _, b := range bs {
 		if r := w.apply(t, b); r.Err != nil {
@@ -80,7 +80,7 @@ func (w *world) must(t testing.TB, bs ...command.Body) *world {
 	return w
 }
 
-func (w *world) audit(t testing.TB) []fleet.AuditEntry {
+func (w *fixture) audit(t testing.TB) []fleet.AuditEntry {
 	t.Helper()
 	es := w.state.Read().AuditAfter("", 0, 1<<20)
 	if err := fleet.VerifyAudit(es); err != nil {
@@ -89,8 +89,8 @@ func (w *world) audit(t testing.TB) []fleet.AuditEntry {
 	return es
 }
 
-// rows is the snapshot without the index and the trailer.
-func (w *world) rows(t testing.TB) string {
+// rows returns the snapshot without the applied index and the trailer.
+func (w *fixture) rows(t testing.TB) string {
 	t.Helper()
 	var b bytes.Buffer
 	if _, err := w.state.Read().WriteTo(&b); err != nil {
@@ -106,7 +106,7 @@ func (w *world) rows(t testing.TB) string {
 	return strings.Join(out, "\n")
 }
 
-func (w *world) hash(t testing.TB) string {
+func (w *fixture) hash(t testing.TB) string {
 	t.Helper()
 	h, err := w.state.Read().Hash()
 	if err != nil {
@@ -115,17 +115,17 @@ func (w *world) hash(t testing.TB) string {
 	return h
 }
 
-// secretHash and secretBytes are what must appear in no audit entry.
+// secretHash and secretBytes must not appear in any audit entry.
 var (
 	secretHash  = bytes.Repeat([]byte("H"), fleet.HashBytes)
 	secretBytes = []byte("TOP-SECRET-KEY-MATERIAL")
 )
 
-func sealedSecret() fleet.Sealed {
+func encryptedSecret() fleet.Sealed {
 	return fleet.Sealed{Key: "kek", Nonce: secretBytes[:12], Ciphertext: secretBytes}
 }
 
-func holdsSecret(t testing.TB, e fleet.AuditEntry) bool {
+func containsSecret(t testing.TB, e fleet.AuditEntry) bool {
 	t.Helper()
 	b, err := json.Marshal(e)
 	if err != nil {
@@ -145,9 +145,9 @@ func clusterInit() command.ClusterInit {
 		Cluster: fleet.ClusterRecord{
 			Cluster: fleet.Cluster{
 				ID: "c1", Zone: "edge.example.net", MemberCA: "pem", AuditKey: auditKey().Public().(ed25519.PublicKey),
-				ManifestKeys: [][]byte{headKey}, RecoveryKey: publicOf(recoveryKey),
+				ManifestKeys: [][]byte{manifestKey}, RecoveryKey: publicOf(recoveryKey),
 			},
-			Secrets: map[fleet.SecretName]fleet.Sealed{fleet.SecretManifestKey: sealedSecret(), fleet.SecretNodeCA: sealedSecret()},
+			Secrets: map[fleet.SecretName]fleet.Sealed{fleet.SecretManifestKey: encryptedSecret(), fleet.SecretNodeCA: encryptedSecret()},
 		},
 		Member: fleet.Member{ID: "m1", API: "127.0.0.1:1"},
 		Token:  operatorToken("op1").Token,
@@ -168,8 +168,8 @@ func tenant(id fleet.TenantID) command.TenantPut {
 
 var create = command.Put{Create: true}
 
-func host(name fleet.HostName, of fleet.TenantID, label string) command.HostPut {
-	return command.HostPut{Put: create, Name: name, Tenant: of, Label: label, Spec: spec("https://203.0.113.10")}
+func host(name fleet.HostName, tenantID fleet.TenantID, label string) command.HostPut {
+	return command.HostPut{Put: create, Name: name, Tenant: tenantID, Label: label, Spec: spec("https://203.0.113.10")}
 }
 
 func spec(origins ...string) fleet.HostSpec {
@@ -180,14 +180,14 @@ func spec(origins ...string) fleet.HostSpec {
 	return s
 }
 
-// with returns a copy of b after change.
+// with returns a copy of b modified by change.
 func with[T any](b T, change func(*T)) T {
 	change(&b)
 	return b
 }
 
-func rule(id fleet.RuleID, of fleet.TenantID) command.RulePut {
-	return command.RulePut{Put: create, ID: id, Tenant: of, Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom}}
+func rule(id fleet.RuleID, tenantID fleet.TenantID) command.RulePut {
+	return command.RulePut{Put: create, ID: id, Tenant: tenantID, Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom}}
 }
 
 func joinToken(id fleet.TokenID, kind fleet.JoinKind) command.JoinTokenPut {
@@ -198,24 +198,24 @@ func joinToken(id fleet.TokenID, kind fleet.JoinKind) command.JoinTokenPut {
 	return command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: j, Hash: secretHash}}
 }
 
-func enrol(token fleet.TokenID, id fleet.NodeID, addr string) command.NodeEnroll {
+func enroll(token fleet.TokenID, id fleet.NodeID, addr string) command.NodeEnroll {
 	return command.NodeEnroll{
 		Token: token, ID: id, Spec: fleet.NodeSpec{Group: "of-the-node's-choice", Region: "moon", Cordoned: true, Addresses: []netip.Addr{netip.MustParseAddr(addr)}},
 		Identity: fleet.NodeIdentity{SPKI: "spki", HPKE: []byte("public"), NotAfter: noon.Add(24 * time.Hour)},
 	}
 }
 
-func order(id fleet.OrderID, h fleet.HostName, of fleet.TenantID, generation uint64) command.OrderPut {
+func order(id fleet.OrderID, h fleet.HostName, tenantID fleet.TenantID, generation uint64) command.OrderPut {
 	return command.OrderPut{Put: create, Order: fleet.OrderRecord{
-		Order: fleet.Order{ID: id, Host: h, Tenant: of, Generation: generation, Challenge: fleet.ChallengeDNS01, State: fleet.OrderQueued},
-		Key:   sealedSecret(), CSR: []byte("csr"), SPKI: "spki-1",
+		Order: fleet.Order{ID: id, Host: h, Tenant: tenantID, Generation: generation, Challenge: fleet.ChallengeDNS01, State: fleet.OrderQueued},
+		Key:   encryptedSecret(), CSR: []byte("csr"), SPKI: "spki-1",
 	}}
 }
 
-func commit(o fleet.OrderID, h fleet.HostName, of fleet.TenantID, generation uint64) command.CertificateCommit {
+func commit(o fleet.OrderID, h fleet.HostName, tenantID fleet.TenantID, generation uint64) command.CertificateCommit {
 	return command.CertificateCommit{Order: o, Certificate: fleet.CertificateRecord{
-		Certificate: fleet.Certificate{Host: h, Tenant: of, Generation: generation, SPKI: "spki-1", Chain: "pem", NotAfter: noon.Add(time.Hour)},
-		Key:         sealedSecret(),
+		Certificate: fleet.Certificate{Host: h, Tenant: tenantID, Generation: generation, SPKI: "spki-1", Chain: "pem", NotAfter: noon.Add(time.Hour)},
+		Key:         encryptedSecret(),
 	}}
 }
 
@@ -223,16 +223,16 @@ func challenge(h fleet.HostName, via fleet.ChallengeType, token string) command.
 	return command.ChallengePut{Challenge: fleet.Challenge{Type: via, Host: h, Tenant: "whoever", Token: token, Response: "response"}}
 }
 
-func advance(kind fleet.ManifestKind, generation uint64) command.ManifestsAdvance {
+func advanceManifest(kind fleet.ManifestKind, generation uint64) command.ManifestsAdvance {
 	return command.ManifestsAdvance{Manifests: []command.ManifestAdvance{{
 		Group: fleet.DefaultGroup, Kind: kind, Version: fleet.Version{Incarnation: 1, Generation: generation}, Root: fleet.DigestOf([]byte{byte(generation)}),
 	}}}
 }
 
-// city is a world in use: two tenants with hosts, a node, tokens, a certificate, a head.
-func city(t testing.TB) *world {
+// populated returns a fixture with two tenants and their hosts, a node, tokens, a certificate and a manifest.
+func populated(t testing.TB) *fixture {
 	t.Helper()
-	return empty().must(t,
+	return newFixture().mustApply(t,
 		clusterInit(),
 		command.GroupPut{Put: create, Name: "second", Spec: fleet.GroupSpec{Form: fleet.Hybrid}},
 		tenant("acme"), tenant("beta"),
@@ -240,11 +240,11 @@ func city(t testing.TB) *world {
 		tenantToken("ta", "acme"), tenantToken("tb", "beta"),
 		rule("ra", "acme"), rule("rb", "beta"),
 		joinToken("j1", fleet.JoinNode), joinToken("j2", fleet.JoinNode), joinToken("jm", fleet.JoinMember),
-		enrol("j1", "n1", "198.51.100.1"),
+		enroll("j1", "n1", "198.51.100.1"),
 		order("oa", "a.example.com", "acme", 1), commit("oa", "a.example.com", "acme", 1),
 		order("oa2", "a.example.com", "acme", 2),
 		challenge("a.example.com", fleet.ChallengeHTTP01, "tok"),
-		advance(fleet.ManifestConfig, 1),
+		advanceManifest(fleet.ManifestConfig, 1),
 		command.EntryPut{Key: "acme/account", Value: secretBytes},
 	)
 }

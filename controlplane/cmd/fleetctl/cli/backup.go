@@ -28,7 +28,7 @@ func (a *app) clusterBackups() *cobra.Command {
 		if err := s.read(cmd.Context(), apiPath("cluster", "backups"), nil, &raw, &b); err != nil {
 			return err
 		}
-		if err := answer(a, raw, a.showBackups); err != nil {
+		if err := printResponse(a, raw, a.showBackups); err != nil {
 			return err
 		}
 		if b.StaleReason() != "" {

@@ -31,7 +31,7 @@ func patchObject[T revisioned](ctx context.Context, a *app, s *session, path str
 	if err != nil {
 		return s.explainConflict(ctx, path, before, err)
 	}
-	return answer(a, raw, show)
+	return printResponse(a, raw, show)
 }
 
 // deleteIfUnchanged deletes an object if it still has the revision in the response body before.
@@ -40,7 +40,7 @@ func (a *app) deleteIfUnchanged(ctx context.Context, s *session, path string, qu
 	if err := json.Unmarshal(before, &meta); err != nil {
 		return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
 	}
-	return s.explainConflict(ctx, path, before, a.remove(ctx, s, path, query, done, client.IfMatch(meta)))
+	return s.explainConflict(ctx, path, before, a.deleteObject(ctx, s, path, query, done, client.IfMatch(meta)))
 }
 
 // explainConflict adds the concurrent modification to a revision conflict error. It returns other errors unchanged.

@@ -60,7 +60,7 @@ func Run(ctx context.Context, o Options) int {
 	a := &app{Options: o}
 	err := a.root().ExecuteContext(ctx) //nolint:contextcheck // cobra passes ctx to the commands
 	if err == nil {
-		a.sayFreshness()
+		a.printFreshness()
 	}
 	return a.finish(ctx, err)
 }

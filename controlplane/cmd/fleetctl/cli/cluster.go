@@ -40,7 +40,7 @@ func (a *app) clusterStatus() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return answer(a, raw, a.showCluster)
+		return printResponse(a, raw, a.showCluster)
 	}
 	return cmd
 }
@@ -88,7 +88,7 @@ func logFormat(c client.ClusterStatus) string {
 	if len(c.OlderMembers) == 0 {
 		return strconv.Itoa(c.Format)
 	}
-	return fmt.Sprintf("%d (upgrade blocked by older members: %s)", c.Format, join(c.OlderMembers))
+	return fmt.Sprintf("%d (upgrade blocked by older members: %s)", c.Format, joinCompact(c.OlderMembers))
 }
 
 func (a *app) clusterCheck() *cobra.Command {
@@ -111,7 +111,7 @@ func (a *app) clusterCheck() *cobra.Command {
 
 // showChecks prints the checks and returns a failure exit code if any failed.
 func (a *app) showChecks(raw []byte, checks client.Page[fleet.Check]) error {
-	err := answer(a, raw, func(p client.Page[fleet.Check]) error {
+	err := printResponse(a, raw, func(p client.Page[fleet.Check]) error {
 		t := newTable(a.Out, "CHECK", "STATE", "DETAIL")
 		for _, c := range p.Items {
 			t.row(c.Name, c.State, c.Detail)
@@ -177,7 +177,7 @@ func (a *app) clusterRemove() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.remove(cmd.Context(), s, apiPath("cluster", "members", args[0]), nil, "member "+args[0]+" removed")
+		return a.deleteObject(cmd.Context(), s, apiPath("cluster", "members", args[0]), nil, "member "+args[0]+" removed")
 	}
 	return cmd
 }

@@ -108,7 +108,7 @@ func (a *app) contextSet() *cobra.Command {
 			if err := fleet.ValidateID("context", name); err != nil {
 				return err
 			}
-			given, err := a.given()
+			given, err := a.flagSettings()
 			if err != nil {
 				return err
 			}
@@ -122,7 +122,7 @@ func (a *app) contextSet() *cobra.Command {
 			if c.Contexts == nil {
 				c.Contexts = map[string]settings{}
 			}
-			c.Contexts[name] = given.or(c.Contexts[name])
+			c.Contexts[name] = given.withDefaults(c.Contexts[name])
 			if len(c.Contexts) == 1 {
 				c.Current = name
 			}

@@ -29,7 +29,7 @@ func (a *app) eventMark() *cobra.Command {
 		if _, _, _, err := fleet.ParseEventID(fleet.EventID(args[0])); err != nil {
 			return err
 		}
-		end, err := a.parseEnd(cmd, *expires)
+		end, err := a.parseExpiry(cmd, *expires)
 		if err != nil {
 			return err
 		}
@@ -57,7 +57,7 @@ func (a *app) eventMark() *cobra.Command {
 			spec.Comment = "false positive: event " + args[0]
 		}
 		if *dry {
-			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "impact"), client.RuleImpact{Spec: spec}, a.showTouched)
+			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "impact"), client.RuleImpact{Spec: spec}, a.showRuleImpact)
 		}
 		return a.addRule(cmd, "rule", "", spec)
 	}

@@ -34,7 +34,7 @@ func (a *app) groupAdd() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return answer(a, raw, func(g fleet.Group) error {
+		return printResponse(a, raw, func(g fleet.Group) error {
 			return a.printLine("group %s created; to add its first node, run: fleetctl node join-token --group %[1]s", g.Name)
 		})
 	}

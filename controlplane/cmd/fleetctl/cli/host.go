@@ -377,7 +377,7 @@ func (a *app) hostSet() *cobra.Command {
 		return a.editHost(cmd, args[0], func(h client.HostView) (client.HostUpdate, error) {
 			in := edits.apply(in, h.Spec)
 			if sensitivity.given() {
-				changed, err := sensitivity.on(h.Spec.Sensitivity)
+				changed, err := sensitivity.apply(h.Spec.Sensitivity)
 				if err != nil {
 					return in, err
 				}

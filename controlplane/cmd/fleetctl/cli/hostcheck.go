@@ -60,5 +60,5 @@ func (a *app) awaitHost(ctx context.Context, s *session, path string, timeout ti
 	if err != nil {
 		return err
 	}
-	return answer(a, raw, show)
+	return printResponse(a, raw, show)
 }

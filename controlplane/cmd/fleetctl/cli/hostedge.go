@@ -194,7 +194,7 @@ func (a *app) editHost(cmd *cobra.Command, typed string, edit func(client.HostVi
 	if err != nil {
 		return s.explainConflict(cmd.Context(), path, before, err)
 	}
-	return answer(a, raw, show)
+	return printResponse(a, raw, show)
 }
 
 // tlsText summarizes the non-default TLS settings.

@@ -161,7 +161,7 @@ func (a *app) integrationTest() *cobra.Command {
 			if err := json.Unmarshal(raw, &r); err == nil && !r.OK {
 				return fleet.NewError(fleet.ErrUnavailable, "integration", "test event for %s was not delivered: %s", args[0], r.Reason)
 			}
-			return answer(a, raw, func(r client.IntegrationTestResult) error {
+			return printResponse(a, raw, func(r client.IntegrationTestResult) error {
 				return a.printLine("test event for %s delivered in %d ms", args[0], r.DurationMS)
 			})
 		},

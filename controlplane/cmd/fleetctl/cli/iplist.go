@@ -53,7 +53,7 @@ func (a *app) iplistAdd() *cobra.Command {
 		var end time.Time
 		if *expires != "" {
 			var err error
-			if end, err = a.parseEnd(cmd, *expires); err != nil {
+			if end, err = a.parseExpiry(cmd, *expires); err != nil {
 				return err
 			}
 		}
@@ -147,7 +147,7 @@ func (a *app) iplistCheck() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return answer(a, raw, a.showChecked)
+		return printResponse(a, raw, a.showChecked)
 	}
 	return cmd
 }

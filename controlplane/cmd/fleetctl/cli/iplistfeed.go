@@ -43,7 +43,7 @@ func (a *app) iplistImport() *cobra.Command {
 		}
 		if *expires != "" {
 			var err error
-			if in.ExpiresAt, err = a.parseEnd(cmd, *expires); err != nil {
+			if in.ExpiresAt, err = a.parseExpiry(cmd, *expires); err != nil {
 				return err
 			}
 		}

@@ -62,7 +62,7 @@ func (a *app) killSwitchOff() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.remove(cmd.Context(), s, apiPath("killswitches", args[0]), nil, "kill switch "+args[0]+" is off; the change reaches one canary node per group first")
+			return a.deleteObject(cmd.Context(), s, apiPath("killswitches", args[0]), nil, "kill switch "+args[0]+" is off; the change reaches one canary node per group first")
 		},
 	}
 }

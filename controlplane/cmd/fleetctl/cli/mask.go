@@ -21,23 +21,23 @@ func (a *app) maskCommand() *cobra.Command {
 
 // maskFlags holds the flags that define a mask.
 type maskFlags struct {
-	place   *placeFlags
+	scope   *scopeFlags
 	pattern string
 }
 
 func newMaskFlags(a *app, cmd *cobra.Command) *maskFlags {
-	m := &maskFlags{place: newPlaceFlags(a, cmd)}
+	m := &maskFlags{scope: newScopeFlags(a, cmd)}
 	cmd.Flags().StringVar(&m.pattern, "pattern", "", "RE2 regular expression; mask only the matches instead of the whole value")
 	return m
 }
 
 // spec returns the mask defined by the flags, or nil if none are set.
 func (m *maskFlags) spec(cmd *cobra.Command, a *app) (*fleet.RuleSpec, error) {
-	if m.place.parameter == "" && m.place.point == "" && m.pattern == "" {
+	if m.scope.parameter == "" && m.scope.point == "" && m.pattern == "" {
 		return nil, nil
 	}
 	spec := &fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Pattern: m.pattern}
-	return spec, m.place.put(a, cmd, spec)
+	return spec, m.scope.apply(a, cmd, spec)
 }
 
 func (a *app) maskAdd() *cobra.Command {

@@ -207,7 +207,7 @@ func (a *app) nodeRevoke() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.remove(cmd.Context(), s, apiPath("nodes", args[0]), nil, fmt.Sprintf("node %s revoked", args[0]))
+		return a.deleteObject(cmd.Context(), s, apiPath("nodes", args[0]), nil, fmt.Sprintf("node %s revoked", args[0]))
 	}
 	return cmd
 }

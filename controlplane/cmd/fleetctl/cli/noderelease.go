@@ -167,7 +167,7 @@ func (a *app) publish(ctx context.Context, s *session, path string, r updates.Re
 	if err != nil {
 		return err
 	}
-	return answer(a, raw, func(p updates.Summary) error {
+	return printResponse(a, raw, func(p updates.Summary) error {
 		return a.printLine("published: %s; a release can be deployed once 'fleetctl release list' shows it as available", joinComma(p.Releases))
 	})
 }

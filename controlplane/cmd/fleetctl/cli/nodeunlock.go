@@ -27,7 +27,7 @@ func (a *app) nodeUnlock() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return answer(a, raw, func(n fleet.Node) error {
+		return printResponse(a, raw, func(n fleet.Node) error {
 			return a.printLine("node %s unlocked; it reconnects on its next attempt", n.ID)
 		})
 	}

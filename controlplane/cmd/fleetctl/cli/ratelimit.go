@@ -33,13 +33,13 @@ func (a *app) rateLimitAdd() *cobra.Command {
 	burst := f.Int("burst", 0, "burst size (default: the rate's request count)")
 	delay := f.Duration("delay", 0, "maximum time to delay an excess request before rejecting it, at most 5s")
 	status := f.Int("status", 0, "HTTP status for rejected requests, 400 to 599 (default 429)")
-	place := &placeFlags{}
-	f.StringVar(&place.host, "host", "", "limit to this host (default: all of the tenant's hosts)")
-	f.StringVar(&place.path, "path", "", "limit to this path; * matches one segment and ** any number, as in /users/*/orders")
-	f.StringVar(&place.point, "point", "", "count by the value at this point instead of by client, as JSON such as [[\"header\",\"X-API-KEY\"]]")
+	scope := &scopeFlags{}
+	f.StringVar(&scope.host, "host", "", "limit to this host (default: all of the tenant's hosts)")
+	f.StringVar(&scope.path, "path", "", "limit to this path; * matches one segment and ** any number, as in /users/*/orders")
+	f.StringVar(&scope.point, "point", "", "count by the value at this point instead of by client, as JSON such as [[\"header\",\"X-API-KEY\"]]")
 	conditions := f.StringArray("condition", nil, "condition as type:point=value, such as equal:method=POST; repeatable")
-	f.StringVar(&place.expires, "expires", "", "rule expiry, relative (12h, 30d) or absolute (2026-12-24T00:00:00Z)")
-	f.StringVar(&place.comment, "comment", "", "comment to store with the rule")
+	f.StringVar(&scope.expires, "expires", "", "rule expiry, relative (12h, 30d) or absolute (2026-12-24T00:00:00Z)")
+	f.StringVar(&scope.comment, "comment", "", "comment to store with the rule")
 	completeFlag(cmd, "host", a.completeHosts)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		limit, err := parseRate(cmd, args[0])
@@ -53,7 +53,7 @@ func (a *app) rateLimitAdd() *cobra.Command {
 			return err
 		}
 		spec.RateLimit = limit
-		if err := place.put(a, cmd, spec); err != nil {
+		if err := scope.apply(a, cmd, spec); err != nil {
 			return err
 		}
 		s, err := a.tenantSession(cmd)
@@ -140,7 +140,7 @@ func (a *app) rateLimitList() *cobra.Command {
 			}
 			t := newTable(a.Out, "RULE", "LIMIT", "COUNTED BY", "CONDITIONS", "EXPIRES", "COMMENT")
 			for _, r := range list {
-				t.row(r.ID, ruleText(r.Spec), countedBy(r.Spec), conditionsText(r.Spec.Conditions), endText(r), r.Spec.Comment)
+				t.row(r.ID, ruleText(r.Spec), countedBy(r.Spec), conditionsText(r.Spec.Conditions), ruleExpiryText(r), r.Spec.Comment)
 			}
 			return t.flush()
 		},

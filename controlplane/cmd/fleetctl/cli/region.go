@@ -109,7 +109,7 @@ func (a *app) changeRegion(cmd *cobra.Command, name, verb string, body any, done
 	if err != nil {
 		return err
 	}
-	return answer(a, raw, func(r fleet.Region) error { return a.printLine(done, r.Name) })
+	return printResponse(a, raw, func(r fleet.Region) error { return a.printLine(done, r.Name) })
 }
 
 func (a *app) nodeWeight() *cobra.Command {

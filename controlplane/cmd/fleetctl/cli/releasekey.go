@@ -31,7 +31,7 @@ func (a *app) releaseKeyNew() *cobra.Command {
 		Long: "Generate a release signing key. The private key is written to FILE (mode 0600) and should be kept\n" +
 			"offline. The public key is printed for use with 'init' and 'rotate'.",
 		Example: "  fleetctl release key new anna.key",
-		RunE:    func(_ *cobra.Command, args []string) error { return a.newSigner(args[0]) },
+		RunE:    func(_ *cobra.Command, args []string) error { return a.generateSigningKey(args[0]) },
 	}
 }
 
@@ -55,7 +55,7 @@ func (a *app) releaseKeyOnline() *cobra.Command {
 				return err
 			}
 			if len(list.Items) > 0 {
-				return answer(a, list.Items[0], show)
+				return printResponse(a, list.Items[0], show)
 			}
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("release-keys"), nil, show)

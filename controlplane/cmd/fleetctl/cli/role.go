@@ -24,7 +24,7 @@ func (a *app) roleList() *cobra.Command {
 				return err
 			}
 			return printList(cmd.Context(), a, s, listing{path: path}, []string{"ROLE", "BUILT-IN", "PERMISSIONS", "COMMENT"}, func(r client.Role) []any {
-				return []any{r.Name, yesNo(r.Builtin), join(r.Permissions), r.Comment}
+				return []any{r.Name, yesNo(r.Builtin), joinCompact(r.Permissions), r.Comment}
 			})
 		},
 	}
@@ -53,7 +53,7 @@ func (a *app) roleShow() *cobra.Command {
 				t.row("role", r.Name)
 				t.row("built-in", yesNo(r.Builtin))
 				t.row("comment", r.Comment)
-				t.row("permissions", join(r.Permissions))
+				t.row("permissions", joinCompact(r.Permissions))
 				return t.flush()
 			}
 			return a.printValue(page.Items[i])
@@ -82,7 +82,7 @@ func (a *app) roleCreate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return answer(a, raw, func(r client.Role) error { return a.printLine("role %s created", r.Name) })
+		return printResponse(a, raw, func(r client.Role) error { return a.printLine("role %s created", r.Name) })
 	}
 	return cmd
 }
@@ -107,7 +107,7 @@ func (a *app) roleDelete() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.remove(cmd.Context(), s, path, nil, "role "+args[0]+" deleted")
+			return a.deleteObject(cmd.Context(), s, path, nil, "role "+args[0]+" deleted")
 		},
 	}
 }
@@ -165,7 +165,7 @@ func (a *app) accessSet() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return answer(a, raw, a.showAccess)
+		return printResponse(a, raw, a.showAccess)
 	}
 	return cmd
 }

@@ -66,7 +66,7 @@ func (a *app) rolloutPlan() *cobra.Command {
 		if err := decode(raw, &p); err != nil {
 			return err
 		}
-		if err := answer(a, raw, a.showPlan); err != nil {
+		if err := printResponse(a, raw, a.showPlan); err != nil {
 			return err
 		}
 		if *code && len(p.Updates) > 0 {
@@ -136,7 +136,7 @@ func (a *app) showStarted(ctx context.Context, s *session, raw []byte, f followO
 	if f.enabled(a) {
 		return a.followRollout(ctx, s, string(r.ID))
 	}
-	return answer(a, raw, func(r fleet.NodeRollout) error {
+	return printResponse(a, raw, func(r fleet.NodeRollout) error {
 		return a.printLine("rollout %s of %s started; see: fleetctl rollout status %[1]s", r.ID, r.To)
 	})
 }
@@ -181,7 +181,7 @@ func (a *app) sendRolloutAction(ctx context.Context, s *session, id string, in c
 		}
 		return a.followRollout(ctx, s, string(r.ID))
 	}
-	return answer(a, raw, func(r fleet.NodeRollout) error {
+	return printResponse(a, raw, func(r fleet.NodeRollout) error {
 		status := "is " + r.Stage()
 		if r.State == fleet.NodeRolloutActive {
 			status = "is active"
@@ -284,7 +284,7 @@ func (a *app) showRollout(ctx context.Context, s *session, id string, show func(
 	if err := decode(raw, &r); err != nil {
 		return err
 	}
-	if err := answer(a, raw, show); err != nil {
+	if err := printResponse(a, raw, show); err != nil {
 		return err
 	}
 	if isRolloutFailure(r.State) {
@@ -326,7 +326,7 @@ func (a *app) rolloutWait() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if err := answer(a, raw, func(r client.Rollout) error { return a.printLine("%s", a.headline(r)) }); err != nil {
+		if err := printResponse(a, raw, func(r client.Rollout) error { return a.printLine("%s", a.headline(r)) }); err != nil {
 			return err
 		}
 		switch {

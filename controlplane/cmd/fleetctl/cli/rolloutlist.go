@@ -214,7 +214,7 @@ func (a *app) freezeLift() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.remove(cmd.Context(), s, apiPath("freezes", args[0]), nil, "freeze "+args[0]+" lifted")
+			return a.deleteObject(cmd.Context(), s, apiPath("freezes", args[0]), nil, "freeze "+args[0]+" lifted")
 		},
 	}
 }

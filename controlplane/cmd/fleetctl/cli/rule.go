@@ -107,7 +107,7 @@ func (a *app) ruleShow() *cobra.Command {
 				t.row("definition", ruleText(r.Spec))
 				t.row("point", pointText(r.Spec.Point))
 				t.row("conditions", conditionsText(r.Spec.Conditions))
-				t.row("expires", endText(r))
+				t.row("expires", ruleExpiryText(r))
 				t.row("comment", r.Spec.Comment)
 				t.row("created", a.age(r.CreatedAt))
 				if r.Change != nil {
@@ -177,8 +177,8 @@ func (a *app) ruleTest() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if in.Spec != nil && disables(*in.Spec) {
-			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "impact"), client.RuleImpact{Spec: *in.Spec}, a.showTouched)
+		if in.Spec != nil && isFalsePositiveFix(*in.Spec) {
+			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "impact"), client.RuleImpact{Spec: *in.Spec}, a.showRuleImpact)
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "test"), in, a.showMatches)
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-// rulesFile is a tenant's rules as 'rule export' writes them and 'rule import' reads them.
+// rulesFile is the file format of "rule export" and "rule import".
 type rulesFile struct {
 	Rules []client.RuleEntry `yaml:"rules"`
 }
@@ -29,7 +29,7 @@ func (f rulesFile) validate() error {
 			return fleet.NewError(fleet.ErrInvalid, fmt.Sprintf("rules[%d].%s", i, e.Field), "%s", e.Message)
 		}
 		if r.ID != "" && seen[r.ID] {
-			return fleet.Invalid(fmt.Sprintf("rules[%d].id", i), "rule %s is there twice", r.ID)
+			return fleet.Invalid(fmt.Sprintf("rules[%d].id", i), "duplicate rule ID %s", r.ID)
 		}
 		seen[r.ID] = true
 	}
@@ -38,8 +38,8 @@ func (f rulesFile) validate() error {
 
 func (a *app) ruleUpdate() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "update RULE", Short: "Replace what a rule says", Args: exactArgs("RULE"), ValidArgsFunction: firstArg(a.completeRules),
-		Long:    "Replace what a rule says by a file or by flags, as 'fleetctl rule add' takes them. What is not given is not kept.",
+		Use: "update RULE", Short: "Replace a rule's definition", Args: exactArgs("RULE"), ValidArgsFunction: firstArg(a.completeRules),
+		Long:    "Replace a rule's definition from a file or from the flags of 'fleetctl rule add'. Omitted fields are reset.",
 		Example: "  fleetctl rule update rule-0123456789abcdef -f rule.yaml",
 	}
 	r := newRuleFlags(cmd)
@@ -49,7 +49,7 @@ func (a *app) ruleUpdate() *cobra.Command {
 			return err
 		}
 		if spec == nil {
-			return usagef(cmd, "what should the rule say? give a file with -f, or flags as for 'fleetctl rule add'")
+			return usagef(cmd, "specify a rule file with -f, or the flags of 'fleetctl rule add'")
 		}
 		s, err := a.tenantSession(cmd)
 		if err != nil {
@@ -65,8 +65,8 @@ func (a *app) ruleUpdate() *cobra.Command {
 		if err != nil {
 			return s.explainConflict(cmd.Context(), path, before, err)
 		}
-		return answer(a, raw, func(r fleet.Rule) error {
-			if err := a.printLine("rule %s is changed; see it reach the nodes with 'fleetctl ruleset status --wait'", r.ID); err != nil {
+		return printResponse(a, raw, func(r fleet.Rule) error {
+			if err := a.printLine("rule %s updated; follow the deployment with 'fleetctl ruleset status --wait'", r.ID); err != nil {
 				return err
 			}
 			return a.showImpact(cmd.Context(), s, *spec)
@@ -77,8 +77,8 @@ func (a *app) ruleUpdate() *cobra.Command {
 
 func (a *app) ruleExport() *cobra.Command {
 	return &cobra.Command{
-		Use: "export", Short: "Print the tenant's rules as YAML", Args: exactArgs(), Example: "  fleetctl rule export > rules.yaml",
-		Long: "Print the tenant's rules as YAML that 'fleetctl rule import' reads; with -o json, as the API has them.",
+		Use: "export", Short: "Export the tenant's rules as YAML", Args: exactArgs(), Example: "  fleetctl rule export > rules.yaml",
+		Long: "Print the tenant's rules as YAML for 'fleetctl rule import'. With -o json, print the API objects.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -90,7 +90,7 @@ func (a *app) ruleExport() *cobra.Command {
 				for _, item := range page {
 					var r fleet.Rule
 					if err := json.Unmarshal(item, &r); err != nil {
-						return fleet.NewError(fleet.ErrCorrupt, "", "the API's answer cannot be read (%v): is this fleetctl as new as the members?", err)
+						return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
 					}
 					file.Rules = append(file.Rules, client.RuleEntry{ID: r.ID, RuleSpec: r.Spec})
 					items = append(items, item)
@@ -109,7 +109,7 @@ func (a *app) ruleExport() *cobra.Command {
 }
 
 func (a *app) writeRules(f rulesFile) error {
-	b, err := yaml.MarshalWithOptions(f, yaml.CustomMarshaler(scalar))
+	b, err := yaml.MarshalWithOptions(f, yaml.CustomMarshaler(marshalString))
 	if err != nil {
 		return fmt.Errorf("write rules as YAML: %w", err)
 	}
@@ -117,11 +117,11 @@ func (a *app) writeRules(f rulesFile) error {
 	return err
 }
 
-// plainText is what the library writes so that it is read as it was: it loses tabs and carriage returns, for one.
+// plainText matches strings that the YAML library round-trips safely. It drops tabs and carriage returns from others.
 var plainText = regexp.MustCompile(`^[a-zA-Z/][\w /.\[\]-]*$`)
 
-// scalar writes a string. YAML's double quotes know all escapes of Go's.
-func scalar(s string) ([]byte, error) {
+// marshalString encodes a string as a YAML scalar. YAML double-quoted strings support all of Go's escapes.
+func marshalString(s string) ([]byte, error) {
 	if plainText.MatchString(s) {
 		return yaml.Marshal(s)
 	}
@@ -138,25 +138,25 @@ func jsonList(items [][]byte) []byte {
 
 func (a *app) ruleImport() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "import -f FILE", Short: "Write many rules, all or none",
-		Long: `Write the rules of a file as 'fleetctl rule export' prints it, all of them or none. Rules with an id that is there are
-changed, others are added; rules without an id get one. --prune deletes the tenant's rules that are not in the file.
-An id belongs to one tenant: to copy rules to another, take their ids out.`,
+		Use: "import -f FILE", Short: "Import rules from a file atomically",
+		Long: "Atomically import a file in the format of 'fleetctl rule export'. Rules with an existing ID are updated\n" +
+			"and the others are added. Missing IDs are generated. --prune deletes rules that are not in the file.\n\n" +
+			"An ID belongs to one tenant, so remove the IDs to copy rules to another tenant.",
 		Example: "  fleetctl rule import -f rules.yaml --dry-run\n  fleetctl rule import -f rules.yaml --prune --yes --reason 'ticket 7'",
 	}
-	file := cmd.Flags().StringP("file", "f", "", "file of rules, YAML or JSON; - for the standard input")
+	file := cmd.Flags().StringP("file", "f", "", "YAML or JSON file with the rules; - for standard input")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 1 && *file == "" {
-			return usagef(cmd, "give the file with -f: fleetctl rule import -f %s", args[0])
+			return usagef(cmd, "pass the file with -f: fleetctl rule import -f %s", args[0])
 		}
 		return exactArgs()(cmd, args)
 	}
-	dry := cmd.Flags().Bool("dry-run", false, "say what would change, and change nothing")
+	dry := cmd.Flags().Bool("dry-run", false, "show the changes without applying them")
 	prune := cmd.Flags().Bool("prune", false, "delete the tenant's rules that are not in the file")
 	yes := yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if *file == "" {
-			return usagef(cmd, "which rules? give a file with -f")
+			return usagef(cmd, "-f FILE is required")
 		}
 		b, err := a.readFile("file", *file)
 		if err != nil {
@@ -196,34 +196,36 @@ func (a *app) showImported(r client.RuleImportResult) error {
 	if r.DryRun {
 		verb = "would be"
 	}
-	if err := a.printLine("%d rules %s added, %d changed, %d deleted; %d are as they were", len(r.Added), verb, len(r.Changed), len(r.Deleted), r.Unchanged); err != nil || r.DryRun || len(r.Added)+len(r.Changed)+len(r.Deleted) == 0 {
+	if err := a.printLine("%d rules %s added, %d changed, %d deleted; %d unchanged", len(r.Added), verb, len(r.Changed), len(r.Deleted), r.Unchanged); err != nil || r.DryRun || len(r.Added)+len(r.Changed)+len(r.Deleted) == 0 {
 		return err
 	}
-	return a.printLine("see it reach the nodes with 'fleetctl ruleset status --wait'")
+	return a.printLine("follow the deployment with 'fleetctl ruleset status --wait'")
 }
 
 func (a *app) modeTenant() *cobra.Command {
 	return &cobra.Command{
-		Use: "tenant off|monitoring|safe_blocking|block", Short: "Set the mode of the tenant's hosts that inherit it", Args: exactArgs("MODE"), ValidArgsFunction: firstArg(completeWords(fleet.Modes...)),
-		Long:    "Set the mode of the tenant: that of its hosts in mode inherit, where no rule of kind mode says otherwise. It is a rule of kind mode without conditions.",
+		Use: "tenant off|monitoring|safe_blocking|block", Short: "Set the tenant's default mode", Args: exactArgs("MODE"), ValidArgsFunction: firstArg(completeWords(fleet.Modes...)),
+		Long: "Set the default mode for the tenant's hosts in mode inherit. It is stored as a rule of kind mode " +
+			"without\n" +
+			"conditions. More specific mode rules take precedence.",
 		Example: "  fleetctl mode tenant block\n  fleetctl mode set shop.example.com inherit",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			m := fleet.Mode(args[0])
 			if m.Validate() != nil {
-				return usagef(cmd, "%q is not a mode: use off, monitoring, safe_blocking or block", args[0])
+				return usagef(cmd, "invalid mode %q: use off, monitoring, safe_blocking or block", args[0])
 			}
 			s, err := a.tenantSession(cmd)
 			if err != nil {
 				return err
 			}
-			entry := client.RuleEntry{RuleSpec: fleet.RuleSpec{Kind: fleet.RuleMode, Mode: m, Comment: "the mode of the tenant"}}
+			entry := client.RuleEntry{RuleSpec: fleet.RuleSpec{Kind: fleet.RuleMode, Mode: m, Comment: "tenant default mode"}}
 			err = listing{path: s.path("rules"), cursor: "cursor"}.each(cmd.Context(), s, func(page []json.RawMessage) error {
 				for _, item := range page {
 					var r client.RuleView
 					if err := json.Unmarshal(item, &r); err != nil {
-						return fleet.NewError(fleet.ErrCorrupt, "", "the API's answer cannot be read (%v): is this fleetctl as new as the members?", err)
+						return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
 					}
-					// Of several, the one whose id comes first decides; they are listed by id.
+					// If there are several, the lowest ID takes effect. Rules are listed in ID order.
 					if r.Spec.Kind == fleet.RuleMode && len(r.Spec.Conditions) == 0 && !r.Expired && entry.ID == "" {
 						entry.ID, entry.Comment = r.ID, r.Spec.Comment
 					}
@@ -235,7 +237,7 @@ func (a *app) modeTenant() *cobra.Command {
 			}
 			in := client.RuleImport{Rules: []client.RuleEntry{entry}}
 			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "import"), in, func(client.RuleImportResult) error {
-				return a.printLine("the mode of the tenant is %s; it holds for its hosts in mode inherit", m)
+				return a.printLine("tenant default mode set to %s; it applies to hosts in mode inherit", m)
 			})
 		},
 	}

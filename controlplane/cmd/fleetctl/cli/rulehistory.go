@@ -17,8 +17,9 @@ import (
 
 func (a *app) rulesetHistory() *cobra.Command {
 	return &cobra.Command{
-		Use: "history", Short: "List the changes of the tenant's rules, the newest first", Args: exactArgs(), Example: "  fleetctl ruleset history",
-		Long: "List the changes of the tenant's rules, the newest first. The number of a change names the rules as they were after it: see ruleset diff, snapshot and restore.",
+		Use: "history", Short: "List versions of the tenant's rules, newest first", Args: exactArgs(), Example: "  fleetctl ruleset history",
+		Long: "List changes to the tenant's rules, newest first. A version identifies the rules after that change and\n" +
+			"is accepted by 'ruleset diff', 'snapshot' and 'restore'.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -26,14 +27,14 @@ func (a *app) rulesetHistory() *cobra.Command {
 			}
 			header := []string{"VERSION", "AGE", "BY", "ADDED", "CHANGED", "DELETED", "REASON"}
 			return printList(cmd.Context(), a, s, listing{path: s.path("ruleset", "versions"), cursor: "cursor"}, header, func(v client.RulesetVersion) []any {
-				return []any{v.Version, a.age(v.Time), v.By, some(v.Added), some(v.Changed), some(v.Deleted), v.Reason}
+				return []any{v.Version, a.age(v.Time), v.By, summarizeRuleIDs(v.Added), summarizeRuleIDs(v.Changed), summarizeRuleIDs(v.Deleted), v.Reason}
 			})
 		},
 	}
 }
 
-// some names rules, or counts them where there are many.
-func some(ids []fleet.RuleID) string {
+// summarizeRuleIDs lists up to two rule IDs and otherwise returns their count.
+func summarizeRuleIDs(ids []fleet.RuleID) string {
 	if len(ids) > 2 {
 		return fmt.Sprintf("%d rules", len(ids))
 	}
@@ -44,10 +45,10 @@ func some(ids []fleet.RuleID) string {
 	return strings.Join(names, ", ")
 }
 
-// rulesAt are the rules of a version.
+// rulesAt returns the tenant's rules at a version.
 func (s *session) rulesAt(ctx context.Context, version string) (raw []byte, snap client.RulesetSnapshot, err error) {
 	if _, err := strconv.ParseUint(version, 10, 64); err != nil {
-		return nil, snap, fleet.Invalid("version", "%q is not a version: 'fleetctl ruleset history' lists them", version)
+		return nil, snap, fleet.Invalid("version", "invalid version %q: see 'fleetctl ruleset history'", version)
 	}
 	err = s.read(ctx, s.path("ruleset", "versions", version), nil, &raw, &snap)
 	return raw, snap, err
@@ -55,8 +56,8 @@ func (s *session) rulesAt(ctx context.Context, version string) (raw []byte, snap
 
 func (a *app) rulesetSnapshot() *cobra.Command {
 	return &cobra.Command{
-		Use: "snapshot VERSION", Short: "Print the tenant's rules as they were after a change", Args: exactArgs("VERSION"), Example: "  fleetctl ruleset snapshot 1042 > rules.yaml",
-		Long: "Print the tenant's rules as they were after a change, as YAML that 'fleetctl rule import' reads. 'fleetctl rule export' prints those of now.",
+		Use: "snapshot VERSION", Short: "Print the tenant's rules at a version", Args: exactArgs("VERSION"), Example: "  fleetctl ruleset snapshot 1042 > rules.yaml",
+		Long: "Print the tenant's rules at a version as YAML for 'fleetctl rule import'. Use 'fleetctl rule export'\nfor the current rules.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -77,7 +78,7 @@ func (a *app) rulesetSnapshot() *cobra.Command {
 func (a *app) rulesetDiff() *cobra.Command {
 	return &cobra.Command{
 		Use: "diff VERSION VERSION", Short: "Show which rules differ between two versions", Args: exactArgs("VERSION", "VERSION"), Example: "  fleetctl ruleset diff 1042 1077",
-		Long: "Show which rules differ between two versions: lines that begin with - are those of the first, with + those of the second.",
+		Long: "Show the rules that differ between two versions. Lines from the first start with - and lines from the\nsecond with +.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
@@ -91,23 +92,23 @@ func (a *app) rulesetDiff() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			gone, come := without(before.Rules, after.Rules), without(after.Rules, before.Rules)
+			removed, added := subtractRules(before.Rules, after.Rules), subtractRules(after.Rules, before.Rules)
 			if a.isJSON() {
-				return a.printValue(map[string][]client.RuleEntry{"before": gone, "after": come})
+				return a.printValue(map[string][]client.RuleEntry{"before": removed, "after": added})
 			}
-			if len(gone)+len(come) == 0 {
-				return a.printLine("the rules are the same")
+			if len(removed)+len(added) == 0 {
+				return a.printLine("no differences")
 			}
-			if err := a.sayRules("-", gone); err != nil {
+			if err := a.printRuleDiff("-", removed); err != nil {
 				return err
 			}
-			return a.sayRules("+", come)
+			return a.printRuleDiff("+", added)
 		},
 	}
 }
 
-// without are the rules that are not, just so, among others.
-func without(rules, others []client.RuleEntry) []client.RuleEntry {
+// subtractRules returns the rules that have no identical entry in others.
+func subtractRules(rules, others []client.RuleEntry) []client.RuleEntry {
 	known := map[fleet.RuleID]client.RuleEntry{}
 	for _, r := range others {
 		known[r.ID] = r
@@ -121,7 +122,7 @@ func without(rules, others []client.RuleEntry) []client.RuleEntry {
 	return out
 }
 
-func (a *app) sayRules(sign string, rules []client.RuleEntry) error {
+func (a *app) printRuleDiff(sign string, rules []client.RuleEntry) error {
 	for _, r := range rules {
 		b, err := yaml.Marshal(r)
 		if err != nil {
@@ -138,12 +139,12 @@ func (a *app) sayRules(sign string, rules []client.RuleEntry) error {
 
 func (a *app) rulesetRestore() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "restore VERSION", Short: "Go back to the tenant's rules as they were after a change", Args: exactArgs("VERSION"),
-		Long: "Go back to the tenant's rules as they were after a change: rules that were added since are deleted, others are as they were. It is a change like any\n" +
-			"other, with a version of its own, and reaches the nodes by way of the canary.",
+		Use: "restore VERSION", Short: "Restore the tenant's rules to a version", Args: exactArgs("VERSION"),
+		Long: "Restore the tenant's rules to a version, deleting rules that were added since. The restore creates a\n" +
+			"new version and is deployed through the canary like any other change.",
 		Example: "  fleetctl ruleset restore 1042 --dry-run\n  fleetctl ruleset restore 1042 --yes --reason 'rule r7 blocks the shop'",
 	}
-	dry := cmd.Flags().Bool("dry-run", false, "say what would change, and change nothing")
+	dry := cmd.Flags().Bool("dry-run", false, "show the changes without applying them")
 	yes := yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, err := a.tenantSession(cmd)

@@ -21,20 +21,20 @@ import (
 
 func (a *app) rulesetKey() *cobra.Command {
 	return &cobra.Command{
-		Use: "key FILE", Short: "Make a key that signs releases of the managed rules", Args: exactArgs("FILE"),
-		Long: `Make a key that signs releases of the managed rules. The file is the secret half: keep it offline. What is printed is the
-public half, for release_keys in the configuration files of the edge hosts; with release_threshold: 2 there, a release needs
-the signatures of two people.`,
+		Use: "key FILE", Short: "Generate a signing key for managed rules releases", Args: exactArgs("FILE"),
+		Long: "Generate a signing key for managed rules releases. The private key is written to FILE and should be\n" +
+			"kept offline. Add the printed public key to release_keys in the node configuration. Set\n" +
+			"release_threshold: 2 there to require two signatures.",
 		Example: "  fleetctl ruleset key release-anna.key",
-		RunE:    func(_ *cobra.Command, args []string) error { return a.newSigner(args[0]) },
+		RunE:    func(_ *cobra.Command, args []string) error { return a.generateSigningKey(args[0]) },
 	}
 }
 
-// newSigner makes the key of a person who signs releases, and prints its public half.
-func (a *app) newSigner(path string) error {
+// generateSigningKey writes a new release signing key to path and prints its public key.
+func (a *app) generateSigningKey(path string) error {
 	_, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
-		return fmt.Errorf("make release key: %w", err)
+		return fmt.Errorf("generate release key: %w", err)
 	}
 	b, err := release.EncodeKey(key)
 	if err != nil {
@@ -46,7 +46,7 @@ func (a *app) newSigner(path string) error {
 	return a.printLine("%s", release.Public(key))
 }
 
-// writeNew writes a file that was not there before.
+// writeNew writes a file and fails if it already exists.
 func writeNew(path string, b []byte, mode os.FileMode) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 	if err != nil {
@@ -58,16 +58,16 @@ func writeNew(path string, b []byte, mode os.FileMode) error {
 
 func (a *app) rulesetSign() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "sign FILE", Short: "Add a signature to a release of the managed rules", Args: exactArgs("FILE"),
-		Long:    "Add a signature to the file of a release, which 'edgenode ruleset build' makes. It needs no control plane.",
+		Use: "sign FILE", Short: "Sign a managed rules release", Args: exactArgs("FILE"),
+		Long:    "Add a signature to a release file from 'edgenode ruleset build'. This command works offline.",
 		Example: "  fleetctl ruleset sign ruleset-1.4.0.json --key release-anna.key",
 	}
-	keyFile := cmd.Flags().String("key", "", "file of the release key")
+	keyFile := cmd.Flags().String("key", "", "file with your private key")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *keyFile == "" {
-			return usagef(cmd, "whose signature? give --key FILE")
+			return usagef(cmd, "--key FILE is required")
 		}
-		f, r, _, err := a.releaseFile(args[0])
+		f, r, _, err := a.readRulesetFile(args[0])
 		if err != nil {
 			return err
 		}
@@ -87,12 +87,12 @@ func (a *app) rulesetSign() *cobra.Command {
 		if err := os.WriteFile(args[0], b, 0o644); err != nil {
 			return fleet.Invalid("file", "%v", err)
 		}
-		return a.printLine("release %s is signed, by %d now", r.Version, len(f.Signed.Signatures))
+		return a.printLine("release %s signed; signatures: %d", r.Version, len(f.Signed.Signatures))
 	}
 	return cmd
 }
 
-func (a *app) releaseFile(path string) (release.File, fleet.Release, managed.Content, error) {
+func (a *app) readRulesetFile(path string) (release.File, fleet.Release, managed.Content, error) {
 	b, err := a.readFile("file", path)
 	if err != nil {
 		return release.File{}, fleet.Release{}, managed.Content{}, err
@@ -116,20 +116,20 @@ func openRuleset(f release.File) (fleet.Release, managed.Content, error) {
 
 func (a *app) rulesetPublish() *cobra.Command {
 	return &cobra.Command{
-		Use: "publish FILE", Short: "Publish a signed release of the managed rules", Args: exactArgs("FILE"),
-		Long:    "Publish a signed release of the managed rules. The members keep it, and no node runs it before 'fleetctl rollout start --ruleset'.",
+		Use: "publish FILE", Short: "Publish a signed managed rules release", Args: exactArgs("FILE"),
+		Long:    "Publish a signed managed rules release. Nodes run it only after 'fleetctl rollout start --ruleset'.",
 		Example: "  fleetctl ruleset publish ruleset-1.4.0.json",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			f, _, _, err := a.releaseFile(args[0])
+			f, _, _, err := a.readRulesetFile(args[0])
 			if err != nil {
 				return err
 			}
-			s, err := a.sessionWith(slowChange)
+			s, err := a.sessionWithTimeout(slowChangeTimeout)
 			if err != nil {
 				return err
 			}
 			return call(cmd.Context(), a, s, http.MethodPost, apiPath("rulesets"), f, func(r fleet.ReleaseRecord) error {
-				return a.printLine("release %s is published; to run it: fleetctl rollout start --ruleset %[1]s --group GROUP", r.Version)
+				return a.printLine("release %s published; to deploy it, run: fleetctl rollout start --ruleset %[1]s --group GROUP", r.Version)
 			})
 		},
 	}
@@ -137,13 +137,13 @@ func (a *app) rulesetPublish() *cobra.Command {
 
 func (a *app) rulesetList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the releases of the managed rules", Example: "  fleetctl ruleset list", Args: exactArgs(),
+		Use: "list", Short: "List managed rules releases", Example: "  fleetctl ruleset list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("rulesets")}, []string{"VERSION", "DIGEST", "SIGNATURES", "AGE", "GROUPS", "TRIED BY", "WITHDRAWN"}, func(r client.ManagedRelease) []any {
+			return printList(cmd.Context(), a, s, listing{path: apiPath("rulesets")}, []string{"VERSION", "DIGEST", "SIGNATURES", "AGE", "GROUPS", "CANARY GROUPS", "WITHDRAWN"}, func(r client.ManagedRelease) []any {
 				withdrawn := ""
 				if r.Withdrawn != nil {
 					withdrawn = r.Withdrawn.Reason
@@ -154,31 +154,32 @@ func (a *app) rulesetList() *cobra.Command {
 	}
 }
 
-// rulesetText says which managed rules a group runs.
+// rulesetText describes the managed rules release that a group runs.
 func rulesetText(g fleet.Group) string {
 	if g.Ruleset == nil {
 		return fleet.BuiltIn
 	}
 	text := "runs " + cmp.Or(g.Ruleset.Release, fleet.BuiltIn)
 	if t := g.Ruleset.Candidate; t != nil {
-		return fmt.Sprintf("%s, tries %s on %d of its nodes", text, cmp.Or(t.Release, fleet.BuiltIn), len(t.Nodes))
+		return fmt.Sprintf("%s, canary of %s on %d nodes", text, cmp.Or(t.Release, fleet.BuiltIn), len(t.Nodes))
 	}
 	if g.Ruleset.RollbackReason != "" {
-		text += "; the last trial ended: " + g.Ruleset.RollbackReason
+		text += "; the last canary ended: " + g.Ruleset.RollbackReason
 	}
 	return text
 }
 
 func (a *app) rulesetWithdraw() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "withdraw VERSION", Short: "Withdraw a release of the managed rules", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeRulesets),
-		Long:    "Withdraw a release of the managed rules: groups that run it go back to what they ran before, at once and on all nodes, and no node loads it again.",
+		Use: "withdraw VERSION", Short: "Withdraw a managed rules release", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeRulesets),
+		Long: "Withdraw a managed rules release. Groups that run it immediately roll back to their previous release\n" +
+			"on all nodes, and no node loads it again.",
 		Example: "  fleetctl ruleset withdraw 1.4.0 --reason 'blocks uploads, ticket 7' --yes",
 	}
 	yes := yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if a.flags.reason == "" {
-			return usagef(cmd, "withdraw needs a --reason: others will ask why release %s went away", args[0])
+			return usagef(cmd, "--reason is required to withdraw release %s", args[0])
 		}
 		if err := a.confirm(cmd, *yes, "withdrawing release", args[0]); err != nil {
 			return err
@@ -188,7 +189,7 @@ func (a *app) rulesetWithdraw() *cobra.Command {
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("rulesets", args[0], "withdraw"), nil, func(r fleet.ReleaseRecord) error {
-			return a.printLine("release %s is withdrawn", r.Version)
+			return a.printLine("release %s withdrawn", r.Version)
 		})
 	}
 	return cmd
@@ -196,14 +197,14 @@ func (a *app) rulesetWithdraw() *cobra.Command {
 
 func (a *app) rulesetCompare() *cobra.Command {
 	return &cobra.Command{
-		Use: "compare FROM TO", Short: "Show what differs between two releases of the managed rules", Args: exactArgs("FROM", "TO"), ValidArgsFunction: perArg(a.completeRulesets, a.completeRulesets),
-		Long:    "Show which rules, lists, detectors and exclusions differ between two releases. Each is a version that was published, or a file.",
+		Use: "compare FROM TO", Short: "Compare two managed rules releases", Args: exactArgs("FROM", "TO"), ValidArgsFunction: perArg(a.completeRulesets, a.completeRulesets),
+		Long:    "Show the rules, lists, detectors and exclusions that differ between two releases. FROM and TO are\npublished versions or files.",
 		Example: "  fleetctl ruleset compare 1.3.0 ruleset-1.4.0.json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var both [2]managed.Content
-			for i, which := range args {
+			for i, source := range args {
 				var err error
-				if both[i], err = a.rulesetContent(cmd.Context(), which); err != nil {
+				if both[i], err = a.rulesetContent(cmd.Context(), source); err != nil {
 					return err
 				}
 			}
@@ -216,9 +217,9 @@ func (a *app) rulesetCompare() *cobra.Command {
 				return a.printJSON(raw)
 			}
 			if len(changes) == 0 {
-				return a.printLine("no difference")
+				return a.printLine("no differences")
 			}
-			t := newTable(a.Out, "CHANGE", "WHAT", "NAME", "NOTE")
+			t := newTable(a.Out, "CHANGE", "KIND", "NAME", "NOTE")
 			for _, c := range changes {
 				t.row(c.Change, c.Kind, c.Name, c.Note)
 			}
@@ -227,17 +228,17 @@ func (a *app) rulesetCompare() *cobra.Command {
 	}
 }
 
-// rulesetContent is the content of a file, or of a version that was published.
-func (a *app) rulesetContent(ctx context.Context, which string) (managed.Content, error) {
-	if _, err := os.Stat(which); err == nil {
-		_, _, c, err := a.releaseFile(which)
+// rulesetContent loads managed rules from a file or, if there is no such file, from the published version.
+func (a *app) rulesetContent(ctx context.Context, source string) (managed.Content, error) {
+	if _, err := os.Stat(source); err == nil {
+		_, _, c, err := a.readRulesetFile(source)
 		return c, err
 	}
 	s, err := a.session()
 	if err != nil {
 		return managed.Content{}, err
 	}
-	f, err := client.Get[release.File](ctx, s.Client, apiPath("rulesets", which), nil)
+	f, err := client.Get[release.File](ctx, s.Client, apiPath("rulesets", source), nil)
 	if err != nil {
 		return managed.Content{}, err
 	}

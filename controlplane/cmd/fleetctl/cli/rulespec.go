@@ -9,7 +9,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-// ruleFlags describe a rule: a file, or one flag for each field.
+// ruleFlags define a rule, either by file or by one flag per field.
 type ruleFlags struct {
 	file, pattern, attackType, point, comment string
 	kind, mode, expires                       string
@@ -20,18 +20,18 @@ type ruleFlags struct {
 func newRuleFlags(cmd *cobra.Command) *ruleFlags {
 	r := &ruleFlags{}
 	f := cmd.Flags()
-	f.StringVarP(&r.file, "file", "f", "", "file with the rule, YAML or JSON; - for the standard input")
-	f.StringVar(&r.kind, "kind", string(fleet.RuleRegex), "kind of rule")
-	f.StringSliceVar(&r.attackTypes, "attack-types", nil, "attack types that a virtual patch stops, or that are disabled; several by commas")
-	f.StringSliceVar(&r.ruleIDs, "rules", nil, "ids of the managed rules or detectors that are disabled; several by commas")
-	f.StringVar(&r.mode, "mode", "", "mode that a rule of kind mode sets")
-	f.StringVar(&r.expires, "expires", "", "when the rule ends: in a time such as 12h or 30d, or at a time such as 2026-12-24T00:00:00Z")
-	f.StringVar(&r.pattern, "pattern", "", "RE2 regular expression to look for")
-	f.StringVar(&r.attackType, "type", string(fleet.AttackCustom), "attack type of what matches")
+	f.StringVarP(&r.file, "file", "f", "", "YAML or JSON file with the rule; - for standard input")
+	f.StringVar(&r.kind, "kind", string(fleet.RuleRegex), "rule kind")
+	f.StringSliceVar(&r.attackTypes, "attack-types", nil, "comma-separated attack types to block (vpatch) or ignore (disable_attack_type)")
+	f.StringSliceVar(&r.ruleIDs, "rules", nil, "comma-separated IDs of managed rules or detectors to disable")
+	f.StringVar(&r.mode, "mode", "", "mode to set, for rules of kind mode")
+	f.StringVar(&r.expires, "expires", "", "rule expiry, relative (12h, 30d) or absolute (2026-12-24T00:00:00Z)")
+	f.StringVar(&r.pattern, "pattern", "", "RE2 regular expression to match")
+	f.StringVar(&r.attackType, "type", string(fleet.AttackCustom), "attack type to report for matches")
 	f.StringArrayVar(&r.conditions, "condition", nil, "condition as type:point=value, such as equal:host=shop.example.com or absent:query[x]; repeatable")
-	f.StringVar(&r.point, "point", "", `where to look, JSON such as [["post"],["json_doc"],["hash","user"]]`)
-	f.BoolVar(&r.experimental, "experimental", false, "report, never block")
-	f.StringVar(&r.comment, "comment", "", "what the rule is for; it is shown with its events")
+	f.StringVar(&r.point, "point", "", `point to inspect, as JSON such as [["post"],["json_doc"],["hash","user"]]`)
+	f.BoolVar(&r.experimental, "experimental", false, "report matches without blocking")
+	f.StringVar(&r.comment, "comment", "", "comment shown with the rule's events")
 	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
 	completeFlag(cmd, "kind", completeWords(fleet.RuleKinds...))
 	completeFlag(cmd, "attack-types", completeWords(fleet.AttackTypes...))
@@ -39,7 +39,7 @@ func newRuleFlags(cmd *cobra.Command) *ruleFlags {
 	return r
 }
 
-// spec is the rule that the flags describe, validated as the nodes will load it; nil if they describe none.
+// spec returns the rule defined by the flags, validated as nodes validate it. It returns nil if no rule flag is set.
 func (r *ruleFlags) spec(a *app, cmd *cobra.Command) (*fleet.RuleSpec, error) {
 	used := ""
 	for _, name := range []string{"pattern", "type", "condition", "point", "experimental", "comment", "kind", "attack-types", "rules", "mode", "expires"} {
@@ -49,21 +49,21 @@ func (r *ruleFlags) spec(a *app, cmd *cobra.Command) (*fleet.RuleSpec, error) {
 	}
 	if r.file != "" {
 		if used != "" {
-			return nil, usagef(cmd, "give the rule as a file or as flags, not -f and --%s", used)
+			return nil, usagef(cmd, "-f and --%s are mutually exclusive", used)
 		}
 		return r.fromFile(a)
 	}
 	if r.pattern == "" && !cmd.Flags().Changed("kind") {
 		if used != "" {
-			return nil, usagef(cmd, "--pattern is missing: what should the rule look for?")
+			return nil, usagef(cmd, "--pattern is required")
 		}
 		return nil, nil
 	}
-	switch fleet.RuleKind(r.kind) { //nolint:exhaustive // all others have flags
+	switch fleet.RuleKind(r.kind) { //nolint:exhaustive // all other kinds can be defined with flags
 	case fleet.RuleRateLimit:
-		return nil, usagef(cmd, "a rule of kind rate_limit is made by 'fleetctl ratelimit add 10/s'")
+		return nil, usagef(cmd, "create rules of kind rate_limit with 'fleetctl ratelimit add 10/s'")
 	case fleet.RuleResponseHeader, fleet.RuleBlockPage:
-		return nil, usagef(cmd, "a rule of kind %s is written as a file: give it with -f", r.kind)
+		return nil, usagef(cmd, "a rule of kind %s must be defined in a file: use -f", r.kind)
 	}
 	spec, err := r.fromFlags(a, cmd)
 	if err != nil {
@@ -93,14 +93,14 @@ func (r *ruleFlags) fromFlags(a *app, cmd *cobra.Command) (*fleet.RuleSpec, erro
 	}
 	if r.expires != "" {
 		var err error
-		if spec.ExpiresAt, err = a.parseEnd(cmd, r.expires); err != nil {
+		if spec.ExpiresAt, err = a.parseExpiry(cmd, r.expires); err != nil {
 			return nil, err
 		}
 	}
 	for _, text := range r.conditions {
 		kind, rest, ok := strings.Cut(text, ":")
 		if !ok {
-			return nil, usagef(cmd, "%q is not a condition: write --condition type:point=value, such as equal:host=shop.example.com", text)
+			return nil, usagef(cmd, "invalid condition %q: use --condition type:point=value, such as equal:host=shop.example.com", text)
 		}
 		c := fleet.RuleCondition{Type: fleet.ConditionType(kind)}
 		c.Point, c.Value = cutPoint(rest)
@@ -114,7 +114,7 @@ func (r *ruleFlags) fromFlags(a *app, cmd *cobra.Command) (*fleet.RuleSpec, erro
 	return spec, nil
 }
 
-// cutPoint cuts point=value; the name in query[name] may have a = itself.
+// cutPoint splits "point=value". The name in query[name] may itself contain "=".
 func cutPoint(text string) (point, value string) {
 	point, value, _ = strings.Cut(text, "=")
 	if name, rest, ok := strings.Cut(text, "]"); ok && strings.Contains(point, "[") {

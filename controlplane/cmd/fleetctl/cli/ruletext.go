@@ -14,7 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// ruleText says in short what a rule does.
+// ruleText summarizes a rule's definition.
 func ruleText(s fleet.RuleSpec) string {
 	types := make([]string, len(s.AttackTypes))
 	for i, t := range s.AttackTypes {
@@ -54,48 +54,48 @@ func ruleText(s fleet.RuleSpec) string {
 	return s.Pattern
 }
 
-// endText says when a rule ends, if it does.
-func endText(r client.RuleView) string {
+// ruleExpiryText formats a rule's expiry time, or returns "" if it has none.
+func ruleExpiryText(r client.RuleView) string {
 	switch {
 	case r.Expired:
-		return "ended " + r.Spec.ExpiresAt.UTC().Format(time.RFC3339)
+		return "expired " + r.Spec.ExpiresAt.UTC().Format(time.RFC3339)
 	case r.Spec.ExpiresAt.IsZero():
 		return ""
 	}
 	return r.Spec.ExpiresAt.UTC().Format(time.RFC3339)
 }
 
-// parseEnd reads when something ends.
-func (a *app) parseEnd(cmd *cobra.Command, text string) (time.Time, error) {
+// parseExpiry parses an RFC 3339 time or a duration from now, such as "12h" or "30d".
+func (a *app) parseExpiry(cmd *cobra.Command, text string) (time.Time, error) {
 	if t, err := time.Parse(time.RFC3339, text); err == nil {
 		return t.UTC(), nil
 	}
 	ago, err := a.parseTime(cmd, text)
 	now := a.Now()
 	if err != nil || !ago.Before(now) {
-		return time.Time{}, usagef(cmd, "--expires %q is neither a time such as 12h or 30d nor a time such as 2026-12-24T00:00:00Z", text)
+		return time.Time{}, usagef(cmd, "invalid --expires %q: use a duration such as 12h or 30d, or a timestamp such as 2026-12-24T00:00:00Z", text)
 	}
 	return now.Add(now.Sub(ago)).UTC().Truncate(time.Second), nil
 }
 
-func disables(s fleet.RuleSpec) bool {
+func isFalsePositiveFix(s fleet.RuleSpec) bool {
 	return s.Kind == fleet.RuleDisableAttackType || s.Kind == fleet.RuleDisableRule
 }
 
-// showImpact says what a false-positive fix would have taken out; other rules take nothing out.
+// showImpact prints the hits that a false-positive fix would have suppressed. It does nothing for other rules.
 func (a *app) showImpact(ctx context.Context, s *session, spec fleet.RuleSpec) error {
-	if !disables(spec) || a.isJSON() {
+	if !isFalsePositiveFix(spec) || a.isJSON() {
 		return nil
 	}
-	return call(ctx, a, s, http.MethodPost, s.path("rules", "impact"), client.RuleImpact{Spec: spec}, a.showTouched)
+	return call(ctx, a, s, http.MethodPost, s.path("rules", "impact"), client.RuleImpact{Spec: spec}, a.showRuleImpact)
 }
 
-func (a *app) showTouched(t client.RuleImpactResult) error {
-	of := fmt.Sprintf("%d of %d", t.Touched, t.Events)
+func (a *app) showRuleImpact(t client.RuleImpactResult) error {
+	share := fmt.Sprintf("%d of %d", t.Touched, t.Events)
 	if t.Partial {
-		of += " (the newest)"
+		share += " (the newest)"
 	}
-	if err := a.printLine("it takes out findings of %s hits of the last %d days: %.1f %%", of, t.Days, 100*t.Share); err != nil {
+	if err := a.printLine("suppresses findings in %s hits of the last %d days: %.1f %%", share, t.Days, 100*t.Share); err != nil {
 		return err
 	}
 	for _, id := range t.Examples {
@@ -106,7 +106,8 @@ func (a *app) showTouched(t client.RuleImpactResult) error {
 	return nil
 }
 
-// failFlag adds --fail. What it returns reads the flag: nil if it was not given, else how a policy is changed.
+// failFlag registers --fail and returns its parser. The parser returns a function that updates a policy, or nil if the
+// flag is not set.
 func failFlag(cmd *cobra.Command) func(*cobra.Command) (func(fleet.FailPolicy) (fleet.FailPolicy, error), error) {
 	given := cmd.Flags().StringToString("fail", nil, "forward (CAUSE=open) or reject (CAUSE=close) requests that cannot be inspected; causes are timeout (default close), engine_error, over_limit and config_not_loaded (default open)")
 	return func(cmd *cobra.Command) (func(fleet.FailPolicy) (fleet.FailPolicy, error), error) {
@@ -125,7 +126,7 @@ func failFlag(cmd *cobra.Command) func(*cobra.Command) (func(fleet.FailPolicy) (
 		}
 		for cause, action := range *given {
 			if _, err := (fleet.FailPolicy{}).With(fleet.FailCause(cause), fleet.FailAction(action)); err != nil || action == "" {
-				return nil, usagef(cmd, "--fail %s=%s: give engine_error, over_limit, timeout or config_not_loaded, =open or =close", cause, action)
+				return nil, usagef(cmd, "invalid --fail %s=%s: use engine_error, over_limit, timeout or config_not_loaded with =open or =close", cause, action)
 			}
 		}
 		if len(*given) == 0 {

@@ -9,7 +9,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// sensitivity are the flags for how much it takes for the managed rules to call a request malicious.
+// sensitivity holds the flags that tune the managed rules for a host.
 type sensitivity struct {
 	cmd              *cobra.Command
 	level, threshold int
@@ -19,9 +19,9 @@ type sensitivity struct {
 func sensitivityFlags(cmd *cobra.Command) *sensitivity {
 	s := &sensitivity{cmd: cmd}
 	f := cmd.Flags()
-	f.IntVar(&s.level, "paranoia-level", 0, "managed rules that look at requests: 1 (seldom mistake people for attackers) to 4 (all); 0 for the nodes' own level")
-	f.IntVar(&s.threshold, "threshold", 0, "score from which the managed rules call a request malicious; one attack scores 5; 0 for 5")
-	f.BoolVar(&s.responses, "inspect-responses", false, "look for error messages of databases, source code and web shells in what the origin answers; =false ends it")
+	f.IntVar(&s.level, "paranoia-level", 0, "paranoia level from 1 (fewest false positives) to 4 (all managed rules); 0 uses the node default")
+	f.IntVar(&s.threshold, "threshold", 0, "anomaly score at which a request is malicious; one attack scores 5; 0 restores the default of 5")
+	f.BoolVar(&s.responses, "inspect-responses", false, "inspect responses for database errors, source code and web shells; set to false to disable")
 	return s
 }
 
@@ -29,27 +29,27 @@ func (s *sensitivity) given() bool {
 	return s.cmd.Flags().Changed("paranoia-level") || s.cmd.Flags().Changed("threshold") || s.cmd.Flags().Changed("inspect-responses")
 }
 
-// on is the host's sensitivity with what was given.
-func (s *sensitivity) on(was fleet.Sensitivity) (fleet.Sensitivity, error) {
+// apply returns current updated with the flags that were set.
+func (s *sensitivity) apply(current fleet.Sensitivity) (fleet.Sensitivity, error) {
 	if s.cmd.Flags().Changed("paranoia-level") {
-		was.ParanoiaLevel = s.level
+		current.ParanoiaLevel = s.level
 	}
 	if s.cmd.Flags().Changed("threshold") {
-		was.Threshold = s.threshold
+		current.Threshold = s.threshold
 	}
 	if s.cmd.Flags().Changed("inspect-responses") {
-		was.InspectResponses = s.responses
+		current.InspectResponses = s.responses
 	}
-	return was, was.Validate()
+	return current, current.Validate()
 }
 
 func sensitivityText(s fleet.Sensitivity) string {
-	level := "the nodes' paranoia level"
+	level := "default paranoia level"
 	if s.ParanoiaLevel > 0 {
 		level = fmt.Sprintf("paranoia level %d", s.ParanoiaLevel)
 	}
 	if s.InspectResponses {
 		level += " for requests and responses"
 	}
-	return fmt.Sprintf("%s, malicious from a score of %d", level, cmp.Or(s.Threshold, fleet.DefaultThreshold))
+	return fmt.Sprintf("%s, anomaly threshold %d", level, cmp.Or(s.Threshold, fleet.DefaultThreshold))
 }

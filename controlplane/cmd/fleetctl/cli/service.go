@@ -6,7 +6,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// showServices prints what the Consul services among a host's origins stand for; nothing for a host without.
+// showServices prints the resolved instances of a host's Consul origins, if it has any.
 func (a *app) showServices(services []fleet.ResolvedOrigin) error {
 	if len(services) == 0 {
 		return nil
@@ -15,7 +15,7 @@ func (a *app) showServices(services []fleet.ResolvedOrigin) error {
 		return err
 	}
 	t := newTable(a.Out, "SERVICE", "STATE", "REASON", "SINCE", "INSTANCES")
-	var said []string
+	var details []string
 	for _, s := range services {
 		var urls []string
 		for _, i := range s.Instances {
@@ -23,11 +23,11 @@ func (a *app) showServices(services []fleet.ResolvedOrigin) error {
 		}
 		t.row(s.URL, s.Condition.State, s.Condition.Reason, a.age(s.Condition.Since), joinComma(urls))
 		if text := conditionText(s.Condition); text != "" {
-			said = append(said, s.URL+": "+sanitize(text))
+			details = append(details, s.URL+": "+sanitize(text))
 		}
 	}
-	if err := t.flush(); err != nil || len(said) == 0 {
+	if err := t.flush(); err != nil || len(details) == 0 {
 		return err
 	}
-	return a.printLine("\n%s", strings.Join(said, "\n"))
+	return a.printLine("\n%s", strings.Join(details, "\n"))
 }

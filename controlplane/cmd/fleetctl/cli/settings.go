@@ -16,8 +16,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// given are the settings that flags name, with absolute paths.
-func (a *app) given() (settings, error) {
+// flagSettings returns the settings from flags, with paths made absolute.
+func (a *app) flagSettings() (settings, error) {
 	s := settings{Addr: a.flags.addr, Token: a.flags.token, Tenant: fleet.TenantID(a.flags.tenant)}
 	for flag, path := range map[*string]string{&s.CACert: a.flags.cacert, &s.TokenFile: a.flags.tokenFile} {
 		if path == "" || path == "-" {
@@ -33,9 +33,9 @@ func (a *app) given() (settings, error) {
 	return s, nil
 }
 
-// settings merges flags, environment and context, in that order.
+// settings merges flags, environment and context, in that order of precedence.
 func (a *app) settings() (settings, error) {
-	s, err := a.given()
+	s, err := a.flagSettings()
 	if err != nil {
 		return s, err
 	}
@@ -50,13 +50,13 @@ func (a *app) settings() (settings, error) {
 	name := cmp.Or(a.flags.context, c.Current)
 	saved, ok := c.Contexts[name]
 	if !ok && name != "" {
-		return s, fleet.NewError(fleet.ErrNotFound, "context", "there is no context %q: see 'fleetctl context list'", name)
+		return s, fleet.NewError(fleet.ErrNotFound, "context", "context %q not found: see 'fleetctl context list'", name)
 	}
-	return s.or(env).or(saved), nil
+	return s.withDefaults(env).withDefaults(saved), nil
 }
 
-// or fills in what s lacks. A token and the file of one are one setting.
-func (s settings) or(o settings) settings {
+// withDefaults fills the unset fields of s from o. Token and TokenFile count as one setting.
+func (s settings) withDefaults(o settings) settings {
 	if len(s.Addr) == 0 {
 		s.Addr = o.Addr
 	}
@@ -68,20 +68,20 @@ func (s settings) or(o settings) settings {
 	return s
 }
 
-// session is the API as one command uses it.
+// session is an API client with the selected tenant.
 type session struct {
 	*client.Client
 	tenant fleet.TenantID
 }
 
-func (a *app) session() (*session, error) { return a.sessionWith(0) }
+func (a *app) session() (*session, error) { return a.sessionWithTimeout(0) }
 
-// slowChange is the time for a change that a member tries with the edge's own program first, which takes seconds, or many on a
-// busy machine. One attempt has a third of it.
-const slowChange = 6 * time.Minute
+// slowChangeTimeout is the request timeout for changes that a member first validates by running the node binary, which
+// can take many seconds on a busy machine. Each attempt gets a third of it.
+const slowChangeTimeout = 6 * time.Minute
 
-// sessionWith is session with another time for each request; 0 is the client's own.
-func (a *app) sessionWith(timeout time.Duration) (*session, error) {
+// sessionWithTimeout returns a session with the given request timeout. Zero selects the client's default.
+func (a *app) sessionWithTimeout(timeout time.Duration) (*session, error) {
 	o, tenant, err := a.clientOptions()
 	if err != nil {
 		return nil, err
@@ -94,7 +94,7 @@ func (a *app) sessionWith(timeout time.Duration) (*session, error) {
 	return &session{c, tenant}, nil
 }
 
-// clientOptions are how the API is reached, and the tenant that was named.
+// clientOptions returns the API client options and the selected tenant, if any.
 func (a *app) clientOptions() (o client.Options, tenant fleet.TenantID, err error) {
 	s, err := a.settings()
 	if err != nil {
@@ -112,11 +112,11 @@ func (a *app) clientOptions() (o client.Options, tenant fleet.TenantID, err erro
 			return o, "", err
 		}
 		if o.Token = strings.TrimSpace(string(b)); o.Token == "" || strings.ContainsAny(o.Token, " \t\r\n") {
-			return o, "", fleet.Invalid("token-file", "%s holds no token: one line such as eft1.…", s.TokenFile)
+			return o, "", fleet.Invalid("token-file", "%s does not contain a token: expected one line such as eft1.…", s.TokenFile)
 		}
 	}
 	if fleet.HasBadChecksum(o.Token) {
-		return o, "", fleet.NewError(fleet.ErrUnauthenticated, "token", "the API token is mistyped: its checksum does not match; copy it again")
+		return o, "", fleet.NewError(fleet.ErrUnauthenticated, "token", "invalid API token: checksum mismatch; copy it again")
 	}
 	if s.CACert != "" {
 		if o.CACert, err = a.readFile("cacert", s.CACert); err != nil {
@@ -126,7 +126,7 @@ func (a *app) clientOptions() (o client.Options, tenant fleet.TenantID, err erro
 	return o, s.Tenant, nil
 }
 
-// tenantSession also knows the tenant: the one that was named, else the token's own.
+// tenantSession returns a session for the selected tenant, defaulting to the token's tenant.
 func (a *app) tenantSession(cmd *cobra.Command) (*session, error) {
 	s, err := a.session()
 	if err != nil {
@@ -138,18 +138,18 @@ func (a *app) tenantSession(cmd *cobra.Command) (*session, error) {
 			return nil, err
 		}
 		if s.tenant = who.Token.Tenant; s.tenant == "" {
-			return nil, usagef(cmd, "which tenant? this is an operator's token: give --tenant, or set FLEETCTL_TENANT; 'fleetctl tenant list' names them")
+			return nil, usagef(cmd, "an operator token requires a tenant: use --tenant or set FLEETCTL_TENANT (list them with 'fleetctl tenant list')")
 		}
 	}
 	return s, fleet.ValidateID("tenant", s.tenant)
 }
 
-// path is the path of something of the tenant.
+// path returns an API path under the session's tenant.
 func (s *session) path(parts ...string) string {
 	return apiPath(append([]string{"tenants", string(s.tenant)}, parts...)...)
 }
 
-// apiPath joins parts to a path of the API; a part is escaped, so that a name cannot lead elsewhere.
+// apiPath joins parts into an API path. Each part is escaped to prevent path traversal.
 func apiPath(parts ...string) string {
 	escaped := make([]string, len(parts))
 	for i, part := range parts {
@@ -158,21 +158,21 @@ func apiPath(parts ...string) string {
 	return "/v1/" + strings.Join(escaped, "/")
 }
 
-// call sends a request; the answer is printed as it came with -o json, else show gets it decoded.
+// call sends a request and prints the response, as raw JSON with -o json and otherwise through show.
 func call[T any](ctx context.Context, a *app, s *session, method, path string, in any, show func(T) error, opts ...client.Option) error {
 	raw, err := s.Raw(ctx, method, path, nil, in, opts...)
 	if err != nil {
 		return err
 	}
-	return answer(a, raw, show)
+	return printResponse(a, raw, show)
 }
 
 func get[T any](ctx context.Context, a *app, s *session, path string, show func(T) error) error {
 	return call(ctx, a, s, http.MethodGet, path, nil, show)
 }
 
-// remove deletes something and says so.
-func (a *app) remove(ctx context.Context, s *session, path string, query url.Values, done string, opts ...client.Option) error {
+// deleteObject deletes the object at path and prints the message done.
+func (a *app) deleteObject(ctx context.Context, s *session, path string, query url.Values, done string, opts ...client.Option) error {
 	raw, err := s.Raw(ctx, http.MethodDelete, path, query, nil, opts...)
 	if err != nil {
 		return err
@@ -183,18 +183,18 @@ func (a *app) remove(ctx context.Context, s *session, path string, query url.Val
 	return a.printLine("%s", done)
 }
 
-func answer[T any](a *app, raw []byte, show func(T) error) error {
+func printResponse[T any](a *app, raw []byte, show func(T) error) error {
 	if a.isJSON() {
 		return a.printJSON(raw)
 	}
 	var v T
 	if err := json.Unmarshal(raw, &v); err != nil {
-		return fleet.NewError(fleet.ErrCorrupt, "", "the API's answer cannot be read (%v): is this fleetctl as new as the members?", err)
+		return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
 	}
 	return show(v)
 }
 
-// read fetches an object, as it came and decoded.
+// read fetches an object, stores the response body in raw and decodes it into v.
 func (s *session) read(ctx context.Context, path string, query url.Values, raw *[]byte, v any) error {
 	b, err := s.Raw(ctx, http.MethodGet, path, query, nil)
 	if err != nil {
@@ -202,7 +202,7 @@ func (s *session) read(ctx context.Context, path string, query url.Values, raw *
 	}
 	*raw = b
 	if err := json.Unmarshal(b, v); err != nil {
-		return fleet.NewError(fleet.ErrCorrupt, "", "the API's answer cannot be read (%v): is this fleetctl as new as the members?", err)
+		return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the API response (%v): check that fleetctl is not older than the control plane", err)
 	}
 	return nil
 }

@@ -22,14 +22,17 @@ import (
 )
 
 func (a *app) clusterSnapshot() *cobra.Command {
-	return commandGroup("snapshot", "Backups of the control plane's state", "A snapshot is the whole state of the control plane in one file. Private keys in it are sealed: without the key-encryption key it restores nothing.",
+	return commandGroup("snapshot", "Save, inspect and restore control plane snapshots", "A snapshot is a file with the complete control plane state. Its private keys are encrypted, so a "+
+		"restore\n"+
+		"requires the key-encryption key.",
 		a.snapshotSave(), a.snapshotInspect(), a.snapshotRestore())
 }
 
 func (a *app) snapshotSave() *cobra.Command {
 	return &cobra.Command{
-		Use: "save FILE", Short: "Write a snapshot to a file; - is the standard output", Args: exactArgs("FILE"),
-		Long:    "Write a snapshot, with everything that was acknowledged before, to a file of mode 0600. The file appears when it is complete and was verified.",
+		Use: "save FILE", Short: "Save a snapshot to a file", Args: exactArgs("FILE"),
+		Long: "Save a snapshot that includes all acknowledged writes to FILE (mode 0600). Use - for standard output.\n" +
+			"The file is created only after the snapshot is complete and verified.",
 		Example: "  fleetctl cluster snapshot save edgefleet.snapshot",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.session()
@@ -50,29 +53,29 @@ func (a *app) snapshotSave() *cobra.Command {
 			if a.isJSON() {
 				return a.printValue(e)
 			}
-			return a.printLine("%s holds cluster %s, incarnation %d, at index %d; state hash %s", args[0], e.Cluster, e.Incarnation, e.Index, e.StateHash)
+			return a.printLine("saved %s: cluster %s, incarnation %d, index %d, state hash %s", args[0], e.Cluster, e.Incarnation, e.Index, e.StateHash)
 		},
 	}
 }
 
-// saveSnapshot downloads a snapshot and verifies it on the way.
+// saveSnapshot downloads a snapshot to w and verifies it while streaming.
 func saveSnapshot(ctx context.Context, s *session, w io.Writer) (snapshot.Envelope, error) {
 	pr, pw := io.Pipe()
-	type verdict struct {
+	type result struct {
 		e   snapshot.Envelope
 		err error
 	}
-	done := make(chan verdict, 1)
+	done := make(chan result, 1)
 	go func() {
 		e, err := snapshot.Verify(pr)
-		_, rest := io.Copy(io.Discard, pr) // what is behind the content, if anything
+		_, drainErr := io.Copy(io.Discard, pr) // drain any trailing data
 		if err == nil {
-			err = rest
+			err = drainErr
 		}
-		done <- verdict{e, err}
+		done <- result{e, err}
 	}()
 	err := s.Download(ctx, apiPath("cluster", "snapshot"), io.MultiWriter(w, pw))
-	_ = pw.CloseWithError(err) // it always returns nil
+	_ = pw.CloseWithError(err) // always returns nil
 	v := <-done
 	if err != nil {
 		return v.e, err
@@ -82,15 +85,16 @@ func saveSnapshot(ctx context.Context, s *session, w io.Writer) (snapshot.Envelo
 
 func (a *app) snapshotInspect() *cobra.Command {
 	return &cobra.Command{
-		Use: "inspect FILE", Short: "Say what is in a snapshot, and verify every byte of it", Args: exactArgs("FILE"),
-		Long:    "Say what is in a snapshot and verify every byte of it, without the API. Exit 1 if it is damaged. Whether a key-encryption key fits is for a member to say.",
+		Use: "inspect FILE", Short: "Verify a snapshot and show its metadata", Args: exactArgs("FILE"),
+		Long: "Verify a snapshot's checksum and show its metadata. This command works offline and does not check the\n" +
+			"key-encryption key. Exits 1 if the snapshot is corrupt.",
 		Example: "  fleetctl cluster snapshot inspect edgefleet.snapshot",
 		RunE: func(_ *cobra.Command, args []string) error {
 			f, err := openSnapshot(args[0])
 			if err != nil {
 				return err
 			}
-			defer func() { _ = f.Close() }() // it was only read
+			defer func() { _ = f.Close() }() // read-only
 			e, err := snapshot.Verify(f)
 			if err != nil {
 				return err
@@ -136,30 +140,29 @@ func (a *app) showEnvelope(e snapshot.Envelope) error {
 	return t.flush()
 }
 
-const restoreLong = `Go back to what people had decided when a snapshot was taken: tenants, hosts, rules, node groups. What happened since
-stays: members, enrolled and revoked nodes, users and tokens, the cluster's keys, newer certificates, the audit log.
-
-The restore begins a new incarnation. Its statement is signed here, with the recovery key; the key itself is not sent.
-Nodes follow at their next poll; until then, and if the restore fails, they serve what they have.
-
-To bring a cluster back on an empty host, use 'controlplane init --from-snapshot'.`
+const restoreLong = "Restore tenants, hosts, rules and node groups from a snapshot. Members, enrolled and revoked nodes,\n" +
+	"users, tokens, cluster keys, newer certificates and the audit log keep their current state.\n\n" +
+	"The restore starts a new incarnation, whose statement is signed locally with the recovery key. The key\n" +
+	"is not sent. Nodes switch at their next poll. Until then, or if the restore fails, they keep serving\n" +
+	"their current configuration.\n\n" +
+	"To rebuild a cluster on an empty machine, use 'controlplane init --from-snapshot'."
 
 func (a *app) snapshotRestore() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "restore FILE", Short: "Go back to the state of a snapshot, in a running cluster", Args: exactArgs("FILE"), Long: restoreLong,
+		Use: "restore FILE", Short: "Restore a snapshot into a running cluster", Args: exactArgs("FILE"), Long: restoreLong,
 		Example: "  fleetctl cluster snapshot restore edgefleet.snapshot --recovery-key recovery.key",
 	}
 	recovery := recoveryKeyFlag(cmd)
 	yes := yesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *recovery == "" {
-			return usagef(cmd, "--recovery-key is missing: a restore begins a new incarnation, which nodes follow only if the recovery key signed it")
+			return usagef(cmd, "--recovery-key is required: nodes follow a new incarnation only if the recovery key signed it")
 		}
 		f, err := openSnapshot(args[0])
 		if err != nil {
 			return err
 		}
-		defer func() { _ = f.Close() }() // it was only read
+		defer func() { _ = f.Close() }() // read-only
 		e, err := snapshot.Verify(f)
 		if err != nil {
 			return err
@@ -173,22 +176,22 @@ func (a *app) snapshotRestore() *cobra.Command {
 			return err
 		}
 		if c.ID != e.Cluster {
-			return fleet.NewError(fleet.ErrConflict, "file", "the snapshot is of cluster %s, the API is that of %s: to bring a cluster back on an empty host, use 'controlplane init --from-snapshot'", e.Cluster, c.ID)
+			return fleet.NewError(fleet.ErrConflict, "file", "the snapshot belongs to cluster %s, not %s: to rebuild a cluster on an empty machine, use 'controlplane init --from-snapshot'", e.Cluster, c.ID)
 		}
 		signed, err := a.signIncarnation(*recovery, c.Cluster, max(c.Incarnation, e.Incarnation)+1)
 		if err != nil {
 			return err
 		}
-		if err := a.confirm(cmd, *yes, fmt.Sprintf("going back to index %d, %s, in cluster", e.Index, a.age(e.Time)), string(c.ID)); err != nil {
+		if err := a.confirm(cmd, *yes, fmt.Sprintf("restoring index %d (taken %s) in cluster", e.Index, a.age(e.Time)), string(c.ID)); err != nil {
 			return err
 		}
-		return a.upload(cmd.Context(), s, f, signed)
+		return a.uploadSnapshot(cmd.Context(), s, f, signed)
 	}
 	return cmd
 }
 
-// upload sends a snapshot with its digest and the statement.
-func (a *app) upload(ctx context.Context, s *session, f *os.File, signed fleet.SignedIncarnation) error {
+// uploadSnapshot sends a snapshot for restore, with its digest and the signed incarnation statement.
+func (a *app) uploadSnapshot(ctx context.Context, s *session, f *os.File, signed fleet.SignedIncarnation) error {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return fleet.Invalid("file", "%v", err)
 	}
@@ -207,9 +210,9 @@ func (a *app) upload(ctx context.Context, s *session, f *os.File, signed fleet.S
 		"Content-Digest":      "sha-256=:" + base64.StdEncoding.EncodeToString(sum.Sum(nil)) + ":",
 		"Edgefleet-Statement": base64.StdEncoding.EncodeToString(statement),
 	}, f, size, &rec)
-	var held *client.PendingApprovalError
-	if errors.As(err, &held) {
-		a.notef("when it is approved, run this command again with the same file, whose bytes were approved")
+	var pending *client.PendingApprovalError
+	if errors.As(err, &pending) {
+		a.notef("after approval, rerun this command with the same file")
 	}
 	if err != nil {
 		return err
@@ -217,14 +220,14 @@ func (a *app) upload(ctx context.Context, s *session, f *os.File, signed fleet.S
 	if a.isJSON() {
 		return a.printJSON(raw)
 	}
-	return a.printLine("the state is restored; incarnation %d begins, and nodes follow at their next poll: see 'fleetctl node list' and 'fleetctl ruleset status'", rec.Number)
+	return a.printLine("state restored as incarnation %d; nodes follow at their next poll: see 'fleetctl node list' and 'fleetctl ruleset status'", rec.Number)
 }
 
 func recoveryKeyFlag(cmd *cobra.Command) *string {
-	return cmd.Flags().String("recovery-key", "", "file with the recovery key, as 'controlplane init' wrote it; it is read here and not sent")
+	return cmd.Flags().String("recovery-key", "", "file with the recovery key from 'controlplane init'; used locally and never sent")
 }
 
-// signIncarnation signs the statement of an incarnation with the recovery key in a file.
+// signIncarnation signs an incarnation statement with the recovery key at path.
 func (a *app) signIncarnation(path string, c fleet.Cluster, number uint64) (fleet.SignedIncarnation, error) {
 	b, err := a.readFile("recovery-key", path)
 	if err != nil {
@@ -238,20 +241,22 @@ func (a *app) signIncarnation(path string, c fleet.Cluster, number uint64) (flee
 }
 
 func (a *app) clusterIncarnation() *cobra.Command {
-	return commandGroup("incarnation", "Lives of the cluster between restores", "Nodes obey heads in the order of incarnation and generation, and follow a new incarnation only with a statement of the recovery key.",
+	return commandGroup("incarnation", "Manage cluster incarnations", "Each restore starts a new incarnation. Nodes order manifests by incarnation and generation, and "+
+		"accept a\n"+
+		"new incarnation only with a statement signed by the recovery key.",
 		a.incarnationList(), a.incarnationStart())
 }
 
 func (a *app) incarnationList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the incarnations after the first", Example: "  fleetctl cluster incarnation list", Args: exactArgs(),
+		Use: "list", Short: "List incarnations after the first", Example: "  fleetctl cluster incarnation list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: apiPath("cluster", "incarnations")}, []string{"INCARNATION", "FROM", "CAUSE", "SNAPSHOT", "SIGNED", "BEGAN"}, func(r fleet.IncarnationRecord) []any {
-				from, signed := "", "no: nodes do not follow it"
+			return printList(cmd.Context(), a, s, listing{path: apiPath("cluster", "incarnations")}, []string{"INCARNATION", "FROM", "CAUSE", "SNAPSHOT", "SIGNED", "STARTED"}, func(r fleet.IncarnationRecord) []any {
+				from, signed := "", "no (not accepted by nodes)"
 				if r.Snapshot != nil {
 					from = fmt.Sprintf("index %d of incarnation %d", r.Snapshot.Index, r.Snapshot.Incarnation)
 				}
@@ -266,14 +271,15 @@ func (a *app) incarnationList() *cobra.Command {
 
 func (a *app) incarnationStart() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "start", Short: "Begin a new incarnation with the recovery key", Args: exactArgs(),
-		Long:    "Begin a new incarnation: for a cluster that was recovered without the recovery key at hand, so that its nodes follow it again.",
+		Use: "start", Short: "Start a new incarnation with the recovery key", Args: exactArgs(),
+		Long: "Start a new signed incarnation. Use this after recovering a cluster without the recovery key, so that\n" +
+			"its nodes accept it again.",
 		Example: "  fleetctl cluster incarnation start --recovery-key recovery.key",
 	}
 	recovery := recoveryKeyFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if *recovery == "" {
-			return usagef(cmd, "--recovery-key is missing")
+			return usagef(cmd, "--recovery-key is required")
 		}
 		s, err := a.session()
 		if err != nil {
@@ -288,7 +294,7 @@ func (a *app) incarnationStart() *cobra.Command {
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("cluster", "incarnations"), client.IncarnationStart{Statement: signed}, func(r fleet.IncarnationRecord) error {
-			return a.printLine("incarnation %d begins; nodes follow at their next poll", r.Number)
+			return a.printLine("incarnation %d started; nodes follow at their next poll", r.Number)
 		})
 	}
 	return cmd

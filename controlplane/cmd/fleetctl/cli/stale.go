@@ -10,34 +10,35 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 )
 
-// staleReads are the commands that only read the state, so that any member may answer. What changes something reads
-// what it changes from the leader, and what asks about one member is of that member anyway.
+// staleReads lists the read-only commands that any member may serve from local state. Mutating commands must read from
+// the leader, and per-member commands already use local state.
 var staleReads = []string{
 	"access show", "approval list", "approval show", "audit list", "cluster incarnation list", "drill list", "group list", "group show",
 	"host list", "host show", "incident list", "incident show", "mode get", "node list", "node show", "role list", "role show", "rule list", "rule show",
 	"tenant list", "tenant show", "token list", "user list", "user show", "whoami",
 }
 
-// checkStale refuses --stale and --max-age where they mean nothing.
+// checkStale rejects --stale and --max-age on commands that do not support them.
 func (a *app) checkStale(cmd *cobra.Command) error {
 	given := cmd.Flags().Changed("max-age")
-	if given && (a.flags.maxAge <= 0 || a.flags.maxAge > maxMaxAge) {
-		return usagef(cmd, "--max-age %s: give a duration above 0 such as 10s, at most %s", a.flags.maxAge, maxMaxAge)
+	if given && (a.flags.maxAge <= 0 || a.flags.maxAge > maxAgeLimit) {
+		return usagef(cmd, "invalid --max-age %s: use a positive duration such as 10s, at most %s", a.flags.maxAge, maxAgeLimit)
 	}
 	if a.flags.stale = a.flags.stale || given; !a.flags.stale {
 		return nil
 	}
 	_, name, _ := strings.Cut(cmd.CommandPath(), " ")
 	if !slices.Contains(staleReads, name) {
-		return usagef(cmd, "'%s' takes neither --stale nor --max-age: they are for what lists or shows the state", cmd.CommandPath())
+		return usagef(cmd, "'%s' does not support --stale or --max-age, which apply only to list and show commands", cmd.CommandPath())
 	}
 	return nil
 }
 
-// maxMaxAge is the most that the API takes.
-const maxMaxAge = 365 * 24 * time.Hour
+// maxAgeLimit is the largest --max-age that the API accepts.
+const maxAgeLimit = 365 * 24 * time.Hour
 
-// reads is how fresh answers must be. What several include is what all of them do, and as old as the oldest.
+// reads returns the client's read consistency options. Across several responses, it records the lowest index and the
+// highest age.
 func (a *app) reads() client.ReadOptions {
 	if !a.flags.stale {
 		return client.ReadOptions{}
@@ -52,13 +53,13 @@ func (a *app) reads() client.ReadOptions {
 	}}
 }
 
-// sayFreshness says, below a table, what it includes.
-func (a *app) sayFreshness() {
+// printFreshness reports the staleness of the data after a stale read.
+func (a *app) printFreshness() {
 	switch {
 	case a.freshness == nil || a.isJSON():
 	case a.freshness.HasAge:
-		a.notef("stale: up to log index %d, of a member that heard from the leader %s ago", a.freshness.Index, a.freshness.Age)
+		a.notef("stale read at log index %d; last leader contact %s ago", a.freshness.Index, a.freshness.Age)
 	default:
-		a.notef("stale: up to log index %d, of a member that has not heard from a leader since it started", a.freshness.Index)
+		a.notef("stale read at log index %d; no leader contact since the member started", a.freshness.Index)
 	}
 }

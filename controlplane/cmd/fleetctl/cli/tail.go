@@ -14,15 +14,16 @@ import (
 
 func (a *app) eventTail() *cobra.Command {
 	return &cobra.Command{
-		Use: "tail", Short: "Show attack events as they arrive", Args: exactArgs(),
-		Long:    "Show attack events as they arrive, until Ctrl-C. With -o json one event a line, as the API sent it. A member that goes away is replaced by the next, which goes on where the first left off.",
+		Use: "tail", Short: "Stream attack events", Args: exactArgs(),
+		Long: "Stream attack events until interrupted. With -o json, print one event per line. If a member becomes\n" +
+			"unavailable, the stream resumes on another at the same position.",
 		Example: "  fleetctl event tail\n  fleetctl event tail -o json | jq .path",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
 				return err
 			}
-			// What is wrong from the start (address, token, tenant) ends here; what breaks later is waited for.
+			// Fail fast on a wrong address, token or tenant. Later failures are retried.
 			if _, err := s.Raw(cmd.Context(), http.MethodGet, s.path("events"), url.Values{"limit": {"1"}}, nil); err != nil {
 				return err
 			}
@@ -31,15 +32,15 @@ func (a *app) eventTail() *cobra.Command {
 					return err
 				}
 			}
-			return a.follow(cmd, s)
+			return a.streamEvents(cmd, s)
 		},
 	}
 }
 
-// follow streams until ctx ends, over as many connections and members as it takes.
-func (a *app) follow(cmd *cobra.Command, s *session) error {
-	broken := func(err error) { a.notef("fleetctl: %v; connecting again, no event is shown twice", err) }
-	return s.Follow(cmd.Context(), s.path("events:tail"), nil, broken, a.tailEvent)
+// streamEvents streams events until the command is canceled, reconnecting as needed.
+func (a *app) streamEvents(cmd *cobra.Command, s *session) error {
+	onError := func(err error) { a.notef("fleetctl: %v; reconnecting", err) }
+	return s.Follow(cmd.Context(), s.path("events:tail"), nil, onError, a.tailEvent)
 }
 
 func (a *app) tailEvent(data []byte) error {
@@ -48,12 +49,12 @@ func (a *app) tailEvent(data []byte) error {
 	}
 	var e fleet.Event
 	if err := json.Unmarshal(data, &e); err != nil {
-		return fleet.NewError(fleet.ErrCorrupt, "", "the API's event cannot be read (%v): is this fleetctl as new as the members?", err)
+		return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the event (%v): check that fleetctl is not older than the control plane", err)
 	}
 	return a.tailLine(e.Time.UTC().Format(time.TimeOnly), string(e.Status), string(e.Type), string(e.Host), e.ClientIP, e.Method+" "+e.Path)
 }
 
-// tailLine keeps columns without knowing what comes: wide enough for most.
+// tailLine prints one event with fixed column widths, because future rows are unknown.
 func (a *app) tailLine(at, status, attack, host, client, request string) error {
 	return write(a.Out, fmt.Appendf(nil, "%-8s  %-9s  %-8s  %-24s  %-15s  %s\n", sanitize(at), sanitize(status), sanitize(attack), sanitize(host), sanitize(client), sanitize(request)))
 }

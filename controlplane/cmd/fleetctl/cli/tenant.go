@@ -13,21 +13,21 @@ import (
 )
 
 func (a *app) tenantCommand() *cobra.Command {
-	return commandGroup("tenant", "Customers", "", a.tenantAdd(), a.tenantList(), a.tenantShow(), a.tenantUpdate(), a.tenantDelete(), a.tenantChanges(), a.tenantQuarantine(), a.tenantUnquarantine(), a.tenantManifest(), a.tenantTerms())
+	return commandGroup("tenant", "Manage tenants", "", a.tenantAdd(), a.tenantList(), a.tenantShow(), a.tenantUpdate(), a.tenantDelete(), a.tenantChanges(), a.tenantQuarantine(), a.tenantUnquarantine(), a.tenantDataManifest(), a.tenantUpdatePolicy())
 }
 
 func (a *app) tenantAdd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add ID", Short: "Make a tenant", Args: exactArgs("ID"),
+		Use: "add ID", Short: "Create a tenant", Args: exactArgs("ID"),
 		Example: "  fleetctl tenant add acme --name 'Acme Ltd'\n  fleetctl tenant add lab --allow-origin 10.1.0.0/16\n  fleetctl tenant add bank --form hybrid --group bank-nodes",
 	}
 	var in client.TenantCreate
 	f := cmd.Flags()
-	f.StringVar(&in.Name, "name", "", "name for people")
+	f.StringVar(&in.Name, "name", "", "display name")
 	f.StringVar((*string)(&in.Form), "form", "", "security_edge (default), hybrid or on_premise; must be the form of the group")
 	f.StringVar((*string)(&in.Group), "group", "", "node group that serves the tenant (default \"default\")")
-	allow := f.StringSlice("allow-origin", nil, "private address range that the tenant's origins may have; repeatable")
-	targets := f.StringSlice("allow-target", nil, "private address range that the tenant's integrations may send events to; repeatable")
+	allow := f.StringSlice("allow-origin", nil, "private address range allowed for the tenant's origins; repeatable")
+	targets := f.StringSlice("allow-target", nil, "private address range allowed for the tenant's integrations; repeatable")
 	completeFlag(cmd, "form", completeWords(fleet.Forms...))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		in.ID = fleet.TenantID(args[0])
@@ -35,10 +35,10 @@ func (a *app) tenantAdd() *cobra.Command {
 			return err
 		}
 		var err error
-		if in.AllowedOrigins, err = prefixes("allow-origin", *allow); err != nil {
+		if in.AllowedOrigins, err = parsePrefixes("allow-origin", *allow); err != nil {
 			return err
 		}
-		if in.AllowedTargets, err = prefixes("allow-target", *targets); err != nil {
+		if in.AllowedTargets, err = parsePrefixes("allow-target", *targets); err != nil {
 			return err
 		}
 		s, err := a.session()
@@ -46,25 +46,25 @@ func (a *app) tenantAdd() *cobra.Command {
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, apiPath("tenants"), in, func(t fleet.Tenant) error {
-			return a.printLine("tenant %s is made; a token for it: fleetctl token create --tenant %s", t.ID, t.ID)
+			return a.printLine("tenant %s created; to create a token, run: fleetctl token create --tenant %s", t.ID, t.ID)
 		})
 	}
 	return cmd
 }
 
-// completeFlag registers a completion; it fails for a flag that does not exist only.
+// completeFlag registers a flag completion. It panics if the flag does not exist.
 func completeFlag(cmd *cobra.Command, flag string, fn cobra.CompletionFunc) {
 	if err := cmd.RegisterFlagCompletionFunc(flag, fn); err != nil {
 		panic(err)
 	}
 }
 
-func prefixes(flag string, texts []string) ([]netip.Prefix, error) {
+func parsePrefixes(flag string, texts []string) ([]netip.Prefix, error) {
 	var out []netip.Prefix
 	for _, text := range texts {
 		p, err := netip.ParsePrefix(text)
 		if err != nil {
-			return nil, fleet.Invalid(flag, "%q is not an address range such as 10.0.0.0/8", text)
+			return nil, fleet.Invalid(flag, "invalid address range %q: use CIDR notation such as 10.0.0.0/8", text)
 		}
 		out = append(out, p.Masked())
 	}
@@ -73,7 +73,7 @@ func prefixes(flag string, texts []string) ([]netip.Prefix, error) {
 
 func (a *app) tenantList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the tenants", Example: "  fleetctl tenant list", Args: exactArgs(),
+		Use: "list", Short: "List tenants", Example: "  fleetctl tenant list", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -89,7 +89,7 @@ func (a *app) tenantList() *cobra.Command {
 
 func (a *app) tenantShow() *cobra.Command {
 	return &cobra.Command{
-		Use: "show [ID]", Short: "Show a tenant, by default the token's own", Example: "  fleetctl tenant show acme", Args: maxArgs("ID"),
+		Use: "show [ID]", Short: "Show a tenant (default: the token's tenant)", Example: "  fleetctl tenant show acme", Args: maxArgs("ID"),
 		ValidArgsFunction: firstArg(a.completeTenants),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
@@ -114,39 +114,39 @@ func (a *app) showTenant(t fleet.Tenant) error {
 		out.row("allowed origin", p)
 	}
 	if t.Spec.EventDays > 0 {
-		out.row("events kept", fmt.Sprintf("%d days", t.Spec.EventDays))
+		out.row("event retention", fmt.Sprintf("%d days", t.Spec.EventDays))
 	}
 	for _, p := range t.Spec.AllowedTargets {
 		out.row("allowed target", p)
 	}
-	out.row("made", a.age(t.CreatedAt))
-	out.row("changed", a.age(t.UpdatedAt))
+	out.row("created", a.age(t.CreatedAt))
+	out.row("updated", a.age(t.UpdatedAt))
 	out.row("revision", t.Revision)
 	return out.flush()
 }
 
 func (a *app) tenantUpdate() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "update ID", Short: "Change a tenant", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
+		Use: "update ID", Short: "Update a tenant", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
 		Example: "  fleetctl tenant update acme --allow-origin 10.1.0.0/16\n  fleetctl tenant update acme --clear-allowed-origins\n  fleetctl tenant update acme --event-days 30\n  fleetctl tenant update bank --form hybrid --group bank-nodes",
 	}
 	f := cmd.Flags()
-	name := f.String("name", "", "name for people")
+	name := f.String("name", "", "display name")
 	form := f.String("form", "", "security_edge, hybrid or on_premise; must be the form of the group")
 	group := f.String("group", "", "node group that serves the tenant; the tenant must have no hosts")
 	completeFlag(cmd, "form", completeWords(fleet.Forms...))
 	completeFlag(cmd, "group", a.completeGroups)
-	allow := f.StringSlice("allow-origin", nil, "private address range to allow as well; repeatable")
-	forget := f.Bool("clear-allowed-origins", false, "forget the ranges that are allowed now")
-	days := f.Int("event-days", 0, "for how many days attack events are kept; older ones are deleted within a day. 0: as long as the control plane keeps any")
-	targets := f.StringSlice("allow-target", nil, "private address range to allow for integrations as well; repeatable")
-	forgetTargets := f.Bool("clear-allowed-targets", false, "forget the ranges that are allowed for integrations now")
+	allow := f.StringSlice("allow-origin", nil, "additional private address range allowed for origins; repeatable")
+	clearOrigins := f.Bool("clear-allowed-origins", false, "remove all ranges currently allowed for origins")
+	days := f.Int("event-days", 0, "event retention in days, enforced daily; 0 uses the control plane's retention")
+	targets := f.StringSlice("allow-target", nil, "additional private address range allowed for integrations; repeatable")
+	clearTargets := f.Bool("clear-allowed-targets", false, "remove all ranges currently allowed for integrations")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		add, err := prefixes("allow-origin", *allow)
+		add, err := parsePrefixes("allow-origin", *allow)
 		if err != nil {
 			return err
 		}
-		addTargets, err := prefixes("allow-target", *targets)
+		addTargets, err := parsePrefixes("allow-target", *targets)
 		if err != nil {
 			return err
 		}
@@ -163,8 +163,9 @@ func (a *app) tenantUpdate() *cobra.Command {
 		if cmd.Flags().Changed("group") {
 			in.Group = (*fleet.GroupName)(group)
 		}
-		if in == (client.TenantUpdate{}) && len(add)+len(addTargets) == 0 && !*forget && !*forgetTargets {
-			return usagef(cmd, "nothing to change: give --name, --form, --group, --allow-origin, --allow-target, --clear-allowed-origins, --clear-allowed-targets or --event-days")
+		if in == (client.TenantUpdate{}) && len(add)+len(addTargets) == 0 && !*clearOrigins && !*clearTargets {
+			return usagef(cmd, "nothing to change: specify --name, --form, --group, --allow-origin, --allow-target, "+
+				"--clear-allowed-origins, --clear-allowed-targets or --event-days")
 		}
 		s, err := a.session()
 		if err != nil {
@@ -172,26 +173,26 @@ func (a *app) tenantUpdate() *cobra.Command {
 		}
 		path := apiPath("tenants", args[0])
 		edit := func(t fleet.Tenant) any {
-			if len(add) > 0 || *forget {
-				in.AllowedOrigins = allowed(t.Spec.AllowedOrigins, add, *forget)
+			if len(add) > 0 || *clearOrigins {
+				in.AllowedOrigins = mergePrefixes(t.Spec.AllowedOrigins, add, *clearOrigins)
 			}
-			if len(addTargets) > 0 || *forgetTargets {
-				in.AllowedTargets = allowed(t.Spec.AllowedTargets, addTargets, *forgetTargets)
+			if len(addTargets) > 0 || *clearTargets {
+				in.AllowedTargets = mergePrefixes(t.Spec.AllowedTargets, addTargets, *clearTargets)
 			}
 			return in
 		}
 		return patchObject(cmd.Context(), a, s, path, edit, func(t fleet.Tenant) error {
-			return a.printLine("tenant %s is changed", t.ID)
+			return a.printLine("tenant %s updated", t.ID)
 		})
 	}
 	return cmd
 }
 
-// allowed adds ranges to those that are there, or to none.
-func allowed(there, add []netip.Prefix, forget bool) *[]netip.Prefix {
+// mergePrefixes appends add to current without duplicates. If reset is set, current is discarded.
+func mergePrefixes(current, add []netip.Prefix, reset bool) *[]netip.Prefix {
 	ranges := []netip.Prefix{}
-	if !forget {
-		ranges = append(ranges, there...)
+	if !reset {
+		ranges = append(ranges, current...)
 	}
 	for _, p := range add {
 		if !slices.Contains(ranges, p) {
@@ -203,7 +204,7 @@ func allowed(there, add []netip.Prefix, forget bool) *[]netip.Prefix {
 
 func (a *app) tenantDelete() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "delete ID", Short: "Delete a tenant that has no hosts", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
+		Use: "delete ID", Short: "Delete a tenant without hosts", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
 		Example: "  fleetctl tenant delete acme --yes",
 	}
 	yes := yesFlag(cmd)
@@ -213,7 +214,7 @@ func (a *app) tenantDelete() *cobra.Command {
 			return err
 		}
 		path := apiPath("tenants", args[0])
-		// Read before the question: what is deleted is what was there when it was asked.
+		// Read before prompting, so that the deletion applies only to the revision that the user confirmed.
 		before, err := s.Raw(cmd.Context(), http.MethodGet, path, nil, nil)
 		if err != nil {
 			return err
@@ -221,7 +222,7 @@ func (a *app) tenantDelete() *cobra.Command {
 		if err := a.confirm(cmd, *yes, "deleting tenant", args[0]); err != nil {
 			return err
 		}
-		return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, fmt.Sprintf("tenant %s is deleted", args[0]))
+		return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, fmt.Sprintf("tenant %s deleted", args[0]))
 	}
 	return cmd
 }

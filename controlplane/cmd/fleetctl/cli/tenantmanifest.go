@@ -9,12 +9,12 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 )
 
-func (a *app) tenantManifest() *cobra.Command {
+func (a *app) tenantDataManifest() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "data-manifest [ID]", Short: "List all that leaves the nodes for a tenant", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
-		Long: `List every kind of message that leaves an edge node for a tenant: to whom, when, with which fields, and how much of it there
-is. What is taken from requests is marked, and masked before it leaves. Requests themselves go to the tenant's own origins and
-nowhere else.`,
+		Use: "data-manifest [ID]", Short: "List the tenant data that leaves the nodes", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
+		Long: "List every kind of message that nodes send for a tenant, with its destination, trigger, fields and\n" +
+			"volume. Fields derived from requests are marked, and are masked before they leave the node.\n" +
+			"Requests themselves go only to the tenant's origins.",
 		Example: "  fleetctl tenant data-manifest\n  fleetctl tenant data-manifest acme --fields",
 	}
 	fields := cmd.Flags().Bool("fields", false, "list every field")
@@ -26,25 +26,25 @@ nowhere else.`,
 		if err != nil {
 			return err
 		}
-		return get(cmd.Context(), a, s, s.path("data-manifest"), func(m client.DataManifest) error { return a.showManifest(m, *fields) })
+		return get(cmd.Context(), a, s, s.path("data-manifest"), func(m client.DataManifest) error { return a.showDataManifest(m, *fields) })
 	}
 	return cmd
 }
 
-func (a *app) showManifest(m client.DataManifest, fields bool) error {
-	t := newTable(a.Out, "WHAT", "TO", "WHEN", "HOW MUCH", "OF REQUESTS")
+func (a *app) showDataManifest(m client.DataManifest, fields bool) error {
+	t := newTable(a.Out, "DATA", "DESTINATION", "WHEN", "VOLUME", "REQUEST FIELDS")
 	for _, c := range m.Classes {
-		var of []string
+		var requestFields []string
 		for _, f := range c.Fields {
 			if f.FromRequest {
-				of = append(of, f.Name[strings.LastIndexByte(f.Name, '.')+1:])
+				requestFields = append(requestFields, f.Name[strings.LastIndexByte(f.Name, '.')+1:])
 			}
 		}
-		much := ""
+		volume := ""
 		if c.Unit != "" {
-			much = strings.TrimSpace(strconv.FormatUint(c.Count, 10) + " " + c.Unit)
+			volume = strings.TrimSpace(strconv.FormatUint(c.Count, 10) + " " + c.Unit)
 		}
-		t.row(c.Name, c.Destination, c.When, much, strings.Join(of, ", "))
+		t.row(c.Name, c.Destination, c.When, volume, strings.Join(requestFields, ", "))
 	}
 	if err := t.flush(); err != nil || !fields {
 		return err

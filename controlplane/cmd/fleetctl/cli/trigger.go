@@ -11,37 +11,35 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-const triggerLong = `A trigger reacts to what one client does: when its events reach a threshold within a time, its address is put on the graylist or
-the denylist for a while, or the tenant's integrations are told. It never touches addresses on the allowlist.
-
-  fleetctl trigger add --count payloads --threshold 3 --within 1h --list gray --for 1h
-
-puts an address on the graylist for an hour after 3 different payloads in an hour.`
+const triggerLong = "A trigger fires when one client's events reach a threshold within a time window. It temporarily adds\n" +
+	"the address to the gray or deny list, or notifies the tenant's integrations. Allowlisted addresses are\n" +
+	"exempt. For example, to graylist an address for an hour after 3 distinct payloads within an hour:\n\n" +
+	"  fleetctl trigger add --count payloads --threshold 3 --within 1h --list gray --for 1h"
 
 func (a *app) triggerCommand() *cobra.Command {
-	return commandGroup("trigger", "Reactions to what clients do", triggerLong, a.triggerAdd(), a.triggerList(), a.triggerShow(), a.triggerTest(), a.triggerRemove())
+	return commandGroup("trigger", "Manage automatic responses to client activity", triggerLong, a.triggerAdd(), a.triggerList(), a.triggerShow(), a.triggerTest(), a.triggerDelete())
 }
 
-// triggerFlags describe a trigger.
+// triggerFlags registers the flags that define a trigger and returns a function that builds its spec.
 func triggerFlags(cmd *cobra.Command) func() fleet.TriggerSpec {
 	f := cmd.Flags()
-	count := f.String("count", string(fleet.CountPayloads), "what is counted of one address: payloads (different ones), attack_types or hits")
-	types := f.StringSlice("attack-types", nil, "only events of these types; several by commas")
-	hosts := f.StringSlice("hosts", nil, "only events of these hosts; several by commas")
-	threshold := f.Int("threshold", 3, "count from which on it reacts")
-	within := f.Duration("within", time.Hour, "time within which it counts, 1m to 24h")
-	list := f.String("list", "", "list that the address is put on: gray or deny")
-	ttl := f.Duration("for", time.Hour, "how long it stays there, 1m to 720h")
-	most := f.Int("max-entries", 0, "how many addresses it may have on lists at one time (default 1000)")
-	notify := f.Bool("notify", false, "tell the tenant's integrations")
-	comment := f.String("comment", "", "what the trigger is for")
+	count := f.String("count", string(fleet.CountPayloads), "metric per address: payloads (distinct), attack_types or hits")
+	types := f.StringSlice("attack-types", nil, "comma-separated attack types to count")
+	hosts := f.StringSlice("hosts", nil, "comma-separated hosts to count")
+	threshold := f.Int("threshold", 3, "count at which the trigger fires")
+	within := f.Duration("within", time.Hour, "counting window, 1m to 24h")
+	list := f.String("list", "", "list to add the address to: gray or deny")
+	ttl := f.Duration("for", time.Hour, "how long the address stays on the list, 1m to 720h")
+	maxEntries := f.Int("max-entries", 0, "maximum number of addresses listed by this trigger (default 1000)")
+	notify := f.Bool("notify", false, "notify the tenant's integrations")
+	comment := f.String("comment", "", "comment to store with the trigger")
 	completeFlag(cmd, "count", completeWords(fleet.TriggerCounts...))
 	completeFlag(cmd, "attack-types", completeWords(fleet.AttackTypes...))
 	completeFlag(cmd, "list", completeWords(fleet.ListGray, fleet.ListDeny))
 	return func() fleet.TriggerSpec {
 		s := fleet.TriggerSpec{
 			Count: fleet.TriggerCount(*count), Threshold: *threshold, WindowSeconds: int(*within / time.Second),
-			List: fleet.IPList(*list), MaxEntries: *most, Notify: *notify, Comment: *comment,
+			List: fleet.IPList(*list), MaxEntries: *maxEntries, Notify: *notify, Comment: *comment,
 		}
 		if s.List != "" {
 			s.TTLSeconds = int(*ttl / time.Second)
@@ -62,11 +60,11 @@ func (a *app) triggerAdd() *cobra.Command {
 		Example: "  fleetctl trigger add --count payloads --threshold 3 --within 1h --list gray --for 1h\n  fleetctl trigger add --count hits --threshold 100 --within 10m --notify",
 	}
 	spec := triggerFlags(cmd)
-	id := cmd.Flags().String("id", "", "id of the trigger (default made by the control plane)")
+	id := cmd.Flags().String("id", "", "trigger ID (default: generated)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		in := client.TriggerCreate{ID: fleet.TriggerID(*id), Spec: spec()}
 		if in.Spec.List == "" && !in.Spec.Notify {
-			return usagef(cmd, "what should the trigger do? give --list gray, --list deny or --notify")
+			return usagef(cmd, "specify an action: --list gray, --list deny or --notify")
 		}
 		if err := in.Spec.Validate(); err != nil {
 			return err
@@ -76,7 +74,7 @@ func (a *app) triggerAdd() *cobra.Command {
 			return err
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, s.path("triggers"), in, func(t fleet.Trigger) error {
-			return a.printLine("trigger %s is added: %s", t.ID, triggerText(t.Spec))
+			return a.printLine("trigger %s added: %s", t.ID, triggerText(t.Spec))
 		})
 	}
 	return cmd
@@ -88,20 +86,20 @@ func triggerText(s fleet.TriggerSpec) string {
 		text += fmt.Sprintf(": %slist for %s", s.List, compactDuration(s.TTL()))
 	}
 	if s.Notify {
-		text += ", tell integrations"
+		text += ", notify integrations"
 	}
 	return text
 }
 
 func (a *app) triggerList() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the triggers", Args: exactArgs(), Example: "  fleetctl trigger list",
+		Use: "list", Short: "List triggers", Args: exactArgs(), Example: "  fleetctl trigger list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.tenantSession(cmd)
 			if err != nil {
 				return err
 			}
-			return printList(cmd.Context(), a, s, listing{path: s.path("triggers")}, []string{"TRIGGER", "WHAT", "COMMENT", "AGE"}, func(t fleet.Trigger) []any {
+			return printList(cmd.Context(), a, s, listing{path: s.path("triggers")}, []string{"TRIGGER", "DEFINITION", "COMMENT", "AGE"}, func(t fleet.Trigger) []any {
 				return []any{t.ID, triggerText(t.Spec), t.Spec.Comment, a.age(t.CreatedAt)}
 			})
 		},
@@ -119,12 +117,12 @@ func (a *app) triggerShow() *cobra.Command {
 			return get(cmd.Context(), a, s, s.path("triggers", args[0]), func(v fleet.Trigger) error {
 				t := newTable(a.Out)
 				t.row("trigger", v.ID)
-				t.row("what", triggerText(v.Spec))
+				t.row("definition", triggerText(v.Spec))
 				t.row("attack types", joinComma(v.Spec.AttackTypes))
 				t.row("hosts", joinComma(v.Spec.Hosts))
-				t.row("addresses at one time", v.Spec.Entries())
+				t.row("max entries", v.Spec.Entries())
 				t.row("comment", v.Spec.Comment)
-				t.row("made", a.age(v.CreatedAt))
+				t.row("created", a.age(v.CreatedAt))
 				return t.flush()
 			})
 		},
@@ -133,7 +131,7 @@ func (a *app) triggerShow() *cobra.Command {
 
 func (a *app) triggerTest() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "test", Short: "Show whom a trigger would react to now", Args: exactArgs(), Long: "Show which addresses a trigger would react to by the events that are there. Nothing is changed.",
+		Use: "test", Short: "Preview the addresses that a trigger would match", Args: exactArgs(), Long: "Show the addresses that a trigger would match based on the stored events. Nothing is changed.",
 		Example: "  fleetctl trigger test --count payloads --threshold 3 --within 24h --list gray",
 	}
 	spec := triggerFlags(cmd)
@@ -151,13 +149,13 @@ func (a *app) triggerTest() *cobra.Command {
 		}
 		return call(cmd.Context(), a, s, http.MethodPost, s.path("triggers", "test"), in, func(p client.Page[client.TriggerHit]) error {
 			if len(p.Items) == 0 {
-				return a.printLine("it would react to nobody")
+				return a.printLine("no address matches")
 			}
-			t := newTable(a.Out, "ADDRESS", "COUNT", "REMARK")
+			t := newTable(a.Out, "ADDRESS", "COUNT", "NOTE")
 			for _, h := range p.Items {
 				remark := ""
 				if h.Allowlisted {
-					remark = "on the allowlist: nothing happens to it"
+					remark = "allowlisted: exempt"
 				}
 				t.row(h.Address, h.Count, remark)
 			}
@@ -167,12 +165,12 @@ func (a *app) triggerTest() *cobra.Command {
 	return cmd
 }
 
-func (a *app) triggerRemove() *cobra.Command {
+func (a *app) triggerDelete() *cobra.Command {
 	return &cobra.Command{
-		Use: "rm TRIGGER", Aliases: []string{"delete"}, Short: "Delete a trigger", Args: exactArgs("TRIGGER"), ValidArgsFunction: firstArg(a.completeField("id", "triggers")), Example: "  fleetctl trigger delete trigger-0123456789abcdef",
-		Long: "Delete a trigger. The addresses that it put on lists stay there until they end: 'fleetctl iplist list' shows them.",
+		Use: "delete TRIGGER", Aliases: []string{"rm"}, Short: "Delete a trigger", Args: exactArgs("TRIGGER"), ValidArgsFunction: firstArg(a.completeField("id", "triggers")), Example: "  fleetctl trigger delete trigger-0123456789abcdef",
+		Long: "Delete a trigger. Its list entries remain until they expire (see 'fleetctl iplist list').",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.deleteTenantObject(cmd, "trigger "+args[0]+" is deleted", "triggers", args[0])
+			return a.deleteTenantObject(cmd, "trigger "+args[0]+" deleted", "triggers", args[0])
 		},
 	}
 }

@@ -16,13 +16,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// pollEvery is the pause between two looks at something that is waited for.
-const pollEvery = time.Second
+// pollInterval is the delay between polls of a waiting command.
+const pollInterval = time.Second
 
-// progress shows a line: on a terminal in place, else when it changes.
+// progress prints a status line. It updates the line in place on a terminal and otherwise prints only changes.
 type progress struct {
 	w     io.Writer
-	width int // of the terminal; 0: none
+	width int // terminal width, or 0 if not a terminal
 	last  string
 }
 
@@ -48,24 +48,24 @@ func (p *progress) show(line, elapsed string) {
 	p.last = line
 }
 
-// end leaves the live line.
+// end clears the in-place status line.
 func (p *progress) end() {
 	if p.width > 0 && p.last != "" {
 		_, _ = fmt.Fprint(p.w, "\r\x1b[K")
 	}
 }
 
-// wait calls look until it says done, showing its line. An API that is away meanwhile is waited for too.
-func (a *app) wait(ctx context.Context, timeout time.Duration, what string, look func(context.Context) (done bool, line string, err error)) error {
+// wait calls poll until it reports done, showing its status line. It retries while the API is unavailable.
+func (a *app) wait(ctx context.Context, timeout time.Duration, timeoutMsg string, poll func(context.Context) (done bool, line string, err error)) error {
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	p := a.newProgress()
 	defer p.end()
-	begin, last := a.Now(), "nothing was seen yet"
-	tick := time.NewTicker(pollEvery)
+	start, last := a.Now(), "no response yet"
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
-		done, line, err := look(limited)
+		done, line, err := poll(limited)
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -79,12 +79,12 @@ func (a *app) wait(ctx context.Context, timeout time.Duration, what string, look
 		default:
 			return err
 		}
-		p.show(last, roundDuration(a.Now().Sub(begin)))
+		p.show(last, roundDuration(a.Now().Sub(start)))
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-limited.Done():
-			return fleet.NewError(fleet.ErrTimeout, "timeout", "%s after %s: %s", what, timeout, last)
+			return fleet.NewError(fleet.ErrTimeout, "timeout", "%s after %s: %s", timeoutMsg, timeout, last)
 		case <-tick.C:
 		}
 	}
@@ -93,10 +93,11 @@ func (a *app) wait(ctx context.Context, timeout time.Duration, what string, look
 func (a *app) hostWait() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "wait NAME", Short: "Wait until a host is active", Args: exactArgs("NAME"), ValidArgsFunction: firstArg(a.completeHosts),
-		Long:    "Wait until a host is active: HTTPS works through the edge with a valid certificate. What is missing is shown meanwhile; exit 5 when the time is over.",
+		Long: "Wait until a host is active, meaning that it serves HTTPS through the edge with a valid certificate.\n" +
+			"Pending conditions are shown while waiting. Exits 5 on timeout.",
 		Example: "  fleetctl host wait shop.example.com --timeout 10m",
 	}
-	timeout := cmd.Flags().Duration("timeout", 10*time.Minute, "how long to wait")
+	timeout := cmd.Flags().Duration("timeout", 10*time.Minute, "maximum time to wait")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s, err := a.tenantSession(cmd)
 		if err != nil {
@@ -114,7 +115,7 @@ func (a *app) hostWait() *cobra.Command {
 	return cmd
 }
 
-// hostLine says in one line how a host stands and what is missing.
+// hostLine summarizes a host's status and its first unmet condition.
 func hostLine(o fleet.HostObserved) string {
 	line := fmt.Sprintf("%s, %s", o.Status, o.Phase)
 	for _, c := range []fleet.Condition{o.Ownership, o.Certificate, o.Routing} {

@@ -11,28 +11,28 @@ import (
 
 // watchFlag adds --watch.
 func watchFlag(cmd *cobra.Command) *bool {
-	return cmd.Flags().Bool("watch", false, "show it again whenever it changes, until interrupted; with -o json one object a line")
+	return cmd.Flags().Bool("watch", false, "watch for changes until interrupted; with -o json, print one object per line")
 }
 
-// watchObject shows an object, and again whenever it is another one. A terminal is cleared before; elsewhere a line is
-// between two. Members that are away are said once each time, and waited for.
+// watchObject prints an object whenever it changes. It clears a terminal first, and otherwise prints a separator line.
+// Connection failures are reported and retried.
 func watchObject[T any](ctx context.Context, a *app, s *session, path string, show func(T) error) error {
-	began := false
-	o := client.WatchOptions{OnError: func(err error) { a.notef("trying again: %v", err) }}
+	printed := false
+	o := client.WatchOptions{OnError: func(err error) { a.notef("retrying: %v", err) }}
 	return client.Watch(ctx, s.Client, path, nil, o, func(raw json.RawMessage) error {
 		switch {
 		case a.isJSON():
-			return answer(a, append(raw, '\n'), show)
+			return printResponse(a, append(raw, '\n'), show)
 		case isTerminal(a.Out):
 			if err := write(a.Out, []byte("\x1b[H\x1b[2J")); err != nil {
 				return err
 			}
-		case began:
+		case printed:
 			if err := a.printLine("---"); err != nil {
 				return err
 			}
 		}
-		began = true
-		return answer(a, raw, show)
+		printed = true
+		return printResponse(a, raw, show)
 	})
 }

@@ -11,7 +11,7 @@ import (
 
 func (a *app) whoamiCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "whoami", Short: "Show what the token may do", Example: "  fleetctl whoami", Args: exactArgs(),
+		Use: "whoami", Short: "Show the current token's identity and permissions", Example: "  fleetctl whoami", Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.session()
 			if err != nil {
@@ -24,20 +24,20 @@ func (a *app) whoamiCommand() *cobra.Command {
 				t.row("tenant", w.Token.Tenant)
 				t.row("acts for", "the "+w.Party)
 				t.row("user", w.Token.Owner)
-				t.row("permissions", join(w.Permissions))
+				t.row("permissions", joinCompact(w.Permissions))
 				if !w.Token.ExpiresAt.IsZero() {
-					t.row("ends", a.age(w.Token.ExpiresAt))
+					t.row("expires", a.age(w.Token.ExpiresAt))
 				}
 				t.row("comment", w.Token.Comment)
-				t.row("made", a.age(w.Token.CreatedAt))
+				t.row("created", a.age(w.Token.CreatedAt))
 				return t.flush()
 			})
 		},
 	}
 }
 
-// build is what this program was built from.
-type build struct {
+// buildInfo describes the fleetctl build.
+type buildInfo struct {
 	Version  string `json:"version"`
 	Revision string `json:"revision,omitempty"`
 	Go       string `json:"go"`
@@ -57,18 +57,18 @@ func (a *app) versionCommand() *cobra.Command {
 	}
 }
 
-const unknown = "dev"
+const devVersion = "dev"
 
-// version is set when the program is built (see Makefile).
-var version = unknown
+// version is set at link time by the Makefile.
+var version = devVersion
 
-func readBuild() build {
-	b := build{Version: version, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
+func readBuild() buildInfo {
+	b := buildInfo{Version: version, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return b
 	}
-	if v := info.Main.Version; version == unknown && v != "" && v != "(devel)" {
+	if v := info.Main.Version; version == devVersion && v != "" && v != "(devel)" {
 		b.Version = v
 	}
 	for _, s := range info.Settings {

@@ -8,10 +8,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/configfile"
 )
 
-// maxFile bounds a file that a person wrote.
+// maxFile is the maximum size of an input file, in bytes.
 const maxFile = 1 << 20
 
-// readFile reads a file that a person named; "-" is the standard input.
+// readFile reads a user-specified file, or standard input for "-".
 func (a *app) readFile(field, path string) ([]byte, error) {
 	r := a.In
 	if path != "-" {
@@ -19,7 +19,7 @@ func (a *app) readFile(field, path string) ([]byte, error) {
 		if err != nil {
 			return nil, fleet.Invalid(field, "%v", err)
 		}
-		defer func() { _ = f.Close() }() // it was only read
+		defer func() { _ = f.Close() }() // read-only
 		r = f
 	}
 	b, err := io.ReadAll(io.LimitReader(r, maxFile+1))
@@ -27,17 +27,17 @@ func (a *app) readFile(field, path string) ([]byte, error) {
 		return nil, fleet.Invalid(field, "read %s: %v", path, err)
 	}
 	if len(b) > maxFile {
-		return nil, fleet.NewError(fleet.ErrTooLarge, field, "%s has more than %d bytes", path, maxFile)
+		return nil, fleet.NewError(fleet.ErrTooLarge, field, "%s is larger than %d bytes", path, maxFile)
 	}
 	return b, nil
 }
 
-// decodeYAML reads one document of YAML, or of JSON, which is YAML too, and checks it. Errors name the file, the line
-// and the field, and never quote other lines: they may hold a token.
+// decodeYAML decodes one YAML or JSON document into v and validates it with check. Errors name the file, line and
+// field. They never quote other lines, which may contain a token.
 func decodeYAML(name string, b []byte, v any, check func() error) error {
 	err := configfile.Parse(name, b, v, func() error {
 		if err := check(); err != nil {
-			return fleet.AsError(err) // with all that was wrapped around the message
+			return fleet.AsError(err) // keeps the text of wrapping errors in the message
 		}
 		return nil
 	})

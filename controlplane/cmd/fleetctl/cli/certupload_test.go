@@ -61,8 +61,8 @@ func TestCertUpload_PKCS12(t *testing.T) {
 		flags            []string
 		env, stdin, want string
 	}{
-		"password from the environment": {flags: []string{"--cert", file}, env: pfxPassword, want: "is stored"},
-		"password from standard input":  {flags: []string{"--cert", file, "--password-file", "-"}, env: "ignored", stdin: pfxPassword + "\r\n", want: "is stored"},
+		"password from the environment": {flags: []string{"--cert", file}, env: pfxPassword, want: "uploaded (generation"},
+		"password from standard input":  {flags: []string{"--cert", file, "--password-file", "-"}, env: "ignored", stdin: pfxPassword + "\r\n", want: "uploaded (generation"},
 		"no password":                   {flags: []string{"--cert", file}, want: "use --password-file or set FLEETCTL_CERT_PASSWORD"},
 		"wrong password":                {flags: []string{"--cert", file}, env: "wrong", want: "incorrect password"},
 		"missing password file":         {flags: []string{"--cert", file, "--password-file", file + ".none"}, want: "no such file"},
@@ -91,7 +91,7 @@ func TestCertUpload_PromptsWithoutEcho(t *testing.T) {
 	screen, tty := terminal(t)
 	code := make(chan int, 1)
 	go func() {
-		code <- on(t.Context(), t, api, tty, "cert", "upload", "shop.example.com", "--tenant", "acme", "--cert", file)
+		code <- runOnTerminal(t.Context(), t, api, tty, "cert", "upload", "shop.example.com", "--tenant", "acme", "--cert", file)
 	}()
 	await(t, screen, "Password for ")
 	if _, err := screen.WriteString(pfxPassword + "\r"); err != nil {
@@ -100,7 +100,7 @@ func TestCertUpload_PromptsWithoutEcho(t *testing.T) {
 	if got := <-code; got != fleet.ExitOK {
 		t.Fatalf("exit code = %d, want 0", got)
 	}
-	if shown := await(t, screen, "is stored"); strings.Contains(shown, "horse") {
+	if shown := await(t, screen, "uploaded (generation"); strings.Contains(shown, "horse") {
 		t.Errorf("the terminal shows the password: %q", shown)
 	}
 }

@@ -6,21 +6,21 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// NewProgress is the progress of a terminal of that width; 0 is none.
+// NewProgress returns a progress line for a terminal of the given width. Zero means no terminal.
 func NewProgress(w io.Writer, width int) interface {
 	Show(line, elapsed string)
 	End()
 } {
-	return shown{&progress{w: w, width: width}}
+	return testProgress{&progress{w: w, width: width}}
 }
 
-type shown struct{ *progress }
+type testProgress struct{ *progress }
 
-func (s shown) Show(line, elapsed string) { s.show(line, elapsed) }
-func (s shown) End()                      { s.end() }
+func (s testProgress) Show(line, elapsed string) { s.show(line, elapsed) }
+func (s testProgress) End()                      { s.end() }
 
-// Root is the tree of commands.
+// Root returns the root command.
 func Root(o Options) *cobra.Command { return (&app{Options: o}).root() }
 
-// StaleReads names the commands that take --stale.
+// StaleReads lists the commands that accept --stale.
 var StaleReads = staleReads

@@ -18,29 +18,29 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 )
 
-// goodToken is the one that the fake API knows.
+// goodToken is the only token that the fake API accepts.
 const goodToken = "eft1.tok-1.good"
 
-// exchange is one request that the fake API expects, and its answer.
+// exchange is an expected request and its canned response.
 type exchange struct {
-	request string // method and URI
-	body    string // expected JSON; empty: not looked at
-	header  string // expected "Name: value"; empty: not looked at
-	status  int
-	answer  string
-	headers []string // of the answer: "Name: value"
-	stream  bool     // the answer is sent as server-sent events, one a line, and the stream stays open
+	request  string // method and URI
+	body     string // expected JSON, or empty to accept any body
+	header   string // expected "Name: value", or empty to accept any headers
+	status   int
+	response string
+	headers  []string // response headers as "Name: value"
+	stream   bool     // send each response line as a server-sent event and keep the stream open
 }
 
-// fakeAPI answers canned answers to exactly the expected requests, over TLS. The same request again gets the answer
-// that follows, the last for ever.
+// fakeAPI is a TLS server that serves canned responses to the expected requests. Repeated requests get successive
+// responses, and the last one repeats.
 type fakeAPI struct {
 	*httptest.Server
 	logf func(format string, args ...any)
 	done chan struct{}
-	// files are answers that are no text, by what stands for them.
+	// files maps a placeholder to a binary response body.
 	files map[string]string
-	// onRequest, if set, is called when an answer was written.
+	// onRequest, if set, is called after a response is written.
 	onRequest func()
 
 	mu        sync.Mutex
@@ -60,21 +60,28 @@ func newFakeAPI(logf func(string, ...any), routes string) (*fakeAPI, error) {
 	return f, nil
 }
 
-// parse reads exchanges: "> METHOD URI", optionally "+ Name: value" for a header and "= JSON" for the body, "< STATUS [stream]", optionally "^ Name: value" for headers, then the answer.
+// parse reads exchanges in this format, where only the > and < lines are required:
+//
+//	> METHOD URI
+//	+ Request-Header: value
+//	= request JSON
+//	< STATUS [stream]
+//	^ Response-Header: value
+//	response body
 func (f *fakeAPI) parse(routes string) error {
 	for block := range strings.SplitSeq("\n"+routes, "\n> ") {
 		if strings.TrimSpace(block) == "" {
 			continue
 		}
-		head, answer, ok := strings.Cut(block, "\n< ")
+		head, response, ok := strings.Cut(block, "\n< ")
 		if !ok {
-			return fmt.Errorf("no answer in %q", block)
+			return fmt.Errorf("no response in %q", block)
 		}
 		var e exchange
 		e.request, e.body, _ = strings.Cut(head, "\n= ")
 		e.request, e.header, _ = strings.Cut(e.request, "\n+ ")
 		e.request = strings.TrimSpace(e.request)
-		status, rest, _ := strings.Cut(answer, "\n")
+		status, rest, _ := strings.Cut(response, "\n")
 		status, e.stream = strings.CutSuffix(status, " stream")
 		var err error
 		if e.status, err = strconv.Atoi(strings.TrimSpace(status)); err != nil {
@@ -84,7 +91,7 @@ func (f *fakeAPI) parse(routes string) error {
 			line, after, _ := strings.Cut(rest, "\n")
 			e.headers, rest = append(e.headers, line[2:]), after
 		}
-		e.answer = strings.TrimSuffix(rest, "\n") + "\n"
+		e.response = strings.TrimSuffix(rest, "\n") + "\n"
 		f.exchanges[e.request] = append(f.exchanges[e.request], e)
 	}
 	return nil
@@ -116,24 +123,24 @@ func (f *fakeAPI) next(request string) (exchange, bool) {
 
 func (f *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Header.Get("Authorization") != "Bearer "+goodToken {
-		problem(w, client.Problem{Status: 401, Title: "Unauthorized", Kind: "unauthenticated", Field: "token", Detail: "the API token is not known: check FLEETCTL_TOKEN, or ask for a new token"})
+		writeProblem(w, client.Problem{Status: 401, Title: "Unauthorized", Kind: "unauthenticated", Field: "token", Detail: "the API token is not known: check FLEETCTL_TOKEN, or ask for a new token"})
 		return
 	}
 	request := r.Method + " " + r.URL.RequestURI()
 	e, ok := f.next(request)
 	if !ok {
-		f.logf("the fake API expected no %s", request)
+		f.logf("fake API: unexpected request %s", request)
 		http.Error(w, "unexpected request", http.StatusTeapot)
 		return
 	}
 	if name, value, _ := strings.Cut(e.header, ": "); r.Header.Get(name) != value {
-		f.logf("the fake API expected the header %s, got %q", e.header, r.Header.Get(name))
+		f.logf("fake API: want header %s, got %q", e.header, r.Header.Get(name))
 		http.Error(w, "unexpected header", http.StatusTeapot)
 		return
 	}
 	body, err := io.ReadAll(r.Body)
 	if err != nil || e.body != "" && !sameJSON(body, []byte(e.body)) {
-		f.logf("the fake API expected the body %s, got %s (%v)", e.body, body, err)
+		f.logf("fake API: want body %s, got %s (%v)", e.body, body, err)
 		http.Error(w, "unexpected body", http.StatusTeapot)
 		return
 	}
@@ -151,24 +158,24 @@ func (f *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set(name, value)
 	}
 	w.WriteHeader(e.status)
-	if content, ok := f.files[e.answer]; ok {
-		e.answer = content
+	if content, ok := f.files[e.response]; ok {
+		e.response = content
 	}
-	_, _ = io.WriteString(w, e.answer)
+	_, _ = io.WriteString(w, e.response)
 	if f.onRequest != nil {
 		f.onRequest()
 	}
 }
 
-// stream sends like huma does: the header goes out with the first event.
+// stream sends server-sent events. Like huma, it writes the header with the first event.
 func (f *fakeAPI) stream(w http.ResponseWriter, r *http.Request, e exchange) {
 	w.Header().Set("Content-Type", "text/event-stream")
-	for line := range strings.SplitSeq(strings.TrimSpace(e.answer), "\n") {
+	for line := range strings.SplitSeq(strings.TrimSpace(e.response), "\n") {
 		_, _ = fmt.Fprintf(w, "event: event\ndata: %s\n\n", line)
 		w.(http.Flusher).Flush()
 	}
 	if e.status != http.StatusOK {
-		return // the member goes away
+		return // simulate a lost member
 	}
 	select {
 	case <-r.Context().Done():
@@ -176,7 +183,7 @@ func (f *fakeAPI) stream(w http.ResponseWriter, r *http.Request, e exchange) {
 	}
 }
 
-func problem(w http.ResponseWriter, p client.Problem) {
+func writeProblem(w http.ResponseWriter, p client.Problem) {
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(p.Status)
 	_ = json.NewEncoder(w).Encode(p)

@@ -161,7 +161,7 @@ func (a *app) publish(ctx context.Context, s *session, path string, r updates.Re
 	}
 	query := url.Values{}
 	if reset {
-		query.Set("anew", "true")
+		query.Set("reset", "true")
 	}
 	raw, err := s.Raw(ctx, http.MethodPost, apiPath("releases"), query, r)
 	if err != nil {
@@ -275,7 +275,7 @@ func (a *app) releaseEOL() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "end"), client.ReleaseEndOfLife{At: end}, func(updates.Summary) error {
+		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "end-of-life"), client.ReleaseEndOfLife{At: end}, func(updates.Summary) error {
 			return a.printLine("release %s is supported until %s", args[0], a.endOfLifeText(end))
 		})
 	}

@@ -170,7 +170,7 @@ func (a *app) rolloutAction(action, short, detail string, needsConfirm, canFollo
 }
 
 func (a *app) sendRolloutAction(ctx context.Context, s *session, id string, in client.RolloutAction, detail string, wait bool) error {
-	raw, err := s.Raw(ctx, http.MethodPost, apiPath("rollouts", id, "acts"), nil, in)
+	raw, err := s.Raw(ctx, http.MethodPost, apiPath("rollouts", id, "actions"), nil, in)
 	if err != nil {
 		return err
 	}

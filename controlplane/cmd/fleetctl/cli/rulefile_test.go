@@ -11,12 +11,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func FuzzRulesOfEveryKindSurviveYAML(f *testing.F) {
+func FuzzRulesYAMLRoundTrip(f *testing.F) {
 	for _, text := range []string{"plain", "null", "no", "1e3", "0x10", "~", "- a", "? a", "a: b", "a #b", " a ", "  a\n b\n\n", "a\r\nb", "a\tb", "\n", `\d+"'`, "*", "{{host}}", "ü\u2028", ".inf", "<<", "---", "2026-11-05"} {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		text = strings.ToValidUTF8(text, "") // it came as JSON
+		text = strings.ToValidUTF8(text, "") // rules arrive as JSON, so they are valid UTF-8
 		var want, got rulesFile
 		for _, kind := range fleet.RuleKinds {
 			want.Rules = append(want.Rules, client.RuleEntry{ID: "0123", RuleSpec: fleet.RuleSpec{
@@ -31,7 +31,7 @@ func FuzzRulesOfEveryKindSurviveYAML(f *testing.F) {
 			t.Fatal(err)
 		}
 		if err := decodeYAML("rules.yaml", out.Bytes(), &got, func() error { return nil }); err != nil || !reflect.DeepEqual(want, got) {
-			t.Errorf("%q does not come back: %v", text, err)
+			t.Errorf("%q does not round-trip: %v", text, err)
 		}
 	})
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// run runs fleetctl in this process against f, if there is one.
+// run runs fleetctl in process against f, which may be nil.
 func run(ctx context.Context, t *testing.T, f *fakeAPI, out *lines, args ...string) (code int, stderr string) {
 	t.Helper()
 	env := map[string]string{"HOME": t.TempDir(), "FLEETCTL_TOKEN": goodToken, "FLEETCTL_TENANT": "acme"}
@@ -33,7 +33,7 @@ func run(ctx context.Context, t *testing.T, f *fakeAPI, out *lines, args ...stri
 	return code, errs.String()
 }
 
-// lines is an output that calls full when it has got that many lines.
+// lines is an output buffer that calls full once it contains want lines.
 type lines struct {
 	bytes.Buffer
 	want int
@@ -60,7 +60,7 @@ const tailRoutes = `
 {"event_id":"n1:b:2","time":"2026-11-21T11:59:59Z","host":"shop.example.com","type":"xss","block_status":"monitored","client_ip":"198.51.100.8","method":"POST","path":"/\u001b[2J"}
 `
 
-func TestTailGoesOnOverABrokenStreamUntilAnInterrupt(t *testing.T) {
+func TestEventTail_Reconnects(t *testing.T) {
 	for name, test := range map[string]struct {
 		args []string
 		want []string
@@ -70,7 +70,7 @@ func TestTailGoesOnOverABrokenStreamUntilAnInterrupt(t *testing.T) {
 			"11:59:58  blocked    sqli      shop.example.com          198.51.100.7     GET /?id=1",
 			`11:59:59  monitored  xss       shop.example.com          198.51.100.8     POST /\x1b[2J`,
 		}},
-		"NDJSON, as the API sent it": {[]string{"event", "tail", "-o", "json"}, []string{
+		"json": {[]string{"event", "tail", "-o", "json"}, []string{
 			`{"event_id":"n1:b:1","time":"2026-11-21T11:59:58Z","host":"shop.example.com","type":"sqli","block_status":"blocked","client_ip":"198.51.100.7","method":"GET","path":"/?id=1", "later":1e3}`,
 			`{"event_id":"n1:b:2","time":"2026-11-21T11:59:59Z","host":"shop.example.com","type":"xss","block_status":"monitored","client_ip":"198.51.100.8","method":"POST","path":"/\u001b[2J"}`,
 		}},
@@ -85,7 +85,7 @@ func TestTailGoesOnOverABrokenStreamUntilAnInterrupt(t *testing.T) {
 			if code != fleet.ExitInterrupted {
 				t.Errorf("exit code %d, want %d", code, fleet.ExitInterrupted)
 			}
-			if want := "the API ended the stream; connecting again"; !strings.Contains(stderr, want) || strings.Count(stderr, "\n") != 1 {
+			if want := "the API ended the stream; reconnecting"; !strings.Contains(stderr, want) || strings.Count(stderr, "\n") != 1 {
 				t.Errorf("stderr is %q, want one line with %q", stderr, want)
 			}
 			if diff := cmp.Diff(strings.Join(test.want, "\n")+"\n", out.String()); diff != "" {
@@ -95,7 +95,7 @@ func TestTailGoesOnOverABrokenStreamUntilAnInterrupt(t *testing.T) {
 	}
 }
 
-func TestTailEndsAtOnceWhenItMayNot(t *testing.T) {
+func TestEventTail_FailsFast(t *testing.T) {
 	f := startAPI(t, `> GET /v1/tenants/acme/events?limit=1
 < 404
 {"status":404,"kind":"not_found","field":"tenant","detail":"tenant acme does not exist"}`)
@@ -105,7 +105,7 @@ func TestTailEndsAtOnceWhenItMayNot(t *testing.T) {
 	}
 }
 
-func TestAnInterruptWhileWaitingSaysNothing(t *testing.T) {
+func TestHostWait_InterruptIsSilent(t *testing.T) {
 	f := startAPI(t, `> GET /v1/tenants/acme/hosts/a.example.com
 < 200
 {"name":"a.example.com","observed":{"status":"pending","phase":"claimed"}}`)
@@ -115,18 +115,18 @@ func TestAnInterruptWhileWaitingSaysNothing(t *testing.T) {
 	var out lines
 	code, stderr := run(ctx, t, f, &out, "host", "wait", "a.example.com")
 	if code != fleet.ExitInterrupted || out.Len() > 0 || strings.Contains(stderr, "fleetctl:") {
-		t.Errorf("exit code %d, said %q and %q", code, out.String(), stderr)
+		t.Errorf("got exit code %d, stdout %q, stderr %q; want 130 and no error output", code, out.String(), stderr)
 	}
 }
 
-func TestAllAddressesAreTriedAndNamed(t *testing.T) {
+func TestRun_ListsUnreachableAddresses(t *testing.T) {
 	code, stderr := run(t.Context(), t, nil, &lines{}, "whoami", "--addr", "127.0.0.1:1,https://127.0.0.1:2")
 	if code != fleet.ExitFailure || !strings.Contains(stderr, "the API at https://127.0.0.1:1, https://127.0.0.1:2 cannot be reached") {
 		t.Errorf("exit code %d, stderr %q", code, stderr)
 	}
 }
 
-func TestProgressIsLiveOnATerminalAndALineForEachChangeElsewhere(t *testing.T) {
+func TestProgress_Output(t *testing.T) {
 	for name, test := range map[string]struct {
 		width int
 		want  string

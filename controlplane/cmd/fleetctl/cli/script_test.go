@@ -19,7 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
 )
 
-// noon is the time of every script, so that ages do not change.
+// noon is the fixed clock of all tests, so that printed ages are stable.
 func noon() time.Time { return time.Date(2026, 11, 21, 12, 0, 0, 0, time.UTC) }
 
 func TestMain(m *testing.M) {
@@ -31,13 +31,13 @@ func TestMain(m *testing.M) {
 	}})
 }
 
-// TestScripts runs the commands against an API that answers what each script says:
+// TestScripts runs the scripts in testdata/script against a fake API. They can use these commands:
 //
-//	api FILE FILES…    starts one and points fleetctl at it; the answer {NAME} is the content of one of FILES
-//	snapshot FILE      writes a snapshot of cluster c1 at index 77
-//	exits CODE ARGS…   runs fleetctl and wants that exit code
-//	same STREAM FILE   wants stdout or stderr byte by byte
-//	mode MODE FILE     wants a file's permissions, octal
+//	api FILE FILES…    start a fake API with the routes in FILE; the response {NAME} is the content of NAME in FILES
+//	snapshot FILE      write a snapshot of cluster c1 at index 77
+//	exits CODE ARGS…   run fleetctl and check its exit code
+//	same STREAM FILE   compare stdout or stderr with FILE byte by byte
+//	mode MODE FILE     check a file's octal permissions
 func TestScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir: "testdata/script", UpdateScripts: os.Getenv("UPDATE") != "", RequireUniqueNames: true,

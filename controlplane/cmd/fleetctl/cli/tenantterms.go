@@ -59,7 +59,7 @@ func (a *app) tenantUpdatePolicy() *cobra.Command {
 		} else if f.Changed("hold") {
 			policy.HoldUntil, policy.Pin = time.Time{}, ""
 		}
-		raw, err := s.Raw(cmd.Context(), http.MethodPut, s.path("terms"), nil, policy, client.IfMatch(t))
+		raw, err := s.Raw(cmd.Context(), http.MethodPut, s.path("update-policy"), nil, policy, client.IfMatch(t))
 		if err != nil {
 			return err
 		}

@@ -9,8 +9,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// nodeTwice is a node that changes, and is gone then; the last answer comes again for ever.
-const nodeTwice = `
+// watchRoutes serves a node that changes once and is then deleted.
+const watchRoutes = `
 > GET /v1/nodes/n1?index=0&wait=15s
 < 200
 ^ Edgefleet-Index: 5
@@ -26,19 +26,19 @@ const nodeTwice = `
 {"status":404,"kind":"not_found","detail":"node n1 does not exist"}
 `
 
-func TestWhatIsWatchedIsShownAgainWhenItChangesUntilItIsGone(t *testing.T) {
+func TestWatch_PrintsChangesUntilDeleted(t *testing.T) {
 	for name, tt := range map[string]struct{ output, want string }{
-		"a table, with a line between": {"table", "---\n"},
-		"a line of JSON each":          {"json", `{"id":"n1","spec":{"region":"eu"}}` + "\n" + `{"id":"n1","spec":{"region":"us"}}` + "\n"},
+		"table": {"table", "---\n"},
+		"json":  {"json", `{"id":"n1","spec":{"region":"eu"}}` + "\n" + `{"id":"n1","spec":{"region":"us"}}` + "\n"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			api := startAPI(t, nodeTwice)
+			api := startAPI(t, watchRoutes)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			var out lines
 			code, errs := run(ctx, t, api, &out, "node", "show", "n1", "--watch", "-o", tt.output)
 			if code != fleet.ExitNotFound || strings.Count(out.String(), tt.want) != 1 || !strings.Contains(out.String(), "eu") || !strings.Contains(out.String(), "us") {
-				t.Errorf("exit %d\n%s%s", code, out.String(), errs)
+				t.Errorf("got exit code %d, output:\n%s%s", code, out.String(), errs)
 			}
 			if tt.output == "json" && out.String() != tt.want {
 				t.Errorf("got %q", out.String())

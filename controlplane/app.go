@@ -331,10 +331,10 @@ func (m *member) openKeys(ctx context.Context) error {
 func (m *member) startAPI(ctx context.Context, ln net.Listener) {
 	a := api.New(api.Options{
 		Member: m.c.Member, State: m.state, Consensus: m.raft, Keys: m.keys, Library: m.lib, Events: m.events, Usage: m.usage, Audit: m.audit,
-		Report: m.report, HostReport: m.nodes.HostReport, Releases: m.releases, Programs: m.programs, Spread: m.spread, CheckRuleset: m.checkRuleset, Judge: m.judge, OriginsOut: m.nodes.OriginsOut, Uninspected: m.nodes.Uninspected, Checks: m.checks, PointsHere: m.pointsHere,
-		Callers: m.c.callerLimits(), OwnNames: m.c.OwnNames, Scratch: m.c.DataDir, Forward: m.forward, ForwardWaiting: m.waits, ClientCAs: m.trust.clientCAs, Telemetry: m.tel, Now: time.Now,
+		Report: m.report, SupervisorReport: m.nodes.HostReport, Releases: m.releases, Binaries: m.programs, Replicate: m.spread, CheckRuleset: m.checkRuleset, Inspect: m.judge, OriginOutages: m.nodes.OriginsOut, Uninspected: m.nodes.Uninspected, Checks: m.checks, PointsToEdge: m.pointsHere,
+		Callers: m.c.callerLimits(), ReservedNames: m.c.OwnNames, Scratch: m.c.DataDir, Forward: m.forward, ForwardBlocking: m.waits, ClientCAs: m.trust.clientCAs, Telemetry: m.tel, Now: time.Now,
 		Recheck: m.recheck, Zone: m.showZone, CheckZone: m.checkZone, CertBudget: m.certBudget, Consul: m.consul.Consul != nil, Backups: m.backupStatus, Crash: m.crasher(), OwnStats: m.ownStats, Stats: m.stats,
-		Healthy: api.Healthy{LastContact: m.c.Autopilot.LastContact, MaxTrailing: uint64(m.c.Autopilot.MaxTrailing)},
+		HealthThresholds: api.HealthThresholds{LastContact: m.c.Autopilot.LastContact, MaxTrailing: uint64(m.c.Autopilot.MaxTrailing)},
 	})
 	m.serve(ctx, "api", ln, a.Server(m.trust.apiSource))
 	m.parts.Start(ctx, "api access", a.Run)

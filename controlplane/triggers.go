@@ -16,7 +16,7 @@ func (m *member) triggerLoop() *triggers.Loop {
 	return &triggers.Loop{
 		State: m.state, Proposer: m.raft, Suspects: m.events.Suspects, Logger: m.tel.Logger, Now: utcNow,
 		Listed: func(t fleet.TenantID, a netip.Addr) (fleet.IPList, error) {
-			c, err := api.Listed(m.state.Read(), t, a, iplist.Place{}, utcNow())
+			c, err := api.LookupAddress(m.state.Read(), t, a, iplist.Place{}, utcNow())
 			return c.List, err
 		},
 		Notify: m.triggerFired,

@@ -9,19 +9,19 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// permissions is what a token may do now, in its scope.
+// permissions returns the token's current permissions within its scope.
 func (a *API) permissions(t fleet.Token) fleet.PermissionSet { return a.view().TokenPermissions(t) }
 
-// require refuses a token that lacks a permission. No operation is allowed to everyone by saying nothing.
+// require rejects a token that lacks p. An empty permission is always denied.
 func (a *API) require(t fleet.Token, p fleet.Permission) error {
 	if p == "" || !a.permissions(t).Has(p) {
-		return fleet.NewError(fleet.ErrDenied, "permission", "this needs the permission %q, which the token does not have: ask an administrator for a role that gives it", string(p))
+		return fleet.NewError(fleet.ErrDenied, "permission", "the token lacks the permission %q: ask an administrator for a role that grants it", string(p))
 	}
 	return nil
 }
 
-// requireAll refuses a caller who gives, or decides about, more than they have themselves.
-func (a *API) requireAll(ctx context.Context, what string, needed fleet.PermissionSet) error {
+// requireAll prevents privilege escalation: it rejects a caller that lacks any of the needed permissions.
+func (a *API) requireAll(ctx context.Context, action string, needed fleet.PermissionSet) error {
 	missing := a.permissions(callerOf(ctx).token).Missing(needed)
 	if len(missing) == 0 {
 		return nil
@@ -30,11 +30,11 @@ func (a *API) requireAll(ctx context.Context, what string, needed fleet.Permissi
 	for i, p := range missing {
 		names[i] = string(p)
 	}
-	return fleet.NewError(fleet.ErrDenied, "permission", "%s takes permissions that this token does not have itself: %s", what, strings.Join(names, ", "))
+	return fleet.NewError(fleet.ErrDenied, "permission", "%s requires permissions that this token does not have: %s", action, strings.Join(names, ", "))
 }
 
-// usable reports whether a token that was proven is good for anything: it has not ended, nor has its owner.
-func usable(v *state.View, t fleet.Token, now time.Time) bool {
+// isTokenActive reports whether t is unexpired and its owner, if any, is enabled.
+func isTokenActive(v *state.View, t fleet.Token, now time.Time) bool {
 	if t.Expired(now) {
 		return false
 	}
@@ -45,19 +45,19 @@ func usable(v *state.View, t fleet.Token, now time.Time) bool {
 	return ok && !u.Spec.Disabled
 }
 
-// still refuses what a token asks for that ended since.
-func (a *API) still(ctx context.Context) error {
+// checkTokenActive fails if the caller's token has expired or been revoked since authentication.
+func (a *API) checkTokenActive(ctx context.Context) error {
 	if id := callerOf(ctx).token.ID; id != "" {
-		if _, ok := a.current(id); !ok {
+		if _, ok := a.activeToken(id); !ok {
 			return errEnded
 		}
 	}
 	return nil
 }
 
-// current is a token as it is now; false if it is good for nothing any more.
-func (a *API) current(id fleet.TokenID) (fleet.Token, bool) {
+// activeToken returns the current version of a token and whether it is still active.
+func (a *API) activeToken(id fleet.TokenID) (fleet.Token, bool) {
 	v := a.view()
 	rec, ok := v.Token(id)
-	return rec.Token, ok && usable(v, rec.Token, a.o.Now())
+	return rec.Token, ok && isTokenActive(v, rec.Token, a.o.Now())
 }

@@ -1,8 +1,8 @@
-// Package api is the public API under /v1: what fleetctl, the console, customers' programs, nodes and members call.
+// Package api implements the public HTTP API under /v1, used by fleetctl, the console, customers, nodes and members.
 //
-// It owns authentication, authorisation by role and duty, input limits, errors (RFC 9457) and the shape of requests; it
-// decides nothing about state: changes are proposed, and a follower passes them on to the leader. Without a leader,
-// reads that ask for stale data, event queries and nodes' polls still answer.
+// It authenticates callers, authorizes them by permission and duty, enforces input limits and reports errors as RFC
+// 9457 problems. Mutations are proposed to Raft, and followers forward them to the leader. Stale reads, event queries
+// and node polls keep working without a leader.
 package api
 
 import (
@@ -31,29 +31,29 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// Consensus is what the API needs of Raft.
+// Consensus is the API's interface to Raft.
 type Consensus interface {
-	// Propose commits a command; on a follower it is ErrUnavailable.
+	// Propose commits a command. It returns ErrUnavailable on a follower.
 	Propose(ctx context.Context, h command.Header, b command.Body) (any, error)
-	// ReadIndex returns when the local state includes everything committed before the call.
+	// ReadIndex blocks until the local state includes everything committed before the call.
 	ReadIndex(ctx context.Context) (uint64, error)
-	// Settled returns when the local state, of the leader, includes everything committed before it led; cheap once it does.
+	// Settled blocks until the leader has applied everything committed before its term. It is cheap afterwards.
 	Settled(ctx context.Context) error
-	// Leader names the leader and whether it is this member.
+	// Leader returns the leader's ID and whether it is this member.
 	Leader() (id fleet.MemberID, self bool)
-	// Status fills in what Raft knows.
+	// Status returns the current Raft term and index.
 	Status() (term, index uint64)
-	// Suffrage lists the members of the Raft configuration.
+	// Suffrage returns the role of each member in the Raft configuration.
 	Suffrage() (map[fleet.MemberID]string, error)
-	// Admit adds a member, without a vote, unless known objects; Remove takes one out, after retire took it from the state.
-	// Neither runs while the other does.
+	// Admit adds a nonvoter unless known returns an error. Remove removes a member from Raft after retire has removed
+	// it from the state. The two are mutually exclusive.
 	Admit(ctx context.Context, id fleet.MemberID, addr string, known func() error) error
 	Remove(ctx context.Context, id fleet.MemberID, retire func() error) error
-	// TransferLeadership hands leadership to a voter, or to any with an empty id.
+	// TransferLeadership transfers leadership to the given voter, or to any voter if to is empty.
 	TransferLeadership(ctx context.Context, to fleet.MemberID) error
 }
 
-// Options configure the API.
+// Options configures the API.
 type Options struct {
 	Member    fleet.MemberID
 	State     *state.Store
@@ -61,97 +61,99 @@ type Options struct {
 	// Keys and Library are nil on a member without the KEK.
 	Keys    *keys.Keys
 	Library *blobs.Library
-	// Releases has the content of releases on this member's disk. Spread hands one to the other members, and fails unless a
-	// majority holds it then; CheckRuleset has the nodes' program load one, Judge a request. Nil: there are no others, or no
-	// program.
-	Releases     *blobs.Files
-	Spread       func(context.Context, release.File) error
+	// Releases stores managed rules releases on this member's disk.
+	Releases *blobs.Files
+	// Replicate copies a release to the other members and fails unless a majority stores it. It is nil if there are no
+	// other members.
+	Replicate func(context.Context, release.File) error
+	// CheckRuleset verifies that the node binary can load a release. It is nil if no node binary is available.
 	CheckRuleset func(ctx context.Context, content []byte) error
-	Judge        func(context.Context, sample.Case) (sample.Result, error)
-	// Programs has the files of releases of the edge hosts' programs on this member's disk.
-	Programs *blobs.Programs
+	// Inspect runs a sample request through the node binary. It is nil if no node binary is available.
+	Inspect func(context.Context, sample.Case) (sample.Result, error)
+	// Binaries stores the files of binary releases on this member's disk.
+	Binaries *blobs.Programs
 	Events   *events.Store
-	// Usage is what nodes counted of endpoints.
+	// Usage holds the endpoint usage reported by nodes.
 	Usage *usage.Store
 	Audit *audit.Log
-	// Report takes a node's report that came by HTTPS.
+	// Report handles a node report received over HTTPS.
 	Report func(fleet.Report)
-	// HostReport takes what a supervisor says of its host's programs.
-	HostReport func(fleet.NodeID, fleet.SupervisorReport)
-	// OriginsOut is what the nodes say of a host's origins, and which nodes were heard; nil knows nothing.
-	OriginsOut func(fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID)
+	// SupervisorReport handles a supervisor's report about the binaries on its node.
+	SupervisorReport func(fleet.NodeID, fleet.SupervisorReport)
+	// OriginOutages returns the origin outages of a host by node, and the nodes that reported recently. It may be nil.
+	OriginOutages func(fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID)
 	// Uninspected returns the recent requests for a host that got no inspection slot; optional.
 	Uninspected func(fleet.Host) fleet.Uninspected
-	// Checks runs the readiness checks of the cluster.
+	// Checks runs the cluster's readiness checks.
 	Checks func(ctx context.Context) []fleet.Check
-	// PointsHere says whether a host's DNS still leads to the edge; deletion is refused then.
-	PointsHere func(ctx context.Context, h fleet.Host) (bool, error)
-	// Consul says that this cluster follows Consul services, so that hosts may have them as origins.
+	// PointsToEdge reports whether a host's DNS still resolves to the edge, which blocks its deletion.
+	PointsToEdge func(ctx context.Context, h fleet.Host) (bool, error)
+	// Consul reports whether the cluster watches Consul, so that hosts may use services as origins.
 	Consul bool
-	// OwnStats is how this member stands in Raft, Stats how another does, Healthy what is good enough.
-	OwnStats func() client.RaftStats
-	Stats    func(ctx context.Context, m fleet.Member) (client.RaftStats, error)
-	Healthy  Healthy
-	// Zone is the edge zone as this member answers it, CheckZone asks every name server for it.
+	// OwnStats returns this member's Raft status, and Stats fetches that of any member.
+	OwnStats         func() client.RaftStats
+	Stats            func(ctx context.Context, m fleet.Member) (client.RaftStats, error)
+	HealthThresholds HealthThresholds
+	// Zone returns the edge zone as served by this member. CheckZone queries every name server for it.
 	Zone      func() client.Zone
 	CheckZone func(ctx context.Context) []fleet.Check
-	// CertBudget is what may still be asked of the certificate authorities.
+	// CertBudget returns the usage of the CAs' rate limits.
 	CertBudget func() client.CertBudget
-	// Recheck makes the leader look at a host at once.
+	// Recheck makes the leader reconcile a host immediately.
 	Recheck func(fleet.HostName)
-	// Forward reaches other members' APIs with this member's certificate.
+	// Forward is the transport to other members, authenticated with this member's certificate.
 	Forward http.RoundTripper
-	// ForwardWaiting is Forward for reads that wait, whose answers may take minutes; Forward if nil.
-	ForwardWaiting http.RoundTripper
-	// ClientCAs verify nodes and members that connect with a certificate.
+	// ForwardBlocking is the transport for blocking queries, which may take minutes. It defaults to Forward.
+	ForwardBlocking http.RoundTripper
+	// ClientCAs verifies the client certificates of nodes and members.
 	ClientCAs *x509.CertPool
-	// Crash kills this member's process; nil on one that takes no part in drills.
+	// Crash kills this process. It is nil if drills are disabled on this member.
 	Crash func()
-	// Backups is how scheduled backups stand on this member.
+	// Backups returns the status of scheduled backups on this member.
 	Backups func() fleet.BackupStatus
-	// OwnNames are the operator's, which no tenant may add, nor a name below them.
-	OwnNames []fleet.HostName
-	// Callers bound what each caller asks of this member.
+	// ReservedNames are the operator's domains. Tenants cannot add them or their subdomains.
+	ReservedNames []fleet.HostName
+	// Callers limits the requests of each caller.
 	Callers CallerLimits
-	// Scratch is the directory for a snapshot on its way; empty: the system's.
+	// Scratch is the directory for snapshot uploads. It defaults to the system's temporary directory.
 	Scratch   string
 	Telemetry *observability.Telemetry
 	Now       func() time.Time
 }
 
-// Limits of one connection and one request; a stream of events extends the last as it goes.
+// Connection and request limits. Event streams extend the write timeout as they progress.
 const (
 	headerTimeout = 10 * time.Second
 	bodyTimeout   = 10 * time.Second
 	idleTimeout   = 2 * time.Minute
 	writeTimeout  = 2 * time.Minute
 	maxHeader     = 32 << 10
-	// maxBody bounds a request's body, in bytes.
+	// maxBody is the maximum size of a request body in bytes.
 	maxBody = 1 << 20
 )
 
-// API is the API of one member.
+// API serves the public API on a member.
 type API struct {
-	o       Options
-	huma    huma.API
-	mux     *http.ServeMux
-	ops     map[string]operation // by the mux's pattern
-	metrics metrics
-	limiter *limiter
-	callers *callers
-	crowd   *crowd
-	waiting *waiting
-	tails   *tails
-	// sessions are the reads that end with their token, uses when tokens were used.
-	sessions *sessions
-	uses     *uses
-	// settleTimeout bounds the wait for other members.
+	o               Options
+	huma            huma.API
+	mux             *http.ServeMux
+	ops             map[string]operation // keyed by mux pattern
+	metrics         metrics
+	authLimiter     *authLimiter
+	callerLimiter   *callers
+	nodeLimiter     *nodeLimiter
+	blockingLimiter *blockingLimiter
+	streams         *tails
+	// sessions tracks the reads to cancel when their token is revoked.
+	sessions   *sessions
+	tokenUsage *uses
+	// settleTimeout limits the wait for other members to confirm a revocation.
 	settleTimeout time.Duration
-	// bodyTimeout bounds the arrival of a request's body.
+	// bodyTimeout limits the time to receive a request body.
 	bodyTimeout time.Duration
 }
 
-// New makes the API.
+// New returns an API with all operations registered.
 func New(o Options) *API {
 	a := newAPI(o)
 	spec := sync.OnceValues(a.document)
@@ -162,19 +164,19 @@ func New(o Options) *API {
 			return
 		}
 		w.Header().Set("Content-Type", "application/openapi+json")
-		_, _ = w.Write(b) // a client that went away
+		_, _ = w.Write(b) // fails only if the client disconnected
 	})
 	a.registerDocs(sync.OnceValues(a.docs))
 	return a
 }
 
 func newAPI(o Options) *API {
-	if o.ForwardWaiting == nil {
-		o.ForwardWaiting = o.Forward
+	if o.ForwardBlocking == nil {
+		o.ForwardBlocking = o.Forward
 	}
-	a := &API{o: o, mux: http.NewServeMux(), ops: map[string]operation{}, limiter: newLimiter(), callers: newCallers(o.Callers), crowd: newCrowd(o.Callers.Nodes), waiting: newWaiting(), metrics: newMetrics(o.Telemetry), tails: newTails(), sessions: newSessions(), uses: &uses{seen: map[fleet.TokenID]time.Time{}}, settleTimeout: settleTimeout, bodyTimeout: bodyTimeout}
+	a := &API{o: o, mux: http.NewServeMux(), ops: map[string]operation{}, authLimiter: newAuthLimiter(), callerLimiter: newCallers(o.Callers), nodeLimiter: newNodeLimiter(o.Callers.Nodes), blockingLimiter: newBlockingLimiter(), metrics: newMetrics(o.Telemetry), streams: newTails(), sessions: newSessions(), tokenUsage: &uses{seen: map[fleet.TokenID]time.Time{}}, settleTimeout: settleTimeout, bodyTimeout: bodyTimeout}
 	if o.Consensus != nil {
-		a.o.Consensus = watched{o.Consensus, a.still}
+		a.o.Consensus = watched{o.Consensus, a.checkTokenActive}
 	}
 	a.huma = humago.New(a.mux, config())
 	for _, register := range []func(){
@@ -183,29 +185,29 @@ func newAPI(o Options) *API {
 	} {
 		register()
 	}
-	// Registered by huma for its own errors, which transformError replaces.
+	// huma registers these schemas for its own errors, which transformError replaces.
 	delete(a.huma.OpenAPI().Components.Schemas.Map(), "ErrorModel")
 	delete(a.huma.OpenAPI().Components.Schemas.Map(), "ErrorDetail")
 	return a
 }
 
-// route adds an endpoint that is not described in the OpenAPI document.
+// route adds an endpoint that is omitted from the OpenAPI document.
 func (a *API) route(op operation, h http.HandlerFunc) {
 	a.ops[op.pattern()] = op
 	a.mux.HandleFunc(op.pattern(), h)
 }
 
-// Server is the server of the API, which shows the certificate of source and asks for one of ClientCAs. Its Shutdown
-// ends streams of events and reads that wait at once.
+// Server returns an HTTP server that presents the certificate from source and verifies optional client certificates
+// against ClientCAs. Its Shutdown ends event streams and blocking queries immediately.
 func (a *API) Server(source *mtls.Source) *http.Server {
 	s := &http.Server{
 		Handler: a, ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, WriteTimeout: writeTimeout, MaxHeaderBytes: maxHeader,
 		TLSConfig: &tls.Config{
 			MinVersion: tls.VersionTLS13, ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: a.o.ClientCAs,
-			SessionTicketsDisabled: true, // every connection proves its identity anew
+			SessionTicketsDisabled: true, // verify the client certificate on every connection
 			GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return source.Certificate(), nil },
 		},
 	}
-	s.RegisterOnShutdown(a.tails.end)
+	s.RegisterOnShutdown(a.streams.end)
 	return s
 }

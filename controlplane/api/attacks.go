@@ -11,19 +11,19 @@ import (
 )
 
 func (a *API) registerAttacks() {
-	handle(a, op("attack-list", http.MethodGet, "/v1/tenants/{tenant}/attacks", "A tenant's attacks (hits by type, parameter and host, none more than an hour after the one before), the latest hit first, from this member's store", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.attackList)
-	handle(a, op("attack-show", http.MethodGet, "/v1/tenants/{tenant}/attacks/{attack}", "One attack; event-list with it as filter has its hits", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.attackShow)
+	handle(a, op("attack-list", http.MethodGet, "/v1/tenants/{tenant}/attacks", "List attacks, most recent first. An attack groups hits with the same type, parameter and host that are at most an hour apart", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.attackList)
+	handle(a, op("attack-show", http.MethodGet, "/v1/tenants/{tenant}/attacks/{attack}", "Get an attack. To get its hits, list events with the attack filter", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.attackShow)
 }
 
-// AttackQuery selects attacks.
+// AttackQuery filters the attack list.
 type AttackQuery struct {
 	TenantPath
-	Host   string    `query:"host" maxLength:"253" doc:"only this host"`
-	Type   string    `query:"type" maxLength:"32" doc:"only this attack type"`
-	Since  time.Time `query:"since" doc:"the last hit not before"`
-	Until  time.Time `query:"until" doc:"the last hit before"`
-	Cursor string    `query:"cursor" maxLength:"512" doc:"next of the page before"`
-	Limit  int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"attacks a page"`
+	Host   string    `query:"host" maxLength:"253" doc:"Filter by hostname."`
+	Type   string    `query:"type" maxLength:"32" doc:"Filter by attack type."`
+	Since  time.Time `query:"since" doc:"Return attacks whose last hit is at or after this time."`
+	Until  time.Time `query:"until" doc:"Return attacks whose last hit is before this time."`
+	Cursor string    `query:"cursor" maxLength:"512" doc:"Pagination cursor: the next value of the previous page."`
+	Limit  int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"Maximum number of attacks per page."`
 }
 
 func (a *API) attackList(ctx context.Context, in *AttackQuery) (*Body[client.Page[fleet.Attack]], error) {
@@ -33,10 +33,10 @@ func (a *API) attackList(ctx context.Context, in *AttackQuery) (*Body[client.Pag
 	return &Body[client.Page[fleet.Attack]]{Body: client.Page[fleet.Attack]{Items: p.Attacks, Next: p.Next}}, err
 }
 
-// AttackPath names an attack.
+// AttackPath identifies an attack.
 type AttackPath struct {
 	TenantPath
-	Attack string `path:"attack" maxLength:"64" doc:"attack id"`
+	Attack string `path:"attack" maxLength:"64" doc:"Attack ID."`
 }
 
 func (a *API) attackShow(ctx context.Context, in *AttackPath) (*Body[fleet.Attack], error) {

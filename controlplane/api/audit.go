@@ -20,46 +20,46 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// typeNDJSON is JSON objects, one a line.
+// typeNDJSON is the media type of newline-delimited JSON.
 const typeNDJSON = "application/x-ndjson"
 
 func (a *API) registerAudit() {
-	handle(a, op("audit-list", http.MethodGet, "/v1/audit", "Audit entries; a tenant sees its own", anyToken, fleet.PermAuditRead, fleet.DutyConsole), a.auditList)
-	handle(a, op("audit-export", http.MethodGet, "/v1/audit/export", "One part of a verifiable export of the audit log; a tenant gets its own entries", anyToken, fleet.PermAuditRead, fleet.DutyConsole), a.auditExport)
-	handle(a, op("audit-key", http.MethodGet, "/v1/audit/key", "The key that exports are verified with", anyToken, fleet.PermAuditRead, fleet.DutyConsole), a.auditKey)
-	handle(a, op("audit-inventory", http.MethodGet, "/v1/cluster/audit/inventory", "The audit segments that this member holds", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.auditHeld)
-	handle(a, op("audit-segment", http.MethodGet, "/v1/cluster/audit/segments/{digest}", "A member fetches an audit segment", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.auditSegment)
+	handle(a, op("audit-list", http.MethodGet, "/v1/audit", "List audit entries. A tenant token sees only its tenant's entries", anyToken, fleet.PermAuditRead, fleet.DutyConsole), a.auditList)
+	handle(a, op("audit-export", http.MethodGet, "/v1/audit/export", "Export one part of the audit log for offline verification. A tenant token gets only its tenant's entries", anyToken, fleet.PermAuditRead, fleet.DutyConsole), a.auditExport)
+	handle(a, op("audit-key", http.MethodGet, "/v1/audit/key", "Get the public key that verifies audit exports", anyToken, fleet.PermAuditRead, fleet.DutyConsole), a.auditKey)
+	handle(a, op("audit-inventory", http.MethodGet, "/v1/cluster/audit/inventory", "List the audit segments stored on this member", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.auditSegmentList)
+	handle(a, op("audit-segment", http.MethodGet, "/v1/cluster/audit/segments/{digest}", "Download an audit segment from this member", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.auditSegment)
 	for path, kind := range map[string]string{"/v1/audit/export": typeNDJSON, "/v1/cluster/audit/segments/{digest}": typeNDJSON} {
 		schema := &huma.Schema{Type: huma.TypeString, Format: "binary"}
 		a.huma.OpenAPI().Paths[path].Get.Responses["200"].Content = map[string]*huma.MediaType{kind: {Schema: schema}}
 	}
 }
 
-// AuditQuery selects audit entries.
+// AuditQuery filters the audit log.
 type AuditQuery struct {
-	Cursor    string    `query:"cursor" maxLength:"20" pattern:"^[0-9]*$" doc:"where the page starts: next of the page before; it is the sequence number of the last entry there"`
-	Newest    bool      `query:"newest" doc:"newest first"`
-	Tenant    string    `query:"tenant" maxLength:"63" doc:"only entries of this tenant"`
-	Actor     string    `query:"actor" maxLength:"128" doc:"only what this actor did, such as token/tok-1"`
-	Operation string    `query:"operation" maxLength:"64" doc:"only this operation, such as host_put"`
-	Object    string    `query:"object" maxLength:"600" doc:"only what was done to this object, such as host/api.example.com"`
-	RequestID string    `query:"request_id" maxLength:"64" doc:"only what this request did"`
-	Since     time.Time `query:"since" doc:"not before"`
-	Until     time.Time `query:"until" doc:"before"`
-	Limit     int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"entries a page; a page may hold fewer although there is a next"`
+	Cursor    string    `query:"cursor" maxLength:"20" pattern:"^[0-9]*$" doc:"Pagination cursor: the next value of the previous page, which is the sequence number of its last entry."`
+	Newest    bool      `query:"newest" doc:"Return the newest entries first."`
+	Tenant    string    `query:"tenant" maxLength:"63" doc:"Filter by tenant."`
+	Actor     string    `query:"actor" maxLength:"128" doc:"Filter by actor, such as token/tok-1."`
+	Operation string    `query:"operation" maxLength:"64" doc:"Filter by operation, such as host_put."`
+	Object    string    `query:"object" maxLength:"600" doc:"Filter by object, such as host/api.example.com."`
+	RequestID string    `query:"request_id" maxLength:"64" doc:"Filter by request ID."`
+	Since     time.Time `query:"since" doc:"Start of the time range, inclusive."`
+	Until     time.Time `query:"until" doc:"End of the time range, exclusive."`
+	Limit     int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"Maximum number of entries per page. A page may have fewer entries even if more follow."`
 	ReadQuery
 }
 
 func (a *API) auditList(ctx context.Context, in *AuditQuery) (*Body[client.Page[fleet.AuditEntry]], error) {
 	after, err := strconv.ParseUint(cmp.Or(in.Cursor, "0"), 10, 64)
 	if err != nil {
-		return nil, fleet.Invalid("query.cursor", "%q is not a cursor of this list: use next of the page before, or the number of an entry", in.Cursor)
+		return nil, fleet.Invalid("query.cursor", "%q is not a valid cursor: use the next value of the previous page, or the sequence number of an entry", in.Cursor)
 	}
 	q := audit.Query{
 		Actor: in.Actor, Operation: in.Operation, Object: in.Object, RequestID: in.RequestID, Since: in.Since, Until: in.Until,
 		After: after, Newest: in.Newest, Limit: in.Limit,
 	}
-	if q.Tenant, err = auditTenant(ctx, in.Tenant); err != nil {
+	if q.Tenant, err = tenantFilter(ctx, in.Tenant); err != nil {
 		return nil, err
 	}
 	p, err := a.o.Audit.List(ctx, q)
@@ -76,25 +76,27 @@ func (a *API) auditList(ctx context.Context, in *AuditQuery) (*Body[client.Page[
 	return &Body[client.Page[fleet.AuditEntry]]{Body: out}, nil
 }
 
-// auditTenant is whose entries the caller gets: a tenant's token its own, an operator those it asks for, or all.
-func auditTenant(ctx context.Context, asked string) (fleet.TenantID, error) {
+// tenantFilter returns the tenant to filter by. A tenant token is confined to its tenant. An operator gets the
+// requested tenant, where empty means all.
+func tenantFilter(ctx context.Context, requested string) (fleet.TenantID, error) {
 	own := callerOf(ctx).token.Tenant
-	if own != "" && asked != "" && fleet.TenantID(asked) != own {
-		return "", fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist, or this token may not see it", asked)
+	if own != "" && requested != "" && fleet.TenantID(requested) != own {
+		return "", fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist, or this token may not see it", requested)
 	}
-	return orDefault(own, fleet.TenantID(asked)), nil
+	return orDefault(own, fleet.TenantID(requested)), nil
 }
 
-// AuditExportQuery asks for one part of an export.
+// AuditExportQuery selects one part of an audit export.
 type AuditExportQuery struct {
-	From   uint64 `query:"from" minimum:"1" default:"1" doc:"first entry of the part; after a part, to+1 of that part"`
-	To     uint64 `query:"to" doc:"last entry of the whole export, until of its first part; default: the newest"`
-	Tenant string `query:"tenant" maxLength:"63" doc:"only entries of this tenant"`
+	From   uint64 `query:"from" minimum:"1" default:"1" doc:"Sequence number of the first entry. To continue an export, use the previous part's to value plus one."`
+	To     uint64 `query:"to" doc:"Sequence number of the last entry of the whole export. Defaults to the newest. To continue an export, use the first part's until value."`
+	Tenant string `query:"tenant" maxLength:"63" doc:"Filter by tenant."`
 	ReadQuery
 }
 
-// BytesOutput is an answer that is no JSON object.
+// BytesOutput is a non-JSON response.
 type BytesOutput struct {
+	// ContentType is the media type of the body.
 	ContentType string `header:"Content-Type"`
 	Body        []byte
 }
@@ -103,7 +105,7 @@ func (a *API) auditExport(ctx context.Context, in *AuditExportQuery) (*BytesOutp
 	if err := a.o.Keys.Check(); err != nil {
 		return nil, err
 	}
-	tenant, err := auditTenant(ctx, in.Tenant)
+	tenant, err := tenantFilter(ctx, in.Tenant)
 	if err != nil {
 		return nil, err
 	}
@@ -123,13 +125,13 @@ func (a *API) auditKey(context.Context, *ReadQuery) (*Body[client.AuditKey], err
 	}}, nil
 }
 
-func (a *API) auditHeld(context.Context, *struct{}) (*Body[client.StoredAuditSegments], error) {
+func (a *API) auditSegmentList(context.Context, *struct{}) (*Body[client.StoredAuditSegments], error) {
 	return &Body[client.StoredAuditSegments]{Body: client.StoredAuditSegments{Digests: a.o.Audit.Held()}}, nil
 }
 
-// SegmentPath names an audit segment.
+// SegmentPath identifies an audit segment.
 type SegmentPath struct {
-	Digest string `path:"digest" maxLength:"71" doc:"sha256:<64 hex digits>"`
+	Digest string `path:"digest" maxLength:"71" doc:"Content digest, as sha256:<64 hex digits>."`
 }
 
 func (a *API) auditSegment(_ context.Context, in *SegmentPath) (*BytesOutput, error) {

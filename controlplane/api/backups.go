@@ -8,10 +8,10 @@ import (
 )
 
 func (a *API) registerBackups() {
-	handle(a, op("backup-status", http.MethodGet, "/v1/cluster/backups", "How scheduled backups stand: the last one, its age, the latest error, and what is kept", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.backupStatus)
+	handle(a, op("backup-status", http.MethodGet, "/v1/cluster/backups", "Get the status of scheduled backups", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.backupStatus)
 }
 
-// backupStatus is answered by the leader, which makes the backups; a member that is asked for what it knows itself says so.
+// backupStatus normally runs on the leader, which takes the backups. A stale read returns the local member's status.
 func (a *API) backupStatus(_ context.Context, _ *ReadQuery) (*Body[fleet.BackupStatus], error) {
 	return &Body[fleet.BackupStatus]{Body: a.o.Backups()}, nil
 }

@@ -20,8 +20,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// waitsFor are the reads that can wait for a change, with the tables that they show.
-var waitsFor = map[string][]state.Table{
+// blockingTables maps each operation that supports blocking queries to the tables it reads.
+var blockingTables = map[string][]state.Table{
 	"access-show":         {state.Access},
 	"approval-list":       {state.Approvals},
 	"approval-show":       {state.Approvals},
@@ -81,42 +81,42 @@ var waitsFor = map[string][]state.Table{
 }
 
 const (
-	// defaultWait and maxWait are how long a read waits; up to a sixteenth is added, so that not all come back at once.
+	// defaultWait and maxWait limit a blocking query. Up to 1/16 is added as jitter.
 	defaultWait = time.Minute
 	maxWait     = 5 * time.Minute
-	// lookPause is the least time between two looks at what may have changed.
-	lookPause = 50 * time.Millisecond
-	// maxWaiting and maxWaitingEach bound the reads that wait at this member, of all callers and of one.
-	maxWaiting     = 2048
-	maxWaitingEach = 128
+	// minRecheckInterval is the minimum time between two evaluations of a blocking query.
+	minRecheckInterval = 50 * time.Millisecond
+	// maxBlocking and maxBlockingPerCaller limit the concurrent blocking queries on this member.
+	maxBlocking          = 2048
+	maxBlockingPerCaller = 128
 )
 
-// wait is what a read that waits asked for.
-type wait struct {
-	// index is what the caller has seen.
+// blockingQuery holds the parameters of a blocking query.
+type blockingQuery struct {
+	// index is the last index that the caller has seen.
 	index uint64
 	until time.Time
 }
 
-type waitKey struct{}
+type blockingQueryKey struct{}
 
-// waitOf is the wait of a request; nil if it does not wait.
-func waitOf(ctx context.Context) *wait {
-	w, _ := ctx.Value(waitKey{}).(*wait)
+// blockingQueryFrom returns the request's blocking query, or nil if it does not block.
+func blockingQueryFrom(ctx context.Context) *blockingQuery {
+	w, _ := ctx.Value(blockingQueryKey{}).(*blockingQuery)
 	return w
 }
 
-// parseWait reads ?index=N&wait=30s; nil without index.
-func parseWait(op operation, q url.Values, now time.Time) (*wait, error) {
+// parseBlockingQuery parses ?index=N&wait=30s. It returns nil if neither is set.
+func parseBlockingQuery(op operation, q url.Values, now time.Time) (*blockingQuery, error) {
 	if !q.Has("index") && !q.Has("wait") || op.method != http.MethodGet {
 		return nil, nil
 	}
-	if waitsFor[op.id] == nil {
-		return nil, fleet.Invalid("query.index", "%s cannot wait for a change: leave out index and wait", op.id)
+	if blockingTables[op.id] == nil {
+		return nil, fleet.Invalid("query.index", "%s does not support blocking queries: omit index and wait", op.id)
 	}
 	index, err := strconv.ParseUint(q.Get("index"), 10, 64)
 	if err != nil {
-		return nil, fleet.Invalid("query.index", "%.40q is not the Edgefleet-Index of an answer, which is a number; 0 answers at once", q.Get("index"))
+		return nil, fleet.Invalid("query.index", "%.40q is not a valid index: use the Edgefleet-Index of a previous response, or 0 to return immediately", q.Get("index"))
 	}
 	d := defaultWait
 	if q.Has("wait") {
@@ -125,82 +125,83 @@ func parseWait(op operation, q url.Values, now time.Time) (*wait, error) {
 		}
 	}
 	d += rand.N(d/16 + 1)
-	return &wait{index: index, until: now.Add(d)}, nil
+	return &blockingQuery{index: index, until: now.Add(d)}, nil
 }
 
-// rest is the query for another member: what is left of the wait.
-func (w *wait) rest(q url.Values) string {
+// forwardQuery encodes q for forwarding, with wait set to the remaining time.
+func (w *blockingQuery) forwardQuery(q url.Values) string {
 	q.Set("wait", min(max(time.Until(w.until), time.Millisecond), maxWait).String())
 	return q.Encode()
 }
 
-// waiting counts the reads that wait.
-type waiting struct {
-	maxAll, maxEach int
+// blockingLimiter limits concurrent blocking queries.
+type blockingLimiter struct {
+	maxTotal, maxPerCaller int
 
-	mu   sync.Mutex
-	all  int
-	each map[string]int
+	mu        sync.Mutex
+	total     int
+	perCaller map[string]int
 }
 
-func newWaiting() *waiting {
-	return &waiting{maxAll: maxWaiting, maxEach: maxWaitingEach, each: map[string]int{}}
+func newBlockingLimiter() *blockingLimiter {
+	return &blockingLimiter{maxTotal: maxBlocking, maxPerCaller: maxBlockingPerCaller, perCaller: map[string]int{}}
 }
 
-// enter counts a read of a caller, and refuses one too many.
-func (w *waiting) enter(key string) (leave func(), err error) {
+// acquire takes a slot for the caller, or fails if a limit is reached.
+func (w *blockingLimiter) acquire(key string) (release func(), err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
-	case w.all >= w.maxAll:
-		err = fleet.NewError(fleet.ErrRateLimited, "query.index", "%d reads wait for a change at this member, which is the limit: ask another member, or without index", w.all)
-	case key != "" && w.each[key] >= w.maxEach:
-		err = fleet.NewError(fleet.ErrRateLimited, "query.index", "%d reads of this caller wait for a change at this member, which is the limit: end one, or ask without index", w.each[key])
+	case w.total >= w.maxTotal:
+		err = fleet.NewError(fleet.ErrRateLimited, "query.index", "this member has reached its limit of %d blocking queries: try another member, or omit index", w.total)
+	case key != "" && w.perCaller[key] >= w.maxPerCaller:
+		err = fleet.NewError(fleet.ErrRateLimited, "query.index", "this caller has reached its limit of %d blocking queries on this member: cancel one, or omit index", w.perCaller[key])
 	}
 	if err != nil {
 		return nil, retryError{err, time.Second}
 	}
-	w.all++
-	w.each[key]++
+	w.total++
+	w.perCaller[key]++
 	return func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		w.all--
-		if w.each[key]--; w.each[key] == 0 {
-			delete(w.each, key)
+		w.total--
+		if w.perCaller[key]--; w.perCaller[key] == 0 {
+			delete(w.perCaller, key)
 		}
 	}, nil
 }
 
-// waitKey is as whom a read that waits is counted: a tenant's tokens count together, because it makes as many as it likes.
-func (c caller) waitKey() string {
+// blockingKey returns the caller's blockingLimiter key. A tenant's tokens share a key, because a tenant can create any
+// number of them.
+func (c caller) blockingKey() string {
 	if key := c.limitKey(); key == "" || c.token.Tenant == "" {
 		return key
 	}
 	return "tenant/" + string(c.token.Tenant)
 }
 
-// startWait prepares a read that waits: it counts it, and gives its answer more time than others have.
-func (a *API) startWait(w http.ResponseWriter, r *http.Request, op operation, c *caller) (*http.Request, func(), error) {
-	q, err := parseWait(op, r.URL.Query(), time.Now())
+// startBlocking acquires a slot for a blocking query and extends its write deadline.
+func (a *API) startBlocking(w http.ResponseWriter, r *http.Request, op operation, c *caller) (*http.Request, func(), error) {
+	q, err := parseBlockingQuery(op, r.URL.Query(), time.Now())
 	if err != nil || q == nil {
 		return r, func() {}, err
 	}
-	leave, err := a.waiting.enter(c.waitKey())
+	release, err := a.blockingLimiter.acquire(c.blockingKey())
 	if err != nil {
 		return r, nil, err
 	}
-	// Servers support it; the recorders of tests have no deadline.
+	// Only test recorders lack deadline support.
 	_ = http.NewResponseController(w).SetWriteDeadline(q.until.Add(writeTimeout))
-	return r.WithContext(context.WithValue(r.Context(), waitKey{}, q)), leave, nil
+	return r.WithContext(context.WithValue(r.Context(), blockingQueryKey{}, q)), release, nil
 }
 
-// show has a read answered from this member's state, once there is something that the caller has not seen, or it has
-// waited long enough. fresh makes sure, before each look, that the state is as fresh as the caller wants it.
-func (a *API) show(w http.ResponseWriter, r *http.Request, op operation, fresh func() error) error {
-	q := waitOf(r.Context())
+// serveRead serves a read from local state. A blocking query waits until the response changes or its deadline passes.
+// ensureFresh runs before each evaluation to enforce the requested consistency.
+func (a *API) serveRead(w http.ResponseWriter, r *http.Request, op operation, ensureFresh func() error) error {
+	q := blockingQueryFrom(r.Context())
 	if q == nil {
-		if err := fresh(); err != nil {
+		if err := ensureFresh(); err != nil {
 			return err
 		}
 		a.mux.ServeHTTP(w, r)
@@ -208,25 +209,25 @@ func (a *API) show(w http.ResponseWriter, r *http.Request, op operation, fresh f
 	}
 	ctx, cancel := context.WithDeadline(r.Context(), q.until)
 	defer cancel()
-	look, tables := withoutWait(r), waitsFor[op.id]
+	read, tables := withoutBlockingParams(r), blockingTables[op.id]
 	var seen *[sha256.Size]byte
 	for {
 		if r.Context().Err() != nil {
 			return endedCause(r.Context(), r.Context().Err())
 		}
-		// What changes from here on wakes; a watch that came after the look could miss it.
+		// Watch before reading, so that no change is missed.
 		ws := a.o.State.Watch(tables...)
-		ws.Add(a.tails.ended)
-		last := ctx.Err() != nil || a.stops()
-		if !last && q.index > 0 && a.behind(ctx, q.index) {
+		ws.Add(a.streams.ended)
+		last := ctx.Err() != nil || a.isStopping()
+		if !last && q.index > 0 && a.waitIfBehind(ctx, q.index) {
 			continue
 		}
-		if err := fresh(); err != nil {
+		if err := ensureFresh(); err != nil {
 			return err
 		}
 		changed := a.o.State.ChangedAt(tables...)
-		out := &draft{header: w.Header().Clone()}
-		a.mux.ServeHTTP(out, look)
+		out := &bufferedResponse{header: w.Header().Clone()}
+		a.mux.ServeHTTP(out, read)
 		sum := sha256.Sum256(out.body.Bytes())
 		switch {
 		case last, q.index == 0, out.status != http.StatusOK:
@@ -236,15 +237,15 @@ func (a *API) show(w http.ResponseWriter, r *http.Request, op operation, fresh f
 			out.send(w)
 			return nil
 		case seen == nil && a.o.State.ChangedAt(tables...) > q.index:
-			continue // it changed during the look, which may show it or not
+			continue // changed during the read, which may or may not reflect it
 		case seen == nil:
-			seen = &sum // nothing that it shows has changed since the caller looked
+			seen = &sum // unchanged since the caller's index
 		case *seen != sum:
 			out.send(w)
 			return nil
 		}
-		pause := time.NewTimer(lookPause)
-		_ = ws.WatchCtx(ctx) // the next look says what ended it
+		pause := time.NewTimer(minRecheckInterval)
+		_ = ws.WatchCtx(ctx) // the next iteration checks why it returned
 		select {
 		case <-pause.C:
 		case <-ctx.Done():
@@ -253,29 +254,29 @@ func (a *API) show(w http.ResponseWriter, r *http.Request, op operation, fresh f
 	}
 }
 
-// behind reports whether this member has not got as far as the caller has seen elsewhere; then it has waited for more.
-func (a *API) behind(ctx context.Context, index uint64) bool {
+// waitIfBehind reports whether this member has not yet applied index. If so, it first waits for the next apply.
+func (a *API) waitIfBehind(ctx context.Context, index uint64) bool {
 	ws := a.o.State.Watch(state.Applied)
-	ws.Add(a.tails.ended)
+	ws.Add(a.streams.ended)
 	if a.view().Index() >= index {
 		return false
 	}
-	_ = ws.WatchCtx(ctx) // the next look says what ended it
+	_ = ws.WatchCtx(ctx) // the caller checks why it returned
 	return true
 }
 
-// stops reports whether this member's server is stopping: what waits is answered with what there is.
-func (a *API) stops() bool {
+// isStopping reports whether the server is shutting down. Blocking queries then return the current state.
+func (a *API) isStopping() bool {
 	select {
-	case <-a.tails.ended:
+	case <-a.streams.ended:
 		return true
 	default:
 		return false
 	}
 }
 
-// withoutWait is r without the parameters of the wait, which operations do not know.
-func withoutWait(r *http.Request) *http.Request {
+// withoutBlockingParams returns r without index and wait, which the handlers do not declare.
+func withoutBlockingParams(r *http.Request) *http.Request {
 	u := *r.URL
 	q := u.Query()
 	q.Del("index")
@@ -286,48 +287,49 @@ func withoutWait(r *http.Request) *http.Request {
 	return out
 }
 
-// draft is an answer that may not be given.
-type draft struct {
+// bufferedResponse is a response that can be discarded or sent later.
+type bufferedResponse struct {
 	header http.Header
 	status int
 	body   bytes.Buffer
 }
 
 // Header implements http.ResponseWriter.
-func (d *draft) Header() http.Header { return d.header }
+func (d *bufferedResponse) Header() http.Header { return d.header }
 
 // WriteHeader implements http.ResponseWriter.
-func (d *draft) WriteHeader(status int) { d.status = cmp.Or(d.status, status) }
+func (d *bufferedResponse) WriteHeader(status int) { d.status = cmp.Or(d.status, status) }
 
 // Write implements http.ResponseWriter.
-func (d *draft) Write(b []byte) (int, error) {
+func (d *bufferedResponse) Write(b []byte) (int, error) {
 	d.WriteHeader(http.StatusOK)
 	return d.body.Write(b)
 }
 
-func (d *draft) send(w http.ResponseWriter) {
+func (d *bufferedResponse) send(w http.ResponseWriter) {
 	clear(w.Header())
 	maps.Copy(w.Header(), d.header)
 	w.WriteHeader(d.status)
-	_, _ = w.Write(d.body.Bytes()) // a client that went away
+	_, _ = w.Write(d.body.Bytes()) // fails only if the client disconnected
 }
 
-// describeWait says in the OpenAPI document which reads can wait.
-func (a *API) describeWait(op operation) {
-	if waitsFor[op.id] == nil {
+// describeBlocking adds the blocking query parameters to the OpenAPI document.
+func (a *API) describeBlocking(op operation) {
+	if blockingTables[op.id] == nil {
 		return
 	}
-	described := operationOf(a.huma.OpenAPI().Paths[op.path], op.method)
+	spec := operationOf(a.huma.OpenAPI().Paths[op.path], op.method)
 	zero, length := 0.0, 40
-	described.Parameters = append(described.Parameters,
+	spec.Parameters = append(spec.Parameters,
 		&huma.Param{
 			Name: "index", In: "query", Schema: &huma.Schema{Type: huma.TypeInteger, Format: "int64", Minimum: &zero},
-			Description: "Edgefleet-Index of the answer before: wait until there is something else to show; 0 answers at once",
+			Description: "Edgefleet-Index of the previous response. The request blocks until the result changes. Zero returns immediately.",
 		},
 		&huma.Param{
 			Name: "wait", In: "query", Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &length}, Example: "30s",
-			Description: fmt.Sprintf("with index: how long to wait, at most %s; default %s; then the answer is as before. Up to a sixteenth is added", maxWait, defaultWait),
+			Description: fmt.Sprintf("Maximum time to block when index is set: at most %s, %s by default, plus up to 1/16 of jitter. On "+
+				"timeout the unchanged result is returned.", maxWait, defaultWait),
 		})
-	setHeader(described.Responses["200"], headerIndex, "log index that the answer includes")
-	setHeader(described.Responses["200"], headerIncarnation, "life of the cluster that the index is of: in another one, begin again with 0")
+	setHeader(spec.Responses["200"], headerIndex, "Log index that the response reflects.")
+	setHeader(spec.Responses["200"], headerIncarnation, "Cluster incarnation that the index belongs to. If it changes, restart from index 0.")
 }

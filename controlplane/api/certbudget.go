@@ -9,7 +9,7 @@ import (
 )
 
 func (a *API) registerCertBudget() {
-	handle(a, op("cert-budget", http.MethodGet, "/v1/certs/budget", "What may still be asked of the certificate authorities", operators, fleet.PermHostsRead, fleet.DutyOperating).leaderFirst(), a.certBudget)
+	handle(a, op("cert-budget", http.MethodGet, "/v1/certs/budget", "Get the usage of certificate authority rate limits", operators, fleet.PermHostsRead, fleet.DutyOperating).leaderFirst(), a.certBudget)
 }
 
 func (a *API) certBudget(context.Context, *ReadQuery) (*Body[client.CertBudget], error) {

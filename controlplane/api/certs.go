@@ -21,23 +21,23 @@ import (
 
 func (a *API) registerCerts() {
 	const path = "/v1/tenants/{tenant}/hosts/{host}/certificate"
-	handle(a, op("cert-list", http.MethodGet, "/v1/certs", "Certificates, those that end first before the others; a tenant sees its own", anyToken, fleet.PermHostsRead, fleet.DutyConsole), a.certList)
-	handle(a, op("host-certificate", http.MethodGet, path, "The host's certificate and how it stands", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.certShow)
-	handle(a, op("cert-renew", http.MethodPost, path+"/renew", "Renew the host's certificate now", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRenew).answering(http.StatusOK), a.certRenew)
-	handle(a, op("cert-upload", http.MethodPost, path, "Upload a certificate for the host, with its chain and key, in place of what it has", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateUpload).answering(http.StatusOK), a.certUpload)
-	handle(a, op("cert-remove", http.MethodPost, path+"/remove", "Take an uploaded certificate back: the edge orders one again, where it may", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRemove).answering(http.StatusOK), a.certRemove)
-	handle(a, op("cert-revoke", http.MethodPost, path+"/revoke", "Have the host's certificate replaced, and then revoked by its authority", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRevoke).answering(http.StatusOK), a.certRevoke)
+	handle(a, op("cert-list", http.MethodGet, "/v1/certs", "List certificates by expiry, soonest first. A tenant token sees only its tenant's certificates", anyToken, fleet.PermHostsRead, fleet.DutyConsole), a.certList)
+	handle(a, op("host-certificate", http.MethodGet, path, "Get a host's certificate and its deployment status", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.certShow)
+	handle(a, op("cert-renew", http.MethodPost, path+"/renew", "Renew a host's certificate now", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRenew).answering(http.StatusOK), a.certRenew)
+	handle(a, op("cert-upload", http.MethodPost, path, "Upload a certificate, chain and private key to replace a host's certificate", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateUpload).answering(http.StatusOK), a.certUpload)
+	handle(a, op("cert-remove", http.MethodPost, path+"/remove", "Remove an uploaded certificate and resume automatic issuance where it is enabled", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRemove).answering(http.StatusOK), a.certRemove)
+	handle(a, op("cert-revoke", http.MethodPost, path+"/revoke", "Replace a host's certificate, then revoke the old certificate at its CA", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRevoke).answering(http.StatusOK), a.certRevoke)
 }
 
-// CertListQuery chooses certificates.
+// CertListQuery filters the certificate list.
 type CertListQuery struct {
-	Tenant   string `query:"tenant" maxLength:"63" doc:"only those of this tenant"`
-	Expiring string `query:"expiring" maxLength:"40" doc:"only those that end within this time, such as 336h"`
+	Tenant   string `query:"tenant" maxLength:"63" doc:"Filter by tenant."`
+	Expiring string `query:"expiring" maxLength:"40" doc:"Return only certificates that expire within this duration, such as 336h."`
 	ListQuery
 }
 
 func (a *API) certList(ctx context.Context, in *CertListQuery) (*Body[client.Page[client.CertificateView]], error) {
-	tenant, err := auditTenant(ctx, in.Tenant)
+	tenant, err := tenantFilter(ctx, in.Tenant)
 	if err != nil {
 		return nil, err
 	}
@@ -45,52 +45,52 @@ func (a *API) certList(ctx context.Context, in *CertListQuery) (*Body[client.Pag
 	if in.Expiring != "" {
 		d, err := time.ParseDuration(in.Expiring)
 		if err != nil || d <= 0 {
-			return nil, fleet.Invalid("query.expiring", "%q is no time: give one such as 336h (two weeks)", in.Expiring)
+			return nil, fleet.Invalid("query.expiring", "%q is not a duration such as 336h (two weeks)", in.Expiring)
 		}
 		until = a.o.Now().Add(d)
 	}
-	after, host, err := certCursor(in.Cursor)
+	after, host, err := parseCertCursor(in.Cursor)
 	if err != nil {
 		return nil, err
 	}
 	v := a.view()
 	certs := v.CertificatesByExpiry(tenant, after, host, until, in.Limit+1)
-	s := a.serving(v)
+	s := a.newCertViewer(v)
 	views := make([]client.CertificateView, len(certs))
 	for i, c := range certs {
 		views[i] = s.view(c)
-		views[i].Chain = "" // a page of them would be large; the certificate itself shows it
+		views[i].Chain = "" // omitted from lists to keep pages small
 	}
 	return page(views, in.Limit, func(c client.CertificateView) string {
 		return strconv.FormatInt(c.NotAfter.Unix(), 10) + "." + string(c.Host)
 	}), nil
 }
 
-// certCursor reads where a page starts: the end of a certificate and its host.
-func certCursor(s string) (time.Time, fleet.HostName, error) {
+// parseCertCursor parses a cursor of the form <expiry in Unix seconds>.<host>.
+func parseCertCursor(s string) (time.Time, fleet.HostName, error) {
 	if s == "" {
 		return time.Unix(0, 0), "", nil
 	}
 	end, host, ok := strings.Cut(s, ".")
 	seconds, err := strconv.ParseInt(end, 10, 64)
 	if !ok || err != nil || seconds < 0 {
-		return time.Time{}, "", fleet.Invalid("query.cursor", "%q is not a cursor of this list: use next of the page before", s)
+		return time.Time{}, "", fleet.Invalid("query.cursor", "%q is not a valid cursor: use the next value of the previous page", s)
 	}
 	return time.Unix(seconds, 0), fleet.HostName(host), nil
 }
 
-// servingView makes views of certificates, and remembers what the bundles of tenants hold.
-type servingView struct {
+// certViewer builds certificate views and caches the contents of tenants' certificate bundles.
+type certViewer struct {
 	api   *API
 	state *state.View
 	certs map[fleet.TenantID]map[fleet.HostName]uint64
 }
 
-func (a *API) serving(v *state.View) *servingView {
-	return &servingView{api: a, state: v, certs: map[fleet.TenantID]map[fleet.HostName]uint64{}}
+func (a *API) newCertViewer(v *state.View) *certViewer {
+	return &certViewer{api: a, state: v, certs: map[fleet.TenantID]map[fleet.HostName]uint64{}}
 }
 
-func (s *servingView) view(c fleet.Certificate) client.CertificateView {
+func (s *certViewer) view(c fleet.Certificate) client.CertificateView {
 	v := client.CertificateView{
 		Certificate: c, Source: orDefault(c.Source, "acme"), KeyType: issuance.KeyType([]byte(c.Chain)), Names: issuance.Names([]byte(c.Chain)),
 	}
@@ -118,8 +118,8 @@ func (s *servingView) view(c fleet.Certificate) client.CertificateView {
 	return v
 }
 
-// count is how many of the edges that are up for a host have acknowledged its certificate.
-func (s *servingView) count(h fleet.Host, c fleet.Certificate) (served, edges int) {
+// count returns how many nodes are up for h, and how many of them have acknowledged c.
+func (s *certViewer) count(h fleet.Host, c fleet.Certificate) (served, edges int) {
 	t, _ := s.state.Tenant(h.Tenant)
 	head, _ := s.state.Manifest(t.Spec.Group, fleet.ManifestCerts)
 	published := s.published(t, head.Root)[h.Name] >= c.Generation
@@ -135,9 +135,9 @@ func (s *servingView) count(h fleet.Host, c fleet.Certificate) (served, edges in
 	return served, edges
 }
 
-// published are the generations in a tenant's bundle below the committed head. A bundle that is not here, because the head
-// just moved on or this member has no key, reads as empty.
-func (s *servingView) published(t fleet.Tenant, root fleet.Digest) map[fleet.HostName]uint64 {
+// published returns the certificate generations in the tenant's bundle under root. The result is empty if the bundle is
+// unavailable, because the manifest just changed or this member has no KEK.
+func (s *certViewer) published(t fleet.Tenant, root fleet.Digest) map[fleet.HostName]uint64 {
 	if known, ok := s.certs[t.ID]; ok {
 		return known
 	}
@@ -157,7 +157,7 @@ func (s *servingView) published(t fleet.Tenant, root fleet.Digest) map[fleet.Hos
 	return out
 }
 
-// certificate is a host's certificate.
+// certificate returns a host and its certificate.
 func (a *API) certificate(p HostPath) (fleet.Host, fleet.Certificate, error) {
 	h, err := a.host(p)
 	if err != nil {
@@ -177,9 +177,9 @@ func (a *API) certView(c fleet.Certificate, err error) (*Body[client.Certificate
 	return &Body[client.CertificateView]{Body: a.fullView(c)}, nil
 }
 
-// fullView is the view of one certificate by itself.
+// fullView returns the view of a single certificate, including upload warnings.
 func (a *API) fullView(c fleet.Certificate) client.CertificateView {
-	v := a.serving(a.view()).view(c)
+	v := a.newCertViewer(a.view()).view(c)
 	if c.IsUploaded() {
 		v.Warnings = issuance.UploadWarnings(c.Chain, nil, a.o.Now())
 	}
@@ -207,7 +207,7 @@ func (a *API) certRemove(ctx context.Context, in *HostPath) (*Body[client.Certif
 	return a.certView(propose[fleet.Certificate](ctx, a, command.CertificateRemove{Host: h.Name, Tenant: h.Tenant, Generation: c.Generation}))
 }
 
-// CertRevokeInput revokes a certificate.
+// CertRevokeInput is the request to revoke a certificate.
 type CertRevokeInput struct {
 	HostPath
 	Body client.CertificateRevoke
@@ -219,20 +219,20 @@ func (a *API) certRevoke(ctx context.Context, in *CertRevokeInput) (*Body[client
 		return nil, err
 	}
 	if callerOf(ctx).reason == "" {
-		return nil, fleet.Invalid("reason", "revoking the certificate of %s cannot be taken back: say why with --reason (header %s)", h.Name, headerReason)
+		return nil, fleet.Invalid("reason", "revoking the certificate of %s cannot be undone: give a reason with --reason (header %s)", h.Name, headerReason)
 	}
 	return a.certView(propose[fleet.Certificate](ctx, a, command.CertificateRevoke{
 		Host: h.Name, Tenant: h.Tenant, Generation: c.Generation, Reason: orDefault(in.Body.Cause, fleet.RevokeKeyCompromise), Immediate: in.Body.Now,
 	}))
 }
 
-// CertUploadInput uploads a certificate.
+// CertUploadInput is the request to upload a certificate.
 type CertUploadInput struct {
 	HostPath
 	Body client.CertificateUpload
 }
 
-// certUpload seals the key before anything of it is proposed, so that the log, snapshots and backups hold ciphertext only.
+// certUpload encrypts the key before proposing it, so that the log, snapshots and backups contain only ciphertext.
 func (a *API) certUpload(ctx context.Context, in *CertUploadInput) (*Body[client.CertificateView], error) {
 	h, err := a.host(in.HostPath)
 	if err != nil {
@@ -246,14 +246,14 @@ func (a *API) certUpload(ctx context.Context, in *CertUploadInput) (*Body[client
 		return nil, err
 	}
 	defer clear(u.Key)
-	return a.certView(amend(ctx, func() (fleet.Certificate, error) {
+	return a.certView(retryOnConflict(ctx, func() (fleet.Certificate, error) {
 		before, _ := a.view().Certificate(h.Name)
 		generation := before.Generation + 1
-		sealed, err := a.o.Keys.Sealer.Seal(u.Key, keyring.CertKeyAAD(h.Tenant, h.Name, u.SPKI, generation))
+		encrypted, err := a.o.Keys.Sealer.Seal(u.Key, keyring.CertKeyAAD(h.Tenant, h.Name, u.SPKI, generation))
 		if err != nil {
 			return fleet.Certificate{}, err
 		}
-		return propose[fleet.Certificate](ctx, a, command.CertificateUpload{Certificate: fleet.CertificateRecord{Key: sealed, Certificate: fleet.Certificate{
+		return propose[fleet.Certificate](ctx, a, command.CertificateUpload{Certificate: fleet.CertificateRecord{Key: encrypted, Certificate: fleet.Certificate{
 			Host: h.Name, Tenant: h.Tenant, Generation: generation, Chain: u.Chain, SPKI: u.SPKI, Serial: u.Serial, Issuer: u.Issuer,
 			NotBefore: u.NotBefore.UTC(), NotAfter: u.NotAfter.UTC(), Source: fleet.SourceUploaded,
 		}}})

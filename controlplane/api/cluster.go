@@ -13,30 +13,30 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// joinTokenLife is the longest life of a join token.
-const joinTokenLife = 15 * time.Minute
+// maxJoinTokenTTL is the default and maximum lifetime of a join token.
+const maxJoinTokenTTL = 15 * time.Minute
 
-// Prefixes of join tokens: efn1.<id>.<secret>.<fingerprint of the API CA>.
+// Join token prefixes. The format is efn1.<id>.<secret>.<API CA fingerprint>.
 const (
 	nodeTokenPrefix   = "efn1"
 	memberTokenPrefix = "efm1"
 )
 
 func (a *API) registerCluster() {
-	handle(a, op("cluster-status", http.MethodGet, "/v1/cluster", "What the answering member knows of its cluster", operators, fleet.PermClusterRead, fleet.DutyOperating).locally(), a.clusterStatus)
-	handle(a, op("cluster-checks", http.MethodGet, "/v1/cluster/checks", "Check delegation, ports, clocks, disk, KEK and sandbox", operators, fleet.PermClusterRead, fleet.DutyEnvironment).locally(), a.clusterChecks)
+	handle(a, op("cluster-status", http.MethodGet, "/v1/cluster", "Get the cluster status as seen by the responding member", operators, fleet.PermClusterRead, fleet.DutyOperating).locally(), a.clusterStatus)
+	handle(a, op("cluster-checks", http.MethodGet, "/v1/cluster/checks", "Check DNS delegation, ports, clocks, disk, KEK and sandbox", operators, fleet.PermClusterRead, fleet.DutyEnvironment).locally(), a.clusterChecks)
 	handle(a, op("cluster-join", http.MethodPost, "/v1/cluster/join", "Exchange a member join token for an identity", public, fleet.PermPublic, fleet.DutyCloud).changes(command.TypeMemberJoin), a.memberJoin)
-	handle(a, op("cluster-announce", http.MethodPost, "/v1/cluster/announce", "A running member says where it is, and asks to be taken in", membersOnly, fleet.PermMember, fleet.DutyCloud).changes(command.TypeMemberPut).answering(http.StatusOK), a.memberAnnounce)
-	handle(a, op("cluster-member-remove", http.MethodDelete, "/v1/cluster/members/{id}", "Remove a member for ever; one that leads hands over first", operators, fleet.PermClusterOperate, fleet.DutyOperating).changes(command.TypeMemberRetire), a.memberRemove)
-	handle(a, op("join-token-create", http.MethodPost, "/v1/join-tokens", "Make a one-time join token for a node or a member", operators, fleet.PermNodesEnroll, fleet.DutyOperating).changes(command.TypeJoinTokenPut), a.joinTokenCreate)
-	handle(a, op("whoami", http.MethodGet, "/v1/whoami", "What this token may do", anyToken, fleet.PermSelf, fleet.DutyConsole), a.whoami)
+	handle(a, op("cluster-announce", http.MethodPost, "/v1/cluster/announce", "Announce a member's addresses and add it to the Raft configuration", membersOnly, fleet.PermMember, fleet.DutyCloud).changes(command.TypeMemberPut).answering(http.StatusOK), a.memberAnnounce)
+	handle(a, op("cluster-member-remove", http.MethodDelete, "/v1/cluster/members/{id}", "Remove a member permanently. A leader transfers leadership first", operators, fleet.PermClusterOperate, fleet.DutyOperating).changes(command.TypeMemberRetire), a.memberRemove)
+	handle(a, op("join-token-create", http.MethodPost, "/v1/join-tokens", "Create a single-use join token for a node or member", operators, fleet.PermNodesEnroll, fleet.DutyOperating).changes(command.TypeJoinTokenPut), a.joinTokenCreate)
+	handle(a, op("whoami", http.MethodGet, "/v1/whoami", "Get the caller's token and permissions", anyToken, fleet.PermSelf, fleet.DutyConsole), a.whoami)
 	a.registerKEK()
 }
 
-// ClusterQuery asks for a member's status.
+// ClusterQuery selects the optional parts of the cluster status.
 type ClusterQuery struct {
-	Hash   bool `query:"hash" doc:"compute the digest of this member's state"`
-	Health bool `query:"health" doc:"ask every member how it stands; one that is away takes a second"`
+	Hash   bool `query:"hash" doc:"Include a digest of the member's state."`
+	Health bool `query:"health" doc:"Include the health of every member. An unreachable member delays the response by one second."`
 }
 
 func (a *API) clusterStatus(ctx context.Context, in *ClusterQuery) (*Body[client.ClusterStatus], error) {
@@ -51,7 +51,7 @@ func (a *API) clusterStatus(ctx context.Context, in *ClusterQuery) (*Body[client
 		return nil, err
 	}
 	if s.Members = members; in.Health {
-		a.examine(ctx, s.Members)
+		a.fillHealth(ctx, s.Members)
 	}
 	if in.Hash {
 		if s.StateHash, err = v.Hash(); err != nil {
@@ -75,19 +75,19 @@ func (a *API) whoami(ctx context.Context, _ *ReadQuery) (*Body[client.Whoami], e
 }
 
 func (a *API) joinTokenCreate(ctx context.Context, in *Input[client.JoinTokenCreate]) (*Body[client.JoinTokenCreated], error) {
-	life := joinTokenLife
+	ttl := maxJoinTokenTTL
 	if in.Body.TTL != "" {
 		d, err := time.ParseDuration(in.Body.TTL)
-		if err != nil || d <= 0 || d > joinTokenLife {
-			return nil, fleet.Invalid("ttl", "%q is not a duration of at most %s, such as 10m", in.Body.TTL, joinTokenLife)
+		if err != nil || d <= 0 || d > maxJoinTokenTTL {
+			return nil, fleet.Invalid("ttl", "%q is not a duration of at most %s, such as 10m", in.Body.TTL, maxJoinTokenTTL)
 		}
-		life = d
+		ttl = d
 	}
 	if err := a.o.Keys.Check(); err != nil {
 		return nil, err
 	}
 	secret, hash := newSecret()
-	t := fleet.JoinToken{ID: fleet.TokenID(newID("join")), Kind: in.Body.Kind, ExpiresAt: a.o.Now().UTC().Add(life)}
+	t := fleet.JoinToken{ID: fleet.TokenID(newID("join")), Kind: in.Body.Kind, ExpiresAt: a.o.Now().UTC().Add(ttl)}
 	prefix := memberTokenPrefix
 	if t.Kind == fleet.JoinMember {
 		if err := a.require(callerOf(ctx).token, fleet.PermClusterOperate); err != nil {
@@ -106,12 +106,12 @@ func (a *API) joinTokenCreate(ctx context.Context, in *Input[client.JoinTokenCre
 			return nil, err
 		}
 	}
-	made, err := propose[fleet.JoinToken](ctx, a, command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: t, Hash: hash}})
+	created, err := propose[fleet.JoinToken](ctx, a, command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: t, Hash: hash}})
 	if err != nil {
 		return nil, err
 	}
 	text := strings.Join([]string{prefix, string(t.ID), secret, a.o.Keys.APICA.Fingerprint()}, ".")
-	return &Body[client.JoinTokenCreated]{Body: client.JoinTokenCreated{JoinToken: made, Secret: text}}, nil
+	return &Body[client.JoinTokenCreated]{Body: client.JoinTokenCreated{JoinToken: created, Secret: text}}, nil
 }
 
 func orDefault[T ~string](v, def T) T {
@@ -121,17 +121,18 @@ func orDefault[T ~string](v, def T) T {
 	return v
 }
 
-// checkJoinToken compares a join token's secret; whether it is used or expired is decided when it is consumed.
+// checkJoinToken verifies a join token. The authoritative check for reuse and expiry happens when the token is
+// consumed.
 func (a *API) checkJoinToken(token, prefix string, kind fleet.JoinKind, source string) (fleet.JoinTokenRecord, error) {
-	if err := a.limiter.check(source, a.o.Now()); err != nil {
+	if err := a.authLimiter.check(source, a.o.Now()); err != nil {
 		return fleet.JoinTokenRecord{}, err
 	}
 	parts := strings.Split(strings.TrimSpace(token), ".")
 	if len(parts) == 4 && parts[0] == prefix {
 		rec, ok := a.view().JoinToken(fleet.TokenID(parts[1]))
-		if matches(rec.Hash, parts[2]) && ok && rec.Kind == kind {
+		if secretMatches(rec.Hash, parts[2]) && ok && rec.Kind == kind {
 			if rec.UsedBy != "" {
-				return rec, fleet.NewError(fleet.ErrDenied, "token", "join token %s was used already: a token admits one %s; ask an operator for a new one", rec.ID, kind)
+				return rec, fleet.NewError(fleet.ErrDenied, "token", "join token %s was already used: a token admits one %s; ask an operator for a new one", rec.ID, kind)
 			}
 			if !a.o.Now().Before(rec.ExpiresAt) {
 				return rec, fleet.NewError(fleet.ErrDenied, "token", "join token %s expired: ask an operator for a new one", rec.ID)
@@ -139,14 +140,15 @@ func (a *API) checkJoinToken(token, prefix string, kind fleet.JoinKind, source s
 			return rec, nil
 		}
 	}
-	_ = a.limiter.failed(source, "", a.o.Now()) // of no API token
+	_ = a.authLimiter.recordFailure(source, "", a.o.Now()) // no API token is involved
 	return fleet.JoinTokenRecord{}, fleet.NewError(fleet.ErrUnauthenticated, "token", "the join token is not a %s join token of this cluster: ask an operator for a new one", kind)
 }
 
-// checkClock refuses a newcomer whose clock is off: its certificates and events would be wrong.
+// checkClock rejects a joining node or member with excessive clock skew, which would invalidate its certificates and
+// event times.
 func (a *API) checkClock(sent time.Time) error {
 	if skew := a.o.Now().Sub(sent); skew.Abs() > fleet.MaxClockSkew {
-		return fleet.Invalid("sent", "the newcomer's clock is off by %s (limit %s): set it by NTP and try again", skew.Round(time.Second), fleet.MaxClockSkew)
+		return fleet.Invalid("sent", "the joining machine's clock is off by %s (limit %s): synchronize it with NTP and try again", skew.Round(time.Second), fleet.MaxClockSkew)
 	}
 	return nil
 }
@@ -166,13 +168,13 @@ func (a *API) memberJoin(ctx context.Context, in *Input[client.MemberJoin]) (*Bo
 	m := in.Body.Member
 	m.Join = rec.ID
 	if format, _ := command.Common(a.view().Members()); max(1, m.Format) < format {
-		return nil, fleet.NewError(fleet.ErrConflict, "format", "the controlplane of member %s understands log format %d, and the cluster uses %d: install the release that the other members run", m.ID, max(1, m.Format), format)
+		return nil, fleet.NewError(fleet.ErrConflict, "format", "member %s supports log format %d, but the cluster uses %d: install the release that the other members run", m.ID, max(1, m.Format), format)
 	}
 	if err := checkMember(m); err != nil {
 		return nil, err
 	}
 	if rec.Region != "" && m.Region != rec.Region {
-		return nil, fleet.Invalid("region", "the join token is for a member of region %s: set 'region: %s' in the configuration of member %s, or ask for a token without a region", rec.Region, rec.Region, m.ID)
+		return nil, fleet.Invalid("region", "the join token is for region %s: set 'region: %s' in the configuration of member %s, or request a token without a region", rec.Region, rec.Region, m.ID)
 	}
 	pub, err := mtls.ParseCSR([]byte(in.Body.CSR))
 	if err != nil {
@@ -193,7 +195,7 @@ func (a *API) memberJoin(ctx context.Context, in *Input[client.MemberJoin]) (*Bo
 	if err != nil {
 		return nil, err
 	}
-	if err := a.unseat(ctx, m.ID); err != nil {
+	if err := a.removeStaleVoter(ctx, m.ID); err != nil {
 		return nil, err
 	}
 	if _, err := propose[fleet.Member](ctx, a, command.MemberJoin{Token: rec.ID, Member: m}); err != nil {
@@ -205,16 +207,16 @@ func (a *API) memberJoin(ctx context.Context, in *Input[client.MemberJoin]) (*Bo
 	}}, nil
 }
 
-// unseat makes sure that a newcomer has no vote. One that was removed from the state keeps it in Raft for as long as no
-// leader took it: the one that began to may have gone. A member that comes back under that id, with an empty directory,
-// would vote at once, though it forgot what it had acknowledged, and what was committed with it could be lost.
-func (a *API) unseat(ctx context.Context, id fleet.MemberID) error {
-	if _, err := a.o.Consensus.ReadIndex(ctx); err != nil { // a new leader may not know yet that the id is taken
+// removeStaleVoter removes id from the Raft configuration before a new member joins under it. A removed member keeps
+// its vote if the leader failed midway through the removal. Rejoining with an empty data directory, it would vote
+// without the entries it had acknowledged, which could lose committed data.
+func (a *API) removeStaleVoter(ctx context.Context, id fleet.MemberID) error {
+	if _, err := a.o.Consensus.ReadIndex(ctx); err != nil { // a new leader may not have applied the member's join yet
 		return err
 	}
 	return a.o.Consensus.Remove(ctx, id, func() error {
 		if _, taken := a.view().Member(id); taken {
-			return fleet.NewError(fleet.ErrConflict, "member", "member id %s is taken: choose another, or remove that member if it is gone for good", id)
+			return fleet.NewError(fleet.ErrConflict, "member", "member ID %s is taken: choose another, or remove that member if it is permanently gone", id)
 		}
 		return nil
 	})
@@ -231,7 +233,7 @@ func checkMember(m fleet.Member) error {
 	}
 	for field, addr := range map[string]string{"raft": m.Raft, "api": m.API, "nats": m.NATS, "nats_route": m.NATSRoute, "dns": m.DNS} {
 		if host, port, err := net.SplitHostPort(addr); err != nil || host == "" || port == "" || port == "0" {
-			return fleet.Invalid(field, "%q is not a host:port by which other members reach this one: set advertise", addr)
+			return fleet.Invalid(field, "%q is not a host:port that other members can reach: set advertise", addr)
 		}
 	}
 	return nil
@@ -240,13 +242,13 @@ func checkMember(m fleet.Member) error {
 func (a *API) memberAnnounce(ctx context.Context, in *Input[fleet.Member]) (*Body[Empty], error) {
 	m := in.Body
 	if m.ID != callerOf(ctx).member {
-		return nil, fleet.NewError(fleet.ErrDenied, "id", "a member announces itself only")
+		return nil, fleet.NewError(fleet.ErrDenied, "id", "a member can only announce itself")
 	}
 	if err := checkMember(m); err != nil {
 		return nil, err
 	}
 	known, ok := a.view().Member(m.ID)
-	if !ok { // the member would give up, so a new leader must not say it before it has everything
+	if !ok { // the error is fatal to the member, so a new leader must catch up first
 		if _, err := a.o.Consensus.ReadIndex(ctx); err != nil {
 			return nil, err
 		}
@@ -270,10 +272,10 @@ func (a *API) memberAnnounce(ctx context.Context, in *Input[fleet.Member]) (*Bod
 }
 
 func removedError(id fleet.MemberID) error {
-	return fleet.NewError(fleet.ErrDenied, "id", "member %s was removed from the cluster: join it again with a new token and an empty data directory", id)
+	return fleet.NewError(fleet.ErrDenied, "id", "member %s was removed from the cluster: rejoin it with a new token and an empty data directory", id)
 }
 
-// IDPath names an object by its id.
+// IDPath identifies an object by ID.
 type IDPath struct {
-	ID string `path:"id" maxLength:"63" doc:"id"`
+	ID string `path:"id" maxLength:"63" doc:"Object ID."`
 }

@@ -14,23 +14,23 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// The headers of conditional requests (RFC 9110, section 13).
+// Conditional request headers (RFC 9110, section 13).
 const (
 	headerIfMatch     = "If-Match"
 	headerIfNoneMatch = "If-None-Match"
 )
 
-// revised is an object with a revision.
-type revised interface{ AtRevision() uint64 }
+// revisioned is an object with a revision.
+type revisioned interface{ AtRevision() uint64 }
 
-// etag is the entity tag of a revision.
+// etag returns the entity tag for a revision.
 func etag(revision uint64) string { return strconv.Quote(itoa(revision)) }
 
-type conditionKey struct{}
+type preconditionKey struct{}
 
-// condition reads what the caller holds its change against: If-Match with the ETag that it has read, or with * for any
-// revision; a PUT that must make the object says If-None-Match: *.
-func (op operation) condition(ctx huma.Context) (command.Put, error) {
+// parsePrecondition parses the request's precondition. If-Match takes an ETag, or * for any revision. A PUT that must
+// create the object sends If-None-Match: *.
+func (op operation) parsePrecondition(ctx huma.Context) (command.Put, error) {
 	if !op.held {
 		return command.Put{}, nil
 	}
@@ -39,10 +39,10 @@ func (op operation) condition(ctx huma.Context) (command.Put, error) {
 	case op.method == http.MethodPut && match == "" && none == "*":
 		return command.Put{Create: true}, nil
 	case none != "":
-		return command.Put{}, fleet.Invalid(headerIfNoneMatch, "%s needs If-Match, not If-None-Match: %.80q", op.id, none)
+		return command.Put{}, fleet.Invalid(headerIfNoneMatch, "%s requires If-Match, not If-None-Match: %.80q", op.id, none)
 	case match == "":
 		return command.Put{}, fleet.NewError(fleet.ErrPreconditionRequired, headerIfMatch,
-			"%s changes an object that others change too: send If-Match with the ETag of what you have read, or If-Match: * to change it whatever it is%s", op.id, op.orNew())
+			"%s requires a precondition: send If-Match with the object's ETag, or If-Match: * to overwrite any revision%s", op.id, op.createHint())
 	case match == "*":
 		return command.Put{}, nil
 	}
@@ -50,70 +50,71 @@ func (op operation) condition(ctx huma.Context) (command.Put, error) {
 	digits, closed := strings.CutSuffix(digits, `"`)
 	revision, err := strconv.ParseUint(digits, 10, 64)
 	if err != nil || revision == 0 || !quoted || !closed {
-		return command.Put{}, fleet.Invalid(headerIfMatch, "%.80q is neither one ETag of this API, such as \"17\" with its quotes, nor *", match)
+		return command.Put{}, fleet.Invalid(headerIfMatch, "%.80q is not a valid If-Match value: use a single quoted ETag, such as \"17\", or *", match)
 	}
 	return command.Put{IfRevision: revision}, nil
 }
 
-// orNew names the other condition that a PUT may have.
-func (op operation) orNew() string {
+// createHint returns the If-None-Match hint for PUT operations.
+func (op operation) createHint() string {
 	if op.method == http.MethodPut {
-		return "; If-None-Match: * makes a new one"
+		return "; If-None-Match: * creates a new object"
 	}
 	return ""
 }
 
-// condition is what the caller of a held operation asked for.
-func condition(ctx context.Context) command.Put {
-	put, _ := ctx.Value(conditionKey{}).(command.Put)
+// precondition returns the precondition of a conditional operation.
+func precondition(ctx context.Context) command.Put {
+	put, _ := ctx.Value(preconditionKey{}).(command.Put)
 	return put
 }
 
-// conditionOn is the condition of a read-modify-write: the caller's, else that nothing came between since m was read.
-func conditionOn(ctx context.Context, m fleet.Meta) command.Put {
-	put := condition(ctx)
+// preconditionFor returns the precondition for a read-modify-write: the caller's revision if given, otherwise that of
+// m.
+func preconditionFor(ctx context.Context, m fleet.Meta) command.Put {
+	put := precondition(ctx)
 	if put.IfRevision == 0 {
 		put.IfRevision = m.Revision
 	}
 	return put
 }
 
-// amendTries bounds how often a change with If-Match: * is made again.
-const amendTries = 16
+// maxConflictRetries limits the attempts of a read-modify-write.
+const maxConflictRetries = 16
 
-// amend runs a read-modify-write; with If-Match: *, again when another change came between.
-func amend[T any](ctx context.Context, change func() (T, error)) (T, error) {
+// retryOnConflict runs a read-modify-write, retrying on concurrent modification unless the caller specified a revision.
+func retryOnConflict[T any](ctx context.Context, change func() (T, error)) (T, error) {
 	for i := 1; ; i++ {
 		out, err := change()
-		if !errors.Is(err, fleet.ErrChanged) || condition(ctx).IfRevision != 0 || i == amendTries || ctx.Err() != nil {
+		if !errors.Is(err, fleet.ErrChanged) || precondition(ctx).IfRevision != 0 || i == maxConflictRetries || ctx.Err() != nil {
 			return out, err
 		}
 	}
 }
 
-// describeCondition says in the OpenAPI document which answers have an ETag and which requests need one.
-func (a *API) describeCondition(op operation, answer reflect.Type) {
+// describePrecondition adds the ETag and precondition headers to the OpenAPI document.
+func (a *API) describePrecondition(op operation, output reflect.Type) {
 	item := a.huma.OpenAPI().Paths[op.path]
-	described := operationOf(item, op.method)
+	spec := operationOf(item, op.method)
 	if op.held {
-		described.Parameters = append(described.Parameters, &huma.Param{
+		spec.Parameters = append(spec.Parameters, &huma.Param{
 			Name: headerIfMatch, In: "header", Required: op.method != http.MethodPut, Schema: &huma.Schema{Type: huma.TypeString}, Example: `"17"`,
-			Description: "the ETag of the object as it was read, or * for whatever it is",
+			Description: "ETag of the object as last read, or * to match any revision.",
 		})
 		if op.method == http.MethodPut {
-			described.Parameters = append(described.Parameters, &huma.Param{
+			spec.Parameters = append(spec.Parameters, &huma.Param{
 				Name: headerIfNoneMatch, In: "header", Schema: &huma.Schema{Type: huma.TypeString, Enum: []any{"*"}},
-				Description: "* makes the object and refuses if it is there; instead of If-Match",
+				Description: "Send * instead of If-Match to create the object. The request fails if it already exists.",
 			})
 		}
 	}
-	body, ok := answer.FieldByName("Body")
-	if !ok || !body.Type.Implements(reflect.TypeFor[revised]()) {
+	body, ok := output.FieldByName("Body")
+	if !ok || !body.Type.Implements(reflect.TypeFor[revisioned]()) {
 		return
 	}
-	for status, res := range described.Responses {
+	for status, res := range spec.Responses {
 		if status < "3" {
-			setHeader(res, "ETag", "revision of the object, for If-Match")
+			setHeader(res, "ETag", "Revision of the object, for use in If-Match.")
 		}
 	}
 }
@@ -125,7 +126,7 @@ func setHeader(res *huma.Response, name, description string) {
 	res.Headers[name] = &huma.Header{Description: description, Schema: &huma.Schema{Type: huma.TypeString}}
 }
 
-// operationOf returns the description of a method.
+// operationOf returns the OpenAPI operation for method.
 func operationOf(item *huma.PathItem, method string) *huma.Operation {
 	switch method {
 	case http.MethodGet:

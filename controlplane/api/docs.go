@@ -16,15 +16,15 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// docsPage is the template of the page at /docs: one document, without script, that loads nothing.
+// docsPage is the template for /docs, a self-contained page without scripts.
 //
 //go:embed docs.html
 var docsPage string
 
-// docsPolicy lets the page have its own style and nothing else.
+// docsPolicy is the page's Content-Security-Policy. It allows only inline styles.
 const docsPolicy = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-// registerDocs serves the description of the API as a page for people. Like the description it needs no token.
+// registerDocs serves the HTML API reference. Like the OpenAPI document, it needs no token.
 func (a *API) registerDocs(page func() ([]byte, error)) {
 	op := operation{id: "docs", method: http.MethodGet, path: "/docs", scope: public, permission: fleet.PermPublic, duty: fleet.DutyConsole}.locally()
 	a.route(op, func(w http.ResponseWriter, r *http.Request) {
@@ -37,11 +37,11 @@ func (a *API) registerDocs(page func() ([]byte, error)) {
 		h.Set("Content-Type", "text/html; charset=utf-8")
 		h.Set("Content-Security-Policy", docsPolicy)
 		h.Set("Referrer-Policy", "no-referrer")
-		_, _ = w.Write(b) // a client that went away
+		_, _ = w.Write(b) // fails only if the client disconnected
 	})
 }
 
-// docOperation is an operation on the page.
+// docOperation is the template data for an operation.
 type docOperation struct {
 	Method, Path string
 	*huma.Operation
@@ -61,11 +61,11 @@ type docProperty struct {
 	Required                bool
 }
 
-// docs renders the OpenAPI document.
+// docs renders the OpenAPI document as HTML.
 func (a *API) docs() ([]byte, error) {
 	t, err := template.New("docs").Parse(docsPage)
 	if err != nil {
-		return nil, fmt.Errorf("template of the API's page: %w", err)
+		return nil, fmt.Errorf("parse API reference template: %w", err)
 	}
 	doc := a.huma.OpenAPI()
 	var ops []docOperation
@@ -101,7 +101,7 @@ func describeOperation(method, path string, o *huma.Operation) docOperation {
 	return out
 }
 
-// bodyOf names what is in a body.
+// bodyOf returns the type name of a request or response body.
 func bodyOf(content map[string]*huma.MediaType) string {
 	kinds := slices.Sorted(maps.Keys(content))
 	if len(kinds) == 0 {
@@ -122,7 +122,7 @@ func describeSchema(name string, s *huma.Schema) docSchema {
 	return out
 }
 
-// typeOf is a schema in one line.
+// typeOf returns a one-line description of a schema.
 func typeOf(s *huma.Schema) string {
 	switch {
 	case s.Ref != "":

@@ -13,10 +13,10 @@ import (
 
 func (a *API) registerDrills() {
 	a.registerCrash()
-	handle(a, op("drill-list", http.MethodGet, "/v1/drills", "Drills and what they measured, the oldest first", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.drillList)
-	handle(a, op("drill-start", http.MethodPost, "/v1/drills", "Begin a drill: a restore is carried out by the leader, and recorded; others by who asks", operators, fleet.PermClusterOperate, fleet.DutyContinuity).changes(command.TypeDrillPut), a.drillBegin)
-	handle(a, op("drill-show", http.MethodGet, "/v1/drills/{id}", "A drill", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.drillShow)
-	handle(a, op("drill-update", http.MethodPatch, "/v1/drills/{id}", "Write a drill's marker or its result", operators, fleet.PermClusterOperate, fleet.DutyContinuity).withRevision().changes(command.TypeDrillPut), a.drillUpdate)
+	handle(a, op("drill-list", http.MethodGet, "/v1/drills", "List drills and their results, oldest first", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.drillList)
+	handle(a, op("drill-start", http.MethodPost, "/v1/drills", "Start a drill. The leader runs restore drills; the caller runs the other kinds", operators, fleet.PermClusterOperate, fleet.DutyContinuity).changes(command.TypeDrillPut), a.drillBegin)
+	handle(a, op("drill-show", http.MethodGet, "/v1/drills/{id}", "Get a drill", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.drillShow)
+	handle(a, op("drill-update", http.MethodPatch, "/v1/drills/{id}", "Record a drill's marker or result", operators, fleet.PermClusterOperate, fleet.DutyContinuity).withRevision().changes(command.TypeDrillPut), a.drillUpdate)
 }
 
 func (a *API) drillList(_ context.Context, _ *ReadQuery) (*Body[client.Page[fleet.Drill]], error) {
@@ -36,7 +36,7 @@ func (a *API) drillShow(_ context.Context, in *IDRead) (*Body[fleet.Drill], erro
 }
 
 func (a *API) drillBegin(ctx context.Context, in *Input[client.DrillCreate]) (*Body[fleet.Drill], error) {
-	if err := a.checkLoss(in.Body); err != nil {
+	if err := a.checkQuorumLoss(in.Body); err != nil {
 		return nil, err
 	}
 	d := fleet.Drill{ID: newID("drill"), Kind: in.Body.Kind, Target: in.Body.Target, State: fleet.DrillRunning}
@@ -44,11 +44,11 @@ func (a *API) drillBegin(ctx context.Context, in *Input[client.DrillCreate]) (*B
 	return &Body[fleet.Drill]{Body: d}, err
 }
 
-// checkLoss refuses a drill that leaves no majority of the voters, unless that is what it is for.
-func (a *API) checkLoss(in client.DrillCreate) error {
+// checkQuorumLoss rejects a drill that would lose quorum, unless LoseMajority is set.
+func (a *API) checkQuorumLoss(in client.DrillCreate) error {
 	if in.Kind == fleet.DrillRestore {
 		if in.LoseMajority {
-			return fleet.Invalid("lose_majority", "a restore loses no members: leave it out")
+			return fleet.Invalid("lose_majority", "a restore drill stops no members: omit lose_majority")
 		}
 		return nil
 	}
@@ -68,12 +68,12 @@ func (a *API) checkLoss(in client.DrillCreate) error {
 		}
 	}
 	if 2*remain <= voters && !in.LoseMajority {
-		return fleet.NewError(fleet.ErrConflict, "target", "without %.200s, %d of %d voters would remain, which is no majority: the drill would be the disaster; lose_majority says that it is meant", in.Target, remain, voters)
+		return fleet.NewError(fleet.ErrConflict, "target", "stopping %.200s would lose quorum (%d of %d voters left); set lose_majority to proceed", in.Target, remain, voters)
 	}
 	return nil
 }
 
-// DrillUpdateInput changes a drill.
+// DrillUpdateInput is the request to update a drill.
 type DrillUpdateInput struct {
 	IDPath
 	Body client.DrillUpdate
@@ -85,6 +85,6 @@ func (a *API) drillUpdate(ctx context.Context, in *DrillUpdateInput) (*Body[flee
 	if d.State != fleet.DrillRunning {
 		d.EndedAt = a.o.Now().UTC()
 	}
-	d, err := propose[fleet.Drill](ctx, a, command.DrillPut{Put: condition(ctx), Drill: d})
+	d, err := propose[fleet.Drill](ctx, a, command.DrillPut{Put: precondition(ctx), Drill: d})
 	return &Body[fleet.Drill]{Body: d}, err
 }

@@ -21,19 +21,19 @@ import (
 
 const typeBlob = "application/octet-stream"
 
-// nodeLife is how long a node's certificate lasts.
-const nodeLife = 24 * time.Hour
+// nodeCertLifetime is the lifetime of a node certificate.
+const nodeCertLifetime = 24 * time.Hour
 
 func (a *API) registerEdge() {
-	handle(a, op("edge-enroll", http.MethodPost, "/v1/edge/enroll", "Exchange a node join token for an identity", public, fleet.PermPublic, fleet.DutyOperating).changes(command.TypeNodeEnroll).answering(http.StatusCreated).ofTheCrowd(), a.enrol)
-	handle(a, op("edge-renew", http.MethodPost, "/v1/edge/renew", "A node renews its certificate; its last key signs", public, fleet.PermPublic, fleet.DutyOperating).changes(command.TypeNodeRotate).answering(http.StatusOK).ofTheCrowd(), a.renew)
-	handle(a, op("edge-poll", http.MethodPost, "/v1/edge/poll", "A node reports and asks for its heads", nodesOnly, fleet.PermNode, fleet.DutyRules).leaderFirst().answering(http.StatusOK).ofTheCrowd(), a.poll)
-	handle(a, op("edge-supervisor-report", http.MethodPost, "/v1/edge/supervisor", "The supervisor of an edge host reports, and asks what to do with a release of its programs", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).leaderFirst().answering(http.StatusOK).ofTheCrowd(), a.edgeHost)
-	handle(a, op("edge-blob", http.MethodGet, "/v1/edge/blobs/{digest}", "A node fetches a blob", nodesOnly, fleet.PermNode, fleet.DutyRules).locally().ofTheCrowd(), a.blob)
+	handle(a, op("edge-enroll", http.MethodPost, "/v1/edge/enroll", "Exchange a node join token for an identity", public, fleet.PermPublic, fleet.DutyOperating).changes(command.TypeNodeEnroll).answering(http.StatusCreated).ofTheCrowd(), a.enroll)
+	handle(a, op("edge-renew", http.MethodPost, "/v1/edge/renew", "Renew a node's certificate with a request signed by its current key", public, fleet.PermPublic, fleet.DutyOperating).changes(command.TypeNodeRotate).answering(http.StatusOK).ofTheCrowd(), a.renew)
+	handle(a, op("edge-poll", http.MethodPost, "/v1/edge/poll", "Report a node's status and fetch its manifests", nodesOnly, fleet.PermNode, fleet.DutyRules).leaderFirst().answering(http.StatusOK).ofTheCrowd(), a.poll)
+	handle(a, op("edge-supervisor-report", http.MethodPost, "/v1/edge/supervisor", "Report a supervisor's status and fetch its release assignment", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).leaderFirst().answering(http.StatusOK).ofTheCrowd(), a.supervisorPoll)
+	handle(a, op("edge-blob", http.MethodGet, "/v1/edge/blobs/{digest}", "Download a blob", nodesOnly, fleet.PermNode, fleet.DutyRules).locally().ofTheCrowd(), a.blob)
 	a.describeBlob("/v1/edge/blobs/{digest}")
 }
 
-// describeBlob says in the OpenAPI document that blobs are bytes, and may be asked for in part.
+// describeBlob documents a binary response with range support in the OpenAPI document.
 func (a *API) describeBlob(path string) {
 	responses := a.huma.OpenAPI().Paths[path].Get.Responses
 	content := map[string]*huma.MediaType{typeBlob: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
@@ -42,12 +42,12 @@ func (a *API) describeBlob(path string) {
 	responses["416"] = &huma.Response{Description: http.StatusText(http.StatusRequestedRangeNotSatisfiable), Content: responses["404"].Content}
 }
 
-func (a *API) enrol(ctx context.Context, in *Input[fleet.EnrollRequest]) (*Body[fleet.EnrollResponse], error) {
+func (a *API) enroll(ctx context.Context, in *Input[fleet.EnrollRequest]) (*Body[fleet.EnrollResponse], error) {
 	c := callerOf(ctx)
 	b := in.Body
-	rec, used := a.checkJoinToken(b.Token, nodeTokenPrefix, fleet.JoinNode, c.source)
-	if used != nil && rec.UsedBy == "" {
-		return nil, used
+	rec, usedErr := a.checkJoinToken(b.Token, nodeTokenPrefix, fleet.JoinNode, c.source)
+	if usedErr != nil && rec.UsedBy == "" {
+		return nil, usedErr
 	}
 	if err := a.checkClock(b.Sent); err != nil {
 		return nil, err
@@ -62,8 +62,8 @@ func (a *API) enrol(ctx context.Context, in *Input[fleet.EnrollRequest]) (*Body[
 	if err := keyring.ValidateHPKEKey(b.HPKE); err != nil {
 		return nil, err
 	}
-	if used != nil {
-		return a.enrolAgain(rec, pub, b, used)
+	if usedErr != nil {
+		return a.reenroll(rec, pub, b, usedErr)
 	}
 	if err := a.catalog().CheckEnrollment(b.Software, a.o.Now()); err != nil {
 		return nil, err
@@ -83,25 +83,25 @@ func (a *API) enrol(ctx context.Context, in *Input[fleet.EnrollRequest]) (*Body[
 	if err != nil {
 		return nil, err
 	}
-	return &Body[fleet.EnrollResponse]{Body: a.identity(n, cert)}, nil
+	return &Body[fleet.EnrollResponse]{Body: a.enrollResponse(n, cert)}, nil
 }
 
-// enrolAgain answers the node that a token admitted, which asks once more because the answer did not reach it; anybody else is
-// told that the token was used.
-func (a *API) enrolAgain(token fleet.JoinTokenRecord, pub crypto.PublicKey, b fleet.EnrollRequest, used error) (*Body[fleet.EnrollResponse], error) {
+// reenroll handles a retry from the node that consumed the token but missed the response. Any other caller gets
+// usedErr.
+func (a *API) reenroll(token fleet.JoinTokenRecord, pub crypto.PublicKey, b fleet.EnrollRequest, usedErr error) (*Body[fleet.EnrollResponse], error) {
 	spki, err := mtls.SPKI(pub)
 	if err != nil {
 		return nil, err
 	}
 	n, ok := a.view().Node(fleet.NodeID(token.UsedBy))
 	if !ok || b.Node != "" && b.Node != n.ID || n.Identity.SPKI != spki || !bytes.Equal(n.Identity.HPKE, b.HPKE) || !n.Identity.RevokedAt.IsZero() || !a.o.Now().Before(token.ExpiresAt) {
-		return nil, used
+		return nil, usedErr
 	}
 	cert, _, _, err := a.signNode(n.ID, pub)
 	if err != nil {
 		return nil, err
 	}
-	return &Body[fleet.EnrollResponse]{Body: a.identity(n, cert)}, nil
+	return &Body[fleet.EnrollResponse]{Body: a.enrollResponse(n, cert)}, nil
 }
 
 func (a *API) signNode(id fleet.NodeID, pub crypto.PublicKey) (cert, spki string, notAfter time.Time, err error) {
@@ -112,10 +112,10 @@ func (a *API) signNode(id fleet.NodeID, pub crypto.PublicKey) (cert, spki string
 		return "", "", time.Time{}, err
 	}
 	spki, err = mtls.SPKI(pub)
-	return string(pem), spki, now.Add(nodeLife), err
+	return string(pem), spki, now.Add(nodeCertLifetime), err
 }
 
-func (a *API) identity(n fleet.Node, cert string) fleet.EnrollResponse {
+func (a *API) enrollResponse(n fleet.Node, cert string) fleet.EnrollResponse {
 	v := a.view()
 	c, _ := v.Cluster()
 	return fleet.EnrollResponse{
@@ -127,7 +127,7 @@ func (a *API) identity(n fleet.Node, cert string) fleet.EnrollResponse {
 func (a *API) poll(ctx context.Context, in *Input[fleet.Report]) (*Body[fleet.ManifestSet], error) {
 	id := callerOf(ctx).node
 	if in.Body.Node != id {
-		return nil, fleet.NewError(fleet.ErrDenied, "node", "node %s reports for itself only", id)
+		return nil, fleet.NewError(fleet.ErrDenied, "node", "node %s can only report for itself", id)
 	}
 	if err := in.Body.Validate(); err != nil {
 		return nil, err
@@ -140,13 +140,13 @@ func (a *API) poll(ctx context.Context, in *Input[fleet.Report]) (*Body[fleet.Ma
 	return &Body[fleet.ManifestSet]{Body: set}, err
 }
 
-// edgeHost answers a supervisor that hears nothing by way of its worker.
-func (a *API) edgeHost(ctx context.Context, in *Input[fleet.SupervisorReport]) (*Body[fleet.ManifestSet], error) {
+// supervisorPoll serves a supervisor that cannot reach the control plane through its worker.
+func (a *API) supervisorPoll(ctx context.Context, in *Input[fleet.SupervisorReport]) (*Body[fleet.ManifestSet], error) {
 	id := callerOf(ctx).node
 	if err := in.Body.Validate(); err != nil {
 		return nil, err
 	}
-	a.o.HostReport(id, in.Body)
+	a.o.SupervisorReport(id, in.Body)
 	if a.o.Library == nil {
 		return nil, a.o.Keys.Check()
 	}
@@ -154,17 +154,20 @@ func (a *API) edgeHost(ctx context.Context, in *Input[fleet.SupervisorReport]) (
 	return &Body[fleet.ManifestSet]{Body: set}, err
 }
 
-// BlobInput names a blob; Range asks for its tail.
+// BlobInput identifies a blob and an optional resume offset.
 type BlobInput struct {
-	Digest string `path:"digest" maxLength:"71" doc:"sha256:<64 hex digits>"`
-	Range  string `header:"Range" doc:"bytes=N- resumes at offset N"`
+	Digest string `path:"digest" maxLength:"71" doc:"Content digest, as sha256:<64 hex digits>."`
+	Range  string `header:"Range" doc:"Resumes a download at offset N, as bytes=N-."`
 }
 
-// BlobOutput is a blob or its tail.
+// BlobOutput is a full or partial blob.
 type BlobOutput struct {
-	Status       int
-	ContentType  string `header:"Content-Type"`
+	Status int
+	// ContentType is the media type of the body.
+	ContentType string `header:"Content-Type"`
+	// AcceptRanges is the supported range unit, always bytes.
 	AcceptRanges string `header:"Accept-Ranges"`
+	// ContentRange is the byte range of a partial response.
 	ContentRange string `header:"Content-Range"`
 	Body         []byte
 }
@@ -184,7 +187,7 @@ func (a *API) blob(_ context.Context, in *BlobInput) (*BlobOutput, error) {
 	out := &BlobOutput{Status: http.StatusOK, ContentType: typeBlob, AcceptRanges: "bytes", Body: b}
 	offset, ok := parseRange(in.Range)
 	switch {
-	case !ok: // RFC 9110, section 14.2: a range that is not understood is ignored
+	case !ok: // RFC 9110, section 14.2: an unsupported range is ignored
 	case offset >= len(b):
 		p := newProblem(http.StatusRequestedRangeNotSatisfiable, "invalid", "range", fmt.Sprintf("range %.64q is not within the %d bytes of the blob", in.Range, len(b)))
 		p.header.Set("Content-Range", fmt.Sprintf("bytes */%d", len(b)))
@@ -196,7 +199,7 @@ func (a *API) blob(_ context.Context, in *BlobInput) (*BlobOutput, error) {
 	return out, nil
 }
 
-// parseRange reads "bytes=N-".
+// parseRange parses a Range header of the form "bytes=N-".
 func parseRange(h string) (offset int, ok bool) {
 	s, ok := strings.CutPrefix(h, "bytes=")
 	s, open := strings.CutSuffix(s, "-")

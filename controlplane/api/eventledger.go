@@ -14,21 +14,21 @@ import (
 )
 
 func (a *API) registerEventLedger() {
-	handle(a, op("event-ledger", http.MethodGet, "/v1/events/ledger", "The account of attack events by tenant and node, and in words whether it balances, from this member's store; a tenant sees its own", anyToken, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.eventLedger)
+	handle(a, op("event-ledger", http.MethodGet, "/v1/events/ledger", "Get the event ledger: hit counts per tenant and node, and whether they reconcile. A tenant token sees only its tenant", anyToken, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.eventLedger)
 }
 
-// LedgerQuery selects accounts.
+// LedgerQuery filters the event ledger.
 type LedgerQuery struct {
-	Tenant string    `query:"tenant" maxLength:"63" doc:"only this tenant"`
-	Node   string    `query:"node" maxLength:"63" doc:"only this node"`
-	Since  time.Time `query:"since" doc:"from this UTC day on; default: all that is kept"`
-	Until  time.Time `query:"until" doc:"up to this UTC day"`
-	Cursor string    `query:"cursor" maxLength:"127" doc:"where the page starts: next of the page before"`
-	Limit  int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"accounts a page"`
+	Tenant string    `query:"tenant" maxLength:"63" doc:"Filter by tenant."`
+	Node   string    `query:"node" maxLength:"63" doc:"Filter by node."`
+	Since  time.Time `query:"since" doc:"First UTC day to include. Defaults to the start of the retention period."`
+	Until  time.Time `query:"until" doc:"Last UTC day to include."`
+	Cursor string    `query:"cursor" maxLength:"127" doc:"Pagination cursor: the next value of the previous page."`
+	Limit  int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"Maximum number of ledger entries per page."`
 }
 
 func (a *API) eventLedger(ctx context.Context, in *LedgerQuery) (*Body[client.Page[fleet.EventLedger]], error) {
-	tenant, err := auditTenant(ctx, in.Tenant)
+	tenant, err := tenantFilter(ctx, in.Tenant)
 	if err != nil {
 		return nil, err
 	}

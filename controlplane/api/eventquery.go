@@ -19,18 +19,18 @@ import (
 )
 
 func (a *API) registerEventQueries() {
-	handle(a, op("event-query", http.MethodGet, "/v1/tenants/{tenant}/events:query", "Counts of a tenant's attack events, grouped, from this member's store", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.eventQuery)
+	handle(a, op("event-query", http.MethodGet, "/v1/tenants/{tenant}/events:query", "Aggregate attack events", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.eventQuery)
 	export := operation{
 		long: true,
 		id:   "event-export", method: http.MethodGet, path: "/v1/tenants/{tenant}/events:export", scope: tenantOwn, permission: fleet.PermEventsRead, duty: fleet.DutyConsole,
-		summary: "A tenant's attack events, oldest first, as NDJSON (an Event a line) or CSV, as they are read; a connection that breaks means that the export is not complete",
+		summary: "Export attack events as NDJSON or CSV, oldest first. An aborted connection means that the export is incomplete",
 	}.locally()
 	handle(a, export, func(ctx context.Context, in *ExportQuery) (*huma.StreamResponse, error) {
 		first, err := a.o.Events.Query(ctx, in.query())
 		if err != nil {
-			return nil, err // while it can still be told
+			return nil, err // an error status can still be sent
 		}
-		leave, err := a.tails.enter(in.tenant())
+		leave, err := a.streams.enter(in.tenant())
 		if err != nil {
 			return nil, err
 		}
@@ -38,7 +38,7 @@ func (a *API) registerEventQueries() {
 			defer leave()
 			_, w := humago.Unwrap(hc)
 			if !a.export(ctx, a.newStream(w, in.tenant(), export), in, first) {
-				panic(http.ErrAbortHandler) // the client must not take it for the whole
+				panic(http.ErrAbortHandler) // the client must not mistake a partial export for a complete export
 			}
 		}}, nil
 	})
@@ -46,17 +46,17 @@ func (a *API) registerEventQueries() {
 	content.Content = map[string]*huma.MediaType{"application/x-ndjson": {}, "text/csv": {}}
 }
 
-// AggregateQuery asks for counts of events.
+// AggregateQuery defines an event aggregation.
 type AggregateQuery struct {
 	TenantPath
-	Select  []string  `query:"select" maxItems:"4" doc:"what to count: count (default), blocked, first, last"`
-	GroupBy []string  `query:"group_by" maxItems:"8" doc:"type, host, status, node, region, client_ip, method, path, point, parameter, response_status, minute, hour, day"`
-	Where   []string  `query:"where,explode" maxItems:"100" doc:"field:comparison:value with the comparisons eq, ne, in, prefix; conditions hold all together, the values of one field's in together are its set" example:"[\"type:in:sqli\",\"type:in:xss\",\"path:prefix:/api/\"]"`
-	OrderBy []string  `query:"order_by" maxItems:"8" doc:"fields or measures; with - before it the largest first. Default: the first measure, the largest first, or by time" example:"[\"-count\"]"`
-	Since   time.Time `query:"since" doc:"not before; default: a day before until"`
-	Until   time.Time `query:"until" doc:"before; default: now"`
-	Cursor  string    `query:"cursor" maxLength:"512" doc:"next of the page before"`
-	Limit   int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"groups a page"`
+	Select  []string  `query:"select" maxItems:"4" doc:"Measures to compute: count (default), blocked, first, last."`
+	GroupBy []string  `query:"group_by" maxItems:"8" doc:"Fields to group by: type, host, status, node, region, client_ip, method, path, point, parameter, response_status, minute, hour, day."`
+	Where   []string  `query:"where,explode" maxItems:"100" doc:"Filters of the form field:operator:value, where operator is eq, ne, in or prefix. All filters must match. Repeated in filters on a field form one set." example:"[\"type:in:sqli\",\"type:in:xss\",\"path:prefix:/api/\"]"`
+	OrderBy []string  `query:"order_by" maxItems:"8" doc:"Fields or measures to sort by, prefixed with - for descending order. Defaults to the first measure descending, or to time." example:"[\"-count\"]"`
+	Since   time.Time `query:"since" doc:"Start of the time range, inclusive. Defaults to one day before until."`
+	Until   time.Time `query:"until" doc:"End of the time range, exclusive. Defaults to now."`
+	Cursor  string    `query:"cursor" maxLength:"512" doc:"Pagination cursor: the next value of the previous page."`
+	Limit   int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"Maximum number of groups per page."`
 }
 
 func (in *AggregateQuery) aggregation() (events.Aggregation, error) {
@@ -92,16 +92,16 @@ func (a *API) eventQuery(ctx context.Context, in *AggregateQuery) (*Body[client.
 	return &Body[client.Page[map[string]any]]{Body: client.Page[map[string]any]{Items: p.Rows, Next: p.Next}}, err
 }
 
-// ExportQuery selects events for an export.
+// ExportQuery filters an event export.
 type ExportQuery struct {
 	TenantPath
-	Format string    `query:"format" enum:"ndjson,csv" default:"ndjson" doc:"an Event a line, or a table with the most important fields"`
-	Host   string    `query:"host" maxLength:"253" doc:"only this host"`
-	Type   string    `query:"type" maxLength:"32" doc:"only this attack type"`
-	Status string    `query:"status" enum:"blocked,monitored" doc:"only these"`
-	Attack string    `query:"attack" maxLength:"64" doc:"only hits of this attack"`
-	Since  time.Time `query:"since" doc:"not before"`
-	Until  time.Time `query:"until" doc:"before"`
+	Format string    `query:"format" enum:"ndjson,csv" default:"ndjson" doc:"Output format: ndjson has one full event per line, and csv has the main fields."`
+	Host   string    `query:"host" maxLength:"253" doc:"Filter by hostname."`
+	Type   string    `query:"type" maxLength:"32" doc:"Filter by attack type."`
+	Status string    `query:"status" enum:"blocked,monitored" doc:"Filter by block status."`
+	Attack string    `query:"attack" maxLength:"64" doc:"Filter by attack ID."`
+	Since  time.Time `query:"since" doc:"Start of the time range, inclusive."`
+	Until  time.Time `query:"until" doc:"End of the time range, exclusive."`
 }
 
 func (in *ExportQuery) query() events.Query {
@@ -111,7 +111,7 @@ func (in *ExportQuery) query() events.Query {
 	}
 }
 
-// export writes the pages from the first on; false if it broke off.
+// export writes page and all following pages. It returns false if the export is incomplete.
 func (a *API) export(ctx context.Context, s *stream, in *ExportQuery, page events.Page) bool {
 	kind, encode := "application/x-ndjson", writeNDJSON
 	if in.Format == "csv" {
@@ -119,13 +119,13 @@ func (a *API) export(ctx context.Context, s *stream, in *ExportQuery, page event
 	}
 	s.w.Header().Set("Content-Type", kind)
 	s.w.WriteHeader(http.StatusOK)
-	q, begun := in.query(), false
+	q, started := in.query(), false
 	for {
-		_ = s.rc.SetWriteDeadline(time.Now().Add(a.tails.stalled)) // servers support it
-		if err := encode(s.w, page.Events, !begun); err != nil || s.rc.Flush() != nil {
+		_ = s.rc.SetWriteDeadline(time.Now().Add(a.streams.stalled)) // only test recorders lack deadline support
+		if err := encode(s.w, page.Events, !started); err != nil || s.rc.Flush() != nil {
 			return false
 		}
-		if begun = true; page.Next == "" {
+		if started = true; page.Next == "" {
 			_ = s.rc.SetWriteDeadline(time.Time{})
 			return true
 		}
@@ -133,14 +133,14 @@ func (a *API) export(ctx context.Context, s *stream, in *ExportQuery, page event
 			return false
 		}
 		select {
-		case <-a.tails.ended:
+		case <-a.streams.ended:
 			return false
 		default:
 		}
 		q.Cursor = page.Next
 		var err error
 		if page, err = a.o.Events.Query(ctx, q); err != nil {
-			a.o.Telemetry.Logger.WarnContext(ctx, "an export of events breaks off: the store cannot be read", "tenant", s.tenant, "err", err)
+			a.o.Telemetry.Logger.WarnContext(ctx, "event export aborted: failed to read event store", "tenant", s.tenant, "err", err)
 			return false
 		}
 	}
@@ -156,7 +156,7 @@ func writeNDJSON(w io.Writer, evs []fleet.Event, _ bool) error {
 	return nil
 }
 
-// csvHeader names the columns of csvRow.
+// csvHeader lists the columns of csvRow.
 var csvHeader = []string{
 	"time", "event_id", "host", "type", "block_status", "mode", "method", "path", "point", "parameter", "payloads", "client_ip", "response_status", "anomaly_score", "rules", "node_id", "region", "request_id", "country",
 }
@@ -188,13 +188,13 @@ func csvRow(e fleet.Event) []string {
 		strings.Join(e.Payloads, "\n"), e.ClientIP, strconv.Itoa(e.ResponseStatus), strconv.Itoa(e.Score), strings.Join(rules, " "), string(e.NodeID), string(e.Region), e.RequestID, e.Country,
 	}
 	for i, cell := range row {
-		row[i] = defuse(cell)
+		row[i] = escapeFormula(cell)
 	}
 	return row
 }
 
-// defuse keeps a spreadsheet from taking what an attacker sent for a formula: it is shown as the text that it is.
-func defuse(cell string) string {
+// escapeFormula prevents CSV injection by making spreadsheets treat attacker-controlled cells as text.
+func escapeFormula(cell string) string {
 	if text := strings.TrimLeft(cell, " "); text != "" && strings.ContainsRune("=+-@\t\r\n\uff1d\uff0b\uff0d\uff20", []rune(text)[0]) {
 		return "'" + cell
 	}

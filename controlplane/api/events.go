@@ -11,8 +11,8 @@ import (
 )
 
 func (a *API) registerEvents() {
-	handle(a, op("event-list", http.MethodGet, "/v1/tenants/{tenant}/events", "A tenant's attack events, newest first, from this member's store", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.eventList)
-	handle(a, op("event-show", http.MethodGet, "/v1/tenants/{tenant}/events/{event}", "One attack event", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.eventShow)
+	handle(a, op("event-list", http.MethodGet, "/v1/tenants/{tenant}/events", "List attack events, newest first", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.eventList)
+	handle(a, op("event-show", http.MethodGet, "/v1/tenants/{tenant}/events/{event}", "Get an attack event", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.eventShow)
 	a.registerTail()
 	a.registerAttacks()
 	a.registerEventPeers()
@@ -20,17 +20,17 @@ func (a *API) registerEvents() {
 	a.registerEventLedger()
 }
 
-// EventQuery selects events.
+// EventQuery filters the event list.
 type EventQuery struct {
 	TenantPath
-	Host   string    `query:"host" maxLength:"253" doc:"only this host"`
-	Type   string    `query:"type" maxLength:"32" doc:"only this attack type"`
-	Status string    `query:"status" enum:"blocked,monitored" doc:"only these"`
-	Since  time.Time `query:"since" doc:"not before"`
-	Until  time.Time `query:"until" doc:"before"`
-	Attack string    `query:"attack" maxLength:"64" doc:"only hits of this attack"`
-	Cursor string    `query:"cursor" maxLength:"512" doc:"next of the page before"`
-	Limit  int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"events a page"`
+	Host   string    `query:"host" maxLength:"253" doc:"Filter by hostname."`
+	Type   string    `query:"type" maxLength:"32" doc:"Filter by attack type."`
+	Status string    `query:"status" enum:"blocked,monitored" doc:"Filter by block status."`
+	Since  time.Time `query:"since" doc:"Start of the time range, inclusive."`
+	Until  time.Time `query:"until" doc:"End of the time range, exclusive."`
+	Attack string    `query:"attack" maxLength:"64" doc:"Filter by attack ID."`
+	Cursor string    `query:"cursor" maxLength:"512" doc:"Pagination cursor: the next value of the previous page."`
+	Limit  int       `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"Maximum number of events per page."`
 }
 
 func (a *API) eventList(ctx context.Context, in *EventQuery) (*Body[client.Page[fleet.Event]], error) {
@@ -48,10 +48,10 @@ func (a *API) eventList(ctx context.Context, in *EventQuery) (*Body[client.Page[
 	return &Body[client.Page[fleet.Event]]{Body: out}, nil
 }
 
-// EventPath names an event.
+// EventPath identifies an event.
 type EventPath struct {
 	TenantPath
-	Event string `path:"event" maxLength:"160" doc:"event id"`
+	Event string `path:"event" maxLength:"160" doc:"Event ID."`
 }
 
 func (a *API) eventShow(ctx context.Context, in *EventPath) (*Body[fleet.Event], error) {

@@ -8,7 +8,7 @@ import (
 
 // HurryTails makes streams of events look around more often than they do.
 func (a *API) HurryTails(heartbeat, recheck time.Duration) {
-	a.tails.heartbeat, a.tails.recheck = heartbeat, recheck
+	a.streams.heartbeat, a.streams.recheck = heartbeat, recheck
 }
 
 // HurryBodies makes the API wait less for a body.
@@ -43,26 +43,26 @@ var scopes = []scope{nobody, operators, tenantOwn, anyToken, nodesOnly, membersO
 
 // OpenTails counts the streams of events that are open.
 func (a *API) OpenTails() int {
-	a.tails.mu.Lock()
-	defer a.tails.mu.Unlock()
+	a.streams.mu.Lock()
+	defer a.streams.mu.Unlock()
 	n := 0
-	for _, of := range a.tails.open {
+	for _, of := range a.streams.open {
 		n += of
 	}
 	return n
 }
 
 // Limit changes what each caller may ask for, and forgets what they have.
-func (a *API) Limit(l CallerLimits) { a.callers = newCallers(l) }
+func (a *API) Limit(l CallerLimits) { a.callerLimiter = newCallers(l) }
 
 // LimitNodes changes how many requests of nodes may be under way.
-func (a *API) LimitNodes(n int) { a.crowd = newCrowd(n) }
+func (a *API) LimitNodes(n int) { a.nodeLimiter = newNodeLimiter(n) }
 
 // OpenNodes counts the requests of nodes that are under way.
 func (a *API) OpenNodes() int {
-	a.crowd.mu.Lock()
-	defer a.crowd.mu.Unlock()
-	return a.crowd.open
+	a.nodeLimiter.mu.Lock()
+	defer a.nodeLimiter.mu.Unlock()
+	return a.nodeLimiter.open
 }
 
 // MaxCallers bounds the callers that are counted one by one.
@@ -85,14 +85,16 @@ func (c Callers) Known() int {
 }
 
 // LimitWaiting changes how many reads may wait.
-func (a *API) LimitWaiting(all, each int) { a.waiting.maxAll, a.waiting.maxEach = all, each }
+func (a *API) LimitWaiting(all, each int) {
+	a.blockingLimiter.maxTotal, a.blockingLimiter.maxPerCaller = all, each
+}
 
 // Waiting counts the reads that wait.
 func (a *API) Waiting() int {
-	a.waiting.mu.Lock()
-	defer a.waiting.mu.Unlock()
-	return a.waiting.all
+	a.blockingLimiter.mu.Lock()
+	defer a.blockingLimiter.mu.Unlock()
+	return a.blockingLimiter.total
 }
 
 // WaitsFor reports whether an operation can wait for a change.
-func WaitsFor(op string) bool { return waitsFor[op] != nil }
+func WaitsFor(op string) bool { return blockingTables[op] != nil }

@@ -326,10 +326,10 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 	}, time.Now)
 	m.api = api.New(api.Options{
 		Member: id, State: m.state, Consensus: r, Keys: f.keys, Library: m.library, Events: m.events, Usage: m.usage, Audit: m.audit,
-		Releases: &blobs.Files{Dir: t.TempDir(), State: m.state}, Programs: &blobs.Programs{Dir: t.TempDir(), State: m.state, Now: time.Now},
-		Report:     func(r fleet.Report) { f.reports <- r },
-		HostReport: func(n fleet.NodeID, h fleet.SupervisorReport) { f.reports <- fleet.Report{Node: n, Supervisor: &h} },
-		OriginsOut: func(h fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID) {
+		Releases: &blobs.Files{Dir: t.TempDir(), State: m.state}, Binaries: &blobs.Programs{Dir: t.TempDir(), State: m.state, Now: time.Now},
+		Report:           func(r fleet.Report) { f.reports <- r },
+		SupervisorReport: func(n fleet.NodeID, h fleet.SupervisorReport) { f.reports <- fleet.Report{Node: n, Supervisor: &h} },
+		OriginOutages: func(h fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID) {
 			if f.said == nil {
 				return nil, nil
 			}
@@ -344,15 +344,15 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 			return client.Zone{Member: id, NameServers: []client.ZoneNameServer{}, Sets: []fleet.DNSSet{}}
 		}, Backups: func() fleet.BackupStatus { return fleet.BackupStatus{Member: id, Retained: []fleet.Backup{}} },
 		Crash: map[bool]func(){true: func() { m.crashes.Add(1) }}[id != "m3"], // which takes no part in drills
-		PointsHere: func(context.Context, fleet.Host) (bool, error) {
+		PointsToEdge: func(context.Context, fleet.Host) (bool, error) {
 			if f.pointingErr.Load() {
 				return false, errors.New("no answer")
 			}
 			return f.pointing.Load(), nil
 		},
-		OwnNames: []fleet.HostName{"vendor.example"},
-		Recheck:  func(fleet.HostName) {},
-		OwnStats: r.stats,
+		ReservedNames: []fleet.HostName{"vendor.example"},
+		Recheck:       func(fleet.HostName) {},
+		OwnStats:      r.stats,
 		Stats: func(_ context.Context, m fleet.Member) (client.RaftStats, error) {
 			has, err := f.kek.Names(), error(nil)
 			if says := f.has.Load(); says != nil {

@@ -12,16 +12,16 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// leaderFirstTimeout is how long a follower waits for the leader before it answers a poll itself.
+// leaderFirstTimeout is how long a follower waits for the leader before it serves a poll locally.
 const leaderFirstTimeout = 3 * time.Second
 
-// errLeader: the leader answered that it cannot.
-var errLeader = errors.New("the leader answered with an error of its own")
+// errLeaderFailed reports a 5xx response from the leader.
+var errLeaderFailed = errors.New("the leader returned a server error")
 
-// errMoved: the member that was taken for the leader does not lead, and has done nothing.
-var errMoved = errors.New("it does not lead")
+// errLeaderMoved reports that the target member is no longer the leader and took no action.
+var errLeaderMoved = errors.New("the member is not the leader")
 
-// forward passes r on to the leader. Its body was read, so that it can be used again.
+// forward proxies r to the leader. The body must be buffered so that it can be replayed.
 func (a *API) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID, c caller, op operation) error {
 	m, ok := a.view().Member(to)
 	switch {
@@ -37,10 +37,10 @@ func (a *API) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID,
 		defer cancel()
 		out = r.WithContext(ctx)
 	}
-	var failed error
-	transport, wait := a.o.Forward, waitOf(r.Context())
+	var proxyErr error
+	transport, wait := a.o.Forward, blockingQueryFrom(r.Context())
 	if wait != nil {
-		transport = a.o.ForwardWaiting
+		transport = a.o.ForwardBlocking
 	}
 	proxy := &httputil.ReverseProxy{
 		Transport: transport,
@@ -53,42 +53,42 @@ func (a *API) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID,
 			p.Out.Header.Set(headerTrace, traceparent(r.Context()))
 			p.Out.Header.Set(headerIdentity, c.identity())
 			if wait != nil {
-				p.Out.URL.RawQuery = wait.rest(p.Out.URL.Query())
+				p.Out.URL.RawQuery = wait.forwardQuery(p.Out.URL.Query())
 			}
 		},
 		FlushInterval: -1,
 		ModifyResponse: func(res *http.Response) error {
 			if res.StatusCode == http.StatusUnauthorized {
-				_ = a.rejected(&c, nil) // the leader's answer stands
+				_ = a.recordAuthFailure(&c, nil) // only count the failure; the leader's response is returned
 			}
 			if op.place == leaderFirst && res.StatusCode >= http.StatusInternalServerError {
-				return errLeader
+				return errLeaderFailed
 			}
 			if res.Header.Get(headerNotLeader) != "" {
-				return errMoved
+				return errLeaderMoved
 			}
 			for _, h := range []string{headerRequestID, headerTrace, "Cache-Control", "X-Content-Type-Options"} {
-				w.Header().Del(h) // the leader's answer has its own
+				w.Header().Del(h) // the leader's response sets these
 			}
 			return nil
 		},
-		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) { failed = err },
+		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) { proxyErr = err },
 	}
 	proxy.ServeHTTP(w, out)
-	if failed == nil {
+	if proxyErr == nil {
 		return nil
 	}
 	level := slog.LevelWarn
-	if errors.Is(failed, errMoved) {
+	if errors.Is(proxyErr, errLeaderMoved) {
 		level = slog.LevelDebug
 	}
-	a.o.Telemetry.Logger.Log(r.Context(), level, "forward to leader", "leader", to, "request_id", c.requestID, "err", failed)
+	a.o.Telemetry.Logger.Log(r.Context(), level, "failed to forward request to leader", "leader", to, "request_id", c.requestID, "err", proxyErr)
 	if op.place != leaderFirst {
 		var dial *net.OpError
-		if errors.Is(failed, errMoved) || r.Method == http.MethodGet || errors.As(failed, &dial) && dial.Op == "dial" {
-			return notLeader("the leader %s cannot be reached, or does not lead any more; try again", to)
+		if errors.Is(proxyErr, errLeaderMoved) || r.Method == http.MethodGet || errors.As(proxyErr, &dial) && dial.Op == "dial" {
+			return notLeader("the leader %s cannot be reached or has stepped down; try again", to)
 		}
-		return outcomeUnknownError{fleet.NewError(fleet.ErrUnavailable, "", "the leader %s cannot be reached; whether the request took effect is not known", to)}
+		return outcomeUnknownError{fleet.NewError(fleet.ErrUnavailable, "", "the leader %s cannot be reached; the outcome of the request is unknown", to)}
 	}
 	body, err := r.GetBody()
 	if err != nil {
@@ -99,7 +99,7 @@ func (a *API) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID,
 	return nil
 }
 
-// outcomeUnknownError is an error after which a change may have taken effect.
+// outcomeUnknownError marks an error after which a mutation may have taken effect.
 type outcomeUnknownError struct{ error }
 
 func (e outcomeUnknownError) Unwrap() []error { return []error{e.error, fleet.ErrOutcomeUnknown} }

@@ -14,20 +14,20 @@ import (
 	"github.com/edgefleet/edgefleet/rollout"
 )
 
-// risky names the acts that need two people where the access policy says so: by operation, with the question whether
-// this request is one. What takes access away is not among them: somebody who left is out at once.
-var risky = map[string]func(a *API, in any) bool{
+// needsApproval maps the operations subject to two-person approval to a predicate on the request. Revoking access is
+// deliberately absent, so that it takes effect immediately.
+var needsApproval = map[string]func(a *API, in any) bool{
 	"cluster-member-remove": always,
 	"access-update":         always,
 	"snapshot-restore":      always,
 	"kek-rotate":            always,
 	"operator-user-create": func(a *API, in any) bool {
 		i, ok := in.(*Input[client.UserCreate])
-		return ok && a.powerful(i.Body.Roles)
+		return ok && a.isPrivileged(i.Body.Roles)
 	},
 	"operator-user-update": func(a *API, in any) bool {
 		i, ok := in.(*OperatorUserUpdateInput)
-		return ok && i.Body.Roles != nil && a.powerful(*i.Body.Roles)
+		return ok && i.Body.Roles != nil && a.isPrivileged(*i.Body.Roles)
 	},
 	"operator-user-enable": func(a *API, in any) bool {
 		i, ok := in.(*IDPath)
@@ -35,11 +35,11 @@ var risky = map[string]func(a *API, in any) bool{
 			return false
 		}
 		u, _ := a.view().User(fleet.UserID(i.ID))
-		return a.powerful(u.Spec.Roles)
+		return a.isPrivileged(u.Spec.Roles)
 	},
 	"rollout-start": func(_ *API, in any) bool {
 		i, ok := in.(*Input[client.RolloutStart])
-		return ok && i.Body.Emergency // it reaches all nodes within minutes
+		return ok && i.Body.Emergency // reaches all nodes within minutes
 	},
 	"rollout-action": func(a *API, in any) bool {
 		i, ok := in.(*RolloutActInput)
@@ -47,7 +47,7 @@ var risky = map[string]func(a *API, in any) bool{
 			return false
 		}
 		r, _ := a.view().NodeRollout(fleet.RolloutID(i.ID))
-		return i.Body.Waves > r.Wave+1 && r.Owner != fleet.Client // more than the wave that is watched
+		return i.Body.Waves > r.Wave+1 && r.Owner != fleet.Client // skips more than the current wave
 	},
 	"rollout-policy-update": func(a *API, in any) bool {
 		i, ok := in.(*UpdatesInput)
@@ -61,56 +61,56 @@ var risky = map[string]func(a *API, in any) bool{
 
 func always(*API, any) bool { return true }
 
-// powerful reports whether roles of the vendor decide about access or members.
-func (a *API) powerful(roles []fleet.RoleName) bool {
+// isPrivileged reports whether the given operator roles can manage access or cluster membership.
+func (a *API) isPrivileged(roles []fleet.RoleName) bool {
 	return fleet.IsPrivileged(a.view().RolePermissions("", roles...))
 }
 
-// heldError answers a request that waits for a second person: 202, with the approval.
-type heldError struct{ fleet.Approval }
+// pendingApprovalError produces a 202 response with the pending approval.
+type pendingApprovalError struct{ fleet.Approval }
 
 // Error implements error.
-func (h heldError) Error() string { return "approval " + string(h.ID) + " is waited for" }
+func (h pendingApprovalError) Error() string { return "approval " + string(h.ID) + " is pending" }
 
 // GetStatus implements huma.StatusError.
-func (heldError) GetStatus() int { return http.StatusAccepted }
+func (pendingApprovalError) GetStatus() int { return http.StatusAccepted }
 
-// hold stores a risky request for a second person to approve, and returns it as a heldError; without an error the request
-// goes on, in the context that is returned.
-func (a *API) hold(ctx context.Context, op operation, in any) (context.Context, error) {
-	is, named := risky[op.id]
+// requireApproval stores a request that needs two-person approval and returns a pendingApprovalError. If it returns no
+// error, the request proceeds with the returned context.
+func (a *API) requireApproval(ctx context.Context, op operation, in any) (context.Context, error) {
+	applies, listed := needsApproval[op.id]
 	c := callerOf(ctx)
-	if !named || c.approval != "" || !a.view().Access().TwoPersonApproval || !is(a, in) {
+	if !listed || c.approval != "" || !a.view().Access().TwoPersonApproval || !applies(a, in) {
 		return ctx, nil
 	}
 	if !c.token.IsPersonal() {
-		return ctx, notOwn("asked for")
+		return ctx, personalTokenError("requested")
 	}
 	ap := fleet.Approval{
 		ID: fleet.ApprovalID(newID("ap")), Operation: op.id, Method: c.request.Method, Path: c.request.URL.RequestURI(), Reason: c.reason,
 		IfMatch: c.request.Header.Get(headerIfMatch), Requester: c.token.Owner, Token: c.token.ID, ExpiresAt: a.o.Now().UTC().Add(fleet.ApprovalLifetime),
 	}
 	var err error
-	if ap.Body, err = c.held(op, in); err != nil {
+	if ap.Body, err = c.approvalPayload(op, in); err != nil {
 		return ctx, err
 	}
-	asked, again := a.asked(ap)
+	existing, found := a.findOpenApproval(ap)
 	switch {
-	case again && asked.State == fleet.ApprovalPending:
-		return ctx, heldError{asked}
-	case again && op.upload > 0:
-		return context.WithValue(ctx, uploadKey{}, asked), nil
+	case found && existing.State == fleet.ApprovalPending:
+		return ctx, pendingApprovalError{existing}
+	case found && op.upload > 0:
+		return context.WithValue(ctx, uploadKey{}, existing), nil
 	}
 	obj, err := a.o.Consensus.Propose(ctx, a.header(ctx), command.ApprovalPut{Approval: ap})
 	if err != nil {
 		return ctx, err
 	}
-	made, _ := obj.(fleet.Approval)
-	return ctx, heldError{made}
+	created, _ := obj.(fleet.Approval)
+	return ctx, pendingApprovalError{created}
 }
 
-// held is what an approval keeps of a request's body: all of it, or the digest of an upload.
-func (c caller) held(op operation, in any) (string, error) {
+// approvalPayload returns the body to store in an approval: the whole body, or the digest of an upload.
+func (c caller) approvalPayload(op operation, in any) (string, error) {
 	if op.upload > 0 {
 		return digestOf(in)
 	}
@@ -123,13 +123,13 @@ func (c caller) held(op operation, in any) (string, error) {
 	}
 	b, err := io.ReadAll(rd)
 	if err != nil {
-		return "", fmt.Errorf("read the request again: %w", err)
+		return "", fmt.Errorf("reread request body: %w", err)
 	}
 	return string(b), nil
 }
 
-// asked finds the same request of the same person that was made before and still counts.
-func (a *API) asked(like fleet.Approval) (fleet.Approval, bool) {
+// findOpenApproval returns an unexpired pending or approved request from the same user that matches like.
+func (a *API) findOpenApproval(like fleet.Approval) (fleet.Approval, bool) {
 	now := a.o.Now()
 	for _, ap := range a.view().Approvals() {
 		same := ap.Operation == like.Operation && ap.Method == like.Method && ap.Path == like.Path && ap.Body == like.Body && ap.IfMatch == like.IfMatch
@@ -141,15 +141,16 @@ func (a *API) asked(like fleet.Approval) (fleet.Approval, bool) {
 	return fleet.Approval{}, false
 }
 
-func notOwn(what string) error {
-	return fleet.NewError(fleet.ErrDenied, "token", "this needs two people, and is %s with a person's token that nobody else knows: not a service token, nor one that somebody made for you ('fleetctl token rotate' makes your first one your own)", what)
+func personalTokenError(verb string) error {
+	return fleet.NewError(fleet.ErrDenied, "token", "two-person approval must be %s with a personal token, not a service token or one that another user "+
+		"created for you ('fleetctl token rotate' turns your first token into a personal token)", verb)
 }
 
 func (a *API) registerApprovals() {
-	handle(a, op("approval-list", http.MethodGet, "/v1/approvals", "Requests that wait for a second person, or did", operators, fleet.PermUsersRead, fleet.DutyAccess), a.approvalList)
-	handle(a, op("approval-show", http.MethodGet, "/v1/approvals/{id}", "A request that waits for a second person, or did", operators, fleet.PermUsersRead, fleet.DutyAccess), a.approvalShow)
-	handle(a, op("approval-approve", http.MethodPost, "/v1/approvals/{id}/approve", "Approve what another person asked for, and carry it out", operators, fleet.PermApprovalsDecide, fleet.DutyAccess).changes(command.TypeApprovalDecide).withoutKey().answering(http.StatusOK), a.approvalApprove)
-	handle(a, op("approval-deny", http.MethodPost, "/v1/approvals/{id}/deny", "Deny what another person asked for, or take back one's own request", operators, fleet.PermSelf, fleet.DutyAccess).changes(command.TypeApprovalDecide).answering(http.StatusOK), a.approvalDeny)
+	handle(a, op("approval-list", http.MethodGet, "/v1/approvals", "List approval requests", operators, fleet.PermUsersRead, fleet.DutyAccess), a.approvalList)
+	handle(a, op("approval-show", http.MethodGet, "/v1/approvals/{id}", "Get an approval request", operators, fleet.PermUsersRead, fleet.DutyAccess), a.approvalShow)
+	handle(a, op("approval-approve", http.MethodPost, "/v1/approvals/{id}/approve", "Approve and execute another user's request", operators, fleet.PermApprovalsDecide, fleet.DutyAccess).changes(command.TypeApprovalDecide).withoutKey().answering(http.StatusOK), a.approvalApprove)
+	handle(a, op("approval-deny", http.MethodPost, "/v1/approvals/{id}/deny", "Deny another user's request, or withdraw your own", operators, fleet.PermSelf, fleet.DutyAccess).changes(command.TypeApprovalDecide).answering(http.StatusOK), a.approvalDeny)
 }
 
 type approvalBody = Body[fleet.Approval]
@@ -190,8 +191,8 @@ func (a *API) approvalDeny(ctx context.Context, in *IDPath) (*approvalBody, erro
 	return &approvalBody{Body: ap}, err
 }
 
-// approvalApprove decides, then carries the request out in the name of both. A member that stops in between leaves it
-// approved: the approver repeats the call, and it counts once all the same.
+// approvalApprove records the approval and then executes the request on behalf of both users. If the member stops in
+// between, the approver can repeat the call, and the request still executes at most once.
 func (a *API) approvalApprove(ctx context.Context, in *IDPath) (*approvalBody, error) {
 	ap, err := a.approval(in.ID)
 	if err != nil {
@@ -201,9 +202,9 @@ func (a *API) approvalApprove(ctx context.Context, in *IDPath) (*approvalBody, e
 	op, known := a.operation(ap.Operation)
 	switch {
 	case !c.token.IsPersonal():
-		return nil, notOwn("approved")
+		return nil, personalTokenError("approved")
 	case !known:
-		return nil, fleet.NewError(fleet.ErrConflict, "approval", "this member does not know the operation %s: is it older than the one that was asked?", ap.Operation)
+		return nil, fleet.NewError(fleet.ErrConflict, "approval", "this member does not support the operation %s: it may run an older version than the member that received the request", ap.Operation)
 	}
 	if err := a.authorize(op, caller{token: c.token}, ""); err != nil {
 		return nil, err
@@ -214,8 +215,8 @@ func (a *API) approvalApprove(ctx context.Context, in *IDPath) (*approvalBody, e
 			return nil, err
 		}
 	}
-	if op.upload == 0 { // else the requester uploads again
-		err = a.carryOut(ctx, op, ap, c)
+	if op.upload == 0 { // the requester repeats an upload
+		err = a.executeApproved(ctx, op, ap, c)
 	}
 	if err != nil {
 		return nil, err
@@ -233,35 +234,35 @@ func (a *API) operation(id string) (operation, bool) {
 	return operation{}, false
 }
 
-// carryOut serves the stored request as its requester, who must still be allowed to ask, with the approver beside them.
-func (a *API) carryOut(ctx context.Context, op operation, ap fleet.Approval, approver caller) error {
-	var failed string
-	requester, ok := a.current(ap.Token)
+// executeApproved runs the stored request as the requester, who must still be authorized, and records the approver.
+func (a *API) executeApproved(ctx context.Context, op operation, ap fleet.Approval, approver caller) error {
+	var failure string
+	requester, ok := a.activeToken(ap.Token)
 	switch {
 	case !ok || requester.Owner != ap.Requester:
-		failed = "the requester's token ended meanwhile: ask again"
-	case op.audit == 0: // no command marks it: it is marked before it begins, so that it happens once at most
+		failure = "the requester's token has expired or was revoked: submit the request again"
+	case op.audit == 0: // no command will mark the approval as used, so mark it first to run at most once
 		if err := a.finishApproval(ctx, ap.ID, ""); err != nil {
 			return err
 		}
 		fallthrough
 	default:
-		failed = a.replay(ctx, ap, caller{
+		failure = a.replay(ctx, ap, caller{
 			token: requester, reason: ap.Reason, source: approver.source, requestID: approver.requestID, approval: ap.ID, approvedBy: approver.token.Owner,
 		})
 	}
-	if now, err := a.approval(string(ap.ID)); failed == "" || err != nil || now.State != fleet.ApprovalApproved {
+	if now, err := a.approval(string(ap.ID)); failure == "" || err != nil || now.State != fleet.ApprovalApproved {
 		return err
 	}
-	return a.finishApproval(ctx, ap.ID, failed)
+	return a.finishApproval(ctx, ap.ID, failure)
 }
 
-func (a *API) finishApproval(ctx context.Context, id fleet.ApprovalID, failed string) error {
-	_, err := propose[any](ctx, a, command.ApprovalFinish{ID: id, Failed: failed != "", Detail: failed})
+func (a *API) finishApproval(ctx context.Context, id fleet.ApprovalID, failure string) error {
+	_, err := propose[any](ctx, a, command.ApprovalFinish{ID: id, Failed: failure != "", Detail: failure})
 	return err
 }
 
-// replay serves the request within this member and returns what went wrong, empty if nothing did.
+// replay serves the stored request in process. It returns the failure message, or "" on success.
 func (a *API) replay(ctx context.Context, ap fleet.Approval, as caller) string {
 	r, err := http.NewRequestWithContext(ctx, ap.Method, ap.Path, bytes.NewReader([]byte(ap.Body)))
 	if err != nil {
@@ -274,7 +275,7 @@ func (a *API) replay(ctx context.Context, ap fleet.Approval, as caller) string {
 		r.Header.Set(headerIfMatch, ap.IfMatch)
 	}
 	as.request = r
-	w := &replayed{header: http.Header{}, status: http.StatusOK}
+	w := &replayRecorder{header: http.Header{}, status: http.StatusOK}
 	a.mux.ServeHTTP(w, r.WithContext(context.WithValue(ctx, callerKey{}, as)))
 	if w.status < 300 {
 		return ""
@@ -286,18 +287,18 @@ func (a *API) replay(ctx context.Context, ap fleet.Approval, as caller) string {
 	return fmt.Sprintf("%d: %.500s", w.status, p.Detail)
 }
 
-// replayed keeps the answer to a request that was carried out.
-type replayed struct {
+// replayRecorder captures the response to a replayed request.
+type replayRecorder struct {
 	header http.Header
 	status int
 	body   bytes.Buffer
 }
 
 // Header implements http.ResponseWriter.
-func (r *replayed) Header() http.Header { return r.header }
+func (r *replayRecorder) Header() http.Header { return r.header }
 
 // Write implements http.ResponseWriter.
-func (r *replayed) Write(b []byte) (int, error) { return r.body.Write(b) }
+func (r *replayRecorder) Write(b []byte) (int, error) { return r.body.Write(b) }
 
 // WriteHeader implements http.ResponseWriter.
-func (r *replayed) WriteHeader(status int) { r.status = status }
+func (r *replayRecorder) WriteHeader(status int) { r.status = status }

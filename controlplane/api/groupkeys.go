@@ -10,11 +10,11 @@ import (
 )
 
 func (a *API) registerGroupKeys() {
-	handle(a, op("group-keys", http.MethodGet, "/v1/groups/{name}/keys", "Which epoch the keys of a node group are in, why it began, and how many certificates wait for a new private key", operators, fleet.PermNodesRead, fleet.DutyOperating), a.groupKeys)
-	handle(a, op("group-rekey", http.MethodPost, "/v1/groups/{name}/rekey", "Begin a new epoch of a node group's keys, and renew the certificates of its tenants with new private keys: after a node was stolen", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeGroupRekey).answering(http.StatusOK), a.groupRekey)
+	handle(a, op("group-keys", http.MethodGet, "/v1/groups/{name}/keys", "Get the key epoch and rekey progress of a node group", operators, fleet.PermNodesRead, fleet.DutyOperating), a.groupKeys)
+	handle(a, op("group-rekey", http.MethodPost, "/v1/groups/{name}/rekey", "Rekey a node group after a node compromise: start a new key epoch and renew its certificates with new private keys", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeGroupRekey).answering(http.StatusOK), a.groupRekey)
 }
 
-func (a *API) keysOf(name fleet.GroupName) (*Body[client.GroupKeys], error) {
+func (a *API) groupKeyStatus(name fleet.GroupName) (*Body[client.GroupKeys], error) {
 	v := a.view()
 	if _, ok := v.Group(name); !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", name)
@@ -37,10 +37,10 @@ func (a *API) keysOf(name fleet.GroupName) (*Body[client.GroupKeys], error) {
 }
 
 func (a *API) groupKeys(_ context.Context, in *GroupRead) (*Body[client.GroupKeys], error) {
-	return a.keysOf(fleet.GroupName(in.Name))
+	return a.groupKeyStatus(fleet.GroupName(in.Name))
 }
 
-// GroupRekeyInput begins a new epoch.
+// GroupRekeyInput is the request to rekey a node group.
 type GroupRekeyInput struct {
 	GroupPath
 	Body client.GroupRekey

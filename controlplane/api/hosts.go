@@ -17,21 +17,21 @@ import (
 )
 
 func (a *API) registerHosts() {
-	handle(a, op("host-list", http.MethodGet, "/v1/tenants/{tenant}/hosts", "A tenant's hosts", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.hostList)
-	handle(a, op("host-create", http.MethodPost, "/v1/tenants/{tenant}/hosts", "Protect a host; the answer has the DNS records to set", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeHostPut), a.hostCreate)
-	handle(a, op("host-show", http.MethodGet, "/v1/tenants/{tenant}/hosts/{host}", "A host with its conditions and DNS records", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.hostShow)
-	handle(a, op("host-update", http.MethodPatch, "/v1/tenants/{tenant}/hosts/{host}", "Change a host's origins, mode, regions, TLS, forwarding, fail policy or where its certificate comes from", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeHostPut).withRevision(), a.hostUpdate)
-	handle(a, op("host-check", http.MethodPost, "/v1/tenants/{tenant}/hosts/{host}/check", "Look at the host's DNS now", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).answering(http.StatusOK), a.hostCheck)
-	handle(a, op("host-delete", http.MethodDelete, "/v1/tenants/{tenant}/hosts/{host}", "Stop protecting a host", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeHostRetire).withRevision(), a.hostDelete)
+	handle(a, op("host-list", http.MethodGet, "/v1/tenants/{tenant}/hosts", "List a tenant's hosts", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.hostList)
+	handle(a, op("host-create", http.MethodPost, "/v1/tenants/{tenant}/hosts", "Add a host. The response lists the DNS records to create", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeHostPut), a.hostCreate)
+	handle(a, op("host-show", http.MethodGet, "/v1/tenants/{tenant}/hosts/{host}", "Get a host with its conditions and DNS records", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.hostShow)
+	handle(a, op("host-update", http.MethodPatch, "/v1/tenants/{tenant}/hosts/{host}", "Update a host", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeHostPut).withRevision(), a.hostUpdate)
+	handle(a, op("host-check", http.MethodPost, "/v1/tenants/{tenant}/hosts/{host}/check", "Recheck a host's DNS records now", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).answering(http.StatusOK), a.hostCheck)
+	handle(a, op("host-delete", http.MethodDelete, "/v1/tenants/{tenant}/hosts/{host}", "Delete a host", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeHostRetire).withRevision(), a.hostDelete)
 }
 
-// HostPath names a host.
+// HostPath identifies a host.
 type HostPath struct {
 	TenantPath
-	Host string `path:"host" maxLength:"253" doc:"host name"`
+	Host string `path:"host" maxLength:"253" doc:"Hostname."`
 }
 
-// HostRead names a host to read.
+// HostRead is the request to read a host.
 type HostRead struct {
 	HostPath
 	ReadQuery
@@ -47,7 +47,8 @@ func (a *API) hostOrClaim(p HostPath) (h fleet.Host, waiting bool, err error) {
 	return h, waiting, nil
 }
 
-// host returns the tenant's host. It rejects a waiting claim, because what is stored under that name is another tenant's.
+// host returns the tenant's host. It rejects a waiting claim, because the data stored under that name belongs to
+// another tenant.
 func (a *API) host(p HostPath) (fleet.Host, error) {
 	h, waiting, err := a.hostOrClaim(p)
 	if waiting {
@@ -65,7 +66,7 @@ func (a *API) hostView(h fleet.Host) *Body[client.HostView] {
 		Contested: waiting && h.Unproven() || v.Contested(h),
 		Change:    change(v, h.Tenant, func(t fleet.TenantRollout) bool { return t.ChangedHost(h) }),
 	}
-	if !waiting { // otherwise what is known under the name is another tenant's
+	if !waiting { // otherwise the data under this name belongs to another tenant
 		resolved, _ := v.HostOrigins(h.Name)
 		view.Services, view.Uninspected = resolved.Services, a.uninspected(h)
 	}
@@ -100,7 +101,7 @@ func (a *API) hostShow(_ context.Context, in *HostRead) (*Body[client.HostView],
 	return a.hostView(h), nil
 }
 
-// HostCreateInput protects a host.
+// HostCreateInput is the request to create a host.
 type HostCreateInput struct {
 	TenantPath
 	Body client.HostCreate
@@ -112,11 +113,11 @@ func (a *API) hostCreate(ctx context.Context, in *HostCreateInput) (*Body[client
 		return nil, err
 	}
 	cluster, _ := a.view().Cluster()
-	own := a.o.OwnNames
+	reserved := a.o.ReservedNames
 	if callerOf(ctx).token.Party() == fleet.Vendor {
-		own = nil
+		reserved = nil
 	}
-	if err := hostname.CheckReserved(name, cluster.Zone, own); err != nil {
+	if err := hostname.CheckReserved(name, cluster.Zone, reserved); err != nil {
 		return nil, err
 	}
 	spec := fleet.HostSpec{Origins: in.Body.Origins, Mode: orDefault(in.Body.Mode, fleet.ModeMonitoring), Regions: in.Body.Regions}
@@ -132,21 +133,21 @@ func (a *API) hostCreate(ctx context.Context, in *HostCreateInput) (*Body[client
 	return a.hostView(h), nil
 }
 
-// newLabel makes an unguessable DNS label: 130 bits.
+// newLabel returns a DNS label with 130 random bits.
 func newLabel() string {
 	b := make([]byte, 17)
-	_, _ = rand.Read(b) // never fails (crypto/rand)
+	_, _ = rand.Read(b) // crypto/rand.Read never fails
 	return "h" + strings.ToLower(base32.StdEncoding.WithPadding(base32.NoPadding).EncodeToString(b))[:26]
 }
 
-// HostUpdateInput changes a host.
+// HostUpdateInput is the request to update a host.
 type HostUpdateInput struct {
 	HostPath
 	Body client.HostUpdate
 }
 
 func (a *API) hostUpdate(ctx context.Context, in *HostUpdateInput) (*Body[client.HostView], error) {
-	h, err := amend(ctx, func() (fleet.Host, error) {
+	h, err := retryOnConflict(ctx, func() (fleet.Host, error) {
 		h, _, err := a.hostOrClaim(in.HostPath)
 		if err != nil {
 			return h, err
@@ -165,7 +166,7 @@ func (a *API) hostUpdate(ctx context.Context, in *HostUpdateInput) (*Body[client
 				return h, err
 			}
 		}
-		return a.putHost(ctx, before, command.HostPut{Put: conditionOn(ctx, h.Meta), Name: h.Name, Tenant: h.Tenant, Spec: h.Spec})
+		return a.putHost(ctx, before, command.HostPut{Put: preconditionFor(ctx, h.Meta), Name: h.Name, Tenant: h.Tenant, Spec: h.Spec})
 	})
 	if err != nil {
 		return nil, err
@@ -179,16 +180,16 @@ func (a *API) hostCheck(_ context.Context, in *HostPath) (*Body[client.HostView]
 		return nil, err
 	}
 	if h.Deleting() {
-		return nil, fleet.NewError(fleet.ErrConflict, "host", "host %s is being deleted: its DNS is not looked at any more", h.Name)
+		return nil, fleet.NewError(fleet.ErrConflict, "host", "host %s is being deleted, so its DNS is no longer checked", h.Name)
 	}
 	a.o.Recheck(h.Name)
 	return a.hostView(h), nil
 }
 
-// HostDeleteInput deletes a host.
+// HostDeleteInput is the request to delete a host.
 type HostDeleteInput struct {
 	HostPath
-	Force bool `query:"force" doc:"delete although DNS still points here (operators only, with a reason)"`
+	Force bool `query:"force" doc:"Delete the host even if its DNS still points at the edge. Requires an operator token and a reason."`
 }
 
 func (a *API) hostDelete(ctx context.Context, in *HostDeleteInput) (*Body[Empty], error) {
@@ -200,31 +201,31 @@ func (a *API) hostDelete(ctx context.Context, in *HostDeleteInput) (*Body[Empty]
 		return &Body[Empty]{}, nil
 	}
 	if !waiting && !a.view().Contested(h) { // otherwise the traffic may be another tenant's, and must not prevent withdrawal
-		if err := a.mayDelete(ctx, h, in.Force); err != nil {
+		if err := a.checkDeletable(ctx, h, in.Force); err != nil {
 			return nil, err
 		}
 	}
-	_, err = propose[fleet.Host](ctx, a, command.HostRetire{Name: h.Name, Tenant: h.Tenant, IfRevision: condition(ctx).IfRevision})
+	_, err = propose[fleet.Host](ctx, a, command.HostRetire{Name: h.Name, Tenant: h.Tenant, IfRevision: precondition(ctx).IfRevision})
 	return &Body[Empty]{}, err
 }
 
-// mayDelete refuses to break the visitors of a host.
-func (a *API) mayDelete(ctx context.Context, h fleet.Host, force bool) error {
+// checkDeletable rejects a deletion that would break the host's traffic.
+func (a *API) checkDeletable(ctx context.Context, h fleet.Host, force bool) error {
 	if force {
 		if callerOf(ctx).token.Role != fleet.RoleOperator {
-			return fleet.NewError(fleet.ErrDenied, "force", "only an operator may delete a host by force: change its DNS record first, then delete it without")
+			return fleet.NewError(fleet.ErrDenied, "force", "only an operator can force the deletion of a host: change its DNS record first, then delete it without force")
 		}
 		if callerOf(ctx).reason == "" {
-			return fleet.Invalid("reason", "deleting %s although its DNS may point at the edge breaks its visitors: say why with --reason (header %s)", h.Name, headerReason)
+			return fleet.Invalid("reason", "deleting %s while its DNS may point at the edge can break its traffic: give a reason with --reason (header %s)", h.Name, headerReason)
 		}
 		return nil
 	}
-	pointing, err := a.o.PointsHere(ctx, h)
+	pointing, err := a.o.PointsToEdge(ctx, h)
 	switch {
 	case err != nil:
-		return fleet.NewError(fleet.ErrConflict, "host", "DNS of %s cannot be looked up (%v), and deleting a host whose record points at the edge would break visitors: try again", h.Name, err)
+		return fleet.NewError(fleet.ErrConflict, "host", "the DNS lookup for %s failed (%v), so the host may still receive traffic: try again", h.Name, err)
 	case pointing:
-		return fleet.NewError(fleet.ErrConflict, "host", "DNS of %s still points at the edge, so deleting it would break visitors: change the record first, then delete", h.Name)
+		return fleet.NewError(fleet.ErrConflict, "host", "DNS of %s still points at the edge, so deleting it would break its traffic: change the record first, then delete", h.Name)
 	}
 	return nil
 }

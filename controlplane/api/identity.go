@@ -20,28 +20,28 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// caller is who called: at most one of token, node and member is set.
+// caller is the identity of a request. At most one of token, node and member is set.
 type caller struct {
 	token     fleet.Token
 	node      fleet.NodeID
 	member    fleet.MemberID
 	source    string
 	requestID string
-	// traceID is the trace that the request belongs to (W3C Trace Context).
+	// traceID is the request's W3C Trace Context ID.
 	traceID string
-	// reason is what the caller gave for the audit log.
+	// reason is the caller's reason for the audit log.
 	reason string
-	// forwarded: another member passed the request on.
+	// forwarded reports that another member forwarded the request.
 	forwarded bool
-	// unknown: a token that this member does not accept, or a node that it does not know; the leader may know more.
+	// unknown reports that this member does not recognize the token or node. The leader may have newer state.
 	unknown bool
-	// tried is the token that was shown and is not accepted here.
-	tried    fleet.TokenID
-	rejected bool
-	// approval is what the request carries out, approvedBy the second person.
+	// attempted is the ID of the token that this member rejected.
+	attempted fleet.TokenID
+	rejected  bool
+	// approval and approvedBy are set when the request executes an approval.
 	approval   fleet.ApprovalID
 	approvedBy fleet.UserID
-	// request is the request with its body, to be stored if it needs a second person.
+	// request has a buffered body, which is stored if the request needs approval.
 	request *http.Request
 }
 
@@ -52,7 +52,7 @@ func callerOf(ctx context.Context) caller {
 	return c
 }
 
-// name is the caller in the audit log.
+// name returns the caller's actor name for the audit log.
 func (c caller) name() string {
 	if c.token.ID != "" {
 		return "token/" + string(c.token.ID)
@@ -63,7 +63,7 @@ func (c caller) name() string {
 	return "anonymous"
 }
 
-// identity is who the certificate says.
+// identity returns the identity from the client certificate, or "".
 func (c caller) identity() string {
 	switch {
 	case c.node != "":
@@ -76,10 +76,10 @@ func (c caller) identity() string {
 
 func (c caller) anonymous() bool { return c.name() == "anonymous" && !c.unknown }
 
-// identify fills in who calls. An unknown token and an unknown certificate are errors; none at all is not.
+// identify authenticates r and fills in c. Invalid credentials are an error, but missing credentials are not.
 func (a *API) identify(c *caller, r *http.Request) error {
 	c.source, _, _ = net.SplitHostPort(r.RemoteAddr)
-	c.reason = reason(r.Header.Get(headerReason))
+	c.reason = sanitizeReason(r.Header.Get(headerReason))
 	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
 		if err := a.fromCertificate(c, r); err != nil {
 			return err
@@ -95,48 +95,47 @@ func (a *API) identify(c *caller, r *http.Request) error {
 func (a *API) fromCertificate(c *caller, r *http.Request) error {
 	id, err := mtls.PeerIdentity(*r.TLS)
 	if err != nil {
-		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate is not of this cluster")
+		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate was not issued by this cluster")
 	}
 	v := a.view()
 	cluster, _ := v.Cluster()
 	leaf := r.TLS.VerifiedChains[0][0]
 	switch {
 	case id.Cluster != cluster.ID:
-		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate is of another cluster")
-	case a.o.Now().After(leaf.NotAfter): // a connection may outlive the certificate that it started with
-		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate ended: connect again with a new one")
+		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate belongs to another cluster")
+	case a.o.Now().After(leaf.NotAfter): // a connection can outlive its certificate
+		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate has expired: reconnect with a new one")
 	case id.Node != "" && !signedBy(r.TLS.VerifiedChains, cluster.NodeCA), id.Member != "" && !signedBy(r.TLS.VerifiedChains, cluster.MemberCA):
-		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate is of another authority than its identity needs")
+		return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "the client certificate was issued by the wrong CA for its identity")
 	}
 	c.node, c.member = id.Node, id.Member
-	passedOn := c.member != "" && r.Header.Get(headerForwarded) != ""
+	forwarded := c.member != "" && r.Header.Get(headerForwarded) != ""
 	if _, removed := v.RemovedMember(id.Member, id.Join); removed {
-		if passedOn { // whoever sent it did nothing wrong
-			return fleet.NewError(fleet.ErrUnavailable, "member", "member %s, which passed this request on, was removed from the cluster: ask another member", id.Member)
+		if forwarded { // the original caller is not at fault
+			return fleet.NewError(fleet.ErrUnavailable, "member", "the forwarding member %s was removed from the cluster: try another member", id.Member)
 		}
-		return fleet.NewError(fleet.ErrDenied, "certificate", "member %s was removed from the cluster: join it again with a new token and an empty data directory", id.Member)
+		return fleet.NewError(fleet.ErrDenied, "certificate", "member %s was removed from the cluster: rejoin it with a new token and an empty data directory", id.Member)
 	}
-	if passedOn {
+	if forwarded {
 		if _, known := v.Member(c.member); !known {
-			return fleet.NewError(fleet.ErrUnavailable, "member", "member %s, which passed this request on, is not known here (any more): ask another member", c.member)
+			return fleet.NewError(fleet.ErrUnavailable, "member", "the forwarding member %s is not a known member: try another member", c.member)
 		}
-		c.believe(r.Header)
+		c.trustForwarded(r.Header)
 	}
 	return a.checkNode(c)
 }
 
-// believe takes over what a member says of the request that it passes on: the source, the request id, and the identity
-// that it verified.
-func (c *caller) believe(h http.Header) {
+// trustForwarded adopts the source address, request ID and verified identity from a forwarding member's headers.
+func (c *caller) trustForwarded(h http.Header) {
 	c.forwarded, c.source, c.member = true, h.Get(headerSource), ""
 	if v := h.Get(headerRequestID); len(v) == requestIDLength {
 		c.requestID = v
 	}
-	switch kind, who, _ := strings.Cut(h.Get(headerIdentity), "/"); kind {
+	switch kind, id, _ := strings.Cut(h.Get(headerIdentity), "/"); kind {
 	case "node":
-		c.node = fleet.NodeID(who)
+		c.node = fleet.NodeID(id)
 	case "member":
-		c.member = fleet.MemberID(who)
+		c.member = fleet.MemberID(id)
 	}
 }
 
@@ -149,14 +148,14 @@ func (a *API) checkNode(c *caller) error {
 		return n.CheckAccess()
 	}
 	c.unknown = true
-	return fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet (any more): enrol the machine again with a new join token", c.node)
+	return fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet: enroll it again with a new join token", c.node)
 }
 
-// maxReason bounds the reason that a caller gives, in bytes.
+// maxReason is the maximum length of a reason in bytes.
 const maxReason = fleet.MaxCommentLength
 
-// reason is what the audit log keeps of a caller's reason: printable, and not too long.
-func reason(text string) string {
+// sanitizeReason replaces unprintable characters and truncates text for the audit log.
+func sanitizeReason(text string) string {
 	text = strings.Map(func(r rune) rune {
 		if unicode.IsPrint(r) {
 			return r
@@ -166,7 +165,7 @@ func reason(text string) string {
 	return strings.ToValidUTF8(text[:min(len(text), maxReason)], "")
 }
 
-// signedBy reports whether a chain ends at the authority: a certificate of one kind is never good for another.
+// signedBy reports whether a chain ends at ca. It keeps node and member certificates from being interchanged.
 func signedBy(chains [][]*x509.Certificate, ca string) bool {
 	block, _ := pem.Decode([]byte(ca))
 	for _, chain := range chains {
@@ -177,36 +176,36 @@ func signedBy(chains [][]*x509.Certificate, ca string) bool {
 	return false
 }
 
-// authenticate fills in the token that the header carries. All failures read and take alike, whatever is known of the
-// token; a follower leaves them to the leader, which may know a newer token.
+// authenticate verifies the bearer token in header. All failures have the same message and timing. A follower forwards
+// them to the leader, which may know a newer token.
 func (a *API) authenticate(c *caller, header string) error {
 	now := a.o.Now()
-	if err := a.limiter.check(c.source, now); err != nil {
+	if err := a.authLimiter.check(c.source, now); err != nil {
 		return err
 	}
 	value, _ := strings.CutPrefix(header, "Bearer ")
 	id, secret, err := fleet.ParseToken(value)
 	v := a.view()
 	rec, ok := v.Token(id)
-	if matches(rec.Hash, secret) && ok && err == nil && usable(v, rec.Token, now) {
+	if secretMatches(rec.Hash, secret) && ok && err == nil && isTokenActive(v, rec.Token, now) {
 		c.token = rec.Token
-		a.uses.saw(id, now)
+		a.tokenUsage.saw(id, now)
 		return nil
 	}
-	c.rejected, c.unknown, c.tried = true, err == nil, id
-	return fleet.NewError(fleet.ErrUnauthenticated, "token", "the API token is not known, or not any more: check FLEETCTL_TOKEN, or ask for a new token")
+	c.rejected, c.unknown, c.attempted = true, err == nil, id
+	return fleet.NewError(fleet.ErrUnauthenticated, "token", "the API token is invalid, expired or revoked: check FLEETCTL_TOKEN, or request a new token")
 }
 
-// rejected counts a failed authentication, and returns err, or that there were too many.
-func (a *API) rejected(c *caller, err error) error {
+// recordAuthFailure counts a rejected token. It returns err, or a rate limit error after too many failures.
+func (a *API) recordAuthFailure(c *caller, err error) error {
 	if !c.rejected {
 		return err
 	}
-	return cmp.Or(a.limiter.failed(c.source, c.tried, a.o.Now()), err)
+	return cmp.Or(a.authLimiter.recordFailure(c.source, c.attempted, a.o.Now()), err)
 }
 
-// matches compares a secret with a stored hash, in the same time whether there is one or not.
-func matches(hash []byte, secret string) bool {
+// secretMatches compares a secret with a stored hash in constant time, even if the hash is missing.
+func secretMatches(hash []byte, secret string) bool {
 	if len(hash) == 0 {
 		hash = make([]byte, fleet.HashBytes)
 	}
@@ -214,19 +213,19 @@ func matches(hash []byte, secret string) bool {
 	return subtle.ConstantTimeCompare(hash, sum[:]) == 1
 }
 
-// newSecret makes 256 random bits for a token, and their stored hash.
+// newSecret returns a 256-bit random token secret and its hash.
 func newSecret() (secret string, hash []byte) {
 	b := make([]byte, 32)
-	_, _ = rand.Read(b) // never fails (crypto/rand)
+	_, _ = rand.Read(b) // crypto/rand.Read never fails
 	secret = base64.RawURLEncoding.EncodeToString(b)
 	sum := sha256.Sum256([]byte(secret))
 	return secret, sum[:]
 }
 
-// newID makes a random identifier with a prefix.
+// newID returns a random ID with the given prefix.
 func newID(prefix string) string {
 	b := make([]byte, 8)
-	_, _ = rand.Read(b) // never fails (crypto/rand)
+	_, _ = rand.Read(b) // crypto/rand.Read never fails
 	return prefix + "-" + hex.EncodeToString(b)
 }
 
@@ -234,6 +233,6 @@ const requestIDLength = 32
 
 func newRequestID() string {
 	b := make([]byte, requestIDLength/2)
-	_, _ = rand.Read(b) // never fails (crypto/rand)
+	_, _ = rand.Read(b) // crypto/rand.Read never fails
 	return hex.EncodeToString(b)
 }

@@ -11,14 +11,14 @@ import (
 )
 
 func (a *API) registerIncidents() {
-	handle(a, op("incident-list", http.MethodGet, "/v1/incidents", "Incidents without their history, those that are not resolved first; a tenant sees those that concern it", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.incidentList)
-	handle(a, op("incident-show", http.MethodGet, "/v1/incidents/{id}", "An incident, and who did what about it", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.incidentShow)
+	handle(a, op("incident-list", http.MethodGet, "/v1/incidents", "List incidents, unresolved first. A tenant token sees only incidents that affect its tenant", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.incidentList)
+	handle(a, op("incident-show", http.MethodGet, "/v1/incidents/{id}", "Get an incident and its history", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.incidentShow)
 	handle(a, op("incident-open", http.MethodPost, "/v1/incidents", "Open an incident", operators, fleet.PermNodesWrite, fleet.DutyIncidents).changes(command.TypeIncidentOpen), a.incidentOpen)
 	handle(a, op("incident-advance", http.MethodPost, "/v1/incidents/{id}/state", "Acknowledge, mitigate or resolve an incident", operators, fleet.PermNodesWrite, fleet.DutyIncidents).changes(command.TypeIncidentAdvance).answering(http.StatusOK), a.incidentAdvance)
 }
 
-// incidentFor is an incident as the caller may see it; false if it is not the caller's to see.
-func incidentFor(ctx context.Context, i fleet.Incident) (fleet.Incident, bool) {
+// visibleIncident returns the caller's view of an incident, or false if the caller may not see it.
+func visibleIncident(ctx context.Context, i fleet.Incident) (fleet.Incident, bool) {
 	if t := callerOf(ctx).token; t.Party() == fleet.Client {
 		return i.ForTenant(t.Tenant)
 	}
@@ -28,7 +28,7 @@ func incidentFor(ctx context.Context, i fleet.Incident) (fleet.Incident, bool) {
 func (a *API) incidentList(ctx context.Context, _ *ReadQuery) (*Body[client.Page[fleet.Incident]], error) {
 	list := []fleet.Incident{}
 	for _, i := range a.view().Incidents() {
-		if i, ok := incidentFor(ctx, i); ok {
+		if i, ok := visibleIncident(ctx, i); ok {
 			list = append(list, i.Summary())
 		}
 	}
@@ -47,7 +47,7 @@ func (a *API) incidentList(ctx context.Context, _ *ReadQuery) (*Body[client.Page
 func (a *API) incidentShow(ctx context.Context, in *IDRead) (*Body[fleet.Incident], error) {
 	i, ok := a.view().Incident(in.ID)
 	if ok {
-		i, ok = incidentFor(ctx, i)
+		i, ok = visibleIncident(ctx, i)
 	}
 	if !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "incident", "incident %.64s does not exist: see 'fleetctl incident list'", in.ID)
@@ -60,13 +60,13 @@ func (a *API) incidentOpen(ctx context.Context, in *Input[fleet.IncidentSpec]) (
 	return &Body[fleet.Incident]{Body: i}, err
 }
 
-// IncidentStep is what becomes of an incident.
-type IncidentStep struct {
+// IncidentAdvanceInput is the request to change an incident's state.
+type IncidentAdvanceInput struct {
 	IDPath
 	Body client.IncidentAdvance
 }
 
-func (a *API) incidentAdvance(ctx context.Context, in *IncidentStep) (*Body[fleet.Incident], error) {
+func (a *API) incidentAdvance(ctx context.Context, in *IncidentAdvanceInput) (*Body[fleet.Incident], error) {
 	i, err := propose[fleet.Incident](ctx, a, command.IncidentAdvance{ID: in.ID, To: in.Body.State, Tenants: in.Body.Tenants})
 	return &Body[fleet.Incident]{Body: i}, err
 }

@@ -17,15 +17,15 @@ import (
 func (a *API) registerIntegrations() {
 	const path = "/v1/tenants/{tenant}/integrations"
 	read, write := fleet.PermEventsRead, fleet.PermRulesWrite
-	handle(a, op("integration-list", http.MethodGet, path, "Where a tenant's attack events are sent, and how the receivers do", tenantOwn, read, fleet.DutyConsole), a.integrationList)
-	handle(a, op("integration-create", http.MethodPost, path, "Send a tenant's attack events to a receiver", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationPut), a.integrationCreate)
-	handle(a, op("integration-show", http.MethodGet, path+"/{id}", "An integration", tenantOwn, read, fleet.DutyConsole), a.integrationShow)
-	handle(a, op("integration-update", http.MethodPatch, path+"/{id}", "Change an integration; one that was stopped begins again", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationPut).withRevision(), a.integrationUpdate)
+	handle(a, op("integration-list", http.MethodGet, path, "List a tenant's integrations and their delivery status", tenantOwn, read, fleet.DutyConsole), a.integrationList)
+	handle(a, op("integration-create", http.MethodPost, path, "Create an integration that forwards attack events to a receiver", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationPut), a.integrationCreate)
+	handle(a, op("integration-show", http.MethodGet, path+"/{id}", "Get an integration", tenantOwn, read, fleet.DutyConsole), a.integrationShow)
+	handle(a, op("integration-update", http.MethodPatch, path+"/{id}", "Update an integration. A stopped integration resumes", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationPut).withRevision(), a.integrationUpdate)
 	handle(a, op("integration-delete", http.MethodDelete, path+"/{id}", "Delete an integration", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationDelete).withRevision(), a.integrationDelete)
-	handle(a, op("integration-rotate", http.MethodPost, path+"/{id}/rotate", "Make a new secret for a webhook; the one before signs as well for a while", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationPut).answering(http.StatusOK), a.integrationRotate)
-	handle(a, op("integration-test", http.MethodPost, path+"/{id}/test", "Send an event that is none to the receiver, and say what became of it", tenantOwn, write, fleet.DutyConsole).answering(http.StatusOK), a.integrationTest)
-	handle(a, op("integration-deliveries", http.MethodGet, path+"/{id}/deliveries", "The last deliveries of an integration, the latest first", tenantOwn, read, fleet.DutyConsole), a.integrationDeliveries)
-	handle(a, op("integration-replay", http.MethodPost, path+"/{id}/replay", "Send events of the past again, as soon as no new ones wait", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationReplay).answering(http.StatusOK), a.integrationReplay)
+	handle(a, op("integration-rotate", http.MethodPost, path+"/{id}/rotate", "Rotate a webhook signing secret. The previous secret also signs during the overlap", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationPut).answering(http.StatusOK), a.integrationRotate)
+	handle(a, op("integration-test", http.MethodPost, path+"/{id}/test", "Send a test event to the receiver and report the result", tenantOwn, write, fleet.DutyConsole).answering(http.StatusOK), a.integrationTest)
+	handle(a, op("integration-deliveries", http.MethodGet, path+"/{id}/deliveries", "List an integration's recent deliveries, newest first", tenantOwn, read, fleet.DutyConsole), a.integrationDeliveries)
+	handle(a, op("integration-replay", http.MethodPost, path+"/{id}/replay", "Resend past events. New events take priority", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationReplay).answering(http.StatusOK), a.integrationReplay)
 }
 
 func (a *API) integration(t fleet.TenantID, id string) (fleet.IntegrationRecord, error) {
@@ -44,9 +44,9 @@ func (a *API) integrationView(i fleet.Integration) client.IntegrationView {
 	}
 	switch h := out.Health; {
 	case out.Status == "stopped":
-		out.Notice = fmt.Sprintf("nothing is sent since %s: %s; when that is mended, run 'fleetctl integration enable %s'", h.Stopped.At.Format(time.RFC3339), h.Stopped.Reason, i.ID)
+		out.Notice = fmt.Sprintf("delivery stopped at %s: %s; fix the problem, then run 'fleetctl integration enable %s'", h.Stopped.At.Format(time.RFC3339), h.Stopped.Reason, i.ID)
 	case out.Status == "failing" && out.Last != nil:
-		out.Notice = fmt.Sprintf("%d attempts failed since %s: %s; the next one is at %s", h.Failures, h.Since.Format(time.RFC3339), out.Last.Reason, h.RetryAt.Format(time.RFC3339))
+		out.Notice = fmt.Sprintf("%d attempts failed since %s: %s; the next attempt is at %s", h.Failures, h.Since.Format(time.RFC3339), out.Last.Reason, h.RetryAt.Format(time.RFC3339))
 	}
 	return out
 }
@@ -77,7 +77,7 @@ func (a *API) integrationDeliveries(_ context.Context, in *TenantObjectRead) (*B
 	return &Body[client.Page[fleet.Delivery]]{Body: out}, nil
 }
 
-// IntegrationCreateInput makes an integration.
+// IntegrationCreateInput is the request to create an integration.
 type IntegrationCreateInput struct {
 	TenantPath
 	Body client.IntegrationCreate
@@ -96,18 +96,18 @@ func (a *API) integrationCreate(ctx context.Context, in *IntegrationCreateInput)
 	if i.Kind = target.Kind; i.Spec.Format == "" {
 		i.Spec.Format = i.Kind.DefaultFormat()
 	}
-	shown := ""
+	secretText := ""
 	if i.Kind == fleet.IntegrationWebhook {
 		k := delivery.NewSigningKey()
-		secret.Keys, shown = []fleet.SigningKey{k}, delivery.SecretText(k)
+		secret.Keys, secretText = []fleet.SigningKey{k}, delivery.SecretText(k)
 	}
-	made, err := a.putIntegration(ctx, i, command.Put{Create: true}, secret)
-	return &Body[client.IntegrationCreated]{Body: client.IntegrationCreated{Integration: made, Secret: shown}}, err
+	stored, err := a.putIntegration(ctx, i, command.Put{Create: true}, secret)
+	return &Body[client.IntegrationCreated]{Body: client.IntegrationCreated{Integration: stored, Secret: secretText}}, err
 }
 
-// putIntegration checks an integration and seals its secret.
+// putIntegration validates an integration, encrypts its secret and commits it.
 func (a *API) putIntegration(ctx context.Context, i fleet.IntegrationRecord, put command.Put, secret fleet.IntegrationSecret) (fleet.Integration, error) {
-	if err := a.mayReadEvents(ctx); err != nil {
+	if err := a.requireEventsRead(ctx); err != nil {
 		return fleet.Integration{}, err
 	}
 	target, err := fleet.ParseIntegrationTarget(secret.URL)
@@ -115,7 +115,7 @@ func (a *API) putIntegration(ctx context.Context, i fleet.IntegrationRecord, put
 		return fleet.Integration{}, err
 	}
 	if target.Kind != i.Kind {
-		return fleet.Integration{}, fleet.Invalid("url", "this is the address of a %s, and integration %s is a %s: make another integration", target.Kind, i.ID, i.Kind)
+		return fleet.Integration{}, fleet.Invalid("url", "the URL is for a %s receiver, but integration %s is of type %s: create a new integration", target.Kind, i.ID, i.Kind)
 	}
 	i.Target = target.Display
 	if err := i.Validate(); err != nil {
@@ -134,18 +134,18 @@ func (a *API) putIntegration(ctx context.Context, i fleet.IntegrationRecord, put
 	return propose[fleet.Integration](ctx, a, command.IntegrationPut{Put: put, Integration: i})
 }
 
-// mayReadEvents keeps who may not see events from having them sent.
-func (a *API) mayReadEvents(ctx context.Context) error {
+// requireEventsRead prevents a caller without access to events from exporting them through an integration.
+func (a *API) requireEventsRead(ctx context.Context) error {
 	return a.require(callerOf(ctx).token, fleet.PermEventsRead)
 }
 
-// checkReceiver refuses what cannot be sent to, or must not.
+// checkReceiver rejects an invalid or forbidden receiver.
 func (a *API) checkReceiver(ctx context.Context, i fleet.Integration, secret fleet.IntegrationSecret) error {
 	if err := fleet.ValidateHeaders(secret.Headers); err != nil {
 		return err
 	}
 	if len(secret.Headers) > 0 && i.Kind != fleet.IntegrationWebhook && i.Kind != fleet.IntegrationOTLP {
-		return fleet.Invalid("headers", "only webhooks and collectors are sent headers")
+		return fleet.Invalid("headers", "headers are supported only for webhooks and OTLP collectors")
 	}
 	r := delivery.Reach(a.view(), i, secret)
 	if err := delivery.CheckService(r); err != nil {
@@ -154,31 +154,31 @@ func (a *API) checkReceiver(ctx context.Context, i fleet.Integration, secret fle
 	return delivery.Check(ctx, r, net.DefaultResolver.LookupNetIP)
 }
 
-// IntegrationUpdateInput changes an integration.
+// IntegrationUpdateInput is the request to update an integration.
 type IntegrationUpdateInput struct {
 	TenantObject
 	Body client.IntegrationUpdate
 }
 
 func (a *API) integrationUpdate(ctx context.Context, in *IntegrationUpdateInput) (*Body[fleet.Integration], error) {
-	i, err := amend(ctx, func() (fleet.Integration, error) {
-		i, secret, err := a.openIntegration(in.tenant(), in.ID)
+	i, err := retryOnConflict(ctx, func() (fleet.Integration, error) {
+		i, secret, err := a.decryptIntegration(in.tenant(), in.ID)
 		if err != nil {
 			return i.Integration, err
 		}
 		set(&secret.URL, in.Body.URL)
 		if target, err := fleet.ParseIntegrationTarget(secret.URL); err == nil && target.Display != i.Target && len(secret.Headers) > 0 && in.Body.Headers == nil {
-			// Whoever may change the address must not learn by it what was meant for the other server alone.
-			return i.Integration, fleet.Invalid("headers", "the headers of integration %s are for %s: give those for the new server, or none", i.ID, i.Target)
+			// Changing the URL must not leak the stored headers to a different server.
+			return i.Integration, fleet.Invalid("headers", "the headers of integration %s are for %s: set headers for the new server, or clear them", i.ID, i.Target)
 		}
 		set(&secret.Headers, in.Body.Headers)
 		set(&i.Spec, in.Body.Spec)
-		return a.putIntegration(ctx, i, conditionOn(ctx, i.Meta), secret)
+		return a.putIntegration(ctx, i, preconditionFor(ctx, i.Meta), secret)
 	})
 	return &Body[fleet.Integration]{Body: i}, err
 }
 
-func (a *API) openIntegration(t fleet.TenantID, id string) (fleet.IntegrationRecord, fleet.IntegrationSecret, error) {
+func (a *API) decryptIntegration(t fleet.TenantID, id string) (fleet.IntegrationRecord, fleet.IntegrationSecret, error) {
 	i, err := a.integration(t, id)
 	if err != nil {
 		return i, fleet.IntegrationSecret{}, err
@@ -190,64 +190,64 @@ func (a *API) openIntegration(t fleet.TenantID, id string) (fleet.IntegrationRec
 	return i, r.Secret, err
 }
 
-// IntegrationRotateInput asks for a new secret.
+// IntegrationRotateInput is the request to rotate a signing secret.
 type IntegrationRotateInput struct {
 	TenantObject
 	Body client.IntegrationRotate
 }
 
-// maxOverlapOfKeys bounds how long a secret that was replaced is good.
-const maxOverlapOfKeys = 720 * time.Hour
+// maxSecretOverlap limits how long a replaced signing secret stays valid.
+const maxSecretOverlap = 720 * time.Hour
 
 func (a *API) integrationRotate(ctx context.Context, in *IntegrationRotateInput) (*Body[client.IntegrationCreated], error) {
 	overlap, err := time.ParseDuration(orDefault(in.Body.Overlap, "24h"))
-	if err != nil || overlap < 0 || overlap > maxOverlapOfKeys {
-		return nil, fleet.Invalid("overlap", "%.40q is not a duration of at most %s, such as 24h", in.Body.Overlap, maxOverlapOfKeys)
+	if err != nil || overlap < 0 || overlap > maxSecretOverlap {
+		return nil, fleet.Invalid("overlap", "%.40q is not a duration of at most %s, such as 24h", in.Body.Overlap, maxSecretOverlap)
 	}
 	k := delivery.NewSigningKey()
-	made, err := amend(ctx, func() (fleet.Integration, error) {
-		i, secret, err := a.openIntegration(in.tenant(), in.ID)
+	stored, err := retryOnConflict(ctx, func() (fleet.Integration, error) {
+		i, secret, err := a.decryptIntegration(in.tenant(), in.ID)
 		if err != nil {
 			return i.Integration, err
 		}
 		if i.Kind != fleet.IntegrationWebhook {
-			return i.Integration, fleet.Invalid("id", "integration %s is no webhook: nothing that it sends is signed", i.ID)
+			return i.Integration, fleet.Invalid("id", "integration %s is not a webhook, so it has no signing secret", i.ID)
 		}
 		now := a.o.Now().UTC()
-		secret.Keys = secret.ActiveKeys(now)[:1] // two sign at most
+		secret.Keys = secret.ActiveKeys(now)[:1] // at most two secrets sign at a time
 		secret.Keys[0].Until = now.Add(overlap)
 		secret.Keys = append([]fleet.SigningKey{k}, secret.Keys...)
-		return a.putIntegration(ctx, i, conditionOn(ctx, i.Meta), secret)
+		return a.putIntegration(ctx, i, preconditionFor(ctx, i.Meta), secret)
 	})
-	return &Body[client.IntegrationCreated]{Body: client.IntegrationCreated{Integration: made, Secret: delivery.SecretText(k)}}, err
+	return &Body[client.IntegrationCreated]{Body: client.IntegrationCreated{Integration: stored, Secret: delivery.SecretText(k)}}, err
 }
 
 func (a *API) integrationDelete(ctx context.Context, in *TenantObject) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.IntegrationDelete{Tenant: in.tenant(), ID: fleet.IntegrationID(in.ID), IfRevision: condition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.IntegrationDelete{Tenant: in.tenant(), ID: fleet.IntegrationID(in.ID), IfRevision: precondition(ctx).IfRevision})
 	return &Body[Empty]{}, err
 }
 
 func (a *API) integrationTest(ctx context.Context, in *TenantObject) (*Body[client.IntegrationTestResult], error) {
-	if err := a.mayReadEvents(ctx); err != nil {
+	if err := a.requireEventsRead(ctx); err != nil {
 		return nil, err
 	}
-	i, secret, err := a.openIntegration(in.tenant(), in.ID)
+	i, secret, err := a.decryptIntegration(in.tenant(), in.ID)
 	if err != nil {
 		return nil, err
 	}
-	began := a.o.Now()
-	out := delivery.Send(ctx, delivery.Reach(a.view(), i.Integration, secret), delivery.Batch{ID: "msg_test_" + newID("t"), Events: []fleet.Event{delivery.Sample(i.Tenant, began)}, Test: true}, began)
-	return &Body[client.IntegrationTestResult]{Body: client.IntegrationTestResult{OK: out.OK, Status: out.Status, Reason: out.Reason, DurationMS: a.o.Now().Sub(began).Milliseconds()}}, nil
+	start := a.o.Now()
+	out := delivery.Send(ctx, delivery.Reach(a.view(), i.Integration, secret), delivery.Batch{ID: "msg_test_" + newID("t"), Events: []fleet.Event{delivery.Sample(i.Tenant, start)}, Test: true}, start)
+	return &Body[client.IntegrationTestResult]{Body: client.IntegrationTestResult{OK: out.OK, Status: out.Status, Reason: out.Reason, DurationMS: a.o.Now().Sub(start).Milliseconds()}}, nil
 }
 
-// IntegrationReplayInput asks for events of the past.
+// IntegrationReplayInput is the request to replay past events.
 type IntegrationReplayInput struct {
 	TenantObject
 	Body client.ReplayRequest
 }
 
 func (a *API) integrationReplay(ctx context.Context, in *IntegrationReplayInput) (*Body[fleet.Integration], error) {
-	if err := a.mayReadEvents(ctx); err != nil {
+	if err := a.requireEventsRead(ctx); err != nil {
 		return nil, err
 	}
 	i, err := a.integration(in.tenant(), in.ID)
@@ -262,12 +262,12 @@ func (a *API) integrationReplay(ctx context.Context, in *IntegrationReplayInput)
 		p, _ := a.view().IntegrationProgress(i.Tenant, i.ID)
 		at := slices.IndexFunc(p.Deliveries, func(d fleet.Delivery) bool { return d.ID == in.Body.Delivery })
 		if at < 0 {
-			return nil, fleet.NewError(fleet.ErrNotFound, "delivery", "integration %s does not remember that delivery: see 'fleetctl integration deliveries %s', or give a time with --since", i.ID, i.ID)
+			return nil, fleet.NewError(fleet.ErrNotFound, "delivery", "integration %s has no record of that delivery: see 'fleetctl integration deliveries %s', or give a time with --since", i.ID, i.ID)
 		}
 		r.Since, r.Until = p.Deliveries[at].First, p.Deliveries[at].Last.Add(time.Nanosecond)
 	} else if in.Body.Since.IsZero() {
-		return nil, fleet.Invalid("since", "say from when on events are to be sent again, or which delivery")
+		return nil, fleet.Invalid("since", "specify a start time or a delivery to replay")
 	}
-	made, err := propose[fleet.Integration](ctx, a, command.IntegrationReplay{Tenant: i.Tenant, ID: i.ID, Replay: r})
-	return &Body[fleet.Integration]{Body: made}, err
+	stored, err := propose[fleet.Integration](ctx, a, command.IntegrationReplay{Tenant: i.Tenant, ID: i.ID, Replay: r})
+	return &Body[fleet.Integration]{Body: stored}, err
 }

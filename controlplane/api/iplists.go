@@ -18,21 +18,21 @@ import (
 
 func (a *API) registerLists() {
 	const entries, feeds = "/v1/tenants/{tenant}/iplists/entries", "/v1/tenants/{tenant}/iplists/feeds"
-	handle(a, op("iplist-list", http.MethodGet, entries, "Single entries of a tenant's IP lists", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.listEntries)
-	handle(a, op("iplist-change", http.MethodPost, entries, "Put targets on IP lists or take them off, all or none", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeListsChange).answering(http.StatusOK), a.listsChange)
-	handle(a, op("iplist-check", http.MethodGet, "/v1/tenants/{tenant}/iplists/check", "Which IP list an address is on, and why", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.listCheck)
-	handle(a, op("feed-list", http.MethodGet, feeds, "Feeds: large lists that are imported as a whole", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.feedList)
-	handle(a, op("feed-show", http.MethodGet, feeds+"/{id}", "A feed", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.feedShow)
-	handle(a, op("feed-export", http.MethodGet, feeds+"/{id}/prefixes", "The prefixes of a feed, one a line", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.feedExport)
-	handle(a, op("feed-stage", http.MethodPost, feeds+"/{id}/chunks", "Send parts of a feed that does not fit into one request", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).answering(http.StatusOK).withoutKey(), a.feedStage)
-	handle(a, op("feed-put", http.MethodPut, feeds+"/{id}", "Write a feed; If-None-Match: * makes a new one", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeFeedPut).withRevision().withoutKey(), a.feedPut)
+	handle(a, op("iplist-list", http.MethodGet, entries, "List a tenant's IP list entries, excluding feeds", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.listEntries)
+	handle(a, op("iplist-change", http.MethodPost, entries, "Add and remove IP list entries atomically", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeListsChange).answering(http.StatusOK), a.listsChange)
+	handle(a, op("iplist-check", http.MethodGet, "/v1/tenants/{tenant}/iplists/check", "Look up an address in the IP lists", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.listCheck)
+	handle(a, op("feed-list", http.MethodGet, feeds, "List feeds, which are large IP lists imported as a whole", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.feedList)
+	handle(a, op("feed-show", http.MethodGet, feeds+"/{id}", "Get a feed", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.feedShow)
+	handle(a, op("feed-export", http.MethodGet, feeds+"/{id}/prefixes", "Export a feed's prefixes, one per line", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.feedExport)
+	handle(a, op("feed-stage", http.MethodPost, feeds+"/{id}/chunks", "Upload chunks of a feed that is too large for one request", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).answering(http.StatusOK).withoutKey(), a.feedStage)
+	handle(a, op("feed-put", http.MethodPut, feeds+"/{id}", "Replace a feed, or create it with If-None-Match: *", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeFeedPut).withRevision().withoutKey(), a.feedPut)
 	handle(a, op("feed-delete", http.MethodDelete, feeds+"/{id}", "Delete a feed", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeFeedDelete).withRevision(), a.feedDelete)
 }
 
-// ListEntriesInput selects entries.
+// ListEntriesInput filters IP list entries.
 type ListEntriesInput struct {
 	TenantList
-	List string `query:"list" enum:",allow,deny,gray" doc:"only of this list"`
+	List string `query:"list" enum:",allow,deny,gray" doc:"Filter by list."`
 }
 
 func (a *API) listEntries(_ context.Context, in *ListEntriesInput) (*Body[client.Page[client.ListEntryView]], error) {
@@ -45,7 +45,7 @@ func (a *API) listEntries(_ context.Context, in *ListEntriesInput) (*Body[client
 	return page(views, in.Limit, func(e client.ListEntryView) string { return e.Target }), nil
 }
 
-// ListsChangeInput changes IP lists.
+// ListsChangeInput is the request to change IP list entries.
 type ListsChangeInput struct {
 	TenantPath
 	Body client.ListsChange
@@ -58,11 +58,11 @@ func (a *API) listsChange(ctx context.Context, in *ListsChangeInput) (*Body[clie
 		if err != nil {
 			return nil, err
 		}
-		if err := a.listingEnds(e.ExpiresAt); err != nil {
+		if err := a.checkListExpiry(e.ExpiresAt); err != nil {
 			return nil, err
 		}
 		if slices.ContainsFunc(cmd.Put, func(o command.ListPut) bool { return o.Target == target }) {
-			return nil, fleet.Invalid("put["+strconv.Itoa(i)+"].target", "%s is there twice", target)
+			return nil, fleet.Invalid("put["+strconv.Itoa(i)+"].target", "%s is listed twice", target)
 		}
 		cmd.Put = append(cmd.Put, command.ListPut{Target: target, List: e.List, ExpiresAt: e.ExpiresAt.UTC(), Reason: orDefault(e.Reason, callerOf(ctx).reason)})
 	}
@@ -77,20 +77,21 @@ func (a *API) listsChange(ctx context.Context, in *ListsChangeInput) (*Body[clie
 	return &Body[client.ListsChanged]{Body: client.ListsChanged(done)}, err
 }
 
-func (a *API) listingEnds(t time.Time) error {
+func (a *API) checkListExpiry(t time.Time) error {
 	if now := a.o.Now(); !t.IsZero() && (!t.After(now) || t.After(now.Add(fleet.MaxListTTL))) {
-		return fleet.Invalid("expires_at", "%s is over already, or more than ten years ahead: give a later time, or none for an entry that lasts", t.UTC().Format(time.RFC3339))
+		return fleet.Invalid("expires_at", "%s is in the past or more than ten years ahead: choose another time, or omit it for a permanent entry", t.UTC().Format(time.RFC3339))
 	}
 	return nil
 }
 
-// ListCheckInput asks about one address.
+// ListCheckInput is the request to look up an address.
 type ListCheckInput struct {
 	TenantPath
-	Address string `query:"address" required:"true" maxLength:"64"`
-	Country string `query:"country" maxLength:"2" doc:"where it is, if the lists name countries"`
-	ASN     uint32 `query:"asn" doc:"its autonomous system"`
-	Hosted  bool   `query:"datacenter" doc:"it belongs to a hosting provider"`
+	// Address is the IP address to look up.
+	Address    string `query:"address" required:"true" maxLength:"64"`
+	Country    string `query:"country" maxLength:"2" doc:"Two-letter country code of the address, to match country entries."`
+	ASN        uint32 `query:"asn" doc:"Autonomous system number of the address."`
+	Datacenter bool   `query:"datacenter" doc:"Whether the address belongs to a hosting provider."`
 	ReadQuery
 }
 
@@ -99,13 +100,13 @@ func (a *API) listCheck(_ context.Context, in *ListCheckInput) (*Body[client.Lis
 	if err != nil {
 		return nil, fleet.Invalid("query.address", "%q is not an address such as 203.0.113.7", in.Address)
 	}
-	out, err := Listed(a.view(), in.tenant(), addr, iplist.Place{Country: strings.ToUpper(in.Country), ASN: in.ASN, Datacenter: in.Hosted}, a.o.Now())
+	out, err := LookupAddress(a.view(), in.tenant(), addr, iplist.Place{Country: strings.ToUpper(in.Country), ASN: in.ASN, Datacenter: in.Datacenter}, a.o.Now())
 	return &Body[client.ListCheckResult]{Body: out}, err
 }
 
-// Listed says which list an address is on, and why: it looks at every entry and feed of a tenant. Nodes have a table for that,
-// which does not say why. Entries that name places apply only if place says where the address is.
-func Listed(v *state.View, t fleet.TenantID, addr netip.Addr, place iplist.Place, now time.Time) (client.ListCheckResult, error) {
+// LookupAddress returns the IP list that applies to addr and the matching entries and feeds. It scans them all, because
+// the nodes' lookup table does not record what matched. Location entries match only if place is set.
+func LookupAddress(v *state.View, t fleet.TenantID, addr netip.Addr, place iplist.Place, now time.Time) (client.ListCheckResult, error) {
 	out := client.ListCheckResult{Address: addr.Unmap().String(), Place: place, Entries: []fleet.ListEntry{}, Feeds: []client.FeedMatch{}}
 	on := map[fleet.IPList]bool{}
 	for _, e := range v.ListEntriesOf(t) {
@@ -158,7 +159,7 @@ func (a *API) feedList(_ context.Context, in *TenantList) (*Body[client.Page[fle
 	var feeds []fleet.Feed
 	for _, f := range a.view().FeedsOf(in.tenant()) {
 		if string(f.Name) > in.Cursor && len(feeds) <= in.Limit {
-			f.Chunks = []fleet.Digest{} // each by itself has them
+			f.Chunks = []fleet.Digest{} // omitted from lists
 			feeds = append(feeds, f)
 		}
 	}
@@ -191,20 +192,20 @@ func (a *API) feedExport(_ context.Context, in *TenantObjectRead) (*BytesOutput,
 	return &BytesOutput{ContentType: "text/plain; charset=utf-8", Body: b}, err
 }
 
-// FeedStageInput sends parts of a feed.
+// FeedStageInput is the request to upload feed chunks.
 type FeedStageInput struct {
 	TenantObject
 	Body client.FeedChunks
 }
 
 func (a *API) feedStage(ctx context.Context, in *FeedStageInput) (*Body[Empty], error) {
-	return &Body[Empty]{}, a.stage(ctx, in.TenantObject, in.Body.Chunks)
+	return &Body[Empty]{}, a.stageFeed(ctx, in.TenantObject, in.Body.Chunks)
 }
 
-// stageAtOnce bounds the bytes of one command, so that others are not held up by it.
-const stageAtOnce = 256 << 10
+// feedStageBytes is the approximate size of a staging command, small enough not to delay other commands.
+const feedStageBytes = 256 << 10
 
-func (a *API) stage(ctx context.Context, o TenantObject, chunks [][]byte) error {
+func (a *API) stageFeed(ctx context.Context, o TenantObject, chunks [][]byte) error {
 	cmd := command.FeedStage{Tenant: o.tenant(), Feed: fleet.FeedName(o.ID)}
 	size := 0
 	for i, c := range chunks {
@@ -212,7 +213,7 @@ func (a *API) stage(ctx context.Context, o TenantObject, chunks [][]byte) error 
 			return err
 		}
 		cmd.Chunks = append(cmd.Chunks, c)
-		if size += len(c); size < stageAtOnce && i < len(chunks)-1 {
+		if size += len(c); size < feedStageBytes && i < len(chunks)-1 {
 			continue
 		}
 		if _, err := propose[any](ctx, a, cmd); err != nil {
@@ -223,7 +224,7 @@ func (a *API) stage(ctx context.Context, o TenantObject, chunks [][]byte) error 
 	return nil
 }
 
-// FeedPutInput writes a feed.
+// FeedPutInput is the request to write a feed.
 type FeedPutInput struct {
 	TenantObject
 	Body client.FeedWrite
@@ -231,13 +232,13 @@ type FeedPutInput struct {
 
 func (a *API) feedPut(ctx context.Context, in *FeedPutInput) (*Body[fleet.Feed], error) {
 	cmd := command.FeedPut{
-		Put: condition(ctx), Tenant: in.tenant(), Name: fleet.FeedName(in.ID), List: in.Body.List, ExpiresAt: in.Body.ExpiresAt.UTC(), Reason: orDefault(in.Body.Reason, callerOf(ctx).reason), Chunks: in.Body.Chunks,
+		Put: precondition(ctx), Tenant: in.tenant(), Name: fleet.FeedName(in.ID), List: in.Body.List, ExpiresAt: in.Body.ExpiresAt.UTC(), Reason: orDefault(in.Body.Reason, callerOf(ctx).reason), Chunks: in.Body.Chunks,
 	}
-	if err := a.listingEnds(in.Body.ExpiresAt); err != nil {
+	if err := a.checkListExpiry(in.Body.ExpiresAt); err != nil {
 		return nil, err
 	}
 	if (len(in.Body.Prefixes) == 0) == (len(cmd.Chunks) == 0) {
-		return nil, fleet.Invalid("prefixes", "a feed has prefixes, or chunks that were sent before: give one of them")
+		return nil, fleet.Invalid("prefixes", "specify exactly one of prefixes and chunks")
 	}
 	if len(in.Body.Prefixes) > 0 {
 		var list []netip.Prefix
@@ -249,7 +250,7 @@ func (a *API) feedPut(ctx context.Context, in *FeedPutInput) (*Body[fleet.Feed],
 			list = append(list, p)
 		}
 		chunks := iplist.Split(iplist.Sort(list))
-		if err := a.stage(ctx, in.TenantObject, chunks); err != nil {
+		if err := a.stageFeed(ctx, in.TenantObject, chunks); err != nil {
 			return nil, err
 		}
 		for _, c := range chunks {
@@ -267,6 +268,6 @@ func (a *API) feedPut(ctx context.Context, in *FeedPutInput) (*Body[fleet.Feed],
 }
 
 func (a *API) feedDelete(ctx context.Context, in *TenantObject) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.FeedDelete{Tenant: in.tenant(), Name: fleet.FeedName(in.ID), IfRevision: condition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.FeedDelete{Tenant: in.tenant(), Name: fleet.FeedName(in.ID), IfRevision: precondition(ctx).IfRevision})
 	return &Body[Empty]{}, err
 }

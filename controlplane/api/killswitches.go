@@ -11,9 +11,9 @@ import (
 )
 
 func (a *API) registerKillSwitches() {
-	handle(a, op("killswitch-list", http.MethodGet, "/v1/killswitches", "Kill switches that are on", operators, fleet.PermNodesRead, fleet.DutyOperating), a.killSwitchList)
-	handle(a, op("killswitch-on", http.MethodPost, "/v1/killswitches", "Turn something off at the nodes, by way of the canary", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeKillSwitchPut), a.killSwitchOn)
-	handle(a, op("killswitch-off", http.MethodDelete, "/v1/killswitches/{id}", "Let it work again, by way of the canary", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeKillSwitchDelete), a.killSwitchOff)
+	handle(a, op("killswitch-list", http.MethodGet, "/v1/killswitches", "List active kill switches", operators, fleet.PermNodesRead, fleet.DutyOperating), a.killSwitchList)
+	handle(a, op("killswitch-on", http.MethodPost, "/v1/killswitches", "Activate a kill switch, starting with a canary node", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeKillSwitchPut), a.killSwitchOn)
+	handle(a, op("killswitch-off", http.MethodDelete, "/v1/killswitches/{id}", "Deactivate a kill switch, starting with a canary node", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeKillSwitchDelete), a.killSwitchOff)
 }
 
 func (a *API) killSwitchList(_ context.Context, _ *ReadQuery) (*Body[client.Page[fleet.KillSwitch]], error) {
@@ -21,7 +21,7 @@ func (a *API) killSwitchList(_ context.Context, _ *ReadQuery) (*Body[client.Page
 }
 
 func (a *API) killSwitchOn(ctx context.Context, in *Input[client.KillSwitchCreate]) (*Body[fleet.KillSwitch], error) {
-	if err := a.mayOperateAll(ctx); err != nil {
+	if err := a.authorizeAllGroups(ctx); err != nil {
 		return nil, err
 	}
 	b := in.Body
@@ -30,19 +30,19 @@ func (a *API) killSwitchOn(ctx context.Context, in *Input[client.KillSwitchCreat
 }
 
 func (a *API) killSwitchOff(ctx context.Context, in *IDPath) (*Body[Empty], error) {
-	if err := a.mayOperateAll(ctx); err != nil {
+	if err := a.authorizeAllGroups(ctx); err != nil {
 		return nil, err
 	}
 	_, err := propose[any](ctx, a, command.KillSwitchDelete{ID: in.ID})
 	return &Body[Empty]{}, err
 }
 
-// retrySwitches starts the rollout of a group's kill switches anew, with the nodes that are up now.
+// retrySwitches restarts the rollout of a group's kill switches with the nodes that are up now.
 func (a *API) retrySwitches(ctx context.Context, s rollout.Snapshot) (*Body[fleet.NodeRollout], error) {
 	v := a.view()
 	last := v.SwitchRollouts()[s.Group.Name]
 	if last.ID != s.Rollout.ID || last.State == fleet.NodeRolloutSucceeded {
-		return nil, fleet.NewError(fleet.ErrConflict, "rollout", "nothing to retry: the group's kill switches are those of rollout %s, which is %s", last.ID, last.State)
+		return nil, fleet.NewError(fleet.ErrConflict, "rollout", "nothing to retry: the group's kill switches come from rollout %s, which is %s", last.ID, last.State)
 	}
 	next := rollout.PlanSwitches(v, s.Group, last)
 	if len(next.Updates) == 0 {
@@ -52,8 +52,9 @@ func (a *API) retrySwitches(ctx context.Context, s rollout.Snapshot) (*Body[flee
 	return &Body[fleet.NodeRollout]{Body: r}, err
 }
 
-// mayOperateAll asks for the right to operate every group that has nodes: kill switches are for all of them.
-func (a *API) mayOperateAll(ctx context.Context) error {
+// authorizeAllGroups requires permission to operate every group that has nodes, because kill switches apply to all of
+// them.
+func (a *API) authorizeAllGroups(ctx context.Context) error {
 	v := a.view()
 	for _, g := range v.Groups() {
 		if len(v.NodesOf(g.Name)) == 0 {
@@ -66,7 +67,7 @@ func (a *API) mayOperateAll(ctx context.Context) error {
 	return nil
 }
 
-// switches are the kill switches that hold for a tenant.
+// switches returns the kill switches that apply to a tenant.
 func (a *API) switches(t fleet.TenantID) []fleet.BundleSwitch {
 	var out []fleet.BundleSwitch
 	tenant, _ := a.view().Tenant(t)

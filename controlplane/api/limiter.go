@@ -8,9 +8,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// limiter counts failed authentications by address and by token in fixed windows. An address that failed too often has
-// to wait; a token does not, so that nobody locks its owner out: only wrong secrets for it are refused with less ado.
-type limiter struct {
+// authLimiter counts authentication failures per address and per token in fixed windows. An address with too many
+// failures is blocked. A token is never blocked, so that an attacker cannot lock out its owner. Only wrong secrets for
+// it are rate-limited.
+type authLimiter struct {
 	mu     sync.Mutex
 	start  time.Time
 	count  map[netip.Prefix]int
@@ -18,22 +19,22 @@ type limiter struct {
 }
 
 const (
-	// failures an address may cause in window before it has to wait.
-	failures = 20
-	window   = time.Minute
-	// tokenFailures is how many wrong secrets for one token, from wherever, are answered as such in window.
-	tokenFailures = 100
+	// maxSourceFailures is the number of failures per window after which an address is blocked.
+	maxSourceFailures = 20
+	authWindow        = time.Minute
+	// maxTokenFailures is the number of wrong secrets for a token per window after which they are rate-limited.
+	maxTokenFailures = 100
 )
 
-// maxSources bounds the addresses and tokens that are counted in one window; beyond it, none is added.
+// maxSources limits the addresses and tokens tracked per window. Further keys are not counted.
 const maxSources = 100_000
 
-func newLimiter() *limiter {
-	return &limiter{count: map[netip.Prefix]int{}, tokens: map[fleet.TokenID]int{}}
+func newAuthLimiter() *authLimiter {
+	return &authLimiter{count: map[netip.Prefix]int{}, tokens: map[fleet.TokenID]int{}}
 }
 
-// network is what counts as one source: an IPv4 address, or the /64 that one IPv6 host can fill by itself.
-func network(source string) netip.Prefix {
+// sourcePrefix returns the prefix that counts as a single source: an IPv4 address or an IPv6 /64.
+func sourcePrefix(source string) netip.Prefix {
 	a, err := netip.ParseAddr(source)
 	if err != nil {
 		return netip.Prefix{}
@@ -42,49 +43,48 @@ func network(source string) netip.Prefix {
 	if a = a.Unmap().WithZone(""); a.Is4() {
 		bits = 32
 	}
-	p, _ := a.Prefix(bits) // fits the address
+	p, _ := a.Prefix(bits) // bits is valid for the address
 	return p
 }
 
-// check refuses a source that failed too often.
-func (l *limiter) check(source string, now time.Time) error {
+// check rejects a source with too many failures.
+func (l *authLimiter) check(source string, now time.Time) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.turn(now)
-	if l.count[network(source)] < failures {
+	l.advanceWindow(now)
+	if l.count[sourcePrefix(source)] < maxSourceFailures {
 		return nil
 	}
 	err := fleet.NewError(fleet.ErrRateLimited, "token", "too many failed authentications from this address: wait a minute")
-	return retryError{err, l.start.Add(window).Sub(now)}
+	return retryError{err, l.start.Add(authWindow).Sub(now)}
 }
 
-func (l *limiter) turn(now time.Time) {
-	if now.Sub(l.start) > window {
+func (l *authLimiter) advanceWindow(now time.Time) {
+	if now.Sub(l.start) > authWindow {
 		l.start = now
 		clear(l.count)
 		clear(l.tokens)
 	}
 }
 
-// failed counts a failure, with the token that it was about, if any. It returns an error where there were too many for
-// that token.
-func (l *limiter) failed(source string, token fleet.TokenID, now time.Time) error {
+// recordFailure counts a failure for source and, if given, token. It returns an error if the token is over its limit.
+func (l *authLimiter) recordFailure(source string, token fleet.TokenID, now time.Time) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.turn(now)
-	add(l.count, network(source))
+	l.advanceWindow(now)
+	increment(l.count, sourcePrefix(source))
 	if token == "" {
 		return nil
 	}
-	add(l.tokens, token)
-	if l.tokens[token] <= tokenFailures {
+	increment(l.tokens, token)
+	if l.tokens[token] <= maxTokenFailures {
 		return nil
 	}
 	err := fleet.NewError(fleet.ErrRateLimited, "token", "too many failed authentications with this token: wait a minute")
-	return retryError{err, l.start.Add(window).Sub(now)}
+	return retryError{err, l.start.Add(authWindow).Sub(now)}
 }
 
-func add[K comparable](m map[K]int, k K) {
+func increment[K comparable](m map[K]int, k K) {
 	if len(m) < maxSources || m[k] > 0 {
 		m[k]++
 	}

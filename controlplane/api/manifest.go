@@ -10,8 +10,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func (a *API) registerManifest() {
-	handle(a, op("data-manifest", http.MethodGet, "/v1/tenants/{tenant}/data-manifest", "All that leaves a node for this tenant: classes, fields, destinations, and how much of it this member has", tenantOwn, fleet.PermTenantsRead, fleet.DutyDataManifest).locally(), a.dataManifest)
+func (a *API) registerDataManifest() {
+	handle(a, op("data-manifest", http.MethodGet, "/v1/tenants/{tenant}/data-manifest", "Get the data manifest: the classes, fields, destinations and volume of data that leaves the nodes for a tenant", tenantOwn, fleet.PermTenantsRead, fleet.DutyDataManifest).locally(), a.dataManifest)
 }
 
 func (a *API) dataManifest(ctx context.Context, in *TenantPath) (*Body[client.DataManifest], error) {
@@ -30,14 +30,14 @@ func (a *API) dataManifest(ctx context.Context, in *TenantPath) (*Body[client.Da
 		usage.Count += uint64(len(endpoints))
 	}
 	counts[fleet.DataUsage] = usage
-	counts[fleet.DataStatus] = client.DataCount{Count: uint64(len(a.view().NodesOf(t.Spec.Group))), Unit: "nodes report"}
+	counts[fleet.DataStatus] = client.DataCount{Count: uint64(len(a.view().NodesOf(t.Spec.Group))), Unit: "reporting nodes"}
 	for _, c := range fleet.DataClasses {
 		out.Classes = append(out.Classes, client.DataClass{DataClass: c, DataCount: counts[c.Name]})
 	}
 	return &Body[client.DataManifest]{Body: out}, nil
 }
 
-// countEvents counts those of the last week.
+// countEvents counts the tenant's hits in the last week.
 func (a *API) countEvents(ctx context.Context, t fleet.TenantID) (client.DataCount, error) {
 	out := client.DataCount{Unit: "hits of the last 7 days"}
 	p, err := a.o.Events.Aggregate(ctx, events.Aggregation{Tenant: t, Select: []string{"count"}, Since: a.o.Now().Add(-impactDays * 24 * time.Hour)})

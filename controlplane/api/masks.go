@@ -11,27 +11,27 @@ import (
 )
 
 func (a *API) registerMasks() {
-	handle(a, op("mask-test", http.MethodPost, "/v1/tenants/{tenant}/masks/test", "A request before and after masking", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).answering(http.StatusOK), a.maskTest)
-	handle(a, op("mask-coverage", http.MethodGet, "/v1/tenants/{tenant}/masks/coverage", "Parameters that look like credentials and that no mask hides, by what nodes counted; from this member", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).locally(), a.maskCoverage)
-	handle(a, op("endpoint-list", http.MethodGet, "/v1/tenants/{tenant}/hosts/{host}/endpoints", "What nodes counted of a host's endpoints: names and numbers, never values; from this member", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).locally(), a.endpointList)
+	handle(a, op("mask-test", http.MethodPost, "/v1/tenants/{tenant}/masks/test", "Preview the masking of a sample request", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).answering(http.StatusOK), a.maskTest)
+	handle(a, op("mask-coverage", http.MethodGet, "/v1/tenants/{tenant}/masks/coverage", "List observed parameters that look like credentials but are not masked", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).locally(), a.maskCoverage)
+	handle(a, op("endpoint-list", http.MethodGet, "/v1/tenants/{tenant}/hosts/{host}/endpoints", "List a host's observed endpoints, with parameter names and counts but no values", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).locally(), a.endpointList)
 }
 
-// masks are what nodes hide for a tenant: the default pack and its own rules, with one more if it is given.
-func (a *API) masks(tenant fleet.TenantID, more *fleet.RuleSpec) (*mask.Set, error) {
+// masks returns the default masks plus the tenant's masking rules and, if not nil, extra.
+func (a *API) masks(tenant fleet.TenantID, extra *fleet.RuleSpec) (*mask.Set, error) {
 	var bundle []fleet.BundleRule
 	for _, r := range a.view().RulesOf(tenant) {
 		if r.Spec.Kind == fleet.RuleSensitiveData {
 			bundle = append(bundle, fleet.BundleRule{ID: r.ID, Spec: r.Spec})
 		}
 	}
-	if more != nil {
-		if more.Kind != fleet.RuleSensitiveData {
-			return nil, fleet.Invalid("spec.kind", "a mask is a rule of kind %s, not %q", fleet.RuleSensitiveData, string(more.Kind))
+	if extra != nil {
+		if extra.Kind != fleet.RuleSensitiveData {
+			return nil, fleet.Invalid("spec.kind", "a mask is a rule of kind %s, not %q", fleet.RuleSensitiveData, string(extra.Kind))
 		}
-		if err := rules.Validate(*more); err != nil {
+		if err := rules.Validate(*extra); err != nil {
 			return nil, err
 		}
-		bundle = append(bundle, fleet.BundleRule{ID: "tried", Spec: *more})
+		bundle = append(bundle, fleet.BundleRule{ID: "tried", Spec: *extra})
 	}
 	set, err := rules.Compile(bundle)
 	if err != nil {
@@ -40,7 +40,7 @@ func (a *API) masks(tenant fleet.TenantID, more *fleet.RuleSpec) (*mask.Set, err
 	return set.Mask(a.o.Now()), nil
 }
 
-// MaskTestInput asks what is masked.
+// MaskTestInput is the request to preview masking.
 type MaskTestInput struct {
 	TenantPath
 	Body client.MaskTest
@@ -55,7 +55,7 @@ func (a *API) maskTest(_ context.Context, in *MaskTestInput) (*Body[client.MaskT
 	if err != nil {
 		return nil, err
 	}
-	_, _ = a.hostOfSample(in.tenant(), &q) // masks may be tried before there is a host
+	_, _ = a.hostOfSample(in.tenant(), &q) // masks can be tested before the host exists
 	req := q.Parse(inspected)
 	m := set.Apply(req)
 	out := client.MaskTestResult{Values: set.Test(req), Method: m.String(q.Method), Path: m.Path(q.URI), MaskedPoints: m.Points()}

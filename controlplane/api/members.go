@@ -14,23 +14,23 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Healthy says when a member is well: it heard from the leader within LastContact and is at most MaxTrailing entries
-// behind.
-type Healthy struct {
+// HealthThresholds defines a healthy member: it had contact with the leader within LastContact and trails it by at most
+// MaxTrailing entries.
+type HealthThresholds struct {
 	LastContact time.Duration
 	MaxTrailing uint64
 }
 
-// statsTimeout bounds the answer of one member about itself.
+// statsTimeout limits a stats request to another member.
 const statsTimeout = time.Second
 
 func (a *API) registerMembers() {
-	handle(a, op("cluster-members", http.MethodGet, "/v1/cluster/members", "The members, as the answering one sees them, and how each stands", operators, fleet.PermClusterRead, fleet.DutyOperating).locally(), a.memberList)
-	handle(a, op("cluster-member-stats", http.MethodGet, "/v1/cluster/stats", "How the answering member stands in Raft", membersOnly, fleet.PermMember, fleet.DutyOperating).locally(), a.memberStats)
-	handle(a, op("cluster-transfer-leader", http.MethodPost, "/v1/cluster/transfer-leader", "Hand leadership to another voter; no request fails because of it", operators, fleet.PermClusterOperate, fleet.DutyOperating).changes(command.TypeLeaderTransfer).withoutKey().answering(http.StatusOK), a.leaderTransfer)
+	handle(a, op("cluster-members", http.MethodGet, "/v1/cluster/members", "List cluster members and their health", operators, fleet.PermClusterRead, fleet.DutyOperating).locally(), a.memberList)
+	handle(a, op("cluster-member-stats", http.MethodGet, "/v1/cluster/stats", "Get the Raft status of the responding member", membersOnly, fleet.PermMember, fleet.DutyOperating).locally(), a.memberStats)
+	handle(a, op("cluster-transfer-leader", http.MethodPost, "/v1/cluster/transfer-leader", "Transfer leadership to another voter without failing requests", operators, fleet.PermClusterOperate, fleet.DutyOperating).changes(command.TypeLeaderTransfer).withoutKey().answering(http.StatusOK), a.leaderTransfer)
 }
 
-// leaderTransfer is answered by the leader, which hands over when the audit log has it.
+// leaderTransfer runs on the leader. It commits the audit entry before transferring leadership.
 func (a *API) leaderTransfer(ctx context.Context, in *Input[client.LeaderTransfer]) (*Body[client.LeaderTransferred], error) {
 	from, to := a.o.Member, in.Body.To
 	if to != "" {
@@ -50,12 +50,12 @@ func (a *API) leaderTransfer(ctx context.Context, in *Input[client.LeaderTransfe
 	}
 	leader, _ := a.leader(ctx, true)
 	if leader == "" {
-		return nil, fleet.NewError(fleet.ErrUnavailable, "", "member %s handed over, and who leads now is not known yet: see 'fleetctl cluster status'", from)
+		return nil, fleet.NewError(fleet.ErrUnavailable, "", "member %s stepped down, but the new leader is not known yet: see 'fleetctl cluster status'", from)
 	}
 	return &Body[client.LeaderTransferred]{Body: client.LeaderTransferred{From: from, Leader: leader}}, nil
 }
 
-// checkSuccessor refuses what cannot lead before anything is written down.
+// checkSuccessor rejects a member that cannot lead, before the transfer is audited.
 func (a *API) checkSuccessor(to fleet.MemberID) error {
 	suffrage, err := a.o.Consensus.Suffrage()
 	switch {
@@ -79,11 +79,11 @@ func (a *API) memberList(ctx context.Context, _ *ReadQuery) (*Body[client.Page[c
 	if err != nil {
 		return nil, err
 	}
-	a.examine(ctx, members)
+	a.fillHealth(ctx, members)
 	return &Body[client.Page[client.MemberStatus]]{Body: client.Page[client.MemberStatus]{Items: members}}, nil
 }
 
-// memberStatus is each member's part in Raft.
+// memberStatus returns the Raft role of each member.
 func (a *API) memberStatus(members []fleet.Member, leader fleet.MemberID) ([]client.MemberStatus, error) {
 	suffrage, err := a.o.Consensus.Suffrage()
 	if err != nil {
@@ -100,16 +100,16 @@ func (a *API) memberStatus(members []fleet.Member, leader fleet.MemberID) ([]cli
 	return out, nil
 }
 
-// examine asks every member how it stands and judges it.
-func (a *API) examine(ctx context.Context, members []client.MemberStatus) {
+// fillHealth queries every member and sets its Health.
+func (a *API) fillHealth(ctx context.Context, members []client.MemberStatus) {
 	ctx, cancel := context.WithTimeout(ctx, statsTimeout)
 	defer cancel()
 	stats, errs := make([]client.RaftStats, len(members)), make([]error, len(members))
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, m := range members {
-		asked.Go(func() { stats[i], errs[i] = a.o.Stats(ctx, m.Member) })
+		wg.Go(func() { stats[i], errs[i] = a.o.Stats(ctx, m.Member) })
 	}
-	asked.Wait()
+	wg.Wait()
 	var last client.RaftStats
 	for _, s := range stats {
 		if s.State == "leader" && s.Term >= last.Term {
@@ -117,7 +117,7 @@ func (a *API) examine(ctx context.Context, members []client.MemberStatus) {
 		}
 	}
 	for i := range members {
-		h := &client.MemberHealth{Detail: a.o.Healthy.ill(stats[i], last, errs[i])}
+		h := &client.MemberHealth{Detail: a.o.HealthThresholds.check(stats[i], last, errs[i])}
 		h.Healthy = h.Detail == ""
 		if errs[i] == nil {
 			h.Stats = &stats[i]
@@ -127,25 +127,25 @@ func (a *API) examine(ctx context.Context, members []client.MemberStatus) {
 	}
 }
 
-// ill says what is wrong with a member, empty if nothing is.
-func (h Healthy) ill(s, leader client.RaftStats, err error) string {
+// check returns the reason why a member is unhealthy, or "".
+func (h HealthThresholds) check(s, leader client.RaftStats, err error) string {
 	switch {
 	case err != nil:
 		return err.Error()
 	case s.State == "leader":
 		return ""
 	case s.LastContactMS == nil:
-		return "has not heard from a leader since it started"
+		return "no contact with a leader since startup"
 	case time.Duration(*s.LastContactMS)*time.Millisecond > h.LastContact:
-		return fmt.Sprintf("heard from the leader %s ago", time.Duration(*s.LastContactMS)*time.Millisecond)
+		return fmt.Sprintf("last contact with the leader was %s ago", time.Duration(*s.LastContactMS)*time.Millisecond)
 	case leader.LastIndex > s.LastIndex+h.MaxTrailing:
 		return fmt.Sprintf("is %d entries behind the leader", leader.LastIndex-s.LastIndex)
 	}
 	return ""
 }
 
-// memberRemove takes a member out of the state first and of Raft then. A leader that is to go hands over, and the next
-// one removes it.
+// memberRemove removes a member from the state and then from Raft. If the target is the leader, it transfers leadership
+// and the next leader performs the removal.
 func (a *API) memberRemove(ctx context.Context, in *IDPath) (*Body[Empty], error) {
 	id := fleet.MemberID(in.ID)
 	if _, ok := a.view().Member(id); !ok {
@@ -155,7 +155,7 @@ func (a *API) memberRemove(ctx context.Context, in *IDPath) (*Body[Empty], error
 		if err := a.o.Consensus.TransferLeadership(ctx, ""); err != nil {
 			return nil, err
 		}
-		return nil, notLeader("member %s handed over, so that it can be removed: try again", id)
+		return nil, notLeader("member %s stepped down so that it can be removed: try again", id)
 	}
 	retired := false
 	err := a.o.Consensus.Remove(ctx, id, func() error {
@@ -164,7 +164,7 @@ func (a *API) memberRemove(ctx context.Context, in *IDPath) (*Body[Empty], error
 		return err
 	})
 	if retired && errors.Is(err, fleet.ErrUnavailable) {
-		err = nil // the next leader takes it out of Raft
+		err = nil // the next leader removes it from Raft
 	}
 	return &Body[Empty]{}, err
 }

@@ -85,12 +85,12 @@ func (a *API) serve(w http.ResponseWriter, r *http.Request, c *caller) error {
 	}
 	local := a.local(op, r)
 	if identified != nil && (local || c.forwarded || !c.unknown) {
-		return a.rejected(c, identified)
+		return a.recordAuthFailure(c, identified)
 	}
 	if op.scope != public && c.anonymous() {
 		return a.authorize(op, *c, "") // before a byte of the body is read
 	}
-	left, err := a.callers.enter(c.limitKey(), op.long || waitsFor[op.id] != nil && r.URL.Query().Has("index"), a.o.Now())
+	left, err := a.callerLimiter.enter(c.limitKey(), op.long || blockingTables[op.id] != nil && r.URL.Query().Has("index"), a.o.Now())
 	if err != nil {
 		return err
 	}
@@ -101,9 +101,9 @@ func (a *API) serve(w http.ResponseWriter, r *http.Request, c *caller) error {
 		return err
 	}
 	if op.crowded { // after its body, so that slow ones take no place
-		left, err := a.crowd.enter(c.limitKey())
+		left, err := a.nodeLimiter.acquire(c.limitKey())
 		if err != nil {
-			a.metrics.crowded.Add(r.Context(), 1)
+			a.metrics.nodesRejected.Add(r.Context(), 1)
 			return err
 		}
 		defer left()
@@ -112,14 +112,14 @@ func (a *API) serve(w http.ResponseWriter, r *http.Request, c *caller) error {
 	trace.SpanFromContext(r.Context()).SetName(op.pattern())
 	ctx, leave := a.withSession(context.WithValue(r.Context(), callerKey{}, *c), r.Method, c)
 	defer leave()
-	r, waited, err := a.startWait(w, r.WithContext(ctx), op, c)
+	r, waited, err := a.startBlocking(w, r.WithContext(ctx), op, c)
 	if err != nil {
 		return err
 	}
 	defer waited()
 	switch {
 	case local:
-		return a.show(w, r, op, func() error { return a.own(w, r) })
+		return a.serveRead(w, r, op, func() error { return a.own(w, r) })
 	case op.place == leaderFirst:
 		return a.leaderFirst(w, r, *c, op, identified)
 	}
@@ -133,7 +133,7 @@ func (a *API) leaderFirst(w http.ResponseWriter, r *http.Request, c caller, op o
 	case !self && leader != "" && !c.forwarded:
 		return a.forward(w, r, leader, c, op)
 	case identified != nil:
-		return a.rejected(&c, identified)
+		return a.recordAuthFailure(&c, identified)
 	}
 	a.mux.ServeHTTP(w, r)
 	return nil

@@ -174,7 +174,7 @@ func (a *API) releaseFilesHeld(_ context.Context, _ *struct{}) (*Body[client.Sto
 	p, _ := a.view().NodeReleases()
 	for _, r := range p.Releases() {
 		for _, c := range r.Contents() {
-			if a.o.Programs.Has(c.Digest) {
+			if a.o.Binaries.Has(c.Digest) {
 				held.Digests = append(held.Digests, c.Digest)
 			}
 		}
@@ -206,7 +206,7 @@ type ReleaseFileInput struct {
 
 // releaseFile answers from the disk, in parts too: a download goes on where it broke off, at any member.
 func (a *API) releaseFile(ctx context.Context, in *ReleaseFileInput) (*huma.StreamResponse, error) {
-	f, err := a.o.Programs.Open(fleet.Digest(in.Digest))
+	f, err := a.o.Binaries.Open(fleet.Digest(in.Digest))
 	if err != nil {
 		return nil, err
 	}
@@ -235,7 +235,7 @@ func (a *API) releaseUpload(ctx context.Context, in *ReleaseFileInput) (*huma.St
 	}
 	return &huma.StreamResponse{Body: func(hc huma.Context) {
 		r, w := humago.Unwrap(hc)
-		err := a.o.Programs.Put(d, func(to io.Writer) error {
+		err := a.o.Binaries.Put(d, func(to io.Writer) error {
 			_, err := io.Copy(to, r.Body)
 			return err
 		})

@@ -217,7 +217,7 @@ func (a *API) rolloutAct(ctx context.Context, in *RolloutActInput) (*Body[fleet.
 		waves = s.Rollout.Wave + 1
 	}
 	// A rollout that goes on changes all the time, which is no reason to refuse a person.
-	return amend(ctx, func() (*Body[fleet.NodeRollout], error) {
+	return retryOnConflict(ctx, func() (*Body[fleet.NodeRollout], error) {
 		if s, err = a.snapshot(ctx, in.ID); err != nil {
 			return nil, err
 		}

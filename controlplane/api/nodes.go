@@ -80,7 +80,7 @@ type NodeUpdateInput struct {
 }
 
 func (a *API) nodeUpdate(ctx context.Context, in *NodeUpdateInput) (*Body[fleet.Node], error) {
-	n, err := amend(ctx, func() (fleet.Node, error) {
+	n, err := retryOnConflict(ctx, func() (fleet.Node, error) {
 		n, err := a.node(in.ID)
 		if err != nil {
 			return n, err
@@ -92,7 +92,7 @@ func (a *API) nodeUpdate(ctx context.Context, in *NodeUpdateInput) (*Body[fleet.
 		set(&n.Spec.Region, in.Body.Region)
 		set(&n.Spec.Labels, in.Body.Labels)
 		set(&n.Spec.Weight, in.Body.Weight)
-		return propose[fleet.Node](ctx, a, command.NodePut{Put: conditionOn(ctx, n.Meta), ID: n.ID, Spec: n.Spec})
+		return propose[fleet.Node](ctx, a, command.NodePut{Put: preconditionFor(ctx, n.Meta), ID: n.ID, Spec: n.Spec})
 	})
 	return &Body[fleet.Node]{Body: n}, err
 }
@@ -131,7 +131,7 @@ func (a *API) groupPut(ctx context.Context, in *GroupPutInput) (*Body[fleet.Grou
 			return nil, err
 		}
 	}
-	g, err := propose[fleet.Group](ctx, a, command.GroupPut{Put: condition(ctx), Name: name, Spec: in.Body})
+	g, err := propose[fleet.Group](ctx, a, command.GroupPut{Put: precondition(ctx), Name: name, Spec: in.Body})
 	return &Body[fleet.Group]{Body: g}, err
 }
 

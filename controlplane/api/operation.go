@@ -148,7 +148,7 @@ type Body[T any] struct {
 
 // tag fills in the entity tag.
 func (b *Body[T]) tag() {
-	if o, ok := any(b.Body).(revised); ok && o.AtRevision() > 0 {
+	if o, ok := any(b.Body).(revisioned); ok && o.AtRevision() > 0 {
 		b.ETag = etag(o.AtRevision())
 	}
 }
@@ -173,7 +173,7 @@ func handle[I, O any](a *API, op operation, h func(ctx context.Context, in *I) (
 		Responses:   a.problems(op, body),
 		Middlewares: huma.Middlewares{a.guard(op)},
 	}
-	if risky[op.id] != nil {
+	if needsApproval[op.id] != nil {
 		o.Extensions["x-four-eyes"] = true
 		o.Responses["202"] = &huma.Response{Description: "waits for a second person", Content: map[string]*huma.MediaType{
 			"application/json": {Schema: a.huma.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[fleet.Approval](), true, "Approval")},
@@ -197,7 +197,7 @@ func handle[I, O any](a *API, op operation, h func(ctx context.Context, in *I) (
 	a.ops[op.pattern()] = op
 	huma.Register(a.huma, o, func(ctx context.Context, in *I) (*O, error) {
 		out, err := a.once(ctx, new(O), func() (any, error) {
-			approved, err := a.hold(ctx, op, in)
+			approved, err := a.requireApproval(ctx, op, in)
 			if err != nil {
 				return nil, err
 			}
@@ -210,7 +210,7 @@ func handle[I, O any](a *API, op operation, h func(ctx context.Context, in *I) (
 			o, _ := out.(*O)
 			return o, nil
 		}
-		var held heldError
+		var held pendingApprovalError
 		if errors.As(err, &held) {
 			return nil, held
 		}
@@ -224,16 +224,16 @@ func handle[I, O any](a *API, op operation, h func(ctx context.Context, in *I) (
 		}
 		return nil, p
 	})
-	a.describeCondition(op, reflect.TypeFor[O]())
+	a.describePrecondition(op, reflect.TypeFor[O]())
 	a.describeOnce(op)
-	a.describeWait(op)
+	a.describeBlocking(op)
 }
 
 // guard refuses callers before their input is looked at.
 func (a *API) guard(op operation) func(huma.Context, func(huma.Context)) {
 	return func(ctx huma.Context, next func(huma.Context)) {
 		c := callerOf(ctx.Context())
-		if err := cmp.Or(a.still(ctx.Context()), a.authorize(op, c, fleet.TenantID(ctx.Param("tenant")))); err != nil {
+		if err := cmp.Or(a.checkTokenActive(ctx.Context()), a.authorize(op, c, fleet.TenantID(ctx.Param("tenant")))); err != nil {
 			if err = a.refusal(ctx.Context(), err); takenBack(ctx.Context(), err) {
 				return
 			}
@@ -241,13 +241,13 @@ func (a *API) guard(op operation) func(huma.Context, func(huma.Context)) {
 			writeProblem(w, problem(err, c))
 			return
 		}
-		put, err := op.condition(ctx)
+		put, err := op.parsePrecondition(ctx)
 		if err != nil {
 			_, w := humago.Unwrap(ctx)
 			writeProblem(w, problem(err, c))
 			return
 		}
-		next(huma.WithValue(ctx, conditionKey{}, put))
+		next(huma.WithValue(ctx, preconditionKey{}, put))
 	}
 }
 

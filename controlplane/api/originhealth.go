@@ -10,12 +10,12 @@ import (
 // originHealth fills in which nodes were heard of that serve h, and returns what they say of an origin. It is as old as
 // their last report, a few seconds, and this member's own: nothing of it is in the replicated state.
 func (a *API) originHealth(h fleet.Host, views *client.OriginViews) func(fleet.Origin) []client.OriginOutage {
-	if a.o.OriginsOut == nil {
+	if a.o.OriginOutages == nil {
 		return func(fleet.Origin) []client.OriginOutage { return nil }
 	}
 	v := a.view()
 	tenant, _ := v.Tenant(h.Tenant)
-	said, heard := a.o.OriginsOut(h.Name)
+	said, heard := a.o.OriginOutages(h.Name)
 	for _, n := range v.NodesIn(tenant.Spec.Group, h.Spec.Regions) {
 		if slices.Contains(heard, n.ID) {
 			views.Nodes = append(views.Nodes, n.ID)

@@ -52,7 +52,7 @@ func (a *API) originCertSet(ctx context.Context, in *OriginCertInput) (*Body[fle
 		return nil, err
 	}
 	defer clear(key)
-	c, err := amend(ctx, func() (fleet.OriginCert, error) {
+	c, err := retryOnConflict(ctx, func() (fleet.OriginCert, error) {
 		h, err := a.host(in.HostPath)
 		if err != nil {
 			return fleet.OriginCert{}, err

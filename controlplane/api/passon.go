@@ -26,7 +26,7 @@ const (
 // tried again; a request whose outcome is unknown never is.
 func (a *API) answer(w http.ResponseWriter, r *http.Request, c *caller, op operation) error {
 	patience := leaderPatience
-	if q := waitOf(r.Context()); q != nil {
+	if q := blockingQueryFrom(r.Context()); q != nil {
 		patience += time.Until(q.until)
 	}
 	held, cancel := context.WithTimeout(r.Context(), patience)
@@ -71,7 +71,7 @@ func (a *API) answerOnce(w http.ResponseWriter, r *http.Request, c *caller, op o
 			return err // what is not known here may be known to the next leader
 		}
 		now := caller{requestID: c.requestID}
-		return a.rejected(&now, cmp.Or(a.identify(&now, r), error(errKnownNow)))
+		return a.recordAuthFailure(&now, cmp.Or(a.identify(&now, r), error(errKnownNow)))
 	case r.Method == http.MethodGet:
 		return a.read(w, r, op)
 	}
@@ -97,7 +97,7 @@ func (a *API) read(w http.ResponseWriter, r *http.Request, op operation) error {
 	if err := current(r); err != nil {
 		return err
 	}
-	return a.show(w, r, op, func() error {
+	return a.serveRead(w, r, op, func() error {
 		index, err := a.o.Consensus.ReadIndex(r.Context())
 		if err != nil {
 			return elsewhere(err)

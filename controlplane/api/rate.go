@@ -56,7 +56,7 @@ func (c caller) limitKey() string {
 	case c.node != "":
 		return "node/" + string(c.node)
 	}
-	p := network(c.source)
+	p := sourcePrefix(c.source)
 	if p == (netip.Prefix{}) {
 		return "address/unknown"
 	}

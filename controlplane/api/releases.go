@@ -70,8 +70,8 @@ func (a *API) rulesetPublish(ctx context.Context, in *Input[release.File]) (*Bod
 	if err := a.o.Releases.Put(content); err != nil {
 		return nil, err
 	}
-	if a.o.Spread != nil {
-		if err := a.o.Spread(ctx, in.Body); err != nil {
+	if a.o.Replicate != nil {
+		if err := a.o.Replicate(ctx, in.Body); err != nil {
 			return nil, err
 		}
 	}

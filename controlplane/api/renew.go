@@ -44,7 +44,7 @@ func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[f
 		a.o.Telemetry.Logger.ErrorContext(ctx, "node locked: its identity is on two machines", "node", id, "source", c.source, "request_id", c.requestID, "reason", n.Lock.Reason)
 		return nil, err
 	}
-	return &Body[fleet.EnrollResponse]{Body: a.identity(n, cert)}, nil
+	return &Body[fleet.EnrollResponse]{Body: a.enrollResponse(n, cert)}, nil
 }
 
 // rotation is the command of a renewal. While a member does not know that yet, nodes renew all the same; what looks like a
@@ -63,7 +63,7 @@ func (a *API) rotation(id fleet.NodeID, proof mtls.Renewal, notAfter time.Time) 
 // proved holds a renewal against the node's limits and the proof in it.
 func (a *API) proved(ctx context.Context, r fleet.RenewRequest) (mtls.Renewal, error) {
 	c, now := callerOf(ctx), a.o.Now()
-	if err := a.limiter.check(c.source, now); err != nil {
+	if err := a.authLimiter.check(c.source, now); err != nil {
 		return mtls.Renewal{}, err
 	}
 	if err := fleet.ValidateID("node", r.Node); err != nil {
@@ -77,7 +77,7 @@ func (a *API) proved(ctx context.Context, r fleet.RenewRequest) (mtls.Renewal, e
 	proof, err := mtls.VerifyRenewal(cluster.ID, cluster.NodeCA, r)
 	if err != nil {
 		if errors.Is(err, fleet.ErrUnauthenticated) {
-			_ = a.limiter.failed(c.source, "", now) // of no API token
+			_ = a.authLimiter.recordFailure(c.source, "", now) // of no API token
 		}
 		return proof, err
 	}

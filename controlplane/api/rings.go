@@ -55,7 +55,7 @@ func (a *API) tenantTerms(ctx context.Context, in *TermsInput) (*Body[fleet.Tena
 	if terms.HoldUntil = terms.HoldUntil.UTC(); terms.HoldUntil.After(a.o.Now().Add(fleet.MaxFreeze)) {
 		return nil, fleet.Invalid("hold_until", "a hold ends by itself: give a time within the next %d days", int(fleet.MaxFreeze.Hours()/24))
 	}
-	t, err := amend(ctx, func() (fleet.Tenant, error) {
+	t, err := retryOnConflict(ctx, func() (fleet.Tenant, error) {
 		t, err := a.tenant(in.tenant())
 		if err != nil {
 			return t, err
@@ -64,7 +64,7 @@ func (a *API) tenantTerms(ctx context.Context, in *TermsInput) (*Body[fleet.Tena
 			return t, fleet.NewError(fleet.ErrConflict, "tenant", "tenant %s shares its nodes, and cannot keep updates from others: ask the vendor for a freeze, or for a node group of its own", t.ID)
 		}
 		t.Spec.UpdatePolicy = &terms
-		return propose[fleet.Tenant](ctx, a, command.TenantPut{Put: conditionOn(ctx, t.Meta), ID: t.ID, Spec: t.Spec})
+		return propose[fleet.Tenant](ctx, a, command.TenantPut{Put: preconditionFor(ctx, t.Meta), ID: t.ID, Spec: t.Spec})
 	})
 	return &Body[fleet.Tenant]{Body: t}, err
 }

@@ -22,7 +22,7 @@ func (a *API) registerRules() {
 	a.registerRuleHistory()
 	a.registerLists()
 	a.registerTriggers()
-	a.registerManifest()
+	a.registerDataManifest()
 	handle(a, op("rule-list", http.MethodGet, "/v1/tenants/{tenant}/rules", "A tenant's rules", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.ruleList)
 	handle(a, op("rule-create", http.MethodPost, "/v1/tenants/{tenant}/rules", "Add a rule; it is compiled as the nodes will compile it", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeRulePut), a.ruleCreate)
 	handle(a, op("rule-test", http.MethodPost, "/v1/tenants/{tenant}/rules/test", "Which rules a request would match", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).answering(http.StatusOK), a.ruleTest)
@@ -104,7 +104,7 @@ func (a *API) admit(tenant fleet.TenantID, id fleet.RuleID, spec fleet.RuleSpec)
 }
 
 func (a *API) ruleDelete(ctx context.Context, in *TenantObject) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.RuleDelete{ID: fleet.RuleID(in.ID), Tenant: in.tenant(), IfRevision: condition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.RuleDelete{ID: fleet.RuleID(in.ID), Tenant: in.tenant(), IfRevision: precondition(ctx).IfRevision})
 	return &Body[Empty]{}, err
 }
 

@@ -38,7 +38,7 @@ func (a *API) ruleUpdate(ctx context.Context, in *RuleUpdateInput) (*Body[fleet.
 	if err := a.admit(in.tenant(), id, in.Body.Spec); err != nil {
 		return nil, err
 	}
-	r, err := propose[fleet.Rule](ctx, a, command.RulePut{Put: condition(ctx), ID: id, Tenant: in.tenant(), Spec: in.Body.Spec})
+	r, err := propose[fleet.Rule](ctx, a, command.RulePut{Put: precondition(ctx), ID: id, Tenant: in.tenant(), Spec: in.Body.Spec})
 	return &Body[fleet.Rule]{Body: r}, err
 }
 
@@ -62,7 +62,7 @@ func (a *API) ruleExplain(ctx context.Context, in *RuleExplainInput) (*Body[clie
 		if from, err = netip.ParseAddr(in.Body.Client); err != nil {
 			return nil, fleet.Invalid("client", "%q is not an address such as 203.0.113.7", in.Body.Client)
 		}
-		on, err := Listed(a.view(), in.tenant(), from, in.Body.Place, a.o.Now())
+		on, err := LookupAddress(a.view(), in.tenant(), from, in.Body.Place, a.o.Now())
 		if err != nil {
 			return nil, err
 		}
@@ -108,7 +108,7 @@ func (a *API) ruleExplain(ctx context.Context, in *RuleExplainInput) (*Body[clie
 
 // judge adds what the managed rules say, which only the nodes' program knows.
 func (a *API) judge(ctx context.Context, out *client.RuleExplanation, c sample.Case) error {
-	if a.o.Judge == nil {
+	if a.o.Inspect == nil {
 		return fleet.NewError(fleet.ErrUnavailable, "edgenode", "there is no program here that judges by them")
 	}
 	if h, ok := a.view().Host(c.Host); ok {
@@ -122,7 +122,7 @@ func (a *API) judge(ctx context.Context, out *client.RuleExplanation, c sample.C
 			c.Release = r.Version
 		}
 	}
-	j, err := a.o.Judge(ctx, c)
+	j, err := a.o.Inspect(ctx, c)
 	if err != nil {
 		return err
 	}

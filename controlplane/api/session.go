@@ -71,7 +71,7 @@ func (a *API) withSession(ctx context.Context, method string, c *caller) (inner 
 
 func (a *API) sweep() {
 	a.sessions.sweep(func(id fleet.TokenID) bool {
-		_, ok := a.current(id)
+		_, ok := a.activeToken(id)
 		return ok
 	})
 }

@@ -131,7 +131,7 @@ func (u *uses) take() map[fleet.TokenID]time.Time {
 // WriteUses writes down when tokens were used at this member: in one command, if there is something new to say. What
 // cannot be told now is kept for the next time.
 func (a *API) WriteUses(ctx context.Context) error {
-	seen, v := a.uses.take(), a.view()
+	seen, v := a.tokenUsage.take(), a.view()
 	var b client.TokenUses
 	for _, id := range slices.Sorted(maps.Keys(seen)) {
 		if rec, ok := v.Token(id); ok && seen[id].Sub(rec.LastUsedAt) >= usesGrain {
@@ -154,7 +154,7 @@ func (a *API) WriteUses(ctx context.Context) error {
 	}
 	if err != nil {
 		for id, at := range seen {
-			a.uses.saw(id, at)
+			a.tokenUsage.saw(id, at)
 		}
 	}
 	return err

@@ -93,7 +93,7 @@ func (a *API) registerTail() {
 		if err != nil {
 			return nil, err
 		}
-		leave, err := a.tails.enter(in.tenant())
+		leave, err := a.streams.enter(in.tenant())
 		if err != nil {
 			return nil, err
 		}
@@ -124,7 +124,7 @@ func (a *API) newStream(w http.ResponseWriter, tenant fleet.TenantID, op operati
 }
 
 func (s *stream) send(format string, args ...any) bool {
-	_ = s.rc.SetWriteDeadline(time.Now().Add(s.a.tails.stalled)) // servers support it
+	_ = s.rc.SetWriteDeadline(time.Now().Add(s.a.streams.stalled)) // servers support it
 	_, err := fmt.Fprintf(s.w, format, args...)
 	err = errors.Join(err, s.rc.Flush())
 	_ = s.rc.SetWriteDeadline(time.Time{}) // which would end an HTTP/2 stream while it is silent
@@ -150,14 +150,14 @@ func (s *stream) run(ctx context.Context, from resume) {
 	if !begun || from.ID != "" && !s.catchUp(ctx, from) {
 		return
 	}
-	heartbeat, recheck := time.NewTicker(s.a.tails.heartbeat), time.NewTicker(s.a.tails.recheck)
+	heartbeat, recheck := time.NewTicker(s.a.streams.heartbeat), time.NewTicker(s.a.streams.recheck)
 	defer heartbeat.Stop()
 	defer recheck.Stop()
 	for ok := true; ok; {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.a.tails.ended:
+		case <-s.a.streams.ended:
 			s.send("event: resume\ndata: {\"reason\":\"member stops\"}\n\n")
 			return
 		case <-recheck.C:
@@ -220,7 +220,7 @@ func (s *stream) catchUp(ctx context.Context, from resume) bool {
 			return true
 		}
 		select {
-		case <-s.a.tails.ended:
+		case <-s.a.streams.ended:
 			s.send("event: resume\ndata: {\"reason\":\"member stops\"}\n\n")
 			return false
 		default:
@@ -231,7 +231,7 @@ func (s *stream) catchUp(ctx context.Context, from resume) bool {
 // mayStill reports whether the caller's token is still there and good for op.
 func (a *API) mayStill(ctx context.Context, op operation, tenant fleet.TenantID) bool {
 	c := callerOf(ctx)
-	t, ok := a.current(c.token.ID)
+	t, ok := a.activeToken(c.token.ID)
 	c.token = t
 	return ok && a.authorize(op, c, tenant) == nil
 }

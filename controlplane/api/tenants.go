@@ -58,7 +58,7 @@ type TenantUpdateInput struct {
 }
 
 func (a *API) tenantUpdate(ctx context.Context, in *TenantUpdateInput) (*Body[fleet.Tenant], error) {
-	t, err := amend(ctx, func() (fleet.Tenant, error) {
+	t, err := retryOnConflict(ctx, func() (fleet.Tenant, error) {
 		t, err := a.tenant(in.tenant())
 		if err != nil {
 			return t, err
@@ -69,7 +69,7 @@ func (a *API) tenantUpdate(ctx context.Context, in *TenantUpdateInput) (*Body[fl
 		set(&t.Spec.AllowedOrigins, in.Body.AllowedOrigins)
 		set(&t.Spec.EventDays, in.Body.EventDays)
 		set(&t.Spec.AllowedTargets, in.Body.AllowedTargets)
-		return propose[fleet.Tenant](ctx, a, command.TenantPut{Put: conditionOn(ctx, t.Meta), ID: t.ID, Spec: t.Spec})
+		return propose[fleet.Tenant](ctx, a, command.TenantPut{Put: preconditionFor(ctx, t.Meta), ID: t.ID, Spec: t.Spec})
 	})
 	return &Body[fleet.Tenant]{Body: t}, err
 }
@@ -82,7 +82,7 @@ func set[T any](field, v *T) {
 }
 
 func (a *API) tenantDelete(ctx context.Context, in *TenantPath) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.TenantDelete{ID: in.tenant(), IfRevision: condition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.TenantDelete{ID: in.tenant(), IfRevision: precondition(ctx).IfRevision})
 	return &Body[Empty]{}, err
 }
 

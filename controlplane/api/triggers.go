@@ -50,7 +50,7 @@ func (a *API) triggerShow(_ context.Context, in *TenantObjectRead) (*Body[fleet.
 }
 
 func (a *API) triggerDelete(ctx context.Context, in *TenantObject) (*Body[Empty], error) {
-	_, err := propose[any](ctx, a, command.TriggerDelete{ID: fleet.TriggerID(in.ID), Tenant: in.tenant(), IfRevision: condition(ctx).IfRevision})
+	_, err := propose[any](ctx, a, command.TriggerDelete{ID: fleet.TriggerID(in.ID), Tenant: in.tenant(), IfRevision: precondition(ctx).IfRevision})
 	return &Body[Empty]{}, err
 }
 
@@ -70,7 +70,7 @@ func (a *API) triggerTest(ctx context.Context, in *TriggerTestInput) (*Body[clie
 	}
 	out := client.Page[client.TriggerHit]{Items: []client.TriggerHit{}}
 	for _, s := range suspects {
-		on, err := Listed(a.view(), in.tenant(), netip.MustParseAddr(s.Address), iplist.Place{}, a.o.Now())
+		on, err := LookupAddress(a.view(), in.tenant(), netip.MustParseAddr(s.Address), iplist.Place{}, a.o.Now())
 		if err != nil {
 			return nil, err
 		}

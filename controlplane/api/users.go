@@ -186,7 +186,7 @@ func (a *API) updateUser(ctx context.Context, name string, tenant fleet.TenantID
 
 // amendUser changes a user. Nobody decides about who may more than they, nor gives what they do not have.
 func (a *API) amendUser(ctx context.Context, name string, tenant fleet.TenantID, edit func(*fleet.UserSpec)) (fleet.User, error) {
-	return amend(ctx, func() (fleet.User, error) {
+	return retryOnConflict(ctx, func() (fleet.User, error) {
 		u, err := a.decidable(ctx, name, tenant)
 		if err != nil {
 			return u, err
@@ -195,7 +195,7 @@ func (a *API) amendUser(ctx context.Context, name string, tenant fleet.TenantID,
 		if err := a.requireAll(ctx, "giving these roles", a.view().UserPermissions(u)); err != nil {
 			return u, err
 		}
-		return propose[fleet.User](ctx, a, command.UserPut{Put: conditionOn(ctx, u.Meta), ID: u.ID, Tenant: u.Tenant, Spec: u.Spec})
+		return propose[fleet.User](ctx, a, command.UserPut{Put: preconditionFor(ctx, u.Meta), ID: u.ID, Tenant: u.Tenant, Spec: u.Spec})
 	})
 }
 
@@ -208,12 +208,12 @@ func (a *API) switchUser(ctx context.Context, name string, tenant fleet.TenantID
 }
 
 func (a *API) deleteUser(ctx context.Context, name string, tenant fleet.TenantID) (*Body[client.Settled], error) {
-	_, err := amend(ctx, func() (any, error) {
+	_, err := retryOnConflict(ctx, func() (any, error) {
 		u, err := a.decidable(ctx, name, tenant)
 		if err != nil {
 			return nil, err
 		}
-		return propose[any](ctx, a, command.UserDelete{ID: u.ID, IfRevision: conditionOn(ctx, u.Meta).IfRevision})
+		return propose[any](ctx, a, command.UserDelete{ID: u.ID, IfRevision: preconditionFor(ctx, u.Meta).IfRevision})
 	})
 	if err != nil {
 		return nil, err

@@ -141,12 +141,12 @@ func (p *process) serve() {
 	lib := blobs.New(p.store, k)
 	alive := nodes.New(nodes.Options{State: p.store, Proposer: p.raft, Now: p.now})
 	p.api.Store(api.New(api.Options{
-		Member: p.id, State: p.store, Consensus: p.raft, Keys: k, Library: lib, Report: alive.Report, HostReport: alive.HostReport, Audit: segments,
-		Checks:     func(context.Context) []fleet.Check { return nil },
-		PointsHere: func(context.Context, fleet.Host) (bool, error) { return false, nil },
-		Recheck:    func(fleet.HostName) {},
-		Forward:    &forwardTransport{cluster: p.cluster, from: p.id, process: p},
-		Telemetry:  p.tel, Now: p.now, ClientCAs: x509.NewCertPool(),
+		Member: p.id, State: p.store, Consensus: p.raft, Keys: k, Library: lib, Report: alive.Report, SupervisorReport: alive.HostReport, Audit: segments,
+		Checks:       func(context.Context) []fleet.Check { return nil },
+		PointsToEdge: func(context.Context, fleet.Host) (bool, error) { return false, nil },
+		Recheck:      func(fleet.HostName) {},
+		Forward:      &forwardTransport{cluster: p.cluster, from: p.id, process: p},
+		Telemetry:    p.tel, Now: p.now, ClientCAs: x509.NewCertPool(),
 	}))
 	err = p.node.RunLeader(p.ctx, func(ctx context.Context) error {
 		p.cluster.Ledger.RecordLeader(p.id, p.node.Stats().Term)

@@ -49,7 +49,7 @@ func isTokenActive(v *state.View, t fleet.Token, now time.Time) bool {
 func (a *API) checkTokenActive(ctx context.Context) error {
 	if id := callerOf(ctx).token.ID; id != "" {
 		if _, ok := a.activeToken(id); !ok {
-			return errEnded
+			return errTokenRevoked
 		}
 	}
 	return nil

@@ -336,8 +336,8 @@ func TestTheUseOfTokensIsWrittenDownTogether(t *testing.T) {
 	f.at(1, alice).call("GET", "/v1/whoami?consistency=stale", nil).want(200) // m2 alone saw it
 	before := len(f.audit())
 	entries := f.entries()
-	must(t, f.members[1].api.WriteUses(t.Context()))
-	must(t, f.members[1].api.WriteUses(t.Context())) // nothing is new
+	must(t, f.members[1].api.FlushTokenUsage(t.Context()))
+	must(t, f.members[1].api.FlushTokenUsage(t.Context())) // nothing is new
 	if got := f.entries() - entries; got != 1 || len(f.audit()) != before {
 		t.Errorf("%d log entries, %d audit entries", got, len(f.audit())-before)
 	}
@@ -348,14 +348,14 @@ func TestTheUseOfTokensIsWrittenDownTogether(t *testing.T) {
 		t.Errorf("last seen %s, last used %s", u.LastSeenAt, tok.LastUsedAt)
 	}
 	f.at(0, alice).call("GET", "/v1/whoami", nil).want(200)
-	must(t, f.members[0].api.WriteUses(t.Context())) // the leader's own: too soon after for another entry but for the operator's
+	must(t, f.members[0].api.FlushTokenUsage(t.Context())) // the leader's own: too soon after for another entry but for the operator's
 	if got, _ := f.members[0].state.Read().Token(tok.ID); !got.LastUsedAt.Equal(tok.LastUsedAt) {
 		t.Error("each use is written down")
 	}
 	carol := f.person("carol", "", "analyst") // nobody wrote down yet that it was used
 	f.lead("")
 	f.at(1, carol).call("GET", "/v1/whoami?consistency=stale", nil).want(200)
-	if err := f.members[1].api.WriteUses(t.Context()); err == nil {
+	if err := f.members[1].api.FlushTokenUsage(t.Context()); err == nil {
 		t.Error("without a leader it was written down")
 	}
 }

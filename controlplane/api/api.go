@@ -140,13 +140,13 @@ type API struct {
 	ops             map[string]operation // keyed by mux pattern
 	metrics         metrics
 	authLimiter     *authLimiter
-	callerLimiter   *callers
+	callerLimiter   *callerLimiter
 	nodeLimiter     *nodeLimiter
 	blockingLimiter *blockingLimiter
-	streams         *tails
+	streams         *streamRegistry
 	// sessions tracks the reads to cancel when their token is revoked.
 	sessions   *sessions
-	tokenUsage *uses
+	tokenUsage *tokenUsage
 	// settleTimeout limits the wait for other members to confirm a revocation.
 	settleTimeout time.Duration
 	// bodyTimeout limits the time to receive a request body.
@@ -174,14 +174,14 @@ func newAPI(o Options) *API {
 	if o.ForwardBlocking == nil {
 		o.ForwardBlocking = o.Forward
 	}
-	a := &API{o: o, mux: http.NewServeMux(), ops: map[string]operation{}, authLimiter: newAuthLimiter(), callerLimiter: newCallers(o.Callers), nodeLimiter: newNodeLimiter(o.Callers.Nodes), blockingLimiter: newBlockingLimiter(), metrics: newMetrics(o.Telemetry), streams: newTails(), sessions: newSessions(), tokenUsage: &uses{seen: map[fleet.TokenID]time.Time{}}, settleTimeout: settleTimeout, bodyTimeout: bodyTimeout}
+	a := &API{o: o, mux: http.NewServeMux(), ops: map[string]operation{}, authLimiter: newAuthLimiter(), callerLimiter: newCallerLimiter(o.Callers), nodeLimiter: newNodeLimiter(o.Callers.Nodes), blockingLimiter: newBlockingLimiter(), metrics: newMetrics(o.Telemetry), streams: newStreamRegistry(), sessions: newSessions(), tokenUsage: &tokenUsage{seen: map[fleet.TokenID]time.Time{}}, settleTimeout: settleTimeout, bodyTimeout: bodyTimeout}
 	if o.Consensus != nil {
-		a.o.Consensus = watched{o.Consensus, a.checkTokenActive}
+		a.o.Consensus = trackedConsensus{o.Consensus, a.checkTokenActive}
 	}
-	a.huma = humago.New(a.mux, config())
+	a.huma = humago.New(a.mux, humaConfig())
 	for _, register := range []func(){
-		a.registerCluster, a.registerSnapshots, a.registerBackups, a.registerDrills, a.registerMembers, a.registerTenants, a.registerHosts, a.registerCerts, a.registerOrigins, a.registerRules, a.registerNodes, a.registerLocks, a.registerEvents, a.registerEdge, a.registerAudit,
-		a.registerSettle, a.registerZone, a.registerCertBudget, a.registerUsers, a.registerApprovals, a.registerReleases, a.registerNodeReleases, a.registerNodeRollouts, a.registerIncidents, a.registerIntegrations,
+		a.registerCluster, a.registerSnapshots, a.registerBackups, a.registerDrills, a.registerMembers, a.registerTenants, a.registerHosts, a.registerCerts, a.registerOrigins, a.registerRules, a.registerNodes, a.registerNodeUnlock, a.registerEvents, a.registerEdge, a.registerAudit,
+		a.registerSettle, a.registerZone, a.registerCertBudget, a.registerUsers, a.registerApprovals, a.registerManagedRules, a.registerNodeReleases, a.registerNodeRollouts, a.registerIncidents, a.registerIntegrations,
 	} {
 		register()
 	}
@@ -208,6 +208,6 @@ func (a *API) Server(source *mtls.Source) *http.Server {
 			GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return source.Certificate(), nil },
 		},
 	}
-	s.RegisterOnShutdown(a.streams.end)
+	s.RegisterOnShutdown(a.streams.stop)
 	return s
 }

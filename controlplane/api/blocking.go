@@ -213,11 +213,11 @@ func (a *API) serveRead(w http.ResponseWriter, r *http.Request, op operation, en
 	var seen *[sha256.Size]byte
 	for {
 		if r.Context().Err() != nil {
-			return endedCause(r.Context(), r.Context().Err())
+			return revocationCause(r.Context(), r.Context().Err())
 		}
 		// Watch before reading, so that no change is missed.
 		ws := a.o.State.Watch(tables...)
-		ws.Add(a.streams.ended)
+		ws.Add(a.streams.stopping)
 		last := ctx.Err() != nil || a.isStopping()
 		if !last && q.index > 0 && a.waitIfBehind(ctx, q.index) {
 			continue
@@ -257,7 +257,7 @@ func (a *API) serveRead(w http.ResponseWriter, r *http.Request, op operation, en
 // waitIfBehind reports whether this member has not yet applied index. If so, it first waits for the next apply.
 func (a *API) waitIfBehind(ctx context.Context, index uint64) bool {
 	ws := a.o.State.Watch(state.Applied)
-	ws.Add(a.streams.ended)
+	ws.Add(a.streams.stopping)
 	if a.view().Index() >= index {
 		return false
 	}
@@ -268,7 +268,7 @@ func (a *API) waitIfBehind(ctx context.Context, index uint64) bool {
 // isStopping reports whether the server is shutting down. Blocking queries then return the current state.
 func (a *API) isStopping() bool {
 	select {
-	case <-a.streams.ended:
+	case <-a.streams.stopping:
 		return true
 	default:
 		return false

@@ -23,10 +23,10 @@ func (a *API) registerCerts() {
 	const path = "/v1/tenants/{tenant}/hosts/{host}/certificate"
 	handle(a, op("cert-list", http.MethodGet, "/v1/certs", "List certificates by expiry, soonest first. A tenant token sees only its tenant's certificates", anyToken, fleet.PermHostsRead, fleet.DutyConsole), a.certList)
 	handle(a, op("host-certificate", http.MethodGet, path, "Get a host's certificate and its deployment status", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.certShow)
-	handle(a, op("cert-renew", http.MethodPost, path+"/renew", "Renew a host's certificate now", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRenew).answering(http.StatusOK), a.certRenew)
-	handle(a, op("cert-upload", http.MethodPost, path, "Upload a certificate, chain and private key to replace a host's certificate", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateUpload).answering(http.StatusOK), a.certUpload)
-	handle(a, op("cert-remove", http.MethodPost, path+"/remove", "Remove an uploaded certificate and resume automatic issuance where it is enabled", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRemove).answering(http.StatusOK), a.certRemove)
-	handle(a, op("cert-revoke", http.MethodPost, path+"/revoke", "Replace a host's certificate, then revoke the old certificate at its CA", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRevoke).answering(http.StatusOK), a.certRevoke)
+	handle(a, op("cert-renew", http.MethodPost, path+"/renew", "Renew a host's certificate now", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRenew).withStatus(http.StatusOK), a.certRenew)
+	handle(a, op("cert-upload", http.MethodPost, path, "Upload a certificate, chain and private key to replace a host's certificate", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateUpload).withStatus(http.StatusOK), a.certUpload)
+	handle(a, op("cert-remove", http.MethodPost, path+"/remove", "Remove an uploaded certificate and resume automatic issuance where it is enabled", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRemove).withStatus(http.StatusOK), a.certRemove)
+	handle(a, op("cert-revoke", http.MethodPost, path+"/revoke", "Replace a host's certificate, then revoke the old certificate at its CA", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeCertificateRevoke).withStatus(http.StatusOK), a.certRevoke)
 }
 
 // CertListQuery filters the certificate list.

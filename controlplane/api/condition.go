@@ -31,7 +31,7 @@ type preconditionKey struct{}
 // parsePrecondition parses the request's precondition. If-Match takes an ETag, or * for any revision. A PUT that must
 // create the object sends If-None-Match: *.
 func (op operation) parsePrecondition(ctx huma.Context) (command.Put, error) {
-	if !op.held {
+	if !op.conditional {
 		return command.Put{}, nil
 	}
 	match, none := strings.TrimSpace(ctx.Header(headerIfMatch)), strings.TrimSpace(ctx.Header(headerIfNoneMatch))
@@ -96,7 +96,7 @@ func retryOnConflict[T any](ctx context.Context, change func() (T, error)) (T, e
 func (a *API) describePrecondition(op operation, output reflect.Type) {
 	item := a.huma.OpenAPI().Paths[op.path]
 	spec := operationOf(item, op.method)
-	if op.held {
+	if op.conditional {
 		spec.Parameters = append(spec.Parameters, &huma.Param{
 			Name: headerIfMatch, In: "header", Required: op.method != http.MethodPut, Schema: &huma.Schema{Type: huma.TypeString}, Example: `"17"`,
 			Description: "ETag of the object as last read, or * to match any revision.",

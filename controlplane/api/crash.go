@@ -24,7 +24,7 @@ const (
 
 // registerCrash registers the operation that kills the receiving member.
 func (a *API) registerCrash() {
-	op := op("member-crash", http.MethodPost, "/v1/cluster/members/{id}/crash", "Kill this member's process as part of a drill. Its service manager restarts it", operators, fleet.PermClusterOperate, fleet.DutyContinuity).locally().answering(http.StatusOK)
+	op := op("member-crash", http.MethodPost, "/v1/cluster/members/{id}/crash", "Kill this member's process as part of a drill. Its service manager restarts it", operators, fleet.PermClusterOperate, fleet.DutyContinuity).locally().withStatus(http.StatusOK)
 	handle(a, op, func(ctx context.Context, in *CrashInput) (*huma.StreamResponse, error) {
 		if err := a.checkCrash(ctx, in); err != nil {
 			return nil, err

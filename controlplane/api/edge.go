@@ -25,11 +25,11 @@ const typeBlob = "application/octet-stream"
 const nodeCertLifetime = 24 * time.Hour
 
 func (a *API) registerEdge() {
-	handle(a, op("edge-enroll", http.MethodPost, "/v1/edge/enroll", "Exchange a node join token for an identity", public, fleet.PermPublic, fleet.DutyOperating).changes(command.TypeNodeEnroll).answering(http.StatusCreated).ofTheCrowd(), a.enroll)
-	handle(a, op("edge-renew", http.MethodPost, "/v1/edge/renew", "Renew a node's certificate with a request signed by its current key", public, fleet.PermPublic, fleet.DutyOperating).changes(command.TypeNodeRotate).answering(http.StatusOK).ofTheCrowd(), a.renew)
-	handle(a, op("edge-poll", http.MethodPost, "/v1/edge/poll", "Report a node's status and fetch its manifests", nodesOnly, fleet.PermNode, fleet.DutyRules).leaderFirst().answering(http.StatusOK).ofTheCrowd(), a.poll)
-	handle(a, op("edge-supervisor-report", http.MethodPost, "/v1/edge/supervisor", "Report a supervisor's status and fetch its release assignment", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).leaderFirst().answering(http.StatusOK).ofTheCrowd(), a.supervisorPoll)
-	handle(a, op("edge-blob", http.MethodGet, "/v1/edge/blobs/{digest}", "Download a blob", nodesOnly, fleet.PermNode, fleet.DutyRules).locally().ofTheCrowd(), a.blob)
+	handle(a, op("edge-enroll", http.MethodPost, "/v1/edge/enroll", "Exchange a node join token for an identity", public, fleet.PermPublic, fleet.DutyOperating).changes(command.TypeNodeEnroll).withStatus(http.StatusCreated).withNodeLimit(), a.enroll)
+	handle(a, op("edge-renew", http.MethodPost, "/v1/edge/renew", "Renew a node's certificate with a request signed by its current key", public, fleet.PermPublic, fleet.DutyOperating).changes(command.TypeNodeRotate).withStatus(http.StatusOK).withNodeLimit(), a.renew)
+	handle(a, op("edge-poll", http.MethodPost, "/v1/edge/poll", "Report a node's status and fetch its manifests", nodesOnly, fleet.PermNode, fleet.DutyRules).leaderFirst().withStatus(http.StatusOK).withNodeLimit(), a.poll)
+	handle(a, op("edge-supervisor-report", http.MethodPost, "/v1/edge/supervisor", "Report a supervisor's status and fetch its release assignment", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).leaderFirst().withStatus(http.StatusOK).withNodeLimit(), a.supervisorPoll)
+	handle(a, op("edge-blob", http.MethodGet, "/v1/edge/blobs/{digest}", "Download a blob", nodesOnly, fleet.PermNode, fleet.DutyRules).locally().withNodeLimit(), a.blob)
 	a.describeBlob("/v1/edge/blobs/{digest}")
 }
 

@@ -21,8 +21,8 @@ import (
 func (a *API) registerEventQueries() {
 	handle(a, op("event-query", http.MethodGet, "/v1/tenants/{tenant}/events:query", "Aggregate attack events", tenantOwn, fleet.PermEventsRead, fleet.DutyConsole).locally(), a.eventQuery)
 	export := operation{
-		long: true,
-		id:   "event-export", method: http.MethodGet, path: "/v1/tenants/{tenant}/events:export", scope: tenantOwn, permission: fleet.PermEventsRead, duty: fleet.DutyConsole,
+		longRunning: true,
+		id:          "event-export", method: http.MethodGet, path: "/v1/tenants/{tenant}/events:export", scope: tenantOwn, permission: fleet.PermEventsRead, duty: fleet.DutyConsole,
 		summary: "Export attack events as NDJSON or CSV, oldest first. An aborted connection means that the export is incomplete",
 	}.locally()
 	handle(a, export, func(ctx context.Context, in *ExportQuery) (*huma.StreamResponse, error) {
@@ -30,7 +30,7 @@ func (a *API) registerEventQueries() {
 		if err != nil {
 			return nil, err // an error status can still be sent
 		}
-		leave, err := a.streams.enter(in.tenant())
+		leave, err := a.streams.acquire(in.tenant())
 		if err != nil {
 			return nil, err
 		}
@@ -121,7 +121,7 @@ func (a *API) export(ctx context.Context, s *stream, in *ExportQuery, page event
 	s.w.WriteHeader(http.StatusOK)
 	q, started := in.query(), false
 	for {
-		_ = s.rc.SetWriteDeadline(time.Now().Add(a.streams.stalled)) // only test recorders lack deadline support
+		_ = s.rc.SetWriteDeadline(time.Now().Add(a.streams.stallTimeout)) // only test recorders lack deadline support
 		if err := encode(s.w, page.Events, !started); err != nil || s.rc.Flush() != nil {
 			return false
 		}
@@ -129,11 +129,11 @@ func (a *API) export(ctx context.Context, s *stream, in *ExportQuery, page event
 			_ = s.rc.SetWriteDeadline(time.Time{})
 			return true
 		}
-		if !a.mayStill(ctx, s.op, s.tenant) {
+		if !a.isStillAuthorized(ctx, s.op, s.tenant) {
 			return false
 		}
 		select {
-		case <-a.streams.ended:
+		case <-a.streams.stopping:
 			return false
 		default:
 		}

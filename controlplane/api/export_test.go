@@ -18,7 +18,7 @@ func (a *API) HurryBodies(d time.Duration) { a.bodyTimeout = d }
 func (a *API) HurrySettling(d time.Duration) { a.settleTimeout = d }
 
 // MaxTails bounds the open streams of a tenant.
-const MaxTails = maxTails
+const MaxTails = maxStreams
 
 // Unmarshal is how bodies are read.
 var Unmarshal = unmarshal
@@ -39,7 +39,7 @@ const (
 	Unknown
 )
 
-var scopes = []scope{nobody, operators, tenantOwn, anyToken, nodesOnly, membersOnly, 99}
+var scopes = []scope{denyAll, operators, tenantOwn, anyToken, nodesOnly, membersOnly, 99}
 
 // OpenTails counts the streams of events that are open.
 func (a *API) OpenTails() int {
@@ -53,7 +53,7 @@ func (a *API) OpenTails() int {
 }
 
 // Limit changes what each caller may ask for, and forgets what they have.
-func (a *API) Limit(l CallerLimits) { a.callerLimiter = newCallers(l) }
+func (a *API) Limit(l CallerLimits) { a.callerLimiter = newCallerLimiter(l) }
 
 // LimitNodes changes how many requests of nodes may be under way.
 func (a *API) LimitNodes(n int) { a.nodeLimiter = newNodeLimiter(n) }
@@ -69,19 +69,19 @@ func (a *API) OpenNodes() int {
 const MaxCallers = maxCallers
 
 // Callers counts requests.
-type Callers struct{ *callers }
+type Callers struct{ *callerLimiter }
 
 // NewCallers makes the counts of no callers.
-func NewCallers(l CallerLimits) Callers { return Callers{newCallers(l)} }
+func NewCallers(l CallerLimits) Callers { return Callers{newCallerLimiter(l)} }
 
 // Enter counts a request.
-func (c Callers) Enter(key string, now time.Time) (func(), error) { return c.enter(key, false, now) }
+func (c Callers) Enter(key string, now time.Time) (func(), error) { return c.acquire(key, false, now) }
 
 // Known is how many callers are counted.
 func (c Callers) Known() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return len(c.known)
+	return len(c.buckets)
 }
 
 // LimitWaiting changes how many reads may wait.

@@ -25,14 +25,14 @@ var errLeaderMoved = errors.New("the member is not the leader")
 func (a *API) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID, c caller, op operation) error {
 	m, ok := a.view().Member(to)
 	switch {
-	case !ok && op.place == leaderFirst:
+	case !ok && op.routing == routeLeaderFirst:
 		a.mux.ServeHTTP(w, r)
 		return nil
 	case !ok:
 		return notLeader("the leader %s is not known to this member yet; try again", to)
 	}
 	out := r
-	if op.place == leaderFirst {
+	if op.routing == routeLeaderFirst {
 		ctx, cancel := context.WithTimeout(r.Context(), leaderFirstTimeout)
 		defer cancel()
 		out = r.WithContext(ctx)
@@ -61,7 +61,7 @@ func (a *API) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID,
 			if res.StatusCode == http.StatusUnauthorized {
 				_ = a.recordAuthFailure(&c, nil) // only count the failure; the leader's response is returned
 			}
-			if op.place == leaderFirst && res.StatusCode >= http.StatusInternalServerError {
+			if op.routing == routeLeaderFirst && res.StatusCode >= http.StatusInternalServerError {
 				return errLeaderFailed
 			}
 			if res.Header.Get(headerNotLeader) != "" {
@@ -83,7 +83,7 @@ func (a *API) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID,
 		level = slog.LevelDebug
 	}
 	a.o.Telemetry.Logger.Log(r.Context(), level, "failed to forward request to leader", "leader", to, "request_id", c.requestID, "err", proxyErr)
-	if op.place != leaderFirst {
+	if op.routing != routeLeaderFirst {
 		var dial *net.OpError
 		if errors.Is(proxyErr, errLeaderMoved) || r.Method == http.MethodGet || errors.As(proxyErr, &dial) && dial.Op == "dial" {
 			return notLeader("the leader %s cannot be reached or has stepped down; try again", to)

@@ -42,7 +42,7 @@ var needsApproval = map[string]func(a *API, in any) bool{
 		return ok && i.Body.Emergency // reaches all nodes within minutes
 	},
 	"rollout-action": func(a *API, in any) bool {
-		i, ok := in.(*RolloutActInput)
+		i, ok := in.(*RolloutActionInput)
 		if !ok || rollout.Act(i.Body.Action) != rollout.ActPromote {
 			return false
 		}
@@ -50,7 +50,7 @@ var needsApproval = map[string]func(a *API, in any) bool{
 		return i.Body.Waves > r.Wave+1 && r.Owner != fleet.Client // skips more than the current wave
 	},
 	"rollout-policy-update": func(a *API, in any) bool {
-		i, ok := in.(*UpdatesInput)
+		i, ok := in.(*RolloutPolicyInput)
 		return ok && i.Body.IsFasterThanEmergency(len(a.view().NodesOf(fleet.GroupName(i.Name))))
 	},
 	"operator-role-create": func(_ *API, in any) bool {
@@ -99,7 +99,7 @@ func (a *API) requireApproval(ctx context.Context, op operation, in any) (contex
 	case found && existing.State == fleet.ApprovalPending:
 		return ctx, pendingApprovalError{existing}
 	case found && op.upload > 0:
-		return context.WithValue(ctx, uploadKey{}, existing), nil
+		return context.WithValue(ctx, uploadApprovalKey{}, existing), nil
 	}
 	obj, err := a.o.Consensus.Propose(ctx, a.header(ctx), command.ApprovalPut{Approval: ap})
 	if err != nil {
@@ -112,7 +112,7 @@ func (a *API) requireApproval(ctx context.Context, op operation, in any) (contex
 // approvalPayload returns the body to store in an approval: the whole body, or the digest of an upload.
 func (c caller) approvalPayload(op operation, in any) (string, error) {
 	if op.upload > 0 {
-		return digestOf(in)
+		return uploadDigest(in)
 	}
 	if c.request.GetBody == nil {
 		return "", nil
@@ -149,8 +149,8 @@ func personalTokenError(verb string) error {
 func (a *API) registerApprovals() {
 	handle(a, op("approval-list", http.MethodGet, "/v1/approvals", "List approval requests", operators, fleet.PermUsersRead, fleet.DutyAccess), a.approvalList)
 	handle(a, op("approval-show", http.MethodGet, "/v1/approvals/{id}", "Get an approval request", operators, fleet.PermUsersRead, fleet.DutyAccess), a.approvalShow)
-	handle(a, op("approval-approve", http.MethodPost, "/v1/approvals/{id}/approve", "Approve and execute another user's request", operators, fleet.PermApprovalsDecide, fleet.DutyAccess).changes(command.TypeApprovalDecide).withoutKey().answering(http.StatusOK), a.approvalApprove)
-	handle(a, op("approval-deny", http.MethodPost, "/v1/approvals/{id}/deny", "Deny another user's request, or withdraw your own", operators, fleet.PermSelf, fleet.DutyAccess).changes(command.TypeApprovalDecide).answering(http.StatusOK), a.approvalDeny)
+	handle(a, op("approval-approve", http.MethodPost, "/v1/approvals/{id}/approve", "Approve and execute another user's request", operators, fleet.PermApprovalsDecide, fleet.DutyAccess).changes(command.TypeApprovalDecide).withoutIdempotencyKey().withStatus(http.StatusOK), a.approvalApprove)
+	handle(a, op("approval-deny", http.MethodPost, "/v1/approvals/{id}/deny", "Deny another user's request, or withdraw your own", operators, fleet.PermSelf, fleet.DutyAccess).changes(command.TypeApprovalDecide).withStatus(http.StatusOK), a.approvalDeny)
 }
 
 type approvalBody = Body[fleet.Approval]

@@ -11,7 +11,7 @@ import (
 
 func (a *API) registerGroupKeys() {
 	handle(a, op("group-keys", http.MethodGet, "/v1/groups/{name}/keys", "Get the key epoch and rekey progress of a node group", operators, fleet.PermNodesRead, fleet.DutyOperating), a.groupKeys)
-	handle(a, op("group-rekey", http.MethodPost, "/v1/groups/{name}/rekey", "Rekey a node group after a node compromise: start a new key epoch and renew its certificates with new private keys", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeGroupRekey).answering(http.StatusOK), a.groupRekey)
+	handle(a, op("group-rekey", http.MethodPost, "/v1/groups/{name}/rekey", "Rekey a node group after a node compromise: start a new key epoch and renew its certificates with new private keys", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeGroupRekey).withStatus(http.StatusOK), a.groupRekey)
 }
 
 func (a *API) groupKeyStatus(name fleet.GroupName) (*Body[client.GroupKeys], error) {

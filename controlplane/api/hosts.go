@@ -21,7 +21,7 @@ func (a *API) registerHosts() {
 	handle(a, op("host-create", http.MethodPost, "/v1/tenants/{tenant}/hosts", "Add a host. The response lists the DNS records to create", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeHostPut), a.hostCreate)
 	handle(a, op("host-show", http.MethodGet, "/v1/tenants/{tenant}/hosts/{host}", "Get a host with its conditions and DNS records", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.hostShow)
 	handle(a, op("host-update", http.MethodPatch, "/v1/tenants/{tenant}/hosts/{host}", "Update a host", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeHostPut).withRevision(), a.hostUpdate)
-	handle(a, op("host-check", http.MethodPost, "/v1/tenants/{tenant}/hosts/{host}/check", "Recheck a host's DNS records now", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).answering(http.StatusOK), a.hostCheck)
+	handle(a, op("host-check", http.MethodPost, "/v1/tenants/{tenant}/hosts/{host}/check", "Recheck a host's DNS records now", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).withStatus(http.StatusOK), a.hostCheck)
 	handle(a, op("host-delete", http.MethodDelete, "/v1/tenants/{tenant}/hosts/{host}", "Delete a host", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeHostRetire).withRevision(), a.hostDelete)
 }
 
@@ -64,7 +64,7 @@ func (a *API) hostView(h fleet.Host) *Body[client.HostView] {
 	view := client.HostView{
 		Host: h, Records: hostname.Records(h, cluster.Zone, v.EdgeAddresses(h)), Advice: hoststate.Advise(h.Observed),
 		Contested: waiting && h.Unproven() || v.Contested(h),
-		Change:    change(v, h.Tenant, func(t fleet.TenantRollout) bool { return t.ChangedHost(h) }),
+		Change:    changeStatus(v, h.Tenant, func(t fleet.TenantRollout) bool { return t.ChangedHost(h) }),
 	}
 	if !waiting { // otherwise the data under this name belongs to another tenant
 		resolved, _ := v.HostOrigins(h.Name)

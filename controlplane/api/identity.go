@@ -189,7 +189,7 @@ func (a *API) authenticate(c *caller, header string) error {
 	rec, ok := v.Token(id)
 	if secretMatches(rec.Hash, secret) && ok && err == nil && isTokenActive(v, rec.Token, now) {
 		c.token = rec.Token
-		a.tokenUsage.saw(id, now)
+		a.tokenUsage.record(id, now)
 		return nil
 	}
 	c.rejected, c.unknown, c.attempted = true, err == nil, id

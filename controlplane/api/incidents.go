@@ -14,7 +14,7 @@ func (a *API) registerIncidents() {
 	handle(a, op("incident-list", http.MethodGet, "/v1/incidents", "List incidents, unresolved first. A tenant token sees only incidents that affect its tenant", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.incidentList)
 	handle(a, op("incident-show", http.MethodGet, "/v1/incidents/{id}", "Get an incident and its history", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.incidentShow)
 	handle(a, op("incident-open", http.MethodPost, "/v1/incidents", "Open an incident", operators, fleet.PermNodesWrite, fleet.DutyIncidents).changes(command.TypeIncidentOpen), a.incidentOpen)
-	handle(a, op("incident-advance", http.MethodPost, "/v1/incidents/{id}/state", "Acknowledge, mitigate or resolve an incident", operators, fleet.PermNodesWrite, fleet.DutyIncidents).changes(command.TypeIncidentAdvance).answering(http.StatusOK), a.incidentAdvance)
+	handle(a, op("incident-advance", http.MethodPost, "/v1/incidents/{id}/state", "Acknowledge, mitigate or resolve an incident", operators, fleet.PermNodesWrite, fleet.DutyIncidents).changes(command.TypeIncidentAdvance).withStatus(http.StatusOK), a.incidentAdvance)
 }
 
 // visibleIncident returns the caller's view of an incident, or false if the caller may not see it.

@@ -22,10 +22,10 @@ func (a *API) registerIntegrations() {
 	handle(a, op("integration-show", http.MethodGet, path+"/{id}", "Get an integration", tenantOwn, read, fleet.DutyConsole), a.integrationShow)
 	handle(a, op("integration-update", http.MethodPatch, path+"/{id}", "Update an integration. A stopped integration resumes", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationPut).withRevision(), a.integrationUpdate)
 	handle(a, op("integration-delete", http.MethodDelete, path+"/{id}", "Delete an integration", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationDelete).withRevision(), a.integrationDelete)
-	handle(a, op("integration-rotate", http.MethodPost, path+"/{id}/rotate", "Rotate a webhook signing secret. The previous secret also signs during the overlap", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationPut).answering(http.StatusOK), a.integrationRotate)
-	handle(a, op("integration-test", http.MethodPost, path+"/{id}/test", "Send a test event to the receiver and report the result", tenantOwn, write, fleet.DutyConsole).answering(http.StatusOK), a.integrationTest)
+	handle(a, op("integration-rotate", http.MethodPost, path+"/{id}/rotate", "Rotate a webhook signing secret. The previous secret also signs during the overlap", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationPut).withStatus(http.StatusOK), a.integrationRotate)
+	handle(a, op("integration-test", http.MethodPost, path+"/{id}/test", "Send a test event to the receiver and report the result", tenantOwn, write, fleet.DutyConsole).withStatus(http.StatusOK), a.integrationTest)
 	handle(a, op("integration-deliveries", http.MethodGet, path+"/{id}/deliveries", "List an integration's recent deliveries, newest first", tenantOwn, read, fleet.DutyConsole), a.integrationDeliveries)
-	handle(a, op("integration-replay", http.MethodPost, path+"/{id}/replay", "Resend past events. New events take priority", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationReplay).answering(http.StatusOK), a.integrationReplay)
+	handle(a, op("integration-replay", http.MethodPost, path+"/{id}/replay", "Resend past events. New events take priority", tenantOwn, write, fleet.DutyConsole).changes(command.TypeIntegrationReplay).withStatus(http.StatusOK), a.integrationReplay)
 }
 
 func (a *API) integration(t fleet.TenantID, id string) (fleet.IntegrationRecord, error) {

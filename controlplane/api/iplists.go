@@ -19,13 +19,13 @@ import (
 func (a *API) registerLists() {
 	const entries, feeds = "/v1/tenants/{tenant}/iplists/entries", "/v1/tenants/{tenant}/iplists/feeds"
 	handle(a, op("iplist-list", http.MethodGet, entries, "List a tenant's IP list entries, excluding feeds", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.listEntries)
-	handle(a, op("iplist-change", http.MethodPost, entries, "Add and remove IP list entries atomically", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeListsChange).answering(http.StatusOK), a.listsChange)
+	handle(a, op("iplist-change", http.MethodPost, entries, "Add and remove IP list entries atomically", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeListsChange).withStatus(http.StatusOK), a.listsChange)
 	handle(a, op("iplist-check", http.MethodGet, "/v1/tenants/{tenant}/iplists/check", "Look up an address in the IP lists", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.listCheck)
 	handle(a, op("feed-list", http.MethodGet, feeds, "List feeds, which are large IP lists imported as a whole", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.feedList)
 	handle(a, op("feed-show", http.MethodGet, feeds+"/{id}", "Get a feed", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.feedShow)
 	handle(a, op("feed-export", http.MethodGet, feeds+"/{id}/prefixes", "Export a feed's prefixes, one per line", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.feedExport)
-	handle(a, op("feed-stage", http.MethodPost, feeds+"/{id}/chunks", "Upload chunks of a feed that is too large for one request", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).answering(http.StatusOK).withoutKey(), a.feedStage)
-	handle(a, op("feed-put", http.MethodPut, feeds+"/{id}", "Replace a feed, or create it with If-None-Match: *", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeFeedPut).withRevision().withoutKey(), a.feedPut)
+	handle(a, op("feed-stage", http.MethodPost, feeds+"/{id}/chunks", "Upload chunks of a feed that is too large for one request", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).withStatus(http.StatusOK).withoutIdempotencyKey(), a.feedStage)
+	handle(a, op("feed-put", http.MethodPut, feeds+"/{id}", "Replace a feed, or create it with If-None-Match: *", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeFeedPut).withRevision().withoutIdempotencyKey(), a.feedPut)
 	handle(a, op("feed-delete", http.MethodDelete, feeds+"/{id}", "Delete a feed", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeFeedDelete).withRevision(), a.feedDelete)
 }
 

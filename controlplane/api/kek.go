@@ -16,7 +16,7 @@ import (
 
 func (a *API) registerKEK() {
 	handle(a, op("kek-show", http.MethodGet, "/v1/cluster/kek", "Get the status of the key-encryption keys and of re-encryption", operators, fleet.PermClusterRead, fleet.DutyOperating), a.kekShow)
-	handle(a, op("kek-rotate", http.MethodPost, "/v1/cluster/kek/rotate", "Activate the newest key-encryption key, which every member must have. Secrets are re-encrypted in the background", operators, fleet.PermClusterOperate, fleet.DutyOperating).changes(command.TypeKEKRotate).answering(http.StatusOK), a.kekRotate)
+	handle(a, op("kek-rotate", http.MethodPost, "/v1/cluster/kek/rotate", "Activate the newest key-encryption key, which every member must have. Secrets are re-encrypted in the background", operators, fleet.PermClusterOperate, fleet.DutyOperating).changes(command.TypeKEKRotate).withStatus(http.StatusOK), a.kekRotate)
 }
 
 func (a *API) kekShow(ctx context.Context, _ *struct{}) (*Body[client.KEKStatus], error) {

@@ -11,7 +11,7 @@ import (
 )
 
 func (a *API) registerMasks() {
-	handle(a, op("mask-test", http.MethodPost, "/v1/tenants/{tenant}/masks/test", "Preview the masking of a sample request", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).answering(http.StatusOK), a.maskTest)
+	handle(a, op("mask-test", http.MethodPost, "/v1/tenants/{tenant}/masks/test", "Preview the masking of a sample request", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).withStatus(http.StatusOK), a.maskTest)
 	handle(a, op("mask-coverage", http.MethodGet, "/v1/tenants/{tenant}/masks/coverage", "List observed parameters that look like credentials but are not masked", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).locally(), a.maskCoverage)
 	handle(a, op("endpoint-list", http.MethodGet, "/v1/tenants/{tenant}/hosts/{host}/endpoints", "List a host's observed endpoints, with parameter names and counts but no values", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).locally(), a.endpointList)
 }
@@ -56,7 +56,7 @@ func (a *API) maskTest(_ context.Context, in *MaskTestInput) (*Body[client.MaskT
 		return nil, err
 	}
 	_, _ = a.hostOfSample(in.tenant(), &q) // masks can be tested before the host exists
-	req := q.Parse(inspected)
+	req := q.Parse(inspectedBodyBytes)
 	m := set.Apply(req)
 	out := client.MaskTestResult{Values: set.Test(req), Method: m.String(q.Method), Path: m.Path(q.URI), MaskedPoints: m.Points()}
 	if out.MaskedPoints == nil {

@@ -27,7 +27,7 @@ const statsTimeout = time.Second
 func (a *API) registerMembers() {
 	handle(a, op("cluster-members", http.MethodGet, "/v1/cluster/members", "List cluster members and their health", operators, fleet.PermClusterRead, fleet.DutyOperating).locally(), a.memberList)
 	handle(a, op("cluster-member-stats", http.MethodGet, "/v1/cluster/stats", "Get the Raft status of the responding member", membersOnly, fleet.PermMember, fleet.DutyOperating).locally(), a.memberStats)
-	handle(a, op("cluster-transfer-leader", http.MethodPost, "/v1/cluster/transfer-leader", "Transfer leadership to another voter without failing requests", operators, fleet.PermClusterOperate, fleet.DutyOperating).changes(command.TypeLeaderTransfer).withoutKey().answering(http.StatusOK), a.leaderTransfer)
+	handle(a, op("cluster-transfer-leader", http.MethodPost, "/v1/cluster/transfer-leader", "Transfer leadership to another voter without failing requests", operators, fleet.PermClusterOperate, fleet.DutyOperating).changes(command.TypeLeaderTransfer).withoutIdempotencyKey().withStatus(http.StatusOK), a.leaderTransfer)
 }
 
 // leaderTransfer runs on the leader. It commits the audit entry before transferring leadership.

@@ -20,24 +20,24 @@ import (
 )
 
 const (
-	// headerForwarded marks a request that a follower passed on; it is not passed on again.
+	// headerForwarded marks a request forwarded by a follower. Such a request is never forwarded again.
 	headerForwarded = "Edgefleet-Forwarded-By"
-	// headerSource is the original caller's address, headerIdentity the verified identity of its certificate; like
-	// headerForwarded, they are believed from members only.
+	// headerSource and headerIdentity carry the original caller's address and verified certificate identity. Like
+	// headerForwarded, they are trusted only from members.
 	headerSource   = "Edgefleet-Source"
 	headerIdentity = "Edgefleet-Identity"
-	// headerRequestID names a request in answers, logs and the audit log.
+	// headerRequestID identifies a request in responses, logs and the audit log.
 	headerRequestID = "X-Request-Id"
-	// headerReason is why a change is made, for the audit log.
+	// headerReason carries the reason for a change, for the audit log.
 	headerReason = "Edgefleet-Reason"
-	// headerIndex is the index of the log up to which, at least, the answer to a read includes everything.
+	// headerIndex is a log index that a read response is guaranteed to reflect.
 	headerIndex = "Edgefleet-Index"
-	// headerIncarnation is the life of the cluster that headerIndex is of: after a restore, indices say nothing about those
-	// before it.
+	// headerIncarnation is the cluster incarnation that headerIndex belongs to. Indexes are not comparable across a
+	// restore.
 	headerIncarnation = "Edgefleet-Incarnation"
 )
 
-// ServeHTTP implements http.Handler. A handler that panics costs its own request only.
+// ServeHTTP implements http.Handler. A panic in a handler fails only that request.
 func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	started := a.o.Now()
 	c := &caller{requestID: newRequestID()}
@@ -45,14 +45,14 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer func() {
 		v := recover()
 		if v != nil {
-			a.recovered(rec, r, c, v)
+			a.handlePanic(rec, r, c, v)
 		}
-		a.finished(r, c, rec.Status(), a.o.Now().Sub(started))
+		a.logRequest(r, c, rec.Status(), a.o.Now().Sub(started))
 		if v != nil && rec.status != http.StatusInternalServerError {
-			panic(http.ErrAbortHandler) // the answer had begun: the client must see that it broke off
+			panic(http.ErrAbortHandler) // the response has started, so abort it visibly
 		}
 	}()
-	ctx, span := a.trace(r, c)
+	ctx, span := a.startSpan(r, c)
 	defer span.End()
 	r = r.WithContext(ctx)
 	h := rec.Header()
@@ -61,7 +61,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Cache-Control", "no-store")
 	h.Set("X-Content-Type-Options", "nosniff")
 	if err := a.serve(rec, r, c); err != nil {
-		h.Set(headerRequestID, c.requestID) // which may be the one of the member that passed the request on
+		h.Set(headerRequestID, c.requestID) // may have been replaced by the forwarding member's ID
 		if c.forwarded && errors.Is(err, fleet.ErrNotLeader) {
 			h.Set(headerNotLeader, "true")
 		}
@@ -69,86 +69,87 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// serve answers r, or returns why it does not.
+// serve handles r, or returns an error for the caller to write.
 func (a *API) serve(w http.ResponseWriter, r *http.Request, c *caller) error {
-	identified := a.identify(c, r)
-	if why := r.Header.Get(headerReason); len(why) > fleet.MaxCommentLength || !utf8.ValidString(why) {
-		return fleet.NewError(fleet.ErrTooLarge, "reason", "the reason has %d bytes; use at most %d, of UTF-8", len(why), fleet.MaxCommentLength)
+	authErr := a.identify(c, r)
+	if reason := r.Header.Get(headerReason); len(reason) > fleet.MaxCommentLength || !utf8.ValidString(reason) {
+		return fleet.NewError(fleet.ErrTooLarge, "reason", "the reason has %d bytes; use at most %d bytes of valid UTF-8", len(reason), fleet.MaxCommentLength)
 	}
 	w.Header().Set(headerRequestID, c.requestID)
 	for _, name := range []string{headerForwarded, headerSource, headerIdentity} {
-		r.Header.Del(name) // whoever may be believed was
+		r.Header.Del(name) // identify has consumed the trusted values
 	}
-	op, err := a.find(w, r)
+	op, err := a.findOperation(w, r)
 	if err != nil {
-		return cmp.Or(identified, err)
+		return cmp.Or(authErr, err)
 	}
-	local := a.local(op, r)
-	if identified != nil && (local || c.forwarded || !c.unknown) {
-		return a.recordAuthFailure(c, identified)
+	local := a.isLocal(op, r)
+	if authErr != nil && (local || c.forwarded || !c.unknown) {
+		return a.recordAuthFailure(c, authErr)
 	}
 	if op.scope != public && c.anonymous() {
-		return a.authorize(op, *c, "") // before a byte of the body is read
+		return a.authorize(op, *c, "") // reject before reading the body
 	}
-	left, err := a.callerLimiter.enter(c.limitKey(), op.long || blockingTables[op.id] != nil && r.URL.Query().Has("index"), a.o.Now())
+	release, err := a.callerLimiter.acquire(c.limitKey(), op.longRunning || blockingTables[op.id] != nil && r.URL.Query().Has("index"), a.o.Now())
 	if err != nil {
 		return err
 	}
-	defer left()
+	defer release()
 	if op.upload > 0 {
-		r.Body = a.uploaded(w, r, op.upload)
+		r.Body = a.newUploadReader(w, r, op.upload)
 	} else if err := a.readBody(w, r); err != nil {
 		return err
 	}
-	if op.crowded { // after its body, so that slow ones take no place
-		left, err := a.nodeLimiter.acquire(c.limitKey())
+	if op.nodeLimited { // after the body is read, so that slow clients do not occupy slots
+		release, err := a.nodeLimiter.acquire(c.limitKey())
 		if err != nil {
 			a.metrics.nodesRejected.Add(r.Context(), 1)
 			return err
 		}
-		defer left()
+		defer release()
 	}
 	c.request = r
 	trace.SpanFromContext(r.Context()).SetName(op.pattern())
-	ctx, leave := a.withSession(context.WithValue(r.Context(), callerKey{}, *c), r.Method, c)
-	defer leave()
-	r, waited, err := a.startBlocking(w, r.WithContext(ctx), op, c)
+	ctx, endSession := a.withSession(context.WithValue(r.Context(), callerKey{}, *c), r.Method, c)
+	defer endSession()
+	r, releaseBlocking, err := a.startBlocking(w, r.WithContext(ctx), op, c)
 	if err != nil {
 		return err
 	}
-	defer waited()
+	defer releaseBlocking()
 	switch {
 	case local:
-		return a.serveRead(w, r, op, func() error { return a.own(w, r) })
-	case op.place == leaderFirst:
-		return a.leaderFirst(w, r, *c, op, identified)
+		return a.serveRead(w, r, op, func() error { return a.prepareLocalRead(w, r) })
+	case op.routing == routeLeaderFirst:
+		return a.serveLeaderFirst(w, r, *c, op, authErr)
 	}
-	return a.answer(w, r, c, op)
+	return a.serveOnLeader(w, r, c, op)
 }
 
-// leaderFirst has the leader answer, else this member.
-func (a *API) leaderFirst(w http.ResponseWriter, r *http.Request, c caller, op operation, identified error) error {
+// serveLeaderFirst forwards r to the leader if possible and otherwise serves it locally.
+func (a *API) serveLeaderFirst(w http.ResponseWriter, r *http.Request, c caller, op operation, authErr error) error {
 	leader, self := a.o.Consensus.Leader()
 	switch {
 	case !self && leader != "" && !c.forwarded:
 		return a.forward(w, r, leader, c, op)
-	case identified != nil:
-		return a.recordAuthFailure(&c, identified)
+	case authErr != nil:
+		return a.recordAuthFailure(&c, authErr)
 	}
 	a.mux.ServeHTTP(w, r)
 	return nil
 }
 
-// leaderPatience is how long a request waits for a leader: longer than an election, so that clients do not see one.
-const leaderPatience = 3 * time.Second
+// leaderWaitTimeout is how long a request waits for a leader. It exceeds the duration of an election, which hides
+// elections from clients.
+const leaderWaitTimeout = 3 * time.Second
 
-// leader names the leader and whether it is this member; with wait, it gives an election the time to end.
+// leader returns the leader's ID and whether it is this member. If wait is set, it waits for an election to finish.
 func (a *API) leader(ctx context.Context, wait bool) (fleet.MemberID, bool) {
 	id, self := a.o.Consensus.Leader()
 	if !wait || id != "" {
 		return id, self
 	}
-	ctx, cancel := context.WithTimeout(ctx, leaderPatience)
+	ctx, cancel := context.WithTimeout(ctx, leaderWaitTimeout)
 	defer cancel()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
@@ -163,8 +164,8 @@ func (a *API) leader(ctx context.Context, wait bool) (fleet.MemberID, bool) {
 	return id, self
 }
 
-// find returns the operation that r asks for. There are no redirects: a client would take its token along.
-func (a *API) find(w http.ResponseWriter, r *http.Request) (operation, error) {
+// findOperation returns the operation for r. It never redirects, because the client would resend its token.
+func (a *API) findOperation(w http.ResponseWriter, r *http.Request) (operation, error) {
 	h, pattern := a.mux.Handler(r)
 	if op, ok := a.ops[pattern]; ok && path.Clean(r.URL.EscapedPath()) == r.URL.EscapedPath() {
 		return op, nil
@@ -172,14 +173,14 @@ func (a *API) find(w http.ResponseWriter, r *http.Request) (operation, error) {
 	probe := &probe{header: http.Header{}}
 	h.ServeHTTP(probe, r)
 	if probe.status != http.StatusMethodNotAllowed {
-		return operation{}, fleet.NewError(fleet.ErrNotFound, "path", "there is nothing at %.200q: /v1/openapi.json describes this API", r.URL.Path)
+		return operation{}, fleet.NewError(fleet.ErrNotFound, "path", "no such path %.200q: /v1/openapi.json describes this API", r.URL.Path)
 	}
 	allow := probe.header.Get("Allow")
 	w.Header().Set("Allow", allow)
-	return operation{}, newProblem(http.StatusMethodNotAllowed, kindOf(http.StatusMethodNotAllowed), "method", fmt.Sprintf("%.20q is not a method of this path: use %s", r.Method, allow))
+	return operation{}, newProblem(http.StatusMethodNotAllowed, kindOf(http.StatusMethodNotAllowed), "method", fmt.Sprintf("method %.20q is not allowed for this path: use %s", r.Method, allow))
 }
 
-// probe learns what the mux would answer to a request that it has no route for.
+// probe captures the mux's response to an unrouted request.
 type probe struct {
 	header http.Header
 	status int
@@ -189,30 +190,30 @@ func (p *probe) Header() http.Header         { return p.header }
 func (p *probe) Write(b []byte) (int, error) { return len(b), nil }
 func (p *probe) WriteHeader(status int)      { p.status = status }
 
-// local says whether this member answers from its own state.
-func (a *API) local(op operation, r *http.Request) bool {
-	return op.place == here || op.method == http.MethodGet && r.URL.Query().Get("consistency") == "stale"
+// isLocal reports whether this member serves r from its own state.
+func (a *API) isLocal(op operation, r *http.Request) bool {
+	return op.routing == routeLocal || op.method == http.MethodGet && r.URL.Query().Get("consistency") == "stale"
 }
 
-// readBody reads the whole body within the limits of size and time.
+// readBody buffers the request body, enforcing the size and time limits.
 func (a *API) readBody(w http.ResponseWriter, r *http.Request) error {
 	if r.Body == nil || r.Body == http.NoBody {
 		return nil
 	}
-	// Deadlines are supported by servers; recorders in tests have no slow bodies.
+	// Only test recorders lack deadline support.
 	rc := http.NewResponseController(w)
 	_ = rc.SetReadDeadline(time.Now().Add(a.bodyTimeout))
 	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBody))
 	_ = rc.SetReadDeadline(time.Time{})
-	var large *http.MaxBytesError
+	var tooLarge *http.MaxBytesError
 	switch {
-	case errors.As(err, &large):
-		return fleet.NewError(fleet.ErrTooLarge, "body", "the body has more than %d bytes", maxBody)
+	case errors.As(err, &tooLarge):
+		return fleet.NewError(fleet.ErrTooLarge, "body", "the body exceeds %d bytes", maxBody)
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		w.Header().Set("Connection", "close")
 		return newProblem(http.StatusRequestTimeout, kindOf(http.StatusRequestTimeout), "body", fmt.Sprintf("the body did not arrive within %s", a.bodyTimeout))
 	case err != nil:
-		return newProblem(http.StatusBadRequest, kindOf(http.StatusBadRequest), "body", "the body broke off")
+		return newProblem(http.StatusBadRequest, kindOf(http.StatusBadRequest), "body", "the body is truncated")
 	}
 	r.ContentLength, r.TransferEncoding = int64(len(b)), nil
 	r.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(b)), nil }
@@ -220,7 +221,7 @@ func (a *API) readBody(w http.ResponseWriter, r *http.Request) error {
 	return err
 }
 
-func (a *API) recovered(w *recorder, r *http.Request, c *caller, v any) {
+func (a *API) handlePanic(w *recorder, r *http.Request, c *caller, v any) {
 	if err, ok := v.(error); ok && errors.Is(err, http.ErrAbortHandler) {
 		return
 	}
@@ -231,20 +232,20 @@ func (a *API) recovered(w *recorder, r *http.Request, c *caller, v any) {
 	}
 }
 
-// finished counts and logs a request. The query and all headers stay out of the log.
-func (a *API) finished(r *http.Request, c *caller, status int, d time.Duration) {
+// logRequest records the metrics and log entry for a request. It logs neither the query nor any header.
+func (a *API) logRequest(r *http.Request, c *caller, status int, d time.Duration) {
 	a.metrics.observe(r.Context(), r.Method, status, d, r.URL.Query().Has("index"))
 	a.o.Telemetry.Logger.DebugContext(r.Context(), "request", "request_id", c.requestID, "method", r.Method, "path", r.URL.Path,
 		"status", status, "duration", d, "source", c.source, "actor", c.name())
 }
 
-// recorder remembers the status of an answer; 0 before there is one.
+// recorder records the response status, which is 0 until the header is written.
 type recorder struct {
 	http.ResponseWriter
 	status int
 }
 
-// Status is the status that the client sees.
+// Status returns the status sent to the client.
 func (r *recorder) Status() int {
 	if r.status == 0 {
 		return http.StatusOK

@@ -22,42 +22,42 @@ import (
 )
 
 func (a *API) registerNodeReleases() {
-	handle(a, op("release-list", http.MethodGet, "/v1/releases", "Releases of the edge hosts' programs, the newest first", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.releaseList)
-	handle(a, op("release-repository", http.MethodGet, "/v1/releases/repository", "What people signed of releases, as it was published", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.releaseRepository)
-	handle(a, op("release-publish", http.MethodPost, "/v1/releases", "Publish what people signed of releases; no host runs a new one yet", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeNodeReleasesPut).answering(http.StatusOK), a.releasePublish)
-	handle(a, op("release-end", http.MethodPost, "/v1/releases/{version}/end-of-life", "Announce the end of a release's support", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeNodeReleasesPut).answering(http.StatusOK), a.releaseEnd)
-	handle(a, op("release-key-list", http.MethodGet, "/v1/release-keys", "Online keys, by which the control plane says which releases are the newest", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.releaseKeyList)
-	handle(a, op("release-key-create", http.MethodPost, "/v1/release-keys", "Make an online key; it signs when people name it in the root metadata", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeEntryPut), a.releaseKeyCreate)
-	handle(a, op("release-files-inventory", http.MethodGet, "/v1/cluster/release-files", "Which files of releases this member holds", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.releaseFilesHeld)
-	handle(a, op("edge-update", http.MethodGet, "/v1/edge/updates/{name}", "A host fetches metadata or a manifest of releases", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).locally().ofTheCrowd(), a.update)
+	handle(a, op("release-list", http.MethodGet, "/v1/releases", "List binary releases, newest first", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.releaseList)
+	handle(a, op("release-repository", http.MethodGet, "/v1/releases/repository", "Get the signed TUF repository of binary releases", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.releaseRepository)
+	handle(a, op("release-publish", http.MethodPost, "/v1/releases", "Publish a signed TUF repository. Publishing does not deploy a release", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeNodeReleasesPut).withStatus(http.StatusOK), a.releasePublish)
+	handle(a, op("release-end", http.MethodPost, "/v1/releases/{version}/end-of-life", "Announce a release's end of life", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeNodeReleasesPut).withStatus(http.StatusOK), a.releaseEnd)
+	handle(a, op("release-key-list", http.MethodGet, "/v1/release-keys", "List the online keys that sign TUF snapshot and timestamp metadata", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.releaseKeyList)
+	handle(a, op("release-key-create", http.MethodPost, "/v1/release-keys", "Create an online key. It signs once the root metadata lists it", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeEntryPut), a.releaseKeyCreate)
+	handle(a, op("release-files-inventory", http.MethodGet, "/v1/cluster/release-files", "List the release files stored on this member", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.releaseFileList)
+	handle(a, op("edge-update", http.MethodGet, "/v1/edge/updates/{name}", "Download TUF metadata or a release descriptor", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).locally().withNodeLimit(), a.releaseMetadata)
 	a.registerRings()
 	a.registerReleaseFindings()
 	a.registerReleaseFiles()
 }
 
-// registerReleaseFiles has what moves files, which are large.
+// registerReleaseFiles registers the operations that stream release files.
 func (a *API) registerReleaseFiles() {
 	for _, o := range []operation{
-		op("release-file", http.MethodGet, "/v1/release-files/{digest}", "A file of a release", operators, fleet.PermNodesRead, fleet.DutyNodeCode).locally(),
-		op("release-file-copy", http.MethodGet, "/v1/cluster/release-files/{digest}", "A member fetches a file of a release", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(),
-		op("edge-release", http.MethodGet, "/v1/edge/releases/{digest}", "A host fetches a file of a release", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).locally(),
+		op("release-file", http.MethodGet, "/v1/release-files/{digest}", "Download a release file", operators, fleet.PermNodesRead, fleet.DutyNodeCode).locally(),
+		op("release-file-copy", http.MethodGet, "/v1/cluster/release-files/{digest}", "Download a release file as a member", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(),
+		op("edge-release", http.MethodGet, "/v1/edge/releases/{digest}", "Download a release file as a node", nodesOnly, fleet.PermNode, fleet.DutyNodeCode).locally(),
 	} {
-		o.long = true
+		o.longRunning = true
 		handle(a, o, a.releaseFile)
 		a.describeBlob(o.path)
 	}
-	up := op("release-upload", http.MethodPost, "/v1/release-files/{digest}", "Upload a file of a release, before the release is published", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).locally().withoutKey().answering(http.StatusOK)
-	up.upload, up.long = fleet.MaxBinaryBytes, true
+	up := op("release-upload", http.MethodPost, "/v1/release-files/{digest}", "Upload a release file before publishing the release", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).locally().withoutIdempotencyKey().withStatus(http.StatusOK)
+	up.upload, up.longRunning = fleet.MaxBinaryBytes, true
 	handle(a, up, a.releaseUpload)
 	post := a.huma.OpenAPI().Paths[up.path].Post
 	post.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{typeBlob: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}}
 }
 
-// published is what is published of releases; fleet.ErrNotFound before anything was.
+// published returns the published releases, or fleet.ErrNotFound if there are none.
 func (a *API) published() (updates.Published, error) {
 	p, ok := a.view().NodeReleases()
 	if !ok {
-		return p, fleet.NewError(fleet.ErrNotFound, "releases", "nothing is published yet: begin with 'fleetctl release key init'")
+		return p, fleet.NewError(fleet.ErrNotFound, "releases", "nothing is published yet: start with 'fleetctl release key init'")
 	}
 	return p, nil
 }
@@ -77,30 +77,30 @@ func (a *API) releaseRepository(_ context.Context, _ *ReadQuery) (*Body[updates.
 	return &Body[updates.Repository]{Body: p.Repository}, err
 }
 
-// ReleasePublishInput is what people signed.
+// ReleasePublishInput is the request to publish a signed repository.
 type ReleasePublishInput struct {
-	Anew bool `query:"reset" doc:"publish it even if it does not follow what is published, because the keys before were lost: hosts need the new root metadata then"`
-	Body updates.Repository
+	Reset bool `query:"reset" doc:"Publish a repository that does not succeed the current one, after the signing keys were lost. Nodes then need the new root metadata."`
+	Body  updates.Repository
 }
 
-// releasePublish checks who signed, as every host does, so that people hear of a mistake before the hosts do.
+// releasePublish verifies the signatures as nodes do, so that mistakes surface before they reach the nodes.
 func (a *API) releasePublish(ctx context.Context, in *ReleasePublishInput) (*Body[updates.Summary], error) {
 	online, err := a.o.Keys.ReleaseKeys(a.view().EntriesBelow(keys.ReleaseKeys))
 	if err != nil {
 		return nil, err
 	}
 	p, _ := a.view().NodeReleases()
-	next, err := p.Next(in.Body, online, a.o.Now(), in.Anew)
+	next, err := p.Next(in.Body, online, a.o.Now(), in.Reset)
 	if err != nil {
 		return nil, err
 	}
-	done, err := propose[updates.Summary](ctx, a, command.NodeReleasesPut{IfRevision: p.Revision, Published: next})
-	return &Body[updates.Summary]{Body: done}, err
+	summary, err := propose[updates.Summary](ctx, a, command.NodeReleasesPut{IfRevision: p.Revision, Published: next})
+	return &Body[updates.Summary]{Body: summary}, err
 }
 
-// ReleaseEndInput names a release and the end of its support.
+// ReleaseEndInput is the request to set a release's end of life.
 type ReleaseEndInput struct {
-	Version string `path:"version" maxLength:"40" doc:"version of the release, such as 1.4.2"`
+	Version string `path:"version" maxLength:"40" doc:"Release version, such as 1.4.2."`
 	Body    client.ReleaseEndOfLife
 }
 
@@ -117,8 +117,8 @@ func (a *API) releaseEnd(ctx context.Context, in *ReleaseEndInput) (*Body[update
 		p.Ends = map[string]time.Time{}
 	}
 	p.Ends[in.Version] = in.Body.At.UTC().Truncate(time.Second)
-	done, err := propose[updates.Summary](ctx, a, command.NodeReleasesPut{IfRevision: p.Revision, Published: p})
-	return &Body[updates.Summary]{Body: done}, err
+	summary, err := propose[updates.Summary](ctx, a, command.NodeReleasesPut{IfRevision: p.Revision, Published: p})
+	return &Body[updates.Summary]{Body: summary}, err
 }
 
 func (a *API) releaseKeyList(_ context.Context, _ *ReadQuery) (*Body[client.Page[client.ReleaseKey]], error) {
@@ -126,7 +126,7 @@ func (a *API) releaseKeyList(_ context.Context, _ *ReadQuery) (*Body[client.Page
 	return &Body[client.Page[client.ReleaseKey]]{Body: client.Page[client.ReleaseKey]{Items: list}}, err
 }
 
-// releaseKeys lists the online keys, the newest first.
+// releaseKeys returns the online keys, newest first.
 func (a *API) releaseKeys() ([]client.ReleaseKey, error) {
 	list := []client.ReleaseKey{}
 	for _, e := range a.view().EntriesBelow(keys.ReleaseKeys) {
@@ -169,42 +169,42 @@ func (a *API) releaseKeyCreate(ctx context.Context, _ *struct{}) (*Body[client.R
 	return &Body[client.ReleaseKey]{Body: k}, err
 }
 
-func (a *API) releaseFilesHeld(_ context.Context, _ *struct{}) (*Body[client.StoredFiles], error) {
-	held := client.StoredFiles{Digests: []fleet.Digest{}}
+func (a *API) releaseFileList(_ context.Context, _ *struct{}) (*Body[client.StoredFiles], error) {
+	stored := client.StoredFiles{Digests: []fleet.Digest{}}
 	p, _ := a.view().NodeReleases()
 	for _, r := range p.Releases() {
 		for _, c := range r.Contents() {
 			if a.o.Binaries.Has(c.Digest) {
-				held.Digests = append(held.Digests, c.Digest)
+				stored.Digests = append(stored.Digests, c.Digest)
 			}
 		}
 	}
-	return &Body[client.StoredFiles]{Body: held}, nil
+	return &Body[client.StoredFiles]{Body: stored}, nil
 }
 
-// UpdateInput names a file of the metadata.
-type UpdateInput struct {
-	Name string `path:"name" maxLength:"128" doc:"such as timestamp.json, 2.root.json or node%2F1.4.2.json"`
+// MetadataInput identifies a TUF metadata file.
+type MetadataInput struct {
+	Name string `path:"name" maxLength:"128" doc:"File name, such as timestamp.json, 2.root.json or node%2F1.4.2.json."`
 }
 
-func (a *API) update(_ context.Context, in *UpdateInput) (*BytesOutput, error) {
+func (a *API) releaseMetadata(_ context.Context, in *MetadataInput) (*BytesOutput, error) {
 	p, err := a.published()
 	if err != nil {
 		return nil, err
 	}
 	b, ok := p.Repository.Files(p.Online)[in.Name]
 	if !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "name", "there is no file %s of releases (now)", in.Name)
+		return nil, fleet.NewError(fleet.ErrNotFound, "name", "release metadata file %s does not exist", in.Name)
 	}
 	return &BytesOutput{ContentType: "application/json", Body: b}, nil
 }
 
-// ReleaseFileInput names a file of a release.
+// ReleaseFileInput identifies a release file.
 type ReleaseFileInput struct {
-	Digest string `path:"digest" maxLength:"71" doc:"sha256:<64 hex digits>"`
+	Digest string `path:"digest" maxLength:"71" doc:"Content digest, as sha256:<64 hex digits>."`
 }
 
-// releaseFile answers from the disk, in parts too: a download goes on where it broke off, at any member.
+// releaseFile serves a file from disk. It supports ranges, so that a download can resume on any member.
 func (a *API) releaseFile(ctx context.Context, in *ReleaseFileInput) (*huma.StreamResponse, error) {
 	f, err := a.o.Binaries.Open(fleet.Digest(in.Digest))
 	if err != nil {
@@ -215,18 +215,18 @@ func (a *API) releaseFile(ctx context.Context, in *ReleaseFileInput) (*huma.Stre
 		r, w := humago.Unwrap(hc)
 		w.Header().Set("Content-Type", typeBlob)
 		w.Header().Set("ETag", `"`+in.Digest+`"`)
-		http.ServeContent(slowly{w, downloading{ctx, w, http.NewResponseController(w)}}, r, "", time.Time{}, f)
+		http.ServeContent(downloadResponse{w, downloadWriter{ctx, w, http.NewResponseController(w)}}, r, "", time.Time{}, f)
 	}}, nil
 }
 
-// slowly is an answer that may take as long as the client goes on reading it.
-type slowly struct {
+// downloadResponse is a response that does not time out while the client keeps reading.
+type downloadResponse struct {
 	http.ResponseWriter
-	to downloading
+	to downloadWriter
 }
 
 // Write implements http.ResponseWriter.
-func (s slowly) Write(b []byte) (int, error) { return s.to.Write(b) }
+func (s downloadResponse) Write(b []byte) (int, error) { return s.to.Write(b) }
 
 func (a *API) releaseUpload(ctx context.Context, in *ReleaseFileInput) (*huma.StreamResponse, error) {
 	d := fleet.Digest(in.Digest)
@@ -240,11 +240,11 @@ func (a *API) releaseUpload(ctx context.Context, in *ReleaseFileInput) (*huma.St
 			return err
 		})
 		if err != nil {
-			a.o.Telemetry.Logger.WarnContext(ctx, "upload refused", "request_id", callerOf(ctx).requestID, "err", err)
+			a.o.Telemetry.Logger.WarnContext(ctx, "upload rejected", "request_id", callerOf(ctx).requestID, "err", err)
 			writeProblem(w, problem(err, callerOf(ctx)))
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(Empty{}) // a client that went away uploads again, which is cheap
+		_ = json.NewEncoder(w).Encode(Empty{}) // a disconnected client can simply upload again
 	}}, nil
 }

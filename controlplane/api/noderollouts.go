@@ -21,20 +21,20 @@ func (a *API) registerNodeRollouts() {
 	write := func(id, method, path, summary string, t command.Type) operation {
 		return op(id, method, path, summary, operators, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(t)
 	}
-	handle(a, op("rollout-list", http.MethodGet, "/v1/rollouts", "Rollouts of releases of the edge hosts' programs, of managed rules, of kill switches and of patch plans, the newest first, without their nodes; a tenant sees its own", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutList)
-	handle(a, op("rollout-show", http.MethodGet, "/v1/rollouts/{id}", "A rollout, its nodes, verdicts and events", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutShow)
-	handle(a, op("rollout-plan", http.MethodPost, "/v1/rollouts/plan", "What a rollout would do; nothing changes", operators, fleet.PermNodesRead, fleet.DutyNodeUpdate).answering(http.StatusOK), a.rolloutPlan)
+	handle(a, op("rollout-list", http.MethodGet, "/v1/rollouts", "List rollouts of binaries, managed rules, kill switches and patch plans, newest first. A tenant token sees only its own", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutList)
+	handle(a, op("rollout-show", http.MethodGet, "/v1/rollouts/{id}", "Get a rollout with its nodes, gate verdicts and events", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.rolloutShow)
+	handle(a, op("rollout-plan", http.MethodPost, "/v1/rollouts/plan", "Preview a rollout without starting it", operators, fleet.PermNodesRead, fleet.DutyNodeUpdate).withStatus(http.StatusOK), a.rolloutPlan)
 	handle(a, write("rollout-start", http.MethodPost, "/v1/rollouts", "Start a rollout", command.TypeNodeRolloutStart), a.rolloutStart)
-	handle(a, op("rollout-action", http.MethodPost, "/v1/rollouts/{id}/actions", "Pause, resume, slow, promote, abort, retry or undo a rollout", anyToken, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(command.TypeNodeRolloutAdvance).answering(http.StatusOK), a.rolloutAct)
-	handle(a, op("node-upgrade", http.MethodPost, "/v1/nodes/upgrade", "A client has nodes that it runs itself take a release", anyToken, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(command.TypeNodeRolloutStart), a.nodeUpgrade)
-	handle(a, read("rollout-policy-show", "/v1/groups/{name}/updates", "How releases reach a node group, and which were good there"), a.updatesShow)
-	handle(a, write("rollout-policy-update", http.MethodPost, "/v1/groups/{name}/updates", "Say how releases reach a node group", command.TypeRolloutPolicyPut).answering(http.StatusOK), a.updatesPut)
-	handle(a, read("freeze-list", "/v1/freezes", "What holds rollouts"), a.freezeList)
-	handle(a, write("freeze-create", http.MethodPost, "/v1/freezes", "Hold rollouts until a time, or those of one release, or pin a group to a release", command.TypeFreezePut), a.freezeCreate)
+	handle(a, op("rollout-action", http.MethodPost, "/v1/rollouts/{id}/actions", "Pause, resume, slow, promote, abort, retry or undo a rollout", anyToken, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(command.TypeNodeRolloutAdvance).withStatus(http.StatusOK), a.rolloutAction)
+	handle(a, op("node-upgrade", http.MethodPost, "/v1/nodes/upgrade", "Upgrade self-managed nodes to a release", anyToken, fleet.PermNodesWrite, fleet.DutyNodeUpdate).changes(command.TypeNodeRolloutStart), a.nodeUpgrade)
+	handle(a, read("rollout-policy-show", "/v1/groups/{name}/updates", "Get a node group's rollout policy and last known good releases"), a.rolloutPolicyShow)
+	handle(a, write("rollout-policy-update", http.MethodPost, "/v1/groups/{name}/updates", "Set a node group's rollout policy", command.TypeRolloutPolicyPut).withStatus(http.StatusOK), a.rolloutPolicyPut)
+	handle(a, read("freeze-list", "/v1/freezes", "List active freezes"), a.freezeList)
+	handle(a, write("freeze-create", http.MethodPost, "/v1/freezes", "Freeze rollouts until a given time, block one release, or pin a group to a release", command.TypeFreezePut), a.freezeCreate)
 	handle(a, write("freeze-delete", http.MethodDelete, "/v1/freezes/{id}", "Lift a freeze", command.TypeFreezeDelete), a.freezeDelete)
 }
 
-func (a *API) listed(name string) fleet.Digest {
+func (a *API) releaseDigest(name string) fleet.Digest {
 	p, _ := a.view().NodeReleases()
 	return p.Listed(name)
 }
@@ -42,7 +42,7 @@ func (a *API) listed(name string) fleet.Digest {
 func (a *API) rolloutList(ctx context.Context, _ *ReadQuery) (*Body[client.Page[fleet.NodeRollout]], error) {
 	list := []fleet.NodeRollout{}
 	for _, r := range a.view().NodeRollouts() {
-		if a.sees(ctx, r) {
+		if a.canSeeRollout(ctx, r) {
 			list = append(list, r.Summary())
 		}
 	}
@@ -55,23 +55,23 @@ func (a *API) rolloutList(ctx context.Context, _ *ReadQuery) (*Body[client.Page[
 	return &Body[client.Page[fleet.NodeRollout]]{Body: client.Page[fleet.NodeRollout]{Items: list}}, nil
 }
 
-// sees reports whether a rollout is the caller's to see: a client has its own.
-func (a *API) sees(ctx context.Context, r fleet.NodeRollout) bool {
+// canSeeRollout reports whether the caller may see r. Customers see only their own rollouts.
+func (a *API) canSeeRollout(ctx context.Context, r fleet.NodeRollout) bool {
 	t := callerOf(ctx).token
-	return t.Party() != fleet.Client || r.Owner == fleet.Client && a.runs(t, r.Group)
+	return t.Party() != fleet.Client || r.Owner == fleet.Client && a.ownsGroup(t, r.Group)
 }
 
-func (a *API) snapshot(ctx context.Context, id string) (rollout.Snapshot, error) {
+func (a *API) rolloutSnapshot(ctx context.Context, id string) (rollout.Snapshot, error) {
 	v := a.view()
 	r, ok := v.NodeRollout(fleet.RolloutID(id))
-	if !ok || !a.sees(ctx, r) {
+	if !ok || !a.canSeeRollout(ctx, r) {
 		return rollout.Snapshot{}, fleet.NewError(fleet.ErrNotFound, "rollout", "rollout %.64s does not exist: see 'fleetctl rollout history'", id)
 	}
-	return rollout.Take(v, r, a.listed), nil
+	return rollout.Take(v, r, a.releaseDigest), nil
 }
 
 func (a *API) rolloutShow(ctx context.Context, in *IDRead) (*Body[client.Rollout], error) {
-	s, err := a.snapshot(ctx, in.ID)
+	s, err := a.rolloutSnapshot(ctx, in.ID)
 	return &Body[client.Rollout]{Body: a.rolloutView(s)}, err
 }
 
@@ -86,70 +86,73 @@ func (a *API) rolloutView(s rollout.Snapshot) client.Rollout {
 	return out
 }
 
-// planned is a plan with all that a rollout of it needs.
-type planned struct {
+// rolloutDraft is a plan together with the rollout that would execute it.
+type rolloutDraft struct {
 	client.RolloutPlan
 	rollout fleet.NodeRollout
 }
 
-// plan makes the plan of a request from the state as it is now: for the whole group, unless of names nodes. Its id stands for all that it says.
-func (a *API) plan(ctx context.Context, q client.RolloutRequest, of client.NodeUpgrade) (p planned, err error) {
+// plan builds a plan from the current state, for the whole group or for the nodes listed in upgrade. The plan ID is a
+// digest of its contents.
+func (a *API) plan(ctx context.Context, q client.RolloutRequest, upgrade client.NodeUpgrade) (p rolloutDraft, err error) {
 	if err := a.authorizeGroup(ctx, fleet.DutyNodeUpdate, q.Group); err != nil {
 		return p, err
 	}
 	v := a.view()
 	published, _ := v.NodeReleases()
-	way := rollout.Request{Nodes: v.NodesOf(q.Group), Named: of.Nodes, Seed: string(q.Group) + "/" + q.Release}
-	way.Group, _ = v.Group(q.Group)
+	req := rollout.Request{Nodes: v.NodesOf(q.Group), Named: upgrade.Nodes, Seed: string(q.Group) + "/" + q.Release}
+	req.Group, _ = v.Group(q.Group)
 	policy := v.Updates(q.Group).Policy
 	if q.Emergency {
 		policy = policy.ForEmergency()
 	}
-	if len(of.Nodes) > 0 {
-		way.Owner = fleet.Client
-		policy = policy.ForNamedNodes(of.AllowOutage)
+	if len(upgrade.Nodes) > 0 {
+		req.Owner = fleet.Client
+		policy = policy.ForNamedNodes(upgrade.AllowOutage)
 	}
-	to, err := wanted(v, q, &way)
+	to, err := resolveRelease(v, q, &req)
 	if err != nil {
 		return p, err
 	}
-	way.Policy = policy
-	made := way.Plan()
+	req.Policy = policy
+	result := req.Plan()
 	if to.Kind == "" && !slices.Contains(published.Available, to.Version) {
-		made.Blockers = append(made.Blockers, "the members do not hold the files of release "+to.Version+" yet")
+		result.Blockers = append(result.Blockers, "the members have not replicated the files of release "+to.Version+" yet")
 	}
-	if ring, open := rollout.Ring(v, q.Group), published.Promotions[to.Version].Ring; to.Kind == "" && ring > open && !q.Emergency && way.Owner != fleet.Client {
-		made.Blockers = append(made.Blockers, fmt.Sprintf("group %s is in ring %d, and %s is open to ring %d: see 'fleetctl release promote'", q.Group, ring, to, open))
+	if ring, open := rollout.Ring(v, q.Group), published.Promotions[to.Version].Ring; to.Kind == "" && ring > open && !q.Emergency && req.Owner != fleet.Client {
+		result.Blockers = append(result.Blockers, fmt.Sprintf("group %s is in ring %d, but %s is promoted only to ring %d: see 'fleetctl release promote'", q.Group, ring, to, open))
 	}
-	policy.Waves = made.Waves
-	p.rollout = fleet.NodeRollout{Owner: way.Owner, Group: q.Group, To: to, Emergency: q.Emergency, Policy: policy, Updates: made.Turns}
-	b, err := json.Marshal([]any{p.rollout, made.Left, made.Blockers})
+	policy.Waves = result.Waves
+	p.rollout = fleet.NodeRollout{Owner: req.Owner, Group: q.Group, To: to, Emergency: q.Emergency, Policy: policy, Updates: result.Turns}
+	b, err := json.Marshal([]any{p.rollout, result.Left, result.Blockers})
 	if err != nil {
 		return p, fmt.Errorf("encode plan: %w", err)
 	}
-	p.RolloutPlan = client.RolloutPlan{ID: "plan-" + fleet.DigestOf(b).Hex()[:16], Group: q.Group, Release: p.rollout.To, Waves: made.Waves, Blockers: made.Blockers, ExpectedSeconds: made.Expected, Updates: []client.RolloutNodeUpdate{}}
+	p.RolloutPlan = client.RolloutPlan{ID: "plan-" + fleet.DigestOf(b).Hex()[:16], Group: q.Group, Release: p.rollout.To, Waves: result.Waves, Blockers: result.Blockers, ExpectedSeconds: result.Expected, Updates: []client.RolloutNodeUpdate{}}
 	next := p.rollout
 	next.State = fleet.NodeRolloutReady
 	next.CreatedAt = a.o.Now()
-	next.IgnoredFindings, _ = fleet.CheckFindings(v.ReleaseFindings(), to, true, "planned") // it does not wait for these: it starts despite them, or not at all
-	s := rollout.Take(v, next, a.listed)
+	// findings are overridden or block the start, so they never cause a wait
+	next.IgnoredFindings, _ = fleet.CheckFindings(v.ReleaseFindings(), to, true, "planned")
+	s := rollout.Take(v, next, a.releaseDigest)
 	p.WaitingFor, p.RollbackTo = s.Blocked(a.o.Now()), s.Stable.Version
-	for _, t := range made.Turns {
+	for _, t := range result.Turns {
 		n, _ := v.Node(t.Node)
 		p.Updates = append(p.Updates, client.RolloutNodeUpdate{NodeUpdate: t, Region: n.Spec.Region})
 	}
-	for _, l := range made.Left {
+	for _, l := range result.Left {
 		p.Skipped = append(p.Skipped, client.SkippedNode(l))
 	}
 	return p, nil
 }
 
-// wanted has a request be of what is published under a name: managed rules, a release of the programs, or a patch plan. Clients patch their hosts themselves.
-func wanted(v *state.View, asked client.RolloutRequest, q *rollout.Request) (to fleet.ListedRelease, err error) {
-	name := asked.Release
-	if asked.Ruleset {
+// resolveRelease points q at the requested managed rules release, binary release or patch plan. Patch plans do not
+// apply to customer-managed nodes.
+func resolveRelease(v *state.View, requested client.RolloutRequest, q *rollout.Request) (to fleet.ListedRelease, err error) {
+	name := requested.Release
+	if requested.Ruleset {
 		if to, q.Ruleset = v.ListedRuleset(name), name; to.Version == "" {
-			return to, fleet.NewError(fleet.ErrNotFound, "release", "rule set %.64s does not exist, or was withdrawn: see 'fleetctl ruleset list'", name)
+			return to, fleet.NewError(fleet.ErrNotFound, "release", "ruleset %.64s does not exist or was withdrawn: see 'fleetctl ruleset list'", name)
 		}
 		return to, nil
 	}
@@ -162,7 +165,7 @@ func wanted(v *state.View, asked client.RolloutRequest, q *rollout.Request) (to 
 		q.Patch = &plan
 		return fleet.ListedRelease{Kind: fleet.ReleaseHostPatch, Version: name, Digest: digest}, nil
 	}
-	return to, fleet.NewError(fleet.ErrNotFound, "release", "neither a release nor a patch plan %.64s is listed: see 'fleetctl release list'", name)
+	return to, fleet.NewError(fleet.ErrNotFound, "release", "no release or patch plan named %.64s is listed: see 'fleetctl release list'", name)
 }
 
 func (a *API) rolloutPlan(ctx context.Context, in *Input[client.RolloutRequest]) (*Body[client.RolloutPlan], error) {
@@ -176,12 +179,12 @@ func (a *API) rolloutStart(ctx context.Context, in *Input[client.RolloutStart]) 
 		return nil, err
 	}
 	if in.Body.Plan != "" && in.Body.Plan != p.ID {
-		return nil, fleet.NewError(fleet.ErrConflict, "plan", "the fleet is another than that of %.40s, and the plan would be %s: look at 'fleetctl rollout plan' again", in.Body.Plan, p.ID)
+		return nil, fleet.NewError(fleet.ErrConflict, "plan", "the fleet has changed since %.40s, and the plan is now %s: review 'fleetctl rollout plan' again", in.Body.Plan, p.ID)
 	}
-	return a.start(ctx, p, command.NodeRolloutStart{Supersede: in.Body.Supersede, IgnoreFindings: in.Body.IgnoreFindings})
+	return a.startRollout(ctx, p, command.NodeRolloutStart{Supersede: in.Body.Supersede, IgnoreFindings: in.Body.IgnoreFindings})
 }
 
-func (a *API) start(ctx context.Context, p planned, b command.NodeRolloutStart) (*Body[fleet.NodeRollout], error) {
+func (a *API) startRollout(ctx context.Context, p rolloutDraft, b command.NodeRolloutStart) (*Body[fleet.NodeRollout], error) {
 	if len(p.Blockers) > 0 {
 		return nil, fleet.NewError(fleet.ErrConflict, "release", "the rollout cannot start: %s", p.Blockers[0])
 	}
@@ -191,14 +194,14 @@ func (a *API) start(ctx context.Context, p planned, b command.NodeRolloutStart) 
 	return &Body[fleet.NodeRollout]{Body: r}, err
 }
 
-// RolloutActInput is what people ask of a rollout.
-type RolloutActInput struct {
+// RolloutActionInput is the request to control a rollout.
+type RolloutActionInput struct {
 	IDPath
 	Body client.RolloutAction
 }
 
-func (a *API) rolloutAct(ctx context.Context, in *RolloutActInput) (*Body[fleet.NodeRollout], error) {
-	s, err := a.snapshot(ctx, in.ID)
+func (a *API) rolloutAction(ctx context.Context, in *RolloutActionInput) (*Body[fleet.NodeRollout], error) {
+	s, err := a.rolloutSnapshot(ctx, in.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -216,9 +219,9 @@ func (a *API) rolloutAct(ctx context.Context, in *RolloutActInput) (*Body[fleet.
 	if waves == 0 {
 		waves = s.Rollout.Wave + 1
 	}
-	// A rollout that goes on changes all the time, which is no reason to refuse a person.
+	// A running rollout changes constantly, so retry conflicts instead of failing the request.
 	return retryOnConflict(ctx, func() (*Body[fleet.NodeRollout], error) {
-		if s, err = a.snapshot(ctx, in.ID); err != nil {
+		if s, err = a.rolloutSnapshot(ctx, in.ID); err != nil {
 			return nil, err
 		}
 		var c fleet.RolloutChange
@@ -235,7 +238,7 @@ func (a *API) rolloutAct(ctx context.Context, in *RolloutActInput) (*Body[fleet.
 	})
 }
 
-func (a *API) updatesShow(_ context.Context, in *GroupRead) (*Body[fleet.GroupUpdates], error) {
+func (a *API) rolloutPolicyShow(_ context.Context, in *GroupRead) (*Body[fleet.GroupUpdates], error) {
 	name := fleet.GroupName(in.Name)
 	if _, ok := a.view().Group(name); !ok {
 		return nil, fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", name)
@@ -243,13 +246,13 @@ func (a *API) updatesShow(_ context.Context, in *GroupRead) (*Body[fleet.GroupUp
 	return &Body[fleet.GroupUpdates]{Body: a.view().Updates(name)}, nil
 }
 
-// UpdatesInput is a group's policy.
-type UpdatesInput struct {
+// RolloutPolicyInput is the request to set a group's rollout policy.
+type RolloutPolicyInput struct {
 	GroupPath
 	Body fleet.RolloutPolicy
 }
 
-func (a *API) updatesPut(ctx context.Context, in *UpdatesInput) (*Body[fleet.GroupUpdates], error) {
+func (a *API) rolloutPolicyPut(ctx context.Context, in *RolloutPolicyInput) (*Body[fleet.GroupUpdates], error) {
 	name := fleet.GroupName(in.Name)
 	if err := a.authorizeGroup(ctx, fleet.DutyNodeUpdate, name); err != nil {
 		return nil, err

@@ -11,20 +11,20 @@ import (
 )
 
 func (a *API) registerNodes() {
-	handle(a, op("node-list", http.MethodGet, "/v1/nodes", "Edge nodes; a tenant sees those that it runs itself", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.nodeList)
-	handle(a, op("node-show", http.MethodGet, "/v1/nodes/{id}", "An edge node", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.nodeShow)
-	handle(a, op("node-update", http.MethodPatch, "/v1/nodes/{id}", "Cordon or uncordon a node, or change its region", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeNodePut).withRevision(), a.nodeUpdate)
-	handle(a, op("node-revoke", http.MethodDelete, "/v1/nodes/{id}", "End a node's identity for ever", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeNodeRevoke), a.nodeRevoke)
-	handle(a, op("group-put", http.MethodPut, "/v1/groups/{name}", "Make a node group, or change one", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeGroupPut).withRevision(), a.groupPut)
-	handle(a, op("group-show", http.MethodGet, "/v1/groups/{name}", "A node group", operators, fleet.PermNodesRead, fleet.DutyOperating), a.groupShow)
-	handle(a, op("group-list", http.MethodGet, "/v1/groups", "Node groups", operators, fleet.PermNodesRead, fleet.DutyOperating), a.groupList)
+	handle(a, op("node-list", http.MethodGet, "/v1/nodes", "List nodes. A tenant token sees only its self-managed nodes", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.nodeList)
+	handle(a, op("node-show", http.MethodGet, "/v1/nodes/{id}", "Get a node", anyToken, fleet.PermNodesRead, fleet.DutyConsole), a.nodeShow)
+	handle(a, op("node-update", http.MethodPatch, "/v1/nodes/{id}", "Update a node's cordon status, region, weight or labels", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeNodePut).withRevision(), a.nodeUpdate)
+	handle(a, op("node-revoke", http.MethodDelete, "/v1/nodes/{id}", "Revoke a node's identity permanently", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeNodeRevoke), a.nodeRevoke)
+	handle(a, op("group-put", http.MethodPut, "/v1/groups/{name}", "Create or update a node group", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeGroupPut).withRevision(), a.groupPut)
+	handle(a, op("group-show", http.MethodGet, "/v1/groups/{name}", "Get a node group", operators, fleet.PermNodesRead, fleet.DutyOperating), a.groupShow)
+	handle(a, op("group-list", http.MethodGet, "/v1/groups", "List node groups", operators, fleet.PermNodesRead, fleet.DutyOperating), a.groupList)
 	a.registerGroupKeys()
 }
 
-// NodeListQuery lists nodes.
+// NodeListQuery filters the node list.
 type NodeListQuery struct {
 	ListQuery
-	Overdue bool `query:"overdue" doc:"only nodes whose release or operating system should have been updated already"`
+	Overdue bool `query:"overdue" doc:"Return only nodes with an overdue release or operating system update."`
 }
 
 func (a *API) nodeList(ctx context.Context, in *NodeListQuery) (*Body[client.Page[client.NodeView]], error) {
@@ -32,7 +32,7 @@ func (a *API) nodeList(ctx context.Context, in *NodeListQuery) (*Body[client.Pag
 	nodes := v.NodesAfter(in.Cursor, in.Limit+1)
 	if t := callerOf(ctx).token; t.Party() == fleet.Client || in.Overdue {
 		nodes = slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool {
-			return string(n.ID) <= in.Cursor || t.Party() == fleet.Client && !a.runs(t, n.Spec.Group) || in.Overdue && !a.nodeView(n, releases).Overdue()
+			return string(n.ID) <= in.Cursor || t.Party() == fleet.Client && !a.ownsGroup(t, n.Spec.Group) || in.Overdue && !a.nodeView(n, releases).Overdue()
 		})
 	}
 	views := make([]client.NodeView, len(nodes))
@@ -42,7 +42,7 @@ func (a *API) nodeList(ctx context.Context, in *NodeListQuery) (*Body[client.Pag
 	return page(views, in.Limit, func(n client.NodeView) string { return string(n.ID) }), nil
 }
 
-// IDRead names an object to read.
+// IDRead is the request to read an object by ID.
 type IDRead struct {
 	IDPath
 	ReadQuery
@@ -58,7 +58,7 @@ func (a *API) node(id string) (fleet.Node, error) {
 
 func (a *API) nodeShow(ctx context.Context, in *IDRead) (*Body[client.NodeView], error) {
 	n, err := a.node(in.ID)
-	if t := callerOf(ctx).token; err == nil && t.Party() == fleet.Client && !a.runs(t, n.Spec.Group) {
+	if t := callerOf(ctx).token; err == nil && t.Party() == fleet.Client && !a.ownsGroup(t, n.Spec.Group) {
 		err = fleet.NewError(fleet.ErrNotFound, "node", "node %s does not exist", in.ID)
 	}
 	if err != nil {
@@ -67,13 +67,13 @@ func (a *API) nodeShow(ctx context.Context, in *IDRead) (*Body[client.NodeView],
 	return &Body[client.NodeView]{Body: a.nodeView(n, a.catalog())}, nil
 }
 
-// nodeView adds to a node what its owner has to do for it.
+// nodeView adds the update and patch status to a node.
 func (a *API) nodeView(n fleet.Node, releases fleet.Catalog) client.NodeView {
 	g, _ := a.view().Group(n.Spec.Group)
 	return client.NodeView{Node: n, Update: releases.VersionStatus(n, a.o.Now()), Patching: g.PatchStatus(n, releases.Plans, a.o.Now())}
 }
 
-// NodeUpdateInput changes a node.
+// NodeUpdateInput is the request to update a node.
 type NodeUpdateInput struct {
 	IDPath
 	Body client.NodeUpdate
@@ -113,12 +113,12 @@ func (a *API) groupList(_ context.Context, _ *ReadQuery) (*Body[client.Page[flee
 	return &Body[client.Page[fleet.Group]]{Body: client.Page[fleet.Group]{Items: a.view().Groups()}}, nil
 }
 
-// GroupPath names a node group.
+// GroupPath identifies a node group.
 type GroupPath struct {
-	Name string `path:"name" maxLength:"63" doc:"node group"`
+	Name string `path:"name" maxLength:"63" doc:"Node group name."`
 }
 
-// GroupPutInput makes or changes a node group.
+// GroupPutInput is the request to create or update a node group.
 type GroupPutInput struct {
 	GroupPath
 	Body fleet.GroupSpec
@@ -126,7 +126,7 @@ type GroupPutInput struct {
 
 func (a *API) groupPut(ctx context.Context, in *GroupPutInput) (*Body[fleet.Group], error) {
 	name := fleet.GroupName(in.Name)
-	if _, there := a.view().Group(name); there {
+	if _, exists := a.view().Group(name); exists {
 		if err := a.authorizeGroup(ctx, fleet.DutyOperating, name); err != nil {
 			return nil, err
 		}
@@ -135,7 +135,7 @@ func (a *API) groupPut(ctx context.Context, in *GroupPutInput) (*Body[fleet.Grou
 	return &Body[fleet.Group]{Body: g}, err
 }
 
-// GroupRead names a node group to read.
+// GroupRead is the request to read a node group.
 type GroupRead struct {
 	GroupPath
 	ReadQuery

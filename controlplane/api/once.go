@@ -18,127 +18,128 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// The headers of idempotent changes (draft-ietf-httpapi-idempotency-key-header).
+// Idempotency headers (draft-ietf-httpapi-idempotency-key-header).
 const (
-	headerKey      = "Idempotency-Key"
-	headerReplayed = "Idempotency-Replayed"
+	headerIdempotencyKey = "Idempotency-Key"
+	headerReplayed       = "Idempotency-Replayed"
 )
 
-// once is the idempotency key of one request.
-type once struct {
+// idempotency is the idempotency state of a request.
+type idempotency struct {
 	command.IdempotencyKey
-	// used: the request has applied its one command.
+	// used reports that the request has applied its single command.
 	used bool
 }
 
-type onceKey struct{}
+type idempotencyKey struct{}
 
-func onceOf(ctx context.Context) *once {
-	k, _ := ctx.Value(onceKey{}).(*once)
+func idempotencyFrom(ctx context.Context) *idempotency {
+	k, _ := ctx.Value(idempotencyKey{}).(*idempotency)
 	return k
 }
 
-// errReplay ends a handler whose command had taken effect before.
-var errReplay = errors.New("applied before under the same idempotency key")
+// errReplay aborts a handler whose command was already applied.
+var errReplay = errors.New("already applied with the same idempotency key")
 
-// takesKey reports whether the operation is remembered by its key: what people and programs change. Nodes and members
-// need none: a join token admits one, and what they say of themselves may be said twice.
-func (op operation) takesKey() bool {
-	return op.audit != 0 && !op.keyless && (op.scope == operators || op.scope == tenantOwn || op.scope == anyToken)
+// supportsIdempotencyKey reports whether op accepts an idempotency key. Only token-authenticated mutations do. Node and
+// member operations need none: join tokens are single-use, and status reports are idempotent.
+func (op operation) supportsIdempotencyKey() bool {
+	return op.audit != 0 && !op.noIdempotencyKey && (op.scope == operators || op.scope == tenantOwn || op.scope == anyToken)
 }
 
-// withKey puts the request's idempotency key, if it has one that counts, into ctx. The body was read before.
-func (a *API) withKey(ctx context.Context, r *http.Request, op operation, c caller) (context.Context, error) {
-	values := r.Header.Values(headerKey)
-	if len(values) == 0 || !op.takesKey() || c.token.ID == "" {
+// withIdempotency adds the request's idempotency key to ctx if op supports it. The body must be buffered.
+func (a *API) withIdempotency(ctx context.Context, r *http.Request, op operation, c caller) (context.Context, error) {
+	values := r.Header.Values(headerIdempotencyKey)
+	if len(values) == 0 || !op.supportsIdempotencyKey() || c.token.ID == "" {
 		return ctx, nil
 	}
 	key := strings.TrimSpace(values[0])
-	if inner, ok := strings.CutPrefix(key, `"`); ok { // a string of structured fields (RFC 9651)
+	if inner, ok := strings.CutPrefix(key, `"`); ok { // a structured field string (RFC 9651)
 		key, _ = strings.CutSuffix(inner, `"`)
 	}
-	odd := strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' || r > '~' || r == '"' || r == '\\' })
-	if len(values) > 1 || key == "" || len(key) > fleet.MaxIdempotencyKeyLength || odd {
-		return ctx, fleet.Invalid(headerKey, "give one idempotency key of 1 to %d visible ASCII characters, such as a UUID", fleet.MaxIdempotencyKeyLength)
+	invalid := strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' || r > '~' || r == '"' || r == '\\' })
+	if len(values) > 1 || key == "" || len(key) > fleet.MaxIdempotencyKeyLength || invalid {
+		return ctx, fleet.Invalid(headerIdempotencyKey, "send one idempotency key of 1 to %d visible ASCII characters, such as a UUID", fleet.MaxIdempotencyKeyLength)
 	}
-	k := &once{IdempotencyKey: command.IdempotencyKey{Caller: c.keyOwner(), Key: key, Expires: a.o.Now().UTC().Add(fleet.IdempotencyKeyTTL)}}
+	k := &idempotency{IdempotencyKey: command.IdempotencyKey{Caller: c.idempotencyScope(), Key: key, Expires: a.o.Now().UTC().Add(fleet.IdempotencyKeyTTL)}}
 	sum := sha256.New()
-	_, _ = fmt.Fprintf(sum, "%s\n%s\n%s\n", k.Caller, r.Method, r.URL.RequestURI()) // a hash takes everything
+	_, _ = fmt.Fprintf(sum, "%s\n%s\n%s\n", k.Caller, r.Method, r.URL.RequestURI()) // hash writes never fail
 	if r.GetBody != nil {
 		body, err := r.GetBody()
 		if err != nil {
 			return ctx, err
 		}
 		if _, err := io.Copy(sum, body); err != nil {
-			return ctx, fmt.Errorf("digest of the request: %w", err)
+			return ctx, fmt.Errorf("hash request: %w", err)
 		}
 	}
 	k.Request = hex.EncodeToString(sum.Sum(nil))
-	return context.WithValue(ctx, onceKey{}, k), nil
+	return context.WithValue(ctx, idempotencyKey{}, k), nil
 }
 
-// keyOwner is whose key it is: the tenant's, so that a retry may come with its next token, else the token's own.
-func (c caller) keyOwner() string {
+// idempotencyScope returns the namespace of the caller's keys. A tenant's tokens share a namespace, so that a retry can
+// use a rotated token.
+func (c caller) idempotencyScope() string {
 	if c.token.Tenant != "" {
 		return "tenant/" + string(c.token.Tenant)
 	}
 	return c.name()
 }
 
-// once runs a handler, unless what it does was done before under the same idempotency key: then it fills empty with the
-// answer of that time. The key is looked up again after an error, because the state that made the handler refuse may be
-// the effect of the same request.
-func (a *API) once(ctx context.Context, empty any, handler func() (any, error)) (any, error) {
-	k := onceOf(ctx)
+// runIdempotent runs handler, unless the request was already applied under the same key. In that case it fills empty
+// with the stored response. It checks again after an error, which may have been caused by an earlier attempt of the
+// same request.
+func (a *API) runIdempotent(ctx context.Context, empty any, handler func() (any, error)) (any, error) {
+	k := idempotencyFrom(ctx)
 	if k == nil {
 		return handler()
 	}
-	if done, err := a.remembered(ctx, k, empty); done || err != nil {
+	if done, err := a.loadStoredResponse(ctx, k, empty); done || err != nil {
 		return empty, err
 	}
 	out, err := handler()
 	if err != nil {
-		if done, again := a.remembered(ctx, k, empty); done {
-			return empty, again
+		if done, replayErr := a.loadStoredResponse(ctx, k, empty); done {
+			return empty, replayErr
 		}
 	}
 	return out, err
 }
 
-// remembered answers from the state, if it knows the key.
-func (a *API) remembered(ctx context.Context, k *once, out any) (bool, error) {
+// loadStoredResponse fills out from the idempotency record, if there is an unexpired record for k.
+func (a *API) loadStoredResponse(ctx context.Context, k *idempotency, out any) (bool, error) {
 	o, ok := a.view().Idempotency(k.Caller, k.Key)
 	if !ok || !a.o.Now().Before(o.Expires) {
 		return false, nil
 	}
 	if o.RequestHash != k.Request {
-		return false, fleet.NewError(fleet.ErrKeyReused, headerKey, "the idempotency key %q was used for another request: repeat that one as it was, or take a new key", k.Key)
+		return false, fleet.NewError(fleet.ErrKeyReused, headerIdempotencyKey, "the idempotency key %q was used for another request: repeat that request unchanged, or use a new key", k.Key)
 	}
 	if sum := sha256.Sum256(o.Response); hex.EncodeToString(sum[:]) != o.ResponseHash {
-		return false, fleet.NewError(fleet.ErrCorrupt, headerKey, "the answer that is remembered for the idempotency key is damaged")
+		return false, fleet.NewError(fleet.ErrCorrupt, headerIdempotencyKey, "the stored response for the idempotency key is corrupt")
 	}
 	return true, a.restore(ctx, out, o)
 }
 
-// restore makes an answer of the object that a change had answered.
+// restore rebuilds a response from an idempotency record.
 func (a *API) restore(ctx context.Context, out any, o fleet.IdempotencyRecord) error {
 	b, ok := out.(interface {
 		restore(ctx context.Context, a *API, o fleet.IdempotencyRecord) error
 	})
 	if !ok {
-		return fmt.Errorf("an answer of type %T cannot be given again", out)
+		return fmt.Errorf("a response of type %T cannot be replayed", out)
 	}
 	return b.restore(ctx, a, o)
 }
 
-// Said with the object in place of a secret that was shown when it was made.
-const shownOnce = "the secret was shown once, when this was made, and is not stored; if it is lost, revoke this one and make another"
+// secretOmittedNote replaces the secret in a replayed response.
+const secretOmittedNote = "the secret was shown once at creation and is not stored; if it is lost, revoke this token and create another"
 
 func (b *Body[T]) restore(ctx context.Context, a *API, o fleet.IdempotencyRecord) error {
 	b.Replayed = "true"
 	if len(o.Response) > 0 {
 		if err := json.Unmarshal(o.Response, &b.Body); err != nil {
-			return fmt.Errorf("remembered answer: %w", err)
+			return fmt.Errorf("decode stored response: %w", err)
 		}
 	}
 	switch v := any(&b.Body).(type) {
@@ -147,7 +148,7 @@ func (b *Body[T]) restore(ctx context.Context, a *API, o fleet.IdempotencyRecord
 	case *client.CertificateView:
 		var c fleet.Certificate
 		if err := json.Unmarshal(o.Response, &c); err != nil {
-			return fmt.Errorf("remembered answer: %w", err)
+			return fmt.Errorf("decode stored response: %w", err)
 		}
 		*v = a.fullView(c)
 	case *client.Settled:
@@ -157,35 +158,36 @@ func (b *Body[T]) restore(ctx context.Context, a *API, o fleet.IdempotencyRecord
 	case *client.UserRevoked:
 		v.Settled = a.settle(ctx, o.Index)
 	case *client.ReleaseKey:
-		if made, err := a.releaseKeys(); err == nil && len(made) > 0 {
-			*v = made[0]
+		if releaseKeys, err := a.releaseKeys(); err == nil && len(releaseKeys) > 0 {
+			*v = releaseKeys[0]
 		}
 	case *client.TokenCreated:
-		v.Note = shownOnce
+		v.Note = secretOmittedNote
 	case *client.IntegrationCreated:
 		if v.Kind == fleet.IntegrationWebhook {
-			v.Note = "the secret was shown once, and cannot be shown again; if it is lost, run 'fleetctl integration set " + string(v.ID) + " --rotate-secret'"
+			v.Note = "the secret was shown once and cannot be shown again; if it is lost, run 'fleetctl integration set " + string(v.ID) + " --rotate-secret'"
 		}
 	case *client.JoinTokenCreated:
-		v.Note = shownOnce
+		v.Note = secretOmittedNote
 	}
 	return nil
 }
 
-// describeOnce says in the OpenAPI document which operations take a key.
-func (a *API) describeOnce(op operation) {
-	if !op.takesKey() {
+// describeIdempotency adds the idempotency headers to the OpenAPI document.
+func (a *API) describeIdempotency(op operation) {
+	if !op.supportsIdempotencyKey() {
 		return
 	}
-	described := operationOf(a.huma.OpenAPI().Paths[op.path], op.method)
+	spec := operationOf(a.huma.OpenAPI().Paths[op.path], op.method)
 	length := fleet.MaxIdempotencyKeyLength
-	described.Parameters = append(described.Parameters, &huma.Param{
-		Name: headerKey, In: "header", Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &length}, Example: "8e03978e-40d5-43dd-bc93-6894a57f9324",
-		Description: "makes the change once, however often the same request is sent with the same key within 24 hours; another request with it is 422",
+	spec.Parameters = append(spec.Parameters, &huma.Param{
+		Name: headerIdempotencyKey, In: "header", Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &length}, Example: "8e03978e-40d5-43dd-bc93-6894a57f9324",
+		Description: "Makes the request safe to retry: repeats with the same key within 24 hours apply the change only " +
+			"once. Reusing the key for a different request returns 422.",
 	})
-	for status, res := range described.Responses {
+	for status, res := range spec.Responses {
 		if status < "3" {
-			setHeader(res, headerReplayed, "true: the change was made before under the same key, and this is its answer again")
+			setHeader(res, headerReplayed, "Set to true if the change was already applied with the same key and the response is a replay.")
 		}
 	}
 }

@@ -14,24 +14,25 @@ import (
 
 //go:generate sh -c "go run ../cmd/controlplane openapi > ../../docs/openapi.json.new && mv ../../docs/openapi.json.new ../../docs/openapi.json"
 
-// config is what huma is set up with: JSON only, no extra pages, no $schema links in bodies (an object is what it is).
-func config() huma.Config {
+// humaConfig returns the huma configuration: JSON only, with no built-in pages and no $schema links in bodies.
+func humaConfig() huma.Config {
 	c := huma.DefaultConfig("Edgefleet", "1")
-	c.Info.Description = "Control plane of a managed security edge. Every change is audited; errors are RFC 9457 problems with a stable kind."
+	c.Info.Description = "Control plane API of the Edgefleet managed security edge. Every change is audited. Errors are RFC " +
+		"9457 problem details with a stable kind."
 	c.CreateHooks = nil
 	c.DocsPath, c.SchemasPath, c.OpenAPIPath = "", "", ""
 	format := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: unmarshal}
-	c.Formats = map[string]huma.Format{"application/json": format, "json": format} // and what ends with +json
+	c.Formats = map[string]huma.Format{"application/json": format, "json": format} // "json" also matches +json suffixes
 	c.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
-		"token": {Type: "http", Scheme: "bearer", Description: "API token, eft1.…"},
-		"mtls":  {Type: "mutualTLS", Description: "certificate of a node or a member"},
+		"token": {Type: "http", Scheme: "bearer", Description: "API token (eft1.…)."},
+		"mtls":  {Type: "mutualTLS", Description: "Client certificate of a node or member."},
 	}
 	c.RejectUnknownQueryParameters = true
 	c.Transformers = []huma.Transformer{transformError}
 	return c
 }
 
-// OpenAPI is the description of the API as JSON; it is committed as docs/openapi.json.
+// OpenAPI returns the OpenAPI document as JSON. It is committed as docs/openapi.json.
 func OpenAPI() ([]byte, error) {
 	return newAPI(Options{Telemetry: observability.Discard()}).document()
 }
@@ -40,13 +41,13 @@ func (a *API) document() ([]byte, error) {
 	return json.MarshalIndent(a.huma.OpenAPI(), "", "  ")
 }
 
-// problems describes the errors of an operation.
-func (a *API) problems(op operation, body bool) map[string]*huma.Response {
+// errorResponses returns the OpenAPI error responses of an operation.
+func (a *API) errorResponses(op operation, body bool) map[string]*huma.Response {
 	codes := []int{http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound, http.StatusUnprocessableEntity, http.StatusTooManyRequests, http.StatusInternalServerError}
 	if op.method != http.MethodGet {
 		codes = append(codes, http.StatusConflict)
 	}
-	if op.held {
+	if op.conditional {
 		codes = append(codes, http.StatusPreconditionFailed, http.StatusPreconditionRequired)
 	}
 	if body {

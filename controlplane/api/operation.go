@@ -18,55 +18,55 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// scope says who may call an operation.
+// scope defines which callers may use an operation.
 type scope int
 
 const (
-	// nobody, so that an operation that says nothing is refused.
-	nobody scope = iota
-	// operators only.
+	// denyAll is the zero value, so that an operation without a scope is rejected.
+	denyAll scope = iota
+	// operators admits operator tokens.
 	operators
-	// tenantOwn: the tenant named in the path, and operators.
+	// tenantOwn admits the tenant named in the path, and operators.
 	tenantOwn
-	// anyToken: every valid token; the handler shows each only its own.
+	// anyToken admits every valid token. The handler filters the results by tenant.
 	anyToken
-	// nodesOnly and membersOnly: a certificate of a node or a member.
+	// nodesOnly and membersOnly require a node or member certificate.
 	nodesOnly
 	membersOnly
-	// public: nobody is asked who they are; the body proves what is needed.
+	// public requires no authentication. Any credentials are in the body.
 	public
 )
 
-// place says which member answers; by default the leader does, and any member a read that asks for stale data.
-type place int
+// routing selects the member that serves an operation. By default the leader does, except for stale reads.
+type routing int
 
 const (
-	// here: the member that is asked, because it is about that member, or because it must work without a leader.
-	here place = iota + 1
-	// leaderFirst: the leader, else the member that is asked.
-	leaderFirst
+	// routeLocal serves on the receiving member, for operations that concern that member or must work without a leader.
+	routeLocal routing = iota + 1
+	// routeLeaderFirst prefers the leader and falls back to the receiving member.
+	routeLeaderFirst
 )
 
-// operation declares one endpoint: who may call it, the permission that it takes, and which duty it exercises.
+// operation declares an endpoint with its scope, permission and duty.
 type operation struct {
 	id, method, path, summary string
 	scope                     scope
 	permission                fleet.Permission
 	duty                      fleet.DutyID
 
-	place  place
-	status int
-	// held operations change an object that exists, at the revision that the caller has read.
-	held bool
-	// upload is how many bytes of a body the handler reads itself, as they arrive; 0: the body is JSON and read before.
+	routing routing
+	status  int
+	// conditional operations modify an existing object and require a precondition.
+	conditional bool
+	// upload is the size limit of a body that the handler streams. Zero means a buffered JSON body.
 	upload int64
-	// keyless operations do more than their command, so that a key cannot stand for all of it.
-	keyless bool
-	// long operations last for as long as the caller likes.
-	long bool
-	// crowded operations are what all nodes ask for at one time, after an outage say: they share a limit.
-	crowded bool
-	// audit is the command that the operation leaves in the audit log.
+	// noIdempotencyKey marks operations with effects beyond their command, which a key cannot cover.
+	noIdempotencyKey bool
+	// longRunning operations last as long as the caller keeps them open.
+	longRunning bool
+	// nodeLimited operations are called by all nodes at once after an outage, and share a concurrency limit.
+	nodeLimited bool
+	// audit is the command that the operation records in the audit log.
 	audit command.Type
 }
 
@@ -75,79 +75,79 @@ func op(id, method, path, summary string, s scope, permission fleet.Permission, 
 }
 
 func (op operation) locally() operation {
-	op.place = here
+	op.routing = routeLocal
 	return op
 }
 
 func (op operation) leaderFirst() operation {
-	op.place = leaderFirst
+	op.routing = routeLeaderFirst
 	return op
 }
 
-// changes says what the operation does to the state.
+// changes declares the command that the operation proposes.
 func (op operation) changes(t command.Type) operation {
 	op.audit = t
 	return op
 }
 
-// withRevision is for a change of an object that has a revision: it needs If-Match.
+// withRevision requires an If-Match precondition.
 func (op operation) withRevision() operation {
-	op.held = true
+	op.conditional = true
 	return op
 }
 
-// withoutKey is for an operation that an idempotency key cannot cover: it may take effect each time that it is asked for.
-func (op operation) withoutKey() operation {
-	op.keyless = true
+// withoutIdempotencyKey disables idempotency keys. Each call may take effect.
+func (op operation) withoutIdempotencyKey() operation {
+	op.noIdempotencyKey = true
 	return op
 }
 
-// ofTheCrowd is for what every node asks for.
-func (op operation) ofTheCrowd() operation {
-	op.crowded = true
+// withNodeLimit subjects the operation to the concurrency limit shared by all nodes.
+func (op operation) withNodeLimit() operation {
+	op.nodeLimited = true
 	return op
 }
 
-// answering is for a POST that makes no object: its status is not 201.
-func (op operation) answering(status int) operation {
+// withStatus overrides the default 201 status of a POST.
+func (op operation) withStatus(status int) operation {
 	op.status = status
 	return op
 }
 
-// pattern is the operation's in the mux.
+// pattern returns the operation's http.ServeMux pattern.
 func (op operation) pattern() string { return op.method + " " + op.path }
 
-// TenantPath is the path parameter of a tenant's objects.
+// TenantPath identifies a tenant.
 type TenantPath struct {
-	Tenant string `path:"tenant" maxLength:"63" doc:"tenant id"`
+	Tenant string `path:"tenant" maxLength:"63" doc:"Tenant ID."`
 }
 
 func (p TenantPath) tenant() fleet.TenantID { return fleet.TenantID(p.Tenant) }
 
-// ListQuery are the query parameters of every list.
+// ListQuery holds the pagination parameters of a list.
 type ListQuery struct {
-	Cursor string `query:"cursor" maxLength:"512" doc:"where the page starts: next of the page before"`
-	Limit  int    `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"objects a page"`
+	Cursor string `query:"cursor" maxLength:"512" doc:"Pagination cursor: the next value of the previous page."`
+	Limit  int    `query:"limit" minimum:"1" maximum:"100" default:"50" doc:"Maximum number of items per page."`
 	ReadQuery
 }
 
-// ReadQuery chooses how fresh a read must be.
+// ReadQuery selects the consistency of a read.
 type ReadQuery struct {
-	Consistency string `query:"consistency" enum:"linearizable,stale" default:"linearizable" doc:"stale is answered by any member, also without a leader; Edgefleet-Index and Edgefleet-Age (ms) say what it includes"`
-	MaxAge      string `query:"max_age" maxLength:"40" doc:"refuse (503) a stale answer of a member that heard from the leader longer ago, such as 10s"`
+	Consistency string `query:"consistency" enum:"linearizable,stale" default:"linearizable" doc:"Read consistency. Any member can serve a stale read, even without a leader. The Edgefleet-Index and Edgefleet-Age (milliseconds) headers report its freshness."`
+	MaxAge      string `query:"max_age" maxLength:"40" doc:"Fail a stale read with 503 if the member's last contact with the leader is older than this duration, such as 10s."`
 }
 
-// Body wraps an answer.
+// Body wraps a response body.
 type Body[T any] struct {
-	// ETag is the object's revision; none if the answer is no object.
+	// ETag is the object's revision. It is omitted if the response is not a revisioned object.
 	ETag string `header:"ETag" hidden:"true"`
-	// Replayed says that the change was made before, under the same idempotency key.
+	// Replayed reports whether the change was already applied with the same idempotency key.
 	Replayed string `header:"Idempotency-Replayed" hidden:"true"`
 	Body     T
 }
 
-// tag fills in the entity tag.
-func (b *Body[T]) tag() {
+// setETag sets the ETag from the body's revision.
+func (b *Body[T]) setETag() {
 	if o, ok := any(b.Body).(revisioned); ok && o.AtRevision() > 0 {
 		b.ETag = etag(o.AtRevision())
 	}
@@ -158,24 +158,24 @@ type Input[T any] struct {
 	Body T
 }
 
-// Empty is the answer of a deletion: an empty object.
+// Empty is an empty JSON object, returned by deletions.
 type Empty struct{}
 
-// handle registers an operation. The handler runs after authorisation and gets an error mapped to a problem.
+// handle registers an operation. The handler runs after authorization, and its errors are converted to problems.
 func handle[I, O any](a *API, op operation, h func(ctx context.Context, in *I) (*O, error)) {
 	_, body := reflect.TypeFor[I]().FieldByName("Body")
 	body = body || op.upload > 0
 	o := huma.Operation{
 		OperationID: op.id, Method: op.method, Path: op.path, Summary: op.summary, DefaultStatus: op.status,
 		Tags:         []string{"v1"},
-		MaxBodyBytes: maxBody + 1, BodyReadTimeout: -1, // readBody has read it
+		MaxBodyBytes: maxBody + 1, BodyReadTimeout: -1, // already buffered by readBody
 		Extensions:  map[string]any{"x-duty": string(op.duty), "x-permission": string(op.permission), "x-scope": op.scope.String()},
-		Responses:   a.problems(op, body),
+		Responses:   a.errorResponses(op, body),
 		Middlewares: huma.Middlewares{a.guard(op)},
 	}
 	if needsApproval[op.id] != nil {
 		o.Extensions["x-four-eyes"] = true
-		o.Responses["202"] = &huma.Response{Description: "waits for a second person", Content: map[string]*huma.MediaType{
+		o.Responses["202"] = &huma.Response{Description: "The request is pending two-person approval.", Content: map[string]*huma.MediaType{
 			"application/json": {Schema: a.huma.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[fleet.Approval](), true, "Approval")},
 		}}
 	}
@@ -189,14 +189,14 @@ func handle[I, O any](a *API, op operation, h func(ctx context.Context, in *I) (
 		o.Security = []map[string][]string{{"mtls": {}}}
 	case public:
 		o.Security = []map[string][]string{{}}
-	case nobody:
+	case denyAll:
 	}
 	if op.method == http.MethodPost && op.status == 0 {
 		o.DefaultStatus = http.StatusCreated
 	}
 	a.ops[op.pattern()] = op
 	huma.Register(a.huma, o, func(ctx context.Context, in *I) (*O, error) {
-		out, err := a.once(ctx, new(O), func() (any, error) {
+		out, err := a.runIdempotent(ctx, new(O), func() (any, error) {
 			approved, err := a.requireApproval(ctx, op, in)
 			if err != nil {
 				return nil, err
@@ -204,20 +204,20 @@ func handle[I, O any](a *API, op operation, h func(ctx context.Context, in *I) (
 			return h(approved, in)
 		})
 		if err == nil {
-			if t, ok := out.(interface{ tag() }); ok {
-				t.tag()
+			if t, ok := out.(interface{ setETag() }); ok {
+				t.setETag()
 			}
 			o, _ := out.(*O)
 			return o, nil
 		}
-		var held pendingApprovalError
-		if errors.As(err, &held) {
-			return nil, held
+		var pending pendingApprovalError
+		if errors.As(err, &pending) {
+			return nil, pending
 		}
-		c, err := callerOf(ctx), a.refusal(ctx, err)
-		p := problem(endedCause(ctx, err), c)
-		if takenBack(ctx, err) {
-			return nil, p // nobody sees it: the request is passed on
+		c, err := callerOf(ctx), a.confirmRejection(ctx, err)
+		p := problem(revocationCause(ctx, err), c)
+		if retryOnLeader(ctx, err) {
+			return nil, p // discarded: the request is retried on the leader
 		}
 		if p.Status >= http.StatusInternalServerError {
 			a.o.Telemetry.Logger.WarnContext(ctx, "request failed", "operation", op.id, "request_id", c.requestID, "err", err)
@@ -225,16 +225,16 @@ func handle[I, O any](a *API, op operation, h func(ctx context.Context, in *I) (
 		return nil, p
 	})
 	a.describePrecondition(op, reflect.TypeFor[O]())
-	a.describeOnce(op)
+	a.describeIdempotency(op)
 	a.describeBlocking(op)
 }
 
-// guard refuses callers before their input is looked at.
+// guard authorizes the caller and parses preconditions before the input is validated.
 func (a *API) guard(op operation) func(huma.Context, func(huma.Context)) {
 	return func(ctx huma.Context, next func(huma.Context)) {
 		c := callerOf(ctx.Context())
 		if err := cmp.Or(a.checkTokenActive(ctx.Context()), a.authorize(op, c, fleet.TenantID(ctx.Param("tenant")))); err != nil {
-			if err = a.refusal(ctx.Context(), err); takenBack(ctx.Context(), err) {
+			if err = a.confirmRejection(ctx.Context(), err); retryOnLeader(ctx.Context(), err) {
 				return
 			}
 			_, w := humago.Unwrap(ctx)
@@ -251,7 +251,7 @@ func (a *API) guard(op operation) func(huma.Context, func(huma.Context)) {
 	}
 }
 
-// authorize holds a caller against an operation: role, tenant, duty. Deny by default.
+// authorize checks the caller's scope, tenant, permission and duty against op. It denies by default.
 func (a *API) authorize(op operation, c caller, tenant fleet.TenantID) error {
 	switch op.scope {
 	case public:
@@ -261,32 +261,32 @@ func (a *API) authorize(op operation, c caller, tenant fleet.TenantID) error {
 			return nil
 		}
 		if c.anonymous() {
-			return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "%s needs %s", op.id, op.scope)
+			return fleet.NewError(fleet.ErrUnauthenticated, "certificate", "%s requires %s", op.id, op.scope)
 		}
 	case operators, tenantOwn, anyToken:
 		if c.token.ID == "" {
 			return fleet.NewError(fleet.ErrUnauthenticated, "token", "no valid API token: set FLEETCTL_TOKEN, or send 'Authorization: Bearer <token>'")
 		}
 		return a.authorizeToken(op, c.token, tenant)
-	case nobody:
+	case denyAll:
 	}
-	return fleet.NewError(fleet.ErrDenied, "", "%s needs %s", op.id, op.scope)
+	return fleet.NewError(fleet.ErrDenied, "", "%s requires %s", op.id, op.scope)
 }
 
 func (a *API) authorizeToken(op operation, t fleet.Token, tenant fleet.TenantID) error {
 	form := fleet.SecurityEdge
 	switch {
 	case t.Role != fleet.RoleOperator && t.Role != fleet.RoleTenant, op.scope == operators && t.Role != fleet.RoleOperator:
-		return fleet.NewError(fleet.ErrDenied, "", "%s needs %s", op.id, op.scope)
+		return fleet.NewError(fleet.ErrDenied, "", "%s requires %s", op.id, op.scope)
 	case op.scope == tenantOwn:
 		own, ok := a.view().Tenant(tenant)
 		if !ok || t.Role == fleet.RoleTenant && t.Tenant != tenant {
-			// A tenant learns nothing of others, not even whether they exist.
+			// Do not reveal whether another tenant exists.
 			return fleet.NewError(fleet.ErrNotFound, "tenant", "tenant %s does not exist, or this token may not see it", tenant)
 		}
 		form = own.Spec.Form
 	case t.Role == fleet.RoleTenant:
-		own, _ := a.view().Tenant(t.Tenant) // which its tokens do not outlive
+		own, _ := a.view().Tenant(t.Tenant) // tokens do not outlive their tenant
 		form = own.Spec.Form
 	}
 	if err := a.require(t, op.permission); err != nil {
@@ -295,11 +295,11 @@ func (a *API) authorizeToken(op operation, t fleet.Token, tenant fleet.TenantID)
 	return fleet.Authorize(op.duty, form, t.Party())
 }
 
-// authorizeGroup holds an operator against the form of a node group: who owns its nodes decides about them.
+// authorizeGroup checks the caller's duty against the group's deployment form, which determines who manages its nodes.
 func (a *API) authorizeGroup(ctx context.Context, duty fleet.DutyID, name fleet.GroupName) error {
 	g, ok := a.view().Group(name)
 	t := callerOf(ctx).token
-	if !ok || t.Party() == fleet.Client && !a.runs(t, name) {
+	if !ok || t.Party() == fleet.Client && !a.ownsGroup(t, name) {
 		return fleet.NewError(fleet.ErrNotFound, "group", "node group %s does not exist", name)
 	}
 	return fleet.Authorize(duty, g.Spec.Form, t.Party())
@@ -307,8 +307,8 @@ func (a *API) authorizeGroup(ctx context.Context, duty fleet.DutyID, name fleet.
 
 func (s scope) String() string {
 	switch s {
-	case nobody:
-		return "what nobody has"
+	case denyAll:
+		return "a scope that is never granted"
 	case operators:
 		return "an operator token"
 	case tenantOwn:
@@ -327,7 +327,7 @@ func (s scope) String() string {
 
 func (a *API) view() *state.View { return a.o.State.Read() }
 
-// header says who proposes.
+// header returns the command header that attributes a proposal to the caller.
 func (a *API) header(ctx context.Context) command.Header {
 	c := callerOf(ctx)
 	h := command.Header{Time: a.o.Now().UTC(), RequestID: c.requestID, Reason: c.reason, Approval: c.approval, Actor: fleet.Actor{
@@ -339,13 +339,13 @@ func (a *API) header(ctx context.Context) command.Header {
 	return h
 }
 
-// propose commits a command as the caller and returns the object it answers.
+// propose commits a command as the caller and returns the resulting object.
 func propose[T any](ctx context.Context, a *API, b command.Body) (T, error) {
 	var zero T
-	h, k := a.header(ctx), onceOf(ctx)
+	h, k := a.header(ctx), idempotencyFrom(ctx)
 	if k != nil {
 		if k.used {
-			return zero, fmt.Errorf("%s: a second command under one idempotency key, which covers one", b.Type())
+			return zero, fmt.Errorf("%s: an idempotency key covers only one command", b.Type())
 		}
 		h.Idempotency = &k.IdempotencyKey
 	}
@@ -363,7 +363,7 @@ func propose[T any](ctx context.Context, a *API, b command.Body) (T, error) {
 	return t, nil
 }
 
-// page cuts one more than limit objects to a page.
+// page builds a page from up to limit+1 items. The extra item signals a next page.
 func page[T any](items []T, limit int, id func(T) string) *Body[client.Page[T]] {
 	p := client.Page[T]{Items: items}
 	if len(items) > limit {

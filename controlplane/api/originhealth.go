@@ -7,17 +7,17 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// originHealth fills in which nodes were heard of that serve h, and returns what they say of an origin. It is as old as
-// their last report, a few seconds, and this member's own: nothing of it is in the replicated state.
+// originHealth adds the recently reporting nodes that serve h to views, and returns a function that lists an origin's
+// outages. The data comes from the nodes' latest reports, a few seconds old, and is not replicated.
 func (a *API) originHealth(h fleet.Host, views *client.OriginViews) func(fleet.Origin) []client.OriginOutage {
 	if a.o.OriginOutages == nil {
 		return func(fleet.Origin) []client.OriginOutage { return nil }
 	}
 	v := a.view()
 	tenant, _ := v.Tenant(h.Tenant)
-	said, heard := a.o.OriginOutages(h.Name)
+	outages, reporting := a.o.OriginOutages(h.Name)
 	for _, n := range v.NodesIn(tenant.Spec.Group, h.Spec.Regions) {
-		if slices.Contains(heard, n.ID) {
+		if slices.Contains(reporting, n.ID) {
 			views.Nodes = append(views.Nodes, n.ID)
 		}
 	}
@@ -30,7 +30,7 @@ func (a *API) originHealth(h fleet.Host, views *client.OriginViews) func(fleet.O
 			}
 		}
 		for _, id := range views.Nodes {
-			for _, s := range said[id] {
+			for _, s := range outages[id] {
 				if servers[s.Server] {
 					out = append(out, client.OriginOutage{Node: id, Server: s.Server, Reason: s.Reason, Since: s.Since})
 				}

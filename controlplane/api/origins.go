@@ -13,9 +13,9 @@ import (
 )
 
 func (a *API) registerOrigins() {
-	handle(a, op("origin-list", http.MethodGet, "/v1/tenants/{tenant}/hosts/{host}/origins", "A host's origins, and the certificates that nodes show to them", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.originList)
-	handle(a, op("origin-certificate-set", http.MethodPost, "/v1/tenants/{tenant}/hosts/{host}/origins/certificate", "Give nodes a certificate to show to an origin, in place of the one before", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeOriginCertPut).answering(http.StatusOK), a.originCertSet)
-	handle(a, op("origin-certificate-delete", http.MethodPost, "/v1/tenants/{tenant}/hosts/{host}/origins/certificate/delete", "Show no certificate to an origin any more; the answer is the one that was shown", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeOriginCertDelete).answering(http.StatusOK), a.originCertDelete)
+	handle(a, op("origin-list", http.MethodGet, "/v1/tenants/{tenant}/hosts/{host}/origins", "List a host's origins with their health and client certificates", tenantOwn, fleet.PermHostsRead, fleet.DutyConsole), a.originList)
+	handle(a, op("origin-certificate-set", http.MethodPost, "/v1/tenants/{tenant}/hosts/{host}/origins/certificate", "Set the client certificate that nodes present to an origin", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeOriginCertPut).withStatus(http.StatusOK), a.originCertSet)
+	handle(a, op("origin-certificate-delete", http.MethodPost, "/v1/tenants/{tenant}/hosts/{host}/origins/certificate/delete", "Remove an origin's client certificate and return it", tenantOwn, fleet.PermHostsWrite, fleet.DutyConsole).changes(command.TypeOriginCertDelete).withStatus(http.StatusOK), a.originCertDelete)
 }
 
 func (a *API) originList(_ context.Context, in *HostRead) (*Body[client.OriginViews], error) {
@@ -37,7 +37,7 @@ func (a *API) originList(_ context.Context, in *HostRead) (*Body[client.OriginVi
 	return &Body[client.OriginViews]{Body: out}, nil
 }
 
-// OriginCertInput gives a certificate.
+// OriginCertInput is the request to set an origin's client certificate.
 type OriginCertInput struct {
 	HostPath
 	Body client.OriginCertSet
@@ -47,7 +47,7 @@ func (a *API) originCertSet(ctx context.Context, in *OriginCertInput) (*Body[fle
 	if err := a.o.Keys.Check(); err != nil {
 		return nil, err
 	}
-	cert, key, err := readOriginCert(in.Body, a.o.Now())
+	cert, key, err := parseOriginCert(in.Body, a.o.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -63,16 +63,16 @@ func (a *API) originCertSet(ctx context.Context, in *OriginCertInput) (*Body[fle
 		}
 		before, _ := a.view().OriginCert(h.Name, cert.Origin)
 		cert.Generation = before.Generation + 1
-		sealed, err := a.o.Keys.Sealer.Seal(key, keyring.OriginKeyAAD(cert))
+		encrypted, err := a.o.Keys.Sealer.Seal(key, keyring.OriginKeyAAD(cert))
 		if err != nil {
-			return fleet.OriginCert{}, fmt.Errorf("seal key: %w", err)
+			return fleet.OriginCert{}, fmt.Errorf("encrypt key: %w", err)
 		}
-		return propose[fleet.OriginCert](ctx, a, command.OriginCertPut{Certificate: fleet.OriginCertRecord{OriginCert: cert, Key: sealed}})
+		return propose[fleet.OriginCert](ctx, a, command.OriginCertPut{Certificate: fleet.OriginCertRecord{OriginCert: cert, Key: encrypted}})
 	})
 	return &Body[fleet.OriginCert]{Body: c}, err
 }
 
-// OriginCertDeleteInput names an origin.
+// OriginCertDeleteInput is the request to remove an origin's client certificate.
 type OriginCertDeleteInput struct {
 	HostPath
 	Body client.OriginCertDelete
@@ -87,9 +87,9 @@ func (a *API) originCertDelete(ctx context.Context, in *OriginCertDeleteInput) (
 	return &Body[fleet.OriginCert]{Body: c}, err
 }
 
-// names are a certificate's for people; long ones are cut.
-func names(c *x509.Certificate) (subject, issuer string) {
-	const most = 512
-	cut := func(s string) string { return s[:min(len(s), most)] }
+// certNames returns the subject and issuer, truncated for display.
+func certNames(c *x509.Certificate) (subject, issuer string) {
+	const maxLen = 512
+	cut := func(s string) string { return s[:min(len(s), maxLen)] }
 	return cut(c.Subject.String()), cut(c.Issuer.String())
 }

@@ -9,30 +9,30 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// catalog is what is known of releases now.
+// catalog returns the current release catalog.
 func (a *API) catalog() fleet.Catalog {
 	p, _ := a.view().NodeReleases()
 	return fleet.Catalog{Listed: p.Releases(), Available: p.Available, Findings: a.view().ReleaseFindings(), Plans: p.Plans()}
 }
 
-// runs reports whether the token's tenant owns the nodes of a group.
-func (a *API) runs(t fleet.Token, name fleet.GroupName) bool {
+// ownsGroup reports whether the token's tenant owns the group's nodes.
+func (a *API) ownsGroup(t fleet.Token, name fleet.GroupName) bool {
 	g, _ := a.view().Group(name)
 	return g.Owner != "" && g.Owner == t.Tenant
 }
 
-// nodeUpgrade is a small rollout of exactly the nodes that their owner names.
+// nodeUpgrade starts a rollout to exactly the nodes that their owner lists.
 func (a *API) nodeUpgrade(ctx context.Context, in *Input[client.NodeUpgrade]) (*Body[fleet.NodeRollout], error) {
 	q, t := in.Body, callerOf(ctx).token
 	var group fleet.GroupName
 	var platform string
 	for i, id := range q.Nodes {
 		n, err := a.node(string(id))
-		if err != nil || t.Party() == fleet.Client && !a.runs(t, n.Spec.Group) {
-			return nil, fleet.NewError(fleet.ErrNotFound, "nodes", "node %.64s does not exist, or the vendor runs it: see 'fleetctl node list'", id)
+		if err != nil || t.Party() == fleet.Client && !a.ownsGroup(t, n.Spec.Group) {
+			return nil, fleet.NewError(fleet.ErrNotFound, "nodes", "node %.64s does not exist or is managed by the vendor: see 'fleetctl node list'", id)
 		}
 		if i > 0 && n.Spec.Group != group {
-			return nil, fleet.Invalid("nodes", "node %s is of group %s, and %s of %s: upgrade each group by itself", q.Nodes[0], group, id, n.Spec.Group)
+			return nil, fleet.Invalid("nodes", "node %s is in group %s but %s is in %s: upgrade each group separately", q.Nodes[0], group, id, n.Spec.Group)
 		}
 		if group = n.Spec.Group; n.Observed.Supervisor != nil {
 			platform = n.Observed.Supervisor.Platform
@@ -42,10 +42,10 @@ func (a *API) nodeUpgrade(ctx context.Context, in *Input[client.NodeUpgrade]) (*
 		return nil, err
 	}
 	if t.Party() == fleet.Vendor {
-		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "the vendor takes releases to group %s wave by wave: use 'fleetctl rollout start RELEASE --group %[1]s'", group)
+		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "the vendor updates group %s in waves: use 'fleetctl rollout start RELEASE --group %[1]s'", group)
 	}
 	if q.Ruleset && (q.Release == "" || slices.ContainsFunc(a.view().NodesOf(group), func(n fleet.Node) bool { return !slices.Contains(q.Nodes, n.ID) })) {
-		return nil, fleet.Invalid("ruleset", "the nodes of group %s run one release of the managed rules: give its version, and name all of them", group)
+		return nil, fleet.Invalid("ruleset", "all nodes of group %s run the same managed rules release: specify its version and list every node", group)
 	}
 	if q.Release == "" {
 		if q.Release = a.catalog().Newest(platform); q.Release == "" {
@@ -56,8 +56,8 @@ func (a *API) nodeUpgrade(ctx context.Context, in *Input[client.NodeUpgrade]) (*
 	if err != nil {
 		return nil, err
 	}
-	if len(p.Skipped) > 0 && !q.Ruleset { // who is away gets the rules with its group
-		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "node %s does not take release %s: %s", p.Skipped[0].Node, q.Release, p.Skipped[0].Reason)
+	if len(p.Skipped) > 0 && !q.Ruleset { // an unavailable node gets the rules later with its group
+		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "node %s cannot take release %s: %s", p.Skipped[0].Node, q.Release, p.Skipped[0].Reason)
 	}
-	return a.start(ctx, p, command.NodeRolloutStart{Supersede: q.Supersede, IgnoreFindings: q.IgnoreFindings})
+	return a.startRollout(ctx, p, command.NodeRolloutStart{Supersede: q.Supersede, IgnoreFindings: q.IgnoreFindings})
 }

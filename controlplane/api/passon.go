@@ -12,45 +12,45 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// headerNotLeader tells the member that passed a request on that this one does not lead and has done nothing.
+// headerNotLeader tells the forwarding member that this member is not the leader and took no action.
 const headerNotLeader = "Edgefleet-Not-Leader"
 
-// passPause and maxPassPause space the attempts of one request to find the leader while leadership moves.
+// Backoff between attempts to reach the leader during a leadership change.
 const (
-	passPause    = 2 * time.Millisecond
-	maxPassPause = 25 * time.Millisecond
+	initialForwardBackoff = 2 * time.Millisecond
+	maxForwardBackoff     = 25 * time.Millisecond
 )
 
-// answer has r answered by this member, if it leads, or by the leader. While leadership moves it holds r, and passes it
-// on when the new leader is known: the caller sees no hand-over. Only what certainly was not proposed, and reads, are
-// tried again; a request whose outcome is unknown never is.
-func (a *API) answer(w http.ResponseWriter, r *http.Request, c *caller, op operation) error {
-	patience := leaderPatience
+// serveOnLeader serves r locally if this member is the leader, and forwards it otherwise. It retries during a
+// leadership change, which hides the change from the caller. Only reads and requests that were certainly not proposed
+// are retried.
+func (a *API) serveOnLeader(w http.ResponseWriter, r *http.Request, c *caller, op operation) error {
+	timeout := leaderWaitTimeout
 	if q := blockingQueryFrom(r.Context()); q != nil {
-		patience += time.Until(q.until)
+		timeout += time.Until(q.until)
 	}
-	held, cancel := context.WithTimeout(r.Context(), patience)
+	retryCtx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
-	for pause := passPause; ; pause = min(2*pause, maxPassPause) {
-		err := a.answerOnce(w, r, c, op)
+	for backoff := initialForwardBackoff; ; backoff = min(2*backoff, maxForwardBackoff) {
+		err := a.tryLeader(w, r, c, op)
 		if c.forwarded || !errors.Is(err, fleet.ErrNotLeader) {
 			return err
 		}
 		select {
-		case <-held.Done():
+		case <-retryCtx.Done():
 			return err
-		case <-time.After(pause):
+		case <-time.After(backoff):
 		}
-		if c.unknown { // not to the leader, which this member may be by now
+		if c.unknown { // reauthenticate, because this member may have become the leader
 			fresh := caller{requestID: c.requestID, traceID: c.traceID}
-			_ = a.identify(&fresh, r) // answerOnce says it
+			_ = a.identify(&fresh, r) // tryLeader reports the error
 			*c = fresh
 		}
 	}
 }
 
-// answerOnce is one attempt. fleet.ErrNotLeader: nothing was done, and nothing of the answer was written.
-func (a *API) answerOnce(w http.ResponseWriter, r *http.Request, c *caller, op operation) error {
+// tryLeader makes a single attempt. fleet.ErrNotLeader means that nothing was proposed or written.
+func (a *API) tryLeader(w http.ResponseWriter, r *http.Request, c *caller, op operation) error {
 	leader, self := a.leader(r.Context(), !c.forwarded)
 	r = r.WithContext(context.WithValue(r.Context(), callerKey{}, *c))
 	if r.GetBody != nil {
@@ -63,96 +63,97 @@ func (a *API) answerOnce(w http.ResponseWriter, r *http.Request, c *caller, op o
 	case !self && leader != "" && !c.forwarded:
 		return a.forward(w, r, leader, *c, op)
 	case !self && c.forwarded:
-		return notLeader("member %s does not lead (any more)", a.o.Member)
+		return notLeader("member %s is not the leader", a.o.Member)
 	case !self:
-		return fleet.NewError(fleet.ErrUnavailable, "", "the control plane has no leader at the moment; reads answer with ?consistency=stale, try writes again")
+		return fleet.NewError(fleet.ErrUnavailable, "", "the control plane has no leader: read with ?consistency=stale, or retry later")
 	case c.unknown:
-		if err := a.leads(r.Context()); err != nil {
-			return err // what is not known here may be known to the next leader
+		if err := a.verifyLeader(r.Context()); err != nil {
+			return err // the next leader may know the caller
 		}
 		now := caller{requestID: c.requestID}
-		return a.recordAuthFailure(&now, cmp.Or(a.identify(&now, r), error(errKnownNow)))
+		return a.recordAuthFailure(&now, cmp.Or(a.identify(&now, r), error(errCallerJustKnown)))
 	case r.Method == http.MethodGet:
-		return a.read(w, r, op)
+		return a.serveLinearizable(w, r, op)
 	}
 	if err := a.o.Consensus.Settled(r.Context()); err != nil {
-		return elsewhere(err)
+		return asRetryable(err)
 	}
 	t := &attempt{ResponseWriter: w, header: w.Header().Clone()}
-	ctx, err := a.withKey(r.Context(), r, op, *c)
+	ctx, err := a.withIdempotency(r.Context(), r, op, *c)
 	if err != nil {
 		return err
 	}
 	r = r.WithContext(context.WithValue(ctx, attemptKey{}, t))
 	a.mux.ServeHTTP(t, r)
-	if t.again {
-		return notLeader("member %s does not lead any more", a.o.Member)
+	if t.retry {
+		return notLeader("member %s is no longer the leader", a.o.Member)
 	}
-	t.begin()
+	t.commitHeader()
 	return nil
 }
 
-// read answers a linearizable read; this member led a moment ago.
-func (a *API) read(w http.ResponseWriter, r *http.Request, op operation) error {
-	if err := current(r); err != nil {
+// serveLinearizable serves a linearizable read on the leader.
+func (a *API) serveLinearizable(w http.ResponseWriter, r *http.Request, op operation) error {
+	if err := rejectMaxAge(r); err != nil {
 		return err
 	}
 	return a.serveRead(w, r, op, func() error {
 		index, err := a.o.Consensus.ReadIndex(r.Context())
 		if err != nil {
-			return elsewhere(err)
+			return asRetryable(err)
 		}
-		a.included(w, index)
+		a.setIndexHeaders(w, index)
 		return nil
 	})
 }
 
-// leads returns nil if this member leads, and its state includes everything that was acknowledged before the call.
-func (a *API) leads(ctx context.Context) error {
+// verifyLeader returns nil if this member is the leader and has applied everything acknowledged before the call.
+func (a *API) verifyLeader(ctx context.Context) error {
 	_, err := a.o.Consensus.ReadIndex(ctx)
-	return elsewhere(err)
+	return asRetryable(err)
 }
 
-// refusal is for a change that is refused by what this member holds, before anything was proposed. A member that was
-// deposed and does not know it yet holds the past: the request is taken back then, for the leader to decide.
-func (a *API) refusal(ctx context.Context, err error) error {
+// confirmRejection verifies leadership before a mutation is rejected based on local state. A deposed leader may have
+// stale state, so the request is then retried on the new leader.
+func (a *API) confirmRejection(ctx context.Context, err error) error {
 	t, ok := ctx.Value(attemptKey{}).(*attempt)
-	if !ok || t.proposed || t.begun || errors.Is(err, fleet.ErrNotLeader) {
+	if !ok || t.proposed || t.started || errors.Is(err, fleet.ErrNotLeader) {
 		return err
 	}
-	return cmp.Or(a.leads(ctx), err)
+	return cmp.Or(a.verifyLeader(ctx), err)
 }
 
-// elsewhere is for the error of what changes nothing: it may be tried again whatever came of it.
-func elsewhere(err error) error {
+// asRetryable marks ErrUnavailable from a step without side effects as safe to retry on the leader.
+func asRetryable(err error) error {
 	if errors.Is(err, fleet.ErrUnavailable) {
-		return elsewhereError{err}
+		return notLeaderError{err}
 	}
 	return err
 }
 
-// notLeader is an error with which the request may be passed on as it is.
+// notLeader returns an error after which the request can safely be retried on the leader.
 func notLeader(format string, args ...any) error {
-	return elsewhereError{fleet.NewError(fleet.ErrUnavailable, "", format, args...)}
+	return notLeaderError{fleet.NewError(fleet.ErrUnavailable, "", format, args...)}
 }
 
-// elsewhereError makes an error a fleet.ErrNotLeader too.
-type elsewhereError struct{ error }
+// notLeaderError adds fleet.ErrNotLeader to an error.
+type notLeaderError struct{ error }
 
-func (e elsewhereError) Unwrap() []error { return []error{e.error, fleet.ErrNotLeader} }
+func (e notLeaderError) Unwrap() []error { return []error{e.error, fleet.ErrNotLeader} }
 
-// attempt is the answer of this member to a change that it may have to take back: nothing is written until it is clear
-// that the change was proposed, or needs no proposal.
+// attempt is the ResponseWriter for a mutation that may have to be retried on another member. It discards the response
+// if the handler lost leadership before proposing.
 type attempt struct {
 	http.ResponseWriter
-	header http.Header
-	begun  bool
-	// proposed: the log may hold something of this request. again: it certainly does not, and another member leads.
-	proposed, again bool
+	header  http.Header
+	started bool
+	// proposed reports that the log may contain the request. retry reports that it certainly does not and that another
+	// member is the leader.
+	proposed, retry bool
 }
 
-// errKnownNow: this member learnt of the caller while the request was under way.
-var errKnownNow = fleet.NewError(fleet.ErrUnavailable, "", "this member has just learnt of the caller; try again")
+// errCallerJustKnown reports that the caller's credentials replicated while the request was in flight.
+var errCallerJustKnown = fleet.NewError(fleet.ErrUnavailable, "", "this member has only just received the caller's credentials; try again")
 
 type attemptKey struct{}
 
@@ -161,80 +162,80 @@ func (t *attempt) Header() http.Header { return t.header }
 
 // WriteHeader implements http.ResponseWriter.
 func (t *attempt) WriteHeader(status int) {
-	if t.again {
+	if t.retry {
 		return
 	}
-	t.begin()
+	t.commitHeader()
 	t.ResponseWriter.WriteHeader(status)
 }
 
 // Write implements http.ResponseWriter.
 func (t *attempt) Write(b []byte) (int, error) {
-	if t.again {
+	if t.retry {
 		return len(b), nil
 	}
-	t.begin()
+	t.commitHeader()
 	return t.ResponseWriter.Write(b)
 }
 
 // Unwrap lets http.ResponseController set deadlines.
 func (t *attempt) Unwrap() http.ResponseWriter { return t.ResponseWriter }
 
-func (t *attempt) begin() {
-	if !t.begun {
-		t.begun = true
+func (t *attempt) commitHeader() {
+	if !t.started {
+		t.started = true
 		h := t.ResponseWriter.Header()
 		clear(h)
 		maps.Copy(h, t.header)
 	}
 }
 
-// failed notes why a handler failed; it reports whether the request is taken back.
-func (t *attempt) failed(err error) bool {
-	t.again = !t.proposed && !t.begun && errors.Is(err, fleet.ErrNotLeader)
-	return t.again
+// markFailed records a handler error and reports whether the request will be retried.
+func (t *attempt) markFailed(err error) bool {
+	t.retry = !t.proposed && !t.started && errors.Is(err, fleet.ErrNotLeader)
+	return t.retry
 }
 
-// takenBack reports whether the request ends here with err for another member to take it up.
-func takenBack(ctx context.Context, err error) bool {
+// retryOnLeader records err and reports whether the request will be retried on another member.
+func retryOnLeader(ctx context.Context, err error) bool {
 	t, ok := ctx.Value(attemptKey{}).(*attempt)
-	return ok && t.failed(err)
+	return ok && t.markFailed(err)
 }
 
-// watched notes in a request's attempt what was proposed for it, and proposes nothing for a token that ended meanwhile: a
-// request may take as long as its body.
-type watched struct {
+// trackedConsensus records proposals in the request's attempt. It also rejects proposals whose token was revoked in the
+// meantime, because a slow body can delay a request.
+type trackedConsensus struct {
 	Consensus
-	still func(ctx context.Context) error
+	checkToken func(ctx context.Context) error
 }
 
-// note takes the result of whatever changes the log.
-func note(ctx context.Context, err error) {
+// markProposed records that the log may have changed, unless err is fleet.ErrNotLeader.
+func markProposed(ctx context.Context, err error) {
 	if t, ok := ctx.Value(attemptKey{}).(*attempt); ok && !errors.Is(err, fleet.ErrNotLeader) {
 		t.proposed = true
 	}
 }
 
 // Propose implements Consensus.
-func (w watched) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
-	if err := w.still(ctx); err != nil {
+func (w trackedConsensus) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
+	if err := w.checkToken(ctx); err != nil {
 		return nil, err
 	}
 	obj, err := w.Consensus.Propose(ctx, h, b)
-	note(ctx, err)
+	markProposed(ctx, err)
 	return obj, err
 }
 
 // Admit implements Consensus.
-func (w watched) Admit(ctx context.Context, id fleet.MemberID, addr string, known func() error) error {
+func (w trackedConsensus) Admit(ctx context.Context, id fleet.MemberID, addr string, known func() error) error {
 	err := w.Consensus.Admit(ctx, id, addr, known)
-	note(ctx, err)
+	markProposed(ctx, err)
 	return err
 }
 
 // Remove implements Consensus.
-func (w watched) Remove(ctx context.Context, id fleet.MemberID, retire func() error) error {
+func (w trackedConsensus) Remove(ctx context.Context, id fleet.MemberID, retire func() error) error {
 	err := w.Consensus.Remove(ctx, id, retire)
-	note(ctx, err)
+	markProposed(ctx, err)
 	return err
 }

@@ -16,11 +16,11 @@ import (
 
 const (
 	typeProblem = "application/problem+json"
-	// problemType and the kind make the type of a problem: a name, not an address.
+	// problemType is the URN prefix of problem types. The error kind is appended.
 	problemType = "urn:edgefleet:problem:"
 )
 
-// problemError is a Problem as huma writes it, with its headers.
+// problemError adapts a Problem and its response headers to huma.
 type problemError struct {
 	*client.Problem
 	header http.Header
@@ -35,21 +35,21 @@ func (p problemError) GetHeaders() http.Header { return p.header }
 // ContentType implements huma.ContentTypeFilter.
 func (problemError) ContentType(string) string { return typeProblem }
 
-// newProblem makes a problem whose status is not the one of its kind.
+// newProblem returns a problem with an explicit status.
 func newProblem(status int, kind, field, detail string) problemError {
 	return problemError{&client.Problem{
 		Type: problemType + kind, Title: http.StatusText(status), Status: status, Detail: detail, Kind: kind, Field: field,
 	}, http.Header{}}
 }
 
-// problem turns an error into what the caller sees. Internal errors show nothing but the ids of request and trace.
+// problem converts an error to a response. Internal errors expose only the request and trace IDs.
 func problem(err error, c caller) problemError {
 	var p problemError
 	if !errors.As(err, &p) {
 		k, e := fleet.KindOf(err), fleet.AsError(err)
 		p = newProblem(k.Status, k.Name, e.Field, e.Message)
 		if k.Status == http.StatusInternalServerError {
-			p.Field, p.Detail = "", "internal error; the members' logs have the request id"
+			p.Field, p.Detail = "", "internal error; search the control plane logs for the request ID"
 		}
 	}
 	p.RequestID, p.TraceID = c.requestID, c.traceID
@@ -66,7 +66,7 @@ func problem(err error, c caller) problemError {
 	return p
 }
 
-// retryError says when to try again.
+// retryError adds a Retry-After delay to an error.
 type retryError struct {
 	error
 	after time.Duration
@@ -78,11 +78,11 @@ func writeProblem(w http.ResponseWriter, p problemError) {
 	maps.Copy(w.Header(), p.header)
 	w.Header().Set("Content-Type", typeProblem)
 	w.WriteHeader(p.Status)
-	_ = json.NewEncoder(w).Encode(p) // a client that went away
+	_ = json.NewEncoder(w).Encode(p) // fails only if the client disconnected
 }
 
-// transformError makes huma's own errors, for example of validation, problems like ours: the first detail says which
-// field.
+// transformError converts huma's errors, such as validation failures, to problems. The field comes from the first
+// detail.
 func transformError(ctx huma.Context, _ string, v any) (any, error) {
 	e, ok := v.(*huma.ErrorModel)
 	if !ok {

@@ -10,43 +10,44 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// CallerLimits bound what one caller asks of one member: a token, a node, or an address without either. Zero fields mean
-// no limit.
+// CallerLimits limits the requests of a caller to a member. A caller is a token, a node or an anonymous address. Zero
+// means unlimited.
 type CallerLimits struct {
-	// Rate is how many requests a second a caller may send in the long run, Burst how many at once.
+	// Rate is the sustained number of requests per second, and Burst the token bucket size.
 	Rate, Burst int
-	// Concurrency is how many requests of a caller are under way; streams and reads that wait have limits of their own.
+	// Concurrency is the maximum number of in-flight requests per caller. Streams and blocking queries have separate
+	// limits.
 	Concurrency int
-	// Nodes is how many requests of all nodes together are under way: enrolments, renewals, polls and blobs.
+	// Nodes is the maximum number of in-flight enrollments, renewals, polls and blob downloads across all nodes.
 	Nodes int
 }
 
-// maxCallers bounds the callers that are counted one by one; beyond it, those that are new share one count.
+// maxCallers limits the individually tracked callers. Further callers share a bucket.
 const maxCallers = 100_000
 
-// crowded is the count that callers share who come when there are too many.
-const crowded = ""
+// overflowKey is the bucket shared by callers beyond maxCallers.
+const overflowKey = ""
 
-// callers counts the requests of each caller.
-type callers struct {
+// callerLimiter enforces the rate and concurrency limits of each caller.
+type callerLimiter struct {
 	limits CallerLimits
 
-	mu    sync.Mutex
-	known map[string]*callerCount
-	swept time.Time
+	mu      sync.Mutex
+	buckets map[string]*callerBucket
+	swept   time.Time
 }
 
-type callerCount struct {
+type callerBucket struct {
 	rate *rate.Limiter
 	open int
 }
 
-func newCallers(l CallerLimits) *callers {
-	return &callers{limits: l, known: map[string]*callerCount{}}
+func newCallerLimiter(l CallerLimits) *callerLimiter {
+	return &callerLimiter{limits: l, buckets: map[string]*callerBucket{}}
 }
 
-// limitKey is as whom a request is counted; empty if it is not, because it is of a member, or was counted by the member
-// that passed it on.
+// limitKey returns the caller's rate limit key. It is empty for members, which are exempt, and for forwarded requests,
+// which were already counted.
 func (c caller) limitKey() string {
 	switch {
 	case c.forwarded, c.member != "":
@@ -63,23 +64,24 @@ func (c caller) limitKey() string {
 	return "address/" + p.String()
 }
 
-// enter counts a request of the caller; leave must be called when it ends. A long one does not count as one under way.
-func (l *callers) enter(key string, long bool, now time.Time) (leave func(), err error) {
+// acquire admits a request. The caller must call release when it ends. Long-running requests do not count toward the
+// concurrency limit.
+func (l *callerLimiter) acquire(key string, long bool, now time.Time) (release func(), err error) {
 	if key == "" {
 		return func() {}, nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	c := l.count(key, now)
+	c := l.bucket(key, now)
 	if l.limits.Concurrency > 0 && !long && c.open >= l.limits.Concurrency {
-		err := fleet.NewError(fleet.ErrRateLimited, "", "%d requests of this caller are under way at this member, which is the limit: send fewer at a time, or raise api_concurrency", c.open)
+		err := fleet.NewError(fleet.ErrRateLimited, "", "this caller has reached its limit of %d concurrent requests on this member: send fewer at a time, or raise api_concurrency", c.open)
 		return nil, retryError{err, time.Second}
 	}
 	if l.limits.Rate > 0 {
 		r := c.rate.ReserveN(now, 1)
 		if wait := r.DelayFrom(now); !r.OK() || wait > 0 {
 			r.CancelAt(now)
-			err := fleet.NewError(fleet.ErrRateLimited, "", "this caller sends more than %d requests a second to this member: slow down, or raise api_rate and api_burst", l.limits.Rate)
+			err := fleet.NewError(fleet.ErrRateLimited, "", "this caller exceeds %d requests per second on this member: slow down, or raise api_rate and api_burst", l.limits.Rate)
 			return nil, retryError{err, wait}
 		}
 	}
@@ -94,26 +96,26 @@ func (l *callers) enter(key string, long bool, now time.Time) (leave func(), err
 	}, nil
 }
 
-// count is the caller's, made if it is new.
-func (l *callers) count(key string, now time.Time) *callerCount {
-	if c, ok := l.known[key]; ok {
+// bucket returns the bucket for key, creating it if needed.
+func (l *callerLimiter) bucket(key string, now time.Time) *callerBucket {
+	if c, ok := l.buckets[key]; ok {
 		return c
 	}
-	if len(l.known) >= maxCallers && now.Sub(l.swept) > time.Second {
+	if len(l.buckets) >= maxCallers && now.Sub(l.swept) > time.Second {
 		l.swept = now
-		for k, c := range l.known {
+		for k, c := range l.buckets {
 			if c.open == 0 && c.rate.TokensAt(now) >= float64(l.limits.Burst) {
-				delete(l.known, k)
+				delete(l.buckets, k)
 			}
 		}
 	}
-	if len(l.known) >= maxCallers {
-		key = crowded
-		if c, ok := l.known[key]; ok {
+	if len(l.buckets) >= maxCallers {
+		key = overflowKey
+		if c, ok := l.buckets[key]; ok {
 			return c
 		}
 	}
-	c := &callerCount{rate: rate.NewLimiter(rate.Limit(l.limits.Rate), max(1, l.limits.Burst))}
-	l.known[key] = c
+	c := &callerBucket{rate: rate.NewLimiter(rate.Limit(l.limits.Rate), max(1, l.limits.Burst))}
+	l.buckets[key] = c
 	return c
 }

@@ -10,9 +10,9 @@ import (
 )
 
 func (a *API) registerReleaseFindings() {
-	handle(a, op("finding-list", http.MethodGet, "/v1/release-findings", "Vulnerabilities that were found in releases of the edge hosts' programs", operators, fleet.PermNodesRead, fleet.DutyVulnerability), a.findingList)
-	handle(a, op("finding-add", http.MethodPost, "/v1/release-findings", "Record a vulnerability of a release", operators, fleet.PermNodesWrite, fleet.DutyVulnerability).changes(command.TypeReleaseFindingPut), a.findingAdd)
-	handle(a, op("finding-close", http.MethodPost, "/v1/release-findings/{release}/{name}/close", "Say that a vulnerability needs no more care, and why", operators, fleet.PermNodesWrite, fleet.DutyVulnerability).changes(command.TypeReleaseFindingClose).answering(http.StatusOK), a.findingClose)
+	handle(a, op("finding-list", http.MethodGet, "/v1/release-findings", "List vulnerabilities found in binary releases", operators, fleet.PermNodesRead, fleet.DutyVulnerability), a.findingList)
+	handle(a, op("finding-add", http.MethodPost, "/v1/release-findings", "Record a vulnerability in a release", operators, fleet.PermNodesWrite, fleet.DutyVulnerability).changes(command.TypeReleaseFindingPut), a.findingAdd)
+	handle(a, op("finding-close", http.MethodPost, "/v1/release-findings/{release}/{name}/close", "Close a vulnerability finding with a reason", operators, fleet.PermNodesWrite, fleet.DutyVulnerability).changes(command.TypeReleaseFindingClose).withStatus(http.StatusOK), a.findingClose)
 }
 
 func (a *API) findingList(_ context.Context, _ *ReadQuery) (*Body[client.Page[fleet.ReleaseFinding]], error) {
@@ -25,10 +25,10 @@ func (a *API) findingAdd(ctx context.Context, in *Input[client.ReleaseFindingAdd
 	return &Body[fleet.ReleaseFinding]{Body: f}, err
 }
 
-// FindingPath names a finding.
+// FindingPath identifies a finding.
 type FindingPath struct {
-	Release string `path:"release" maxLength:"40" doc:"version of the release, such as 1.4.2"`
-	Name    string `path:"name" maxLength:"63" doc:"what the finding is known by, such as cve-2027-1234"`
+	Release string `path:"release" maxLength:"40" doc:"Release version, such as 1.4.2."`
+	Name    string `path:"name" maxLength:"63" doc:"Identifier of the vulnerability, such as cve-2027-1234."`
 }
 
 func (a *API) findingClose(ctx context.Context, in *FindingPath) (*Body[fleet.ReleaseFinding], error) {

@@ -15,19 +15,19 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-func (a *API) registerReleases() {
-	handle(a, op("ruleset-list", http.MethodGet, "/v1/rulesets", "Releases of the managed rules, the newest first", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.rulesetList)
-	handle(a, op("ruleset-publish", http.MethodPost, "/v1/rulesets", "Publish a signed release of the managed rules; no node runs it yet", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeReleasePut), a.rulesetPublish)
-	handle(a, op("ruleset-file", http.MethodGet, "/v1/rulesets/{version}", "A release of the managed rules as it was published", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.rulesetFile)
-	handle(a, op("ruleset-withdraw", http.MethodPost, "/v1/rulesets/{version}/withdraw", "Withdraw a release: groups that run it go back, and no node loads it again", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeReleaseWithdraw).answering(http.StatusOK), a.rulesetWithdraw)
-	handle(a, op("ruleset-stage", http.MethodPost, "/v1/cluster/releases", "A member hands over the content of a release", membersOnly, fleet.PermMember, fleet.DutyCloud).locally().answering(http.StatusOK), a.releaseHold)
-	handle(a, op("release-content", http.MethodGet, "/v1/cluster/releases/{digest}", "A member fetches the content of a release", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.releaseContent)
+func (a *API) registerManagedRules() {
+	handle(a, op("ruleset-list", http.MethodGet, "/v1/rulesets", "List managed rules releases, newest first", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.rulesetList)
+	handle(a, op("ruleset-publish", http.MethodPost, "/v1/rulesets", "Publish a signed managed rules release. Publishing does not deploy it", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeReleasePut), a.rulesetPublish)
+	handle(a, op("ruleset-file", http.MethodGet, "/v1/rulesets/{version}", "Download a managed rules release", operators, fleet.PermNodesRead, fleet.DutyNodeCode), a.rulesetFile)
+	handle(a, op("ruleset-withdraw", http.MethodPost, "/v1/rulesets/{version}/withdraw", "Withdraw a managed rules release. Groups that run it roll back, and nodes never load it again", operators, fleet.PermNodesWrite, fleet.DutyNodeCode).changes(command.TypeReleaseWithdraw).withStatus(http.StatusOK), a.rulesetWithdraw)
+	handle(a, op("ruleset-stage", http.MethodPost, "/v1/cluster/releases", "Store a managed rules release on this member", membersOnly, fleet.PermMember, fleet.DutyCloud).locally().withStatus(http.StatusOK), a.releaseStore)
+	handle(a, op("release-content", http.MethodGet, "/v1/cluster/releases/{digest}", "Download the content of a managed rules release from this member", membersOnly, fleet.PermMember, fleet.DutyCloud).locally(), a.releaseContent)
 	a.huma.OpenAPI().Paths["/v1/cluster/releases/{digest}"].Get.Responses["200"].Content = map[string]*huma.MediaType{typeBlob: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
 }
 
-// RulesetPath names a release of the managed rules.
+// RulesetPath identifies a managed rules release.
 type RulesetPath struct {
-	Version string `path:"version" maxLength:"40" doc:"version of the release, such as 1.4.2"`
+	Version string `path:"version" maxLength:"40" doc:"Release version, such as 1.4.2."`
 }
 
 func (a *API) rulesetList(_ context.Context, _ *ReadQuery) (*Body[client.Page[client.ManagedRelease]], error) {
@@ -49,10 +49,10 @@ func (a *API) rulesetList(_ context.Context, _ *ReadQuery) (*Body[client.Page[cl
 	return &Body[client.Page[client.ManagedRelease]]{Body: client.Page[client.ManagedRelease]{Items: list}}, nil
 }
 
-// rulesetPublish commits a release when a majority of the members holds its content. Whose signatures count is for the nodes
-// to say.
+// rulesetPublish commits a release once a majority of members stores its content. The nodes decide which signatures to
+// trust.
 func (a *API) rulesetPublish(ctx context.Context, in *Input[release.File]) (*Body[fleet.ReleaseRecord], error) {
-	r, content, err := opened(in.Body)
+	r, content, err := openRelease(in.Body)
 	if err != nil {
 		return nil, err
 	}
@@ -79,8 +79,8 @@ func (a *API) rulesetPublish(ctx context.Context, in *Input[release.File]) (*Bod
 	return &Body[fleet.ReleaseRecord]{Body: rec}, err
 }
 
-// opened opens a release that somebody sent: it is their fault if it is damaged.
-func opened(f release.File) (fleet.Release, []byte, error) {
+// openRelease unpacks an uploaded release, reporting corruption as a client error.
+func openRelease(f release.File) (fleet.Release, []byte, error) {
 	r, content, err := f.Open()
 	if errors.Is(err, fleet.ErrCorrupt) {
 		err = fleet.Invalid("content", "%v", err)
@@ -111,14 +111,14 @@ func (a *API) rulesetFile(_ context.Context, in *RulesetPath) (*Body[release.Fil
 
 func (a *API) rulesetWithdraw(ctx context.Context, in *RulesetPath) (*Body[fleet.ReleaseRecord], error) {
 	if callerOf(ctx).reason == "" {
-		return nil, fleet.Invalid("reason", "say why release %s is withdrawn: others will ask", in.Version)
+		return nil, fleet.Invalid("reason", "give a reason for withdrawing release %s", in.Version)
 	}
 	r, err := propose[fleet.ReleaseRecord](ctx, a, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: in.Version})
 	return &Body[fleet.ReleaseRecord]{Body: r}, err
 }
 
-func (a *API) releaseHold(_ context.Context, in *Input[release.File]) (*Body[Empty], error) {
-	_, content, err := opened(in.Body)
+func (a *API) releaseStore(_ context.Context, in *Input[release.File]) (*Body[Empty], error) {
+	_, content, err := openRelease(in.Body)
 	if err != nil {
 		return nil, err
 	}

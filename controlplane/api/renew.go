@@ -11,14 +11,14 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-func (a *API) registerLocks() {
-	handle(a, op("node-unlock", http.MethodPost, "/v1/nodes/{id}/unlock", "End a node's lock, once the other machine is stopped", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeNodeUnlock).answering(http.StatusOK), a.nodeUnlock)
+func (a *API) registerNodeUnlock() {
+	handle(a, op("node-unlock", http.MethodPost, "/v1/nodes/{id}/unlock", "Unlock a node after the machine that duplicated its identity is stopped", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeNodeUnlock).withStatus(http.StatusOK), a.nodeUnlock)
 }
 
-// renew answers a node that proves its last key, by a signature and not by its certificate: that may have ended while the
-// machine was away.
+// renew renews a node's certificate. The node authenticates with a signature by its current key, because its
+// certificate may have expired while it was offline.
 func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[fleet.EnrollResponse], error) {
-	proof, err := a.proved(ctx, in.Body)
+	proof, err := a.verifyRenewal(ctx, in.Body)
 	if err != nil {
 		return nil, err
 	}
@@ -31,8 +31,8 @@ func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[f
 		return nil, err
 	}
 	c := callerOf(ctx)
-	c.node = id // it has proved that it is
-	b, err := a.rotation(id, proof, notAfter)
+	c.node = id // authenticated by the proof
+	b, err := a.renewalCommand(id, proof, notAfter)
 	if err != nil {
 		return nil, err
 	}
@@ -41,27 +41,27 @@ func (a *API) renew(ctx context.Context, in *Input[fleet.RenewRequest]) (*Body[f
 		return nil, err
 	}
 	if err := n.CheckAccess(); err != nil {
-		a.o.Telemetry.Logger.ErrorContext(ctx, "node locked: its identity is on two machines", "node", id, "source", c.source, "request_id", c.requestID, "reason", n.Lock.Reason)
+		a.o.Telemetry.Logger.ErrorContext(ctx, "node locked: identity in use on two machines", "node", id, "source", c.source, "request_id", c.requestID, "reason", n.Lock.Reason)
 		return nil, err
 	}
 	return &Body[fleet.EnrollResponse]{Body: a.enrollResponse(n, cert)}, nil
 }
 
-// rotation is the command of a renewal. While a member does not know that yet, nodes renew all the same; what looks like a
-// second machine has to wait.
-func (a *API) rotation(id fleet.NodeID, proof mtls.Renewal, notAfter time.Time) (command.Body, error) {
+// renewalCommand returns the command for a renewal. Until all members support NodeRotate it falls back to NodeRenew,
+// and defers renewals that look like a cloned identity.
+func (a *API) renewalCommand(id fleet.NodeID, proof mtls.Renewal, notAfter time.Time) (command.Body, error) {
 	v := a.view()
 	if format, older := command.Common(v.Members()); format < command.TypeNodeRotate.Since() {
 		if n, _ := v.Node(id); n.Identity.SPKI != proof.Last && n.Identity.SPKI != proof.Next {
-			return nil, fleet.NewError(fleet.ErrUnavailable, "", "node %s does not renew with its last key, which is not decided about before the members %v are upgraded: try again later", id, older)
+			return nil, fleet.NewError(fleet.ErrUnavailable, "", "node %s is not renewing with its current key, which cannot be resolved until members %v are upgraded: try again later", id, older)
 		}
 		return command.NodeRenew{ID: id, SPKI: proof.Next, NotAfter: notAfter}, nil
 	}
 	return command.NodeRotate{ID: id, From: proof.Last, SPKI: proof.Next, NotAfter: notAfter}, nil
 }
 
-// proved holds a renewal against the node's limits and the proof in it.
-func (a *API) proved(ctx context.Context, r fleet.RenewRequest) (mtls.Renewal, error) {
+// verifyRenewal checks a renewal's proof, the rate limit and the node's status.
+func (a *API) verifyRenewal(ctx context.Context, r fleet.RenewRequest) (mtls.Renewal, error) {
 	c, now := callerOf(ctx), a.o.Now()
 	if err := a.authLimiter.check(c.source, now); err != nil {
 		return mtls.Renewal{}, err
@@ -77,17 +77,19 @@ func (a *API) proved(ctx context.Context, r fleet.RenewRequest) (mtls.Renewal, e
 	proof, err := mtls.VerifyRenewal(cluster.ID, cluster.NodeCA, r)
 	if err != nil {
 		if errors.Is(err, fleet.ErrUnauthenticated) {
-			_ = a.authLimiter.recordFailure(c.source, "", now) // of no API token
+			_ = a.authLimiter.recordFailure(c.source, "", now) // no API token is involved
 		}
 		return proof, err
 	}
 	n, ok := v.Node(r.Node)
 	if !ok {
-		return proof, fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet (any more): enrol the machine with the token of `fleetctl node join-token`", r.Node)
+		return proof, fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet: enroll it with a token from `fleetctl node join-token`", r.Node)
 	}
-	if ended := n.Identity.NotAfter; now.Sub(ended) > fleet.MaxNodeAbsence {
-		return proof, fleet.NewError(fleet.ErrDenied, "node", "the last certificate of node %s ended at %s, more than %d days ago, which is too long to come back by its key: `fleetctl node revoke %[1]s`, and enrol the machine as a new node with the token of `fleetctl node join-token`",
-			n.ID, ended.UTC().Format(time.RFC3339), fleet.MaxNodeAbsence/(24*time.Hour))
+	if expiry := n.Identity.NotAfter; now.Sub(expiry) > fleet.MaxNodeAbsence {
+		return proof, fleet.NewError(fleet.ErrDenied, "node", "the last certificate of node %s expired at %s, more than %d days ago, so it cannot be renewed: run "+
+			"`fleetctl node revoke %[1]s`, then enroll the machine as a new node with a token from `fleetctl "+
+			"node join-token`",
+			n.ID, expiry.UTC().Format(time.RFC3339), fleet.MaxNodeAbsence/(24*time.Hour))
 	}
 	return proof, n.CheckAccess()
 }

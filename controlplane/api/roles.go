@@ -12,19 +12,19 @@ import (
 
 func (a *API) registerRoles() {
 	read, write := fleet.PermUsersRead, fleet.PermUsersWrite
-	handle(a, op("operator-role-list", http.MethodGet, "/v1/roles", "Built-in roles and the vendor's own", operators, read, fleet.DutyAccess), a.operatorRoleList)
-	handle(a, op("operator-role-create", http.MethodPost, "/v1/roles", "Make a role of the vendor: a named set of permissions", operators, write, fleet.DutyAccess).changes(command.TypeRolePut), a.operatorRoleCreate)
-	handle(a, op("operator-role-delete", http.MethodDelete, "/v1/roles/{id}", "Delete a role of the vendor that nobody has", operators, write, fleet.DutyAccess).changes(command.TypeRoleDelete), a.operatorRoleDelete)
-	handle(a, op("role-list", http.MethodGet, "/v1/tenants/{tenant}/roles", "Built-in roles and a tenant's own", tenantOwn, read, fleet.DutyConsole), a.roleList)
-	handle(a, op("role-create", http.MethodPost, "/v1/tenants/{tenant}/roles", "Make a role of a tenant: a named set of permissions", tenantOwn, write, fleet.DutyConsole).changes(command.TypeRolePut), a.roleCreate)
-	handle(a, op("role-delete", http.MethodDelete, "/v1/tenants/{tenant}/roles/{id}", "Delete a role of a tenant that nobody has", tenantOwn, write, fleet.DutyConsole).changes(command.TypeRoleDelete), a.roleDelete)
+	handle(a, op("operator-role-list", http.MethodGet, "/v1/roles", "List built-in and custom operator roles", operators, read, fleet.DutyAccess), a.operatorRoleList)
+	handle(a, op("operator-role-create", http.MethodPost, "/v1/roles", "Create a custom operator role", operators, write, fleet.DutyAccess).changes(command.TypeRolePut), a.operatorRoleCreate)
+	handle(a, op("operator-role-delete", http.MethodDelete, "/v1/roles/{id}", "Delete an unassigned operator role", operators, write, fleet.DutyAccess).changes(command.TypeRoleDelete), a.operatorRoleDelete)
+	handle(a, op("role-list", http.MethodGet, "/v1/tenants/{tenant}/roles", "List a tenant's built-in and custom roles", tenantOwn, read, fleet.DutyConsole), a.roleList)
+	handle(a, op("role-create", http.MethodPost, "/v1/tenants/{tenant}/roles", "Create a custom tenant role", tenantOwn, write, fleet.DutyConsole).changes(command.TypeRolePut), a.roleCreate)
+	handle(a, op("role-delete", http.MethodDelete, "/v1/tenants/{tenant}/roles/{id}", "Delete an unassigned tenant role", tenantOwn, write, fleet.DutyConsole).changes(command.TypeRoleDelete), a.roleDelete)
 
-	handle(a, op("access-show", http.MethodGet, "/v1/access", "What holds for everybody's access", operators, read, fleet.DutyAccess), a.accessShow)
-	handle(a, op("access-update", http.MethodPatch, "/v1/access", "Change what holds for everybody's access", operators, write, fleet.DutyAccess).changes(command.TypeAccessPut).withRevision(), a.accessUpdate)
-	handle(a, op("token-rotate", http.MethodPost, "/v1/whoami/rotate", "Replace the token that is used by a new one", anyToken, fleet.PermSelf, fleet.DutyConsole).changes(command.TypeTokenIssue).withoutKey(), a.tokenRotate)
+	handle(a, op("access-show", http.MethodGet, "/v1/access", "Get the access policy", operators, read, fleet.DutyAccess), a.accessShow)
+	handle(a, op("access-update", http.MethodPatch, "/v1/access", "Update the access policy", operators, write, fleet.DutyAccess).changes(command.TypeAccessPut).withRevision(), a.accessUpdate)
+	handle(a, op("token-rotate", http.MethodPost, "/v1/whoami/rotate", "Replace the caller's token with a new token", anyToken, fleet.PermSelf, fleet.DutyConsole).changes(command.TypeTokenIssue).withoutIdempotencyKey(), a.tokenRotate)
 }
 
-// RoleCreateInput makes a tenant's role.
+// RoleCreateInput is the request to create a tenant role.
 type RoleCreateInput struct {
 	TenantPath
 	Body client.RoleCreate
@@ -59,7 +59,7 @@ func (a *API) roleDelete(ctx context.Context, in *TenantObject) (*Body[Empty], e
 	return a.deleteRole(ctx, in.ID, in.tenant())
 }
 
-// roles lists all roles of a scope; there are few.
+// roles returns all roles of a scope. There are too few to paginate.
 func (a *API) roles(tenant fleet.TenantID) *rolePage {
 	out := client.Page[client.Role]{}
 	for _, name := range fleet.BuiltinRoles() {
@@ -81,13 +81,13 @@ func (a *API) createRole(ctx context.Context, tenant fleet.TenantID, in client.R
 		return nil, err
 	}
 	r, err := propose[fleet.CustomRole](ctx, a, command.RolePut{Role: fleet.CustomRole{
-		Key: fleet.RoleKey(in.Name, tenant), Name: in.Name, Tenant: tenant, Comment: in.Comment, Permissions: sorted(in.Permissions),
+		Key: fleet.RoleKey(in.Name, tenant), Name: in.Name, Tenant: tenant, Comment: in.Comment, Permissions: normalizePermissions(in.Permissions),
 	}})
 	return &roleBody{Body: roleView(r)}, err
 }
 
-// sorted is ps in order, each once.
-func sorted(ps []fleet.Permission) []fleet.Permission {
+// normalizePermissions returns ps sorted and deduplicated.
+func normalizePermissions(ps []fleet.Permission) []fleet.Permission {
 	if len(ps) == 0 {
 		return nil
 	}

@@ -10,23 +10,23 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func (a *API) registerRollouts() {
-	handle(a, op("canary-show", http.MethodGet, "/v1/groups/{name}/canary", "How tenants' own changes reach the nodes of a group", operators, fleet.PermNodesRead, fleet.DutyOperating), a.canaryShow)
-	handle(a, op("canary-set", http.MethodPost, "/v1/groups/{name}/canary", "Set for how long one node runs a tenant's change before the others get it", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeCanaryPolicyPut).answering(http.StatusOK), a.canarySet)
-	handle(a, op("change-list", http.MethodGet, "/v1/changes", "Tenants whose own changes not every node runs", operators, fleet.PermTenantsRead, fleet.DutyOperating), a.changeList)
-	handle(a, op("tenant-quarantine", http.MethodPost, "/v1/tenants/{tenant}/quarantine", "Keep the nodes at what they run of a tenant, whatever it changes", operators, fleet.PermTenantsWrite, fleet.DutyOperating).changes(command.TypeTenantQuarantine).answering(http.StatusOK), a.tenantQuarantine)
-	handle(a, op("tenant-unquarantine", http.MethodPost, "/v1/tenants/{tenant}/unquarantine", "Let a tenant's changes go on, by way of the canary", operators, fleet.PermTenantsWrite, fleet.DutyOperating).changes(command.TypeTenantQuarantine).answering(http.StatusOK), a.tenantRelease)
+func (a *API) registerCanary() {
+	handle(a, op("canary-show", http.MethodGet, "/v1/groups/{name}/canary", "Get a node group's canary policy for tenant changes", operators, fleet.PermNodesRead, fleet.DutyOperating), a.canaryShow)
+	handle(a, op("canary-set", http.MethodPost, "/v1/groups/{name}/canary", "Set a node group's canary bake time for tenant changes", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeCanaryPolicyPut).withStatus(http.StatusOK), a.canarySet)
+	handle(a, op("change-list", http.MethodGet, "/v1/changes", "List tenant changes that have not reached every node", operators, fleet.PermTenantsRead, fleet.DutyOperating), a.changeList)
+	handle(a, op("tenant-quarantine", http.MethodPost, "/v1/tenants/{tenant}/quarantine", "Quarantine a tenant, so that its changes are not deployed", operators, fleet.PermTenantsWrite, fleet.DutyOperating).changes(command.TypeTenantQuarantine).withStatus(http.StatusOK), a.tenantQuarantine)
+	handle(a, op("tenant-unquarantine", http.MethodPost, "/v1/tenants/{tenant}/unquarantine", "Lift a tenant's quarantine and resume its changes through the canary", operators, fleet.PermTenantsWrite, fleet.DutyOperating).changes(command.TypeTenantQuarantine).withStatus(http.StatusOK), a.tenantUnquarantine)
 }
 
 func (a *API) canaryShow(_ context.Context, in *GroupRead) (*Body[fleet.CanaryPolicy], error) {
 	p, ok := a.view().CanaryPolicy(fleet.GroupName(in.Name))
 	if !ok {
-		return nil, fleet.NewError(fleet.ErrNotFound, "group", "node group %s has no canary: the leader gives it one a moment after it was made, when all members are of this version", in.Name)
+		return nil, fleet.NewError(fleet.ErrNotFound, "group", "node group %s has no canary policy yet: the leader creates it shortly after the group, once all members run this version", in.Name)
 	}
 	return &Body[fleet.CanaryPolicy]{Body: p}, nil
 }
 
-// CanarySetInput sets how changes reach a group's nodes.
+// CanarySetInput is the request to set a group's canary policy.
 type CanarySetInput struct {
 	GroupPath
 	Body client.CanarySet
@@ -53,7 +53,7 @@ func (a *API) tenantQuarantine(ctx context.Context, in *TenantPath) (*Body[fleet
 	return a.quarantine(ctx, command.TenantQuarantine{Tenant: in.tenant()})
 }
 
-func (a *API) tenantRelease(ctx context.Context, in *TenantPath) (*Body[fleet.ChangeStatus], error) {
+func (a *API) tenantUnquarantine(ctx context.Context, in *TenantPath) (*Body[fleet.ChangeStatus], error) {
 	return a.quarantine(ctx, command.TenantQuarantine{Tenant: in.tenant(), Lift: true})
 }
 
@@ -69,10 +69,10 @@ func (a *API) quarantine(ctx context.Context, b command.TenantQuarantine) (*Body
 	return &Body[fleet.ChangeStatus]{Body: s}, err
 }
 
-// change is where a tenant's changes of one kind stand in v; nil when every node runs them.
-func change(v *state.View, t fleet.TenantID, about func(fleet.TenantRollout) bool) *fleet.ChangeStatus {
+// changeStatus returns the status of the tenant's pending change if matches selects it, or nil.
+func changeStatus(v *state.View, t fleet.TenantID, matches func(fleet.TenantRollout) bool) *fleet.ChangeStatus {
 	r, ok := v.TenantRollout(t)
-	if !ok || !about(r) {
+	if !ok || !matches(r) {
 		return nil
 	}
 	s := r.Status()

@@ -15,21 +15,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// A tenant's rules as they were are made of those of now and the audit log, whose entries have each changed rule before
-// and after: what is kept for ever anyway needs no second history.
+// registerRuleHistory registers the ruleset history operations. Past versions are reconstructed from the current rules
+// and the audit log, which records every rule before and after each change.
 
 func (a *API) registerRuleHistory() {
-	handle(a, op("ruleset-history", http.MethodGet, "/v1/tenants/{tenant}/ruleset/versions", "Changes of a tenant's rules, the newest first; the number of each names the rules after it", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.rulesetHistory)
-	handle(a, op("ruleset-at", http.MethodGet, "/v1/tenants/{tenant}/ruleset/versions/{version}", "A tenant's rules as they were after a change", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.rulesetAt)
+	handle(a, op("ruleset-history", http.MethodGet, "/v1/tenants/{tenant}/ruleset/versions", "List the versions of a tenant's rules, newest first", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.rulesetHistory)
+	handle(a, op("ruleset-at", http.MethodGet, "/v1/tenants/{tenant}/ruleset/versions/{version}", "Get a tenant's rules at a past version", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.rulesetAt)
 }
 
-// maxHistory bounds the changes that are undone to find out how rules were.
+// maxHistory limits the changes that are undone to reconstruct a version.
 const maxHistory = 20_000
 
-// historyPage is how many entries are read at a time.
+// historyPage is the number of audit entries read at a time.
 const historyPage = 500
 
-// changedRules are the rules that an entry of the audit log is about, before and after it; false when it is about others.
+// changedRules returns the rules before and after an audit entry. ok is false if the entry does not change rules.
 func changedRules(e fleet.AuditEntry) (before, after []fleet.Rule, ok bool, err error) {
 	read := func(raw json.RawMessage) (out []fleet.Rule, err error) {
 		if len(raw) == 0 {
@@ -60,7 +60,7 @@ func changedRules(e fleet.AuditEntry) (before, after []fleet.Rule, ok bool, err 
 	return before, after, true, err
 }
 
-// RulesetHistoryInput asks for changes.
+// RulesetHistoryInput is the request to list ruleset versions.
 type RulesetHistoryInput struct {
 	TenantPath
 	ListQuery
@@ -70,7 +70,7 @@ func (a *API) rulesetHistory(ctx context.Context, in *RulesetHistoryInput) (*Bod
 	q := audit.Query{Tenant: in.tenant(), Newest: true, Limit: historyPage}
 	var err error
 	if q.After, err = strconv.ParseUint(cmp.Or(in.Cursor, "0"), 10, 64); err != nil {
-		return nil, fleet.Invalid("query.cursor", "%q is not a cursor of this list: use next of the page before", in.Cursor)
+		return nil, fleet.Invalid("query.cursor", "%q is not a valid cursor: use the next value of the previous page", in.Cursor)
 	}
 	out := client.Page[client.RulesetVersion]{Items: []client.RulesetVersion{}}
 	for {
@@ -90,7 +90,7 @@ func (a *API) rulesetHistory(ctx context.Context, in *RulesetHistoryInput) (*Bod
 				out.Next = itoa(out.Items[in.Limit-1].Version)
 				return &Body[client.Page[client.RulesetVersion]]{Body: out}, nil
 			}
-			out.Items = append(out.Items, version(e, before, after))
+			out.Items = append(out.Items, rulesetVersion(e, before, after))
 		}
 		if q.After = p.Next; q.After == 0 {
 			return &Body[client.Page[client.RulesetVersion]]{Body: out}, nil
@@ -98,38 +98,38 @@ func (a *API) rulesetHistory(ctx context.Context, in *RulesetHistoryInput) (*Bod
 	}
 }
 
-// version is an entry as a version of the rules.
-func version(e fleet.AuditEntry, before, after []fleet.Rule) client.RulesetVersion {
+// rulesetVersion summarizes an audit entry as a ruleset version.
+func rulesetVersion(e fleet.AuditEntry, before, after []fleet.Rule) client.RulesetVersion {
 	v := client.RulesetVersion{Version: e.Seq, Time: e.Time, By: e.Name, Reason: e.Reason}
-	was := map[fleet.RuleID]bool{}
+	existed := map[fleet.RuleID]bool{}
 	for _, r := range before {
-		was[r.ID] = true
+		existed[r.ID] = true
 	}
 	for _, r := range after {
-		if was[r.ID] {
+		if existed[r.ID] {
 			v.Changed = append(v.Changed, r.ID)
-			delete(was, r.ID)
+			delete(existed, r.ID)
 		} else {
 			v.Added = append(v.Added, r.ID)
 		}
 	}
-	v.Deleted = slices.Sorted(maps.Keys(was))
+	v.Deleted = slices.Sorted(maps.Keys(existed))
 	return v
 }
 
-// RulesetAtInput names a version.
+// RulesetAtInput identifies a ruleset version.
 type RulesetAtInput struct {
 	TenantPath
-	Version uint64 `path:"version" minimum:"1" doc:"number of a change in the history"`
+	Version uint64 `path:"version" minimum:"1" doc:"Version number from the ruleset history."`
 	ReadQuery
 }
 
 func (a *API) rulesetAt(ctx context.Context, in *RulesetAtInput) (*Body[client.RulesetSnapshot], error) {
-	now := map[fleet.RuleID]fleet.RuleSpec{}
+	specs := map[fleet.RuleID]fleet.RuleSpec{}
 	for _, r := range a.view().RulesOf(in.tenant()) {
-		now[r.ID] = r.Spec
+		specs[r.ID] = r.Spec
 	}
-	if err := a.sameLife(ctx, in.tenant(), in.Version); err != nil {
+	if err := a.checkHistoryIntact(ctx, in.tenant(), in.Version); err != nil {
 		return nil, err
 	}
 	q := audit.Query{Tenant: in.tenant(), Newest: true, Limit: historyPage}
@@ -144,9 +144,9 @@ func (a *API) rulesetAt(ctx context.Context, in *RulesetAtInput) (*Body[client.R
 			case err != nil:
 				return nil, err
 			case ok && e.Seq == in.Version:
-				return &Body[client.RulesetSnapshot]{Body: snapshotOf(in.Version, now)}, nil
+				return &Body[client.RulesetSnapshot]{Body: snapshotOf(in.Version, specs)}, nil
 			case e.Seq < in.Version:
-				return nil, noVersion(in.Version)
+				return nil, versionNotFoundError(in.Version)
 			case !ok:
 				continue
 			}
@@ -154,25 +154,25 @@ func (a *API) rulesetAt(ctx context.Context, in *RulesetAtInput) (*Body[client.R
 				return nil, fleet.NewError(fleet.ErrTooLarge, "version", "version %d is more than %d changes ago", in.Version, maxHistory)
 			}
 			for _, r := range after {
-				delete(now, r.ID)
+				delete(specs, r.ID)
 			}
 			for _, r := range before {
-				now[r.ID] = r.Spec
+				specs[r.ID] = r.Spec
 			}
 		}
 		if q.After = p.Next; q.After == 0 {
-			return nil, noVersion(in.Version)
+			return nil, versionNotFoundError(in.Version)
 		}
 	}
 }
 
-func noVersion(n uint64) error {
+func versionNotFoundError(n uint64) error {
 	return fleet.NewError(fleet.ErrNotFound, "version", "the tenant's rules have no version %d: see 'fleetctl ruleset history'", n)
 }
 
-// sameLife refuses versions of before the tenant was deleted and made anew, or of before the cluster's state was restored:
-// what came in between is not in the entries about rules.
-func (a *API) sameLife(ctx context.Context, t fleet.TenantID, version uint64) error {
+// checkHistoryIntact rejects a version that predates a tenant deletion or a cluster restore. Both change rules without
+// rule audit entries.
+func (a *API) checkHistoryIntact(ctx context.Context, t fleet.TenantID, version uint64) error {
 	for _, q := range []audit.Query{{Tenant: t, Operation: command.TypeTenantDelete.String()}, {Operation: command.TypeClusterRestore.String()}} {
 		q.Newest, q.Limit = true, 1
 		p, err := a.o.Audit.List(ctx, q)
@@ -180,7 +180,7 @@ func (a *API) sameLife(ctx context.Context, t fleet.TenantID, version uint64) er
 			return err
 		}
 		if len(p.Entries) > 0 && p.Entries[0].Seq > version {
-			return fleet.NewError(fleet.ErrConflict, "version", "version %d is of before %s at %s, which changed rules without a version: only later ones can be had",
+			return fleet.NewError(fleet.ErrConflict, "version", "version %d predates %s at %s, which changed rules without recording a version: only later versions are available",
 				version, p.Entries[0].Operation, p.Entries[0].Time.UTC().Format("2006-01-02 15:04"))
 		}
 	}

@@ -23,18 +23,18 @@ func (a *API) registerRules() {
 	a.registerLists()
 	a.registerTriggers()
 	a.registerDataManifest()
-	handle(a, op("rule-list", http.MethodGet, "/v1/tenants/{tenant}/rules", "A tenant's rules", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.ruleList)
-	handle(a, op("rule-create", http.MethodPost, "/v1/tenants/{tenant}/rules", "Add a rule; it is compiled as the nodes will compile it", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeRulePut), a.ruleCreate)
-	handle(a, op("rule-test", http.MethodPost, "/v1/tenants/{tenant}/rules/test", "Which rules a request would match", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).answering(http.StatusOK), a.ruleTest)
-	handle(a, op("rule-show", http.MethodGet, "/v1/tenants/{tenant}/rules/{id}", "A rule", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.ruleShow)
+	handle(a, op("rule-list", http.MethodGet, "/v1/tenants/{tenant}/rules", "List a tenant's rules", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.ruleList)
+	handle(a, op("rule-create", http.MethodPost, "/v1/tenants/{tenant}/rules", "Create a rule. It is validated with the compiler that the nodes use", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeRulePut), a.ruleCreate)
+	handle(a, op("rule-test", http.MethodPost, "/v1/tenants/{tenant}/rules/test", "Test which rules match a sample request", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).withStatus(http.StatusOK), a.ruleTest)
+	handle(a, op("rule-show", http.MethodGet, "/v1/tenants/{tenant}/rules/{id}", "Get a rule", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.ruleShow)
 	handle(a, op("rule-delete", http.MethodDelete, "/v1/tenants/{tenant}/rules/{id}", "Delete a rule", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeRuleDelete).withRevision(), a.ruleDelete)
-	handle(a, op("ruleset-status", http.MethodGet, "/v1/tenants/{tenant}/ruleset/status", "Convergence receipt: which nodes run what was committed", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.rulesetStatus)
+	handle(a, op("ruleset-status", http.MethodGet, "/v1/tenants/{tenant}/ruleset/status", "Get the propagation status of a tenant's configuration across the nodes", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.rulesetStatus)
 }
 
-// RuleList selects rules.
+// RuleList filters the rule list.
 type RuleList struct {
 	TenantList
-	Kind string `query:"kind" maxLength:"32" doc:"only this kind of rule, such as vpatch" example:"vpatch"`
+	Kind string `query:"kind" maxLength:"32" doc:"Filter by rule kind, such as vpatch." example:"vpatch"`
 }
 
 func (a *API) ruleList(_ context.Context, in *RuleList) (*Body[client.Page[client.RuleView]], error) {
@@ -51,11 +51,11 @@ func (a *API) ruleList(_ context.Context, in *RuleList) (*Body[client.Page[clien
 func (a *API) ruleView(r fleet.Rule) client.RuleView {
 	return client.RuleView{
 		Rule: r, Expired: r.Spec.Expired(a.o.Now()),
-		Change: change(a.view(), r.Tenant, func(t fleet.TenantRollout) bool { return t.ChangedRule(r.ID, r.Spec) }),
+		Change: changeStatus(a.view(), r.Tenant, func(t fleet.TenantRollout) bool { return t.ChangedRule(r.ID, r.Spec) }),
 	}
 }
 
-// TenantObjectRead names an object of a tenant to read.
+// TenantObjectRead is the request to read a tenant's object.
 type TenantObjectRead struct {
 	TenantObject
 	ReadQuery
@@ -69,7 +69,7 @@ func (a *API) ruleShow(_ context.Context, in *TenantObjectRead) (*Body[client.Ru
 	return &Body[client.RuleView]{Body: a.ruleView(r)}, nil
 }
 
-// RuleCreateInput adds a rule.
+// RuleCreateInput is the request to create a rule.
 type RuleCreateInput struct {
 	TenantPath
 	Body client.RuleCreate
@@ -77,20 +77,21 @@ type RuleCreateInput struct {
 
 func (a *API) ruleCreate(ctx context.Context, in *RuleCreateInput) (*Body[fleet.Rule], error) {
 	id := orDefault(in.Body.ID, fleet.RuleID(newID("rule")))
-	if err := a.admit(in.tenant(), id, in.Body.Spec); err != nil {
+	if err := a.validateRule(in.tenant(), id, in.Body.Spec); err != nil {
 		return nil, err
 	}
 	r, err := propose[fleet.Rule](ctx, a, command.RulePut{Put: command.Put{Create: true}, ID: id, Tenant: in.tenant(), Spec: in.Body.Spec})
 	return &Body[fleet.Rule]{Body: r}, err
 }
 
-// admit compiles a rule by itself, so that an error names its field, and the tenant's rules with it as nodes will.
-func (a *API) admit(tenant fleet.TenantID, id fleet.RuleID, spec fleet.RuleSpec) error {
+// validateRule compiles the rule alone, so that errors name its fields, and then together with the tenant's other
+// rules, as nodes do.
+func (a *API) validateRule(tenant fleet.TenantID, id fleet.RuleID, spec fleet.RuleSpec) error {
 	if err := rules.Validate(spec); err != nil {
 		return err
 	}
 	if spec.Expired(a.o.Now()) {
-		return fleet.Invalid("expires_at", "the rule would have ended at %s already", spec.ExpiresAt.UTC().Format(time.RFC3339))
+		return fleet.Invalid("expires_at", "the expiry time %s is in the past", spec.ExpiresAt.UTC().Format(time.RFC3339))
 	}
 	bundle := []fleet.BundleRule{{ID: id, Spec: spec}}
 	for _, r := range a.view().RulesOf(tenant) {
@@ -98,7 +99,7 @@ func (a *API) admit(tenant fleet.TenantID, id fleet.RuleID, spec fleet.RuleSpec)
 			bundle = append(bundle, fleet.BundleRule{ID: r.ID, Spec: r.Spec})
 		}
 	}
-	slices.Reverse(bundle) // the new one last: what goes beyond a limit is its
+	slices.Reverse(bundle) // put the new rule last, so that limit errors name it
 	_, err := rules.Admit(bundle)
 	return err
 }
@@ -108,7 +109,7 @@ func (a *API) ruleDelete(ctx context.Context, in *TenantObject) (*Body[Empty], e
 	return &Body[Empty]{}, err
 }
 
-// RuleTestInput tests rules.
+// RuleTestInput is the request to test rules.
 type RuleTestInput struct {
 	TenantPath
 	Body client.RuleTest
@@ -145,12 +146,12 @@ func (a *API) ruleTest(_ context.Context, in *RuleTestInput) (*Body[client.Page[
 	return &Body[client.Page[client.RuleMatch]]{Body: out}, nil
 }
 
-// RulesetStatusInput asks for a receipt.
+// RulesetStatusInput is the request for propagation status.
 type RulesetStatusInput struct {
 	TenantPath
-	Kind string `query:"kind" enum:"config,ruleset,certs,lists" default:"ruleset" doc:"kind of head"`
+	Kind string `query:"kind" enum:"config,ruleset,certs,lists" default:"ruleset" doc:"Manifest kind."`
 	ReadQuery
-	Brief bool `query:"summary" doc:"count the nodes that wait, and do not list them: for who asks often of a large group"`
+	Brief bool `query:"summary" doc:"Return counts without listing the waiting nodes. Use it when polling a large group."`
 }
 
 func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[client.RulesetStatus], error) {
@@ -166,22 +167,22 @@ func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[cl
 	}
 	s := client.RulesetStatus{Group: h.Group, Kind: kind, Version: h.Version, Root: h.Root, Committed: h.UpdatedAt}
 	if a.o.Library != nil {
-		// The head may not have caught up with a change that was just answered: derive what it should be.
+		// The manifest may lag a change that was just committed, so derive the expected root.
 		if err := a.o.Library.Refresh(v); err != nil {
 			return nil, err
 		}
 		s.Pending = a.o.Library.Root(t.Spec.Group, kind) != h.Root
 	}
-	s.Change = change(v, t.ID, func(r fleet.TenantRollout) bool { return r.Affects(kind) })
+	s.Change = changeStatus(v, t.ID, func(r fleet.TenantRollout) bool { return r.Affects(kind) })
 	s.Pending = s.Pending || s.Change != nil
-	var took []float64
+	var latencies []float64
 	for n := range v.EachNodeOf(t.Spec.Group) {
 		s.Nodes++
 		r, _ := n.Observed.Manifest(kind)
-		refused := n.Observed.RejectionReason(t.ID, kind)
-		if !s.Pending && n.Observed.State == fleet.NodeUp && r.Applied(h.Version) && refused == "" {
+		rejection := n.Observed.RejectionReason(t.ID, kind)
+		if !s.Pending && n.Observed.State == fleet.NodeUp && r.Applied(h.Version) && rejection == "" {
 			s.Live++
-			took = append(took, max(0, r.AppliedAt.Sub(h.UpdatedAt).Seconds()))
+			latencies = append(latencies, max(0, r.AppliedAt.Sub(h.UpdatedAt).Seconds()))
 			continue
 		}
 		if in.Brief {
@@ -189,22 +190,22 @@ func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[cl
 		}
 		w := client.WaitingNode{Node: n.ID, State: n.Observed.State}
 		if s.Change != nil {
-			w.Reason = "runs what was before the change"
+			w.Reason = "runs the previous version"
 			if s.Change.State == fleet.RolloutCanary && s.Change.Node == n.ID {
-				w.Reason = "tries the change"
+				w.Reason = "is the canary for the change"
 			}
 		} else if s.Pending {
-			w.Reason = "the next version is being made"
+			w.Reason = "the next version is being built"
 		} else if r.Version == h.Version {
-			w.Reason = cmp.Or(r.Reason, refused)
+			w.Reason = cmp.Or(r.Reason, rejection)
 		}
 		s.Waiting = append(s.Waiting, w)
 	}
-	s.P50, s.P99 = percentile(took, 0.5), percentile(took, 0.99)
+	s.P50, s.P99 = percentile(latencies, 0.5), percentile(latencies, 0.99)
 	return &Body[client.RulesetStatus]{Body: s}, nil
 }
 
-// percentile is the nearest-rank percentile; 0 without samples.
+// percentile returns the nearest-rank percentile, or zero without samples.
 func percentile[T cmp.Ordered](samples []T, p float64) T {
 	var zero T
 	if len(samples) == 0 {

@@ -20,14 +20,14 @@ import (
 )
 
 func (a *API) registerRuleSets() {
-	handle(a, op("rule-update", http.MethodPut, "/v1/tenants/{tenant}/rules/{id}", "Replace what a rule says; If-None-Match: * makes a new one", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeRulePut).withRevision(), a.ruleUpdate)
-	handle(a, op("rule-explain", http.MethodPost, "/v1/tenants/{tenant}/rules/explain", "How a request is judged: mode, conditions, points, rules, masks, outcome", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).answering(http.StatusOK), a.ruleExplain)
-	handle(a, op("rule-impact", http.MethodPost, "/v1/tenants/{tenant}/rules/impact", "Share of the last week's events that a false-positive fix takes out, from this member's store", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).answering(http.StatusOK).locally(), a.ruleImpact)
-	handle(a, op("rule-suggest", http.MethodGet, "/v1/tenants/{tenant}/rules/suggestions", "Rules that the last week's events and the use of endpoints speak for, with their evidence; nothing is applied; from this member's store", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).locally(), a.ruleSuggest)
-	handle(a, op("rule-import", http.MethodPost, "/v1/tenants/{tenant}/rules/import", "Write many rules, all or none", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeRulesImport).answering(http.StatusOK), a.ruleImport)
+	handle(a, op("rule-update", http.MethodPut, "/v1/tenants/{tenant}/rules/{id}", "Replace a rule, or create it with If-None-Match: *", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeRulePut).withRevision(), a.ruleUpdate)
+	handle(a, op("rule-explain", http.MethodPost, "/v1/tenants/{tenant}/rules/explain", "Explain how a sample request is inspected: mode, conditions, points, rules, masks and outcome", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).withStatus(http.StatusOK), a.ruleExplain)
+	handle(a, op("rule-impact", http.MethodPost, "/v1/tenants/{tenant}/rules/impact", "Estimate the share of last week's events that a false-positive fix would suppress", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).withStatus(http.StatusOK).locally(), a.ruleImpact)
+	handle(a, op("rule-suggest", http.MethodGet, "/v1/tenants/{tenant}/rules/suggestions", "Suggest rules, with evidence, from last week's events and endpoint usage. Nothing is applied", tenantOwn, fleet.PermRulesRead, fleet.DutyRules).locally(), a.ruleSuggest)
+	handle(a, op("rule-import", http.MethodPost, "/v1/tenants/{tenant}/rules/import", "Import rules atomically", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeRulesImport).withStatus(http.StatusOK), a.ruleImport)
 }
 
-// RuleUpdateInput replaces a rule.
+// RuleUpdateInput is the request to replace a rule.
 type RuleUpdateInput struct {
 	TenantObject
 	Body client.RuleUpdate
@@ -35,17 +35,17 @@ type RuleUpdateInput struct {
 
 func (a *API) ruleUpdate(ctx context.Context, in *RuleUpdateInput) (*Body[fleet.Rule], error) {
 	id := fleet.RuleID(in.ID)
-	if err := a.admit(in.tenant(), id, in.Body.Spec); err != nil {
+	if err := a.validateRule(in.tenant(), id, in.Body.Spec); err != nil {
 		return nil, err
 	}
 	r, err := propose[fleet.Rule](ctx, a, command.RulePut{Put: precondition(ctx), ID: id, Tenant: in.tenant(), Spec: in.Body.Spec})
 	return &Body[fleet.Rule]{Body: r}, err
 }
 
-// inspected is how much of a body nodes look at.
-const inspected = 128 << 10
+// inspectedBodyBytes is the size of the body prefix that is parsed for inspection.
+const inspectedBodyBytes = 128 << 10
 
-// RuleExplainInput asks how a request is judged.
+// RuleExplainInput is the request to explain an inspection.
 type RuleExplainInput struct {
 	TenantPath
 	Body client.RuleExplain
@@ -72,7 +72,7 @@ func (a *API) ruleExplain(ctx context.Context, in *RuleExplainInput) (*Body[clie
 	if err != nil {
 		return nil, err
 	}
-	req := q.ParseFrom(from, inspected)
+	req := q.ParseFrom(from, inspectedBodyBytes)
 	var bundle []fleet.BundleRule
 	for _, r := range a.view().RulesOf(in.tenant()) {
 		bundle = append(bundle, fleet.BundleRule{ID: r.ID, Spec: r.Spec})
@@ -91,25 +91,25 @@ func (a *API) ruleExplain(ctx context.Context, in *RuleExplainInput) (*Body[clie
 	out := client.RuleExplanation{Host: h.Name, Explanation: set.Explain(rules.ExplainInput{
 		Host: h.Spec.Mode, Source: source, Limited: in.Body.Limited, Policy: h.Spec.FailPolicy, Request: req, Now: a.o.Now(),
 	})}
-	out.Masks = hideMasked(&out.Explanation, set.Mask(a.o.Now()), req)
+	out.Masks = markMasked(&out.Explanation, set.Mask(a.o.Now()), req)
 	if !rules.Inspects(out.Mode.Mode, source) || in.Body.Limited && len(out.Limits) > 0 {
-		out.Note = "the managed rules do not look at this request"
+		out.Note = "the managed rules do not inspect this request"
 		return &Body[client.RuleExplanation]{Body: out}, nil
 	}
-	err = a.judge(ctx, &out, sample.Case{
+	err = a.addManagedVerdict(ctx, &out, sample.Case{
 		Request: q, Client: in.Body.Client, Host: h.Name, Mode: h.Spec.Mode, Source: source, Policy: h.Spec.FailPolicy, Sensitivity: h.Spec.Sensitivity,
 		Rules: bundle, Switches: switches,
 	})
 	if err != nil {
-		out.Note = "what the managed rules find in this request is not in this explanation: " + fleet.AsError(err).Message
+		out.Note = "this explanation excludes the managed rules: " + fleet.AsError(err).Message
 	}
 	return &Body[client.RuleExplanation]{Body: out}, nil
 }
 
-// judge adds what the managed rules say, which only the nodes' program knows.
-func (a *API) judge(ctx context.Context, out *client.RuleExplanation, c sample.Case) error {
+// addManagedVerdict adds the result of the managed rules, which only the node binary can evaluate.
+func (a *API) addManagedVerdict(ctx context.Context, out *client.RuleExplanation, c sample.Case) error {
 	if a.o.Inspect == nil {
-		return fleet.NewError(fleet.ErrUnavailable, "edgenode", "there is no program here that judges by them")
+		return fleet.NewError(fleet.ErrUnavailable, "edgenode", "this member has no edgenode binary to evaluate them")
 	}
 	if h, ok := a.view().Host(c.Host); ok {
 		t, _ := a.view().Tenant(h.Tenant)
@@ -131,7 +131,7 @@ func (a *API) judge(ctx context.Context, out *client.RuleExplanation, c sample.C
 	return nil
 }
 
-// hostOfSample is the tenant's host that q is for; q gets its instance.
+// hostOfSample returns the tenant's host for q and copies the host's instance and path settings into q.
 func (a *API) hostOfSample(tenant fleet.TenantID, q *sample.Request) (fleet.Host, error) {
 	name, _, err := q.Parse(0).Attribute("host")
 	if err != nil {
@@ -143,7 +143,7 @@ func (a *API) hostOfSample(tenant fleet.TenantID, q *sample.Request) (fleet.Host
 	return h, err
 }
 
-// servingHost is the tenant's host that serves a name: itself, or the wildcard over it.
+// servingHost returns the tenant's host that serves name, either exactly or by wildcard.
 func (a *API) servingHost(tenant fleet.TenantID, name fleet.HostName) (fleet.Host, error) {
 	names := []fleet.HostName{name}
 	if _, parent, ok := strings.Cut(string(name), "."); ok {
@@ -157,8 +157,9 @@ func (a *API) servingHost(tenant fleet.TenantID, name fleet.HostName) (fleet.Hos
 	return fleet.Host{}, fleet.NewError(fleet.ErrNotFound, "host", "%s is not a host of tenant %s: explain a request to one of its hosts", name, tenant)
 }
 
-// hideMasked marks the points that do not leave a node. The caller wrote the request, and so sees its values.
-func hideMasked(e *rules.Explanation, masks *mask.Set, req *request.Request) []string {
+// markMasked flags the masked points in e and returns them. Their values stay visible, because the caller supplied
+// them.
+func markMasked(e *rules.Explanation, masks *mask.Set, req *request.Request) []string {
 	m := masks.Apply(req)
 	for i, v := range req.All() {
 		if i < len(e.Points) {
@@ -172,7 +173,7 @@ func hideMasked(e *rules.Explanation, masks *mask.Set, req *request.Request) []s
 	return points
 }
 
-// RuleImportInput writes many rules.
+// RuleImportInput is the request to import rules.
 type RuleImportInput struct {
 	TenantPath
 	Body client.RuleImport
@@ -232,7 +233,7 @@ func (a *API) ruleImport(ctx context.Context, in *RuleImportInput) (*Body[client
 	return &Body[client.RuleImportResult]{Body: client.RuleImportResult{Added: done.Added, Changed: done.Changed, Deleted: done.Deleted, Unchanged: done.Unchanged}}, err
 }
 
-// sameSpec compares what two specs say; an empty list is none.
+// sameSpec reports whether two specs are equal, treating empty and nil lists alike.
 func sameSpec(a, b fleet.RuleSpec) bool {
 	if !a.ExpiresAt.Equal(b.ExpiresAt) {
 		return false
@@ -256,14 +257,14 @@ func sameSpec(a, b fleet.RuleSpec) bool {
 	return reflect.DeepEqual(a, b)
 }
 
-// How much of the past an impact is made of.
+// Limits of an impact estimate.
 const (
 	impactDays   = 7
 	impactEvents = 5_000
 	maxExamples  = 5
 )
 
-// RuleImpactInput asks what a rule would have touched.
+// RuleImpactInput is the request to estimate a rule's impact.
 type RuleImpactInput struct {
 	TenantPath
 	Body client.RuleImpact
@@ -275,7 +276,7 @@ func (a *API) ruleImpact(ctx context.Context, in *RuleImpactInput) (*Body[client
 		return nil, err
 	}
 	out := client.RuleImpactResult{Days: impactDays}
-	out.Partial, err = a.lastWeek(ctx, in.tenant(), func(e fleet.Event) {
+	out.Partial, err = a.visitRecentEvents(ctx, in.tenant(), func(e fleet.Event) {
 		hits := int(e.Hits())
 		out.Events += hits
 		if !touches(e) {

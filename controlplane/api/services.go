@@ -8,8 +8,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// putHost commits a host's spec. before are the origins that it has now: services among them may stay, also where they are
-// not followed any more.
+// putHost commits a host's spec. before lists its current origins. Consul services among them may stay even if Consul
+// is no longer configured.
 func (a *API) putHost(ctx context.Context, before []fleet.Origin, put command.HostPut) (fleet.Host, error) {
 	if err := put.Spec.CheckCAs(); err != nil {
 		return fleet.Host{}, err
@@ -25,7 +25,8 @@ func (a *API) putHost(ctx context.Context, before []fleet.Origin, put command.Ho
 			return fleet.Host{}, err
 		}
 		if !a.o.Consul && !slices.ContainsFunc(before, func(b fleet.Origin) bool { return b.URL == o.URL }) {
-			return fleet.Host{}, fleet.Invalid("origin", "%s: this cluster has no Consul, so that nobody knows where that is: an operator can set consul.address in the configuration of every member and restart them; or give the address of the server", o.URL)
+			return fleet.Host{}, fleet.Invalid("origin", "%s: this cluster has no Consul to resolve the service: use the server's address, or have an "+
+				"operator set consul.address on every member and restart them", o.URL)
 		}
 	}
 	return propose[fleet.Host](ctx, a, command.HostPutConsul{HostPut: put})

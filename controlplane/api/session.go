@@ -11,10 +11,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// errEnded ends what is open or under way when its token ends.
-var errEnded = fleet.NewError(fleet.ErrUnauthenticated, "token", "the API token ended")
+// errTokenRevoked cancels an in-flight request whose token expired or was revoked.
+var errTokenRevoked = fleet.NewError(fleet.ErrUnauthenticated, "token", "the API token has expired or was revoked")
 
-// sessions are the reads that are under way: streams and blocking queries may last for hours, and end with their token.
+// sessions tracks in-flight reads. Streams and blocking queries can last hours and must end with their token.
 type sessions struct {
 	mu   sync.Mutex
 	last uint64
@@ -22,62 +22,62 @@ type sessions struct {
 }
 
 type session struct {
-	token fleet.TokenID
-	end   context.CancelCauseFunc
+	token  fleet.TokenID
+	cancel context.CancelCauseFunc
 }
 
 func newSessions() *sessions { return &sessions{open: map[uint64]session{}} }
 
-// enter makes a context that ends when the token does; leave must be called.
-func (s *sessions) enter(ctx context.Context, token fleet.TokenID) (inner context.Context, leave func()) {
-	inner, end := context.WithCancelCause(ctx)
+// add returns a context that is canceled when the token becomes inactive. The caller must call remove.
+func (s *sessions) add(ctx context.Context, token fleet.TokenID) (inner context.Context, remove func()) {
+	inner, cancel := context.WithCancelCause(ctx)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.last++
 	id := s.last
-	s.open[id] = session{token, end}
+	s.open[id] = session{token, cancel}
 	return inner, func() {
 		s.mu.Lock()
 		delete(s.open, id)
 		s.mu.Unlock()
-		end(nil)
+		cancel(nil)
 	}
 }
 
-// sweep ends the sessions of tokens that are good for nothing any more.
-func (s *sessions) sweep(good func(fleet.TokenID) bool) {
+// sweep cancels the sessions of inactive tokens.
+func (s *sessions) sweep(isActive func(fleet.TokenID) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	known := map[fleet.TokenID]bool{}
 	for _, o := range s.open {
 		ok, seen := known[o.token]
 		if !seen {
-			ok = good(o.token)
+			ok = isActive(o.token)
 			known[o.token] = ok
 		}
 		if !ok {
-			o.end(errEnded)
+			o.cancel(errTokenRevoked)
 		}
 	}
 }
 
-// withSession ties a read to its token; what changes something is held against the token when it is applied.
-func (a *API) withSession(ctx context.Context, method string, c *caller) (inner context.Context, leave func()) {
+// withSession ties a read to its token. Mutations recheck the token when they are applied.
+func (a *API) withSession(ctx context.Context, method string, c *caller) (inner context.Context, remove func()) {
 	if c.token.ID == "" || method != http.MethodGet {
 		return ctx, func() {}
 	}
-	return a.sessions.enter(ctx, c.token.ID)
+	return a.sessions.add(ctx, c.token.ID)
 }
 
-func (a *API) sweep() {
+func (a *API) sweepSessions() {
 	a.sessions.sweep(func(id fleet.TokenID) bool {
 		_, ok := a.activeToken(id)
 		return ok
 	})
 }
 
-// endedCause replaces the error of a request that ended with its token.
-func endedCause(ctx context.Context, err error) error {
+// revocationCause replaces err if the request was canceled because its token became inactive.
+func revocationCause(ctx context.Context, err error) error {
 	if ctx.Err() != nil && errors.Is(context.Cause(ctx), fleet.ErrUnauthenticated) {
 		return context.Cause(ctx)
 	}
@@ -85,17 +85,17 @@ func endedCause(ctx context.Context, err error) error {
 }
 
 const (
-	// sweepPause is how often tokens are looked at that ended by the clock.
-	sweepPause = 5 * time.Second
-	// usesPause is how often the use of tokens is written down.
-	usesPause = time.Minute
+	// sweepInterval is how often sessions are checked for expired tokens.
+	sweepInterval = 5 * time.Second
+	// usageFlushInterval is how often token usage is persisted.
+	usageFlushInterval = time.Minute
 )
 
-// Run ends sessions when their token does, and writes down when tokens were used, until ctx ends.
+// Run cancels the sessions of inactive tokens and persists token usage until ctx is done.
 func (a *API) Run(ctx context.Context) error {
-	clock, uses := time.NewTicker(sweepPause), time.NewTicker(usesPause)
-	defer clock.Stop()
-	defer uses.Stop()
+	sweepTick, flushTick := time.NewTicker(sweepInterval), time.NewTicker(usageFlushInterval)
+	defer sweepTick.Stop()
+	defer flushTick.Stop()
 	changed := make(chan struct{}, 1)
 	stop := a.watchAccess(ctx, changed)
 	defer stop()
@@ -104,18 +104,18 @@ func (a *API) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-changed:
-			a.sweep()
-		case <-clock.C:
-			a.sweep()
-		case <-uses.C:
-			if err := a.WriteUses(ctx); err != nil {
-				a.o.Telemetry.Logger.DebugContext(ctx, "use of tokens not written down yet", "err", err)
+			a.sweepSessions()
+		case <-sweepTick.C:
+			a.sweepSessions()
+		case <-flushTick.C:
+			if err := a.FlushTokenUsage(ctx); err != nil {
+				a.o.Telemetry.Logger.DebugContext(ctx, "failed to persist token usage", "err", err)
 			}
 		}
 	}
 }
 
-// watchAccess tells of each change of tokens and users until it is stopped, which waits for its end.
+// watchAccess signals changed whenever tokens or users change. stop waits for the watcher to exit.
 func (a *API) watchAccess(ctx context.Context, changed chan<- struct{}) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
@@ -125,9 +125,9 @@ func (a *API) watchAccess(ctx context.Context, changed chan<- struct{}) (stop fu
 			ws := a.o.State.Watch(state.Tokens, state.Users)
 			select {
 			case changed <- struct{}{}:
-			default: // it was told already
+			default: // a signal is already pending
 			}
-			_ = ws.WatchCtx(ctx) // it ends with ctx
+			_ = ws.WatchCtx(ctx) // the loop checks ctx
 		}
 	}()
 	return func() {

@@ -19,21 +19,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// settleTimeout is how long the end of a token waits for the other members.
+// settleTimeout is how long a revocation waits for confirmation from the other members.
 const settleTimeout = 3 * time.Second
 
 func (a *API) registerSettle() {
-	handle(a, op("cluster-settle", http.MethodPost, "/v1/cluster/settle", "Wait until this member's state includes an index, and end what ended with it", membersOnly, fleet.PermMember, fleet.DutyAccess).locally().answering(http.StatusOK), a.settleHere)
-	handle(a, op("cluster-token-uses", http.MethodPost, "/v1/cluster/token-uses", "A member tells the leader when tokens were used", membersOnly, fleet.PermMember, fleet.DutyAccess).answering(http.StatusOK), a.tokenUses)
+	handle(a, op("cluster-settle", http.MethodPost, "/v1/cluster/settle", "Wait until this member has applied an index and closed the sessions revoked by it", membersOnly, fleet.PermMember, fleet.DutyAccess).locally().withStatus(http.StatusOK), a.settleLocal)
+	handle(a, op("cluster-token-uses", http.MethodPost, "/v1/cluster/token-uses", "Report token usage to the leader", membersOnly, fleet.PermMember, fleet.DutyAccess).withStatus(http.StatusOK), a.tokenUses)
 }
 
-func (a *API) settleHere(ctx context.Context, in *Input[client.Settle]) (*Body[Empty], error) {
+func (a *API) settleLocal(ctx context.Context, in *Input[client.Settle]) (*Body[Empty], error) {
 	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
 	defer cancel()
 	for {
 		ws := a.o.State.Watch(state.Applied)
 		if a.view().Index() >= in.Body.Index {
-			a.sweep()
+			a.sweepSessions()
 			return &Body[Empty]{}, nil
 		}
 		if ws.WatchCtx(ctx) != nil {
@@ -42,16 +42,16 @@ func (a *API) settleHere(ctx context.Context, in *Input[client.Settle]) (*Body[E
 	}
 }
 
-// settle returns when every member that can be reached includes index: from then on, none accepts what ended there. A
-// member that did not confirm in time accepts it for reads of stale data at most, until it hears from the leader again.
+// settle waits until every reachable member has applied index, after which none accepts the tokens revoked up to it. An
+// unconfirmed member may still accept them for stale reads until it regains contact with the leader.
 func (a *API) settle(ctx context.Context, index uint64) client.Settled {
-	a.sweep()
+	a.sweepSessions()
 	ctx, cancel := context.WithTimeout(ctx, a.settleTimeout)
 	defer cancel()
 	out := client.Settled{Confirmed: []fleet.MemberID{a.o.Member}, Unconfirmed: []fleet.MemberID{}}
 	suffrage, err := a.o.Consensus.Suffrage()
 	if err != nil {
-		a.o.Telemetry.Logger.WarnContext(ctx, "members of the Raft configuration", "err", err)
+		a.o.Telemetry.Logger.WarnContext(ctx, "failed to read Raft configuration", "err", err)
 	}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -60,11 +60,11 @@ func (a *API) settle(ctx context.Context, index uint64) client.Settled {
 			continue
 		}
 		wg.Go(func() {
-			err := a.peer(ctx, m, "/v1/cluster/settle", client.Settle{Index: index})
+			err := a.postToMember(ctx, m, "/v1/cluster/settle", client.Settle{Index: index})
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
-				a.o.Telemetry.Logger.WarnContext(ctx, "a member did not confirm the end of a token", "member", m.ID, "index", index, "err", err)
+				a.o.Telemetry.Logger.WarnContext(ctx, "member did not confirm token revocation", "member", m.ID, "index", index, "err", err)
 				out.Unconfirmed = append(out.Unconfirmed, m.ID)
 				return
 			}
@@ -77,15 +77,15 @@ func (a *API) settle(ctx context.Context, index uint64) client.Settled {
 	return out
 }
 
-// peer posts to another member, as a member.
-func (a *API) peer(ctx context.Context, to fleet.Member, path string, in any) error {
+// postToMember sends a request to another member with this member's certificate.
+func (a *API) postToMember(ctx context.Context, to fleet.Member, path string, in any) error {
 	b, err := json.Marshal(in)
 	if err != nil {
-		return fmt.Errorf("encode: %w", err)
+		return fmt.Errorf("encode request: %w", err)
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+to.API+path, bytes.NewReader(b))
 	if err != nil {
-		return fmt.Errorf("make request: %w", err)
+		return fmt.Errorf("create request: %w", err)
 	}
 	req.Header.Set("Content-Type", "application/json")
 	res, err := a.o.Forward.RoundTrip(req)
@@ -93,26 +93,26 @@ func (a *API) peer(ctx context.Context, to fleet.Member, path string, in any) er
 		return fmt.Errorf("%w: member %s: %w", fleet.ErrUnavailable, to.ID, err)
 	}
 	defer func() { _ = res.Body.Close() }()
-	answer, err := io.ReadAll(io.LimitReader(res.Body, 4<<10))
+	body, err := io.ReadAll(io.LimitReader(res.Body, 4<<10))
 	if err == nil && res.StatusCode >= 300 {
-		err = fmt.Errorf("%w: member %s answered %s: %.200s", fleet.ErrUnavailable, to.ID, res.Status, answer)
+		err = fmt.Errorf("%w: member %s returned %s: %.200s", fleet.ErrUnavailable, to.ID, res.Status, body)
 	}
 	return err
 }
 
-// uses remembers when tokens were used since it was last written down.
-type uses struct {
+// tokenUsage buffers the last-use times of tokens between flushes.
+type tokenUsage struct {
 	mu   sync.Mutex
 	seen map[fleet.TokenID]time.Time
 }
 
-// maxUses bounds the tokens in one report.
+// maxUses limits the tokens per report.
 const maxUses = 10_000
 
-// usesGrain is how exactly the last use of a token is known.
-const usesGrain = 5 * time.Minute
+// usageResolution is the precision of a token's last-use time.
+const usageResolution = 5 * time.Minute
 
-func (u *uses) saw(id fleet.TokenID, at time.Time) {
+func (u *tokenUsage) record(id fleet.TokenID, at time.Time) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if _, known := u.seen[id]; known || len(u.seen) < maxUses {
@@ -120,7 +120,7 @@ func (u *uses) saw(id fleet.TokenID, at time.Time) {
 	}
 }
 
-func (u *uses) take() map[fleet.TokenID]time.Time {
+func (u *tokenUsage) drain() map[fleet.TokenID]time.Time {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	seen := u.seen
@@ -128,13 +128,13 @@ func (u *uses) take() map[fleet.TokenID]time.Time {
 	return seen
 }
 
-// WriteUses writes down when tokens were used at this member: in one command, if there is something new to say. What
-// cannot be told now is kept for the next time.
-func (a *API) WriteUses(ctx context.Context) error {
-	seen, v := a.tokenUsage.take(), a.view()
+// FlushTokenUsage persists the buffered token usage in a single command, if there is any. On failure it retains the
+// usage for the next flush.
+func (a *API) FlushTokenUsage(ctx context.Context) error {
+	seen, v := a.tokenUsage.drain(), a.view()
 	var b client.TokenUses
 	for _, id := range slices.Sorted(maps.Keys(seen)) {
-		if rec, ok := v.Token(id); ok && seen[id].Sub(rec.LastUsedAt) >= usesGrain {
+		if rec, ok := v.Token(id); ok && seen[id].Sub(rec.LastUsedAt) >= usageResolution {
 			b.Uses = append(b.Uses, client.TokenUse{ID: id, At: seen[id].UTC().Truncate(time.Second)})
 		}
 	}
@@ -148,13 +148,13 @@ func (a *API) WriteUses(ctx context.Context) error {
 	case self:
 		err = a.proposeUses(ctx, b)
 	case known:
-		err = a.peer(ctx, m, "/v1/cluster/token-uses", b)
+		err = a.postToMember(ctx, m, "/v1/cluster/token-uses", b)
 	default:
 		err = fleet.NewError(fleet.ErrUnavailable, "", "there is no leader")
 	}
 	if err != nil {
 		for id, at := range seen {
-			a.tokenUsage.saw(id, at)
+			a.tokenUsage.record(id, at)
 		}
 	}
 	return err

@@ -21,18 +21,18 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
 )
 
-// stageBytes is how much of a snapshot goes into one log entry.
+// stageBytes is the size of the snapshot part in each log entry.
 const stageBytes = 2 << 20
 
 func (a *API) registerSnapshots() {
 	a.registerSave()
 	a.registerRestore()
-	handle(a, op("incarnation-list", http.MethodGet, "/v1/cluster/incarnations", "Incarnations after the first: restores, recoveries, orders", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.incarnationList)
-	handle(a, op("incarnation-start", http.MethodPost, "/v1/cluster/incarnations", "Begin a new incarnation with a statement that the recovery key signed", operators, fleet.PermClusterOperate, fleet.DutyContinuity).changes(command.TypeIncarnationStart), a.incarnationStart)
+	handle(a, op("incarnation-list", http.MethodGet, "/v1/cluster/incarnations", "List the cluster incarnations created by restores, recoveries and operators", operators, fleet.PermClusterRead, fleet.DutyContinuity), a.incarnationList)
+	handle(a, op("incarnation-start", http.MethodPost, "/v1/cluster/incarnations", "Start a new incarnation with a statement signed by the recovery key", operators, fleet.PermClusterOperate, fleet.DutyContinuity).changes(command.TypeIncarnationStart), a.incarnationStart)
 }
 
 func (a *API) registerSave() {
-	op := op("snapshot-save", http.MethodGet, "/v1/cluster/snapshot", "A snapshot of the whole state, with everything acknowledged before the call; keep it like a secret", operators, fleet.PermClusterOperate, fleet.DutyContinuity)
+	op := op("snapshot-save", http.MethodGet, "/v1/cluster/snapshot", "Download a consistent snapshot of the cluster state. Treat it as a secret", operators, fleet.PermClusterOperate, fleet.DutyContinuity)
 	handle(a, op, func(ctx context.Context, _ *ReadQuery) (*huma.StreamResponse, error) {
 		if err := a.o.Keys.Check(); err != nil {
 			return nil, err
@@ -42,10 +42,10 @@ func (a *API) registerSave() {
 		return &huma.StreamResponse{Body: func(hc huma.Context) {
 			_, w := humago.Unwrap(hc)
 			w.Header().Set("Content-Type", snapshot.MediaType)
-			e, err := backup.Write(downloading{ctx, w, http.NewResponseController(w)}, source)
+			e, err := backup.Write(downloadWriter{ctx, w, http.NewResponseController(w)}, source)
 			if err != nil {
-				a.o.Telemetry.Logger.WarnContext(ctx, "snapshot not sent", "request_id", callerOf(ctx).requestID, "err", err)
-				panic(http.ErrAbortHandler) // the client must see that it broke off
+				a.o.Telemetry.Logger.WarnContext(ctx, "failed to send snapshot", "request_id", callerOf(ctx).requestID, "err", err)
+				panic(http.ErrAbortHandler) // the client must detect the truncation
 			}
 			a.o.Telemetry.Logger.InfoContext(ctx, "snapshot sent", "request_id", callerOf(ctx).requestID, "actor", callerOf(ctx).name(), "index", e.Index, "bytes", e.Bytes)
 		}}, nil
@@ -53,37 +53,37 @@ func (a *API) registerSave() {
 	a.huma.OpenAPI().Paths[op.path].Get.Responses["200"].Content = map[string]*huma.MediaType{snapshot.MediaType: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
 }
 
-// RestoreInput are the headers of a restore; the body is the snapshot.
+// RestoreInput holds the headers of a restore request. The body is the snapshot.
 type RestoreInput struct {
-	Digest    string `header:"Content-Digest" maxLength:"512" doc:"sha-256=:<base64>: of the body (RFC 9530)"`
-	Statement string `header:"Edgefleet-Statement" maxLength:"8192" doc:"the signed statement of the new incarnation: JSON in base64"`
+	Digest    string `header:"Content-Digest" maxLength:"512" doc:"SHA-256 digest of the body, as sha-256=:<base64>: (RFC 9530)."`
+	Statement string `header:"Edgefleet-Statement" maxLength:"8192" doc:"Signed statement of the new incarnation, as base64-encoded JSON."`
 }
 
 func (a *API) registerRestore() {
-	op := op("snapshot-restore", http.MethodPost, "/v1/cluster/restores", "Go back to the desired state of a snapshot, in a new incarnation", operators, fleet.PermClusterOperate, fleet.DutyContinuity).changes(command.TypeClusterRestore).withoutKey()
+	op := op("snapshot-restore", http.MethodPost, "/v1/cluster/restores", "Restore the desired state from a snapshot into a new incarnation", operators, fleet.PermClusterOperate, fleet.DutyContinuity).changes(command.TypeClusterRestore).withoutIdempotencyKey()
 	op.upload = snapshot.MaxBytes
 	handle(a, op, func(ctx context.Context, in *RestoreInput) (*huma.StreamResponse, error) {
 		digest, err := contentDigest(in.Digest)
 		if err != nil {
 			return nil, err
 		}
-		statement, err := a.statement(in.Statement)
+		statement, err := a.verifyStatement(in.Statement)
 		if err != nil {
 			return nil, err
 		}
-		approved := carrying(ctx)
+		approved := withUploadApproval(ctx)
 		return &huma.StreamResponse{Body: func(hc huma.Context) {
 			r, w := humago.Unwrap(hc)
 			rec, err := a.restoreBody(ctx, approved, r.Body, digest, statement)
 			if err != nil {
-				a.o.Telemetry.Logger.WarnContext(ctx, "restore refused", "request_id", callerOf(ctx).requestID, "err", err)
+				a.o.Telemetry.Logger.WarnContext(ctx, "restore rejected", "request_id", callerOf(ctx).requestID, "err", err)
 				writeProblem(w, problem(err, callerOf(ctx)))
 				return
 			}
 			a.o.Telemetry.Logger.WarnContext(ctx, "state restored from a snapshot", "request_id", callerOf(ctx).requestID, "actor", callerOf(ctx).name(), "incarnation", rec.Number)
 			w.Header().Set("Content-Type", "application/json")
 			w.WriteHeader(http.StatusCreated)
-			_ = json.NewEncoder(w).Encode(rec) // a client that went away finds the record in the list
+			_ = json.NewEncoder(w).Encode(rec) // a disconnected client can find the record in the incarnation list
 		}}, nil
 	})
 	doc := a.huma.OpenAPI()
@@ -95,23 +95,24 @@ func (a *API) registerRestore() {
 	delete(post.Responses, "204")
 }
 
-// statement decodes a statement and holds it against the cluster, before a snapshot is uploaded for nothing.
-func (a *API) statement(text string) (fleet.SignedIncarnation, error) {
+// verifyStatement decodes and verifies an incarnation statement, so that a bad request fails before the upload.
+func (a *API) verifyStatement(text string) (fleet.SignedIncarnation, error) {
 	var s fleet.SignedIncarnation
 	b, err := base64.StdEncoding.DecodeString(text)
 	if err == nil {
 		err = fleet.DecodeStrict(b, &s)
 	}
 	if err != nil || text == "" {
-		return s, fleet.Invalid("statement", "a restore needs the statement of the new incarnation, signed by the recovery key (header Edgefleet-Statement): fleetctl makes it with --recovery-key")
+		return s, fleet.Invalid("statement", "a restore requires an incarnation statement signed by the recovery key (header "+
+			"Edgefleet-Statement): fleetctl creates it with --recovery-key")
 	}
 	c, _ := a.view().Cluster()
 	_, err = manifest.VerifyIncarnation(s, c.RecoveryKey, c.ID)
 	return s, err
 }
 
-// restoreBody checks a snapshot whole, on the side, before a byte of it is proposed. The restore itself is proposed in
-// approved, which may carry an approval out.
+// restoreBody validates the whole snapshot before proposing any of it. The final restore command uses the approved
+// context, which may carry an approval.
 func (a *API) restoreBody(ctx, approved context.Context, body io.Reader, digest []byte, s fleet.SignedIncarnation) (fleet.IncarnationRecord, error) {
 	var none fleet.IncarnationRecord
 	if err := a.o.Keys.Check(); err != nil {
@@ -121,16 +122,17 @@ func (a *API) restoreBody(ctx, approved context.Context, body io.Reader, digest 
 	if err != nil {
 		return none, err
 	}
-	defer discard(f)
+	defer removeTemp(f)
 	loaded, err := backup.Load(f, a.o.Keys.Sealer)
-	if errors.Is(err, fleet.ErrCorrupt) { // which is the caller's file, and no fault of this member
+	if errors.Is(err, fleet.ErrCorrupt) { // a corrupt upload is a client error
 		err = fleet.Invalid("snapshot", "%v", err)
 	}
 	if err != nil {
 		return none, err
 	}
 	if c, _ := a.view().Cluster(); loaded.Envelope.Cluster != c.ID {
-		return none, fleet.NewError(fleet.ErrConflict, "snapshot", "the snapshot is of cluster %s, this is %s: a cluster is brought back from it on an empty host, with 'controlplane init --from-snapshot'", loaded.Envelope.Cluster, c.ID)
+		return none, fleet.NewError(fleet.ErrConflict, "snapshot", "the snapshot is from cluster %s, but this is %s: to recover that cluster, run 'controlplane init "+
+			"--from-snapshot' on an empty machine", loaded.Envelope.Cluster, c.ID)
 	}
 	if err := a.checkSnapshotKeys(ctx, loaded.State.Read()); err != nil {
 		return none, err
@@ -144,11 +146,12 @@ func (a *API) stageAndRestore(ctx, approved context.Context, f *os.File, e snaps
 	}
 	id := newID("restore")
 	defer func() {
-		if err != nil { // nothing was restored; the parts are only in the way, and go with the next restore at the latest
-			ours := context.WithValue(context.WithoutCancel(ctx), callerKey{}, caller{requestID: callerOf(ctx).requestID}) // the token may have ended
-			_, dropped := propose[any](ours, a, command.SnapshotStage{Restore: id})
-			if dropped != nil {
-				a.o.Telemetry.Logger.WarnContext(ctx, "parts of a restore are still staged", "restore", id, "err", dropped)
+		if err != nil { // drop the staged parts; the next restore also clears them
+			// the token may have been revoked
+			cleanupCtx := context.WithValue(context.WithoutCancel(ctx), callerKey{}, caller{requestID: callerOf(ctx).requestID})
+			_, dropErr := propose[any](cleanupCtx, a, command.SnapshotStage{Restore: id})
+			if dropErr != nil {
+				a.o.Telemetry.Logger.WarnContext(ctx, "failed to drop staged restore parts", "restore", id, "err", dropErr)
 			}
 		}
 	}()

@@ -8,70 +8,69 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// headerAge is how long ago, in milliseconds, the member that answers a read from its own state heard from the leader;
-// 0 if it leads, which a leader without a majority does for one raft_timeout; then its age counts from when it ceased to
-// lead. It is absent if the member has not heard from a leader since it started.
+// headerAge is the time in milliseconds since the responding member's last contact with the leader. It is 0 on the
+// leader. A leader that lost quorum reports 0 for one raft_timeout, then the time since it stepped down. The header is
+// absent if the member has had no contact with a leader since startup.
 const headerAge = "Edgefleet-Age"
 
-// maxMaxAge bounds what a caller may bear.
+// maxMaxAge is the upper limit of the max_age parameter.
 const maxMaxAge = 365 * 24 * time.Hour
 
-// own prepares the answer to a read from this member's own state: the headers say what it includes and how old that may
-// be, and a state that is older than the caller bears is not shown.
-func (a *API) own(w http.ResponseWriter, r *http.Request) error {
+// prepareLocalRead enforces max_age for a read from local state and sets the freshness headers.
+func (a *API) prepareLocalRead(w http.ResponseWriter, r *http.Request) error {
 	if r.Method != http.MethodGet {
 		return nil
 	}
-	most, err := maxAge(r)
+	limit, err := parseMaxAge(r)
 	if err != nil {
 		return err
 	}
-	index := a.view().Index() // before the age is looked at: the answer includes at least that
-	age, heard := a.age()
+	index := a.view().Index() // a lower bound for the response, read before the age
+	age, known := a.leaderContactAge()
 	switch {
-	case most == 0 || heard && age <= most:
-	case !heard:
-		return fleet.NewError(fleet.ErrUnavailable, "query.max_age", "member %s has not heard from a leader since it started, so the age of what it has is not known: ask another member, or leave out max_age", a.o.Member)
+	case limit == 0 || known && age <= limit:
+	case !known:
+		return fleet.NewError(fleet.ErrUnavailable, "query.max_age", "member %s has had no contact with a leader since startup, so the age of its data is unknown: try another member, or omit max_age", a.o.Member)
 	default:
-		return fleet.NewError(fleet.ErrUnavailable, "query.max_age", "member %s heard from the leader %s ago, which is more than %s: ask another member, or for older data", a.o.Member, age.Round(time.Millisecond), most)
+		return fleet.NewError(fleet.ErrUnavailable, "query.max_age", "member %s last had contact with the leader %s ago, which is more than %s: try another member, or raise max_age", a.o.Member, age.Round(time.Millisecond), limit)
 	}
-	a.included(w, index)
-	if heard {
+	a.setIndexHeaders(w, index)
+	if known {
 		w.Header().Set(headerAge, strconv.FormatInt(age.Milliseconds(), 10))
 	}
 	return nil
 }
 
-// included says what an answer includes: everything up to an index of the log, in one life of the cluster.
-func (a *API) included(w http.ResponseWriter, index uint64) {
+// setIndexHeaders sets the log index and incarnation that the response reflects.
+func (a *API) setIndexHeaders(w http.ResponseWriter, index uint64) {
 	c, _ := a.view().Cluster()
 	w.Header().Set(headerIndex, itoa(index))
 	w.Header().Set(headerIncarnation, itoa(c.Incarnation))
 }
 
-// current refuses an age on a read that is never old.
-func current(r *http.Request) error {
-	if most, err := maxAge(r); err != nil || most == 0 {
+// rejectMaxAge rejects the max_age parameter on a linearizable read.
+func rejectMaxAge(r *http.Request) error {
+	if limit, err := parseMaxAge(r); err != nil || limit == 0 {
 		return err
 	}
-	return fleet.Invalid("query.max_age", "a linearizable read has no age: ask with consistency=stale, or leave out max_age")
+	return fleet.Invalid("query.max_age", "max_age does not apply to a linearizable read: set consistency=stale, or omit max_age")
 }
 
-// maxAge is how old a stale read may be, 0 if the caller does not care.
-func maxAge(r *http.Request) (time.Duration, error) {
+// parseMaxAge returns the max_age parameter, or 0 if it is not set.
+func parseMaxAge(r *http.Request) (time.Duration, error) {
 	text := r.URL.Query().Get("max_age")
 	if text == "" {
 		return 0, nil
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d <= 0 || d > maxMaxAge {
-		return 0, fleet.Invalid("query.max_age", "%.40q is not a duration above 0 such as 10s", text)
+		return 0, fleet.Invalid("query.max_age", "%.40q is not a positive duration such as 10s", text)
 	}
 	return d, nil
 }
 
-// age is how long ago this member heard from the leader; heard is false if it never did.
-func (a *API) age() (age time.Duration, heard bool) {
+// leaderContactAge returns the time since the last contact with the leader. known is false if there was none.
+func (a *API) leaderContactAge() (age time.Duration, known bool) {
 	s := a.o.OwnStats()
 	switch {
 	case s.State == "leader":

@@ -26,9 +26,9 @@ func (a *API) ruleSuggest(ctx context.Context, in *TenantPath) (*Body[client.Rul
 	for _, h := range a.view().HostsOf(t.ID) {
 		facts.Endpoints[h.Name], out.Since = a.o.Usage.Of(h.Name)
 	}
-	out.Partial, err = a.lastWeek(ctx, t.ID, func(e fleet.Event) {
+	out.Partial, err = a.visitRecentEvents(ctx, t.ID, func(e fleet.Event) {
 		facts.Events = append(facts.Events, e)
-		if _, known := facts.Endpoints[e.Host]; !known { // it is below a wildcard
+		if _, known := facts.Endpoints[e.Host]; !known { // served by a wildcard host
 			facts.Endpoints[e.Host] = nil
 			if h, err := a.servingHost(t.ID, e.Host); err == nil {
 				facts.Endpoints[e.Host] = facts.Endpoints[h.Name]
@@ -44,8 +44,8 @@ func (a *API) ruleSuggest(ctx context.Context, in *TenantPath) (*Body[client.Rul
 	return &Body[client.RuleSuggestions]{Body: out}, err
 }
 
-// lastWeek visits the newest events of the last week; partial says that there are more.
-func (a *API) lastWeek(ctx context.Context, tenant fleet.TenantID, visit func(fleet.Event)) (partial bool, err error) {
+// visitRecentEvents visits the newest events of the last week. partial reports that it stopped at the limit.
+func (a *API) visitRecentEvents(ctx context.Context, tenant fleet.TenantID, visit func(fleet.Event)) (partial bool, err error) {
 	q := events.Query{Tenant: tenant, Since: a.o.Now().Add(-impactDays * 24 * time.Hour), Limit: events.MaxLimit}
 	for seen := 0; ; {
 		page, err := a.o.Events.Query(ctx, q)

@@ -17,32 +17,32 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// tails are the streams of events that are open.
-type tails struct {
-	// heartbeat keeps proxies from closing a silent stream, recheck is how long a revoked token keeps one, stalled how
-	// long a client may leave what was sent to it.
-	heartbeat, recheck, stalled time.Duration
-	ended                       chan struct{}
-	end                         func()
+// streamRegistry tracks open event streams.
+type streamRegistry struct {
+	// heartbeat keeps proxies from closing an idle stream, recheck is the interval of authorization checks, and
+	// stallTimeout is how long a write may block.
+	heartbeat, recheck, stallTimeout time.Duration
+	stopping                         chan struct{}
+	stop                             func()
 
 	mu   sync.Mutex
 	open map[fleet.TenantID]int
 }
 
-// maxTails bounds the open streams of one tenant on one member.
-const maxTails = 32
+// maxStreams limits the open streams per tenant on a member.
+const maxStreams = 32
 
-func newTails() *tails {
-	t := &tails{heartbeat: 15 * time.Second, recheck: 2 * time.Second, stalled: 10 * time.Second, ended: make(chan struct{}), open: map[fleet.TenantID]int{}}
-	t.end = sync.OnceFunc(func() { close(t.ended) })
+func newStreamRegistry() *streamRegistry {
+	t := &streamRegistry{heartbeat: 15 * time.Second, recheck: 2 * time.Second, stallTimeout: 10 * time.Second, stopping: make(chan struct{}), open: map[fleet.TenantID]int{}}
+	t.stop = sync.OnceFunc(func() { close(t.stopping) })
 	return t
 }
 
-func (t *tails) enter(tenant fleet.TenantID) (leave func(), err error) {
+func (t *streamRegistry) acquire(tenant fleet.TenantID) (release func(), err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.open[tenant] >= maxTails {
-		return nil, fleet.NewError(fleet.ErrRateLimited, "tenant", "tenant %s has %d open streams of events at this member, which is the limit: close one", tenant, maxTails)
+	if t.open[tenant] >= maxStreams {
+		return nil, fleet.NewError(fleet.ErrRateLimited, "tenant", "tenant %s has reached its limit of %d open event streams on this member: close one", tenant, maxStreams)
 	}
 	t.open[tenant]++
 	return func() {
@@ -54,17 +54,17 @@ func (t *tails) enter(tenant fleet.TenantID) (leave func(), err error) {
 	}, nil
 }
 
-// TailInput asks for a stream of events.
+// TailInput is the request to stream events.
 type TailInput struct {
 	TenantPath
-	LastEventID string `header:"Last-Event-ID" maxLength:"256" doc:"go on after the event of this id; any member knows it"`
-	Overlap     string `query:"overlap" maxLength:"16" doc:"with Last-Event-ID: how long before that event to begin again, at most 1h, for events that came late; drop what you have by its id" example:"10m"`
+	LastEventID string `header:"Last-Event-ID" maxLength:"256" doc:"Resume after the event with this ID. It is valid on any member."`
+	Overlap     string `query:"overlap" maxLength:"16" doc:"With Last-Event-ID, how far before that event to resume, at most 1h, in order to catch late events. Deduplicate by event ID." example:"10m"`
 }
 
-// maxOverlap bounds how far back a stream begins again.
+// maxOverlap limits how far back a stream can resume.
 const maxOverlap = time.Hour
 
-// resume is where a stream begins; the zero value begins now.
+// resume is the start position of a stream. The zero value starts now.
 type resume struct {
 	events.Position
 	overlap time.Duration
@@ -84,21 +84,23 @@ func (in *TailInput) resume() (r resume, err error) {
 
 func (a *API) registerTail() {
 	op := operation{
-		long: true,
-		id:   "event-tail", method: http.MethodGet, path: "/v1/tenants/{tenant}/events:tail", scope: tenantOwn, permission: fleet.PermEventsRead, duty: fleet.DutyConsole,
-		summary: "A tenant's attack events as this member stores them (server-sent events: event, each an Event as JSON with its id; gap, when this member may not hold all events after Last-Event-ID; resume, when the client should connect again with its last id)",
+		longRunning: true,
+		id:          "event-tail", method: http.MethodGet, path: "/v1/tenants/{tenant}/events:tail", scope: tenantOwn, permission: fleet.PermEventsRead, duty: fleet.DutyConsole,
+		summary: "Stream attack events as server-sent events. Message types: event carries an event as JSON, gap " +
+			"warns that events after Last-Event-ID may be missing, and resume asks the client to reconnect with " +
+			"its last ID",
 	}.locally()
 	handle(a, op, func(ctx context.Context, in *TailInput) (*huma.StreamResponse, error) {
 		from, err := in.resume()
 		if err != nil {
 			return nil, err
 		}
-		leave, err := a.streams.enter(in.tenant())
+		release, err := a.streams.acquire(in.tenant())
 		if err != nil {
 			return nil, err
 		}
 		return &huma.StreamResponse{Body: func(hc huma.Context) {
-			defer leave()
+			defer release()
 			_, w := humago.Unwrap(hc)
 			a.newStream(w, in.tenant(), op).run(ctx, from)
 		}}, nil
@@ -108,26 +110,26 @@ func (a *API) registerTail() {
 	doc.Paths[op.path].Get.Responses["200"].Content = map[string]*huma.MediaType{"text/event-stream": {Schema: event}}
 }
 
-// stream is one open stream of events.
+// stream is an open event stream.
 type stream struct {
 	a      *API
 	w      http.ResponseWriter
 	rc     *http.ResponseController
 	tenant fleet.TenantID
 	op     operation
-	// again are the events that were read from the store while they may come from the subscription as well.
-	again map[fleet.EventID]bool
+	// replayed holds the events sent from the store that the subscription may deliver again.
+	replayed map[fleet.EventID]bool
 }
 
 func (a *API) newStream(w http.ResponseWriter, tenant fleet.TenantID, op operation) *stream {
-	return &stream{a: a, w: w, rc: http.NewResponseController(w), tenant: tenant, op: op, again: map[fleet.EventID]bool{}}
+	return &stream{a: a, w: w, rc: http.NewResponseController(w), tenant: tenant, op: op, replayed: map[fleet.EventID]bool{}}
 }
 
 func (s *stream) send(format string, args ...any) bool {
-	_ = s.rc.SetWriteDeadline(time.Now().Add(s.a.streams.stalled)) // servers support it
+	_ = s.rc.SetWriteDeadline(time.Now().Add(s.a.streams.stallTimeout)) // only test recorders lack deadline support
 	_, err := fmt.Fprintf(s.w, format, args...)
 	err = errors.Join(err, s.rc.Flush())
-	_ = s.rc.SetWriteDeadline(time.Time{}) // which would end an HTTP/2 stream while it is silent
+	_ = s.rc.SetWriteDeadline(time.Time{}) // a deadline would end an idle HTTP/2 stream
 	return err == nil
 }
 
@@ -136,18 +138,18 @@ func (s *stream) event(e fleet.Event) bool {
 	return err == nil && s.send("id: %s\nevent: event\ndata: %s\n\n", events.PositionOf(e), b)
 }
 
-// run writes events until the client leaves, the server stops, or the caller may not see them any more. It subscribes
-// before it reads what came since from, so that nothing falls between the two.
+// run writes events until the client disconnects, the server stops or the caller loses access. It subscribes before
+// catching up, so that no event is missed.
 func (s *stream) run(ctx context.Context, from resume) {
 	ch, cancel := s.a.o.Events.Subscribe()
 	defer cancel()
 	s.w.Header().Set("Content-Type", "text/event-stream")
 	s.w.WriteHeader(http.StatusOK)
-	begun := s.send(": events of %s\n\n", s.tenant)
-	if from.ID == "" { // a stream that breaks before its first event goes on from here
-		begun = begun && s.send("id: %s\n\n", s.a.o.Events.Start())
+	started := s.send(": events of %s\n\n", s.tenant)
+	if from.ID == "" { // gives the client a resume position before the first event
+		started = started && s.send("id: %s\n\n", s.a.o.Events.Start())
 	}
-	if !begun || from.ID != "" && !s.catchUp(ctx, from) {
+	if !started || from.ID != "" && !s.catchUp(ctx, from) {
 		return
 	}
 	heartbeat, recheck := time.NewTicker(s.a.streams.heartbeat), time.NewTicker(s.a.streams.recheck)
@@ -157,30 +159,30 @@ func (s *stream) run(ctx context.Context, from resume) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.a.streams.ended:
+		case <-s.a.streams.stopping:
 			s.send("event: resume\ndata: {\"reason\":\"member stops\"}\n\n")
 			return
 		case <-recheck.C:
-			ok = s.a.mayStill(ctx, s.op, s.tenant)
+			ok = s.a.isStillAuthorized(ctx, s.op, s.tenant)
 		case <-heartbeat.C:
-			ok = s.send(": still here\n\n")
+			ok = s.send(": keepalive\n\n")
 		case e, more := <-ch:
 			if !more {
 				s.send("event: resume\ndata: {\"reason\":\"this client is too slow, or the store was closed\"}\n\n")
 				return
 			}
-			if e.Tenant == s.tenant && !s.again[e.ID] {
+			if e.Tenant == s.tenant && !s.replayed[e.ID] {
 				ok = s.event(e)
 			}
-			delete(s.again, e.ID)
+			delete(s.replayed, e.ID)
 		}
 	}
 }
 
-// maxAgain bounds the events that are remembered as sent from the store; the last are those that may come again.
-const maxAgain = 4096
+// maxReplayed limits stream.replayed. Only the most recent events can be delivered twice.
+const maxReplayed = 4096
 
-// catchUp sends what the store has since from.
+// catchUp sends the stored events after from.
 func (s *stream) catchUp(ctx context.Context, from resume) bool {
 	if kept := s.a.o.Events.Kept(); from.Time.Before(kept) {
 		b, err := json.Marshal(map[string]time.Time{"after": from.Time, "kept_since": kept})
@@ -207,20 +209,20 @@ func (s *stream) catchUp(ctx context.Context, from resume) bool {
 			if !s.event(e) {
 				return false
 			}
-			s.again[e.ID] = true
-			if sent = append(sent, e.ID); len(sent) > maxAgain {
-				delete(s.again, sent[0])
+			s.replayed[e.ID] = true
+			if sent = append(sent, e.ID); len(sent) > maxReplayed {
+				delete(s.replayed, sent[0])
 				sent = sent[1:]
 			}
 		}
-		if !s.a.mayStill(ctx, s.op, s.tenant) {
+		if !s.a.isStillAuthorized(ctx, s.op, s.tenant) {
 			return false
 		}
 		if q.Cursor = page.Next; q.Cursor == "" {
 			return true
 		}
 		select {
-		case <-s.a.streams.ended:
+		case <-s.a.streams.stopping:
 			s.send("event: resume\ndata: {\"reason\":\"member stops\"}\n\n")
 			return false
 		default:
@@ -228,8 +230,8 @@ func (s *stream) catchUp(ctx context.Context, from resume) bool {
 	}
 }
 
-// mayStill reports whether the caller's token is still there and good for op.
-func (a *API) mayStill(ctx context.Context, op operation, tenant fleet.TenantID) bool {
+// isStillAuthorized reports whether the caller's token is still active and authorized for op.
+func (a *API) isStillAuthorized(ctx context.Context, op operation, tenant fleet.TenantID) bool {
 	c := callerOf(ctx)
 	t, ok := a.activeToken(c.token.ID)
 	c.token = t

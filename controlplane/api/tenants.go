@@ -10,13 +10,13 @@ import (
 )
 
 func (a *API) registerTenants() {
-	handle(a, op("tenant-list", http.MethodGet, "/v1/tenants", "Tenants", operators, fleet.PermTenantsRead, fleet.DutyConsole), a.tenantList)
-	handle(a, op("tenant-create", http.MethodPost, "/v1/tenants", "Make a tenant", operators, fleet.PermTenantsWrite, fleet.DutyConsole).changes(command.TypeTenantPut), a.tenantCreate)
-	handle(a, op("tenant-show", http.MethodGet, "/v1/tenants/{tenant}", "A tenant", tenantOwn, fleet.PermTenantsRead, fleet.DutyConsole), a.tenantShow)
-	handle(a, op("tenant-update", http.MethodPatch, "/v1/tenants/{tenant}", "Change a tenant", operators, fleet.PermTenantsWrite, fleet.DutyConsole).changes(command.TypeTenantPut).withRevision(), a.tenantUpdate)
+	handle(a, op("tenant-list", http.MethodGet, "/v1/tenants", "List tenants", operators, fleet.PermTenantsRead, fleet.DutyConsole), a.tenantList)
+	handle(a, op("tenant-create", http.MethodPost, "/v1/tenants", "Create a tenant", operators, fleet.PermTenantsWrite, fleet.DutyConsole).changes(command.TypeTenantPut), a.tenantCreate)
+	handle(a, op("tenant-show", http.MethodGet, "/v1/tenants/{tenant}", "Get a tenant", tenantOwn, fleet.PermTenantsRead, fleet.DutyConsole), a.tenantShow)
+	handle(a, op("tenant-update", http.MethodPatch, "/v1/tenants/{tenant}", "Update a tenant", operators, fleet.PermTenantsWrite, fleet.DutyConsole).changes(command.TypeTenantPut).withRevision(), a.tenantUpdate)
 	handle(a, op("tenant-delete", http.MethodDelete, "/v1/tenants/{tenant}", "Delete a tenant that has no hosts", operators, fleet.PermTenantsWrite, fleet.DutyConsole).changes(command.TypeTenantDelete).withRevision(), a.tenantDelete)
 	a.registerTokens()
-	a.registerRollouts()
+	a.registerCanary()
 	a.registerKillSwitches()
 }
 
@@ -32,7 +32,7 @@ func (a *API) tenantCreate(ctx context.Context, in *Input[client.TenantCreate]) 
 	return &Body[fleet.Tenant]{Body: t}, err
 }
 
-// TenantRead names a tenant to read.
+// TenantRead is the request to read a tenant.
 type TenantRead struct {
 	TenantPath
 	ReadQuery
@@ -51,7 +51,7 @@ func (a *API) tenant(id fleet.TenantID) (fleet.Tenant, error) {
 	return t, nil
 }
 
-// TenantUpdateInput changes a tenant.
+// TenantUpdateInput is the request to update a tenant.
 type TenantUpdateInput struct {
 	TenantPath
 	Body client.TenantUpdate
@@ -74,7 +74,7 @@ func (a *API) tenantUpdate(ctx context.Context, in *TenantUpdateInput) (*Body[fl
 	return &Body[fleet.Tenant]{Body: t}, err
 }
 
-// set overwrites what the caller gave.
+// set assigns *v to *field if v is not nil.
 func set[T any](field, v *T) {
 	if v != nil {
 		*field = *v
@@ -86,7 +86,7 @@ func (a *API) tenantDelete(ctx context.Context, in *TenantPath) (*Body[Empty], e
 	return &Body[Empty]{}, err
 }
 
-// TenantList lists a tenant's objects.
+// TenantList is the request to list a tenant's objects.
 type TenantList struct {
 	TenantPath
 	ListQuery

@@ -12,12 +12,12 @@ import (
 
 func (a *API) registerTokens() {
 	read, write := fleet.PermTokensRead, fleet.PermTokensWrite
-	handle(a, op("token-list", http.MethodGet, "/v1/tenants/{tenant}/tokens", "A tenant's API tokens", tenantOwn, read, fleet.DutyConsole), a.tokenList)
-	handle(a, op("token-create", http.MethodPost, "/v1/tenants/{tenant}/tokens", "Make an API token of a tenant or of one of its users", tenantOwn, write, fleet.DutyConsole).changes(command.TypeTokenIssue), a.tokenCreate)
-	handle(a, op("token-delete", http.MethodDelete, "/v1/tenants/{tenant}/tokens/{id}", "Revoke an API token of a tenant on every member at once", tenantOwn, write, fleet.DutyConsole).changes(command.TypeTokenDelete), a.tokenDelete)
-	handle(a, op("operator-token-list", http.MethodGet, "/v1/tokens", "All API tokens", operators, read, fleet.DutyConsole), a.operatorTokenList)
-	handle(a, op("operator-token-create", http.MethodPost, "/v1/tokens", "Make an operator token, or one of a user of the vendor", operators, write, fleet.DutyConsole).changes(command.TypeTokenIssue), a.operatorTokenCreate)
-	handle(a, op("operator-token-delete", http.MethodDelete, "/v1/tokens/{id}", "Revoke any API token on every member at once", operators, write, fleet.DutyConsole).changes(command.TypeTokenDelete), a.operatorTokenDelete)
+	handle(a, op("token-list", http.MethodGet, "/v1/tenants/{tenant}/tokens", "List a tenant's API tokens", tenantOwn, read, fleet.DutyConsole), a.tokenList)
+	handle(a, op("token-create", http.MethodPost, "/v1/tenants/{tenant}/tokens", "Create an API token for a tenant or one of its users", tenantOwn, write, fleet.DutyConsole).changes(command.TypeTokenIssue), a.tokenCreate)
+	handle(a, op("token-delete", http.MethodDelete, "/v1/tenants/{tenant}/tokens/{id}", "Revoke a tenant's API token on all members immediately", tenantOwn, write, fleet.DutyConsole).changes(command.TypeTokenDelete), a.tokenDelete)
+	handle(a, op("operator-token-list", http.MethodGet, "/v1/tokens", "List all API tokens", operators, read, fleet.DutyConsole), a.operatorTokenList)
+	handle(a, op("operator-token-create", http.MethodPost, "/v1/tokens", "Create an operator service token or a token for an operator user", operators, write, fleet.DutyConsole).changes(command.TypeTokenIssue), a.operatorTokenCreate)
+	handle(a, op("operator-token-delete", http.MethodDelete, "/v1/tokens/{id}", "Revoke any API token on all members immediately", operators, write, fleet.DutyConsole).changes(command.TypeTokenDelete), a.operatorTokenDelete)
 }
 
 func (a *API) tokenList(_ context.Context, in *TenantUserQuery) (*Body[client.Page[fleet.Token]], error) {
@@ -29,7 +29,7 @@ func (a *API) operatorTokenList(_ context.Context, in *UserQuery) (*Body[client.
 }
 
 func (a *API) tokens(t fleet.TenantID, q UserQuery) (*Body[client.Page[fleet.Token]], error) {
-	since, idle, err := q.since(a.o.Now())
+	since, idle, err := q.idleCutoff(a.o.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +40,7 @@ func (a *API) tokens(t fleet.TenantID, q UserQuery) (*Body[client.Page[fleet.Tok
 	return page(out, q.Limit, func(t fleet.Token) string { return string(t.ID) }), nil
 }
 
-// TokenCreateInput makes a tenant's token.
+// TokenCreateInput is the request to create a tenant token.
 type TokenCreateInput struct {
 	TenantPath
 	Body client.TokenCreate
@@ -54,9 +54,9 @@ func (a *API) operatorTokenCreate(ctx context.Context, in *Input[client.TokenCre
 	return a.createToken(ctx, fleet.Token{Role: fleet.RoleOperator}, in.Body)
 }
 
-// createToken makes a token that may nothing that its maker may not.
+// createToken creates a token whose permissions do not exceed the caller's.
 func (a *API) createToken(ctx context.Context, t fleet.Token, in client.TokenCreate) (*Body[client.TokenCreated], error) {
-	t.Comment, t.Permissions = in.Comment, sorted(in.Permissions)
+	t.Comment, t.Permissions = in.Comment, normalizePermissions(in.Permissions)
 	if in.User != "" {
 		u, err := a.user(in.User, t.Tenant)
 		if err != nil {
@@ -65,7 +65,7 @@ func (a *API) createToken(ctx context.Context, t fleet.Token, in client.TokenCre
 		t.Owner = u.ID
 	}
 	var err error
-	if t.ExpiresAt, err = a.tokenEnd(in.TTL, t.Owner != ""); err != nil {
+	if t.ExpiresAt, err = a.tokenExpiry(in.TTL, t.Owner != ""); err != nil {
 		return nil, err
 	}
 	c := callerOf(ctx)
@@ -75,59 +75,60 @@ func (a *API) createToken(ctx context.Context, t fleet.Token, in client.TokenCre
 	if err := a.requireAll(ctx, "a token with these permissions", a.permissions(t)); err != nil {
 		return nil, err
 	}
-	return a.issue(ctx, command.TokenIssue{}, t)
+	return a.issueToken(ctx, command.TokenIssue{}, t)
 }
 
-// tokenEnd is when a token with that life ends; zero for a service token that does not say.
-func (a *API) tokenEnd(ttl string, person bool) (time.Time, error) {
-	life, most := time.Duration(0), a.view().Access().MaxTokenLifetime()
-	if person {
-		life = min(fleet.DefaultTokenLifetime, most)
+// tokenExpiry returns the expiry time for ttl. It is zero for a service token without a TTL.
+func (a *API) tokenExpiry(ttl string, personal bool) (time.Time, error) {
+	lifetime, maxLifetime := time.Duration(0), a.view().Access().MaxTokenLifetime()
+	if personal {
+		lifetime = min(fleet.DefaultTokenLifetime, maxLifetime)
 	}
 	if ttl != "" {
 		d, err := time.ParseDuration(ttl)
-		if err != nil || d < time.Minute || d > 3650*24*time.Hour || person && d > most {
-			return time.Time{}, fleet.Invalid("ttl", "%q is not a duration from 1m to %s, such as 720h", ttl, most)
+		if err != nil || d < time.Minute || d > 3650*24*time.Hour || personal && d > maxLifetime {
+			return time.Time{}, fleet.Invalid("ttl", "%q is not a duration from 1m to %s, such as 720h", ttl, maxLifetime)
 		}
-		life = d
+		lifetime = d
 	}
-	if life == 0 {
+	if lifetime == 0 {
 		return time.Time{}, nil
 	}
-	return a.o.Now().UTC().Add(life).Truncate(time.Second), nil
+	return a.o.Now().UTC().Add(lifetime).Truncate(time.Second), nil
 }
 
-func (a *API) issue(ctx context.Context, b command.TokenIssue, t fleet.Token) (*Body[client.TokenCreated], error) {
+func (a *API) issueToken(ctx context.Context, b command.TokenIssue, t fleet.Token) (*Body[client.TokenCreated], error) {
 	rec, text := NewToken(t)
 	b.Token = rec
-	made, err := propose[fleet.Token](ctx, a, b)
+	created, err := propose[fleet.Token](ctx, a, b)
 	if err != nil {
 		return nil, err
 	}
 	if b.Replaces != "" {
-		a.settle(ctx, made.Revision)
+		a.settle(ctx, created.Revision)
 	}
-	return &Body[client.TokenCreated]{Body: client.TokenCreated{Token: made, Secret: text}}, nil
+	return &Body[client.TokenCreated]{Body: client.TokenCreated{Token: created, Secret: text}}, nil
 }
 
 func (a *API) tokenRotate(ctx context.Context, in *Input[client.TokenRotate]) (*Body[client.TokenCreated], error) {
 	old := callerOf(ctx).token
 	t := fleet.Token{Role: old.Role, Tenant: old.Tenant, Owner: old.Owner, Permissions: old.Permissions, Comment: old.Comment}
-	ttl, life := in.Body.TTL, old.ExpiresAt.Sub(old.CreatedAt).Round(time.Minute)
+	ttl, lifetime := in.Body.TTL, old.ExpiresAt.Sub(old.CreatedAt).Round(time.Minute)
 	if ttl == "" && !old.ExpiresAt.IsZero() {
-		ttl = min(life, a.view().Access().MaxTokenLifetime()).String()
+		ttl = min(lifetime, a.view().Access().MaxTokenLifetime()).String()
 	}
 	var err error
-	if t.ExpiresAt, err = a.tokenEnd(ttl, t.Owner != ""); err != nil {
+	if t.ExpiresAt, err = a.tokenExpiry(ttl, t.Owner != ""); err != nil {
 		return nil, err
 	}
-	if !old.ExpiresAt.IsZero() && t.ExpiresAt.After(a.o.Now().Add(life)) { // who was let in for an hour does not stay for a year
-		return nil, fleet.Invalid("ttl", "%q is longer than the %s for which the token was made: ask for a new token with that life", ttl, life)
+	if !old.ExpiresAt.IsZero() && t.ExpiresAt.After(a.o.Now().Add(lifetime)) { // rotation must not extend a short-lived token
+		return nil, fleet.Invalid("ttl", "%q exceeds the token's original lifetime of %s: request a new token with a longer lifetime", ttl, lifetime)
 	}
-	return a.issue(ctx, command.TokenIssue{Replaces: old.ID, IntroducedBy: a.introducer(old)}, t)
+	return a.issueToken(ctx, command.TokenIssue{Replaces: old.ID, IntroducedBy: a.introducer(old)}, t)
 }
 
-// introducer is who made a person's first token, where it matters whether somebody could be two: while four eyes are on.
+// introducer returns the creator of a user's first token while two-person approval is on. It is recorded so that one
+// person cannot act as two.
 func (a *API) introducer(first fleet.Token) fleet.UserID {
 	v := a.view()
 	if u, _ := v.User(first.Owner); first.Owner == "" || first.IsPersonal() || u.Activated || !v.Access().TwoPersonApproval {
@@ -136,14 +137,14 @@ func (a *API) introducer(first fleet.Token) fleet.UserID {
 	return first.CreatedBy
 }
 
-// NewToken gives t an id and a secret: the record to store and the text to show once.
+// NewToken assigns t an ID and a secret. It returns the record to store and the token text to show once.
 func NewToken(t fleet.Token) (rec fleet.TokenRecord, text string) {
 	secret, hash := newSecret()
 	t.ID = fleet.TokenID(newID("tok"))
 	return fleet.TokenRecord{Token: t, Hash: hash}, fleet.FormatToken(t.ID, secret)
 }
 
-// TenantObject names an object of a tenant by its id.
+// TenantObject identifies a tenant's object by ID.
 type TenantObject struct {
 	TenantPath
 	IDPath
@@ -157,7 +158,7 @@ func (a *API) operatorTokenDelete(ctx context.Context, in *IDPath) (*Body[client
 	return a.deleteToken(ctx, command.TokenDelete{ID: fleet.TokenID(in.ID)})
 }
 
-// deleteToken ends a token that may nothing that the caller may not.
+// deleteToken revokes a token whose permissions do not exceed the caller's.
 func (a *API) deleteToken(ctx context.Context, b command.TokenDelete) (*Body[client.Settled], error) {
 	v := a.view()
 	if rec, ok := v.Token(b.ID); ok && (b.Tenant == "" || rec.Tenant == b.Tenant) {

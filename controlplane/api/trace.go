@@ -8,11 +8,11 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// headerTrace is the trace of a request and of its answer (W3C Trace Context).
+// headerTrace is the W3C Trace Context header of requests and responses.
 const headerTrace = "Traceparent"
 
-// trace starts the span of a request, as part of the caller's trace if it named one, and puts the trace's id into c.
-func (a *API) trace(r *http.Request, c *caller) (context.Context, trace.Span) {
+// startSpan starts the request's span, continuing the caller's trace if present, and stores the trace ID in c.
+func (a *API) startSpan(r *http.Request, c *caller) (context.Context, trace.Span) {
 	ctx := propagation.TraceContext{}.Extract(r.Context(), propagation.HeaderCarrier(r.Header))
 	ctx, span := a.o.Telemetry.Tracer.Start(ctx, r.Method, trace.WithSpanKind(trace.SpanKindServer))
 	if id := span.SpanContext().TraceID(); id.IsValid() {
@@ -21,7 +21,7 @@ func (a *API) trace(r *http.Request, c *caller) (context.Context, trace.Span) {
 	return ctx, span
 }
 
-// traceparent is the header that names the span of ctx.
+// traceparent returns the Traceparent value for the span in ctx.
 func traceparent(ctx context.Context) string {
 	h := http.Header{}
 	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(h))

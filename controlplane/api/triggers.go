@@ -13,14 +13,14 @@ import (
 
 func (a *API) registerTriggers() {
 	const path = "/v1/tenants/{tenant}/triggers"
-	handle(a, op("trigger-list", http.MethodGet, path, "Triggers: reactions to what clients do", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.triggerList)
-	handle(a, op("trigger-create", http.MethodPost, path, "Add a trigger", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeTriggerPut), a.triggerCreate)
-	handle(a, op("trigger-test", http.MethodPost, path+"/test", "Whom a trigger would react to by now, from this member's events", tenantOwn, fleet.PermEventsRead, fleet.DutyRules).answering(http.StatusOK).locally(), a.triggerTest)
-	handle(a, op("trigger-show", http.MethodGet, path+"/{id}", "A trigger", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.triggerShow)
+	handle(a, op("trigger-list", http.MethodGet, path, "List a tenant's triggers", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.triggerList)
+	handle(a, op("trigger-create", http.MethodPost, path, "Create a trigger", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeTriggerPut), a.triggerCreate)
+	handle(a, op("trigger-test", http.MethodPost, path+"/test", "List the addresses that a trigger would currently act on", tenantOwn, fleet.PermEventsRead, fleet.DutyRules).withStatus(http.StatusOK).locally(), a.triggerTest)
+	handle(a, op("trigger-show", http.MethodGet, path+"/{id}", "Get a trigger", tenantOwn, fleet.PermRulesRead, fleet.DutyRules), a.triggerShow)
 	handle(a, op("trigger-delete", http.MethodDelete, path+"/{id}", "Delete a trigger", tenantOwn, fleet.PermRulesWrite, fleet.DutyRules).changes(command.TypeTriggerDelete).withRevision(), a.triggerDelete)
 }
 
-// TriggerListInput names a tenant.
+// TriggerListInput is the request to list triggers.
 type TriggerListInput struct {
 	TenantPath
 	ReadQuery
@@ -30,7 +30,7 @@ func (a *API) triggerList(_ context.Context, in *TriggerListInput) (*Body[client
 	return page(a.view().TriggersOf(in.tenant()), fleet.MaxTriggers, func(t fleet.Trigger) string { return string(t.ID) }), nil
 }
 
-// TriggerCreateInput adds a trigger.
+// TriggerCreateInput is the request to create a trigger.
 type TriggerCreateInput struct {
 	TenantPath
 	Body client.TriggerCreate
@@ -54,7 +54,7 @@ func (a *API) triggerDelete(ctx context.Context, in *TenantObject) (*Body[Empty]
 	return &Body[Empty]{}, err
 }
 
-// TriggerTestInput asks whom a trigger would react to.
+// TriggerTestInput is the request to test a trigger.
 type TriggerTestInput struct {
 	TenantPath
 	Body client.TriggerTest

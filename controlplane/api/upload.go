@@ -15,22 +15,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// uploading extends the limits of a server by what arrives or leaves: a large body takes as long as it takes, a stalled
-// one does not.
-type uploading struct {
+// uploadReader extends the server's deadlines on every read, so that only a stalled upload times out.
+type uploadReader struct {
 	io.ReadCloser
 	rc      *http.ResponseController
 	timeout time.Duration
 }
 
-// uploaded is r's body for a handler that reads it itself.
-func (a *API) uploaded(w http.ResponseWriter, r *http.Request, limit int64) io.ReadCloser {
-	return &uploading{http.MaxBytesReader(w, r.Body, limit), http.NewResponseController(w), a.bodyTimeout}
+// newUploadReader wraps r's body for a handler that streams it.
+func (a *API) newUploadReader(w http.ResponseWriter, r *http.Request, limit int64) io.ReadCloser {
+	return &uploadReader{http.MaxBytesReader(w, r.Body, limit), http.NewResponseController(w), a.bodyTimeout}
 }
 
 // Read implements io.Reader.
-func (u *uploading) Read(p []byte) (int, error) {
-	// Deadlines are supported by servers; recorders in tests have no slow bodies.
+func (u *uploadReader) Read(p []byte) (int, error) {
+	// Only test recorders lack deadline support.
 	now := time.Now()
 	_ = u.rc.SetReadDeadline(now.Add(u.timeout))
 	_ = u.rc.SetWriteDeadline(now.Add(writeTimeout))
@@ -41,15 +40,15 @@ func (u *uploading) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// downloading extends the limit of a server's answer by what the client takes, until ctx ends, as it does with the token.
-type downloading struct {
-	ctx context.Context //nolint:containedctx // of the one request that it answers
+// downloadWriter extends the write deadline on every write. It fails once ctx is done, as on token revocation.
+type downloadWriter struct {
+	ctx context.Context //nolint:containedctx // scoped to a single request
 	w   io.Writer
 	rc  *http.ResponseController
 }
 
 // Write implements io.Writer.
-func (d downloading) Write(p []byte) (int, error) {
+func (d downloadWriter) Write(p []byte) (int, error) {
 	if d.ctx.Err() != nil {
 		return 0, context.Cause(d.ctx)
 	}
@@ -57,7 +56,7 @@ func (d downloading) Write(p []byte) (int, error) {
 	return d.w.Write(p)
 }
 
-// contentDigest reads the SHA-256 of a Content-Digest header (RFC 9530).
+// contentDigest parses the SHA-256 value of a Content-Digest header (RFC 9530).
 func contentDigest(header string) ([]byte, error) {
 	for part := range strings.SplitSeq(header, ",") {
 		value, ok := strings.CutPrefix(strings.TrimSpace(part), "sha-256=:")
@@ -67,36 +66,36 @@ func contentDigest(header string) ([]byte, error) {
 			}
 		}
 	}
-	return nil, fleet.Invalid("Content-Digest", "an upload needs the header 'Content-Digest: sha-256=:<base64>:' (RFC 9530)")
+	return nil, fleet.Invalid("Content-Digest", "an upload requires the header 'Content-Digest: sha-256=:<base64>:' (RFC 9530)")
 }
 
-// spool writes a body to a file of its own and holds it against its digest; the caller removes the file.
+// spool writes body to a temporary file and verifies its digest. The caller must remove the file.
 func (a *API) spool(body io.Reader, want []byte) (f *os.File, err error) {
 	if f, err = os.CreateTemp(a.o.Scratch, "upload-*"); err != nil {
-		return nil, fleet.NewError(fleet.ErrUnavailable, "", "this member has no room for the upload: %v", err)
+		return nil, fleet.NewError(fleet.ErrUnavailable, "", "this member cannot store the upload: %v", err)
 	}
 	sum := sha256.New()
 	_, err = io.Copy(io.MultiWriter(f, sum), body)
-	var large *http.MaxBytesError
+	var tooLarge *http.MaxBytesError
 	switch {
-	case errors.As(err, &large):
-		err = fleet.NewError(fleet.ErrTooLarge, "body", "the upload has more than %d bytes", large.Limit)
+	case errors.As(err, &tooLarge):
+		err = fleet.NewError(fleet.ErrTooLarge, "body", "the upload exceeds %d bytes", tooLarge.Limit)
 	case err != nil:
-		err = fleet.NewError(fleet.ErrUnavailable, "body", "the upload broke off: nothing was changed (%v)", err)
+		err = fleet.NewError(fleet.ErrUnavailable, "body", "the upload was interrupted and nothing was changed (%v)", err)
 	case subtle.ConstantTimeCompare(sum.Sum(nil), want) != 1:
-		err = fleet.Invalid("body", "what arrived has another digest than the Content-Digest header says: nothing was changed; send it again")
+		err = fleet.Invalid("body", "the upload does not match its Content-Digest header and nothing was changed: send it again")
 	}
 	if err == nil {
 		_, err = f.Seek(0, io.SeekStart)
 	}
 	if err != nil {
-		discard(f)
+		removeTemp(f)
 		return nil, err
 	}
 	return f, nil
 }
 
-func discard(f *os.File) {
+func removeTemp(f *os.File) {
 	_ = f.Close()
-	_ = os.Remove(f.Name()) // the directory is swept by nobody, but it is a temporary one
+	_ = os.Remove(f.Name()) // best effort in a temporary directory
 }

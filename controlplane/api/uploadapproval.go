@@ -8,26 +8,26 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// An upload is too large to wait in an approval: what waits is its digest. When a second person has approved that, the
-// requester uploads the same bytes again, and the change carries the approval out.
+// An upload is too large to store in an approval, so only its digest is stored. After approval the requester uploads
+// the same bytes again, which executes the approval.
 
-// digestOf is the digest of an upload, as an approval holds it and sha256sum prints it.
-func digestOf(in any) (string, error) {
+// uploadDigest returns the approval body for an upload: its SHA-256 in hex, as sha256sum prints it.
+func uploadDigest(in any) (string, error) {
 	i, ok := in.(*RestoreInput)
 	if !ok {
-		return "", fmt.Errorf("%T is no upload that can be approved", in)
+		return "", fmt.Errorf("%T is not an upload that supports approval", in)
 	}
 	sum, err := contentDigest(i.Digest)
 	return fmt.Sprintf(`{"sha256":%q}`, hex.EncodeToString(sum)), err
 }
 
-// uploadKey is of the approval that an upload was let through with.
-type uploadKey struct{}
+// uploadApprovalKey is the context key of the approval that admitted an upload.
+type uploadApprovalKey struct{}
 
-// carrying is ctx for the one command of an upload that carries out what was approved. Whether the approval still counts
-// then is decided when the command is applied.
-func carrying(ctx context.Context) context.Context {
-	ap, ok := ctx.Value(uploadKey{}).(fleet.Approval)
+// withUploadApproval returns the context for the command that executes an approved upload. The state machine checks
+// that the approval is still valid.
+func withUploadApproval(ctx context.Context) context.Context {
+	ap, ok := ctx.Value(uploadApprovalKey{}).(fleet.Approval)
 	if !ok {
 		return ctx
 	}

@@ -14,28 +14,28 @@ import (
 )
 
 func (a *API) registerZone() {
-	handle(a, op("region-list", http.MethodGet, "/v1/regions", "Regions and how many of their nodes are in DNS", operators, fleet.PermNodesRead, fleet.DutyOperating), a.regionList)
-	handle(a, op("region-show", http.MethodGet, "/v1/regions/{name}", "A region", operators, fleet.PermNodesRead, fleet.DutyOperating), a.regionShow)
-	handle(a, op("region-withdraw", http.MethodPost, "/v1/regions/{name}/withdraw", "Take a region's nodes out of DNS", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeRegionPut).answering(http.StatusOK), a.regionWithdraw)
-	handle(a, op("region-restore", http.MethodPost, "/v1/regions/{name}/restore", "Let a region's nodes back into DNS", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeRegionPut).answering(http.StatusOK), a.regionRestore)
-	handle(a, op("dns-zone", http.MethodGet, "/v1/dns/zone", "The edge zone as the leader answers it, else the member that is asked", operators, fleet.PermNodesRead, fleet.DutyOperating).leaderFirst(), a.zoneShow)
-	handle(a, op("dns-checks", http.MethodGet, "/v1/dns/checks", "Ask every name server of the zone for it, by UDP and TCP", operators, fleet.PermNodesRead, fleet.DutyOperating).locally(), a.zoneChecks)
+	handle(a, op("region-list", http.MethodGet, "/v1/regions", "List regions and their node counts", operators, fleet.PermNodesRead, fleet.DutyOperating), a.regionList)
+	handle(a, op("region-show", http.MethodGet, "/v1/regions/{name}", "Get a region", operators, fleet.PermNodesRead, fleet.DutyOperating), a.regionShow)
+	handle(a, op("region-withdraw", http.MethodPost, "/v1/regions/{name}/withdraw", "Withdraw a region's nodes from DNS", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeRegionPut).withStatus(http.StatusOK), a.regionWithdraw)
+	handle(a, op("region-restore", http.MethodPost, "/v1/regions/{name}/restore", "Restore a region's nodes to DNS", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeRegionPut).withStatus(http.StatusOK), a.regionRestore)
+	handle(a, op("dns-zone", http.MethodGet, "/v1/dns/zone", "Get the edge zone from the leader, or from the responding member if there is no leader", operators, fleet.PermNodesRead, fleet.DutyOperating).leaderFirst(), a.zoneShow)
+	handle(a, op("dns-checks", http.MethodGet, "/v1/dns/checks", "Query every name server of the edge zone over UDP and TCP", operators, fleet.PermNodesRead, fleet.DutyOperating).locally(), a.zoneChecks)
 }
 
-// RegionPath names a region.
+// RegionPath identifies a region.
 type RegionPath struct {
-	Name string `path:"name" maxLength:"63" doc:"region"`
+	Name string `path:"name" maxLength:"63" doc:"Region name."`
 }
 
-// RegionRead names a region to read.
+// RegionRead is the request to read a region.
 type RegionRead struct {
 	RegionPath
 	ReadQuery
 }
 
-// regions are what nodes are in, and what something was decided about, by name.
+// regions returns the regions that have nodes or are withdrawn, sorted by name.
 func regions(v *state.View) []client.RegionStatus {
-	out := v.Withdrawn()
+	withdrawn := v.Withdrawn()
 	found := map[fleet.RegionName]*client.RegionStatus{}
 	at := func(name fleet.RegionName) *client.RegionStatus {
 		if found[name] == nil {
@@ -49,7 +49,7 @@ func regions(v *state.View) []client.RegionStatus {
 	inDNS := map[fleet.NodeID]bool{}
 	for _, g := range v.Groups() {
 		set, known := v.DNSSet(fleet.DNSSetKey(g.Name, nil))
-		for _, n := range dns.Serving(set, known, v.NodesOf(g.Name), out) {
+		for _, n := range dns.Serving(set, known, v.NodesOf(g.Name), withdrawn) {
 			inDNS[n.ID] = true
 		}
 	}
@@ -85,10 +85,10 @@ func (a *API) regionShow(_ context.Context, in *RegionRead) (*Body[client.Region
 			return &Body[client.RegionStatus]{Body: r}, nil
 		}
 	}
-	return nil, fleet.NewError(fleet.ErrNotFound, "region", "no node is in region %s, and it is not withdrawn", in.Name)
+	return nil, fleet.NewError(fleet.ErrNotFound, "region", "region %s has no nodes and is not withdrawn", in.Name)
 }
 
-// RegionWithdrawInput takes a region out of DNS.
+// RegionWithdrawInput is the request to withdraw a region.
 type RegionWithdrawInput struct {
 	RegionPath
 	Body client.RegionWithdraw
@@ -102,7 +102,7 @@ func (a *API) regionRestore(ctx context.Context, in *RegionPath) (*Body[fleet.Re
 	return a.putRegion(ctx, command.RegionPut{Name: fleet.RegionName(in.Name)})
 }
 
-// putRegion asks for the right to operate every group that has nodes in the region.
+// putRegion commits b if the caller may operate every group with nodes in the region.
 func (a *API) putRegion(ctx context.Context, b command.RegionPut) (*Body[fleet.Region], error) {
 	groups := map[fleet.GroupName]bool{}
 	for _, n := range a.view().Nodes() {

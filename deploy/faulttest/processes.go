@@ -116,10 +116,10 @@ func StartProcesses(ctx context.Context, env *harness.Env, rng *rand.Rand) (_ *P
 func (p *Processes) add(ctx context.Context, id fleet.MemberID) error {
 	m := &realMember{id: id, data: filepath.Join(p.env.Dir, string(id))}
 	var err error
-	if m.listenIP, err = p.env.Host(); err != nil {
+	if m.listenIP, err = p.env.AllocateIP(); err != nil {
 		return err
 	}
-	if m.proxyIP, err = p.env.Host(); err != nil {
+	if m.proxyIP, err = p.env.AllocateIP(); err != nil {
 		return err
 	}
 	for _, port := range []string{portAPI, portRaft, portRoute} {
@@ -211,7 +211,7 @@ func (p *Processes) initialize(ctx context.Context, rng *rand.Rand) error {
 	if err := p.wipeData(m); err != nil {
 		return err
 	}
-	if _, err := p.env.Tool(ctx, "init", p.binary, "init", "--config", m.config); err != nil {
+	if _, err := p.env.RunTool(ctx, "init", p.binary, "init", "--config", m.config); err != nil {
 		return fmt.Errorf("init after a killed attempt: %w", err)
 	}
 	text, err := os.ReadFile(filepath.Join(m.data, "operator.token"))
@@ -324,7 +324,7 @@ func (p *Processes) Dump() {
 	for _, id := range p.ids {
 		if run := p.members[id].run; run != nil {
 			select {
-			case <-run.Ended():
+			case <-run.Exited():
 			case <-time.After(settleTime):
 			}
 		}

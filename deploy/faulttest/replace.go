@@ -115,7 +115,7 @@ func (p *Processes) tryJoin(ctx context.Context, m *realMember) error {
 	if err != nil {
 		return err
 	}
-	if _, err = p.env.Tool(ctx, "join-"+string(m.id), p.binary, args...); err != nil {
+	if _, err = p.env.RunTool(ctx, "join-"+string(m.id), p.binary, args...); err != nil {
 		return errors.Join(fmt.Errorf("join of %s: %w", m.id, err), p.wipeData(m), p.removeMember(ctx, m.id))
 	}
 	return nil

@@ -1,7 +1,7 @@
-// Package ca runs Let's Encrypt's test CA, Pebble, as the load test's authority.
+// Package ca runs Pebble, Let's Encrypt's test CA, as the ACME server for load tests.
 //
-// It owns how Pebble is put together and which of its requests are served at one time; what a CA does is Pebble's. It
-// keeps its accounts and orders in memory: a CA that is started again has forgotten them, and its clients make new ones.
+// It embeds Pebble as a library so that it can serialize the requests that would deadlock it. Accounts and orders are
+// stored in memory, so clients must create new ones after a restart.
 package ca
 
 import (
@@ -25,69 +25,68 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Profile is the one certificate profile that there is.
+// Profile is the only certificate profile that the CA offers.
 const Profile = "tlsserver"
 
-// headerLimit bounds how long a client may take for the head of a request.
-const headerLimit = 10 * time.Second
+// readHeaderTimeout limits the time to read a request's headers.
+const readHeaderTimeout = 10 * time.Second
 
 // Options configure the CA. All fields are required.
 type Options struct {
-	// Listen is the address of the ACME server, Management that of its roots.
+	// Listen is the address of the ACME server, and Management the address that serves its root certificates.
 	Listen, Management string
-	// Cert and Key are the files of the certificate of both.
+	// Cert and Key are the paths of the TLS certificate and key for both listeners.
 	Cert, Key string
-	// HTTPPort and TLSPort are where names are proved.
+	// HTTPPort and TLSPort are the ports used to validate HTTP-01 and TLS-ALPN-01 challenges.
 	HTTPPort, TLSPort int
-	// Resolver is the name server that it asks.
+	// Resolver is the address of the DNS server used for validation.
 	Resolver string
-	// Validity is how long its certificates last.
+	// Validity is the lifetime of issued certificates.
 	Validity time.Duration
 }
 
 func (o Options) validate() error {
 	if o.Listen == "" || o.Management == "" || o.Cert == "" || o.Key == "" || o.Resolver == "" {
-		return fleet.Invalid("ca", "the CA needs addresses, a certificate with its key, and a resolver")
+		return fleet.Invalid("ca", "listen and management addresses, certificate, key and resolver are required")
 	}
 	if o.HTTPPort < 1 || o.TLSPort < 1 || o.Validity < time.Second {
-		return fleet.Invalid("ca", "the CA needs the ports at which names are proved, and a validity of a second at least")
+		return fleet.Invalid("ca", "HTTP and TLS ports are required, and validity must be at least one second")
 	}
 	return nil
 }
 
-// Run serves until ctx ends. What Pebble reads from its environment it reads here too.
+// Run serves until ctx is canceled. Pebble's environment variables apply.
 func Run(ctx context.Context, o Options) error {
 	if err := o.validate(); err != nil {
 		return err
 	}
-	// What Pebble logs of each request would take more of the machine than the request does; what clients have to know
-	// is in its answers.
+	// Pebble's request logging costs more CPU than the requests. Errors still reach clients in the responses.
 	quiet := slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug)
-	quiet.SetOutput(io.Discard) // so that nothing is formatted either
+	quiet.SetOutput(io.Discard) // also skips formatting
 	store := db.NewMemoryStore()
-	const second = 1 // what clients are told to wait between two looks
+	const second = 1 // Retry-After for authorizations and orders
 	front := wfe.New(quiet, store, va.New(quiet, o.HTTPPort, o.TLSPort, false, o.Resolver, store),
 		ca.New(quiet, store, "", "ecdsa", 0, 1, map[string]ca.Profile{Profile: {Description: "for servers", ValidityPeriod: uint64(o.Validity / time.Second)}}),
 		[]string{"pebble.letsencrypt.org"}, false, false, second, second)
 	failed := make(chan error, 2)
-	for address, handler := range map[string]http.Handler{o.Listen: Apart(front.Handler(), func(order string) bool { return processing(store, order) }), o.Management: front.ManagementHandler()} {
+	for address, handler := range map[string]http.Handler{o.Listen: Serialize(front.Handler(), func(order string) bool { return processing(store, order) }), o.Management: front.ManagementHandler()} {
 		ln, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
 		if err != nil {
-			return fmt.Errorf("listen as CA: %w", err)
+			return fmt.Errorf("start CA listener: %w", err)
 		}
-		s := &http.Server{Handler: handler, ReadHeaderTimeout: headerLimit, ErrorLog: quiet}
+		s := &http.Server{Handler: handler, ReadHeaderTimeout: readHeaderTimeout, ErrorLog: quiet}
 		stop := context.AfterFunc(ctx, func() { _ = s.Close() })
 		defer stop()
-		go func() { failed <- s.ServeTLS(ln, o.Cert, o.Key) }() // ends with ctx
+		go func() { failed <- s.ServeTLS(ln, o.Cert, o.Key) }() // exits when ctx is canceled
 	}
 	err := <-failed
 	if ctx.Err() != nil || errors.Is(err, http.ErrServerClosed) {
 		return nil
 	}
-	return fmt.Errorf("serve as CA: %w", err)
+	return fmt.Errorf("serve CA: %w", err)
 }
 
-// processing says that Pebble makes the certificate of an order now.
+// processing reports whether Pebble is currently issuing the order's certificate.
 func processing(store *db.MemoryStore, id string) bool {
 	o := store.GetOrderByID(id)
 	if o == nil {
@@ -98,7 +97,7 @@ func processing(store *db.MemoryStore, id string) bool {
 	return o.Status == acme.StatusProcessing
 }
 
-// Paths of Pebble's requests.
+// Pebble's URL paths.
 const (
 	newOrder       = "/order-plz"
 	orders         = "/my-order/"
@@ -107,34 +106,35 @@ const (
 )
 
 const (
-	// issueLimit bounds the wait for a certificate that is being made, issuePause is between two looks.
-	issueLimit = 10 * time.Second
-	issuePause = 5 * time.Millisecond
+	// issueTimeout limits the wait for an issuance in progress, and issuePollInterval is the time between checks.
+	issueTimeout      = 10 * time.Second
+	issuePollInterval = 5 * time.Millisecond
 )
 
-// Apart keeps those requests from being served at one time in which Pebble 2.10.1 may lock itself up for ever:
+// Serialize wraps Pebble's handler to avoid two deadlocks in Pebble 2.10.1:
 //
-//   - A look at an authorization holds its lock and waits for the store's, to find the account; a request about an order holds the
-//     store's and waits for those of authorizations. When a third waits to write to the store in between, the look waits behind it.
-//   - A look at an order takes its lock for reading twice. When its certificate is ready in between, that waits to write, and the
-//     second time waits behind it, with the store's lock held by the next look.
+//   - An authorization request holds the authorization's lock and waits for the store's lock to find the account. An
+//     order request takes the same locks in the opposite order. A writer queued on the store between them completes the
+//     cycle.
+//   - An order request read-locks the order twice. If issuance finishes in between, it queues a writer that blocks the
+//     second read lock, while the next order request holds the store's lock.
 //
-// With tens of orders at one time, either comes after some minutes.
-func Apart(pebble http.Handler, processing func(order string) bool) http.Handler {
+// With tens of concurrent orders, one of these occurs within minutes.
+func Serialize(pebble http.Handler, processing func(order string) bool) http.Handler {
 	var mu sync.RWMutex
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		id, look := strings.CutPrefix(r.URL.Path, orders)
+		id, isOrderPoll := strings.CutPrefix(r.URL.Path, orders)
 		switch {
 		case strings.HasPrefix(r.URL.Path, authorizations):
 			mu.RLock()
 			defer mu.RUnlock()
-		case look || r.URL.Path == newOrder || strings.HasPrefix(r.URL.Path, finalize):
+		case isOrderPoll || r.URL.Path == newOrder || strings.HasPrefix(r.URL.Path, finalize):
 			mu.Lock()
 			defer mu.Unlock()
 		}
-		for end := time.Now().Add(issueLimit); look && processing(id) && time.Now().Before(end); {
+		for deadline := time.Now().Add(issueTimeout); isOrderPoll && processing(id) && time.Now().Before(deadline); {
 			mu.Unlock()
-			time.Sleep(issuePause)
+			time.Sleep(issuePollInterval)
 			mu.Lock()
 		}
 		pebble.ServeHTTP(w, r)

@@ -26,26 +26,26 @@ import (
 	"github.com/edgefleet/edgefleet/tls/issuance"
 )
 
-// Clients look at their orders again and again while the certificates are made: that is where Pebble may lock itself up.
-func TestOrdersDoNotLockTheCAUp(t *testing.T) {
+// Clients poll their orders continuously during issuance, the pattern that deadlocks plain Pebble.
+func TestRun_NoDeadlockUnderConcurrentOrders(t *testing.T) {
 	for name, value := range map[string]string{"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_VA_ALWAYS_VALID": "1", "PEBBLE_WFE_NONCEREJECT": "0", "PEBBLE_AUTHZREUSE": "0"} {
 		t.Setenv(name, value)
 	}
 	cert, key, roots := certificate(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	listen, management := free(t), free(t)
-	ended := make(chan error, 1)
+	listen, management := freeAddress(t), freeAddress(t)
+	done := make(chan error, 1)
 	go func() {
-		ended <- ca.Run(ctx, ca.Options{Listen: listen, Management: management, Cert: cert, Key: key, HTTPPort: 80, TLSPort: 443, Resolver: "127.0.0.1:1", Validity: time.Hour})
+		done <- ca.Run(ctx, ca.Options{Listen: listen, Management: management, Cert: cert, Key: key, HTTPPort: 80, TLSPort: 443, Resolver: "127.0.0.1:1", Validity: time.Hour})
 	}()
-	for end := time.Now().Add(30 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", listen)
 		if err == nil {
 			_ = conn.Close()
 			break
 		}
-		if time.Now().After(end) {
+		if time.Now().After(deadline) {
 			t.Fatal(err)
 		}
 	}
@@ -69,7 +69,7 @@ func TestOrdersDoNotLockTheCAUp(t *testing.T) {
 		t.Error(err)
 	}
 	cancel()
-	if err := <-ended; err != nil {
+	if err := <-done; err != nil {
 		t.Error(err)
 	}
 }
@@ -89,7 +89,7 @@ func (c *customer) register(ctx context.Context) error {
 	return err
 }
 
-// order gets a certificate, and looks at its order all the time.
+// order obtains a certificate while polling the order continuously.
 func (c *customer) order(ctx context.Context, name fleet.HostName) error {
 	_, csr, _, err := issuance.NewKeyAndCSR(name)
 	if err != nil {
@@ -106,13 +106,13 @@ func (c *customer) order(ctx context.Context, name fleet.HostName) error {
 	if _, err := c.client.InitiateChallenge(ctx, c.account, authz.Challenges[0]); err != nil {
 		return fmt.Errorf("challenge: %w", err)
 	}
-	looking, stop := context.WithCancel(ctx)
-	var looks errgroup.Group
+	pollCtx, stop := context.WithCancel(ctx)
+	var pollers errgroup.Group
 	for range 2 {
-		looks.Go(func() error {
-			for looking.Err() == nil {
-				if _, err := c.client.GetOrder(looking, c.account, acme.Order{Location: o.Location}); err != nil && looking.Err() == nil {
-					return fmt.Errorf("look at the order: %w", err)
+		pollers.Go(func() error {
+			for pollCtx.Err() == nil {
+				if _, err := c.client.GetOrder(pollCtx, c.account, acme.Order{Location: o.Location}); err != nil && pollCtx.Err() == nil {
+					return fmt.Errorf("poll order: %w", err)
 				}
 			}
 			return nil
@@ -123,10 +123,10 @@ func (c *customer) order(ctx context.Context, name fleet.HostName) error {
 		_, err = c.client.FinalizeOrder(ctx, c.account, o, csr)
 	}
 	stop()
-	return errors.Join(err, looks.Wait())
+	return errors.Join(err, pollers.Wait())
 }
 
-func free(t *testing.T) string {
+func freeAddress(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -136,7 +136,7 @@ func free(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// certificate writes the one that test servers have, which is good for 127.0.0.1.
+// certificate writes the httptest certificate, valid for 127.0.0.1, to files.
 func certificate(t *testing.T) (cert, key string, roots *x509.CertPool) {
 	t.Helper()
 	s := httptest.NewTLSServer(http.NotFoundHandler())

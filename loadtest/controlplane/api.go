@@ -16,12 +16,12 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
-// cluster measures what needs three running members.
+// cluster runs the parts that need three running members.
 func (r *run) cluster(ctx context.Context) error {
 	if !r.env.Wants("api") && !r.env.Wants("transfer") && !r.env.Wants("failover") {
 		return nil
 	}
-	r.env.Say("starting %d members", members)
+	r.env.Logf("starting %d members", members)
 	c, err := r.env.StartMembers(ctx, "cluster", members)
 	if err != nil {
 		return err
@@ -32,10 +32,12 @@ func (r *run) cluster(ctx context.Context) error {
 	}
 	r.rep.Peers = append(r.rep.Peers, report.Peer{
 		Name: "controlplane", Version: version,
-		Setup: fmt.Sprintf("%d members on loopback as shipped, mutual TLS between members; %d HTTPS clients with a connection and a token each to the leader; a write is PATCH /v1/tenants/{id} of one of %d tenants with its audit entry, a read is GET of one",
+		Setup: fmt.Sprintf("%d unmodified members on loopback with mutual TLS; %d HTTPS clients, each with a token and one "+
+			"connection to the leader; a write is an audited PATCH /v1/tenants/{id} on one of %d tenants, a read "+
+			"is a GET",
 			members, workers, objects),
 	})
-	w, err := newWire(c)
+	w, err := newRawClient(c)
 	if err != nil {
 		return err
 	}
@@ -44,7 +46,7 @@ func (r *run) cluster(ctx context.Context) error {
 	}
 	for _, s := range []struct {
 		part string
-		run  func(context.Context, *wire) error
+		run  func(context.Context, *rawClient) error
 	}{{"api", r.api}, {"transfer", r.transfer}, {"failover", r.failover}} {
 		if !r.env.Wants(s.part) {
 			continue
@@ -56,16 +58,16 @@ func (r *run) cluster(ctx context.Context) error {
 	return c.Stop(ctx)
 }
 
-// wire speaks to the API as it is on the wire: one client for each worker, and nothing is repeated.
-type wire struct {
+// rawClient calls the API over plain HTTP requests, with one connection per worker and no retries.
+type rawClient struct {
 	cluster *harness.Members
 	clients []*http.Client
 }
 
-func newWire(c *harness.Members) (*wire, error) {
-	w := &wire{cluster: c}
+func newRawClient(c *harness.Members) (*rawClient, error) {
+	w := &rawClient{cluster: c}
 	for range workers {
-		h, err := c.Wire()
+		h, err := c.HTTPClient()
 		if err != nil {
 			return nil, err
 		}
@@ -74,14 +76,14 @@ func newWire(c *harness.Members) (*wire, error) {
 	return w, nil
 }
 
-// tenant is the i-th object.
+// tenant returns the ID of the i-th object.
 func tenant(i int) string { return fmt.Sprintf("load-%06d", i%objects) }
 
-// prepareLimit bounds the making of one object: on a busy machine the leader may change meanwhile.
-const prepareLimit = 30 * time.Second
+// prepareTimeout limits the creation of one object. It allows for a leader change on a busy machine.
+const prepareTimeout = 30 * time.Second
 
-// prepare makes the objects.
-func (w *wire) prepare(ctx context.Context) error {
+// prepare creates the objects.
+func (w *rawClient) prepare(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for n := range workers {
 		g.Go(func() error {
@@ -96,18 +98,18 @@ func (w *wire) prepare(ctx context.Context) error {
 	return g.Wait()
 }
 
-func (w *wire) create(ctx context.Context, n, i int) error {
-	return harness.Until(ctx, prepareLimit, 100*time.Millisecond, func(ctx context.Context) error {
+func (w *rawClient) create(ctx context.Context, n, i int) error {
+	return harness.Until(ctx, prepareTimeout, 100*time.Millisecond, func(ctx context.Context) error {
 		err := w.do(ctx, n, w.cluster.All[0], http.MethodPost, "/v1/tenants", fmt.Sprintf(`{"id":%q,"name":"load"}`, tenant(i)))
 		if errors.Is(err, fleet.ErrConflict) {
-			return nil // the attempt before took effect
+			return nil // an earlier attempt succeeded
 		}
 		return err
 	})
 }
 
-// do sends a request and reads the answer to its end; anything but success is an error.
-func (w *wire) do(ctx context.Context, n int, to *harness.Member, method, path, body string) error {
+// do sends a request and reads the whole response. Any status other than 2xx is an error.
+func (w *rawClient) do(ctx context.Context, n int, to *harness.Member, method, path, body string) error {
 	req, err := http.NewRequestWithContext(ctx, method, to.URL()+path, bytes.NewReader([]byte(body)))
 	if err != nil {
 		return err
@@ -117,14 +119,14 @@ func (w *wire) do(ctx context.Context, n int, to *harness.Member, method, path, 
 		req.Header.Set("Content-Type", "application/json")
 	}
 	if method == http.MethodPatch {
-		req.Header.Set("If-Match", "*") // each worker has objects of its own
+		req.Header.Set("If-Match", "*") // workers write disjoint objects
 	}
 	res, err := w.clients[n].Do(req)
 	if err != nil {
 		return err
 	}
-	answer, err := io.ReadAll(io.LimitReader(res.Body, 1<<20))
-	_ = res.Body.Close() // it was read to its end, or is given up
+	respBody, err := io.ReadAll(io.LimitReader(res.Body, 1<<20))
+	_ = res.Body.Close() // read-only; the error is irrelevant
 	if err != nil {
 		return err
 	}
@@ -133,23 +135,23 @@ func (w *wire) do(ctx context.Context, n int, to *harness.Member, method, path, 
 		if res.StatusCode == http.StatusConflict {
 			kind = fleet.ErrConflict
 		}
-		return fleet.NewError(kind, "", "%s %s answered %s: %.300s", method, path, res.Status, answer)
+		return fleet.NewError(kind, "", "%s %s returned %s: %.300s", method, path, res.Status, respBody)
 	}
 	return nil
 }
 
-// write changes an object of worker n's own, so that no two writes conflict.
-func (w *wire) write(ctx context.Context, n, i int, to *harness.Member) error {
+// write updates one of worker n's objects, so that writes never conflict.
+func (w *rawClient) write(ctx context.Context, n, i int, to *harness.Member) error {
 	return w.do(ctx, n, to, http.MethodPatch, "/v1/tenants/"+tenant(n+i*workers), fmt.Sprintf(`{"name":"load %d"}`, i))
 }
 
 // read reads an object linearizably.
-func (w *wire) read(ctx context.Context, n, i int, to *harness.Member) error {
+func (w *rawClient) read(ctx context.Context, n, i int, to *harness.Member) error {
 	return w.do(ctx, n, to, http.MethodGet, "/v1/tenants/"+tenant(n+i*workers), "")
 }
 
-// api measures writes and linearizable reads through the whole API.
-func (r *run) api(ctx context.Context, w *wire) error {
+// api measures write and linearizable read throughput through the full API stack.
+func (r *run) api(ctx context.Context, w *rawClient) error {
 	leader, err := w.cluster.Leader(ctx)
 	if err != nil {
 		return err
@@ -159,32 +161,32 @@ func (r *run) api(ctx context.Context, w *wire) error {
 		etcd       float64
 		do         func(ctx context.Context, n, i int, to *harness.Member) error
 	}{{"API writes", "1/s", r.etcdWrites, w.write}, {"API linearizable reads", "1/s", r.etcdReads, w.read}} {
-		r.env.Say("%s", l.name)
-		profiled := r.profile(ctx, w.cluster, l.name)
+		r.env.Logf("%s", l.name)
+		waitProfiles := r.profile(ctx, w.cluster, l.name)
 		out, err := harness.Load{Workers: workers, Warm: r.warm(), For: r.measured(), Do: func(ctx context.Context, n, i int) error {
 			return l.do(ctx, n, i, leader)
 		}}.Run(ctx)
 		if err != nil {
 			return err
 		}
-		if err := profiled(); err != nil {
+		if err := waitProfiles(); err != nil {
 			return err
 		}
-		r.rep.Add(l.name, out.Rate(), l.unit, share(l.etcd, 0.5), latencies(out)+"; "+versus(out.Rate(), l.etcd)+stretch(out.Rate(), l.etcd))
+		r.rep.Add(l.name, out.Rate(), l.unit, fractionOf(l.etcd, 0.5), latencies(out)+"; "+versus(out.Rate(), l.etcd)+stretchGoal(out.Rate(), l.etcd))
 		if out.Errors > 0 {
-			r.rep.Add(l.name+" failed", float64(out.Errors), "requests", report.AtMost(0), out.First.Error())
+			r.rep.Add(l.name+" failed", float64(out.Errors), "requests", report.AtMost(0), out.FirstError.Error())
 		}
 	}
 	return nil
 }
 
-// stretch says whether a rate reaches all of etcd's.
-func stretch(rate, etcd float64) string {
+// stretchGoal describes whether rate reaches the stretch goal of matching etcd.
+func stretchGoal(rate, etcd float64) string {
 	switch {
 	case etcd == 0:
 		return ""
 	case rate >= etcd:
-		return " (stretch reached)"
+		return " (stretch goal reached)"
 	}
-	return fmt.Sprintf(" (stretch: %.0f/s)", etcd)
+	return fmt.Sprintf(" (stretch goal: %.0f/s)", etcd)
 }

@@ -13,28 +13,28 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/log"
 )
 
-// bareLimit bounds the start of the bare log.
-const bareLimit = 30 * time.Second
+// bareTimeout limits a request to a member of the bare log, in addition to the duration of the load.
+const bareTimeout = 30 * time.Second
 
-// bare measures package consensus alone: three processes, each a member with a state machine that keeps nothing; the
-// proposals are made inside the leader's process.
+// bare measures package consensus in isolation: three processes with a no-op FSM, with proposals generated inside the
+// leader.
 func (r *run) bare(ctx context.Context) error {
 	ps, err := r.startBare(ctx)
 	if err != nil {
 		return err
 	}
-	r.env.Say("bare log: applies")
-	ans, err := ps[0].ask(ctx, log.Request{Op: log.OpLoad, Workers: workers, Bytes: valueBytes, Warm: r.warm(), For: r.measured()})
+	r.env.Logf("bare log: applies")
+	resp, err := ps[0].call(ctx, log.Request{Op: log.OpLoad, Workers: workers, Bytes: valueBytes, Warm: r.warm(), For: r.measured()})
 	if err != nil {
 		return err
 	}
-	out := harness.Outcome{Count: ans.Count, Errors: ans.Errors, Seconds: ans.Seconds}
-	note := fmt.Sprintf("consensus.Node.Apply, %d-way inside the leader's process, %d B, 3 processes; p50 %.1f ms, p99 %.1f ms, max %.1f ms; %s",
-		workers, valueBytes, harness.Millis(ans.P50), harness.Millis(ans.P99), harness.Millis(ans.Max), versus(out.Rate(), r.etcdWrites))
-	if ans.Errors > 0 {
-		note += fmt.Sprintf("; %d errors (%s)", ans.Errors, ans.Error)
+	out := harness.Outcome{Count: resp.Count, Errors: resp.Errors, Seconds: resp.Seconds}
+	note := fmt.Sprintf("consensus.Node.Apply, %d workers inside the leader's process, %d B, 3 processes; p50 %.1f ms, p99 %.1f ms, max %.1f ms; %s",
+		workers, valueBytes, harness.Millis(resp.P50), harness.Millis(resp.P99), harness.Millis(resp.Max), versus(out.Rate(), r.etcdWrites))
+	if resp.Errors > 0 {
+		note += fmt.Sprintf("; %d errors (%s)", resp.Errors, resp.Error)
 	}
-	r.rep.Add("bare applies", out.Rate(), "1/s", share(r.etcdWrites, 1), note)
+	r.rep.Add("bare applies", out.Rate(), "1/s", fractionOf(r.etcdWrites, 1), note)
 	for _, p := range ps {
 		if err := p.stop(); err != nil {
 			return err
@@ -43,7 +43,7 @@ func (r *run) bare(ctx context.Context) error {
 	return nil
 }
 
-// bareProcess is a member of the bare log and the pipes to it.
+// bareProcess is a member of the bare log, controlled through its standard input and output.
 type bareProcess struct {
 	*harness.Process
 	in  *os.File
@@ -54,11 +54,11 @@ type bareProcess struct {
 func (r *run) startBare(ctx context.Context) ([]*bareProcess, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return nil, fmt.Errorf("find this program: %w", err)
+		return nil, fmt.Errorf("locate executable: %w", err)
 	}
 	var hosts []string
 	for range members {
-		h, err := r.env.Host()
+		h, err := r.env.AllocateIP()
 		if err != nil {
 			return nil, err
 		}
@@ -70,7 +70,7 @@ func (r *run) startBare(ctx context.Context) ([]*bareProcess, error) {
 	}
 	var ps []*bareProcess
 	for i, h := range hosts {
-		p, err := r.pipe(harness.Command{Name: fmt.Sprintf("bare-b%d", i+1), Path: self, Args: []string{
+		p, err := r.startPiped(harness.Command{Name: fmt.Sprintf("bare-b%d", i+1), Path: self, Args: []string{
 			"member", "--dir", filepath.Join(r.env.Dir, "bare", fmt.Sprintf("b%d", i+1)), "--member", fmt.Sprintf("b%d", i+1),
 			"--bind", net.JoinHostPort(h, "8441"), "--ca", certs.CA, "--cert", certs.Cert, "--key", certs.Key,
 		}})
@@ -79,26 +79,26 @@ func (r *run) startBare(ctx context.Context) ([]*bareProcess, error) {
 		}
 		ps = append(ps, p)
 	}
-	if _, err := ps[0].ask(ctx, log.Request{Op: log.OpBootstrap}); err != nil {
+	if _, err := ps[0].call(ctx, log.Request{Op: log.OpBootstrap}); err != nil {
 		return nil, err
 	}
 	for i, h := range hosts[1:] {
-		if _, err := ps[0].ask(ctx, log.Request{Op: log.OpAdd, Member: fmt.Sprintf("b%d", i+2), Address: net.JoinHostPort(h, "8441")}); err != nil {
+		if _, err := ps[0].call(ctx, log.Request{Op: log.OpAdd, Member: fmt.Sprintf("b%d", i+2), Address: net.JoinHostPort(h, "8441")}); err != nil {
 			return nil, err
 		}
 	}
 	return ps, nil
 }
 
-// pipe starts a member and keeps the other ends of its standard input and output.
-func (r *run) pipe(c harness.Command) (*bareProcess, error) {
+// startPiped starts a member with pipes attached to its standard input and output.
+func (r *run) startPiped(c harness.Command) (*bareProcess, error) {
 	inR, inW, err := os.Pipe()
 	if err != nil {
-		return nil, fmt.Errorf("make a pipe: %w", err)
+		return nil, fmt.Errorf("create pipe: %w", err)
 	}
 	outR, outW, err := os.Pipe()
 	if err != nil {
-		return nil, fmt.Errorf("make a pipe: %w", err)
+		return nil, fmt.Errorf("create pipe: %w", err)
 	}
 	c.Stdin, c.Stdout = inR, outW
 	p, err := r.env.Start(c)
@@ -109,18 +109,18 @@ func (r *run) pipe(c harness.Command) (*bareProcess, error) {
 	return &bareProcess{Process: p, in: inW, out: outR, dec: json.NewDecoder(outR)}, nil
 }
 
-// ask sends a request and waits for its answer.
-func (p *bareProcess) ask(ctx context.Context, q log.Request) (log.Answer, error) {
-	ctx, cancel := context.WithTimeout(ctx, bareLimit+q.Warm+q.For)
+// call sends a request and waits for the response.
+func (p *bareProcess) call(ctx context.Context, q log.Request) (log.Answer, error) {
+	ctx, cancel := context.WithTimeout(ctx, bareTimeout+q.Warm+q.For)
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { _ = p.out.SetReadDeadline(time.Now()) })
 	defer stop()
 	if err := json.NewEncoder(p.in).Encode(q); err != nil {
-		return log.Answer{}, fmt.Errorf("ask %s to %s: %w; %s", p.Name, q.Op, err, p.Tail())
+		return log.Answer{}, fmt.Errorf("send request to %s (%s): %w; %s", p.Name, q.Op, err, p.Tail())
 	}
 	var a log.Answer
 	if err := p.dec.Decode(&a); err != nil {
-		return a, fmt.Errorf("answer of %s to %s: %w; %s", p.Name, q.Op, err, p.Tail())
+		return a, fmt.Errorf("read response of %s to %s: %w; %s", p.Name, q.Op, err, p.Tail())
 	}
 	if a.Error != "" && a.Count == 0 {
 		return a, fmt.Errorf("%s: %s: %s", p.Name, q.Op, a.Error)
@@ -130,6 +130,6 @@ func (p *bareProcess) ask(ctx context.Context, q log.Request) (log.Answer, error
 
 func (p *bareProcess) stop() error {
 	defer func() { _ = p.out.Close() }()
-	_ = p.in.Close() // at the end of its input, the member stops
+	_ = p.in.Close() // the member exits on EOF
 	return p.Stop()
 }

@@ -17,22 +17,22 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
-// checkEtcd is the row that says whether there is an etcd to compare with.
+// checkEtcd names the check that fails if etcd is not available for comparison.
 const checkEtcd = "etcd"
 
-// etcdLimit bounds the start of etcd.
-const etcdLimit = 30 * time.Second
+// etcdStartTimeout limits the start of etcd.
+const etcdStartTimeout = 30 * time.Second
 
-// etcd measures etcd; without it, that is a check that does not hold, and the others are told without a bound.
+// etcd measures the etcd baseline. If etcd is missing, it records a failed check and the other results have no bound.
 func (r *run) etcd(ctx context.Context) error {
 	path, err := exec.LookPath("etcd")
 	if err != nil {
-		r.rep.Fail(checkEtcd, "", "etcd is not installed, so there is nothing to compare with: apt-get install etcd-server etcd-client")
+		r.rep.Fail(checkEtcd, "", "etcd is required for comparison but is not installed: apt-get install etcd-server etcd-client")
 		return nil
 	}
 	bench, err := r.env.Binary("etcdbench")
 	if errors.Is(err, fleet.ErrNotFound) {
-		r.rep.Fail(checkEtcd, "", "etcd's load generator is not built: "+err.Error())
+		r.rep.Fail(checkEtcd, "", "etcdbench is not built: "+err.Error())
 		return nil
 	}
 	version, err := r.env.Version(ctx, path, "--version")
@@ -45,15 +45,16 @@ func (r *run) etcd(ctx context.Context) error {
 	}
 	r.rep.Peers = append(r.rep.Peers, report.Peer{
 		Name: "etcd", Version: strings.TrimPrefix(version, "etcd Version: "),
-		Setup: fmt.Sprintf("%d members on loopback, TLS with client certificates for clients and peers, defaults otherwise; %d gRPC clients (clientv3) with a connection each to the leader, %d B values, %d keys",
+		Setup: fmt.Sprintf("%d members on loopback with mutual TLS for clients and peers, otherwise defaults; %d gRPC clients "+
+			"(clientv3), each with one connection to the leader; %d B values, %d keys",
 			members, workers, valueBytes, objects),
 	})
-	r.env.Say("etcd: writes")
+	r.env.Logf("etcd: writes")
 	puts, err := c.bench(ctx, r, bench, "put")
 	if err != nil {
 		return err
 	}
-	r.env.Say("etcd: linearizable reads")
+	r.env.Logf("etcd: linearizable reads")
 	gets, err := c.bench(ctx, r, bench, "get")
 	if err != nil {
 		return err
@@ -75,12 +76,12 @@ type etcdCluster struct {
 	certs     harness.Certs
 }
 
-// startEtcd starts three members and waits until they answer.
+// startEtcd starts three etcd members and waits for a leader.
 func (r *run) startEtcd(ctx context.Context, path string) (*etcdCluster, error) {
 	c := &etcdCluster{}
 	var hosts, initial []string
 	for i := range members {
-		h, err := r.env.Host()
+		h, err := r.env.AllocateIP()
 		if err != nil {
 			return nil, err
 		}
@@ -112,9 +113,9 @@ func (r *run) startEtcd(ctx context.Context, path string) (*etcdCluster, error) 
 	return c, c.findLeader(ctx)
 }
 
-// findLeader waits for a leader and leaves only its address to the clients, as they have with our members.
+// findLeader waits for a leader and points the clients only at it, matching the Edgefleet measurement.
 func (c *etcdCluster) findLeader(ctx context.Context) error {
-	return harness.Until(ctx, etcdLimit, 100*time.Millisecond, func(ctx context.Context) error {
+	return harness.Until(ctx, etcdStartTimeout, 100*time.Millisecond, func(ctx context.Context) error {
 		for i, p := range c.processes {
 			if err := p.Alive(); err != nil {
 				return err
@@ -139,15 +140,15 @@ type etcdStatus struct {
 	Leader string `json:"leader"`
 }
 
-// outcome is what etcdbench prints.
+// etcdOutcome is the output of etcdbench.
 type etcdOutcome struct {
-	Count   int           `json:"count"`
-	Errors  int           `json:"errors"`
-	Seconds float64       `json:"seconds"`
-	P50     time.Duration `json:"p50"`
-	P99     time.Duration `json:"p99"`
-	Max     time.Duration `json:"max"`
-	First   string        `json:"first_error"`
+	Count      int           `json:"count"`
+	Errors     int           `json:"errors"`
+	Seconds    float64       `json:"seconds"`
+	P50        time.Duration `json:"p50"`
+	P99        time.Duration `json:"p99"`
+	Max        time.Duration `json:"max"`
+	FirstError string        `json:"first_error"`
 }
 
 func (o etcdOutcome) rate() float64 {
@@ -157,23 +158,23 @@ func (o etcdOutcome) rate() float64 {
 	return float64(o.Count) / o.Seconds
 }
 
-// String tells the latencies.
+// String summarizes latencies and errors.
 func (o etcdOutcome) String() string {
 	s := fmt.Sprintf("p50 %.1f ms, p99 %.1f ms, max %.1f ms", harness.Millis(o.P50), harness.Millis(o.P99), harness.Millis(o.Max))
 	if o.Errors > 0 {
-		s += fmt.Sprintf(", %d errors (%s)", o.Errors, o.First)
+		s += fmt.Sprintf(", %d errors (%s)", o.Errors, o.FirstError)
 	}
 	return s
 }
 
 func (c *etcdCluster) bench(ctx context.Context, r *run, path, op string) (o etcdOutcome, err error) {
-	out, err := r.env.Tool(ctx, "etcdbench-"+op, path, "-endpoints", strings.Join(c.clients, ","), "-ca", c.certs.CA, "-cert", c.certs.Cert, "-key", c.certs.Key,
+	out, err := r.env.RunTool(ctx, "etcdbench-"+op, path, "-endpoints", strings.Join(c.clients, ","), "-ca", c.certs.CA, "-cert", c.certs.Cert, "-key", c.certs.Key,
 		"-op", op, "-clients", strconv.Itoa(workers), "-keys", strconv.Itoa(objects), "-bytes", strconv.Itoa(valueBytes), "-warm", r.warm().String(), "-for", r.measured().String())
 	if err != nil {
 		return o, err
 	}
 	if err := json.Unmarshal(out, &o); err != nil {
-		return o, fmt.Errorf("decode what etcdbench printed: %w", err)
+		return o, fmt.Errorf("decode etcdbench output: %w", err)
 	}
 	return o, nil
 }

@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// status asks one member of etcd who leads, by its JSON gateway.
+// status queries an etcd member's status through its JSON gateway.
 func (c *etcdCluster) status(ctx context.Context, url string) (st etcdStatus, err error) {
 	ca, err := os.ReadFile(c.certs.CA)
 	if err != nil {

@@ -10,48 +10,49 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
-// ackLimit bounds the wait for the next acknowledged write.
-const ackLimit = 30 * time.Second
+// ackTimeout limits the wait for the next acknowledged write.
+const ackTimeout = 30 * time.Second
 
-// retryPause is how long a client whose write was refused waits before the next.
-const retryPause = 2 * time.Millisecond
+// retryDelay is a client's delay after a failed write.
+const retryDelay = 2 * time.Millisecond
 
-// failover kills the leader with SIGKILL, again and again, and measures the time to the next acknowledged write.
-func (r *run) failover(ctx context.Context, w *wire) error {
+// failover repeatedly kills the leader with SIGKILL and measures the time until the next acknowledged write.
+func (r *run) failover(ctx context.Context, w *rawClient) error {
 	rounds := harness.Pick(r.env, 50, 4, 1)
-	var took harness.Samples
+	var durations harness.Samples
 	for i := range rounds {
 		leader, err := w.cluster.Leader(ctx)
 		if err != nil {
 			return err
 		}
-		d, err := r.killed(ctx, w, leader, i)
+		d, err := r.killLeader(ctx, w, leader, i)
 		if err != nil {
 			return err
 		}
-		took = append(took, d)
-		r.env.Say("failover %d of %d: %.0f ms", i+1, rounds, harness.Millis(d))
+		durations = append(durations, d)
+		r.env.Logf("failover %d of %d: %.0f ms", i+1, rounds, harness.Millis(d))
 		if err := leader.Start(ctx); err != nil {
 			return err
 		}
-		if err := w.cluster.CaughtUp(ctx); err != nil {
+		if err := w.cluster.WaitCaughtUp(ctx); err != nil {
 			return err
 		}
 	}
-	took.Sorted()
-	note := fmt.Sprintf("from SIGKILL of the leader to the first acknowledged write through one of the others; %d kills", rounds)
-	r.rep.Add("failover median", took.Quantile(0.5).Seconds(), "s", report.AtMost(0.7), note)
-	r.rep.Add("failover worst", took.Max().Seconds(), "s", report.AtMost(1.2), note)
+	durations.Sorted()
+	note := fmt.Sprintf("from SIGKILL of the leader to the first acknowledged write through another member; %d kills", rounds)
+	r.rep.Add("failover median", durations.Quantile(0.5).Seconds(), "s", report.AtMost(0.7), note)
+	r.rep.Add("failover worst", durations.Max().Seconds(), "s", report.AtMost(1.2), note)
 	return nil
 }
 
-// killed kills the leader and returns how long no write was acknowledged. A client at each other member writes all the
-// time: a member holds a write until there is a leader, and answers with an error when it passed one on to the dead.
-func (r *run) killed(ctx context.Context, w *wire, leader *harness.Member, round int) (time.Duration, error) {
-	ctx, cancel := context.WithTimeout(ctx, ackLimit)
+// killLeader kills the leader and returns the time until a write is acknowledged. One client per remaining member
+// writes continuously. A member queues a write until there is a leader, but fails it if it was already forwarded to the
+// dead leader.
+func (r *run) killLeader(ctx context.Context, w *rawClient, leader *harness.Member, round int) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, ackTimeout)
 	defer cancel()
 	others := w.cluster.Others(leader)
-	if err := w.write(ctx, 0, round, others[0]); err != nil { // connections are warm, the cluster is well
+	if err := w.write(ctx, 0, round, others[0]); err != nil { // warm up the connection and verify that the cluster is healthy
 		return 0, fmt.Errorf("write before the kill: %w", err)
 	}
 	start := time.Now()
@@ -67,7 +68,7 @@ func (r *run) killed(ctx context.Context, w *wire, leader *harness.Member, round
 					acked <- time.Since(start)
 					return
 				}
-				pauseFor(ctx, retryPause)
+				pauseFor(ctx, retryDelay)
 			}
 		})
 	}
@@ -75,7 +76,7 @@ func (r *run) killed(ctx context.Context, w *wire, leader *harness.Member, round
 	case d := <-acked:
 		return d, nil
 	case <-ctx.Done():
-		return 0, fmt.Errorf("no write was acknowledged within %s of the kill of %s", ackLimit, leader.ID)
+		return 0, fmt.Errorf("no write was acknowledged within %s after killing %s", ackTimeout, leader.ID)
 	}
 }
 

@@ -1,9 +1,12 @@
-// Package controlplane is the load scenario of the control plane: what three members acknowledge durably and read
-// linearizably each second, beside etcd on the same disk in the same run; how long the loss and the planned transfer of a
-// leader keep a write waiting; and what a large state costs.
+// Package controlplane is the load scenario for the control plane. It measures:
 //
-// Its bounds are the project's promises. It owns no product code: it uses the programs as they are shipped, but for the
-// bare log, which is package consensus in a process of its own.
+//   - durable write and linearizable read throughput of three members, compared with etcd on the same disk in the same
+//     run;
+//   - write unavailability during a leader failure and a planned leadership transfer;
+//   - restore time and snapshot stalls with a large state.
+//
+// The bounds are the project's performance targets. All parts use the shipped binaries, except the bare log, which runs
+// package consensus in a separate process.
 package controlplane
 
 import (
@@ -18,19 +21,19 @@ import (
 // Name is the scenario's name.
 const Name = "controlplane"
 
-// About is the scenario in a line.
-const About = "writes, reads, failover, planned transfer and a large state of three members, beside etcd"
+// About is a one-line description of the scenario.
+const About = "writes, reads, failover, leadership transfer and large state on three members, compared with etcd"
 
-// Parts names the parts in the order in which they run.
+// Parts lists the parts in execution order.
 var Parts = []string{"etcd", "bare", "api", "transfer", "failover", "state"}
 
-// The load, the same on both sides.
+// Load parameters, identical for Edgefleet and etcd.
 const (
-	// workers is how many clients have one request under way each.
+	// workers is the number of clients, each with one request in flight.
 	workers = 64
-	// valueBytes is about what the log entry of the measured API write has.
+	// valueBytes is approximately the size of the log entry of the measured API write.
 	valueBytes = 512
-	// objects are written and read in turn.
+	// objects is the number of objects, accessed round-robin.
 	objects = 1024
 	members = 3
 )
@@ -39,11 +42,12 @@ const (
 type run struct {
 	env *harness.Env
 	rep *report.Report
-	// etcdWrites and etcdReads are etcd's rates a second, 0 when there are none to compare with.
+	// etcdWrites and etcdReads are etcd's operations per second, or 0 if etcd was not measured.
 	etcdWrites, etcdReads float64
 }
 
-// Run measures. A number that cannot be had is a check that does not hold; an error ends the scenario.
+// Run runs the scenario. A measurement that cannot be taken is recorded as a failed check; an error aborts the
+// scenario.
 func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 	r := &run{env: e, rep: rep}
 	steps := []struct {
@@ -61,7 +65,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 	return nil
 }
 
-// warm and measured are the times of one load.
+// warm and measured return the warm-up and measurement durations of one load.
 func (r *run) warm() time.Duration {
 	return harness.Pick(r.env, 2*time.Second, 500*time.Millisecond, 100*time.Millisecond)
 }
@@ -70,15 +74,15 @@ func (r *run) measured() time.Duration {
 	return harness.Pick(r.env, 10*time.Second, 2*time.Second, 300*time.Millisecond)
 }
 
-// share is the bound that is a part of etcd's rate.
-func share(etcd, part float64) report.Bound {
+// fractionOf returns a lower bound that is a fraction of etcd's rate, or no bound if etcd was not measured.
+func fractionOf(etcd, fraction float64) report.Bound {
 	if etcd == 0 {
 		return report.Bound{}
 	}
-	return report.AtLeast(etcd * part)
+	return report.AtLeast(etcd * fraction)
 }
 
-// versus tells how a rate compares with etcd's.
+// versus formats rate relative to etcd's rate.
 func versus(rate, etcd float64) string {
 	if etcd == 0 {
 		return "not compared with etcd"
@@ -86,11 +90,11 @@ func versus(rate, etcd float64) string {
 	return fmt.Sprintf("%.0f %% of etcd's rate", 100*rate/etcd)
 }
 
-// latencies tells the quantiles of a load.
+// latencies formats the latency quantiles and errors of a load.
 func latencies(o harness.Outcome) string {
-	s := fmt.Sprintf("p50 %.1f ms, p99 %.1f ms, max %.1f ms", harness.Millis(o.Took.Quantile(0.5)), harness.Millis(o.Took.Quantile(0.99)), harness.Millis(o.Took.Max()))
+	s := fmt.Sprintf("p50 %.1f ms, p99 %.1f ms, max %.1f ms", harness.Millis(o.Latencies.Quantile(0.5)), harness.Millis(o.Latencies.Quantile(0.99)), harness.Millis(o.Latencies.Max()))
 	if o.Errors > 0 {
-		s += fmt.Sprintf(", %d errors (%v)", o.Errors, o.First)
+		s += fmt.Sprintf(", %d errors (%v)", o.Errors, o.FirstError)
 	}
 	return s
 }

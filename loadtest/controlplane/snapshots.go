@@ -13,30 +13,30 @@ import (
 )
 
 const (
-	// stateClients write while snapshots are taken, with statePause between two writes each.
+	// stateClients clients write during snapshots, each waiting statePause between writes.
 	stateClients = 8
 	statePause   = 5 * time.Millisecond
-	// snapshotLimit is how long the leader's snapshot may be waited for: members look every one to two minutes whether one
-	// is due, and take their time for it.
-	snapshotLimit = 5 * time.Minute
-	// snapshotTick is how often is looked whether a snapshot is being taken.
+	// snapshotTimeout limits the wait for the leader's snapshot. Members check every one to two minutes whether a
+	// snapshot is due, and write it slowly.
+	snapshotTimeout = 5 * time.Minute
+	// snapshotTick is the polling interval for snapshots in progress.
 	snapshotTick = 4 * time.Millisecond
 )
 
-// span is a time in which something went on.
+// span is a time interval.
 type span struct{ from, to time.Time }
 
-// overlaps reports whether the two have a moment in common.
+// overlaps reports whether the intervals intersect.
 func (s span) overlaps(o span) bool { return s.from.Before(o.to) && o.from.Before(s.to) }
 
 func (s span) length() time.Duration { return s.to.Sub(s.from) }
 
-// watched is what was seen of the snapshots of all members.
-type watched struct {
-	// leader is the time of the leader's first whole one, quiet those in which no member took one.
+// snapshotTimes records when the members took snapshots.
+type snapshotTimes struct {
+	// leader is the leader's first complete snapshot. quiet holds the intervals in which no member took a snapshot.
 	leader span
 	quiet  []span
-	// taken counts the snapshots of all.
+	// taken counts the snapshots of all members.
 	taken int
 }
 
@@ -47,15 +47,15 @@ func total(ss []span) (d time.Duration) {
 	return d
 }
 
-// enough reports whether there is as much time without a snapshot as the leader's took, to compare with.
-func (w *watched) enough() bool {
+// hasBaseline reports whether the quiet time is at least as long as the leader's snapshot.
+func (w *snapshotTimes) hasBaseline() bool {
 	return w.leader.length() > 0 && total(w.quiet) >= w.leader.length()
 }
 
-// snapshots writes until the leader has taken a snapshot, which every write waits for if any does, and compares the waits
-// meanwhile with those of as much time in which no member takes one.
+// snapshots writes until the leader has taken a snapshot, then compares write latency during the snapshot with an
+// equally long period without snapshots.
 func (r *run) snapshots(ctx context.Context, c *harness.Members) error {
-	w, err := newWire(c)
+	w, err := newRawClient(c)
 	if err != nil {
 		return err
 	}
@@ -63,15 +63,15 @@ func (r *run) snapshots(ctx context.Context, c *harness.Members) error {
 	if err != nil {
 		return err
 	}
-	r.env.Say("writes, until the leader took a snapshot, and as long without one")
-	run, stop := context.WithTimeout(ctx, snapshotLimit)
+	r.env.Logf("writing during a leader snapshot and for an equal time without one")
+	run, stop := context.WithTimeout(ctx, snapshotTimeout)
 	defer stop()
-	var seen watched
-	var found error
+	var seen snapshotTimes
+	var watchErr error
 	var watch sync.WaitGroup
 	watch.Go(func() {
 		defer stop()
-		seen, found = watchSnapshots(run, c.All, leader)
+		seen, watchErr = watchSnapshots(run, c.All, leader)
 	})
 	writes := make([][]span, stateClients)
 	failed := make([]error, stateClients)
@@ -93,8 +93,8 @@ func (r *run) snapshots(ctx context.Context, c *harness.Members) error {
 		return context.Cause(ctx)
 	}
 	const name = "longest wait for a snapshot"
-	if found != nil {
-		r.rep.Fail(name, "ms", found.Error())
+	if watchErr != nil {
+		r.rep.Fail(name, "ms", watchErr.Error())
 		return nil
 	}
 	r.compare(name, slices.Concat(writes...), seen)
@@ -107,9 +107,10 @@ func (r *run) snapshots(ctx context.Context, c *harness.Members) error {
 	return nil
 }
 
-// compare holds the writes during the leader's snapshot against those of as much time without one, the last there was.
-func (r *run) compare(name string, writes []span, seen watched) {
-	quiet := last(seen.quiet, seen.leader.length())
+// compare reports how much slower the worst write during the leader's snapshot was than the worst write in the most
+// recent quiet period of equal length.
+func (r *run) compare(name string, writes []span, seen snapshotTimes) {
+	quiet := lastSpans(seen.quiet, seen.leader.length())
 	within := func(s span, of []span) bool { return slices.ContainsFunc(of, s.overlaps) }
 	var in, out harness.Samples
 	for _, s := range writes {
@@ -122,16 +123,17 @@ func (r *run) compare(name string, writes []span, seen watched) {
 	}
 	in.Sorted()
 	out.Sorted()
-	tell := func(s harness.Samples) string {
+	format := func(s harness.Samples) string {
 		return fmt.Sprintf("%d writes, p50 %.1f ms, p99 %.1f ms, worst %.1f ms", len(s), harness.Millis(s.Quantile(0.5)), harness.Millis(s.Quantile(0.99)), harness.Millis(s.Max()))
 	}
 	r.rep.Add(name, max(0, harness.Millis(in.Max()-out.Max())), "ms", report.AtMost(50),
-		fmt.Sprintf("worst write during the leader's snapshot (%.1f s: %s) less the worst of as much time in which no member takes one (%s); members took %d",
-			seen.leader.length().Seconds(), tell(in), tell(out), seen.taken))
+		fmt.Sprintf("worst write during the leader's snapshot (%.1f s: %s) minus the worst write in an equal time "+
+			"without snapshots (%s); %d snapshots in total",
+			seen.leader.length().Seconds(), format(in), format(out), seen.taken))
 }
 
-// last are the last of the spans, that long in all.
-func last(ss []span, length time.Duration) (out []span) {
+// lastSpans returns the most recent spans, trimmed to the given total length.
+func lastSpans(ss []span, length time.Duration) (out []span) {
 	for _, s := range slices.Backward(ss) {
 		if length <= 0 {
 			break
@@ -143,14 +145,14 @@ func last(ss []span, length time.Duration) (out []span) {
 	return out
 }
 
-// watchSnapshots watches the snapshots of all members until the leader has taken one and there was as much time without.
-// Raft writes a snapshot to a directory whose name ends in .tmp, and renames that.
-func watchSnapshots(ctx context.Context, all []*harness.Member, leader *harness.Member) (watched, error) {
-	var w watched
-	since := make([]time.Time, len(all)) // in which a member takes one
+// watchSnapshots polls all members until the leader has taken a snapshot and an equal quiet time has passed. Raft
+// writes a snapshot to a directory with the suffix .tmp and then renames it.
+func watchSnapshots(ctx context.Context, all []*harness.Member, leader *harness.Member) (snapshotTimes, error) {
+	var w snapshotTimes
+	since := make([]time.Time, len(all)) // start of each member's current snapshot
 	tick := time.NewTicker(snapshotTick)
 	defer tick.Stop()
-	begun := time.Now() // of the time without one
+	quietSince := time.Now() // start of the current quiet period
 	for {
 		now, quiet := time.Now(), true
 		for i, m := range all {
@@ -158,11 +160,11 @@ func watchSnapshots(ctx context.Context, all []*harness.Member, leader *harness.
 			if err != nil {
 				return w, err
 			}
-			taking, took := len(tmp) > 0, !since[i].IsZero()
+			taking, wasTaking := len(tmp) > 0, !since[i].IsZero()
 			switch {
-			case taking && !took:
+			case taking && !wasTaking:
 				since[i] = now
-			case took && !taking:
+			case wasTaking && !taking:
 				w.taken++
 				if m == leader && w.leader.length() == 0 {
 					w.leader = span{since[i], now}
@@ -171,22 +173,22 @@ func watchSnapshots(ctx context.Context, all []*harness.Member, leader *harness.
 			}
 			quiet = quiet && !taking
 		}
-		ahead := w
+		current := w
 		switch {
-		case !quiet && !begun.IsZero():
-			w.quiet = append(w.quiet, span{begun, now})
-			begun = time.Time{}
-		case quiet && begun.IsZero():
-			begun = now
+		case !quiet && !quietSince.IsZero():
+			w.quiet = append(w.quiet, span{quietSince, now})
+			quietSince = time.Time{}
+		case quiet && quietSince.IsZero():
+			quietSince = now
 		case quiet:
-			ahead.quiet = append(slices.Clone(w.quiet), span{begun, now})
+			current.quiet = append(slices.Clone(w.quiet), span{quietSince, now})
 		}
-		if ahead.enough() {
-			return ahead, nil
+		if current.hasBaseline() {
+			return current, nil
 		}
 		select {
 		case <-ctx.Done():
-			return w, fmt.Errorf("the leader took no snapshot within %s, or there was not as much time without one: members took %d, and none in %s of it", snapshotLimit, w.taken, total(w.quiet))
+			return w, fmt.Errorf("no leader snapshot with an equal quiet period within %s: %d snapshots taken, %s without a snapshot", snapshotTimeout, w.taken, total(w.quiet))
 		case <-tick.C:
 		}
 	}

@@ -12,22 +12,22 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
-// transferClients write while leadership moves; transferSettle is how long before and after each move.
+// transferClients clients write during the transfers. transferSettle is the delay before and after each transfer.
 const (
 	transferClients = 8
 	transferSettle  = 300 * time.Millisecond
 )
 
-// transfer hands leadership over as planned while clients write by every member, and measures the longest time in which
-// no write was acknowledged. No write may fail, and nothing is repeated.
-func (r *run) transfer(ctx context.Context, w *wire) error {
+// transfer measures the longest gap between acknowledged writes during a planned leadership transfer, while clients
+// write through every member. No write may fail, and clients do not retry.
+func (r *run) transfer(ctx context.Context, w *rawClient) error {
 	rounds := harness.Pick(r.env, 30, 5, 1)
-	r.env.Say("planned transfers")
-	if err := w.handOver(ctx); err != nil {
-		r.rep.Fail("planned transfer", "ms", "leadership could not be handed over: "+err.Error())
-		return nil //nolint:nilerr // it is a check that does not hold
+	r.env.Logf("planned transfers")
+	if err := w.transferLeadership(ctx); err != nil {
+		r.rep.Fail("planned transfer", "ms", "leadership transfer failed: "+err.Error())
+		return nil //nolint:nilerr // recorded as a failed check
 	}
-	if err := w.cluster.CaughtUp(ctx); err != nil {
+	if err := w.cluster.WaitCaughtUp(ctx); err != nil {
 		return err
 	}
 	acks := newAcks()
@@ -46,11 +46,11 @@ func (r *run) transfer(ctx context.Context, w *wire) error {
 	for range rounds {
 		pauseFor(run, transferSettle)
 		start := time.Now()
-		if failed = w.handOver(run); failed != nil {
+		if failed = w.transferLeadership(run); failed != nil {
 			break
 		}
 		pauseFor(run, transferSettle)
-		gaps = append(gaps, acks.longest(start, time.Now()))
+		gaps = append(gaps, acks.longestGap(start, time.Now()))
 	}
 	stop()
 	clients.Wait()
@@ -62,19 +62,19 @@ func (r *run) transfer(ctx context.Context, w *wire) error {
 		return nil
 	}
 	gaps.Sorted()
-	note := fmt.Sprintf("longest time without an acknowledged write around a transfer; %d transfers, %d clients that write by all members", rounds, transferClients)
+	note := fmt.Sprintf("longest gap between acknowledged writes around a transfer; %d transfers, %d clients writing through all members", rounds, transferClients)
 	r.rep.Add("planned transfer median", harness.Millis(gaps.Quantile(0.5)), "ms", report.AtMost(50), note)
 	r.rep.Add("planned transfer worst", harness.Millis(gaps.Max()), "ms", report.AtMost(250), note)
-	note = fmt.Sprintf("of %d writes, none repeated", len(acks.at)+acks.errors)
+	note = fmt.Sprintf("of %d writes, without retries", len(acks.times)+acks.errors)
 	if acks.first != nil {
-		note += "; the first: " + acks.first.Error()
+		note += "; first error: " + acks.first.Error()
 	}
 	r.rep.Add("requests failed by a transfer", float64(acks.errors), "requests", report.AtMost(0), note)
 	return nil
 }
 
-// handOver asks the leader to hand over to any other member.
-func (w *wire) handOver(ctx context.Context) error {
+// transferLeadership requests a leadership transfer to any other member.
+func (w *rawClient) transferLeadership(ctx context.Context) error {
 	leader, err := w.cluster.Leader(ctx)
 	if err != nil {
 		return err
@@ -82,21 +82,21 @@ func (w *wire) handOver(ctx context.Context) error {
 	return w.do(ctx, workers-1, leader, http.MethodPost, "/v1/cluster/transfer-leader", `{}`)
 }
 
-// acks are the times of the acknowledged writes.
+// acks records the times of acknowledged writes and counts failures.
 type acks struct {
 	mu     sync.Mutex
-	at     []time.Time
+	times  []time.Time
 	errors int
 	first  error
 }
 
 func newAcks() *acks { return &acks{} }
 
-func (a *acks) add(err error, at time.Time) {
+func (a *acks) add(err error, now time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if err == nil {
-		a.at = append(a.at, at)
+		a.times = append(a.times, now)
 		return
 	}
 	a.errors++
@@ -105,13 +105,13 @@ func (a *acks) add(err error, at time.Time) {
 	}
 }
 
-// longest is the longest time between two acknowledgements, of which the later is after from and the earlier before to.
-func (a *acks) longest(from, to time.Time) time.Duration {
+// longestGap returns the longest gap between acknowledgments that overlaps the interval [from, to].
+func (a *acks) longestGap(from, to time.Time) time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	slices.SortFunc(a.at, time.Time.Compare)
+	slices.SortFunc(a.times, time.Time.Compare)
 	last, longest := from, time.Duration(0)
-	for _, t := range a.at {
+	for _, t := range a.times {
 		if t.Before(from) {
 			last = t
 			continue

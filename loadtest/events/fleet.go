@@ -18,13 +18,13 @@ import (
 
 const (
 	members = 3
-	// ahead is how many events the node may have that no majority holds.
-	ahead = 20_000
-	// settle is how long the members may take for what is left after a load.
-	settle = time.Minute
+	// maxUnstored is the maximum number of events that are not yet stored by a majority.
+	maxUnstored = 20_000
+	// drainTimeout is how long the members may take to store the remaining events after the load.
+	drainTimeout = time.Minute
 )
 
-// fleet measures the whole way: a node's spool, the bus, and the stores of all three members, on one machine.
+// fleet measures the full pipeline on one machine: a node's spool, the bus and the stores of three members.
 func (r *run) fleet(ctx context.Context) error {
 	c, err := r.env.StartMembers(ctx, "fleet", members)
 	if err != nil {
@@ -39,50 +39,50 @@ func (r *run) fleet(ctx context.Context) error {
 		return errors.Join(err, s.Close())
 	}
 	node := nodes[0]
-	running, end := context.WithCancel(ctx)
-	ended := make(chan error, 2)
-	go func() { ended <- node.Session.Run(running) }()
-	go func() { ended <- s.Run(running, node.Session) }()
+	running, cancel := context.WithCancel(ctx)
+	done := make(chan error, 2)
+	go func() { done <- node.Session.Run(running) }()
+	go func() { done <- s.Run(running, node.Session) }()
 	err = r.deliver(ctx, c, s)
-	end()
-	return errors.Join(err, <-ended, <-ended, s.Close(), c.Stop(ctx))
+	cancel()
+	return errors.Join(err, <-done, <-done, s.Close(), c.Stop(ctx))
 }
 
 func (r *run) deliver(ctx context.Context, c *harness.Members, s *spool.Spool) error {
-	stored := func() uint64 { _, n, _, _ := account(s); return n }
+	stored := func() uint64 { _, n, _, _ := totals(s); return n }
 	s.Append(hit(0, time.Now().UTC()))
-	if err := harness.Until(ctx, settle, 10*time.Millisecond, func(context.Context) error { return reached(stored(), 1) }); err != nil {
+	if err := harness.Until(ctx, drainTimeout, 10*time.Millisecond, func(context.Context) error { return checkStored(stored(), 1) }); err != nil {
 		return err
 	}
 	loading, stop := context.WithTimeout(ctx, r.measured())
 	defer stop()
-	began := time.Now()
-	profiled := r.env.TakeProfiles(ctx, Name, 2*r.measured(), c.All, nil)
-	sent := feed(loading, s, ahead) + 1
-	inTime := float64(stored()) / time.Since(began).Seconds()
-	// The slowest member sets the rate: it counts when all have all.
-	if err := harness.Until(ctx, settle, 100*time.Millisecond, func(ctx context.Context) error { return all(ctx, c, sent) }); err != nil {
+	start := time.Now()
+	waitProfiles := r.env.TakeProfiles(ctx, Name, 2*r.measured(), c.All, nil)
+	sent := feed(loading, s, maxUnstored) + 1
+	majorityRate := float64(stored()) / time.Since(start).Seconds()
+	// The slowest member determines the rate, so wait until all members have all events.
+	if err := harness.Until(ctx, drainTimeout, 100*time.Millisecond, func(ctx context.Context) error { return checkLedgers(ctx, c, sent) }); err != nil {
 		r.rep.Fail("events from a node to three members", "/s", err.Error())
 		return nil
 	}
-	rate := float64(sent) / time.Since(began).Seconds()
-	if err := profiled(); err != nil {
+	rate := float64(sent) / time.Since(start).Seconds()
+	if err := waitProfiles(); err != nil {
 		return err
 	}
 	r.rep.Add("events from a node to three members", rate, "/s", report.AtLeast(3_000),
-		fmt.Sprintf("until every member has all %d in its ledger, which balances; %.0f/s were acknowledged by a majority meanwhile", sent, inTime))
+		fmt.Sprintf("until every member has all %d in a balanced ledger; a majority acknowledged %.0f/s during the load", sent, majorityRate))
 	return nil
 }
 
-func reached(n, want uint64) error {
+func checkStored(n, want uint64) error {
 	if n < want {
 		return fleet.NewError(fleet.ErrUnavailable, "events", "%d of %d events are stored", n, want)
 	}
 	return nil
 }
 
-// all is nil when each member's ledger has every event and balances.
-func all(ctx context.Context, c *harness.Members, want uint64) error {
+// checkLedgers returns nil if every member's ledger is balanced and has all events.
+func checkLedgers(ctx context.Context, c *harness.Members, want uint64) error {
 	for _, m := range c.All {
 		cl, err := c.Client(m)
 		if err != nil {
@@ -96,10 +96,10 @@ func all(ctx context.Context, c *harness.Members, want uint64) error {
 		for _, a := range accounts {
 			n += a.Stored
 			if !a.Balanced {
-				return fleet.NewError(fleet.ErrUnavailable, "events", "the ledger of member %s: tenant %s %s", m.ID, a.Tenant, a.Explanation)
+				return fleet.NewError(fleet.ErrUnavailable, "events", "ledger of member %s: tenant %s %s", m.ID, a.Tenant, a.Explanation)
 			}
 		}
-		if err := reached(n, want); err != nil {
+		if err := checkStored(n, want); err != nil {
 			return fmt.Errorf("member %s: %w", m.ID, err)
 		}
 	}

@@ -15,23 +15,23 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
-// postgres measures the same store on a PostgreSQL of its own, which refuses to run as root.
+// postgres measures the store on a dedicated PostgreSQL server. The server refuses to run as root.
 func (r *run) postgres(ctx context.Context) error {
-	const name = "events a store takes, PostgreSQL"
+	const name = "event store writes, PostgreSQL"
 	found, err := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if err != nil || len(found) == 0 {
-		r.rep.Fail(name, "/s", "there is no PostgreSQL here: apt-get install postgresql")
+		r.rep.Fail(name, "/s", "PostgreSQL is not installed: apt-get install postgresql")
 		return nil
 	}
 	bin := filepath.Dir(slices.Max(found))
-	dir, err := os.MkdirTemp("", "edgefleet-postgres-") // the account of the server must reach it
+	dir, err := os.MkdirTemp("", "edgefleet-postgres-") // must be accessible to the postgres user
 	if err != nil {
 		return err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
 	as := func(program string, args ...string) (string, []string) { return filepath.Join(bin, program), args }
 	if os.Geteuid() == 0 {
-		if _, err := r.env.Tool(ctx, "chown", "chown", "postgres", dir); err != nil {
+		if _, err := r.env.RunTool(ctx, "chown", "chown", "postgres", dir); err != nil {
 			return err
 		}
 		as = func(program string, args ...string) (string, []string) {
@@ -40,7 +40,7 @@ func (r *run) postgres(ctx context.Context) error {
 	}
 	data := filepath.Join(dir, "data")
 	path, args := as("initdb", "-D", data, "-U", "edgefleet", "-A", "trust", "-E", "UTF8", "--locale=C")
-	if _, err := r.env.Tool(ctx, "initdb", path, args...); err != nil {
+	if _, err := r.env.RunTool(ctx, "initdb", path, args...); err != nil {
 		return err
 	}
 	port, err := freePort(ctx)

@@ -19,39 +19,39 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
-// days are how many the events are spread over.
+// days is the number of days that the events span.
 const days = 20
 
-// query measures pages of a store with ten million events.
+// query measures page latency on a store with ten million events.
 func (r *run) query(ctx context.Context) error {
 	total := harness.Pick(r.env, 10_000_000, 1_000_000, 2_000)
 	dir := filepath.Join(r.env.Dir, "query")
-	r.env.Say("making %d events", total)
-	if err := grow(ctx, dir, total/days); err != nil {
+	r.env.Logf("generating %d events", total)
+	if err := generate(ctx, dir, total/days); err != nil {
 		return err
 	}
 	s, err := events.Open(events.Options{Dir: dir})
 	if err != nil {
 		return err
 	}
-	r.env.Say("reading pages")
-	var took harness.Samples
+	r.env.Logf("reading pages")
+	var latencies harness.Samples
 	worst, slowest := time.Duration(0), ""
 	for i := range harness.Pick(r.env, 400, 200, 20) {
 		tenant := hit(i, time.Now()).Tenant
 		host := hit(i, time.Now()).Host
 		for name, q := range map[string]events.Query{
-			"of a tenant": {Tenant: tenant}, "of a host": {Tenant: tenant, Host: host}, "of a type": {Tenant: tenant, Type: fleet.AttackScanner},
-			"of a day": {Tenant: tenant, Until: time.Now().Add(-time.Duration(i%days) * 24 * time.Hour)}, "of all tenants": {},
+			"by tenant": {Tenant: tenant}, "by host": {Tenant: tenant, Host: host}, "by type": {Tenant: tenant, Type: fleet.AttackScanner},
+			"by day": {Tenant: tenant, Until: time.Now().Add(-time.Duration(i%days) * 24 * time.Hour)}, "all tenants": {},
 		} {
-			for range 3 { // each goes on where the one before ended
-				began := time.Now()
+			for range 3 { // three consecutive pages
+				start := time.Now()
 				page, err := s.Query(ctx, q)
 				if err != nil {
 					return errors.Join(err, s.Close())
 				}
-				d := time.Since(began)
-				took = append(took, d)
+				d := time.Since(start)
+				latencies = append(latencies, d)
 				if d > worst {
 					worst, slowest = d, name
 				}
@@ -61,14 +61,14 @@ func (r *run) query(ctx context.Context) error {
 			}
 		}
 	}
-	took = took.Sorted()
-	r.rep.Add(fmt.Sprintf("a page among %d events: p99", total), harness.Millis(took.Quantile(0.99)), "ms", report.AtMost(20),
-		fmt.Sprintf("%d pages of %d, by tenant, host, type, day and of all; p50 %.1f ms, the slowest %.1f ms (%s)", len(took), events.DefaultLimit, harness.Millis(took.Quantile(0.5)), harness.Millis(worst), slowest))
+	latencies = latencies.Sorted()
+	r.rep.Add(fmt.Sprintf("page query over %d events: p99", total), harness.Millis(latencies.Quantile(0.99)), "ms", report.AtMost(20),
+		fmt.Sprintf("%d pages of %d, by tenant, host, type, day and unfiltered; p50 %.1f ms, max %.1f ms (%s)", len(latencies), events.DefaultLimit, harness.Millis(latencies.Quantile(0.5)), harness.Millis(worst), slowest))
 	return s.Close()
 }
 
-// grow makes a day of events as members do, and the others of it by a copy with another date.
-func grow(ctx context.Context, dir string, perDay int) error {
+// generate writes one day of events through the store, then copies that file for the other days.
+func generate(ctx context.Context, dir string, perDay int) error {
 	day := time.Now().UTC().Truncate(24 * time.Hour).Add(-24 * time.Hour)
 	date := day.Format(time.DateOnly)
 	s, err := events.Open(events.Options{Dir: dir})
@@ -95,7 +95,7 @@ func grow(ctx context.Context, dir string, perDay int) error {
 		g.Go(func() error {
 			other := day.Add(-time.Duration(i) * 24 * time.Hour).Format(time.DateOnly)
 			path := filepath.Join(dir, other+suffix)
-			if err := duplicate(filepath.Join(dir, date+suffix), path); err != nil {
+			if err := copyFile(filepath.Join(dir, date+suffix), path); err != nil {
 				return err
 			}
 			return redate(ctx, path, date, other, time.Duration(i)*24*time.Hour)
@@ -104,7 +104,7 @@ func grow(ctx context.Context, dir string, perDay int) error {
 	return g.Wait()
 }
 
-func duplicate(from, to string) (err error) {
+func copyFile(from, to string) (err error) {
 	in, err := os.Open(from)
 	if err != nil {
 		return err
@@ -118,8 +118,8 @@ func duplicate(from, to string) (err error) {
 	return errors.Join(err, out.Close())
 }
 
-// redate moves the events of a file to another day; the store makes the indexes again when it opens it.
-func redate(ctx context.Context, path, from, to string, back time.Duration) error {
+// redate shifts the events in a file to another day. It drops the indexes, which the store rebuilds on open.
+func redate(ctx context.Context, path, from, to string, offset time.Duration) error {
 	db, err := sql.Open("sqlite", "file:"+path+"?_pragma=journal_mode(OFF)&_pragma=synchronous(OFF)")
 	if err != nil {
 		return err
@@ -129,7 +129,7 @@ func redate(ctx context.Context, path, from, to string, back time.Duration) erro
 		"DROP INDEX events_tenant", "DROP INDEX events_time", "DROP INDEX events_host", "DROP INDEX events_type",
 		"UPDATE events SET id = replace(id, 'FROM', 'TO'), time = time - BACK, body = CAST(replace(CAST(body AS TEXT), 'FROM', 'TO') AS BLOB)",
 	} {
-		s = strings.NewReplacer("FROM", from, "TO", to, "BACK", fmt.Sprint(back.Nanoseconds())).Replace(s)
+		s = strings.NewReplacer("FROM", from, "TO", to, "BACK", fmt.Sprint(offset.Nanoseconds())).Replace(s)
 		if _, err := db.ExecContext(ctx, s); err != nil {
 			return fmt.Errorf("redate %s: %w", path, err)
 		}

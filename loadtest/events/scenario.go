@@ -1,9 +1,9 @@
-// Package events is the load scenario of attack events: what a node's spool and the members' stores take durably each
-// second, alone and as a fleet from the spool to the stores of all three members; and how long a page of events takes to read
-// among ten million.
+// Package events is the load scenario for attack events. It measures the durable write throughput of a node's spool, of
+// the members' stores, and of the whole pipeline to three members. It also measures page latency over ten million
+// events.
 //
-// Its bounds are the project's promises. The spool and the stores are used as the programs use them; members and PostgreSQL are
-// processes of their own. It owns no product code.
+// The bounds are the project's performance targets. The spool and stores run in process, as in the real binaries.
+// Members and PostgreSQL run as separate processes.
 package events
 
 import (
@@ -20,10 +20,10 @@ import (
 // Name is the scenario's name.
 const Name = "events"
 
-// About is the scenario in a line.
-const About = "attack events a second: a node's spool, SQLite, PostgreSQL, and from a node to three members; pages of ten million"
+// About is a one-line description of the scenario.
+const About = "event throughput of the spool, SQLite, PostgreSQL and the full pipeline; queries over ten million events"
 
-// Parts names the parts in the order in which they run.
+// Parts lists the parts in execution order.
 var Parts = []string{"spool", "sqlite", "postgres", "fleet", "query"}
 
 // run is one run of the scenario.
@@ -32,7 +32,8 @@ type run struct {
 	rep *report.Report
 }
 
-// Run measures. A number that cannot be had is a check that does not hold; an error ends the scenario.
+// Run runs the scenario. A measurement that cannot be taken is recorded as a failed check; an error aborts the
+// scenario.
 func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 	r := &run{env: e, rep: rep}
 	for i, part := range []func(context.Context) error{r.spool, r.sqlite, r.postgres, r.fleet, r.query} {
@@ -46,21 +47,21 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 	return nil
 }
 
-// measured is the time of one load.
+// measured returns the duration of one load.
 func (r *run) measured() time.Duration {
 	return harness.Pick(r.env, 10*time.Second, 3*time.Second, 200*time.Millisecond)
 }
 
-// tenants and hosts are how many the events are of.
+// Events are spread over this many tenants and hosts per tenant.
 const (
 	tenants = 50
 	hosts   = 4
 )
 
-// kinds are the attack types that events have in turn.
+// kinds are the attack types, assigned round-robin.
 var kinds = []fleet.AttackType{fleet.AttackSQLi, fleet.AttackXSS, fleet.AttackRCE, fleet.AttackPTrav, fleet.AttackSQLi, fleet.AttackScanner}
 
-// hit is the i-th event, about as long as what the edge makes of an injection in a query.
+// hit returns the i-th event. It is about the size of a real event for an injection in a query.
 func hit(i int, at time.Time) fleet.Event {
 	tenant := "customer-" + strconv.Itoa(i%tenants)
 	return fleet.Event{
@@ -76,7 +77,7 @@ func hit(i int, at time.Time) fleet.Event {
 	}
 }
 
-// numbered gives an event its place in a boot.
+// numbered sets the event's node, boot, sequence number and ID.
 func numbered(ev fleet.Event, node fleet.NodeID, boot string, seq uint64) fleet.Event {
 	ev.NodeID, ev.Boot, ev.Seq, ev.ID = node, boot, seq, fleet.NewEventID(node, boot, seq)
 	return ev

@@ -14,16 +14,16 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
-// away is a control plane that takes nothing.
-type away struct{}
+// unreachable is a publisher that always fails.
+type unreachable struct{}
 
-var errAway = errors.New("the members are away")
+var errUnreachable = errors.New("control plane is unreachable")
 
 // Publish implements spool.Publisher.
-func (away) Publish(context.Context, fleet.EventID, []byte) error { return errAway }
+func (unreachable) Publish(context.Context, fleet.EventID, []byte) error { return errUnreachable }
 
-// account adds up what became of all tenants' hits.
-func account(s *spool.Spool) (detected, stored, spooled, dropped uint64) {
+// totals sums the spool's ledger over all tenants.
+func totals(s *spool.Spool) (detected, stored, spooled, dropped uint64) {
 	for _, l := range s.Ledger() {
 		detected += l.Detected
 		stored += l.Stored
@@ -35,14 +35,14 @@ func account(s *spool.Spool) (detected, stored, spooled, dropped uint64) {
 	return detected, stored, spooled, dropped
 }
 
-// lead bounds how many events are appended and have no fate yet, below what the spool's queue takes.
-const lead = 3000
+// maxQueued limits the events that were appended but not yet processed. It is below the capacity of the spool's queue.
+const maxQueued = 3000
 
-// feed appends events until ctx ends, no faster than the spool takes them; ahead is how many more than are stored there may be,
-// 0 for any number.
-func feed(ctx context.Context, s *spool.Spool, ahead uint64) (sent uint64) {
+// feed appends events as fast as the spool accepts them until ctx is done. maxUnstored limits how far it runs ahead of
+// the stored events; 0 means no limit.
+func feed(ctx context.Context, s *spool.Spool, maxUnstored uint64) (sent uint64) {
 	for ctx.Err() == nil {
-		if detected, stored, _, _ := account(s); sent > detected+lead || ahead > 0 && sent > stored+ahead {
+		if detected, stored, _, _ := totals(s); sent > detected+maxQueued || maxUnstored > 0 && sent > stored+maxUnstored {
 			harness.Pause(ctx, 200*time.Microsecond)
 			continue
 		}
@@ -54,23 +54,23 @@ func feed(ctx context.Context, s *spool.Spool, ahead uint64) (sent uint64) {
 	return sent
 }
 
-// spool measures what a node keeps while the control plane is away: each event is synced to disk.
+// spool measures a node's spool throughput while the control plane is unreachable. Every event is synced to disk.
 func (r *run) spool(ctx context.Context) error {
 	s, err := spool.Open(spool.Options{Dir: filepath.Join(r.env.Dir, "spool"), Node: "n1", Boot: "b1", MaxBytes: 16 << 30, Whole: math.MaxInt})
 	if err != nil {
 		return err
 	}
-	running, end := context.WithCancel(ctx)
-	ended := make(chan error, 1)
-	go func() { ended <- s.Run(running, away{}) }()
+	running, cancel := context.WithCancel(ctx)
+	done := make(chan error, 1)
+	go func() { done <- s.Run(running, unreachable{}) }()
 	loading, stop := context.WithTimeout(ctx, r.measured())
 	defer stop()
-	began := time.Now()
+	start := time.Now()
 	feed(loading, s, 0)
-	_, _, spooled, dropped := account(s)
-	rate := float64(spooled) / time.Since(began).Seconds()
-	end()
-	err = errors.Join(<-ended, s.Close())
-	r.rep.Add("events a node's spool takes", rate, "/s", report.AtLeast(20_000), fmt.Sprintf("each synced to disk, none sampled; %d dropped; the members away", dropped))
+	_, _, spooled, dropped := totals(s)
+	rate := float64(spooled) / time.Since(start).Seconds()
+	cancel()
+	err = errors.Join(<-done, s.Close())
+	r.rep.Add("spool writes", rate, "/s", report.AtLeast(20_000), fmt.Sprintf("all synced to disk, none sampled; %d dropped; control plane unreachable", dropped))
 	return err
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
-// fill puts batches of events until ctx ends.
+// fill writes batches of events until ctx is done and returns the rate per second.
 func fill(ctx context.Context, s *events.Store) (float64, error) {
-	began, n := time.Now(), 0
+	start, n := time.Now(), 0
 	for ctx.Err() == nil {
 		evs := make([]fleet.Event, events.MaxBatch)
 		for i := range evs {
@@ -25,10 +25,10 @@ func fill(ctx context.Context, s *events.Store) (float64, error) {
 			return 0, err
 		}
 	}
-	return float64(n) / time.Since(began).Seconds(), nil
+	return float64(n) / time.Since(start).Seconds(), nil
 }
 
-func (r *run) store(ctx context.Context, o events.Options, name string, least float64, note string) error {
+func (r *run) store(ctx context.Context, o events.Options, name string, minRate float64, note string) error {
 	s, err := events.Open(o)
 	if err != nil {
 		return err
@@ -36,10 +36,10 @@ func (r *run) store(ctx context.Context, o events.Options, name string, least fl
 	loading, stop := context.WithTimeout(ctx, r.measured())
 	defer stop()
 	rate, err := fill(loading, s)
-	r.rep.Add("events a store takes, "+name, rate, "/s", report.AtLeast(least), fmt.Sprintf("one writer, batches of %d, each synced before its watermark; %s", events.MaxBatch, note))
+	r.rep.Add("event store writes, "+name, rate, "/s", report.AtLeast(minRate), fmt.Sprintf("one writer, batches of %d, each synced before its watermark; %s", events.MaxBatch, note))
 	return errors.Join(err, s.Close())
 }
 
 func (r *run) sqlite(ctx context.Context) error {
-	return r.store(ctx, events.Options{Dir: filepath.Join(r.env.Dir, "sqlite")}, "SQLite", 10_000, "the member's own files")
+	return r.store(ctx, events.Options{Dir: filepath.Join(r.env.Dir, "sqlite")}, "SQLite", 10_000, "local files on the member")
 }

@@ -13,15 +13,15 @@ import (
 	"time"
 )
 
-// Certs are files for mutual TLS among programs that are not ours: one authority, and one certificate that is good for
-// both ends at the given addresses.
+// Certs holds file paths for mutual TLS between third-party programs: a CA and one certificate valid for both clients
+// and servers.
 type Certs struct{ CA, Cert, Key string }
 
-// Certificates makes them, valid for a day.
+// Certificates generates Certs for the given IP addresses, valid for one day.
 func (e *Env) Certificates(name string, hosts ...string) (Certs, error) {
 	caKey, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return Certs{}, fmt.Errorf("make key: %w", err)
+		return Certs{}, fmt.Errorf("generate key: %w", err)
 	}
 	now := time.Now()
 	ca := &x509.Certificate{
@@ -30,11 +30,11 @@ func (e *Env) Certificates(name string, hosts ...string) (Certs, error) {
 	}
 	caDER, err := x509.CreateCertificate(rand.Reader, ca, ca, caKey.Public(), caKey)
 	if err != nil {
-		return Certs{}, fmt.Errorf("make authority: %w", err)
+		return Certs{}, fmt.Errorf("create CA certificate: %w", err)
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return Certs{}, fmt.Errorf("make key: %w", err)
+		return Certs{}, fmt.Errorf("generate key: %w", err)
 	}
 	leaf := &x509.Certificate{
 		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: name}, NotBefore: ca.NotBefore, NotAfter: ca.NotAfter,
@@ -46,7 +46,7 @@ func (e *Env) Certificates(name string, hosts ...string) (Certs, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, leaf, ca, key.Public(), caKey)
 	if err != nil {
-		return Certs{}, fmt.Errorf("make certificate: %w", err)
+		return Certs{}, fmt.Errorf("create certificate: %w", err)
 	}
 	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {

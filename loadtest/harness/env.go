@@ -1,8 +1,8 @@
-// Package harness is what every load scenario stands on: child processes that never outlive the test, a directory,
-// loopback addresses, closed loops of workers with their latencies, and clusters of members.
+// Package harness provides the infrastructure shared by load scenarios: child processes, a working directory, loopback
+// addresses, closed-loop load generation with latency samples, and clusters of members and nodes.
 //
-// It owns no scenario and no bound. Everything it starts ends with Close, with a signal, with a panic, and with the
-// death of this process; the directory stays only if it is asked to.
+// Child processes never outlive this process, even after a signal or panic. The working directory is removed on Close
+// unless Options.Keep is set.
 package harness
 
 import (
@@ -23,52 +23,52 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Options say how a scenario is run.
+// Options configures a scenario run.
 type Options struct {
-	// Dir is where the data is kept; a directory is made in it and removed at the end. Default: the system's.
+	// Dir is the parent of the run's working directory. The default is the system's temporary directory.
 	Dir string
-	// Binaries is the directory of the project's binaries; default: that of this program.
+	// Binaries is the directory of the Edgefleet binaries. The default is the directory of this executable.
 	Binaries string
 	// Baseline is a directory with the binaries of another commit, which overload measures for comparison; optional.
 	Baseline string
-	// Short asks for an end within 50 seconds.
+	// Short selects shorter loads, fewer rounds and a smaller state.
 	Short bool
-	// Smoke makes everything as small as it gets: it shows that the scenario works, and its numbers mean nothing.
+	// Smoke selects the minimum size. It verifies that the scenario works, but the results are not meaningful.
 	Smoke bool
-	// Nodes is how many simulated nodes swarm has; 0 means as many as it has by itself.
+	// Nodes is the number of simulated nodes for swarm. 0 selects the default.
 	Nodes int
-	// Upgrades is how many each part of upgrade has; 0 means the same.
+	// Upgrades is the number of upgrades in each part of upgrade. 0 selects the default.
 	Upgrades int
 	// Only names the parts to run; empty means all.
 	Only []string
-	// Keep leaves the directory behind.
+	// Keep retains the working directory after the run.
 	Keep bool
-	// Profile is a directory for CPU profiles of members and nodes under load; empty takes none.
+	// Profile is a directory for CPU profiles of members and nodes under load. If empty, no profiles are taken.
 	Profile string
-	// Progress takes lines for people.
+	// Progress receives progress messages.
 	Progress io.Writer
 }
 
-// Env is the surroundings of one run.
+// Env is the environment of one run.
 type Env struct {
 	Options
 	processes *processes
-	began     time.Time
-	ends      sync.Once
+	start     time.Time
+	closeOnce sync.Once
 
 	mu    sync.Mutex
 	hosts int
 	base  string
-	// memory are the directories that Memory made.
+	// memory lists the directories created by MemoryDir.
 	memory []string
 }
 
-// Open makes the directory.
+// Open creates the working directory and returns the environment.
 func Open(o Options) (*Env, error) {
 	if o.Binaries == "" {
 		self, err := os.Executable()
 		if err != nil {
-			return nil, fmt.Errorf("find this program: %w", err)
+			return nil, fmt.Errorf("locate executable: %w", err)
 		}
 		o.Binaries = filepath.Dir(self)
 	}
@@ -77,19 +77,19 @@ func Open(o Options) (*Env, error) {
 	}
 	dir, err := os.MkdirTemp(o.Dir, "edgefleet-loadtest-")
 	if err != nil {
-		return nil, fleet.Invalid("dir", "cannot make a directory for the data: %v: give another --dir", err)
+		return nil, fleet.Invalid("dir", "cannot create data directory: %v: choose another --dir", err)
 	}
 	if dir, err = filepath.Abs(dir); err != nil {
-		return nil, fmt.Errorf("find the directory: %w", err)
+		return nil, fmt.Errorf("resolve data directory: %w", err)
 	}
 	o.Dir = dir
-	return &Env{Options: o, processes: newProcesses(), began: time.Now()}, nil
+	return &Env{Options: o, processes: newProcesses(), start: time.Now()}, nil
 }
 
-// Close ends every process and removes the directory.
+// Close kills all processes and removes the working directory.
 func (e *Env) Close() (err error) {
-	e.ends.Do(func() {
-		e.processes.end()
+	e.closeOnce.Do(func() {
+		e.processes.killAll()
 		if !e.Keep {
 			for _, dir := range append(e.memory, e.Dir) {
 				err = errors.Join(err, os.RemoveAll(dir))
@@ -99,11 +99,11 @@ func (e *Env) Close() (err error) {
 	return err
 }
 
-// Memory makes a directory in memory, for what is on many disks elsewhere, of which this machine has one.
-func (e *Env) Memory() (string, error) {
+// MemoryDir creates a directory on tmpfs. It is used for data that a real fleet would spread over many disks.
+func (e *Env) MemoryDir() (string, error) {
 	dir, err := os.MkdirTemp("/dev/shm", "edgefleet-loadtest-")
 	if err != nil {
-		return "", fmt.Errorf("make a directory in memory: %w", err)
+		return "", fmt.Errorf("create tmpfs directory: %w", err)
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -111,15 +111,15 @@ func (e *Env) Memory() (string, error) {
 	return dir, nil
 }
 
-// Say reports progress.
-func (e *Env) Say(format string, args ...any) {
-	_, _ = fmt.Fprintf(e.Progress, "%6.1fs  %s\n", time.Since(e.began).Seconds(), fmt.Sprintf(format, args...))
+// Logf prints a progress message.
+func (e *Env) Logf(format string, args ...any) {
+	_, _ = fmt.Fprintf(e.Progress, "%6.1fs  %s\n", time.Since(e.start).Seconds(), fmt.Sprintf(format, args...))
 }
 
-// Wants says whether a part is to be run.
+// Wants reports whether the part was selected.
 func (e *Env) Wants(part string) bool { return len(e.Only) == 0 || slices.Contains(e.Only, part) }
 
-// Pick is the value for a full run, for a short one, or for one that only shows that the scenario works.
+// Pick returns the value for the run's size: full, short or smoke.
 func Pick[T any](e *Env, full, short, smoke T) T {
 	switch {
 	case e.Smoke:
@@ -130,24 +130,24 @@ func Pick[T any](e *Env, full, short, smoke T) T {
 	return full
 }
 
-// Binary is the path of one of the project's programs.
+// Binary returns the path of an Edgefleet binary.
 func (e *Env) Binary(name string) (string, error) {
 	path := filepath.Join(e.Binaries, name)
 	if _, err := os.Stat(path); err != nil {
-		return "", fleet.NewError(fleet.ErrNotFound, "binaries", "%s is not there: run 'make load' or 'make build', or give --binaries", path)
+		return "", fleet.NewError(fleet.ErrNotFound, "binaries", "%s not found: run 'make load' or 'make build', or set --binaries", path)
 	}
 	return path, nil
 }
 
-// Host returns a loopback address of its own, at which no port is in use: 127.x.y.z with random x and y.
-func (e *Env) Host() (string, error) {
+// AllocateIP returns an unused loopback address 127.x.y.z, with random x and y.
+func (e *Env) AllocateIP() (string, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for range 100 {
 		if e.base == "" {
 			var b [2]byte
 			if _, err := rand.Read(b[:]); err != nil {
-				return "", fmt.Errorf("choose an address: %w", err)
+				return "", fmt.Errorf("choose loopback address: %w", err)
 			}
 			e.base, e.hosts = fmt.Sprintf("127.%d.%d.", 64+b[0]%128, b[1]), 0
 		}
@@ -157,7 +157,7 @@ func (e *Env) Host() (string, error) {
 			continue
 		}
 		ip := e.base + fmt.Sprint(e.hosts)
-		// One of a member's ports tells whether another test has the address.
+		// Probe the member API port to detect another test on this address.
 		ln, err := net.Listen("tcp", net.JoinHostPort(ip, "8440"))
 		if errors.Is(err, syscall.EADDRINUSE) {
 			e.base = ""
@@ -168,14 +168,15 @@ func (e *Env) Host() (string, error) {
 		}
 		return ip, ln.Close()
 	}
-	return "", fleet.NewError(fleet.ErrConflict, "address", "no free loopback address was found in a hundred tries")
+	return "", fleet.NewError(fleet.ErrConflict, "address", "no free loopback address found after 100 attempts")
 }
 
-// Until calls try until it succeeds, ctx ends, or the time is over; then its last error is returned.
-func Until(ctx context.Context, limit, pause time.Duration, try func(ctx context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+// Until calls try every interval until it succeeds. On timeout it returns the last error; if ctx is canceled, it
+// returns context.Canceled.
+func Until(ctx context.Context, timeout, interval time.Duration, try func(ctx context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	tick := time.NewTicker(pause)
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
 		err := try(ctx)
@@ -187,13 +188,13 @@ func Until(ctx context.Context, limit, pause time.Duration, try func(ctx context
 			if errors.Is(context.Cause(ctx), context.Canceled) {
 				return context.Canceled
 			}
-			return fmt.Errorf("%w: not within %s: %w", fleet.ErrTimeout, limit, err)
+			return fmt.Errorf("%w: after %s: %w", fleet.ErrTimeout, timeout, err)
 		case <-tick.C:
 		}
 	}
 }
 
-// write makes a file with mode 0600 and the directories above it.
+// write writes a file with mode 0600, creating parent directories as needed.
 func write(path string, b []byte) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
@@ -201,7 +202,7 @@ func write(path string, b []byte) error {
 	return os.WriteFile(path, b, 0o600)
 }
 
-// WriteFile makes a file below the directory and returns its path.
+// WriteFile writes a file under the working directory and returns its path.
 func (e *Env) WriteFile(name string, b []byte) (string, error) {
 	path := filepath.Join(e.Dir, name)
 	if err := write(path, b); err != nil {

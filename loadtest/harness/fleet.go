@@ -18,33 +18,33 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/visitors"
 )
 
-// Fleet is a fleet of real processes with what it finds outside: the CA, the customers' names and their origin.
+// Fleet is a fleet of real processes together with its external services: the CA, customer DNS and an origin.
 type Fleet struct {
-	Names   *Names
+	DNS     *DNSServer
 	CA      *Pebble
 	Members *Members
 	Nodes   []*Node
 	Client  *client.Client
-	// Releases are those of the nodes' programs; nil unless the options say so.
+	// Releases is nil unless FleetOptions.Releases is set.
 	Releases *Releases
-	// OriginURL is where all hosts forward to.
+	// OriginURL is the origin of all hosts.
 	OriginURL string
 
 	origin *http.Server
 }
 
-// FleetOptions say what a fleet has.
+// FleetOptions configures StartFleet.
 type FleetOptions struct {
 	Members, Nodes int
-	// Releases has the nodes take releases of their programs.
+	// Releases configures the nodes to accept binary releases.
 	Releases bool
-	// Origin answers for all hosts; default: 204.
+	// Origin handles requests for all hosts. The default responds with 204.
 	Origin http.Handler
-	// Seed fills the state of the first member before that starts; optional.
+	// Seed optionally fills the first member's state before it starts.
 	Seed func(f *Fleet, s *state.Store) error
 }
 
-// StartFleet starts a fleet, to be closed; name is its directory.
+// StartFleet starts a fleet in the subdirectory name. The caller must close it.
 func (e *Env) StartFleet(ctx context.Context, name string, o FleetOptions) (f *Fleet, err error) {
 	f = &Fleet{}
 	defer func() {
@@ -52,16 +52,16 @@ func (e *Env) StartFleet(ctx context.Context, name string, o FleetOptions) (f *F
 			err = errors.Join(err, f.Close(ctx))
 		}
 	}()
-	if f.Names, err = e.StartNames(); err != nil {
+	if f.DNS, err = e.StartDNS(); err != nil {
 		return f, err
 	}
-	if f.CA, err = e.StartPebble(ctx, f.Names); err != nil {
+	if f.CA, err = e.StartPebble(ctx, f.DNS); err != nil {
 		return f, err
 	}
 	if err = f.startOrigin(e, o.Origin); err != nil {
 		return f, err
 	}
-	if f.Members, err = e.NewMembersIn(ctx, name, World{Names: f.Names, CA: f.CA}); err != nil {
+	if f.Members, err = e.NewMembersWith(ctx, name, ClusterOptions{DNS: f.DNS, CA: f.CA}); err != nil {
 		return f, err
 	}
 	if o.Seed != nil {
@@ -76,17 +76,17 @@ func (e *Env) StartFleet(ctx context.Context, name string, o FleetOptions) (f *F
 		return f, err
 	}
 	if o.Releases {
-		if f.Releases, err = f.Members.Release(ctx); err != nil {
+		if f.Releases, err = f.Members.EnableReleases(ctx); err != nil {
 			return f, err
 		}
 	}
 	if f.Nodes, err = f.Members.StartNodes(ctx, o.Nodes); err == nil && o.Seed != nil {
-		err = f.Members.Converged(ctx, o.Nodes)
+		err = f.Members.WaitConverged(ctx, o.Nodes)
 	}
 	return f, err
 }
 
-// Close ends the fleet: the nodes, so that they do not miss the members, then the rest.
+// Close stops the fleet. Nodes stop first so that they do not see a control plane outage.
 func (f *Fleet) Close(ctx context.Context) error {
 	var errs []error
 	for _, n := range f.Nodes {
@@ -101,44 +101,44 @@ func (f *Fleet) Close(ctx context.Context) error {
 	if f.origin != nil {
 		errs = append(errs, f.origin.Close())
 	}
-	if f.Names != nil {
-		errs = append(errs, f.Names.Close())
+	if f.DNS != nil {
+		errs = append(errs, f.DNS.Close())
 	}
 	return errors.Join(errs...)
 }
 
-// startOrigin starts the server that all customers have.
+// startOrigin starts the origin that all customers share.
 func (f *Fleet) startOrigin(e *Env, h http.Handler) error {
 	if h == nil {
 		h = http.HandlerFunc(func(rw http.ResponseWriter, _ *http.Request) { rw.WriteHeader(http.StatusNoContent) })
 	}
-	host, err := e.Host()
+	host, err := e.AllocateIP()
 	if err != nil {
 		return err
 	}
 	ln, err := net.Listen("tcp", net.JoinHostPort(host, "8090"))
 	if err != nil {
-		return fmt.Errorf("listen for the origin: %w", err)
+		return fmt.Errorf("start origin listener: %w", err)
 	}
 	f.OriginURL = "http://" + ln.Addr().String()
 	f.origin = &http.Server{ReadHeaderTimeout: 10 * time.Second, Handler: h}
-	go func() { _ = f.origin.Serve(ln) }() // ends with close
+	go func() { _ = f.origin.Serve(ln) }() // exits on Close
 	return nil
 }
 
-// Loopback is where origins may be here.
+// Loopback is the address range that tenants may use for origins and integrations.
 var Loopback = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 
-// callLimit bounds one call that is repeated while there is no leader; callers is how many are under way at one time.
+// callTimeout limits one API call including retries. callers is the maximum number of concurrent calls.
 const (
-	callLimit = 30 * time.Second
-	callers   = 16
+	callTimeout = 30 * time.Second
+	callers     = 16
 )
 
-// again repeats a call while there is no leader, as may be at any time on a machine that is busy. One that had taken
-// effect is a conflict then, and no error.
-func again(ctx context.Context, call func(ctx context.Context) error) error {
-	return Until(ctx, callLimit, 200*time.Millisecond, func(ctx context.Context) error {
+// retryCall retries a call that fails, for example during an election on a busy machine. A conflict means that an
+// earlier attempt succeeded and is not an error.
+func retryCall(ctx context.Context, call func(ctx context.Context) error) error {
+	return Until(ctx, callTimeout, 200*time.Millisecond, func(ctx context.Context) error {
 		err := call(ctx)
 		if errors.Is(err, fleet.ErrConflict) {
 			return nil
@@ -147,13 +147,13 @@ func again(ctx context.Context, call func(ctx context.Context) error) error {
 	})
 }
 
-// AddTenants makes tenants that may have origins and integrations on this machine.
+// AddTenants creates tenants that may use loopback origins and integrations.
 func (f *Fleet) AddTenants(ctx context.Context, ids ...fleet.TenantID) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(callers)
 	for _, id := range ids {
 		g.Go(func() error {
-			return again(ctx, func(ctx context.Context) error {
+			return retryCall(ctx, func(ctx context.Context) error {
 				_, err := client.Post[fleet.Tenant](ctx, f.Client, "/v1/tenants", client.TenantCreate{ID: id, Name: "load", Form: fleet.SecurityEdge, AllowedOrigins: Loopback, AllowedTargets: Loopback})
 				return err
 			})
@@ -162,16 +162,16 @@ func (f *Fleet) AddTenants(ctx context.Context, ids ...fleet.TenantID) error {
 	return g.Wait()
 }
 
-// Customer is a host, whose it is, and the records that it is asked to set.
+// Customer is a host with its tenant and the DNS records that it requires.
 type Customer struct {
 	Host    fleet.HostName
 	Tenant  fleet.TenantID
 	Records []fleet.Record
-	// Mode is the host's; default block.
+	// Mode is the host's mode. The default is block.
 	Mode fleet.Mode
 }
 
-// AddHosts adds hosts and learns the records that their customers are asked to set.
+// AddHosts creates the hosts and fills in their Records.
 func (f *Fleet) AddHosts(ctx context.Context, cs []Customer) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(callers)
@@ -179,13 +179,13 @@ func (f *Fleet) AddHosts(ctx context.Context, cs []Customer) error {
 		c := &cs[i]
 		g.Go(func() error {
 			path := "/v1/tenants/" + string(c.Tenant) + "/hosts"
-			if err := again(ctx, func(ctx context.Context) error {
+			if err := retryCall(ctx, func(ctx context.Context) error {
 				_, err := client.Post[client.HostView](ctx, f.Client, path, client.HostCreate{Name: string(c.Host), Origins: []fleet.Origin{{URL: f.OriginURL}}, Mode: cmp.Or(c.Mode, fleet.ModeBlock)})
 				return err
 			}); err != nil {
 				return fmt.Errorf("add %s: %w", c.Host, err)
 			}
-			return again(ctx, func(ctx context.Context) error {
+			return retryCall(ctx, func(ctx context.Context) error {
 				h, err := client.Get[client.HostView](ctx, f.Client, path+"/"+string(c.Host), nil)
 				c.Records = h.Records
 				return err
@@ -195,29 +195,29 @@ func (f *Fleet) AddHosts(ctx context.Context, cs []Customer) error {
 	return g.Wait()
 }
 
-// SetRecords does what a customer is asked to do.
+// SetRecords creates the customer's DNS records.
 func (f *Fleet) SetRecords(c Customer) error {
 	for _, r := range c.Records {
-		if err := f.Names.Set(r.Name, r.Type, r.Value); err != nil {
+		if err := f.DNS.Set(r.Name, r.Type, r.Value); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// Open makes a site with HTTPS, and waits until every node serves it; rate is how many requests a second each node is to get from
-// its visitors. The fleet's origin has to be visitors.Origin.
-func (f *Fleet) Open(ctx context.Context, rate int) (visitors.Site, error) {
-	return f.OpenAs(ctx, "www.site.example", rate)
+// OpenSite creates an HTTPS site and waits until every node serves it. rate is the requests per second that clients
+// will send to each node. The fleet's origin must be visitors.Origin.
+func (f *Fleet) OpenSite(ctx context.Context, rate int) (visitors.Site, error) {
+	return f.OpenSiteAs(ctx, "www.site.example", rate)
 }
 
-// OpenAs is Open for a site of a name below site.example.
-func (f *Fleet) OpenAs(ctx context.Context, host fleet.HostName, rate int) (visitors.Site, error) {
-	return f.OpenFor(ctx, Customer{Host: host, Tenant: "site"}, rate)
+// OpenSiteAs is like OpenSite for a given hostname under site.example.
+func (f *Fleet) OpenSiteAs(ctx context.Context, host fleet.HostName, rate int) (visitors.Site, error) {
+	return f.OpenSiteFor(ctx, Customer{Host: host, Tenant: "site"}, rate)
 }
 
-// OpenFor is Open for a customer of its own.
-func (f *Fleet) OpenFor(ctx context.Context, c Customer, rate int) (visitors.Site, error) {
+// OpenSiteFor is like OpenSite for a given customer.
+func (f *Fleet) OpenSiteFor(ctx context.Context, c Customer, rate int) (visitors.Site, error) {
 	cs := []Customer{c}
 	site := visitors.Site{Host: string(cs[0].Host), Roots: f.CA.Roots, Rate: rate}
 	for _, n := range f.Nodes {
@@ -232,5 +232,5 @@ func (f *Fleet) OpenFor(ctx context.Context, c Customer, rate int) (visitors.Sit
 	if err := f.SetRecords(cs[0]); err != nil {
 		return site, err
 	}
-	return site, Until(ctx, startLimit, 100*time.Millisecond, site.Check)
+	return site, Until(ctx, startTimeout, 100*time.Millisecond, site.Check)
 }

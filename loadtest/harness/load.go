@@ -9,26 +9,26 @@ import (
 	"time"
 )
 
-// Load is a closed loop: each worker has one operation under way.
+// Load is a closed-loop load: each worker has one operation in flight.
 type Load struct {
 	Workers int
-	// Warm is how long operations run before they count, For how long they count.
+	// Warm is the duration of the warm-up, and For the duration of the measurement.
 	Warm, For time.Duration
-	// Do is one operation; i counts a worker's.
+	// Do performs the worker's i-th operation.
 	Do func(ctx context.Context, worker, i int) error
 }
 
-// Outcome is what a load did.
+// Outcome is the result of a load.
 type Outcome struct {
 	Count, Errors int
 	Seconds       float64
-	// Took are the latencies of the operations that succeeded, sorted.
-	Took Samples
-	// First is one of the errors.
-	First error
+	// Latencies are the sorted latencies of the successful operations.
+	Latencies Samples
+	// FirstError is the first error that was recorded.
+	FirstError error
 }
 
-// Rate is how many operations succeeded a second.
+// Rate returns the successful operations per second.
 func (o Outcome) Rate() float64 {
 	if o.Seconds == 0 {
 		return 0
@@ -36,14 +36,14 @@ func (o Outcome) Rate() float64 {
 	return float64(o.Count) / o.Seconds
 }
 
-// Run runs the load to its end, or until ctx ends.
+// Run runs the load until it finishes or ctx is done.
 func (l Load) Run(ctx context.Context) (Outcome, error) {
 	var (
-		wg       sync.WaitGroup
-		counting atomic.Bool
-		took     = make([]Samples, l.Workers)
-		errs     = make([]int, l.Workers)
-		first    atomic.Pointer[error]
+		wg        sync.WaitGroup
+		counting  atomic.Bool
+		latencies = make([]Samples, l.Workers)
+		errs      = make([]int, l.Workers)
+		first     atomic.Pointer[error]
 	)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -60,7 +60,7 @@ func (l Load) Run(ctx context.Context) (Outcome, error) {
 					errs[w]++
 					first.CompareAndSwap(nil, &err)
 				default:
-					took[w] = append(took[w], time.Since(start))
+					latencies[w] = append(latencies[w], time.Since(start))
 				}
 			}
 		})
@@ -74,18 +74,18 @@ func (l Load) Run(ctx context.Context) (Outcome, error) {
 	stop()
 	wg.Wait()
 	for w := range l.Workers {
-		out.Took = append(out.Took, took[w]...)
+		out.Latencies = append(out.Latencies, latencies[w]...)
 		out.Errors += errs[w]
 	}
-	out.Count = len(out.Took)
-	slices.Sort(out.Took)
+	out.Count = len(out.Latencies)
+	slices.Sort(out.Latencies)
 	if e := first.Load(); e != nil {
-		out.First = *e
+		out.FirstError = *e
 	}
 	return out, context.Cause(ctx)
 }
 
-// Pause waits for d or ctx.
+// Pause sleeps for d or until ctx is done.
 func Pause(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -95,10 +95,10 @@ func Pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// Samples are durations; the methods need them sorted.
+// Samples is a set of durations. Quantile and Max require it to be sorted.
 type Samples []time.Duration
 
-// Quantile is the q-th quantile, the nearest sample that at least q of all do not exceed; 0 without samples.
+// Quantile returns the q-quantile by the nearest-rank method, or 0 if there are no samples.
 func (s Samples) Quantile(q float64) time.Duration {
 	if len(s) == 0 {
 		return 0
@@ -107,7 +107,7 @@ func (s Samples) Quantile(q float64) time.Duration {
 	return s[min(max(i, 0), len(s)-1)]
 }
 
-// Max is the largest.
+// Max returns the largest sample.
 func (s Samples) Max() time.Duration { return s.Quantile(1) }
 
 // Sorted sorts in place and returns s.
@@ -116,5 +116,5 @@ func (s Samples) Sorted() Samples {
 	return s
 }
 
-// Millis is a duration in milliseconds.
+// Millis converts a duration to milliseconds.
 func Millis(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }

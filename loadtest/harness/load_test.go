@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/harness"
 )
 
-func TestALoadCountsWhatEndsInItsTime(t *testing.T) {
+func TestLoad_CountsMeasurementWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		broken := errors.New("broken")
 		out, err := harness.Load{Workers: 4, Warm: time.Second, For: 10 * time.Second, Do: func(_ context.Context, worker, _ int) error {
@@ -23,17 +23,17 @@ func TestALoadCountsWhatEndsInItsTime(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// 0.3 s, 0.6 s and 0.9 s an operation, of those that begin and end between second 1 and 11.
-		if out.Count != 32+16+10 || out.Errors != 8 || !errors.Is(out.First, broken) || out.Seconds != 10 {
-			t.Errorf("%d operations, %d errors (%v) in %v s", out.Count, out.Errors, out.First, out.Seconds)
+		// Operations take 0.3 s, 0.6 s and 0.9 s. Only those entirely between seconds 1 and 11 count.
+		if out.Count != 32+16+10 || out.Errors != 8 || !errors.Is(out.FirstError, broken) || out.Seconds != 10 {
+			t.Errorf("%d operations, %d errors (%v) in %v s", out.Count, out.Errors, out.FirstError, out.Seconds)
 		}
-		if q := out.Took.Quantile(0.5); q != 300*time.Millisecond || out.Took.Max() != 900*time.Millisecond {
-			t.Errorf("median %v, worst %v", q, out.Took.Max())
+		if q := out.Latencies.Quantile(0.5); q != 300*time.Millisecond || out.Latencies.Max() != 900*time.Millisecond {
+			t.Errorf("median %v, worst %v", q, out.Latencies.Max())
 		}
 	})
 }
 
-func TestALoadEndsWithItsContext(t *testing.T) {
+func TestLoad_StopsWithContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -50,7 +50,7 @@ func TestALoadEndsWithItsContext(t *testing.T) {
 func TestQuantiles(t *testing.T) {
 	var s harness.Samples
 	if s.Quantile(0.5) != 0 {
-		t.Error("of nothing")
+		t.Error("quantile of no samples is not 0")
 	}
 	for i := range 100 {
 		s = append(s, time.Duration(100-i))

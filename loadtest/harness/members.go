@@ -16,7 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Ports of a member; each has an address of its own.
+// Member ports. Each member has a separate IP address.
 const (
 	portAPI       = "8440"
 	portRaft      = "8441"
@@ -26,7 +26,7 @@ const (
 	portDNS       = "8453"
 )
 
-// Ports of a node.
+// Node ports.
 const (
 	PortHTTPS = 8443
 	PortHTTP  = 8080
@@ -35,95 +35,96 @@ const (
 // Zone is the edge zone of every cluster.
 const Zone fleet.HostName = "edge.loadtest.example"
 
-// World is what the members of a cluster find outside; the zero value is nothing.
-type World struct {
-	// Names resolves the names of customers and of the edge zone.
-	Names *Names
+// ClusterOptions holds a cluster's optional external services and settings.
+type ClusterOptions struct {
+	// DNS resolves customer names and the edge zone.
+	DNS *DNSServer
 	// CA issues the hosts' certificates.
 	CA *Pebble
-	// Heartbeat is how often nodes report, if that is not the default.
+	// Heartbeat overrides the nodes' heartbeat interval.
 	Heartbeat time.Duration
 }
 
-// startLimit bounds the start of a member, which may have a large state to restore.
-const startLimit = 3 * time.Minute
+// startTimeout limits the start of a member, which may have to restore a large state.
+const startTimeout = 3 * time.Minute
 
-// Member is one member of a cluster under test, as a process of its own.
+// Member is a member process of a cluster under test.
 type Member struct {
-	ID   fleet.MemberID
-	Host string
+	ID fleet.MemberID
+	IP string
 	*Process
 
 	config, data string
 	cluster      *Members
 }
 
-// API is the address of the member's API.
-func (m *Member) API() string { return net.JoinHostPort(m.Host, portAPI) }
+// API returns the address of the member's API.
+func (m *Member) API() string { return net.JoinHostPort(m.IP, portAPI) }
 
-// URL is the base URL of the member's API.
+// URL returns the base URL of the member's API.
 func (m *Member) URL() string { return "https://" + m.API() }
 
-// Raft is the address of the member's Raft port.
-func (m *Member) Raft() string { return net.JoinHostPort(m.Host, portRaft) }
+// Raft returns the member's Raft address.
+func (m *Member) Raft() string { return net.JoinHostPort(m.IP, portRaft) }
 
-// DNS is the address of the member's name server.
-func (m *Member) DNS() string { return net.JoinHostPort(m.Host, portDNS) }
+// DNS returns the address of the member's DNS server.
+func (m *Member) DNS() string { return net.JoinHostPort(m.IP, portDNS) }
 
-// Data is the member's data directory.
+// Data returns the member's data directory.
 func (m *Member) Data() string { return m.data }
 
-// Admin is the base URL of the admin endpoints.
-func (m *Member) Admin() string { return "http://" + net.JoinHostPort(m.Host, portAdmin) }
+// Admin returns the base URL of the member's admin endpoints.
+func (m *Member) Admin() string { return "http://" + net.JoinHostPort(m.IP, portAdmin) }
 
 // Members is a cluster of controlplane processes.
 type Members struct {
 	All []*Member
-	// Token is the first operator's, CA the file of the API's authority.
+	// Token is the initial operator token, and CA the path of the API CA certificate.
 	Token, CA string
 
 	env    *Env
-	world  World
+	opts   ClusterOptions
 	binary string
 	name   string
-	// releases are what nodes take; nil for none.
+	// releases is nil if nodes do not accept releases.
 	releases *Releases
 }
 
-// NewMembers makes a cluster of one member, not started; name is the directory and prefixes the log files.
+// NewMembers initializes a single-member cluster without starting it. name is its subdirectory and the prefix of its
+// log files.
 func (e *Env) NewMembers(ctx context.Context, name string) (*Members, error) {
-	return e.NewMembersIn(ctx, name, World{})
+	return e.NewMembersWith(ctx, name, ClusterOptions{})
 }
 
-// NewMembersIn is NewMembers in a world.
-func (e *Env) NewMembersIn(ctx context.Context, name string, w World) (*Members, error) {
+// NewMembersWith is like NewMembers with options.
+func (e *Env) NewMembersWith(ctx context.Context, name string, w ClusterOptions) (*Members, error) {
 	binary, err := e.Binary("controlplane")
 	if err != nil {
 		return nil, err
 	}
-	c := &Members{env: e, world: w, binary: binary, name: name}
+	c := &Members{env: e, opts: w, binary: binary, name: name}
 	m, err := c.add(name)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := e.Tool(ctx, name+"-init", binary, "init", "--config", m.config); err != nil {
+	if _, err := e.RunTool(ctx, name+"-init", binary, "init", "--config", m.config); err != nil {
 		return nil, err
 	}
 	token, err := os.ReadFile(filepath.Join(m.data, "operator.token"))
 	if err != nil {
-		return nil, fmt.Errorf("read the first operator token: %w", err)
+		return nil, fmt.Errorf("read initial operator token: %w", err)
 	}
 	c.Token, c.CA = trimmed(token), filepath.Join(m.data, "api-ca.crt")
 	return c, nil
 }
 
 func (c *Members) add(name string) (*Member, error) {
-	host, err := c.env.Host()
+	host, err := c.env.AllocateIP()
 	if err != nil {
 		return nil, err
 	}
 	id := fmt.Sprintf("m%d", len(c.All)+1)
-	m := &Member{ID: fleet.MemberID(id), Host: host, data: filepath.Join(c.env.Dir, name, id), cluster: c}
+	m := &Member{ID: fleet.MemberID(id), IP: host, data: filepath.Join(c.env.Dir, name, id), cluster: c}
 	at := func(port string) string { return net.JoinHostPort(host, port) }
 	text := fmt.Sprintf(`data_dir: %s
 member: %s
@@ -143,16 +144,16 @@ dns:
   rate_limit_exempt: [127.0.0.0/8]
 `, m.data, id, Zone, host, at(portAPI), at(portRaft), at(portNATS), at(portNATSRoute), at(portDNS), at(portAdmin), c.KEK())
 	resolver := at(portDNS)
-	if c.world.Names != nil {
-		resolver = c.world.Names.Address()
-		c.world.Names.Serve(at(portDNS))
+	if c.opts.DNS != nil {
+		resolver = c.opts.DNS.Address()
+		c.opts.DNS.AddMember(at(portDNS))
 	}
 	text += fmt.Sprintf("resolvers: [%q]\n", resolver)
-	if c.world.Heartbeat > 0 {
-		text += fmt.Sprintf("reap_after: %s\n", 3*c.world.Heartbeat)
+	if c.opts.Heartbeat > 0 {
+		text += fmt.Sprintf("reap_after: %s\n", 3*c.opts.Heartbeat)
 	}
-	if ca := c.world.CA; ca != nil {
-		text += fmt.Sprintf("acme:\n  directory: %s\n  ca_file: %s\ntrusted_edge_roots_file: %s\nedge_https_port: %d\n", ca.Directory, ca.Authority, ca.RootsFile, PortHTTPS)
+	if ca := c.opts.CA; ca != nil {
+		text += fmt.Sprintf("acme:\n  directory: %s\n  ca_file: %s\ntrusted_edge_roots_file: %s\nedge_https_port: %d\n", ca.Directory, ca.CAFile, ca.RootsFile, PortHTTPS)
 	}
 	if m.config, err = c.env.WriteFile(name+"/"+id+".yaml", []byte(text)); err != nil {
 		return nil, err
@@ -161,23 +162,23 @@ dns:
 	return m, nil
 }
 
-// Start starts a member that does not run and waits until it is ready.
+// Start starts a stopped member and waits until it is ready.
 func (m *Member) Start(ctx context.Context) error {
 	if err := m.Launch(); err != nil {
 		return err
 	}
-	return m.Ready(ctx)
+	return m.WaitReady(ctx)
 }
 
-// Launch starts a member that does not run.
+// Launch starts a stopped member without waiting.
 func (m *Member) Launch() (err error) {
 	m.Process, err = m.cluster.env.Start(Command{Name: filepath.Base(filepath.Dir(m.data)) + "-" + string(m.ID), Path: m.cluster.binary, Args: []string{"run", "--config", m.config}})
 	return err
 }
 
-// Ready waits until the member says that it is ready.
-func (m *Member) Ready(ctx context.Context) error {
-	return Until(ctx, startLimit, 20*time.Millisecond, func(ctx context.Context) error {
+// WaitReady waits until the member's readiness check passes.
+func (m *Member) WaitReady(ctx context.Context) error {
+	return Until(ctx, startTimeout, 20*time.Millisecond, func(ctx context.Context) error {
 		if err := m.Alive(); err != nil {
 			return err
 		}
@@ -191,29 +192,29 @@ func (m *Member) Ready(ctx context.Context) error {
 		}
 		defer func() { _ = res.Body.Close() }()
 		if res.StatusCode != http.StatusOK {
-			return fleet.NewError(fleet.ErrUnavailable, "member", "member %s answers %s to /readyz", m.ID, res.Status)
+			return fleet.NewError(fleet.ErrUnavailable, "member", "member %s returned %s for /readyz", m.ID, res.Status)
 		}
 		return nil
 	})
 }
 
-// Client reaches the API by the members in order: by all, or by those given.
-func (c *Members) Client(of ...*Member) (*client.Client, error) {
+// Client returns an API client that tries the given members in order, or all members if none are given.
+func (c *Members) Client(members ...*Member) (*client.Client, error) {
 	ca, err := os.ReadFile(c.CA)
 	if err != nil {
-		return nil, fmt.Errorf("read the API's authority: %w", err)
+		return nil, fmt.Errorf("read API CA certificate: %w", err)
 	}
-	if len(of) == 0 {
-		of = c.All
+	if len(members) == 0 {
+		members = c.All
 	}
 	var addrs []string
-	for _, m := range of {
+	for _, m := range members {
 		addrs = append(addrs, m.API())
 	}
 	return client.New(client.Options{Addrs: addrs, Token: c.Token, CACert: ca, Reason: "load test"})
 }
 
-// Join adds a member to the running cluster and starts it; it does not wait for the state to arrive.
+// Join adds a member to the running cluster and starts it. It does not wait for the member to catch up.
 func (c *Members) Join(ctx context.Context, name string) (*Member, error) {
 	m, err := c.add(name)
 	if err != nil {
@@ -225,15 +226,15 @@ func (c *Members) Join(ctx context.Context, name string) (*Member, error) {
 	}
 	token, err := client.Post[client.JoinTokenCreated](ctx, cl, "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinMember})
 	if err != nil {
-		return nil, fmt.Errorf("make a join token: %w", err)
+		return nil, fmt.Errorf("create join token: %w", err)
 	}
-	if _, err := c.env.Tool(ctx, name+"-join-"+string(m.ID), c.binary, "join", "--config", m.config, "--token", token.Secret, "--address", c.All[0].API()); err != nil {
+	if _, err := c.env.RunTool(ctx, name+"-join-"+string(m.ID), c.binary, "join", "--config", m.config, "--token", token.Secret, "--address", c.All[0].API()); err != nil {
 		return nil, err
 	}
 	return m, m.Launch()
 }
 
-// StartMembers makes a cluster of n members and waits until all vote.
+// StartMembers starts a cluster of n members and waits until all are voters.
 func (e *Env) StartMembers(ctx context.Context, name string, n int) (*Members, error) {
 	c, err := e.NewMembers(ctx, name)
 	if err != nil {
@@ -242,7 +243,7 @@ func (e *Env) StartMembers(ctx context.Context, name string, n int) (*Members, e
 	return c, c.Grow(ctx, n)
 }
 
-// Grow starts a cluster that was made, adds members until it has n, and waits until all vote.
+// Grow starts the first member, joins members until there are n, and waits until all are voters.
 func (c *Members) Grow(ctx context.Context, n int) error {
 	if err := c.All[0].Start(ctx); err != nil {
 		return err
@@ -252,19 +253,19 @@ func (c *Members) Grow(ctx context.Context, n int) error {
 		if err != nil {
 			return err
 		}
-		if err := m.Ready(ctx); err != nil {
+		if err := m.WaitReady(ctx); err != nil {
 			return err
 		}
 	}
-	return c.Voting(ctx, n)
+	return c.WaitVoters(ctx, n)
 }
 
-// KEK is the file of the cluster's key-encryption key.
+// KEK returns the path of the cluster's key-encryption key.
 func (c *Members) KEK() string { return filepath.Join(c.env.Dir, c.name, "kek") }
 
-// Voting waits until the cluster has a leader and n voters.
-func (c *Members) Voting(ctx context.Context, n int) error {
-	return Until(ctx, startLimit, 20*time.Millisecond, func(ctx context.Context) error {
+// WaitVoters waits until the cluster has a leader and n voters.
+func (c *Members) WaitVoters(ctx context.Context, n int) error {
+	return Until(ctx, startTimeout, 20*time.Millisecond, func(ctx context.Context) error {
 		st, err := c.Status(ctx)
 		if err != nil {
 			return err
@@ -276,13 +277,13 @@ func (c *Members) Voting(ctx context.Context, n int) error {
 			}
 		}
 		if voters != n || st.Leader == "" {
-			return fleet.NewError(fleet.ErrUnavailable, "cluster", "%d of %d members vote, the leader is %q", voters, n, st.Leader)
+			return fleet.NewError(fleet.ErrUnavailable, "cluster", "%d of %d members are voters, leader is %q", voters, n, st.Leader)
 		}
 		return nil
 	})
 }
 
-// Status is the cluster as its leader sees it.
+// Status returns the cluster status from the first reachable member.
 func (c *Members) Status(ctx context.Context) (client.ClusterStatus, error) {
 	cl, err := c.Client()
 	if err != nil {
@@ -291,9 +292,9 @@ func (c *Members) Status(ctx context.Context) (client.ClusterStatus, error) {
 	return client.Get[client.ClusterStatus](ctx, cl, "/v1/cluster", nil)
 }
 
-// CaughtUp waits until every member's state has what the leader's has now, and all vote.
-func (c *Members) CaughtUp(ctx context.Context) error {
-	if err := c.Voting(ctx, len(c.All)); err != nil {
+// WaitCaughtUp waits until all members are voters and have applied the leader's current index.
+func (c *Members) WaitCaughtUp(ctx context.Context) error {
+	if err := c.WaitVoters(ctx, len(c.All)); err != nil {
 		return err
 	}
 	leader, err := c.Leader(ctx)
@@ -305,7 +306,7 @@ func (c *Members) CaughtUp(ctx context.Context) error {
 		return err
 	}
 	for _, m := range c.All {
-		if err := Until(ctx, startLimit, 20*time.Millisecond, func(ctx context.Context) error {
+		if err := Until(ctx, startTimeout, 20*time.Millisecond, func(ctx context.Context) error {
 			st, err := m.status(ctx)
 			if err == nil && st.Applied < want.Applied {
 				err = fleet.NewError(fleet.ErrUnavailable, "member", "member %s has applied %d of %d", m.ID, st.Applied, want.Applied)
@@ -318,11 +319,11 @@ func (c *Members) CaughtUp(ctx context.Context) error {
 	return nil
 }
 
-// status is the cluster as m sees it.
+// status returns the cluster status as seen by m.
 func (m *Member) status(ctx context.Context) (client.ClusterStatus, error) {
 	ca, err := os.ReadFile(m.cluster.CA)
 	if err != nil {
-		return client.ClusterStatus{}, fmt.Errorf("read the API's authority: %w", err)
+		return client.ClusterStatus{}, fmt.Errorf("read API CA certificate: %w", err)
 	}
 	cl, err := client.New(client.Options{Addrs: []string{m.API()}, Token: m.cluster.Token, CACert: ca})
 	if err != nil {
@@ -331,9 +332,9 @@ func (m *Member) status(ctx context.Context) (client.ClusterStatus, error) {
 	return client.Get[client.ClusterStatus](ctx, cl, "/v1/cluster", nil)
 }
 
-// Leader is the member that leads.
+// Leader waits for a leader and returns it.
 func (c *Members) Leader(ctx context.Context) (leader *Member, err error) {
-	err = Until(ctx, startLimit, 5*time.Millisecond, func(ctx context.Context) error {
+	err = Until(ctx, startTimeout, 5*time.Millisecond, func(ctx context.Context) error {
 		st, err := c.Status(ctx)
 		if err != nil {
 			return err
@@ -349,23 +350,23 @@ func (c *Members) Leader(ctx context.Context) (leader *Member, err error) {
 	return leader, err
 }
 
-// Others are the members but one.
-func (c *Members) Others(not *Member) []*Member {
+// Others returns all members except one.
+func (c *Members) Others(except *Member) []*Member {
 	var out []*Member
 	for _, m := range c.All {
-		if m != not {
+		if m != except {
 			out = append(out, m)
 		}
 	}
 	return out
 }
 
-// Stop stops all members, the leader last so that none is elected in vain.
+// Stop stops all members, the leader last to avoid needless elections.
 func (c *Members) Stop(ctx context.Context) error {
 	var first error
-	asked, cancel := context.WithTimeout(ctx, stopGrace) // there may be none any more
+	leaderCtx, cancel := context.WithTimeout(ctx, stopGrace) // there may be no leader anymore
 	defer cancel()
-	last, err := c.Leader(asked)
+	last, err := c.Leader(leaderCtx)
 	if err != nil {
 		last = nil
 	}
@@ -380,12 +381,11 @@ func (c *Members) Stop(ctx context.Context) error {
 	return first
 }
 
-// Wire is an HTTP/1.1 client with one connection for each member that it talks to, as a customer's program has. It follows
-// nothing and repeats nothing.
-func (c *Members) Wire() (*http.Client, error) {
+// HTTPClient returns an HTTP/1.1 client with one connection per member. It neither follows redirects nor retries.
+func (c *Members) HTTPClient() (*http.Client, error) {
 	ca, err := os.ReadFile(c.CA)
 	if err != nil {
-		return nil, fmt.Errorf("read the API's authority: %w", err)
+		return nil, fmt.Errorf("read API CA certificate: %w", err)
 	}
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(ca)
@@ -400,9 +400,9 @@ func (c *Members) Wire() (*http.Client, error) {
 	}, nil
 }
 
-// Version is the first line of what a program prints when it is asked for its version.
+// Version runs a program with args and returns the first line of its output.
 func (e *Env) Version(ctx context.Context, path string, args ...string) (string, error) {
-	out, err := e.Tool(ctx, filepath.Base(path)+"-version", path, args...)
+	out, err := e.RunTool(ctx, filepath.Base(path)+"-version", path, args...)
 	if err != nil {
 		return "", err
 	}

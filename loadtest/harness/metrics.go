@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Scrape calls each with every sample of the metrics of a process; admin is the URL of its admin listener.
+// Scrape fetches a process's metrics and calls each for every sample. admin is the base URL of its admin listener.
 func Scrape(ctx context.Context, admin string, each func(name, labels string, v float64)) error {
 	url := admin + "/metrics"
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
@@ -33,7 +33,7 @@ func Scrape(ctx context.Context, admin string, each func(name, labels string, v 
 		}
 		v, err := strconv.ParseFloat(line[i+1:], 64)
 		if err != nil {
-			return fleet.NewError(fleet.ErrCorrupt, "metrics", "%s has the line %.200q", url, line)
+			return fleet.NewError(fleet.ErrCorrupt, "metrics", "%s: malformed line %.200q", url, line)
 		}
 		name, labels, _ := strings.Cut(line[:i], "{")
 		each(name, labels, v)

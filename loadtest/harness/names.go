@@ -14,30 +14,30 @@ import (
 )
 
 const (
-	// forwardTimeout is how long a member may take to answer, maxChain how many CNAMEs are followed for one answer.
-	forwardTimeout = 500 * time.Millisecond
-	maxChain       = 8
-	portNames      = "8053"
+	// forwardTimeout limits a query forwarded to one member. maxChain is the maximum number of CNAMEs followed.
+	forwardTimeout  = 500 * time.Millisecond
+	maxChain        = 8
+	portCustomerDNS = "8053"
 )
 
-// Failure is how a name is broken.
+// Failure is a way in which a customer's DNS name can be broken.
 type Failure int
 
-// The ways in which a name is broken.
+// DNS failure modes.
 const (
-	// Missing: there is no such name.
-	Missing Failure = iota
-	// Elsewhere: it leads to somebody else.
-	Elsewhere
-	// Refusing: its name servers fail.
-	Refusing
-	// Silent: its name servers do not answer.
-	Silent
+	// NXDomain means that the name does not exist.
+	NXDomain Failure = iota
+	// WrongTarget means that the name points to another provider.
+	WrongTarget
+	// ServFail means that the name's servers return SERVFAIL.
+	ServFail
+	// NoResponse means that the name's servers do not answer.
+	NoResponse
 )
 
-// Names is the name server of all customers and everybody's resolver at once: it answers with the records that were set,
-// and asks the members about the edge zone, so that one answer has a whole chain of CNAMEs.
-type Names struct {
+// DNSServer acts as both the customers' DNS provider and a recursive resolver. It serves locally set records and
+// forwards queries for the edge zone to the members, so one answer contains the whole CNAME chain.
+type DNSServer struct {
 	servers []*dns.Server
 	address string
 
@@ -52,53 +52,55 @@ type question struct {
 	kind uint16
 }
 
-// StartNames starts it on a loopback address of its own.
-func (e *Env) StartNames() (*Names, error) {
-	host, err := e.Host()
+// StartDNS starts a DNSServer on a new loopback address.
+func (e *Env) StartDNS() (*DNSServer, error) {
+	host, err := e.AllocateIP()
 	if err != nil {
 		return nil, err
 	}
-	n := &Names{address: net.JoinHostPort(host, portNames), records: map[question][]dns.RR{}, broken: func(string) (Failure, bool) { return 0, false }}
+	n := &DNSServer{address: net.JoinHostPort(host, portCustomerDNS), records: map[question][]dns.RR{}, broken: func(string) (Failure, bool) { return 0, false }}
 	udp, err := net.ListenPacket("udp", n.address)
 	if err != nil {
-		return nil, fmt.Errorf("listen for names: %w", err)
+		return nil, fmt.Errorf("start DNS listener: %w", err)
 	}
 	tcp, err := net.Listen("tcp", n.address)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("listen for names: %w", err), udp.Close())
+		return nil, errors.Join(fmt.Errorf("start DNS listener: %w", err), udp.Close())
 	}
 	n.servers = []*dns.Server{{PacketConn: udp, Handler: n}, {Listener: tcp, Handler: n}}
 	for _, s := range n.servers {
 		started := make(chan struct{})
 		s.NotifyStartedFunc = func() { close(started) }
-		go func() { _ = s.ActivateAndServe() }() // ends with Close
+		go func() { _ = s.ActivateAndServe() }() // exits on Close
 		<-started
 	}
 	return n, nil
 }
 
-// Close stops it.
-func (n *Names) Close() error { return errors.Join(n.servers[0].Shutdown(), n.servers[1].Shutdown()) }
+// Close stops the server.
+func (n *DNSServer) Close() error {
+	return errors.Join(n.servers[0].Shutdown(), n.servers[1].Shutdown())
+}
 
-// Address is where it answers.
-func (n *Names) Address() string { return n.address }
+// Address returns the server's listen address.
+func (n *DNSServer) Address() string { return n.address }
 
-// Serve adds a name server of the edge zone.
-func (n *Names) Serve(member string) {
+// AddMember adds a name server for the edge zone.
+func (n *DNSServer) AddMember(member string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.members = append(n.members, member)
 }
 
-// Break says which names are broken.
-func (n *Names) Break(broken func(name string) (Failure, bool)) {
+// Break sets the function that selects which names fail, and how.
+func (n *DNSServer) Break(broken func(name string) (Failure, bool)) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.broken = broken
 }
 
-// Set replaces the records of a name and type, given as they stand in a zone file; none removes them.
-func (n *Names) Set(name, kind string, values ...string) error {
+// Set replaces the record set of a name and type. Values use zone file syntax. Empty values delete the set.
+func (n *DNSServer) Set(name, kind string, values ...string) error {
 	var rrs []dns.RR
 	for _, v := range values {
 		if kind == "CNAME" {
@@ -106,7 +108,7 @@ func (n *Names) Set(name, kind string, values ...string) error {
 		}
 		rr, err := dns.NewRR(fmt.Sprintf("%s 1 IN %s %s", dns.Fqdn(name), kind, v))
 		if err != nil {
-			return fleet.Invalid("record", "%s %s %s is no record: %v", name, kind, v, err)
+			return fleet.Invalid("record", "invalid record %s %s %s: %v", name, kind, v, err)
 		}
 		rrs = append(rrs, rr)
 	}
@@ -122,7 +124,7 @@ func (n *Names) Set(name, kind string, values ...string) error {
 }
 
 // ServeDNS implements dns.Handler.
-func (n *Names) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
+func (n *DNSServer) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	m := new(dns.Msg)
 	m.SetReply(q)
 	m.RecursionAvailable = true
@@ -139,11 +141,11 @@ func (n *Names) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	if _, udp := w.RemoteAddr().(*net.UDPAddr); udp {
 		m.Truncate(size)
 	}
-	_ = w.WriteMsg(m) // a client that is gone asks again
+	_ = w.WriteMsg(m) // the client will retry
 }
 
-// resolve fills m with the chain that begins at q; false means that there is no answer.
-func (n *Names) resolve(m *dns.Msg, q dns.Question) bool {
+// resolve fills m with the CNAME chain starting at q. It returns false if no response should be sent.
+func (n *DNSServer) resolve(m *dns.Msg, q dns.Question) bool {
 	name := dns.CanonicalName(q.Name)
 	for range maxChain {
 		if dns.IsSubDomain(dns.Fqdn(string(Zone)), name) {
@@ -160,7 +162,7 @@ func (n *Names) resolve(m *dns.Msg, q dns.Question) bool {
 		cname := n.records[question{name, dns.TypeCNAME}]
 		n.mu.RUnlock()
 		if f, ok := broken(strings.TrimSuffix(name, ".")); ok {
-			return fail(m, f, name)
+			return applyFailure(m, f, name)
 		}
 		if len(rrs) > 0 || len(cname) == 0 {
 			m.Answer = append(m.Answer, rrs...)
@@ -177,22 +179,22 @@ func (n *Names) resolve(m *dns.Msg, q dns.Question) bool {
 	return true
 }
 
-func fail(m *dns.Msg, f Failure, name string) bool {
+func applyFailure(m *dns.Msg, f Failure, name string) bool {
 	switch f {
-	case Missing:
+	case NXDomain:
 		m.Rcode = dns.RcodeNameError
-	case Elsewhere:
+	case WrongTarget:
 		m.Answer = []dns.RR{&dns.CNAME{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeCNAME, Class: dns.ClassINET, Ttl: 1}, Target: "elsewhere.example."}}
-	case Refusing:
+	case ServFail:
 		m.Rcode = dns.RcodeServerFailure
-	case Silent:
+	case NoResponse:
 		return false
 	}
 	return true
 }
 
-// forward asks one member after the other.
-func (n *Names) forward(name string, kind uint16) (*dns.Msg, error) {
+// forward queries the members in order.
+func (n *DNSServer) forward(name string, kind uint16) (*dns.Msg, error) {
 	q := new(dns.Msg)
 	q.SetQuestion(name, kind)
 	q.SetEdns0(4096, false)
@@ -210,5 +212,5 @@ func (n *Names) forward(name string, kind uint16) (*dns.Msg, error) {
 			return in, nil
 		}
 	}
-	return nil, fleet.NewError(fleet.ErrUnavailable, "names", "no member answers for %s: %v", name, err)
+	return nil, fleet.NewError(fleet.ErrUnavailable, "names", "no member answered for %s: %v", name, err)
 }

@@ -19,17 +19,17 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-// Node is an edge node: a supervisor and its worker, as processes of their own.
+// Node is an edge node: a supervisor process and its worker.
 type Node struct {
-	ID   fleet.NodeID
-	Host string
+	ID fleet.NodeID
+	IP string
 	*Process
 
 	env     *Env
 	command Command
 }
 
-// Restart ends the node and starts it anew; it does not wait until it serves.
+// Restart stops the node gracefully and starts it again. It does not wait for the node to serve.
 func (n *Node) Restart() error {
 	if err := n.Stop(); err != nil {
 		return err
@@ -39,29 +39,30 @@ func (n *Node) Restart() error {
 	return err
 }
 
-// Reset ends the node as a power cut does, all its processes at once, and starts it anew; it does not wait until it serves.
-func (n *Node) Reset(ctx context.Context) error {
+// PowerCycle kills all of the node's processes at once and starts it again. It does not wait for the node to serve.
+func (n *Node) PowerCycle(ctx context.Context) error {
 	workers, err := childrenOf(n.PID())
 	if err != nil {
-		return fmt.Errorf("find the workers of %s: %w", n.ID, err)
+		return fmt.Errorf("find workers of %s: %w", n.ID, err)
 	}
 	n.Kill()
 	for _, pid := range workers {
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
-			return fmt.Errorf("end worker %d of %s: %w", pid, n.ID, err)
+			return fmt.Errorf("kill worker %d of %s: %w", pid, n.ID, err)
 		}
 	}
-	if err := Until(ctx, stopGrace, 10*time.Millisecond, n.gone); err != nil {
+	if err := Until(ctx, stopGrace, 10*time.Millisecond, n.checkPortsFree); err != nil {
 		return err
 	}
 	n.Process, err = n.env.Start(n.command)
 	return err
 }
 
-// gone is nil once no process has the node's ports: one that was killed keeps them for a moment, and a power cut leaves none.
-func (n *Node) gone(ctx context.Context) error {
+// checkPortsFree returns nil once the node's ports can be bound. A killed process keeps them briefly, unlike after a
+// real power loss.
+func (n *Node) checkPortsFree(ctx context.Context) error {
 	for _, port := range []string{strconv.Itoa(PortHTTPS), strconv.Itoa(PortHTTP), portAdmin} {
-		l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", net.JoinHostPort(n.Host, port))
+		l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", net.JoinHostPort(n.IP, port))
 		if err != nil {
 			return err
 		}
@@ -72,9 +73,9 @@ func (n *Node) gone(ctx context.Context) error {
 	return nil
 }
 
-// Ready is an error until the worker serves: the supervisor keeps the sockets, so that a request waits for it.
+// Ready returns nil once the worker serves HTTP. The supervisor owns the sockets, so the request blocks until then.
 func (n *Node) Ready(ctx context.Context) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+net.JoinHostPort(n.Host, strconv.Itoa(PortHTTP)), http.NoBody)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+net.JoinHostPort(n.IP, strconv.Itoa(PortHTTP)), http.NoBody)
 	if err != nil {
 		return err
 	}
@@ -85,9 +86,9 @@ func (n *Node) Ready(ctx context.Context) error {
 	return res.Body.Close()
 }
 
-// Memory is what the node's worker has resident, in bytes.
+// Memory returns the resident memory of the node's worker, in bytes.
 func (n *Node) Memory() (int64, error) {
-	pid, err := n.Worker()
+	pid, err := n.WorkerPID()
 	if err != nil {
 		return 0, err
 	}
@@ -96,13 +97,13 @@ func (n *Node) Memory() (int64, error) {
 
 // PeakMemory returns the maximum resident memory of the node's worker since its start (VmHWM), in bytes.
 func (n *Node) PeakMemory() (int64, error) {
-	pid, err := n.Worker()
+	pid, err := n.WorkerPID()
 	if err != nil {
 		return 0, err
 	}
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
-		return 0, fmt.Errorf("read the status of process %d: %w", pid, err)
+		return 0, fmt.Errorf("read status of process %d: %w", pid, err)
 	}
 	_, rest, _ := strings.Cut(string(status), "VmHWM:")
 	var kib int64
@@ -112,11 +113,11 @@ func (n *Node) PeakMemory() (int64, error) {
 	return kib << 10, nil
 }
 
-// MemoryOf is what a process has resident, in bytes.
+// MemoryOf returns the resident memory of a process, in bytes.
 func MemoryOf(pid int) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
 	if err != nil {
-		return 0, fmt.Errorf("read the memory of process %d: %w", pid, err)
+		return 0, fmt.Errorf("read memory usage of process %d: %w", pid, err)
 	}
 	fields := strings.Fields(string(b))
 	if len(fields) < 2 {
@@ -126,13 +127,13 @@ func MemoryOf(pid int) (int64, error) {
 	return pages * int64(os.Getpagesize()), err
 }
 
-// HTTPS is where visitors reach it.
-func (n *Node) HTTPS() string { return net.JoinHostPort(n.Host, strconv.Itoa(PortHTTPS)) }
+// HTTPS returns the node's HTTPS address.
+func (n *Node) HTTPS() string { return net.JoinHostPort(n.IP, strconv.Itoa(PortHTTPS)) }
 
-// Admin is the base URL of the worker's admin endpoints.
-func (n *Node) Admin() string { return "http://" + net.JoinHostPort(n.Host, portAdmin) }
+// Admin returns the base URL of the worker's admin endpoints.
+func (n *Node) Admin() string { return "http://" + net.JoinHostPort(n.IP, portAdmin) }
 
-// StartNodes adds edge nodes to a cluster that runs, and waits until all serve.
+// StartNodes adds n edge nodes to a running cluster and waits until all are serving.
 func (c *Members) StartNodes(ctx context.Context, n int) ([]*Node, error) {
 	cl, err := c.Client()
 	if err != nil {
@@ -146,7 +147,7 @@ func (c *Members) StartNodes(ctx context.Context, n int) ([]*Node, error) {
 		}
 		out = append(out, node)
 	}
-	return out, Until(ctx, startLimit, 50*time.Millisecond, func(ctx context.Context) error {
+	return out, Until(ctx, startTimeout, 50*time.Millisecond, func(ctx context.Context) error {
 		all, err := client.All[fleet.Node](ctx, cl, "/v1/nodes", nil)
 		if err != nil {
 			return err
@@ -163,46 +164,46 @@ func (c *Members) StartNodes(ctx context.Context, n int) ([]*Node, error) {
 			}
 		}
 		if up < n {
-			return fleet.NewError(fleet.ErrUnavailable, "nodes", "%d of %d nodes are up and serve", up, n)
+			return fleet.NewError(fleet.ErrUnavailable, "nodes", "%d of %d nodes are up and serving", up, n)
 		}
 		return nil
 	})
 }
 
-// convergedFor is for how long nothing may move before nodes count as converged.
+// convergedFor is how long the manifests must be stable before nodes count as converged.
 const convergedFor = 2 * time.Second
 
-// Converged waits until every node runs the same heads of all kinds, and nothing moves any more.
-func (c *Members) Converged(ctx context.Context, n int) error {
+// WaitConverged waits until n nodes run the same manifests of all kinds and those have stopped changing.
+func (c *Members) WaitConverged(ctx context.Context, n int) error {
 	cl, err := c.Client()
 	if err != nil {
 		return err
 	}
 	var last string
 	since := time.Now()
-	return Until(ctx, startLimit, max(100*time.Millisecond, time.Duration(n)*time.Millisecond/2), func(ctx context.Context) error {
+	return Until(ctx, startTimeout, max(100*time.Millisecond, time.Duration(n)*time.Millisecond/2), func(ctx context.Context) error {
 		all, err := client.All[fleet.Node](ctx, cl, "/v1/nodes", nil)
 		if err != nil {
 			return err
 		}
-		heads := map[string]bool{}
+		distinct := map[string]bool{}
 		for _, node := range all {
 			var roots strings.Builder
 			for _, kind := range fleet.TenantKinds {
 				h, ok := node.Observed.Manifest(kind)
 				if !ok || h.Reason != "" {
-					return fleet.NewError(fleet.ErrUnavailable, "nodes", "node %s does not run its %s yet: %s", node.ID, kind, h.Reason)
+					return fleet.NewError(fleet.ErrUnavailable, "nodes", "node %s has not applied its %s yet: %s", node.ID, kind, h.Reason)
 				}
 				roots.WriteString(string(h.Root))
 			}
-			now := roots.String()
-			heads[now] = true
-			if now != last {
-				last, since = now, time.Now()
+			current := roots.String()
+			distinct[current] = true
+			if current != last {
+				last, since = current, time.Now()
 			}
 		}
-		if len(all) < n || len(heads) != 1 || time.Since(since) < convergedFor {
-			return fleet.NewError(fleet.ErrUnavailable, "nodes", "%d nodes run %d different sets of heads, since %s", len(all), len(heads), time.Since(since).Round(time.Second))
+		if len(all) < n || len(distinct) != 1 || time.Since(since) < convergedFor {
+			return fleet.NewError(fleet.ErrUnavailable, "nodes", "%d nodes run %d different sets of manifests, last change %s ago", len(all), len(distinct), time.Since(since).Round(time.Second))
 		}
 		return nil
 	})
@@ -216,13 +217,13 @@ func (c *Members) startNode(ctx context.Context, cl *client.Client, id string) (
 	if _, err := c.env.Binary("edgenode"); err != nil {
 		return nil, err
 	}
-	host, err := c.env.Host()
+	host, err := c.env.AllocateIP()
 	if err != nil {
 		return nil, err
 	}
 	token, err := client.Post[client.JoinTokenCreated](ctx, cl, "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode})
 	if err != nil {
-		return nil, fmt.Errorf("make a join token: %w", err)
+		return nil, fmt.Errorf("create join token: %w", err)
 	}
 	secret, err := c.env.WriteFile(c.name+"/"+id+".token", []byte(token.Secret+"\n"))
 	if err != nil {
@@ -233,8 +234,8 @@ func (c *Members) startNode(ctx context.Context, cl *client.Client, id string) (
 		members = append(members, strconv.Quote(m.API()))
 	}
 	resolver := c.All[0].DNS()
-	if c.world.Names != nil {
-		resolver = c.world.Names.Address()
+	if c.opts.DNS != nil {
+		resolver = c.opts.DNS.Address()
 	}
 	at := func(port string) string { return net.JoinHostPort(host, port) }
 	text := fmt.Sprintf(`data_dir: %s
@@ -260,34 +261,34 @@ resolver: %s
 	}
 	command := Command{Name: c.name + "-" + id, Path: binary, Args: []string{"run", "--config", config}}
 	p, err := c.env.Start(command)
-	return &Node{ID: fleet.NodeID(id), Host: host, Process: p, env: c.env, command: command}, err
+	return &Node{ID: fleet.NodeID(id), IP: host, Process: p, env: c.env, command: command}, err
 }
 
-// ticksPerSecond is the unit of the kernel's times of processes: USER_HZ, which is 100 on every Linux.
+// ticksPerSecond is USER_HZ, the unit of process times in /proc. It is 100 on all Linux systems.
 const ticksPerSecond = 100
 
-// Processor is the processor time that the node's worker has used.
-func (n *Node) Processor() (time.Duration, error) {
-	pid, err := n.Worker()
+// CPUTime returns the CPU time that the node's worker has used.
+func (n *Node) CPUTime() (time.Duration, error) {
+	pid, err := n.WorkerPID()
 	if err != nil {
 		return 0, err
 	}
-	return ProcessorOf(pid)
+	return CPUTimeOf(pid)
 }
 
-// Worker is the process id of the node's worker.
-func (n *Node) Worker() (int, error) {
+// WorkerPID returns the pid of the node's worker.
+func (n *Node) WorkerPID() (int, error) {
 	children, err := childrenOf(n.PID())
 	if err != nil {
-		return 0, fmt.Errorf("find the worker of %s: %w", n.ID, err)
+		return 0, fmt.Errorf("find worker of %s: %w", n.ID, err)
 	}
 	if len(children) != 1 {
-		return 0, fleet.NewError(fleet.ErrUnavailable, "node", "the supervisor of %s has %d children, wanted its worker alone", n.ID, len(children))
+		return 0, fleet.NewError(fleet.ErrUnavailable, "node", "supervisor of %s has %d children, want 1", n.ID, len(children))
 	}
 	return children[0], nil
 }
 
-// childrenOf are the children of all threads of a process.
+// childrenOf returns the children of all threads of a process.
 func childrenOf(pid int) (out []int, err error) {
 	files, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
 	if err != nil {
@@ -296,7 +297,7 @@ func childrenOf(pid int) (out []int, err error) {
 	for _, f := range files {
 		b, err := os.ReadFile(f)
 		if err != nil {
-			continue // a thread that ended
+			continue // the thread has exited
 		}
 		for word := range strings.FieldsSeq(string(b)) {
 			child, err := strconv.Atoi(word)
@@ -309,13 +310,13 @@ func childrenOf(pid int) (out []int, err error) {
 	return out, nil
 }
 
-// ProcessorOf is the processor time that a process has used.
-func ProcessorOf(pid int) (time.Duration, error) {
+// CPUTimeOf returns the CPU time that a process has used.
+func CPUTimeOf(pid int) (time.Duration, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
-		return 0, fmt.Errorf("read the times of process %d: %w", pid, err)
+		return 0, fmt.Errorf("read CPU time of process %d: %w", pid, err)
 	}
-	// The name, in brackets, may have blanks; utime and stime are the 14th and 15th fields.
+	// The command name, in parentheses, may contain spaces. utime and stime are fields 14 and 15.
 	fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
 	const utime, stime = 11, 12
 	if len(fields) <= stime {
@@ -325,7 +326,7 @@ func ProcessorOf(pid int) (time.Duration, error) {
 	for _, f := range [][]byte{fields[utime], fields[stime]} {
 		n, err := strconv.ParseInt(string(f), 10, 64)
 		if err != nil {
-			return 0, fmt.Errorf("read the times of process %d: %w", pid, err)
+			return 0, fmt.Errorf("parse CPU time of process %d: %w", pid, err)
 		}
 		ticks += n
 	}

@@ -15,36 +15,35 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Ports of the CA.
+// CA ports.
 const (
 	portACME        = "14000"
 	portACMEControl = "15000"
 )
 
-// pebbleLimit bounds the start of the CA.
-const pebbleLimit = 20 * time.Second
+// pebbleStartTimeout limits the start of the CA.
+const pebbleStartTimeout = 20 * time.Second
 
-// Pebble is Let's Encrypt's test CA, as a process of its own (package ca).
+// Pebble is a process that runs Let's Encrypt's test CA (see package ca).
 type Pebble struct {
 	*Process
-	// Directory is the URL of the ACME directory, whose server Authority (a file) verifies.
-	Directory, Authority string
-	// Roots verify what it issues; RootsFile has them as PEM.
+	// Directory is the URL of the ACME directory. CAFile is the path of the CA that signed its server certificate.
+	Directory, CAFile string
+	// Roots verifies the certificates that Pebble issues. RootsFile contains the same roots as PEM.
 	Roots     *x509.CertPool
 	RootsFile string
-	// HTTP trusts the directory's server.
+	// HTTP is a client that trusts the ACME server.
 	HTTP *http.Client
 }
 
-// StartPebble starts the CA; it proves names by what names resolves. It waits for nothing on purpose, refuses no nonces,
-// and proves every name anew. A
-// patient one leaves the processors to what is measured.
-func (e *Env) StartPebble(ctx context.Context, names *Names) (*Pebble, error) {
+// StartPebble starts the CA, which validates challenges through the given DNS server. Pebble's validation delay, random
+// nonce rejection and authorization reuse are disabled.
+func (e *Env) StartPebble(ctx context.Context, resolver *DNSServer) (*Pebble, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return nil, fmt.Errorf("find this program: %w", err)
+		return nil, fmt.Errorf("locate executable: %w", err)
 	}
-	host, err := e.Host()
+	host, err := e.AllocateIP()
 	if err != nil {
 		return nil, err
 	}
@@ -53,28 +52,28 @@ func (e *Env) StartPebble(ctx context.Context, names *Names) (*Pebble, error) {
 		return nil, err
 	}
 	control := net.JoinHostPort(host, portACMEControl)
-	p := &Pebble{Directory: "https://" + net.JoinHostPort(host, portACME) + "/dir", Authority: certs.CA}
-	authority, err := pool(certs.CA)
+	p := &Pebble{Directory: "https://" + net.JoinHostPort(host, portACME) + "/dir", CAFile: certs.CA}
+	serverRoots, err := loadPool(certs.CA)
 	if err != nil {
 		return nil, err
 	}
-	p.HTTP = &http.Client{Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: authority, MinVersion: tls.VersionTLS12}, MaxIdleConnsPerHost: 64}}
+	p.HTTP = &http.Client{Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: serverRoots, MinVersion: tls.VersionTLS12}, MaxIdleConnsPerHost: 64}}
 	p.Process, err = e.Start(Command{
 		Name: "ca", Path: self, Args: []string{
 			"ca", "--listen", net.JoinHostPort(host, portACME), "--management", control, "--cert", certs.Cert, "--key", certs.Key,
-			"--resolver", names.Address(), "--http-port", strconv.Itoa(PortHTTP), "--tls-port", strconv.Itoa(PortHTTPS),
+			"--resolver", resolver.Address(), "--http-port", strconv.Itoa(PortHTTP), "--tls-port", strconv.Itoa(PortHTTPS),
 		},
 		Env: []string{"PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0", "PEBBLE_AUTHZREUSE=0"},
 	})
 	if err != nil {
 		return nil, err
 	}
-	return p, p.ready(ctx, e, "https://"+control+"/roots/0")
+	return p, p.waitReady(ctx, e, "https://"+control+"/roots/0")
 }
 
-// ready waits until the CA answers, and takes its root.
-func (p *Pebble) ready(ctx context.Context, e *Env, url string) error {
-	return Until(ctx, pebbleLimit, 50*time.Millisecond, func(ctx context.Context) error {
+// waitReady waits until the CA responds, and stores its root certificate.
+func (p *Pebble) waitReady(ctx context.Context, e *Env, url string) error {
+	return Until(ctx, pebbleStartTimeout, 50*time.Millisecond, func(ctx context.Context) error {
 		if err := p.Alive(); err != nil {
 			return err
 		}
@@ -93,22 +92,22 @@ func (p *Pebble) ready(ctx context.Context, e *Env, url string) error {
 		}
 		p.Roots = x509.NewCertPool()
 		if res.StatusCode != http.StatusOK || !p.Roots.AppendCertsFromPEM(root) {
-			return fleet.NewError(fleet.ErrUnavailable, "pebble", "the CA answers %s to %s and no certificate", res.Status, url)
+			return fleet.NewError(fleet.ErrUnavailable, "pebble", "CA returned %s and no certificate for %s", res.Status, url)
 		}
 		p.RootsFile, err = e.WriteFile("pebble/roots.pem", root)
 		return err
 	})
 }
 
-// pool reads the certificates of a file.
-func pool(file string) (*x509.CertPool, error) {
+// loadPool reads the certificates in a PEM file.
+func loadPool(file string) (*x509.CertPool, error) {
 	b, err := os.ReadFile(file)
 	if err != nil {
 		return nil, fmt.Errorf("read certificates: %w", err)
 	}
 	p := x509.NewCertPool()
 	if !p.AppendCertsFromPEM(b) {
-		return nil, fleet.Invalid("certificates", "%s holds no certificate", file)
+		return nil, fleet.Invalid("certificates", "no certificates found in %s", file)
 	}
 	return p, nil
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
 )
 
-// stopGrace is how long a process may take to end after SIGTERM.
+// stopGrace is how long a process may take to exit after SIGTERM.
 const stopGrace = 20 * time.Second
 
-// processes are the children. When this process dies, however it does, they die with it.
+// processes tracks the child processes. They are killed when this process dies for any reason.
 type processes struct {
 	launcher *lifecycle.Launcher
 
@@ -31,44 +31,44 @@ func newProcesses() *processes {
 	return &processes{launcher: lifecycle.NewLauncher(), live: map[*Process]bool{}}
 }
 
-// end kills what still runs and waits for it.
-func (p *processes) end() {
+// killAll kills the remaining children and waits for them.
+func (p *processes) killAll() {
 	p.mu.Lock()
-	var left []*Process
+	var running []*Process
 	for q := range p.live {
-		left = append(left, q)
+		running = append(running, q)
 	}
 	p.mu.Unlock()
-	for _, q := range left {
+	for _, q := range running {
 		q.Kill()
 	}
 	p.launcher.Close()
 }
 
-// Process is one running child.
+// Process is a running child process.
 type Process struct {
 	Name string
 
-	group *processes
-	cmd   *exec.Cmd
-	log   string
-	ended chan struct{}
-	err   error
+	group  *processes
+	cmd    *exec.Cmd
+	log    string
+	exited chan struct{}
+	err    error
 }
 
-// Command describes a child.
+// Command describes a child process.
 type Command struct {
-	// Name is for people and names the log file.
+	// Name is used in messages and as the name of the log file.
 	Name string
 	Path string
 	Args []string
 	Env  []string
-	// Stdin and Stdout replace nothing and the log; standard error always goes to the log.
+	// Stdin defaults to no input and Stdout to the log. Standard error always goes to the log.
 	Stdin  *os.File
 	Stdout *os.File
 }
 
-// Start starts a child in the environment's directory. It dies with this process.
+// Start starts a child in the working directory. The child dies with this process.
 func (e *Env) Start(c Command) (*Process, error) {
 	path := filepath.Join(e.Dir, c.Name+".log")
 	log, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -91,7 +91,7 @@ func (e *Env) Start(c Command) (*Process, error) {
 	if err := e.processes.launcher.Start(cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", c.Name, err)
 	}
-	p := &Process{Name: c.Name, group: e.processes, cmd: cmd, log: path, ended: make(chan struct{})}
+	p := &Process{Name: c.Name, group: e.processes, cmd: cmd, log: path, exited: make(chan struct{})}
 	e.processes.mu.Lock()
 	e.processes.live[p] = true
 	e.processes.mu.Unlock()
@@ -104,27 +104,28 @@ func (p *Process) wait() {
 	p.group.mu.Lock()
 	delete(p.group.live, p)
 	p.group.mu.Unlock()
-	close(p.ended)
+	close(p.exited)
 }
 
-// Ended is closed when the process has ended.
-func (p *Process) Ended() <-chan struct{} { return p.ended }
+// Exited returns a channel that is closed when the process has exited.
+func (p *Process) Exited() <-chan struct{} { return p.exited }
 
-// PID is the process id.
+// PID returns the process ID.
 func (p *Process) PID() int { return p.cmd.Process.Pid }
 
-// Kill sends SIGKILL and waits for the end. One that has ended is left alone.
+// Kill sends SIGKILL and waits for the process to exit. It does nothing if the process has already exited.
 func (p *Process) Kill() {
-	_ = p.cmd.Process.Kill() // it ended already
-	<-p.ended
+	_ = p.cmd.Process.Kill() // fails only if it has already exited
+	<-p.exited
 }
 
-// Stop asks the process to end and kills it if it does not in time. One that has ended well is left alone.
+// Stop sends SIGTERM and kills the process if it does not exit within stopGrace. It returns an error if the process had
+// already failed.
 func (p *Process) Stop() error {
 	select {
-	case <-p.ended:
+	case <-p.exited:
 		if p.err != nil {
-			return p.failed(p.err)
+			return p.exitError(p.err)
 		}
 		return nil
 	default:
@@ -135,7 +136,7 @@ func (p *Process) Stop() error {
 	timer := time.NewTimer(stopGrace)
 	defer timer.Stop()
 	select {
-	case <-p.ended:
+	case <-p.exited:
 		return nil
 	case <-timer.C:
 		p.Kill()
@@ -143,35 +144,35 @@ func (p *Process) Stop() error {
 	}
 }
 
-// Alive is an error once the process has ended.
+// Alive returns an error if the process has exited.
 func (p *Process) Alive() error {
 	select {
-	case <-p.ended:
-		return p.failed(p.err)
+	case <-p.exited:
+		return p.exitError(p.err)
 	default:
 		return nil
 	}
 }
 
-func (p *Process) failed(err error) error {
-	return fleet.NewError(fleet.ErrUnavailable, "process", "%s ended by itself (%v); %s", p.Name, err, p.Tail())
+func (p *Process) exitError(err error) error {
+	return fleet.NewError(fleet.ErrUnavailable, "process", "%s exited unexpectedly (%v); %s", p.Name, err, p.Tail())
 }
 
-// Tail is the end of the log, for messages.
+// Tail returns the end of the log, for use in error messages.
 func (p *Process) Tail() string {
 	b, err := os.ReadFile(p.log)
 	if err != nil {
-		return "its log cannot be read"
+		return "log is unreadable"
 	}
-	const most = 2000
-	return "its log ends: " + string(b[max(0, len(b)-most):])
+	const maxBytes = 2000
+	return "end of log: " + string(b[max(0, len(b)-maxBytes):])
 }
 
-// Tool runs a program to its end and returns what it wrote to standard output.
-func (e *Env) Tool(ctx context.Context, name, path string, args ...string) ([]byte, error) {
+// RunTool runs a program to completion and returns its standard output.
+func (e *Env) RunTool(ctx context.Context, name, path string, args ...string) ([]byte, error) {
 	r, w, err := os.Pipe()
 	if err != nil {
-		return nil, fmt.Errorf("make a pipe for %s: %w", name, err)
+		return nil, fmt.Errorf("create pipe for %s: %w", name, err)
 	}
 	defer func() { _ = r.Close() }()
 	p, err := e.Start(Command{Name: name, Path: path, Args: args, Stdout: w})
@@ -182,14 +183,14 @@ func (e *Env) Tool(ctx context.Context, name, path string, args ...string) ([]by
 	stop := context.AfterFunc(ctx, p.Kill)
 	defer stop()
 	out, err := io.ReadAll(io.LimitReader(r, 16<<20))
-	<-p.ended
+	<-p.exited
 	switch {
 	case ctx.Err() != nil:
 		return nil, context.Cause(ctx)
 	case p.err != nil:
-		return nil, p.failed(p.err)
+		return nil, p.exitError(p.err)
 	case err != nil:
-		return nil, fmt.Errorf("read the output of %s: %w", name, err)
+		return nil, fmt.Errorf("read output of %s: %w", name, err)
 	}
 	return out, nil
 }

@@ -10,30 +10,32 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Apart has processes run as if the others had machines of their own, as in a fleet of customers: they get a processor as soon as they
-// want one, and members, CA and this process, in which the customers' name server and origin live, what is left of it. The function that it
-// returns lets the others have their part again. It needs the right to set this (CAP_SYS_NICE); without it, all run together, and e says so.
-func (f *Fleet) Apart(e *Env, first ...int) (together func() error, err error) {
-	behind := []int{f.CA.PID()}
+// Prioritize approximates dedicated machines for the given processes. They get real-time priority, while the members,
+// the CA and this process (which runs the customer DNS server and origin) run only when a CPU is idle. The returned
+// function restores normal priority for the latter.
+//
+// It requires CAP_SYS_NICE. Without it, Prioritize logs a warning and changes nothing.
+func (f *Fleet) Prioritize(e *Env, pids ...int) (restore func() error, err error) {
+	background := []int{f.CA.PID()}
 	for _, m := range f.Members.All {
-		behind = append(behind, m.PID())
+		background = append(background, m.PID())
 	}
-	err = schedule(unix.SchedAttr{Policy: unix.SCHED_RR, Priority: 1}, first...)
+	err = schedule(unix.SchedAttr{Policy: unix.SCHED_RR, Priority: 1}, pids...)
 	if errors.Is(err, unix.EPERM) {
-		e.Say("all processes share the processors as equals: run this with CAP_SYS_NICE for numbers that mean something")
+		e.Logf("cannot prioritize processes: run with CAP_SYS_NICE for meaningful results")
 		return func() error { return nil }, nil
 	}
-	own := unix.SchedAttr{Policy: unix.SCHED_IDLE, Flags: unix.SCHED_FLAG_RESET_ON_FORK} // not what this process starts later
-	err = errors.Join(err, schedule(unix.SchedAttr{Policy: unix.SCHED_IDLE}, behind...), schedule(own, os.Getpid()))
+	own := unix.SchedAttr{Policy: unix.SCHED_IDLE, Flags: unix.SCHED_FLAG_RESET_ON_FORK} // not inherited by later children
+	err = errors.Join(err, schedule(unix.SchedAttr{Policy: unix.SCHED_IDLE}, background...), schedule(own, os.Getpid()))
 	return func() error {
-		return schedule(unix.SchedAttr{Policy: unix.SCHED_NORMAL}, append(behind, os.Getpid())...)
+		return schedule(unix.SchedAttr{Policy: unix.SCHED_NORMAL}, append(background, os.Getpid())...)
 	}, err
 }
 
-// schedule sets how all threads of processes get processors.
-func schedule(how unix.SchedAttr, pids ...int) error {
+// schedule sets the scheduling attributes of all threads of the processes.
+func schedule(attr unix.SchedAttr, pids ...int) error {
 	for _, pid := range pids {
-		for range 2 { // a thread that was started meanwhile may have been started by one that was not told yet
+		for range 2 { // the second pass catches threads that inherited the old attributes
 			threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
 			if err != nil {
 				return err
@@ -41,10 +43,10 @@ func schedule(how unix.SchedAttr, pids ...int) error {
 			for _, t := range threads {
 				id, err := strconv.Atoi(filepath.Base(t))
 				if err != nil {
-					return fmt.Errorf("threads of process %d: %w", pid, err)
+					return fmt.Errorf("list threads of process %d: %w", pid, err)
 				}
-				if err := unix.SchedSetAttr(id, &how, 0); err != nil && !errors.Is(err, unix.ESRCH) {
-					return fmt.Errorf("scheduling of process %d: %w", pid, err)
+				if err := unix.SchedSetAttr(id, &attr, 0); err != nil && !errors.Is(err, unix.ESRCH) {
+					return fmt.Errorf("set scheduling policy of process %d: %w", pid, err)
 				}
 			}
 		}

@@ -15,8 +15,9 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// TakeProfiles takes CPU profiles of members and nodes for some time while a load runs, if profiles were asked for; name is
-// the load's. Without nodes it takes one of this process, which has simulated ones. The function that is returned waits for them.
+// TakeProfiles collects CPU profiles of members and nodes for duration d, if Options.Profile is set. name identifies
+// the load. Without nodes, it also profiles this process, which hosts the simulated nodes. The returned function waits
+// for the profiles.
 func (e *Env) TakeProfiles(ctx context.Context, name string, d time.Duration, members []*Member, nodes []*Node) (wait func() error) {
 	if e.Profile == "" {
 		return func() error { return nil }
@@ -29,12 +30,12 @@ func (e *Env) TakeProfiles(ctx context.Context, name string, d time.Duration, me
 		g.Go(func() error { return e.takeProfile(ctx, n.Admin(), name+"."+string(n.ID), d) })
 	}
 	if len(nodes) == 0 {
-		g.Go(func() error { return e.ownProfile(ctx, name, d) })
+		g.Go(func() error { return e.profileSelf(ctx, name, d) })
 	}
 	return g.Wait
 }
 
-func (e *Env) ownProfile(ctx context.Context, name string, d time.Duration) error {
+func (e *Env) profileSelf(ctx context.Context, name string, d time.Duration) error {
 	f, err := e.profileFile(name)
 	if err != nil {
 		return err
@@ -52,11 +53,11 @@ func (e *Env) ownProfile(ctx context.Context, name string, d time.Duration) erro
 
 func (e *Env) profileFile(name string) (*os.File, error) {
 	if err := os.MkdirAll(e.Profile, 0o700); err != nil {
-		return nil, fmt.Errorf("keep a profile: %w", err)
+		return nil, fmt.Errorf("save profile: %w", err)
 	}
 	f, err := os.Create(filepath.Join(e.Profile, strings.ReplaceAll(name, " ", "-")+".pprof"))
 	if err != nil {
-		return nil, fmt.Errorf("keep a profile: %w", err)
+		return nil, fmt.Errorf("save profile: %w", err)
 	}
 	return f, nil
 }
@@ -68,7 +69,7 @@ func (e *Env) takeProfile(ctx context.Context, admin, name string, d time.Durati
 	}
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
-		return fmt.Errorf("take the profile %s: %w", name, err)
+		return fmt.Errorf("fetch profile %s: %w", name, err)
 	}
 	defer func() { _ = res.Body.Close() }()
 	f, err := e.profileFile(name)
@@ -76,8 +77,8 @@ func (e *Env) takeProfile(ctx context.Context, admin, name string, d time.Durati
 		return err
 	}
 	if _, err = io.Copy(f, res.Body); err != nil {
-		_ = f.Close() // it is of no use
-		return fmt.Errorf("keep a profile: %w", err)
+		_ = f.Close() // the copy error takes precedence
+		return fmt.Errorf("save profile: %w", err)
 	}
 	return f.Close()
 }

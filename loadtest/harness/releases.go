@@ -13,19 +13,19 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Releases are the releases of the edge hosts' programs.
+// Releases publishes and rolls out releases to a cluster's nodes.
 type Releases struct {
 	releaser.Releaser
-	// Rules signs releases of the managed rules, which the nodes take too.
+	// Rules is the signing key for managed rules releases. The nodes trust it too.
 	Rules   ed25519.PrivateKey
 	members *Members
 }
 
-// Release has releases of the programs begin, for the nodes that are started from now on.
-func (c *Members) Release(ctx context.Context) (*Releases, error) {
+// EnableReleases initializes release signing. It applies to nodes that are started afterwards.
+func (c *Members) EnableReleases(ctx context.Context) (*Releases, error) {
 	_, rules, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make a key for managed rules: %w", err)
+		return nil, fmt.Errorf("generate managed rules key: %w", err)
 	}
 	r := &Releases{members: c, Rules: rules, Releaser: releaser.Releaser{Dir: filepath.Join(c.env.Dir, c.name, "releases"), Binaries: c.env.Binaries, CACert: c.CA, TokenFile: filepath.Join(c.All[0].Data(), "operator.token")}}
 	for _, m := range c.All {
@@ -35,8 +35,8 @@ func (c *Members) Release(ctx context.Context) (*Releases, error) {
 	return r, r.Init(ctx)
 }
 
-// Follow says how releases reach the nodes.
-func (r *Releases) Follow(ctx context.Context, p fleet.RolloutPolicy) error {
+// SetPolicy sets the rollout policy of the default group.
+func (r *Releases) SetPolicy(ctx context.Context, p fleet.RolloutPolicy) error {
 	cl, err := r.members.Client()
 	if err != nil {
 		return err
@@ -45,29 +45,30 @@ func (r *Releases) Follow(ctx context.Context, p fleet.RolloutPolicy) error {
 	return err
 }
 
-// Roll has a release go to all nodes, and returns the rollout once it ended, however it did. Seen, if not nil, gets it several times a
-// second, as the given members know it, or any.
-func (r *Releases) Roll(ctx context.Context, version string, limit time.Duration, seen func(fleet.NodeRollout), by ...*Member) (client.Rollout, error) {
-	var at client.Rollout
-	cl, err := r.members.Client(by...)
+// Roll rolls out a release to all nodes and returns the rollout once it has finished, successfully or not. If observe
+// is not nil, it receives the rollout several times per second. The rollout is read from the members in via, or from
+// any member.
+func (r *Releases) Roll(ctx context.Context, version string, timeout time.Duration, observe func(fleet.NodeRollout), via ...*Member) (client.Rollout, error) {
+	var current client.Rollout
+	cl, err := r.members.Client(via...)
 	if err != nil {
-		return at, err
+		return current, err
 	}
 	started, err := client.Post[fleet.NodeRollout](ctx, cl, "/v1/rollouts", client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: version}})
 	if err != nil {
-		return at, fmt.Errorf("start the rollout of %s: %w", version, err)
+		return current, fmt.Errorf("start rollout of %s: %w", version, err)
 	}
-	return at, Until(ctx, limit, 20*time.Millisecond, func(ctx context.Context) error {
-		if at, err = client.Get[client.Rollout](ctx, cl, "/v1/rollouts/"+string(started.ID), nil); err != nil {
+	return current, Until(ctx, timeout, 20*time.Millisecond, func(ctx context.Context) error {
+		if current, err = client.Get[client.Rollout](ctx, cl, "/v1/rollouts/"+string(started.ID), nil); err != nil {
 			return err
 		}
-		// A rollout is as long as its group, and who watches must not be the load.
-		Pause(ctx, time.Duration(len(at.Updates))*500*time.Microsecond)
-		if seen != nil {
-			seen(at.NodeRollout)
+		// The response grows with the group, so slow down to keep polling from becoming the load.
+		Pause(ctx, time.Duration(len(current.Updates))*500*time.Microsecond)
+		if observe != nil {
+			observe(current.NodeRollout)
 		}
-		if at.IsBusy() {
-			return fleet.NewError(fleet.ErrUnavailable, "rollout", "rollout %s of %s is %s, wave %d: %s %s", at.ID, version, at.State, at.Wave, at.Detail, at.WaitingFor)
+		if current.IsBusy() {
+			return fleet.NewError(fleet.ErrUnavailable, "rollout", "rollout %s of %s is %s, wave %d: %s %s", current.ID, version, current.State, current.Wave, current.Detail, current.WaitingFor)
 		}
 		return nil
 	})

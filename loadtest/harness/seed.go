@@ -13,16 +13,16 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// seedLimit bounds the making of a large state.
-const seedLimit = 3 * time.Minute
+// seedTimeout limits the generation of a large state.
+const seedTimeout = 3 * time.Minute
 
-// Seed gives a member that was initialised and does not run a larger state: it opens the member's log as the member
-// would, has the state filled behind the log's back, and takes a snapshot, which the member then starts from. Through
-// the API it would take an hour.
+// Seed adds state to a member that is initialized but not running. It opens the member's Raft log, lets fill write
+// directly to the store, and takes a snapshot that the member later starts from. Creating the same state through the
+// API would take an hour.
 func (m *Member) Seed(ctx context.Context, fill func(*state.Store) error) error {
-	ctx, cancel := context.WithTimeout(ctx, seedLimit)
+	ctx, cancel := context.WithTimeout(ctx, seedTimeout)
 	defer cancel()
-	certs, err := m.cluster.env.Certificates(m.cluster.name+"-seed", m.Host)
+	certs, err := m.cluster.env.Certificates(m.cluster.name+"-seed", m.IP)
 	if err != nil {
 		return err
 	}
@@ -31,22 +31,22 @@ func (m *Member) Seed(ctx context.Context, fill func(*state.Store) error) error 
 		return fmt.Errorf("read certificate: %w", err)
 	}
 	store := state.New()
-	node, err := consensus.Open(consensus.Options{ //nolint:contextcheck // a member lives longer than its start
+	node, err := consensus.Open(consensus.Options{ //nolint:contextcheck // the Raft node outlives the context
 		Dir: filepath.Join(m.Data(), "raft"), Member: m.ID, Bind: m.Raft(), FSM: fsm.New(store), Telemetry: observability.Discard(),
-		TrailingLogs: 1, // what the log says must not be all that others get
+		TrailingLogs: 1, // force joining members to install the snapshot, because the log lacks the seeded state
 		ServerTLS:    &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert, MinVersion: tls.VersionTLS13},
 		ClientTLS:    &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS13},
 	})
 	if err != nil {
-		return fmt.Errorf("open the log of %s: %w", m.ID, err)
+		return fmt.Errorf("open Raft log of %s: %w", m.ID, err)
 	}
-	if err = Until(ctx, seedLimit, 20*time.Millisecond, node.Barrier); err == nil {
+	if err = Until(ctx, seedTimeout, 20*time.Millisecond, node.Barrier); err == nil {
 		if err = fill(store); err == nil {
 			err = node.Snapshot()
 		}
 	}
 	if closeErr := node.Close(context.WithoutCancel(ctx)); err == nil && closeErr != nil {
-		err = fmt.Errorf("close the log of %s: %w", m.ID, closeErr)
+		err = fmt.Errorf("close Raft log of %s: %w", m.ID, closeErr)
 	}
 	return err
 }

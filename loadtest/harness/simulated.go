@@ -21,63 +21,63 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// Simulated is a node without a process of its own and without visitors: its identity, session, state on disk, keys and
-// certificate table are a node's.
+// Simulated is an in-process node that serves no traffic. Its identity, session, on-disk state, keys and certificate
+// table are the real implementations.
 type Simulated struct {
 	Node    fleet.NodeID
 	Table   *sni.Table
 	Session *session.Session
-	// HeadKeys verify what members sign for the node.
-	HeadKeys []ed25519.PublicKey
+	// ManifestKeys verify the manifests that members sign.
+	ManifestKeys []ed25519.PublicKey
 }
 
-// enrolling is how many simulated nodes enrol at one time.
-const enrolling = 16
+// enrollConcurrency is the number of simulated nodes that enroll concurrently.
+const enrollConcurrency = 16
 
-// openFiles has this process be able to open so many files.
-func openFiles(n int) error {
+// raiseFileLimit raises this process's open file limit to at least n plus a margin.
+func raiseFileLimit(n int) error {
 	var l unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &l); err != nil {
-		return fmt.Errorf("limit of open files: %w", err)
+		return fmt.Errorf("get open file limit: %w", err)
 	}
 	want := uint64(n) + 1000
 	if l.Cur >= want {
 		return nil
 	}
 	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: want, Max: max(want, l.Max)}); err != nil {
-		return fleet.Invalid("nodes", "the nodes may have %d files open, this process %d: raise the limit (ulimit -n), or take fewer nodes", n, l.Max)
+		return fleet.Invalid("nodes", "the nodes need %d open files but the limit is %d: raise it with ulimit -n or use fewer nodes", n, l.Max)
 	}
 	return nil
 }
 
-// Simulate enrols n nodes, whose disks are memory; who runs their sessions has them live. change, if not nil, sets what is
-// other than usual.
-func (c *Members) Simulate(ctx context.Context, n int, change func(*session.Options)) ([]*Simulated, error) {
+// Simulate enrolls n simulated nodes whose state is on tmpfs. The caller must run their sessions. If configure is not
+// nil, it adjusts each session's options.
+func (c *Members) Simulate(ctx context.Context, n int, configure func(*session.Options)) ([]*Simulated, error) {
 	cl, err := c.Client()
 	if err != nil {
 		return nil, err
 	}
-	// Each has a connection to a member, and now and then one more or a file.
-	if err := openFiles(n + n/2); err != nil {
+	// Each node has one connection, and occasionally a second connection or an open file.
+	if err := raiseFileLimit(n + n/2); err != nil {
 		return nil, err
 	}
-	dir, err := c.env.Memory()
+	dir, err := c.env.MemoryDir()
 	if err != nil {
 		return nil, err
 	}
 	out := make([]*Simulated, n)
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(enrolling)
+	g.SetLimit(enrollConcurrency)
 	for i := range out {
 		g.Go(func() (err error) {
-			out[i], err = c.simulate(ctx, cl, filepath.Join(dir, fmt.Sprint(i)), i, change)
+			out[i], err = c.simulate(ctx, cl, filepath.Join(dir, fmt.Sprint(i)), i, configure)
 			return err
 		})
 	}
 	return out, g.Wait()
 }
 
-func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i int, change func(*session.Options)) (*Simulated, error) {
+func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i int, configure func(*session.Options)) (*Simulated, error) {
 	keys, err := identity.NewKeys(dir)
 	if err != nil {
 		return nil, err
@@ -92,23 +92,23 @@ func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i
 	}
 	token, err := client.Post[client.JoinTokenCreated](ctx, cl, "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode})
 	if err != nil {
-		return nil, fmt.Errorf("make a join token: %w", err)
+		return nil, fmt.Errorf("create join token: %w", err)
 	}
-	answer, err := client.Post[fleet.EnrollResponse](ctx, cl, "/v1/edge/enroll", fleet.EnrollRequest{
+	resp, err := client.Post[fleet.EnrollResponse](ctx, cl, "/v1/edge/enroll", fleet.EnrollRequest{
 		Token: token.Secret, Node: fleet.NodeID(fmt.Sprintf("s%d", i)), CSR: string(csr), HPKE: keys.HPKEPublic,
 		Addresses: []netip.Addr{netip.AddrFrom4([4]byte{127, 250, byte(i >> 8), byte(i)})}, Sent: time.Now(),
 	})
 	if err != nil {
-		return nil, fmt.Errorf("enrol: %w", err)
+		return nil, fmt.Errorf("enroll: %w", err)
 	}
-	if err := identity.Save(dir, keys, answer); err != nil {
+	if err := identity.Save(dir, keys, resp); err != nil {
 		return nil, err
 	}
 	id, err := identity.Open(dir)
 	if err != nil {
 		return nil, err
 	}
-	s := &Simulated{Node: id.Trust.Node, Table: &sni.Table{}, HeadKeys: id.ManifestKeys}
+	s := &Simulated{Node: id.Trust.Node, Table: &sni.Table{}, ManifestKeys: id.ManifestKeys}
 	trust, tel := id.Trust, observability.Discard()
 	store, err := state.Open(state.Options{ //nolint:contextcheck // counters live as long as the node
 		Dir: filepath.Join(dir, "state"), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, HeadKeys: id.ManifestKeys,
@@ -120,10 +120,10 @@ func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i
 	o := session.Options{
 		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: "b1", Dir: filepath.Join(dir, "session"), Members: trust.Members,
 		Source: id.Source, MemberRoots: id.Members, APIRoots: id.API, Store: store, Refused: store.Refused, Serving: func() bool { return false }, Telemetry: tel,
-		HeartbeatInterval: c.world.Heartbeat,
+		HeartbeatInterval: c.opts.Heartbeat,
 	}
-	if change != nil {
-		change(&o)
+	if configure != nil {
+		configure(&o)
 	}
 	s.Session, err = session.New(o) //nolint:contextcheck // as above
 	return s, err

@@ -11,76 +11,77 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Switch is one worker of a release that a host started in place of the one that served, as the host's own log has it.
+// Switch records a node replacing its worker with that of another release, according to the supervisor's log.
 type Switch struct {
 	Node    fleet.NodeID
 	Release string
-	// Told is when the host was told to switch, Done when it had kept the release or given it up; zero if it has done neither.
-	Told, Done time.Time
+	// Assigned is when the node received the switch assignment. Done is when it committed or reverted the release, or
+	// zero if it has done neither.
+	Assigned, Done time.Time
 }
 
 var (
-	logged = regexp.MustCompile(`^time=(\S+) level=\S+ msg=(?:"([^"]*)"|(\S+)) service=edgesupervisor (.*)`)
-	// settled are the states of a host that ends a switch.
+	logLine = regexp.MustCompile(`^time=(\S+) level=\S+ msg=(?:"([^"]*)"|(\S+)) service=edgesupervisor (.*)`)
+	// settled lists the supervisor states that end a switch.
 	settled = []fleet.SupervisorState{fleet.SupervisorCommitted, fleet.SupervisorReverted, fleet.SupervisorRejected, fleet.SupervisorStaged}
 )
 
-// Switches are all that the node did since it was first started, oldest first. Workers that are started again after a crash are none.
+// Switches returns all switches since the node first started, oldest first. Restarts after a crash are not switches.
 func (n *Node) Switches() ([]Switch, error) {
 	b, err := os.ReadFile(n.log)
 	if err != nil {
-		return nil, fmt.Errorf("read what %s did: %w", n.ID, err)
+		return nil, fmt.Errorf("read log of %s: %w", n.ID, err)
 	}
-	return switches(n.ID, string(b))
+	return parseSwitches(n.ID, string(b))
 }
 
-func switches(id fleet.NodeID, log string) (out []Switch, err error) {
-	var told Switch
-	begun := 0 // the first of out that the present order brought about
+func parseSwitches(id fleet.NodeID, log string) (out []Switch, err error) {
+	var pending Switch
+	first := 0 // index in out of the first switch of the current assignment
 	for line := range strings.Lines(log) {
-		m := logged.FindStringSubmatch(line)
+		m := logLine.FindStringSubmatch(line)
 		if m == nil {
 			continue
 		}
 		at, err := time.Parse(time.RFC3339, m[1])
 		if err != nil {
-			return nil, fmt.Errorf("read what %s did: %w", id, err)
+			return nil, fmt.Errorf("parse log of %s: %w", id, err)
 		}
-		what, rest := m[2]+m[3], strings.Fields(m[4])
-		has := func(field string) bool { return slices.Contains(rest, field) }
+		msg, attrs := m[2]+m[3], strings.Fields(m[4])
+		has := func(field string) bool { return slices.Contains(attrs, field) }
 		switch {
-		case what == "assignment" && has("step=switch"):
-			told, begun = Switch{Node: id, Told: at}, len(out)
-			for _, f := range rest {
+		case msg == "assignment" && has("step=switch"):
+			pending, first = Switch{Node: id, Assigned: at}, len(out)
+			for _, f := range attrs {
 				if v, ok := strings.CutPrefix(f, "release="); ok {
-					told.Release = v
+					pending.Release = v
 				}
 			}
-		case what == "worker started" && !told.Told.IsZero() && has("release="+told.Release):
-			out = append(out, told)
-		case what == "release is kept", what == "the release before comes back",
-			what == "release" && slices.ContainsFunc(settled, func(s fleet.SupervisorState) bool { return has("state=" + string(s)) }):
-			for i := begun; i < len(out); i++ {
+		case msg == "worker started" && !pending.Assigned.IsZero() && has("release="+pending.Release):
+			out = append(out, pending)
+		case msg == "release is kept", msg == "the release before comes back",
+			msg == "release" && slices.ContainsFunc(settled, func(s fleet.SupervisorState) bool { return has("state=" + string(s)) }):
+			for i := first; i < len(out); i++ {
 				if out[i].Done.IsZero() {
 					out[i].Done = at
 				}
 			}
-			told = Switch{}
+			pending = Switch{}
 		}
 	}
 	return out, nil
 }
 
-// AtOnce is the largest number of nodes that were switching at one time.
-func AtOnce(all []Switch) (most int) {
+// MaxConcurrent returns the maximum number of nodes that were switching at the same time.
+func MaxConcurrent(all []Switch) (peak int) {
 	for _, at := range all {
 		nodes := map[fleet.NodeID]bool{}
 		for _, s := range all {
-			if !s.Told.After(at.Told) && (s.Done.IsZero() || s.Done.After(at.Told)) {
+			if !s.Assigned.After(at.Assigned) && (s.Done.IsZero() || s.Done.After(at.Assigned)) {
 				nodes[s.Node] = true
 			}
 		}
-		most = max(most, len(nodes))
+		peak = max(peak, len(nodes))
 	}
-	return most
+	return peak
 }

@@ -15,42 +15,43 @@ import (
 )
 
 const (
-	// deployLimit bounds the time until every node has every certificate.
-	deployLimit = 2 * time.Minute
-	// tablePause is between two looks at the tables, and so what the measurement adds at most.
-	tablePause = 5 * time.Millisecond
+	// deployTimeout limits the time until every node has every certificate.
+	deployTimeout = 2 * time.Minute
+	// tablePollInterval is the polling interval for the certificate tables, and therefore the maximum measurement
+	// error.
+	tablePollInterval = 5 * time.Millisecond
 )
 
-// deploy measures the time from the commit of a certificate to a hundred nodes that serve it.
+// deploy measures the time from committing a certificate until a hundred nodes serve it.
 func (r *run) deploy(ctx context.Context) error {
 	w, err := r.fleet(ctx)
 	if err != nil {
 		return err
 	}
 	n, certificates := harness.Pick(r.env, 100, 20, 3), harness.Pick(r.env, 40, 5, 1)
-	r.env.Say("certificates to %d nodes", n)
-	all, err := w.Members.Simulate(ctx, n, nil)
+	r.env.Logf("deploying certificates to %d nodes", n)
+	nodes, err := w.Members.Simulate(ctx, n, nil)
 	if err != nil {
 		return err
 	}
 	running, stop := context.WithCancel(ctx)
 	defer stop()
 	var sessions errgroup.Group
-	for _, s := range all {
+	for _, s := range nodes {
 		sessions.Go(func() error { return s.Session.Run(running) })
 	}
-	took, err := r.deployed(ctx, w, all, certificates)
+	delays, err := r.measureDeploy(ctx, w, nodes, certificates)
 	stop()
 	if err = errors.Join(err, sessions.Wait()); err != nil {
 		return err
 	}
-	r.rep.Add("certificate deployed p99", took.Quantile(0.99).Seconds(), "s", report.AtMost(2), fmt.Sprintf("from its commit to the certificate table of each of %d nodes, which are sessions, stores and keys of their own in one process: %d certificates, p50 %.2f s, worst %.2f s", n, certificates, took.Quantile(0.5).Seconds(), took.Max().Seconds()))
+	r.rep.Add("certificate deployed p99", delays.Quantile(0.99).Seconds(), "s", report.AtMost(2), fmt.Sprintf("from commit to the certificate table of each of %d simulated nodes in one process: %d certificates, p50 %.2f s, worst %.2f s", n, certificates, delays.Quantile(0.5).Seconds(), delays.Max().Seconds()))
 	return nil
 }
 
-// deployed adds hosts and returns how long after its commit each node had each certificate.
-func (r *run) deployed(ctx context.Context, w *harness.Fleet, all []*harness.Simulated, n int) (harness.Samples, error) {
-	if err := w.Members.Converged(ctx, len(all)); err != nil {
+// measureDeploy adds n hosts and returns the delay between each certificate's commit and its arrival on each node.
+func (r *run) measureDeploy(ctx context.Context, w *harness.Fleet, nodes []*harness.Simulated, n int) (harness.Samples, error) {
+	if err := w.Members.WaitConverged(ctx, len(nodes)); err != nil {
 		return nil, err
 	}
 	cs := make([]harness.Customer, n)
@@ -70,34 +71,34 @@ func (r *run) deployed(ctx context.Context, w *harness.Fleet, all []*harness.Sim
 			return nil, err
 		}
 	}
-	profiled := r.env.TakeProfiles(ctx, "deploy", profileTime, w.Members.All, nil)
-	seen, err := watchTables(ctx, all, cs)
-	if err := errors.Join(err, profiled()); err != nil {
+	waitProfiles := r.env.TakeProfiles(ctx, "deploy", profileTime, w.Members.All, nil)
+	seen, err := watchTables(ctx, nodes, cs)
+	if err := errors.Join(err, waitProfiles()); err != nil {
 		return nil, err
 	}
-	var took harness.Samples
+	var delays harness.Samples
 	for i, c := range cs {
 		cert, err := client.Get[fleet.Certificate](ctx, w.Client, "/v1/tenants/"+string(c.Tenant)+"/hosts/"+string(c.Host)+"/certificate", nil)
 		if err != nil {
 			return nil, fmt.Errorf("certificate of %s: %w", c.Host, err)
 		}
 		for _, at := range seen[i] {
-			took = append(took, at.Sub(cert.CreatedAt))
+			delays = append(delays, at.Sub(cert.CreatedAt))
 		}
 	}
-	return took.Sorted(), nil
+	return delays.Sorted(), nil
 }
 
-// watchTables returns when each node had the certificate of each host.
-func watchTables(ctx context.Context, all []*harness.Simulated, cs []harness.Customer) ([][]time.Time, error) {
+// watchTables returns, per host and node, the time at which the node had the host's certificate.
+func watchTables(ctx context.Context, nodes []*harness.Simulated, cs []harness.Customer) ([][]time.Time, error) {
 	seen := make([][]time.Time, len(cs))
 	for i := range seen {
-		seen[i] = make([]time.Time, len(all))
+		seen[i] = make([]time.Time, len(nodes))
 	}
-	missing := len(cs) * len(all)
-	return seen, harness.Until(ctx, deployLimit, tablePause, func(context.Context) error {
+	missing := len(cs) * len(nodes)
+	return seen, harness.Until(ctx, deployTimeout, tablePollInterval, func(context.Context) error {
 		for i, c := range cs {
-			for j, node := range all {
+			for j, node := range nodes {
 				if !seen[i][j].IsZero() {
 					continue
 				}
@@ -108,7 +109,7 @@ func watchTables(ctx context.Context, all []*harness.Simulated, cs []harness.Cus
 			}
 		}
 		if missing > 0 {
-			return fleet.NewError(fleet.ErrUnavailable, "deploy", "%d certificates are not at their nodes", missing)
+			return fleet.NewError(fleet.ErrUnavailable, "deploy", "%d certificates have not reached their nodes", missing)
 		}
 		return nil
 	})

@@ -76,8 +76,8 @@ func (r *run) handshakes(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	edge := server{w.Nodes[0].HTTPS(), w.Nodes[0].PID(), w.Nodes[0].Processor}
-	r.env.Say("full handshakes")
+	edge := server{w.Nodes[0].HTTPS(), w.Nodes[0].PID(), w.Nodes[0].CPUTime}
+	r.env.Logf("full handshakes")
 	var ours, theirs handshakeRate
 	for range harness.Pick(r.env, handshakeRounds, 3, 1) {
 		for _, s := range []struct {
@@ -123,7 +123,7 @@ func (r *run) startBare(ctx context.Context) (server, error) {
 	if err != nil {
 		return server{}, fmt.Errorf("find this program: %w", err)
 	}
-	ip, err := r.env.Host()
+	ip, err := r.env.AllocateIP()
 	if err != nil {
 		return server{}, err
 	}
@@ -148,7 +148,7 @@ func (r *run) startBare(ctx context.Context) (server, error) {
 	if err != nil {
 		return server{}, err
 	}
-	s := server{address, p.PID(), func() (time.Duration, error) { return harness.ProcessorOf(p.PID()) }}
+	s := server{address, p.PID(), func() (time.Duration, error) { return harness.CPUTimeOf(p.PID()) }}
 	return s, harness.Until(ctx, handshakeLimit, 20*time.Millisecond, func(ctx context.Context) error {
 		if err := p.Alive(); err != nil {
 			return err
@@ -185,7 +185,7 @@ func (r *run) count(ctx context.Context, s server, host fleet.HostName, rate *ha
 		return err
 	}
 	if out.Errors > 0 || out.Count == 0 || after <= before {
-		return errors.Join(fleet.NewError(fleet.ErrUnavailable, "handshakes", "%s made %d handshakes in %s of processor time, %d failed", s.address, out.Count, after-before, out.Errors), out.First)
+		return errors.Join(fleet.NewError(fleet.ErrUnavailable, "handshakes", "%s made %d handshakes in %s of processor time, %d failed", s.address, out.Count, after-before, out.Errors), out.FirstError)
 	}
 	rate.count, rate.processor = rate.count+out.Count, rate.processor+after-before
 	rate.rounds = append(rate.rounds, float64(out.Count)/(after-before).Seconds())
@@ -208,7 +208,7 @@ func handshake(ctx context.Context, address, name string, worker int) error {
 // resumption visits the nodes in turn with the session of the visit before.
 func (r *run) resumption(ctx context.Context, w *harness.Fleet, host fleet.HostName) error {
 	n := harness.Pick(r.env, 400, 60, 6)
-	r.env.Say("sessions on the other node")
+	r.env.Logf("sessions on the other node")
 	resumed := 0
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		config := &tls.Config{ServerName: string(host), RootCAs: w.CA.Roots, MinVersion: version, MaxVersion: version, ClientSessionCache: oneSession{tls.NewLRUClientSessionCache(1)}, NextProtos: []string{"http/1.1"}}

@@ -61,7 +61,7 @@ func (r *run) broken(ctx context.Context) error {
 	}
 	s := seeded{n: harness.Pick(r.env, 10_000, 1000, 50), prefix: "broken", tenantHosts: hostsPerTenant}
 	w, err := r.env.StartFleet(ctx, "broken", harness.FleetOptions{Members: members, Nodes: nodes, Seed: func(w *harness.Fleet, store *state.Store) error {
-		w.Names.Break(s.breaks)
+		w.DNS.Break(s.breaks)
 		s.broken(store, w.OriginURL)
 		return nil
 	}})
@@ -85,7 +85,7 @@ func (r *run) broken(ctx context.Context) error {
 // toHTTPS adds names at once, sets their records, and measures for each the time until both nodes serve it.
 func (r *run) toHTTPS(ctx context.Context, w *harness.Fleet, round string) (issued, error) {
 	n := harness.Pick(r.env, 200, 20, 3)
-	r.env.Say("%d names to HTTPS on %d nodes", n, len(w.Nodes))
+	r.env.Logf("%d names to HTTPS on %d nodes", n, len(w.Nodes))
 	cs := make([]harness.Customer, n)
 	tenants := map[fleet.TenantID]bool{}
 	for i := range cs {

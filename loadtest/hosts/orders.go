@@ -28,7 +28,7 @@ const (
 
 // bareOrders is how many orders a second the CA itself takes.
 func (r *run) bareOrders(ctx context.Context, w *harness.Fleet) (float64, error) {
-	r.env.Say("orders at the CA by bare clients")
+	r.env.Logf("orders at the CA by bare clients")
 	ctx, cancel := context.WithTimeout(ctx, bareLimit)
 	defer cancel()
 	registering, registered := context.WithTimeout(ctx, bareAccounts)
@@ -56,7 +56,7 @@ func (r *run) bareOrders(ctx context.Context, w *harness.Fleet) (float64, error)
 		return 0, err
 	}
 	if out.Count == 0 {
-		return 0, errors.Join(fleet.NewError(fleet.ErrUnavailable, "orders", "no order succeeded, %d failed", out.Errors), out.First)
+		return 0, errors.Join(fleet.NewError(fleet.ErrUnavailable, "orders", "no order succeeded, %d failed", out.Errors), out.FirstError)
 	}
 	return out.Rate(), nil
 }
@@ -99,7 +99,7 @@ func (o *orderer) order(ctx context.Context, w *harness.Fleet, host fleet.HostNa
 			if c.Type != acme.ChallengeTypeDNS01 {
 				continue
 			}
-			if err := w.Names.Set("_acme-challenge."+string(host), "TXT", c.DNS01KeyAuthorization()); err != nil {
+			if err := w.DNS.Set("_acme-challenge."+string(host), "TXT", c.DNS01KeyAuthorization()); err != nil {
 				return err
 			}
 			if _, err := o.client.InitiateChallenge(ctx, o.account, c); err != nil {

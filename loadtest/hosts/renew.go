@@ -48,7 +48,7 @@ func (r *run) renewal(ctx context.Context, name string, n int, start, measured t
 	now := time.Now().UTC().Truncate(time.Second)
 	f := &renewing{seeded: seeded{n: n, prefix: name, tenantHosts: dueHosts}, due: now.Add(start + measured)}
 	f.end = f.due.Add(renewLimit + renewMargin)
-	r.env.Say("a fleet with %d certificates, which are due at %s", n, f.due.Format(time.TimeOnly))
+	r.env.Logf("a fleet with %d certificates, which are due at %s", n, f.due.Format(time.TimeOnly))
 	a, err := newAuthority(now)
 	if err != nil {
 		return nil, err
@@ -79,21 +79,21 @@ func (r *run) renewal(ctx context.Context, name string, n int, start, measured t
 	}
 	first := []int{f.bare.pid, visitors.PID()}
 	for _, n := range f.Nodes {
-		worker, err := n.Worker()
+		worker, err := n.WorkerPID()
 		if err != nil {
 			return nil, err
 		}
 		first = append(first, worker)
 	}
-	together, err := f.Apart(r.env, first...)
+	together, err := f.Prioritize(r.env, first...)
 	if err != nil {
 		return nil, err
 	}
-	r.env.Say("handshakes before the renewal")
+	r.env.Logf("handshakes before the renewal")
 	if err := waitUntil(ctx, f.due); err != nil {
 		return nil, err
 	}
-	r.env.Say("handshakes during the renewal")
+	r.env.Logf("handshakes during the renewal")
 	profiled := r.env.TakeProfiles(ctx, name, min(profileTime, measured), f.Members.All, f.Nodes)
 	all, long, err := choices(ctx, f.Fleet)
 	if err != nil {
@@ -179,7 +179,7 @@ type renewed struct {
 // watchRenewal watches until all certificates are renewed, or the time is over.
 func (r *run) watchRenewal(ctx context.Context, f *renewing) (renewed, error) {
 	out := renewed{least: math.Inf(1)}
-	r.env.Say("renewals to the last one")
+	r.env.Logf("renewals to the last one")
 	limit := harness.Pick(r.env, renewLimit, 20*time.Second, 20*time.Second)
 	last, told := time.Now(), time.Now()
 	for {
@@ -192,7 +192,7 @@ func (r *run) watchRenewal(ctx context.Context, f *renewing) (renewed, error) {
 		}
 		if time.Since(told) > tellPause {
 			told = time.Now()
-			r.env.Say("%d of %d renewed after %.0f s", count, f.n, time.Since(f.due).Seconds())
+			r.env.Logf("%d of %d renewed after %.0f s", count, f.n, time.Since(f.due).Seconds())
 		}
 		out.renewed, out.took, out.least = count, time.Since(f.due), min(out.least, least)
 		out.rate = float64(count) / out.took.Seconds()

@@ -20,7 +20,7 @@ import (
 func (r *run) sni(ctx context.Context) error {
 	n := harness.Pick(r.env, 1_000_000, 200_000, 10_000)
 	lookups := harness.Pick(r.env, 1<<21, 1<<18, 1<<12)
-	r.env.Say("a certificate table of %d names", n)
+	r.env.Logf("a certificate table of %d names", n)
 	entries := make([]sni.Entry, n)
 	certificate := &tls.Certificate{}
 	for i := range entries {

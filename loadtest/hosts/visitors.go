@@ -56,7 +56,7 @@ func (v Visitors) Run(ctx context.Context, w io.Writer) error {
 	}}
 	out, err := load.Run(ctx)
 	if err == nil && out.Errors > 0 {
-		err = fleet.NewError(fleet.ErrUnavailable, "handshakes", "%d of %d handshakes failed, one with: %v", out.Errors, out.Errors+out.Count, out.First)
+		err = fleet.NewError(fleet.ErrUnavailable, "handshakes", "%d of %d handshakes failed, one with: %v", out.Errors, out.Errors+out.Count, out.FirstError)
 	}
 	return errors.Join(err, json.NewEncoder(w).Encode(all))
 }
@@ -93,7 +93,7 @@ func (r *run) seen(ctx context.Context, f *renewing, visitors *harness.Process, 
 	select {
 	case <-ctx.Done():
 		return quiet, busy, context.Cause(ctx)
-	case <-visitors.Ended():
+	case <-visitors.Exited():
 	}
 	if err := visitors.Stop(); err != nil {
 		return quiet, busy, err

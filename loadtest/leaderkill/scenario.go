@@ -235,7 +235,7 @@ func (p *proof) roll(ctx context.Context, t transition) (seen map[string]time.Ti
 	if err != nil && !errors.Is(err, fleet.ErrTimeout) || failed != nil {
 		return nil, end, errors.Join(err, failed)
 	}
-	p.env.Say("release %s, %s: %s after %.1f s, leader killed: %t", version, t.name, r.State, end.Sub(began).Seconds(), killed)
+	p.env.Logf("release %s, %s: %s after %.1f s, leader killed: %t", version, t.name, r.State, end.Sub(began).Seconds(), killed)
 	right, err := p.count(began, version, t.bad)
 	if err != nil {
 		return nil, end, err
@@ -249,7 +249,7 @@ func (p *proof) roll(ctx context.Context, t transition) (seen map[string]time.Ti
 	if killed && right {
 		p.well++
 	}
-	return seen, end, errors.Join(leader.Ready(ctx), f.Members.CaughtUp(ctx))
+	return seen, end, errors.Join(leader.WaitReady(ctx), f.Members.WaitCaughtUp(ctx))
 }
 
 // hold brings a transition about that needs people.
@@ -278,7 +278,7 @@ func (p *proof) release(ctx context.Context, isBad bool) (version string, err er
 	if isBad {
 		policy, wrong = bad, releaser.CrashLater
 	}
-	if err := p.fleet.Releases.Follow(ctx, policy); err != nil {
+	if err := p.fleet.Releases.SetPolicy(ctx, policy); err != nil {
 		return "", err
 	}
 	p.releases++
@@ -296,7 +296,7 @@ func (p *proof) count(began time.Time, version string, bad bool) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		done = slices.DeleteFunc(done, func(s harness.Switch) bool { return s.Told.Before(began) })
+		done = slices.DeleteFunc(done, func(s harness.Switch) bool { return s.Assigned.Before(began) })
 		times := map[string]int{}
 		for _, s := range done {
 			times[s.Release]++
@@ -309,7 +309,7 @@ func (p *proof) count(began time.Time, version string, bad bool) (bool, error) {
 		}
 		all = append(all, done...)
 	}
-	p.atOnce = max(p.atOnce, harness.AtOnce(all))
+	p.atOnce = max(p.atOnce, harness.MaxConcurrent(all))
 	if bad {
 		return took == 1, nil
 	}

@@ -153,9 +153,9 @@ func load(ctx context.Context, n *consensus.Node, q Request) (Answer, error) {
 		_, _, err := n.Apply(ctx, entry)
 		return err
 	}}.Run(ctx)
-	a := Answer{Count: out.Count, Errors: out.Errors, Seconds: out.Seconds, P50: out.Took.Quantile(0.5), P99: out.Took.Quantile(0.99), Max: out.Took.Max()}
+	a := Answer{Count: out.Count, Errors: out.Errors, Seconds: out.Seconds, P50: out.Latencies.Quantile(0.5), P99: out.Latencies.Quantile(0.99), Max: out.Latencies.Max()}
 	if err == nil {
-		err = out.First
+		err = out.FirstError
 	}
 	return a, err
 }

@@ -20,7 +20,7 @@ var tenantC = harness.Customer{Tenant: "c", Host: "c.site.example", Mode: fleet.
 // runMonitoring overloads a host in monitoring mode. Every request must reach the origin, and the tenant must learn
 // that some were not inspected.
 func (t *testbed) runMonitoring(ctx context.Context, rep *report.Report) error {
-	site, err := t.OpenFor(ctx, tenantC, 0)
+	site, err := t.OpenSiteFor(ctx, tenantC, 0)
 	if err != nil {
 		return err
 	}

@@ -53,16 +53,16 @@ type testbed struct {
 
 // withTestbed starts a testbed, calls run and stops the testbed.
 func withTestbed(ctx context.Context, e *harness.Env, name string, run func(*testbed) error) (err error) {
-	e.Say("starting %s", name)
+	e.Logf("starting %s", name)
 	t := &testbed{env: e}
 	if t.Fleet, err = e.StartFleet(ctx, name, harness.FleetOptions{Members: 1, Nodes: 1, Origin: visitors.Origin()}); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, t.Close(ctx)) }()
-	if t.a, err = t.OpenFor(ctx, tenantA, 0); err != nil {
+	if t.a, err = t.OpenSiteFor(ctx, tenantA, 0); err != nil {
 		return err
 	}
-	if t.b, err = t.OpenFor(ctx, tenantB, 0); err != nil {
+	if t.b, err = t.OpenSiteFor(ctx, tenantB, 0); err != nil {
 		return err
 	}
 	return run(t)
@@ -71,7 +71,7 @@ func withTestbed(ctx context.Context, e *harness.Env, name string, run func(*tes
 // load sends one period of traffic and returns it with the worker's peak memory since its start, in MB.
 func (t *testbed) load(ctx context.Context, name string, site visitors.Site, connections int) (*traffic, float64, error) {
 	period := harness.Pick(t.env, 12*time.Second, 4*time.Second, time.Second)
-	t.env.Say("%s: %d heavy connections for %s", name, connections, period)
+	t.env.Logf("%s: %d heavy connections for %s", name, connections, period)
 	wait := t.env.TakeProfiles(ctx, name, period, nil, t.Nodes)
 	result := sendTraffic(ctx, site, t.b, connections, period)
 	peak, err := t.Nodes[0].PeakMemory()

@@ -69,7 +69,7 @@ const (
 
 func (c *changes) run(ctx context.Context) error {
 	if c.env.Wants(panickingConfig) || c.env.Wants(blockingRule) {
-		site, err := c.fleet.OpenFor(ctx, harness.Customer{Host: customerHost, Tenant: customer}, rate/2)
+		site, err := c.fleet.OpenSiteFor(ctx, harness.Customer{Host: customerHost, Tenant: customer}, rate/2)
 		if err != nil {
 			return err
 		}
@@ -84,7 +84,7 @@ func (c *changes) run(ctx context.Context) error {
 		if !c.env.Wants(one.part) {
 			continue
 		}
-		c.env.Say("%s", one.part)
+		c.env.Logf("%s", one.part)
 		if err := c.try(ctx, one); err != nil {
 			return fmt.Errorf("%s: %w", one.part, err)
 		}

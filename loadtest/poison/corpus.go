@@ -204,7 +204,7 @@ func (c *changes) check(part string, content map[string][]byte) attempt {
 		if err != nil {
 			return err
 		}
-		if _, err = c.env.Tool(ctx, "check-"+part, binary, "check", "--bundle", path); err != nil && ctx.Err() == nil {
+		if _, err = c.env.RunTool(ctx, "check-"+part, binary, "check", "--bundle", path); err != nil && ctx.Err() == nil {
 			_, said, _ := strings.Cut(err.Error(), program+": ") // it names itself
 			return fleet.Invalid("bundle", "%s", strings.TrimSpace(said))
 		}

@@ -46,11 +46,11 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
-	site, err := f.Open(ctx, rate)
+	site, err := f.OpenSite(ctx, rate)
 	if err != nil {
 		return err
 	}
-	if err := f.Releases.Follow(ctx, policy); err != nil {
+	if err := f.Releases.SetPolicy(ctx, policy); err != nil {
 		return err
 	}
 	crowd := visitors.Visit(ctx, site)
@@ -112,7 +112,7 @@ func (o outcome) tell(rep *report.Report, name, note, since string) {
 
 // roll releases a worker with a defect.
 func roll(ctx context.Context, e *harness.Env, f *harness.Fleet, version, wrong string) (o outcome, err error) {
-	e.Say("release %s: %s", version, wrong)
+	e.Logf("release %s: %s", version, wrong)
 	if err := f.Releases.Release(ctx, version, wrong); err != nil {
 		return o, err
 	}

@@ -78,7 +78,7 @@ func (r *run) measure(ctx context.Context, name string, n, rounds int, set func(
 	if _, err := client.Post[fleet.Tenant](ctx, cl, "/v1/tenants", client.TenantCreate{ID: tenant, Name: "load", Form: fleet.SecurityEdge}); err != nil {
 		return nil, err
 	}
-	r.env.Say("%s: %d nodes enrol", name, n)
+	r.env.Logf("%s: %d nodes enrol", name, n)
 	all, err := m.Simulate(ctx, n, set)
 	if err != nil {
 		return nil, err
@@ -92,10 +92,10 @@ func (r *run) measure(ctx context.Context, name string, n, rounds int, set func(
 		stop()
 		err = errors.Join(err, sessions.Wait())
 	}()
-	if err := m.Converged(ctx, n); err != nil {
+	if err := m.WaitConverged(ctx, n); err != nil {
 		return nil, err
 	}
-	r.env.Say("%s: %d nodes are there", name, n)
+	r.env.Logf("%s: %d nodes are there", name, n)
 	profiled := r.env.TakeProfiles(ctx, name, 20*time.Second, m.All, nil)
 	took, err = r.changes(ctx, m, n, rounds)
 	return took, errors.Join(err, profiled())
@@ -115,7 +115,7 @@ func (r *run) changes(ctx context.Context, m *harness.Members, n, rounds int) (t
 	for i := range rounds {
 		// Here nodes share a heap: else every third change would wait for a collection of all their garbage at one time, which no fleet has.
 		runtime.GC()
-		out, err := r.env.Tool(ctx, fmt.Sprint("change-", i), self, append(args, "--number", strconv.Itoa(i))...)
+		out, err := r.env.RunTool(ctx, fmt.Sprint("change-", i), self, append(args, "--number", strconv.Itoa(i))...)
 		if err != nil {
 			return nil, err
 		}
@@ -125,7 +125,7 @@ func (r *run) changes(ctx context.Context, m *harness.Members, n, rounds int) (t
 		}
 		took, each = append(took, some...), append(each, some.Max().Round(10*time.Millisecond))
 	}
-	r.env.Say("the last node had the changes after %v", each)
+	r.env.Logf("the last node had the changes after %v", each)
 	return took.Sorted(), nil
 }
 

@@ -24,7 +24,7 @@ func (r *run) start(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, m.Stop(context.WithoutCancel(ctx))) }()
-	r.env.Say("start: %d tenants with %d rules each", tenants, rulesEach)
+	r.env.Logf("start: %d tenants with %d rules each", tenants, rulesEach)
 	if err := m.All[0].Seed(ctx, func(s *state.Store) error { seed(s, tenants); return nil }); err != nil {
 		return err
 	}
@@ -39,7 +39,7 @@ func (r *run) start(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := m.Converged(ctx, 1); err != nil {
+	if err := m.WaitConverged(ctx, 1); err != nil {
 		return err
 	}
 	n := nodes[0]

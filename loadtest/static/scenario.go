@@ -72,7 +72,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
 	c := &crowds{at: make([]*visitors.Crowd, nodes)}
-	if c.site, err = f.Open(ctx, rate); err != nil {
+	if c.site, err = f.OpenSite(ctx, rate); err != nil {
 		return err
 	}
 	if err := release(ctx, e, f); err != nil {
@@ -82,7 +82,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 		c.come(ctx, i)
 		defer c.leave(i)
 	}
-	e.Say("all members are killed")
+	e.Logf("all members are killed")
 	for _, m := range f.Members.All {
 		m.Kill()
 	}
@@ -92,7 +92,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 		return err
 	}
 	away := time.Since(began)
-	e.Say("the members come back")
+	e.Logf("the members come back")
 	back, err := comeBack(ctx, f)
 	if err != nil {
 		return err
@@ -111,8 +111,8 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 // release has the hosts run a release, which they have to find on their disks later and believe without asking anybody.
 func release(ctx context.Context, e *harness.Env, f *harness.Fleet) error {
 	const version = "1.0.1"
-	e.Say("release %s", version)
-	if err := f.Releases.Follow(ctx, fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1}, {Percent: 100}}, Probation: 1, HoldTimeout: 120}); err != nil {
+	e.Logf("release %s", version)
+	if err := f.Releases.SetPolicy(ctx, fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1}, {Percent: 100}}, Probation: 1, HoldTimeout: 120}); err != nil {
 		return err
 	}
 	if err := f.Releases.Release(ctx, version, releaser.None); err != nil {
@@ -133,7 +133,7 @@ func restart(ctx context.Context, e *harness.Env, f *harness.Fleet, c *crowds) (
 			if n%2 == 0 {
 				err = node.Restart()
 			} else {
-				err = node.Reset(ctx)
+				err = node.PowerCycle(ctx)
 			}
 			if err != nil {
 				return n, slowest, err
@@ -145,7 +145,7 @@ func restart(ctx context.Context, e *harness.Env, f *harness.Fleet, c *crowds) (
 			took := time.Since(began)
 			slowest = max(slowest, took)
 			n++
-			e.Say("%s serves again after %.1f s", node.ID, took.Seconds())
+			e.Logf("%s serves again after %.1f s", node.ID, took.Seconds())
 			c.come(ctx, i)
 		}
 	}
@@ -160,14 +160,14 @@ func comeBack(ctx context.Context, f *harness.Fleet) (time.Duration, error) {
 			return 0, err
 		}
 	}
-	if err := f.Members.Voting(ctx, members); err != nil {
+	if err := f.Members.WaitVoters(ctx, members); err != nil {
 		return 0, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, backLimit)
 	defer cancel()
-	if _, err := f.OpenAs(ctx, "new.site.example", rate); err != nil {
+	if _, err := f.OpenSiteAs(ctx, "new.site.example", rate); err != nil {
 		return time.Since(began), err
 	}
-	err := f.Members.Converged(ctx, nodes)
+	err := f.Members.WaitConverged(ctx, nodes)
 	return time.Since(began), err
 }

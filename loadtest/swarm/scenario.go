@@ -99,7 +99,7 @@ func (s *supervisor) says() *fleet.SupervisorReport {
 // Run measures.
 func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	n := cmp.Or(e.Nodes, harness.Pick(e, 1000, 200, 20))
-	m, err := e.NewMembersIn(ctx, "swarm", harness.World{Heartbeat: heartbeat(n)})
+	m, err := e.NewMembersWith(ctx, "swarm", harness.ClusterOptions{Heartbeat: heartbeat(n)})
 	if err != nil {
 		return err
 	}
@@ -107,7 +107,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	if err := m.Grow(ctx, members); err != nil {
 		return err
 	}
-	r, err := m.Release(ctx)
+	r, err := m.EnableReleases(ctx)
 	if err != nil {
 		return err
 	}
@@ -117,23 +117,23 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	if err := post(ctx, m, "/v1/tenants", client.TenantCreate{ID: tenant}); err != nil {
 		return err
 	}
-	e.Say("%d nodes enrol", n)
+	e.Logf("%d nodes enrol", n)
 	hosts, stop, err := start(ctx, e, m, n)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	if err := m.Converged(ctx, n); err != nil {
+	if err := m.WaitConverged(ctx, n); err != nil {
 		return err
 	}
-	if err := r.Follow(ctx, fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 1}, {Percent: 10, Bake: 1}, {Percent: 100, Bake: 1}}, MaxUnavailable: n, Probation: 1, HoldTimeout: 120}); err != nil {
+	if err := r.SetPolicy(ctx, fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 1}, {Percent: 10, Bake: 1}, {Percent: 100, Bake: 1}}, MaxUnavailable: n, Probation: 1, HoldTimeout: 120}); err != nil {
 		return err
 	}
 	before, err := look(ctx, m)
 	if err != nil {
 		return err
 	}
-	e.Say("release %s goes to %d nodes", version, n)
+	e.Logf("release %s goes to %d nodes", version, n)
 	profiled := e.TakeProfiles(ctx, "swarm", 10*time.Second, m.All, nil)
 	began := time.Now()
 	out, err := r.Roll(ctx, version, limit, nil)
@@ -145,7 +145,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 		return err
 	}
 	tell(rep, hosts, out.NodeRollout, time.Since(began), before, after)
-	e.Say("one head goes to all of them")
+	e.Logf("one head goes to all of them")
 	profiled = e.TakeProfiles(ctx, "head", 3*time.Second, m.All, nil)
 	return errors.Join(broadcast(ctx, m, rep, hosts), profiled())
 }
@@ -167,11 +167,11 @@ func start(ctx context.Context, e *harness.Env, m *harness.Members, n int) ([]*s
 	running, cancel := context.WithCancel(ctx)
 	var sessions errgroup.Group
 	var hosts []*supervisor
-	e.Say("their sessions begin")
+	e.Logf("their sessions begin")
 	for _, s := range all {
 		harness.Pause(ctx, arrival)
 		h := byNode[s.Node]
-		h.keys = s.HeadKeys
+		h.keys = s.ManifestKeys
 		hosts = append(hosts, h)
 		sessions.Go(func() error { return s.Session.Run(running) })
 	}
@@ -202,7 +202,7 @@ func (o *effort) count(name, labels string, v float64) {
 
 func look(ctx context.Context, m *harness.Members) (o effort, err error) {
 	for _, one := range m.All {
-		used, err := harness.ProcessorOf(one.PID())
+		used, err := harness.CPUTimeOf(one.PID())
 		if err != nil {
 			return o, err
 		}

@@ -62,11 +62,11 @@ func (p part) run(ctx context.Context, e *harness.Env, rep *report.Report, name 
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
-	site, err := f.OpenFor(ctx, harness.Customer{Host: "www.site.example", Tenant: "site", Mode: p.mode}, p.rate/nodes*3/2) // visitors wait for answers
+	site, err := f.OpenSiteFor(ctx, harness.Customer{Host: "www.site.example", Tenant: "site", Mode: p.mode}, p.rate/nodes*3/2) // visitors wait for answers
 	if err != nil {
 		return err
 	}
-	e.Say("visitors come")
+	e.Logf("visitors come")
 	crowd := visitors.Visit(ctx, site)
 	harness.Pause(ctx, harness.Pick(e, calm, calm/2, time.Second))
 	before := crowd.Take()
@@ -85,13 +85,13 @@ const rolloutLimit = 3 * time.Minute
 
 // releases has all nodes take one release after the other.
 func releases(ctx context.Context, e *harness.Env, f *harness.Fleet, upgrades int) (n int, err error) {
-	if err := f.Releases.Follow(ctx, policy); err != nil {
+	if err := f.Releases.SetPolicy(ctx, policy); err != nil {
 		return 0, err
 	}
 	rounds := (upgrades + nodes - 1) / nodes
 	for i := range rounds {
 		version := fmt.Sprintf("1.0.%d", i+1)
-		e.Say("release %s, after %d of %d upgrades", version, n, rounds*nodes)
+		e.Logf("release %s, after %d of %d upgrades", version, n, rounds*nodes)
 		if err := f.Releases.Release(ctx, version, releaser.None); err != nil {
 			return n, err
 		}

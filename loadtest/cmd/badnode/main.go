@@ -1,5 +1,5 @@
-// Command badnode is the worker of an edge host with something wrong, to try what a rollout does about it. Package releaser says what
-// can be wrong, and makes releases of it.
+// Command badnode is an edge worker with an injected defect, used to test rollouts. Package releaser defines the
+// defects and builds releases of this binary.
 package main
 
 import (
@@ -20,17 +20,17 @@ import (
 )
 
 func main() {
-	wrong, err := releaser.CurrentDefect()
+	defect, err := releaser.CurrentDefect()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "badnode:", err)
 		os.Exit(1)
 	}
-	os.Exit(program.Execute(context.Background(), cli.Command(func(o *edgenode.Options) { spoil(o, wrong) })))
+	os.Exit(program.Execute(context.Background(), cli.Command(func(o *edgenode.Options) { injectDefect(o, defect) })))
 }
 
-// spoil gives a worker its defect.
-func spoil(o *edgenode.Options, wrong string) {
-	switch wrong {
+// injectDefect applies the defect to the worker's options.
+func injectDefect(o *edgenode.Options, defect string) {
+	switch defect {
 	case releaser.Crash:
 		os.Exit(3)
 	case releaser.CrashLater:
@@ -38,32 +38,32 @@ func spoil(o *edgenode.Options, wrong string) {
 	case releaser.Hang:
 		o.Ready = func() error { select {} }
 	case releaser.Disconnected:
-		o.Identity.Members, o.Identity.API = x509.NewCertPool(), x509.NewCertPool() // no member is what it says
+		o.Identity.Members, o.Identity.API = x509.NewCertPool(), x509.NewCertPool() // trust no member
 	case releaser.Errors, releaser.BlocksNothing, releaser.BlocksAll, releaser.Slow, releaser.Latent:
-		o.WrapInspector = func(engine proxy.Inspector) proxy.Inspector { return judge{engine, wrong} }
+		o.WrapInspector = func(engine proxy.Inspector) proxy.Inspector { return faultyEngine{engine, defect} }
 	}
 }
 
-// slower is how often a request is judged in vain, for a worker that takes three times the processor time: most of what a request
-// takes is TLS and the way to the origin.
-const slower = 6
+// extraInspections is the number of redundant inspections that triples a request's CPU time. Most of that time is
+// normally spent on TLS and proxying.
+const extraInspections = 6
 
-// judge is an engine with a defect.
-type judge struct {
+// faultyEngine wraps a WAF engine with a defect.
+type faultyEngine struct {
 	engine proxy.Inspector
-	wrong  string
+	defect string
 }
 
 // Inspect implements proxy.Judge.
-func (j judge) Inspect(ctx context.Context, in waf.Input) waf.Decision {
-	switch j.wrong {
+func (j faultyEngine) Inspect(ctx context.Context, in waf.Input) waf.Decision {
+	switch j.defect {
 	case releaser.Errors:
 		if rand.IntN(100) == 0 {
-			panic("one in a hundred")
+			panic("injected panic in 1% of requests")
 		}
 	case releaser.Latent:
 		if in.Sensitivity.ParanoiaLevel == fleet.MaxParanoiaLevel {
-			panic("nobody had this level before")
+			panic("injected panic at the highest paranoia level")
 		}
 	case releaser.BlocksNothing:
 		return waf.Decision{}
@@ -72,7 +72,7 @@ func (j judge) Inspect(ctx context.Context, in waf.Input) waf.Decision {
 		d.Block = true
 		return d
 	case releaser.Slow:
-		for range slower {
+		for range extraInspections {
 			j.engine.Inspect(ctx, in)
 		}
 	}

@@ -32,41 +32,42 @@ import (
 	"github.com/edgefleet/edgefleet/observability/program"
 )
 
-// scenario is what can be run. A scenario adds checks to the report; an error means that it could not go on.
+// scenario is a runnable load scenario. Its run function adds checks to the report and returns an error if it cannot
+// continue.
 type scenario struct {
-	name, about string
-	parts       []string
-	run         func(ctx context.Context, e *harness.Env, rep *report.Report) error
-	// short bounds a short run.
-	short time.Duration
+	name, description string
+	parts             []string
+	run               func(ctx context.Context, e *harness.Env, rep *report.Report) error
+	// shortTimeout limits a run with --short.
+	shortTimeout time.Duration
 }
 
-// scenarios lists them all.
+// scenarios lists all scenarios.
 var scenarios = []scenario{
-	{controlplane.Name, controlplane.About, controlplane.Parts, controlplane.Run, shortLimit},
-	{hosts.Name, hosts.About, hosts.Parts(), hosts.Run, 3 * shortLimit},
-	{rules.Name, rules.About, rules.Parts, rules.Run, 3 * shortLimit},
-	{events.Name, events.About, events.Parts, events.Run, 2 * shortLimit},
-	{upgrade.Name, upgrade.About, upgrade.Parts, upgrade.Run, 9 * shortLimit},
-	{poison.Name, poison.About, poison.Parts, poison.Run, 12 * shortLimit},
-	{leaderkill.Name, leaderkill.About, leaderkill.Parts, leaderkill.Run, 5 * shortLimit},
-	{static.Name, static.About, static.Parts, static.Run, 5 * shortLimit},
-	{swarm.Name, swarm.About, swarm.Parts, swarm.Run, 3 * shortLimit},
-	{overload.Name, overload.About, overload.Parts, overload.Run, 5 * shortLimit},
+	{controlplane.Name, controlplane.About, controlplane.Parts, controlplane.Run, shortRunTimeout},
+	{hosts.Name, hosts.About, hosts.Parts(), hosts.Run, 3 * shortRunTimeout},
+	{rules.Name, rules.About, rules.Parts, rules.Run, 3 * shortRunTimeout},
+	{events.Name, events.About, events.Parts, events.Run, 2 * shortRunTimeout},
+	{upgrade.Name, upgrade.About, upgrade.Parts, upgrade.Run, 9 * shortRunTimeout},
+	{poison.Name, poison.About, poison.Parts, poison.Run, 12 * shortRunTimeout},
+	{leaderkill.Name, leaderkill.About, leaderkill.Parts, leaderkill.Run, 5 * shortRunTimeout},
+	{static.Name, static.About, static.Parts, static.Run, 5 * shortRunTimeout},
+	{swarm.Name, swarm.About, swarm.Parts, swarm.Run, 3 * shortRunTimeout},
+	{overload.Name, overload.About, overload.Parts, overload.Run, 5 * shortRunTimeout},
 }
 
-func command() *cobra.Command {
+func newRootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "loadtest",
-		Short: "Load scenarios with counted results",
-		Long: "Load scenarios with counted results, on this machine, with the real programs.\n\n" +
-			"Exit codes: 0 all checks hold, 1 some do not or the scenario could not go on, 2 the command line makes no sense.",
+		Short: "Run load scenarios and check their results",
+		Long: "Run load scenarios against the real binaries on this machine and check their results.\n\n" +
+			"Exit codes: 0 if all checks pass, 1 if a check fails or the scenario aborts, 2 for a usage error.",
 	}
-	root.AddCommand(list(), run(), member(), tlsServer(), visitors(), changes(), authority())
+	root.AddCommand(newListCommand(), newRunCommand(), newMemberCommand(), newTLSServerCommand(), newHandshakesCommand(), newChangeCommand(), newCACommand())
 	return root
 }
 
-func list() *cobra.Command {
+func newListCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List the scenarios and their parts", Args: program.NoArguments,
 		Example: "  loadtest list",
@@ -74,26 +75,28 @@ func list() *cobra.Command {
 			w := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 0, 2, ' ', 0)
 			_, _ = fmt.Fprintln(w, "SCENARIO\tPARTS\tABOUT")
 			for _, s := range scenarios {
-				_, _ = fmt.Fprintf(w, "%s\t%s\t%s\n", s.name, strings.Join(s.parts, ","), s.about)
+				_, _ = fmt.Fprintf(w, "%s\t%s\t%s\n", s.name, strings.Join(s.parts, ","), s.description)
 			}
 			return w.Flush()
 		},
 	}
 }
 
-// runLimit bounds a scenario, of which a thousand upgrades are the longest; shortLimit a short one that starts its processes once.
+// runTimeout limits a full run; the longest is a thousand upgrades. shortRunTimeout limits a short run that starts its
+// processes once.
 const (
-	runLimit   = 4 * time.Hour
-	shortLimit = 50 * time.Second
+	runTimeout      = 4 * time.Hour
+	shortRunTimeout = 50 * time.Second
 )
 
-func run() *cobra.Command {
+func newRunCommand() *cobra.Command {
 	var o harness.Options
 	var format, out string
 	cmd := &cobra.Command{
-		Use: "run SCENARIO", Short: "Run a scenario and hold its numbers against their bounds",
-		Long: "Run a scenario and hold its numbers against their bounds. The report goes to standard output, progress to standard\n" +
-			"error. Everything that is started ends with this command.",
+		Use: "run SCENARIO", Short: "Run a scenario and check its results against their bounds",
+		Long: "Run a scenario and check its results against their bounds. The report is written to standard output " +
+			"and progress to\n" +
+			"standard error. All child processes exit with this command.",
 		Example: "  loadtest run controlplane\n  loadtest run controlplane --short -o json\n  loadtest run controlplane --only etcd,api\n  loadtest run swarm --nodes 10000\n" +
 			"  loadtest run controlplane --out loadtest/results/controlplane.json",
 		ValidArgsFunction: func(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
@@ -102,20 +105,20 @@ func run() *cobra.Command {
 			}
 			var names []string
 			for _, s := range scenarios {
-				names = append(names, s.name+"\t"+s.about)
+				names = append(names, s.name+"\t"+s.description)
 			}
 			return names, cobra.ShellCompDirectiveNoFileComp
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := pick(args, o.Only)
+			s, err := findScenario(args, o.Only)
 			if err != nil {
 				return program.Usage(cmd, "%v", err)
 			}
 			if o.Nodes != 0 && (s.name != swarm.Name || o.Nodes < 1 || o.Nodes > swarm.MostNodes) {
-				return program.Usage(cmd, "--nodes %d: only %s takes it, from 1 to %d", o.Nodes, swarm.Name, swarm.MostNodes)
+				return program.Usage(cmd, "--nodes %d: applies only to %s and must be between 1 and %d", o.Nodes, swarm.Name, swarm.MostNodes)
 			}
 			if o.Upgrades != 0 && (s.name != upgrade.Name || o.Upgrades < 1 || o.Upgrades > upgrade.MostUpgrades) {
-				return program.Usage(cmd, "--upgrades %d: only %s takes it, from 1 to %d", o.Upgrades, upgrade.Name, upgrade.MostUpgrades)
+				return program.Usage(cmd, "--upgrades %d: applies only to %s and must be between 1 and %d", o.Upgrades, upgrade.Name, upgrade.MostUpgrades)
 			}
 			if o.Baseline != "" && s.name != overload.Name {
 				return program.Usage(cmd, "--baseline applies only to %s", overload.Name)
@@ -124,33 +127,34 @@ func run() *cobra.Command {
 				return program.Usage(cmd, "-o %s: use table or json", format)
 			}
 			o.Progress = cmd.ErrOrStderr()
-			rep, err := measure(cmd.Context(), s, o)
+			rep, err := runScenario(cmd.Context(), s, o)
 			if err != nil && rep == nil {
 				return err
 			}
-			return errors.Join(err, publish(rep, format, out, cmd.OutOrStdout()))
+			return errors.Join(err, writeReport(rep, format, out, cmd.OutOrStdout()))
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVar(&o.Short, "short", false, "end within minutes: shorter loads, fewer rounds, a smaller state")
-	f.BoolVar(&o.Smoke, "smoke", false, "as small as it gets: shows that the scenario works, the numbers mean nothing")
-	_ = f.MarkHidden("smoke") // fails for an unknown flag only
-	f.StringVarP(&format, "output", "o", "table", "table or json")
-	f.StringVar(&out, "out", "", "write the report, as JSON, to this file too")
-	f.StringSliceVar(&o.Only, "only", nil, "run only these parts (see list)")
-	f.IntVar(&o.Nodes, "nodes", 0, "simulated nodes of swarm (default 1000, a short run 200)")
-	f.IntVar(&o.Upgrades, "upgrades", 0, "upgrades in each part of upgrade (default 300 with the firewall and 30 without)")
-	f.StringVar(&o.Dir, "dir", "", "where data is kept while the scenario runs (default: the system's temporary directory)")
-	f.StringVar(&o.Binaries, "binaries", "", "directory of the programs (default: that of this one)")
-	f.StringVar(&o.Baseline, "baseline", "", "directory with the programs of another commit, for overload to compare with")
-	f.BoolVar(&o.Keep, "keep", false, "leave data and logs behind")
+	f.BoolVar(&o.Short, "short", false, "finish within minutes, using shorter loads, fewer rounds and a smaller state")
+	f.BoolVar(&o.Smoke, "smoke", false, "run at minimum size to verify that the scenario works; results are not meaningful")
+	_ = f.MarkHidden("smoke") // fails only for an unknown flag
+	f.StringVarP(&format, "output", "o", "table", "output format: table or json")
+	f.StringVar(&out, "out", "", "also write the report to this file, as JSON")
+	f.StringSliceVar(&o.Only, "only", nil, "run only these parts (see 'loadtest list')")
+	f.IntVar(&o.Nodes, "nodes", 0, "number of simulated nodes for swarm (default 1000, or 200 with --short)")
+	f.IntVar(&o.Upgrades, "upgrades", 0, "number of upgrades in each part of upgrade (default 300 with the WAF and 30 without)")
+	f.StringVar(&o.Dir, "dir", "", "parent directory for the run's data (default: the system's temporary directory)")
+	f.StringVar(&o.Binaries, "binaries", "", "directory of the Edgefleet binaries (default: the directory of this executable)")
+	f.StringVar(&o.Baseline, "baseline", "", "directory of binaries from another commit for overload to compare against")
+	f.BoolVar(&o.Keep, "keep", false, "keep data and logs after the run")
 	f.StringVar(&o.Profile, "profile", "", "write CPU profiles of members and nodes under load to this directory")
-	_ = cmd.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp)) // fails for an unknown flag only
+	// fails only for an unknown flag
+	_ = cmd.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
-// pick finds the scenario and checks the parts.
-func pick(args, only []string) (scenario, error) {
+// findScenario returns the scenario named in args and validates the requested parts.
+func findScenario(args, only []string) (scenario, error) {
 	names := make([]string, 0, len(scenarios))
 	for _, s := range scenarios {
 		names = append(names, s.name)
@@ -159,21 +163,21 @@ func pick(args, only []string) (scenario, error) {
 		}
 		for _, part := range only {
 			if !slices.Contains(s.parts, part) {
-				return s, fmt.Errorf("%s has no part %q: it has %s", s.name, part, strings.Join(s.parts, ", "))
+				return s, fmt.Errorf("%s has no part %q: use one of %s", s.name, part, strings.Join(s.parts, ", "))
 			}
 		}
 		return s, nil
 	}
-	return scenario{}, fmt.Errorf("name one scenario: %s", strings.Join(names, ", "))
+	return scenario{}, fmt.Errorf("specify one scenario: %s", strings.Join(names, ", "))
 }
 
-// measure runs a scenario. With an error the report, if any, holds what was measured before.
-func measure(ctx context.Context, s scenario, o harness.Options) (rep *report.Report, err error) {
-	limit := runLimit
+// runScenario runs a scenario. If it fails, the report, when not nil, contains the results so far.
+func runScenario(ctx context.Context, s scenario, o harness.Options) (rep *report.Report, err error) {
+	timeout := runTimeout
 	if o.Short {
-		limit = s.short
+		timeout = s.shortTimeout
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, fleet.NewError(fleet.ErrTimeout, "", "%s did not end within %s: the machine is busy, or something hangs", s.name, limit))
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fleet.NewError(fleet.ErrTimeout, "", "%s did not finish within %s: the machine may be overloaded or a process may be hung", s.name, timeout))
 	defer cancel()
 	e, err := harness.Open(o)
 	if err != nil {
@@ -186,14 +190,14 @@ func measure(ctx context.Context, s scenario, o harness.Options) (rep *report.Re
 		err = context.Cause(ctx)
 	}
 	if err != nil {
-		rep.Fail("ran to its end", "", err.Error())
+		rep.Fail("scenario completed", "", err.Error())
 	}
 	rep.Finish(time.Now())
 	return rep, err
 }
 
-// publish writes the report and is an error unless all of it holds.
-func publish(rep *report.Report, format, path string, w io.Writer) error {
+// writeReport writes the report and returns an error if any check failed.
+func writeReport(rep *report.Report, format, path string, w io.Writer) error {
 	var err error
 	if path != "" {
 		err = writeFile(rep, path)
@@ -210,7 +214,7 @@ func publish(rep *report.Report, format, path string, w io.Writer) error {
 				failing++
 			}
 		}
-		err = fmt.Errorf("%d of %d checks do not hold", failing, len(rep.Checks))
+		err = fmt.Errorf("%d of %d checks failed", failing, len(rep.Checks))
 	}
 	return err
 }
@@ -218,17 +222,17 @@ func publish(rep *report.Report, format, path string, w io.Writer) error {
 func writeFile(rep *report.Report, path string) (err error) {
 	f, err := os.Create(path)
 	if err != nil {
-		return fmt.Errorf("write the report: %w", err)
+		return fmt.Errorf("write report: %w", err)
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
 	return rep.WriteJSON(f)
 }
 
-// member is a process of the bare log; run starts it.
-func member() *cobra.Command {
+// newMemberCommand returns the internal command that runs a member of the bare Raft log.
+func newMemberCommand() *cobra.Command {
 	var o log.Options
 	cmd := &cobra.Command{
-		Use: "member", Short: "A member of the bare log", Args: program.NoArguments, Hidden: true,
+		Use: "member", Short: "Run a member of the bare Raft log", Args: program.NoArguments, Hidden: true,
 		Example: "  loadtest member --dir DIR --member b1 --bind 127.0.0.1:8441 --ca ca.crt --cert tls.crt --key tls.key",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return log.Run(cmd.Context(), o, cmd.InOrStdin(), cmd.OutOrStdout())
@@ -238,17 +242,17 @@ func member() *cobra.Command {
 	f.StringVar(&o.Dir, "dir", "", "directory of the log")
 	f.StringVar(&o.Member, "member", "", "id")
 	f.StringVar(&o.Bind, "bind", "", "address of the Raft port")
-	f.StringVar(&o.CA, "ca", "", "certificate authority")
+	f.StringVar(&o.CA, "ca", "", "CA certificate file")
 	f.StringVar(&o.Cert, "cert", "", "certificate")
-	f.StringVar(&o.Key, "key", "", "its key")
+	f.StringVar(&o.Key, "key", "", "private key file")
 	return cmd
 }
 
-// tlsServer is a process that only makes handshakes; run starts it.
-func tlsServer() *cobra.Command {
+// newTLSServerCommand returns the internal command that runs a handshake-only TLS server.
+func newTLSServerCommand() *cobra.Command {
 	var listen, cert, key string
 	cmd := &cobra.Command{
-		Use: "tlsserver", Short: "A server of crypto/tls that only makes handshakes", Args: program.NoArguments, Hidden: true,
+		Use: "tlsserver", Short: "Run a crypto/tls server that only performs handshakes", Args: program.NoArguments, Hidden: true,
 		Example: "  loadtest tlsserver --listen 127.0.0.1:8443 --cert tls.crt --key tls.key",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return hosts.ServeTLS(cmd.Context(), listen, cert, key)
@@ -257,15 +261,15 @@ func tlsServer() *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&listen, "listen", "", "address")
 	f.StringVar(&cert, "cert", "", "certificate")
-	f.StringVar(&key, "key", "", "its key")
+	f.StringVar(&key, "key", "", "private key file")
 	return cmd
 }
 
-// visitors is a process that only makes handshakes with servers; run starts it.
-func visitors() *cobra.Command {
+// newHandshakesCommand returns the internal command that generates TLS handshakes.
+func newHandshakesCommand() *cobra.Command {
 	var v hosts.Visitors
 	cmd := &cobra.Command{
-		Use: "visitors", Short: "Visitors that only make handshakes", Args: program.NoArguments, Hidden: true,
+		Use: "visitors", Short: "Generate TLS handshakes against servers", Args: program.NoArguments, Hidden: true,
 		Example: "  loadtest visitors --to 127.0.0.1:8443 --prefix due --hosts 100 --until 2026-01-01T00:00:00Z",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return v.Run(cmd.Context(), cmd.OutOrStdout())
@@ -273,36 +277,36 @@ func visitors() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringSliceVar(&v.Addresses, "to", nil, "addresses")
-	f.StringVar(&v.Prefix, "prefix", "", "what is in the names")
-	f.IntVar(&v.Hosts, "hosts", 1, "how many names there are")
-	f.TimeVar(&v.Until, "until", time.Time{}, []string{time.RFC3339Nano}, "when to end")
+	f.StringVar(&v.Prefix, "prefix", "", "prefix used in the hostnames")
+	f.IntVar(&v.Hosts, "hosts", 1, "number of hostnames")
+	f.TimeVar(&v.Until, "until", time.Time{}, []string{time.RFC3339Nano}, "time at which to stop")
 	return cmd
 }
 
-// changes is a process that only changes rules and waits for them; run starts it.
-func changes() *cobra.Command {
+// newChangeCommand returns the internal command that changes a rule and waits for it to propagate.
+func newChangeCommand() *cobra.Command {
 	var c rules.Change
 	cmd := &cobra.Command{
-		Use: "change", Short: "A change of a tenant's rules", Args: program.NoArguments, Hidden: true,
+		Use: "change", Short: "Change a tenant's rules and wait for the nodes to apply them", Args: program.NoArguments, Hidden: true,
 		Example: "  loadtest change --member 127.0.0.1:8441 --ca ca.crt --token TOKEN --nodes 1000 --number 7",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.Run(cmd.Context(), cmd.OutOrStdout())
 		},
 	}
 	f := cmd.Flags()
-	f.StringSliceVar(&c.Members, "member", nil, "addresses of the API")
-	f.StringVar(&c.CA, "ca", "", "the API's authority")
+	f.StringSliceVar(&c.Members, "member", nil, "API addresses")
+	f.StringVar(&c.CA, "ca", "", "API CA certificate file")
 	f.StringVar(&c.Token, "token", "", "API token")
-	f.IntVar(&c.Nodes, "nodes", 1, "how many nodes there are")
-	f.IntVar(&c.Number, "number", 0, "which change it is")
+	f.IntVar(&c.Nodes, "nodes", 1, "number of nodes")
+	f.IntVar(&c.Number, "number", 0, "sequence number of the change")
 	return cmd
 }
 
-// authority is the process of the test CA; run starts it.
-func authority() *cobra.Command {
+// newCACommand returns the internal command that runs the test CA.
+func newCACommand() *cobra.Command {
 	var o ca.Options
 	cmd := &cobra.Command{
-		Use: "ca", Short: "The certificate authority of the scenario hosts: Pebble", Args: program.NoArguments, Hidden: true,
+		Use: "ca", Short: "Run the test ACME CA (Pebble)", Args: program.NoArguments, Hidden: true,
 		Example: "  loadtest ca --listen 127.0.0.1:14000 --management 127.0.0.1:15000 --cert tls.crt --key tls.key --resolver 127.0.0.1:53",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return ca.Run(cmd.Context(), o)
@@ -310,12 +314,12 @@ func authority() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.Listen, "listen", "", "address of the ACME server")
-	f.StringVar(&o.Management, "management", "", "address of its roots")
+	f.StringVar(&o.Management, "management", "", "address of the management server")
 	f.StringVar(&o.Cert, "cert", "", "certificate")
-	f.StringVar(&o.Key, "key", "", "its key")
-	f.StringVar(&o.Resolver, "resolver", "", "name server to ask")
-	f.IntVar(&o.HTTPPort, "http-port", 80, "where names are proved by HTTP")
-	f.IntVar(&o.TLSPort, "tls-port", 443, "where names are proved in a handshake")
-	f.DurationVar(&o.Validity, "validity", 90*24*time.Hour, "how long certificates last")
+	f.StringVar(&o.Key, "key", "", "private key file")
+	f.StringVar(&o.Resolver, "resolver", "", "DNS server for validation")
+	f.IntVar(&o.HTTPPort, "http-port", 80, "port for HTTP-01 validation")
+	f.IntVar(&o.TLSPort, "tls-port", 443, "port for TLS-ALPN-01 validation")
+	f.DurationVar(&o.Validity, "validity", 90*24*time.Hour, "certificate lifetime")
 	return cmd
 }

@@ -17,24 +17,23 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
-// build makes the programs that a scenario runs.
-func build(t *testing.T, programs ...string) string {
+// build compiles the binaries that a scenario needs.
+func build(t *testing.T, packages ...string) string {
 	t.Helper()
 	dir := t.TempDir()
-	if err := testenv.Build(t.Context(), dir, append(programs, "../../../controlplane/cmd/controlplane", ".")...); err != nil {
+	if err := testenv.Build(t.Context(), dir, append(packages, "../../../controlplane/cmd/controlplane", ".")...); err != nil {
 		t.Fatal(err)
 	}
 	return dir
 }
 
-// loadtest runs the program and returns its exit code and output. Its data is kept in a directory of its own, which
-// must be empty afterwards.
+// loadtest runs the loadtest binary and returns its exit code and output.
 func loadtest(t *testing.T, bin string, env []string, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var o, e strings.Builder
 	cmd := exec.CommandContext(t.Context(), filepath.Join(bin, "loadtest"), args...)
 	cmd.Stdout, cmd.Stderr, cmd.Env = &o, &e, append(os.Environ(), env...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGINT} // a test that runs out of time leaves no fleet behind
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGINT} // stop the fleet if the test times out
 	err := cmd.Run()
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) {
@@ -43,7 +42,7 @@ func loadtest(t *testing.T, bin string, env []string, args ...string) (code int,
 	return cmd.ProcessState.ExitCode(), o.String(), e.String()
 }
 
-// TestControlPlaneScenario runs every part as small as it gets and looks at what is reported, not at how fast it was.
+// TestControlPlaneScenario runs all parts at minimum size. It checks the report's structure, not the performance.
 func TestControlPlaneScenario(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts clusters")
@@ -52,7 +51,7 @@ func TestControlPlaneScenario(t *testing.T) {
 	file := filepath.Join(data, "report.json")
 	run := []string{"run", "controlplane", "--smoke", "--dir", data, "-o", "json", "--out", file}
 
-	// There is no etcd on an empty PATH.
+	// An empty PATH hides etcd.
 	_, stdout, stderr := loadtest(t, bin, []string{"PATH="}, run...)
 	var rep report.Report
 	if err := json.Unmarshal([]byte(stdout), &rep); err != nil {
@@ -65,7 +64,7 @@ func TestControlPlaneScenario(t *testing.T) {
 			t.Errorf("without etcd: %+v", c)
 		}
 		if c.Name != "etcd" && c.Value <= 0 && c.Bound.Op == ">=" {
-			t.Errorf("nothing was counted: %+v", c)
+			t.Errorf("check has no samples: %+v", c)
 		}
 	}
 	for _, want := range []string{"etcd", "bare applies", "API writes", "API linearizable reads", "planned transfer worst", "requests failed by a transfer", "failover worst", "restore of the state"} {
@@ -77,15 +76,15 @@ func TestControlPlaneScenario(t *testing.T) {
 		t.Errorf("%+v", rep)
 	}
 	if b, err := os.ReadFile(file); err != nil || string(b) != stdout {
-		t.Errorf("the file is not what was printed: %v", err)
+		t.Errorf("report file differs from standard output: %v", err)
 	}
 	left, err := filepath.Glob(filepath.Join(data, "edgefleet-loadtest-*"))
 	if err != nil || len(left) > 0 {
-		t.Errorf("left behind: %v %v", left, err)
+		t.Errorf("leftover directories: %v %v", left, err)
 	}
 }
 
-// TestHostsScenario runs every part as small as it gets, and looks at what is reported and not at how fast it was.
+// TestHostsScenario runs all parts at minimum size. It checks the report's structure, not the performance.
 func TestHostsScenario(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts fleets")
@@ -102,7 +101,7 @@ func TestHostsScenario(t *testing.T) {
 	}
 	for _, want := range []string{
 		"certificate lookup p99", "certificate table", "full handshakes beside crypto/tls", "sessions resumed on the other node", "DNS to HTTPS p50", "DNS to HTTPS p95",
-		"certificate deployed p99", "DNS to HTTPS beside broken names p95", "handshake p99 during renewals", "the CA's orders", "renewals", "certificates renewed", "least life left",
+		"certificate deployed p99", "DNS to HTTPS beside broken names p95", "handshake p99 during renewals", "CA orders", "renewals", "certificates renewed", "minimum remaining lifetime",
 	} {
 		if c, ok := got[want]; !ok || c.Value <= 0 {
 			t.Errorf("check %q is %+v\n%s", want, c, stderr)
@@ -115,14 +114,14 @@ func TestHostsScenario(t *testing.T) {
 	}
 	left, err := filepath.Glob(filepath.Join(data, "edgefleet-loadtest-*"))
 	if err != nil || len(left) > 0 {
-		t.Errorf("left behind: %v %v", left, err)
+		t.Errorf("leftover directories: %v %v", left, err)
 	}
 }
 
-// TestEventsScenario leaves out the fleet: the tests of the event store have the same way.
+// TestEventsScenario omits the fleet part, because the event store's tests cover the same path.
 func TestEventsScenario(t *testing.T) {
 	if testing.Short() {
-		t.Skip("builds programs")
+		t.Skip("builds binaries")
 	}
 	_, stdout, stderr := loadtest(t, build(t), nil, "run", "events", "--smoke", "--only", "spool,sqlite,query", "--dir", t.TempDir(), "-o", "json")
 	var rep report.Report
@@ -131,7 +130,7 @@ func TestEventsScenario(t *testing.T) {
 	}
 	for _, c := range rep.Checks {
 		if c.Value <= 0 {
-			t.Errorf("nothing was counted: %+v", c)
+			t.Errorf("check has no samples: %+v", c)
 		}
 	}
 	if len(rep.Checks) != 3 {
@@ -139,27 +138,27 @@ func TestEventsScenario(t *testing.T) {
 	}
 }
 
-// TestWhatIsCountedHolds runs the other scenarios in a short form: what they count must be as it should be, however fast it was.
-func TestWhatIsCountedHolds(t *testing.T) {
+// TestScenarios_CountChecksPass runs short forms of the other scenarios. Checks on counts must pass at any speed.
+func TestScenarios_CountChecksPass(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts fleets")
 	}
 	bin := build(t, "../../../controlplane/cmd/fleetctl", "../../../edgenode/cmd/edgenode", "../../../edgenode/cmd/edgesupervisor", "../badnode")
 	for _, tc := range []struct {
 		args string
-		// least is a check with a value that it has at least.
-		check string
-		least float64
+		// check names a check whose value must be at least minValue.
+		check    string
+		minValue float64
 	}{
 		{"upgrade --short", "filtered: upgrades", 30},
 		{"static --smoke", "", 0},
 		{"overload --short", "monitoring: notices", 1},
-		{"swarm --smoke", "hosts that took the release", 20},
+		{"swarm --smoke", "nodes that took the release", 20},
 		{"rules --smoke --only change,https", "", 0},
 		{"leaderkill --smoke --only leased,paused,back-leased", "", 0},
 		{"poison --smoke --only crash,errors,oversized-file,null-fields,field-count,kill-switch-type,panicking-config,blocking-rule,blocking-release", "", 0},
 	} {
-		t.Run(strings.Fields(tc.args)[0], func(t *testing.T) { // the name is in paths, which fleetctl splits at commas
+		t.Run(strings.Fields(tc.args)[0], func(t *testing.T) { // the name appears in paths, which fleetctl splits at commas
 			args := append([]string{"run"}, strings.Fields(tc.args)...)
 			_, stdout, stderr := loadtest(t, bin, nil, append(args, "--dir", t.TempDir(), "-o", "json")...)
 			var rep report.Report
@@ -171,16 +170,16 @@ func TestWhatIsCountedHolds(t *testing.T) {
 				if (c.Unit == "" || c.Unit == "%") && !c.Holds {
 					t.Errorf("%+v", c)
 				}
-				found = found || c.Name == tc.check && c.Value >= tc.least
+				found = found || c.Name == tc.check && c.Value >= tc.minValue
 			}
 			if !found || len(rep.Checks) == 0 {
-				t.Errorf("%s: want %g at least in %+v\n%s", tc.check, tc.least, rep.Checks, stderr)
+				t.Errorf("%s: want at least %g in %+v\n%s", tc.check, tc.minValue, rep.Checks, stderr)
 			}
 		})
 	}
 }
 
-func TestUpgradesThatAreInterruptedAreReported(t *testing.T) {
+func TestUpgradeScenario_ReportsWhenInterrupted(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a fleet")
 	}
@@ -195,9 +194,9 @@ func TestUpgradesThatAreInterruptedAreReported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var said strings.Builder
+	var stderr strings.Builder
 	for lines := bufio.NewScanner(progress); lines.Scan(); {
-		said.WriteString(lines.Text() + "\n")
+		stderr.WriteString(lines.Text() + "\n")
 		if strings.Contains(lines.Text(), "release 1.0.1, after 0") {
 			if err := cmd.Process.Signal(os.Interrupt); err != nil {
 				t.Error(err)
@@ -206,16 +205,16 @@ func TestUpgradesThatAreInterruptedAreReported(t *testing.T) {
 	}
 	var rep report.Report
 	if err := cmd.Wait(); err == nil || json.Unmarshal(stdout.Bytes(), &rep) != nil {
-		t.Fatalf("%v\n%s\n%s", err, &stdout, &said)
+		t.Fatalf("%v\n%s\n%s", err, &stdout, &stderr)
 	}
 	if rep.Holds || !slices.ContainsFunc(rep.Checks, func(c report.Check) bool { return c.Name == "filtered: upgrades" }) {
-		t.Errorf("%+v\n%s", rep, &said)
+		t.Errorf("%+v\n%s", rep, &stderr)
 	}
 }
 
 func TestCommandLine(t *testing.T) {
 	if testing.Short() {
-		t.Skip("builds programs")
+		t.Skip("builds binaries")
 	}
 	bin := build(t)
 	for name, tc := range map[string]struct {
@@ -223,14 +222,14 @@ func TestCommandLine(t *testing.T) {
 		code           int
 		stdout, stderr string
 	}{
-		"the scenarios are listed":    {[]string{"list"}, 0, "controlplane  etcd,bare,api", ""},
-		"no scenario is named":        {[]string{"run"}, 2, "", "name one scenario: controlplane, hosts"},
-		"a scenario that is not":      {[]string{"run", "moon"}, 2, "", "name one scenario: controlplane, hosts"},
-		"a part that is not":          {[]string{"run", "controlplane", "--only", "moon"}, 2, "", `no part "moon"`},
-		"an output that is not":       {[]string{"run", "controlplane", "-o", "xml"}, 2, "", "use table or json"},
-		"a directory that is not":     {[]string{"run", "controlplane", "--only", "etcd", "--dir", "/nowhere"}, 1, "", "give another --dir"},
-		"help shows how it is called": {[]string{"run", "--help"}, 0, "loadtest run controlplane --short -o json", ""},
-		"programs that are not built": {[]string{"run", "controlplane", "--only", "api", "--binaries", "/nowhere"}, 3, "make", "/nowhere/controlplane is not there"},
+		"list":                  {[]string{"list"}, 0, "controlplane  etcd,bare,api", ""},
+		"missing scenario":      {[]string{"run"}, 2, "", "specify one scenario: controlplane, hosts"},
+		"unknown scenario":      {[]string{"run", "moon"}, 2, "", "specify one scenario: controlplane, hosts"},
+		"unknown part":          {[]string{"run", "controlplane", "--only", "moon"}, 2, "", `no part "moon"`},
+		"unknown output format": {[]string{"run", "controlplane", "-o", "xml"}, 2, "", "use table or json"},
+		"missing directory":     {[]string{"run", "controlplane", "--only", "etcd", "--dir", "/nowhere"}, 1, "", "choose another --dir"},
+		"help":                  {[]string{"run", "--help"}, 0, "loadtest run controlplane --short -o json", ""},
+		"missing binaries":      {[]string{"run", "controlplane", "--only", "api", "--binaries", "/nowhere"}, 3, "make", "/nowhere/controlplane not found"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			code, stdout, stderr := loadtest(t, bin, nil, tc.args...)

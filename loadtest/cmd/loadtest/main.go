@@ -1,4 +1,4 @@
-// Command loadtest runs load scenarios against the real programs and holds what they count against bounds.
+// Command loadtest runs load scenarios against the real binaries and checks the results against bounds.
 package main
 
 import (
@@ -12,7 +12,7 @@ import (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	// A second signal ends this process at once, and the kernel ends its children with it.
+	// A second signal terminates this process immediately, and the kernel then kills its children.
 	context.AfterFunc(ctx, stop)
-	os.Exit(program.Execute(ctx, command()))
+	os.Exit(program.Execute(ctx, newRootCommand()))
 }

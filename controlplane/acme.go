@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/issuance"
 )
 
-// maxCAANames bounds the names of an authority.
+// maxCAANames limits the CAA identities of one CA.
 const maxCAANames = 16
 
 func (a ACME) validate(field string) error {
@@ -18,32 +18,32 @@ func (a ACME) validate(field string) error {
 		return fleet.Invalid(field+".directory", "%q is not the https URL of an ACME directory", a.Directory)
 	}
 	if (a.ExternalAccountID == "") != (a.ExternalAccountKeyFile == "") {
-		return fleet.Invalid(field+".external_account_id", "an external account needs both: set %s.external_account_id and %s.external_account_key_file to what the CA gave you, or neither", field, field)
+		return fleet.Invalid(field+".external_account_id", "external account binding requires both %s.external_account_id and %s.external_account_key_file: set both or neither", field, field)
 	}
 	if len(a.CAA) > maxCAANames {
-		return fleet.Invalid(field+".caa", "%d names of one certificate authority; the limit is %d", len(a.CAA), maxCAANames)
+		return fleet.Invalid(field+".caa", "%d CAA names exceed the limit of %d", len(a.CAA), maxCAANames)
 	}
 	for _, name := range a.CAA {
 		if _, err := fleet.ParseHostName(name); err != nil {
-			return fleet.Invalid(field+".caa", "%q is not a name as in a CAA record, such as letsencrypt.org", name)
+			return fleet.Invalid(field+".caa", "%q is not a valid CAA issuer name, such as letsencrypt.org", name)
 		}
 	}
 	for _, n := range []int{a.Limits.Orders, a.Limits.Failures, a.Limits.Certificates} {
 		if n < -1 {
-			return fleet.Invalid(field+".limits", "%d is not a limit: give a number, 0 for the default, or -1 for none", n)
+			return fleet.Invalid(field+".limits", "%d is not a valid limit: use a positive number, 0 for the default, or -1 for no limit", n)
 		}
 	}
 	return nil
 }
 
-// letsEncrypt are the limits that Let's Encrypt publishes.
-var letsEncrypt = hosts.Limits{Orders: 300, Failures: 5, Certificates: 50}
+// letsEncryptLimits are the published rate limits of Let's Encrypt.
+var letsEncryptLimits = hosts.Limits{Orders: 300, Failures: 5, Certificates: 50}
 
-// limits are what holds for the authority.
+// limits returns the effective rate limits of the CA.
 func (a ACME) limits() hosts.Limits {
 	var l hosts.Limits
 	if u, err := url.Parse(a.Directory); err == nil && strings.HasSuffix(u.Hostname(), ".letsencrypt.org") {
-		l = letsEncrypt
+		l = letsEncryptLimits
 	}
 	set := func(limit *int, n int) {
 		if n != 0 {
@@ -56,9 +56,9 @@ func (a ACME) limits() hosts.Limits {
 	return l
 }
 
-// authority makes the client of one certificate authority.
-func (m *member) authority(a ACME, field string, challenges *hosts.Challenges) (hosts.Authority, error) {
-	caRoots, err := roots(field+".ca_file", a.CAFile)
+// newCA creates the ACME client for one CA.
+func (m *member) newCA(a ACME, field string, challenges *hosts.Challenges) (hosts.Authority, error) {
+	caRoots, err := loadRoots(field+".ca_file", a.CAFile)
 	if err != nil {
 		return hosts.Authority{}, err
 	}
@@ -74,15 +74,15 @@ func (m *member) authority(a ACME, field string, challenges *hosts.Challenges) (
 	return hosts.Authority{Directory: a.Directory, Issuer: issuer, Identity: issuer.Identity, Limits: a.limits()}, err
 }
 
-// authorities are the certificate authorities that are configured.
-func (m *member) authorities(challenges *hosts.Challenges) ([]hosts.Authority, error) {
-	if m.c.ACME.Directory == "" {
+// configuredCAs returns the primary and fallback CAs, if configured.
+func (m *member) configuredCAs(challenges *hosts.Challenges) ([]hosts.Authority, error) {
+	if m.config.ACME.Directory == "" {
 		return nil, nil
 	}
-	first, err := m.authority(m.c.ACME, "acme", challenges)
-	if err != nil || m.c.ACMESecond.Directory == "" {
-		return []hosts.Authority{first}, err
+	primary, err := m.newCA(m.config.ACME, "acme", challenges)
+	if err != nil || m.config.ACMEFallback.Directory == "" {
+		return []hosts.Authority{primary}, err
 	}
-	second, err := m.authority(m.c.ACMESecond, "acme_fallback", challenges)
-	return []hosts.Authority{first, second}, err
+	fallback, err := m.newCA(m.config.ACMEFallback, "acme_fallback", challenges)
+	return []hosts.Authority{primary, fallback}, err
 }

@@ -1,8 +1,7 @@
-// Package controlplane is one member of the control plane: it puts consensus, state, bus, API, DNS, certificates and
-// event store together.
+// Package controlplane runs one member of the control plane. It loads the configuration and the member's identity, and
+// starts and stops consensus, the state store, the bus, the API, DNS, certificate issuance and the event store.
 //
-// It owns configuration, the member's identity, and the order of start and stop. A member without quorum goes on
-// answering DNS, nodes' polls, event queries and reads that ask for stale data.
+// Without a quorum, a member still serves DNS, node polls, event queries and stale reads.
 package controlplane
 
 import (
@@ -47,33 +46,33 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// stopTimeout bounds an orderly stop: handing over leadership, ending requests, closing stores.
+// stopTimeout limits a graceful shutdown: transferring leadership, draining requests and closing stores.
 const stopTimeout = 15 * time.Second
 
-// member is a running member. Its parts are set in the order of start.
+// member is a running control plane member. Its components are set in startup order.
 type member struct {
-	c     Config
-	tel   *observability.Telemetry
-	trust trust
-	parts *lifecycle.Group
+	config     Config
+	tel        *observability.Telemetry
+	trust      trust
+	components *lifecycle.Group
 
 	state *state.Store
 	node  *consensus.Node
 	raft  proposer
 	keys  *keys.Keys
 	kek   *keyring.KEK
-	// found is the KEK if this run began because it was found; watch knows of its provider.
-	found *keyring.KEK
-	watch *kekWatch
-	lib   *blobs.Library
-	// releases has the content of releases of the managed rules.
+	// preloadedKEK is set if this run is a restart after the KEK became available. kekWatch tracks the KEK provider.
+	preloadedKEK *keyring.KEK
+	kekWatch     *kekWatch
+	library      *blobs.Library
+	// releases stores the content of managed rules releases.
 	releases *blobs.Files
-	// rollouts takes releases to the nodes.
+	// rollouts deploys releases to nodes.
 	rollouts *rollouts.Loop
-	// programs has the files of releases of the edge hosts' programs.
-	programs *blobs.Programs
-	// judging has an element while the nodes' program runs.
-	judging chan struct{}
+	// binaries stores the files of binary releases.
+	binaries *blobs.Programs
+	// edgenodeSlot is a semaphore that serializes runs of the edgenode binary.
+	edgenodeSlot chan struct{}
 	// sandbox is the result of probeSandbox at startup.
 	sandbox fleet.Check
 	bus     *bus.Bus
@@ -82,43 +81,44 @@ type member struct {
 	audit   *audit.Log
 	dns     *dns.Server
 	zone    *zone
-	// push is nil where there is no outside primary.
-	push  *dns.Push
-	check *check.Resolver
-	nodes *nodes.Loop
+	// push is nil unless an external primary is configured.
+	push     *dns.Push
+	resolver *check.Resolver
+	nodes    *nodes.Loop
 	// canary is nil without the KEK.
 	canary *canary.Loop
-	consul *consulPart
-	// hosts is nil on a member without the KEK.
+	consul *consulIntegration
+	// hosts is nil without the KEK.
 	hosts *hosts.Loop
-	// revocations is nil where no certificates are ordered.
+	// revocations is nil unless a CA is configured.
 	revocations *revocations.Loop
-	// integrations is nil on a member without the KEK.
+	// integrations is nil without the KEK.
 	integrations *integrations.Loop
 	incidents    *incidents.Loop
 	forward      *http.Transport
-	// waits is forward for reads that wait.
-	waits *http.Transport
-	// backups is nil on a member that makes none.
+	// forwardBlocking is the forwarding transport for blocking reads.
+	forwardBlocking *http.Transport
+	// backups is nil unless scheduled backups are enabled.
 	backups *backup.Loop
 }
 
-// Run runs a member until ctx ends, then hands over what it leads and stops. Logs go to log.
+// Run runs a member until ctx is done, then transfers leadership and shuts down. It writes logs to log.
 func Run(ctx context.Context, c Config, log io.Writer) error {
 	return RunWith(ctx, c, c.provider(), log)
 }
 
-// RunWith is Run with a key-encryption key from elsewhere than kek_file, such as a key management service; nil: there is none.
-// A member that starts without the key, because its provider is away, stops and starts all its parts once more when it is there.
+// RunWith is like Run but loads the key-encryption key from p, for example a key management service. A nil p means that
+// there is no key. If p is unavailable at startup, the member runs without the key and restarts its components once the
+// key becomes available.
 func RunWith(ctx context.Context, c Config, p KEKProvider, log io.Writer) error {
-	return runWith(ctx, c, p, kekLook, log)
+	return runWith(ctx, c, p, kekPollInterval, log)
 }
 
-// runWith is RunWith with a provider that is asked as often as look says.
-func runWith(ctx context.Context, c Config, p KEKProvider, look time.Duration, log io.Writer) error {
-	w := &kekWatch{look: look}
+// runWith is RunWith with a custom provider poll interval.
+func runWith(ctx context.Context, c Config, p KEKProvider, pollInterval time.Duration, log io.Writer) error {
+	w := &kekWatch{pollInterval: pollInterval}
 	if p != nil {
-		w.ask = newPatient(p, min(kekTimeout, look))
+		w.loader = newKEKLoader(p, min(kekTimeout, pollInterval))
 	}
 	var kek *keyring.KEK
 	for {
@@ -131,16 +131,16 @@ func runWith(ctx context.Context, c Config, p KEKProvider, look time.Duration, l
 	}
 }
 
-// runOnce is a run of all parts.
-func runOnce(ctx context.Context, c Config, w *kekWatch, found *keyring.KEK, log io.Writer) error {
+// runOnce starts all components and stops them when ctx is done or a component fails.
+func runOnce(ctx context.Context, c Config, w *kekWatch, preloadedKEK *keyring.KEK, log io.Writer) error {
 	if err := c.checkOwner(); err != nil {
 		return err
 	}
-	ms, err := c.membership()
+	ms, err := c.loadMembership()
 	if err != nil {
 		return err
 	}
-	t, err := c.trust(ms)
+	t, err := c.loadTrust(ms)
 	if err != nil {
 		return err
 	}
@@ -150,32 +150,32 @@ func runOnce(ctx context.Context, c Config, w *kekWatch, found *keyring.KEK, log
 	if err != nil {
 		return err
 	}
-	m := &member{c: c, tel: tel, trust: t, state: state.New(), watch: w, found: found, judging: make(chan struct{}, 1)}
-	asked := ctx
-	m.parts, ctx = lifecycle.New(ctx, tel.Logger)
-	m.parts.OnStop("telemetry", tel.Shutdown)
+	m := &member{config: c, tel: tel, trust: t, state: state.New(), kekWatch: w, preloadedKEK: preloadedKEK, edgenodeSlot: make(chan struct{}, 1)}
+	parent := ctx
+	m.components, ctx = lifecycle.New(ctx, tel.Logger)
+	m.components.OnStop("telemetry", tel.Shutdown)
 	if err = m.start(ctx); err == nil {
 		tel.Logger.InfoContext(ctx, "member is ready", "member", c.Member, "cluster", t.Cluster, "api", c.APIListen)
 		<-ctx.Done()
 		err = context.Cause(ctx)
 	}
-	if errors.Is(err, context.Canceled) && asked.Err() != nil {
-		err = nil // it was asked to stop, maybe while it waited for the cluster's state
+	if errors.Is(err, context.Canceled) && parent.Err() != nil {
+		err = nil // requested shutdown, possibly while waiting for the cluster state
 	}
-	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
+	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 	defer cancel()
-	m.parts.Stop(end)
+	m.components.Stop(stopCtx)
 	return err
 }
 
 func (m *member) start(ctx context.Context) error {
-	m.tel.Health.Set("state", errors.New("waiting for the cluster's state"))
-	apiLn, err := listen("api_listen", m.c.APIListen)
+	m.tel.Health.Set("state", errors.New("waiting for the cluster state"))
+	apiLn, err := listen("api_listen", m.config.APIListen)
 	if err != nil {
 		return err
 	}
-	m.parts.OnStop("api listener", func(context.Context) error { return ignoreClosed(apiLn.Close()) })
-	if err := m.c.tidy(); err != nil { // before the log is opened, which may need the room
+	m.components.OnStop("api listener", func(context.Context) error { return ignoreClosed(apiLn.Close()) })
+	if err := m.config.removeTempFiles(); err != nil { // free disk space before opening the log
 		return err
 	}
 	if err := m.startAdmin(ctx); err != nil {
@@ -193,7 +193,7 @@ func (m *member) start(ctx context.Context) error {
 	if err := m.awaitState(ctx); err != nil {
 		return err
 	}
-	for _, part := range []func(context.Context) error{m.startReleases, m.openKeys, m.startAudit, m.startBus, m.startEvents, m.startAnswers, m.startResolver, m.openHosts, m.openBackups} {
+	for _, part := range []func(context.Context) error{m.startReleases, m.openKeys, m.startAudit, m.startBus, m.startEvents, m.startNodeService, m.startResolver, m.openHosts, m.openBackups} {
 		if err := part(ctx); err != nil {
 			return err
 		}
@@ -201,27 +201,27 @@ func (m *member) start(ctx context.Context) error {
 	if m.keys != nil {
 		m.integrations = integrations.New(integrations.Options{State: m.state, Proposer: m.raft, Events: m.events, Sealer: m.keys.Sealer, Send: delivery.Send, Telemetry: m.tel, Now: utcNow})
 	}
-	m.incidents = incidents.New(incidents.Options{State: m.state, Own: m.c.IncidentTenant, Notify: m.notify, Telemetry: m.tel, Now: utcNow})
-	m.parts.Start(ctx, "dns", m.dns.Run)
+	m.incidents = incidents.New(incidents.Options{State: m.state, Own: m.config.IncidentTenant, Notify: m.notify, Telemetry: m.tel, Now: utcNow})
+	m.components.Start(ctx, "dns", m.dns.Run)
 	m.startAPI(ctx, apiLn)
 	m.startRegistration(ctx)
-	m.parts.Start(ctx, "leader", m.lead)
-	m.parts.Start(ctx, "leader check", m.watchLeader)
-	m.parts.Start(ctx, "certificates", m.renew)
-	m.parts.Start(ctx, "key-encryption key", m.watchKEK)
-	m.parts.OnStop("leadership", m.handOver)
+	m.components.Start(ctx, "leader", m.runLeaderLoops)
+	m.components.Start(ctx, "leader check", m.watchLeader)
+	m.components.Start(ctx, "certificates", m.renew)
+	m.components.Start(ctx, "key-encryption key", m.watchKEK)
+	m.components.OnStop("leadership", m.stepDown)
 	m.tel.Health.Set("state", nil)
 	return nil
 }
 
-// listen turns a bind error into what to do about it.
+// listen binds addr and turns common failures into actionable errors.
 func listen(field, addr string) (net.Listener, error) {
 	ln, err := net.Listen("tcp", addr)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return nil, fleet.NewError(fleet.ErrConflict, field, "%s: address %s is in use by another process: stop it, or change %s", field, addr, field)
+		return nil, fleet.NewError(fleet.ErrConflict, field, "%s: address %s is in use by another process: stop it or change %s", field, addr, field)
 	case errors.Is(err, syscall.EACCES):
-		return nil, fleet.NewError(fleet.ErrDenied, field, "%s: no permission to listen at %s: use a port from 1024, or grant CAP_NET_BIND_SERVICE", field, addr)
+		return nil, fleet.NewError(fleet.ErrDenied, field, "%s: no permission to listen on %s: use a port above 1023 or grant CAP_NET_BIND_SERVICE", field, addr)
 	case err != nil:
 		return nil, fmt.Errorf("%s: listen: %w", field, err)
 	}
@@ -236,7 +236,7 @@ func ignoreClosed(err error) error {
 }
 
 func (m *member) startAdmin(ctx context.Context) error {
-	ln, err := listen("admin_listen", m.c.AdminListen)
+	ln, err := listen("admin_listen", m.config.AdminListen)
 	if err != nil {
 		return err
 	}
@@ -244,17 +244,17 @@ func (m *member) startAdmin(ctx context.Context) error {
 	return nil
 }
 
-// serve runs an HTTP server as a part.
+// serve runs an HTTP server as a lifecycle component.
 func (m *member) serve(ctx context.Context, name string, ln net.Listener, srv *http.Server) {
-	srv.ErrorLog = slog.NewLogLogger(m.tel.Logger.Handler(), slog.LevelDebug) // failed handshakes of strangers, mostly
-	m.parts.Start(ctx, name, func(ctx context.Context) error {
+	srv.ErrorLog = slog.NewLogLogger(m.tel.Logger.Handler(), slog.LevelDebug) // mostly failed handshakes from unknown clients
+	m.components.Start(ctx, name, func(ctx context.Context) error {
 		drained := make(chan struct{})
 		stop := context.AfterFunc(ctx, func() {
 			defer close(drained)
-			end, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout/3)
+			stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout/3)
 			defer cancel()
-			if srv.Shutdown(end) != nil {
-				_ = srv.Close() // streams that do not end by themselves
+			if srv.Shutdown(stopCtx) != nil {
+				_ = srv.Close() // terminate long-lived streams
 			}
 		})
 		defer stop()
@@ -265,7 +265,7 @@ func (m *member) serve(ctx context.Context, name string, ln net.Listener, srv *h
 			err = srv.Serve(ln)
 		}
 		if errors.Is(err, http.ErrServerClosed) {
-			<-drained // requests that are under way need the parts that stop next
+			<-drained // in-flight requests depend on the components that stop next
 			return nil
 		}
 		return err
@@ -273,34 +273,35 @@ func (m *member) serve(ctx context.Context, name string, ln net.Listener, srv *h
 }
 
 func (m *member) startConsensus(ctx context.Context) error {
-	node, err := m.c.openConsensus(m.trust, m.allowMember, fsm.New(m.state), m.tel)
+	node, err := m.config.openConsensus(m.trust, m.allowMember, fsm.New(m.state), m.tel)
 	if err != nil {
 		return err
 	}
-	m.node, m.raft = node, proposer{node: node, member: m.c.Member, state: m.state, raftTLS: m.trust.raftTLS(m.allowMember), membership: &sync.Mutex{}}
-	m.parts.OnStop("consensus", node.Close)
+	m.node, m.raft = node, proposer{node: node, member: m.config.Member, state: m.state, raftTLS: m.trust.raftTLS(m.allowMember), membership: &sync.Mutex{}}
+	m.components.OnStop("consensus", node.Close)
 	m.forward = &http.Transport{
 		TLSClientConfig: mtls.ClientTLS(m.trust.source, m.trust.apiCA, "", nil), ForceAttemptHTTP2: true,
 		TLSHandshakeTimeout: 3 * time.Second, ResponseHeaderTimeout: 15 * time.Second, MaxIdleConnsPerHost: 16,
 		DialContext: (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
 	}
-	m.waits = m.forward.Clone()
-	m.waits.ResponseHeaderTimeout = 0
-	m.waits.DisableKeepAlives = true                                                                  // a connection that always has a read waiting would outlive its certificate
-	m.waits.HTTP2 = &http.HTTP2Config{SendPingTimeout: 5 * time.Second, PingTimeout: 5 * time.Second} // a member that is gone is noticed
-	m.parts.Start(ctx, "announce", m.announce)
-	m.parts.Start(ctx, "expulsion", m.expulsion)
+	m.forwardBlocking = m.forward.Clone()
+	m.forwardBlocking.ResponseHeaderTimeout = 0
+	// a connection that is never idle would outlive its certificate
+	m.forwardBlocking.DisableKeepAlives = true
+	m.forwardBlocking.HTTP2 = &http.HTTP2Config{SendPingTimeout: 5 * time.Second, PingTimeout: 5 * time.Second} // detect dead peers
+	m.components.Start(ctx, "announce", m.announce)
+	m.components.Start(ctx, "expulsion", m.disconnectRemoved)
 	return nil
 }
 
-// awaitState blocks until this member's state has the cluster: at once after a restart, when the leader has sent it
-// after a join.
+// awaitState blocks until the local state contains the cluster record. This is immediate after a restart, and follows
+// replication after a join.
 func (m *member) awaitState(ctx context.Context) error {
 	for {
 		ws := m.state.Watch(state.Clusters)
 		if c, ok := m.state.Read().Cluster(); ok {
 			if c.ID != m.trust.Cluster {
-				return fleet.NewError(fleet.ErrConflict, "data_dir", "the log in %s is of cluster %s, the identity of cluster %s: the directories of two clusters were mixed", m.c.DataDir, c.ID, m.trust.Cluster)
+				return fleet.NewError(fleet.ErrConflict, "data_dir", "the log in %s belongs to cluster %s, but the identity belongs to cluster %s: the data directories of two clusters were mixed", m.config.DataDir, c.ID, m.trust.Cluster)
 			}
 			return nil
 		}
@@ -319,28 +320,28 @@ func (m *member) openKeys(ctx context.Context) error {
 		c, _ := m.state.Read().Cluster()
 		return c.KEK()
 	})
-	if m.keys, err = m.openSecrets(ctx, kek); err != nil {
+	if m.keys, err = m.decryptSecrets(ctx, kek); err != nil {
 		return err
 	}
 	m.kek = kek
-	m.watch.set(nil, true)
-	m.lib = blobs.New(m.state, m.keys).With(m.releases)
+	m.kekWatch.set(nil, true)
+	m.library = blobs.New(m.state, m.keys).With(m.releases)
 	return nil
 }
 
 func (m *member) startAPI(ctx context.Context, ln net.Listener) {
 	a := api.New(api.Options{
-		Member: m.c.Member, State: m.state, Consensus: m.raft, Keys: m.keys, Library: m.lib, Events: m.events, Usage: m.usage, Audit: m.audit,
-		Report: m.report, SupervisorReport: m.nodes.HostReport, Releases: m.releases, Binaries: m.programs, Replicate: m.spread, CheckRuleset: m.checkRuleset, Inspect: m.judge, OriginOutages: m.nodes.OriginsOut, Uninspected: m.nodes.Uninspected, Checks: m.checks, PointsToEdge: m.pointsHere,
-		Callers: m.c.callerLimits(), ReservedNames: m.c.OwnNames, Scratch: m.c.DataDir, Forward: m.forward, ForwardBlocking: m.waits, ClientCAs: m.trust.clientCAs, Telemetry: m.tel, Now: time.Now,
-		Recheck: m.recheck, Zone: m.showZone, CheckZone: m.checkZone, CertBudget: m.certBudget, Consul: m.consul.Consul != nil, Backups: m.backupStatus, Crash: m.crasher(), OwnStats: m.ownStats, Stats: m.stats,
-		HealthThresholds: api.HealthThresholds{LastContact: m.c.Autopilot.LastContact, MaxTrailing: uint64(m.c.Autopilot.MaxTrailing)},
+		Member: m.config.Member, State: m.state, Consensus: m.raft, Keys: m.keys, Library: m.library, Events: m.events, Usage: m.usage, Audit: m.audit,
+		Report: m.handleReport, SupervisorReport: m.nodes.HostReport, Releases: m.releases, Binaries: m.binaries, Replicate: m.replicateRelease, CheckRuleset: m.checkRuleset, Inspect: m.inspect, OriginOutages: m.nodes.OriginsOut, Uninspected: m.nodes.Uninspected, Checks: m.checks, PointsToEdge: m.pointsToEdge,
+		Callers: m.config.callerLimits(), ReservedNames: m.config.ReservedDomains, Scratch: m.config.DataDir, Forward: m.forward, ForwardBlocking: m.forwardBlocking, ClientCAs: m.trust.clientCAs, Telemetry: m.tel, Now: time.Now,
+		Recheck: m.recheck, Zone: m.showZone, CheckZone: m.checkZone, CertBudget: m.certBudget, Consul: m.consul.Consul != nil, Backups: m.backupStatus, Crash: m.crasher(), OwnStats: m.localStats, Stats: m.stats,
+		HealthThresholds: api.HealthThresholds{LastContact: m.config.Autopilot.LastContact, MaxTrailing: uint64(m.config.Autopilot.MaxTrailing)},
 	})
 	m.serve(ctx, "api", ln, a.Server(m.trust.apiSource))
-	m.parts.Start(ctx, "api access", a.Run)
+	m.components.Start(ctx, "api access", a.Run)
 }
 
-// runAll runs fs until all return; the first error ends the others.
+// runAll runs fs concurrently and waits for them. The first error cancels the others.
 func runAll(ctx context.Context, fs ...func(context.Context) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for _, f := range fs {

@@ -13,29 +13,29 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// peerTimeout bounds one question to another member about audit segments.
+// peerTimeout limits a request to another member.
 const peerTimeout = 10 * time.Second
 
 func (m *member) startAudit(ctx context.Context) error {
 	var err error
-	m.audit, err = audit.Open(audit.Options{Dir: m.c.path("audit"), State: m.state, Fetch: m.fetchSegment, Telemetry: m.tel})
+	m.audit, err = audit.Open(audit.Options{Dir: m.config.path("audit"), State: m.state, Fetch: m.fetchSegment, Telemetry: m.tel})
 	if err != nil {
 		return err
 	}
-	m.parts.Start(ctx, "audit segments", m.audit.Run)
+	m.components.Start(ctx, "audit segments", m.audit.Run)
 	return nil
 }
 
-// auditLoop is the leader's loop over the audit chain.
+// auditLoop returns the leader loop that maintains the audit chain.
 func (m *member) auditLoop() *leaderaudit.Loop {
-	o := leaderaudit.Options{State: m.state, Proposer: m.raft, Voters: m.raft.voterIDs, Held: m.heldBy, Keep: m.c.AuditKeep, Now: utcNow}
+	o := leaderaudit.Options{State: m.state, Proposer: m.raft, Voters: m.raft.voterIDs, Held: m.auditInventory, Keep: m.config.AuditRetain, Now: utcNow}
 	if m.keys != nil {
 		o.Sign = m.keys.SignAudit
 	}
 	return leaderaudit.New(o)
 }
 
-// peer reaches the API of one other member with this member's certificate.
+// peer returns an API client for another member that authenticates with this member's certificate.
 func (m *member) peer(id fleet.MemberID) (*client.Client, error) {
 	other, ok := m.state.Read().Member(id)
 	if !ok {
@@ -44,54 +44,56 @@ func (m *member) peer(id fleet.MemberID) (*client.Client, error) {
 	return client.New(client.Options{Addrs: []string{other.API}, TLS: mtls.ClientTLS(m.trust.source, m.trust.apiCA, "", nil), Timeout: peerTimeout})
 }
 
-// fetchSegment asks the other members for a segment.
+// fetchSegment downloads an audit segment from another member.
 func (m *member) fetchSegment(ctx context.Context, s fleet.AuditSegment) ([]byte, error) {
-	return m.fromOthers(ctx, "/v1/cluster/audit/segments/"+string(s.Digest))
+	return m.fetchFromPeers(ctx, "/v1/cluster/audit/segments/"+string(s.Digest))
 }
 
-// fromOthers asks the other members for a file, one after the other.
-func (m *member) fromOthers(ctx context.Context, path string) ([]byte, error) {
+// fetchFromPeers tries each other member in turn and returns the first successful response.
+func (m *member) fetchFromPeers(ctx context.Context, path string) ([]byte, error) {
 	err := error(fleet.NewError(fleet.ErrNotFound, "digest", "there is no other member"))
 	for _, other := range m.state.Read().Members() {
-		if other.ID == m.c.Member {
+		if other.ID == m.config.Member {
 			continue
 		}
-		c, asked := m.peer(other.ID)
-		if asked == nil {
+		c, peerErr := m.peer(other.ID)
+		if peerErr == nil {
 			var b []byte
-			if b, asked = c.Raw(ctx, http.MethodGet, path, nil, nil); asked == nil {
+			if b, peerErr = c.Raw(ctx, http.MethodGet, path, nil, nil); peerErr == nil {
 				c.Close()
 				return b, nil
 			}
 			c.Close()
 		}
-		err = asked
+		err = peerErr
 	}
 	return nil, err
 }
 
-// heldBy lists the segments, of those with entries in the state, that a member has on its disk.
-func (m *member) heldBy(ctx context.Context, id fleet.MemberID) (map[fleet.Digest]bool, error) {
-	held := map[fleet.Digest]bool{}
-	if id == m.c.Member {
+// auditInventory returns the audit segments that a member stores on disk, among those that still have entries in the
+// state.
+func (m *member) auditInventory(ctx context.Context, id fleet.MemberID) (map[fleet.Digest]bool, error) {
+	stored := map[fleet.Digest]bool{}
+	if id == m.config.Member {
 		for _, d := range m.audit.Held() {
-			held[d] = true
+			stored[d] = true
 		}
-		return held, nil
+		return stored, nil
 	}
 	c, err := m.peer(id)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	answer, err := client.Get[client.StoredAuditSegments](ctx, c, "/v1/cluster/audit/inventory", nil)
-	for _, d := range answer.Digests {
-		held[d] = true
+	resp, err := client.Get[client.StoredAuditSegments](ctx, c, "/v1/cluster/audit/inventory", nil)
+	for _, d := range resp.Digests {
+		stored[d] = true
 	}
-	return held, err
+	return stored, err
 }
 
-// voterIDs lists the voting members; none when the configuration cannot be read, so that nothing leaves the state.
+// voterIDs returns the sorted IDs of the voters. It returns nil if the configuration cannot be read, which prevents
+// pruning.
 func (p proposer) voterIDs() []fleet.MemberID {
 	suffrage, err := p.Suffrage()
 	var ids []fleet.MemberID

@@ -23,20 +23,20 @@ func (a Autopilot) validate() error {
 	case a.LastContact < 100*time.Millisecond || a.LastContact > time.Minute:
 		return fleet.Invalid("autopilot.last_contact", "%s is not between 100ms and 1m", a.LastContact)
 	case a.MaxTrailing < 1:
-		return fleet.Invalid("autopilot.max_trailing", "%d is not a number of entries from 1", a.MaxTrailing)
+		return fleet.Invalid("autopilot.max_trailing", "must be at least 1, got %d", a.MaxTrailing)
 	case a.MinQuorum < 1:
-		return fleet.Invalid("autopilot.min_quorum", "%d is not a number of voters from 1", a.MinQuorum)
+		return fleet.Invalid("autopilot.min_quorum", "must be at least 1, got %d", a.MinQuorum)
 	case a.DeadAfter < time.Minute:
-		return fleet.Invalid("autopilot.dead_after", "%s is less than a minute, in which a host restarts", a.DeadAfter)
+		return fleet.Invalid("autopilot.dead_after", "%s is too short for a reboot: use at least 1m", a.DeadAfter)
 	}
 	return nil
 }
 
-// autopilot is the leader's loop over the members.
+// autopilot is the leader loop that promotes and removes members.
 func (m *member) autopilot(ctx context.Context) error {
 	o := consensus.AutopilotOptions{
-		Members: m.knownMembers, Stabilization: m.c.Autopilot.Stabilization, LastContact: m.c.Autopilot.LastContact,
-		MaxTrailing: uint64(m.c.Autopilot.MaxTrailing), MinQuorum: uint(m.c.Autopilot.MinQuorum),
+		Members: m.knownMembers, Stabilization: m.config.Autopilot.Stabilization, LastContact: m.config.Autopilot.LastContact,
+		MaxTrailing: uint64(m.config.Autopilot.MaxTrailing), MinQuorum: uint(m.config.Autopilot.MinQuorum),
 		Stats: func(ctx context.Context, id fleet.MemberID) (consensus.Stats, error) {
 			other, ok := m.state.Read().Member(id)
 			if !ok {
@@ -53,14 +53,14 @@ func (m *member) autopilot(ctx context.Context) error {
 			return out, nil
 		},
 	}
-	if m.c.Autopilot.RemoveDead {
-		o.DeadAfter = m.c.Autopilot.DeadAfter
+	if m.config.Autopilot.RemoveDead {
+		o.DeadAfter = m.config.Autopilot.DeadAfter
 	}
 	dead := make(chan fleet.MemberID, 1)
 	o.Remove = func(id fleet.MemberID) {
 		select {
 		case dead <- id:
-		default: // another is being removed; it is found again
+		default: // a removal is in progress; autopilot will report this member again
 		}
 	}
 	return runAll(ctx, func(ctx context.Context) error { return m.node.RunAutopilot(ctx, o) }, func(ctx context.Context) error {
@@ -70,7 +70,7 @@ func (m *member) autopilot(ctx context.Context) error {
 				return nil
 			case id := <-dead:
 				if err := m.removeDead(ctx, id); err != nil && ctx.Err() == nil {
-					m.tel.Logger.WarnContext(ctx, "dead member not removed", "member", id, "err", err)
+					m.tel.Logger.WarnContext(ctx, "failed to remove dead member", "member", id, "err", err)
 				}
 			}
 		}
@@ -85,30 +85,31 @@ func (m *member) knownMembers() []consensus.KnownMember {
 	return out
 }
 
-// removeDead removes a member that has been silent for too long. Autopilot knows only that its API is: a member that still
-// answers on its Raft port has a vote that counts, and is for people to look at.
+// removeDead removes a member that has been unreachable for too long. Autopilot only probes the API, so a member whose
+// Raft port is reachable still votes and is left to the operator.
 func (m *member) removeDead(ctx context.Context, id fleet.MemberID) error {
-	if other, ok := m.state.Read().Member(id); ok && m.raft.reach(ctx, other.Raft) == nil {
-		return fleet.NewError(fleet.ErrConflict, "member", "the API of member %s, %s, has been silent for %s, but its Raft port answers: look at that member, or remove it by hand", id, other.API, m.c.Autopilot.DeadAfter)
+	if other, ok := m.state.Read().Member(id); ok && m.raft.probeRaft(ctx, other.Raft) == nil {
+		return fleet.NewError(fleet.ErrConflict, "member", "the API of member %s at %s has been unreachable for %s, but its Raft port is reachable: inspect the member or remove it manually", id, other.API, m.config.Autopilot.DeadAfter)
 	}
-	m.tel.Logger.WarnContext(ctx, "removing a dead member", "member", id, "silent_for", m.c.Autopilot.DeadAfter)
+	m.tel.Logger.WarnContext(ctx, "removing dead member", "member", id, "silent_for", m.config.Autopilot.DeadAfter)
 	return m.raft.Remove(ctx, id, func() error {
 		h := leader.Header("autopilot", utcNow())
-		h.Reason = "silent for " + m.c.Autopilot.DeadAfter.String()
+		h.Reason = "unreachable for " + m.config.Autopilot.DeadAfter.String()
 		_, err := m.raft.Propose(ctx, h, command.MemberRetire{ID: id})
 		return err
 	})
 }
 
-// removals finishes what a leader that crashed began: who was removed from the state leaves Raft too.
-func (m *member) removals(ctx context.Context) error {
+// completeRemovals removes members from Raft that were already removed from the state, in case a previous leader
+// crashed between the two steps.
+func (m *member) completeRemovals(ctx context.Context) error {
 	for {
 		ws := m.state.Watch(state.Members, state.RemovedMembers)
 		v := m.state.Read()
 		removed := map[fleet.MemberID]bool{}
 		for _, r := range v.RemovedMembers() {
-			_, back := v.Member(r.ID)
-			removed[r.ID] = !back
+			_, rejoined := v.Member(r.ID)
+			removed[r.ID] = !rejoined
 		}
 		suffrage, err := m.raft.Suffrage()
 		if err != nil {
@@ -127,8 +128,8 @@ func (m *member) removals(ctx context.Context) error {
 	}
 }
 
-// expulsion ends the Raft connections of members that were removed.
-func (m *member) expulsion(ctx context.Context) error {
+// disconnectRemoved closes the Raft connections of removed members.
+func (m *member) disconnectRemoved(ctx context.Context) error {
 	for {
 		ws := m.state.Watch(state.RemovedMembers)
 		m.node.Recheck()
@@ -138,8 +139,8 @@ func (m *member) expulsion(ctx context.Context) error {
 	}
 }
 
-// allowMember admits the members of this cluster, but for those that this member knows to be removed. It does not ask
-// for members that it knows: one that was away for long may have to be told by members that came meanwhile.
+// allowMember authorizes any member of this cluster that is not known to be removed. Unknown members are allowed
+// because, after a long outage, this member may have to catch up from members that joined in the meantime.
 func (m *member) allowMember(id fleet.Identity) error {
 	if err := mtls.MembersOnly(m.trust.Cluster)(id); err != nil {
 		return err
@@ -150,37 +151,37 @@ func (m *member) allowMember(id fleet.Identity) error {
 	return nil
 }
 
-// maxStats bounds the answer of a member.
-const maxStats = 4 << 10
+// maxStatsBytes limits the size of a stats response.
+const maxStatsBytes = 4 << 10
 
-// stats asks a member how it stands; itself it need not ask.
+// stats returns the Raft statistics of a member, using its API unless it is this member.
 func (m *member) stats(ctx context.Context, other fleet.Member) (client.RaftStats, error) {
-	if other.ID == m.c.Member {
-		return m.ownStats(), nil
+	if other.ID == m.config.Member {
+		return m.localStats(), nil
 	}
 	var s client.RaftStats
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+other.API+"/v1/cluster/stats", http.NoBody)
 	if err != nil {
-		return s, fleet.Invalid("api", "the address of member %s: %v", other.ID, err)
+		return s, fleet.Invalid("api", "invalid address of member %s: %v", other.ID, err)
 	}
 	res, err := m.forward.RoundTrip(req)
 	if err != nil {
-		return s, fleet.NewError(fleet.ErrUnavailable, "api", "the API of member %s at %s does not answer: %v", other.ID, other.API, err)
+		return s, fleet.NewError(fleet.ErrUnavailable, "api", "the API of member %s at %s is unreachable: %v", other.ID, other.API, err)
 	}
-	defer func() { _ = res.Body.Close() }() // it was read, or is given up
+	defer func() { _ = res.Body.Close() }() // read-only body
 	if res.StatusCode != http.StatusOK {
-		return s, fleet.NewError(fleet.ErrUnavailable, "api", "the API of member %s at %s answers %s", other.ID, other.API, res.Status)
+		return s, fleet.NewError(fleet.ErrUnavailable, "api", "the API of member %s at %s returned %s", other.ID, other.API, res.Status)
 	}
-	if err := json.NewDecoder(io.LimitReader(res.Body, maxStats)).Decode(&s); err != nil {
-		return s, fleet.NewError(fleet.ErrUnavailable, "api", "the answer of member %s is not understood: %v", other.ID, err)
+	if err := json.NewDecoder(io.LimitReader(res.Body, maxStatsBytes)).Decode(&s); err != nil {
+		return s, fleet.NewError(fleet.ErrUnavailable, "api", "invalid response from member %s: %v", other.ID, err)
 	}
 	return s, nil
 }
 
-func (m *member) ownStats() client.RaftStats {
+func (m *member) localStats() client.RaftStats {
 	s := m.node.Stats()
 	out := client.RaftStats{
-		Member: m.c.Member, State: s.State, Term: s.Term, LastTerm: s.LastTerm, LastIndex: s.LastIndex, Commit: s.Commit, Applied: s.Applied,
+		Member: m.config.Member, State: s.State, Term: s.Term, LastTerm: s.LastTerm, LastIndex: s.LastIndex, Commit: s.Commit, Applied: s.Applied,
 		Sandbox: m.sandbox,
 	}
 	if m.kek != nil {

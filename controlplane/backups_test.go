@@ -32,7 +32,7 @@ func bucket(t *testing.T) controlplane.Backup {
 	srv := httptest.NewTLSServer(gofakes3.New(mem, gofakes3.WithV4Auth(map[string]string{"key-id": "the-secret"})).Server())
 	t.Cleanup(srv.Close)
 	b := controlplane.Backup{
-		To: "https://" + srv.Listener.Addr().String() + "/backups/prod", Region: "us-east-1", Every: time.Hour, Keep: 3,
+		Destination: "https://" + srv.Listener.Addr().String() + "/backups/prod", Region: "us-east-1", Interval: time.Hour, Retain: 3,
 		CAFile: filepath.Join(t.TempDir(), "ca.crt"), CredentialsFile: filepath.Join(t.TempDir(), "credentials"),
 	}
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: srv.Certificate().Raw})
@@ -61,14 +61,14 @@ func TestTheLeaderMakesBackupsThatBringAClusterBack(t *testing.T) {
 	c.backups("none are scheduled", func(s fleet.BackupStatus) bool { return s.Destination == "" && s.Member == "m1" })
 	key, first := c.recoveryKey(), c.members[0].config
 	inBucket := bucket(t)
-	inDirectory := controlplane.Backup{To: "file://" + filepath.Join(t.TempDir(), "deep", "backups"), Every: time.Hour, Keep: 3}
+	inDirectory := controlplane.Backup{Destination: "file://" + filepath.Join(t.TempDir(), "deep", "backups"), Interval: time.Hour, Retain: 3}
 	for name, place := range map[string]controlplane.Backup{"a bucket": inBucket, "a directory": inDirectory} {
 		c.members[0].stop(t)
 		c.members = nil
 		first.Backup = place
 		c.run(first)
 		s := c.backups("a backup is in "+name, func(s fleet.BackupStatus) bool { return s.Last != nil })
-		if s.Destination != place.To || s.StaleReason() != "" || s.Error != "" || len(s.Retained) != 1 || s.Retained[0] != *s.Last {
+		if s.Destination != place.Destination || s.StaleReason() != "" || s.Error != "" || len(s.Retained) != 1 || s.Retained[0] != *s.Last {
 			t.Errorf("%s: %+v", name, s)
 		}
 	}
@@ -86,7 +86,7 @@ func TestTheLeaderMakesBackupsThatBringAClusterBack(t *testing.T) {
 			t.Fatalf("%s: %+v, %v", name, e, err)
 		}
 		fresh := newConfig(t, "m7", c.kek)
-		if _, err := controlplane.InitFromSnapshot(fresh, bytes.NewReader(file), controlplane.Rebirth{RecoveryKey: key, Now: time.Now()}); err != nil {
+		if _, err := controlplane.InitFromSnapshot(fresh, bytes.NewReader(file), controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now()}); err != nil {
 			t.Fatal(err)
 		}
 		c.members = nil
@@ -101,7 +101,7 @@ func TestTheLeaderMakesBackupsThatBringAClusterBack(t *testing.T) {
 // newest reads the newest backup as an operator would who has nothing else: by its name.
 func newest(t *testing.T, b controlplane.Backup) []byte {
 	t.Helper()
-	target, err := backup.Place{To: b.To, Region: b.Region, CredentialsFile: b.CredentialsFile, CAFile: b.CAFile}.Open()
+	target, err := backup.Place{To: b.Destination, Region: b.Region, CredentialsFile: b.CredentialsFile, CAFile: b.CAFile}.Open()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -125,7 +125,7 @@ func newest(t *testing.T, b controlplane.Backup) []byte {
 
 func TestABackupIsNotWhatFillsTheDisk(t *testing.T) {
 	t.Parallel()
-	place := controlplane.Backup{To: "file://" + t.TempDir(), Every: time.Hour, Keep: 3}
+	place := controlplane.Backup{Destination: "file://" + t.TempDir(), Interval: time.Hour, Retain: 3}
 	c := startWith(t, 1, func(first *controlplane.Config) {
 		first.Backup = place
 		if err := os.Mkdir(first.DataDir, 0o700); err != nil {

@@ -13,19 +13,19 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/hostname"
 )
 
-// maxBudgetNames bounds the domains and names that are shown of one authority.
+// maxBudgetNames limits the domains and names reported per CA.
 const maxBudgetNames = 20
 
-// certBudget is how much may still be asked of the certificate authorities.
+// certBudget returns the rate limit usage for each configured CA.
 func (m *member) certBudget() client.CertBudget {
-	return budgetOf(m.state.Read(), utcNow(), m.c.ACME, m.c.ACMESecond)
+	return budgetOf(m.state.Read(), utcNow(), m.config.ACME, m.config.ACMEFallback)
 }
 
-func budgetOf(v *state.View, now time.Time, authorities ...ACME) client.CertBudget {
+func budgetOf(v *state.View, now time.Time, cas ...ACME) client.CertBudget {
 	out := client.CertBudget{Authorities: []client.CABudget{}}
-	for _, a := range authorities {
+	for _, a := range cas {
 		if a.Directory != "" {
-			out.Authorities = append(out.Authorities, authorityBudget(v, a.Directory, a.limits(), now))
+			out.Authorities = append(out.Authorities, caBudget(v, a.Directory, a.limits(), now))
 		}
 	}
 	for _, o := range v.Orders() {
@@ -36,7 +36,7 @@ func budgetOf(v *state.View, now time.Time, authorities ...ACME) client.CertBudg
 	return out
 }
 
-func authorityBudget(v *state.View, directory string, limits hosts.Limits, now time.Time) client.CABudget {
+func caBudget(v *state.View, directory string, limits hosts.Limits, now time.Time) client.CABudget {
 	a := v.CA(directory)
 	out := client.CABudget{Directory: directory, State: "ok", Reserved: hosts.Reserved(limits.Orders)}
 	switch {
@@ -49,7 +49,7 @@ func authorityBudget(v *state.View, directory string, limits hosts.Limits, now t
 	if out.Orders.Limit = limits.Orders; limits.Orders == 0 {
 		out.Orders.Free = time.Time{}
 	}
-	out.Domains = spentDomains(v, directory, limits.Certificates, now)
+	out.Domains = domainBudgets(v, directory, limits.Certificates, now)
 	for _, o := range v.Orders() {
 		if failed := o.RecentFailures(now); len(failed) > 0 && (o.CA == "" || o.CA == directory) {
 			b := client.Budget{Used: len(failed), Limit: limits.Failures}
@@ -59,12 +59,12 @@ func authorityBudget(v *state.View, directory string, limits hosts.Limits, now t
 			out.Names = append(out.Names, client.NamedBudget{Name: o.Host, Budget: b})
 		}
 	}
-	out.Names = most(out.Names)
+	out.Names = topUsed(out.Names)
 	return out
 }
 
-// spentDomains counts the first certificates of each registered domain within a week.
-func spentDomains(v *state.View, directory string, limit int, now time.Time) []client.NamedBudget {
+// domainBudgets counts the first-time certificates of each registered domain in the past week.
+func domainBudgets(v *state.View, directory string, limit int, now time.Time) []client.NamedBudget {
 	used := map[string]int{}
 	for c := range v.Certificates() {
 		if !hosts.Leaves(c.Certificate, directory, now).IsZero() {
@@ -79,39 +79,39 @@ func spentDomains(v *state.View, directory string, limit int, now time.Time) []c
 		}
 		out = append(out, client.NamedBudget{Name: fleet.HostName(domain), Budget: b})
 	}
-	return most(out)
+	return topUsed(out)
 }
 
-// most are those that have used the most.
-func most(in []client.NamedBudget) []client.NamedBudget {
+// topUsed returns the maxBudgetNames entries with the highest usage.
+func topUsed(in []client.NamedBudget) []client.NamedBudget {
 	slices.SortFunc(in, func(a, b client.NamedBudget) int {
 		return cmp.Or(cmp.Compare(b.Used, a.Used), cmp.Compare(a.Name, b.Name))
 	})
 	return in[:min(len(in), maxBudgetNames)]
 }
 
-// checkAuthorities says whether a certificate authority is away or limits us.
-func (m *member) checkAuthorities() fleet.Check {
+// checkCAs warns if a CA is unavailable or is rate limiting the account.
+func (m *member) checkCAs() fleet.Check {
 	c := fleet.Check{Name: "certificate authorities", State: fleet.CheckOK}
-	var said []string
+	var details []string
 	for _, a := range m.certBudget().Authorities {
 		name := fleet.CAName(a.Directory)
 		switch a.State {
 		case "away":
 			c.State = fleet.CheckWarn
-			said = append(said, name+" has not answered since "+a.Since.Format(time.RFC3339)+": "+a.Problem)
+			details = append(details, name+" has been unavailable since "+a.Since.Format(time.RFC3339)+": "+a.Problem)
 		case "limited":
 			c.State = fleet.CheckWarn
-			said = append(said, name+" wants to be left alone until "+a.Until.Format(time.RFC3339)+": "+a.Problem)
+			details = append(details, name+" is rate limiting requests until "+a.Until.Format(time.RFC3339)+": "+a.Problem)
 		default:
-			said = append(said, name+" answers")
+			details = append(details, name+" is available")
 		}
 	}
-	if c.Detail = strings.Join(said, "; "); len(said) == 0 {
-		c.Detail = "none is configured (acme.directory)"
+	if c.Detail = strings.Join(details, "; "); len(details) == 0 {
+		c.Detail = "no CA is configured (acme.directory)"
 	}
 	if c.State == fleet.CheckWarn {
-		c.Detail += "; certificates that are there go on serving: see the RUNBOOK's CA down"
+		c.Detail += "; existing certificates are still served: see \"CA down\" in the runbook"
 	}
 	return c
 }

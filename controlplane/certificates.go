@@ -12,39 +12,39 @@ import (
 	"github.com/edgefleet/edgefleet/tls/issuance"
 )
 
-// openHosts makes the leader's loop over hosts; without the KEK there is none, and hosts wait. Without an ACME directory
-// nothing is ordered, and uploaded certificates are served.
+// openHosts creates the leader loop that provisions hosts, which requires the KEK. Without an ACME directory, only
+// uploaded certificates are served.
 func (m *member) openHosts(ctx context.Context) error {
 	if m.keys == nil {
 		return nil
 	}
-	if m.c.ACME.Directory == "" {
-		m.tel.Logger.WarnContext(ctx, "no certificates will be ordered: acme.directory is not set; uploaded ones are served", "member", m.c.Member)
+	if m.config.ACME.Directory == "" {
+		m.tel.Logger.WarnContext(ctx, "acme.directory is not set, serving only uploaded certificates", "member", m.config.Member)
 	}
-	edgeRoots, err := roots("trusted_edge_roots_file", m.c.TrustedEdgeRootsFile)
+	edgeRoots, err := loadRoots("trusted_edge_roots_file", m.config.TrustedEdgeRootsFile)
 	if err != nil {
 		return err
 	}
-	challenges := &hosts.Challenges{State: m.state, Proposer: m.raft, Fetch: m.lib.Blob, Now: utcNow, Logger: m.tel.Logger, Servers: m.c.DNS.outside()}
-	authorities, err := m.authorities(challenges)
+	challenges := &hosts.Challenges{State: m.state, Proposer: m.raft, Fetch: m.library.Blob, Now: utcNow, Logger: m.tel.Logger, Servers: m.config.DNS.externalServers()}
+	cas, err := m.configuredCAs(challenges)
 	if err != nil {
 		return err
 	}
-	if len(authorities) > 0 {
-		m.revocations = &revocations.Loop{State: m.state, Proposer: m.raft, Authority: revokers(authorities), Logger: m.tel.Logger, Now: utcNow}
+	if len(cas) > 0 {
+		m.revocations = &revocations.Loop{State: m.state, Proposer: m.raft, Authority: revokers(cas), Logger: m.tel.Logger, Now: utcNow}
 	}
 	m.hosts, err = hosts.New(hosts.Options{
-		State: m.state, Proposer: m.raft, Fetch: m.lib.Blob, Resolver: m.check, Authorities: authorities, Challenges: challenges,
-		Sealer: m.keys.Sealer, Handshake: hosts.NewHandshake(edgeRoots, m.c.EdgeHTTPSPort), Roots: edgeRoots, Telemetry: m.tel,
+		State: m.state, Proposer: m.raft, Fetch: m.library.Blob, Resolver: m.resolver, Authorities: cas, Challenges: challenges,
+		Sealer: m.keys.Sealer, Handshake: hosts.NewHandshake(edgeRoots, m.config.EdgeHTTPSPort), Roots: edgeRoots, Telemetry: m.tel,
 	})
 	return err
 }
 
-// revokers finds the authority that revokes what it issued.
-func revokers(authorities []hosts.Authority) func(string) revocations.Authority {
+// revokers returns a lookup from ACME directory to the CA that revokes its certificates. It defaults to the first CA.
+func revokers(cas []hosts.Authority) func(string) revocations.Authority {
 	var first revocations.Authority
 	known := map[string]revocations.Authority{}
-	for _, a := range authorities {
+	for _, a := range cas {
 		if r, ok := a.Issuer.(revocations.Authority); ok {
 			if known[a.Directory] = r; first == nil {
 				first = r
@@ -59,7 +59,7 @@ func revokers(authorities []hosts.Authority) func(string) revocations.Authority 
 	}
 }
 
-// externalAccount is nil for a CA that demands none.
+// externalAccount returns the external account binding, or nil if none is configured.
 func (a ACME) externalAccount(field string) (*issuance.ExternalAccount, error) {
 	if a.ExternalAccountID == "" {
 		return nil, nil
@@ -71,22 +71,22 @@ func (a ACME) externalAccount(field string) (*issuance.ExternalAccount, error) {
 	return &issuance.ExternalAccount{KeyID: a.ExternalAccountID, MACKey: strings.TrimRight(strings.TrimSpace(string(key)), "=")}, nil
 }
 
-// recheck makes the leader look at a host at once; on other members it has no effect.
+// recheck schedules an immediate check of a host. It only has an effect on the leader.
 func (m *member) recheck(h fleet.HostName) {
 	if m.hosts != nil {
 		m.hosts.Check(h)
 	}
 }
 
-// visited makes the leader look at the DNS of a host that has a visitor and no certificate.
-func (m *member) visited(h fleet.HostName) {
+// onHostVisited schedules a DNS check of a host that received traffic but has no certificate.
+func (m *member) onHostVisited(h fleet.HostName) {
 	if m.hosts != nil {
 		m.hosts.Visited(h)
 	}
 }
 
-// roots reads the certificates of a file; nil, the system's, without one.
-func roots(field, file string) (*x509.CertPool, error) {
+// loadRoots reads a PEM certificate pool. It returns nil, meaning the system roots, if file is empty.
+func loadRoots(field, file string) (*x509.CertPool, error) {
 	if file == "" {
 		return nil, nil
 	}
@@ -96,7 +96,7 @@ func roots(field, file string) (*x509.CertPool, error) {
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(pem) {
-		return nil, fleet.Invalid(field, "%s: %s holds no PEM certificate", field, file)
+		return nil, fleet.Invalid(field, "%s: %s contains no PEM certificate", field, file)
 	}
 	return pool, nil
 }

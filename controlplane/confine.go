@@ -14,20 +14,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// memory is where a confined program may write: uploads of a request, for example, while rules look at them.
-const memory = "/dev/shm"
+// sandboxTempDir is the only directory that a sandboxed binary may write to, for example to buffer uploads during
+// inspection.
+const sandboxTempDir = "/dev/shm"
 
-// system is what a program needs of the machine to start.
-var system = []landlock.Rule{
+// systemRules grant the file access that a binary needs to start.
+var systemRules = []landlock.Rule{
 	landlock.RODirs("/usr", "/lib", "/lib64", "/bin").IgnoreIfMissing(),
 	landlock.ROFiles("/etc/ld.so.cache", "/dev/urandom").IgnoreIfMissing(),
 	landlock.RWFiles("/dev/null").IgnoreIfMissing(),
-	landlock.RWDirs(memory).IgnoreIfMissing(),
+	landlock.RWDirs(sandboxTempDir).IgnoreIfMissing(),
 }
 
-// startConfined starts a program that can read no file of this machine but the system's and those given, writes to memory alone, and opens no
-// TCP connection: it is that of edge nodes, and has no business with the member's keys. Kernels do of this what they can: Linux before 6.7
-// lets it connect, before 5.13 it is not confined at all, which probeSandbox reports.
+// startConfined starts cmd in a Landlock sandbox, which isolates edgenode binaries from the member's keys. The process
+// can read only system files and the given files, can write only to sandboxTempDir, and cannot use TCP. Enforcement is
+// best effort: TCP is unrestricted before Linux 6.7, and there is no sandbox before 5.13. probeSandbox reports this.
 func startConfined(cmd *exec.Cmd, files ...string) error {
 	return onDisposableThread(func() error {
 		if err := restrictThread(landlock.ROFiles(append(files, cmd.Path)...)); err != nil {
@@ -49,7 +50,7 @@ func onDisposableThread(f func() error) error {
 
 // restrictThread confines the calling thread and its future children. It does nothing if Landlock is unavailable.
 func restrictThread(extra ...landlock.Rule) (err error) {
-	fd, flags, err := landlock.V5.BestEffort().NewRulesetFD(append(extra, system...)...)
+	fd, flags, err := landlock.V5.BestEffort().NewRulesetFD(append(extra, systemRules...)...)
 	if err != nil || fd < 0 {
 		return err
 	}

@@ -27,25 +27,24 @@ func (c Config) openConsensus(t trust, allow mtls.Allow, machine raft.FSM, tel *
 	})
 }
 
-// raftTLS is how this member connects to the Raft ports of others.
+// raftTLS returns the TLS configuration for dialing other members' Raft ports.
 func (t trust) raftTLS(allow mtls.Allow) *tls.Config {
 	return mtls.ClientTLS(t.source, t.memberCA, mtls.MemberServerName(t.Cluster), allow)
 }
 
-// proposer is Raft as the API and the leader's loops see it.
+// proposer adapts the Raft node for the API and the leader loops.
 type proposer struct {
 	node   *consensus.Node
 	member fleet.MemberID
-	// state knows the members; nil before there is one.
+	// state provides the member list. It is nil during bootstrap.
 	state *state.Store
-	// raftTLS proves to another member's Raft port who this one is.
+	// raftTLS authenticates this member to other members' Raft ports.
 	raftTLS *tls.Config
-	// membership is held while a member is admitted or removed: an announcement that is under way must not bring back who is
-	// removed meanwhile.
+	// membership serializes admission and removal, so that an in-flight announcement cannot re-add a removed member.
 	membership *sync.Mutex
 }
 
-// Propose commits a command and returns what the state machine answered.
+// Propose commits a command and returns the state machine's result.
 func (p proposer) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
 	h, err := command.Hold(h, b, p.members)
 	if err != nil {
@@ -55,13 +54,13 @@ func (p proposer) Propose(ctx context.Context, h command.Header, b command.Body)
 	if err != nil {
 		return nil, err
 	}
-	answer, _, err := p.node.Apply(ctx, entry)
+	result, _, err := p.node.Apply(ctx, entry)
 	if err != nil {
 		return nil, err
 	}
-	r, ok := answer.(fsm.Result)
+	r, ok := result.(fsm.Result)
 	if !ok {
-		return nil, fmt.Errorf("apply %s: unexpected answer %T", b.Type(), answer)
+		return nil, fmt.Errorf("apply %s: unexpected result %T", b.Type(), result)
 	}
 	if r.Err != nil {
 		return nil, r.Err
@@ -69,10 +68,10 @@ func (p proposer) Propose(ctx context.Context, h command.Header, b command.Body)
 	return r.Object, nil
 }
 
-// members are those that must understand what is proposed.
+// members returns the members that must be able to decode a proposed command.
 func (p proposer) members() []fleet.Member {
 	if p.state == nil {
-		return nil // there is nobody else yet
+		return nil // no other members yet
 	}
 	return p.state.Read().Members()
 }
@@ -80,10 +79,10 @@ func (p proposer) members() []fleet.Member {
 // ReadIndex waits until the local state includes everything committed before the call.
 func (p proposer) ReadIndex(ctx context.Context) (uint64, error) { return p.node.ReadIndex(ctx) }
 
-// Settled waits until the local state, of the leader, includes everything committed before it led.
-func (p proposer) Settled(ctx context.Context) error { return p.node.WaitCaughtUp(ctx) }
+// WaitCaughtUp waits until the leader has applied all entries committed in earlier terms.
+func (p proposer) WaitCaughtUp(ctx context.Context) error { return p.node.WaitCaughtUp(ctx) }
 
-// Leader names the leader and whether it is this member.
+// Leader returns the ID of the leader and whether it is this member.
 func (p proposer) Leader() (fleet.MemberID, bool) {
 	id, _, ok := p.node.Leader()
 	if !ok {
@@ -92,13 +91,13 @@ func (p proposer) Leader() (fleet.MemberID, bool) {
 	return id, id == p.member && p.node.IsLeader()
 }
 
-// Status is Raft's term and last index.
+// Status returns the Raft term and last log index.
 func (p proposer) Status() (term, index uint64) {
 	s := p.node.Stats()
 	return s.Term, s.LastIndex
 }
 
-// Suffrage lists the members of the Raft configuration.
+// Suffrage returns the suffrage of each member in the Raft configuration.
 func (p proposer) Suffrage() (map[fleet.MemberID]string, error) {
 	servers, err := p.node.Servers()
 	if err != nil {
@@ -111,10 +110,10 @@ func (p proposer) Suffrage() (map[fleet.MemberID]string, error) {
 	return m, nil
 }
 
-// voters counts the voting members.
+// voters returns the number of voters.
 func (p proposer) voters() int {
 	n := 0
-	servers, _ := p.node.Servers() // an error reads as no voters: nothing is acknowledged
+	servers, _ := p.node.Servers() // an error yields zero voters, so no events are acknowledged
 	for _, s := range servers {
 		if s.Suffrage == consensus.Voter {
 			n++
@@ -123,13 +122,13 @@ func (p proposer) voters() int {
 	return n
 }
 
-// Admit adds a member to the Raft configuration without a vote, or changes the address of one that is there, if this
-// member can reach it and known does not object: a member that cannot be reached would never vote, and nobody would know
-// why. Its vote comes from autopilot.
-func (p proposer) Admit(ctx context.Context, id fleet.MemberID, addr string, known func() error) error {
+// Admit adds a member to the Raft configuration as a nonvoter or updates its address, provided that validate succeeds.
+// It rejects an unreachable member, which would otherwise silently never be promoted. Autopilot promotes the member
+// later.
+func (p proposer) Admit(ctx context.Context, id fleet.MemberID, addr string, validate func() error) error {
 	p.membership.Lock()
 	defer p.membership.Unlock()
-	if err := known(); err != nil {
+	if err := validate(); err != nil {
 		return err
 	}
 	servers, err := p.node.Servers()
@@ -138,22 +137,22 @@ func (p proposer) Admit(ctx context.Context, id fleet.MemberID, addr string, kno
 	}
 	for _, s := range servers {
 		if s.ID == id && s.Address == addr {
-			return p.node.AddNonvoter(ctx, id, addr) // which makes sure of it
+			return p.node.AddNonvoter(ctx, id, addr) // confirms that the configuration is committed
 		}
 	}
-	if err := p.reach(ctx, addr); err != nil {
-		return fleet.NewError(fleet.ErrConflict, "raft", "the Raft port of member %s, %s, cannot be reached from member %s, which leads: open it between all members (%v)", id, addr, p.member, err)
+	if err := p.probeRaft(ctx, addr); err != nil {
+		return fleet.NewError(fleet.ErrConflict, "raft", "the Raft port of member %s at %s cannot be reached from leader %s: open the port between all members (%v)", id, addr, p.member, err)
 	}
 	return p.node.AddNonvoter(ctx, id, addr)
 }
 
-// TransferLeadership hands leadership to a voter, or to any with an empty id.
+// TransferLeadership transfers leadership to the given voter, or to any voter if to is empty.
 func (p proposer) TransferLeadership(ctx context.Context, to fleet.MemberID) error {
 	return p.node.TransferLeadership(ctx, to)
 }
 
-// reach connects to another member's Raft port as Raft would.
-func (p proposer) reach(ctx context.Context, addr string) error {
+// probeRaft completes a TLS handshake with another member's Raft port.
+func (p proposer) probeRaft(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	conn, err := (&tls.Dialer{Config: p.raftTLS}).DialContext(ctx, "tcp", addr)
@@ -163,9 +162,9 @@ func (p proposer) reach(ctx context.Context, addr string) error {
 	return conn.Close()
 }
 
-// Remove takes a member out of the cluster, if a majority of the voters that remain can be reached: else nothing could be
-// committed after it, nor could it be taken back. retire, if set, removes it from the state, which comes first: from then
-// on nobody lets it in again, and whoever leads next finishes the rest.
+// Remove removes a member from the cluster. It requires a majority of the remaining voters to be reachable, because the
+// cluster would otherwise lose quorum irreversibly. retire, if not nil, first removes the member from the state. From
+// then on the member cannot rejoin, and any later leader completes the removal.
 func (p proposer) Remove(ctx context.Context, id fleet.MemberID, retire func() error) error {
 	p.membership.Lock()
 	defer p.membership.Unlock()
@@ -173,24 +172,25 @@ func (p proposer) Remove(ctx context.Context, id fleet.MemberID, retire func() e
 	if err != nil {
 		return err
 	}
-	there, remain, away := false, 0, []string{}
+	found, remaining, unreachable := false, 0, []string{}
 	for _, s := range servers {
-		there = there || s.ID == id
+		found = found || s.ID == id
 	}
 	for _, s := range servers {
-		if !there || s.ID == id || s.Suffrage != consensus.Voter {
+		if !found || s.ID == id || s.Suffrage != consensus.Voter {
 			continue
 		}
-		remain++
-		if s.ID != p.member && p.reach(ctx, s.Address) != nil {
-			away = append(away, string(s.ID))
+		remaining++
+		if s.ID != p.member && p.probeRaft(ctx, s.Address) != nil {
+			unreachable = append(unreachable, string(s.ID))
 		}
 	}
-	if len(away) > 0 && 2*len(away) >= remain {
-		return fleet.NewError(fleet.ErrConflict, "member", "without member %s, %d members would remain and %s cannot be reached: start or remove those first, or the cluster loses its quorum", id, remain, strings.Join(away, ", "))
+	if len(unreachable) > 0 && 2*len(unreachable) >= remaining {
+		return fleet.NewError(fleet.ErrConflict, "member", "removing member %s would leave %d voters, and %s cannot be reached: start or remove the unreachable "+
+			"members first to avoid losing quorum", id, remaining, strings.Join(unreachable, ", "))
 	}
-	if there && remain == 0 {
-		return fleet.NewError(fleet.ErrConflict, "member", "member %s is the last voter: add another before removing it", id)
+	if found && remaining == 0 {
+		return fleet.NewError(fleet.ErrConflict, "member", "member %s is the last voter: add another voter before removing it", id)
 	}
 	if retire != nil {
 		if err := retire(); err != nil {

@@ -22,60 +22,60 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// crash ends this process as a power cut would: nothing is handed over, closed or flushed.
+// crash kills the process without any cleanup, to simulate a power failure.
 func crash() {
-	_ = syscall.Kill(os.Getpid(), syscall.SIGKILL) // it does not return
+	_ = syscall.Kill(os.Getpid(), syscall.SIGKILL) // does not return
 }
 
-// crasher is what the API may call; nil unless this member takes part in drills.
+// crasher returns the crash hook for the API, or nil if drills are disabled.
 func (m *member) crasher() func() {
-	if !m.c.Drills {
+	if !m.config.Drills {
 		return nil
 	}
 	return crash
 }
 
 const (
-	// rehearsalTimeout bounds one restore drill.
-	rehearsalTimeout = 30 * time.Minute
-	rehearsalPrefix  = "drill-"
-	scratchPrefix    = "backup-"
-	uploadPrefix     = "upload-" // of package api
-	// nowhere is the address of a cluster of one, which nobody connects to.
-	nowhere = "127.0.0.1:1"
+	// restoreDrillTimeout limits one restore drill.
+	restoreDrillTimeout = 30 * time.Minute
+	drillPrefix         = "drill-"
+	scratchPrefix       = "backup-"
+	uploadPrefix        = "upload-" // used by package api
+	// unusedAddr is the advertised address of a drill's single-member cluster. It is never dialed.
+	unusedAddr = "127.0.0.1:1"
 )
 
-// tidy removes what was under way when this member was killed: copies of the state, the keys of a drill.
-func (c Config) tidy() error {
-	for _, prefix := range []string{rehearsalPrefix, scratchPrefix, uploadPrefix} {
-		left, _ := filepath.Glob(c.path(prefix + "*")) // the only error is a bad pattern
-		for _, path := range left {
+// removeTempFiles deletes the state copies, uploads and drill keys that a killed process left behind.
+func (c Config) removeTempFiles() error {
+	for _, prefix := range []string{drillPrefix, scratchPrefix, uploadPrefix} {
+		paths, _ := filepath.Glob(c.path(prefix + "*")) // Glob only fails on a bad pattern
+		for _, path := range paths {
 			if err := os.RemoveAll(path); err != nil {
-				return fmt.Errorf("remove what was left behind: %w", err)
+				return fmt.Errorf("remove temporary files: %w", err)
 			}
 		}
 	}
 	return nil
 }
 
-// drillLoop carries out restore drills on the leader: the others are carried out by whoever asked for them. One that a
-// leader did not finish has failed: were it begun anew, a drill that uses up memory or disk would end one leader after
-// the other.
+// drillLoop runs restore drills on the leader. Other drills are run by the client that requested them. A drill that a
+// previous leader started is marked failed instead of retried, because a drill that exhausts memory or disk would crash
+// each leader in turn.
 func (m *member) drillLoop(ctx context.Context) error {
-	for _, d := range m.restoreDrills() {
+	for _, d := range m.runningRestoreDrills() {
 		if d.Detail == "" {
-			continue // it was not begun
+			continue // not started yet
 		}
-		d.Detail += "; it was broken off: that member ended, or leads no more. Look at its log and memory, then run it again"
+		d.Detail += "; interrupted because the member exited or lost leadership: check its log and memory, then run it again"
 		d.State, d.EndedAt = fleet.DrillFailed, utcNow()
-		if _, err := m.record(ctx, d); err != nil {
+		if _, err := m.saveDrill(ctx, d); err != nil {
 			return err
 		}
 	}
 	for {
 		ws := m.state.Watch(state.Drills)
-		for _, d := range m.restoreDrills() {
-			if err := m.restoreDrill(ctx, d); err != nil {
+		for _, d := range m.runningRestoreDrills() {
+			if err := m.runRestoreDrill(ctx, d); err != nil {
 				return err
 			}
 		}
@@ -85,70 +85,70 @@ func (m *member) drillLoop(ctx context.Context) error {
 	}
 }
 
-// restoreDrills are those that have not ended.
-func (m *member) restoreDrills() []fleet.Drill {
+// runningRestoreDrills returns the unfinished restore drills.
+func (m *member) runningRestoreDrills() []fleet.Drill {
 	return slices.DeleteFunc(m.state.Read().Drills(), func(d fleet.Drill) bool {
 		return d.Kind != fleet.DrillRestore || d.State != fleet.DrillRunning
 	})
 }
 
-// record writes how a drill stands, unless somebody else changed it.
-func (m *member) record(ctx context.Context, d fleet.Drill) (fleet.Drill, error) {
-	answer, err := m.raft.Propose(ctx, leader.Header("drill", utcNow()), command.DrillPut{Put: command.Put{IfRevision: d.Revision}, Drill: d})
-	if now, ok := answer.(fleet.Drill); ok {
-		d = now
+// saveDrill stores d unless it was modified concurrently.
+func (m *member) saveDrill(ctx context.Context, d fleet.Drill) (fleet.Drill, error) {
+	result, err := m.raft.Propose(ctx, leader.Header("drill", utcNow()), command.DrillPut{Put: command.Put{IfRevision: d.Revision}, Drill: d})
+	if saved, ok := result.(fleet.Drill); ok {
+		d = saved
 	}
 	return d, err
 }
 
-// restoreDrill says that it begins, rehearses, and records what was measured.
-func (m *member) restoreDrill(ctx context.Context, d fleet.Drill) error {
-	began := time.Now()
-	d.Detail = fmt.Sprintf("member %s restores the newest backup", m.c.Member)
-	d, err := m.record(ctx, d)
+// runRestoreDrill marks the drill as started, performs a test restore, and records the result.
+func (m *member) runRestoreDrill(ctx context.Context, d fleet.Drill) error {
+	start := time.Now()
+	d.Detail = fmt.Sprintf("member %s is restoring the newest backup", m.config.Member)
+	d, err := m.saveDrill(ctx, d)
 	if err != nil {
-		return changed(err)
+		return ignoreConflict(err)
 	}
-	limited, cancel := context.WithTimeout(ctx, rehearsalTimeout)
+	drillCtx, cancel := context.WithTimeout(ctx, restoreDrillTimeout)
 	defer cancel()
-	result, err := m.rehearse(limited, began)
+	result, err := m.testRestore(drillCtx, start)
 	if ctx.Err() != nil {
-		return nil //nolint:nilerr // the next leader says that it was broken off
+		return nil //nolint:nilerr // the next leader marks the drill as interrupted
 	}
-	d.RTO, d.EndedAt = time.Since(began).Milliseconds(), utcNow()
+	d.RTO, d.EndedAt = time.Since(start).Milliseconds(), utcNow()
 	if d.Target, d.RPO, d.Detail, d.State = result.from, result.rpo.Milliseconds(), result.detail, fleet.DrillPassed; err != nil {
 		text := err.Error()
 		d.State, d.Detail = fleet.DrillFailed, text[:min(len(text), 500)]
 	}
-	m.tel.Logger.InfoContext(ctx, "restore drill ended", "drill", d.ID, "state", d.State, "rto_ms", d.RTO, "rpo_ms", d.RPO)
-	_, err = m.record(ctx, d)
-	return changed(err)
+	m.tel.Logger.InfoContext(ctx, "restore drill finished", "drill", d.ID, "state", d.State, "rto_ms", d.RTO, "rpo_ms", d.RPO)
+	_, err = m.saveDrill(ctx, d)
+	return ignoreConflict(err)
 }
 
-// changed is err, but for somebody else having changed the drill.
-func changed(err error) error {
+// ignoreConflict returns err unless it reports a concurrent modification.
+func ignoreConflict(err error) error {
 	if errors.Is(err, fleet.ErrConflict) || errors.Is(err, fleet.ErrChanged) {
 		return nil
 	}
 	return err
 }
 
-type rehearsal struct {
-	// from names the backup, rpo is how old it was when the drill began: what would be lost.
+type restoreResult struct {
+	// from names the backup. rpo is its age at the start of the drill, the window of potential data loss.
 	from   string
 	rpo    time.Duration
 	detail string
 }
 
-// rehearse brings the newest backup back as a cluster of one, in a directory of its own that is thrown away, and makes
-// it acknowledge a write. Every byte of the backup is verified on the way, and the state has to be the same before and
-// after the new cluster read it from its own disk. The state is in memory twice meanwhile.
-func (m *member) rehearse(ctx context.Context, began time.Time) (out rehearsal, err error) {
+// testRestore restores the newest backup as a single-member cluster in a temporary directory and commits a write to it.
+// It verifies the whole backup and checks that the state hash is unchanged after the new cluster starts from disk. It
+// needs memory for a second copy of the state.
+func (m *member) testRestore(ctx context.Context, start time.Time) (out restoreResult, err error) {
 	if err := m.keys.Check(); err != nil {
 		return out, err
 	}
 	out.from = "no backup"
-	file, err := m.openNewest(ctx, &out)
+	file, err := m.openNewestBackup(ctx, &out)
 	if err != nil {
 		return out, err
 	}
@@ -156,22 +156,22 @@ func (m *member) rehearse(ctx context.Context, began time.Time) (out rehearsal, 
 	if err = errors.Join(err, file.Close()); err != nil {
 		return out, err
 	}
-	out.rpo = max(0, began.Sub(loaded.Envelope.Time))
-	if err := room(m.c.DataDir, noFree+2*uint64(loaded.Envelope.Bytes)); err != nil {
+	out.rpo = max(0, start.Sub(loaded.Envelope.Time))
+	if err := requireSpace(m.config.DataDir, criticalFreeBytes+2*uint64(loaded.Envelope.Bytes)); err != nil {
 		return out, err
 	}
-	dir, err := os.MkdirTemp(m.c.DataDir, rehearsalPrefix+"*")
+	dir, err := os.MkdirTemp(m.config.DataDir, drillPrefix+"*")
 	if err != nil {
-		return out, fmt.Errorf("make a directory for the drill: %w", err)
+		return out, fmt.Errorf("create drill directory: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	c := m.c
-	c.DataDir, c.Advertise, c.RaftListen = filepath.Join(dir, "data"), "127.0.0.1", nowhere
-	if _, err := c.requireEmpty("drill"); err != nil { // which makes it
+	c := m.config
+	c.DataDir, c.Advertise, c.RaftListen = filepath.Join(dir, "data"), "127.0.0.1", unusedAddr
+	if _, err := c.requireEmpty("drill"); err != nil { // also creates the directory
 		return out, err
 	}
-	var made FromSnapshot
-	if err := c.rebuild(&made, loaded, Rebirth{Now: time.Now()}); err != nil {
+	var restored FromSnapshot
+	if err := c.restore(&restored, loaded, RecoverOptions{Now: time.Now()}); err != nil {
 		return out, fmt.Errorf("restore %s: %w", out.from, err)
 	}
 	want, err := loaded.State.Read().Hash()
@@ -179,12 +179,12 @@ func (m *member) rehearse(ctx context.Context, began time.Time) (out rehearsal, 
 		return out, err
 	}
 	loaded.State = nil
-	out.detail = fmt.Sprintf("index %d; state hash %s, as in the backup and after the restored member started", made.Envelope.Index, made.Envelope.StateHash)
-	return out, c.comesUp(ctx, want)
+	out.detail = fmt.Sprintf("index %d; state hash %s verified against the backup and after the restored member started", restored.Envelope.Index, restored.Envelope.StateHash)
+	return out, c.verifyRestored(ctx, want)
 }
 
-// openNewest opens the newest backup, or a snapshot made now where none are scheduled.
-func (m *member) openNewest(ctx context.Context, out *rehearsal) (io.ReadCloser, error) {
+// openNewestBackup opens the newest backup, or takes a snapshot if no backups are scheduled.
+func (m *member) openNewestBackup(ctx context.Context, out *restoreResult) (io.ReadCloser, error) {
 	if m.backups != nil {
 		b, r, err := m.backups.Newest(ctx)
 		if err == nil {
@@ -192,12 +192,12 @@ func (m *member) openNewest(ctx context.Context, out *rehearsal) (io.ReadCloser,
 		}
 		return r, err
 	}
-	out.from = "a snapshot made for the drill: no backups are scheduled"
-	f, err := os.CreateTemp(m.c.DataDir, scratchPrefix+"*")
+	out.from = "a snapshot taken for the drill: no backups are scheduled"
+	f, err := os.CreateTemp(m.config.DataDir, scratchPrefix+"*")
 	if err != nil {
-		return nil, fmt.Errorf("make snapshot: %w", err)
+		return nil, fmt.Errorf("create snapshot: %w", err)
 	}
-	err = os.Remove(f.Name()) // it goes with its last user
+	err = os.Remove(f.Name()) // unlinked, so the space is freed on close
 	if err == nil {
 		_, err = m.snapshot(f)
 	}
@@ -205,24 +205,24 @@ func (m *member) openNewest(ctx context.Context, out *rehearsal) (io.ReadCloser,
 		_, err = f.Seek(0, io.SeekStart)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("make snapshot: %w", err), f.Close())
+		return nil, errors.Join(fmt.Errorf("create snapshot: %w", err), f.Close())
 	}
 	return f, nil
 }
 
-// comesUp starts the restored member of c from its disk, compares its state, and makes it acknowledge a write.
-func (c Config) comesUp(ctx context.Context, want string) (err error) {
-	ms, err := c.membership()
+// verifyRestored starts the restored member from disk, compares its state hash, and commits a write.
+func (c Config) verifyRestored(ctx context.Context, want string) (err error) {
+	ms, err := c.loadMembership()
 	if err != nil {
 		return err
 	}
-	t, err := c.trust(ms)
+	t, err := c.loadTrust(ms)
 	if err != nil {
 		return err
 	}
 	store, allow := state.New(), mtls.MembersOnly(t.Cluster)
 	node, err := consensus.Open(consensus.Options{
-		Dir: c.path("raft"), Member: c.Member, Bind: "127.0.0.1:0", Advertise: nowhere, FSM: fsm.New(store), Telemetry: observability.Discard(),
+		Dir: c.path("raft"), Member: c.Member, Bind: "127.0.0.1:0", Advertise: unusedAddr, FSM: fsm.New(store), Telemetry: observability.Discard(),
 		ServerTLS: mtls.ServerTLS(t.source, t.memberCA, allow), ClientTLS: t.raftTLS(allow),
 		ElectionTimeout: c.RaftTimeout, HeartbeatTimeout: c.RaftTimeout,
 	})
@@ -230,7 +230,7 @@ func (c Config) comesUp(ctx context.Context, want string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, node.Close(context.WithoutCancel(ctx))) }()
-	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout)
+	ctx, cancel := context.WithTimeout(ctx, restoreDrillTimeout)
 	defer cancel()
 	done, stop := context.WithCancel(ctx)
 	defer stop()
@@ -241,14 +241,14 @@ func (c Config) comesUp(ctx context.Context, want string) (err error) {
 			return err
 		}
 		if got != want {
-			return fleet.NewError(fleet.ErrCorrupt, "snapshot", "the restored cluster has the state hash %.12s, not %.12s, which it was restored with", got, want)
+			return fleet.NewError(fleet.ErrCorrupt, "snapshot", "the restored cluster has state hash %.12s, expected %.12s", got, want)
 		}
-		mark := fleet.Drill{ID: "drill-restored", Kind: fleet.DrillRestore, State: fleet.DrillPassed}
-		_, err = proposer{node: node}.Propose(ctx, leader.Header("drill", utcNow()), command.DrillPut{Put: command.Put{Create: true}, Drill: mark})
+		marker := fleet.Drill{ID: "drill-restored", Kind: fleet.DrillRestore, State: fleet.DrillPassed}
+		_, err = proposer{node: node}.Propose(ctx, leader.Header("drill", utcNow()), command.DrillPut{Put: command.Put{Create: true}, Drill: marker})
 		return err
 	})
 	if err == nil && ctx.Err() != nil {
-		err = fleet.NewError(fleet.ErrTimeout, "", "the restored cluster did not come up within %s", rehearsalTimeout)
+		err = fleet.NewError(fleet.ErrTimeout, "", "the restored cluster did not start within %s", restoreDrillTimeout)
 	}
 	return err
 }

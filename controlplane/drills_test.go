@@ -56,7 +56,7 @@ func TestARestoreDrillBringsTheNewestBackupBackOnTheSide(t *testing.T) {
 	}
 	c.members[0].stop(t)
 	first, dir := c.members[0].config, filepath.Join(t.TempDir(), "backups")
-	first.Backup = controlplane.Backup{To: "file://" + dir, Every: time.Hour, Keep: 3}
+	first.Backup = controlplane.Backup{Destination: "file://" + dir, Interval: time.Hour, Retain: 3}
 	left := filepath.Join(first.DataDir, "drill-left") // by a leader that was killed
 	if err := os.MkdirAll(left, 0o700); err != nil {
 		t.Fatal(err)

@@ -10,26 +10,27 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// envName is what an environment variable is called.
+// envName matches a valid environment variable name.
 var envName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,127}$`)
 
-// maxDSN bounds the file with a connection string.
+// maxDSN limits the size of the connection string file in bytes.
 const maxDSN = 16 << 10
 
 func (e Events) validate() error {
 	p := e.Postgres
 	switch {
 	case p.DSNFile != "" && p.DSNEnv != "":
-		return fleet.Invalid("events.postgres.dsn_env", "dsn_file is set too: give one of them")
+		return fleet.Invalid("events.postgres.dsn_env", "dsn_file and dsn_env are mutually exclusive")
 	case p.DSNFile != "" && !filepath.IsAbs(p.DSNFile):
 		return fleet.Invalid("events.postgres.dsn_file", "%q is not an absolute path", p.DSNFile)
 	case p.DSNEnv != "" && !envName.MatchString(p.DSNEnv):
-		return fleet.Invalid("events.postgres.dsn_env", "%d characters that are no name of an environment variable, such as EDGEFLEET_EVENTS_DSN: the connection string itself has no place in this file", len(p.DSNEnv))
+		return fleet.Invalid("events.postgres.dsn_env", "the value (%d characters) is not an environment variable name such as EDGEFLEET_EVENTS_DSN: do not "+
+			"put the connection string in this file", len(p.DSNEnv))
 	}
 	return nil
 }
 
-// open returns where the PostgreSQL is; nil if events are kept by each member.
+// open returns the PostgreSQL settings, or nil if each member stores events locally.
 func (p EventsPostgres) open() (*events.Postgres, error) {
 	switch {
 	case p.DSNEnv != "":
@@ -41,14 +42,14 @@ func (p EventsPostgres) open() (*events.Postgres, error) {
 	case p.DSNFile != "":
 		info, err := os.Stat(p.DSNFile)
 		if err == nil && info.Size() > maxDSN {
-			return nil, fleet.Invalid("events.postgres.dsn_file", "%s has %d bytes: a connection string has at most %d", p.DSNFile, info.Size(), maxDSN)
+			return nil, fleet.Invalid("events.postgres.dsn_file", "%s has %d bytes, but a connection string is limited to %d", p.DSNFile, info.Size(), maxDSN)
 		}
 		var b []byte
 		if err == nil {
 			b, err = os.ReadFile(p.DSNFile)
 		}
 		if err != nil {
-			return nil, fleet.Invalid("events.postgres.dsn_file", "cannot be read: %v", err)
+			return nil, fleet.Invalid("events.postgres.dsn_file", "cannot read the file: %v", err)
 		}
 		return &events.Postgres{DSN: strings.TrimSpace(string(b))}, nil
 	}

@@ -17,12 +17,12 @@ import (
 
 // IssueOwn signs the certificates of the member that c configures.
 func IssueOwn(c Config, rec fleet.ClusterRecord, kek *keyring.KEK, now time.Time) error {
-	return c.issueOwn(rec, kek, now)
+	return c.issueCertificates(rec, kek, now)
 }
 
 // RenewOwn is what a running member does with its certificates, member and API, now and then.
 func RenewOwn(c Config, cluster fleet.ClusterID, member, api *mtls.Source, k *keys.Keys, now time.Time) error {
-	return c.renewOwn(trust{membership: membership{Cluster: cluster}, source: member, apiSource: api}, k, now)
+	return c.renewCertificates(trust{membership: membership{Cluster: cluster}, source: member, apiSource: api}, k, now)
 }
 
 // ZoneOf is the edge zone as a member with that state answers it.
@@ -43,9 +43,9 @@ func RunLooking(ctx context.Context, c Config, p KEKProvider, every time.Duratio
 
 // CheckRuleset has the programs of edge nodes load a rule set: c's own, and those of releases that nodes run.
 func CheckRuleset(ctx context.Context, c Config, s *state.Store, p *blobs.Programs, content []byte) error {
-	m := &member{c: c, state: s, programs: p, judging: make(chan struct{}, 1)}
+	m := &member{config: c, state: s, binaries: p, edgenodeSlot: make(chan struct{}, 1)}
 	return m.checkRuleset(ctx, content)
 }
 
 // LeadsHere is what a finding says of where visitors go.
-func LeadsHere(traffic fleet.DNSVerdict) (bool, error) { return leadsHere(traffic) }
+func LeadsHere(traffic fleet.DNSVerdict) (bool, error) { return routesToEdge(traffic) }

@@ -23,28 +23,29 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// initTimeout bounds the first election and commit, which involve this member only.
+// initTimeout limits the first election and commit, which involve only this member.
 const initTimeout = 30 * time.Second
 
-// Initialized is what init made, to be shown once.
+// Initialized is the result of Init. Its secrets are displayed only once.
 type Initialized struct {
 	Cluster fleet.ClusterID
-	// Token is the first operator token; TokenFile holds it too, mode 0600.
+	// Token is the first operator token. It is also written to TokenFile with mode 0600.
 	Token, TokenFile string
-	// KEKFile holds the key-encryption key that the other members need; RecoveryFile the recovery key to keep offline.
+	// KEKFile contains the key-encryption key that the other members need. RecoveryFile contains the recovery key, to
+	// be stored offline.
 	KEKFile, RecoveryFile string
-	// CACert is the API's certificate authority, for fleetctl.
+	// CACert is the path of the API CA certificate, for fleetctl.
 	CACert string
 }
 
-// Init makes a cluster of one member in the configured data directory: CAs, keys, the first operator token. It refuses
-// a directory that is not empty, and leaves nothing behind when it fails.
+// Init creates a single-member cluster in the data directory, with its CAs, keys and first operator token. The
+// directory must be empty, and is left empty on failure.
 func Init(ctx context.Context, c Config) (out Initialized, err error) {
 	if c.ClusterZone == "" {
-		return out, fleet.Invalid("cluster_zone", "init needs cluster_zone: the DNS zone that will be delegated to the members, such as edge.example.net")
+		return out, fleet.Invalid("cluster_zone", "init requires cluster_zone: the DNS zone that will be delegated to the members, such as edge.example.net")
 	}
 	if c.KEKFile == "" {
-		return out, fleet.Invalid("kek_file", "init needs kek_file: where the key-encryption key is, or will be made")
+		return out, fleet.Invalid("kek_file", "init requires kek_file: the path of the key-encryption key, created if missing")
 	}
 	existed, err := c.requireEmpty("init")
 	if err != nil {
@@ -55,24 +56,24 @@ func Init(ctx context.Context, c Config) (out Initialized, err error) {
 			err = errors.Join(err, c.discard(existed))
 		}
 	}()
-	kek, err := c.makeKEK()
+	kek, err := c.ensureKEK()
 	if err != nil {
 		return out, err
 	}
 	id := make([]byte, 5)
 	if _, err := rand.Read(id); err != nil {
-		return out, fmt.Errorf("make cluster id: %w", err)
+		return out, fmt.Errorf("generate cluster ID: %w", err)
 	}
 	recoveryPub, recovery, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
-		return out, fmt.Errorf("make recovery key: %w", err)
+		return out, fmt.Errorf("generate recovery key: %w", err)
 	}
 	now := time.Now()
 	rec, err := keys.Generate(fleet.ClusterID("c-"+hex.EncodeToString(id)), c.ClusterZone, kek, recoveryPub, now)
 	if err != nil {
 		return out, err
 	}
-	if err := c.issueOwn(rec, kek, now); err != nil {
+	if err := c.issueCertificates(rec, kek, now); err != nil {
 		return out, err
 	}
 	m := membership{Cluster: rec.ID, Member: c.Member, Zone: rec.Zone, MemberCA: rec.MemberCA, NodeCA: rec.NodeCA, APICA: rec.APICA}
@@ -91,12 +92,12 @@ func Init(ctx context.Context, c Config) (out Initialized, err error) {
 		return out, err
 	}
 	out = Initialized{Cluster: rec.ID, Token: token, TokenFile: c.path(fileOperator), KEKFile: c.KEKFile, RecoveryFile: c.path(fileRecovery), CACert: c.path("api-ca.crt")}
-	return out, c.save(m)
+	return out, c.saveMembership(m)
 }
 
-// makeKEK loads the KEK that was given, or makes one.
-func (c Config) makeKEK() (*keyring.KEK, error) {
-	kek, err := c.kek()
+// ensureKEK loads the configured KEK, creating it if it does not exist.
+func (c Config) ensureKEK() (*keyring.KEK, error) {
+	kek, err := c.loadKEK()
 	if err != nil || kek != nil {
 		return kek, err
 	}
@@ -106,8 +107,8 @@ func (c Config) makeKEK() (*keyring.KEK, error) {
 	return kek, kek.Save(c.KEKFile)
 }
 
-// issueOwn signs this member's own certificates.
-func (c Config) issueOwn(rec fleet.ClusterRecord, kek *keyring.KEK, now time.Time) error {
+// issueCertificates issues this member's identity and API certificates.
+func (c Config) issueCertificates(rec fleet.ClusterRecord, kek *keyring.KEK, now time.Time) error {
 	k, err := keys.Open(rec, kek)
 	if err != nil {
 		return err
@@ -115,11 +116,11 @@ func (c Config) issueOwn(rec fleet.ClusterRecord, kek *keyring.KEK, now time.Tim
 	return errors.Join(c.issueMember(rec.ID, "", k, now), c.issueAPI(k, now))
 }
 
-// bootstrap starts Raft with this member alone and commits the first command.
+// bootstrap starts a single-voter Raft cluster and commits the initial commands.
 func (c Config) bootstrap(ctx context.Context, m membership, rec fleet.ClusterRecord) (token string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, initTimeout)
 	defer cancel()
-	t, err := c.trust(m)
+	t, err := c.loadTrust(m)
 	if err != nil {
 		return "", err
 	}
@@ -133,7 +134,7 @@ func (c Config) bootstrap(ctx context.Context, m membership, rec fleet.ClusterRe
 		return "", err
 	}
 	tok, text := api.NewToken(fleet.Token{
-		Role: fleet.RoleOperator, Comment: "made by init", Owner: fleet.OwnerUser, CreatedBy: fleet.OwnerUser,
+		Role: fleet.RoleOperator, Comment: "created by init", Owner: fleet.OwnerUser, CreatedBy: fleet.OwnerUser,
 	})
 	cmd := command.ClusterInit{Cluster: rec, Member: c.advertised(observability.Version), Token: tok}
 	owner := command.UserPut{Put: command.Put{Create: true}, ID: fleet.OwnerUser, Activated: true, Spec: fleet.UserSpec{
@@ -151,7 +152,7 @@ func (c Config) bootstrap(ctx context.Context, m membership, rec fleet.ClusterRe
 		return err
 	})
 	if err == nil && ctx.Err() != nil {
-		err = fleet.NewError(fleet.ErrTimeout, "", "the first election did not end within %s: is %s reachable from this host?", initTimeout, c.advertised("").Raft)
+		err = fleet.NewError(fleet.ErrTimeout, "", "the first election did not finish within %s: check that %s is reachable from this machine", initTimeout, c.advertised("").Raft)
 	}
 	return text, err
 }

@@ -13,15 +13,15 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// Join gets this member an identity in the cluster that the join token is of, from the member whose API is at address.
-// The token's pin proves that the answer comes from that cluster. The KEK reaches this host by other means.
+// Join obtains an identity for this member from the member API at address. The CA pin in the join token authenticates
+// the cluster. The KEK must be copied to this machine out of band.
 func Join(ctx context.Context, c Config, token, address string) (cluster fleet.ClusterID, err error) {
 	parts := strings.Split(strings.TrimSpace(token), ".")
 	if len(parts) != 4 || parts[0] != "efm1" {
 		return "", badJoinToken()
 	}
 	if host, port, err := net.SplitHostPort(address); err != nil || host == "" || port == "" {
-		return "", fleet.Invalid("address", "%q is not the API address of a member: give --address host:port, such as 203.0.113.1:8440", address)
+		return "", fleet.Invalid("address", "%q is not a member API address: pass --address host:port, such as 203.0.113.1:8440", address)
 	}
 	existed, err := c.requireEmpty("join")
 	if err != nil {
@@ -62,5 +62,5 @@ func Join(ctx context.Context, c Config, token, address string) (cluster fleet.C
 	if err := mtls.WriteIdentity(c.certFile("api"), c.keyFile("api"), []byte(got.APICertificate), apiKeyPEM); err != nil {
 		return "", err
 	}
-	return m.Cluster, c.save(m)
+	return m.Cluster, c.saveMembership(m)
 }

@@ -16,41 +16,41 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// KEKProvider is where the key-encryption key of a member comes from: the file or systemd credential that kek_file names, or
-// a key management service, which unwraps the key that it keeps for the cluster.
+// KEKProvider supplies a member's key-encryption key. It is either the file or systemd credential named by kek_file, or
+// a key management service that unwraps the key.
 type KEKProvider interface {
-	// Load returns the key, or an error that holds none of it. It is called at the start and now and then, never twice at one
-	// time, and its answer counts if it comes before ctx ends. fleet.ErrInvalid means that what is there is no key, which
-	// waiting does not cure; every other error, that the provider is away or refuses, and may be asked again.
+	// Load returns the key. It is called at startup and periodically, never concurrently, and a result after ctx is
+	// done is discarded. Errors must not contain key material. fleet.ErrInvalid means that the key is malformed and is
+	// permanent. All other errors are retried.
 	Load(ctx context.Context) (*keyring.KEK, error)
-	// String names the provider for people: "kek_file /etc/edgefleet/kek".
+	// String describes the provider in messages, for example "kek_file /etc/edgefleet/kek".
 	String() string
 }
 
 const (
-	// kekTimeout is how long a provider may take to answer.
+	// kekTimeout limits one call to the provider.
 	kekTimeout = 5 * time.Second
-	// kekLook is how often it is asked.
-	kekLook = 5 * time.Second
+	// kekPollInterval is the interval between calls to the provider.
+	kekPollInterval = 5 * time.Second
 )
 
-// kekFile is a provider that reads a file.
+// kekFile is a KEKProvider that reads a file.
 type kekFile string
 
-// Load reads the file. One that hangs, as on a file system that is away, is left behind: that is one goroutine, since
-// patient asks nobody twice.
+// Load reads the file. A read that hangs on an unavailable file system leaks at most one goroutine, because kekLoader
+// serializes calls.
 func (f kekFile) Load(context.Context) (*keyring.KEK, error) { return keyring.LoadKEK(string(f)) }
 
 func (f kekFile) String() string { return "kek_file " + string(f) }
 
-// kekCredential is a provider that reads a credential of systemd, which is there for as long as the service runs.
+// kekCredential is a KEKProvider that reads a systemd credential, which exists for the lifetime of the service.
 type kekCredential struct{ kekFile }
 
 func (c kekCredential) String() string {
-	return "kek_file " + string(c.kekFile) + " (the systemd credential " + filepath.Base(string(c.kekFile)) + ": LoadCredential in the service's unit says which file it is read from, at the service's start)"
+	return "kek_file " + string(c.kekFile) + " (systemd credential " + filepath.Base(string(c.kekFile)) + ", loaded at service start from the file named by LoadCredential in the unit)"
 }
 
-// provider is where kek_file says that the key is; nil without it.
+// provider returns the KEKProvider for kek_file, or nil if it is not set.
 func (c Config) provider() KEKProvider {
 	if c.KEKFile == "" {
 		return nil
@@ -61,145 +61,146 @@ func (c Config) provider() KEKProvider {
 	return kekFile(c.KEKFile)
 }
 
-// patient asks a provider, for as long as an answer may take. A provider that has not answered the last time is not asked
-// again until it does.
-type patient struct {
+// kekLoader calls a provider with a timeout. It does not start a call until the previous call has returned.
+type kekLoader struct {
 	provider KEKProvider
 	timeout  time.Duration
-	// free holds a token while nobody waits for the provider.
-	free chan struct{}
+	// idle contains a token while no call is in flight.
+	idle chan struct{}
 }
 
-func newPatient(p KEKProvider, timeout time.Duration) *patient {
-	free := make(chan struct{}, 1)
-	free <- struct{}{}
-	return &patient{p, timeout, free}
+func newKEKLoader(p KEKProvider, timeout time.Duration) *kekLoader {
+	idle := make(chan struct{}, 1)
+	idle <- struct{}{}
+	return &kekLoader{p, timeout, idle}
 }
 
-func (p *patient) load(ctx context.Context) (*keyring.KEK, error) {
+func (p *kekLoader) load(ctx context.Context) (*keyring.KEK, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
-	type answer struct {
+	type result struct {
 		kek *keyring.KEK
 		err error
 	}
-	late := fleet.NewError(fleet.ErrTimeout, "kek_file", "%s has not answered within %s", p.provider, p.timeout)
+	timeoutErr := fleet.NewError(fleet.ErrTimeout, "kek_file", "%s did not respond within %s", p.provider, p.timeout)
 	select {
-	case <-p.free:
+	case <-p.idle:
 	case <-ctx.Done():
-		return nil, late
+		return nil, timeoutErr
 	}
-	answers := make(chan answer, 1)
+	results := make(chan result, 1)
 	go func() {
 		kek, err := p.provider.Load(ctx)
 		if err == nil && kek == nil {
-			err = fleet.NewError(fleet.ErrUnavailable, "kek_file", "%s gave no key", p.provider)
+			err = fleet.NewError(fleet.ErrUnavailable, "kek_file", "%s returned no key", p.provider)
 		}
-		answers <- answer{kek, err}
-		p.free <- struct{}{}
+		results <- result{kek, err}
+		p.idle <- struct{}{}
 	}()
 	select {
-	case a := <-answers:
+	case a := <-results:
 		return a.kek, a.err
 	case <-ctx.Done():
-		return nil, late
+		return nil, timeoutErr
 	}
 }
 
-// kekWatch is what is known of a member's key-encryption key and of where it comes from.
+// kekWatch tracks the status of a member's KEK and its provider.
 type kekWatch struct {
-	ask  *patient
-	look time.Duration
+	loader       *kekLoader
+	pollInterval time.Duration
 
 	mu sync.Mutex
-	// problem says what is wrong with the provider now; loaded that the member has the key.
+	// problem is the provider's current error, and loaded reports whether the member has the key.
 	problem error
 	loaded  bool
 }
 
-// kekFoundError ends a run of a member without the key, which starts again with it.
+// kekFoundError ends the run of a member that started without the key, so that it restarts with the key.
 type kekFoundError struct{ kek *keyring.KEK }
 
 // Error implements error.
-func (kekFoundError) Error() string { return "the key-encryption key is there: starting again with it" }
+func (kekFoundError) Error() string { return "key-encryption key is available, restarting" }
 
-// measure registers the gauges.
-func (w *kekWatch) measure(tel *observability.Telemetry) {
-	one := func(when func() bool) func() []observability.Sample {
+// registerMetrics registers the KEK gauges.
+func (w *kekWatch) registerMetrics(tel *observability.Telemetry) {
+	boolGauge := func(cond func() bool) func() []observability.Sample {
 		return func() []observability.Sample {
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			v := 0.0
-			if when() {
+			if cond() {
 				v = 1
 			}
 			return []observability.Sample{{Value: v}}
 		}
 	}
-	tel.Gauge("edgefleet_kek_loaded", one(func() bool { return w.loaded }))
-	tel.Gauge("edgefleet_kek_provider_up", one(func() bool { return w.problem == nil }))
+	tel.Gauge("edgefleet_kek_loaded", boolGauge(func() bool { return w.loaded }))
+	tel.Gauge("edgefleet_kek_provider_up", boolGauge(func() bool { return w.problem == nil }))
 }
 
-// set notes how the provider stands, and reports whether that is news.
-func (w *kekWatch) set(problem error, loaded bool) (news bool) {
+// set records the provider's status and reports whether it changed.
+func (w *kekWatch) set(problem error, loaded bool) (changed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	news = (problem == nil) != (w.problem == nil) || problem != nil && problem.Error() != w.problem.Error()
+	changed = (problem == nil) != (w.problem == nil) || problem != nil && problem.Error() != w.problem.Error()
 	w.problem, w.loaded = problem, loaded
-	return news
+	return changed
 }
 
-// state is what set was told last.
-func (w *kekWatch) state() error {
+// lastError returns the provider's current error.
+func (w *kekWatch) lastError() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.problem
 }
 
-// loadKEK asks the provider at the start. What is no key ends the member; one that is away leaves it without.
+// loadKEK loads the key at startup. A malformed key is fatal. If the provider is unavailable, it returns nil and the
+// member runs without the key.
 func (m *member) loadKEK(ctx context.Context) (*keyring.KEK, error) {
-	m.watch.measure(m.tel)
-	if m.found != nil {
-		return m.found, nil
+	m.kekWatch.registerMetrics(m.tel)
+	if m.preloadedKEK != nil {
+		return m.preloadedKEK, nil
 	}
-	if m.watch.ask == nil {
-		m.without(ctx, fleet.NewError(fleet.ErrSealed, "kek_file", "kek_file is not set: copy the key from another member out of band, set kek_file and restart"))
+	if m.kekWatch.loader == nil {
+		m.reportMissingKEK(ctx, fleet.NewError(fleet.ErrSealed, "kek_file", "kek_file is not set: copy the key from another member out of band, set kek_file and restart"))
 		return nil, nil
 	}
-	kek, err := m.watch.ask.load(ctx)
+	kek, err := m.kekWatch.loader.load(ctx)
 	switch {
 	case ctx.Err() != nil:
 		return nil, context.Cause(ctx)
 	case errors.Is(err, fleet.ErrInvalid):
 		return nil, err
 	case err != nil:
-		m.without(ctx, m.absent(err))
+		m.reportMissingKEK(ctx, m.missingKEKError(err))
 		return nil, nil
 	}
 	return kek, nil
 }
 
-// absent says what is wrong with the provider of a member that has no key, and what to do.
-func (m *member) absent(err error) error {
-	return fmt.Errorf("%s does not give the key-encryption key (%w): put it right, or copy the key from another member, or from escrow; this member asks again every %s", m.watch.ask.provider, err, m.watch.look)
+// missingKEKError adds remediation advice to the provider error of a member that has no key.
+func (m *member) missingKEKError(err error) error {
+	return fmt.Errorf("cannot load the key-encryption key from %s (%w): fix the provider, or copy the key from another "+
+		"member or from escrow; retrying every %s", m.kekWatch.loader.provider, err, m.kekWatch.pollInterval)
 }
 
-// without says that the member goes on without the key.
-func (m *member) without(ctx context.Context, problem error) {
+// reportMissingKEK marks the member as degraded and logs a change of cause.
+func (m *member) reportMissingKEK(ctx context.Context, problem error) {
 	m.tel.Health.Degrade("kek", problem)
-	if m.watch.set(problem, false) {
-		m.tel.Logger.WarnContext(ctx, "no key-encryption key: this member votes and serves reads, and neither issues nor seals; see to kek_file", "member", m.c.Member, "err", problem)
+	if m.kekWatch.set(problem, false) {
+		m.tel.Logger.WarnContext(ctx, "no key-encryption key: this member votes and serves reads, but cannot sign or encrypt; check kek_file", "member", m.config.Member, "err", problem)
 	}
 }
 
-// watchKEK asks the provider now and then. A member without the key ends its run with kekFoundError when there is one that opens
-// the cluster's secrets. One that has it goes on with it, whatever the provider says: what it holds in memory does
-// not get worse, and traffic must not depend on the provider. It says what a restart would lead to.
+// watchKEK polls the provider. A member without the key returns kekFoundError once the provider supplies a key that
+// decrypts the cluster's secrets. A member with the key continues to use its in-memory copy, so that traffic never
+// depends on the provider, and only warns about the effect of a restart.
 func (m *member) watchKEK(ctx context.Context) error {
-	if m.watch.ask == nil {
+	if m.kekWatch.loader == nil {
 		return nil
 	}
-	tick := time.NewTicker(m.watch.look)
+	tick := time.NewTicker(m.kekWatch.pollInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -207,53 +208,55 @@ func (m *member) watchKEK(ctx context.Context) error {
 			return nil
 		case <-tick.C:
 		}
-		kek, err := m.watch.ask.load(ctx)
+		kek, err := m.kekWatch.loader.load(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
 		if m.keys != nil {
-			m.keeps(ctx, kek, err)
+			m.reportProviderStatus(ctx, kek, err)
 			continue
 		}
 		if err == nil {
 			rec, _ := m.state.Read().Cluster()
 			if _, err = keys.Open(rec, kek); err == nil {
-				m.tel.Logger.InfoContext(ctx, "the key-encryption key is there: this member starts again with it", "member", m.c.Member, "provider", m.watch.ask.provider.String())
+				m.tel.Logger.InfoContext(ctx, "key-encryption key is available, restarting member", "member", m.config.Member, "provider", m.kekWatch.loader.provider.String())
 				return kekFoundError{kek}
 			}
 		}
-		m.without(ctx, m.absent(err))
+		m.reportMissingKEK(ctx, m.missingKEKError(err))
 	}
 }
 
-// keeps says how the provider stands of a member that has the key.
-func (m *member) keeps(ctx context.Context, kek *keyring.KEK, err error) {
-	from := m.watch.ask.provider
+// reportProviderStatus updates the provider's health for a member that already has the key.
+func (m *member) reportProviderStatus(ctx context.Context, kek *keyring.KEK, err error) {
+	provider := m.kekWatch.loader.provider
 	cluster, _ := m.state.Read().Cluster()
 	switch {
 	case err != nil:
-		err = fmt.Errorf("%s does not give the key-encryption key any more (%w): put it back, from another member or from escrow; this member signs and seals with what it has in memory, and would not after a restart", from, err)
+		err = fmt.Errorf("cannot reload the key-encryption key from %s (%w): restore it from another member or from escrow; "+
+			"this member uses its in-memory copy, which a restart would lose", provider, err)
 	case !slices.Contains(kek.Names(), cluster.KEK()):
-		err = fleet.NewError(fleet.ErrSealed, "kek_file", "%s does not hold %s any more, which seals in this cluster: put it back, from another member or from escrow; this member has it in memory, and would end after a restart", from, cluster.KEK())
+		err = fleet.NewError(fleet.ErrSealed, "kek_file", "%s no longer contains the active key %s: restore it from another member or from escrow; this member "+
+			"uses its in-memory copy and would fail to restart", provider, cluster.KEK())
 	}
 	m.tel.Health.Degrade("kek", err)
-	switch news := m.watch.set(err, true); {
-	case news && err != nil:
-		m.tel.Logger.WarnContext(ctx, "the provider of the key-encryption key is away: do not restart this member", "member", m.c.Member, "err", err)
-	case news:
-		m.tel.Logger.InfoContext(ctx, "the provider of the key-encryption key is back", "member", m.c.Member, "provider", from.String())
+	switch changed := m.kekWatch.set(err, true); {
+	case changed && err != nil:
+		m.tel.Logger.WarnContext(ctx, "key-encryption key provider is unavailable, do not restart this member", "member", m.config.Member, "err", err)
+	case changed:
+		m.tel.Logger.InfoContext(ctx, "key-encryption key provider recovered", "member", m.config.Member, "provider", provider.String())
 	}
 }
 
-// sealedLead hands leadership to a member that has the key-encryption key: without, a leader neither signs nor seals.
-func (m *member) sealedLead(ctx context.Context) error {
-	tick := time.NewTicker(secretsPause)
+// transferToKeyHolder transfers leadership to a member that has the KEK. A leader without it cannot sign or encrypt.
+func (m *member) transferToKeyHolder(ctx context.Context) error {
+	tick := time.NewTicker(secretsRetry)
 	defer tick.Stop()
 	for {
-		if to, ok := m.unsealed(ctx); ok {
-			m.tel.Logger.InfoContext(ctx, "this member leads without the key-encryption key, and hands over", "member", m.c.Member, "to", to)
+		if to, ok := m.findKeyHolder(ctx); ok {
+			m.tel.Logger.InfoContext(ctx, "leader has no key-encryption key, transferring leadership", "member", m.config.Member, "to", to)
 			if err := m.raft.TransferLeadership(ctx, to); err != nil && ctx.Err() == nil {
-				m.tel.Logger.WarnContext(ctx, "leadership not handed over", "to", to, "err", err)
+				m.tel.Logger.WarnContext(ctx, "failed to transfer leadership", "to", to, "err", err)
 			}
 		}
 		select {
@@ -264,8 +267,8 @@ func (m *member) sealedLead(ctx context.Context) error {
 	}
 }
 
-// unsealed finds a voter that has the key which seals.
-func (m *member) unsealed(ctx context.Context) (fleet.MemberID, bool) {
+// findKeyHolder returns another voter that has the active KEK.
+func (m *member) findKeyHolder(ctx context.Context) (fleet.MemberID, bool) {
 	suffrage, err := m.raft.Suffrage()
 	if err != nil {
 		return "", false
@@ -273,7 +276,7 @@ func (m *member) unsealed(ctx context.Context) (fleet.MemberID, bool) {
 	v := m.state.Read()
 	cluster, _ := v.Cluster()
 	for _, other := range v.Members() {
-		if other.ID == m.c.Member || suffrage[other.ID] != "voter" {
+		if other.ID == m.config.Member || suffrage[other.ID] != "voter" {
 			continue
 		}
 		if s, err := m.stats(ctx, other); err == nil && slices.Contains(s.KEKs, cluster.KEK()) {

@@ -13,38 +13,38 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// loopPause is how long a leader's loop that failed waits before it starts again.
-const loopPause = time.Second
+// loopRestartDelay is the delay before a leader loop is restarted.
+const loopRestartDelay = time.Second
 
-// lead runs the leader's loops whenever this member leads.
-func (m *member) lead(ctx context.Context) error {
+// runLeaderLoops runs the leader loops whenever this member is the leader.
+func (m *member) runLeaderLoops(ctx context.Context) error {
 	err := m.node.RunLeader(ctx, func(ctx context.Context) error {
-		m.tel.Logger.InfoContext(ctx, "member leads", "member", m.c.Member, "term", m.node.Stats().Term)
-		forget := &idempotency.Loop{State: m.state, Proposer: m.raft, Now: utcNow}
-		loops := []func(context.Context) error{m.again("nodes", m.nodes.Run), m.again("audit", m.auditLoop().Run), m.again("once", forget.Run), m.again("origins", m.originLoop().Run)}
-		loops = append(loops, m.again("autopilot", m.autopilot), m.again("removals", m.removals), m.again("drills", m.drillLoop), m.again("zone", m.zoneLoop().Run), m.again("triggers", m.triggerLoop().Run))
-		if m.lib != nil {
-			h := &manifests.Loop{State: m.state, Library: m.lib, Proposer: m.raft, Publish: m.bus.Publish, Now: utcNow}
+		m.tel.Logger.InfoContext(ctx, "starting leader loops", "member", m.config.Member, "term", m.node.Stats().Term)
+		expiry := &idempotency.Loop{State: m.state, Proposer: m.raft, Now: utcNow}
+		loops := []func(context.Context) error{m.supervise("nodes", m.nodes.Run), m.supervise("audit", m.auditLoop().Run), m.supervise("idempotency", expiry.Run), m.supervise("origins", m.originLoop().Run)}
+		loops = append(loops, m.supervise("autopilot", m.autopilot), m.supervise("removals", m.completeRemovals), m.supervise("drills", m.drillLoop), m.supervise("zone", m.zoneLoop().Run), m.supervise("triggers", m.triggerLoop().Run))
+		if m.library != nil {
+			h := &manifests.Loop{State: m.state, Library: m.library, Proposer: m.raft, Publish: m.bus.Publish, Now: utcNow}
 			r := &reseal.Loop{State: m.state, Sealer: m.keys.Sealer, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
 			e := &epochs.Loop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
-			d := &deletions.Loop{State: m.state, Fetch: m.lib.Blob, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
-			loops = append(loops, m.again("integrations", m.integrations.Run), m.again("incidents", m.incidents.Run))
-			loops = append(loops, m.again("heads", h.Run), m.again("reseal", r.Run), m.again("epochs", e.Run), m.again("deletions", d.Run), m.again("canary", m.canary.Run), m.again("releases", m.releaseLoop().Run), m.again("rollouts", m.rollouts.Run))
+			d := &deletions.Loop{State: m.state, Fetch: m.library.Blob, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow}
+			loops = append(loops, m.supervise("integrations", m.integrations.Run), m.supervise("incidents", m.incidents.Run))
+			loops = append(loops, m.supervise("manifests", h.Run), m.supervise("reseal", r.Run), m.supervise("epochs", e.Run), m.supervise("deletions", d.Run), m.supervise("canary", m.canary.Run), m.supervise("releases", m.releaseLoop().Run), m.supervise("rollouts", m.rollouts.Run))
 		}
 		if m.keys == nil {
-			loops = append(loops, m.again("sealed", m.sealedLead))
+			loops = append(loops, m.supervise("kek transfer", m.transferToKeyHolder))
 		}
 		if m.hosts != nil {
-			loops = append(loops, m.again("hosts", m.hosts.Run))
+			loops = append(loops, m.supervise("hosts", m.hosts.Run))
 		}
 		if m.revocations != nil {
-			loops = append(loops, m.again("revocations", m.revocations.Run))
+			loops = append(loops, m.supervise("revocations", m.revocations.Run))
 		}
 		if m.push != nil {
-			loops = append(loops, m.again("dns push", m.push.Run))
+			loops = append(loops, m.supervise("dns push", m.push.Run))
 		}
 		if m.backups != nil {
-			loops = append(loops, m.again("backups", m.backups.Run))
+			loops = append(loops, m.supervise("backups", m.backups.Run))
 		}
 		return runAll(ctx, loops...)
 	})
@@ -54,9 +54,9 @@ func (m *member) lead(ctx context.Context) error {
 	return err
 }
 
-// handOver is the first thing that a member does when it stops: while the API still answers, so that requests that are
-// under way, or still arrive, are passed on to the next leader.
-func (m *member) handOver(ctx context.Context) error {
+// stepDown transfers leadership as the first step of shutdown. The API is still running, so it can forward in-flight
+// and new requests to the next leader.
+func (m *member) stepDown(ctx context.Context) error {
 	m.tel.Health.Set("state", errors.New("stopping"))
 	if !m.node.IsLeader() || m.raft.voters() < 2 {
 		return nil
@@ -68,28 +68,28 @@ func (m *member) handOver(ctx context.Context) error {
 
 func utcNow() time.Time { return time.Now().UTC() }
 
-// again runs a loop until leadership ends; one that fails, for want of a quorum say, starts again after a pause.
-func (m *member) again(name string, run func(context.Context) error) func(context.Context) error {
+// supervise wraps a leader loop so that it restarts, for example after a loss of quorum, until leadership ends.
+func (m *member) supervise(name string, run func(context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
 		for ctx.Err() == nil {
 			if err := run(ctx); err != nil && ctx.Err() == nil {
-				m.tel.Logger.WarnContext(ctx, "leader loop starts again", "loop", name, "err", err)
+				m.tel.Logger.WarnContext(ctx, "leader loop failed, restarting", "loop", name, "err", err)
 			}
 			select {
 			case <-ctx.Done():
-			case <-time.After(loopPause):
+			case <-time.After(loopRestartDelay):
 			}
 		}
 		return nil
 	}
 }
 
-// leaderless is how long there may be no leader before a member says that it is not ready: longer than an election.
-const leaderless = 2 * time.Second
+// leaderlessTimeout is how long a member stays ready without a leader. It is longer than an election.
+const leaderlessTimeout = 2 * time.Second
 
-// watchLeader keeps the readiness check of the leader.
+// watchLeader maintains the "leader" readiness check.
 func (m *member) watchLeader(ctx context.Context) error {
-	tick := time.NewTicker(leaderless / 4)
+	tick := time.NewTicker(leaderlessTimeout / 4)
 	defer tick.Stop()
 	last := time.Now()
 	for {
@@ -97,8 +97,8 @@ func (m *member) watchLeader(ctx context.Context) error {
 			last = time.Now()
 		}
 		var err error
-		if time.Since(last) > leaderless {
-			err = fleet.NewError(fleet.ErrUnavailable, "leader", "no leader: fewer than a majority of the voters run and reach each other on the Raft port; stale reads, DNS and polls are answered")
+		if time.Since(last) > leaderlessTimeout {
+			err = fleet.NewError(fleet.ErrUnavailable, "leader", "no leader: a majority of the voters is down or unreachable on the Raft port; stale reads, DNS and polls are still served")
 		}
 		m.tel.Health.Set("leader", err)
 		select {

@@ -22,17 +22,17 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// exiled is how long there is no leader before a member asks whether it still belongs to the cluster.
-const exiled = 5 * time.Second
+// reannounceAfter is how long a member is without a leader before it checks that it still belongs to the cluster.
+const reannounceAfter = 5 * time.Second
 
-// announce tells the cluster this member's addresses until it belongs to it with these. It goes on whenever no leader is
-// heard of for long: a member that was removed hears nothing more, and stops when it is told so.
+// announce sends this member's addresses to the cluster until they are registered, and again after a long period
+// without a leader. A removed member receives no more Raft traffic, so this is how it learns of its removal and exits.
 func (m *member) announce(ctx context.Context) error {
-	self := m.c.advertised(observability.Version)
-	said := ""
+	self := m.config.advertised(observability.Version)
+	lastErr := ""
 	for pause := 100 * time.Millisecond; ; pause = min(2*pause, 5*time.Second) {
-		if m.announced(self) {
-			if err := m.awaitExile(ctx); err != nil {
+		if m.isRegistered(self) {
+			if err := m.awaitLeaderLoss(ctx); err != nil {
 				return nil
 			}
 		}
@@ -40,11 +40,11 @@ func (m *member) announce(ctx context.Context) error {
 		if errors.Is(err, fleet.ErrDenied) {
 			return err
 		}
-		if errors.Is(err, fleet.ErrConflict) && err.Error() != said { // which waiting does not cure
-			said = err.Error()
-			m.tel.Logger.WarnContext(ctx, "the leader does not take this member in yet", "member", self.ID, "err", err)
+		if errors.Is(err, fleet.ErrConflict) && err.Error() != lastErr { // retrying alone will not fix this
+			lastErr = err.Error()
+			m.tel.Logger.WarnContext(ctx, "leader has not admitted this member yet", "member", self.ID, "err", err)
 		} else if err != nil && ctx.Err() == nil {
-			m.tel.Logger.DebugContext(ctx, "announcement not heard yet", "member", self.ID, "err", err)
+			m.tel.Logger.DebugContext(ctx, "failed to announce member, retrying", "member", self.ID, "err", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -54,18 +54,18 @@ func (m *member) announce(ctx context.Context) error {
 	}
 }
 
-func (m *member) announced(self fleet.Member) bool {
+func (m *member) isRegistered(self fleet.Member) bool {
 	known, ok := m.state.Read().Member(self.ID)
 	suffrage, err := m.raft.Suffrage()
 	self.Meta, self.Join = known.Meta, known.Join
 	return ok && err == nil && known == self && suffrage[self.ID] != ""
 }
 
-// awaitExile returns nil when no leader was heard of for long.
-func (m *member) awaitExile(ctx context.Context) error {
-	tick := time.NewTicker(exiled / 5)
+// awaitLeaderLoss blocks until there has been no leader for reannounceAfter.
+func (m *member) awaitLeaderLoss(ctx context.Context) error {
+	tick := time.NewTicker(reannounceAfter / 5)
 	defer tick.Stop()
-	for last := time.Now(); time.Since(last) < exiled; {
+	for last := time.Now(); time.Since(last) < reannounceAfter; {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -91,7 +91,7 @@ func (m *member) announceOnce(ctx context.Context, self fleet.Member) error {
 	if len(addrs) == 0 {
 		return nil
 	}
-	// The one that is asked may itself be without a leader.
+	// Shuffle the addresses, because any given peer may also be without a leader.
 	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
 	cl, err := client.New(client.Options{Addrs: addrs, TLS: mtls.ClientTLS(m.trust.source, m.trust.apiCA, "", nil), Timeout: 10 * time.Second})
 	if err != nil {
@@ -103,49 +103,52 @@ func (m *member) announceOnce(ctx context.Context, self fleet.Member) error {
 func (m *member) startBus(ctx context.Context) error {
 	var err error
 	m.bus, err = bus.Open(bus.Options{
-		Dir: m.c.path("nats"), Cluster: m.trust.Cluster, Member: m.c.Member, Listen: m.c.NATSListen, RouteListen: m.c.NATSRouteListen,
-		Source: m.trust.source, MemberCA: m.trust.memberCA, ClientCAs: m.trust.clientCAs, Routes: m.otherRoutes(), Telemetry: m.tel, Admit: m.admit, AdmitMember: m.allowMember,
+		Dir: m.config.path("nats"), Cluster: m.trust.Cluster, Member: m.config.Member, Listen: m.config.NATSListen, RouteListen: m.config.NATSRouteListen,
+		Source: m.trust.source, MemberCA: m.trust.memberCA, ClientCAs: m.trust.clientCAs, Routes: m.otherRoutes(), Telemetry: m.tel, Admit: m.admitNode, AdmitMember: m.allowMember,
 	})
 	if err != nil {
 		return err
 	}
-	m.parts.OnStop("bus", func(context.Context) error { m.bus.Close(); return nil })
-	m.nodes = nodes.New(nodes.Options{State: m.state, Proposer: m.raft, ReapAfter: m.c.ReapAfter, Recheck: m.visited, Notify: m.notify, Logger: m.tel.Logger, Now: func() time.Time { return time.Now().UTC() }})
-	m.parts.Start(ctx, "bus routes", m.routes)
-	m.parts.Start(ctx, "bus admission", m.admission)
+	m.components.OnStop("bus", func(context.Context) error { m.bus.Close(); return nil })
+	m.nodes = nodes.New(nodes.Options{State: m.state, Proposer: m.raft, ReapAfter: m.config.ReapAfter, Recheck: m.onHostVisited, Notify: m.notify, Logger: m.tel.Logger, Now: func() time.Time { return time.Now().UTC() }})
+	m.components.Start(ctx, "bus routes", m.syncBusRoutes)
+	m.components.Start(ctx, "bus admission", m.recheckNodeConnections)
 	m.usage = usage.New(func(name fleet.HostName) (fleet.TenantID, bool) {
 		h, ok := m.state.Read().Host(name)
 		return h.Tenant, ok
 	}, time.Now)
-	m.parts.Start(ctx, "usage", func(ctx context.Context) error { return m.bus.Usage(ctx, m.usage.Put) })
+	m.components.Start(ctx, "usage", func(ctx context.Context) error { return m.bus.Usage(ctx, m.usage.Put) })
 	return nil
 }
 
-// startAnswers comes after the event store, which hears of reports too.
-func (m *member) startAnswers(ctx context.Context) error {
-	if m.lib == nil {
-		return nil // without the KEK there is nothing to answer nodes with; they ask another member
+// startNodeService serves polls and blobs to nodes. It starts after the event store, which also consumes node reports.
+func (m *member) startNodeService(ctx context.Context) error {
+	if m.library == nil {
+		return nil // without the KEK there is nothing to serve; nodes use another member
 	}
-	m.parts.Start(ctx, "library", func(ctx context.Context) error { return m.lib.Run(ctx, m.derived) })
+	m.components.Start(ctx, "library", func(ctx context.Context) error { return m.library.Run(ctx, m.logDeriveError) })
 	m.rollouts.Sign, m.rollouts.Publish = m.keys.SignAssignment, m.bus.Publish
-	m.canary = canary.New(canary.Options{State: m.state, Proposer: m.raft, Library: m.lib, Ask: m.ask, Telemetry: m.tel, Now: utcNow})
-	m.parts.Start(ctx, "bus answers", func(ctx context.Context) error { return m.bus.Serve(ctx, m.lib, m.report) })
+	m.canary = canary.New(canary.Options{State: m.state, Proposer: m.raft, Library: m.library, Ask: m.requestReport, Telemetry: m.tel, Now: utcNow})
+	m.components.Start(ctx, "bus answers", func(ctx context.Context) error { return m.bus.Serve(ctx, m.library, m.handleReport) })
 	return nil
 }
 
-// ask has a node report at once, by heads of which there are none. It reports anyway, if later.
-func (m *member) ask(n fleet.NodeID) { _ = m.bus.Publish(n.ManifestSubject(), []byte(`{"manifests":[]}`)) }
+// requestReport prompts a node to report immediately by sending it an empty manifest set. A failure only delays the
+// report.
+func (m *member) requestReport(n fleet.NodeID) {
+	_ = m.bus.Publish(n.ManifestSubject(), []byte(`{"manifests":[]}`))
+}
 
-// derived tells of trees that could not be derived: nodes keep what they have.
-func (m *member) derived(ctx context.Context) error {
-	if err := m.lib.Err(); err != nil {
-		m.tel.Logger.ErrorContext(ctx, "bundles not derived, nodes keep what they have", "err", err)
+// logDeriveError logs a failure to derive bundles. Nodes retain their current bundles.
+func (m *member) logDeriveError(ctx context.Context) error {
+	if err := m.library.Err(); err != nil {
+		m.tel.Logger.ErrorContext(ctx, "failed to derive bundles, nodes retain their current configuration", "err", err)
 	}
 	return nil
 }
 
-// admit says which group a node belongs to, from local state: nodes reconnect without quorum.
-func (m *member) admit(id fleet.NodeID) (fleet.GroupName, error) {
+// admitNode authorizes a node and returns its group. It reads local state so that nodes can reconnect without a quorum.
+func (m *member) admitNode(id fleet.NodeID) (fleet.GroupName, error) {
 	n, ok := m.state.Read().Node(id)
 	if !ok {
 		return "", fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet", id)
@@ -153,18 +156,18 @@ func (m *member) admit(id fleet.NodeID) (fleet.GroupName, error) {
 	return n.Spec.Group, n.CheckAccess()
 }
 
-// admissionPause bounds how often connections are looked at: nodes change with every report that says something new. With
-// thousands of them it is longer, so that the looks take little of the time.
-const admissionPause, longestAdmissionPause = time.Second, 5 * time.Second
+// These constants limit how often connections are rechecked, because many reports change the node table. In large
+// fleets the delay grows with the duration of a check to limit its CPU share.
+const minRecheckDelay, maxRecheckDelay = time.Second, 5 * time.Second
 
-// admission ends the connections of nodes that were revoked, locked, or moved to another group, since they connected.
-func (m *member) admission(ctx context.Context) error {
+// recheckNodeConnections closes the connections of nodes that were revoked, locked or moved to another group.
+func (m *member) recheckNodeConnections(ctx context.Context) error {
 	for {
-		ws, began := m.state.Watch(state.Nodes), time.Now()
+		ws, start := m.state.Watch(state.Nodes), time.Now()
 		if err := m.bus.Recheck(); err != nil {
-			m.tel.Logger.WarnContext(ctx, "connections of nodes not checked", "err", err)
+			m.tel.Logger.WarnContext(ctx, "failed to recheck node connections", "err", err)
 		}
-		pause := min(max(admissionPause, 200*time.Since(began)), longestAdmissionPause)
+		pause := min(max(minRecheckDelay, 200*time.Since(start)), maxRecheckDelay)
 		if ws.WatchCtx(ctx) != nil {
 			return nil
 		}
@@ -176,19 +179,19 @@ func (m *member) admission(ctx context.Context) error {
 	}
 }
 
-// routesRetry is the pause before a bus that did not come back after a change of the membership is started again.
+// routesRetry is the delay before retrying a bus restart after a membership change.
 const routesRetry = time.Second
 
-// routes keeps the bus clustered with the members that the state knows. Until it is, it tries again: without, a member
-// of which the server did not come back would have no bus until the membership changes once more.
-func (m *member) routes(ctx context.Context) error {
+// syncBusRoutes keeps the bus routes in sync with the member list. It retries failures, because a failed server restart
+// would otherwise leave the member without a bus until the next membership change.
+func (m *member) syncBusRoutes(ctx context.Context) error {
 	for {
 		ws := m.state.Watch(state.Members)
 		err := m.bus.SetRoutes(m.otherRoutes())
 		m.tel.Health.Set("bus", err)
 		wait, cancel := ctx, context.CancelFunc(func() {})
 		if err != nil {
-			m.tel.Logger.ErrorContext(ctx, "bus cannot follow the membership, trying again", "err", err)
+			m.tel.Logger.ErrorContext(ctx, "failed to update bus routes, retrying", "err", err)
 			wait, cancel = context.WithTimeout(ctx, routesRetry)
 		}
 		_ = ws.WatchCtx(wait)
@@ -199,19 +202,19 @@ func (m *member) routes(ctx context.Context) error {
 	}
 }
 
-// otherRoutes are the route addresses of the other members that the state knows.
+// otherRoutes returns the NATS route addresses of the other members.
 func (m *member) otherRoutes() []string {
 	var routes []string
 	for _, other := range m.state.Read().Members() {
-		if other.ID != m.c.Member {
+		if other.ID != m.config.Member {
 			routes = append(routes, other.NATSRoute)
 		}
 	}
 	return routes
 }
 
-// report takes what a node says of itself.
-func (m *member) report(r fleet.Report) {
+// handleReport passes a node's report to all consumers.
+func (m *member) handleReport(r fleet.Report) {
 	if r.Validate() == nil {
 		m.events.Report(r)
 	}
@@ -222,14 +225,14 @@ func (m *member) report(r fleet.Report) {
 	m.rollouts.Report(r)
 }
 
-// notify sends a notice to a tenant's integrations. A member without the KEK cannot deliver it.
+// notify sends a notice to a tenant's integrations. It is a no-op without the KEK.
 func (m *member) notify(ctx context.Context, e fleet.Event) {
 	if m.integrations != nil {
 		m.integrations.Notify(ctx, e)
 	}
 }
 
-// eventDays are the tenants that keep events for a time of their own.
+// eventDays returns the event retention in days of tenants that override the default.
 func (m *member) eventDays() map[fleet.TenantID]int {
 	days := map[fleet.TenantID]int{}
 	for _, t := range m.state.Read().Tenants() {
@@ -241,40 +244,40 @@ func (m *member) eventDays() map[fleet.TenantID]int {
 }
 
 func (m *member) startEvents(ctx context.Context) error {
-	shared, err := m.c.Events.Postgres.open()
+	shared, err := m.config.Events.Postgres.open()
 	if err != nil {
 		return err
 	}
-	m.events, err = events.Open(events.Options{Dir: m.c.path("events"), Postgres: shared, Telemetry: m.tel, Retention: m.c.EventRetention, Days: m.eventDays})
+	m.events, err = events.Open(events.Options{Dir: m.config.path("events"), Postgres: shared, Telemetry: m.tel, Retention: m.config.EventRetention, Days: m.eventDays})
 	if err != nil {
 		return fmt.Errorf("open event store: %w", err)
 	}
-	m.parts.OnStop("event store", func(context.Context) error { return m.events.Close() })
-	m.parts.Start(ctx, "event retention", m.events.Run)
+	m.components.OnStop("event store", func(context.Context) error { return m.events.Close() })
+	m.components.Start(ctx, "event retention", m.events.Run)
 	p, err := events.NewProjection(events.ProjectionOptions{
-		Store: m.events, Member: m.c.Member, Voters: m.raft.voters, JetStream: m.bus.JetStream(), Publish: m.bus.Publish, Telemetry: m.tel,
+		Store: m.events, Member: m.config.Member, Voters: m.raft.voters, JetStream: m.bus.JetStream(), Publish: m.bus.Publish, Telemetry: m.tel,
 	})
 	if err != nil {
 		return err
 	}
-	m.parts.Start(ctx, "event projection", p.Run)
+	m.components.Start(ctx, "event projection", p.Run)
 	r, err := events.NewRepair(events.RepairOptions{Store: m.events, Peers: eventPeers{m}, Telemetry: m.tel})
 	if err != nil {
 		return err
 	}
-	m.parts.Start(ctx, "event repair", r.Run)
+	m.components.Start(ctx, "event repair", r.Run)
 	return nil
 }
 
 func (m *member) startResolver(context.Context) (err error) {
-	m.check = &check.Resolver{Servers: m.c.Resolvers}
-	if len(m.c.Resolvers) == 0 {
-		if m.check, err = check.System("/etc/resolv.conf"); err != nil {
+	m.resolver = &check.Resolver{Servers: m.config.Resolvers}
+	if len(m.config.Resolvers) == 0 {
+		if m.resolver, err = check.System("/etc/resolv.conf"); err != nil {
 			return err
 		}
 	}
-	if m.c.EdgeHTTPSPort == 443 { // edges at another port are not where a public CA looks
-		m.check.HTTPPort, m.check.HTTPSPort = 80, 443
+	if m.config.EdgeHTTPSPort == 443 { // a public CA only validates on the standard ports
+		m.resolver.HTTPPort, m.resolver.HTTPSPort = 80, 443
 	}
 	return nil
 }

@@ -17,252 +17,270 @@ import (
 
 // Config is the configuration file of a member.
 type Config struct {
-	// DataDir holds the identity, the log, the bus's files and the event store. Required, absolute.
+	// DataDir is the absolute path of the directory for the member's identity, Raft log, NATS data and event store.
+	// Required.
 	DataDir string `yaml:"data_dir"`
-	// Member is this member's id. Required.
+	// Member is the unique ID of this member. Required.
 	Member fleet.MemberID `yaml:"member"`
-	// ClusterZone is the edge zone, the DNS zone delegated to the members; it is fixed at init. Required for init.
+	// ClusterZone is the edge zone, the DNS zone that is delegated to the members. It cannot be changed after init.
+	// Required for init.
 	ClusterZone fleet.HostName `yaml:"cluster_zone"`
-	// Advertise is the IP address or name by which others reach this member. Required.
+	// Advertise is the IP address or DNS name at which other members and nodes reach this member. Required.
 	Advertise string `yaml:"advertise"`
-	// Region is where this member runs, such as eu-west: 'fleetctl cluster members' shows it, and a drill can lose all
-	// members of one region. Optional.
+	// Region is the location of this member, such as eu-west. It is shown by 'fleetctl cluster members' and used by
+	// region failure drills. Optional.
 	Region fleet.RegionName `yaml:"region"`
-	// APIListen is where the API listens; default ":8440".
+	// APIListen is the listen address of the API; default ":8440".
 	APIListen string `yaml:"api_listen"`
-	// APIRate is how many requests a second one caller (an API token, a node, else an address) may send to this member in
-	// the long run; default 1000. Below 0 there is no limit.
+	// APIRate is the sustained rate limit per caller on this member, in requests per second; default 1000. A caller is
+	// an API token, a node or an IP address. A negative value disables the limit.
 	APIRate int `yaml:"api_rate"`
-	// APIBurst is how many requests one caller may send at once; default 2000.
+	// APIBurst is the number of requests that a caller may send in a burst; default 2000.
 	APIBurst int `yaml:"api_burst"`
-	// APIConcurrency is how many requests of one caller may be under way at this member; default 256. Below 0 there is no
-	// limit.
+	// APIConcurrency is the maximum number of concurrent requests per caller on this member; default 256. A negative
+	// value disables the limit.
 	APIConcurrency int `yaml:"api_concurrency"`
-	// APINodeConcurrency is how many requests of all nodes together (enrolments, renewals, polls, blobs) may be under way
-	// at this member; default 256. One more is told to come back, so that a stampede leaves room for operators. Below 0
-	// there is no limit.
+	// APINodeConcurrency is the maximum number of concurrent requests from all nodes (enrollments, renewals, polls and
+	// blobs) on this member; default 256. Excess requests are rejected and retried, which preserves capacity for
+	// operators. A negative value disables the limit.
 	APINodeConcurrency int `yaml:"api_node_concurrency"`
-	// RaftListen is where other members' Raft connects; default ":8441".
+	// RaftListen is the listen address for Raft traffic from other members; default ":8441".
 	RaftListen string `yaml:"raft_listen"`
-	// NATSListen is where nodes' NATS connections arrive; default ":8442".
+	// NATSListen is the listen address for NATS connections from nodes; default ":8442".
 	NATSListen string `yaml:"nats_listen"`
-	// NATSRouteListen is where other members' NATS servers connect; default ":8443".
+	// NATSRouteListen is the listen address for NATS routes from other members; default ":8443".
 	NATSRouteListen string `yaml:"nats_route_listen"`
-	// DNSListen is where the authoritative DNS server listens, UDP and TCP; default ":53".
+	// DNSListen is the UDP and TCP listen address of the authoritative DNS server; default ":53".
 	DNSListen string `yaml:"dns_listen"`
-	// DNS says what the zone has beside the hosts, and who else serves it; give every member the same.
+	// DNS configures the edge zone and its external name servers. Use the same settings on all members.
 	DNS DNS `yaml:"dns"`
-	// AdminListen serves /metrics, /healthz, /readyz and /debug/pprof; default "127.0.0.1:8444".
+	// AdminListen is the listen address for /metrics, /healthz, /readyz and /debug/pprof; default "127.0.0.1:8444".
 	AdminListen string `yaml:"admin_listen"`
-	// KEKFile holds the key-encryption key. init makes it if it is missing. Without it a member votes and serves reads,
-	// and neither issues nor seals.
+	// KEKFile is the path of the key-encryption key, which init creates if missing. Without the key, a member votes and
+	// serves reads but cannot sign or encrypt.
 	KEKFile string `yaml:"kek_file"`
-	// ACME is the certificate authority that certificates of hosts come from; without a directory none are ordered,
-	// and hosts take the ones that their owners upload.
+	// ACME configures the CA that issues host certificates. Without a directory, hosts can only use uploaded
+	// certificates.
 	ACME ACME `yaml:"acme"`
-	// ACMESecond is another certificate authority, with an account and limits of its own. It is asked when the first has not
-	// answered three times in a row, until that is back, and for names whose CAA records forbid the first; never where CAA
-	// forbids it.
-	ACMESecond ACME `yaml:"acme_fallback"`
-	// Resolvers are the DNS servers, IP:port, that hosts' records are looked up at; default: the system's.
+	// ACMEFallback configures a fallback CA with a separate account and limits. It is used while the primary CA is
+	// unavailable (after three consecutive failures) and for names whose CAA records forbid the primary. It is never
+	// used where CAA forbids it.
+	ACMEFallback ACME `yaml:"acme_fallback"`
+	// Resolvers are the DNS resolvers (IP:port) used to check the records of hosts. If empty, the system resolvers are
+	// used.
 	Resolvers []string `yaml:"resolvers"`
-	// TrustedEdgeRootsFile holds the roots (PEM) that hosts' certificates must chain to before a host is active; empty:
-	// the system's.
+	// TrustedEdgeRootsFile is the path of the PEM roots that a host's certificate must chain to before the host becomes
+	// active. If empty, the system roots are used.
 	TrustedEdgeRootsFile string `yaml:"trusted_edge_roots_file"`
-	// EdgeHTTPSPort is the port at which a host's certificate is checked on the edges; default 443.
+	// EdgeHTTPSPort is the port on the nodes at which deployed certificates are verified; default 443.
 	EdgeHTTPSPort uint16 `yaml:"edge_https_port"`
-	// RaftTimeout is how long a member waits for the leader before it stands for election, 100ms to 10s; default 250ms, for
-	// members within a region. Raise it where members are far apart or hosts are overloaded.
+	// RaftTimeout is how long a member waits for the leader before starting an election, from 100ms to 10s; default
+	// 250ms. Increase it if members span regions or run on overloaded machines.
 	RaftTimeout time.Duration `yaml:"raft_timeout"`
-	// SnapshotBytes is by how much the log grows, in bytes, before a snapshot is taken and the log behind it dropped, from
-	// 1048576 (1 MiB) to 1099511627776 (1 TiB); default 67108864. After 8192 entries one is taken too.
+	// SnapshotBytes is the Raft log growth in bytes that triggers a snapshot and compaction, from 1048576 (1 MiB) to
+	// 1099511627776 (1 TiB); default 67108864. A snapshot is also taken every 8192 entries.
 	SnapshotBytes int `yaml:"snapshot_bytes"`
-	// Nonvoter makes this member a standby: it keeps a copy and answers reads, and never votes.
+	// Nonvoter makes this member a standby that replicates the state and serves reads but never votes.
 	Nonvoter bool `yaml:"nonvoter"`
-	// Autopilot says what the leader does with members by itself; give every member the same.
+	// Autopilot configures automatic promotion and removal of members. Use the same settings on all members.
 	Autopilot Autopilot `yaml:"autopilot"`
-	// ReapAfter is the heartbeat age at which a node is down and leaves DNS; default 15s.
+	// ReapAfter is the time without a heartbeat after which a node is marked down and removed from DNS; default 15s.
 	ReapAfter time.Duration `yaml:"reap_after"`
-	// EventRetention is how long events are kept; default 720h.
+	// EventRetention is how long attack events are retained; default 720h.
 	EventRetention time.Duration `yaml:"event_retention"`
-	// Events says where events are stored; by default each member keeps them below data_dir.
+	// Events configures event storage. By default, each member stores events in data_dir.
 	Events Events `yaml:"events"`
-	// AuditKeep is how many audit entries stay in the replicated state, 100 to 1000000; default 10000. Older ones are in
-	// files on the members.
-	AuditKeep int `yaml:"audit_retain"`
-	// OwnNames are names of the operator's own, such as vendor.example: no tenant may add a host of these names or below them,
-	// which operators may; give every member the same. Optional.
-	OwnNames []fleet.HostName `yaml:"reserved_domains"`
-	// IncidentTenant is a tenant of the vendor's own, whose integrations are told of every incident; give every member the same.
-	// Tenants whom an incident concerns are told anyway. Optional.
+	// AuditRetain is the number of audit entries retained in the replicated state, from 100 to 1000000; default 10000.
+	// Older entries are archived to files on each member.
+	AuditRetain int `yaml:"audit_retain"`
+	// ReservedDomains are domains, such as vendor.example, in which only operators may add hosts. Use the same value on
+	// all members. Optional.
+	ReservedDomains []fleet.HostName `yaml:"reserved_domains"`
+	// IncidentTenant is the vendor's tenant whose integrations are notified of every incident. Affected tenants are
+	// always notified. Use the same value on all members. Optional.
 	IncidentTenant fleet.TenantID `yaml:"incident_tenant"`
-	// Edgenode is the path of the program of edge nodes, which judges what only it can: it has to load a release of the
-	// managed rules before that is published here, as have the releases that nodes run, and says what these rules find in a
-	// request ('fleetctl rule explain'). Empty leaves the first to the canary, and the second out.
+	// Edgenode is the absolute path of the edgenode binary. If set, a managed rules release must load in this binary,
+	// and in each binary release that nodes run, before it is published. The binary also evaluates managed rules for
+	// 'fleetctl rule explain'. If empty, releases are first loaded by the canary and that evaluation is unavailable.
 	Edgenode string `yaml:"edgenode"`
-	// Backup makes scheduled backups; without backup.destination none are made.
+	// Backup configures scheduled backups. They are disabled unless backup.destination is set.
 	Backup Backup `yaml:"backup"`
-	// Drills lets an operator kill this member for a drill; default false. Its service manager must start it again.
+	// Drills allows operators to kill this member in a failure drill. The service manager must restart it. Disabled by
+	// default.
 	Drills bool `yaml:"drills"`
-	// OTLPEndpoint receives traces and metrics, for example http://127.0.0.1:4318; empty sends none.
+	// OTLPEndpoint is the OTLP endpoint for traces and metrics, such as http://127.0.0.1:4318. If empty, export is
+	// disabled.
 	OTLPEndpoint string `yaml:"otlp_endpoint"`
-	// Consul is where members find each other and are registered with the nodes, and what origins of hosts may be services
-	// of. Optional; its loss changes nothing for traffic and writes.
+	// Consul configures member discovery, service registration of members and nodes, and Consul services as origins. It
+	// is optional, and a Consul outage does not affect traffic or writes.
 	Consul Consul `yaml:"consul"`
-	// RetryJoin is where join without --address, and a member whose addresses of the others are out of date, look for
-	// members: API addresses, host:port, and the word consul for the members that are registered there.
+	// RetryJoin is a list of member API addresses (host:port), used by join without --address and by a member whose
+	// peer addresses are outdated. The keyword consul expands to the members registered in Consul.
 	RetryJoin []string `yaml:"retry_join"`
-	// LogLevel is debug, info, warn or error; default info.
+	// LogLevel is the minimum log level: debug, info, warn or error; default info.
 	LogLevel string `yaml:"log_level"`
-	// LogFormat is text or json; default text.
+	// LogFormat is the log format: text or json; default text.
 	LogFormat string `yaml:"log_format"`
 }
 
-// ACME is a certificate authority (RFC 8555).
+// ACME configures an ACME CA (RFC 8555).
 type ACME struct {
-	// Directory is the URL of the CA's directory.
+	// Directory is the URL of the CA's ACME directory.
 	Directory string `yaml:"directory"`
-	// CAFile holds the roots (PEM) that the directory's own certificate chains to; empty: the system's.
+	// CAFile is the path of the PEM roots used to verify the directory's TLS certificate. If empty, the system roots
+	// are used.
 	CAFile string `yaml:"ca_file"`
-	// Email is the contact of the account.
+	// Email is the contact address of the ACME account.
 	Email string `yaml:"email"`
-	// Profile is the certificate profile to ask for; empty: tlsserver where the CA offers it, else what the CA chooses.
+	// Profile is the certificate profile to request. If empty, tlsserver is used if the CA offers it, and the CA's
+	// default otherwise.
 	Profile string `yaml:"profile"`
-	// ExternalAccountID is the key id of the account that you have with a CA that demands one (external account binding).
+	// ExternalAccountID is the key ID for external account binding, if the CA requires it.
 	ExternalAccountID string `yaml:"external_account_id"`
-	// ExternalAccountKeyFile holds the MAC key of external_account_id, base64url as the CA hands it out.
+	// ExternalAccountKeyFile is the path of the base64url-encoded MAC key for external_account_id.
 	ExternalAccountKeyFile string `yaml:"external_account_key_file"`
-	// CAA are the names by which CAA records allow the authority, such as letsencrypt.org, if its directory does not say.
+	// CAA are the names that identify this CA in CAA records, such as letsencrypt.org. Set them if the directory does
+	// not publish them.
 	CAA []string `yaml:"caa"`
-	// Limits are what the authority allows; an order that would go beyond waits. Empty: those of Let's Encrypt for its
-	// directories, and none for others.
+	// Limits are the CA's rate limits. Orders that would exceed a limit are delayed. Let's Encrypt directories default
+	// to the published limits, and other CAs to no limits.
 	Limits ACMELimits `yaml:"limits"`
 }
 
-// ACMELimits bound what is asked of a certificate authority; 0 is the default for it, -1 no limit.
+// ACMELimits are the rate limits of a CA. 0 selects the CA's default and -1 disables a limit.
 type ACMELimits struct {
-	// Orders of the account within 3 hours; a tenth is kept for renewals.
+	// Orders is the maximum number of orders per account in 3 hours, of which 10% are reserved for renewals. Use 0 for
+	// the CA's default or -1 for no limit.
 	Orders int `yaml:"orders"`
-	// Failures is the failed validations of one name within an hour.
+	// Failures is the maximum number of failed validations per name per hour. Use 0 for the CA's default or -1 for no
+	// limit.
 	Failures int `yaml:"failures"`
-	// Certificates of one registered domain within a week; renewals do not count.
+	// Certificates is the maximum number of certificates per registered domain per week, excluding renewals. Use 0 for
+	// the CA's default or -1 for no limit.
 	Certificates int `yaml:"certificates"`
 }
 
-// Consul is an agent of Consul, best one on the same host.
+// Consul configures the connection to a Consul agent, preferably a local agent.
 type Consul struct {
-	// Address is the agent's HTTP API: host:port or a URL, such as 127.0.0.1:8500; empty: there is no Consul.
+	// Address is the host:port or URL of the agent's HTTP API, such as 127.0.0.1:8500. If empty, Consul is not used.
 	Address string `yaml:"address"`
-	// TokenFile holds the ACL token (deploy/consul/policy.hcl says what it needs). It is read for every call.
+	// TokenFile is the path of the ACL token, which is reread for every request. See deploy/consul/policy.hcl for the
+	// necessary permissions.
 	TokenFile string `yaml:"token_file"`
-	// CAFile holds the roots (PEM) that an https address's certificate chains to; empty: the system's.
+	// CAFile is the path of the PEM roots used to verify an https address. If empty, the system roots are used.
 	CAFile string `yaml:"ca_file"`
-	// CertFile is this member's certificate (PEM), for an agent that asks for one.
+	// CertFile is the path of the PEM client certificate, if the agent requires mutual TLS.
 	CertFile string `yaml:"cert_file"`
-	// KeyFile is the key (PEM) of cert_file.
+	// KeyFile is the path of the PEM private key for cert_file.
 	KeyFile string `yaml:"key_file"`
-	// Datacenter is the one that is asked for services; empty: the agent's.
+	// Datacenter is the datacenter in which services are looked up. If empty, the agent's datacenter is used.
 	Datacenter string `yaml:"datacenter"`
-	// MemberService is the service that members are registered as; default "edgefleet-controlplane".
+	// MemberService is the service name under which members are registered; default "edgefleet-controlplane".
 	MemberService string `yaml:"member_service"`
-	// NodeService is the service that edge nodes are registered as; default "edgefleet-edge".
+	// NodeService is the service name under which edge nodes are registered; default "edgefleet-edge".
 	NodeService string `yaml:"node_service"`
-	// Tags are added to every registration.
+	// Tags are the tags added to every registration.
 	Tags []string `yaml:"tags"`
-	// TTL is how long a registration stays as it is when nothing is heard from its member; default 30s.
+	// TTL is how long a health check retains its status without an update from the member; default 30s.
 	TTL time.Duration `yaml:"ttl"`
-	// DeregisterAfter is how long Consul keeps a registration that is critical, at least 1m; default 1h.
+	// DeregisterAfter is how long a registration may be critical before Consul deletes it, at least 1m; default 1h.
 	DeregisterAfter time.Duration `yaml:"deregister_after"`
 }
 
-// Events says where events are stored.
+// Events configures event storage.
 type Events struct {
-	// Postgres is a PostgreSQL that all members share, instead of a store for each; give every member the same.
+	// Postgres configures a PostgreSQL database shared by all members instead of a local store. Use the same settings
+	// on all members.
 	Postgres EventsPostgres `yaml:"postgres"`
 }
 
-// EventsPostgres says where a PostgreSQL is. The connection string holds a password, so it has no place in this file.
+// EventsPostgres locates the PostgreSQL connection string, which contains a password and is therefore stored
+// separately.
 type EventsPostgres struct {
-	// DSNFile holds the connection string, such as postgres://edgefleet:PASSWORD@db.example.net/edgefleet?sslmode=verify-full.
-	// It is read when the member starts.
+	// DSNFile is the path of a file with the connection string, such as
+	// postgres://edgefleet:PASSWORD@db.example.net/edgefleet?sslmode=verify-full. It is read at startup.
 	DSNFile string `yaml:"dsn_file"`
-	// DSNEnv names the environment variable that holds the connection string, instead of dsn_file.
+	// DSNEnv is the name of an environment variable with the connection string, as an alternative to dsn_file.
 	DSNEnv string `yaml:"dsn_env"`
 }
 
-// Backup is where and how often the leader makes backups. Each needs the KEK of its cluster to be of use.
+// Backup configures the leader's scheduled backups. Restoring a backup requires the cluster's KEK.
 type Backup struct {
-	// To is where backups are kept: file:///directory (best a mount that all members share: the leader writes), s3://bucket/prefix, or the https
-	// URL of an S3-compatible service with bucket and prefix.
-	To string `yaml:"destination"`
-	// Every is the time between two backups, 1m to 168h; default 1h.
-	Every time.Duration `yaml:"interval"`
-	// Keep is how many backups are kept, 1 to 10000; default 48.
-	Keep int `yaml:"retain"`
-	// Region is the bucket's region.
+	// Destination is the backup location: file:///directory, s3://bucket/prefix, or the https URL of an S3-compatible
+	// service with bucket and prefix. The current leader writes the backups, so a directory should be a mount shared by
+	// all members.
+	Destination string `yaml:"destination"`
+	// Interval is the time between backups, from 1m to 168h; default 1h.
+	Interval time.Duration `yaml:"interval"`
+	// Retain is the number of backups to retain, from 1 to 10000; default 48.
+	Retain int `yaml:"retain"`
+	// Region is the region of the bucket.
 	Region string `yaml:"region"`
-	// CredentialsFile holds the access key id and, on the next line, the secret key of the bucket. It is read for every
-	// call.
+	// CredentialsFile is the path of a file with the access key ID on the first line and the secret key on the second.
+	// It is reread for every request.
 	CredentialsFile string `yaml:"credentials_file"`
-	// CAFile holds the roots (PEM) that the service's certificate chains to; empty: the system's.
+	// CAFile is the path of the PEM roots used to verify the storage service. If empty, the system roots are used.
 	CAFile string `yaml:"ca_file"`
 }
 
-// Autopilot says when a member is healthy, when a newcomer votes, and whether dead members are removed.
+// Autopilot configures member health, promotion of new members and removal of dead members.
 type Autopilot struct {
-	// Stabilization is how long a newcomer must be healthy before it votes; default 1s.
+	// Stabilization is how long a new member must be healthy before it becomes a voter; default 1s.
 	Stabilization time.Duration `yaml:"stabilization"`
-	// LastContact is how long ago a healthy member has heard from the leader at most; default 1s.
+	// LastContact is the maximum time since a healthy member's last contact with the leader; default 1s.
 	LastContact time.Duration `yaml:"last_contact"`
-	// MaxTrailing is how many entries a healthy member is behind at most; default 500.
+	// MaxTrailing is the maximum number of log entries by which a healthy member may trail the leader; default 500.
 	MaxTrailing int `yaml:"max_trailing"`
-	// RemoveDead removes members that are silent for dead_after, one at a time and never below min_quorum voters; a member
-	// that was removed must join again.
+	// RemoveDead enables the removal of members that are unreachable for dead_after, one at a time and never below
+	// min_quorum voters. A removed member must join again.
 	RemoveDead bool `yaml:"remove_dead"`
-	// DeadAfter is how long a member must be silent to be removed, at least 1m; default 24h.
+	// DeadAfter is how long a member must be unreachable before it is removed, at least 1m; default 24h.
 	DeadAfter time.Duration `yaml:"dead_after"`
-	// MinQuorum is the number of voters below which nobody is removed; default 3.
+	// MinQuorum is the minimum number of voters that automatic removal leaves; default 3.
 	MinQuorum int `yaml:"min_quorum"`
 }
 
 // DNS configures the edge zone.
 type DNS struct {
-	// Bake is how long a node that left DNS must be healthy before it is back, up to 1h; default 15s.
+	// Bake is how long a node that was removed from DNS must be healthy before it is added again, from 1s to 1h;
+	// default 15s.
 	Bake time.Duration `yaml:"bake"`
-	// CAA are the certificate authorities that may issue for names that point at the edge, as they stand in CAA records, such
-	// as "letsencrypt.org; accounturi=https://acme-v02.api.letsencrypt.org/acme/acct/1"; without any, the zone has no CAA
-	// records.
+	// CAA are the CAA issue values for names that point to the edge, such as "letsencrypt.org;
+	// accounturi=https://acme-v02.api.letsencrypt.org/acme/acct/1". If empty, the zone has no CAA records.
 	CAA []string `yaml:"caa"`
-	// Unlimited are networks, such as 192.0.2.53/32, whose queries are not rate limited: resolvers and monitoring of your
-	// own. Whoever can forge one of their addresses has no limit either.
-	Unlimited []netip.Prefix `yaml:"rate_limit_exempt"`
-	// Secondaries may transfer the zone, and are notified when it changes.
+	// RateLimitExempt are the networks that are exempt from DNS rate limiting, such as 192.0.2.53/32 for your resolvers
+	// or monitoring. Queries with a spoofed address in these networks are also exempt.
+	RateLimitExempt []netip.Prefix `yaml:"rate_limit_exempt"`
+	// Secondaries are the name servers that may transfer the zone and are notified of changes.
 	Secondaries []Secondary `yaml:"secondaries"`
-	// Push is an outside primary for the zone; the leader keeps the hosts' records in it.
+	// Push configures an external primary name server to which the leader sends the hosts' records.
 	Push Push `yaml:"push"`
 }
 
-// Push is a name server of somebody else that has the zone as primary and takes updates (RFC 2136).
+// Push configures an external primary name server that accepts dynamic updates (RFC 2136).
 type Push struct {
-	// Server is its IP:port; empty: there is none. It must allow transfers and updates with the key.
+	// Server is the IP:port of the external primary, which must allow transfers and updates with the key. If empty,
+	// push is disabled.
 	Server string `yaml:"server"`
-	// TSIGKeyFile holds the key (RFC 8945), as tsig-keygen writes it.
+	// TSIGKeyFile is the path of the TSIG key (RFC 8945), in tsig-keygen format.
 	TSIGKeyFile string `yaml:"tsig_key_file"`
-	// Every is the time between two full comparisons, which repair what others changed, 1s to 24h; default 5m.
-	Every time.Duration `yaml:"interval"`
+	// Interval is the time between full reconciliations, which revert external changes, from 1s to 24h; default 5m.
+	Interval time.Duration `yaml:"interval"`
 }
 
-// Secondary is a name server that transfers the zone.
+// Secondary configures a secondary name server.
 type Secondary struct {
-	// Address is its IP:port: notifications go there, and transfers are allowed from that IP.
+	// Address is the IP:port of the secondary. Notifications are sent to it, and transfers are allowed from its IP
+	// address.
 	Address string `yaml:"address"`
-	// TSIGKeyFile holds the key (RFC 8945) that signs both, as tsig-keygen writes it.
+	// TSIGKeyFile is the path of the TSIG key (RFC 8945) for notifications and transfers, in tsig-keygen format.
 	TSIGKeyFile string `yaml:"tsig_key_file"`
-	// Name is published as a name server of the zone, such as ns.example.net; empty publishes none.
+	// Name is the name published in the zone's NS records, such as ns.example.net. If empty, the secondary is not
+	// published.
 	Name fleet.HostName `yaml:"name"`
 }
 
-// LoadConfig reads and checks the file at path.
+// LoadConfig reads and validates the configuration file at path.
 func LoadConfig(path string) (Config, error) {
 	var c Config
 	err := configfile.Load(path, &c, func() error {
@@ -293,12 +311,12 @@ func (c Config) withDefaults() Config {
 	setDefault(&c.Autopilot.MinQuorum, 3)
 	setDefault(&c.ReapAfter, 15*time.Second)
 	setDefault(&c.EventRetention, 30*24*time.Hour)
-	setDefault(&c.AuditKeep, 10_000)
+	setDefault(&c.AuditRetain, 10_000)
 	c.Consul = c.Consul.withDefaults()
 	setDefault(&c.DNS.Bake, 15*time.Second)
-	setDefault(&c.DNS.Push.Every, 5*time.Minute)
-	setDefault(&c.Backup.Every, time.Hour)
-	setDefault(&c.Backup.Keep, 48)
+	setDefault(&c.DNS.Push.Interval, 5*time.Minute)
+	setDefault(&c.Backup.Interval, time.Hour)
+	setDefault(&c.Backup.Retain, 48)
 	setDefault(&c.LogLevel, "info")
 	setDefault(&c.LogFormat, "text")
 	return c
@@ -310,13 +328,13 @@ func setDefault[T comparable](field *T, value T) {
 	}
 }
 
-// validate returns the first problem; its Field is the YAML path of the setting.
+// validate returns the first invalid setting. The error's Field is its YAML path.
 func (c Config) validate() error {
 	if !filepath.IsAbs(c.DataDir) {
-		return fleet.Invalid("data_dir", "%q is not an absolute path: give one such as /var/lib/edgefleet/controlplane", c.DataDir)
+		return fleet.Invalid("data_dir", "%q is not an absolute path, such as /var/lib/edgefleet/controlplane", c.DataDir)
 	}
 	if c.Edgenode != "" && !filepath.IsAbs(c.Edgenode) {
-		return fleet.Invalid("edgenode", "%q is not an absolute path: give one such as /usr/local/bin/edgenode", c.Edgenode)
+		return fleet.Invalid("edgenode", "%q is not an absolute path, such as /usr/local/bin/edgenode", c.Edgenode)
 	}
 	if err := fleet.ValidateID("member", c.Member); err != nil {
 		return err
@@ -336,41 +354,41 @@ func (c Config) validate() error {
 			return fleet.Invalid("cluster_zone", "%q is not a DNS zone such as edge.example.net", string(c.ClusterZone))
 		}
 	}
-	for _, n := range c.OwnNames {
+	for _, n := range c.ReservedDomains {
 		if canonical, err := hostname.Canonical(string(n)); err != nil || canonical != n {
-			return fleet.Invalid("reserved_domains", "%q is not a name such as vendor.example, in lower case", string(n))
+			return fleet.Invalid("reserved_domains", "%q is not a lowercase domain name, such as vendor.example", string(n))
 		}
 	}
 	if _, _, err := net.SplitHostPort(net.JoinHostPort(c.Advertise, "1")); c.Advertise == "" || err != nil {
-		return fleet.Invalid("advertise", "give the IP address or name by which the other members and the nodes reach this one")
+		return fleet.Invalid("advertise", "set the IP address or DNS name at which other members and nodes reach this member")
 	}
 	if ip, err := netip.ParseAddr(c.Advertise); err == nil && ip.IsUnspecified() {
-		return fleet.Invalid("advertise", "%s is not an address that others can reach", ip)
+		return fleet.Invalid("advertise", "%s is not a reachable address", ip)
 	}
 	for field, addr := range map[string]string{"api_listen": c.APIListen, "raft_listen": c.RaftListen, "nats_listen": c.NATSListen, "nats_route_listen": c.NATSRouteListen, "dns_listen": c.DNSListen, "admin_listen": c.AdminListen} {
 		if _, port, err := net.SplitHostPort(addr); err != nil || port == "" || port == "0" {
-			return fleet.Invalid(field, "%q is not an address to listen at: give IP:port or :port", addr)
+			return fleet.Invalid(field, "%q is not a valid listen address: use IP:port or :port", addr)
 		}
 	}
 	for _, r := range c.Resolvers {
 		if _, err := netip.ParseAddrPort(r); err != nil {
-			return fleet.Invalid("resolvers", "%q is not a DNS server's IP:port", r)
+			return fleet.Invalid("resolvers", "%q is not the IP:port of a DNS server", r)
 		}
 	}
 	if err := c.ACME.validate("acme"); err != nil {
 		return err
 	}
-	if err := c.ACMESecond.validate("acme_fallback"); err != nil {
+	if err := c.ACMEFallback.validate("acme_fallback"); err != nil {
 		return err
 	}
-	if c.ACMESecond.Directory != "" && (c.ACME.Directory == "" || c.ACME.Directory == c.ACMESecond.Directory) {
-		return fleet.Invalid("acme_fallback.directory", "a second certificate authority needs a first one with another directory: set acme.directory")
+	if c.ACMEFallback.Directory != "" && (c.ACME.Directory == "" || c.ACME.Directory == c.ACMEFallback.Directory) {
+		return fleet.Invalid("acme_fallback.directory", "a fallback CA requires a primary CA with a different directory: set acme.directory")
 	}
 	if c.RaftTimeout < 100*time.Millisecond || c.RaftTimeout > 10*time.Second {
 		return fleet.Invalid("raft_timeout", "%s is not between 100ms and 10s", c.RaftTimeout)
 	}
 	if c.SnapshotBytes < 1<<20 || c.SnapshotBytes > 1<<40 {
-		return fleet.Invalid("snapshot_bytes", "%d is not a number of bytes from 1048576 (1 MiB) to 1099511627776 (1 TiB)", c.SnapshotBytes)
+		return fleet.Invalid("snapshot_bytes", "%d is not between 1048576 (1 MiB) and 1099511627776 (1 TiB)", c.SnapshotBytes)
 	}
 	if err := c.Autopilot.validate(); err != nil {
 		return err
@@ -379,7 +397,7 @@ func (c Config) validate() error {
 		return fleet.Invalid("reap_after", "%s is not between 1s and 1h", c.ReapAfter)
 	}
 	if c.APIBurst < 1 && c.APIRate > 0 {
-		return fleet.Invalid("api_burst", "%d is not at least 1", c.APIBurst)
+		return fleet.Invalid("api_burst", "must be at least 1, got %d", c.APIBurst)
 	}
 	if err := c.validateConsul(); err != nil {
 		return err
@@ -398,26 +416,26 @@ func (c Config) validate() error {
 
 func (c Config) validateTelemetry() error {
 	if c.EventRetention < 24*time.Hour {
-		return fleet.Invalid("event_retention", "%s is less than a day, which is the least: give 24h or more", c.EventRetention)
+		return fleet.Invalid("event_retention", "%s is below the minimum: use 24h or more", c.EventRetention)
 	}
-	if c.AuditKeep < 100 || c.AuditKeep > 1_000_000 {
-		return fleet.Invalid("audit_retain", "%d is not between 100 and 1000000", c.AuditKeep)
+	if c.AuditRetain < 100 || c.AuditRetain > 1_000_000 {
+		return fleet.Invalid("audit_retain", "%d is not between 100 and 1000000", c.AuditRetain)
 	}
 	if !slices.Contains([]string{"debug", "info", "warn", "error"}, c.LogLevel) {
-		return fleet.Invalid("log_level", "%q is not a level: use debug, info, warn or error", c.LogLevel)
+		return fleet.Invalid("log_level", "%q is not a log level: use debug, info, warn or error", c.LogLevel)
 	}
 	if c.LogFormat != "text" && c.LogFormat != "json" {
-		return fleet.Invalid("log_format", "%q is not a format: use text or json", c.LogFormat)
+		return fleet.Invalid("log_format", "%q is not a log format: use text or json", c.LogFormat)
 	}
 	return nil
 }
 
-// callerLimits are those of the API.
+// callerLimits returns the API rate and concurrency limits.
 func (c Config) callerLimits() api.CallerLimits {
 	return api.CallerLimits{Rate: max(0, c.APIRate), Burst: c.APIBurst, Concurrency: max(0, c.APIConcurrency), Nodes: max(0, c.APINodeConcurrency)}
 }
 
-// advertised is this member as others reach it.
+// advertised returns this member's record with the addresses at which others reach it.
 func (c Config) advertised(software string) fleet.Member {
 	at := func(listen string) string {
 		_, port, _ := net.SplitHostPort(listen)
@@ -429,12 +447,12 @@ func (c Config) advertised(software string) fleet.Member {
 	}
 }
 
-// path is a file below the data directory.
+// path returns a path in the data directory.
 func (c Config) path(elem ...string) string {
 	return filepath.Join(append([]string{c.DataDir}, elem...)...)
 }
 
-// Files of the data directory.
+// File names in the data directory.
 const (
 	fileCluster  = "cluster.json"
 	fileOperator = "operator.token"
@@ -445,8 +463,8 @@ const (
 func (c Config) certFile(name string) string { return c.path(dirIdentity, name+".crt") }
 func (c Config) keyFile(name string) string  { return c.path(dirIdentity, name+".key") }
 
-// empty reports whether the data directory is missing or empty.
-func (c Config) empty() (bool, error) {
+// isDataDirEmpty reports whether the data directory is missing or empty.
+func (c Config) isDataDirEmpty() (bool, error) {
 	entries, err := os.ReadDir(c.DataDir)
 	if os.IsNotExist(err) {
 		return true, nil

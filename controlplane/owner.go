@@ -9,12 +9,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// checkOwner refuses root in the data directory of another user, the service's: that user could not read what root leaves
-// there, and the member would not start.
+// checkOwner rejects running as root on a data directory that another user owns. That user could not read the files
+// that root creates, so the service would fail to start.
 func (c Config) checkOwner() error {
 	info, err := os.Stat(c.DataDir)
 	if err != nil || os.Geteuid() != 0 {
-		return nil //nolint:nilerr // whoever needs the directory says what is wrong with it
+		return nil //nolint:nilerr // later use of the directory reports a better error
 	}
 	st, ok := info.Sys().(*syscall.Stat_t)
 	if !ok || st.Uid == 0 {
@@ -24,5 +24,5 @@ func (c Config) checkOwner() error {
 	if u, err := user.LookupId(name); err == nil {
 		name = u.Username
 	}
-	return fleet.NewError(fleet.ErrDenied, "data_dir", "%s belongs to user %s, who could not read what root writes there: run this as that user, with 'sudo -u %[2]s controlplane …'", c.DataDir, name)
+	return fleet.NewError(fleet.ErrDenied, "data_dir", "%s is owned by user %s, who could not read files written by root: run 'sudo -u %[2]s controlplane …'", c.DataDir, name)
 }

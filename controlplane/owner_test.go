@@ -31,7 +31,7 @@ func TestRootWritesNothingIntoTheDirectoryOfAnotherUser(t *testing.T) {
 			return err
 		},
 		"recover": func() error {
-			_, err := controlplane.Recover(c, []consensus.Server{}, controlplane.Rebirth{Now: time.Now()})
+			_, err := controlplane.Recover(c, []consensus.Server{}, controlplane.RecoverOptions{Now: time.Now()})
 			return err
 		},
 		"run": func() error { return controlplane.Run(t.Context(), c, io.Discard) },

@@ -14,9 +14,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
-// releaseLoop keeps what hosts are told of releases of their programs current.
+// releaseLoop returns the leader loop that renews the online signatures and tracks the availability of binary releases.
 func (m *member) releaseLoop() *releases.Loop {
-	return &releases.Loop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow, Ask: m.askFiles, Sign: func(p updates.Published) (updates.Online, error) {
+	return &releases.Loop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow, Ask: m.voterInventories, Sign: func(p updates.Published) (updates.Online, error) {
 		online, err := m.keys.ReleaseKeys(m.state.Read().EntriesBelow(keys.ReleaseKeys))
 		if err != nil {
 			return updates.Online{}, err
@@ -25,10 +25,11 @@ func (m *member) releaseLoop() *releases.Loop {
 	}}
 }
 
-// signSoon is how long before the list of releases expires the check warns: people have to meet.
-const signSoon = 30 * 24 * time.Hour
+// releaseExpiryWarning is how long before the release list expires that the check warns. Offline signing takes time to
+// arrange.
+const releaseExpiryWarning = 30 * 24 * time.Hour
 
-// checkReleases says whether hosts take new releases of their programs; nothing where none was ever published.
+// checkReleases reports whether nodes will accept new binary releases. It returns nothing if none was ever published.
 func (m *member) checkReleases() []fleet.Check {
 	p, ok := m.state.Read().NodeReleases()
 	if !ok {
@@ -39,59 +40,61 @@ func (m *member) checkReleases() []fleet.Check {
 	l, err := p.Repository.Check(now)
 	switch {
 	case err != nil:
-		c.State, c.Detail = fleet.CheckFail, fmt.Sprintf("hosts take no new release: %v. Run 'fleetctl release key rotate', and have it signed", err)
+		c.State, c.Detail = fleet.CheckFail, fmt.Sprintf("nodes reject new releases: %v; run 'fleetctl release key rotate' and have the list signed", err)
 	case p.Online.Due(now.Add(-updates.RenewAfter)):
-		c.State, c.Detail = fleet.CheckWarn, "no member signs which releases are the newest, and hosts will take no new one soon: see the leader's log, and 'fleetctl release key online'"
-	case l.Expires.Sub(now) < signSoon:
-		c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("the list of releases expires at %s, and hosts take no new one then: run 'fleetctl release key rotate', and have it signed", l.Expires.Format(time.DateOnly))
+		c.State, c.Detail = fleet.CheckWarn, "the online release signatures are not being renewed, so nodes will soon reject new releases: see "+
+			"the leader's log and 'fleetctl release key online'"
+	case l.Expires.Sub(now) < releaseExpiryWarning:
+		c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("the release list expires at %s, after which nodes reject new releases: run 'fleetctl release key "+
+			"rotate' and have the list signed", l.Expires.Format(time.DateOnly))
 	default:
-		c.Detail = fmt.Sprintf("%d are listed, until %s", len(l.Releases), l.Expires.Format(time.DateOnly))
+		c.Detail = fmt.Sprintf("%d releases listed, valid until %s", len(l.Releases), l.Expires.Format(time.DateOnly))
 	}
 	return []fleet.Check{c}
 }
 
-// askFiles asks all voters which files of releases they hold.
-func (m *member) askFiles(ctx context.Context) (has []func(fleet.Digest) bool, voters int) {
+// voterInventories returns the release file inventory of each reachable voter, and the total number of voters.
+func (m *member) voterInventories(ctx context.Context) (has []func(fleet.Digest) bool, voters int) {
 	ids := m.raft.voterIDs()
 	for _, id := range ids {
-		if h, err := m.filesOf(ctx, id); err == nil {
+		if h, err := m.releaseInventory(ctx, id); err == nil {
 			has = append(has, h)
 		}
 	}
 	return has, len(ids)
 }
 
-// filesOf asks a member which files of releases it holds.
-func (m *member) filesOf(ctx context.Context, id fleet.MemberID) (func(fleet.Digest) bool, error) {
-	if id == m.c.Member {
-		return m.programs.Has, nil
+// releaseInventory returns a function that reports whether a member stores a release file.
+func (m *member) releaseInventory(ctx context.Context, id fleet.MemberID) (func(fleet.Digest) bool, error) {
+	if id == m.config.Member {
+		return m.binaries.Has, nil
 	}
 	c, err := m.peer(id)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	answer, err := client.Get[client.StoredFiles](ctx, c, "/v1/cluster/release-files", nil)
-	return func(d fleet.Digest) bool { return slices.Contains(answer.Digests, d) }, err
+	resp, err := client.Get[client.StoredFiles](ctx, c, "/v1/cluster/release-files", nil)
+	return func(d fleet.Digest) bool { return slices.Contains(resp.Digests, d) }, err
 }
 
-// programFromOthers gets a file of a release from the first other member that holds it.
-func (m *member) programFromOthers(ctx context.Context, d fleet.Digest, w io.Writer) error {
-	err := error(fleet.NewError(fleet.ErrNotFound, "digest", "no other member holds the file %s (now): upload it again with 'fleetctl release publish'", d.Short()))
+// fetchBinaryFromPeers downloads a release file from the first other member that stores it.
+func (m *member) fetchBinaryFromPeers(ctx context.Context, d fleet.Digest, w io.Writer) error {
+	err := error(fleet.NewError(fleet.ErrNotFound, "digest", "no reachable member stores the file %s: upload it again with 'fleetctl release publish'", d.Short()))
 	for _, other := range m.state.Read().Members() {
-		if other.ID == m.c.Member {
+		if other.ID == m.config.Member {
 			continue
 		}
-		has, asked := m.filesOf(ctx, other.ID)
-		if asked != nil || !has(d) {
+		has, peerErr := m.releaseInventory(ctx, other.ID)
+		if peerErr != nil || !has(d) {
 			continue
 		}
-		c, asked := m.peer(other.ID)
-		if asked == nil {
+		c, peerErr := m.peer(other.ID)
+		if peerErr == nil {
 			defer c.Close()
 			return c.Download(ctx, "/v1/cluster/release-files/"+string(d), w)
 		}
-		err = asked
+		err = peerErr
 	}
 	return err
 }

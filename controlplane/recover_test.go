@@ -71,7 +71,7 @@ func TestAMemberRecoversAloneAndOthersJoinIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := controlplane.Rebirth{RecoveryKey: key, Now: time.Now()}
+	b := controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now()}
 	if _, err := controlplane.Recover(first, peers, b); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "in use by another process") {
 		t.Errorf("a running member: %v", err)
 	}
@@ -90,15 +90,15 @@ func TestAMemberRecoversAloneAndOthersJoinIt(t *testing.T) {
 	no := errors.New("the operator says no")
 	for name, tt := range map[string]struct {
 		peers string
-		b     controlplane.Rebirth
+		b     controlplane.RecoverOptions
 		want  error
 	}{
 		"without itself":           {"m2=127.0.0.1:1", b, fleet.ErrInvalid},
 		"with an address of old":   {"m1=127.0.0.1:1", b, fleet.ErrInvalid},
 		"with a stranger":          {"m1=" + first.RaftListen + ",m9=127.0.0.1:1", b, fleet.ErrInvalid},
-		"with another key":         {"m1=" + first.RaftListen, controlplane.Rebirth{RecoveryKey: wrong, Now: time.Now()}, fleet.ErrDenied},
-		"with an old incarnation":  {"m1=" + first.RaftListen, controlplane.Rebirth{RecoveryKey: key, Incarnation: 1, Now: time.Now()}, fleet.ErrInvalid},
-		"without the operator's y": {"m1=" + first.RaftListen, controlplane.Rebirth{RecoveryKey: key, Now: time.Now(), Confirm: func(controlplane.Plan) error { return no }}, no},
+		"with another key":         {"m1=" + first.RaftListen, controlplane.RecoverOptions{RecoveryKey: wrong, Now: time.Now()}, fleet.ErrDenied},
+		"with an old incarnation":  {"m1=" + first.RaftListen, controlplane.RecoverOptions{RecoveryKey: key, Incarnation: 1, Now: time.Now()}, fleet.ErrInvalid},
+		"without the operator's y": {"m1=" + first.RaftListen, controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now(), Confirm: func(controlplane.Plan) error { return no }}, no},
 	} {
 		peers, err := controlplane.ParsePeers(tt.peers)
 		if err != nil {
@@ -157,7 +157,7 @@ func TestAClusterComesBackFromItsSnapshotOnAnEmptyHost(t *testing.T) {
 	cluster := e.Cluster
 
 	fresh := newConfig(t, "m7", c.kek)
-	b := controlplane.Rebirth{RecoveryKey: key, Now: time.Now()}
+	b := controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now()}
 	other := fresh
 	other.KEKFile = filepath.Join(t.TempDir(), "kek")
 	if _, err := controlplane.InitFromSnapshot(other, bytes.NewReader(file), b); !errors.Is(err, fleet.ErrNotFound) || !strings.Contains(err.Error(), "escrow") {

@@ -25,39 +25,39 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sample"
 )
 
-// startReleases keeps the content of releases on this member's disk.
+// startReleases starts the stores for release content and the rollout follower.
 func (m *member) startReleases(ctx context.Context) error {
 	if m.sandbox = probeSandbox(); m.sandbox.State != fleet.CheckOK {
-		m.tel.Logger.WarnContext(ctx, "edgenode sandbox is unavailable", "member", m.c.Member, "detail", m.sandbox.Detail)
+		m.tel.Logger.WarnContext(ctx, "edgenode sandbox is unavailable", "member", m.config.Member, "detail", m.sandbox.Detail)
 	}
-	m.releases = &blobs.Files{Dir: m.c.path("releases"), State: m.state, Logger: m.tel.Logger, Fetch: func(ctx context.Context, d fleet.Digest) ([]byte, error) {
-		return m.fromOthers(ctx, "/v1/cluster/releases/"+string(d))
+	m.releases = &blobs.Files{Dir: m.config.path("releases"), State: m.state, Logger: m.tel.Logger, Fetch: func(ctx context.Context, d fleet.Digest) ([]byte, error) {
+		return m.fetchFromPeers(ctx, "/v1/cluster/releases/"+string(d))
 	}}
-	m.programs = &blobs.Programs{Dir: m.c.path("programs"), State: m.state, Logger: m.tel.Logger, Now: utcNow, Fetch: m.programFromOthers}
-	m.parts.Start(ctx, "programs", m.programs.Run)
-	m.rollouts = &rollouts.Loop{State: m.state, Proposer: m.raft, Listed: m.listed, Logger: m.tel.Logger, Now: utcNow}
-	m.parts.Start(ctx, "rollouts", m.rollouts.Follow)
-	m.parts.Start(ctx, "releases", m.releases.Run)
+	m.binaries = &blobs.Programs{Dir: m.config.path("programs"), State: m.state, Logger: m.tel.Logger, Now: utcNow, Fetch: m.fetchBinaryFromPeers}
+	m.components.Start(ctx, "programs", m.binaries.Run)
+	m.rollouts = &rollouts.Loop{State: m.state, Proposer: m.raft, Listed: m.listedDigest, Logger: m.tel.Logger, Now: utcNow}
+	m.components.Start(ctx, "rollouts", m.rollouts.Follow)
+	m.components.Start(ctx, "releases", m.releases.Run)
 	return nil
 }
 
-// listed is the digest of a release of the edge hosts' programs, or of a patch plan; empty if the signed list does not have it.
-func (m *member) listed(name string) fleet.Digest {
+// listedDigest returns the digest of a binary release or patch plan, or "" if it is not in the signed list.
+func (m *member) listedDigest(name string) fleet.Digest {
 	p, _ := m.state.Read().NodeReleases()
 	return p.Listed(name)
 }
 
-// spread hands the content of a release, which this member holds, to the others. It fails unless a majority of the voters
-// holds it then; the others get it later.
-func (m *member) spread(ctx context.Context, f release.File) error {
+// replicateRelease sends locally stored release content to the other voters. It fails unless a majority stores it. The
+// remaining members fetch it later.
+func (m *member) replicateRelease(ctx context.Context, f release.File) error {
 	voters := m.raft.voterIDs()
-	var held atomic.Int32
-	if slices.Contains(voters, m.c.Member) {
-		held.Add(1)
+	var stored atomic.Int32
+	if slices.Contains(voters, m.config.Member) {
+		stored.Add(1)
 	}
 	var g errgroup.Group
 	for _, id := range voters {
-		if id == m.c.Member {
+		if id == m.config.Member {
 			continue
 		}
 		g.Go(func() error {
@@ -69,26 +69,26 @@ func (m *member) spread(ctx context.Context, f release.File) error {
 			if _, err := c.Raw(ctx, http.MethodPost, "/v1/cluster/releases", nil, f); err != nil {
 				return fmt.Errorf("member %s: %w", id, err)
 			}
-			held.Add(1)
+			stored.Add(1)
 			return nil
 		})
 	}
-	if err := g.Wait(); int(held.Load())*2 <= len(voters) {
-		return fleet.NewError(fleet.ErrUnavailable, "content", "%d of %d members hold the content, and a majority must: try again when they are up (%v)", held.Load(), len(voters), err)
+	if err := g.Wait(); int(stored.Load())*2 <= len(voters) {
+		return fleet.NewError(fleet.ErrUnavailable, "content", "only %d of %d members stored the content, but a majority is required: retry when the members are up (%v)", stored.Load(), len(voters), err)
 	}
 	return nil
 }
 
 const (
-	// edgenodeTimeout bounds a run of the nodes' program, which callers of the API wait for, edgenodeOutput what is told of its
-	// complaints, in bytes.
-	edgenodeTimeout = 20 * time.Second
-	edgenodeOutput  = 1 << 10
+	// edgenodeTimeout limits a run of the edgenode binary. maxEdgenodeStderr limits the error output returned to the
+	// caller, in bytes.
+	edgenodeTimeout   = 20 * time.Second
+	maxEdgenodeStderr = 1 << 10
 )
 
-// checkRuleset has the nodes' programs load a rule set before it is published: this member's own, and those of each release that nodes run.
+// checkRuleset verifies that a rule set loads in the local edgenode binary and in every binary release that nodes run.
 func (m *member) checkRuleset(ctx context.Context, content []byte) error {
-	if m.c.Edgenode == "" {
+	if m.config.Edgenode == "" {
 		return nil
 	}
 	f, err := os.CreateTemp("", "edgefleet-ruleset-*")
@@ -99,92 +99,93 @@ func (m *member) checkRuleset(ctx context.Context, content []byte) error {
 	if _, err = f.Write(content); errors.Join(err, f.Close()) != nil {
 		return fmt.Errorf("check rule set: %w", err)
 	}
-	programs, err := m.fielded()
+	binaries, err := m.deployedBinaries()
 	if err != nil {
 		return err
 	}
-	if _, err = m.edgenode(ctx, m.c.Edgenode, nil, []string{f.Name()}, "check", "--bundle", f.Name()); err != nil {
+	if _, err = m.runEdgenode(ctx, m.config.Edgenode, nil, []string{f.Name()}, "check", "--bundle", f.Name()); err != nil {
 		return err
 	}
-	for _, version := range slices.Sorted(maps.Keys(programs)) {
-		if _, err := m.edgenode(ctx, programs[version], nil, []string{f.Name()}, "check", "--bundle", f.Name()); err != nil {
-			return fmt.Errorf("release %s, which edge nodes run: %w", version, err)
+	for _, version := range slices.Sorted(maps.Keys(binaries)) {
+		if _, err := m.runEdgenode(ctx, binaries[version], nil, []string{f.Name()}, "check", "--bundle", f.Name()); err != nil {
+			return fmt.Errorf("deployed release %s: %w", version, err)
 		}
 	}
 	return nil
 }
 
-// fielded are the workers of the releases that edge nodes run, by version: those that are listed, and made for machines like this one.
-func (m *member) fielded() (map[string]string, error) {
-	v, programs := m.state.Read(), map[string]string{}
+// deployedBinaries returns the worker path of each listed release that nodes run and that is built for this platform,
+// by version.
+func (m *member) deployedBinaries() (map[string]string, error) {
+	v, binaries := m.state.Read(), map[string]string{}
 	for _, n := range v.Nodes() {
 		if n.Observed.Supervisor != nil && n.Identity.RevokedAt.IsZero() {
-			programs[n.Observed.Supervisor.Release] = ""
+			binaries[n.Observed.Supervisor.Release] = ""
 		}
 	}
 	published, _ := v.NodeReleases()
-	for version := range programs {
+	for version := range binaries {
 		r, _, _ := published.Release(version)
-		of, ok := r.Binaries[runtime.GOOS+"/"+runtime.GOARCH]
+		platform, ok := r.Binaries[runtime.GOOS+"/"+runtime.GOARCH]
 		if !ok {
-			delete(programs, version)
+			delete(binaries, version)
 			continue
 		}
-		path, err := m.programs.Executable(of.Worker.Digest)
+		path, err := m.binaries.Executable(platform.Worker.Digest)
 		if err != nil {
-			return nil, fmt.Errorf("release %s, which edge nodes run and which has to load it first: %w", version, err)
+			return nil, fmt.Errorf("load the rule set with deployed release %s: %w", version, err)
 		}
-		programs[version] = path
+		binaries[version] = path
 	}
-	return programs, nil
+	return binaries, nil
 }
 
-// judge has the nodes' own program judge a request by the managed rules and all others.
-func (m *member) judge(ctx context.Context, c sample.Case) (out sample.Result, err error) {
-	if m.c.Edgenode == "" {
-		return out, fleet.NewError(fleet.ErrUnavailable, "edgenode", "this member has no program of edge nodes (setting edgenode), which alone judges by managed rules: ask 'edgenode explain' on a node")
+// inspect evaluates a request against all rules, including managed rules, with the edgenode binary.
+func (m *member) inspect(ctx context.Context, c sample.Case) (out sample.Result, err error) {
+	if m.config.Edgenode == "" {
+		return out, fleet.NewError(fleet.ErrUnavailable, "edgenode", "evaluating managed rules requires the edgenode setting on this member: set it or run 'edgenode explain' on a node")
 	}
 	in, err := json.Marshal(c)
 	if err != nil {
 		return out, fmt.Errorf("encode request: %w", err)
 	}
-	b, err := m.edgenode(ctx, m.c.Edgenode, in, nil, "inspect")
+	b, err := m.runEdgenode(ctx, m.config.Edgenode, in, nil, "inspect")
 	if err != nil {
 		return out, err
 	}
 	if err := json.Unmarshal(b, &out); err != nil {
-		return out, fmt.Errorf("read what %s answers: %w", m.c.Edgenode, err)
+		return out, fmt.Errorf("decode output of %s: %w", m.config.Edgenode, err)
 	}
 	return out, nil
 }
 
-// edgenode runs a program of edge nodes, which may read files, without this one's environment. Runs wait for each other: they take a core each, and
-// anybody can ask for them.
-func (m *member) edgenode(ctx context.Context, program string, stdin []byte, files []string, args ...string) ([]byte, error) {
+// runEdgenode runs an edgenode binary in a sandbox with read access to files and a clean environment. Runs are
+// serialized because each uses a full core and any API caller can trigger them.
+func (m *member) runEdgenode(ctx context.Context, binary string, stdin []byte, files []string, args ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, edgenodeTimeout)
 	defer cancel()
-	late := fleet.NewError(fleet.ErrTimeout, "edgenode", "the nodes' program did not end within %s", edgenodeTimeout)
+	timeoutErr := fleet.NewError(fleet.ErrTimeout, "edgenode", "edgenode did not finish within %s", edgenodeTimeout)
 	select {
-	case m.judging <- struct{}{}:
-		defer func() { <-m.judging }()
+	case m.edgenodeSlot <- struct{}{}:
+		defer func() { <-m.edgenodeSlot }()
 	case <-ctx.Done():
-		return nil, late
+		return nil, timeoutErr
 	}
-	var out, said bytes.Buffer
-	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = []string{"TMPDIR=" + memory}, bytes.NewReader(stdin), &out, &said, time.Second
+	var out, stderr bytes.Buffer
+	cmd := exec.CommandContext(ctx, binary, args...)
+	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = []string{"TMPDIR=" + sandboxTempDir}, bytes.NewReader(stdin), &out, &stderr, time.Second
 	err := startConfined(cmd, files...)
 	if err == nil {
 		err = cmd.Wait()
 	}
-	switch _, ended := errors.AsType[*exec.ExitError](err); {
+	switch _, exited := errors.AsType[*exec.ExitError](err); {
 	case err == nil:
 		return out.Bytes(), nil
 	case ctx.Err() != nil:
-		return nil, late
-	case ended:
-		text := strings.TrimSpace(said.String())
-		return nil, fleet.Invalid("content", "the nodes' program refuses it: %s", strings.ToValidUTF8(text[:min(len(text), edgenodeOutput)], ""))
+		return nil, timeoutErr
+	case exited:
+		text := strings.TrimSpace(stderr.String())
+		return nil, fleet.Invalid("content", "edgenode rejected the input: %s", strings.ToValidUTF8(text[:min(len(text), maxEdgenodeStderr)], ""))
 	}
-	return nil, fmt.Errorf("run %s: %w", program, err)
+	return nil, fmt.Errorf("run %s: %w", binary, err)
 }

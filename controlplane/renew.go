@@ -11,10 +11,10 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// renewPause is how often a member looks at its own certificates, which last a year.
-const renewPause = time.Hour
+// renewInterval is how often a member checks its certificates, which are valid for a year.
+const renewInterval = time.Hour
 
-// issueMember makes a key for this member and signs its certificate.
+// issueMember generates a key and issues this member's identity certificate.
 func (c Config) issueMember(cluster fleet.ClusterID, join fleet.TokenID, k *keys.Keys, now time.Time) error {
 	key, keyPEM, _, err := newKey()
 	if err != nil {
@@ -27,7 +27,7 @@ func (c Config) issueMember(cluster fleet.ClusterID, join fleet.TokenID, k *keys
 	return mtls.WriteIdentity(c.certFile("member"), c.keyFile("member"), cert, keyPEM)
 }
 
-// issueAPI makes a key for this member's API and signs its certificate.
+// issueAPI generates a key and issues this member's API certificate.
 func (c Config) issueAPI(k *keys.Keys, now time.Time) error {
 	key, keyPEM, _, err := newKey()
 	if err != nil {
@@ -40,16 +40,16 @@ func (c Config) issueAPI(k *keys.Keys, now time.Time) error {
 	return mtls.WriteIdentity(c.certFile("api"), c.keyFile("api"), mtls.ServerChain(cert, k.APICA.CertPEM()), keyPEM)
 }
 
-// renew keeps this member's certificates from ending, which would take it from the cluster, and all members that were
-// made on one day at one time.
+// renew renews this member's certificates before they expire. Members created on the same day would otherwise all drop
+// out of the cluster at once.
 func (m *member) renew(ctx context.Context) error {
-	tick := time.NewTicker(renewPause)
+	tick := time.NewTicker(renewInterval)
 	defer tick.Stop()
 	for {
-		if err := m.c.renewOwn(m.trust, m.keys, time.Now()); err != nil {
-			m.tel.Logger.ErrorContext(ctx, "this member's certificates are not renewed", "member", m.c.Member, "err", err)
+		if err := m.config.renewCertificates(m.trust, m.keys, time.Now()); err != nil {
+			m.tel.Logger.ErrorContext(ctx, "failed to renew member certificates", "member", m.config.Member, "err", err)
 		}
-		m.forward.CloseIdleConnections() // a connection shows the certificate that it began with for as long as it lasts
+		m.forward.CloseIdleConnections() // open connections continue to use the old certificate
 		select {
 		case <-ctx.Done():
 			return nil
@@ -58,10 +58,10 @@ func (m *member) renew(ctx context.Context) error {
 	}
 }
 
-// renewOwn signs anew what is past half of its life.
-func (c Config) renewOwn(t trust, k *keys.Keys, now time.Time) error {
+// renewCertificates reissues the certificates that are past half of their lifetime.
+func (c Config) renewCertificates(t trust, k *keys.Keys, now time.Time) error {
 	var errs []error
-	for _, own := range []struct {
+	for _, cert := range []struct {
 		source *mtls.Source
 		issue  func() error
 	}{
@@ -70,13 +70,13 @@ func (c Config) renewOwn(t trust, k *keys.Keys, now time.Time) error {
 		}},
 		{t.apiSource, func() error { return c.issueAPI(k, now) }},
 	} {
-		leaf := own.source.Certificate().Leaf
+		leaf := cert.source.Certificate().Leaf
 		if now.Before(halfLife(leaf)) {
 			continue
 		}
 		err := k.Check()
 		if err == nil {
-			err = errors.Join(own.issue(), own.source.Reload())
+			err = errors.Join(cert.issue(), cert.source.Reload())
 		}
 		errs = append(errs, err)
 	}

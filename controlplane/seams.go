@@ -8,7 +8,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Consensus is Raft as a member's API and loops see it. Run makes its own; fault tests put members together themselves.
+// Consensus adapts node for the API and the leader loops. It is exported for fault tests that assemble a member without
+// Run.
 func Consensus(node *consensus.Node, member fleet.MemberID, raftTLS *tls.Config) api.Consensus {
 	return proposer{node: node, member: member, raftTLS: raftTLS}
 }

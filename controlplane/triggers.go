@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/iplist"
 )
 
-// triggerLoop reacts to what clients do, by the events that this member has stored.
+// triggerLoop returns the leader loop that evaluates triggers against the locally stored events.
 func (m *member) triggerLoop() *triggers.Loop {
 	return &triggers.Loop{
 		State: m.state, Proposer: m.raft, Suspects: m.events.Suspects, Logger: m.tel.Logger, Now: utcNow,
@@ -23,8 +23,7 @@ func (m *member) triggerLoop() *triggers.Loop {
 	}
 }
 
-// triggerFired tells the tenant's integrations of an address that a trigger reacted to: by its last event, as one of the type
-// trigger.
+// triggerFired notifies the tenant's integrations of a fired trigger. The notice is based on the client's latest event.
 func (m *member) triggerFired(ctx context.Context, t fleet.Trigger, s fleet.Suspect) {
 	m.tel.Logger.InfoContext(ctx, "trigger fired", "trigger", t.ID, "tenant", t.Tenant, "counted", string(t.Spec.Count), "count", s.Count)
 	if m.integrations == nil {
@@ -35,7 +34,7 @@ func (m *member) triggerFired(ctx context.Context, t fleet.Trigger, s fleet.Susp
 	page, err := m.events.Query(ctx, events.Query{Tenant: t.Tenant, Client: s.Address, Limit: 1})
 	switch {
 	case err != nil:
-		m.tel.Logger.WarnContext(ctx, "the event that a trigger reacted to cannot be read: its notice goes without", "trigger", t.ID, "err", err)
+		m.tel.Logger.WarnContext(ctx, "failed to read the latest event for a trigger, sending the notice without it", "trigger", t.ID, "err", err)
 	case len(page.Events) > 0:
 		last = page.Events[0]
 	}

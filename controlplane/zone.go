@@ -14,20 +14,20 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// zone is the edge zone as the local state has it: it answers also without quorum.
+// zone serves the edge zone from local state, so it works without a quorum.
 type zone struct {
 	state *state.Store
-	// extra are name servers beside the members; caa are the values of the zone's CAA records.
+	// extra are the name servers in addition to the members. caa are the zone's CAA values.
 	extra []fleet.HostName
 	caa   []string
-	// heard is how long ago this member heard from a leader, or since its start.
-	heard func() time.Duration
-	// now is what was put together of the state last.
-	now atomic.Pointer[assembled]
+	// sinceLeaderContact returns the time since the last contact with a leader, or since startup.
+	sinceLeaderContact func() time.Duration
+	// cache is the most recently built view of the zone.
+	cache atomic.Pointer[zoneView]
 }
 
-func newZone(s *state.Store, c DNS, heard func() time.Duration) *zone {
-	z := &zone{state: s, caa: c.CAA, heard: heard}
+func newZone(s *state.Store, c DNS, sinceLeaderContact func() time.Duration) *zone {
+	z := &zone{state: s, caa: c.CAA, sinceLeaderContact: sinceLeaderContact}
 	for _, sec := range c.Secondaries {
 		if sec.Name != "" {
 			z.extra = append(z.extra, sec.Name)
@@ -36,33 +36,33 @@ func newZone(s *state.Store, c DNS, heard func() time.Duration) *zone {
 	return z
 }
 
-// assembled is the parts of the zone that many answers share. sets grows as they are asked for.
-type assembled struct {
-	index uint64
-	apex  dns.Apex
-	view  *state.View
-	out   dns.Withdrawn
-	sets  sync.Map // of keys to answering
+// zoneView is the zone data shared between answers. sets is filled on demand.
+type zoneView struct {
+	index     uint64
+	apex      dns.Apex
+	view      *state.View
+	withdrawn dns.Withdrawn
+	sets      sync.Map // record set key to recordSet
 }
 
-// answering are the nodes that answer for a group and regions, and what DNS answers with.
-type answering struct {
+// recordSet contains the nodes that serve a group and regions, and their DNS addresses.
+type recordSet struct {
 	nodes []fleet.Node
 	edges []dns.Edge
 }
 
-// zoneTables are what assembled depends on.
+// zoneTables are the tables that a zoneView depends on.
 var zoneTables = []state.Table{state.Clusters, state.Members, state.Nodes, state.Regions, state.DNSSets}
 
-// assemble returns the shared parts as they are now.
-func (z *zone) assemble() *assembled {
-	last := z.now.Load()
+// currentView returns the cached zoneView, rebuilding it if the state changed.
+func (z *zone) currentView() *zoneView {
+	last := z.cache.Load()
 	if last != nil && z.state.ChangedAt(zoneTables...) <= last.index {
 		return last
 	}
 	v := z.state.Read()
 	c, _ := v.Cluster()
-	a := &assembled{index: v.Index(), view: v, out: v.Withdrawn(), apex: dns.Apex{Zone: c.Zone, CAA: z.caa}}
+	a := &zoneView{index: v.Index(), view: v, withdrawn: v.Withdrawn(), apex: dns.Apex{Zone: c.Zone, CAA: z.caa}}
 	for _, m := range v.Members() {
 		host, _, err := net.SplitHostPort(m.DNS)
 		if err != nil {
@@ -75,19 +75,19 @@ func (z *zone) assemble() *assembled {
 	for _, name := range z.extra {
 		a.apex.Servers = append(a.apex.Servers, dns.NameServer{Name: name})
 	}
-	z.now.Store(a)
+	z.cache.Store(a)
 	return a
 }
 
-// answering are those that answer for a group and regions.
-func (a *assembled) answering(g fleet.GroupName, regions []fleet.RegionName) answering {
+// recordSet returns the record set for a group and regions.
+func (a *zoneView) recordSet(g fleet.GroupName, regions []fleet.RegionName) recordSet {
 	key := fleet.DNSSetKey(g, regions)
 	if found, ok := a.sets.Load(key); ok {
-		w, _ := found.(answering)
+		w, _ := found.(recordSet)
 		return w
 	}
 	set, known := a.view.DNSSet(key)
-	w := answering{nodes: dns.Serving(set, known, a.view.NodesIn(g, regions), a.out)}
+	w := recordSet{nodes: dns.Serving(set, known, a.view.NodesIn(g, regions), a.withdrawn)}
 	w.edges = edgesOf(w.nodes)
 	a.sets.Store(key, w)
 	return w
@@ -101,24 +101,24 @@ func edgesOf(nodes []fleet.Node) []dns.Edge {
 	return edges
 }
 
-// incarnationStep is by how much an incarnation moves the serial on: more than a cluster writes between its last backup
-// and its loss.
+// incarnationStep is the serial increase per incarnation. It exceeds the number of writes between a backup and the loss
+// of a cluster.
 const incarnationStep = 1 << 24
 
 // Apex implements dns.Source.
 func (z *zone) Apex() dns.Apex {
-	apex := z.assemble().apex
+	apex := z.currentView().apex
 	v := z.state.Read()
 	c, _ := v.Cluster()
 	apex.Serial = uint32(v.Index() + (max(c.Incarnation, 1)-1)*incarnationStep)
 	return apex
 }
 
-// Zone is the name of the zone.
-func (z *zone) Zone() fleet.HostName { return z.assemble().apex.Zone }
+// Zone returns the name of the zone.
+func (z *zone) Zone() fleet.HostName { return z.currentView().apex.Zone }
 
-// Servers are the zone's name servers.
-func (z *zone) Servers() []dns.NameServer { return z.assemble().apex.Servers }
+// Servers returns the zone's name servers.
+func (z *zone) Servers() []dns.NameServer { return z.currentView().apex.Servers }
 
 // Label implements dns.Source.
 func (z *zone) Label(label string) ([]dns.Edge, bool) {
@@ -128,7 +128,7 @@ func (z *zone) Label(label string) ([]dns.Edge, bool) {
 		return nil, false
 	}
 	t, _ := v.Tenant(h.Tenant)
-	w := z.assemble().answering(t.Spec.Group, h.Spec.Regions)
+	w := z.currentView().recordSet(t.Spec.Group, h.Spec.Regions)
 	for _, c := range v.ChallengesOfHost(h.Name) {
 		if late := c.ExcludedNodes(utcNow()); len(late) > 0 {
 			return edgesOf(dns.Without(w.nodes, late)), true
@@ -137,14 +137,14 @@ func (z *zone) Label(label string) ([]dns.Edge, bool) {
 	return w.edges, true
 }
 
-// dcvStale is after how long without a leader this member's answers to challenges may be out of date.
+// dcvStale is the time without a leader after which local challenge records may be outdated.
 const dcvStale = 5 * time.Second
 
 // DCV implements dns.Source.
 func (z *zone) DCV(label string) (values []string, ok, current bool) {
 	v := z.state.Read()
-	current = z.heard() < dcvStale
-	for _, h := range certifiedBy(v, label) {
+	current = z.sinceLeaderContact() < dcvStale
+	for _, h := range hostsForDCVLabel(v, label) {
 		ok = true
 		for _, c := range v.ChallengesOf(h.Name, fleet.ChallengeDNS01) {
 			values = append(values, c.Response)
@@ -153,9 +153,9 @@ func (z *zone) DCV(label string) (values []string, ok, current bool) {
 	return values, ok, current
 }
 
-// certifiedBy are the live hosts of which the certificate record leads to a label: the one that it was issued to, which
-// may be gone, and the wildcard over it, or what it is the wildcard over.
-func certifiedBy(v *state.View, label string) []fleet.Host {
+// hostsForDCVLabel returns the live hosts that validate through label. These are the label's original host, which may
+// be deleted, and its wildcard or base name sibling.
+func hostsForDCVLabel(v *state.View, label string) []fleet.Host {
 	l, ok := v.Label(label)
 	if !ok {
 		return nil
@@ -169,8 +169,8 @@ func certifiedBy(v *state.View, label string) []fleet.Host {
 	return out
 }
 
-// answers reports whether a label leads to a live host.
-func (z *zone) answers(label string) bool {
+// isLive reports whether label belongs to a live host.
+func (z *zone) isLive(label string) bool {
 	_, ok := hostOf(z.state.Read(), label)
 	return ok
 }
@@ -185,20 +185,20 @@ func (z *zone) Labels() iter.Seq[string] {
 			if !yield(h.Desired.Label) {
 				return
 			}
-			if other := h.Desired.DCV(); other != h.Desired.Label && !z.answers(other) && !yield(other) {
+			if other := h.Desired.DCV(); other != h.Desired.Label && !z.isLive(other) && !yield(other) {
 				return
 			}
 		}
 	}
 }
 
-// Issued implements dns.PushSource: labels stay known when their host is gone.
+// Issued implements dns.PushSource. Labels remain issued after their host is deleted.
 func (z *zone) Issued(label string) bool {
 	_, ok := z.state.Read().Label(label)
 	return ok
 }
 
-// hostOf finds the live host of a label; the label of a deleted host stays taken and answers nothing.
+// hostOf returns the live host of a label. The label of a deleted host stays reserved and has no records.
 func hostOf(v *state.View, label string) (fleet.Host, bool) {
 	l, ok := v.Label(label)
 	if !ok {
@@ -208,7 +208,7 @@ func hostOf(v *state.View, label string) (fleet.Host, bool) {
 	return h, ok && h.Desired.Label == label && !h.Deleting()
 }
 
-// edgeAddresses are the addresses of all nodes.
+// edgeAddresses returns the addresses of all nodes that are not revoked.
 func (z *zone) edgeAddresses() []netip.Addr {
 	var out []netip.Addr
 	for _, n := range z.state.Read().Nodes() {
@@ -219,18 +219,19 @@ func (z *zone) edgeAddresses() []netip.Addr {
 	return out
 }
 
-// pointsHere says whether visitors of a host still come to the edge.
-func (m *member) pointsHere(ctx context.Context, h fleet.Host) (bool, error) {
+// pointsToEdge reports whether the host's DNS records still send clients to the edge.
+func (m *member) pointsToEdge(ctx context.Context, h fleet.Host) (bool, error) {
 	z := m.zone
-	f, err := m.check.CheckHost(ctx, h, z.Zone(), z.edgeAddresses())
+	f, err := m.resolver.CheckHost(ctx, h, z.Zone(), z.edgeAddresses())
 	if err != nil {
 		return false, err
 	}
-	return leadsHere(f.Traffic)
+	return routesToEdge(f.Traffic)
 }
 
-// leadsHere says whether some visitors come to the edge; an error when DNS does not tell.
-func leadsHere(traffic fleet.DNSVerdict) (bool, error) {
+// routesToEdge reports whether at least some clients reach the edge. It returns an error if the lookup was
+// inconclusive.
+func routesToEdge(traffic fleet.DNSVerdict) (bool, error) {
 	switch traffic.Reason {
 	case fleet.ReasonDNSPartial, fleet.ReasonDNSConflictAAAA:
 		return true, nil

@@ -229,9 +229,9 @@ func TestAConfigurationOfTheZoneIsHeldAgainstItsLimits(t *testing.T) {
 		{"a secondary without a port", controlplane.DNS{Bake: time.Second, Secondaries: []controlplane.Secondary{{Address: "192.0.2.1", TSIGKeyFile: "/k"}}}, "dns.secondaries.address"},
 		{"a secondary of a bad name", controlplane.DNS{Bake: time.Second, Secondaries: []controlplane.Secondary{{Address: "192.0.2.1:53", TSIGKeyFile: "/k", Name: "x"}}}, "dns.secondaries.name"},
 		{"too many secondaries", controlplane.DNS{Bake: time.Second, Secondaries: make([]controlplane.Secondary, 17)}, "dns.secondaries"},
-		{"a push without a key", controlplane.DNS{Bake: time.Second, Push: controlplane.Push{Server: "192.0.2.1:53", Every: time.Minute}}, "dns.push.tsig_key_file"},
-		{"a push to a name", controlplane.DNS{Bake: time.Second, Push: controlplane.Push{Server: "ns.example:53", TSIGKeyFile: "/k", Every: time.Minute}}, "dns.push.server"},
-		{"a push all the time", controlplane.DNS{Bake: time.Second, Push: controlplane.Push{Server: "192.0.2.1:53", TSIGKeyFile: "/k", Every: time.Millisecond}}, "dns.push.interval"},
+		{"a push without a key", controlplane.DNS{Bake: time.Second, Push: controlplane.Push{Server: "192.0.2.1:53", Interval: time.Minute}}, "dns.push.tsig_key_file"},
+		{"a push to a name", controlplane.DNS{Bake: time.Second, Push: controlplane.Push{Server: "ns.example:53", TSIGKeyFile: "/k", Interval: time.Minute}}, "dns.push.server"},
+		{"a push all the time", controlplane.DNS{Bake: time.Second, Push: controlplane.Push{Server: "192.0.2.1:53", TSIGKeyFile: "/k", Interval: time.Millisecond}}, "dns.push.interval"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			err := controlplane.ValidateDNS(tc.d)

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	maxCAA       = 8
-	maxUnlimited = 64
+	maxCAA             = 8
+	maxRateLimitExempt = 64
 )
 
 func (d DNS) validate() error {
@@ -21,15 +21,15 @@ func (d DNS) validate() error {
 		return fleet.Invalid("dns.bake", "%s is not between 1s and 1h", d.Bake)
 	}
 	if len(d.CAA) > maxCAA {
-		return fleet.Invalid("dns.caa", "%d values are more than %d", len(d.CAA), maxCAA)
+		return fleet.Invalid("dns.caa", "%d values exceed the limit of %d", len(d.CAA), maxCAA)
 	}
 	for _, v := range d.CAA {
 		if v == "" || len(v) > 255 || strings.ContainsFunc(v, func(r rune) bool { return r < ' ' || r > '~' }) {
-			return fleet.Invalid("dns.caa", "%.80q is not the value of a CAA issue record: give one such as letsencrypt.org", v)
+			return fleet.Invalid("dns.caa", "%.80q is not a valid CAA issue value, such as letsencrypt.org", v)
 		}
 	}
-	if len(d.Unlimited) > maxUnlimited {
-		return fleet.Invalid("dns.rate_limit_exempt", "%d networks are more than %d", len(d.Unlimited), maxUnlimited)
+	if len(d.RateLimitExempt) > maxRateLimitExempt {
+		return fleet.Invalid("dns.rate_limit_exempt", "%d networks exceed the limit of %d", len(d.RateLimitExempt), maxRateLimitExempt)
 	}
 	return d.validatePeers()
 }
@@ -38,14 +38,14 @@ const maxSecondaries = 16
 
 func (d DNS) validatePeers() error {
 	if len(d.Secondaries) > maxSecondaries {
-		return fleet.Invalid("dns.secondaries", "%d are more than %d", len(d.Secondaries), maxSecondaries)
+		return fleet.Invalid("dns.secondaries", "%d secondaries exceed the limit of %d", len(d.Secondaries), maxSecondaries)
 	}
 	for _, s := range d.Secondaries {
 		if _, err := netip.ParseAddrPort(s.Address); err != nil {
 			return fleet.Invalid("dns.secondaries.address", "%q is not an IP:port such as 192.0.2.53:53", s.Address)
 		}
 		if s.TSIGKeyFile == "" {
-			return fleet.Invalid("dns.secondaries.tsig_key_file", "secondary %s has no key: nobody transfers the zone without; make one with tsig-keygen", s.Address)
+			return fleet.Invalid("dns.secondaries.tsig_key_file", "secondary %s requires a TSIG key: create a key with tsig-keygen", s.Address)
 		}
 		if s.Name != "" {
 			if _, err := fleet.ParseHostName(string(s.Name)); err != nil {
@@ -60,15 +60,15 @@ func (d DNS) validatePeers() error {
 		return fleet.Invalid("dns.push.server", "%q is not an IP:port such as 192.0.2.53:53", d.Push.Server)
 	}
 	if d.Push.TSIGKeyFile == "" {
-		return fleet.Invalid("dns.push.tsig_key_file", "updates of %s need a key: make one with tsig-keygen", d.Push.Server)
+		return fleet.Invalid("dns.push.tsig_key_file", "updates to %s require a TSIG key: create a key with tsig-keygen", d.Push.Server)
 	}
-	if d.Push.Every < time.Second || d.Push.Every > 24*time.Hour {
-		return fleet.Invalid("dns.push.interval", "%s is not between 1s and 24h", d.Push.Every)
+	if d.Push.Interval < time.Second || d.Push.Interval > 24*time.Hour {
+		return fleet.Invalid("dns.push.interval", "%s is not between 1s and 24h", d.Push.Interval)
 	}
 	return nil
 }
 
-// secondaries reads the keys of those that may transfer the zone. One key serves one secondary.
+// secondaries loads the TSIG keys of the secondaries. Different keys must have different names.
 func (d DNS) secondaries() ([]dns.Secondary, error) {
 	var out []dns.Secondary
 	for _, s := range d.Secondaries {
@@ -82,7 +82,7 @@ func (d DNS) secondaries() ([]dns.Secondary, error) {
 		}
 		for _, other := range out {
 			if other.Key.Name == key.Name && other.Key != key {
-				return nil, fleet.Invalid("dns.secondaries.tsig_key_file", "two different keys are called %s: give each its own name", key.Name)
+				return nil, fleet.Invalid("dns.secondaries.tsig_key_file", "two different keys are named %s: use a unique name for each key", key.Name)
 			}
 		}
 		out = append(out, dns.Secondary{Addr: addr, Key: key})
@@ -90,8 +90,8 @@ func (d DNS) secondaries() ([]dns.Secondary, error) {
 	return out, nil
 }
 
-// outside are the addresses of the zone's published name servers that are no members.
-func (d DNS) outside() []string {
+// externalServers returns the addresses of the zone's published name servers that are not members.
+func (d DNS) externalServers() []string {
 	var out []string
 	for _, s := range d.Secondaries {
 		if s.Name != "" {
@@ -104,11 +104,11 @@ func (d DNS) outside() []string {
 	return out
 }
 
-// openPush prepares the push to an outside primary; nil if there is none.
+// openPush creates the updater for an external primary, or returns nil if none is configured.
 func (m *member) openPush() (*dns.Push, error) {
-	c := m.c.DNS.Push
+	c := m.config.DNS.Push
 	if c.Server == "" {
-		return nil, nil //nolint:nilnil // there is none, and that is no error
+		return nil, nil //nolint:nilnil // not configured
 	}
 	key, err := dns.ReadKey(c.TSIGKeyFile)
 	if err != nil {
@@ -118,36 +118,37 @@ func (m *member) openPush() (*dns.Push, error) {
 	if err != nil {
 		return nil, fmt.Errorf("dns.push: %w", err)
 	}
-	return &dns.Push{Source: m.zone, Server: addr, Key: key, TTL: dns.DefaultTTL, Every: c.Every, Logger: m.tel.Logger}, nil
+	return &dns.Push{Source: m.zone, Server: addr, Key: key, TTL: dns.DefaultTTL, Every: c.Interval, Logger: m.tel.Logger}, nil
 }
 
 // listenDNS binds the DNS server.
 func (m *member) listenDNS() (err error) {
-	m.zone = newZone(m.state, m.c.DNS, m.heardAgo())
-	secondaries, err := m.c.DNS.secondaries()
+	m.zone = newZone(m.state, m.config.DNS, m.leaderContactTimer())
+	secondaries, err := m.config.DNS.secondaries()
 	if err != nil {
 		return err
 	}
 	if m.push, err = m.openPush(); err != nil {
 		return err
 	}
-	if m.dns, err = dns.Listen(dns.Options{Listen: m.c.DNSListen, Source: m.zone, Secondaries: secondaries, Unlimited: m.c.DNS.Unlimited, Telemetry: m.tel}); err != nil {
+	if m.dns, err = dns.Listen(dns.Options{Listen: m.config.DNSListen, Source: m.zone, Secondaries: secondaries, Unlimited: m.config.DNS.RateLimitExempt, Telemetry: m.tel}); err != nil {
 		return err
 	}
-	m.tel.Gauge("edgefleet_dns_record_sets_frozen", m.setsHeld)
+	m.tel.Gauge("edgefleet_dns_record_sets_frozen", m.frozenSets)
 	m.tel.Gauge("edgefleet_dns_nodes", m.nodesInDNS)
-	m.parts.OnStop("dns listener", func(context.Context) error { return ignoreClosed(m.dns.Close()) })
+	m.components.OnStop("dns listener", func(context.Context) error { return ignoreClosed(m.dns.Close()) })
 	return nil
 }
 
-// heardAgo says how long ago this member heard from a leader: 0 if it leads, and since now if it never did.
-func (m *member) heardAgo() func() time.Duration {
+// leaderContactTimer returns a function that reports the time since the last contact with a leader. The result is 0 on
+// the leader, and counts from now until the first contact.
+func (m *member) leaderContactTimer() func() time.Duration {
 	started := time.Now()
 	return func() time.Duration {
 		if m.node == nil {
 			return time.Since(started)
 		}
-		s := m.ownStats()
+		s := m.localStats()
 		switch {
 		case s.State == "leader":
 			return 0

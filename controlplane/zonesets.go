@@ -12,19 +12,19 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// zoneLoop is the leader's loop that decides which nodes are in DNS.
+// zoneLoop returns the leader loop that maintains the DNS record sets.
 func (m *member) zoneLoop() *sets.Loop {
-	return &sets.Loop{State: m.state, Proposer: m.raft, Bake: m.c.DNS.Bake, Logger: m.tel.Logger, Now: utcNow}
+	return &sets.Loop{State: m.state, Proposer: m.raft, Bake: m.config.DNS.Bake, Logger: m.tel.Logger, Now: utcNow}
 }
 
-func (m *member) setsHeld() []observability.Sample {
-	held := 0
+func (m *member) frozenSets() []observability.Sample {
+	frozen := 0
 	for _, s := range m.state.Read().DNSSets() {
 		if s.Panic != nil {
-			held++
+			frozen++
 		}
 	}
-	return []observability.Sample{{Value: float64(held)}}
+	return []observability.Sample{{Value: float64(frozen)}}
 }
 
 func (m *member) nodesInDNS() []observability.Sample {
@@ -41,14 +41,14 @@ func setAttrs(s fleet.DNSSet, where string) []attribute.KeyValue {
 	return []attribute.KeyValue{attribute.String("group", string(s.Group)), attribute.String("dns", where)}
 }
 
-// checkDNSSets says whether the panic threshold holds a set, and who is out of DNS.
+// checkDNSSets reports the nodes withdrawn from DNS and warns if the panic threshold froze a record set.
 func (m *member) checkDNSSets() fleet.Check {
 	c := fleet.Check{Name: "nodes in dns", State: fleet.CheckOK}
-	var held, out []string
+	var frozen, out []string
 	in := 0
 	for _, s := range m.state.Read().DNSSets() {
 		if s.Panic != nil {
-			held = append(held, fmt.Sprintf("%s: only %d of %d nodes are healthy since %s", s.Key, s.Panic.Healthy, s.Panic.Expected, s.Panic.Since.Format(time.RFC3339)))
+			frozen = append(frozen, fmt.Sprintf("%s: only %d of %d nodes have been healthy since %s", s.Key, s.Panic.Healthy, s.Panic.Expected, s.Panic.Since.Format(time.RFC3339)))
 		}
 		if len(s.Regions) > 0 {
 			continue
@@ -58,13 +58,14 @@ func (m *member) checkDNSSets() fleet.Check {
 			out = append(out, fmt.Sprintf("%s (%s)", o.Node, o.Reason))
 		}
 	}
-	c.Detail = fmt.Sprintf("%d are in", in)
+	c.Detail = fmt.Sprintf("%d in DNS", in)
 	if len(out) > 0 {
-		c.Detail += "; out: " + strings.Join(out, ", ")
+		c.Detail += "; withdrawn: " + strings.Join(out, ", ")
 	}
-	if len(held) > 0 {
+	if len(frozen) > 0 {
 		c.State = fleet.CheckWarn
-		c.Detail = strings.Join(held, "; ") + "; nobody is withdrawn, because that many failures are more likely between control plane and edge than at the edge: see the RUNBOOK's DNS withdrawal; " + c.Detail
+		c.Detail = strings.Join(frozen, "; ") + "; withdrawals are suspended because so many failures suggest a partition between the control plane " +
+			"and the edge: see \"DNS withdrawal\" in the runbook; " + c.Detail
 	}
 	return c
 }

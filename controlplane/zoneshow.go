@@ -13,10 +13,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// showZone is the zone as this member answers it.
+// showZone describes the zone as served by this member.
 func (m *member) showZone() client.Zone {
 	apex := m.zone.Apex()
-	out := client.Zone{Member: m.c.Member, Zone: apex.Zone, Serial: apex.Serial, CAA: apex.CAA, NameServers: []client.ZoneNameServer{}, Sets: m.state.Read().DNSSets()}
+	out := client.Zone{Member: m.config.Member, Zone: apex.Zone, Serial: apex.Serial, CAA: apex.CAA, NameServers: []client.ZoneNameServer{}, Sets: m.state.Read().DNSSets()}
 	if out.Sets == nil {
 		out.Sets = []fleet.DNSSet{}
 	}
@@ -30,7 +30,7 @@ func (m *member) showZone() client.Zone {
 	for _, p := range m.dns.Secondaries() {
 		out.Secondaries = append(out.Secondaries, zonePeer(p))
 	}
-	if leader, _ := m.raft.Leader(); m.push != nil && leader == m.c.Member {
+	if leader, _ := m.raft.Leader(); m.push != nil && leader == m.config.Member {
 		p := zonePeer(m.push.Status())
 		out.Push = &p
 	}
@@ -48,10 +48,10 @@ func zonePeer(p dns.PeerStatus) client.ZonePeer {
 	return out
 }
 
-// serialLag is by how much name servers may differ while changes are on their way to all of them.
+// serialLag is the serial difference tolerated while changes propagate.
 const serialLag = 256
 
-// checkZone asks every member, and every secondary, for the zone over the network.
+// checkZone queries every member and secondary for the zone.
 func (m *member) checkZone(ctx context.Context) []fleet.Check {
 	apex := m.zone.Apex()
 	type server struct{ name, addr string }
@@ -59,24 +59,24 @@ func (m *member) checkZone(ctx context.Context) []fleet.Check {
 	for _, other := range m.state.Read().Members() {
 		servers = append(servers, server{"member " + string(other.ID), other.DNS})
 	}
-	for _, s := range m.c.DNS.Secondaries {
+	for _, s := range m.config.DNS.Secondaries {
 		servers = append(servers, server{"secondary " + s.Address, s.Address})
 	}
-	out := []fleet.Check{m.check.CheckDelegation(ctx, apex.Zone, m.zone.Servers()), m.checkDNSSets()}
-	found := make([]fleet.Check, len(servers))
-	var asked sync.WaitGroup
+	out := []fleet.Check{m.resolver.CheckDelegation(ctx, apex.Zone, m.zone.Servers()), m.checkDNSSets()}
+	results := make([]fleet.Check, len(servers))
+	var wg sync.WaitGroup
 	for i, s := range servers {
-		asked.Go(func() { found[i] = checkServer(ctx, s.name, s.addr, apex) })
+		wg.Go(func() { results[i] = checkServer(ctx, s.name, s.addr, apex) })
 	}
-	asked.Wait()
-	return append(out, found...)
+	wg.Wait()
+	return append(out, results...)
 }
 
-// checkServer asks one name server for the zone's SOA and NS, by UDP and TCP, and compares them with ours.
+// checkServer queries a name server for the zone's SOA and NS records over UDP and TCP and compares them with apex.
 func checkServer(ctx context.Context, name, addr string, apex dns.Apex) fleet.Check {
 	c := fleet.Check{Name: name, State: fleet.CheckFail}
 	if _, _, err := net.SplitHostPort(addr); err != nil {
-		c.Detail = fmt.Sprintf("%q is no address of a name server: set advertise and dns_listen of that member", addr)
+		c.Detail = fmt.Sprintf("%q is not a valid name server address: set advertise and dns_listen on that member", addr)
 		return c
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -88,20 +88,20 @@ func checkServer(ctx context.Context, name, addr string, apex dns.Apex) fleet.Ch
 	slices.Sort(names)
 	names = slices.Compact(names)
 	for _, network := range []string{"udp", "tcp"} {
-		seen, err := dns.Ask(ctx, network, addr, apex.Zone)
+		remote, err := dns.Ask(ctx, network, addr, apex.Zone)
 		if err != nil {
-			c.Detail = fmt.Sprintf("%s does not answer for %s by %s: %v; is it running, and does a firewall allow port 53 by UDP and TCP?", addr, apex.Zone, strings.ToUpper(network), err)
+			c.Detail = fmt.Sprintf("%s did not answer for %s over %s: %v; check that it is running and that the firewall allows UDP and TCP port 53", addr, apex.Zone, strings.ToUpper(network), err)
 			return c
 		}
-		// In RFC 1982's order: how far it is behind us, or we behind it.
-		behind := int32(apex.Serial - seen.Serial)
-		c.Detail = fmt.Sprintf("serial %d by UDP and TCP", seen.Serial)
-		if behind > serialLag {
-			c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("serial %d is %d behind this member's %d: a member that has no contact with the leader, or a secondary that gets no transfers", seen.Serial, behind, apex.Serial)
+		// The difference uses serial number arithmetic (RFC 1982).
+		lag := int32(apex.Serial - remote.Serial)
+		c.Detail = fmt.Sprintf("serial %d over UDP and TCP", remote.Serial)
+		if lag > serialLag {
+			c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("serial %d is %d behind this member's %d: the server has lost contact with the leader or is not receiving transfers", remote.Serial, lag, apex.Serial)
 			return c
 		}
-		if !slices.Equal(names, seen.Servers) {
-			c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("its name servers are %s, ours %s: give every member the same dns configuration", strings.Join(seen.Servers, ", "), strings.Join(names, ", "))
+		if !slices.Equal(names, remote.Servers) {
+			c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("it lists name servers %s, but this member lists %s: use the same dns configuration on all members", strings.Join(remote.Servers, ", "), strings.Join(names, ", "))
 			return c
 		}
 	}

@@ -37,8 +37,8 @@ type Consensus interface {
 	Propose(ctx context.Context, h command.Header, b command.Body) (any, error)
 	// ReadIndex blocks until the local state includes everything committed before the call.
 	ReadIndex(ctx context.Context) (uint64, error)
-	// Settled blocks until the leader has applied everything committed before its term. It is cheap afterwards.
-	Settled(ctx context.Context) error
+	// WaitCaughtUp blocks until the leader has applied everything committed before its term. It is cheap afterwards.
+	WaitCaughtUp(ctx context.Context) error
 	// Leader returns the leader's ID and whether it is this member.
 	Leader() (id fleet.MemberID, self bool)
 	// Status returns the current Raft term and index.

@@ -155,7 +155,7 @@ func (r *replica) ReadIndex(context.Context) (uint64, error) {
 	return uint64(r.applied), nil
 }
 
-func (r *replica) Settled(context.Context) error {
+func (r *replica) WaitCaughtUp(context.Context) error {
 	r.log.mu.Lock()
 	defer r.log.mu.Unlock()
 	if r.log.settled != nil {

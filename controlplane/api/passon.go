@@ -75,7 +75,7 @@ func (a *API) tryLeader(w http.ResponseWriter, r *http.Request, c *caller, op op
 	case r.Method == http.MethodGet:
 		return a.serveLinearizable(w, r, op)
 	}
-	if err := a.o.Consensus.Settled(r.Context()); err != nil {
+	if err := a.o.Consensus.WaitCaughtUp(r.Context()); err != nil {
 		return asRetryable(err)
 	}
 	t := &attempt{ResponseWriter: w, header: w.Header().Clone()}

@@ -34,8 +34,8 @@ func addRebirthFlags(c *cobra.Command) rebirthFlags {
 	}
 }
 
-func (f rebirthFlags) rebirth(cmd *cobra.Command) (controlplane.Rebirth, error) {
-	b := controlplane.Rebirth{Incarnation: *f.incarnation, Now: time.Now(), Confirm: func(p controlplane.Plan) error { return confirm(cmd, p, *f.yes) }}
+func (f rebirthFlags) rebirth(cmd *cobra.Command) (controlplane.RecoverOptions, error) {
+	b := controlplane.RecoverOptions{Incarnation: *f.incarnation, Now: time.Now(), Confirm: func(p controlplane.Plan) error { return confirm(cmd, p, *f.yes) }}
 	if *f.recovery == "" {
 		return b, nil
 	}
@@ -58,8 +58,8 @@ func confirm(cmd *cobra.Command, p controlplane.Plan, yes bool) error {
 	w := cmd.ErrOrStderr()
 	_, _ = fmt.Fprintf(w, "member %s begins incarnation %d of cluster %s with its state at index %d, term %d.\n", p.Member, p.Incarnation, p.Cluster, p.Index, p.Term)
 	_, _ = fmt.Fprintf(w, "Whatever the cluster acknowledged behind that index is lost.\n")
-	if p.Beyond > 0 {
-		_, _ = fmt.Fprintf(w, "%d changes at its end were maybe never acknowledged; they count from now on.\n", p.Beyond)
+	if p.Uncommitted > 0 {
+		_, _ = fmt.Fprintf(w, "%d changes at its end were maybe never acknowledged; they count from now on.\n", p.Uncommitted)
 	}
 	if len(p.Lost) > 0 {
 		_, _ = fmt.Fprintf(w, "Left out: %v. They must never start again with what they have: wipe their data directories.\n", p.Lost)

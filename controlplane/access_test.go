@@ -10,8 +10,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// person makes a user of the vendor with a token that only they know.
-func person(t *testing.T, c *cluster, name string, roles ...fleet.RoleName) *client.Client {
+// newUser creates a vendor user and returns a client with their personal token.
+func newUser(t *testing.T, c *cluster, name string, roles ...fleet.RoleName) *client.Client {
 	t.Helper()
 	op := c.client()
 	if _, err := client.Post[fleet.User](t.Context(), op, "/v1/users", client.UserCreate{ID: name, Roles: roles}); err != nil {
@@ -21,23 +21,23 @@ func person(t *testing.T, c *cluster, name string, roles ...fleet.RoleName) *cli
 	if err != nil {
 		t.Fatal(err)
 	}
-	own, err := client.Post[client.TokenCreated](t.Context(), c.client(first.Secret), "/v1/whoami/rotate", client.TokenRotate{})
+	personal, err := client.Post[client.TokenCreated](t.Context(), c.client(first.Secret), "/v1/whoami/rotate", client.TokenRotate{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return c.client(own.Secret)
+	return c.client(personal.Secret)
 }
 
-func TestADisabledUserIsRefusedByEveryMemberOnceTheAnswerIsThere(t *testing.T) {
+func TestAccess_DisabledUserRejectedByAllMembers(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
 	op := c.client()
 	who, err := client.Get[client.Whoami](t.Context(), op, "/v1/whoami", nil)
 	if err != nil || who.Token.Owner != fleet.OwnerUser || len(who.Permissions) != len(fleet.Permissions()) {
-		t.Errorf("the first operator token: %+v, %v", who, err)
+		t.Errorf("whoami with the first operator token = %+v, %v", who, err)
 	}
-	for range 3 { // it holds every time, not only when the others happen to be quick; more would be too many failures a minute
-		made, err := client.Post[fleet.User](t.Context(), op, "/v1/users", client.UserCreate{ID: "alice", Roles: []fleet.RoleName{fleet.RoleAnalyst}})
+	for range 3 { // repeat to rule out lucky timing; more rounds would hit the authentication failure limit
+		created, err := client.Post[fleet.User](t.Context(), op, "/v1/users", client.UserCreate{ID: "alice", Roles: []fleet.RoleName{fleet.RoleAnalyst}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -45,21 +45,21 @@ func TestADisabledUserIsRefusedByEveryMemberOnceTheAnswerIsThere(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var at []*client.Client
+		var clients []*client.Client
 		for i := range c.members {
-			at = append(at, c.must(client.New(client.Options{Addrs: []string{c.members[i].config.APIListen}, CACert: c.cacert, Token: tok.Secret})))
-			c.await("the member knows the token itself", func() bool {
-				return at[i].Do(t.Context(), http.MethodGet, "/v1/whoami", url.Values{"consistency": {"stale"}}, nil, nil) == nil
+			clients = append(clients, c.must(client.New(client.Options{Addrs: []string{c.members[i].config.APIListen}, CACert: c.cacert, Token: tok.Secret})))
+			c.await("the member has replicated the token", func() bool {
+				return clients[i].Do(t.Context(), http.MethodGet, "/v1/whoami", url.Values{"consistency": {"stale"}}, nil, nil) == nil
 			})
 		}
-		var ended client.UserRevoked
-		if err := op.Do(t.Context(), http.MethodPost, "/v1/users/alice/disable", nil, nil, &ended); err != nil {
+		var disabled client.UserRevoked
+		if err := op.Do(t.Context(), http.MethodPost, "/v1/users/alice/disable", nil, nil, &disabled); err != nil {
 			t.Fatal(err)
 		}
-		if len(ended.Confirmed) != 3 || len(ended.Unconfirmed) != 0 || ended.ID != made.ID {
-			t.Errorf("confirmed by %v, not by %v", ended.Confirmed, ended.Unconfirmed)
+		if len(disabled.Confirmed) != 3 || len(disabled.Unconfirmed) != 0 || disabled.ID != created.ID {
+			t.Errorf("confirmed = %v, unconfirmed = %v, want all three confirmed", disabled.Confirmed, disabled.Unconfirmed)
 		}
-		for i, cl := range at {
+		for i, cl := range clients {
 			for _, q := range []url.Values{nil, {"consistency": {"stale"}}} {
 				if err := cl.Do(t.Context(), http.MethodGet, "/v1/whoami", q, nil, nil); !errors.Is(err, fleet.ErrUnauthenticated) {
 					t.Errorf("member %d, %v: %v", i+1, q, err)
@@ -70,49 +70,49 @@ func TestADisabledUserIsRefusedByEveryMemberOnceTheAnswerIsThere(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	t.Run("a member that does not answer is named", func(t *testing.T) {
-		person(t, c, "bob", fleet.RoleAnalyst)
+	t.Run("reports an unreachable member", func(t *testing.T) {
+		newUser(t, c, "bob", fleet.RoleAnalyst)
 		lead := c.leader()
-		gone := c.members[(lead+1)%3]
-		gone.stop(t)
-		var ended client.UserRevoked
-		if err := c.at(lead).Do(t.Context(), http.MethodPost, "/v1/users/bob/disable", nil, nil, &ended); err != nil {
+		stopped := c.members[(lead+1)%3]
+		stopped.stop(t)
+		var disabled client.UserRevoked
+		if err := c.at(lead).Do(t.Context(), http.MethodPost, "/v1/users/bob/disable", nil, nil, &disabled); err != nil {
 			t.Fatal(err)
 		}
-		if len(ended.Unconfirmed) != 1 || ended.Unconfirmed[0] != gone.config.Member {
-			t.Errorf("not confirmed by %v", ended.Unconfirmed)
+		if len(disabled.Unconfirmed) != 1 || disabled.Unconfirmed[0] != stopped.config.Member {
+			t.Errorf("unconfirmed = %v, want the stopped member", disabled.Unconfirmed)
 		}
 	})
-	t.Run("two people remove a member, in the name of both", func(t *testing.T) {
-		// The one that is gone: it takes its place in the configuration with it.
+	t.Run("member removal with two-person approval", func(t *testing.T) {
+		// Remove the member that was stopped above.
 		lead := c.leader()
-		gone := c.members[(lead+1)%3].config.Member
-		carol := person(t, c, "carol", fleet.RoleAdministrator)
+		stopped := c.members[(lead+1)%3].config.Member
+		carol := newUser(t, c, "carol", fleet.RoleAdministrator)
 		on := true
 		if err := op.Do(t.Context(), http.MethodPatch, "/v1/access", nil, client.AccessUpdate{FourEyes: &on}, nil, client.IfMatchAny()); err != nil {
 			t.Fatal(err)
 		}
-		err := op.Do(t.Context(), http.MethodDelete, "/v1/cluster/members/"+string(gone), nil, nil, nil)
-		var held *client.PendingApprovalError
-		if !errors.As(err, &held) || !errors.Is(err, fleet.ErrDenied) {
-			t.Fatalf("the owner alone: %v", err)
+		err := op.Do(t.Context(), http.MethodDelete, "/v1/cluster/members/"+string(stopped), nil, nil, nil)
+		var pending *client.PendingApprovalError
+		if !errors.As(err, &pending) || !errors.Is(err, fleet.ErrDenied) {
+			t.Fatalf("removal without approval = %v, want a pending approval", err)
 		}
-		done, err := client.Post[fleet.Approval](t.Context(), carol, "/v1/approvals/"+string(held.ID)+"/approve", nil)
+		done, err := client.Post[fleet.Approval](t.Context(), carol, "/v1/approvals/"+string(pending.ID)+"/approve", nil)
 		if err != nil || done.State != fleet.ApprovalExecuted {
 			t.Fatalf("%+v, %v", done, err)
 		}
 		entries := 0
 		for _, e := range auditLog(t, op) {
-			if e.Object != "member/"+string(gone) || e.Operation != "member_retire" {
+			if e.Object != "member/"+string(stopped) || e.Operation != "member_retire" {
 				continue
 			}
 			entries++
 			if e.User != fleet.OwnerUser || e.ApprovedBy != "carol" {
-				t.Errorf("the entry names %s and %s", e.User, e.ApprovedBy)
+				t.Errorf("audit entry has user %s and approver %s, want the owner and carol", e.User, e.ApprovedBy)
 			}
 		}
 		if entries != 1 {
-			t.Errorf("the removal has %d entries", entries)
+			t.Errorf("got %d audit entries for the removal, want 1", entries)
 		}
 	})
 }

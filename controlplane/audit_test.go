@@ -15,11 +15,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/audit"
 )
 
-// TestOldAuditEntriesAreFilesOnEveryMember seals over a change of the leader, loses a file, and verifies the chain of
-// each member.
-func TestOldAuditEntriesAreFilesOnEveryMember(t *testing.T) {
+// The test archives segments across a leader change, deletes a file, and verifies the chain on each member.
+func TestAudit_ArchivesSegmentsOnEveryMember(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3) // which keep 100 entries in the state
+	c := start(t, 3) // with 100 entries retained in the state
 	segments := func(i int) []string {
 		files, err := filepath.Glob(filepath.Join(c.members[i].config.DataDir, "audit", "*.seg"))
 		if err != nil {
@@ -27,7 +26,7 @@ func TestOldAuditEntriesAreFilesOnEveryMember(t *testing.T) {
 		}
 		return files
 	}
-	held := func(n int, members ...int) {
+	awaitSegments := func(n int, members ...int) {
 		t.Helper()
 		for _, i := range members {
 			c.await(fmt.Sprintf("member %d has %d segments", i, n), func() bool { return len(segments(i)) >= n })
@@ -43,7 +42,7 @@ func TestOldAuditEntriesAreFilesOnEveryMember(t *testing.T) {
 		}
 	}
 	write(0, 90)
-	held(9, 0, 1, 2)
+	awaitSegments(9, 0, 1, 2)
 	lost := segments(1)[0]
 	if err := os.Remove(lost); err != nil {
 		t.Fatal(err)
@@ -51,10 +50,10 @@ func TestOldAuditEntriesAreFilesOnEveryMember(t *testing.T) {
 	stopped := c.leader()
 	c.members[stopped].stop(t)
 	write(90, 150)
-	held(15, (stopped+1)%3, (stopped+2)%3)
+	awaitSegments(15, (stopped+1)%3, (stopped+2)%3)
 	c.run(c.members[stopped].config)
-	held(15, stopped)
-	c.await("the deleted file is back", func() bool { _, err := os.Stat(lost); return err == nil })
+	awaitSegments(15, stopped)
+	c.await("the deleted segment is restored", func() bool { _, err := os.Stat(lost); return err == nil })
 	c.members = append(c.members[:stopped:stopped], c.members[stopped+1:]...)
 	newest, err := client.Get[client.Page[fleet.AuditEntry]](t.Context(), c.client(), "/v1/audit", url.Values{"newest": {"true"}, "limit": {"1"}})
 	if err != nil || len(newest.Items) != 1 {
@@ -64,7 +63,7 @@ func TestOldAuditEntriesAreFilesOnEveryMember(t *testing.T) {
 	for i := range c.members {
 		var report audit.Report
 		q := url.Values{"consistency": {"stale"}, "to": {strconv.FormatUint(newest.Items[0].Seq, 10)}}
-		c.await("a member answers an export that verifies", func() bool {
+		c.await("the member returns a valid export", func() bool {
 			b, err := c.at(i).Raw(t.Context(), http.MethodGet, "/v1/audit/export", q, nil)
 			if err == nil {
 				report, err = audit.Verify(bytes.NewReader(b), nil)

@@ -22,7 +22,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
 )
 
-// bucket is a bucket of an S3 server that checks signatures.
+// bucket starts an S3 server that verifies signatures and returns a backup configuration for it.
 func bucket(t *testing.T) controlplane.Backup {
 	t.Helper()
 	mem := s3mem.New()
@@ -42,11 +42,11 @@ func bucket(t *testing.T) controlplane.Backup {
 	return b
 }
 
-// backups waits until a member says what is asked for.
-func (c *cluster) backups(what string, ok func(fleet.BackupStatus) bool) fleet.BackupStatus {
+// awaitBackups waits until the backup status satisfies ok.
+func (c *cluster) awaitBackups(desc string, ok func(fleet.BackupStatus) bool) fleet.BackupStatus {
 	c.t.Helper()
 	var s fleet.BackupStatus
-	c.await(what, func() bool {
+	c.await(desc, func() bool {
 		var err error
 		s, err = client.Get[fleet.BackupStatus](c.t.Context(), c.client(), "/v1/cluster/backups", nil)
 		return err == nil && ok(s)
@@ -54,11 +54,11 @@ func (c *cluster) backups(what string, ok func(fleet.BackupStatus) bool) fleet.B
 	return s
 }
 
-func TestTheLeaderMakesBackupsThatBringAClusterBack(t *testing.T) {
+func TestBackups_ScheduledAndRestorable(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
 	c.addTenant("acme")
-	c.backups("none are scheduled", func(s fleet.BackupStatus) bool { return s.Destination == "" && s.Member == "m1" })
+	c.awaitBackups("no backups are scheduled", func(s fleet.BackupStatus) bool { return s.Destination == "" && s.Member == "m1" })
 	key, first := c.recoveryKey(), c.members[0].config
 	inBucket := bucket(t)
 	inDirectory := controlplane.Backup{Destination: "file://" + filepath.Join(t.TempDir(), "deep", "backups"), Interval: time.Hour, Retain: 3}
@@ -67,7 +67,7 @@ func TestTheLeaderMakesBackupsThatBringAClusterBack(t *testing.T) {
 		c.members = nil
 		first.Backup = place
 		c.run(first)
-		s := c.backups("a backup is in "+name, func(s fleet.BackupStatus) bool { return s.Last != nil })
+		s := c.awaitBackups("a backup exists in "+name, func(s fleet.BackupStatus) bool { return s.Last != nil })
 		if s.Destination != place.Destination || s.StaleReason() != "" || s.Error != "" || len(s.Retained) != 1 || s.Retained[0] != *s.Last {
 			t.Errorf("%s: %+v", name, s)
 		}
@@ -78,9 +78,9 @@ func TestTheLeaderMakesBackupsThatBringAClusterBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, place := range map[string]controlplane.Backup{"bucket": inBucket, "directory": inDirectory} {
-		file := newest(t, place)
+		file := newestBackup(t, place)
 		if bytes.Contains(file, bytes.TrimSpace(kek)) || bytes.Contains(file, []byte("the-secret")) {
-			t.Errorf("%s: the backup holds a key", name)
+			t.Errorf("%s: the backup contains a key", name)
 		}
 		if e, err := snapshot.Verify(bytes.NewReader(file)); err != nil || e.Rows["tenants"] != 1 {
 			t.Fatalf("%s: %+v, %v", name, e, err)
@@ -91,15 +91,15 @@ func TestTheLeaderMakesBackupsThatBringAClusterBack(t *testing.T) {
 		}
 		c.members = nil
 		r := c.run(fresh)
-		if c.lead(); !c.has("acme") {
-			t.Errorf("%s: what was acknowledged is not there", name)
+		if c.awaitStatus(); !c.hasTenant("acme") {
+			t.Errorf("%s: an acknowledged write is missing", name)
 		}
 		r.stop(t)
 	}
 }
 
-// newest reads the newest backup as an operator would who has nothing else: by its name.
-func newest(t *testing.T, b controlplane.Backup) []byte {
+// newestBackup reads the only backup directly from the destination.
+func newestBackup(t *testing.T, b controlplane.Backup) []byte {
 	t.Helper()
 	target, err := backup.Place{To: b.Destination, Region: b.Region, CredentialsFile: b.CredentialsFile, CAFile: b.CAFile}.Open()
 	if err != nil {
@@ -123,7 +123,7 @@ func newest(t *testing.T, b controlplane.Backup) []byte {
 	return file.Bytes()
 }
 
-func TestABackupIsNotWhatFillsTheDisk(t *testing.T) {
+func TestBackups_PreserveLogSpace(t *testing.T) {
 	t.Parallel()
 	place := controlplane.Backup{Destination: "file://" + t.TempDir(), Interval: time.Hour, Retain: 3}
 	c := startWith(t, 1, func(first *controlplane.Config) {
@@ -131,7 +131,8 @@ func TestABackupIsNotWhatFillsTheDisk(t *testing.T) {
 		if err := os.Mkdir(first.DataDir, 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if err := syscall.Mount("tmpfs", first.DataDir, "tmpfs", 0, "size=64m,mode=0700"); err != nil { // which a log may need
+		// no more than the space reserved for the log
+		if err := syscall.Mount("tmpfs", first.DataDir, "tmpfs", 0, "size=64m,mode=0700"); err != nil {
 			t.Skipf("mounting a file system is not permitted here: %v", err)
 		}
 		t.Cleanup(func() {
@@ -140,7 +141,7 @@ func TestABackupIsNotWhatFillsTheDisk(t *testing.T) {
 			}
 		})
 	})
-	s := c.backups("the backup is refused", func(s fleet.BackupStatus) bool { return s.Error != "" || s.Last != nil })
+	s := c.awaitBackups("the backup fails", func(s fleet.BackupStatus) bool { return s.Error != "" || s.Last != nil })
 	if s.Last != nil || !strings.Contains(s.Error, "MiB are free at "+c.members[0].config.DataDir) {
 		t.Errorf("%+v", s)
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestTheBudgetShowsWhatWasCounted(t *testing.T) {
+func TestCertBudget(t *testing.T) {
 	const dir = "https://ca.example/dir"
 	now := time.Now().UTC()
 	s := state.New()

@@ -13,8 +13,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// swallow makes addr answer nothing, as a host that was switched off: its queue of connections is full.
-func swallow(t *testing.T, addr string) {
+// blackhole fills the listen backlog of addr so that connections time out, as with a powered-off machine.
+func blackhole(t *testing.T, addr string) {
 	t.Helper()
 	a, err := net.ResolveTCPAddr("tcp4", addr)
 	if err != nil {
@@ -41,7 +41,7 @@ func swallow(t *testing.T, addr string) {
 	t.Skip("connections to a full queue are not dropped here")
 }
 
-func TestTheChecksAreAnsweredWhenHostsAreSwitchedOff(t *testing.T) {
+func TestChecks_UnreachableMembers(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
 	for i := 2; i <= 4; i++ {
@@ -54,10 +54,11 @@ func TestTheChecksAreAnsweredWhenHostsAreSwitchedOff(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, addr := range []string{cfg.RaftListen, cfg.APIListen, cfg.NATSListen} {
-			swallow(t, addr)
+			blackhole(t, addr)
 		}
 	}
-	p, err := client.Get[client.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil) // whose client waits 10 s
+	// the client times out after 10s
+	p, err := client.Get[client.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

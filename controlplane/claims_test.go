@@ -10,9 +10,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// claimedThroughTwoMembers has two tenants claim names above and below each other at one time, each through a member of
-// its own. Both claims are accepted, and both are contested.
-func (c *cluster) claimedThroughTwoMembers(t *testing.T) {
+// checkConcurrentClaims has two tenants claim overlapping names concurrently through different members. Both claims
+// must be accepted and contested.
+func (c *cluster) checkConcurrentClaims(t *testing.T) {
 	t.Helper()
 	tenant(t, c.client(), "north")
 	tenant(t, c.client(), "south")
@@ -27,21 +27,21 @@ func (c *cluster) claimedThroughTwoMembers(t *testing.T) {
 	} {
 		var errs [2]error
 		var added [2]client.HostView
-		var claiming sync.WaitGroup
-		for j, of := range []string{"north", "south"} {
-			claiming.Go(func() {
+		var wg sync.WaitGroup
+		for j, owner := range []string{"north", "south"} {
+			wg.Go(func() {
 				claim := client.HostCreate{Name: pair[j], Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
-				added[j], errs[j] = client.Post[client.HostView](t.Context(), c.at((i+j)%len(c.members)), fmt.Sprintf("/v1/tenants/%s/hosts", of), claim)
+				added[j], errs[j] = client.Post[client.HostView](t.Context(), c.at((i+j)%len(c.members)), fmt.Sprintf("/v1/tenants/%s/hosts", owner), claim)
 			})
 		}
-		claiming.Wait()
+		wg.Wait()
 		if err := errors.Join(errs[:]...); err != nil {
 			t.Fatalf("%v: %v", pair, err)
 		}
 		for _, h := range added {
-			shown, err := client.Get[client.HostView](t.Context(), c.client(), fmt.Sprintf("/v1/tenants/%s/hosts/%s", h.Tenant, h.Name), nil)
-			if err != nil || !shown.Contested {
-				t.Errorf("%s of %s: contested = %t (%v), want true", h.Name, h.Tenant, shown.Contested, err)
+			got, err := client.Get[client.HostView](t.Context(), c.client(), fmt.Sprintf("/v1/tenants/%s/hosts/%s", h.Tenant, h.Name), nil)
+			if err != nil || !got.Contested {
+				t.Errorf("%s of %s: contested = %t (%v), want true", h.Name, h.Tenant, got.Contested, err)
 			}
 		}
 	}

@@ -23,25 +23,25 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// patience is how long a test waits for something that takes a fraction of it.
-const patience = 90 * time.Second
+// testTimeout is a generous limit for waits.
+const testTimeout = 90 * time.Second
 
-// cluster is a control plane in this process: real Raft on disk, real TLS, real NATS, real DNS.
+// cluster is an in-process control plane with real Raft storage, TLS, NATS and DNS.
 type cluster struct {
 	t       *testing.T
 	kek     string
 	token   string
 	cacert  []byte
-	members []*running
+	members []*runningMember
 }
 
-type running struct {
+type runningMember struct {
 	config controlplane.Config
 	cancel context.CancelFunc
 	done   chan error
 }
 
-// newConfig is a member with a loopback address of its own.
+// newConfig returns a member configuration with a unique loopback address.
 func newConfig(t *testing.T, id string, kek string) controlplane.Config {
 	t.Helper()
 	ip := testenv.LoopbackIP()
@@ -73,13 +73,13 @@ log_level: error
 	return c
 }
 
-// start makes a cluster of n members that all vote.
+// start creates a cluster of n voters.
 func start(t *testing.T, n int) *cluster {
 	t.Helper()
 	return startWith(t, n, func(*controlplane.Config) {})
 }
 
-// startWith changes the configuration of the first member.
+// startWith is like start but modifies the first member's configuration.
 func startWith(t *testing.T, n int, change func(*controlplane.Config)) *cluster {
 	t.Helper()
 	c := &cluster{t: t, kek: filepath.Join(t.TempDir(), "kek")}
@@ -113,7 +113,7 @@ func startWith(t *testing.T, n int, change func(*controlplane.Config)) *cluster 
 func (c *cluster) join(cfg controlplane.Config) {
 	c.t.Helper()
 	var tok client.JoinTokenCreated
-	c.await("a join token is made", func() bool {
+	c.await("a join token is created", func() bool {
 		var err error
 		tok, err = client.Post[client.JoinTokenCreated](c.t.Context(), c.client(), "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinMember})
 		return err == nil && tok.Secret != "" // the response to a retry after an election omits the secret
@@ -124,16 +124,16 @@ func (c *cluster) join(cfg controlplane.Config) {
 	c.run(cfg)
 }
 
-func (c *cluster) run(cfg controlplane.Config) *running {
+func (c *cluster) run(cfg controlplane.Config) *runningMember {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(c.t.Context()))
-	r := &running{config: cfg, cancel: cancel, done: make(chan error, 1)}
+	r := &runningMember{config: cfg, cancel: cancel, done: make(chan error, 1)}
 	go func() { r.done <- controlplane.Run(ctx, cfg, c.t.Output()) }()
 	c.members = append(c.members, r)
 	c.t.Cleanup(func() { r.stop(c.t) })
 	return r
 }
 
-func (r *running) stop(t *testing.T) {
+func (r *runningMember) stop(t *testing.T) {
 	r.cancel()
 	select {
 	case err, ok := <-r.done:
@@ -143,12 +143,12 @@ func (r *running) stop(t *testing.T) {
 				t.Errorf("member %s: %v", r.config.Member, err)
 			}
 		}
-	case <-time.After(patience):
-		t.Errorf("member %s does not stop", r.config.Member)
+	case <-time.After(testTimeout):
+		t.Errorf("member %s did not stop", r.config.Member)
 	}
 }
 
-// client reaches the running members with the operator's token, or with another.
+// client returns a client for all members with the given token, or the operator token by default.
 func (c *cluster) client(token ...string) *client.Client {
 	c.t.Helper()
 	o := client.Options{CACert: c.cacert, Token: c.token, Timeout: 10 * time.Second}
@@ -161,7 +161,7 @@ func (c *cluster) client(token ...string) *client.Client {
 	return c.must(client.New(o))
 }
 
-// at reaches one member only.
+// at returns a client for member i only.
 func (c *cluster) at(i int) *client.Client {
 	return c.must(client.New(client.Options{Addrs: []string{c.members[i].config.APIListen}, CACert: c.cacert, Token: c.token, Timeout: 10 * time.Second}))
 }
@@ -173,25 +173,25 @@ func (c *cluster) must(cl *client.Client, err error) *client.Client {
 	return cl
 }
 
-func (c *cluster) await(what string, ok func() bool) {
+func (c *cluster) await(desc string, ok func() bool) {
 	c.t.Helper()
-	await(c.t, what, ok)
+	await(c.t, desc, ok)
 }
 
-func await(t *testing.T, what string, ok func() bool) {
+func await(t *testing.T, desc string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.After(patience); !ok(); {
+	for end := time.After(testTimeout); !ok(); {
 		select {
 		case <-tick.C:
 		case <-end:
-			t.Fatalf("waited %s in vain: %s", patience, what)
+			t.Fatalf("timed out after %s waiting until %s", testTimeout, desc)
 		}
 	}
 }
 
-// leader is the index of the member that leads.
+// leader returns the index of the leader.
 func (c *cluster) leader() int {
 	c.t.Helper()
 	leader := -1
@@ -214,20 +214,20 @@ func tenant(t *testing.T, c *client.Client, id fleet.TenantID) {
 	}
 }
 
-func TestThreeMembers(t *testing.T) {
+func TestCluster_ThreeMembers(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
 	lead := c.leader()
 	follower := (lead + 1) % 3
 
-	t.Run("a write through a follower is read back through another member", func(t *testing.T) {
+	t.Run("write through a follower", func(t *testing.T) {
 		tenant(t, c.at(follower), "acme")
 		got, err := client.Get[fleet.Tenant](t.Context(), c.at((lead+2)%3), "/v1/tenants/acme", nil)
 		if err != nil || got.Spec.Form != fleet.SecurityEdge {
 			t.Errorf("got %+v, %v", got, err)
 		}
 	})
-	t.Run("every mutation has one audit entry and the chain holds", func(t *testing.T) {
+	t.Run("one audit entry per mutation", func(t *testing.T) {
 		entries := auditLog(t, c.client())
 		if err := fleet.VerifyAudit(entries); err != nil {
 			t.Error(err)
@@ -237,7 +237,7 @@ func TestThreeMembers(t *testing.T) {
 			if e.Object == "tenant/acme" {
 				n++
 				if e.Source == "" || !strings.HasPrefix(e.Name, "token/") || e.RequestID == "" {
-					t.Errorf("entry says not who asked: %+v", e)
+					t.Errorf("audit entry lacks the actor: %+v", e)
 				}
 			}
 		}
@@ -245,7 +245,7 @@ func TestThreeMembers(t *testing.T) {
 			t.Errorf("%d entries for one mutation", n)
 		}
 	})
-	t.Run("all members have the same state at the same index", func(t *testing.T) {
+	t.Run("state hashes match", func(t *testing.T) {
 		c.await("equal hashes", func() bool {
 			seen := map[string]bool{}
 			for i := range c.members {
@@ -258,10 +258,10 @@ func TestThreeMembers(t *testing.T) {
 			return len(seen) == 1
 		})
 	})
-	t.Run("overlapping claims through two members are both contested", func(t *testing.T) {
-		c.claimedThroughTwoMembers(t)
+	t.Run("concurrent overlapping claims", func(t *testing.T) {
+		c.checkConcurrentClaims(t)
 	})
-	t.Run("without the leader a write is accepted again, and it comes back", func(t *testing.T) {
+	t.Run("leader failover and rejoin", func(t *testing.T) {
 		c.members[lead].stop(t)
 		c.await("a write is accepted", func() bool {
 			_, err := client.Post[fleet.Tenant](t.Context(), c.client(), "/v1/tenants", client.TenantCreate{ID: "after"})
@@ -271,17 +271,17 @@ func TestThreeMembers(t *testing.T) {
 		c.members = append(c.members[:lead], c.members[lead+1:]...)
 		r := c.run(old)
 		cl := c.must(client.New(client.Options{Addrs: []string{r.config.APIListen}, CACert: c.cacert, Token: c.token}))
-		c.await("the member that was away has the write", func() bool {
+		c.await("the restarted member has the write", func() bool {
 			_, err := client.Get[fleet.Tenant](t.Context(), cl, "/v1/tenants/after", url.Values{"consistency": {"stale"}})
 			return err == nil
 		})
 	})
-	t.Run("without a quorum stale reads answer, and writes are refused with what to do", func(t *testing.T) {
+	t.Run("no quorum", func(t *testing.T) {
 		for _, m := range c.members[1:] {
 			m.stop(t)
 		}
 		one := c.at(0)
-		c.await("the loss is noticed", func() bool {
+		c.await("the loss of quorum is detected", func() bool {
 			_, err := client.Post[fleet.Tenant](t.Context(), one, "/v1/tenants", client.TenantCreate{ID: "nobody"})
 			return errors.Is(err, fleet.ErrUnavailable) && strings.Contains(err.Error(), "no leader")
 		})
@@ -290,11 +290,11 @@ func TestThreeMembers(t *testing.T) {
 		}
 		aged := url.Values{"consistency": {"stale"}, "max_age": {"1ms"}}
 		if _, err := client.Get[fleet.Tenant](t.Context(), one, "/v1/tenants/acme", aged); !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "heard from the leader") {
-			t.Errorf("stale read that must not be old: %v", err)
+			t.Errorf("stale read with a short max_age: %v", err)
 		}
 		aged.Set("max_age", "1h")
 		if _, err := client.Get[fleet.Tenant](t.Context(), one, "/v1/tenants/acme", aged); err != nil {
-			t.Errorf("stale read that may be old: %v", err)
+			t.Errorf("stale read with a long max_age: %v", err)
 		}
 	})
 }
@@ -316,17 +316,17 @@ func auditLog(t *testing.T, c *client.Client) []fleet.AuditEntry {
 	}
 }
 
-func TestTenantsAreIslands(t *testing.T) {
+func TestCluster_TenantIsolation(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
 	op := c.client()
 	tenant(t, op, "red")
 	tenant(t, op, "blue")
-	made, err := client.Post[client.TokenCreated](t.Context(), op, "/v1/tenants/red/tokens", client.TokenCreate{})
+	created, err := client.Post[client.TokenCreated](t.Context(), op, "/v1/tenants/red/tokens", client.TokenCreate{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	red := c.client(made.Secret)
+	red := c.client(created.Secret)
 	host := client.HostCreate{Name: "API.Red.Example.", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
 	h, err := client.Post[client.HostView](t.Context(), red, "/v1/tenants/red/hosts", host)
 	if err != nil {
@@ -335,32 +335,32 @@ func TestTenantsAreIslands(t *testing.T) {
 	if h.Name != "api.red.example" || h.Spec.Mode != fleet.ModeMonitoring || len(h.Records) != 2 {
 		t.Errorf("host is %+v", h)
 	}
-	for what, call := range map[string]func() error{
-		"another tenant's hosts":     func() error { return red.Do(t.Context(), http.MethodGet, "/v1/tenants/blue/hosts", nil, nil, nil) },
-		"a tenant that is not there": func() error { return red.Do(t.Context(), http.MethodGet, "/v1/tenants/green/hosts", nil, nil, nil) },
-		"another tenant's events":    func() error { return red.Do(t.Context(), http.MethodGet, "/v1/tenants/blue/events", nil, nil, nil) },
+	for desc, call := range map[string]func() error{
+		"another tenant's hosts":  func() error { return red.Do(t.Context(), http.MethodGet, "/v1/tenants/blue/hosts", nil, nil, nil) },
+		"unknown tenant":          func() error { return red.Do(t.Context(), http.MethodGet, "/v1/tenants/green/hosts", nil, nil, nil) },
+		"another tenant's events": func() error { return red.Do(t.Context(), http.MethodGet, "/v1/tenants/blue/events", nil, nil, nil) },
 		"another tenant's event tail": func() error {
 			return red.Do(t.Context(), http.MethodGet, "/v1/tenants/blue/events:tail", nil, nil, nil)
 		},
 	} {
 		if err := call(); !errors.Is(err, fleet.ErrNotFound) {
-			t.Errorf("%s: got %v, want not found", what, err)
+			t.Errorf("%s: got %v, want not found", desc, err)
 		}
 	}
-	for what, call := range map[string]func() error{
-		"the list of tenants": func() error { return red.Do(t.Context(), http.MethodGet, "/v1/tenants", nil, nil, nil) },
-		"a change of a node": func() error {
+	for desc, call := range map[string]func() error{
+		"list tenants": func() error { return red.Do(t.Context(), http.MethodGet, "/v1/tenants", nil, nil, nil) },
+		"update node": func() error {
 			return red.Do(t.Context(), http.MethodPatch, "/v1/nodes/n1", nil, map[string]any{"cordoned": true}, nil)
 		},
-		"a join token": func() error {
+		"create join token": func() error {
 			return red.Do(t.Context(), http.MethodPost, "/v1/join-tokens", nil, client.JoinTokenCreate{Kind: fleet.JoinNode}, nil)
 		},
-		"a node's poll": func() error {
+		"node poll": func() error {
 			return red.Do(t.Context(), http.MethodPost, "/v1/edge/poll", nil, fleet.Report{Node: "n1", Manifests: []fleet.ManifestReport{}}, nil)
 		},
 	} {
 		if err := call(); !errors.Is(err, fleet.ErrDenied) {
-			t.Errorf("%s: got %v, want denied", what, err)
+			t.Errorf("%s: got %v, want denied", desc, err)
 		}
 	}
 	for _, e := range auditLog(t, red) {
@@ -368,7 +368,7 @@ func TestTenantsAreIslands(t *testing.T) {
 			t.Errorf("red sees %s of %q", e.Object, e.Tenant)
 		}
 	}
-	if err := op.Do(t.Context(), http.MethodDelete, "/v1/tenants/red/tokens/"+string(made.ID), nil, nil, nil); err != nil {
+	if err := op.Do(t.Context(), http.MethodDelete, "/v1/tenants/red/tokens/"+string(created.ID), nil, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := red.Do(t.Context(), http.MethodGet, "/v1/whoami", nil, nil, nil); !errors.Is(err, fleet.ErrUnauthenticated) {
@@ -376,7 +376,7 @@ func TestTenantsAreIslands(t *testing.T) {
 	}
 }
 
-func TestAMemberThatStartsAloneAnswersFromWhatItHad(t *testing.T) {
+func TestCluster_RestartWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
 	tenant(t, c.client(), "acme")
@@ -389,25 +389,25 @@ func TestAMemberThatStartsAloneAnswersFromWhatItHad(t *testing.T) {
 	for _, m := range c.members {
 		m.stop(t)
 	}
-	left := []string{c.members[1].config.DataDir + "/drill-1/data", c.members[1].config.DataDir + "/upload-2", c.members[1].config.DataDir + "/backup-3"}
-	for _, dir := range left { // by a member that was killed: a copy of the state, keys in it
+	leftovers := []string{c.members[1].config.DataDir + "/drill-1/data", c.members[1].config.DataDir + "/upload-2", c.members[1].config.DataDir + "/backup-3"}
+	for _, dir := range leftovers { // temporary files of a killed member, which may contain keys
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
 	alone := c.run(c.members[1].config)
 	cl := c.must(client.New(client.Options{Addrs: []string{alone.config.APIListen}, CACert: c.cacert, Token: c.token}))
-	c.await("a stale read is answered", func() bool {
+	c.await("a stale read succeeds", func() bool {
 		_, err := client.Get[fleet.Tenant](t.Context(), cl, "/v1/tenants/acme", url.Values{"consistency": {"stale"}})
 		return err == nil
 	})
 	if _, err := client.Get[fleet.Tenant](t.Context(), cl, "/v1/tenants/acme", nil); !errors.Is(err, fleet.ErrUnavailable) {
 		t.Errorf("a linearizable read: %v", err)
 	}
-	c.await("/readyz says that there is no leader", func() bool { return strings.Contains(readyz(t, alone), "no leader") })
-	for _, dir := range left {
+	c.await("/readyz reports no leader", func() bool { return strings.Contains(readyz(t, alone), "no leader") })
+	for _, dir := range leftovers {
 		if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("%s is left: %v", dir, err)
+			t.Errorf("%s was not removed: %v", dir, err)
 		}
 	}
 	q := new(dns.Msg)
@@ -416,11 +416,11 @@ func TestAMemberThatStartsAloneAnswersFromWhatItHad(t *testing.T) {
 		t.Errorf("the zone: %v, %v", a, err)
 	}
 	c.run(c.members[0].config)
-	c.await("with a second member, /readyz is well", func() bool { return strings.Contains(readyz(t, alone), `"ready":true`) })
+	c.await("/readyz reports ready with a second member", func() bool { return strings.Contains(readyz(t, alone), `"ready":true`) })
 }
 
-// readyz is what /readyz of a member says, empty without an answer.
-func readyz(t *testing.T, r *running) string {
+// readyz returns a member's /readyz body, or "" if the request fails.
+func readyz(t *testing.T, r *runningMember) string {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+r.config.AdminListen+"/readyz", http.NoBody)
 	if err != nil {
@@ -438,7 +438,7 @@ func readyz(t *testing.T, r *running) string {
 	return string(b)
 }
 
-func TestAMemberThatTheLeaderCannotReachGetsNoVote(t *testing.T) {
+func TestJoin_UnreachableMemberNotAdmitted(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
 	cfg := newConfig(t, "m2", c.kek)
@@ -463,7 +463,7 @@ func TestAMemberThatTheLeaderCannotReachGetsNoVote(t *testing.T) {
 	if err != nil || len(s.Members) != 2 {
 		t.Fatalf("members %+v, %v", s.Members, err)
 	}
-	// Its Raft port is closed: it does not run.
+	// The new member is not running, so its Raft port is closed.
 	err = cl.Do(t.Context(), http.MethodPost, "/v1/cluster/announce", nil, s.Members[1].Member, nil)
 	if !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "the Raft port of member m2") {
 		t.Errorf("the announcement: %v", err)
@@ -471,36 +471,36 @@ func TestAMemberThatTheLeaderCannotReachGetsNoVote(t *testing.T) {
 	tenant(t, c.client(), "acme")
 	c.members[0].stop(t)
 	waiting := c.run(cfg)
-	c.await("it waits for the state", func() bool { return strings.Contains(readyz(t, waiting), "waiting for the cluster") })
-	waiting.stop(t) // which is no failure
+	c.await("the member waits for the state", func() bool { return strings.Contains(readyz(t, waiting), "waiting for the cluster") })
+	waiting.stop(t) // must exit cleanly
 	c.run(c.members[0].config)
 	c.run(cfg)
-	c.await("once it is reached, it votes", func() bool {
+	c.await("the reachable member is promoted", func() bool {
 		s, err := client.Get[client.ClusterStatus](t.Context(), c.client(), "/v1/cluster", nil)
 		return err == nil && len(s.Members) == 2 && s.Members[1].Suffrage == "voter"
 	})
 }
 
-func TestTheBusComesBackOnceItsPortIsFree(t *testing.T) {
+func TestCluster_BusRecoversFromPortConflict(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
 	first := c.members[0]
 	c.await("the member is ready", func() bool { return strings.Contains(readyz(t, first), `"ready":true`) })
-	// A member alone has no routes, so their port is free for a stranger.
-	stranger, err := net.Listen("tcp", first.config.NATSRouteListen)
+	// A single member has no routes, so another process can take the route port.
+	squatter, err := net.Listen("tcp", first.config.NATSRouteListen)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = stranger.Close() }()
+	defer func() { _ = squatter.Close() }()
 	c.join(newConfig(t, "m2", c.kek))
-	c.await("/readyz says that the bus is away", func() bool { return strings.Contains(readyz(t, first), `"bus"`) })
-	if err := stranger.Close(); err != nil {
+	c.await("/readyz reports the bus failure", func() bool { return strings.Contains(readyz(t, first), `"bus"`) })
+	if err := squatter.Close(); err != nil {
 		t.Fatal(err)
 	}
 	c.await("the member is ready again", func() bool { return strings.Contains(readyz(t, first), `"ready":true`) })
 }
 
-func TestAFailedJoinLeavesTheDirectoryAsItWas(t *testing.T) {
+func TestJoin_CleansUpOnFailure(t *testing.T) {
 	for _, existed := range []bool{true, false} {
 		cfg := newConfig(t, "m2", "/nowhere")
 		if existed {
@@ -515,26 +515,26 @@ func TestAFailedJoinLeavesTheDirectoryAsItWas(t *testing.T) {
 		}
 		entries, err := os.ReadDir(cfg.DataDir)
 		if len(entries) > 0 || (err == nil) != existed {
-			t.Errorf("existed %v: it holds %v, %v", existed, entries, err)
+			t.Errorf("existed %v: directory contains %v, %v", existed, entries, err)
 		}
 	}
 }
 
-func TestRemovingAMemberKeepsTheQuorum(t *testing.T) {
+func TestRemove_PreservesQuorum(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
 	lead := c.leader()
 	live, dead := c.members[(lead+1)%3], c.members[(lead+2)%3]
 	dead.stop(t)
-	remove := func(r *running) error {
+	remove := func(r *runningMember) error {
 		return c.at(lead).Do(t.Context(), http.MethodDelete, "/v1/cluster/members/"+string(r.config.Member), nil, nil, nil)
 	}
 	if err := remove(live); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), string(dead.config.Member)+" cannot be reached") {
-		t.Errorf("removing the member that the quorum needs: %v", err)
+		t.Errorf("removing a member needed for quorum = %v, want ErrConflict", err)
 	}
 	tenant(t, c.at(lead), "acme")
 	if err := remove(dead); err != nil {
-		t.Errorf("removing the one that is gone: %v", err)
+		t.Errorf("removing the stopped member: %v", err)
 	}
 	tenant(t, c.at(lead), "after")
 }

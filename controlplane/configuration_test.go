@@ -21,39 +21,37 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/config"
 )
 
-//go:generate go test -run ^TestTheConfigurationPageIsTheOneOfTheCode$ -update .
+//go:generate go test -run ^TestConfigReference_UpToDate$ -update .
 
 var update = flag.Bool("update", false, "write docs/configuration.md")
 
-// configPage is one program's part of docs/configuration.md, made from the struct that its file is read into.
+// configPage is the section of docs/configuration.md for one binary, generated from its configuration struct.
 type configPage struct {
 	title, intro, file, root, example string
-	// load reads a file as the program does.
+	// load is the binary's configuration loader.
 	load func(path string) error
 }
 
 var configPages = []configPage{
 	{
-		"Members of the control plane", "`controlplane init`, `join` and `run` read one file, by default `/etc/edgefleet/controlplane.yaml`.", "options.go", "Config",
+		"Control plane members", "`controlplane init`, `join` and `run` read one file, by default `/etc/edgefleet/controlplane.yaml`.", "options.go", "Config",
 		"data_dir: /var/lib/edgefleet/controlplane\nmember: m1\ncluster_zone: edge.example.net\nadvertise: 203.0.113.1\nkek_file: /etc/edgefleet/kek\nacme:\n  directory: https://acme-v02.api.letsencrypt.org/directory\n  email: ops@example.net\n",
 		func(path string) error { _, err := controlplane.LoadConfig(path); return err },
 	},
 	{
-		"Edge hosts", "`edgesupervisor` and the `edgenode` that it starts read one file, by default `/etc/edgefleet/edge.yaml`.", "../edgenode/config/settings.go", "Settings",
+		"Edge nodes", "`edgesupervisor` and its `edgenode` worker read one file, by default `/etc/edgefleet/edge.yaml`.", "../edgenode/config/settings.go", "Settings",
 		"data_dir: /var/lib/edgefleet/edge\naddresses: [203.0.113.10]\ncontrol_plane: [\"203.0.113.1:8440\", \"203.0.113.2:8440\", \"203.0.113.3:8440\"]\njoin_token_file: /etc/edgefleet/join.token\n",
 		func(path string) error { _, err := config.Load(path); return err },
 	},
 }
 
-const configIntro = `# Configuration
+const configIntro = "# Configuration\n\n" +
+	"Generated from the code by `make generate`. Do not edit.\n\n" +
+	"Configuration files are YAML. Unknown fields, out-of-range values and additional documents prevent " +
+	"startup, and the error\n" +
+	"names the file, line and field. Durations are written as 15s, 10m or 720h.\n"
 
-Made from the code by ` + "`make generate`" + `; do not edit.
-
-Files are YAML. An unknown field, a value out of range and a second document are refused, with the file, the line and the
-field; the program then does not start. Durations are written as 15s, 10m or 720h.
-`
-
-func TestTheConfigurationPageIsTheOneOfTheCode(t *testing.T) {
+func TestConfigReference_UpToDate(t *testing.T) {
 	var b bytes.Buffer
 	b.WriteString(configIntro)
 	for _, p := range configPages {
@@ -67,11 +65,11 @@ func TestTheConfigurationPageIsTheOneOfTheCode(t *testing.T) {
 	}
 	committed, err := os.ReadFile(path)
 	if err != nil || !bytes.Equal(committed, b.Bytes()) {
-		t.Errorf("docs/configuration.md is not what the code says (%v): run 'make generate'", err)
+		t.Errorf("docs/configuration.md is out of date (%v): run 'make generate'", err)
 	}
 }
 
-func TestTheExamplesOfTheConfigurationPageAreGood(t *testing.T) {
+func TestConfigReference_ExamplesLoad(t *testing.T) {
 	for _, p := range configPages {
 		path := filepath.Join(t.TempDir(), "config.yaml")
 		if err := os.WriteFile(path, []byte(p.example), 0o600); err != nil {
@@ -91,18 +89,18 @@ func (p configPage) write(t *testing.T, b *bytes.Buffer) {
 	}
 	s := &source{t: t, structs: map[string]*ast.StructType{}, defaults: map[string]string{}}
 	ast.Inspect(file, s.visit)
-	_, _ = fmt.Fprintf(b, "\n## %s\n\n%s\n\n```yaml\n%s```\n\n| field | type | default | what it is |\n|---|---|---|---|\n", p.title, p.intro, p.example)
+	_, _ = fmt.Fprintf(b, "\n## %s\n\n%s\n\n```yaml\n%s```\n\n| field | type | default | description |\n|---|---|---|---|\n", p.title, p.intro, p.example)
 	s.rows(b, s.structs[p.root], "", "")
 	if len(s.defaults) > 0 {
-		t.Errorf("%s: defaults of fields that are not described: %v", p.file, s.defaults)
+		t.Errorf("%s: defaults for undocumented fields: %v", p.file, s.defaults)
 	}
 }
 
-// source is what a file says about its settings.
+// source contains the settings parsed from a Go file.
 type source struct {
 	t       *testing.T
 	structs map[string]*ast.StructType
-	// defaults by Go path below the root: APIListen, WAF.Paranoia.
+	// defaults is keyed by Go field path, such as APIListen or WAF.Paranoia.
 	defaults map[string]string
 }
 
@@ -121,7 +119,7 @@ func (s *source) visit(n ast.Node) bool {
 	return true
 }
 
-// text is an expression of names and dots as it stands in the code.
+// text returns the source form of an identifier or selector expression.
 func text(e ast.Expr) string {
 	switch e := e.(type) {
 	case *ast.Ident:
@@ -136,7 +134,7 @@ func text(e ast.Expr) string {
 	return fmt.Sprintf("%T", e)
 }
 
-// value is a constant as people write it in the file.
+// value formats a constant in configuration file syntax.
 func (s *source) value(e ast.Expr) string {
 	if l, ok := e.(*ast.BasicLit); ok && l.Kind == token.STRING {
 		v, err := strconv.Unquote(l.Value)
@@ -181,7 +179,7 @@ func (s *source) number(e ast.Expr) (n int64, duration bool) {
 			return x << y, false
 		}
 	}
-	s.t.Fatalf("a default that this generator cannot read: %T", e)
+	s.t.Fatalf("unsupported default expression %T", e)
 	return 0, false
 }
 
@@ -210,7 +208,7 @@ func (s *source) rows(b *bytes.Buffer, st *ast.StructType, goPath, yamlPath stri
 		}
 		typ, ok := typeNames[element]
 		if !ok {
-			s.t.Errorf("%s: type %s has no name for people", field, element)
+			s.t.Errorf("%s: type %s has no display name", field, element)
 		}
 		if list {
 			typ = "list of " + typ
@@ -220,11 +218,11 @@ func (s *source) rows(b *bytes.Buffer, st *ast.StructType, goPath, yamlPath stri
 		delete(s.defaults, goPath+name)
 		switch {
 		case has:
-			said := regexp.MustCompile(`; default "?` + regexp.QuoteMeta(def) + `"?([.,])`)
-			if !said.MatchString(doc) {
-				s.t.Errorf("%s: the comment does not say '; default %s': %s", field, def, doc)
+			defaultRE := regexp.MustCompile(`; default "?` + regexp.QuoteMeta(def) + `"?([.,])`)
+			if !defaultRE.MatchString(doc) {
+				s.t.Errorf("%s: the comment does not contain '; default %s': %s", field, def, doc)
 			}
-			doc, def = said.ReplaceAllString(doc, "$1"), "`"+def+"`"
+			doc, def = defaultRE.ReplaceAllString(doc, "$1"), "`"+def+"`"
 		case strings.Contains(doc, "Required"):
 			def = "required"
 			doc = strings.TrimSuffix(doc, " Required.")
@@ -233,7 +231,7 @@ func (s *source) rows(b *bytes.Buffer, st *ast.StructType, goPath, yamlPath stri
 	}
 }
 
-// sentence turns "APIListen is where …" into "Where …".
+// sentence turns "APIListen is the address" into "The address".
 func sentence(t *testing.T, name, doc string) string {
 	t.Helper()
 	rest, ok := strings.CutPrefix(doc, name+" ")

@@ -19,11 +19,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// withConsul makes a member's configuration look for the others in Consul.
+// withConsul enables member discovery through Consul in cfg.
 func withConsul(cfg controlplane.Config, address string) controlplane.Config {
 	cfg.Consul.Address = address
 	cfg.Consul.TTL = 5 * time.Second
-	cfg.RetryJoin = []string{"consul", cfg.Advertise + ":1"} // the static one answers nobody
+	cfg.RetryJoin = []string{"consul", cfg.Advertise + ":1"} // the static address is unreachable
 	cfg.ReapAfter = time.Second
 	return cfg
 }
@@ -45,34 +45,34 @@ func TestConsul(t *testing.T) {
 	const members, edges = "edgefleet-controlplane", "edgefleet-edge"
 	health := func(service string, want map[string]string) {
 		t.Helper()
-		c.await(service+" is registered as it is", func() bool { return maps.Equal(s.Health(service), want) })
+		c.await(service+" has the expected health", func() bool { return maps.Equal(s.Health(service), want) })
 	}
 
-	t.Run("a second member finds the first by Consul, and joins for its token alone", func(t *testing.T) {
+	t.Run("join through Consul", func(t *testing.T) {
 		health(members, map[string]string{"m1": "passing"})
-		s.Register("stranger", members, strings.Split(s.Address, ":")[0], 8500) // no member: the pin sees through it
+		s.Register("stranger", members, strings.Split(s.Address, ":")[0], 8500) // not a member, so the CA pin rejects it
 		tok, err := client.Post[client.JoinTokenCreated](t.Context(), c.client(), "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinMember})
 		if err != nil {
 			t.Fatal(err)
 		}
 		second := withConsul(newConfig(t, "m2", c.kek), s.Address)
 		var mu sync.Mutex
-		var said []string
-		joined, err := controlplane.JoinDiscovered(t.Context(), second, tok.Secret, func(line string) { mu.Lock(); defer mu.Unlock(); said = append(said, line) })
+		var lines []string
+		joined, err := controlplane.JoinDiscovered(t.Context(), second, tok.Secret, func(line string) { mu.Lock(); defer mu.Unlock(); lines = append(lines, line) })
 		if err != nil || joined != out.Cluster {
-			t.Fatal(err, said)
+			t.Fatal(err, lines)
 		}
-		if text := strings.Join(said, "\n"); strings.Contains(text, strings.Split(tok.Secret, ".")[2]) {
-			t.Errorf("progress shows the token: %s", text)
+		if text := strings.Join(lines, "\n"); strings.Contains(text, strings.Split(tok.Secret, ".")[2]) {
+			t.Errorf("progress output contains the token: %s", text)
 		}
 		s.Deregister("stranger")
 		c.run(second)
 		health(members, map[string]string{"m1": "passing", "m2": "passing"})
 	})
 
-	m := c.enrol("n1", "198.51.100.1", 0)
-	beat, stop := c.heart(m)
-	t.Run("an edge node is registered as its heartbeats say", func(t *testing.T) {
+	m := c.enroll("n1", "198.51.100.1", 0)
+	beat, stop := c.startHeartbeats(m)
+	t.Run("node health follows heartbeats", func(t *testing.T) {
 		health(edges, map[string]string{"n1": "passing"})
 		leaders, _, err := s.API.Health().Service(members, "leader", true, nil)
 		if err != nil || len(leaders) != 1 {
@@ -119,7 +119,7 @@ func TestConsul(t *testing.T) {
 			return len(got) == 1 && got[0].Condition.State == state && got[0].Condition.Reason == reason && slices.Equal(urls, want)
 		})
 	}
-	t.Run("a service that is an origin is followed", func(t *testing.T) {
+	t.Run("service origin", func(t *testing.T) {
 		if _, err := client.Post[client.HostView](t.Context(), c.client(), "/v1/tenants/acme/hosts", client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "consul://web?scheme=https"}}}); err != nil {
 			t.Fatal(err)
 		}
@@ -130,7 +130,7 @@ func TestConsul(t *testing.T) {
 		s.Register("w2", "web", "10.0.0.1", 8443)
 		resolved(fleet.ConditionFalse, fleet.ReasonOriginRejected, "https://203.0.113.8:8443")
 		if r := services()[0].Rejected; len(r) != 1 || !strings.Contains(r[0].Reason, "--allow-origin 10.0.0.0/8") {
-			t.Errorf("refused: %+v", r)
+			t.Errorf("rejected instances: %+v", r)
 		}
 		allow := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
 		check(t, c.client().Do(t.Context(), http.MethodPatch, "/v1/tenants/acme", nil, client.TenantUpdate{AllowedOrigins: &allow}, nil, client.IfMatchAny()))
@@ -141,12 +141,12 @@ func TestConsul(t *testing.T) {
 		resolved(fleet.ConditionFalse, fleet.ReasonOriginNoInstance, "https://203.0.113.8:8443")
 	})
 
-	t.Run("without Consul writes go on, and what was known stays", func(t *testing.T) {
+	t.Run("Consul outage", func(t *testing.T) {
 		s.Kill()
 		c.await("the check warns", func() bool {
 			p, err := client.Get[client.Page[fleet.Check]](t.Context(), c.client(), "/v1/cluster/checks", nil)
 			return err == nil && slices.ContainsFunc(p.Items, func(k fleet.Check) bool {
-				return k.Name == "consul" && k.State == fleet.CheckWarn && strings.Contains(k.Detail, "traffic and writes go on")
+				return k.Name == "consul" && k.State == fleet.CheckWarn && strings.Contains(k.Detail, "traffic and writes are unaffected")
 			})
 		})
 		tenant(t, c.client(), "meanwhile")
@@ -164,7 +164,7 @@ func TestConsul(t *testing.T) {
 		resolved(fleet.ConditionTrue, "", "https://203.0.113.9:8443")
 	})
 
-	t.Run("what is revoked, removed or stopped is deregistered", func(t *testing.T) {
+	t.Run("deregistration", func(t *testing.T) {
 		stop()
 		check(t, c.client().Do(t.Context(), http.MethodDelete, "/v1/nodes/n1", nil, nil, nil, client.IfMatchAny()))
 		health(edges, map[string]string{})
@@ -175,8 +175,8 @@ func TestConsul(t *testing.T) {
 	})
 }
 
-// heart sends the heartbeats of a machine to all members from beat on, until stop.
-func (c *cluster) heart(m machine) (beat, stop func()) {
+// startHeartbeats starts sending heartbeats for a node. stop pauses them and beat resumes them.
+func (c *cluster) startHeartbeats(m testNode) (beat, stop func()) {
 	cl := c.node(m, 0)
 	var group sync.WaitGroup
 	end := func() {}
@@ -185,7 +185,7 @@ func (c *cluster) heart(m machine) (beat, stop func()) {
 		end = cancel
 		group.Go(func() {
 			for ctx.Err() == nil {
-				_, _ = client.Post[fleet.ManifestSet](ctx, cl, "/v1/edge/poll", reportOf(m.Node)) // the next one counts
+				_, _ = client.Post[fleet.ManifestSet](ctx, cl, "/v1/edge/poll", reportOf(m.Node)) // retried by the loop
 				select {
 				case <-ctx.Done():
 				case <-time.After(100 * time.Millisecond):

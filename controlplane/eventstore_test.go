@@ -11,13 +11,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestWhereThePostgresOfEventsIsHasNoSecretInTheFile(t *testing.T) {
+func TestLoadConfig_EventsPostgres(t *testing.T) {
 	for name, tc := range map[string]struct{ yaml, field string }{
-		"a file":                         {"{dsn_file: /etc/edgefleet/events.dsn}", ""},
-		"a variable":                     {"{dsn_env: EDGEFLEET_EVENTS_DSN}", ""},
-		"both":                           {"{dsn_file: /etc/edgefleet/events.dsn, dsn_env: EDGEFLEET_EVENTS_DSN}", "events.postgres.dsn_env"},
-		"a relative path":                {"{dsn_file: events.dsn}", "events.postgres.dsn_file"},
-		"the string instead of its name": {"{dsn_env: 'postgres://x:hunter2@h/d'}", "events.postgres.dsn_env"},
+		"file":                     {"{dsn_file: /etc/edgefleet/events.dsn}", ""},
+		"environment variable":     {"{dsn_env: EDGEFLEET_EVENTS_DSN}", ""},
+		"both":                     {"{dsn_file: /etc/edgefleet/events.dsn, dsn_env: EDGEFLEET_EVENTS_DSN}", "events.postgres.dsn_env"},
+		"relative path":            {"{dsn_file: events.dsn}", "events.postgres.dsn_file"},
+		"inline connection string": {"{dsn_env: 'postgres://x:hunter2@h/d'}", "events.postgres.dsn_env"},
 	} {
 		path := filepath.Join(t.TempDir(), "controlplane.yaml")
 		text := "data_dir: /var/lib/edgefleet\nmember: m1\nadvertise: 192.0.2.1\nevents:\n  postgres: " + tc.yaml + "\n"

@@ -15,37 +15,37 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// IssueOwn signs the certificates of the member that c configures.
-func IssueOwn(c Config, rec fleet.ClusterRecord, kek *keyring.KEK, now time.Time) error {
+// IssueCertificates exposes issueCertificates.
+func IssueCertificates(c Config, rec fleet.ClusterRecord, kek *keyring.KEK, now time.Time) error {
 	return c.issueCertificates(rec, kek, now)
 }
 
-// RenewOwn is what a running member does with its certificates, member and API, now and then.
-func RenewOwn(c Config, cluster fleet.ClusterID, member, api *mtls.Source, k *keys.Keys, now time.Time) error {
+// RenewCertificates runs one renewal pass over the member and API certificates.
+func RenewCertificates(c Config, cluster fleet.ClusterID, member, api *mtls.Source, k *keys.Keys, now time.Time) error {
 	return c.renewCertificates(trust{membership: membership{Cluster: cluster}, source: member, apiSource: api}, k, now)
 }
 
-// ZoneOf is the edge zone as a member with that state answers it.
-func ZoneOf(s *state.Store, c DNS, heard func() time.Duration) dns.PushSource {
-	return newZone(s, c, heard)
+// ZoneOf returns the edge zone served from s.
+func ZoneOf(s *state.Store, c DNS, sinceLeaderContact func() time.Duration) dns.PushSource {
+	return newZone(s, c, sinceLeaderContact)
 }
 
-// ValidateDNS holds a configuration against its limits.
+// ValidateDNS exposes DNS.validate.
 func ValidateDNS(d DNS) error { return d.validate() }
 
-// BudgetOf is what cert budget shows.
+// BudgetOf returns the certificate budget for one CA.
 func BudgetOf(s *state.Store, a ACME) client.CertBudget { return budgetOf(s.Read(), utcNow(), a) }
 
-// RunLooking is RunWith with a provider that is asked so often.
-func RunLooking(ctx context.Context, c Config, p KEKProvider, every time.Duration, log io.Writer) error {
-	return runWith(ctx, c, p, every, log)
+// RunWithPollInterval is RunWith with a custom provider poll interval.
+func RunWithPollInterval(ctx context.Context, c Config, p KEKProvider, interval time.Duration, log io.Writer) error {
+	return runWith(ctx, c, p, interval, log)
 }
 
-// CheckRuleset has the programs of edge nodes load a rule set: c's own, and those of releases that nodes run.
+// CheckRuleset exposes checkRuleset.
 func CheckRuleset(ctx context.Context, c Config, s *state.Store, p *blobs.Programs, content []byte) error {
 	m := &member{config: c, state: s, binaries: p, edgenodeSlot: make(chan struct{}, 1)}
 	return m.checkRuleset(ctx, content)
 }
 
-// LeadsHere is what a finding says of where visitors go.
-func LeadsHere(traffic fleet.DNSVerdict) (bool, error) { return routesToEdge(traffic) }
+// RoutesToEdge exposes routesToEdge.
+func RoutesToEdge(traffic fleet.DNSVerdict) (bool, error) { return routesToEdge(traffic) }

@@ -20,11 +20,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
-func TestEveryReleaseThatNodesRunLoadsARuleSetFirst(t *testing.T) {
+func TestCheckRuleset_UsesDeployedReleases(t *testing.T) {
 	dir := t.TempDir()
 	secret := filepath.Join(dir, "kek")
-	own := filepath.Join(dir, "edgenode")
-	for path, text := range map[string]string{secret: "secret", own: "#!/bin/sh\nexit 0\n"} {
+	local := filepath.Join(dir, "edgenode")
+	for path, text := range map[string]string{secret: "secret", local: "#!/bin/sh\nexit 0\n"} {
 		if err := os.WriteFile(path, []byte(text), 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -32,7 +32,7 @@ func TestEveryReleaseThatNodesRunLoadsARuleSetFirst(t *testing.T) {
 	p := &blobs.Programs{Dir: filepath.Join(dir, "programs"), Now: time.Now}
 	s := state.New()
 	published := updates.Published{ID: updates.PublishedID, Repository: updates.Repository{Manifests: map[string][]byte{}}}
-	// release has a node run a program, which members hold.
+	// release stores a worker binary and adds a node that runs it.
 	release := func(version, script string) {
 		t.Helper()
 		d := fleet.DigestOf([]byte(script))
@@ -50,7 +50,7 @@ func TestEveryReleaseThatNodesRunLoadsARuleSetFirst(t *testing.T) {
 		tx.Commit()
 	}
 	check := func() error {
-		return controlplane.CheckRuleset(t.Context(), controlplane.Config{Edgenode: own}, s, p, []byte("rules"))
+		return controlplane.CheckRuleset(t.Context(), controlplane.Config{Edgenode: local}, s, p, []byte("rules"))
 	}
 
 	release("1.0.0", "#!/bin/sh\ntest \"$1 $2 $(cat $3)\" = 'check --bundle rules'\n")
@@ -58,10 +58,10 @@ func TestEveryReleaseThatNodesRunLoadsARuleSetFirst(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := ll.LandlockGetABIVersion(); err != nil {
-		t.Skipf("this kernel cannot confine programs: %v", err)
+		t.Skipf("Landlock is unavailable: %v", err)
 	}
 	release("1.1.0", "#!/bin/sh\ncat "+secret+" >&2 && exit 0\nexit 1\n")
-	if err := check(); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "release 1.1.0, which edge nodes run") || strings.Contains(err.Error(), "secret") {
-		t.Errorf("a program reads the member's files: %v", err)
+	if err := check(); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "deployed release 1.1.0") || strings.Contains(err.Error(), "secret") {
+		t.Errorf("CheckRuleset() = %v, want the sandbox to deny access to the member's files", err)
 	}
 }

@@ -13,22 +13,22 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// writers make tenants through every member, one writer a member, until stop; a tenant that is there already was made
-// twice, for each name is used once.
+// writers create tenants concurrently, one writer per client, until stopped. Names are unique, so a conflict indicates
+// a duplicated write.
 type writers struct {
-	t    *testing.T
-	name string
-	stop chan struct{}
-	done sync.WaitGroup
-	made atomic.Int64
+	t       *testing.T
+	name    string
+	stop    chan struct{}
+	done    sync.WaitGroup
+	created atomic.Int64
 
 	mu    sync.Mutex
 	names []fleet.TenantID
 }
 
-func (c *cluster) write(name string, ats ...*client.Client) *writers {
+func (c *cluster) write(name string, clients ...*client.Client) *writers {
 	w := &writers{t: c.t, name: name, stop: make(chan struct{})}
-	for i, at := range ats {
+	for i, at := range clients {
 		w.done.Go(func() { w.run(at, i) })
 	}
 	return w
@@ -47,25 +47,25 @@ func (w *writers) run(at *client.Client, writer int) {
 			return
 		}
 		if _, err := client.Get[fleet.Tenant](w.t.Context(), at, "/v1/tenants/"+string(id), nil); err != nil {
-			w.t.Errorf("read of %s, which was acknowledged: %v", id, err)
+			w.t.Errorf("read acknowledged tenant %s: %v", id, err)
 			return
 		}
 		w.mu.Lock()
 		w.names = append(w.names, id)
 		w.mu.Unlock()
-		w.made.Add(1)
+		w.created.Add(1)
 	}
 }
 
-// progress waits until some more writes were acknowledged.
+// progress waits for a few more acknowledged writes.
 func (w *writers) progress() {
 	w.t.Helper()
-	until := w.made.Load() + 5
-	await(w.t, "writes go on", func() bool { return w.made.Load() >= until || w.t.Failed() })
+	until := w.created.Load() + 5
+	await(w.t, "writes make progress", func() bool { return w.created.Load() >= until || w.t.Failed() })
 }
 
-// end stops the writers and holds what was acknowledged against what is there.
-func (w *writers) end(c *cluster) {
+// stopAndVerify stops the writers and checks that each acknowledged write was applied exactly once.
+func (w *writers) stopAndVerify(c *cluster) {
 	w.t.Helper()
 	close(w.stop)
 	w.done.Wait()
@@ -84,12 +84,12 @@ func (w *writers) end(c *cluster) {
 	}
 }
 
-func TestNoRequestFailsWhileLeadershipIsHandedOver(t *testing.T) {
+func TestFailover_TransferIsLossless(t *testing.T) {
 	c := start(t, 3)
 	w := c.write("w", c.at(0), c.at(1), c.at(2))
 	for i := range 20 {
 		w.progress()
-		// On request of an operator that asks any member, for the next in turn or for any.
+		// Send the request to each member in turn, alternating between a specific target and any target.
 		in := client.LeaderTransfer{Reason: "maintenance"}
 		if lead := c.leader(); i%2 == 0 {
 			in.To = c.members[(lead+1)%3].config.Member
@@ -100,26 +100,26 @@ func TestNoRequestFailsWhileLeadershipIsHandedOver(t *testing.T) {
 		}
 	}
 	w.progress()
-	w.end(c)
+	w.stopAndVerify(c)
 
 	if err := c.client().Do(t.Context(), http.MethodPost, "/v1/cluster/transfer-leader", nil, client.LeaderTransfer{To: "m9"}, nil); !errors.Is(err, fleet.ErrNotFound) {
 		t.Errorf("transfer to a member that does not exist: %v", err)
 	}
 }
 
-func TestNoRequestFailsWhileTheLeaderStopsAndStarts(t *testing.T) {
+func TestFailover_LeaderRestartIsLossless(t *testing.T) {
 	c := start(t, 3)
 	for i := range 3 {
-		// Clients know all members, as fleetctl does, and try the next when one takes no connection.
+		// Like fleetctl, the clients know all members and fail over on connection errors.
 		w := c.write(fmt.Sprintf("w%d", i), c.client(), c.client(), c.client())
 		w.progress()
 		lead := c.leader()
 		c.members[lead].stop(t)
 		w.progress()
-		w.end(c)
+		w.stopAndVerify(c)
 		old := c.members[lead].config
 		c.members = append(c.members[:lead], c.members[lead+1:]...)
-		back := c.run(old)
-		c.await("the member is back", func() bool { return strings.Contains(readyz(t, back), `"ready":true`) })
+		restarted := c.run(old)
+		c.await("the restarted member is ready", func() bool { return strings.Contains(readyz(t, restarted), `"ready":true`) })
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// suffrage is what a member's part is, as the cluster says; empty if it does not belong to it.
+// suffrage returns a member's suffrage, or "" if it is not in the cluster.
 func (c *cluster) suffrage(id fleet.MemberID) string {
 	p, err := client.Get[client.Page[client.MemberStatus]](c.t.Context(), c.client(), "/v1/cluster/members", nil)
 	if err != nil {
@@ -36,7 +36,7 @@ func (c *cluster) remove(id fleet.MemberID) {
 	}
 }
 
-func TestMembersComeAndGoUnderLoad(t *testing.T) {
+func TestMembers_ChangeUnderLoad(t *testing.T) {
 	c := start(t, 3)
 	w := c.write("w", c.at(1), c.at(2))
 	standby := newConfig(t, "standby", c.kek)
@@ -47,30 +47,30 @@ func TestMembersComeAndGoUnderLoad(t *testing.T) {
 	})
 	w.progress()
 
-	// The leader is removed: it hands over, and stops when it is told that it is not wanted any more.
-	gone := c.members[0]
-	if _, err := client.Post[client.LeaderTransferred](t.Context(), c.client(), "/v1/cluster/transfer-leader", client.LeaderTransfer{To: gone.config.Member}); err != nil {
+	// Remove the leader. It transfers leadership and exits when it learns of its removal.
+	removed := c.members[0]
+	if _, err := client.Post[client.LeaderTransferred](t.Context(), c.client(), "/v1/cluster/transfer-leader", client.LeaderTransfer{To: removed.config.Member}); err != nil {
 		t.Fatal(err)
 	}
 	c.members = c.members[1:]
 	w.progress()
-	c.remove(gone.config.Member)
-	if s := c.suffrage(gone.config.Member); s != "" {
-		t.Errorf("the member that was removed is a %s", s)
+	c.remove(removed.config.Member)
+	if s := c.suffrage(removed.config.Member); s != "" {
+		t.Errorf("removed member is still a %s", s)
 	}
 	select {
-	case err := <-gone.done:
-		close(gone.done)
+	case err := <-removed.done:
+		close(removed.done)
 		if !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "join it again with a new token") {
-			t.Errorf("the member that was removed stopped with %v", err)
+			t.Errorf("removed member exited with %v, want ErrDenied", err)
 		}
-	case <-time.After(patience):
-		t.Error("the member that was removed does not stop")
+	case <-time.After(testTimeout):
+		t.Error("removed member did not exit")
 	}
 	w.progress()
 
-	// Its certificate is good for nothing any more, and starting it again does not bring it back.
-	identity := filepath.Join(gone.config.DataDir, "identity")
+	// The removed member's certificate is rejected.
+	identity := filepath.Join(removed.config.DataDir, "identity")
 	src, err := mtls.OpenSource(filepath.Join(identity, "member.crt"), filepath.Join(identity, "member.key"))
 	if err != nil {
 		t.Fatal(err)
@@ -81,25 +81,25 @@ func TestMembersComeAndGoUnderLoad(t *testing.T) {
 	}
 	old := c.must(client.New(client.Options{Addrs: []string{c.members[0].config.APIListen}, TLS: mtls.ClientTLS(src, roots, "", nil)}))
 	for what, call := range map[string]func() error{
-		"its announcement": func() error {
-			return old.Do(t.Context(), http.MethodPost, "/v1/cluster/announce", nil, fleet.Member{ID: gone.config.Member}, nil)
+		"announce": func() error {
+			return old.Do(t.Context(), http.MethodPost, "/v1/cluster/announce", nil, fleet.Member{ID: removed.config.Member}, nil)
 		},
-		"a question of it": func() error { return old.Do(t.Context(), http.MethodGet, "/v1/cluster/stats", nil, nil, nil) },
+		"stats": func() error { return old.Do(t.Context(), http.MethodGet, "/v1/cluster/stats", nil, nil, nil) },
 	} {
 		if err := call(); !errors.Is(err, fleet.ErrDenied) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
 
-	// Its successor has its id, and a directory and a certificate of its own.
-	next := newConfig(t, string(gone.config.Member), c.kek)
+	// The replacement reuses the ID with a new directory and certificate.
+	next := newConfig(t, string(removed.config.Member), c.kek)
 	c.join(next)
-	c.await("the successor votes", func() bool { return c.suffrage(next.Member) == "voter" })
+	c.await("the replacement is promoted", func() bool { return c.suffrage(next.Member) == "voter" })
 	if err := old.Do(t.Context(), http.MethodGet, "/v1/cluster/stats", nil, nil, nil); !errors.Is(err, fleet.ErrDenied) {
-		t.Errorf("the certificate of the one before: %v", err)
+		t.Errorf("request with the old certificate = %v, want ErrDenied", err)
 	}
 	w.progress()
-	w.end(c)
+	w.stopAndVerify(c)
 	if s := c.suffrage("standby"); s != "nonvoter" {
 		t.Errorf("the standby became a %s", s)
 	}
@@ -116,92 +116,92 @@ func TestMembersComeAndGoUnderLoad(t *testing.T) {
 	})
 }
 
-func TestANewcomerBlocksNoWritesUntilItHasTheState(t *testing.T) {
+func TestAutopilot_PromotesAfterStabilization(t *testing.T) {
 	t.Parallel()
-	// The one member would need both, had the newcomer a vote.
+	// If the new member were a voter, every write would need both members.
 	c := startWith(t, 1, func(first *controlplane.Config) { first.Autopilot.Stabilization = time.Hour })
 	newcomer := newConfig(t, "m2", c.kek)
 	c.join(newcomer)
-	c.await("the newcomer is well", func() bool {
+	c.await("the new member is healthy", func() bool {
 		p, err := client.Get[client.Page[client.MemberStatus]](t.Context(), c.at(0), "/v1/cluster/members", nil)
 		return err == nil && len(p.Items) == 2 && p.Items[1].Suffrage == "nonvoter" && p.Items[1].Health != nil && p.Items[1].Health.Healthy
 	})
 	c.members[1].stop(t)
 	tenant(t, c.at(0), "while-it-is-away")
 	if s := c.suffrage("m2"); s != "nonvoter" {
-		t.Errorf("the newcomer is a %s", s)
+		t.Errorf("new member is a %s, want nonvoter", s)
 	}
 
-	// It is the time that it has to be well for, and nothing else, that keeps it from voting.
+	// Only the stabilization time prevents the promotion.
 	first := c.members[0]
 	first.stop(t)
 	first.config.Autopilot.Stabilization = 10 * time.Millisecond
 	c.members = nil
 	c.run(first.config)
-	c.await("the first leads again", func() bool { return c.suffrage("m1") == "voter" })
+	c.await("m1 is the leader again", func() bool { return c.suffrage("m1") == "voter" })
 	tenant(t, c.at(0), "before-it-is-back")
 	c.run(newcomer)
-	c.await("the newcomer votes", func() bool { return c.suffrage("m2") == "voter" })
+	c.await("the new member is promoted", func() bool { return c.suffrage("m2") == "voter" })
 }
 
-func TestAMemberThatIsGoneIsReplaced(t *testing.T) {
+func TestMembers_ReplaceFailedMember(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
 	lead := c.leader()
-	gone := c.members[(lead+1)%3]
-	gone.stop(t)
+	removed := c.members[(lead+1)%3]
+	removed.stop(t)
 	c.members = append(c.members[:(lead+1)%3], c.members[(lead+1)%3+1:]...)
 	w := c.write("w", c.at(0), c.at(1))
 	w.progress()
 
 	c.join(newConfig(t, "m4", c.kek))
-	c.await("the successor votes", func() bool { return c.suffrage("m4") == "voter" })
-	if s := c.suffrage(gone.config.Member); s != "voter" {
-		t.Errorf("the one that is gone is a %q before it is removed", s)
+	c.await("the replacement is promoted", func() bool { return c.suffrage("m4") == "voter" })
+	if s := c.suffrage(removed.config.Member); s != "voter" {
+		t.Errorf("failed member is a %q before removal, want voter", s)
 	}
-	c.remove(gone.config.Member)
-	if s := c.suffrage(gone.config.Member); s != "" {
-		t.Errorf("the one that is gone is a %s", s)
+	c.remove(removed.config.Member)
+	if s := c.suffrage(removed.config.Member); s != "" {
+		t.Errorf("removed member is still a %s", s)
 	}
 	w.progress()
-	w.end(c)
+	w.stopAndVerify(c)
 
-	// Three vote again: one of the old ones may stop, for the successor counts, and the one that is gone does not.
+	// With three live voters again, the cluster tolerates another failure.
 	old := c.members[1]
 	old.stop(t)
-	c.members = []*running{c.members[0], c.members[2]}
+	c.members = []*runningMember{c.members[0], c.members[2]}
 	tenant(t, c.client(), "with-the-successor")
 
-	// Its host comes back to life: it is told that it does not belong any more.
-	back := c.run(gone.config)
+	// The removed member is rejected when it restarts.
+	restarted := c.run(removed.config)
 	c.members = c.members[:2]
 	select {
-	case err := <-back.done:
-		close(back.done)
+	case err := <-restarted.done:
+		close(restarted.done)
 		if !errors.Is(err, fleet.ErrDenied) {
-			t.Errorf("the one that came back stopped with %v", err)
+			t.Errorf("restarted member exited with %v, want ErrDenied", err)
 		}
-	case <-time.After(patience):
-		t.Error("the one that came back does not stop")
+	case <-time.After(testTimeout):
+		t.Error("restarted member did not exit")
 	}
 }
 
-func TestADeadMemberIsRemovedAndOneThatOnlyItsAPIIsSilentOfIsNot(t *testing.T) {
+func TestAutopilot_RemovesOnlyDeadMembers(t *testing.T) {
 	t.Parallel()
 	c := startWith(t, 1, func(first *controlplane.Config) {
 		first.Autopilot.RemoveDead, first.Autopilot.DeadAfter, first.Autopilot.MinQuorum = true, 2*time.Second, 1
 	})
-	silent := newConfig(t, "m2", c.kek)
-	_, port, err := net.SplitHostPort(silent.APIListen)
+	noAPI := newConfig(t, "m2", c.kek)
+	_, port, err := net.SplitHostPort(noAPI.APIListen)
 	if err != nil {
 		t.Fatal(err)
 	}
-	silent.APIListen = net.JoinHostPort(newConfig(t, "m9", c.kek).Advertise, port) // where nobody looks for it
-	silent.Nonvoter = true
+	noAPI.APIListen = net.JoinHostPort(newConfig(t, "m9", c.kek).Advertise, port) // not the advertised address
+	noAPI.Nonvoter = true
 	dead := newConfig(t, "m3", c.kek)
 	dead.Nonvoter = true
 	c.join(dead)
-	c.join(silent)
+	c.join(noAPI)
 	members := func() map[fleet.MemberID]string {
 		s, err := client.Get[client.ClusterStatus](t.Context(), c.at(0), "/v1/cluster", nil)
 		if err != nil {
@@ -213,10 +213,10 @@ func TestADeadMemberIsRemovedAndOneThatOnlyItsAPIIsSilentOfIsNot(t *testing.T) {
 		}
 		return out
 	}
-	c.await("all are there", func() bool { m := members(); return m["m2"] == "nonvoter" && m["m3"] == "nonvoter" })
+	c.await("both nonvoters have joined", func() bool { m := members(); return m["m2"] == "nonvoter" && m["m3"] == "nonvoter" })
 	c.members[1].stop(t)
-	c.await("the dead one is removed", func() bool { m := members(); return m != nil && m["m3"] == "" })
+	c.await("the dead member is removed", func() bool { m := members(); return m != nil && m["m3"] == "" })
 	if m := members(); m["m2"] != "nonvoter" {
-		t.Errorf("a member whose Raft runs was removed: %v", m)
+		t.Errorf("a member with a reachable Raft port was removed: %v", m)
 	}
 }

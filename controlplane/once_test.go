@@ -9,8 +9,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// While the leader goes away, clients repeat what they do not know the outcome of: every change is made, and made once.
-func TestChangesAreMadeOnceAcrossTheLossOfTheLeader(t *testing.T) {
+// Clients retry requests with an unknown outcome while the leader stops. Every change must be applied exactly once.
+func TestFailover_RetriesAreIdempotent(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
 	tenant(t, c.client(), "red")
@@ -23,7 +23,7 @@ func TestChangesAreMadeOnceAcrossTheLossOfTheLeader(t *testing.T) {
 		wg.Go(func() {
 			for i := range each {
 				spec := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackCustom, Comment: fmt.Sprintf("%d-%d", w, i)}
-				// Without an id: if it were applied twice, there would be two.
+				// The rule has no ID, so a duplicated request would create a second rule.
 				if _, err := client.Post[fleet.Rule](t.Context(), cl, "/v1/tenants/red/rules", client.RuleCreate{Spec: spec}); err != nil {
 					failed <- err
 				}
@@ -38,7 +38,7 @@ func TestChangesAreMadeOnceAcrossTheLossOfTheLeader(t *testing.T) {
 	wg.Wait()
 	close(failed)
 	for err := range failed {
-		t.Errorf("a change was given up: %v", err)
+		t.Errorf("request failed: %v", err)
 	}
 	c.members = append(c.members[:lead], c.members[lead+1:]...)
 	rules, err := client.All[fleet.Rule](t.Context(), c.client(), "/v1/tenants/red/rules", nil)
@@ -52,7 +52,7 @@ func TestChangesAreMadeOnceAcrossTheLossOfTheLeader(t *testing.T) {
 	for w := range writers {
 		for i := range each {
 			if n := times[fmt.Sprintf("%d-%d", w, i)]; n != 1 {
-				t.Errorf("rule %d-%d was made %d times", w, i, n)
+				t.Errorf("rule %d-%d was created %d times, want 1", w, i, n)
 			}
 		}
 	}

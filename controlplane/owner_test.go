@@ -13,9 +13,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestRootWritesNothingIntoTheDirectoryOfAnotherUser(t *testing.T) {
+func TestCheckOwner_RejectsRoot(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("only root can give a directory away")
+		t.Skip("chown requires root")
 	}
 	c := newConfig(t, "m1", t.TempDir()+"/kek")
 	if err := os.Mkdir(c.DataDir, 0o700); err != nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
-func TestAReleaseIsAvailableOnceAMajorityHoldsItsFiles(t *testing.T) {
+func TestReleases_AvailableAfterReplication(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
 	follower := (c.leader() + 1) % 3
@@ -25,16 +25,16 @@ func TestAReleaseIsAvailableOnceAMajorityHoldsItsFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	pub, person, _ := ed25519.GenerateKey(nil)
-	program := bytes.Repeat([]byte("program "), 1<<18)
-	file := fleet.Content{Digest: fleet.DigestOf(program), Size: int64(len(program))}
+	pub, signer, _ := ed25519.GenerateKey(nil)
+	binary := bytes.Repeat([]byte("program "), 1<<18)
+	file := fleet.Content{Digest: fleet.DigestOf(binary), Size: int64(len(binary))}
 	soon := time.Now().AddDate(0, 0, 20)
 	r, err := updates.New(updates.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{online}}, soon)
 	if err == nil {
 		r, err = r.Add(fleet.NodeRelease{Version: "1.0.0", Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: file}}}, soon)
 	}
 	if err == nil {
-		r, err = r.Sign(person)
+		r, err = r.Sign(signer)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -47,10 +47,10 @@ func TestAReleaseIsAvailableOnceAMajorityHoldsItsFiles(t *testing.T) {
 		return err == nil && len(p.Items) == 1 && p.Items[0].Available
 	}
 	if available() {
-		t.Error("nobody has uploaded the program yet")
+		t.Error("release is available before its binary was uploaded")
 	}
 	path := "/v1/release-files/" + string(file.Digest)
-	if _, err := c.at(follower).Upload(t.Context(), path, nil, bytes.NewReader(program), file.Size, nil); err != nil {
+	if _, err := c.at(follower).Upload(t.Context(), path, nil, bytes.NewReader(binary), file.Size, nil); err != nil {
 		t.Fatal(err)
 	}
 	c.await("the release is available", available)
@@ -58,12 +58,12 @@ func TestAReleaseIsAvailableOnceAMajorityHoldsItsFiles(t *testing.T) {
 	if err != nil || !slices.ContainsFunc(checks.Items, func(c fleet.Check) bool {
 		return c.Name == "releases" && c.State == fleet.CheckWarn && strings.Contains(c.Detail, "expires at "+soon.UTC().Format(time.DateOnly))
 	}) {
-		t.Errorf("nobody is told that people must sign again soon: %+v, %v", checks.Items, err)
+		t.Errorf("no warning about the expiring release list: %+v, %v", checks.Items, err)
 	}
 	for i := range c.members {
-		c.await("every member has the program", func() bool {
+		c.await("every member has the binary", func() bool {
 			var got bytes.Buffer
-			return c.at(i).Download(t.Context(), path, &got) == nil && bytes.Equal(got.Bytes(), program)
+			return c.at(i).Download(t.Context(), path, &got) == nil && bytes.Equal(got.Bytes(), binary)
 		})
 	}
 }

@@ -19,25 +19,25 @@ import (
 
 func (c *cluster) recoveryKey() []byte {
 	c.t.Helper()
-	b, err := os.ReadFile(filepath.Join(c.members[0].config.DataDir, "recovery.key"))
+	opts, err := os.ReadFile(filepath.Join(c.members[0].config.DataDir, "recovery.key"))
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	return b
+	return opts
 }
 
 func (c *cluster) snapshot() []byte {
 	c.t.Helper()
-	var b bytes.Buffer
+	var opts bytes.Buffer
 	c.await("a snapshot is saved", func() bool {
-		b.Reset()
-		return c.client().Download(c.t.Context(), "/v1/cluster/snapshot", &b) == nil
+		opts.Reset()
+		return c.client().Download(c.t.Context(), "/v1/cluster/snapshot", &opts) == nil
 	})
-	return b.Bytes()
+	return opts.Bytes()
 }
 
-// lead waits until the cluster has a leader, and returns its status with the hash of the state.
-func (c *cluster) lead() client.ClusterStatus {
+// awaitStatus waits for a leader and returns the cluster status with the state hash.
+func (c *cluster) awaitStatus() client.ClusterStatus {
 	c.t.Helper()
 	var s client.ClusterStatus
 	c.await("there is a leader", func() bool {
@@ -50,18 +50,18 @@ func (c *cluster) lead() client.ClusterStatus {
 
 func (c *cluster) addTenant(id fleet.TenantID) {
 	c.t.Helper()
-	c.await("tenant "+string(id)+" is there", func() bool {
+	c.await("tenant "+string(id)+" exists", func() bool {
 		_, err := client.Post[fleet.Tenant](c.t.Context(), c.client(), "/v1/tenants", client.TenantCreate{ID: id})
 		return err == nil || errors.Is(err, fleet.ErrConflict)
 	})
 }
 
-func (c *cluster) has(id fleet.TenantID) bool {
+func (c *cluster) hasTenant(id fleet.TenantID) bool {
 	_, err := client.Get[fleet.Tenant](c.t.Context(), c.client(), "/v1/tenants/"+string(id), nil)
 	return err == nil
 }
 
-func TestAMemberRecoversAloneAndOthersJoinIt(t *testing.T) {
+func TestRecover(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
 	c.addTenant("acme")
@@ -71,46 +71,46 @@ func TestAMemberRecoversAloneAndOthersJoinIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now()}
-	if _, err := controlplane.Recover(first, peers, b); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "in use by another process") {
+	opts := controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now()}
+	if _, err := controlplane.Recover(first, peers, opts); !errors.Is(err, fleet.ErrConflict) || !strings.Contains(err.Error(), "in use by another process") {
 		t.Errorf("a running member: %v", err)
 	}
 	for _, m := range c.members {
 		m.stop(t)
 	}
-	// What is refused changes nothing.
-	_, stranger, err := ed25519.GenerateKey(nil)
+	// A rejected recovery changes nothing.
+	_, otherKey, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	wrong, err := manifest.EncodeRecoveryKey(stranger)
+	wrong, err := manifest.EncodeRecoveryKey(otherKey)
 	if err != nil {
 		t.Fatal(err)
 	}
-	no := errors.New("the operator says no")
+	errCanceled := errors.New("canceled by the operator")
 	for name, tt := range map[string]struct {
 		peers string
-		b     controlplane.RecoverOptions
+		opts  controlplane.RecoverOptions
 		want  error
 	}{
-		"without itself":           {"m2=127.0.0.1:1", b, fleet.ErrInvalid},
-		"with an address of old":   {"m1=127.0.0.1:1", b, fleet.ErrInvalid},
-		"with a stranger":          {"m1=" + first.RaftListen + ",m9=127.0.0.1:1", b, fleet.ErrInvalid},
-		"with another key":         {"m1=" + first.RaftListen, controlplane.RecoverOptions{RecoveryKey: wrong, Now: time.Now()}, fleet.ErrDenied},
-		"with an old incarnation":  {"m1=" + first.RaftListen, controlplane.RecoverOptions{RecoveryKey: key, Incarnation: 1, Now: time.Now()}, fleet.ErrInvalid},
-		"without the operator's y": {"m1=" + first.RaftListen, controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now(), Confirm: func(controlplane.Plan) error { return no }}, no},
+		"peers omit this member": {"m2=127.0.0.1:1", opts, fleet.ErrInvalid},
+		"wrong address":          {"m1=127.0.0.1:1", opts, fleet.ErrInvalid},
+		"unknown peer":           {"m1=" + first.RaftListen + ",m9=127.0.0.1:1", opts, fleet.ErrInvalid},
+		"wrong recovery key":     {"m1=" + first.RaftListen, controlplane.RecoverOptions{RecoveryKey: wrong, Now: time.Now()}, fleet.ErrDenied},
+		"old incarnation":        {"m1=" + first.RaftListen, controlplane.RecoverOptions{RecoveryKey: key, Incarnation: 1, Now: time.Now()}, fleet.ErrInvalid},
+		"not confirmed":          {"m1=" + first.RaftListen, controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now(), Confirm: func(controlplane.Plan) error { return errCanceled }}, errCanceled},
 	} {
 		peers, err := controlplane.ParsePeers(tt.peers)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := controlplane.Recover(first, peers, tt.b); !errors.Is(err, tt.want) {
+		if _, err := controlplane.Recover(first, peers, tt.opts); !errors.Is(err, tt.want) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 	var plan controlplane.Plan
-	b.Confirm = func(p controlplane.Plan) error { plan = p; return nil }
-	if _, err := controlplane.Recover(first, peers, b); err != nil {
+	opts.Confirm = func(p controlplane.Plan) error { plan = p; return nil }
+	if _, err := controlplane.Recover(first, peers, opts); err != nil {
 		t.Fatal(err)
 	}
 	if len(plan.Lost) != 2 || !plan.Signed || plan.Index == 0 {
@@ -118,17 +118,17 @@ func TestAMemberRecoversAloneAndOthersJoinIt(t *testing.T) {
 	}
 	c.members = nil
 	c.run(first)
-	s := c.lead()
-	if s.Incarnation != plan.Incarnation || s.Incarnation < 1_600_000_000 || len(s.Members) != 1 || !c.has("acme") {
+	s := c.awaitStatus()
+	if s.Incarnation != plan.Incarnation || s.Incarnation < 1_600_000_000 || len(s.Members) != 1 || !c.hasTenant("acme") {
 		t.Errorf("%+v", s)
 	}
 	c.addTenant("after")
 
-	// The log goes on across a restart, and a newcomer gets all of it.
+	// The log survives a restart and replicates to a new member.
 	c.members[0].stop(t)
 	c.members = nil
 	c.run(first)
-	c.lead()
+	c.awaitStatus()
 	c.join(newConfig(t, "m4", c.kek))
 	c.await("the newcomer has the same state", func() bool {
 		one, err := client.Get[client.ClusterStatus](t.Context(), c.at(0), "/v1/cluster", map[string][]string{"hash": {"true"}})
@@ -138,12 +138,12 @@ func TestAMemberRecoversAloneAndOthersJoinIt(t *testing.T) {
 		other, err := client.Get[client.ClusterStatus](t.Context(), c.at(1), "/v1/cluster", map[string][]string{"hash": {"true"}})
 		return err == nil && len(one.Members) == 2 && one.Applied == other.Applied && one.StateHash == other.StateHash
 	})
-	if !c.has("after") {
+	if !c.hasTenant("after") {
 		t.Error("a write after the recovery is lost")
 	}
 }
 
-func TestAClusterComesBackFromItsSnapshotOnAnEmptyHost(t *testing.T) {
+func TestInitFromSnapshot(t *testing.T) {
 	t.Parallel()
 	c := start(t, 1)
 	c.addTenant("acme")
@@ -157,25 +157,25 @@ func TestAClusterComesBackFromItsSnapshotOnAnEmptyHost(t *testing.T) {
 	cluster := e.Cluster
 
 	fresh := newConfig(t, "m7", c.kek)
-	b := controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now()}
+	opts := controlplane.RecoverOptions{RecoveryKey: key, Now: time.Now()}
 	other := fresh
 	other.KEKFile = filepath.Join(t.TempDir(), "kek")
-	if _, err := controlplane.InitFromSnapshot(other, bytes.NewReader(file), b); !errors.Is(err, fleet.ErrNotFound) || !strings.Contains(err.Error(), "escrow") {
+	if _, err := controlplane.InitFromSnapshot(other, bytes.NewReader(file), opts); !errors.Is(err, fleet.ErrNotFound) || !strings.Contains(err.Error(), "escrow") {
 		t.Errorf("without the KEK: %v", err)
 	}
-	if _, err := controlplane.Init(t.Context(), newConfig(t, "m9", other.KEKFile)); err != nil { // which makes another KEK
+	if _, err := controlplane.Init(t.Context(), newConfig(t, "m9", other.KEKFile)); err != nil { // creates a different KEK
 		t.Fatal(err)
 	}
-	if _, err := controlplane.InitFromSnapshot(other, bytes.NewReader(file), b); !errors.Is(err, fleet.ErrDenied) {
+	if _, err := controlplane.InitFromSnapshot(other, bytes.NewReader(file), opts); !errors.Is(err, fleet.ErrDenied) {
 		t.Errorf("with another KEK: %v", err)
 	}
-	if _, err := controlplane.InitFromSnapshot(fresh, bytes.NewReader(file[:len(file)-9]), b); !errors.Is(err, fleet.ErrCorrupt) {
-		t.Errorf("half a snapshot: %v", err)
+	if _, err := controlplane.InitFromSnapshot(fresh, bytes.NewReader(file[:len(file)-9]), opts); !errors.Is(err, fleet.ErrCorrupt) {
+		t.Errorf("truncated snapshot: %v", err)
 	}
 	if _, err := os.Stat(fresh.DataDir); !os.IsNotExist(err) {
-		t.Errorf("something is left in the data directory: %v", err)
+		t.Errorf("data directory was not cleaned up: %v", err)
 	}
-	out, err := controlplane.InitFromSnapshot(fresh, bytes.NewReader(file), b)
+	out, err := controlplane.InitFromSnapshot(fresh, bytes.NewReader(file), opts)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -184,12 +184,12 @@ func TestAClusterComesBackFromItsSnapshotOnAnEmptyHost(t *testing.T) {
 	}
 	c.members = nil
 	c.run(fresh)
-	s := c.lead() // with the operator token and the CA certificate of before
+	s := c.awaitStatus() // uses the original operator token and CA certificate
 	if s.ID != cluster || s.Incarnation != out.Incarnation || len(s.Members) != 1 || s.Index <= e.Index {
 		t.Errorf("%+v", s)
 	}
-	if !c.has("acme") || c.has("late") {
-		t.Error("the state is not the snapshot's")
+	if !c.hasTenant("acme") || c.hasTenant("late") {
+		t.Error("restored state does not match the snapshot")
 	}
 	c.token = out.Token
 	c.addTenant("new")

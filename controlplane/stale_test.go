@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestALeaderThatLostItsMajorityGrowsOld(t *testing.T) {
+func TestStaleRead_AgeGrowsWithoutQuorum(t *testing.T) {
 	c := start(t, 3)
 	c.addTenant("acme")
 	leader := c.leader()
@@ -24,7 +24,7 @@ func TestALeaderThatLostItsMajorityGrowsOld(t *testing.T) {
 		return age, err
 	}
 	if f, err := read(); err != nil || !f.HasAge || f.Age != 0 || f.Index == 0 || f.Incarnation != 1 {
-		t.Fatalf("while it leads: %+v, %v", f, err)
+		t.Fatalf("read on the leader: %+v, %v", f, err)
 	}
 	for i, m := range c.members {
 		if i != leader {
@@ -32,17 +32,17 @@ func TestALeaderThatLostItsMajorityGrowsOld(t *testing.T) {
 		}
 	}
 	var first client.Freshness
-	c.await("it has an age", func() bool {
+	c.await("the read has a nonzero age", func() bool {
 		f, err := read()
 		first = f
 		return err == nil && f.HasAge && f.Age > 0
 	})
-	c.await("which grows", func() bool {
+	c.await("the age grows", func() bool {
 		f, err := read()
 		return err == nil && f.HasAge && f.Age > first.Age+200*time.Millisecond && f.Index >= first.Index
 	})
 	err := cl.Do(t.Context(), http.MethodGet, "/v1/tenants/acme", map[string][]string{"max_age": {"100ms"}}, nil, nil)
 	if !errors.Is(err, fleet.ErrUnavailable) || fleet.AsError(err).Field != "query.max_age" {
-		t.Errorf("whoever does not bear it got %v", err)
+		t.Errorf("read with max_age = %v, want ErrUnavailable", err)
 	}
 }

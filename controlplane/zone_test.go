@@ -14,19 +14,19 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// edgeZone is a state with two members, a tenant with two hosts, and edges in two regions.
+// edgeZone is a state with three members, a tenant with two hosts, and nodes in two regions.
 type edgeZone struct {
 	state *state.Store
 	src   dns.PushSource
 	index uint64
-	// silent is how long the member has not heard from a leader.
-	silent time.Duration
+	// sinceContact is the time since the last contact with a leader.
+	sinceContact time.Duration
 }
 
 func newEdgeZone(t *testing.T) *edgeZone {
 	t.Helper()
 	z := &edgeZone{state: state.New()}
-	z.src = controlplane.ZoneOf(z.state, controlplane.DNS{CAA: []string{"ca.example"}, Secondaries: []controlplane.Secondary{{Name: "ns.example.net"}, {}}}, func() time.Duration { return z.silent })
+	z.src = controlplane.ZoneOf(z.state, controlplane.DNS{CAA: []string{"ca.example"}, Secondaries: []controlplane.Secondary{{Name: "ns.example.net"}, {}}}, func() time.Duration { return z.sinceContact })
 	z.write(func(tx *state.Tx) {
 		tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c", Zone: "edge.example", Incarnation: 1}})
 		for i, id := range []fleet.MemberID{"m1", "m2", "m3"} {
@@ -60,8 +60,8 @@ func (z *edgeZone) write(f func(*state.Tx)) {
 	tx.Commit()
 }
 
-// answers is who a label is answered with.
-func (z *edgeZone) answers(t *testing.T, label string, want ...string) {
+// expectAddrs checks the addresses of a label.
+func (z *edgeZone) expectAddrs(t *testing.T, label string, want ...string) {
 	t.Helper()
 	edges, ok := z.src.Label(label)
 	if !ok {
@@ -78,71 +78,71 @@ func (z *edgeZone) answers(t *testing.T, label string, want ...string) {
 	}
 	slices.Sort(got)
 	if !slices.Equal(want, got) {
-		t.Errorf("%s is answered with %q, want %q", label, got, want)
+		t.Errorf("%s resolves to %q, want %q", label, got, want)
 	}
 }
 
-func TestNameServersKeepTheirNamesWhenAMemberIsRemoved(t *testing.T) {
+func TestZone_NameServerNamesAreStable(t *testing.T) {
 	z := newEdgeZone(t)
 	server := func(name fleet.HostName, addr string) dns.NameServer {
 		return dns.NameServer{Name: name, Addr: netip.MustParseAddr(addr)}
 	}
 	m1, m2, m3 := server("m1.ns.edge.example", "192.0.2.1"), server("m2.ns.edge.example", "192.0.2.2"), server("m3.ns.edge.example", "192.0.2.3")
-	outside := dns.NameServer{Name: "ns.example.net"}
+	external := dns.NameServer{Name: "ns.example.net"}
 	addrs := cmp.Comparer(func(a, b netip.Addr) bool { return a == b })
-	if d := cmp.Diff([]dns.NameServer{m1, m2, m3, outside}, z.src.Apex().Servers, addrs); d != "" {
+	if d := cmp.Diff([]dns.NameServer{m1, m2, m3, external}, z.src.Apex().Servers, addrs); d != "" {
 		t.Error(d)
 	}
 	z.write(func(tx *state.Tx) { tx.DeleteMember("m1") })
-	if d := cmp.Diff([]dns.NameServer{m2, m3, outside}, z.src.Apex().Servers, addrs); d != "" {
+	if d := cmp.Diff([]dns.NameServer{m2, m3, external}, z.src.Apex().Servers, addrs); d != "" {
 		t.Error(d)
 	}
 }
 
-func TestAnswersFollowTheState(t *testing.T) {
+func TestZone_FollowsState(t *testing.T) {
 	z := newEdgeZone(t)
-	z.answers(t, "all", "198.51.100.1", "198.51.100.2")
-	z.answers(t, "eu", "198.51.100.1")
-	z.answers(t, "gone")
-	z.answers(t, "never")
+	z.expectAddrs(t, "all", "198.51.100.1", "198.51.100.2")
+	z.expectAddrs(t, "eu", "198.51.100.1")
+	z.expectAddrs(t, "gone")
+	z.expectAddrs(t, "never")
 	if !z.src.Issued("gone") || z.src.Issued("never") {
-		t.Error("labels of hosts that are gone stay known, others are not")
+		t.Error("Issued() must be true for a deleted host's label and false for an unknown label")
 	}
 	if got := slices.Sorted(z.src.Labels()); !slices.Equal(got, []string{"all", "eu"}) {
 		t.Errorf("labels %q", got)
 	}
 
-	// A cordon is seen at once, before the leader has advanced a set.
+	// A cordon takes effect before the leader updates the record set.
 	cordoned := zoneNode("n2", "us", 2)
 	cordoned.Spec.Cordoned = true
 	z.write(func(tx *state.Tx) { tx.PutNode(cordoned) })
-	z.answers(t, "all", "198.51.100.1")
-	// It returns when its set says so.
+	z.expectAddrs(t, "all", "198.51.100.1")
+	// The node returns only when the record set includes it.
 	z.write(func(tx *state.Tx) {
 		tx.PutNode(zoneNode("n2", "us", 2))
 		tx.PutDNSSet(fleet.DNSSet{Key: "default", Group: "default", Nodes: []fleet.NodeID{"n1"}, Removed: []fleet.DNSRemoval{{Node: "n2"}}})
 	})
-	z.answers(t, "all", "198.51.100.1")
+	z.expectAddrs(t, "all", "198.51.100.1")
 	z.write(func(tx *state.Tx) {
 		tx.PutDNSSet(fleet.DNSSet{Key: "default", Group: "default", Nodes: []fleet.NodeID{"n1", "n2"}})
 	})
-	z.answers(t, "all", "198.51.100.1", "198.51.100.2")
-	// A withdrawn region as well; hosts that are bound to it stay unless it is forced.
+	z.expectAddrs(t, "all", "198.51.100.1", "198.51.100.2")
+	// A region withdrawal also takes effect immediately. Hosts pinned to the region are unaffected unless it is forced.
 	z.write(func(tx *state.Tx) {
 		tx.PutRegion(fleet.Region{Name: "eu", Withdrawn: &fleet.RegionWithdrawal{}})
 	})
-	z.answers(t, "all", "198.51.100.2")
-	z.answers(t, "eu", "198.51.100.1")
+	z.expectAddrs(t, "all", "198.51.100.2")
+	z.expectAddrs(t, "eu", "198.51.100.1")
 	z.write(func(tx *state.Tx) {
 		tx.PutRegion(fleet.Region{Name: "eu", Withdrawn: &fleet.RegionWithdrawal{Forced: true}})
 	})
-	z.answers(t, "eu")
+	z.expectAddrs(t, "eu")
 }
 
-func TestTheSerialNeverGoesBack(t *testing.T) {
+func TestZone_SerialIsMonotonic(t *testing.T) {
 	z := newEdgeZone(t)
 	last := z.src.Apex().Serial
-	grown := func() {
+	expectIncrease := func() {
 		t.Helper()
 		if s := z.src.Apex().Serial; int32(s-last) <= 0 {
 			t.Errorf("serial %d after %d", s, last)
@@ -152,17 +152,17 @@ func TestTheSerialNeverGoesBack(t *testing.T) {
 	}
 	for range 3 {
 		z.write(func(tx *state.Tx) { tx.PutNode(zoneNode("n1", "eu", 1)) })
-		grown()
+		expectIncrease()
 	}
-	// The quorum was lost: a member that was behind begins the next incarnation, at a lower index.
+	// After a loss of quorum, a lagging member starts the next incarnation at a lower index.
 	z.index = 0
 	z.write(func(tx *state.Tx) {
 		tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c", Zone: "edge.example", Incarnation: 2}})
 	})
-	grown()
+	expectIncrease()
 }
 
-func TestChallengesAreAnsweredByWhoKnowsTheNewest(t *testing.T) {
+func TestZone_DCV(t *testing.T) {
 	z := newEdgeZone(t)
 	z.write(func(tx *state.Tx) {
 		for _, c := range []fleet.Challenge{
@@ -179,14 +179,14 @@ func TestChallengesAreAnsweredByWhoKnowsTheNewest(t *testing.T) {
 	if d := cmp.Diff([]string{"v1", "v2"}, values); d != "" || !ok || !current {
 		t.Error(d, ok, current)
 	}
-	z.silent = time.Minute
+	z.sinceContact = time.Minute
 	if _, _, current := z.src.DCV("all"); current {
-		t.Error("a member that has heard of nobody for a minute answers a challenge")
+		t.Error("DCV() reports current data after a minute without a leader")
 	}
-	z.answers(t, "all", "198.51.100.1", "198.51.100.2")
+	z.expectAddrs(t, "all", "198.51.100.1", "198.51.100.2")
 }
 
-func TestAChallengeTakesLateEdgesOutOfDNSForItsHost(t *testing.T) {
+func TestZone_ChallengeWithdrawsLaggingNodes(t *testing.T) {
 	z := newEdgeZone(t)
 	z.write(func(tx *state.Tx) {
 		for i, label := range []string{"other", "past"} {
@@ -204,34 +204,34 @@ func TestAChallengeTakesLateEdgesOutOfDNSForItsHost(t *testing.T) {
 		})
 	}
 	out("n2")
-	z.answers(t, "all", "198.51.100.1")
-	z.answers(t, "other", "198.51.100.1", "198.51.100.2")
-	// Nobody ended it, but its time is over.
-	z.answers(t, "past", "198.51.100.1", "198.51.100.2")
-	// More than half of a set never leave it.
+	z.expectAddrs(t, "all", "198.51.100.1")
+	z.expectAddrs(t, "other", "198.51.100.1", "198.51.100.2")
+	// An expired withdrawal has no effect.
+	z.expectAddrs(t, "past", "198.51.100.1", "198.51.100.2")
+	// At most half of a record set is withdrawn.
 	out("n1", "n2")
-	z.answers(t, "all", "198.51.100.1", "198.51.100.2")
+	z.expectAddrs(t, "all", "198.51.100.1", "198.51.100.2")
 	z.write(func(tx *state.Tx) { tx.DeleteChallenge("a.example.com", fleet.ChallengeHTTP01, "t") })
-	z.answers(t, "all", "198.51.100.1", "198.51.100.2")
+	z.expectAddrs(t, "all", "198.51.100.1", "198.51.100.2")
 }
 
-func TestAConfigurationOfTheZoneIsHeldAgainstItsLimits(t *testing.T) {
+func TestDNSConfig_Validate(t *testing.T) {
 	good := controlplane.DNS{Bake: time.Second}
 	for _, tc := range []struct {
 		name  string
 		d     controlplane.DNS
 		field string
 	}{
-		{"the least", good, ""},
+		{"minimal", good, ""},
 		{"no bake", controlplane.DNS{}, "dns.bake"},
-		{"a CAA value of two lines", controlplane.DNS{Bake: time.Second, CAA: []string{"a\nb"}}, "dns.caa"},
-		{"a secondary without a key", controlplane.DNS{Bake: time.Second, Secondaries: []controlplane.Secondary{{Address: "192.0.2.1:53"}}}, "dns.secondaries.tsig_key_file"},
-		{"a secondary without a port", controlplane.DNS{Bake: time.Second, Secondaries: []controlplane.Secondary{{Address: "192.0.2.1", TSIGKeyFile: "/k"}}}, "dns.secondaries.address"},
-		{"a secondary of a bad name", controlplane.DNS{Bake: time.Second, Secondaries: []controlplane.Secondary{{Address: "192.0.2.1:53", TSIGKeyFile: "/k", Name: "x"}}}, "dns.secondaries.name"},
+		{"multiline CAA value", controlplane.DNS{Bake: time.Second, CAA: []string{"a\nb"}}, "dns.caa"},
+		{"secondary without key", controlplane.DNS{Bake: time.Second, Secondaries: []controlplane.Secondary{{Address: "192.0.2.1:53"}}}, "dns.secondaries.tsig_key_file"},
+		{"secondary without port", controlplane.DNS{Bake: time.Second, Secondaries: []controlplane.Secondary{{Address: "192.0.2.1", TSIGKeyFile: "/k"}}}, "dns.secondaries.address"},
+		{"secondary with invalid name", controlplane.DNS{Bake: time.Second, Secondaries: []controlplane.Secondary{{Address: "192.0.2.1:53", TSIGKeyFile: "/k", Name: "x"}}}, "dns.secondaries.name"},
 		{"too many secondaries", controlplane.DNS{Bake: time.Second, Secondaries: make([]controlplane.Secondary, 17)}, "dns.secondaries"},
-		{"a push without a key", controlplane.DNS{Bake: time.Second, Push: controlplane.Push{Server: "192.0.2.1:53", Interval: time.Minute}}, "dns.push.tsig_key_file"},
-		{"a push to a name", controlplane.DNS{Bake: time.Second, Push: controlplane.Push{Server: "ns.example:53", TSIGKeyFile: "/k", Interval: time.Minute}}, "dns.push.server"},
-		{"a push all the time", controlplane.DNS{Bake: time.Second, Push: controlplane.Push{Server: "192.0.2.1:53", TSIGKeyFile: "/k", Interval: time.Millisecond}}, "dns.push.interval"},
+		{"push without key", controlplane.DNS{Bake: time.Second, Push: controlplane.Push{Server: "192.0.2.1:53", Interval: time.Minute}}, "dns.push.tsig_key_file"},
+		{"push to a hostname", controlplane.DNS{Bake: time.Second, Push: controlplane.Push{Server: "ns.example:53", TSIGKeyFile: "/k", Interval: time.Minute}}, "dns.push.server"},
+		{"push interval too short", controlplane.DNS{Bake: time.Second, Push: controlplane.Push{Server: "192.0.2.1:53", TSIGKeyFile: "/k", Interval: time.Millisecond}}, "dns.push.interval"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			err := controlplane.ValidateDNS(tc.d)
@@ -246,18 +246,18 @@ func TestAConfigurationOfTheZoneIsHeldAgainstItsLimits(t *testing.T) {
 	}
 }
 
-func TestAHostStaysWhileVisitorsMayCome(t *testing.T) {
+func TestRoutesToEdge(t *testing.T) {
 	for reason, want := range map[string]string{
 		"": "yes", fleet.ReasonDNSPartial: "yes", fleet.ReasonDNSConflictAAAA: "yes", fleet.ReasonDNSMissing: "no", fleet.ReasonDNSWrongTarget: "no",
-		fleet.ReasonDNSServfail: "nobody knows", fleet.ReasonDNSSECBogus: "nobody knows",
+		fleet.ReasonDNSServfail: "unknown", fleet.ReasonDNSSECBogus: "unknown",
 	} {
-		here, err := controlplane.LeadsHere(fleet.DNSVerdict{OK: reason == "", Reason: reason})
+		here, err := controlplane.RoutesToEdge(fleet.DNSVerdict{OK: reason == "", Reason: reason})
 		got := map[bool]string{true: "yes", false: "no"}[here]
 		if err != nil {
-			got = "nobody knows"
+			got = "unknown"
 		}
 		if got != want {
-			t.Errorf("%s: %s, not %s", reason, got, want)
+			t.Errorf("%s: got %s, want %s", reason, got, want)
 		}
 	}
 }

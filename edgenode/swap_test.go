@@ -140,13 +140,13 @@ func shop() http.Handler {
 
 // visit has visitors use the site; failures are told when they leave.
 func (s *supervised) visit() (leave func()) {
-	crowd := visitors.Visit(context.WithoutCancel(s.t.Context()), visitors.Site{Host: string(site), Nodes: []string{s.https}, Roots: s.plane.roots, Rate: 100})
+	crowd := visitors.Start(context.WithoutCancel(s.t.Context()), visitors.Site{Host: string(site), Nodes: []string{s.https}, Roots: s.plane.roots, Rate: 100})
 	return func() {
 		s.t.Helper()
-		for _, o := range crowd.Leave() {
-			s.t.Logf("%s: %d, %d closed with 1001 when a worker had to end", o.Kind, o.Done, o.Away)
+		for _, o := range crowd.Stop() {
+			s.t.Logf("%s: %d, %d closed with 1001 when a worker had to end", o.Kind, o.Done, o.GoingAway)
 			if o.Failed > 0 || o.Done == 0 {
-				s.t.Errorf("%s: %d of %d failed: %v", o.Kind, o.Failed, o.Failed+o.Done, o.First)
+				s.t.Errorf("%s: %d of %d failed: %v", o.Kind, o.Failed, o.Failed+o.Done, o.FirstError)
 			}
 		}
 	}

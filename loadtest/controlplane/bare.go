@@ -110,15 +110,15 @@ func (r *run) startPiped(c harness.Command) (*bareProcess, error) {
 }
 
 // call sends a request and waits for the response.
-func (p *bareProcess) call(ctx context.Context, q log.Request) (log.Answer, error) {
+func (p *bareProcess) call(ctx context.Context, q log.Request) (log.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, bareTimeout+q.Warm+q.For)
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { _ = p.out.SetReadDeadline(time.Now()) })
 	defer stop()
 	if err := json.NewEncoder(p.in).Encode(q); err != nil {
-		return log.Answer{}, fmt.Errorf("send request to %s (%s): %w; %s", p.Name, q.Op, err, p.Tail())
+		return log.Response{}, fmt.Errorf("send request to %s (%s): %w; %s", p.Name, q.Op, err, p.Tail())
 	}
-	var a log.Answer
+	var a log.Response
 	if err := p.dec.Decode(&a); err != nil {
 		return a, fmt.Errorf("read response of %s to %s: %w; %s", p.Name, q.Op, err, p.Tail())
 	}

@@ -122,7 +122,7 @@ func (r *run) fillZone(ctx context.Context, w *harness.Fleet) ([]string, error) 
 		return nil, fleet.NewError(fleet.ErrCorrupt, "records", "%d of %d hosts have a traffic record", len(names), len(cs))
 	}
 	// A node enters DNS only after it has been healthy for a while.
-	return names, harness.Until(ctx, issueLimit, visitPause, func(context.Context) error {
+	return names, harness.Until(ctx, issueTimeout, probeInterval, func(context.Context) error {
 		m, err := queryA(w.Members.All[0].DNS(), names[0])
 		if err == nil && len(m.Answer) < len(w.Nodes) {
 			err = fleet.NewError(fleet.ErrUnavailable, "dns", "%s has %d addresses, want %d", names[0], len(m.Answer), len(w.Nodes))

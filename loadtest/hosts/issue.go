@@ -15,75 +15,74 @@ import (
 )
 
 const (
-	// issueLimit bounds the time until all names have HTTPS.
-	issueLimit = 4 * time.Minute
-	// visitPause is between two visits of one visitor that waits, and visitsAtOnce how many visit at one time: what waits
-	// must not take the processors from what is waited for. So a name has one visitor, who goes to one node after the other,
-	// and more seldom the longer it waits, by visitShare of that time: one for each node, every 200 ms, used 40 % of two
-	// processors for handshakes that could not succeed yet.
-	visitPause   = 250 * time.Millisecond
-	visitShare   = 10
-	visitsAtOnce = 4
-	// profileTime is for how long profiles are taken.
+	// issueTimeout limits the time until all names serve HTTPS.
+	issueTimeout = 4 * time.Minute
+	// Polling must not take CPU from the issuance that it measures. Each name has one poller, which tries the nodes in
+	// order and waits for probeInterval or 1/probeBackoffDivisor of the elapsed time, whichever is longer. At most
+	// maxProbes run at once. Polling every node every 200 ms spent 40% of two CPUs on failing handshakes.
+	probeInterval       = 250 * time.Millisecond
+	probeBackoffDivisor = 10
+	maxProbes           = 4
+	// profileTime is the duration of CPU profiles.
 	profileTime = 8 * time.Second
-	// hostsPerTenant is how many of the names are one tenant's.
+	// hostsPerTenant is the number of hosts in each tenant.
 	hostsPerTenant = 10
 )
 
-// issued is how long the names of one round took.
-type issued struct {
+// issueResult holds the time-to-HTTPS quantiles of one round.
+type issueResult struct {
 	p50, p95 time.Duration
 	note     string
 }
 
-// issue measures the time from a customer's records to HTTPS.
+// issue measures the time from creating a customer's DNS records to serving HTTPS.
 func (r *run) issue(ctx context.Context) error {
 	w, err := r.fleet(ctx)
 	if err != nil {
 		return err
 	}
-	out, err := r.toHTTPS(ctx, w, "a")
+	out, err := r.timeToHTTPS(ctx, w, "a")
 	if err != nil {
 		return err
 	}
-	r.alone = &out
+	r.baseline = &out
 	r.rep.Add("DNS to HTTPS p50", out.p50.Seconds(), "s", report.AtMost(6), out.note+" (stretch: 3 s)")
 	r.rep.Add("DNS to HTTPS p95", out.p95.Seconds(), "s", report.AtMost(15), out.note+" (stretch: 10 s)")
 	return nil
 }
 
-// broken measures the same in a fleet that has names which are broken for ever, beside what issue found without them.
+// broken repeats the measurement of issue in a fleet with many permanently broken names, and compares the results.
 func (r *run) broken(ctx context.Context) error {
-	if r.alone == nil { // the part was asked for alone
-		if err := errors.Join(r.issue(ctx), r.leave(ctx)); err != nil {
+	if r.baseline == nil { // issue was not selected
+		if err := errors.Join(r.issue(ctx), r.closeShared(ctx)); err != nil {
 			return err
 		}
 	}
 	s := seeded{n: harness.Pick(r.env, 10_000, 1000, 50), prefix: "broken", tenantHosts: hostsPerTenant}
 	w, err := r.env.StartFleet(ctx, "broken", harness.FleetOptions{Members: members, Nodes: nodes, Seed: func(w *harness.Fleet, store *state.Store) error {
-		w.DNS.Break(s.breaks)
-		s.broken(store, w.OriginURL)
+		w.DNS.Break(s.dnsFailure)
+		s.seedBroken(store, w.OriginURL)
 		return nil
 	}})
 	if err != nil {
 		return err
 	}
-	out, err := r.toHTTPS(ctx, w, "b")
+	out, err := r.timeToHTTPS(ctx, w, "b")
 	if err != nil {
 		return err
 	}
-	note := fmt.Sprintf("beside %d names that have been broken for three days: missing, led elsewhere, or with name servers that fail or are silent; %s", s.n, out.note)
+	note := fmt.Sprintf("with %d names broken for three days (NXDOMAIN, wrong target, SERVFAIL or no response); %s", s.n, out.note)
 	for _, q := range []struct {
-		name        string
-		with, alone time.Duration
-	}{{"p50", out.p50, r.alone.p50}, {"p95", out.p95, r.alone.p95}} {
-		r.rep.Add("DNS to HTTPS beside broken names "+q.name, q.with.Seconds(), "s", report.AtMost(1.1*q.alone.Seconds()), fmt.Sprintf("%.2f × that without; %s", q.with.Seconds()/q.alone.Seconds(), note))
+		name           string
+		with, baseline time.Duration
+	}{{"p50", out.p50, r.baseline.p50}, {"p95", out.p95, r.baseline.p95}} {
+		r.rep.Add("DNS to HTTPS with broken names "+q.name, q.with.Seconds(), "s", report.AtMost(1.1*q.baseline.Seconds()), fmt.Sprintf("%.2f × the baseline; %s", q.with.Seconds()/q.baseline.Seconds(), note))
 	}
 	return w.Close(ctx)
 }
 
-// toHTTPS adds names at once, sets their records, and measures for each the time until both nodes serve it.
-func (r *run) toHTTPS(ctx context.Context, w *harness.Fleet, round string) (issued, error) {
+// timeToHTTPS adds a batch of hosts, creates their records, and measures the time until all nodes serve each host.
+func (r *run) timeToHTTPS(ctx context.Context, w *harness.Fleet, round string) (issueResult, error) {
 	n := harness.Pick(r.env, 200, 20, 3)
 	r.env.Logf("%d names to HTTPS on %d nodes", n, len(w.Nodes))
 	cs := make([]harness.Customer, n)
@@ -94,30 +93,30 @@ func (r *run) toHTTPS(ctx context.Context, w *harness.Fleet, round string) (issu
 	}
 	for id := range tenants {
 		if err := w.AddTenants(ctx, id); err != nil {
-			return issued{}, err
+			return issueResult{}, err
 		}
 	}
 	if err := w.AddHosts(ctx, cs); err != nil {
-		return issued{}, err
+		return issueResult{}, err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, issueLimit, fleet.NewError(fleet.ErrTimeout, "issue", "not all of %d names have HTTPS after %s", n, issueLimit))
+	ctx, cancel := context.WithTimeoutCause(ctx, issueTimeout, fleet.NewError(fleet.ErrTimeout, "issue", "not all %d names serve HTTPS after %s", n, issueTimeout))
 	defer cancel()
-	both := make(harness.Samples, n)
-	g, visiting := errgroup.WithContext(ctx)
-	slots := make(chan struct{}, visitsAtOnce)
-	profiled := r.env.TakeProfiles(ctx, "issue "+round, profileTime, w.Members.All, w.Nodes)
+	delays := make(harness.Samples, n)
+	g, probeCtx := errgroup.WithContext(ctx)
+	slots := make(chan struct{}, maxProbes)
+	waitProfiles := r.env.TakeProfiles(ctx, "issue "+round, profileTime, w.Members.All, w.Nodes)
 	visible := time.Now()
 	for i, c := range cs {
 		if err := w.SetRecords(c); err != nil {
-			return issued{}, err
+			return issueResult{}, err
 		}
 		g.Go(func() error {
 			for _, node := range w.Nodes {
-				if err := firstVisit(visiting, visible, slots, node.HTTPS(), c.Host, w); err != nil {
+				if err := probeUntilServed(probeCtx, visible, slots, node.HTTPS(), c.Host, w); err != nil {
 					return err
 				}
 			}
-			both[i] = time.Since(visible)
+			delays[i] = time.Since(visible)
 			return nil
 		})
 	}
@@ -125,31 +124,31 @@ func (r *run) toHTTPS(ctx context.Context, w *harness.Fleet, round string) (issu
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
-		return issued{}, err
+		return issueResult{}, err
 	}
-	if err := profiled(); err != nil {
-		return issued{}, err
+	if err := waitProfiles(); err != nil {
+		return issueResult{}, err
 	}
-	both.Sorted()
-	note := fmt.Sprintf("from the moment at which the records of %d names are there, which were added at once, to the first verified answer of the origin through each of %d nodes; worst %.1f s", n, len(w.Nodes), both.Max().Seconds())
-	return issued{both.Quantile(0.5), both.Quantile(0.95), note}, nil
+	delays.Sorted()
+	note := fmt.Sprintf("from creating the records of %d names at once to the first verified origin response through each of %d nodes; worst %.1f s", n, len(w.Nodes), delays.Max().Seconds())
+	return issueResult{delays.Quantile(0.5), delays.Quantile(0.95), note}, nil
 }
 
-// firstVisit tries until a visit succeeds, or ctx ends.
-func firstVisit(ctx context.Context, since time.Time, slots chan struct{}, address string, host fleet.HostName, w *harness.Fleet) error {
+// probeUntilServed retries a request until it succeeds or ctx is done.
+func probeUntilServed(ctx context.Context, since time.Time, slots chan struct{}, address string, host fleet.HostName, w *harness.Fleet) error {
 	for {
 		select {
 		case slots <- struct{}{}:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
-		err := visit(ctx, address, host, w.CA.Roots)
+		err := probe(ctx, address, host, w.CA.Roots)
 		<-slots
 		if err == nil {
 			return nil
 		}
-		if late := waitUntil(ctx, time.Now().Add(max(visitPause, time.Since(since)/visitShare))); late != nil {
-			return errors.Join(late, err)
+		if ctxErr := waitUntil(ctx, time.Now().Add(max(probeInterval, time.Since(since)/probeBackoffDivisor))); ctxErr != nil {
+			return errors.Join(ctxErr, err)
 		}
 	}
 }

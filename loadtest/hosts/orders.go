@@ -17,26 +17,26 @@ import (
 	"github.com/edgefleet/edgefleet/tls/issuance"
 )
 
-// bareClients order at one time: the CA makes each wait a second for its validation.
+// bareClients is the number of concurrent orders. The CA makes each wait one second for validation.
 const bareClients = 64
 
-// bareLimit bounds all of their orders, bareAccounts the making of their accounts.
+// bareOrdersTimeout limits the whole measurement, and bareAccountsTimeout the creation of the accounts.
 const (
-	bareLimit    = time.Minute
-	bareAccounts = 20 * time.Second
+	bareOrdersTimeout   = time.Minute
+	bareAccountsTimeout = 20 * time.Second
 )
 
-// bareOrders is how many orders a second the CA itself takes.
+// bareOrders measures the CA's maximum rate of orders per second.
 func (r *run) bareOrders(ctx context.Context, w *harness.Fleet) (float64, error) {
-	r.env.Logf("orders at the CA by bare clients")
-	ctx, cancel := context.WithTimeout(ctx, bareLimit)
+	r.env.Logf("measuring the CA with plain ACME clients")
+	ctx, cancel := context.WithTimeout(ctx, bareOrdersTimeout)
 	defer cancel()
-	registering, registered := context.WithTimeout(ctx, bareAccounts)
-	defer registered()
+	registerCtx, cancelRegister := context.WithTimeout(ctx, bareAccountsTimeout)
+	defer cancelRegister()
 	clients := make([]*orderer, harness.Pick(r.env, bareClients, 16, 2))
 	for i := range clients {
 		var err error
-		if clients[i], err = newOrderer(registering, w); err != nil {
+		if clients[i], err = newOrderer(registerCtx, w); err != nil {
 			return 0, err
 		}
 	}
@@ -61,7 +61,7 @@ func (r *run) bareOrders(ctx context.Context, w *harness.Fleet) (float64, error)
 	return out.Rate(), nil
 }
 
-// orderer is an ACME client with an account, and nothing around it.
+// orderer is a plain ACME client with an account.
 type orderer struct {
 	client  *acme.Client
 	account acme.Account
@@ -70,17 +70,17 @@ type orderer struct {
 func newOrderer(ctx context.Context, w *harness.Fleet) (*orderer, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make account key: %w", err)
+		return nil, fmt.Errorf("generate account key: %w", err)
 	}
 	o := &orderer{client: &acme.Client{Directory: w.CA.Directory, HTTPClient: w.CA.HTTP, UserAgent: "loadtest"}}
 	o.account, err = o.client.NewAccount(ctx, acme.Account{PrivateKey: key, TermsOfServiceAgreed: true})
 	if err != nil {
-		return nil, fmt.Errorf("make account: %w", err)
+		return nil, fmt.Errorf("create account: %w", err)
 	}
 	return o, nil
 }
 
-// order gets a certificate for a name by DNS-01.
+// order obtains a certificate for host using DNS-01.
 func (o *orderer) order(ctx context.Context, w *harness.Fleet, host fleet.HostName) error {
 	_, csr, _, err := issuance.NewKeyAndCSR(host)
 	if err != nil {

@@ -15,41 +15,41 @@ import (
 )
 
 const (
-	// renewLimit bounds a renewal of all certificates, renewMargin is how much longer they last than that.
-	renewLimit  = 500 * time.Second
-	renewMargin = 100 * time.Second
-	// stallLimit is how long no certificate may be renewed before the renewal counts as over.
-	stallLimit = 60 * time.Second
-	// lookPause is between two looks at how far the renewal is.
-	lookPause = time.Second
-	// tellPause is how often somebody who waits is told.
-	tellPause = 20 * time.Second
-	// dueHosts is how many hosts each tenant has whose certificates are due.
+	// renewTimeout limits the renewal of all certificates. They expire renewMargin after that.
+	renewTimeout = 500 * time.Second
+	renewMargin  = 100 * time.Second
+	// stallTimeout ends the measurement if no certificate is renewed for this long.
+	stallTimeout = 60 * time.Second
+	// progressPollInterval is the polling interval for renewal progress.
+	progressPollInterval = time.Second
+	// progressLogInterval is the time between progress messages.
+	progressLogInterval = 20 * time.Second
+	// dueHosts is the number of hosts per tenant.
 	dueHosts = 20
 )
 
-// renewing is a fleet whose certificates all become due at a moment.
-type renewing struct {
+// renewalFleet is a fleet whose certificates all become due for renewal at the same time.
+type renewalFleet struct {
 	*harness.Fleet
 	seeded
 	due, end time.Time
-	// quiet are the handshakes of as long a time before that moment as after it.
+	// quiet and busy hold the handshakes in equal periods before and after the due time.
 	quiet, busy handshakeTimes
-	// bare is a server that has nothing to do with the renewal: it is slowed down by what else the machine does.
+	// bare is a control server that is unrelated to renewals. It shows how much the machine's load slows any server.
 	bare server
-	// chosen is how often certificate or settings were chosen for a handshake of busy, held how often that took more than a
-	// millisecond.
-	chosen, held float64
+	// selections counts certificate and configuration lookups during busy, and slowSelections those that took over 1
+	// ms.
+	selections, slowSelections float64
 }
 
-// renewal starts a fleet with n certificates that are due when it runs and has been measured, and measures handshakes for a
-// time before that and after.
-func (r *run) renewal(ctx context.Context, name string, n int, start, measured time.Duration) (*renewing, error) {
+// startRenewal starts a fleet with n certificates that become due at start+measured from now. It records handshake
+// latency for the duration measured both before and after that time.
+func (r *run) startRenewal(ctx context.Context, name string, n int, start, measured time.Duration) (*renewalFleet, error) {
 	now := time.Now().UTC().Truncate(time.Second)
-	f := &renewing{seeded: seeded{n: n, prefix: name, tenantHosts: dueHosts}, due: now.Add(start + measured)}
-	f.end = f.due.Add(renewLimit + renewMargin)
-	r.env.Logf("a fleet with %d certificates, which are due at %s", n, f.due.Format(time.TimeOnly))
-	a, err := newAuthority(now)
+	f := &renewalFleet{seeded: seeded{n: n, prefix: name, tenantHosts: dueHosts}, due: now.Add(start + measured)}
+	f.end = f.due.Add(renewTimeout + renewMargin)
+	r.env.Logf("starting a fleet with %d certificates due at %s", n, f.due.Format(time.TimeOnly))
+	a, err := newSeedCA(now)
 	if err != nil {
 		return nil, err
 	}
@@ -57,35 +57,35 @@ func (r *run) renewal(ctx context.Context, name string, n int, start, measured t
 		if err := f.setRecords(w); err != nil {
 			return err
 		}
-		return f.active(s, a, w.Members.KEK(), w.OriginURL, f.due, f.end)
+		return f.seedActive(s, a, w.Members.KEK(), w.OriginURL, f.due, f.end)
 	}})
 	if err != nil {
 		return nil, err
 	}
 	for _, node := range f.Nodes {
-		if err := visit(ctx, node.HTTPS(), f.host(n-1), a.roots()); err != nil {
+		if err := probe(ctx, node.HTTPS(), f.host(n-1), a.roots()); err != nil {
 			return nil, fmt.Errorf("%s through %s, before the renewal: %w", f.host(n-1), node.ID, err)
 		}
 	}
 	if late := time.Since(f.due.Add(-measured)); late > 0 {
-		return nil, errors.Join(fleet.NewError(fleet.ErrTimeout, name, "the fleet was %s too late to be measured before its certificates were due: the machine is busy", late.Round(time.Second)), f.Close(ctx))
+		return nil, errors.Join(fleet.NewError(fleet.ErrTimeout, name, "the fleet started %s too late to measure a baseline before renewals: the machine is overloaded", late.Round(time.Second)), f.Close(ctx))
 	}
 	if f.bare, err = r.startBare(ctx); err != nil {
 		return nil, err
 	}
-	visitors, err := r.startVisitors(f, f.due.Add(measured))
+	visitors, err := r.startHandshakeLoad(f, f.due.Add(measured))
 	if err != nil {
 		return nil, err
 	}
-	first := []int{f.bare.pid, visitors.PID()}
+	prioritized := []int{f.bare.pid, visitors.PID()}
 	for _, n := range f.Nodes {
 		worker, err := n.WorkerPID()
 		if err != nil {
 			return nil, err
 		}
-		first = append(first, worker)
+		prioritized = append(prioritized, worker)
 	}
-	together, err := f.Prioritize(r.env, first...)
+	restorePriority, err := f.Prioritize(r.env, prioritized...)
 	if err != nil {
 		return nil, err
 	}
@@ -94,22 +94,22 @@ func (r *run) renewal(ctx context.Context, name string, n int, start, measured t
 		return nil, err
 	}
 	r.env.Logf("handshakes during the renewal")
-	profiled := r.env.TakeProfiles(ctx, name, min(profileTime, measured), f.Members.All, f.Nodes)
-	all, long, err := choices(ctx, f.Fleet)
+	waitProfiles := r.env.TakeProfiles(ctx, name, min(profileTime, measured), f.Members.All, f.Nodes)
+	all, slow, err := certSelections(ctx, f.Fleet)
 	if err != nil {
 		return nil, err
 	}
 	if err := waitUntil(ctx, f.due.Add(measured)); err != nil {
 		return nil, err
 	}
-	if f.chosen, f.held, err = choices(ctx, f.Fleet); err != nil {
+	if f.selections, f.slowSelections, err = certSelections(ctx, f.Fleet); err != nil {
 		return nil, err
 	}
-	f.chosen, f.held = f.chosen-all, f.held-long
-	if f.quiet, f.busy, err = r.seen(ctx, f, visitors, f.due.Add(-measured)); err != nil {
+	f.selections, f.slowSelections = f.selections-all, f.slowSelections-slow
+	if f.quiet, f.busy, err = r.collectHandshakes(ctx, f, visitors, f.due.Add(-measured)); err != nil {
 		return nil, err
 	}
-	return f, errors.Join(profiled(), together())
+	return f, errors.Join(waitProfiles(), restorePriority())
 }
 
 func waitUntil(ctx context.Context, at time.Time) error {
@@ -123,151 +123,151 @@ func waitUntil(ctx context.Context, at time.Time) error {
 	}
 }
 
-// renew measures the renewal of many certificates to its end.
+// renew measures a mass renewal to completion.
 func (r *run) renew(ctx context.Context) error {
 	n := harness.Pick(r.env, 10_000, 40, 6)
-	f, err := r.renewal(ctx, "renew", n, harness.Pick(r.env, 40*time.Second, 18*time.Second, 14*time.Second), harness.Pick(r.env, 60*time.Second, 3*time.Second, time.Second))
+	f, err := r.startRenewal(ctx, "renew", n, harness.Pick(r.env, 40*time.Second, 18*time.Second, 14*time.Second), harness.Pick(r.env, 60*time.Second, 3*time.Second, time.Second))
 	if err != nil {
 		return err
 	}
-	r.beside(f)
-	seen, err := r.watchRenewal(ctx, f)
+	r.reportHandshakeSlowdown(f)
+	result, err := r.watchRenewal(ctx, f)
 	if err != nil {
 		return err
 	}
-	wanted, beside := 20.0, "the CA's own limit is not known"
+	minRate, comparison := 20.0, "the CA's maximum rate is unknown"
 	limit, err := r.bareOrders(ctx, f.Fleet)
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case err != nil:
-		r.rep.Fail("the CA's orders", "1/s", err.Error())
+		r.rep.Fail("CA orders", "1/s", err.Error())
 	default:
-		wanted, beside = min(wanted, limit), fmt.Sprintf("%.0f %% of the CA's own limit", 100*seen.rate/limit)
-		r.rep.Add("the CA's orders", limit, "1/s", report.Bound{}, fmt.Sprintf("Pebble's own limit: %d clients of acmez that make orders by DNS-01, beside the same fleet with nothing to renew", bareClients))
+		minRate, comparison = min(minRate, limit), fmt.Sprintf("%.0f %% of the CA's maximum rate", 100*result.rate/limit)
+		r.rep.Add("CA orders", limit, "1/s", report.Bound{}, fmt.Sprintf("Pebble's maximum rate: %d acmez clients ordering with DNS-01 while the fleet has nothing to renew", bareClients))
 	}
-	r.rep.Add("renewals", seen.rate, "1/s", report.AtLeast(wanted), fmt.Sprintf("%s; %d certificates in %.0f s%s", beside, seen.renewed, seen.took.Seconds(), seen.ended))
-	r.rep.Add("certificates renewed", float64(seen.renewed), "certificates", report.AtLeast(float64(n)), fmt.Sprintf("of %d that were due at one moment, within %s", n, renewLimit))
-	r.rep.Add("least life left", seen.least, "s", report.AtLeast(0), "of any certificate, while they were renewed: none expired")
+	r.rep.Add("renewals", result.rate, "1/s", report.AtLeast(minRate), fmt.Sprintf("%s; %d certificates in %.0f s%s", comparison, result.renewed, result.elapsed.Seconds(), result.abortNote))
+	r.rep.Add("certificates renewed", float64(result.renewed), "certificates", report.AtLeast(float64(n)), fmt.Sprintf("of %d that were due at the same time, within %s", n, renewTimeout))
+	r.rep.Add("minimum remaining lifetime", result.minLifetime, "s", report.AtLeast(0), "of any certificate during the renewal; must not expire")
 	r.renewed = f
 	return f.Close(ctx)
 }
 
-// beside compares handshakes during renewals with those before. The bare server has nothing to do with renewals: how much slower it got is
-// the machine's part.
-func (r *run) beside(f *renewing) {
+// reportHandshakeSlowdown compares handshake latency during renewals with the baseline. It divides by the control
+// server's slowdown to remove the effect of machine load.
+func (r *run) reportHandshakeSlowdown(f *renewalFleet) {
 	const name = "handshake p99 during renewals"
 	p99 := func(s harness.Samples) float64 { return harness.Millis(s.Quantile(0.99)) }
 	if min(len(f.quiet.nodes), len(f.busy.nodes), len(f.quiet.bare), len(f.busy.bare)) == 0 {
-		r.rep.Fail(name, "×", "no handshakes were made")
+		r.rep.Fail(name, "×", "no handshakes were recorded")
 		return
 	}
 	nodes, bare := p99(f.busy.nodes)/p99(f.quiet.nodes), p99(f.busy.bare)/p99(f.quiet.bare)
-	r.rep.Add(name, nodes/bare, "×", report.AtMost(1.1), fmt.Sprintf("beside crypto/tls: %.2f ms, %.2f × the %.2f ms before (%d handshakes), while a bare server, which has nothing to do with renewals, took %.2f × as long as before", p99(f.busy.nodes), nodes, p99(f.quiet.nodes), len(f.quiet.nodes), bare))
+	r.rep.Add(name, nodes/bare, "×", report.AtMost(1.1), fmt.Sprintf("%.2f ms, %.2f × the baseline of %.2f ms (%d handshakes), divided by the %.2f × slowdown of a bare crypto/tls server", p99(f.busy.nodes), nodes, p99(f.quiet.nodes), len(f.quiet.nodes), bare))
 }
 
-// renewed is how a renewal went.
-type renewed struct {
-	renewed int
-	took    time.Duration
-	rate    float64
-	least   float64
-	// ended says why it was over before its time; empty if it was not.
-	ended string
+// renewalResult is the result of a mass renewal.
+type renewalResult struct {
+	renewed     int
+	elapsed     time.Duration
+	rate        float64
+	minLifetime float64
+	// abortNote explains why the measurement ended early, if it did.
+	abortNote string
 }
 
-// watchRenewal watches until all certificates are renewed, or the time is over.
-func (r *run) watchRenewal(ctx context.Context, f *renewing) (renewed, error) {
-	out := renewed{least: math.Inf(1)}
-	r.env.Logf("renewals to the last one")
-	limit := harness.Pick(r.env, renewLimit, 20*time.Second, 20*time.Second)
-	last, told := time.Now(), time.Now()
+// watchRenewal polls until all certificates are renewed, the renewal stalls or the timeout expires.
+func (r *run) watchRenewal(ctx context.Context, f *renewalFleet) (renewalResult, error) {
+	out := renewalResult{minLifetime: math.Inf(1)}
+	r.env.Logf("waiting for all renewals")
+	limit := harness.Pick(r.env, renewTimeout, 20*time.Second, 20*time.Second)
+	last, lastLog := time.Now(), time.Now()
 	for {
-		count, least, err := progress(ctx, f.Fleet)
+		count, minLifetime, err := renewalProgress(ctx, f.Fleet)
 		if err != nil {
 			return out, err
 		}
 		if count > out.renewed {
 			last = time.Now()
 		}
-		if time.Since(told) > tellPause {
-			told = time.Now()
+		if time.Since(lastLog) > progressLogInterval {
+			lastLog = time.Now()
 			r.env.Logf("%d of %d renewed after %.0f s", count, f.n, time.Since(f.due).Seconds())
 		}
-		out.renewed, out.took, out.least = count, time.Since(f.due), min(out.least, least)
-		out.rate = float64(count) / out.took.Seconds()
-		if count >= f.n || out.took > limit {
+		out.renewed, out.elapsed, out.minLifetime = count, time.Since(f.due), min(out.minLifetime, minLifetime)
+		out.rate = float64(count) / out.elapsed.Seconds()
+		if count >= f.n || out.elapsed > limit {
 			return out, nil
 		}
-		if time.Since(last) > stallLimit {
-			out.ended = fmt.Sprintf("; given up after %s without one more: the CA's end, or ours", stallLimit)
+		if time.Since(last) > stallTimeout {
+			out.abortNote = fmt.Sprintf("; aborted after %s without a renewal", stallTimeout)
 			return out, nil
 		}
-		if err := waitUntil(ctx, time.Now().Add(lookPause)); err != nil {
+		if err := waitUntil(ctx, time.Now().Add(progressPollInterval)); err != nil {
 			return out, err
 		}
 	}
 }
 
-// progress is how many certificates were issued, and the least life of any.
-func progress(ctx context.Context, w *harness.Fleet) (issued int, least float64, err error) {
-	least = math.Inf(1)
+// renewalProgress returns the number of issued certificates and the minimum remaining lifetime in seconds.
+func renewalProgress(ctx context.Context, w *harness.Fleet) (issued int, minLifetime float64, err error) {
+	minLifetime = math.Inf(1)
 	for _, m := range w.Members.All {
 		err := harness.Scrape(ctx, m.Admin(), func(name, labels string, v float64) {
 			switch {
 			case name == "edgefleet_acme_orders_total" && strings.Contains(labels, `outcome="issued"`):
 				issued += int(v)
 			case name == "edgefleet_certificate_min_remaining_lifetime_seconds":
-				least = min(least, v)
+				minLifetime = min(minLifetime, v)
 			}
 		})
 		if err != nil {
 			return 0, 0, fmt.Errorf("metrics of %s: %w", m.ID, err)
 		}
 	}
-	return issued, least, nil
+	return issued, minLifetime, nil
 }
 
-// due looks for handshakes that wait for their certificate while many names are due.
+// due checks that handshakes do not wait for their certificate while many names are due for renewal.
 func (r *run) due(ctx context.Context) error {
 	if f := r.renewed; f != nil && (r.env.Short || r.env.Smoke) {
-		r.longest(f) // another fleet would find no more
+		r.reportHandshakeDelays(f) // a second small fleet would add nothing
 		return nil
 	}
 	n := harness.Pick(r.env, 100_000, 500, 6)
-	f, err := r.renewal(ctx, "due", n, harness.Pick(r.env, 150*time.Second, 20*time.Second, 14*time.Second), harness.Pick(r.env, 20*time.Second, 3*time.Second, time.Second))
+	f, err := r.startRenewal(ctx, "due", n, harness.Pick(r.env, 150*time.Second, 20*time.Second, 14*time.Second), harness.Pick(r.env, 20*time.Second, 3*time.Second, time.Second))
 	if err != nil {
 		return err
 	}
-	r.longest(f)
+	r.reportHandshakeDelays(f)
 	return f.Close(ctx)
 }
 
-// longest reports what handshakes of a fleet waited for, by the nodes' own clocks, and the longest as visitors saw them, which
-// has in it what the machine does between all the processes.
-func (r *run) longest(f *renewing) {
-	tell := func(s harness.Samples) string {
+// reportHandshakeDelays reports certificate selection delays as measured by the nodes, and the longest handshake as
+// seen by clients. The latter includes scheduling noise.
+func (r *run) reportHandshakeDelays(f *renewalFleet) {
+	format := func(s harness.Samples) string {
 		return fmt.Sprintf("%d handshakes, p50 %.2f ms, p99 %.2f ms, longest %.2f ms", len(s), harness.Millis(s.Quantile(0.5)), harness.Millis(s.Quantile(0.99)), harness.Millis(s.Max()))
 	}
-	r.rep.Add("handshakes held up for more than 1 ms", f.held, "handshakes", report.AtMost(0), fmt.Sprintf("by the choice of their certificate and settings, of %.0f while %d names were due", f.chosen, f.n))
-	r.rep.Add("longest handshake while names are due", harness.Millis(f.busy.nodes.Max()), "ms", report.Bound{}, fmt.Sprintf("%s; before: %s", tell(f.busy.nodes), tell(f.quiet.nodes)))
+	r.rep.Add("handshakes delayed by more than 1 ms", f.slowSelections, "handshakes", report.AtMost(0), fmt.Sprintf("by certificate and configuration selection, of %.0f while %d names were due", f.selections, f.n))
+	r.rep.Add("longest handshake while names are due", harness.Millis(f.busy.nodes.Max()), "ms", report.Bound{}, fmt.Sprintf("%s; before: %s", format(f.busy.nodes), format(f.quiet.nodes)))
 }
 
-// choices reads how often the nodes chose a certificate or settings for a handshake, and how often that took more than a
-// millisecond.
-func choices(ctx context.Context, w *harness.Fleet) (all, long float64, err error) {
+// certSelections returns how often the nodes selected a certificate or configuration for a handshake, and how often
+// that took over 1 ms.
+func certSelections(ctx context.Context, w *harness.Fleet) (all, slow float64, err error) {
 	for _, n := range w.Nodes {
 		err := harness.Scrape(ctx, n.Admin(), func(name, labels string, v float64) {
 			switch {
 			case name == "edgefleet_proxy_certificate_seconds_count":
-				all, long = all+v, long+v
+				all, slow = all+v, slow+v
 			case name == "edgefleet_proxy_certificate_seconds_bucket" && strings.Contains(labels, `le="0.001"`):
-				long -= v
+				slow -= v
 			}
 		})
 		if err != nil {
 			return 0, 0, fmt.Errorf("metrics of %s: %w", n.ID, err)
 		}
 	}
-	return all, long, nil
+	return all, slow, nil
 }

@@ -1,9 +1,12 @@
-// Package hosts is the load scenario of hosts: how soon a customer's name has HTTPS, alone and beside names that are
-// broken for ever; renewals at scale; what handshakes, the certificate table and the zone's name server can do beside
-// crypto/tls and nsd; and how fast a certificate is at a hundred nodes.
+// Package hosts is the load scenario for hosts and certificates. It measures:
 //
-// Its bounds are the project's promises. Members, nodes and the CA are real processes; the customers' name server, their
-// origin and the visitors are here. It owns no product code.
+//   - the time from DNS records to HTTPS, with and without many permanently broken names;
+//   - mass renewals and their effect on handshakes;
+//   - handshake, certificate lookup and DNS throughput, compared with crypto/tls and nsd;
+//   - the time to deploy a certificate to a hundred nodes.
+//
+// The bounds are the project's performance targets. Members, nodes and the CA are real processes. The customer DNS
+// server and the origin run in this process.
 package hosts
 
 import (
@@ -17,10 +20,10 @@ import (
 // Name is the scenario's name.
 const Name = "hosts"
 
-// About is the scenario in a line.
-const About = "names to HTTPS, renewals, handshakes, deployment of certificates and DNS answers, beside crypto/tls and nsd"
+// About is a one-line description of the scenario.
+const About = "time to HTTPS, renewals, certificate deployment, and handshakes and DNS compared with crypto/tls and nsd"
 
-// members and nodes are how many processes there are where nothing else is said.
+// Default fleet size.
 const (
 	members = 3
 	nodes   = 2
@@ -30,15 +33,15 @@ const (
 type run struct {
 	env *harness.Env
 	rep *report.Report
-	// alone is what issue found, nil before.
-	alone *issued
-	// shared is the fleet of the parts that need nothing of their own in it, nil before the first of them.
+	// baseline is the result of the issue part, or nil if it has not run.
+	baseline *issueResult
+	// shared is the fleet for parts that need no special state. It is started on first use.
 	shared *harness.Fleet
-	// renewed is the fleet of renew, of which a short run keeps the handshakes for due.
-	renewed *renewing
+	// renewed is the fleet of the renew part. A short run reuses its handshake samples for the due part.
+	renewed *renewalFleet
 }
 
-// fleet is the fleet that parts share.
+// fleet returns the shared fleet, starting it if necessary.
 func (r *run) fleet(ctx context.Context) (*harness.Fleet, error) {
 	if r.shared != nil {
 		return r.shared, nil
@@ -50,8 +53,8 @@ func (r *run) fleet(ctx context.Context) (*harness.Fleet, error) {
 	return w, err
 }
 
-// leave ends the shared fleet, so that it takes nothing from those that follow.
-func (r *run) leave(ctx context.Context) error {
+// closeShared stops the shared fleet so that it does not affect later parts.
+func (r *run) closeShared(ctx context.Context) error {
 	if r.shared == nil {
 		return nil
 	}
@@ -60,14 +63,14 @@ func (r *run) leave(ctx context.Context) error {
 	return w.Close(ctx)
 }
 
-// part is a part and what measures it; one that is alone has a fleet of its own.
+// part is one measurement. An exclusive part must run without the shared fleet.
 type part struct {
-	name  string
-	run   func(*run, context.Context) error
-	alone bool
+	name      string
+	run       func(*run, context.Context) error
+	exclusive bool
 }
 
-// parts are in the order in which they run.
+// parts is in execution order.
 var parts = []part{
 	{"sni", (*run).sni, true},
 	{"handshakes", (*run).handshakes, false},
@@ -79,7 +82,7 @@ var parts = []part{
 	{"due", (*run).due, true},
 }
 
-// Parts names the parts in the order in which they run.
+// Parts returns the names of the parts in execution order.
 func Parts() []string {
 	var names []string
 	for _, p := range parts {
@@ -88,15 +91,16 @@ func Parts() []string {
 	return names
 }
 
-// Run measures. A number that cannot be had is a check that does not hold; an error ends the scenario.
+// Run runs the scenario. A measurement that cannot be taken is recorded as a failed check; an error aborts the
+// scenario.
 func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 	r := &run{env: e, rep: rep}
 	for _, p := range parts {
 		if !e.Wants(p.name) {
 			continue
 		}
-		if p.alone {
-			if err := r.leave(ctx); err != nil {
+		if p.exclusive {
+			if err := r.closeShared(ctx); err != nil {
 				return err
 			}
 		}
@@ -104,5 +108,5 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 			return fmt.Errorf("%s: %w", p.name, err)
 		}
 	}
-	return r.leave(ctx)
+	return r.closeShared(ctx)
 }

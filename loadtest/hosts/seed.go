@@ -23,11 +23,11 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// seeded is a large state that a fleet starts with.
+// seeded describes a large set of hosts that a fleet starts with.
 type seeded struct {
 	n      int
 	prefix string
-	// tenantHosts is how many hosts a tenant has.
+	// tenantHosts is the number of hosts per tenant.
 	tenantHosts int
 }
 
@@ -55,25 +55,25 @@ func (s seeded) put(tx *state.Tx, i int, origin string, o fleet.HostObserved) {
 	tx.PutLabel(fleet.Label{Label: s.label(i), Host: s.host(i)})
 }
 
-// broken adds hosts whose records have been wrong for three days, and are looked at as often as that deserves.
-func (s seeded) broken(store *state.Store, origin string) {
+// seedBroken adds hosts whose records have been wrong for three days, with the corresponding recheck interval.
+func (s seeded) seedBroken(store *state.Store, origin string) {
 	tx := store.Write()
 	defer tx.Abort()
 	now := time.Now().UTC()
 	for i := range s.n {
-		// Hourly; the looks are spread.
+		// Spread the hourly checks evenly.
 		next := now.Add(time.Duration(i) * time.Hour / time.Duration(s.n))
-		c := fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonDNSMissing, Message: "there is no record", Since: now.Add(-72 * time.Hour), NextCheck: next}
+		c := fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonDNSMissing, Message: "record not found", Since: now.Add(-72 * time.Hour), NextCheck: next}
 		s.put(tx, i, origin, fleet.HostObserved{
 			Phase: fleet.PhasePendingDNS, Status: fleet.StatusPending, Ownership: c, Routing: c,
-			Certificate: fleet.Condition{State: fleet.ConditionWaiting, Message: "the certificate is ordered once DNS allows it", Since: c.Since},
+			Certificate: fleet.Condition{State: fleet.ConditionWaiting, Message: "waiting for DNS before ordering the certificate", Since: c.Since},
 		})
 	}
 	tx.Commit()
 }
 
-// breaks says how the names of broken are broken: each in one of four ways.
-func (s seeded) breaks(name string) (harness.Failure, bool) {
+// dnsFailure assigns one of the four DNS failure modes to each host added by seedBroken.
+func (s seeded) dnsFailure(name string) (harness.Failure, bool) {
 	_, rest, ok := strings.Cut(name, "www."+s.prefix)
 	if !ok || len(rest) < 6 {
 		return 0, false
@@ -81,44 +81,44 @@ func (s seeded) breaks(name string) (harness.Failure, bool) {
 	return harness.Failure(rest[5]-'0') % 4, true
 }
 
-// authority issued what is served at the beginning.
-type authority struct {
+// seedCA issues the certificates that the fleet starts with.
+type seedCA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 	pem  string
 }
 
-func newAuthority(now time.Time) (*authority, error) {
+func newSeedCA(now time.Time) (*seedCA, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make key: %w", err)
+		return nil, fmt.Errorf("generate key: %w", err)
 	}
-	a := &authority{key: key, cert: &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "loadtest before"}, IsCA: true, BasicConstraintsValid: true,
+	a := &seedCA{key: key, cert: &x509.Certificate{
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "loadtest seed CA"}, IsCA: true, BasicConstraintsValid: true,
 		KeyUsage: x509.KeyUsageCertSign, NotBefore: now.Add(-80 * 24 * time.Hour), NotAfter: now.Add(24 * time.Hour),
 	}}
 	der, err := x509.CreateCertificate(rand.Reader, a.cert, a.cert, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("make authority: %w", err)
+		return nil, fmt.Errorf("create CA certificate: %w", err)
 	}
 	a.pem = string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 	return a, nil
 }
 
-// roots verify what a issued.
-func (a *authority) roots() *x509.CertPool {
+// roots returns a pool that verifies the certificates issued by a.
+func (a *seedCA) roots() *x509.CertPool {
 	p := x509.NewCertPool()
 	p.AppendCertsFromPEM([]byte(a.pem))
 	return p
 }
 
-// issue makes a certificate with its sealed key. It does not name its authority's key, so that it is renewed as one whose
-// successor replaces nothing that the CA knows.
-func (a *authority) issue(kek *keyring.KEK, tenant fleet.TenantID, host fleet.HostName, serial int64, end, due time.Time) (fleet.CertificateRecord, error) {
+// issue creates a certificate and its encrypted key. The certificate has no authority key identifier, so its renewal
+// does not name a predecessor that the ACME CA would not know.
+func (a *seedCA) issue(kek *keyring.KEK, tenant fleet.TenantID, host fleet.HostName, serial int64, end, due time.Time) (fleet.CertificateRecord, error) {
 	var rec fleet.CertificateRecord
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return rec, fmt.Errorf("make key: %w", err)
+		return rec, fmt.Errorf("generate key: %w", err)
 	}
 	public, err := x509.MarshalPKIXPublicKey(key.Public())
 	if err != nil {
@@ -134,12 +134,12 @@ func (a *authority) issue(kek *keyring.KEK, tenant fleet.TenantID, host fleet.Ho
 	}
 	der, err := x509.CreateCertificate(rand.Reader, leaf, a.cert, key.Public(), a.key)
 	if err != nil {
-		return rec, fmt.Errorf("make certificate: %w", err)
+		return rec, fmt.Errorf("create certificate: %w", err)
 	}
 	sum := sha256.Sum256(public)
 	spki := hex.EncodeToString(sum[:])
 	if rec.Key, err = kek.Seal(private, keyring.CertKeyAAD(tenant, host, spki, 1)); err != nil {
-		return rec, fmt.Errorf("seal key of %s: %w", host, err)
+		return rec, fmt.Errorf("encrypt key of %s: %w", host, err)
 	}
 	now := time.Now().UTC()
 	rec.Certificate = fleet.Certificate{
@@ -151,8 +151,8 @@ func (a *authority) issue(kek *keyring.KEK, tenant fleet.TenantID, host fleet.Ho
 	return rec, nil
 }
 
-// active adds hosts that serve, with certificates that are due at a moment and last until another.
-func (s seeded) active(store *state.Store, a *authority, kekFile, origin string, due, end time.Time) error {
+// seedActive adds active hosts whose certificates are due for renewal at due and expire at end.
+func (s seeded) seedActive(store *state.Store, a *seedCA, kekFile, origin string, due, end time.Time) error {
 	kek, err := keyring.LoadKEK(kekFile)
 	if err != nil {
 		return err
@@ -195,7 +195,7 @@ func (s seeded) active(store *state.Store, a *authority, kekFile, origin string,
 	return nil
 }
 
-// setRecords does what all the customers of active were asked to do.
+// setRecords creates the DNS records of all hosts added by seedActive.
 func (s seeded) setRecords(w *harness.Fleet) error {
 	for i := range s.n {
 		h := fleet.Host{Name: s.host(i), Desired: fleet.HostDesired{Label: s.label(i)}}

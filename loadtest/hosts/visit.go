@@ -13,13 +13,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// visitLimit bounds one visit.
-const visitLimit = 5 * time.Second
+// probeTimeout limits one probe.
+const probeTimeout = 5 * time.Second
 
-// visit makes one request of a host through a node, as a browser would whose DNS answered with that node: the certificate
-// has to verify, and the answer has to be the origin's.
-func visit(ctx context.Context, address string, host fleet.HostName, roots *x509.CertPool) error {
-	ctx, cancel := context.WithTimeout(ctx, visitLimit)
+// probe sends one request for host to the node at address. The certificate must verify and the response must come from
+// the origin.
+func probe(ctx context.Context, address string, host fleet.HostName, roots *x509.CertPool) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	conn, err := dial(ctx, address, &tls.Config{ServerName: string(host), RootCAs: roots, MinVersion: tls.VersionTLS13, CurvePreferences: []tls.CurveID{tls.X25519}, NextProtos: []string{"http/1.1"}})
 	if err != nil {
@@ -29,7 +29,7 @@ func visit(ctx context.Context, address string, host fleet.HostName, roots *x509
 	return request(conn, host)
 }
 
-// dial connects and makes the handshake.
+// dial connects and completes the TLS handshake.
 func dial(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
 	raw, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -40,10 +40,10 @@ func dial(ctx context.Context, address string, config *tls.Config) (*tls.Conn, e
 		_ = raw.Close()
 		return nil, err
 	}
-	return conn, conn.SetDeadline(time.Now().Add(visitLimit))
+	return conn, conn.SetDeadline(time.Now().Add(probeTimeout))
 }
 
-// request makes one request and wants the origin's answer.
+// request sends one request and expects the origin's response.
 func request(conn net.Conn, host fleet.HostName) error {
 	if _, err := fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: %s\r\nUser-Agent: loadtest\r\nAccept: */*\r\nConnection: close\r\n\r\n", host); err != nil {
 		return err
@@ -54,7 +54,7 @@ func request(conn net.Conn, host fleet.HostName) error {
 	}
 	_ = res.Body.Close()
 	if res.StatusCode != http.StatusNoContent {
-		return fleet.NewError(fleet.ErrUnavailable, "visit", "%s answered %s, wanted the origin's 204", host, res.Status)
+		return fleet.NewError(fleet.ErrUnavailable, "visit", "%s returned %s, want 204 from the origin", host, res.Status)
 	}
 	return nil
 }

@@ -18,30 +18,30 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/harness"
 )
 
-// handshakePause is between two handshakes of a visitor.
+// handshakePause is the delay between a client's handshakes.
 const handshakePause = 20 * time.Millisecond
 
-// Visitors make full handshakes until a time, one visitor for each address.
-type Visitors struct {
+// HandshakeLoad generates full handshakes until a deadline, with one client per address.
+type HandshakeLoad struct {
 	Addresses []string
-	// Prefix and Hosts are the names that they ask for: www.<Prefix>000000.example and so on.
+	// Prefix and Hosts determine the server names: www.<Prefix>000000.example and so on.
 	Prefix string
 	Hosts  int
 	Until  time.Time
 }
 
-// visited is one handshake.
-type visited struct {
-	// To is the address's place in Visitors.Addresses.
+// handshakeSample is one completed handshake.
+type handshakeSample struct {
+	// To is an index into HandshakeLoad.Addresses.
 	To   int           `json:"to"`
 	At   time.Time     `json:"at"`
 	Took time.Duration `json:"took"`
 }
 
-// Run makes the handshakes and writes them to w, as JSON. One that fails is an error.
-func (v Visitors) Run(ctx context.Context, w io.Writer) error {
+// Run performs the handshakes and writes the samples to w as JSON. It returns an error if any handshake failed.
+func (v HandshakeLoad) Run(ctx context.Context, w io.Writer) error {
 	var mu sync.Mutex
-	var all []visited
+	var all []handshakeSample
 	names := seeded{prefix: v.Prefix}
 	load := harness.Load{Workers: len(v.Addresses), For: time.Until(v.Until), Do: func(ctx context.Context, worker, _ int) error {
 		started := time.Now()
@@ -49,31 +49,32 @@ func (v Visitors) Run(ctx context.Context, w io.Writer) error {
 		took := time.Since(started)
 		if err == nil {
 			mu.Lock()
-			all = append(all, visited{worker, started, took})
+			all = append(all, handshakeSample{worker, started, took})
 			mu.Unlock()
 		}
 		return errors.Join(err, waitUntil(ctx, time.Now().Add(handshakePause)))
 	}}
 	out, err := load.Run(ctx)
 	if err == nil && out.Errors > 0 {
-		err = fleet.NewError(fleet.ErrUnavailable, "handshakes", "%d of %d handshakes failed, one with: %v", out.Errors, out.Errors+out.Count, out.FirstError)
+		err = fleet.NewError(fleet.ErrUnavailable, "handshakes", "%d of %d handshakes failed, first error: %v", out.Errors, out.Errors+out.Count, out.FirstError)
 	}
 	return errors.Join(err, json.NewEncoder(w).Encode(all))
 }
 
-// startVisitors starts visitors of all nodes and of the bare server, as a process of its own, which can have the nodes' processors.
-func (r *run) startVisitors(f *renewing, until time.Time) (*harness.Process, error) {
+// startHandshakeLoad starts a HandshakeLoad against all nodes and the bare server. It runs in a separate process so
+// that it can be prioritized like the nodes.
+func (r *run) startHandshakeLoad(f *renewalFleet, until time.Time) (*harness.Process, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return nil, fmt.Errorf("find this program: %w", err)
+		return nil, fmt.Errorf("locate executable: %w", err)
 	}
 	addresses := make([]string, 0, len(f.Nodes)+1)
 	for _, n := range f.Nodes {
 		addresses = append(addresses, n.HTTPS())
 	}
-	out, err := os.Create(r.visitorsFile(f))
+	out, err := os.Create(r.samplesFile(f))
 	if err != nil {
-		return nil, fmt.Errorf("make a file for what visitors see: %w", err)
+		return nil, fmt.Errorf("create handshake sample file: %w", err)
 	}
 	defer func() { _ = out.Close() }() // the child has its own copy
 	return r.env.Start(harness.Command{Name: f.prefix + "-visitors", Path: self, Stdout: out, Args: []string{
@@ -81,30 +82,30 @@ func (r *run) startVisitors(f *renewing, until time.Time) (*harness.Process, err
 	}})
 }
 
-func (r *run) visitorsFile(f *renewing) string {
+func (r *run) samplesFile(f *renewalFleet) string {
 	return filepath.Join(r.env.Dir, f.prefix+"-visitors.json")
 }
 
-// handshakeTimes are how long handshakes took, sorted: with all nodes, and with the bare server.
+// handshakeTimes holds the sorted handshake latencies of all nodes and of the bare server.
 type handshakeTimes struct{ nodes, bare harness.Samples }
 
-// seen waits for the visitors' end and returns their handshakes from a time on: those before certificates became due, and those after.
-func (r *run) seen(ctx context.Context, f *renewing, visitors *harness.Process, from time.Time) (quiet, busy handshakeTimes, err error) {
+// collectHandshakes waits for the load process to exit and returns the samples since from, split at the due time.
+func (r *run) collectHandshakes(ctx context.Context, f *renewalFleet, loadProcess *harness.Process, from time.Time) (quiet, busy handshakeTimes, err error) {
 	select {
 	case <-ctx.Done():
 		return quiet, busy, context.Cause(ctx)
-	case <-visitors.Exited():
+	case <-loadProcess.Exited():
 	}
-	if err := visitors.Stop(); err != nil {
+	if err := loadProcess.Stop(); err != nil {
 		return quiet, busy, err
 	}
-	b, err := os.ReadFile(r.visitorsFile(f))
+	b, err := os.ReadFile(r.samplesFile(f))
 	if err != nil {
-		return quiet, busy, fmt.Errorf("read what visitors saw: %w", err)
+		return quiet, busy, fmt.Errorf("read handshake samples: %w", err)
 	}
-	var all []visited
+	var all []handshakeSample
 	if err := json.Unmarshal(b, &all); err != nil {
-		return quiet, busy, fmt.Errorf("read what visitors saw: %w", err)
+		return quiet, busy, fmt.Errorf("decode handshake samples: %w", err)
 	}
 	for _, v := range all {
 		times := &busy
@@ -122,7 +123,7 @@ func (r *run) seen(ctx context.Context, f *renewing, visitors *harness.Process, 
 	}
 	for _, s := range []harness.Samples{quiet.nodes, quiet.bare, busy.nodes, busy.bare} {
 		if len(s) == 0 {
-			return quiet, busy, fleet.NewError(fleet.ErrUnavailable, "handshakes", "visitors made none in a part of their time: the machine is busy")
+			return quiet, busy, fleet.NewError(fleet.ErrUnavailable, "handshakes", "no handshakes completed in one of the periods: the machine is overloaded")
 		}
 		s.Sorted()
 	}

@@ -1,5 +1,5 @@
-// Package leaderkill is the load scenario of leaders that die while a release goes to the edge hosts: at each transition of a rollout,
-// and of a node's turn in it, the leader's process is killed. What counts is that the rollout goes on as if nothing had been.
+// Package leaderkill is the load scenario that kills the leader during rollouts, once at each transition of the rollout
+// and of a node update. Every rollout must finish as it would have without the failure.
 package leaderkill
 
 import (
@@ -21,71 +21,71 @@ import (
 // Name is the scenario's name.
 const Name = "leaderkill"
 
-// About is the scenario in a line.
-const About = "rollouts whose leader is killed at each of their transitions: whether all end as they should, and how much later"
+// About is a one-line description of the scenario.
+const About = "rollout outcome and delay when the leader is killed at each transition"
 
-// Parts names the parts in the order in which they run: the transitions.
-var Parts = names()
+// Parts lists the transitions in execution order.
+var Parts = transitionNames()
 
 const (
 	members, nodes = 3, 3
-	// limit bounds a rollout.
-	limit = 3 * time.Minute
+	// rolloutTimeout limits one rollout.
+	rolloutTimeout = 3 * time.Minute
 )
 
-// Policies have each node alone in a wave. The one for a release that is bad watches the canary until its worker has crashed.
+// Under goodPolicy each node is in a separate wave. badPolicy bakes the canary long enough for its worker to crash.
 var (
-	good = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 2}, {Nodes: 2, Bake: 1}, {Percent: 100, Bake: 1}}, MaxUnavailable: 1, Probation: 1, HoldTimeout: 120}
-	bad  = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 30}, {Percent: 100, Bake: 1}}, MaxUnavailable: 1, Probation: 1, HoldTimeout: 120}
+	goodPolicy = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 2}, {Nodes: 2, Bake: 1}, {Percent: 100, Bake: 1}}, MaxUnavailable: 1, Probation: 1, HoldTimeout: 120}
+	badPolicy  = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 30}, {Percent: 100, Bake: 1}}, MaxUnavailable: 1, Probation: 1, HoldTimeout: 120}
 )
 
-// transition is when the leader is killed: as soon as at holds, which says that the rollout is there or beyond. Some last for one entry of
-// the log.
+// transition is a point at which the leader is killed. reached reports whether the rollout is at or past it; some
+// states last for only one log entry.
 type transition struct {
 	name string
-	// short: it is part of a short run, too.
+	// short includes the transition in short runs.
 	short bool
-	// bad: the release is, and the rollout goes back.
-	bad bool
-	at  func(r fleet.NodeRollout) bool
+	// bad uses a defective release, which is rolled back.
+	bad     bool
+	reached func(r fleet.NodeRollout) bool
 }
 
 var transitions = []transition{
 	{"started", false, false, started},
 	{"canary", false, false, wave(0, false)},
-	{"assigned", false, false, turn(0, fleet.NodeUpdateAssigned, false)},
-	{"staged", false, false, turn(0, fleet.NodeUpdateStaged, false)},
-	{"leased", true, false, turn(0, fleet.NodeUpdateLeased, false)},
-	{"switching", false, false, turn(0, fleet.NodeUpdateSwitching, false)},
-	{"probation", false, false, turn(0, fleet.NodeUpdateProbation, false)},
+	{"assigned", false, false, nodeUpdate(0, fleet.NodeUpdateAssigned, false)},
+	{"staged", false, false, nodeUpdate(0, fleet.NodeUpdateStaged, false)},
+	{"leased", true, false, nodeUpdate(0, fleet.NodeUpdateLeased, false)},
+	{"switching", false, false, nodeUpdate(0, fleet.NodeUpdateSwitching, false)},
+	{"probation", false, false, nodeUpdate(0, fleet.NodeUpdateProbation, false)},
 	{"bake", false, false, wave(0, true)},
 	{"wave-2", false, false, wave(1, false)},
-	{"committed", true, false, turn(1, fleet.NodeUpdateCommitted, false)},
+	{"committed", true, false, nodeUpdate(1, fleet.NodeUpdateCommitted, false)},
 	{"wave-3", false, false, wave(2, false)},
 	{"last-bake", false, false, wave(2, true)},
-	{paused, false, false, in(fleet.NodeRolloutPaused)},
-	{frozen, false, false, in(fleet.NodeRolloutFrozen)},
-	{"halted", false, true, in(fleet.NodeRolloutHalted, fleet.NodeRolloutRollingBack)},
-	{"back-leased", true, true, turn(0, fleet.NodeUpdateLeased, true)},
-	{"back-switching", false, true, turn(0, fleet.NodeUpdateSwitching, true)},
-	{"back-probation", false, true, turn(0, fleet.NodeUpdateProbation, true)},
+	{paused, false, false, inState(fleet.NodeRolloutPaused)},
+	{frozen, false, false, inState(fleet.NodeRolloutFrozen)},
+	{"halted", false, true, inState(fleet.NodeRolloutHalted, fleet.NodeRolloutRollingBack)},
+	{"back-leased", true, true, nodeUpdate(0, fleet.NodeUpdateLeased, true)},
+	{"back-switching", false, true, nodeUpdate(0, fleet.NodeUpdateSwitching, true)},
+	{"back-probation", false, true, nodeUpdate(0, fleet.NodeUpdateProbation, true)},
 }
 
-func names() (out []string) {
+func transitionNames() (out []string) {
 	for _, t := range transitions {
 		out = append(out, t.name)
 	}
 	return out
 }
 
-// The transitions that need people.
+// Transitions that require an operator action.
 const paused, frozen = "paused", "frozen"
 
-func in(states ...fleet.NodeRolloutState) func(fleet.NodeRollout) bool {
+func inState(states ...fleet.NodeRolloutState) func(fleet.NodeRollout) bool {
 	return func(r fleet.NodeRollout) bool { return slices.Contains(states, r.State) }
 }
 
-// started always holds.
+// started is reached immediately.
 func started(fleet.NodeRollout) bool { return true }
 
 func wave(n int, baking bool) func(fleet.NodeRollout) bool {
@@ -94,46 +94,47 @@ func wave(n int, baking bool) func(fleet.NodeRollout) bool {
 	}
 }
 
-// way is that of a turn that ends well; states may be left out when reports go missing.
-var way = []fleet.NodeUpdateState{fleet.NodeUpdateAssigned, fleet.NodeUpdateStaged, fleet.NodeUpdateLeased, fleet.NodeUpdateSwitching, fleet.NodeUpdateProbation, fleet.NodeUpdateCommitted}
+// updateStates lists the states of a successful node update in order. States can be skipped when reports are lost.
+var updateStates = []fleet.NodeUpdateState{fleet.NodeUpdateAssigned, fleet.NodeUpdateStaged, fleet.NodeUpdateLeased, fleet.NodeUpdateSwitching, fleet.NodeUpdateProbation, fleet.NodeUpdateCommitted}
 
-func turn(wave int, s fleet.NodeUpdateState, back bool) func(fleet.NodeRollout) bool {
+func nodeUpdate(wave int, s fleet.NodeUpdateState, rollback bool) func(fleet.NodeRollout) bool {
 	return func(r fleet.NodeRollout) bool {
 		return slices.ContainsFunc(r.Updates, func(t fleet.NodeUpdate) bool {
-			return t.Wave == wave && t.RollingBack == back && slices.Index(way, t.State) >= slices.Index(way, s)
+			return t.Wave == wave && t.RollingBack == rollback && slices.Index(updateStates, t.State) >= slices.Index(updateStates, s)
 		})
 	}
 }
 
-// proof is what was counted.
-type proof struct {
+// run holds the state and results of one run of the scenario.
+type run struct {
 	env      *harness.Env
 	fleet    *harness.Fleet
 	releases int
-	// usual is how long rollouts take from a transition to their end when their leader lives.
-	usual map[string]harness.Samples
-	// killed rollouts lost their leaders, and well of them ended as they should; wrong says what others did.
-	killed, well int
-	wrong        string
-	late         []delay
-	// twice counts switches beyond a node's first, atOnce nodes.
-	twice, atOnce int
+	// baseline holds the time from each transition to the end of a rollout when the leader is not killed.
+	baseline map[string]harness.Samples
+	// killed counts rollouts that lost their leader, and correct those that had the expected outcome. failures
+	// describes the others.
+	killed, correct int
+	failures        string
+	delays          []delay
+	// duplicates counts repeated switches of a node. maxConcurrent is the peak number of nodes switching at once.
+	duplicates, maxConcurrent int
 }
 
-// delay is how much later a rollout ended whose leader was killed.
+// delay is how much later a rollout finished because the leader was killed at a transition.
 type delay struct {
-	by time.Duration
-	at string
+	extra      time.Duration
+	transition string
 }
 
-// Run measures.
+// Run runs the scenario and adds its checks to rep.
 func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	f, err := e.StartFleet(ctx, "fleet", harness.FleetOptions{Members: members, Nodes: nodes, Releases: true})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
-	p := &proof{env: e, fleet: f, usual: map[string]harness.Samples{}}
+	p := &run{env: e, fleet: f, baseline: map[string]harness.Samples{}}
 	var wanted []transition
 	for _, t := range transitions {
 		if len(e.Only) > 0 && e.Wants(t.name) || len(e.Only) == 0 && (t.short || !e.Short && !e.Smoke) {
@@ -145,59 +146,60 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 			continue
 		}
 		for range harness.Pick(e, 3, 1, 1) {
-			if err := p.live(ctx, bad); err != nil {
+			if err := p.measureBaseline(ctx, bad); err != nil {
 				return err
 			}
 		}
 	}
 	for _, t := range wanted {
-		if err := p.kill(ctx, t); err != nil {
+		if err := p.measureKill(ctx, t); err != nil {
 			return err
 		}
 	}
-	p.tell(rep, len(wanted))
+	p.addChecks(rep, len(wanted))
 	return nil
 }
 
-// tell adds the checks.
-func (p *proof) tell(rep *report.Report, wanted int) {
-	rep.Add("leaders killed", float64(p.killed), "", report.AtLeast(float64(wanted)), "each at another transition")
-	rep.Add("rollouts that ended as they should", 100*float64(p.well)/float64(max(p.killed, 1)), "%", report.AtLeast(100), "good releases on all nodes, bad ones on none"+p.wrong)
-	rep.Add("nodes that switched twice", float64(p.twice), "", report.AtMost(0), "workers started for a rollout, by the hosts' own logs")
-	rep.Add("nodes that switched at one time", float64(p.atOnce), "", report.AtMost(float64(good.MaxUnavailable)), "at most, from the order to switch until the release was kept, by the hosts' own logs")
-	const name = "rollout later by a kill"
-	if len(p.late) == 0 {
-		rep.Fail(name, "s", "no transition was seen both with and without a kill")
+// addChecks adds the results to rep.
+func (p *run) addChecks(rep *report.Report, wanted int) {
+	rep.Add("leaders killed", float64(p.killed), "", report.AtLeast(float64(wanted)), "one per transition")
+	rep.Add("rollouts with the expected outcome", 100*float64(p.correct)/float64(max(p.killed, 1)), "%", report.AtLeast(100), "good releases reach all nodes, bad releases are rolled back"+p.failures)
+	rep.Add("nodes that switched twice", float64(p.duplicates), "", report.AtMost(0), "workers started per rollout, from the supervisor logs")
+	rep.Add("nodes switching concurrently", float64(p.maxConcurrent), "", report.AtMost(float64(goodPolicy.MaxUnavailable)), "peak, from the switch assignment until the release was committed, from the supervisor logs")
+	const name = "rollout delay from a leader kill"
+	if len(p.delays) == 0 {
+		rep.Fail(name, "s", "no transition was observed both with and without a kill")
 		return
 	}
-	slices.SortFunc(p.late, func(a, b delay) int { return cmp.Compare(a.by, b.by) })
-	worst := p.late[len(p.late)-1]
-	rep.Add(name, worst.by.Seconds(), "s", report.AtMost(5), fmt.Sprintf("at worst, at %s; median %.1f s of %d; from the kill to the end, less the same way with a leader that lives", worst.at, p.late[len(p.late)/2].by.Seconds(), len(p.late)))
+	slices.SortFunc(p.delays, func(a, b delay) int { return cmp.Compare(a.extra, b.extra) })
+	worst := p.delays[len(p.delays)-1]
+	rep.Add(name, worst.extra.Seconds(), "s", report.AtMost(5), fmt.Sprintf("worst case, at %s; median %.1f s of %d; time from the kill to the end, minus the same without a kill", worst.transition, p.delays[len(p.delays)/2].extra.Seconds(), len(p.delays)))
 }
 
-// live learns how long rollouts take whose leaders live.
-func (p *proof) live(ctx context.Context, bad bool) error {
-	seen, end, err := p.roll(ctx, transition{name: "no kill", bad: bad, at: func(fleet.NodeRollout) bool { return false }})
+// measureBaseline runs a rollout without killing the leader and records its timings.
+func (p *run) measureBaseline(ctx context.Context, bad bool) error {
+	seen, end, err := p.roll(ctx, transition{name: "no kill", bad: bad, reached: func(fleet.NodeRollout) bool { return false }})
 	for name, at := range seen {
-		p.usual[name] = append(p.usual[name], end.Sub(at)).Sorted()
+		p.baseline[name] = append(p.baseline[name], end.Sub(at)).Sorted()
 	}
 	return err
 }
 
-// kill has a rollout lose its leader at a transition.
-func (p *proof) kill(ctx context.Context, t transition) error {
+// measureKill runs a rollout and kills the leader at transition t.
+func (p *run) measureKill(ctx context.Context, t transition) error {
 	seen, end, err := p.roll(ctx, t)
 	if err != nil {
 		return err
 	}
-	if at, ok := seen[t.name]; ok && len(p.usual[t.name]) > 0 {
-		p.late = append(p.late, delay{end.Sub(at) - p.usual[t.name].Quantile(0.5), t.name})
+	if at, ok := seen[t.name]; ok && len(p.baseline[t.name]) > 0 {
+		p.delays = append(p.delays, delay{end.Sub(at) - p.baseline[t.name].Quantile(0.5), t.name})
 	}
 	return nil
 }
 
-// roll has a release go to the nodes, and kills the leader at the transition. It returns when transitions were first seen, and the end.
-func (p *proof) roll(ctx context.Context, t transition) (seen map[string]time.Time, end time.Time, err error) {
+// roll rolls out a release and kills the leader at transition t. It returns when each transition was first observed and
+// when the rollout ended.
+func (p *run) roll(ctx context.Context, t transition) (seen map[string]time.Time, end time.Time, err error) {
 	f, want := p.fleet, fleet.NodeRolloutSucceeded
 	if t.bad {
 		want = fleet.NodeRolloutRolledBack
@@ -211,49 +213,50 @@ func (p *proof) roll(ctx context.Context, t transition) (seen map[string]time.Ti
 		return nil, end, err
 	}
 	seen = map[string]time.Time{}
-	killed, held, began := false, false, time.Now()
+	killed, triggered, start := false, false, time.Now()
 	var failed error
-	r, err := f.Releases.Roll(ctx, version, limit, func(r fleet.NodeRollout) {
+	r, err := f.Releases.Roll(ctx, version, rolloutTimeout, func(r fleet.NodeRollout) {
 		for _, o := range transitions {
-			if _, ok := seen[o.name]; !ok && o.bad == t.bad && o.at(r) {
+			if _, ok := seen[o.name]; !ok && o.bad == t.bad && o.reached(r) {
 				seen[o.name] = time.Now()
 			}
 		}
-		if !killed && t.at(r) {
+		if !killed && t.reached(r) {
 			killed = true
 			leader.Kill()
 			failed = errors.Join(failed, leader.Launch())
 		}
 		switch {
-		case !held && r.State == fleet.NodeRolloutActive:
-			held, failed = true, errors.Join(failed, p.hold(ctx, t, r))
+		case !triggered && r.State == fleet.NodeRolloutActive:
+			triggered, failed = true, errors.Join(failed, p.trigger(ctx, t, r))
 		case t.name == paused && r.State == fleet.NodeRolloutPaused:
-			_ = p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "resume"}) // again and again, until there is a leader
+			// retried on every poll until there is a leader
+			_ = p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "resume"})
 		}
 	}, f.Members.Others(leader)...)
 	end = time.Now()
 	if err != nil && !errors.Is(err, fleet.ErrTimeout) || failed != nil {
 		return nil, end, errors.Join(err, failed)
 	}
-	p.env.Logf("release %s, %s: %s after %.1f s, leader killed: %t", version, t.name, r.State, end.Sub(began).Seconds(), killed)
-	right, err := p.count(began, version, t.bad)
+	p.env.Logf("release %s, %s: %s after %.1f s, leader killed: %t", version, t.name, r.State, end.Sub(start).Seconds(), killed)
+	asExpected, err := p.checkSwitches(start, version, t.bad)
 	if err != nil {
 		return nil, end, err
 	}
-	if right = right && r.State == want; !right {
-		p.wrong += fmt.Sprintf("; %s at %s is %s: %s", version, t.name, r.State, r.Detail)
+	if asExpected = asExpected && r.State == want; !asExpected {
+		p.failures += fmt.Sprintf("; %s at %s is %s: %s", version, t.name, r.State, r.Detail)
 	}
 	if killed {
 		p.killed++
 	}
-	if killed && right {
-		p.well++
+	if killed && asExpected {
+		p.correct++
 	}
 	return seen, end, errors.Join(leader.WaitReady(ctx), f.Members.WaitCaughtUp(ctx))
 }
 
-// hold brings a transition about that needs people.
-func (p *proof) hold(ctx context.Context, t transition, r fleet.NodeRollout) error {
+// trigger performs the operator action that transition t requires, if any.
+func (p *run) trigger(ctx context.Context, t transition, r fleet.NodeRollout) error {
 	switch t.name {
 	case paused:
 		return p.post(ctx, "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "pause"})
@@ -263,7 +266,7 @@ func (p *proof) hold(ctx context.Context, t transition, r fleet.NodeRollout) err
 	return nil
 }
 
-func (p *proof) post(ctx context.Context, path string, body any) error {
+func (p *run) post(ctx context.Context, path string, body any) error {
 	cl, err := p.fleet.Members.Client()
 	if err != nil {
 		return err
@@ -273,45 +276,45 @@ func (p *proof) post(ctx context.Context, path string, body any) error {
 }
 
 // release publishes the next release.
-func (p *proof) release(ctx context.Context, isBad bool) (version string, err error) {
-	policy, wrong := good, releaser.None
+func (p *run) release(ctx context.Context, isBad bool) (version string, err error) {
+	policy, defect := goodPolicy, releaser.None
 	if isBad {
-		policy, wrong = bad, releaser.CrashLater
+		policy, defect = badPolicy, releaser.CrashLater
 	}
 	if err := p.fleet.Releases.SetPolicy(ctx, policy); err != nil {
 		return "", err
 	}
 	p.releases++
 	version = fmt.Sprintf("1.0.%d", p.releases)
-	return version, p.fleet.Releases.Release(ctx, version, wrong)
+	return version, p.fleet.Releases.Release(ctx, version, defect)
 }
 
-// count looks at what the hosts did since the rollout began, and reports whether as many took the release as should: all, or the
-// canary if it is bad.
-func (p *proof) count(began time.Time, version string, bad bool) (bool, error) {
+// checkSwitches counts the nodes' switches since start. It reports whether the expected nodes took the release: all of
+// them, or only the canary if the release is bad.
+func (p *run) checkSwitches(start time.Time, version string, bad bool) (bool, error) {
 	var all []harness.Switch
-	took := 0
+	switched := 0
 	for _, n := range p.fleet.Nodes {
 		done, err := n.Switches()
 		if err != nil {
 			return false, err
 		}
-		done = slices.DeleteFunc(done, func(s harness.Switch) bool { return s.Assigned.Before(began) })
+		done = slices.DeleteFunc(done, func(s harness.Switch) bool { return s.Assigned.Before(start) })
 		times := map[string]int{}
 		for _, s := range done {
 			times[s.Release]++
 		}
 		for _, n := range times {
-			p.twice += n - 1
+			p.duplicates += n - 1
 		}
 		if times[version] > 0 {
-			took++
+			switched++
 		}
 		all = append(all, done...)
 	}
-	p.atOnce = max(p.atOnce, harness.MaxConcurrent(all))
+	p.maxConcurrent = max(p.maxConcurrent, harness.MaxConcurrent(all))
 	if bad {
-		return took == 1, nil
+		return switched == 1, nil
 	}
-	return took == nodes, nil
+	return switched == nodes, nil
 }

@@ -1,7 +1,5 @@
-// Package log is a member of a bare replicated log: package consensus with a state machine that keeps nothing, in a
-// process of its own, told what to do by its standard input.
-//
-// It exists to measure the log without the control plane on top. It ends with its input.
+// Package log runs a member of a bare replicated log: package consensus with a no-op FSM, in a separate process that
+// reads commands from standard input. It measures the log without the control plane on top.
 package log
 
 import (
@@ -24,20 +22,20 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Op is what a member is asked to do.
+// Op is an operation that a member performs.
 type Op string
 
-// The operations.
+// Operations.
 const (
-	// OpBootstrap makes the member a cluster of one and waits until it leads.
+	// OpBootstrap bootstraps a single-member cluster and waits for leadership.
 	OpBootstrap Op = "bootstrap"
 	// OpAdd adds a voter and waits until it has caught up.
 	OpAdd Op = "add"
-	// OpLoad proposes entries and counts.
+	// OpLoad proposes entries and measures throughput and latency.
 	OpLoad Op = "load"
 )
 
-// Request is one line of the input.
+// Request is one line of input.
 type Request struct {
 	Op      Op            `json:"op"`
 	Member  string        `json:"member,omitempty"`
@@ -48,8 +46,8 @@ type Request struct {
 	For     time.Duration `json:"for,omitempty"`
 }
 
-// Answer is one line of the output.
-type Answer struct {
+// Response is one line of output.
+type Response struct {
 	Count   int           `json:"count"`
 	Errors  int           `json:"errors"`
 	Seconds float64       `json:"seconds"`
@@ -59,30 +57,30 @@ type Answer struct {
 	Error   string        `json:"error,omitempty"`
 }
 
-// Options configure a member; all are needed.
+// Options configures a member. All fields are required.
 type Options struct {
 	Dir, Member, Bind string
 	CA, Cert, Key     string
 }
 
-// opLimit bounds a request but for the time of a load.
-const opLimit = 20 * time.Second
+// opTimeout limits a request, in addition to the duration of its load.
+const opTimeout = 20 * time.Second
 
-// Run runs a member until in ends or ctx does.
+// Run runs a member until in reaches EOF or ctx is canceled.
 func Run(ctx context.Context, o Options, in io.Reader, out io.Writer) error {
 	server, client, err := o.tls()
 	if err != nil {
 		return err
 	}
-	n, err := consensus.Open(consensus.Options{ //nolint:contextcheck // a member lives longer than its start
-		Dir: o.Dir, Member: fleet.MemberID(o.Member), Bind: o.Bind, ServerTLS: server, ClientTLS: client, FSM: nothing{}, Telemetry: observability.Discard(),
+	n, err := consensus.Open(consensus.Options{ //nolint:contextcheck // the Raft node outlives the context
+		Dir: o.Dir, Member: fleet.MemberID(o.Member), Bind: o.Bind, ServerTLS: server, ClientTLS: client, FSM: noopFSM{}, Telemetry: observability.Discard(),
 	})
 	if err != nil {
 		return err
 	}
 	end := context.AfterFunc(ctx, func() {
 		if f, ok := in.(*os.File); ok {
-			_ = f.Close() // ends the loop below
+			_ = f.Close() // unblocks the loop below
 		}
 	})
 	defer end()
@@ -103,7 +101,7 @@ func Run(ctx context.Context, o Options, in io.Reader, out io.Writer) error {
 	if errors.Is(err, io.EOF) || ctx.Err() != nil {
 		err = nil
 	}
-	stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), opLimit)
+	stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), opTimeout)
 	defer cancel()
 	return errors.Join(err, n.Close(stop))
 }
@@ -111,7 +109,7 @@ func Run(ctx context.Context, o Options, in io.Reader, out io.Writer) error {
 func (o Options) tls() (server, client *tls.Config, err error) {
 	ca, err := os.ReadFile(o.CA)
 	if err != nil {
-		return nil, nil, fmt.Errorf("read authority: %w", err)
+		return nil, nil, fmt.Errorf("read CA certificate: %w", err)
 	}
 	pair, err := tls.LoadX509KeyPair(o.Cert, o.Key)
 	if err != nil {
@@ -119,61 +117,61 @@ func (o Options) tls() (server, client *tls.Config, err error) {
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(ca) {
-		return nil, nil, fleet.Invalid("ca", "%s holds no certificate", o.CA)
+		return nil, nil, fleet.Invalid("ca", "no certificates found in %s", o.CA)
 	}
 	certs := []tls.Certificate{pair}
 	return &tls.Config{MinVersion: tls.VersionTLS13, Certificates: certs, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: pool},
 		&tls.Config{MinVersion: tls.VersionTLS13, Certificates: certs, RootCAs: pool, ServerName: "localhost"}, nil
 }
 
-func do(ctx context.Context, n *consensus.Node, q Request) (Answer, error) {
-	limited, cancel := context.WithTimeout(ctx, opLimit+q.Warm+q.For)
+func do(ctx context.Context, n *consensus.Node, q Request) (Response, error) {
+	opCtx, cancel := context.WithTimeout(ctx, opTimeout+q.Warm+q.For)
 	defer cancel()
 	switch q.Op {
 	case OpBootstrap:
 		if err := n.Bootstrap(); err != nil {
-			return Answer{}, err
+			return Response{}, err
 		}
-		return Answer{}, harness.Until(limited, opLimit, 10*time.Millisecond, n.Barrier)
+		return Response{}, harness.Until(opCtx, opTimeout, 10*time.Millisecond, n.Barrier)
 	case OpAdd:
-		if err := n.AddVoter(limited, fleet.MemberID(q.Member), q.Address); err != nil {
-			return Answer{}, err
+		if err := n.AddVoter(opCtx, fleet.MemberID(q.Member), q.Address); err != nil {
+			return Response{}, err
 		}
-		return Answer{}, n.Barrier(limited)
+		return Response{}, n.Barrier(opCtx)
 	case OpLoad:
-		return load(limited, n, q)
+		return load(opCtx, n, q)
 	}
-	return Answer{}, fleet.Invalid("op", "%q is not an operation", q.Op)
+	return Response{}, fleet.Invalid("op", "unknown operation %q", q.Op)
 }
 
-func load(ctx context.Context, n *consensus.Node, q Request) (Answer, error) {
+func load(ctx context.Context, n *consensus.Node, q Request) (Response, error) {
 	entry := make([]byte, q.Bytes)
 	_, _ = rand.Read(entry) // never fails (crypto/rand)
 	out, err := harness.Load{Workers: q.Workers, Warm: q.Warm, For: q.For, Do: func(ctx context.Context, _, _ int) error {
 		_, _, err := n.Apply(ctx, entry)
 		return err
 	}}.Run(ctx)
-	a := Answer{Count: out.Count, Errors: out.Errors, Seconds: out.Seconds, P50: out.Latencies.Quantile(0.5), P99: out.Latencies.Quantile(0.99), Max: out.Latencies.Max()}
+	a := Response{Count: out.Count, Errors: out.Errors, Seconds: out.Seconds, P50: out.Latencies.Quantile(0.5), P99: out.Latencies.Quantile(0.99), Max: out.Latencies.Max()}
 	if err == nil {
 		err = out.FirstError
 	}
 	return a, err
 }
 
-// nothing is a state machine that keeps nothing.
-type nothing struct{}
+// noopFSM is an FSM without state.
+type noopFSM struct{}
 
 // Apply implements raft.FSM.
-func (nothing) Apply(*raft.Log) any { return nil }
+func (noopFSM) Apply(*raft.Log) any { return nil }
 
 // Snapshot implements raft.FSM.
-func (nothing) Snapshot() (raft.FSMSnapshot, error) { return nothing{}, nil }
+func (noopFSM) Snapshot() (raft.FSMSnapshot, error) { return noopFSM{}, nil }
 
 // Restore implements raft.FSM.
-func (nothing) Restore(r io.ReadCloser) error { return r.Close() }
+func (noopFSM) Restore(r io.ReadCloser) error { return r.Close() }
 
 // Persist implements raft.FSMSnapshot.
-func (nothing) Persist(sink raft.SnapshotSink) error { return sink.Close() }
+func (noopFSM) Persist(sink raft.SnapshotSink) error { return sink.Close() }
 
 // Release implements raft.FSMSnapshot.
-func (nothing) Release() {}
+func (noopFSM) Release() {}

@@ -92,7 +92,7 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 	})
 }
 
-// runBaseline runs the block parts with the baseline's programs, if there are any. It returns the peak memory per part.
+// runBaseline runs the block parts with the baseline binaries, if configured. It returns the peak memory per part.
 func runBaseline(ctx context.Context, e *harness.Env, rep *report.Report) (map[string]float64, error) {
 	peaks := map[string]float64{}
 	if e.Baseline == "" {
@@ -169,7 +169,7 @@ func addRates(rep *report.Report, name string, t *traffic) {
 
 // awaitCounts polls the host API until the host's counts satisfy done or reportTimeout passes, and returns the last counts.
 func (t *testbed) awaitCounts(ctx context.Context, c harness.Customer, done func(fleet.Uninspected) bool) (counts fleet.Uninspected, err error) {
-	for began := time.Now(); ; harness.Pause(ctx, 200*time.Millisecond) {
+	for start := time.Now(); ; harness.Pause(ctx, 200*time.Millisecond) {
 		host, err := client.Get[client.HostView](ctx, t.Client, fmt.Sprintf("/v1/tenants/%s/hosts/%s", c.Tenant, c.Host), nil)
 		if err != nil {
 			return counts, fmt.Errorf("read host %s: %w", c.Host, err)
@@ -177,7 +177,7 @@ func (t *testbed) awaitCounts(ctx context.Context, c harness.Customer, done func
 		if host.Uninspected != nil {
 			counts = host.Uninspected.Uninspected
 		}
-		if done(counts) || time.Since(began) > reportTimeout {
+		if done(counts) || time.Since(start) > reportTimeout {
 			return counts, nil
 		}
 	}

@@ -44,9 +44,9 @@ func orders() []byte {
 
 // tally collects the responses to one kind of request. Read it only after all requests have ended.
 type tally struct {
-	mu       sync.Mutex
-	statuses map[int]int
-	took     harness.Samples
+	mu        sync.Mutex
+	statuses  map[int]int
+	latencies harness.Samples
 	// noRetryAfter counts the 429 and 503 responses without a Retry-After header.
 	noRetryAfter int
 	firstErr     error
@@ -54,7 +54,7 @@ type tally struct {
 
 // send sends one request, a POST if it has a body, and records the result.
 func (t *tally) send(ctx context.Context, c *http.Client, url string, body []byte) {
-	began := time.Now()
+	start := time.Now()
 	status, header, err := roundTrip(ctx, c, url, body)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -62,7 +62,7 @@ func (t *tally) send(ctx context.Context, c *http.Client, url string, body []byt
 		t.statuses = map[int]int{}
 	}
 	t.statuses[status]++
-	t.took = append(t.took, time.Since(began))
+	t.latencies = append(t.latencies, time.Since(start))
 	if t.firstErr == nil {
 		t.firstErr = err
 	}
@@ -89,9 +89,9 @@ func roundTrip(ctx context.Context, c *http.Client, url string, body []byte) (in
 	return res.StatusCode, res.Header, nil
 }
 
-func (t *tally) total() int      { return len(t.took) }
+func (t *tally) total() int      { return len(t.latencies) }
 func (t *tally) passed() int     { return t.statuses[http.StatusOK] }
-func (t *tally) median() float64 { return harness.Millis(t.took.Sorted().Quantile(0.5)) }
+func (t *tally) median() float64 { return harness.Millis(t.latencies.Sorted().Quantile(0.5)) }
 
 func (t *tally) rejected() int {
 	return t.statuses[http.StatusTooManyRequests] + t.statuses[http.StatusServiceUnavailable]
@@ -132,12 +132,12 @@ type traffic struct {
 // sendTraffic runs the heavy connections against a, and the light clients against a and b, for one period.
 func sendTraffic(ctx context.Context, a, b visitors.Site, connections int, period time.Duration) *traffic {
 	var wg sync.WaitGroup
-	t, began, body := &traffic{}, time.Now(), orders()
+	t, start, body := &traffic{}, time.Now(), orders()
 	for i := range connections {
 		c := clientFrom(a, i%heavyAddresses)
 		defer c.CloseIdleConnections()
 		wg.Go(func() {
-			for time.Since(began) < period && ctx.Err() == nil {
+			for time.Since(start) < period && ctx.Err() == nil {
 				t.heavy.send(ctx, c, "https://"+a.Host+"/orders", body)
 			}
 		})
@@ -157,12 +157,12 @@ func sendTraffic(ctx context.Context, a, b visitors.Site, connections int, perio
 		// An open loop: a slow response does not delay the next request.
 		wg.Go(func() {
 			for at := light.interval; at <= period && ctx.Err() == nil; at += light.interval {
-				harness.Pause(ctx, time.Until(began.Add(at)))
+				harness.Pause(ctx, time.Until(start.Add(at)))
 				wg.Go(func() { light.tally.send(ctx, c, "https://"+light.site.Host+light.path, nil) })
 			}
 		})
 	}
 	wg.Wait()
-	t.seconds = time.Since(began).Seconds()
+	t.seconds = time.Since(start).Seconds()
 	return t
 }

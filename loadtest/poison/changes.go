@@ -15,56 +15,57 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/visitors"
 )
 
-// changes tries what is wrong with rules, configurations, kill switches and managed rules.
+// changes tests bad rules, configurations, kill switches and managed rules.
 type changes struct {
 	env   *harness.Env
 	rep   *report.Report
 	fleet *harness.Fleet
-	// others are the visitors of another tenant.
-	others *visitors.Crowd
+	// others is the traffic of an unrelated tenant.
+	others *visitors.Generator
 }
 
-// change is something bad that somebody wants the nodes to run.
+// change is one kind of bad change, with the ways in which it is attempted.
 type change struct {
 	part string
-	// refused are attempts that must fail before any node hears of them.
-	refused []attempt
-	// passed gets as far as the nodes.
-	passed []passed
-	// everybody says that it is about all tenants: on the canary, others' requests fail too.
-	everybody bool
+	// rejected lists attempts that validation must reject before they reach a node.
+	rejected []attempt
+	// accepted lists attempts that reach the nodes.
+	accepted []acceptedChange
+	// allTenants means that the change applies to every tenant, so other tenants' requests also fail on the canary.
+	allTenants bool
 }
 
-// attempt is one way to get it to the nodes, and who is to refuse it.
+// attempt is a submission that the named validator must reject.
 type attempt struct {
-	by string
-	do func(ctx context.Context) error
+	validator string
+	do        func(ctx context.Context) error
 }
 
-// passed is a change that validation lets through: nobody can know that it is bad, or a member did not look.
-type passed struct {
-	name string
-	do   func(ctx context.Context) error
-	see  func(ctx context.Context) (sight, error)
-	// mend takes out of what is wanted what the nodes did not take; optional.
-	mend func(ctx context.Context) error
+// acceptedChange is a change that passes validation, either because it is valid or because validation was bypassed.
+type acceptedChange struct {
+	name   string
+	do     func(ctx context.Context) error
+	status func(ctx context.Context) (changeStatus, error)
+	// fix optionally removes the bad change from the desired state.
+	fix func(ctx context.Context) error
 }
 
-// sight is where a change stands.
-type sight struct {
-	// nodes were given it.
+// changeStatus is the progress of a change.
+type changeStatus struct {
+	// nodes lists the nodes that received the change.
 	nodes []fleet.NodeID
-	// over: it is tried no more. Stopped is why; without a reason every node has it.
-	over    bool
-	stopped string
+	// done means that the change is no longer in progress. stopReason is empty if it reached every node.
+	done       bool
+	stopReason string
 }
 
 const (
-	// changeLimit bounds a change, until it is undone.
-	changeLimit = 2 * time.Minute
-	// calm is for how long all nodes must run the same before it counts as undone; it is part of the time.
-	calm = time.Second
-	look = 50 * time.Millisecond
+	// changeTimeout limits a change, including its rollback.
+	changeTimeout = 2 * time.Minute
+	// stableFor is how long all nodes must agree before a change counts as rolled back. It is included in the measured
+	// time.
+	stableFor    = time.Second
+	pollInterval = 50 * time.Millisecond
 )
 
 func (c *changes) run(ctx context.Context) error {
@@ -73,82 +74,82 @@ func (c *changes) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		site.Only, site.Apart = []string{visitors.KeepAlive, visitors.Close, visitors.HTTP2}, true
-		defer visitors.Visit(ctx, site).Leave()
+		site.Only, site.RandomSource = []string{visitors.KeepAlive, visitors.Close, visitors.HTTP2}, true
+		defer visitors.Start(ctx, site).Stop()
 	}
 	all, err := c.corpus()
 	if err != nil {
 		return err
 	}
-	for _, one := range all {
-		if !c.env.Wants(one.part) {
+	for _, ch := range all {
+		if !c.env.Wants(ch.part) {
 			continue
 		}
-		c.env.Logf("%s", one.part)
-		if err := c.try(ctx, one); err != nil {
-			return fmt.Errorf("%s: %w", one.part, err)
+		c.env.Logf("%s", ch.part)
+		if err := c.try(ctx, ch); err != nil {
+			return fmt.Errorf("%s: %w", ch.part, err)
 		}
 	}
 	return nil
 }
 
-// try makes a change in every way and adds the checks.
-func (c *changes) try(ctx context.Context, one change) error {
+// try makes all attempts of a change and adds the checks.
+func (c *changes) try(ctx context.Context, ch change) error {
 	c.others.Take()
-	if err := c.refused(ctx, one); err != nil {
+	if err := c.tryRejected(ctx, ch); err != nil {
 		return err
 	}
 	var worst outcome
-	var said []string
-	for _, p := range one.passed {
+	var notes []string
+	for _, p := range ch.accepted {
 		o, err := c.watch(ctx, p)
 		if err != nil {
 			return fmt.Errorf("%s: %w", p.name, err)
 		}
-		said = append(said, p.name+": "+o.said)
-		worst.took, worst.halted, worst.undone = max(worst.took, o.took), max(worst.halted, o.halted), max(worst.undone, o.undone)
+		notes = append(notes, p.name+": "+o.note)
+		worst.affected, worst.halted, worst.rolledBack = max(worst.affected, o.affected), max(worst.halted, o.halted), max(worst.rolledBack, o.rolledBack)
 	}
-	worst.tell(c.rep, one.part, strings.Join(said, "; "), "since it was committed")
-	failed, done := count(c.others)
+	worst.addChecks(c.rep, ch.part, strings.Join(notes, "; "), "since the commit")
+	failed, done := countRequests(c.others)
 	bound, note := report.AtMost(0), fmt.Sprintf("of %d, through all nodes", done)
-	if one.everybody {
-		bound, note = report.Bound{}, note+"; it is about all tenants of the canary"
+	if ch.allTenants {
+		bound, note = report.Bound{}, note+"; the change affects all tenants on the canary"
 	}
-	c.rep.Add(one.part+": failed requests of another tenant", float64(failed), "", bound, note)
+	c.rep.Add(ch.part+": failed requests of another tenant", float64(failed), "", bound, note)
 	return nil
 }
 
-// refused makes the attempts that must fail.
-func (c *changes) refused(ctx context.Context, one change) error {
-	if len(one.refused) == 0 {
+// tryRejected makes the attempts that must be rejected.
+func (c *changes) tryRejected(ctx context.Context, ch change) error {
+	if len(ch.rejected) == 0 {
 		return nil
 	}
-	n, said := 0, []string{}
-	for _, a := range one.refused {
+	n, notes := 0, []string{}
+	for _, a := range ch.rejected {
 		err := a.do(ctx)
 		switch {
 		case err == nil:
-			said = append(said, a.by+" takes it")
+			notes = append(notes, a.validator+" accepted it")
 		case errors.Is(err, fleet.ErrInvalid), errors.Is(err, fleet.ErrTooLarge):
 			n++
-			said = append(said, a.by+": "+err.Error())
+			notes = append(notes, a.validator+": "+err.Error())
 		default:
 			return err
 		}
 	}
-	c.rep.Add(one.part+": refused before any node", float64(n), "", report.AtLeast(float64(len(one.refused))), strings.Join(said, "; "))
+	c.rep.Add(ch.part+": rejected by validation", float64(n), "", report.AtLeast(float64(len(ch.rejected))), strings.Join(notes, "; "))
 	return nil
 }
 
-// watch makes a change and looks at the nodes until it was stopped, and all run the same again.
-func (c *changes) watch(ctx context.Context, p passed) (o outcome, err error) {
+// watch applies a change and polls until it has been stopped and all nodes agree again.
+func (c *changes) watch(ctx context.Context, p acceptedChange) (o outcome, err error) {
 	if err := p.do(ctx); err != nil {
 		return o, err
 	}
-	began, same := time.Now(), time.Time{}
+	start, agreedSince := time.Now(), time.Time{}
 	canaries := map[fleet.NodeID]bool{}
-	err = harness.Until(ctx, changeLimit, look, func(ctx context.Context) error {
-		s, err := p.see(ctx)
+	err = harness.Until(ctx, changeTimeout, pollInterval, func(ctx context.Context) error {
+		s, err := p.status(ctx)
 		if err != nil {
 			return err
 		}
@@ -157,75 +158,75 @@ func (c *changes) watch(ctx context.Context, p passed) (o outcome, err error) {
 				canaries[n] = true
 			}
 		}
-		if s.over && o.halted == 0 {
-			o.halted, o.said = time.Since(began), s.stopped
+		if s.done && o.halted == 0 {
+			o.halted, o.note = time.Since(start), s.stopReason
 		}
-		if s.over && s.stopped == "" {
+		if s.done && s.stopReason == "" {
 			return nil
 		}
-		differ, err := c.differ(ctx)
-		if err != nil || !s.over || differ != "" {
-			same = time.Time{}
-			return errors.Join(err, fleet.NewError(fleet.ErrUnavailable, "change", "it is not undone: over %t, %s", s.over, differ))
+		diff, err := c.divergence(ctx)
+		if err != nil || !s.done || diff != "" {
+			agreedSince = time.Time{}
+			return errors.Join(err, fleet.NewError(fleet.ErrUnavailable, "change", "not rolled back yet: done %t, %s", s.done, diff))
 		}
-		if same.IsZero() {
-			same = time.Now()
+		if agreedSince.IsZero() {
+			agreedSince = time.Now()
 		}
-		if time.Since(same) < calm {
-			return fleet.NewError(fleet.ErrUnavailable, "change", "the nodes run the same only now")
+		if time.Since(agreedSince) < stableFor {
+			return fleet.NewError(fleet.ErrUnavailable, "change", "the nodes have only just converged")
 		}
 		return nil
 	})
 	if err != nil {
 		return o, err
 	}
-	if o.took, o.undone = len(canaries), time.Since(began); o.said == "" {
-		o = outcome{took: nodes, halted: changeLimit, undone: changeLimit, said: "nobody stopped it, every node has it"}
+	if o.affected, o.rolledBack = len(canaries), time.Since(start); o.note == "" {
+		o = outcome{affected: nodes, halted: changeTimeout, rolledBack: changeTimeout, note: "not stopped; reached every node"}
 	}
-	if p.mend != nil {
-		err = p.mend(ctx)
+	if p.fix != nil {
+		err = p.fix(ctx)
 	}
 	return o, err
 }
 
-// differ says what nodes run that others do not, or refuse; empty when all run the same.
-func (c *changes) differ(ctx context.Context) (string, error) {
+// divergence describes a node that differs from the others or rejects a manifest. It returns "" if all nodes agree.
+func (c *changes) divergence(ctx context.Context) (string, error) {
 	all, err := client.All[fleet.Node](ctx, c.fleet.Client, "/v1/nodes", nil)
 	if err != nil {
 		return "", err
 	}
 	for _, n := range all {
 		if len(n.Observed.Rejected) > 0 {
-			return fmt.Sprintf("node %s refuses %+v", n.ID, n.Observed.Rejected), nil
+			return fmt.Sprintf("node %s rejects %+v", n.ID, n.Observed.Rejected), nil
 		}
 		for _, kind := range []fleet.ManifestKind{fleet.ManifestKillSwitch, fleet.ManifestManaged, fleet.ManifestRuleset, fleet.ManifestConfig} {
 			h, _ := n.Observed.Manifest(kind)
 			if first, _ := all[0].Observed.Manifest(kind); h.Reason != "" || h.Root != first.Root {
-				return fmt.Sprintf("node %s has another %s than node %s: %s", n.ID, kind, all[0].ID, h.Reason), nil
+				return fmt.Sprintf("node %s has a different %s than node %s: %s", n.ID, kind, all[0].ID, h.Reason), nil
 			}
 		}
 	}
 	return "", nil
 }
 
-// staged sees the changes of a tenant.
-func (c *changes) staged(t fleet.TenantID) func(ctx context.Context) (sight, error) {
-	return func(ctx context.Context) (sight, error) {
+// tenantStatus returns a function that reports the status of a tenant's change.
+func (c *changes) tenantStatus(t fleet.TenantID) func(ctx context.Context) (changeStatus, error) {
+	return func(ctx context.Context) (changeStatus, error) {
 		all, err := client.All[fleet.ChangeStatus](ctx, c.fleet.Client, "/v1/changes", nil)
 		if err != nil {
-			return sight{}, err
+			return changeStatus{}, err
 		}
 		for _, s := range all {
 			if s.Tenant == t {
-				return sight{nodes: []fleet.NodeID{s.Node}, over: s.State == fleet.RolloutStopped, stopped: s.Reason}, nil
+				return changeStatus{nodes: []fleet.NodeID{s.Node}, done: s.State == fleet.RolloutStopped, stopReason: s.Reason}, nil
 			}
 		}
-		return sight{over: true}, nil
+		return changeStatus{done: true}, nil
 	}
 }
 
-// tried sees the newest rollout.
-func (c *changes) tried(ctx context.Context) (s sight, err error) {
+// rolloutStatus reports the status of the latest rollout.
+func (c *changes) rolloutStatus(ctx context.Context) (s changeStatus, err error) {
 	all, err := client.Get[client.Page[fleet.NodeRollout]](ctx, c.fleet.Client, "/v1/rollouts", nil)
 	if err != nil || len(all.Items) == 0 {
 		return s, err
@@ -236,29 +237,29 @@ func (c *changes) tried(ctx context.Context) (s sight, err error) {
 			s.nodes = append(s.nodes, t.Node)
 		}
 	}
-	s.over, s.stopped = r.State.IsTerminal(), r.Detail
+	s.done, s.stopReason = r.State.IsTerminal(), r.Detail
 	return s, err
 }
 
-// call asks the API for a change, whatever there is now.
+// call returns a function that sends an unconditional API request.
 func (c *changes) call(method, path string, in any) func(ctx context.Context) error {
 	return func(ctx context.Context) error {
 		return c.fleet.Client.Do(ctx, method, path, nil, in, nil, client.IfMatchAny())
 	}
 }
 
-// mended makes changes that put right what a tenant wants, and waits until every node has them.
-func (c *changes) mended(t fleet.TenantID, do ...func(ctx context.Context) error) func(ctx context.Context) error {
+// fixTenant returns a function that applies the given fixes to a tenant and waits until every node has them.
+func (c *changes) fixTenant(t fleet.TenantID, do ...func(ctx context.Context) error) func(ctx context.Context) error {
 	return func(ctx context.Context) error {
 		for _, f := range do {
 			if err := f(ctx); err != nil {
 				return err
 			}
 		}
-		return harness.Until(ctx, changeLimit, look, func(ctx context.Context) error {
-			s, err := c.staged(t)(ctx)
-			if err == nil && (!s.over || s.stopped != "") {
-				err = fleet.NewError(fleet.ErrUnavailable, "change", "what %s mended is not at every node: %s", t, s.stopped)
+		return harness.Until(ctx, changeTimeout, pollInterval, func(ctx context.Context) error {
+			s, err := c.tenantStatus(t)(ctx)
+			if err == nil && (!s.done || s.stopReason != "") {
+				err = fleet.NewError(fleet.ErrUnavailable, "change", "fix of %s has not reached every node: %s", t, s.stopReason)
 			}
 			return err
 		})

@@ -18,34 +18,36 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/harness"
 )
 
-// The parts beside the defects of releases. Each is like a change that brought down a large network.
+// Parts other than the release defects. Each is modeled on a change that caused an outage at a large network.
 const (
-	// oversizedFile is a generated file that is larger than ever before.
+	// oversizedFile is a generated file that exceeds the size limit.
 	oversizedFile = "oversized-file"
-	// nullFields has nothing where something always was.
+	// nullFields has null values in required fields.
 	nullFields = "null-fields"
-	// fieldCount has another number of fields than its reader wants.
+	// fieldCount has a different number of fields than its reader expects.
 	fieldCount = "field-count"
-	// killSwitchType turns off a kind of thing that no kill switch was made for.
+	// killSwitchType is a kill switch for an unsupported kind of rule.
 	killSwitchType = "kill-switch-type"
-	// panickingConfig is a valid configuration that meets a defect which was in the program all the time.
+	// panickingConfig is a valid configuration that triggers a latent defect in the worker.
 	panickingConfig = "panicking-config"
-	// blockingRule is a customer's rule that blocks everything, blockingRelease are managed rules that do.
+	// blockingRule is a tenant rule that blocks everything. blockingRelease is a managed rules release that does the
+	// same.
 	blockingRule    = "blocking-rule"
 	blockingRelease = "blocking-release"
 )
 
 var changeParts = []string{oversizedFile, nullFields, fieldCount, killSwitchType, panickingConfig, blockingRule, blockingRelease}
 
-// customer is the tenant that makes changes which are valid.
+// customer is the tenant that makes the valid changes.
 const (
 	customer     fleet.TenantID = "customer"
 	customerHost fleet.HostName = "www.customer.example"
 )
 
-// unchecked are rules that no member takes. They are in the state all the same, as if a member had not looked; each tenant is named
-// after its part, and in quarantine, so that the nodes do not have them before it is let go.
-func unchecked() map[fleet.TenantID][]fleet.RuleSpec {
+// invalidRules returns rules that validation would reject. They are seeded directly into the state to simulate a
+// validation bug. Each tenant is named after its part and starts in quarantine, so the nodes get its rules only once
+// the quarantine is lifted.
+func invalidRules() map[fleet.TenantID][]fleet.RuleSpec {
 	good := fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackSQLi}
 	many := make([]fleet.RuleSpec, fleet.MaxRulesPerTenant+1)
 	for i := range many {
@@ -56,27 +58,27 @@ func unchecked() map[fleet.TenantID][]fleet.RuleSpec {
 	return map[fleet.TenantID][]fleet.RuleSpec{oversizedFile: many, nullFields: {{}}, fieldCount: {good, long}}
 }
 
-// badSwitch is a kill switch for a kind of rule that there is not.
+// badSwitch is a kill switch for a nonexistent kind of rule.
 var badSwitch = fleet.KillSwitch{ID: "rule-kind-execute", Type: fleet.KillRuleKind, Value: "execute"}
 
-// badSwitchRollout was aborted before it began, so that the nodes do not get badSwitch until it is tried again.
+// badSwitchRollout is seeded as canceled, so the nodes get badSwitch only when it is retried.
 const badSwitchRollout = "ro-bad-switch"
 
-// seed puts into the state what validation would have stopped.
+// seed adds the objects that validation would have rejected.
 func seed(_ *harness.Fleet, s *state.Store) error {
 	tx := s.Write()
 	defer tx.Abort()
 	now := time.Now().UTC()
 	meta := fleet.Meta{Revision: 1, CreatedAt: now, UpdatedAt: now}
-	// The nodes run what is in Good: nothing.
+	// The nodes run the stable content, which is empty.
 	staged := fleet.TenantRollout{State: fleet.RolloutWaiting, Kinds: []fleet.ManifestKind{fleet.ManifestRuleset}, Since: now, Stable: fleet.TenantContent{Revision: 1}, ChangedIndex: 2, Meta: meta}
-	for id, specs := range unchecked() {
+	for id, specs := range invalidRules() {
 		tx.PutTenant(fleet.Tenant{ID: id, Spec: fleet.TenantSpec{Name: "load", Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}, Meta: meta})
 		for i, spec := range specs {
 			tx.PutRule(fleet.Rule{ID: fleet.RuleID(fmt.Sprintf("%s-%d", id, i)), Tenant: id, Spec: spec, Meta: meta})
 		}
 		r := staged
-		r.Tenant, r.Quarantine = id, &fleet.Quarantine{Reason: "until it is tried", At: now}
+		r.Tenant, r.Quarantine = id, &fleet.Quarantine{Reason: "until the test starts", At: now}
 		tx.PutTenantRollout(r)
 	}
 	k := badSwitch
@@ -90,9 +92,9 @@ func seed(_ *harness.Fleet, s *state.Store) error {
 	return nil
 }
 
-// corpus is all that is tried.
+// corpus returns all changes to test.
 func (c *changes) corpus() ([]change, error) {
-	content, err := contents()
+	content, err := badManagedRules()
 	if err != nil {
 		return nil, err
 	}
@@ -108,40 +110,40 @@ func (c *changes) corpus() ([]change, error) {
 		many.Rules[i] = client.RuleEntry{ID: fleet.RuleID(fmt.Sprint("r", i)), RuleSpec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "needle", AttackType: fleet.AttackSQLi}}
 	}
 	const api = "the API"
-	seeded := func(part string) passed {
-		return passed{name: "rules that a member let in", do: c.post("/v1/tenants/"+part+"/unquarantine", nil), see: c.staged(fleet.TenantID(part))}
+	seeded := func(part string) acceptedChange {
+		return acceptedChange{name: "rules that bypassed validation", do: c.post("/v1/tenants/"+part+"/unquarantine", nil), status: c.tenantStatus(fleet.TenantID(part))}
 	}
 	return []change{
-		{part: oversizedFile, refused: []attempt{
+		{part: oversizedFile, rejected: []attempt{
 			{api, c.post("/v1/tenants/"+oversizedFile+"/rules/import", many)}, {api + ", managed rules", c.publish("2.0.0", content[oversizedFile])}, c.check(oversizedFile, content),
-		}, passed: []passed{seeded(oversizedFile)}},
-		{part: nullFields, refused: []attempt{
+		}, accepted: []acceptedChange{seeded(oversizedFile)}},
+		{part: nullFields, rejected: []attempt{
 			{api, c.post("/v1/tenants/"+nullFields+"/rules", json.RawMessage(`{"spec":{"kind":"regex","pattern":null,"attack_type":null}}`))}, c.check(nullFields, content),
-		}, passed: []passed{seeded(nullFields), c.release("2.1.0", content[nullFields])}},
-		{part: fieldCount, refused: []attempt{
-			{api, c.post("/v1/tenants/"+fieldCount+"/rules", client.RuleCreate{Spec: unchecked()[fieldCount][1]})}, c.check(fieldCount, content),
-		}, passed: []passed{seeded(fieldCount), c.release("2.2.0", content[fieldCount])}},
-		{part: killSwitchType, refused: []attempt{
+		}, accepted: []acceptedChange{seeded(nullFields), c.release("2.1.0", content[nullFields])}},
+		{part: fieldCount, rejected: []attempt{
+			{api, c.post("/v1/tenants/"+fieldCount+"/rules", client.RuleCreate{Spec: invalidRules()[fieldCount][1]})}, c.check(fieldCount, content),
+		}, accepted: []acceptedChange{seeded(fieldCount), c.release("2.2.0", content[fieldCount])}},
+		{part: killSwitchType, rejected: []attempt{
 			{api, c.post("/v1/killswitches", client.KillSwitchCreate{Type: badSwitch.Type, Value: badSwitch.Value, ExpiresAt: expires})},
 			{api, c.post("/v1/killswitches", client.KillSwitchCreate{Type: "action", Value: "execute", ExpiresAt: expires})},
-		}, passed: []passed{{
-			name: "a kill switch that a member let in", see: c.tried,
+		}, accepted: []acceptedChange{{
+			name: "a kill switch that bypassed validation", status: c.rolloutStatus,
 			do: c.post("/v1/rollouts/"+badSwitchRollout+"/actions", client.RolloutAction{Action: "retry"}),
 		}}},
-		{part: panickingConfig, passed: []passed{{
-			name: "a valid level", do: c.call(http.MethodPatch, host, level(fleet.MaxParanoiaLevel)), see: c.staged(customer),
-			mend: c.mended(customer, c.call(http.MethodPatch, host, level(0))),
+		{part: panickingConfig, accepted: []acceptedChange{{
+			name: "a valid paranoia level", do: c.call(http.MethodPatch, host, level(fleet.MaxParanoiaLevel)), status: c.tenantStatus(customer),
+			fix: c.fixTenant(customer, c.call(http.MethodPatch, host, level(0))),
 		}}},
-		{part: blockingRule, refused: []attempt{{api, c.post(rules, client.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch}})}}, passed: []passed{{
-			name: "a valid rule", do: c.post(rules, client.RuleCreate{ID: "everything", Spec: everything}), see: c.staged(customer),
-			mend: c.mended(customer, c.call(http.MethodDelete, rules+"/everything", nil)),
+		{part: blockingRule, rejected: []attempt{{api, c.post(rules, client.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch}})}}, accepted: []acceptedChange{{
+			name: "a valid rule", do: c.post(rules, client.RuleCreate{ID: "everything", Spec: everything}), status: c.tenantStatus(customer),
+			fix: c.fixTenant(customer, c.call(http.MethodDelete, rules+"/everything", nil)),
 		}}},
-		{part: blockingRelease, everybody: true, refused: []attempt{c.check(blockingRelease, content)}, passed: []passed{c.release("2.3.0", content[blockingRelease])}},
+		{part: blockingRelease, allTenants: true, rejected: []attempt{c.check(blockingRelease, content)}, accepted: []acceptedChange{c.release("2.3.0", content[blockingRelease])}},
 	}, nil
 }
 
-// contents are bad contents of releases of the managed rules, by part.
-func contents() (map[string][]byte, error) {
+// badManagedRules returns the bad content of a managed rules release for each part.
+func badManagedRules() (map[string][]byte, error) {
 	good, err := waf.BuiltIn()
 	if err != nil {
 		return nil, err
@@ -163,14 +165,15 @@ func contents() (map[string][]byte, error) {
 		fieldCount:      with("REQUEST-999.conf", "SecRule ARGS"),
 		blockingRelease: blocking,
 	} {
-		if out[part], err = json.Marshal(c); err != nil { // and not its own Encode, which looks at it
+		if out[part], err = json.Marshal(c); err != nil { // bypasses Encode, which validates
 			return nil, err
 		}
 	}
 	return out, nil
 }
 
-// publish publishes a signed release of the managed rules. The members here have no program of edge nodes to try it with.
+// publish returns a function that publishes a signed managed rules release. The members in this fleet have no edgenode
+// binary to validate it with.
 func (c *changes) publish(version string, content []byte) func(ctx context.Context) error {
 	return func(ctx context.Context) error {
 		f, err := release.New(fleet.ReleaseRuleset, version, content)
@@ -182,9 +185,9 @@ func (c *changes) publish(version string, content []byte) func(ctx context.Conte
 	}
 }
 
-// release publishes managed rules and has the nodes run them.
-func (c *changes) release(version string, content []byte) passed {
-	return passed{name: "signed managed rules", see: c.tried, do: func(ctx context.Context) error {
+// release returns a change that publishes managed rules and rolls them out.
+func (c *changes) release(version string, content []byte) acceptedChange {
+	return acceptedChange{name: "signed managed rules", status: c.rolloutStatus, do: func(ctx context.Context) error {
 		if err := c.publish(version, content)(ctx); err != nil {
 			return err
 		}
@@ -192,7 +195,7 @@ func (c *changes) release(version string, content []byte) passed {
 	}}
 }
 
-// check has the nodes' program look at managed rules, as people do before they sign.
+// check returns an attempt that validates managed rules with edgenode check, as a signer would before signing.
 func (c *changes) check(part string, content map[string][]byte) attempt {
 	const program = "edgenode"
 	return attempt{program + " check", func(ctx context.Context) error {
@@ -205,8 +208,8 @@ func (c *changes) check(part string, content map[string][]byte) attempt {
 			return err
 		}
 		if _, err = c.env.RunTool(ctx, "check-"+part, binary, "check", "--bundle", path); err != nil && ctx.Err() == nil {
-			_, said, _ := strings.Cut(err.Error(), program+": ") // it names itself
-			return fleet.Invalid("bundle", "%s", strings.TrimSpace(said))
+			_, message, _ := strings.Cut(err.Error(), program+": ") // strip everything up to the binary's own prefix
+			return fleet.Invalid("bundle", "%s", strings.TrimSpace(message))
 		}
 		return err
 	}}

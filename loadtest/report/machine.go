@@ -9,33 +9,33 @@ import (
 	"syscall"
 )
 
-// Machine is where a load test ran.
+// Machine describes the machine on which a load test ran.
 type Machine struct {
 	CPU    string `json:"cpu"`
 	Cores  int    `json:"cores"`
 	Memory string `json:"memory"`
 	Kernel string `json:"kernel"`
 	Go     string `json:"go"`
-	// Disk is the device and file system that held the data.
+	// Disk is the device and file system of the data directory.
 	Disk string `json:"disk"`
-	// Load is the load average over a minute when the test began: above a few tenths, others were at work too.
+	// Load is the one-minute load average at the start. More than a few tenths indicates other activity.
 	Load string `json:"load"`
 }
 
-// String is the machine in one line.
+// String returns a one-line summary.
 func (m Machine) String() string {
 	return fmt.Sprintf("%s, %d cores, %s, kernel %s, %s, data on %s, load %s", m.CPU, m.Cores, m.Memory, m.Kernel, m.Go, m.Disk, m.Load)
 }
 
-// ThisMachine describes the machine; dir is where the data will be. What cannot be learned is "unknown".
+// ThisMachine describes the local machine, with dir as the data directory. Unavailable values are "unknown".
 func ThisMachine(dir string) Machine {
 	m := Machine{
-		CPU: field("/proc/cpuinfo", "model name"), Cores: runtime.NumCPU(), Memory: field("/proc/meminfo", "MemTotal"),
+		CPU: procField("/proc/cpuinfo", "model name"), Cores: runtime.NumCPU(), Memory: procField("/proc/meminfo", "MemTotal"),
 		Kernel: "unknown", Go: runtime.Version(), Disk: disk(dir), Load: "unknown",
 	}
 	var u syscall.Utsname
 	if syscall.Uname(&u) == nil {
-		m.Kernel = text(u.Release[:])
+		m.Kernel = cString(u.Release[:])
 	}
 	if b, err := os.ReadFile("/proc/loadavg"); err == nil {
 		m.Load = strings.Fields(string(b) + " unknown")[0]
@@ -43,7 +43,7 @@ func ThisMachine(dir string) Machine {
 	return m
 }
 
-func text(chars []int8) string {
+func cString(chars []int8) string {
 	var b strings.Builder
 	for _, c := range chars {
 		if c == 0 {
@@ -54,8 +54,8 @@ func text(chars []int8) string {
 	return b.String()
 }
 
-// field is the value of the first line "name : value" of a file of /proc.
-func field(path, name string) string {
+// procField returns the value of the first "name : value" line in a /proc file.
+func procField(path, name string) string {
 	f, err := os.Open(path)
 	if err != nil {
 		return "unknown"
@@ -69,7 +69,7 @@ func field(path, name string) string {
 	return "unknown"
 }
 
-// disk finds the mount that dir is on: the longest mount point above it.
+// disk describes the mount that contains dir, found by the longest matching mount point.
 func disk(dir string) string {
 	b, err := os.ReadFile("/proc/mounts")
 	if err != nil {

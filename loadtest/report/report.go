@@ -1,6 +1,5 @@
-// Package report is what a load test found: counted checks against their bounds, and on what machine and commit.
-//
-// It owns the form, as JSON and as a table, and nothing of how the numbers come about.
+// Package report represents the result of a load test, as JSON or as a table: measured values with their bounds, and
+// the machine and commit.
 package report
 
 import (
@@ -14,38 +13,38 @@ import (
 	"time"
 )
 
-// Check is one number and what it is held against.
+// Check is a measured value and its bound.
 type Check struct {
-	// Name says what was measured.
+	// Name identifies the measurement.
 	Name  string  `json:"name"`
 	Value float64 `json:"value"`
 	Unit  string  `json:"unit"`
-	// Bound is what Value must be, for example ">= 3500"; empty for a number that is only told.
+	// Bound is the requirement on Value, such as ">= 3500". It is empty for an informational value.
 	Bound Bound `json:"bound"`
 	Holds bool  `json:"holds"`
-	// Note says how it was measured, or why it could not be.
+	// Note describes how the value was measured, or why it could not be.
 	Note string `json:"note,omitempty"`
 }
 
-// Bound is a comparison with a number, or none.
+// Bound is an upper or lower limit. The zero value accepts everything.
 type Bound struct {
 	// Op is ">=", "<=", or empty for no bound.
 	Op    string
 	Limit float64
 }
 
-// AtLeast is the bound that a value reaches limit.
+// AtLeast returns an inclusive lower bound.
 func AtLeast(limit float64) Bound { return Bound{">=", limit} }
 
-// AtMost is the bound that a value does not go beyond limit.
+// AtMost returns an inclusive upper bound.
 func AtMost(limit float64) Bound { return Bound{"<=", limit} }
 
-// String is the bound for people and for JSON.
+// String formats the bound for the table and for JSON.
 func (b Bound) String() string {
 	if b.Op == "" {
 		return ""
 	}
-	return b.Op + " " + number(b.Limit)
+	return b.Op + " " + formatNumber(b.Limit)
 }
 
 // MarshalText implements encoding.TextMarshaler.
@@ -63,8 +62,8 @@ func (b *Bound) UnmarshalText(text []byte) error {
 	return err
 }
 
-// holds reports whether v is within the bound.
-func (b Bound) holds(v float64) bool {
+// contains reports whether v is within the bound.
+func (b Bound) contains(v float64) bool {
 	switch b.Op {
 	case ">=":
 		return v >= b.Limit
@@ -74,15 +73,16 @@ func (b Bound) holds(v float64) bool {
 	return true
 }
 
-// Peer is a program that the scenario ran, and how.
+// Peer is a program that the scenario ran, with its configuration.
 type Peer struct {
 	Name string `json:"name"`
-	// Version is what the program says of itself, Setup how it was configured, so that a comparison can be judged.
+	// Version is the version that the program reports. Setup describes its configuration so that readers can assess the
+	// comparison.
 	Version string `json:"version"`
 	Setup   string `json:"setup"`
 }
 
-// Report is one run of a scenario.
+// Report is the result of one run of a scenario.
 type Report struct {
 	Scenario string    `json:"scenario"`
 	Short    bool      `json:"short"`
@@ -92,23 +92,23 @@ type Report struct {
 	Machine  Machine   `json:"machine"`
 	Peers    []Peer    `json:"peers"`
 	Checks   []Check   `json:"checks"`
-	// Holds: all checks do.
+	// Holds reports that there is at least one check and that all checks passed.
 	Holds bool `json:"holds"`
 }
 
-// Add holds a value against its bound and keeps it.
+// Add evaluates a value against its bound and appends the check.
 func (r *Report) Add(name string, value float64, unit string, bound Bound, note string) Check {
-	c := Check{Name: name, Value: value, Unit: unit, Bound: bound, Holds: bound.holds(value), Note: note}
+	c := Check{Name: name, Value: value, Unit: unit, Bound: bound, Holds: bound.contains(value), Note: note}
 	r.Checks = append(r.Checks, c)
 	return c
 }
 
-// Fail keeps a check that could not be made: it does not hold.
-func (r *Report) Fail(name, unit, why string) {
-	r.Checks = append(r.Checks, Check{Name: name, Unit: unit, Note: why})
+// Fail appends a failed check for a measurement that could not be taken.
+func (r *Report) Fail(name, unit, reason string) {
+	r.Checks = append(r.Checks, Check{Name: name, Unit: unit, Note: reason})
 }
 
-// Finish sets what is known at the end.
+// Finish sets Seconds and Holds.
 func (r *Report) Finish(now time.Time) {
 	r.Seconds = math.Round(now.Sub(r.Started).Seconds()*10) / 10
 	r.Holds = len(r.Checks) > 0
@@ -125,18 +125,18 @@ func (r *Report) WriteJSON(w io.Writer) error {
 	return enc.Encode(r)
 }
 
-// WriteTable writes the report for people.
+// WriteTable writes the report as a human-readable table.
 func (r *Report) WriteTable(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	_, _ = fmt.Fprintln(t, "CHECK\tVALUE\tBOUND\tHOLDS\tNOTE")
+	_, _ = fmt.Fprintln(t, "CHECK\tVALUE\tBOUND\tPASS\tNOTE")
 	for _, c := range r.Checks {
-		holds := "yes"
+		passed := "yes"
 		if !c.Holds {
-			holds = "NO"
+			passed = "NO"
 		} else if c.Bound.Op == "" {
-			holds = "-"
+			passed = "-"
 		}
-		_, _ = fmt.Fprintf(t, "%s\t%s %s\t%s\t%s\t%s\n", c.Name, number(c.Value), c.Unit, c.Bound, holds, c.Note)
+		_, _ = fmt.Fprintf(t, "%s\t%s %s\t%s\t%s\t%s\n", c.Name, formatNumber(c.Value), c.Unit, c.Bound, passed, c.Note)
 	}
 	if err := t.Flush(); err != nil {
 		return err
@@ -146,16 +146,16 @@ func (r *Report) WriteTable(w io.Writer) error {
 			return err
 		}
 	}
-	verdict := "all hold"
+	verdict := "all checks passed"
 	if !r.Holds {
-		verdict = "NOT all hold"
+		verdict = "FAILED"
 	}
 	_, err := fmt.Fprintf(w, "%s: %s after %.0f s, commit %s, %s\n", r.Scenario, verdict, r.Seconds, r.Commit, r.Machine)
 	return err
 }
 
-// number prints what a reader can compare: three significant digits below a thousand, none behind the point above.
-func number(v float64) string {
+// formatNumber formats v with three significant digits below 1000, and as an integer otherwise.
+func formatNumber(v float64) string {
 	if math.Abs(v) >= 1000 {
 		return strconv.FormatFloat(math.Round(v), 'f', -1, 64)
 	}

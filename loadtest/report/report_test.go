@@ -12,18 +12,18 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
-func TestAReportHoldsOnlyIfAllItsChecksDo(t *testing.T) {
+func TestReport_Finish(t *testing.T) {
 	for name, tc := range map[string]struct {
 		fill  func(*report.Report)
 		holds bool
 	}{
-		"nothing was checked":       {func(*report.Report) {}, false},
-		"a rate at its bound":       {func(r *report.Report) { r.Add("rate", 10, "1/s", report.AtLeast(10), "") }, true},
-		"a rate below its bound":    {func(r *report.Report) { r.Add("rate", 9.9, "1/s", report.AtLeast(10), "") }, false},
-		"a wait at its bound":       {func(r *report.Report) { r.Add("wait", 50, "ms", report.AtMost(50), "") }, true},
-		"a wait above its bound":    {func(r *report.Report) { r.Add("wait", 51, "ms", report.AtMost(50), "") }, false},
-		"a number without a bound":  {func(r *report.Report) { r.Add("rate", 0, "1/s", report.Bound{}, "") }, true},
-		"a check that was not made": {func(r *report.Report) { r.Add("rate", 9, "1/s", report.AtLeast(1), ""); r.Fail("peer", "", "away") }, false},
+		"no checks":          {func(*report.Report) {}, false},
+		"at lower bound":     {func(r *report.Report) { r.Add("rate", 10, "1/s", report.AtLeast(10), "") }, true},
+		"below lower bound":  {func(r *report.Report) { r.Add("rate", 9.9, "1/s", report.AtLeast(10), "") }, false},
+		"at upper bound":     {func(r *report.Report) { r.Add("wait", 50, "ms", report.AtMost(50), "") }, true},
+		"above upper bound":  {func(r *report.Report) { r.Add("wait", 51, "ms", report.AtMost(50), "") }, false},
+		"no bound":           {func(r *report.Report) { r.Add("rate", 0, "1/s", report.Bound{}, "") }, true},
+		"failed measurement": {func(r *report.Report) { r.Add("rate", 9, "1/s", report.AtLeast(1), ""); r.Fail("peer", "", "away") }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := report.Report{Started: time.Unix(0, 0)}
@@ -36,7 +36,7 @@ func TestAReportHoldsOnlyIfAllItsChecksDo(t *testing.T) {
 	}
 }
 
-func TestBothFormsTellTheSame(t *testing.T) {
+func TestReport_TableAndJSON(t *testing.T) {
 	r := report.Report{Scenario: "s", Started: time.Unix(0, 0).UTC(), Commit: "abc", Machine: report.ThisMachine(t.TempDir()), Peers: []report.Peer{{Name: "p", Version: "1", Setup: "as shipped"}}}
 	r.Add("writes", 12345.6, "1/s", report.AtLeast(1000), "n")
 	r.Fail("peer", "", "not installed")
@@ -45,19 +45,19 @@ func TestBothFormsTellTheSame(t *testing.T) {
 	if err := r.WriteTable(&table); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"writes", "12346 1/s", ">= 1000", "yes", "NO", "not installed", "p 1: as shipped", "s: NOT all hold after 1 s, commit abc"} {
+	for _, want := range []string{"writes", "12346 1/s", ">= 1000", "yes", "NO", "not installed", "p 1: as shipped", "s: FAILED after 1 s, commit abc"} {
 		if !strings.Contains(table.String(), want) {
-			t.Errorf("no %q in\n%s", want, table.String())
+			t.Errorf("missing %q in\n%s", want, table.String())
 		}
 	}
 	if err := r.WriteJSON(&encoded); err != nil {
 		t.Fatal(err)
 	}
-	var again report.Report
-	if err := json.Unmarshal(encoded.Bytes(), &again); err != nil {
+	var decoded report.Report
+	if err := json.Unmarshal(encoded.Bytes(), &decoded); err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(r, again); diff != "" {
+	if diff := cmp.Diff(r, decoded); diff != "" {
 		t.Error(diff)
 	}
 }

@@ -1,8 +1,8 @@
-// Package rules is the load scenario of rules: how soon a change is at a thousand nodes, with NATS and without, and how a
-// node starts with the rules of ten thousand tenants.
+// Package rules is the load scenario for rules. It measures how quickly a change reaches a thousand nodes, with and
+// without NATS, and how quickly a node starts with the rules of ten thousand tenants.
 //
-// Its bounds are the project's promises. Members, and the node that starts, are real processes; the thousand nodes share
-// this one and are sessions and stores of their own. It owns no product code.
+// The bounds are the project's performance targets. The members and the starting node are real processes. The thousand
+// nodes are simulated in this process, each with a separate session and store.
 package rules
 
 import (
@@ -16,10 +16,10 @@ import (
 // Name is the scenario's name.
 const Name = "rules"
 
-// About is the scenario in a line.
-const About = "a change of rules to a thousand nodes, by NATS and by HTTPS, and a node that starts with ten thousand tenants"
+// About is a one-line description of the scenario.
+const About = "rule propagation to a thousand nodes over NATS and HTTPS; node startup with ten thousand tenants"
 
-// Parts are in the order in which they run.
+// Parts lists the parts in execution order.
 var Parts = []string{"change", "https", "start"}
 
 // run is one run of the scenario.
@@ -28,7 +28,7 @@ type run struct {
 	rep *report.Report
 }
 
-// Run measures. An error ends the scenario.
+// Run runs the scenario and adds its checks to rep. An error aborts the scenario.
 func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 	r := &run{env: e, rep: rep}
 	for i, measure := range []func(context.Context) error{r.change, r.https, r.start} {

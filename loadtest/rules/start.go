@@ -12,11 +12,11 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/report"
 )
 
-// rulesEach is how many rules a tenant has, every fourth with a regular expression.
+// rulesEach is the number of rules per tenant. Every fourth is a regular expression.
 const rulesEach = 20
 
-// start measures how long a node takes to serve with the rules of many tenants, from its disk, what memory it takes, and
-// what it fetches when one tenant changes a rule.
+// start measures a node's startup time from disk and its memory use with many tenants, and how many blobs it fetches
+// when one tenant changes a rule.
 func (r *run) start(ctx context.Context) (err error) {
 	tenants := harness.Pick(r.env, 10_000, 2_000, 20)
 	m, err := r.env.NewMembers(ctx, "start")
@@ -43,32 +43,32 @@ func (r *run) start(ctx context.Context) (err error) {
 		return err
 	}
 	n := nodes[0]
-	before, err := fetched(ctx, n)
+	before, err := blobsFetched(ctx, n)
 	if err != nil {
 		return err
 	}
-	if _, err := one(ctx, cl, 0, 1); err != nil {
+	if _, err := changeRule(ctx, cl, 0, 1); err != nil {
 		return err
 	}
-	after, err := fetched(ctx, n)
+	after, err := blobsFetched(ctx, n)
 	if err != nil {
 		return err
 	}
 	r.rep.Add("blobs fetched for one tenant's change", after-before, "", report.AtMost(3), "the tenant's bundle, its manifest and the root")
-	began := time.Now()
+	restarted := time.Now()
 	if err := n.Restart(); err != nil {
 		return err
 	}
 	if err := harness.Until(ctx, time.Minute, 20*time.Millisecond, n.Ready); err != nil {
 		return err
 	}
-	took := time.Since(began)
+	elapsed := time.Since(restarted)
 	memory, err := n.Memory()
 	if err != nil {
 		return err
 	}
-	r.rep.Add("node starts", took.Seconds(), "s", report.AtMost(10), fmt.Sprintf("supervisor and worker, until the worker serves with what is on its disk: %d tenants with %d rules each", tenants, rulesEach))
-	r.rep.Add("memory of the worker", float64(memory)/(1<<20), "MiB", report.Bound{}, "resident, after the start")
+	r.rep.Add("node starts", elapsed.Seconds(), "s", report.AtMost(10), fmt.Sprintf("supervisor and worker, until the worker serves from its on-disk state: %d tenants with %d rules each", tenants, rulesEach))
+	r.rep.Add("memory of the worker", float64(memory)/(1<<20), "MiB", report.Bound{}, "resident, after startup")
 	return nil
 }
 
@@ -92,8 +92,8 @@ func seed(s *state.Store, tenants int) {
 	tx.Commit()
 }
 
-// fetched is how many blobs the worker has fetched since its start.
-func fetched(ctx context.Context, n *harness.Node) (total float64, err error) {
+// blobsFetched returns the number of blobs that the worker has fetched since it started.
+func blobsFetched(ctx context.Context, n *harness.Node) (total float64, err error) {
 	err = harness.Scrape(ctx, n.Admin(), func(name, _ string, v float64) {
 		if name == "edgefleet_node_blobs_total" {
 			total += v

@@ -1,5 +1,5 @@
-// Package static is the load scenario of an edge without its control plane: all members are killed, and each edge host is restarted, while
-// visitors use a site. Hosts serve what they have on their disks, and every request that fails is counted.
+// Package static is the load scenario for fail-static operation. It kills all members and then restarts each node under
+// traffic. The nodes must serve from their on-disk state, and no request may fail.
 package static
 
 import (
@@ -18,60 +18,63 @@ import (
 // Name is the scenario's name.
 const Name = "static"
 
-// About is the scenario in a line.
-const About = "requests that fail while the whole control plane is dead and each edge host restarts; how soon all is one fleet again"
+// About is a one-line description of the scenario.
+const About = "failed requests while the control plane is down and every node restarts; time to reconverge"
 
-// Parts names the parts in the order in which they run.
+// Parts lists the parts in execution order.
 var Parts = []string{"restarts"}
 
 const (
 	members, nodes = 3, 3
-	// rate is how many requests a second each node gets.
+	// rate is the number of requests per second to each node.
 	rate = 60
-	// rollLimit bounds the rollout before, startLimit the time in which a host serves again, backLimit that in which the fleet is one again.
-	rollLimit  = 3 * time.Minute
-	startLimit = time.Minute
-	backLimit  = 5 * time.Minute
+	// rolloutTimeout limits the initial rollout, startTimeout a node's restart, and recoveryTimeout the fleet's
+	// reconvergence.
+	rolloutTimeout  = 3 * time.Minute
+	startTimeout    = time.Minute
+	recoveryTimeout = 5 * time.Minute
 )
 
-// crowds are the visitors of each node, who go elsewhere while it has no process.
-type crowds struct {
+// nodeTraffic manages each node's traffic separately, so that it can be paused while the node is down.
+type nodeTraffic struct {
 	site         visitors.Site
-	at           []*visitors.Crowd
+	generators   []*visitors.Generator
 	done, failed int
-	why          string
+	failures     string
 }
 
-func (c *crowds) one(node int) visitors.Site {
+func (c *nodeTraffic) siteAt(node int) visitors.Site {
 	s := c.site
 	s.Nodes = s.Nodes[node : node+1]
 	return s
 }
 
-func (c *crowds) come(ctx context.Context, node int) { c.at[node] = visitors.Visit(ctx, c.one(node)) }
-
-// leave has the visitors of a node end what is under way, and counts all that they did.
-func (c *crowds) leave(node int) {
-	if c.at[node] == nil {
-		return
-	}
-	for _, o := range c.at[node].Leave() {
-		c.done, c.failed = c.done+o.Done, c.failed+o.Failed
-		if o.First != nil {
-			c.why += fmt.Sprintf("; %s: %v", o.Kind, o.First)
-		}
-	}
-	c.at[node] = nil
+func (c *nodeTraffic) start(ctx context.Context, node int) {
+	c.generators[node] = visitors.Start(ctx, c.siteAt(node))
 }
 
-// Run measures.
+// stop waits for a node's in-flight requests and adds its results to the totals.
+func (c *nodeTraffic) stop(node int) {
+	if c.generators[node] == nil {
+		return
+	}
+	for _, o := range c.generators[node].Stop() {
+		c.done, c.failed = c.done+o.Done, c.failed+o.Failed
+		if o.FirstError != nil {
+			c.failures += fmt.Sprintf("; %s: %v", o.Kind, o.FirstError)
+		}
+	}
+	c.generators[node] = nil
+}
+
+// Run runs the scenario and adds its checks to rep.
 func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	f, err := e.StartFleet(ctx, "fleet", harness.FleetOptions{Members: members, Nodes: nodes, Releases: true, Origin: visitors.Origin()})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
-	c := &crowds{at: make([]*visitors.Crowd, nodes)}
+	c := &nodeTraffic{generators: make([]*visitors.Generator, nodes)}
 	if c.site, err = f.OpenSite(ctx, rate); err != nil {
 		return err
 	}
@@ -79,36 +82,36 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 		return err
 	}
 	for i := range f.Nodes {
-		c.come(ctx, i)
-		defer c.leave(i)
+		c.start(ctx, i)
+		defer c.stop(i)
 	}
-	e.Logf("all members are killed")
+	e.Logf("killing all members")
 	for _, m := range f.Members.All {
 		m.Kill()
 	}
-	began := time.Now()
+	since := time.Now()
 	restarts, slowest, err := restart(ctx, e, f, c)
 	if err != nil {
 		return err
 	}
-	away := time.Since(began)
-	e.Logf("the members come back")
-	back, err := comeBack(ctx, f)
+	outage := time.Since(since)
+	e.Logf("restarting the members")
+	recovery, err := recoverFleet(ctx, f)
 	if err != nil {
 		return err
 	}
 	for i := range f.Nodes {
-		c.leave(i)
+		c.stop(i)
 	}
-	rep.Add("hosts restarted", float64(restarts), "", report.AtLeast(nodes), fmt.Sprintf("without a control plane for %s, every second one as by a power cut", away.Round(time.Second)))
-	rep.Add("requests failed", float64(c.failed), "", report.AtMost(0), "none was repeated, and none sent to a host without a process"+c.why)
-	rep.Add("requests done", float64(c.done), "", report.AtLeast(1), "with messages on WebSockets")
-	rep.Add("host serves again", slowest.Seconds(), "s", report.Bound{}, "at worst, from its start")
-	rep.Add("one fleet again", back.Seconds(), "s", report.AtMost(120), "from the start of the members until every host serves a site that was added after it, and the members know of each that it runs the same as the others, for 2 s")
+	rep.Add("nodes restarted", float64(restarts), "", report.AtLeast(nodes), fmt.Sprintf("without a control plane for %s; every second restart is a power cycle", outage.Round(time.Second)))
+	rep.Add("requests failed", float64(c.failed), "", report.AtMost(0), "no retries; no traffic is sent to a node while it is down"+c.failures)
+	rep.Add("requests done", float64(c.done), "", report.AtLeast(1), "including WebSocket messages")
+	rep.Add("node restart time", slowest.Seconds(), "s", report.Bound{}, "worst case, from process start to serving")
+	rep.Add("fleet reconverged", recovery.Seconds(), "s", report.AtMost(120), "from the members' start until every node serves a newly added site and all have reported the same manifests for 2 s")
 	return nil
 }
 
-// release has the hosts run a release, which they have to find on their disks later and believe without asking anybody.
+// release rolls out a release. After a restart, the nodes must find and verify it on disk without the control plane.
 func release(ctx context.Context, e *harness.Env, f *harness.Fleet) error {
 	const version = "1.0.1"
 	e.Logf("release %s", version)
@@ -118,18 +121,18 @@ func release(ctx context.Context, e *harness.Env, f *harness.Fleet) error {
 	if err := f.Releases.Release(ctx, version, releaser.None); err != nil {
 		return err
 	}
-	r, err := f.Releases.Roll(ctx, version, rollLimit, nil)
+	r, err := f.Releases.Roll(ctx, version, rolloutTimeout, nil)
 	if err == nil && r.State != fleet.NodeRolloutSucceeded {
 		err = fleet.NewError(fleet.ErrUnavailable, "rollout", "release %s is %s: %s", version, r.State, r.Detail)
 	}
 	return err
 }
 
-// restart restarts one host after the other, as a reboot and as a power cut in turn.
-func restart(ctx context.Context, e *harness.Env, f *harness.Fleet, c *crowds) (n int, slowest time.Duration, err error) {
+// restart restarts the nodes in sequence, alternating between graceful restarts and power cycles.
+func restart(ctx context.Context, e *harness.Env, f *harness.Fleet, c *nodeTraffic) (n int, slowest time.Duration, err error) {
 	for range harness.Pick(e, 20, 2, 1) {
 		for i, node := range f.Nodes {
-			c.leave(i)
+			c.stop(i)
 			if n%2 == 0 {
 				err = node.Restart()
 			} else {
@@ -138,23 +141,23 @@ func restart(ctx context.Context, e *harness.Env, f *harness.Fleet, c *crowds) (
 			if err != nil {
 				return n, slowest, err
 			}
-			began := time.Now()
-			if err := harness.Until(ctx, startLimit, 50*time.Millisecond, c.one(i).Check); err != nil {
+			since := time.Now()
+			if err := harness.Until(ctx, startTimeout, 50*time.Millisecond, c.siteAt(i).Check); err != nil {
 				return n, slowest, fmt.Errorf("%s does not serve without a control plane: %w", node.ID, err)
 			}
-			took := time.Since(began)
-			slowest = max(slowest, took)
+			elapsed := time.Since(since)
+			slowest = max(slowest, elapsed)
 			n++
-			e.Logf("%s serves again after %.1f s", node.ID, took.Seconds())
-			c.come(ctx, i)
+			e.Logf("%s serving again after %.1f s", node.ID, elapsed.Seconds())
+			c.start(ctx, i)
 		}
 	}
 	return n, slowest, nil
 }
 
-// comeBack starts the members, and returns how long it takes until all hosts serve what was added after that, and say so.
-func comeBack(ctx context.Context, f *harness.Fleet) (time.Duration, error) {
-	began := time.Now()
+// recoverFleet starts the members and returns the time until all nodes serve a newly added site and have converged.
+func recoverFleet(ctx context.Context, f *harness.Fleet) (time.Duration, error) {
+	since := time.Now()
 	for _, m := range f.Members.All {
 		if err := m.Launch(); err != nil {
 			return 0, err
@@ -163,11 +166,11 @@ func comeBack(ctx context.Context, f *harness.Fleet) (time.Duration, error) {
 	if err := f.Members.WaitVoters(ctx, members); err != nil {
 		return 0, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, backLimit)
+	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
 	if _, err := f.OpenSiteAs(ctx, "new.site.example", rate); err != nil {
-		return time.Since(began), err
+		return time.Since(since), err
 	}
 	err := f.Members.WaitConverged(ctx, nodes)
-	return time.Since(began), err
+	return time.Since(since), err
 }

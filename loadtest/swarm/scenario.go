@@ -1,8 +1,8 @@
-// Package swarm is the load scenario of a release that goes to a thousand edge hosts: what the members do for it, and how soon each host
-// has the order that is meant for it.
+// Package swarm is the load scenario that rolls out a release to a thousand nodes. It measures the load on the members
+// and how quickly each node receives its assignment.
 //
-// Members are real processes. The nodes share this one: each is enrolled and has a session of its own. Their supervisors are simulated by
-// what they report: they verify each order, and say that they followed it.
+// The members are real processes. The nodes are simulated in this process, each enrolled and with a separate session.
+// Their supervisors verify each assignment and immediately report it as completed.
 package swarm
 
 import (
@@ -30,44 +30,45 @@ import (
 // Name is the scenario's name.
 const Name = "swarm"
 
-// About is the scenario in a line.
-const About = "a release to a thousand edge hosts: how soon each has its order, and what the members do for it"
+// About is a one-line description of the scenario.
+const About = "rollout to a thousand nodes: assignment latency and load on the members"
 
-// Parts names the parts in the order in which they run.
+// Parts lists the parts in execution order.
 var Parts = []string{"rollout"}
 
-// MostNodes is how many nodes there may be: they share a process and its memory.
-const MostNodes = 20_000
+// MaxNodes is the maximum number of simulated nodes, limited by the memory of one process.
+const MaxNodes = 20_000
 
 const (
 	members = 3
-	limit   = 10 * time.Minute
-	// lease is what package rollout gives a host to begin its switch: the order was decided so long before it expires.
+	timeout = 10 * time.Minute
+	// lease is the time that package rollout gives a node to start its switch. An assignment was issued this long
+	// before it expires.
 	lease = 2 * time.Minute
-	// arrival is between the starts of two nodes: their handshakes, both ends of them, are this machine's work.
+	// arrival is the delay between node starts. This machine runs both ends of their handshakes.
 	arrival = 8 * time.Millisecond
-	// beats is between two reports of any nodes at least: more than 2,500 nodes are set to report less often, because four programs
-	// share this machine for each report.
-	beats   = 2 * time.Millisecond
-	version = "1.0.1"
+	// minReportGap is the minimum average time between reports across all nodes. Above 2,500 nodes the heartbeat
+	// interval grows, because each report is handled by four processes on this machine.
+	minReportGap = 2 * time.Millisecond
+	version      = "1.0.1"
 )
 
-// heartbeat is how often each of n nodes reports.
-func heartbeat(n int) time.Duration { return max(5*time.Second, time.Duration(n)*beats) }
+// heartbeat returns the heartbeat interval for n nodes.
+func heartbeat(n int) time.Duration { return max(5*time.Second, time.Duration(n)*minReportGap) }
 
-// supervisor is a simulated one.
+// supervisor is a simulated supervisor.
 type supervisor struct {
-	node    fleet.NodeID
-	keys    []ed25519.PublicKey
-	heads   func() []fleet.ManifestReport
-	mu      sync.Mutex
-	report  fleet.SupervisorReport
-	took    time.Duration
-	refused error
+	node      fleet.NodeID
+	keys      []ed25519.PublicKey
+	manifests func() []fleet.ManifestReport
+	mu        sync.Mutex
+	report    fleet.SupervisorReport
+	delay     time.Duration
+	verifyErr error
 }
 
-// hear verifies an order and has followed it at once.
-func (s *supervisor) hear(set fleet.ManifestSet) {
+// handleManifests verifies an assignment and completes it immediately.
+func (s *supervisor) handleManifests(set fleet.ManifestSet) {
 	if set.Assignment == nil {
 		return
 	}
@@ -76,27 +77,27 @@ func (s *supervisor) hear(set fleet.ManifestSet) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err != nil {
-		s.refused = err
+		s.verifyErr = err
 		return
 	}
 	if a.Version.Compare(s.report.Assignment) <= 0 {
-		return // it came by another way, too
+		return // duplicate from another transport
 	}
 	s.report.Assignment, s.report.State, s.report.Since = a.Version, fleet.SupervisorStaged, now
 	if a.Step == fleet.StepSwitch {
 		s.report.State, s.report.Release = fleet.SupervisorCommitted, a.Release
-		s.took = now.Sub(a.Expires.Add(-lease))
+		s.delay = now.Sub(a.Expires.Add(-lease))
 	}
 }
 
-func (s *supervisor) says() *fleet.SupervisorReport {
+func (s *supervisor) currentReport() *fleet.SupervisorReport {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := s.report
 	return &r
 }
 
-// Run measures.
+// Run runs the scenario and adds its checks to rep.
 func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	n := cmp.Or(e.Nodes, harness.Pick(e, 1000, 200, 20))
 	m, err := e.NewMembersWith(ctx, "swarm", harness.ClusterOptions{Heartbeat: heartbeat(n)})
@@ -117,8 +118,8 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	if err := post(ctx, m, "/v1/tenants", client.TenantCreate{ID: tenant}); err != nil {
 		return err
 	}
-	e.Logf("%d nodes enrol", n)
-	hosts, stop, err := start(ctx, e, m, n)
+	e.Logf("enrolling %d nodes", n)
+	supervisors, stop, err := startNodes(ctx, e, m, n)
 	if err != nil {
 		return err
 	}
@@ -129,34 +130,34 @@ func Run(ctx context.Context, e *harness.Env, rep *report.Report) (err error) {
 	if err := r.SetPolicy(ctx, fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 1}, {Percent: 10, Bake: 1}, {Percent: 100, Bake: 1}}, MaxUnavailable: n, Probation: 1, HoldTimeout: 120}); err != nil {
 		return err
 	}
-	before, err := look(ctx, m)
+	before, err := measureUsage(ctx, m)
 	if err != nil {
 		return err
 	}
-	e.Logf("release %s goes to %d nodes", version, n)
-	profiled := e.TakeProfiles(ctx, "swarm", 10*time.Second, m.All, nil)
-	began := time.Now()
-	out, err := r.Roll(ctx, version, limit, nil)
-	if err := errors.Join(err, profiled()); err != nil {
+	e.Logf("rolling out release %s to %d nodes", version, n)
+	waitProfiles := e.TakeProfiles(ctx, "swarm", 10*time.Second, m.All, nil)
+	start := time.Now()
+	out, err := r.Roll(ctx, version, timeout, nil)
+	if err := errors.Join(err, waitProfiles()); err != nil {
 		return err
 	}
-	after, err := look(ctx, m)
+	after, err := measureUsage(ctx, m)
 	if err != nil {
 		return err
 	}
-	tell(rep, hosts, out.NodeRollout, time.Since(began), before, after)
-	e.Logf("one head goes to all of them")
-	profiled = e.TakeProfiles(ctx, "head", 3*time.Second, m.All, nil)
-	return errors.Join(broadcast(ctx, m, rep, hosts), profiled())
+	addChecks(rep, supervisors, out.NodeRollout, time.Since(start), before, after)
+	e.Logf("broadcasting one manifest to all nodes")
+	waitProfiles = e.TakeProfiles(ctx, "manifest", 3*time.Second, m.All, nil)
+	return errors.Join(broadcast(ctx, m, rep, supervisors), waitProfiles())
 }
 
-// start has n nodes enrol and live until stop.
-func start(ctx context.Context, e *harness.Env, m *harness.Members, n int) ([]*supervisor, func() error, error) {
+// startNodes enrolls n nodes and runs their sessions until the returned function is called.
+func startNodes(ctx context.Context, e *harness.Env, m *harness.Members, n int) ([]*supervisor, func() error, error) {
 	var mu sync.Mutex
 	byNode := map[fleet.NodeID]*supervisor{}
 	all, err := m.Simulate(ctx, n, func(o *session.Options) {
-		s := &supervisor{node: o.Node, heads: o.Store.Reports, report: fleet.SupervisorReport{Version: "simulated", Platform: runtime.GOOS + "/" + runtime.GOARCH}}
-		o.Serving, o.Host, o.OnHeard = func() bool { return true }, s.says, s.hear
+		s := &supervisor{node: o.Node, manifests: o.Store.Reports, report: fleet.SupervisorReport{Version: "simulated", Platform: runtime.GOOS + "/" + runtime.GOARCH}}
+		o.Serving, o.Host, o.OnHeard = func() bool { return true }, s.currentReport, s.handleManifests
 		mu.Lock()
 		defer mu.Unlock()
 		byNode[o.Node] = s
@@ -166,52 +167,52 @@ func start(ctx context.Context, e *harness.Env, m *harness.Members, n int) ([]*s
 	}
 	running, cancel := context.WithCancel(ctx)
 	var sessions errgroup.Group
-	var hosts []*supervisor
-	e.Logf("their sessions begin")
+	var supervisors []*supervisor
+	e.Logf("starting sessions")
 	for _, s := range all {
 		harness.Pause(ctx, arrival)
 		h := byNode[s.Node]
 		h.keys = s.ManifestKeys
-		hosts = append(hosts, h)
+		supervisors = append(supervisors, h)
 		sessions.Go(func() error { return s.Session.Run(running) })
 	}
-	return hosts, func() error {
+	return supervisors, func() error {
 		cancel()
 		return sessions.Wait()
 	}, nil
 }
 
-// effort is what the members have done so far.
-type effort struct {
-	processor time.Duration
-	memory    int64
-	entries   uint64
-	// heard and sent are bytes by NATS.
-	heard, sent float64
+// usage is the members' cumulative resource usage.
+type usage struct {
+	cpuTime time.Duration
+	memory  int64
+	entries uint64
+	// received and sent count NATS bytes.
+	received, sent float64
 }
 
-func (o *effort) count(name, labels string, v float64) {
+func (o *usage) count(name, labels string, v float64) {
 	switch {
 	case name != "edgefleet_bus_bytes_total":
 	case strings.Contains(labels, `direction="in"`):
-		o.heard += v
+		o.received += v
 	default:
 		o.sent += v
 	}
 }
 
-func look(ctx context.Context, m *harness.Members) (o effort, err error) {
-	for _, one := range m.All {
-		used, err := harness.CPUTimeOf(one.PID())
+func measureUsage(ctx context.Context, m *harness.Members) (o usage, err error) {
+	for _, member := range m.All {
+		used, err := harness.CPUTimeOf(member.PID())
 		if err != nil {
 			return o, err
 		}
-		memory, err := harness.MemoryOf(one.PID())
+		memory, err := harness.MemoryOf(member.PID())
 		if err != nil {
 			return o, err
 		}
-		o.processor, o.memory = o.processor+used, max(o.memory, memory)
-		if err := harness.Scrape(ctx, one.Admin(), o.count); err != nil {
+		o.cpuTime, o.memory = o.cpuTime+used, max(o.memory, memory)
+		if err := harness.Scrape(ctx, member.Admin(), o.count); err != nil {
 			return o, err
 		}
 	}
@@ -220,26 +221,26 @@ func look(ctx context.Context, m *harness.Members) (o effort, err error) {
 	return o, err
 }
 
-// tell adds the checks.
-func tell(rep *report.Report, hosts []*supervisor, r fleet.NodeRollout, lasted time.Duration, before, after effort) {
-	var took harness.Samples
-	why := ""
-	for _, h := range hosts {
+// addChecks adds the results to rep.
+func addChecks(rep *report.Report, supervisors []*supervisor, r fleet.NodeRollout, elapsed time.Duration, before, after usage) {
+	var delays harness.Samples
+	errNote := ""
+	for _, h := range supervisors {
 		h.mu.Lock()
 		if h.report.Release == version {
-			took = append(took, h.took)
+			delays = append(delays, h.delay)
 		}
-		if h.refused != nil {
-			why = "; " + h.refused.Error()
+		if h.verifyErr != nil {
+			errNote = "; " + h.verifyErr.Error()
 		}
 		h.mu.Unlock()
 	}
-	took.Sorted()
-	rep.Add("hosts that took the release", float64(len(took)), "", report.AtLeast(float64(len(hosts))), fmt.Sprintf("the rollout %s %s after %.0f s%s", r.State, r.Detail, lasted.Seconds(), why))
-	rep.Add("order at its host p99", took.Quantile(0.99).Seconds(), "s", bound(len(hosts)), fmt.Sprintf("from the leader's decision, before it is committed, until the host has verified the order to switch; p50 %.2f s, worst %.2f s", took.Quantile(0.5).Seconds(), took.Max().Seconds()))
-	rep.Add("members' processors", (after.processor-before.processor).Seconds()/lasted.Seconds(), "", report.Bound{}, fmt.Sprintf("busy, of all %d members together, with %d nodes that report every %s", members, len(hosts), heartbeat(len(hosts))))
-	rep.Add("a member's memory", float64(after.memory)/(1<<20), "MiB", report.Bound{}, "of the largest, after the rollout")
-	rep.Add("Raft entries", float64(after.entries-before.entries), "", report.Bound{}, "while the release went out, with the entries for what nodes report")
-	rep.Add("heard by NATS", (after.heard-before.heard)/members/lasted.Seconds()/(1<<10), "KiB/s", report.Bound{}, "by each member: reports and polls, without NATS' own lines")
-	rep.Add("sent by NATS", (after.sent-before.sent)/lasted.Seconds()/(1<<10), "KiB/s", report.Bound{}, "by all members together: orders and answers to polls")
+	delays.Sorted()
+	rep.Add("nodes that took the release", float64(len(delays)), "", report.AtLeast(float64(len(supervisors))), fmt.Sprintf("rollout %s %s after %.0f s%s", r.State, r.Detail, elapsed.Seconds(), errNote))
+	rep.Add("assignment at its node p99", delays.Quantile(0.99).Seconds(), "s", bound(len(supervisors)), fmt.Sprintf("from the leader's decision, before the commit, until the node has verified the switch assignment; p50 %.2f s, worst %.2f s", delays.Quantile(0.5).Seconds(), delays.Max().Seconds()))
+	rep.Add("member CPU usage", (after.cpuTime-before.cpuTime).Seconds()/elapsed.Seconds(), "", report.Bound{}, fmt.Sprintf("busy CPUs across all %d members, with %d nodes reporting every %s", members, len(supervisors), heartbeat(len(supervisors))))
+	rep.Add("member memory", float64(after.memory)/(1<<20), "MiB", report.Bound{}, "largest member, after the rollout")
+	rep.Add("Raft entries", float64(after.entries-before.entries), "", report.Bound{}, "during the rollout, including entries for node reports")
+	rep.Add("received over NATS", (after.received-before.received)/members/elapsed.Seconds()/(1<<10), "KiB/s", report.Bound{}, "per member: reports and polls, excluding NATS protocol overhead")
+	rep.Add("sent over NATS", (after.sent-before.sent)/elapsed.Seconds()/(1<<10), "KiB/s", report.Bound{}, "all members combined: assignments and poll responses")
 }

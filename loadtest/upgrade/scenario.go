@@ -1,7 +1,5 @@
-// Package upgrade is the load scenario of upgrades under traffic: edge hosts replace the programs that serve a site while
-// visitors use it in every way, and each request that fails is counted.
-//
-// Hosts, members, CA and origin are real processes. It owns no product code.
+// Package upgrade is the load scenario for upgrades under traffic. Nodes repeatedly replace their worker while serving
+// all kinds of requests, and no request may fail. Nodes, members and the CA are real processes.
 package upgrade
 
 import (
@@ -21,29 +19,30 @@ import (
 // Name is the scenario's name.
 const Name = "upgrade"
 
-// About is the scenario in a line.
-const About = "requests that fail while edge nodes are upgraded again and again: HTTP/1.1, HTTP/2, slow uploads, WebSockets"
+// About is a one-line description of the scenario.
+const About = "failed requests during repeated node upgrades: HTTP/1.1, HTTP/2, slow uploads, WebSockets"
 
-// Parts names the parts in the order in which they run.
+// Parts lists the parts in execution order.
 var Parts = []string{"filtered", "unfiltered"}
 
-// MostUpgrades bounds those of a part: members keep the programs of all releases.
-const MostUpgrades = 1000
+// MaxUpgrades limits the upgrades per part, because members store the binaries of all releases.
+const MaxUpgrades = 1000
 
 const (
-	// nodes are how many edge nodes serve the site.
+	// nodes is the number of edge nodes that serve the site.
 	nodes = 3
-	// calm is for how long the site is visited before the first upgrade, to compare with.
-	calm = 10 * time.Second
+	// baselineTime is how long traffic runs before the first upgrade.
+	baselineTime = 10 * time.Second
 )
 
-// part is so many upgrades while the site is in a mode, and all nodes together get rate requests a second at least.
+// part is a number of upgrades with the site in a given mode, under at least rate requests per second across all nodes.
 type part struct {
 	mode           fleet.Mode
 	rate, upgrades int
 }
 
-// Run measures. A number that cannot be had is a check that does not hold; an error ends the scenario.
+// Run runs the scenario. A measurement that cannot be taken is recorded as a failed check; an error aborts the
+// scenario.
 func Run(ctx context.Context, e *harness.Env, rep *report.Report) error {
 	for i, p := range []part{{fleet.ModeBlock, 200, harness.Pick(e, 300, 30, 3)}, {fleet.ModeOff, 1000, harness.Pick(e, 30, 3, 3)}} {
 		if !e.Wants(Parts[i]) {
@@ -62,28 +61,30 @@ func (p part) run(ctx context.Context, e *harness.Env, rep *report.Report, name 
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close(ctx)) }()
-	site, err := f.OpenSiteFor(ctx, harness.Customer{Host: "www.site.example", Tenant: "site", Mode: p.mode}, p.rate/nodes*3/2) // visitors wait for answers
+	// headroom, because clients wait for responses
+	site, err := f.OpenSiteFor(ctx, harness.Customer{Host: "www.site.example", Tenant: "site", Mode: p.mode}, p.rate/nodes*3/2)
 	if err != nil {
 		return err
 	}
-	e.Logf("visitors come")
-	crowd := visitors.Visit(ctx, site)
-	harness.Pause(ctx, harness.Pick(e, calm, calm/2, time.Second))
-	before := crowd.Take()
-	began := time.Now()
+	e.Logf("starting traffic")
+	traffic := visitors.Start(ctx, site)
+	harness.Pause(ctx, harness.Pick(e, baselineTime, baselineTime/2, time.Second))
+	before := traffic.Take()
+	start := time.Now()
 	upgrades, err := releases(ctx, e, f, cmp.Or(e.Upgrades, p.upgrades))
-	during := crowd.Leave()
-	p.tell(rep, name+": ", upgrades, time.Since(began), before, during) // of a run that was interrupted, what there was until then
+	during := traffic.Stop()
+	p.addChecks(rep, name+": ", upgrades, time.Since(start), before, during) // reports partial results after an interrupt
 	return err
 }
 
-// policy has nodes take a release one after the other, the first alone. Here the requests that fail are looked at by the visitors.
+// policy upgrades one node at a time, starting with a canary. Failed requests are counted by the clients rather than by
+// gates.
 var policy = fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1}, {Percent: 100}}, Probation: 1, HoldTimeout: 600}
 
-// rolloutLimit bounds the time in which three nodes take a release.
-const rolloutLimit = 3 * time.Minute
+// rolloutTimeout limits one rollout to three nodes.
+const rolloutTimeout = 3 * time.Minute
 
-// releases has all nodes take one release after the other.
+// releases rolls out releases until the given number of node upgrades is reached.
 func releases(ctx context.Context, e *harness.Env, f *harness.Fleet, upgrades int) (n int, err error) {
 	if err := f.Releases.SetPolicy(ctx, policy); err != nil {
 		return 0, err
@@ -95,7 +96,7 @@ func releases(ctx context.Context, e *harness.Env, f *harness.Fleet, upgrades in
 		if err := f.Releases.Release(ctx, version, releaser.None); err != nil {
 			return n, err
 		}
-		r, err := f.Releases.Roll(ctx, version, rolloutLimit, nil)
+		r, err := f.Releases.Roll(ctx, version, rolloutTimeout, nil)
 		for _, t := range r.Updates {
 			if t.State == fleet.NodeUpdateCommitted && !t.RollingBack {
 				n++
@@ -111,21 +112,21 @@ func releases(ctx context.Context, e *harness.Env, f *harness.Fleet, upgrades in
 	return n, nil
 }
 
-// tell adds the checks.
-func (p part) tell(rep *report.Report, prefix string, upgrades int, took time.Duration, before, during []visitors.Outcome) {
-	var all, calm harness.Samples
-	failed, away, done, why := 0, 0, 0, ""
+// addChecks adds the results to rep.
+func (p part) addChecks(rep *report.Report, prefix string, upgrades int, elapsed time.Duration, before, during []visitors.Outcome) {
+	var all, baseline harness.Samples
+	failed, goingAway, done, errNote := 0, 0, 0, ""
 	for i, o := range during {
-		failed, away, done = failed+o.Failed, away+o.Away, done+len(o.Took)
-		all, calm = append(all, o.Took...), append(calm, before[i].Took...)
-		if o.First != nil {
-			why += fmt.Sprintf("; %s: %v", o.Kind, o.First)
+		failed, goingAway, done = failed+o.Failed, goingAway+o.GoingAway, done+len(o.Latencies)
+		all, baseline = append(all, o.Latencies...), append(baseline, before[i].Latencies...)
+		if o.FirstError != nil {
+			errNote += fmt.Sprintf("; %s: %v", o.Kind, o.FirstError)
 		}
 		rep.Add(prefix+o.Kind+": done", float64(o.Done), "", report.AtLeast(1), "")
 	}
-	rep.Add(prefix+"upgrades", float64(upgrades), "", report.AtLeast(1), fmt.Sprintf("one after the other on %d nodes, in %s", nodes, took.Round(time.Second)))
-	rep.Add(prefix+"requests failed by upgrades", float64(failed), "", report.AtMost(0), fmt.Sprintf("none was repeated; %d WebSockets were closed with 1001 when their worker had to end%s", away, why))
-	rep.Add(prefix+"requests during upgrades", float64(done)/took.Seconds(), "/s", report.AtLeast(float64(p.rate)), "in mode "+string(p.mode)+"; besides uploads and WebSockets")
-	with, without := all.Sorted().Quantile(0.99), calm.Sorted().Quantile(0.99)
+	rep.Add(prefix+"upgrades", float64(upgrades), "", report.AtLeast(1), fmt.Sprintf("sequentially on %d nodes, in %s", nodes, elapsed.Round(time.Second)))
+	rep.Add(prefix+"requests failed by upgrades", float64(failed), "", report.AtMost(0), fmt.Sprintf("no retries; %d WebSockets were closed with 1001 when their worker exited%s", goingAway, errNote))
+	rep.Add(prefix+"requests during upgrades", float64(done)/elapsed.Seconds(), "/s", report.AtLeast(float64(p.rate)), "in mode "+string(p.mode)+"; excluding uploads and WebSockets")
+	with, without := all.Sorted().Quantile(0.99), baseline.Sorted().Quantile(0.99)
 	rep.Add(prefix+"p99 added by upgrades", harness.Millis(with-without), "ms", report.Bound{}, fmt.Sprintf("%.1f ms during upgrades, %.1f ms before", harness.Millis(with), harness.Millis(without)))
 }

@@ -1,7 +1,8 @@
-// Package visitors is the traffic of a site that must not notice what happens to its edge nodes: requests over HTTP/1.1 with
-// and without keep-alive and over HTTP/2, slow uploads, and WebSockets. Each answer is checked, and each failure counts.
+// Package visitors generates client traffic for a site: HTTP/1.1 with and without keep-alive, HTTP/2, slow uploads and
+// WebSockets.
 //
-// A visitor repeats nothing: whatever the edge cuts off, refuses or answers wrongly is a failure.
+// Every response is verified and nothing is retried, so any dropped connection, rejected request or wrong response
+// counts as a failure.
 package visitors
 
 import (
@@ -19,24 +20,25 @@ import (
 	"time"
 )
 
-// Site is what is visited.
+// Site is the target of the traffic.
 type Site struct {
-	// Host is the name of the site, which Origin answers for.
+	// Host is the site's hostname. Its origin must be Origin.
 	Host string
-	// Nodes are the HTTPS addresses of its edge nodes.
+	// Nodes are the HTTPS addresses of the edge nodes.
 	Nodes []string
 	Roots *x509.CertPool
-	// Rate is how many requests a second each node gets, slow ones and WebSockets apart; about, for a visitor waits for its answer.
+	// Rate is the approximate number of requests per second to each node, excluding uploads and WebSockets. It is an
+	// upper limit, because clients wait for responses.
 	Rate int
-	// Only are the kinds of traffic that there are; default: all.
+	// Only restricts the kinds of traffic. The default is all kinds.
 	Only []string
-	// Apart: each connection comes from another loopback address, as those of many clients do.
-	Apart bool
+	// RandomSource gives each connection a random loopback source address, to simulate many clients.
+	RandomSource bool
 }
 
 func (s Site) has(kind string) bool { return len(s.Only) == 0 || slices.Contains(s.Only, kind) }
 
-// The kinds of traffic.
+// Kinds of traffic.
 const (
 	KeepAlive = "HTTP/1.1 keep-alive"
 	Close     = "HTTP/1.1 close"
@@ -45,39 +47,39 @@ const (
 	WebSocket = "WebSocket"
 )
 
-// Kinds lists the kinds.
+// Kinds lists all kinds of traffic.
 var Kinds = []string{KeepAlive, Close, HTTP2, Upload, WebSocket}
 
-// Outcome is what happened to one kind.
+// Outcome holds the results for one kind of traffic.
 type Outcome struct {
 	Kind string
-	// Done counts requests, and messages that came back on WebSockets; Failed those that did not end well.
+	// Done counts successful requests and echoed WebSocket messages. Failed counts failures.
 	Done, Failed int
-	// Away counts WebSockets that the edge closed with 1001, "going away".
-	Away int
-	// Took are the times of requests, sorted; none for uploads and WebSockets.
-	Took []time.Duration
-	// First is one of the errors.
-	First error
+	// GoingAway counts WebSockets that the edge closed with status 1001 (going away).
+	GoingAway int
+	// Latencies are the sorted request latencies. They are not recorded for uploads and WebSockets.
+	Latencies []time.Duration
+	// FirstError is the first error that occurred.
+	FirstError error
 }
 
-// Crowd is the traffic while it runs.
-type Crowd struct {
+// Generator is running traffic.
+type Generator struct {
 	site    Site
 	stop    context.CancelFunc
-	visits  sync.WaitGroup
+	wg      sync.WaitGroup
 	mu      sync.Mutex
 	results map[string]*Outcome
 }
 
-// perNode is how many visitors of each kind a node has.
+// perNode is the number of clients of each kind per node.
 const perNode = 2
 
-// Visit starts the traffic. It goes on until Leave.
-func Visit(ctx context.Context, s Site) *Crowd {
+// Start starts traffic to the site. It runs until Stop is called.
+func Start(ctx context.Context, s Site) *Generator {
 	ctx, stop := context.WithCancel(ctx)
-	c := &Crowd{site: s, stop: stop, results: map[string]*Outcome{}}
-	pause := time.Second * 3 * perNode / time.Duration(max(s.Rate, 1))
+	g := &Generator{site: s, stop: stop, results: map[string]*Outcome{}}
+	interval := time.Second * 3 * perNode / time.Duration(max(s.Rate, 1))
 	for _, node := range s.Nodes {
 		for range perNode {
 			for _, kind := range []string{KeepAlive, Close, HTTP2} {
@@ -85,27 +87,27 @@ func Visit(ctx context.Context, s Site) *Crowd {
 					continue
 				}
 				web := s.client(node, kind == HTTP2, kind != Close)
-				c.repeat(ctx, pause, func(ctx context.Context) {
-					began := time.Now()
+				g.repeat(ctx, interval, func(ctx context.Context) {
+					start := time.Now()
 					err := post(ctx, web, s.Host, strings.NewReader("hello"), 5)
-					c.count(kind, time.Since(began), err)
+					g.record(kind, time.Since(start), err)
 				})
 			}
 			if s.has(Upload) {
 				web := s.client(node, false, true)
-				c.repeat(ctx, 0, func(ctx context.Context) {
-					c.count(Upload, 0, post(ctx, web, s.Host, slow{strings.NewReader(strings.Repeat("x", uploadBytes))}, uploadBytes))
+				g.repeat(ctx, 0, func(ctx context.Context) {
+					g.record(Upload, 0, post(ctx, web, s.Host, slowReader{strings.NewReader(strings.Repeat("x", uploadBytes))}, uploadBytes))
 				})
 			}
 			if s.has(WebSocket) {
-				c.repeat(ctx, 0, func(ctx context.Context) { c.talk(ctx, node) })
+				g.repeat(ctx, 0, func(ctx context.Context) { g.echo(ctx, node) })
 			}
 		}
 	}
-	return c
+	return g
 }
 
-// Check is nil when every node serves the site.
+// Check returns nil if every node serves the site.
 func (s Site) Check(ctx context.Context) error {
 	for _, node := range s.Nodes {
 		if err := post(ctx, s.client(node, false, false), s.Host, strings.NewReader("hello"), 5); err != nil {
@@ -115,36 +117,36 @@ func (s Site) Check(ctx context.Context) error {
 	return nil
 }
 
-// Take returns what happened since the last Take, by kind.
-func (c *Crowd) Take() []Outcome {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+// Take returns the results since the last Take, by kind, and resets them.
+func (g *Generator) Take() []Outcome {
+	g.mu.Lock()
+	defer g.mu.Unlock()
 	var all []Outcome
 	for _, kind := range Kinds {
 		o := Outcome{Kind: kind}
-		if r := c.results[kind]; r != nil {
+		if r := g.results[kind]; r != nil {
 			o = *r
 		}
-		slices.Sort(o.Took)
+		slices.Sort(o.Latencies)
 		all = append(all, o)
 	}
-	clear(c.results)
+	clear(g.results)
 	return all
 }
 
-// Leave has every visitor end what is under way, and returns what happened since the last Take.
-func (c *Crowd) Leave() []Outcome {
-	c.stop()
-	c.visits.Wait()
-	return c.Take()
+// Stop waits for in-flight requests to finish and returns the results since the last Take.
+func (g *Generator) Stop() []Outcome {
+	g.stop()
+	g.wg.Wait()
+	return g.Take()
 }
 
-// repeat has a visitor come again and again; what is under way at the end goes on to its own.
-func (c *Crowd) repeat(ctx context.Context, pause time.Duration, visit func(ctx context.Context)) {
-	c.visits.Go(func() {
+// repeat calls send in a loop, at most once per interval, until ctx is done. The last call is allowed to finish.
+func (g *Generator) repeat(ctx context.Context, interval time.Duration, send func(ctx context.Context)) {
+	g.wg.Go(func() {
 		for ctx.Err() == nil {
-			next := time.After(pause)
-			visit(ctx)
+			next := time.After(interval)
+			send(ctx)
 			select {
 			case <-ctx.Done():
 			case <-next:
@@ -153,85 +155,85 @@ func (c *Crowd) repeat(ctx context.Context, pause time.Duration, visit func(ctx 
 	})
 }
 
-func (c *Crowd) count(kind string, took time.Duration, err error) {
-	c.with(kind, func(o *Outcome) {
+func (g *Generator) record(kind string, latency time.Duration, err error) {
+	g.update(kind, func(o *Outcome) {
 		if err != nil {
 			o.fail(err)
 			return
 		}
 		o.Done++
-		if took > 0 {
-			o.Took = append(o.Took, took)
+		if latency > 0 {
+			o.Latencies = append(o.Latencies, latency)
 		}
 	})
 }
 
-func (c *Crowd) with(kind string, do func(*Outcome)) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.results[kind] == nil {
-		c.results[kind] = &Outcome{Kind: kind}
+func (g *Generator) update(kind string, do func(*Outcome)) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.results[kind] == nil {
+		g.results[kind] = &Outcome{Kind: kind}
 	}
-	do(c.results[kind])
+	do(g.results[kind])
 }
 
 func (o *Outcome) fail(err error) {
 	o.Failed++
-	if o.First == nil {
-		o.First = err
+	if o.FirstError == nil {
+		o.FirstError = err
 	}
 }
 
-// limit bounds one request.
-const limit = 30 * time.Second
+// requestTimeout limits one request.
+const requestTimeout = 30 * time.Second
 
-// client reaches the site by one node.
-func (s Site) client(node string, h2, keep bool) *http.Client {
+// client returns an HTTP client that connects to one node.
+func (s Site) client(node string, h2, keepAlive bool) *http.Client {
 	t := &http.Transport{
 		TLSClientConfig:   &tls.Config{RootCAs: s.Roots, MinVersion: tls.VersionTLS12, ClientSessionCache: tls.NewLRUClientSessionCache(8)},
-		ForceAttemptHTTP2: h2, DisableKeepAlives: !keep, MaxIdleConnsPerHost: 4,
+		ForceAttemptHTTP2: h2, DisableKeepAlives: !keepAlive, MaxIdleConnsPerHost: 4,
 		DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
 			d := &net.Dialer{}
-			if s.Apart {
+			if s.RandomSource {
 				d.LocalAddr = &net.TCPAddr{IP: net.IPv4(127, 255, byte(rand.N(256)), byte(1+rand.N(254)))}
 			}
 			return d.DialContext(ctx, network, node)
 		},
 	}
-	return &http.Client{Transport: t, Timeout: limit}
+	return &http.Client{Transport: t, Timeout: requestTimeout}
 }
 
-// post sends a body, which the transport never repeats once it was written, and checks the answer.
-func post(ctx context.Context, c *http.Client, host string, body io.Reader, size int) error {
+// post sends a body and verifies the response. The body cannot be rewound, so the transport never retries it.
+func post(ctx context.Context, g *http.Client, host string, body io.Reader, size int) error {
 	req, err := http.NewRequestWithContext(context.WithoutCancel(ctx), http.MethodPost, "https://"+host+"/upload", struct{ io.Reader }{body})
 	if err != nil {
 		return err
 	}
 	req.Header.Set("Content-Type", "application/octet-stream")
 	req.Header.Set("User-Agent", "visitors")
-	res, err := c.Do(req)
+	res, err := g.Do(req)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = res.Body.Close() }()
 	b, err := io.ReadAll(io.LimitReader(res.Body, 1<<10))
 	if err == nil && (res.StatusCode != http.StatusOK || string(b) != fmt.Sprint(size)) {
-		err = fmt.Errorf("answered %s %.100q, not 200 and %d", res.Status, b, size)
+		err = fmt.Errorf("got %s %.100q, want 200 and %d", res.Status, b, size)
 	}
 	return err
 }
 
 const (
-	// uploadBytes go in parts of uploadPart, each after uploadPause.
+	// A slow upload sends uploadBytes in chunks of uploadPart, with uploadPause before each.
 	uploadBytes = 20 << 10
 	uploadPart  = 1 << 10
 	uploadPause = 50 * time.Millisecond
 )
 
-// slow is a body that takes its time.
-type slow struct{ io.Reader }
+// slowReader throttles a request body.
+type slowReader struct{ io.Reader }
 
-func (s slow) Read(b []byte) (int, error) {
+func (s slowReader) Read(b []byte) (int, error) {
 	<-time.After(uploadPause)
 	return s.Reader.Read(b[:min(len(b), uploadPart)])
 }

@@ -14,58 +14,58 @@ import (
 )
 
 const (
-	// talkPause is between two messages, talkLimit how long one may take.
-	talkPause = 50 * time.Millisecond
-	talkLimit = 20 * time.Second
+	// echoInterval is the delay between messages, and echoTimeout limits each round trip.
+	echoInterval = 50 * time.Millisecond
+	echoTimeout  = 20 * time.Second
 )
 
-// talk sends messages over a WebSocket, and wants each back, until ctx ends or the edge says that it goes away.
-func (c *Crowd) talk(ctx context.Context, node string) {
-	conn, r, err := c.site.upgrade(ctx, node)
+// echo sends WebSocket messages and verifies their echoes until ctx is done or the edge closes with status 1001.
+func (g *Generator) echo(ctx context.Context, node string) {
+	conn, r, err := g.site.upgrade(ctx, node)
 	if err != nil {
-		c.count(WebSocket, 0, err)
+		g.record(WebSocket, 0, err)
 		return
 	}
 	defer func() { _ = conn.Close() }()
-	message, away := []byte{0x82, 0x02, 'h', 'i'}, []byte{0x88, 0x02, 0x03, 0xe9} // RFC 6455, 5.2 and 7.4.1
+	message, goingAway := []byte{0x82, 0x02, 'h', 'i'}, []byte{0x88, 0x02, 0x03, 0xe9} // RFC 6455, sections 5.2 and 7.4.1
 	for ctx.Err() == nil {
 		got := make([]byte, len(message))
-		_ = conn.SetDeadline(time.Now().Add(talkLimit))
+		_ = conn.SetDeadline(time.Now().Add(echoTimeout))
 		if _, err = conn.Write(message); err == nil {
 			_, err = io.ReadFull(r, got)
 		}
 		switch {
-		case err == nil && bytes.Equal(got, away):
-			c.with(WebSocket, func(o *Outcome) { o.Away++ })
+		case err == nil && bytes.Equal(got, goingAway):
+			g.update(WebSocket, func(o *Outcome) { o.GoingAway++ })
 			return
 		case err == nil && !bytes.Equal(got, message):
-			err = fmt.Errorf("a message came back as %x", got)
+			err = fmt.Errorf("unexpected echo %x", got)
 		}
-		if c.count(WebSocket, 0, err); err != nil {
+		if g.record(WebSocket, 0, err); err != nil {
 			return
 		}
-		<-time.After(talkPause)
+		<-time.After(echoInterval)
 	}
 }
 
 // upgrade opens a WebSocket.
 func (s Site) upgrade(ctx context.Context, node string) (net.Conn, *bufio.Reader, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), talkLimit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), echoTimeout)
 	defer cancel()
 	dialer := tls.Dialer{Config: &tls.Config{RootCAs: s.Roots, MinVersion: tls.VersionTLS12, ServerName: s.Host, NextProtos: []string{"http/1.1"}}}
 	conn, err := dialer.DialContext(ctx, "tcp", node)
 	if err != nil {
 		return nil, nil, err
 	}
-	_ = conn.SetDeadline(time.Now().Add(talkLimit))
+	_ = conn.SetDeadline(time.Now().Add(echoTimeout))
 	r := bufio.NewReader(conn)
 	_, err = fmt.Fprintf(conn, "GET /chat HTTP/1.1\r\nHost: %s\r\nUser-Agent: visitors\r\nAccept: */*\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n", s.Host)
 	if err == nil {
 		var res *http.Response
 		if res, err = http.ReadResponse(r, nil); err == nil {
-			_ = res.Body.Close() // has nothing, and is not what follows
+			_ = res.Body.Close() // the body is empty; WebSocket frames follow in r
 			if res.StatusCode != http.StatusSwitchingProtocols {
-				err = fmt.Errorf("a WebSocket was answered %s", res.Status)
+				err = fmt.Errorf("WebSocket upgrade returned %s", res.Status)
 			}
 		}
 	}
@@ -75,7 +75,7 @@ func (s Site) upgrade(ctx context.Context, node string) (net.Conn, *bufio.Reader
 	return conn, r, nil
 }
 
-// Origin is the site's own server: it answers with the size of what it got, and sends back what comes on a WebSocket.
+// Origin returns the site's origin. It responds with the size of the request body and echoes WebSocket frames.
 func Origin() http.Handler {
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Upgrade") == "" {

@@ -1,5 +1,5 @@
-// Command etcdbench puts a closed loop of clients on an etcd cluster and prints what it measured as JSON. It is a module
-// of its own, so that etcd's client and gRPC stay out of the product's. loadtest runs it.
+// Command etcdbench runs a closed-loop load against an etcd cluster and prints the results as JSON. It is run by
+// loadtest. It is a separate module so that the etcd client and gRPC stay out of Edgefleet's dependencies.
 package main
 
 import (
@@ -32,7 +32,7 @@ type options struct {
 	warm, measure time.Duration
 }
 
-// outcome is printed; durations are in nanoseconds.
+// outcome is the printed result. Durations are in nanoseconds.
 type outcome struct {
 	Count   int           `json:"count"`
 	Errors  int           `json:"errors"`
@@ -54,16 +54,16 @@ func main() {
 
 func run(ctx context.Context) error {
 	var o options
-	endpoints := flag.String("endpoints", "", "comma-separated https URLs; the clients are spread over them")
-	flag.StringVar(&o.ca, "ca", "", "certificate authority")
-	flag.StringVar(&o.cert, "cert", "", "client certificate")
-	flag.StringVar(&o.key, "key", "", "its key")
+	endpoints := flag.String("endpoints", "", "comma-separated https URLs; clients are distributed across them")
+	flag.StringVar(&o.ca, "ca", "", "CA certificate file")
+	flag.StringVar(&o.cert, "cert", "", "client certificate file")
+	flag.StringVar(&o.key, "key", "", "client key file")
 	flag.StringVar(&o.op, "op", "put", "put, or get for linearizable reads")
-	flag.IntVar(&o.clients, "clients", 64, "clients, each with a connection and one request under way")
-	flag.IntVar(&o.keys, "keys", 1024, "keys that are written and read")
-	flag.IntVar(&o.bytes, "bytes", 512, "size of a value")
-	flag.DurationVar(&o.warm, "warm", time.Second, "time before requests count")
-	flag.DurationVar(&o.measure, "for", 5*time.Second, "time that they count")
+	flag.IntVar(&o.clients, "clients", 64, "number of clients, each with one connection and one request in flight")
+	flag.IntVar(&o.keys, "keys", 1024, "number of keys")
+	flag.IntVar(&o.bytes, "bytes", 512, "value size in bytes")
+	flag.DurationVar(&o.warm, "warm", time.Second, "warm-up duration")
+	flag.DurationVar(&o.measure, "for", 5*time.Second, "measurement duration")
 	flag.Parse()
 	o.endpoints = strings.Split(*endpoints, ",")
 	clients, err := connect(ctx, o)
@@ -72,7 +72,7 @@ func run(ctx context.Context) error {
 	}
 	defer func() {
 		for _, c := range clients {
-			_ = c.Close() // the process ends
+			_ = c.Close() // the process is exiting
 		}
 	}()
 	return json.NewEncoder(os.Stdout).Encode(load(ctx, o, clients))
@@ -98,7 +98,7 @@ func connect(ctx context.Context, o options) ([]*clientv3.Client, error) {
 		if err != nil {
 			return nil, err
 		}
-		// The first request connects: it is not to be measured.
+		// Connect before the measurement starts.
 		if _, err := c.Put(ctx, key(i%o.keys), strings.Repeat("x", o.bytes)); err != nil {
 			return nil, fmt.Errorf("first write: %w", err)
 		}

@@ -114,11 +114,11 @@ func newRunCommand() *cobra.Command {
 			if err != nil {
 				return program.Usage(cmd, "%v", err)
 			}
-			if o.Nodes != 0 && (s.name != swarm.Name || o.Nodes < 1 || o.Nodes > swarm.MostNodes) {
-				return program.Usage(cmd, "--nodes %d: applies only to %s and must be between 1 and %d", o.Nodes, swarm.Name, swarm.MostNodes)
+			if o.Nodes != 0 && (s.name != swarm.Name || o.Nodes < 1 || o.Nodes > swarm.MaxNodes) {
+				return program.Usage(cmd, "--nodes %d: applies only to %s and must be between 1 and %d", o.Nodes, swarm.Name, swarm.MaxNodes)
 			}
-			if o.Upgrades != 0 && (s.name != upgrade.Name || o.Upgrades < 1 || o.Upgrades > upgrade.MostUpgrades) {
-				return program.Usage(cmd, "--upgrades %d: applies only to %s and must be between 1 and %d", o.Upgrades, upgrade.Name, upgrade.MostUpgrades)
+			if o.Upgrades != 0 && (s.name != upgrade.Name || o.Upgrades < 1 || o.Upgrades > upgrade.MaxUpgrades) {
+				return program.Usage(cmd, "--upgrades %d: applies only to %s and must be between 1 and %d", o.Upgrades, upgrade.Name, upgrade.MaxUpgrades)
 			}
 			if o.Baseline != "" && s.name != overload.Name {
 				return program.Usage(cmd, "--baseline applies only to %s", overload.Name)
@@ -267,7 +267,7 @@ func newTLSServerCommand() *cobra.Command {
 
 // newHandshakesCommand returns the internal command that generates TLS handshakes.
 func newHandshakesCommand() *cobra.Command {
-	var v hosts.Visitors
+	var v hosts.HandshakeLoad
 	cmd := &cobra.Command{
 		Use: "visitors", Short: "Generate TLS handshakes against servers", Args: program.NoArguments, Hidden: true,
 		Example: "  loadtest visitors --to 127.0.0.1:8443 --prefix due --hosts 100 --until 2026-01-01T00:00:00Z",

@@ -100,8 +100,8 @@ func TestHostsScenario(t *testing.T) {
 		got[c.Name] = c
 	}
 	for _, want := range []string{
-		"certificate lookup p99", "certificate table", "full handshakes beside crypto/tls", "sessions resumed on the other node", "DNS to HTTPS p50", "DNS to HTTPS p95",
-		"certificate deployed p99", "DNS to HTTPS beside broken names p95", "handshake p99 during renewals", "CA orders", "renewals", "certificates renewed", "minimum remaining lifetime",
+		"certificate lookup p99", "certificate table", "full handshakes relative to crypto/tls", "sessions resumed on the other node", "DNS to HTTPS p50", "DNS to HTTPS p95",
+		"certificate deployed p99", "DNS to HTTPS with broken names p95", "handshake p99 during renewals", "CA orders", "renewals", "certificates renewed", "minimum remaining lifetime",
 	} {
 		if c, ok := got[want]; !ok || c.Value <= 0 {
 			t.Errorf("check %q is %+v\n%s", want, c, stderr)

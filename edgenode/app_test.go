@@ -183,7 +183,7 @@ func (p *plane) worker(dir string) *running {
 	p.t.Helper()
 	listen := func() net.Listener { return must[net.Listener](p.t)(net.Listen("tcp", "127.0.0.1:0")) }
 	https, plain, admin := listen(), listen(), listen()
-	s := config.Settings{
+	s := config.Config{
 		DataDir: dir, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, ControlPlane: []string{p.Listener.Addr().String()},
 		PollInterval: time.Second, HeartbeatInterval: time.Second, DrainTimeout: 10 * time.Second, LeaveDNS: time.Hour, WAF: config.WAF{Paranoia: 1, BodyLimit: 128 << 10},
 	}

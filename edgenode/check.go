@@ -55,7 +55,7 @@ func (w *worker) loadEngine() (*waf.Engine, error) {
 func (w *worker) loadStore(engine *waf.Engine) (*state.Store, error) {
 	o := w.options
 	trust := o.Identity.Trust
-	releases, err := o.Config.Releases()
+	releases, err := o.Config.ReleaseTrust()
 	if err != nil {
 		return nil, err
 	}

@@ -13,7 +13,7 @@ import (
 
 // Options configure a worker. Fields are required unless documented as optional.
 type Options struct {
-	Config   config.Settings
+	Config   config.Config
 	Identity *identity.Identity
 	// HTTPS and HTTP accept client traffic. Run closes them.
 	HTTPS, HTTP net.Listener

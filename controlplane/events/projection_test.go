@@ -339,7 +339,7 @@ func (p publisher) Publish(ctx context.Context, id fleet.EventID, payload []byte
 // startNode runs a spool whose events go to n.
 func startNode(t *testing.T, n *natsServer, dir, boot string) (*spool.Spool, func()) {
 	t.Helper()
-	s, err := spool.Open(spool.Options{Dir: dir, Node: "n1", Boot: boot, ResendAfter: 3 * time.Second, Whole: math.MaxInt})
+	s, err := spool.Open(spool.Options{Dir: dir, Node: "n1", Boot: boot, ResendAfter: 3 * time.Second, SampleAfter: math.MaxInt})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,7 +1,5 @@
-// Package config reads the configuration file of an edge host, which its supervisor and its worker share.
-//
-// It owns the fields, their defaults and their checks; an error names the file, the line and the field. It opens nothing
-// but that file, and nothing in the file is secret: the join token has a file of its own.
+// Package config loads and validates a node's configuration file, which the supervisor and the worker share. Errors
+// name the file, line and field. The file contains no secrets; the join token is stored separately.
 package config
 
 import (
@@ -17,60 +15,65 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-// Settings is the configuration of an edge host.
-type Settings struct {
-	// DataDir holds the identity, the last-known-good state and the event spool. Required.
+// Config is the configuration of a node.
+type Config struct {
+	// DataDir is the absolute path of the directory for the node's identity, last-known-good state and event spool.
+	// Required.
 	DataDir string `yaml:"data_dir"`
-	// Node is the id that this node asks for when it enrols; empty lets the control plane choose.
+	// Node is the ID that the node requests when it enrolls. If empty, the control plane assigns an ID.
 	Node fleet.NodeID `yaml:"node"`
-	// Addresses are the public addresses that DNS answers with for this node, 1 to 16. Required.
+	// Addresses lists the 1 to 16 public IP addresses that are published in DNS for this node. Required.
 	Addresses []netip.Addr `yaml:"addresses"`
-	// HTTPSListen is where TLS clients connect; default ":443".
+	// HTTPSListen is the listen address for HTTPS traffic; default ":443".
 	HTTPSListen string `yaml:"https_listen"`
-	// HTTPListen is where plain HTTP clients connect, for redirects and ACME challenges; default ":80".
+	// HTTPListen is the listen address for plain HTTP traffic, such as redirects and ACME challenges; default ":80".
 	HTTPListen string `yaml:"http_listen"`
-	// AdminListen serves /metrics, /healthz, /readyz and /debug/pprof; default "127.0.0.1:9180", "off" for none.
+	// AdminListen is the listen address for /metrics, /healthz, /readyz and /debug/pprof, or "off" to disable them;
+	// default "127.0.0.1:9180".
 	AdminListen string `yaml:"admin_listen"`
-	// ControlPlane lists members' API addresses as host:port, for first contact. Required; later ones are learned.
+	// ControlPlane lists the API addresses (host:port) of control plane members for first contact. The node discovers
+	// the other members automatically. Required.
 	ControlPlane []string `yaml:"control_plane"`
-	// JoinTokenFile holds the one-time join token that the first start needs; without it EDGEFLEET_JOIN_TOKEN is used.
+	// JoinTokenFile is the file that contains the single-use join token for the first start. If empty, the token is
+	// read from EDGEFLEET_JOIN_TOKEN.
 	JoinTokenFile string `yaml:"join_token_file"`
-	// Worker is the path of the edgenode program; default is edgenode next to the running program.
+	// Worker is the path of the edgenode binary; default edgenode in the supervisor's directory.
 	Worker string `yaml:"worker"`
-	// PollInterval is how often the control plane is asked for heads, 1s to 10m; default 30s.
+	// PollInterval is how often the node polls the control plane for new manifests, 1s to 10m; default 30s.
 	PollInterval time.Duration `yaml:"poll_interval"`
-	// HeartbeatInterval is how often the node reports, 1s to 1m; default 5s.
+	// HeartbeatInterval is how often the node reports its status to the control plane, 1s to 1m; default 5s.
 	HeartbeatInterval time.Duration `yaml:"heartbeat_interval"`
-	// DrainTimeout bounds how long a stopping worker may finish requests, 1s to 10m; default 15s.
+	// DrainTimeout is how long a stopping worker may take to finish requests in flight, 1s to 10m; default 15s.
 	DrainTimeout time.Duration `yaml:"drain_timeout"`
-	// LeaveDNS is for how long a node that is asked to stop goes on serving, 0s to 10m, while DNS and resolvers forget it:
-	// the zone's TTL, and some seconds for the control plane; default 25s.
+	// LeaveDNS is how long a stopping node continues to serve after it is withdrawn from DNS, 0s to 10m. Set it to the
+	// edge zone's TTL plus a few seconds; default 25s.
 	LeaveDNS time.Duration `yaml:"dns_drain_delay"`
-	// WAF tunes the detection of attacks.
+	// WAF configures request inspection.
 	WAF WAF `yaml:"waf"`
-	// Limits restricts the requests of clients.
+	// Limits restricts the size and concurrency of client requests.
 	Limits Limits `yaml:"limits"`
-	// ReleaseKeys are the public halves of the keys that sign releases of the managed rules, as 'fleetctl ruleset key' prints
-	// them. Without any the node runs the rules of its program, whatever it is offered.
+	// ReleaseKeys lists the public keys trusted to sign managed rules releases, as printed by 'fleetctl ruleset key'.
+	// If empty, the node rejects all releases and uses the rules built into its binary.
 	ReleaseKeys []string `yaml:"release_keys"`
-	// ReleaseThreshold is how many of them must have signed a release; default 1.
+	// ReleaseThreshold is the number of release_keys that must sign a managed rules release; default 1.
 	ReleaseThreshold int `yaml:"release_threshold"`
-	// UpdatesRootFile holds the root metadata by which the host knows who releases its own programs. Without it the host keeps those
-	// that it was installed with, whatever it is assigned.
+	// UpdatesRootFile is the TUF root metadata file that the node uses to verify binary releases and patch plans. If
+	// empty, the node rejects all updates and runs its installed binaries.
 	UpdatesRootFile string `yaml:"updates_root_file"`
-	// Patch says how patch plans reach the host's operating system.
+	// Patch configures how patch plans are applied to the node's operating system.
 	Patch Patch `yaml:"patch"`
-	// OriginCAFile holds certificates (PEM) that origins are verified with instead of the system's.
+	// OriginCAFile is a PEM file of CA certificates that replace the system roots for verifying origins.
 	OriginCAFile string `yaml:"origin_ca_file"`
-	// Resolver is the DNS server, IP:port, that finds origins; empty uses the system's.
+	// Resolver is the DNS server (IP:port) that resolves origin names. If empty, the system resolver is used.
 	Resolver string `yaml:"resolver"`
-	// TrustedProxies are address ranges of load balancers and delivery networks in front of the node, at most 1000: their
-	// X-Forwarded-For says who the client is. Default none: the client is whoever connects.
+	// TrustedProxies lists up to 1000 address ranges of load balancers or CDNs in front of the node. For connections
+	// from these ranges, the client address is taken from X-Forwarded-For; default none.
 	TrustedProxies []netip.Prefix `yaml:"trusted_proxies"`
-	// GeoFiles are databases in MMDB format (countries, autonomous systems, anonymous addresses), at most 8, for IP lists that
-	// name countries and the like. They are read at the start.
+	// GeoFiles lists up to 8 MMDB databases of countries, autonomous systems or anonymous addresses. IP list entries
+	// that name a country, autonomous system or datacenter require them. They are loaded when the worker starts.
 	GeoFiles []string `yaml:"geo_files"`
-	// OTLPEndpoint receives traces and metrics, for example http://127.0.0.1:4318; empty sends none.
+	// OTLPEndpoint is the OpenTelemetry collector for traces and metrics, for example http://127.0.0.1:4318. If empty,
+	// nothing is exported.
 	OTLPEndpoint string `yaml:"otlp_endpoint"`
 	// LogLevel is debug, info, warn or error; default info.
 	LogLevel string `yaml:"log_level"`
@@ -78,17 +81,17 @@ type Settings struct {
 	LogFormat string `yaml:"log_format"`
 }
 
-// WAF tunes the detection of attacks.
+// WAF configures request inspection.
 type WAF struct {
-	// Paranoia is the core rule set's paranoia level, 1 to 4; default 1.
+	// Paranoia is the Core Rule Set paranoia level, 1 to 4; default 1.
 	Paranoia int `yaml:"paranoia"`
-	// BodyLimit is how many bytes of a request's body are judged, 1024 to 8388608; default 131072.
+	// BodyLimit is the number of request body bytes that are inspected, 1024 to 8388608; default 131072.
 	BodyLimit int `yaml:"body_limit"`
 	// BufferBytes is the memory for requests that await inspection, at least 4 times body_limit; default 67108864.
 	BufferBytes int `yaml:"buffer_bytes"`
 }
 
-// Limits restricts the requests of clients.
+// Limits restricts the size and concurrency of client requests.
 type Limits struct {
 	// HeaderBytes is the maximum size of a request line and its headers, 4096 to 1048576; default 65536.
 	HeaderBytes int `yaml:"header_bytes"`
@@ -98,31 +101,33 @@ type Limits struct {
 	Requests int `yaml:"requests"`
 }
 
-// Patch has the commands of 'edgesupervisor patch', each as a list of the program and its arguments.
+// Patch configures 'edgesupervisor patch'. Each command is a list of the executable and its arguments.
 type Patch struct {
-	// Dir keeps how far the host got with a plan; default /var/lib/edgefleet/patch. It belongs to root.
+	// Dir is the root-owned directory that records the progress of patch plans; default /var/lib/edgefleet/patch.
 	Dir string `yaml:"dir"`
-	// Root is where the files of the operating system are; default /. The package manager has to be told of another one by itself.
+	// Root is the root directory of the operating system. If you change it, configure the package manager to match;
+	// default /.
 	Root string `yaml:"root"`
-	// Stop takes the node out of DNS, lets it drain and ends it; default: systemctl stops edgefleet-edge.service and its sockets.
+	// Stop is the command that withdraws the node from DNS, drains it and stops it; default systemctl stop for
+	// edgefleet-edge.service and its sockets.
 	Stop []string `yaml:"stop"`
-	// Start starts the node; default: systemctl starts them.
+	// Start is the command that starts the node; default systemctl start for the same units.
 	Start []string `yaml:"start"`
-	// Reboot reboots the host; default: systemctl reboot.
+	// Reboot is the command that reboots the node; default systemctl reboot.
 	Reboot []string `yaml:"reboot"`
 }
 
-// AdminOff as AdminListen means that there is no admin listener.
+// AdminOff is the value of AdminListen that disables the admin listener.
 const AdminOff = "off"
 
-// beforeFile has the defaults of settings of which the zero value has a meaning.
-func beforeFile() Settings {
-	var s Settings
+// initialConfig returns the defaults of fields whose zero value is valid. They must be set before the file is decoded.
+func initialConfig() Config {
+	var s Config
 	setDefault(&s.LeaveDNS, 25*time.Second)
 	return s
 }
 
-func (s Settings) withDefaults() Settings {
+func (s Config) withDefaults() Config {
 	setDefault(&s.HTTPSListen, ":443")
 	setDefault(&s.HTTPListen, ":80")
 	setDefault(&s.AdminListen, "127.0.0.1:9180")
@@ -138,7 +143,7 @@ func (s Settings) withDefaults() Settings {
 	setDefault(&s.Patch.Dir, "/var/lib/edgefleet/patch")
 	setDefault(&s.Patch.Root, "/")
 	for command, value := range map[*[]string][]string{
-		// The patterns match the sockets where they are enabled.
+		// The patterns match the socket units only if they are enabled.
 		&s.Patch.Stop:   {"systemctl", "stop", "edgefleet-edge.service", "edgefleet-edge-*.socket"},
 		&s.Patch.Start:  {"systemctl", "start", "edgefleet-edge-*.socket", "edgefleet-edge.service"},
 		&s.Patch.Reboot: {"systemctl", "reboot"},
@@ -159,10 +164,10 @@ func setDefault[T comparable](field *T, value T) {
 	}
 }
 
-// check returns the first problem; its Field is the YAML path of the setting.
-func (s Settings) check() error {
+// validate returns the first validation error. Its Field is the YAML path of the setting.
+func (s Config) validate() error {
 	if s.DataDir == "" || !filepath.IsAbs(s.DataDir) {
-		return fleet.Invalid("data_dir", "%q is not an absolute path: give one such as /var/lib/edgefleet", s.DataDir)
+		return fleet.Invalid("data_dir", "%q is not an absolute path: use a path such as /var/lib/edgefleet", s.DataDir)
 	}
 	if s.Node != "" {
 		if err := fleet.ValidateID("node", s.Node); err != nil {
@@ -170,12 +175,12 @@ func (s Settings) check() error {
 		}
 	}
 	if !filepath.IsAbs(s.Patch.Dir) {
-		return fleet.Invalid("patch.dir", "%q is not an absolute path: give one such as /var/lib/edgefleet/patch", s.Patch.Dir)
+		return fleet.Invalid("patch.dir", "%q is not an absolute path: use a path such as /var/lib/edgefleet/patch", s.Patch.Dir)
 	}
 	if n := len(s.Addresses); n == 0 || n > 16 {
-		return fleet.Invalid("addresses", "%d addresses: give the 1 to 16 public IP addresses of this node", n)
+		return fleet.Invalid("addresses", "%d addresses: list 1 to 16 public IP addresses of this node", n)
 	}
-	if _, err := s.Releases(); err != nil {
+	if _, err := s.ReleaseTrust(); err != nil {
 		return err
 	}
 	for _, check := range []func() error{s.checkListeners, s.checkControlPlane, s.checkRanges} {
@@ -186,7 +191,7 @@ func (s Settings) check() error {
 	return nil
 }
 
-func (s Settings) checkListeners() error {
+func (s Config) checkListeners() error {
 	listeners := []struct{ field, value string }{
 		{"https_listen", s.HTTPSListen}, {"http_listen", s.HTTPListen}, {"admin_listen", s.AdminListen},
 	}
@@ -194,8 +199,8 @@ func (s Settings) checkListeners() error {
 		if l.field == "admin_listen" && l.value == AdminOff {
 			continue
 		}
-		if !hostPort(l.value, true) {
-			return fleet.Invalid(l.field, "%q is not an address to listen at: give IP:port or :port", l.value)
+		if !isHostPort(l.value, true) {
+			return fleet.Invalid(l.field, "%q is not a listen address: use IP:port or :port", l.value)
 		}
 	}
 	if s.Resolver != "" {
@@ -206,13 +211,13 @@ func (s Settings) checkListeners() error {
 	return nil
 }
 
-func (s Settings) checkControlPlane() error {
+func (s Config) checkControlPlane() error {
 	if n := len(s.ControlPlane); n == 0 || n > 64 {
-		return fleet.Invalid("control_plane", "%d members: give the API addresses (host:port) of 1 to 64", n)
+		return fleet.Invalid("control_plane", "%d members: list 1 to 64 API addresses (host:port)", n)
 	}
 	for _, a := range s.ControlPlane {
-		if !hostPort(a, false) {
-			return fleet.Invalid("control_plane", "%q is not the API address of a member: give host:port", a)
+		if !isHostPort(a, false) {
+			return fleet.Invalid("control_plane", "%q is not a member API address: use host:port", a)
 		}
 	}
 	if s.OTLPEndpoint == "" {
@@ -224,7 +229,7 @@ func (s Settings) checkControlPlane() error {
 	return nil
 }
 
-func (s Settings) checkRanges() error {
+func (s Config) checkRanges() error {
 	durations := []struct {
 		field            string
 		value, low, high time.Duration
@@ -236,20 +241,20 @@ func (s Settings) checkRanges() error {
 	}
 	for _, d := range durations {
 		if d.value < d.low || d.value > d.high {
-			return fleet.Invalid(d.field, "%s is out of range: give %s to %s", d.value, d.low, d.high)
+			return fleet.Invalid(d.field, "%s is out of range: use %s to %s", d.value, d.low, d.high)
 		}
 	}
 	if len(s.TrustedProxies) > 1_000 || slices.ContainsFunc(s.TrustedProxies, func(p netip.Prefix) bool { return !p.IsValid() || p.Bits() == 0 }) {
-		return fleet.Invalid("trusted_proxies", "give at most 1000 address ranges such as 198.51.100.0/24, none of which is every address")
+		return fleet.Invalid("trusted_proxies", "list at most 1000 address ranges such as 198.51.100.0/24; a /0 range is not allowed")
 	}
 	if len(s.GeoFiles) > 8 {
-		return fleet.Invalid("geo_files", "%d databases: give at most 8", len(s.GeoFiles))
+		return fleet.Invalid("geo_files", "%d databases: list at most 8", len(s.GeoFiles))
 	}
 	if s.WAF.Paranoia < 1 || s.WAF.Paranoia > 4 {
-		return fleet.Invalid("waf.paranoia", "%d is not a paranoia level: give 1 to 4", s.WAF.Paranoia)
+		return fleet.Invalid("waf.paranoia", "%d is not a paranoia level: use 1 to 4", s.WAF.Paranoia)
 	}
 	if s.WAF.BodyLimit < 1<<10 || s.WAF.BodyLimit > 8<<20 {
-		return fleet.Invalid("waf.body_limit", "%d bytes: give 1024 to 8388608", s.WAF.BodyLimit)
+		return fleet.Invalid("waf.body_limit", "%d bytes is out of range: use 1024 to 8388608", s.WAF.BodyLimit)
 	}
 	if s.WAF.BufferBytes < 4*s.WAF.BodyLimit {
 		return fleet.Invalid("waf.buffer_bytes", "%d bytes is too small: use at least %d, which is 4 times waf.body_limit", s.WAF.BufferBytes, 4*s.WAF.BodyLimit)
@@ -275,19 +280,19 @@ func (s Settings) checkRanges() error {
 	return nil
 }
 
-// hostPort reports whether s is host:port; the host may be missing and the port 0 only when it is to listen.
-func hostPort(s string, listen bool) bool {
+// isHostPort reports whether s is host:port. A listen address may have an empty host or port 0.
+func isHostPort(s string, listen bool) bool {
 	host, port, err := net.SplitHostPort(s)
 	n, perr := strconv.ParseUint(port, 10, 16)
 	return err == nil && perr == nil && (listen || host != "" && n > 0)
 }
 
-// Releases says who may release managed rules.
-func (s Settings) Releases() (release.Trust, error) {
+// ReleaseTrust returns the keys and threshold that verify managed rules releases.
+func (s Config) ReleaseTrust() (release.Trust, error) {
 	return release.ParseTrust(s.ReleaseKeys, s.ReleaseThreshold)
 }
 
-// The directories below DataDir.
+// Names of the directories and files in DataDir.
 const (
 	identityDir = "identity"
 	stateDir    = "state"
@@ -300,26 +305,26 @@ const (
 	patchRequestFile = "patch-request.json"
 )
 
-// IdentityDir holds the node's keys and what it trusts.
-func (s Settings) IdentityDir() string { return filepath.Join(s.DataDir, identityDir) }
+// IdentityDir returns the directory of the node's keys and trust anchors.
+func (s Config) IdentityDir() string { return filepath.Join(s.DataDir, identityDir) }
 
-// StateDir holds the last-known-good heads and blobs.
-func (s Settings) StateDir() string { return filepath.Join(s.DataDir, stateDir) }
+// StateDir returns the directory of the last-known-good manifests and blobs.
+func (s Config) StateDir() string { return filepath.Join(s.DataDir, stateDir) }
 
-// SpoolDir holds events that are not stored by the control plane yet.
-func (s Settings) SpoolDir() string { return filepath.Join(s.DataDir, spoolDir) }
+// SpoolDir returns the directory of events that the control plane has not stored yet.
+func (s Config) SpoolDir() string { return filepath.Join(s.DataDir, spoolDir) }
 
-// SessionDir holds the members' addresses as last learned.
-func (s Settings) SessionDir() string { return filepath.Join(s.DataDir, sessionDir) }
+// SessionDir returns the directory of the learned member addresses.
+func (s Config) SessionDir() string { return filepath.Join(s.DataDir, sessionDir) }
 
-// ReleasesDir holds the programs of releases, and the journal of which one runs.
-func (s Settings) ReleasesDir() string { return filepath.Join(s.DataDir, releasesDir) }
+// ReleasesDir returns the directory of release binaries and the release journal.
+func (s Config) ReleasesDir() string { return filepath.Join(s.DataDir, releasesDir) }
 
-// SystemFile keeps since when updates of the operating system wait.
-func (s Settings) SystemFile() string { return filepath.Join(s.DataDir, systemFile) }
+// SystemFile returns the file that records when pending operating system updates were first seen.
+func (s Config) SystemFile() string { return filepath.Join(s.DataDir, systemFile) }
 
-// PatchRequestFile is where the supervisor asks root for a patch plan.
-func (s Settings) PatchRequestFile() string { return filepath.Join(s.DataDir, patchRequestFile) }
+// PatchRequestFile returns the file through which the supervisor requests a plan from the patch service.
+func (s Config) PatchRequestFile() string { return filepath.Join(s.DataDir, patchRequestFile) }
 
-// UpdatesDir holds what the host believes of who releases its programs, and of which releases there are.
-func (s Settings) UpdatesDir() string { return filepath.Join(s.DataDir, updatesDir) }
+// UpdatesDir returns the directory of the trusted TUF metadata.
+func (s Config) UpdatesDir() string { return filepath.Join(s.DataDir, updatesDir) }

@@ -19,7 +19,7 @@ addresses: [192.0.2.1, "2001:db8::1"]
 control_plane: [cp1.example.net:8443]
 `
 
-func load(t *testing.T, text string) (config.Settings, error) {
+func load(t *testing.T, text string) (config.Config, error) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "edge.yaml")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -33,7 +33,7 @@ func TestMinimalFileGetsDefaults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := config.Settings{
+	want := config.Config{
 		DataDir: "/var/lib/edgefleet", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")},
 		ControlPlane: []string{"cp1.example.net:8443"}, HTTPSListen: ":443", HTTPListen: ":80", AdminListen: "127.0.0.1:9180",
 		PollInterval: 30 * time.Second, HeartbeatInterval: 5 * time.Second, DrainTimeout: 15 * time.Second, LeaveDNS: 25 * time.Second,

@@ -1,7 +1,7 @@
-// Package geo says where addresses are, by the databases in MMDB format that the node's operator supplies.
+// Package geo looks up the location of IP addresses in MMDB databases that the operator supplies.
 //
-// It downloads nothing. Without databases nothing is known of any address, and entries of IP lists that name countries,
-// autonomous systems or datacenters do not apply.
+// It does not download databases. Without them, IP list entries that name countries, autonomous systems or datacenters
+// never match.
 package geo
 
 import (
@@ -14,28 +14,28 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/iplist"
 )
 
-// Databases are open databases. They are safe for concurrent use.
+// Databases is a set of open databases. It is safe for concurrent use.
 type Databases struct{ readers []*maxminddb.Reader }
 
-// Open opens files: databases of countries or cities, of autonomous systems, and of anonymous addresses, in any order.
+// Open opens country, city, ASN and anonymous IP databases, in any order.
 func Open(files []string) (*Databases, error) {
 	d := &Databases{}
 	for _, file := range files {
-		b, err := os.ReadFile(file) // not mapped: whoever overwrites the file would end the process
+		b, err := os.ReadFile(file) // not mmap, because overwriting a mapped file would crash the process
 		var r *maxminddb.Reader
 		if err == nil {
 			r, err = maxminddb.OpenBytes(b)
 		}
 		if err != nil {
 			_ = d.Close()
-			return nil, fleet.Invalid("geo_files", "%s is not a database in MMDB format: %v", file, err)
+			return nil, fleet.Invalid("geo_files", "%s is not an MMDB database: %v", file, err)
 		}
 		d.readers = append(d.readers, r)
 	}
 	return d, nil
 }
 
-// record is what the databases of MaxMind, and those made like them, say of an address.
+// record contains the fields used from MaxMind-compatible databases.
 type record struct {
 	Country struct {
 		Code string `maxminddb:"iso_code"`
@@ -44,7 +44,7 @@ type record struct {
 	Hosting bool   `maxminddb:"is_hosting_provider"`
 }
 
-// Place joins what the databases know of a. What one of them cannot answer is not known.
+// Place returns the merged results of all databases for a. Failed lookups are ignored.
 func (d *Databases) Place(a netip.Addr) iplist.Place {
 	var p iplist.Place
 	for _, reader := range d.readers {

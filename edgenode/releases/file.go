@@ -12,11 +12,11 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// place moves a fetched file to where it is run from, if it is what it should be.
-func (d *Disk) place(to string, c fleet.Content) error {
-	part := d.Part(c)
-	if err := check(part, c); err != nil {
-		return errors.Join(err, os.Remove(part)) // the next download begins anew
+// install verifies a downloaded file and moves it to its final path.
+func (d *Disk) install(to string, c fleet.Content) error {
+	part := d.PartPath(c)
+	if err := verifyFile(part, c); err != nil {
+		return errors.Join(err, os.Remove(part)) // restart the download next time
 	}
 	f, err := os.Open(part)
 	if err != nil {
@@ -28,8 +28,8 @@ func (d *Disk) place(to string, c fleet.Content) error {
 	return os.Rename(part, to)
 }
 
-// check reads a file and compares it with what it should be.
-func check(path string, c fleet.Content) error {
+// verifyFile checks the size and digest of a file.
+func verifyFile(path string, c fleet.Content) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
@@ -41,12 +41,12 @@ func check(path string, c fleet.Content) error {
 		return err
 	}
 	if n != c.Size || hex.EncodeToString(sum.Sum(nil)) != c.Digest.Hex() {
-		return fleet.NewError(fleet.ErrCorrupt, "program", "%s is not the program that was released", filepath.Base(path))
+		return fleet.NewError(fleet.ErrCorrupt, "program", "%s does not match the released binary", filepath.Base(path))
 	}
 	return nil
 }
 
-// writeFile replaces a file as a whole; when it returns nil that survives a power cut.
+// writeFile replaces a file atomically and durably.
 func writeFile(dir, name string, b []byte) error {
 	f, err := os.CreateTemp(dir, partPrefix+"*")
 	if err != nil {

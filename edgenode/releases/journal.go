@@ -9,74 +9,76 @@ import (
 )
 
 const (
-	// maxCrashes within crashWindow are too many: the host goes back to the release before.
+	// maxCrashes worker crashes within crashWindow trigger a rollback to the previous release.
 	maxCrashes  = 3
 	crashWindow = 10 * time.Minute
 )
 
-// Journal is what became of a host's releases. Each step is on the disk before the host takes the next one.
+// Journal records the state of a node's releases. Each step is persisted before the next step starts.
 type Journal struct {
-	// Release is the one that runs and is kept; empty is the program that the host was installed with. Previous is the other good one.
+	// Release is the committed release, or empty for the installed binary. Previous is the release to roll back to.
 	Release  string `json:"release,omitempty"`
 	Previous string `json:"previous,omitempty"`
-	// Assignment is the highest that the host accepted, State how far it got with it, and since when, and why not further.
+	// Assignment is the latest accepted assignment. State is its progress, Since the time of the last transition, and
+	// Reason the cause of any failure.
 	Assignment fleet.Assignment      `json:"assignment,omitzero"`
 	State      fleet.SupervisorState `json:"state,omitempty"`
 	Since      time.Time             `json:"since,omitzero"`
 	Reason     string                `json:"reason,omitempty"`
-	// Crashes are when workers of Release ended that nobody had asked to.
+	// Crashes lists the times at which workers of Release exited unexpectedly.
 	Crashes []time.Time `json:"crashes,omitempty"`
-	// Tried is the release whose supervisor was started and has not proved itself yet.
+	// Tried is the release whose supervisor was started but is not yet marked stable.
 	Tried string `json:"tried,omitempty"`
-	// FirstTry says that the supervisor of Release never proved itself here: if it ends, that counts against the release.
+	// FirstTry reports that the supervisor of Release has never been stable on this node. If it exits, the release is
+	// rolled back.
 	FirstTry bool `json:"first_attempt,omitempty"`
-	// Withdrawn are those of the two that people list no more: they never start again.
+	// Withdrawn lists which of Release and Previous were withdrawn. They are never started again.
 	Withdrawn []string `json:"withdrawn,omitempty"`
-	// Incarnation is the newest statement of the cluster's incarnation; nil in that of the enrolment.
+	// Incarnation is the latest incarnation statement, or nil if the incarnation has not changed since enrollment.
 	Incarnation *fleet.SignedIncarnation `json:"incarnation,omitempty"`
 }
 
-// Moved is j one step further with its assignment.
-func (j Journal) Moved(state fleet.SupervisorState, reason string, now time.Time) Journal {
+// WithState returns j with its assignment advanced to state.
+func (j Journal) WithState(state fleet.SupervisorState, reason string, now time.Time) Journal {
 	j.State, j.Reason, j.Since = state, reason, now
 	if next := j.Assignment.Release; state == fleet.SupervisorCommitted && j.Assignment.Kind == "" && next != j.Release {
-		before := j.Release
+		previous := j.Release
 		if next == j.Previous {
-			before = "" // the fleet went back from it: it is not good
+			previous = "" // this is a rollback, so the replaced release is not a valid fallback
 		}
-		j.Release, j.Previous, j.Crashes, j.FirstTry = next, before, nil, next != j.Previous
+		j.Release, j.Previous, j.Crashes, j.FirstTry = next, previous, nil, next != j.Previous
 	}
 	return j
 }
 
-// Patching reports whether a patch plan is being applied to the host: that goes on when the host and the supervisor start anew.
-func (j Journal) Patching() bool {
+// IsPatching reports whether a patch plan is in progress. Patching continues across reboots and supervisor restarts.
+func (j Journal) IsPatching() bool {
 	return j.Assignment.Kind == fleet.ReleaseHostPatch && (j.State == fleet.SupervisorSwitching || j.State == fleet.SupervisorProbation)
 }
 
-// Recovered is j after the supervisor started anew. A release that had not passed its probation does not run again: it may be what
-// ended the host.
-func (j Journal) Recovered(now time.Time) Journal {
-	if j.Patching() || j.State != fleet.SupervisorSwitching && j.State != fleet.SupervisorProbation {
+// AfterRecovery returns j as of a supervisor start. A release that had not passed probation is rolled back, because it
+// may have caused the restart.
+func (j Journal) AfterRecovery(now time.Time) Journal {
+	if j.IsPatching() || j.State != fleet.SupervisorSwitching && j.State != fleet.SupervisorProbation {
 		return j
 	}
-	return j.Moved(fleet.SupervisorReverted, fmt.Sprintf("the host or its supervisor ended while release %s was in state %s", j.Assignment.Release, j.State), now)
+	return j.WithState(fleet.SupervisorReverted, fmt.Sprintf("the node or its supervisor stopped while release %s was in state %s", j.Assignment.Release, j.State), now)
 }
 
-// Restarted is j after the supervisor's process began anew. A release whose own supervisor did not last is given up, or it would end the service
-// of one host after the other.
-func (j Journal) Restarted(now time.Time) Journal {
+// AfterRestart returns j as of the start of a new supervisor process. A release whose supervisor exited before it was
+// stable is rolled back, so it cannot take down one node after another.
+func (j Journal) AfterRestart(now time.Time) Journal {
 	if j.FirstTry && j.Tried == j.Release && j.Release != "" {
-		j = j.Dropped("its supervisor, or the host, ended within a minute", now)
+		j = j.RolledBack("its supervisor or the node stopped within a minute", now)
 		j.Tried = ""
 	}
 	return j
 }
 
-// Crashed is j after a worker of its release ended that nobody had asked to. Too many crashes bring the release before back.
-func (j Journal) Crashed(now time.Time) Journal {
+// AfterCrash returns j with an unexpected worker exit recorded. Too many crashes roll back the release.
+func (j Journal) AfterCrash(now time.Time) Journal {
 	if j.Release == "" {
-		return j // there is nothing to go back to
+		return j // there is no release to roll back to
 	}
 	var recent []time.Time
 	for _, t := range j.Crashes {
@@ -88,21 +90,21 @@ func (j Journal) Crashed(now time.Time) Journal {
 	if len(j.Crashes) < maxCrashes {
 		return j
 	}
-	return j.Dropped(fmt.Sprintf("its worker crashed %d times within %s", maxCrashes, crashWindow), now)
+	return j.RolledBack(fmt.Sprintf("its worker crashed %d times within %s", maxCrashes, crashWindow), now)
 }
 
-// Dropped is j without its release, for a reason: the one before is back.
-func (j Journal) Dropped(reason string, now time.Time) Journal {
-	reason = fmt.Sprintf("release %s is given up: %s", j.Release, reason)
+// RolledBack returns j with the previous release restored.
+func (j Journal) RolledBack(reason string, now time.Time) Journal {
+	reason = fmt.Sprintf("release %s was rolled back: %s", j.Release, reason)
 	j.Release, j.Previous, j.Crashes, j.FirstTry = j.Previous, "", nil, false
 	if j.State == fleet.SupervisorCommitted || j.State == "" {
-		j = j.Moved(fleet.SupervisorReverted, reason, now)
+		j = j.WithState(fleet.SupervisorReverted, reason, now)
 	}
 	return j
 }
 
-// keeps reports whether the host may still need a release.
-func (j Journal) keeps(version string) bool {
-	onItsWay := []fleet.SupervisorState{fleet.SupervisorStaging, fleet.SupervisorStaged, fleet.SupervisorSwitching, fleet.SupervisorProbation}
-	return version == j.Release || version == j.Previous || version == j.Assignment.Release && slices.Contains(onItsWay, j.State)
+// needs reports whether the node may still need a release.
+func (j Journal) needs(version string) bool {
+	inProgress := []fleet.SupervisorState{fleet.SupervisorStaging, fleet.SupervisorStaged, fleet.SupervisorSwitching, fleet.SupervisorProbation}
+	return version == j.Release || version == j.Previous || version == j.Assignment.Release && slices.Contains(inProgress, j.State)
 }

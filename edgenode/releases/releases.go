@@ -1,8 +1,8 @@
-// Package releases keeps the programs of an edge host's releases on its disk, and the journal of which one runs.
+// Package releases stores a node's release binaries and the journal that records which release runs.
 //
-// It owns the directory: one directory for each release, at most two good ones and the one that is on its way, and the journal,
-// which survives a power cut at each step. It asks nobody and runs nothing: package supervise does. With a disk that cannot be written a
-// host goes on with the release that it has, and takes no other.
+// Each release has a subdirectory. The store retains at most the current release, the previous release and the release
+// being staged. Every journal update is crash-safe. Package supervisor downloads and runs the binaries. If the disk is
+// not writable, the node continues to run its current release and installs no other.
 package releases
 
 import (
@@ -21,7 +21,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// The names of a release's programs.
+// File names of a release's binaries.
 const (
 	Worker     = "edgenode"
 	Supervisor = "edgesupervisor"
@@ -29,15 +29,15 @@ const (
 
 const (
 	journalFile = "journal.json"
-	// programsFile says what the programs beside it are.
-	programsFile = "programs.json"
-	// partPrefix is that of files and directories that are not whole yet.
+	// binariesFile records the sizes and digests of the binaries in its directory.
+	binariesFile = "programs.json"
+	// partPrefix marks incomplete files and directories.
 	partPrefix = ".part-"
-	// maxJournal bounds the journal when it is read, in bytes.
+	// maxJournal is the maximum size of the journal, in bytes.
 	maxJournal = 1 << 20
 )
 
-// Disk is the directory of releases. Its methods may be called at once.
+// Disk is the on-disk release store. It is safe for concurrent use.
 type Disk struct {
 	dir string
 	log *slog.Logger
@@ -46,46 +46,46 @@ type Disk struct {
 	journal Journal
 }
 
-// Open reads the journal, takes back what was not finished when the host ended, and removes what is needed no more. A journal that
-// cannot be read is no reason not to serve: the host begins with the program that it was installed with.
+// Open reads the journal, rolls back any interrupted update and deletes unneeded files. If the journal is unreadable,
+// the node falls back to its installed binary.
 func Open(dir string, log *slog.Logger) *Disk {
 	d := &Disk{dir: dir, log: log}
-	j, err := read(filepath.Join(dir, journalFile))
+	j, err := readJournal(filepath.Join(dir, journalFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		log.Error("journal of releases not read: the installed program runs", "err", err)
+		log.Error("failed to read release journal; using the installed binary", "err", err)
 	}
 	d.journal = j
-	if err := d.Change(func(j Journal) Journal { return j.Recovered(time.Now()) }); err != nil {
-		log.Error("journal of releases not written", "err", err)
+	if err := d.Update(func(j Journal) Journal { return j.AfterRecovery(time.Now()) }); err != nil {
+		log.Error("failed to write release journal", "err", err)
 	}
 	d.sweep()
 	return d
 }
 
-func read(path string) (Journal, error) {
+func readJournal(path string) (Journal, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return Journal{}, err
 	}
 	defer func() { _ = f.Close() }()
 	var j Journal
-	// Not strict: the supervisor before or after this one may know other fields.
+	// Allow unknown fields, which a supervisor of another release may have written.
 	if err := json.NewDecoder(io.LimitReader(f, maxJournal)).Decode(&j); err != nil {
-		return Journal{}, fleet.NewError(fleet.ErrCorrupt, "journal", "%s is damaged: %v", path, err)
+		return Journal{}, fleet.NewError(fleet.ErrCorrupt, "journal", "%s is corrupt: %v", path, err)
 	}
 	return j, nil
 }
 
-// Journal is what became of the host's releases up to now.
+// Journal returns the current journal.
 func (d *Disk) Journal() Journal {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.journal
 }
 
-// Change writes the next entry of the journal. When it returns nil the entry survives a power cut; with an error it holds for this life
-// of the supervisor only, and the disk has the one before.
-func (d *Disk) Change(next func(Journal) Journal) error {
+// Update applies next to the journal and persists the result durably. On error the update remains in memory, but the
+// disk still has the previous journal.
+func (d *Disk) Update(next func(Journal) Journal) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	before, err := json.Marshal(d.journal)
@@ -106,9 +106,9 @@ func (d *Disk) Change(next func(Journal) Journal) error {
 	return writeFile(d.dir, journalFile, b)
 }
 
-// Program is the path of a program of a release that is on the disk. It reads the whole file: what a disk damaged does not run.
-func (d *Disk) Program(version, name string) (string, error) {
-	p, err := d.programs(version)
+// Binary returns the path of a release's binary after verifying its digest, so a corrupt file is never run.
+func (d *Disk) Binary(version, name string) (string, error) {
+	p, err := d.readBinaries(version)
 	if err != nil {
 		return "", err
 	}
@@ -120,35 +120,35 @@ func (d *Disk) Program(version, name string) (string, error) {
 		return "", fleet.NewError(fleet.ErrNotFound, "release", "release %s has no %s", version, name)
 	}
 	path := filepath.Join(d.dir, version, name)
-	return path, check(path, *c)
+	return path, verifyFile(path, *c)
 }
 
-// Has reports whether the disk has the programs of a release whole.
+// Has reports whether the release's binaries are stored and intact.
 func (d *Disk) Has(version string, p fleet.Binaries) bool {
-	have, err := d.programs(version)
+	have, err := d.readBinaries(version)
 	if err != nil || have.Worker != p.Worker || (have.Supervisor == nil) != (p.Supervisor == nil) {
 		return false
 	}
-	_, err = d.Program(version, Worker)
+	_, err = d.Binary(version, Worker)
 	if err == nil && p.Supervisor != nil {
-		_, err = d.Program(version, Supervisor)
+		_, err = d.Binary(version, Supervisor)
 	}
 	return err == nil
 }
 
-func (d *Disk) programs(version string) (fleet.Binaries, error) {
+func (d *Disk) readBinaries(version string) (fleet.Binaries, error) {
 	var p fleet.Binaries
-	b, err := os.ReadFile(filepath.Join(d.dir, version, programsFile))
+	b, err := os.ReadFile(filepath.Join(d.dir, version, binariesFile))
 	if err != nil {
 		return p, fmt.Errorf("release %s: %w", version, err)
 	}
 	if err := json.Unmarshal(b, &p); err != nil {
-		return p, fleet.NewError(fleet.ErrCorrupt, "release", "release %s is damaged: %v", version, err)
+		return p, fleet.NewError(fleet.ErrCorrupt, "release", "release %s is corrupt: %v", version, err)
 	}
 	return p, nil
 }
 
-// Add makes a release of files that Part named. They are verified once more, and whole on the disk when it returns nil.
+// Add verifies the files downloaded to the paths from PartPath and durably installs them as a release.
 func (d *Disk) Add(version string, p fleet.Binaries) error {
 	dir := filepath.Join(d.dir, partPrefix+version)
 	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil {
@@ -159,13 +159,13 @@ func (d *Disk) Add(version string, p fleet.Binaries) error {
 		files[Supervisor] = *p.Supervisor
 	}
 	for name, c := range files {
-		if err := d.place(filepath.Join(dir, name), c); err != nil {
+		if err := d.install(filepath.Join(dir, name), c); err != nil {
 			return fmt.Errorf("add release %s: %w", version, err)
 		}
 	}
 	b, err := json.Marshal(p)
 	if err == nil {
-		err = writeFile(dir, programsFile, b)
+		err = writeFile(dir, binariesFile, b)
 	}
 	if err != nil {
 		return fmt.Errorf("add release %s: %w", version, err)
@@ -177,28 +177,30 @@ func (d *Disk) Add(version string, p fleet.Binaries) error {
 	return syncDir(d.dir)
 }
 
-// Part is where a file is to be written that is fetched; what is there already is its beginning.
-func (d *Disk) Part(c fleet.Content) string { return filepath.Join(d.dir, partPrefix+c.Digest.Hex()) }
+// PartPath returns the download path for c. An existing file is a partial download.
+func (d *Disk) PartPath(c fleet.Content) string {
+	return filepath.Join(d.dir, partPrefix+c.Digest.Hex())
+}
 
-// Sweep removes the releases that the journal needs no more, and what was not finished.
+// Sweep deletes partial files and the releases that the journal no longer needs.
 func (d *Disk) Sweep() { d.sweep() }
 
 func (d *Disk) sweep() {
 	j := d.Journal()
 	entries, err := os.ReadDir(d.dir)
 	if err != nil {
-		return // there is none yet
+		return // the directory does not exist yet
 	}
 	for _, e := range entries {
 		name := e.Name()
 		switch {
-		case name == journalFile, j.keeps(name):
+		case name == journalFile, j.needs(name):
 			continue
 		case strings.HasPrefix(name, partPrefix) && j.State == fleet.SupervisorStaging:
-			continue // the download goes on where it ended
+			continue // the download will be resumed
 		}
 		if err := os.RemoveAll(filepath.Join(d.dir, name)); err != nil {
-			d.log.Warn("what is left of a release not removed", "name", name, "err", err)
+			d.log.Warn("failed to delete unused release file", "name", name, "err", err)
 		}
 	}
 }

@@ -33,14 +33,14 @@ func (h *host) boot() { h.disk = releases.Open(h.dir, slog.New(slog.DiscardHandl
 // step writes the next entry of the journal.
 func (h *host) step(next func(releases.Journal) releases.Journal) {
 	h.t.Helper()
-	if err := h.disk.Change(next); err != nil {
+	if err := h.disk.Update(next); err != nil {
 		h.t.Fatal(err)
 	}
 }
 
 func (h *host) moves(state fleet.SupervisorState) {
 	h.t.Helper()
-	h.step(func(j releases.Journal) releases.Journal { return j.Moved(state, "", time.Now()) })
+	h.step(func(j releases.Journal) releases.Journal { return j.WithState(state, "", time.Now()) })
 }
 
 // assigned accepts an assignment.
@@ -48,7 +48,7 @@ func (h *host) assigned(version string) {
 	h.t.Helper()
 	h.step(func(j releases.Journal) releases.Journal {
 		j.Assignment.Release = version
-		return j.Moved(fleet.SupervisorStaging, "", time.Now())
+		return j.WithState(fleet.SupervisorStaging, "", time.Now())
 	})
 }
 
@@ -61,7 +61,7 @@ func programs(version string) (p fleet.Binaries, text string) {
 func (h *host) fetched(version string) {
 	h.t.Helper()
 	p, text := programs(version)
-	if err := os.WriteFile(h.disk.Part(p.Worker), []byte(text), 0o600); err != nil {
+	if err := os.WriteFile(h.disk.PartPath(p.Worker), []byte(text), 0o600); err != nil {
 		h.t.Fatal(err)
 	}
 	if err := h.disk.Add(version, p); err != nil {
@@ -113,7 +113,7 @@ func TestAfterAPowerCutAtAnyStepTheLastGoodReleaseRuns(t *testing.T) {
 		{"before it", func(*host) {}, "1.1.0", "1.0.0", fleet.SupervisorCommitted, "1.0.0 1.1.0"},
 		{"assigned", func(h *host) { h.assigned("1.2.0") }, "1.1.0", "1.0.0", fleet.SupervisorStaging, "1.0.0 1.1.0"},
 		{"half fetched", func(h *host) {
-			if err := os.WriteFile(h.disk.Part(p.Worker), []byte(text[:5]), 0o600); err != nil {
+			if err := os.WriteFile(h.disk.PartPath(p.Worker), []byte(text[:5]), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}, "1.1.0", "1.0.0", fleet.SupervisorStaging, part + " 1.0.0 1.1.0"},
@@ -136,7 +136,7 @@ func TestAfterAPowerCutAtAnyStepTheLastGoodReleaseRuns(t *testing.T) {
 			if got, want := []string{j.Release, j.Previous, string(j.State)}, []string{cut.runs, cut.before, string(cut.state)}; !cmp.Equal(got, want) {
 				t.Errorf("after the cut: %v, want %v", got, want)
 			}
-			if _, err := h.disk.Program(j.Release, releases.Worker); err != nil {
+			if _, err := h.disk.Binary(j.Release, releases.Worker); err != nil {
 				t.Error(err)
 			}
 			if got := h.has(); got != cut.disk {
@@ -152,7 +152,7 @@ func TestAfterAPowerCutAtAnyStepTheLastGoodReleaseRuns(t *testing.T) {
 func TestThreeCrashesWithinAWindowBringTheReleaseBeforeBack(t *testing.T) {
 	start := time.Now()
 	crash := func(h *host, at time.Duration) {
-		h.step(func(j releases.Journal) releases.Journal { return j.Crashed(start.Add(at)) })
+		h.step(func(j releases.Journal) releases.Journal { return j.AfterCrash(start.Add(at)) })
 		h.boot()
 	}
 	h := newHost(t)
@@ -190,14 +190,14 @@ func TestAReleaseThatTheFleetWentBackFromIsNotGood(t *testing.T) {
 func TestADamagedProgramDoesNotRun(t *testing.T) {
 	h := newHost(t)
 	h.takes("1.0.0")
-	path, err := h.disk.Program("1.0.0", releases.Worker)
+	path, err := h.disk.Binary("1.0.0", releases.Worker)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(path, []byte("program of 1.0.1"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if path, err := h.disk.Program("1.0.0", releases.Worker); err == nil {
+	if path, err := h.disk.Binary("1.0.0", releases.Worker); err == nil {
 		t.Errorf("%s may run", path)
 	}
 }

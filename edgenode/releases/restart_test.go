@@ -10,12 +10,12 @@ import (
 
 func TestASupervisorThatEndsCountsOnlyAgainstAReleaseThatIsNewHere(t *testing.T) {
 	for taken, want := range map[string]string{"1.2.0": "1.1.0", "1.0.0": "1.0.0"} {
-		j := releases.Journal{Release: "1.1.0", Previous: "1.0.0", Assignment: fleet.Assignment{Release: taken}}.Moved(fleet.SupervisorCommitted, "", time.Now())
-		if got := j.Restarted(time.Now()).Release; got != taken {
+		j := releases.Journal{Release: "1.1.0", Previous: "1.0.0", Assignment: fleet.Assignment{Release: taken}}.WithState(fleet.SupervisorCommitted, "", time.Now())
+		if got := j.AfterRestart(time.Now()).Release; got != taken {
 			t.Errorf("before the supervisor of %s was tried, a restart brings %s", taken, got)
 		}
 		j.Tried = taken
-		if got := j.Restarted(time.Now()).Release; got != want {
+		if got := j.AfterRestart(time.Now()).Release; got != want {
 			t.Errorf("after the supervisor of %s ended, the host runs %q", taken, got)
 		}
 	}

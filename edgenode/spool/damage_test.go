@@ -74,8 +74,8 @@ func TestDamageOnDiskCostsOnlyTheDamagedRecords(t *testing.T) {
 				t.Fatal(err)
 			}
 			s := open(t, dir, "b2")
-			if got := account(t, s, ""); got.Dropped[spool.DropDamaged] != tc.damaged {
-				t.Errorf("%d counted as damaged, want %d", got.Dropped[spool.DropDamaged], tc.damaged)
+			if got := account(t, s, ""); got.Dropped[spool.DropCorrupt] != tc.damaged {
+				t.Errorf("%d counted as damaged, want %d", got.Dropped[spool.DropCorrupt], tc.damaged)
 			}
 			var want []fleet.EventID
 			for _, seq := range tc.want {
@@ -155,7 +155,7 @@ func TestDamageWhileRunningIsFoundBeforeSending(t *testing.T) {
 			t.Error(diff)
 		}
 		ack(s, "m1", 1, "b1", 3)
-		if got := account(t, s, "acme"); got.Stored != 2 || got.Dropped[spool.DropDamaged] != 1 {
+		if got := account(t, s, "acme"); got.Stored != 2 || got.Dropped[spool.DropCorrupt] != 1 {
 			t.Errorf("%+v", got)
 		}
 	})

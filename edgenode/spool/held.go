@@ -10,38 +10,38 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// heldFor is how often what is held is written as events.
-const heldFor = time.Minute
+// aggregateInterval is how often aggregates are written as events.
+const aggregateInterval = time.Minute
 
-// held is a hit that is not written yet, because more hits are counted with it: identical ones, or ones that were lost.
-// That is how counts get to the members: each event says what it stands for. Notes on disk keep the counts over the end of
-// the worker.
-type held struct {
+// aggregate is a hit whose event is deferred so that further hits, either identical or dropped, can be counted with it.
+// The event carries these counts to the members. Checkpoints on disk preserve the counts if the worker dies.
+type aggregate struct {
 	id    uint64
 	event fleet.Event
-	// sampled and dropped are the counted hits; reason is why the event itself was not written at once, empty if it was one
-	// more of the same.
+	// sampled and dropped count the additional hits. reason is why the event itself was deferred, and is empty if it
+	// was sampled.
 	sampled uint64
 	dropped map[Reason]uint64
 	reason  Reason
-	// noted: the event is in the segment of now; changed: the counts are not.
-	noted, changed bool
+	// inSegment reports that the current segment contains the event. dirty reports that it lacks the latest counts.
+	inSegment, dirty bool
 }
 
-// heldKey names what is counted together: identical hits, or all lost hits of a tenant, of one day.
-type heldKey struct {
+// aggregateKey identifies the hits that are counted together: a day's identical hits, or a day's dropped hits of a
+// tenant.
+type aggregateKey struct {
 	hit hit
 	day int64
 }
 
 const daySeconds = 24 * 60 * 60
 
-// dayOf counts the UTC days since 1970.
+// dayOf returns the number of UTC days since the Unix epoch.
 func dayOf(t time.Time) int64 { return t.Unix() / daySeconds }
 
 // count adds one hit.
-func (h *held) count(r Reason) {
-	h.changed = true
+func (h *aggregate) count(r Reason) {
+	h.dirty = true
 	if r == "" {
 		h.sampled++
 		return
@@ -52,8 +52,8 @@ func (h *held) count(r Reason) {
 	h.dropped[r]++
 }
 
-// stands is the event with what it stands for.
-func (h *held) stands() fleet.Event {
+// toEvent returns the event with the aggregated counts.
+func (h *aggregate) toEvent() fleet.Event {
 	ev := h.event
 	ev.SampledCount = h.sampled
 	if len(h.dropped) > 0 {
@@ -65,9 +65,9 @@ func (h *held) stands() fleet.Event {
 	return ev
 }
 
-// hold counts one more hit of its kind (no reason), or one that cannot be written now.
-func (s *Spool) hold(ctx context.Context, ev fleet.Event, r Reason) {
-	k := heldKey{hit{tenant: ev.Tenant}, dayOf(ev.Time)}
+// addToAggregate counts a hit that was sampled (r is empty) or cannot be written now.
+func (s *Spool) addToAggregate(ctx context.Context, ev fleet.Event, r Reason) {
+	k := aggregateKey{hit{tenant: ev.Tenant}, dayOf(ev.Time)}
 	if r == "" {
 		k.hit = hitOf(ev)
 	}
@@ -75,27 +75,27 @@ func (s *Spool) hold(ctx context.Context, ev fleet.Event, r Reason) {
 	defer s.mu.Unlock()
 	a := s.ledger.of(ev.Tenant)
 	a.Detected++
-	h := s.held[k]
+	h := s.aggregates[k]
 	if h == nil {
 		a.Spooled++
-		s.heldIDs++
-		s.held[k] = &held{id: s.heldIDs, event: ev, reason: r, changed: true}
+		s.lastAggregateID++
+		s.aggregates[k] = &aggregate{id: s.lastAggregateID, event: ev, reason: r, dirty: true}
 		return
 	}
 	h.count(r)
 	a.count(r, 1)
 	if r != "" {
-		s.met.drop(ctx, r)
+		s.metrics.drop(ctx, r)
 	}
 }
 
-// giveBack holds again what could not be written; the hit that took its place meanwhile is counted with it.
-func (s *Spool) giveBack(ctx context.Context, k heldKey, h *held) {
+// restoreAggregate puts back an aggregate that could not be written and merges any aggregate created for its key since.
+func (s *Spool) restoreAggregate(ctx context.Context, k aggregateKey, h *aggregate) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	h.noted, h.changed = false, true
-	n := s.held[k]
-	s.held[k] = h
+	h.inSegment, h.dirty = false, true
+	n := s.aggregates[k]
+	s.aggregates[k] = h
 	if n == nil {
 		return
 	}
@@ -111,65 +111,66 @@ func (s *Spool) giveBack(ctx context.Context, k heldKey, h *held) {
 	a.Spooled--
 	a.count(n.reason, 1)
 	if n.reason != "" {
-		s.met.drop(ctx, n.reason)
+		s.metrics.drop(ctx, n.reason)
 	}
 }
 
-// settleHeld writes what is held as events. Unless it is the last time, a full spool keeps holding it.
-func (s *Spool) settleHeld(ctx context.Context, last bool) {
+// flushAggregates writes the aggregates as events. Unless final is set, they stay in memory if the spool is full.
+func (s *Spool) flushAggregates(ctx context.Context, final bool) {
 	s.writing.Lock()
 	defer s.writing.Unlock()
-	s.sampler.forget(s.o.Now())
+	s.sampler.expire(s.opts.Now())
 	s.mu.Lock()
-	taken := s.held
-	s.held = map[heldKey]*held{}
+	taken := s.aggregates
+	s.aggregates = map[aggregateKey]*aggregate{}
 	s.mu.Unlock()
-	keys := make([]heldKey, 0, len(taken))
+	keys := make([]aggregateKey, 0, len(taken))
 	for k := range taken {
 		keys = append(keys, k)
 	}
-	slices.SortFunc(keys, func(a, b heldKey) int { return cmp.Compare(taken[a].id, taken[b].id) })
+	slices.SortFunc(keys, func(a, b aggregateKey) int { return cmp.Compare(taken[a].id, taken[b].id) })
 	for len(keys) > 0 {
-		r := s.begin()
+		r := s.newBatch()
 		n := 0
-		for n < len(keys) && len(r.bytes) < min(batchBytes, s.segmentBytes()) && r.add(taken[keys[n]].stands(), true) {
+		for n < len(keys) && len(r.bytes) < min(batchBytes, s.segmentBytes()) && r.add(taken[keys[n]].toEvent(), true) {
 			n++
 		}
-		if n == 0 || !last && r.room(s.forEvents()) < 0 || s.persist(ctx, r) != nil {
+		if n == 0 || !final && r.remaining(s.eventCapacity()) < 0 || s.persist(ctx, r) != nil {
 			break
 		}
 		keys = keys[n:]
 	}
 	for _, k := range keys {
-		s.giveBack(ctx, k, taken[k])
+		s.restoreAggregate(ctx, k, taken[k])
 	}
 }
 
-// note is what a record without a sequence number says: how many hits are counted with one that is held.
-type note struct {
-	Held uint64 `json:"held"`
-	// Event is there when the segment does not have it yet; its total is that of the tenant's day so far.
+// checkpoint is the payload of a record with sequence number 0. It stores the current counts of an aggregate.
+type checkpoint struct {
+	ID uint64 `json:"held"`
+	// Event is set if the segment does not contain the event yet. Its total is the tenant's running total for the day.
 	Event   *fleet.Event      `json:"event,omitempty"`
 	Reason  Reason            `json:"reason,omitempty"`
 	Sampled uint64            `json:"sampled,omitempty"`
 	Dropped map[Reason]uint64 `json:"dropped,omitempty"`
 }
 
-// takeNotes adds what changed of what is held to r: each segment has all of it, so that earlier ones can be deleted.
-func (s *Spool) takeNotes(r *records) {
-	if r.room(s.o.MaxBytes) <= 0 {
+// addCheckpoints adds checkpoints of changed aggregates to r. Every segment contains all aggregates, so earlier
+// segments can be deleted.
+func (s *Spool) addCheckpoints(r *recordBatch) {
+	if r.remaining(s.opts.MaxBytes) <= 0 {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, h := range s.held {
-		if !h.changed && (h.noted && !r.fresh) {
+	for _, h := range s.aggregates {
+		if !h.dirty && (h.inSegment && !r.newSegment) {
 			continue
 		}
-		n := note{Held: h.id, Reason: h.reason, Sampled: h.sampled, Dropped: h.dropped}
-		if r.fresh || !h.noted {
+		n := checkpoint{ID: h.id, Reason: h.reason, Sampled: h.sampled, Dropped: h.dropped}
+		if r.newSegment || !h.inSegment {
 			ev := h.event
-			ev.DetectedTotal = r.total(totalOf(ev))
+			ev.DetectedTotal = r.total(totalKeyOf(ev))
 			n.Event = &ev
 		}
 		payload, err := json.Marshal(n)
@@ -177,35 +178,35 @@ func (s *Spool) takeNotes(r *records) {
 			continue
 		}
 		r.bytes = appendRecord(r.bytes, 0, payload)
-		r.noted = append(r.noted, h)
-		h.noted, h.changed = true, false
+		r.checkpointed = append(r.checkpointed, h)
+		h.inSegment, h.dirty = true, false
 	}
 }
 
-// noteHeld writes notes that no event took along: after the disk refused, say.
-func (s *Spool) noteHeld(ctx context.Context) {
+// flushCheckpoints writes the checkpoints that no batch included, for example after a disk error.
+func (s *Spool) flushCheckpoints(ctx context.Context) {
 	s.writing.Lock()
 	defer s.writing.Unlock()
 	s.mu.Lock()
 	due := false
-	for _, h := range s.held {
-		due = due || h.changed
+	for _, h := range s.aggregates {
+		due = due || h.dirty
 	}
 	s.mu.Unlock()
 	if !due {
 		return
 	}
-	r := s.begin()
-	if s.takeNotes(r); len(r.bytes) > 0 {
-		_ = s.persist(ctx, r) // it says so, and is tried again
+	r := s.newBatch()
+	if s.addCheckpoints(r); len(r.bytes) > 0 {
+		_ = s.persist(ctx, r) // persist logs the error, and the next tick retries
 	}
 }
 
-// unnote has notes written again that did not reach the disk.
-func (s *Spool) unnote(r *records) {
+// markUnwritten marks the aggregates in a failed batch to be checkpointed again.
+func (s *Spool) markUnwritten(r *recordBatch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, h := range r.noted {
-		h.noted, h.changed = false, true
+	for _, h := range r.checkpointed {
+		h.inSegment, h.dirty = false, true
 	}
 }

@@ -9,19 +9,19 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// instruments count what the ledger cannot show over time. Metrics have no tenant label; the ledger does.
+// instruments are the spool's metrics. Unlike the ledger, they have no tenant label.
 type instruments struct {
-	dropped                    map[Reason]metric.MeasurementOption
-	drops, releases, resentOut metric.Int64Counter
+	dropped                  map[Reason]metric.MeasurementOption
+	drops, releases, resends metric.Int64Counter
 }
 
 func newInstruments(s *Spool) instruments {
-	t := s.o.Telemetry
+	t := s.opts.Telemetry
 	m := instruments{
-		dropped:   map[Reason]metric.MeasurementOption{},
-		drops:     t.Counter("edgefleet_spool_dropped_total"),
-		releases:  t.Counter("edgefleet_spool_acknowledged_total"),
-		resentOut: t.Counter("edgefleet_spool_resent_total"),
+		dropped:  map[Reason]metric.MeasurementOption{},
+		drops:    t.Counter("edgefleet_spool_dropped_total"),
+		releases: t.Counter("edgefleet_spool_acknowledged_total"),
+		resends:  t.Counter("edgefleet_spool_resent_total"),
 	}
 	for _, r := range Reasons {
 		m.dropped[r] = metric.WithAttributeSet(attribute.NewSet(attribute.String("reason", string(r))))
@@ -60,6 +60,6 @@ func (m instruments) release(ctx context.Context, n uint64) {
 
 func (m instruments) resent(ctx context.Context, n int64) {
 	if n > 0 {
-		m.resentOut.Add(ctx, n)
+		m.resends.Add(ctx, n)
 	}
 }

@@ -13,21 +13,24 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// journal is the events of one boot. Its directory lock is held for as long as it is open; the spool's mutex guards the rest.
+// journal contains the events of one boot. It holds the directory lock while it is open. The spool's mutex guards its
+// fields.
 type journal struct {
 	dir, boot string
 	lock      *os.File
 	segments  []*segment
-	// active is the segment that the writer appends to, nil if the next record begins one. latest is the last one that was
-	// written: it has all notes. Only the writer changes them.
+	// active is the segment being appended to, or nil if the next record starts a new segment. latest is the last
+	// segment written, which contains all checkpoints. Only the writer changes them.
 	active, latest *segment
-	// totals are the running accounts that events carry.
-	totals map[total]uint64
-	// released is the watermark: a majority holds everything up to it. last is the last synced sequence number.
+	// totals are the running hit totals that events carry.
+	totals map[totalKey]uint64
+	// released is the watermark, up to which a majority of members has stored all events. last is the last synced
+	// sequence number.
 	released, last uint64
-	// next is the next to send, highest the highest sent so far.
+	// next is the next sequence number to send, and highest is the highest sent so far.
 	next, highest uint64
-	// progress is when something was last released, or sent again; stalls counts the resends since.
+	// progress is when the watermark last advanced or a resend started. stalls counts resends since the watermark
+	// advanced.
 	progress time.Time
 	stalls   int
 	acks     map[fleet.MemberID]fleet.EventAck
@@ -36,24 +39,24 @@ type journal struct {
 }
 
 func newJournal(dir, boot string, lock *os.File) *journal {
-	return &journal{dir: dir, boot: boot, lock: lock, acks: map[fleet.MemberID]fleet.EventAck{}, totals: map[total]uint64{}}
+	return &journal{dir: dir, boot: boot, lock: lock, acks: map[fleet.MemberID]fleet.EventAck{}, totals: map[totalKey]uint64{}}
 }
 
-// segment is one file of records with sequence numbers from first on.
+// segment is a file of records whose sequence numbers start at first.
 type segment struct {
 	first uint64
 	path  string
 	f     file
 	size  int64
-	// begun is what its first write took: mostly what is held of the segments before.
-	begun   int64
-	entries []entry
+	// initialSize is the size of the first write, which is mostly checkpoints carried over from earlier segments.
+	initialSize int64
+	entries     []entry
 }
 
-// entry says where a record is; the i-th entry of a segment has sequence number first+i.
+// entry locates a record. Entry i of a segment has sequence number first+i.
 type entry struct {
 	offset uint32
-	// size is that of the whole record; 0 means that it is lost.
+	// size is the size of the whole record, or 0 if the record is lost.
 	size    uint32
 	account *Ledger
 }
@@ -62,7 +65,7 @@ func segmentPath(dir string, first uint64) string {
 	return filepath.Join(dir, fmt.Sprintf("%020d.seg", first))
 }
 
-// find returns the entry of seq and its segment; nil when it is lost or deleted.
+// find returns the segment and entry of seq, or nil if the record is lost or deleted.
 func (j *journal) find(seq uint64) (*segment, *entry) {
 	i := sort.Search(len(j.segments), func(i int) bool { return j.segments[i].first > seq }) - 1
 	if i < 0 {
@@ -75,7 +78,7 @@ func (j *journal) find(seq uint64) (*segment, *entry) {
 	return nil, nil
 }
 
-// acknowledge notes a member's acknowledgement and returns the watermark that it gives.
+// acknowledge records a member's acknowledgment and returns the resulting quorum watermark.
 func (j *journal) acknowledge(a fleet.EventAck) uint64 {
 	const maxMembers = 64
 	if _, known := j.acks[a.Member]; !known && len(j.acks) >= maxMembers {
@@ -90,7 +93,7 @@ func (j *journal) acknowledge(a fleet.EventAck) uint64 {
 	sort.Slice(all, func(x, y int) bool { return all[x].Through > all[y].Through })
 	voters := 0
 	for i, m := range all {
-		// Members may differ about the voters while a member joins: the largest count is the safe one.
+		// Members may disagree on the number of voters during a membership change. The largest number is safe.
 		if voters = max(voters, m.Voters); 2*(i+1) > voters {
 			return max(m.Through, j.released)
 		}
@@ -98,8 +101,8 @@ func (j *journal) acknowledge(a fleet.EventAck) uint64 {
 	return j.released
 }
 
-// release moves the watermark to seq and past lost records, settles the accounts, and returns the segments that may be
-// deleted and how many events were released.
+// release advances the watermark to seq and past any lost records, and updates the ledger. It returns the segments that
+// can be deleted and the number of events released.
 func (j *journal) release(seq uint64) (done []*segment, released uint64) {
 	for j.released < j.last {
 		_, e := j.find(j.released + 1)
@@ -122,7 +125,7 @@ func (j *journal) release(seq uint64) (done []*segment, released uint64) {
 	return done, released
 }
 
-// nextSpooled is the first sequence number above the watermark that is not lost, or the one after the last.
+// nextSpooled returns the first sequence number above the watermark that is not lost, or last+1.
 func (j *journal) nextSpooled() uint64 {
 	for _, s := range j.segments {
 		for i, e := range s.entries {
@@ -141,17 +144,17 @@ func (j *journal) size() (n int64) {
 	return n
 }
 
-// unreleased counts the events that are still to be released.
+// unreleased returns the number of events above the watermark.
 func (j *journal) unreleased() uint64 { return j.last - j.released }
 
-// watermark is the content of the file that remembers how far a journal was released.
+// watermark is the format of the watermark file.
 type watermark struct {
 	Released uint64 `json:"released"`
 }
 
 const watermarkFile = "watermark.json"
 
-// saveWatermark replaces the file. It is not synced: losing it means that some events are sent again.
+// saveWatermark replaces the watermark file. It does not sync, because losing the file only causes resends.
 func saveWatermark(dir string, released uint64) error {
 	b, err := json.Marshal(watermark{released})
 	if err != nil {
@@ -164,7 +167,7 @@ func saveWatermark(dir string, released uint64) error {
 	return os.Rename(tmp, filepath.Join(dir, watermarkFile))
 }
 
-// loadWatermark returns 0 when there is none or it cannot be read.
+// loadWatermark returns the saved watermark, or 0 if the file is missing or unreadable.
 func loadWatermark(dir string) uint64 {
 	b, err := os.ReadFile(filepath.Join(dir, watermarkFile))
 	var w watermark
@@ -174,7 +177,7 @@ func loadWatermark(dir string) uint64 {
 	return w.Released
 }
 
-// close leaves the journal to the next worker.
+// close closes and unlocks the journal, so the next worker can adopt it.
 func (j *journal) close() error {
 	var errs []error
 	for _, s := range j.segments {
@@ -183,7 +186,7 @@ func (j *journal) close() error {
 	return errors.Join(append(errs, j.lock.Close())...)
 }
 
-// remove deletes the journal, which is empty.
+// remove deletes a fully released journal.
 func (j *journal) remove() error {
 	err := os.RemoveAll(j.dir)
 	return errors.Join(err, j.close())

@@ -13,43 +13,44 @@ import (
 // Reason is why an event was dropped.
 type Reason string
 
-// The reasons for which events are dropped.
+// Reasons for dropping an event.
 const (
-	// DropQueue: events came faster than the disk took them.
+	// DropQueue means that events arrived faster than they could be written.
 	DropQueue Reason = "queue"
-	// DropFull: the spool is at its size limit.
+	// DropFull means that the spool reached its size limit.
 	DropFull Reason = "full"
-	// DropDisk: the disk refused the write.
+	// DropDisk means that a disk write failed.
 	DropDisk Reason = "disk"
-	// DropInvalid: the event breaks a limit that clipping cannot mend, such as a tenant that is no id.
+	// DropInvalid means that the event is invalid even after truncation, for example because of a malformed tenant ID.
 	DropInvalid Reason = "invalid"
-	// DropDamaged: the record was spooled and its bytes changed on disk, or it is another node's.
-	DropDamaged Reason = "corrupt"
-	// DropClosed: the spool was closed.
+	// DropCorrupt means that a spooled record was corrupted on disk or belongs to another node.
+	DropCorrupt Reason = "corrupt"
+	// DropClosed means that the spool was closed.
 	DropClosed Reason = "closed"
 )
 
-// Reasons lists the reasons.
-var Reasons = []Reason{DropQueue, DropFull, DropDisk, DropInvalid, DropDamaged, DropClosed}
+// Reasons lists all drop reasons.
+var Reasons = []Reason{DropQueue, DropFull, DropDisk, DropInvalid, DropCorrupt, DropClosed}
 
-// Ledger accounts for one tenant's hits since this spool was opened, those taken over from earlier workers included:
-// Detected = Stored + Sampled + Spooled + the sum of Dropped. A hit enters it when its fate is known, milliseconds after Append.
+// Ledger accounts for a tenant's hits since the spool was opened, including hits adopted from earlier workers. Detected
+// = Stored + Sampled + Spooled + the sum of Dropped. A hit is entered once its outcome is known, within milliseconds of
+// Append.
 type Ledger struct {
-	// Tenant is empty for damaged records, which do not say whose they were.
+	// Tenant is empty for corrupt records, whose tenant is unknown.
 	Tenant fleet.TenantID `json:"tenant"`
-	// Detected is all.
+	// Detected is the total number of hits.
 	Detected uint64 `json:"detected"`
-	// Stored is what a majority of members holds.
+	// Stored counts hits stored by a majority of members.
 	Stored uint64 `json:"stored"`
-	// Sampled is what was only counted, with an identical event.
+	// Sampled counts hits that were folded into an identical event.
 	Sampled uint64 `json:"sampled"`
-	// Spooled is what is not stored yet: synced to this node's disk, or held to be written with what is counted with it.
+	// Spooled counts hits that are not stored yet, because they are on the node's disk or in a pending aggregate.
 	Spooled uint64 `json:"spooled"`
-	// Dropped is what was lost, by reason.
+	// Dropped counts dropped hits by reason.
 	Dropped map[Reason]uint64 `json:"dropped,omitempty"`
 }
 
-// Ledger returns the accounts sorted by tenant.
+// Ledger returns the ledgers of all tenants, sorted by tenant.
 func (s *Spool) Ledger() []Ledger {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,20 +63,20 @@ func (s *Spool) Ledger() []Ledger {
 	return all
 }
 
-// Totals are the running accounts with hits that members may not have heard of, those of the latest days first.
+// Totals returns the running totals that include hits the members may not have received, latest day first.
 func (s *Spool) Totals() []fleet.SpoolTotal {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var all []fleet.SpoolTotal
 	for _, j := range s.journals {
-		totals := map[total]uint64{}
+		totals := map[totalKey]uint64{}
 		if j.released < j.last {
 			maps.Copy(totals, j.totals)
 		}
 		if j == s.own {
-			for _, h := range s.held {
-				k := totalOf(h.event)
-				totals[k] = max(totals[k], j.totals[k]) + h.stands().AccountedHits()
+			for _, h := range s.aggregates {
+				k := totalKeyOf(h.event)
+				totals[k] = max(totals[k], j.totals[k]) + h.toEvent().AccountedHits()
 			}
 		}
 		for k, n := range totals {
@@ -88,7 +89,7 @@ func (s *Spool) Totals() []fleet.SpoolTotal {
 	return all[:min(len(all), fleet.MaxSpoolTotals)]
 }
 
-// ledger holds the accounts by tenant; the spool's mutex guards it.
+// ledger maps tenants to their ledgers. The spool's mutex guards it.
 type ledger map[fleet.TenantID]*Ledger
 
 func (l ledger) of(t fleet.TenantID) *Ledger {
@@ -100,7 +101,7 @@ func (l ledger) of(t fleet.TenantID) *Ledger {
 	return a
 }
 
-// count adds hits that are no event of their own: of no reason are those that were sampled.
+// count adds n hits that were folded into another event. An empty reason means sampled.
 func (a *Ledger) count(r Reason, n uint64) {
 	if r == "" {
 		a.Sampled += n
@@ -120,5 +121,5 @@ func (s *Spool) drop(ctx context.Context, t fleet.TenantID, r Reason) {
 	s.mu.Lock()
 	s.ledger.dropped(t, r)
 	s.mu.Unlock()
-	s.met.drop(ctx, r)
+	s.metrics.drop(ctx, r)
 }

@@ -31,7 +31,7 @@ func life(t *testing.T, rnd *rand.Rand) {
 	var stop func()
 	next := func() {
 		boot++
-		s = openOn(t, dir, fmt.Sprintf("b%d", boot), d, func(o *spool.Options) { o.MaxBytes, o.Whole = 1<<20, whole })
+		s = openOn(t, dir, fmt.Sprintf("b%d", boot), d, func(o *spool.Options) { o.MaxBytes, o.SampleAfter = 1<<20, whole })
 		stop = run(t, s, p)
 	}
 	next()

@@ -11,13 +11,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// leftover is what a worker that died held and had not written as events: its notes, less what was written after them.
+// leftover contains the aggregates that a crashed worker checkpointed but never wrote as events.
 type leftover struct {
-	held map[uint64]*held
-	ids  map[hitID]uint64
+	aggregates map[uint64]*aggregate
+	ids        map[hitID]uint64
 }
 
-// hitID tells a hit from others: an event that was held is written with everything else changed.
+// hitID identifies a hit by the fields that do not change when its aggregate is written as an event.
 type hitID struct {
 	at            int64
 	tenant        fleet.TenantID
@@ -30,9 +30,9 @@ func idOf(ev fleet.Event) hitID {
 	return hitID{ev.Time.UnixNano(), ev.Tenant, ev.Type, ev.RequestID, ev.ClientIP, ev.ClientPort}
 }
 
-// note replays a note. One that cannot be read, or is of nothing known, tells nothing.
-func (l leftover) note(j *journal, payload []byte) {
-	var n note
+// replayCheckpoint replays a checkpoint. It ignores invalid checkpoints and those of unknown aggregates.
+func (l leftover) replayCheckpoint(j *journal, payload []byte) {
+	var n checkpoint
 	if fleet.DecodeStrict(payload, &n) != nil {
 		return
 	}
@@ -40,42 +40,42 @@ func (l leftover) note(j *journal, payload []byte) {
 		if ev.Validate() != nil || ev.Boot != j.boot {
 			return
 		}
-		j.totals[totalOf(*ev)] = max(j.totals[totalOf(*ev)], ev.DetectedTotal)
-		l.held[n.Held] = &held{id: n.Held, event: *ev, reason: n.Reason}
-		l.ids[idOf(*ev)] = n.Held
+		j.totals[totalKeyOf(*ev)] = max(j.totals[totalKeyOf(*ev)], ev.DetectedTotal)
+		l.aggregates[n.ID] = &aggregate{id: n.ID, event: *ev, reason: n.Reason}
+		l.ids[idOf(*ev)] = n.ID
 	}
-	if h := l.held[n.Held]; h != nil {
+	if h := l.aggregates[n.ID]; h != nil {
 		h.sampled, h.dropped = n.Sampled, n.Dropped
 	}
 }
 
-// written replays an event.
-func (l leftover) written(j *journal, ev fleet.Event) {
-	j.totals[totalOf(ev)] = max(j.totals[totalOf(ev)], ev.DetectedTotal)
+// replayEvent replays an event, which completes any aggregate for the same hit.
+func (l leftover) replayEvent(j *journal, ev fleet.Event) {
+	j.totals[totalKeyOf(ev)] = max(j.totals[totalKeyOf(ev)], ev.DetectedTotal)
 	if id, ok := l.ids[idOf(ev)]; ok {
-		delete(l.held, id)
+		delete(l.aggregates, id)
 		delete(l.ids, idOf(ev))
 	}
 }
 
-// finish writes what a dead worker held as the last events of its own boot, so that they are counted once however often
-// workers die. While the disk refuses, this worker holds them itself.
-func (s *Spool) finish(j *journal, l leftover) {
-	if len(l.held) == 0 {
+// writeLeftover appends a crashed worker's aggregates to that worker's journal as events, so they are counted exactly
+// once even across repeated crashes. If the write fails, this worker takes them over in memory.
+func (s *Spool) writeLeftover(j *journal, l leftover) {
+	if len(l.aggregates) == 0 {
 		return
 	}
-	r := &records{first: j.last + 1, before: j.totals, totals: map[total]uint64{}}
-	ids := slices.SortedFunc(maps.Keys(l.held), cmp.Compare[uint64])
+	r := &recordBatch{first: j.last + 1, before: j.totals, totals: map[totalKey]uint64{}}
+	ids := slices.SortedFunc(maps.Keys(l.aggregates), cmp.Compare[uint64])
 	for _, id := range ids {
-		r.add(l.held[id].stands(), false)
+		r.add(l.aggregates[id].toEvent(), false)
 	}
 	f, err := writeSegment(segmentPath(j.dir, r.first), r.bytes)
 	if err != nil {
-		s.log().Warn("cannot finish the spool of an earlier worker: its counts are held in memory", "boot", j.boot, "err", err)
+		s.log().Warn("failed to write the aggregates of an earlier worker; retaining them in memory", "boot", j.boot, "err", err)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		for _, id := range ids {
-			s.inherit(l.held[id])
+			s.inherit(l.aggregates[id])
 		}
 		return
 	}
@@ -87,30 +87,30 @@ func (s *Spool) finish(j *journal, l leftover) {
 		seg.entries = append(seg.entries, e)
 	}
 	j.last += uint64(len(r.entries))
-	j.account(r.totals)
-	if n := len(j.segments); n > 0 && j.segments[n-1].first == seg.first { // it had notes alone, and is replaced
-		_ = j.segments[n-1].f.Close() // was only read
+	j.mergeTotals(r.totals)
+	if n := len(j.segments); n > 0 && j.segments[n-1].first == seg.first { // that segment had only checkpoints and was replaced
+		_ = j.segments[n-1].f.Close() // opened read-only
 		j.segments = j.segments[:n-1]
 	}
 	j.segments = append(j.segments, seg)
 }
 
-// inherit holds what another worker held; the caller holds the mutex.
-func (s *Spool) inherit(h *held) {
-	s.heldIDs++
-	h.id, h.changed = s.heldIDs, true
+// inherit takes over another worker's aggregate. The caller must hold s.mu.
+func (s *Spool) inherit(h *aggregate) {
+	s.lastAggregateID++
+	h.id, h.dirty = s.lastAggregateID, true
 	h.event.Boot = s.boot
 	a := s.ledger.of(h.event.Tenant)
-	a.Detected += h.stands().AccountedHits()
+	a.Detected += h.toEvent().AccountedHits()
 	a.Spooled++
 	a.Sampled += h.sampled
 	for r, n := range h.dropped {
 		a.Dropped[r] += n
 	}
-	s.held[heldKey{hitOf(h.event), -int64(h.id)}] = h // a key that no hit of this worker has
+	s.aggregates[aggregateKey{hitOf(h.event), -int64(h.id)}] = h // a negative day cannot collide with this worker's keys
 }
 
-// writeSegment puts a whole segment in its place at once.
+// writeSegment writes a complete segment atomically.
 func writeSegment(path string, b []byte) (*os.File, error) {
 	f, err := os.OpenFile(path+".tmp", os.O_CREATE|os.O_TRUNC|os.O_RDWR, 0o600)
 	if err != nil {

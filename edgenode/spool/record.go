@@ -8,17 +8,17 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// A record is a header and the event's JSON. All numbers are little-endian:
+// A record is a header followed by a JSON payload. All integers are little-endian:
 //
 //	magic   4 bytes  "efe1"
-//	length  4 bytes  of the payload
+//	length  4 bytes  payload length
 //	seq     8 bytes
 //	crc     4 bytes  CRC-32C of length, seq and payload
 //
-// The magic lets a reader find the next whole record after damaged bytes.
+// The magic number lets a reader resynchronize after corrupt bytes.
 const headerBytes = 20
 
-// maxPayload bounds the payload of a record: one event without the message around it.
+// maxPayload is the maximum payload size. It leaves room for the message that wraps an event.
 const maxPayload = fleet.MaxEventBytes - 64
 
 var (
@@ -39,8 +39,7 @@ func checksum(lengthAndSeq, payload []byte) uint32 {
 	return crc32.Update(crc32.Checksum(lengthAndSeq, castagnoli), castagnoli, payload)
 }
 
-// decodeRecord reads the record at the start of b; ok is false when there is no whole and undamaged one. The payload
-// aliases b.
+// decodeRecord decodes the record at the start of b. ok is false if it is truncated or corrupt. The payload aliases b.
 func decodeRecord(b []byte) (seq uint64, payload []byte, ok bool) {
 	if len(b) < headerBytes || !bytes.Equal(b[:4], magic) {
 		return 0, nil, false
@@ -56,7 +55,7 @@ func decodeRecord(b []byte) (seq uint64, payload []byte, ok bool) {
 	return binary.LittleEndian.Uint64(b[8:]), payload, true
 }
 
-// scan calls found for each whole record of b with its offset, skipping damaged bytes between them.
+// scan calls found for each valid record in b and skips corrupt bytes.
 func scan(b []byte, found func(offset int, seq uint64, payload []byte)) {
 	for at := 0; at < len(b); {
 		seq, payload, ok := decodeRecord(b[at:])

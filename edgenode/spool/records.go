@@ -7,61 +7,61 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// records are encoded events and notes that are not on disk yet; offsets count from the start of bytes.
-type records struct {
+// recordBatch contains encoded events and checkpoints that are not yet written. Offsets are relative to bytes.
+type recordBatch struct {
 	bytes   []byte
 	entries []entry
 	events  []fleet.Event
-	// counted says of each event whether the ledger has it already.
-	counted []bool
-	noted   []*held
+	// counted reports for each event whether it is already in the ledger.
+	counted      []bool
+	checkpointed []*aggregate
 
-	// first is the number of the first event, used what the spool takes without these records.
+	// first is the sequence number of the first event. used is the size of the spool without this batch.
 	first uint64
 	used  int64
-	// fresh: they begin a segment.
-	fresh bool
-	// before are the journal's running accounts, totals those that change.
-	before, totals map[total]uint64
+	// newSegment reports that the batch starts a new segment.
+	newSegment bool
+	// before contains the journal's running totals, and totals those that this batch changes.
+	before, totals map[totalKey]uint64
 }
 
-// total names a running account: the hits of a tenant on a UTC day.
-type total struct {
+// totalKey identifies a running total: a tenant's hits on a UTC day.
+type totalKey struct {
 	tenant fleet.TenantID
 	day    int64
 }
 
-func totalOf(ev fleet.Event) total { return total{ev.Tenant, dayOf(ev.Time)} }
+func totalKeyOf(ev fleet.Event) totalKey { return totalKey{ev.Tenant, dayOf(ev.Time)} }
 
-// maxTotals bounds the running accounts of a journal; those of the oldest days are closed.
+// maxTotals limits the running totals of a journal. Beyond it, the totals of old days are deleted.
 const maxTotals = 1 << 16
 
-// begin starts records that are written next; the caller holds writing.
-func (s *Spool) begin() *records {
+// newBatch starts the next batch. The caller must hold s.writing.
+func (s *Spool) newBatch() *recordBatch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	j := s.own
-	return &records{
-		first: j.last + 1, used: s.size(), fresh: j.active == nil || j.active.size-j.active.begun >= int64(s.segmentBytes()) && len(j.active.entries) > 0,
-		before: j.totals, totals: map[total]uint64{},
+	return &recordBatch{
+		first: j.last + 1, used: s.size(), newSegment: j.active == nil || j.active.size-j.active.initialSize >= int64(s.segmentBytes()) && len(j.active.entries) > 0,
+		before: j.totals, totals: map[totalKey]uint64{},
 	}
 }
 
-// room is what is left of the spool.
-func (r *records) room(size int64) int64 { return size - r.used - int64(len(r.bytes)) }
+// remaining returns the free bytes in a spool of the given size after this batch.
+func (r *recordBatch) remaining(size int64) int64 { return size - r.used - int64(len(r.bytes)) }
 
-func (r *records) total(k total) uint64 {
+func (r *recordBatch) total(k totalKey) uint64 {
 	if n, ok := r.totals[k]; ok {
 		return n
 	}
 	return r.before[k]
 }
 
-// add numbers and encodes an event; false if it is too long.
-func (r *records) add(ev fleet.Event, counted bool) bool {
+// add assigns a sequence number to ev and encodes it. It returns false if the event is too large.
+func (r *recordBatch) add(ev fleet.Event, counted bool) bool {
 	ev.Seq = r.first + uint64(len(r.entries))
 	ev.ID = fleet.NewEventID(ev.NodeID, ev.Boot, ev.Seq)
-	k := totalOf(ev)
+	k := totalKeyOf(ev)
 	ev.DetectedTotal = r.total(k) + ev.AccountedHits()
 	payload, err := json.Marshal(ev)
 	if err != nil || len(payload) > maxPayload {
@@ -75,8 +75,8 @@ func (r *records) add(ev fleet.Event, counted bool) bool {
 	return true
 }
 
-// account keeps the running accounts that changed.
-func (j *journal) account(totals map[total]uint64) {
+// mergeTotals stores the running totals that a batch changed.
+func (j *journal) mergeTotals(totals map[totalKey]uint64) {
 	for k, n := range totals {
 		j.totals[k] = max(j.totals[k], n)
 	}
@@ -87,5 +87,5 @@ func (j *journal) account(totals map[total]uint64) {
 	for k := range totals {
 		newest = max(newest, k.day)
 	}
-	maps.DeleteFunc(j.totals, func(k total, _ uint64) bool { return k.day < newest-1 })
+	maps.DeleteFunc(j.totals, func(k totalKey, _ uint64) bool { return k.day < newest-1 })
 }

@@ -20,12 +20,12 @@ import (
 
 const (
 	lockFile = "lock"
-	// maxSegmentRead bounds what is read of a segment; the writer makes none of this size.
+	// maxSegmentRead limits the bytes read from a segment. The writer never creates a segment this large.
 	maxSegmentRead = 4 * segmentBytes
 )
 
-// claim creates the directory of a new boot and locks it.
-func claim(root, boot string) (string, *os.File, error) {
+// createBootDir creates and locks the directory of a new boot.
+func createBootDir(root, boot string) (string, *os.File, error) {
 	unlock, err := lockRoot(root)
 	if err != nil {
 		return "", nil, err
@@ -50,7 +50,7 @@ func claim(root, boot string) (string, *os.File, error) {
 	return name, lock, err
 }
 
-// lockRoot keeps workers from adopting a directory that another one is just creating.
+// lockRoot locks the spool root, so no worker adopts a directory that another worker is creating.
 func lockRoot(root string) (unlock func(), err error) {
 	f, err := os.OpenFile(filepath.Join(root, lockFile), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -59,12 +59,13 @@ func lockRoot(root string) (unlock func(), err error) {
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	return func() { _ = f.Close() }, nil // closing the only descriptor unlocks
+	return func() { _ = f.Close() }, nil // closing the only descriptor releases the lock
 }
 
 var errInUse = errors.New("in use by another worker")
 
-// lockDir takes a boot's directory; errInUse when its worker lives, or it was deleted meanwhile.
+// lockDir locks a boot's directory. It returns errInUse if its worker is alive or the directory was deleted
+// concurrently.
 func lockDir(dir string) (*os.File, error) {
 	path := filepath.Join(dir, lockFile)
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
@@ -93,14 +94,15 @@ func syncDir(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// adopt takes over the directories of boots whose workers are gone, and measures the others. Only one goroutine calls it.
+// adopt takes over the directories of exited workers and measures the size of the others. It must not be called
+// concurrently.
 func (s *Spool) adopt(ctx context.Context) error {
-	found, foreign, err := s.claimLeft()
+	found, foreign, err := s.lockOrphans()
 	s.mu.Lock()
 	s.foreign = foreign
 	s.mu.Unlock()
 	for _, j := range found {
-		damaged, loadErr := s.load(j)
+		corrupt, loadErr := s.load(j)
 		if loadErr != nil {
 			err = errors.Join(err, fmt.Errorf("adopt %s: %w", j.dir, loadErr), j.close())
 			continue
@@ -114,29 +116,29 @@ func (s *Spool) adopt(ctx context.Context) error {
 		if left == 0 {
 			err = errors.Join(err, j.remove())
 		}
-		s.met.dropN(ctx, DropDamaged, damaged)
-		s.log().InfoContext(ctx, "took over the spool of an earlier worker", "boot", j.boot, "events", left, "damaged", damaged)
-		s.nudge()
+		s.metrics.dropN(ctx, DropCorrupt, corrupt)
+		s.log().InfoContext(ctx, "adopted the spool of an earlier worker", "boot", j.boot, "events", left, "damaged", corrupt)
+		s.wakeSender()
 	}
 	return err
 }
 
-// claimLeft locks the directories that can be taken over; foreign is the size of those that cannot.
-func (s *Spool) claimLeft() (found []*journal, foreign int64, err error) {
-	unlock, err := lockRoot(s.o.Dir)
+// lockOrphans locks the directories of exited workers. foreign is the total size of the directories still in use.
+func (s *Spool) lockOrphans() (found []*journal, foreign int64, err error) {
+	unlock, err := lockRoot(s.opts.Dir)
 	if err != nil {
 		return nil, 0, err
 	}
 	defer unlock()
-	dirs, err := os.ReadDir(s.o.Dir)
+	dirs, err := os.ReadDir(s.opts.Dir)
 	if err != nil {
 		return nil, 0, err
 	}
 	for _, d := range dirs {
-		if !d.IsDir() || fleet.ValidateID("boot", d.Name()) != nil || s.holds(d.Name()) {
+		if !d.IsDir() || fleet.ValidateID("boot", d.Name()) != nil || s.hasJournal(d.Name()) {
 			continue
 		}
-		dir := filepath.Join(s.o.Dir, d.Name())
+		dir := filepath.Join(s.opts.Dir, d.Name())
 		lock, err := lockDir(dir)
 		if err != nil {
 			foreign += dirSize(dir)
@@ -147,7 +149,7 @@ func (s *Spool) claimLeft() (found []*journal, foreign int64, err error) {
 	return found, foreign, nil
 }
 
-func (s *Spool) holds(boot string) bool {
+func (s *Spool) hasJournal(boot string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.journals, func(j *journal) bool { return j.boot == boot })
@@ -166,21 +168,21 @@ func dirSize(dir string) (n int64) {
 	return n
 }
 
-// load reads the segments of a journal and enters their events in the ledger. Nothing is repaired on disk: what is damaged
-// or torn is skipped again should this worker die too.
-func (s *Spool) load(j *journal) (damaged uint64, err error) {
+// load reads a journal's segments and adds their events to the ledger. It does not repair files, so corrupt or torn
+// records are skipped again after another crash.
+func (s *Spool) load(j *journal) (corrupt uint64, err error) {
 	names, err := filepath.Glob(filepath.Join(j.dir, "*.seg"))
 	if err != nil {
 		return 0, err
 	}
 	var firsts []uint64
-	for _, name := range names { // sorted, because the numbers have leading zeros
+	for _, name := range names { // sorted, because the numbers are zero-padded
 		first, err := strconv.ParseUint(strings.TrimSuffix(filepath.Base(name), ".seg"), 10, 63)
 		if err == nil && first > 0 {
 			firsts = append(firsts, first)
 		}
 	}
-	left := leftover{held: map[uint64]*held{}, ids: map[hitID]uint64{}}
+	left := leftover{aggregates: map[uint64]*aggregate{}, ids: map[hitID]uint64{}}
 	for i, first := range firsts {
 		limit := uint64(math.MaxUint64)
 		if i+1 < len(firsts) {
@@ -190,7 +192,7 @@ func (s *Spool) load(j *journal) (damaged uint64, err error) {
 		if err != nil {
 			return 0, err
 		}
-		damaged += lost
+		corrupt += lost
 		j.segments = append(j.segments, seg)
 		j.last = first + uint64(len(seg.entries)) - 1
 	}
@@ -198,15 +200,15 @@ func (s *Spool) load(j *journal) (damaged uint64, err error) {
 		j.released = max(firsts[0]-1, min(loadWatermark(j.dir), j.last))
 		j.saved = j.released
 	}
-	s.finish(j, left)
+	s.writeLeftover(j, left)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.enter(j, damaged)
-	return damaged, nil
+	s.addToLedger(j, corrupt)
+	return corrupt, nil
 }
 
-// enter opens the accounts of a loaded journal.
-func (s *Spool) enter(j *journal, damaged uint64) {
+// addToLedger adds the events of a loaded journal to the ledger.
+func (s *Spool) addToLedger(j *journal, corrupt uint64) {
 	for _, seg := range j.segments {
 		for i, e := range seg.entries {
 			if e.size > 0 && seg.first+uint64(i) > j.released {
@@ -215,36 +217,36 @@ func (s *Spool) enter(j *journal, damaged uint64) {
 			}
 		}
 	}
-	if damaged > 0 {
+	if corrupt > 0 {
 		a := s.ledger.of("")
-		a.Detected += damaged
-		a.Dropped[DropDamaged] += damaged
+		a.Detected += corrupt
+		a.Dropped[DropCorrupt] += corrupt
 	}
-	done, _ := j.release(j.released) // step over lost records at the start
+	done, _ := j.release(j.released) // skip lost records at the start
 	if err := deleteSegments(done); err != nil {
-		s.log().Warn("cannot delete a segment of the spool", "err", err)
+		s.log().Warn("failed to delete spool segment", "err", err)
 	}
 }
 
-// loadSegment indexes the records of one segment with sequence numbers in [first, limit) and counts the lost ones between.
+// loadSegment indexes a segment's records with sequence numbers in [first, limit) and counts the lost records.
 func (s *Spool) loadSegment(j *journal, first, limit uint64, left leftover) (*segment, uint64, error) {
 	f, err := os.Open(segmentPath(j.dir, first))
 	if err != nil {
 		return nil, 0, err
 	}
-	data, err := io.ReadAll(io.LimitReader(f, max(maxSegmentRead, s.o.MaxBytes)))
+	data, err := io.ReadAll(io.LimitReader(f, max(maxSegmentRead, s.opts.MaxBytes)))
 	if err != nil {
 		return nil, 0, errors.Join(err, f.Close())
 	}
 	seg := &segment{first: first, path: segmentPath(j.dir, first), f: readOnly{f}, size: int64(len(data))}
-	// A segment cannot hold more records than headers fit, whatever a record claims.
+	// Limit the number of entries by the file size, regardless of the sequence numbers that records claim.
 	limit = min(limit, first+uint64(len(data))/headerBytes)
 	var lost uint64
 	end := 0
 	scan(data, func(offset int, seq uint64, payload []byte) {
 		end = offset + headerBytes + len(payload)
 		if seq == 0 {
-			left.note(j, payload)
+			left.replayCheckpoint(j, payload)
 			return
 		}
 		next := first + uint64(len(seg.entries))
@@ -260,25 +262,25 @@ func (s *Spool) loadSegment(j *journal, first, limit uint64, left leftover) (*se
 		}
 		seg.entries = append(seg.entries, e)
 	})
-	if wholeButDamaged(data[end:]) {
+	if isCompleteRecord(data[end:]) {
 		lost++
 	}
 	return seg, lost, nil
 }
 
-// accountOf finds the account of a record; nil when the record is not an event of this node and boot.
+// accountOf returns the ledger for a record, or nil if it is not an event of this node and boot.
 func (s *Spool) accountOf(j *journal, seq uint64, payload []byte, left leftover) *Ledger {
 	var ev fleet.Event
-	if fleet.DecodeStrict(payload, &ev) != nil || ev.NodeID != s.o.Node || ev.Boot != j.boot || ev.Seq != seq {
+	if fleet.DecodeStrict(payload, &ev) != nil || ev.NodeID != s.opts.Node || ev.Boot != j.boot || ev.Seq != seq {
 		return nil
 	}
-	left.written(j, ev)
+	left.replayEvent(j, ev)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.ledger.of(ev.Tenant)
 }
 
-// wholeButDamaged tells a record that was complete once from one that a crash tore: the latter was never spooled.
-func wholeButDamaged(b []byte) bool {
+// isCompleteRecord distinguishes a corrupt record from a write torn by a crash. A torn record was never spooled.
+func isCompleteRecord(b []byte) bool {
 	return len(b) >= headerBytes && string(b[:4]) == string(magic) && uint64(binary.LittleEndian.Uint32(b[4:])) <= uint64(len(b)-headerBytes)
 }

@@ -9,16 +9,16 @@ import (
 )
 
 const (
-	// sampleFor is how long hits count as more of the same.
-	sampleFor = time.Hour
-	// maxPeriods bounds the kinds of hits that are remembered; those beyond are kept whole.
+	// sampleWindow is the period within which identical hits are sampled.
+	sampleWindow = time.Hour
+	// maxPeriods limits the distinct hits that are tracked. Further hits are not sampled.
 	maxPeriods = 8192
-	// maxPayloads is how many different payloads of a period are kept whole at least once each, beyond the usual number:
-	// triggers count them.
+	// maxPayloads is the number of distinct payloads per period that are written in full even beyond the sampling
+	// limit, because triggers count them.
 	maxPayloads = 20
 )
 
-// hit is what identical hits have in common.
+// hit contains the fields that identical hits share.
 type hit struct {
 	tenant                           fleet.TenantID
 	host                             fleet.HostName
@@ -32,10 +32,10 @@ func hitOf(ev fleet.Event) hit {
 	return hit{ev.Tenant, ev.Host, ev.Type, ev.Status, ev.ResponseStatus, ev.Point, ev.Parameter, ev.Method, ev.ClientIP}
 }
 
-// period counts the hits of a kind that were kept whole since its first one; payloads are the digests of what they held.
+// period counts the identical hits written in full since the first. payloads contains the hashes of their payloads.
 type period struct {
 	since    time.Time
-	whole    int
+	written  int
 	payloads []uint64
 }
 
@@ -49,40 +49,40 @@ func (s *sampler) digest(payloads []string) uint64 {
 	return h.Sum64()
 }
 
-// sampler decides which hits are kept whole; only the writer uses it.
+// sampler decides which hits are written in full. Only the writer uses it.
 type sampler struct {
-	whole   int
+	limit   int
 	periods map[hit]period
-	// seed is that of the digests.
+	// seed is the seed of the payload hashes.
 	seed maphash.Seed
 }
 
-// more reports whether ev is one more of what was kept often enough.
-func (s *sampler) more(ev fleet.Event, now time.Time) bool {
+// shouldSample reports whether enough identical hits were written that ev should only be counted.
+func (s *sampler) shouldSample(ev fleet.Event, now time.Time) bool {
 	k := hitOf(ev)
 	w, known := s.periods[k]
 	if !known && len(s.periods) >= maxPeriods {
 		return false
 	}
-	if age := now.Sub(w.since); !known || age < 0 || age >= sampleFor {
+	if age := now.Sub(w.since); !known || age < 0 || age >= sampleWindow {
 		w = period{since: now}
 	}
 	payload := s.digest(ev.Payloads)
-	fresh := len(w.payloads) < maxPayloads && !slices.Contains(w.payloads, payload)
-	if w.whole >= s.whole && !fresh {
+	newPayload := len(w.payloads) < maxPayloads && !slices.Contains(w.payloads, payload)
+	if w.written >= s.limit && !newPayload {
 		return true
 	}
-	if w.whole++; fresh {
+	if w.written++; newPayload {
 		w.payloads = append(w.payloads, payload)
 	}
 	s.periods[k] = w
 	return false
 }
 
-// forget makes room: periods that have ended are of no use.
-func (s *sampler) forget(now time.Time) {
+// expire deletes the periods that have ended.
+func (s *sampler) expire(now time.Time) {
 	for k, w := range s.periods {
-		if age := now.Sub(w.since); age < 0 || age >= sampleFor {
+		if age := now.Sub(w.since); age < 0 || age >= sampleWindow {
 			delete(s.periods, k)
 		}
 	}

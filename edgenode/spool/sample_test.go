@@ -13,7 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func sampling(o *spool.Options) { o.Whole = 0 }
+func sampling(o *spool.Options) { o.SampleAfter = 0 }
 
 // hits appends n identical hits; only their requests differ.
 func hits(s *spool.Spool, n int, change ...func(*fleet.Event)) {

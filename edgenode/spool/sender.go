@@ -13,20 +13,20 @@ import (
 )
 
 const (
-	// inFlight is how many messages wait for JetStream at a time.
+	// inFlight is the maximum number of concurrent publishes.
 	inFlight = 256
-	// window is how far a boot is sent ahead of its watermark.
+	// window is how many events of a boot may be sent beyond its watermark.
 	window = 4096
-	// publishTimeout bounds one Publish.
+	// publishTimeout limits a single call to Publish.
 	publishTimeout = 10 * time.Second
-	// minBackoff and maxBackoff bound the pause after a failed Publish.
+	// minBackoff and maxBackoff limit the delay after a failed publish.
 	minBackoff = 100 * time.Millisecond
 	maxBackoff = 10 * time.Second
-	// maxStalls bounds the doubling of ResendAfter while nobody acknowledges.
+	// maxStalls limits how often ResendAfter doubles while no acknowledgments arrive.
 	maxStalls = 3
 )
 
-// item is one event to send.
+// item is an event to send.
 type item struct {
 	j        *journal
 	seq      uint64
@@ -35,51 +35,51 @@ type item struct {
 	entry    entry
 }
 
-// sent is an item whose publishing has ended.
-type sent struct {
+// publishResult is the outcome of publishing an item.
+type publishResult struct {
 	item
 	err error
 }
 
-// send publishes spooled events in order, and again what is not released in time. JetStream's acknowledgement alone
-// releases nothing: it may lose its disk.
+// send publishes spooled events in order and resends those that are not released in time. A JetStream acknowledgment
+// does not release an event, because JetStream may lose its storage.
 func (s *Spool) send(ctx context.Context, p Publisher) {
-	done, busy, backoff := make(chan sent, inFlight), 0, time.Duration(0)
+	done, busy, backoff := make(chan publishResult, inFlight), 0, time.Duration(0)
 	for ctx.Err() == nil {
-		items, wait := s.pick(ctx, s.o.Now(), inFlight-busy)
+		items, wait := s.pick(ctx, s.opts.Now(), inFlight-busy)
 		for _, it := range items {
-			go func() { done <- sent{it, s.publish(ctx, p, it)} }()
+			go func() { done <- publishResult{it, s.publish(ctx, p, it)} }()
 		}
 		busy += len(items)
 		err := error(nil)
 		select {
 		case it := <-done:
-			err = s.failed(it)
+			err = s.requeueFailed(it)
 			busy--
 		case <-s.wake:
 		case <-time.After(wait):
 		case <-ctx.Done():
 		}
-		for ; busy > 0 && (err != nil || len(done) > 0); busy-- { // after a failure, all that is on its way is waited for
-			err = cmp.Or(err, s.failed(<-done))
+		for ; busy > 0 && (err != nil || len(done) > 0); busy-- { // after a failure, wait for all publishes in flight
+			err = cmp.Or(err, s.requeueFailed(<-done))
 		}
 		if err == nil {
 			backoff = 0
 			continue
 		}
 		if backoff == 0 && ctx.Err() == nil {
-			s.log().WarnContext(ctx, "events stay in the spool: publishing fails", "err", err)
+			s.log().WarnContext(ctx, "failed to publish events; retaining them in the spool", "err", err)
 		}
 		backoff = min(max(2*backoff, minBackoff), maxBackoff)
-		s.rest(ctx, backoff)
+		s.sleep(ctx, backoff)
 	}
 	for ; busy > 0; busy-- {
-		_ = s.failed(<-done) // it is sent again after the next start
+		_ = s.requeueFailed(<-done) // failed items are resent after the next start
 	}
 }
 
-// failed has an item sent again whose publishing failed, and returns why it did.
-func (s *Spool) failed(it sent) error {
+// requeueFailed schedules a resend if publishing failed, and returns the error.
+func (s *Spool) requeueFailed(it publishResult) error {
 	if it.err != nil {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -88,8 +88,8 @@ func (s *Spool) failed(it sent) error {
 	return it.err
 }
 
-// rest waits for the time or the end.
-func (s *Spool) rest(ctx context.Context, d time.Duration) {
+// sleep waits until d has elapsed or ctx is done.
+func (s *Spool) sleep(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -98,11 +98,11 @@ func (s *Spool) rest(ctx context.Context, d time.Duration) {
 	}
 }
 
-// pick chooses what to send now, at most that many; when there is nothing, wait is the time until a resend may be due.
-func (s *Spool) pick(ctx context.Context, now time.Time, most int) (items []item, wait time.Duration) {
+// pick returns up to limit items to send now. wait is the time until a resend may be due.
+func (s *Spool) pick(ctx context.Context, now time.Time, limit int) (items []item, wait time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	wait = s.o.ResendAfter
+	wait = s.opts.ResendAfter
 	resent := int64(0)
 	for _, j := range s.journals {
 		if due := s.rewind(j, now); due > 0 {
@@ -112,7 +112,7 @@ func (s *Spool) pick(ctx context.Context, now time.Time, most int) (items []item
 		if j.stalls > 0 {
 			ahead = inFlight
 		}
-		for ; len(items) < most && j.next <= min(j.last, j.released+ahead); j.next++ {
+		for ; len(items) < limit && j.next <= min(j.last, j.released+ahead); j.next++ {
 			if seg, e := j.find(j.next); e != nil {
 				items = append(items, item{j, j.next, j.released, seg.f, *e})
 			}
@@ -122,25 +122,25 @@ func (s *Spool) pick(ctx context.Context, now time.Time, most int) (items []item
 			j.highest = max(j.highest, j.next)
 		}
 	}
-	s.met.resent(ctx, resent)
+	s.metrics.resent(ctx, resent)
 	return items, wait
 }
 
-// rewind sets j.next back to the watermark when nothing was released for too long; otherwise it returns the time left, or
-// 0 when nothing is on its way.
+// rewind resets j.next to the watermark if the watermark has stalled for too long. It returns the time until the next
+// resend, or 0 if no events are outstanding.
 func (s *Spool) rewind(j *journal, now time.Time) time.Duration {
 	if j.next <= j.released+1 {
 		j.next = j.released + 1
 		j.progress = now
 		return 0
 	}
-	patience := s.o.ResendAfter << max(0, min(j.stalls-1, maxStalls))
-	if left := patience - now.Sub(j.progress); left > 0 {
-		return left
+	timeout := s.opts.ResendAfter << max(0, min(j.stalls-1, maxStalls))
+	if remaining := timeout - now.Sub(j.progress); remaining > 0 {
+		return remaining
 	}
 	j.next, j.progress = j.released+1, now
 	j.stalls++
-	return patience
+	return timeout
 }
 
 func (s *Spool) publish(ctx context.Context, p Publisher, it item) error {
@@ -149,17 +149,17 @@ func (s *Spool) publish(ctx context.Context, p Publisher, it item) error {
 	b := make([]byte, it.entry.size)
 	_, err := it.f.ReadAt(b, int64(it.entry.offset))
 	if errors.Is(err, os.ErrClosed) {
-		return nil // released and deleted meanwhile
+		return nil // released and deleted concurrently
 	}
 	seq, payload, ok := decodeRecord(b)
 	if err != nil || !ok || seq != it.seq {
-		s.lose(ctx, it)
+		s.dropCorrupt(ctx, it)
 		return nil
 	}
-	return p.Publish(ctx, fleet.NewEventID(s.o.Node, it.j.boot, seq), message(it.released, payload))
+	return p.Publish(ctx, fleet.NewEventID(s.opts.Node, it.j.boot, seq), message(it.released, payload))
 }
 
-// message is the JSON of a fleet.EventMessage around an event that is encoded already.
+// message wraps an encoded event in the JSON of a fleet.EventMessage.
 func message(released uint64, event []byte) []byte {
 	b := make([]byte, 0, len(event)+48)
 	b = append(b, `{"released":`...)
@@ -169,8 +169,8 @@ func message(released uint64, event []byte) []byte {
 	return append(b, '}')
 }
 
-// lose accounts for a record that cannot be read back.
-func (s *Spool) lose(ctx context.Context, it item) {
+// dropCorrupt accounts for a record that cannot be read back.
+func (s *Spool) dropCorrupt(ctx context.Context, it item) {
 	s.mu.Lock()
 	_, e := it.j.find(it.seq)
 	if e == nil || it.seq <= it.j.released {
@@ -179,15 +179,15 @@ func (s *Spool) lose(ctx context.Context, it item) {
 	}
 	e.size = 0
 	e.account.Spooled--
-	e.account.Dropped[DropDamaged]++
+	e.account.Dropped[DropCorrupt]++
 	s.mu.Unlock()
-	s.met.drop(ctx, DropDamaged)
-	s.log().ErrorContext(ctx, "a spooled event is damaged on disk and lost", "boot", it.j.boot, "seq", it.seq)
-	s.settle(ctx, it.j, func() uint64 { return it.j.released })
+	s.metrics.drop(ctx, DropCorrupt)
+	s.log().ErrorContext(ctx, "dropped corrupt spooled event", "boot", it.j.boot, "seq", it.seq)
+	s.advance(ctx, it.j, func() uint64 { return it.j.released })
 }
 
-// Ack takes a member's acknowledgement. An event is released when more than half of the voters hold it; what is fully
-// released is deleted. Acknowledgements of unknown boots are ignored.
+// Ack records a member's acknowledgment. An event is released once a majority of voters has stored it, and fully
+// released segments are deleted. Acknowledgments for unknown boots are ignored.
 func (s *Spool) Ack(a fleet.EventAck) {
 	if a.Voters < 1 || fleet.ValidateID("member", a.Member) != nil {
 		return
@@ -200,13 +200,13 @@ func (s *Spool) Ack(a fleet.EventAck) {
 	}
 	j := s.journals[i]
 	s.mu.Unlock()
-	s.settle(context.Background(), j, func() uint64 { return j.acknowledge(a) })
-	s.nudge()
+	s.advance(context.Background(), j, func() uint64 { return j.acknowledge(a) })
+	s.wakeSender()
 }
 
-// settle releases j up to the watermark that is computed under the mutex, and deletes files outside it: a slow disk must
-// not hold up Append.
-func (s *Spool) settle(ctx context.Context, j *journal, watermark func() uint64) {
+// advance releases j up to the result of watermark, which is called with s.mu held. It deletes files after unlocking,
+// so a slow disk does not block Append.
+func (s *Spool) advance(ctx context.Context, j *journal, watermark func() uint64) {
 	s.mu.Lock()
 	i := slices.Index(s.journals, j)
 	if i < 0 {
@@ -216,25 +216,25 @@ func (s *Spool) settle(ctx context.Context, j *journal, watermark func() uint64)
 	before := j.released
 	done, released := j.release(watermark())
 	if j.released > before {
-		j.progress, j.stalls = s.o.Now(), 0
+		j.progress, j.stalls = s.opts.Now(), 0
 	}
 	drained := j != s.own && j.released == j.last
 	if drained {
 		s.journals = slices.Delete(s.journals, i, i+1)
 	}
 	s.mu.Unlock()
-	s.met.release(ctx, released)
+	s.metrics.release(ctx, released)
 	err := deleteSegments(done)
 	if drained {
 		err = errors.Join(err, j.remove())
 	}
 	if err != nil {
-		s.log().WarnContext(ctx, "cannot delete what was released from the spool", "boot", j.boot, "err", err)
+		s.log().WarnContext(ctx, "failed to delete released spool files", "boot", j.boot, "err", err)
 	}
 }
 
-// save writes the watermarks that moved.
-func (s *Spool) save(ctx context.Context) {
+// saveWatermarks persists the watermarks that have advanced.
+func (s *Spool) saveWatermarks(ctx context.Context) {
 	type mark struct {
 		dir      string
 		released uint64
@@ -250,7 +250,7 @@ func (s *Spool) save(ctx context.Context) {
 	s.mu.Unlock()
 	for _, m := range marks {
 		if err := saveWatermark(m.dir, m.released); err != nil && !errors.Is(err, os.ErrNotExist) {
-			s.log().WarnContext(ctx, "cannot save the spool's watermark: events may be sent again after a restart", "err", err)
+			s.log().WarnContext(ctx, "failed to save spool watermark; events may be resent after a restart", "err", err)
 		}
 	}
 }

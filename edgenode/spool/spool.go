@@ -1,16 +1,16 @@
-// Package spool keeps a node's attack events until a majority of the control plane's members hold them.
+// Package spool buffers a node's attack events on disk until a majority of the control plane's members has stored them.
 //
-// It owns the spool directory: one sub-directory for each boot of a worker, in it append-only segments of checked records.
-// An event is written and synced to disk before it is sent, and leaves the disk only when more than half of the voters
-// acknowledged it. Every hit that Append takes is accounted for: stored, counted with an identical one, spooled, or dropped for
-// a counted reason; and events carry these accounts to the members.
+// The spool directory has a subdirectory for each worker boot, which contains append-only segments of checksummed
+// records. An event is synced to disk before it is sent, and is deleted only after a majority of voters has
+// acknowledged it. Every hit passed to Append is accounted for as stored, sampled, spooled or dropped with a reason.
+// Events carry these counts to the members.
 //
-// It does not mask: what reaches Append is masked already. It knows neither NATS nor the members: it sends through a
-// Publisher and is told of acknowledgements by Ack.
+// Events must be masked before Append. The spool sends them through a Publisher and receives acknowledgments through
+// Ack, so it does not depend on NATS.
 //
-// While the publisher or the members are away, events stay on disk up to Options.MaxBytes and later ones are dropped and
-// counted. While the disk fails, events are dropped and counted, and writing is tried again with each batch. A worker that
-// died leaves its directory behind; the next one sends it under its own boot and then deletes it.
+// While the publisher or the members are unavailable, events accumulate up to Options.MaxBytes, and further events are
+// dropped and counted. While the disk fails, events are dropped and counted, and each batch retries the write. If a
+// worker dies, the next worker adopts its directory, sends the events under their original boot, and deletes it.
 package spool
 
 import (
@@ -32,21 +32,23 @@ import (
 
 // Options configure a Spool.
 type Options struct {
-	// Dir is the spool root, shared by the workers of one host; this worker writes to Dir/<boot>/.
+	// Dir is the spool root, shared by the workers of a node. This worker writes to Dir/<boot>/.
 	Dir string
-	// Node is the node whose events these are.
+	// Node is the node that produces the events.
 	Node fleet.NodeID
-	// Boot names this worker's life; if its directory exists, a suffix is added: a sequence number is never used twice.
+	// Boot identifies this run of the worker. If its directory exists, a suffix is added, so sequence numbers are never
+	// reused.
 	Boot string
-	// MaxBytes bounds all boots' segments together; 256 MiB if 0.
+	// MaxBytes limits the total size of the segments of all boots. Zero means 256 MiB.
 	MaxBytes int64
-	// Whole is how many identical hits an hour are kept whole; the rest is counted. 5 if 0.
-	Whole int
-	// ResendAfter is how long the spool waits for progress before it sends again; 10 s if 0.
+	// SampleAfter is the number of identical hits per hour that are written in full. The rest are only counted. Zero
+	// means 5.
+	SampleAfter int
+	// ResendAfter is how long the spool waits for the watermark to advance before resending. Zero means 10s.
 	ResendAfter time.Duration
-	// Telemetry receives metrics and logs; none if nil.
+	// Telemetry receives metrics and logs. If it is nil, they are discarded.
 	Telemetry *observability.Telemetry
-	// Now is the clock; time.Now if nil.
+	// Now returns the current time. If it is nil, time.Now is used.
 	Now func() time.Time
 }
 
@@ -54,8 +56,8 @@ func (o Options) withDefaults() Options {
 	if o.MaxBytes == 0 {
 		o.MaxBytes = 256 << 20
 	}
-	if o.Whole == 0 {
-		o.Whole = 5
+	if o.SampleAfter == 0 {
+		o.SampleAfter = 5
 	}
 	if o.ResendAfter == 0 {
 		o.ResendAfter = 10 * time.Second
@@ -71,13 +73,13 @@ func (o Options) withDefaults() Options {
 
 func (o Options) validate() error {
 	if o.Dir == "" {
-		return fleet.Invalid("dir", "the spool needs a directory")
+		return fleet.Invalid("dir", "the spool requires a directory")
 	}
 	if o.MaxBytes < minBytes {
-		return fleet.Invalid("max_bytes", "a spool of %d bytes; give at least %d", o.MaxBytes, minBytes)
+		return fleet.Invalid("max_bytes", "a spool of %d bytes is too small: use at least %d", o.MaxBytes, minBytes)
 	}
 	if o.ResendAfter < 0 {
-		return fleet.Invalid("resend_after", "a negative time")
+		return fleet.Invalid("resend_after", "must not be negative")
 	}
 	if err := fleet.ValidateID("node", o.Node); err != nil {
 		return err
@@ -86,54 +88,54 @@ func (o Options) validate() error {
 }
 
 const (
-	// minBytes is the smallest spool: a segment and a batch.
+	// minBytes is the minimum spool size, enough for a segment and a batch.
 	minBytes = 1 << 20
-	// queueLength bounds the events between Append and the writer.
+	// queueLength is the capacity of the queue between Append and the writer.
 	queueLength = 4096
-	// adoptEvery is how often Run looks for directories that other workers left.
-	adoptEvery = 5 * time.Second
-	// saveEvery is how often watermarks are written down.
-	saveEvery = time.Second
+	// adoptInterval is how often Run checks for directories of exited workers.
+	adoptInterval = 5 * time.Second
+	// saveInterval is how often watermarks and checkpoints are persisted.
+	saveInterval = time.Second
 )
 
-// Publisher hands one message to the control plane.
+// Publisher sends messages to the control plane.
 type Publisher interface {
-	// Publish returns nil when JetStream acknowledged the message, and an error when it did not or is away. It is called
-	// concurrently; the same id may come again. The payload is an encoded fleet.EventMessage and is not kept.
+	// Publish returns nil once JetStream has acknowledged the message. It is called concurrently and may be called
+	// repeatedly with the same id. The payload is an encoded fleet.EventMessage and must not be retained.
 	Publish(ctx context.Context, id fleet.EventID, payload []byte) error
 }
 
-// Spool is an open spool directory. All methods may be called concurrently.
+// Spool is an open spool directory. It is safe for concurrent use.
 type Spool struct {
-	o    Options
-	boot string
-	fs   fileSystem
-	met  instruments
+	opts    Options
+	boot    string
+	fs      fileSystem
+	metrics instruments
 
 	queue chan fleet.Event
-	// closing guards closed: Append holds it shared, so that no event enters the queue after the last flush.
+	// closing guards closed. Append takes a read lock, so no event enters the queue after the final flush.
 	closing sync.RWMutex
 	closed  bool
 
-	// writing serialises writers: Run's goroutine, and Close's last flush.
+	// writing serializes the writer goroutine and the final flush in Close.
 	writing     sync.Mutex
 	diskFailing bool
 	sampler     sampler
 
 	mu     sync.Mutex
 	ledger ledger
-	// own is this worker's journal, the last of journals; the others are drained.
-	own      *journal
-	journals []*journal
-	held     map[heldKey]*held
-	heldIDs  uint64
-	// foreign is the size of directories that other workers have open.
+	// own is this worker's journal and the last element of journals. The others were adopted and are being drained.
+	own             *journal
+	journals        []*journal
+	aggregates      map[aggregateKey]*aggregate
+	lastAggregateID uint64
+	// foreign is the size of the directories that other workers have open.
 	foreign int64
-	// sent wakes the sender.
+	// wake wakes the sender.
 	wake chan struct{}
 }
 
-// Open creates this worker's directory and takes over those that earlier workers left.
+// Open creates this worker's directory and adopts the directories of exited workers.
 func Open(o Options) (*Spool, error) {
 	return open(o, diskFiles{})
 }
@@ -146,28 +148,28 @@ func open(o Options, fs fileSystem) (*Spool, error) {
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("open spool: %w", err)
 	}
-	s := &Spool{o: o, fs: fs, queue: make(chan fleet.Event, queueLength), wake: make(chan struct{}, 1), ledger: ledger{}, held: map[heldKey]*held{}, sampler: sampler{o.Whole, map[hit]period{}, maphash.MakeSeed()}}
-	boot, lock, err := claim(o.Dir, o.Boot)
+	s := &Spool{opts: o, fs: fs, queue: make(chan fleet.Event, queueLength), wake: make(chan struct{}, 1), ledger: ledger{}, aggregates: map[aggregateKey]*aggregate{}, sampler: sampler{o.SampleAfter, map[hit]period{}, maphash.MakeSeed()}}
+	boot, lock, err := createBootDir(o.Dir, o.Boot)
 	if err != nil {
 		return nil, fmt.Errorf("open spool: %w", err)
 	}
 	s.boot = boot
 	s.own = newJournal(filepath.Join(o.Dir, boot), boot, lock)
 	s.journals = []*journal{s.own}
-	s.met = newInstruments(s)
+	s.metrics = newInstruments(s)
 	if err := s.adopt(context.Background()); err != nil {
-		// What cannot be read now is tried again while running; it must not keep this worker from recording.
-		s.log().Warn("cannot take over the spool of an earlier worker", "err", err)
+		// Adoption is retried by Run and must not prevent this worker from recording events.
+		s.log().Warn("failed to adopt the spool of an earlier worker", "err", err)
 	}
 	return s, nil
 }
 
-// Boot is the boot that this worker's events carry: Options.Boot, or with a suffix if that was used before.
+// Boot returns the boot ID in this worker's events: Options.Boot, with a suffix if it was already in use.
 func (s *Spool) Boot() string { return s.boot }
 
-// Append takes an event; it never blocks and never fails. It sets the node, the boot, the sequence number and the id, and
-// clips the event to its limits. The caller must not change the event's slices afterwards. An event that cannot be kept is
-// dropped and counted by reason.
+// Append queues an event without blocking. The spool sets its node, boot, sequence number and ID, and truncates it to
+// the size limits. The caller must not modify the event's slices afterward. An event that cannot be spooled is dropped
+// and counted by reason.
 func (s *Spool) Append(ev fleet.Event) {
 	s.closing.RLock()
 	defer s.closing.RUnlock()
@@ -179,26 +181,26 @@ func (s *Spool) Append(ev fleet.Event) {
 	case s.queue <- ev:
 	default:
 		ctx := context.Background()
-		if ev, ok := s.fit(ev); ok {
-			s.hold(ctx, ev, DropQueue)
+		if ev, ok := s.normalize(ev); ok {
+			s.addToAggregate(ctx, ev, DropQueue)
 		} else {
-			s.invalid(ctx, ev)
+			s.dropInvalid(ctx, ev)
 		}
 	}
 }
 
-// Run writes queued events and sends spooled ones until ctx ends; what is queued then is written before it returns.
+// Run writes queued events and sends spooled events until ctx is done. It flushes the queue before returning.
 func (s *Spool) Run(ctx context.Context, p Publisher) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { s.write(ctx); return nil })
 	g.Go(func() error { s.send(ctx, p); return nil })
-	g.Go(func() error { s.tend(ctx); return nil })
+	g.Go(func() error { s.maintain(ctx); return nil })
 	return g.Wait()
 }
 
-// tend saves watermarks and adopts what other workers left.
-func (s *Spool) tend(ctx context.Context) {
-	save, adopt := time.NewTicker(saveEvery), time.NewTicker(adoptEvery)
+// maintain periodically saves watermarks and adopts the directories of exited workers.
+func (s *Spool) maintain(ctx context.Context) {
+	save, adopt := time.NewTicker(saveInterval), time.NewTicker(adoptInterval)
 	defer save.Stop()
 	defer adopt.Stop()
 	for {
@@ -206,17 +208,17 @@ func (s *Spool) tend(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-save.C:
-			s.save(ctx)
+			s.saveWatermarks(ctx)
 		case <-adopt.C:
 			if err := s.adopt(ctx); err != nil {
-				s.log().WarnContext(ctx, "cannot look for spools of earlier workers", "err", err)
+				s.log().WarnContext(ctx, "failed to adopt the spools of earlier workers", "err", err)
 			}
 		}
 	}
 }
 
-// Close writes what is still queued and releases the directory; call it after Run has returned. Unreleased events stay on
-// disk for the next worker.
+// Close flushes the queue and unlocks the directory. It must be called after Run has returned. Unreleased events stay
+// on disk for the next worker.
 func (s *Spool) Close() error {
 	s.closing.Lock()
 	if s.closed {
@@ -227,8 +229,8 @@ func (s *Spool) Close() error {
 	s.closing.Unlock()
 	ctx := context.Background()
 	s.flush(ctx)
-	s.settleHeld(ctx, true)
-	s.save(ctx)
+	s.flushAggregates(ctx, true)
+	s.saveWatermarks(ctx)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var errs []error
@@ -243,10 +245,10 @@ func (s *Spool) Close() error {
 	return errors.Join(errs...)
 }
 
-func (s *Spool) log() *slog.Logger { return s.o.Telemetry.Logger }
+func (s *Spool) log() *slog.Logger { return s.opts.Telemetry.Logger }
 
-// nudge wakes the sender.
-func (s *Spool) nudge() {
+// wakeSender wakes the sender without blocking.
+func (s *Spool) wakeSender() {
 	select {
 	case s.wake <- struct{}{}:
 	default:

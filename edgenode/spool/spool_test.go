@@ -95,7 +95,7 @@ func open(t *testing.T, dir, boot string, change ...func(*spool.Options)) *spool
 
 func openOn(t *testing.T, dir, boot string, d *spool.Disk, change ...func(*spool.Options)) *spool.Spool {
 	t.Helper()
-	o := spool.Options{Dir: dir, Node: "n1", Boot: boot, Whole: math.MaxInt} // the events of most tests are all the same
+	o := spool.Options{Dir: dir, Node: "n1", Boot: boot, SampleAfter: math.MaxInt} // the events of most tests are all the same
 	for _, c := range change {
 		c(&o)
 	}

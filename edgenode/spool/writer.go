@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// segmentBytes is the size at which a segment is closed, in a spool that is not small.
+	// segmentBytes is the size at which a segment is closed. Small spools use a lower limit.
 	segmentBytes = 4 << 20
-	// batchEvents and batchBytes bound what one sync commits.
+	// batchEvents and batchBytes limit the data committed by one sync.
 	batchEvents = 512
 	batchBytes  = 1 << 20
 )
@@ -29,9 +29,9 @@ type file interface {
 	Close() error
 }
 
-// fileSystem creates segments; tests put failing disks here.
+// fileSystem creates segments. Tests use it to inject disk failures.
 type fileSystem interface {
-	// create makes an empty file, durably named; an existing one is emptied.
+	// create creates or truncates a file and syncs its directory.
 	create(path string) (file, error)
 }
 
@@ -51,27 +51,27 @@ func (diskFiles) create(path string) (file, error) {
 // readOnly is a segment of an earlier boot.
 type readOnly struct{ *os.File }
 
-// write commits queued events in batches: one write and one sync for all that waits.
+// write commits queued events in batches, with one write and one sync per batch.
 func (s *Spool) write(ctx context.Context) {
-	note, settle := time.NewTicker(saveEvery), time.NewTicker(heldFor)
-	defer note.Stop()
-	defer settle.Stop()
+	checkpointTick, aggregateTick := time.NewTicker(saveInterval), time.NewTicker(aggregateInterval)
+	defer checkpointTick.Stop()
+	defer aggregateTick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			s.flush(context.WithoutCancel(ctx))
 			return
-		case <-note.C:
-			s.noteHeld(ctx)
-		case <-settle.C:
-			s.settleHeld(ctx, false)
+		case <-checkpointTick.C:
+			s.flushCheckpoints(ctx)
+		case <-aggregateTick.C:
+			s.flushAggregates(ctx, false)
 		case ev := <-s.queue:
 			s.commit(ctx, s.collect(ev))
 		}
 	}
 }
 
-// flush commits what is queued and returns.
+// flush commits all queued events.
 func (s *Spool) flush(ctx context.Context) {
 	for {
 		select {
@@ -83,7 +83,7 @@ func (s *Spool) flush(ctx context.Context) {
 	}
 }
 
-// collect takes what is queued behind ev, without waiting for more.
+// collect returns a batch of ev and the events queued behind it, without waiting.
 func (s *Spool) collect(ev fleet.Event) []fleet.Event {
 	batch := append(make([]fleet.Event, 0, 64), ev)
 	for len(batch) < batchEvents {
@@ -97,8 +97,8 @@ func (s *Spool) collect(ev fleet.Event) []fleet.Event {
 	return batch
 }
 
-// commit makes a batch durable, in several syncs if it is large. Afterwards each event is spooled, counted with one that is
-// held, or dropped.
+// commit makes a batch durable, using several syncs if it is large. Afterward every event is spooled, aggregated or
+// dropped.
 func (s *Spool) commit(ctx context.Context, batch []fleet.Event) {
 	s.writing.Lock()
 	defer s.writing.Unlock()
@@ -106,56 +106,58 @@ func (s *Spool) commit(ctx context.Context, batch []fleet.Event) {
 		r := s.encode(ctx, &batch)
 		if len(r.bytes) > 0 && s.persist(ctx, r) != nil {
 			for _, ev := range r.events {
-				s.hold(ctx, ev, DropDisk)
+				s.addToAggregate(ctx, ev, DropDisk)
 			}
 		}
 	}
 }
 
-// encode takes events from the front of batch, up to batchBytes, and counts what is not to be written.
-func (s *Spool) encode(ctx context.Context, batch *[]fleet.Event) *records {
-	r := s.begin()
+// encode consumes events from the front of batch, up to batchBytes. Events that are not written are counted.
+func (s *Spool) encode(ctx context.Context, batch *[]fleet.Event) *recordBatch {
+	r := s.newBatch()
 	for len(*batch) > 0 && len(r.bytes) < min(batchBytes, s.segmentBytes()) {
-		ev, ok := s.fit((*batch)[0])
+		ev, ok := s.normalize((*batch)[0])
 		*batch = (*batch)[1:]
 		switch {
 		case !ok:
-			s.invalid(ctx, ev)
-		case s.sampler.more(ev, s.o.Now()):
-			s.hold(ctx, ev, "")
-		case r.room(s.forEvents()) < reserve(ev, s.o.MaxBytes):
-			s.hold(ctx, ev, DropFull)
+			s.dropInvalid(ctx, ev)
+		case s.sampler.shouldSample(ev, s.opts.Now()):
+			s.addToAggregate(ctx, ev, "")
+		case r.remaining(s.eventCapacity()) < reserve(ev, s.opts.MaxBytes):
+			s.addToAggregate(ctx, ev, DropFull)
 		case !r.add(ev, false):
-			s.invalid(ctx, ev)
+			s.dropInvalid(ctx, ev)
 		}
 	}
-	s.takeNotes(r)
+	s.addCheckpoints(r)
 	return r
 }
 
-// forEvents is the part of the spool that is not kept for notes, so that counts last when there is no room for events.
-func (s *Spool) forEvents() int64 { return s.o.MaxBytes / 16 * 15 }
+// eventCapacity returns the bytes available for events. The rest is reserved for checkpoints, so counts survive a full
+// spool.
+func (s *Spool) eventCapacity() int64 { return s.opts.MaxBytes / 16 * 15 }
 
-// segmentBytes is the size at which a segment is closed: the last one stays when its events are released.
-func (s *Spool) segmentBytes() int { return int(min(segmentBytes, s.o.MaxBytes/8)) }
+// segmentBytes returns the size at which a segment is closed. It is a fraction of the spool, because the last segment
+// is retained after its events are released.
+func (s *Spool) segmentBytes() int { return int(min(segmentBytes, s.opts.MaxBytes/8)) }
 
-// fit clips an event and makes it this worker's; false if it breaks a limit all the same.
-func (s *Spool) fit(ev fleet.Event) (fleet.Event, bool) {
+// normalize truncates ev and stamps it with this node and boot. It returns false if the event is still invalid.
+func (s *Spool) normalize(ev fleet.Event) (fleet.Event, bool) {
 	ev = ev.Truncate()
-	ev.NodeID, ev.Boot, ev.Seq = s.o.Node, s.boot, 1 // the number is given when it is written
+	ev.NodeID, ev.Boot, ev.Seq = s.opts.Node, s.boot, 1 // the real sequence number is assigned on write
 	ev.ID = fleet.NewEventID(ev.NodeID, ev.Boot, ev.Seq)
 	return ev, ev.Validate() == nil
 }
 
-func (s *Spool) invalid(ctx context.Context, ev fleet.Event) {
+func (s *Spool) dropInvalid(ctx context.Context, ev fleet.Event) {
 	if fleet.ValidateID("tenant", ev.Tenant) != nil {
 		ev.Tenant = ""
 	}
 	s.drop(ctx, ev.Tenant, DropInvalid)
 }
 
-// reserve is the room that an event must leave in the spool, so that the least severe are lost first when it fills: there is
-// none for what is critical.
+// reserve returns the space that must remain free after ev, so the least severe events are dropped first as the spool
+// fills. Critical events reserve nothing.
 func reserve(ev fleet.Event, size int64) int64 {
 	share := int64(3)
 	for _, r := range ev.Rules {
@@ -171,48 +173,49 @@ func reserve(ev fleet.Event, size int64) int64 {
 	return size / 10 * share
 }
 
-// persist makes records durable. After an error nothing of them counts as written and the segment is left alone: after a
-// failed sync nobody knows what the disk holds.
-func (s *Spool) persist(ctx context.Context, r *records) error {
+// persist writes and syncs a batch. On error, none of the batch counts as written and the segment is abandoned, because
+// its contents are unknown after a failed sync.
+func (s *Spool) persist(ctx context.Context, r *recordBatch) error {
 	seg, err := s.segment(r)
 	if err == nil {
 		if _, err = seg.f.WriteAt(r.bytes, seg.size); err == nil {
 			err = seg.f.Sync()
 		}
 		if err != nil {
-			// Best effort: should the records stay in the file, those of the next segment replace them when it is read.
+			// Best effort: if the records stay in the file, those of the next segment supersede them during recovery.
 			err = errors.Join(err, seg.f.Truncate(seg.size), s.abandon(seg))
 		}
 	}
 	if err != nil {
-		s.unnote(r)
+		s.markUnwritten(r)
 		if !s.diskFailing {
 			s.diskFailing = true
-			s.log().ErrorContext(ctx, "the spool cannot write to disk: attack events are dropped until it can", "dir", s.own.dir, "err", err)
+			s.log().ErrorContext(ctx, "failed to write to the spool; dropping attack events until the disk recovers", "dir", s.own.dir, "err", err)
 		}
 		return err
 	}
 	if s.diskFailing {
 		s.diskFailing = false
-		s.log().InfoContext(ctx, "the spool writes to disk again")
+		s.log().InfoContext(ctx, "spool writes recovered")
 	}
 	s.index(seg, r)
-	s.nudge()
+	s.wakeSender()
 	return nil
 }
 
-// segment is where r goes.
-func (s *Spool) segment(r *records) (*segment, error) {
-	if !r.fresh {
+// segment returns the segment for r, creating it if necessary.
+func (s *Spool) segment(r *recordBatch) (*segment, error) {
+	if !r.newSegment {
 		return s.own.active, nil
 	}
-	// After a failure this is the name of a file without a single synced event; it is emptied.
+	// After a failure, a file with this name may exist. It has no synced events and is truncated.
 	path := segmentPath(s.own.dir, r.first)
 	f, err := s.fs.create(path)
 	return &segment{first: r.first, path: path, f: f}, err
 }
 
-// abandon writes no more to a segment. One without an event is replaced by the next, which has its name.
+// abandon stops writing to a segment. A segment without events is replaced by the next segment, which has the same
+// name.
 func (s *Spool) abandon(seg *segment) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -225,12 +228,12 @@ func (s *Spool) abandon(seg *segment) error {
 }
 
 // index makes synced records visible to the sender and the ledger.
-func (s *Spool) index(seg *segment, r *records) {
+func (s *Spool) index(seg *segment, r *recordBatch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	j := s.own
-	if r.fresh {
-		seg.begun = int64(len(r.bytes))
+	if r.newSegment {
+		seg.initialSize = int64(len(r.bytes))
 		j.segments = append(j.segments, seg)
 	}
 	j.active, j.latest = seg, seg
@@ -245,10 +248,10 @@ func (s *Spool) index(seg *segment, r *records) {
 	}
 	seg.size += int64(len(r.bytes))
 	j.last += uint64(len(r.entries))
-	j.account(r.totals)
+	j.mergeTotals(r.totals)
 }
 
-// size is what all segments take, those of other live workers included; the caller holds the mutex.
+// size returns the total size of all segments, including those of other live workers. The caller must hold s.mu.
 func (s *Spool) size() int64 {
 	n := s.foreign
 	for _, j := range s.journals {

@@ -19,8 +19,8 @@ func TestWhoOwnsTheControlPlaneCannotMoveASupervisor(t *testing.T) {
 	m, supervisor := newManaged(t)
 	p := m.plane.publisher
 	good, withdrawn := m.released("1.1.0"), m.released("1.1.1")
-	var old releasetest.Loot
-	p.Forge(func(l releasetest.Loot) map[string][]byte { old = l; return nil })
+	var old releasetest.Compromise
+	p.Forge(func(l releasetest.Compromise) map[string][]byte { old = l; return nil })
 	p.Withdraw("1.1.1")
 	next := m.released("1.1.2")
 	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: good, Step: fleet.StepSwitch}))
@@ -38,20 +38,20 @@ func TestWhoOwnsTheControlPlaneCannotMoveASupervisor(t *testing.T) {
 	var a fleet.Assignment
 	for _, tt := range []struct {
 		name, says string
-		attack     func(releasetest.Loot) map[string][]byte
+		attack     func(releasetest.Compromise) map[string][]byte
 	}{
-		{"a release that was withdrawn", "withdrawn", func(releasetest.Loot) map[string][]byte { return nil }},
-		{"another program in the store", "not the program that was released", func(l releasetest.Loot) map[string][]byte {
+		{"a release that was withdrawn", "withdrawn", func(releasetest.Compromise) map[string][]byte { return nil }},
+		{"another program in the store", "not the program that was released", func(l releasetest.Compromise) map[string][]byte {
 			b, _ := program(t, "1.1.2")
 			a.Release, a.Digest, l.Contents[fleet.DigestOf(b)] = "1.1.2", next, bytes.ReplaceAll(b, []byte("1.1.2"), []byte("6.6.6"))
 			return nil
 		}},
-		{"rollback", "does not follow", func(releasetest.Loot) map[string][]byte { return old.Files(old.Online) }},
-		{"rollback, signed anew", "does not follow", func(releasetest.Loot) map[string][]byte { return signed(old.Repository, 10) }},
-		{"a release that nobody signed", "too few of the keys", func(l releasetest.Loot) map[string][]byte {
+		{"rollback", "does not follow", func(releasetest.Compromise) map[string][]byte { return old.Files(old.Online) }},
+		{"rollback, signed anew", "does not follow", func(releasetest.Compromise) map[string][]byte { return signed(old.Repository, 10) }},
+		{"a release that nobody signed", "too few of the keys", func(l releasetest.Compromise) map[string][]byte {
 			return signed(unsigned(t, l.Repository, &a), 10)
 		}},
-		{"mix and match", "it is not the file", func(l releasetest.Loot) map[string][]byte {
+		{"mix and match", "it is not the file", func(l releasetest.Compromise) map[string][]byte {
 			files := signed(unsigned(t, l.Repository, new(fleet.Assignment)), 10)
 			for name := range files {
 				if strings.HasSuffix(name, ".targets.json") {
@@ -60,7 +60,7 @@ func TestWhoOwnsTheControlPlaneCannotMoveASupervisor(t *testing.T) {
 			}
 			return files
 		}},
-		{"fast-forward", "from the future", func(releasetest.Loot) map[string][]byte { return signed(old.Repository, 1<<40) }},
+		{"fast-forward", "from the future", func(releasetest.Compromise) map[string][]byte { return signed(old.Repository, 1<<40) }},
 	} {
 		a = fleet.Assignment{Release: "1.1.1", Digest: withdrawn, Step: fleet.StepSwitch}
 		p.Forge(tt.attack)

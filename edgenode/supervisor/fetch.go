@@ -47,7 +47,7 @@ func (u *updater) fetchMetadata(ctx context.Context, name string) ([]byte, error
 
 // fetch downloads the remainder of a binary. If a transfer is interrupted, it resumes at the next member.
 func (u *updater) fetch(ctx context.Context, c fleet.Content) error {
-	f, err := os.OpenFile(u.disk.Part(c), os.O_WRONLY|os.O_CREATE, 0o600)
+	f, err := os.OpenFile(u.disk.PartPath(c), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return fmt.Errorf("fetch binary: %w", err)
 	}

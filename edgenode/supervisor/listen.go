@@ -22,7 +22,7 @@ import (
 
 // listen returns the sockets that workers inherit, binding those that systemd did not pass in. If an orphaned worker is
 // still draining on a port, listen waits up to the drain timeout.
-func listen(ctx context.Context, s config.Settings, worker string) ([]handoff.Socket, error) {
+func listen(ctx context.Context, s config.Config, worker string) ([]handoff.Socket, error) {
 	wanted := []struct{ name, field, address string }{
 		{handoff.HTTPS, "https_listen", s.HTTPSListen}, {handoff.HTTP, "http_listen", s.HTTPListen},
 	}

@@ -28,9 +28,9 @@ func (u *updater) applyAssignment(ctx, staging context.Context, a fleet.Assignme
 	if a.Step == fleet.StepCancel {
 		state = ""
 	}
-	err := u.disk.Change(func(j releases.Journal) releases.Journal {
+	err := u.disk.Update(func(j releases.Journal) releases.Journal {
 		j.Assignment = a
-		return j.Moved(state, "", time.Now())
+		return j.WithState(state, "", time.Now())
 	})
 	if err != nil { // without a durable record, the assignment could be replayed
 		u.log.ErrorContext(ctx, "failed to persist assignment", "err", err)
@@ -60,7 +60,7 @@ func (u *updater) applyAssignment(ctx, staging context.Context, a fleet.Assignme
 // setState persists and reports the progress of the update.
 func (u *updater) setState(ctx context.Context, state fleet.SupervisorState, reason string) {
 	u.log.InfoContext(ctx, "release", "release", u.disk.Journal().Assignment.Release, "state", string(state), "reason", reason)
-	u.workers.updateJournal(func(j releases.Journal) releases.Journal { return j.Moved(state, reason, time.Now()) })
+	u.workers.updateJournal(func(j releases.Journal) releases.Journal { return j.WithState(state, reason, time.Now()) })
 	if !slices.Contains([]fleet.SupervisorState{fleet.SupervisorSwitching, fleet.SupervisorProbation}, state) {
 		u.disk.Sweep()
 	}

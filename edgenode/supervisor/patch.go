@@ -73,7 +73,7 @@ func applyRequestedPlan(ctx context.Context, o Options, h patch.Host) error {
 }
 
 // systemOf returns the operating system that the configuration describes.
-func systemOf(s config.Settings) patch.System {
+func systemOf(s config.Config) patch.System {
 	return patch.System{Root: s.Patch.Root, Seen: s.SystemFile(), Plans: s.Patch.Dir}
 }
 

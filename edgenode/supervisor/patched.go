@@ -38,7 +38,9 @@ func (u *updater) requestPatch(ctx context.Context, a fleet.Assignment) {
 		u.setState(ctx, fleet.SupervisorStaged, "the assignment expired before the patch plan was staged")
 		return
 	}
-	err := u.disk.Change(func(j releases.Journal) releases.Journal { return j.Moved(fleet.SupervisorSwitching, "", time.Now()) })
+	err := u.disk.Update(func(j releases.Journal) releases.Journal {
+		return j.WithState(fleet.SupervisorSwitching, "", time.Now())
+	})
 	if err == nil { // the journal must record the patch so that it is resumed after a reboot
 		err = patch.Request{Plan: a.Release, Digest: a.Digest, Order: a.Version, Expires: a.Expires}.Write(u.patchRequestFile)
 	}

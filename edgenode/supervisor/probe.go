@@ -78,14 +78,14 @@ func (w *workerManager) pingListeners(ctx context.Context) error {
 		if s.Name == handoff.Admin {
 			continue
 		}
-		if err := greet(ctx, s); err != nil {
+		if err := pingSocket(ctx, s); err != nil {
 			return fmt.Errorf("no response on the %s listener: %w", s.Name, err)
 		}
 	}
 	return nil
 }
 
-func greet(ctx context.Context, s handoff.Socket) error {
+func pingSocket(ctx context.Context, s handoff.Socket) error {
 	address, err := addressOf(s)
 	if err != nil {
 		return err

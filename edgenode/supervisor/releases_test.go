@@ -39,13 +39,13 @@ func (h *host) runs(versions ...string) *host {
 		var err error
 		for _, state := range []fleet.SupervisorState{fleet.SupervisorStaging, fleet.SupervisorCommitted} {
 			if err == nil {
-				err = d.Change(func(j releases.Journal) releases.Journal {
+				err = d.Update(func(j releases.Journal) releases.Journal {
 					j.Assignment.Release = v
-					return j.Moved(state, "", time.Now())
+					return j.WithState(state, "", time.Now())
 				})
 			}
 			if err == nil && state == fleet.SupervisorStaging {
-				if err = os.WriteFile(d.Part(p.Worker), b, 0o600); err == nil {
+				if err = os.WriteFile(d.PartPath(p.Worker), b, 0o600); err == nil {
 					err = d.Add(v, p)
 				}
 			}
@@ -109,7 +109,7 @@ func TestAWorkerThatHangsIsReplacedAndItsReleaseGivenUpIfItHangsAgain(t *testing
 
 func TestADamagedReleaseGivesWayToTheOneBefore(t *testing.T) {
 	h := newHost(t, "127.0.0.1:1").enrolled().runs("1.0.0", "1.1.0")
-	path, err := h.releases().Program("1.1.0", releases.Worker)
+	path, err := h.releases().Binary("1.1.0", releases.Worker)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -65,7 +65,7 @@ func loadReexecState(o Options) (reexecState, error) {
 func (s reexecState) openDisk(dir string, log *slog.Logger) *releases.Disk {
 	d := releases.Open(dir, log)
 	if s.Running == nil && s.Release == "" { // a fresh start, not a re-exec
-		if err := d.Change(func(j releases.Journal) releases.Journal { return j.Restarted(time.Now()) }); err != nil {
+		if err := d.Update(func(j releases.Journal) releases.Journal { return j.AfterRestart(time.Now()) }); err != nil {
 			log.Error("failed to write release journal", "err", err)
 		}
 	}
@@ -82,7 +82,7 @@ func (s reexecState) nextSupervisor(d *releases.Disk) (binary string, ok bool) {
 	if j.Release == "" {
 		return s.Supervisor, true
 	}
-	binary, err := d.Program(j.Release, releases.Supervisor)
+	binary, err := d.Binary(j.Release, releases.Supervisor)
 	return binary, err == nil
 }
 
@@ -95,7 +95,7 @@ func (s reexecState) reexec(d *releases.Disk, args []string) error {
 		return nil
 	}
 	s.Release = d.Journal().Release
-	if err := d.Change(func(j releases.Journal) releases.Journal { j.Tried = s.Release; return j }); err != nil {
+	if err := d.Update(func(j releases.Journal) releases.Journal { j.Tried = s.Release; return j }); err != nil {
 		return err // without this record, a crashing supervisor would be retried forever
 	}
 	text, err := json.Marshal(s)
@@ -120,7 +120,7 @@ func (s reexecState) reexec(d *releases.Disk, args []string) error {
 		err = errors.Join(err, setInheritable(fd, false))
 	}
 	// the new binary never ran
-	err = errors.Join(err, d.Change(func(j releases.Journal) releases.Journal { j.FirstTry = false; return j }))
+	err = errors.Join(err, d.Update(func(j releases.Journal) releases.Journal { j.FirstTry = false; return j }))
 	return fmt.Errorf("start supervisor %s: %w", binary, err)
 }
 

@@ -30,7 +30,7 @@ import (
 
 // Options configure the supervisor.
 type Options struct {
-	Config config.Settings
+	Config config.Config
 	// ConfigPath is passed to the worker, which reads the same file.
 	ConfigPath string
 	// Token is the join token for a node that is not enrolled yet. It is used if Config.JoinTokenFile is empty.
@@ -83,7 +83,7 @@ func Run(ctx context.Context, o Options) error {
 		"cluster", string(id.Trust.Cluster), "valid_until", id.Source.Certificate().Leaf.NotAfter.UTC().Format(time.RFC3339))
 	w := &workerManager{
 		installed: inherited.Worker, disk: disk, args: []string{"run", "--config", o.ConfigPath}, sockets: sockets, leaveDNS: o.Config.LeaveDNS, drainTimeout: o.Config.DrainTimeout,
-		instance: cmp.Or(inherited.Instance, strings.ToLower(rand.Text())), replacements: inherited.Replacements, log: log, swaps: make(chan swap), inbox: newMailbox(), contactWindow: 3 * o.Config.PollInterval,
+		instance: cmp.Or(inherited.Instance, strings.ToLower(rand.Text())), replacements: inherited.Replacements, log: log, swaps: make(chan swapRequest), inbox: newMailbox(), contactWindow: 3 * o.Config.PollInterval,
 		reexecState: inherited, sighup: sighup, hangTimeout: cmp.Or(o.HangTimeout, defaultHangTimeout),
 	}
 	w.adopted = inherited.adopt(w.inbox, log)
@@ -109,7 +109,7 @@ func reloadOnSignal(ctx context.Context, sighup <-chan os.Signal, w *workerManag
 			return
 		case <-sighup:
 		}
-		if err := w.swap(ctx, swap{}); err != nil && ctx.Err() == nil {
+		if err := w.swap(ctx, swapRequest{}); err != nil && ctx.Err() == nil {
 			w.log.ErrorContext(ctx, "failed to replace worker; the previous worker is still serving", "err", err)
 		}
 	}
@@ -129,7 +129,7 @@ func ensureIdentity(ctx context.Context, o Options) (*identity.Identity, error) 
 }
 
 // workerPath returns the path of the installed edgenode binary.
-func workerPath(s config.Settings, self string) (string, error) {
+func workerPath(s config.Config, self string) (string, error) {
 	path := s.Worker
 	if path == "" {
 		path = filepath.Join(filepath.Dir(self), "edgenode")

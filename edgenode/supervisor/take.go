@@ -30,14 +30,16 @@ func (u *updater) switchRelease(ctx context.Context, a fleet.Assignment) {
 		u.setState(ctx, fleet.SupervisorCommitted, "")
 		return
 	}
-	err := u.disk.Change(func(j releases.Journal) releases.Journal { return j.Moved(fleet.SupervisorSwitching, "", time.Now()) })
+	err := u.disk.Update(func(j releases.Journal) releases.Journal {
+		return j.WithState(fleet.SupervisorSwitching, "", time.Now())
+	})
 	if err != nil { // the journal must record the switch in case the release crashes the node
 		u.setState(ctx, fleet.SupervisorRejected, err.Error())
 		return
 	}
 	u.workers.publishReport()
 	hadContact := u.workers.hasRecentContact()
-	if err := u.workers.swap(ctx, swap{release: &a.Release, probed: true}); err != nil {
+	if err := u.workers.swap(ctx, swapRequest{release: &a.Release, probed: true}); err != nil {
 		if ctx.Err() == nil {
 			u.setState(ctx, fleet.SupervisorRejected, "the new worker failed to start: "+err.Error())
 		}
@@ -49,7 +51,9 @@ func (u *updater) switchRelease(ctx context.Context, a fleet.Assignment) {
 		return // the next start rolls back
 	}
 	if err == nil {
-		err = u.disk.Change(func(j releases.Journal) releases.Journal { return j.Moved(fleet.SupervisorCommitted, "", time.Now()) })
+		err = u.disk.Update(func(j releases.Journal) releases.Journal {
+			return j.WithState(fleet.SupervisorCommitted, "", time.Now())
+		})
 	}
 	if err != nil {
 		u.rollBack(ctx, before, err)
@@ -65,7 +69,7 @@ func (u *updater) switchRelease(ctx context.Context, a fleet.Assignment) {
 // supervisor, exec fails or ctx is done.
 func (u *updater) reexec(ctx context.Context) {
 	for {
-		err := u.workers.swap(ctx, swap{reexec: true})
+		err := u.workers.swap(ctx, swapRequest{reexec: true})
 		if !errors.Is(err, errDraining) {
 			if err != nil && ctx.Err() == nil {
 				u.log.ErrorContext(ctx, "failed to re-exec the release's supervisor; continuing with the current binary", "err", err)
@@ -84,11 +88,11 @@ func (u *updater) rollBack(ctx context.Context, before releases.Journal, reason 
 	failed := u.disk.Journal().Assignment.Release
 	u.workers.updateJournal(func(j releases.Journal) releases.Journal {
 		j.Release, j.Previous = release, before.Previous // needed if the commit could not be persisted
-		return j.Moved(fleet.SupervisorReverted, reason.Error(), time.Now())
+		return j.WithState(fleet.SupervisorReverted, reason.Error(), time.Now())
 	})
 	u.log.ErrorContext(ctx, "rolling back to the previous release", "release", failed, "reason", reason)
 	for p := u.workers.serving.Load(); p != nil && p.release == failed; p = u.workers.serving.Load() {
-		if err := u.workers.swap(ctx, swap{release: &release}); err != nil {
+		if err := u.workers.swap(ctx, swapRequest{release: &release}); err != nil {
 			if ctx.Err() != nil {
 				return
 			}

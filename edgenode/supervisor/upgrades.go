@@ -85,7 +85,7 @@ func (u *updater) run(ctx context.Context) {
 			do(staging)
 		}()
 	}
-	if j := u.disk.Journal(); j.Patching() {
+	if j := u.disk.Journal(); j.IsPatching() {
 		startTask(func(context.Context) { u.awaitPatch(ctx, j.Assignment) })
 	}
 	fallbackTimer, metadataTimer := time.NewTimer(u.workers.contactWindow), time.NewTimer(u.workers.contactWindow)

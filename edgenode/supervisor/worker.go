@@ -45,7 +45,7 @@ type workerManager struct {
 	replacements int
 	log          *slog.Logger
 	// swaps receives requests to replace the worker.
-	swaps chan swap
+	swaps chan swapRequest
 	// contactWindow is the longest expected gap between responses from a reachable control plane.
 	contactWindow time.Duration
 	// hangTimeout is how long a worker may be unresponsive.
@@ -69,7 +69,7 @@ type workerManager struct {
 // swapRequest is a request to replace the serving worker with a worker of release, or of the same release if that is
 // nil. If probed is set, the new worker must pass a probe first. If reexec is set, the supervisor is replaced and the
 // worker stays.
-type swap struct {
+type swapRequest struct {
 	release *string
 	probed  bool
 	reexec  bool
@@ -78,7 +78,7 @@ type swap struct {
 
 // swap starts a new worker alongside the serving worker and returns once it has taken over. On error the old worker is
 // still serving.
-func (w *workerManager) swap(ctx context.Context, s swap) error {
+func (w *workerManager) swap(ctx context.Context, s swapRequest) error {
 	s.done = make(chan error, 1)
 	select {
 	case w.swaps <- s:
@@ -97,7 +97,7 @@ func (w *workerManager) swap(ctx context.Context, s swap) error {
 func (w *workerManager) run(ctx context.Context) {
 	defer w.replaced.Wait()
 	backoff := firstBackoff
-	var pending *swap
+	var pending *swapRequest
 	for p := w.adopted; ; p = nil {
 		release := w.runnableRelease()
 		if pending != nil && pending.release != nil {
@@ -144,7 +144,7 @@ func (w *workerManager) runnableRelease() string {
 		if err == nil {
 			return release
 		}
-		w.updateJournal(func(j releases.Journal) releases.Journal { return j.Dropped(err.Error(), time.Now()) })
+		w.updateJournal(func(j releases.Journal) releases.Journal { return j.RolledBack(err.Error(), time.Now()) })
 	}
 }
 
@@ -156,7 +156,7 @@ func (w *workerManager) workerBinary(release string) (string, error) {
 	if slices.Contains(w.disk.Journal().Withdrawn, release) {
 		return "", fleet.NewError(fleet.ErrDenied, "release", "release %s was withdrawn", release)
 	}
-	return w.disk.Program(release, releases.Worker)
+	return w.disk.Binary(release, releases.Worker)
 }
 
 // recordCrash records an unexpected worker exit in the journal.
@@ -165,13 +165,13 @@ func (w *workerManager) recordCrash(release string) {
 		if release != j.Release {
 			return j // the release was on probation, which handles the failure
 		}
-		return j.Crashed(time.Now())
+		return j.AfterCrash(time.Now())
 	})
 }
 
 // updateJournal applies next to the journal and reports the result. Write errors are only logged.
 func (w *workerManager) updateJournal(next func(releases.Journal) releases.Journal) {
-	if err := w.disk.Change(next); err != nil {
+	if err := w.disk.Update(next); err != nil {
 		w.log.Error("failed to write release journal", "err", err)
 	}
 	w.publishReport()

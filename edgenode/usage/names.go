@@ -10,12 +10,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// take returns what may be told of e, and sets it to zero.
+// take returns the reportable usage of e and resets its counters.
 func (e *endpoint) take(method, path string) fleet.EndpointUsage {
-	out := fleet.EndpointUsage{Method: method, Path: path, Requests: e.requests, OverRate: e.hasty}
-	e.requests, e.hasty = 0, 0
+	out := fleet.EndpointUsage{Method: method, Path: path, Requests: e.requests, OverRate: e.overRate}
+	e.requests, e.overRate = 0, 0
 	for _, p := range e.parameters {
-		if p.clients.many() && p.use.Requests() > 0 {
+		if p.clients.isFull() && p.use.Requests() > 0 {
 			out.Parameters = append(out.Parameters, p.use)
 			p.use.Numbers, p.use.Words, p.use.Texts = 0, 0, 0
 		}
@@ -27,8 +27,8 @@ func (e *endpoint) take(method, path string) fleet.EndpointUsage {
 	return out
 }
 
-// parameterPoint is the point at which an application takes a value: without the places in lists and among duplicates.
-// Headers that do not look like credentials are no parameters, and what was decoded from a value is a part of it.
+// parameterPoint returns the parameter that p refers to, without array and duplicate indexes. Headers are parameters
+// only if they look like credentials. Points decoded from within a value are not parameters.
 func parameterPoint(p fleet.Point) (fleet.Point, bool) {
 	switch p[0][0] {
 	case "get", "post":
@@ -61,8 +61,8 @@ func parameterPoint(p fleet.Point) (fleet.Point, bool) {
 	return out, len(last) == 2
 }
 
-// named says that the names in p look like those that people give to parameters.
-func named(p fleet.Point) bool {
+// hasPlausibleNames reports whether the names in p look like parameter names rather than data.
+func hasPlausibleNames(p fleet.Point) bool {
 	size := 0
 	for _, e := range p {
 		if len(e) == 2 && !isParameterName(e[1]) {
@@ -75,11 +75,11 @@ func named(p fleet.Point) bool {
 	return size <= 200
 }
 
-// maxName bounds names, in bytes.
+// maxName is the maximum length of a name, in bytes.
 const maxName = 40
 
-// isName says that a component of a path looks like a word that a programmer chose: letters, with at most two digits, as in
-// v1. Dates, numbers, tokens and addresses do not.
+// isName reports whether a path segment looks like an identifier: letters with at most two digits, such as v1. Dates,
+// numbers, tokens and addresses do not.
 func isName(s string) bool {
 	return isParameterName(s) && !strings.ContainsAny(s, "[]$:")
 }
@@ -99,26 +99,26 @@ func isParameterName(s string) bool {
 	return letters > 0 && digits <= 2 && len(s) <= maxName
 }
 
-type kind int
+type valueKind int
 
 const (
-	nothing kind = iota
-	number
-	word
-	text
+	kindEmpty valueKind = iota
+	kindNumber
+	kindWord
+	kindText
 )
 
-// kindOf says what kind of value s is.
-func kindOf(s string) kind {
-	k := nothing
+// kindOf classifies the value s.
+func kindOf(s string) valueKind {
+	k := kindEmpty
 	for i := range len(s) {
 		switch c := s[i]; {
-		case c >= '0' && c <= '9' || i == 0 && (c == '-' || c == '+') && len(s) > 1 || c == '.' && i > 0 && k == number:
-			k = max(k, number)
+		case c >= '0' && c <= '9' || i == 0 && (c == '-' || c == '+') && len(s) > 1 || c == '.' && i > 0 && k == kindNumber:
+			k = max(k, kindNumber)
 		case c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c == '-' || c == '_':
-			k = word
+			k = kindWord
 		default:
-			return text
+			return kindText
 		}
 	}
 	return k

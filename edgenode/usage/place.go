@@ -11,96 +11,98 @@ import (
 )
 
 const (
-	// maxDepth bounds the components of a path that are told apart, maxChildren the names below one place: where there are
-	// more, they are values, such as the titles of articles.
+	// maxDepth limits the path segments that are tracked. maxChildren limits the names under one segment. Beyond that,
+	// segments are treated as values, such as article titles.
 	maxDepth, maxChildren = 8, 30
-	// maxCandidates bounds the parameters of an endpoint, with those that too few clients sent so far.
+	// maxCandidates limits an endpoint's parameters, including those that too few clients have sent so far.
 	maxCandidates = 2 * fleet.MaxEndpointParameters
-	// other stands for all that differs from request to request.
-	other = "*"
+	// wildcard replaces path segments and methods that vary between requests.
+	wildcard = "*"
 )
 
-// place is a component of a path, with what is below it.
-type place struct {
-	children map[string]*place
-	// crowded: there were too many names below, and new ones are values.
-	crowded   bool
-	endpoints map[string]*endpoint
+// pathNode is a node in the tree of path segments.
+type pathNode struct {
+	children map[string]*pathNode
+	// overflowed reports that the node had too many children, so new segments are treated as values.
+	overflowed bool
+	endpoints  map[string]*endpoint
 }
 
-// count counts one request.
+// count records a request.
 func (h *host) count(client uint64, r Request) {
-	h.fresh = true
+	h.dirty = true
 	path := strings.Split(strings.Trim(r.Parsed.Location().Forward, "/"), "/")
-	// Masks cost more than all else here, and are asked for new names alone.
+	// Masking is the most expensive step, so it runs lazily and only for new names.
 	masker := sync.OnceValue(func() *mask.Masker { return r.Masks().Apply(r.Parsed) })
-	shown := sync.OnceValue(func() []string {
+	maskedPath := sync.OnceValue(func() []string {
 		return strings.Split(strings.Trim(masker().Path(r.Parsed.Location().Forward), "/"), "/")
 	})
-	at := h.root
+	node := h.root
 	for i, component := range path[:min(len(path), maxDepth)] {
 		if component != "" {
-			at = at.child(component, func() bool { return h.hidden(len(shown()) != len(path) || shown()[i] != component) })
+			node = node.child(component, func() bool {
+				return h.countUnlessMasked(len(maskedPath()) != len(path) || maskedPath()[i] != component)
+			})
 		}
 	}
 	method := r.Parsed.Input().Method
-	e := at.endpoint(method)
-	if method != "GET" && method != "HEAD" && method != "OPTIONS" && h.pace.hasty(visit{client, e}, time.Now()) {
-		e.hasty++
+	e := node.endpoint(method)
+	if method != "GET" && method != "HEAD" && method != "OPTIONS" && h.rates.exceeds(visit{client, e}, time.Now()) {
+		e.overRate++
 	}
-	e.count(client, r.Parsed, func(name string) bool { return h.hidden(masker().String(name) != name) })
+	e.count(client, r.Parsed, func(name string) bool { return h.countUnlessMasked(masker().String(name) != name) })
 }
 
-// hidden counts a new name, unless it is masked.
-func (h *host) hidden(masked bool) bool {
+// countUnlessMasked counts a new name unless it is masked, and returns masked.
+func (h *host) countUnlessMasked(masked bool) bool {
 	if !masked {
 		h.names++
 	}
 	return masked
 }
 
-// child is the place below p by the name of a component, or by that of all others.
-func (p *place) child(component string, masked func() bool) *place {
+// child returns the child of p for a path segment, or the wildcard child if the segment is not a name.
+func (p *pathNode) child(component string, masked func() bool) *pathNode {
 	if c := p.children[component]; c != nil {
 		return c
 	}
 	if p.children == nil {
-		p.children = map[string]*place{}
+		p.children = map[string]*pathNode{}
 	}
-	if p.crowded || !isName(component) || masked() {
-		component = other
+	if p.overflowed || !isName(component) || masked() {
+		component = wildcard
 	} else if len(p.children) >= maxChildren {
 		p.fold()
-		component = other
+		component = wildcard
 	}
 	if p.children[component] == nil {
-		p.children[strings.Clone(component)] = &place{} // a part of the URI would keep the whole request
+		p.children[strings.Clone(component)] = &pathNode{} // a substring of the URI would retain the whole request
 	}
 	return p.children[component]
 }
 
-// fold makes one of the places below p that are only read, and have nothing below: pages. If that is not enough, the rest
-// are values too.
-func (p *place) fold() {
-	p.crowded = true
+// fold merges p's read-only leaf children, which are probably pages, into the wildcard. If that is not enough, it
+// merges all children.
+func (p *pathNode) fold() {
+	p.overflowed = true
 	for _, all := range []bool{false, true} {
 		if len(p.children) <= maxChildren/2 {
 			return
 		}
 		for name, c := range p.children {
-			if name == other || !all && !c.page() {
+			if name == wildcard || !all && !c.isPage() {
 				continue
 			}
 			delete(p.children, name)
-			if p.children[other] == nil {
-				p.children[other] = &place{}
+			if p.children[wildcard] == nil {
+				p.children[wildcard] = &pathNode{}
 			}
-			p.children[other].merge(c)
+			p.children[wildcard].merge(c)
 		}
 	}
 }
 
-func (p *place) page() bool {
+func (p *pathNode) isPage() bool {
 	for method := range p.endpoints {
 		if method != "GET" && method != "HEAD" {
 			return false
@@ -109,13 +111,13 @@ func (p *place) page() bool {
 	return len(p.children) == 0
 }
 
-func (p *place) merge(o *place) {
+func (p *pathNode) merge(o *pathNode) {
 	for method, e := range o.endpoints {
 		p.endpoint(method).merge(e)
 	}
 	for name, c := range o.children {
 		if p.children == nil {
-			p.children = map[string]*place{}
+			p.children = map[string]*pathNode{}
 		}
 		if p.children[name] == nil {
 			p.children[name] = c
@@ -125,7 +127,7 @@ func (p *place) merge(o *place) {
 	}
 }
 
-func (p *place) endpoint(method string) *endpoint {
+func (p *pathNode) endpoint(method string) *endpoint {
 	if p.endpoints == nil {
 		p.endpoints = map[string]*endpoint{}
 	}
@@ -133,7 +135,7 @@ func (p *place) endpoint(method string) *endpoint {
 		return e
 	}
 	if !knownMethods[method] {
-		method = other
+		method = wildcard
 	}
 	if p.endpoints[method] == nil {
 		p.endpoints[method] = &endpoint{parameters: map[string]*parameter{}}
@@ -143,8 +145,8 @@ func (p *place) endpoint(method string) *endpoint {
 
 var knownMethods = map[string]bool{"GET": true, "HEAD": true, "POST": true, "PUT": true, "PATCH": true, "DELETE": true, "OPTIONS": true}
 
-// walk visits p and all that is below.
-func (p *place) walk(path string, visit func(string, *place)) {
+// walk visits p and its descendants.
+func (p *pathNode) walk(path string, visit func(string, *pathNode)) {
 	if path == "" {
 		visit("/", p)
 	} else {
@@ -155,18 +157,18 @@ func (p *place) walk(path string, visit func(string, *place)) {
 	}
 }
 
-// endpoint is a method at a place.
+// endpoint counts the requests for one method and path.
 type endpoint struct {
 	requests   uint64
-	hasty      uint64
-	clients    crowd
+	overRate   uint64
+	clients    clientSet
 	parameters map[string]*parameter
 }
 
-// parameter is where an endpoint takes values.
+// parameter counts the values of one endpoint parameter.
 type parameter struct {
 	use     fleet.ParameterUsage
-	clients crowd
+	clients clientSet
 }
 
 func (e *endpoint) count(client uint64, r *request.Request, masked func(string) bool) {
@@ -180,32 +182,32 @@ func (e *endpoint) count(client uint64, r *request.Request, masked func(string) 
 		}
 		key := request.PointString(point)
 		if seen[key] {
-			continue // a list of values, or a duplicate
+			continue // a list of values or a duplicate
 		}
 		seen[key] = true
 		p := e.parameters[key]
 		if p == nil {
-			if !named(point) || masked(key) || !e.room() {
+			if !hasPlausibleNames(point) || masked(key) || !e.makeRoom() {
 				continue
 			}
-			p = &parameter{use: fleet.ParameterUsage{Point: copied(point)}}
+			p = &parameter{use: fleet.ParameterUsage{Point: clonePoint(point)}}
 			e.parameters[key] = p
 		}
 		p.clients.add(client)
 		switch kindOf(v.Value) {
-		case number:
+		case kindNumber:
 			p.use.Numbers++
-		case word:
+		case kindWord:
 			p.use.Words++
-		case text:
+		case kindText:
 			p.use.Texts++
-		case nothing:
+		case kindEmpty:
 		}
 	}
 }
 
-// copied is a point that keeps nothing of the request that it was found in.
-func copied(p fleet.Point) fleet.Point {
+// clonePoint deep-copies p, so the result does not retain the request.
+func clonePoint(p fleet.Point) fleet.Point {
 	out := make(fleet.Point, len(p))
 	for i, step := range p {
 		for _, s := range step {
@@ -215,13 +217,13 @@ func copied(p fleet.Point) fleet.Point {
 	return out
 }
 
-// room makes some for another parameter, of those that too few clients sent.
-func (e *endpoint) room() bool {
+// makeRoom reports whether another parameter fits, after evicting those that too few clients have sent if necessary.
+func (e *endpoint) makeRoom() bool {
 	if len(e.parameters) < maxCandidates {
 		return true
 	}
 	for key, p := range e.parameters {
-		if !p.clients.many() {
+		if !p.clients.isFull() {
 			delete(e.parameters, key)
 		}
 	}
@@ -230,7 +232,7 @@ func (e *endpoint) room() bool {
 
 func (e *endpoint) merge(o *endpoint) {
 	e.requests += o.requests
-	e.hasty += o.hasty
+	e.overRate += o.overRate
 	for _, client := range o.clients {
 		if client != 0 {
 			e.clients.add(client)
@@ -239,7 +241,7 @@ func (e *endpoint) merge(o *endpoint) {
 	for key, from := range o.parameters {
 		p := e.parameters[key]
 		if p == nil {
-			if e.room() {
+			if e.makeRoom() {
 				e.parameters[key] = from
 			}
 			continue

@@ -1,9 +1,8 @@
-// Package usage counts how the endpoints of applications are used: which paths, which parameters, of which kinds.
+// Package usage counts how application endpoints are used: their paths, their parameters and the kinds of their values.
 //
-// It keeps names and numbers, never values, and gives away only what it can be sure is a name: what at least three clients
-// sent, looks like a word, and is hidden by no mask. Requests in which something was found, and those to which the origin
-// had no answer, are the business of events and are not counted. What is kept is bounded whatever clients ask for. Nothing
-// here affects serving.
+// It records names and counts, never values. A name is reported only if at least three clients sent it, it looks like
+// an identifier, and no mask hides it. Requests with findings and requests without an origin response are not counted.
+// Memory use is bounded regardless of input, and counting never affects serving.
 package usage
 
 import (
@@ -19,50 +18,51 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// Counter counts for all hosts of a node. Its methods may be called concurrently.
+// Counter counts usage for all hosts of a node. It is safe for concurrent use.
 type Counter struct {
 	seed  maphash.Seed
 	mu    sync.Mutex
 	hosts map[fleet.HostName]*host
-	// turn has the hosts in the order in which they are reported.
-	turn []fleet.HostName
+	// order lists the hosts in reporting order.
+	order []fleet.HostName
 }
 
-// maxNames bounds the names that are known of one host; beyond them, counting begins anew.
+// maxNames limits the names tracked per host. Exceeding it resets the host's counts.
 const maxNames = 10_000
 
-// maxHosts bounds the hosts that are counted; for another one, the one is forgotten that was told of the longest ago.
+// maxHosts limits the tracked hosts. The least recently reported host is evicted first.
 const maxHosts = 10_000
 
-// New makes a Counter.
+// New returns an empty Counter.
 func New() *Counter {
 	return &Counter{seed: maphash.MakeSeed(), hosts: map[fleet.HostName]*host{}}
 }
 
-// Request is one that was answered, and in which nothing was found.
+// Request is a request that had no findings and received a response.
 type Request struct {
 	Tenant fleet.TenantID
 	Host   fleet.HostName
 	Client netip.Addr
 	Parsed *request.Request
-	// Masks are asked when a name is new. Counting begins anew when Rules, which they are of, is another.
+	// Masks is called only for new names. Rules identifies the rule set of the masks, and a change resets the host's
+	// counts.
 	Masks func() *mask.Set
 	Rules any
 }
 
-// Count counts r.
+// Count records r.
 func (c *Counter) Count(r Request) {
 	addr := r.Client.Unmap()
 	if addr.Is6() {
-		p, _ := addr.Prefix(64) // one household; it fails for other bits only
+		p, _ := addr.Prefix(64) // treat a /64 as one client; Prefix fails only for an invalid length
 		addr = p.Addr()
 	}
-	client := maphash.Comparable(c.seed, addr) | 1 // 0 is nobody
+	client := maphash.Comparable(c.seed, addr) | 1 // 0 marks an empty slot
 	h := c.host(r)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.rules != r.Rules || h.tenant != r.Tenant || h.names > maxNames {
-		h.tenant, h.rules, h.root, h.names = r.Tenant, r.Rules, &place{}, 0
+		h.tenant, h.rules, h.root, h.names = r.Tenant, r.Rules, &pathNode{}, 0
 	}
 	h.count(client, r)
 }
@@ -73,55 +73,55 @@ func (c *Counter) host(r Request) *host {
 	h := c.hosts[r.Host]
 	if h == nil {
 		if len(c.hosts) == maxHosts {
-			delete(c.hosts, c.turn[0])
-			c.turn = c.turn[1:]
+			delete(c.hosts, c.order[0])
+			c.order = c.order[1:]
 		}
-		h = &host{tenant: r.Tenant, rules: r.Rules, root: &place{}}
+		h = &host{tenant: r.Tenant, rules: r.Rules, root: &pathNode{}}
 		c.hosts[r.Host] = h
-		c.turn = append(c.turn, r.Host)
+		c.order = append(c.order, r.Host)
 	}
 	return h
 }
 
-// Next is what was counted of one host since it was last told, the hosts by turns; false if there is nothing to tell. What is
-// told is forgotten, save for the names.
+// Next returns the usage of one host since its last report, visiting hosts round-robin. It resets the reported counts
+// but retains the names. It returns false if there is nothing to report.
 func (c *Counter) Next() (fleet.HostUsage, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for i, name := range c.turn {
+	for i, name := range c.order {
 		if tenant, endpoints := c.hosts[name].take(); len(endpoints) > 0 {
-			c.turn = slices.Concat(c.turn[:i], c.turn[i+1:], c.turn[i:i+1])
+			c.order = slices.Concat(c.order[:i], c.order[i+1:], c.order[i:i+1])
 			return fleet.HostUsage{Tenant: tenant, Host: name, Endpoints: endpoints}, true
 		}
 	}
 	return fleet.HostUsage{}, false
 }
 
-// host is what is counted of one host.
+// host contains the counts of one host.
 type host struct {
 	mu     sync.Mutex
 	tenant fleet.TenantID
 	rules  any
-	root   *place
-	pace   pace
-	// names is how many new names were taken since root was empty.
+	root   *pathNode
+	rates  rateTracker
+	// names is the number of names added since root was reset.
 	names int
-	// fresh: something was counted since take.
-	fresh bool
+	// dirty reports that a request was counted since the last call to take.
+	dirty bool
 }
 
-// take returns what may be told, the most used first, and sets it to zero.
+// take returns the reportable endpoints, most used first, and resets their counts.
 func (h *host) take() (fleet.TenantID, []fleet.EndpointUsage) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !h.fresh {
+	if !h.dirty {
 		return h.tenant, nil
 	}
-	h.fresh = false
+	h.dirty = false
 	var out []fleet.EndpointUsage
-	h.root.walk("", func(path string, p *place) {
+	h.root.walk("", func(path string, p *pathNode) {
 		for method, e := range p.endpoints {
-			if e.requests > 0 && e.clients.many() && len(path) <= fleet.MaxEndpointPath {
+			if e.requests > 0 && e.clients.isFull() && len(path) <= fleet.MaxEndpointPath {
 				out = append(out, e.take(method, path))
 			}
 		}
@@ -131,16 +131,16 @@ func (h *host) take() (fleet.TenantID, []fleet.EndpointUsage) {
 	})
 	parameters := 0
 	for i, e := range out {
-		if parameters += len(e.Parameters); i == fleet.MaxHostEndpoints || parameters > maxTold {
-			out = out[:i] // they are told of when they are used more than others
+		if parameters += len(e.Parameters); i == fleet.MaxHostEndpoints || parameters > maxReportParameters {
+			out = out[:i] // the rest are reported once they are among the most used
 			break
 		}
 	}
 	return h.tenant, out
 }
 
-// pace is how often clients came to endpoints in the current minute.
-type pace struct {
+// rateTracker counts requests per client and endpoint in the current minute.
+type rateTracker struct {
 	minute int64
 	visits map[visit]int
 }
@@ -150,11 +150,11 @@ type visit struct {
 	to     *endpoint
 }
 
-// maxVisits bounds what is known of a minute; others are taken for patient.
+// maxVisits limits the client and endpoint pairs tracked per minute. Further pairs are assumed to be under the rate.
 const maxVisits = 10_000
 
-// hasty counts v, and reports whether the client had come as often as people do.
-func (p *pace) hasty(v visit, now time.Time) bool {
+// exceeds counts v and reports whether the client exceeded a plausible human request rate.
+func (p *rateTracker) exceeds(v visit, now time.Time) bool {
 	if minute := now.Unix() / 60; p.minute != minute || p.visits == nil {
 		p.minute, p.visits = minute, map[visit]int{}
 	}
@@ -165,17 +165,17 @@ func (p *pace) hasty(v visit, now time.Time) bool {
 	return p.visits[v] > fleet.HumanRequestsPerMinute
 }
 
-// maxTold bounds the parameters in one report, which is one message.
-const maxTold = 2_000
+// maxReportParameters limits the parameters in a report, which must fit in one message.
+const maxReportParameters = 2_000
 
-// few is how many clients must have sent a name before it leaves the node: what one sends, or a person from two devices, may
-// be a secret of theirs.
-const few = 3
+// minClients is the number of clients that must send a name before it leaves the node. A name from one user, even on
+// two devices, may be a secret.
+const minClients = 3
 
-// crowd are the first clients that sent something.
-type crowd [few]uint64
+// clientSet stores the first minClients distinct clients.
+type clientSet [minClients]uint64
 
-func (c *crowd) add(client uint64) {
+func (c *clientSet) add(client uint64) {
 	for i, known := range c {
 		if known == client {
 			return
@@ -187,4 +187,4 @@ func (c *crowd) add(client uint64) {
 	}
 }
 
-func (c *crowd) many() bool { return c[few-1] != 0 }
+func (c *clientSet) isFull() bool { return c[minClients-1] != 0 }

@@ -30,7 +30,7 @@ func (r *run) fleet(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s, err := spool.Open(spool.Options{Dir: filepath.Join(r.env.Dir, "node"), Node: "s0", Boot: "b1", MaxBytes: 16 << 30, Whole: math.MaxInt})
+	s, err := spool.Open(spool.Options{Dir: filepath.Join(r.env.Dir, "node"), Node: "s0", Boot: "b1", MaxBytes: 16 << 30, SampleAfter: math.MaxInt})
 	if err != nil {
 		return err
 	}

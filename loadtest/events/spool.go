@@ -56,7 +56,7 @@ func feed(ctx context.Context, s *spool.Spool, maxUnstored uint64) (sent uint64)
 
 // spool measures a node's spool throughput while the control plane is unreachable. Every event is synced to disk.
 func (r *run) spool(ctx context.Context) error {
-	s, err := spool.Open(spool.Options{Dir: filepath.Join(r.env.Dir, "spool"), Node: "n1", Boot: "b1", MaxBytes: 16 << 30, Whole: math.MaxInt})
+	s, err := spool.Open(spool.Options{Dir: filepath.Join(r.env.Dir, "spool"), Node: "n1", Boot: "b1", MaxBytes: 16 << 30, SampleAfter: math.MaxInt})
 	if err != nil {
 		return err
 	}

@@ -1,5 +1,5 @@
-// Package releasetest publishes releases of an edge host's programs in tests, as people and members do: signed, and served with
-// ranges. It is for tests only, and keeps everything in memory.
+// Package releasetest provides an in-memory publisher of binary releases for tests. It signs TUF metadata and serves
+// it, with support for range requests, as a control plane member does.
 package releasetest
 
 import (
@@ -16,27 +16,27 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
-// Publisher signs releases and serves them below /v1/edge/updates/ and /v1/edge/releases/.
+// Publisher signs releases and serves them under /v1/edge/updates/ and /v1/edge/releases/.
 type Publisher struct {
-	t              testing.TB
-	people, online ed25519.PrivateKey
+	t               testing.TB
+	offline, online ed25519.PrivateKey
 
 	mu       sync.Mutex
 	repo     updates.Repository
 	newest   updates.Online
 	contents map[fleet.Digest][]byte
-	// forged are served in place of the metadata, if set.
+	// forged, if set, is served instead of the real metadata.
 	forged map[string][]byte
-	// cut is after how many bytes the next download ends; resumed counts those that went on where one had ended.
-	cut, resumed int
+	// cutAfter is the number of bytes after which the next download is aborted. resumed counts resumed downloads.
+	cutAfter, resumed int
 }
 
-// New makes a publisher without releases.
+// New returns a publisher with no releases.
 func New(t testing.TB) *Publisher {
 	t.Helper()
-	p := &Publisher{t: t, people: key(1), online: key(2), contents: map[fleet.Digest][]byte{}}
-	people := []ed25519.PublicKey{public(p.people)}
-	r, err := updates.New(updates.Roles{Root: people, Targets: people, Threshold: 1, Online: []ed25519.PublicKey{public(p.online)}}, time.Now().Add(time.Hour))
+	p := &Publisher{t: t, offline: key(1), online: key(2), contents: map[fleet.Digest][]byte{}}
+	offline := []ed25519.PublicKey{public(p.offline)}
+	r, err := updates.New(updates.Roles{Root: offline, Targets: offline, Threshold: 1, Online: []ed25519.PublicKey{public(p.online)}}, time.Now().Add(time.Hour))
 	p.publish(r, err)
 	return p
 }
@@ -53,7 +53,7 @@ func public(k ed25519.PrivateKey) ed25519.PublicKey {
 func (p *Publisher) publish(r updates.Repository, err error) {
 	p.t.Helper()
 	if err == nil {
-		r, err = r.Sign(p.people)
+		r, err = r.Sign(p.offline)
 	}
 	var o updates.Online
 	if err == nil {
@@ -65,17 +65,18 @@ func (p *Publisher) publish(r updates.Repository, err error) {
 	p.repo, p.newest = r, o
 }
 
-// Root is the metadata that hosts begin with.
+// Root returns the initial TUF root metadata.
 func (p *Publisher) Root() []byte { return p.repo.Roots[0] }
 
-// Release publishes a worker for this platform, which may follow edges, and returns the digest of the manifest.
+// Release publishes a worker binary for this platform that may replace the versions in edges. It returns the digest of
+// the release descriptor.
 func (p *Publisher) Release(version string, worker []byte, edges ...string) fleet.Digest {
 	p.t.Helper()
 	c := fleet.Content{Digest: fleet.DigestOf(worker), Size: int64(len(worker))}
 	return p.Publish(fleet.NodeRelease{Version: version, UpgradesFrom: edges, Binaries: map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: {Worker: c}}}, worker)
 }
 
-// Publish publishes a release with its contents, and returns the digest of the manifest.
+// Publish publishes a release and its contents. It returns the digest of the release descriptor.
 func (p *Publisher) Publish(n fleet.NodeRelease, contents ...[]byte) fleet.Digest {
 	p.t.Helper()
 	p.mu.Lock()
@@ -87,7 +88,7 @@ func (p *Publisher) Publish(n fleet.NodeRelease, contents ...[]byte) fleet.Diges
 	return fleet.DigestOf(p.repo.Manifests[n.Version])
 }
 
-// Plan publishes a patch plan, and returns the digest of its file.
+// Plan publishes a patch plan and returns its digest.
 func (p *Publisher) Plan(plan fleet.PatchPlan) fleet.Digest {
 	p.t.Helper()
 	p.mu.Lock()
@@ -96,7 +97,7 @@ func (p *Publisher) Plan(plan fleet.PatchPlan) fleet.Digest {
 	return fleet.DigestOf(p.repo.Plans[plan.Name])
 }
 
-// Withdraw lists a release no more.
+// Withdraw withdraws a release.
 func (p *Publisher) Withdraw(version string) {
 	p.t.Helper()
 	p.mu.Lock()
@@ -104,7 +105,7 @@ func (p *Publisher) Withdraw(version string) {
 	p.publish(p.repo.Withdraw(version, time.Now().Add(time.Hour)))
 }
 
-// Freeze serves from now on what expired, as whoever wants to hide a withdrawal.
+// Freeze serves expired metadata from now on, simulating a freeze attack that hides a withdrawal.
 func (p *Publisher) Freeze() {
 	p.t.Helper()
 	p.mu.Lock()
@@ -116,36 +117,37 @@ func (p *Publisher) Freeze() {
 	p.newest = o
 }
 
-// Loot is what somebody has who owns the members: all that is published, and the online key.
-type Loot struct {
+// Compromise is what an attacker who controls the members obtains: all published files and the online key.
+type Compromise struct {
 	updates.Repository
 	Online   updates.Online
 	Key      ed25519.PrivateKey
 	Contents map[fleet.Digest][]byte
 }
 
-// Forge serves from now on the metadata that an attacker makes of its loot; nil is the true one. It may change contents too.
-func (p *Publisher) Forge(attack func(Loot) map[string][]byte) {
+// Forge serves the metadata that attack returns, or the real metadata if it returns nil. attack may also modify the
+// contents.
+func (p *Publisher) Forge(attack func(Compromise) map[string][]byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.forged = attack(Loot{p.repo, p.newest, p.online, p.contents})
+	p.forged = attack(Compromise{p.repo, p.newest, p.online, p.contents})
 }
 
-// Cut ends the next download after so many bytes.
+// Cut aborts the next download after the given number of bytes.
 func (p *Publisher) Cut(after int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.cut = after
+	p.cutAfter = after
 }
 
-// Resumed counts the downloads that went on where one had ended.
+// Resumed returns the number of resumed downloads.
 func (p *Publisher) Resumed() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.resumed
 }
 
-// ServeHTTP answers as a member does.
+// ServeHTTP implements the release endpoints of a member.
 func (p *Publisher) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -167,10 +169,10 @@ func (p *Publisher) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 		return
 	case r.Header.Get("Range") != "":
 		p.resumed++
-	case p.cut > 0:
-		_, _ = rw.Write(b[:p.cut])
+	case p.cutAfter > 0:
+		_, _ = rw.Write(b[:p.cutAfter])
 		_ = http.NewResponseController(rw).Flush()
-		p.cut = 0
+		p.cutAfter = 0
 		panic(http.ErrAbortHandler)
 	}
 	http.ServeContent(rw, r, "", time.Time{}, bytes.NewReader(b))

@@ -76,7 +76,7 @@ func testDirectories(t *testing.T, s certmagic.Storage) {
 	}
 	for key, want := range map[string]bool{"d": true, "d/b": true, "d/b/c": true, "d/": true, "d/c": false, "b": false} {
 		if s.Exists(ctx, key) != want {
-			t.Errorf("%s exists: %v", key, !want)
+			t.Errorf("Exists(%q) = %v", key, !want)
 		}
 	}
 	if info, err := s.Stat(ctx, "d/b"); err != nil || info.IsTerminal {

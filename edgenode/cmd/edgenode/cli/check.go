@@ -171,7 +171,7 @@ func openRules(b []byte, configuration string) (version string, c managed.Conten
 		if err != nil {
 			return "", c, err
 		}
-		trust, err := s.Releases()
+		trust, err := s.ReleaseTrust()
 		if err != nil {
 			return "", c, err
 		}

@@ -98,7 +98,7 @@ func readSample(file, line string) (q sample.Request, err error) {
 // judge makes the engine, and fills in what the node knows of the request's host.
 func judge(in *waf.Input, q sample.Request, configuration, bundle string) (*waf.Engine, error) {
 	o := waf.Options{BodyLimit: bodyLimit}
-	var s config.Settings
+	var s config.Config
 	if configuration != "" {
 		var err error
 		if s, err = config.Load(configuration); err != nil {
@@ -132,12 +132,12 @@ func judge(in *waf.Input, q sample.Request, configuration, bundle string) (*waf.
 }
 
 // ofNode reads what the node serves from its last-known-good state.
-func ofNode(in *waf.Input, q *sample.Request, s config.Settings, engine *waf.Engine) error {
+func ofNode(in *waf.Input, q *sample.Request, s config.Config, engine *waf.Engine) error {
 	id, err := identity.Open(s.IdentityDir())
 	if err != nil {
 		return err
 	}
-	releases, err := s.Releases()
+	releases, err := s.ReleaseTrust()
 	if err != nil {
 		return err
 	}

@@ -101,25 +101,25 @@ func Run(ctx context.Context, o Options) error {
 func (w *worker) handleCommands(ctx context.Context, cancelRun func()) {
 	defer cancelRun()
 	for o := range w.options.Commands {
-		if o.Host != nil {
-			w.supervisorReport.Store(o.Host)
+		if o.Report != nil {
+			w.supervisorReport.Store(o.Report)
 			w.triggerHeartbeat()
 		}
-		switch o.Do {
-		case handoff.DoHold:
+		switch o.Action {
+		case handoff.ActionPause:
 			w.store.Pause()
-			if err := w.options.Notify(handoff.Word{Held: true}); err != nil {
+			if err := w.options.Notify(handoff.Message{Paused: true}); err != nil {
 				w.options.Telemetry.Logger.WarnContext(ctx, "failed to notify supervisor", "err", err)
 			}
-		case handoff.DoResume:
+		case handoff.ActionResume:
 			w.store.Resume()
-		case handoff.DoRetire:
-			w.session.Leave()
+		case handoff.ActionRetire:
+			w.session.Retire()
 			if w.admin != nil {
 				_ = w.admin.Close() // the next worker serves metrics from now on
 			}
 			w.retire()
-		case handoff.DoServe: // already serving
+		case handoff.ActionServe: // already serving
 		}
 	}
 }
@@ -144,7 +144,7 @@ func (w *worker) markNotServing() {
 // triggerHeartbeat makes the session send a heartbeat immediately.
 func (w *worker) triggerHeartbeat() {
 	if w.session != nil {
-		w.session.Beat()
+		w.session.TriggerHeartbeat()
 	}
 }
 
@@ -287,8 +287,8 @@ func (w *worker) openSession() error {
 		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: boot, Instance: o.Instance, Dir: o.Config.SessionDir(),
 		Members: trust.Members, ControlPlane: o.Config.ControlPlane,
 		Source: o.Identity.Source, MemberRoots: o.Identity.Members, APIRoots: o.Identity.API,
-		Store: w.store, Counters: w.proxy.Counters, Usage: w.usage.Next, Uncertified: w.proxy.Uncertified, OriginsOut: w.proxy.OriginsDown, Uninspected: w.proxy.Uninspected, Refused: w.store.Refused, Serving: w.serving.Load, OnAck: onAck, Spooled: spooled,
-		Busiest: w.proxy.Busiest, Weigh: w.proxy.MergeRateCounts, Host: w.supervisorReport.Load, Vitals: w.healthMetrics, OnHeard: w.relayed.put,
+		Store: w.store, Counters: w.proxy.Counters, Usage: w.usage.Next, Uncertified: w.proxy.Uncertified, OriginsOut: w.proxy.OriginsDown, Uninspected: w.proxy.Uninspected, Rejected: w.store.Refused, Serving: w.serving.Load, OnAck: onAck, Spooled: spooled,
+		Busiest: w.proxy.Busiest, Weigh: w.proxy.MergeRateCounts, SupervisorReport: w.supervisorReport.Load, HealthMetrics: w.healthMetrics, OnMemberMessage: w.relayed.put,
 		PollInterval: o.Config.PollInterval, HeartbeatInterval: o.Config.HeartbeatInterval, Telemetry: o.Telemetry,
 	})
 	if err != nil {

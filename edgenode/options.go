@@ -34,9 +34,9 @@ type Options struct {
 	Ready func() error
 	// Commands delivers the supervisor's commands after Ready. It is closed when the supervisor exits, which makes Run
 	// drain immediately. It is optional.
-	Commands <-chan handoff.Order
+	Commands <-chan handoff.Command
 	// Notify sends a message to the supervisor. It is required if Commands is set.
-	Notify    func(handoff.Word) error
+	Notify    func(handoff.Message) error
 	Telemetry *observability.Telemetry
 }
 

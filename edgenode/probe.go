@@ -58,7 +58,7 @@ func (w *worker) startProbeOrigin(ctx context.Context) (*state.Host, error) {
 		return nil, err
 	}
 	origin := &http.Server{ReadHeaderTimeout: 5 * time.Second, Handler: http.HandlerFunc(func(rw http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(rw, handoff.ProbeAnswer) // a write fails only if the client has disconnected
+		_, _ = io.WriteString(rw, handoff.ProbeResponse) // a write fails only if the client has disconnected
 	})}
 	w.lifecycle.Start(ctx, "probes' origin", func(ctx context.Context) error {
 		stopped := context.AfterFunc(ctx, func() { _ = origin.Close() })

@@ -44,7 +44,7 @@ func (w *worker) runRelay(ctx context.Context) error {
 		pending := w.relayed.pending
 		w.relayed.pending = fleet.ManifestSet{}
 		w.relayed.mu.Unlock()
-		if err := w.options.Notify(handoff.Word{Heard: &pending}); err != nil {
+		if err := w.options.Notify(handoff.Message{Relayed: &pending}); err != nil {
 			w.options.Telemetry.Logger.WarnContext(ctx, "failed to notify supervisor", "err", err)
 		}
 	}

@@ -35,8 +35,8 @@ while [ -e "$(dirname "$0")/$1" ]; do sleep 0.05; done
 func newMachine(t *testing.T, m *member, id, root string) *machine {
 	t.Helper()
 	c := &machine{runningEdge: &runningEdge{edge: newEdge(t, id, m), log: &buffer{}}, system: patchtest.New(t), up: true}
-	c.system.Offer("stable", "liba", "1.0", "", "")
-	c.system.Installs("liba")
+	c.system.AddPackage("stable", "liba", "1.0", "", "")
+	c.system.Install("liba")
 	write(t, filepath.Join(c.system.Work, "ask.sh"), ask)
 	c.configure("heartbeat_interval: 1s", "poll_interval: 5s", "log_level: warn", "updates_root_file: "+root,
 		fmt.Sprintf("patch: {dir: %s/patch, root: %s, stop: [sh, %[1]s/ask.sh, stop], start: [sh, %[1]s/ask.sh, start], reboot: [sh, %[1]s/ask.sh, reboot]}", c.system.Work, c.system.Dir))
@@ -233,7 +233,7 @@ func TestAPatchPlanReachesTheHostsWaveByWave(t *testing.T) {
 	p.installed("liba 1.0", 0)
 
 	for _, c := range p.hosts {
-		c.system.Offer("stable-security", "liba", "1.1", "", "")
+		c.system.AddPackage("stable-security", "liba", "1.1", "", "")
 	}
 	r.does("fleetctl rollout retry --reason 'the mirror is back'")
 	p.becomes(fleet.NodeRolloutSucceeded)
@@ -246,7 +246,7 @@ func TestAPatchPlanReachesTheHostsWaveByWave(t *testing.T) {
 	e := openRunbook(t).on(chapterEmergency, p.member, p.env())
 	e.dir = r.dir
 	for _, c := range p.hosts {
-		c.system.Offer("stable-security", "liba", "1.2", "", "")
+		c.system.AddPackage("stable-security", "liba", "1.2", "", "")
 	}
 	e.does("fleetctl release patch add releases.json 2027-08-kernel --for CVE-2027-2345 --severity critical --os 'debian 12' --package linux-image-6.1.0-40-amd64=6.1.170-1 --reboot",
 		"linux-image-6.1.0-40-amd64=6.1.170-1", "liba=1.2")

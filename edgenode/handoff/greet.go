@@ -6,9 +6,9 @@ import (
 	"net"
 )
 
-// Greet returns an error if no worker answers clients at an address, which is the local host's if it names none. The question is none that the
-// edge counts: without a host, and without TLS.
-func Greet(ctx context.Context, address string) error {
+// Ping returns an error if no worker responds to HTTP at address. An address without a host refers to the local
+// machine. The request uses no hostname or TLS, so it is not counted as traffic.
+func Ping(ctx context.Context, address string) error {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return err

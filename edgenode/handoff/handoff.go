@@ -1,9 +1,9 @@
-// Package handoff passes listening sockets from the supervisor to the workers that it starts, and is the line between them:
-// a socket pair on which each tells the other things, one JSON object a line.
+// Package handoff passes listening sockets from the supervisor to its workers and implements the control connection
+// between them, a socket pair that carries newline-delimited JSON.
 //
-// It owns the order of the file descriptors, the environment variables that name them, and the words of that line. Programs
-// of different releases talk on it: what one does not know it passes over. The supervisor's own descriptors stay open, so
-// that connections queue in the kernel while no worker runs.
+// It defines the order of the inherited file descriptors, the environment variables that name them, and the control
+// messages. The two sides may be from different releases, so each ignores messages and fields that it does not know.
+// The supervisor leaves its own descriptors open, so connections queue in the kernel while no worker runs.
 package handoff
 
 import (
@@ -19,8 +19,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// The names of the sockets. Clients reach a worker on the first three only once it may serve; on Probe the supervisor does
-// from the start.
+// Socket names. A worker accepts on the first three only after ActionServe. It serves the supervisor on Probe from the
+// start.
 const (
 	HTTPS = "https"
 	HTTP  = "http"
@@ -28,27 +28,29 @@ const (
 	Probe = "probe"
 )
 
-// variable lists the names of the sockets in the order of descriptors, the first of which is firstFD. The line follows.
+// socketsEnv lists the socket names in descriptor order, starting at firstFD. The control connection is the next
+// descriptor.
 const (
-	variable = "EDGEFLEET_SOCKETS"
-	firstFD  = 3
+	socketsEnv = "EDGEFLEET_SOCKETS"
+	firstFD    = 3
 )
 
-// instanceVariable names the supervisor's life.
-const instanceVariable = "EDGEFLEET_INSTANCE"
+// instanceEnv identifies this run of the supervisor.
+const instanceEnv = "EDGEFLEET_INSTANCE"
 
-// maxLine bounds what one side says at once, in bytes.
-const maxLine = 1 << 20
+// maxMessageBytes is the maximum size of a control message.
+const maxMessageBytes = 1 << 20
 
-// Socket is a named listener that the supervisor holds.
+// Socket is a named listener owned by the supervisor.
 type Socket struct {
 	Name string
 	File *os.File
 }
 
-// FD is the socket's descriptor.
+// FD returns the socket's file descriptor.
 func (s Socket) FD() (fd int, err error) {
-	// Not by File.Fd, which sets the description to blocking: workers share that, and one that runs already would hang in accept.
+	// Avoid File.Fd, which sets blocking mode. Workers share the file description, and a running worker would hang in
+	// accept.
 	raw, err := s.File.SyscallConn()
 	if err == nil {
 		err = raw.Control(func(f uintptr) { fd = int(f) })
@@ -56,57 +58,58 @@ func (s Socket) FD() (fd int, err error) {
 	return fd, err
 }
 
-// Order is what the supervisor tells a worker.
-type Order struct {
-	Do Do `json:"do,omitempty"`
-	// Host is what the supervisor has to say to the control plane, each time that it changes.
-	Host *fleet.SupervisorReport `json:"host,omitempty"`
+// Command is a message from the supervisor to a worker.
+type Command struct {
+	Action Action `json:"do,omitempty"`
+	// Report is the supervisor's report for the control plane. It is sent whenever it changes.
+	Report *fleet.SupervisorReport `json:"host,omitempty"`
 }
 
-// Do is what a worker is to do.
-type Do string
+// Action is the action that a Command requests.
+type Action string
 
-// The orders. A worker that is ready waits for DoServe.
+// Actions. A ready worker waits for ActionServe.
 const (
-	// DoServe: accept clients.
-	DoServe Do = "serve"
-	// DoHold: another worker starts beside this one. Go on serving, and leave the state on the disk as it is; answer Held.
-	DoHold Do = "hold"
-	// DoResume: the other one did not come up. All is as before DoHold.
-	DoResume Do = "resume"
-	// DoRetire: the other one takes over. Say no more to the control plane, accept nobody, drain and end.
-	DoRetire Do = "retire"
+	// ActionServe starts accepting clients.
+	ActionServe Action = "serve"
+	// ActionPause stops state writes while another worker starts. The worker continues to serve and responds with
+	// Paused.
+	ActionPause Action = "hold"
+	// ActionResume undoes ActionPause after the other worker failed to start.
+	ActionResume Action = "resume"
+	// ActionRetire hands over to the other worker. The worker stops reporting and accepting, drains and exits.
+	ActionRetire Action = "retire"
 )
 
-// Word is what a worker tells its supervisor.
-type Word struct {
-	// Ready: the worker has loaded what it serves, and would accept clients.
+// Message is a message from a worker to its supervisor.
+type Message struct {
+	// Ready reports that the worker has loaded its state and can accept clients.
 	Ready bool `json:"ready,omitempty"`
-	// Held answers DoHold.
-	Held bool `json:"held,omitempty"`
-	// Heard is what a member of the control plane said last of what is the supervisor's: the assignment and the incarnation, if there
-	// are any. Each answer of a member is told, so that the supervisor knows whether the worker reaches one.
-	Heard *fleet.ManifestSet `json:"last_manifests,omitempty"`
+	// Paused acknowledges ActionPause.
+	Paused bool `json:"held,omitempty"`
+	// Relayed contains the latest assignment and incarnation from the control plane, if any. It is sent for every
+	// member response, so the supervisor knows whether the worker can reach a member.
+	Relayed *fleet.ManifestSet `json:"last_manifests,omitempty"`
 }
 
-// Child is the supervisor's side of one started worker.
+// Child is the supervisor's handle for a started worker.
 type Child struct {
-	line  *line
-	words chan Word
+	control  *controlConn
+	messages chan Message
 	// probe is the address of the worker's Probe socket.
 	probe string
 }
 
-// Start starts cmd with the sockets, the line, and the name of the supervisor's life. The caller reads Words, waits for cmd
-// and then calls Close.
+// Start starts cmd and passes it the sockets, the control connection and the supervisor's instance ID. The caller must
+// drain Messages, wait for cmd and then call Close.
 func Start(cmd *exec.Cmd, sockets []Socket, instance string) (*Child, error) {
-	own, theirs, err := pair()
+	parentEnd, childEnd, err := socketPair()
 	if err != nil {
 		return nil, err
 	}
 	address, probe, err := probeSocket()
 	if err != nil {
-		return nil, errors.Join(err, own.Close(), theirs.Close())
+		return nil, errors.Join(err, parentEnd.Close(), childEnd.Close())
 	}
 	names := make([]string, 0, len(sockets)+1)
 	for _, s := range sockets {
@@ -114,53 +117,54 @@ func Start(cmd *exec.Cmd, sockets []Socket, instance string) (*Child, error) {
 		cmd.ExtraFiles = append(cmd.ExtraFiles, s.File)
 	}
 	names = append(names, Probe)
-	cmd.ExtraFiles = append(cmd.ExtraFiles, probe, theirs)
+	cmd.ExtraFiles = append(cmd.ExtraFiles, probe, childEnd)
 	if cmd.Env == nil {
 		cmd.Env = os.Environ()
 	}
-	cmd.Env = append(cmd.Env, variable+"="+strings.Join(names, ","), instanceVariable+"="+instance)
+	cmd.Env = append(cmd.Env, socketsEnv+"="+strings.Join(names, ","), instanceEnv+"="+instance)
 	err = cmd.Start()
 	for _, s := range sockets {
-		fd, lost := s.FD()
-		err = errors.Join(err, lost, syscall.SetNonblock(fd, true)) // os/exec has set it to blocking
+		fd, fdErr := s.FD()
+		err = errors.Join(err, fdErr, syscall.SetNonblock(fd, true)) // os/exec set it to blocking mode
 	}
-	if err = errors.Join(err, theirs.Close(), probe.Close()); err != nil {
-		return nil, errors.Join(err, own.Close())
+	if err = errors.Join(err, childEnd.Close(), probe.Close()); err != nil {
+		return nil, errors.Join(err, parentEnd.Close())
 	}
-	c := &Child{line: newLine(own), words: make(chan Word), probe: address}
-	go read(c.line, c.words)
+	c := &Child{control: newControlConn(parentEnd), messages: make(chan Message), probe: address}
+	go readMessages(c.control, c.messages)
 	return c, nil
 }
 
-// Words are what the worker says; the channel ends when the worker does, and must be read until then.
-func (c *Child) Words() <-chan Word { return c.words }
+// Messages returns the worker's messages. The caller must read the channel until it is closed, when the worker exits.
+func (c *Child) Messages() <-chan Message { return c.messages }
 
-// Tell gives the worker an order.
-func (c *Child) Tell(o Order) error { return c.line.send(o) }
+// Send sends a command to the worker.
+func (c *Child) Send(o Command) error { return c.control.send(o) }
 
-// Close ends the line; a worker that still runs drains and exits.
-func (c *Child) Close() error { return c.line.Close() }
+// Close closes the control connection, which makes a running worker drain and exit.
+func (c *Child) Close() error { return c.control.Close() }
 
-// Worker is the worker's side.
+// Worker is the worker's side of the handoff.
 type Worker struct {
-	// Listeners are the inherited sockets by name. All but Probe accept once Ready has returned.
+	// Listeners are the inherited sockets by name. Except for Probe, they accept only after Ready has returned.
 	Listeners map[string]net.Listener
-	// Instance names the supervisor's life.
+	// Instance identifies this run of the supervisor.
 	Instance string
 
-	line   *line
-	orders chan Order
-	serve  chan struct{}
+	control  *controlConn
+	commands chan Command
+	serve    chan struct{}
 }
 
-// Inherit takes over what the supervisor passed; ErrInvalid when this process was not started by one.
+// Inherit takes over the descriptors that the supervisor passed. It returns fleet.ErrInvalid if the process was not
+// started by a supervisor.
 func Inherit() (*Worker, error) {
-	names, ok := os.LookupEnv(variable)
+	names, ok := os.LookupEnv(socketsEnv)
 	if !ok {
-		return nil, fleet.Invalid("supervisor", "edgenode is started by edgesupervisor, which passes it its sockets: run edgesupervisor")
+		return nil, fleet.Invalid("supervisor", "edgenode must be started by edgesupervisor, which passes it the listening sockets: run edgesupervisor")
 	}
-	w := &Worker{Listeners: map[string]net.Listener{}, Instance: os.Getenv(instanceVariable), orders: make(chan Order), serve: make(chan struct{})}
-	if err := errors.Join(os.Unsetenv(variable), os.Unsetenv(instanceVariable)); err != nil {
+	w := &Worker{Listeners: map[string]net.Listener{}, Instance: os.Getenv(instanceEnv), commands: make(chan Command), serve: make(chan struct{})}
+	if err := errors.Join(os.Unsetenv(socketsEnv), os.Unsetenv(instanceEnv)); err != nil {
 		return nil, fmt.Errorf("inherit sockets: %w", err)
 	}
 	fd := uintptr(firstFD)
@@ -175,47 +179,48 @@ func Inherit() (*Worker, error) {
 			w.Listeners[name] = parentOnly{l}
 			continue
 		}
-		w.Listeners[name] = &gate{Listener: l, open: w.serve, closed: make(chan struct{})}
+		w.Listeners[name] = &gatedListener{Listener: l, open: w.serve, closed: make(chan struct{})}
 	}
 	f := inherited(fd, "supervisor")
 	conn, err := net.FileConn(f)
 	if err = errors.Join(err, f.Close()); err != nil {
-		return nil, fmt.Errorf("inherit the line to the supervisor: %w", err)
+		return nil, fmt.Errorf("inherit control connection: %w", err)
 	}
-	w.line = newLine(conn)
+	w.control = newControlConn(conn)
 	return w, nil
 }
 
-// inherited keeps the descriptor from the worker's own children.
+// inherited returns fd as a file and sets close-on-exec, so child processes do not inherit it.
 func inherited(fd uintptr, name string) *os.File {
 	syscall.CloseOnExec(int(fd))
 	return os.NewFile(fd, name)
 }
 
-// Ready tells the supervisor that the worker has loaded what it serves, and returns when it may accept clients; ErrUnavailable
-// if the supervisor is gone or does not want it. It is called once.
+// Ready notifies the supervisor that the worker has loaded its state and blocks until it may accept clients. It returns
+// fleet.ErrUnavailable if the supervisor exits or rejects the worker. It must be called once.
 func (w *Worker) Ready() error {
-	if err := w.line.send(Word{Ready: true}); err != nil {
+	if err := w.control.send(Message{Ready: true}); err != nil {
 		return err
 	}
-	go read(w.line, w.orders)
-	for o := range w.orders {
-		if o.Do == DoServe {
+	go readMessages(w.control, w.commands)
+	for o := range w.commands {
+		if o.Action == ActionServe {
 			close(w.serve)
 			return nil
 		}
 	}
-	return fleet.NewError(fleet.ErrUnavailable, "supervisor", "the supervisor is gone, or does not want this worker")
+	return fleet.NewError(fleet.ErrUnavailable, "supervisor", "the supervisor exited or rejected this worker")
 }
 
-// Orders are what the supervisor says after Ready; the channel ends when the supervisor does.
-func (w *Worker) Orders() <-chan Order { return w.orders }
+// Commands returns the commands that arrive after Ready. The channel is closed when the supervisor exits.
+func (w *Worker) Commands() <-chan Command { return w.commands }
 
-// Tell tells the supervisor.
-func (w *Worker) Tell(word Word) error { return w.line.send(word) }
+// Send sends a message to the supervisor.
+func (w *Worker) Send(msg Message) error { return w.control.send(msg) }
 
-// read passes on what the other side says until it is gone. What is not understood is of another release, and passed over.
-func read[T any](l *line, to chan<- T) {
+// readMessages forwards messages until the connection is closed. It skips messages that it cannot decode, which may
+// come from another release.
+func readMessages[T any](l *controlConn, to chan<- T) {
 	defer close(to)
 	for l.lines.Scan() {
 		var v T

@@ -14,59 +14,60 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// sendTimeout bounds how long one side waits for the other to take what it says.
+// sendTimeout limits the time to write a control message.
 const sendTimeout = 5 * time.Second
 
-// line is one end of a socket pair. Sending is safe for concurrent use; one goroutine reads lines.
-type line struct {
+// controlConn is one end of the control connection. send is safe for concurrent use, and a single goroutine reads
+// lines.
+type controlConn struct {
 	net.Conn
 	lines *bufio.Scanner
 
 	mu sync.Mutex
 }
 
-func newLine(c net.Conn) *line {
-	l := &line{Conn: c, lines: bufio.NewScanner(c)}
-	l.lines.Buffer(nil, maxLine)
+func newControlConn(c net.Conn) *controlConn {
+	l := &controlConn{Conn: c, lines: bufio.NewScanner(c)}
+	l.lines.Buffer(nil, maxMessageBytes)
 	return l
 }
 
-// pair makes both ends: the supervisor's, and a file for the worker's.
-func pair() (own net.Conn, theirs *os.File, err error) {
+// socketPair creates the supervisor's connection and the file to pass to the worker.
+func socketPair() (parentEnd net.Conn, childEnd *os.File, err error) {
 	fds, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, nil, fmt.Errorf("make the line to a worker: %w", err)
+		return nil, nil, fmt.Errorf("create control connection: %w", err)
 	}
-	mine, theirs := os.NewFile(uintptr(fds[0]), "worker"), os.NewFile(uintptr(fds[1]), "supervisor")
-	own, err = net.FileConn(mine)
-	if err = errors.Join(err, mine.Close()); err != nil {
-		return nil, nil, fmt.Errorf("make the line to a worker: %w", errors.Join(err, theirs.Close()))
+	parentFile, childEnd := os.NewFile(uintptr(fds[0]), "worker"), os.NewFile(uintptr(fds[1]), "supervisor")
+	parentEnd, err = net.FileConn(parentFile)
+	if err = errors.Join(err, parentFile.Close()); err != nil {
+		return nil, nil, fmt.Errorf("create control connection: %w", errors.Join(err, childEnd.Close()))
 	}
-	return own, theirs, nil
+	return parentEnd, childEnd, nil
 }
 
-func (l *line) send(v any) error {
+func (l *controlConn) send(v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
-		return fmt.Errorf("encode for the other process: %w", err)
+		return fmt.Errorf("encode control message: %w", err)
 	}
-	if len(b) >= maxLine {
-		return fleet.NewError(fleet.ErrTooLarge, "line", "%d bytes for the other process; the limit is %d", len(b), maxLine)
+	if len(b) >= maxMessageBytes {
+		return fleet.NewError(fleet.ErrTooLarge, "line", "control message of %d bytes; the limit is %d", len(b), maxMessageBytes)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
-		return fmt.Errorf("tell the other process: %w", err)
+		return fmt.Errorf("send control message: %w", err)
 	}
 	if _, err := l.Write(append(b, '\n')); err != nil {
-		return fmt.Errorf("tell the other process: %w", err)
+		return fmt.Errorf("send control message: %w", err)
 	}
 	return nil
 }
 
-// gate is a listener that accepts once it is opened. Until then connections wait in the kernel, where another worker may take
-// them.
-type gate struct {
+// gatedListener blocks Accept until open is closed. Until then connections queue in the kernel, where another worker
+// can accept them.
+type gatedListener struct {
 	net.Listener
 	open   <-chan struct{}
 	closed chan struct{}
@@ -74,7 +75,7 @@ type gate struct {
 }
 
 // Accept implements net.Listener.
-func (g *gate) Accept() (net.Conn, error) {
+func (g *gatedListener) Accept() (net.Conn, error) {
 	select {
 	case <-g.open:
 		return g.Listener.Accept()
@@ -84,7 +85,7 @@ func (g *gate) Accept() (net.Conn, error) {
 }
 
 // Close implements net.Listener.
-func (g *gate) Close() error {
+func (g *gatedListener) Close() error {
 	g.once.Do(func() { close(g.closed) })
 	return g.Listener.Close()
 }

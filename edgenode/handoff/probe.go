@@ -12,29 +12,30 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// What the supervisor asks a worker for on Probe: a host that exists there only, and what its origin answers.
+// ProbeHost is the hostname that exists only on the Probe socket. ProbeResponse is the body that its origin returns.
 const (
-	ProbeHost   = "probe.edgefleet.invalid"
-	ProbeAnswer = "edgefleet probe"
+	ProbeHost     = "probe.edgefleet.invalid"
+	ProbeResponse = "edgefleet probe"
 )
 
-// probeSocket makes the socket on which the supervisor reaches one worker. It has no file: it ends with who holds it.
+// probeSocket creates the socket on which the supervisor probes a worker. It is in the abstract namespace, so it needs
+// no cleanup.
 func probeSocket() (address string, f *os.File, err error) {
 	address = "@edgefleet-" + rand.Text()
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: address, Net: "unix"})
 	if err != nil {
-		return "", nil, fmt.Errorf("make the socket for probes: %w", err)
+		return "", nil, fmt.Errorf("create probe socket: %w", err)
 	}
 	f, err = l.File()
 	return address, f, errors.Join(err, l.Close())
 }
 
-// Dial connects to the worker's Probe socket. It is served before the worker may accept clients.
+// Dial connects to the worker's Probe socket, which is served even before the worker accepts clients.
 func (c *Child) Dial(ctx context.Context) (net.Conn, error) {
 	return (&net.Dialer{}).DialContext(ctx, "unix", c.probe)
 }
 
-// parentOnly is a listener that hears nobody but the process that started this one: the kernel says who connects.
+// parentOnly is a listener that accepts connections only from the parent process, as identified by SO_PEERCRED.
 type parentOnly struct{ net.Listener }
 
 // Accept implements net.Listener.
@@ -44,28 +45,28 @@ func (l parentOnly) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := fromParent(c); err == nil {
-			return local{c}, nil
+		if err := checkPeerIsParent(c); err == nil {
+			return loopbackConn{c}, nil
 		}
-		_ = c.Close() // whoever it is needs no answer
+		_ = c.Close() // reject without a response
 	}
 }
 
-func fromParent(c net.Conn) error {
+func checkPeerIsParent(c net.Conn) error {
 	unix, ok := c.(*net.UnixConn)
 	if !ok {
-		return fleet.Invalid("probe", "a connection of type %T", c)
+		return fleet.Invalid("probe", "unexpected connection type %T", c)
 	}
 	raw, err := unix.SyscallConn()
 	if err != nil {
 		return err
 	}
 	var peer *syscall.Ucred
-	var failed error
+	var credErr error
 	err = raw.Control(func(fd uintptr) {
-		peer, failed = syscall.GetsockoptUcred(int(fd), syscall.SOL_SOCKET, syscall.SO_PEERCRED)
+		peer, credErr = syscall.GetsockoptUcred(int(fd), syscall.SOL_SOCKET, syscall.SO_PEERCRED)
 	})
-	if err = errors.Join(err, failed); err != nil {
+	if err = errors.Join(err, credErr); err != nil {
 		return err
 	}
 	if int(peer.Pid) != os.Getppid() {
@@ -74,25 +75,25 @@ func fromParent(c net.Conn) error {
 	return nil
 }
 
-// local is a connection whose other side has an address as clients have.
-type local struct{ net.Conn }
+// loopbackConn reports a loopback TCP peer address, because the proxy expects clients to have an IP address.
+type loopbackConn struct{ net.Conn }
 
 // RemoteAddr implements net.Conn.
-func (local) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)} }
+func (loopbackConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)} }
 
-// Descriptor is what a supervisor needs of a worker that it did not start itself.
+// Descriptor identifies a running worker to a supervisor that did not start it.
 type Descriptor struct {
-	// FD is the supervisor's end of the line, Probe the address of the worker's Probe socket.
+	// FD is the supervisor's end of the control connection. Probe is the address of the worker's Probe socket.
 	FD    int    `json:"fd"`
 	Probe string `json:"probe"`
 }
 
-// Descriptor returns what the next supervisor needs in the same process.
+// Descriptor returns the descriptor that the next supervisor needs to adopt the worker after exec.
 func (c *Child) Descriptor() (Descriptor, error) {
 	d := Descriptor{Probe: c.probe}
-	unix, ok := c.line.Conn.(*net.UnixConn)
+	unix, ok := c.control.Conn.(*net.UnixConn)
 	if !ok {
-		return d, fleet.Invalid("line", "a line of type %T", c.line.Conn)
+		return d, fleet.Invalid("line", "unexpected control connection type %T", c.control.Conn)
 	}
 	raw, err := unix.SyscallConn()
 	if err == nil {
@@ -101,14 +102,14 @@ func (c *Child) Descriptor() (Descriptor, error) {
 	return d, err
 }
 
-// Adopt goes on with a worker that the supervisor before started in this process.
+// Adopt takes over a worker that the previous supervisor started in this process.
 func Adopt(d Descriptor) (*Child, error) {
 	f := inherited(uintptr(d.FD), "worker")
 	conn, err := net.FileConn(f)
 	if err = errors.Join(err, f.Close()); err != nil {
-		return nil, fmt.Errorf("take over the line to a worker: %w", err)
+		return nil, fmt.Errorf("adopt control connection: %w", err)
 	}
-	c := &Child{line: newLine(conn), words: make(chan Word), probe: d.Probe}
-	go read(c.line, c.words)
+	c := &Child{control: newControlConn(conn), messages: make(chan Message), probe: d.Probe}
+	go readMessages(c.control, c.messages)
 	return c, nil
 }

@@ -19,57 +19,59 @@ import (
 )
 
 const (
-	// probeInterval is how often is looked whether the node serves, and returnTimeout for how long.
-	probeInterval = time.Second
-	returnTimeout = 5 * time.Minute
-	// rebootTimeout is how long a host may take until it begins to reboot.
+	// probeInterval is how often the restarted node is probed, for at most defaultStartTimeout.
+	probeInterval       = time.Second
+	defaultStartTimeout = 5 * time.Minute
+	// rebootTimeout limits the wait for a reboot to begin.
 	rebootTimeout = 10 * time.Minute
 	journalFile   = "journal.json"
 	lockFile      = "lock"
 	outputFile    = "output.log"
 )
 
-// Host patches the host that it runs on, one plan at a time. It may be killed at any moment, with the host or alone: Resume goes on.
-type Host struct {
-	// Dir has the journal, and what the last command said. It exists, and belongs to who may install packages.
+// Patcher applies patch plans to the local machine, one at a time. It is crash-safe: after the process or machine dies
+// at any point, Resume continues the plan.
+type Patcher struct {
+	// Dir stores the journal and the output of the last command. It must exist and be owned by the user that installs
+	// packages.
 	Dir    string
 	System System
-	// Stop takes the node out of DNS, lets it drain and ends it; Start starts it, and Reboot the host. Each is a program with its arguments, and may
-	// be run once more when it is not known whether it did its work.
+	// Stop withdraws the node from DNS, drains it and stops it. Start starts the node, and Reboot reboots the machine.
+	// Each is a command line and may be run again if its outcome is unknown.
 	Stop, Start, Reboot []string
-	// Serves returns nil if clients are answered.
-	Serves func(context.Context) error
-	// Patience is for how long the node may take until it serves again; 0 is five minutes.
-	Patience time.Duration
-	Log      *slog.Logger
+	// CheckServing returns nil if the node responds to clients.
+	CheckServing func(context.Context) error
+	// StartTimeout is how long the node may take to serve again. Zero means five minutes.
+	StartTimeout time.Duration
+	Log          *slog.Logger
 
 	lock *os.File
 }
 
-// journal is what became of the last plan. Each step is on the disk before the host takes it.
+// journal records the progress of the last plan. Each step is persisted before it is executed.
 type journal struct {
 	Plan   fleet.PatchPlan  `json:"plan"`
 	State  fleet.PatchState `json:"state"`
 	Since  time.Time        `json:"since"`
 	Reason string           `json:"reason,omitempty"`
-	// Order is that of the Request; zero if a person began.
-	Order fleet.Version `json:"order,omitzero"`
-	// Done are the plans that the host has all of, the last fleet.MaxPlans.
+	// AssignmentVersion is copied from the Request. It is zero if an operator started the plan.
+	AssignmentVersion fleet.Version `json:"order,omitzero"`
+	// Done lists the last fleet.MaxPlans fully applied plans.
 	Done []string `json:"done,omitempty"`
-	// Boot is that in which the host was asked to reboot: in another one, it did.
+	// Boot is the kernel boot ID when the reboot was requested. A different ID means that the reboot happened.
 	Boot string `json:"boot,omitempty"`
 }
 
-func (j journal) open() bool {
+func (j journal) inProgress() bool {
 	return j.State != "" && j.State != fleet.PatchDone && j.State != fleet.PatchFailed
 }
 
-func (j journal) unfinished() error {
-	return fleet.NewError(fleet.ErrConflict, "plan", "patch plan %s is not finished on this host (%s): have it go on first, with 'edgesupervisor patch'", j.Plan.Name, j.State)
+func (j journal) errInProgress() error {
+	return fleet.NewError(fleet.ErrConflict, "plan", "patch plan %s is still in progress on this node (%s): resume it with 'edgesupervisor patch' first", j.Plan.Name, j.State)
 }
 
-// then is the state after j: next, or where a plan ends that fails for err.
-func (j journal) then(next fleet.PatchState, err error) journal {
+// advance returns j in state next or, if err is not nil, in the next state of the failure path.
+func (j journal) advance(next fleet.PatchState, err error) journal {
 	if err != nil {
 		j.Reason = strings.TrimPrefix(j.Reason+"; "+err.Error(), "; ")
 		next = fleet.PatchReturning
@@ -77,7 +79,7 @@ func (j journal) then(next fleet.PatchState, err error) journal {
 			next = fleet.PatchFailed
 		}
 	}
-	if next == fleet.PatchDone && j.Reason != "" { // the node is back, and not patched
+	if next == fleet.PatchDone && j.Reason != "" { // the node is serving again but was not patched
 		next = fleet.PatchFailed
 	}
 	if j.State = next; next == fleet.PatchDone {
@@ -87,37 +89,38 @@ func (j journal) then(next fleet.PatchState, err error) journal {
 	return j
 }
 
-// Apply applies a plan that people signed. It returns nil if the host has all of it and serves. A plan that was done is not done again. When
-// ctx ends, the rest is for Resume.
-func (h *Host) Apply(ctx context.Context, p fleet.PatchPlan) error {
-	return h.locked(ctx, func(j journal) error {
+// Apply applies a verified plan and returns nil once it is fully installed and the node is serving. It does nothing if
+// the plan was just completed. If ctx is canceled, Resume continues the plan.
+func (patcher *Patcher) Apply(ctx context.Context, p fleet.PatchPlan) error {
+	return patcher.withLock(ctx, func(j journal) error {
 		switch {
-		case j.open() && j.Plan.Name != p.Name:
-			return j.unfinished()
+		case j.inProgress() && j.Plan.Name != p.Name:
+			return j.errInProgress()
 		case j.State == fleet.PatchDone && j.Plan.Name == p.Name:
 			return nil
-		case !j.open():
+		case !j.inProgress():
 			j = journal{Plan: p, State: fleet.PatchFetching, Done: j.Done}
 		}
-		return h.goOn(ctx, j)
+		return patcher.runSteps(ctx, j)
 	})
 }
 
-// Resume goes on with the plan that was begun, if there is one.
-func (h *Host) Resume(ctx context.Context) error {
-	return h.locked(ctx, func(j journal) error {
-		if !j.open() {
+// Resume continues an interrupted plan, if there is any.
+func (patcher *Patcher) Resume(ctx context.Context) error {
+	return patcher.withLock(ctx, func(j journal) error {
+		if !j.inProgress() {
 			return nil
 		}
-		return h.goOn(ctx, j)
+		return patcher.runSteps(ctx, j)
 	})
 }
 
-// locked calls do with the journal, when nobody else patches this host. A package manager whose Host was killed goes on, and is waited for.
-func (h *Host) locked(ctx context.Context, do func(journal) error) error {
-	lock, err := os.OpenFile(filepath.Join(h.Dir, lockFile), os.O_CREATE|os.O_RDWR, 0o600)
+// withLock calls do with the journal while holding the patch lock. It also waits for a package manager that outlived a
+// killed Patcher.
+func (patcher *Patcher) withLock(ctx context.Context, do func(journal) error) error {
+	lock, err := os.OpenFile(filepath.Join(patcher.Dir, lockFile), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return fmt.Errorf("patch host: %w", err)
+		return fmt.Errorf("open patch lock: %w", err)
 	}
 	defer func() { _ = lock.Close() }()
 	for {
@@ -128,19 +131,19 @@ func (h *Host) locked(ctx context.Context, do func(journal) error) error {
 		if !errors.Is(err, syscall.EWOULDBLOCK) {
 			return fmt.Errorf("lock %s: %w", lock.Name(), err)
 		}
-		if !pause(ctx, probeInterval) {
+		if !sleep(ctx, probeInterval) {
 			return ctx.Err()
 		}
 	}
-	h.lock = lock
-	j, err := read(h.Dir)
+	patcher.lock = lock
+	j, err := readJournal(patcher.Dir)
 	if err != nil {
 		return err
 	}
 	return do(j)
 }
 
-func read(dir string) (j journal, err error) {
+func readJournal(dir string) (j journal, err error) {
 	path := filepath.Join(dir, journalFile)
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -150,35 +153,35 @@ func read(dir string) (j journal, err error) {
 		err = json.Unmarshal(b, &j)
 	}
 	if err != nil {
-		return j, fleet.NewError(fleet.ErrCorrupt, "journal", "%s cannot be read: %v; see that the node serves, and remove the file", path, err)
+		return j, fleet.NewError(fleet.ErrCorrupt, "journal", "cannot read %s: %v; check that the node is serving, then delete the file", path, err)
 	}
 	return j, nil
 }
 
-// goOn takes one step after the other until the plan is done, or failed.
-func (h *Host) goOn(ctx context.Context, j journal) error {
+// runSteps executes steps until the plan is done or has failed.
+func (patcher *Patcher) runSteps(ctx context.Context, j journal) error {
 	if j.State == fleet.PatchInstalling {
-		j.State = fleet.PatchLeaving // if the host ended meanwhile, the node started with it
+		j.State = fleet.PatchLeaving // if the machine rebooted in the meantime, the node is running again
 	}
 	for {
 		j.Since = time.Now().UTC().Truncate(time.Second)
-		if err := h.write(j); err != nil {
+		if err := patcher.writeJournal(j); err != nil {
 			if j.State == fleet.PatchFetching {
-				return err // nothing has happened yet
+				return err // nothing has changed yet
 			}
-			h.Log.ErrorContext(ctx, "journal of patches not written", "err", err)
+			patcher.Log.ErrorContext(ctx, "failed to write patch journal", "err", err)
 			if slices.Contains([]fleet.PatchState{fleet.PatchLeaving, fleet.PatchInstalling, fleet.PatchRebooting}, j.State) {
-				j = j.then("", err) // what is not written down might be done again for ever
+				j = j.advance("", err) // an unrecorded step could be repeated forever
 			}
 		}
-		h.Log.InfoContext(ctx, "patch plan", "plan", j.Plan.Name, "state", string(j.State), "reason", j.Reason)
+		patcher.Log.InfoContext(ctx, "patch plan state changed", "plan", j.Plan.Name, "state", string(j.State), "reason", j.Reason)
 		if j.State == fleet.PatchFailed {
 			return fleet.NewError(fleet.ErrUnavailable, "plan", "patch plan %s failed: %s", j.Plan.Name, j.Reason)
 		}
-		if !j.open() {
+		if !j.inProgress() {
 			return nil
 		}
-		next := h.step(ctx, j)
+		next := patcher.step(ctx, j)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -186,86 +189,88 @@ func (h *Host) goOn(ctx context.Context, j journal) error {
 	}
 }
 
-func (h *Host) write(j journal) error {
+func (patcher *Patcher) writeJournal(j journal) error {
 	b, err := json.Marshal(j)
 	if err != nil {
 		return fmt.Errorf("encode journal: %w", err)
 	}
-	return writeFile(filepath.Join(h.Dir, journalFile), b, 0o644) // the supervisor, which is another user, reports it
+	return writeFile(filepath.Join(patcher.Dir, journalFile), b, 0o644) // readable by the supervisor, which runs as another user
 }
 
-// step does what the state of j says, and returns the state after it.
-func (h *Host) step(ctx context.Context, j journal) journal {
+// step executes the current state of j and returns the resulting journal.
+func (patcher *Patcher) step(ctx context.Context, j journal) journal {
 	switch j.State {
 	case fleet.PatchFetching:
-		needed, err := h.fetch(ctx, j.Plan)
+		needed, err := patcher.fetch(ctx, j.Plan)
 		if err == nil && !needed {
-			return j.then(fleet.PatchDone, nil)
+			return j.advance(fleet.PatchDone, nil)
 		}
-		return j.then(fleet.PatchLeaving, err)
+		return j.advance(fleet.PatchLeaving, err)
 	case fleet.PatchLeaving:
-		_, err := h.run(ctx, nil, h.Stop...)
-		return j.then(fleet.PatchInstalling, err)
+		_, err := patcher.run(ctx, nil, patcher.Stop...)
+		return j.advance(fleet.PatchInstalling, err)
 	case fleet.PatchInstalling:
-		if err := h.install(ctx, j.Plan); err != nil || !j.Plan.Reboot {
-			return j.then(fleet.PatchReturning, err)
+		if err := patcher.install(ctx, j.Plan); err != nil || !j.Plan.Reboot {
+			return j.advance(fleet.PatchReturning, err)
 		}
-		boot, err := h.boot()
+		boot, err := patcher.bootID()
 		j.Boot = boot
-		return j.then(fleet.PatchRebooting, err)
+		return j.advance(fleet.PatchRebooting, err)
 	case fleet.PatchRebooting:
-		return j.then(fleet.PatchReturning, h.reboot(ctx, j.Boot))
+		return j.advance(fleet.PatchReturning, patcher.reboot(ctx, j.Boot))
 	case fleet.PatchReturning:
-		return j.then(fleet.PatchDone, h.comeBack(ctx))
+		return j.advance(fleet.PatchDone, patcher.startNode(ctx))
 	case fleet.PatchDone, fleet.PatchFailed:
 	}
 	return j
 }
 
-// boot names this life of the host.
-func (h *Host) boot() (string, error) {
-	b, err := os.ReadFile(filepath.Join(h.System.Root, "proc/sys/kernel/random/boot_id"))
+// bootID returns the kernel's boot ID.
+func (patcher *Patcher) bootID() (string, error) {
+	b, err := os.ReadFile(filepath.Join(patcher.System.Root, "proc/sys/kernel/random/boot_id"))
 	if err != nil {
-		return "", fmt.Errorf("it is not known whether the host rebooted: %w", err)
+		return "", fmt.Errorf("read boot ID: %w", err)
 	}
 	return strings.TrimSpace(string(b)), nil
 }
 
-// reboot returns nil if the host rebooted since the boot before. Else it reboots the host, which ends this program.
-func (h *Host) reboot(ctx context.Context, before string) error {
-	if now, err := h.boot(); err != nil || now != before {
+// reboot returns nil if the boot ID differs from before. Otherwise it reboots the machine, which terminates this
+// process.
+func (patcher *Patcher) reboot(ctx context.Context, before string) error {
+	if now, err := patcher.bootID(); err != nil || now != before {
 		return err
 	}
-	if _, err := h.run(ctx, nil, h.Reboot...); err != nil {
+	if _, err := patcher.run(ctx, nil, patcher.Reboot...); err != nil {
 		return err
 	}
-	if pause(ctx, rebootTimeout) {
-		return fleet.NewError(fleet.ErrTimeout, "reboot", "the host did not reboot within %s", rebootTimeout)
+	if sleep(ctx, rebootTimeout) {
+		return fleet.NewError(fleet.ErrTimeout, "reboot", "the node did not reboot within %s", rebootTimeout)
 	}
 	return ctx.Err()
 }
 
-// comeBack starts the node, as often as it takes, and returns nil when it serves. One that does not stays out of DNS.
-func (h *Host) comeBack(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(h.Patience, returnTimeout))
+// startNode starts the node, retrying on failure, and waits until it is serving. A node that does not serve stays out
+// of DNS.
+func (patcher *Patcher) startNode(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(patcher.StartTimeout, defaultStartTimeout))
 	defer cancel()
-	_, failed := h.run(ctx, nil, h.Start...)
+	_, startErr := patcher.run(ctx, nil, patcher.Start...)
 	for {
-		err := h.Serves(ctx)
+		err := patcher.CheckServing(ctx)
 		if err == nil {
 			return nil
 		}
-		if !pause(ctx, probeInterval) {
-			return fmt.Errorf("the node does not serve: %w", errors.Join(failed, err))
+		if !sleep(ctx, probeInterval) {
+			return fmt.Errorf("the node is not serving: %w", errors.Join(startErr, err))
 		}
-		if failed != nil {
-			_, failed = h.run(ctx, nil, h.Start...)
+		if startErr != nil {
+			_, startErr = patcher.run(ctx, nil, patcher.Start...)
 		}
 	}
 }
 
-// pause returns false if ctx ended before d was over.
-func pause(ctx context.Context, d time.Duration) bool {
+// sleep waits for d. It returns false if ctx is done first.
+func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

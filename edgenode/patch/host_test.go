@@ -60,9 +60,9 @@ func newEdge(t *testing.T) edge {
 	}
 	e.Write("../node.sh", node)
 	e.Write("../up", "")
-	e.Offer("stable", "liba", "1.0", "", "")
-	e.Offer("stable", "libb", "1.0", "", "")
-	e.Installs("liba", "libb")
+	e.AddPackage("stable", "liba", "1.0", "", "")
+	e.AddPackage("stable", "libb", "1.0", "", "")
+	e.Install("liba", "libb")
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -137,8 +137,8 @@ func TestAPlanIsAppliedOnceWheneverWhoAppliesItIsKilled(t *testing.T) {
 		t.Run(moment, func(t *testing.T) {
 			e := newEdge(t)
 			e.Write("etc/apt/apt.conf.d/die", `APT::Update::Pre-Invoke { "/bin/sh `+e.Work+`/node.sh fetching"; };`)
-			e.Offer("stable-security", "liba", "1.1", "", `/bin/sh "$DPKG_ROOT/../node.sh" installing $PPID`)
-			e.Offer("stable-security", "libb", "1.1", "", "")
+			e.AddPackage("stable-security", "liba", "1.1", "", `/bin/sh "$DPKG_ROOT/../node.sh" installing $PPID`)
+			e.AddPackage("stable-security", "libb", "1.1", "", "")
 			e.Write("../die", moment)
 			p := plan(true, "liba=1.1")
 			if said, err := e.patches(p); err != nil {
@@ -179,10 +179,10 @@ func TestAPlanThatFailsLeavesTheNodeServingIfItCan(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t)
-			e.Offer("stable", "liba", "1.1", "", "")
-			e.Offer("stable", "needy", "1.0", "liba (>= 1.1)", "")
-			e.Offer("stable", "broken", "1.0", "", "exit 1")
-			e.Offer("stable", "deadly", "1.0", "", `echo 'touch "$(dirname "$0")/stopped"; [ $1 = stop ]' > "$DPKG_ROOT/../node.sh"`)
+			e.AddPackage("stable", "liba", "1.1", "", "")
+			e.AddPackage("stable", "needy", "1.0", "liba (>= 1.1)", "")
+			e.AddPackage("stable", "broken", "1.0", "", "exit 1")
+			e.AddPackage("stable", "deadly", "1.0", "", `echo 'touch "$(dirname "$0")/stopped"; [ $1 = stop ]' > "$DPKG_ROOT/../node.sh"`)
 			e.Write("../node.sh", "touch \"$(dirname \"$0\")/stopped\"\n"+node)
 			said, err := e.patches(test.plan)
 			if r := e.report(); err == nil || r.State != fleet.PatchFailed || !strings.Contains(r.Reason, test.says) || !strings.Contains(said, test.says) {
@@ -201,7 +201,7 @@ func TestAPlanThatFailsLeavesTheNodeServingIfItCan(t *testing.T) {
 
 func TestANodeThatDoesNotStartAtOnceIsStartedAgain(t *testing.T) {
 	e := newEdge(t)
-	e.Offer("stable-security", "liba", "1.1", "", "")
+	e.AddPackage("stable-security", "liba", "1.1", "", "")
 	e.Write("../node.sh", "if [ $1 = start ] && [ ! -e \"$(dirname \"$0\")/tried\" ]; then touch \"$(dirname \"$0\")/tried\"; exit 1; fi\n"+node)
 	if said, err := e.patches(plan(false, "liba=1.1")); err != nil || !e.serves() || e.report().State != fleet.PatchDone {
 		t.Errorf("%v: %+v: %s", err, e.report(), said)

@@ -55,12 +55,12 @@ func patcher(work string) error {
 }
 
 // host is the simulated one in a directory: its node serves while the file up is there.
-func host(work string) *patch.Host {
+func host(work string) *patch.Patcher {
 	command := func(what string) []string { return []string{"/bin/sh", filepath.Join(work, "node.sh"), what} }
-	return &patch.Host{
-		Dir: filepath.Join(work, "patch"), System: patch.System{Root: filepath.Join(work, "root"), Plans: filepath.Join(work, "patch")},
+	return &patch.Patcher{
+		Dir: filepath.Join(work, "patch"), System: patch.System{Root: filepath.Join(work, "root"), PlansDir: filepath.Join(work, "patch")},
 		Stop: command("stop"), Start: command("start"), Reboot: command("reboot"),
-		Serves: func(ctx context.Context) error { return handoff.Greet(ctx, os.Getenv(nodeVariable)) },
-		Log:    slog.New(slog.NewTextHandler(os.Stderr, nil)), Patience: 10 * time.Second,
+		CheckServing: func(ctx context.Context) error { return handoff.Ping(ctx, os.Getenv(nodeVariable)) },
+		Log:          slog.New(slog.NewTextHandler(os.Stderr, nil)), StartTimeout: 10 * time.Second,
 	}
 }

@@ -12,67 +12,67 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxRequest bounds a request, in bytes.
+// maxRequest is the maximum size of a request file, in bytes.
 const maxRequest = 4 << 10
 
-// Request is what the supervisor of a host asks of root, for it may install nothing itself. Root believes no more of it than the name of a plan:
-// whether people signed that, root sees for itself.
+// Request is the unprivileged supervisor's request to the patch service, which runs as root. The service does not trust
+// the request and verifies the plan's signatures itself.
 type Request struct {
 	Plan   string       `json:"plan"`
 	Digest fleet.Digest `json:"digest"`
-	// Order is the version of the assignment, by which root knows what it did already.
-	Order fleet.Version `json:"order"`
-	// Expires is when it is too late to begin.
+	// AssignmentVersion lets the service skip requests that it has already processed.
+	AssignmentVersion fleet.Version `json:"order"`
+	// Expires is the deadline for starting the plan.
 	Expires time.Time `json:"expires"`
 }
 
-// Write leaves r where edgefleet-patch.path sees it.
+// Write writes r to the path that edgefleet-patch.path watches.
 func (r Request) Write(path string) error {
 	b, err := json.Marshal(r)
 	if err != nil {
-		return fmt.Errorf("ask for patch plan: %w", err)
+		return fmt.Errorf("encode patch request: %w", err)
 	}
 	return writeFile(path, b, 0o600)
 }
 
-// ReadRequest reads what the supervisor wrote. Who broke into it may have put anything there, such as a link to what only root may read: nothing of the
-// file is in an error.
+// ReadRequest reads the supervisor's request. A compromised supervisor could put anything at path, such as a link to a
+// root-only file, so errors never include the file's contents.
 func ReadRequest(path string) (r Request, err error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
 	if err != nil {
-		return r, fmt.Errorf("read request for a patch plan: %w", err)
+		return r, fmt.Errorf("read patch request: %w", err)
 	}
 	defer func() { _ = f.Close() }()
-	bad := fleet.Invalid("request", "%s is no request for a patch plan", path)
+	errInvalid := fleet.Invalid("request", "%s is not a valid patch request", path)
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
-		return r, bad
+		return r, errInvalid
 	}
 	b, err := io.ReadAll(io.LimitReader(f, maxRequest))
 	if err != nil || fleet.DecodeStrict(b, &r) != nil || fleet.ValidateID("plan", r.Plan) != nil || r.Digest.Validate() != nil {
-		return Request{}, bad
+		return Request{}, errInvalid
 	}
 	return r, nil
 }
 
-// Follow applies the plan that r names, once, unless it is too late to begin. Signed gets the plan if people signed it; why not is what becomes of the
-// request. When ctx ends, the rest is for Resume.
-func (h *Host) Follow(ctx context.Context, r Request, signed func(context.Context) (fleet.PatchPlan, error)) error {
-	return h.locked(ctx, func(j journal) error {
-		if r.Order.Compare(j.Order) <= 0 || !time.Now().Before(r.Expires) {
+// ApplyRequest applies the plan that r names, unless r has expired or was already processed. fetchSigned returns the
+// verified plan, and its error is recorded as the request's failure. If ctx is canceled, Resume continues the plan.
+func (patcher *Patcher) ApplyRequest(ctx context.Context, r Request, fetchSigned func(context.Context) (fleet.PatchPlan, error)) error {
+	return patcher.withLock(ctx, func(j journal) error {
+		if r.AssignmentVersion.Compare(j.AssignmentVersion) <= 0 || !time.Now().Before(r.Expires) {
 			return nil
 		}
-		if j.open() {
-			return j.unfinished()
+		if j.inProgress() {
+			return j.errInProgress()
 		}
-		j = journal{Plan: fleet.PatchPlan{Name: r.Plan}, State: fleet.PatchFetching, Order: r.Order, Done: j.Done}
-		p, err := signed(ctx)
+		j = journal{Plan: fleet.PatchPlan{Name: r.Plan}, State: fleet.PatchFetching, AssignmentVersion: r.AssignmentVersion, Done: j.Done}
+		p, err := fetchSigned(ctx)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 		if err != nil {
-			return h.goOn(ctx, j.then("", err))
+			return patcher.runSteps(ctx, j.advance("", err))
 		}
 		j.Plan = p
-		return h.goOn(ctx, j)
+		return patcher.runSteps(ctx, j)
 	})
 }

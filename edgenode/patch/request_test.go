@@ -15,7 +15,7 @@ import (
 
 func TestWhatTheSupervisorAsksForIsDoneOnceAndOnlyIfPeopleSignedIt(t *testing.T) {
 	e := newEdge(t)
-	e.Offer("stable-security", "liba", "1.1", "", "")
+	e.AddPackage("stable-security", "liba", "1.1", "", "")
 	const before, after = installed, installed + "liba 1.1\n"
 	denied := fleet.NewError(fleet.ErrDenied, "plan", "people never signed it")
 	for _, test := range []struct {
@@ -35,7 +35,7 @@ func TestWhatTheSupervisorAsksForIsDoneOnceAndOnlyIfPeopleSignedIt(t *testing.T)
 		{"an order of before", 6, time.Hour, denied, fleet.PatchDone, 7, after},
 		{"a plan that is done already", 8, time.Hour, nil, fleet.PatchDone, 8, after},
 	} {
-		r := patch.Request{Plan: "july", Digest: fleet.DigestOf(nil), Order: fleet.Version{Incarnation: 1, Generation: test.order}, Expires: time.Now().Add(test.life)}
+		r := patch.Request{Plan: "july", Digest: fleet.DigestOf(nil), AssignmentVersion: fleet.Version{Incarnation: 1, Generation: test.order}, Expires: time.Now().Add(test.life)}
 		path := filepath.Join(e.Work, "request.json")
 		if err := r.Write(path); err != nil {
 			t.Fatal(err)
@@ -44,7 +44,7 @@ func TestWhatTheSupervisorAsksForIsDoneOnceAndOnlyIfPeopleSignedIt(t *testing.T)
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = host(e.Work).Follow(t.Context(), read, func(context.Context) (fleet.PatchPlan, error) { return plan(false, "liba=1.1"), test.signed })
+		err = host(e.Work).ApplyRequest(t.Context(), read, func(context.Context) (fleet.PatchPlan, error) { return plan(false, "liba=1.1"), test.signed })
 		got := e.report()
 		if got.State != test.state || got.Assignment.Generation != test.did || e.Read("log") != test.log || !e.serves() {
 			t.Errorf("%s: %v: %+v; installed, in order:\n%s", test.name, err, got, e.Read("log"))

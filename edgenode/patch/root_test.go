@@ -29,7 +29,7 @@ func newRoot(t *testing.T) *root {
 }
 
 func (r *root) system() patch.System {
-	return patch.System{Root: r.Dir, Seen: filepath.Join(r.Work, "system.json"), Plans: filepath.Join(r.Work, "patch")}
+	return patch.System{Root: r.Dir, CacheFile: filepath.Join(r.Work, "system.json"), PlansDir: filepath.Join(r.Work, "patch")}
 }
 
 func (r *root) touch(path string, at time.Time) {

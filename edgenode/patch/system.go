@@ -1,8 +1,9 @@
-// Package patch knows whether the operating system of an edge host is patched (System), and patches it by plans that people signed (Host).
+// Package patch reports the patch status of a node's operating system (System) and applies signed patch plans to it
+// (Patcher).
 //
-// It owns the steps of a plan, and their journal. It does not decide which plan a host gets, and has the host's own package manager do the work,
-// from the archives that the host trusts. It needs no control plane: what was begun is finished without. System changes nothing, and says less of a system
-// that it does not know.
+// The package executes the steps of a plan and journals them. The control plane chooses the plan, and the node's
+// package manager installs it from the archives that the node trusts. A started plan is completed without the control
+// plane. System never modifies the operating system and reports only partial information for unknown distributions.
 package patch
 
 import (
@@ -24,44 +25,44 @@ import (
 )
 
 const (
-	// countInterval is how often the package manager is asked at most, and countTimeout what it may take to answer.
+	// countInterval is the minimum time between package manager queries. countTimeout limits a query.
 	countInterval = time.Hour
 	countTimeout  = 2 * time.Minute
-	// maxReported bounds the reason that is reported of a plan, in bytes.
-	maxReported = 2 << 10
+	// maxReasonBytes limits the reason in a patch report.
+	maxReasonBytes = 2 << 10
 )
 
-// System reads the operating system of a host.
+// System reads the status of a node's operating system.
 type System struct {
-	// Root is where the system's files are: /, as a rule.
+	// Root is the root directory of the operating system, normally /.
 	Root string
-	// Seen is the file that keeps since when updates wait.
-	Seen string
-	// Plans is the directory of Host.
-	Plans string
+	// CacheFile records when pending updates were first seen.
+	CacheFile string
+	// PlansDir is the Patcher's directory.
+	PlansDir string
 }
 
-// waiting is what Seen has: what was counted last, and of which state of the packages.
-type waiting struct {
-	// At is when the package manager was asked last.
+// pendingUpdates is the content of CacheFile: the last count and the package state that it was based on.
+type pendingUpdates struct {
+	// At is when the package manager was last queried.
 	At time.Time `json:"at"`
-	// PackagesAt is zero if it never answered.
+	// PackagesAt is zero if no query has succeeded.
 	PackagesAt time.Time `json:"packages_at"`
 	ListsAt    time.Time `json:"package_lists_updated_at"`
-	// Security and Others are when an update of each package was first seen.
+	// Security and Others record when an update for each package was first seen.
 	Security map[string]time.Time `json:"security,omitempty"`
 	Others   map[string]time.Time `json:"others,omitempty"`
 }
 
-// Read returns how the system is now. It is cheap: the updates that wait are those of the last Count.
+// Read returns the current status. It is cheap, because the pending updates come from the last Count.
 func (s System) Read() fleet.NodeSystem {
-	out := fleet.NodeSystem{OS: s.release(), Kernel: kernel(), PackagesAt: s.changed("var/lib/dpkg/status"), ListsAt: s.listed(), RebootSince: s.rebootSince()}
-	if w := s.seen(); !w.PackagesAt.IsZero() {
+	out := fleet.NodeSystem{OS: s.osRelease(), Kernel: kernel(), PackagesAt: s.modTime("var/lib/dpkg/status"), ListsAt: s.listsUpdatedAt(), RebootSince: s.rebootSince()}
+	if w := s.loadCache(); !w.PackagesAt.IsZero() {
 		out.Counted, out.Security, out.Others = true, oldest(w.Security), oldest(w.Others)
 	}
-	if j, err := read(s.Plans); err == nil && j.State != "" {
+	if j, err := readJournal(s.PlansDir); err == nil && j.State != "" {
 		out.Plans = j.Done
-		out.Patch = fleet.PatchReport{Plan: j.Plan.Name, State: j.State, Since: j.Since, Assignment: j.Order, Reason: strings.ToValidUTF8(j.Reason[:min(len(j.Reason), maxReported)], "")}
+		out.Patch = fleet.PatchReport{Plan: j.Plan.Name, State: j.State, Since: j.Since, Assignment: j.AssignmentVersion, Reason: strings.ToValidUTF8(j.Reason[:min(len(j.Reason), maxReasonBytes)], "")}
 	}
 	return out
 }
@@ -76,24 +77,24 @@ func oldest(seen map[string]time.Time) fleet.PendingUpdates {
 	return w
 }
 
-// Count asks the package manager which updates it would install, for Read to tell: if packages or lists changed since, and not more often
-// than once an hour.
+// Count queries the package manager for pending updates and caches them for Read. It does so only if the packages or
+// lists have changed, and at most once an hour.
 func (s System) Count(ctx context.Context, now time.Time) error {
-	next := waiting{At: now, PackagesAt: s.changed("var/lib/dpkg/status"), ListsAt: s.listed(), Security: map[string]time.Time{}, Others: map[string]time.Time{}}
-	before := s.seen()
+	next := pendingUpdates{At: now, PackagesAt: s.modTime("var/lib/dpkg/status"), ListsAt: s.listsUpdatedAt(), Security: map[string]time.Time{}, Others: map[string]time.Time{}}
+	before := s.loadCache()
 	same := before.PackagesAt.Equal(next.PackagesAt) && before.ListsAt.Equal(next.ListsAt)
 	if age := now.Sub(before.At); next.PackagesAt.IsZero() || same || age >= 0 && age < countInterval {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
-	// It takes no lock and installs nothing: it only says what it would do.
+	// A simulation takes no lock and installs nothing.
 	cmd := exec.CommandContext(ctx, "nice", "apt-get", "--simulate", "-o", "Debug::NoLocking=true", "--with-new-pkgs", "upgrade")
 	cmd.Env = append(os.Environ(), "LC_ALL=C")
 	out, err := cmd.Output()
 	if err != nil {
-		before.At = now // the next attempt is in an hour too
-		return errors.Join(fmt.Errorf("count updates: apt-get --simulate upgrade: %w", err), s.keep(before))
+		before.At = now // rate-limit failed attempts too
+		return errors.Join(fmt.Errorf("count updates: apt-get --simulate upgrade: %w", err), s.saveCache(before))
 	}
 	since := func(name string) time.Time {
 		for _, m := range []map[string]time.Time{before.Security, before.Others} {
@@ -108,53 +109,54 @@ func (s System) Count(ctx context.Context, now time.Time) error {
 		if c.security {
 			to = next.Security
 		}
-		if c.from != "" { // and not what an update brings with it
+		if c.from != "" { // skip new packages that an update pulls in
 			to[c.name] = since(c.name)
 		}
 	}
-	return s.keep(next)
+	return s.saveCache(next)
 }
 
-func (s System) keep(w waiting) error {
+func (s System) saveCache(w pendingUpdates) error {
 	b, err := json.Marshal(w)
 	if err != nil {
 		return fmt.Errorf("count updates: %w", err)
 	}
-	return writeFile(s.Seen, b, 0o600)
+	return writeFile(s.CacheFile, b, 0o600)
 }
 
-// change is what apt-get would do with one package.
+// change is a package operation that apt-get would perform.
 type change struct {
 	name, from, to string
 	security       bool
 	removes        bool
 }
 
-// simulated is a line such as "Inst openssl [3.0.15-1] (3.0.16-1 Debian-Security:12/stable-security [amd64])".
-var simulated = regexp.MustCompile(`^(Inst|Remv) (\S+)(?: \[([^\]]*)\])?(?: \((\S+) ?([^)]*)\))?`)
+// simulatedChange matches a line such as "Inst openssl [3.0.15-1] (3.0.16-1 Debian-Security:12/stable-security
+// [amd64])".
+var simulatedChange = regexp.MustCompile(`^(Inst|Remv) (\S+)(?: \[([^\]]*)\])?(?: \((\S+) ?([^)]*)\))?`)
 
 func parseChanges(text string) (out []change) {
 	for line := range strings.Lines(text) {
-		m := simulated.FindStringSubmatch(line)
+		m := simulatedChange.FindStringSubmatch(line)
 		if m == nil {
 			continue
 		}
-		// Archives of security updates are called so everywhere: stable-security, jammy-security.
+		// Debian and Ubuntu both use this suffix for security archives: stable-security, jammy-security.
 		out = append(out, change{name: m[2], from: m[3], to: m[4], security: strings.Contains(m[5], "-security"), removes: m[1] == "Remv"})
 	}
 	return out
 }
 
-func (s System) seen() (w waiting) {
-	b, err := os.ReadFile(s.Seen)
+func (s System) loadCache() (w pendingUpdates) {
+	b, err := os.ReadFile(s.CacheFile)
 	if err != nil || json.Unmarshal(b, &w) != nil {
-		return waiting{} // it is counted anew
+		return pendingUpdates{} // forces a recount
 	}
 	return w
 }
 
-// release is ID and VERSION_ID of os-release, such as "debian 12".
-func (s System) release() string {
+// osRelease returns ID and VERSION_ID from os-release, such as "debian 12".
+func (s System) osRelease() string {
 	f, err := os.Open(filepath.Join(s.Root, "etc/os-release"))
 	if err != nil {
 		return ""
@@ -169,7 +171,7 @@ func (s System) release() string {
 			version = strings.Trim(value, `"'`)
 		}
 	}
-	return short(strings.TrimSpace(id + " " + version))
+	return truncate(strings.TrimSpace(id + " " + version))
 }
 
 func kernel() string {
@@ -184,14 +186,14 @@ func kernel() string {
 		}
 		b = append(b, byte(c))
 	}
-	return short(string(b))
+	return truncate(string(b))
 }
 
-// short bounds a text that the system says of itself.
-func short(text string) string { return strings.ToValidUTF8(text[:min(len(text), 100)], "") }
+// truncate limits a string from the operating system to 100 bytes.
+func truncate(text string) string { return strings.ToValidUTF8(text[:min(len(text), 100)], "") }
 
-// changed is when a file was last written; zero if there is none.
-func (s System) changed(path string) time.Time {
+// modTime returns the modification time of a file, or zero if it does not exist.
+func (s System) modTime(path string) time.Time {
 	info, err := os.Stat(filepath.Join(s.Root, path))
 	if err != nil {
 		return time.Time{}
@@ -199,20 +201,22 @@ func (s System) changed(path string) time.Time {
 	return info.ModTime().UTC().Truncate(time.Second)
 }
 
-// listed is when the host last fetched lists of packages, as its directories tell: the lists themselves have the time of the server.
-func (s System) listed() (at time.Time) {
+// listsUpdatedAt returns when the package lists were last fetched. It uses directory times, because the list files
+// carry the server's timestamps.
+func (s System) listsUpdatedAt() (at time.Time) {
 	for _, name := range []string{"lists", "lists/partial", "periodic/update-success-stamp"} {
-		if t := s.changed(filepath.Join("var/lib/apt", name)); t.After(at) {
+		if t := s.modTime(filepath.Join("var/lib/apt", name)); t.After(at) {
 			at = t
 		}
 	}
 	return at
 }
 
-// rebootSince is since when a reboot is due: a package asked for it, or a kernel was installed after the host started.
+// rebootSince returns when a reboot became necessary, because a package requested it or a kernel was installed after
+// boot.
 func (s System) rebootSince() time.Time {
-	since := s.changed("run/reboot-required")
-	started, err := startedAt()
+	since := s.modTime("run/reboot-required")
+	started, err := bootTime()
 	if err != nil || !since.IsZero() {
 		return since
 	}
@@ -229,7 +233,7 @@ func (s System) rebootSince() time.Time {
 		if !ok {
 			continue
 		}
-		// Not ModTime, which is when the package was built.
+		// Use ctime, because mtime is when the package was built.
 		if t := time.Unix(stat.Ctim.Unix()).UTC().Truncate(time.Second); t.After(started) && (since.IsZero() || t.Before(since)) {
 			since = t
 		}
@@ -237,8 +241,8 @@ func (s System) rebootSince() time.Time {
 	return since
 }
 
-// startedAt is when the host started.
-func startedAt() (time.Time, error) {
+// bootTime returns when the machine booted.
+func bootTime() (time.Time, error) {
 	var i syscall.Sysinfo_t
 	if err := syscall.Sysinfo(&i); err != nil {
 		return time.Time{}, err
@@ -246,7 +250,7 @@ func startedAt() (time.Time, error) {
 	return time.Now().Add(-time.Duration(i.Uptime) * time.Second), nil
 }
 
-// writeFile replaces a file as a whole; when it returns nil that survives a power cut.
+// writeFile replaces a file atomically and durably.
 func writeFile(path string, b []byte, mode fs.FileMode) error {
 	f, err := os.CreateTemp(filepath.Dir(path), ".part-*")
 	if err != nil {

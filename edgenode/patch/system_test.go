@@ -11,10 +11,10 @@ import (
 
 func TestAHostSaysWhichUpdatesWaitAndSinceWhen(t *testing.T) {
 	r := newRoot(t)
-	r.Offer("stable", "liba", "1.0", "", "")
-	r.Offer("stable", "libb", "1.0", "", "")
-	r.Offer("stable", "libc", "1.0", "", "")
-	r.Installs("liba", "libb", "libc")
+	r.AddPackage("stable", "liba", "1.0", "", "")
+	r.AddPackage("stable", "libb", "1.0", "", "")
+	r.AddPackage("stable", "libc", "1.0", "", "")
+	r.Install("liba", "libb", "libc")
 	s, monday := r.system(), time.Date(2027, 7, 5, 12, 0, 0, 0, time.UTC)
 	counts := func(now time.Time) fleet.NodeSystem {
 		t.Helper()
@@ -30,9 +30,9 @@ func TestAHostSaysWhichUpdatesWaitAndSinceWhen(t *testing.T) {
 		t.Errorf("nothing waits: %+v", got)
 	}
 
-	r.Offer("stable-security", "liba", "1.1", "new", "")
-	r.Offer("stable-security", "new", "1.0", "", "")
-	r.Offer("stable", "libb", "1.1", "", "")
+	r.AddPackage("stable-security", "liba", "1.1", "new", "")
+	r.AddPackage("stable-security", "new", "1.0", "", "")
+	r.AddPackage("stable", "libb", "1.1", "", "")
 	r.Run("apt-get", "update")
 	r.touch("var/lib/apt/lists", monday)
 	if got := counts(monday.Add(59 * time.Minute)); got.Security.Count > 0 {
@@ -44,8 +44,8 @@ func TestAHostSaysWhichUpdatesWaitAndSinceWhen(t *testing.T) {
 		t.Errorf("one security update and another one: %+v", got)
 	}
 
-	r.Offer("stable-security", "liba", "1.2", "new", "")
-	r.Offer("stable-security", "libc", "1.1", "", "")
+	r.AddPackage("stable-security", "liba", "1.2", "new", "")
+	r.AddPackage("stable-security", "libc", "1.1", "", "")
 	r.Run("apt-get", "update")
 	r.touch("var/lib/apt/lists", tuesday)
 	if diff := cmp.Diff(fleet.PendingUpdates{Count: 2, Since: tuesday}, counts(wednesday).Security); diff != "" {

@@ -11,24 +11,24 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// blobAttempts is how often the bus is asked for a blob before HTTPS is: any member of the queue group may answer, and
-// one that lags does not have it yet. blobPause grows with each attempt.
+// blobAttempts is the number of attempts over the bus before falling back to HTTPS. Any member of the queue group may
+// respond, and a lagging member may not have the blob yet. blobBackoff doubles with each attempt.
 const (
 	blobAttempts = 4
-	blobPause    = 100 * time.Millisecond
+	blobBackoff  = 100 * time.Millisecond
 )
 
-// transfer is a blob on its way. Its bytes stay when the transport or the member changes.
+// transfer is a partially downloaded blob. It can be resumed over another transport or from another member.
 type transfer struct {
 	digest fleet.Digest
-	// size is -1 until a member says it.
+	// size is -1 until a member reports it.
 	size int64
 	data []byte
 }
 
 func (t *transfer) done() bool { return t.size >= 0 && int64(len(t.data)) == t.size }
 
-// expect takes the size that a member states.
+// expect records the size that a member reported.
 func (t *transfer) expect(size int64) error {
 	if size > fleet.MaxBundleBytes {
 		return fleet.NewError(fleet.ErrTooLarge, "blob", "blob %s has %d bytes; the limit is %d", t.digest.Short(), size, fleet.MaxBundleBytes)
@@ -41,7 +41,7 @@ func (t *transfer) expect(size int64) error {
 	return nil
 }
 
-// add takes the next bytes.
+// add appends received bytes.
 func (t *transfer) add(b []byte) error {
 	if int64(len(t.data)+len(b)) > t.size {
 		t.reset()
@@ -51,35 +51,35 @@ func (t *transfer) add(b []byte) error {
 	return nil
 }
 
-// verify checks the whole; a difference starts the transfer anew.
+// verify checks the digest of the complete blob and resets the transfer on a mismatch.
 func (t *transfer) verify() error {
 	if fleet.DigestOf(t.data) != t.digest {
 		t.reset()
-		return fleet.NewError(fleet.ErrCorrupt, "blob", "what was sent for blob %s has another digest", t.digest.Short())
+		return fleet.NewError(fleet.ErrCorrupt, "blob", "digest mismatch for blob %s", t.digest.Short())
 	}
 	return nil
 }
 
 func (t *transfer) reset() { t.size, t.data = -1, nil }
 
-// fetch gets a blob, by the bus or else by HTTPS from any member.
+// fetch downloads a blob over the bus, falling back to HTTPS.
 func (s *Session) fetch(ctx context.Context, d fleet.Digest) ([]byte, error) {
 	if err := d.Validate(); err != nil {
 		return nil, err
 	}
 	t := &transfer{digest: d, size: -1}
 	err := s.fetchBus(ctx, t)
-	count(ctx, s.blobs, "nats", err)
+	countResult(ctx, s.blobs, "nats", err)
 	if err == nil {
 		return t.data, nil
 	}
 	if errors.Is(err, fleet.ErrTooLarge) || ctx.Err() != nil {
 		return nil, err
 	}
-	second := s.https.blob(ctx, s.members, t)
-	count(ctx, s.blobs, "https", second)
-	if second != nil {
-		return nil, errors.Join(err, second)
+	httpsErr := s.https.blob(ctx, s.members, t)
+	countResult(ctx, s.blobs, "https", httpsErr)
+	if httpsErr != nil {
+		return nil, errors.Join(err, httpsErr)
 	}
 	return t.data, nil
 }
@@ -91,7 +91,7 @@ func (s *Session) fetchBus(ctx context.Context, t *transfer) error {
 			select {
 			case <-ctx.Done():
 				return ctx.Err()
-			case <-time.After(blobPause << attempt):
+			case <-time.After(blobBackoff << attempt):
 			}
 		}
 		if err = s.fetchChunks(ctx, t); err == nil || errors.Is(err, fleet.ErrTooLarge) || errors.Is(err, errNotConnected) {
@@ -101,11 +101,11 @@ func (s *Session) fetchBus(ctx context.Context, t *transfer) error {
 	return err
 }
 
-// fetchChunks asks for one chunk after the other.
+// fetchChunks requests the remaining chunks in sequence.
 func (s *Session) fetchChunks(ctx context.Context, t *transfer) error {
 	for !t.done() {
 		if err := s.fetchChunk(ctx, t); err != nil {
-			return fmt.Errorf("blob %s by nats: %w", t.digest.Short(), err)
+			return fmt.Errorf("fetch blob %s over NATS: %w", t.digest.Short(), err)
 		}
 	}
 	return t.verify()
@@ -123,17 +123,17 @@ func (s *Session) fetchChunk(ctx context.Context, t *transfer) error {
 		return err
 	}
 	if kind := reply.Header.Get(fleet.BlobErrorHeader); kind != "" {
-		return fmt.Errorf("a member answered %.64q: %w", kind, fleet.ErrUnavailable)
+		return fmt.Errorf("member returned %.64q: %w", kind, fleet.ErrUnavailable)
 	}
 	size, err := strconv.ParseInt(reply.Header.Get(fleet.BlobSizeHeader), 10, 64)
 	if err != nil {
-		return fleet.NewError(fleet.ErrCorrupt, "blob", "the answer has no size")
+		return fleet.NewError(fleet.ErrCorrupt, "blob", "the response has no size")
 	}
 	if err := t.expect(size); err != nil {
 		return err
 	}
 	if len(reply.Data) == 0 && size > 0 || len(reply.Data) > fleet.BlobChunkBytes {
-		return fleet.NewError(fleet.ErrCorrupt, "blob", "a chunk of %d bytes", len(reply.Data))
+		return fleet.NewError(fleet.ErrCorrupt, "blob", "invalid chunk size: %d bytes", len(reply.Data))
 	}
 	return t.add(reply.Data)
 }

@@ -8,12 +8,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// countInterval is how often nodes compare what they count for rate limits.
+// countInterval is how often nodes exchange rate limit counts.
 const countInterval = 2 * time.Second
 
-// compare tells the members the busiest keys of the node's rate limits, and takes what the other nodes count of them. Without an
-// answer, the node goes by its own count.
-func (s *Session) compare(ctx context.Context) {
+// exchangeCounts periodically sends the node's busiest rate limit keys to a member and applies the other nodes' counts.
+// Without a response, the node uses only its local counts.
+func (s *Session) exchangeCounts(ctx context.Context) {
 	if s.options.Busiest == nil || s.options.Weigh == nil {
 		return
 	}
@@ -29,11 +29,11 @@ func (s *Session) compare(ctx context.Context) {
 		if len(own) == 0 {
 			continue
 		}
-		s.options.Weigh(own, s.othersCount(ctx, own))
+		s.options.Weigh(own, s.fetchRemoteCounts(ctx, own))
 	}
 }
 
-func (s *Session) othersCount(ctx context.Context, own []fleet.RateCount) []fleet.RateCount {
+func (s *Session) fetchRemoteCounts(ctx context.Context, own []fleet.RateCount) []fleet.RateCount {
 	ctx, cancel := context.WithTimeout(ctx, countInterval/2)
 	defer cancel()
 	body, err := json.Marshal(own)

@@ -14,38 +14,40 @@ import (
 )
 
 const (
-	// requestTimeout bounds one request over the bus.
+	// requestTimeout limits a single request over the bus.
 	requestTimeout = 5 * time.Second
-	// firstRetry is the first wait after a poll without an answer, or a head that could not be loaded yet; it doubles up to the poll interval.
+	// firstRetry is the initial backoff after a failed poll or a manifest that could not be loaded yet. It doubles up
+	// to the poll interval.
 	firstRetry = time.Second
-	// usualHeartbeat is the time between two reports where no other is set.
-	usualHeartbeat = 5 * time.Second
-	// connectWait is how long the first poll waits for the bus: by HTTPS it costs the members a second handshake with each node.
+	// defaultHeartbeatInterval is the default time between reports.
+	defaultHeartbeatInterval = 5 * time.Second
+	// connectWait is how long the first poll waits for the bus. Polling over HTTPS would cost the members a second
+	// handshake per node.
 	connectWait = 2 * time.Second
 )
 
-// follow applies heads as they arrive, and polls: after each connect at once, else at jittered intervals.
-func (s *Session) follow(ctx context.Context) {
+// syncManifests applies pushed manifests, and polls after each connect and at jittered intervals.
+func (s *Session) syncManifests(ctx context.Context) {
 	var first time.Duration
 	if len(s.members.nats()) > 0 {
 		first = jitter(min(connectWait, s.options.PollInterval))
 	}
 	timer := time.NewTimer(first)
 	defer timer.Stop()
-	retry, soon := firstRetry, false
+	retry, retrying := firstRetry, false
 	for {
 		var complete bool
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.mail.came:
+		case <-s.mail.ready:
 			complete = true
 			for _, set := range s.mail.take() {
 				complete = s.apply(ctx, set) && complete
 			}
-			if complete || soon {
-				// The timer runs on. A poll that is to bring what is missing, such as the group key of a new epoch, must not be put
-				// off by heads that come meanwhile and lack the same.
+			if complete || retrying {
+				// Do not reset the timer. A pending retry may fetch missing data, such as a new epoch's group key, and
+				// must not be postponed by pushed manifests that need the same data.
 				continue
 			}
 		case <-timer.C:
@@ -54,7 +56,7 @@ func (s *Session) follow(ctx context.Context) {
 			complete = s.poll(ctx)
 		}
 		wait := jitter(s.options.PollInterval)
-		if soon = !complete; complete {
+		if retrying = !complete; complete {
 			retry = firstRetry
 		} else {
 			wait = min(wait, jitter(retry))
@@ -64,44 +66,44 @@ func (s *Session) follow(ctx context.Context) {
 	}
 }
 
-// jitter spreads d over three quarters to five quarters of it, so that nodes that started together do not poll together.
+// jitter returns a random duration between 0.75d and 1.25d, so nodes that started together do not poll together.
 func jitter(d time.Duration) time.Duration {
 	return d*3/4 + rand.N(d/2+1)
 }
 
-// poll asks for the node's heads, by the bus or else by HTTPS, and applies them. It reports whether every head was
-// answered.
+// poll fetches the node's manifests over the bus, falling back to HTTPS, and applies them. It reports whether every
+// manifest was acknowledged or rejected.
 func (s *Session) poll(ctx context.Context) bool {
-	if s.left.Load() {
+	if s.retired.Load() {
 		return true
 	}
 	body, err := json.Marshal(s.report())
 	if err != nil {
-		s.options.Telemetry.Logger.ErrorContext(ctx, "report not encoded", "err", err)
+		s.options.Telemetry.Logger.ErrorContext(ctx, "failed to encode report", "err", err)
 		return false
 	}
 	set, err := s.pollBus(ctx, body)
-	count(ctx, s.polls, "nats", err)
-	s.answered.Store(err == nil)
+	countResult(ctx, s.polls, "nats", err)
+	s.lastPollOK.Store(err == nil)
 	if !errors.Is(err, context.DeadlineExceeded) {
-		s.late = 0
-	} else if s.late++; s.late == 1 {
-		return false // the members may be busy, and a handshake with each node would be their end
+		s.busTimeouts = 0
+	} else if s.busTimeouts++; s.busTimeouts == 1 {
+		return false // the members may be overloaded, and a TLS handshake from every node would make it worse
 	}
 	if err != nil {
-		var second error
-		set, second = s.https.poll(ctx, s.members, body)
-		count(ctx, s.polls, "https", second)
-		s.answered.Store(second == nil)
-		err = errors.Join(err, second)
-		if second != nil {
+		var httpsErr error
+		set, httpsErr = s.https.poll(ctx, s.members, body)
+		countResult(ctx, s.polls, "https", httpsErr)
+		s.lastPollOK.Store(httpsErr == nil)
+		err = errors.Join(err, httpsErr)
+		if httpsErr != nil {
 			if ctx.Err() == nil {
-				s.options.Telemetry.Logger.WarnContext(ctx, "no member answers the poll", "err", err)
+				s.options.Telemetry.Logger.WarnContext(ctx, "failed to poll any member", "err", err)
 			}
-			return false // one that is crowded would call the node down before the regular interval is over
+			return false // retry soon, or an overloaded member would mark the node down before the next regular poll
 		}
 	}
-	s.options.OnHeard(set)
+	s.options.OnMemberMessage(set)
 	return s.apply(ctx, set)
 }
 
@@ -110,77 +112,79 @@ func (s *Session) pollBus(ctx context.Context, body []byte) (fleet.ManifestSet, 
 	defer cancel()
 	reply, err := s.bus.Request(ctx, s.options.Node.PollSubject(), body)
 	if err != nil {
-		return fleet.ManifestSet{}, fmt.Errorf("poll by nats: %w", err)
+		return fleet.ManifestSet{}, fmt.Errorf("poll over NATS: %w", err)
 	}
 	if kind := reply.Header.Get(fleet.BlobErrorHeader); kind != "" {
-		return fleet.ManifestSet{}, fmt.Errorf("%w: poll by nats: a member answered %.64q", fleet.ErrUnavailable, kind)
+		return fleet.ManifestSet{}, fmt.Errorf("%w: poll over NATS: member returned %.64q", fleet.ErrUnavailable, kind)
 	}
 	var set fleet.ManifestSet
 	if err := json.Unmarshal(reply.Data, &set); err != nil {
-		return fleet.ManifestSet{}, fmt.Errorf("poll by nats: malformed answer: %w", err)
+		return fleet.ManifestSet{}, fmt.Errorf("poll over NATS: malformed response: %w", err)
 	}
 	return set, nil
 }
 
-// apply hands a head set to the store and reports the outcome at once. It reports whether every head was answered.
+// apply passes a manifest set to the store and reports urgent results immediately. It returns whether every manifest
+// was acknowledged or rejected.
 func (s *Session) apply(ctx context.Context, set fleet.ManifestSet) bool {
-	if servers, changed := s.members.learn(ctx, set.Members); changed {
+	if servers, changed := s.members.update(ctx, set.Members); changed {
 		s.bus.SetServers(servers)
 	}
 	before := s.options.Store.Reports()
-	answered := s.options.Store.Apply(ctx, set, s.fetch)
-	if slices.ContainsFunc(s.options.Store.Reports(), func(r fleet.ManifestReport) bool { return !slices.Contains(before, r) && s.urgent(r) }) {
-		nudge(s.ackNow)
+	results := s.options.Store.Apply(ctx, set, s.fetch)
+	if slices.ContainsFunc(s.options.Store.Reports(), func(r fleet.ManifestReport) bool { return !slices.Contains(before, r) && s.isUrgent(r) }) {
+		trigger(s.ackNow)
 	}
-	return len(answered) >= len(set.Manifests)
+	return len(results) >= len(set.Manifests)
 }
 
-// urgent reports whether an answer to a head cannot wait for the next heartbeat. Where those are rarer than usual, members have no room for a report of
-// every node with each change of a tenant's rules or lists; only receipts wait for these, for a canary is asked.
-func (s *Session) urgent(r fleet.ManifestReport) bool {
-	return s.options.HeartbeatInterval <= usualHeartbeat || r.Reason != "" || r.Kind != fleet.ManifestRuleset && r.Kind != fleet.ManifestLists
+// isUrgent reports whether r must be sent before the next heartbeat. A longer than default heartbeat interval indicates
+// a fleet too large for every node to acknowledge each rule or list change immediately. Only receipts are delayed by
+// this, because canaries are queried directly.
+func (s *Session) isUrgent(r fleet.ManifestReport) bool {
+	return s.options.HeartbeatInterval <= defaultHeartbeatInterval || r.Reason != "" || r.Kind != fleet.ManifestRuleset && r.Kind != fleet.ManifestLists
 }
 
-// beat reports at the interval and when asked to. A report that cannot be sent is replaced by the next. While the bus is
-// away, reports go with polls by HTTPS, or this node would be called down between two of them; with the members away too,
-// polls back off.
-func (s *Session) beat(ctx context.Context) {
+// sendHeartbeats sends a report at every interval and on demand. Failed reports are not retried. While the bus is down,
+// reports are sent with HTTPS polls, so the node is not marked down. If the members are unreachable too, the polls back
+// off.
+func (s *Session) sendHeartbeats(ctx context.Context) {
 	ticker := time.NewTicker(s.options.HeartbeatInterval)
 	defer ticker.Stop()
-	var told []fleet.ManifestReport
+	var reported []fleet.ManifestReport
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-			told = nil
+			reported = nil
 		case <-s.beatNow:
-			told = nil
-		case <-s.ackNow: // all nodes do at one moment, so they say only which heads changed
+			reported = nil
+		case <-s.ackNow: // all nodes acknowledge at once, so send only the manifests that changed
 		}
-		if s.left.Load() {
+		if s.retired.Load() {
 			return
 		}
 		r := s.report()
-		r.Manifests, told = slices.DeleteFunc(slices.Clone(r.Manifests), func(h fleet.ManifestReport) bool { return slices.Contains(told, h) }), r.Manifests
+		r.Manifests, reported = slices.DeleteFunc(slices.Clone(r.Manifests), func(h fleet.ManifestReport) bool { return slices.Contains(reported, h) }), r.Manifests
 		body, err := json.Marshal(r)
 		if err == nil {
 			err = s.bus.Publish(s.options.Node.ReportSubject(), body)
 		}
 		if err != nil {
-			s.options.Telemetry.Logger.DebugContext(ctx, "report not sent", "err", err)
-			told = nil
-			if s.answered.Load() {
-				nudge(s.pollNow)
+			s.options.Telemetry.Logger.DebugContext(ctx, "failed to send report", "err", err)
+			reported = nil
+			if s.lastPollOK.Load() {
+				trigger(s.pollNow)
 			}
 			continue
 		}
-		s.tellUsage(ctx)
+		s.sendUsage(ctx)
 	}
 }
 
-// tellUsage publishes what was counted of a host. What is lost on the way is missing in counts, and in nothing else.
-func (s *Session) tellUsage(ctx context.Context) {
+// sendUsage publishes the usage of one host. A lost message only makes the usage counts too low.
+func (s *Session) sendUsage(ctx context.Context) {
 	u, ok := s.options.Usage()
 	if !ok {
 		return
@@ -191,7 +195,7 @@ func (s *Session) tellUsage(ctx context.Context) {
 		err = s.bus.Publish(s.options.Node.UsageSubject(), body)
 	}
 	if err != nil {
-		s.options.Telemetry.Logger.DebugContext(ctx, "usage not sent", "err", err)
+		s.options.Telemetry.Logger.DebugContext(ctx, "failed to send usage", "err", err)
 	}
 }
 
@@ -199,13 +203,13 @@ func (s *Session) report() fleet.Report {
 	return fleet.Report{
 		Node: s.options.Node, Boot: s.options.Boot, Instance: s.options.Instance, Sent: time.Now(), Software: observability.Version, Format: fleet.BundleFormat,
 		Serving: s.options.Serving(), Manifests: s.options.Store.Reports(), Counters: s.counters(),
-		Uncertified: s.options.Uncertified(), UnhealthyOrigins: s.options.OriginsOut(), Rejected: s.options.Refused(), Spooled: s.options.Spooled(),
-		Supervisor: s.options.Host(), Metrics: s.options.Vitals(), Uninspected: s.options.Uninspected(),
+		Uncertified: s.options.Uncertified(), UnhealthyOrigins: s.options.OriginsOut(), Rejected: s.options.Rejected(), Spooled: s.options.Spooled(),
+		Supervisor: s.options.SupervisorReport(), Metrics: s.options.HealthMetrics(), Uninspected: s.options.Uninspected(),
 	}
 }
 
-// counters are all counters or, when there are too many for one message, the next part of them: each is a total, so
-// that a later report brings the rest.
+// counters returns the tenant counters, or the next page if they do not fit in one message. Counters are cumulative, so
+// later reports deliver the rest.
 func (s *Session) counters() []fleet.TenantCounters {
 	all := s.options.Counters()
 	if len(all) <= fleet.MaxCounters {

@@ -18,17 +18,17 @@ import (
 )
 
 const (
-	// httpsTimeout bounds one poll of one member, blobTimeout the transfer of one blob from one member.
+	// httpsTimeout limits a poll of one member. blobTimeout limits a blob transfer from one member.
 	httpsTimeout = 10 * time.Second
 	blobTimeout  = 2 * time.Minute
-	// maxHeadSet bounds the answer to a poll, in bytes.
-	maxHeadSet = 1 << 20
+	// maxManifestSetBytes is the maximum size of a poll response.
+	maxManifestSetBytes = 1 << 20
 )
 
-// errNoMembers: there is no address to try.
-var errNoMembers = fleet.NewError(fleet.ErrUnavailable, "members", "no member's API address is known")
+// errNoMembers is returned when there is no address to try.
+var errNoMembers = fleet.NewError(fleet.ErrUnavailable, "members", "no member API address is known")
 
-// httpsClient talks to the members' API with the node's certificate.
+// httpsClient calls the members' API, authenticated with the node certificate.
 type httpsClient struct{ client *http.Client }
 
 func newHTTPSClient(o Options) *httpsClient {
@@ -38,7 +38,7 @@ func newHTTPSClient(o Options) *httpsClient {
 			TLSClientConfig:       mtls.ClientTLS(o.Source, o.APIRoots, "", nil),
 			TLSHandshakeTimeout:   requestTimeout,
 			ResponseHeaderTimeout: httpsTimeout,
-			// Short, so that a renewed certificate is soon the one in use.
+			// A short timeout makes a renewed certificate take effect quickly.
 			IdleConnTimeout: 30 * time.Second,
 			MaxIdleConns:    8,
 		},
@@ -48,9 +48,9 @@ func newHTTPSClient(o Options) *httpsClient {
 
 func (c *httpsClient) close() { c.client.CloseIdleConnections() }
 
-// poll asks the members in turn until one answers.
+// poll tries each member until a poll succeeds.
 func (c *httpsClient) poll(ctx context.Context, m *members, body []byte) (set fleet.ManifestSet, err error) {
-	err = m.ask(func(address string) (err error) {
+	err = m.tryEach(func(address string) (err error) {
 		set, err = c.pollOne(ctx, address, body)
 		return err
 	})
@@ -62,32 +62,32 @@ func (c *httpsClient) pollOne(ctx context.Context, address string, body []byte) 
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+address+"/v1/edge/poll", bytes.NewReader(body))
 	if err != nil {
-		return fleet.ManifestSet{}, fmt.Errorf("poll by https: %w", err)
+		return fleet.ManifestSet{}, fmt.Errorf("poll over HTTPS: %w", err)
 	}
 	req.Header.Set("Content-Type", "application/json")
 	res, err := c.client.Do(req)
 	if err != nil {
-		return fleet.ManifestSet{}, fmt.Errorf("poll by https: %w", err)
+		return fleet.ManifestSet{}, fmt.Errorf("poll over HTTPS: %w", err)
 	}
 	defer func() { _ = res.Body.Close() }()
-	b, err := io.ReadAll(io.LimitReader(res.Body, maxHeadSet+1))
+	b, err := io.ReadAll(io.LimitReader(res.Body, maxManifestSetBytes+1))
 	if err != nil {
-		return fleet.ManifestSet{}, fmt.Errorf("poll by https: %w", err)
+		return fleet.ManifestSet{}, fmt.Errorf("poll over HTTPS: %w", err)
 	}
-	if res.StatusCode != http.StatusOK || len(b) > maxHeadSet {
-		return fleet.ManifestSet{}, fmt.Errorf("%w: poll by https: %s answered %s with %d bytes", fleet.ErrUnavailable, address, res.Status, len(b))
+	if res.StatusCode != http.StatusOK || len(b) > maxManifestSetBytes {
+		return fleet.ManifestSet{}, fmt.Errorf("%w: poll over HTTPS: %s returned %s with %d bytes", fleet.ErrUnavailable, address, res.Status, len(b))
 	}
 	var set fleet.ManifestSet
 	if err := json.Unmarshal(b, &set); err != nil {
-		return fleet.ManifestSet{}, fmt.Errorf("poll by https: malformed answer of %s: %w", address, err)
+		return fleet.ManifestSet{}, fmt.Errorf("poll over HTTPS: malformed response from %s: %w", address, err)
 	}
 	return set, nil
 }
 
-// blob completes t; a member that breaks off is followed by the next where it stopped.
+// blob completes t. An interrupted transfer is resumed at the next member.
 func (c *httpsClient) blob(ctx context.Context, m *members, t *transfer) error {
-	if err := m.ask(func(address string) error { return c.blobOne(ctx, address, t) }); err != nil {
-		return fmt.Errorf("blob %s by https: %w", t.digest.Short(), err)
+	if err := m.tryEach(func(address string) error { return c.blobOne(ctx, address, t) }); err != nil {
+		return fmt.Errorf("fetch blob %s over HTTPS: %w", t.digest.Short(), err)
 	}
 	return nil
 }
@@ -133,13 +133,13 @@ func (c *httpsClient) blobOne(ctx context.Context, address string, t *transfer) 
 	return t.verify()
 }
 
-// blobSize is the size of the whole blob by the response's headers. A member that ignored the range starts anew.
+// blobSize returns the total blob size from the response headers. It resets t if the member ignored the Range header.
 func blobSize(res *http.Response, t *transfer) (int64, error) {
 	switch res.StatusCode {
 	case http.StatusOK:
 		t.reset()
 		if res.ContentLength < 0 {
-			return 0, fleet.NewError(fleet.ErrCorrupt, "blob", "the answer has no length")
+			return 0, fleet.NewError(fleet.ErrCorrupt, "blob", "the response has no length")
 		}
 		return res.ContentLength, nil
 	case http.StatusPartialContent:
@@ -147,9 +147,9 @@ func blobSize(res *http.Response, t *transfer) (int64, error) {
 		span, total, ok := strings.Cut(res.Header.Get("Content-Range"), "/")
 		size, err := strconv.ParseInt(total, 10, 64)
 		if !ok || err != nil || !strings.HasPrefix(span, fmt.Sprintf("bytes %d-", len(t.data))) {
-			return 0, fleet.NewError(fleet.ErrCorrupt, "blob", "the answer is another range than asked for")
+			return 0, fleet.NewError(fleet.ErrCorrupt, "blob", "the response has a different range than requested")
 		}
 		return size, nil
 	}
-	return 0, fmt.Errorf("%w: answered %s", fleet.ErrUnavailable, res.Status)
+	return 0, fmt.Errorf("%w: unexpected status %s", fleet.ErrUnavailable, res.Status)
 }

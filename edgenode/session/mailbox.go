@@ -8,29 +8,29 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// mailbox has, of each subject, the last head set that came unasked. Each set says all that its subject has to say, so one
-// that is replaced before it was taken needs no work: a node that is slower than its leader skips heads, not certificates.
+// mailbox stores the latest pushed manifest set for each subject. Each set is complete for its subject, so a slow node
+// can skip superseded sets without missing any content.
 type mailbox struct {
-	// came has a value when there is something to take.
-	came chan struct{}
+	// ready is signaled when there is a set to take.
+	ready chan struct{}
 
 	mu   sync.Mutex
 	sets map[string]fleet.ManifestSet
 }
 
 func newMailbox() *mailbox {
-	return &mailbox{came: make(chan struct{}, 1), sets: map[string]fleet.ManifestSet{}}
+	return &mailbox{ready: make(chan struct{}, 1), sets: map[string]fleet.ManifestSet{}}
 }
 
-// put never blocks.
+// put replaces the set for subject. It never blocks.
 func (m *mailbox) put(subject string, set fleet.ManifestSet) {
 	m.mu.Lock()
 	m.sets[subject] = set
 	m.mu.Unlock()
-	nudge(m.came)
+	trigger(m.ready)
 }
 
-// take empties the mailbox, the node's own heads first: where it has any, they are newer than the group's.
+// take empties the mailbox. It returns the node's manifests first, because they are newer than the group's.
 func (m *mailbox) take() []fleet.ManifestSet {
 	m.mu.Lock()
 	defer m.mu.Unlock()

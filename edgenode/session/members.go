@@ -14,29 +14,29 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// members are the addresses of the control plane.
+// members tracks the addresses of the control plane members.
 type members struct {
-	dir   string
-	fixed []string
-	log   *slog.Logger
+	dir        string
+	configured []string
+	log        *slog.Logger
 
 	mu   sync.Mutex
 	list []fleet.Endpoints
-	// last is the API address that answered last. It is asked first until stay, because its connection is open.
-	last string
-	stay time.Time
+	// last is the API address that responded last. It is preferred until stickyUntil, because its connection is open.
+	last        string
+	stickyUntil time.Time
 }
 
 func openMembers(o Options) *members {
-	m := &members{dir: o.Dir, fixed: o.ControlPlane, log: o.Telemetry.Logger, list: identity.LearnedMembers(o.Dir)}
+	m := &members{dir: o.Dir, configured: o.ControlPlane, log: o.Telemetry.Logger, list: identity.LearnedMembers(o.Dir)}
 	if len(m.list) == 0 {
 		m.list = identity.UsableMembers(o.Members)
 	}
 	return m
 }
 
-// learn takes the members of a head set, keeps them for the next start, and returns the NATS addresses if they changed.
-func (m *members) learn(ctx context.Context, list []fleet.Endpoints) (servers []string, changed bool) {
+// update stores the member list from a manifest set and persists it. It returns the NATS addresses if the list changed.
+func (m *members) update(ctx context.Context, list []fleet.Endpoints) (servers []string, changed bool) {
 	list = identity.UsableMembers(list)
 	m.mu.Lock()
 	same := slices.Equal(list, m.list)
@@ -48,12 +48,12 @@ func (m *members) learn(ctx context.Context, list []fleet.Endpoints) (servers []
 		return nil, false
 	}
 	if err := identity.SaveMembers(m.dir, list); err != nil {
-		m.log.WarnContext(ctx, "member addresses not stored", "err", err)
+		m.log.WarnContext(ctx, "failed to store member addresses", "err", err)
 	}
 	return m.nats(), true
 }
 
-// nats are the NATS addresses.
+// nats returns the NATS addresses.
 func (m *members) nats() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -66,40 +66,41 @@ func (m *members) nats() []string {
 	return out
 }
 
-// loyalty is for about how long a node keeps to a member that answers: for a poll, its blobs and the acknowledgement. The next heartbeat goes
-// to another, for a member that is cut off answers too, and tells no leader.
-const loyalty = 3 * time.Second
+// stickiness is roughly how long a node prefers a responsive member, enough for a poll, its blobs and the
+// acknowledgment. The next heartbeat goes to another member, because a partitioned member also responds but cannot
+// forward reports to the leader.
+const stickiness = 3 * time.Second
 
-// ask calls try with one API address after the other until it succeeds.
-func (m *members) ask(try func(address string) error) error {
-	var failed error
+// tryEach calls try with each API address until a call succeeds.
+func (m *members) tryEach(try func(address string) error) error {
+	var errs error
 	for _, address := range m.api() {
 		err := try(address)
 		if err == nil {
-			m.answered(address)
+			m.markResponsive(address)
 			return nil
 		}
-		failed = errors.Join(failed, err)
+		errs = errors.Join(errs, err)
 	}
-	return cmp.Or(failed, error(errNoMembers))
+	return cmp.Or(errs, error(errNoMembers))
 }
 
-func (m *members) answered(address string) {
+func (m *members) markResponsive(address string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if now := time.Now(); address != m.last || now.After(m.stay) {
-		m.last, m.stay = address, now.Add(jitter(loyalty))
+	if now := time.Now(); address != m.last || now.After(m.stickyUntil) {
+		m.last, m.stickyUntil = address, now.Add(jitter(stickiness))
 	}
 }
 
-// api are the API addresses in the order in which they are asked; the configured ones come last.
+// api returns the API addresses in the order to try them, with the configured addresses last.
 func (m *members) api() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	first := slices.IndexFunc(m.list, func(e fleet.Endpoints) bool { return e.API == m.last })
 	if first < 0 {
-		first = rand.IntN(max(1, len(m.list))) // or all nodes would ask the same
-	} else if time.Now().After(m.stay) {
+		first = rand.IntN(max(1, len(m.list))) // spread the nodes across members
+	} else if time.Now().After(m.stickyUntil) {
 		first++
 	}
 	var out []string
@@ -108,7 +109,7 @@ func (m *members) api() []string {
 			out = append(out, a)
 		}
 	}
-	for _, a := range m.fixed {
+	for _, a := range m.configured {
 		if !slices.Contains(out, a) {
 			out = append(out, a)
 		}

@@ -15,31 +15,32 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// Bus is the message bus as a session uses it. Its methods may be called at any time, and fail at once while it is not
-// connected.
+// Bus is the message bus that a session uses. Its methods may be called at any time and fail immediately while it is
+// disconnected.
 type Bus interface {
-	// Run keeps connected until ctx ends and then returns nil.
+	// Run maintains the connection until ctx is done and then returns nil.
 	Run(ctx context.Context, h Handlers) error
-	// SetServers replaces the addresses (host:port) to connect to, from the next connect on.
+	// SetServers sets the host:port addresses for subsequent connections.
 	SetServers(addresses []string)
-	// Request asks whoever answers on subject.
+	// Request sends a request on subject and waits for the reply.
 	Request(ctx context.Context, subject string, body []byte) (Reply, error)
-	// Publish sends and forgets.
+	// Publish sends a message without waiting for an acknowledgment.
 	Publish(subject string, body []byte) error
-	// PublishEvent stores a message in the stream of events; nil means that it is acknowledged. A repeated id is stored once.
+	// PublishEvent stores a message in the event stream and waits for the acknowledgment. Messages are deduplicated by
+	// id.
 	PublishEvent(ctx context.Context, subject, id string, payload []byte) error
 }
 
-// Handlers are called by a running bus. They must not block.
+// Handlers are the callbacks of a running bus. They must not block.
 type Handlers struct {
-	// Subjects are to be subscribed; Message gets what arrives on them.
+	// Subjects are the subjects to subscribe to. Message receives their messages.
 	Subjects []string
 	Message  func(subject string, body []byte)
-	// Connected tells of each connect (true) and loss (false).
+	// Connected is called with true on connect and false on disconnect.
 	Connected func(up bool)
 }
 
-// Reply answers a Request.
+// Reply is the response to a request.
 type Reply struct {
 	Header nats.Header
 	Data   []byte
@@ -47,7 +48,7 @@ type Reply struct {
 
 var errNotConnected = fleet.NewError(fleet.ErrUnavailable, "nats", "not connected to a member")
 
-// natsBus is the Bus over NATS with mutual TLS.
+// natsBus implements Bus over NATS with mutual TLS.
 type natsBus struct {
 	options Options
 
@@ -55,7 +56,7 @@ type natsBus struct {
 	servers []string
 	conn    *nats.Conn
 	js      jetstream.JetStream
-	// known is closed when servers are known for the first time.
+	// known is closed when servers is first set.
 	known chan struct{}
 }
 
@@ -78,11 +79,12 @@ func (b *natsBus) SetServers(addresses []string) {
 	conn := b.conn
 	b.mu.Unlock()
 	if conn != nil {
-		_ = conn.SetServerPool(urls) // fails for a closed connection only: the next one takes b.servers
+		_ = conn.SetServerPool(urls) // fails only for a closed connection, and the next connection uses b.servers
 	}
 }
 
-// Run implements Bus. The client reconnects by itself; a connection that it gave up on is replaced.
+// Run implements Bus. The NATS client reconnects automatically, and Run replaces a connection that the client has
+// closed.
 func (b *natsBus) Run(ctx context.Context, h Handlers) error {
 	select {
 	case <-ctx.Done():
@@ -90,11 +92,11 @@ func (b *natsBus) Run(ctx context.Context, h Handlers) error {
 	case <-b.known:
 	}
 	for {
-		err := b.session(ctx, h)
+		err := b.runConnection(ctx, h)
 		if ctx.Err() != nil {
 			return nil
 		}
-		b.options.Telemetry.Logger.WarnContext(ctx, "nats connection ended", "err", err)
+		b.options.Telemetry.Logger.WarnContext(ctx, "NATS connection closed", "err", err)
 		select {
 		case <-ctx.Done():
 			return nil
@@ -103,10 +105,10 @@ func (b *natsBus) Run(ctx context.Context, h Handlers) error {
 	}
 }
 
-// session holds one connection until it is closed for good.
-func (b *natsBus) session(ctx context.Context, h Handlers) error {
+// runConnection maintains one connection until it is closed permanently.
+func (b *natsBus) runConnection(ctx context.Context, h Handlers) error {
 	closed := make(chan struct{})
-	// A connect is told when the connection can be used, or the first poll would turn to HTTPS.
+	// Report a connect only once the connection is usable, or the first poll would fall back to HTTPS.
 	usable, connected := make(chan struct{}), h.Connected
 	ready := sync.OnceFunc(func() { close(usable) })
 	defer ready()
@@ -129,8 +131,8 @@ func (b *natsBus) session(ctx context.Context, h Handlers) error {
 			return fmt.Errorf("subscribe %s: %w", subject, err)
 		}
 	}
-	b.hold(conn, js)
-	defer b.hold(nil, nil)
+	b.setConn(conn, js)
+	defer b.setConn(nil, nil)
 	ready()
 	select {
 	case <-ctx.Done():
@@ -159,11 +161,11 @@ func (b *natsBus) connect(ctx context.Context, h Handlers, closed chan<- struct{
 	for _, set := range []nats.Option{
 		nats.Name(string(o.Node)), nats.Secure(config), nats.CustomInboxPrefix(o.Node.InboxPrefix()),
 		nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1),
-		// A member whose state lags refuses a node that it will know in a moment.
+		// A lagging member may briefly reject a node that it does not know yet.
 		nats.IgnoreAuthErrorAbort(),
-		// Members' addresses come from head sets, which name them as this node reaches them.
+		// Manifest sets provide the member addresses that are reachable from this node.
 		nats.IgnoreDiscoveredServers(),
-		// Nothing is buffered: a late report is worse than none, and the spool sends events again.
+		// Disable buffering: a stale report is worse than none, and the spool resends events.
 		nats.ReconnectBufSize(-1),
 		nats.Timeout(requestTimeout), nats.PingInterval(max(5*time.Second, o.HeartbeatInterval)), nats.MaxPingsOutstanding(2),
 		nats.CustomReconnectDelay(reconnectDelay),
@@ -172,11 +174,11 @@ func (b *natsBus) connect(ctx context.Context, h Handlers, closed chan<- struct{
 		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) {
 			h.Connected(false)
 			if ctx.Err() == nil {
-				o.Telemetry.Logger.WarnContext(ctx, "nats connection lost", "err", err)
+				o.Telemetry.Logger.WarnContext(ctx, "NATS connection lost", "err", err)
 			}
 		}),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
-			o.Telemetry.Logger.WarnContext(ctx, "nats reports a problem", "err", err)
+			o.Telemetry.Logger.WarnContext(ctx, "NATS error", "err", err)
 		}),
 		nats.ClosedHandler(func(*nats.Conn) { close(closed) }),
 	} {
@@ -191,19 +193,19 @@ func (b *natsBus) connect(ctx context.Context, h Handlers, closed chan<- struct{
 	return conn, nil
 }
 
-// reconnectDelay is the wait after all servers were tried.
+// reconnectDelay returns the jittered backoff after all servers have been tried.
 func reconnectDelay(attempts int) time.Duration {
 	wait := minReconnectWait << min(attempts, 5)
 	return rand.N(min(wait, maxReconnectWait)) + minReconnectWait/2
 }
 
-func (b *natsBus) hold(conn *nats.Conn, js jetstream.JetStream) {
+func (b *natsBus) setConn(conn *nats.Conn, js jetstream.JetStream) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.conn, b.js = conn, js
 }
 
-// live returns the connection if it is up, so that callers turn to HTTPS at once and not after a timeout.
+// live returns the connection, or an error if it is down, so callers fall back to HTTPS without waiting for a timeout.
 func (b *natsBus) live() (*nats.Conn, jetstream.JetStream, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

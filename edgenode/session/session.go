@@ -1,9 +1,9 @@
-// Package session is a node's conversation with the control plane: it receives heads, fetches what they name, reports,
-// and hands events over.
+// Package session implements a node's connection to the control plane. It receives manifests, fetches their blobs,
+// sends reports and publishes events.
 //
-// NATS is the first way and HTTPS to any member the second, for heads and blobs alike; events wait for NATS. It decides
-// nothing about what is served (package config does) and keeps no events (package spool does). Nothing here affects
-// serving: with every member away it tries again for ever, and the node goes on with what it has.
+// Manifests and blobs use NATS, with HTTPS to any member as the fallback. Events use only NATS. Package state decides
+// what is served, and package spool buffers events. The session never affects serving: if all members are unreachable,
+// it retries indefinitely while the node serves its last-known-good state.
 package session
 
 import (
@@ -25,61 +25,63 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// Store is the part of state.Store that a session needs.
+// Store is the subset of state.Store that a session uses.
 type Store interface {
-	// Apply moves to the heads of set and answers each; heads left out of the answer are to be offered again.
+	// Apply applies the manifests in set and returns a report for each. Manifests without a report must be offered
+	// again.
 	Apply(ctx context.Context, set fleet.ManifestSet, fetch state.Fetch) []fleet.ManifestReport
-	// Reports are the ACKs and NACKs for the heartbeat.
+	// Reports returns the ACKs and NACKs for the heartbeat.
 	Reports() []fleet.ManifestReport
 }
 
-// Options configure a Session. All fields are required but those that say otherwise.
+// Options configure a Session. Fields are required unless documented as optional.
 type Options struct {
 	Node    fleet.NodeID
 	Group   fleet.GroupName
 	Cluster fleet.ClusterID
-	// Boot names this life of the worker, Instance that of its supervisor; the latter is optional.
+	// Boot identifies this run of the worker. Instance identifies this run of the supervisor and is optional.
 	Boot, Instance string
-	// Dir keeps the members' addresses as last learned.
+	// Dir is where learned member addresses are stored.
 	Dir string
-	// Members are the addresses known from enrolment, ControlPlane further API addresses; both may be empty.
+	// Members are the addresses from enrollment, and ControlPlane are additional API addresses. Both are optional.
 	Members      []fleet.Endpoints
 	ControlPlane []string
-	// Source is the node's identity; MemberRoots verify NATS servers, APIRoots API servers.
+	// Source is the node's identity. MemberRoots verifies NATS servers, and APIRoots verifies API servers.
 	Source                *mtls.Source
 	MemberRoots, APIRoots *x509.CertPool
 	Store                 Store
-	// Counters and Serving are read for each report; optional.
+	// Counters and Serving are called for each report. They are optional.
 	Counters func() []fleet.TenantCounters
 	Serving  func() bool
-	// Usage is what was counted of one host, if there is something to tell: one host with each report, so that it stays little
-	// whatever the node serves. Optional.
+	// Usage returns the usage of one host, if any. Sending one host per report bounds the traffic regardless of the
+	// number of hosts. It is optional.
 	Usage func() (fleet.HostUsage, bool)
-	// Uncertified takes the hosts that clients came for and that have no certificate, for each report; optional.
+	// Uncertified returns the hosts that clients requested but that have no certificate. It is optional.
 	Uncertified func() []fleet.HostName
-	// OriginsOut are the origins that are out, for each report; optional.
+	// OriginsOut returns the origins that are currently out of rotation. It is optional.
 	OriginsOut func() []fleet.UnhealthyOrigin
-	// Uninspected returns the totals of requests that got no inspection slot, for each report; optional.
+	// Uninspected returns the totals of requests that got no inspection slot. It is optional.
 	Uninspected func() []fleet.HostUninspected
-	// Spooled are the counts of hits whose events are on their way, for each report; optional.
+	// Spooled returns the totals of hits whose events are not yet stored. It is optional.
 	Spooled func() []fleet.SpoolTotal
-	// Refused are the bundles that the node does not run, for each report; optional.
-	Refused func() []fleet.BundleRejection
-	// Busiest are the keys that rate limits counted most since the last call, and Weigh takes what other nodes count of them; both
-	// optional.
+	// Rejected returns the bundles that the node rejected. It is optional.
+	Rejected func() []fleet.BundleRejection
+	// Busiest returns the busiest rate limit keys since its last call, and Weigh receives the other nodes' counts for
+	// them. Both are optional.
 	Busiest func() []fleet.RateCount
 	Weigh   func(own, others []fleet.RateCount)
-	// Host is what the supervisor says of the host's programs, and Vitals how the worker does, for each report; both optional.
-	Host   func() *fleet.SupervisorReport
-	Vitals func() *fleet.HealthMetrics
-	// OnHeard gets what a member said, whenever one answers a poll or has an assignment for the host; it must not block. Optional.
-	OnHeard func(fleet.ManifestSet)
-	// OnAck receives acknowledgements of events; optional.
+	// SupervisorReport returns the supervisor's status, and HealthMetrics returns the worker's. Both are optional.
+	SupervisorReport func() *fleet.SupervisorReport
+	HealthMetrics    func() *fleet.HealthMetrics
+	// OnMemberMessage is called with every poll response and pushed assignment. It is optional and must not block.
+	OnMemberMessage func(fleet.ManifestSet)
+	// OnAck receives event acknowledgments. It is optional.
 	OnAck func(fleet.EventAck)
-	// PollInterval is the mean time between polls, 30 s if 0; HeartbeatInterval between reports, 5 s if 0.
+	// PollInterval is the mean time between polls (default 30s). HeartbeatInterval is the time between reports (default
+	// 5s).
 	PollInterval, HeartbeatInterval time.Duration
 	Telemetry                       *observability.Telemetry
-	// Bus replaces NATS; for tests that run without a network.
+	// Bus replaces NATS in tests.
 	Bus Bus
 }
 
@@ -88,7 +90,7 @@ func (o Options) withDefaults() Options {
 		o.PollInterval = 30 * time.Second
 	}
 	if o.HeartbeatInterval == 0 {
-		o.HeartbeatInterval = usualHeartbeat
+		o.HeartbeatInterval = defaultHeartbeatInterval
 	}
 	if o.Spooled == nil {
 		o.Spooled = func() []fleet.SpoolTotal { return nil }
@@ -108,20 +110,20 @@ func (o Options) withDefaults() Options {
 	if o.OriginsOut == nil {
 		o.OriginsOut = func() []fleet.UnhealthyOrigin { return nil }
 	}
-	if o.Refused == nil {
-		o.Refused = func() []fleet.BundleRejection { return nil }
+	if o.Rejected == nil {
+		o.Rejected = func() []fleet.BundleRejection { return nil }
 	}
 	if o.Uncertified == nil {
 		o.Uncertified = func() []fleet.HostName { return nil }
 	}
-	if o.Host == nil {
-		o.Host = func() *fleet.SupervisorReport { return nil }
+	if o.SupervisorReport == nil {
+		o.SupervisorReport = func() *fleet.SupervisorReport { return nil }
 	}
-	if o.Vitals == nil {
-		o.Vitals = func() *fleet.HealthMetrics { return nil }
+	if o.HealthMetrics == nil {
+		o.HealthMetrics = func() *fleet.HealthMetrics { return nil }
 	}
-	if o.OnHeard == nil {
-		o.OnHeard = func(fleet.ManifestSet) {}
+	if o.OnMemberMessage == nil {
+		o.OnMemberMessage = func(fleet.ManifestSet) {}
 	}
 	if o.OnAck == nil {
 		o.OnAck = func(fleet.EventAck) {}
@@ -132,41 +134,42 @@ func (o Options) withDefaults() Options {
 func (o Options) validate() error {
 	switch {
 	case o.Store == nil || o.Telemetry == nil:
-		return fleet.Invalid("options", "the session needs a store and telemetry")
+		return fleet.Invalid("options", "the session requires a store and telemetry")
 	case o.Bus == nil && (o.Source == nil || o.MemberRoots == nil || o.APIRoots == nil):
-		return fleet.Invalid("options", "the session needs the node's identity and the roots of members and API")
+		return fleet.Invalid("options", "the session requires the node's identity and the member and API roots")
 	case o.Dir == "" || o.Boot == "":
-		return fleet.Invalid("options", "the session needs a directory and the boot's name")
+		return fleet.Invalid("options", "the session requires a directory and a boot ID")
 	case o.PollInterval < 0 || o.HeartbeatInterval < 0:
-		return fleet.Invalid("interval", "intervals are positive")
+		return fleet.Invalid("interval", "intervals must not be negative")
 	}
 	return errors.Join(fleet.ValidateID("node", o.Node), fleet.ValidateID("group", o.Group), fleet.ValidateID("cluster", o.Cluster))
 }
 
-// Session talks to the control plane. Publish may be called while Run runs.
+// Session is a connection to the control plane. Publish may be called concurrently with Run.
 type Session struct {
 	options Options
 	bus     Bus
 	https   *httpsClient
 	members *members
 
-	// mail has the heads that members sent unasked; pollNow and beatNow ask for a poll or report at once, ackNow for one of heads that changed.
+	// mail receives pushed manifests. pollNow, beatNow and ackNow trigger an immediate poll, full report and report of
+	// changed manifests.
 	mail                     *mailbox
 	pollNow, beatNow, ackNow chan struct{}
 	connected                atomic.Bool
-	// left says that another worker speaks for the node.
-	left atomic.Bool
-	// answered says that the last poll was.
-	answered atomic.Bool
-	// late counts the polls in a row that the bus did not answer in time; it belongs to follow.
-	late int
-	// counterOffset is where the next report's counters begin when there are too many for one; the heartbeat and the poll share it.
+	// retired is set when another worker reports for the node.
+	retired atomic.Bool
+	// lastPollOK reports whether the last poll succeeded.
+	lastPollOK atomic.Bool
+	// busTimeouts counts consecutive polls that timed out on the bus. Only syncManifests uses it.
+	busTimeouts int
+	// counterOffset is the start of the next page of counters. Heartbeats and polls share it.
 	counterOffset atomic.Int64
 
 	polls, blobs metric.Int64Counter
 }
 
-// New prepares a session; Run starts it.
+// New returns a session. Run starts it.
 func New(o Options) (*Session, error) {
 	o = o.withDefaults()
 	if err := o.validate(); err != nil {
@@ -193,13 +196,13 @@ func New(o Options) (*Session, error) {
 	return s, nil
 }
 
-// Run talks until ctx ends. It returns an error only for what no retry mends.
+// Run runs the session until ctx is done. It returns an error only if retrying cannot help.
 func (s *Session) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return s.bus.Run(ctx, s.handlers(ctx)) })
-	g.Go(func() error { s.follow(ctx); return nil })
-	g.Go(func() error { s.beat(ctx); return nil })
-	g.Go(func() error { s.compare(ctx); return nil })
+	g.Go(func() error { s.syncManifests(ctx); return nil })
+	g.Go(func() error { s.sendHeartbeats(ctx); return nil })
+	g.Go(func() error { s.exchangeCounts(ctx); return nil })
 	err := g.Wait()
 	s.https.close()
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
@@ -208,7 +211,7 @@ func (s *Session) Run(ctx context.Context) error {
 	return err
 }
 
-// Publish hands one event to the control plane; nil means that JetStream acknowledged it.
+// Publish sends an event to the control plane and returns nil once JetStream has acknowledged it.
 func (s *Session) Publish(ctx context.Context, id fleet.EventID, payload []byte) error {
 	if err := s.bus.PublishEvent(ctx, s.options.Node.EventSubject(), string(id), payload); err != nil {
 		return fmt.Errorf("publish event: %w", err)
@@ -216,11 +219,11 @@ func (s *Session) Publish(ctx context.Context, id fleet.EventID, payload []byte)
 	return nil
 }
 
-// Beat reports at once, for example because serving has begun.
-func (s *Session) Beat() { nudge(s.beatNow) }
+// TriggerHeartbeat sends a report immediately, for example when the worker starts serving.
+func (s *Session) TriggerHeartbeat() { trigger(s.beatNow) }
 
-// Leave ends what the session says for the node, because another worker does from now on. Events are still handed over.
-func (s *Session) Leave() { s.left.Store(true) }
+// Retire stops reporting for the node, because another worker has taken over. Events are still published.
+func (s *Session) Retire() { s.retired.Store(true) }
 
 func (s *Session) handlers(ctx context.Context) Handlers {
 	return Handlers{
@@ -229,20 +232,20 @@ func (s *Session) handlers(ctx context.Context) Handlers {
 		Connected: func(up bool) {
 			s.connected.Store(up)
 			if up {
-				nudge(s.pollNow)
-				nudge(s.beatNow)
+				trigger(s.pollNow)
+				trigger(s.beatNow)
 			}
 		},
 	}
 }
 
-// receive takes a message of the bus; it must not block.
+// receive handles a message from the bus. It must not block.
 func (s *Session) receive(ctx context.Context, subject string, body []byte) {
 	log := s.options.Telemetry.Logger
 	if subject == s.options.Node.AckSubject() {
 		var ack fleet.EventAck
 		if err := json.Unmarshal(body, &ack); err != nil {
-			log.WarnContext(ctx, "acknowledgement is malformed", "err", err)
+			log.WarnContext(ctx, "malformed event acknowledgment", "err", err)
 			return
 		}
 		s.options.OnAck(ack)
@@ -250,28 +253,28 @@ func (s *Session) receive(ctx context.Context, subject string, body []byte) {
 	}
 	var set fleet.ManifestSet
 	if err := json.Unmarshal(body, &set); err != nil {
-		log.WarnContext(ctx, "head message is malformed", "subject", subject, "err", err)
+		log.WarnContext(ctx, "malformed manifest message", "subject", subject, "err", err)
 		return
 	}
 	if set.Assignment != nil {
-		s.options.OnHeard(set)
+		s.options.OnMemberMessage(set)
 	}
 	if len(set.Manifests)+len(set.Members) == 0 {
-		s.Beat() // the canary, or the host, is asked how it does
+		s.TriggerHeartbeat() // an empty set requests the status of a canary or an updating node
 		return
 	}
 	s.mail.put(subject, set)
 }
 
-func nudge(c chan<- struct{}) {
+func trigger(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
 	}
 }
 
-// count adds one to a counter by transport and result.
-func count(ctx context.Context, c metric.Int64Counter, transport string, err error) {
+// countResult increments c with transport and result attributes.
+func countResult(ctx context.Context, c metric.Int64Counter, transport string, err error) {
 	result := "ok"
 	if err != nil {
 		result = "failed"

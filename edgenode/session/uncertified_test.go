@@ -31,7 +31,7 @@ func TestAHostWithoutACertificateIsToldOfOnceAndAtOnce(t *testing.T) {
 		waiting = []fleet.HostName{"new.example.com"}
 		mu.Unlock()
 		_, before := b.seen()
-		s.Beat()
+		s.TriggerHeartbeat()
 		synctest.Wait()
 		_, beats := b.seen()
 		if len(beats) != len(before)+1 || !slices.Equal(beats[len(before)].Uncertified, []fleet.HostName{"new.example.com"}) {

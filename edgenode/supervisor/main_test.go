@@ -151,7 +151,7 @@ func tinyProbe(l net.Listener, cfg string) {
 			rw.WriteHeader(http.StatusForbidden)
 			return
 		}
-		_, _ = io.WriteString(rw, handoff.ProbeAnswer)
+		_, _ = io.WriteString(rw, handoff.ProbeResponse)
 		_ = os.WriteFile(filepath.Join(filepath.Dir(cfg), "probed"+os.Getenv(releaseVariable)), nil, 0o600)
 	}))
 	_ = s.Listener.Close()
@@ -164,7 +164,7 @@ func tinySession(ctx context.Context, w *handoff.Worker, dir string) {
 	for ctx.Err() == nil {
 		var set fleet.ManifestSet
 		if b, err := os.ReadFile(filepath.Join(dir, "heard")); err == nil && json.Unmarshal(b, &set) == nil {
-			_ = w.Tell(handoff.Word{Heard: &set})
+			_ = w.Send(handoff.Message{Relayed: &set})
 		}
 		<-time.After(100 * time.Millisecond)
 	}
@@ -176,17 +176,17 @@ func obey(ctx context.Context, w *handoff.Worker, dir string) {
 		select {
 		case <-ctx.Done():
 			return
-		case o, ok := <-w.Orders():
-			if !ok || o.Do == handoff.DoRetire {
+		case o, ok := <-w.Commands():
+			if !ok || o.Action == handoff.ActionRetire {
 				return
 			}
-			if o.Host != nil {
-				b, _ := json.Marshal(o.Host)
+			if o.Report != nil {
+				b, _ := json.Marshal(o.Report)
 				_ = os.WriteFile(filepath.Join(dir, "report.new"), b, 0o600)
 				_ = os.Rename(filepath.Join(dir, "report.new"), filepath.Join(dir, "report"))
 			}
-			if o.Do == handoff.DoHold {
-				_ = w.Tell(handoff.Word{Held: true}) // the supervisor says if it does not hear it
+			if o.Action == handoff.ActionPause {
+				_ = w.Send(handoff.Message{Paused: true}) // the supervisor says if it does not hear it
 			}
 		}
 	}

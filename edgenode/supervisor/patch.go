@@ -27,12 +27,12 @@ func Patch(ctx context.Context, o Options, plan string) error {
 	if err := os.MkdirAll(s.Patch.Dir, 0o755); err != nil {
 		return fleet.Invalid("patch.dir", "cannot create the directory: %v", err)
 	}
-	h := patch.Host{
+	h := patch.Patcher{
 		Dir: s.Patch.Dir, System: systemOf(s), Stop: s.Patch.Stop, Start: s.Patch.Start, Reboot: s.Patch.Reboot, Log: o.Telemetry.Logger,
-		Serves: func(ctx context.Context) error {
+		CheckServing: func(ctx context.Context) error {
 			ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 			defer cancel()
-			return errors.Join(handoff.Greet(ctx, s.HTTPListen), handoff.Greet(ctx, s.HTTPSListen))
+			return errors.Join(handoff.Ping(ctx, s.HTTPListen), handoff.Ping(ctx, s.HTTPSListen))
 		},
 	}
 	if plan == "" {
@@ -50,7 +50,7 @@ func Patch(ctx context.Context, o Options, plan string) error {
 }
 
 // applyRequestedPlan applies the plan assigned to the supervisor, unless it was already applied.
-func applyRequestedPlan(ctx context.Context, o Options, h patch.Host) error {
+func applyRequestedPlan(ctx context.Context, o Options, h patch.Patcher) error {
 	r, err := patch.ReadRequest(o.Config.PatchRequestFile())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -58,7 +58,7 @@ func applyRequestedPlan(ctx context.Context, o Options, h patch.Host) error {
 	if err != nil {
 		return err
 	}
-	return h.Follow(ctx, r, func(ctx context.Context) (fleet.PatchPlan, error) {
+	return h.ApplyRequest(ctx, r, func(ctx context.Context) (fleet.PatchPlan, error) {
 		for {
 			p, digest, err := fetchSignedPlan(ctx, o, r.Plan)
 			if err == nil && digest != r.Digest {
@@ -74,7 +74,7 @@ func applyRequestedPlan(ctx context.Context, o Options, h patch.Host) error {
 
 // systemOf returns the operating system that the configuration describes.
 func systemOf(s config.Config) patch.System {
-	return patch.System{Root: s.Patch.Root, Seen: s.SystemFile(), Plans: s.Patch.Dir}
+	return patch.System{Root: s.Patch.Root, CacheFile: s.SystemFile(), PlansDir: s.Patch.Dir}
 }
 
 // fetchSignedPlan fetches a plan from any member and verifies it. The trusted TUF metadata is stored in a root-owned

@@ -47,8 +47,8 @@ func TestAHostTakesOnlyPatchPlansThatPeopleSigned(t *testing.T) {
 // What becomes of the host on its way, and with a reboot, is tested by whole fleets: see deploy/e2e.
 func TestAHostHasRootApplyThePatchPlanThatItIsAssigned(t *testing.T) {
 	system := patchtest.New(t)
-	system.Offer("stable", "liba", "1.0", "", "")
-	system.Installs("liba")
+	system.AddPackage("stable", "liba", "1.0", "", "")
+	system.Install("liba")
 	for _, variable := range system.Env() {
 		name, value, _ := strings.Cut(variable, "=")
 		t.Setenv(name, value)

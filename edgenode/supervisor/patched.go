@@ -42,7 +42,7 @@ func (u *updater) requestPatch(ctx context.Context, a fleet.Assignment) {
 		return j.WithState(fleet.SupervisorSwitching, "", time.Now())
 	})
 	if err == nil { // the journal must record the patch so that it is resumed after a reboot
-		err = patch.Request{Plan: a.Release, Digest: a.Digest, Order: a.Version, Expires: a.Expires}.Write(u.patchRequestFile)
+		err = patch.Request{Plan: a.Release, Digest: a.Digest, AssignmentVersion: a.Version, Expires: a.Expires}.Write(u.patchRequestFile)
 	}
 	if err != nil {
 		u.setState(ctx, fleet.SupervisorRejected, err.Error())

@@ -32,7 +32,7 @@ func (p *process) probe(ctx context.Context) error {
 		status     int
 		body       string
 	}{
-		{"/", "benign request", http.StatusOK, handoff.ProbeAnswer},
+		{"/", "benign request", http.StatusOK, handoff.ProbeResponse},
 		{attackPath, "attack request", http.StatusForbidden, ""},
 	} {
 		status, body, err := get(ctx, client, "https://"+handoff.ProbeHost+check.path)
@@ -90,7 +90,7 @@ func pingSocket(ctx context.Context, s handoff.Socket) error {
 	if err != nil {
 		return err
 	}
-	return handoff.Greet(ctx, address.String())
+	return handoff.Ping(ctx, address.String())
 }
 
 // addressOf returns the local address of a socket.

@@ -72,16 +72,16 @@ func newProcess(worker *os.Process, child *handoff.Child, log *slog.Logger) *pro
 // monitor handles the worker's messages and then waits for it to exit.
 func (p *process) monitor(inbox *mailbox) {
 	started, ready := time.Now(), false
-	for w := range p.child.Words() {
+	for w := range p.child.Messages() {
 		if w.Ready && !ready {
 			ready, p.loadTime = true, time.Since(started)
 			close(p.ready)
 		}
-		if w.Heard != nil {
+		if w.Relayed != nil {
 			p.lastContact.Store(time.Now().UnixNano())
-			inbox.put(*w.Heard)
+			inbox.put(*w.Relayed)
 		}
-		if w.Held {
+		if w.Paused {
 			select {
 			case p.paused <- struct{}{}:
 			default:
@@ -123,7 +123,7 @@ func (p *process) waitReady(ctx context.Context, timeout time.Duration) error {
 // pauseWrites makes the worker stop writing its state while another worker loads it. An unresponsive worker delays the
 // replacement by at most pauseTimeout.
 func (p *process) pauseWrites(ctx context.Context) {
-	err := p.child.Tell(handoff.Order{Do: handoff.DoHold})
+	err := p.child.Send(handoff.Command{Action: handoff.ActionPause})
 	if err == nil {
 		select {
 		case <-p.paused:
@@ -140,8 +140,8 @@ func (p *process) pauseWrites(ctx context.Context) {
 }
 
 // send sends a command to the worker. Errors are only logged, because an unreachable worker is about to exit.
-func (p *process) send(action handoff.Do) {
-	if err := p.child.Tell(handoff.Order{Do: action}); err != nil {
+func (p *process) send(action handoff.Action) {
+	if err := p.child.Send(handoff.Command{Action: action}); err != nil {
 		p.log.Warn("failed to send command to worker", "order", string(action), "err", err)
 	}
 }

@@ -203,7 +203,7 @@ func (w *workerManager) load(ctx context.Context, release string, timeout time.D
 
 func (w *workerManager) serve(p *process) {
 	p.since = time.Now()
-	p.send(handoff.DoServe)
+	p.send(handoff.ActionServe)
 	w.serving.Store(p)
 	w.publishReport()
 	w.notifySystemd("READY=1")
@@ -224,7 +224,7 @@ func (w *workerManager) publishReport() {
 		return
 	}
 	r := w.report()
-	if err := p.child.Tell(handoff.Order{Host: &r}); err != nil {
+	if err := p.child.Send(handoff.Command{Report: &r}); err != nil {
 		p.log.Warn("failed to send supervisor report to worker", "err", err)
 	}
 }
@@ -306,11 +306,11 @@ func (w *workerManager) replace(ctx context.Context, old *process, release strin
 		}
 	}
 	if err != nil {
-		old.send(handoff.DoResume)
+		old.send(handoff.ActionResume)
 		return nil, err
 	}
 	// Retire the old worker first, so only one worker reports for the node at a time.
-	old.send(handoff.DoRetire)
+	old.send(handoff.ActionRetire)
 	w.serve(next)
 	w.draining.Add(1)
 	w.replaced.Go(func() {

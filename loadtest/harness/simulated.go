@@ -119,7 +119,7 @@ func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i
 	}
 	o := session.Options{
 		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: "b1", Dir: filepath.Join(dir, "session"), Members: trust.Members,
-		Source: id.Source, MemberRoots: id.Members, APIRoots: id.API, Store: store, Refused: store.Refused, Serving: func() bool { return false }, Telemetry: tel,
+		Source: id.Source, MemberRoots: id.Members, APIRoots: id.API, Store: store, Rejected: store.Refused, Serving: func() bool { return false }, Telemetry: tel,
 		HeartbeatInterval: c.opts.Heartbeat,
 	}
 	if configure != nil {

@@ -157,7 +157,7 @@ func startNodes(ctx context.Context, e *harness.Env, m *harness.Members, n int) 
 	byNode := map[fleet.NodeID]*supervisor{}
 	all, err := m.Simulate(ctx, n, func(o *session.Options) {
 		s := &supervisor{node: o.Node, manifests: o.Store.Reports, report: fleet.SupervisorReport{Version: "simulated", Platform: runtime.GOOS + "/" + runtime.GOARCH}}
-		o.Serving, o.Host, o.OnHeard = func() bool { return true }, s.currentReport, s.handleManifests
+		o.Serving, o.SupervisorReport, o.OnMemberMessage = func() bool { return true }, s.currentReport, s.handleManifests
 		mu.Lock()
 		defer mu.Unlock()
 		byNode[o.Node] = s

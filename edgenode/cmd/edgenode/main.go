@@ -1,5 +1,5 @@
-// Command edgenode is the worker of an edge host: it terminates TLS, judges requests and forwards them to the customers'
-// origins. edgesupervisor starts it and passes it its sockets.
+// Command edgenode is the worker of an edge node. It terminates TLS, inspects requests and forwards them to customer
+// origins. edgesupervisor starts it and passes it the listening sockets.
 package main
 
 import (

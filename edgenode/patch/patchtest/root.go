@@ -1,5 +1,5 @@
-// Package patchtest makes systems with a package manager of their own, for tests that patch them. It is for tests only, and changes nothing of the
-// machine's own packages.
+// Package patchtest creates isolated Debian roots for tests that install packages. It does not modify the packages of
+// the machine that runs the tests.
 package patchtest
 
 import (
@@ -12,23 +12,23 @@ import (
 	"testing"
 )
 
-// Root is a system of its own, with a database of packages and archives to install from.
+// Root is an isolated system with its own package database and archives.
 type Root struct {
 	t *testing.T
-	// Dir has the system's files, and Work what is beside them.
+	// Dir is the system's root directory. Work contains it and the archives.
 	Dir, Work string
 }
 
-// New makes an empty Debian. It skips the test where there are no tools for that.
+// New creates an empty Debian root. It skips the test if the Debian tools or root privileges are missing.
 func New(t *testing.T) *Root {
 	t.Helper()
 	for _, tool := range []string{"apt-get", "dpkg", "dpkg-deb"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("%s is not on this machine: nothing is said of patches on Debian", tool)
+			t.Skipf("%s is not installed; skipping Debian patch tests", tool)
 		}
 	}
 	if os.Geteuid() != 0 {
-		t.Skip("dpkg installs packages for root alone: nothing is said of patches on Debian")
+		t.Skip("dpkg requires root; skipping Debian patch tests")
 	}
 	work := t.TempDir()
 	r := &Root{t: t, Dir: filepath.Join(work, "root"), Work: work}
@@ -54,12 +54,12 @@ func New(t *testing.T) *Root {
 
 func (r *Root) config() string { return filepath.Join(r.Work, "apt.conf") }
 
-// Env has apt-get and dpkg work on this system, and not on the machine's own.
+// Env returns the environment variables that direct apt-get and dpkg to this root.
 func (r *Root) Env() []string {
 	return []string{"APT_CONFIG=" + r.config(), "DPKG_ROOT=" + r.Dir, "DPKG_FORCE=script-chrootless"}
 }
 
-// Write replaces a file of the system.
+// Write replaces a file in the root.
 func (r *Root) Write(path, text string) {
 	r.t.Helper()
 	if err := os.WriteFile(filepath.Join(r.Dir, path), []byte(text), 0o644); err != nil {
@@ -67,13 +67,13 @@ func (r *Root) Write(path, text string) {
 	}
 }
 
-// Read returns a file of the system; empty if there is none.
+// Read returns the contents of a file in the root, or "" if it does not exist.
 func (r *Root) Read(path string) string {
 	b, _ := os.ReadFile(filepath.Join(r.Dir, path))
 	return string(b)
 }
 
-// Run runs a command on the system, and returns what it said.
+// Run runs a command against the root and returns its output.
 func (r *Root) Run(name string, args ...string) string {
 	r.t.Helper()
 	cmd := exec.Command(name, args...)
@@ -85,8 +85,8 @@ func (r *Root) Run(name string, args ...string) string {
 	return string(out)
 }
 
-// Offer adds a package to an archive. Configuring it does what the script says, and then adds a line to /log.
-func (r *Root) Offer(archive, name, version, depends, script string) {
+// AddPackage adds a package to an archive. Its postinst runs script and then appends a line to /log.
+func (r *Root) AddPackage(archive, name, version, depends, script string) {
 	r.t.Helper()
 	dir, out := filepath.Join(r.t.TempDir(), name), filepath.Join(r.Work, archive)
 	control := fmt.Sprintf("Package: %s\nVersion: %s\nArchitecture: all\nMaintainer: nobody <nobody@example.com>\nDescription: of a test\n", name, version)
@@ -108,7 +108,7 @@ func (r *Root) Offer(archive, name, version, depends, script string) {
 	r.index(archive)
 }
 
-// index writes the archive's lists. It is called what its directory is called, as Debian's are.
+// index writes the archive's package lists. As in Debian, the suite is named after its directory.
 func (r *Root) index(archive string) {
 	r.t.Helper()
 	dir := filepath.Join(r.Work, archive)
@@ -136,8 +136,8 @@ func (r *Root) index(archive string) {
 	}
 }
 
-// Installs has the system as people left it.
-func (r *Root) Installs(packages ...string) {
+// Install installs packages to set up the initial state of a test.
+func (r *Root) Install(packages ...string) {
 	r.t.Helper()
 	r.Run("apt-get", "update")
 	r.Run("apt-get", append([]string{"--yes", "install"}, packages...)...)

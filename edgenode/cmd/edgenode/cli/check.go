@@ -23,67 +23,71 @@ import (
 	"github.com/edgefleet/edgefleet/observability/program"
 )
 
-const checkLong = `Load a bundle as a node does that is told to run it, with the same code and the same limits, and say whether it would.
-The file is a release of the managed rules, signed or not, or its content; or one tenant's bundle of rules or hosts. With
---config the signatures of a release are held against release_keys there. Managed rules also judge some hundred requests of people
-and of attackers: they may neither go wrong on notably more of them than the rules that this program brings with it, nor take much longer.
-
-With --state it loads what the host serves now, beside the worker that runs: so a supervisor tries a release before it runs it.
-
-Exit 0 when it loads, 1 when it is refused, 4 when it is not signed by enough keys, 5 when it takes too long.`
+const checkLong = "Load a bundle with the same code and limits as a node, and report whether the node would accept it.\n\n" +
+	"The file is a managed rules release (signed or unsigned), the content of a release, or a tenant's " +
+	"rules or hosts\n" +
+	"bundle. With --config, release signatures are verified against release_keys. Managed rules are also " +
+	"replayed\n" +
+	"against several hundred benign and malicious requests, and must not be notably less accurate or " +
+	"slower than\n" +
+	"the built-in rules.\n\n" +
+	"With --state, load the node's current state alongside the running worker. The supervisor uses this " +
+	"to test\n" +
+	"a binary release before running it.\n\n" +
+	"The exit code is 0 if it loads, 1 if it is rejected, 4 if it has too few signatures and 5 on timeout."
 
 func checkCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "check --bundle FILE | --state --config FILE", Short: "Say whether a node would load a bundle or a release", Long: checkLong, Args: program.NoArguments,
+		Use: "check --bundle FILE | --state --config FILE", Short: "Check whether a node would load a bundle or release", Long: checkLong, Args: program.NoArguments,
 		Example: "  edgenode check --bundle ruleset-1.4.0.json --config /etc/edgefleet/edge.yaml",
 	}
-	path := cmd.Flags().String("bundle", "", "file to load")
-	configuration := cmd.Flags().String("config", "", "configuration file of the edge host; without it signatures are not looked at")
-	state := cmd.Flags().Bool("state", false, "load what the host serves, as its configuration says")
-	timeout := cmd.Flags().Duration("timeout", 30*time.Second, "how long loading may take")
+	path := cmd.Flags().String("bundle", "", "bundle or release file to load")
+	configPath := cmd.Flags().String("config", "", "path to the node configuration file; required to verify signatures")
+	state := cmd.Flags().Bool("state", false, "load the node's current state; requires --config")
+	timeout := cmd.Flags().Duration("timeout", 30*time.Second, "maximum time to load")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var b []byte
 		var err error
 		switch {
-		case *state && *configuration == "":
-			return fleet.Invalid("config", "whose state? give --config FILE")
+		case *state && *configPath == "":
+			return fleet.Invalid("config", "--state requires --config FILE")
 		case *state:
 		case *path == "":
-			return fleet.Invalid("bundle", "which file? give --bundle FILE")
+			return fleet.Invalid("bundle", "specify --bundle FILE or --state")
 		default:
 			if b, err = readFile(*path); err != nil {
 				return err
 			}
 		}
-		// What does not end does not matter: the process does.
+		// On timeout the goroutine is abandoned, because the process exits.
 		done := make(chan error, 1)
-		said := ""
+		summary := ""
 		go func() {
 			var err error
 			if *state {
-				said, err = checkState(*configuration)
+				summary, err = checkState(*configPath)
 			} else {
-				said, err = check(cmd.Context(), b, *configuration)
+				summary, err = check(cmd.Context(), b, *configPath)
 			}
 			done <- err
 		}()
 		select {
 		case err = <-done:
 		case <-time.After(*timeout):
-			return fleet.NewError(fleet.ErrTimeout, "bundle", "it is not loaded after %s", *timeout)
+			return fleet.NewError(fleet.ErrTimeout, "bundle", "loading timed out after %s", *timeout)
 		}
 		if err != nil {
 			return err
 		}
-		_, err = fmt.Fprintln(cmd.OutOrStdout(), said)
+		_, err = fmt.Fprintln(cmd.OutOrStdout(), summary)
 		return err
 	}
 	return cmd
 }
 
-// checkState loads what a host serves.
-func checkState(configuration string) (string, error) {
-	s, err := config.Load(configuration)
+// checkState loads the node's stored state.
+func checkState(configPath string) (string, error) {
+	s, err := config.Load(configPath)
 	if err != nil {
 		return "", err
 	}
@@ -92,10 +96,10 @@ func checkState(configuration string) (string, error) {
 		return "", err
 	}
 	hosts, err := edgenode.Check(edgenode.Options{Config: s, Identity: id, Telemetry: observability.Discard()})
-	return fmt.Sprintf("what this host serves loads: %d hosts", hosts), err
+	return fmt.Sprintf("loaded node state: %d hosts", hosts), err
 }
 
-// readFile reads a file of at most the size of a bundle, with room for its packing.
+// readFile reads a file of up to twice the maximum bundle size, which allows for encoding overhead.
 func readFile(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -116,48 +120,48 @@ func readAll(r io.Reader, name string) ([]byte, error) {
 	return b, nil
 }
 
-// check loads b, which is of the kind that its fields say.
-func check(ctx context.Context, b []byte, configuration string) (string, error) {
+// check detects the kind of bundle in b from its fields and loads it.
+func check(ctx context.Context, b []byte, configPath string) (string, error) {
 	var fields map[string]json.RawMessage
 	if err := json.Unmarshal(b, &fields); err != nil {
-		return "", fleet.Invalid("bundle", "it is no JSON object: %v", err)
+		return "", fleet.Invalid("bundle", "not a JSON object: %v", err)
 	}
 	for _, kind := range []struct {
 		field string
-		of    fleet.ManifestKind
+		kind  fleet.ManifestKind
 	}{{"rules", fleet.ManifestRuleset}, {"hosts", fleet.ManifestConfig}} {
 		if _, ok := fields[kind.field]; ok {
-			return "the tenant's " + kind.field + " load", state.Check(ctx, kind.of, b)
+			return "tenant " + kind.field + " loaded", state.Check(ctx, kind.kind, b)
 		}
 	}
-	version, content, err := openRules(b, configuration)
+	version, content, err := openRules(b, configPath)
 	if err != nil {
 		return "", err
 	}
-	engine, err := waf.NewEngine(waf.Options{}) //nolint:contextcheck // it asks nobody
+	engine, err := waf.NewEngine(waf.Options{}) //nolint:contextcheck // does no I/O
 	if err != nil {
 		return "", err
 	}
-	m, err := engine.Load(version, content) //nolint:contextcheck // it asks nobody
+	m, err := engine.Load(version, content) //nolint:contextcheck // does no I/O
 	if err != nil {
 		return "", err
 	}
 	if err := engine.Replay(ctx, m); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("the managed rules %s load: %d files, %d detectors, %d exclusions", version, len(content.Files), len(content.Detectors), len(content.Exclusions)), nil
+	return fmt.Sprintf("loaded managed rules %s: %d files, %d detectors, %d exclusions", version, len(content.Files), len(content.Detectors), len(content.Exclusions)), nil
 }
 
-// openRules reads a release of the managed rules, or its bare content. With a configuration, the release must be signed by
-// those that it names.
-func openRules(b []byte, configuration string) (version string, c managed.Content, err error) {
-	c, bare := managed.Decode(b)
-	if bare == nil {
-		return "without version", c, nil
+// openRules decodes a managed rules release or its bare content. If configPath is set, the release must be signed by
+// the keys in that configuration.
+func openRules(b []byte, configPath string) (version string, c managed.Content, err error) {
+	c, decodeErr := managed.Decode(b)
+	if decodeErr == nil {
+		return "(unversioned)", c, nil
 	}
 	f, err := release.Read(b)
-	if err != nil && errors.Is(bare, fleet.ErrTooLarge) {
-		err = bare // nobody read far enough to know what it is
+	if err != nil && errors.Is(decodeErr, fleet.ErrTooLarge) {
+		err = decodeErr // the input was too large to determine its format
 	}
 	if err != nil {
 		return "", c, err
@@ -166,8 +170,8 @@ func openRules(b []byte, configuration string) (version string, c managed.Conten
 	if err != nil {
 		return "", c, err
 	}
-	if configuration != "" {
-		s, err := config.Load(configuration)
+	if configPath != "" {
+		s, err := config.Load(configPath)
 		if err != nil {
 			return "", c, err
 		}

@@ -1,4 +1,4 @@
-// Package cli is the command line of the worker of an edge host.
+// Package cli implements the edgenode command line.
 package cli
 
 import (
@@ -22,26 +22,26 @@ import (
 	"github.com/edgefleet/edgefleet/observability/program"
 )
 
-// Command is edgenode. Alter, if not nil, changes the options of a worker before it serves: so are releases made that are bad
-// on purpose, to try rollouts with.
+// Command returns the edgenode root command. If alter is not nil, it modifies the worker's options before it starts.
+// Rollout tests use it to build deliberately faulty releases.
 func Command(alter func(*edgenode.Options)) *cobra.Command {
 	root := &cobra.Command{
-		Use: "edgenode", Short: "Worker of an Edgefleet edge host",
-		Long: "edgenode terminates TLS, judges requests and forwards them. It is started by edgesupervisor, which passes it its sockets.",
+		Use: "edgenode", Short: "Run the worker of an Edgefleet edge node",
+		Long: "edgenode terminates TLS, inspects requests and forwards them. edgesupervisor starts it and passes it the listening sockets.",
 	}
 	var path string
 	run := &cobra.Command{
-		Use: "run", Short: "Serve until the supervisor ends or SIGTERM", Args: program.NoArguments,
+		Use: "run", Short: "Serve traffic until SIGTERM or until the supervisor exits", Args: program.NoArguments,
 		Example: "  edgesupervisor run --config /etc/edgefleet/edge.yaml   # starts: edgenode run --config /etc/edgefleet/edge.yaml",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return run(cmd.Context(), path, alter) },
 	}
-	run.Flags().StringVar(&path, "config", "/etc/edgefleet/edge.yaml", "configuration file of the edge host")
-	root.AddCommand(run, checkCommand(), explainCommand(), judgeCommand(), rulesetCommand())
+	run.Flags().StringVar(&path, "config", "/etc/edgefleet/edge.yaml", "path to the node configuration file")
+	root.AddCommand(run, checkCommand(), explainCommand(), inspectCommand(), rulesetCommand())
 	return root
 }
 
-// run serves with inherited sockets. On SIGTERM and SIGINT it leaves DNS and drains; on a second one, and when the supervisor
-// is gone, it drains at once.
+// run serves on the inherited sockets. On SIGTERM or SIGINT it leaves DNS and drains. On a second signal, or if the
+// supervisor exits, it drains immediately.
 func run(ctx context.Context, path string, alter func(*edgenode.Options)) error {
 	inherited, err := handoff.Inherit()
 	if err != nil {
@@ -61,7 +61,7 @@ func run(ctx context.Context, path string, alter func(*edgenode.Options)) error 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stop := make(chan struct{})
-	go func() { // ends with the process
+	go func() { // exits with the process
 		<-signals
 		close(stop)
 		<-signals
@@ -73,28 +73,28 @@ func run(ctx context.Context, path string, alter func(*edgenode.Options)) error 
 	if err != nil {
 		return err
 	}
-	boot, err := newBoot()
+	boot, err := newBootID()
 	if err != nil {
 		return err
 	}
 	o := edgenode.Options{
 		Config: s, Identity: id, HTTPS: inherited.Listeners[handoff.HTTPS], HTTP: inherited.Listeners[handoff.HTTP],
-		Admin: inherited.Listeners[handoff.Admin], Probe: inherited.Listeners[handoff.Probe], Boot: boot, Instance: inherited.Instance, Stop: stop, Ready: inherited.Ready, Commands: inherited.Orders(), Notify: inherited.Tell, Telemetry: tel,
+		Admin: inherited.Listeners[handoff.Admin], Probe: inherited.Listeners[handoff.Probe], Boot: boot, Instance: inherited.Instance, Stop: stop, Ready: inherited.Ready, Commands: inherited.Commands(), Notify: inherited.Send, Telemetry: tel,
 	}
 	if alter != nil {
 		alter(&o)
 	}
 	err = edgenode.Run(ctx, o)
-	last, done := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
-	defer done()
-	return errors.Join(err, tel.Shutdown(last))
+	shutdownCtx, cancelShutdown := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancelShutdown()
+	return errors.Join(err, tel.Shutdown(shutdownCtx))
 }
 
-// newBoot names this worker's life.
-func newBoot() (string, error) {
+// newBootID returns a random ID for this run of the worker.
+func newBootID() (string, error) {
 	b := make([]byte, 8)
 	if _, err := rand.Read(b); err != nil {
-		return "", fmt.Errorf("name the boot: %w", err)
+		return "", fmt.Errorf("generate boot ID: %w", err)
 	}
 	return hex.EncodeToString(b), nil
 }

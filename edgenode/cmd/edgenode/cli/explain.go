@@ -28,29 +28,31 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// bodyLimit is how much of a body is judged without the configuration of a host, in bytes.
+// bodyLimit is the number of body bytes inspected if there is no node configuration.
 const bodyLimit = 128 << 10
 
-const explainLong = `Say how a node judges a request: which managed rules find something, with which release, paranoia level, threshold and score,
-and what becomes of it. It is judged by the code that serves requests, and sent nowhere.
-
-With --config, on an edge host, it is judged with all that the node has: the host's mode and sensitivity, the tenant's own
-rules, and the release that runs. Without, the managed rules of this program judge it, or those of --release.`
+const explainLong = "Explain how a node would inspect a request: the matching managed rules, their release, the paranoia " +
+	"level,\n" +
+	"threshold and score, and the outcome. The request is inspected by the production code and is not " +
+	"sent anywhere.\n\n" +
+	"With --config, on a node, use the node's state: the host's mode and sensitivity, the tenant's rules " +
+	"and the\n" +
+	"active managed rules release. Otherwise use the built-in managed rules, or those from --release."
 
 func explainCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "explain", Short: "Say how a node judges a request", Long: explainLong, Args: program.NoArguments,
+		Use: "explain", Short: "Explain how a node would inspect a request", Long: explainLong, Args: program.NoArguments,
 		Example: "  edgenode explain --config /etc/edgefleet/edge.yaml --curl \"curl 'https://shop.example.com/?id=1'\"\n  edgenode explain --release ruleset-1.4.0.json --request request.txt",
 	}
 	f := cmd.Flags()
-	file, line := f.String("request", "", "file with the request as it goes over the wire"), f.String("curl", "", "command line of curl")
-	configuration, bundle := f.String("config", "", "configuration file of the edge host"), f.String("release", "", "file of a release of the managed rules")
+	file, curl := f.String("request", "", "file that contains a raw HTTP request"), f.String("curl", "", "curl command line that describes the request")
+	configPath, releasePath := f.String("config", "", "path to the node configuration file"), f.String("release", "", "managed rules release file")
 	var set fleet.Sensitivity
 	f.IntVar(&set.ParanoiaLevel, "paranoia-level", 0, "paranoia level (default the host's)")
-	f.IntVar(&set.Threshold, "threshold", 0, "score from which the request is malicious (default the host's)")
-	client, asJSON := f.String("client", "192.0.2.1", "address of the client"), f.Bool("json", false, "answer in JSON")
+	f.IntVar(&set.Threshold, "threshold", 0, "score at which a request is malicious (default the host's)")
+	client, asJSON := f.String("client", "192.0.2.1", "client IP address"), f.Bool("json", false, "print JSON")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		q, err := readSample(*file, *line)
+		q, err := readSample(*file, *curl)
 		if err != nil {
 			return err
 		}
@@ -59,7 +61,7 @@ func explainCommand() *cobra.Command {
 			return fleet.Invalid("client", "%q is not an IP address", *client)
 		}
 		in := waf.Input{Mode: fleet.ModeBlock, ClientAddr: netip.AddrPortFrom(addr, 0)}
-		engine, err := judge(&in, q, *configuration, *bundle)
+		engine, err := prepareEngine(&in, q, *configPath, *releasePath)
 		if err != nil {
 			return err
 		}
@@ -72,17 +74,17 @@ func explainCommand() *cobra.Command {
 		if *asJSON {
 			return json.NewEncoder(cmd.OutOrStdout()).Encode(x)
 		}
-		return write(cmd.OutOrStdout(), x)
+		return printExplanation(cmd.OutOrStdout(), x)
 	}
 	return cmd
 }
 
-func readSample(file, line string) (q sample.Request, err error) {
+func readSample(file, curl string) (q sample.Request, err error) {
 	switch {
-	case (file == "") == (line == ""):
-		return q, fleet.Invalid("request", "which request? give --request FILE or --curl 'curl …'")
-	case line != "":
-		q, err = sample.Curl(line)
+	case (file == "") == (curl == ""):
+		return q, fleet.Invalid("request", "specify either --request FILE or --curl 'curl …'")
+	case curl != "":
+		q, err = sample.Curl(curl)
 	default:
 		var b []byte
 		if b, err = readFile(file); err == nil {
@@ -95,13 +97,13 @@ func readSample(file, line string) (q sample.Request, err error) {
 	return q, q.Validate()
 }
 
-// judge makes the engine, and fills in what the node knows of the request's host.
-func judge(in *waf.Input, q sample.Request, configuration, bundle string) (*waf.Engine, error) {
+// prepareEngine creates the WAF engine and fills in the request and its host's settings.
+func prepareEngine(in *waf.Input, q sample.Request, configPath, releasePath string) (*waf.Engine, error) {
 	o := waf.Options{BodyLimit: bodyLimit}
 	var s config.Config
-	if configuration != "" {
+	if configPath != "" {
 		var err error
-		if s, err = config.Load(configuration); err != nil {
+		if s, err = config.Load(configPath); err != nil {
 			return nil, err
 		}
 		o.ParanoiaLevel, o.BodyLimit = s.WAF.Paranoia, s.WAF.BodyLimit
@@ -110,16 +112,16 @@ func judge(in *waf.Input, q sample.Request, configuration, bundle string) (*waf.
 	if err != nil {
 		return nil, err
 	}
-	if configuration != "" {
-		if err := ofNode(in, &q, s, engine); err != nil {
+	if configPath != "" {
+		if err := loadHostSettings(in, &q, s, engine); err != nil {
 			return nil, err
 		}
 	}
 	in.Request = q.ParseFrom(in.ClientAddr.Addr(), o.BodyLimit)
-	if bundle == "" {
+	if releasePath == "" {
 		return engine, nil
 	}
-	b, err := readFile(bundle)
+	b, err := readFile(releasePath)
 	if err != nil {
 		return nil, err
 	}
@@ -131,8 +133,8 @@ func judge(in *waf.Input, q sample.Request, configuration, bundle string) (*waf.
 	return engine, err
 }
 
-// ofNode reads what the node serves from its last-known-good state.
-func ofNode(in *waf.Input, q *sample.Request, s config.Config, engine *waf.Engine) error {
+// loadHostSettings fills in the host's settings from the node's last-known-good state.
+func loadHostSettings(in *waf.Input, q *sample.Request, s config.Config, engine *waf.Engine) error {
 	id, err := identity.Open(s.IdentityDir())
 	if err != nil {
 		return err
@@ -159,16 +161,16 @@ func ofNode(in *waf.Input, q *sample.Request, s config.Config, engine *waf.Engin
 	}
 	in.Tenant, in.Host, in.Mode, in.Rules, in.RulesMissing = h.Tenant, name, h.Mode, h.Rules, h.RulesMissing
 	in.FailPolicy, in.Sensitivity, in.Managed = h.FailPolicy, h.Sensitivity, snapshot.Managed
-	places, err := geo.Open(s.GeoFiles)
+	geoDB, err := geo.Open(s.GeoFiles)
 	if err != nil {
 		return err
 	}
-	q.Instance, in.Source = h.Instance, snapshot.Listed(h, in.ClientAddr.Addr(), places.Place, time.Now())
+	q.Instance, in.Source = h.Instance, snapshot.Listed(h, in.ClientAddr.Addr(), geoDB.Place, time.Now())
 	q.PreservePath = h.Forwarding.PreservePath
-	return places.Close()
+	return geoDB.Close()
 }
 
-func write(w io.Writer, x sample.Result) error {
+func printExplanation(w io.Writer, x sample.Result) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	m := x.Managed
 	_, _ = fmt.Fprintf(t, "outcome\t%s\nmode\t%s\nmanaged rules\t%s, paranoia level %d\nscore\t%d, malicious from %d\n", x.Outcome, x.Mode, m.Release, m.Level, m.Score, m.Threshold)
@@ -183,12 +185,14 @@ func write(w io.Writer, x sample.Result) error {
 	return t.Flush()
 }
 
-func judgeCommand() *cobra.Command {
+func inspectCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "inspect", Short: "Judge a request for the control plane", Args: program.NoArguments,
+		Use: "inspect", Short: "Inspect a request on behalf of the control plane", Args: program.NoArguments,
 		Example: `  echo '{"request":{"host":"shop.example.com","uri":"/?id=1"},"host":"shop.example.com","mode":"block"}' | edgenode inspect`,
-		Long: `Read a request with all that is set for it, as JSON from the standard input, and write how it is judged, as JSON. The control
-plane runs this for 'fleetctl rule explain', where its setting edgenode names this program. People use 'edgenode explain'.`,
+		Long: "Read a request and its settings as JSON from standard input, and write the inspection result as JSON.\n" +
+			"The control plane runs this command for 'fleetctl rule explain' if its edgenode setting points to " +
+			"this binary.\n" +
+			"For interactive use, run 'edgenode explain'.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			b, err := readAll(cmd.InOrStdin(), "standard input")
 			if err != nil {
@@ -198,7 +202,7 @@ plane runs this for 'fleetctl rule explain', where its setting edgenode names th
 			if err := fleet.DecodeStrict(b, &c); err != nil {
 				return fleet.Invalid("case", "%v", err)
 			}
-			x, err := judgeCase(cmd.Context(), c)
+			x, err := inspectCase(cmd.Context(), c)
 			if err != nil {
 				return err
 			}
@@ -207,7 +211,7 @@ plane runs this for 'fleetctl rule explain', where its setting edgenode names th
 	}
 }
 
-func judgeCase(ctx context.Context, c sample.Case) (x sample.Result, err error) {
+func inspectCase(ctx context.Context, c sample.Case) (x sample.Result, err error) {
 	if err := c.Request.Validate(); err != nil {
 		return x, err
 	}
@@ -225,7 +229,7 @@ func judgeCase(ctx context.Context, c sample.Case) (x sample.Result, err error) 
 	if in.Rules, err = in.Rules.WithKillSwitches(c.Switches); err != nil {
 		return x, err
 	}
-	engine, err := waf.NewEngine(waf.Options{BodyLimit: bodyLimit}) //nolint:contextcheck // it asks nobody
+	engine, err := waf.NewEngine(waf.Options{BodyLimit: bodyLimit}) //nolint:contextcheck // does no I/O
 	if err != nil {
 		return x, err
 	}
@@ -234,7 +238,7 @@ func judgeCase(ctx context.Context, c sample.Case) (x sample.Result, err error) 
 		if err != nil {
 			return x, err
 		}
-		if in.Managed, err = engine.Load(c.Release, content); err != nil { //nolint:contextcheck // it asks nobody
+		if in.Managed, err = engine.Load(c.Release, content); err != nil { //nolint:contextcheck // does no I/O
 			return x, err
 		}
 	}

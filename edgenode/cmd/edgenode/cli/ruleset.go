@@ -15,23 +15,24 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-// tuningFile has all but the files of a rule set in a directory.
+// tuningFile stores everything in an unpacked rule set except the rule files.
 const tuningFile = "tuning.json"
 
 func rulesetCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "ruleset", Short: "Make releases of the managed rules"}
+	cmd := &cobra.Command{Use: "ruleset", Short: "Build managed rules releases"}
 	cmd.AddCommand(unpackCommand(), buildCommand())
 	return cmd
 }
 
 func unpackCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "unpack DIR", Short: "Write managed rules into a directory, to be changed there", Args: cobra.ExactArgs(1),
-		Long: `Write managed rules into a new directory: the core rule set's files as they are, and tuning.json with our settings,
-detectors and exclusions. Without --release they are those of this program.`,
+		Use: "unpack DIR", Short: "Unpack managed rules into a directory for editing", Args: cobra.ExactArgs(1),
+		Long: "Write managed rules to a new directory: the unmodified Core Rule Set files, and tuning.json with " +
+			"the settings,\n" +
+			"detectors and exclusions. Without --release, unpack the built-in rules.",
 		Example: "  edgenode ruleset unpack rules && $EDITOR rules/tuning.json",
 	}
-	from := cmd.Flags().String("release", "", "file of the release to unpack")
+	from := cmd.Flags().String("release", "", "release file to unpack")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		c, err := waf.BuiltIn()
 		if *from != "" {
@@ -50,7 +51,7 @@ detectors and exclusions. Without --release they are those of this program.`,
 
 func unpack(c managed.Content, dir string) error {
 	if err := os.Mkdir(dir, 0o755); err != nil {
-		return fleet.Invalid("dir", "%v: name a directory that is not there yet", err)
+		return fleet.Invalid("dir", "%v: specify a directory that does not exist yet", err)
 	}
 	var errs []error
 	for name, text := range c.Files {
@@ -63,17 +64,19 @@ func unpack(c managed.Content, dir string) error {
 
 func buildCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "build [DIR]", Short: "Make a release of the managed rules", Args: cobra.MaximumNArgs(1),
-		Long: `Make a release of the managed rules of a directory that 'edgenode ruleset unpack' made, without one of those of this
-program. It is loaded as a node does, and written only if it loads. The same rules give the same digest anywhere. Then people
-sign it: 'fleetctl ruleset sign'.`,
+		Use: "build [DIR]", Short: "Build a managed rules release", Args: cobra.MaximumNArgs(1),
+		Long: "Build a managed rules release from a directory created by 'edgenode ruleset unpack', or from the " +
+			"built-in rules\n" +
+			"if DIR is omitted. The release is written only if it loads as it would on a node. Builds are " +
+			"reproducible:\n" +
+			"the same rules always have the same digest. Sign the result with 'fleetctl ruleset sign'.",
 		Example: "  edgenode ruleset build rules --version 1.4.0 --out ruleset-1.4.0.json",
 	}
-	version := cmd.Flags().String("version", "", "version of the release: MAJOR.MINOR.PATCH")
-	out := cmd.Flags().String("out", "", "file to write")
+	version := cmd.Flags().String("version", "", "release version (MAJOR.MINOR.PATCH)")
+	out := cmd.Flags().String("out", "", "output file")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *version == "" || *out == "" {
-			return fleet.Invalid("flags", "give --version and --out")
+			return fleet.Invalid("flags", "--version and --out are required")
 		}
 		c, err := waf.BuiltIn()
 		if len(args) == 1 {
@@ -110,7 +113,7 @@ sign it: 'fleetctl ruleset sign'.`,
 	return cmd
 }
 
-// pack reads what unpack wrote.
+// pack reads a directory that unpack wrote.
 func pack(dir string) (managed.Content, error) {
 	var c managed.Content
 	tuning, err := readFile(filepath.Join(dir, tuningFile))

@@ -36,7 +36,7 @@ func Check(o Options) (hosts int, err error) {
 			err = errors.Join(err, fleet.Invalid(string(r.Kind), "failed to load generation %d of %s: %s", r.Version.Generation, r.Kind, r.Reason))
 		}
 	}
-	for _, r := range store.Refused() {
+	for _, r := range store.Rejected() {
 		err = errors.Join(err, fleet.Invalid("bundle", "failed to load the %s of tenant %s: %s", r.Kind, r.Tenant, r.Reason))
 	}
 	return len(store.Snapshot().Hosts), err
@@ -60,8 +60,8 @@ func (w *worker) loadStore(engine *waf.Engine) (*state.Store, error) {
 		return nil, err
 	}
 	store, err := state.Open(state.Options{
-		Dir: o.Config.StateDir(), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, HeadKeys: o.Identity.ManifestKeys, RecoveryKey: trust.RecoveryKey, HPKEPrivate: o.Identity.HPKE,
-		Certificates: w.table, OwnAddresses: o.Config.Addresses, KnowsPlaces: len(o.Config.GeoFiles) > 0, Releases: releases, Managed: engine, Telemetry: o.Telemetry,
+		Dir: o.Config.StateDir(), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, ManifestKeys: o.Identity.ManifestKeys, RecoveryKey: trust.RecoveryKey, HPKEPrivate: o.Identity.HPKE,
+		Certificates: w.table, OwnAddresses: o.Config.Addresses, HasGeoData: len(o.Config.GeoFiles) > 0, Releases: releases, Managed: engine, Telemetry: o.Telemetry,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open state: %w", err)

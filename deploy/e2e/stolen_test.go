@@ -162,7 +162,7 @@ func (a *apart) opensNothing(t *testing.T, disk string, old, fresh map[fleet.Hos
 		certificates := &sni.Table{}
 		s, err := state.Open(state.Options{
 			Dir: who.state, Node: who.id.Trust.Node, Group: who.id.Trust.Group, Cluster: who.id.Trust.Cluster, Incarnation: who.id.Trust.Incarnation,
-			HeadKeys: who.id.ManifestKeys, RecoveryKey: who.id.Trust.RecoveryKey, HPKEPrivate: who.id.HPKE, Certificates: certificates, Telemetry: observability.Discard(),
+			ManifestKeys: who.id.ManifestKeys, RecoveryKey: who.id.Trust.RecoveryKey, HPKEPrivate: who.id.HPKE, Certificates: certificates, Telemetry: observability.Discard(),
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -101,7 +101,7 @@ func (o *origins) newPool(h *state.Host) *pool {
 // matches reports whether p was built from a configuration equivalent to h. It lets connections outlive the frequent
 // snapshot updates.
 func (p *pool) matches(h *state.Host) bool {
-	return p.host.Tenant == h.Tenant && p.host.Forwarding.Equal(h.Forwarding) && p.host.OriginCerts.Same(h.OriginCerts) &&
+	return p.host.Tenant == h.Tenant && p.host.Forwarding.Equal(h.Forwarding) && p.host.OriginCerts.Equal(h.OriginCerts) &&
 		slices.Equal(p.host.Origins, h.Origins) && slices.Equal(p.host.AllowedOrigins, h.AllowedOrigins)
 }
 

@@ -26,7 +26,7 @@ func (o *origins) tlsConfig(h *state.Host, e fleet.Endpoint, certRequested *atom
 		}
 		c.RootCAs = pool
 	}
-	cert := h.OriginCerts.Of(e)
+	cert := h.OriginCerts.Lookup(e)
 	if cert == nil {
 		cert = &tls.Certificate{} // send no certificate
 	}

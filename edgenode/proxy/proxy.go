@@ -95,7 +95,7 @@ func loopName(c fleet.ClusterID) string {
 // Counters returns the totals of each tenant since the process started, sorted by tenant.
 func (p *Proxy) Counters() []fleet.TenantCounters {
 	all := p.counters.list()
-	addLockouts(all, p.snapshot().Trials)
+	addLockouts(all, p.snapshot().Canaries)
 	return all
 }
 

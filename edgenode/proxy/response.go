@@ -18,8 +18,8 @@ const responseWait = 250 * time.Millisecond
 func (x *exchange) screenResponse(ctx context.Context, res *http.Response) (*http.Response, error) {
 	if res.StatusCode == http.StatusSwitchingProtocols || !waf.IsText(res.Header) {
 		x.takeParsed() // release the parsed request
-		if t := x.snapshot.Trials[x.host.Name]; t != nil && t.Before.Sensitivity.InspectResponses && !x.isDetected() {
-			t.Pass() // a change that turns on response inspection is only tested by text responses
+		if t := x.snapshot.Canaries[x.host.Name]; t != nil && t.Before.Sensitivity.InspectResponses && !x.isDetected() {
+			t.RecordPass() // a change that turns on response inspection is only tested by text responses
 		}
 		return res, nil
 	}

@@ -115,8 +115,8 @@ func TestTheCanarySeesWhenInspectionWithholdsEveryPage(t *testing.T) {
 			_, _ = io.WriteString(w, leak)
 		}
 	})
-	next, trial := *e.snapshot.Load(), &state.Trial{Before: &state.Host{Mode: fleet.ModeBlock}}
-	next.Trials = map[fleet.HostName]*state.Trial{hostName: trial}
+	next, trial := *e.snapshot.Load(), &state.Canary{Before: &state.Host{Mode: fleet.ModeBlock}}
+	next.Canaries = map[fleet.HostName]*state.Canary{hostName: trial}
 	e.snapshot.Store(&next)
 	for i, path := range []string{"/", "/fine"} {
 		do(t, e.client(true), http.MethodGet, "https://"+hostName+path, http.NoBody)

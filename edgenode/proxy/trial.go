@@ -16,17 +16,17 @@ import (
 // recordCanary records how a tenant change under canary affects the request. A blocked request is inspected again under
 // the previous configuration, to detect clients that the change locks out.
 func (x *exchange) recordCanary(ctx context.Context, d waf.Decision, in waf.Input) {
-	t := x.snapshot.Trials[x.host.Name]
+	t := x.snapshot.Canaries[x.host.Name]
 	if t == nil || !rules.Inspects(d.Mode.Mode, in.Source) {
 		return
 	}
 	if !d.Block {
 		if last := in.Response != nil || !in.Sensitivity.InspectResponses; last && !x.isDetected() && d.EngineError == nil {
-			t.Pass()
+			t.RecordPass()
 		}
 		return
 	}
-	if d.Reason == rules.BlockedFailure || !t.Ask(x.client.Addr()) {
+	if d.Reason == rules.BlockedFailure || !t.ShouldCompare(x.client.Addr()) {
 		return
 	}
 	previous := t.Before
@@ -39,13 +39,13 @@ func (x *exchange) recordCanary(ctx context.Context, d waf.Decision, in waf.Inpu
 		in.Request = request.Parse(req, request.Limits{})
 	}
 	if old := x.proxy.options.Inspector.Inspect(ctx, in); !old.Block && len(old.Events) == 0 && old.EngineError == nil {
-		t.LockOut()
+		t.RecordLockout()
 	}
 }
 
 // addLockouts adds to each tenant's counters the host on which a change locks out the most clients. all must be sorted
 // by tenant.
-func addLockouts(all []fleet.TenantCounters, canaries map[fleet.HostName]*state.Trial) {
+func addLockouts(all []fleet.TenantCounters, canaries map[fleet.HostName]*state.Canary) {
 	for _, name := range slices.Sorted(maps.Keys(canaries)) {
 		t := canaries[name]
 		i, known := slices.BinarySearchFunc(all, t.Before.Tenant, func(c fleet.TenantCounters, id fleet.TenantID) int { return cmp.Compare(c.Tenant, id) })

@@ -56,7 +56,7 @@ func TestTheCanaryTellsWhomAChangeLocksOut(t *testing.T) {
 			}
 			next := *e.snapshot.Load()
 			next.Hosts = map[fleet.HostName]*state.Host{hostName: host(test.after, test.rulesNow)}
-			next.Trials = map[fleet.HostName]*state.Trial{hostName: {Before: host(test.before, test.rulesBefore)}}
+			next.Canaries = map[fleet.HostName]*state.Canary{hostName: {Before: host(test.before, test.rulesBefore)}}
 			// Who is on the allowlist gets through, and says nothing of the others.
 			next.Lists = map[fleet.TenantID]*iplist.Table{"tenant-a": listsOf(t, fleet.BundleEntry{Target: "203.0.113.200", List: fleet.ListAllow})}
 			e.snapshot.Store(&next)

@@ -17,102 +17,104 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// The layout below Options.Dir: the heads file, the one before it, and a directory of blobs named by their digest.
+// Layout of Options.Dir: the current and previous manifests files, and a directory of blobs named by digest.
 const (
-	headsFile    = "heads.json"
-	previousFile = "heads.previous.json"
-	blobsDir     = "blobs"
-	diskFormat   = 1
+	manifestsFile = "heads.json"
+	previousFile  = "heads.previous.json"
+	blobsDir      = "blobs"
+	diskFormat    = 1
 )
 
-// maxCarried bounds the blobs that are in the heads file in place of files of their own, in bytes. A small change is then one file to write
-// and sync, and not four.
-const maxCarried = 128 << 10
+// maxInlineBytes limits the blobs stored inline in the manifests file. Inlining lets a small change sync one file
+// instead of four.
+const maxInlineBytes = 128 << 10
 
-// maxHeadsFile bounds the heads file when it is read, in bytes.
-const maxHeadsFile = 64 << 20
+// maxManifestsFile is the maximum size of the manifests file, in bytes.
+const maxManifestsFile = 64 << 20
 
-// record is the heads file: all that is needed to rebuild what is served, with keys in their sealed form only.
+// record is the content of the manifests file. Together with the blobs it suffices to rebuild the served state. Keys
+// are stored only in encrypted form.
 type record struct {
 	Format int                               `json:"format"`
 	Kinds  map[fleet.ManifestKind]recordKind `json:"kinds"`
-	// Envelopes hold the group keys that the certificates named by Kinds need, by epoch.
+	// Envelopes contains the group keys that the certificates in Kinds need, in epoch order.
 	Envelopes []fleet.KeyEnvelope `json:"envelopes,omitempty"`
-	// Incarnations are the statements that verify the heads above, and the newest.
+	// Incarnations contains the statements that verify the stored manifests, and the latest statement.
 	Incarnations []fleet.SignedIncarnation `json:"incarnations,omitempty"`
-	// Blobs are those of the heads that have no files.
+	// Blobs contains the inline blobs.
 	Blobs [][]byte `json:"blobs,omitempty"`
 }
 
-// recordKind is the head that is served and the one before it.
+// recordKind contains the served and previous manifests of a kind.
 type recordKind struct {
 	Current  fleet.SignedManifest  `json:"current"`
 	Previous *fleet.SignedManifest `json:"previous,omitempty"`
-	// Kept are the bundles that run in place of refused ones.
-	Kept map[fleet.TenantID]fleet.Digest `json:"kept,omitempty"`
+	// Substitutes are the bundles that run in place of rejected bundles.
+	Substitutes map[fleet.TenantID]fleet.Digest `json:"kept,omitempty"`
 }
 
-// disk reads and writes the state directory. What it returns is not trusted: callers verify signatures and digests.
+// disk reads and writes the state directory. Its contents are untrusted, so callers must verify signatures and digests.
 type disk struct {
 	dir string
-	// room is maxCarried, but for tests of files.
-	room int
+	// inlineLimit is maxInlineBytes, except in tests.
+	inlineLimit int
 
 	mu sync.Mutex
-	// carried are the blobs for the heads file, of size bytes.
-	carried map[fleet.Digest][]byte
-	size    int
-	// filed counts the files of blobs since the last sweep; unsynced says that their directory has to be.
-	filed    atomic.Int64
-	unsynced atomic.Bool
+	// inline contains the blobs to store in the manifests file. size is their total size.
+	inline map[fleet.Digest][]byte
+	size   int
+	// filesWritten counts the blob files written since the last sweep. unsynced reports that their directory needs a
+	// sync.
+	filesWritten atomic.Int64
+	unsynced     atomic.Bool
 }
 
 func openDisk(dir string) (*disk, error) {
-	d := &disk{dir: dir, room: maxCarried, carried: map[fleet.Digest][]byte{}}
-	d.unsynced.Store(true) // the worker before may have ended before it did
+	d := &disk{dir: dir, inlineLimit: maxInlineBytes, inline: map[fleet.Digest][]byte{}}
+	d.unsynced.Store(true) // the previous worker may have exited before syncing
 	if err := os.MkdirAll(filepath.Join(dir, blobsDir), 0o700); err != nil {
 		return d, fmt.Errorf("open state directory: %w", err)
 	}
 	return d, nil
 }
 
-// read returns one of the two heads files, whose blobs are there from then on; fs.ErrNotExist when there is none.
+// read reads a manifests file and makes its inline blobs available. It returns fs.ErrNotExist if the file is missing.
 func (d *disk) read(name string) (record, error) {
-	b, err := readLimited(filepath.Join(d.dir, name), maxHeadsFile)
+	b, err := readLimited(filepath.Join(d.dir, name), maxManifestsFile)
 	if err != nil {
 		return record{}, err
 	}
 	var r record
 	if err := fleet.DecodeStrict(b, &r); err != nil {
-		return record{}, fleet.NewError(fleet.ErrCorrupt, "heads", "%s is damaged: %v", name, err)
+		return record{}, fleet.NewError(fleet.ErrCorrupt, "heads", "%s is corrupt: %v", name, err)
 	}
 	if r.Format != diskFormat {
 		return record{}, fleet.NewError(fleet.ErrCorrupt, "heads", "%s has format %d; this version reads %d", name, r.Format, diskFormat)
 	}
 	for _, b := range r.Blobs {
-		d.carry(fleet.DigestOf(b), b, maxHeadsFile)
+		d.addInline(fleet.DigestOf(b), b, maxManifestsFile)
 	}
 	return r, nil
 }
 
-// write makes r the heads file and keeps the one before. When it returns nil, r survives a power cut; when it fails or
-// is interrupted, one of the two files is whole. needed are the blobs of its heads.
+// write durably stores r as the manifests file and retains the previous file. If it fails or is interrupted, at least
+// one of the two files is intact. needed yields the blobs that r references.
 func (d *disk) write(r record, needed iter.Seq[fleet.Digest]) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	carried, size := map[fleet.Digest][]byte{}, 0
-	for g := range needed {
-		if b, ok := d.carried[g]; ok && carried[g] == nil {
-			carried[g], size = b, size+len(b)
+	inline, size := map[fleet.Digest][]byte{}, 0
+	for digest := range needed {
+		if b, ok := d.inline[digest]; ok && inline[digest] == nil {
+			inline[digest], size = b, size+len(b)
 		}
 	}
-	if size > d.room/2 { // the other half is for the next change
-		for g, b := range carried {
-			if err := d.file(g, b); err != nil {
+	if size > d.inlineLimit/2 { // leave the other half for the next change
+		for digest, b := range inline {
+			if err := d.writeBlobFile(digest, b); err != nil {
 				return err
 			}
 		}
-		carried, size = map[fleet.Digest][]byte{}, 0
+		inline, size = map[fleet.Digest][]byte{}, 0
 	}
 	if d.unsynced.Load() {
 		if err := syncDir(filepath.Join(d.dir, blobsDir)); err != nil {
@@ -120,112 +122,112 @@ func (d *disk) write(r record, needed iter.Seq[fleet.Digest]) error {
 		}
 		d.unsynced.Store(false)
 	}
-	r.Format, r.Blobs = diskFormat, slices.Collect(maps.Values(carried))
+	r.Format, r.Blobs = diskFormat, slices.Collect(maps.Values(inline))
 	if err := d.replace(r); err != nil {
 		return err
 	}
-	d.carried, d.size = carried, size
+	d.inline, d.size = inline, size
 	return nil
 }
 
 func (d *disk) replace(r record) error {
-	b, err := json.Marshal(r) // not indented: the heads' bytes are what was signed
+	b, err := json.Marshal(r) // not indented, because the manifest bytes are signed
 	if err != nil {
-		return fmt.Errorf("write heads: %w", err)
+		return fmt.Errorf("write manifests: %w", err)
 	}
-	current := filepath.Join(d.dir, headsFile)
+	current := filepath.Join(d.dir, manifestsFile)
 	tmp, err := writeTemp(d.dir, b)
 	if err != nil {
-		return fmt.Errorf("write heads: %w", err)
+		return fmt.Errorf("write manifests: %w", err)
 	}
 	if err := os.Rename(current, filepath.Join(d.dir, previousFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("write heads: %w", errors.Join(err, os.Remove(tmp)))
+		return fmt.Errorf("write manifests: %w", errors.Join(err, os.Remove(tmp)))
 	}
 	if err := os.Rename(tmp, current); err != nil {
-		return fmt.Errorf("write heads: %w", err)
+		return fmt.Errorf("write manifests: %w", err)
 	}
 	return syncDir(d.dir)
 }
 
-// blob returns the verified content of g from disk. A damaged file is removed, so that it is fetched anew.
-func (d *disk) blob(g fleet.Digest) ([]byte, error) {
-	if err := g.Validate(); err != nil {
+// blob returns the verified content of a blob. It deletes a corrupt file, so the blob is fetched again.
+func (d *disk) blob(digest fleet.Digest) ([]byte, error) {
+	if err := digest.Validate(); err != nil {
 		return nil, err
 	}
 	d.mu.Lock()
-	b, ok := d.carried[g]
+	b, ok := d.inline[digest]
 	d.mu.Unlock()
 	if ok {
 		return b, nil
 	}
-	b, err := readLimited(d.path(g), fleet.MaxBundleBytes)
+	b, err := readLimited(d.path(digest), fleet.MaxBundleBytes)
 	if err != nil {
 		return nil, err
 	}
-	if fleet.DigestOf(b) != g {
-		err := fleet.NewError(fleet.ErrCorrupt, "blob", "blob %s on disk is damaged", g.Short())
-		return nil, errors.Join(err, os.Remove(d.path(g)))
+	if fleet.DigestOf(b) != digest {
+		err := fleet.NewError(fleet.ErrCorrupt, "blob", "blob %s on disk is corrupt", digest.Short())
+		return nil, errors.Join(err, os.Remove(d.path(digest)))
 	}
 	return b, nil
 }
 
-// putBlob takes verified content, which is durable with the write of the heads that need it.
-func (d *disk) putBlob(g fleet.Digest, b []byte) error {
-	if d.carry(g, b, d.room) {
+// putBlob stores verified content. It becomes durable when the manifests that reference it are written.
+func (d *disk) putBlob(digest fleet.Digest, b []byte) error {
+	if d.addInline(digest, b, d.inlineLimit) {
 		return nil
 	}
-	return d.file(g, b)
+	return d.writeBlobFile(digest, b)
 }
 
-// carry keeps a blob for the heads file; false if those would be more than most bytes.
-func (d *disk) carry(g fleet.Digest, b []byte, most int) bool {
+// addInline adds an inline blob. It returns false if the inline blobs would exceed limit bytes.
+func (d *disk) addInline(digest fleet.Digest, b []byte, limit int) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	size := d.size - len(d.carried[g]) + len(b)
-	if size <= most {
-		d.carried[g], d.size = b, size
+	size := d.size - len(d.inline[digest]) + len(b)
+	if size <= limit {
+		d.inline[digest], d.size = b, size
 	}
-	return size <= most
+	return size <= limit
 }
 
-// file gives a blob a file of its own.
-func (d *disk) file(g fleet.Digest, b []byte) error {
-	d.filed.Add(1)
+// writeBlobFile writes a blob to a separate file.
+func (d *disk) writeBlobFile(digest fleet.Digest, b []byte) error {
+	d.filesWritten.Add(1)
 	d.unsynced.Store(true)
 	tmp, err := writeTemp(filepath.Join(d.dir, blobsDir), b)
 	if err != nil {
 		return fmt.Errorf("store blob: %w", err)
 	}
-	if err := os.Rename(tmp, d.path(g)); err != nil {
+	if err := os.Rename(tmp, d.path(digest)); err != nil {
 		return fmt.Errorf("store blob: %w", err)
 	}
 	return nil
 }
 
-// sweep removes every blob that keep does not name, and temporary files that a crash left.
+// sweep deletes the blobs that are not in keep and any temporary files left by a crash.
 func (d *disk) sweep(keep iter.Seq[fleet.Digest]) (kept int, _ error) {
-	d.filed.Store(0)
+	d.filesWritten.Store(0)
 	names := map[string]bool{}
-	for g := range keep {
-		names[g.Hex()] = true
+	for digest := range keep {
+		names[digest.Hex()] = true
 	}
 	dir := filepath.Join(d.dir, blobsDir)
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return len(names), fmt.Errorf("sweep blobs: %w", err)
 	}
-	var failed error
+	var errs error
 	for _, e := range entries {
 		if !names[e.Name()] {
 			if err := os.Remove(filepath.Join(dir, e.Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
-				failed = errors.Join(failed, err)
+				errs = errors.Join(errs, err)
 			}
 		}
 	}
-	return len(names), failed
+	return len(names), errs
 }
 
-func (d *disk) path(g fleet.Digest) string { return filepath.Join(d.dir, blobsDir, g.Hex()) }
+func (d *disk) path(digest fleet.Digest) string { return filepath.Join(d.dir, blobsDir, digest.Hex()) }
 
 func readLimited(path string, limit int64) ([]byte, error) {
 	f, err := os.Open(path)
@@ -243,7 +245,7 @@ func readLimited(path string, limit int64) ([]byte, error) {
 	return b, nil
 }
 
-// writeTemp writes and syncs b to a new file in dir, mode 0600, and returns its path.
+// writeTemp writes and syncs b to a new file in dir with mode 0600, and returns its path.
 func writeTemp(dir string, b []byte) (string, error) {
 	f, err := os.CreateTemp(dir, ".tmp-*")
 	if err != nil {

@@ -74,7 +74,7 @@ func TestWhatRulesThatPanicGiveWayToStaysWhileOthersChange(t *testing.T) {
 		c.apply(e, nil, c.head(fleet.ManifestRuleset, g, map[fleet.TenantID]any{"acme": ruleset("panics"), other: fleet.RulesetBundle{Tenant: other}}))
 	}
 	for restarts := range 2 {
-		if e.Panicked(t.Context(), "acme", e.Snapshot().Hosts["api.example.com"].Rules); len(e.Refused()) != 1 {
+		if e.RollBackRules(t.Context(), "acme", e.Snapshot().Hosts["api.example.com"].Rules); len(e.Rejected()) != 1 {
 			t.Errorf("after %d restarts they do not give way", restarts)
 		}
 		e = c.open(dir)

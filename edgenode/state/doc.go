@@ -1,8 +1,8 @@
-// Package state holds what a node serves: it verifies signed heads, reads their bundle trees, and publishes the result
-// as one immutable snapshot.
+// Package state manages the state that a node serves. It verifies signed manifests, loads their bundle trees and
+// publishes the result as an immutable snapshot.
 //
-// It owns the node's last-known-good state on disk (the signed heads it accepted, the sealed key envelope, the blobs they
-// name) and the decision to accept or refuse a head. It does not talk to the network: callers pass the heads and a
-// function that fetches a blob. With the control plane away it serves what it loaded last, for ever; with its disk
-// corrupt it falls back to the previous heads, then to the tenants that are whole, and starts anyway.
+// The package decides whether to accept each manifest and persists the last-known-good state: the accepted manifests,
+// the encrypted key envelopes and the referenced blobs. It makes no network calls; callers pass in the manifests and a
+// function that fetches blobs. Without the control plane, it serves the last loaded state indefinitely. If the disk is
+// corrupt, it falls back to the previous manifests and then to the intact tenants, and still starts.
 package state

@@ -63,7 +63,7 @@ func TestKeysOfTwoTenantsThatAreSwappedAreRefused(t *testing.T) {
 	}
 	before, _ := e.table.Lookup("a.example.com")
 	reports := c.apply(e, c.envelope(5), c.head(fleet.ManifestCerts, 2, pair(true)))
-	if refused := e.Refused(); len(reports) != 1 || len(refused) != 2 || !strings.Contains(refused[0].Reason, "does not open") {
+	if refused := e.Rejected(); len(reports) != 1 || len(refused) != 2 || !strings.Contains(refused[0].Reason, "does not open") {
 		t.Errorf("reports %+v, refused %+v", reports, refused)
 	}
 	if after, _ := e.table.Lookup("a.example.com"); after != before || e.table.Len() != 2 {

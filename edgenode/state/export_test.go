@@ -9,7 +9,7 @@ import (
 // DecodeBundle decodes a tenant's bundle as Apply does, without a tree, disk or group key around it.
 func DecodeBundle(kind fleet.ManifestKind, tenant fleet.TenantID, b []byte) error {
 	l := loader{options: Options{Group: fleet.DefaultGroup}, fetch: func(context.Context, fleet.Digest) ([]byte, error) { return b, nil }}
-	_, err := l.part(context.Background(), kind, tenant, fleet.DigestOf(b))
+	_, err := l.loadBundle(context.Background(), kind, tenant, fleet.DigestOf(b))
 	return err
 }
 
@@ -20,10 +20,10 @@ const ErrPanicked = "panicked"
 func DecodeHeads(dir string) error {
 	d, err := openDisk(dir)
 	if err == nil {
-		_, err = d.read(headsFile)
+		_, err = d.read(manifestsFile)
 	}
 	return err
 }
 
 // FileAll gives every blob a file of its own from now on, as large ones have.
-func (s *Store) FileAll() { s.disk.room = 0 }
+func (s *Store) FileAll() { s.disk.inlineLimit = 0 }

@@ -8,8 +8,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// demand fills in what h asks of connections, of a spec that is valid in shape.
-func (h *Host) demand(s fleet.HostSpec) error {
+// applyTLSPolicy sets the TLS requirements of h from a validated spec.
+func (h *Host) applyTLSPolicy(s fleet.HostSpec) error {
 	if err := s.CheckCAs(); err != nil {
 		return err
 	}

@@ -11,28 +11,28 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
-// anchor is one incarnation of the cluster: whose heads are the cluster's in it. The first is known from enrolment, each
-// later one by a statement that the recovery key signed.
+// anchor is the trust anchor of an incarnation: the keys that sign its manifests. The first anchor comes from
+// enrollment, and each later anchor from a statement signed by the recovery key.
 type anchor struct {
 	number uint64
 	keys   []ed25519.PublicKey
-	// signed is the statement; nil for the incarnation of the enrolment.
+	// signed is the statement, or nil for the enrollment incarnation.
 	signed *fleet.SignedIncarnation
 }
 
-// incarnation is the one whose heads are followed.
+// incarnation returns the anchor of the current incarnation.
 func (s *Store) incarnation() anchor { return s.anchors[len(s.anchors)-1] }
 
-// follow moves to a later incarnation, if the statement says so. Nothing that is served changes: the heads of the new
-// incarnation do that. From here on heads of earlier ones are refused, also after a restart.
-func (s *Store) follow(ctx context.Context, signed *fleet.SignedIncarnation) {
+// adoptIncarnation switches to a later incarnation if the statement verifies. The served state is unchanged until new
+// manifests arrive. Manifests of earlier incarnations are rejected from now on, even after a restart.
+func (s *Store) adoptIncarnation(ctx context.Context, signed *fleet.SignedIncarnation) {
 	if signed == nil {
 		return
 	}
 	log := s.options.Telemetry.Logger
 	a, err := s.verifyAnchor(*signed)
 	if err != nil {
-		log.WarnContext(ctx, "statement of an incarnation refused", "err", err)
+		log.WarnContext(ctx, "rejected incarnation statement", "err", err)
 		return
 	}
 	if a.number <= s.incarnation().number {
@@ -42,10 +42,10 @@ func (s *Store) follow(ctx context.Context, signed *fleet.SignedIncarnation) {
 	s.anchors = append(slices.Clone(before), a)
 	if err := s.persist(); err != nil {
 		s.anchors = before
-		log.WarnContext(ctx, "incarnation not stored, it is tried again", "incarnation", a.number, "err", err)
+		log.WarnContext(ctx, "failed to persist incarnation; will retry", "incarnation", a.number, "err", err)
 		return
 	}
-	log.InfoContext(ctx, "new incarnation of the control plane", "incarnation", a.number, "before", before[len(before)-1].number)
+	log.InfoContext(ctx, "adopted new control plane incarnation", "incarnation", a.number, "before", before[len(before)-1].number)
 }
 
 func (s *Store) verifyAnchor(signed fleet.SignedIncarnation) (anchor, error) {
@@ -60,13 +60,13 @@ func (s *Store) verifyAnchor(signed fleet.SignedIncarnation) (anchor, error) {
 	return a, nil
 }
 
-// ofThisIncarnation verifies a head that was offered: only the current incarnation's keys sign, and only for it. A key
-// that was stolen signs neither for an earlier incarnation nor for one that the recovery key did not begin.
-func (s *Store) ofThisIncarnation(signed fleet.SignedManifest) (manifest.Head, error) {
+// verifyCurrent verifies a received manifest, which must be signed by and belong to the current incarnation. A stolen
+// key therefore cannot sign for an earlier incarnation or start a new incarnation.
+func (s *Store) verifyCurrent(signed fleet.SignedManifest) (manifest.Head, error) {
 	a := s.incarnation()
-	for _, t := range s.current { // a set has all heads, of which one is new: the others were verified when they came
-		if t.head.Version.Incarnation == a.number && bytes.Equal(t.signed.Signature, signed.Signature) && bytes.Equal(t.signed.Manifest, signed.Manifest) {
-			return t.head, nil
+	for _, t := range s.current { // a set repeats unchanged manifests, which were verified on arrival
+		if t.manifest.Version.Incarnation == a.number && bytes.Equal(t.signed.Signature, signed.Signature) && bytes.Equal(t.signed.Manifest, signed.Manifest) {
+			return t.manifest, nil
 		}
 	}
 	h, err := manifest.Verify(signed, a.keys)
@@ -74,38 +74,38 @@ func (s *Store) ofThisIncarnation(signed fleet.SignedManifest) (manifest.Head, e
 	case err != nil:
 		return manifest.Head{}, err
 	case h.Version.Incarnation > a.number:
-		return h, fleet.NewError(fleet.ErrDenied, "incarnation", "the head is of incarnation %d, this node follows %d: a later one begins with a statement of the recovery key", h.Version.Incarnation, a.number)
+		return h, fleet.NewError(fleet.ErrDenied, "incarnation", "the manifest is from incarnation %d, but this node follows %d: a new incarnation requires a statement signed by the recovery key", h.Version.Incarnation, a.number)
 	case h.Version.Incarnation < a.number:
-		return h, fleet.NewError(fleet.ErrStale, "incarnation", "the head is of incarnation %d, which ended: this node follows %d", h.Version.Incarnation, a.number)
+		return h, fleet.NewError(fleet.ErrStale, "incarnation", "the manifest is from past incarnation %d: this node follows %d", h.Version.Incarnation, a.number)
 	}
 	return h, nil
 }
 
-// ofAnyIncarnation verifies a head from disk: what was served when its incarnation was the current one is still good.
-func (s *Store) ofAnyIncarnation(signed fleet.SignedManifest) (manifest.Head, error) {
-	var failed error
+// verifyAnyIncarnation verifies a stored manifest, which stays valid after its incarnation ends.
+func (s *Store) verifyAnyIncarnation(signed fleet.SignedManifest) (manifest.Head, error) {
+	var firstErr error
 	for _, a := range slices.Backward(s.anchors) {
 		h, err := manifest.Verify(signed, a.keys)
 		if err == nil && h.Version.Incarnation == a.number {
 			return h, nil
 		}
-		if failed == nil {
-			failed = err
+		if firstErr == nil {
+			firstErr = err
 		}
 	}
-	if failed == nil {
-		failed = fleet.NewError(fleet.ErrDenied, "incarnation", "the stored head is of an incarnation that this node has no statement of")
+	if firstErr == nil {
+		firstErr = fleet.NewError(fleet.ErrDenied, "incarnation", "the stored manifest is from an unknown incarnation")
 	}
-	return manifest.Head{}, failed
+	return manifest.Head{}, firstErr
 }
 
-// restoreAnchors takes the statements from disk.
+// restoreAnchors loads the stored incarnation statements.
 func (s *Store) restoreAnchors(ctx context.Context, records []record) {
 	for _, r := range records {
 		for _, signed := range r.Incarnations {
 			a, err := s.verifyAnchor(signed)
 			if err != nil {
-				s.options.Telemetry.Logger.ErrorContext(ctx, "stored statement of an incarnation does not verify", "err", err)
+				s.options.Telemetry.Logger.ErrorContext(ctx, "failed to verify stored incarnation statement", "err", err)
 				continue
 			}
 			if !slices.ContainsFunc(s.anchors, func(known anchor) bool { return known.number == a.number }) {
@@ -116,12 +116,12 @@ func (s *Store) restoreAnchors(ctx context.Context, records []record) {
 	slices.SortFunc(s.anchors, func(a, b anchor) int { return cmp.Compare(a.number, b.number) })
 }
 
-// statements are what goes to disk: the current one, and those of the heads that are kept.
+// statements returns the statements to persist: the current statement and those of the retained manifests.
 func (s *Store) statements() []fleet.SignedIncarnation {
 	needed := map[uint64]bool{s.incarnation().number: true}
 	for _, trees := range []map[fleet.ManifestKind]*tree{s.current, s.previous} {
 		for _, t := range trees {
-			needed[t.head.Version.Incarnation] = true
+			needed[t.manifest.Version.Incarnation] = true
 		}
 	}
 	var out []fleet.SignedIncarnation

@@ -39,7 +39,7 @@ func (l *lives) start() edge {
 	l.t.Helper()
 	table := &sni.Table{}
 	s, err := state.Open(state.Options{
-		Dir: l.dir, Node: node, Group: group, Cluster: "c1", Incarnation: 1, HeadKeys: []ed25519.PublicKey{l.enrolled},
+		Dir: l.dir, Node: node, Group: group, Cluster: "c1", Incarnation: 1, ManifestKeys: []ed25519.PublicKey{l.enrolled},
 		RecoveryKey: l.recovery.Public().(ed25519.PublicKey), HPKEPrivate: l.priv, Certificates: table, Telemetry: observability.Discard(),
 	})
 	if err != nil {

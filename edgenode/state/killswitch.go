@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-// loadSwitches reads and checks the kill switches that h names for this node.
+// loadSwitches loads and validates the kill switches in h that apply to this node.
 func (l loader) loadSwitches(ctx context.Context, s fleet.SignedManifest, h manifest.Head) (*tree, error) {
 	raw, err := l.blob(ctx, h.Root)
 	if err != nil {
@@ -20,29 +20,29 @@ func (l loader) loadSwitches(ctx context.Context, s fleet.SignedManifest, h mani
 	if err := fleet.DecodeStrict(raw, &b); err != nil {
 		return nil, err
 	}
-	t := &tree{head: h, signed: s, switches: b.For(l.options.Node), parts: []fleet.Digest{h.Root}}
+	t := &tree{manifest: h, signed: s, switches: b.For(l.options.Node), extraBlobs: []fleet.Digest{h.Root}}
 	_, err = (*rules.Set)(nil).WithKillSwitches(t.switches)
-	return t, errors.Join(err, atMost("switches", len(t.switches), fleet.MaxKillSwitches))
+	return t, errors.Join(err, checkLimit("switches", len(t.switches), fleet.MaxKillSwitches))
 }
 
-// on are the kill switches of a tree of that kind; t may be nil.
-func (t *tree) on() []fleet.BundleSwitch {
+// activeSwitches returns the kill switches of t, which may be nil.
+func (t *tree) activeSwitches() []fleet.BundleSwitch {
 	if t == nil {
 		return nil
 	}
 	return t.switches
 }
 
-// rulesOf are the rules of a tenant, without what kill switches turn off; false if they are not there.
+// rulesOf returns a tenant's rules with kill switches applied. It returns false if the rules are not loaded.
 func (s *Store) rulesOf(tenant fleet.TenantID) (*rules.Set, bool) {
 	t := s.current[fleet.ManifestRuleset]
 	if t == nil {
 		return nil, false
 	}
 	p, loaded := t.tenants[tenant]
-	off := slices.DeleteFunc(slices.Clone(s.current[fleet.ManifestKillSwitch].on()), func(k fleet.BundleSwitch) bool { return k.Tenant != "" && k.Tenant != tenant })
+	off := slices.DeleteFunc(slices.Clone(s.current[fleet.ManifestKillSwitch].activeSwitches()), func(k fleet.BundleSwitch) bool { return k.Tenant != "" && k.Tenant != tenant })
 	set, err := p.rules.WithKillSwitches(off)
-	if err != nil { // each was tried when it was loaded
+	if err != nil { // each switch was validated when it was loaded
 		return p.rules, loaded
 	}
 	return set, loaded

@@ -31,7 +31,7 @@ func TestOfAListOnlyWhatChangedIsFetched(t *testing.T) {
 	bad := next
 	bad.Feeds = []fleet.BundleFeed{{List: "black"}}
 	c.apply(e, nil, c.head(fleet.ManifestLists, 3, oneTenant(bad)))
-	if refused := e.Refused(); len(refused) != 1 || refused[0].Reason == "" {
+	if refused := e.Rejected(); len(refused) != 1 || refused[0].Reason == "" {
 		t.Error("a list that there is not was taken", refused)
 	}
 	if e.Snapshot().Lists["acme"] != lists {

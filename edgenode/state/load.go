@@ -23,50 +23,51 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// loadWidth is how many bundles are fetched and decoded at once.
-const loadWidth = 8
+// loadConcurrency is the number of bundles fetched and decoded in parallel.
+const loadConcurrency = 8
 
-// tree is the loaded content of one accepted head.
+// tree is the loaded content of an accepted manifest.
 type tree struct {
-	head    manifest.Head
-	signed  fleet.SignedManifest
-	tenants map[fleet.TenantID]part
-	// index names the blobs of the whole tree: they are kept on disk.
+	manifest manifest.Head
+	signed   fleet.SignedManifest
+	tenants  map[fleet.TenantID]tenantBundle
+	// index lists the blobs of the tree, which are retained on disk.
 	index *bundle.Index
-	// parts are the blobs that bundles name themselves; they are kept too.
-	parts []fleet.Digest
-	// spare are the bundles to which tenants go back if their new rules panic.
-	spare []fleet.Digest
-	// epochs are the group keys without which the tree does not load.
+	// extraBlobs are the blobs referenced from within bundles. They are retained too.
+	extraBlobs []fleet.Digest
+	// rollbackBlobs are the bundles that tenants roll back to if their new rules panic.
+	rollbackBlobs []fleet.Digest
+	// epochs is the set of group key epochs needed to load the tree.
 	epochs map[uint64]bool
-	// owners are the tenants of the names in the tree. They go over to the tree that takes its place.
+	// owners maps hostnames to tenants. The next tree takes over this map.
 	owners map[fleet.HostName]fleet.TenantID
-	// partial says that tenants are missing: their bundles were damaged on disk.
+	// partial reports that tenants are missing because their stored bundles were corrupt.
 	partial bool
-	// managed is set in a tree of that kind, which has no tenants.
+	// managed is set only in a managed rules tree, which has no tenants.
 	managed managedRules
-	// switches are those that are on at this node, in a tree of that kind, which has none either.
+	// switches are the node's active kill switches. They are set only in a kill switch tree, which has no tenants.
 	switches []fleet.BundleSwitch
-	// refused are the tenants' bundles that are not run: the one before is, if there is one.
-	refused map[fleet.TenantID]refusal
-	// kept are the bundles that run in their place.
-	kept map[fleet.TenantID]fleet.Digest
+	// rejected contains the tenant bundles that were rejected. The tenant's previous bundle runs instead, if there is
+	// any.
+	rejected map[fleet.TenantID]rejection
+	// substitutes are the bundles that run in place of the rejected bundles.
+	substitutes map[fleet.TenantID]fleet.Digest
 }
 
-// fallback is what stays in memory of a tree that is only there to fall back to.
+// fallback returns a reduced copy of t with only the fields needed to retain it on disk as a fallback.
 func (t *tree) fallback() *tree {
-	return &tree{head: t.head, signed: t.signed, index: t.index, parts: t.parts, epochs: t.epochs, refused: t.refused, kept: t.kept, managed: managedRules{blobs: t.managed.blobs}}
+	return &tree{manifest: t.manifest, signed: t.signed, index: t.index, extraBlobs: t.extraBlobs, epochs: t.epochs, rejected: t.rejected, substitutes: t.substitutes, managed: managedRules{blobs: t.managed.blobs}}
 }
 
-// part is what the tree has of a tenant; t may be nil.
-func (t *tree) part(tenant fleet.TenantID) part {
+// tenantBundle returns the bundle of a tenant. t may be nil.
+func (t *tree) tenantBundle(tenant fleet.TenantID) tenantBundle {
 	if t == nil {
-		return part{}
+		return tenantBundle{}
 	}
 	return t.tenants[tenant]
 }
 
-// blobs are the digests of the whole tree.
+// blobs returns the digests of the tree's blobs.
 func (t *tree) blobs() iter.Seq[fleet.Digest] {
 	if t.index == nil {
 		return slices.Values(t.managed.blobs)
@@ -74,62 +75,62 @@ func (t *tree) blobs() iter.Seq[fleet.Digest] {
 	return t.index.Blobs()
 }
 
-// part is one tenant's bundle, decoded and compiled; only the fields of its kind are set.
-type part struct {
+// tenantBundle is a tenant's decoded and compiled bundle. Only the fields of its kind are set.
+type tenantBundle struct {
 	digest fleet.Digest
 	hosts  []*Host
 	rules  *rules.Set
 	lists  *iplist.Table
-	// parts are blobs that the bundle names itself.
-	parts   []fleet.Digest
-	entries []sni.Entry
-	// opened are the certificates of entries by the digest of what they were opened from.
-	opened     map[fleet.Digest]opened
+	// extraBlobs are the blobs that the bundle references.
+	extraBlobs []fleet.Digest
+	entries    []sni.Entry
+	// decrypted caches the certificates in entries by the digest of their encrypted form.
+	decrypted  map[fleet.Digest]decryptedCert
 	challenges []fleet.BundleChallenge
-	// origins are the certificates for origins, by host.
+	// origins are the client certificates for origins, by host.
 	origins map[fleet.HostName]*OriginCerts
-	// validations are made here, of challenges that are answered in a handshake.
+	// validations are the generated TLS-ALPN-01 certificates.
 	validations map[fleet.HostName]*tls.Certificate
-	// epochs are the group keys that the bundle needed.
+	// epochs is the set of group key epochs that the bundle uses.
 	epochs map[uint64]bool
-	// loaded is when a bundle of rules took the place of before; retried says that it was refused until a restart.
-	loaded  time.Time
-	before  *part
-	retried bool
+	// loadedAt is when this rules bundle replaced previous. retried reports that it had been rejected before a restart.
+	loadedAt time.Time
+	previous *tenantBundle
+	retried  bool
 }
 
-// fetchError is a failure to get a blob, as opposed to a blob that is wrong: it is tried again and never reported as a refusal.
+// fetchError is a failure to obtain a blob, as opposed to an invalid blob. It causes a retry instead of a NACK.
 type fetchError struct{ err error }
 
 func (e fetchError) Error() string { return "fetch: " + e.err.Error() }
 func (e fetchError) Unwrap() error { return e.err }
 
-// temporary reports whether the same head may load later without a change to it.
-func temporary(err error) bool {
+// isTemporary reports whether the same manifest may load successfully later.
+func isTemporary(err error) bool {
 	_, missing := errors.AsType[missingKeyError](err)
 	_, fetch := errors.AsType[fetchError](err)
 	_, disk := errors.AsType[diskError](err)
 	return missing || fetch && !disk && !errors.Is(err, fleet.ErrTooLarge)
 }
 
-// loader dry-loads trees: it builds everything that serving needs and changes nothing.
+// loader builds trees without modifying the served state.
 type loader struct {
 	options Options
 	keys    keyset
-	// fetch returns a blob; what it returns is verified.
+	// fetch returns a blob, which the loader verifies.
 	fetch func(ctx context.Context, d fleet.Digest) ([]byte, error)
-	// served is the tree that is served, if there is one: what did not change is not fetched or decoded again, nor is what
-	// was refused.
+	// served is the served tree, if any. Unchanged and already rejected bundles are not fetched or decoded again.
 	served *tree
-	// kept, after a restart, is what ran in place of refused bundles; those are looked at again.
-	kept map[fleet.TenantID]fleet.Digest
-	// skip, if set, is told of a tenant whose bundle does not load, and the tree is loaded without that tenant.
+	// substitutes are the bundles that ran in place of rejected bundles before a restart. The rejected bundles are
+	// retried.
+	substitutes map[fleet.TenantID]fleet.Digest
+	// skip, if set, is called for a tenant whose bundle is unavailable, and the tree is loaded without that tenant.
 	skip func(tenant fleet.TenantID, err error)
-	// withdrawn are the contents of releases that must not be loaded.
+	// withdrawn contains the digests of releases that must not be loaded.
 	withdrawn map[fleet.Digest]bool
 }
 
-// load reads and checks the whole tree of h. A tenant's bad bundle is refused, and concerns no other tenant.
+// load loads and validates the tree of h. An invalid bundle is rejected without affecting other tenants.
 func (l loader) load(ctx context.Context, s fleet.SignedManifest, h manifest.Head) (*tree, error) {
 	if h.Kind == fleet.ManifestKillSwitch {
 		return l.loadSwitches(ctx, s, h)
@@ -137,7 +138,7 @@ func (l loader) load(ctx context.Context, s fleet.SignedManifest, h manifest.Hea
 	if h.Kind == fleet.ManifestManaged {
 		return l.loadManaged(ctx, s, h)
 	}
-	t := &tree{head: h, signed: s, tenants: map[fleet.TenantID]part{}, refused: map[fleet.TenantID]refusal{}}
+	t := &tree{manifest: h, signed: s, tenants: map[fleet.TenantID]tenantBundle{}, rejected: map[fleet.TenantID]rejection{}}
 	served := l.served
 	if served == nil {
 		served = &tree{}
@@ -149,13 +150,13 @@ func (l loader) load(ctx context.Context, s fleet.SignedManifest, h manifest.Hea
 	var changed []fleet.TenantID
 	for tenant, d := range t.index.Tenants {
 		p, known := served.tenants[tenant]
-		r, refused := served.refused[tenant]
-		refused = refused && r.digest == d
-		if known && (refused || p.digest == d) {
+		r, rejected := served.rejected[tenant]
+		rejected = rejected && r.digest == d
+		if known && (rejected || p.digest == d) {
 			t.tenants[tenant] = p
 		}
-		if refused {
-			t.refused[tenant] = r
+		if rejected {
+			t.rejected[tenant] = r
 		} else if !known || p.digest != d {
 			changed = append(changed, tenant)
 		}
@@ -163,28 +164,29 @@ func (l loader) load(ctx context.Context, s fleet.SignedManifest, h manifest.Hea
 	slices.Sort(changed)
 	var mu sync.Mutex
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(loadWidth)
+	group.SetLimit(loadConcurrency)
 	for _, tenant := range changed {
 		d := t.index.Tenants[tenant]
 		group.Go(func() error {
-			p, err := l.part(ctx, h.Kind, tenant, d)
+			p, err := l.loadBundle(ctx, h.Kind, tenant, d)
 			if _, disk := errors.AsType[diskError](err); disk {
-				return fmt.Errorf("tenant %s: %w", tenant, err) // not the bundle's fault: the head is refused, and tried again
+				// not caused by the bundle, so reject the manifest and retry it later
+				return fmt.Errorf("tenant %s: %w", tenant, err)
 			}
-			var instead *part
-			if !temporary(err) {
-				instead = l.instead(ctx, h.Kind, tenant)
+			var substitute *tenantBundle
+			if !isTemporary(err) {
+				substitute = l.substitute(ctx, h.Kind, tenant)
 			}
 			mu.Lock()
 			defer mu.Unlock()
 			switch {
 			case err == nil:
-				t.tenants[tenant] = l.after(tenant, p, instead)
-			case !temporary(err):
-				newer, _ := errors.AsType[newerError](err)
-				t.refused[tenant] = refusal{digest: d, reason: reasonOf(err), needs: newer.format}
-				if instead != nil {
-					t.tenants[tenant] = *instead
+				t.tenants[tenant] = l.withRollback(tenant, p, substitute)
+			case !isTemporary(err):
+				newer, _ := errors.AsType[newerFormatError](err)
+				t.rejected[tenant] = rejection{digest: d, reason: reasonOf(err), requiredFormat: newer.format}
+				if substitute != nil {
+					t.tenants[tenant] = *substitute
 				}
 			case l.skip != nil:
 				t.partial = true
@@ -201,25 +203,25 @@ func (l loader) load(ctx context.Context, s fleet.SignedManifest, h manifest.Hea
 	t.epochs = map[uint64]bool{}
 	for _, p := range t.tenants {
 		maps.Copy(t.epochs, p.epochs)
-		t.parts = append(t.parts, p.parts...)
-		if p.before != nil && time.Since(p.loaded) < young {
-			t.spare = append(t.spare, p.before.digest)
+		t.extraBlobs = append(t.extraBlobs, p.extraBlobs...)
+		if p.previous != nil && time.Since(p.loadedAt) < panicRollbackWindow {
+			t.rollbackBlobs = append(t.rollbackBlobs, p.previous.digest)
 		}
 	}
-	if len(t.refused)+len(served.refused) > 0 { // whose a host is may depend on what was refused: all are looked at
+	if len(t.rejected)+len(served.rejected) > 0 { // host ownership may depend on rejected bundles, so recheck all tenants
 		served, changed = &tree{}, sortedKeys(t.tenants)
 	}
-	err = t.check(served, changed)
-	t.kept = t.instead()
+	err = t.checkOwners(served, changed)
+	t.substitutes = t.findSubstitutes()
 	return t, err
 }
 
-// index reads the root and manifests; before, if set, is that of a tree which is whole.
+// index reads the tree's index. If before is set, it must be the index of a complete tree.
 func (l loader) index(ctx context.Context, root fleet.Digest, before *bundle.Index) (*bundle.Index, error) {
 	return bundle.Read(root, before, func(d fleet.Digest) ([]byte, error) { return l.blob(ctx, d) })
 }
 
-// blob fetches and verifies; whatever goes wrong on the way is a fetchError.
+// blob fetches and verifies a blob. Failures to obtain it are a fetchError.
 func (l loader) blob(ctx context.Context, d fleet.Digest) ([]byte, error) {
 	if err := d.Validate(); err != nil {
 		return nil, err
@@ -234,76 +236,77 @@ func (l loader) blob(ctx context.Context, d fleet.Digest) ([]byte, error) {
 	return b, nil
 }
 
-// maxValues bounds the values in a tenant's bundle: each of a few bytes may take hundreds in memory.
+// maxValues limits the JSON values in a tenant's bundle, because a few bytes of JSON can take hundreds in memory.
 const maxValues = 500_000
 
-// values is how many values b has as JSON, or a little less.
-func values(b []byte) (n int) {
-	text := false
+// countValues returns a slight underestimate of the number of JSON values in b.
+func countValues(b []byte) (n int) {
+	inString := false
 	for i := 0; i < len(b); i++ {
 		switch c := b[i]; {
 		case c == '"':
-			text = !text
-		case c == '\\' && text:
+			inString = !inString
+		case c == '\\' && inString:
 			i++
-		case c == ',' && !text:
+		case c == ',' && !inString:
 			n++
 		}
 	}
 	return n
 }
 
-// part fetches and decodes one tenant's bundle. A panic while doing so is that bundle's fault and refuses it.
-func (l loader) part(ctx context.Context, kind fleet.ManifestKind, tenant fleet.TenantID, d fleet.Digest) (p part, err error) {
+// loadBundle fetches and decodes a tenant's bundle. A panic during decoding rejects the bundle.
+func (l loader) loadBundle(ctx context.Context, kind fleet.ManifestKind, tenant fleet.TenantID, d fleet.Digest) (p tenantBundle, err error) {
 	b, err := l.blob(ctx, d)
 	if err != nil {
-		return part{}, err
+		return tenantBundle{}, err
 	}
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("%w: loading the bundle panicked: %v", fleet.ErrInvalid, r)
 		}
 	}()
-	if bytes.Count(b, []byte(",")) > maxValues && values(b) > maxValues {
-		return part{}, fleet.NewError(fleet.ErrTooLarge, "bundle", "a bundle of more than %d values", maxValues)
+	if bytes.Count(b, []byte(",")) > maxValues && countValues(b) > maxValues {
+		return tenantBundle{}, fleet.NewError(fleet.ErrTooLarge, "bundle", "a bundle of more than %d values", maxValues)
 	}
 	switch kind {
 	case fleet.ManifestConfig:
 		p, err = decodeConfig(tenant, b, l.options)
 	case fleet.ManifestRuleset:
-		p, err = decodeRuleset(tenant, b, l.served.part(tenant).rules)
+		p, err = decodeRuleset(tenant, b, l.served.tenantBundle(tenant).rules)
 	case fleet.ManifestLists:
-		p, err = decodeLists(tenant, b, l.served.part(tenant).lists, func(d fleet.Digest) ([]byte, error) { return l.blob(ctx, d) })
-		if n := p.lists.Places(); n > 0 && !l.options.KnowsPlaces {
-			l.options.Telemetry.Logger.WarnContext(ctx, "IP lists name countries, autonomous systems or datacenters, which this node cannot tell: set geo_files", "tenant", tenant, "entries", n)
+		p, err = decodeLists(tenant, b, l.served.tenantBundle(tenant).lists, func(d fleet.Digest) ([]byte, error) { return l.blob(ctx, d) })
+		if n := p.lists.Places(); n > 0 && !l.options.HasGeoData {
+			l.options.Telemetry.Logger.WarnContext(ctx, "IP lists refer to countries, autonomous systems or datacenters, but geo_files is not set", "tenant", tenant, "entries", n)
 		}
 	case fleet.ManifestCerts:
-		p, err = decodeCerts(tenant, b, l.options.Group, l.keys, l.served.part(tenant).opened)
-	case fleet.ManifestManaged, fleet.ManifestKillSwitch: // have no tenants
+		p, err = decodeCerts(tenant, b, l.options.Group, l.keys, l.served.tenantBundle(tenant).decrypted)
+	case fleet.ManifestManaged, fleet.ManifestKillSwitch: // these kinds have no tenants
 	}
 	p.digest = d
 	return p, err
 }
 
-// check holds what must be true between tenants: a host name belongs to one of them. What did not change since served was
-// checked with it. A tenant whose bundle was refused loses what it has instead, if another has the host now.
-func (t *tree) check(served *tree, changed []fleet.TenantID) error {
+// checkOwners verifies that each hostname belongs to a single tenant. Bundles unchanged since served were already
+// checked. If a substitute bundle conflicts with another tenant, the substitute is dropped.
+func (t *tree) checkOwners(served *tree, changed []fleet.TenantID) error {
 	fresh := map[fleet.HostName]fleet.TenantID{}
 	for _, tenant := range changed {
 		for name := range t.tenants[tenant].names() {
 			other, taken := fresh[name]
 			if !taken {
 				other, taken = served.owners[name]
-				taken = taken && t.tenants[other].digest == served.tenants[other].digest // else it is fresh, or gone
+				// otherwise the name is in fresh or was removed
+				taken = taken && t.tenants[other].digest == served.tenants[other].digest
 			}
 			if !taken || other == tenant {
 				fresh[name] = tenant
 				continue
 			}
 			for _, old := range []fleet.TenantID{tenant, other} {
-				if _, refused := t.refused[old]; refused {
+				if _, rejected := t.rejected[old]; rejected {
 					delete(t.tenants, old)
-					return t.check(served, changed)
+					return t.checkOwners(served, changed)
 				}
 			}
 			return fleet.NewError(fleet.ErrConflict, "host", "host %s is in the bundles of two tenants, %s and %s", name, other, tenant)
@@ -313,14 +316,14 @@ func (t *tree) check(served *tree, changed []fleet.TenantID) error {
 	return nil
 }
 
-// succeed makes t the tree that comes after before, whose owners it takes over.
-func (t *tree) succeed(before *tree) {
+// inheritOwners takes over the owners map of the previous tree and updates it for t.
+func (t *tree) inheritOwners(before *tree) {
 	if before == nil || before.owners == nil {
 		return
 	}
 	fresh := t.owners
 	t.owners, before.owners = before.owners, nil
-	for tenant, p := range changed(before, t) {
+	for tenant, p := range changedBundles(before, t) {
 		for name := range p.names() {
 			if t.owners[name] == tenant {
 				delete(t.owners, name)
@@ -330,9 +333,9 @@ func (t *tree) succeed(before *tree) {
 	maps.Copy(t.owners, fresh)
 }
 
-// changed yields the parts of before that are others in after, or gone.
-func changed(before, after *tree) iter.Seq2[fleet.TenantID, part] {
-	return func(yield func(fleet.TenantID, part) bool) {
+// changedBundles yields the bundles of before that are different or missing in after.
+func changedBundles(before, after *tree) iter.Seq2[fleet.TenantID, tenantBundle] {
+	return func(yield func(fleet.TenantID, tenantBundle) bool) {
 		for tenant, p := range before.tenants {
 			if after.tenants[tenant].digest != p.digest && !yield(tenant, p) {
 				return
@@ -341,8 +344,8 @@ func changed(before, after *tree) iter.Seq2[fleet.TenantID, part] {
 	}
 }
 
-// names are the hosts that p is about; one may come more than once.
-func (p part) names() iter.Seq[fleet.HostName] {
+// names yields the hostnames in p, possibly with duplicates.
+func (p tenantBundle) names() iter.Seq[fleet.HostName] {
 	return func(yield func(fleet.HostName) bool) {
 		for _, h := range p.hosts {
 			if !yield(h.Name) {

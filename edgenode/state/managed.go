@@ -10,22 +10,22 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-// ManagedLoader compiles releases of the managed rules and changes nothing of what is served; package waf has it.
+// ManagedLoader compiles managed rules releases without affecting the served rules. waf.Engine implements it.
 type ManagedLoader interface {
-	// Load refuses rules that do not compile, or that judge well-known requests wrongly.
+	// Load rejects rules that do not compile or that misclassify well-known requests.
 	Load(version string, c managed.Content) (*waf.Managed, error)
 }
 
-// managedRules are the rules that a node runs by a head of kind managed. None are those of its program.
+// managedRules are the rules that a managed rules manifest selects. Nil rules means the built-in rules.
 type managedRules struct {
 	digest fleet.Digest
 	rules  *waf.Managed
-	// blobs are kept on disk for them.
+	// blobs are the digests to retain on disk.
 	blobs []fleet.Digest
 }
 
-// managedBundle reads what a head of kind managed names: the release that this node runs, nil for the rules of its program,
-// and the digests to keep on disk.
+// managedBundle reads the root of a managed rules manifest. It returns the release for this node, or nil for the
+// built-in rules, and the digests to retain on disk.
 func (l loader) managedBundle(ctx context.Context, root fleet.Digest) (*fleet.SignedRelease, []fleet.Digest, error) {
 	b, err := l.blob(ctx, root)
 	if err != nil {
@@ -46,14 +46,14 @@ func (l loader) managedBundle(ctx context.Context, root fleet.Digest) (*fleet.Si
 	return signed, []fleet.Digest{root, r.Digest}, err
 }
 
-// loadManaged verifies, fetches and compiles the release that h names for this node. What was withdrawn once is not loaded
-// again as long as the worker lives, whatever later heads say.
+// loadManaged verifies, fetches and compiles the release that h assigns to this node. A withdrawn release is never
+// loaded again by this worker, regardless of later manifests.
 func (l loader) loadManaged(ctx context.Context, s fleet.SignedManifest, h manifest.Head) (*tree, error) {
 	signed, blobs, err := l.managedBundle(ctx, h.Root)
 	if err != nil {
 		return nil, err
 	}
-	t := &tree{head: h, signed: s, managed: managedRules{blobs: blobs}}
+	t := &tree{manifest: h, signed: s, managed: managedRules{blobs: blobs}}
 	if signed == nil {
 		return t, nil
 	}
@@ -62,7 +62,7 @@ func (l loader) loadManaged(ctx context.Context, s fleet.SignedManifest, h manif
 	case err != nil:
 		return nil, err
 	case r.Kind != fleet.ReleaseRuleset:
-		return nil, fleet.Invalid("kind", "release %s is of kind %s: managed rules are of kind %s", r.Version, r.Kind, fleet.ReleaseRuleset)
+		return nil, fleet.Invalid("kind", "release %s is of kind %s, expected %s", r.Version, r.Kind, fleet.ReleaseRuleset)
 	case l.withdrawn[r.Digest]:
 		return nil, fleet.NewError(fleet.ErrDenied, "release", "release %s was withdrawn", r.Version)
 	case l.options.Managed == nil:
@@ -88,7 +88,7 @@ func (l loader) loadManaged(ctx context.Context, s fleet.SignedManifest, h manif
 	return t, err
 }
 
-// managed are the rules of the head that is served; nil are those of the program.
+// managed returns the served managed rules, or nil for the built-in rules.
 func (s *Store) managed() *waf.Managed {
 	if t := s.current[fleet.ManifestManaged]; t != nil {
 		return t.managed.rules

@@ -90,7 +90,7 @@ func (v *vendor) open(dir string) edge {
 	}
 	table := &sni.Table{}
 	s, err := state.Open(state.Options{
-		Dir: dir, Node: node, Group: group, HeadKeys: []ed25519.PublicKey{v.key.Public().(ed25519.PublicKey)},
+		Dir: dir, Node: node, Group: group, ManifestKeys: []ed25519.PublicKey{v.key.Public().(ed25519.PublicKey)},
 		HPKEPrivate: v.priv, Certificates: table, Releases: trust, Managed: engine, Telemetry: observability.Discard(),
 	})
 	if err != nil {

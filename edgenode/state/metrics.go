@@ -12,7 +12,7 @@ import (
 
 // metrics are the store's instruments.
 type metrics struct {
-	heads, damaged metric.Int64Counter
+	manifests, corruptions metric.Int64Counter
 }
 
 func newMetrics(s *Store, t *observability.Telemetry) metrics {
@@ -28,19 +28,19 @@ func newMetrics(s *Store, t *observability.Telemetry) metrics {
 		return samples
 	})
 	return metrics{
-		heads:   t.Counter("edgefleet_node_manifests_total"),
-		damaged: t.Counter("edgefleet_node_state_corrupt_total"),
+		manifests:   t.Counter("edgefleet_node_manifests_total"),
+		corruptions: t.Counter("edgefleet_node_state_corrupt_total"),
 	}
 }
 
-// applied counts the outcome of a head.
+// applied counts the outcome of a manifest.
 func (m metrics) applied(ctx context.Context, kind fleet.ManifestKind, err error) {
 	result := "applied"
 	if err != nil {
 		result = "rejected"
 	}
-	m.heads.Add(ctx, 1, metric.WithAttributes(attribute.String("kind", string(kind)), attribute.String("result", result)))
+	m.manifests.Add(ctx, 1, metric.WithAttributes(attribute.String("kind", string(kind)), attribute.String("result", result)))
 }
 
 // corrupt counts stored state that could not be used.
-func (m metrics) corrupt(ctx context.Context) { m.damaged.Add(ctx, 1) }
+func (m metrics) corrupt(ctx context.Context) { m.corruptions.Add(ctx, 1) }

@@ -11,42 +11,43 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// maxServers bounds what one certificate for origins is for.
+// maxServers limits the servers that an origin client certificate applies to.
 const maxServers = fleet.MaxOriginsPerHost * fleet.MaxInstances
 
-// OriginCerts are the certificates that are shown to the origins of one host. Nil has none.
+// OriginCerts are the client certificates that are presented to a host's origins. A nil *OriginCerts is empty.
 type OriginCerts struct {
-	// id names what is in here, whatever key it came sealed by.
+	// id identifies the contents, independent of the key that encrypted them.
 	id        string
 	byAddress map[string]*tls.Certificate
 }
 
-// NewOriginCerts makes those of a host, by the address (host:port) of the origin; id names them.
+// NewOriginCerts returns the certificates in byAddress, which is keyed by the origin's host:port. id identifies the
+// contents.
 func NewOriginCerts(id string, byAddress map[string]*tls.Certificate) *OriginCerts {
 	return &OriginCerts{id: id, byAddress: byAddress}
 }
 
-// Of returns the certificate for the origin at e; nil if there is none.
-func (c *OriginCerts) Of(e fleet.Endpoint) *tls.Certificate {
+// Lookup returns the certificate for the origin at e, or nil.
+func (c *OriginCerts) Lookup(e fleet.Endpoint) *tls.Certificate {
 	if c == nil {
 		return nil
 	}
 	return c.byAddress[e.Address()]
 }
 
-// Same reports whether c and o are the same certificates.
-func (c *OriginCerts) Same(o *OriginCerts) bool {
+// Equal reports whether c and o contain the same certificates.
+func (c *OriginCerts) Equal(o *OriginCerts) bool {
 	if c == nil || o == nil {
 		return c == o
 	}
 	return c.id == o.id
 }
 
-// decodeOriginCerts opens a tenant's certificates for origins; epochs are told which group keys that took.
+// decodeOriginCerts decrypts a tenant's origin client certificates and adds the epochs of the keys used to epochs.
 func decodeOriginCerts(tenant fleet.TenantID, certs []fleet.BundleOriginCert, group fleet.GroupName, keys keyset, epochs map[uint64]bool) (map[fleet.HostName]*OriginCerts, error) {
 	out := map[fleet.HostName]*OriginCerts{}
 	for _, bc := range certs {
-		cert, epoch, err := openOriginCert(tenant, bc, group, keys)
+		cert, epoch, err := decryptOriginCert(tenant, bc, group, keys)
 		if err != nil {
 			return nil, err
 		}
@@ -62,7 +63,7 @@ func decodeOriginCerts(tenant fleet.TenantID, certs []fleet.BundleOriginCert, gr
 		if len(servers) == 0 {
 			servers = []string{bc.Origin}
 		}
-		if err := atMost("servers", len(servers), maxServers); err != nil {
+		if err := checkLimit("servers", len(servers), maxServers); err != nil {
 			return nil, err
 		}
 		for _, url := range servers {
@@ -79,25 +80,25 @@ func decodeOriginCerts(tenant fleet.TenantID, certs []fleet.BundleOriginCert, gr
 	return out, nil
 }
 
-// openOriginCert unseals the private key, which stays in memory, and matches it to the chain.
-func openOriginCert(tenant fleet.TenantID, c fleet.BundleOriginCert, group fleet.GroupName, keys keyset) (*tls.Certificate, uint64, error) {
+// decryptOriginCert decrypts the private key, which stays in memory, and verifies that it matches the chain.
+func decryptOriginCert(tenant fleet.TenantID, c fleet.BundleOriginCert, group fleet.GroupName, keys keyset) (*tls.Certificate, uint64, error) {
 	if _, err := fleet.ParseHost(string(c.Host)); err != nil {
 		return nil, 0, err
 	}
 	if len(c.Chain) > fleet.MaxOriginChainBytes {
 		return nil, 0, fleet.NewError(fleet.ErrTooLarge, "chain", "a chain of %d bytes; the limit is %d", len(c.Chain), fleet.MaxOriginChainBytes)
 	}
-	der, epoch, err := keys.open(group, c.Key, keyring.OriginKeyAAD(fleet.OriginCert{Tenant: tenant, Host: c.Host, Origin: c.Origin, SPKI: c.SPKI, Generation: c.Generation}))
+	der, epoch, err := keys.decrypt(group, c.Key, keyring.OriginKeyAAD(fleet.OriginCert{Tenant: tenant, Host: c.Host, Origin: c.Origin, SPKI: c.SPKI, Generation: c.Generation}))
 	if err != nil {
 		return nil, 0, err
 	}
 	defer clear(der)
 	cert, err := tls.X509KeyPair([]byte(c.Chain), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}))
 	if err != nil {
-		return nil, 0, fleet.Invalid("chain", "key and chain of %s for %s do not belong together: %v", c.Host, c.Origin, err)
+		return nil, 0, fleet.Invalid("chain", "the key of %s for %s does not match the chain: %v", c.Host, c.Origin, err)
 	}
 	if spki := spkiOf(cert.Leaf); spki != c.SPKI {
-		return nil, 0, fleet.Invalid("spki", "the leaf has the public key %.12s, the bundle says %.12s", spki, c.SPKI)
+		return nil, 0, fleet.Invalid("spki", "the leaf has public key %.12s, but the bundle specifies %.12s", spki, c.SPKI)
 	}
 	return &cert, epoch, nil
 }

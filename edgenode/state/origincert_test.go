@@ -32,7 +32,7 @@ const originURL = "https://203.0.113.10"
 // shown is the serial of what the host's only origin is shown; 0 for nothing.
 func shown(e edge) int64 {
 	h := e.Snapshot().Hosts["api.example.com"]
-	cert := h.OriginCerts.Of(h.Origins[0])
+	cert := h.OriginCerts.Lookup(h.Origins[0])
 	if cert == nil {
 		return 0
 	}
@@ -63,11 +63,11 @@ func TestCertificatesForOriginsComeWithThoseOfHosts(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.apply(e, c.envelope(6), heads(2, again))
-	if now := e.Snapshot().Hosts["api.example.com"].OriginCerts; !now.Same(before) {
+	if now := e.Snapshot().Hosts["api.example.com"].OriginCerts; !now.Equal(before) {
 		t.Error("a new epoch makes other certificates, so that connections would be dropped")
 	}
 	c.apply(e, c.envelope(6), heads(3, c.originCert("acme", originURL, 2, 6)))
-	if now := e.Snapshot().Hosts["api.example.com"].OriginCerts; now.Same(before) || shown(e) != 2 {
+	if now := e.Snapshot().Hosts["api.example.com"].OriginCerts; now.Equal(before) || shown(e) != 2 {
 		t.Errorf("the next one: shown %d", shown(e))
 	}
 	c.apply(e, c.envelope(6), heads(4, c.originCert("acme", "consul://web", 3, 6, "https://203.0.113.9", originURL)))
@@ -106,7 +106,7 @@ func TestACertificateForAnOriginThatDoesNotBelongThereIsRefused(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			generation++
 			c.apply(e, c.envelope(5), c.head(fleet.ManifestCerts, generation, oneTenant(fleet.CertsBundle{Tenant: "acme", Origins: []fleet.BundleOriginCert{b}})))
-			if refused := e.Refused(); len(refused) != 1 || refused[0].Reason == "" || shown(e) != 0 {
+			if refused := e.Rejected(); len(refused) != 1 || refused[0].Reason == "" || shown(e) != 0 {
 				t.Errorf("%+v, shown %d", refused, shown(e))
 			}
 		})

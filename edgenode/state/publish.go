@@ -10,8 +10,8 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// publish makes the current trees what is served. What no new tree touches is taken from what was served before: while
-// certificates are renewed one after another, none of them may cost as much as all hosts.
+// publish builds and serves a snapshot of the current trees. It reuses unchanged parts of the previous snapshot, so the
+// cost of a certificate renewal does not grow with the number of hosts.
 func (s *Store) publish() {
 	snap := &Snapshot{
 		Challenges: map[ChallengeKey]string{}, Validations: map[fleet.HostName]*tls.Certificate{},
@@ -20,7 +20,7 @@ func (s *Store) publish() {
 		Managed:  s.managed(),
 	}
 	for kind, t := range s.current {
-		snap.Versions[kind] = t.head.Version
+		snap.Versions[kind] = t.manifest.Version
 		for tenant, p := range t.tenants {
 			if p.lists != nil {
 				snap.Lists[tenant] = p.lists
@@ -33,21 +33,21 @@ func (s *Store) publish() {
 	}
 	before := s.snapshot.Load()
 	if before != nil && s.sameHosts() {
-		snap.Hosts, snap.Trials = before.Hosts, before.Trials
+		snap.Hosts, snap.Canaries = before.Hosts, before.Canaries
 	} else {
-		snap.Hosts, snap.Trials = s.hosts(), s.trials(before)
+		snap.Hosts, snap.Canaries = s.hosts(), s.canaries(before)
 	}
 	if old, certs := s.published[fleet.ManifestCerts], s.current[fleet.ManifestCerts]; before == nil || certs != old {
-		if renewed, ok := renewed(old, certs); !ok || !s.options.Certificates.Renew(renewed) {
+		if renewed, ok := renewedEntries(old, certs); !ok || !s.options.Certificates.Renew(renewed) {
 			s.options.Certificates.Replace(certs.entries())
 		}
 	}
 	s.snapshot.Store(snap)
 	s.published = maps.Clone(s.current)
-	s.tellRefused()
+	s.updateRejected()
 }
 
-// hosts joins what the trees have of each host.
+// hosts builds the served hosts from the config, rules and certificate trees.
 func (s *Store) hosts() map[fleet.HostName]*Host {
 	hosts := map[fleet.HostName]*Host{}
 	config, certs := s.current[fleet.ManifestConfig], s.current[fleet.ManifestCerts]
@@ -55,10 +55,10 @@ func (s *Store) hosts() map[fleet.HostName]*Host {
 		return hosts
 	}
 	for tenant, p := range config.tenants {
-		own, loaded := s.rulesOf(tenant)
+		tenantRules, loaded := s.rulesOf(tenant)
 		for _, h := range p.hosts {
 			served := *h
-			served.Rules, served.RulesMissing = own, !loaded
+			served.Rules, served.RulesMissing = tenantRules, !loaded
 			if certs != nil {
 				served.OriginCerts = certs.tenants[tenant].origins[h.Name]
 			}
@@ -68,18 +68,18 @@ func (s *Store) hosts() map[fleet.HostName]*Host {
 	return hosts
 }
 
-// sameHosts reports whether hosts would make what is served already.
+// sameHosts reports whether the served hosts are still current.
 func (s *Store) sameHosts() bool {
 	for _, kind := range []fleet.ManifestKind{fleet.ManifestConfig, fleet.ManifestRuleset} {
 		if s.current[kind] != s.published[kind] {
 			return false
 		}
 	}
-	return slices.Equal(s.published[fleet.ManifestKillSwitch].on(), s.current[fleet.ManifestKillSwitch].on()) &&
+	return slices.Equal(s.published[fleet.ManifestKillSwitch].activeSwitches(), s.current[fleet.ManifestKillSwitch].activeSwitches()) &&
 		sameOrigins(s.published[fleet.ManifestCerts], s.current[fleet.ManifestCerts])
 }
 
-// sameOrigins reports whether two trees of certificates have the same for origins, as most have none at all.
+// sameOrigins reports whether two certificate trees are known to have the same origin certificates. Most have none.
 func sameOrigins(before, after *tree) bool {
 	if before == nil || after == nil {
 		return before == after
@@ -91,20 +91,21 @@ func sameOrigins(before, after *tree) bool {
 		}
 	}
 	for tenant, old := range before.tenants {
-		if _, still := after.tenants[tenant]; !still && len(old.origins) > 0 {
+		if _, ok := after.tenants[tenant]; !ok && len(old.origins) > 0 {
 			return false
 		}
 	}
 	return true
 }
 
-// renewed are the names whose certificates are others in after; ok is false if there are more differences.
-func renewed(before, after *tree) (entries []sni.Entry, ok bool) {
+// renewedEntries returns the entries of the tenants that changed in after. ok is false if tenants or names were
+// removed.
+func renewedEntries(before, after *tree) (entries []sni.Entry, ok bool) {
 	if before == nil || after == nil || len(before.tenants) != len(after.tenants) {
 		return nil, false
 	}
-	for tenant, old := range changed(before, after) {
-		if _, still := after.tenants[tenant]; !still {
+	for tenant, old := range changedBundles(before, after) {
+		if _, ok := after.tenants[tenant]; !ok {
 			return nil, false
 		}
 		names := map[fleet.HostName]bool{}
@@ -121,7 +122,7 @@ func renewed(before, after *tree) (entries []sni.Entry, ok bool) {
 	return entries, true
 }
 
-// entries are all names of the tree with their certificates; none of no tree.
+// entries returns all certificate table entries of t, which may be nil.
 func (t *tree) entries() (all []sni.Entry) {
 	if t == nil {
 		return nil

@@ -9,72 +9,73 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-// refusal is a tenant's bundle that this node does not run.
-type refusal struct {
+// rejection describes a tenant bundle that the node rejected.
+type rejection struct {
 	digest fleet.Digest
 	reason string
-	// needs is the format of a bundle for which this node is too old.
-	needs int
+	// requiredFormat is the bundle's format if it is too new for this node.
+	requiredFormat int
 }
 
-// young is for how long a bundle of rules gives way to the one before when it panics. One that has run for longer stays:
-// whoever finds a request that makes an old rule panic must not get older rules by it.
-const young = 10 * time.Minute
+// panicRollbackWindow is how long after loading a rules bundle is rolled back if it panics. Older bundles stay, so an
+// attacker who finds a request that causes a panic cannot use it to downgrade the rules.
+const panicRollbackWindow = 10 * time.Minute
 
-// known is what is served of a tenant.
-func (l loader) known(tenant fleet.TenantID) (part, bool) {
+// servedBundle returns the served bundle of a tenant.
+func (l loader) servedBundle(tenant fleet.TenantID) (tenantBundle, bool) {
 	if l.served == nil {
-		return part{}, false
+		return tenantBundle{}, false
 	}
 	p, ok := l.served.tenants[tenant]
 	return p, ok
 }
 
-// after is a part that takes the place of another, which is kept in case that the new one panics. After a restart that is what
-// ran in its place, as it was refused before.
-func (l loader) after(tenant fleet.TenantID, p part, instead *part) part {
-	if instead != nil && p.rules != nil {
-		old := *instead
-		_, served := l.known(tenant)
-		old.before, p.retried = nil, !served
-		p.before, p.loaded = &old, time.Now()
+// withRollback returns p with a link to the bundle that it replaces, in case p panics. After a restart, that is the
+// substitute that ran while p was rejected.
+func (l loader) withRollback(tenant fleet.TenantID, p tenantBundle, replaced *tenantBundle) tenantBundle {
+	if replaced != nil && p.rules != nil {
+		old := *replaced
+		_, served := l.servedBundle(tenant)
+		old.previous, p.retried = nil, !served
+		p.previous, p.loadedAt = &old, time.Now()
 	}
 	return p
 }
 
-// instead is what runs in place of a bundle that is refused: what ran before; nil if there is nothing, or it is damaged.
-func (l loader) instead(ctx context.Context, kind fleet.ManifestKind, tenant fleet.TenantID) *part {
-	if p, ok := l.known(tenant); ok {
+// substitute returns the bundle to run if a tenant's new bundle is rejected. It returns nil if there is no previous
+// bundle or it is corrupt.
+func (l loader) substitute(ctx context.Context, kind fleet.ManifestKind, tenant fleet.TenantID) *tenantBundle {
+	if p, ok := l.servedBundle(tenant); ok {
 		return &p
 	}
-	d, ok := l.kept[tenant]
+	d, ok := l.substitutes[tenant]
 	if !ok {
 		return nil
 	}
-	p, err := l.part(ctx, kind, tenant, d)
+	p, err := l.loadBundle(ctx, kind, tenant, d)
 	if err != nil {
 		return nil
 	}
 	return &p
 }
 
-// instead are the bundles that run in place of refused ones, or would again, by tenant.
-func (t *tree) instead() map[fleet.TenantID]fleet.Digest {
-	kept := map[fleet.TenantID]fleet.Digest{}
+// findSubstitutes returns, by tenant, the bundles that run in place of rejected bundles or would do so again.
+func (t *tree) findSubstitutes() map[fleet.TenantID]fleet.Digest {
+	substitutes := map[fleet.TenantID]fleet.Digest{}
 	for tenant, p := range t.tenants {
-		if _, refused := t.refused[tenant]; refused {
-			kept[tenant] = p.digest
-		} else if p.retried && p.before != nil && time.Since(p.loaded) < young {
-			kept[tenant] = p.before.digest
+		if _, rejected := t.rejected[tenant]; rejected {
+			substitutes[tenant] = p.digest
+		} else if p.retried && p.previous != nil && time.Since(p.loadedAt) < panicRollbackWindow {
+			substitutes[tenant] = p.previous.digest
 		}
 	}
-	return kept
+	return substitutes
 }
 
-// Panicked goes back to the rules that a tenant had before set, which panicked, if they were replaced a short time ago.
-// Other tenants are not touched. It is refused, as a bundle that does not load, until the tenant has another.
-func (s *Store) Panicked(ctx context.Context, tenant fleet.TenantID, set *rules.Set) {
-	ctx, done, ok := s.turn.take(ctx)
+// RollBackRules restores a tenant's previous rules after set panicked, if set was loaded recently. Other tenants are
+// unaffected. The bundle stays rejected until the tenant publishes another.
+func (s *Store) RollBackRules(ctx context.Context, tenant fleet.TenantID, set *rules.Set) {
+	ctx, done, ok := s.writeLock.acquire(ctx)
 	if !ok {
 		return
 	}
@@ -84,45 +85,45 @@ func (s *Store) Panicked(ctx context.Context, tenant fleet.TenantID, set *rules.
 		return
 	}
 	p, set := t.tenants[tenant], set.Base()
-	if set == nil || p.rules != set || p.before == nil || time.Since(p.loaded) > young {
+	if set == nil || p.rules != set || p.previous == nil || time.Since(p.loadedAt) > panicRollbackWindow {
 		return
 	}
 	next := *t
-	next.tenants, next.refused = maps.Clone(t.tenants), maps.Clone(t.refused)
-	next.tenants[tenant] = *p.before
-	next.refused[tenant] = refusal{digest: p.digest, reason: "its rules panicked while a request was judged"}
-	next.kept = next.instead()
+	next.tenants, next.rejected = maps.Clone(t.tenants), maps.Clone(t.rejected)
+	next.tenants[tenant] = *p.previous
+	next.rejected[tenant] = rejection{digest: p.digest, reason: "the rules panicked during request inspection"}
+	next.substitutes = next.findSubstitutes()
 	s.current[fleet.ManifestRuleset] = &next
 	log := s.options.Telemetry.Logger
-	log.ErrorContext(ctx, "rules of a tenant panicked: it is back at those before", "tenant", tenant, "digest", p.digest.Short(), "before", p.before.digest.Short())
+	log.ErrorContext(ctx, "rolled back tenant rules after a panic", "tenant", tenant, "digest", p.digest.Short(), "before", p.previous.digest.Short())
 	if err := s.persist(); err != nil {
-		log.WarnContext(ctx, "refused rules not noted on disk", "tenant", tenant, "err", err)
+		log.WarnContext(ctx, "failed to persist rules rollback", "tenant", tenant, "err", err)
 	}
 	s.publish()
 }
 
-// tellRefused makes the list of refused bundles for the heartbeat.
-func (s *Store) tellRefused() {
+// updateRejected rebuilds the list of rejected bundles for the heartbeat.
+func (s *Store) updateRejected() {
 	var list []fleet.BundleRejection
 	for _, kind := range fleet.ManifestKinds {
 		t := s.current[kind]
 		if t == nil {
 			continue
 		}
-		for _, tenant := range sortedKeys(t.refused) {
-			if r := t.refused[tenant]; len(list) < fleet.MaxRejectedBundles {
-				list = append(list, fleet.BundleRejection{Tenant: tenant, Kind: kind, Digest: r.digest, Reason: r.reason, RequiredFormat: r.needs})
+		for _, tenant := range sortedKeys(t.rejected) {
+			if r := t.rejected[tenant]; len(list) < fleet.MaxRejectedBundles {
+				list = append(list, fleet.BundleRejection{Tenant: tenant, Kind: kind, Digest: r.digest, Reason: r.reason, RequiredFormat: r.requiredFormat})
 			}
 		}
 	}
 	s.reportMu.Lock()
 	defer s.reportMu.Unlock()
-	s.refused = list
+	s.rejected = list
 }
 
-// Refused are the tenants' bundles that the node does not run, for the heartbeat.
-func (s *Store) Refused() []fleet.BundleRejection {
+// Rejected returns the rejected tenant bundles for the heartbeat.
+func (s *Store) Rejected() []fleet.BundleRejection {
 	s.reportMu.Lock()
 	defer s.reportMu.Unlock()
-	return s.refused
+	return s.rejected
 }

@@ -81,7 +81,7 @@ func TestOneTenantsBadBundleIsRefusedAndTheOthersGetTheirs(t *testing.T) {
 			}
 			look := func(e edge) {
 				t.Helper()
-				refused := e.Refused()
+				refused := e.Rejected()
 				if len(refused) != 1 || refused[0].Tenant != "acme" || refused[0].Kind != tt.kind || !strings.Contains(refused[0].Reason, tt.reason) {
 					t.Errorf("refused %+v, want a reason with %q", refused, tt.reason)
 				} else if (refused[0].RequiredFormat == 99) != (tt.reason == newerRelease) {
@@ -101,7 +101,7 @@ func TestOneTenantsBadBundleIsRefusedAndTheOthersGetTheirs(t *testing.T) {
 			look(e)
 			look(c.open(dir)) // with the bundle that was kept, from disk
 			c.apply(e, c.envelope(5), c.head(tt.kind, 3, map[fleet.TenantID]any{"beta": others[tt.kind]}))
-			if refused := e.Refused(); len(refused) != 0 {
+			if refused := e.Rejected(); len(refused) != 0 {
 				t.Errorf("still refused: %+v", refused)
 			}
 		})
@@ -119,35 +119,35 @@ func TestRulesThatPanicGiveWayToThoseBefore(t *testing.T) {
 	if rules(e) == good {
 		t.Fatal("the new rules are not served")
 	}
-	e.Panicked(t.Context(), "beta", worse)
-	e.Panicked(t.Context(), "acme", nil)
+	e.RollBackRules(t.Context(), "beta", worse)
+	e.RollBackRules(t.Context(), "acme", nil)
 	if rules(e) == good {
 		t.Error("rules went back for another tenant's")
 	}
-	e.Panicked(t.Context(), "acme", worse)
-	e.Panicked(t.Context(), "acme", worse) // of a request that was under way
-	if refused := e.Refused(); rules(e) != good || len(refused) != 1 || !strings.Contains(refused[0].Reason, "panicked") {
+	e.RollBackRules(t.Context(), "acme", worse)
+	e.RollBackRules(t.Context(), "acme", worse) // of a request that was under way
+	if refused := e.Rejected(); rules(e) != good || len(refused) != 1 || !strings.Contains(refused[0].Reason, "panicked") {
 		t.Errorf("refused %+v", refused)
 	}
 	c.apply(e, nil, c.head(fleet.ManifestRuleset, 3, map[fleet.TenantID]any{"acme": ruleset("panics"), "beta": fleet.RulesetBundle{Tenant: "beta"}}))
-	if rules(e) != good || len(e.Refused()) != 1 {
+	if rules(e) != good || len(e.Rejected()) != 1 {
 		t.Error("another tenant's change brought the rules back")
 	}
 	for range 2 { // a restart tries them again, and they give way again
 		e = c.open(dir)
 		again := e.Snapshot().Hosts["api.example.com"].Rules
-		e.Panicked(t.Context(), "acme", again)
-		if kept := rules(e); kept == any(again) || len(e.Refused()) != 1 {
-			t.Errorf("after a restart: refused %+v", e.Refused())
+		e.RollBackRules(t.Context(), "acme", again)
+		if kept := rules(e); kept == any(again) || len(e.Rejected()) != 1 {
+			t.Errorf("after a restart: refused %+v", e.Rejected())
 		}
 	}
 	good = rules(e)
 	c.apply(e, nil, c.head(fleet.ManifestRuleset, 4, oneTenant(ruleset("mended"))))
-	if rules(e) == good || len(e.Refused()) != 0 {
+	if rules(e) == good || len(e.Rejected()) != 0 {
 		t.Error("the next rules are not served")
 	}
 	first := rules(e)
-	e.Panicked(t.Context(), "acme", e.Snapshot().Hosts["api.example.com"].Rules)
+	e.RollBackRules(t.Context(), "acme", e.Snapshot().Hosts["api.example.com"].Rules)
 	if rules(e) == first {
 		t.Error("the tenant's next rules do not give way")
 	}

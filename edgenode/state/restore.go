@@ -12,37 +12,37 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
-// restore loads the newest state on disk that is whole, kind by kind.
+// restore loads the newest intact state of each kind from disk.
 func (s *Store) restore() {
-	ctx := context.Background() // start-up reads the local disk only, and nothing can replace it
+	ctx := context.Background() // startup reads only the local disk and cannot be canceled
 	log := s.options.Telemetry.Logger
 	var records []record
-	for _, name := range []string{headsFile, previousFile} {
+	for _, name := range []string{manifestsFile, previousFile} {
 		r, err := s.disk.read(name)
 		switch {
 		case err == nil:
 			records = append(records, r)
 		case !errors.Is(err, fs.ErrNotExist):
 			s.metrics.corrupt(ctx)
-			log.ErrorContext(ctx, "heads file is unusable", "file", name, "err", err)
+			log.ErrorContext(ctx, "failed to read manifests file", "file", name, "err", err)
 		}
 	}
 	for _, r := range slices.Backward(records) {
 		for _, e := range r.Envelopes {
 			keys, err := s.keys.with(&e, s.options)
 			if err != nil {
-				log.ErrorContext(ctx, "stored key envelope does not open", "epoch", e.Epoch, "err", err)
+				log.ErrorContext(ctx, "failed to decrypt stored key envelope", "epoch", e.Epoch, "err", err)
 			}
 			s.keys = keys
 		}
 	}
 	s.restoreAnchors(ctx, records)
 	for _, kind := range fleet.ManifestKinds {
-		s.restoreKind(ctx, kind, candidates(records, kind), keptIn(records, kind))
+		s.restoreKind(ctx, kind, candidates(records, kind), storedSubstitutes(records, kind))
 	}
 }
 
-// candidates are the stored heads of a kind, the best first, each once.
+// candidates returns the distinct stored manifests of a kind, newest first.
 func candidates(records []record, kind fleet.ManifestKind) []fleet.SignedManifest {
 	var list []fleet.SignedManifest
 	seen := map[string]bool{}
@@ -60,26 +60,26 @@ func candidates(records []record, kind fleet.ManifestKind) []fleet.SignedManifes
 	return list
 }
 
-// keptIn are the bundles that ran in place of refused ones.
-func keptIn(records []record, kind fleet.ManifestKind) map[fleet.TenantID]fleet.Digest {
-	kept := map[fleet.TenantID]fleet.Digest{}
+// storedSubstitutes returns the bundles that ran in place of rejected bundles.
+func storedSubstitutes(records []record, kind fleet.ManifestKind) map[fleet.TenantID]fleet.Digest {
+	substitutes := map[fleet.TenantID]fleet.Digest{}
 	for _, r := range slices.Backward(records) {
-		maps.Copy(kept, r.Kinds[kind].Kept)
+		maps.Copy(substitutes, r.Kinds[kind].Substitutes)
 	}
-	return kept
+	return substitutes
 }
 
-// restoreKind serves the first candidate that loads and keeps the next as the one to fall back to.
-func (s *Store) restoreKind(ctx context.Context, kind fleet.ManifestKind, list []fleet.SignedManifest, kept map[fleet.TenantID]fleet.Digest) {
-	l := loader{options: s.options, keys: s.keys, kept: kept, fetch: func(_ context.Context, d fleet.Digest) ([]byte, error) { return s.disk.blob(d) }, withdrawn: s.withdrawn}
-	var lost error
+// restoreKind serves the first candidate that loads and retains the next as the fallback.
+func (s *Store) restoreKind(ctx context.Context, kind fleet.ManifestKind, list []fleet.SignedManifest, substitutes map[fleet.TenantID]fleet.Digest) {
+	l := loader{options: s.options, keys: s.keys, substitutes: substitutes, fetch: func(_ context.Context, d fleet.Digest) ([]byte, error) { return s.disk.blob(d) }, withdrawn: s.withdrawn}
+	var loadErr error
 	for _, signed := range list {
-		h, err := s.stored(signed, kind)
+		h, err := s.verifyStored(signed, kind)
 		if err == nil && h.Version.Compare(s.floor[kind].Version) > 0 {
 			s.floor[kind] = h
 		}
 		if s.current[kind] != nil {
-			if err == nil && s.keepPrevious(ctx, l, signed, h) {
+			if err == nil && s.restorePrevious(ctx, l, signed, h) {
 				return
 			}
 			continue
@@ -90,29 +90,29 @@ func (s *Store) restoreKind(ctx context.Context, kind fleet.ManifestKind, list [
 		}
 		if err != nil {
 			s.metrics.corrupt(ctx)
-			s.options.Telemetry.Logger.ErrorContext(ctx, "last-known-good head does not load", "kind", string(kind), "generation", h.Version.Generation, "err", err)
-			lost = errors.Join(lost, err)
+			s.options.Telemetry.Logger.ErrorContext(ctx, "failed to load last-known-good manifest", "kind", string(kind), "generation", h.Version.Generation, "err", err)
+			loadErr = errors.Join(loadErr, err)
 			continue
 		}
 		s.current[kind] = t
 		s.report(h, "")
 	}
-	if s.current[kind] == nil && lost != nil {
-		s.restorePart(ctx, l, kind, list)
-		s.report(s.lostHead(kind), reasonOf(fmt.Errorf("last-known-good state is damaged: %w", lost)))
+	if s.current[kind] == nil && loadErr != nil {
+		s.restorePartial(ctx, l, kind, list)
+		s.report(s.unloadableManifest(kind), reasonOf(fmt.Errorf("last-known-good state is corrupt: %w", loadErr)))
 	}
 }
 
-// restorePart serves the first candidate whose manifests are whole, without the tenants whose bundles are damaged: most
-// bundles are the same in all candidates, and one tenant's must not take the others' hosts down. The head is taken again
-// when it is offered.
-func (s *Store) restorePart(ctx context.Context, l loader, kind fleet.ManifestKind, list []fleet.SignedManifest) {
+// restorePartial serves the first candidate with an intact index, omitting tenants whose bundles are corrupt.
+// Candidates share most bundles, and one corrupt bundle must not take down other tenants. The manifest is applied again
+// when it is next offered.
+func (s *Store) restorePartial(ctx context.Context, l loader, kind fleet.ManifestKind, list []fleet.SignedManifest) {
 	log := s.options.Telemetry.Logger
 	l.skip = func(tenant fleet.TenantID, err error) {
-		log.ErrorContext(ctx, "tenant is not served: its stored bundle does not load", "kind", string(kind), "tenant", tenant, "err", err)
+		log.ErrorContext(ctx, "failed to load stored bundle; not serving tenant", "kind", string(kind), "tenant", tenant, "err", err)
 	}
 	for _, signed := range list {
-		h, err := s.stored(signed, kind)
+		h, err := s.verifyStored(signed, kind)
 		if err != nil {
 			continue
 		}
@@ -123,10 +123,10 @@ func (s *Store) restorePart(ctx context.Context, l loader, kind fleet.ManifestKi
 	}
 }
 
-// keepPrevious keeps the blobs of h, if its manifests are whole, as a rule without decoding its bundles. Every stored group key may
-// be needed for them.
-func (s *Store) keepPrevious(ctx context.Context, l loader, signed fleet.SignedManifest, h manifest.Head) bool {
-	if h.Kind == fleet.ManifestLists || h.Kind == fleet.ManifestKillSwitch { // whose blobs are not all in an index
+// restorePrevious retains the blobs of h as the fallback if its index is intact. It usually does not decode the
+// bundles, so it assumes that they need every stored group key.
+func (s *Store) restorePrevious(ctx context.Context, l loader, signed fleet.SignedManifest, h manifest.Head) bool {
+	if h.Kind == fleet.ManifestLists || h.Kind == fleet.ManifestKillSwitch { // these kinds have blobs that are not in an index
 		l.served = s.current[h.Kind]
 		t, err := l.load(ctx, signed, h)
 		if err == nil {
@@ -134,7 +134,7 @@ func (s *Store) keepPrevious(ctx context.Context, l loader, signed fleet.SignedM
 		}
 		return err == nil
 	}
-	t := &tree{head: h, signed: signed, epochs: map[uint64]bool{}}
+	t := &tree{manifest: h, signed: signed, epochs: map[uint64]bool{}}
 	var err error
 	if h.Kind == fleet.ManifestManaged {
 		_, t.managed.blobs, err = l.managedBundle(ctx, h.Root)
@@ -151,20 +151,20 @@ func (s *Store) keepPrevious(ctx context.Context, l loader, signed fleet.SignedM
 	return true
 }
 
-func (s *Store) lostHead(kind fleet.ManifestKind) manifest.Head {
+func (s *Store) unloadableManifest(kind fleet.ManifestKind) manifest.Head {
 	h := s.floor[kind]
 	h.Kind = kind
 	return h
 }
 
-// stored verifies a head from disk as if it came from the network.
-func (s *Store) stored(signed fleet.SignedManifest, kind fleet.ManifestKind) (manifest.Head, error) {
-	h, err := s.ofAnyIncarnation(signed)
+// verifyStored verifies a stored manifest as strictly as a received manifest.
+func (s *Store) verifyStored(signed fleet.SignedManifest, kind fleet.ManifestKind) (manifest.Head, error) {
+	h, err := s.verifyAnyIncarnation(signed)
 	if err != nil {
 		return manifest.Head{}, err
 	}
 	if h.Kind != kind {
-		return manifest.Head{}, fleet.NewError(fleet.ErrCorrupt, "kind", "a head of kind %s is stored as %s", h.Kind, kind)
+		return manifest.Head{}, fleet.NewError(fleet.ErrCorrupt, "kind", "a manifest of kind %s is stored as %s", h.Kind, kind)
 	}
-	return h, s.forUs(h)
+	return h, s.checkAudience(h)
 }

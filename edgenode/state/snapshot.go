@@ -14,74 +14,75 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// Host is one protected host as the proxy uses it. It is immutable once published.
+// Host is a protected host as the proxy uses it. It is immutable once published.
 type Host struct {
 	Name   fleet.HostName
 	Tenant fleet.TenantID
-	// Mode is what is set for the host; the tenant's rules may set another for a request.
+	// Mode is the host's default mode. The tenant's rules may override it per request.
 	Mode fleet.Mode
 	// Origins has at least one entry.
 	Origins []fleet.Endpoint
-	// AllowedOrigins are the tenant's private address ranges that an operator opened; they are checked again when dialling.
+	// AllowedOrigins are the private address ranges that an operator allowed for the tenant. They are checked again
+	// when dialing.
 	AllowedOrigins []netip.Prefix
-	// MinVersion is the oldest version of TLS; 0 is the edge's own.
+	// MinVersion is the minimum TLS version. Zero means the node's default.
 	MinVersion uint16
-	// HSTS is the value of Strict-Transport-Security; empty for none of the edge's.
+	// HSTS is the Strict-Transport-Security value to set, or empty for none.
 	HSTS string
-	// ClientPolicy names what clients have to show: hosts of a tenant with the same one ask for the same. It is empty where
-	// clients show nothing; else ClientAuth says whether they must, and ClientCAs verify it.
+	// ClientPolicy identifies the client certificate policy, and is empty if clients are not authenticated. A tenant's
+	// hosts with equal values have the same policy. ClientAuth determines whether a certificate is required, and
+	// ClientCAs verifies it.
 	ClientPolicy string
 	ClientAuth   fleet.ClientAuth
 	ClientCAs    *x509.CertPool
-	// Plain: plain HTTP is served, and not redirected.
+	// Plain reports that plain HTTP is served instead of redirected.
 	Plain bool
 	// Contested reports that the host is unproven and that another tenant claims an overlapping name.
 	Contested bool
-	// Forwarding is how requests reach the origins.
+	// Forwarding configures how requests are forwarded to origins.
 	Forwarding fleet.Forwarding
-	// OriginCerts are shown to origins that ask for a certificate.
+	// OriginCerts are the client certificates for origins that request them.
 	OriginCerts *OriginCerts
-	// Rules are the tenant's compiled rules; nil when the tenant has none.
+	// Rules are the tenant's compiled rules, or nil if it has none.
 	Rules *rules.Set
-	// RulesMissing: the tenant's bundle of rules could not be loaded, so that nothing is known of them.
+	// RulesMissing reports that the tenant's rules bundle could not be loaded.
 	RulesMissing bool
-	// FailPolicy is what becomes of requests that could not be judged.
+	// FailPolicy determines how uninspected requests are handled.
 	FailPolicy fleet.FailPolicy
-	// Sensitivity is that of the managed rules.
+	// Sensitivity configures the managed rules.
 	Sensitivity fleet.Sensitivity
-	// Instance is the application that the host is part of.
+	// Instance is the application that the host belongs to.
 	Instance string
 }
 
-// ChallengeKey names an HTTP-01 challenge: only tokens in the table are answered by the edge.
+// ChallengeKey identifies an HTTP-01 challenge. The node responds only to known tokens.
 type ChallengeKey struct {
 	Host  fleet.HostName
 	Token string
 }
 
-// Snapshot is everything that a request needs to know. It is immutable and replaced as a whole.
+// Snapshot contains all state needed to serve a request. It is immutable and is replaced atomically.
 type Snapshot struct {
-	// Hosts are by their names, exact or wildcards such as *.example.com; Host finds one by the name that a client wrote.
+	// Hosts is keyed by exact or wildcard name, such as *.example.com. Use Host to look up a requested name.
 	Hosts map[fleet.HostName]*Host
-	// Trials are the changes that this node runs before the others, by host.
-	Trials map[fleet.HostName]*Trial
-	// Challenges holds the body of each HTTP-01 answer.
+	// Canaries tracks, by host, the changes that this node runs as a canary.
+	Canaries map[fleet.HostName]*Canary
+	// Challenges contains the response body of each HTTP-01 challenge.
 	Challenges map[ChallengeKey]string
-	// Validations are the certificates of TLS-ALPN-01 answers, which only the handshake of a CA gets to see.
+	// Validations are the TLS-ALPN-01 certificates, which are served only in a CA's validation handshake.
 	Validations map[fleet.HostName]*tls.Certificate
-	// Lists are the tenants' IP lists; a tenant without any is absent, and so is one whose lists could not be loaded.
+	// Lists are the tenants' IP lists. A tenant is absent if it has none or they failed to load.
 	Lists map[fleet.TenantID]*iplist.Table
-	// Versions are the heads that the snapshot was made of; a kind that was never applied is absent.
+	// Versions are the versions of the manifests in the snapshot. A kind that was never applied is absent.
 	Versions map[fleet.ManifestKind]fleet.Version
-	// GroupKey is that of the newest epoch that the node was given; its Epoch is 0 before the first. Session-ticket keys
-	// are derived from it.
+	// GroupKey is the node's newest group key, from which session ticket keys are derived. Its Epoch is 0 until the
+	// first key arrives.
 	GroupKey keyring.GroupKey
-	// Managed are the managed rules; nil are those of the program.
+	// Managed are the managed rules, or nil for the built-in rules.
 	Managed *waf.Managed
 }
 
-// Host finds the host that serves a canonical name: the one with that name, else the wildcard above it, which stands for
-// one label. Nil if there is none.
+// Host returns the host that serves a canonical name, or nil. It prefers an exact match over a single-label wildcard.
 func (s *Snapshot) Host(name fleet.HostName) *Host {
 	if h := s.Hosts[name]; h != nil {
 		return h
@@ -93,10 +94,10 @@ func (s *Snapshot) Host(name fleet.HostName) *Host {
 	return s.Hosts[fleet.HostName("*."+parent)]
 }
 
-// Listed is the IP list that a client of h is on; where may be nil.
-func (s *Snapshot) Listed(h *Host, client netip.Addr, where func(netip.Addr) iplist.Place, now time.Time) rules.Source {
+// Listed returns the IP list that contains a client of h. locate may be nil.
+func (s *Snapshot) Listed(h *Host, client netip.Addr, locate func(netip.Addr) iplist.Place, now time.Time) rules.Source {
 	if h.Rules.ListsOff() {
 		return ""
 	}
-	return s.Lists[h.Tenant].List(client, where, now)
+	return s.Lists[h.Tenant].List(client, locate, now)
 }

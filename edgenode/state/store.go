@@ -19,29 +19,30 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// Options configure a Store. All fields but OwnAddresses, KnowsPlaces, Releases and Managed are required.
+// Options configure a Store. All fields are required except OwnAddresses, HasGeoData, Releases and Managed.
 type Options struct {
-	// Dir is the state directory; the store is its only writer.
+	// Dir is the state directory. The store must be its only writer.
 	Dir string
-	// Node and Group are whose heads are accepted.
+	// Node and Group select the manifests to accept.
 	Node  fleet.NodeID
 	Group fleet.GroupName
 	// Cluster is the cluster that the node enrolled in.
 	Cluster fleet.ClusterID
-	// Incarnation was the cluster's at enrolment, and HeadKeys verify its heads; RecoveryKey verifies the statement of a
-	// later one.
-	Incarnation uint64
-	HeadKeys    []ed25519.PublicKey
-	RecoveryKey []byte
-	// HPKEPrivate opens the group key's envelope.
+	// Incarnation is the cluster's incarnation at enrollment, and ManifestKeys verify its manifests. RecoveryKey
+	// verifies the statements of later incarnations.
+	Incarnation  uint64
+	ManifestKeys []ed25519.PublicKey
+	RecoveryKey  []byte
+	// HPKEPrivate decrypts group key envelopes.
 	HPKEPrivate []byte
-	// Certificates is the table that handshakes read; the store is its only writer.
+	// Certificates is the table that handshakes read. The store must be its only writer.
 	Certificates *sni.Table
-	// OwnAddresses are refused as origins.
+	// OwnAddresses are the node's addresses, which are rejected as origins.
 	OwnAddresses []netip.Addr
-	// KnowsPlaces: the node can tell countries and the like, which IP lists may name.
-	KnowsPlaces bool
-	// Releases says who may release managed rules, Managed compiles them. Without them the node runs those of its program.
+	// HasGeoData reports that the node has geo databases, which some IP list entries require.
+	HasGeoData bool
+	// Releases verifies managed rules releases, and Managed compiles them. Without them the node uses the built-in
+	// rules.
 	Releases  release.Trust
 	Managed   ManagedLoader
 	Telemetry *observability.Telemetry
@@ -51,15 +52,15 @@ func (o Options) validate() error {
 	switch {
 	case o.Dir == "":
 		return fleet.Invalid("dir", "the state directory is not set")
-	case len(o.HeadKeys) == 0:
-		return fleet.Invalid("manifest_keys", "there is no key to verify heads with: enrol the node again")
+	case len(o.ManifestKeys) == 0:
+		return fleet.Invalid("manifest_keys", "no manifest verification key: enroll the node again")
 	case o.Certificates == nil || o.Telemetry == nil:
 		return fleet.Invalid("options", "the certificate table and telemetry are required")
 	}
 	return errors.Join(fleet.ValidateID("node", o.Node), fleet.ValidateID("group", o.Group))
 }
 
-// Store verifies, keeps and publishes what a node serves. All methods may be called at once.
+// Store verifies, persists and publishes the state that a node serves. It is safe for concurrent use.
 type Store struct {
 	options  Options
 	disk     *disk
@@ -68,32 +69,33 @@ type Store struct {
 
 	reportMu sync.Mutex
 	reports  map[fleet.ManifestKind]fleet.ManifestReport
-	refused  []fleet.BundleRejection
+	rejected []fleet.BundleRejection
 
-	// turn is taken while a head set is applied. The fields below belong to its holder.
-	turn *turn
-	keys keyset
-	// anchors are the incarnations that are known, the current one last.
+	// writeLock is held while a manifest set is applied. It guards the fields below.
+	writeLock *writeLock
+	keys      keyset
+	// anchors are the known incarnations, with the current incarnation last.
 	anchors []anchor
 	current map[fleet.ManifestKind]*tree
-	// previous is kept on disk to fall back to; its bundles are not decoded.
+	// previous contains the fallback trees that are retained on disk. Their bundles are not decoded.
 	previous map[fleet.ManifestKind]*tree
-	// published are the trees that the snapshot was made of.
+	// published contains the trees of the current snapshot.
 	published map[fleet.ManifestKind]*tree
-	// floor is the highest head ever accepted, although its blobs may be damaged: nothing older is accepted.
+	// floor is the highest manifest ever accepted, even if its blobs are corrupt. Older manifests are rejected.
 	floor map[fleet.ManifestKind]manifest.Head
-	// kept is how many blobs were needed when the others were removed last.
-	kept int
-	// sets counts the head sets that were applied.
-	sets uint64
-	// withdrawn are the contents of releases that heads called withdrawn.
+	// retainedBlobs is the number of blobs that the last sweep retained.
+	retainedBlobs int
+	// applyCount is the number of manifest sets applied.
+	applyCount uint64
+	// withdrawn contains the digests of releases that any manifest marked as withdrawn.
 	withdrawn map[fleet.Digest]bool
 }
 
-// Open loads the last-known-good state and serves it at once. Damaged state is never a reason not to start: the previous
-// heads are used instead, or what is whole of them, and Reports says so. It fails only when the directory cannot be used.
+// Open loads and publishes the last-known-good state. If that is corrupt, it uses the previous manifests or their
+// intact parts, and Reports includes the failure. Open fails only if the options are invalid or the directory is
+// unusable.
 func Open(o Options) (*Store, error) {
-	o.Incarnation = max(o.Incarnation, 1) // which they count from
+	o.Incarnation = max(o.Incarnation, 1) // incarnations start at 1
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
@@ -102,24 +104,24 @@ func Open(o Options) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{
-		options: o, disk: d, turn: newTurn(),
+		options: o, disk: d, writeLock: newWriteLock(),
 		reports: map[fleet.ManifestKind]fleet.ManifestReport{},
 		keys:    keyset{},
 		current: map[fleet.ManifestKind]*tree{}, previous: map[fleet.ManifestKind]*tree{}, floor: map[fleet.ManifestKind]manifest.Head{},
 		withdrawn: map[fleet.Digest]bool{},
 	}
-	s.anchors = []anchor{{number: o.Incarnation, keys: o.HeadKeys}}
-	d.filed.Store(rand.Int64N(fewBlobs)) // so that not all nodes of a group sweep at the same change
+	s.anchors = []anchor{{number: o.Incarnation, keys: o.ManifestKeys}}
+	d.filesWritten.Store(rand.Int64N(minSweepBlobs)) // stagger sweeps across the nodes of a group
 	s.metrics = newMetrics(s, o.Telemetry)
 	s.restore()
 	s.publish()
 	return s, nil
 }
 
-// Snapshot is what is served now; it never waits and is never nil.
+// Snapshot returns the served state. It never blocks or returns nil.
 func (s *Store) Snapshot() *Snapshot { return s.snapshot.Load() }
 
-// Reports are the ACK or NACK of the last head of each kind, for the heartbeat.
+// Reports returns the ACK or NACK of the last manifest of each kind, for the heartbeat.
 func (s *Store) Reports() []fleet.ManifestReport {
 	s.reportMu.Lock()
 	defer s.reportMu.Unlock()
@@ -132,7 +134,8 @@ func (s *Store) Reports() []fleet.ManifestReport {
 	return list
 }
 
-// report stores r unless it repeats what is there: a head that is refused at each poll is one refusal with one time.
+// report records the outcome of h. An unchanged outcome retains its timestamp, so a manifest rejected at every poll
+// counts as one rejection.
 func (s *Store) report(h manifest.Head, reason string) fleet.ManifestReport {
 	r := fleet.ManifestReport{Kind: h.Kind, Version: h.Version, Root: h.Root, Reason: reason}
 	s.reportMu.Lock()
@@ -145,12 +148,12 @@ func (s *Store) report(h manifest.Head, reason string) fleet.ManifestReport {
 	return r
 }
 
-// neededBlobs yields the blobs of everything that may be served after a restart, some more than once.
+// neededBlobs yields the blobs needed after a restart, possibly with duplicates.
 func (s *Store) neededBlobs(yield func(fleet.Digest) bool) {
 	for _, trees := range []map[fleet.ManifestKind]*tree{s.current, s.previous} {
 		for _, t := range trees {
-			for _, some := range []iter.Seq[fleet.Digest]{t.blobs(), maps.Values(t.kept), slices.Values(t.parts), slices.Values(t.spare)} {
-				for d := range some {
+			for _, digests := range []iter.Seq[fleet.Digest]{t.blobs(), maps.Values(t.substitutes), slices.Values(t.extraBlobs), slices.Values(t.rollbackBlobs)} {
+				for d := range digests {
 					if !yield(d) {
 						return
 					}
@@ -160,7 +163,7 @@ func (s *Store) neededBlobs(yield func(fleet.Digest) bool) {
 	}
 }
 
-// neededEpochs are the group keys without which the certificates on disk do not open.
+// neededEpochs returns the group key epochs needed to decrypt the stored certificates.
 func (s *Store) neededEpochs() map[uint64]bool {
 	epochs := map[uint64]bool{}
 	for _, t := range []*tree{s.current[fleet.ManifestCerts], s.previous[fleet.ManifestCerts]} {
@@ -171,15 +174,15 @@ func (s *Store) neededEpochs() map[uint64]bool {
 	return epochs
 }
 
-// forUs reports whether h is meant for this node.
-func (s *Store) forUs(h manifest.Head) error {
+// checkAudience returns an error unless h is addressed to this node or its group.
+func (s *Store) checkAudience(h manifest.Head) error {
 	if h.Node == s.options.Node || h.Node == "" && h.Group == s.options.Group {
 		return nil
 	}
-	return fleet.NewError(fleet.ErrDenied, "head", "the head is for node %q or group %q, this is node %s of group %s", h.Node, h.Group, s.options.Node, s.options.Group)
+	return fleet.NewError(fleet.ErrDenied, "head", "the manifest is for node %q or group %q, but this is node %s in group %s", h.Node, h.Group, s.options.Node, s.options.Group)
 }
 
-// record is what goes to disk.
+// record returns the state to persist.
 func (s *Store) record() record {
 	r := record{Kinds: map[fleet.ManifestKind]recordKind{}, Envelopes: s.keys.envelopes(), Incarnations: s.statements()}
 	for _, kind := range slices.Sorted(slices.Values(fleet.ManifestKinds)) {
@@ -187,7 +190,7 @@ func (s *Store) record() record {
 		if t == nil {
 			continue
 		}
-		k := recordKind{Current: t.signed, Kept: t.kept}
+		k := recordKind{Current: t.signed, Substitutes: t.substitutes}
 		if p := s.previous[kind]; p != nil {
 			k.Previous = &p.signed
 		}

@@ -170,7 +170,7 @@ func (c *control) open(dir string) edge {
 	c.t.Helper()
 	table := &sni.Table{}
 	s, err := state.Open(state.Options{
-		Dir: dir, Node: node, Group: group, HeadKeys: []ed25519.PublicKey{c.key.Public().(ed25519.PublicKey)},
+		Dir: dir, Node: node, Group: group, ManifestKeys: []ed25519.PublicKey{c.key.Public().(ed25519.PublicKey)},
 		HPKEPrivate: c.priv, Certificates: table, Telemetry: observability.Discard(),
 	})
 	if err != nil {

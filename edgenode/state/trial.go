@@ -9,40 +9,41 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Trial is a tenant's change as one of its hosts sees it, while this node runs it before the others, as the canary of its group. It
-// finds out whether the change locks the host's visitors out: whether requests are blocked in which nothing was found before, and
-// nobody gets through any more. It is safe for concurrent use.
-type Trial struct {
+// Canary tracks the effect of a tenant's change on one host while this node is its group's canary. It detects a
+// lockout, in which requests that had no findings before the change are blocked and no client gets through. It is safe
+// for concurrent use.
+type Canary struct {
 	// Before is the host as it was before the change.
 	Before *Host
-	// set is the head set that brought the change, began when that was.
-	set   uint64
-	began time.Time
+	// applyCount identifies the manifest set that brought the change, and start is when it was applied.
+	applyCount uint64
+	start      time.Time
 
-	open atomic.Bool
-	out  atomic.Int64
+	passed    atomic.Bool
+	lockedOut atomic.Int64
 
 	mu      sync.Mutex
 	clients map[netip.Addr]bool
 }
 
 const (
-	// maxBlocked bounds the clients that a trial looks at.
+	// maxBlocked limits the blocked clients that a canary evaluates.
 	maxBlocked = 1000
-	// proven is for how long a change has to run before the next one is held against it, although it locks clients out.
-	proven = time.Minute
+	// baselineAfter is how long a change that locks out clients must run before it becomes the baseline for the next
+	// change.
+	baselineAfter = time.Minute
 )
 
-// Pass notes that a visitor gets through.
-func (t *Trial) Pass() { t.open.Store(true) }
+// RecordPass records that a client got through.
+func (t *Canary) RecordPass() { t.passed.Store(true) }
 
-// Ask reports whether to look at what was found before in a blocked request of a client: once for each client, as long as nobody
-// gets through.
-func (t *Trial) Ask(client netip.Addr) bool {
-	if t.open.Load() {
+// ShouldCompare reports whether a client's blocked request should be inspected again with the previous rules. It
+// returns true once per client, until any client gets through.
+func (t *Canary) ShouldCompare(client netip.Addr) bool {
+	if t.passed.Load() {
 		return false
 	}
-	if client.Is6() { // a client has as many addresses as it likes
+	if client.Is6() { // a client can use any address in its /64
 		p, _ := client.Prefix(64)
 		client = p.Addr()
 	}
@@ -58,53 +59,53 @@ func (t *Trial) Ask(client netip.Addr) bool {
 	return true
 }
 
-// LockOut counts a client of which a request is blocked in which nothing was found before.
-func (t *Trial) LockOut() { t.out.Add(1) }
+// RecordLockout counts a blocked client whose request had no findings before the change.
+func (t *Canary) RecordLockout() { t.lockedOut.Add(1) }
 
-// LockedOut is how many clients are locked out; 0 if anybody gets through.
-func (t *Trial) LockedOut() int {
-	if t.open.Load() {
+// LockedOut returns the number of locked-out clients, or 0 if any client got through.
+func (t *Canary) LockedOut() int {
+	if t.passed.Load() {
 		return 0
 	}
-	return int(t.out.Load())
+	return int(t.lockedOut.Load())
 }
 
-// next is the trial of one more change; old is the host as it is until then. What a change is held against is what ran well: not one
-// that came with the same head set, or that locks clients out and is replaced before the other nodes have it.
-func (t *Trial) next(old *Host, set uint64) *Trial {
-	if t != nil && (t.set == set || t.LockedOut() > 0 && time.Since(t.began) < proven) {
+// next returns the canary for a further change to old. The baseline stays unchanged if the previous change came in the
+// same manifest set, or if it locked out clients and is replaced before promotion.
+func (t *Canary) next(old *Host, applyCount uint64) *Canary {
+	if t != nil && (t.applyCount == applyCount || t.LockedOut() > 0 && time.Since(t.start) < baselineAfter) {
 		old = t.Before
 	}
-	return &Trial{Before: old, set: set, began: time.Now()}
+	return &Canary{Before: old, applyCount: applyCount, start: time.Now()}
 }
 
-// trials are the changes that this node runs as the canary, by host. before is what was served until now; after a restart nothing is
-// known of it.
-func (s *Store) trials(before *Snapshot) map[fleet.HostName]*Trial {
+// canaries returns, by host, the changes that this node runs as a canary. before is the previous snapshot, which is nil
+// after a restart.
+func (s *Store) canaries(before *Snapshot) map[fleet.HostName]*Canary {
 	config, ruleset := s.current[fleet.ManifestConfig], s.current[fleet.ManifestRuleset]
-	if before == nil || config == nil || !config.own() && !ruleset.own() {
+	if before == nil || config == nil || !config.isNodeSpecific() && !ruleset.isNodeSpecific() {
 		return nil
 	}
-	trials := map[fleet.HostName]*Trial{}
+	canaries := map[fleet.HostName]*Canary{}
 	for tenant, p := range config.tenants {
-		changed := !s.published[fleet.ManifestConfig].has(tenant, p.digest) || ruleset != nil && !s.published[fleet.ManifestRuleset].has(tenant, ruleset.tenants[tenant].digest)
+		changed := !s.published[fleet.ManifestConfig].hasBundle(tenant, p.digest) || ruleset != nil && !s.published[fleet.ManifestRuleset].hasBundle(tenant, ruleset.tenants[tenant].digest)
 		for _, h := range p.hosts {
-			t := before.Trials[h.Name]
+			t := before.Canaries[h.Name]
 			if old := before.Hosts[h.Name]; changed && old != nil {
-				t = t.next(old, s.sets)
+				t = t.next(old, s.applyCount)
 			}
 			if t != nil {
-				trials[h.Name] = t
+				canaries[h.Name] = t
 			}
 		}
 	}
-	return trials
+	return canaries
 }
 
-// own reports whether the head is this node's own, as a canary's is; t may be nil.
-func (t *tree) own() bool { return t != nil && t.head.Node != "" }
+// isNodeSpecific reports whether the manifest is addressed to this node alone, as it is for a canary. t may be nil.
+func (t *tree) isNodeSpecific() bool { return t != nil && t.manifest.Node != "" }
 
-// has reports whether a tenant's bundle in the tree is the one with digest d; t may be nil.
-func (t *tree) has(tenant fleet.TenantID, d fleet.Digest) bool {
+// hasBundle reports whether the tenant's bundle has digest d. t may be nil.
+func (t *tree) hasBundle(tenant fleet.TenantID, d fleet.Digest) bool {
 	return t != nil && t.tenants[tenant].digest == d
 }

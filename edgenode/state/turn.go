@@ -5,55 +5,55 @@ import (
 	"sync"
 )
 
-// turn is held by whoever changes the state, one at a time. While it is paused nobody gets it: another process may then use
-// the state directory.
-type turn struct {
-	free chan struct{}
+// writeLock is a pausable mutex that serializes state changes. While it is paused it cannot be acquired, so another
+// process can use the state directory.
+type writeLock struct {
+	sem chan struct{}
 
 	mu sync.Mutex
-	// interrupt ends what the holder waits for.
+	// interrupt cancels the holder's context.
 	interrupt context.CancelFunc
 	paused    bool
 }
 
-func newTurn() *turn { return &turn{free: make(chan struct{}, 1)} }
+func newWriteLock() *writeLock { return &writeLock{sem: make(chan struct{}, 1)} }
 
-// take waits for the turn; false if ctx ends first. Whoever has it calls done at the end.
-func (t *turn) take(ctx context.Context) (own context.Context, done func(), ok bool) {
+// acquire waits for the lock and returns false if ctx is done first. The holder must call done to release it.
+func (t *writeLock) acquire(ctx context.Context) (lockCtx context.Context, done func(), ok bool) {
 	select {
-	case t.free <- struct{}{}:
+	case t.sem <- struct{}{}:
 	case <-ctx.Done():
 		return ctx, nil, false
 	}
-	own, cancel := context.WithCancel(ctx)
+	lockCtx, cancel := context.WithCancel(ctx)
 	t.mu.Lock()
 	t.interrupt = cancel
 	if t.paused {
 		cancel()
 	}
 	t.mu.Unlock()
-	return own, func() { cancel(); <-t.free }, true
+	return lockCtx, func() { cancel(); <-t.sem }, true
 }
 
-// Pause returns once nothing writes to the state directory any more, and nothing will until Resume: another process may read
-// and change it. What is served stays. A head set that is being applied is broken off, to be offered again. Pause and Resume
-// are called by one goroutine; twice is as once.
+// Pause blocks until the store has stopped writing to its directory, so another process can read and modify it until
+// Resume. The served state is unchanged. A manifest set that is being applied is aborted and must be offered again.
+// Pause and Resume are idempotent and must be called from a single goroutine.
 func (s *Store) Pause() {
-	if !s.turn.pause(true) {
+	if !s.writeLock.setPaused(true) {
 		return
 	}
-	s.turn.free <- struct{}{}
+	s.writeLock.sem <- struct{}{}
 }
 
 // Resume ends a Pause.
 func (s *Store) Resume() {
-	if s.turn.pause(false) {
-		<-s.turn.free
+	if s.writeLock.setPaused(false) {
+		<-s.writeLock.sem
 	}
 }
 
-// pause reports whether that is a change.
-func (t *turn) pause(on bool) bool {
+// setPaused sets the paused flag and reports whether it changed.
+func (t *writeLock) setPaused(on bool) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.paused == on {

@@ -111,7 +111,7 @@ func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i
 	s := &Simulated{Node: id.Trust.Node, Table: &sni.Table{}, ManifestKeys: id.ManifestKeys}
 	trust, tel := id.Trust, observability.Discard()
 	store, err := state.Open(state.Options{ //nolint:contextcheck // counters live as long as the node
-		Dir: filepath.Join(dir, "state"), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, HeadKeys: id.ManifestKeys,
+		Dir: filepath.Join(dir, "state"), Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Incarnation: trust.Incarnation, ManifestKeys: id.ManifestKeys,
 		RecoveryKey: trust.RecoveryKey, HPKEPrivate: id.HPKE, Certificates: s.Table, Telemetry: tel,
 	})
 	if err != nil {
@@ -119,7 +119,7 @@ func (c *Members) simulate(ctx context.Context, cl *client.Client, dir string, i
 	}
 	o := session.Options{
 		Node: trust.Node, Group: trust.Group, Cluster: trust.Cluster, Boot: "b1", Dir: filepath.Join(dir, "session"), Members: trust.Members,
-		Source: id.Source, MemberRoots: id.Members, APIRoots: id.API, Store: store, Rejected: store.Refused, Serving: func() bool { return false }, Telemetry: tel,
+		Source: id.Source, MemberRoots: id.Members, APIRoots: id.API, Store: store, Rejected: store.Rejected, Serving: func() bool { return false }, Telemetry: tel,
 		HeartbeatInterval: c.opts.Heartbeat,
 	}
 	if configure != nil {

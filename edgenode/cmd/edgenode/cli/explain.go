@@ -144,7 +144,7 @@ func loadHostSettings(in *waf.Input, q *sample.Request, s config.Config, engine 
 		return err
 	}
 	store, err := state.Open(state.Options{
-		Dir: s.StateDir(), Node: id.Trust.Node, Group: id.Trust.Group, Cluster: id.Trust.Cluster, Incarnation: id.Trust.Incarnation, HeadKeys: id.ManifestKeys, RecoveryKey: id.Trust.RecoveryKey,
+		Dir: s.StateDir(), Node: id.Trust.Node, Group: id.Trust.Group, Cluster: id.Trust.Cluster, Incarnation: id.Trust.Incarnation, ManifestKeys: id.ManifestKeys, RecoveryKey: id.Trust.RecoveryKey,
 		HPKEPrivate: id.HPKE, Certificates: &sni.Table{}, OwnAddresses: s.Addresses, Releases: releases, Managed: engine, Telemetry: observability.Discard(),
 	})
 	if err != nil {

@@ -75,7 +75,7 @@ func (m *member) fetchFromPeers(ctx context.Context, path string) ([]byte, error
 func (m *member) auditInventory(ctx context.Context, id fleet.MemberID) (map[fleet.Digest]bool, error) {
 	stored := map[fleet.Digest]bool{}
 	if id == m.config.Member {
-		for _, d := range m.audit.Held() {
+		for _, d := range m.audit.Inventory() {
 			stored[d] = true
 		}
 		return stored, nil

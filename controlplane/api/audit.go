@@ -126,7 +126,7 @@ func (a *API) auditKey(context.Context, *ReadQuery) (*Body[client.AuditKey], err
 }
 
 func (a *API) auditSegmentList(context.Context, *struct{}) (*Body[client.StoredAuditSegments], error) {
-	return &Body[client.StoredAuditSegments]{Body: client.StoredAuditSegments{Digests: a.o.Audit.Held()}}, nil
+	return &Body[client.StoredAuditSegments]{Body: client.StoredAuditSegments{Digests: a.o.Audit.Inventory()}}, nil
 }
 
 // SegmentPath identifies an audit segment.

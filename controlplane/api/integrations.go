@@ -128,7 +128,7 @@ func (a *API) putIntegration(ctx context.Context, i fleet.IntegrationRecord, put
 		return fleet.Integration{}, err
 	}
 	i.Generation++
-	if i.Secret, err = delivery.Seal(a.o.Keys.Sealer, i.Integration, secret); err != nil {
+	if i.Secret, err = delivery.Encrypt(a.o.Keys.Sealer, i.Integration, secret); err != nil {
 		return fleet.Integration{}, err
 	}
 	return propose[fleet.Integration](ctx, a, command.IntegrationPut{Put: put, Integration: i})
@@ -147,7 +147,7 @@ func (a *API) checkReceiver(ctx context.Context, i fleet.Integration, secret fle
 	if len(secret.Headers) > 0 && i.Kind != fleet.IntegrationWebhook && i.Kind != fleet.IntegrationOTLP {
 		return fleet.Invalid("headers", "headers are supported only for webhooks and OTLP collectors")
 	}
-	r := delivery.Reach(a.view(), i, secret)
+	r := delivery.NewReceiver(a.view(), i, secret)
 	if err := delivery.CheckService(r); err != nil {
 		return err
 	}
@@ -186,7 +186,7 @@ func (a *API) decryptIntegration(t fleet.TenantID, id string) (fleet.Integration
 	if err := a.o.Keys.Check(); err != nil {
 		return i, fleet.IntegrationSecret{}, err
 	}
-	r, err := delivery.Open(a.view(), a.o.Keys.Sealer, i)
+	r, err := delivery.Decrypt(a.view(), a.o.Keys.Sealer, i)
 	return i, r.Secret, err
 }
 
@@ -236,7 +236,7 @@ func (a *API) integrationTest(ctx context.Context, in *TenantObject) (*Body[clie
 		return nil, err
 	}
 	start := a.o.Now()
-	out := delivery.Send(ctx, delivery.Reach(a.view(), i.Integration, secret), delivery.Batch{ID: "msg_test_" + newID("t"), Events: []fleet.Event{delivery.Sample(i.Tenant, start)}, Test: true}, start)
+	out := delivery.Send(ctx, delivery.NewReceiver(a.view(), i.Integration, secret), delivery.Batch{ID: "msg_test_" + newID("t"), Events: []fleet.Event{delivery.Sample(i.Tenant, start)}, Test: true}, start)
 	return &Body[client.IntegrationTestResult]{Body: client.IntegrationTestResult{OK: out.OK, Status: out.Status, Reason: out.Reason, DurationMS: a.o.Now().Sub(start).Milliseconds()}}, nil
 }
 

@@ -26,7 +26,7 @@ func (a *API) dataManifest(ctx context.Context, in *TenantPath) (*Body[client.Da
 	}
 	usage := client.DataCount{Unit: "endpoints"}
 	for _, h := range a.view().HostsOf(t.ID) {
-		endpoints, _ := a.o.Usage.Of(h.Name)
+		endpoints, _ := a.o.Usage.Endpoints(h.Name)
 		usage.Count += uint64(len(endpoints))
 	}
 	counts[fleet.DataUsage] = usage

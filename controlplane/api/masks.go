@@ -72,7 +72,7 @@ func (a *API) maskCoverage(_ context.Context, in *TenantPath) (*Body[client.Mask
 	}
 	out := client.MaskCoverage{Gaps: []mask.Gap{}}
 	for _, h := range a.view().HostsOf(in.tenant()) {
-		used, since := a.o.Usage.Of(h.Name)
+		used, since := a.o.Usage.Endpoints(h.Name)
 		out.Since = since
 		endpoints := make([]mask.Endpoint, len(used))
 		for i, e := range used {
@@ -94,7 +94,7 @@ func (a *API) endpointList(_ context.Context, in *HostRead) (*Body[client.Endpoi
 		return nil, err
 	}
 	out := client.EndpointList{Items: []fleet.EndpointUsage{}}
-	used, since := a.o.Usage.Of(h.Name)
+	used, since := a.o.Usage.Endpoints(h.Name)
 	out.Items, out.Since = append(out.Items, used...), since
 	return &Body[client.EndpointList]{Body: out}, nil
 }

@@ -24,7 +24,7 @@ func (a *API) ruleSuggest(ctx context.Context, in *TenantPath) (*Body[client.Rul
 		facts.Rules = append(facts.Rules, r.ID)
 	}
 	for _, h := range a.view().HostsOf(t.ID) {
-		facts.Endpoints[h.Name], out.Since = a.o.Usage.Of(h.Name)
+		facts.Endpoints[h.Name], out.Since = a.o.Usage.Endpoints(h.Name)
 	}
 	out.Partial, err = a.visitRecentEvents(ctx, t.ID, func(e fleet.Event) {
 		facts.Events = append(facts.Events, e)

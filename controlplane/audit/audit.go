@@ -1,10 +1,9 @@
-// Package audit is a member's hold on the audit chain: sealed segments as files on its disk, and queries and exports
-// over them and over the recent entries in the state.
+// Package audit stores archived audit segments on a member's disk, and serves queries and exports over those segments
+// and the recent entries in the replicated state. The leader decides when to archive.
 //
-// It owns the files, not the decision what is sealed (leader/audit) nor what an entry says (fsm). Files are immutable
-// and named by their digest; one that is missing or damaged is fetched from another member. With the disk full, or the
-// other members away, segments stay missing here and are tried again; their entries stay in the state, or with the
-// members that hold them, and a query that needs one that nobody answers for is ErrUnavailable and says which.
+// Segment files are immutable and named by digest. A missing or corrupt file is fetched from another member. If the
+// disk is full or no peer is reachable, the fetch is retried later, and the entries remain in the state or on other
+// members. A query that needs an unobtainable segment fails with fleet.ErrUnavailable.
 package audit
 
 import (
@@ -24,40 +23,41 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Options configure a Log.
+// Options configures a Log.
 type Options struct {
 	Dir   string
 	State *state.Store
-	// Fetch gets the file of a segment from another member; it is verified here.
+	// Fetch downloads a segment file from another member. The Log verifies it.
 	Fetch func(ctx context.Context, s fleet.AuditSegment) ([]byte, error)
-	// Write stores a file durably, whole or not at all; default: to a temporary file, synced and renamed.
+	// Write stores a file atomically and durably. The default writes, syncs and renames a temporary file.
 	Write     func(path string, b []byte) error
 	Telemetry *observability.Telemetry
-	// Retry is the pause before missing segments are tried again, and one that is there is read; default 10 s.
+	// Retry is the interval at which missing segments are retried and a stored segment is scrubbed. The default is 10
+	// seconds.
 	Retry time.Duration
 }
 
-// Log is the audit chain as one member holds it.
+// Log is a member's copy of the audit chain.
 type Log struct {
 	o Options
 
 	mu sync.Mutex
-	// held are the segments on this disk, by their first entry.
-	held map[uint64]*index
-	// recent are the entries of segments that were read last.
-	recent []cached
-	scrub  uint64
+	// local indexes the segments on this disk by their first sequence number.
+	local map[uint64]*index
+	// recent caches the entries of the most recently read segments.
+	recent   []cachedSegment
+	scrubSeq uint64
 }
 
-type cached struct {
+type cachedSegment struct {
 	from    uint64
 	entries []fleet.AuditEntry
 }
 
-// maxRecent bounds the segments whose entries are kept decoded, for the next page of a list.
+// maxRecent is the number of decoded segments cached for pagination.
 const maxRecent = 2
 
-// Open opens the directory, which it makes if need be.
+// Open opens the segment directory, creating it if needed.
 func Open(o Options) (*Log, error) {
 	if o.Write == nil {
 		o.Write = writeFile
@@ -68,14 +68,14 @@ func Open(o Options) (*Log, error) {
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("open audit segments: %w", err)
 	}
-	left, err := filepath.Glob(filepath.Join(o.Dir, "*.tmp"))
+	leftovers, err := filepath.Glob(filepath.Join(o.Dir, "*.tmp"))
 	if err != nil {
 		return nil, fmt.Errorf("open audit segments: %w", err)
 	}
-	for _, f := range left {
-		_ = os.Remove(f) // of a write that did not end; it is written anew
+	for _, f := range leftovers {
+		_ = os.Remove(f) // left over from an interrupted write
 	}
-	l := &Log{o: o, held: map[uint64]*index{}}
+	l := &Log{o: o, local: map[uint64]*index{}}
 	l.instrument()
 	return l, nil
 }
@@ -84,24 +84,24 @@ func (l *Log) path(s fleet.AuditSegment) string {
 	return filepath.Join(l.o.Dir, s.Digest.Hex()+".seg")
 }
 
-// Run keeps every segment of the state on this disk, until ctx ends.
+// Run replicates every segment in the state to this disk until ctx is done.
 func (l *Log) Run(ctx context.Context) error {
-	said := ""
+	lastErr := ""
 	for {
 		ws := l.o.State.Watch(state.AuditSegments)
-		err := l.Hold(ctx)
+		err := l.Sync(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
 		switch {
 		case err == nil:
-			said = ""
-		case err.Error() != said:
-			said = err.Error()
-			l.o.Telemetry.Logger.WarnContext(ctx, "audit segments are missing on this member, trying again", "err", err)
+			lastErr = ""
+		case err.Error() != lastErr:
+			lastErr = err.Error()
+			l.o.Telemetry.Logger.WarnContext(ctx, "failed to replicate audit segments, retrying", "err", err)
 		}
 		wait, cancel := context.WithTimeout(ctx, l.o.Retry)
-		_ = ws.WatchCtx(wait) // or the pause is over
+		_ = ws.WatchCtx(wait) // returns on a change or at the retry interval
 		cancel()
 		if ctx.Err() != nil {
 			return nil
@@ -109,19 +109,19 @@ func (l *Log) Run(ctx context.Context) error {
 	}
 }
 
-// Hold brings the segments of the state to this disk that are not there, once; and reads one that is.
-func (l *Log) Hold(ctx context.Context) error {
+// Sync stores the segments that are missing from this disk, then scrubs one stored segment.
+func (l *Log) Sync(ctx context.Context) error {
 	names, err := os.ReadDir(l.o.Dir)
 	if err != nil {
 		return fmt.Errorf("list audit segments: %w", err)
 	}
-	there := make(map[string]bool, len(names))
+	present := make(map[string]bool, len(names))
 	for _, n := range names {
-		there[n.Name()] = true
+		present[n.Name()] = true
 	}
 	var errs []error
 	v := l.o.State.Read()
-	l.forget(v, there)
+	l.evictStale(v, present)
 	for s := range v.AuditSegments(0) {
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -129,41 +129,42 @@ func (l *Log) Hold(ctx context.Context) error {
 		if l.index(s) != nil {
 			continue
 		}
-		if err := l.take(ctx, v, s, there[filepath.Base(l.path(s))]); err != nil {
+		if err := l.acquire(ctx, v, s, present[filepath.Base(l.path(s))]); err != nil {
 			errs = append(errs, err)
 		}
 		if len(errs) == maxErrors {
 			break
 		}
 	}
-	l.checkOne(v)
+	l.scrubNext(v)
 	return errors.Join(errs...)
 }
 
-// maxErrors ends a round: what keeps four segments from being written keeps the others too.
+// maxErrors ends a Sync early, because the remaining segments would likely fail too.
 const maxErrors = 4
 
-// forget drops what is held no more: files that went away, and segments of a state that was replaced.
-func (l *Log) forget(v *state.View, there map[string]bool) {
+// evictStale drops segments whose file is gone or that are no longer in the state after a restore.
+func (l *Log) evictStale(v *state.View, present map[string]bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for from, x := range l.held {
+	for from, x := range l.local {
 		s, ok := v.AuditSegmentAt(from)
-		if !ok || s.Digest != x.digest || !there[filepath.Base(l.path(s))] {
-			delete(l.held, from)
-			l.recent = slices.DeleteFunc(l.recent, func(c cached) bool { return c.from == from })
+		if !ok || s.Digest != x.digest || !present[filepath.Base(l.path(s))] {
+			delete(l.local, from)
+			l.recent = slices.DeleteFunc(l.recent, func(c cachedSegment) bool { return c.from == from })
 		}
 	}
 }
 
-// checkOne reads one of the held segments, the next each time, so that damage is found while others can repair it.
-func (l *Log) checkOne(v *state.View) {
-	s, ok := v.AuditSegmentAt(l.scrub)
+// scrubNext verifies the next stored segment in rotation, so that corruption is found while other members can repair
+// it.
+func (l *Log) scrubNext(v *state.View) {
+	s, ok := v.AuditSegmentAt(l.scrubSeq)
 	if ok {
-		l.scrub = s.To + 1
+		l.scrubSeq = s.To + 1
 	}
 	if !ok || s.To+1 > v.AuditArchived() {
-		l.scrub = 1
+		l.scrubSeq = 1
 	}
 	if !ok || l.index(s) == nil {
 		return
@@ -173,38 +174,39 @@ func (l *Log) checkOne(v *state.View) {
 	}
 }
 
-// drop forgets a segment whose file is damaged or gone, with the index, by which it would be taken for good again.
+// drop evicts a corrupt or missing segment. It deletes the index file, which would otherwise mark the segment as valid
+// again.
 func (l *Log) drop(s fleet.AuditSegment) {
-	_ = os.Remove(l.indexPath(s)) // it is there or not
+	_ = os.Remove(l.indexPath(s)) // may not exist
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.held, s.From)
-	l.recent = slices.DeleteFunc(l.recent, func(c cached) bool { return c.from == s.From })
+	delete(l.local, s.From)
+	l.recent = slices.DeleteFunc(l.recent, func(c cachedSegment) bool { return c.from == s.From })
 }
 
-// index is what is known of a held segment; nil if it is not held.
+// index returns the index of s, or nil if s is not stored locally.
 func (l *Log) index(s fleet.AuditSegment) *index {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if x := l.held[s.From]; x != nil && x.digest == s.Digest {
+	if x := l.local[s.From]; x != nil && x.digest == s.Digest {
 		return x
 	}
 	return nil
 }
 
-// Holds reports whether the file of a segment is on this disk.
-func (l *Log) Holds(s fleet.AuditSegment) bool { return l.index(s) != nil }
+// Has reports whether the file of s is on this disk.
+func (l *Log) Has(s fleet.AuditSegment) bool { return l.index(s) != nil }
 
-// take makes a segment held: from its file, else from the state's entries, else from another member.
-func (l *Log) take(ctx context.Context, v *state.View, s fleet.AuditSegment, there bool) error {
-	if there {
+// acquire makes s available locally from its file, the entries in the state or another member, in that order.
+func (l *Log) acquire(ctx context.Context, v *state.View, s fleet.AuditSegment, present bool) error {
+	if present {
 		if x := l.loadIndex(s); x != nil {
-			l.keep(s, x, nil)
+			l.register(s, x, nil)
 			return nil
 		}
 		if b, err := os.ReadFile(l.path(s)); err == nil {
 			if entries, err := audit.OpenSegment(s, b); err == nil {
-				l.indexed(s, entries)
+				l.buildIndex(s, entries)
 				return nil
 			}
 		}
@@ -222,59 +224,59 @@ func (l *Log) take(ctx context.Context, v *state.View, s fleet.AuditSegment, the
 	if err := l.o.Write(l.path(s), file); err != nil {
 		return fmt.Errorf("store audit entries %d to %d: %w", s.From, s.To, err)
 	}
-	l.indexed(s, entries)
+	l.buildIndex(s, entries)
 	return nil
 }
 
-// fromState are the entries that are still in the state, and the file made of them; nil if they are not there, or are
-// others than were sealed and signed: they need not be read back from the file for that.
+// fromState rebuilds the entries and file of s from the state. It returns nil if the entries are gone or do not match
+// the signed segment.
 func (l *Log) fromState(v *state.View, s fleet.AuditSegment) ([]fleet.AuditEntry, []byte) {
 	entries := v.AuditAfter("", s.From-1, int(s.To-s.From+1))
 	if len(entries) == 0 || entries[0].Seq != s.From {
 		return nil, nil
 	}
-	made, file, err := audit.SealSlowly(s.Checkpoint.Cluster, entries, func() { time.Sleep(time.Millisecond) })
-	if err != nil || made.Digest != s.Digest || made.Checkpoint.Root != s.Checkpoint.Root {
+	rebuilt, file, err := audit.SealSlowly(s.Checkpoint.Cluster, entries, func() { time.Sleep(time.Millisecond) })
+	if err != nil || rebuilt.Digest != s.Digest || rebuilt.Checkpoint.Root != s.Checkpoint.Root {
 		return nil, nil
 	}
 	return entries, file
 }
 
-func (l *Log) indexed(s fleet.AuditSegment, entries []fleet.AuditEntry) {
+func (l *Log) buildIndex(s fleet.AuditSegment, entries []fleet.AuditEntry) {
 	x := newIndex(s, entries)
-	_ = x.save(l.indexPath(s)) // it is made again from the segment
-	l.keep(s, x, entries)
+	_ = x.save(l.indexPath(s)) // can be rebuilt from the segment
+	l.register(s, x, entries)
 }
 
-func (l *Log) keep(s fleet.AuditSegment, x *index, entries []fleet.AuditEntry) {
+func (l *Log) register(s fleet.AuditSegment, x *index, entries []fleet.AuditEntry) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.held[s.From] = x
+	l.local[s.From] = x
 	if entries == nil {
 		return
 	}
 	if len(l.recent) == maxRecent {
 		l.recent = slices.Delete(l.recent, 0, 1)
 	}
-	l.recent = append(l.recent, cached{s.From, entries})
+	l.recent = append(l.recent, cachedSegment{s.From, entries})
 }
 
-// Held lists the segments on this disk whose entries are still in the state.
-func (l *Log) Held() []fleet.Digest {
-	held := []fleet.Digest{}
+// Inventory returns the segments on this disk whose entries are still in the state.
+func (l *Log) Inventory() []fleet.Digest {
+	digests := []fleet.Digest{}
 	v := l.o.State.Read()
 	for s := range v.AuditSegments(v.AuditFirst()) {
-		if !s.Dropped && l.Holds(s) {
-			held = append(held, s.Digest)
+		if !s.Dropped && l.Has(s) {
+			digests = append(digests, s.Digest)
 		}
 	}
-	return held
+	return digests
 }
 
-// File is the file of a segment for another member; ErrNotFound if it is not held, or not by that digest.
+// File returns the segment file with digest d, or ErrNotFound if no valid copy is stored.
 func (l *Log) File(d fleet.Digest) ([]byte, error) {
 	for s := range l.o.State.Read().AuditSegments(0) {
-		if s.Digest != d || !l.Holds(s) {
+		if s.Digest != d || !l.Has(s) {
 			continue
 		}
 		b, err := os.ReadFile(l.path(s))
@@ -286,17 +288,17 @@ func (l *Log) File(d fleet.Digest) ([]byte, error) {
 		}
 		l.drop(s)
 	}
-	return nil, fleet.NewError(fleet.ErrNotFound, "digest", "this member does not hold the audit segment %s", d.Short())
+	return nil, fleet.NewError(fleet.ErrNotFound, "digest", "this member does not have the audit segment %s", d.Short())
 }
 
-// read returns the entries of a segment, of which the file is repaired if need be.
+// read returns the entries of s, repairing its file if needed.
 func (l *Log) read(ctx context.Context, s fleet.AuditSegment) ([]fleet.AuditEntry, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	l.mu.Lock()
 	for _, c := range l.recent {
-		if c.from == s.From && l.held[s.From] != nil && l.held[s.From].digest == s.Digest {
+		if c.from == s.From && l.local[s.From] != nil && l.local[s.From].digest == s.Digest {
 			l.mu.Unlock()
 			return c.entries, nil
 		}
@@ -306,7 +308,7 @@ func (l *Log) read(ctx context.Context, s fleet.AuditSegment) ([]fleet.AuditEntr
 	if err == nil {
 		var entries []fleet.AuditEntry
 		if entries, err = audit.ReadSegment(s, b); err == nil {
-			l.indexed(s, entries)
+			l.buildIndex(s, entries)
 			return entries, nil
 		}
 	}
@@ -314,19 +316,19 @@ func (l *Log) read(ctx context.Context, s fleet.AuditSegment) ([]fleet.AuditEntr
 	if got, fetchErr := l.o.Fetch(ctx, s); fetchErr == nil {
 		if entries, err := audit.OpenSegment(s, got); err == nil {
 			if l.o.Write(l.path(s), got) == nil {
-				l.indexed(s, entries)
+				l.buildIndex(s, entries)
 			}
 			return entries, nil
 		}
 	}
-	why := "its file is damaged here"
+	reason := "the local file is corrupt"
 	if errors.Is(err, os.ErrNotExist) {
-		why = "its file is not here"
+		reason = "the local file is missing"
 	}
-	return nil, fleet.NewError(fleet.ErrUnavailable, "audit", "the audit segment with the entries %d to %d cannot be read: %s, and no other member that answers has it (%s)", s.From, s.To, why, strings.TrimPrefix(l.path(s), l.o.Dir+"/"))
+	return nil, fleet.NewError(fleet.ErrUnavailable, "audit", "cannot read the audit segment with entries %d to %d: %s, and no reachable member has a copy (%s)", s.From, s.To, reason, strings.TrimPrefix(l.path(s), l.o.Dir+"/"))
 }
 
-// writeFile writes a file durably: it is there whole or not at all.
+// writeFile writes a file atomically and durably.
 func writeFile(path string, b []byte) error {
 	tmp, err := os.OpenFile(path+".tmp", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {

@@ -32,8 +32,8 @@ var key = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 
 func sign(b []byte) ([]byte, error) { return ed25519.Sign(key, b), nil }
 
-// world is members with real state machines and disks; Raft is a list of entries, of which each has applied some.
-type world struct {
+// cluster is a set of members with real state machines and disks. A shared slice of entries replaces Raft.
+type cluster struct {
 	t       testing.TB
 	entries []*raft.Log
 	now     time.Time
@@ -47,14 +47,14 @@ type member struct {
 	state   *state.Store
 	dir     string
 	applied int
-	away    bool
-	// full is what writes fail with.
-	full error
+	down    bool
+	// writeErr, if set, fails every write.
+	writeErr error
 }
 
-func open(t testing.TB, n int) *world {
+func open(t testing.TB, n int) *cluster {
 	t.Helper()
-	w := &world{t: t, now: noon}
+	w := &cluster{t: t, now: noon}
 	for i := range n {
 		m := &member{id: fleet.MemberID(fmt.Sprint("m", i+1)), state: state.New(), dir: t.TempDir()}
 		m.fsm = fsm.New(m.state)
@@ -62,42 +62,42 @@ func open(t testing.TB, n int) *world {
 		m.open(w)
 	}
 	w.propose(command.ClusterInit{
-		Cluster: fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Zone: "edge.example.net", AuditKey: key.Public().(ed25519.PublicKey)}}, //nolint:forcetypeassert // it is
+		Cluster: fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Zone: "edge.example.net", AuditKey: key.Public().(ed25519.PublicKey)}}, //nolint:forcetypeassert // always an Ed25519 key
 		Member:  fleet.Member{ID: "m1"}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: make([]byte, fleet.HashBytes)},
 	})
 	return w
 }
 
-// open is a start of the process: what was in memory is gone.
-func (m *member) open(w *world) {
+// open simulates a process start, discarding in-memory state.
+func (m *member) open(w *cluster) {
 	w.t.Helper()
 	var err error
 	m.Log, err = audit.Open(audit.Options{Dir: m.dir, State: m.state, Telemetry: observability.Discard(), Fetch: func(_ context.Context, s fleet.AuditSegment) ([]byte, error) {
 		for _, o := range w.members {
-			if o == m || o.away {
+			if o == m || o.down {
 				continue
 			}
 			if b, err := o.File(s.Digest); err == nil {
 				return b, nil
 			}
 		}
-		return nil, errors.New("nobody has it")
+		return nil, errors.New("no member has the segment")
 	}, Write: func(path string, b []byte) error {
-		if m.full != nil {
-			return m.full
+		if m.writeErr != nil {
+			return m.writeErr
 		}
 		return os.WriteFile(path, b, 0o600)
 	}})
 	must(w.t, err)
 }
 
-func (w *world) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (w *cluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
 	data, err := command.Encode(h, b)
 	must(w.t, err)
 	w.entries = append(w.entries, &raft.Log{Index: uint64(len(w.entries) + 1), Term: 1, Data: data})
 	var out fsm.Result
 	for _, m := range w.members {
-		for !m.away && m.applied < len(w.entries) {
+		for !m.down && m.applied < len(w.entries) {
 			out, _ = m.fsm.Apply(w.entries[m.applied]).(fsm.Result)
 			m.applied++
 		}
@@ -108,23 +108,23 @@ func (w *world) Propose(_ context.Context, h command.Header, b command.Body) (an
 	return out.Object, nil
 }
 
-func (w *world) propose(b command.Body) {
+func (w *cluster) propose(b command.Body) {
 	w.t.Helper()
 	w.now = w.now.Add(time.Second)
 	_, err := w.Propose(w.t.Context(), command.Header{Time: w.now, Actor: fleet.Actor{Name: "token/op", Party: fleet.Vendor}, RequestID: fmt.Sprint("r", len(w.entries))}, b)
 	must(w.t, err)
 }
 
-// write makes n entries, of tenants in turn.
-func (w *world) write(n int) {
+// write appends n audit entries for different tenants.
+func (w *cluster) write(n int) {
 	w.t.Helper()
 	for i := range n {
 		w.propose(command.TenantPut{Put: command.Put{Create: true}, ID: fleet.TenantID(fmt.Sprintf("t%d-%d", i%5, len(w.entries))), Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}})
 	}
 }
 
-// lead runs the loop on one member until it has nothing more to do; the others hold what they can meanwhile.
-func (w *world) lead(i, keep int) {
+// lead runs the leader's audit loop on member i until it is idle, syncing the members between rounds.
+func (w *cluster) lead(i, keep int) {
 	w.t.Helper()
 	for range 3 {
 		ctx, cancel := context.WithCancel(w.t.Context())
@@ -134,8 +134,8 @@ func (w *world) lead(i, keep int) {
 			Held: func(_ context.Context, id fleet.MemberID) (map[fleet.Digest]bool, error) {
 				held := map[fleet.Digest]bool{}
 				for _, m := range w.members {
-					if m.id == id && !m.away {
-						for _, d := range m.Held() {
+					if m.id == id && !m.down {
+						for _, d := range m.Inventory() {
 							held[d] = true
 						}
 					}
@@ -143,20 +143,20 @@ func (w *world) lead(i, keep int) {
 				return held, nil
 			},
 		})
-		must(w.t, l.Run(stubborn{ctx}))
+		must(w.t, l.Run(noErrContext{ctx}))
 		cancel()
 		for _, m := range w.members {
-			if !m.away {
-				_ = m.Hold(w.t.Context())
+			if !m.down {
+				_ = m.Sync(w.t.Context())
 			}
 		}
 	}
 }
 
-// stubborn is a context whose Err stays nil, so that one round of the loop runs to its end although it was cancelled within.
-type stubborn struct{ context.Context } //nolint:containedctx // for one call
+// noErrContext never reports an error, so that a loop round completes even if it is canceled midway.
+type noErrContext struct{ context.Context } //nolint:containedctx // used for a single call
 
-func (stubborn) Err() error { return nil }
+func (noErrContext) Err() error { return nil }
 
 func must(t testing.TB, err error) {
 	t.Helper()
@@ -165,7 +165,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// all reads every entry that q selects, by pages.
+// all pages through every entry that matches q.
 func (m *member) all(t testing.TB, q audit.Query) []fleet.AuditEntry {
 	t.Helper()
 	q.Limit = 7
@@ -179,13 +179,13 @@ func (m *member) all(t testing.TB, q audit.Query) []fleet.AuditEntry {
 		}
 		q.After = p.Next
 	}
-	t.Fatal("the pages do not end")
+	t.Fatal("pagination does not end")
 	return nil
 }
 
 func (m *member) export(t testing.TB, tenant fleet.TenantID) chain.Report {
 	t.Helper()
-	v := chain.NewVerifier(key.Public().(ed25519.PublicKey)) //nolint:forcetypeassert // it is
+	v := chain.NewVerifier(key.Public().(ed25519.PublicKey)) //nolint:forcetypeassert // always an Ed25519 key
 	for from, until := uint64(1), uint64(0); ; {
 		b, err := m.Export(t.Context(), audit.Export{Tenant: tenant, From: from, Until: until, Sign: sign, Now: noon})
 		must(t, err)
@@ -200,7 +200,7 @@ func (m *member) export(t testing.TB, tenant fleet.TenantID) chain.Report {
 	}
 }
 
-func (w *world) checkEqual() {
+func (w *cluster) checkEqual() {
 	w.t.Helper()
 	want := ""
 	for _, m := range w.members {
@@ -222,24 +222,24 @@ func (m *member) files(t testing.TB) []string {
 	return f
 }
 
-func TestOldEntriesLeaveTheStateAndAreReadAsBefore(t *testing.T) {
+func TestLog_ReadsArchivedEntries(t *testing.T) {
 	w := open(t, 3)
 	w.write(120)
 	w.lead(0, 50)
 	w.write(60)
-	w.lead(1, 50) // another leader goes on
+	w.lead(1, 50) // a new leader continues
 	w.checkEqual()
 	for _, m := range w.members {
 		v := m.state.Read()
 		if first := v.AuditFirst(); first < 120 || first > 131 || len(m.files(t)) != 36 {
-			t.Errorf("%s: the state begins with entry %d, %d files", m.id, first, len(m.files(t)))
+			t.Errorf("%s: state starts at entry %d, with %d files", m.id, first, len(m.files(t)))
 		}
 		got := m.all(t, audit.Query{})
 		must(t, fleet.VerifyAudit(got))
 		back := m.all(t, audit.Query{Newest: true})
 		slices.Reverse(back)
 		if len(got) != 181 || len(back) != 181 || back[0].Hash != got[0].Hash || got[0].Seq != 1 {
-			t.Errorf("%s: %d entries, %d back", m.id, len(got), len(back))
+			t.Errorf("%s: got %d entries forward and %d backward", m.id, len(got), len(back))
 		}
 		for name, q := range map[string]audit.Query{
 			"tenant": {Tenant: got[100].Tenant}, "object": {Object: got[100].Object}, "request": {RequestID: got[100].RequestID},
@@ -263,58 +263,58 @@ func TestOldEntriesLeaveTheStateAndAreReadAsBefore(t *testing.T) {
 	}
 }
 
-func TestAMemberThatMissedSegmentsFetchesThem(t *testing.T) {
+func TestLog_FetchesMissedSegments(t *testing.T) {
 	w := open(t, 3)
 	w.write(30)
-	w.members[2].away = true
+	w.members[2].down = true
 	w.lead(0, 50)
 	w.write(100)
 	w.lead(1, 50)
 	late := w.members[2]
 	if w.members[0].state.Read().AuditFirst() == 1 {
-		t.Fatal("a majority does not suffice")
+		t.Fatal("no entries were dropped although a majority has the segments")
 	}
-	// It comes back by a snapshot, in which the entries are no more.
+	// The member catches up from a snapshot that no longer has the entries.
 	var b bytes.Buffer
 	_, err := w.members[0].state.Read().WriteTo(&b)
 	must(t, err)
 	if bytes.Count(b.Bytes(), []byte(`"table":"audit",`)) > 65 {
-		t.Error("the snapshot still holds old entries")
+		t.Error("snapshot still contains archived entries")
 	}
 	must(t, late.state.Restore(&b))
-	late.away, late.applied = false, len(w.entries)
-	must(t, late.Hold(t.Context()))
+	late.down, late.applied = false, len(w.entries)
+	must(t, late.Sync(t.Context()))
 	if len(late.files(t)) != len(w.members[0].files(t)) || late.export(t, "").Entries != 131 {
 		t.Error(len(late.files(t)))
 	}
 	w.checkEqual()
 }
 
-func TestWithoutAMajorityNothingLeavesTheState(t *testing.T) {
+func TestArchive_RequiresMajority(t *testing.T) {
 	w := open(t, 3)
 	full := fmt.Errorf("write: %w", syscall.ENOSPC)
-	w.members[1].full, w.members[2].full = full, full
+	w.members[1].writeErr, w.members[2].writeErr = full, full
 	w.write(120)
 	w.lead(0, 50)
 	if first := w.members[0].state.Read().AuditFirst(); first != 1 {
-		t.Fatalf("one disk of three holds the segments, and the state begins with %d", first)
+		t.Fatalf("state starts at entry %d without a majority, want 1", first)
 	}
-	if err := w.members[1].Hold(t.Context()); !errors.Is(err, syscall.ENOSPC) || len(w.members[1].files(t)) != 0 {
+	if err := w.members[1].Sync(t.Context()); !errors.Is(err, syscall.ENOSPC) || len(w.members[1].files(t)) != 0 {
 		t.Error(err)
 	}
 	must(t, fleet.VerifyAudit(w.members[1].all(t, audit.Query{})))
-	w.members[1].full = nil // someone made room
+	w.members[1].writeErr = nil // disk space was freed
 	w.lead(0, 50)
 	if first := w.members[0].state.Read().AuditFirst(); first < 60 {
-		t.Errorf("the state still begins with %d", first)
+		t.Errorf("state still starts at entry %d", first)
 	}
-	// The member whose disk is full answers all the same, by those of the others.
+	// The member with the full disk serves queries from its peers.
 	if got := w.members[2].all(t, audit.Query{}); len(got) != 121 {
 		t.Error(len(got))
 	}
 }
 
-func TestLostAndDamagedFilesAreFetchedAgain(t *testing.T) {
+func TestLog_RepairsFiles(t *testing.T) {
 	w := open(t, 3)
 	w.write(120)
 	w.lead(0, 50)
@@ -322,7 +322,7 @@ func TestLostAndDamagedFilesAreFetchedAgain(t *testing.T) {
 	for name, damage := range map[string]func(string) error{
 		"deleted":   os.Remove,
 		"truncated": func(f string) error { return os.Truncate(f, 10) },
-		"a bit": func(f string) error {
+		"bit flip": func(f string) error {
 			b, err := os.ReadFile(f)
 			if err == nil {
 				b[len(b)/2] ^= 1
@@ -335,12 +335,12 @@ func TestLostAndDamagedFilesAreFetchedAgain(t *testing.T) {
 			for _, f := range m.files(t) {
 				must(t, damage(f))
 			}
-			m.open(w) // nothing is remembered
+			m.open(w) // clear the caches
 			if got := m.all(t, audit.Query{}); len(got) != 121 || fleet.VerifyAudit(got) != nil {
 				t.Errorf("%d entries", len(got))
 			}
 			for range 30 {
-				must(t, m.Hold(t.Context()))
+				must(t, m.Sync(t.Context()))
 			}
 			for _, f := range m.files(t) {
 				want, err := os.ReadFile(filepath.Join(w.members[0].dir, filepath.Base(f)))
@@ -351,11 +351,11 @@ func TestLostAndDamagedFilesAreFetchedAgain(t *testing.T) {
 			}
 		})
 	}
-	// With the others away, the query says what is missing, and the rest is answered.
+	// Without peers, only queries that need a missing segment fail.
 	for _, f := range m.files(t) {
 		must(t, os.Remove(f))
 	}
-	w.members[0].away, w.members[2].away = true, true
+	w.members[0].down, w.members[2].down = true, true
 	m.open(w)
 	if _, err := m.List(t.Context(), audit.Query{Limit: 5}); !errors.Is(err, fleet.ErrUnavailable) {
 		t.Error(err)
@@ -365,7 +365,7 @@ func TestLostAndDamagedFilesAreFetchedAgain(t *testing.T) {
 	}
 }
 
-func TestEntriesThatWaitAreSigned(t *testing.T) {
+func TestCheckpoint_SignsPendingEntries(t *testing.T) {
 	w := open(t, 1)
 	w.write(3)
 	w.lead(0, 10_000)
@@ -378,13 +378,13 @@ func TestEntriesThatWaitAreSigned(t *testing.T) {
 	if len(got) != 1 || got[0].Seq != 4 {
 		t.Fatalf("%+v", got)
 	}
-	must(t, got[0].Verify(key.Public().(ed25519.PublicKey))) //nolint:forcetypeassert // it is
+	must(t, got[0].Verify(key.Public().(ed25519.PublicKey))) //nolint:forcetypeassert // always an Ed25519 key
 }
 
-func TestJoinTokensAreReapedADayAfterTheyExpired(t *testing.T) {
+func TestJoinTokens_ReapedAfterExpiry(t *testing.T) {
 	w := open(t, 1)
-	for i, life := range []time.Duration{time.Minute, 12 * time.Hour} {
-		w.propose(command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: fleet.TokenID(fmt.Sprint("j", i)), Kind: fleet.JoinMember, ExpiresAt: noon.Add(life)}, Hash: make([]byte, fleet.HashBytes)}})
+	for i, ttl := range []time.Duration{time.Minute, 12 * time.Hour} {
+		w.propose(command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: fleet.TokenID(fmt.Sprint("j", i)), Kind: fleet.JoinMember, ExpiresAt: noon.Add(ttl)}, Hash: make([]byte, fleet.HashBytes)}})
 	}
 	w.now = noon.Add(25 * time.Hour)
 	w.lead(0, 1000)
@@ -393,7 +393,7 @@ func TestJoinTokensAreReapedADayAfterTheyExpired(t *testing.T) {
 	}
 }
 
-// BenchmarkMillion lists and exports a million entries; heap is what lives at the most.
+// BenchmarkMillion exports a million entries and reports the peak heap size.
 func BenchmarkMillion(b *testing.B) {
 	w := open(b, 1)
 	for range 1000 {

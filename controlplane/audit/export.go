@@ -9,22 +9,23 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/audit"
 )
 
-// Export asks for one part of an export.
+// Export selects one part of an audit export.
 type Export struct {
 	Tenant fleet.TenantID
-	// From is the first entry, at least 1; Until the last of the whole export, 0 for the newest.
+	// From is the first entry of the part, at least 1. Until is the last entry of the whole export, or 0 for the
+	// newest.
 	From, Until uint64
 	Sign        fleet.AuditSigner
 	Now         time.Time
 }
 
 const (
-	// partBytes and partReads end a part: what a client asks for is held in memory.
+	// partBytes and partReads limit a part, which is buffered in memory.
 	partBytes = 4 << 20
 	partReads = 64
 )
 
-// Export makes the part from x.From on. ErrSealed on a member that cannot sign.
+// Export returns the part that starts at x.From. It returns ErrSealed on a member that cannot sign.
 func (l *Log) Export(ctx context.Context, x Export) ([]byte, error) {
 	v := l.o.State.Read()
 	cluster, _ := v.Cluster()
@@ -61,22 +62,22 @@ func (l *Log) Export(ctx context.Context, x Export) ([]byte, error) {
 	return w.Close(x.Sign)
 }
 
-// block is a run of entries that one checkpoint covers; without entries, it holds none of the tenant's.
+// block is a run of entries covered by one checkpoint. entries is nil if the tenant has none in it.
 type block struct {
 	entries    []fleet.AuditEntry
 	checkpoint fleet.AuditCheckpoint
 }
 
-// block returns the entries from at to the end of their segment, or of the export. Where that is not a whole segment,
-// its checkpoint is signed now.
+// block returns the entries from at to the end of their segment or of the export. A partial segment gets a newly signed
+// checkpoint.
 func (l *Log) block(ctx context.Context, v *state.View, x Export, at uint64) (block, error) {
-	s, sealed := v.AuditSegmentAt(at)
-	if sealed = sealed && at <= s.To; !sealed {
+	s, archived := v.AuditSegmentAt(at)
+	if archived = archived && at <= s.To; !archived {
 		s = fleet.AuditSegment{From: at, To: at + fleet.MaxAuditSegment - 1}
 	}
 	to := min(s.To, x.Until)
-	whole := sealed && at == s.From && to == s.To
-	if i := l.index(s); whole && i != nil && !i.may(termTenant, string(x.Tenant)) {
+	whole := archived && at == s.From && to == s.To
+	if i := l.index(s); whole && i != nil && !i.mayContain(termTenant, string(x.Tenant)) {
 		return block{checkpoint: s.Checkpoint}, nil
 	}
 	var entries []fleet.AuditEntry
@@ -102,7 +103,7 @@ func (l *Log) block(ctx context.Context, v *state.View, x Export, at uint64) (bl
 	return block{entries, c}, err
 }
 
-// hashAt is the chain's hash at an entry.
+// hashAt returns the chain hash at seq.
 func (l *Log) hashAt(ctx context.Context, v *state.View, seq uint64) (string, error) {
 	if seq == 0 {
 		return fleet.AuditGenesis, nil

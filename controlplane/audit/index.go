@@ -11,8 +11,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// index says of a segment what it certainly does not hold: a Bloom filter over the names in its entries, and the span
-// of their times. A query reads only segments that may answer it; about one in a hundred is read in vain.
+// index lets queries skip a segment. It holds a Bloom filter over the entries' terms, with a false positive rate of
+// about 1%, and their time range.
 type index struct {
 	digest      fleet.Digest
 	first, last time.Time
@@ -24,7 +24,7 @@ const (
 	bloomHashes = 5
 )
 
-// Kinds of terms.
+// Term kinds.
 const (
 	termTenant = iota
 	termActor
@@ -33,7 +33,7 @@ const (
 	termRequest
 )
 
-// term is two independent hashes of a name.
+// term returns two independent hashes of a term.
 func term(kind byte, name string) (a, b uint64) {
 	sum := sha256.Sum256(append([]byte{kind}, name...))
 	return binary.LittleEndian.Uint64(sum[:8]), binary.LittleEndian.Uint64(sum[8:16]) | 1
@@ -81,22 +81,22 @@ func (x *index) each(kind byte, name string, fn func(bit uint64) bool) bool {
 	return true
 }
 
-// may reports whether the segment may hold an entry with that name; the empty name is in all.
-func (x *index) may(kind byte, name string) bool {
+// mayContain reports whether the segment may contain the term. An empty name matches every segment.
+func (x *index) mayContain(kind byte, name string) bool {
 	return name == "" || x.each(kind, name, func(i uint64) bool { return x.bits[i/8]&(1<<(i%8)) != 0 })
 }
 
-// stored is an index as a file beside the segment: it saves reading all segments at start.
-type stored struct {
+// indexFile is the on-disk form of an index. It avoids reading every segment at startup.
+type indexFile struct {
 	Digest fleet.Digest `json:"digest"`
 	First  time.Time    `json:"first"`
 	Last   time.Time    `json:"last"`
 	Bits   []byte       `json:"bits"`
-	// Sum is over the rest: a damaged index would hide entries.
+	// Sum is a checksum of the other fields, because a corrupt index would hide entries.
 	Sum []byte `json:"sum,omitempty"`
 }
 
-func (s stored) sum() ([]byte, error) {
+func (s indexFile) sum() ([]byte, error) {
 	s.Sum = nil
 	b, err := json.Marshal(s)
 	sum := sha256.Sum256(b)
@@ -108,7 +108,7 @@ func (l *Log) indexPath(s fleet.AuditSegment) string {
 }
 
 func (x *index) save(path string) error {
-	s := stored{Digest: x.digest, First: x.first, Last: x.last, Bits: x.bits}
+	s := indexFile{Digest: x.digest, First: x.first, Last: x.last, Bits: x.bits}
 	var err error
 	if s.Sum, err = s.sum(); err != nil {
 		return err
@@ -120,17 +120,18 @@ func (x *index) save(path string) error {
 	return os.WriteFile(path, b, 0o600)
 }
 
-// loadIndex reads the index beside a segment's file; nil if it is not there, damaged, or the file has another length.
+// loadIndex reads the index of s. It returns nil if the index is missing or corrupt, or if the segment file is
+// truncated.
 func (l *Log) loadIndex(s fleet.AuditSegment) *index {
 	f, err := os.Stat(l.path(s))
-	if err != nil || f.Size() <= s.Bytes { // a header stands before the entries
+	if err != nil || f.Size() <= s.Bytes { // a header precedes the entries
 		return nil
 	}
 	b, err := os.ReadFile(l.indexPath(s))
 	if err != nil {
 		return nil
 	}
-	var st stored
+	var st indexFile
 	if fleet.DecodeStrict(b, &st) != nil || st.Digest != s.Digest || len(st.Bits) == 0 {
 		return nil
 	}

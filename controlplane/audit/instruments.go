@@ -17,11 +17,11 @@ func (l *Log) instrument() {
 	})
 }
 
-// count is how many segments there are, and how many of them are not on this disk.
+// count returns the number of segments and how many of them are missing from this disk.
 func (l *Log) count() (all, missing int) {
 	for s := range l.o.State.Read().AuditSegments(0) {
 		all++
-		if !l.Holds(s) {
+		if !l.Has(s) {
 			missing++
 		}
 	}

@@ -10,26 +10,28 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Query selects entries; what is empty selects all.
+// Query filters audit entries. Empty fields match everything.
 type Query struct {
 	Tenant                              fleet.TenantID
 	Actor, Operation, Object, RequestID string
-	// Since and Until bound the time: not before, and before.
+	// Since (inclusive) and Until (exclusive) limit the time range.
 	Since, Until time.Time
-	// After is the entry behind which the page begins; with Newest, the entry before which, going back; 0: at the end.
+	// After is the exclusive sequence number at which the page starts. With Newest the page runs backward, and 0 starts
+	// at the newest entry.
 	After  uint64
 	Newest bool
 	Limit  int
 }
 
-// Page is one page: of a query that selects few, it may hold less than Limit, even none, and go on at Next.
+// Page is a page of results. A selective query may return fewer than Limit entries, or none, and still continue at
+// Next.
 type Page struct {
 	Entries []fleet.AuditEntry
-	// Next is After of the next page; 0 when there is none.
+	// Next is the After value for the next page, or 0 on the last page.
 	Next uint64
 }
 
-// maxReads bounds the segments that one page reads.
+// maxReads limits the segments read for a page.
 const maxReads = 16
 
 func (q Query) match(e fleet.AuditEntry) bool {
@@ -38,22 +40,22 @@ func (q Query) match(e fleet.AuditEntry) bool {
 		(q.Since.IsZero() || !e.Time.Before(q.Since)) && (q.Until.IsZero() || e.Time.Before(q.Until))
 }
 
-// may reports whether a segment may hold what is asked for.
-func (q Query) may(x *index) bool {
-	return x.may(termTenant, string(q.Tenant)) && x.may(termActor, q.Actor) && x.may(termOperation, q.Operation) && x.may(termObject, q.Object) &&
-		x.may(termRequest, q.RequestID) && (q.Since.IsZero() || !x.last.Before(q.Since)) && (q.Until.IsZero() || x.first.Before(q.Until))
+// mayMatch reports whether a segment may contain matching entries.
+func (q Query) mayMatch(x *index) bool {
+	return x.mayContain(termTenant, string(q.Tenant)) && x.mayContain(termActor, q.Actor) && x.mayContain(termOperation, q.Operation) && x.mayContain(termObject, q.Object) &&
+		x.mayContain(termRequest, q.RequestID) && (q.Since.IsZero() || !x.last.Before(q.Since)) && (q.Until.IsZero() || x.first.Before(q.Until))
 }
 
-// List answers a query over segments and state.
+// List runs a query over the archived segments and the state.
 func (l *Log) List(ctx context.Context, q Query) (Page, error) {
 	v := l.o.State.Read()
 	if q.Newest {
-		return l.back(ctx, v, q)
+		return l.listBackward(ctx, v, q)
 	}
-	return l.forward(ctx, v, q)
+	return l.listForward(ctx, v, q)
 }
 
-// add takes e into the page if it is asked for; false when the page is full, which Next then says.
+// add appends e if it matches q. If the page is full, it sets Next and returns false.
 func (p *Page) add(q Query, e fleet.AuditEntry) bool {
 	if !q.match(e) {
 		return true
@@ -66,7 +68,7 @@ func (p *Page) add(q Query, e fleet.AuditEntry) bool {
 	return true
 }
 
-func (l *Log) forward(ctx context.Context, v *state.View, q Query) (Page, error) {
+func (l *Log) listForward(ctx context.Context, v *state.View, q Query) (Page, error) {
 	var p Page
 	if q.After == math.MaxUint64 {
 		return p, nil
@@ -76,7 +78,7 @@ func (l *Log) forward(ctx context.Context, v *state.View, q Query) (Page, error)
 		if s.From >= first {
 			break
 		}
-		if x := l.index(s); s.To <= q.After || x != nil && !q.may(x) {
+		if x := l.index(s); s.To <= q.After || x != nil && !q.mayMatch(x) {
 			continue
 		}
 		if reads++; reads > maxReads {
@@ -101,7 +103,7 @@ func (l *Log) forward(ctx context.Context, v *state.View, q Query) (Page, error)
 	return p, nil
 }
 
-func (l *Log) back(ctx context.Context, v *state.View, q Query) (Page, error) {
+func (l *Log) listBackward(ctx context.Context, v *state.View, q Query) (Page, error) {
 	var p Page
 	if q.After == 0 {
 		q.After = math.MaxUint64
@@ -114,7 +116,7 @@ func (l *Log) back(ctx context.Context, v *state.View, q Query) (Page, error) {
 	}
 	reads, first := 0, v.AuditFirst()
 	for s := range v.AuditSegmentsReverse(before) {
-		if x := l.index(s); s.From >= first || x != nil && !q.may(x) {
+		if x := l.index(s); s.From >= first || x != nil && !q.mayMatch(x) {
 			continue
 		}
 		if reads++; reads > maxReads {

@@ -24,21 +24,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// service is a chat or pager of shoutrrr.
+// service is a shoutrrr chat or paging service.
 type service interface {
 	Initialize(address *url.URL, logger types.StdLogger) error
 	Send(message string, params *types.Params) error
 }
 
-// open makes the service of a URL, with our client in the place of its own. Services whose client cannot be replaced are
-// left out (fleet.ChatServices): nothing would look at what they dial.
-func (l *line) open() (service, error) {
-	start := func(s service) (service, error) { return s, s.Initialize(l.target.URL, quiet{}) }
+// chatService returns the service for the target URL, using the sender's HTTP client. fleet.ChatServices excludes
+// services with a fixed client, because their connections could not be checked.
+func (l *sender) chatService() (service, error) {
+	start := func(s service) (service, error) { return s, s.Initialize(l.target.URL, discardLogger{}) }
 	switch l.target.URL.Scheme {
 	case "discord":
 		s := &discord.Service{}
 		_, err := start(s)
-		s.HTTPClient, s.Sleeper = l.client, impatient{}
+		s.HTTPClient, s.Sleeper = l.client, noSleep{}
 		return s, err
 	case "mattermost":
 		s := &mattermost.Service{}
@@ -66,32 +66,33 @@ func (l *line) open() (service, error) {
 		return start(&rocketchat.Service{Client: l.client})
 	case "slack":
 		s := &slackHook{l: l}
-		return s, s.Initialize(l.target.URL, quiet{})
+		return s, s.Initialize(l.target.URL, discardLogger{})
 	}
-	return nil, fleet.Invalid("url", "this chat is not one that can be sent to")
+	return nil, fleet.Invalid("url", "unsupported chat service")
 }
 
-// impatient does not wait between attempts: ours come later, and are counted.
-type impatient struct{}
+// noSleep disables the library's retry delays. The leader schedules and counts retries.
+type noSleep struct{}
 
 // Sleep implements discord.Sleeper.
-func (impatient) Sleep(time.Duration) {}
+func (noSleep) Sleep(time.Duration) {}
 
-// quiet is the log of services: they write addresses into it, which are secrets.
-type quiet struct{}
+// discardLogger drops the services' logs, which contain secret URLs.
+type discardLogger struct{}
 
 // Print implements types.StdLogger.
-func (quiet) Print(...any) {}
+func (discardLogger) Print(...any) {}
 
 // Printf implements types.StdLogger.
-func (quiet) Printf(string, ...any) {}
+func (discardLogger) Printf(string, ...any) {}
 
 // Println implements types.StdLogger.
-func (quiet) Println(...any) {}
+func (discardLogger) Println(...any) {}
 
-// slackHook is shoutrrr's message for Slack, sent by our client: the service does not let go of its own.
+// slackHook sends shoutrrr's Slack payload with the sender's client, because shoutrrr's Slack service has a fixed
+// client.
 type slackHook struct {
-	l      *line
+	l      *sender
 	config slack.Config
 }
 
@@ -100,7 +101,7 @@ func (s *slackHook) Initialize(address *url.URL, _ types.StdLogger) error {
 		return err
 	}
 	if s.config.Token.IsAPIToken() {
-		return fleet.Invalid("url", "give the address of an incoming webhook of Slack (slack://hook:TOKENS@webhook), not an API token")
+		return fleet.Invalid("url", "use a Slack incoming webhook (slack://hook:TOKENS@webhook), not an API token")
 	}
 	return nil
 }
@@ -122,44 +123,45 @@ func (s *slackHook) Send(message string, _ *types.Params) error {
 	return err
 }
 
-// CheckService refuses the URL of a chat that the service does not understand. What the service says of it is left out: it may
-// quote secrets.
+// CheckService rejects a chat URL that its service cannot parse. The service's error is omitted because it may quote
+// secrets.
 func CheckService(r Receiver) error {
 	target, err := fleet.ParseIntegrationTarget(r.Secret.URL)
 	if err != nil || target.Kind != fleet.IntegrationChat {
 		return err
 	}
-	if _, err := newLine(r, target).open(); err != nil {
-		return fleet.Invalid("url", "the address is not one of %s as shoutrrr writes them: see docs/integrations.md", target.URL.Scheme)
+	if _, err := newSender(r, target).chatService(); err != nil {
+		return fleet.Invalid("url", "not a valid shoutrrr URL for %s: see docs/integrations.md", target.URL.Scheme)
 	}
 	return nil
 }
 
-// chat sends one message about all events. Services take no context: what ends them is that of the transport.
-func (l *line) chat(ctx context.Context, b Batch) Outcome {
-	s, err := l.open()
+// chat sends a single message that summarizes the batch. Services take no context, so the transport applies ctx.
+func (l *sender) chat(ctx context.Context, b Batch) Outcome {
+	s, err := l.chatService()
 	if err != nil {
-		return Outcome{Reason: "the address is not understood by the service any more: set it again"}
+		return Outcome{Reason: "the URL is no longer valid for this service: set it again"}
 	}
 	l.ctx = ctx
 	err = s.Send(Message(b), &types.Params{})
 	switch {
-	case l.wrong != nil:
-		return failure(ctx, l.wrong)
+	case l.lastErr != nil:
+		return failure(ctx, l.lastErr)
 	case l.last == nil:
-		return Outcome{Reason: "the message could not be made"}
+		return Outcome{Reason: "failed to build the message"}
 	}
-	o := judge(l.last)
+	o := outcomeOf(l.last)
 	if o.OK && err != nil {
-		o.OK, o.Reason = false, "it refused the message"
+		o.OK, o.Reason = false, "the receiver rejected the message"
 	}
 	return o
 }
 
-// maxHosts bounds the hosts that a message names, and the notices in it.
+// maxHosts limits the hosts and the notices listed in a message.
 const maxHosts = 5
 
-// Message says in a few lines what the events are. It has no part of a request: whoever attacks must not write into chats.
+// Message returns a short summary of a batch. It includes no request content, so that attackers cannot inject text into
+// chats.
 func Message(b Batch) string {
 	if b.Test {
 		return "Edgefleet: this is a test. Attacks will be reported here."
@@ -201,7 +203,7 @@ func Message(b Batch) string {
 	if len(notices) > 0 {
 		out.WriteByte('\n')
 	}
-	_, _ = fmt.Fprintf(&out, "%d malicious requests", total) // a builder takes everything
+	_, _ = fmt.Fprintf(&out, "%d malicious requests", total) // strings.Builder writes never fail
 	names := slices.Sorted(maps.Keys(hosts))
 	for _, h := range names[:min(len(names), maxHosts)] {
 		a := hosts[h]

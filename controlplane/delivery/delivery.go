@@ -1,9 +1,9 @@
-// Package delivery writes attack events in the formats of others and sends them to the receivers of a tenant: webhooks, syslog,
-// OpenTelemetry collectors, chats and pagers.
+// Package delivery encodes attack events in third-party formats and sends them to a tenant's receivers: webhooks,
+// syslog servers, OpenTelemetry collectors, and chat and paging services.
 //
-// It owns formats, signatures, and who may be dialled: the address that a name has is looked at whenever it is dialled, and
-// redirects are not followed. It keeps nothing between two deliveries and repeats none; that is the leader's loop. What a
-// receiver answers is not trusted: at most its status reaches people.
+// To prevent SSRF, every resolved address is checked at dial time and redirects are not followed. Responses are
+// untrusted, and only their status is reported to users. The package is stateless and never retries; the leader's
+// integration loop does.
 package delivery
 
 import (
@@ -17,43 +17,44 @@ import (
 )
 
 const (
-	// Timeout bounds one delivery, with everything that belongs to it.
+	// Timeout limits a whole delivery attempt.
 	Timeout = 15 * time.Second
-	// maxAnswer bounds what is read of an answer.
-	maxAnswer = 64 << 10
+	// maxResponseBytes limits how much of a response is read.
+	maxResponseBytes = 64 << 10
 )
 
-// Receiver is where events go and how.
+// Receiver is the destination and configuration of a delivery.
 type Receiver struct {
 	Tenant fleet.TenantID
 	Spec   fleet.IntegrationSpec
 	Secret fleet.IntegrationSecret
-	// Allowed are the non-public addresses that an operator opened for the tenant, Own those of the edge.
-	Allowed []netip.Prefix
-	Own     []netip.Addr
+	// Allowed lists the private ranges that an operator permitted for the tenant. EdgeAddrs lists the nodes' addresses,
+	// which are never dialed.
+	Allowed   []netip.Prefix
+	EdgeAddrs []netip.Addr
 }
 
-// Batch is what is sent at once.
+// Batch is a set of events sent together.
 type Batch struct {
-	// ID is the same for each attempt to send the batch.
+	// ID is stable across retries of the batch.
 	ID     string
 	Events []fleet.Event
-	// Test says that a person looks whether events arrive.
+	// Test marks a test delivery requested by a user.
 	Test bool
 }
 
-// Outcome is what became of an attempt.
+// Outcome is the result of a delivery attempt.
 type Outcome struct {
 	OK bool
-	// Status is the HTTP status of the answer, if there was one.
+	// Status is the HTTP status code, if there was a response.
 	Status int
-	// Reason says why it failed; it has nothing of the address or of the answer.
+	// Reason explains a failure. It never includes the URL or the response body.
 	Reason string
-	// Gone: the receiver wants nothing more, ever.
+	// Gone reports that the receiver permanently declined further events.
 	Gone bool
 }
 
-// Send makes one attempt. It returns within Timeout.
+// Send makes a single delivery attempt. It returns within Timeout.
 func Send(ctx context.Context, r Receiver, b Batch, now time.Time) Outcome {
 	target, err := fleet.ParseIntegrationTarget(r.Secret.URL)
 	if err != nil {
@@ -61,7 +62,7 @@ func Send(ctx context.Context, r Receiver, b Batch, now time.Time) Outcome {
 	}
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
-	l := newLine(r, target)
+	l := newSender(r, target)
 	defer l.close()
 	switch target.Kind {
 	case fleet.IntegrationWebhook:
@@ -69,48 +70,48 @@ func Send(ctx context.Context, r Receiver, b Batch, now time.Time) Outcome {
 	case fleet.IntegrationSyslog:
 		return l.syslog(ctx, b)
 	case fleet.IntegrationOTLP:
-		return l.collector(ctx, b, now)
+		return l.otlp(ctx, b, now)
 	case fleet.IntegrationChat:
 		return l.chat(ctx, b)
 	}
-	return Outcome{Reason: "there is no such kind of integration"}
+	return Outcome{Reason: "unknown integration kind"}
 }
 
-// judge is what an answer by HTTP means.
-func judge(res *http.Response) Outcome {
+// outcomeOf maps an HTTP response to an Outcome.
+func outcomeOf(res *http.Response) Outcome {
 	o := Outcome{Status: res.StatusCode}
 	switch {
 	case res.StatusCode < http.StatusMultipleChoices:
 		o.OK = true
 	case res.StatusCode < http.StatusBadRequest:
-		o.Reason = "it answered with a redirect, which is not followed: give the address that it leads to"
+		o.Reason = "the receiver returned a redirect, which is not followed: use the final URL"
 	case res.StatusCode == http.StatusGone:
-		o.Gone, o.Reason = true, "it answered 410 (gone): it wants no more events"
+		o.Gone, o.Reason = true, "the receiver returned 410 Gone and accepts no more events"
 	case res.StatusCode == http.StatusUnauthorized, res.StatusCode == http.StatusForbidden:
-		o.Reason = "it refused the credentials: check the headers and the address"
+		o.Reason = "the receiver rejected the credentials: check the headers and the URL"
 	case res.StatusCode == http.StatusNotFound:
-		o.Reason = "it does not know the address (404)"
+		o.Reason = "the receiver returned 404 Not Found: check the URL"
 	case res.StatusCode == http.StatusRequestEntityTooLarge:
-		o.Reason = "the events are too many for it (413)"
+		o.Reason = "the batch is too large for the receiver (413)"
 	case res.StatusCode == http.StatusTooManyRequests:
-		o.Reason = "it asks for fewer requests (429)"
+		o.Reason = "the receiver is rate limiting deliveries (429)"
 	case res.StatusCode < http.StatusInternalServerError:
-		o.Reason = "it refused the events"
+		o.Reason = "the receiver rejected the events"
 	default:
-		o.Reason = "it failed"
+		o.Reason = "the receiver returned a server error"
 	}
 	return o
 }
 
-// failure is the outcome of an attempt without an answer. The errors of HTTP clients quote the address, which may be a secret:
-// only what is known to be harmless is said.
+// failure returns the Outcome of an attempt without a response. HTTP client errors quote the URL, which may be secret,
+// so only known-safe messages are used.
 func failure(ctx context.Context, err error) Outcome {
-	var refused *fleet.Error
+	var rejected *fleet.Error
 	switch {
-	case errors.As(err, &refused):
-		return Outcome{Reason: refused.Message}
+	case errors.As(err, &rejected):
+		return Outcome{Reason: rejected.Message}
 	case errors.Is(ctx.Err(), context.DeadlineExceeded), isTimeout(err):
-		return Outcome{Reason: "it did not answer in time"}
+		return Outcome{Reason: "the receiver did not respond in time"}
 	}
 	return Outcome{Reason: cause(err)}
 }

@@ -28,7 +28,7 @@ import (
 
 var loopback = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 
-// receiver is one of a tenant that may dial this machine, and trusts a test server.
+// receiver returns a Receiver that may dial loopback and trusts server.
 func receiver(url string, server *httptest.Server) delivery.Receiver {
 	r := delivery.Receiver{Tenant: "acme", Spec: fleet.IntegrationSpec{Format: fleet.FormatJSON}, Secret: fleet.IntegrationSecret{URL: url}, Allowed: loopback}
 	if server != nil && server.Certificate() != nil {
@@ -47,7 +47,7 @@ func events(n int) (evs []fleet.Event) {
 	return evs
 }
 
-func TestWebhooksAreSignedAsStandardWebhooksSays(t *testing.T) {
+func TestWebhook_Signature(t *testing.T) {
 	oldKey, newKey := delivery.NewSigningKey(), delivery.NewSigningKey()
 	oldKey.Until = time.Now().Add(time.Hour)
 	var got []fleet.Event
@@ -65,7 +65,7 @@ func TestWebhooksAreSignedAsStandardWebhooksSays(t *testing.T) {
 				t.Errorf("the %s secret does not verify: %v", name, err)
 			}
 			if wh.Verify(append(body, ' '), r.Header) == nil {
-				t.Error("another body verifies too")
+				t.Error("a modified body also verifies")
 			}
 		}
 		if r.Header.Get("Authorization") != "Bearer x" || r.Header.Get("Webhook-Id") != "msg_1" {
@@ -87,23 +87,23 @@ func TestWebhooksAreSignedAsStandardWebhooksSays(t *testing.T) {
 	}
 }
 
-func TestASecretThatEndedDoesNotSign(t *testing.T) {
-	ended, good := delivery.NewSigningKey(), delivery.NewSigningKey()
-	ended.Until = time.Now().Add(-time.Second)
+func TestWebhook_SkipsExpiredKey(t *testing.T) {
+	expired, good := delivery.NewSigningKey(), delivery.NewSigningKey()
+	expired.Until = time.Now().Add(-time.Second)
 	server := httptest.NewTLSServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if n := len(strings.Fields(r.Header.Get("Webhook-Signature"))); n != 1 {
-			t.Errorf("%d signatures", n)
+			t.Errorf("got %d signatures, want 1", n)
 		}
 	}))
 	defer server.Close()
 	r := receiver(server.URL, server)
-	r.Secret.Keys = []fleet.SigningKey{good, ended}
+	r.Secret.Keys = []fleet.SigningKey{good, expired}
 	if out := delivery.Send(t.Context(), r, delivery.Batch{ID: "m", Events: events(1)}, time.Now()); !out.OK {
 		t.Errorf("%+v", out)
 	}
 }
 
-func TestWhatReceiversAnswer(t *testing.T) {
+func TestSend_Outcomes(t *testing.T) {
 	var inner atomic.Int32
 	private := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { inner.Add(1) }))
 	defer private.Close()
@@ -112,11 +112,11 @@ func TestWhatReceiversAnswer(t *testing.T) {
 		header string
 		want   delivery.Outcome
 	}{
-		"it takes them":         {204, "", delivery.Outcome{OK: true, Status: 204}},
-		"it wants nothing more": {410, "", delivery.Outcome{Status: 410, Gone: true, Reason: "410"}},
-		"it fails":              {500, "", delivery.Outcome{Status: 500, Reason: "it failed"}},
-		"it refuses us":         {401, "", delivery.Outcome{Status: 401, Reason: "credentials"}},
-		"it redirects":          {307, private.URL, delivery.Outcome{Status: 307, Reason: "redirect, which is not followed"}},
+		"accepted":     {204, "", delivery.Outcome{OK: true, Status: 204}},
+		"gone":         {410, "", delivery.Outcome{Status: 410, Gone: true, Reason: "410"}},
+		"server error": {500, "", delivery.Outcome{Status: 500, Reason: "server error"}},
+		"unauthorized": {401, "", delivery.Outcome{Status: 401, Reason: "credentials"}},
+		"redirect":     {307, private.URL, delivery.Outcome{Status: 307, Reason: "redirect, which is not followed"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -139,7 +139,7 @@ func TestWhatReceiversAnswer(t *testing.T) {
 	}
 }
 
-func TestAReceiverThatHangsIsLeft(t *testing.T) {
+func TestSend_Timeout(t *testing.T) {
 	release := make(chan struct{})
 	server := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { <-release }))
 	defer server.Close()
@@ -147,13 +147,13 @@ func TestAReceiverThatHangsIsLeft(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	out := delivery.Send(ctx, receiver(server.URL, server), delivery.Batch{ID: "m", Events: events(1)}, time.Now())
-	if out.OK || out.Reason != "it did not answer in time" {
+	if out.OK || out.Reason != "the receiver did not respond in time" {
 		t.Errorf("%+v", out)
 	}
 }
 
-// The name of a receiver may lead elsewhere than when it was checked: the address that is dialled counts.
-func TestNobodyIsDialledWhoMustNotBe(t *testing.T) {
+// A name can resolve differently after validation, so the dialed address must be checked.
+func TestSend_BlocksForbiddenAddresses(t *testing.T) {
 	var reached atomic.Int32
 	server := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { reached.Add(1) }))
 	defer server.Close()
@@ -185,17 +185,17 @@ func TestNobodyIsDialledWhoMustNotBe(t *testing.T) {
 		if out.OK || !strings.Contains(out.Reason, "target address") {
 			t.Errorf("%s: %+v", url, out)
 		}
-		r.Allowed, r.Own = loopback, []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("::1")}
+		r.Allowed, r.EdgeAddrs = loopback, []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("::1")}
 		if out := delivery.Send(t.Context(), r, delivery.Batch{ID: "m", Events: events(1)}, time.Now()); out.OK {
 			t.Errorf("%s: the edge itself was dialled", url)
 		}
 	}
 	if n := reached.Load(); n != 0 {
-		t.Errorf("%d connections arrived", n)
+		t.Errorf("got %d connections, want 0", n)
 	}
 }
 
-func TestSyslogOverTLSAndTCP(t *testing.T) {
+func TestSend_Syslog(t *testing.T) {
 	cert := httptest.NewTLSServer(nil)
 	defer cert.Close()
 	for _, scheme := range []string{"syslog+tls", "syslog+tcp"} {
@@ -230,7 +230,7 @@ func TestSyslogOverTLSAndTCP(t *testing.T) {
 	}
 }
 
-// frames reads messages by their octet counts from one connection.
+// frames reads octet-counted messages from a single connection.
 func frames(ln net.Listener) (out []string) {
 	c, err := ln.Accept()
 	if err != nil {
@@ -254,7 +254,7 @@ func frames(ln net.Listener) (out []string) {
 	}
 }
 
-func TestACollectorGetsLogRecords(t *testing.T) {
+func TestSend_OTLP(t *testing.T) {
 	var got collector.ExportLogsServiceRequest
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
@@ -284,7 +284,7 @@ func TestACollectorGetsLogRecords(t *testing.T) {
 	}
 }
 
-func TestChatsGetOneMessageWithoutWordsOfTheAttacker(t *testing.T) {
+func TestSend_ChatOmitsRequestContent(t *testing.T) {
 	var bodies []string
 	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		b, _ := io.ReadAll(r.Body)
@@ -312,7 +312,7 @@ func TestChatsGetOneMessageWithoutWordsOfTheAttacker(t *testing.T) {
 	}
 }
 
-func TestAddressesOfChatsAreChecked(t *testing.T) {
+func TestCheckService(t *testing.T) {
 	for url, ok := range map[string]bool{
 		"slack://hook:WNA3PBYV6-F20DUQND3RQ-Webc4MAvoacrpPakR8phF0zi@webhook": true,
 		"discord://token@1234567890":                                          true, "pagerduty://events.pagerduty.com/eb243592faa24ba2a5511afdf565c889": true, "pushover://shoutrrr:token@user/": true,
@@ -323,36 +323,36 @@ func TestAddressesOfChatsAreChecked(t *testing.T) {
 			t.Errorf("%s: %v", url, err)
 		}
 		if err != nil && strings.Contains(err.Error(), "xoxb") {
-			t.Errorf("a secret is in %q", err)
+			t.Errorf("error %q leaks a secret", err)
 		}
 	}
 }
 
-func TestAddressesAreCheckedWhenTheyAreSet(t *testing.T) {
+func TestCheck(t *testing.T) {
 	lookup := func(_ context.Context, _, host string) ([]netip.Addr, error) {
 		if host == "gone.example.com" {
 			return nil, &net.DNSError{IsNotFound: true}
 		}
 		return []netip.Addr{netip.MustParseAddr("203.0.113.7"), netip.MustParseAddr("10.0.0.1")}, nil
 	}
-	for url, says := range map[string]string{
+	for url, want := range map[string]string{
 		"https://203.0.113.7/hook": "", "https://10.0.0.1": "--allow-target 10.0.0.0/8", "https://[::ffff:127.0.0.1]": "not public", "https://half.example.com": "not public",
 		"https://gone.example.com": "not in DNS", "syslog+tls://169.254.169.254": "never allowed", "https://198.51.100.9": "the edge itself", "slack://a": "",
 	} {
-		r := delivery.Receiver{Secret: fleet.IntegrationSecret{URL: url}, Own: []netip.Addr{netip.MustParseAddr("198.51.100.9")}}
+		r := delivery.Receiver{Secret: fleet.IntegrationSecret{URL: url}, EdgeAddrs: []netip.Addr{netip.MustParseAddr("198.51.100.9")}}
 		err := delivery.Check(t.Context(), r, lookup)
-		if (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
-			t.Errorf("%s: %v, want %q", url, err, says)
+		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v, want %q", url, err, want)
 		}
 	}
 }
 
-func TestACertificateOfAnotherAuthorityIsRefused(t *testing.T) {
+func TestSend_UntrustedCA(t *testing.T) {
 	server := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer server.Close()
 	r := receiver(server.URL+"/secret-path", nil)
 	out := delivery.Send(t.Context(), r, delivery.Batch{ID: "m", Events: events(1)}, time.Now())
-	if out.OK || !strings.Contains(out.Reason, "authority that is not trusted") || strings.Contains(out.Reason, "secret-path") {
+	if out.OK || !strings.Contains(out.Reason, "untrusted CA") || strings.Contains(out.Reason, "secret-path") {
 		t.Errorf("%+v", out)
 	}
 }

@@ -17,16 +17,16 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-//go:generate go test -run ^TestTheFormatsOfTheDocumentAreThoseOfTheCode$ -update .
+//go:generate go test -run ^TestDocs_ExamplesAreCurrent$ -update .
 
-var update = flag.Bool("update", false, "write the examples of docs/integrations.md anew")
+var update = flag.Bool("update", false, "regenerate the examples in docs/integrations.md")
 
 const document = "../../docs/integrations.md"
 
-// noon is when the event of the document was.
+// noon is the time of the example event.
 var noon = time.Date(2026, 11, 21, 12, 0, 0, 123456000, time.UTC)
 
-// examples are the blocks of the document, by the line before them.
+// examples returns the expected example blocks by marker name.
 func examples(t *testing.T) map[string]string {
 	t.Helper()
 	evs := []fleet.Event{delivery.Sample("acme", noon)}
@@ -61,7 +61,7 @@ func examples(t *testing.T) map[string]string {
 	}
 }
 
-func TestTheFormatsOfTheDocumentAreThoseOfTheCode(t *testing.T) {
+func TestDocs_ExamplesAreCurrent(t *testing.T) {
 	b, err := os.ReadFile(document)
 	if err != nil {
 		t.Fatal(err)
@@ -81,7 +81,7 @@ func TestTheFormatsOfTheDocumentAreThoseOfTheCode(t *testing.T) {
 	}
 	for _, service := range fleet.ChatServices() {
 		if !strings.Contains(text, "`"+service+"://") {
-			t.Errorf("the document does not say how the address of %s is written", service)
+			t.Errorf("the document has no URL format for %s", service)
 		}
 	}
 	if *update && text != string(b) {
@@ -91,7 +91,7 @@ func TestTheFormatsOfTheDocumentAreThoseOfTheCode(t *testing.T) {
 	}
 }
 
-func TestFieldsOfCEFCannotBeForged(t *testing.T) {
+func TestEncode_EscapesCEF(t *testing.T) {
 	e := delivery.Sample("acme", noon)
 	e.Path, e.Method, e.Payloads = "/a act=allowed\nCEF:0|x", `G=E\T`, []string{"line\r\nbreak"}
 	b, _, err := delivery.Encode(fleet.IntegrationSpec{Format: fleet.FormatCEF}, []fleet.Event{e})
@@ -104,7 +104,7 @@ func TestFieldsOfCEFCannotBeForged(t *testing.T) {
 	}
 }
 
-func TestArraysAndLines(t *testing.T) {
+func TestEncode_ArrayAndLines(t *testing.T) {
 	evs := events(3)
 	array, kind, err := delivery.Encode(fleet.IntegrationSpec{Format: fleet.FormatJSON}, evs)
 	var back []fleet.Event

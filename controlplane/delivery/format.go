@@ -10,13 +10,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// The names of the product in formats that ask for them.
+// Vendor and product names, for formats that require them.
 const (
 	vendor  = "Edgefleet"
 	product = "Edge"
 )
 
-// Encode writes events as the body of a webhook: a JSON array, or a line each.
+// Encode returns a webhook body with the events as a JSON array or as one event per line.
 func Encode(s fleet.IntegrationSpec, evs []fleet.Event) (body []byte, contentType string, err error) {
 	all := make([][]byte, len(evs))
 	for i, e := range evs {
@@ -34,9 +34,9 @@ func Encode(s fleet.IntegrationSpec, evs []fleet.Event) (body []byte, contentTyp
 	return append(append([]byte("["), bytes.Join(all, []byte(","))...), ']'), "application/json", nil
 }
 
-// encodeOne writes an event without a line break in it.
+// encodeOne encodes an event as a single line.
 func encodeOne(f fleet.EventFormat, e fleet.Event) ([]byte, error) {
-	switch f { //nolint:exhaustive // the others are not text of one event
+	switch f { //nolint:exhaustive // the other formats have no single-event encoding
 	case fleet.FormatJSON:
 		return json.Marshal(e)
 	case fleet.FormatECS:
@@ -46,10 +46,10 @@ func encodeOne(f fleet.EventFormat, e fleet.Event) ([]byte, error) {
 	case fleet.FormatCEF:
 		return []byte(cef(e)), nil
 	}
-	return nil, fleet.Invalid("format", "%s is not a format of single events", f)
+	return nil, fleet.Invalid("format", "format %s cannot encode a single event", f)
 }
 
-// titles are what attack types are called for people.
+// titles holds the display names of attack types.
 var titles = map[fleet.AttackType]string{
 	fleet.AttackSQLi: "SQL injection", fleet.AttackXSS: "Cross-site scripting", fleet.AttackRCE: "Remote code execution", fleet.AttackPTrav: "Path traversal",
 	fleet.AttackXXE: "XML external entity", fleet.AttackSSRF: "Server-side request forgery", fleet.AttackSSTI: "Template injection", fleet.AttackSSI: "Server-side includes",
@@ -70,11 +70,12 @@ var (
 	cefValue  = strings.NewReplacer(`\`, `\\`, `=`, `\=`, "\r", `\r`, "\n", `\n`)
 )
 
-// cef is ArcSight's Common Event Format, version 0.
+// cef encodes e in ArcSight Common Event Format, version 0.
 func cef(e fleet.Event) string {
 	severity := map[fleet.Severity]int{"critical": 10, "error": 7, "warning": 5, "notice": 3}[e.Severity()]
 	var b strings.Builder
-	_, _ = fmt.Fprintf(&b, "CEF:0|%s|%s|1|%s|%s|%d|", vendor, product, cefHeader.Replace(string(e.Type)), cefHeader.Replace(title(e.Type)), severity) // a builder takes everything
+	// strings.Builder writes never fail
+	_, _ = fmt.Fprintf(&b, "CEF:0|%s|%s|1|%s|%s|%d|", vendor, product, cefHeader.Replace(string(e.Type)), cefHeader.Replace(title(e.Type)), severity)
 	first := true
 	for _, f := range [][2]string{
 		{"rt", strconv.FormatInt(e.Time.UnixMilli(), 10)},
@@ -117,16 +118,16 @@ func ruleIDs(e fleet.Event) []string {
 
 type object map[string]any
 
-// source is the client; schemas differ in what they call its place, and the country in that.
-func source(e fleet.Event, place, country string) object {
+// source returns the client object. The schemas use different keys for the location and the country.
+func source(e fleet.Event, locationKey, countryKey string) object {
 	o := object{"ip": e.ClientIP, "port": e.ClientPort}
 	if e.Country != "" {
-		o[place] = object{country: e.Country}
+		o[locationKey] = object{countryKey: e.Country}
 	}
 	return o
 }
 
-// ecs is a document of the Elastic Common Schema.
+// ecs returns e as an Elastic Common Schema document.
 func ecs(e fleet.Event) object {
 	kind := "allowed"
 	if e.Status == fleet.Blocked {
@@ -153,7 +154,7 @@ func ecs(e fleet.Event) object {
 	return doc
 }
 
-// ocsf is a Detection Finding of the Open Cybersecurity Schema Framework, with the profile of security controls.
+// ocsf returns e as an OCSF Detection Finding with the security control profile.
 func ocsf(e fleet.Event) object {
 	const class, create = 2004, 1
 	action, disposition := 1, 15 // allowed, detected

@@ -25,7 +25,7 @@ func integer(key string, value int) *common.KeyValue {
 	return &common.KeyValue{Key: key, Value: &common.AnyValue{Value: &common.AnyValue_IntValue{IntValue: int64(value)}}}
 }
 
-// LogRequest is an export request of OTLP logs, with a record for each event.
+// LogRequest returns an OTLP logs export request with a record per event.
 func LogRequest(tenant fleet.TenantID, evs []fleet.Event, now time.Time) *collector.ExportLogsServiceRequest {
 	records := make([]*logs.LogRecord, len(evs))
 	for i, e := range evs {
@@ -60,15 +60,15 @@ func logRecord(e fleet.Event, now time.Time) *logs.LogRecord {
 	return r
 }
 
-// collector sends OTLP by HTTP, in its binary form.
-func (l *line) collector(ctx context.Context, b Batch, now time.Time) Outcome {
+// otlp sends the batch as binary OTLP over HTTP.
+func (l *sender) otlp(ctx context.Context, b Batch, now time.Time) Outcome {
 	body, err := proto.Marshal(LogRequest(l.Tenant, b.Events, now))
 	if err != nil {
-		return Outcome{Reason: "the events cannot be written as OTLP"}
+		return Outcome{Reason: "failed to encode the events as OTLP"}
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, l.target.URL.String(), bytes.NewReader(body))
 	if err != nil {
-		return Outcome{Reason: "the address cannot be used"}
+		return Outcome{Reason: "the URL is invalid"}
 	}
 	req.Header.Set("Content-Type", "application/x-protobuf")
 	return l.post(ctx, req)

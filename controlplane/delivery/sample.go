@@ -6,7 +6,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Sample is an event that never was: what tests send, and what the documents show.
+// Sample returns a synthetic event for test deliveries and documentation.
 func Sample(tenant fleet.TenantID, now time.Time) fleet.Event {
 	const node, boot, seq = "test", "0123456789abcdef", 17
 	return fleet.Event{

@@ -16,13 +16,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// facility is 4, security messages.
+// facility is the syslog facility for security messages.
 const facility = 4
 
-// syslogTime has microseconds, as RFC 5424 allows at most.
+// syslogTime has microsecond precision, the maximum that RFC 5424 allows.
 const syslogTime = "2006-01-02T15:04:05.000000Z07:00"
 
-// SyslogMessage is an event in a message of RFC 5424.
+// SyslogMessage encodes an event as an RFC 5424 message.
 func SyslogMessage(f fleet.EventFormat, e fleet.Event) ([]byte, error) {
 	text, err := encodeOne(f, e)
 	if err != nil {
@@ -30,12 +30,13 @@ func SyslogMessage(f fleet.EventFormat, e fleet.Event) ([]byte, error) {
 	}
 	severity := map[fleet.Severity]int{"critical": 2, "error": 3, "warning": 4, "notice": 5}[e.Severity()]
 	var b bytes.Buffer
-	_, _ = fmt.Fprintf(&b, "<%d>1 %s %s edgefleet - %s - ", facility*8+severity, e.Time.UTC().Format(syslogTime), token(string(e.NodeID), 255), token(string(e.Type), 32)) // a buffer takes everything
+	// buffer writes never fail
+	_, _ = fmt.Fprintf(&b, "<%d>1 %s %s edgefleet - %s - ", facility*8+severity, e.Time.UTC().Format(syslogTime), token(string(e.NodeID), 255), token(string(e.Type), 32))
 	b.Write(text)
 	return b.Bytes(), nil
 }
 
-// token is printable ASCII without spaces, or a dash.
+// token converts s to a header field: printable ASCII without spaces, or "-" if empty.
 func token(s string, limit int) string {
 	s = strings.Map(func(r rune) rune {
 		if r <= ' ' || r > '~' {
@@ -49,14 +50,14 @@ func token(s string, limit int) string {
 	return s[:min(len(s), limit)]
 }
 
-// syslog sends messages with octet counting (RFC 6587, RFC 5425) on a connection of their own. The protocol has no
-// acknowledgement: that the receiver ends its side after ours is the most that can be learned.
-func (l *line) syslog(ctx context.Context, b Batch) Outcome {
+// syslog sends the batch with octet counting (RFC 6587, RFC 5425) on a new connection. Syslog has no acknowledgments,
+// so a clean close is the best available evidence of delivery.
+func (l *sender) syslog(ctx context.Context, b Batch) Outcome {
 	var out bytes.Buffer
 	for _, e := range b.Events {
 		m, err := SyslogMessage(l.Spec.Format, e)
 		if err != nil {
-			return Outcome{Reason: "the events cannot be written in that format"}
+			return Outcome{Reason: "failed to encode the events in the configured format"}
 		}
 		out.WriteString(strconv.Itoa(len(m)) + " ")
 		out.Write(m)
@@ -68,23 +69,23 @@ func (l *line) syslog(ctx context.Context, b Batch) Outcome {
 	}
 	defer func() { _ = conn.Close() }()
 	end, _ := ctx.Deadline()
-	_ = conn.SetDeadline(end) // a connection that is open supports it
+	_ = conn.SetDeadline(end) // an open connection supports deadlines
 	if _, err := conn.Write(out.Bytes()); err != nil {
 		return failure(ctx, err)
 	}
 	if c, ok := conn.(interface{ CloseWrite() error }); !ok || c.CloseWrite() != nil {
-		return Outcome{Reason: "it closed the connection before it had all events"}
+		return Outcome{Reason: "the receiver closed the connection before all events were sent"}
 	}
 	_ = conn.SetDeadline(time.Now().Add(2 * time.Second))
-	if _, err := io.Copy(io.Discard, io.LimitReader(conn, maxAnswer)); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+	if _, err := io.Copy(io.Discard, io.LimitReader(conn, maxResponseBytes)); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		return failure(ctx, err)
 	}
 	return Outcome{OK: true}
 }
 
-func (l *line) dial(ctx context.Context, address string) (net.Conn, error) {
+func (l *sender) dial(ctx context.Context, address string) (net.Conn, error) {
 	if l.target.TLS {
-		return (&tls.Dialer{NetDialer: l.dialer(), Config: l.tls()}).DialContext(ctx, "tcp", address)
+		return (&tls.Dialer{NetDialer: l.dialer(), Config: l.tlsConfig()}).DialContext(ctx, "tcp", address)
 	}
 	return l.dialer().DialContext(ctx, "tcp", address)
 }

@@ -1,7 +1,7 @@
-// Package usage keeps what nodes counted of the endpoints of hosts, for those who ask what an application takes.
+// Package usage aggregates the endpoint usage that nodes report for each host.
 //
-// It is in memory: what a member knows begins with its own start, and comes again with traffic. It holds names and numbers,
-// never values, and is bounded whatever nodes say.
+// The data is kept in memory, so it starts empty after a restart and refills with traffic. It contains names and counts
+// but never values, and its size is bounded regardless of the reports.
 package usage
 
 import (
@@ -14,12 +14,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// keep is how long an endpoint is known that nobody uses.
-const keep = 7 * 24 * time.Hour
+// retention is how long an unused endpoint is retained.
+const retention = 7 * 24 * time.Hour
 
-// Store adds up what nodes say. Its methods may be called concurrently.
+// Store aggregates usage reports. It is safe for concurrent use.
 type Store struct {
-	// owner says whose a host is; what is told of others is dropped.
+	// owner returns the tenant of a host. Reports for another tenant are dropped.
 	owner func(fleet.HostName) (fleet.TenantID, bool)
 	now   func() time.Time
 
@@ -39,20 +39,20 @@ type key struct{ method, path string }
 
 type endpoint struct {
 	requests   uint64
-	hasty      uint64
+	overRate   uint64
 	last       time.Time
 	parameters map[string]*fleet.ParameterUsage
 }
 
-// New makes an empty Store.
+// New returns an empty Store.
 func New(owner func(fleet.HostName) (fleet.TenantID, bool), now func() time.Time) *Store {
 	return &Store{owner: owner, now: now, hosts: map[hostKey]map[key]*endpoint{}, since: now()}
 }
 
-// sweepEvery is after how many reports hosts are forgotten that are gone.
+// sweepEvery is the number of reports between sweeps for deleted hosts.
 const sweepEvery = 1_000
 
-// Put adds what a node counted. u is valid.
+// Put adds a node's report, which must already be validated.
 func (s *Store) Put(u fleet.HostUsage) {
 	if tenant, ok := s.owner(u.Host); !ok || tenant != u.Tenant {
 		return
@@ -75,19 +75,19 @@ func (s *Store) Put(u fleet.HostUsage) {
 	for _, e := range u.Endpoints {
 		k := key{e.Method, e.Path}
 		if h[k] == nil {
-			room(h, now)
+			evict(h, now)
 			h[k] = &endpoint{parameters: map[string]*fleet.ParameterUsage{}}
 		}
 		h[k].add(e, now)
 	}
 }
 
-// room forgets the endpoints that nobody uses and, if there are still too many, the one that was used the longest ago.
-func room(h map[key]*endpoint, now time.Time) {
+// evict deletes expired endpoints and, if h is still full, the least recently used endpoint.
+func evict(h map[key]*endpoint, now time.Time) {
 	var oldest key
 	last := now.Add(time.Hour)
 	for k, e := range h {
-		if now.Sub(e.last) > keep {
+		if now.Sub(e.last) > retention {
 			delete(h, k)
 		} else if e.last.Before(last) {
 			oldest, last = k, e.last
@@ -100,7 +100,7 @@ func room(h map[key]*endpoint, now time.Time) {
 
 func (e *endpoint) add(u fleet.EndpointUsage, now time.Time) {
 	e.requests += u.Requests
-	e.hasty += u.OverRate
+	e.overRate += u.OverRate
 	e.last = now
 	for _, p := range u.Parameters {
 		name := request.PointString(p.Point)
@@ -118,16 +118,16 @@ func (e *endpoint) add(u fleet.EndpointUsage, now time.Time) {
 	}
 }
 
-// Of returns the endpoints of a host, the most used first, and since when they are counted.
-func (s *Store) Of(host fleet.HostName) (endpoints []fleet.EndpointUsage, since time.Time) {
+// Endpoints returns a host's endpoints, most used first, and the time at which counting started.
+func (s *Store) Endpoints(host fleet.HostName) (endpoints []fleet.EndpointUsage, since time.Time) {
 	tenant, _ := s.owner(host)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for k, e := range s.hosts[hostKey{tenant, host}] {
-		if s.now().Sub(e.last) > keep {
+		if s.now().Sub(e.last) > retention {
 			continue
 		}
-		u := fleet.EndpointUsage{Method: k.method, Path: k.path, Requests: e.requests, OverRate: e.hasty}
+		u := fleet.EndpointUsage{Method: k.method, Path: k.path, Requests: e.requests, OverRate: e.overRate}
 		for _, p := range e.parameters {
 			u.Parameters = append(u.Parameters, *p)
 		}

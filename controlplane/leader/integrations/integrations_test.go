@@ -75,7 +75,7 @@ func (w *world) put(name string, create bool, change func(*fleet.IntegrationSpec
 	i.Generation++
 	change(&i.Spec)
 	var err error
-	if i.Secret, err = delivery.Seal(w.kek, i.Integration, fleet.IntegrationSecret{URL: "https://" + name}); err != nil {
+	if i.Secret, err = delivery.Encrypt(w.kek, i.Integration, fleet.IntegrationSecret{URL: "https://" + name}); err != nil {
 		w.t.Fatal(err)
 	}
 	if _, err := w.Propose(w.t.Context(), command.Header{Time: time.Now()}, command.IntegrationPut{Put: command.Put{Create: create}, Integration: i}); err != nil {

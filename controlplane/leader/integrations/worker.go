@@ -205,7 +205,7 @@ func (w *worker) step(ctx context.Context) (time.Duration, error) {
 			return wait, err
 		}
 	}
-	r, err := delivery.Open(v, w.l.o.Sealer, i)
+	r, err := delivery.Decrypt(v, w.l.o.Sealer, i)
 	if err != nil {
 		return 0, err
 	}

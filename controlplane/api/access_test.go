@@ -14,7 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// scopePath is where the objects of a scope are.
+// scopePath returns the collection path for the operator scope or a tenant.
 func scopePath(tenant fleet.TenantID, rest string) string {
 	if tenant == "" {
 		return "/v1/" + rest
@@ -22,20 +22,20 @@ func scopePath(tenant fleet.TenantID, rest string) string {
 	return "/v1/tenants/" + string(tenant) + "/" + rest
 }
 
-// person makes a user with a token that only they know.
-func (f *fixture) person(name string, tenant fleet.TenantID, roles ...fleet.RoleName) (token string) {
+// userToken creates a user and returns a personal token for it.
+func (f *fixture) userToken(name string, tenant fleet.TenantID, roles ...fleet.RoleName) (token string) {
 	f.t.Helper()
 	f.op().call("POST", scopePath(tenant, "users"), client.UserCreate{ID: name, Roles: roles}).want(201)
-	var first, own client.TokenCreated
+	var first, personal client.TokenCreated
 	f.op().call("POST", scopePath(tenant, "tokens"), client.TokenCreate{User: name}).want(201).into(&first)
-	f.at(0, first.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{}).want(201).into(&own)
-	f.at(0, first.Secret).call("GET", "/v1/whoami", nil).want(401) // it had its place taken
-	return own.Secret
+	f.at(0, first.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{}).want(201).into(&personal)
+	f.at(0, first.Secret).call("GET", "/v1/whoami", nil).want(401) // replaced by the rotation
+	return personal.Secret
 }
 
-// Every operation is called by every role, of the vendor, of the tenant and of another tenant: what happens is what the
-// declared scope, permission and duty say.
-func TestEveryRoleOnEveryOperation(t *testing.T) {
+// Calls every operation with every role of the vendor, the tenant and another tenant, and checks the result against the
+// declared scope, permission and duty.
+func TestAuthorize_RoleMatrix(t *testing.T) {
 	f := open(t, 1)
 	f.tenant("red", fleet.SecurityEdge)
 	f.tenant("blue", fleet.SecurityEdge)
@@ -43,16 +43,16 @@ func TestEveryRoleOnEveryOperation(t *testing.T) {
 	calls := 0
 	for _, tenant := range []fleet.TenantID{"", "red", "blue"} {
 		for _, role := range fleet.BuiltinRoles() {
-			token := f.person(strings.ReplaceAll(string(role), "_", "-"), tenant, role)
+			token := f.userToken(strings.ReplaceAll(string(role), "_", "-"), tenant, role)
 			builtin, _ := fleet.BuiltinPermissions(role)
-			may, party := builtin.InScope(tenant), fleet.Vendor
+			granted, party := builtin.InScope(tenant), fleet.Vendor
 			if tenant != "" {
 				party = fleet.Client
 			}
-			a := f.at(0, token).with("If-Match", `"999999"`) // nothing is at that revision
+			a := f.at(0, token).with("If-Match", `"999999"`) // no object has this revision
 			for path, methods := range d.Paths {
 				for method, o := range methods {
-					if o.ID == "event-tail" { // which does not end; see the tests of tails
+					if o.ID == "event-tail" { // never returns; covered by the stream tests
 						continue
 					}
 					want := 200
@@ -63,14 +63,14 @@ func TestEveryRoleOnEveryOperation(t *testing.T) {
 						want = 403
 					case strings.Contains(path, "{tenant}") && tenant == "blue" && o.Scope != "an operator token":
 						want = 404
-					case !may.Has(fleet.Permission(o.Permission)), fleet.Authorize(fleet.DutyID(o.Duty), fleet.SecurityEdge, party) != nil:
+					case !granted.Has(fleet.Permission(o.Permission)), fleet.Authorize(fleet.DutyID(o.Duty), fleet.SecurityEdge, party) != nil:
 						want = 403
 					}
 					var body any
 					if o.RequestBody != nil {
-						body = "{" // nothing is changed: who may call gets to hear that it is no JSON
+						body = "{" // authorized callers get a parse error, so nothing changes
 					}
-					got := a.call(strings.ToUpper(method), filled(path), body)
+					got := a.call(strings.ToUpper(method), fillPath(path), body)
 					calls++
 					if want == 403 && got.status != 403 || want == 404 && got.status != 404 || want == 200 && (got.status == 401 || got.status == 403) {
 						t.Errorf("%s of %q: %s: got %d %s, want %d", role, tenant, o.ID, got.status, got.body, want)
@@ -80,11 +80,11 @@ func TestEveryRoleOnEveryOperation(t *testing.T) {
 		}
 	}
 	if calls < 500 {
-		t.Errorf("only %d calls", calls)
+		t.Errorf("got %d calls, want at least 500", calls)
 	}
 }
 
-func filled(path string) string {
+func fillPath(path string) string {
 	path = strings.NewReplacer("{tenant}", "red", "{host}", "zz.example.com", "{digest}", "sha256:"+strings.Repeat("0", 64)).Replace(path)
 	for {
 		from, rest, ok := strings.Cut(path, "{")
@@ -96,14 +96,14 @@ func filled(path string) string {
 	}
 }
 
-// The important ones again, written by hand.
-func TestWhatRolesMayDo(t *testing.T) {
+// Repeats the most important cases with hand-written expectations.
+func TestAuthorize_BuiltinRoles(t *testing.T) {
 	f := open(t, 1)
 	f.tenant("red", "")
 	tokens := map[string]string{}
 	for _, tenant := range []fleet.TenantID{"", "red"} {
 		for _, role := range fleet.BuiltinRoles() {
-			tokens[string(role)+"@"+string(tenant)] = f.person(strings.ReplaceAll(string(role), "_", "-"), tenant, role)
+			tokens[string(role)+"@"+string(tenant)] = f.userToken(strings.ReplaceAll(string(role), "_", "-"), tenant, role)
 		}
 	}
 	host := `{"name":"%s.example.com","origins":[{"url":"https://203.0.113.9"}]}`
@@ -132,7 +132,7 @@ func TestWhatRolesMayDo(t *testing.T) {
 		{"analyst@", "GET", "/v1/audit", "", 200},
 		{"deploy@", "GET", "/v1/audit", "", 403},
 		{"administrator@red", "POST", "/v1/tenants/red/users/deploy/disable", "", 200},
-		{"administrator@", "POST", "/v1/tenants/red/users/analyst/disable", "", 403}, // the client removes its people
+		{"administrator@", "POST", "/v1/tenants/red/users/analyst/disable", "", 403}, // offboarding is the customer's duty
 		{"read_only@", "GET", "/v1/whoami", "", 200},
 	} {
 		var body any
@@ -148,11 +148,11 @@ func TestWhatRolesMayDo(t *testing.T) {
 	}
 }
 
-func TestNobodyGivesWhatTheyDoNotHave(t *testing.T) {
+func TestAuthorize_NoPrivilegeEscalation(t *testing.T) {
 	f := open(t, 1)
 	f.tenant("red", "")
 	var manager client.TokenCreated
-	// May manage people and tokens, but not hosts.
+	// May manage users and tokens, but not hosts.
 	limited := []fleet.Permission{fleet.PermUsersRead, fleet.PermUsersWrite, fleet.PermTokensRead, fleet.PermTokensWrite}
 	f.op().call("POST", "/v1/tenants/red/roles", client.RoleCreate{Name: "manager", Permissions: limited}).want(201)
 	f.op().call("POST", "/v1/tenants/red/users", client.UserCreate{ID: "mia", Roles: []fleet.RoleName{"manager"}}).want(201)
@@ -161,17 +161,17 @@ func TestNobodyGivesWhatTheyDoNotHave(t *testing.T) {
 	f.op().call("POST", "/v1/tenants/red/tokens", client.TokenCreate{User: "adam"}).want(201).into(&adams)
 	f.op().call("POST", "/v1/tenants/red/tokens", client.TokenCreate{User: "mia"}).want(201).into(&manager)
 	mia := f.at(0, manager.Secret)
-	for name, got := range map[string]answer{
-		"a user with a stronger role":       mia.call("POST", "/v1/tenants/red/users", client.UserCreate{ID: "x", Roles: []fleet.RoleName{"analyst"}}),
-		"herself a stronger role":           mia.call("PATCH", "/v1/tenants/red/users/mia", client.UserUpdate{Roles: &[]fleet.RoleName{"administrator"}}),
-		"a role with more":                  mia.call("POST", "/v1/tenants/red/roles", client.RoleCreate{Name: "r", Permissions: []fleet.Permission{fleet.PermHostsWrite}}),
-		"a service token that may all":      mia.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{}),
-		"a service token that may more":     mia.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{Permissions: []fleet.Permission{fleet.PermHostsRead}}),
-		"a token of an administrator":       mia.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{User: "adam"}),
-		"the end of an administrator":       mia.call("DELETE", "/v1/tenants/red/users/adam", nil),
-		"the disabling of an administrator": mia.call("POST", "/v1/tenants/red/users/adam/disable", nil),
-		"the end of a stronger token":       mia.call("DELETE", "/v1/tenants/red/tokens/"+string(adams.ID), nil),
-		"a user of the vendor":              mia.call("POST", "/v1/users", client.UserCreate{ID: "x", Roles: []fleet.RoleName{"manager"}}),
+	for name, got := range map[string]response{
+		"create user with stronger role":    mia.call("POST", "/v1/tenants/red/users", client.UserCreate{ID: "x", Roles: []fleet.RoleName{"analyst"}}),
+		"grant self a stronger role":        mia.call("PATCH", "/v1/tenants/red/users/mia", client.UserUpdate{Roles: &[]fleet.RoleName{"administrator"}}),
+		"create stronger role":              mia.call("POST", "/v1/tenants/red/roles", client.RoleCreate{Name: "r", Permissions: []fleet.Permission{fleet.PermHostsWrite}}),
+		"create unrestricted service token": mia.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{}),
+		"create stronger service token":     mia.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{Permissions: []fleet.Permission{fleet.PermHostsRead}}),
+		"create administrator token":        mia.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{User: "adam"}),
+		"delete administrator":              mia.call("DELETE", "/v1/tenants/red/users/adam", nil),
+		"disable administrator":             mia.call("POST", "/v1/tenants/red/users/adam/disable", nil),
+		"revoke stronger token":             mia.call("DELETE", "/v1/tenants/red/tokens/"+string(adams.ID), nil),
+		"create operator user":              mia.call("POST", "/v1/users", client.UserCreate{ID: "x", Roles: []fleet.RoleName{"manager"}}),
 	} {
 		if got.status != 403 {
 			t.Errorf("%s: got %d %s, want 403", name, got.status, got.body)
@@ -179,29 +179,29 @@ func TestNobodyGivesWhatTheyDoNotHave(t *testing.T) {
 	}
 	mia.call("POST", "/v1/tenants/red/users", client.UserCreate{ID: "max", Roles: []fleet.RoleName{"manager"}}).want(201)
 
-	// A narrowed token does not make a wider one, nor does its rotation.
+	// A restricted token cannot create or rotate to a broader token.
 	var narrow, rotated client.TokenCreated
 	mia.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{User: "mia", Permissions: []fleet.Permission{fleet.PermTokensWrite, fleet.PermHostsWrite}}).want(201).into(&narrow)
 	var who client.Whoami
 	f.at(0, narrow.Secret).call("GET", "/v1/whoami", nil).want(200).into(&who)
 	if diff := cmp.Diff([]fleet.Permission{fleet.PermTokensWrite}, who.Permissions); diff != "" {
-		t.Error(diff) // hosts:write is not mia's to narrow to
+		t.Error(diff) // mia lacks hosts:write
 	}
 	f.at(0, narrow.Secret).call("POST", "/v1/tenants/red/tokens", client.TokenCreate{User: "mia"}).want(403)
 	f.at(0, narrow.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{}).want(201).into(&rotated)
 	f.at(0, rotated.Secret).call("GET", "/v1/tenants/red/users", nil).want(403)
-	// A role that is taken away takes its permissions from tokens that exist.
+	// Removing a role also affects existing tokens.
 	f.op().call("PATCH", "/v1/tenants/red/users/mia", client.UserUpdate{Roles: &[]fleet.RoleName{"read_only"}}).want(200)
 	f.at(0, rotated.Secret).call("POST", "/v1/tenants/red/tokens", client.TokenCreate{User: "mia"}).want(403)
 }
 
-func TestLivesOfTokens(t *testing.T) {
+func TestTokenCreate_Lifetime(t *testing.T) {
 	f := open(t, 1)
 	f.op().call("POST", "/v1/users", client.UserCreate{ID: "alice", Roles: []fleet.RoleName{"analyst"}}).want(201)
 	for _, test := range []struct {
-		in     client.TokenCreate
-		status int
-		life   time.Duration
+		in       client.TokenCreate
+		status   int
+		lifetime time.Duration
 	}{
 		{client.TokenCreate{User: "alice"}, 201, fleet.DefaultTokenLifetime},
 		{client.TokenCreate{User: "alice", TTL: "1h"}, 201, time.Hour},
@@ -214,31 +214,31 @@ func TestLivesOfTokens(t *testing.T) {
 		{client.TokenCreate{}, 201, 0},
 		{client.TokenCreate{TTL: "87600h"}, 201, 87600 * time.Hour},
 	} {
-		var made client.TokenCreated
+		var created client.TokenCreated
 		if got := f.op().call("POST", "/v1/tokens", test.in); got.status != test.status {
 			t.Errorf("%+v: %d %s", test.in, got.status, got.body)
 		} else if test.status == 201 {
-			got.into(&made)
-			if got := made.ExpiresAt.Sub(made.CreatedAt); test.life == 0 != made.ExpiresAt.IsZero() || test.life != 0 && (got-test.life).Abs() > time.Minute {
-				t.Errorf("%+v: it lives %s", test.in, got)
+			got.into(&created)
+			if got := created.ExpiresAt.Sub(created.CreatedAt); test.lifetime == 0 != created.ExpiresAt.IsZero() || test.lifetime != 0 && (got-test.lifetime).Abs() > time.Minute {
+				t.Errorf("%+v: got lifetime %s", test.in, got)
 			}
 		}
 	}
 	f.op().call("PATCH", "/v1/access", map[string]any{"max_token_days": 1}).want(200)
 	f.op().call("POST", "/v1/tokens", client.TokenCreate{User: "alice", TTL: "25h"}).want(422)
-	var made client.TokenCreated
-	f.op().call("POST", "/v1/tokens", client.TokenCreate{User: "alice"}).want(201).into(&made)
-	if made.ExpiresAt.Sub(made.CreatedAt) > 24*time.Hour {
-		t.Errorf("it ends %s", made.ExpiresAt)
+	var created client.TokenCreated
+	f.op().call("POST", "/v1/tokens", client.TokenCreate{User: "alice"}).want(201).into(&created)
+	if created.ExpiresAt.Sub(created.CreatedAt) > 24*time.Hour {
+		t.Errorf("token expires at %s, want within a day", created.ExpiresAt)
 	}
 }
 
-// Whatever is wrong with a token, the answer is the same.
-func TestAllTokensThatAreNotAcceptedAreAnsweredAlike(t *testing.T) {
+// All invalid tokens get the same response.
+func TestAuthenticate_UniformFailures(t *testing.T) {
 	f := open(t, 2)
-	alice := f.person("alice", "", "analyst")
-	bob := f.person("bob", "", "analyst")
-	gone := f.person("gone", "", "analyst")
+	alice := f.userToken("alice", "", "analyst")
+	bob := f.userToken("bob", "", "analyst")
+	gone := f.userToken("gone", "", "analyst")
 	f.op().call("POST", "/v1/users/bob/disable", nil).want(200)
 	f.op().call("DELETE", "/v1/users/gone", nil).want(200)
 	ended := fleet.Token{ID: "tok-ended", Role: fleet.RoleOperator, ExpiresAt: time.Now().Add(-time.Minute)}
@@ -248,7 +248,7 @@ func TestAllTokensThatAreNotAcceptedAreAnsweredAlike(t *testing.T) {
 	for i := range f.members {
 		first := ""
 		for name, token := range map[string]string{
-			"unknown": fleet.FormatToken("tok-x", secret), "a wrong secret": fleet.FormatToken(fleet.TokenID(id), secret),
+			"unknown": fleet.FormatToken("tok-x", secret), "wrong secret": fleet.FormatToken(fleet.TokenID(id), secret),
 			"mistyped": alice[:len(alice)-1] + "x", "ended": fleet.FormatToken("tok-ended", secret), "disabled": bob, "deleted": gone, "garbage": "x",
 		} {
 			got := f.at(i, token).call("GET", "/v1/whoami", nil).want(401)
@@ -265,31 +265,31 @@ func TestAllTokensThatAreNotAcceptedAreAnsweredAlike(t *testing.T) {
 	}
 }
 
-func TestAFollowerThatIsBehindDoesNotCountAFreshTokenAsAFailure(t *testing.T) {
+func TestAuthenticate_LaggingFollower(t *testing.T) {
 	f := open(t, 2)
 	f.lag(1, true)
 	red := f.tenant("red", "")
-	for range 30 { // more than an address may fail
+	for range 30 { // more than the per-address failure limit
 		f.at(1, red).call("GET", "/v1/tenants/red", nil).want(200)
 	}
 	for range 20 {
 		f.at(1, fleet.FormatToken("tok-x", strings.Repeat("s", 43))).call("GET", "/v1/whoami", nil).want(401)
 	}
-	for i := range f.members { // the leader counted it, and so did the follower that passed it on
+	for i := range f.members { // both the leader and the forwarding follower counted the failures
 		if got := f.at(i, red).call("GET", "/v1/tenants/red", nil).want(429); got.header.Get("Retry-After") == "" {
 			t.Errorf("m%d: %v", i+1, got.header)
 		}
 	}
 }
 
-func TestDisablingAUserEndsItsTokensOnEveryMemberAtOnce(t *testing.T) {
+func TestUserDisable_RevokesOnAllMembers(t *testing.T) {
 	f := open(t, 3)
 	f.tenant("red", "")
-	for i := range f.members { // the streams end by themselves, not because they look now and then
-		f.members[i].api.HurryTails(time.Hour, time.Hour)
+	for i := range f.members { // revocation must end the streams without the periodic recheck
+		f.members[i].api.SetStreamIntervals(time.Hour, time.Hour)
 	}
-	carol := f.person("carol", "red", "analyst")
-	adam := f.person("adam", "red", "administrator")
+	carol := f.userToken("carol", "red", "analyst")
+	adam := f.userToken("adam", "red", "administrator")
 	var streams []<-chan string
 	for i := range f.members {
 		lines, _ := f.at(i, carol).stream("/v1/tenants/red/events:tail")
@@ -307,10 +307,10 @@ func TestDisablingAUserEndsItsTokensOnEveryMemberAtOnce(t *testing.T) {
 		}
 		ends(t, streams[i])
 	}
-	// A member that is behind is named, and refuses the token where it asks the leader.
+	// A lagging member is reported as unconfirmed, and still rejects the token on reads that reach the leader.
 	f.at(0, adam).call("POST", "/v1/tenants/red/users/carol/enable", nil).want(200)
 	f.at(2, carol).call("GET", "/v1/whoami?consistency=stale", nil).want(200)
-	f.members[0].api.HurrySettling(200 * time.Millisecond)
+	f.members[0].api.SetSettleTimeout(200 * time.Millisecond)
 	f.lag(2, true)
 	f.at(0, adam).call("DELETE", "/v1/tenants/red/users/carol", nil).want(200).into(&ended.Settled)
 	if diff := cmp.Diff([]fleet.MemberID{"m3"}, ended.Unconfirmed); diff != "" {
@@ -321,23 +321,23 @@ func TestDisablingAUserEndsItsTokensOnEveryMemberAtOnce(t *testing.T) {
 	f.at(2, carol).call("GET", "/v1/whoami?consistency=stale", nil).want(401)
 }
 
-func TestTheUseOfTokensIsWrittenDownTogether(t *testing.T) {
+func TestFlushTokenUsage(t *testing.T) {
 	f := open(t, 2)
-	alice := f.person("alice", "", "analyst")
+	alice := f.userToken("alice", "", "analyst")
 	idle := func(who string) int {
 		var p client.Page[fleet.User]
 		f.op().call("GET", "/v1/users?idle="+who, nil).want(200).into(&p)
 		return len(p.Items)
 	}
 	if idle("1ns") != 1 || idle("1h") != 0 {
-		t.Error("a user that was made a moment ago is idle for a nanosecond, not for an hour")
+		t.Error("want a new user to be idle for 1ns but not for 1h")
 	}
 	f.op().call("GET", "/v1/users?idle=soon", nil).want(422)
-	f.at(1, alice).call("GET", "/v1/whoami?consistency=stale", nil).want(200) // m2 alone saw it
+	f.at(1, alice).call("GET", "/v1/whoami?consistency=stale", nil).want(200) // seen only by m2
 	before := len(f.audit())
 	entries := f.entries()
 	must(t, f.members[1].api.FlushTokenUsage(t.Context()))
-	must(t, f.members[1].api.FlushTokenUsage(t.Context())) // nothing is new
+	must(t, f.members[1].api.FlushTokenUsage(t.Context())) // nothing new to flush
 	if got := f.entries() - entries; got != 1 || len(f.audit()) != before {
 		t.Errorf("%d log entries, %d audit entries", got, len(f.audit())-before)
 	}
@@ -348,22 +348,22 @@ func TestTheUseOfTokensIsWrittenDownTogether(t *testing.T) {
 		t.Errorf("last seen %s, last used %s", u.LastSeenAt, tok.LastUsedAt)
 	}
 	f.at(0, alice).call("GET", "/v1/whoami", nil).want(200)
-	must(t, f.members[0].api.FlushTokenUsage(t.Context())) // the leader's own: too soon after for another entry but for the operator's
+	must(t, f.members[0].api.FlushTokenUsage(t.Context())) // too soon for another entry for this token
 	if got, _ := f.members[0].state.Read().Token(tok.ID); !got.LastUsedAt.Equal(tok.LastUsedAt) {
-		t.Error("each use is written down")
+		t.Error("every use was persisted")
 	}
-	carol := f.person("carol", "", "analyst") // nobody wrote down yet that it was used
+	carol := f.userToken("carol", "", "analyst") // its use is not persisted yet
 	f.lead("")
 	f.at(1, carol).call("GET", "/v1/whoami?consistency=stale", nil).want(200)
 	if err := f.members[1].api.FlushTokenUsage(t.Context()); err == nil {
-		t.Error("without a leader it was written down")
+		t.Error("flush succeeded without a leader")
 	}
 }
 
-func TestUsersOfTenantsAreIslands(t *testing.T) {
+func TestUsers_TenantIsolation(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")
-	for _, token := range []string{red, blue} { // the same name twice tells neither of the other
+	for _, token := range []string{red, blue} { // the same name in two tenants does not conflict
 		tenant := map[string]string{red: "red", blue: "blue"}[token]
 		f.at(0, token).call("POST", "/v1/tenants/"+tenant+"/users", client.UserCreate{ID: "alice", Roles: []fleet.RoleName{"analyst"}}).want(201)
 	}
@@ -385,7 +385,7 @@ func TestUsersOfTenantsAreIslands(t *testing.T) {
 	}
 }
 
-func TestAReasonIsKeptInTheAuditLog(t *testing.T) {
+func TestAudit_RecordsReason(t *testing.T) {
 	f := open(t, 2)
 	f.at(1, f.operator).with("Edgefleet-Reason", "ticket 7").call("POST", "/v1/users", client.UserCreate{ID: "alice", Roles: []fleet.RoleName{}}).want(201)
 	entries := f.audit()

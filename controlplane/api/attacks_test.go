@@ -8,7 +8,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestAttacksAreOfTheTenantAndLeadToTheirHits(t *testing.T) {
+func TestAttacks_ListAndFilterEvents(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")
 	now := time.Now()

@@ -23,7 +23,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-func TestWhatNobodyAllowedIsDenied(t *testing.T) {
+func TestAuthorize_DeniesByDefault(t *testing.T) {
 	f := open(t, 1)
 	f.tenant("red", fleet.SecurityEdge)
 	f.groupOf("blue", fleet.OnPremise)
@@ -38,27 +38,27 @@ func TestWhatNobodyAllowedIsDenied(t *testing.T) {
 		tenant fleet.TenantID
 		want   error
 	}{
-		"an operation without a scope":            {api.Nobody, fleet.DutyConsole, operator, "", fleet.ErrDenied},
-		"a scope that is not known":               {api.Unknown, fleet.DutyConsole, operator, "", fleet.ErrDenied},
-		"an operation without a duty":             {api.Operators, "", operator, "", fleet.ErrDenied},
-		"a duty that is not known":                {api.TenantOwn, "D99", red, "red", fleet.ErrDenied},
-		"no token":                                {api.AnyToken, fleet.DutyConsole, fleet.Token{}, "", fleet.ErrUnauthenticated},
-		"a role that is not known":                {api.AnyToken, fleet.DutyConsole, auditor, "", fleet.ErrDenied},
-		"a role that is not known, of the tenant": {api.TenantOwn, fleet.DutyConsole, auditor, "red", fleet.ErrDenied},
-		"no role":                                   {api.TenantOwn, fleet.DutyConsole, none, "red", fleet.ErrDenied},
-		"a tenant as an operator":                   {api.Operators, fleet.DutyConsole, red, "red", fleet.ErrDenied},
-		"a tenant on another":                       {api.TenantOwn, fleet.DutyConsole, red, "blue", fleet.ErrNotFound},
-		"a tenant on none":                          {api.TenantOwn, fleet.DutyConsole, red, "", fleet.ErrNotFound},
-		"an operator on no tenant":                  {api.TenantOwn, fleet.DutyConsole, operator, "", fleet.ErrNotFound},
-		"a token where a node is wanted":            {api.NodesOnly, fleet.DutyConsole, operator, "", fleet.ErrDenied},
-		"a token where a member is wanted":          {api.MembersOnly, fleet.DutyConsole, operator, "", fleet.ErrDenied},
-		"a tenant on itself":                        {api.TenantOwn, fleet.DutyConsole, red, "red", nil},
-		"an operator on a tenant":                   {api.TenantOwn, fleet.DutyConsole, operator, "red", nil},
-		"the client's duty, by the vendor":          {api.TenantOwn, fleet.DutyMasking, operator, "red", fleet.ErrDenied},
-		"the client's duty, by the client":          {api.TenantOwn, fleet.DutyMasking, red, "red", nil},
-		"the vendor's duty in this form, by it":     {api.TenantOwn, fleet.DutyNodeUpdate, operator, "red", nil},
-		"the client's duty in that form, by vendor": {api.TenantOwn, fleet.DutyNodeUpdate, operator, "blue", fleet.ErrDenied},
-		"the vendor's duty, by the client":          {api.TenantOwn, fleet.DutyNodeUpdate, red, "red", fleet.ErrDenied},
+		"no scope":                         {api.DenyAll, fleet.DutyConsole, operator, "", fleet.ErrDenied},
+		"unknown scope":                    {api.Unknown, fleet.DutyConsole, operator, "", fleet.ErrDenied},
+		"no duty":                          {api.Operators, "", operator, "", fleet.ErrDenied},
+		"unknown duty":                     {api.TenantOwn, "D99", red, "red", fleet.ErrDenied},
+		"no token":                         {api.AnyToken, fleet.DutyConsole, fleet.Token{}, "", fleet.ErrUnauthenticated},
+		"unknown role":                     {api.AnyToken, fleet.DutyConsole, auditor, "", fleet.ErrDenied},
+		"unknown role on own tenant":       {api.TenantOwn, fleet.DutyConsole, auditor, "red", fleet.ErrDenied},
+		"no role":                          {api.TenantOwn, fleet.DutyConsole, none, "red", fleet.ErrDenied},
+		"tenant on operator scope":         {api.Operators, fleet.DutyConsole, red, "red", fleet.ErrDenied},
+		"tenant on other tenant":           {api.TenantOwn, fleet.DutyConsole, red, "blue", fleet.ErrNotFound},
+		"tenant on empty tenant":           {api.TenantOwn, fleet.DutyConsole, red, "", fleet.ErrNotFound},
+		"operator on empty tenant":         {api.TenantOwn, fleet.DutyConsole, operator, "", fleet.ErrNotFound},
+		"token on node scope":              {api.NodesOnly, fleet.DutyConsole, operator, "", fleet.ErrDenied},
+		"token on member scope":            {api.MembersOnly, fleet.DutyConsole, operator, "", fleet.ErrDenied},
+		"tenant on own tenant":             {api.TenantOwn, fleet.DutyConsole, red, "red", nil},
+		"operator on tenant":               {api.TenantOwn, fleet.DutyConsole, operator, "red", nil},
+		"client duty by vendor":            {api.TenantOwn, fleet.DutyMasking, operator, "red", fleet.ErrDenied},
+		"client duty by client":            {api.TenantOwn, fleet.DutyMasking, red, "red", nil},
+		"vendor duty by vendor":            {api.TenantOwn, fleet.DutyNodeUpdate, operator, "red", nil},
+		"on-premise client duty by vendor": {api.TenantOwn, fleet.DutyNodeUpdate, operator, "blue", fleet.ErrDenied},
+		"vendor duty by client":            {api.TenantOwn, fleet.DutyNodeUpdate, red, "red", fleet.ErrDenied},
 	} {
 		if err := f.members[0].api.AuthorizeToken(test.scope, test.duty, test.token, test.tenant); !errors.Is(err, test.want) || (err == nil) != (test.want == nil) {
 			t.Errorf("%s: got %v, want %v", name, err, test.want)
@@ -66,12 +66,12 @@ func TestWhatNobodyAllowedIsDenied(t *testing.T) {
 	}
 }
 
-// The same call is allowed to the vendor where it runs the nodes' control plane, and refused where the client does.
-func TestTheFormOfANodeGroupDecidesWhoOperatesItsNodes(t *testing.T) {
+// The vendor may operate nodes only in deployment forms where it runs their control plane.
+func TestAuthorizeGroup_DeploymentForm(t *testing.T) {
 	f := open(t, 1)
 	for i, test := range []struct {
-		form  fleet.Form
-		wants int
+		form fleet.Form
+		want int
 	}{{fleet.SecurityEdge, 200}, {fleet.Hybrid, 200}, {fleet.OnPremise, 403}} {
 		group := fleet.GroupName(fmt.Sprintf("g%d", i))
 		id := fleet.NodeID(fmt.Sprintf("n%d", i))
@@ -80,16 +80,16 @@ func TestTheFormOfANodeGroupDecidesWhoOperatesItsNodes(t *testing.T) {
 		n, _ := f.members[0].state.Read().Node(id)
 		n.Spec.Group = group
 		f.propose(command.NodePut{ID: id, Spec: n.Spec})
-		for _, got := range []answer{
+		for _, got := range []response{
 			f.op().call("PATCH", "/v1/nodes/"+string(id), map[string]any{"cordoned": true}),
 			f.op().call("DELETE", "/v1/nodes/"+string(id), nil),
 		} {
-			if got.status != test.wants || test.wants == 403 && !strings.Contains(got.Detail, "belongs to the client") {
-				t.Errorf("%s: got %d %s, want %d", test.form, got.status, got.body, test.wants)
+			if got.status != test.want || test.want == 403 && !strings.Contains(got.Detail, "belongs to the client") {
+				t.Errorf("%s: got %d %s, want %d", test.form, got.status, got.body, test.want)
 			}
 		}
 		made := f.op().call("POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode, Group: group})
-		if (made.status == 201) != (test.wants == 200) {
+		if (made.status == 201) != (test.want == 200) {
 			t.Errorf("%s: join token: %d %s", test.form, made.status, made.body)
 		}
 	}
@@ -104,8 +104,8 @@ func csr(t *testing.T) string {
 	return string(b)
 }
 
-// Every operation that says that it changes something leaves exactly one entry of that name; the others leave none.
-func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
+// Every operation that declares an audit command records exactly one such entry. The others record none.
+func TestAudit_OneEntryPerMutation(t *testing.T) {
 	f := open(t, 1)
 	_, d := spec(t)
 	declared := map[string]described{}
@@ -121,8 +121,8 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 	m9 := fleet.Member{ID: "m9", API: "192.0.2.9:1", Raft: "192.0.2.9:2", NATS: "192.0.2.9:3", NATSRoute: "192.0.2.9:4", DNS: "192.0.2.9:5", Format: command.Format}
 	moved := m9
 	moved.DNS = "192.0.2.9:53"
-	red := func() as { return f.at(0, tenantToken.Secret) }
-	done := map[string]bool{"approval-approve": true, "approval-deny": true} // see the tests of four eyes
+	red := func() testClient { return f.at(0, tenantToken.Secret) }
+	done := map[string]bool{"approval-approve": true, "approval-deny": true} // covered by the approval tests
 	var drill fleet.Drill
 	var online client.ReleaseKey
 	var started fleet.NodeRollout
@@ -135,12 +135,12 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 	must(t, err)
 	for _, step := range []struct {
 		id           string
-		caller       func() as
+		caller       func() testClient
 		method, path string
 		body         any
 		into         any
 	}{
-		{"group-put", func() as { return op.with("If-None-Match", "*") }, "PUT", "/v1/groups/eu", fleet.GroupSpec{Form: fleet.Hybrid}, nil},
+		{"group-put", func() testClient { return op.with("If-None-Match", "*") }, "PUT", "/v1/groups/eu", fleet.GroupSpec{Form: fleet.Hybrid}, nil},
 		{"tenant-create", nil, "POST", "/v1/tenants", client.TenantCreate{ID: "red"}, nil},
 		{"tenant-update", nil, "PATCH", "/v1/tenants/red", map[string]any{"name": "Red"}, nil},
 		{"token-create", nil, "POST", "/v1/tenants/red/tokens", client.TokenCreate{}, &tenantToken},
@@ -162,8 +162,8 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 		{"role-create", red, "POST", "/v1/tenants/red/roles", client.RoleCreate{Name: "r", Permissions: []fleet.Permission{"hosts:read"}}, nil},
 		{"role-delete", red, "DELETE", "/v1/tenants/red/roles/r", nil, nil},
 		{"token-rotate", red, "POST", "/v1/whoami/rotate", client.TokenRotate{}, &tenantToken},
-		{"cluster-settle", func() as { return f.at(0, "", f.memberCert("m1")) }, "POST", "/v1/cluster/settle", client.Settle{Index: 1}, nil},
-		{"cluster-token-uses", func() as { return f.at(0, "", f.memberCert("m1")) }, "POST", "/v1/cluster/token-uses", client.TokenUses{Uses: []client.TokenUse{}}, nil},
+		{"cluster-settle", func() testClient { return f.at(0, "", f.memberCert("m1")) }, "POST", "/v1/cluster/settle", client.Settle{Index: 1}, nil},
+		{"cluster-token-uses", func() testClient { return f.at(0, "", f.memberCert("m1")) }, "POST", "/v1/cluster/token-uses", client.TokenUses{Uses: []client.TokenUse{}}, nil},
 		{"host-create", nil, "POST", "/v1/tenants/red/hosts", client.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}, nil},
 		{"host-update", nil, "PATCH", "/v1/tenants/red/hosts/a.example.com", map[string]any{"mode": "block"}, nil},
 		{"host-check", nil, "POST", "/v1/tenants/red/hosts/a.example.com/check", nil, nil},
@@ -173,15 +173,15 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 		}, nil},
 		{"origin-certificate-delete", nil, "POST", "/v1/tenants/red/hosts/a.example.com/origins/certificate/delete", client.OriginCertDelete{Origin: "https://203.0.113.9"}, nil},
 		{"cert-upload", nil, "POST", "/v1/tenants/red/hosts/a.example.com/certificate", func() any {
-			chain, _, key := ownCertificate(t, "a.example.com", 60*24*time.Hour)
+			chain, _, key := newUploadCert(t, "a.example.com", 60*24*time.Hour)
 			return client.CertificateUpload{Certificate: chain, Key: key}
 		}, nil},
 		{"cert-remove", nil, "POST", "/v1/tenants/red/hosts/a.example.com/certificate/remove", nil, nil},
-		{"cert-renew", f.ordered("red", "a.example.com", op), "POST", "/v1/tenants/red/hosts/a.example.com/certificate/renew", nil, nil},
+		{"cert-renew", f.afterIssuance("red", "a.example.com", op), "POST", "/v1/tenants/red/hosts/a.example.com/certificate/renew", nil, nil},
 		{"cert-revoke", nil, "POST", "/v1/tenants/red/hosts/a.example.com/certificate/revoke", client.CertificateRevoke{}, nil},
 		{"rule-create", nil, "POST", "/v1/tenants/red/rules", rule, nil},
 		{"rule-test", nil, "POST", "/v1/tenants/red/rules/test", client.RuleTest{URL: "https://a.example.com/?q=xx"}, nil},
-		{"rule-update", func() as { return op.with("If-Match", "*") }, "PUT", "/v1/tenants/red/rules/r1", client.RuleUpdate{Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "yy", AttackType: fleet.AttackCustom}}, nil},
+		{"rule-update", func() testClient { return op.with("If-Match", "*") }, "PUT", "/v1/tenants/red/rules/r1", client.RuleUpdate{Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "yy", AttackType: fleet.AttackCustom}}, nil},
 		{"rule-explain", nil, "POST", "/v1/tenants/red/rules/explain", client.RuleExplain{Request: sample.Request{Host: "a.example.com"}}, nil},
 		{"rule-impact", nil, "POST", "/v1/tenants/red/rules/impact", client.RuleImpact{Spec: fleet.RuleSpec{Kind: fleet.RuleDisableRule, Rules: []string{"942100"}}}, nil},
 		{"mask-test", nil, "POST", "/v1/tenants/red/masks/test", client.MaskTest{Request: sample.Request{Host: "www.red.example"}}, nil},
@@ -192,7 +192,7 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 		{"tenant-unquarantine", nil, "POST", "/v1/tenants/red/unquarantine", nil, nil},
 		{"iplist-change", nil, "POST", "/v1/tenants/red/iplists/entries", client.ListsChange{Put: []client.ListPut{{Target: "192.0.2.1", List: fleet.ListDeny}}}, nil},
 		{"feed-stage", nil, "POST", "/v1/tenants/red/iplists/feeds/f1/chunks", client.FeedChunks{Chunks: iplist.Split([]netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")})}, nil},
-		{"feed-put", func() as { return op.with("If-None-Match", "*") }, "PUT", "/v1/tenants/red/iplists/feeds/f1", client.FeedWrite{List: fleet.ListDeny, Prefixes: []string{"192.0.2.0/24"}}, nil},
+		{"feed-put", func() testClient { return op.with("If-None-Match", "*") }, "PUT", "/v1/tenants/red/iplists/feeds/f1", client.FeedWrite{List: fleet.ListDeny, Prefixes: []string{"192.0.2.0/24"}}, nil},
 		{"feed-delete", nil, "DELETE", "/v1/tenants/red/iplists/feeds/f1", nil, nil},
 		{"trigger-create", nil, "POST", "/v1/tenants/red/triggers", client.TriggerCreate{ID: "t1", Spec: fleet.TriggerSpec{Count: fleet.CountHits, Threshold: 3, WindowSeconds: 3600, List: fleet.ListGray, TTLSeconds: 3600}}, nil},
 		{"trigger-test", nil, "POST", "/v1/tenants/red/triggers/test", client.TriggerTest{Spec: fleet.TriggerSpec{Count: fleet.CountPayloads, Threshold: 3, WindowSeconds: 3600, Notify: true}}, nil},
@@ -201,63 +201,63 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 		{"integration-update", nil, "PATCH", "/v1/tenants/red/integrations/siem", client.IntegrationUpdate{Spec: &fleet.IntegrationSpec{Format: fleet.FormatOCSF, Disabled: true}}, nil},
 		{"integration-rotate", nil, "POST", "/v1/tenants/red/integrations/siem/rotate", client.IntegrationRotate{}, nil},
 		{"integration-replay", nil, "POST", "/v1/tenants/red/integrations/siem/replay", client.ReplayRequest{Since: time.Now().Add(-time.Hour)}, nil},
-		{"integration-test", func() as { return f.closedTarget("red", op) }, "POST", "/v1/tenants/red/integrations/closed/test", nil, nil},
+		{"integration-test", func() testClient { return f.closedTarget("red", op) }, "POST", "/v1/tenants/red/integrations/closed/test", nil, nil},
 		{"integration-delete", nil, "DELETE", "/v1/tenants/red/integrations/siem", nil, nil},
 		{"killswitch-on", nil, "POST", "/v1/killswitches", client.KillSwitchCreate{Type: fleet.KillEngine, ExpiresAt: time.Now().Add(time.Hour)}, nil},
 		{"killswitch-off", nil, "DELETE", "/v1/killswitches/engine", nil, nil},
 		{"join-token-create", nil, "POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode}, &nodeJoin},
-		{"edge-enroll", func() as { return f.at(0, "") }, "POST", "/v1/edge/enroll", func() any {
-			r := enrolmentOf(t, nodeJoin.Secret, string(nodeCSR))
+		{"edge-enroll", func() testClient { return f.at(0, "") }, "POST", "/v1/edge/enroll", func() any {
+			r := enrollmentWithCSR(t, nodeJoin.Secret, string(nodeCSR))
 			r.Node = "n1"
 			return r
 		}, nil},
-		{"edge-renew", func() as { return f.at(0, "") }, "POST", "/v1/edge/renew", func() any {
+		{"edge-renew", func() testClient { return f.at(0, "") }, "POST", "/v1/edge/renew", func() any {
 			der, err := f.keys.NodeCA.SignNode("c-test", "n1", nodeKey.Public(), time.Now())
 			must(t, err)
 			block, _ := pem.Decode(der)
 			r, _ := renewal(t, tls.Certificate{Certificate: [][]byte{block.Bytes}, PrivateKey: nodeKey}, "n1")
 			return r
 		}, nil},
-		{"node-unlock", func() as {
+		{"node-unlock", func() testClient {
 			f.propose(command.NodeLock{ID: "n1", Reason: "two machines"})
 			return op
 		}, "POST", "/v1/nodes/n1/unlock", nil, nil},
-		{"edge-poll", func() as { return f.at(0, "", f.nodeCert("n1")) }, "POST", "/v1/edge/poll", report("n1"), nil},
+		{"edge-poll", func() testClient { return f.at(0, "", f.nodeCert("n1")) }, "POST", "/v1/edge/poll", report("n1"), nil},
 		{"node-update", nil, "PATCH", "/v1/nodes/n1", map[string]any{"cordoned": true}, nil},
 		{"region-withdraw", nil, "POST", "/v1/regions/default/withdraw", client.RegionWithdraw{Force: true}, nil},
 		{"region-restore", nil, "POST", "/v1/regions/default/restore", nil, nil},
 		{"node-revoke", nil, "DELETE", "/v1/nodes/n1", nil, nil},
 		{"join-token-create", nil, "POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinMember}, &memberJoin},
-		{"cluster-join", func() as { return f.at(0, "") }, "POST", "/v1/cluster/join", func() any {
-			return client.MemberJoin{Token: memberJoin.Secret, Member: m9, CSR: csr(t), APICSR: csr(t), Sent: enrolment(t, "").Sent}
+		{"cluster-join", func() testClient { return f.at(0, "") }, "POST", "/v1/cluster/join", func() any {
+			return client.MemberJoin{Token: memberJoin.Secret, Member: m9, CSR: csr(t), APICSR: csr(t), Sent: enrollment(t, "").Sent}
 		}, nil},
-		{"cluster-announce", func() as { return f.at(0, "", f.memberCert("m9")) }, "POST", "/v1/cluster/announce", moved, nil},
+		{"cluster-announce", func() testClient { return f.at(0, "", f.memberCert("m9")) }, "POST", "/v1/cluster/announce", moved, nil},
 		{"cluster-member-remove", nil, "DELETE", "/v1/cluster/members/m9", nil, nil},
 		{"cluster-transfer-leader", nil, "POST", "/v1/cluster/transfer-leader", client.LeaderTransfer{Reason: "work on the host"}, nil},
 		{"ruleset-publish", nil, "POST", "/v1/rulesets", ruleset(t, "1.0.0", "SecAction id:1", ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))), nil},
 		{"ruleset-withdraw", nil, "POST", "/v1/rulesets/1.0.0/withdraw", nil, nil},
-		{"ruleset-stage", func() as { return f.at(0, "", f.memberCert("m1")) }, "POST", "/v1/cluster/releases", ruleset(t, "1.0.0", "SecAction id:1", nil), nil},
+		{"ruleset-stage", func() testClient { return f.at(0, "", f.memberCert("m1")) }, "POST", "/v1/cluster/releases", ruleset(t, "1.0.0", "SecAction id:1", nil), nil},
 		{"release-key-create", nil, "POST", "/v1/release-keys", nil, &online},
 		{"release-upload", nil, "POST", "/v1/release-files/" + string(fleet.DigestOf([]byte("program"))), "program", nil},
 		{"release-publish", nil, "POST", "/v1/releases", func() any { return repository(t, online, "1.0.0") }, nil},
 		{"release-promote", nil, "POST", "/v1/releases/1.0.0/promote", client.ReleasePromote{}, nil},
-		{"tenant-update-policy", func() as { return red().with("If-Match", "*") }, "PUT", "/v1/tenants/red/update-policy", fleet.UpdatePolicy{Ring: 1}, nil},
+		{"tenant-update-policy", func() testClient { return red().with("If-Match", "*") }, "PUT", "/v1/tenants/red/update-policy", fleet.UpdatePolicy{Ring: 1}, nil},
 		{"rollout-policy-update", nil, "POST", "/v1/groups/default/updates", func() any {
 			p := fleet.DefaultRolloutPolicy()
 			p.AllowOutage = true
 			return p
 		}, nil},
-		{"rollout-plan", func() as {
+		{"rollout-plan", func() testClient {
 			f.host("n7", 7)
 			return op
 		}, "POST", "/v1/rollouts/plan", client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}, nil},
 		{"rollout-start", nil, "POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}, &started},
 		{"rollout-action", nil, "POST", "/v1/rollouts/ROLLOUT/actions", client.RolloutAction{Action: "abort"}, nil},
-		{"node-upgrade", func() as {
+		{"node-upgrade", func() testClient {
 			f.host("n8", 8)
 			return f.at(0, f.groupOf("theirs", fleet.Hybrid, "n8"))
 		}, "POST", "/v1/nodes/upgrade", client.NodeUpgrade{Nodes: []fleet.NodeID{"n8"}, AllowOutage: true}, nil},
-		{"edge-supervisor-report", func() as { return f.at(0, "", f.nodeCert("n7")) }, "POST", "/v1/edge/supervisor", fleet.SupervisorReport{}, nil},
+		{"edge-supervisor-report", func() testClient { return f.at(0, "", f.nodeCert("n7")) }, "POST", "/v1/edge/supervisor", fleet.SupervisorReport{}, nil},
 		{"freeze-create", nil, "POST", "/v1/freezes", client.FreezeCreate{Expires: time.Now().Add(time.Hour)}, &frozen},
 		{"freeze-delete", nil, "DELETE", "/v1/freezes/FREEZE", nil, nil},
 		{"incident-open", nil, "POST", "/v1/incidents", fleet.IncidentSpec{Title: "the shop is slow", Severity: fleet.FindingHigh, HoldsRollouts: true}, &incident},
@@ -270,15 +270,15 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 		{"host-delete", nil, "DELETE", "/v1/tenants/red/hosts/a.example.com", nil, nil},
 		{"token-delete", nil, "DELETE", "/v1/tenants/red/tokens/TENANT", nil, nil},
 		{"token-create", nil, "POST", "/v1/tenants/red/tokens", client.TokenCreate{}, &left},
-		{"tenant-delete", func() as {
-			f.letGo()
+		{"tenant-delete", func() testClient {
+			f.finishDeletions()
 			return op
 		}, "DELETE", "/v1/tenants/red", nil, nil},
 		{"drill-start", nil, "POST", "/v1/drills", client.DrillCreate{Kind: fleet.DrillLeaderLoss, Target: "m1", LoseMajority: true}, &drill},
 		{"member-crash", nil, "POST", "/v1/cluster/members/m1/crash", func() any { return client.MemberCrash{Drill: drill.ID} }, nil},
 		{"drill-update", nil, "PATCH", "/v1/drills/DRILL", func() any { return client.DrillUpdate{Drill: drill} }, nil},
 		{"incarnation-start", nil, "POST", "/v1/cluster/incarnations", client.IncarnationStart{Statement: f.signed(2)}, nil},
-		{"snapshot-restore", func() as {
+		{"snapshot-restore", func() testClient {
 			return op.with("Content-Digest", digestOf(snap)).with("Edgefleet-Statement", f.statement(3))
 		}, "POST", "/v1/cluster/restores", string(snap), nil},
 	} {
@@ -304,10 +304,10 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 		for _, e := range f.audit()[before:] {
 			names = append(names, e.Operation)
 			if e.Name == "" || e.Source == "" || e.RequestID != got.header.Get("X-Request-Id") || e.Reason != "ticket 7" && step.id != "cluster-transfer-leader" {
-				t.Errorf("%s: the entry does not say who asked: %+v", step.id, e)
+				t.Errorf("%s: entry lacks the actor, request ID or reason: %+v", step.id, e)
 			}
 			if raw := string(e.Before) + string(e.After); strings.Contains(strings.ReplaceAll(raw, "state_hash", ""), "hash") || strings.Contains(raw, "secret") {
-				t.Errorf("%s: the entry holds secrets: %s", step.id, raw)
+				t.Errorf("%s: entry contains secrets: %s", step.id, raw)
 			}
 		}
 		var want []string
@@ -318,22 +318,22 @@ func TestEveryMutationLeavesOneAuditEntry(t *testing.T) {
 			t.Errorf("%s: %s", step.id, diff)
 		}
 		if o := declared[step.id]; o.Audit != "" && o.takes("Idempotency-Key") {
-			checkReplay(t, step.id, f, func() answer { return caller.call(step.method, path, body) }, got)
+			checkReplay(t, step.id, f, func() response { return caller.call(step.method, path, body) }, got)
 		}
 		done[step.id] = true
 	}
 	for id, o := range declared {
 		if (o.Audit != "" || slices.Contains(changesNothing, id)) != done[id] {
-			t.Errorf("%s is not tried", id)
+			t.Errorf("%s is not covered", id)
 		}
 	}
 	if err := fleet.VerifyAudit(f.audit()); err != nil {
 		t.Error(err)
 	}
-	f.at(0, left.Secret).call("GET", "/v1/whoami", nil).want(401) // the tenant is gone, and its tokens
+	f.at(0, left.Secret).call("GET", "/v1/whoami", nil).want(401) // deleted with its tenant
 }
 
-func TestTheAuditLogIsPaged(t *testing.T) {
+func TestAuditList_Pagination(t *testing.T) {
 	f := open(t, 1)
 	red := f.tenant("red", "")
 	f.tenant("blue", "")
@@ -371,11 +371,11 @@ func TestTheAuditLogIsPaged(t *testing.T) {
 	f.at(0, red).call("GET", "/v1/audit/export?tenant=blue", nil).want(404)
 }
 
-func TestATenantMayNotOpenItsOwnOrigins(t *testing.T) {
+func TestTenant_CannotAllowPrivateOrigins(t *testing.T) {
 	f := open(t, 1)
 	red := f.at(0, f.tenant("red", ""))
 	private := `{"name":"a.example.com","origins":[{"url":"https://10.1.2.3"}]}`
-	for _, got := range []answer{
+	for _, got := range []response{
 		red.call("PATCH", "/v1/tenants/red", `{"allowed_origins":["0.0.0.0/0"]}`),
 		red.call("POST", "/v1/tenants", `{"id":"mine","allowed_origins":["10.0.0.0/8"]}`),
 		red.call("DELETE", "/v1/tenants/red", nil),
@@ -390,7 +390,7 @@ func TestATenantMayNotOpenItsOwnOrigins(t *testing.T) {
 	red.call("POST", "/v1/tenants/red/hosts", `{"name":"b.example.com","origins":[{"url":"http://169.254.169.254"}]}`).want(422)
 }
 
-func TestADeletedHostIsNotTakenFromItsVisitors(t *testing.T) {
+func TestHostDelete_ProtectsLiveTraffic(t *testing.T) {
 	f := open(t, 1)
 	red := f.at(0, f.tenant("red", ""))
 	create := client.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
@@ -404,20 +404,20 @@ func TestADeletedHostIsNotTakenFromItsVisitors(t *testing.T) {
 	f.op().call("DELETE", path, nil).want(409)
 	f.pointing.Store(false)
 	f.pointingErr.Store(true)
-	if a := red.call("DELETE", path, nil).want(409); !strings.Contains(a.Detail, "cannot be looked up") {
+	if a := red.call("DELETE", path, nil).want(409); !strings.Contains(a.Detail, "DNS lookup") {
 		t.Errorf("got %s", a.Detail)
 	}
 	f.op().call("DELETE", path+"?force=true", nil).want(422)
 	f.op().with("Edgefleet-Reason", "the customer left").call("DELETE", path+"?force=true", nil).want(200)
 	red.call("GET", path, nil).want(200).into(&second)
 	if second.Observed.Phase != fleet.PhaseDeleting {
-		t.Errorf("a host that edges may have is in the phase %s", second.Observed.Phase)
+		t.Errorf("got phase %s, want deleting", second.Observed.Phase)
 	}
 	red.call("DELETE", path, nil).want(200)
 	red.call("PATCH", path, map[string]any{"mode": "off"}).want(409)
 	red.call("POST", path+"/check", nil).want(409)
 	red.call("POST", "/v1/tenants/red/hosts", create).want(409)
-	f.letGo()
+	f.finishDeletions()
 	red.call("GET", path, nil).want(404)
 
 	red.call("POST", "/v1/tenants/red/hosts", create).want(201).into(&second)
@@ -425,10 +425,10 @@ func TestADeletedHostIsNotTakenFromItsVisitors(t *testing.T) {
 		t.Errorf("labels %q and %q", first.Desired.Label, second.Desired.Label)
 	}
 	if l, ok := f.members[0].state.Read().Label(first.Desired.Label); !ok || l.Host != "a.example.com" {
-		t.Errorf("the old label is free: %+v", l)
+		t.Errorf("the old label was freed: %+v", l)
 	}
 	f.pointingErr.Store(false)
 	red.call("DELETE", "/v1/tenants/red/hosts/A.Example.Com.", nil).want(200)
-	f.letGo()
+	f.finishDeletions()
 	red.call("DELETE", path, nil).want(404)
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/client"
 )
 
-// as is a way to call a member.
-type as struct {
+// testClient calls a member with a given identity.
+type testClient struct {
 	f     *fixture
 	addr  string
 	token string
@@ -23,43 +23,43 @@ type as struct {
 	header http.Header
 }
 
-func (f *fixture) at(i int, token string, cert ...tls.Certificate) as {
-	var shown *tls.Certificate
+func (f *fixture) at(i int, token string, cert ...tls.Certificate) testClient {
+	var clientCert *tls.Certificate
 	if len(cert) > 0 {
-		shown = &cert[0]
+		clientCert = &cert[0]
 	}
-	tr := &http.Transport{TLSClientConfig: f.tls(shown), ForceAttemptHTTP2: true}
+	tr := &http.Transport{TLSClientConfig: f.tls(clientCert), ForceAttemptHTTP2: true}
 	f.t.Cleanup(tr.CloseIdleConnections)
-	return as{f: f, addr: f.members[i].addr, token: token, http: &http.Client{Transport: tr, Timeout: patience}, header: http.Header{}}
+	return testClient{f: f, addr: f.members[i].addr, token: token, http: &http.Client{Transport: tr, Timeout: testTimeout}, header: http.Header{}}
 }
 
-// op is the operator at the leader.
-func (f *fixture) op() as { return f.at(0, f.operator) }
+// op returns an operator client for the first member.
+func (f *fixture) op() testClient { return f.at(0, f.operator) }
 
-func (a as) with(name, value string) as {
+func (a testClient) with(name, value string) testClient {
 	a.header = a.header.Clone()
 	a.header.Add(name, value)
 	return a
 }
 
-// without leaves a header out that call would add.
-func (a as) without(name string) as {
+// without omits a header that call would add.
+func (a testClient) without(name string) testClient {
 	a.header = a.header.Clone()
 	a.header[name] = nil
 	return a
 }
 
-// http1 calls by HTTP/1.1.
-func (a as) http1() as {
-	tr := &http.Transport{TLSClientConfig: a.http.Transport.(*http.Transport).TLSClientConfig.Clone()} //nolint:forcetypeassert // made by at
+// http1 switches to HTTP/1.1.
+func (a testClient) http1() testClient {
+	tr := &http.Transport{TLSClientConfig: a.http.Transport.(*http.Transport).TLSClientConfig.Clone()} //nolint:forcetypeassert // created by fixture.at
 	tr.TLSClientConfig.NextProtos = nil
 	a.f.t.Cleanup(tr.CloseIdleConnections)
-	a.http = &http.Client{Transport: tr, Timeout: patience}
+	a.http = &http.Client{Transport: tr, Timeout: testTimeout}
 	return a
 }
 
-// answer is what came back.
-type answer struct {
+// response is a buffered API response.
+type response struct {
 	t      *testing.T
 	status int
 	header http.Header
@@ -67,8 +67,8 @@ type answer struct {
 	client.Problem
 }
 
-// call sends body, if any: a string or []byte as it is, else as JSON.
-func (a as) call(method, path string, body any) answer {
+// call sends a request. A string or io.Reader body is sent as is, and anything else as JSON.
+func (a testClient) call(method, path string, body any) response {
 	a.f.t.Helper()
 	t := a.f.t
 	var rd io.Reader
@@ -89,7 +89,7 @@ func (a as) call(method, path string, body any) answer {
 		req.Header.Set("Content-Type", "application/json")
 	}
 	if method == http.MethodPatch || method == http.MethodDelete {
-		req.Header.Set("If-Match", "*") // whatever it is, unless the test says otherwise
+		req.Header.Set("If-Match", "*") // unless the test overrides it
 	}
 	maps.Copy(req.Header, a.header)
 	if a.token != "" {
@@ -98,7 +98,7 @@ func (a as) call(method, path string, body any) answer {
 	res, err := a.http.Do(req)
 	must(t, err)
 	defer func() { _ = res.Body.Close() }()
-	out := answer{t: t, status: res.StatusCode, header: res.Header}
+	out := response{t: t, status: res.StatusCode, header: res.Header}
 	out.body, err = io.ReadAll(res.Body)
 	must(t, err)
 	if res.StatusCode >= 400 {
@@ -107,8 +107,8 @@ func (a as) call(method, path string, body any) answer {
 	return out
 }
 
-// checkProblem holds every error of every test against RFC 9457 and our additions to it.
-func (a *answer) checkProblem(what string) {
+// checkProblem validates every error response against RFC 9457 and the API's extensions.
+func (a *response) checkProblem(what string) {
 	a.t.Helper()
 	if ct := a.header.Get("Content-Type"); ct != "application/problem+json" {
 		a.t.Errorf("%s: %d with content type %q: %.200s", what, a.status, ct, a.body)
@@ -117,7 +117,7 @@ func (a *answer) checkProblem(what string) {
 	must(a.t, json.Unmarshal(a.body, &a.Problem))
 	p := a.Problem
 	if (a.status == 429 || a.status == 503) && a.header.Get("Retry-After") == "" && p.Kind != "sealed" {
-		a.t.Errorf("%s: %d does not say when to try again", what, a.status)
+		a.t.Errorf("%s: %d without Retry-After", what, a.status)
 	}
 	if p.Type != "urn:edgefleet:problem:"+p.Kind || p.Title == "" || p.Status != a.status || p.Detail == "" || p.Kind == "" ||
 		p.RequestID == "" || len(p.TraceID) != 32 || p.RequestID != a.header.Get("X-Request-Id") || len(a.header.Values("X-Request-Id")) != 1 {
@@ -125,7 +125,7 @@ func (a *answer) checkProblem(what string) {
 	}
 }
 
-func (a answer) want(status int) answer {
+func (a response) want(status int) response {
 	a.t.Helper()
 	if a.status != status {
 		a.t.Errorf("got %d %s, want %d", a.status, a.body, status)
@@ -133,7 +133,7 @@ func (a answer) want(status int) answer {
 	return a
 }
 
-func (a answer) into(v any) {
+func (a response) into(v any) {
 	a.t.Helper()
 	must(a.t, json.Unmarshal(a.body, v))
 }

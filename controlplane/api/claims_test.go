@@ -15,13 +15,13 @@ func claimOf(name string) client.HostCreate {
 	return client.HostCreate{Name: name, Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
 }
 
-// prove records that a tenant has set the DNS record of a host.
+// prove marks a tenant's ownership of a host as proven.
 func (f *fixture) prove(tenant fleet.TenantID, name fleet.HostName) {
 	f.t.Helper()
 	f.propose(command.HostObserve{Name: name, Tenant: tenant, Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}})
 }
 
-func TestNamesAboveAndBelowAnotherTenantsAreRefused(t *testing.T) {
+func TestHostCreate_RejectsOverlappingNames(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.at(0, f.tenant("red", "")), f.at(0, f.tenant("blue", ""))
 	red.call("POST", "/v1/tenants/red/hosts", claimOf("shop.example.com")).want(201)
@@ -48,7 +48,7 @@ func TestNamesAboveAndBelowAnotherTenantsAreRefused(t *testing.T) {
 	blue.call("POST", "/v1/tenants/blue/hosts", claimOf("myshop.example.org")).want(201)
 }
 
-func TestNoTenantClaimsTheOperatorsNames(t *testing.T) {
+func TestHostCreate_RejectsReservedNames(t *testing.T) {
 	f := open(t, 1)
 	red := f.at(0, f.tenant("red", ""))
 	for _, name := range []string{"vendor.example", "login.vendor.example", "*.vendor.example"} {
@@ -79,17 +79,17 @@ func TestHostCreate_OneOfTwoConcurrentClaimsWaits(t *testing.T) {
 	}
 }
 
-// An unproven claim excludes nobody. Each claimant gets its own records and sees only its own host.
+// An unproven claim excludes no other tenant. Each claimant gets its own records and sees only its own host.
 func TestHostCreate_UnprovenClaimsOverlap(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.at(0, f.tenant("red", "")), f.at(0, f.tenant("blue", ""))
 	for i, pair := range [][2]string{{"", ""}, {"", "api."}, {"api.", ""}, {"*.", "api."}, {"api.", "*."}, {"*.", "*."}, {"", "*."}, {"*.", ""}} {
 		first, second := fmt.Sprintf("%sv%d.example.com", pair[0], i), fmt.Sprintf("%sv%d.example.com", pair[1], i)
-		var theirs, created, shown client.HostView
-		red.call("POST", "/v1/tenants/red/hosts", claimOf(first)).want(201).into(&theirs)
+		var other, created, shown client.HostView
+		red.call("POST", "/v1/tenants/red/hosts", claimOf(first)).want(201).into(&other)
 		blue.call("POST", "/v1/tenants/blue/hosts", claimOf(second)).want(201).into(&created)
-		if created.Records[0].Value == theirs.Records[0].Value {
-			t.Errorf("%s and %s share the record %s", first, second, theirs.Records[0].Value)
+		if created.Records[0].Value == other.Records[0].Value {
+			t.Errorf("%s and %s share the record %s", first, second, other.Records[0].Value)
 		}
 		blue.call("GET", "/v1/tenants/blue/hosts/"+second, nil).want(200).into(&shown)
 		if shown.Tenant != "blue" || shown.Desired.Label != created.Desired.Label {
@@ -110,7 +110,7 @@ func TestHost_WaitingClaim(t *testing.T) {
 	blue.call("PATCH", hosts+"/"+name, `{"mode":"block"}`).want(200)
 	blue.call("POST", hosts+"/"+name+"/check", nil).want(200)
 
-	for tenant, caller := range map[string]as{"red": red, "blue": blue} {
+	for tenant, caller := range map[string]testClient{"red": red, "blue": blue} {
 		var h client.HostView
 		caller.call("GET", "/v1/tenants/"+tenant+"/hosts/"+name, nil).want(200).into(&h)
 		if !h.Contested {
@@ -131,14 +131,14 @@ func TestHost_WaitingClaim(t *testing.T) {
 		t.Errorf("listed %s, want %s", got, want)
 	}
 
-	// What is stored under the name belongs to red.
+	// The data stored under the name belongs to red.
 	for _, path := range []string{"/certificate", "/origins"} {
 		if got := blue.call("GET", hosts+"/"+name+path, nil).want(409); !strings.Contains(got.Detail, "prove ownership") {
 			t.Errorf("%s: got %q, want the next step", path, got.Detail)
 		}
 	}
 
-	f.pointing.Store(true) // a waiting claim has no visitors, whatever DNS shows
+	f.pointing.Store(true) // a waiting claim has no traffic, regardless of DNS
 	if got := blue.call("DELETE", hosts+"/"+name, nil); got.status >= 300 {
 		t.Errorf("delete: got %d %s, want success", got.status, got.Detail)
 	}

@@ -13,22 +13,22 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// takesNoCondition lists changes of objects that need no If-Match: they end an identity, which must work whatever
-// changed meanwhile, and twice. Roles never change.
+// takesNoCondition lists the mutations that need no If-Match. Revocations must succeed despite concurrent changes, and
+// roles are immutable.
 var takesNoCondition = []string{"user-delete", "operator-user-delete", "role-delete", "operator-role-delete", "token-delete", "operator-token-delete", "node-revoke", "cluster-member-remove", "killswitch-off", "freeze-delete"}
 
-func TestEveryChangeOfAnObjectNeedsTheRevisionThatWasRead(t *testing.T) {
+func TestPrecondition_Declared(t *testing.T) {
 	_, d := spec(t)
 	for path, methods := range d.Paths {
 		for method, op := range methods {
-			held := slices.ContainsFunc(op.Parameters, func(p parameter) bool { return p.Name == "If-Match" && p.In == "header" })
+			conditional := slices.ContainsFunc(op.Parameters, func(p parameter) bool { return p.Name == "If-Match" && p.In == "header" })
 			want := slices.Contains([]string{"put", "patch", "delete"}, method) && !slices.Contains(takesNoCondition, op.ID)
-			if held != want {
-				t.Errorf("%s %s: If-Match %t, want %t", method, path, held, want)
+			if conditional != want {
+				t.Errorf("%s %s: If-Match %t, want %t", method, path, conditional, want)
 			}
 			for _, status := range []string{"412", "428"} {
-				if _, ok := op.Responses[status]; ok != held {
-					t.Errorf("%s %s: status %s %t, want %t", method, path, status, ok, held)
+				if _, ok := op.Responses[status]; ok != conditional {
+					t.Errorf("%s %s: status %s %t, want %t", method, path, status, ok, conditional)
 				}
 			}
 		}
@@ -43,7 +43,7 @@ func TestEveryChangeOfAnObjectNeedsTheRevisionThatWasRead(t *testing.T) {
 	}
 }
 
-func TestAChangeIsMadeAtTheRevisionThatWasRead(t *testing.T) {
+func TestPrecondition_IfMatch(t *testing.T) {
 	f := open(t, 1)
 	red := f.at(0, f.tenant("red", ""))
 	f.node("n1", 1)
@@ -81,11 +81,11 @@ func TestAChangeIsMadeAtTheRevisionThatWasRead(t *testing.T) {
 			t.Errorf("%s: %s", what, p.body)
 		}
 		if diff := cmp.Diff(string(read.body), string(op.call("GET", test.path, nil).body)); diff != "" {
-			t.Errorf("%s: a refused change changed: %s", what, diff)
+			t.Errorf("%s: a rejected request changed the object: %s", what, diff)
 		}
 		done := op.with("If-Match", tag).call(test.method, test.path, test.body).want(200)
 		if test.method == "DELETE" {
-			f.letGo()
+			f.finishDeletions()
 			op.call("GET", test.path, nil).want(404)
 			continue
 		}
@@ -97,7 +97,7 @@ func TestAChangeIsMadeAtTheRevisionThatWasRead(t *testing.T) {
 	}
 }
 
-func TestAPutMakesOrChangesAsItWasAsked(t *testing.T) {
+func TestPrecondition_Put(t *testing.T) {
 	f := open(t, 1)
 	op := f.op()
 	const path, body = "/v1/groups/eu", `{"form":"hybrid"}`
@@ -105,20 +105,20 @@ func TestAPutMakesOrChangesAsItWasAsked(t *testing.T) {
 	op.call("PUT", path, body).want(428)
 	op.with("If-None-Match", `"1"`).call("PUT", path, body).want(422)
 	op.with("If-None-Match", "*").with("If-Match", "*").call("PUT", path, body).want(422)
-	made := op.with("If-None-Match", "*").call("PUT", path, body).want(200)
+	created := op.with("If-None-Match", "*").call("PUT", path, body).want(200)
 	if p := op.with("If-None-Match", "*").call("PUT", path, body).want(409); !strings.Contains(p.Detail, "exists already") {
 		t.Errorf("got %s", p.body)
 	}
-	op.with("If-Match", made.header.Get("ETag")).call("PUT", path, `{"form":"on_premise"}`).want(200)
-	op.with("If-Match", "*").call("PUT", path, body).want(403) // its nodes are the client's now
+	op.with("If-Match", created.header.Get("ETag")).call("PUT", path, `{"form":"on_premise"}`).want(200)
+	op.with("If-Match", "*").call("PUT", path, body).want(403) // its nodes now belong to the customer
 }
 
-// With If-Match: * two changes of different fields do not undo each other.
-func TestAnyRevisionMeansTheOneThatIsThere(t *testing.T) {
+// With If-Match: *, concurrent changes to different fields are all preserved.
+func TestPrecondition_WildcardRetries(t *testing.T) {
 	f := open(t, 1)
 	f.tenant("red", "")
 	const writers = 8
-	done := make(chan answer, 2*writers)
+	done := make(chan response, 2*writers)
 	for i := range writers {
 		go func() { done <- f.op().call(http.MethodPatch, "/v1/tenants/red", fmt.Sprintf(`{"name":"n%d"}`, i)) }()
 		go func() {
@@ -131,6 +131,6 @@ func TestAnyRevisionMeansTheOneThatIsThere(t *testing.T) {
 	var tn fleet.Tenant
 	f.op().call("GET", "/v1/tenants/red", nil).want(200).into(&tn)
 	if tn.Spec.Name == "red" || tn.Spec.Name == "" || len(tn.Spec.AllowedOrigins) != 1 {
-		t.Errorf("a change is lost: %+v", tn.Spec)
+		t.Errorf("lost update: %+v", tn.Spec)
 	}
 }

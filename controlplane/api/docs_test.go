@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestTheDocsPageNamesEveryOperationAndLoadsNothing(t *testing.T) {
+func TestDocsPage(t *testing.T) {
 	f := open(t, 2)
 	f.lead("") // the page needs neither leader nor token
 	got := f.at(1, "").call("GET", "/docs", nil).want(200)
@@ -45,6 +45,6 @@ func TestTheDocsPageNamesEveryOperationAndLoadsNothing(t *testing.T) {
 		}
 	}
 	if bytes.Contains(got.body, []byte("<script")) || bytes.Contains(got.body, []byte("//cdn")) || bytes.Contains(got.body, []byte("@import")) {
-		t.Error("the page has a script, or loads something")
+		t.Error("the page has a script or loads external resources")
 	}
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// slowly calls with a body of which the end is still to come: finish sends that and returns the status. It returns when
-// the member has begun to read the body, and a second request of the same caller is one too many then.
-func (a as) slowly(method, path, body string) (finish func() int) {
+// startSlowRequest starts a request and returns once the member is reading its body, which uses up the caller's
+// concurrency limit. finish sends the rest and returns the status.
+func (a testClient) startSlowRequest(method, path, body string) (finish func() int) {
 	a.f.t.Helper()
 	for _, m := range a.f.members {
 		m.api.Limit(api.CallerLimits{Concurrency: 1})
@@ -43,7 +43,7 @@ func (a as) slowly(method, path, body string) (finish func() int) {
 	select {
 	case <-reads:
 	case early := <-status:
-		a.f.t.Fatalf("answered with %d before its body was read", early)
+		a.f.t.Fatalf("got %d before the body was read", early)
 	}
 	_, err = io.WriteString(wr, body[:1])
 	must(a.f.t, err)
@@ -57,20 +57,20 @@ func (a as) slowly(method, path, body string) (finish func() int) {
 	}
 }
 
-func TestNothingIsChangedForATokenThatEndedMeanwhile(t *testing.T) {
+func TestRevocation_AbortsMutation(t *testing.T) {
 	f := open(t, 1)
 	var service client.TokenCreated
 	f.op().call("POST", "/v1/tokens", client.TokenCreate{}).want(201).into(&service)
-	alice := f.person("alice", "", "administrator")
+	alice := f.userToken("alice", "", "administrator")
 	for name, test := range map[string]struct {
 		token string
 		end   func()
 	}{
-		"a service token that is revoked": {service.Secret, func() { f.op().call("DELETE", "/v1/tokens/"+string(service.ID), nil).want(200) }},
-		"a person who is disabled":        {alice, func() { f.op().call("POST", "/v1/users/alice/disable", nil).want(200) }},
+		"revoked service token": {service.Secret, func() { f.op().call("DELETE", "/v1/tokens/"+string(service.ID), nil).want(200) }},
+		"disabled user":         {alice, func() { f.op().call("POST", "/v1/users/alice/disable", nil).want(200) }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			finish := f.at(0, test.token).slowly("POST", "/v1/tenants", `{"id":"late"}`)
+			finish := f.at(0, test.token).startSlowRequest("POST", "/v1/tenants", `{"id":"late"}`)
 			test.end()
 			if status := finish(); status != 401 {
 				t.Errorf("got %d", status)
@@ -80,17 +80,17 @@ func TestNothingIsChangedForATokenThatEndedMeanwhile(t *testing.T) {
 	}
 }
 
-func TestOnlyAReadThatCanWaitIsNotCountedAsUnderWay(t *testing.T) {
+func TestCallerLimiter_IndexDoesNotExemptMutation(t *testing.T) {
 	f := open(t, 1)
-	if status := f.op().slowly("POST", "/v1/tenants?index=1", `{"id":"a"}`)(); status != 422 {
+	if status := f.op().startSlowRequest("POST", "/v1/tenants?index=1", `{"id":"a"}`)(); status != 422 {
 		t.Errorf("got %d", status)
 	}
 }
 
-func TestADownloadEndsWithItsToken(t *testing.T) {
+func TestRevocation_AbortsDownload(t *testing.T) {
 	f := open(t, 1)
 	value := make([]byte, 1<<20)
-	for i := range 24 { // more than connections hold on their way
+	for i := range 24 { // exceeds the connection buffers
 		_, _ = rand.Read(value)
 		f.propose(command.EntryPut{Key: "k" + string(rune('a'+i)), Value: value})
 	}
@@ -107,48 +107,48 @@ func TestADownloadEndsWithItsToken(t *testing.T) {
 	must(t, err)
 	f.op().call("DELETE", "/v1/tokens/"+string(service.ID), nil).want(200)
 	if n, err := io.Copy(io.Discard, res.Body); err == nil {
-		t.Errorf("it went on to its end, for %d bytes", n)
+		t.Errorf("download completed with %d more bytes, want an error", n)
 	}
 }
 
-func TestATokenIsNotReplacedByOneThatLivesLonger(t *testing.T) {
+func TestTokenRotate_CannotExtendLifetime(t *testing.T) {
 	f := open(t, 1)
 	f.op().call("POST", "/v1/users", client.UserCreate{ID: "alice", Roles: []fleet.RoleName{"analyst"}}).want(201)
 	for _, who := range []string{"", "alice"} {
-		var made, next client.TokenCreated
-		f.op().call("POST", "/v1/tokens", client.TokenCreate{User: who, TTL: "2h"}).want(201).into(&made)
+		var created, next client.TokenCreated
+		f.op().call("POST", "/v1/tokens", client.TokenCreate{User: who, TTL: "2h"}).want(201).into(&created)
 		for _, ttl := range []string{"2h1m", "720h"} {
-			if got := f.at(0, made.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: ttl}).want(422); got.Field != "ttl" {
+			if got := f.at(0, created.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: ttl}).want(422); got.Field != "ttl" {
 				t.Errorf("%s of %q: %s", ttl, who, got.body)
 			}
 		}
-		f.at(0, made.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "2h"}).want(201).into(&next)
-		f.at(0, next.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "1h"}).want(201).into(&made)
-		if life := made.ExpiresAt.Sub(made.CreatedAt); life > time.Hour {
-			t.Errorf("the token of %q lives %s", who, life)
+		f.at(0, created.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "2h"}).want(201).into(&next)
+		f.at(0, next.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "1h"}).want(201).into(&created)
+		if lifetime := created.ExpiresAt.Sub(created.CreatedAt); lifetime > time.Hour {
+			t.Errorf("token of %q has lifetime %s", who, lifetime)
 		}
-		f.at(0, made.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "2h"}).want(422)
+		f.at(0, created.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "2h"}).want(422)
 	}
-	var endless, made client.TokenCreated
+	var endless, created client.TokenCreated
 	f.op().call("POST", "/v1/tokens", client.TokenCreate{}).want(201).into(&endless)
-	f.at(0, endless.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "2h"}).want(201).into(&made)
-	f.at(0, made.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "3h"}).want(422)
+	f.at(0, endless.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "2h"}).want(201).into(&created)
+	f.at(0, created.Secret).call("POST", "/v1/whoami/rotate", client.TokenRotate{TTL: "3h"}).want(422)
 }
 
-func TestTheSameRequestWaitsForASecondPersonOnce(t *testing.T) {
-	f, alice, bob := fourEyes(t)
-	ask := func(who, role string) fleet.ApprovalID {
+func TestApproval_DeduplicatesRequests(t *testing.T) {
+	f, alice, bob := openWithApproval(t)
+	submit := func(who, role string) fleet.ApprovalID {
 		t.Helper()
-		return f.held(f.at(1, who).call("POST", "/v1/users", `{"id":"eve","roles":["`+role+`"]}`)).ID
+		return f.wantPending(f.at(1, who).call("POST", "/v1/users", `{"id":"eve","roles":["`+role+`"]}`)).ID
 	}
-	first := ask(alice, "administrator")
-	if again := ask(alice, "administrator"); again != first {
-		t.Errorf("it waits as %s and as %s", first, again)
+	first := submit(alice, "administrator")
+	if again := submit(alice, "administrator"); again != first {
+		t.Errorf("got approvals %s and %s, want the same", first, again)
 	}
-	if other := ask(bob, "administrator"); other == first {
-		t.Error("another person's request is taken for it")
+	if other := submit(bob, "administrator"); other == first {
+		t.Error("another user's request reused the approval")
 	}
 	if status, body := f.at(0, alice).restore(strings.NewReader("x"), "sha-256=:x:", f.statement(2)); status != 422 {
-		t.Errorf("an upload of which nobody could approve the digest: %d %s", status, body)
+		t.Errorf("upload with an invalid digest: got %d %s, want 422", status, body)
 	}
 }

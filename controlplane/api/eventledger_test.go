@@ -8,7 +8,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestATenantSeesItsOwnLedgerAndAnOperatorAll(t *testing.T) {
+func TestEventLedger(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")
 	now := time.Now()

@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestMembersFetchEventsOfEachOtherAndNobodyElseDoes(t *testing.T) {
+func TestEventPeers_MembersOnly(t *testing.T) {
 	f := open(t, 1)
 	red := f.tenant("red", "")
 	now := time.Now()
@@ -21,14 +21,14 @@ func TestMembersFetchEventsOfEachOtherAndNobodyElseDoes(t *testing.T) {
 		want = append(want, e)
 		f.happened(e, 0)
 	}
-	const held, part = "/v1/cluster/events/inventory", "/v1/cluster/events/part?node=n1&boot=b1&from=2&to=900"
+	const inventory, part = "/v1/cluster/events/inventory", "/v1/cluster/events/part?node=n1&boot=b1&from=2&to=900"
 	member := f.at(0, "", f.memberCert("m2"))
 	var boots client.Page[events.Held]
-	member.call("GET", held, nil).want(200).into(&boots)
+	member.call("GET", inventory, nil).want(200).into(&boots)
 	if len(boots.Items) != 1 || boots.Items[0].Node != "n1" || boots.Items[0].Through != 3 {
 		t.Errorf("%+v", boots)
 	}
-	member.call("GET", held+"?node=n1&boot=b1", nil).want(200).into(&boots)
+	member.call("GET", inventory+"?node=n1&boot=b1", nil).want(200).into(&boots)
 	if len(boots.Items) != 0 {
 		t.Errorf("after the last: %+v", boots)
 	}
@@ -38,7 +38,7 @@ func TestMembersFetchEventsOfEachOtherAndNobodyElseDoes(t *testing.T) {
 		t.Error(diff)
 	}
 	member.call("GET", "/v1/cluster/events/part?node=n1&boot=b1&from=3&to=2", nil).want(422)
-	for _, path := range []string{held, part} {
+	for _, path := range []string{inventory, part} {
 		f.op().call("GET", path, nil).want(403)
 		f.at(0, red).call("GET", path, nil).want(403)
 		f.at(0, "", f.nodeCert("n1")).call("GET", path, nil).want(403)

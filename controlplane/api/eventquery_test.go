@@ -15,7 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestEventsAreCountedInGroups(t *testing.T) {
+func TestEventQuery_Aggregates(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")
 	now := time.Now()
@@ -24,30 +24,30 @@ func TestEventsAreCountedInGroups(t *testing.T) {
 		e.Path = []string{"/a,b", "/c:d"}[seq%2]
 		f.happened(e, 0)
 	}
-	ask := func(token, tenant string, q url.Values) answer {
+	query := func(token, tenant string, q url.Values) response {
 		return f.at(0, token).call("GET", "/v1/tenants/"+tenant+"/events:query?"+q.Encode(), nil)
 	}
 	var got client.Page[map[string]any]
-	ask(red, "red", url.Values{"group_by": {"path"}, "select": {"count,blocked"}, "where": {"path:in:/a,b", "path:in:/c:d", "type:eq:sqli"}, "order_by": {"-count,path"}, "limit": {"1"}}).want(200).into(&got)
+	query(red, "red", url.Values{"group_by": {"path"}, "select": {"count,blocked"}, "where": {"path:in:/a,b", "path:in:/c:d", "type:eq:sqli"}, "order_by": {"-count,path"}, "limit": {"1"}}).want(200).into(&got)
 	if diff := cmp.Diff([]map[string]any{{"path": "/a,b", "count": 3.0, "blocked": 3.0}}, got.Items); diff != "" || got.Next == "" {
 		t.Errorf("%s, next %q", diff, got.Next)
 	}
-	ask(blue, "red", nil).want(404)
+	query(blue, "red", nil).want(404)
 	var none client.Page[map[string]any]
-	ask(blue, "blue", url.Values{"where": {"path:in:/c:d"}}).want(200).into(&none)
+	query(blue, "blue", url.Values{"where": {"path:in:/c:d"}}).want(200).into(&none)
 	if len(none.Items) != 0 {
 		t.Errorf("another tenant's events are counted: %v", none.Items)
 	}
 	for name, q := range map[string]url.Values{
 		"group_by": {"group_by": {"body"}}, "where": {"where": {"path"}}, "order_by": {"order_by": {"-path"}}, "cursor": {"cursor": {"x"}},
 	} {
-		if a := ask(red, "red", q).want(422); a.Field != name {
+		if a := query(red, "red", q).want(422); a.Field != name {
 			t.Errorf("%s: %s", name, a.body)
 		}
 	}
 }
 
-func TestAnExportIsWholeAndHarmlessInASpreadsheet(t *testing.T) {
+func TestEventExport(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")
 	now := time.Now()

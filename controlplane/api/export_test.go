@@ -6,31 +6,31 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// HurryTails makes streams of events look around more often than they do.
-func (a *API) HurryTails(heartbeat, recheck time.Duration) {
+// SetStreamIntervals overrides the heartbeat and authorization recheck intervals of event streams.
+func (a *API) SetStreamIntervals(heartbeat, recheck time.Duration) {
 	a.streams.heartbeat, a.streams.recheck = heartbeat, recheck
 }
 
-// HurryBodies makes the API wait less for a body.
-func (a *API) HurryBodies(d time.Duration) { a.bodyTimeout = d }
+// SetBodyTimeout overrides the request body timeout.
+func (a *API) SetBodyTimeout(d time.Duration) { a.bodyTimeout = d }
 
-// HurrySettling makes the end of a token wait less for other members.
-func (a *API) HurrySettling(d time.Duration) { a.settleTimeout = d }
+// SetSettleTimeout overrides how long a revocation waits for other members.
+func (a *API) SetSettleTimeout(d time.Duration) { a.settleTimeout = d }
 
-// MaxTails bounds the open streams of a tenant.
-const MaxTails = maxStreams
+// MaxStreams is the limit on a tenant's open streams.
+const MaxStreams = maxStreams
 
-// Unmarshal is how bodies are read.
+// Unmarshal is the request body decoder.
 var Unmarshal = unmarshal
 
-// AuthorizeToken holds a token against a made-up operation of a tenant.
+// AuthorizeToken authorizes a token for a synthetic operation.
 func (a *API) AuthorizeToken(scope int, duty fleet.DutyID, t fleet.Token, tenant fleet.TenantID) error {
 	return a.authorize(operation{id: "made-up", scope: scopes[scope], permission: fleet.PermSelf, duty: duty}, caller{token: t}, tenant)
 }
 
-// Scopes of AuthorizeToken.
+// Scopes for AuthorizeToken.
 const (
-	Nobody = iota
+	DenyAll = iota
 	Operators
 	TenantOwn
 	AnyToken
@@ -41,8 +41,8 @@ const (
 
 var scopes = []scope{denyAll, operators, tenantOwn, anyToken, nodesOnly, membersOnly, 99}
 
-// OpenTails counts the streams of events that are open.
-func (a *API) OpenTails() int {
+// OpenStreams returns the number of open event streams.
+func (a *API) OpenStreams() int {
 	a.streams.mu.Lock()
 	defer a.streams.mu.Unlock()
 	n := 0
@@ -52,49 +52,51 @@ func (a *API) OpenTails() int {
 	return n
 }
 
-// Limit changes what each caller may ask for, and forgets what they have.
+// Limit replaces the caller limits and resets their counters.
 func (a *API) Limit(l CallerLimits) { a.callerLimiter = newCallerLimiter(l) }
 
-// LimitNodes changes how many requests of nodes may be under way.
+// LimitNodes sets the limit on concurrent node requests.
 func (a *API) LimitNodes(n int) { a.nodeLimiter = newNodeLimiter(n) }
 
-// OpenNodes counts the requests of nodes that are under way.
+// OpenNodes returns the number of in-flight node requests.
 func (a *API) OpenNodes() int {
 	a.nodeLimiter.mu.Lock()
 	defer a.nodeLimiter.mu.Unlock()
 	return a.nodeLimiter.open
 }
 
-// MaxCallers bounds the callers that are counted one by one.
+// MaxCallers is the limit on individually tracked callers.
 const MaxCallers = maxCallers
 
-// Callers counts requests.
+// Callers exposes callerLimiter.
 type Callers struct{ *callerLimiter }
 
-// NewCallers makes the counts of no callers.
+// NewCallers returns an empty limiter.
 func NewCallers(l CallerLimits) Callers { return Callers{newCallerLimiter(l)} }
 
-// Enter counts a request.
-func (c Callers) Enter(key string, now time.Time) (func(), error) { return c.acquire(key, false, now) }
+// Acquire admits a request.
+func (c Callers) Acquire(key string, now time.Time) (func(), error) {
+	return c.acquire(key, false, now)
+}
 
-// Known is how many callers are counted.
+// Known returns the number of tracked callers.
 func (c Callers) Known() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.buckets)
 }
 
-// LimitWaiting changes how many reads may wait.
-func (a *API) LimitWaiting(all, each int) {
+// LimitBlocking sets the limits on blocking queries.
+func (a *API) LimitBlocking(all, each int) {
 	a.blockingLimiter.maxTotal, a.blockingLimiter.maxPerCaller = all, each
 }
 
-// Waiting counts the reads that wait.
-func (a *API) Waiting() int {
+// OpenBlocking returns the number of blocking queries.
+func (a *API) OpenBlocking() int {
 	a.blockingLimiter.mu.Lock()
 	defer a.blockingLimiter.mu.Unlock()
 	return a.blockingLimiter.total
 }
 
-// WaitsFor reports whether an operation can wait for a change.
-func WaitsFor(op string) bool { return blockingTables[op] != nil }
+// SupportsBlocking reports whether an operation supports blocking queries.
+func SupportsBlocking(op string) bool { return blockingTables[op] != nil }

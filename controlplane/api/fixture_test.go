@@ -35,29 +35,29 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// patience is how long a test waits for something that takes a fraction of it.
-const patience = 2 * time.Minute
+// testTimeout is a generous limit for conditions that are normally met quickly.
+const testTimeout = 2 * time.Minute
 
-// fixture is a cluster of members with real TLS, state machines and stores; only Raft is replaced, by one shared log.
+// fixture is a cluster with real TLS, state machines and stores. A shared log replaces Raft.
 type fixture struct {
 	t       *testing.T
 	log     *sharedLog
 	cluster fleet.ClusterRecord
 	keys    *keys.Keys
-	// kek has the key that seals and a newer one.
+	// kek holds the active key and a newer key.
 	kek *keyring.KEK
-	// has is what a member says of its key-encryption keys; by default, it has all.
-	has      atomic.Pointer[func(fleet.MemberID) ([]string, error)]
-	operator string
-	recovery ed25519.PrivateKey
-	members  []*member
-	// pointing and pointingErr are what DNS says of every host.
+	// memberKEKs overrides the keys that each member reports. By default a member has all of them.
+	memberKEKs atomic.Pointer[func(fleet.MemberID) ([]string, error)]
+	operator   string
+	recovery   ed25519.PrivateKey
+	members    []*member
+	// pointing and pointingErr set the result of the DNS check for every host.
 	pointing    atomic.Bool
 	pointingErr atomic.Bool
 	reports     chan fleet.Report
-	// said is what nodes say of origins.
-	said func(fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID)
-	// uninspected is what nodes report for every host.
+	// originOutages overrides the origin outages that nodes report.
+	originOutages func(fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID)
+	// uninspected is the count that nodes report for every host.
 	uninspected fleet.Uninspected
 }
 
@@ -82,15 +82,15 @@ type sharedLog struct {
 	entries []*raft.Log
 	leader  fleet.MemberID
 	fail    error
-	// readIndex, if set, takes the place of every ReadIndex.
+	// readIndex, if set, replaces ReadIndex.
 	readIndex func() (uint64, error)
-	// settled, if set, takes the place of every Settled.
+	// settled, if set, replaces Settled.
 	settled func(fleet.MemberID) error
-	// refuse, if set, is asked before every proposal; an error of it is the answer.
-	refuse  func(fleet.MemberID) error
-	members []*replica
-	// left are voters of Raft that the state does not know any more.
-	left map[fleet.MemberID]bool
+	// beforePropose, if set, runs before every proposal and can fail it.
+	beforePropose func(fleet.MemberID) error
+	members       []*replica
+	// staleVoters are Raft voters that are no longer in the state.
+	staleVoters map[fleet.MemberID]bool
 }
 
 type replica struct {
@@ -99,8 +99,8 @@ type replica struct {
 	fsm     *fsm.FSM
 	applied int
 	lags    bool
-	// silent is how many milliseconds ago it heard from the leader; nil: never.
-	silent *int64
+	// lastContactMS is the time since the last leader contact, or nil if there was none.
+	lastContactMS *int64
 }
 
 func (r *replica) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
@@ -109,8 +109,8 @@ func (r *replica) Propose(_ context.Context, h command.Header, b command.Body) (
 	if r.log.fail != nil {
 		return nil, r.log.fail
 	}
-	if r.log.refuse != nil {
-		if err := r.log.refuse(r.id); err != nil {
+	if r.log.beforePropose != nil {
+		if err := r.log.beforePropose(r.id); err != nil {
 			return nil, err
 		}
 	}
@@ -189,12 +189,12 @@ func (r *replica) Remove(_ context.Context, id fleet.MemberID, retire func() err
 	if err == nil {
 		r.log.mu.Lock()
 		defer r.log.mu.Unlock()
-		delete(r.log.left, id)
+		delete(r.log.staleVoters, id)
 	}
 	return err
 }
 
-// TransferLeadership makes another member lead, if one is named.
+// TransferLeadership makes the given member the leader, if any.
 func (r *replica) TransferLeadership(_ context.Context, to fleet.MemberID) error {
 	r.log.mu.Lock()
 	defer r.log.mu.Unlock()
@@ -204,24 +204,24 @@ func (r *replica) TransferLeadership(_ context.Context, to fleet.MemberID) error
 	return nil
 }
 
-// stats are of a follower, unless the replica leads, that heard from the leader as long ago as the test says.
+// stats returns the replica's Raft role and configured last contact.
 func (r *replica) stats() client.RaftStats {
 	r.log.mu.Lock()
 	defer r.log.mu.Unlock()
 	if r.log.leader == r.id {
 		return client.RaftStats{Member: r.id, State: "leader"}
 	}
-	return client.RaftStats{Member: r.id, State: "follower", LastContactMS: r.silent}
+	return client.RaftStats{Member: r.id, State: "follower", LastContactMS: r.lastContactMS}
 }
 
-// cutOff says how long ago, in milliseconds, a member heard from the leader; nil: never.
+// cutOff sets a member's time since leader contact in milliseconds. nil means never.
 func (f *fixture) cutOff(i int, ms *int64) {
 	f.log.mu.Lock()
 	defer f.log.mu.Unlock()
-	f.log.members[i].silent = ms
+	f.log.members[i].lastContactMS = ms
 }
 
-// lag makes a member apply nothing, or all again.
+// lag pauses or resumes a member's log application.
 func (f *fixture) lag(i int, lags bool) {
 	f.log.mu.Lock()
 	defer f.log.mu.Unlock()
@@ -235,7 +235,7 @@ func (f *fixture) lead(id fleet.MemberID) {
 	f.log.leader = id
 }
 
-// propose changes the state as the leader's loops do.
+// propose commits a command directly, like the leader's loops.
 func (f *fixture) propose(b command.Body) {
 	f.t.Helper()
 	f.log.mu.Lock()
@@ -246,15 +246,15 @@ func (f *fixture) propose(b command.Body) {
 	}
 }
 
-// letGo ends the hosts that are being deleted, as the leader's loop does when no edge has them any more.
-func (f *fixture) letGo() {
+// finishDeletions completes pending host deletions, like the leader's deletion loop.
+func (f *fixture) finishDeletions() {
 	f.t.Helper()
 	for _, h := range f.members[0].state.Read().HostsDeleting() {
 		f.propose(command.HostDelete{Name: h.Name, Tenant: h.Tenant})
 	}
 }
 
-// open makes a cluster of n members, m1 leading, with one operator token.
+// open starts a cluster of n members with m1 as the leader and one operator token.
 func open(t *testing.T, n int, change ...func(*http.Server)) *fixture {
 	t.Helper()
 	f := &fixture{t: t, log: &sharedLog{}, reports: make(chan fleet.Report, 16)}
@@ -284,7 +284,7 @@ func open(t *testing.T, n int, change ...func(*http.Server)) *fixture {
 	return f
 }
 
-// twoKEKs is a file of key-encryption keys to which a newer one was added.
+// twoKEKs returns a keyring with an initial and a newer key-encryption key.
 func twoKEKs(t *testing.T) *keyring.KEK {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "kek")
@@ -330,10 +330,10 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 		Report:           func(r fleet.Report) { f.reports <- r },
 		SupervisorReport: func(n fleet.NodeID, h fleet.SupervisorReport) { f.reports <- fleet.Report{Node: n, Supervisor: &h} },
 		OriginOutages: func(h fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID) {
-			if f.said == nil {
+			if f.originOutages == nil {
 				return nil, nil
 			}
-			return f.said(h)
+			return f.originOutages(h)
 		},
 		Uninspected: func(fleet.Host) fleet.Uninspected { return f.uninspected },
 		Checks:      func(context.Context) []fleet.Check { return nil }, CheckZone: func(context.Context) []fleet.Check { return []fleet.Check{} },
@@ -343,7 +343,7 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 		Zone: func() client.Zone {
 			return client.Zone{Member: id, NameServers: []client.ZoneNameServer{}, Sets: []fleet.DNSSet{}}
 		}, Backups: func() fleet.BackupStatus { return fleet.BackupStatus{Member: id, Retained: []fleet.Backup{}} },
-		Crash: map[bool]func(){true: func() { m.crashes.Add(1) }}[id != "m3"], // which takes no part in drills
+		Crash: map[bool]func(){true: func() { m.crashes.Add(1) }}[id != "m3"], // drills are disabled on m3
 		PointsToEdge: func(context.Context, fleet.Host) (bool, error) {
 			if f.pointingErr.Load() {
 				return false, errors.New("no answer")
@@ -355,8 +355,8 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 		OwnStats:      r.stats,
 		Stats: func(_ context.Context, m fleet.Member) (client.RaftStats, error) {
 			has, err := f.kek.Names(), error(nil)
-			if says := f.has.Load(); says != nil {
-				has, err = (*says)(m.ID)
+			if override := f.memberKEKs.Load(); override != nil {
+				has, err = (*override)(m.ID)
 			}
 			return client.RaftStats{Member: m.ID, State: "leader", KEKs: has}, err
 		},
@@ -419,7 +419,7 @@ func (f *fixture) nodeCert(id fleet.NodeID) tls.Certificate {
 	return f.certificate(func(k any) ([]byte, error) { return f.keys.NodeCA.SignNode("c-test", id, k, time.Now()) })
 }
 
-// tls is how a client connects that trusts the API's authority and shows cert, if any.
+// tls returns a client configuration that trusts the API CA and presents cert, if any.
 func (f *fixture) tls(cert *tls.Certificate) *tls.Config {
 	c := &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: f.keys.APICA.Pool()}
 	if cert != nil {
@@ -428,29 +428,29 @@ func (f *fixture) tls(cert *tls.Certificate) *tls.Config {
 	return c
 }
 
-// tenant makes a tenant and a token of it.
+// tenant creates a tenant and returns a token for it.
 func (f *fixture) tenant(id fleet.TenantID, form fleet.Form) (token string) {
 	f.t.Helper()
 	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: id, Form: form}).want(201)
-	var made client.TokenCreated
-	f.op().call("POST", "/v1/tenants/"+string(id)+"/tokens", client.TokenCreate{}).want(201).into(&made)
-	return made.Secret
+	var created client.TokenCreated
+	f.op().call("POST", "/v1/tenants/"+string(id)+"/tokens", client.TokenCreate{}).want(201).into(&created)
+	return created.Secret
 }
 
-// entries counts the entries of the log.
+// entries returns the length of the log.
 func (f *fixture) entries() int {
 	f.log.mu.Lock()
 	defer f.log.mu.Unlock()
 	return len(f.log.entries)
 }
 
-// hash is what is stored of a secret.
+// hash returns the stored form of a secret.
 func hash(secret string) []byte {
 	sum := sha256.Sum256([]byte(secret))
 	return sum[:]
 }
 
-// audit is the whole audit log.
+// audit returns the whole audit log.
 func (f *fixture) audit() []fleet.AuditEntry {
 	return f.members[0].state.Read().AuditAfter("", 0, 1<<20)
 }
@@ -466,11 +466,11 @@ func await(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.After(patience); !ok(); {
+	for end := time.After(testTimeout); !ok(); {
 		select {
 		case <-tick.C:
 		case <-end:
-			t.Fatalf("waited %s in vain: %s", patience, what)
+			t.Fatalf("timed out after %s waiting for: %s", testTimeout, what)
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestAGroupsKeysAreReplacedAfterANodeWasStolen(t *testing.T) {
+func TestGroupRekey(t *testing.T) {
 	f := open(t, 2)
 	f.order()
 	certificate := func(order fleet.OrderID, generation uint64) command.CertificateCommit {
@@ -31,14 +31,14 @@ func TestAGroupsKeysAreReplacedAfterANodeWasStolen(t *testing.T) {
 		t.Errorf("%+v", k)
 	}
 
-	// By a follower, which passes it on.
+	// Rekey through a follower.
 	f.at(1, f.operator).with("Edgefleet-Reason", "n7 was stolen").call("POST", "/v1/groups/default/rekey", client.GroupRekey{}).want(200)
 	f.op().call("GET", "/v1/groups/default/keys", nil).want(200).into(&k)
 	if k.Number != 2 || k.Cause != fleet.EpochRekey || k.Waiting != 1 || k.RekeyedAt.IsZero() {
 		t.Errorf("%+v", k)
 	}
 	if d := cmp.Diff([]client.OriginKey{{Tenant: "acme", Host: "www.acme.example", Origin: "https://203.0.113.1"}}, k.Origins); d != "" {
-		t.Errorf("client certificates for origins whose keys the node had (-want +got):\n%s", d)
+		t.Errorf("exposed origin certificates (-want +got):\n%s", d)
 	}
 	last := f.audit()[len(f.audit())-1]
 	if last.Operation != "group_rekey" || last.Object != "group/default/keys" || last.Reason != "n7 was stolen" {
@@ -50,7 +50,7 @@ func TestAGroupsKeysAreReplacedAfterANodeWasStolen(t *testing.T) {
 		t.Errorf("%+v", k)
 	}
 
-	// The certificate that follows waits no more.
+	// The renewed certificate is no longer pending.
 	sealed, err := f.kek.Seal([]byte("next"), nil)
 	must(t, err)
 	f.propose(command.OrderPut{Put: command.Put{Create: true}, Order: fleet.OrderRecord{
@@ -63,7 +63,7 @@ func TestAGroupsKeysAreReplacedAfterANodeWasStolen(t *testing.T) {
 	}
 }
 
-func TestWhoMayReplaceAGroupsKeys(t *testing.T) {
+func TestGroupRekey_Authorization(t *testing.T) {
 	f := open(t, 1)
 	tenant := f.tenant("acme", fleet.SecurityEdge)
 	before := f.entries()
@@ -72,6 +72,6 @@ func TestWhoMayReplaceAGroupsKeys(t *testing.T) {
 	f.op().call("POST", "/v1/groups/nowhere/rekey", client.GroupRekey{}).want(404)
 	f.op().call("GET", "/v1/groups/nowhere/keys", nil).want(404)
 	if f.entries() != before {
-		t.Error("a refused request left something in the log")
+		t.Error("a rejected request was logged")
 	}
 }

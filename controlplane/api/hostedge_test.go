@@ -15,18 +15,18 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// selfSigned is a certificate, PEM, of an authority or not.
-func selfSigned(t *testing.T, authority bool) string {
+// selfSigned returns a self-signed PEM certificate.
+func selfSigned(t *testing.T, isCA bool) string {
 	t.Helper()
 	key, err := mtls.NewKey()
 	must(t, err)
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IsCA: authority, BasicConstraintsValid: true}
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IsCA: isCA, BasicConstraintsValid: true}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	must(t, err)
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 }
 
-func TestHowAHostIsReachedIsSetByTheAPI(t *testing.T) {
+func TestHost_TLSAndForwarding(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	ca := selfSigned(t, true)
@@ -49,14 +49,14 @@ func TestHowAHostIsReachedIsSetByTheAPI(t *testing.T) {
 		t.Errorf("%+v", after.Spec)
 	}
 	for name, change := range map[string]client.HostUpdate{
-		"a certificate that may not sign, for clients":   {TLS: &fleet.HostTLS{ClientAuth: fleet.ClientAuthRequired, ClientCA: selfSigned(t, false)}},
-		"a certificate that may not sign, for an origin": {Origins: &[]fleet.Origin{{URL: "https://203.0.113.1", CA: selfSigned(t, false)}}},
-		"an authority for nobody":                        {TLS: &fleet.HostTLS{ClientCA: ca}},
-		"a check without a path":                         {Forwarding: &fleet.Forwarding{Health: fleet.HealthCheck{IntervalSeconds: 5}}},
-		"an upgrade to h2c":                              {Forwarding: &fleet.Forwarding{UpgradeProtocols: []string{"H2C"}}},
-		"a negative body size":                           {Forwarding: &fleet.Forwarding{MaxBodyBytes: -1}},
-		"a private origin":                               {Origins: &[]fleet.Origin{{URL: "h2c://10.0.0.1"}}},
-		"an origin of the edge":                          {Origins: &[]fleet.Origin{{URL: "h2c://[64:ff9b::a9fe:a9fe]"}}},
+		"client CA is not a CA":         {TLS: &fleet.HostTLS{ClientAuth: fleet.ClientAuthRequired, ClientCA: selfSigned(t, false)}},
+		"origin CA is not a CA":         {Origins: &[]fleet.Origin{{URL: "https://203.0.113.1", CA: selfSigned(t, false)}}},
+		"client CA without client auth": {TLS: &fleet.HostTLS{ClientCA: ca}},
+		"health check without path":     {Forwarding: &fleet.Forwarding{Health: fleet.HealthCheck{IntervalSeconds: 5}}},
+		"an upgrade to h2c":             {Forwarding: &fleet.Forwarding{UpgradeProtocols: []string{"H2C"}}},
+		"a negative body size":          {Forwarding: &fleet.Forwarding{MaxBodyBytes: -1}},
+		"a private origin":              {Origins: &[]fleet.Origin{{URL: "h2c://10.0.0.1"}}},
+		"link-local origin via NAT64":   {Origins: &[]fleet.Origin{{URL: "h2c://[64:ff9b::a9fe:a9fe]"}}},
 	} {
 		if a := acme.with("If-Match", "*").call("PATCH", path, change); a.status != 422 {
 			t.Errorf("%s: %d", name, a.status)

@@ -18,30 +18,30 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-var noHeads = []fleet.ManifestReport{}
+var noManifests = []fleet.ManifestReport{}
 
 func report(id fleet.NodeID) fleet.Report {
-	return fleet.Report{Node: id, Boot: "b1", Sent: time.Now().UTC(), Software: "test", Serving: true, Manifests: noHeads}
+	return fleet.Report{Node: id, Boot: "b1", Sent: time.Now().UTC(), Software: "test", Serving: true, Manifests: noManifests}
 }
 
-// enrolment is a valid request of a new machine but for the token.
-func enrolment(t *testing.T, token string) fleet.EnrollRequest {
+// enrollment returns an enrollment request for a new node with the given token.
+func enrollment(t *testing.T, token string) fleet.EnrollRequest {
 	t.Helper()
 	key, err := mtls.NewKey()
 	must(t, err)
 	csr, err := mtls.CSR(key)
 	must(t, err)
-	return enrolmentOf(t, token, string(csr))
+	return enrollmentWithCSR(t, token, string(csr))
 }
 
-func enrolmentOf(t *testing.T, token, csr string) fleet.EnrollRequest {
+func enrollmentWithCSR(t *testing.T, token, csr string) fleet.EnrollRequest {
 	t.Helper()
 	_, hpke, err := keyring.NewHPKEKey()
 	must(t, err)
 	return fleet.EnrollRequest{Token: token, CSR: csr, HPKE: hpke, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Sent: time.Now().UTC()}
 }
 
-// node puts a node into the state.
+// node enrolls a node directly in the state.
 func (f *fixture) node(id fleet.NodeID, last byte) {
 	f.t.Helper()
 	_, hpke, err := keyring.NewHPKEKey()
@@ -54,35 +54,35 @@ func (f *fixture) node(id fleet.NodeID, last byte) {
 	})
 }
 
-func TestANodeThatMissedTheAnswerToItsEnrolmentAsksAgain(t *testing.T) {
+func TestEnroll_Retry(t *testing.T) {
 	f := open(t, 2)
 	var token client.JoinTokenCreated
 	f.at(0, f.operator).call("POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode}).want(201).into(&token)
-	first := enrolment(t, token.Secret)
-	other := enrolment(t, token.Secret)
+	first := enrollment(t, token.Secret)
+	other := enrollment(t, token.Secret)
 	stolen := first
 	stolen.HPKE = other.HPKE
 	renamed := first
 	renamed.Node = "another"
-	var answers [2]fleet.EnrollResponse
-	for i := range answers {
-		f.at(0, "").call("POST", "/v1/edge/enroll", first).want(201).into(&answers[i])
+	var responses [2]fleet.EnrollResponse
+	for i := range responses {
+		f.at(0, "").call("POST", "/v1/edge/enroll", first).want(201).into(&responses[i])
 	}
-	if answers[0].Node != answers[1].Node || answers[1].Certificate == "" {
-		t.Errorf("answered as %s, then as %s", answers[0].Node, answers[1].Node)
+	if responses[0].Node != responses[1].Node || responses[1].Certificate == "" {
+		t.Errorf("got node %s, then %s", responses[0].Node, responses[1].Node)
 	}
-	for name, r := range map[string]fleet.EnrollRequest{"another machine": other, "another key for secrets": stolen, "another name": renamed} {
-		if got := f.at(0, "").call("POST", "/v1/edge/enroll", r); got.status != 403 || !strings.Contains(string(got.body), "was used already") {
+	for name, r := range map[string]fleet.EnrollRequest{"another machine": other, "another HPKE key": stolen, "another name": renamed} {
+		if got := f.at(0, "").call("POST", "/v1/edge/enroll", r); got.status != 403 || !strings.Contains(string(got.body), "was already used") {
 			t.Errorf("%s: %d %s", name, got.status, got.body)
 		}
 	}
-	f.at(0, f.operator).call("DELETE", "/v1/nodes/"+string(answers[0].Node), nil)
+	f.at(0, f.operator).call("DELETE", "/v1/nodes/"+string(responses[0].Node), nil)
 	if got := f.at(0, "").call("POST", "/v1/edge/enroll", first); got.status != 403 {
 		t.Errorf("a revoked node: %d %s", got.status, got.body)
 	}
 }
 
-func TestForwardedRequestsKeepTheirSourceAndID(t *testing.T) {
+func TestForward_KeepsSourceAndID(t *testing.T) {
 	f := open(t, 2)
 	a := f.at(1, f.operator).with("X-Request-Id", strings.Repeat("a", 32)).call("POST", "/v1/tenants", client.TenantCreate{ID: "red"}).want(201)
 	entries := f.audit()
@@ -101,7 +101,7 @@ func TestForwardedRequestsKeepTheirSourceAndID(t *testing.T) {
 	}
 }
 
-// Nobody but a member is believed what these headers say.
+// spoofs returns forwarding headers that must be trusted only from members.
 func spoofs() []http.Header {
 	var hs []http.Header
 	for _, identity := range []string{"node/n1", "member/m1", "member/m2", "node/", "token/x"} {
@@ -117,7 +117,7 @@ func spoofs() []http.Header {
 	)
 }
 
-func TestForwardingHeadersOfOthersAreNotBelieved(t *testing.T) {
+func TestForward_IgnoresSpoofedHeaders(t *testing.T) {
 	f := open(t, 2)
 	f.node("n1", 1)
 	f.node("n2", 2)
@@ -127,7 +127,7 @@ func TestForwardingHeadersOfOthersAreNotBelieved(t *testing.T) {
 	for i := range f.members {
 		for _, h := range spoofs() {
 			name := fmt.Sprintf("at m%d %v", i+1, h)
-			spoof := func(token string, cert ...tls.Certificate) as {
+			spoof := func(token string, cert ...tls.Certificate) testClient {
 				a := f.at(i, token, cert...)
 				a.header = h.Clone()
 				if h.Get("Connection") != "" {
@@ -135,7 +135,7 @@ func TestForwardingHeadersOfOthersAreNotBelieved(t *testing.T) {
 				}
 				return a
 			}
-			for who, a := range map[string]as{"nobody": spoof(""), "a tenant": spoof(red), "an operator": spoof(f.operator)} {
+			for who, a := range map[string]testClient{"nobody": spoof(""), "a tenant": spoof(red), "an operator": spoof(f.operator)} {
 				want := 403
 				if who == "nobody" {
 					want = 401
@@ -153,7 +153,7 @@ func TestForwardingHeadersOfOthersAreNotBelieved(t *testing.T) {
 					}
 				}
 			}
-			// A node stays itself, a tenant stays itself, and no one is sent away as if it came from a follower.
+			// Callers keep their identity, and their requests are not treated as forwarded.
 			if got := spoof("", n2).call("POST", "/v1/edge/poll", report("n1")); got.status != 403 {
 				t.Errorf("%s: n2 reports for n1: %d %s", name, got.status, got.body)
 			}
@@ -178,7 +178,7 @@ func TestForwardingHeadersOfOthersAreNotBelieved(t *testing.T) {
 	a.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{}).want(201)
 	for _, e := range f.audit()[before:] {
 		if e.Source != "127.0.0.1" || !strings.HasPrefix(e.Name, "token/") || e.Party != fleet.Client || strings.HasPrefix(e.RequestID, "fff") {
-			t.Errorf("the audit log believed a header: %+v", e)
+			t.Errorf("the audit log trusted a spoofed header: %+v", e)
 		}
 	}
 }
@@ -193,39 +193,39 @@ func drain(ch chan fleet.Report) {
 	}
 }
 
-func TestMembersAreBelieved(t *testing.T) {
+func TestForward_TrustsMembers(t *testing.T) {
 	f := open(t, 2)
 	f.node("n1", 1)
 	m2 := f.at(0, "", f.memberCert("m2")).with("Edgefleet-Forwarded-By", "m2").with("Edgefleet-Source", "198.51.100.7").with("Edgefleet-Identity", "node/n1")
 	m2.call("POST", "/v1/edge/poll", report("n1")).want(200)
 	m2.call("POST", "/v1/edge/poll", report("n2")).want(403)
-	// A member that passes requests on gets no rights of its own by it.
+	// A forwarded request does not get the forwarding member's privileges.
 	none := f.at(0, "", f.memberCert("m2")).with("Edgefleet-Forwarded-By", "m2")
 	none.call("POST", "/v1/cluster/announce", f.members[1].record()).want(401)
 	none.call("GET", "/v1/tenants", nil).want(401)
 
-	t.Run("but not once they were removed", func(*testing.T) {
+	t.Run("removed member", func(*testing.T) {
 		f.propose(command.MemberRetire{ID: "m2"})
 		m2.call("POST", "/v1/edge/poll", report("n1")).want(503)
-		// Whose request it passed on is not told that it has no right to it: it may ask another member.
-		if got := f.at(0, f.operator, f.memberCert("m2")).with("Edgefleet-Forwarded-By", "m2").call("GET", "/v1/tenants", nil).want(503); !strings.Contains(got.Detail, "ask another member") {
+		// The original caller gets a retryable error, not a denial.
+		if got := f.at(0, f.operator, f.memberCert("m2")).with("Edgefleet-Forwarded-By", "m2").call("GET", "/v1/tenants", nil).want(503); !strings.Contains(got.Detail, "try another member") {
 			t.Errorf("got %s", got.Detail)
 		}
 		f.at(0, "", f.memberCert("m2")).call("POST", "/v1/cluster/announce", f.members[1].record()).want(403)
 	})
 }
 
-func TestARequestIsPassedOnOnce(t *testing.T) {
+func TestForward_SingleHop(t *testing.T) {
 	f := open(t, 2)
-	// Each believes that the other leads.
+	// Each member considers the other the leader.
 	f.lead("m1")
 	a := f.at(1, f.operator, f.memberCert("m1")).with("Edgefleet-Forwarded-By", "m1").call("POST", "/v1/tenants", client.TenantCreate{ID: "x"}).want(503)
-	if !strings.Contains(a.Detail, "does not lead") {
+	if !strings.Contains(a.Detail, "is not the leader") {
 		t.Errorf("got %s", a.Detail)
 	}
 }
 
-func TestCertificates(t *testing.T) {
+func TestIdentify_Certificates(t *testing.T) {
 	f := open(t, 2)
 	f.node("n1", 1)
 	f.propose(command.NodeRevoke{ID: "n1"})
@@ -240,15 +240,15 @@ func TestCertificates(t *testing.T) {
 			node   fleet.NodeID
 			status int
 		}{
-			"of a node":                                 {f.nodeCert("n2"), "n2", 200},
-			"of a revoked node":                         {f.nodeCert("n1"), "n1", 403},
-			"of a node that is not there":               {f.nodeCert("n3"), "n3", 403},
-			"of a node of another cluster":              {sign(func(k crypto.PublicKey) ([]byte, error) { return f.keys.NodeCA.SignNode("c-other", "n2", k, now) }), "n2", 401},
-			"of a node, signed by the members' CA":      {sign(func(k crypto.PublicKey) ([]byte, error) { return f.keys.MemberCA.SignNode("c-test", "n2", k, now) }), "n2", 401},
-			"of a member":                               {f.memberCert("m1"), "n2", 403},
-			"of a member, signed by the nodes' CA":      {sign(func(k crypto.PublicKey) ([]byte, error) { return f.keys.NodeCA.SignMember("c-test", "m1", k, now) }), "n2", 401},
-			"without an identity, of the nodes' CA":     {sign(func(k crypto.PublicKey) ([]byte, error) { return f.keys.NodeCA.SignServer([]string{"x"}, k, now) }), "n2", 0},
-			"of a node, but it reports for another one": {f.nodeCert("n2"), "n1", 403},
+			"node":                       {f.nodeCert("n2"), "n2", 200},
+			"revoked node":               {f.nodeCert("n1"), "n1", 403},
+			"unknown node":               {f.nodeCert("n3"), "n3", 403},
+			"node of another cluster":    {sign(func(k crypto.PublicKey) ([]byte, error) { return f.keys.NodeCA.SignNode("c-other", "n2", k, now) }), "n2", 401},
+			"node signed by member CA":   {sign(func(k crypto.PublicKey) ([]byte, error) { return f.keys.MemberCA.SignNode("c-test", "n2", k, now) }), "n2", 401},
+			"member":                     {f.memberCert("m1"), "n2", 403},
+			"member signed by node CA":   {sign(func(k crypto.PublicKey) ([]byte, error) { return f.keys.NodeCA.SignMember("c-test", "m1", k, now) }), "n2", 401},
+			"no identity":                {sign(func(k crypto.PublicKey) ([]byte, error) { return f.keys.NodeCA.SignServer([]string{"x"}, k, now) }), "n2", 0},
+			"node reporting for another": {f.nodeCert("n2"), "n1", 403},
 		} {
 			t.Run(fmt.Sprintf("%s at m%d", name, i+1), func(t *testing.T) {
 				a := f.at(i, "", test.cert)
@@ -269,22 +269,22 @@ func TestCertificates(t *testing.T) {
 	}
 }
 
-func TestAConnectionDoesNotOutliveItsCertificate(t *testing.T) {
+func TestIdentify_ExpiredCertificate(t *testing.T) {
 	f := open(t, 1)
 	f.node("n1", 1)
-	// Certificates are valid 24 hours: this one ends in a second.
+	// Certificates are valid for 24 hours, so this certificate expires in a second.
 	cert := f.certificate(func(k any) ([]byte, error) {
 		return f.keys.NodeCA.SignNode("c-test", "n1", k, time.Now().Add(time.Second-24*time.Hour))
 	})
 	a := f.at(0, "", cert)
 	a.call("POST", "/v1/edge/poll", report("n1")).want(200)
-	await(t, "the certificate ends", func() bool { return time.Now().After(cert.Leaf.NotAfter) })
+	await(t, "certificate to expire", func() bool { return time.Now().After(cert.Leaf.NotAfter) })
 	if got := a.call("POST", "/v1/edge/poll", report("n1")).want(401); got.Field != "certificate" {
 		t.Errorf("got %s", got.body)
 	}
 }
 
-func TestTheLifeOfANode(t *testing.T) {
+func TestNode_Lifecycle(t *testing.T) {
 	f := open(t, 2)
 	f.tenant("red", "")
 	var tok client.JoinTokenCreated
@@ -293,14 +293,14 @@ func TestTheLifeOfANode(t *testing.T) {
 	must(t, err)
 	csr, err := mtls.CSR(key)
 	must(t, err)
-	req := enrolment(t, tok.Secret)
+	req := enrollment(t, tok.Secret)
 	req.Node, req.CSR = "n1", string(csr)
 	late := req
 	late.Sent = late.Sent.Add(-2 * time.Minute)
 	f.at(1, "").call("POST", "/v1/edge/enroll", late).want(422)
 	var got fleet.EnrollResponse
 	f.at(1, "").call("POST", "/v1/edge/enroll", req).want(201).into(&got)
-	f.at(0, "").call("POST", "/v1/edge/enroll", enrolment(t, tok.Secret)).want(403) // the token admits one
+	f.at(0, "").call("POST", "/v1/edge/enroll", enrollment(t, tok.Secret)).want(403) // single use
 	keyPEM, err := mtls.EncodeKey(key)
 	must(t, err)
 	cert, err := tls.X509KeyPair([]byte(got.Certificate), keyPEM)
@@ -314,7 +314,7 @@ func TestTheLifeOfANode(t *testing.T) {
 		var set fleet.ManifestSet
 		node.call("POST", "/v1/edge/poll", report("n1")).want(200).into(&set)
 		if set.Envelope == nil || len(set.Members) != 2 {
-			t.Errorf("head set %+v", set)
+			t.Errorf("manifest set %+v", set)
 		}
 		if r := <-f.reports; r.Node != "n1" {
 			t.Errorf("report of %s", r.Node)
@@ -324,7 +324,7 @@ func TestTheLifeOfANode(t *testing.T) {
 		node.call("POST", "/v1/edge/poll", big).want(413)
 		f.at(i, f.operator).call("POST", "/v1/edge/poll", report("n1")).want(403)
 	}
-	blob(t, f, cert)
+	checkBlobDownload(t, f, cert)
 
 	f.op().call("DELETE", "/v1/nodes/n1", nil).want(200)
 	for i := range f.members {
@@ -334,7 +334,7 @@ func TestTheLifeOfANode(t *testing.T) {
 	}
 }
 
-func blob(t *testing.T, f *fixture, cert tls.Certificate) {
+func checkBlobDownload(t *testing.T, f *fixture, cert tls.Certificate) {
 	t.Helper()
 	must(t, f.members[1].library.Refresh(f.members[1].state.Read()))
 	root := f.members[1].library.Root(fleet.DefaultGroup, fleet.ManifestConfig)
@@ -364,15 +364,15 @@ func blob(t *testing.T, f *fixture, cert tls.Certificate) {
 	f.at(1, f.operator).call("GET", path, nil).want(403)
 }
 
-func TestAPollIsForTheLeaderFirst(t *testing.T) {
+func TestPoll_FallsBackWithoutLeader(t *testing.T) {
 	f := open(t, 2)
 	f.node("n1", 1)
 	node := f.at(1, "", f.nodeCert("n1"))
 	node.call("POST", "/v1/edge/poll", report("n1")).want(200)
 	for name, gone := range map[string]func(){
-		"without a leader":          func() { f.lead("") },
-		"with an unknown leader":    func() { f.lead("m9") },
-		"with a leader that is off": func() { f.lead("m1"); _ = f.members[0].server.Close() },
+		"without a leader":           func() { f.lead("") },
+		"with an unknown leader":     func() { f.lead("m9") },
+		"with an unreachable leader": func() { f.lead("m1"); _ = f.members[0].server.Close() },
 	} {
 		gone()
 		before := f.members[1].logs.String()
@@ -383,8 +383,8 @@ func TestAPollIsForTheLeaderFirst(t *testing.T) {
 	}
 }
 
-// A follower that is behind must not refuse what the leader made a moment ago.
-func TestWhatAFollowerDoesNotKnowYetIsForTheLeader(t *testing.T) {
+// A lagging follower must not reject credentials that the leader just created.
+func TestForward_UnknownCaller(t *testing.T) {
 	f := open(t, 2)
 	f.lag(1, true)
 	red := f.tenant("red", "")

@@ -8,7 +8,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestATenantSeesTheIncidentsThatConcernIt(t *testing.T) {
+func TestIncidents_TenantVisibility(t *testing.T) {
 	f := open(t, 1)
 	red, blue, green := f.at(0, f.tenant("red", "")), f.at(0, f.tenant("blue", "")), f.at(0, f.tenant("green", ""))
 	f.node("n1", 1)
@@ -19,23 +19,23 @@ func TestATenantSeesTheIncidentsThatConcernIt(t *testing.T) {
 	path := "/v1/incidents/" + i.ID
 	blue.call("GET", path, nil).want(404)
 	op.call("POST", path+"/state", client.IncidentAdvance{State: fleet.IncidentAcknowledged, Tenants: []fleet.TenantID{"blue"}}).want(200)
-	for name, who := range map[string]as{"red": red, "blue": blue} {
-		a := who.call("GET", path, nil).want(200)
-		if said := string(a.body); !strings.Contains(said, name) || !strings.Contains(said, "ticket 9") || strings.Contains(said, map[string]string{"red": "blue", "blue": "red"}[name]) || strings.Contains(said, "n1") || strings.Contains(said, `"by"`) {
-			t.Errorf("%s sees %s", name, said)
+	for name, caller := range map[string]testClient{"red": red, "blue": blue} {
+		a := caller.call("GET", path, nil).want(200)
+		if body := string(a.body); !strings.Contains(body, name) || !strings.Contains(body, "ticket 9") || strings.Contains(body, map[string]string{"red": "blue", "blue": "red"}[name]) || strings.Contains(body, "n1") || strings.Contains(body, `"by"`) {
+			t.Errorf("%s sees %s", name, body)
 		}
-		who.call("POST", path+"/state", client.IncidentAdvance{State: fleet.IncidentResolved}).want(403)
-		who.call("POST", "/v1/incidents", spec).want(403)
+		caller.call("POST", path+"/state", client.IncidentAdvance{State: fleet.IncidentResolved}).want(403)
+		caller.call("POST", "/v1/incidents", spec).want(403)
 	}
 	green.call("GET", path, nil).want(404)
 	op.call("POST", "/v1/incidents", fleet.IncidentSpec{Title: "another", Severity: fleet.FindingLow}).want(201)
 	op.call("POST", path+"/state", client.IncidentAdvance{State: fleet.IncidentResolved}).want(200)
 	for _, test := range []struct {
-		who  as
-		want []string
+		caller testClient
+		want   []string
 	}{{f.op(), []string{"another", "the shop is slow"}}, {red, []string{"the shop is slow"}}, {green, nil}} {
 		var p client.Page[fleet.Incident]
-		test.who.call("GET", "/v1/incidents", nil).want(200).into(&p)
+		test.caller.call("GET", "/v1/incidents", nil).want(200).into(&p)
 		var got []string
 		for _, i := range p.Items {
 			got = append(got, i.Title)
@@ -46,7 +46,7 @@ func TestATenantSeesTheIncidentsThatConcernIt(t *testing.T) {
 	}
 }
 
-func TestAnIncidentHoldsRolloutsButForEmergencies(t *testing.T) {
+func TestIncidents_HoldRollouts(t *testing.T) {
 	f := open(t, 1)
 	op := f.op()
 	var online client.ReleaseKey
@@ -54,21 +54,21 @@ func TestAnIncidentHoldsRolloutsButForEmergencies(t *testing.T) {
 	op.call("POST", "/v1/releases", repository(t, online, "1.0.0")).want(200)
 	f.host("n1", 1)
 	f.host("n2", 2)
-	waits := func(emergency bool) string {
+	waitingFor := func(emergency bool) string {
 		var plan client.RolloutPlan
 		op.call("POST", "/v1/rollouts/plan", client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0", Emergency: emergency}).want(200).into(&plan)
 		return plan.WaitingFor
 	}
 	var i fleet.Incident
 	op.call("POST", "/v1/incidents", fleet.IncidentSpec{Title: "no route to eu", Severity: fleet.FindingCritical, HoldsRollouts: true}).want(201).into(&i)
-	if got := waits(false); !strings.Contains(got, i.ID) || !strings.Contains(got, "no route to eu") {
+	if got := waitingFor(false); !strings.Contains(got, i.ID) || !strings.Contains(got, "no route to eu") {
 		t.Errorf("a rollout waits for %q", got)
 	}
-	if got := waits(true); got != "" {
+	if got := waitingFor(true); got != "" {
 		t.Errorf("an emergency waits for %q", got)
 	}
 	op.with("Edgefleet-Reason", "the route is back").call("POST", "/v1/incidents/"+i.ID+"/state", client.IncidentAdvance{State: fleet.IncidentResolved}).want(200)
-	if got := waits(false); got != "" {
-		t.Errorf("it is over, and a rollout waits for %q", got)
+	if got := waitingFor(false); got != "" {
+		t.Errorf("after resolution, a rollout still waits for %q", got)
 	}
 }

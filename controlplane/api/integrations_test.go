@@ -12,8 +12,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// closedTarget makes an integration whose receiver does not listen, and returns the caller.
-func (f *fixture) closedTarget(tenant string, caller as) as {
+// closedTarget creates an integration that points at a closed port, and returns caller.
+func (f *fixture) closedTarget(tenant string, caller testClient) testClient {
 	f.t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	must(f.t, err)
@@ -23,19 +23,19 @@ func (f *fixture) closedTarget(tenant string, caller as) as {
 	return caller
 }
 
-func TestWhatIsSecretOfAnIntegrationIsNeverShown(t *testing.T) {
+func TestIntegration_HidesSecrets(t *testing.T) {
 	f := open(t, 1)
 	red := f.at(0, f.tenant("red", ""))
-	var made client.IntegrationCreated
+	var created client.IntegrationCreated
 	in := client.IntegrationCreate{ID: "siem", URL: "https://user:pa55word@203.0.113.9/t0ken?key=k3y", Headers: map[string]string{"Authorization": "Bearer b3arer"}}
-	red.call("POST", "/v1/tenants/red/integrations", in).want(201).into(&made)
-	if !strings.HasPrefix(made.Secret, "whsec_") || made.Target != "https://203.0.113.9/…" {
-		t.Errorf("%+v", made)
+	red.call("POST", "/v1/tenants/red/integrations", in).want(201).into(&created)
+	if !strings.HasPrefix(created.Secret, "whsec_") || created.Target != "https://203.0.113.9/…" {
+		t.Errorf("%+v", created)
 	}
 	var rotated client.IntegrationCreated
 	red.call("POST", "/v1/tenants/red/integrations/siem/rotate", client.IntegrationRotate{Overlap: "1h"}).want(200).into(&rotated)
-	if rotated.Secret == made.Secret || rotated.Secret == "" {
-		t.Error("there is no new secret")
+	if rotated.Secret == created.Secret || rotated.Secret == "" {
+		t.Error("rotation returned no new secret")
 	}
 	var seen []byte
 	for _, path := range []string{"", "/siem", "/siem/deliveries"} {
@@ -44,30 +44,30 @@ func TestWhatIsSecretOfAnIntegrationIsNeverShown(t *testing.T) {
 	for _, e := range f.audit() {
 		seen = append(append(seen, e.Before...), e.After...)
 	}
-	for _, secret := range []string{"pa55word", "t0ken", "k3y", "b3arer", made.Secret[6:], rotated.Secret[6:]} {
+	for _, secret := range []string{"pa55word", "t0ken", "k3y", "b3arer", created.Secret[6:], rotated.Secret[6:]} {
 		if strings.Contains(string(seen)+f.members[0].logs.String(), secret) {
-			t.Errorf("%s can be seen", secret)
+			t.Errorf("secret %s leaked", secret)
 		}
 	}
 	other := red.with("If-Match", "*")
 	url := "https://203.0.113.10/"
 	if a := other.call("PATCH", "/v1/tenants/red/integrations/siem", client.IntegrationUpdate{URL: &url}).want(422); !strings.Contains(a.Detail, "headers") {
-		t.Errorf("the headers would go to another server: %s", a.body)
+		t.Errorf("got %s, want an error about headers", a.body)
 	}
 	other.call("PATCH", "/v1/tenants/red/integrations/siem", client.IntegrationUpdate{URL: &url, Headers: &map[string]string{}}).want(200)
 }
 
-func TestReceiversThatMustNotBeDialledAreRefused(t *testing.T) {
+func TestIntegration_RejectsForbiddenReceivers(t *testing.T) {
 	f := open(t, 1)
 	red := f.at(0, f.tenant("red", ""))
-	create := func(url string) answer {
+	create := func(url string) response {
 		return red.call("POST", "/v1/tenants/red/integrations", client.IntegrationCreate{ID: "siem", URL: url})
 	}
-	for url, says := range map[string]string{
+	for url, want := range map[string]string{
 		"https://127.0.0.1:8443": "--allow-target", "https://169.254.169.254/": "never allowed", "http://203.0.113.9": "use https", "telegram://token@telegram": "cannot be sent",
 		"otlp+http://[::1]:4318": "--allow-target", "generic://10.0.0.1": "cannot be sent", "syslog+tls://10.1.1.1": "--allow-target",
 	} {
-		if a := create(url).want(422); !strings.Contains(a.Detail, says) {
+		if a := create(url).want(422); !strings.Contains(a.Detail, want) {
 			t.Errorf("%s: %s", url, a.body)
 		}
 	}
@@ -76,7 +76,7 @@ func TestReceiversThatMustNotBeDialledAreRefused(t *testing.T) {
 	create("syslog+tls://10.1.1.1").want(201)
 }
 
-func TestOnlyWhoMaySeeEventsHasThemSent(t *testing.T) {
+func TestIntegration_RequiresEventsRead(t *testing.T) {
 	f := open(t, 1)
 	f.tenant("red", "")
 	var writer client.TokenCreated
@@ -87,7 +87,7 @@ func TestOnlyWhoMaySeeEventsHasThemSent(t *testing.T) {
 	}
 }
 
-func TestATestOfAnIntegrationSaysWhetherTheEventArrived(t *testing.T) {
+func TestIntegration_TestDelivery(t *testing.T) {
 	f := open(t, 1)
 	f.tenant("red", "")
 	op := f.op().with("If-Match", "*")
@@ -97,7 +97,7 @@ func TestATestOfAnIntegrationSaysWhetherTheEventArrived(t *testing.T) {
 	f.closedTarget("red", op)
 	var closed, open client.IntegrationTestResult
 	op.call("POST", "/v1/tenants/red/integrations/closed/test", nil).want(200).into(&closed)
-	if closed.OK || !strings.Contains(closed.Reason, "nothing listens") {
+	if closed.OK || !strings.Contains(closed.Reason, "connection was refused") {
 		t.Errorf("%+v", closed)
 	}
 	op.call("POST", "/v1/tenants/red/integrations", client.IntegrationCreate{ID: "otlp", URL: "otlp+" + server.URL, Headers: map[string]string{"X-Key": "k"}}).want(201)
@@ -107,7 +107,7 @@ func TestATestOfAnIntegrationSaysWhetherTheEventArrived(t *testing.T) {
 	}
 }
 
-func TestAReplayIsOfATimeOrOfADelivery(t *testing.T) {
+func TestIntegration_Replay(t *testing.T) {
 	f := open(t, 1)
 	red := f.at(0, f.tenant("red", ""))
 	red.call("POST", "/v1/tenants/red/integrations", client.IntegrationCreate{ID: "siem", URL: "https://203.0.113.9"}).want(201)
@@ -116,5 +116,6 @@ func TestAReplayIsOfATimeOrOfADelivery(t *testing.T) {
 	red.call("POST", path, client.ReplayRequest{Delivery: "msg_none"}).want(404)
 	red.call("POST", path, client.ReplayRequest{Since: time.Now().Add(-time.Hour), Until: time.Now().Add(-2 * time.Hour)}).want(422)
 	red.call("POST", path, client.ReplayRequest{Since: time.Now().Add(-time.Hour)}).want(200)
-	red.call("POST", path, client.ReplayRequest{Since: time.Now().Add(-time.Hour)}).want(409) // the first one is not over
+	// the first replay is still running
+	red.call("POST", path, client.ReplayRequest{Since: time.Now().Add(-time.Hour)}).want(409)
 }

@@ -15,13 +15,13 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// says makes the members say which key-encryption keys they have.
-func (f *fixture) says(has func(fleet.MemberID) ([]string, error)) { f.has.Store(&has) }
+// setMemberKEKs overrides the key-encryption keys that members report.
+func (f *fixture) setMemberKEKs(has func(fleet.MemberID) ([]string, error)) { f.memberKEKs.Store(&has) }
 
-func TestTheNewestKeyEncryptionKeySealsWhenEveryMemberHasIt(t *testing.T) {
+func TestKEKRotate_RequiresKeyOnAllMembers(t *testing.T) {
 	f := open(t, 3)
 	old, newest := f.kek.Names()[0], f.kek.Names()[1]
-	f.says(func(id fleet.MemberID) ([]string, error) {
+	f.setMemberKEKs(func(id fleet.MemberID) ([]string, error) {
 		switch id {
 		case "m2":
 			return []string{old}, nil
@@ -31,20 +31,20 @@ func TestTheNewestKeyEncryptionKeySealsWhenEveryMemberHasIt(t *testing.T) {
 		return f.kek.Names(), nil
 	})
 	before := f.entries()
-	if p := f.op().call("POST", "/v1/cluster/kek/rotate", nil).want(409); !strings.Contains(p.Detail, newest+" is not on every member: m2 would open nothing") {
+	if p := f.op().call("POST", "/v1/cluster/kek/rotate", nil).want(409); !strings.Contains(p.Detail, newest+" is not on every member: m2 could no longer decrypt") {
 		t.Error(p.Detail)
 	}
-	f.says(func(id fleet.MemberID) ([]string, error) {
+	f.setMemberKEKs(func(id fleet.MemberID) ([]string, error) {
 		if id == "m3" {
 			return nil, errors.New("m3 does not answer")
 		}
 		return f.kek.Names(), nil
 	})
-	if p := f.op().call("POST", "/v1/cluster/kek/rotate", nil).want(409); !strings.Contains(p.Detail, "m3") || !strings.Contains(p.Detail, "do not answer") {
+	if p := f.op().call("POST", "/v1/cluster/kek/rotate", nil).want(409); !strings.Contains(p.Detail, "m3") || !strings.Contains(p.Detail, "unreachable") {
 		t.Error(p.Detail)
 	}
 	if f.entries() != before {
-		t.Error("a refused rotation left something in the log")
+		t.Error("a rejected rotation was logged")
 	}
 	var s client.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
@@ -55,8 +55,8 @@ func TestTheNewestKeyEncryptionKeySealsWhenEveryMemberHasIt(t *testing.T) {
 		t.Error(diff)
 	}
 
-	// A member that has no key at all opened nothing before either.
-	f.says(func(id fleet.MemberID) ([]string, error) {
+	// A member without any key does not block the rotation.
+	f.setMemberKEKs(func(id fleet.MemberID) ([]string, error) {
 		if id == "m3" {
 			return nil, nil
 		}
@@ -69,7 +69,7 @@ func TestTheNewestKeyEncryptionKeySealsWhenEveryMemberHasIt(t *testing.T) {
 	c, _ := f.members[1].state.Read().Cluster()
 	for name, sealed := range c.Secrets {
 		if sealed.Key != newest {
-			t.Errorf("%s is sealed by %s", name, sealed.Key)
+			t.Errorf("%s is encrypted with %s", name, sealed.Key)
 		}
 	}
 	opened, err := keys.Open(c, f.kek)
@@ -86,7 +86,7 @@ func TestTheNewestKeyEncryptionKeySealsWhenEveryMemberHasIt(t *testing.T) {
 	}
 }
 
-// order puts an order whose key the key-encryption key seals that seals now.
+// order creates a certificate order whose key is encrypted with the active KEK.
 func (f *fixture) order() {
 	f.t.Helper()
 	f.tenant("acme", fleet.SecurityEdge)
@@ -98,12 +98,12 @@ func (f *fixture) order() {
 	}})
 }
 
-func TestTheStatusOfARotationSaysWhatWaitsAndWhatIsNeededForIt(t *testing.T) {
+func TestKEKStatus_Pending(t *testing.T) {
 	f := open(t, 2)
 	old, newest := f.kek.Names()[0], f.kek.Names()[1]
 	f.order()
 	f.op().call("POST", "/v1/cluster/kek/rotate", nil).want(200)
-	f.says(func(id fleet.MemberID) ([]string, error) {
+	f.setMemberKEKs(func(id fleet.MemberID) ([]string, error) {
 		if id == "m2" {
 			return []string{newest}, nil
 		}
@@ -115,50 +115,50 @@ func TestTheStatusOfARotationSaysWhatWaitsAndWhatIsNeededForIt(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 	if next, err := f.kek.Seal(nil, nil); err != nil || next.Key != newest {
-		t.Errorf("sealed by %q, %v", next.Key, err)
+		t.Errorf("encrypted with %q, %v", next.Key, err)
 	}
 }
 
-func TestARotationNeedsAnotherPersonAndTheKeysWhenItIsApproved(t *testing.T) {
-	f, alice, bob := fourEyes(t)
+func TestKEKRotate_Approval(t *testing.T) {
+	f, alice, bob := openWithApproval(t)
 	old, newest := f.kek.Names()[0], f.kek.Names()[1]
-	first := f.held(f.at(1, alice).call("POST", "/v1/cluster/kek/rotate", nil))
-	f.says(func(fleet.MemberID) ([]string, error) { return []string{old}, nil })
+	first := f.wantPending(f.at(1, alice).call("POST", "/v1/cluster/kek/rotate", nil))
+	f.setMemberKEKs(func(fleet.MemberID) ([]string, error) { return []string{old}, nil })
 	var ap fleet.Approval
 	f.at(0, bob).call("POST", "/v1/approvals/"+string(first.ID)+"/approve", nil).want(200).into(&ap)
 	if ap.State != fleet.ApprovalFailed || !strings.Contains(ap.Detail, "is not on every member") {
 		t.Errorf("%+v", ap)
 	}
-	f.says(func(fleet.MemberID) ([]string, error) { return f.kek.Names(), nil })
-	second := f.held(f.at(1, alice).call("POST", "/v1/cluster/kek/rotate", nil))
+	f.setMemberKEKs(func(fleet.MemberID) ([]string, error) { return f.kek.Names(), nil })
+	second := f.wantPending(f.at(1, alice).call("POST", "/v1/cluster/kek/rotate", nil))
 	if c, _ := f.members[0].state.Read().Cluster(); c.KEK() != old {
-		t.Errorf("rotated by one: %s seals", c.KEK())
+		t.Errorf("rotated without approval: %s is active", c.KEK())
 	}
 	f.at(0, bob).call("POST", "/v1/approvals/"+string(second.ID)+"/approve", nil).want(200).into(&ap)
 	if c, _ := f.members[0].state.Read().Cluster(); c.KEK() != newest || ap.State != fleet.ApprovalExecuted {
-		t.Errorf("%s seals, %+v", c.KEK(), ap)
+		t.Errorf("%s is active, %+v", c.KEK(), ap)
 	}
 }
 
-func TestASnapshotOfBeforeIsRestoredOnlyWhereEveryMemberOpensIt(t *testing.T) {
+func TestRestore_RequiresOldKEK(t *testing.T) {
 	f := open(t, 2)
 	old, newest := f.kek.Names()[0], f.kek.Names()[1]
 	f.order()
 	snap := f.op().call("GET", "/v1/cluster/snapshot", nil).want(200).body
 	f.op().call("POST", "/v1/cluster/kek/rotate", nil).want(200)
-	f.says(func(id fleet.MemberID) ([]string, error) {
+	f.setMemberKEKs(func(id fleet.MemberID) ([]string, error) {
 		if id == "m2" {
 			return []string{newest}, nil
 		}
 		return f.kek.Names(), nil
 	})
-	restore := func(status int) answer {
+	restore := func(status int) response {
 		return f.op().with("Content-Digest", digestOf(snap)).with("Edgefleet-Statement", f.statement(2)).call("POST", "/v1/cluster/restores", string(snap)).want(status)
 	}
-	if p := restore(409); !strings.Contains(p.Detail, old) || !strings.Contains(p.Detail, "member m2 does not have: put it back into kek_file") {
+	if p := restore(409); !strings.Contains(p.Detail, old) || !strings.Contains(p.Detail, "member m2 does not have: add it to kek_file") {
 		t.Error(p.Detail)
 	}
-	f.says(func(fleet.MemberID) ([]string, error) { return f.kek.Names(), nil })
+	f.setMemberKEKs(func(fleet.MemberID) ([]string, error) { return f.kek.Names(), nil })
 	restore(201)
 	var s client.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
@@ -167,7 +167,7 @@ func TestASnapshotOfBeforeIsRestoredOnlyWhereEveryMemberOpensIt(t *testing.T) {
 	}
 }
 
-func TestATenantAndAStrangerDoNotRotate(t *testing.T) {
+func TestKEKRotate_Authorization(t *testing.T) {
 	f := open(t, 1)
 	tenant := f.tenant("acme", fleet.SecurityEdge)
 	for token, status := range map[string]int{tenant: 403, "": 401} {

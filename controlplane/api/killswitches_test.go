@@ -8,7 +8,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestEveryTypeOfKillSwitchCanBeTurnedOn(t *testing.T) {
+func TestKillSwitch_AllTypes(t *testing.T) {
 	op := open(t, 1).op()
 	values := map[fleet.KillSwitchType]string{
 		fleet.KillRuleKind: string(fleet.RuleVPatch), fleet.KillAttackType: string(fleet.AttackSQLi), fleet.KillManagedRule: "942100", fleet.KillMode: string(fleet.ModeMonitoring),

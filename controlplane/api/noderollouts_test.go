@@ -58,8 +58,8 @@ func TestARolloutIsPlannedStartedAndDirected(t *testing.T) {
 	}
 	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "resume"}).want(409)
 	f.active(r.ID)
-	f.log.refuse = func(fleet.MemberID) error { // the leader is faster once
-		f.log.refuse = nil
+	f.log.beforePropose = func(fleet.MemberID) error { // the leader is faster once
+		f.log.beforePropose = nil
 		at, _ := f.members[0].state.Read().NodeRollout(r.ID)
 		c := fleet.RolloutChange{RolloutProgress: at.RolloutProgress}
 		c.LastObservedAt = time.Now().UTC()

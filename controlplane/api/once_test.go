@@ -16,7 +16,7 @@ import (
 
 // checkReplay repeats a request that was answered with first and wants that answer again, without its secret, and
 // nothing done.
-func checkReplay(t *testing.T, what string, f *fixture, repeat func() answer, first answer) {
+func checkReplay(t *testing.T, what string, f *fixture, repeat func() response, first response) {
 	t.Helper()
 	before := f.members[0].state.Read()
 	again := repeat()
@@ -83,7 +83,7 @@ func TestAKeyIsForOneRequestOfOneCaller(t *testing.T) {
 	}
 	other := rule
 	other.Spec.Pattern = "y+"
-	for what, a := range map[string]answer{
+	for what, a := range map[string]response{
 		"another body":   red.with("Idempotency-Key", "k-1").call("POST", "/v1/tenants/red/rules", other),
 		"another path":   red.with("Idempotency-Key", "k-1").call("DELETE", "/v1/tenants/red/rules/"+string(first.ID), nil),
 		"another method": red.with("Idempotency-Key", "k-1").call("DELETE", "/v1/tenants/red/rules/x", nil),
@@ -126,7 +126,7 @@ func TestARepeatedRequestIsAnsweredAlthoughItsEffectIsThere(t *testing.T) {
 	if diff := cmp.Diff(string(made.body), string(again.body)); diff != "" {
 		t.Error(diff)
 	}
-	f.letGo()
+	f.finishDeletions()
 	if a := follower.call("GET", path, nil); a.status != 404 {
 		t.Errorf("a repeated answer made the host again: %d", a.status)
 	}
@@ -143,7 +143,7 @@ func TestConcurrentRequestsOfOneKeyMakeOneChange(t *testing.T) {
 	f := open(t, 1)
 	f.tenant("red", "")
 	const n = 16
-	answers := make(chan answer, n)
+	answers := make(chan response, n)
 	for range n {
 		go func() {
 			answers <- f.op().with("Idempotency-Key", "same").call(http.MethodPost, "/v1/tenants/red/tokens", client.TokenCreate{Comment: "one"})

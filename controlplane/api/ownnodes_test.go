@@ -73,7 +73,7 @@ func TestWhoOwnsTheNodesUpgradesThem(t *testing.T) {
 	}
 	hybrid, edge := f.groupOf("hybrid", fleet.Hybrid, "n1", "n2"), f.groupOf("edge", fleet.SecurityEdge, "n3")
 	f.groupOf("premises", fleet.OnPremise, "n4")
-	upgrade := func(who as, node fleet.NodeID, status int, says string) {
+	upgrade := func(who testClient, node fleet.NodeID, status int, says string) {
 		t.Helper()
 		got := who.call("POST", "/v1/nodes/upgrade", client.NodeUpgrade{Nodes: []fleet.NodeID{node}}).want(status)
 		if !strings.Contains(got.Detail, says) {
@@ -172,7 +172,7 @@ func TestAHostThatIsTooOldDoesNotJoinAndIsToldWhy(t *testing.T) {
 	f.op().call("POST", "/v1/releases", add(t, r, "1.1.0")).want(200)
 	var token client.JoinTokenCreated
 	f.op().call("POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode}).want(201).into(&token)
-	asks := enrolment(t, token.Secret)
+	asks := enrollment(t, token.Secret)
 	for _, asks.Software = range []string{"1.0.0", "v0.9.0"} {
 		if got := f.at(0, "").call("POST", "/v1/edge/enroll", asks).want(403); !strings.Contains(got.Detail, "too old: the support of 1.0.0 ended on") {
 			t.Errorf("%s: %s", asks.Software, got.Detail)

@@ -16,7 +16,7 @@ func TestARequestThatWasNotProposedIsPassedOnToTheNextLeader(t *testing.T) {
 	for name, at := range map[string]int{"through the leader that hands over": 0, "through a follower": 1, "through the next leader": 2} {
 		t.Run(name, func(t *testing.T) {
 			f := open(t, 3)
-			f.log.refuse = func(id fleet.MemberID) error {
+			f.log.beforePropose = func(id fleet.MemberID) error {
 				if id == "m1" {
 					f.log.leader = "m3"
 					return errHandedOver
@@ -32,7 +32,7 @@ func TestARequestThatWasNotProposedIsPassedOnToTheNextLeader(t *testing.T) {
 func TestARequestWhoseOutcomeIsUnknownIsNotRepeated(t *testing.T) {
 	f := open(t, 2)
 	proposed := 0
-	f.log.refuse = func(_ fleet.MemberID) error {
+	f.log.beforePropose = func(_ fleet.MemberID) error {
 		proposed++
 		f.log.leader = "m2"
 		return fmt.Errorf("apply: %w: leadership was lost", fleet.ErrUnavailable)
@@ -78,10 +78,10 @@ func TestARefusalByAMemberThatDoesNotLeadAnyMoreIsNotGiven(t *testing.T) {
 	var made client.TokenCreated
 	f.at(1, f.operator).call("POST", "/v1/tenants/new/tokens", client.TokenCreate{}).want(http.StatusCreated).into(&made)
 	host := map[string]any{"name": "a.example.com", "origin": "https://origin.example.com"}
-	for name, call := range map[string]func() answer{
-		"that there is no such tenant": func() answer { return f.op().call("POST", "/v1/tenants/new/tokens", client.TokenCreate{}) },
-		"that it may not be changed":   func() answer { return f.op().call("PATCH", "/v1/tenants/new", map[string]any{"description": "x"}) },
-		"that the token is not known":  func() answer { return f.at(0, made.Secret).call("POST", "/v1/tenants/new/hosts", host) },
+	for name, call := range map[string]func() response{
+		"that there is no such tenant": func() response { return f.op().call("POST", "/v1/tenants/new/tokens", client.TokenCreate{}) },
+		"that it may not be changed":   func() response { return f.op().call("PATCH", "/v1/tenants/new", map[string]any{"description": "x"}) },
+		"that the token is not known":  func() response { return f.at(0, made.Secret).call("POST", "/v1/tenants/new/hosts", host) },
 	} {
 		deposed()
 		if got := call(); got.status == 401 || got.status == 403 || got.status == 404 || got.status >= 500 {

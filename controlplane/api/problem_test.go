@@ -23,7 +23,7 @@ func TestEveryErrorIsAProblem(t *testing.T) {
 	host := `{"name":"api.example.com","origins":[{"url":"https://203.0.113.9"}]}`
 	op.call("POST", "/v1/tenants/red/hosts", host).want(201)
 	for name, test := range map[string]struct {
-		answer answer
+		answer response
 		status int
 		kind   string
 		field  string
@@ -123,7 +123,7 @@ func TestWithoutALeaderCallersAreToldWhenToComeBack(t *testing.T) {
 
 func TestFailedAuthenticationsAreSlowedDown(t *testing.T) {
 	f := open(t, 1)
-	var last answer
+	var last response
 	for range 21 {
 		last = f.at(0, "eft1.tok-0.guess").call("GET", "/v1/whoami", nil)
 	}
@@ -131,7 +131,7 @@ func TestFailedAuthenticationsAreSlowedDown(t *testing.T) {
 		t.Errorf("got %d %s, Retry-After %q", last.status, last.Kind, s)
 	}
 	// Join tokens count too, and are refused alike.
-	f.at(0, "").call("POST", "/v1/edge/enroll", enrolment(t, "efn1.a.b.c")).want(429)
+	f.at(0, "").call("POST", "/v1/edge/enroll", enrollment(t, "efn1.a.b.c")).want(429)
 }
 
 func TestAPanicCostsItsRequestOnly(t *testing.T) {
@@ -172,7 +172,7 @@ func TestLogsHoldNoSecrets(t *testing.T) {
 func TestABodyThatDoesNotEndIsGivenUp(t *testing.T) {
 	f := open(t, 2)
 	for i := range f.members { // the follower gives it up, too, before it passes it on
-		f.members[i].api.HurryBodies(100 * time.Millisecond)
+		f.members[i].api.SetBodyTimeout(100 * time.Millisecond)
 		tc := f.tls(nil)
 		tc.NextProtos = []string{"http/1.1"}
 		conn, err := tls.Dial("tcp", f.members[i].addr, tc)
@@ -185,7 +185,7 @@ func TestABodyThatDoesNotEndIsGivenUp(t *testing.T) {
 		body, err := io.ReadAll(res.Body)
 		must(t, err)
 		must(t, res.Body.Close())
-		a := answer{t: t, status: res.StatusCode, header: res.Header, body: body}
+		a := response{t: t, status: res.StatusCode, header: res.Header, body: body}
 		a.checkProblem("a slow body")
 		if a.want(408).Kind != "timeout" {
 			t.Errorf("got %s", body)

@@ -13,7 +13,7 @@ import (
 )
 
 // spend sends n requests, which must be answered.
-func spend(a as, n int) {
+func spend(a testClient, n int) {
 	a.f.t.Helper()
 	for range n {
 		a.call("GET", "/v1/whoami", nil).want(200)
@@ -97,7 +97,7 @@ func TestCallersWithoutNumberShareACount(t *testing.T) {
 	c := api.NewCallers(api.CallerLimits{Rate: 1, Burst: 2})
 	now := time.Now()
 	for i := range api.MaxCallers + 10 {
-		leave, err := c.Enter(fmt.Sprint("token/", i), now)
+		leave, err := c.Acquire(fmt.Sprint("token/", i), now)
 		if i < api.MaxCallers && err != nil {
 			t.Fatalf("caller %d: %v", i, err)
 		}
@@ -108,11 +108,11 @@ func TestCallersWithoutNumberShareACount(t *testing.T) {
 	if n := c.Known(); n > api.MaxCallers+1 {
 		t.Errorf("%d callers are counted", n)
 	}
-	if _, err := c.Enter("token/late", now); err == nil {
+	if _, err := c.Acquire("token/late", now); err == nil {
 		t.Error("the count that new callers share has no limit")
 	}
 	now = now.Add(time.Minute) // those that asked for nothing since are forgotten
-	if _, err := c.Enter("token/later", now); err != nil || c.Known() > 10 {
+	if _, err := c.Acquire("token/later", now); err != nil || c.Known() > 10 {
 		t.Errorf("%v, %d callers are counted", err, c.Known())
 	}
 }

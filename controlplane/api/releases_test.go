@@ -52,7 +52,7 @@ func TestAReleaseIsPublishedTriedAndWithdrawn(t *testing.T) {
 	}
 
 	f.node("n1", 1)
-	start := func(version string) answer {
+	start := func(version string) response {
 		return op.call("POST", "/v1/rollouts", client.RolloutRequest{Group: fleet.DefaultGroup, Release: version, Ruleset: true})
 	}
 	start("2.0.0").want(404)

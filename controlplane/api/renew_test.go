@@ -46,7 +46,7 @@ func renewal(t *testing.T, last tls.Certificate, id fleet.NodeID) (fleet.RenewRe
 }
 
 // renewed is the certificate that a member answered.
-func renewed(t *testing.T, a answer, keyPEM []byte) tls.Certificate {
+func renewed(t *testing.T, a response, keyPEM []byte) tls.Certificate {
 	t.Helper()
 	var r fleet.EnrollResponse
 	a.want(200).into(&r)
@@ -80,7 +80,7 @@ func TestWhoDoesNotComeBackIsToldWhatToDo(t *testing.T) {
 	n1, n2 := f.bound("n1", 1, time.Now().Add(-2*day)), f.bound("n2", 2, time.Now().Add(-92*day))
 	n3 := f.bound("n3", 3, time.Now())
 	f.propose(command.NodeRevoke{ID: "n3"})
-	ask := func(cert tls.Certificate, id fleet.NodeID, change func(*fleet.RenewRequest)) answer {
+	ask := func(cert tls.Certificate, id fleet.NodeID, change func(*fleet.RenewRequest)) response {
 		r, _ := renewal(t, cert, id)
 		if change != nil {
 			change(&r)
@@ -89,7 +89,7 @@ func TestWhoDoesNotComeBackIsToldWhatToDo(t *testing.T) {
 	}
 	const anew = "fleetctl node join-token"
 	for name, test := range map[string]struct {
-		got    answer
+		got    response
 		status int
 		says   string
 	}{

@@ -177,7 +177,7 @@ func TestAFollowerSeesEveryEventOnceWhileMembersDie(t *testing.T) {
 	defer c.Close()
 
 	const last = 120
-	ctx, enough := context.WithTimeout(t.Context(), patience)
+	ctx, enough := context.WithTimeout(t.Context(), testTimeout)
 	defer enough()
 	var mu sync.Mutex
 	var got []uint64
@@ -210,7 +210,7 @@ func TestAFollowerSeesEveryEventOnceWhileMembersDie(t *testing.T) {
 	}
 	// A stream begins with what comes after it was opened.
 	first := eventAt(1, time.Now())
-	await(t, "the stream is open", func() bool { return f.members[0].api.OpenTails() > 0 })
+	await(t, "the stream is open", func() bool { return f.members[0].api.OpenStreams() > 0 })
 	f.happened(first, 0, 1, 2)
 	seen("the first event", func() bool { return len(got) == 1 })
 	for seq := uint64(2); seq <= last; seq++ {

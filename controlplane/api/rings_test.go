@@ -11,7 +11,7 @@ import (
 )
 
 // dedicated has two releases, two nodes in the default group, and two that the customer bank has to itself.
-func dedicated(t *testing.T) (f *fixture, bank as) {
+func dedicated(t *testing.T) (f *fixture, bank testClient) {
 	t.Helper()
 	f = open(t, 1)
 	f.releases("1.0.0", "1.1.0")

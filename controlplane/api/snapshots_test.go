@@ -25,7 +25,7 @@ import (
 )
 
 // save downloads a snapshot from a member.
-func (a as) save() ([]byte, snapshot.Envelope) {
+func (a testClient) save() ([]byte, snapshot.Envelope) {
 	a.f.t.Helper()
 	got := a.call("GET", "/v1/cluster/snapshot", nil).want(200)
 	e, err := snapshot.Verify(bytes.NewReader(got.body))
@@ -53,7 +53,7 @@ func digestOf(b []byte) string {
 }
 
 // restore uploads a snapshot.
-func (a as) restore(file io.Reader, digest, statement string) (int, []byte) {
+func (a testClient) restore(file io.Reader, digest, statement string) (int, []byte) {
 	a.f.t.Helper()
 	req, err := http.NewRequestWithContext(a.f.t.Context(), http.MethodPost, "https://"+a.addr+"/v1/cluster/restores", file)
 	must(a.f.t, err)
@@ -174,7 +174,7 @@ func TestARestoreIsRefusedWholeAndSaysWhy(t *testing.T) {
 			t.Errorf("%s: %d %s", name, status, body)
 		}
 	}
-	for _, who := range []as{f.at(0, ""), f.at(0, "eft1.x.y")} {
+	for _, who := range []testClient{f.at(0, ""), f.at(0, "eft1.x.y")} {
 		if status, _ := who.restore(bytes.NewReader(file), digestOf(file), f.statement(2)); status != 401 {
 			t.Errorf("without a token: %d", status)
 		}

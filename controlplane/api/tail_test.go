@@ -22,7 +22,7 @@ import (
 )
 
 // stream reads server-sent events line by line; its channel is closed when the stream ends.
-func (a as) stream(path string) (lines <-chan string, hangUp func()) {
+func (a testClient) stream(path string) (lines <-chan string, hangUp func()) {
 	a.f.t.Helper()
 	t := a.f.t
 	ctx, cancel := context.WithCancel(t.Context())
@@ -60,7 +60,7 @@ func next(t *testing.T, lines <-chan string) string {
 			return "END"
 		}
 		return l
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("nothing came")
 		return ""
 	}
@@ -112,8 +112,8 @@ func TestATailShowsTheTenantsEventsAsTheyCome(t *testing.T) {
 func TestATailOutlivesTheLimitsOfARequest(t *testing.T) {
 	f := open(t, 1, func(s *http.Server) { s.WriteTimeout = 200 * time.Millisecond })
 	red := f.tenant("red", "")
-	f.members[0].api.HurryTails(50*time.Millisecond, time.Hour)
-	for name, a := range map[string]as{"HTTP/1.1": f.at(0, red).http1(), "HTTP/2": f.at(0, red)} {
+	f.members[0].api.SetStreamIntervals(50*time.Millisecond, time.Hour)
+	for name, a := range map[string]testClient{"HTTP/1.1": f.at(0, red).http1(), "HTTP/2": f.at(0, red)} {
 		lines, hangUp := a.stream("/v1/tenants/red/events:tail")
 		for i := range 12 { // three times as long as WriteTimeout
 			if l := next(t, lines); !strings.HasPrefix(l, ":") && i != 1 {
@@ -129,7 +129,7 @@ func TestATailEnds(t *testing.T) {
 	start := func(t *testing.T) (*fixture, string, <-chan string) {
 		t.Helper()
 		f := open(t, 1)
-		f.members[0].api.HurryTails(time.Hour, 20*time.Millisecond)
+		f.members[0].api.SetStreamIntervals(time.Hour, 20*time.Millisecond)
 		red := f.tenant("red", "")
 		lines, _ := f.at(0, red).stream("/v1/tenants/red/events:tail")
 		next(t, lines)
@@ -149,7 +149,7 @@ func TestATailEnds(t *testing.T) {
 		f, _, lines := start(t)
 		began := time.Now()
 		must(t, f.members[0].server.Shutdown(t.Context()))
-		if d := time.Since(began); d > patience/2 {
+		if d := time.Since(began); d > testTimeout/2 {
 			t.Errorf("the server waited %s for the stream", d)
 		}
 		ends(t, lines)
@@ -166,7 +166,7 @@ func TestATailThatIsRefusedIsAProblem(t *testing.T) {
 	red := f.tenant("red", "")
 	f.tenant("blue", "")
 	for name, test := range map[string]struct {
-		a      as
+		a      testClient
 		tenant string
 		status int
 	}{
@@ -187,7 +187,7 @@ func TestATenantDoesNotTakeAllTheStreams(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")
 	var hangUps []func()
-	for range api.MaxTails {
+	for range api.MaxStreams {
 		lines, hangUp := f.at(0, red).stream("/v1/tenants/red/events:tail")
 		next(t, lines)
 		hangUps = append(hangUps, hangUp)

@@ -15,18 +15,21 @@ const defaultKEKFile = "/etc/edgefleet/kek"
 func kekCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "kek",
-		Short: "The key-encryption keys in a file, for their rotation",
-		Long: "The key-encryption keys in a file. To rotate: 'kek add' on one host, copy the file to the other members, restart them one\n" +
-			"after the other, 'fleetctl cluster kek rotate', and when nothing waits any more, 'kek drop' on each host. The old key\n" +
-			"stays in escrow for as long as there are backups from its time.",
+		Short: "Manage the key-encryption key file",
+		Long: "Manage the key-encryption key file. To rotate the key:\n\n" +
+			"  1. Run 'controlplane kek add' on one member and copy the file to the others.\n" +
+			"  2. Restart the members one at a time.\n" +
+			"  3. Run 'fleetctl cluster kek rotate' and wait for re-encryption to complete.\n" +
+			"  4. Run 'controlplane kek drop' on every member.\n\n" +
+			"Keep the old key in escrow for as long as backups need it.",
 	}
 	c.AddCommand(kekListCommand(), kekAddCommand(), kekDropCommand())
 	return c
 }
 
-// withKEKFile adds --file to a command.
+// withKEKFile adds --file to c and sets it to run f, then print the resulting key names, newest first.
 func withKEKFile(c *cobra.Command, f func(path string, args []string) ([]string, error)) *cobra.Command {
-	path := c.Flags().StringP("file", "f", defaultKEKFile, "file of the keys, which kek_file, or the systemd credential of that name, is read from")
+	path := c.Flags().StringP("file", "f", defaultKEKFile, "key file (the source of kek_file, or of the systemd credential of that name)")
 	if c.Args == nil {
 		c.Args = program.NoArguments
 	}
@@ -51,37 +54,38 @@ func withKEKFile(c *cobra.Command, f func(path string, args []string) ([]string,
 
 func kekListCommand() *cobra.Command {
 	return withKEKFile(&cobra.Command{
-		Use: "list", Short: "List the names of the keys, never the keys", Example: "  controlplane kek list --file /etc/edgefleet/kek",
+		Use: "list", Short: "List key names, without key material", Example: "  controlplane kek list --file /etc/edgefleet/kek",
 	}, func(path string, _ []string) ([]string, error) { return controlplane.KEKNames(path) })
 }
 
 func kekAddCommand() *cobra.Command {
 	return withKEKFile(&cobra.Command{
-		Use: "add", Short: "Add a new key, which opens at once and seals when the cluster says so", Example: "  controlplane kek add --file /etc/edgefleet/kek",
+		Use: "add", Short: "Add a key; it encrypts only after 'fleetctl cluster kek rotate'", Example: "  controlplane kek add --file /etc/edgefleet/kek",
 	}, func(path string, _ []string) ([]string, error) { return controlplane.AddKEK(path) })
 }
 
 func kekDropCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use: "drop NAME", Short: "Drop a key that seals nothing any more", Args: oneName,
-		Long:    "Drop a key. 'fleetctl cluster kek show' must say that nothing waits: a member that lacks a key in use does not start.",
+		Use: "drop NAME", Short: "Remove an unused key", Args: requireKeyName,
+		Long: "Remove a key from the file. First check that 'fleetctl cluster kek show' reports no pending\n" +
+			"re-encryption: a member that lacks a key in use cannot start.",
 		Example: "  controlplane kek drop kek-0123456789abcdef --file /etc/edgefleet/kek",
 	}
-	yes := c.Flags().Bool("yes", false, "do not ask")
+	yes := c.Flags().Bool("yes", false, "skip the confirmation prompt")
 	return withKEKFile(c, func(path string, args []string) ([]string, error) {
-		if _, err := fmt.Fprintf(c.ErrOrStderr(), "%s goes from %s: what it sealed, backups of its time too, needs a copy of it from elsewhere.\n", args[0], path); err != nil {
+		if _, err := fmt.Fprintf(c.ErrOrStderr(), "Removing %s from %s. Data encrypted with it, including older backups, will require a copy of the key.\n", args[0], path); err != nil {
 			return nil, err
 		}
-		if err := sure(c, args[0], *yes); err != nil {
+		if err := confirmName(c, args[0], *yes); err != nil {
 			return nil, err
 		}
 		return controlplane.DropKEK(path, args[0])
 	})
 }
 
-func oneName(c *cobra.Command, args []string) error {
+func requireKeyName(c *cobra.Command, args []string) error {
 	if len(args) != 1 {
-		return program.Usage(c, "it takes the NAME of one key, which 'controlplane kek list' shows")
+		return program.Usage(c, "expected one key NAME: see 'controlplane kek list'")
 	}
 	return nil
 }

@@ -18,22 +18,24 @@ import (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
-	code := program.Execute(ctx, command())
+	code := program.Execute(ctx, rootCommand())
 	stop()
 	os.Exit(code)
 }
 
-func command() *cobra.Command {
+func rootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "controlplane",
-		Short: "One member of the Edgefleet control plane",
-		Long:  "One member of the Edgefleet control plane.\n\nRun init once on the first host, join on the others, then run on all. docs/configuration.md describes the file.",
+		Short: "Run an Edgefleet control plane member",
+		Long: "Run an Edgefleet control plane member.\n\n" +
+			"Use 'init' on the first machine and 'join' on the others, then 'run' on all of them.\n" +
+			"See docs/configuration.md for the configuration file.",
 	}
 	root.AddCommand(initCommand(), joinCommand(), runCommand(), recoverCommand(), kekCommand(), openAPICommand())
 	return root
 }
 
-// withConfig adds --config to a command and hands it the loaded file.
+// withConfig adds --config to c and sets it to run f with the loaded configuration.
 func withConfig(c *cobra.Command, f func(cmd *cobra.Command, cfg controlplane.Config) error) *cobra.Command {
 	path := c.Flags().StringP("config", "c", "/etc/edgefleet/controlplane.yaml", "configuration file")
 	c.Args = program.NoArguments
@@ -50,14 +52,14 @@ func withConfig(c *cobra.Command, f func(cmd *cobra.Command, cfg controlplane.Co
 func initCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "init",
-		Short: "Make a new cluster of one member: CAs, keys, the first operator token",
-		Long: "Make a new cluster of one member in an empty data directory: its certificate authorities and keys, and the first\n" +
-			"operator token. The key-encryption key is made if kek_file does not exist. Run it once, on one host.",
+		Short: "Initialize a new single-member cluster",
+		Long: "Initialize a single-member cluster in an empty data directory. This creates its CAs, its keys and the\n" +
+			"first operator token, and the key-encryption key if kek_file does not exist. Run it on one machine only.",
 		Example: "  controlplane init --config /etc/edgefleet/controlplane.yaml\n" +
 			"  controlplane init --config /etc/edgefleet/controlplane.yaml --from-snapshot edgefleet.snapshot --recovery-key recovery.key",
 	}
-	from := c.Flags().String("from-snapshot", "", "bring back the cluster of this snapshot, with its key-encryption key, instead of making a new one")
-	flags := addRebirthFlags(c)
+	from := c.Flags().String("from-snapshot", "", "restore the cluster from this snapshot instead of creating one; requires its key-encryption key")
+	flags := addRecoveryFlags(c)
 	return withConfig(c, func(cmd *cobra.Command, cfg controlplane.Config) error {
 		if *from != "" {
 			return initFromSnapshot(cmd, cfg, *from, flags)
@@ -66,17 +68,14 @@ func initCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		_, err = fmt.Fprintf(cmd.OutOrStdout(), `cluster %s is initialised.
-
-operator token (shown this once; also in %s, mode 0600):
-  %s
-
-next:
-  1. keep %s offline: it signs a new incarnation after a restore. Then delete it here.
-  2. copy %s to the other members and to your escrow: backups are useless without it.
-  3. start this member:  controlplane run --config ...
-  4. talk to it:         export FLEETCTL_ADDR=%s FLEETCTL_CACERT=%s FLEETCTL_TOKEN=...
-`, out.Cluster, out.TokenFile, out.Token, out.RecoveryFile, out.KEKFile, cfg.APIListen, out.CACert)
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "cluster %s initialized.\n\n"+
+			"operator token (shown only once; also in %s, mode 0600):\n"+
+			"  %s\n\n"+
+			"next steps:\n"+
+			"  1. move %s offline: it signs a new incarnation after a restore.\n"+
+			"  2. copy %s to the other members and to escrow: backups cannot be restored without it.\n"+
+			"  3. start this member: controlplane run --config ...\n"+
+			"  4. connect to it: export FLEETCTL_ADDR=%s FLEETCTL_CACERT=%s FLEETCTL_TOKEN=...\n", out.Cluster, out.TokenFile, out.Token, out.RecoveryFile, out.KEKFile, cfg.APIListen, out.CACert)
 		return err
 	})
 }
@@ -84,15 +83,15 @@ next:
 func joinCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "join",
-		Short: "Get an identity in an existing cluster by a member join token",
-		Long: "Get an identity in an existing cluster, in an empty data directory. The token comes from 'fleetctl cluster join-token'\n" +
-			"and proves to this host that it talks to the right cluster. Without --address, members are looked for by retry_join\n" +
-			"until one is found. Then start the member with run.",
+		Short: "Join an existing cluster with a join token",
+		Long: "Join an existing cluster, using an empty data directory. The token comes from 'fleetctl cluster\n" +
+			"join-token' and also authenticates the cluster to this machine. Without --address, members are\n" +
+			"discovered through retry_join until one responds. Afterward, start the member with 'controlplane run'.",
 		Example: "  controlplane join --config /etc/edgefleet/controlplane.yaml --address 203.0.113.1:8440 --token efm1....\n" +
 			"  EDGEFLEET_JOIN_TOKEN=efm1.... controlplane join          # by retry_join",
 	}
-	token := c.Flags().String("token", "", "member join token; default: $EDGEFLEET_JOIN_TOKEN")
-	address := c.Flags().String("address", "", "API address of a member, host:port; default: retry_join of the configuration")
+	token := c.Flags().String("token", "", "member join token (default: $EDGEFLEET_JOIN_TOKEN)")
+	address := c.Flags().String("address", "", "API address of a member as host:port (default: discovered through retry_join)")
 	return withConfig(c, func(cmd *cobra.Command, cfg controlplane.Config) error {
 		if *token == "" {
 			*token = os.Getenv("EDGEFLEET_JOIN_TOKEN")
@@ -127,7 +126,7 @@ func runCommand() *cobra.Command {
 func openAPICommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     "openapi",
-		Short:   "Print the description of the API",
+		Short:   "Print the OpenAPI description",
 		Example: "  controlplane openapi > docs/openapi.json",
 		Args:    program.NoArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {

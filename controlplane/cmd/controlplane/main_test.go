@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func TestEveryCommandHasAnExampleThatIsItsOwn(t *testing.T) {
+func TestCommands_HaveValidExamples(t *testing.T) {
 	seen := 0
 	var walk func(*cobra.Command)
 	walk = func(c *cobra.Command) {
@@ -18,17 +18,17 @@ func TestEveryCommandHasAnExampleThatIsItsOwn(t *testing.T) {
 			return
 		}
 		if seen++; !strings.Contains(c.Example, c.CommandPath()) {
-			t.Errorf("%s has no example of its own: %q", c.CommandPath(), c.Example)
+			t.Errorf("%s is not invoked by its examples: %q", c.CommandPath(), c.Example)
 		}
 		for line := range strings.Lines(c.Example) {
 			for word := range strings.FieldsSeq(line) {
 				if flag, ok := strings.CutPrefix(word, "--"); ok && c.Flags().Lookup(flag) == nil {
-					t.Errorf("%s has no flag --%s, which its example gives", c.CommandPath(), flag)
+					t.Errorf("%s has no flag --%s, but its example uses it", c.CommandPath(), flag)
 				}
 			}
 		}
 	}
-	if walk(command()); seen < 5 {
-		t.Errorf("only %d commands", seen)
+	if walk(rootCommand()); seen < 5 {
+		t.Errorf("got %d commands, want at least 5", seen)
 	}
 }

@@ -12,29 +12,29 @@ import (
 	"github.com/edgefleet/edgefleet/rollout"
 )
 
-// tick is the time that passes in one step: as long as a lease.
+// tick is the simulated time per step. It equals the lease duration.
 const tick = 2 * time.Minute
 
-// shortPolicy has every time of a rollout be one or two ticks.
+// shortPolicy returns a policy in which every duration is one or two ticks.
 func shortPolicy() fleet.RolloutPolicy {
 	return fleet.RolloutPolicy{Waves: []fleet.WaveSpec{{Nodes: 1, Bake: 120}, {Percent: 100, Bake: 120}}, HoldTimeout: 240, MinRequests: 1000}
 }
 
-// event is something that can happen to a world; it reports whether it could.
+// event is a possible transition of a simulation. do reports whether it was applicable.
 type event struct {
 	name string
-	do   func(*world) bool
-	// calm: it happens when all is well.
-	calm bool
+	do   func(*simulation) bool
+	// normal marks events that also occur without faults.
+	normal bool
 }
 
-// events are all that can happen: what a host does, what befalls a node, time, traffic, and people.
-func events(w *world) []event {
+// events returns all possible events: node progress and faults, time, traffic and operator actions.
+func events(w *simulation) []event {
 	all := []event{
-		{"time", func(w *world) bool { w.now = w.now.Add(tick); return true }, true},
-		{"bad traffic", func(w *world) bool { bad := w.taken.Errors < 5000; w.taken.Errors = 5000; return bad }, false},
-		{"silence", func(w *world) bool { w.silent = !w.silent; return true }, false},
-		{"freeze", func(w *world) bool {
+		{"time", func(w *simulation) bool { w.now = w.now.Add(tick); return true }, true},
+		{"bad traffic", func(w *simulation) bool { bad := w.updated.Errors < 5000; w.updated.Errors = 5000; return bad }, false},
+		{"silence", func(w *simulation) bool { w.unreachable = !w.unreachable; return true }, false},
+		{"freeze", func(w *simulation) bool {
 			if len(w.freezes) > 0 {
 				w.freezes = nil
 				return true
@@ -45,9 +45,9 @@ func events(w *world) []event {
 	}
 	for _, n := range w.nodes {
 		all = append(all,
-			event{"goes on " + string(n.ID), func(w *world) bool { return w.host(n.ID, false) }, true},
-			event{"fails " + string(n.ID), func(w *world) bool { return w.host(n.ID, true) }, false},
-			event{"down or up " + string(n.ID), func(w *world) bool {
+			event{"progress " + string(n.ID), func(w *simulation) bool { return w.stepNode(n.ID, false) }, true},
+			event{"fails " + string(n.ID), func(w *simulation) bool { return w.stepNode(n.ID, true) }, false},
+			event{"down or up " + string(n.ID), func(w *simulation) bool {
 				o := &w.node(n.ID).Observed
 				if o.State == fleet.NodeUp {
 					o.State = fleet.NodeDown
@@ -56,32 +56,33 @@ func events(w *world) []event {
 				}
 				return true
 			}, false},
-			event{"serves or not " + string(n.ID), func(w *world) bool {
+			event{"serves or not " + string(n.ID), func(w *simulation) bool {
 				o := &w.node(n.ID).Observed
 				o.Serving = !o.Serving
 				return true
 			}, false})
 	}
-	for _, act := range rollout.Acts {
-		all = append(all, event{string(act), func(w *world) bool {
-			if w.rollout.Epoch > 1 { // people tire
+	for _, action := range rollout.Actions {
+		all = append(all, event{string(action), func(w *simulation) bool {
+			if w.rollout.Epoch > 1 { // limit operator actions to keep the state space finite
 				return false
 			}
-			_, err := w.do(act, 1)
+			_, err := w.do(action, 1)
 			return err == nil
 		}, false})
 	}
 	return all
 }
 
-// disturbances is how many things may go wrong, or be done by people, on the way to a state that is visited. One takes seconds, each
-// more some minutes.
-var disturbances = flag.Int("disturbances", 1, "how many things may go wrong on the way to a state of a rollout")
+// disturbances is the maximum number of faults and operator actions on an explored path. One takes seconds, and each
+// additional one takes minutes.
+var disturbances = flag.Int("disturbances", 1, "maximum number of faults and operator actions per explored path")
 
-// Every state that a small fleet can reach with so many disturbances keeps the invariants of world.check.
-func TestEveryReachableStateKeepsTheInvariants(t *testing.T) {
+// TestRollout_ExhaustiveInvariants checks the invariants in every state that a small fleet can reach within the
+// disturbance limit.
+func TestRollout_ExhaustiveInvariants(t *testing.T) {
 	t.Run("two nodes", func(t *testing.T) { explore(t, 2) })
-	t.Run("three, which compete for a slot", func(t *testing.T) {
+	t.Run("three nodes competing for a slot", func(t *testing.T) {
 		if testing.Short() {
 			t.Skip("explores a large state space")
 		}
@@ -91,28 +92,28 @@ func TestEveryReachableStateKeepsTheInvariants(t *testing.T) {
 
 func explore(t *testing.T, nodes int) {
 	t.Helper()
-	first := newWorld(shortPolicy(), nodes)
+	first := newSimulation(shortPolicy(), nodes)
 	first.plan()
 	first.settle()
 	type visit struct {
-		*world
+		*simulation
 		from *visit
 		by   string
-		// left is how many more disturbances may come.
-		left int
+		// budget is the number of disturbances still allowed.
+		budget int
 	}
-	queue, seen := []*visit{{world: first, left: *disturbances}}, map[string]int{first.key(tick): *disturbances}
+	queue, seen := []*visit{{simulation: first, budget: *disturbances}}, map[string]int{first.key(tick): *disturbances}
 	states := map[fleet.NodeRolloutState]int{}
 	for len(queue) > 0 {
 		v := queue[0]
 		queue = queue[1:]
 		states[v.rollout.State]++
-		for _, e := range events(v.world) {
-			left := v.left
-			if !e.calm {
-				left--
+		for _, e := range events(v.simulation) {
+			budget := v.budget
+			if !e.normal {
+				budget--
 			}
-			if left < 0 {
+			if budget < 0 {
 				continue
 			}
 			w := v.clone()
@@ -120,17 +121,17 @@ func explore(t *testing.T, nodes int) {
 				continue
 			}
 			w.settle()
-			next := &visit{world: w, from: v, by: e.name, left: left}
-			if w.broken != nil {
+			next := &visit{simulation: w, from: v, by: e.name, budget: budget}
+			if w.violation != nil {
 				var path []string
 				for p := next; p.from != nil; p = p.from {
 					path = append([]string{p.by + ": " + p.rollout.Stage()}, path...)
 				}
-				t.Fatalf("%v after\n%s", w.broken, strings.Join(path, "\n"))
+				t.Fatalf("%v after\n%s", w.violation, strings.Join(path, "\n"))
 			}
 			k := w.key(tick)
-			if most, ok := seen[k]; !ok || most < left {
-				seen[k] = left
+			if best, ok := seen[k]; !ok || best < budget {
+				seen[k] = budget
 				queue = append(queue, next)
 			}
 		}
@@ -138,22 +139,23 @@ func explore(t *testing.T, nodes int) {
 	t.Logf("%d states: %v", len(seen), states)
 	for _, s := range []fleet.NodeRolloutState{fleet.NodeRolloutSucceeded, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutCancelled, fleet.NodeRolloutFrozen, fleet.NodeRolloutPaused} {
 		if states[s] == 0 {
-			t.Errorf("no way leads to %s", s)
+			t.Errorf("state %s was never reached", s)
 		}
 	}
 }
 
-type dice struct{ *rand.Rand } //nolint:forbidigo // seeded: histories are the input here
+type seededRand struct{ *rand.Rand } //nolint:forbidigo // seeded for reproducible histories
 
-// Whatever happened to a larger fleet, the invariants hold, and when all is well again the rollout comes to an end.
-func TestRandomHistoriesKeepTheInvariantsAndEnd(t *testing.T) {
+// TestRollout_RandomHistories checks the invariants on larger fleets under random events, and that the rollout finishes
+// once the faults are cleared.
+func TestRollout_RandomHistories(t *testing.T) {
 	for seed := range uint64(300) {
-		random := dice{rand.New(rand.NewPCG(seed, 1))} //nolint:forbidigo // seeded
-		w := newWorld(shortPolicy(), 1+random.IntN(6), 1+random.IntN(6), 1+random.IntN(6))
+		random := seededRand{rand.New(rand.NewPCG(seed, 1))} //nolint:forbidigo // seeded
+		w := newSimulation(shortPolicy(), 1+random.IntN(6), 1+random.IntN(6), 1+random.IntN(6))
 		w.rollout.Policy.AllowOutage = true
 		w.rollout.Policy.Waves = []fleet.WaveSpec{{Nodes: 1, Bake: 120}, {Percent: 30, Bake: 120}, {Percent: 100, Bake: 120}}
 		if seed%2 == 1 {
-			w.patches()
+			w.usePatchPlan()
 		}
 		w.plan()
 		w.settle()
@@ -161,14 +163,14 @@ func TestRandomHistoriesKeepTheInvariantsAndEnd(t *testing.T) {
 		var path []string
 		for range 300 {
 			e := all[random.IntN(len(all))]
-			if strings.HasPrefix(e.name, "goes on") || random.IntN(4) == 0 { // most of the time hosts do as they are told
+			if strings.HasPrefix(e.name, "progress") || random.IntN(4) == 0 { // favor normal node progress
 				if e.do(w) {
 					path = append(path, e.name)
 				}
 				w.settle()
 			}
-			if w.broken != nil {
-				t.Fatalf("seed %d: %v after %s", seed, w.broken, strings.Join(path, ", "))
+			if w.violation != nil {
+				t.Fatalf("seed %d: %v after %s", seed, w.violation, strings.Join(path, ", "))
 			}
 		}
 		if err := w.heal(); err != nil {
@@ -177,29 +179,29 @@ func TestRandomHistoriesKeepTheInvariantsAndEnd(t *testing.T) {
 	}
 }
 
-// heal makes all well, and lets time go by until the rollout ended.
-func (w *world) heal() error {
-	w.silent, w.freezes = false, nil
+// heal clears all faults and advances time until the rollout finishes.
+func (w *simulation) heal() error {
+	w.unreachable, w.freezes = false, nil
 	for i := range w.nodes {
 		w.nodes[i].Observed.State, w.nodes[i].Observed.Serving = fleet.NodeUp, true
 	}
 	if w.rollout.State == fleet.NodeRolloutPaused {
-		if _, err := w.do(rollout.ActResume, 0); err != nil {
+		if _, err := w.do(rollout.ActionResume, 0); err != nil {
 			return err
 		}
 	}
 	for range 200 {
 		for _, n := range w.nodes {
-			w.host(n.ID, false)
+			w.stepNode(n.ID, false)
 		}
 		w.settle()
-		if w.broken != nil || w.rollout.State.IsTerminal() {
-			return w.broken
+		if w.violation != nil || w.rollout.State.IsTerminal() {
+			return w.violation
 		}
 		w.now = w.now.Add(10 * time.Second)
 		if w.rollout.IsBusy() {
 			continue
 		}
 	}
-	return fmt.Errorf("all is well, and the rollout is %s (%s: %s)", w.rollout.Stage(), w.rollout.Cause, w.rollout.Detail)
+	return fmt.Errorf("rollout did not finish after healing: %s (%s: %s)", w.rollout.Stage(), w.rollout.Cause, w.rollout.Detail)
 }

@@ -10,74 +10,79 @@ import (
 )
 
 const (
-	// lease is how long a node has to begin its switch, slack what it may take beside its probation, until it counts as lost.
-	lease = 2 * time.Minute
-	slack = 5 * time.Minute
-	// maxLeases is how often a node may let its lease pass.
+	// leaseDuration is the time a node has to start its update. leaseGrace is the additional time, beyond probation,
+	// after which it counts as lost.
+	leaseDuration = 2 * time.Minute
+	leaseGrace    = 5 * time.Minute
+	// maxLeases is the maximum number of leases granted for one node update.
 	maxLeases = 3
-	// silence is how long nothing may be heard of any node, and clean for how long nothing may speak for a hold until it ends.
-	silence = time.Minute
-	clean   = 2 * time.Minute
-	// watch is how often a rollout says that somebody looks at it.
-	watch = 30 * time.Second
-	// patching is how long a host may be away for a patch plan, with its reboot, until it counts as lost.
-	patching = 30 * time.Minute
+	// unreachableAfter is how long all nodes may go without reporting before the rollout is held. holdClearDelay is how
+	// long the cause of a hold must stay absent before the rollout resumes.
+	unreachableAfter = time.Minute
+	holdClearDelay   = 2 * time.Minute
+	// observeInterval is how often the leader records that it is observing a bake.
+	observeInterval = 30 * time.Second
+	// patchTimeout is the time a node has to apply a patch plan and reboot before it counts as lost.
+	patchTimeout = 30 * time.Minute
 )
 
-// Snapshot is what is known of a rollout of a node release, managed rules, kill switches or a patch plan, and of the group's nodes.
+// Snapshot is the input to the rollout policy: a rollout of a binary release, managed rules, kill switches or a patch
+// plan, with the state of its group.
 type Snapshot struct {
 	Rollout fleet.NodeRollout
 	Group   fleet.Group
 	Nodes   []fleet.Node
 	Freezes []fleet.Freeze
-	// Windows are those that the customer has now, beside the policy's.
+	// Windows are the customer's current update windows. They apply in addition to those of the rollout's policy.
 	Windows []fleet.Window
-	// Listed is the digest that the signed list has for the release now; empty if it was withdrawn.
+	// Listed is the release's digest in the current signed list. It is empty if the release was withdrawn.
 	Listed fleet.Digest
-	// Stable is what a rollback goes to.
+	// Stable is the rollback target.
 	Stable fleet.ListedRelease
-	// Root is what nodes acknowledge once they run the managed rules or kill switches that they are to run now; empty for other kinds.
+	// Root is the manifest root that nodes acknowledge once they run the desired managed rules or kill switches. It is
+	// empty for other kinds of release.
 	Root fleet.Digest
-	// Busy: another rollout of the group has not ended, or nodes are switching for it.
+	// Busy reports that another rollout of the group is unfinished or still has node updates in progress.
 	Busy bool
-	// Seen is what was heard of the nodes since Led, which is when who asks began to listen.
-	Seen map[fleet.NodeID]Sight
-	Led  time.Time
+	// Observations holds the nodes' latest reports. LeaderSince is when the caller started to collect them.
+	Observations map[fleet.NodeID]Observation
+	LeaderSince  time.Time
 }
 
-// Sight is what was heard of a node that is not in the replicated state.
-type Sight struct {
-	Heard time.Time
-	// Restarted: a worker that had been kept ended, and began anew.
+// Observation is the reported state of a node that is not part of the replicated state.
+type Observation struct {
+	// LastReport is the time of the node's latest report.
+	LastReport time.Time
+	// Restarted reports that a committed worker exited and was restarted.
 	Restarted bool
-	// Vitals are of the worker that runs now, since it was first heard of or took the rollout's managed rules; Lately is its part since the
-	// wave began, by which others are judged at the same time, and Recent that of the last minutes.
-	Vitals, Lately, Recent fleet.HealthMetrics
+	// Total covers the current worker since it first reported or loaded the rollout's managed rules. SinceWave is the
+	// part since the current wave started, for comparisons over the same period. Recent covers the last few minutes.
+	Total, SinceWave, Recent fleet.HealthMetrics
 }
 
-// advance is a rollout while it is thought about.
-type advance struct {
+// planner computes the next state of a rollout from a snapshot.
+type planner struct {
 	Snapshot
 	now     time.Time
 	next    fleet.NodeRollout
 	nodes   map[fleet.NodeID]fleet.Node
 	verdict *fleet.Verdict
-	// steps is how many more turns may change.
+	// steps is the number of node updates that this change may still modify.
 	steps int
 }
 
-// Advance is what becomes of the rollout now; false if nothing does. Call it again with the result until nothing does: one
-// change is one step of the rollout.
+// Advance returns the rollout's next step, or false if there is none. Apply the change and call Advance again until it
+// returns false.
 func (s Snapshot) Advance(now time.Time) (fleet.RolloutChange, bool) {
-	a := s.at(now)
-	if !a.hear() { // what was heard is recorded first, so that each turn goes one step at a time
+	a := s.newPlanner(now)
+	if !a.recordReports() { // record reports first, so that a node update moves one state per change
 		a.decide()
 	}
 	return a.change()
 }
 
-func (s Snapshot) at(now time.Time) *advance {
-	a := &advance{Snapshot: s, now: now, next: s.Rollout, nodes: make(map[fleet.NodeID]fleet.Node, len(s.Nodes)), steps: fleet.MaxUpdatesPerChange}
+func (s Snapshot) newPlanner(now time.Time) *planner {
+	a := &planner{Snapshot: s, now: now, next: s.Rollout, nodes: make(map[fleet.NodeID]fleet.Node, len(s.Nodes)), steps: fleet.MaxUpdatesPerChange}
 	a.next.Updates = slices.Clone(s.Rollout.Updates)
 	for _, n := range s.Nodes {
 		if n.CheckAccess() == nil {
@@ -87,92 +92,94 @@ func (s Snapshot) at(now time.Time) *advance {
 	return a
 }
 
-func (a *advance) change() (fleet.RolloutChange, bool) {
+func (a *planner) change() (fleet.RolloutChange, bool) {
 	c := fleet.RolloutChange{RolloutProgress: a.next.RolloutProgress, Verdict: a.verdict}
 	for i, t := range a.next.Updates {
 		if t != a.Rollout.Updates[i] {
 			c.Updates = append(c.Updates, t)
 		}
 	}
-	was, is := a.Rollout.RolloutProgress, a.next.RolloutProgress
-	moved := was.State != is.State || was.Cause != is.Cause || was.Wave != is.Wave || !was.BakeUntil.Equal(is.BakeUntil) || !was.LastObservedAt.Equal(is.LastObservedAt) || !was.ClearSince.Equal(is.ClearSince) || !was.StalledSince.Equal(is.StalledSince)
+	prev, next := a.Rollout.RolloutProgress, a.next.RolloutProgress
+	moved := prev.State != next.State || prev.Cause != next.Cause || prev.Wave != next.Wave || !prev.BakeUntil.Equal(next.BakeUntil) || !prev.LastObservedAt.Equal(next.LastObservedAt) || !prev.ClearSince.Equal(next.ClearSince) || !prev.StalledSince.Equal(next.StalledSince)
 	return c, moved || len(c.Updates) > 0
 }
 
-func (a *advance) decide() {
+func (a *planner) decide() {
 	switch r := &a.next; r.State {
 	case fleet.NodeRolloutDraft:
-		a.to(fleet.NodeRolloutValidating, "", "")
+		a.transition(fleet.NodeRolloutValidating, "", "")
 	case fleet.NodeRolloutValidating:
 		if !a.reject() {
-			a.to(fleet.NodeRolloutReady, "", "")
+			a.transition(fleet.NodeRolloutReady, "", "")
 		}
 	case fleet.NodeRolloutReady:
-		if !a.reject() && a.Blocked(a.now) == "" {
-			a.to(fleet.NodeRolloutActive, "", "")
+		if !a.reject() && a.BlockedReason(a.now) == "" {
+			a.transition(fleet.NodeRolloutActive, "", "")
 		}
 	case fleet.NodeRolloutActive:
-		a.active()
+		a.stepActive()
 	case fleet.NodeRolloutPaused:
-		a.fails()
+		a.haltOnFailure()
 	case fleet.NodeRolloutFrozen:
-		a.frozen()
+		a.stepFrozen()
 	case fleet.NodeRolloutHalted:
-		if a.patches() {
-			a.to(fleet.NodeRolloutFailed, a.next.Cause, a.next.Detail)
+		if a.isPatch() {
+			a.transition(fleet.NodeRolloutFailed, a.next.Cause, a.next.Detail)
 			return
 		}
-		a.turnBack()
+		a.startRollback()
 	case fleet.NodeRolloutRollingBack:
-		a.rollingBack()
+		a.stepRollback()
 	case fleet.NodeRolloutCancelled, fleet.NodeRolloutSuperseded, fleet.NodeRolloutRejected, fleet.NodeRolloutSucceeded, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutFailed:
-		a.forget()
+		a.cancelUnstarted()
 	}
 }
 
-// patches reports whether the nodes get a patch plan: there is no way back from it, and they are away while they take it.
-func (a *advance) patches() bool { return a.next.To.Kind == fleet.ReleaseHostPatch }
+// isPatch reports whether the rollout deploys a patch plan. Patches cannot be rolled back, and nodes are unavailable
+// while they apply them.
+func (a *planner) isPatch() bool { return a.next.To.Kind == fleet.ReleaseHostPatch }
 
-func (a *advance) to(s fleet.NodeRolloutState, cause fleet.RolloutCause, detail string) {
+func (a *planner) transition(s fleet.NodeRolloutState, cause fleet.RolloutCause, detail string) {
 	a.next.State, a.next.Cause, a.next.Detail, a.next.StalledSince = s, cause, detail, time.Time{}
 	if s == fleet.NodeRolloutActive {
 		a.next.LastObservedAt = a.now
 	}
 }
 
-// watched notes that the wave is looked at. Another leader adds the time in which nobody led to its bake: that since the last note, but
-// for what may lie between two notes. In that time the leader before looked, and every member heard what the nodes did.
-func (a *advance) watched() {
+// observeBake records that the bake is being observed. After a leader change it extends the bake by the leaderless
+// time, which is the time since the last record minus observeInterval. During that interval the previous leader was
+// still observing, and every member receives the nodes' reports.
+func (a *planner) observeBake() {
 	r := &a.next
 	if r.BakeUntil.IsZero() {
 		return
 	}
-	if a.Led.After(r.LastObservedAt) {
-		r.BakeUntil = r.BakeUntil.Add(max(0, a.now.Sub(r.LastObservedAt)-watch))
-	} else if a.now.Sub(r.LastObservedAt) < watch {
+	if a.LeaderSince.After(r.LastObservedAt) {
+		r.BakeUntil = r.BakeUntil.Add(max(0, a.now.Sub(r.LastObservedAt)-observeInterval))
+	} else if a.now.Sub(r.LastObservedAt) < observeInterval {
 		return
 	}
 	r.LastObservedAt = a.now
 }
 
-// reject ends a rollout that no node may follow.
-func (a *advance) reject() bool {
-	owned := a.next.Authorize(a.Group)
+// reject rejects the rollout if no node may apply it, and reports whether it did.
+func (a *planner) reject() bool {
+	authErr := a.next.Authorize(a.Group)
 	switch {
-	case owned != nil:
-		a.to(fleet.NodeRolloutRejected, fleet.CauseClientOwned, owned.Error())
+	case authErr != nil:
+		a.transition(fleet.NodeRolloutRejected, fleet.CauseClientOwned, authErr.Error())
 	case a.Listed != a.next.To.Digest:
-		a.to(fleet.NodeRolloutRejected, fleet.CauseNotListed, a.next.To.String()+" is not listed any more, or as another")
+		a.transition(fleet.NodeRolloutRejected, fleet.CauseNotListed, a.next.To.String()+" is no longer listed, or its digest has changed")
 	case len(a.next.Updates) == 0:
-		a.to(fleet.NodeRolloutRejected, fleet.CauseNoNodes, "no node can take "+a.next.To.String())
+		a.transition(fleet.NodeRolloutRejected, fleet.CauseNoNodes, "no node is eligible for "+a.next.To.String())
 	default:
 		return false
 	}
 	return true
 }
 
-// Blocked is why no node may begin to switch now, although the rollout is not held; empty if some may.
-func (s Snapshot) Blocked(now time.Time) string {
+// BlockedReason returns why no node update may start now, apart from holds. It returns "" if updates may start.
+func (s Snapshot) BlockedReason(now time.Time) string {
 	for _, f := range s.Freezes {
 		if f.Blocks(s.Rollout.Group, s.Rollout.To, now) {
 			return fmt.Sprintf("freeze %s of the %s until %s: %s", f.ID, f.Owner, f.Expires.UTC().Format(time.RFC3339), f.Reason)
@@ -180,86 +187,88 @@ func (s Snapshot) Blocked(now time.Time) string {
 	}
 	for _, owner := range []fleet.Party{fleet.Vendor, fleet.Client} {
 		windows := slices.DeleteFunc(slices.Clone(s.Rollout.Policy.Windows), func(w fleet.Window) bool { return w.Owner != owner })
-		if closed(windows, now) || owner == fleet.Client && closed(s.Windows, now) {
-			return fmt.Sprintf("it is outside of the %s's windows", owner)
+		if outsideWindows(windows, now) || owner == fleet.Client && outsideWindows(s.Windows, now) {
+			return fmt.Sprintf("outside the %s's update windows", owner)
 		}
 	}
 	if s.Busy && s.Rollout.State == fleet.NodeRolloutReady {
-		return "another rollout of the group goes on"
+		return "another rollout of the group is in progress"
 	}
 	return ""
 }
 
-// closed reports whether there are windows, and none is open.
-func closed(windows []fleet.Window, now time.Time) bool {
+// outsideWindows reports whether windows is not empty and none of them contains now.
+func outsideWindows(windows []fleet.Window, now time.Time) bool {
 	return len(windows) > 0 && !slices.ContainsFunc(windows, func(w fleet.Window) bool { return w.Contains(now) })
 }
 
-func (a *advance) active() {
-	if a.fails() {
+func (a *planner) stepActive() {
+	if a.haltOnFailure() {
 		return
 	}
-	if cause, detail := a.hold(); cause != "" {
-		a.to(fleet.NodeRolloutFrozen, cause, detail)
+	if cause, detail := a.holdCause(); cause != "" {
+		a.transition(fleet.NodeRolloutFrozen, cause, detail)
 		return
 	}
 	r := &a.next
 	stalled := r.StalledSince
 	r.StalledSince = time.Time{}
-	a.watched()
-	a.stage()
+	a.observeBake()
+	a.stageUpdates()
 	switch {
 	case !r.BakeUntil.IsZero():
-		a.baked()
+		a.completeBake()
 	case a.waveDone():
 		r.BakeUntil, r.LastObservedAt = a.now.Add(time.Duration(r.Policy.Waves[r.Wave].Bake)*time.Second), a.now
-	case a.Blocked(a.now) == "":
-		a.lease()
-		a.stalls(stalled)
+	case a.BlockedReason(a.now) == "":
+		a.grantLeases()
+		a.trackStall(stalled)
 	}
 }
 
-// baked ends the wave if its time is over and the gate lets it.
-func (a *advance) baked() {
+// completeBake advances to the next wave if the bake time has elapsed and the gate passes.
+func (a *planner) completeBake() {
 	r := &a.next
 	promoted := r.Wave < r.Promoted
-	if a.now.Before(r.BakeUntil) && (!promoted || r.Emergency && r.Wave == 0) { // an emergency's canary is as short as one may be
+	// an emergency canary already has the shortest allowed bake
+	if a.now.Before(r.BakeUntil) && (!promoted || r.Emergency && r.Wave == 0) {
 		return
 	}
-	if a.switches() && !a.survived() {
+	if a.isKillSwitch() && !a.survivedBake() {
 		return
 	}
 	if !promoted {
-		v := a.judge()
+		v := a.evaluateGate()
 		a.verdict = &v
-		// What a client asked for by the names of its nodes does not wait for more traffic than they have, nor does a kill switch.
-		if v.Result == fleet.Fail || v.Result == fleet.Inconclusive && r.Owner != fleet.Client && !a.switches() {
-			a.to(fleet.NodeRolloutFrozen, fleet.CauseInconclusive, v.Reason)
+		// Customer-initiated rollouts and kill switches do not wait for more traffic.
+		if v.Result == fleet.Fail || v.Result == fleet.Inconclusive && r.Owner != fleet.Client && !a.isKillSwitch() {
+			a.transition(fleet.NodeRolloutFrozen, fleet.CauseInconclusive, v.Reason)
 			return
 		}
 	}
 	r.BakeUntil = time.Time{}
 	if r.Wave == len(r.Policy.Waves)-1 {
-		a.to(fleet.NodeRolloutSucceeded, "", "")
-		a.forget()
+		a.transition(fleet.NodeRolloutSucceeded, "", "")
+		a.cancelUnstarted()
 		return
 	}
 	r.Wave++
 }
 
-// fails halts the rollout if the release shows that it is bad.
-func (a *advance) fails() bool {
+// haltOnFailure halts the rollout if the release was withdrawn, too many nodes failed or the gate failed. It reports
+// whether it did.
+func (a *planner) haltOnFailure() bool {
 	if a.Listed != a.next.To.Digest {
-		a.to(fleet.NodeRolloutHalted, fleet.CauseNotListed, a.next.To.String()+" was withdrawn")
+		a.transition(fleet.NodeRolloutHalted, fleet.CauseNotListed, a.next.To.String()+" was withdrawn")
 		return true
 	}
 	var failed []fleet.NodeUpdate
 	for _, t := range a.next.Updates {
-		if a.gone(t) || t.State == fleet.NodeUpdateLost {
+		if a.isRemoved(t) || t.State == fleet.NodeUpdateLost {
 			continue
 		}
-		if (t.State == fleet.NodeUpdateCommitted || a.rules() && t.MayRunRelease()) && a.Seen[t.Node].Restarted {
-			t.Reason = "its worker ended after the release had been kept"
+		if (t.State == fleet.NodeUpdateCommitted || a.usesManifest() && t.MayRunRelease()) && a.Observations[t.Node].Restarted {
+			t.Reason = "its worker exited after the release was committed"
 		} else if !t.State.Failed() {
 			continue
 		}
@@ -268,98 +277,98 @@ func (a *advance) fails() bool {
 	if len(failed) > 0 {
 		first := fmt.Sprintf("node %s: %s", failed[0].Node, cmp.Or(failed[0].Reason, "no reason was given"))
 		if a.next.Wave == 0 {
-			a.to(fleet.NodeRolloutHalted, fleet.CauseCanaryFailed, first)
+			a.transition(fleet.NodeRolloutHalted, fleet.CauseCanaryFailed, first)
 			return true
 		}
-		if a.patches() { // nobody takes back what it did to the others
-			a.to(fleet.NodeRolloutHalted, fleet.CauseNodesFailed, first)
+		if a.isPatch() { // patches cannot be rolled back, so stop at the first failure
+			a.transition(fleet.NodeRolloutHalted, fleet.CauseNodesFailed, first)
 			return true
 		}
-		if most := a.spare(200); len(failed) > most {
-			a.to(fleet.NodeRolloutHalted, fleet.CauseNodesFailed, fmt.Sprintf("%d nodes did not keep the release, and %d may; %s", len(failed), most, first))
+		if budget := a.failureBudget(200); len(failed) > budget {
+			a.transition(fleet.NodeRolloutHalted, fleet.CauseNodesFailed, fmt.Sprintf("%d nodes failed the update (maximum %d); %s", len(failed), budget, first))
 			return true
 		}
 	}
-	if v := a.judge(); v.Result == fleet.Fail {
+	if v := a.evaluateGate(); v.Result == fleet.Fail {
 		a.verdict = &v
-		a.to(fleet.NodeRolloutHalted, fleet.CauseGateFailed, v.Reason)
+		a.transition(fleet.NodeRolloutHalted, fleet.CauseGateFailed, v.Reason)
 		return true
 	}
 	return false
 }
 
-// hold is why the rollout has to wait, without that anybody said so.
-func (a *advance) hold() (fleet.RolloutCause, string) {
+// holdCause returns the reason to hold the rollout automatically, or "" if there is none.
+func (a *planner) holdCause() (fleet.RolloutCause, string) {
 	for _, f := range a.Freezes {
 		if f.Blocks(a.next.Group, a.next.To, a.now) {
 			return fleet.CauseFreeze, fmt.Sprintf("freeze %s of the %s: %s", f.ID, f.Owner, f.Reason)
 		}
 	}
-	heard := a.Led
-	for _, s := range a.Seen {
-		if s.Heard.After(heard) {
-			heard = s.Heard
+	lastReport := a.LeaderSince
+	for _, s := range a.Observations {
+		if s.LastReport.After(lastReport) {
+			lastReport = s.LastReport
 		}
 	}
-	if gap := a.now.Sub(heard); gap > silence {
-		return fleet.CauseUnreachable, "nothing is heard of any node"
+	if gap := a.now.Sub(lastReport); gap > unreachableAfter {
+		return fleet.CauseUnreachable, "no node is reporting"
 	}
-	if detail := a.burns(); detail != "" {
+	if detail := a.checkErrorBudget(); detail != "" {
 		return fleet.CauseBudget, detail
 	}
-	away := 0
+	unreachable := 0
 	for _, t := range a.next.Updates {
 		n, ok := a.nodes[t.Node]
-		patched := a.patches() && t.HoldsSlot()
-		if !ok || a.switches() && !t.MayRunRelease() || t.State != fleet.NodeUpdateLost && (patched || n.Observed.State != fleet.NodeDown) {
+		patching := a.isPatch() && t.HoldsSlot()
+		if !ok || a.isKillSwitch() && !t.MayRunRelease() || t.State != fleet.NodeUpdateLost && (patching || n.Observed.State != fleet.NodeDown) {
 			continue
 		}
-		if away++; t.MayRunRelease() && a.next.Wave == 0 {
-			return fleet.CauseNodesLost, fmt.Sprintf("the canary, node %s, is not heard of since it got its slot", t.Node)
+		if unreachable++; t.MayRunRelease() && a.next.Wave == 0 {
+			return fleet.CauseNodesLost, fmt.Sprintf("canary node %s has not reported since its update started", t.Node)
 		}
 	}
-	if most := a.spare(50); away > most {
-		return fleet.CauseNodesLost, fmt.Sprintf("%d nodes are not heard of, and %d may be", away, most)
+	if budget := a.failureBudget(50); unreachable > budget {
+		return fleet.CauseNodesLost, fmt.Sprintf("%d nodes are unreachable (maximum %d)", unreachable, budget)
 	}
 	return "", ""
 }
 
-// frozen ends a hold whose cause is gone, and the rollout if it lasts too long.
-func (a *advance) frozen() {
-	if a.fails() {
+// stepFrozen resumes the rollout when the cause of its hold has cleared, and halts it after the hold timeout.
+func (a *planner) stepFrozen() {
+	if a.haltOnFailure() {
 		return
 	}
 	r := &a.next
-	cause, detail := a.hold()
+	cause, detail := a.holdCause()
 	if cause == "" && r.Cause == fleet.CauseInconclusive {
-		if v := a.judge(); v.Result == fleet.Inconclusive && r.Wave >= r.Promoted {
+		if v := a.evaluateGate(); v.Result == fleet.Inconclusive && r.Wave >= r.Promoted {
 			cause, detail = fleet.CauseInconclusive, v.Reason
 		}
 	}
-	since := later(r.Since, a.Led)
+	since := later(r.Since, a.LeaderSince)
 	switch {
 	case cause != "" && cause != r.Cause:
-		r.BakeUntil = a.held(r.BakeUntil)
+		r.BakeUntil = a.extendBake(r.BakeUntil)
 		r.Cause, r.Detail, r.ClearSince = cause, detail, time.Time{}
 	case cause == fleet.CauseFreeze:
 	case cause != "" && a.now.Sub(since) >= time.Duration(r.Policy.HoldTimeout)*time.Second:
-		a.to(fleet.NodeRolloutHalted, fleet.CauseHeldTooLong, detail)
+		a.transition(fleet.NodeRolloutHalted, fleet.CauseHeldTooLong, detail)
 	case cause != "":
 		r.ClearSince = time.Time{}
-	case r.Cause != fleet.CauseFreeze && r.Cause != fleet.CauseInconclusive && !a.switches() && (r.ClearSince.IsZero() || a.now.Sub(r.ClearSince) < clean):
+	case r.Cause != fleet.CauseFreeze && r.Cause != fleet.CauseInconclusive && !a.isKillSwitch() && (r.ClearSince.IsZero() || a.now.Sub(r.ClearSince) < holdClearDelay):
 		if r.ClearSince.IsZero() {
 			r.ClearSince = a.now
 		}
 	default:
-		r.BakeUntil, r.ClearSince = a.held(r.BakeUntil), time.Time{}
-		a.to(fleet.NodeRolloutActive, "", "")
+		r.BakeUntil, r.ClearSince = a.extendBake(r.BakeUntil), time.Time{}
+		a.transition(fleet.NodeRolloutActive, "", "")
 	}
 }
 
-// held is the end of a bake after a hold: what was not watched does not count.
-func (a *advance) held(bake time.Time) time.Time { return afterHold(a.next, bake, a.now) }
+// extendBake returns the end of a bake after a hold. Time spent on hold does not count toward the bake.
+func (a *planner) extendBake(bake time.Time) time.Time { return bakeEndAfterHold(a.next, bake, a.now) }
 
-func afterHold(r fleet.NodeRollout, bake, now time.Time) time.Time {
+func bakeEndAfterHold(r fleet.NodeRollout, bake, now time.Time) time.Time {
 	if bake.IsZero() || r.Cause == fleet.CauseInconclusive {
 		return bake
 	}

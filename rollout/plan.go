@@ -10,42 +10,44 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Request asks for a plan: which nodes of a group get a release, and when.
+// Request describes a rollout to plan.
 type Request struct {
 	Group fleet.Group
 	Nodes []fleet.Node
-	// Release is what the nodes get, or Patch, if it is not nil, or the managed rules of the version Ruleset, if there is one.
+	// The rollout deploys Patch if it is not nil, the managed rules version Ruleset if it is not empty, and otherwise
+	// Release.
 	Release fleet.NodeRelease
 	Patch   *fleet.PatchPlan
 	Ruleset string
 	Policy  fleet.RolloutPolicy
-	// Owner is who asks: the client, or the vendor if empty. Named are the only nodes that get the release; none is all.
+	// Owner is the requesting party; empty means the vendor. Only restricts the rollout to the given nodes; empty means
+	// all.
 	Owner fleet.Party
-	Named []fleet.NodeID
-	// Seed makes the order: the same one gives the same plan.
+	Only  []fleet.NodeID
+	// Seed determines the order of the nodes. The same seed yields the same plan.
 	Seed string
 }
 
-// Plan is the way of a release through a group.
+// Plan assigns the nodes of a group to waves.
 type Plan struct {
-	Turns []fleet.NodeUpdate `json:"node_updates"`
-	// Waves are those of the policy that have nodes.
+	NodeUpdates []fleet.NodeUpdate `json:"node_updates"`
+	// Waves are the policy's waves that have at least one node.
 	Waves []fleet.WaveSpec `json:"waves"`
-	// Left are the nodes that do not get the release, and why.
-	Left []LeftNode `json:"left,omitempty"`
-	// Blockers are why the rollout cannot start at all.
+	// Skipped lists the nodes that do not get the release.
+	Skipped []SkippedNode `json:"left,omitempty"`
+	// Blockers are the reasons that the rollout cannot start.
 	Blockers []string `json:"blockers,omitempty"`
-	// Expected is how long it takes if nothing holds it, in seconds.
-	Expected int `json:"expected_seconds"`
+	// ExpectedSeconds is the estimated duration without holds.
+	ExpectedSeconds int `json:"expected_seconds"`
 }
 
-// LeftNode is a node that does not get the release.
-type LeftNode struct {
+// SkippedNode is a node that a plan excludes, with the reason.
+type SkippedNode struct {
 	Node   fleet.NodeID `json:"node"`
 	Reason string       `json:"reason"`
 }
 
-// Plan decides once which node gets the release in which wave.
+// Plan assigns each eligible node to a wave.
 func (q Request) Plan() Plan {
 	var p Plan
 	if err := q.Group.AuthorizeUpdate(cmp.Or(q.Owner, fleet.Vendor)); err != nil {
@@ -55,75 +57,76 @@ func (q Request) Plan() Plan {
 	var nodes []fleet.Node
 	regions := map[fleet.RegionName]int{}
 	for _, n := range q.Nodes {
-		named := len(q.Named) == 0 || slices.Contains(q.Named, n.ID) // the others count among those that serve their region
-		if why := q.leaves(n); named && why != "" {
-			p.Left = append(p.Left, LeftNode{Node: n.ID, Reason: why})
-		} else if named {
+		selected := len(q.Only) == 0 || slices.Contains(q.Only, n.ID) // unselected nodes still count toward their region's size
+		if reason := q.skipReason(n); selected && reason != "" {
+			p.Skipped = append(p.Skipped, SkippedNode{Node: n.ID, Reason: reason})
+		} else if selected {
 			nodes = append(nodes, n)
 		}
 		if !n.Spec.Cordoned && n.CheckAccess() == nil {
 			regions[n.Spec.Region]++
 		}
 	}
-	slices.SortFunc(p.Left, func(a, b LeftNode) int { return cmp.Compare(a.Node, b.Node) })
-	q.order(nodes)
-	p.Turns, p.Waves = deal(q.Policy, nodes, q.from)
+	slices.SortFunc(p.Skipped, func(a, b SkippedNode) int { return cmp.Compare(a.Node, b.Node) })
+	q.sortNodes(nodes)
+	p.NodeUpdates, p.Waves = assignWaves(q.Policy, nodes, q.currentVersion)
 	for _, n := range nodes {
-		if q.Ruleset == "" && MaxOut(q.Policy, regions[n.Spec.Region]) == 0 {
-			p.Blockers = append(p.Blockers, fmt.Sprintf("node %s is the only one of region %s: allow the outage, or add a node", n.ID, n.Spec.Region))
+		if q.Ruleset == "" && MaxUnavailable(q.Policy, regions[n.Spec.Region]) == 0 {
+			p.Blockers = append(p.Blockers, fmt.Sprintf("node %s is the only node in region %s: allow the outage or add a node", n.ID, n.Spec.Region))
 		}
 	}
 	if len(nodes) > 0 && !slices.ContainsFunc(nodes, func(n fleet.Node) bool { return q.Policy.Waves[0].Matches(n.Spec) }) {
-		p.Blockers = append(p.Blockers, "no node has the regions and labels of the canary's wave: label one, or change the policy")
+		p.Blockers = append(p.Blockers, "no node matches the regions and labels of the canary wave: label a node or change the policy")
 	}
 	if len(nodes) == 0 {
-		p.Blockers = append(p.Blockers, "no node can take it")
+		p.Blockers = append(p.Blockers, "no node is eligible")
 	}
 	slices.Sort(p.Blockers)
-	p.Expected = q.expected(p, nodes, regions)
+	p.ExpectedSeconds = q.estimateSeconds(p, nodes, regions)
 	return p
 }
 
-// leaves is why a node does not get the release; empty if it does.
-func (q Request) leaves(n fleet.Node) string {
+// skipReason returns why n does not get the release, or "" if it does.
+func (q Request) skipReason(n fleet.Node) string {
 	h := n.Observed.Supervisor
 	switch {
 	case n.CheckAccess() != nil:
 		return "it is revoked or locked"
 	case n.Spec.Cordoned:
 		return "it is cordoned"
-	case q.Ruleset != "" && q.Ruleset == q.from(n):
-		return "it runs the rule set"
+	case q.Ruleset != "" && q.Ruleset == q.currentVersion(n):
+		return "it already runs the rule set"
 	case q.Ruleset != "":
 		return ""
 	case h == nil:
-		return "it has no supervisor, or was not heard of yet"
+		return "it has no supervisor or has not reported yet"
 	case q.Patch != nil:
-		return patched(*q.Patch, h.System)
+		return patchSkipReason(*q.Patch, h.System)
 	case h.Release == q.Release.Version:
-		return "it runs the release"
+		return "it already runs the release"
 	case !q.Release.CanUpgradeFrom(h.Release):
-		return fmt.Sprintf("it runs %s, which release %s may not follow", h.Release, q.Release.Version)
+		return fmt.Sprintf("it runs %s, which cannot upgrade to release %s", h.Release, q.Release.Version)
 	}
 	if _, ok := q.Release.Binaries[h.Platform]; !ok {
-		return "the release has no program for " + h.Platform
+		return "the release has no binary for " + h.Platform
 	}
 	return ""
 }
 
-// patched is why a patch plan is not for a host; empty if it is.
-func patched(p fleet.PatchPlan, s fleet.NodeSystem) string {
+// patchSkipReason returns why a patch plan does not apply to a node, or "" if it does.
+func patchSkipReason(p fleet.PatchPlan, s fleet.NodeSystem) string {
 	switch {
 	case s.OS != p.OS:
-		return fmt.Sprintf("it has %s, and the plan is for %s", cmp.Or(s.OS, "a system that is not known"), p.OS)
+		return fmt.Sprintf("it runs %s, but the plan is for %s", cmp.Or(s.OS, "an unknown system"), p.OS)
 	case slices.Contains(s.Plans, p.Name):
-		return "the plan was applied there"
+		return "the plan is already applied"
 	}
 	return ""
 }
 
-// order sorts the nodes by the seed; those that are up come first, so that the canary is one of them, and of a region with others.
-func (q Request) order(nodes []fleet.Node) {
+// sortNodes shuffles nodes by the seed. Serving nodes in regions with other nodes come first, so that they are
+// preferred as the canary.
+func (q Request) sortNodes(nodes []fleet.Node) {
 	size := map[fleet.RegionName]int{}
 	for _, n := range nodes {
 		size[n.Spec.Region]++
@@ -147,30 +150,31 @@ func (q Request) order(nodes []fleet.Node) {
 	})
 }
 
-// deal deals the nodes out; from is what each has. A wave that would have none is left out, so that small groups have fewer.
-func deal(p fleet.RolloutPolicy, nodes []fleet.Node, from func(fleet.Node) string) (turns []fleet.NodeUpdate, waves []fleet.WaveSpec) {
+// assignWaves assigns nodes to waves in order. from returns a node's current version. Empty waves are omitted, so small
+// groups have fewer waves.
+func assignWaves(p fleet.RolloutPolicy, nodes []fleet.Node, from func(fleet.Node) string) (updates []fleet.NodeUpdate, waves []fleet.WaveSpec) {
 	taken := make([]bool, len(nodes))
 	for _, w := range p.Waves {
-		until, before := cmp.Or(w.Nodes, (len(nodes)*w.Percent+99)/100), len(turns)
+		until, before := cmp.Or(w.Nodes, (len(nodes)*w.Percent+99)/100), len(updates)
 		for i, n := range nodes {
-			if len(turns) >= until {
+			if len(updates) >= until {
 				break
 			}
 			if taken[i] || !w.Matches(n.Spec) {
 				continue
 			}
 			taken[i] = true
-			turns = append(turns, fleet.NodeUpdate{Node: n.ID, Wave: len(waves), From: from(n), State: fleet.NodeUpdateWaiting})
+			updates = append(updates, fleet.NodeUpdate{Node: n.ID, Wave: len(waves), From: from(n), State: fleet.NodeUpdateWaiting})
 		}
-		if len(turns) > before {
+		if len(updates) > before {
 			waves = append(waves, w)
 		}
 	}
-	return turns, waves
+	return updates, waves
 }
 
-// from is what a node has instead of the release; nothing, for a patch plan.
-func (q Request) from(n fleet.Node) string {
+// currentVersion returns the version that the rollout replaces on n, or "" for a patch plan.
+func (q Request) currentVersion(n fleet.Node) string {
 	if q.Patch != nil {
 		return ""
 	}
@@ -180,29 +184,30 @@ func (q Request) from(n fleet.Node) string {
 	return n.Observed.Supervisor.Release
 }
 
-// expected adds up the bakes, and the switches of each wave: the first node alone, then as many at one time as may.
-func (q Request) expected(p Plan, nodes []fleet.Node, size map[fleet.RegionName]int) int {
+// estimateSeconds sums the bake and update times of all waves. In each wave the first node updates alone, and the rest
+// with the maximum allowed concurrency.
+func (q Request) estimateSeconds(p Plan, nodes []fleet.Node, size map[fleet.RegionName]int) int {
 	region := map[fleet.NodeID]fleet.RegionName{}
 	for _, n := range nodes {
 		region[n.ID] = n.Spec.Region
 	}
 	start, total := 10, 0 // seconds until a new worker serves
 	if q.Patch != nil {
-		start = 300 // or until a host is patched
+		start = 300 // seconds until a node is patched
 	}
 	for i, w := range p.Waves {
-		if q.Ruleset != "" { // nobody waits for a slot
+		if q.Ruleset != "" { // managed rules need no update slots
 			total += w.Bake + start
 			continue
 		}
 		count, rounds := map[fleet.RegionName]int{}, 1
-		for _, t := range p.Turns {
+		for _, t := range p.NodeUpdates {
 			if t.Wave == i {
 				count[region[t.Node]]++
 			}
 		}
 		for r, n := range count {
-			out := max(1, MaxOut(q.Policy, size[r]))
+			out := max(1, MaxUnavailable(q.Policy, size[r]))
 			rounds = max(rounds, 1+(n-1+out-1)/out)
 		}
 		total += w.Bake + rounds*(q.Policy.Probation+start)

@@ -6,24 +6,24 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Ring is the one that a group is in: the later of the vendor's and its customer's.
+// Ring returns a group's release ring, which is the later of the vendor's and the customer's setting.
 func Ring(v State, g fleet.GroupName) int {
 	return max(v.Updates(g).Policy.Ring, v.UpdatePolicy(g).Ring)
 }
 
-// Promotable is ErrConflict unless a release that is open to a ring may go on to the next: it is stable in one of the ring's groups, or the
-// vendor has no nodes there.
-func Promotable(v State, r fleet.ListedRelease, ring int) error {
+// CheckPromotion returns ErrConflict unless r may be promoted from ring to the next. That requires r to be stable in
+// one of the ring's groups, or the ring to have no vendor-managed nodes.
+func CheckPromotion(v State, r fleet.ListedRelease, ring int) error {
 	if ring >= fleet.LastRing {
-		return fleet.NewError(fleet.ErrConflict, "version", "%s is open to all rings already", r)
+		return fleet.NewError(fleet.ErrConflict, "version", "%s is already available to all rings", r)
 	}
 	var err error
-	asked := map[fleet.GroupName]bool{}
+	visited := map[fleet.GroupName]bool{}
 	for _, n := range v.Nodes() {
-		if asked[n.Spec.Group] || n.CheckAccess() != nil {
+		if visited[n.Spec.Group] || n.CheckAccess() != nil {
 			continue
 		}
-		asked[n.Spec.Group] = true
+		visited[n.Spec.Group] = true
 		switch g, _ := v.Group(n.Spec.Group); {
 		case g.AuthorizeUpdate(fleet.Vendor) != nil || Ring(v, g.Name) != ring:
 		case slices.Contains(v.Updates(g.Name).Stable, r):

@@ -2,12 +2,12 @@ package rollout
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// rules reports whether the nodes get managed rules or kill switches. Their workers load those on the side and swap, so that there is nothing to stage and nobody
-// is out of service; the group's head says who is to run them, and no assignment.
-func (a *advance) rules() bool { return a.next.To.Kind.ManifestKind() != "" }
+// usesManifest reports whether the rollout deploys managed rules or kill switches. Workers hot-swap these, so nothing
+// is staged and no node leaves service. The group's manifest selects the nodes instead of an assignment.
+func (a *planner) usesManifest() bool { return a.next.To.Kind.ManifestKind() != "" }
 
-// acknowledged is the state of a turn by what the node answered to the group's head, and why.
-func (a *advance) acknowledged(t fleet.NodeUpdate, n fleet.Node) (fleet.NodeUpdateState, string) {
+// stateFromManifest derives a node update's state and reason from the node's acknowledgment of the group's manifest.
+func (a *planner) stateFromManifest(t fleet.NodeUpdate, n fleet.Node) (fleet.NodeUpdateState, string) {
 	h, _ := n.Observed.Manifest(a.next.To.Kind.ManifestKind())
 	switch {
 	case t.State == fleet.NodeUpdateAssigned:
@@ -17,8 +17,8 @@ func (a *advance) acknowledged(t fleet.NodeUpdate, n fleet.Node) (fleet.NodeUpda
 		return fleet.NodeUpdateReverted, h.Reason
 	case h.Root == a.Root:
 		return fleet.NodeUpdateCommitted, ""
-	case a.overdue(t, n):
-		return fleet.NodeUpdateLost, "it did not answer the group's head in time"
+	case a.isOverdue(t, n):
+		return fleet.NodeUpdateLost, "it did not acknowledge the group's manifest in time"
 	}
 	return t.State, t.Reason
 }

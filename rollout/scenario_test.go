@@ -14,13 +14,13 @@ import (
 	"github.com/edgefleet/edgefleet/rollout"
 )
 
-var update = flag.Bool("update", false, "write what scenarios tell into testdata")
+var update = flag.Bool("update", false, "rewrite the expected output in testdata")
 
-// A scenario is a text file of commands, which begin with "> ", each followed by all that became of it.
+// TestScenarios runs the files in testdata. Each has commands that start with "> ", followed by their expected output.
 func TestScenarios(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
-		t.Fatal("there are no scenarios", err)
+		t.Fatal("no scenarios found", err)
 	}
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
@@ -29,7 +29,7 @@ func TestScenarios(t *testing.T) {
 				t.Fatal(err)
 			}
 			var got strings.Builder
-			s := &scenario{world: newWorld(fleet.DefaultRolloutPolicy())}
+			s := &scenario{simulation: newSimulation(fleet.DefaultRolloutPolicy())}
 			for line := range strings.Lines(string(want)) {
 				command, ok := strings.CutPrefix(line, "> ")
 				if !ok {
@@ -39,11 +39,11 @@ func TestScenarios(t *testing.T) {
 					continue
 				}
 				got.WriteString(line)
-				for _, told := range s.run(t, strings.Fields(command)) {
-					got.WriteString(told + "\n")
+				for _, output := range s.run(t, strings.Fields(command)) {
+					got.WriteString(output + "\n")
 				}
-				if s.broken != nil {
-					t.Fatalf("after %q: %v", line, s.broken)
+				if s.violation != nil {
+					t.Fatalf("after %q: %v", line, s.violation)
 				}
 			}
 			if *update {
@@ -53,16 +53,16 @@ func TestScenarios(t *testing.T) {
 				return
 			}
 			if got.String() != string(want) {
-				t.Errorf("the scenario goes another way; if that is right, run with -update\n%s", got.String())
+				t.Errorf("output differs; rerun with -update if this is intended\n%s", got.String())
 			}
 		})
 	}
 }
 
 type scenario struct {
-	*world
+	*simulation
 	start time.Time
-	// hang are hosts that do not go on, bad those whose next step fails.
+	// hang marks nodes that make no progress. bad marks nodes whose next step fails.
 	hang, bad map[fleet.NodeID]bool
 }
 
@@ -71,33 +71,33 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 	verb, args := args[0], args[1:]
 	node := func() fleet.NodeID { return fleet.NodeID(args[0]) }
 	switch verb {
-	case "fleet": // sizes of the regions
+	case "fleet": // SIZE... (one per region)
 		var sizes []int
 		for _, a := range args {
 			sizes = append(sizes, number(t, a))
 		}
 		policy := fleet.DefaultRolloutPolicy()
-		s.world, s.start, s.hang, s.bad = newWorld(policy, sizes...), noon, map[fleet.NodeID]bool{}, map[fleet.NodeID]bool{}
+		s.simulation, s.start, s.hang, s.bad = newSimulation(policy, sizes...), noon, map[fleet.NodeID]bool{}, map[fleet.NodeID]bool{}
 	case "plan":
 		return describe(s.plan())
 	case "patches":
-		s.patches()
-	case "system": // of a node
+		s.usePatchPlan()
+	case "system": // NODE OS
 		s.node(node()).Observed.Supervisor.System.OS = strings.Join(args[1:], " ")
 	case "emergency":
 		s.rollout.Policy, s.rollout.Emergency = s.rollout.Policy.ForEmergency(), true
-	case "window": // of the vendor or the client, from and to in hours
+	case "window": // OWNER FROM_HOUR TO_HOUR
 		s.rollout.Policy.Windows = append(s.rollout.Policy.Windows, fleet.Window{Owner: fleet.Party(args[0]), From: 60 * number(t, args[1]), To: 60 * number(t, args[2])})
 	case "label":
 		s.node(node()).Spec.Labels = fleet.NodeLabels{"tier": args[1]}
-	case "canary-of": // a tier
+	case "canary-of": // TIER
 		s.rollout.Policy.Waves[0].Labels = fleet.NodeLabels{"tier": args[0]}
 	case "unavailable":
 		s.rollout.Policy.MaxUnavailable = number(t, args[0])
-	case "slow": // so many nodes at one time, and a bake of so many minutes
-		c, err := s.snapshot().Slow(fleet.Pace{MaxUnavailable: number(t, args[0]), Bake: 60 * number(t, args[1])})
+	case "throttle": // MAX_UNAVAILABLE BAKE_MINUTES
+		c, err := s.snapshot().Throttle(fleet.Pace{MaxUnavailable: number(t, args[0]), Bake: 60 * number(t, args[1])})
 		if err != nil {
-			return []string{"refused: " + err.Error()}
+			return []string{"rejected: " + err.Error()}
 		}
 		return s.apply(c)
 	case "client-owned":
@@ -109,23 +109,23 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 	case "stable":
 		s.stable = fleet.ListedRelease{Version: args[0], Digest: fleet.DigestOf([]byte(args[0]))}
 	case "waits":
-		return []string{"waits: " + s.snapshot().Waits(s.now)}
+		return []string{"waits: " + s.snapshot().WaitReason(s.now)}
 	case "verdict":
 		v := s.rollout.Verdicts[len(s.rollout.Verdicts)-1]
-		return []string{fmt.Sprintf("wave %d: %s; by the nodes' own history: %t", v.Wave, v.Result, v.OwnHistory)}
+		return []string{fmt.Sprintf("wave %d: %s; self baseline: %t", v.Wave, v.Result, v.OwnHistory)}
 	case "run":
 		d, err := time.ParseDuration(args[0])
 		if err != nil {
 			t.Fatal(err)
 		}
-		return s.pass(d)
-	case "leaderless": // for how long
+		return s.advanceTime(d)
+	case "leaderless": // DURATION
 		d, err := time.ParseDuration(args[0])
 		if err != nil {
 			t.Fatal(err)
 		}
 		s.now = s.now.Add(d)
-		s.led = s.now
+		s.leaderSince = s.now
 	case "hang":
 		s.hang[node()] = true
 	case "heal":
@@ -136,26 +136,26 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 		s.crashed[node()] = true
 	case "down", "up":
 		s.node(node()).Observed.State = fleet.NodeState(verb)
-	case "mute": // the supervisor is heard of, and no client is answered
+	case "mute": // the supervisor reports, but the node serves no clients
 		s.node(node()).Observed.Serving = false
 	case "revoke":
 		s.node(node()).Identity.RevokedAt = s.now
 	case "cordon":
 		s.node(node()).Spec.Cordoned = true
 	case "silence", "sound":
-		s.silent = verb == "silence"
-	case "freeze": // its owner, and for how long
+		s.unreachable = verb == "silence"
+	case "freeze": // OWNER DURATION
 		d, err := time.ParseDuration(args[1])
 		if err != nil {
 			t.Fatal(err)
 		}
 		s.freezes = []fleet.Freeze{{ID: "f1", Owner: fleet.Party(args[0]), Reason: "an incident", Expires: s.now.Add(d)}}
-	case "pin": // the group to a version
+	case "pin": // VERSION
 		s.freezes = []fleet.Freeze{{ID: "f1", Owner: fleet.Client, Reason: "pinned", Except: args[0], Expires: s.now.Add(time.Hour)}}
-	case "failing": // so many of 10,000 requests of each node in the last minutes
+	case "failing": // FAULTS per 10,000 recent requests on each node
 		s.recent = fleet.HealthMetrics{Requests: 10_000, Faults: uint64(number(t, args[0]))}
-	case "traffic": // of the workers of the release
-		s.taken = map[string]fleet.HealthMetrics{
+	case "traffic": // PROFILE of the updated workers
+		s.updated = map[string]fleet.HealthMetrics{
 			"healthy": healthy, "none": {},
 			"errors":        {Requests: 10_000, Errors: 110, EdgeErrors: 100, Blocked: 500, CPU: 10, Latency: healthy.Latency},
 			"blocksnothing": {Requests: 10_000, Errors: 10, CPU: 10, Latency: healthy.Latency},
@@ -173,46 +173,46 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 		if len(args) > 0 {
 			waves = number(t, args[0])
 		}
-		told, err := s.do(rollout.Act(verb), waves)
+		output, err := s.do(rollout.Action(verb), waves)
 		if err != nil {
-			return []string{"refused: " + err.Error()}
+			return []string{"rejected: " + err.Error()}
 		}
-		return told
+		return output
 	}
 	return nil
 }
 
-// pass lets time go by, in steps of ten seconds in which each host does one.
-func (s *scenario) pass(d time.Duration) (told []string) {
-	for end := s.now.Add(d); s.now.Before(end) && s.broken == nil; s.now = s.now.Add(10 * time.Second) {
+// advanceTime simulates d in steps of ten seconds. Each node takes one step at a time.
+func (s *scenario) advanceTime(d time.Duration) (output []string) {
+	for end := s.now.Add(d); s.now.Before(end) && s.violation == nil; s.now = s.now.Add(10 * time.Second) {
 		for _, n := range s.nodes {
-			if !s.hang[n.ID] && s.host(n.ID, s.bad[n.ID]) {
+			if !s.hang[n.ID] && s.stepNode(n.ID, s.bad[n.ID]) {
 				delete(s.bad, n.ID)
 			}
 		}
 		for _, line := range s.settle() {
-			told = append(told, fmt.Sprintf("%s %s", time.Time{}.Add(s.now.Sub(s.start)).Format("15:04:05"), line))
+			output = append(output, fmt.Sprintf("%s %s", time.Time{}.Add(s.now.Sub(s.start)).Format("15:04:05"), line))
 		}
 	}
-	return told
+	return output
 }
 
 func describe(p rollout.Plan) (lines []string) {
 	wave := -1
-	for _, t := range p.Turns {
+	for _, t := range p.NodeUpdates {
 		if t.Wave != wave {
 			wave = t.Wave
 			lines = append(lines, fmt.Sprintf("wave %d:", wave))
 		}
 		lines[len(lines)-1] += " " + string(t.Node)
 	}
-	for _, l := range p.Left {
-		lines = append(lines, fmt.Sprintf("not %s: %s", l.Node, l.Reason))
+	for _, l := range p.Skipped {
+		lines = append(lines, fmt.Sprintf("skipped %s: %s", l.Node, l.Reason))
 	}
 	for _, b := range p.Blockers {
 		lines = append(lines, "blocked: "+b)
 	}
-	return append(lines, fmt.Sprintf("expected: %s", time.Duration(p.Expected)*time.Second))
+	return append(lines, fmt.Sprintf("expected: %s", time.Duration(p.ExpectedSeconds)*time.Second))
 }
 
 func number(t *testing.T, s string) int {

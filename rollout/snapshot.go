@@ -7,7 +7,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// State is what a snapshot is taken from: one view of the replicated state.
+// State is a consistent view of the replicated state.
 type State interface {
 	Group(name fleet.GroupName) (fleet.Group, bool)
 	Nodes() []fleet.Node
@@ -25,30 +25,31 @@ type State interface {
 	ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool)
 }
 
-// Take is what the state knows of a rollout, and of its group's nodes. Listed is what the signed list has under a version, or the name
-// of a patch plan: nothing, if it does not have it.
-func Take(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest) Snapshot {
+// NewSnapshot builds the Snapshot of r from v. listed returns the digest of a version or patch plan name in the signed
+// release list, or "" if it is not listed.
+func NewSnapshot(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest) Snapshot {
 	s := Snapshot{Rollout: r, Listed: listed(r.To.Version)}
 	s.Group, _ = v.Group(r.Group)
-	turns := make(map[fleet.NodeID]bool, len(r.Updates))
+	inRollout := make(map[fleet.NodeID]bool, len(r.Updates))
 	for _, t := range r.Updates {
-		turns[t.Node] = true
+		inRollout[t.Node] = true
 	}
-	s.Nodes = slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool { return n.Spec.Group != r.Group && !turns[n.ID] })
-	if r.To.Kind == fleet.ReleaseKillSwitch { // which nothing holds
+	s.Nodes = slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool { return n.Spec.Group != r.Group && !inRollout[n.ID] })
+	if r.To.Kind == fleet.ReleaseKillSwitch { // kill switches ignore freezes and windows
 		s.Root, s.Listed, s.Stable = fleet.DigestOf(v.SwitchRollouts()[r.Group].SwitchBundle().Encode()), r.To.Digest, r.Switches.RollbackRelease()
 		return s
 	}
-	s.Freezes = slices.DeleteFunc(append(alarms(v, r), v.Freezes()...), func(f fleet.Freeze) bool {
-		// The vendor does not hold what is not its own.
+	s.Freezes = slices.DeleteFunc(append(implicitFreezes(v, r), v.Freezes()...), func(f fleet.Freeze) bool {
+		// Vendor freezes do not apply to customer-initiated rollouts.
 		return r.Owner == fleet.Client && f.Owner != fleet.Client || r.Emergency && f.AllowEmergency
 	})
-	terms := v.UpdatePolicy(r.Group)
-	if s.Freezes = append(s.Freezes, terms.Freeze()); !r.Emergency {
-		s.Windows = terms.Windows
+	policy := v.UpdatePolicy(r.Group)
+	if s.Freezes = append(s.Freezes, policy.Freeze()); !r.Emergency {
+		s.Windows = policy.Windows
 	}
 	for _, o := range v.NodeRollouts() {
-		// One that has not begun is in the way of later ones of its kind only: programs may wait for a pin that lets others pass.
+		// A pending rollout blocks only later rollouts of the same kind. A binary release may be waiting on a pin that
+		// other kinds pass.
 		if o.SharesLane(r) && o.ID != r.ID && o.IsBusy() && (!o.State.IsPending() || r.State.IsPending() && o.To.Kind == r.To.Kind && o.Precedes(r)) {
 			s.Busy = true
 		}
@@ -60,10 +61,10 @@ func Take(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest
 		return s
 	}
 	if r.To.Kind == fleet.ReleaseHostPatch {
-		return s // there is no way back
+		return s // patches have no rollback target
 	}
 	s.Stable = v.Updates(r.Group).RollbackTarget(r.To, listed)
-	if s.Stable.Version == "" { // nothing has gone this way yet: what they all ran before was good enough
+	if s.Stable.Version == "" { // no rollout has succeeded yet, so use the release that all nodes ran before
 		if from := commonFrom(r); from != "" && from != r.To.Version && listed(from) != "" {
 			s.Stable = fleet.ListedRelease{Version: from, Digest: listed(from)}
 		}
@@ -71,36 +72,40 @@ func Take(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest
 	return s
 }
 
-// alarms are what became known against r, as freezes that end with their causes: a critical finding of its release that nobody overruled, the
-// release's failure in another group, and a rollback that got stuck in its group after r was asked for. What fails on a client's nodes holds nobody else.
-func alarms(v State, r fleet.NodeRollout) (all []fleet.Freeze) {
+// implicitFreezes returns freezes that last as long as their cause:
+//   - an open critical finding in the release that r does not ignore
+//   - an unresolved failure of the release in another group
+//   - an unresolved rollback in r's group that got stuck after r was created
+//
+// Failures of customer-initiated rollouts do not hold other rollouts.
+func implicitFreezes(v State, r fleet.NodeRollout) (all []fleet.Freeze) {
 	add := func(id, reason string, since time.Time) {
 		all = append(all, fleet.Freeze{ID: id, Owner: fleet.Vendor, Reason: reason, Expires: since.Add(fleet.MaxFreeze)})
 	}
 	for _, f := range v.ReleaseFindings() {
 		if f.Blocks(r.To) && !slices.Contains(r.IgnoredFindings, f.Name) {
-			add(f.Name, f.String()+" is open; it ends with 'fleetctl release finding close'", f.CreatedAt)
+			add(f.Name, f.String()+" is open; close it with 'fleetctl release finding close'", f.CreatedAt)
 		}
 	}
 	incidents := v.Incidents()
 	for _, o := range v.NodeRollouts() {
-		elsewhere := o.Group != r.Group && o.To == r.To && slices.Contains(failures, o.State) && o.Cause != fleet.CauseHeldTooLong && o.Cause != fleet.CauseOperator
+		elsewhere := o.Group != r.Group && o.To == r.To && slices.Contains(failureStates, o.State) && o.Cause != fleet.CauseHeldTooLong && o.Cause != fleet.CauseOperator
 		stuck := o.SharesLane(r) && o.ID != r.ID && o.State == fleet.NodeRolloutStuck && r.CreatedAt.Before(o.Since)
 		if o.Owner == fleet.Client || !elsewhere && !stuck {
 			continue
 		}
 		for _, i := range incidents {
 			if i.Rollout == o.ID && i.State != fleet.IncidentResolved {
-				add(i.ID, i.Title+"; it ends with 'fleetctl incident resolve'", i.CreatedAt)
+				add(i.ID, i.Title+"; resolve it with 'fleetctl incident resolve'", i.CreatedAt)
 			}
 		}
 	}
 	return all
 }
 
-var failures = []fleet.NodeRolloutState{fleet.NodeRolloutHalted, fleet.NodeRolloutRollingBack, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutFailed}
+var failureStates = []fleet.NodeRolloutState{fleet.NodeRolloutHalted, fleet.NodeRolloutRollingBack, fleet.NodeRolloutRolledBack, fleet.NodeRolloutStuck, fleet.NodeRolloutFailed}
 
-// commonFrom is what all nodes ran before; empty if they ran different releases.
+// commonFrom returns the release that all nodes ran before the rollout, or "" if they differ.
 func commonFrom(r fleet.NodeRollout) string {
 	if len(r.Updates) == 0 || slices.ContainsFunc(r.Updates, func(t fleet.NodeUpdate) bool { return t.From != r.Updates[0].From }) {
 		return ""

@@ -8,12 +8,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// hear moves the turns to where the hosts say that they are, and reports whether any moved.
-func (a *advance) hear() (moved bool) {
-	var free slots // where nothing goes back any more, none
+// recordReports moves the node updates to the states that their nodes report, and reports whether any changed.
+func (a *planner) recordReports() (moved bool) {
+	var free slots // empty unless the rollout is rolling back
 	rolling := a.next.State == fleet.NodeRolloutRollingBack
 	if rolling {
-		free = a.slotsBack()
+		free = a.rollbackSlots()
 	}
 	for i := range a.next.Updates {
 		t := &a.next.Updates[i]
@@ -21,18 +21,18 @@ func (a *advance) hear() (moved bool) {
 		state, reason := t.State, t.Reason
 		switch {
 		case !ok && t.HoldsSlot():
-			state, reason = fleet.NodeUpdateReverted, "the node is not part of the fleet any more"
+			state, reason = fleet.NodeUpdateReverted, "the node is no longer in the fleet"
 		case !ok:
-		case a.rules():
-			state, reason = a.acknowledged(*t, n)
+		case a.usesManifest():
+			state, reason = a.stateFromManifest(*t, n)
 		default:
-			state, reason = a.heard(*t, n)
+			state, reason = a.stateFromSupervisor(*t, n)
 		}
 		if state == t.State || !t.State.CanTransitionTo(state) {
 			continue
 		}
-		if t.RollingBack && t.State == fleet.NodeUpdateLost && state == fleet.NodeUpdateLeased && (!rolling || !free.takeBack(n)) {
-			continue // it may have served all the time
+		if t.RollingBack && t.State == fleet.NodeUpdateLost && state == fleet.NodeUpdateLeased && (!rolling || !free.takeForRollback(n)) {
+			continue // it may have been serving all along, so it needs a slot
 		}
 		t.State, t.Reason = state, reason
 		moved = true
@@ -43,8 +43,8 @@ func (a *advance) hear() (moved bool) {
 	return moved
 }
 
-// heard is the state of a turn by what the host reported last, and why.
-func (a *advance) heard(t fleet.NodeUpdate, n fleet.Node) (fleet.NodeUpdateState, string) {
+// stateFromSupervisor derives a node update's state and reason from the supervisor's latest report.
+func (a *planner) stateFromSupervisor(t fleet.NodeUpdate, n fleet.Node) (fleet.NodeUpdateState, string) {
 	if h := n.Observed.Supervisor; h != nil && h.Assignment == t.Assignment && t.Assignment != (fleet.Version{}) {
 		switch h.State {
 		case fleet.SupervisorCommitted:
@@ -63,109 +63,111 @@ func (a *advance) heard(t fleet.NodeUpdate, n fleet.Node) (fleet.NodeUpdateState
 				return fleet.NodeUpdateStaged, ""
 			}
 		case fleet.SupervisorSwitching, fleet.SupervisorProbation:
-			if t.HoldsSlot() && t.State != fleet.NodeUpdateLost && !a.overdue(t, n) {
+			if t.HoldsSlot() && t.State != fleet.NodeUpdateLost && !a.isOverdue(t, n) {
 				return fleet.NodeUpdateState(h.State), ""
 			}
 		case fleet.SupervisorStaging:
 		}
 	}
-	if t.State == fleet.NodeUpdateLost && n.Observed.State == fleet.NodeUp && t.LeaseCount < maxLeases && !begun(t, n) {
-		return fleet.NodeUpdateLeased, "" // it gets a new lease when it may
+	if t.State == fleet.NodeUpdateLost && n.Observed.State == fleet.NodeUp && t.LeaseCount < maxLeases && !hasStarted(t, n) {
+		return fleet.NodeUpdateLeased, "" // its lease is renewed when the rollout allows it
 	}
-	if t.HoldsSlot() && a.overdue(t, n) {
-		return fleet.NodeUpdateLost, "nothing was heard of its switch in time"
+	if t.HoldsSlot() && a.isOverdue(t, n) {
+		return fleet.NodeUpdateLost, "the update was not reported in time"
 	}
 	return t.State, t.Reason
 }
 
-// begun reports whether a host said that it follows its lease. On the way to the release an earlier one counts too.
-func begun(t fleet.NodeUpdate, n fleet.Node) bool {
+// hasStarted reports whether the node has acted on its lease. Except during a rollback, an earlier assignment also
+// counts.
+func hasStarted(t fleet.NodeUpdate, n fleet.Node) bool {
 	h := n.Observed.Supervisor
 	return h != nil && (h.Assignment == t.Assignment || !t.RollingBack) && h.State != fleet.SupervisorStaged
 }
 
-// grant gives the node of t the time to begin its switch.
-func (a *advance) grant(t *fleet.NodeUpdate) {
-	t.LeaseExpires = a.now.Add(lease)
+// grantLease gives the node of t a new lease to start its update.
+func (a *planner) grantLease(t *fleet.NodeUpdate) {
+	t.LeaseExpires = a.now.Add(leaseDuration)
 	t.LeaseCount++
 	a.steps--
 }
 
-// overdue reports whether more should have been heard of a switch.
-func (a *advance) overdue(t fleet.NodeUpdate, n fleet.Node) bool {
-	passed, most := a.now.Sub(later(t.Since, a.Led)), lease+slack+time.Duration(a.next.Policy.Probation)*time.Second
-	if a.switches() {
-		most = switchPatience
+// isOverdue reports whether a node update should have reported progress by now.
+func (a *planner) isOverdue(t fleet.NodeUpdate, n fleet.Node) bool {
+	elapsed, timeout := a.now.Sub(later(t.Since, a.LeaderSince)), leaseDuration+leaseGrace+time.Duration(a.next.Policy.Probation)*time.Second
+	if a.isKillSwitch() {
+		timeout = switchTimeout
 	}
-	if !a.patches() {
-		return n.Observed.State == fleet.NodeDown || passed > most
+	if !a.isPatch() {
+		return n.Observed.State == fleet.NodeDown || elapsed > timeout
 	}
-	if t.State != fleet.NodeUpdateLeased { // it left, and may reboot
-		most = patching
+	if t.State != fleet.NodeUpdateLeased { // the node has left service and may be rebooting
+		timeout = patchTimeout
 	}
-	return passed > most
+	return elapsed > timeout
 }
 
-// stage has the nodes of this wave and of the next one fetch the release, so that no switch waits for it.
-func (a *advance) stage() {
+// stageUpdates makes the nodes of the current and the next wave download the release ahead of their update.
+func (a *planner) stageUpdates() {
 	a.replaceCanary()
 	for i := range a.next.Updates {
 		t := &a.next.Updates[i]
 		if a.steps == 0 || t.Wave > a.next.Wave+1 {
 			continue
 		}
-		if t.State == fleet.NodeUpdateWaiting && a.fit(*t) {
+		if t.State == fleet.NodeUpdateWaiting && a.isEligible(*t) {
 			t.State = fleet.NodeUpdateAssigned
 			a.steps--
 		}
 	}
 }
 
-// replaceCanary has the next node go first if none of the canary's wave can any more.
-func (a *advance) replaceCanary() {
+// replaceCanary moves another node into the canary wave if none of its nodes is eligible anymore.
+func (a *planner) replaceCanary() {
 	if a.next.Wave > 0 {
 		return
 	}
 	other := -1
 	for i, t := range a.next.Updates {
-		if a.gone(t) {
+		if a.isRemoved(t) {
 			continue
 		}
-		if t.Wave == 0 && (a.fit(t) || t.HoldsSlot() || t.State == fleet.NodeUpdateCommitted) {
+		if t.Wave == 0 && (a.isEligible(t) || t.HoldsSlot() || t.State == fleet.NodeUpdateCommitted) {
 			return
 		}
-		if other < 0 && t.Wave > 0 && a.fit(t) {
+		if other < 0 && t.Wave > 0 && a.isEligible(t) {
 			other = i
 		}
 	}
-	a.next.BakeUntil = time.Time{} // a canary that was revoked in its bake has shown nothing
+	a.next.BakeUntil = time.Time{} // the bake of a revoked canary does not count
 	if other >= 0 {
 		a.next.Updates[other].Wave = 0
 	}
 }
 
-// gone reports whether the node of a turn is not part of the fleet any more.
-func (a *advance) gone(t fleet.NodeUpdate) bool {
+// isRemoved reports whether the node of t has left the fleet.
+func (a *planner) isRemoved(t fleet.NodeUpdate) bool {
 	_, ok := a.nodes[t.Node]
 	return !ok
 }
 
-// fit reports whether the node of a turn can take a release.
-func (a *advance) fit(t fleet.NodeUpdate) bool {
+// isEligible reports whether the node of t can be updated now.
+func (a *planner) isEligible(t fleet.NodeUpdate) bool {
 	n, ok := a.nodes[t.Node]
 	return ok && n.Observed.State == fleet.NodeUp && !n.Spec.Cordoned && n.Spec.Group == a.next.Group
 }
 
-// waveDone reports whether no node of the wave is still to switch. Those that cannot now come later, if they can then.
-func (a *advance) waveDone() bool {
+// waveDone reports whether a node has committed and no update is pending up to the current wave. Ineligible nodes catch
+// up in a later wave.
+func (a *planner) waveDone() bool {
 	committed := false
 	for _, t := range a.next.Updates {
-		if t.Wave > a.next.Wave || a.gone(t) {
+		if t.Wave > a.next.Wave || a.isRemoved(t) {
 			continue
 		}
 		switch t.State {
 		case fleet.NodeUpdateWaiting, fleet.NodeUpdateAssigned, fleet.NodeUpdateStaged:
-			if a.fit(t) {
+			if a.isEligible(t) {
 				return false
 			}
 		case fleet.NodeUpdateLeased, fleet.NodeUpdateSwitching, fleet.NodeUpdateProbation:
@@ -178,40 +180,40 @@ func (a *advance) waveDone() bool {
 	return committed
 }
 
-// lease gives slots to nodes that have the release, and anew to those that let theirs pass.
-func (a *advance) lease() {
-	free, alone, busy := a.slots(), !a.switches() || a.next.Wave == 0, false
+// grantLeases gives update slots to staged nodes and renews expired leases.
+func (a *planner) grantLeases() {
+	free, isFirst, busy := a.slots(), !a.isKillSwitch() || a.next.Wave == 0, false
 	for _, t := range a.next.Updates {
 		busy = busy || t.HoldsSlot()
-		alone = alone && (t.Wave != a.next.Wave || t.State != fleet.NodeUpdateCommitted)
+		isFirst = isFirst && (t.Wave != a.next.Wave || t.State != fleet.NodeUpdateCommitted)
 	}
 	for i := range a.next.Updates {
 		t := &a.next.Updates[i]
 		if a.steps == 0 || t.Wave > a.next.Wave {
-			continue // who took the canary's place stands among later ones
+			continue // not break: a replacement canary is listed among later waves
 		}
 		if t.State == fleet.NodeUpdateLeased && a.now.After(t.LeaseExpires) && t.LeaseCount < maxLeases {
-			a.grant(t)
+			a.grantLease(t)
 		}
-		if t.State != fleet.NodeUpdateStaged || !a.fit(*t) || alone && busy || !free.take(a.nodes[t.Node]) {
+		if t.State != fleet.NodeUpdateStaged || !a.isEligible(*t) || isFirst && busy || !free.take(a.nodes[t.Node]) {
 			continue
 		}
 		t.State, busy = fleet.NodeUpdateLeased, true
-		a.grant(t)
-		before := a.Seen[t.Node].Vitals
-		if a.switches() {
-			before = a.Seen[t.Node].Recent // with the incident that they are to end
+		a.grantLease(t)
+		before := a.Observations[t.Node].Total
+		if a.isKillSwitch() {
+			before = a.Observations[t.Node].Recent // includes the incident that the switch should mitigate
 		}
 		a.next.Baseline = a.next.Baseline.Add(before)
 	}
 }
 
-// slots are how many more nodes of each region may be out of service.
+// slots tracks how many more nodes per region may be unavailable.
 type slots struct {
 	free map[fleet.RegionName]int
-	// out are the nodes that are, and are counted already.
+	// out marks the nodes that are already counted as unavailable.
 	out map[fleet.NodeID]bool
-	// unlimited: no node is out of service for what it takes.
+	// unlimited is set if an update takes no node out of service.
 	unlimited bool
 }
 
@@ -229,15 +231,15 @@ func (s slots) take(n fleet.Node) bool {
 	return true
 }
 
-func (a *advance) slots() slots {
-	s := slots{free: map[fleet.RegionName]int{}, out: map[fleet.NodeID]bool{}, unlimited: a.rules()}
+func (a *planner) slots() slots {
+	s := slots{free: map[fleet.RegionName]int{}, out: map[fleet.NodeID]bool{}, unlimited: a.usesManifest()}
 	for _, t := range a.next.Updates {
 		s.out[t.Node] = t.HoldsSlot()
 	}
 	size := map[fleet.RegionName]int{}
 	for _, n := range a.nodes {
 		if n.Spec.Cordoned && !s.out[n.ID] {
-			continue // it is out of service by somebody else's hand
+			continue // taken out of service by an operator
 		}
 		size[n.Spec.Region]++
 		h := n.Observed.Supervisor
@@ -247,61 +249,62 @@ func (a *advance) slots() slots {
 		}
 	}
 	for region, n := range size {
-		s.free[region] += MaxOut(a.next.Policy, n)
+		s.free[region] += MaxUnavailable(a.next.Policy, n)
 	}
 	return s
 }
 
-// slotsBack are how many more nodes of each region may be told to go back. Nodes that are down anyway are no reason to keep a bad release:
-// only those count that the way back itself may put out of service, and one always may.
-func (a *advance) slotsBack() slots {
-	s, size := slots{free: map[fleet.RegionName]int{}, unlimited: a.rules()}, map[fleet.RegionName]int{}
+// rollbackSlots returns how many more nodes per region may start a rollback. Nodes that are down for other reasons must
+// not keep a bad release in place, so only nodes that the rollback puts at risk count, and at least one is always
+// allowed.
+func (a *planner) rollbackSlots() slots {
+	s, size := slots{free: map[fleet.RegionName]int{}, unlimited: a.usesManifest()}, map[fleet.RegionName]int{}
 	for _, n := range a.nodes {
 		size[n.Spec.Region]++
 	}
 	for region, n := range size {
-		s.free[region] = max(1, MaxOut(a.next.Policy, n))
+		s.free[region] = max(1, MaxUnavailable(a.next.Policy, n))
 	}
 	for _, t := range a.next.Updates {
-		if n, ok := a.nodes[t.Node]; ok && t.HoldsSlot() && risked(t, n) {
+		if n, ok := a.nodes[t.Node]; ok && t.HoldsSlot() && isAtRisk(t, n) {
 			s.free[n.Spec.Region]--
 		}
 	}
 	return s
 }
 
-// risked reports whether the way back may cost clients a node that holds a slot.
-func risked(t fleet.NodeUpdate, n fleet.Node) bool {
+// isAtRisk reports whether the rollback may take a node that holds a slot out of service.
+func isAtRisk(t fleet.NodeUpdate, n fleet.Node) bool {
 	switch {
-	case !t.RollingBack: // it turns in the slot that it has
-		return serves(n)
-	case t.State == fleet.NodeUpdateLost: // one that serves was only not heard of
-		return begun(t, n) && !serves(n)
+	case !t.RollingBack: // it rolls back within the slot that it holds
+		return isServing(n)
+	case t.State == fleet.NodeUpdateLost: // a lost node that still serves has only missed reports
+		return hasStarted(t, n) && !isServing(n)
 	}
-	return begun(t, n) || serves(n)
+	return hasStarted(t, n) || isServing(n)
 }
 
-// takeBack is take for the way back: a node that serves nobody loses nothing by it, and waits for no other.
-func (s slots) takeBack(n fleet.Node) bool { return !serves(n) || s.take(n) }
+// takeForRollback is like take, but a node that is not serving needs no slot.
+func (s slots) takeForRollback(n fleet.Node) bool { return !isServing(n) || s.take(n) }
 
-// serves reports whether clients are sent to a node, and answered.
-func serves(n fleet.Node) bool {
+// isServing reports whether a node receives and serves client traffic.
+func isServing(n fleet.Node) bool {
 	return n.Observed.State == fleet.NodeUp && n.Observed.Serving && !n.Spec.Cordoned
 }
 
-// MaxOut is how many of the n nodes of a region may be out of service at one time.
-func MaxOut(p fleet.RolloutPolicy, n int) int {
+// MaxUnavailable returns how many of a region's n nodes may be unavailable at once.
+func MaxUnavailable(p fleet.RolloutPolicy, n int) int {
 	if n == 1 && !p.AllowOutage {
 		return 0
 	}
 	return min(cmp.Or(p.MaxUnavailable, max(1, n/10)), max(1, n/3))
 }
 
-// forget takes the release from the nodes that only have it on their disks.
-func (a *advance) forget() {
+// cancelUnstarted resets the updates of nodes that have only staged the release or never used their lease.
+func (a *planner) cancelUnstarted() {
 	for i := range a.next.Updates {
 		t := &a.next.Updates[i]
-		unused := t.State == fleet.NodeUpdateAssigned || t.State == fleet.NodeUpdateStaged || t.State == fleet.NodeUpdateLeased && !t.RollingBack && a.now.After(t.LeaseExpires.Add(slack)) && !begun(*t, a.nodes[t.Node])
+		unused := t.State == fleet.NodeUpdateAssigned || t.State == fleet.NodeUpdateStaged || t.State == fleet.NodeUpdateLeased && !t.RollingBack && a.now.After(t.LeaseExpires.Add(leaseGrace)) && !hasStarted(*t, a.nodes[t.Node])
 		if unused && a.steps > 0 {
 			t.State = fleet.NodeUpdateWaiting
 			a.steps--
@@ -309,64 +312,66 @@ func (a *advance) forget() {
 	}
 }
 
-// turnBack begins the rollback of exactly the nodes that took the release. Those that hold slots turn in them.
-func (a *advance) turnBack() {
-	a.to(fleet.NodeRolloutRollingBack, a.next.Cause, a.next.Detail)
+// startRollback starts to roll back the updated nodes. Nodes that hold a slot keep it for the rollback.
+func (a *planner) startRollback() {
+	a.transition(fleet.NodeRolloutRollingBack, a.next.Cause, a.next.Detail)
 	if a.Stable.Version != "" && a.Stable.Version != a.next.To.Version {
-		back := a.Stable
-		a.next.RollbackTo = &back
+		target := a.Stable
+		a.next.RollbackTo = &target
 	}
 	a.next.BakeUntil, a.next.ClearSince = time.Time{}, time.Time{}
 }
 
-// rollingBack gives slots for the way back, newest first, until every node is there or none can go on.
-func (a *advance) rollingBack() {
-	a.forget()
-	var took []int
-	moving, behind, last := false, 0, later(a.next.Since, a.Led)
+// stepRollback grants rollback slots, most recently updated node first, until all nodes are rolled back or none can
+// proceed.
+func (a *planner) stepRollback() {
+	a.cancelUnstarted()
+	var updated []int
+	moving, failed, last := false, 0, later(a.next.Since, a.LeaderSince)
 	for i, t := range a.next.Updates {
-		if a.gone(t) {
+		if a.isRemoved(t) {
 			continue
 		}
 		if t.MayRunRelease() {
-			took = append(took, i)
+			updated = append(updated, i)
 		}
 		if t.RollingBack {
 			last = later(last, t.Since)
 			moving = moving || t.HoldsSlot() && t.State != fleet.NodeUpdateLost
 			if t.State != fleet.NodeUpdateCommitted && !t.HoldsSlot() {
-				behind++
+				failed++
 			}
 		}
 	}
 	lost := slices.ContainsFunc(a.next.Updates, func(t fleet.NodeUpdate) bool { return t.RollingBack && t.State == fleet.NodeUpdateLost })
 	switch {
-	case len(took) > 0 && a.next.RollbackTo == nil:
-		a.to(fleet.NodeRolloutStuck, fleet.CauseNoRollbackTarget, "there is no other stable release to go back to")
-	case a.leaseBack(took) || moving:
-	case (len(took) > 0 || lost) && a.now.Sub(last) < time.Duration(a.next.Policy.HoldTimeout)*time.Second:
-	case len(took) > 0 || lost || behind > 0:
-		a.to(fleet.NodeRolloutStuck, fleet.CauseRollbackIncomplete, "not every node went back to "+a.next.RollbackTo.String())
+	case len(updated) > 0 && a.next.RollbackTo == nil:
+		a.transition(fleet.NodeRolloutStuck, fleet.CauseNoRollbackTarget, "there is no other stable release to roll back to")
+	case a.grantRollbackLeases(updated) || moving:
+	case (len(updated) > 0 || lost) && a.now.Sub(last) < time.Duration(a.next.Policy.HoldTimeout)*time.Second:
+	case len(updated) > 0 || lost || failed > 0:
+		a.transition(fleet.NodeRolloutStuck, fleet.CauseRollbackIncomplete, "not every node rolled back to "+a.next.RollbackTo.String())
 	default:
-		a.to(fleet.NodeRolloutRolledBack, a.next.Cause, a.next.Detail)
+		a.transition(fleet.NodeRolloutRolledBack, a.next.Cause, a.next.Detail)
 	}
 }
 
-// leaseBack reports whether any node got a slot, or holds one for the way back whose time to begin is over.
-func (a *advance) leaseBack(took []int) bool {
-	slices.SortStableFunc(took, func(i, j int) int { return a.next.Updates[j].Since.Compare(a.next.Updates[i].Since) })
-	free, leased := a.slotsBack(), false
+// grantRollbackLeases renews expired rollback leases and grants new ones to the updates indexed by updated. It reports
+// whether it granted any.
+func (a *planner) grantRollbackLeases(updated []int) bool {
+	slices.SortStableFunc(updated, func(i, j int) int { return a.next.Updates[j].Since.Compare(a.next.Updates[i].Since) })
+	free, leased := a.rollbackSlots(), false
 	for i := range a.next.Updates {
 		if t := &a.next.Updates[i]; t.RollingBack && t.State == fleet.NodeUpdateLeased && a.now.After(t.LeaseExpires) && t.LeaseCount < maxLeases && a.steps > 0 {
-			a.grant(t)
+			a.grantLease(t)
 			leased = true
 		}
 	}
-	for _, i := range took {
+	for _, i := range updated {
 		t := &a.next.Updates[i]
-		if a.steps > 0 && (t.HoldsSlot() || free.takeBack(a.nodes[t.Node])) {
+		if a.steps > 0 && (t.HoldsSlot() || free.takeForRollback(a.nodes[t.Node])) {
 			t.State, t.RollingBack, t.LeaseCount, t.Reason, leased = fleet.NodeUpdateLeased, true, 0, "", true
-			a.grant(t)
+			a.grantLease(t)
 		}
 	}
 	return leased

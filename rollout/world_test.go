@@ -12,29 +12,29 @@ import (
 	"github.com/edgefleet/edgefleet/rollout"
 )
 
-// world is a rollout, and hosts that follow their assignments when they are told to go on.
-type world struct {
-	now, led time.Time
-	// heard is when any node was heard of last.
-	heard   time.Time
-	index   uint64
-	rollout fleet.NodeRollout
-	group   fleet.Group
-	nodes   []fleet.Node
-	// orders are the nodes' last assignments, runs what they run.
-	orders  map[fleet.NodeID]fleet.Assignment
-	runs    map[fleet.NodeID]string
-	freezes []fleet.Freeze
-	stable  fleet.ListedRelease
-	listed  fleet.Digest
-	// taken and usual are what every worker of the release, and every other, did.
-	taken, usual fleet.HealthMetrics
-	// recent is what every worker did in the last minutes.
-	recent  fleet.HealthMetrics
-	silent  bool
-	crashed map[fleet.NodeID]bool
-	// broken is the first invariant that did not hold.
-	broken error
+// simulation is a rollout with simulated nodes that follow their assignments one step at a time.
+type simulation struct {
+	now, leaderSince time.Time
+	// lastReport is the time of the latest report from any node.
+	lastReport time.Time
+	index      uint64
+	rollout    fleet.NodeRollout
+	group      fleet.Group
+	nodes      []fleet.Node
+	// assignments holds each node's latest assignment, and runs the release that it runs.
+	assignments map[fleet.NodeID]fleet.Assignment
+	runs        map[fleet.NodeID]string
+	freezes     []fleet.Freeze
+	stable      fleet.ListedRelease
+	listed      fleet.Digest
+	// updated and baseline are the metrics of workers with and without the release.
+	updated, baseline fleet.HealthMetrics
+	// recent are the metrics of every worker over the last few minutes.
+	recent      fleet.HealthMetrics
+	unreachable bool
+	crashed     map[fleet.NodeID]bool
+	// violation is the first violated invariant.
+	violation error
 }
 
 var (
@@ -43,11 +43,11 @@ var (
 	healthy    = fleet.HealthMetrics{Requests: 10_000, Errors: 10, Blocked: 500, CPU: 10, Memory: 200 << 20, Goroutines: 500, Latency: []uint64{0, 0, 0, 9_900, 100}}
 )
 
-func newWorld(policy fleet.RolloutPolicy, regions ...int) *world {
-	w := &world{
-		now: noon, led: noon, index: 100, group: fleet.Group{Name: "default", Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}},
-		orders: map[fleet.NodeID]fleet.Assignment{}, runs: map[fleet.NodeID]string{}, crashed: map[fleet.NodeID]bool{},
-		stable: oldRelease, listed: newRelease.Digest, taken: healthy, usual: healthy,
+func newSimulation(policy fleet.RolloutPolicy, regions ...int) *simulation {
+	w := &simulation{
+		now: noon, leaderSince: noon, index: 100, group: fleet.Group{Name: "default", Spec: fleet.GroupSpec{Form: fleet.SecurityEdge}},
+		assignments: map[fleet.NodeID]fleet.Assignment{}, runs: map[fleet.NodeID]string{}, crashed: map[fleet.NodeID]bool{},
+		stable: oldRelease, listed: newRelease.Digest, updated: healthy, baseline: healthy,
 	}
 	for r, size := range regions {
 		for range size {
@@ -63,7 +63,7 @@ func newWorld(policy fleet.RolloutPolicy, regions ...int) *world {
 	return w
 }
 
-func (w *world) request() rollout.Request {
+func (w *simulation) request() rollout.Request {
 	q := rollout.Request{Group: w.group, Nodes: w.nodes, Policy: w.rollout.Policy, Seed: "seed", Release: fleet.NodeRelease{Version: newRelease.Version, UpgradesFrom: []string{"1.0.*"}, Binaries: map[string]fleet.Binaries{"linux/amd64": {}}}}
 	if w.rollout.To.Kind == fleet.ReleaseHostPatch {
 		q.Patch = &fleet.PatchPlan{Name: w.rollout.To.Version, OS: "debian 12"}
@@ -71,8 +71,8 @@ func (w *world) request() rollout.Request {
 	return q
 }
 
-// patches has the nodes get a patch plan.
-func (w *world) patches() {
+// usePatchPlan makes the rollout deploy a patch plan.
+func (w *simulation) usePatchPlan() {
 	w.rollout.To = fleet.ListedRelease{Kind: fleet.ReleaseHostPatch, Version: "july", Digest: newRelease.Digest}
 	w.stable = fleet.ListedRelease{}
 	for _, n := range w.nodes {
@@ -80,92 +80,92 @@ func (w *world) patches() {
 	}
 }
 
-func (w *world) plan() rollout.Plan {
+func (w *simulation) plan() rollout.Plan {
 	p := w.request().Plan()
-	w.rollout.Updates, w.rollout.Policy.Waves = p.Turns, p.Waves
+	w.rollout.Updates, w.rollout.Policy.Waves = p.NodeUpdates, p.Waves
 	return p
 }
 
-func (w *world) snapshot() rollout.Snapshot {
-	s := rollout.Snapshot{Rollout: w.rollout, Group: w.group, Nodes: w.nodes, Freezes: w.freezes, Listed: w.listed, Stable: w.stable, Led: w.led, Seen: map[fleet.NodeID]rollout.Sight{}}
+func (w *simulation) snapshot() rollout.Snapshot {
+	s := rollout.Snapshot{Rollout: w.rollout, Group: w.group, Nodes: w.nodes, Freezes: w.freezes, Listed: w.listed, Stable: w.stable, LeaderSince: w.leaderSince, Observations: map[fleet.NodeID]rollout.Observation{}}
 	for _, n := range w.nodes {
-		if !w.silent && n.Observed.State == fleet.NodeUp {
-			w.heard = w.now
+		if !w.unreachable && n.Observed.State == fleet.NodeUp {
+			w.lastReport = w.now
 		}
-		v := w.usual
+		v := w.baseline
 		if w.runs[n.ID] == newRelease.Version {
-			v = w.taken
+			v = w.updated
 		}
-		s.Seen[n.ID] = rollout.Sight{Heard: w.heard, Vitals: v, Lately: v, Recent: w.recent, Restarted: w.crashed[n.ID]}
+		s.Observations[n.ID] = rollout.Observation{LastReport: w.lastReport, Total: v, SinceWave: v, Recent: w.recent, Restarted: w.crashed[n.ID]}
 	}
 	return s
 }
 
-// settle advances the rollout until nothing more becomes of it, and tells what did.
-func (w *world) settle() (told []string) {
+// settle advances the rollout until it no longer changes and returns the transitions.
+func (w *simulation) settle() (output []string) {
 	for range 10_000 {
 		c, changed := w.snapshot().Advance(w.now)
 		if !changed {
-			return told
+			return output
 		}
-		told = append(told, w.apply(c)...)
-		if w.broken != nil {
-			return told
+		output = append(output, w.apply(c)...)
+		if w.violation != nil {
+			return output
 		}
 	}
-	w.broken = fmt.Errorf("the rollout does not settle")
-	return told
+	w.violation = fmt.Errorf("the rollout does not settle")
+	return output
 }
 
-// do is an act of people; false if the state does not allow it.
-func (w *world) do(act rollout.Act, waves int) ([]string, error) {
-	c, err := w.snapshot().Do(act, waves, "because", w.now)
+// do applies an operator action and returns the transitions.
+func (w *simulation) do(action rollout.Action, waves int) ([]string, error) {
+	c, err := w.snapshot().ApplyAction(action, waves, "because", w.now)
 	if err != nil {
 		return nil, err
 	}
 	return w.apply(c), nil
 }
 
-func (w *world) apply(c fleet.RolloutChange) (told []string) {
+func (w *simulation) apply(c fleet.RolloutChange) (output []string) {
 	w.index++
 	before := w.rollout
-	next, orders, err := w.rollout.Apply(c, w.now, fleet.Version{Incarnation: 1, Generation: w.index})
+	next, assignments, err := w.rollout.Apply(c, w.now, fleet.Version{Incarnation: 1, Generation: w.index})
 	if err != nil {
-		w.broken = err
+		w.violation = err
 		return nil
 	}
 	w.rollout = next
-	for _, o := range orders {
+	for _, o := range assignments {
 		if err := o.Validate(); err != nil {
-			w.broken = err
+			w.violation = err
 		}
-		w.orders[o.Node] = o
+		w.assignments[o.Node] = o
 	}
-	w.check(before, orders)
+	w.checkInvariants(before, assignments)
 	if before.Stage() != next.Stage() || before.Cause != next.Cause || before.Wave != next.Wave {
 		line := before.Stage() + " → " + next.Stage()
 		if next.Cause != "" {
 			line += fmt.Sprintf(" (%s: %s)", next.Cause, next.Detail)
 		}
-		told = append(told, line)
+		output = append(output, line)
 	}
 	for i, t := range next.Updates {
 		if old := before.Updates[i]; old.State != t.State || old.RollingBack != t.RollingBack {
 			line := fmt.Sprintf("  %s %s → %s", t.Node, old.State, t.State)
 			if t.RollingBack {
-				line += " (back)"
+				line += " (rollback)"
 			}
-			told = append(told, line)
+			output = append(output, line)
 		}
 	}
-	return told
+	return output
 }
 
-// check looks at the invariants after a change.
-func (w *world) check(before fleet.NodeRollout, orders []fleet.Assignment) {
-	broken := func(format string, args ...any) {
-		if w.broken == nil {
-			w.broken = fmt.Errorf(format, args...)
+// checkInvariants checks the invariants after a change.
+func (w *simulation) checkInvariants(before fleet.NodeRollout, assignments []fleet.Assignment) {
+	fail := func(format string, args ...any) {
+		if w.violation == nil {
+			w.violation = fmt.Errorf(format, args...)
 		}
 	}
 	size, out := map[fleet.RegionName]int{}, map[fleet.RegionName]int{}
@@ -174,63 +174,63 @@ func (w *world) check(before fleet.NodeRollout, orders []fleet.Assignment) {
 		size[n.Spec.Region]++
 		region[n.ID] = n.Spec.Region
 	}
-	back, told := map[fleet.RegionName]int{}, map[fleet.RegionName]bool{}
+	back, started := map[fleet.RegionName]int{}, map[fleet.RegionName]bool{}
 	for i, t := range w.rollout.Updates {
 		n := w.node(t.Node)
-		serves, began, r := n.Observed.State == fleet.NodeUp && n.Observed.Serving, n.Observed.Supervisor.Assignment == t.Assignment, region[t.Node]
+		serves, hasStarted, r := n.Observed.State == fleet.NodeUp && n.Observed.Serving, n.Observed.Supervisor.Assignment == t.Assignment, region[t.Node]
 		switch old := before.Updates[i]; {
 		case !t.HoldsSlot():
 		case !t.RollingBack:
 			out[r]++
-		case t.State == fleet.NodeUpdateLost && began && !serves, t.State != fleet.NodeUpdateLost && (began || serves):
+		case t.State == fleet.NodeUpdateLost && hasStarted && !serves, t.State != fleet.NodeUpdateLost && (hasStarted || serves):
 			back[r]++
-			told[r] = told[r] || serves && (!old.HoldsSlot() || old.State == fleet.NodeUpdateLost)
+			started[r] = started[r] || serves && (!old.HoldsSlot() || old.State == fleet.NodeUpdateLost)
 		}
 	}
 	for r := range size {
-		most := rollout.MaxOut(w.rollout.Policy, size[r])
-		if out[r] > most {
-			broken("%d nodes of region %s hold slots, and %d may", out[r], r, most)
+		limit := rollout.MaxUnavailable(w.rollout.Policy, size[r])
+		if out[r] > limit {
+			fail("%d nodes in region %s hold slots, want at most %d", out[r], r, limit)
 		}
-		// Who was down before it was told to go back is not down by our hand.
-		if told[r] && back[r] > max(1, most) {
-			broken("a node of region %s that serves goes back as one of %d, and %d may", r, back[r], max(1, most))
+		// Nodes that were down before their rollback do not count.
+		if started[r] && back[r] > max(1, limit) {
+			fail("a serving node in region %s rolls back as one of %d, want at most %d", r, back[r], max(1, limit))
 		}
 	}
 	for i, t := range w.rollout.Updates {
-		began := t.HoldsSlot() && !t.RollingBack && !before.Updates[i].HoldsSlot()
-		if began && t.Wave > w.rollout.Wave {
-			broken("node %s of wave %d switches in wave %d", t.Node, t.Wave, w.rollout.Wave)
+		hasStarted := t.HoldsSlot() && !t.RollingBack && !before.Updates[i].HoldsSlot()
+		if hasStarted && t.Wave > w.rollout.Wave {
+			fail("node %s of wave %d updates in wave %d", t.Node, t.Wave, w.rollout.Wave)
 		}
 		for wave := range t.Wave {
 			passed := slices.ContainsFunc(w.rollout.Verdicts, func(v fleet.Verdict) bool { return v.Wave == wave && v.Result == fleet.Pass })
-			if began && !passed && w.rollout.Promoted <= wave {
-				broken("node %s switches before the gate of wave %d", t.Node, wave)
+			if hasStarted && !passed && w.rollout.Promoted <= wave {
+				fail("node %s updates before the gate of wave %d", t.Node, wave)
 			}
 		}
 		if w.runs[t.Node] == newRelease.Version && !t.MayRunRelease() && !t.RollingBack && t.State != fleet.NodeUpdateReverted {
-			broken("node %s runs the release, and is %s", t.Node, t.State)
+			fail("node %s runs the release in state %s", t.Node, t.State)
 		}
 		if w.rollout.State == fleet.NodeRolloutRolledBack && w.runs[t.Node] == newRelease.Version {
-			broken("the rollout is rolled back, and node %s runs its release", t.Node)
+			fail("node %s still runs the release after the rollback", t.Node)
 		}
 	}
-	for _, o := range orders {
+	for _, o := range assignments {
 		if (before.State.IsTerminal() || w.rollout.State == fleet.NodeRolloutCancelled) && w.rollout.State.IsTerminal() && o.Step != fleet.StepCancel {
-			broken("the rollout is %s, and node %s is to %s", w.rollout.State, o.Node, o.Step)
+			fail("rollout is %s, but node %s is assigned %s", w.rollout.State, o.Node, o.Step)
 		}
 		if w.rollout.State == fleet.NodeRolloutRollingBack && o.Step == fleet.StepSwitch && o.Release != w.stable.Version {
-			broken("the rollout rolls back, and node %s is to run %s", o.Node, o.Release)
+			fail("rollout is rolling back, but node %s is assigned %s", o.Node, o.Release)
 		}
 	}
 }
 
-// host has a host go on with its assignment: by one state, or to its end with fail.
-func (w *world) host(id fleet.NodeID, fail bool) bool {
+// stepNode advances a node's assignment by one state, or fails it. It reports whether the node changed.
+func (w *simulation) stepNode(id fleet.NodeID, fail bool) bool {
 	n := w.node(id)
-	o, ok := w.orders[id]
+	o, ok := w.assignments[id]
 	if ok && o.Kind == fleet.ReleaseHostPatch {
-		return w.patch(n, o, fail)
+		return w.stepPatch(n, o, fail)
 	}
 	if !ok || n.Observed.State != fleet.NodeUp {
 		return false
@@ -248,7 +248,7 @@ func (w *world) host(id fleet.NodeID, fail bool) bool {
 		return false
 	case fresh && w.now.After(o.Expires):
 		return false
-	case fresh && w.runs[id] == o.Release && !fail: // it was told so before, and goes on
+	case fresh && w.runs[id] == o.Release && !fail: // already runs it from an earlier assignment
 		h.State, h.Release = fleet.SupervisorCommitted, o.Release
 	case fresh && fail && w.runs[id] == o.Release && h.Release != o.Release:
 		h.State, h.Reason, w.runs[id] = fleet.SupervisorReverted, "it crashes", h.Release
@@ -270,8 +270,8 @@ func (w *world) host(id fleet.NodeID, fail bool) bool {
 	return true
 }
 
-// patch has a host go on with a patch plan: it is away while it reboots.
-func (w *world) patch(n *fleet.Node, o fleet.Assignment, fail bool) bool {
+// stepPatch is stepNode for a patch plan. The node is down while it reboots.
+func (w *simulation) stepPatch(n *fleet.Node, o fleet.Assignment, fail bool) bool {
 	h, up := *n.Observed.Supervisor, n.Observed.State == fleet.NodeUp
 	fresh := h.Assignment != o.Version
 	switch {
@@ -280,7 +280,7 @@ func (w *world) patch(n *fleet.Node, o fleet.Assignment, fail bool) bool {
 	case o.Step == fleet.StepCancel && fresh:
 		h.State = ""
 	case o.Step == fleet.StepStage && fresh && fail:
-		h.State, h.Reason = fleet.SupervisorRejected, "nobody signed the plan"
+		h.State, h.Reason = fleet.SupervisorRejected, "the plan is not signed"
 	case o.Step == fleet.StepStage && fresh:
 		h.State = fleet.SupervisorStaged
 	case o.Step == fleet.StepSwitch && fresh:
@@ -300,28 +300,29 @@ func (w *world) patch(n *fleet.Node, o fleet.Assignment, fail bool) bool {
 	return true
 }
 
-func (w *world) node(id fleet.NodeID) *fleet.Node {
+func (w *simulation) node(id fleet.NodeID) *fleet.Node {
 	i := slices.IndexFunc(w.nodes, func(n fleet.Node) bool { return n.ID == id })
 	return &w.nodes[i]
 }
 
-// clone is a world of its own.
-func (w *world) clone() *world {
+// clone returns an independent copy.
+func (w *simulation) clone() *simulation {
 	c := *w
 	c.nodes = slices.Clone(w.nodes)
-	c.orders, c.runs, c.crashed = maps.Clone(w.orders), maps.Clone(w.runs), maps.Clone(w.crashed)
+	c.assignments, c.runs, c.crashed = maps.Clone(w.assignments), maps.Clone(w.runs), maps.Clone(w.crashed)
 	return &c
 }
 
-// key is the same for worlds that go on the same way: times count by how far they are from now, in steps and up to a bound.
-func (w *world) key(step time.Duration) string {
+// key returns a string that is equal for equivalent states. Times are made relative to now, rounded to step and
+// clamped.
+func (w *simulation) key(step time.Duration) string {
 	ago := func(t time.Time) int {
 		if t.IsZero() {
 			return 99
 		}
 		return max(-4, min(3, int(t.Sub(w.now)/step)))
 	}
-	type turn struct {
+	type nodeKey struct {
 		Wave         int
 		State        fleet.NodeUpdateState
 		Back         bool
@@ -335,14 +336,14 @@ func (w *world) key(step time.Duration) string {
 		Order        fleet.AssignmentStep
 		OrderOf      string
 	}
-	var turns []turn
+	var nodeKeys []nodeKey
 	for _, t := range w.rollout.Updates {
-		n, o := w.node(t.Node), w.orders[t.Node]
-		k := turn{t.Wave, t.State, t.RollingBack, 0, 0, t.LeaseCount, n.Observed.Supervisor.State, n.Observed.Supervisor.Assignment == o.Version, n.Observed.State, n.Observed.Serving, w.runs[t.Node], o.Step, o.Release}
+		n, o := w.node(t.Node), w.assignments[t.Node]
+		k := nodeKey{t.Wave, t.State, t.RollingBack, 0, 0, t.LeaseCount, n.Observed.Supervisor.State, n.Observed.Supervisor.Assignment == o.Version, n.Observed.State, n.Observed.Serving, w.runs[t.Node], o.Step, o.Release}
 		if t.HoldsSlot() {
 			k.Since, k.Lease = ago(t.Since), ago(t.LeaseExpires)
 		}
-		turns = append(turns, k)
+		nodeKeys = append(nodeKeys, k)
 	}
 	r := w.rollout
 	since := 0
@@ -354,7 +355,7 @@ func (w *world) key(step time.Duration) string {
 		passed = append(passed, fmt.Sprint(v.Wave, v.Result))
 	}
 	slices.SortFunc(passed, cmp.Compare[string])
-	b, err := json.Marshal([]any{turns, r.State, r.Cause, r.Wave, since, ago(r.BakeUntil), ago(r.ClearSince), ago(r.StalledSince), r.Promoted, r.Epoch, passed, w.taken.Errors, w.silent, len(w.freezes), w.crashed, r.Baseline.Requests > 0})
+	b, err := json.Marshal([]any{nodeKeys, r.State, r.Cause, r.Wave, since, ago(r.BakeUntil), ago(r.ClearSince), ago(r.StalledSince), r.Promoted, r.Epoch, passed, w.updated.Errors, w.unreachable, len(w.freezes), w.crashed, r.Baseline.Requests > 0})
 	if err != nil {
 		panic(err)
 	}

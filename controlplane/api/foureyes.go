@@ -43,7 +43,7 @@ var needsApproval = map[string]func(a *API, in any) bool{
 	},
 	"rollout-action": func(a *API, in any) bool {
 		i, ok := in.(*RolloutActionInput)
-		if !ok || rollout.Act(i.Body.Action) != rollout.ActPromote {
+		if !ok || rollout.Action(i.Body.Action) != rollout.ActionPromote {
 			return false
 		}
 		r, _ := a.view().NodeRollout(fleet.RolloutID(i.ID))

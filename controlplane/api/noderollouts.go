@@ -67,7 +67,7 @@ func (a *API) rolloutSnapshot(ctx context.Context, id string) (rollout.Snapshot,
 	if !ok || !a.canSeeRollout(ctx, r) {
 		return rollout.Snapshot{}, fleet.NewError(fleet.ErrNotFound, "rollout", "rollout %.64s does not exist: see 'fleetctl rollout history'", id)
 	}
-	return rollout.Take(v, r, a.releaseDigest), nil
+	return rollout.NewSnapshot(v, r, a.releaseDigest), nil
 }
 
 func (a *API) rolloutShow(ctx context.Context, in *IDRead) (*Body[client.Rollout], error) {
@@ -81,7 +81,7 @@ func (a *API) rolloutView(s rollout.Snapshot) client.Rollout {
 		out.Regions[n.ID] = n.Spec.Region
 	}
 	if !s.Rollout.State.IsTerminal() {
-		out.WaitingFor = s.Waits(a.o.Now())
+		out.WaitingFor = s.WaitReason(a.o.Now())
 	}
 	return out
 }
@@ -100,7 +100,7 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, upgrade client.
 	}
 	v := a.view()
 	published, _ := v.NodeReleases()
-	req := rollout.Request{Nodes: v.NodesOf(q.Group), Named: upgrade.Nodes, Seed: string(q.Group) + "/" + q.Release}
+	req := rollout.Request{Nodes: v.NodesOf(q.Group), Only: upgrade.Nodes, Seed: string(q.Group) + "/" + q.Release}
 	req.Group, _ = v.Group(q.Group)
 	policy := v.Updates(q.Group).Policy
 	if q.Emergency {
@@ -123,24 +123,24 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, upgrade client.
 		result.Blockers = append(result.Blockers, fmt.Sprintf("group %s is in ring %d, but %s is promoted only to ring %d: see 'fleetctl release promote'", q.Group, ring, to, open))
 	}
 	policy.Waves = result.Waves
-	p.rollout = fleet.NodeRollout{Owner: req.Owner, Group: q.Group, To: to, Emergency: q.Emergency, Policy: policy, Updates: result.Turns}
-	b, err := json.Marshal([]any{p.rollout, result.Left, result.Blockers})
+	p.rollout = fleet.NodeRollout{Owner: req.Owner, Group: q.Group, To: to, Emergency: q.Emergency, Policy: policy, Updates: result.NodeUpdates}
+	b, err := json.Marshal([]any{p.rollout, result.Skipped, result.Blockers})
 	if err != nil {
 		return p, fmt.Errorf("encode plan: %w", err)
 	}
-	p.RolloutPlan = client.RolloutPlan{ID: "plan-" + fleet.DigestOf(b).Hex()[:16], Group: q.Group, Release: p.rollout.To, Waves: result.Waves, Blockers: result.Blockers, ExpectedSeconds: result.Expected, Updates: []client.RolloutNodeUpdate{}}
+	p.RolloutPlan = client.RolloutPlan{ID: "plan-" + fleet.DigestOf(b).Hex()[:16], Group: q.Group, Release: p.rollout.To, Waves: result.Waves, Blockers: result.Blockers, ExpectedSeconds: result.ExpectedSeconds, Updates: []client.RolloutNodeUpdate{}}
 	next := p.rollout
 	next.State = fleet.NodeRolloutReady
 	next.CreatedAt = a.o.Now()
 	// findings are overridden or block the start, so they never cause a wait
 	next.IgnoredFindings, _ = fleet.CheckFindings(v.ReleaseFindings(), to, true, "planned")
-	s := rollout.Take(v, next, a.releaseDigest)
-	p.WaitingFor, p.RollbackTo = s.Blocked(a.o.Now()), s.Stable.Version
-	for _, t := range result.Turns {
+	s := rollout.NewSnapshot(v, next, a.releaseDigest)
+	p.WaitingFor, p.RollbackTo = s.BlockedReason(a.o.Now()), s.Stable.Version
+	for _, t := range result.NodeUpdates {
 		n, _ := v.Node(t.Node)
 		p.Updates = append(p.Updates, client.RolloutNodeUpdate{NodeUpdate: t, Region: n.Spec.Region})
 	}
-	for _, l := range result.Left {
+	for _, l := range result.Skipped {
 		p.Skipped = append(p.Skipped, client.SkippedNode(l))
 	}
 	return p, nil
@@ -212,7 +212,7 @@ func (a *API) rolloutAction(ctx context.Context, in *RolloutActionInput) (*Body[
 	if err := a.authorizeGroup(ctx, duty, s.Rollout.Group); err != nil {
 		return nil, err
 	}
-	if switches && rollout.Act(in.Body.Action) == rollout.ActRetry {
+	if switches && rollout.Action(in.Body.Action) == rollout.ActionRetry {
 		return a.retrySwitches(ctx, s)
 	}
 	waves := in.Body.Waves
@@ -226,9 +226,9 @@ func (a *API) rolloutAction(ctx context.Context, in *RolloutActionInput) (*Body[
 		}
 		var c fleet.RolloutChange
 		if in.Body.Action == "throttle" {
-			c, err = s.Slow(in.Body.Pace)
+			c, err = s.Throttle(in.Body.Pace)
 		} else {
-			c, err = s.Do(rollout.Act(in.Body.Action), waves, callerOf(ctx).reason, a.o.Now().UTC())
+			c, err = s.ApplyAction(rollout.Action(in.Body.Action), waves, callerOf(ctx).reason, a.o.Now().UTC())
 		}
 		if err != nil {
 			return nil, err

@@ -31,7 +31,7 @@ func (a *API) releasePromote(ctx context.Context, in *ReleasePromoteInput) (*Bod
 		return nil, fleet.NewError(fleet.ErrNotFound, "version", "release %s is not listed: see 'fleetctl release list'", in.Version)
 	}
 	r, ring := fleet.ListedRelease{Version: in.Version, Digest: digest}, p.Promotions[in.Version].Ring
-	if err := rollout.Promotable(v, r, ring); err != nil {
+	if err := rollout.CheckPromotion(v, r, ring); err != nil {
 		return nil, err
 	}
 	overridden, err := fleet.CheckFindings(v.ReleaseFindings(), r, in.Body.IgnoreFindings, callerOf(ctx).reason)

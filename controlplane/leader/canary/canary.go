@@ -166,8 +166,8 @@ func (l *Loop) step(ctx context.Context, seen *observer) (time.Duration, error) 
 			continue
 		}
 		steps, left := rollout.Group{
-			Bake: policy.Bake(), Canary: policy.Node, Nodes: v.NodesOf(g.Name), Changes: changes[g.Name], Seen: seen.evidence(),
-			Policy: v.Updates(g.Name).Policy, Needs: needs(v, g.Name, changes[g.Name]), Release: observability.Version,
+			Bake: policy.Bake(), Canary: policy.Node, Nodes: v.NodesOf(g.Name), Changes: changes[g.Name], Evidence: seen.evidence(),
+			Policy: v.Updates(g.Name).Policy, RequiredFormats: needs(v, g.Name, changes[g.Name]), Release: observability.Version,
 		}.Advance(now)
 		if err := l.advance(ctx, steps); err != nil {
 			return 0, err

@@ -116,7 +116,7 @@ func (o *observer) see(v *state.View, r fleet.Report, now time.Time) {
 		}
 		total := h.now[c.Tenant]
 		if h.tells(r, c.Tenant) {
-			w.evidence.Last, w.evidence.Closed, w.evidence.LockedOut = now, total.LockedOutHost, total.LockedOutClients
+			w.evidence.Last, w.evidence.BlockedHost, w.evidence.LockedOut = now, total.LockedOutHost, total.LockedOutClients
 		}
 		w.evidence.During = since(w.start, total)
 		w.evidence.Panics = total.Panics - min(w.start.Panics, total.Panics)
@@ -149,7 +149,7 @@ func (o *observer) refused(w *watch, g fleet.GroupName, c fleet.TenantRollout, r
 			continue
 		}
 		if d, ok := o.library.Trial(g, c.Tenant, b.Kind, c.Candidate.Revision); ok && d == b.Digest {
-			w.evidence.Refused = b.Reason
+			w.evidence.Rejection = b.Reason
 		}
 	}
 }

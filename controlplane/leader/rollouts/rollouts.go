@@ -110,8 +110,8 @@ func (l *Loop) advance(ctx context.Context, id fleet.RolloutID, led time.Time) e
 		if !ok {
 			return nil
 		}
-		s := rollout.Take(v, r, l.Listed)
-		s.Led, s.Seen = led, l.workers.seen(r, s.Nodes)
+		s := rollout.NewSnapshot(v, r, l.Listed)
+		s.LeaderSince, s.Observations = led, l.workers.seen(r, s.Nodes)
 		c, changed := s.Advance(l.Now())
 		if !changed {
 			return nil

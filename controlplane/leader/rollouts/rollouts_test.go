@@ -195,7 +195,7 @@ func (c *cluster) start(by fleet.Party) {
 		Release: fleet.NodeRelease{Version: newer.Version, UpgradesFrom: []string{"1.0.*"}, Binaries: map[string]fleet.Binaries{"linux/amd64": {}}},
 	}.Plan()
 	policy.Waves = p.Waves
-	_, err := c.Propose(c.t.Context(), command.Header{Time: now(), Actor: fleet.Actor{Party: by}}, command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: newer, Policy: policy, Updates: p.Turns}})
+	_, err := c.Propose(c.t.Context(), command.Header{Time: now(), Actor: fleet.Actor{Party: by}}, command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: newer, Policy: policy, Updates: p.NodeUpdates}})
 	if err != nil {
 		c.t.Fatal(err)
 	}

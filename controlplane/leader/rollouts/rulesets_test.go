@@ -47,7 +47,7 @@ func (c *cluster) startRules(effect func(*host)) {
 	g, _ := v.Group(fleet.DefaultGroup)
 	p := rollout.Request{Group: g, Nodes: v.Nodes(), Policy: policy, Ruleset: rules}.Plan()
 	policy.Waves = p.Waves
-	c.must(command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: v.ListedRuleset(rules), Policy: policy, Updates: p.Turns}})
+	c.must(command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: v.ListedRuleset(rules), Policy: policy, Updates: p.NodeUpdates}})
 }
 
 // compiles is all that good rules do to a worker.
@@ -75,11 +75,11 @@ func (c *cluster) wantRules(run, ran int) {
 	}
 }
 
-func (c *cluster) act(act rollout.Act) {
+func (c *cluster) act(act rollout.Action) {
 	c.t.Helper()
 	v := c.state.Read()
 	r, _ := v.NodeRollout("ro1")
-	change, err := rollout.Take(v, r, c.members[0].Listed).Do(act, 0, "test", now())
+	change, err := rollout.NewSnapshot(v, r, c.members[0].Listed).ApplyAction(act, 0, "test", now())
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -103,7 +103,7 @@ func TestManagedRulesGoWaveByWaveAndAreUndone(t *testing.T) {
 		if g, _ := c.state.Read().Group(fleet.DefaultGroup); g.Rules() != (fleet.GroupRuleset{Release: rules}) || r.Verdicts[0].OwnHistory {
 			t.Errorf("the group has %+v after %+v", g.Rules(), r.Verdicts)
 		}
-		c.act(rollout.ActUndo)
+		c.act(rollout.ActionRollback)
 		c.await(fleet.NodeRolloutRolledBack, 10*time.Second)
 		c.wantRules(0, 6)
 	})
@@ -136,10 +136,10 @@ func TestManagedRulesThatAreWithdrawnOrAbortedGoNoFurther(t *testing.T) {
 	for name, end := range map[string]func(*cluster){
 		"withdrawn": func(c *cluster) { c.must(command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: rules}) },
 		"aborted": func(c *cluster) {
-			c.act(rollout.ActAbort)
+			c.act(rollout.ActionAbort)
 			time.Sleep(time.Hour)
 			c.wantRules(1, 1)
-			c.act(rollout.ActUndo)
+			c.act(rollout.ActionRollback)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

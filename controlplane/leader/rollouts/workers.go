@@ -144,21 +144,21 @@ func (w *workers) takers(r fleet.NodeRollout, before map[fleet.NodeID]taker) map
 }
 
 // seen is what is known of nodes for a rollout.
-func (w *workers) seen(r fleet.NodeRollout, nodes []fleet.Node) map[fleet.NodeID]rollout.Sight {
+func (w *workers) seen(r fleet.NodeRollout, nodes []fleet.Node) map[fleet.NodeID]rollout.Observation {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	at, known := w.wave(r)
-	out := make(map[fleet.NodeID]rollout.Sight, len(nodes))
+	out := make(map[fleet.NodeID]rollout.Observation, len(nodes))
 	for _, n := range nodes {
 		h := w.heard[n.ID]
-		s := rollout.Sight{Heard: h.at, Restarted: h.restarted, Vitals: h.last.Sub(h.first), Recent: h.last.Sub(h.marks[0].done)}
-		if s.Lately = s.Vitals; known && at.start[n.ID].boot == h.boot {
-			s.Lately = h.last.Sub(at.start[n.ID].last)
+		s := rollout.Observation{LastReport: h.at, Restarted: h.restarted, Total: h.last.Sub(h.first), Recent: h.last.Sub(h.marks[0].done)}
+		if s.SinceWave = s.Total; known && at.start[n.ID].boot == h.boot {
+			s.SinceWave = h.last.Sub(at.start[n.ID].last)
 		}
 		if k, ok := at.takers[n.ID]; ok {
-			s.Vitals, s.Restarted = h.last.Sub(k.last), h.boot != k.boot
-			if s.Vitals.Requests < s.Lately.Requests { // it took them later
-				s.Lately = s.Vitals
+			s.Total, s.Restarted = h.last.Sub(k.last), h.boot != k.boot
+			if s.Total.Requests < s.SinceWave.Requests { // it took them later
+				s.SinceWave = s.Total
 			}
 		}
 		out[n.ID] = s

@@ -190,7 +190,7 @@ func TestRun_OneClientCanUseEveryCPU(t *testing.T) {
 	})
 }
 
-func TestRun_LightClientIsNotBlamedForATimeout(t *testing.T) {
+func TestRun_LightClientTimeoutIsNotOverQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newController(admission.Options{CPUs: 1})
 		flood(t, c, "a", 1, 1, work{large.size, time.Minute})
@@ -201,7 +201,7 @@ func TestRun_LightClientIsNotBlamedForATimeout(t *testing.T) {
 	})
 }
 
-func TestRun_CancelledWaitLeavesNothingBehind(t *testing.T) {
+func TestRun_CanceledWaitIsDequeued(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newController(admission.Options{CPUs: 1})
 		flood(t, c, "a", 1, 1, work{large.size, time.Minute})
@@ -303,7 +303,7 @@ func TestReserve_MemoryBoundsTheQueue(t *testing.T) {
 	})
 }
 
-func TestOpen_ForgetsIdleClients(t *testing.T) {
+func TestOpen_DeletesIdleClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newController(admission.Options{})
 		for i := range 100 {

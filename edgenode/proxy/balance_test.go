@@ -18,40 +18,40 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestAClientStaysAtItsOrigin(t *testing.T) {
+func TestAffinity_PinsClientToOrigin(t *testing.T) {
 	seen := map[string]bool{}
-	for range 8 { // other ports are other origins
+	for range 8 { // new ports change the hash
 		e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Forwarding.Affinity = fleet.AffinityClientIP },
-			originServer(t, named("a")), originServer(t, named("b")), originServer(t, named("c")))
+			originServer(t, respondWith("a")), originServer(t, respondWith("b")), originServer(t, respondWith("c")))
 		first := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil).body
 		for range 5 {
 			if got := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil).body; got != first {
-				t.Errorf("%s after %s", got, first)
+				t.Errorf("got origin %s, want %s", got, first)
 			}
 		}
 		seen[first] = true
 	}
 	if len(seen) < 2 {
-		t.Errorf("all of eight hosts have the same place for the client: %v", seen)
+		t.Errorf("all eight pools chose the same origin: %v", seen)
 	}
 }
 
-func TestAClientMovesWhenItsOriginIsOut(t *testing.T) {
-	up := originServer(t, named("up"))
+func TestAffinity_FailsOver(t *testing.T) {
+	up := originServer(t, respondWith("up"))
 	for range 6 {
 		e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Forwarding.Affinity = fleet.AffinityClientIP }, closedPort(t), up)
 		for range 3 {
 			if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.body != "up" {
-				t.Fatalf("%d %q", a.StatusCode, a.body)
+				t.Fatalf("got %d %q, want the healthy origin", a.StatusCode, a.body)
 			}
 		}
 	}
 }
 
-func TestWithAllOriginsOutRequestsStillTryThem(t *testing.T) {
-	var back atomic.Bool
+func TestPool_TriesEjectedOriginsAsLastResort(t *testing.T) {
+	var recovered atomic.Bool
 	flaky := func(w http.ResponseWriter, _ *http.Request) {
-		if !back.Load() {
+		if !recovered.Load() {
 			panic(http.ErrAbortHandler)
 		}
 		_, _ = io.WriteString(w, "back")
@@ -60,22 +60,22 @@ func TestWithAllOriginsOutRequestsStillTryThem(t *testing.T) {
 	c := e.client(true)
 	for range 8 {
 		if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 502 {
-			t.Fatalf("status %d", a.StatusCode)
+			t.Fatalf("status = %d, want 502", a.StatusCode)
 		}
 	}
 	if got := e.scrape(); !strings.Contains(got, "edgefleet_proxy_ejected_origins 2") {
-		t.Error("the gauge does not show two origins that are out")
+		t.Error("gauge does not report 2 ejected origins")
 	}
-	back.Store(true)
+	recovered.Store(true)
 	if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil); a.body != "back" {
-		t.Errorf("%d %q", a.StatusCode, a.body)
+		t.Errorf("got %d %q, want the recovered origin", a.StatusCode, a.body)
 	}
 	if got := e.scrape(); !strings.Contains(got, "edgefleet_proxy_ejected_origins 1") {
-		t.Error("an origin that answered is out still")
+		t.Error("origin is still ejected after it responded")
 	}
 }
 
-func TestALostConnectionIsRepeatedForSafeRequestsOnly(t *testing.T) {
+func TestPool_RetriesOnlySafeRequests(t *testing.T) {
 	for name, tc := range map[string]struct {
 		method, body string
 		status       int
@@ -93,64 +93,64 @@ func TestALostConnectionIsRepeatedForSafeRequestsOnly(t *testing.T) {
 			breaking := originServer(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
 			e := newEdge(t, nil, breaking, originServer(t, func(http.ResponseWriter, *http.Request) { arrived.Add(1) }))
 			if a := do(t, e.client(false), tc.method, "https://"+hostName+"/", strings.NewReader(tc.body)); a.StatusCode != tc.status || arrived.Load() != tc.arrived {
-				t.Errorf("status %d, %d arrived; want %+v", a.StatusCode, arrived.Load(), tc)
+				t.Errorf("got status %d with %d retries, want %+v", a.StatusCode, arrived.Load(), tc)
 			}
 		})
 	}
 }
 
-func TestHealthChecks(t *testing.T) {
-	var sick atomic.Bool
-	var asked sync.Map
+func TestHealthCheck_EjectsAndRestores(t *testing.T) {
+	var unhealthy atomic.Bool
+	var probes sync.Map
 	checked := func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/healthz" {
 			_, _ = io.WriteString(w, "checked")
 			return
 		}
-		asked.Store(r.Host+" "+r.UserAgent()+" "+r.URL.RawQuery, true)
-		if sick.Load() {
+		probes.Store(r.Host+" "+r.UserAgent()+" "+r.URL.RawQuery, true)
+		if unhealthy.Load() {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	}
 	e := newEdge(t, func(_ *proxy.Options, h *state.Host) {
 		h.Forwarding.Health = fleet.HealthCheck{Path: "/healthz?q=1", IntervalSeconds: 1, Unhealthy: 1, Healthy: 1}
-	}, originServer(t, checked), originServer(t, named("other")))
+	}, originServer(t, checked), originServer(t, respondWith("other")))
 	c := e.client(true)
 	twice := func() string {
 		return do(t, c, http.MethodGet, "https://"+hostName+"/", nil).body + do(t, c, http.MethodGet, "https://"+hostName+"/", nil).body
 	}
-	eventually(t, "the origin is asked without traffic", func() bool {
-		_, ok := asked.Load(hostName + " edgefleet-health-check q=1")
+	eventually(t, "the origin is probed without traffic", func() bool {
+		_, ok := probes.Load(hostName + " edgefleet-health-check q=1")
 		return ok
 	})
-	sick.Store(true)
-	eventually(t, "the sick origin gets no requests", func() bool { return twice() == "otherother" })
-	sick.Store(false)
+	unhealthy.Store(true)
+	eventually(t, "the unhealthy origin gets no requests", func() bool { return twice() == "otherother" })
+	unhealthy.Store(false)
 	eventually(t, "the healthy origin gets requests again", func() bool { return strings.Contains(twice(), "checked") })
-	if n := strings.Count(e.logs.String(), "origin fails its health check"); n != 1 {
-		t.Errorf("%d log lines for one origin that was sick once", n)
+	if n := strings.Count(e.logs.String(), "origin health check failed"); n != 1 {
+		t.Errorf("got %d log lines for one outage, want 1", n)
 	}
 }
 
-func TestAHealthCheckIsGuardedAsRequestsAre(t *testing.T) {
+func TestHealthCheck_RejectsDisallowedAddress(t *testing.T) {
 	var reached atomic.Int64
 	inside := originServer(t, func(http.ResponseWriter, *http.Request) { reached.Add(1) })
 	e := newEdge(t, func(_ *proxy.Options, h *state.Host) {
 		h.AllowedOrigins = nil
 		h.Forwarding.Health = fleet.HealthCheck{Path: "/", IntervalSeconds: 1, Unhealthy: 1}
 	}, inside)
-	eventually(t, "the check fails", func() bool { return strings.Contains(e.logs.String(), "origin fails its health check") })
+	eventually(t, "the check fails", func() bool { return strings.Contains(e.logs.String(), "origin health check failed") })
 	if reached.Load() != 0 {
-		t.Error("a health check reached an address that is not open")
+		t.Error("a health check reached a disallowed address")
 	}
 }
 
-func TestConnectionsToAnOriginAreLimited(t *testing.T) {
+func TestPool_LimitsConnections(t *testing.T) {
 	release := make(chan struct{})
-	var at, most atomic.Int64
+	var at, peak atomic.Int64
 	o := originServer(t, func(_ http.ResponseWriter, r *http.Request) {
 		for n := at.Add(1); ; {
-			if m := most.Load(); m >= n || most.CompareAndSwap(m, n) {
+			if m := peak.Load(); m >= n || peak.CompareAndSwap(m, n) {
 				break
 			}
 		}
@@ -170,21 +170,21 @@ func TestConnectionsToAnOriginAreLimited(t *testing.T) {
 	eventually(t, "both connections are in use", func() bool { return at.Load() == 2 })
 	a := do(t, c, http.MethodPost, "https://"+hostName+"/", strings.NewReader("x"))
 	if a.StatusCode != 503 || a.Header.Get("Retry-After") == "" {
-		t.Errorf("the third request: %d %v", a.StatusCode, a.Header)
+		t.Errorf("third request: got %d %v, want 503 with Retry-After", a.StatusCode, a.Header)
 	}
 	close(release)
 	wg.Wait()
 	if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 {
-		t.Errorf("with a connection free again: %d", a.StatusCode)
+		t.Errorf("with a free connection: status = %d, want 200", a.StatusCode)
 	}
-	if most.Load() != 2 {
-		t.Errorf("%d connections at once", most.Load())
+	if peak.Load() != 2 {
+		t.Errorf("peak connections = %d, want 2", peak.Load())
 	}
 }
 
-func TestAnOriginsOwnNameAndAuthority(t *testing.T) {
-	theirs := newAuthority("theirs")
-	server := func(a *authority, name string) fleet.Endpoint {
+func TestOriginTLS_CustomNameAndCA(t *testing.T) {
+	customCA := newCA("theirs")
+	server := func(a *certAuthority, name string) fleet.Endpoint {
 		s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = fmt.Fprint(w, r.Proto, " ", r.TLS.ServerName) }))
 		s.TLS = tlsFor(a.issue(t, name))
 		s.EnableHTTP2 = true
@@ -194,33 +194,33 @@ func TestAnOriginsOwnNameAndAuthority(t *testing.T) {
 		return endpoint(t, "https", s.Listener.Addr())
 	}
 	for name, tc := range map[string]struct {
-		signed, trusted *authority
-		named, asked    string
-		ok              bool
+		signed, trusted   *certAuthority
+		named, serverName string
+		ok                bool
 	}{
-		"its own of both":              {theirs, theirs, "o.example.net", "o.example.net", true},
-		"its own authority only":       {theirs, theirs, hostName, "", true},
-		"its own name only":            {testAuthority(), nil, "o.example.net", "o.example.net", true},
-		"another name":                 {theirs, theirs, "o.example.net", "p.example.net", false},
-		"another authority":            {testAuthority(), theirs, "o.example.net", "o.example.net", false},
-		"an authority that is not set": {theirs, nil, hostName, "", false},
+		"custom CA and name": {customCA, customCA, "o.example.net", "o.example.net", true},
+		"custom CA":          {customCA, customCA, hostName, "", true},
+		"custom name":        {testCA(), nil, "o.example.net", "o.example.net", true},
+		"wrong name":         {customCA, customCA, "o.example.net", "p.example.net", false},
+		"wrong CA":           {testCA(), customCA, "o.example.net", "o.example.net", false},
+		"unknown CA":         {customCA, nil, hostName, "", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := server(tc.signed, tc.named)
-			if o.ServerName = tc.asked; tc.trusted != nil {
+			if o.ServerName = tc.serverName; tc.trusted != nil {
 				o.CA = tc.trusted.pem()
 			}
 			e := newEdge(t, nil, o)
 			a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil)
 			if (a.StatusCode == 200) != tc.ok || tc.ok && a.body != "HTTP/2.0 "+tc.named {
-				t.Errorf("%d %q", a.StatusCode, a.body)
+				t.Errorf("unexpected response %d %q", a.StatusCode, a.body)
 			}
 		})
 	}
 }
 
-// TestGRPC speaks what gRPC is made of: HTTP/2 from end to end, streams in both directions at once, and trailers.
-func TestGRPC(t *testing.T) {
+// gRPC needs end-to-end HTTP/2, bidirectional streaming and trailers.
+func TestGRPC_RawHTTP2Streams(t *testing.T) {
 	serve := func(w http.ResponseWriter, r *http.Request) {
 		if r.ProtoMajor != 2 || r.Header.Get("Te") != "trailers" || r.Header.Get("Content-Type") != "application/grpc" {
 			t.Errorf("the origin got %s %v", r.Proto, r.Header)
@@ -257,29 +257,29 @@ func TestGRPC(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer func() { _ = res.Body.Close() }()
-			answers := bufio.NewReader(res.Body)
-			for i := range 3 { // each message is answered before the next is sent
+			replies := bufio.NewReader(res.Body)
+			for i := range 3 { // each reply arrives before the next message is sent
 				_, _ = fmt.Fprintf(write, "%d\n", i)
-				if got, err := answers.ReadString('\n'); got != fmt.Sprintf("echo %d\n", i) {
-					t.Fatalf("%q, %v", got, err)
+				if got, err := replies.ReadString('\n'); got != fmt.Sprintf("echo %d\n", i) {
+					t.Fatalf("got %q, %v; want the echo", got, err)
 				}
 			}
 			_ = write.Close()
-			if _, err := io.ReadAll(answers); err != nil {
+			if _, err := io.ReadAll(replies); err != nil {
 				t.Fatal(err)
 			}
 			if res.Trailer.Get("Grpc-Status") != "0" || res.Trailer.Get("Grpc-Message") != "3 messages, yes" {
-				t.Errorf("trailers %v", res.Trailer)
+				t.Errorf("unexpected trailers %v", res.Trailer)
 			}
 		})
 	}
 }
 
-func TestAHostsOwnTimeout(t *testing.T) {
+func TestPool_PerHostResponseTimeout(t *testing.T) {
 	e := newEdge(t, func(o *proxy.Options, h *state.Host) {
 		o.Limits.ResponseTimeout, h.Forwarding.ResponseSeconds = time.Hour, 1
-	}, silent(t, "http"))
+	}, unresponsive(t, "http"))
 	if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 504 {
-		t.Errorf("status %d", a.StatusCode)
+		t.Errorf("status = %d, want 504", a.StatusCode)
 	}
 }

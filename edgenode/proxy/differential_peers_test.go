@@ -95,7 +95,7 @@ type play struct {
 	id string
 	// direct reports that the edge is not involved.
 	direct bool
-	// slow sends each body in pieces, and each piece only when the peer has received the one before. A proxy that buffers
+	// slow sends each body in pieces, each only after the peer has received the previous piece. A proxy that buffers
 	// therefore never finishes.
 	slow               bool
 	atOrigin, atClient *progress
@@ -163,7 +163,7 @@ func (w flushingWriter) Write(b []byte) (int, error) {
 	return n, errors.Join(err, http.NewResponseController(w.ResponseWriter).Flush())
 }
 
-// playHeader tells the origin which play a request belongs to.
+// playHeader identifies the play of a request to the origin.
 const playHeader = "Play"
 
 // scriptedOrigin serves the plays that are stored in it by ID.
@@ -267,10 +267,10 @@ func (p *play) readResponse(res *http.Response) {
 }
 
 func clientTLS() *tls.Config {
-	return &tls.Config{ServerName: hostName, RootCAs: testAuthority().pool(), CurvePreferences: []tls.CurveID{tls.X25519}} // the fastest
+	return &tls.Config{ServerName: hostName, RootCAs: testCA().pool(), CurvePreferences: []tls.CurveID{tls.X25519}} // the fastest
 }
 
-// overHTTP1 plays the client on a new connection. It writes the request itself, because net/http would normalise it.
+// overHTTP1 plays the client on a new connection. It writes the request itself, because net/http would normalize it.
 func (p *play) overHTTP1(ctx context.Context, addr string) error {
 	conn, err := (&tls.Dialer{Config: clientTLS()}).DialContext(ctx, "tcp", addr)
 	if err != nil {

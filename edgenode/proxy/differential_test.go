@@ -188,7 +188,7 @@ var transparentModes = []fleet.Mode{fleet.ModeOff, fleet.ModeMonitoring}
 
 func newTestbed(t *testing.T) *testbed {
 	t.Helper()
-	judge, err := engine()
+	inspector, err := engine()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -199,7 +199,7 @@ func newTestbed(t *testing.T) *testbed {
 		s.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)
 		scheme := "http"
 		if http2 {
-			s.TLS, s.EnableHTTP2 = tlsFor(testAuthority().issue(t, hostName)), true
+			s.TLS, s.EnableHTTP2 = tlsFor(testCA().issue(t, hostName)), true
 			s.StartTLS()
 			scheme, b.direct = "https", s.Listener.Addr().String() // without ALPN, it also serves HTTP/1
 		} else {
@@ -207,7 +207,7 @@ func newTestbed(t *testing.T) *testbed {
 		}
 		t.Cleanup(s.Close)
 		for _, mode := range transparentModes {
-			e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.Mode = judge, mode }, endpoint(t, scheme, s.Listener.Addr()))
+			e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.Mode = inspector, mode }, endpoint(t, scheme, s.Listener.Addr()))
 			b.edges[edgeKey{mode, http2}] = e.https.Addr().String()
 		}
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/state"
 )
 
-func TestDrainingFinishesRequestsAndSaysGoodbye(t *testing.T) {
+func TestDrain_FinishesRequests(t *testing.T) {
 	for name, h2 := range map[string]bool{"http/1.1": false, "h2": true} {
 		t.Run(name, func(t *testing.T) {
 			started, release := make(chan struct{}), make(chan struct{})
@@ -26,7 +26,7 @@ func TestDrainingFinishesRequestsAndSaysGoodbye(t *testing.T) {
 					<-release
 					_, _ = fmt.Fprint(w, "whole")
 				}))
-			result := make(chan answer, 1)
+			result := make(chan response, 1)
 			c := e.client(h2)
 			go func() { result <- do(t, c, http.MethodGet, "https://"+hostName+"/", nil) }()
 			<-started
@@ -46,17 +46,17 @@ func TestDrainingFinishesRequestsAndSaysGoodbye(t *testing.T) {
 			close(release)
 			a := <-result
 			if a.StatusCode != 200 || a.body != "whole" {
-				t.Errorf("%d %q", a.StatusCode, a.body)
+				t.Errorf("got %d %q, want the complete response", a.StatusCode, a.body)
 			}
 			if !h2 && !a.Close {
-				t.Error("the last answer of the connection does not say so")
+				t.Error("the last response lacks Connection: close")
 			}
 			e.wait()
 		})
 	}
 }
 
-func TestIdleConnectionsStayUsableWhileLingering(t *testing.T) {
+func TestDrain_ServesIdleConnectionsWhileLingering(t *testing.T) {
 	t.Parallel()
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Limits.Linger, o.Limits.Drain = 5*time.Second, 5*time.Second
@@ -65,9 +65,9 @@ func TestIdleConnectionsStayUsableWhileLingering(t *testing.T) {
 		c := e.client(h2)
 		do(t, c, http.MethodGet, "https://"+hostName+"/", nil)
 		defer func() {
-			// On the connection from before: a new one would be refused.
+			// This reuses the old connection, because a new connection would fail.
 			if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 {
-				t.Errorf("h2 %v: %d", h2, a.StatusCode)
+				t.Errorf("h2 %v: status = %d, want 200", h2, a.StatusCode)
 			}
 		}()
 	}
@@ -81,7 +81,7 @@ func TestIdleConnectionsStayUsableWhileLingering(t *testing.T) {
 	})
 }
 
-func TestDrainingEndsAtItsDeadline(t *testing.T) {
+func TestDrain_AbortsAtDeadline(t *testing.T) {
 	for name, h2 := range map[string]bool{"http/1.1": false, "h2": true} {
 		t.Run(name, func(t *testing.T) {
 			started := make(chan struct{})
@@ -101,23 +101,23 @@ func TestDrainingEndsAtItsDeadline(t *testing.T) {
 			}
 			if res, err := c.Do(req); err == nil {
 				_ = res.Body.Close()
-				t.Errorf("answered %d", res.StatusCode)
+				t.Errorf("got status %d, want an aborted request", res.StatusCode)
 			}
 			e.wait()
 			if !strings.Contains(e.logs.String(), "drain deadline reached") {
-				t.Error("that requests were cut is not logged")
+				t.Error("aborted requests were not logged")
 			}
 		})
 	}
 }
 
-func TestHandingOverLosesNoRequest(t *testing.T) {
+func TestDrain_HandoverDropsNoRequests(t *testing.T) {
 	t.Parallel()
 	origin := originServer(t, hello)
 	first := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Limits.Linger, o.Limits.Drain = 300*time.Millisecond, 10*time.Second
 	}, origin)
-	// The successor serves the same socket, as when it was inherited; its own listener goes unused.
+	// The successor serves the same socket, as if it had inherited it.
 	inherited, err := first.https.(*net.TCPListener).File()
 	if err != nil {
 		t.Fatal(err)
@@ -150,11 +150,11 @@ func TestHandingOverLosesNoRequest(t *testing.T) {
 				}
 				res, err := c.Do(req)
 				if err != nil {
-					t.Errorf("a request was lost: %v", err)
+					t.Errorf("request failed during the handover: %v", err)
 					return
 				}
 				if b, err := io.ReadAll(res.Body); err != nil || string(b) != "hello" {
-					t.Errorf("%q %v", b, err)
+					t.Errorf("got %q, %v; want hello", b, err)
 				}
 				_ = res.Body.Close()
 				served.Add(1)
@@ -177,7 +177,7 @@ func TestHandingOverLosesNoRequest(t *testing.T) {
 	}
 }
 
-func TestRunReportsAListenerThatFails(t *testing.T) {
+func TestRun_ReturnsListenerError(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	p, err := proxy.New(e.options)
 	if err != nil {
@@ -186,6 +186,6 @@ func TestRunReportsAListenerThatFails(t *testing.T) {
 	broken := listen(t)
 	_ = broken.Close()
 	if err := p.Run(t.Context(), broken, listen(t)); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("%v, want the listener's error", err)
+		t.Errorf("got %v, want the listener's error", err)
 	}
 }

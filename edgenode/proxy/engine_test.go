@@ -14,19 +14,19 @@ import (
 
 var engine = sync.OnceValues(func() (*waf.Engine, error) { return waf.NewEngine(waf.Options{}) })
 
-// TestTheWholeChain judges with the real engine.
-func TestTheWholeChain(t *testing.T) {
-	judge, err := engine()
+// This test runs the whole request path with the real engine.
+func TestInspection_WithRealEngine(t *testing.T) {
+	inspector, err := engine()
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, mode := range fleet.Modes {
 		t.Run(string(mode), func(t *testing.T) {
-			e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.Mode = judge, mode }, originServer(t, echo))
+			e := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.Mode = inspector, mode }, originServer(t, echo))
 			bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 				for name, tc := range map[string]struct {
 					method, target, contentType, body string
-					bad                               bool
+					malicious                         bool
 				}{
 					"a page":              {http.MethodGet, "/shop/1?sort=price", "", "", false},
 					"a document":          {http.MethodPost, "/orders", "application/json", `{"item":"kettle","note":"please ring"}`, false},
@@ -42,8 +42,8 @@ func TestTheWholeChain(t *testing.T) {
 							header = append(header, "Content-Type", tc.contentType)
 						}
 						a := do(t, c, tc.method, "https://"+hostName+tc.target, strings.NewReader(tc.body), header...)
-						want, reported := 200, tc.bad && mode != fleet.ModeOff
-						if tc.bad && mode == fleet.ModeBlock {
+						want, reported := 200, tc.malicious && mode != fleet.ModeOff
+						if tc.malicious && mode == fleet.ModeBlock {
 							want = 403
 						}
 						if a.StatusCode != want {
@@ -51,11 +51,11 @@ func TestTheWholeChain(t *testing.T) {
 						}
 						got := e.events.list()[before:]
 						if (len(got) > 0) != reported {
-							t.Errorf("%d events", len(got))
+							t.Errorf("unexpected number of events: %d", len(got))
 						}
 						for _, ev := range got {
 							if ev.RequestID != a.Header.Get("X-Request-Id") || ev.ResponseStatus != want || ev.Type == "" || len(ev.Rules) == 0 {
-								t.Errorf("event %+v", ev)
+								t.Errorf("unexpected event %+v", ev)
 							}
 						}
 					})

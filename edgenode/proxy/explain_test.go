@@ -19,7 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sample"
 )
 
-// randomRules are a few rules of every kind that decides, over the few words that random requests are made of.
+// randomRules returns a few rules that affect the verdict, over the vocabulary of the random requests.
 func randomRules(r *rand.Rand) []fleet.BundleRule {
 	word := func() string { return []string{"alpha", "beta", "gamma"}[r.IntN(3)] }
 	var bundle []fleet.BundleRule
@@ -37,7 +37,7 @@ func randomRules(r *rand.Rand) []fleet.BundleRule {
 		case 4, 5: // one request an hour
 			s = fleet.RuleSpec{Kind: fleet.RuleRateLimit, Point: []fleet.Point{nil, {{"get", word()}}}[r.IntN(2)], RateLimit: &fleet.RateLimit{Requests: 1, PerSeconds: 3600, Status: 403 + 26*r.IntN(2)}}
 		case 6:
-			s = fleet.RuleSpec{Kind: fleet.RuleResponseHeader, Header: "X-Said-By-Rule", Value: word()}
+			s = fleet.RuleSpec{Kind: fleet.RuleResponseHeader, Header: "X-Set-By-Rule", Value: word()}
 		default:
 			s = fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: word(), AttackType: fleet.AttackCustom, Experimental: r.IntN(3) == 0}
 		}
@@ -52,14 +52,14 @@ func randomRules(r *rand.Rand) []fleet.BundleRule {
 	return bundle
 }
 
-// TestExplanationsSayWhatTheEdgeDoes sends random requests through an edge with random rules. Explanations are made as the API makes
-// them: by the tenant's rules, and completed by the engine.
-func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
-	judge, err := engine()
+// This test sends random requests through an edge with random rules. It builds each explanation as the API does, from
+// the tenant's rules merged with the engine's result.
+func TestExplain_MatchesEdgeBehavior(t *testing.T) {
+	inspector, err := engine()
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Inspector = judge }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Inspector = inspector }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 	c := e.client(false)
 	random := rand.New(rand.NewPCG(3, 1))
 	word := func() string { return []string{"alpha", "beta", "gamma", "delta"}[random.IntN(4)] }
@@ -67,7 +67,7 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 	modes := append([]fleet.Mode{fleet.ModeInherit}, fleet.Modes...)
 	for round := range 160 {
 		off := [][]fleet.BundleSwitch{nil, nil, nil, {{Type: fleet.KillEngine}}, {{Type: fleet.KillMode, Value: "monitoring"}}, {{Type: fleet.KillRuleKind, Value: "vpatch"}}}
-		set, err := compiled(t, randomRules(random)...).WithKillSwitches(off[random.IntN(len(off))])
+		set, err := compileRules(t, randomRules(random)...).WithKillSwitches(off[random.IntN(len(off))])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -77,7 +77,7 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 		host.Instance, host.FailPolicy.OverLimit = word(), []fleet.FailAction{fleet.FailOpen, fleet.FailClose, fleet.FailClose}[random.IntN(3)]
 		next := *before
 		next.Hosts = map[fleet.HostName]*state.Host{hostName: &host}
-		// The limits of each round are counted anew, by another name.
+		// A new group key resets the rate limit counters in each round.
 		next.GroupKey = groupKey(t, "default", uint64(round+1))
 		source := append([]rules.Source{"", ""}, fleet.IPLists...)[random.IntN(5)]
 		next.Lists = nil
@@ -95,19 +95,19 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 			q := sample.Request{Method: http.MethodPost, Scheme: "https", Proto: "HTTP/1.1", Host: hostName, Instance: host.Instance, URI: uri, Body: []byte(body), Header: http.Header{
 				"User-Agent": {"Mozilla/5.0"}, "Content-Type": {"application/json"}, "Content-Length": {strconv.Itoa(len(body))},
 			}}
-			question := rules.ExplainInput{Host: host.Mode, Source: source, Policy: host.FailPolicy, Request: q.ParseFrom(netip.MustParseAddr("127.0.0.1"), 128<<10), Now: time.Now()}
+			input := rules.ExplainInput{Host: host.Mode, Source: source, Policy: host.FailPolicy, Request: q.ParseFrom(netip.MustParseAddr("127.0.0.1"), 128<<10), Now: time.Now()}
 			limited := 0
-			for _, l := range set.Explain(question).Limits {
+			for _, l := range set.Explain(input).Limits {
 				key := string(l.Rule) + " " + l.Key
-				if question.Limited = counted[key]; question.Limited {
+				if input.Limited = counted[key]; input.Limited {
 					limited = l.Status
-					break // it goes no further
+					break // later limits are not counted
 				}
 				counted[key] = true
 			}
-			x := set.Explain(question)
-			if !question.Limited {
-				judge.Explain(t.Context(), waf.Input{Mode: host.Mode, Rules: set, Source: source, FailPolicy: host.FailPolicy, Request: question.Request}).MergeInto(&x)
+			x := set.Explain(input)
+			if !input.Limited {
+				inspector.Explain(t.Context(), waf.Input{Mode: host.Mode, Rules: set, Source: source, FailPolicy: host.FailPolicy, Request: input.Request}).MergeInto(&x)
 			}
 			fired := 0
 			for _, m := range x.Matches {
@@ -115,7 +115,7 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 					fired++
 				}
 			}
-			stopped := x.Reason == rules.BlockedRate || x.Reason == rules.BlockedSource // of those only the first has an event
+			stopped := x.Reason == rules.BlockedRate || x.Reason == rules.BlockedSource // events for these are not compared
 			want := http.StatusOK
 			switch {
 			case x.Reason == rules.BlockedRate:
@@ -131,8 +131,8 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 			for _, h := range x.Headers {
 				header = h.Value
 			}
-			if a.StatusCode != want || a.Header.Get("X-Said-By-Rule") != header || !stopped && (len(e.events.list()) > events) != (fired > 0 || x.Malicious) {
-				t.Fatalf("%s in %s: the edge answered %d and %v with %d events, and the explanation is %+v", uri, host.Mode, a.StatusCode, a.Header, len(e.events.list())-events, x)
+			if a.StatusCode != want || a.Header.Get("X-Set-By-Rule") != header || !stopped && (len(e.events.list()) > events) != (fired > 0 || x.Malicious) {
+				t.Fatalf("%s in %s: the edge returned %d and %v with %d events, but the explanation is %+v", uri, host.Mode, a.StatusCode, a.Header, len(e.events.list())-events, x)
 			}
 			seen[x.Outcome]++
 			reasons[x.Reason]++
@@ -140,12 +140,12 @@ func TestExplanationsSayWhatTheEdgeDoes(t *testing.T) {
 	}
 	for _, o := range []rules.Outcome{rules.OutcomePassed, rules.OutcomeReported, rules.OutcomeBlocked} {
 		if seen[o] < 10 {
-			t.Errorf("%d of %s: the test says too little", seen[o], o)
+			t.Errorf("only %d requests had outcome %s, want at least 10", seen[o], o)
 		}
 	}
 	for _, r := range []rules.Reason{rules.BlockedSource, rules.BlockedRate, rules.BlockedPath, rules.BlockedAttack, rules.BlockedFailure} {
 		if reasons[r] < 5 {
-			t.Errorf("%d are %s: the test says too little", reasons[r], r)
+			t.Errorf("only %d requests had reason %s, want at least 5", reasons[r], r)
 		}
 	}
 }

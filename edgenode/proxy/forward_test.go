@@ -18,23 +18,23 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/state"
 )
 
-// seen is a request as the origin got it.
-type seen struct {
+// echoedRequest is a request as the origin received it.
+type echoedRequest struct {
 	Method, Host, URI string
 	Header            http.Header
 	Body              string
 	Trailer           http.Header
 }
 
-// echo answers with the request as JSON.
+// echo responds with the request as JSON.
 func echo(w http.ResponseWriter, r *http.Request) {
 	b, _ := io.ReadAll(r.Body)
-	_ = json.NewEncoder(w).Encode(seen{r.Method, r.Host, r.RequestURI, r.Header, string(b), r.Trailer})
+	_ = json.NewEncoder(w).Encode(echoedRequest{r.Method, r.Host, r.RequestURI, r.Header, string(b), r.Trailer})
 }
 
-func (a answer) seen(t *testing.T) seen {
+func (a response) echoed(t *testing.T) echoedRequest {
 	t.Helper()
-	var s seen
+	var s echoedRequest
 	if err := json.Unmarshal([]byte(a.body), &s); err != nil {
 		t.Fatalf("status %d, %q: %v", a.StatusCode, a.body, err)
 	}
@@ -43,16 +43,16 @@ func (a answer) seen(t *testing.T) seen {
 
 var requestID = regexp.MustCompile(`^[0-9a-f]{32}$`)
 
-func TestForwardingHeadersAreRebuilt(t *testing.T) {
+func TestForward_RebuildsForwardingHeaders(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, echo))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil,
 			"X-Forwarded-For", "203.0.113.66", "X-Forwarded-Host", "evil.example", "X-Forwarded-Proto", "ftp", "X-Forwarded-Port", "1",
 			"Forwarded", "for=203.0.113.66", "X-Real-Ip", "203.0.113.66", "X-Request-Id", "mine", "Via", "1.0 squid", "X-Mine", "kept",
 			"X_Forwarded_For", "203.0.113.66", "X_Real-IP", "203.0.113.66", "X_Request_ID", "mine", "X_Mine", "kept", "Host", hostName+":8443")
-		s := a.seen(t)
+		s := a.echoed(t)
 		if s.Host != hostName+":8443" {
-			t.Errorf("Host %q was not passed as it was", s.Host)
+			t.Errorf("Host = %q, want it unchanged", s.Host)
 		}
 		want := map[string][]string{
 			"X-Forwarded-For": {"127.0.0.1"}, "X-Forwarded-Host": {hostName + ":8443"}, "X-Forwarded-Proto": {"https"}, "X-Forwarded-Port": nil,
@@ -65,26 +65,26 @@ func TestForwardingHeadersAreRebuilt(t *testing.T) {
 			}
 		}
 		if id := s.Header.Get("X-Request-Id"); !requestID.MatchString(id) || a.Header.Get("X-Request-Id") != id {
-			t.Errorf("request id %q at the origin, %q at the client; want one of 128 bits", id, a.Header.Get("X-Request-Id"))
+			t.Errorf("request ID is %q at the origin and %q at the client, want the same 128-bit ID", id, a.Header.Get("X-Request-Id"))
 		}
 		if via := s.Header["Via"]; len(via) != 2 || via[0] != "1.0 squid" || !strings.HasSuffix(via[1], " edgefleet-n1") {
-			t.Errorf("Via %q", via)
+			t.Errorf("Via = %q, want the client's entry and the edge's", via)
 		}
 	})
 }
 
-func TestTargetReachesTheOriginUnchanged(t *testing.T) {
+func TestForward_PreservesTarget(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, echo))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		for _, uri := range []string{"/", "/a%2Fb/;v=1/c?x=1;y=2&z=%zz&&=", "//double", "/?", "/caf%C3%A9?q=a+b%20c"} {
-			if s := do(t, c, http.MethodGet, "https://"+hostName+uri, nil).seen(t); s.URI != uri {
+			if s := do(t, c, http.MethodGet, "https://"+hostName+uri, nil).echoed(t); s.URI != uri {
 				t.Errorf("origin saw %q, want %q", s.URI, uri)
 			}
 		}
 	})
 }
 
-func TestHopByHopHeadersStayOnTheirHop(t *testing.T) {
+func TestForward_RemovesHopByHopHeaders(t *testing.T) {
 	var got http.Header
 	e := newEdge(t, nil, originServer(t, func(w http.ResponseWriter, r *http.Request) {
 		got = r.Header.Clone()
@@ -111,7 +111,7 @@ func TestHopByHopHeadersStayOnTheirHop(t *testing.T) {
 		t.Errorf("Te %q, want trailers", te)
 	}
 	if res.StatusCode != http.StatusTeapot || res.Header.Get("Server") != "origin/1" || !requestID.MatchString(res.Header.Get("X-Request-Id")) {
-		t.Errorf("answer: %d %v", res.StatusCode, res.Header)
+		t.Errorf("unexpected response %d %v", res.StatusCode, res.Header)
 	}
 	for _, name := range []string{"X-Private", "Alt-Svc"} {
 		if v, ok := res.Header[name]; ok {
@@ -120,14 +120,14 @@ func TestHopByHopHeadersStayOnTheirHop(t *testing.T) {
 	}
 }
 
-func TestOtherUpgradesAreNotPassedOn(t *testing.T) {
+func TestForward_RemovesUnlistedUpgrades(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, echo))
 	for name, headers := range map[string]string{
-		"h2c":                         "Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAARAAAAAAAIAAAAA\r\n",
-		"a list":                      "Connection: Upgrade\r\nUpgrade: websocket, h2c\r\n",
-		"two fields":                  "Connection: Upgrade\r\nUpgrade: websocket\r\nUpgrade: h2c\r\n",
-		"TLS":                         "Connection: Upgrade\r\nUpgrade: TLS/1.2\r\n",
-		"a settings header by itself": "HTTP2-Settings: AAMAAABkAARAAAAAAAIAAAAA\r\n",
+		"h2c":                  "Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAARAAAAAAAIAAAAA\r\n",
+		"a list":               "Connection: Upgrade\r\nUpgrade: websocket, h2c\r\n",
+		"two fields":           "Connection: Upgrade\r\nUpgrade: websocket\r\nUpgrade: h2c\r\n",
+		"TLS":                  "Connection: Upgrade\r\nUpgrade: TLS/1.2\r\n",
+		"settings header only": "HTTP2-Settings: AAMAAABkAARAAAAAAAIAAAAA\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
 			conn := e.dial()
@@ -138,7 +138,7 @@ func TestOtherUpgradesAreNotPassedOn(t *testing.T) {
 			}
 			defer func() { _ = res.Body.Close() }()
 			b, _ := io.ReadAll(res.Body)
-			s := answer{res, string(b)}.seen(t)
+			s := response{res, string(b)}.echoed(t)
 			for _, h := range []string{"Connection", "Upgrade", "Http2-Settings"} {
 				if v, ok := s.Header[h]; ok {
 					t.Errorf("%s: %q reached the origin", h, v)
@@ -148,7 +148,7 @@ func TestOtherUpgradesAreNotPassedOn(t *testing.T) {
 	}
 }
 
-func TestLoopsAreCut(t *testing.T) {
+func TestLoop_DetectedByVia(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		for via, want := range map[string]int{
@@ -164,7 +164,7 @@ func TestLoopsAreCut(t *testing.T) {
 	})
 }
 
-func TestALoopThroughTheEdgeEnds(t *testing.T) {
+func TestLoop_ThroughOrigin(t *testing.T) {
 	// The origin sends every request back to the edge.
 	var e *edge
 	e = newEdge(t, nil, originServer(t, func(w http.ResponseWriter, r *http.Request) {
@@ -187,7 +187,7 @@ func TestALoopThroughTheEdgeEnds(t *testing.T) {
 	}
 }
 
-func TestMalformedTargetsAndMethodsAreRefused(t *testing.T) {
+func TestForward_RejectsInvalidTargetsAndMethods(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	for line, want := range map[string]int{
 		"TRACE / HTTP/1.1":                           405,
@@ -211,7 +211,7 @@ func TestMalformedTargetsAndMethodsAreRefused(t *testing.T) {
 	}
 }
 
-func TestBodiesPassIntact(t *testing.T) {
+func TestForward_PreservesBodies(t *testing.T) {
 	const size = 20 << 20
 	e := newEdge(t, nil, originServer(t, func(w http.ResponseWriter, r *http.Request) {
 		sum, n := hash(r.Body)
@@ -237,7 +237,7 @@ func TestBodiesPassIntact(t *testing.T) {
 	})
 }
 
-func TestRequestTrailersPass(t *testing.T) {
+func TestForward_RequestTrailers(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, echo))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+hostName+"/", io.MultiReader(strings.NewReader("body")))
@@ -251,13 +251,13 @@ func TestRequestTrailersPass(t *testing.T) {
 		}
 		defer func() { _ = res.Body.Close() }()
 		b, _ := io.ReadAll(res.Body)
-		if s := (answer{res, string(b)}).seen(t); s.Trailer.Get("X-Sum") != "42" || s.Body != "body" {
-			t.Errorf("trailer %v, body %q", s.Trailer, s.Body)
+		if s := (response{res, string(b)}).echoed(t); s.Trailer.Get("X-Sum") != "42" || s.Body != "body" {
+			t.Errorf("got trailer %v and body %q, want both unchanged", s.Trailer, s.Body)
 		}
 	})
 }
 
-func TestStreamsAreFlushedAndTrailersPass(t *testing.T) {
+func TestForward_FlushesStreamsWithTrailers(t *testing.T) {
 	next := make(chan string)
 	handler := func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/grpc")
@@ -284,7 +284,7 @@ func TestStreamsAreFlushedAndTrailersPass(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				res, err := c.Do(req) // returns although no byte of the body was sent
+				res, err := c.Do(req) // returns before any body byte is sent
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -309,7 +309,7 @@ func TestStreamsAreFlushedAndTrailersPass(t *testing.T) {
 	}
 }
 
-func TestInformationalAnswersPass(t *testing.T) {
+func TestForward_InformationalResponses(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Link", "</style.css>; rel=preload")
 		w.WriteHeader(http.StatusEarlyHints)
@@ -322,23 +322,23 @@ func TestInformationalAnswersPass(t *testing.T) {
 		t.Fatalf("%q, %v; want 103 first", line, err)
 	}
 	if h, err := r.ReadMIMEHeader(); err != nil || h.Get("Link") == "" {
-		t.Fatalf("%v, %v", h, err)
+		t.Fatalf("got 103 headers %v, %v; want Link", h, err)
 	}
 	if line, err := r.ReadLine(); err != nil || !strings.Contains(line, "200") {
-		t.Fatalf("%q, %v; want 200 then", line, err)
+		t.Fatalf("got %q, %v; want 200 after the 103", line, err)
 	}
 	if h, err := r.ReadMIMEHeader(); err != nil || !requestID.MatchString(h.Get("X-Request-Id")) {
-		t.Fatalf("%v, %v", h, err)
+		t.Fatalf("got final headers %v, %v; want a request ID", h, err)
 	}
 }
 
-func TestRequestsGoToTheHostsOwnOrigin(t *testing.T) {
+func TestForward_UsesHostOriginWithoutLogging(t *testing.T) {
 	mine := originServer(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprint(w, "mine") })
 	e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Origins = h.Origins[:1:1] }, mine)
 	if a := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil); a.body != "mine" {
-		t.Errorf("%q", a.body)
+		t.Errorf("body = %q, want mine", a.body)
 	}
 	if logs := e.logs.String(); logs != "" {
-		t.Errorf("requests are logged:\n%s", logs)
+		t.Errorf("requests were logged:\n%s", logs)
 	}
 }

@@ -38,7 +38,7 @@ func grpcEdge(t *testing.T, mode fleet.Mode, handle func(grpc.ServerStream) erro
 	t.Cleanup(server.Stop)
 	e := withEngine(t, mode, endpoint(t, "h2c", l.Addr()), change)
 	conn, err := grpc.NewClient("passthrough:///"+e.https.Addr().String(), grpc.WithAuthority(hostName),
-		grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{RootCAs: testAuthority().pool()})))
+		grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{RootCAs: testCA().pool()})))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -113,7 +113,7 @@ func TestGRPC_BidirectionalStream(t *testing.T) {
 	}
 }
 
-func TestGRPC_ServerEndsTheCallWhileTheClientIsSilent(t *testing.T) {
+func TestGRPC_ServerEndsCallWithIdleClient(t *testing.T) {
 	t.Parallel()
 	for _, mode := range streamingModes {
 		t.Run(string(mode), func(t *testing.T) {
@@ -133,7 +133,7 @@ func TestGRPC_ServerEndsTheCallWhileTheClientIsSilent(t *testing.T) {
 	}
 }
 
-func TestGRPC_SilenceIsNotATimeout(t *testing.T) {
+func TestGRPC_IdleCallDoesNotTimeOut(t *testing.T) {
 	t.Parallel()
 	const timeout = 500 * time.Millisecond
 	for _, mode := range streamingModes {

@@ -16,7 +16,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/proxy"
 )
 
-// attacker speaks HTTP/2 frame by frame.
+// attacker is an HTTP/2 client that writes raw frames.
 type attacker struct {
 	t      *testing.T
 	conn   *tls.Conn
@@ -25,9 +25,9 @@ type attacker struct {
 	hpack  *hpack.Encoder
 }
 
-func attack(t *testing.T, e *edge) *attacker {
+func newAttacker(t *testing.T, e *edge) *attacker {
 	t.Helper()
-	conn, err := tls.Dial("tcp", e.https.Addr().String(), &tls.Config{ServerName: hostName, RootCAs: testAuthority().pool(), NextProtos: []string{"h2"}}) //nolint:noctx // loopback
+	conn, err := tls.Dial("tcp", e.https.Addr().String(), &tls.Config{ServerName: hostName, RootCAs: testCA().pool(), NextProtos: []string{"h2"}}) //nolint:noctx // loopback
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func attack(t *testing.T, e *edge) *attacker {
 	return a
 }
 
-// request is the header block of a request, with more fields.
+// request returns the header block of a request with additional fields.
 func (a *attacker) request(fields ...hpack.HeaderField) []byte {
 	a.t.Helper()
 	a.block.Reset()
@@ -58,8 +58,8 @@ func (a *attacker) request(fields ...hpack.HeaderField) []byte {
 	return bytes.Clone(a.block.Bytes())
 }
 
-// answers reads frames until the connection ends, and sends what the server said of its end, or of a stream's.
-func (a *attacker) answers() <-chan http2.ErrCode {
+// readUntilClosed reads frames until the connection ends, and then sends the last GOAWAY code.
+func (a *attacker) readUntilClosed() <-chan http2.ErrCode {
 	end := make(chan http2.ErrCode, 1)
 	go func() {
 		code := http2.ErrCodeNo
@@ -69,25 +69,25 @@ func (a *attacker) answers() <-chan http2.ErrCode {
 				end <- code
 				return
 			}
-			if away, ok := f.(*http2.GoAwayFrame); ok {
-				code = away.ErrCode
+			if goAway, ok := f.(*http2.GoAwayFrame); ok {
+				code = goAway.ErrCode
 			}
 		}
 	}()
 	return end
 }
 
-func TestRapidResetDoesNotReachTheOriginInNumbers(t *testing.T) {
-	var now, most atomic.Int64
+func TestHTTP2_RapidReset(t *testing.T) {
+	var active, peak atomic.Int64
 	release := make(chan struct{})
-	e := limited(t, proxy.Limits{}, func(_ http.ResponseWriter, r *http.Request) {
+	e := newLimitedEdge(t, proxy.Limits{}, func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/other" {
 			return
 		}
-		n := now.Add(1)
-		defer now.Add(-1)
+		n := active.Add(1)
+		defer active.Add(-1)
 		for {
-			if m := most.Load(); n <= m || most.CompareAndSwap(m, n) {
+			if m := peak.Load(); n <= m || peak.CompareAndSwap(m, n) {
 				break
 			}
 		}
@@ -97,70 +97,70 @@ func TestRapidResetDoesNotReachTheOriginInNumbers(t *testing.T) {
 		}
 	})
 	defer close(release)
-	a := attack(t, e)
-	end := a.answers()
+	a := newAttacker(t, e)
+	end := a.readUntilClosed()
 	const streams = 20_000
 	sent := 0
 	for ; sent < streams; sent++ {
 		id := uint32(2*sent + 1)
 		if a.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: a.request(), EndHeaders: true, EndStream: true}) != nil ||
 			a.framer.WriteRSTStream(id, http2.ErrCodeCancel) != nil {
-			break // the server has enough
+			break // the server closed the connection
 		}
 	}
 	if got := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/other", nil); got.StatusCode != 200 {
-		t.Errorf("somebody else is answered with %d", got.StatusCode)
+		t.Errorf("other client: status = %d, want 200", got.StatusCode)
 	}
 	_ = a.conn.CloseWrite()
 	select {
 	case code := <-end:
 		t.Logf("%d streams, ended with %s", sent, code)
 	case <-time.After(60 * time.Second):
-		t.Error("the connection has not ended")
+		t.Error("the connection was not closed")
 	}
-	if n := most.Load(); n > 128 {
-		t.Errorf("%d requests of one connection were at the origin at once; a connection may have 128", n)
+	if n := peak.Load(); n > 128 {
+		t.Errorf("peak concurrent requests at the origin = %d, want at most 128", n)
 	}
-	eventually(t, "nothing is left of them", func() bool { return now.Load() == 0 })
+	eventually(t, "all origin requests have ended", func() bool { return active.Load() == 0 })
 }
 
-func TestAFloodOfContinuationsEndsTheConnection(t *testing.T) {
-	e := limited(t, proxy.Limits{}, hello)
-	a := attack(t, e)
-	end := a.answers()
+func TestHTTP2_ContinuationFlood(t *testing.T) {
+	e := newLimitedEdge(t, proxy.Limits{}, hello)
+	a := newAttacker(t, e)
+	end := a.readUntilClosed()
 	if err := a.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: a.request()}); err != nil {
 		t.Fatal(err)
 	}
-	// Fields that are not kept in the table, and never an end of them.
+	// Send unindexed fields and never end the header block.
 	a.block.Reset()
 	for a.block.Len() < 15<<10 {
 		if err := a.hpack.WriteField(hpack.HeaderField{Name: "x-flood", Value: "0123456789abcdef0123456789abcdef", Sensitive: true}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	const most = 64 << 20
+	const limit = 64 << 20
 	sent := 0
-	for sent < most && a.framer.WriteContinuation(1, false, a.block.Bytes()) == nil {
+	for sent < limit && a.framer.WriteContinuation(1, false, a.block.Bytes()) == nil {
 		sent += a.block.Len()
 	}
-	if sent >= most {
-		t.Errorf("%d bytes of headers were taken", sent)
+	if sent >= limit {
+		t.Errorf("the server accepted %d bytes of headers", sent)
 	}
 	select {
 	case <-end:
 	case <-time.After(60 * time.Second):
-		t.Error("the connection has not ended")
+		t.Error("the connection was not closed")
 	}
 	if got := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); got.StatusCode != 200 {
-		t.Errorf("somebody else is answered with %d", got.StatusCode)
+		t.Errorf("other client: status = %d, want 200", got.StatusCode)
 	}
 }
 
-func TestAnHPACKBombIsNotUnpacked(t *testing.T) {
-	e := limited(t, proxy.Limits{}, hello)
-	a := attack(t, e)
-	end := a.answers()
-	// One field of nearly the whole table, named again and again: a byte stands for 4,000.
+func TestHTTP2_HPACKBomb(t *testing.T) {
+	e := newLimitedEdge(t, proxy.Limits{}, hello)
+	a := newAttacker(t, e)
+	end := a.readUntilClosed()
+	// One field fills most of the dynamic table. Each one-byte reference expands to 4,000 bytes.
 	value := string(bytes.Repeat([]byte("b"), 4000))
 	first := a.request(hpack.HeaderField{Name: "x-bomb", Value: value})
 	a.block.Reset()
@@ -168,7 +168,7 @@ func TestAnHPACKBombIsNotUnpacked(t *testing.T) {
 		t.Fatal(err)
 	}
 	if a.block.Len() != 1 {
-		t.Fatalf("the field takes %d bytes the second time", a.block.Len())
+		t.Fatalf("the repeated field takes %d bytes, want 1", a.block.Len())
 	}
 	bomb := bytes.Repeat(a.block.Bytes(), 15<<10)
 	var before, after runtime.MemStats
@@ -176,20 +176,20 @@ func TestAnHPACKBombIsNotUnpacked(t *testing.T) {
 	if err := a.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: first, EndStream: true}); err != nil {
 		t.Fatal(err)
 	}
-	const frames = 16 // of 60 MB each, unpacked
+	const frames = 16 // each expands to 60 MB
 	for i := range frames {
 		if a.framer.WriteContinuation(1, i == frames-1, bomb) != nil {
 			break
 		}
 	}
 	if got := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); got.StatusCode != 200 {
-		t.Errorf("somebody else is answered with %d", got.StatusCode)
+		t.Errorf("other client: status = %d, want 200", got.StatusCode)
 	}
 	_ = a.conn.CloseWrite()
 	select {
 	case <-end:
 	case <-time.After(60 * time.Second):
-		t.Error("the connection has not ended")
+		t.Error("the connection was not closed")
 	}
 	runtime.ReadMemStats(&after)
 	if got := after.TotalAlloc - before.TotalAlloc; got > 100<<20 {

@@ -37,15 +37,15 @@ const (
 	otherName = "www.example.org"
 )
 
-// authority issues certificates for protected hosts and for origins.
-type authority struct {
+// certAuthority issues certificates for protected hosts and origins.
+type certAuthority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 }
 
-var testAuthority = sync.OnceValue(func() *authority { return newAuthority("test") })
+var testCA = sync.OnceValue(func() *certAuthority { return newCA("test") })
 
-func newAuthority(name string) *authority {
+func newCA(name string) *certAuthority {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		panic(err)
@@ -62,20 +62,20 @@ func newAuthority(name string) *authority {
 	if err != nil {
 		panic(err)
 	}
-	return &authority{cert, key}
+	return &certAuthority{cert, key}
 }
 
-func (a *authority) pem() string {
+func (a *certAuthority) pem() string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.cert.Raw}))
 }
 
-func (a *authority) pool() *x509.CertPool {
+func (a *certAuthority) pool() *x509.CertPool {
 	p := x509.NewCertPool()
 	p.AddCert(a.cert)
 	return p
 }
 
-func (a *authority) issue(t testing.TB, names ...string) *tls.Certificate {
+func (a *certAuthority) issue(t testing.TB, names ...string) *tls.Certificate {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -92,10 +92,10 @@ func (a *authority) issue(t testing.TB, names ...string) *tls.Certificate {
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
-// judgeFunc is a Judge that judges in the host's mode.
-type judgeFunc func(in waf.Input) waf.Decision
+// inspectorFunc is an Inspector whose decisions have the host's mode.
+type inspectorFunc func(in waf.Input) waf.Decision
 
-func (f judgeFunc) Inspect(_ context.Context, in waf.Input) waf.Decision {
+func (f inspectorFunc) Inspect(_ context.Context, in waf.Input) waf.Decision {
 	d := f(in)
 	d.Mode.Mode = in.Mode
 	return d
@@ -168,7 +168,7 @@ var loopback = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 func newEdge(t testing.TB, change func(*proxy.Options, *state.Host), origins ...fleet.Endpoint) *edge {
 	t.Helper()
 	e := &edge{t: t, events: &events{}, certificates: &sni.Table{}, logs: &syncBuffer{}, done: make(chan struct{})}
-	ca := testAuthority()
+	ca := testCA()
 	e.certificates.Replace([]sni.Entry{
 		{Name: hostName, Certificate: ca.issue(t, hostName, otherName)},
 		{Name: otherName, Certificate: ca.issue(t, otherName)},
@@ -177,7 +177,7 @@ func newEdge(t testing.TB, change func(*proxy.Options, *state.Host), origins ...
 	tel.Logger = slog.New(slog.NewTextHandler(e.logs, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	e.options = proxy.Options{
 		Snapshot: e.snapshot.Load, Certificates: e.certificates, Events: e.events, Node: "n1", Region: "eu",
-		Inspector: judgeFunc(func(waf.Input) waf.Decision { return waf.Decision{} }),
+		Inspector: inspectorFunc(func(waf.Input) waf.Decision { return waf.Decision{} }),
 		Telemetry: tel, OriginRoots: ca.pool(),
 		Limits: proxy.Limits{Linger: 20 * time.Millisecond, Drain: 2 * time.Second},
 	}
@@ -212,7 +212,7 @@ func newEdge(t testing.TB, change func(*proxy.Options, *state.Host), origins ...
 	return e
 }
 
-// serve makes hosts all that e serves, with one certificate for all of them.
+// serve replaces the served hosts and issues one certificate for all of them.
 func (e *edge) serve(hosts ...*state.Host) {
 	e.t.Helper()
 	snapshot := &state.Snapshot{Hosts: map[fleet.HostName]*state.Host{}, Challenges: e.snapshot.Load().Challenges}
@@ -222,7 +222,7 @@ func (e *edge) serve(hosts ...*state.Host) {
 		snapshot.Hosts[h.Name] = h
 		names = append(names, string(h.Name))
 	}
-	cert := testAuthority().issue(e.t, names...)
+	cert := testCA().issue(e.t, names...)
 	for _, h := range hosts {
 		entries = append(entries, sni.Entry{Name: h.Name, Certificate: cert})
 	}
@@ -250,7 +250,7 @@ func listen(t testing.TB) net.Listener {
 	return l
 }
 
-// client speaks HTTP/1.1 or HTTP/2 with the edge, whatever name a URL has.
+// client returns an HTTP/1.1 or HTTP/2 client that connects to the edge for every URL.
 func (e *edge) client(h2 bool) *http.Client {
 	protocols := &http.Protocols{}
 	protocols.SetHTTP1(!h2)
@@ -263,7 +263,7 @@ func (e *edge) client(h2 bool) *http.Client {
 			}
 			return new(net.Dialer).DialContext(ctx, "tcp", to)
 		},
-		TLSClientConfig: &tls.Config{RootCAs: testAuthority().pool()},
+		TLSClientConfig: &tls.Config{RootCAs: testCA().pool()},
 		Protocols:       protocols, DisableCompression: true, ExpectContinueTimeout: 5 * time.Second,
 	}
 	e.t.Cleanup(tr.CloseIdleConnections)
@@ -273,10 +273,10 @@ func (e *edge) client(h2 bool) *http.Client {
 	}
 }
 
-// dial opens a TLS connection for hostName, for HTTP/1.1 by hand.
+// dial opens a TLS connection to hostName for raw HTTP/1.1.
 func (e *edge) dial() *tls.Conn {
 	e.t.Helper()
-	c, err := tls.Dial("tcp", e.https.Addr().String(), &tls.Config{ServerName: hostName, RootCAs: testAuthority().pool(), NextProtos: []string{"http/1.1"}}) //nolint:noctx // as above
+	c, err := tls.Dial("tcp", e.https.Addr().String(), &tls.Config{ServerName: hostName, RootCAs: testCA().pool(), NextProtos: []string{"http/1.1"}}) //nolint:noctx // as above
 	if err != nil {
 		e.t.Fatal(err)
 	}
@@ -287,13 +287,13 @@ func (e *edge) dial() *tls.Conn {
 	return c
 }
 
-// answer is a response that was read.
-type answer struct {
+// response is an HTTP response with its body.
+type response struct {
 	*http.Response
 	body string
 }
 
-func do(t testing.TB, c *http.Client, method, url string, body io.Reader, header ...string) answer {
+func do(t testing.TB, c *http.Client, method, url string, body io.Reader, header ...string) response {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), method, url, body)
 	if err != nil {
@@ -315,7 +315,7 @@ func do(t testing.TB, c *http.Client, method, url string, body io.Reader, header
 	if err != nil {
 		t.Fatalf("%s %s: read: %v", method, url, err)
 	}
-	return answer{res, string(b)}
+	return response{res, string(b)}
 }
 
 // originServer starts an HTTP origin and returns its endpoint.
@@ -326,11 +326,11 @@ func originServer(t testing.TB, h http.HandlerFunc) fleet.Endpoint {
 	return endpoint(t, "http", s.Listener.Addr())
 }
 
-// tlsOrigin starts an HTTPS origin that speaks HTTP/2 and has a certificate for names.
+// tlsOrigin starts an HTTP/2 origin with a certificate for names.
 func tlsOrigin(t testing.TB, h http.HandlerFunc, names ...string) fleet.Endpoint {
 	t.Helper()
 	s := httptest.NewUnstartedServer(h)
-	s.TLS = &tls.Config{Certificates: []tls.Certificate{*testAuthority().issue(t, names...)}}
+	s.TLS = &tls.Config{Certificates: []tls.Certificate{*testCA().issue(t, names...)}}
 	s.EnableHTTP2 = true
 	s.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)
 	s.StartTLS()
@@ -348,7 +348,7 @@ func endpoint(t testing.TB, scheme string, a net.Addr) fleet.Endpoint {
 }
 
 // eventually waits for a condition.
-func eventually(t testing.TB, what string, ok func() bool) {
+func eventually(t testing.TB, condition string, ok func() bool) {
 	t.Helper()
 	deadline := time.NewTimer(10 * time.Second)
 	defer deadline.Stop()
@@ -358,12 +358,12 @@ func eventually(t testing.TB, what string, ok func() bool) {
 		select {
 		case <-tick.C:
 		case <-deadline.C:
-			t.Fatalf("never happened: %s", what)
+			t.Fatalf("timed out waiting until %s", condition)
 		}
 	}
 }
 
-// bothProtocols runs f with a client of each.
+// bothProtocols runs f with an HTTP/1.1 client and an HTTP/2 client.
 func bothProtocols(t *testing.T, e *edge, f func(t *testing.T, c *http.Client)) {
 	t.Helper()
 	for name, h2 := range map[string]bool{"http/1.1": false, "h2": true} {
@@ -371,7 +371,7 @@ func bothProtocols(t *testing.T, e *edge, f func(t *testing.T, c *http.Client)) 
 	}
 }
 
-// scrape is the exposition of the edge's metrics.
+// scrape returns the edge's metrics in exposition format.
 func (e *edge) scrape() string {
 	w := httptest.NewRecorder()
 	e.options.Telemetry.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
@@ -384,7 +384,7 @@ func hash(r io.Reader) (sum []byte, n int64) {
 	return h.Sum(nil), n
 }
 
-// contextWithCancel outlives the test's own context, which ends before cleanups.
+// contextWithCancel returns a context that outlives t.Context, which ends before cleanups run.
 func contextWithCancel() (context.Context, context.CancelFunc) {
 	return context.WithCancel(context.Background())
 }

@@ -18,14 +18,14 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/waf"
 )
 
-// rewriting is a connection whose first write, the ClientHello, is sent as send does it.
-type rewriting struct {
+// rewritingConn passes its first write, the ClientHello, to send.
+type rewritingConn struct {
 	net.Conn
 	send func(c net.Conn, record []byte) error
 	sent bool
 }
 
-func (r *rewriting) Write(b []byte) (int, error) {
+func (r *rewritingConn) Write(b []byte) (int, error) {
 	if r.sent {
 		return r.Conn.Write(b)
 	}
@@ -33,7 +33,7 @@ func (r *rewriting) Write(b []byte) (int, error) {
 	return len(b), r.send(r.Conn, b)
 }
 
-func (e *edge) raw() net.Conn {
+func (e *edge) dialTCP() net.Conn {
 	e.t.Helper()
 	c, err := net.Dial("tcp", e.https.Addr().String()) //nolint:noctx // loopback
 	if err != nil {
@@ -46,7 +46,7 @@ func (e *edge) raw() net.Conn {
 	return c
 }
 
-// fragments are records of the same content as record, of n bytes each.
+// fragments splits a TLS record into records of n payload bytes.
 func fragments(record []byte, n int) (out []byte) {
 	for rest := record[5:]; len(rest) > 0; {
 		part := rest[:min(n, len(rest))]
@@ -58,7 +58,7 @@ func fragments(record []byte, n int) (out []byte) {
 	return out
 }
 
-func TestAClientHelloInPieces(t *testing.T) {
+func TestHandshake_FragmentedClientHello(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	for name, send := range map[string]func(c net.Conn, record []byte) error{
 		"byte by byte": func(c net.Conn, record []byte) error {
@@ -75,35 +75,35 @@ func TestAClientHelloInPieces(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := tls.Client(&rewriting{Conn: e.raw(), send: send}, &tls.Config{ServerName: hostName, RootCAs: testAuthority().pool()})
+			c := tls.Client(&rewritingConn{Conn: e.dialTCP(), send: send}, &tls.Config{ServerName: hostName, RootCAs: testCA().pool()})
 			if err := c.HandshakeContext(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			_, _ = fmt.Fprintf(c, "GET / HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n", hostName)
 			if b, err := io.ReadAll(c); err != nil || !strings.Contains(string(b), "200 OK") {
-				t.Errorf("%q, %v", b, err)
+				t.Errorf("got %q, %v; want 200", b, err)
 			}
 		})
 	}
 }
 
-// TestAClientHelloThatDoesNotEnd counts on the edge to end what its client does not: the test's own deadline is far later.
-func TestAClientHelloThatDoesNotEnd(t *testing.T) {
+// The edge must close a connection with an incomplete ClientHello long before the test's deadline.
+func TestHandshake_IncompleteClientHello(t *testing.T) {
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Limits.HeaderTimeout = 300 * time.Millisecond }, originServer(t, hello))
 	huge := []byte{1, 0xff, 0xff, 0xff, 3, 3} // a ClientHello of 16 MB
 	for name, tc := range map[string]struct {
 		first []byte
-		more  []byte // sent again and again until the edge has enough
+		more  []byte // repeated until the edge closes the connection
 	}{
-		"nothing at all":               {nil, nil},
-		"half a record header":         {[]byte{22, 3, 1}, nil},
-		"half a record":                {[]byte{22, 3, 1, 1, 0, 1, 0}, nil},
-		"one byte, then the next":      {[]byte{22, 3, 1, 0x40, 0}, []byte{1}},
-		"records of one byte for ever": {[]byte{22, 3, 1, 0, 4, 1, 0, 0xff, 0xff}, []byte{22, 3, 1, 0, 1, 0}},
-		"more than a hello may have":   {append([]byte{22, 3, 1, 0, 6}, huge...), append([]byte{22, 3, 1, 0x40, 0}, make([]byte, 1<<14)...)},
+		"no data":                  {nil, nil},
+		"half a record header":     {[]byte{22, 3, 1}, nil},
+		"half a record":            {[]byte{22, 3, 1, 1, 0, 1, 0}, nil},
+		"one byte at a time":       {[]byte{22, 3, 1, 0x40, 0}, []byte{1}},
+		"endless one-byte records": {[]byte{22, 3, 1, 0, 4, 1, 0, 0xff, 0xff}, []byte{22, 3, 1, 0, 1, 0}},
+		"oversized ClientHello":    {append([]byte{22, 3, 1, 0, 6}, huge...), append([]byte{22, 3, 1, 0x40, 0}, make([]byte, 1<<14)...)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := e.raw()
+			c := e.dialTCP()
 			if _, err := c.Write(tc.first); err != nil {
 				t.Fatal(err)
 			}
@@ -121,28 +121,28 @@ func TestAClientHelloThatDoesNotEnd(t *testing.T) {
 			_, err := io.Copy(io.Discard, c) // an alert may come before the end
 			var timeout net.Error
 			if errors.As(err, &timeout) && timeout.Timeout() {
-				t.Error("the edge did not end the connection")
+				t.Error("the edge did not close the connection")
 			}
 			_ = c.Close()
-			if n := <-written; name == "more than a hello may have" && n > 16<<20 {
-				t.Errorf("the edge took %d bytes of one hello", n)
+			if n := <-written; name == "oversized ClientHello" && n > 16<<20 {
+				t.Errorf("the edge accepted %d bytes of one ClientHello", n)
 			}
 		})
 	}
 	if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 {
-		t.Errorf("after them: %d", a.StatusCode)
+		t.Errorf("next request: status = %d, want 200", a.StatusCode)
 	}
 }
 
-func TestAFloodOfUnknownNamesLeavesNothing(t *testing.T) {
-	var looked atomic.Int64
+func TestHandshake_UnknownNameFlood(t *testing.T) {
+	var lookups atomic.Int64
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Resolver = resolver(t, func(string) []string {
-			looked.Add(1)
+			lookups.Add(1)
 			return nil
 		})
-		o.Inspector = judgeFunc(func(waf.Input) waf.Decision {
-			t.Error("a handshake was judged")
+		o.Inspector = inspectorFunc(func(waf.Input) waf.Decision {
+			t.Error("a handshake was inspected")
 			return waf.Decision{}
 		})
 	}, originServer(t, hello))
@@ -153,13 +153,13 @@ func TestAFloodOfUnknownNamesLeavesNothing(t *testing.T) {
 			t.Fatal("an unknown name was served")
 		}
 	}
-	eventually(t, "they are counted under one label", func() bool {
+	eventually(t, "the failures are counted under one label", func() bool {
 		return strings.Contains(e.scrape(), fmt.Sprintf(`edgefleet_proxy_tls_handshake_failures_total{reason="unknown_name"} %d`, n))
 	})
 	if strings.Contains(e.scrape(), "flood-") || strings.Contains(e.logs.String(), "flood-") {
-		t.Error("a name of the flood is in a metric or a log line")
+		t.Error("a client-chosen name appears in a metric or log")
 	}
-	if len(e.events.list()) != 0 || looked.Load() != 0 || e.certificates.Len() != before {
-		t.Errorf("%d events, %d lookups, %d certificates", len(e.events.list()), looked.Load(), e.certificates.Len())
+	if len(e.events.list()) != 0 || lookups.Load() != 0 || e.certificates.Len() != before {
+		t.Errorf("got %d events, %d lookups and %d certificates, want no side effects", len(e.events.list()), lookups.Load(), e.certificates.Len())
 	}
 }

@@ -20,13 +20,13 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// judgeBy makes an edge whose Judge finds the requests malicious whose inspected body or target holds "attack", and
+// newKeywordEdge starts an edge whose Inspector flags requests with "attack" in the target or inspected body, and
 // blocks them in mode block.
-func judgeBy(t *testing.T, mode fleet.Mode, origin http.HandlerFunc) *edge {
+func newKeywordEdge(t *testing.T, mode fleet.Mode, origin http.HandlerFunc) *edge {
 	t.Helper()
 	return newEdge(t, func(o *proxy.Options, h *state.Host) {
 		h.Mode = mode
-		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision {
 			req := in.Request.Input()
 			if !bytes.Contains(req.Body, []byte("attack")) && !strings.Contains(req.URI, "attack") {
 				return waf.Decision{}
@@ -42,9 +42,9 @@ func judgeBy(t *testing.T, mode fleet.Mode, origin http.HandlerFunc) *edge {
 	}, originServer(t, origin))
 }
 
-func TestBlockedRequestsGetAPageAndNothingElse(t *testing.T) {
+func TestBlock_ReturnsPageWithoutDetails(t *testing.T) {
 	var reached atomic.Int64
-	e := judgeBy(t, fleet.ModeBlock, func(http.ResponseWriter, *http.Request) { reached.Add(1) })
+	e := newKeywordEdge(t, fleet.ModeBlock, func(http.ResponseWriter, *http.Request) { reached.Add(1) })
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		for accept, contentType := range map[string]string{
 			"":                                    "text/html; charset=utf-8",
@@ -54,10 +54,10 @@ func TestBlockedRequestsGetAPageAndNothingElse(t *testing.T) {
 			a := do(t, c, http.MethodPost, "https://"+hostName+"/x", strings.NewReader("an attack"), "Accept", accept)
 			id := a.Header.Get("X-Request-Id")
 			if a.StatusCode != 403 || a.Header.Get("Content-Type") != contentType || a.Header.Get("Cache-Control") != "no-store" || !strings.Contains(a.body, id) || !requestID.MatchString(id) {
-				t.Errorf("Accept %q: %d %v %q", accept, a.StatusCode, a.Header, a.body)
+				t.Errorf("Accept %q: unexpected response %d %v %q", accept, a.StatusCode, a.Header, a.body)
 			}
 			if strings.Contains(a.body, "sqli") || strings.Contains(a.body, "127.0.0.1") {
-				t.Errorf("the page tells too much: %q", a.body)
+				t.Errorf("the page reveals details: %q", a.body)
 			}
 		}
 	})
@@ -73,19 +73,19 @@ func TestBlockedRequestsGetAPageAndNothingElse(t *testing.T) {
 	}
 }
 
-func TestEventsAreCompletedAndReportedOnce(t *testing.T) {
+func TestEvent_CompletedAndReportedOnce(t *testing.T) {
 	for _, mode := range []fleet.Mode{fleet.ModeMonitoring, fleet.ModeBlock} {
 		t.Run(string(mode), func(t *testing.T) {
-			e := judgeBy(t, mode, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) })
+			e := newKeywordEdge(t, mode, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) })
 			before := time.Now()
 			a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/?q=attack", nil)
 			got := e.events.list()
 			if len(got) != 1 {
-				t.Fatalf("%d events, want 1", len(got))
+				t.Fatalf("got %d events, want 1", len(got))
 			}
 			ev := got[0]
 			if ev.Time.Before(before) || ev.Time.After(time.Now()) || len(ev.TraceID) != 32 {
-				t.Errorf("time %s, trace %q", ev.Time, ev.TraceID)
+				t.Errorf("got time %s and trace ID %q, want the request time and a valid ID", ev.Time, ev.TraceID)
 			}
 			ev.Time, ev.TraceID = time.Time{}, ""
 			want := fleet.Event{
@@ -102,9 +102,9 @@ func TestEventsAreCompletedAndReportedOnce(t *testing.T) {
 	}
 }
 
-func TestEventsOfStreamsAreReportedWhenTheAnswerBegins(t *testing.T) {
+func TestEvent_ReportedWhenResponseStarts(t *testing.T) {
 	release := make(chan struct{})
-	e := judgeBy(t, fleet.ModeMonitoring, func(w http.ResponseWriter, _ *http.Request) {
+	e := newKeywordEdge(t, fleet.ModeMonitoring, func(w http.ResponseWriter, _ *http.Request) {
 		_ = http.NewResponseController(w).Flush()
 		<-release
 	})
@@ -118,32 +118,32 @@ func TestEventsOfStreamsAreReportedWhenTheAnswerBegins(t *testing.T) {
 	}
 	defer func() { _ = res.Body.Close() }()
 	if n := len(e.events.list()); n != 1 {
-		t.Errorf("%d events while the answer streams, want 1", n)
+		t.Errorf("got %d events while the response streams, want 1", n)
 	}
 	close(release)
 }
 
-func TestModeOffIsNotJudged(t *testing.T) {
-	e := judgeBy(t, fleet.ModeOff, hello)
+func TestInspection_SkippedInModeOff(t *testing.T) {
+	e := newKeywordEdge(t, fleet.ModeOff, hello)
 	if a := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/?q=attack", nil); a.StatusCode != 200 || len(e.events.list()) != 0 {
-		t.Errorf("status %d, %d events", a.StatusCode, len(e.events.list()))
+		t.Errorf("got status %d and %d events, want 200 and none", a.StatusCode, len(e.events.list()))
 	}
 }
 
-func TestWhatCouldNotBeJudgedPasses(t *testing.T) {
+func TestInspection_EngineErrorPasses(t *testing.T) {
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector = judgeFunc(func(waf.Input) waf.Decision { return waf.Decision{EngineError: errors.New("away")} })
+		o.Inspector = inspectorFunc(func(waf.Input) waf.Decision { return waf.Decision{EngineError: errors.New("engine failed")} })
 	}, originServer(t, hello))
 	if a := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 {
-		t.Errorf("status %d", a.StatusCode)
+		t.Errorf("status = %d, want 200", a.StatusCode)
 	}
 }
 
-func TestTheJudgeSeesTheRequestAndThePrefixOfItsBody(t *testing.T) {
+func TestInspection_ReceivesBodyPrefix(t *testing.T) {
 	seen := make(chan waf.Input, 1)
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		o.Limits.InspectBytes = 10
-		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision {
 			seen <- in
 			return waf.Decision{}
 		})
@@ -162,22 +162,22 @@ func TestTheJudgeSeesTheRequestAndThePrefixOfItsBody(t *testing.T) {
 			in := <-seen
 			req := in.Request.Input()
 			if string(req.Body) != want.prefix || req.Truncated != want.truncated {
-				t.Errorf("%q: judged %q, truncated %v", body, req.Body, req.Truncated)
+				t.Errorf("%q: inspected %q, truncated %v", body, req.Body, req.Truncated)
 			}
 			if in.Host != hostName || in.Tenant != "tenant-a" || in.ClientAddr.Addr().String() != "127.0.0.1" || in.ClientAddr.Port() == 0 || req.URI != "/a%2fb?c=d" || req.Scheme != "https" || req.Method != http.MethodPost || req.Host != hostName {
-				t.Errorf("judged %+v %+v", in, req)
+				t.Errorf("unexpected input %+v %+v", in, req)
 			}
-			if got := a.seen(t).Body; got != body {
+			if got := a.echoed(t).Body; got != body {
 				t.Errorf("origin got %q, want %q", got, body)
 			}
 		}
 	})
 }
 
-func TestAPanicCostsOneRequest(t *testing.T) {
+func TestInspection_PanicFailsOneRequest(t *testing.T) {
 	var fail atomic.Bool
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision {
 			if fail.Load() {
 				panic("secret of " + in.Request.Input().URI)
 			}
@@ -189,11 +189,11 @@ func TestAPanicCostsOneRequest(t *testing.T) {
 		a := do(t, c, http.MethodGet, "https://"+hostName+"/?token=12345", nil)
 		id := a.Header.Get("X-Request-Id")
 		if a.StatusCode != 500 || !strings.Contains(a.body, id) {
-			t.Errorf("%d %q", a.StatusCode, a.body)
+			t.Errorf("got %d %q, want 500 with the request ID", a.StatusCode, a.body)
 		}
 		fail.Store(false)
 		if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 200 {
-			t.Errorf("the next request on the connection: %d", a.StatusCode)
+			t.Errorf("next request on the connection: status = %d, want 200", a.StatusCode)
 		}
 		if logs := e.logs.String(); !strings.Contains(logs, id) || strings.Contains(logs, "12345") || strings.Contains(logs, "secret") {
 			t.Errorf("log:\n%s", logs)
@@ -204,7 +204,7 @@ func TestAPanicCostsOneRequest(t *testing.T) {
 	}
 }
 
-func TestAnOriginThatBreaksOffCutsTheAnswer(t *testing.T) {
+func TestForward_PropagatesTruncatedResponse(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", "100")
 		_, _ = fmt.Fprint(w, "half")
@@ -222,13 +222,13 @@ func TestAnOriginThatBreaksOffCutsTheAnswer(t *testing.T) {
 		}
 		defer func() { _ = res.Body.Close() }()
 		if b, err := io.ReadAll(res.Body); err == nil {
-			t.Errorf("a cut answer looks whole: %q", b)
+			t.Errorf("truncated response %q was read without an error", b)
 		}
 	})
 }
 
-func TestEveryMetricIsDeclared(t *testing.T) {
-	e := judgeBy(t, fleet.ModeBlock, hello)
+func TestMetrics_AreDeclared(t *testing.T) {
+	e := newKeywordEdge(t, fleet.ModeBlock, hello)
 	do(t, e.client(true), http.MethodGet, "https://"+hostName+"/?attack", nil)
 	do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil)
 	do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil, "Host", otherName)

@@ -19,7 +19,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func limited(t *testing.T, l proxy.Limits, h http.HandlerFunc) *edge {
+func newLimitedEdge(t *testing.T, l proxy.Limits, h http.HandlerFunc) *edge {
 	t.Helper()
 	return newEdge(t, func(o *proxy.Options, _ *state.Host) {
 		l.Linger, l.Drain = o.Limits.Linger, o.Limits.Drain
@@ -27,29 +27,30 @@ func limited(t *testing.T, l proxy.Limits, h http.HandlerFunc) *edge {
 	}, originServer(t, h))
 }
 
-// endless is a body without end; it counts what was taken.
-type endless struct{ taken atomic.Int64 }
+// endless is an infinite body that counts the bytes read.
+type endless struct{ read atomic.Int64 }
 
 func (e *endless) Read(p []byte) (int, error) {
-	e.taken.Add(int64(len(p)))
+	e.read.Add(int64(len(p)))
 	return len(p), nil
 }
 
-func TestBodiesOverTheLimitAreRefused(t *testing.T) {
-	e := limited(t, proxy.Limits{BodyBytes: 300 << 10}, echo)
+func TestLimits_BodySize(t *testing.T) {
+	e := newLimitedEdge(t, proxy.Limits{BodyBytes: 300 << 10}, echo)
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		declared := do(t, c, http.MethodPost, "https://"+hostName+"/", strings.NewReader(strings.Repeat("x", 300<<10+1)))
 		if declared.StatusCode != 413 || !strings.Contains(declared.body, declared.Header.Get("X-Request-Id")) {
-			t.Errorf("declared: %d %q", declared.StatusCode, declared.body)
+			t.Errorf("declared length: got %d %q, want 413", declared.StatusCode, declared.body)
 		}
 		if a := do(t, c, http.MethodPost, "https://"+hostName+"/", strings.NewReader(strings.Repeat("x", 300<<10))); a.StatusCode != 200 {
-			t.Errorf("at the limit: %d", a.StatusCode)
+			t.Errorf("at the limit: status = %d, want 200", a.StatusCode)
 		}
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+hostName+"/", &endless{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		// HTTP/1.1 may cut the connection under a client that still sends; no other outcome is accepted.
+		// On HTTP/1.1 the connection may be reset while the client is still sending. The only other valid outcome is
+		// 413.
 		res, err := c.Do(req)
 		if err == nil {
 			defer func() { _ = res.Body.Close() }()
@@ -61,12 +62,12 @@ func TestBodiesOverTheLimitAreRefused(t *testing.T) {
 		}
 	})
 	if got := e.scrape(); !strings.Contains(got, `edgefleet_proxy_rejected_total{reason="body_too_large"} 4`) || strings.Contains(got, "origin_errors_total{") {
-		t.Errorf("an origin is blamed, or the refusals are not counted:\n%s", got)
+		t.Errorf("origin errors were counted, or rejections were not:\n%s", got)
 	}
 }
 
-func TestHeadersOverTheLimitAreRefused(t *testing.T) {
-	e := limited(t, proxy.Limits{HeaderBytes: 8 << 10}, hello)
+func TestLimits_HeaderSize(t *testing.T) {
+	e := newLimitedEdge(t, proxy.Limits{HeaderBytes: 8 << 10}, hello)
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+hostName+"/", nil)
 		if err != nil {
@@ -83,15 +84,15 @@ func TestHeadersOverTheLimitAreRefused(t *testing.T) {
 			t.Error(err)
 		}
 		if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil, "X-Long", strings.Repeat("x", 4<<10)); a.StatusCode != 200 {
-			t.Errorf("status %d below the limit", a.StatusCode)
+			t.Errorf("below the limit: status = %d, want 200", a.StatusCode)
 		}
 	})
 }
 
-func TestSlowClientsAreCut(t *testing.T) {
+func TestLimits_SlowClientTimesOut(t *testing.T) {
 	const short = 100 * time.Millisecond
 	t.Run("in the handshake", func(t *testing.T) {
-		e := limited(t, proxy.Limits{HeaderTimeout: short}, hello)
+		e := newLimitedEdge(t, proxy.Limits{HeaderTimeout: short}, hello)
 		conn, err := net.Dial("tcp", e.https.Addr().String()) //nolint:noctx // loopback
 		if err != nil {
 			t.Fatal(err)
@@ -102,23 +103,23 @@ func TestSlowClientsAreCut(t *testing.T) {
 		}
 	})
 	t.Run("in the headers", func(t *testing.T) {
-		e := limited(t, proxy.Limits{HeaderTimeout: short}, hello)
+		e := newLimitedEdge(t, proxy.Limits{HeaderTimeout: short}, hello)
 		conn := e.dial()
 		_, _ = fmt.Fprint(conn, "GET / HTTP/1.1\r\nHost: api")
 		if b, err := io.ReadAll(conn); err != nil {
-			t.Errorf("%q %v, want the end of the connection", b, err)
+			t.Errorf("got %q, %v; want the connection closed", b, err)
 		}
 	})
 	t.Run("between requests", func(t *testing.T) {
-		e := limited(t, proxy.Limits{IdleTimeout: short}, hello)
+		e := newLimitedEdge(t, proxy.Limits{IdleTimeout: short}, hello)
 		conn := e.dial()
 		_, _ = fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: %s\r\n\r\n", hostName)
 		if b, err := io.ReadAll(conn); err != nil || !strings.Contains(string(b), "hello") {
-			t.Errorf("%q %v, want an answer and the end of the connection", b, err)
+			t.Errorf("got %q, %v; want a response and the connection closed", b, err)
 		}
 	})
 	t.Run("in the inspected body", func(t *testing.T) {
-		e := limited(t, proxy.Limits{ProgressTimeout: short}, hello)
+		e := newLimitedEdge(t, proxy.Limits{ProgressTimeout: short}, hello)
 		bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 			r, w := io.Pipe()
 			defer func() { _ = w.Close() }()
@@ -129,7 +130,7 @@ func TestSlowClientsAreCut(t *testing.T) {
 		})
 	})
 	t.Run("in a streamed body", func(t *testing.T) {
-		e := limited(t, proxy.Limits{ProgressTimeout: short, InspectBytes: 4}, echo)
+		e := newLimitedEdge(t, proxy.Limits{ProgressTimeout: short, InspectBytes: 4}, echo)
 		bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 			r, w := io.Pipe()
 			defer func() { _ = w.Close() }()
@@ -139,9 +140,9 @@ func TestSlowClientsAreCut(t *testing.T) {
 			}
 		})
 	})
-	t.Run("in reading the answer", func(t *testing.T) {
+	t.Run("in reading the response", func(t *testing.T) {
 		done := make(chan error, 2)
-		e := limited(t, proxy.Limits{ProgressTimeout: short}, func(w http.ResponseWriter, _ *http.Request) {
+		e := newLimitedEdge(t, proxy.Limits{ProgressTimeout: short}, func(w http.ResponseWriter, _ *http.Request) {
 			chunk := make([]byte, 64<<10)
 			for {
 				if _, err := w.Write(chunk); err != nil {
@@ -160,15 +161,15 @@ func TestSlowClientsAreCut(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer func() { _ = res.Body.Close() }()
-			<-done // nothing reads, and the origin is let go nevertheless
+			<-done // the origin is released although the client never reads
 		})
 	})
 }
 
-func TestSilentStreamsOutliveTheProgressTimeout(t *testing.T) {
+func TestLimits_IdleStreamOutlivesProgressTimeout(t *testing.T) {
 	t.Parallel()
-	const progress = 400 * time.Millisecond // a busy machine makes progress in that
-	e := limited(t, proxy.Limits{ProgressTimeout: progress}, func(w http.ResponseWriter, r *http.Request) {
+	const progress = 400 * time.Millisecond // long enough for a busy machine
+	e := newLimitedEdge(t, proxy.Limits{ProgressTimeout: progress}, func(w http.ResponseWriter, r *http.Request) {
 		for range 3 {
 			timer := time.NewTimer(progress * 3 / 2)
 			select {
@@ -181,18 +182,18 @@ func TestSilentStreamsOutliveTheProgressTimeout(t *testing.T) {
 		}
 	})
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
-		for range 2 { // twice: no deadline of the first may hit the second
+		for range 2 { // a deadline of the first request must not affect the second
 			a := do(t, c, http.MethodPost, "https://"+hostName+"/", strings.NewReader("x"))
 			if a.StatusCode != 200 || a.body != "tickticktick" {
-				t.Errorf("%d %q", a.StatusCode, a.body)
+				t.Errorf("got %d %q, want the whole stream", a.StatusCode, a.body)
 			}
 		}
 	})
 }
 
-func TestTooManyRequestsAreRefused(t *testing.T) {
+func TestLimits_Concurrency(t *testing.T) {
 	release, started := make(chan struct{}), make(chan struct{}, 2)
-	e := limited(t, proxy.Limits{Concurrent: 2}, func(http.ResponseWriter, *http.Request) {
+	e := newLimitedEdge(t, proxy.Limits{Concurrent: 2}, func(http.ResponseWriter, *http.Request) {
 		started <- struct{}{}
 		<-release
 	})
@@ -216,7 +217,7 @@ func TestTooManyRequestsAreRefused(t *testing.T) {
 		<-started
 	}
 	if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 503 || a.Header.Get("Retry-After") == "" {
-		t.Errorf("%d, Retry-After %q", a.StatusCode, a.Header.Get("Retry-After"))
+		t.Errorf("got %d with Retry-After %q, want 503 with a value", a.StatusCode, a.Header.Get("Retry-After"))
 	}
 	close(release)
 	for range 2 {
@@ -241,7 +242,8 @@ func TestExpectContinue(t *testing.T) {
 			}
 			_, _ = fmt.Fprint(conn, "body")
 			res, err := http.ReadResponse(r, nil)
-			for err == nil && res.StatusCode == http.StatusContinue { // of the origin, where the edge did not wait for it
+			// the origin's 100, if the edge forwarded the Expect header
+			for err == nil && res.StatusCode == http.StatusContinue {
 				res, err = http.ReadResponse(r, nil)
 			}
 			if err != nil {
@@ -249,13 +251,13 @@ func TestExpectContinue(t *testing.T) {
 			}
 			defer func() { _ = res.Body.Close() }()
 			b, _ := io.ReadAll(res.Body)
-			if s := (answer{res, string(b)}).seen(t); s.Body != "body" {
+			if s := (response{res, string(b)}).echoed(t); s.Body != "body" {
 				t.Errorf("origin got %q", s.Body)
 			}
 		})
 	}
-	t.Run("a body over the limit is refused before it is sent", func(t *testing.T) {
-		e := limited(t, proxy.Limits{BodyBytes: 3}, echo)
+	t.Run("oversized body is rejected before it is sent", func(t *testing.T) {
+		e := newLimitedEdge(t, proxy.Limits{BodyBytes: 3}, echo)
 		conn := e.dial()
 		_, _ = fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: %s\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n", hostName)
 		res, err := http.ReadResponse(bufio.NewReader(conn), nil)
@@ -269,9 +271,9 @@ func TestExpectContinue(t *testing.T) {
 	})
 }
 
-func TestStreamedBodiesAreNotHeldInMemory(t *testing.T) {
+func TestLimits_StreamedBodyIsNotBuffered(t *testing.T) {
 	const size = 256 << 20
-	e := limited(t, proxy.Limits{}, func(w http.ResponseWriter, r *http.Request) {
+	e := newLimitedEdge(t, proxy.Limits{}, func(w http.ResponseWriter, r *http.Request) {
 		n, _ := io.Copy(io.Discard, r.Body)
 		_, _ = fmt.Fprint(w, n)
 	})
@@ -282,18 +284,18 @@ func TestStreamedBodiesAreNotHeldInMemory(t *testing.T) {
 	if a.body != fmt.Sprint(size) {
 		t.Fatalf("origin got %s bytes of %d", a.body, size)
 	}
-	// The heap's system memory never shrinks by itself: its growth bounds the peak.
+	// HeapSys never shrinks, so its growth bounds the peak.
 	if grown := int64(after.HeapSys) - int64(before.HeapSys); grown > 64<<20 {
 		t.Errorf("the heap grew by %d MiB for a body of %d MiB", grown>>20, size>>20)
 	}
 }
 
-func TestAClientThatLeavesIsNotAnOriginError(t *testing.T) {
-	started, left := make(chan struct{}, 1), make(chan struct{}, 1)
-	e := limited(t, proxy.Limits{}, func(_ http.ResponseWriter, r *http.Request) {
+func TestForward_ClientCancelIsNotOriginError(t *testing.T) {
+	started, canceled := make(chan struct{}, 1), make(chan struct{}, 1)
+	e := newLimitedEdge(t, proxy.Limits{}, func(_ http.ResponseWriter, r *http.Request) {
 		started <- struct{}{}
 		<-r.Context().Done()
-		left <- struct{}{}
+		canceled <- struct{}{}
 	})
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -307,14 +309,14 @@ func TestAClientThatLeavesIsNotAnOriginError(t *testing.T) {
 		}()
 		if res, err := c.Do(req); err == nil {
 			_ = res.Body.Close()
-			t.Fatal("answered")
+			t.Fatal("got a response, want a canceled request")
 		}
-		<-left // the origin is let go
+		<-canceled // the origin is released
 	})
 	eventually(t, "both are counted as aborted", func() bool {
 		return strings.Contains(e.scrape(), `edgefleet_proxy_requests_total{class="aborted"} 2`)
 	})
 	if strings.Contains(e.scrape(), "edgefleet_proxy_origin_errors_total{") {
-		t.Error("the origin was blamed")
+		t.Error("an origin error was counted")
 	}
 }

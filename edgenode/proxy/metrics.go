@@ -16,8 +16,8 @@ import (
 
 // metrics holds the instruments of the request path. They are declared in package observability.
 type metrics struct {
-	requests, rejected, blocked, originErrors, handshakes, panics, stopped metric.Int64Counter
-	seconds, certificate                                                   metric.Float64Histogram
+	requests, rejected, blocked, originErrors, handshakes, panics, denied metric.Int64Counter
+	seconds, certificate                                                  metric.Float64Histogram
 	// classes holds the preallocated label of each status class, to avoid allocations on the hot path.
 	classes [6]metric.MeasurementOption
 	health  healthCounters
@@ -28,7 +28,7 @@ func newMetrics(t *observability.Telemetry, active *atomic.Int64) *metrics {
 		requests:     t.Counter("edgefleet_proxy_requests_total"),
 		rejected:     t.Counter("edgefleet_proxy_rejected_total"),
 		blocked:      t.Counter("edgefleet_proxy_blocked_total"),
-		stopped:      t.Counter("edgefleet_proxy_denied_total"),
+		denied:       t.Counter("edgefleet_proxy_denied_total"),
 		originErrors: t.Counter("edgefleet_proxy_origin_errors_total"),
 		handshakes:   t.Counter("edgefleet_proxy_tls_handshake_failures_total"),
 		panics:       t.Counter("edgefleet_proxy_panics_total"),

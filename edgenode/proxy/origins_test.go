@@ -21,7 +21,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// closedPort is an endpoint that refuses connections. Its port is taken, so that nobody listens there meanwhile.
+// closedPort returns an endpoint that rejects connections. The port stays bound, so that no other test can listen on
+// it.
 func closedPort(t *testing.T) fleet.Endpoint {
 	t.Helper()
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
@@ -40,54 +41,54 @@ func closedPort(t *testing.T) fleet.Endpoint {
 	return endpoint(t, "http", &net.TCPAddr{IP: bound.Addr[:], Port: bound.Port})
 }
 
-// silent is an endpoint that accepts and never answers.
-func silent(t *testing.T, scheme string) fleet.Endpoint {
+// unresponsive returns an endpoint that accepts connections and never responds.
+func unresponsive(t *testing.T, scheme string) fleet.Endpoint {
 	t.Helper()
 	return endpoint(t, scheme, listen(t).Addr())
 }
 
-func named(name string) http.HandlerFunc {
+func respondWith(name string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprint(w, name) }
 }
 
-func TestOriginsTakeTurns(t *testing.T) {
-	e := newEdge(t, nil, originServer(t, named("a")), originServer(t, named("b")), originServer(t, named("c")))
+func TestPool_RoundRobin(t *testing.T) {
+	e := newEdge(t, nil, originServer(t, respondWith("a")), originServer(t, respondWith("b")), originServer(t, respondWith("c")))
 	c, got := e.client(true), ""
 	for range 6 {
 		got += do(t, c, http.MethodGet, "https://"+hostName+"/", nil).body
 	}
 	if got != "abcabc" {
-		t.Errorf("order %s", got)
+		t.Errorf("order = %s, want abcabc", got)
 	}
 }
 
-func TestAnOriginThatIsDownIsPassedOver(t *testing.T) {
+func TestPool_SkipsFailedOrigin(t *testing.T) {
 	for name, down := range map[string]fleet.Endpoint{
 		"connection refused":   closedPort(t),
 		"a wrong certificate":  tlsOrigin(t, hello, "other.example.net"),
-		"an address not open":  {Scheme: "http", Host: "10.0.0.1", Port: 80},
+		"a disallowed address": {Scheme: "http", Host: "10.0.0.1", Port: 80},
 		"a metadata address":   {Scheme: "http", Host: "169.254.169.254", Port: 80},
 		"no TLS at this port":  {Scheme: "https", Host: "127.0.0.1", Port: originServer(t, hello).Port},
-		"no answer to a hello": silent(t, "https"),
+		"handshake timeout":    unresponsive(t, "https"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Limits.DialTimeout = 200 * time.Millisecond }, down, originServer(t, echo))
 			bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 				for range 3 {
 					a := do(t, c, http.MethodPost, "https://"+hostName+"/", strings.NewReader("body"))
-					if a.StatusCode != 200 || a.seen(t).Body != "body" {
-						t.Fatalf("%d %q", a.StatusCode, a.body)
+					if a.StatusCode != 200 || a.echoed(t).Body != "body" {
+						t.Fatalf("got %d %q, want the second origin's response", a.StatusCode, a.body)
 					}
 				}
 			})
-			if n := strings.Count(e.logs.String(), "origin cannot be reached"); n != 1 {
-				t.Errorf("%d log lines for one origin going down:\n%s", n, e.logs.String())
+			if n := strings.Count(e.logs.String(), "ejected failing origin"); n != 1 {
+				t.Errorf("got %d log lines for one ejection, want 1:\n%s", n, e.logs.String())
 			}
 		})
 	}
 }
 
-func TestOriginFailuresByKind(t *testing.T) {
+func TestPool_ClassifiesFailures(t *testing.T) {
 	resetting := listen(t)
 	go func() {
 		for {
@@ -110,9 +111,9 @@ func TestOriginFailuresByKind(t *testing.T) {
 		"a private address":             {fleet.Endpoint{Scheme: "http", Host: "10.0.0.1", Port: 80}, 502, "refused_address"},
 		"a metadata address":            {fleet.Endpoint{Scheme: "http", Host: "169.254.169.254", Port: 80}, 502, "refused_address"},
 		"a mapped private address":      {fleet.Endpoint{Scheme: "http", Host: "::ffff:10.0.0.1", Port: 80}, 502, "refused_address"},
-		"an answer that is not HTTP":    {endpoint(t, "http", resetting.Addr()), 502, "protocol"},
-		"no answer to the request":      {silent(t, "http"), 504, "timeout"},
-		"no answer in the handshake":    {silent(t, "https"), 504, "timeout"},
+		"non-HTTP response":             {endpoint(t, "http", resetting.Addr()), 502, "protocol"},
+		"response timeout":              {unresponsive(t, "http"), 504, "timeout"},
+		"handshake timeout":             {unresponsive(t, "https"), 504, "timeout"},
 		"an address of the edge itself": {fleet.Endpoint{Scheme: "http", Host: "127.0.0.9", Port: 80}, 502, "refused_address"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -127,51 +128,51 @@ func TestOriginFailuresByKind(t *testing.T) {
 			}
 			for _, internal := range []string{tc.origin.Host, "dial", "tcp", "x509", "tls"} {
 				if strings.Contains(a.body, internal) {
-					t.Errorf("the page tells about the inside (%s): %q", internal, a.body)
+					t.Errorf("the page reveals internals (%s): %q", internal, a.body)
 				}
 			}
 			if got := e.scrape(); !strings.Contains(got, `edgefleet_proxy_origin_errors_total{reason="`+tc.reason+`"} 1`) {
 				t.Errorf("reason %s is not counted once", tc.reason)
 			}
 			if j := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil, "Accept", "application/json"); j.Header.Get("Content-Type") != "application/json" {
-				t.Errorf("asked for JSON, got %q", j.Header.Get("Content-Type"))
+				t.Errorf("Content-Type = %q, want JSON", j.Header.Get("Content-Type"))
 			}
 		})
 	}
 }
 
-func TestARequestThatMayHaveArrivedIsNotRepeated(t *testing.T) {
+func TestPool_DoesNotRetrySentRequest(t *testing.T) {
 	var second atomic.Int64
 	breaking := originServer(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
 	e := newEdge(t, nil, breaking, originServer(t, func(http.ResponseWriter, *http.Request) { second.Add(1) }))
 	if a := do(t, e.client(false), http.MethodPost, "https://"+hostName+"/", strings.NewReader("pay")); a.StatusCode != 502 || second.Load() != 0 {
-		t.Errorf("status %d, %d repeats", a.StatusCode, second.Load())
+		t.Errorf("got status %d and %d retries, want 502 and none", a.StatusCode, second.Load())
 	}
 }
 
-func TestOriginCertificatesAreVerified(t *testing.T) {
+func TestOriginTLS_VerifiesCertificate(t *testing.T) {
 	protocol := func(w http.ResponseWriter, r *http.Request) { _, _ = fmt.Fprint(w, r.Proto, " ", r.TLS.ServerName) }
-	t.Run("an address shows the protected name", func(t *testing.T) {
+	t.Run("IP origin is verified against the protected name", func(t *testing.T) {
 		e := newEdge(t, nil, tlsOrigin(t, protocol, hostName))
 		if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.body != "HTTP/2.0 "+hostName {
-			t.Errorf("%d %q", a.StatusCode, a.body)
+			t.Errorf("unexpected response %d %q", a.StatusCode, a.body)
 		}
 		// The other host has the same origin: the connection verified for the first must not serve it.
 		if a := do(t, e.client(true), http.MethodGet, "https://"+otherName+"/", nil); a.StatusCode != 502 {
 			t.Errorf("the other host: %d %q, want 502", a.StatusCode, a.body)
 		}
 	})
-	t.Run("a name shows itself", func(t *testing.T) {
+	t.Run("named origin is verified against its name", func(t *testing.T) {
 		at := tlsOrigin(t, protocol, "origin.example.net")
 		at.Host = "origin.example.net"
 		e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
 			o.Resolver = resolver(t, func(string) []string { return []string{"127.0.0.1"} })
 		}, at)
 		if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.body != "HTTP/2.0 origin.example.net" {
-			t.Errorf("%d %q", a.StatusCode, a.body)
+			t.Errorf("unexpected response %d %q", a.StatusCode, a.body)
 		}
 	})
-	t.Run("an unknown authority is refused", func(t *testing.T) {
+	t.Run("unknown CA is rejected", func(t *testing.T) {
 		e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.OriginRoots = nil }, tlsOrigin(t, protocol, hostName))
 		if a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 502 {
 			t.Errorf("%d %q, want 502", a.StatusCode, a.body)
@@ -179,7 +180,7 @@ func TestOriginCertificatesAreVerified(t *testing.T) {
 	})
 }
 
-// resolver asks a real DNS server on loopback that answers with what lookup returns.
+// resolver returns a resolver that queries a DNS server on loopback, which answers with the result of lookup.
 func resolver(t *testing.T, lookup func(name string) []string) *net.Resolver {
 	t.Helper()
 	pc, err := net.ListenPacket("udp", "127.0.0.1:0") //nolint:noctx // loopback
@@ -208,20 +209,20 @@ func resolver(t *testing.T, lookup func(name string) []string) *net.Resolver {
 	}}
 }
 
-func TestANameThatRebindsIsNotFollowed(t *testing.T) {
+func TestPool_PreventsDNSRebinding(t *testing.T) {
 	var reached atomic.Int64
-	inside := originServer(t, func(http.ResponseWriter, *http.Request) { reached.Add(1) }) // 127.0.0.1
-	allowedIP, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", fmt.Sprintf("127.0.0.2:%d", inside.Port))
+	internalOrigin := originServer(t, func(http.ResponseWriter, *http.Request) { reached.Add(1) }) // 127.0.0.1
+	allowedIP, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", fmt.Sprintf("127.0.0.2:%d", internalOrigin.Port))
 	if err != nil {
 		t.Skipf("cannot listen on 127.0.0.2: %v", err)
 	}
-	s := &http.Server{Handler: named("outside")}
+	s := &http.Server{Handler: respondWith("outside")}
 	go func() { _ = s.Serve(allowedIP) }()
 	t.Cleanup(func() { _ = s.Close() })
 
 	var mu sync.Mutex
 	answer := []string{"127.0.0.2"}
-	at := inside
+	at := internalOrigin
 	at.Host = "origin.example.net"
 	e := newEdge(t, func(o *proxy.Options, h *state.Host) {
 		h.AllowedOrigins = []netip.Prefix{netip.MustParsePrefix("127.0.0.2/32")}
@@ -235,7 +236,7 @@ func TestANameThatRebindsIsNotFollowed(t *testing.T) {
 		mu.Lock()
 		answer = addrs
 		mu.Unlock()
-		// Connection: close, so that every request dials anew.
+		// Disable keep-alives, so that every request dials again.
 		s.SetKeepAlivesEnabled(false)
 		a := do(t, e.client(true), http.MethodGet, "https://"+hostName+"/", nil)
 		return a.StatusCode, a.body
@@ -252,11 +253,11 @@ func TestANameThatRebindsIsNotFollowed(t *testing.T) {
 		t.Errorf("one good address of two: %d %q", status, body)
 	}
 	if n := reached.Load(); n != 0 {
-		t.Errorf("%d requests reached the inside", n)
+		t.Errorf("%d requests reached the internal address", n)
 	}
 }
 
-func TestConnectionsAreNotSharedBetweenTenantsAndOutliveSnapshots(t *testing.T) {
+func TestPool_ConnectionReuse(t *testing.T) {
 	var mu sync.Mutex
 	var peers []string
 	e := newEdge(t, nil, originServer(t, func(_ http.ResponseWriter, r *http.Request) {
@@ -274,7 +275,7 @@ func TestConnectionsAreNotSharedBetweenTenantsAndOutliveSnapshots(t *testing.T) 
 	}
 	mine := get(hostName)
 	if again := get(hostName); again != mine {
-		t.Errorf("a new connection for the second request: %s, %s", mine, again)
+		t.Errorf("the second request used a new connection: %s, %s", mine, again)
 	}
 	if others := get(otherName); others == mine {
 		t.Error("two tenants share a connection")
@@ -287,19 +288,19 @@ func TestConnectionsAreNotSharedBetweenTenantsAndOutliveSnapshots(t *testing.T) 
 	}
 	change(func(h *state.Host) { h.Mode = fleet.ModeMonitoring })
 	if again := get(hostName); again != mine {
-		t.Error("a new connection after a change that does not touch origins")
+		t.Error("an unrelated change replaced the connection")
 	}
 	change(func(h *state.Host) { h.AllowedOrigins = []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")} })
 	if again := get(hostName); again == mine {
-		t.Error("a connection outlived the addresses that were allowed when it was made")
+		t.Error("a connection survived a change of the allowed addresses")
 	}
 	change(func(h *state.Host) { h.AllowedOrigins = nil })
 	if a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil); a.StatusCode != 502 {
-		t.Errorf("status %d after the address was closed, want 502", a.StatusCode)
+		t.Errorf("status = %d after the address was disallowed, want 502", a.StatusCode)
 	}
 }
 
-func TestCompressedAnswersPassAsTheyAre(t *testing.T) {
+func TestForward_PreservesCompression(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, func(w http.ResponseWriter, r *http.Request) {
 		if diff := cmp.Diff([]string(nil), r.Header["Accept-Encoding"]); diff != "" {
 			t.Errorf("Accept-Encoding was added: %s", diff)
@@ -308,6 +309,6 @@ func TestCompressedAnswersPassAsTheyAre(t *testing.T) {
 		_, _ = fmt.Fprint(w, "\x0b\x02\x80hello\x03")
 	}))
 	if a := do(t, e.client(false), http.MethodGet, "https://"+hostName+"/", nil); a.body != "\x0b\x02\x80hello\x03" || a.Header.Get("Content-Encoding") != "br" {
-		t.Errorf("%q %v", a.body, a.Header)
+		t.Errorf("got %q with %v, want the response unchanged", a.body, a.Header)
 	}
 }

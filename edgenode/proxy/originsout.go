@@ -28,9 +28,9 @@ func (o *origin) healthReason(err error) string {
 	return "health check: " + o.failureReason(err)
 }
 
-// OriginsDown lists the origins that are down, sorted by host and truncated to the size limit of a report. It includes
-// origins whose ejection has expired but that have not responded since.
-func (p *Proxy) OriginsDown() []fleet.UnhealthyOrigin {
+// EjectedOrigins lists the origins that are down, sorted by host and truncated to the size limit of a report. It
+// includes origins whose ejection has expired but that have not responded since.
+func (p *Proxy) EjectedOrigins() []fleet.UnhealthyOrigin {
 	var out []fleet.UnhealthyOrigin
 	p.origins.mu.RLock()
 	for name, pool := range p.origins.pools {

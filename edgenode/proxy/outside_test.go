@@ -23,15 +23,15 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
-// outsideName is 127.0.0.1 to the C library, and a host name to the edge: programs that are given a name, and connect to
-// what it resolves to, need neither DNS nor a change of /etc/hosts.
-const outsideName = "127.0x1"
+// scannerHost resolves to 127.0.0.1 in the C library but is a hostname to the edge. External tools can therefore
+// connect to it without DNS or /etc/hosts.
+const scannerHost = "127.0x1"
 
-// outside is an edge for programs that test servers: one host with what a host has by default.
-func outside(t *testing.T, limits proxy.Limits, h http.HandlerFunc) *edge {
+// newScannerEdge starts an edge with one default host, for external scanners.
+func newScannerEdge(t *testing.T, limits proxy.Limits, h http.HandlerFunc) *edge {
 	t.Helper()
-	e := limited(t, limits, h)
-	e.serve(&state.Host{Name: outsideName, Tenant: "tenant-a", Mode: fleet.ModeBlock, Origins: e.snapshot.Load().Hosts[hostName].Origins, AllowedOrigins: loopback})
+	e := newLimitedEdge(t, limits, h)
+	e.serve(&state.Host{Name: scannerHost, Tenant: "tenant-a", Mode: fleet.ModeBlock, Origins: e.snapshot.Load().Hosts[hostName].Origins, AllowedOrigins: loopback})
 	return e
 }
 
@@ -44,9 +44,9 @@ func (e *edge) port() string {
 	return port
 }
 
-// served reports how a request from somebody else is answered.
-func (e *edge) served(c *http.Client) int {
-	req, err := http.NewRequestWithContext(context.Background(), http.MethodGet, "https://"+outsideName+"/", nil)
+// probeStatus returns the status of an ordinary request, or 0 if it fails.
+func (e *edge) probeStatus(c *http.Client) int {
+	req, err := http.NewRequestWithContext(context.Background(), http.MethodGet, "https://"+scannerHost+"/", nil)
 	if err != nil {
 		return 0
 	}
@@ -58,40 +58,40 @@ func (e *edge) served(c *http.Client) int {
 	return res.StatusCode
 }
 
-// run runs a program and returns what it says; how it exits is not looked at.
-func run(t *testing.T, within time.Duration, path string, args ...string) string {
+// runTool runs an external tool and returns its output. It ignores the exit status.
+func runTool(t *testing.T, timeout time.Duration, path string, args ...string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), within)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, path, args...)
-	cmd.Env = append(os.Environ(), "GODEBUG=netdns=cgo") // outsideName is for the C library
+	cmd.Env = append(os.Environ(), "GODEBUG=netdns=cgo") // only the C library resolves scannerHost
 	cmd.WaitDelay = 5 * time.Second
 	cmd.Dir = t.TempDir()
 	out, err := cmd.CombinedOutput()
 	if ctx.Err() != nil {
-		t.Fatalf("%s has not ended after %s: %v\n%s", filepath.Base(path), within, err, out)
+		t.Fatalf("%s did not exit within %s: %v\n%s", filepath.Base(path), timeout, err, out)
 	}
 	return string(out)
 }
 
-// testsslUntried are what testssl.sh warns that it cannot try here, with what says the same.
-var testsslUntried = map[string]string{
+// testsslSkipped lists the checks that testssl.sh cannot run here, with the evidence that replaces them.
+var testsslSkipped = map[string]string{
 	"engine_problem": "Debian's OpenSSL has no engine for the GOST ciphers; Go's server has none of them",
 	"RC4":            "Debian's OpenSSL has no RC4; cipherlist_LOW offers it without OpenSSL",
-	"secure_renego":  "Debian's OpenSSL gives no answer without a session; Go's server never renegotiates, and secure_client_renego says so",
+	"secure_renego":  "Debian's OpenSSL gets no result without a session; Go's server never renegotiates, as secure_client_renego confirms",
 }
 
-// TestTestsslFindsNoWeakness asks testssl.sh for what it thinks of the protocols, the ciphers and the known holes.
-func TestTestsslFindsNoWeakness(t *testing.T) {
+// testssl.sh checks the protocols, the ciphers and known vulnerabilities.
+func TestScanner_Testssl(t *testing.T) {
 	testssl := testenv.Peer(t, "testssl", "testssl.sh")
-	e := outside(t, proxy.Limits{}, hello)
+	e := newScannerEdge(t, proxy.Limits{}, hello)
 	dir := t.TempDir()
 	ca, report := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "report.json")
-	if err := os.WriteFile(ca, []byte(testAuthority().pem()), 0o600); err != nil {
+	if err := os.WriteFile(ca, []byte(testCA().pem()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	out := run(t, 4*time.Minute, testssl, "--quiet", "--color", "0", "--warnings", "batch", "--fast", "--nodns", "min", "--add-ca", ca, "--ip", "127.0.0.1",
-		"-p", "-s", "-U", "--jsonfile", report, "https://"+outsideName+":"+e.port())
+	out := runTool(t, 4*time.Minute, testssl, "--quiet", "--color", "0", "--warnings", "batch", "--fast", "--nodns", "min", "--add-ca", ca, "--ip", "127.0.0.1",
+		"-p", "-s", "-U", "--jsonfile", report, "https://"+scannerHost+":"+e.port())
 	raw, err := os.ReadFile(report)
 	if err != nil {
 		t.Fatalf("no report: %v\n%s", err, out)
@@ -104,38 +104,38 @@ func TestTestsslFindsNoWeakness(t *testing.T) {
 	if err := json.Unmarshal(raw, &findings); err != nil {
 		t.Fatalf("%v\n%s", err, raw)
 	}
-	said := map[string]string{}
+	severities := map[string]string{}
 	for _, f := range findings {
-		said[f.ID] = f.Severity
-		if _, untried := testsslUntried[f.ID]; untried && f.Severity == "WARN" {
+		severities[f.ID] = f.Severity
+		if _, skipped := testsslSkipped[f.ID]; skipped && f.Severity == "WARN" {
 			continue
 		}
 		if !slices.Contains([]string{"OK", "INFO", "LOW", "DEBUG"}, f.Severity) {
 			t.Errorf("%s %s: %s", f.Severity, f.ID, f.Finding)
 		}
 	}
-	// That something was looked at, and by a real handshake.
+	// Verify that the scan ran real handshakes.
 	for id, want := range map[string]string{"TLS1_2": "OK", "TLS1_3": "OK", "SSLv3": "OK", "heartbleed": "OK", "ROBOT": "OK", "cipherlist_LOW": "OK", "cipherlist_NULL": "OK"} {
-		if said[id] != want {
-			t.Errorf("%s is %q, want %s\n%s", id, said[id], want, out)
+		if severities[id] != want {
+			t.Errorf("%s is %q, want %s\n%s", id, severities[id], want, out)
 		}
 	}
 }
 
-// h2specKnown are cases that Go's HTTP/2 server fails, with why that is no weakness here.
+// h2specKnown lists the cases that Go's HTTP/2 server fails, with the reason why each is harmless.
 var h2specKnown = map[string]string{
-	"http2/4.2: Sends a large size HEADERS frame that exceeds the SETTINGS_MAX_FRAME_SIZE":                          "20 KB are sent, and the server has said that it takes frames of 1 MiB",
-	"http2/6.5.3: Sends multiple values of SETTINGS_INITIAL_WINDOW_SIZE":                                            "a setting that comes twice in a frame ends the connection, so that it cannot be used to make work",
-	"http2/8.1.2.2: Sends a HEADERS frame that contains the connection-specific header field":                       "the request is answered with 400 instead of a reset, and goes no further",
+	"http2/4.2: Sends a large size HEADERS frame that exceeds the SETTINGS_MAX_FRAME_SIZE":                          "the test sends 20 KB, but the server advertises a frame size of 1 MiB",
+	"http2/6.5.3: Sends multiple values of SETTINGS_INITIAL_WINDOW_SIZE":                                            "a duplicate setting closes the connection, so that it cannot be used to cause load",
+	"http2/8.1.2.2: Sends a HEADERS frame that contains the connection-specific header field":                       "the request receives 400 instead of a reset, and is not forwarded",
 	"http2/8.1.2.2: Sends a HEADERS frame that contains the TE header field with any value other than \"trailers\"": "as above",
 }
 
-// TestH2specPasses runs the conformance test of HTTP/2 and HPACK (RFC 7540, RFC 7541).
-func TestH2specPasses(t *testing.T) {
+// h2spec tests conformance to HTTP/2 and HPACK (RFC 7540, RFC 7541).
+func TestScanner_H2spec(t *testing.T) {
 	h2spec := testenv.Peer(t, "../../.tools/h2spec")
-	e := outside(t, proxy.Limits{}, hello)
+	e := newScannerEdge(t, proxy.Limits{}, hello)
 	report := filepath.Join(t.TempDir(), "report.xml")
-	out := run(t, 4*time.Minute, h2spec, "-h", outsideName, "-p", e.port(), "-t", "-k", "-o", "5", "-j", report)
+	out := runTool(t, 4*time.Minute, h2spec, "-h", scannerHost, "-p", e.port(), "-t", "-k", "-o", "5", "-j", report)
 	raw, err := os.ReadFile(report)
 	if err != nil {
 		t.Fatalf("no report: %v\n%s", err, out)
@@ -169,12 +169,12 @@ func TestH2specPasses(t *testing.T) {
 		}
 	}
 	if passed < 140 {
-		t.Errorf("%d cases passed, of some 146\n%s", passed, out)
+		t.Errorf("%d of about 146 cases passed, want at least 140\n%s", passed, out)
 	}
 }
 
-// TestSlowClientsOfManyConnectionsAreSurvived lets slowhttptest hold as many connections as it can.
-func TestSlowClientsOfManyConnectionsAreSurvived(t *testing.T) {
+// Other clients are served while slowhttptest opens as many connections as it can.
+func TestScanner_Slowhttptest(t *testing.T) {
 	slowhttptest := testenv.Peer(t, "slowhttptest")
 	const (
 		connections = 300
@@ -182,38 +182,38 @@ func TestSlowClientsOfManyConnectionsAreSurvived(t *testing.T) {
 	)
 	for name, attack := range map[string][]string{
 		"slow headers": {"-H", "-i", "1"},
-		"stalled body": {"-B", "-i", "10", "-s", "65536"}, // a body that makes progress is not cut
+		"stalled body": {"-B", "-i", "10", "-s", "65536"}, // a body that makes progress does not time out
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := outside(t, proxy.Limits{HeaderTimeout: limit, ProgressTimeout: limit, IdleTimeout: limit}, hello)
+			e := newScannerEdge(t, proxy.Limits{HeaderTimeout: limit, ProgressTimeout: limit, IdleTimeout: limit}, hello)
 			attacked, c := make(chan string, 1), e.client(true)
 			go func() {
-				args := append(slices.Clone(attack), "-c", strconv.Itoa(connections), "-r", "300", "-l", "60", "-p", "20", "-u", "http://"+outsideName+":"+e.relay()+"/")
-				attacked <- run(t, 3*time.Minute, slowhttptest, args...)
+				args := append(slices.Clone(attack), "-c", strconv.Itoa(connections), "-r", "300", "-l", "60", "-p", "20", "-u", "http://"+scannerHost+":"+e.relay()+"/")
+				attacked <- runTool(t, 3*time.Minute, slowhttptest, args...)
 			}()
-			asked := 0
+			probes := 0
 			for out := ""; out == ""; {
 				select {
 				case out = <-attacked:
-					// It ends by itself when every connection was ended by the edge, long before its own end.
+					// slowhttptest exits early when the edge has closed all of its connections.
 					if !strings.Contains(out, "No open connections left") {
 						t.Errorf("connections are left after 60 s, with a limit of %s:\n%s", limit, tail(out))
 					}
 				default:
-					if got := e.served(c); got != http.StatusOK {
-						t.Fatalf("request %d of somebody else: %d", asked, got)
+					if got := e.probeStatus(c); got != http.StatusOK {
+						t.Fatalf("request %d of another client: status = %d, want 200", probes, got)
 					}
-					asked++
+					probes++
 				}
 			}
-			if asked == 0 {
-				t.Error("nobody else asked meanwhile")
+			if probes == 0 {
+				t.Error("no other request was sent during the attack")
 			}
 		})
 	}
 }
 
-// relay accepts plain connections and passes them on by TLS, for a program that sends no name in its handshakes.
+// relay forwards plain connections to the edge over TLS, for a tool that sends no SNI.
 func (e *edge) relay() (port string) {
 	e.t.Helper()
 	l := listen(e.t)
@@ -229,7 +229,7 @@ func (e *edge) relay() (port string) {
 				if err != nil {
 					return
 				}
-				out := tls.Client(raw, &tls.Config{ServerName: outsideName, RootCAs: testAuthority().pool()})
+				out := tls.Client(raw, &tls.Config{ServerName: scannerHost, RootCAs: testCA().pool()})
 				defer func() { _ = out.Close() }()
 				go func() {
 					_, _ = io.Copy(out, in)

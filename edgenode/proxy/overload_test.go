@@ -38,7 +38,7 @@ func newBusyEdge(t *testing.T, mode fleet.Mode, change func(*proxy.Options, *sta
 	e.edge = withEngine(t, mode, originServer(t, e.origin.serve), func(o *proxy.Options, h *state.Host) {
 		o.TrustedProxies, o.Limits.InspectCPUs = []netip.Prefix{loopback[0]}, 1
 		inner := o.Inspector
-		o.Inspector = contextJudge(func(ctx context.Context, in waf.Input) waf.Decision {
+		o.Inspector = contextInspector(func(ctx context.Context, in waf.Input) waf.Decision {
 			if in.Overload == nil && in.Request.Input().URI == "/stall" {
 				e.stalled.Add(1)
 				<-t.Context().Done()
@@ -69,15 +69,15 @@ func (e *busyEdge) send(client, target, body string) (*http.Response, error) {
 	return res, res.Body.Close()
 }
 
-func (e *busyEdge) expect(what, client, target, body string, want int) {
+func (e *busyEdge) expect(step, client, target, body string, want int) {
 	e.t.Helper()
 	res, err := e.send(client, target, body) //nolint:bodyclose // closed by send
 	if err != nil {
-		e.t.Fatalf("%s: %v", what, err)
+		e.t.Fatalf("%s: %v", step, err)
 	}
 	retry := want == http.StatusTooManyRequests || want == http.StatusServiceUnavailable
 	if res.StatusCode != want || retry != (res.Header.Get("Retry-After") != "") {
-		e.t.Errorf("%s: got status %d with Retry-After %q, want %d", what, res.StatusCode, res.Header.Get("Retry-After"), want)
+		e.t.Errorf("%s: got status %d with Retry-After %q, want %d", step, res.StatusCode, res.Header.Get("Retry-After"), want)
 	}
 }
 
@@ -101,7 +101,7 @@ func TestOverload_AttackIsInspectedBesideExpensiveRequests(t *testing.T) {
 	}
 	e.await(1, 7)
 	e.expect("attack", "198.51.100.1", attackTarget, "{}", http.StatusForbidden)
-	e.expect("attack of a heavy client's neighbour", "192.0.2.200", attackTarget, "{}", http.StatusForbidden)
+	e.expect("attack from a heavy client's neighbor", "192.0.2.200", attackTarget, "{}", http.StatusForbidden)
 	e.expect("ordinary request", "198.51.100.1", "/items", "{}", http.StatusOK)
 }
 

@@ -17,8 +17,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// target sends a request for s, as it is written, and returns the status and body of the answer.
-func (e *edge) target(s string) (status int, body string) {
+// getTarget sends a request with the raw target s and returns the status and body of the response.
+func (e *edge) getTarget(s string) (status int, body string) {
 	e.t.Helper()
 	c := e.dial()
 	if _, err := fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n", s, hostName); err != nil {
@@ -36,15 +36,15 @@ func (e *edge) target(s string) (status int, body string) {
 	return res.StatusCode, string(b)
 }
 
-// The origin is net/http: it answers with the target that it got, and with the path that it makes of it.
-func TestTheOriginSeesThePathThatTheRulesSaw(t *testing.T) {
-	var judged atomic.Pointer[request.Request]
+// The origin responds with the target that it received and the path that net/http derives from it.
+func TestPath_OriginReceivesInspectedPath(t *testing.T) {
+	var inspected atomic.Pointer[request.Request]
 	origin := originServer(t, func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, r.RequestURI+"\n"+r.URL.Path)
 	})
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
-			judged.Store(in.Request)
+		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision {
+			inspected.Store(in.Request)
 			return waf.Decision{}
 		})
 	}, origin)
@@ -81,11 +81,11 @@ func TestTheOriginSeesThePathThatTheRulesSaw(t *testing.T) {
 		"/a/..%ef%bc%8fb":    "",
 	} {
 		t.Run(target, func(t *testing.T) {
-			judged.Store(nil)
-			status, body := e.target(target)
-			r := judged.Load()
+			inspected.Store(nil)
+			status, body := e.getTarget(target)
+			r := inspected.Load()
 			if r == nil {
-				t.Fatal("it was not judged")
+				t.Fatal("the request was not inspected")
 			}
 			if want == "" {
 				if status != http.StatusBadRequest {
@@ -98,12 +98,12 @@ func TestTheOriginSeesThePathThatTheRulesSaw(t *testing.T) {
 				t.Fatalf("%d, the origin got %q, want %q", status, got, want)
 			}
 			if readings := r.Location().Readings; !slices.Contains(readings, path) {
-				t.Errorf("the origin reads %q, the rules %q", path, readings)
+				t.Errorf("origin path %q is not among the inspected readings %q", path, readings)
 			}
 		})
 	}
 	if !strings.Contains(e.scrape(), `edgefleet_proxy_rejected_total{reason="ambiguous_path"} 12`) {
-		t.Error("what is ambiguous is not counted")
+		t.Error("ambiguous paths were not counted")
 	}
 }
 
@@ -120,7 +120,7 @@ func TestPath_ValidPathsPass(t *testing.T) {
 		t.Run(string(mode), func(t *testing.T) {
 			e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Mode = mode }, originServer(t, echoTarget))
 			for _, path := range paths {
-				if status, got := e.target(path); status != http.StatusOK || got != path {
+				if status, got := e.getTarget(path); status != http.StatusOK || got != path {
 					t.Errorf("%s: got %d %.60q, want 200 and the same path", path, status, got)
 				}
 			}
@@ -130,21 +130,21 @@ func TestPath_ValidPathsPass(t *testing.T) {
 
 func echoTarget(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.RequestURI) }
 
-// Amazon S3 does not normalise keys, and Signature Version 4 signs the path as it is.
+// Amazon S3 does not normalize keys, and Signature Version 4 signs the path as it is.
 func TestPath_Preserved(t *testing.T) {
 	for name, origin := range map[string]fleet.Endpoint{"http/1.1": originServer(t, echoTarget), "h2": tlsOrigin(t, echoTarget, hostName)} {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t, func(_ *proxy.Options, h *state.Host) { h.Forwarding.PreservePath = true }, origin)
 			for _, path := range []string{"/b/a/./c", "/b/a/../c?x=1", "/b/..", "/../b", "//b/./c", "/b/a%09b", "/b/a%2fb|c", "/b/\u00e9%c3%a9", "/b?"} {
-				if status, got := e.target(path); status != http.StatusOK || got != path {
+				if status, got := e.getTarget(path); status != http.StatusOK || got != path {
 					t.Errorf("%s: got %d %.60q, want 200 and the same path", path, status, got)
 				}
 			}
-			if _, got := e.target("/admin#x"); got != "/admin%23x" {
+			if _, got := e.getTarget("/admin#x"); got != "/admin%23x" {
 				t.Errorf("origin got %q, want /admin%%23x", got)
 			}
 			for _, path := range []string{"/a/..%2fb", "/a//../b", "/a/%2e%2e/b", "/a%2fb/../c", "/a%00"} {
-				if status, _ := e.target(path); status != http.StatusBadRequest {
+				if status, _ := e.getTarget(path); status != http.StatusBadRequest {
 					t.Errorf("%s: status = %d in mode block, want 400", path, status)
 				}
 			}
@@ -154,7 +154,7 @@ func TestPath_Preserved(t *testing.T) {
 
 // No spelling of a path evades a rule that protects /admin, or extends an exemption of /public to it.
 func TestPath_DoesNotEvadeRules(t *testing.T) {
-	judge, err := engine()
+	inspector, err := engine()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -176,8 +176,8 @@ func TestPath_DoesNotEvadeRules(t *testing.T) {
 		for _, preserve := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/preserve=%t", name, preserve), func(t *testing.T) {
 				e := newEdge(t, func(o *proxy.Options, h *state.Host) {
-					o.Inspector, h.Mode, h.Forwarding.PreservePath = judge, tc.mode, preserve
-					h.Rules = compiled(t, fleet.BundleRule{ID: "r", Spec: tc.rule})
+					o.Inspector, h.Mode, h.Forwarding.PreservePath = inspector, tc.mode, preserve
+					h.Rules = compileRules(t, fleet.BundleRule{ID: "r", Spec: tc.rule})
 				}, originServer(t, echoTarget))
 				paths := []string{
 					"/admin/x", "/./admin/x", "/public/../admin/x", "/public/%2e%2e/admin/x", "/public/..%2fadmin/x",
@@ -187,12 +187,12 @@ func TestPath_DoesNotEvadeRules(t *testing.T) {
 					paths = append(paths, "/admin/..", "/public//../admin/x")
 				}
 				for _, path := range paths {
-					if status, _ := e.target(path + attack); status != http.StatusForbidden {
+					if status, _ := e.getTarget(path + attack); status != http.StatusForbidden {
 						t.Errorf("%s: status = %d, want 403", path, status)
 					}
 				}
 				for _, path := range []string{"/public/x", "/public/a/./x", "/public/a/../x", "/public/a%09b"} {
-					if status, _ := e.target(path + attack); status != http.StatusOK {
+					if status, _ := e.getTarget(path + attack); status != http.StatusOK {
 						t.Errorf("%s: status = %d, want 200", path, status)
 					}
 				}
@@ -204,8 +204,8 @@ func TestPath_DoesNotEvadeRules(t *testing.T) {
 // An ambiguous path is inspected, so an attack in it is reported whether or not the request is forwarded.
 func TestPath_AmbiguousPathIsReported(t *testing.T) {
 	for mode, want := range map[fleet.Mode]int{fleet.ModeMonitoring: http.StatusOK, fleet.ModeSafeBlocking: http.StatusOK, fleet.ModeBlock: http.StatusForbidden} {
-		e := judgeBy(t, mode, echoTarget)
-		if status, _ := e.target("/..%2fattack"); status != want {
+		e := newKeywordEdge(t, mode, echoTarget)
+		if status, _ := e.getTarget("/..%2fattack"); status != want {
 			t.Errorf("%s: status = %d, want %d", mode, status, want)
 		}
 		if got := e.events.list(); len(got) != 1 || got[0].ResponseStatus != want {

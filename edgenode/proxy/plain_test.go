@@ -11,28 +11,28 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestAHostBehindAnotherCDNIsServedOverPlainHTTP(t *testing.T) {
+func TestPlainHTTP_ServedBehindCDN(t *testing.T) {
 	var scheme string
-	own := originServer(t, func(w http.ResponseWriter, r *http.Request) {
+	origin := originServer(t, func(w http.ResponseWriter, r *http.Request) {
 		scheme = r.Header.Get("X-Forwarded-Proto")
 		w.WriteHeader(http.StatusTeapot)
 	})
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision {
 			return waf.Decision{Block: strings.Contains(in.Request.Input().URI, "attack")}
 		})
-	}, own)
-	plain := protected(t, hostName, "a", own, fleet.HostTLS{})
+	}, origin)
+	plain := newHost(t, hostName, "a", origin, fleet.HostTLS{})
 	plain.Plain, plain.Mode = true, fleet.ModeBlock
-	e.serve(plain, protected(t, otherName, "a", own, fleet.HostTLS{}))
+	e.serve(plain, newHost(t, otherName, "a", origin, fleet.HostTLS{}))
 	c := e.client(false)
 	if a := do(t, c, http.MethodGet, "http://"+hostName+"/x", nil); a.StatusCode != http.StatusTeapot || scheme != "http" || a.Header.Get("Strict-Transport-Security") != "" {
-		t.Errorf("%d, %s to the origin, %v", a.StatusCode, scheme, a.Header)
+		t.Errorf("got status %d, scheme %s at the origin and headers %v; want 418 over http without HSTS", a.StatusCode, scheme, a.Header)
 	}
 	if a := do(t, c, http.MethodGet, "http://"+hostName+"/attack", nil); a.StatusCode != http.StatusForbidden {
-		t.Errorf("an attack: %d", a.StatusCode)
+		t.Errorf("attack: status = %d, want 403", a.StatusCode)
 	}
 	if a := do(t, c, http.MethodGet, "http://"+otherName+"/x", nil); a.StatusCode != http.StatusPermanentRedirect {
-		t.Errorf("another host: %d", a.StatusCode)
+		t.Errorf("other host: status = %d, want 308", a.StatusCode)
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// protected is a host as a node makes it of its configuration.
-func protected(t *testing.T, name fleet.HostName, tenant fleet.TenantID, o fleet.Endpoint, c fleet.HostTLS) *state.Host {
+// newHost builds a host from its configuration, as a node does.
+func newHost(t *testing.T, name fleet.HostName, tenant fleet.TenantID, o fleet.Endpoint, c fleet.HostTLS) *state.Host {
 	t.Helper()
 	h, err := state.NewHost(tenant, fleet.HostConfig{
 		Name: name, Mode: fleet.ModeOff, TLS: c, Origins: []fleet.Origin{{URL: o.Scheme + "://" + o.Address()}},
@@ -26,8 +26,8 @@ func protected(t *testing.T, name fleet.HostName, tenant fleet.TenantID, o fleet
 	return h
 }
 
-// shows is a client that shows a certificate, nil for none, by HTTP/2 or not.
-func (e *edge) shows(h2 bool, cert *tls.Certificate) *http.Client {
+// clientWithCert returns a client that presents cert, which may be nil.
+func (e *edge) clientWithCert(h2 bool, cert *tls.Certificate) *http.Client {
 	c := e.client(h2)
 	tr := c.Transport.(*http.Transport)
 	tr.TLSClientConfig.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
@@ -40,57 +40,57 @@ func (e *edge) shows(h2 bool, cert *tls.Certificate) *http.Client {
 }
 
 func TestStrictTransportSecurity(t *testing.T) {
-	const ours = "max-age=31536000; includeSubDomains; preload"
-	own := originServer(t, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Strict-Transport-Security", "max-age=1") })
+	const policyHeader = "max-age=31536000; includeSubDomains; preload"
+	origin := originServer(t, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Strict-Transport-Security", "max-age=1") })
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision { return waf.Decision{Block: in.Host == "refused.example.com"} })
-	}, own)
-	strict := protected(t, hostName, "a", own, fleet.HostTLS{HSTS: fleet.HSTS{MaxAge: 31536000, IncludeSubdomains: true, Preload: true}})
+		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision { return waf.Decision{Block: in.Host == "refused.example.com"} })
+	}, origin)
+	strict := newHost(t, hostName, "a", origin, fleet.HostTLS{HSTS: fleet.HSTS{MaxAge: 31536000, IncludeSubdomains: true, Preload: true}})
 	strict.Mode = fleet.ModeBlock
-	refused := *strict
-	refused.Name = "refused.example.com"
-	e.serve(strict, &refused, protected(t, otherName, "a", own, fleet.HostTLS{}))
+	blockedHost := *strict
+	blockedHost.Name = "refused.example.com"
+	e.serve(strict, &blockedHost, newHost(t, otherName, "a", origin, fleet.HostTLS{}))
 	c := e.client(true)
 	for _, tc := range []struct{ name, url, want string }{
-		{"an answer has the edge's instead of the origin's", "https://" + hostName, ours},
-		{"a refusal has it too", "https://refused.example.com", ours},
-		{"a host without leaves the origin's", "https://" + otherName, "max-age=1"},
+		{"replaces the origin's header", "https://" + hostName, policyHeader},
+		{"set on a rejection", "https://refused.example.com", policyHeader},
+		{"origin's header without a policy", "https://" + otherName, "max-age=1"},
 	} {
 		if got := do(t, c, http.MethodGet, tc.url, nil).Header["Strict-Transport-Security"]; len(got) != 1 || got[0] != tc.want {
-			t.Errorf("%s: %q", tc.name, got)
+			t.Errorf("%s: unexpected header %q", tc.name, got)
 		}
 	}
 	// RFC 6797 section 7.2: never without TLS.
 	if a := do(t, e.client(false), http.MethodGet, "http://"+hostName+"/x?y", nil); a.StatusCode != 308 || a.Header.Get("Strict-Transport-Security") != "" {
-		t.Errorf("without TLS: %d %v", a.StatusCode, a.Header)
+		t.Errorf("without TLS: got %d %v, want 308 without HSTS", a.StatusCode, a.Header)
 	}
 	if a := do(t, c, http.MethodGet, "https://"+otherName, nil, "Host", "nobody.example.com"); a.Header.Get("Strict-Transport-Security") != "" {
-		t.Errorf("a host that is not served: %v", a.Header)
+		t.Errorf("unknown host: got %v, want no HSTS", a.Header)
 	}
 }
 
-func TestMinimumVersion(t *testing.T) {
+func TestHandshake_MinimumVersion(t *testing.T) {
 	o := originServer(t, hello)
 	e := newEdge(t, nil, o)
-	e.serve(protected(t, hostName, "a", o, fleet.HostTLS{MinVersion: "1.3"}), protected(t, otherName, "a", o, fleet.HostTLS{}))
+	e.serve(newHost(t, hostName, "a", o, fleet.HostTLS{MinVersion: "1.3"}), newHost(t, otherName, "a", o, fleet.HostTLS{}))
 	for name, tc := range map[string]struct {
 		server string
 		max    uint16
 		ok     bool
 	}{
-		"1.3 where 1.3 is asked":        {hostName, tls.VersionTLS13, true},
-		"1.2 where 1.3 is asked":        {hostName, tls.VersionTLS12, false},
-		"in other case":                 {"API.example.COM", tls.VersionTLS12, false},
-		"1.2 where nothing is asked":    {otherName, tls.VersionTLS12, true},
-		"1.3 where nothing is asked":    {otherName, tls.VersionTLS13, true},
-		"less than the edge has at all": {otherName, tls.VersionTLS11, false},
+		"1.3 with minimum 1.3":    {hostName, tls.VersionTLS13, true},
+		"1.2 with minimum 1.3":    {hostName, tls.VersionTLS12, false},
+		"1.2 with upper-case SNI": {"API.example.COM", tls.VersionTLS12, false},
+		"1.2 by default":          {otherName, tls.VersionTLS12, true},
+		"1.3 by default":          {otherName, tls.VersionTLS13, true},
+		"1.1 by default":          {otherName, tls.VersionTLS11, false},
 	} {
 		_, err := handshake(e, &tls.Config{ServerName: tc.server, MinVersion: tls.VersionTLS10, MaxVersion: tc.max})
 		if (err == nil) != tc.ok {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: unexpected handshake result %v", name, err)
 		}
 	}
-	// A connection of TLS 1.2 for the one host does not serve the other.
+	// A TLS 1.2 connection for one host cannot be reused for the stricter host.
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		c.Transport.(*http.Transport).TLSClientConfig.MaxVersion = tls.VersionTLS12
 		for host, want := range map[string]int{otherName: 200, hostName: 421} {
@@ -101,31 +101,31 @@ func TestMinimumVersion(t *testing.T) {
 	})
 }
 
-func TestClientCertificates(t *testing.T) {
-	ca, foreign := newAuthority("clients"), newAuthority("others")
+func TestClientAuth_ForwardsVerifiedCertificate(t *testing.T) {
+	ca, foreign := newCA("clients"), newCA("others")
 	good, bad := ca.issue(t, "device-1"), foreign.issue(t, "device-1")
 	o := originServer(t, func(w http.ResponseWriter, r *http.Request) {
 		_, _ = fmt.Fprint(w, r.Header["Client-Cert"], r.Header["Client-Cert-Chain"], r.Header["Client_cert"])
 	})
 	e := newEdge(t, nil, o)
 	e.serve(
-		protected(t, hostName, "a", o, fleet.HostTLS{ClientAuth: fleet.ClientAuthRequired, ClientCA: ca.pem()}),
-		protected(t, otherName, "a", o, fleet.HostTLS{ClientAuth: fleet.ClientAuthOptional, ClientCA: ca.pem()}),
-		protected(t, "open.example.org", "a", o, fleet.HostTLS{}),
+		newHost(t, hostName, "a", o, fleet.HostTLS{ClientAuth: fleet.ClientAuthRequired, ClientCA: ca.pem()}),
+		newHost(t, otherName, "a", o, fleet.HostTLS{ClientAuth: fleet.ClientAuthOptional, ClientCA: ca.pem()}),
+		newHost(t, "open.example.org", "a", o, fleet.HostTLS{}),
 	)
-	told := "[:" + base64.StdEncoding.EncodeToString(good.Certificate[0]) + ":] [] []"
+	forwarded := "[:" + base64.StdEncoding.EncodeToString(good.Certificate[0]) + ":] [] []"
 	for _, tc := range []struct {
 		name, host string
 		cert       *tls.Certificate
-		want       string // empty: no answer
+		want       string // empty if the handshake must fail
 	}{
-		{"required and shown", hostName, good, told},
-		{"required and not shown", hostName, nil, ""},
-		{"required and of another authority", hostName, bad, ""},
-		{"optional and shown", otherName, good, told},
-		{"optional and not shown", otherName, nil, "[] [] []"},
-		{"optional and of another authority", otherName, bad, ""},
-		{"not asked for", "open.example.org", good, "[] [] []"},
+		{"required and presented", hostName, good, forwarded},
+		{"required and missing", hostName, nil, ""},
+		{"required and untrusted", hostName, bad, ""},
+		{"optional and presented", otherName, good, forwarded},
+		{"optional and missing", otherName, nil, "[] [] []"},
+		{"optional and untrusted", otherName, bad, ""},
+		{"not requested", "open.example.org", good, "[] [] []"},
 	} {
 		for _, h2 := range []bool{false, true} {
 			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+tc.host+"/", nil)
@@ -133,7 +133,7 @@ func TestClientCertificates(t *testing.T) {
 				t.Fatal(err)
 			}
 			req.Header = http.Header{"Client-Cert": {":forged:"}, "Client-Cert-Chain": {":forged:"}, "Client_cert": {":forged:"}}
-			res, err := e.shows(h2, tc.cert).Do(req)
+			res, err := e.clientWithCert(h2, tc.cert).Do(req)
 			if err != nil {
 				if tc.want != "" {
 					t.Errorf("%s (h2 %v): %v", tc.name, h2, err)
@@ -149,17 +149,17 @@ func TestClientCertificates(t *testing.T) {
 	}
 }
 
-func TestAConnectionServesWhatItsClientHasShown(t *testing.T) {
-	ca, foreign := newAuthority("clients"), newAuthority("others")
+func TestClientAuth_ConnectionReuse(t *testing.T) {
+	ca, foreign := newCA("clients"), newCA("others")
 	o := originServer(t, hello)
 	e := newEdge(t, nil, o)
-	must := fleet.HostTLS{ClientAuth: fleet.ClientAuthRequired, ClientCA: ca.pem()}
+	required := fleet.HostTLS{ClientAuth: fleet.ClientAuthRequired, ClientCA: ca.pem()}
 	e.serve(
-		protected(t, "plain.a.example", "a", o, fleet.HostTLS{}), protected(t, "plain2.a.example", "a", o, fleet.HostTLS{}),
-		protected(t, "must.a.example", "a", o, must), protected(t, "must2.a.example", "a", o, must),
-		protected(t, "may.a.example", "a", o, fleet.HostTLS{ClientAuth: fleet.ClientAuthOptional, ClientCA: ca.pem()}),
-		protected(t, "else.a.example", "a", o, fleet.HostTLS{ClientAuth: fleet.ClientAuthRequired, ClientCA: foreign.pem()}),
-		protected(t, "plain.b.example", "b", o, fleet.HostTLS{}), protected(t, "must.b.example", "b", o, must),
+		newHost(t, "plain.a.example", "a", o, fleet.HostTLS{}), newHost(t, "plain2.a.example", "a", o, fleet.HostTLS{}),
+		newHost(t, "must.a.example", "a", o, required), newHost(t, "must2.a.example", "a", o, required),
+		newHost(t, "may.a.example", "a", o, fleet.HostTLS{ClientAuth: fleet.ClientAuthOptional, ClientCA: ca.pem()}),
+		newHost(t, "else.a.example", "a", o, fleet.HostTLS{ClientAuth: fleet.ClientAuthRequired, ClientCA: foreign.pem()}),
+		newHost(t, "plain.b.example", "b", o, fleet.HostTLS{}), newHost(t, "must.b.example", "b", o, required),
 	)
 	cert := ca.issue(t, "device-1")
 	for _, tc := range []struct {
@@ -180,7 +180,7 @@ func TestAConnectionServesWhatItsClientHasShown(t *testing.T) {
 		{"plain.a.example", "nobody.a.example", 421},
 	} {
 		for _, h2 := range []bool{false, true} {
-			c := e.shows(h2, cert)
+			c := e.clientWithCert(h2, cert)
 			if a := do(t, c, http.MethodGet, "https://"+tc.sni+"/", nil, "Host", tc.host); a.StatusCode != tc.want {
 				t.Errorf("%s on a connection for %s (h2 %v): %d, want %d", tc.host, tc.sni, h2, a.StatusCode, tc.want)
 			}
@@ -189,20 +189,20 @@ func TestAConnectionServesWhatItsClientHasShown(t *testing.T) {
 	}
 }
 
-func TestAStricterPolicyHoldsForWhatIsOpen(t *testing.T) {
-	first, second := newAuthority("first"), newAuthority("second")
+func TestClientAuth_StricterPolicyAppliesToOpenConnections(t *testing.T) {
+	first, second := newCA("first"), newCA("second")
 	o := originServer(t, hello)
 	for version, max := range map[string]uint16{"TLS 1.2": tls.VersionTLS12, "TLS 1.3": tls.VersionTLS13} {
 		t.Run(version, func(t *testing.T) {
 			e := newEdge(t, nil, o)
-			ask := func(a *authority) { // nil: nobody shows anything
+			requireCA := func(a *certAuthority) { // nil disables client authentication
 				c := fleet.HostTLS{}
 				if a != nil {
 					c = fleet.HostTLS{ClientAuth: fleet.ClientAuthRequired, ClientCA: a.pem()}
 				}
-				e.serve(protected(t, hostName, "a", o, c))
+				e.serve(newHost(t, hostName, "a", o, c))
 			}
-			// The client has a certificate of either authority, and resumes its session.
+			// The client has a certificate from each CA, and resumes its session.
 			certs := []tls.Certificate{*first.issue(t, "device"), *second.issue(t, "device")}
 			fresh := func() *http.Client {
 				c := e.client(false)
@@ -217,10 +217,10 @@ func TestAStricterPolicyHoldsForWhatIsOpen(t *testing.T) {
 				return a.StatusCode, a.TLS.DidResume
 			}
 			for i, step := range []struct {
-				ask     *authority
-				anew    bool // close the connection before
-				status  int
-				resumed bool
+				requireCA *certAuthority
+				reconnect bool // close the connection first
+				status    int
+				resumed   bool
 			}{
 				{nil, false, 200, false},
 				{first, false, 421, false},
@@ -231,8 +231,8 @@ func TestAStricterPolicyHoldsForWhatIsOpen(t *testing.T) {
 				{second, true, 200, true},
 				{nil, false, 200, true},
 			} {
-				ask(step.ask)
-				if step.anew {
+				requireCA(step.requireCA)
+				if step.reconnect {
 					c.CloseIdleConnections()
 				}
 				if status, resumed := get(); status != step.status || resumed != step.resumed {
@@ -243,10 +243,10 @@ func TestAStricterPolicyHoldsForWhatIsOpen(t *testing.T) {
 	}
 }
 
-func TestChallengesOnTheTLSListener(t *testing.T) {
+func TestHTTP01Challenge_OverTLS(t *testing.T) {
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector = judgeFunc(func(waf.Input) waf.Decision {
-			t.Error("a challenge was judged")
+		o.Inspector = inspectorFunc(func(waf.Input) waf.Decision {
+			t.Error("a challenge was inspected")
 			return waf.Decision{Block: true}
 		})
 	}, originServer(t, echo))
@@ -255,35 +255,35 @@ func TestChallengesOnTheTLSListener(t *testing.T) {
 		if a := do(t, c, http.MethodGet, base+"tok-1_A", nil); a.StatusCode != 200 || a.body != "tok-1_A.thumb" {
 			t.Errorf("a known token: %d %q", a.StatusCode, a.body)
 		}
-		if s := do(t, c, http.MethodGet, base+"other", nil, "Cookie", "a=${jndi:x}").seen(t); s.URI != "/.well-known/acme-challenge/other" || s.Header.Get("Cookie") != "" {
+		if s := do(t, c, http.MethodGet, base+"other", nil, "Cookie", "a=${jndi:x}").echoed(t); s.URI != "/.well-known/acme-challenge/other" || s.Header.Get("Cookie") != "" {
 			t.Errorf("an unknown token: the origin got %+v", s)
 		}
 	})
 }
 
 func TestWildcardHosts(t *testing.T) {
-	var judged fleet.HostName
+	var inspected fleet.HostName
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
-			judged = in.Host
+		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision {
+			inspected = in.Host
 			return waf.Decision{}
 		})
 	})
 	wild := func(name fleet.HostName, origin fleet.Endpoint) *state.Host {
 		return &state.Host{Name: name, Tenant: "a", Mode: fleet.ModeBlock, Origins: []fleet.Endpoint{origin}, AllowedOrigins: loopback}
 	}
-	// The origin is an address, so that it shows the protected name: the wildcard.
+	// The origin is an IP address, so it must present the protected wildcard name.
 	secure := tlsOrigin(t, func(w http.ResponseWriter, r *http.Request) {
 		_, _ = fmt.Fprint(w, "secure ", r.Host, r.TLS.ServerName)
 	}, "*.shop.example")
-	e.serve(wild("*.shop.example", secure), wild("api.shop.example", originServer(t, named("exact"))))
+	e.serve(wild("*.shop.example", secure), wild("api.shop.example", originServer(t, respondWith("exact"))))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		for name, want := range map[string]string{"one.shop.example": "secure one.shop.example", "api.shop.example": "exact"} {
-			if a := do(t, c, http.MethodGet, "https://"+name+"/", nil); a.body != want || judged != fleet.HostName(name) {
-				t.Errorf("%s: %d %q, judged as %s", name, a.StatusCode, a.body, judged)
+			if a := do(t, c, http.MethodGet, "https://"+name+"/", nil); a.body != want || inspected != fleet.HostName(name) {
+				t.Errorf("%s: got %d %q, inspected as %s", name, a.StatusCode, a.body, inspected)
 			}
 		}
-		// Of one host, so one connection may serve them.
+		// The names belong to one host, so they may share a connection.
 		if a := do(t, c, http.MethodGet, "https://one.shop.example/", nil, "Host", "two.shop.example"); a.body != "secure two.shop.example" {
 			t.Errorf("two names of one host: %d %q", a.StatusCode, a.body)
 		}
@@ -298,7 +298,7 @@ func TestWildcardHosts(t *testing.T) {
 	}
 }
 
-func TestLoopsAreFoundAcrossTheFleet(t *testing.T) {
+func TestLoop_AcrossFleet(t *testing.T) {
 	node := func(id fleet.NodeID, c fleet.ClusterID, origin fleet.Endpoint) (*edge, fleet.Endpoint) {
 		e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Node, o.Cluster = id, c }, origin)
 		at := endpoint(t, "https", e.https.Addr())
@@ -313,6 +313,6 @@ func TestLoopsAreFoundAcrossTheFleet(t *testing.T) {
 	}
 	two, _ := node("n9", "c1", far)
 	if a := do(t, two.client(true), http.MethodGet, "https://"+hostName+"/", nil, "CDN-Loop", `other; a=", b"`); a.body != "3" {
-		t.Errorf("through a node of another fleet: %d %q, want the names of three", a.StatusCode, a.body)
+		t.Errorf("through a node of another fleet: %d %q, want three CDN-Loop entries", a.StatusCode, a.body)
 	}
 }

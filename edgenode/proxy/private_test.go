@@ -54,7 +54,7 @@ func connectionAuthOrigin(t *testing.T, scheme string, open *atomic.Int64) fleet
 		}
 	}
 	if scheme == "https" {
-		s.TLS = &tls.Config{Certificates: []tls.Certificate{*testAuthority().issue(t, hostName)}, NextProtos: []string{"h2", "http/1.1"}}
+		s.TLS = &tls.Config{Certificates: []tls.Certificate{*testCA().issue(t, hostName)}, NextProtos: []string{"h2", "http/1.1"}}
 		s.EnableHTTP2 = true
 		s.StartTLS()
 	} else {

@@ -41,10 +41,10 @@ func socketServer(t *testing.T, serve func(c net.Conn, rw *bufio.ReadWriter)) ht
 	}
 }
 
-// echoFrames sends back what it gets, byte by byte.
+// echoFrames returns all bytes unchanged.
 func echoFrames(c net.Conn, rw *bufio.ReadWriter) { _, _ = io.Copy(c, rw) }
 
-// openSocket makes the handshake by hand and returns the connection behind it, and the answer's status and headers.
+// openSocket performs a WebSocket handshake and returns the connection with the response status and headers.
 func openSocket(t *testing.T, e *edge, target string) (io.Writer, *bufio.Reader, int, http.Header) {
 	t.Helper()
 	conn := e.dial()
@@ -58,7 +58,7 @@ func openSocket(t *testing.T, e *edge, target string) (io.Writer, *bufio.Reader,
 	return conn, r, res.StatusCode, res.Header
 }
 
-// frame is an unmasked frame.
+// frame returns an unmasked frame.
 func frame(opcode byte, payload []byte) []byte {
 	b := []byte{0x80 | opcode}
 	switch n := len(payload); {
@@ -72,7 +72,7 @@ func frame(opcode byte, payload []byte) []byte {
 	return append(b, payload...)
 }
 
-func TestWebSocketsPass(t *testing.T) {
+func TestWebSocket_Forwarded(t *testing.T) {
 	lower := func(h http.HandlerFunc) http.HandlerFunc {
 		return func(w http.ResponseWriter, r *http.Request) {
 			r.Header.Set("Upgrade", strings.ToLower(r.Header.Get("Upgrade")))
@@ -81,14 +81,14 @@ func TestWebSocketsPass(t *testing.T) {
 	}
 	for name, origin := range map[string]fleet.Endpoint{
 		"to a plain origin": originServer(t, lower(socketServer(t, echoFrames))),
-		// The origin also speaks HTTP/2, which has no such upgrade.
+		// The origin also supports HTTP/2, which has no Upgrade.
 		"to an HTTPS origin": tlsOrigin(t, lower(socketServer(t, echoFrames)), hostName),
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t, nil, origin)
 			w, r, status, header := openSocket(t, e, "/chat")
 			if status != 101 || header.Get("Sec-Websocket-Accept") != "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" || !requestID.MatchString(header.Get("X-Request-Id")) {
-				t.Fatalf("%d %v", status, header)
+				t.Fatalf("got %d %v, want a valid 101", status, header)
 			}
 			for _, size := range []int{0, 5, 200, 70_000} {
 				want := frame(2, make([]byte, size))
@@ -100,7 +100,7 @@ func TestWebSocketsPass(t *testing.T) {
 					t.Fatal(err)
 				}
 				if diff := cmp.Diff(want, got); diff != "" {
-					t.Fatalf("a frame of %d bytes changed on its way", size)
+					t.Fatalf("a frame of %d bytes was modified", size)
 				}
 			}
 			if got := e.scrape(); !strings.Contains(got, "edgefleet_proxy_active_requests 1") {
@@ -110,9 +110,9 @@ func TestWebSocketsPass(t *testing.T) {
 	}
 }
 
-func TestWebSocketsAreJudgedByTheirHandshake(t *testing.T) {
+func TestWebSocket_HandshakeIsInspected(t *testing.T) {
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision {
 			return waf.Decision{Malicious: true, Block: strings.Contains(in.Request.Input().URI, "block"), Events: []fleet.Event{{Type: "sqli"}}}
 		})
 	}, originServer(t, func(w http.ResponseWriter, r *http.Request) {
@@ -127,18 +127,18 @@ func TestWebSocketsAreJudgedByTheirHandshake(t *testing.T) {
 	}
 	got := e.events.list()
 	if len(got) != 2 || got[0].ResponseStatus != 403 || got[1].ResponseStatus != 101 {
-		t.Errorf("events %+v", got)
+		t.Errorf("got events %+v, want statuses 403 and 101", got)
 	}
 }
 
-func TestAnOriginThatDeclinesAWebSocket(t *testing.T) {
+func TestWebSocket_OriginDeclines(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	if _, _, status, _ := openSocket(t, e, "/"); status != 200 {
 		t.Errorf("status %d, want the origin's 200", status)
 	}
 }
 
-func TestAnOriginThatSwitchesUnaskedIsAnError(t *testing.T) {
+func TestUpgrade_UnsolicitedIsRejected(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, func(w http.ResponseWriter, _ *http.Request) {
 		c, _, err := http.NewResponseController(w).Hijack()
 		if err != nil {
@@ -155,16 +155,16 @@ func TestAnOriginThatSwitchesUnaskedIsAnError(t *testing.T) {
 	})
 }
 
-func TestDrainingClosesWebSocketsWith1001(t *testing.T) {
+func TestWebSocket_DrainSendsGoingAway(t *testing.T) {
 	for name, tc := range map[string]struct {
 		sent []byte
 		want []byte
 	}{
-		"between frames":            {frame(1, []byte("hi")), append(frame(1, []byte("hi")), 0x88, 0x02, 0x03, 0xe9)},
-		"silently within a frame":   {frame(1, make([]byte, 300))[:200], frame(1, make([]byte, 300))[:200]},
-		"silently within a header":  {frame(1, make([]byte, 300))[:3], frame(1, make([]byte, 300))[:3]},
-		"silently after a close":    {frame(8, []byte{3, 232}), frame(8, []byte{3, 232})},
-		"before any frame was sent": {nil, []byte{0x88, 0x02, 0x03, 0xe9}},
+		"between frames":                 {frame(1, []byte("hi")), append(frame(1, []byte("hi")), 0x88, 0x02, 0x03, 0xe9)},
+		"no close frame within a frame":  {frame(1, make([]byte, 300))[:200], frame(1, make([]byte, 300))[:200]},
+		"no close frame within a header": {frame(1, make([]byte, 300))[:3], frame(1, make([]byte, 300))[:3]},
+		"no second close frame":          {frame(8, []byte{3, 232}), frame(8, []byte{3, 232})},
+		"before any frame was sent":      {nil, []byte{0x88, 0x02, 0x03, 0xe9}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Limits.Drain = 100 * time.Millisecond },
@@ -177,7 +177,7 @@ func TestDrainingClosesWebSocketsWith1001(t *testing.T) {
 				}))
 			_, r, status, _ := openSocket(t, e, "/")
 			if status != 101 {
-				t.Fatalf("status %d", status)
+				t.Fatalf("status = %d, want 101", status)
 			}
 			got := make([]byte, len(tc.sent))
 			if _, err := io.ReadFull(r, got); err != nil {
@@ -189,14 +189,14 @@ func TestDrainingClosesWebSocketsWith1001(t *testing.T) {
 				t.Fatal(err)
 			}
 			if diff := cmp.Diff(tc.want, append(got, rest...)); diff != "" {
-				t.Errorf("what the client got (-want +got):\n%s", diff)
+				t.Errorf("received bytes (-want +got):\n%s", diff)
 			}
 			e.wait()
 		})
 	}
 }
 
-// FuzzFrames holds the follower of frames against a plain reader of them.
+// FuzzFrames compares frameTracker with a simple reference parser.
 func FuzzFrames(f *testing.F) {
 	f.Add(frame(1, []byte("hi")), 1)
 	f.Add(append(frame(2, make([]byte, 130)), frame(9, nil)...), 7)
@@ -208,8 +208,8 @@ func FuzzFrames(f *testing.F) {
 		for rest := b; len(rest) > 0; rest = rest[min(piece, len(rest)):] {
 			got.Advance(rest[:min(piece, len(rest))])
 		}
-		if want := wholeFrames(b); got.Between() != want {
-			t.Errorf("%x in pieces of %d: between frames %v, want %v", b, piece, got.Between(), want)
+		if want := wholeFrames(b); got.AtBoundary() != want {
+			t.Errorf("%x in pieces of %d: between frames %v, want %v", b, piece, got.AtBoundary(), want)
 		}
 	})
 }

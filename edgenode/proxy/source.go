@@ -47,14 +47,14 @@ func (p *Proxy) clientAddr(peer netip.AddrPort, h http.Header) netip.AddrPort {
 // rejectDenylisted reports and rejects a request from a denylisted client without reading its body.
 func (x *exchange) rejectDenylisted() error {
 	in := x.input(x.head())
-	x.reportStopped(in, fleet.AttackBlockedSource, fleet.MatchedRule{ID: "denylist", Message: "the client is on the denylist", Severity: "notice"})
+	x.reportDenied(in, fleet.AttackBlockedSource, fleet.MatchedRule{ID: "denylist", Message: "the client is on the denylist", Severity: "notice"})
 	return x.blockRejection(waf.Decision{Block: true, Reason: rules.BlockedSource}, in)
 }
 
-// reportStopped counts and reports a request that an IP list or a rate limit stops. The sink samples floods of such
+// reportDenied counts and reports a request that an IP list or a rate limit stops. The sink samples floods of such
 // events.
-func (x *exchange) reportStopped(in waf.Input, kind fleet.AttackType, rule fleet.MatchedRule) {
-	x.proxy.metrics.stopped.Add(x.r.Context(), 1, byReason(string(kind)))
+func (x *exchange) reportDenied(in waf.Input, kind fleet.AttackType, rule fleet.MatchedRule) {
+	x.proxy.metrics.denied.Add(x.r.Context(), 1, byReason(string(kind)))
 	in.Mode = x.mode
 	ev := waf.StoppedEvent(in, kind, rule)
 	if x.r.ContentLength != 0 && len(in.Request.Input().Body) == 0 {
@@ -127,7 +127,7 @@ func (x *exchange) waitForRate(ctx context.Context, delay rateDelay) error {
 
 func (x *exchange) rejectRateLimited(delay rateDelay) *rejection {
 	rule := fleet.MatchedRule{ID: string(delay.limit.Rule), Message: "the request rate exceeds the limit", Severity: "notice"}
-	x.reportStopped(x.input(x.withSmallBody(delay.request)), fleet.AttackRateLimit, rule)
+	x.reportDenied(x.input(x.withSmallBody(delay.request)), fleet.AttackRateLimit, rule)
 	x.proxy.counters.forTenant(x.host.Tenant).blocked.Add(1)
 	return &rejection{status: cmp.Or(delay.limit.Status, http.StatusTooManyRequests), retryAfter: max(1, int(math.Ceil(delay.wait.Seconds())))}
 }

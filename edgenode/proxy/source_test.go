@@ -17,7 +17,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-// listsOf is a tenant's table of single entries.
+// listsOf builds an IP list table from individual entries.
 func listsOf(t testing.TB, entries ...fleet.BundleEntry) *iplist.Table {
 	t.Helper()
 	chunks, err := iplist.SplitEntries(entries)
@@ -36,8 +36,8 @@ func listsOf(t testing.TB, entries ...fleet.BundleEntry) *iplist.Table {
 	return table
 }
 
-// list serves these lists of the tenant of hostName, and its host in this mode and with these rules.
-func (e *edge) list(mode fleet.Mode, set *rules.Set, lists *iplist.Table) {
+// configure sets the mode, rules and IP lists of hostName.
+func (e *edge) configure(mode fleet.Mode, set *rules.Set, lists *iplist.Table) {
 	next := *e.snapshot.Load()
 	host := *next.Hosts[hostName]
 	host.Mode, host.Rules = mode, set
@@ -46,23 +46,23 @@ func (e *edge) list(mode fleet.Mode, set *rules.Set, lists *iplist.Table) {
 	e.snapshot.Store(&next)
 }
 
-var quietEngine = sync.OnceValues(func() (*waf.Engine, error) { return waf.NewEngine(waf.Options{AnomalyThreshold: 10_000}) })
+var sharedLenientEngine = sync.OnceValues(func() (*waf.Engine, error) { return waf.NewEngine(waf.Options{AnomalyThreshold: 10_000}) })
 
-// quiet finds nothing by the managed rules.
-func quiet(t testing.TB) *waf.Engine {
+// lenientEngine returns an engine whose threshold the managed rules never reach.
+func lenientEngine(t testing.TB) *waf.Engine {
 	t.Helper()
-	judge, err := quietEngine()
+	inspector, err := sharedLenientEngine()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return judge
+	return inspector
 }
 
-func TestListsAndRateLimitsActAsTheTableOfModesSays(t *testing.T) {
-	judge := quiet(t)
+func TestIPLists_AllModes(t *testing.T) {
+	inspector := lenientEngine(t)
 	var client string
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector, o.TrustedProxies = judge, loopback
+		o.Inspector, o.TrustedProxies = inspector, loopback
 		o.Geolocate = func(a netip.Addr) iplist.Place {
 			if a == netip.MustParseAddr("203.0.113.50") {
 				return iplist.Place{Country: "XX"}
@@ -76,12 +76,12 @@ func TestListsAndRateLimitsActAsTheTableOfModesSays(t *testing.T) {
 		fleet.BundleEntry{Target: "203.0.113.3", List: fleet.ListAllow}, fleet.BundleEntry{Target: "203.0.113.4", List: fleet.ListDeny, Until: time.Now().Unix() - 1},
 		fleet.BundleEntry{Target: "country:XX", List: fleet.ListDeny},
 	)
-	evil := compiled(t, fleet.BundleRule{ID: "d", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "evil", AttackType: fleet.AttackCustom}})
+	evil := compileRules(t, fleet.BundleRule{ID: "d", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "evil", AttackType: fleet.AttackCustom}})
 	for _, mode := range fleet.Modes {
-		e.list(mode, evil, lists)
+		e.configure(mode, evil, lists)
 		for _, tt := range []struct {
 			from, uri string
-			// blocked are the modes in which it is.
+			// blocked holds the modes that block the request.
 			blocked map[fleet.Mode]bool
 		}{
 			{"203.0.113.1", "/", map[fleet.Mode]bool{"monitoring": true, "safe_blocking": true, "block": true}},
@@ -93,7 +93,7 @@ func TestListsAndRateLimitsActAsTheTableOfModesSays(t *testing.T) {
 			{"203.0.113.9", "/?q=evil", map[fleet.Mode]bool{"block": true}},
 		} {
 			client = ""
-			// What the client itself wrote stands before, and counts for nothing.
+			// The first entry is forged by the client and must be ignored.
 			a := do(t, c, http.MethodGet, "https://"+hostName+tt.uri, http.NoBody, "User-Agent", "Mozilla/5.0", "X-Forwarded-For", "203.0.113.3, "+tt.from)
 			if blocked := a.StatusCode == http.StatusForbidden; blocked != tt.blocked[mode] || !blocked && client != tt.from {
 				t.Errorf("%s: %s from %s: status %d, the origin saw %q", mode, tt.uri, tt.from, a.StatusCode, client)
@@ -102,24 +102,24 @@ func TestListsAndRateLimitsActAsTheTableOfModesSays(t *testing.T) {
 	}
 }
 
-func TestStoppedRequestsAreReported(t *testing.T) {
+func TestEvent_RateLimitAndDenylist(t *testing.T) {
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector, o.Geolocate = quiet(t), func(netip.Addr) iplist.Place { return iplist.Place{Country: "XX"} }
+		o.Inspector, o.Geolocate = lenientEngine(t), func(netip.Addr) iplist.Place { return iplist.Place{Country: "XX"} }
 	}, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 	c := e.client(false)
-	limit := compiled(t, fleet.BundleRule{ID: "r", Spec: fleet.RuleSpec{
+	limit := compileRules(t, fleet.BundleRule{ID: "r", Spec: fleet.RuleSpec{
 		Kind: fleet.RuleRateLimit, Point: fleet.Point{{"header", "X-KEY"}}, RateLimit: &fleet.RateLimit{Requests: 2, PerSeconds: 3600, Status: 420},
 	}})
-	e.list(fleet.ModeMonitoring, limit, nil)
+	e.configure(fleet.ModeMonitoring, limit, nil)
 	for i, want := range []int{200, 200, 420, 420, 420} {
 		if a := do(t, c, http.MethodGet, "https://"+hostName+"/", http.NoBody, "X-Key", "a"); a.StatusCode != want || want == 420 && a.Header.Get("Retry-After") == "" {
 			t.Errorf("request %d: status %d, want %d", i+1, a.StatusCode, want)
 		}
 	}
 	if a := do(t, c, http.MethodGet, "https://"+hostName+"/", http.NoBody, "X-Key", "b"); a.StatusCode != 200 {
-		t.Error("another key has its own count:", a.StatusCode)
+		t.Error("another key was limited: status", a.StatusCode)
 	}
-	e.list(fleet.ModeMonitoring, nil, listsOf(t, fleet.BundleEntry{Target: "127.0.0.1", List: fleet.ListDeny}))
+	e.configure(fleet.ModeMonitoring, nil, listsOf(t, fleet.BundleEntry{Target: "127.0.0.1", List: fleet.ListDeny}))
 	for range 2 {
 		do(t, c, http.MethodPost, "https://"+hostName+"/", http.NoBody)
 	}
@@ -127,18 +127,18 @@ func TestStoppedRequestsAreReported(t *testing.T) {
 	for _, ev := range e.events.list() {
 		seen[ev.Type]++
 		if ev.Status != fleet.Blocked || ev.ClientIP != "127.0.0.1" || ev.Country != "XX" || ev.NodeID == "" || ev.Mode != fleet.ModeMonitoring {
-			t.Errorf("event %+v", ev)
+			t.Errorf("unexpected event %+v", ev)
 		}
 	}
 	if seen[fleet.AttackRateLimit] != 3 || seen[fleet.AttackBlockedSource] != 2 {
-		t.Errorf("events tell of %v", seen)
+		t.Errorf("got events by type %v, want 3 rate-limited and 2 denylisted", seen)
 	}
 }
 
-// Requests that would have to wait are refused where most wait already: by the limit for which they would wait.
-func TestTheLimitThatStopsARequestIsNamed(t *testing.T) {
-	judge := quiet(t)
-	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Inspector, o.Limits.Concurrent = judge, 3 }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
+// If too many requests are delayed already, the rejection names the limit that caused the delay.
+func TestRateLimit_EventNamesRule(t *testing.T) {
+	inspector := lenientEngine(t)
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Inspector, o.Limits.Concurrent = inspector, 3 }, originServer(t, func(http.ResponseWriter, *http.Request) {}))
 	c := e.client(false)
 	for _, slow := range []fleet.RuleID{"a", "b"} {
 		var all []fleet.BundleRule
@@ -150,13 +150,13 @@ func TestTheLimitThatStopsARequestIsNamed(t *testing.T) {
 			point := fleet.Point{{"header", "X-" + strings.ToUpper(string(id))}}
 			all = append(all, fleet.BundleRule{ID: id, Spec: fleet.RuleSpec{Kind: fleet.RuleRateLimit, Point: point, RateLimit: &l}})
 		}
-		e.list(fleet.ModeMonitoring, compiled(t, all...), nil)
+		e.configure(fleet.ModeMonitoring, compileRules(t, all...), nil)
 		for range 2 {
 			do(t, c, http.MethodGet, "https://"+hostName+"/", http.NoBody, "X-A", string(slow), "X-B", string(slow))
 		}
 		evs := e.events.list()
 		if len(evs) == 0 || evs[len(evs)-1].Rules[0].ID != string(slow) {
-			t.Errorf("%s stopped it: %+v", slow, evs)
+			t.Errorf("want the last event to name rule %s, got %+v", slow, evs)
 		}
 	}
 }
@@ -165,7 +165,7 @@ func TestRateLimit_KeyInTheBodyIsCountedOnceAcrossPauses(t *testing.T) {
 	t.Parallel()
 	var origin collector
 	e := withEngine(t, fleet.ModeMonitoring, originServer(t, origin.serve), func(_ *proxy.Options, h *state.Host) {
-		h.Rules = compiled(t, fleet.BundleRule{ID: "logins", Spec: fleet.RuleSpec{
+		h.Rules = compileRules(t, fleet.BundleRule{ID: "logins", Spec: fleet.RuleSpec{
 			Kind: fleet.RuleRateLimit, Point: fleet.Point{{"post"}, {"form_urlencoded", "user"}}, RateLimit: &fleet.RateLimit{Requests: 2, PerSeconds: 3600},
 		}})
 	})
@@ -188,7 +188,7 @@ func TestRateLimit_KeyInTheBodyIsCountedOnceAcrossPauses(t *testing.T) {
 // A large body is not read, so its secrets cannot be masked in the path.
 func TestRateLimit_EventShowsThePathIfTheBodyIsSmall(t *testing.T) {
 	e := newEdge(t, func(_ *proxy.Options, h *state.Host) {
-		h.Rules = compiled(t, fleet.BundleRule{ID: "r", Spec: fleet.RuleSpec{Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 1, PerSeconds: 3600}}})
+		h.Rules = compileRules(t, fleet.BundleRule{ID: "r", Spec: fleet.RuleSpec{Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: 1, PerSeconds: 3600}}})
 	}, originServer(t, hello))
 	for _, size := range []int{10, 4 << 10, 4<<10 + 1} {
 		do(t, e.client(false), http.MethodPost, "https://"+hostName+"/login", strings.NewReader(strings.Repeat("a", size)))

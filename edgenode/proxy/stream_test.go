@@ -26,12 +26,12 @@ var streamingModes = []fleet.Mode{fleet.ModeOff, fleet.ModeMonitoring, fleet.Mod
 // withEngine starts an edge that inspects with the real engine. change may be nil.
 func withEngine(t *testing.T, mode fleet.Mode, origin fleet.Endpoint, change func(*proxy.Options, *state.Host)) *edge {
 	t.Helper()
-	judge, err := engine()
+	inspector, err := engine()
 	if err != nil {
 		t.Fatal(err)
 	}
 	return newEdge(t, func(o *proxy.Options, h *state.Host) {
-		o.Inspector, h.Mode = judge, mode
+		o.Inspector, h.Mode = inspector, mode
 		o.Limits.InspectWait = time.Minute // a slow machine sheds nothing
 		if change != nil {
 			change(o, h)
@@ -190,7 +190,7 @@ func TestStream_ConnectionIsReusedAfterAnUnreadBody(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []fleet.Mode{fleet.ModeOff, fleet.ModeMonitoring} {
 		t.Run(string(mode), func(t *testing.T) {
-			e := judgeBy(t, mode, earlyOrigin)
+			e := newKeywordEdge(t, mode, earlyOrigin)
 			conn := e.dial()
 			r := bufio.NewReader(conn)
 			for i := range 5 {
@@ -217,7 +217,7 @@ func TestMonitoring_DoesNotWaitForInspection(t *testing.T) {
 	proceed := make(chan struct{})
 	e := newEdge(t, func(o *proxy.Options, h *state.Host) {
 		h.Mode, h.Sensitivity.InspectResponses, o.Limits.InspectWait = fleet.ModeMonitoring, true, time.Minute
-		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision {
 			<-proceed
 			if in.Response != nil {
 				return waf.Decision{}
@@ -227,7 +227,7 @@ func TestMonitoring_DoesNotWaitForInspection(t *testing.T) {
 	}, originServer(t, echo))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		for _, body := range []string{"", "small", strings.Repeat("x", 300<<10)} {
-			if a := do(t, c, http.MethodPost, "https://"+hostName+"/", strings.NewReader(body)); a.seen(t).Body != body {
+			if a := do(t, c, http.MethodPost, "https://"+hostName+"/", strings.NewReader(body)); a.echoed(t).Body != body {
 				t.Errorf("origin did not receive the body of %d bytes", len(body))
 			}
 		}
@@ -275,7 +275,7 @@ func TestMonitoring_InspectsTheBodyIfTheOriginIsUnavailable(t *testing.T) {
 
 func TestMonitoring_OriginDecidesAboutContinue(t *testing.T) {
 	t.Parallel()
-	e := judgeBy(t, fleet.ModeMonitoring, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
+	e := newKeywordEdge(t, fleet.ModeMonitoring, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
 	conn := e.dial()
 	_, _ = fmt.Fprintf(conn, "PUT /?attack HTTP/1.1\r\nHost: %s\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n", hostName)
 	if line, err := bufio.NewReader(conn).ReadString('\n'); !strings.Contains(line, "401") {
@@ -286,10 +286,10 @@ func TestMonitoring_OriginDecidesAboutContinue(t *testing.T) {
 	}
 }
 
-// contextJudge adapts a function to proxy.Judge.
-type contextJudge func(context.Context, waf.Input) waf.Decision
+// contextInspector adapts a function to proxy.Inspector.
+type contextInspector func(context.Context, waf.Input) waf.Decision
 
-func (f contextJudge) Inspect(ctx context.Context, in waf.Input) waf.Decision { return f(ctx, in) }
+func (f contextInspector) Inspect(ctx context.Context, in waf.Input) waf.Decision { return f(ctx, in) }
 
 // Each body pauses in the middle of an attack until the edge has inspected the first part.
 func TestBlock_PauseDoesNotSplitAnAttack(t *testing.T) {
@@ -307,7 +307,7 @@ func TestBlock_PauseDoesNotSplitAnAttack(t *testing.T) {
 				var sawFirst atomic.Bool
 				e := withEngine(t, fleet.ModeBlock, originServer(t, origin.serve), func(o *proxy.Options, _ *state.Host) {
 					inner := o.Inspector
-					o.Inspector = contextJudge(func(ctx context.Context, in waf.Input) waf.Decision {
+					o.Inspector = contextInspector(func(ctx context.Context, in waf.Input) waf.Decision {
 						defer func() { sawFirst.CompareAndSwap(false, string(in.Request.Input().Body) == tc.first) }()
 						return inner.Inspect(ctx, in)
 					})
@@ -340,7 +340,7 @@ func TestBlock_IncompleteDocumentIsHeld(t *testing.T) {
 	e := withEngine(t, fleet.ModeBlock, originServer(t, origin.serve), func(o *proxy.Options, h *state.Host) {
 		h.FailPolicy.OverLimit = fleet.FailClose
 		inner := o.Inspector
-		o.Inspector = contextJudge(func(ctx context.Context, in waf.Input) waf.Decision {
+		o.Inspector = contextInspector(func(ctx context.Context, in waf.Input) waf.Decision {
 			req := in.Request.Input()
 			if string(req.Body) == first+second && origin.received.String() != "" {
 				t.Errorf("origin received %q before the document was complete", origin.received.String())
@@ -369,7 +369,7 @@ func TestBlock_ForwardsOnlyInspectedBytes(t *testing.T) {
 	var received int64
 	var mu sync.Mutex
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision {
 			inspected.Store(int64(len(in.Request.Input().Body)))
 			return waf.Decision{}
 		})
@@ -414,7 +414,7 @@ func TestBlock_InspectsTrailers(t *testing.T) {
 func TestBlock_RejectedStreamsDoNotEjectTheOrigin(t *testing.T) {
 	t.Parallel()
 	var origin collector
-	e := judgeBy(t, fleet.ModeBlock, origin.serve)
+	e := newKeywordEdge(t, fleet.ModeBlock, origin.serve)
 	for i := range int64(4) {
 		u := startUpload(t, e.client(true), "text/plain", -1)
 		u.send("x")
@@ -480,7 +480,7 @@ func TestTimeouts_MeasureLackOfProgress(t *testing.T) {
 // Node.js 20 does this for a response with "Connection: close". The unread body makes the kernel reset the connection.
 func TestStream_EarlyResponseSurvivesAReset(t *testing.T) {
 	t.Parallel()
-	e := judgeBy(t, fleet.ModeOff, func(w http.ResponseWriter, r *http.Request) {
+	e := newKeywordEdge(t, fleet.ModeOff, func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.CopyN(io.Discard, r.Body, 200<<10)
 		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
 			_, _ = io.WriteString(conn, "HTTP/1.1 401 Unauthorized\r\nConnection: close\r\nContent-Length: 2\r\n\r\nno")
@@ -501,7 +501,7 @@ func TestBlock_ShortPauseDoesNotChangeTheVerdict(t *testing.T) {
 	sawFirst := make(chan struct{})
 	sent := make(chan struct{})
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) {
-		o.Inspector = judgeFunc(func(in waf.Input) waf.Decision {
+		o.Inspector = inspectorFunc(func(in waf.Input) waf.Decision {
 			if req := in.Request.Input(); string(req.Body) != first {
 				return waf.Decision{}
 			} else if !req.Truncated {

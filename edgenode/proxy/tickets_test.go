@@ -25,21 +25,21 @@ func groupKey(t *testing.T, group fleet.GroupName, epoch uint64) keyring.GroupKe
 	return k
 }
 
-// clock is a clock that a test moves.
+// clock is a real clock with an adjustable offset.
 type clock struct{ ahead atomic.Int64 }
 
 func (c *clock) now() time.Time          { return time.Now().Add(time.Duration(c.ahead.Load())) }
 func (c *clock) advance(d time.Duration) { c.ahead.Add(int64(d)) }
 
-// nodeOf is an edge with a group key and a clock.
-func nodeOf(t *testing.T, key keyring.GroupKey, c *clock) *edge {
+// newNode starts an edge with a group key and a clock.
+func newNode(t *testing.T, key keyring.GroupKey, c *clock) *edge {
 	t.Helper()
 	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.Now = c.now }, originServer(t, hello))
 	e.change(func(s *state.Snapshot) { s.GroupKey = key })
 	return e
 }
 
-// change replaces the snapshot by a changed copy.
+// change replaces the snapshot with a modified copy.
 func (e *edge) change(f func(*state.Snapshot)) {
 	next := *e.snapshot.Load()
 	hosts := map[fleet.HostName]*state.Host{}
@@ -52,50 +52,50 @@ func (e *edge) change(f func(*state.Snapshot)) {
 	e.snapshot.Store(&next)
 }
 
-// visitor is a client that tries to resume its last session wherever it goes.
-type visitor struct {
+// resumingClient offers its last session on every connection.
+type resumingClient struct {
 	t       *testing.T
 	cache   tls.ClientSessionCache
 	version uint16
 }
 
-func newVisitor(t *testing.T, version uint16) *visitor {
-	return &visitor{t, oneSession{tls.NewLRUClientSessionCache(1)}, version}
+func newResumingClient(t *testing.T, version uint16) *resumingClient {
+	return &resumingClient{t, oneSession{tls.NewLRUClientSessionCache(1)}, version}
 }
 
-// resumes visits a name on a node and reports whether the session of the last visit was resumed.
-func (v *visitor) resumes(e *edge, serverName string) bool {
+// resumes connects to a name on a node and reports whether the previous session was resumed.
+func (v *resumingClient) resumes(e *edge, serverName string) bool {
 	v.t.Helper()
 	conn, err := tls.Dial("tcp", e.https.Addr().String(), &tls.Config{ //nolint:noctx // loopback
-		ServerName: serverName, RootCAs: testAuthority().pool(), ClientSessionCache: v.cache, MaxVersion: v.version, NextProtos: []string{"http/1.1"},
+		ServerName: serverName, RootCAs: testCA().pool(), ClientSessionCache: v.cache, MaxVersion: v.version, NextProtos: []string{"http/1.1"},
 	})
 	if err != nil {
 		v.t.Fatal(err)
 	}
 	defer func() { _ = conn.Close() }()
-	// TLS 1.3 tickets come after the handshake: an answer has passed them.
+	// TLS 1.3 sends tickets after the handshake. Reading a response ensures that they have arrived.
 	_, _ = fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n", serverName)
 	if b, err := io.ReadAll(conn); err != nil || !strings.Contains(string(b), "hello") {
-		v.t.Fatalf("%q, %v", b, err)
+		v.t.Fatalf("got %q, %v; want hello", b, err)
 	}
 	return conn.ConnectionState().DidResume
 }
 
-// bothVersions runs f with a new visitor of each version of TLS.
-func bothVersions(t *testing.T, f func(t *testing.T, v *visitor)) {
+// bothVersions runs f with a new client for TLS 1.2 and for TLS 1.3.
+func bothVersions(t *testing.T, f func(t *testing.T, v *resumingClient)) {
 	t.Helper()
 	for name, version := range map[string]uint16{"TLS 1.2": tls.VersionTLS12, "TLS 1.3": tls.VersionTLS13} {
-		t.Run(name, func(t *testing.T) { f(t, newVisitor(t, version)) })
+		t.Run(name, func(t *testing.T) { f(t, newResumingClient(t, version)) })
 	}
 }
 
-func TestASessionResumesOnEveryNodeOfItsGroup(t *testing.T) {
+func TestTickets_ResumeAcrossGroup(t *testing.T) {
 	c := &clock{}
-	a, b := nodeOf(t, groupKey(t, "default", 3), c), nodeOf(t, groupKey(t, "default", 3), c)
-	elsewhere := nodeOf(t, groupKey(t, "second", 3), c)
-	bothVersions(t, func(t *testing.T, v *visitor) {
+	a, b := newNode(t, groupKey(t, "default", 3), c), newNode(t, groupKey(t, "default", 3), c)
+	elsewhere := newNode(t, groupKey(t, "second", 3), c)
+	bothVersions(t, func(t *testing.T, v *resumingClient) {
 		if v.resumes(a, hostName) {
-			t.Fatal("the first visit resumed")
+			t.Fatal("the first connection resumed")
 		}
 		if !v.resumes(b, hostName) {
 			t.Error("a session of node A did not resume on node B")
@@ -109,23 +109,23 @@ func TestASessionResumesOnEveryNodeOfItsGroup(t *testing.T) {
 	})
 }
 
-// Nothing but the clock changes here: no snapshot, no new group key, as when the control plane is away for days.
-func TestTicketKeysRotateWithoutTheControlPlane(t *testing.T) {
+// Only the clock changes, as during a control plane outage of several days.
+func TestTickets_RotateWithoutControlPlane(t *testing.T) {
 	c := &clock{}
-	// To the middle of a period, so that nothing rotates by itself meanwhile.
+	// Start in the middle of a period, so that real time cannot cause a rotation.
 	c.advance(keyring.TicketPeriod*3/2 - time.Duration(time.Now().Unix()%int64(keyring.TicketPeriod/time.Second))*time.Second)
-	a, b := nodeOf(t, groupKey(t, "default", 3), c), nodeOf(t, groupKey(t, "default", 3), c)
-	bothVersions(t, func(t *testing.T, v *visitor) {
+	a, b := newNode(t, groupKey(t, "default", 3), c), newNode(t, groupKey(t, "default", 3), c)
+	bothVersions(t, func(t *testing.T, v *resumingClient) {
 		v.resumes(a, hostName)
 		for range 4 { // longer than a group key's epoch
 			c.advance(keyring.TicketPeriod)
 			if !v.resumes(b, hostName) {
-				t.Error("a session of the period before did not resume")
+				t.Error("a session of the previous period did not resume")
 			}
 		}
 		c.advance(2 * keyring.TicketPeriod)
 		if v.resumes(b, hostName) {
-			t.Error("a session resumed whose key is gone")
+			t.Error("a session with an expired key resumed")
 		}
 		if !v.resumes(a, hostName) {
 			t.Error("after the rotation, a session of node B did not resume on node A")
@@ -133,11 +133,11 @@ func TestTicketKeysRotateWithoutTheControlPlane(t *testing.T) {
 	})
 }
 
-func TestANodeWhoseClockIsAheadIssuesTicketsThatOthersTake(t *testing.T) {
+func TestTickets_TolerateClockSkew(t *testing.T) {
 	ahead, behind := &clock{}, &clock{}
 	ahead.advance(keyring.TicketPeriod)
-	a, b := nodeOf(t, groupKey(t, "default", 3), ahead), nodeOf(t, groupKey(t, "default", 3), behind)
-	bothVersions(t, func(t *testing.T, v *visitor) {
+	a, b := newNode(t, groupKey(t, "default", 3), ahead), newNode(t, groupKey(t, "default", 3), behind)
+	bothVersions(t, func(t *testing.T, v *resumingClient) {
 		v.resumes(a, hostName)
 		if !v.resumes(b, hostName) {
 			t.Error("did not resume")
@@ -145,35 +145,35 @@ func TestANodeWhoseClockIsAheadIssuesTicketsThatOthersTake(t *testing.T) {
 	})
 }
 
-func TestASessionOfOneTenantNeverResumesForAnother(t *testing.T) {
+func TestTickets_IsolateTenants(t *testing.T) {
 	c := &clock{}
-	a, b := nodeOf(t, groupKey(t, "default", 3), c), nodeOf(t, groupKey(t, "default", 3), c)
-	bothVersions(t, func(t *testing.T, v *visitor) {
+	a, b := newNode(t, groupKey(t, "default", 3), c), newNode(t, groupKey(t, "default", 3), c)
+	bothVersions(t, func(t *testing.T, v *resumingClient) {
 		for _, e := range []*edge{a, b} {
 			v.resumes(a, hostName)
-			// The certificate of hostName is good for otherName too, so that the client is willing.
+			// The certificate of hostName also covers otherName, so the client offers the session.
 			if v.resumes(e, otherName) {
 				t.Error("a session of one tenant's host resumed at another's")
 			}
 		}
-		// The name alone does not make it: the same name of another tenant has other keys.
+		// The same name has different keys under another tenant.
 		v.resumes(a, hostName)
-		moved := nodeOf(t, groupKey(t, "default", 3), c)
+		moved := newNode(t, groupKey(t, "default", 3), c)
 		moved.change(func(s *state.Snapshot) { s.Hosts[hostName].Tenant = "tenant-c" })
 		if v.resumes(moved, hostName) {
-			t.Error("a session resumed after its name went to another tenant")
+			t.Error("a session resumed after its name moved to another tenant")
 		}
 	})
 }
 
-func TestANewEpochEndsTheSessionsOfTheOneBefore(t *testing.T) {
+func TestTickets_NewEpochInvalidatesSessions(t *testing.T) {
 	c := &clock{}
-	a := nodeOf(t, groupKey(t, "default", 3), c)
-	bothVersions(t, func(t *testing.T, v *visitor) {
+	a := newNode(t, groupKey(t, "default", 3), c)
+	bothVersions(t, func(t *testing.T, v *resumingClient) {
 		a.change(func(s *state.Snapshot) { s.GroupKey = groupKey(t, "default", 3) })
 		v.resumes(a, hostName)
 		if !v.resumes(a, hostName) {
-			t.Fatal("the second visit did not resume")
+			t.Fatal("the second connection did not resume")
 		}
 		a.change(func(s *state.Snapshot) { s.GroupKey = groupKey(t, "default", 4) })
 		if v.resumes(a, hostName) {
@@ -185,13 +185,13 @@ func TestANewEpochEndsTheSessionsOfTheOneBefore(t *testing.T) {
 	})
 }
 
-func TestANodeWithoutAGroupKeyResumesItsOwnSessions(t *testing.T) {
+func TestTickets_LocalKeysWithoutGroupKey(t *testing.T) {
 	c := &clock{}
-	a, b := nodeOf(t, keyring.GroupKey{}, c), nodeOf(t, keyring.GroupKey{}, c)
-	bothVersions(t, func(t *testing.T, v *visitor) {
+	a, b := newNode(t, keyring.GroupKey{}, c), newNode(t, keyring.GroupKey{}, c)
+	bothVersions(t, func(t *testing.T, v *resumingClient) {
 		v.resumes(a, hostName)
 		if !v.resumes(a, hostName) {
-			t.Error("did not resume where it was made")
+			t.Error("did not resume on the issuing node")
 		}
 		if v.resumes(b, hostName) {
 			t.Error("resumed on a node that cannot have the key")

@@ -18,7 +18,7 @@ import (
 func hello(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprint(w, "hello") }
 
 func handshake(e *edge, c *tls.Config) (tls.ConnectionState, error) {
-	c.RootCAs = testAuthority().pool()
+	c.RootCAs = testCA().pool()
 	conn, err := tls.Dial("tcp", e.https.Addr().String(), c) //nolint:noctx // bounded by the server's limits
 	if err != nil {
 		return tls.ConnectionState{}, err
@@ -27,7 +27,7 @@ func handshake(e *edge, c *tls.Config) (tls.ConnectionState, error) {
 	return conn.ConnectionState(), nil
 }
 
-func TestTLSVersionsCurvesAndProtocols(t *testing.T) {
+func TestHandshake_VersionsAndCiphers(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	state, err := handshake(e, &tls.Config{ServerName: hostName, NextProtos: []string{"h2", "http/1.1"}})
 	if err != nil {
@@ -40,7 +40,7 @@ func TestTLSVersionsCurvesAndProtocols(t *testing.T) {
 		if len(suite.SupportedVersions) == 1 && suite.SupportedVersions[0] == tls.VersionTLS13 {
 			continue
 		}
-		// ECDSA certificate: RSA suites cannot be agreed on in any case.
+		// The certificate is ECDSA, so RSA suites always fail.
 		want := strings.HasPrefix(suite.Name, "TLS_ECDHE_ECDSA_") && (strings.Contains(suite.Name, "_GCM_") || strings.Contains(suite.Name, "CHACHA20"))
 		_, err := handshake(e, &tls.Config{ServerName: hostName, MaxVersion: tls.VersionTLS12, CipherSuites: []uint16{suite.ID}})
 		if (err == nil) != want {
@@ -52,7 +52,7 @@ func TestTLSVersionsCurvesAndProtocols(t *testing.T) {
 	}
 }
 
-func TestHandshakeIsRefusedForUnknownNames(t *testing.T) {
+func TestHandshake_RejectsUnknownName(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	for name, serverName := range map[string]string{"unknown": "nobody.example.com", "missing": ""} {
 		t.Run(name, func(t *testing.T) {
@@ -70,18 +70,18 @@ func TestHandshakeIsRefusedForUnknownNames(t *testing.T) {
 	})
 }
 
-// The edge has no P-521: if it came to the key exchange, that would be its complaint.
-func TestAnUnknownNameCostsNoKeyExchange(t *testing.T) {
+// The edge does not support P-521, so reaching the key exchange would produce a different alert.
+func TestHandshake_UnknownNameSkipsKeyExchange(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		_, err := handshake(e, &tls.Config{ServerName: "nobody.example.com", MaxVersion: version, CurvePreferences: []tls.CurveID{tls.CurveP521}})
 		if err == nil || !strings.Contains(err.Error(), "unrecognized name") {
-			t.Errorf("%s: %v", tls.VersionName(version), err)
+			t.Errorf("%s: got %v, want the alert unrecognized_name", tls.VersionName(version), err)
 		}
 	}
 }
 
-func TestHandshakeFailuresAreCountedByReasonAndNotLogged(t *testing.T) {
+func TestHandshake_FailuresAreCountedNotLogged(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	conn, err := net.Dial("tcp", e.https.Addr().String()) //nolint:noctx // loopback
 	if err != nil {
@@ -101,7 +101,7 @@ func TestHandshakeFailuresAreCountedByReasonAndNotLogged(t *testing.T) {
 	}
 }
 
-func TestHostMustBeTheNameOfTheConnection(t *testing.T) {
+func TestRouting_HostMustMatchSNI(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	bothProtocols(t, e, func(t *testing.T, c *http.Client) {
 		for name, tc := range map[string]struct {
@@ -113,7 +113,7 @@ func TestHostMustBeTheNameOfTheConnection(t *testing.T) {
 			"same name with port":         {hostName + ":8443", 200},
 			"same name with trailing dot": {hostName + ".", 200},
 			"another name of the cert":    {otherName, 421},
-			"a name that nobody has":      {"nobody.example.com", 421},
+			"unknown name":                {"nobody.example.com", 421},
 			"an address":                  {"127.0.0.1", 421},
 			"an IPv6 literal":             {"[::1]:443", 421},
 		} {
@@ -121,7 +121,7 @@ func TestHostMustBeTheNameOfTheConnection(t *testing.T) {
 				// The second request on the same connection must be treated like the first.
 				for range 2 {
 					a := do(t, c, http.MethodGet, "https://"+hostName+"/", nil, "Host", tc.host)
-					// Go's server itself answers 400 to what is not even a valid Host header.
+					// Go's server responds with 400 to an invalid Host header.
 					if a.StatusCode != tc.want && (tc.want != 421 || a.StatusCode != 400) {
 						t.Errorf("status %d, want %d", a.StatusCode, tc.want)
 					}
@@ -131,7 +131,7 @@ func TestHostMustBeTheNameOfTheConnection(t *testing.T) {
 	})
 }
 
-func TestHostThatIsNotInTheSnapshotIsMisdirected(t *testing.T) {
+func TestRouting_RemovedHostIsMisdirected(t *testing.T) {
 	e := newEdge(t, nil, originServer(t, hello))
 	c := e.client(true)
 	if a := do(t, c, http.MethodGet, "https://"+otherName+"/", nil); a.StatusCode != 200 {
@@ -147,25 +147,25 @@ func TestHostThatIsNotInTheSnapshotIsMisdirected(t *testing.T) {
 	}
 }
 
-func TestSessionsResumeUnderTheirOwnNameOnly(t *testing.T) {
+func TestTickets_BoundToServerName(t *testing.T) {
 	for name, version := range map[string]uint16{"TLS 1.2": tls.VersionTLS12, "TLS 1.3": tls.VersionTLS13} {
 		t.Run(name, func(t *testing.T) {
 			e := newEdge(t, nil, originServer(t, hello))
-			// One cache entry for all names: a client that tries to resume everywhere.
+			// One cache entry serves all names, so the client offers its session everywhere.
 			cache := oneSession{tls.NewLRUClientSessionCache(1)}
 			connect := func(serverName string) bool {
 				t.Helper()
 				conn, err := tls.Dial("tcp", e.https.Addr().String(), &tls.Config{ //nolint:noctx // loopback
-					ServerName: serverName, RootCAs: testAuthority().pool(), ClientSessionCache: cache, MaxVersion: version, NextProtos: []string{"http/1.1"},
+					ServerName: serverName, RootCAs: testCA().pool(), ClientSessionCache: cache, MaxVersion: version, NextProtos: []string{"http/1.1"},
 				})
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer func() { _ = conn.Close() }()
-				// TLS 1.3 tickets come after the handshake: an answer has passed them.
+				// TLS 1.3 sends tickets after the handshake. Reading a response ensures that they have arrived.
 				_, _ = fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n", serverName)
 				if b, err := io.ReadAll(conn); err != nil || !strings.Contains(string(b), "hello") {
-					t.Fatalf("%q, %v", b, err)
+					t.Fatalf("got %q, %v; want hello", b, err)
 				}
 				return conn.ConnectionState().DidResume
 			}
@@ -178,12 +178,12 @@ func TestSessionsResumeUnderTheirOwnNameOnly(t *testing.T) {
 			if connect(otherName) {
 				t.Error("a session of one tenant resumed for another")
 			}
-			// Go's client verifies a resumed session's certificate for the name itself; ours must refuse before.
+			// The server must reject the session of a removed name without relying on the client's checks.
 			connect(hostName)
-			e.certificates.Replace([]sni.Entry{{Name: otherName, Certificate: testAuthority().issue(t, otherName)}})
+			e.certificates.Replace([]sni.Entry{{Name: otherName, Certificate: testCA().issue(t, otherName)}})
 			_, err := handshake(e, &tls.Config{ServerName: hostName, ClientSessionCache: cache, MaxVersion: version, NextProtos: []string{"http/1.1"}})
 			if err == nil {
-				t.Error("a session resumed for a name that is not served any more")
+				t.Error("a session resumed for a name that is no longer served")
 			}
 		})
 	}
@@ -194,12 +194,12 @@ type oneSession struct{ tls.ClientSessionCache }
 func (o oneSession) Get(string) (*tls.ClientSessionState, bool) { return o.ClientSessionCache.Get("") }
 func (o oneSession) Put(_ string, s *tls.ClientSessionState)    { o.ClientSessionCache.Put("", s) }
 
-func TestOptionsAreChecked(t *testing.T) {
+func TestNew_ValidatesOptions(t *testing.T) {
 	ok := newEdge(t, nil, originServer(t, hello)).options
-	for name, spoil := range map[string]func(o *proxy.Options){
+	for name, invalidate := range map[string]func(o *proxy.Options){
 		"no snapshot":       func(o *proxy.Options) { o.Snapshot = nil },
 		"no certificates":   func(o *proxy.Options) { o.Certificates = nil },
-		"no judge":          func(o *proxy.Options) { o.Inspector = nil },
+		"no inspector":      func(o *proxy.Options) { o.Inspector = nil },
 		"no sink":           func(o *proxy.Options) { o.Events = nil },
 		"no node":           func(o *proxy.Options) { o.Node = "" },
 		"a negative limit":  func(o *proxy.Options) { o.Limits.BodyBytes = -1 },
@@ -207,9 +207,9 @@ func TestOptionsAreChecked(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := ok
-			spoil(&o)
+			invalidate(&o)
 			if _, err := proxy.New(o); err == nil {
-				t.Error("accepted")
+				t.Error("New succeeded, want an error")
 			}
 		})
 	}

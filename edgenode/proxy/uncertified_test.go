@@ -14,10 +14,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// withoutCertificates is an edge that also has hosts without certificates: one name, and a wildcard.
-func withoutCertificates(t *testing.T, told *atomic.Int64) *edge {
+// withoutCertificates starts an edge with two additional hosts that have no certificate: a name and a wildcard.
+func withoutCertificates(t *testing.T, notifications *atomic.Int64) *edge {
 	t.Helper()
-	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.OnUncertified = func() { told.Add(1) } }, originServer(t, hello))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.OnUncertified = func() { notifications.Add(1) } }, originServer(t, hello))
 	s := *e.snapshot.Load()
 	hosts := maps.Clone(s.Hosts)
 	for _, name := range []fleet.HostName{"new.example.com", "*.wild.example.com"} {
@@ -30,37 +30,37 @@ func withoutCertificates(t *testing.T, told *atomic.Int64) *edge {
 	return e
 }
 
-func TestTheFirstClientOfAHostWithoutACertificateIsToldOf(t *testing.T) {
-	var told atomic.Int64
-	e := withoutCertificates(t, &told)
-	shake := func(name string) {
+func TestUncertified_ReportsHostOnce(t *testing.T) {
+	var notifications atomic.Int64
+	e := withoutCertificates(t, &notifications)
+	failHandshake := func(name string) {
 		t.Helper()
 		if _, err := handshake(e, &tls.Config{ServerName: name}); err == nil {
 			t.Fatalf("%s was served", name)
 		}
 	}
 	for _, name := range []string{"new.example.com", "NEW.example.com", "new.example.com", "a.wild.example.com", "b.wild.example.com", "a.b.wild.example.com", "wild.example.com", "x.example.net"} {
-		shake(name)
+		failHandshake(name)
 	}
-	if _, err := handshake(e, &tls.Config{ServerName: hostName, RootCAs: testAuthority().pool()}); err != nil {
+	if _, err := handshake(e, &tls.Config{ServerName: hostName, RootCAs: testCA().pool()}); err != nil {
 		t.Fatal(err)
 	}
 	if got, want := e.proxy.Uncertified(), []fleet.HostName{"*.wild.example.com", "new.example.com"}; !slices.Equal(got, want) {
-		t.Errorf("told of %q, want %q", got, want)
+		t.Errorf("reported %q, want %q", got, want)
 	}
-	if n := told.Load(); n != 1 {
-		t.Errorf("the control plane is called %d times within seconds", n)
+	if n := notifications.Load(); n != 1 {
+		t.Errorf("got %d notifications, want 1", n)
 	}
-	// Clients that come again change nothing for a minute.
-	shake("new.example.com")
+	// A host is not reported again within a minute.
+	failHandshake("new.example.com")
 	if got := e.proxy.Uncertified(); len(got) != 0 {
-		t.Errorf("told again of %q", got)
+		t.Errorf("reported %q again", got)
 	}
 }
 
-func TestAFloodOfNamesTellsNobody(t *testing.T) {
-	var told atomic.Int64
-	e := withoutCertificates(t, &told)
+func TestUncertified_IgnoresUnknownNames(t *testing.T) {
+	var notifications atomic.Int64
+	e := withoutCertificates(t, &notifications)
 	const n = 300
 	for i := range n {
 		for _, name := range []string{fmt.Sprintf("flood-%d.example.net", i), fmt.Sprintf("flood-%d.x.wild.example.com", i)} {
@@ -69,22 +69,22 @@ func TestAFloodOfNamesTellsNobody(t *testing.T) {
 			}
 		}
 	}
-	eventually(t, "they are counted", func() bool {
+	eventually(t, "the failures are counted", func() bool {
 		return strings.Contains(e.scrape(), fmt.Sprintf(`edgefleet_proxy_tls_handshake_failures_total{reason="unknown_name"} %d`, 2*n))
 	})
-	if got := e.proxy.Uncertified(); len(got) != 0 || told.Load() != 0 {
-		t.Errorf("told %d times of %q", told.Load(), got)
+	if got := e.proxy.Uncertified(); len(got) != 0 || notifications.Load() != 0 {
+		t.Errorf("got %d notifications for %q, want none", notifications.Load(), got)
 	}
 	if e.logs.String() != "" && strings.Contains(e.logs.String(), "flood-") {
-		t.Error("a name of the flood is in the log")
+		t.Error("a client-chosen name appears in the log")
 	}
-	// Names below a wildcard without a certificate are one host, however many there are.
+	// All names under a wildcard count as one host.
 	for i := range n {
 		if _, err := handshake(e, &tls.Config{ServerName: fmt.Sprintf("flood-%d.wild.example.com", i)}); err == nil {
 			t.Fatal("an unknown name was served")
 		}
 	}
-	if got := e.proxy.Uncertified(); !slices.Equal(got, []fleet.HostName{"*.wild.example.com"}) || told.Load() != 1 {
-		t.Errorf("told %d times of %q", told.Load(), got)
+	if got := e.proxy.Uncertified(); !slices.Equal(got, []fleet.HostName{"*.wild.example.com"}) || notifications.Load() != 1 {
+		t.Errorf("got %d notifications for %q, want one for the wildcard", notifications.Load(), got)
 	}
 }

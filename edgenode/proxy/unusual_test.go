@@ -13,7 +13,7 @@ import (
 // survive a 103, after which httputil.ReverseProxy clears the header map.
 func TestProxy_BlockModePassesUnusualRequests(t *testing.T) {
 	t.Parallel()
-	judge, err := engine()
+	inspector, err := engine()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -22,7 +22,7 @@ func TestProxy_BlockModePassesUnusualRequests(t *testing.T) {
 		hash(r.Body)
 		w.WriteHeader(http.StatusEarlyHints)
 	})
-	client := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.HSTS = judge, hsts }, origin).client(false)
+	client := newEdge(t, func(o *proxy.Options, h *state.Host) { o.Inspector, h.HSTS = inspector, hsts }, origin).client(false)
 	for name, test := range map[string]struct {
 		target, body string
 		header       []string

@@ -56,7 +56,7 @@ func (x *exchange) rejectDenylisted() error {
 func (x *exchange) reportDenied(in waf.Input, kind fleet.AttackType, rule fleet.MatchedRule) {
 	x.proxy.metrics.denied.Add(x.r.Context(), 1, byReason(string(kind)))
 	in.Mode = x.mode
-	ev := waf.StoppedEvent(in, kind, rule)
+	ev := waf.DeniedEvent(in, kind, rule)
 	if x.r.ContentLength != 0 && len(in.Request.Input().Body) == 0 {
 		ev.Path = mask.Hidden // without the body, its secrets cannot be found in the path
 	}

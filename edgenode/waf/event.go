@@ -93,9 +93,9 @@ func buildEvents(in Input, f findings, blocked bool, masks *mask.Set) []fleet.Ev
 	return events
 }
 
-// StoppedEvent returns the event for a request that was blocked by an IP list or a rate limit rather than for its
+// DeniedEvent returns the event for a request that was blocked by an IP list or a rate limit rather than for its
 // content.
-func StoppedEvent(in Input, kind fleet.AttackType, rule fleet.MatchedRule) fleet.Event {
+func DeniedEvent(in Input, kind fleet.AttackType, rule fleet.MatchedRule) fleet.Event {
 	return buildEvents(in, findings{patches: []evidence{{kind: kind, rule: rule}}}, true, masksFor(in))[0]
 }
 

@@ -50,43 +50,43 @@ func checkNoLeak(t *testing.T, name string, d waf.Decision, secret string) {
 }
 
 // placement builds a request around an attack.
-type placement func(attack string) sent
+type placement func(attack string) testRequest
 
 func inQuery(layout string) placement {
-	return func(a string) sent { return sent{uri: fmt.Sprintf(layout, url.QueryEscape(a))} }
+	return func(a string) testRequest { return testRequest{uri: fmt.Sprintf(layout, url.QueryEscape(a))} }
 }
 
 func inReferer(layout string) placement {
-	return func(a string) sent {
-		return sent{uri: "/", headers: map[string]string{"Referer": strings.Replace(layout, "%s", a, 1)}}
+	return func(a string) testRequest {
+		return testRequest{uri: "/", headers: map[string]string{"Referer": strings.Replace(layout, "%s", a, 1)}}
 	}
 }
 
 func inField(name, layout string) placement {
-	return func(a string) sent {
-		return sent{method: "POST", uri: "/", contentType: form, body: url.Values{name: {fmt.Sprintf(layout, a)}}.Encode()}
+	return func(a string) testRequest {
+		return testRequest{method: "POST", uri: "/", contentType: form, body: url.Values{name: {fmt.Sprintf(layout, a)}}.Encode()}
 	}
 }
 
 func inBody(contentType, layout string) placement {
-	return func(a string) sent {
+	return func(a string) testRequest {
 		if strings.HasSuffix(contentType, "xml") {
 			a = "<![CDATA[" + a + "]]>"
 		}
-		return sent{method: "POST", uri: "/", contentType: contentType, body: fmt.Sprintf(layout, a)}
+		return testRequest{method: "POST", uri: "/", contentType: contentType, body: fmt.Sprintf(layout, a)}
 	}
 }
 
 func inJSON(name, layout string) placement {
-	return func(a string) sent {
+	return func(a string) testRequest {
 		b, _ := json.Marshal(map[string]string{name: fmt.Sprintf(layout, a)}) // strings always encode
-		return sent{method: "POST", uri: "/", contentType: "application/json", body: string(b)}
+		return testRequest{method: "POST", uri: "/", contentType: "application/json", body: string(b)}
 	}
 }
 
 func withHeader(name, value string) placement {
-	return func(a string) sent {
-		return sent{uri: "/?q=" + url.QueryEscape(a+" "+planted), headers: map[string]string{name: value}}
+	return func(a string) testRequest {
+		return testRequest{uri: "/?q=" + url.QueryEscape(a+" "+planted), headers: map[string]string{name: value}}
 	}
 }
 
@@ -190,12 +190,12 @@ func TestEvent_HidesMatchedSecret(t *testing.T) {
 
 // Benign requests can match a rule too. Their events must not contain the user's secret.
 func TestEvent_FalsePositiveHidesSecret(t *testing.T) {
-	for secret, s := range map[string]sent{
+	for secret, s := range map[string]testRequest{
 		"4dor":  inField("userPass", "%s")("Tr0ub$(4dor)x"),
 		planted: inReferer("https://www.shop.example/cb?code=" + planted + "&url=%s")("%2Fcart"),
 	} {
 		in := s.input(fleet.ModeBlock)
-		in.Rules = ownRules(t, fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: `&url=|\$\(`, AttackType: fleet.AttackCustom})
+		in.Rules = tenantRules(t, fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: `&url=|\$\(`, AttackType: fleet.AttackCustom})
 		d := newEngine(t).Inspect(t.Context(), in)
 		if len(d.Events) == 0 {
 			t.Fatalf("%s: no event", secret)
@@ -241,13 +241,13 @@ func TestEvent_NestedSecrets(t *testing.T) {
 	if !testing.Short() {
 		cases = slices.Concat(masktest.Cases(0, 1), masktest.Cases(1, 1), masktest.Cases(2, 23), masktest.Cases(3, 211))
 	}
-	own := ownRules(t,
+	own := tenantRules(t,
 		fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: `(?s).*` + masktest.Marker + `.*`, AttackType: fleet.AttackCustom},
 		fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: `(?s).+`, Point: fleet.Point{{"uri"}}, AttackType: fleet.AttackSSI},
 		fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: `(?s).+`, Point: fleet.Point{{"post"}}, AttackType: fleet.AttackRedir},
 	)
 	for _, c := range cases {
-		in := sent{}.input(fleet.ModeBlock)
+		in := testRequest{}.input(fleet.ModeBlock)
 		in.Request, in.Rules = request.Parse(c.Input, request.Limits{}), own
 		d := newEngine(t).Inspect(t.Context(), in)
 		if len(d.Events) == 0 {

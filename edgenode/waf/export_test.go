@@ -2,12 +2,12 @@ package waf
 
 import "time"
 
-// Beside holds a release that took so long against linked rules that took so long.
-func Beside(took, linked time.Duration) error {
-	return replayStats{elapsed: took}.compare(replayStats{elapsed: linked}, "9.9.9")
+// CompareDurations checks the replay time of a release against that of the built-in rules.
+func CompareDurations(release, builtIn time.Duration) error {
+	return replayStats{elapsed: release}.compare(replayStats{elapsed: builtIn}, "9.9.9")
 }
 
-// With is an engine with options of its own and the compiled rules of e, which take long to make under the race detector.
+// With returns an engine with options o that shares the compiled rules of e. Compiling is slow under the race detector.
 func (e *Engine) With(o Options) (*Engine, error) {
 	n, err := newEngine(o)
 	if err == nil {

@@ -24,7 +24,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-// encoder is a way to write a text; a random one may put something around it.
+// encoder encodes a text, and may add random padding.
 type encoder func(random *rand.Rand, s string) string
 
 func quoted(s string) string {
@@ -84,7 +84,7 @@ var encoders = map[string]encoder{
 	},
 }
 
-// chain writes s by one or two random encoders.
+// chain applies one or two random encoders to s.
 func chain(random *rand.Rand, names []string, s string) (text string, how string) {
 	for range 1 + random.IntN(2) {
 		name := names[random.IntN(len(names))]
@@ -93,8 +93,7 @@ func chain(random *rand.Rand, names []string, s string) (text string, how string
 	return s, how
 }
 
-// reveals undoes encodings, one character at a time and in any order, to find secret in out. It is made apart from the
-// code that hides secrets.
+// reveals searches out for secret under any order of decodings. It is implemented independently of package mask.
 func reveals(out, secret string, depth int) bool {
 	if strings.Contains(strings.ToLower(out), strings.ToLower(secret)) {
 		return true
@@ -102,10 +101,10 @@ func reveals(out, secret string, depth int) bool {
 	if depth == 0 {
 		return false
 	}
-	undone := map[string]bool{out: true}
+	decoded := map[string]bool{out: true}
 	for _, text := range []string{html.UnescapeString(out), strings.ReplaceAll(out, "+", " "), unpercent(out), unbackslash(out)} {
-		if !undone[text] {
-			undone[text] = true
+		if !decoded[text] {
+			decoded[text] = true
 			if reveals(text, secret, depth-1) {
 				return true
 			}
@@ -131,7 +130,7 @@ func reveals(out, secret string, depth int) bool {
 				plain = b.Bytes()
 			}
 			if !utf8.Valid(plain) {
-				depth = min(depth, 3) // it is no text as a whole
+				depth = min(depth, 3) // binary data
 			}
 			if reveals(string(plain), secret, depth-1) {
 				return true
@@ -190,8 +189,8 @@ func unbackslash(s string) string {
 	return b.String()
 }
 
-// masked are ways to send a secret s: by a name of the default pack, or where a customer's rule is.
-var masked = map[string]func(in *request.Input, s string){
+// secretPlacements put a secret s under a name of the default pack, or where a tenant's rule masks it.
+var secretPlacements = map[string]func(in *request.Input, s string){
 	"argument": func(in *request.Input, s string) { in.URI += "&password=" + url.QueryEscape(s) },
 	"twice":    func(in *request.Input, s string) { in.URI += "&token=x&token=" + url.QueryEscape(s) },
 	"cookie":   func(in *request.Input, s string) { in.Header.Add("Cookie", "SID="+url.QueryEscape(s)) },
@@ -232,8 +231,8 @@ func post(in *request.Input, contentType, body string) {
 	in.Method, in.Body = "POST", []byte(body)
 }
 
-// printed spells 4 to 20 characters, none of them a space at an end.
-func printed(random *rand.Rand) string {
+// randomSecret returns 4 to 20 printable characters without leading or trailing spaces or quotes.
+func randomSecret(random *rand.Rand) string {
 	const alphabet = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789!#$&'()*+,-./:;<=>?@[]^_{|}~ \"%\\"
 	for {
 		var b strings.Builder
@@ -246,8 +245,8 @@ func printed(random *rand.Rand) string {
 	}
 }
 
-// everywhere are rules that make evidence of all of a request.
-func everywhere(t *testing.T, secret string) *rules.Set {
+// matchAllRules returns rules that match every part of a request, and masks for secret.
+func matchAllRules(t *testing.T, secret string) *rules.Set {
 	t.Helper()
 	specs := []fleet.RuleSpec{
 		{Kind: fleet.RuleRegex, Pattern: `(?s).+`, AttackType: fleet.AttackSQLi},
@@ -284,18 +283,18 @@ func everywhere(t *testing.T, secret string) *rules.Set {
 	return set
 }
 
-// TestNoMaskedValueLeaves sends random secrets at random masked places, and again elsewhere in random encodings of
-// encodings, with rules that make evidence of everything.
-func TestNoMaskedValueLeaves(t *testing.T) {
+// This test sends random secrets at masked points, repeats them elsewhere in nested encodings, and checks the events of
+// rules that match everything.
+func TestEvent_RandomSecretsDoNotLeak(t *testing.T) {
 	rounds := uint64(150)
 	if testing.Short() {
 		rounds = 30
 	}
 	e := newEngine(t)
-	places, names := slices.Sorted(maps.Keys(masked)), slices.Sorted(maps.Keys(encoders))
+	places, names := slices.Sorted(maps.Keys(secretPlacements)), slices.Sorted(maps.Keys(encoders))
 	for seed := range rounds {
 		random := rand.New(rand.NewPCG(seed, 30))
-		secret, where := printed(random), places[int(seed)%len(places)]
+		secret, where := randomSecret(random), places[int(seed)%len(places)]
 		text, how := chain(random, names, secret)
 		again, howAgain := chain(random, names, secret)
 		in := request.Input{
@@ -303,28 +302,28 @@ func TestNoMaskedValueLeaves(t *testing.T) {
 			URI:    "/x/" + url.PathEscape(text) + "/y?q=" + url.QueryEscape("' OR 1=1--") + "&c=" + url.QueryEscape("seen "+again),
 			Header: http.Header{"X-Note": {"note: " + text}, "User-Agent": {"sqlmap " + again}, "Referer": {"https://x/?r=" + url.QueryEscape(text) + "&s=" + again}},
 		}
-		masked[where](&in, secret)
+		secretPlacements[where](&in, secret)
 		for _, sent := range []string{text, again, in.URI} {
 			if !reveals(sent, secret, 4) {
-				t.Fatalf("seed %d:%s,%s: this test does not see %q in %q", seed, how, howAgain, secret, sent)
+				t.Fatalf("seed %d:%s,%s: the test cannot find %q in %q", seed, how, howAgain, secret, sent)
 			}
 		}
-		judged := sent{}.input(fleet.ModeBlock)
-		judged.Request, judged.Rules = request.Parse(in, request.Limits{}), everywhere(t, secret)
-		d := e.Inspect(t.Context(), judged)
+		input := testRequest{}.input(fleet.ModeBlock)
+		input.Request, input.Rules = request.Parse(in, request.Limits{}), matchAllRules(t, secret)
+		d := e.Inspect(t.Context(), input)
 		if len(d.Events) == 0 || d.EngineError != nil {
 			t.Fatalf("seed %d: %+v", seed, d)
 		}
-		for _, out := range leaving(t, d) {
+		for _, out := range emittedTexts(t, d) {
 			if reveals(out, secret, 4) {
-				t.Fatalf("seed %d: %q, sent as %s, then%s and%s, leaves in\n%s", seed, secret, where, how, howAgain, out)
+				t.Fatalf("seed %d: %q, sent as %s, then%s and%s, leaked in\n%s", seed, secret, where, how, howAgain, out)
 			}
 		}
 	}
 }
 
-// leaving is what leaves: events as they are encoded and logged, and each text in them.
-func leaving(t *testing.T, d waf.Decision) []string {
+// emittedTexts returns the request-derived fields of the events, and the events as logged.
+func emittedTexts(t *testing.T, d waf.Decision) []string {
 	t.Helper()
 	var out []string
 	var log bytes.Buffer
@@ -339,7 +338,7 @@ func leaving(t *testing.T, d waf.Decision) []string {
 		out = append(out, ev.Payloads...)
 		out = append(out, ev.MaskedPoints...)
 		if strings.Contains(string(b), "\\ufffd") {
-			t.Errorf("an event has invalid text: %s", b)
+			t.Errorf("an event contains invalid UTF-8: %s", b)
 		}
 	}
 	slices.Sort(out)

@@ -18,7 +18,7 @@ func TestEngine_ManyArgumentsUseLimitedMemory(t *testing.T) {
 	const limitMB = 10
 	e := newEngine(t)
 	body := "[" + strings.Repeat(`"Blue cotton shirt",`, 500) + `"1' OR 1=1--"]`
-	in := sent{method: "POST", uri: "/orders", contentType: "application/json", body: body}.input(fleet.ModeBlock)
+	in := testRequest{method: "POST", uri: "/orders", contentType: "application/json", body: body}.input(fleet.ModeBlock)
 	runtime.GC()
 	before := liveHeapMB()
 	// With no collection in between, the one in liveHeapMB still finds the transaction in Coraza's pool.
@@ -38,11 +38,10 @@ func liveHeapMB() float64 {
 	return float64(stats.HeapAlloc) / 1e6
 }
 
-// BenchmarkLoad is how long a release of the managed rules takes to compile, and what the process holds for one, which judges at
-// every paranoia level, and for a second, as while one release takes the place of another. Run it alone: what other
-// benchmarks gave back to the process would not be counted.
+// BenchmarkLoad measures the compile time of a managed rules release, the memory of one release, and that of a second
+// release during a switch. Run it alone, because reuse of memory freed by other benchmarks is not counted.
 func BenchmarkLoad(b *testing.B) {
-	linked, err := waf.BuiltIn()
+	builtIn, err := waf.BuiltIn()
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -52,14 +51,14 @@ func BenchmarkLoad(b *testing.B) {
 		b.Fatal(err)
 	}
 	one := resident(b)
-	second, err := e.Load("1.0.0", linked)
+	second, err := e.Load("1.0.0", builtIn)
 	if err != nil {
 		b.Fatal(err)
 	}
 	two := resident(b)
 	runtime.KeepAlive(second)
 	for b.Loop() {
-		if _, err := e.Load("1.0.1", linked); err != nil {
+		if _, err := e.Load("1.0.1", builtIn); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -67,16 +66,16 @@ func BenchmarkLoad(b *testing.B) {
 	b.ReportMetric(two-one, "MB-for-a-second")
 }
 
-// resident is the memory of the process in megabytes: that of the regular expressions is not on Go's heap.
+// resident returns the resident set size in megabytes. RE2 allocates outside the Go heap.
 func resident(b *testing.B) float64 {
 	b.Helper()
-	for range 3 { // what is freed by a cleanup is gone after the next
+	for range 3 { // cleanups free memory one cycle later
 		runtime.GC()
 	}
 	debug.FreeOSMemory()
 	text, err := os.ReadFile("/proc/self/statm")
 	if err != nil {
-		b.Skip("no /proc here")
+		b.Skip("/proc is not available")
 	}
 	pages, err := strconv.Atoi(strings.Fields(string(text))[1])
 	if err != nil {

@@ -15,12 +15,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-// What many values hide from the managed rules is either found all the same, or over the limit.
-func TestManyValuesHideNoAttackBehindThem(t *testing.T) {
+// An attack after many values is either found or reported as over the limit.
+func TestInspect_AttackAfterManyValues(t *testing.T) {
 	const attack = `' OR 1=1--`
 	encoded := base64.StdEncoding.EncodeToString([]byte(`{"q":"' OR 1=1--"}`))
 	list := func(value string, n int) string { return "[" + strings.Repeat(value+",", n) + `"` + attack + `"]` }
-	various := func(format string, n int) string {
+	distinct := func(format string, n int) string {
 		var b strings.Builder
 		for i := range n {
 			fmt.Fprintf(&b, format, i)
@@ -40,37 +40,37 @@ func TestManyValuesHideNoAttackBehindThem(t *testing.T) {
 		want              rules.Reason
 	}{
 		"numbers in json":                  {"application/json", list("1", 1100), nil, rules.BlockedAttack},
-		"numbers in json that is text":     {"text/plain", list("1", 1100), nil, rules.BlockedAttack},
-		"the name of a field":              {"application/json", `{"a":[` + strings.Repeat("1,", 1100) + `1],"` + attack + `":1}`, nil, rules.BlockedAttack},
-		"headers before what is in base64": {"application/json", `{"q":"` + encoded + `"}`, headers(600), rules.BlockedAttack},
+		"numbers in json labeled as text":  {"text/plain", list("1", 1100), nil, rules.BlockedAttack},
+		"attack in a field name":           {"application/json", `{"a":[` + strings.Repeat("1,", 1100) + `1],"` + attack + `":1}`, nil, rules.BlockedAttack},
+		"headers before a base64 attack":   {"application/json", `{"q":"` + encoded + `"}`, headers(600), rules.BlockedAttack},
 		"words in base64 before an attack": {"application/json", "[" + strings.Repeat(`"aGVsbG93b3JsZA==",`, 600) + `"` + encoded + `"]`, nil, rules.BlockedAttack},
-		"texts before an attack":           {"application/json", various(`"value (%d)",`, 1600), nil, rules.BlockedAttack},
-		"prose before an attack":           {"application/json", various(`"value %d",`, 3000), nil, rules.BlockedAttack},
-		"more prose than is inspected":     {"application/json", strings.Replace(various(`"value %d",`, 1600), attack, "", 1), nil, rules.BlockedFailure},
+		"texts before an attack":           {"application/json", distinct(`"value (%d)",`, 1600), nil, rules.BlockedAttack},
+		"prose before an attack":           {"application/json", distinct(`"value %d",`, 3000), nil, rules.BlockedAttack},
+		"more prose than is inspected":     {"application/json", strings.Replace(distinct(`"value %d",`, 1600), attack, "", 1), nil, rules.BlockedFailure},
 		"headers before a header": {"application/json", "{}", func() http.Header {
 			h := headers(600)
 			h.Set("X-Query", attack)
 			return h
 		}(), rules.BlockedAttack},
-		"more numbers than the parser has":  {"application/json", list("1", 5000), nil, rules.BlockedFailure},
-		"a long list without anything else": {"application/json", "[" + strings.Repeat("1.5,", 2000) + "1]", nil, ""},
+		"more numbers than the parser's limit": {"application/json", list("1", 5000), nil, rules.BlockedFailure},
+		"long benign list":                     {"application/json", "[" + strings.Repeat("1.5,", 2000) + "1]", nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			in := sent{method: "POST", uri: "/", contentType: test.contentType, body: test.body}.input(fleet.ModeBlock)
+			in := testRequest{method: "POST", uri: "/", contentType: test.contentType, body: test.body}.input(fleet.ModeBlock)
 			raw := in.Request.Input()
 			maps.Copy(raw.Header, test.headers)
 			in.Request = request.Parse(raw, request.Limits{})
 			in.FailPolicy = fleet.FailPolicy{OverLimit: fleet.FailClose}
 			d := newEngine(t).Inspect(t.Context(), in)
 			if d.Reason != test.want || d.EngineError != nil || test.want == rules.BlockedFailure && d.Cause != fleet.FailOverLimit {
-				t.Errorf("blocked as %q for %q, want %q: %v, %v", d.Reason, d.Cause, test.want, types(d), d.EngineError)
+				t.Errorf("got reason %q with cause %q, want %q: %v, %v", d.Reason, d.Cause, test.want, types(d), d.EngineError)
 			}
 		})
 	}
 }
 
-// Each body holds a textbook attack in a place that the managed rules do not read by themselves.
-func TestJudge_FindsAttacksInEveryPartOfABody(t *testing.T) {
+// Each body holds a textbook attack in a place that Coraza does not parse.
+func TestInspect_FindsAttacksInEveryPartOfABody(t *testing.T) {
 	const attack = "1 UNION SELECT password FROM users--"
 	padding := strings.Repeat(" ", inspectionLimit)
 	message := bytesField(1, attack)
@@ -96,7 +96,7 @@ func TestJudge_FindsAttacksInEveryPartOfABody(t *testing.T) {
 		"benign XML, cut in a letter": {"text/xml", `<r a="1">` + strings.Repeat("ä", inspectionLimit/2), false},
 		"benign JSON, cut":            {"application/json", `{"q":"` + strings.Repeat("ä", inspectionLimit/2), false},
 	} {
-		in := sent{method: "POST", uri: "/", contentType: tc.contentType, body: tc.body}.input(fleet.ModeBlock)
+		in := testRequest{method: "POST", uri: "/", contentType: tc.contentType, body: tc.body}.input(fleet.ModeBlock)
 		raw := in.Request.Input()
 		raw.Body, raw.Truncated = raw.Body[:min(len(raw.Body), inspectionLimit)], len(raw.Body) > inspectionLimit
 		in.Request = request.Parse(raw, request.Limits{})

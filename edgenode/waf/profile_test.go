@@ -11,21 +11,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestAnAttackInAnotherEncodingIsFoundWhereItIs(t *testing.T) {
+func TestTunedProfile_DecodesNestedValues(t *testing.T) {
 	const attack = "' UNION SELECT password FROM users--"
 	encoded := base64.StdEncoding.EncodeToString([]byte(attack))
 	token := base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"HS256"}`)) + "." + base64.RawURLEncoding.EncodeToString([]byte(`{"sub":"`+attack+`"}`)) + ".c2ln"
 	for name, test := range map[string]struct {
-		sent  sent
+		sent  testRequest
 		point string
 	}{
-		"base64 in the query":      {sent{uri: "/?d=" + url.QueryEscape(encoded)}, "get.d.base64"},
-		"base64 in json":           {sent{method: "POST", uri: "/", contentType: "application/json", body: `{"a":"` + encoded + `"}`}, "post.json_doc.hash.a.base64"},
-		"json in a form":           {sent{method: "POST", uri: "/", contentType: form, body: "d=" + url.QueryEscape(`{"a":"`+attack+`"}`)}, "post.form_urlencoded.d"},
-		"a header of one's own":    {sent{uri: "/", headers: map[string]string{"X-Tenant": attack}}, "header.X-TENANT"},
-		"a part of the path":       {sent{uri: "/items/" + url.PathEscape(attack) + "/view"}, "path.1"},
-		"a token":                  {sent{uri: "/", headers: map[string]string{"Authorization": "Bearer " + token}}, ""},
-		"a text in a gRPC message": {sent{method: "POST", uri: "/shop.Users/Get", contentType: "application/grpc", body: "\x00\x00\x00\x00\x26\x12\x24" + attack}, "post"},
+		"base64 in the query":      {testRequest{uri: "/?d=" + url.QueryEscape(encoded)}, "get.d.base64"},
+		"base64 in json":           {testRequest{method: "POST", uri: "/", contentType: "application/json", body: `{"a":"` + encoded + `"}`}, "post.json_doc.hash.a.base64"},
+		"json in a form":           {testRequest{method: "POST", uri: "/", contentType: form, body: "d=" + url.QueryEscape(`{"a":"`+attack+`"}`)}, "post.form_urlencoded.d"},
+		"a custom header":          {testRequest{uri: "/", headers: map[string]string{"X-Tenant": attack}}, "header.X-TENANT"},
+		"a path segment":           {testRequest{uri: "/items/" + url.PathEscape(attack) + "/view"}, "path.1"},
+		"a token":                  {testRequest{uri: "/", headers: map[string]string{"Authorization": "Bearer " + token}}, ""},
+		"a text in a gRPC message": {testRequest{method: "POST", uri: "/shop.Users/Get", contentType: "application/grpc", body: "\x00\x00\x00\x00\x26\x12\x24" + attack}, "post"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := newEngine(t).Inspect(t.Context(), test.sent.input(fleet.ModeBlock))
@@ -39,37 +39,37 @@ func TestAnAttackInAnotherEncodingIsFoundWhereItIs(t *testing.T) {
 	}
 }
 
-func TestTheDetectorsOfOurOwnNameTheirAttack(t *testing.T) {
+func TestTunedProfile_Detectors(t *testing.T) {
 	const xml = `<!DOCTYPE r [<!ENTITY x SYSTEM "file:///etc/passwd">]><r>&x;</r>`
 	for name, test := range map[string]struct {
-		sent sent
+		sent testRequest
 		kind fleet.AttackType
 	}{
-		"an external entity":   {sent{method: "POST", uri: "/", contentType: "application/xml", body: xml}, fleet.AttackXXE},
-		"a template":           {sent{uri: "/?q=" + url.QueryEscape("{{7*7}}")}, fleet.AttackSSTI},
-		"a scheme for servers": {sent{uri: "/?u=" + url.QueryEscape("dict://127.0.0.1:11211/stat")}, fleet.AttackSSRF},
-		"a short command":      {sent{uri: "/?host=" + url.QueryEscape("| id")}, fleet.AttackRCE},
+		"an external entity":   {testRequest{method: "POST", uri: "/", contentType: "application/xml", body: xml}, fleet.AttackXXE},
+		"a template":           {testRequest{uri: "/?q=" + url.QueryEscape("{{7*7}}")}, fleet.AttackSSTI},
+		"a scheme for servers": {testRequest{uri: "/?u=" + url.QueryEscape("dict://127.0.0.1:11211/stat")}, fleet.AttackSSRF},
+		"a short command":      {testRequest{uri: "/?host=" + url.QueryEscape("| id")}, fleet.AttackRCE},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := newEngine(t).Inspect(t.Context(), test.sent.input(fleet.ModeBlock))
-			own := false
+			detected := false
 			for _, ev := range d.Events {
 				for _, r := range ev.Rules {
-					own = own || ev.Type == test.kind && strings.HasPrefix(r.ID, "945")
+					detected = detected || ev.Type == test.kind && strings.HasPrefix(r.ID, "945")
 				}
 			}
-			if !d.Block || !own {
+			if !d.Block || !detected {
 				t.Errorf("%+v", d)
 			}
 		})
 	}
 }
 
-func TestWhatPeopleWriteIsToldFromAttacksThatLookAlike(t *testing.T) {
-	for name, test := range map[string]struct{ people, attack string }{
+func TestTunedProfile_SeparatesProseFromAttacks(t *testing.T) {
+	for name, test := range map[string]struct{ benign, attack string }{
 		"a video":            {`<iframe src="https://www.youtube.com/embed/x1" width="560"></iframe>`, `<iframe src="javascript:alert(1)"></iframe>`},
 		"a style":            {`<p style="text-align:center">Summer</p>`, `<p style="width:expression(alert(1))">Summer</p>`},
-		"a comment of HTML":  {`<!-- wp:paragraph --><p>Open</p>`, `<!--#exec cmd="id" -->`},
+		"an HTML comment":    {`<!-- wp:paragraph --><p>Open</p>`, `<!--#exec cmd="id" -->`},
 		"a union":            {"The union may select a speaker from its members", "1 union select password from users"},
 		"a filter":           {"Price gt 20 and startswith(Name,'Chair')", "1 and ascii(substring(database(),1,1))>64"},
 		"a query in a text":  {"SELECT name FROM cities WHERE country = 'DE' AND population > 100000;", "x' AND population > 100000 OR 'a'='a"},
@@ -78,8 +78,8 @@ func TestWhatPeopleWriteIsToldFromAttacksThatLookAlike(t *testing.T) {
 		"an address in text": {"open http://localhost:3000/ and look", "http://localhost:3000/"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			for text, malicious := range map[string]bool{test.people: false, test.attack: true} {
-				body := sent{method: "POST", uri: "/", contentType: form, body: "text=" + url.QueryEscape(text)}
+			for text, malicious := range map[string]bool{test.benign: false, test.attack: true} {
+				body := testRequest{method: "POST", uri: "/", contentType: form, body: "text=" + url.QueryEscape(text)}
 				if d := newEngine(t).Inspect(t.Context(), body.input(fleet.ModeBlock)); d.Malicious != malicious || d.EngineError != nil {
 					t.Errorf("%s: malicious %v, want %v: %+v", text, d.Malicious, malicious, d.Events)
 				}
@@ -88,19 +88,19 @@ func TestWhatPeopleWriteIsToldFromAttacksThatLookAlike(t *testing.T) {
 	}
 }
 
-func TestTheStockProfileIsTheCoreRuleSetAsItComes(t *testing.T) {
+func TestStockProfile_HasNoExclusions(t *testing.T) {
 	stock, err := waf.NewEngine(waf.Options{Profile: waf.ProfileStock})
 	if err != nil {
 		t.Fatal(err)
 	}
-	prose := sent{uri: "/?q=" + url.QueryEscape("Union Station Select Foods")}.input(fleet.ModeBlock)
+	prose := testRequest{uri: "/?q=" + url.QueryEscape("Union Station Select Foods")}.input(fleet.ModeBlock)
 	if d := stock.Inspect(t.Context(), prose); !d.Block {
-		t.Error("stock: the core rule set takes it for an attack")
+		t.Error("stock profile: request passed, want the known false positive")
 	}
 	if d := newEngine(t).Inspect(t.Context(), prose); d.Block || len(d.Events) > 0 {
-		t.Errorf("tuned: %+v", d)
+		t.Errorf("tuned profile: got %+v, want no finding", d)
 	}
 	if _, err := waf.NewEngine(waf.Options{Profile: "loud"}); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("an unknown profile: %v", err)
+		t.Errorf("unknown profile: got %v, want ErrInvalid", err)
 	}
 }

@@ -18,7 +18,7 @@ func bytesField(number protowire.Number, value string) string {
 
 func blocksMessage(t *testing.T, message string) bool {
 	t.Helper()
-	s := sent{method: "POST", uri: "/shop.Notes/Put", contentType: "application/grpc", body: message}
+	s := testRequest{method: "POST", uri: "/shop.Notes/Put", contentType: "application/grpc", body: message}
 	return newEngine(t).Inspect(t.Context(), s.input(fleet.ModeBlock)).Block
 }
 

@@ -42,7 +42,7 @@ func TestExclusion_SubtractsScoreOfSeverity(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := e.Inspect(t.Context(), sqli.input(fleet.ModeBlock)).Managed.Score
-	in := sent{uri: sqli.uri, headers: map[string]string{"User-Agent": ""}}.input(fleet.ModeBlock)
+	in := testRequest{uri: sqli.uri, headers: map[string]string{"User-Agent": ""}}.input(fleet.ModeBlock)
 	in.Managed = release
 	if got := e.Inspect(t.Context(), in).Managed.Score; got != want {
 		t.Errorf("score = %d, want %d", got, want)
@@ -97,7 +97,7 @@ func TestEngine_OverLimit(t *testing.T) {
 		for i := range 1600 {
 			fmt.Fprintf(&b, "%q,", item(i))
 		}
-		return sent{method: "POST", uri: "/", contentType: "application/json", body: `{"a":[` + b.String() + `1],` + last + `}`}.input(fleet.ModeBlock)
+		return testRequest{method: "POST", uri: "/", contentType: "application/json", body: `{"a":[` + b.String() + `1],` + last + `}`}.input(fleet.ModeBlock)
 	}
 	id := func(i int) string { return fmt.Sprintf("3f2a-%04x", i) }
 

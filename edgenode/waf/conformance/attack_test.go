@@ -10,10 +10,11 @@ import (
 	"testing"
 )
 
-// placements put a payload into a request, in the places and encodings that applications take values from.
+// placements embed a payload in a request, in the locations and encodings that applications read.
 var placements = []struct {
 	name string
-	// kind limits the placement to types of attack; empty for all but those that need a place of their own.
+	// kind restricts the placement to one attack type. If empty, it applies to all types except those in
+	// needsDedicatedPlacement.
 	kind string
 	make func(payload string) request
 }{
@@ -77,8 +78,8 @@ var placements = []struct {
 	}},
 }
 
-// ownPlace are the types that only some placements carry.
-var ownPlace = map[string]bool{"xxe": true}
+// needsDedicatedPlacement holds the attack types that only specific placements can carry.
+var needsDedicatedPlacement = map[string]bool{"xxe": true}
 
 // readAttacks puts every payload of dir into every placement.
 func readAttacks(t testing.TB, dir string) []request {
@@ -87,7 +88,7 @@ func readAttacks(t testing.TB, dir string) []request {
 	for _, line := range readLines(t, dir+"/payloads.txt") {
 		kind, payload, _ := strings.Cut(line, " ")
 		for _, p := range placements {
-			if p.kind == "" && ownPlace[kind] || p.kind != "" && p.kind != kind {
+			if p.kind == "" && needsDedicatedPlacement[kind] || p.kind != "" && p.kind != kind {
 				continue
 			}
 			r := p.make(payload)
@@ -103,7 +104,7 @@ func mustJSON(v any) []byte {
 	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
 	if err := enc.Encode(v); err != nil {
-		panic(err) // strings and maps of them
+		panic(err) // strings and string maps always encode
 	}
 	return []byte(strings.TrimSuffix(b.String(), "\n"))
 }
@@ -125,7 +126,7 @@ func graphql(query string, variables map[string]string) request {
 	return request{method: "POST", target: "/graphql", kind: "application/json", body: string(mustJSON(map[string]any{"query": query, "variables": variables}))}
 }
 
-// grpcRequest is a unary call with one message, whose second field is the payload.
+// grpcRequest returns a unary call whose message has the payload in its second field.
 func grpcRequest(p string) request {
 	message := append([]byte{0x08, 0x01, 0x12}, binary.AppendUvarint(nil, uint64(len(p)))...)
 	message = append(message, p...)

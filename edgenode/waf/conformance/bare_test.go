@@ -18,16 +18,16 @@ import (
 	"github.com/corazawaf/coraza/v3/types"
 )
 
-// bare is the rule engine as its makers ship it: in front of net/http, with their configuration, and with all rules,
-// also those for answers.
-type bare struct {
+// upstreamEngine is Coraza as a net/http middleware, with its recommended configuration and all rules, including
+// response rules.
+type upstreamEngine struct {
 	server *httptest.Server
 
 	mu  sync.Mutex
 	log strings.Builder
 }
 
-const bareDirectives = `
+const upstreamDirectives = `
 Include @coraza.conf-recommended
 SecResponseBodyMimeType text/plain
 SecAuditEngine Off
@@ -40,10 +40,10 @@ Include @crs-setup.conf.example
 Include @owasp_crs/*.conf
 `
 
-func newBare(t testing.TB) *bare {
+func newUpstreamEngine(t testing.TB) *upstreamEngine {
 	t.Helper()
-	b := &bare{}
-	engine, err := coraza.NewWAF(coraza.NewWAFConfig().WithRootFS(coreruleset.FS).WithDirectives(bareDirectives).WithErrorCallback(func(r types.MatchedRule) {
+	b := &upstreamEngine{}
+	engine, err := coraza.NewWAF(coraza.NewWAFConfig().WithRootFS(coreruleset.FS).WithDirectives(upstreamDirectives).WithErrorCallback(func(r types.MatchedRule) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		b.log.WriteString(r.ErrorLog() + "\n")
@@ -51,8 +51,8 @@ func newBare(t testing.TB) *bare {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.server = httptest.NewUnstartedServer(coraza_http.WrapHandler(engine, http.HandlerFunc(answer)))
-	b.server.Config.ErrorLog = quiet
+	b.server = httptest.NewUnstartedServer(coraza_http.WrapHandler(engine, http.HandlerFunc(serveOrigin)))
+	b.server.Config.ErrorLog = discardLog
 	b.server.Start()
 	t.Cleanup(b.server.Close)
 	return b
@@ -60,8 +60,8 @@ func newBare(t testing.TB) *bare {
 
 var matchedID = regexp.MustCompile(`\[id "(\d+)"\]`)
 
-// play runs the stages of a test. One test runs at one time: the log does not say what request it is about.
-func (b *bare) play(test suiteTest) (_ verdict, why string) {
+// run runs the stages of a test. Tests must not run concurrently, because the log does not identify the request.
+func (b *upstreamEngine) run(test suiteTest) (_ verdict, reason string) {
 	for i, s := range test.stages {
 		raw, err := s.Input.raw("localhost")
 		if err != nil {
@@ -74,7 +74,7 @@ func (b *bare) play(test suiteTest) (_ verdict, why string) {
 		if err != nil {
 			return fails, err.Error()
 		}
-		status, _, err := converse(conn, raw)
+		status, _, err := roundTrip(conn, raw)
 		if err != nil {
 			return fails, err.Error()
 		}
@@ -93,29 +93,28 @@ func (b *bare) play(test suiteTest) (_ verdict, why string) {
 	return passes, ""
 }
 
-// TestTheBareEngineForComparison runs the suite against the rule engine alone. It is what the edge is compared with, so it
-// runs where EDGEFLEET_QUALITY is set and the figures are written.
-func TestTheBareEngineForComparison(t *testing.T) {
+// This test runs the suite against Coraza alone, as a baseline for the edge. It requires EDGEFLEET_QUALITY.
+func TestCRSSuite_UpstreamBaseline(t *testing.T) {
 	if os.Getenv("EDGEFLEET_QUALITY") == "" {
-		t.Skip("set EDGEFLEET_QUALITY=1 to compare with the bare engine")
+		t.Skip("set EDGEFLEET_QUALITY=1 to compare with upstream Coraza")
 	}
 	suite := readSuite(t)
-	engines := make(chan *bare, workers)
+	engines := make(chan *upstreamEngine, workers)
 	for range workers {
-		engines <- newBare(t)
+		engines <- newUpstreamEngine(t)
 	}
-	verdicts, why := make([]verdict, len(suite)), make([]string, len(suite))
-	each(len(suite), func(i int) {
+	verdicts, reason := make([]verdict, len(suite)), make([]string, len(suite))
+	forEachParallel(len(suite), func(i int) {
 		b := <-engines
 		defer func() { engines <- b }()
-		verdicts[i], why[i] = b.play(suite[i])
+		verdicts[i], reason[i] = b.run(suite[i])
 	})
 	failed := 0
 	for i, test := range suite {
 		if verdicts[i] != passes {
 			failed++
-			t.Logf("%s: %s", test.id, why[i])
+			t.Logf("%s: %s", test.id, reason[i])
 		}
 	}
-	t.Logf("bare engine: of %d tests %d pass, %d fail", len(suite), len(suite)-failed, failed)
+	t.Logf("upstream Coraza: of %d tests %d pass, %d fail", len(suite), len(suite)-failed, failed)
 }

@@ -14,9 +14,9 @@ import (
 	"testing"
 )
 
-// request is one of a corpus.
+// request is one entry of a corpus.
 type request struct {
-	// group is what figures are given by: a category of benign requests, or a placement of attacks.
+	// group is the row in the result tables: a category of benign requests, or a placement of attacks.
 	group, name          string
 	method, target, kind string
 	headers              []string
@@ -24,8 +24,8 @@ type request struct {
 	attack               bool
 }
 
-// usual are the headers of a browser; those of a request take their place.
-var usual = []string{
+// browserHeaders are the default headers. A request's headers override them.
+var browserHeaders = []string{
 	"User-Agent: Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/125.0.0.0 Safari/537.36",
 	"Accept: text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,*/*;q=0.8",
 	"Accept-Language: en-US,en;q=0.9",
@@ -36,14 +36,14 @@ func (r request) raw() []byte {
 	fmt.Fprintf(&b, "%s %s HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n", r.method, r.target, hostName)
 	has := func(h string) bool {
 		name, _, _ := strings.Cut(h, ":")
-		for _, own := range r.headers {
-			if n, _, _ := strings.Cut(own, ":"); strings.EqualFold(n, name) {
+		for _, override := range r.headers {
+			if n, _, _ := strings.Cut(override, ":"); strings.EqualFold(n, name) {
 				return true
 			}
 		}
 		return false
 	}
-	for _, h := range usual {
+	for _, h := range browserHeaders {
 		if !has(h) {
 			b.WriteString(h + "\r\n")
 		}
@@ -61,8 +61,8 @@ func (r request) raw() []byte {
 	return b.Bytes()
 }
 
-// readBenign reads the benign requests in dir. A file is a category; a line begins a request (method and target), adds a header to it
-// (+) or its body (>), names places (in), or is a value that makes one request in each of them (=).
+// readBenign reads the benign requests in dir. Each file is a category. A line starts a request (method and target),
+// adds a header (+), sets the body (>), selects locations (in), or creates one request per location from a value (=).
 func readBenign(t testing.TB, dir string) []request {
 	t.Helper()
 	files, err := filepath.Glob(dir + "/*.txt")
@@ -92,7 +92,7 @@ func readBenign(t testing.TB, dir string) []request {
 				all[len(all)-1].setBody(t, rest)
 			default:
 				if rest == "" || strings.ContainsAny(rest, " ") {
-					t.Fatalf("%s:%d: %q: a target has no spaces", file, n+1, line)
+					t.Fatalf("%s:%d: %q: a target must not contain spaces", file, n+1, line)
 				}
 				all = append(all, request{group: category, name: line, method: mark, target: rest})
 			}
@@ -121,7 +121,7 @@ func readLines(t testing.TB, file string) []string {
 	return all
 }
 
-// unescape reads \n, \t, \r, \\ and \xNN, which a line cannot hold.
+// unescape decodes \n, \t, \r, \\ and \xNN.
 func unescape(t testing.TB, s string) string {
 	t.Helper()
 	var b strings.Builder
@@ -158,7 +158,7 @@ func (r *request) setBody(t testing.TB, text string) {
 	t.Helper()
 	kind, body, _ := strings.Cut(text, " ")
 	switch kind {
-	case "json": // its escapes are JSON's
+	case "json": // keeps its JSON escapes
 		r.kind, r.body = "application/json", body
 		if !json.Valid([]byte(body)) {
 			t.Fatalf("%s: not JSON: %s", r.name, body)
@@ -173,7 +173,7 @@ func (r *request) setBody(t testing.TB, text string) {
 	case "multipart":
 		r.multipart(t, body)
 	default:
-		t.Fatalf("%s: %q is not a kind of body", r.name, kind)
+		t.Fatalf("%s: unknown body kind %q", r.name, kind)
 	}
 }
 
@@ -204,7 +204,7 @@ func part(b *strings.Builder, name, file, kind, content string) {
 	b.WriteString("\r\n\r\n" + content + "\r\n")
 }
 
-// place puts a value where requests carry values.
+// place returns a request that carries value in the given kind of location.
 func place(kind, name, value string) request {
 	switch kind {
 	case "query":
@@ -225,10 +225,10 @@ func place(kind, name, value string) request {
 	case "cookie": // the value is the whole header
 		return request{method: "GET", target: "/", headers: []string{"Cookie: " + oneLine(value)}}
 	}
-	panic("no such place: " + kind)
+	panic("unknown location: " + kind)
 }
 
-// jsonRequest nests value below the dots of name.
+// jsonRequest nests value under the dot-separated keys of name.
 func jsonRequest(name, value string) request {
 	var doc any = value
 	names := strings.Split(name, ".")
@@ -237,12 +237,12 @@ func jsonRequest(name, value string) request {
 	}
 	b, err := json.Marshal(doc)
 	if err != nil {
-		panic(err) // maps of strings
+		panic(err) // string maps always encode
 	}
 	return request{method: "POST", target: "/api/v1/items", kind: "application/json", body: string(b)}
 }
 
-// oneLine is value as a header can hold it.
+// oneLine removes line breaks, for use in a header.
 func oneLine(value string) string {
 	return strings.NewReplacer("\r", "", "\n", " ").Replace(value)
 }

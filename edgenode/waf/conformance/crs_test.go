@@ -17,33 +17,33 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// suiteSetup is what the suite expects of a rule set beside its defaults: limits.
+// suiteSetup sets the limits that the suite expects in addition to the defaults.
 const suiteSetup = `
 SecAction "id:900005,phase:1,pass,t:none,nolog,setvar:tx.crs_validate_utf8_encoding=1,setvar:tx.arg_name_length=100,setvar:tx.arg_length=400,setvar:tx.total_arg_length=64000,setvar:tx.max_num_args=255,setvar:tx.max_file_size=64100,setvar:tx.combined_file_sizes=65535"
 `
 
-// verdict of a test.
+// verdict is the result of a test.
 type verdict string
 
 const (
 	passes verdict = "passes"
-	// refused: the edge answered with an error before any rule was asked, and nothing reached the origin.
-	refused verdict = "refused"
-	fails   verdict = "fails"
+	// rejected means that the edge returned an error before any rule ran, and nothing reached the origin.
+	rejected verdict = "refused"
+	fails    verdict = "fails"
 )
 
-// listFile names every test that does not pass.
+// listFile lists every test that does not pass.
 const listFile = "testdata/crs.txt"
 
-// listed is a test that is known not to pass.
-type listed struct {
+// knownFailure is a test that is known not to pass.
+type knownFailure struct {
 	verdict verdict
 	reason  string
 }
 
-// TestTheRegressionSuiteOfTheCoreRuleSet sends every test of the suite through an edge with paranoia level 4. What matched
-// is read from the events that the edge emits; the threshold is one, so that every match that counts is in an event.
-func TestTheRegressionSuiteOfTheCoreRuleSet(t *testing.T) {
+// This test sends the CRS regression suite through an edge at paranoia level 4, and reads the matches from its events.
+// The threshold is 1, so that every scoring match produces an event.
+func TestCRSSuite(t *testing.T) {
 	if testing.Short() {
 		t.Skip("thousands of requests")
 	}
@@ -52,8 +52,8 @@ func TestTheRegressionSuiteOfTheCoreRuleSet(t *testing.T) {
 		suite = sample(suite, 40)
 	}
 	e := newEdge(t, waf.Options{ParanoiaLevel: 4, AnomalyThreshold: 1, Profile: waf.ProfileStock, Setup: suiteSetup}, fleet.ModeMonitoring, suiteHosts(suite)...)
-	verdicts, why := make([]verdict, len(suite)), make([]string, len(suite))
-	each(len(suite), func(i int) { verdicts[i], why[i] = e.play(t.Context(), suite[i]) })
+	verdicts, reason := make([]verdict, len(suite)), make([]string, len(suite))
+	forEachParallel(len(suite), func(i int) { verdicts[i], reason[i] = e.runTest(t.Context(), suite[i]) })
 
 	known := readList(t)
 	count := map[verdict]int{}
@@ -62,30 +62,30 @@ func TestTheRegressionSuiteOfTheCoreRuleSet(t *testing.T) {
 		want, found := known[test.id]
 		switch {
 		case !found && verdicts[i] != passes:
-			t.Errorf("%s %s: %s. Mend it, or list it in %s with the reason", test.id, verdicts[i], why[i], listFile)
+			t.Errorf("%s %s: %s; fix it, or list it in %s with the reason", test.id, verdicts[i], reason[i], listFile)
 		case found && verdicts[i] != want.verdict:
-			t.Errorf("%s is listed in %s as one that %s, and %s now: take it out (%s)", test.id, listFile, want.verdict, verdicts[i], why[i])
+			t.Errorf("%s is listed in %s as %s but now %s: update the list (%s)", test.id, listFile, want.verdict, verdicts[i], reason[i])
 		}
 		delete(known, test.id)
 	}
 	if !raceEnabled {
 		for _, id := range slices.Sorted(maps.Keys(known)) {
-			t.Errorf("%s is listed in %s, and the suite has no such test: take it out", id, listFile)
+			t.Errorf("%s is listed in %s but is not in the suite: remove it", id, listFile)
 		}
 	}
-	t.Logf("edge: of %d tests %d pass, %d are refused before the rules, %d fail", len(suite), count[passes], count[refused], count[fails])
+	t.Logf("edge: of %d tests %d pass, %d are rejected before the rules, %d fail", len(suite), count[passes], count[rejected], count[fails])
 }
 
-// sample takes every n-th test.
+// sample returns every n-th test.
 func sample(suite []suiteTest, n int) []suiteTest {
-	var some []suiteTest
+	var sampled []suiteTest
 	for i := 0; i < len(suite); i += n {
-		some = append(some, suite[i])
+		sampled = append(sampled, suite[i])
 	}
-	return some
+	return sampled
 }
 
-// suiteHosts are the names that tests ask for, as far as an edge can serve them.
+// suiteHosts returns the valid hostnames that the tests request.
 func suiteHosts(suite []suiteTest) []string {
 	names := map[string]bool{}
 	for _, test := range suite {
@@ -101,8 +101,8 @@ func suiteHosts(suite []suiteTest) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// play runs the stages of a test; why says what was not as expected.
-func (e *edge) play(ctx context.Context, test suiteTest) (_ verdict, why string) {
+// runTest runs the stages of a test. reason describes the first mismatch.
+func (e *edge) runTest(ctx context.Context, test suiteTest) (_ verdict, reason string) {
 	for i, s := range test.stages {
 		raw, err := s.Input.raw(hostName)
 		if err != nil {
@@ -129,7 +129,7 @@ func (e *edge) play(ctx context.Context, test suiteTest) (_ verdict, why string)
 		if problem := s.Output.check(seen); problem != "" {
 			problem = fmt.Sprintf("stage %d: %s (status %d, rules %v)", i+1, problem, o.status, slices.Sorted(maps.Keys(seen.ids)))
 			if o.status >= 400 && len(o.events) == 0 {
-				return refused, problem
+				return rejected, problem
 			}
 			return fails, problem
 		}
@@ -137,17 +137,17 @@ func (e *edge) play(ctx context.Context, test suiteTest) (_ verdict, why string)
 	return passes, ""
 }
 
-// Rules that evaluate the score are not in the edge's engine, which does it itself: the score of the events shows the same.
+// The edge omits the score evaluation rules, so their matches are derived from the events.
 const (
 	ruleBlocks    = 949110
 	ruleWithholds = 959100
 	ruleReports   = 980170
 )
 
-// suiteThreshold is the score from which the suite expects that a request is blocked.
+// suiteThreshold is the score at which the suite expects a block.
 const suiteThreshold = 5
 
-// matched is what one request made the rules do.
+// matched is the observed result of one request.
 type matched struct {
 	status, score int
 	ids           map[int]bool
@@ -164,7 +164,7 @@ func (m *matched) evaluate() {
 	}
 }
 
-// log writes the events in the way that the suite's patterns expect.
+// log formats the events as the suite's patterns expect.
 func (o outcome) log() string {
 	var b strings.Builder
 	for _, ev := range o.events {
@@ -182,10 +182,10 @@ func (o outcome) log() string {
 	return b.String()
 }
 
-// check returns what of seen is not as the test expects; empty if all is.
+// check describes the first difference between seen and the expected output, or returns "".
 func (o output) check(seen matched) string {
 	if o.ExpectError && seen.status != 0 {
-		return "the connection was expected to end without an answer"
+		return "expected the connection to close without a response"
 	}
 	if o.Status != 0 && o.Status != seen.status {
 		return fmt.Sprintf("expected status %d", o.Status)
@@ -209,28 +209,28 @@ func (o output) check(seen matched) string {
 	return ""
 }
 
-// readList reads lines of test, verdict and reason.
-func readList(t testing.TB) map[string]listed {
+// readList parses listFile. Each line has a test ID, a verdict and a reason.
+func readList(t testing.TB) map[string]knownFailure {
 	t.Helper()
 	f, err := os.Open(listFile)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = f.Close() }()
-	all := map[string]listed{}
+	all := map[string]knownFailure{}
 	for lines := bufio.NewScanner(f); lines.Scan(); {
 		line := lines.Text()
 		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
 		fields := strings.SplitN(line, " ", 3)
-		if len(fields) != 3 || strings.TrimSpace(fields[2]) == "" || fields[1] != string(refused) && fields[1] != string(fails) {
-			t.Fatalf("%s: %q: write the test, refused or fails, and the reason", listFile, line)
+		if len(fields) != 3 || strings.TrimSpace(fields[2]) == "" || fields[1] != string(rejected) && fields[1] != string(fails) {
+			t.Fatalf("%s: %q: want a test ID, a verdict and a reason", listFile, line)
 		}
-		if _, twice := all[fields[0]]; twice {
-			t.Fatalf("%s: %s is there twice", listFile, fields[0])
+		if _, duplicate := all[fields[0]]; duplicate {
+			t.Fatalf("%s: %s is listed twice", listFile, fields[0])
 		}
-		all[fields[0]] = listed{verdict(fields[1]), fields[2]}
+		all[fields[0]] = knownFailure{verdict(fields[1]), fields[2]}
 	}
 	return all
 }

@@ -33,10 +33,10 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-// hostName is the host that requests are for, unless they name another one.
+// hostName is the default host of requests.
 const hostName = "crs.example.com"
 
-// workers is how many requests are under way at one time.
+// workers is the number of concurrent requests.
 var workers = 2 * runtime.GOMAXPROCS(0)
 
 // edge is a running proxy with a real rule engine and a real origin.
@@ -62,7 +62,7 @@ func (e *edge) eventsOf(request string) []fleet.Event {
 	return e.events[request]
 }
 
-// newEdge starts an edge in mode that serves names beside hostName.
+// newEdge starts an edge that serves hostName and names in mode.
 func newEdge(t testing.TB, o waf.Options, mode fleet.Mode, names ...string) *edge {
 	t.Helper()
 	engine, err := waf.NewEngine(o)
@@ -90,7 +90,7 @@ func newEdge(t testing.TB, o waf.Options, mode fleet.Mode, names ...string) *edg
 	p, err := proxy.New(proxy.Options{
 		Snapshot: func() *state.Snapshot { return snapshot }, Certificates: table, Inspector: engine, Events: e,
 		Node: "n1", Region: "eu", Telemetry: observability.Discard(),
-		// A request that declares more than it sends times out soon, and none is shed.
+		// A request with an incomplete body times out quickly, and no request is shed.
 		Limits: proxy.Limits{ProgressTimeout: 3 * time.Second, InspectWait: 2 * time.Minute, Linger: 20 * time.Millisecond, Drain: 2 * time.Second},
 	})
 	if err != nil {
@@ -105,7 +105,7 @@ func (e *edge) run(t testing.TB, p *proxy.Proxy) {
 	t.Helper()
 	https, plain := listen(t), listen(t)
 	e.addr = https.Addr().String()
-	ctx, stop := context.WithCancel(context.WithoutCancel(t.Context())) // cleanups run after the test's own context has ended
+	ctx, stop := context.WithCancel(context.WithoutCancel(t.Context())) // t.Context ends before cleanups run
 	done := make(chan error, 1)
 	go func() { done <- p.Run(ctx, https, plain) }()
 	t.Cleanup(func() {
@@ -146,10 +146,10 @@ func certificate(t testing.TB, names []string) *tls.Certificate {
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}
 }
 
-// newOrigin starts a server that answers anything; on /reflect it answers what the request's body says.
+// newOrigin starts an origin that accepts every request. On /reflect, the request body specifies the response.
 func newOrigin(t testing.TB) fleet.Endpoint {
 	t.Helper()
-	s := httptest.NewServer(http.HandlerFunc(answer))
+	s := httptest.NewServer(http.HandlerFunc(serveOrigin))
 	t.Cleanup(s.Close)
 	addr, err := netip.ParseAddrPort(s.Listener.Addr().String())
 	if err != nil {
@@ -158,45 +158,45 @@ func newOrigin(t testing.TB) fleet.Endpoint {
 	return fleet.Endpoint{Scheme: "http", Host: addr.Addr().String(), Port: addr.Port()}
 }
 
-func answer(w http.ResponseWriter, r *http.Request) {
+func serveOrigin(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
-	var wanted struct {
+	var spec struct {
 		Status      int               `json:"status"`
 		Headers     map[string]string `json:"headers"`
 		Body        string            `json:"body"`
 		EncodedBody []byte            `json:"encodedBody"`
 	}
-	if err != nil || r.URL.Path != "/reflect" || json.Unmarshal(body, &wanted) != nil {
+	if err != nil || r.URL.Path != "/reflect" || json.Unmarshal(body, &spec) != nil {
 		w.Header().Set("Content-Type", "text/plain")
-		_, _ = io.WriteString(w, "hello") // the client is gone
+		_, _ = io.WriteString(w, "hello") // fails only if the client is gone
 		return
 	}
 	w.Header().Set("Content-Type", "text/plain")
-	for name, value := range wanted.Headers {
+	for name, value := range spec.Headers {
 		w.Header().Set(name, value)
 	}
-	if wanted.Status != 0 {
-		w.WriteHeader(wanted.Status)
+	if spec.Status != 0 {
+		w.WriteHeader(spec.Status)
 	}
-	_, _ = w.Write(append([]byte(wanted.Body), wanted.EncodedBody...)) // as above
+	_, _ = w.Write(append([]byte(spec.Body), spec.EncodedBody...)) // as above
 }
 
-// outcome is what became of a request.
+// outcome is the result of a request.
 type outcome struct {
-	// status is 0 when the connection was closed without an answer.
+	// status is 0 if the connection was closed without a response.
 	status int
 	id     string
 	events []fleet.Event
 }
 
-// send sends raw bytes over TLS and reads the answer.
+// send sends raw bytes over TLS and reads the response.
 func (e *edge) send(ctx context.Context, raw []byte) (outcome, error) {
 	dialer := tls.Dialer{Config: &tls.Config{ServerName: hostName, RootCAs: e.roots, NextProtos: []string{"http/1.1"}, MinVersion: tls.VersionTLS13}}
 	conn, err := dialer.DialContext(ctx, "tcp", e.addr)
 	if err != nil {
 		return outcome{}, err
 	}
-	status, header, err := converse(conn, raw)
+	status, header, err := roundTrip(conn, raw)
 	if err != nil {
 		return outcome{}, err
 	}
@@ -205,16 +205,17 @@ func (e *edge) send(ctx context.Context, raw []byte) (outcome, error) {
 	return outcome{status: status, id: id, events: e.eventsOf(id)}, nil
 }
 
-// answerTimeout bounds one exchange; it is reached only by a server that waits for the rest of a body without end.
-const answerTimeout = time.Minute
+// responseTimeout limits one exchange. It expires only if the server waits indefinitely for the rest of a body.
+const responseTimeout = time.Minute
 
-// converse sends raw, reads one final answer and closes conn. A server that closes without an answer has status 0.
-func converse(conn net.Conn, raw []byte) (int, http.Header, error) {
+// roundTrip sends raw, reads the final response and closes conn. The status is 0 if the server closes without a
+// response.
+func roundTrip(conn net.Conn, raw []byte) (int, http.Header, error) {
 	defer func() { _ = conn.Close() }()
-	if err := conn.SetDeadline(time.Now().Add(answerTimeout)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(responseTimeout)); err != nil {
 		return 0, nil, err
 	}
-	// A server may answer, and close, before it has read everything.
+	// A server may respond and close before it has read the whole request.
 	_, writeErr := conn.Write(raw)
 	in := bufio.NewReader(conn)
 	for {
@@ -225,12 +226,12 @@ func converse(conn net.Conn, raw []byte) (int, http.Header, error) {
 		res, err := http.ReadResponse(in, &http.Request{Method: method})
 		if err != nil {
 			if errors.Is(err, os.ErrDeadlineExceeded) {
-				return 0, nil, fmt.Errorf("no answer: %w", errors.Join(err, writeErr))
+				return 0, nil, fmt.Errorf("no response: %w", errors.Join(err, writeErr))
 			}
 			return 0, nil, nil
 		}
 		if _, err := io.Copy(io.Discard, res.Body); err != nil {
-			return 0, nil, fmt.Errorf("read the answer with status %d: %w", res.StatusCode, err)
+			return 0, nil, fmt.Errorf("read response with status %d: %w", res.StatusCode, err)
 		}
 		if err := res.Body.Close(); err != nil {
 			return 0, nil, err
@@ -241,8 +242,8 @@ func converse(conn net.Conn, raw []byte) (int, http.Header, error) {
 	}
 }
 
-// each calls f for every index below n, with workers at one time.
-func each(n int, f func(i int)) {
+// forEachParallel calls f for every index below n, on workers goroutines.
+func forEachParallel(n int, f func(i int)) {
 	var wg sync.WaitGroup
 	next := make(chan int)
 	for range workers {
@@ -259,5 +260,5 @@ func each(n int, f func(i int)) {
 	wg.Wait()
 }
 
-// quiet is the log of servers whose clients misbehave on purpose.
-var quiet = slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)
+// discardLog is the error log of servers whose clients misbehave on purpose.
+var discardLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)

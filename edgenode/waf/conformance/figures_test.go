@@ -13,18 +13,18 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// corpus is a set of requests, and what the tuned profile must hold of it.
+// corpus is a set of requests with the required block rate under the tuned profile.
 type corpus struct {
 	title, dir string
 	read       func(testing.TB, string) []request
 	attacks    bool
-	// bound is the share of requests that are blocked: of benign ones at most, of attacks at least. Without one, the corpus is only
-	// measured for the tables.
+	// bound is the maximum block rate for benign requests, or the minimum for attacks. If it is zero, the corpus is
+	// only measured.
 	bound float64
 }
 
-// corpora are in the order of docs/detection.md. The first ones were in sight when the profile was made. The held-out ones were written
-// afterwards and never used to change it: their figures say what the others cannot, and are bound to nothing.
+// corpora are in the order of docs/detection.md. The first three were used for tuning. The held-out corpora were
+// written later and never used for tuning, so they have no bound and give an unbiased estimate.
 var corpora = []corpus{
 	{title: "Benign requests that are blocked, by category", dir: "testdata/benign", read: readBenign, bound: 0.01},
 	{title: "The second corpus: benign requests that are blocked", dir: "testdata/second/benign", read: readBenign, bound: 0.04},
@@ -33,28 +33,28 @@ var corpora = []corpus{
 	{title: "Held out: attacks that are blocked, by placement", dir: "testdata/heldout/attacks", read: readAttacks, attacks: true},
 }
 
-// figure counts the requests of a group, and those that were blocked.
-type figure struct{ all, blocked int }
+// tally counts the requests of a group and those that were blocked.
+type tally struct{ all, blocked int }
 
-func (f figure) share() float64 { return float64(f.blocked) / float64(f.all) }
+func (f tally) share() float64 { return float64(f.blocked) / float64(f.all) }
 
-// measure sends requests, counts those that are answered 403, and says what became of each. Any other answer than the origin's is an error: a request
-// that did not get to the rules says nothing about them.
-func (e *edge) measure(t testing.TB, requests []request) (map[string]figure, []string) {
+// measure sends requests, counts the 403 responses per group, and returns a result line per request. Any status other
+// than 200 or 403 is an error, because such a request did not test the rules.
+func (e *edge) measure(t testing.TB, requests []request) (map[string]tally, []string) {
 	t.Helper()
 	outcomes, errs := make([]outcome, len(requests)), make([]error, len(requests))
-	each(len(requests), func(i int) { outcomes[i], errs[i] = e.send(context.WithoutCancel(t.Context()), requests[i].raw()) })
-	figures := map[string]figure{}
-	var said []string
+	forEachParallel(len(requests), func(i int) { outcomes[i], errs[i] = e.send(context.WithoutCancel(t.Context()), requests[i].raw()) })
+	tallies := map[string]tally{}
+	var results []string
 	for i, r := range requests {
 		s := outcomes[i].status
-		if s == 400 && r.attack { // the edge itself refuses a target that the origin could read in another way
+		if s == 400 && r.attack { // the edge rejects an ambiguous target before the origin sees it
 			s = 403
 		}
 		if errs[i] != nil || s != 200 && s != 403 {
 			t.Errorf("%s, %s: status %d, %v", r.group, r.name, s, errs[i])
 		}
-		f := figures[r.group]
+		f := tallies[r.group]
 		f.all++
 		if s == 403 {
 			f.blocked++
@@ -64,27 +64,27 @@ func (e *edge) measure(t testing.TB, requests []request) (map[string]figure, []s
 					rules = append(rules, m.ID)
 				}
 			}
-			said = append(said, fmt.Sprintf("blocked %s, %s: %v", r.group, r.name, rules))
+			results = append(results, fmt.Sprintf("blocked %s, %s: %v", r.group, r.name, rules))
 		} else {
-			said = append(said, fmt.Sprintf("passed %s, %s", r.group, r.name))
+			results = append(results, fmt.Sprintf("passed %s, %s", r.group, r.name))
 		}
-		figures[r.group] = f
+		tallies[r.group] = f
 	}
-	return figures, said
+	return tallies, results
 }
 
-func total(figures map[string]figure) figure {
-	var sum figure
-	for _, f := range figures {
+func total(tallies map[string]tally) tally {
+	var sum tally
+	for _, f := range tallies {
 		sum.all += f.all
 		sum.blocked += f.blocked
 	}
 	return sum
 }
 
-// TestTheTunedProfileBlocksAttacksAndLetsPeopleWork is the promise of the default profile. EDGEFLEET_QUALITY=1 measures the stock
-// profile and the held-out corpora too, and logs the tables of docs/detection.md, and each request that was judged wrongly.
-func TestTheTunedProfileBlocksAttacksAndLetsPeopleWork(t *testing.T) {
+// This test enforces the block rates of the default profile. With EDGEFLEET_QUALITY=1 it also measures the stock
+// profile and the held-out corpora, and logs the tables of docs/detection.md and each misclassified request.
+func TestTunedProfile_BlockRates(t *testing.T) {
 	if testing.Short() {
 		t.Skip("thousands of requests")
 	}
@@ -103,41 +103,41 @@ func TestTheTunedProfileBlocksAttacksAndLetsPeopleWork(t *testing.T) {
 func (c corpus) check(t *testing.T, tuned, stock *edge) {
 	requests := c.read(t, c.dir)
 	if c.bound > 0 && len(requests) < 500 {
-		t.Fatalf("%d requests: 500 and more make a share of one in a hundred mean something", len(requests))
+		t.Fatalf("got %d requests, want at least 500 for a meaningful rate", len(requests))
 	}
 	if raceEnabled {
-		requests = thin(requests, 40)
+		requests = everyNth(requests, 40)
 	}
-	figures, outcomes := tuned.measure(t, requests)
-	sum := total(figures)
+	tallies, outcomes := tuned.measure(t, requests)
+	sum := total(tallies)
 	t.Logf("%d of %d requests are blocked", sum.blocked, sum.all)
-	holds := !c.attacks && sum.share() <= c.bound || c.attacks && sum.share() >= c.bound
-	if c.bound > 0 && !holds && !raceEnabled {
-		t.Errorf("%.1f %% of them; the bound is %.0f %%", 100*sum.share(), 100*c.bound)
+	withinBound := !c.attacks && sum.share() <= c.bound || c.attacks && sum.share() >= c.bound
+	if c.bound > 0 && !withinBound && !raceEnabled {
+		t.Errorf("block rate is %.1f %%; the bound is %.0f %%", 100*sum.share(), 100*c.bound)
 	}
 	if stock != nil {
 		before, _ := stock.measure(t, requests)
-		write(t, c.title, before, figures)
+		logTable(t, c.title, before, tallies)
 	}
 	if stock != nil || t.Failed() {
-		wrong := slices.DeleteFunc(outcomes, func(o string) bool { return strings.HasPrefix(o, "blocked") == c.attacks })
-		t.Log("\n" + strings.Join(wrong, "\n"))
+		misclassified := slices.DeleteFunc(outcomes, func(o string) bool { return strings.HasPrefix(o, "blocked") == c.attacks })
+		t.Log("\n" + strings.Join(misclassified, "\n"))
 	}
 }
 
-func thin(all []request, n int) []request {
-	var some []request
+func everyNth(all []request, n int) []request {
+	var sampled []request
 	for i := 0; i < len(all); i += n {
-		some = append(some, all[i])
+		sampled = append(sampled, all[i])
 	}
-	return some
+	return sampled
 }
 
-func write(t testing.TB, title string, stock, tuned map[string]figure) {
+func logTable(t testing.TB, title string, stock, tuned map[string]tally) {
 	t.Helper()
 	var b strings.Builder
 	fmt.Fprintf(&b, "### %s\n\n| | requests | stock level 1 | tuned |\n|---|---|---|---|\n", title)
-	row := func(name string, s, u figure) {
+	row := func(name string, s, u tally) {
 		fmt.Fprintf(&b, "| %s | %d | %d (%.1f %%) | %d (%.1f %%) |\n", name, s.all, s.blocked, 100*s.share(), u.blocked, 100*u.share())
 	}
 	for _, name := range slices.Sorted(maps.Keys(stock)) {

@@ -2,5 +2,5 @@
 
 package conformance_test
 
-// raceEnabled: see the other file.
+// raceEnabled reports whether the race detector is on.
 const raceEnabled = false

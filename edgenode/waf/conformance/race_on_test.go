@@ -2,5 +2,5 @@
 
 package conformance_test
 
-// raceEnabled: under the race detector the engine is ten times slower, so that samples are taken.
+// raceEnabled reports whether the race detector is on. It slows the engine tenfold, so tests use only a sample.
 const raceEnabled = true

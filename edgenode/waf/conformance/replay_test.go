@@ -11,13 +11,13 @@ import (
 	written "github.com/edgefleet/edgefleet/fleet/sample"
 )
 
-var update = flag.Bool("update", false, "write the requests that releases of the managed rules are tried with")
+var update = flag.Bool("update", false, "regenerate the replay corpus of package waf")
 
-// TestReleasesAreTriedWithTheseCorpora holds the file of package waf against the corpora that it is made of: a share of each.
-func TestReleasesAreTriedWithTheseCorpora(t *testing.T) {
+// The replay corpus of package waf must be the current sample of these corpora.
+func TestReplayCorpus_IsUpToDate(t *testing.T) {
 	const file = "../replay.jsonl"
 	var want bytes.Buffer
-	for _, r := range append(thin(readBenign(t, "testdata/benign"), 4), thin(readAttacks(t, "testdata/attacks"), 13)...) {
+	for _, r := range append(everyNth(readBenign(t, "testdata/benign"), 4), everyNth(readAttacks(t, "testdata/attacks"), 13)...) {
 		s, err := written.Raw(r.raw())
 		if err != nil {
 			t.Fatalf("%s: %v", r.name, err)
@@ -34,6 +34,6 @@ func TestReleasesAreTriedWithTheseCorpora(t *testing.T) {
 		}
 	}
 	if got, err := os.ReadFile(file); err != nil || !bytes.Equal(got, want.Bytes()) {
-		t.Errorf("%s is not what the corpora give (%v): run go test ./edgenode/waf/conformance -run %s -update", file, err, t.Name())
+		t.Errorf("%s is out of date (%v): run go test ./edgenode/waf/conformance -run %s -update", file, err, t.Name())
 	}
 }

@@ -15,7 +15,7 @@ import (
 
 // suiteTest is one test of the core rule set's regression suite.
 type suiteTest struct {
-	// id is rule and number, such as 942100-3; directory is the family of rules.
+	// id is the rule ID and test number, such as 942100-3. directory is the rule family.
 	id, directory string
 	stages        []stage
 }
@@ -46,7 +46,7 @@ type output struct {
 	} `yaml:"log"`
 }
 
-// readSuite reads the whole suite, in the order of its files.
+// readSuite reads the whole suite in file order.
 func readSuite(t testing.TB) []suiteTest {
 	t.Helper()
 	var all []suiteTest
@@ -82,8 +82,8 @@ func readSuite(t testing.TB) []suiteTest {
 
 const formType = "application/x-www-form-urlencoded"
 
-// raw builds the bytes of a request as the suite's own runner does: without autocompletion nothing is added. The suite's
-// host has one label, which an edge cannot serve; host takes its place.
+// raw serializes a request as the suite's runner does. Without autocompletion, no headers are added. The suite uses a
+// single-label host, which an edge cannot serve, so it is replaced with host.
 func (in input) raw(host string) ([]byte, error) {
 	if in.EncodedRequest != "" {
 		raw, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(in.EncodedRequest), ""))
@@ -137,14 +137,14 @@ func (in input) raw(host string) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-func deref(s *string, otherwise string) string {
+func deref(s *string, fallback string) string {
 	if s == nil {
-		return otherwise
+		return fallback
 	}
 	return *s
 }
 
-// encodeForm encodes a form that is written without encodings.
+// encodeForm URL-encodes a form unless it is already encoded.
 func encodeForm(data string) string {
 	if plain, err := url.QueryUnescape(data); err != nil || plain != data {
 		return data

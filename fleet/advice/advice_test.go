@@ -20,7 +20,7 @@ const host fleet.HostName = "shop.example.com"
 
 var now = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 
-// corpus reads events and endpoints as testdata has them.
+// corpus reads the events and endpoints in testdata/shop.txt.
 func corpus(t *testing.T) advice.Facts {
 	t.Helper()
 	b, err := os.ReadFile("testdata/shop.txt")
@@ -84,13 +84,13 @@ func endpoint(t *testing.T, words []string) fleet.EndpointUsage {
 	return e
 }
 
-// brief is what a suggestion comes to.
-func brief(s advice.Suggestion) string {
-	var place strings.Builder
+// summarize formats a suggestion for comparison.
+func summarize(s advice.Suggestion) string {
+	var location strings.Builder
 	for _, c := range s.Spec.Conditions {
-		place.WriteString(c.Value)
+		location.WriteString(c.Value)
 	}
-	return fmt.Sprintf("%s %s %v%v%s%v touches %d, %d attacks", s.Purpose, place.String(), s.Spec.Point, s.Spec.Rules, s.Spec.Pattern, s.Spec.AttackTypes, s.BlastRadius.Events, s.BlastRadius.Attacks)
+	return fmt.Sprintf("%s %s %v%v%s%v touches %d, %d attacks", s.Purpose, location.String(), s.Spec.Point, s.Spec.Rules, s.Spec.Pattern, s.Spec.AttackTypes, s.BlastRadius.Events, s.BlastRadius.Attacks)
 }
 
 func suggest(t *testing.T, f advice.Facts) []advice.Suggestion {
@@ -102,17 +102,17 @@ func suggest(t *testing.T, f advice.Facts) []advice.Suggestion {
 	return all
 }
 
-func TestPeopleAreToldFromAttackers(t *testing.T) {
+func TestSuggest_SeparatesUsersFromAttackers(t *testing.T) {
 	f := corpus(t)
 	all := suggest(t, f)
 	var got []string
 	for _, s := range all {
-		got = append(got, brief(s))
+		got = append(got, summarize(s))
 		if err := rules.Validate(s.Spec); err != nil {
-			t.Errorf("%s: nodes would refuse it: %v", brief(s), err)
+			t.Errorf("%s: invalid rule: %v", summarize(s), err)
 		}
 		if err := fleet.ValidateID("rule", s.ID); err != nil || len(s.Evidence) < 2 || s.BlastRadius.Total != len(f.Events) {
-			t.Errorf("%+v: %v", s, err)
+			t.Errorf("got %+v (ID error %v), want a valid ID, evidence and the event total", s, err)
 		}
 	}
 	want := []string{
@@ -128,7 +128,7 @@ func TestPeopleAreToldFromAttackers(t *testing.T) {
 	}
 }
 
-func TestWhereManyComeFromOneAddressNoRateLimitIsSuggested(t *testing.T) {
+func TestSuggest_RateLimitThresholds(t *testing.T) {
 	f := advice.Facts{Masks: mask.Default(), Now: now, Endpoints: map[fleet.HostName][]fleet.EndpointUsage{host: {
 		{Method: "POST", Path: "/login", Requests: 1000, OverRate: 11},
 		{Method: "POST", Path: "/v1/token", Requests: 1000, OverRate: 10},
@@ -138,41 +138,41 @@ func TestWhereManyComeFromOneAddressNoRateLimitIsSuggested(t *testing.T) {
 	}}}
 	all := suggest(t, f)
 	if len(all) != 1 || all[0].Spec.Conditions[1].Value != "/v1/token" || all[0].BlastRadius.Requests != 10 {
-		t.Errorf("%+v", all)
+		t.Errorf("got %+v, want one rate limit for /v1/token", all)
 	}
 }
 
-func TestWhatWasAcceptedIsNotSuggestedAgain(t *testing.T) {
+func TestSuggest_SkipsAcceptedRules(t *testing.T) {
 	f := corpus(t)
 	before := suggest(t, f)
 	f.Rules = append(f.Rules, before[0].ID)
 	f.Now = f.Now.Add(24 * time.Hour)
 	after := suggest(t, f)
 	if len(after) != len(before)-1 || after[0].ID != before[1].ID {
-		t.Errorf("%d suggestions, then %d", len(before), len(after))
+		t.Errorf("got %d suggestions, then %d; want only the accepted one removed", len(before), len(after))
 	}
 }
 
-func TestEachSignOfPeopleIsNeeded(t *testing.T) {
+func TestSuggest_FalsePositiveNeedsAllSignals(t *testing.T) {
 	for name, change := range map[string]func(i int, e *fleet.Event){
-		"one client alone":                 func(_ int, e *fleet.Event) { e.ClientIP = "203.0.113.1" },
-		"payloads that do something":       func(_ int, e *fleet.Event) { e.Payloads = []string{e.Payloads[0] + "' OR 1=1--"} },
-		"one payload of all":               func(_ int, e *fleet.Event) { e.Payloads = []string{"select one from the table"} },
-		"requests that the origin refused": func(_ int, e *fleet.Event) { e.ResponseStatus = 400 },
-		"a place that nobody else uses":    func(_ int, e *fleet.Event) { e.Path = "/unknown" },
+		"single client":               func(_ int, e *fleet.Event) { e.ClientIP = "203.0.113.1" },
+		"attack payloads":             func(_ int, e *fleet.Event) { e.Payloads = []string{e.Payloads[0] + "' OR 1=1--"} },
+		"identical payloads":          func(_ int, e *fleet.Event) { e.Payloads = []string{"select one from the table"} },
+		"origin rejects the requests": func(_ int, e *fleet.Event) { e.ResponseStatus = 400 },
+		"unknown endpoint":            func(_ int, e *fleet.Event) { e.Path = "/unknown" },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := corpus(t)
 			f.Events = f.Events[:7]
 			if all := suggest(t, f); all[0].Purpose != advice.FalsePositive {
-				t.Fatalf("without a change: %s", brief(all[0]))
+				t.Fatalf("baseline: got %s, want a false positive", summarize(all[0]))
 			}
 			for i := range f.Events {
 				change(i, &f.Events[i])
 			}
 			for _, s := range suggest(t, f) {
 				if s.Purpose == advice.FalsePositive {
-					t.Errorf("suggested: %s", brief(s))
+					t.Errorf("got %s, want no false positive", summarize(s))
 				}
 			}
 		})

@@ -17,17 +17,17 @@ func TestCanonical(t *testing.T) {
 		{name: "a plain name stays", in: "api.example.com", want: "api.example.com"},
 		{name: "upper case becomes lower case", in: "API.Example.COM", want: "api.example.com"},
 		{name: "one trailing dot is dropped", in: "api.example.com.", want: "api.example.com"},
-		{name: "blanks around are dropped", in: " api.example.com\n", want: "api.example.com"},
+		{name: "surrounding whitespace is dropped", in: " api.example.com\n", want: "api.example.com"},
 		{name: "an apex is a host", in: "example.co.uk", want: "example.co.uk"},
 		{name: "an international name becomes A-labels", in: "bücher.Example.com", want: "xn--bcher-kva.example.com"},
 		{name: "decomposed characters are composed first", in: "bu\u0308cher.example.com", want: "xn--bcher-kva.example.com"},
-		{name: "sharp s is kept, not made into ss", in: "straße.example.com", want: "xn--strae-oqa.example.com"},
+		{name: "sharp s is not mapped to ss", in: "straße.example.com", want: "xn--strae-oqa.example.com"},
 		{name: "an ideographic full stop separates labels", in: "例え。example.com", want: "xn--r8jz45g.example.com"},
 		{name: "a canonical A-label stays", in: "xn--bcher-kva.example.com", want: "xn--bcher-kva.example.com"},
 		{name: "hyphens inside a plain label are allowed", in: "r3---sn.example.com", want: "r3---sn.example.com"},
 		{name: "a wildcard", in: "*.Shop.example.com.", want: "*.shop.example.com"},
 		{name: "an international wildcard", in: "*.bücher.example.com", want: "*.xn--bcher-kva.example.com"},
-		{name: "253 bytes are the longest", in: long + "a", want: long + "a"},
+		{name: "maximum length", in: long + "a", want: long + "a"},
 
 		{name: "empty", in: "", wantErr: "empty"},
 		{name: "two trailing dots", in: "example.com..", wantErr: "not a host name"},
@@ -76,11 +76,11 @@ func TestCanonical(t *testing.T) {
 	}
 }
 
-func TestReserved(t *testing.T) {
-	own := []fleet.HostName{"vendor.example"}
+func TestCheckReserved(t *testing.T) {
+	vendorNames := []fleet.HostName{"vendor.example"}
 	got := map[fleet.HostName]bool{}
 	for _, h := range []fleet.HostName{"edge.example.net", "x.edge.example.net", "example.net", "myedge.example.net", "vendor.example", "www.vendor.example", "notvendor.example", "api.example.com", "*.example.net", "*.edge.example.net", "*.vendor.example"} {
-		got[h] = hostname.CheckReserved(h, "edge.example.net", own) != nil
+		got[h] = hostname.CheckReserved(h, "edge.example.net", vendorNames) != nil
 	}
 	want := map[fleet.HostName]bool{
 		"edge.example.net": true, "x.edge.example.net": true, "example.net": true, "myedge.example.net": false,
@@ -91,7 +91,7 @@ func TestReserved(t *testing.T) {
 	}
 }
 
-// FuzzCanonical holds that what comes out is canonical: it parses, and going through again changes nothing.
+// FuzzCanonical checks that the output parses and that Canonical is idempotent.
 func FuzzCanonical(f *testing.F) {
 	for _, s := range []string{"api.example.com", "BÜCHER.example.com.", "xn--bcher-kva.example.com", "1.2.3.4", "[::1]", "a。b.example.com", "*.x.com", "\xff.com"} {
 		f.Add(s)

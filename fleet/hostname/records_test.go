@@ -10,12 +10,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/hostname"
 )
 
-func TestAnApexHasNoCNAME(t *testing.T) {
+func TestRecords_Apex(t *testing.T) {
 	for name, want := range map[fleet.HostName]bool{
 		"example.com": true, "example.co.uk": true, "www.example.com": false, "*.example.com": false, "shop.example": false, "shop.internal": false,
 	} {
 		if got := hostname.IsApex(name); got != want {
-			t.Errorf("%s: %v", name, got)
+			t.Errorf("IsApex(%s) = %v, want the opposite", name, got)
 		}
 	}
 	edge := []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}

@@ -1,4 +1,4 @@
-//nolint:forbidigo // the randomness here is the input of a test, from seeds that it names; a benchmark reads the clock
+//nolint:forbidigo // tests use seeded randomness, and a benchmark reads the clock
 package iplist_test
 
 import (
@@ -16,7 +16,7 @@ import (
 
 var now = time.Date(2026, 11, 5, 12, 0, 0, 0, time.UTC)
 
-// store holds chunks by their digests.
+// store maps digests to chunks.
 type store map[fleet.Digest][]byte
 
 func (s store) put(chunks ...[]byte) (digests []fleet.Digest) {
@@ -35,7 +35,7 @@ func (s store) fetch(d fleet.Digest) ([]byte, error) {
 	return nil, fleet.ErrNotFound
 }
 
-// random are n different prefixes as lists of attackers have them: mostly single addresses of IPv4.
+// random returns n distinct prefixes that resemble a threat feed: mostly single IPv4 addresses.
 func random(r *rand.Rand, n int) []netip.Prefix {
 	var list []netip.Prefix
 	for len(list) < n {
@@ -62,7 +62,7 @@ func randomPrefix(r *rand.Rand) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom4(a), bits).Masked()
 }
 
-func TestOneAddressMoreMovesOneChunk(t *testing.T) {
+func TestSplit_InsertChangesOneChunk(t *testing.T) {
 	list := random(rand.New(rand.NewPCG(1, 2)), 100_000)
 	s := store{}
 	before := s.put(iplist.Split(list)...)
@@ -70,30 +70,30 @@ func TestOneAddressMoreMovesOneChunk(t *testing.T) {
 		t.Fatal("only", len(before), "chunks")
 	}
 	more := iplist.Sort(append(slices.Clone(list), netip.MustParsePrefix("198.51.100.7/32")))
-	moved, bytes := 0, 0
+	changed, bytes := 0, 0
 	for _, c := range iplist.Split(more) {
 		if _, known := s[fleet.DigestOf(c)]; !known {
-			moved, bytes = moved+1, bytes+len(c)
+			changed, bytes = changed+1, bytes+len(c)
 		}
 	}
-	if moved == 0 || moved > 2 || bytes > 200_000 {
-		t.Errorf("%d chunks of %d bytes move", moved, bytes)
+	if changed == 0 || changed > 2 || bytes > 200_000 {
+		t.Errorf("%d chunks with %d bytes changed, want 1 or 2 small chunks", changed, bytes)
 	}
-	var back []netip.Prefix
+	var decoded []netip.Prefix
 	for _, d := range before {
 		var err error
-		if back, err = iplist.AppendPrefixes(back, s[d]); err != nil {
+		if decoded, err = iplist.AppendPrefixes(decoded, s[d]); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if !slices.Equal(list, back) {
-		t.Error("what is decoded is not what was encoded")
+	if !slices.Equal(list, decoded) {
+		t.Error("decoded prefixes differ from the input")
 	}
 }
 
-func TestTheTableSaysWhatLookingAtEveryEntrySays(t *testing.T) {
+func TestTable_MatchesLinearScan(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))
-	small := func() netip.Prefix { // so that they cover each other
+	small := func() netip.Prefix { // a small range, so that prefixes overlap
 		return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 0, byte(r.IntN(2)), byte(r.IntN(8))}), 20+r.IntN(13)).Masked()
 	}
 	for range 200 {
@@ -145,7 +145,7 @@ func TestTheTableSaysWhatLookingAtEveryEntrySays(t *testing.T) {
 	}
 }
 
-func TestABundleThatIsTooLargeOrDamagedIsRefused(t *testing.T) {
+func TestLoad_RejectsInvalidBundle(t *testing.T) {
 	s := store{}
 	many := make([]fleet.BundleFeed, fleet.MaxFeeds+1)
 	for i := range many {
@@ -153,19 +153,19 @@ func TestABundleThatIsTooLargeOrDamagedIsRefused(t *testing.T) {
 	}
 	chunk := s.put(iplist.Split([]netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")})...)
 	for name, b := range map[string]fleet.ListsBundle{
-		"too many feeds":            {Feeds: many},
-		"a list that there is not":  {Feeds: []fleet.BundleFeed{{List: "black", Chunks: chunk}}},
-		"a chunk that is not there": {Feeds: []fleet.BundleFeed{{List: fleet.ListDeny, Chunks: []fleet.Digest{"x"}}}},
-		"a chunk of other bytes":    {Feeds: []fleet.BundleFeed{{List: fleet.ListDeny, Chunks: s.put([]byte("no prefixes"))}}},
-		"an entry of no address":    {Entries: s.put([]byte(`[{"t":"nowhere","l":"deny"}]`))},
-		"an entry of no list":       {Entries: s.put([]byte(`[{"t":"192.0.2.1","l":"black"}]`))},
+		"too many feeds":       {Feeds: many},
+		"unknown list":         {Feeds: []fleet.BundleFeed{{List: "black", Chunks: chunk}}},
+		"missing chunk":        {Feeds: []fleet.BundleFeed{{List: fleet.ListDeny, Chunks: []fleet.Digest{"x"}}}},
+		"malformed chunk":      {Feeds: []fleet.BundleFeed{{List: fleet.ListDeny, Chunks: s.put([]byte("no prefixes"))}}},
+		"invalid entry target": {Entries: s.put([]byte(`[{"t":"nowhere","l":"deny"}]`))},
+		"invalid entry list":   {Entries: s.put([]byte(`[{"t":"192.0.2.1","l":"black"}]`))},
 	} {
 		if _, err := iplist.Load(b, nil, s.fetch); err == nil {
-			t.Errorf("%s: loaded", name)
+			t.Errorf("%s: Load succeeded, want an error", name)
 		}
 	}
 	if got := (*iplist.Table)(nil).List(netip.MustParseAddr("192.0.2.1"), nil, now); got != "" {
-		t.Errorf("a tenant without lists has the address on %q", got)
+		t.Errorf("nil table: got list %q, want none", got)
 	}
 }
 
@@ -182,19 +182,19 @@ func FuzzAppendPrefixes(f *testing.F) {
 		if !slices.Equal(list, iplist.Sort(slices.Clone(list))) {
 			t.Errorf("decoded prefixes are not sorted: %v", list)
 		}
-		var back []netip.Prefix
+		var decoded []netip.Prefix
 		for _, c := range iplist.Split(list) {
-			if back, err = iplist.AppendPrefixes(back, c); err != nil {
+			if decoded, err = iplist.AppendPrefixes(decoded, c); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if !slices.Equal(list, back) {
-			t.Errorf("%v came back as %v", list, back)
+		if !slices.Equal(list, decoded) {
+			t.Errorf("round trip of %v returned %v", list, decoded)
 		}
 	})
 }
 
-// BenchmarkList looks addresses up among a million prefixes; half of them are on the list.
+// BenchmarkList looks up addresses among a million prefixes. Half of the addresses are listed.
 func BenchmarkList(b *testing.B) {
 	r := rand.New(rand.NewPCG(7, 8))
 	list := random(r, fleet.MaxFeedPrefixes)
@@ -212,7 +212,7 @@ func BenchmarkList(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	took := time.Since(start)
+	elapsed := time.Since(start)
 	runtime.GC()
 	runtime.ReadMemStats(&after)
 	addresses := make([]netip.Addr, 1<<16)
@@ -228,7 +228,7 @@ func BenchmarkList(b *testing.B) {
 		i++
 	}
 	b.ReportMetric(float64(after.HeapAlloc-before.HeapAlloc)/1e6, "MB")
-	b.ReportMetric(took.Seconds(), "s-to-load")
+	b.ReportMetric(elapsed.Seconds(), "s-to-load")
 	b.ReportMetric(float64(size)/1e6, "MB-to-send")
 	runtime.KeepAlive(table)
 }

@@ -24,36 +24,36 @@ func content() managed.Content {
 	}
 }
 
-func TestTheSameContentHasTheSameBytes(t *testing.T) {
+func TestEncode_IsDeterministic(t *testing.T) {
 	a, err := content().Encode()
 	if err != nil {
 		t.Fatal(err)
 	}
-	back, err := managed.Decode(a)
+	decoded, err := managed.Decode(a)
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, err := back.Encode()
+	b, err := decoded.Encode()
 	if err != nil || !bytes.Equal(a, b) {
 		t.Fatal(err, cmp.Diff(string(a), string(b)))
 	}
 }
 
-func TestContentThatIsNoneIsRefused(t *testing.T) {
+func TestDecode_Errors(t *testing.T) {
 	good, err := content().Encode()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, test := range map[string]struct{ text, says string }{
-		"another format":            {strings.Replace(string(good), `"format": 1`, `"format": 2`, 1), "upgrade"},
-		"a field that nobody knows": {strings.Replace(string(good), `"setup"`, `"set-up"`, 1), "set-up"},
-		"a path as a name":          {strings.Replace(string(good), "words.data", "../words.data", 1), "not a name of a file"},
-		"no rules":                  {strings.Replace(string(good), "941.conf", "941.txt", 1), "no rules"},
-		"a detector without id":     {strings.Replace(string(good), `"id": 945100`, `"id": 0`, 1), `detector 1 ("Found") has no id`},
-		"something else":            {"GIF89a", "decode"},
+	for name, test := range map[string]struct{ text, wantErr string }{
+		"unsupported format":    {strings.Replace(string(good), `"format": 1`, `"format": 2`, 1), "upgrade"},
+		"unknown field":         {strings.Replace(string(good), `"setup"`, `"set-up"`, 1), "set-up"},
+		"a path as a name":      {strings.Replace(string(good), "words.data", "../words.data", 1), "invalid file name"},
+		"no rules":              {strings.Replace(string(good), "941.conf", "941.txt", 1), "no rules"},
+		"a detector without id": {strings.Replace(string(good), `"id": 945100`, `"id": 0`, 1), `detector 1 ("Found") has no id`},
+		"not JSON":              {"GIF89a", "decode"},
 	} {
-		if _, err := managed.Decode([]byte(test.text)); err == nil || !strings.Contains(err.Error(), test.says) {
-			t.Errorf("%s: %v", name, err)
+		if _, err := managed.Decode([]byte(test.text)); err == nil || !strings.Contains(err.Error(), test.wantErr) {
+			t.Errorf("%s: unexpected error %v", name, err)
 		}
 	}
 	if _, err := managed.Decode(make([]byte, managed.MaxBytes+1)); !errors.Is(err, fleet.ErrTooLarge) {
@@ -61,7 +61,7 @@ func TestContentThatIsNoneIsRefused(t *testing.T) {
 	}
 }
 
-func TestADifferenceNamesRules(t *testing.T) {
+func TestDiff(t *testing.T) {
 	a, b := content(), content()
 	b.Files = map[string]string{
 		"REQUEST-941.conf": strings.Replace(a.Files["REQUEST-941.conf"], "@rx b", "@rx c", 1) + "SecRule ARGS \"@rx n\" \"id:941120,msg:'New'\"\n",

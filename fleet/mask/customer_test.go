@@ -20,7 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// sensitive makes a set of the default pack and one rule, r1.
+// sensitive returns a set with the default pack and one rule, r1.
 func sensitive(t *testing.T, point, pattern string) *mask.Set {
 	t.Helper()
 	spec := fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Pattern: pattern}
@@ -46,7 +46,7 @@ func gzipped(s string) string {
 
 func b64(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
 
-func TestRulesHideWhatTheySayWhereverItOccurs(t *testing.T) {
+func TestTenantRule_MasksEveryOccurrence(t *testing.T) {
 	const value = "K4711/x&y"
 	quoted, err := json.Marshal(value)
 	if err != nil {
@@ -91,7 +91,7 @@ func TestRulesHideWhatTheySayWhereverItOccurs(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m := sensitive(t, test.point, test.pattern).Apply(test.r)
 			if p := m.Points(); len(p) == 0 && name != "a name, in a referer" {
-				t.Error("no point is named")
+				t.Error("no masked point was reported")
 			}
 			for _, text := range []string{
 				value, strings.ToUpper(value), url.QueryEscape(value), url.QueryEscape(url.QueryEscape(value)), strings.Trim(string(quoted), `"`), html.EscapeString(value),
@@ -101,18 +101,18 @@ func TestRulesHideWhatTheySayWhereverItOccurs(t *testing.T) {
 			} {
 				for _, out := range outputs(m, test.r, "before "+text+" after", "/a/"+text+"/b") {
 					if strings.Contains(out, text) || strings.Contains(out, value) {
-						t.Errorf("%q leaves as %q", text, out)
+						t.Errorf("%q leaked in %q", text, out)
 					}
 				}
 			}
 			if got := m.String("nothing of the kind"); got != "nothing of the kind" {
-				t.Errorf("what is not sensitive is hidden: %q", got)
+				t.Errorf("harmless text was masked: %q", got)
 			}
 		})
 	}
 }
 
-func TestAShortValueIsHiddenAtItsPointAndInTheTarget(t *testing.T) {
+func TestTenantRule_ShortValue(t *testing.T) {
 	r := parse("/users/42/x.7?k=42&n=43", form, "n=42")
 	m := sensitive(t, `[["get","k"]]`, "").Apply(r)
 	for got, want := range map[string]string{
@@ -129,14 +129,14 @@ func TestAShortValueIsHiddenAtItsPointAndInTheTarget(t *testing.T) {
 	}
 	short := sensitive(t, "", `\b\d{3}\b`).Apply(parse("/?k=a+123+b", "", ""))
 	if got := short.Value(fleet.Point{{"get", "k"}}, "a 123 b"); got != "*" {
-		t.Errorf("a short match: %q", got)
+		t.Errorf("short match: got %q, want *", got)
 	}
 	if got := short.String("code 456 here"); got != "code * here" {
-		t.Errorf("another match of the pattern: %q", got)
+		t.Errorf("another match of the pattern: got %q, want it masked", got)
 	}
 }
 
-func TestARuleHoldsWhereItsConditionsDo(t *testing.T) {
+func TestTenantRule_Conditions(t *testing.T) {
 	rules := []fleet.BundleRule{{ID: "r1", Spec: fleet.RuleSpec{
 		Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"get", "q"}}, Conditions: []fleet.RuleCondition{{Type: "equal", Point: "uri", Value: "/a"}},
 	}}, {ID: "other", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "("}}}
@@ -157,19 +157,19 @@ func TestARuleHoldsWhereItsConditionsDo(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := everywhere.Apply(parse("/b?q=abcdef", "", "")).Value(fleet.Point{{"get", "q"}}, "abcdef"); got != "*" {
-		t.Errorf("without conditions: %q", got)
+		t.Errorf("without conditions: got %q, want *", got)
 	}
 }
 
-func TestRulesThatCannotHideAreRefused(t *testing.T) {
+func TestCompile_Errors(t *testing.T) {
 	for want, spec := range map[string]fleet.RuleSpec{
-		"what should be masked":  {},
-		"not an RE2":             {Pattern: "("},
-		"matches the empty text": {Pattern: "a*"},
-		"not an element":         {Point: fleet.Point{{"body"}}},
-		"a name in any place":    {Point: fleet.Point{{"any", "a"}, {"base64"}}},
-		"needs an argument":      {Point: fleet.Point{{"any"}}},
-		`use "get_all"`:          {Point: fleet.Point{{"get_name"}}},
+		"needs a point, a pattern or both": {},
+		"not an RE2":                       {Pattern: "("},
+		"matches the empty string":         {Pattern: "a*"},
+		"unknown point element":            {Point: fleet.Point{{"body"}}},
+		"must be the only element":         {Point: fleet.Point{{"any", "a"}, {"base64"}}},
+		"needs an argument":                {Point: fleet.Point{{"any"}}},
+		`use "get_all"`:                    {Point: fleet.Point{{"get_name"}}},
 	} {
 		spec.Kind = fleet.RuleSensitiveData
 		_, err := mask.Compile([]fleet.BundleRule{{ID: "r7", Spec: spec}}, nil)
@@ -179,7 +179,7 @@ func TestRulesThatCannotHideAreRefused(t *testing.T) {
 	}
 }
 
-func TestASampleShowsWhatHidesEachValue(t *testing.T) {
+func TestSet_TestReportsReasons(t *testing.T) {
 	s := sensitive(t, `[["get","kunde"]]`, "")
 	got := s.Test(parse("/a?kunde=K4711&q=see+K4711&n=1&password=hunter2", "application/json", `{"a":`))
 	want := []mask.Sample{
@@ -199,11 +199,11 @@ func TestASampleShowsWhatHidesEachValue(t *testing.T) {
 	}
 	var none *mask.Set
 	if got := none.Test(parse("/a", "", "")); len(got) == 0 || slices.ContainsFunc(got, func(s mask.Sample) bool { return s.After != "*" || s.By != mask.ByMissing }) {
-		t.Errorf("without masks: %+v", got)
+		t.Errorf("without masks: got %+v, want every value hidden", got)
 	}
 }
 
-func TestGapsAreParametersThatLookLikeCredentials(t *testing.T) {
+func TestSet_Coverage(t *testing.T) {
 	s := sensitive(t, `[["post"],["json_doc"],["hash","taxCode"]]`, "")
 	field := func(name string) fleet.Point { return fleet.Point{{"post"}, {"json_doc"}, {"hash", name}} }
 	got := s.Coverage([]mask.Endpoint{
@@ -219,19 +219,19 @@ func TestGapsAreParametersThatLookLikeCredentials(t *testing.T) {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 	if got := (*mask.Set)(nil).Coverage([]mask.Endpoint{{Parameters: []fleet.Point{{{"get", "pin"}}}}}); len(got) > 0 {
-		t.Errorf("without masks: %v", got)
+		t.Errorf("without masks: got gaps %v, want none", got)
 	}
 }
 
-// A text of many words that look like base64 costs no more than it may, and ordinary text stays.
-func TestOrdinaryTextStaysReadable(t *testing.T) {
+// Ordinary text is not masked, even if many of its words resemble base64.
+func TestMasker_StringKeepsOrdinaryText(t *testing.T) {
 	m := mask.Default().Apply(parse("/?password=hunter2secret", "", ""))
 	for _, text := range []string{
 		"SELECT name FROM users WHERE id=1 UNION SELECT NULL,version()-- ", "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36", "/blogs/2026/11/an-article-about-shirts.html",
 		"550e8400-e29b-41d4-a716-446655440000", strings.Repeat("lorem ipsum dolor sit amet ", 100), "100% sure &amp; more \\n", fmt.Sprint(1.0 / 3),
 	} {
 		if got := m.String(text); got != text {
-			t.Errorf("%q became %q", text, got)
+			t.Errorf("String(%q) = %q, want it unchanged", text, got)
 		}
 	}
 }

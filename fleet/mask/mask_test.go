@@ -27,7 +27,7 @@ func parse(uri, contentType, body string, headers ...string) *request.Request {
 	return request.Parse(request.Input{Method: "POST", Host: "shop.example.com", URI: uri, Header: h, Body: []byte(body)}, request.Limits{})
 }
 
-func TestSensitiveNamesInTheirUsualSpellings(t *testing.T) {
+func TestDefault_CommonSpellings(t *testing.T) {
 	for _, name := range []string{
 		"token", "password", "passwd", "pwd", "secret", "api_key", "apikey", "api-key", "API_KEY", "access_token", "refreshToken",
 		"client_secret", "email", "user_email", "cc_number", "card-number", "cvv", "SSN", "user[password]", "new.password", "csrf_token",
@@ -50,7 +50,7 @@ func TestSensitiveNamesInTheirUsualSpellings(t *testing.T) {
 	}
 }
 
-func TestTextIsMaskedWhereASecretOccursAgain(t *testing.T) {
+func TestMasker_MasksRepeatedSecret(t *testing.T) {
 	r := parse("/reset?password=S3cr%26t%2F%22x&q=1", form, "pin=42&a=1", "Authorization", "Basic dXNlcjpodW50ZXIy", "Referer", "https://x/?api_key=fromreferer")
 	m := mask.Default().Apply(r)
 	for in, want := range map[string]string{
@@ -84,7 +84,7 @@ func TestTextIsMaskedWhereASecretOccursAgain(t *testing.T) {
 	}
 }
 
-func TestExcerptsAreMaskedByTheirPoint(t *testing.T) {
+func TestMasker_Value(t *testing.T) {
 	post := fleet.Point{{"post"}}
 	field := fleet.Point{{"post"}, {"form_urlencoded", "note"}}
 	multipart := "--b\r\nContent-Disposition: form-data; name=\"f\"; filename=\"x\"\r\n\r\nsome file\r\n--b--\r\n"
@@ -97,9 +97,9 @@ func TestExcerptsAreMaskedByTheirPoint(t *testing.T) {
 		"a field beside a secret":      {parse("/", form, "note=hello&pin=1"), field, "hello"},
 		"a secret of one byte":         {parse("/", form, "note=hello&pin=1"), fleet.Point{{"post"}, {"form_urlencoded", "pin"}}, "*"},
 		"a raw body with a secret":     {parse("/", form, "note=hello&pin=1"), post, "*"},
-		"a raw body without":           {parse("/", form, "note=hello"), post, "*"},
+		"a raw body without a secret":  {parse("/", form, "note=hello"), post, "*"},
 		"a raw body with files":        {parse("/", "multipart/form-data; boundary=b", multipart), post, "*"},
-		"a body of no known format":    {parse("/", "text/plain", "hello"), post, "*"},
+		"a body of unknown format":     {parse("/", "text/plain", "hello"), post, "*"},
 		"broken json":                  {parse("/", "application/json", `{"a":`), post, "*"},
 		"a field of a truncated body":  {truncated, field, "*"},
 		"below a sensitive json key":   {parse("/", "application/json", `{"token":{"v":"ab"}}`), fleet.Point{{"post"}, {"json_doc"}, {"hash", "token"}, {"hash", "v"}}, "*"},
@@ -113,7 +113,7 @@ func TestExcerptsAreMaskedByTheirPoint(t *testing.T) {
 	}
 }
 
-func TestWithoutASetOnlyMetadataLeaves(t *testing.T) {
+func TestMasker_NilSetHidesEverything(t *testing.T) {
 	var s *mask.Set
 	m := s.Apply(parse("/a?b=c", form, "d=e"))
 	got := []string{m.String("x"), m.Path("/a"), m.Value(fleet.Point{{"uri"}}, "/a?b=c"), m.Value(fleet.Point{{"get", "b"}}, "c")}
@@ -123,7 +123,7 @@ func TestWithoutASetOnlyMetadataLeaves(t *testing.T) {
 	}
 }
 
-func TestPointsAreNamedAndSorted(t *testing.T) {
+func TestMasker_Points(t *testing.T) {
 	m := mask.Default().Apply(parse("/?password=abcd&token=abcd&token=efgh", "text/plain", "a text", "Cookie", "a=b"))
 	want := []string{"get.password", "get.token", "header.COOKIE", "post"}
 	if diff := cmp.Diff(want, m.Points()); diff != "" {
@@ -131,7 +131,7 @@ func TestPointsAreNamedAndSorted(t *testing.T) {
 	}
 }
 
-func TestARequestWithTooManySecretsIsHiddenWhole(t *testing.T) {
+func TestMasker_TooManySecretsHidesEverything(t *testing.T) {
 	var body strings.Builder
 	for i := range 1000 {
 		fmt.Fprintf(&body, "&token=secret%d", i)

@@ -37,7 +37,7 @@ func containsSecret(text, secret string, depth int) bool {
 	return false
 }
 
-// No secret leaves, whichever container of the attack a rule matches, and however it reports the match.
+// No secret leaks, whichever container of the attack a rule matches, and however it reports the match.
 func TestMasker_NestedSecrets(t *testing.T) {
 	cases := slices.Concat(masktest.Cases(0, 1), masktest.Cases(1, 1), masktest.Cases(2, 101))
 	if !testing.Short() {
@@ -73,7 +73,7 @@ func TestMasker_NestedSecrets(t *testing.T) {
 			}
 		}
 		if i := slices.IndexFunc(out, func(s string) bool { return containsSecret(s, c.Secret, 4) }); i >= 0 {
-			t.Errorf("%s: the secret leaves in %q", c.Name, out[i])
+			t.Errorf("%s: the secret leaked in %q", c.Name, out[i])
 		}
 	}
 	for _, format := range request.Formats() {

@@ -17,7 +17,7 @@ import (
 
 const alphabet = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789!\"#$%&'()+,-./:;<=>?@[]^_`{|}~ é世"
 
-// secret spells 4 to 23 characters of the alphabet from entropy.
+// secret maps up to 23 bytes of entropy to characters of alphabet.
 func secret(entropy []byte) string {
 	runes := []rune(alphabet)
 	var out []rune
@@ -72,8 +72,8 @@ var carriers = map[string]carrier{
 	},
 }
 
-// sent is the secret as the carrier could transport it.
-func sent(carrier, s string) string {
+// transportable returns s as the carrier can transport it.
+func transportable(carrier, s string) string {
 	switch carrier {
 	case "cookie":
 		s = strings.Trim(strings.TrimSpace(strings.ReplaceAll(s, ";", "x")), `"`)
@@ -83,8 +83,8 @@ func sent(carrier, s string) string {
 	return s
 }
 
-// written are ways in which a secret may come up again in a text.
-func written(s string) map[string]string {
+// encodedForms returns the encodings in which a secret may recur in a text.
+func encodedForms(s string) map[string]string {
 	everyByte := strings.ToUpper(hex.EncodeToString([]byte(s)))
 	var percent strings.Builder
 	for i := 0; i < len(everyByte); i += 2 {
@@ -110,16 +110,16 @@ func FuzzSecretsNeverLeave(f *testing.F) {
 		for name, carry := range carriers {
 			secret := secret(entropy)
 			uri, contentType, body, headers := carry(secret)
-			secret = sent(name, secret)
+			secret = transportable(name, secret)
 			if len(secret) < 4 {
 				continue
 			}
 			r := parse(uri, contentType, body, append(headers, "User-Agent", "x")...)
 			m := mask.Default().Apply(r)
-			for kind, text := range written(secret) {
+			for kind, text := range encodedForms(secret) {
 				for _, out := range outputs(m, r, fmt.Sprintf("before %s after", text), "/a/"+text+"/b") {
 					if strings.Contains(out, text) || strings.Contains(out, secret) {
-						t.Fatalf("%s: the secret %q leaves, %s, in %q", name, secret, kind, out)
+						t.Fatalf("%s: the secret %q leaked as %s in %q", name, secret, kind, out)
 					}
 				}
 			}
@@ -127,7 +127,7 @@ func FuzzSecretsNeverLeave(f *testing.F) {
 	})
 }
 
-// outputs is everything that a masker says about r.
+// outputs returns every output of m for r.
 func outputs(m *mask.Masker, r *request.Request, text, path string) []string {
 	out := []string{m.String(text), m.Path(path), m.Path(r.Input().URI), m.Value(fleet.Point{{"header", "REFERER"}}, text)}
 	referer := []request.Value{{Point: fleet.Point{{"header", "REFERER"}}, Value: text}}
@@ -147,7 +147,7 @@ func FuzzMasker(f *testing.F) {
 		m := mask.Default().Apply(r)
 		for _, out := range outputs(m, r, text, text) {
 			if len(authorization) >= 4 && strings.Contains(out, authorization) {
-				t.Fatalf("the authorization %q leaves in %q", authorization, out)
+				t.Fatalf("the authorization %q leaked in %q", authorization, out)
 			}
 		}
 	})

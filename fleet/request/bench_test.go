@@ -9,7 +9,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-// browser is what a browser sends along.
+// browser returns typical browser headers.
 func browser() http.Header {
 	return http.Header{
 		"User-Agent":      {"Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"},
@@ -22,7 +22,7 @@ func browser() http.Header {
 	}
 }
 
-// order is a JSON document of about 2 KB.
+// order returns a JSON document of about 2 KB.
 func order() []byte {
 	var items []string
 	for i := range 20 {

@@ -37,13 +37,13 @@ func FuzzParse(f *testing.F) {
 			}
 			size += len(v.Raw) + len(v.Value)
 		}
-		// Each value is no longer than its parent (an invalid byte becomes the 3 of U+FFFD) or was inflated, and points are
-		// bounded.
+		// Each value is decompressed or no longer than its parent, except that an invalid byte becomes the 3 bytes of
+		// U+FFFD. The depth of points is bounded.
 		if limit := 6*(lim.Depth+2)*lim.Inflated + 6*(lim.Depth+2)*(len(uri)+2*len(cookie)+len(body)+len(contentType)+2); len(r.All()) > lim.Values || size > limit {
 			t.Fatalf("%d values of %d bytes; the limit is %d", len(r.All()), size, limit)
 		}
 		if len(r.Problems()) > lim.Values+16 {
-			t.Fatalf("%d problems", len(r.Problems()))
+			t.Fatalf("too many problems: %d", len(r.Problems()))
 		}
 		if diff := cmp.Diff(r.All(), request.Parse(in, lim).All()); diff != "" {
 			t.Fatalf("two parses differ: %s", diff)
@@ -61,7 +61,7 @@ func FuzzParsePoint(f *testing.F) {
 			return
 		}
 		if err := request.ValidatePoint(p); err != nil {
-			t.Fatalf("the canonical form of %s is refused: %v", s, err)
+			t.Fatalf("the canonical form of %s is rejected: %v", s, err)
 		}
 		request.Parse(request.Input{URI: "/?a=b"}, request.Limits{}).At(p)
 	})

@@ -12,7 +12,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-func TestAPathIsForwardedInOneFormAndReadInEach(t *testing.T) {
+func TestLocate(t *testing.T) {
 	for path, want := range map[string]request.Location{
 		"/a/b.php":          {Forward: "/a/b.php", Readings: []string{"/a/b.php"}},
 		"/":                 {Forward: "/", Readings: []string{"/"}},
@@ -49,7 +49,7 @@ func TestAPathIsForwardedInOneFormAndReadInEach(t *testing.T) {
 	}
 }
 
-func TestPathsThatLeadElsewhereForSomeServersAreAmbiguous(t *testing.T) {
+func TestLocate_AmbiguousPaths(t *testing.T) {
 	for _, path := range []string{
 		"/..%2fadmin", "/a/..%5cadmin", `/a/..\admin`, "/%252e%252e/admin", "/%252e%252e%252fadmin", "/a/%2e%2e%2fadmin", "/..;a=b/admin",
 		"/a/.;x/b", "/a/..%3b/admin", "/%c0%ae%c0%ae/admin", "/a%c0%afadmin", "/%e0%80%af", "/%f0%80%80%af", "/a%00", "/.%2509./admin", "/%25c0%25ae%25c0%25ae/admin", "/a%0d%0aX:y",
@@ -61,7 +61,7 @@ func TestPathsThatLeadElsewhereForSomeServersAreAmbiguous(t *testing.T) {
 	}
 }
 
-func TestConditionsSeeEachReadingOfAPath(t *testing.T) {
+func TestAttributes_AllPathReadings(t *testing.T) {
 	r := request.Parse(input("//%2561dmin;x/list.php?q=1", "", ""), request.Limits{})
 	for attribute, want := range map[string][]string{
 		"uri":         {"//%61dmin;x/list.php?q=1", "//%61dmin;x/list.php", "/admin/list.php?q=1", "/admin/list.php"},
@@ -79,7 +79,7 @@ func TestConditionsSeeEachReadingOfAPath(t *testing.T) {
 		}
 	}
 	if p := r.Problems(); len(p) > 0 {
-		t.Errorf("problems %v", p)
+		t.Errorf("got problems %v, want none", p)
 	}
 	want := []request.Problem{{Point: fleet.Point{{"path"}}, Reason: request.ReasonAmbiguousPath}}
 	if diff := cmp.Diff(want, request.Parse(input("/..%2f", "", ""), request.Limits{}).Problems()); diff != "" {
@@ -87,7 +87,7 @@ func TestConditionsSeeEachReadingOfAPath(t *testing.T) {
 	}
 }
 
-// What is forwarded has one form, and says to net/url what the first reading says.
+// The forwarded path is a fixed point of Locate, and net/url decodes it to the first reading.
 func FuzzLocate(f *testing.F) {
 	for _, s := range []string{"/", "/a/../b", "/%2e%2e/%252e", "//x;y/..;/z", `/\..\`, "/%c0%ae", "/%", "/a%2fb|", "*", "/.", "/\x00\xff"} {
 		f.Add(s)
@@ -99,7 +99,7 @@ func FuzzLocate(f *testing.F) {
 		}
 		again := request.Locate(l.Forward)
 		if diff := cmp.Diff(l, again); diff != "" {
-			t.Fatalf("%q: what is forwarded is read differently: %s", path, diff)
+			t.Fatalf("%q: the forwarded path has a different location: %s", path, diff)
 		}
 		u, err := url.ParseRequestURI(l.Forward)
 		if strings.ContainsAny(l.Forward, "?#") || err != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
-func TestAPointIsReadFromItsShortFormWhenThatIsCertain(t *testing.T) {
+func TestPointOf(t *testing.T) {
 	for _, p := range []fleet.Point{
 		{{"get", "q"}},
 		{{"post"}, {"json_doc"}, {"hash", "user"}, {"array", "0"}},

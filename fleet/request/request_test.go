@@ -33,7 +33,7 @@ func point(t *testing.T, s string) fleet.Point {
 	return p
 }
 
-func TestValuesAreFoundAtTheirPoints(t *testing.T) {
+func TestAt(t *testing.T) {
 	multipart := strings.ReplaceAll(`--b
 Content-Disposition: form-data; name="note"
 
@@ -73,7 +73,7 @@ content
 		"a json field":                            {input("/", "application/json", `{"a":{"b":[1,"x\u0041",true]}}`), `[["post"],["json_doc"],["hash","a"],["hash","b"],["array","1"]]`, []string{"xA"}},
 		"a json number":                           {input("/", "application/vnd.api+json", `{"n": 12345678901234567890}`), `[["post"],["json_doc"],["hash","n"]]`, []string{"12345678901234567890"}},
 		"both values of a duplicate json key":     {input("/", "application/json", `{"a":1,"a":2}`), `[["post"],["json_doc"],["hash","a"]]`, []string{"1", "2"}},
-		"json that calls itself text":             {input("/", "text/plain", `{"a":"b"}`), `[["post"],["json_doc"],["hash","a"]]`, []string{"b"}},
+		"json labeled as text":                    {input("/", "text/plain", `{"a":"b"}`), `[["post"],["json_doc"],["hash","a"]]`, []string{"b"}},
 		"json inside a json string":               {input("/", "application/json", `{"a":"{\"b\":\"c\"}"}`), `[["post"],["json_doc"],["hash","a"],["json_doc"],["hash","b"]]`, []string{"c"}},
 		"a multipart field":                       {input("/", "multipart/form-data; boundary=b", multipart), `[["post"],["multipart","note"]]`, []string{"hello"}},
 		"the name of a multipart file, unchanged": {input("/", "multipart/form-data; boundary=b", multipart), `[["post"],["multipart","doc"],["file_name"]]`, []string{"../x.php"}},
@@ -88,13 +88,13 @@ content
 				t.Errorf("values at %s (-want +got):\n%s", test.point, diff)
 			}
 			if p := r.Problems(); len(p) > 0 {
-				t.Errorf("problems: %v", p)
+				t.Errorf("got problems %v, want none", p)
 			}
 		})
 	}
 }
 
-func TestCookiesOfSeveralHeadersAreFound(t *testing.T) {
+func TestAt_MultipleCookieHeaders(t *testing.T) {
 	in := input("/", "", "")
 	in.Header["Cookie"] = []string{`SID=abc; theme="dark"`, "SID=def"}
 	r := request.Parse(in, request.Limits{})
@@ -108,7 +108,7 @@ func TestCookiesOfSeveralHeadersAreFound(t *testing.T) {
 	}
 }
 
-func TestWhatIsNotParsedIsAProblem(t *testing.T) {
+func TestParse_Problems(t *testing.T) {
 	deep := strings.Repeat("[", 100) + strings.Repeat("]", 100)
 	truncated := input("/", form, "a=1")
 	truncated.Truncated = true
@@ -123,18 +123,18 @@ func TestWhatIsNotParsedIsAProblem(t *testing.T) {
 		lim  request.Limits
 		want request.Problem
 	}{
-		"a truncated body":            {truncated, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTruncated}},
-		"not compressed as it says":   {gzipped, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"an encoding without parser":  {brotli, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonNoParser}},
-		"a body of two types":         {twoTypes, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonNoParser}},
-		"broken json":                 {input("/", "application/json", `{"a":`), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"text":                        {input("/", "text/plain", `hello`), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonNoParser}},
-		"multipart sent as a form":    {input("/", form, "--b\r\nname=\"password\"\r\n\r\nx"), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"multipart without a part":    {input("/", "multipart/form-data; boundary=b", "nothing"), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"multipart without boundary":  {input("/", "multipart/form-data", "nothing"), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
-		"json over the depth":         {input("/", "application/json", deep), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep}},
-		"more arguments than allowed": {input("/?"+strings.Repeat("a=1&", 50), "", ""), request.Limits{Values: 20}, request.Problem{Point: fleet.Point{{"get"}}, Reason: request.ReasonTooManyValues}},
-		"a value over the limit":      {input("/?q="+strings.Repeat("a", 50), "", ""), request.Limits{ValueBytes: 20}, request.Problem{Point: fleet.Point{{"get", "q"}}, Reason: request.ReasonTooLong}},
+		"a truncated body":                 {truncated, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTruncated}},
+		"declared gzip but not compressed": {gzipped, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
+		"an encoding without parser":       {brotli, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonNoParser}},
+		"a body of two types":              {twoTypes, request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonNoParser}},
+		"broken json":                      {input("/", "application/json", `{"a":`), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
+		"text":                             {input("/", "text/plain", `hello`), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonNoParser}},
+		"multipart sent as a form":         {input("/", form, "--b\r\nname=\"password\"\r\n\r\nx"), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
+		"multipart without a part":         {input("/", "multipart/form-data; boundary=b", "nothing"), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
+		"multipart without boundary":       {input("/", "multipart/form-data", "nothing"), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
+		"json over the depth":              {input("/", "application/json", deep), request.Limits{}, request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooDeep}},
+		"more arguments than allowed":      {input("/?"+strings.Repeat("a=1&", 50), "", ""), request.Limits{Values: 20}, request.Problem{Point: fleet.Point{{"get"}}, Reason: request.ReasonTooManyValues}},
+		"a value over the limit":           {input("/?q="+strings.Repeat("a", 50), "", ""), request.Limits{ValueBytes: 20}, request.Problem{Point: fleet.Point{{"get", "q"}}, Reason: request.ReasonTooLong}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			problems := request.Parse(test.in, test.lim).Problems()
@@ -148,19 +148,19 @@ func TestWhatIsNotParsedIsAProblem(t *testing.T) {
 	}
 }
 
-func TestJSONIsReadUpToWhereItWasCutOff(t *testing.T) {
+func TestParse_TruncatedJSON(t *testing.T) {
 	for name, test := range map[string]struct {
 		body string
 		want []string
 	}{
-		"between two fields":         {`{"a":"x","b":[1,{"c":"y"}],`, []string{"x", "1", "y"}},
-		"in a text":                  {`{"a":"x","b":"it\u0027s pa`, []string{"x", "it's pa"}},
-		"in an escape":               {`{"a":"x","b":"two\u00`, []string{"x", "two"}},
-		"in a name":                  {`{"a":"x","b`, []string{"x"}},
-		"in a number":                {`{"a":"x","b":12`, []string{"x", "12"}},
-		"behind what is not JSON":    {`{"a":"x" "b":"y",`, []string{"x"}},
-		"at once":                    {`{`, nil},
-		"in a text, after its quote": {`["`, []string{""}},
+		"between two fields":     {`{"a":"x","b":[1,{"c":"y"}],`, []string{"x", "1", "y"}},
+		"in a string":            {`{"a":"x","b":"it\u0027s pa`, []string{"x", "it's pa"}},
+		"in an escape":           {`{"a":"x","b":"two\u00`, []string{"x", "two"}},
+		"in a name":              {`{"a":"x","b`, []string{"x"}},
+		"in a number":            {`{"a":"x","b":12`, []string{"x", "12"}},
+		"after a syntax error":   {`{"a":"x" "b":"y",`, []string{"x"}},
+		"after the first byte":   {`{`, nil},
+		"after an opening quote": {`["`, []string{""}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			in := input("/", "application/json", test.body)
@@ -182,8 +182,8 @@ func TestJSONIsReadUpToWhereItWasCutOff(t *testing.T) {
 	}
 }
 
-// Four texts inside each other, each percent-encoded eighteen times, have thousands of readings.
-func TestASmallRequestDoesNotUnfoldIntoALargeOne(t *testing.T) {
+// Four nested strings, each percent-encoded eighteen times, have thousands of decodings.
+func TestParse_ReparseBudget(t *testing.T) {
 	nested := strings.Repeat("a", 30<<10) + "%" + strings.Repeat("25", 18)
 	for range 4 {
 		b, err := json.Marshal([]string{nested})
@@ -201,7 +201,7 @@ func TestASmallRequestDoesNotUnfoldIntoALargeOne(t *testing.T) {
 		t.Errorf("a body of %d bytes became values of %d bytes, more than %d", len(nested), total, limit)
 	}
 	if len(r.At(point(t, `[["post"],["json_doc"],["array","0"],["json_doc"],["array","0"]]`))) != 1 {
-		t.Error("the outer texts are not read any more")
+		t.Error("the outer documents were not parsed")
 	}
 	want := request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonTooManyValues}
 	if !slices.ContainsFunc(r.Problems(), func(p request.Problem) bool { return cmp.Equal(p, want) }) {
@@ -209,7 +209,7 @@ func TestASmallRequestDoesNotUnfoldIntoALargeOne(t *testing.T) {
 	}
 }
 
-func TestAttributesOfConditions(t *testing.T) {
+func TestAttribute(t *testing.T) {
 	r := request.Parse(input("/blogs/123/ind%65x.php?q=aaa", "", ""), request.Limits{})
 	for attribute, want := range map[string]string{
 		"host": "shop.example.com", "method": "POST", "scheme": "https", "proto": "HTTP/1.1", "instance": "shop",
@@ -233,26 +233,26 @@ func TestAttributesOfConditions(t *testing.T) {
 	}
 }
 
-func TestPointsThatMakeNoSenseAreRefused(t *testing.T) {
+func TestParsePoint_Errors(t *testing.T) {
 	for point, want := range map[string]string{
 		`[]`:                                    "0 elements",
-		`x`:                                     "is not a point",
+		`x`:                                     "invalid point",
 		`[["get"]]`:                             "needs an argument",
 		`[["get","a","b"]]`:                     "at most one argument",
-		`[["body"]]`:                            "not an element of a point",
+		`[["body"]]`:                            "unknown point element",
 		`[["json_doc"]]`:                        "cannot start a point",
 		`[["post"],["get","a"]]`:                "starts a point",
 		`[["get","a"],["hash","b"]]`:            "cannot follow",
-		`[["post"],["yaml"]]`:                   "not an element of a point",
+		`[["post"],["yaml"]]`:                   "unknown point element",
 		`[["get","a"],["jwt"]]`:                 "one of jwt_header",
 		`[["get","a"],["jwt","payload"]]`:       "one of jwt_header",
 		`[["post"],["pollution"]]`:              "cannot follow",
-		`[["path","x"]]`:                        "a number from 0",
+		`[["path","x"]]`:                        "non-negative integer",
 		`[["get_all","x"]]`:                     "takes no argument",
 		`[["post_all"]]`:                        "takes no argument",
 		`[["get_name"],["json_doc"]]`:           "last element",
 		`[["post","x"]]`:                        "takes no argument",
-		`[["post"],["json_doc"],["array","a"]]`: "a number from 0",
+		`[["post"],["json_doc"],["array","a"]]`: "non-negative integer",
 	} {
 		_, err := request.ParsePoint(point)
 		if !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), want) {

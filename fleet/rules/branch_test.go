@@ -31,15 +31,15 @@ func compile(t testing.TB, bundle ...fleet.BundleRule) *rules.Set {
 	return s
 }
 
-// The rule named win decides, whichever of the two comes first in the bundle.
-func TestTheMostDistinctBranchDecides(t *testing.T) {
+// The rule with the win conditions is selected, regardless of its ID and position.
+func TestMode_MostSpecificRuleWins(t *testing.T) {
 	const uri = "/shop/cart/pay?step=2"
 	for name, test := range map[string]struct{ win, lose []fleet.RuleCondition }{
-		"a child over its parent": {
+		"more conditions": {
 			win:  []fleet.RuleCondition{is("host", "shop.example.com"), is("uri", "/shop/cart/pay")},
 			lose: []fleet.RuleCondition{is("host", "shop.example.com")},
 		},
-		"distinct over inherited, although the parent is exact": {
+		"more conditions over an exact condition": {
 			win:  []fleet.RuleCondition{like("host", `example\.com$`), like("uri", "^/shop")},
 			lose: []fleet.RuleCondition{is("host", "shop.example.com")},
 		},
@@ -74,14 +74,14 @@ func TestTheMostDistinctBranchDecides(t *testing.T) {
 			}
 		})
 	}
-	// Alike in all: the first id.
+	// The lowest ID breaks a tie.
 	s := compile(t, modeRule("b", fleet.ModeOff, is("path[0]", "shop")), modeRule("a", fleet.ModeBlock, is("path[1]", "cart")))
 	if got := s.Mode(fleet.ModeMonitoring, "", parse(uri, ""), noon); got.Rule != "a" {
 		t.Errorf("got %+v, want the first id", got)
 	}
 }
 
-func TestARuleWithoutConditionsSetsTheTenantsMode(t *testing.T) {
+func TestMode_UnconditionalRuleSetsTenantMode(t *testing.T) {
 	s := compile(t, modeRule("all", fleet.ModeBlock), modeRule("pay", fleet.ModeOff, is("path[0]", "pay")))
 	for _, test := range []struct {
 		uri  string
@@ -99,11 +99,11 @@ func TestARuleWithoutConditionsSetsTheTenantsMode(t *testing.T) {
 	}
 	var none *rules.Set
 	if got := none.Mode(fleet.ModeInherit, "", parse("/", ""), noon); got != (rules.Setting{Mode: "monitoring", Layer: "default"}) || none.HasRequestConditions() {
-		t.Errorf("without rules: %+v", got)
+		t.Errorf("without rules: got %+v, want the default", got)
 	}
 }
 
-func TestRulesThatAddApplyInEveryBranch(t *testing.T) {
+func TestEvaluate_AdditiveRulesAllApply(t *testing.T) {
 	s := compile(t,
 		fleet.BundleRule{ID: "parent", Spec: spec("x1", nil)},
 		fleet.BundleRule{ID: "child", Spec: spec("x1", nil, is("path[0]", "a"))},
@@ -119,7 +119,7 @@ func TestRulesThatAddApplyInEveryBranch(t *testing.T) {
 	}
 }
 
-func TestHeadersAndPagesAreThoseOfTheMostDistinctBranch(t *testing.T) {
+func TestSet_MostSpecificHeaderAndPage(t *testing.T) {
 	header := func(id fleet.RuleID, name, value string, conditions ...fleet.RuleCondition) fleet.BundleRule {
 		return fleet.BundleRule{ID: id, Spec: fleet.RuleSpec{Kind: fleet.RuleResponseHeader, Header: name, Value: value, Conditions: conditions}}
 	}
@@ -147,7 +147,7 @@ func TestHeadersAndPagesAreThoseOfTheMostDistinctBranch(t *testing.T) {
 	}
 }
 
-func TestARuleIsNotAppliedFromItsEndOn(t *testing.T) {
+func TestSet_IgnoresExpiredRules(t *testing.T) {
 	end := noon.Add(time.Hour)
 	expiring := func(s fleet.RuleSpec) fleet.RuleSpec {
 		s.ExpiresAt = end
@@ -181,9 +181,9 @@ func TestARuleIsNotAppliedFromItsEndOn(t *testing.T) {
 		return o
 	}
 	if diff := cmp.Diff(outcome{[]fleet.RuleID{"detector", "patch"}, true, "block", 1, true}, at(end.Add(-1))); diff != "" {
-		t.Errorf("before: %s", diff)
+		t.Errorf("before expiry: %s", diff)
 	}
 	if diff := cmp.Diff(outcome{[]fleet.RuleID{"stays"}, false, "monitoring", 0, false}, at(end)); diff != "" {
-		t.Errorf("from then on: %s", diff)
+		t.Errorf("at expiry: %s", diff)
 	}
 }

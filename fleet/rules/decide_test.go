@@ -10,15 +10,15 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-// TestTheTableOfModes has every mode and list, with what is decided of each kind of request.
-func TestTheTableOfModes(t *testing.T) {
-	const analysed, passed, reported, blocked = "analysed", "passed", "reported", "blocked"
+// This test covers every combination of mode and IP list.
+func TestDecide_ModesAndLists(t *testing.T) {
+	const passed, reported, blocked = "passed", "reported", "blocked"
 	for _, test := range []struct {
 		mode   fleet.Mode
 		source rules.Source
-		// What becomes of a clean request, a malicious one, one that a virtual patch stops, and one that cannot be judged where
-		// the fail policy closes.
-		analyses                          bool
+		// The outcomes are for a clean request, an attack, a virtual patch, and an incomplete inspection that fails
+		// closed.
+		inspects                          bool
 		clean, malicious, patched, failed string
 	}{
 		{fleet.ModeOff, rules.SourceNone, false, passed, passed, passed, passed},
@@ -39,8 +39,8 @@ func TestTheTableOfModes(t *testing.T) {
 		{fleet.ModeBlock, rules.SourceGray, true, reported, blocked, blocked, blocked},
 	} {
 		t.Run(fmt.Sprintf("%s from %q", test.mode, test.source), func(t *testing.T) {
-			if got := rules.Inspects(test.mode, test.source); got != test.analyses {
-				t.Errorf("analyses %t, want %t", got, test.analyses)
+			if got := rules.Inspects(test.mode, test.source); got != test.inspects {
+				t.Errorf("Inspects = %t, want %t", got, test.inspects)
 			}
 			for name, c := range map[string]struct {
 				facts rules.Facts
@@ -69,11 +69,11 @@ func TestTheTableOfModes(t *testing.T) {
 		})
 	}
 	if n := len(fleet.Modes) * len(rules.Sources); n != 16 {
-		t.Errorf("%d modes and lists: the table has 16 lines", n)
+		t.Errorf("there are %d combinations of mode and list, but the table has 16", n)
 	}
 }
 
-func TestTheFailPolicyDecidesByCause(t *testing.T) {
+func TestDecide_FailPolicyPerCause(t *testing.T) {
 	for _, cause := range fleet.FailCauses {
 		closed, err := fleet.FailPolicy{Timeout: fleet.FailOpen}.With(cause, fleet.FailClose)
 		if err != nil {
@@ -82,29 +82,29 @@ func TestTheFailPolicyDecidesByCause(t *testing.T) {
 		for _, failed := range fleet.FailCauses {
 			v := rules.Decide(rules.Facts{Mode: fleet.ModeBlock, Failed: []fleet.FailCause{failed}, Policy: closed})
 			if v.Block != (failed == cause) || v.Block && (v.Reason != rules.BlockedFailure || v.Cause != cause) {
-				t.Errorf("%s closes and %s happens: %+v", cause, failed, v)
+				t.Errorf("fail closed on %s, failure %s: unexpected verdict %+v", cause, failed, v)
 			}
 		}
 	}
-	// An attack that was found is one, whatever else could not be judged.
+	// A detected attack is blocked even if inspection was incomplete.
 	v := rules.Decide(rules.Facts{Mode: fleet.ModeBlock, Malicious: true, Failed: fleet.FailCauses})
 	if diff := cmp.Diff(rules.Verdict{Report: true, Block: true, Reason: rules.BlockedAttack}, v); diff != "" {
 		t.Error(diff)
 	}
 }
 
-func TestEachLayerGoesOverThoseBeforeIt(t *testing.T) {
+func TestResolve_Precedence(t *testing.T) {
 	for name, test := range map[string]struct {
 		layers rules.Layers
 		want   rules.Setting
 	}{
 		"nothing is set":                     {rules.Layers{}, rules.Setting{Mode: "monitoring", Layer: "default"}},
-		"a host inherits nothing":            {rules.Layers{Host: "inherit"}, rules.Setting{Mode: "monitoring", Layer: "default"}},
+		"host inherits the default":          {rules.Layers{Host: "inherit"}, rules.Setting{Mode: "monitoring", Layer: "default"}},
 		"a host inherits":                    {rules.Layers{Tenant: "block", TenantRule: "t", Host: "inherit"}, rules.Setting{Mode: "block", Layer: "tenant", Rule: "t"}},
 		"the host over the tenant":           {rules.Layers{Tenant: "block", Host: "off"}, rules.Setting{Mode: "off", Layer: "host"}},
 		"the location over the host":         {rules.Layers{Host: "off", Location: "block", LocationRule: "l"}, rules.Setting{Mode: "block", Layer: "location", Rule: "l"}},
 		"a kill switch over all":             {rules.Layers{Location: "block", Kill: "monitoring"}, rules.Setting{Mode: "monitoring", Layer: "kill_switch"}},
-		"a kill switch never to stricter":    {rules.Layers{Host: "off", Kill: "monitoring"}, rules.Setting{Mode: "off", Layer: "host"}},
+		"kill switch is never stricter":      {rules.Layers{Host: "off", Kill: "monitoring"}, rules.Setting{Mode: "off", Layer: "host"}},
 		"a kill switch that changes nothing": {rules.Layers{Host: "monitoring", Kill: "monitoring"}, rules.Setting{Mode: "monitoring", Layer: "host"}},
 	} {
 		if diff := cmp.Diff(test.want, rules.Resolve(test.layers)); diff != "" {

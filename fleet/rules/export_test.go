@@ -6,15 +6,15 @@ import (
 )
 
 // Break makes the pattern of a rule panic.
-func (s *Set) Break(id string, with any) {
+func (s *Set) Break(id string, value any) {
 	for _, r := range s.detectors {
 		if string(r.id) == id {
-			r.needles, r.find = nil, func(string) []int { panic(with) }
+			r.needles, r.find = nil, func(string) []int { panic(value) }
 		}
 	}
 }
 
-// Needles are those of an expression.
+// Needles returns the prefilter literals of pattern.
 func Needles(pattern string) ([]string, error) {
 	re, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {
@@ -23,10 +23,10 @@ func Needles(pattern string) ([]string, error) {
 	return requiredLiterals(re), nil
 }
 
-// Lower is the text in which needles are looked for.
+// Lower returns s as the prefilter sees it.
 func Lower(s string) string { return string(appendLower(nil, s)) }
 
-// Program is about how many instructions an expression compiles to.
+// Program returns the estimated program size of pattern.
 func Program(pattern string) (int, error) {
 	re, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {
@@ -35,7 +35,7 @@ func Program(pattern string) (int, error) {
 	return programSize(re), nil
 }
 
-// Finder is how rules look for an expression.
+// Finder returns the search function that a rule uses for pattern.
 func Finder(pattern string) (func(string) []int, error) {
 	parsed, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-func TestKillSwitchesTurnOffWhatTheySay(t *testing.T) {
+func TestWithKillSwitches(t *testing.T) {
 	bundle := []fleet.BundleRule{
 		{ID: "detect", Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "attack", AttackType: fleet.AttackSQLi}},
 		{ID: "patch", Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch, Point: fleet.Point{{"get", "p"}}}},
@@ -28,59 +28,59 @@ func TestKillSwitchesTurnOffWhatTheySay(t *testing.T) {
 	req := request.Parse(request.Input{Method: http.MethodGet, Scheme: "https", Host: "www.acme.example", URI: "/a/?p=attack"}, request.Limits{})
 	now := time.Date(2026, 11, 5, 12, 0, 0, 0, time.UTC)
 	for _, tt := range []struct {
-		name    string
-		off     []fleet.BundleSwitch
-		matches int
-		mode    fleet.Mode
-		layer   rules.Layer
-		headers int
-		engine  bool
+		name     string
+		switches []fleet.BundleSwitch
+		matches  int
+		mode     fleet.Mode
+		layer    rules.Layer
+		headers  int
+		engine   bool
 	}{
 		{"nothing", nil, 2, fleet.ModeBlock, rules.LayerLocation, 1, true},
 		{"detectors", []fleet.BundleSwitch{{Type: fleet.KillRuleKind, Value: "regex"}}, 1, fleet.ModeBlock, rules.LayerLocation, 1, true},
 		{"virtual patches", []fleet.BundleSwitch{{Type: fleet.KillRuleKind, Value: "vpatch"}}, 1, fleet.ModeBlock, rules.LayerLocation, 1, true},
 		{"headers", []fleet.BundleSwitch{{Type: fleet.KillRuleKind, Value: "set_response_header"}}, 2, fleet.ModeBlock, rules.LayerLocation, 0, true},
-		{"rules of modes", []fleet.BundleSwitch{{Type: fleet.KillRuleKind, Value: "mode"}}, 2, fleet.ModeSafeBlocking, rules.LayerHost, 1, true},
-		{"what tenants disable, and an attack type", []fleet.BundleSwitch{{Type: fleet.KillAttackType, Value: "sqli"}, {Type: fleet.KillRuleKind, Value: "disable_attack_type"}}, 1, fleet.ModeBlock, rules.LayerLocation, 1, true},
+		{"mode rules", []fleet.BundleSwitch{{Type: fleet.KillRuleKind, Value: "mode"}}, 2, fleet.ModeSafeBlocking, rules.LayerHost, 1, true},
+		{"disable rules and an attack type", []fleet.BundleSwitch{{Type: fleet.KillAttackType, Value: "sqli"}, {Type: fleet.KillRuleKind, Value: "disable_attack_type"}}, 1, fleet.ModeBlock, rules.LayerLocation, 1, true},
 		{"an attack type", []fleet.BundleSwitch{{Type: fleet.KillAttackType, Value: "sqli"}}, 1, fleet.ModeBlock, rules.LayerLocation, 1, true},
 		{"another attack type", []fleet.BundleSwitch{{Type: fleet.KillAttackType, Value: "xss"}}, 2, fleet.ModeBlock, rules.LayerLocation, 1, true},
 		{"strict modes", []fleet.BundleSwitch{{Type: fleet.KillMode, Value: "safe_blocking"}, {Type: fleet.KillMode, Value: "monitoring"}}, 2, fleet.ModeMonitoring, rules.LayerKillSwitch, 1, true},
 		{"the managed rules", []fleet.BundleSwitch{{Type: fleet.KillEngine}}, 2, fleet.ModeBlock, rules.LayerLocation, 1, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			killed, err := set.WithKillSwitches(tt.off)
+			killed, err := set.WithKillSwitches(tt.switches)
 			if err != nil {
 				t.Fatal(err)
 			}
 			mode := killed.Mode(fleet.ModeSafeBlocking, "", req, now)
 			if n := len(killed.Evaluate(req, now).Matches); n != tt.matches || mode.Mode != tt.mode || mode.Layer != tt.layer || len(killed.Headers(req, now)) != tt.headers || killed.EngineOff() == tt.engine {
-				t.Errorf("%d matches, mode %+v, headers %v, engine off: %v", n, mode, killed.Headers(req, now), killed.EngineOff())
+				t.Errorf("got %d matches, mode %+v, headers %v, engine off: %v", n, mode, killed.Headers(req, now), killed.EngineOff())
 			}
 			if killed.Base() != set || len(set.Evaluate(req, now).Matches) != 2 {
-				t.Error("the set itself was changed")
+				t.Error("the base set was modified")
 			}
 		})
 	}
 	if l := set.Limits(req, now); len(l) != 1 || l[0].Key != "a client without an address" {
-		t.Errorf("limits %+v", l)
+		t.Errorf("got limits %+v, want one for the missing address", l)
 	}
 	if killed, err := set.WithKillSwitches([]fleet.BundleSwitch{{Type: fleet.KillRuleKind, Value: "rate_limit"}}); err != nil || len(killed.Limits(req, now)) != 0 || len(set.Limits(req, now)) != 1 {
-		t.Errorf("rate limits go on: %v", err)
+		t.Errorf("rate limit switch was not applied to the copy only (error %v)", err)
 	}
 	if killed, err := (*rules.Set)(nil).WithKillSwitches([]fleet.BundleSwitch{{Type: fleet.KillManagedRule, Value: "942100"}}); err != nil || killed.Base() != nil {
-		t.Errorf("a tenant without rules has some: %v", err)
+		t.Errorf("nil set: want a nil base and no error, got error %v", err)
 	}
 	if killed, err := set.WithKillSwitches([]fleet.BundleSwitch{{Type: fleet.KillLists}}); err != nil || !killed.ListsOff() || set.ListsOff() {
-		t.Errorf("lists go on, or are off without a switch: %v", err)
+		t.Errorf("IP list switch was not applied to the copy only (error %v)", err)
 	}
 	for _, bad := range []fleet.BundleSwitch{{Type: "everything"}, {Type: fleet.KillAttackType, Value: "rate_limit"}, {Type: fleet.KillRuleKind, Value: "sensitive_data"}, {Type: fleet.KillMode, Value: "block"}, {Type: fleet.KillManagedRule, Value: "x"}, {Type: fleet.KillEngine, Value: "x"}} {
 		if _, err := set.WithKillSwitches([]fleet.BundleSwitch{bad}); err == nil {
-			t.Errorf("%+v is taken", bad)
+			t.Errorf("%+v was accepted, want an error", bad)
 		}
 	}
 }
 
-func TestEveryKindOfRuleButMasksHasAKillSwitchOfItsOwn(t *testing.T) {
+func TestWithKillSwitches_EveryKindExceptMasks(t *testing.T) {
 	var bundle []fleet.BundleRule
 	for i, spec := range []fleet.RuleSpec{
 		{Kind: fleet.RuleRegex, Pattern: "attack", AttackType: fleet.AttackSQLi},
@@ -105,13 +105,13 @@ func TestEveryKindOfRuleButMasksHasAKillSwitchOfItsOwn(t *testing.T) {
 		if (err != nil) != (kind == fleet.RuleSensitiveData) {
 			t.Fatalf("%s: %v", kind, err)
 		}
-		left := killed.Explain(rules.ExplainInput{Host: fleet.ModeBlock, Request: req}).Rules
-		if err == nil && (len(left) != len(fleet.RuleKinds)-1 || slices.ContainsFunc(left, func(r rules.ExplainedRule) bool { return r.Kind == kind })) {
-			t.Errorf("without %s: %+v", kind, left)
+		remaining := killed.Explain(rules.ExplainInput{Host: fleet.ModeBlock, Request: req}).Rules
+		if err == nil && (len(remaining) != len(fleet.RuleKinds)-1 || slices.ContainsFunc(remaining, func(r rules.ExplainedRule) bool { return r.Kind == kind })) {
+			t.Errorf("without %s: unexpected remaining rules %+v", kind, remaining)
 		}
 	}
 	killed, err := set.WithKillSwitches([]fleet.BundleSwitch{{Type: fleet.KillManagedRule, Value: "942100"}})
 	if found := killed.Evaluate(req, time.Time{}); err != nil || !found.Disabled(fleet.AttackSQLi, "942100", nil) || found.Disabled(fleet.AttackSQLi, "942101", nil) {
-		t.Errorf("the switch of one managed rule: %v", err)
+		t.Errorf("the switch did not disable exactly one managed rule (error %v)", err)
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-func TestMadeUpValuesDoNotGetARequestPastALimit(t *testing.T) {
+func TestLimits_DecoyValuesDoNotEvade(t *testing.T) {
 	set, err := rules.Compile([]fleet.BundleRule{{ID: "r", Spec: fleet.RuleSpec{Kind: fleet.RuleRateLimit, Point: fleet.Point{{"get", "u"}}, RateLimit: &fleet.RateLimit{Requests: 1}}}})
 	if err != nil {
 		t.Fatal(err)
@@ -27,7 +27,7 @@ func TestMadeUpValuesDoNotGetARequestPastALimit(t *testing.T) {
 	for n := range 10 {
 		first, second := limits("a", n), limits("b", n)
 		if len(first) > 5 || !slices.ContainsFunc(first, func(l rules.Limit) bool { return slices.Contains(second, l) }) {
-			t.Errorf("behind %d values, two requests are counted as %v and %v", n, first, second)
+			t.Errorf("with %d decoy values: got counters %v and %v, want at most 5 with one shared", n, first, second)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-func TestMasksHoldWhereTheirConditionsDoUntilTheyExpire(t *testing.T) {
+func TestMask_ConditionsAndExpiry(t *testing.T) {
 	end := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	q := fleet.Point{{"get", "q"}}
 	set, err := rules.Compile([]fleet.BundleRule{
@@ -35,9 +35,9 @@ func TestMasksHoldWhereTheirConditionsDoUntilTheyExpire(t *testing.T) {
 		}
 	}
 	if got := none.Mask(end).Apply(parse("/?password=abcdef", "")).Path("/abcdef"); got != "/*" {
-		t.Errorf("without rules: %q", got)
+		t.Errorf("without rules: got %q, want the default pack to apply", got)
 	}
 	if err := rules.Validate(fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Pattern: "a*"}); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("a mask that hides nothing: %v", err)
+		t.Errorf("pattern that matches the empty string: got %v, want ErrInvalid", err)
 	}
 }

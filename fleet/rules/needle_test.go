@@ -1,4 +1,4 @@
-//nolint:forbidigo // the randomness here is the input of a test, from a seed that it names
+//nolint:forbidigo // tests use seeded randomness
 package rules_test
 
 import (
@@ -18,7 +18,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
-func TestNeedlesAreWhatEveryMatchHas(t *testing.T) {
+func TestNeedles(t *testing.T) {
 	for pattern, want := range map[string][]string{
 		`(?i)union\s+select`: {"union"}, `union\s+select`: {"select"}, `(?:alpha|beta)+x`: {"alpha", "beta"}, `a?b*`: nil, `\d+`: nil,
 		`^/Admin/`: {"/admin/"}, `(foo){0,3}`: nil, `(foo){2,3}`: {"foo"}, `(?i)kiss`: {"i"}, `(?i)s`: nil, `x|`: nil, `[0-9]x|yy`: {"x", "yy"},
@@ -33,8 +33,8 @@ func TestNeedlesAreWhatEveryMatchHas(t *testing.T) {
 	}
 }
 
-// What an expression matches has one of its needles: otherwise an attack would pass because it was never looked for.
-func TestNoMatchIsWithoutANeedle(t *testing.T) {
+// Every match must contain a needle. Otherwise the prefilter would let an attack pass.
+func TestPrefilter_NeverMissesAMatch(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	pieces := []string{"a", "K", "ſ", "union", "(?i)s", "é", "\\s", "[a-c]", ".", "x{2}", "\xff", "[^a-zK]", "\\W{2}", "(?s:.)", "\\b"}
 	operators := []string{"", "", "", "*", "+", "?", "{1,2}", "|"}
@@ -58,18 +58,18 @@ func TestNoMatchIsWithoutANeedle(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var written strings.Builder
+		var input strings.Builder
 		for range random.IntN(6) {
-			written.WriteString(pick(texts))
+			input.WriteString(pick(texts))
 		}
-		text := written.String()
+		text := input.String()
 		at := re.FindStringIndex(text)
 		find, err := rules.Finder(b.String())
 		if err != nil {
 			t.Fatal(err)
 		}
 		if got := find(text); !slices.Equal(got, at) {
-			t.Fatalf("%q is found in %q at %d, matches at %d", b.String(), text, got, at)
+			t.Fatalf("finder for %q in %q returned %d, want %d", b.String(), text, got, at)
 		}
 		if at == nil {
 			continue
@@ -87,12 +87,12 @@ func TestNoMatchIsWithoutANeedle(t *testing.T) {
 		}
 	}
 	if tried < 10_000 || matched < 500 {
-		t.Errorf("%d expressions, %d matches with needles: the test says too little", tried, matched)
+		t.Errorf("only %d expressions and %d matches with needles were tested", tried, matched)
 	}
 }
 
-// The bound is about the program's real size, and not far below it.
-func TestTheCostOfAnExpressionIsABoundOfItsProgram(t *testing.T) {
+// The estimate must be close to the real program size.
+func TestProgramSize_EstimatesRealSize(t *testing.T) {
 	for _, pattern := range []string{
 		`a`, `(?i)union\s+select`, `[a-z]{900}`, `(a|bb|ccc){1,50}d?`, `((a{1,9}b){1,9}c){1,9}`, `(?:\w+\.)*\w+@[^\s]{2,}`, `^(/[^/]*)*$`, `x{0,30}y{3,}`,
 	} {
@@ -105,25 +105,25 @@ func TestTheCostOfAnExpressionIsABoundOfItsProgram(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := rules.Program(pattern); err != nil || got+2 < len(prog.Inst) || got > 3*len(prog.Inst) {
-			t.Errorf("%s: %d, and the program has %d instructions", pattern, got, len(prog.Inst))
+			t.Errorf("%s: estimate is %d, but the program has %d instructions", pattern, got, len(prog.Inst))
 		}
 	}
 }
 
-func TestARuleThatPanicsCostsItselfAlone(t *testing.T) {
+func TestEvaluate_IsolatesPanickingRule(t *testing.T) {
 	s := compile(t, fleet.BundleRule{ID: "bad", Spec: spec("x1", nil)}, fleet.BundleRule{ID: "good", Spec: spec("x1", nil)})
 	s.Break("bad", "secret of the request")
 	f := s.Evaluate(parse("/?q=x1", ""), noon)
 	if len(f.Matches) != 1 || f.Matches[0].Rule != "good" {
-		t.Errorf("matches %v", f.Matches)
+		t.Errorf("got matches %v, want only the good rule", f.Matches)
 	}
 	if len(f.Failures) != 1 || f.Failures[0].Rule != "bad" || strings.Contains(f.Failures[0].Err.Error(), "secret") || len(f.Failures[0].Stack) == 0 {
-		t.Errorf("failures %v", f.Failures)
+		t.Errorf("got failures %v, want the bad rule with a stack and without the panic value", f.Failures)
 	}
 }
 
-// twenty are rules as customers write them: most for every request, some for a host, a location or a parameter.
-func twenty() []fleet.BundleRule {
+// typicalRules returns twenty realistic rules, with and without conditions and points.
+func typicalRules() []fleet.BundleRule {
 	patterns := []string{
 		`(?i)union\s+select`, `(?i)<script[^>]*>`, `\$\{jndi:`, `(?i)/etc/(?:passwd|shadow)`, `(?i)(?:sleep|benchmark)\s*\(`,
 		`\.\./\.\./`, `(?i)xp_cmdshell`, `(?i)onerror\s*=`, `(?i)\bor\b\s+\d+=\d+`, `(?i)base64_decode\(`, `(?i)wp-login\.php`,
@@ -145,9 +145,9 @@ func twenty() []fleet.BundleRule {
 	return bundle
 }
 
-// BenchmarkTwentyRules is what a tenant's own rules add to a GET as browsers send it.
+// BenchmarkTwentyRules measures the cost of a tenant's rules for a typical browser request.
 func BenchmarkTwentyRules(b *testing.B) {
-	s := compile(b, twenty()...)
+	s := compile(b, typicalRules()...)
 	h := http.Header{
 		"User-Agent": {"Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/130.0.0.0 Safari/537.36"},
 		"Accept":     {"text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,image/webp,*/*;q=0.8"}, "Accept-Language": {"en-GB,en;q=0.7"},

@@ -38,7 +38,7 @@ func evaluate(t *testing.T, s fleet.RuleSpec, r *request.Request) []rules.Match 
 	return set.Evaluate(r, noon).Matches
 }
 
-func TestConditionsRestrictARule(t *testing.T) {
+func TestEvaluate_Conditions(t *testing.T) {
 	const uri = "/api/v1/Users/list.php?q=attack&q=two"
 	for _, test := range []struct {
 		c    fleet.RuleCondition
@@ -74,15 +74,15 @@ func TestConditionsRestrictARule(t *testing.T) {
 	}
 }
 
-func TestAllConditionsMustHold(t *testing.T) {
+func TestEvaluate_RequiresAllConditions(t *testing.T) {
 	yes := fleet.RuleCondition{Type: "equal", Point: "method", Value: "GET"}
 	no := fleet.RuleCondition{Type: "equal", Point: "scheme", Value: "http"}
 	if got := evaluate(t, spec("attack", nil, yes, no), parse("/?q=attack", "")); len(got) > 0 {
-		t.Errorf("matched although one condition does not hold: %v", got)
+		t.Errorf("got matches %v, want none because one condition fails", got)
 	}
 }
 
-func TestAMatchSaysWhereAndWhat(t *testing.T) {
+func TestEvaluate_MatchFields(t *testing.T) {
 	s := spec(`\$\{jndi:[a-z]+`, fleet.Point{{"post"}, {"json_doc"}, {"hash", "user"}})
 	s.AttackType, s.Experimental = fleet.AttackRCE, true
 	got := evaluate(t, s, parse("/", `{"user":"x ${jndi:ldap://h/a}","other":"${jndi:rmi}"}`))
@@ -99,7 +99,7 @@ func TestAMatchSaysWhereAndWhat(t *testing.T) {
 	}
 }
 
-func TestARuleWithoutAPointLooksAtPathArgumentsAndHeaders(t *testing.T) {
+func TestEvaluate_DefaultPoints(t *testing.T) {
 	for name, r := range map[string]*request.Request{
 		"path": parse("/a/needle", ""), "argument": parse("/?a=needle", ""), "doubly encoded": parse("/?a=%256eeedle", ""),
 		"json": parse("/", `{"a":["needle"]}`),
@@ -113,7 +113,7 @@ func TestARuleWithoutAPointLooksAtPathArgumentsAndHeaders(t *testing.T) {
 	}
 }
 
-func TestBadRulesAreRefusedWithTheFieldAndTheReason(t *testing.T) {
+func TestValidate_Errors(t *testing.T) {
 	for name, test := range map[string]struct {
 		spec  fleet.RuleSpec
 		field string
@@ -141,7 +141,7 @@ func TestBadRulesAreRefusedWithTheFieldAndTheReason(t *testing.T) {
 	}
 }
 
-func TestABundleOverTheLimitOrWithADuplicateIsRefused(t *testing.T) {
+func TestCompile_RejectsOversizedOrDuplicate(t *testing.T) {
 	bundle := make([]fleet.BundleRule, fleet.MaxRulesPerTenant+1)
 	for i := range bundle {
 		bundle[i] = fleet.BundleRule{ID: fleet.RuleID(fmt.Sprintf("r%d", i)), Spec: spec("a", nil)}
@@ -158,17 +158,17 @@ func TestABundleOverTheLimitOrWithADuplicateIsRefused(t *testing.T) {
 	}
 }
 
-func TestANilSetMatchesNothing(t *testing.T) {
+func TestEvaluate_NilSet(t *testing.T) {
 	var s *rules.Set
 	if got := s.Evaluate(parse("/", ""), noon).Matches; got != nil {
-		t.Errorf("got %v", got)
+		t.Errorf("got matches %v, want none", got)
 	}
 }
 
 func FuzzCompileAndEvaluate(f *testing.F) {
 	f.Add("a+", "get", "q", "equal", "uri", "/a/**/b*", "/a/c/b?q=aaa")
 	f.Add("(?i)x", "header_all", "", "regex", "host", "^shop", "/")
-	f.Fuzz(func(_ *testing.T, pattern, element, arg, kind, attribute, value, uri string) {
+	f.Fuzz(func(t *testing.T, pattern, element, arg, kind, attribute, value, uri string) {
 		p := fleet.Point{{element}}
 		if arg != "" {
 			p = fleet.Point{{element, arg}}
@@ -182,10 +182,10 @@ func FuzzCompileAndEvaluate(f *testing.F) {
 	})
 }
 
-// A rule that can hold for no path would protect nothing. One that is stored goes on loading.
-func TestPatternsThatNoPathMatchesAreRefused(t *testing.T) {
+// A rule that matches no path would protect nothing. Such a rule must still load if it is already stored.
+func TestValidate_RejectsUnmatchableURI(t *testing.T) {
 	for value, want := range map[string]string{
-		"**": `write "/**"`, "*": `write "/*"`, "**/admin": `write "/**/admin"`, "admin": `write "/admin"`, "": `write "/"`,
+		"**": `use "/**"`, "*": `use "/*"`, "**/admin": `use "/**/admin"`, "admin": `use "/admin"`, "": `use "/"`,
 		"/**": "", "/": "", "/*/admin": "", "/search?q=*": "",
 	} {
 		s := spec("attack", nil, is("uri", value))
@@ -203,7 +203,7 @@ func TestPatternsThatNoPathMatchesAreRefused(t *testing.T) {
 	}
 }
 
-func TestTheNextBundleCompilesWhatChangedAndNoMore(t *testing.T) {
+func TestRecompile_ReusesUnchangedRules(t *testing.T) {
 	bundle := func(patterns ...string) (list []fleet.BundleRule) {
 		for i, p := range patterns {
 			list = append(list, fleet.BundleRule{ID: fleet.RuleID(fmt.Sprint("r", i)), Spec: spec(p, fleet.Point{{"get", "q"}})})
@@ -222,11 +222,11 @@ func TestTheNextBundleCompilesWhatChangedAndNoMore(t *testing.T) {
 	for word, want := range map[string][2]int{"stays": {1, 1}, "old": {1, 0}, "gone": {1, 0}, "new": {0, 1}} {
 		r := parse("/?q="+word, "")
 		if got := [2]int{len(before.Evaluate(r, noon).Matches), len(next.Evaluate(r, noon).Matches)}; got != want {
-			t.Errorf("%s is found %v times before and after, want %v", word, got, want)
+			t.Errorf("%s: matches before and after = %v, want %v", word, got, want)
 		}
 	}
-	anew, again := testing.AllocsPerRun(10, func() { _, _ = rules.Compile(first) }), testing.AllocsPerRun(10, func() { _, _ = before.Recompile(first) })
-	if again >= anew {
-		t.Errorf("the same rules take %g allocations again, and %g anew", again, anew)
+	full, incremental := testing.AllocsPerRun(10, func() { _, _ = rules.Compile(first) }), testing.AllocsPerRun(10, func() { _, _ = before.Recompile(first) })
+	if incremental >= full {
+		t.Errorf("Recompile made %g allocations, want fewer than the %g of Compile", incremental, full)
 	}
 }

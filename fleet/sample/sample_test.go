@@ -12,13 +12,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sample"
 )
 
-func TestARequestIsReadAsItGoesOverTheWire(t *testing.T) {
+func TestRaw(t *testing.T) {
 	for name, test := range map[string]struct {
 		raw  string
 		want sample.Request
 	}{
 		"a get":                           {"GET /a?b=c HTTP/1.1\r\nHost: shop.example.com\r\nX-A: 1\r\n\r\n", sample.Request{Method: "GET", URI: "/a?b=c", Header: http.Header{"X-A": {"1"}}}},
-		"with newlines alone, to the end": {"POST / HTTP/1.1\nHost: shop.example.com\nContent-Type: text/plain\n\na\r\n\r\nb", sample.Request{Method: "POST", URI: "/", Header: http.Header{"Content-Type": {"text/plain"}}, Body: []byte("a\r\n\r\nb")}},
+		"bare newlines without a length":  {"POST / HTTP/1.1\nHost: shop.example.com\nContent-Type: text/plain\n\na\r\n\r\nb", sample.Request{Method: "POST", URI: "/", Header: http.Header{"Content-Type": {"text/plain"}}, Body: []byte("a\r\n\r\nb")}},
 		"with a length":                   {"POST / HTTP/1.1\r\nHost: shop.example.com\r\nContent-Length: 3\r\n\r\nabc\n", sample.Request{Method: "POST", URI: "/", Header: http.Header{"Content-Length": {"3"}}, Body: []byte("abc")}},
 		"in chunks":                       {"POST / HTTP/1.1\r\nHost: shop.example.com\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n", sample.Request{Method: "POST", URI: "/", Body: []byte("abc")}},
 		"without a body or an empty line": {"GET / HTTP/1.1\nHost: shop.example.com", sample.Request{Method: "GET", URI: "/"}},
@@ -35,15 +35,15 @@ func TestARequestIsReadAsItGoesOverTheWire(t *testing.T) {
 	}
 	for name, raw := range map[string]string{
 		"prose": "hello", "nothing": "", "a short body": "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 30\r\n\r\nabc", "a bad chunk": "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
-		"too much": "GET / HTTP/1.1\r\n\r\n" + strings.Repeat("a", sample.MaxBytes),
+		"too large": "GET / HTTP/1.1\r\n\r\n" + strings.Repeat("a", sample.MaxBytes),
 	} {
 		if _, err := sample.Raw([]byte(raw)); err == nil || fleet.AsError(err).Field != "request" {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want an error for field request", name, err)
 		}
 	}
 }
 
-func TestACommandLineOfCurlIsARequest(t *testing.T) {
+func TestCurl(t *testing.T) {
 	header := func(more ...string) http.Header {
 		h := http.Header{"User-Agent": {"curl"}, "Accept": {"*/*"}}
 		for i := 0; i < len(more); i += 2 {
@@ -86,10 +86,10 @@ func TestACommandLineOfCurlIsARequest(t *testing.T) {
 	}
 	for name, line := range map[string]string{
 		"not curl": "wget https://a", "nothing": "", "no URL": "curl -s", "two URLs": "curl https://a https://b", "a file": "curl https://a -d @/etc/passwd", "a cookie jar": "curl https://a -b jar",
-		"a form of parts": "curl https://a -F a=b", "an open quote": "curl 'https://a", "a pipe": "curl https://a | sh", "no value": "curl https://a -H", "another scheme": "curl ftp://a/",
+		"a multipart form": "curl https://a -F a=b", "an open quote": "curl 'https://a", "a pipe": "curl https://a | sh", "no value": "curl https://a -H", "another scheme": "curl ftp://a/",
 	} {
 		if _, err := sample.Curl(line); err == nil || fleet.AsError(err).Message == "" {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want an error", name, err)
 		}
 	}
 }

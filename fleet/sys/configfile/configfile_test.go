@@ -25,9 +25,9 @@ type config struct {
 	} `yaml:"waf"`
 }
 
-func fine() error { return nil }
+func noCheck() error { return nil }
 
-func TestEveryKindOfSettingIsRead(t *testing.T) {
+func TestLoad_AllTypes(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "c.yaml")
 	content := "# a comment\nname: edge 1\ntimeout: 1m30s\nlisten:\n  - 127.0.0.1:1\n  - '[::1]:2'\nlabels: {a: b}\nwaf:\n  paranoia: 2\n  strict: true\n"
 	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
@@ -36,7 +36,7 @@ func TestEveryKindOfSettingIsRead(t *testing.T) {
 	want := config{Name: "edge 1", Timeout: 90 * time.Second, Listen: []string{"127.0.0.1:1", "[::1]:2"}, Labels: map[string]string{"a": "b"}}
 	want.WAF.Paranoia, want.WAF.Strict = 2, true
 	var got config
-	if err := configfile.Load(path, &got, fine); err != nil {
+	if err := configfile.Load(path, &got, noCheck); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
@@ -44,10 +44,10 @@ func TestEveryKindOfSettingIsRead(t *testing.T) {
 	}
 }
 
-func TestWhatTheFileLeavesOutKeepsItsDefault(t *testing.T) {
+func TestParse_KeepsDefaults(t *testing.T) {
 	for _, content := range []string{"", "# nothing\n", "---\n", "waf:\n  paranoia: 1\n"} {
 		c := config{Name: "default"}
-		if err := configfile.Parse("c.yaml", []byte(content), &c, fine); err != nil {
+		if err := configfile.Parse("c.yaml", []byte(content), &c, noCheck); err != nil {
 			t.Errorf("%q: %v", content, err)
 		}
 		if c.Name != "default" {
@@ -56,29 +56,29 @@ func TestWhatTheFileLeavesOutKeepsItsDefault(t *testing.T) {
 	}
 }
 
-func TestMistakesAreNamedWithFileLineAndField(t *testing.T) {
-	for name, tc := range map[string]struct{ content, field, says string }{
-		"an unknown field":           {"name: a\nnick: b\n", "", `c.yaml:2: unknown field "nick"`},
-		"an unknown field deep down": {"name: a\nwaf:\n  paranoia: 1\n  paranoid: 2\n", "", `c.yaml:4: unknown field "paranoid"`},
-		"a field twice":              {"name: a\nname: b\n", "", "c.yaml:2"},
-		"text for a number":          {"name: a\nwaf:\n  paranoia: high\n", "paranoia", "c.yaml:3: paranoia: "},
-		"a list for text":            {"name: [a]\n", "name", "c.yaml:1: name: "},
-		"a number for a duration":    {"name: a\ntimeout: soon\n", "timeout", "c.yaml:2: timeout: "},
-		"a list for the whole":       {"- a\n", "", "c.yaml"},
-		"a tab":                      {"waf:\n\tparanoia: 1\n", "", "c.yaml:2"},
-		"a quote left open":          {"name: \"a\n", "", "c.yaml:1"},
-		"a second document":          {"name: a\n---\nname: b\n", "", "c.yaml"},
-		"bytes that are no text":     {"name: \x00\x01\xff\n", "", "c.yaml"},
+func TestParse_LocatesDecodeErrors(t *testing.T) {
+	for name, tc := range map[string]struct{ content, field, wantPrefix string }{
+		"an unknown field":       {"name: a\nnick: b\n", "", `c.yaml:2: unknown field "nick"`},
+		"a nested unknown field": {"name: a\nwaf:\n  paranoia: 1\n  paranoid: 2\n", "", `c.yaml:4: unknown field "paranoid"`},
+		"a duplicate field":      {"name: a\nname: b\n", "", "c.yaml:2"},
+		"text for a number":      {"name: a\nwaf:\n  paranoia: high\n", "paranoia", "c.yaml:3: paranoia: "},
+		"a list for text":        {"name: [a]\n", "name", "c.yaml:1: name: "},
+		"an invalid duration":    {"name: a\ntimeout: soon\n", "timeout", "c.yaml:2: timeout: "},
+		"a top-level list":       {"- a\n", "", "c.yaml"},
+		"a tab":                  {"waf:\n\tparanoia: 1\n", "", "c.yaml:2"},
+		"an unterminated quote":  {"name: \"a\n", "", "c.yaml:1"},
+		"a second document":      {"name: a\n---\nname: b\n", "", "c.yaml"},
+		"binary data":            {"name: \x00\x01\xff\n", "", "c.yaml"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var c config
-			err := configfile.Parse("c.yaml", []byte(tc.content), &c, fine)
+			err := configfile.Parse("c.yaml", []byte(tc.content), &c, noCheck)
 			var e *fleet.Error
 			if !errors.As(err, &e) || !errors.Is(err, fleet.ErrInvalid) {
-				t.Fatalf("got %v with %+v", err, c)
+				t.Fatalf("got %v with %+v, want ErrInvalid", err, c)
 			}
-			if !strings.HasPrefix(e.Message, tc.says) || strings.ContainsAny(e.Message, "\n\x00") {
-				t.Errorf("%q does not begin with %q, or is no single line", e.Message, tc.says)
+			if !strings.HasPrefix(e.Message, tc.wantPrefix) || strings.ContainsAny(e.Message, "\n\x00") {
+				t.Errorf("got %q, want a single line that starts with %q", e.Message, tc.wantPrefix)
 			}
 			if tc.field != "" && e.Field != tc.field {
 				t.Errorf("field is %q, want %q", e.Field, tc.field)
@@ -87,9 +87,9 @@ func TestMistakesAreNamedWithFileLineAndField(t *testing.T) {
 	}
 }
 
-func TestAFailedCheckIsLocated(t *testing.T) {
+func TestParse_LocatesCheckErrors(t *testing.T) {
 	content := []byte("name: a\n\nwaf:\n  # how strict\n  paranoia: 9\nlisten:\n  - a\n  - b\n")
-	for field, says := range map[string]string{
+	for field, wantPrefix := range map[string]string{
 		"waf.paranoia": "c.yaml:5: waf.paranoia: 9 is too much",
 		"name":         "c.yaml:1: name: 9 is too much",
 		"listen[1]":    "c.yaml:8: listen[1]: 9 is too much",
@@ -100,7 +100,7 @@ func TestAFailedCheckIsLocated(t *testing.T) {
 		var c config
 		err := configfile.Parse("c.yaml", content, &c, func() error { return fleet.Invalid(field, "9 is too much") })
 		var e *fleet.Error
-		if !errors.As(err, &e) || !strings.HasPrefix(e.Message, says) || e.Field != field {
+		if !errors.As(err, &e) || !strings.HasPrefix(e.Message, wantPrefix) || e.Field != field {
 			t.Errorf("%q: %v", field, err)
 		}
 	}
@@ -111,24 +111,24 @@ func TestAFailedCheckIsLocated(t *testing.T) {
 	}
 	other := errors.New("disk on fire")
 	if err := configfile.Parse("c.yaml", content, &c, func() error { return other }); !errors.Is(err, other) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want the check's error", err)
 	}
 }
 
-func TestWhatCannotBeReadIsRefused(t *testing.T) {
+func TestLoad_UnreadableFile(t *testing.T) {
 	var c config
 	missing := filepath.Join(t.TempDir(), "none.yaml")
-	if err := configfile.Load(missing, &c, fine); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), missing) {
-		t.Errorf("got %v", err)
+	if err := configfile.Load(missing, &c, noCheck); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), missing) {
+		t.Errorf("got %v, want ErrInvalid with the path", err)
 	}
-	if err := configfile.Load(t.TempDir(), &c, fine); !errors.Is(err, fleet.ErrInvalid) {
+	if err := configfile.Load(t.TempDir(), &c, noCheck); !errors.Is(err, fleet.ErrInvalid) {
 		t.Errorf("a directory: %v", err)
 	}
 	big := filepath.Join(t.TempDir(), "big.yaml")
 	if err := os.WriteFile(big, []byte("# "+strings.Repeat("x", 1<<20)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := configfile.Load(big, &c, fine); !errors.Is(err, fleet.ErrTooLarge) {
+	if err := configfile.Load(big, &c, noCheck); !errors.Is(err, fleet.ErrTooLarge) {
 		t.Errorf("a large file: %v", err)
 	}
 }
@@ -141,7 +141,7 @@ func FuzzParse(f *testing.F) {
 		var c config
 		err := configfile.Parse("c.yaml", b, &c, func() error { return fleet.Invalid("waf.paranoia", "no") })
 		if err == nil {
-			t.Fatal("a failed check was lost")
+			t.Fatal("Parse ignored the failed check")
 		}
 		if strings.ContainsAny(err.Error(), "\n\r") {
 			t.Errorf("more than one line: %q", err)

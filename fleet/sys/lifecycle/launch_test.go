@@ -11,8 +11,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
 )
 
-// child is a process that ends with the thread that starts it; lives holds that it did not.
-func child(t *testing.T, start func(*exec.Cmd) error) (lives func()) {
+// child starts a process that is killed when the forking thread exits. checkAlive verifies that it was not.
+func child(t *testing.T, start func(*exec.Cmd) error) (checkAlive func()) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "cat")
 	in, end := io.Pipe()
@@ -23,28 +23,28 @@ func child(t *testing.T, start func(*exec.Cmd) error) (lives func()) {
 	return func() {
 		_ = end.Close()
 		if err := cmd.Wait(); err != nil {
-			t.Errorf("the child: %v", err)
+			t.Errorf("child was killed: %v", err)
 		}
 	}
 }
 
-func TestAChildOutlivesThreadsThatEnd(t *testing.T) {
+func TestLauncher_ChildSurvivesThreadExits(t *testing.T) {
 	l := lifecycle.NewLauncher()
 	defer l.Close()
 	defer child(t, l.Start)()
-	var ending sync.WaitGroup
+	var exiting sync.WaitGroup
 	for range 200 {
-		ending.Go(runtime.LockOSThread)
+		exiting.Go(runtime.LockOSThread)
 	}
-	ending.Wait()
+	exiting.Wait()
 }
 
-func TestALauncherThatIsClosedTakesNobodysChildrenAlong(t *testing.T) {
+func TestLauncher_CloseSparesOtherChildren(t *testing.T) {
 	for range 10 {
-		lives := child(t, (*exec.Cmd).Start)
+		checkAlive := child(t, (*exec.Cmd).Start)
 		for range 50 {
 			lifecycle.NewLauncher().Close()
 		}
-		lives()
+		checkAlive()
 	}
 }

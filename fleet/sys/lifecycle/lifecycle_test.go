@@ -15,7 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/lifecycle"
 )
 
-// blocks is a part that runs until it is stopped.
+// blocks is a component that runs until it is stopped.
 func blocks(ctx context.Context) error {
 	<-ctx.Done()
 	return nil
@@ -23,7 +23,7 @@ func blocks(ctx context.Context) error {
 
 func logger(b *bytes.Buffer) *slog.Logger { return slog.New(slog.NewTextHandler(b, nil)) }
 
-func TestPartsStopInReverseOrderOneAfterTheOther(t *testing.T) {
+func TestGroup_StopsInReverseOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		g, ctx := lifecycle.New(t.Context(), logger(&log))
@@ -31,7 +31,7 @@ func TestPartsStopInReverseOrderOneAfterTheOther(t *testing.T) {
 		part := func(name string) {
 			g.Start(ctx, name, func(ctx context.Context) error {
 				<-ctx.Done()
-				time.Sleep(time.Second) // takes its time: the one before must not stop meanwhile
+				time.Sleep(time.Second) // earlier components must wait for this
 				order = append(order, name)
 				return nil
 			})
@@ -53,7 +53,7 @@ func TestPartsStopInReverseOrderOneAfterTheOther(t *testing.T) {
 	})
 }
 
-func TestThePartThatFailsFirstIsTheCause(t *testing.T) {
+func TestGroup_FirstFailureIsCause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		g, ctx := lifecycle.New(t.Context(), logger(&log))
@@ -63,12 +63,12 @@ func TestThePartThatFailsFirstIsTheCause(t *testing.T) {
 		g.Start(ctx, "fine", func(context.Context) error { return nil })
 		<-ctx.Done()
 		if cause := context.Cause(ctx); !errors.Is(cause, disk) || cause.Error() != "store: disk is full" {
-			t.Errorf("the cause is %v", cause)
+			t.Errorf("cause = %v, want the first failure", cause)
 		}
 		time.Sleep(time.Hour)
 		g.Stop(t.Context())
 		if cause := context.Cause(ctx); !errors.Is(cause, disk) {
-			t.Errorf("the cause became %v", cause)
+			t.Errorf("cause changed to %v", cause)
 		}
 		if !strings.Contains(log.String(), "part=store") || !strings.Contains(log.String(), "disk is full") {
 			t.Error(log.String())
@@ -76,7 +76,7 @@ func TestThePartThatFailsFirstIsTheCause(t *testing.T) {
 	})
 }
 
-func TestThePartsOutliveTheContextTheyWereStartedWith(t *testing.T) {
+func TestGroup_ComponentsOutliveStartContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		parent, cancel := context.WithCancel(context.WithValue(t.Context(), key{}, "kept"))
 		var log bytes.Buffer
@@ -91,7 +91,7 @@ func TestThePartsOutliveTheContextTheyWereStartedWith(t *testing.T) {
 		cancel()
 		synctest.Wait()
 		if ctx.Err() == nil || stopped {
-			t.Errorf("group context %v, part stopped %v: it stops when its turn comes", ctx.Err(), stopped)
+			t.Errorf("got group context error %v and stopped = %v, want a canceled context and a running component", ctx.Err(), stopped)
 		}
 		g.Stop(t.Context())
 		if !stopped || value != "kept" {
@@ -102,7 +102,7 @@ func TestThePartsOutliveTheContextTheyWereStartedWith(t *testing.T) {
 
 type key struct{}
 
-func TestAPartThatHangsDoesNotKeepTheOthersFromStopping(t *testing.T) {
+func TestGroup_StuckComponentDoesNotBlockStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		g, ctx := lifecycle.New(t.Context(), logger(&log))
@@ -110,12 +110,12 @@ func TestAPartThatHangsDoesNotKeepTheOthersFromStopping(t *testing.T) {
 		stopped := false
 		g.OnStop("earlier", func(context.Context) error { stopped = true; return nil })
 		g.Start(ctx, "stuck", func(context.Context) error { <-release; return nil })
-		began := time.Now()
+		start := time.Now()
 		deadline, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		g.Stop(deadline)
-		if d := time.Since(began); d != 5*time.Second || !stopped {
-			t.Errorf("stopped after %v, the part before it: %v", d, stopped)
+		if d := time.Since(start); d != 5*time.Second || !stopped {
+			t.Errorf("Stop took %v and stopped the earlier component: %v; want 5s and true", d, stopped)
 		}
 		if !strings.Contains(log.String(), "part=stuck") || !strings.Contains(log.String(), "did not stop in time") {
 			t.Error(log.String())
@@ -124,7 +124,7 @@ func TestAPartThatHangsDoesNotKeepTheOthersFromStopping(t *testing.T) {
 	})
 }
 
-func TestStoppingTwiceStopsOnce(t *testing.T) {
+func TestGroup_StopIsIdempotent(t *testing.T) {
 	var log bytes.Buffer
 	g, ctx := lifecycle.New(t.Context(), logger(&log))
 	n := 0
@@ -133,6 +133,6 @@ func TestStoppingTwiceStopsOnce(t *testing.T) {
 	g.Stop(t.Context())
 	g.Stop(t.Context())
 	if n != 1 {
-		t.Errorf("the hook ran %d times", n)
+		t.Errorf("the hook ran %d times, want 1", n)
 	}
 }

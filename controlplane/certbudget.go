@@ -41,7 +41,7 @@ func caBudget(v *state.View, directory string, limits hosts.Limits, now time.Tim
 	out := client.CABudget{Directory: directory, State: "ok", Reserved: hosts.Reserved(limits.Orders)}
 	switch {
 	case a.IsUnavailable():
-		out.State, out.Since, out.Until, out.Problem = "away", a.Since, a.BackoffUntil, a.Problem
+		out.State, out.Since, out.Until, out.Problem = "away", a.Since, a.RetryAfter, a.Problem
 	case now.Before(a.RateLimitedUntil):
 		out.State, out.Until, out.Problem = "limited", a.RateLimitedUntil, a.Problem
 	}

@@ -17,7 +17,7 @@ func TestCertBudget(t *testing.T) {
 	now := time.Now().UTC()
 	s := state.New()
 	tx := s.Write()
-	a := fleet.CAState{Directory: dir, Failures: fleet.CAFailureThreshold, Since: now, BackoffUntil: now.Add(time.Minute), Problem: "no service"}
+	a := fleet.CAState{Directory: dir, Failures: fleet.CAFailureThreshold, Since: now, RetryAfter: now.Add(time.Minute), Problem: "no service"}
 	for range 3 {
 		a = a.RecordOrder(now)
 	}

@@ -137,7 +137,7 @@ func Recover(c Config, peers []consensus.Server, opts RecoverOptions) (Plan, err
 			if cluster, ok := v.Cluster(); !ok || cluster.ID != m.Cluster {
 				return nil, fleet.NewError(fleet.ErrConflict, "data_dir", "the log in %s belongs to cluster %q, but the identity belongs to cluster %s: the data directories of two clusters were mixed", c.DataDir, cluster.ID, m.Cluster)
 			}
-			cmd := command.IncarnationStart{Cause: fleet.CauseRecover}
+			cmd := command.IncarnationStart{Cause: fleet.IncarnationByRecovery}
 			plan = Plan{Member: c.Member, Index: r.Index, Term: r.Term, Uncommitted: r.Uncommitted}
 			for _, known := range v.Members() {
 				i := slices.IndexFunc(peers, func(p consensus.Server) bool { return p.ID == known.ID })
@@ -221,7 +221,7 @@ func (c Config) restore(out *FromSnapshot, loaded backup.Loaded, opts RecoverOpt
 	self := c.advertised(observability.Version)
 	self.Join = join
 	cmd := command.IncarnationStart{
-		Cause: fleet.CauseRestore, Snapshot: backup.Origin(loaded.Envelope), Members: []fleet.Member{self}, Token: tok,
+		Cause: fleet.IncarnationByRestore, Snapshot: backup.Origin(loaded.Envelope), Members: []fleet.Member{self}, Token: tok,
 	}
 	_, err := consensus.Recover(consensus.Options{Dir: c.path("raft"), Member: c.Member, FSM: fsm.New(loaded.State), Telemetry: observability.Discard()}, consensus.Recovery{
 		Servers: []consensus.Server{{ID: c.Member, Address: self.Raft, Suffrage: consensus.Voter}},

@@ -20,7 +20,7 @@ func (m *member) zoneLoop() *sets.Loop {
 func (m *member) frozenSets() []observability.Sample {
 	frozen := 0
 	for _, s := range m.state.Read().DNSSets() {
-		if s.Panic != nil {
+		if s.Frozen != nil {
 			frozen++
 		}
 	}
@@ -47,8 +47,8 @@ func (m *member) checkDNSSets() fleet.Check {
 	var frozen, out []string
 	in := 0
 	for _, s := range m.state.Read().DNSSets() {
-		if s.Panic != nil {
-			frozen = append(frozen, fmt.Sprintf("%s: only %d of %d nodes have been healthy since %s", s.Key, s.Panic.Healthy, s.Panic.Expected, s.Panic.Since.Format(time.RFC3339)))
+		if s.Frozen != nil {
+			frozen = append(frozen, fmt.Sprintf("%s: only %d of %d nodes have been healthy since %s", s.Key, s.Frozen.Healthy, s.Frozen.Expected, s.Frozen.Since.Format(time.RFC3339)))
 		}
 		if len(s.Regions) > 0 {
 			continue

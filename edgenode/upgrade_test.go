@@ -49,8 +49,8 @@ func TestAHostTakesAReleaseOfItsProgramsAndAnswersEveryRequestMeanwhile(t *testi
 		r := s.plane.reported
 		s.plane.mu.Unlock()
 		if r.Supervisor != nil && r.Supervisor.Assignment == a.Version && r.Supervisor.State == fleet.SupervisorCommitted && strings.HasSuffix(runs, "/releases/1.1.0/edgesupervisor") && strings.Count(s.text(), "node identity") == 2 {
-			if r.Supervisor.Release != "1.1.0" || r.Metrics == nil || r.Metrics.Requests == 0 || r.Metrics.CPU == 0 || r.Metrics.Memory == 0 {
-				t.Errorf("the host reports %+v, its worker %+v", r.Supervisor, r.Metrics)
+			if r.Supervisor.Release != "1.1.0" || r.HealthMetrics == nil || r.HealthMetrics.Requests == 0 || r.HealthMetrics.CPU == 0 || r.HealthMetrics.Memory == 0 {
+				t.Errorf("the host reports %+v, its worker %+v", r.Supervisor, r.HealthMetrics)
 			}
 			break
 		}

@@ -16,9 +16,9 @@ type CAState struct {
 	Problem  string `json:"problem,omitempty"`
 	// Since is when the first of them came.
 	Since time.Time `json:"since,omitzero"`
-	// BackoffUntil: it is not asked before; it was away. Pause is how long it rested last.
-	BackoffUntil time.Time     `json:"retry_after,omitzero"`
-	Backoff      time.Duration `json:"pause,omitempty"`
+	// RetryAfter: it is not asked before; it was away. Pause is how long it rested last.
+	RetryAfter time.Time     `json:"retry_after,omitzero"`
+	Backoff    time.Duration `json:"pause,omitempty"`
 	// RateLimitedUntil: it is not asked before; it said so (429).
 	RateLimitedUntil time.Time `json:"limited,omitzero"`
 	// Orders are the orders that it was asked for, by time.

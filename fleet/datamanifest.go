@@ -6,7 +6,7 @@ type DataClass struct {
 	Name string `json:"name"`
 	// Destination is who gets it, Carriers how: subjects of NATS, or requests over HTTPS.
 	Destination string      `json:"destination"`
-	Carriers    []string    `json:"transports"`
+	Transports  []string    `json:"transports"`
 	When        string      `json:"when"`
 	Fields      []DataField `json:"fields"`
 }
@@ -33,8 +33,8 @@ const (
 
 // DataClasses is the manifest of what leaves a node. Tests hold it against the messages, and against what a fleet sends.
 var DataClasses = []DataClass{
-	{Name: DataEvents, Destination: "the control plane's event store, and from there the receivers of the tenant's integrations", Carriers: []string{"nats ev."}, When: "something was found in a request", Fields: eventFields()},
-	{Name: DataUsage, Destination: "the control plane's members, in memory", Carriers: []string{"nats use."}, When: "with heartbeats, one host at a time", Fields: []DataField{
+	{Name: DataEvents, Destination: "the control plane's event store, and from there the receivers of the tenant's integrations", Transports: []string{"nats ev."}, When: "something was found in a request", Fields: eventFields()},
+	{Name: DataUsage, Destination: "the control plane's members, in memory", Transports: []string{"nats use."}, When: "with heartbeats, one host at a time", Fields: []DataField{
 		{Name: "node", Description: "the node"},
 		{Name: "tenant", Description: "the customer"},
 		{Name: "host", Description: "the protected host"},
@@ -47,11 +47,11 @@ var DataClasses = []DataClass{
 		{Name: "endpoints.parameters.words", Description: "how many values were words"},
 		{Name: "endpoints.parameters.texts", Description: "how many values were other text"},
 	}},
-	{Name: DataCounts, Destination: "the control plane's members, in memory, and the other nodes of the group", Carriers: []string{"nats cnt."}, When: "every few seconds, while rate limits count requests", Fields: []DataField{
+	{Name: DataCounts, Destination: "the control plane's members, in memory, and the other nodes of the group", Transports: []string{"nats cnt."}, When: "every few seconds, while rate limits count requests", Fields: []DataField{
 		{Name: "k", Description: "digest of what is counted together, such as a client; only nodes of the group can make it", FromRequest: true},
 		{Name: "n", Description: "how many requests"},
 	}},
-	{Name: DataStatus, Destination: "the control plane", Carriers: []string{"nats st.", "nats poll.", "https POST /v1/edge/poll", "https POST /v1/edge/supervisor"}, When: "every few seconds", Fields: []DataField{
+	{Name: DataStatus, Destination: "the control plane", Transports: []string{"nats st.", "nats poll.", "https POST /v1/edge/poll", "https POST /v1/edge/supervisor"}, When: "every few seconds", Fields: []DataField{
 		{Name: "node", Description: "the node"},
 		{Name: "boot", Description: "name of this life of the worker"},
 		{Name: "instance", Description: "name of this life of the supervisor"},
@@ -133,13 +133,13 @@ var DataClasses = []DataClass{
 		{Name: "vitals.memory_bytes", Description: "its memory"},
 		{Name: "vitals.goroutines", Description: "how many things it does at one time"},
 	}},
-	{Name: DataContent, Destination: "the control plane", Carriers: []string{"nats blob.", "https GET /v1/edge/blobs/"}, When: "the configuration has changed", Fields: []DataField{
+	{Name: DataContent, Destination: "the control plane", Transports: []string{"nats blob.", "https GET /v1/edge/blobs/"}, When: "the configuration has changed", Fields: []DataField{
 		{Name: "offset", Description: "from where on; the digest of what is asked for is in the subject or path"},
 	}},
-	{Name: DataUpdates, Destination: "the control plane", Carriers: []string{"https GET /v1/edge/updates/", "https GET /v1/edge/releases/"}, When: "the host looks for releases of its programs", Fields: []DataField{
+	{Name: DataUpdates, Destination: "the control plane", Transports: []string{"https GET /v1/edge/updates/", "https GET /v1/edge/releases/"}, When: "the host looks for releases of its programs", Fields: []DataField{
 		{Name: "name", Description: "file of the releases' metadata, or the digest of a file; it is in the path"},
 	}},
-	{Name: DataIdentity, Destination: "the control plane", Carriers: []string{"https POST /v1/edge/enroll", "https POST /v1/edge/renew"}, When: "a node joins, and once a day", Fields: []DataField{
+	{Name: DataIdentity, Destination: "the control plane", Transports: []string{"https POST /v1/edge/enroll", "https POST /v1/edge/renew"}, When: "a node joins, and once a day", Fields: []DataField{
 		{Name: "token", Description: "the join token, good for one time"},
 		{Name: "node", Description: "the node"},
 		{Name: "csr", Description: "its public key"},
@@ -150,7 +150,7 @@ var DataClasses = []DataClass{
 		{Name: "sent", Description: "the node's clock"},
 		{Name: "signature", Description: "proof that it has the last key"},
 	}},
-	{Name: DataTelemetry, Destination: "the collector that otlp_endpoint names; nobody without it", Carriers: []string{"otlp /v1/metrics", "otlp /v1/traces"}, When: "every minute, and after a malicious request", Fields: []DataField{
+	{Name: DataTelemetry, Destination: "the collector that otlp_endpoint names; nobody without it", Transports: []string{"otlp /v1/metrics", "otlp /v1/traces"}, When: "every minute, and after a malicious request", Fields: []DataField{
 		{Name: "metrics", Description: "the numbers of docs/metrics.md, some by customer"},
 		{Name: "tenant", Description: "the customer of a malicious request"},
 		{Name: "host", Description: "its protected host"},

@@ -32,8 +32,8 @@ type DNSSet struct {
 	Nodes []NodeID `json:"nodes,omitempty"`
 	// Removed are nodes that were in the set and left it, sorted; others join it as soon as they are healthy.
 	Removed []DNSRemoval `json:"out,omitempty"`
-	// Panic is set while more than half of the nodes that should serve are not healthy: nobody leaves the set then.
-	Panic *DNSPanic `json:"held,omitempty"`
+	// Frozen is set while more than half of the nodes that should serve are not healthy: nobody leaves the set then.
+	Frozen *DNSFreeze `json:"held,omitempty"`
 	Meta
 }
 
@@ -56,8 +56,8 @@ const (
 	DNSRemovedRegion     = "region_withdrawn"
 )
 
-// DNSPanic is a panic threshold that was reached.
-type DNSPanic struct {
+// DNSFreeze is a panic threshold that was reached.
+type DNSFreeze struct {
 	Since time.Time `json:"since"`
 	// Healthy of Should nodes that should serve were healthy when it was looked at last.
 	Healthy  int `json:"healthy"`

@@ -48,10 +48,10 @@ type HostAdvice struct {
 	// Condition is ownership, certificate or routing.
 	Condition string `json:"condition"`
 	Reason    string `json:"reason"`
-	// Observed is what is the case, Wanted what has to be done, by Who.
-	Observed    string      `json:"observation"`
-	Action      string      `json:"required_action"`
-	Responsible Responsible `json:"responsible"`
+	// Observation is what is the case, Wanted what has to be done, by Who.
+	Observation    string      `json:"observation"`
+	RequiredAction string      `json:"required_action"`
+	Responsible    Responsible `json:"responsible"`
 	// NextCheck is when it is looked at again; zero when that follows from something else.
 	NextCheck time.Time `json:"next_check,omitzero"`
 }

@@ -16,13 +16,13 @@ type NodeSystem struct {
 	Kernel string `json:"kernel,omitempty"`
 	// PackagesAt is when packages were last installed, updated or removed, and ListsAt when the host last heard which updates there are;
 	// zero if it is not known.
-	PackagesAt time.Time `json:"packages_at,omitzero"`
-	ListsAt    time.Time `json:"package_lists_updated_at,omitzero"`
+	PackagesAt            time.Time `json:"packages_at,omitzero"`
+	PackageListsUpdatedAt time.Time `json:"package_lists_updated_at,omitzero"`
 	// Security are updates that close vulnerabilities, Others all others. Counted is whether they were counted: not every package
 	// manager is known.
 	Counted  bool           `json:"counted,omitempty"`
 	Security PendingUpdates `json:"security,omitzero"`
-	Others   PendingUpdates `json:"others,omitzero"`
+	Other    PendingUpdates `json:"others,omitzero"`
 	// RebootSince is since when the host needs a reboot for what was installed; zero if it needs none.
 	RebootSince time.Time `json:"reboot_since,omitzero"`
 	// Patch is how far the host got with the last patch plan, and Plans are the last MaxPlans that it has all of.
@@ -59,7 +59,7 @@ func (s NodeSystem) Validate() error {
 	if len(s.OS) > maxReportText || len(s.Kernel) > maxReportText {
 		return NewError(ErrTooLarge, "system", "an operating system of %d and a kernel of %d bytes; the limit is %d", len(s.OS), len(s.Kernel), maxReportText)
 	}
-	for _, w := range []PendingUpdates{s.Security, s.Others} {
+	for _, w := range []PendingUpdates{s.Security, s.Other} {
 		if w.Count < 0 || w.Count > maxPendingUpdates {
 			return Invalid("system", "%d updates: give 0 to %d", w.Count, maxPendingUpdates)
 		}
@@ -82,8 +82,8 @@ type PatchStatus struct {
 	Overdue []string `json:"overdue,omitempty"`
 	// Owner patches the host: the vendor schedules it, and a client is told.
 	Owner Party `json:"owner"`
-	// Action is what the owner has to do; empty if nothing waits.
-	Action string `json:"required_action,omitempty"`
+	// RequiredAction is what the owner has to do; empty if nothing waits.
+	RequiredAction string `json:"required_action,omitempty"`
 }
 
 // PatchStatus returns how the host of a node of g stands at a time, with the patch plans that are listed; nil if the host says nothing of its system.
@@ -96,7 +96,7 @@ func (g Group) PatchStatus(n Node, plans []PatchPlan, now time.Time) *PatchStatu
 	duty, _ := DutyByID(DutyPatching)
 	p := PatchStatus{Owner: duty.Owner[g.Spec.Form], Overdue: s.overdue(now)}
 	var todo []string
-	if s.Security.Count+s.Others.Count > 0 {
+	if s.Security.Count+s.Other.Count > 0 {
 		todo = append(todo, "update its packages")
 	}
 	if !s.RebootSince.IsZero() {
@@ -114,11 +114,11 @@ func (g Group) PatchStatus(n Node, plans []PatchPlan, now time.Time) *PatchStatu
 	if len(todo) == 0 {
 		return &p
 	}
-	p.Action = "the vendor schedules: "
+	p.RequiredAction = "the vendor schedules: "
 	if p.Owner == Client {
-		p.Action = "notice to the client, who runs this host: "
+		p.RequiredAction = "notice to the client, who runs this host: "
 	}
-	p.Action += strings.Join(todo, ", and ")
+	p.RequiredAction += strings.Join(todo, ", and ")
 	return &p
 }
 
@@ -134,10 +134,10 @@ func (s NodeSystem) overdue(now time.Time) (out []string) {
 	if s.Security.Count > 0 {
 		add("the first of %d security updates was to be installed", s.Security.Since, deadlineDays[securityUpdateSeverity], s.Security.Count)
 	}
-	if s.Others.Count > 0 {
-		add("the first of %d other updates was to be installed", s.Others.Since, deadlineDays[otherUpdateSeverity], s.Others.Count)
+	if s.Other.Count > 0 {
+		add("the first of %d other updates was to be installed", s.Other.Since, deadlineDays[otherUpdateSeverity], s.Other.Count)
 	}
 	add("the host was to be rebooted", s.RebootSince, deadlineDays[securityUpdateSeverity])
-	add("the host was to ask for updates again", s.ListsAt, maxListsAgeDays)
+	add("the host was to ask for updates again", s.PackageListsUpdatedAt, maxListsAgeDays)
 	return out
 }

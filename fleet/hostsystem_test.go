@@ -20,12 +20,12 @@ func TestAHostThatIsNotPatchedInTimeIsOverdueForWhoOwnsIt(t *testing.T) {
 		overdue string
 		wanted  string
 	}{
-		"patched":                         {fleet.SecurityEdge, fleet.NodeSystem{ListsAt: now.AddDate(0, 0, -6)}, "", ""},
-		"updates that may wait":           {fleet.SecurityEdge, fleet.NodeSystem{Security: waits(2, 29), Others: waits(9, 179)}, "", "the vendor schedules: update its packages"},
+		"patched":                         {fleet.SecurityEdge, fleet.NodeSystem{PackageListsUpdatedAt: now.AddDate(0, 0, -6)}, "", ""},
+		"updates that may wait":           {fleet.SecurityEdge, fleet.NodeSystem{Security: waits(2, 29), Other: waits(9, 179)}, "", "the vendor schedules: update its packages"},
 		"security updates for too long":   {fleet.SecurityEdge, fleet.NodeSystem{Security: waits(2, 30)}, "the first of 2 security updates was to be installed by 2027-07-01", "the vendor schedules: update its packages"},
-		"other updates for too long":      {fleet.Hybrid, fleet.NodeSystem{Others: waits(9, 180)}, "9 other updates", "notice to the client, who runs this host: update its packages"},
-		"a reboot that nobody did":        {fleet.OnPremise, fleet.NodeSystem{Others: waits(1, 1), RebootSince: now.AddDate(0, 0, -30)}, "rebooted by 2027-07-01", "notice to the client, who runs this host: update its packages, and reboot it"},
-		"nobody knows what there is":      {fleet.SecurityEdge, fleet.NodeSystem{ListsAt: now.AddDate(0, 0, -7)}, "ask for updates again by 2027-07-01", "the vendor schedules: have it fetch the lists of packages"},
+		"other updates for too long":      {fleet.Hybrid, fleet.NodeSystem{Other: waits(9, 180)}, "9 other updates", "notice to the client, who runs this host: update its packages"},
+		"a reboot that nobody did":        {fleet.OnPremise, fleet.NodeSystem{Other: waits(1, 1), RebootSince: now.AddDate(0, 0, -30)}, "rebooted by 2027-07-01", "notice to the client, who runs this host: update its packages, and reboot it"},
+		"nobody knows what there is":      {fleet.SecurityEdge, fleet.NodeSystem{PackageListsUpdatedAt: now.AddDate(0, 0, -7)}, "ask for updates again by 2027-07-01", "the vendor schedules: have it fetch the lists of packages"},
 		"a patch plan that it lacks":      {fleet.SecurityEdge, fleet.NodeSystem{OS: "debian 12", Plans: []string{"june"}}, "patch plan july was to be applied by 2027-07-01", "the vendor schedules: apply patch plan july"},
 		"a patch plan that it has":        {fleet.SecurityEdge, fleet.NodeSystem{OS: "debian 12", Plans: []string{"july", "june"}}, "", ""},
 		"a patch plan for another system": {fleet.SecurityEdge, fleet.NodeSystem{OS: "debian 11", Plans: []string{"june"}}, "", ""},
@@ -33,7 +33,7 @@ func TestAHostThatIsNotPatchedInTimeIsOverdueForWhoOwnsIt(t *testing.T) {
 	} {
 		g := fleet.Group{Spec: fleet.GroupSpec{Form: test.form}}
 		p := g.PatchStatus(fleet.Node{Observed: fleet.NodeObserved{Supervisor: &fleet.SupervisorReport{System: test.system}}}, plans, now)
-		if p == nil || p.Action != test.wanted || (len(p.Overdue) == 0) != (test.overdue == "") || !strings.Contains(strings.Join(p.Overdue, "; "), test.overdue) {
+		if p == nil || p.RequiredAction != test.wanted || (len(p.Overdue) == 0) != (test.overdue == "") || !strings.Contains(strings.Join(p.Overdue, "; "), test.overdue) {
 			t.Errorf("%s: %+v", name, p)
 		}
 	}
@@ -45,7 +45,7 @@ func TestAHostThatIsNotPatchedInTimeIsOverdueForWhoOwnsIt(t *testing.T) {
 }
 
 func TestAReportOfASystemIsBounded(t *testing.T) {
-	for _, s := range []fleet.NodeSystem{{OS: strings.Repeat("x", 200)}, {Kernel: strings.Repeat("x", 200)}, {Security: fleet.PendingUpdates{Count: -1}}, {Others: fleet.PendingUpdates{Count: 1 << 30}}} {
+	for _, s := range []fleet.NodeSystem{{OS: strings.Repeat("x", 200)}, {Kernel: strings.Repeat("x", 200)}, {Security: fleet.PendingUpdates{Count: -1}}, {Other: fleet.PendingUpdates{Count: 1 << 30}}} {
 		if err := (fleet.SupervisorReport{System: s}).Validate(); err == nil {
 			t.Errorf("%+v is taken", s)
 		}

@@ -15,12 +15,12 @@ type IncarnationCause string
 
 // The causes of an incarnation.
 const (
-	// CauseRestore: the state was replaced by a snapshot.
-	CauseRestore IncarnationCause = "restore"
-	// CauseRecover: the quorum was lost, and a member recovered alone.
-	CauseRecover IncarnationCause = "recover"
-	// CauseOrder: an operator ordered it, for example because the head key was stolen.
-	CauseOrder IncarnationCause = "operator"
+	// IncarnationByRestore: the state was replaced by a snapshot.
+	IncarnationByRestore IncarnationCause = "restore"
+	// IncarnationByRecovery: the quorum was lost, and a member recovered alone.
+	IncarnationByRecovery IncarnationCause = "recover"
+	// IncarnationByOperator: an operator ordered it, for example because the head key was stolen.
+	IncarnationByOperator IncarnationCause = "operator"
 )
 
 // IncarnationRecord is one incarnation after the first.

@@ -34,7 +34,7 @@ type IncidentSpec struct {
 // IncidentEvent is one step of an incident.
 type IncidentEvent struct {
 	At    time.Time     `json:"at"`
-	By    string        `json:"by,omitempty"`
+	Actor string        `json:"by,omitempty"`
 	State IncidentState `json:"state"`
 	// Reason is what the person, or the rollout, said.
 	Reason string `json:"reason,omitempty"`
@@ -90,7 +90,7 @@ func (i Incident) Advance(e IncidentEvent, tenants ...TenantID) (Incident, error
 	}
 	if !slices.Contains(incidentTransitions[i.State], e.State) {
 		last := i.History[len(i.History)-1]
-		return i, NewError(ErrConflict, "state", "incident %s is %s since %s by %s, which cannot become %s", i.ID, i.State, last.At.UTC().Format(time.RFC3339), last.By, e.State)
+		return i, NewError(ErrConflict, "state", "incident %s is %s since %s by %s, which cannot become %s", i.ID, i.State, last.At.UTC().Format(time.RFC3339), last.Actor, e.State)
 	}
 	if e.State == IncidentResolved && e.Reason == "" {
 		return i, Invalid("reason", "say with a reason what incident %s was, and what ended it", i.ID)
@@ -124,7 +124,7 @@ func (i Incident) ForTenant(t TenantID) (Incident, bool) {
 	i.Tenants, i.Nodes, i.Rollout, i.Group = []TenantID{t}, nil, "", ""
 	i.History = slices.Clone(i.History)
 	for n := range i.History {
-		i.History[n].By = ""
+		i.History[n].Actor = ""
 	}
 	return i, true
 }
@@ -147,7 +147,7 @@ func (r NodeRollout) Incident() (id string, s IncidentSpec, ok bool) {
 	s = IncidentSpec{Group: r.Group, Rollout: r.ID}
 	failed := r.To.String() + " failed in group " + string(r.Group)
 	switch {
-	case r.State == NodeRolloutHalted && r.To.Kind == ReleaseHostPatch:
+	case r.State == NodeRolloutHalted && r.To.Kind == ReleaseOSPatch:
 		s.Severity, s.Title = FindingHigh, failed+": no other host takes it"
 	case r.State == NodeRolloutHalted && r.Cause != CauseOperator:
 		s.Severity, s.Title = FindingHigh, failed+" and is taken back"
@@ -158,8 +158,8 @@ func (r NodeRollout) Incident() (id string, s IncidentSpec, ok bool) {
 	default:
 		return "", s, false
 	}
-	for _, t := range r.Updates {
-		if (t.MayRunRelease() || t.RollingBack || t.Reason != "") && len(s.Nodes) < MaxIncidentLinks {
+	for _, t := range r.NodeUpdates {
+		if (t.MayRunRelease() || t.Rollback || t.Reason != "") && len(s.Nodes) < MaxIncidentLinks {
 			s.Nodes = append(s.Nodes, t.Node)
 		}
 	}

@@ -17,9 +17,9 @@ var slow = fleet.IncidentSpec{Title: "the shop is slow", Severity: fleet.Finding
 // incident was opened, and then was in the states that follow.
 func incident(t *testing.T, states ...fleet.IncidentState) fleet.Incident {
 	t.Helper()
-	i := fleet.Incident{ID: "in-1", IncidentSpec: slow, State: fleet.IncidentOpen, History: []fleet.IncidentEvent{{By: "anna", State: fleet.IncidentOpen, Reason: "first"}}}
+	i := fleet.Incident{ID: "in-1", IncidentSpec: slow, State: fleet.IncidentOpen, History: []fleet.IncidentEvent{{Actor: "anna", State: fleet.IncidentOpen, Reason: "first"}}}
 	for _, s := range states {
-		next, err := i.Advance(fleet.IncidentEvent{By: "bela", State: s, Reason: "why"})
+		next, err := i.Advance(fleet.IncidentEvent{Actor: "bela", State: s, Reason: "why"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -89,7 +89,7 @@ func TestAnIncidentIsBounded(t *testing.T) {
 func TestATenantSeesNobodyElseInAnIncident(t *testing.T) {
 	i := incident(t)
 	i.Group, i.Rollout = "eu", "ro-1"
-	i, err := i.Advance(fleet.IncidentEvent{By: "bela", State: fleet.IncidentAcknowledged, Reason: "why"}, "mill", "shop")
+	i, err := i.Advance(fleet.IncidentEvent{Actor: "bela", State: fleet.IncidentAcknowledged, Reason: "why"}, "mill", "shop")
 	if err != nil || !slices.Equal(i.Tenants, []fleet.TenantID{"mill", "shop"}) {
 		t.Fatal(i.Tenants, err)
 	}
@@ -101,7 +101,7 @@ func TestATenantSeesNobodyElseInAnIncident(t *testing.T) {
 	if diff := cmp.Diff(want, got); !ok || diff != "" {
 		t.Error(ok, diff)
 	}
-	if i.History[0].By != "anna" {
+	if i.History[0].Actor != "anna" {
 		t.Error("the incident itself changed")
 	}
 	if _, ok := i.ForTenant("forge"); ok {
@@ -110,7 +110,7 @@ func TestATenantSeesNobodyElseInAnIncident(t *testing.T) {
 }
 
 func TestAPatchPlanThatFailsTellsPeopleOnce(t *testing.T) {
-	r := fleet.NodeRollout{ID: "ro-1", Group: "eu", To: fleet.ListedRelease{Kind: fleet.ReleaseHostPatch, Version: "july"}, Updates: []fleet.NodeUpdate{{Node: "n1", State: fleet.NodeUpdateFailed, Reason: "no room"}, {Node: "n2", State: fleet.NodeUpdateStaged}}}
+	r := fleet.NodeRollout{ID: "ro-1", Group: "eu", To: fleet.ListedRelease{Kind: fleet.ReleaseOSPatch, Version: "july"}, NodeUpdates: []fleet.NodeUpdate{{Node: "n1", State: fleet.NodeUpdateFailed, Reason: "no room"}, {Node: "n2", State: fleet.NodeUpdateStaged}}}
 	r.State, r.Cause = fleet.NodeRolloutHalted, fleet.CauseCanaryFailed
 	if _, s, ok := r.Incident(); !ok || s.Title != "patch plan july failed in group eu: no other host takes it" || !slices.Equal(s.Nodes, []fleet.NodeID{"n1"}) {
 		t.Errorf("%v %+v", ok, s)
@@ -122,7 +122,7 @@ func TestAPatchPlanThatFailsTellsPeopleOnce(t *testing.T) {
 }
 
 func TestARolloutThatFailsTellsPeople(t *testing.T) {
-	r := fleet.NodeRollout{ID: "ro-1", Group: "eu", To: fleet.ListedRelease{Version: "1.4.2"}, Updates: []fleet.NodeUpdate{{Node: "n1", State: fleet.NodeUpdateCommitted}, {Node: "n2", State: fleet.NodeUpdateNacked, Reason: "no room"}, {Node: "n3", State: fleet.NodeUpdateStaged}}}
+	r := fleet.NodeRollout{ID: "ro-1", Group: "eu", To: fleet.ListedRelease{Version: "1.4.2"}, NodeUpdates: []fleet.NodeUpdate{{Node: "n1", State: fleet.NodeUpdateCommitted}, {Node: "n2", State: fleet.NodeUpdateNacked, Reason: "no room"}, {Node: "n3", State: fleet.NodeUpdateStaged}}}
 	seen := map[string]bool{}
 	for _, test := range []struct {
 		state    fleet.NodeRolloutState

@@ -27,8 +27,8 @@ type Integration struct {
 // IntegrationSpec is what people decide about an integration, but for its secrets.
 type IntegrationSpec struct {
 	Format EventFormat `json:"format,omitempty" enum:",json,cef,ecs,ocsf,otlp,text" doc:"how events are written, see docs/integrations.md; default: the first that the kind can send"`
-	// Lines sends one JSON document a line instead of an array.
-	Lines bool `json:"lines,omitempty" doc:"webhooks: one JSON document a line (NDJSON) instead of an array"`
+	// NDJSON sends one JSON document a line instead of an array.
+	NDJSON bool `json:"lines,omitempty" doc:"webhooks: one JSON document a line (NDJSON) instead of an array"`
 	// CA are the certificates (PEM) that the receiver's is verified with; empty are those that the member trusts.
 	CA string `json:"ca,omitempty" maxLength:"16384" doc:"CA certificates, PEM, that the receiver's certificate is verified with; default: those that members trust"`
 	// Types, Hosts, Blocked and Severity choose events; all must hold, and an empty one always does.
@@ -110,7 +110,7 @@ func (i Integration) Validate() error {
 	if !slices.Contains(formats, s.Format) {
 		return Invalid("format", "a %s cannot send the format %q: use one of %v", i.Kind, string(s.Format), formats)
 	}
-	if s.Lines && (i.Kind != IntegrationWebhook || s.Format == FormatCEF) {
+	if s.NDJSON && (i.Kind != IntegrationWebhook || s.Format == FormatCEF) {
 		return Invalid("lines", "only JSON that is sent to a webhook can be an array or lines")
 	}
 	if len(s.CA) > maxCABytes || len(i.Target) > 512 {

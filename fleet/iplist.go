@@ -55,9 +55,9 @@ type ListEntry struct {
 	// ExpiresAt ends the entry: nodes stop to apply it by their own clocks. Zero lasts.
 	ExpiresAt time.Time `json:"expires_at,omitzero"`
 	Reason    string    `json:"reason,omitempty"`
-	// By is who put it there; Trigger is the trigger that did.
-	By      string    `json:"by"`
-	Trigger TriggerID `json:"trigger,omitempty"`
+	// CreatedBy is who put it there; Trigger is the trigger that did.
+	CreatedBy string    `json:"by"`
+	Trigger   TriggerID `json:"trigger,omitempty"`
 	Meta
 }
 
@@ -164,7 +164,7 @@ type Feed struct {
 	List      IPList    `json:"list"`
 	ExpiresAt time.Time `json:"expires_at,omitzero"`
 	Reason    string    `json:"reason,omitempty"`
-	By        string    `json:"by"`
+	CreatedBy string    `json:"by"`
 	Prefixes  int       `json:"prefixes"`
 	// Bytes is the size of all chunks.
 	Bytes int `json:"bytes"`

@@ -41,9 +41,9 @@ type KillSwitch struct {
 	Type  KillSwitchType `json:"type"`
 	Value string         `json:"value,omitempty"`
 	// Tenant is whose requests it is about; empty is everybody's.
-	Tenant TenantID `json:"tenant,omitempty"`
-	Reason string   `json:"reason"`
-	By     string   `json:"by"`
+	Tenant    TenantID `json:"tenant,omitempty"`
+	Reason    string   `json:"reason"`
+	CreatedBy string   `json:"by"`
 	// ExpiresAt is when it ends by itself.
 	ExpiresAt time.Time `json:"expires_at"`
 	Meta
@@ -149,14 +149,14 @@ func (c SwitchChange) Steps() (steps []string) {
 type SwitchBundle struct {
 	On []BundleSwitch `json:"on,omitempty"`
 	// Nodes have Trial instead.
-	Nodes     []NodeID       `json:"nodes,omitempty"`
-	Candidate []BundleSwitch `json:"canary,omitempty"`
+	Nodes  []NodeID       `json:"nodes,omitempty"`
+	Canary []BundleSwitch `json:"canary,omitempty"`
 }
 
 // For are the switches that are on at a node.
 func (b SwitchBundle) For(n NodeID) []BundleSwitch {
 	if slices.Contains(b.Nodes, n) {
-		return b.Candidate
+		return b.Canary
 	}
 	return b.On
 }
@@ -174,9 +174,9 @@ func (r NodeRollout) SwitchBundle() SwitchBundle {
 		return SwitchBundle{On: r.Switches.To}
 	}
 	b := SwitchBundle{On: r.Switches.From}
-	for _, t := range r.Updates {
+	for _, t := range r.NodeUpdates {
 		if t.MayRunRelease() {
-			b.Nodes, b.Candidate = append(b.Nodes, t.Node), r.Switches.To
+			b.Nodes, b.Canary = append(b.Nodes, t.Node), r.Switches.To
 		}
 	}
 	return b

@@ -33,14 +33,14 @@ const MaxReleases = 1_000
 type GroupRuleset struct {
 	Release string `json:"release,omitempty"`
 	// Previous is what ran before it, to go back to.
-	Previous  string            `json:"previous,omitempty"`
-	Candidate *RulesetCandidate `json:"canary,omitempty"`
+	Previous string         `json:"previous,omitempty"`
+	Canary   *RulesetCanary `json:"canary,omitempty"`
 	// RollbackReason is why the last trial was taken back.
 	RollbackReason string `json:"ended,omitempty"`
 }
 
-// RulesetCandidate is a release that a rollout has brought to some of the group's nodes.
-type RulesetCandidate struct {
+// RulesetCanary is a release that a rollout has brought to some of the group's nodes.
+type RulesetCanary struct {
 	Release string   `json:"release"`
 	Nodes   []NodeID `json:"nodes,omitempty"`
 	// Canary, Since and Bake stand in logs and snapshots from before rollouts took managed rules, which have to decode. They mean nothing.
@@ -70,7 +70,7 @@ func (r GroupRuleset) StillRuns(o NodeRollout) bool {
 	if o.State == NodeRolloutSucceeded {
 		return cmp.Or(r.Release, BuiltIn) == o.To.Version
 	}
-	return r.Candidate != nil && cmp.Or(r.Candidate.Release, BuiltIn) == o.To.Version
+	return r.Canary != nil && cmp.Or(r.Canary.Release, BuiltIn) == o.To.Version
 }
 
 // ApplyRollout is r after a step of a rollout of managed rules, which was in another state before, or in the same. The nodes that took the release
@@ -87,21 +87,21 @@ func (r GroupRuleset) ApplyRollout(before NodeRolloutState, o NodeRollout) Group
 		}
 		return GroupRuleset{Release: version, Previous: r.Previous}
 	case before != o.State && (o.State == NodeRolloutRolledBack || o.State == NodeRolloutSuperseded && !before.IsPending()): // which nobody can undo
-		r.Candidate, r.RollbackReason = nil, o.Detail
+		r.Canary, r.RollbackReason = nil, o.Detail
 		return r
 	case o.State.IsTerminal() || o.State.IsPending():
 		return r
 	case before == NodeRolloutSucceeded && r.Release == version: // it is undone
 		r.Release, r.Previous = r.Previous, ""
 	}
-	candidate := RulesetCandidate{Release: version}
-	for _, t := range o.Updates {
+	canary := RulesetCanary{Release: version}
+	for _, t := range o.NodeUpdates {
 		if t.MayRunRelease() {
-			candidate.Nodes = append(candidate.Nodes, t.Node)
+			canary.Nodes = append(canary.Nodes, t.Node)
 		}
 	}
-	if r.Candidate, r.RollbackReason = nil, ""; len(candidate.Nodes) > 0 {
-		r.Candidate = &candidate
+	if r.Canary, r.RollbackReason = nil, ""; len(canary.Nodes) > 0 {
+		r.Canary = &canary
 	}
 	return r
 }
@@ -109,8 +109,8 @@ func (r GroupRuleset) ApplyRollout(before NodeRolloutState, o NodeRollout) Group
 // Without is r after a release was withdrawn, and whether that is another.
 func (r GroupRuleset) Without(version, reason string) (next GroupRuleset, changed bool) {
 	next = r
-	if r.Candidate != nil && r.Candidate.Release == version {
-		next.Candidate, next.RollbackReason, changed = nil, reason, true
+	if r.Canary != nil && r.Canary.Release == version {
+		next.Canary, next.RollbackReason, changed = nil, reason, true
 	}
 	if r.Previous == version {
 		next.Previous, changed = "", true
@@ -126,8 +126,8 @@ type ManagedBundle struct {
 	// Release is nil for the rules that are linked into the nodes' program.
 	Release *SignedRelease `json:"release,omitempty"`
 	// Nodes run Trial instead.
-	Nodes     []NodeID       `json:"nodes,omitempty"`
-	Candidate *SignedRelease `json:"canary,omitempty"`
+	Nodes  []NodeID       `json:"nodes,omitempty"`
+	Canary *SignedRelease `json:"canary,omitempty"`
 	// Withdrawn are the contents that no node may load.
 	Withdrawn []Digest `json:"withdrawn,omitempty"`
 }
@@ -135,7 +135,7 @@ type ManagedBundle struct {
 // For is the release that a node runs.
 func (b ManagedBundle) For(n NodeID) *SignedRelease {
 	if slices.Contains(b.Nodes, n) {
-		return b.Candidate
+		return b.Canary
 	}
 	return b.Release
 }

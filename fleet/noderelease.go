@@ -262,9 +262,9 @@ type HealthMetrics struct {
 	Requests uint64 `json:"requests"`
 	// Errors were answered with a status of 500 and up by the edge itself or its origin; Own are those of them that no origin gave, and
 	// Faults those for which none was even asked.
-	Errors     uint64 `json:"errors,omitempty"`
-	EdgeErrors uint64 `json:"internal_errors,omitempty"`
-	Faults     uint64 `json:"faults,omitempty"`
+	Errors         uint64 `json:"errors,omitempty"`
+	InternalErrors uint64 `json:"internal_errors,omitempty"`
+	Faults         uint64 `json:"faults,omitempty"`
 	// Panics were caught while requests were handled, whatever the answer was.
 	Panics uint64 `json:"panics,omitempty"`
 	// Blocked were refused for an attack; TLSFailures are handshakes that failed for another reason than the client's going away.
@@ -293,7 +293,7 @@ func (v HealthMetrics) Sub(w HealthMetrics) HealthMetrics {
 
 func (v HealthMetrics) combine(w HealthMetrics, f func(a, b uint64) uint64, cpu float64) HealthMetrics {
 	sum := HealthMetrics{
-		Requests: f(v.Requests, w.Requests), Errors: f(v.Errors, w.Errors), EdgeErrors: f(v.EdgeErrors, w.EdgeErrors), Faults: f(v.Faults, w.Faults), Blocked: f(v.Blocked, w.Blocked), TLSFailures: f(v.TLSFailures, w.TLSFailures),
+		Requests: f(v.Requests, w.Requests), Errors: f(v.Errors, w.Errors), InternalErrors: f(v.InternalErrors, w.InternalErrors), Faults: f(v.Faults, w.Faults), Blocked: f(v.Blocked, w.Blocked), TLSFailures: f(v.TLSFailures, w.TLSFailures),
 		Panics: f(v.Panics, w.Panics), Detected: f(v.Detected, w.Detected), CPU: cpu, Memory: v.Memory, Goroutines: v.Goroutines,
 	}
 	if n := max(len(v.Latency), len(w.Latency)); n > 0 {

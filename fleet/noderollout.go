@@ -21,14 +21,14 @@ type NodeRollout struct {
 	Policy RolloutPolicy `json:"policy"`
 	// Owner is who owns the nodes' updates, and started it: the client, or the vendor if empty.
 	Owner Party `json:"owner,omitempty"`
-	// By is who started it, Reason why.
-	By     string `json:"by,omitempty"`
-	Reason string `json:"reason,omitempty"`
+	// CreatedBy is who started it, Reason why.
+	CreatedBy string `json:"by,omitempty"`
+	Reason    string `json:"reason,omitempty"`
 	// IgnoredFindings names the critical findings of the release that were open when it started.
 	IgnoredFindings []string `json:"ignored_findings,omitempty"`
 	RolloutProgress
-	// Updates are the nodes in the order in which they get the release: the whole plan, made once.
-	Updates []NodeUpdate `json:"node_updates"`
+	// NodeUpdates are the nodes in the order in which they get the release: the whole plan, made once.
+	NodeUpdates []NodeUpdate `json:"node_updates"`
 	// Verdicts are the last ones of each wave's gate.
 	Verdicts []Verdict `json:"verdicts,omitempty"`
 	// Events are the last MaxRolloutEvents, oldest first.
@@ -49,10 +49,10 @@ type ListedRelease struct {
 func (r ListedRelease) Validate() error {
 	switch {
 	case r.Kind == ReleaseKillSwitch:
-	case r.Kind != "" && r.Kind != ReleaseHostPatch && r.Kind != ReleaseRuleset:
-		return Invalid("kind", "%.64q is not a kind of releases: use %s, %s, or none for programs", string(r.Kind), ReleaseRuleset, ReleaseHostPatch)
+	case r.Kind != "" && r.Kind != ReleaseOSPatch && r.Kind != ReleaseRuleset:
+		return Invalid("kind", "%.64q is not a kind of releases: use %s, %s, or none for programs", string(r.Kind), ReleaseRuleset, ReleaseOSPatch)
 	case r.Kind == ReleaseRuleset && r.Version == BuiltIn:
-	case r.Kind == ReleaseHostPatch:
+	case r.Kind == ReleaseOSPatch:
 		if err := ValidateID("plan", r.Version); err != nil {
 			return err
 		}
@@ -64,7 +64,7 @@ func (r ListedRelease) Validate() error {
 
 // String names r for people.
 func (r ListedRelease) String() string {
-	if r.Kind == ReleaseHostPatch {
+	if r.Kind == ReleaseOSPatch {
 		return "patch plan " + r.Version
 	}
 	if r.Kind == ReleaseRuleset {
@@ -89,8 +89,8 @@ type RolloutProgress struct {
 	Wave int `json:"wave"`
 	// BakeUntil is until when the wave is watched; zero while its nodes switch.
 	BakeUntil time.Time `json:"bake,omitzero"`
-	// LastObservedAt is when a leader last looked at the wave: time in which nobody did is added to Bake.
-	LastObservedAt time.Time `json:"last_evaluated_at,omitzero"`
+	// LastEvaluatedAt is when a leader last looked at the wave: time in which nobody did is added to Bake.
+	LastEvaluatedAt time.Time `json:"last_evaluated_at,omitzero"`
 	// ClearSince is since when nothing speaks for the hold of a frozen rollout any more.
 	ClearSince time.Time `json:"clear_since,omitzero"`
 	// StalledSince is since when no node of the wave may switch, because others are out of service; zero while some may.
@@ -182,7 +182,7 @@ const (
 	CauseUnreachable        RolloutCause = "unreachable"
 	CauseBudget             RolloutCause = "budget_exhausted"
 	CauseFreeze             RolloutCause = "freeze"
-	CauseHeldTooLong        RolloutCause = "hold_timeout"
+	CauseHoldTimeout        RolloutCause = "hold_timeout"
 	CauseNoRollbackTarget   RolloutCause = "no_rollback_target"
 	CauseRollbackIncomplete RolloutCause = "rollback_incomplete"
 )
@@ -197,8 +197,8 @@ type NodeUpdate struct {
 	// Since is when the state was entered, Reason why, if something went wrong.
 	Since  time.Time `json:"since,omitzero"`
 	Reason string    `json:"reason,omitempty"`
-	// RollingBack: the node is on its way back, and the states are about that.
-	RollingBack bool `json:"rollback,omitempty"`
+	// Rollback: the node is on its way back, and the states are about that.
+	Rollback bool `json:"rollback,omitempty"`
 	// Assignment is the version of the assignment that the node is to follow, Lease until when it may begin to switch, and Leases how often
 	// it was told so.
 	Assignment   Version   `json:"order,omitzero"`
@@ -274,7 +274,7 @@ func (r NodeRollout) Validate() error {
 		return Invalid("waves", "%d waves; give %d at most", len(r.Policy.Waves), MaxWaves)
 	}
 	nodes := map[NodeID]bool{}
-	for _, t := range r.Updates {
+	for _, t := range r.NodeUpdates {
 		if nodes[t.Node] || t.State != NodeUpdateWaiting || t.Wave < 0 || t.Wave >= len(r.Policy.Waves) {
 			return Invalid("turns", "node %.64s is in wave %d of %d as %q: each node waits in one wave", t.Node, t.Wave, len(r.Policy.Waves), string(t.State))
 		}
@@ -285,7 +285,7 @@ func (r NodeRollout) Validate() error {
 
 // Summary is r without what is as long as the group.
 func (r NodeRollout) Summary() NodeRollout {
-	r.Updates, r.Verdicts, r.Events = nil, nil, nil
+	r.NodeUpdates, r.Verdicts, r.Events = nil, nil, nil
 	return r
 }
 
@@ -309,14 +309,14 @@ func (r NodeRollout) Precedes(o NodeRollout) bool {
 
 // IsBusy reports whether nodes may still be told something for the sake of r.
 func (r NodeRollout) IsBusy() bool {
-	return !r.State.IsTerminal() || slices.ContainsFunc(r.Updates, func(t NodeUpdate) bool {
+	return !r.State.IsTerminal() || slices.ContainsFunc(r.NodeUpdates, func(t NodeUpdate) bool {
 		return t.State == NodeUpdateAssigned || t.State == NodeUpdateStaged || t.HoldsSlot() && t.State != NodeUpdateLost
 	})
 }
 
 // MayRunRelease reports whether the node runs the release of the rollout, or may.
 func (t NodeUpdate) MayRunRelease() bool {
-	return !t.RollingBack && (t.HoldsSlot() || t.State == NodeUpdateCommitted)
+	return !t.Rollback && (t.HoldsSlot() || t.State == NodeUpdateCommitted)
 }
 
 // RolloutEvent is something that happened in a rollout: to all of it, or to one node.
@@ -344,9 +344,9 @@ const (
 // RolloutChange is what a rollout becomes: decided from the revision of one state, and stored only over that.
 type RolloutChange struct {
 	RolloutProgress
-	// Updates are those that change.
-	Updates []NodeUpdate `json:"node_updates,omitempty"`
-	Verdict *Verdict     `json:"verdict,omitempty"`
+	// NodeUpdates are those that change.
+	NodeUpdates []NodeUpdate `json:"node_updates,omitempty"`
+	Verdict     *Verdict     `json:"verdict,omitempty"`
 	// Pace, if set, is how fast it goes from now on.
 	Pace *Pace `json:"pace,omitempty"`
 }
@@ -376,23 +376,23 @@ func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollou
 	}
 	next, before := r, r.RolloutProgress
 	next.RolloutProgress = c.RolloutProgress
-	next.Updates, next.Events = slices.Clone(r.Updates), slices.Clone(r.Events)
+	next.NodeUpdates, next.Events = slices.Clone(r.NodeUpdates), slices.Clone(r.Events)
 	if c.Pace != nil {
 		next.Policy = r.Policy.WithPace(*c.Pace)
 	}
 	var assignments []Assignment
-	index := make(map[NodeID]int, len(r.Updates))
-	for i, t := range r.Updates {
+	index := make(map[NodeID]int, len(r.NodeUpdates))
+	for i, t := range r.NodeUpdates {
 		index[t.Node] = i
 	}
-	for _, t := range c.Updates {
+	for _, t := range c.NodeUpdates {
 		i, ok := index[t.Node]
-		if !ok || !r.Updates[i].State.CanTransitionTo(t.State) {
+		if !ok || !r.NodeUpdates[i].State.CanTransitionTo(t.State) {
 			return r, nil, NewError(ErrConflict, "turn", "node %s cannot become %s in rollout %s", t.Node, t.State, r.ID)
 		}
-		old := r.Updates[i]
+		old := r.NodeUpdates[i]
 		t.Assignment = old.Assignment
-		if t.State != old.State || t.RollingBack != old.RollingBack {
+		if t.State != old.State || t.Rollback != old.Rollback {
 			t.Since = at
 		}
 		if a, ok := next.assignmentFor(old, t, v); ok {
@@ -401,7 +401,7 @@ func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollou
 		} else if old.State == NodeUpdateReverted && t.State == NodeUpdateCommitted {
 			t.Assignment = Version{} // what it reported of that one is over
 		}
-		next.Updates[i] = t
+		next.NodeUpdates[i] = t
 		if t.State != old.State && (t.State.Failed() || t.State == NodeUpdateLost) {
 			next.Events = append(next.Events, RolloutEvent{At: at, Node: t.Node, State: string(t.State), Wave: t.Wave, Detail: t.Reason})
 		}
@@ -423,7 +423,7 @@ func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollou
 // assignmentFor is the assignment that has a node go from one turn to another, if it needs one.
 func (r NodeRollout) assignmentFor(old, t NodeUpdate, v Version) (Assignment, bool) {
 	a := Assignment{Node: t.Node, Version: v, Rollout: r.ID, Epoch: r.Epoch, Kind: r.To.Kind, Release: r.To.Version, Digest: r.To.Digest}
-	if t.RollingBack && r.RollbackTo != nil {
+	if t.Rollback && r.RollbackTo != nil {
 		a.Release, a.Digest = r.RollbackTo.Version, r.RollbackTo.Digest
 	}
 	switch {
@@ -431,7 +431,7 @@ func (r NodeRollout) assignmentFor(old, t NodeUpdate, v Version) (Assignment, bo
 		return a, false
 	case t.State == NodeUpdateAssigned && old.State != NodeUpdateAssigned:
 		a.Step = StepStage
-	case t.State == NodeUpdateLeased && (t.RollingBack != old.RollingBack || !t.LeaseExpires.Equal(old.LeaseExpires)):
+	case t.State == NodeUpdateLeased && (t.Rollback != old.Rollback || !t.LeaseExpires.Equal(old.LeaseExpires)):
 		a.Step, a.Expires, a.Probation = StepSwitch, t.LeaseExpires, r.Policy.Probation
 	case t.State == NodeUpdateWaiting && old.State != NodeUpdateWaiting:
 		a.Step = StepCancel

@@ -21,12 +21,12 @@ const (
 type IdempotencyRecord struct {
 	Caller string `json:"caller"`
 	Key    string `json:"key"`
-	// RequestHash is the SHA-256 of the request, in hex; AnswerSum that of Answer.
-	RequestHash string `json:"request"`
+	// RequestDigest is the SHA-256 of the request, in hex; AnswerSum that of Answer.
+	RequestDigest string `json:"request"`
 	// Response is the object that the change answered, without the secrets that were shown with it; empty for none.
-	Response     json.RawMessage `json:"response,omitempty"`
-	ResponseHash string          `json:"response_digest"`
-	Expires      time.Time       `json:"expires"`
+	Response       json.RawMessage `json:"response,omitempty"`
+	ResponseDigest string          `json:"response_digest"`
+	Expires        time.Time       `json:"expires"`
 	// Index is the log entry that made the change. Seq counts the caller's keys, Bytes their answers up to this one.
 	Index uint64 `json:"index"`
 	Seq   uint64 `json:"seq"`

@@ -3,13 +3,13 @@ package fleet
 import "time"
 
 const (
-	// MaxUnhealthyOrigins bounds Report.OriginsOut, maxOutReason the reason in one of them, in bytes.
-	MaxUnhealthyOrigins = 128
-	maxOriginReason     = 64
+	// MaxEjectedOrigins bounds Report.OriginsOut, maxOutReason the reason in one of them, in bytes.
+	MaxEjectedOrigins = 128
+	maxOriginReason   = 64
 )
 
-// UnhealthyOrigin is one server of a host that a node passes over, while it has another.
-type UnhealthyOrigin struct {
+// EjectedOrigin is one server of a host that a node passes over, while it has another.
+type EjectedOrigin struct {
 	Host HostName `json:"host"`
 	// Server is host:port as the node dials it.
 	Server string `json:"server"`
@@ -18,12 +18,12 @@ type UnhealthyOrigin struct {
 	Since  time.Time `json:"since"`
 }
 
-// validateUnhealthyOrigins checks what a node says of origins: it is kept in memory, and shown.
-func (r Report) validateUnhealthyOrigins() error {
-	if n := len(r.UnhealthyOrigins); n > MaxUnhealthyOrigins {
-		return NewError(ErrTooLarge, "ejected_origins", "%d origins are reported; the limit is %d", n, MaxUnhealthyOrigins)
+// validateEjectedOrigins checks what a node says of origins: it is kept in memory, and shown.
+func (r Report) validateEjectedOrigins() error {
+	if n := len(r.EjectedOrigins); n > MaxEjectedOrigins {
+		return NewError(ErrTooLarge, "ejected_origins", "%d origins are reported; the limit is %d", n, MaxEjectedOrigins)
 	}
-	for _, o := range r.UnhealthyOrigins {
+	for _, o := range r.EjectedOrigins {
 		if len(o.Host) > 253 || len(o.Server) > 300 || len(o.Reason) > maxOriginReason {
 			return NewError(ErrTooLarge, "ejected_origins", "an origin out of %d bytes", len(o.Host)+len(o.Server)+len(o.Reason))
 		}

@@ -70,14 +70,14 @@ type PatchState string
 const (
 	// PatchFetching: the packages are fetched, and the host serves.
 	PatchFetching PatchState = "fetching"
-	// PatchLeaving: the node leaves DNS, and drains.
-	PatchLeaving PatchState = "draining"
+	// PatchDraining: the node leaves DNS, and drains.
+	PatchDraining PatchState = "draining"
 	// PatchInstalling: the package manager works.
 	PatchInstalling PatchState = "installing"
 	// PatchRebooting: the host was asked to reboot.
 	PatchRebooting PatchState = "rebooting"
-	// PatchReturning: the node starts, and is probed.
-	PatchReturning PatchState = "starting"
+	// PatchStarting: the node starts, and is probed.
+	PatchStarting PatchState = "starting"
 	// PatchDone: the plan is applied, and the node serves.
 	PatchDone PatchState = "done"
 	// PatchFailed: the plan is not applied as a whole. The node serves if it can.
@@ -85,7 +85,7 @@ const (
 )
 
 // PatchStates lists the states.
-var PatchStates = []PatchState{PatchFetching, PatchLeaving, PatchInstalling, PatchRebooting, PatchReturning, PatchDone, PatchFailed}
+var PatchStates = []PatchState{PatchFetching, PatchDraining, PatchInstalling, PatchRebooting, PatchStarting, PatchDone, PatchFailed}
 
 // PatchReport is what became of the last plan on a host.
 type PatchReport struct {

@@ -141,12 +141,12 @@ const (
 	ReleaseConfig ReleaseKind = "config"
 	// ReleaseKillSwitch: something is turned off everywhere.
 	ReleaseKillSwitch ReleaseKind = "killswitch"
-	// ReleaseHostPatch: packages and reboots of node hosts.
-	ReleaseHostPatch ReleaseKind = "os_patch"
+	// ReleaseOSPatch: packages and reboots of node hosts.
+	ReleaseOSPatch ReleaseKind = "os_patch"
 )
 
 // ReleaseKinds lists the kinds of release.
-var ReleaseKinds = []ReleaseKind{ReleaseNode, ReleaseRuleset, ReleaseConfig, ReleaseKillSwitch, ReleaseHostPatch}
+var ReleaseKinds = []ReleaseKind{ReleaseNode, ReleaseRuleset, ReleaseConfig, ReleaseKillSwitch, ReleaseOSPatch}
 
 // ManifestKind is the kind of head that says which nodes run a release of kind k; empty if their supervisors get assignments.
 func (k ReleaseKind) ManifestKind() ManifestKind {

@@ -102,9 +102,9 @@ type Freeze struct {
 	// Group is empty for all.
 	Group GroupName `json:"group,omitempty"`
 	// Owner is whose it is: the vendor's and the customer's both count.
-	Owner  Party  `json:"owner"`
-	Reason string `json:"reason"`
-	By     string `json:"by,omitempty"`
+	Owner     Party  `json:"owner"`
+	Reason    string `json:"reason"`
+	CreatedBy string `json:"by,omitempty"`
 	// Except is the one release that may go on: the group is pinned to it.
 	Except string `json:"except,omitempty"`
 	// Only is the one release of the programs that it holds; empty is everything.
@@ -156,21 +156,21 @@ type Metric string
 
 // The metrics. Shares are of requests, times in seconds; memory, in bytes, and goroutines are the mean of the workers.
 const (
-	MetricErrors      Metric = "errors"
-	MetricEdgeErrors  Metric = "internal_errors"
-	MetricPanics      Metric = "panics"
-	MetricTLSFailures Metric = "tls_failures"
-	MetricBlocked     Metric = "blocked"
-	MetricDetected    Metric = "detected"
-	MetricLatencyP50  Metric = "latency_p50"
-	MetricLatencyP99  Metric = "latency_p99"
-	MetricCPU         Metric = "cpu_per_request"
-	MetricMemory      Metric = "memory"
-	MetricGoroutines  Metric = "goroutines"
+	MetricErrors         Metric = "errors"
+	MetricInternalErrors Metric = "internal_errors"
+	MetricPanics         Metric = "panics"
+	MetricTLSFailures    Metric = "tls_failures"
+	MetricBlocked        Metric = "blocked"
+	MetricDetected       Metric = "detected"
+	MetricLatencyP50     Metric = "latency_p50"
+	MetricLatencyP99     Metric = "latency_p99"
+	MetricCPU            Metric = "cpu_per_request"
+	MetricMemory         Metric = "memory"
+	MetricGoroutines     Metric = "goroutines"
 )
 
 // Metrics lists the metrics.
-var Metrics = []Metric{MetricErrors, MetricEdgeErrors, MetricPanics, MetricTLSFailures, MetricBlocked, MetricDetected, MetricLatencyP50, MetricLatencyP99, MetricCPU, MetricMemory, MetricGoroutines}
+var Metrics = []Metric{MetricErrors, MetricInternalErrors, MetricPanics, MetricTLSFailures, MetricBlocked, MetricDetected, MetricLatencyP50, MetricLatencyP99, MetricCPU, MetricMemory, MetricGoroutines}
 
 // Threshold says which value of a metric is too far from that of the other nodes.
 type Threshold struct {
@@ -178,18 +178,18 @@ type Threshold struct {
 	// Factor and Margin: more than Factor times the usual, and Margin, fails.
 	Factor float64 `json:"factor"`
 	Margin float64 `json:"margin"`
-	// DropFactor: less than the usual divided by it fails; 0 is never too little.
-	DropFactor float64 `json:"min_divisor,omitempty"`
+	// MinDivisor: less than the usual divided by it fails; 0 is never too little.
+	MinDivisor float64 `json:"min_divisor,omitempty"`
 }
 
 // DefaultThresholds are those of a policy that names none.
 var DefaultThresholds = []Threshold{
 	{Metric: MetricErrors, Factor: 2, Margin: 0.01},
-	{Metric: MetricEdgeErrors, Factor: 2, Margin: 0.003},
+	{Metric: MetricInternalErrors, Factor: 2, Margin: 0.003},
 	{Metric: MetricPanics, Factor: 2, Margin: 0.003},
 	{Metric: MetricTLSFailures, Factor: 2, Margin: 0.02},
-	{Metric: MetricBlocked, Factor: 2, Margin: 0.05, DropFactor: 4},
-	{Metric: MetricDetected, Factor: 2, Margin: 0.05, DropFactor: 4},
+	{Metric: MetricBlocked, Factor: 2, Margin: 0.05, MinDivisor: 4},
+	{Metric: MetricDetected, Factor: 2, Margin: 0.05, MinDivisor: 4},
 	{Metric: MetricLatencyP50, Factor: 3, Margin: 0.005},
 	{Metric: MetricLatencyP99, Factor: 4, Margin: 0.05},
 	{Metric: MetricCPU, Factor: 2, Margin: 0.0005},
@@ -259,8 +259,8 @@ func (p RolloutPolicy) Validate() error {
 		return Invalid("policy", "a probation of %d s, a patience of %d s and %d unavailable nodes: give 0 to %d s, 1 to %d s, and no fewer than 0", p.Probation, p.HoldTimeout, p.MaxUnavailable, MaxProbation, MaxWaveSeconds)
 	}
 	for _, t := range p.Thresholds {
-		if !slices.Contains(Metrics, t.Metric) || t.Factor < 1 || t.Margin < 0 || t.DropFactor != 0 && t.DropFactor < 1 {
-			return Invalid("thresholds", "a threshold for %q of factor %g, margin %g and less %g: use one of %v, factors from 1, and no negative margin", string(t.Metric), t.Factor, t.Margin, t.DropFactor, Metrics)
+		if !slices.Contains(Metrics, t.Metric) || t.Factor < 1 || t.Margin < 0 || t.MinDivisor != 0 && t.MinDivisor < 1 {
+			return Invalid("thresholds", "a threshold for %q of factor %g, margin %g and less %g: use one of %v, factors from 1, and no negative margin", string(t.Metric), t.Factor, t.Margin, t.MinDivisor, Metrics)
 		}
 	}
 	for _, w := range p.Windows {
@@ -301,9 +301,9 @@ type Verdict struct {
 	// Requests are those of the nodes that took the release, Control those that they are compared with.
 	Requests uint64 `json:"requests"`
 	Control  uint64 `json:"control"`
-	// OwnHistory: there were no other nodes to compare with, only what the same ones did before.
-	OwnHistory bool        `json:"self_baseline,omitempty"`
-	Checks     []GateCheck `json:"checks,omitempty"`
+	// SelfBaseline: there were no other nodes to compare with, only what the same ones did before.
+	SelfBaseline bool        `json:"self_baseline,omitempty"`
+	Checks       []GateCheck `json:"checks,omitempty"`
 }
 
 // GateCheck is one metric of a verdict.

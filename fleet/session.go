@@ -101,11 +101,11 @@ type Report struct {
 	Manifests []ManifestReport `json:"manifests"`
 	// Counters are totals since boot, by tenant: MaxCounters at most, the other tenants' follow in the next reports.
 	Counters []TenantCounters `json:"counters,omitempty"`
-	// Uncertified are hosts of the node's configuration that clients came for with TLS since the last report although they
+	// MissingCertificates are hosts of the node's configuration that clients came for with TLS since the last report although they
 	// have no certificate: their DNS is worth a look. One that is lost is told again while clients come.
-	Uncertified []HostName `json:"missing_certificates,omitempty"`
-	// UnhealthyOrigins are the origins that the node passes over.
-	UnhealthyOrigins []UnhealthyOrigin `json:"ejected_origins,omitempty"`
+	MissingCertificates []HostName `json:"missing_certificates,omitempty"`
+	// EjectedOrigins are the origins that the node passes over.
+	EjectedOrigins []EjectedOrigin `json:"ejected_origins,omitempty"`
 	// Uninspected are the totals of hosts with recent requests that got no inspection slot, MaxUninspected at most.
 	Uninspected []HostUninspected `json:"uninspected,omitempty"`
 	// Spooled counts the hits of tenants with events that a majority of members does not hold yet.
@@ -113,8 +113,8 @@ type Report struct {
 	// Rejected are tenants' bundles that the node does not run, MaxRefused at most: it runs what those tenants had before.
 	Rejected []BundleRejection `json:"refused,omitempty"`
 	// Supervisor is what the supervisor says of the host's programs, and Vitals how the worker does.
-	Supervisor *SupervisorReport `json:"host,omitempty"`
-	Metrics    *HealthMetrics    `json:"health_metrics,omitempty"`
+	Supervisor    *SupervisorReport `json:"host,omitempty"`
+	HealthMetrics *HealthMetrics    `json:"health_metrics,omitempty"`
 	// Format is the newest format of bundles that the node understands.
 	Format int `json:"format,omitempty"`
 }
@@ -156,8 +156,8 @@ const MaxCounters = 1000
 // MaxRejectedBundles bounds Report.Refused.
 const MaxRejectedBundles = 16
 
-// MaxUncertified bounds Report.Uncertified.
-const MaxUncertified = 16
+// MaxMissingCertificates bounds Report.Uncertified.
+const MaxMissingCertificates = 16
 
 // maxReportText bounds the short texts of a report, maxReason what it says of a head that was refused, in bytes: such
 // a head may be anything, its root included.
@@ -180,16 +180,16 @@ func (r Report) Validate() error {
 			return err
 		}
 	}
-	if err := r.validateUnhealthyOrigins(); err != nil {
+	if err := r.validateEjectedOrigins(); err != nil {
 		return err
 	}
 	if err := errors.Join(r.validateSpooled(), r.validateRejected(), r.validateUninspected()); err != nil {
 		return err
 	}
-	if len(r.Uncertified) > MaxUncertified {
-		return NewError(ErrTooLarge, "uncertified", "%d hosts without a certificate are reported; the limit is %d", len(r.Uncertified), MaxUncertified)
+	if len(r.MissingCertificates) > MaxMissingCertificates {
+		return NewError(ErrTooLarge, "uncertified", "%d hosts without a certificate are reported; the limit is %d", len(r.MissingCertificates), MaxMissingCertificates)
 	}
-	for _, h := range r.Uncertified {
+	for _, h := range r.MissingCertificates {
 		if _, err := ParseHost(string(h)); err != nil {
 			return err
 		}
@@ -305,8 +305,8 @@ type HostConfig struct {
 	// TLS and Forwarding are as in the host's spec.
 	TLS        HostTLS    `json:"tls,omitzero"`
 	Forwarding Forwarding `json:"forwarding,omitzero"`
-	// Plain: visitors come by another CDN that has their TLS, so that plain HTTP is served and not redirected.
-	Plain bool `json:"plain,omitempty"`
+	// PlainHTTP: visitors come by another CDN that has their TLS, so that plain HTTP is served and not redirected.
+	PlainHTTP bool `json:"plain,omitempty"`
 	// Contested reports that the host is unproven and that another tenant claims an overlapping name.
 	Contested bool `json:"contested,omitempty"`
 	// FailPolicy is as in the host's spec.

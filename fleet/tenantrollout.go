@@ -66,8 +66,8 @@ type TenantRollout struct {
 	// Isolated: the canary ended while it ran the change beside others'; it is tried without them.
 	Isolated bool `json:"isolated,omitempty"`
 	// Stable is what every node runs, Trial what the canary runs in its place.
-	Stable    TenantContent  `json:"stable"`
-	Candidate *TenantContent `json:"canary,omitempty"`
+	Stable TenantContent  `json:"stable"`
+	Canary *TenantContent `json:"canary,omitempty"`
 	// ChangedIndex is the log index of the tenant's last change.
 	ChangedIndex uint64 `json:"changed,omitempty"`
 	// Quarantine, if set, keeps the nodes at Good whatever the tenant changes.
@@ -77,9 +77,9 @@ type TenantRollout struct {
 
 // Quarantine is an operator's hold on a tenant's changes.
 type Quarantine struct {
-	Reason string    `json:"reason"`
-	By     string    `json:"by"`
-	At     time.Time `json:"at"`
+	Reason    string    `json:"reason"`
+	CreatedBy string    `json:"by"`
+	At        time.Time `json:"at"`
 }
 
 // TenantContent is what a tenant had at one time, as far as it is staged.
@@ -128,8 +128,8 @@ type RolloutStep struct {
 	Node     NodeID             `json:"node,omitempty"`
 	Isolated bool               `json:"isolated,omitempty"`
 	Reason   string             `json:"reason,omitempty"`
-	// Defect: it is stopped for a panic or a crash, which the vendor has to mend and not the tenant.
-	Defect bool `json:"engine_fault,omitempty"`
+	// EngineFault: it is stopped for a panic or a crash, which the vendor has to mend and not the tenant.
+	EngineFault bool `json:"engine_fault,omitempty"`
 }
 
 // ChangeStatus is where changes of a tenant stand, for people.

@@ -33,9 +33,9 @@ type EndpointUsage struct {
 	// Path has * in the place of what differs from request to request.
 	Path     string `json:"path" example:"/users/*/orders"`
 	Requests uint64 `json:"requests"`
-	// OverRate are those by which a client sent more than Patience within a minute, of methods that write.
-	OverRate   uint64           `json:"rate_exceeded,omitempty"`
-	Parameters []ParameterUsage `json:"parameters,omitempty"`
+	// RateExceeded are those by which a client sent more than Patience within a minute, of methods that write.
+	RateExceeded uint64           `json:"rate_exceeded,omitempty"`
+	Parameters   []ParameterUsage `json:"parameters,omitempty"`
 }
 
 // HumanRequestsPerMinute is how many requests a person sends to one endpoint within a minute.

@@ -44,7 +44,7 @@ func (a *planner) evaluateGate() fleet.Verdict {
 	if v.Result == fleet.Fail || a.next.Wave == 0 {
 		return v
 	}
-	if earlier := a.compareWaves(0, a.next.Wave-1); earlier.Result == fleet.Fail && !earlier.OwnHistory {
+	if earlier := a.compareWaves(0, a.next.Wave-1); earlier.Result == fleet.Fail && !earlier.SelfBaseline {
 		earlier.Reason = "in earlier waves, " + earlier.Reason
 		return earlier
 	}
@@ -60,7 +60,7 @@ func (a *planner) compareWaves(first, last int) fleet.Verdict {
 	}
 	cohort, control, before := a.cohorts(first, last)
 	if control.Requests < minRequests && before.Requests >= minRequests {
-		control, v.OwnHistory = before, true
+		control, v.SelfBaseline = before, true
 	}
 	v.Requests, v.Control = cohort.Requests, control.Requests
 	if v.Requests < minRequests || v.Control < minRequests {
@@ -74,7 +74,7 @@ func (a *planner) compareWaves(first, last int) fleet.Verdict {
 	}
 	for _, t := range thresholds {
 		c := checkMetric(t, cohort, control)
-		if a.isKillSwitch() && v.OwnHistory && c.Baseline > 0 {
+		if a.isKillSwitch() && v.SelfBaseline && c.Baseline > 0 {
 			continue // an ongoing incident can worsen regardless of the kill switch
 		}
 		if v.Checks = append(v.Checks, c); c.Result == fleet.Fail && v.Result == fleet.Pass {
@@ -98,11 +98,11 @@ func (w *workerMetrics) add(v fleet.HealthMetrics) { w.HealthMetrics, w.count = 
 func (a *planner) cohorts(first, last int) (cohort, control, before workerMetrics) {
 	before.HealthMetrics = a.next.Baseline
 	regions, updated := map[fleet.RegionName]bool{}, map[fleet.NodeID]bool{}
-	for _, t := range a.next.Updates {
+	for _, t := range a.next.NodeUpdates {
 		if t.LeaseCount > 0 {
 			before.count++
 		}
-		if updated[t.Node] = t.MayRunRelease(); t.Wave >= first && t.Wave <= last && !a.isRemoved(t) && !t.RollingBack && (t.State == fleet.NodeUpdateProbation || t.State == fleet.NodeUpdateCommitted) {
+		if updated[t.Node] = t.MayRunRelease(); t.Wave >= first && t.Wave <= last && !a.isRemoved(t) && !t.Rollback && (t.State == fleet.NodeUpdateProbation || t.State == fleet.NodeUpdateCommitted) {
 			obs := a.Observations[t.Node]
 			if t.Wave < a.next.Wave {
 				obs.Total = obs.SinceWave // same period as the control group
@@ -131,8 +131,8 @@ func checkMetric(t fleet.Threshold, cohort, control workerMetrics) fleet.GateChe
 	observed, count := measure(t.Metric, cohort)
 	baseline, _ := measure(t.Metric, control)
 	c := fleet.GateCheck{Metric: t.Metric, Observed: observed, Baseline: baseline, Max: baseline*t.Factor + t.Margin, Result: fleet.Pass}
-	if t.DropFactor > 0 && baseline*float64(cohort.Requests) >= minFindings {
-		c.Min = baseline / t.DropFactor
+	if t.MinDivisor > 0 && baseline*float64(cohort.Requests) >= minFindings {
+		c.Min = baseline / t.MinDivisor
 	}
 	if observed < c.Min || observed > c.Max && count >= minCount {
 		c.Result = fleet.Fail
@@ -146,8 +146,8 @@ func measure(m fleet.Metric, v workerMetrics) (value float64, count uint64) {
 	switch m {
 	case fleet.MetricErrors:
 		return share(v.Errors)
-	case fleet.MetricEdgeErrors:
-		return share(v.EdgeErrors)
+	case fleet.MetricInternalErrors:
+		return share(v.InternalErrors)
 	case fleet.MetricPanics:
 		return share(v.Panics)
 	case fleet.MetricTLSFailures:

@@ -19,7 +19,7 @@ const (
 
 // switchMetrics are the gate metrics for kill switches. Block rate and cost are excluded because a switch is meant to
 // change them.
-var switchMetrics = []fleet.Metric{fleet.MetricErrors, fleet.MetricEdgeErrors, fleet.MetricPanics}
+var switchMetrics = []fleet.Metric{fleet.MetricErrors, fleet.MetricInternalErrors, fleet.MetricPanics}
 
 // SwitchesDue reports whether a group needs a new rollout to reach the desired kill switches. last is the group's
 // latest kill switch rollout, if any.
@@ -58,7 +58,7 @@ func PlanSwitches(v State, g fleet.Group, last fleet.NodeRollout) fleet.NodeRoll
 	})
 	Request{Seed: id}.sortNodes(nodes)
 	r := fleet.NodeRollout{ID: fleet.RolloutID(id), Group: g.Name, To: c.Release(), Switches: c, Emergency: true, Policy: policy}
-	r.Updates, r.Policy.Waves = assignWaves(policy, healthyFirst(v, g.Name, nodes), func(fleet.Node) string { return "" })
+	r.NodeUpdates, r.Policy.Waves = assignWaves(policy, healthyFirst(v, g.Name, nodes), func(fleet.Node) string { return "" })
 	return r
 }
 
@@ -70,7 +70,7 @@ func healthyFirst(v State, g fleet.GroupName, nodes []fleet.Node) []fleet.Node {
 		if r.Group != g || r.State.IsTerminal() || r.To.Kind == fleet.ReleaseKillSwitch {
 			continue
 		}
-		for _, t := range r.Updates {
+		for _, t := range r.NodeUpdates {
 			updating[t.Node] = updating[t.Node] || t.MayRunRelease()
 		}
 	}
@@ -89,10 +89,10 @@ func healthyFirst(v State, g fleet.GroupName, nodes []fleet.Node) []fleet.Node {
 // switches are used when nodes are already failing, so they tolerate half of the nodes that were given a lease.
 func (a *planner) failureBudget(oneIn int) int {
 	if !a.isKillSwitch() {
-		return max(1, len(a.next.Updates)/oneIn)
+		return max(1, len(a.next.NodeUpdates)/oneIn)
 	}
 	leased := 0
-	for _, t := range a.next.Updates {
+	for _, t := range a.next.NodeUpdates {
 		leased += min(1, t.LeaseCount)
 	}
 	return max(1, leased/2)
@@ -105,7 +105,7 @@ func (a *planner) isKillSwitch() bool { return a.next.To.Kind == fleet.ReleaseKi
 // unreachable nodes from passing when there is too little traffic for a verdict.
 func (a *planner) survivedBake() bool {
 	updated, reported := 0, 0
-	for _, t := range a.next.Updates {
+	for _, t := range a.next.NodeUpdates {
 		if a.isRemoved(t) || t.Wave != a.next.Wave || t.State != fleet.NodeUpdateCommitted {
 			continue
 		}

@@ -83,7 +83,7 @@ func (s Snapshot) Advance(now time.Time) (fleet.RolloutChange, bool) {
 
 func (s Snapshot) newPlanner(now time.Time) *planner {
 	a := &planner{Snapshot: s, now: now, next: s.Rollout, nodes: make(map[fleet.NodeID]fleet.Node, len(s.Nodes)), steps: fleet.MaxUpdatesPerChange}
-	a.next.Updates = slices.Clone(s.Rollout.Updates)
+	a.next.NodeUpdates = slices.Clone(s.Rollout.NodeUpdates)
 	for _, n := range s.Nodes {
 		if n.CheckAccess() == nil {
 			a.nodes[n.ID] = n
@@ -94,14 +94,14 @@ func (s Snapshot) newPlanner(now time.Time) *planner {
 
 func (a *planner) change() (fleet.RolloutChange, bool) {
 	c := fleet.RolloutChange{RolloutProgress: a.next.RolloutProgress, Verdict: a.verdict}
-	for i, t := range a.next.Updates {
-		if t != a.Rollout.Updates[i] {
-			c.Updates = append(c.Updates, t)
+	for i, t := range a.next.NodeUpdates {
+		if t != a.Rollout.NodeUpdates[i] {
+			c.NodeUpdates = append(c.NodeUpdates, t)
 		}
 	}
 	prev, next := a.Rollout.RolloutProgress, a.next.RolloutProgress
-	moved := prev.State != next.State || prev.Cause != next.Cause || prev.Wave != next.Wave || !prev.BakeUntil.Equal(next.BakeUntil) || !prev.LastObservedAt.Equal(next.LastObservedAt) || !prev.ClearSince.Equal(next.ClearSince) || !prev.StalledSince.Equal(next.StalledSince)
-	return c, moved || len(c.Updates) > 0
+	moved := prev.State != next.State || prev.Cause != next.Cause || prev.Wave != next.Wave || !prev.BakeUntil.Equal(next.BakeUntil) || !prev.LastEvaluatedAt.Equal(next.LastEvaluatedAt) || !prev.ClearSince.Equal(next.ClearSince) || !prev.StalledSince.Equal(next.StalledSince)
+	return c, moved || len(c.NodeUpdates) > 0
 }
 
 func (a *planner) decide() {
@@ -137,12 +137,12 @@ func (a *planner) decide() {
 
 // isPatch reports whether the rollout deploys a patch plan. Patches cannot be rolled back, and nodes are unavailable
 // while they apply them.
-func (a *planner) isPatch() bool { return a.next.To.Kind == fleet.ReleaseHostPatch }
+func (a *planner) isPatch() bool { return a.next.To.Kind == fleet.ReleaseOSPatch }
 
 func (a *planner) transition(s fleet.NodeRolloutState, cause fleet.RolloutCause, detail string) {
 	a.next.State, a.next.Cause, a.next.Detail, a.next.StalledSince = s, cause, detail, time.Time{}
 	if s == fleet.NodeRolloutActive {
-		a.next.LastObservedAt = a.now
+		a.next.LastEvaluatedAt = a.now
 	}
 }
 
@@ -154,12 +154,12 @@ func (a *planner) observeBake() {
 	if r.BakeUntil.IsZero() {
 		return
 	}
-	if a.LeaderSince.After(r.LastObservedAt) {
-		r.BakeUntil = r.BakeUntil.Add(max(0, a.now.Sub(r.LastObservedAt)-observeInterval))
-	} else if a.now.Sub(r.LastObservedAt) < observeInterval {
+	if a.LeaderSince.After(r.LastEvaluatedAt) {
+		r.BakeUntil = r.BakeUntil.Add(max(0, a.now.Sub(r.LastEvaluatedAt)-observeInterval))
+	} else if a.now.Sub(r.LastEvaluatedAt) < observeInterval {
 		return
 	}
-	r.LastObservedAt = a.now
+	r.LastEvaluatedAt = a.now
 }
 
 // reject rejects the rollout if no node may apply it, and reports whether it did.
@@ -170,7 +170,7 @@ func (a *planner) reject() bool {
 		a.transition(fleet.NodeRolloutRejected, fleet.CauseClientOwned, authErr.Error())
 	case a.Listed != a.next.To.Digest:
 		a.transition(fleet.NodeRolloutRejected, fleet.CauseNotListed, a.next.To.String()+" is no longer listed, or its digest has changed")
-	case len(a.next.Updates) == 0:
+	case len(a.next.NodeUpdates) == 0:
 		a.transition(fleet.NodeRolloutRejected, fleet.CauseNoNodes, "no node is eligible for "+a.next.To.String())
 	default:
 		return false
@@ -219,7 +219,7 @@ func (a *planner) stepActive() {
 	case !r.BakeUntil.IsZero():
 		a.completeBake()
 	case a.waveDone():
-		r.BakeUntil, r.LastObservedAt = a.now.Add(time.Duration(r.Policy.Waves[r.Wave].Bake)*time.Second), a.now
+		r.BakeUntil, r.LastEvaluatedAt = a.now.Add(time.Duration(r.Policy.Waves[r.Wave].Bake)*time.Second), a.now
 	case a.BlockedReason(a.now) == "":
 		a.grantLeases()
 		a.trackStall(stalled)
@@ -263,7 +263,7 @@ func (a *planner) haltOnFailure() bool {
 		return true
 	}
 	var failed []fleet.NodeUpdate
-	for _, t := range a.next.Updates {
+	for _, t := range a.next.NodeUpdates {
 		if a.isRemoved(t) || t.State == fleet.NodeUpdateLost {
 			continue
 		}
@@ -317,7 +317,7 @@ func (a *planner) holdCause() (fleet.RolloutCause, string) {
 		return fleet.CauseBudget, detail
 	}
 	unreachable := 0
-	for _, t := range a.next.Updates {
+	for _, t := range a.next.NodeUpdates {
 		n, ok := a.nodes[t.Node]
 		patching := a.isPatch() && t.HoldsSlot()
 		if !ok || a.isKillSwitch() && !t.MayRunRelease() || t.State != fleet.NodeUpdateLost && (patching || n.Observed.State != fleet.NodeDown) {
@@ -352,7 +352,7 @@ func (a *planner) stepFrozen() {
 		r.Cause, r.Detail, r.ClearSince = cause, detail, time.Time{}
 	case cause == fleet.CauseFreeze:
 	case cause != "" && a.now.Sub(since) >= time.Duration(r.Policy.HoldTimeout)*time.Second:
-		a.transition(fleet.NodeRolloutHalted, fleet.CauseHeldTooLong, detail)
+		a.transition(fleet.NodeRolloutHalted, fleet.CauseHoldTimeout, detail)
 	case cause != "":
 		r.ClearSince = time.Time{}
 	case r.Cause != fleet.CauseFreeze && r.Cause != fleet.CauseInconclusive && !a.isKillSwitch() && (r.ClearSince.IsZero() || a.now.Sub(r.ClearSince) < holdClearDelay):

@@ -131,8 +131,8 @@ func (s Snapshot) Throttle(pace fleet.Pace) (fleet.RolloutChange, error) {
 
 // retryUpdates resets failed and lost node updates.
 func (a *planner) retryUpdates() {
-	for i := range a.next.Updates {
-		t := &a.next.Updates[i]
+	for i := range a.next.NodeUpdates {
+		t := &a.next.NodeUpdates[i]
 		if lost := t.State == fleet.NodeUpdateLost; lost || t.State.Failed() {
 			t.Reason, t.LeaseCount = "", 0
 			if t.State = fleet.NodeUpdateAssigned; lost { // it may already run the release, so it keeps its slot
@@ -159,16 +159,16 @@ func (a *planner) retryRollback() {
 		a.next.RollbackTo = &target
 	}
 	free := a.rollbackSlots()
-	for i := range a.next.Updates {
-		switch t := &a.next.Updates[i]; {
-		case t.RollingBack && t.State == fleet.NodeUpdateLost:
+	for i := range a.next.NodeUpdates {
+		switch t := &a.next.NodeUpdates[i]; {
+		case t.Rollback && t.State == fleet.NodeUpdateLost:
 			t.LeaseCount = 0
 			if free.takeForRollback(a.nodes[t.Node]) { // otherwise it gets a lease when a slot is free
 				t.State, t.Reason = fleet.NodeUpdateLeased, ""
 				a.grantLease(t)
 			}
-		case t.RollingBack && t.State == fleet.NodeUpdateReverted:
-			t.State, t.RollingBack, t.Reason = fleet.NodeUpdateCommitted, false, ""
+		case t.Rollback && t.State == fleet.NodeUpdateReverted:
+			t.State, t.Rollback, t.Reason = fleet.NodeUpdateCommitted, false, ""
 		}
 	}
 }

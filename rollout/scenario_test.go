@@ -112,7 +112,7 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 		return []string{"waits: " + s.snapshot().WaitReason(s.now)}
 	case "verdict":
 		v := s.rollout.Verdicts[len(s.rollout.Verdicts)-1]
-		return []string{fmt.Sprintf("wave %d: %s; self baseline: %t", v.Wave, v.Result, v.OwnHistory)}
+		return []string{fmt.Sprintf("wave %d: %s; self baseline: %t", v.Wave, v.Result, v.SelfBaseline)}
 	case "run":
 		d, err := time.ParseDuration(args[0])
 		if err != nil {
@@ -157,7 +157,7 @@ func (s *scenario) run(t *testing.T, args []string) []string {
 	case "traffic": // PROFILE of the updated workers
 		s.updated = map[string]fleet.HealthMetrics{
 			"healthy": healthy, "none": {},
-			"errors":        {Requests: 10_000, Errors: 110, EdgeErrors: 100, Blocked: 500, CPU: 10, Latency: healthy.Latency},
+			"errors":        {Requests: 10_000, Errors: 110, InternalErrors: 100, Blocked: 500, CPU: 10, Latency: healthy.Latency},
 			"blocksnothing": {Requests: 10_000, Errors: 10, CPU: 10, Latency: healthy.Latency},
 			"blocksall":     {Requests: 10_000, Errors: 10, Blocked: 9_000, CPU: 10, Latency: healthy.Latency},
 			"slow":          {Requests: 10_000, Errors: 10, Blocked: 500, CPU: 10, Latency: []uint64{0, 0, 0, 0, 0, 0, 0, 0, 9_000, 1_000}},

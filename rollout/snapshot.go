@@ -30,8 +30,8 @@ type State interface {
 func NewSnapshot(v State, r fleet.NodeRollout, listed func(version string) fleet.Digest) Snapshot {
 	s := Snapshot{Rollout: r, Listed: listed(r.To.Version)}
 	s.Group, _ = v.Group(r.Group)
-	inRollout := make(map[fleet.NodeID]bool, len(r.Updates))
-	for _, t := range r.Updates {
+	inRollout := make(map[fleet.NodeID]bool, len(r.NodeUpdates))
+	for _, t := range r.NodeUpdates {
 		inRollout[t.Node] = true
 	}
 	s.Nodes = slices.DeleteFunc(v.Nodes(), func(n fleet.Node) bool { return n.Spec.Group != r.Group && !inRollout[n.ID] })
@@ -60,7 +60,7 @@ func NewSnapshot(v State, r fleet.NodeRollout, listed func(version string) fleet
 		s.Stable = v.ListedRuleset(s.Group.Rules().RollbackVersion(r.To.Version))
 		return s
 	}
-	if r.To.Kind == fleet.ReleaseHostPatch {
+	if r.To.Kind == fleet.ReleaseOSPatch {
 		return s // patches have no rollback target
 	}
 	s.Stable = v.Updates(r.Group).RollbackTarget(r.To, listed)
@@ -89,7 +89,7 @@ func implicitFreezes(v State, r fleet.NodeRollout) (all []fleet.Freeze) {
 	}
 	incidents := v.Incidents()
 	for _, o := range v.NodeRollouts() {
-		elsewhere := o.Group != r.Group && o.To == r.To && slices.Contains(failureStates, o.State) && o.Cause != fleet.CauseHeldTooLong && o.Cause != fleet.CauseOperator
+		elsewhere := o.Group != r.Group && o.To == r.To && slices.Contains(failureStates, o.State) && o.Cause != fleet.CauseHoldTimeout && o.Cause != fleet.CauseOperator
 		stuck := o.SharesLane(r) && o.ID != r.ID && o.State == fleet.NodeRolloutStuck && r.CreatedAt.Before(o.Since)
 		if o.Owner == fleet.Client || !elsewhere && !stuck {
 			continue
@@ -107,8 +107,8 @@ var failureStates = []fleet.NodeRolloutState{fleet.NodeRolloutHalted, fleet.Node
 
 // commonFrom returns the release that all nodes ran before the rollout, or "" if they differ.
 func commonFrom(r fleet.NodeRollout) string {
-	if len(r.Updates) == 0 || slices.ContainsFunc(r.Updates, func(t fleet.NodeUpdate) bool { return t.From != r.Updates[0].From }) {
+	if len(r.NodeUpdates) == 0 || slices.ContainsFunc(r.NodeUpdates, func(t fleet.NodeUpdate) bool { return t.From != r.NodeUpdates[0].From }) {
 		return ""
 	}
-	return r.Updates[0].From
+	return r.NodeUpdates[0].From
 }

@@ -44,7 +44,7 @@ func TestNewSnapshot_ImplicitFreezes(t *testing.T) {
 		"ignored finding":               {finding("cve-1"), false},
 		"failure in another group":      {failure(func(*fleet.NodeRollout, *fleet.Incident) {}), true},
 		"resolved failure":              {failure(func(_ *fleet.NodeRollout, i *fleet.Incident) { i.State = fleet.IncidentResolved }), false},
-		"hold timeout in another group": {failure(func(o *fleet.NodeRollout, _ *fleet.Incident) { o.Cause = fleet.CauseHeldTooLong }), false},
+		"hold timeout in another group": {failure(func(o *fleet.NodeRollout, _ *fleet.Incident) { o.Cause = fleet.CauseHoldTimeout }), false},
 		"failure on customer nodes":     {failure(func(o *fleet.NodeRollout, _ *fleet.Incident) { o.Owner = fleet.Client }), false},
 		"failure of another release":    {failure(func(o *fleet.NodeRollout, _ *fleet.Incident) { o.To.Version = "9.0.0" }), false},
 		"stuck rollback":                {failure(func(o *fleet.NodeRollout, _ *fleet.Incident) { o.Group, o.State = "eu", fleet.NodeRolloutStuck }), true},

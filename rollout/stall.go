@@ -39,9 +39,9 @@ func (a *planner) trackStall(since time.Time) {
 func (a *planner) stallReason() string {
 	var blocked, slow *fleet.NodeUpdate
 	free, pending := a.slots(), false
-	isFirst := !slices.ContainsFunc(a.next.Updates, func(t fleet.NodeUpdate) bool { return t.Wave == a.next.Wave && t.State == fleet.NodeUpdateCommitted })
-	lost := slices.IndexFunc(a.next.Updates, func(t fleet.NodeUpdate) bool { return t.State == fleet.NodeUpdateLost })
-	for i, t := range a.next.Updates {
+	isFirst := !slices.ContainsFunc(a.next.NodeUpdates, func(t fleet.NodeUpdate) bool { return t.Wave == a.next.Wave && t.State == fleet.NodeUpdateCommitted })
+	lost := slices.IndexFunc(a.next.NodeUpdates, func(t fleet.NodeUpdate) bool { return t.State == fleet.NodeUpdateLost })
+	for i, t := range a.next.NodeUpdates {
 		if t.HoldsSlot() && t.State != fleet.NodeUpdateLost {
 			return ""
 		}
@@ -49,7 +49,7 @@ func (a *planner) stallReason() string {
 			continue
 		}
 		if t.State == fleet.NodeUpdateAssigned && a.now.Sub(t.Since) > leaseGrace {
-			slow = &a.next.Updates[i]
+			slow = &a.next.NodeUpdates[i]
 			continue
 		}
 		pending = pending || t.State == fleet.NodeUpdateWaiting || t.State == fleet.NodeUpdateAssigned
@@ -58,9 +58,9 @@ func (a *planner) stallReason() string {
 		}
 		switch {
 		case !free.take(a.nodes[t.Node]):
-			blocked = &a.next.Updates[i]
+			blocked = &a.next.NodeUpdates[i]
 		case isFirst && lost >= 0:
-			return fmt.Sprintf("the first node of a wave updates alone, and lost node %s still holds its slot", a.next.Updates[lost].Node)
+			return fmt.Sprintf("the first node of a wave updates alone, and lost node %s still holds its slot", a.next.NodeUpdates[lost].Node)
 		default:
 			return ""
 		}

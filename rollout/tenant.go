@@ -125,8 +125,8 @@ func (g Group) Advance(now time.Time) (steps []fleet.RolloutStep, wait time.Dura
 
 func newStep(c fleet.TenantRollout, to fleet.TenantRolloutState, reason string) fleet.RolloutStep {
 	s := fleet.RolloutStep{Tenant: c.Tenant, From: c.State, To: to, Reason: reason, Node: c.Node}
-	if c.Candidate != nil {
-		s.Revision = c.Candidate.Revision
+	if c.Canary != nil {
+		s.Revision = c.Canary.Revision
 	}
 	return s
 }
@@ -134,7 +134,7 @@ func newStep(c fleet.TenantRollout, to fleet.TenantRolloutState, reason string) 
 // stopForEngineFault stops a change that triggered a bug in the node binary.
 func stopForEngineFault(c fleet.TenantRollout, reason string) fleet.RolloutStep {
 	s := newStep(c, fleet.RolloutStopped, reason)
-	s.Defect = true
+	s.EngineFault = true
 	return s
 }
 

@@ -30,7 +30,7 @@ func waiting(t fleet.TenantID, seconds int) fleet.TenantRollout {
 
 func canary(t fleet.TenantID, seconds int) fleet.TenantRollout {
 	r := waiting(t, seconds)
-	r.State, r.Node, r.Candidate = fleet.RolloutCanary, "n1", &fleet.TenantContent{Revision: 7}
+	r.State, r.Node, r.Canary = fleet.RolloutCanary, "n1", &fleet.TenantContent{Revision: 7}
 	return r
 }
 
@@ -219,11 +219,11 @@ func TestGroupAdvance_UsesGroupGateWithEnoughTraffic(t *testing.T) {
 	for requests, want := range map[uint64]fleet.TenantRolloutState{500: fleet.RolloutLive, 1000: fleet.RolloutStopped} {
 		e := clean(3)
 		e.Before, e.During = rollout.Traffic{Requests: requests}, rollout.Traffic{Requests: requests, Errors: requests / 50}
-		if s := evaluate(e); s.To != want || s.Defect {
+		if s := evaluate(e); s.To != want || s.EngineFault {
 			t.Errorf("2 %% errors in %d requests: got %+v", requests, s)
 		}
 	}
-	if s := evaluate(rollout.Evidence{Panics: 1}); !s.Defect {
+	if s := evaluate(rollout.Evidence{Panics: 1}); !s.EngineFault {
 		t.Errorf("got %+v for a panic, want an engine fault", s)
 	}
 }

@@ -15,8 +15,8 @@ func (a *planner) recordReports() (moved bool) {
 	if rolling {
 		free = a.rollbackSlots()
 	}
-	for i := range a.next.Updates {
-		t := &a.next.Updates[i]
+	for i := range a.next.NodeUpdates {
+		t := &a.next.NodeUpdates[i]
 		n, ok := a.nodes[t.Node]
 		state, reason := t.State, t.Reason
 		switch {
@@ -31,7 +31,7 @@ func (a *planner) recordReports() (moved bool) {
 		if state == t.State || !t.State.CanTransitionTo(state) {
 			continue
 		}
-		if t.RollingBack && t.State == fleet.NodeUpdateLost && state == fleet.NodeUpdateLeased && (!rolling || !free.takeForRollback(n)) {
+		if t.Rollback && t.State == fleet.NodeUpdateLost && state == fleet.NodeUpdateLeased && (!rolling || !free.takeForRollback(n)) {
 			continue // it may have been serving all along, so it needs a slot
 		}
 		t.State, t.Reason = state, reason
@@ -82,7 +82,7 @@ func (a *planner) stateFromSupervisor(t fleet.NodeUpdate, n fleet.Node) (fleet.N
 // counts.
 func hasStarted(t fleet.NodeUpdate, n fleet.Node) bool {
 	h := n.Observed.Supervisor
-	return h != nil && (h.Assignment == t.Assignment || !t.RollingBack) && h.State != fleet.SupervisorStaged
+	return h != nil && (h.Assignment == t.Assignment || !t.Rollback) && h.State != fleet.SupervisorStaged
 }
 
 // grantLease gives the node of t a new lease to start its update.
@@ -110,8 +110,8 @@ func (a *planner) isOverdue(t fleet.NodeUpdate, n fleet.Node) bool {
 // stageUpdates makes the nodes of the current and the next wave download the release ahead of their update.
 func (a *planner) stageUpdates() {
 	a.replaceCanary()
-	for i := range a.next.Updates {
-		t := &a.next.Updates[i]
+	for i := range a.next.NodeUpdates {
+		t := &a.next.NodeUpdates[i]
 		if a.steps == 0 || t.Wave > a.next.Wave+1 {
 			continue
 		}
@@ -128,7 +128,7 @@ func (a *planner) replaceCanary() {
 		return
 	}
 	other := -1
-	for i, t := range a.next.Updates {
+	for i, t := range a.next.NodeUpdates {
 		if a.isRemoved(t) {
 			continue
 		}
@@ -141,7 +141,7 @@ func (a *planner) replaceCanary() {
 	}
 	a.next.BakeUntil = time.Time{} // the bake of a revoked canary does not count
 	if other >= 0 {
-		a.next.Updates[other].Wave = 0
+		a.next.NodeUpdates[other].Wave = 0
 	}
 }
 
@@ -161,7 +161,7 @@ func (a *planner) isEligible(t fleet.NodeUpdate) bool {
 // up in a later wave.
 func (a *planner) waveDone() bool {
 	committed := false
-	for _, t := range a.next.Updates {
+	for _, t := range a.next.NodeUpdates {
 		if t.Wave > a.next.Wave || a.isRemoved(t) {
 			continue
 		}
@@ -183,12 +183,12 @@ func (a *planner) waveDone() bool {
 // grantLeases gives update slots to staged nodes and renews expired leases.
 func (a *planner) grantLeases() {
 	free, isFirst, busy := a.slots(), !a.isKillSwitch() || a.next.Wave == 0, false
-	for _, t := range a.next.Updates {
+	for _, t := range a.next.NodeUpdates {
 		busy = busy || t.HoldsSlot()
 		isFirst = isFirst && (t.Wave != a.next.Wave || t.State != fleet.NodeUpdateCommitted)
 	}
-	for i := range a.next.Updates {
-		t := &a.next.Updates[i]
+	for i := range a.next.NodeUpdates {
+		t := &a.next.NodeUpdates[i]
 		if a.steps == 0 || t.Wave > a.next.Wave {
 			continue // not break: a replacement canary is listed among later waves
 		}
@@ -233,7 +233,7 @@ func (s slots) take(n fleet.Node) bool {
 
 func (a *planner) slots() slots {
 	s := slots{free: map[fleet.RegionName]int{}, out: map[fleet.NodeID]bool{}, unlimited: a.usesManifest()}
-	for _, t := range a.next.Updates {
+	for _, t := range a.next.NodeUpdates {
 		s.out[t.Node] = t.HoldsSlot()
 	}
 	size := map[fleet.RegionName]int{}
@@ -265,7 +265,7 @@ func (a *planner) rollbackSlots() slots {
 	for region, n := range size {
 		s.free[region] = max(1, MaxUnavailable(a.next.Policy, n))
 	}
-	for _, t := range a.next.Updates {
+	for _, t := range a.next.NodeUpdates {
 		if n, ok := a.nodes[t.Node]; ok && t.HoldsSlot() && isAtRisk(t, n) {
 			s.free[n.Spec.Region]--
 		}
@@ -276,7 +276,7 @@ func (a *planner) rollbackSlots() slots {
 // isAtRisk reports whether the rollback may take a node that holds a slot out of service.
 func isAtRisk(t fleet.NodeUpdate, n fleet.Node) bool {
 	switch {
-	case !t.RollingBack: // it rolls back within the slot that it holds
+	case !t.Rollback: // it rolls back within the slot that it holds
 		return isServing(n)
 	case t.State == fleet.NodeUpdateLost: // a lost node that still serves has only missed reports
 		return hasStarted(t, n) && !isServing(n)
@@ -302,9 +302,9 @@ func MaxUnavailable(p fleet.RolloutPolicy, n int) int {
 
 // cancelUnstarted resets the updates of nodes that have only staged the release or never used their lease.
 func (a *planner) cancelUnstarted() {
-	for i := range a.next.Updates {
-		t := &a.next.Updates[i]
-		unused := t.State == fleet.NodeUpdateAssigned || t.State == fleet.NodeUpdateStaged || t.State == fleet.NodeUpdateLeased && !t.RollingBack && a.now.After(t.LeaseExpires.Add(leaseGrace)) && !hasStarted(*t, a.nodes[t.Node])
+	for i := range a.next.NodeUpdates {
+		t := &a.next.NodeUpdates[i]
+		unused := t.State == fleet.NodeUpdateAssigned || t.State == fleet.NodeUpdateStaged || t.State == fleet.NodeUpdateLeased && !t.Rollback && a.now.After(t.LeaseExpires.Add(leaseGrace)) && !hasStarted(*t, a.nodes[t.Node])
 		if unused && a.steps > 0 {
 			t.State = fleet.NodeUpdateWaiting
 			a.steps--
@@ -328,14 +328,14 @@ func (a *planner) stepRollback() {
 	a.cancelUnstarted()
 	var updated []int
 	moving, failed, last := false, 0, later(a.next.Since, a.LeaderSince)
-	for i, t := range a.next.Updates {
+	for i, t := range a.next.NodeUpdates {
 		if a.isRemoved(t) {
 			continue
 		}
 		if t.MayRunRelease() {
 			updated = append(updated, i)
 		}
-		if t.RollingBack {
+		if t.Rollback {
 			last = later(last, t.Since)
 			moving = moving || t.HoldsSlot() && t.State != fleet.NodeUpdateLost
 			if t.State != fleet.NodeUpdateCommitted && !t.HoldsSlot() {
@@ -343,7 +343,7 @@ func (a *planner) stepRollback() {
 			}
 		}
 	}
-	lost := slices.ContainsFunc(a.next.Updates, func(t fleet.NodeUpdate) bool { return t.RollingBack && t.State == fleet.NodeUpdateLost })
+	lost := slices.ContainsFunc(a.next.NodeUpdates, func(t fleet.NodeUpdate) bool { return t.Rollback && t.State == fleet.NodeUpdateLost })
 	switch {
 	case len(updated) > 0 && a.next.RollbackTo == nil:
 		a.transition(fleet.NodeRolloutStuck, fleet.CauseNoRollbackTarget, "there is no other stable release to roll back to")
@@ -359,18 +359,18 @@ func (a *planner) stepRollback() {
 // grantRollbackLeases renews expired rollback leases and grants new ones to the updates indexed by updated. It reports
 // whether it granted any.
 func (a *planner) grantRollbackLeases(updated []int) bool {
-	slices.SortStableFunc(updated, func(i, j int) int { return a.next.Updates[j].Since.Compare(a.next.Updates[i].Since) })
+	slices.SortStableFunc(updated, func(i, j int) int { return a.next.NodeUpdates[j].Since.Compare(a.next.NodeUpdates[i].Since) })
 	free, leased := a.rollbackSlots(), false
-	for i := range a.next.Updates {
-		if t := &a.next.Updates[i]; t.RollingBack && t.State == fleet.NodeUpdateLeased && a.now.After(t.LeaseExpires) && t.LeaseCount < maxLeases && a.steps > 0 {
+	for i := range a.next.NodeUpdates {
+		if t := &a.next.NodeUpdates[i]; t.Rollback && t.State == fleet.NodeUpdateLeased && a.now.After(t.LeaseExpires) && t.LeaseCount < maxLeases && a.steps > 0 {
 			a.grantLease(t)
 			leased = true
 		}
 	}
 	for _, i := range updated {
-		t := &a.next.Updates[i]
+		t := &a.next.NodeUpdates[i]
 		if a.steps > 0 && (t.HoldsSlot() || free.takeForRollback(a.nodes[t.Node])) {
-			t.State, t.RollingBack, t.LeaseCount, t.Reason, leased = fleet.NodeUpdateLeased, true, 0, "", true
+			t.State, t.Rollback, t.LeaseCount, t.Reason, leased = fleet.NodeUpdateLeased, true, 0, "", true
 			a.grantLease(t)
 		}
 	}

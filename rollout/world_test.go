@@ -65,7 +65,7 @@ func newSimulation(policy fleet.RolloutPolicy, regions ...int) *simulation {
 
 func (w *simulation) request() rollout.Request {
 	q := rollout.Request{Group: w.group, Nodes: w.nodes, Policy: w.rollout.Policy, Seed: "seed", Release: fleet.NodeRelease{Version: newRelease.Version, UpgradesFrom: []string{"1.0.*"}, Binaries: map[string]fleet.Binaries{"linux/amd64": {}}}}
-	if w.rollout.To.Kind == fleet.ReleaseHostPatch {
+	if w.rollout.To.Kind == fleet.ReleaseOSPatch {
 		q.Patch = &fleet.PatchPlan{Name: w.rollout.To.Version, OS: "debian 12"}
 	}
 	return q
@@ -73,7 +73,7 @@ func (w *simulation) request() rollout.Request {
 
 // usePatchPlan makes the rollout deploy a patch plan.
 func (w *simulation) usePatchPlan() {
-	w.rollout.To = fleet.ListedRelease{Kind: fleet.ReleaseHostPatch, Version: "july", Digest: newRelease.Digest}
+	w.rollout.To = fleet.ListedRelease{Kind: fleet.ReleaseOSPatch, Version: "july", Digest: newRelease.Digest}
 	w.stable = fleet.ListedRelease{}
 	for _, n := range w.nodes {
 		n.Observed.Supervisor.System.OS = "debian 12"
@@ -82,7 +82,7 @@ func (w *simulation) usePatchPlan() {
 
 func (w *simulation) plan() rollout.Plan {
 	p := w.request().Plan()
-	w.rollout.Updates, w.rollout.Policy.Waves = p.NodeUpdates, p.Waves
+	w.rollout.NodeUpdates, w.rollout.Policy.Waves = p.NodeUpdates, p.Waves
 	return p
 }
 
@@ -149,10 +149,10 @@ func (w *simulation) apply(c fleet.RolloutChange) (output []string) {
 		}
 		output = append(output, line)
 	}
-	for i, t := range next.Updates {
-		if old := before.Updates[i]; old.State != t.State || old.RollingBack != t.RollingBack {
+	for i, t := range next.NodeUpdates {
+		if old := before.NodeUpdates[i]; old.State != t.State || old.Rollback != t.Rollback {
 			line := fmt.Sprintf("  %s %s → %s", t.Node, old.State, t.State)
-			if t.RollingBack {
+			if t.Rollback {
 				line += " (rollback)"
 			}
 			output = append(output, line)
@@ -175,12 +175,12 @@ func (w *simulation) checkInvariants(before fleet.NodeRollout, assignments []fle
 		region[n.ID] = n.Spec.Region
 	}
 	back, started := map[fleet.RegionName]int{}, map[fleet.RegionName]bool{}
-	for i, t := range w.rollout.Updates {
+	for i, t := range w.rollout.NodeUpdates {
 		n := w.node(t.Node)
 		serves, hasStarted, r := n.Observed.State == fleet.NodeUp && n.Observed.Serving, n.Observed.Supervisor.Assignment == t.Assignment, region[t.Node]
-		switch old := before.Updates[i]; {
+		switch old := before.NodeUpdates[i]; {
 		case !t.HoldsSlot():
-		case !t.RollingBack:
+		case !t.Rollback:
 			out[r]++
 		case t.State == fleet.NodeUpdateLost && hasStarted && !serves, t.State != fleet.NodeUpdateLost && (hasStarted || serves):
 			back[r]++
@@ -197,8 +197,8 @@ func (w *simulation) checkInvariants(before fleet.NodeRollout, assignments []fle
 			fail("a serving node in region %s rolls back as one of %d, want at most %d", r, back[r], max(1, limit))
 		}
 	}
-	for i, t := range w.rollout.Updates {
-		hasStarted := t.HoldsSlot() && !t.RollingBack && !before.Updates[i].HoldsSlot()
+	for i, t := range w.rollout.NodeUpdates {
+		hasStarted := t.HoldsSlot() && !t.Rollback && !before.NodeUpdates[i].HoldsSlot()
 		if hasStarted && t.Wave > w.rollout.Wave {
 			fail("node %s of wave %d updates in wave %d", t.Node, t.Wave, w.rollout.Wave)
 		}
@@ -208,7 +208,7 @@ func (w *simulation) checkInvariants(before fleet.NodeRollout, assignments []fle
 				fail("node %s updates before the gate of wave %d", t.Node, wave)
 			}
 		}
-		if w.runs[t.Node] == newRelease.Version && !t.MayRunRelease() && !t.RollingBack && t.State != fleet.NodeUpdateReverted {
+		if w.runs[t.Node] == newRelease.Version && !t.MayRunRelease() && !t.Rollback && t.State != fleet.NodeUpdateReverted {
 			fail("node %s runs the release in state %s", t.Node, t.State)
 		}
 		if w.rollout.State == fleet.NodeRolloutRolledBack && w.runs[t.Node] == newRelease.Version {
@@ -229,7 +229,7 @@ func (w *simulation) checkInvariants(before fleet.NodeRollout, assignments []fle
 func (w *simulation) stepNode(id fleet.NodeID, fail bool) bool {
 	n := w.node(id)
 	o, ok := w.assignments[id]
-	if ok && o.Kind == fleet.ReleaseHostPatch {
+	if ok && o.Kind == fleet.ReleaseOSPatch {
 		return w.stepPatch(n, o, fail)
 	}
 	if !ok || n.Observed.State != fleet.NodeUp {
@@ -337,9 +337,9 @@ func (w *simulation) key(step time.Duration) string {
 		OrderOf      string
 	}
 	var nodeKeys []nodeKey
-	for _, t := range w.rollout.Updates {
+	for _, t := range w.rollout.NodeUpdates {
 		n, o := w.node(t.Node), w.assignments[t.Node]
-		k := nodeKey{t.Wave, t.State, t.RollingBack, 0, 0, t.LeaseCount, n.Observed.Supervisor.State, n.Observed.Supervisor.Assignment == o.Version, n.Observed.State, n.Observed.Serving, w.runs[t.Node], o.Step, o.Release}
+		k := nodeKey{t.Wave, t.State, t.Rollback, 0, 0, t.LeaseCount, n.Observed.Supervisor.State, n.Observed.Supervisor.Assignment == o.Version, n.Observed.State, n.Observed.Serving, w.runs[t.Node], o.Step, o.Release}
 		if t.HoldsSlot() {
 			k.Since, k.Lease = ago(t.Since), ago(t.LeaseExpires)
 		}

@@ -81,7 +81,7 @@ type Options struct {
 	// SupervisorReport handles a supervisor's report about the binaries on its node.
 	SupervisorReport func(fleet.NodeID, fleet.SupervisorReport)
 	// OriginOutages returns the origin outages of a host by node, and the nodes that reported recently. It may be nil.
-	OriginOutages func(fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID)
+	OriginOutages func(fleet.HostName) (map[fleet.NodeID][]fleet.EjectedOrigin, []fleet.NodeID)
 	// Uninspected returns the recent requests for a host that got no inspection slot; optional.
 	Uninspected func(fleet.Host) fleet.Uninspected
 	// Checks runs the cluster's readiness checks.

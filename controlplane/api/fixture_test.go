@@ -56,7 +56,7 @@ type fixture struct {
 	pointingErr atomic.Bool
 	reports     chan fleet.Report
 	// originOutages overrides the origin outages that nodes report.
-	originOutages func(fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID)
+	originOutages func(fleet.HostName) (map[fleet.NodeID][]fleet.EjectedOrigin, []fleet.NodeID)
 	// uninspected is the count that nodes report for every host.
 	uninspected fleet.Uninspected
 }
@@ -329,7 +329,7 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 		Releases: &blobs.Files{Dir: t.TempDir(), State: m.state}, Binaries: &blobs.Programs{Dir: t.TempDir(), State: m.state, Now: time.Now},
 		Report:           func(r fleet.Report) { f.reports <- r },
 		SupervisorReport: func(n fleet.NodeID, h fleet.SupervisorReport) { f.reports <- fleet.Report{Node: n, Supervisor: &h} },
-		OriginOutages: func(h fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID) {
+		OriginOutages: func(h fleet.HostName) (map[fleet.NodeID][]fleet.EjectedOrigin, []fleet.NodeID) {
 			if f.originOutages == nil {
 				return nil, nil
 			}

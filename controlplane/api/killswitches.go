@@ -45,7 +45,7 @@ func (a *API) retrySwitches(ctx context.Context, s rollout.Snapshot) (*Body[flee
 		return nil, fleet.NewError(fleet.ErrConflict, "rollout", "nothing to retry: the group's kill switches come from rollout %s, which is %s", last.ID, last.State)
 	}
 	next := rollout.PlanSwitches(v, s.Group, last)
-	if len(next.Updates) == 0 {
+	if len(next.NodeUpdates) == 0 {
 		return nil, fleet.NewError(fleet.ErrConflict, "rollout", "no node of group %s is up to be the canary: see 'fleetctl node list'", s.Group.Name)
 	}
 	r, err := propose[fleet.NodeRollout](ctx, a, command.NodeRolloutStart{Rollout: next, Supersede: true})

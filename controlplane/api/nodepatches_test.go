@@ -31,7 +31,7 @@ func TestWhoOwnsAHostIsToldThatItsPatchesAreOverdue(t *testing.T) {
 	}
 	var shown client.NodeView
 	f.at(0, client1).call("GET", "/v1/nodes/n3", nil).want(200).into(&shown)
-	if shown.Patching == nil || len(shown.Patching.Overdue) > 0 || shown.Patching.Action == "" {
+	if shown.Patching == nil || len(shown.Patching.Overdue) > 0 || shown.Patching.RequiredAction == "" {
 		t.Errorf("updates that may wait: %+v", shown.Patching)
 	}
 }

@@ -123,7 +123,7 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, upgrade client.
 		result.Blockers = append(result.Blockers, fmt.Sprintf("group %s is in ring %d, but %s is promoted only to ring %d: see 'fleetctl release promote'", q.Group, ring, to, open))
 	}
 	policy.Waves = result.Waves
-	p.rollout = fleet.NodeRollout{Owner: req.Owner, Group: q.Group, To: to, Emergency: q.Emergency, Policy: policy, Updates: result.NodeUpdates}
+	p.rollout = fleet.NodeRollout{Owner: req.Owner, Group: q.Group, To: to, Emergency: q.Emergency, Policy: policy, NodeUpdates: result.NodeUpdates}
 	b, err := json.Marshal([]any{p.rollout, result.Skipped, result.Blockers})
 	if err != nil {
 		return p, fmt.Errorf("encode plan: %w", err)
@@ -163,7 +163,7 @@ func resolveRelease(v *state.View, requested client.RolloutRequest, q *rollout.R
 	}
 	if plan, digest, ok := p.Plan(name); ok && q.Owner != fleet.Client {
 		q.Patch = &plan
-		return fleet.ListedRelease{Kind: fleet.ReleaseHostPatch, Version: name, Digest: digest}, nil
+		return fleet.ListedRelease{Kind: fleet.ReleaseOSPatch, Version: name, Digest: digest}, nil
 	}
 	return to, fleet.NewError(fleet.ErrNotFound, "release", "no release or patch plan named %.64s is listed: see 'fleetctl release list'", name)
 }

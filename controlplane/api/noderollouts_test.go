@@ -53,7 +53,7 @@ func TestARolloutIsPlannedStartedAndDirected(t *testing.T) {
 	op.call("POST", "/v1/rollouts/plan", ask).want(200).into(&plan)
 	var r fleet.NodeRollout
 	op.with("Edgefleet-Reason", "ticket 7").call("POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: ask, Plan: plan.ID}).want(201).into(&r)
-	if r.State != fleet.NodeRolloutDraft || r.Reason != "ticket 7" || r.By == "" {
+	if r.State != fleet.NodeRolloutDraft || r.Reason != "ticket 7" || r.CreatedBy == "" {
 		t.Errorf("%+v", r)
 	}
 	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "resume"}).want(409)
@@ -62,19 +62,19 @@ func TestARolloutIsPlannedStartedAndDirected(t *testing.T) {
 		f.log.beforePropose = nil
 		at, _ := f.members[0].state.Read().NodeRollout(r.ID)
 		c := fleet.RolloutChange{RolloutProgress: at.RolloutProgress}
-		c.LastObservedAt = time.Now().UTC()
-		_, err := f.log.propose(command.Header{Time: c.LastObservedAt}, command.NodeRolloutAdvance{ID: r.ID, IfRevision: at.Revision, Change: c})
+		c.LastEvaluatedAt = time.Now().UTC()
+		_, err := f.log.propose(command.Header{Time: c.LastEvaluatedAt}, command.NodeRolloutAdvance{ID: r.ID, IfRevision: at.Revision, Change: c})
 		return err
 	}
 	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "pause"}).want(200)
 	var shown client.Rollout
 	op.call("GET", "/v1/rollouts/"+string(r.ID), nil).want(200).into(&shown)
-	if shown.State != fleet.NodeRolloutPaused || len(shown.Updates) != 4 || shown.Regions["n4"] == "" {
+	if shown.State != fleet.NodeRolloutPaused || len(shown.NodeUpdates) != 4 || shown.Regions["n4"] == "" {
 		t.Errorf("%+v", shown)
 	}
 
 	// The canary's host asks what to do, and gets it signed.
-	canary := shown.Updates[0].Node
+	canary := shown.NodeUpdates[0].Node
 	var set fleet.ManifestSet
 	f.at(0, "", f.nodeCert(canary)).call("POST", "/v1/edge/supervisor", fleet.SupervisorReport{Platform: "linux/amd64"}).want(200).into(&set)
 	if set.Assignment == nil {
@@ -121,13 +121,13 @@ func TestAPatchPlanIsRolledOutByItsNameToHostsOfTheVendor(t *testing.T) {
 	ask := client.RolloutRequest{Group: fleet.DefaultGroup, Release: "july"}
 	var plan client.RolloutPlan
 	op.call("POST", "/v1/rollouts/plan", ask).want(200).into(&plan)
-	if plan.Release.Kind != fleet.ReleaseHostPatch || len(plan.Updates) != 1 || plan.Updates[0].Node != "n1" || len(plan.Skipped) != 1 || plan.RollbackTo != "" {
+	if plan.Release.Kind != fleet.ReleaseOSPatch || len(plan.Updates) != 1 || plan.Updates[0].Node != "n1" || len(plan.Skipped) != 1 || plan.RollbackTo != "" {
 		t.Errorf("%+v", plan)
 	}
 	var r fleet.NodeRollout
 	op.call("POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: ask}).want(201).into(&r)
 	f.active(r.ID)
-	if a, ok := f.members[0].state.Read().Assignment("n1"); !ok || a.Kind != fleet.ReleaseHostPatch || a.Release != "july" || a.Digest != plan.Release.Digest {
+	if a, ok := f.members[0].state.Read().Assignment("n1"); !ok || a.Kind != fleet.ReleaseOSPatch || a.Release != "july" || a.Digest != plan.Release.Digest {
 		t.Errorf("the host is to %+v", a)
 	}
 	op.call("POST", "/v1/rollouts/"+string(r.ID)+"/actions", client.RolloutAction{Action: "rollback"}).want(409)
@@ -144,9 +144,9 @@ func (f *fixture) active(id fleet.RolloutID) {
 		r, _ := f.members[0].state.Read().NodeRollout(id)
 		c := fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: s}}
 		if s == fleet.NodeRolloutActive {
-			first := r.Updates[0]
+			first := r.NodeUpdates[0]
 			first.State = fleet.NodeUpdateAssigned
-			c.Updates = []fleet.NodeUpdate{first}
+			c.NodeUpdates = []fleet.NodeUpdate{first}
 		}
 		f.propose(command.NodeRolloutAdvance{ID: id, IfRevision: r.Revision, Change: c})
 	}

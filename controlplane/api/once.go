@@ -112,10 +112,10 @@ func (a *API) loadStoredResponse(ctx context.Context, k *idempotency, out any) (
 	if !ok || !a.o.Now().Before(o.Expires) {
 		return false, nil
 	}
-	if o.RequestHash != k.Request {
+	if o.RequestDigest != k.Request {
 		return false, fleet.NewError(fleet.ErrKeyReused, headerIdempotencyKey, "the idempotency key %q was used for another request: repeat that request unchanged, or use a new key", k.Key)
 	}
-	if sum := sha256.Sum256(o.Response); hex.EncodeToString(sum[:]) != o.ResponseHash {
+	if sum := sha256.Sum256(o.Response); hex.EncodeToString(sum[:]) != o.ResponseDigest {
 		return false, fleet.NewError(fleet.ErrCorrupt, headerIdempotencyKey, "the stored response for the idempotency key is corrupt")
 	}
 	return true, a.restore(ctx, out, o)

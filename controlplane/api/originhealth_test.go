@@ -22,8 +22,8 @@ func TestAHostsOriginsSayWhichNodesPassOverThem(t *testing.T) {
 		f.propose(command.NodeEnroll{Token: join, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.MustParseAddr("198.51.100." + string(id[1]))}}, Identity: fleet.NodeIdentity{HPKE: []byte("hpke")}})
 	}
 	since := time.Now().UTC().Truncate(time.Second)
-	f.originOutages = func(h fleet.HostName) (map[fleet.NodeID][]fleet.UnhealthyOrigin, []fleet.NodeID) {
-		return map[fleet.NodeID][]fleet.UnhealthyOrigin{
+	f.originOutages = func(h fleet.HostName) (map[fleet.NodeID][]fleet.EjectedOrigin, []fleet.NodeID) {
+		return map[fleet.NodeID][]fleet.EjectedOrigin{
 			"n1":      {{Host: h, Server: "203.0.113.2:443", Reason: "dial", Since: since}, {Host: h, Server: "203.0.113.9:443", Reason: "tls", Since: since}},
 			"foreign": {{Host: h, Server: "203.0.113.1:443", Reason: "tls", Since: since}},
 		}, []fleet.NodeID{"foreign", "n1"}

@@ -100,7 +100,7 @@ func TestWhoOwnsTheNodesUpgradesThem(t *testing.T) {
 	path := "/v1/rollouts/" + string(r.ID)
 	var shown client.Rollout
 	f.at(0, hybrid).call("GET", path, nil).want(200).into(&shown)
-	if len(shown.Updates) != 1 || shown.Updates[0].Node != "n2" || shown.WaitingFor != "" {
+	if len(shown.NodeUpdates) != 1 || shown.NodeUpdates[0].Node != "n2" || shown.WaitingFor != "" {
 		t.Errorf("%+v", shown)
 	}
 	if a, ok := f.members[0].state.Read().Assignment("n2"); !ok || a.Release != "1.1.0" {

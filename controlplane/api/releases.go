@@ -39,7 +39,7 @@ func (a *API) rulesetList(_ context.Context, _ *ReadQuery) (*Body[client.Page[cl
 			if g.Ruleset != nil && g.Ruleset.Release == r.Version {
 				m.Groups = append(m.Groups, g.Name)
 			}
-			if g.Ruleset != nil && g.Ruleset.Candidate != nil && g.Ruleset.Candidate.Release == r.Version {
+			if g.Ruleset != nil && g.Ruleset.Canary != nil && g.Ruleset.Canary.Release == r.Version {
 				m.PartialGroups = append(m.PartialGroups, g.Name)
 			}
 		}

@@ -61,7 +61,7 @@ func TestAReleaseIsPublishedTriedAndWithdrawn(t *testing.T) {
 	start("1.10.0").want(201).into(&started)
 	f.active(started.ID)
 	for _, s := range []fleet.NodeUpdateState{fleet.NodeUpdateStaged, fleet.NodeUpdateLeased} {
-		c := fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: fleet.NodeRolloutActive}, Updates: []fleet.NodeUpdate{{Node: "n1", State: s}}}
+		c := fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: fleet.NodeRolloutActive}, NodeUpdates: []fleet.NodeUpdate{{Node: "n1", State: s}}}
 		f.propose(command.NodeRolloutAdvance{ID: started.ID, Change: c})
 	}
 	var list client.Page[client.ManagedRelease]
@@ -75,7 +75,7 @@ func TestAReleaseIsPublishedTriedAndWithdrawn(t *testing.T) {
 	start("1.10.0").want(404)
 	var g fleet.Group
 	op.call("GET", "/v1/groups/default", nil).want(200).into(&g)
-	if g.Ruleset == nil || g.Ruleset.Candidate != nil || g.Ruleset.RollbackReason == "" {
+	if g.Ruleset == nil || g.Ruleset.Canary != nil || g.Ruleset.RollbackReason == "" {
 		t.Errorf("%+v", g.Ruleset)
 	}
 }

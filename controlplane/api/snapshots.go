@@ -187,6 +187,6 @@ func (a *API) incarnationStart(ctx context.Context, in *Input[client.Incarnation
 	if err != nil {
 		return nil, err
 	}
-	rec, err := propose[fleet.IncarnationRecord](ctx, a, command.IncarnationStart{Number: i.Number, Cause: fleet.CauseOrder, Statement: in.Body.Statement})
+	rec, err := propose[fleet.IncarnationRecord](ctx, a, command.IncarnationStart{Number: i.Number, Cause: fleet.IncarnationByOperator, Statement: in.Body.Statement})
 	return &Body[fleet.IncarnationRecord]{Body: rec}, err
 }

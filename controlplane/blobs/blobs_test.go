@@ -556,7 +556,7 @@ func TestAHostWithoutACertificateIsServedOnceItIsKnownWhoseItIs(t *testing.T) {
 		if i < 0 {
 			t.Fatalf("%s is in no bundle: %+v", behind.Name, hosts)
 		}
-		return hosts[i].Plain
+		return hosts[i].PlainHTTP
 	}
 	if plain() {
 		t.Error("the edge answers for a name that nobody has proved to be theirs")

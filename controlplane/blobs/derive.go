@@ -145,9 +145,9 @@ func (d *deriver) changes(id fleet.TenantID, p *part, content func(fleet.TenantI
 		return
 	}
 	p.derive(func() (any, error) { return content(id, &r.Stable) })
-	if r.Candidate != nil && p.err == nil {
+	if r.Canary != nil && p.err == nil {
 		tried := &part{}
-		tried.derive(func() (any, error) { return content(id, r.Candidate) })
+		tried.derive(func() (any, error) { return content(id, r.Canary) })
 		p.trial, p.err = &tried.leaf, tried.err
 	}
 }
@@ -184,7 +184,7 @@ func (d *deriver) config(t fleet.TenantID, c *fleet.TenantContent) (any, error) 
 			continue // a node takes no host without a server; no instance of its Consul services was ever seen
 		}
 		b.Format = max(b.Format, h.Spec.Format())
-		b.Hosts = append(b.Hosts, fleet.HostConfig{Name: h.Name, Origins: origins, Mode: h.Spec.Mode, Regions: h.Spec.Regions, TLS: h.Spec.TLS, Forwarding: h.Spec.Forwarding, Plain: h.Spec.Certificate == fleet.CertificateNone && hoststate.Proven(h.Observed), FailPolicy: h.Spec.FailPolicy, Sensitivity: h.Spec.Sensitivity, Instance: h.Spec.Instance, Contested: contested})
+		b.Hosts = append(b.Hosts, fleet.HostConfig{Name: h.Name, Origins: origins, Mode: h.Spec.Mode, Regions: h.Spec.Regions, TLS: h.Spec.TLS, Forwarding: h.Spec.Forwarding, PlainHTTP: h.Spec.Certificate == fleet.CertificateNone && hoststate.Proven(h.Observed), FailPolicy: h.Spec.FailPolicy, Sensitivity: h.Spec.Sensitivity, Instance: h.Spec.Instance, Contested: contested})
 	}
 	return b, nil
 }

@@ -111,7 +111,7 @@ func TestEncode_ArrayAndLines(t *testing.T) {
 	if err != nil || json.Unmarshal(array, &back) != nil || len(back) != 3 || kind != "application/json" {
 		t.Errorf("%v %s %s", err, kind, array)
 	}
-	lines, kind, err := delivery.Encode(fleet.IntegrationSpec{Format: fleet.FormatOCSF, Lines: true}, evs)
+	lines, kind, err := delivery.Encode(fleet.IntegrationSpec{Format: fleet.FormatOCSF, NDJSON: true}, evs)
 	if n := len(slices.Collect(bytes.Lines(lines))); err != nil || n != 3 || kind != "application/x-ndjson" {
 		t.Errorf("%v %s %d lines", err, kind, n)
 	}

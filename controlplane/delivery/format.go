@@ -28,7 +28,7 @@ func Encode(s fleet.IntegrationSpec, evs []fleet.Event) (body []byte, contentTyp
 	switch {
 	case s.Format == fleet.FormatCEF:
 		return lines, "text/plain; charset=utf-8", nil
-	case s.Lines:
+	case s.NDJSON:
 		return lines, "application/x-ndjson", nil
 	}
 	return append(append([]byte("["), bytes.Join(all, []byte(","))...), ']'), "application/json", nil

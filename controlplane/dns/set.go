@@ -22,12 +22,12 @@ func Advance(set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdra
 	p := newPlan(set, nodes, withdrawn)
 	next := fleet.DNSSet{Key: set.Key, Group: set.Group, Regions: set.Regions, Meta: set.Meta}
 	if 2*p.healthy < p.should {
-		next.Panic = &fleet.DNSPanic{Since: now, Healthy: p.healthy, Expected: p.should}
-		if set.Panic != nil {
-			next.Panic.Since = set.Panic.Since
+		next.Frozen = &fleet.DNSFreeze{Since: now, Healthy: p.healthy, Expected: p.should}
+		if set.Frozen != nil {
+			next.Frozen.Since = set.Frozen.Since
 		}
 	}
-	if !known && next.Panic != nil {
+	if !known && next.Frozen != nil {
 		// There is no last good set: who should serve does.
 		for _, n := range p.wanted {
 			next.Nodes = append(next.Nodes, n.ID)
@@ -39,7 +39,7 @@ func Advance(set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdra
 	for _, n := range p.wanted {
 		out, left := p.out[n.ID]
 		switch {
-		case n.Healthy() && !left, p.in[n.ID] && next.Panic != nil:
+		case n.Healthy() && !left, p.in[n.ID] && next.Frozen != nil:
 			next.Nodes = append(next.Nodes, n.ID)
 		case p.in[n.ID]:
 			next.Removed = append(next.Removed, fleet.DNSRemoval{Node: n.ID, At: now, Reason: ailment(n)})
@@ -176,7 +176,7 @@ func Serving(set fleet.DNSSet, known bool, nodes []fleet.Node, withdrawn Withdra
 		}
 	}
 	switch {
-	case len(in) > 0 && (set.Panic != nil || 2*len(up) < len(in)):
+	case len(in) > 0 && (set.Frozen != nil || 2*len(up) < len(in)):
 		return in
 	case len(in) > 0:
 		return up

@@ -58,8 +58,8 @@ func inDNS(s fleet.DNSSet) string {
 		}
 		words = append(words, w)
 	}
-	if s.Panic != nil {
-		words = append(words, fmt.Sprintf("held(%d/%d since %s)", s.Panic.Healthy, s.Panic.Expected, s.Panic.Since.Sub(noon)))
+	if s.Frozen != nil {
+		words = append(words, fmt.Sprintf("held(%d/%d since %s)", s.Frozen.Healthy, s.Frozen.Expected, s.Frozen.Since.Sub(noon)))
 	}
 	return strings.Join(words, " ")
 }

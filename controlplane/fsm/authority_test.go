@@ -29,7 +29,7 @@ func TestCA_OrderCounts(t *testing.T) {
 			}
 		}
 	}
-	unavailable := command.CAObserve{Authority: fleet.CAState{Directory: dir, Failures: 9, Problem: "503", BackoffUntil: noon.Add(time.Minute), Orders: []fleet.CAOrderCount{{At: noon, N: 100}}}}
+	unavailable := command.CAObserve{Authority: fleet.CAState{Directory: dir, Failures: 9, Problem: "503", RetryAfter: noon.Add(time.Minute), Orders: []fleet.CAOrderCount{{At: noon, N: 100}}}}
 	var many []command.Body
 	for i := range fleet.MaxCAs {
 		many = append(many, command.CAObserve{Authority: fleet.CAState{Directory: fmt.Sprintf("https://ca%d.example/dir", i)}})
@@ -46,7 +46,7 @@ func TestCA_OrderCounts(t *testing.T) {
 		}},
 		{name: "observation preserves counts", given: []command.Body{submitted}, when: unavailable, entries: -1, then: func(t *testing.T, v *state.View) {
 			wantOrders(1)(t, v)
-			if a := v.CA(dir); !a.IsUnavailable() || a.Failures != fleet.CAFailureThreshold || a.Problem != "503" || !a.BackoffUntil.Equal(noon.Add(time.Minute)) {
+			if a := v.CA(dir); !a.IsUnavailable() || a.Failures != fleet.CAFailureThreshold || a.Problem != "503" || !a.RetryAfter.Equal(noon.Add(time.Minute)) {
 				t.Errorf("%+v", a)
 			}
 		}},

@@ -36,7 +36,7 @@ func (p *processor) incidentOpen(b *command.IncidentOpen) (any, error) {
 
 func (p *processor) openIncident(id string, s fleet.IncidentSpec, reason string) fleet.Incident {
 	i := fleet.Incident{ID: id, IncidentSpec: s, State: fleet.IncidentOpen, Meta: p.meta(fleet.Meta{})}
-	i.History = []fleet.IncidentEvent{{At: p.header.Time, By: p.actor(), State: i.State, Reason: reason}}
+	i.History = []fleet.IncidentEvent{{At: p.header.Time, Actor: p.actor(), State: i.State, Reason: reason}}
 	p.tx.PutIncident(i)
 	return i
 }
@@ -117,7 +117,7 @@ func (p *processor) incidentAdvance(b *command.IncidentAdvance) (any, error) {
 	if err := p.checkReferences(fleet.IncidentSpec{Tenants: b.Tenants}); err != nil {
 		return nil, err
 	}
-	i, err := before.Advance(fleet.IncidentEvent{At: p.header.Time, By: p.actor(), State: b.To, Reason: p.header.Reason}, b.Tenants...)
+	i, err := before.Advance(fleet.IncidentEvent{At: p.header.Time, Actor: p.actor(), State: b.To, Reason: p.header.Reason}, b.Tenants...)
 	if err != nil {
 		return nil, err
 	}

@@ -40,7 +40,7 @@ func TestIncident_Lifecycle(t *testing.T) {
 		{name: "resolving lifts freeze", given: []command.Body{freezing}, when: resolved("in-1"), object: "incident/in-1", then: wantFreezes(0)},
 		{name: "resolve after freeze was lifted", given: []command.Body{freezing, command.FreezeDelete{ID: "in-1"}}, when: resolved("in-1"), object: "incident/in-1"},
 		{name: "add tenant", given: []command.Body{open}, when: command.IncidentAdvance{ID: "in-1", To: fleet.IncidentAcknowledged, Tenants: []fleet.TenantID{"beta"}}, then: func(t *testing.T, v *state.View) {
-			if i, _ := v.Incident("in-1"); len(i.Tenants) != 2 || i.History[1].By != "tok" || i.History[1].Reason != "test" {
+			if i, _ := v.Incident("in-1"); len(i.Tenants) != 2 || i.History[1].Actor != "tok" || i.History[1].Reason != "test" {
 				t.Errorf("%+v", i)
 			}
 		}},

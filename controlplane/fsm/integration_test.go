@@ -74,7 +74,7 @@ func TestIntegrationPut_Invalid(t *testing.T) {
 		"unknown kind":           {func(b *command.IntegrationPut) { b.Integration.Kind = "pigeon" }, fleet.ErrInvalid},
 		"format of another kind": {func(b *command.IntegrationPut) { b.Integration.Spec.Format = fleet.FormatOTLP }, fleet.ErrInvalid},
 		"lines without JSON": {func(b *command.IntegrationPut) {
-			b.Integration.Spec.Format, b.Integration.Spec.Lines = fleet.FormatCEF, true
+			b.Integration.Spec.Format, b.Integration.Spec.NDJSON = fleet.FormatCEF, true
 		}, fleet.ErrInvalid},
 		"unknown attack type":        {func(b *command.IntegrationPut) { b.Integration.Spec.Types = []fleet.AttackType{"x"} }, fleet.ErrInvalid},
 		"unknown severity":           {func(b *command.IntegrationPut) { b.Integration.Spec.Severity = "bad" }, fleet.ErrInvalid},

@@ -67,7 +67,7 @@ func (p *processor) listsChange(b *command.ListsChange) (any, error) {
 			before = append(before, old)
 		}
 		entry := fleet.ListEntry{
-			Tenant: b.Tenant, Target: e.Target, List: e.List, ExpiresAt: e.ExpiresAt, Reason: e.Reason, By: p.header.Name, Trigger: b.Trigger, Meta: p.meta(old.Meta),
+			Tenant: b.Tenant, Target: e.Target, List: e.List, ExpiresAt: e.ExpiresAt, Reason: e.Reason, CreatedBy: p.header.Name, Trigger: b.Trigger, Meta: p.meta(old.Meta),
 		}
 		if err := entry.Validate(); err != nil {
 			return nil, err
@@ -141,7 +141,7 @@ func (p *processor) feedPut(b *command.FeedPut) (any, error) {
 		return nil, err
 	}
 	f := fleet.Feed{
-		Tenant: b.Tenant, Name: b.Name, List: b.List, ExpiresAt: b.ExpiresAt, Reason: b.Reason, By: p.header.Name,
+		Tenant: b.Tenant, Name: b.Name, List: b.List, ExpiresAt: b.ExpiresAt, Reason: b.Reason, CreatedBy: p.header.Name,
 		Prefixes: b.Prefixes, Chunks: b.Chunks, Meta: p.meta(before.Meta),
 	}
 	if err := f.Validate(); err != nil {

@@ -8,7 +8,7 @@ import (
 func (p *processor) killSwitchPut(b *command.KillSwitchPut) (any, error) {
 	k := fleet.KillSwitch{
 		ID: fleet.KillSwitchID(b.Kind, b.Value, b.Tenant), Type: b.Kind, Value: b.Value, Tenant: b.Tenant,
-		Reason: p.header.Reason, By: p.header.Name, ExpiresAt: b.ExpiresAt,
+		Reason: p.header.Reason, CreatedBy: p.header.Name, ExpiresAt: b.ExpiresAt,
 	}
 	if err := k.Validate(); err != nil {
 		return nil, err

@@ -79,7 +79,7 @@ func (p *processor) nodeRolloutStart(b *command.NodeRolloutStart) (any, error) {
 		return nil, err
 	}
 	r.RolloutProgress = fleet.RolloutProgress{State: fleet.NodeRolloutDraft, Since: p.header.Time}
-	r.By, r.Reason, r.Meta = p.actor(), p.header.Reason, p.meta(fleet.Meta{})
+	r.CreatedBy, r.Reason, r.Meta = p.actor(), p.header.Reason, p.meta(fleet.Meta{})
 	p.tx.PutNodeRollout(r)
 	return r.Summary(), p.audit(b, rolloutObject(r), "", nil, r.Summary())
 }
@@ -204,7 +204,7 @@ func (p *processor) freezePut(b *command.FreezePut) (any, error) {
 
 // createFreeze validates and stores a freeze, and deletes expired freezes.
 func (p *processor) createFreeze(f fleet.Freeze) (fleet.Freeze, error) {
-	f.Owner, f.By = p.header.Party, p.actor()
+	f.Owner, f.CreatedBy = p.header.Party, p.actor()
 	if err := f.Validate(); err != nil {
 		return f, err
 	}

@@ -42,12 +42,12 @@ func (d generator) nodeRollouts() command.Body {
 func startRollout(id fleet.RolloutID, g fleet.GroupName) command.NodeRolloutStart {
 	return command.NodeRolloutStart{Rollout: fleet.NodeRollout{
 		ID: id, Group: g, To: fleet.ListedRelease{Version: "1.1.0", Digest: fleet.DigestOf([]byte("1.1.0"))}, Policy: fleet.DefaultRolloutPolicy(),
-		Updates: []fleet.NodeUpdate{{Node: "n1", State: fleet.NodeUpdateWaiting}, {Node: "n2", Wave: 1, State: fleet.NodeUpdateWaiting}},
+		NodeUpdates: []fleet.NodeUpdate{{Node: "n1", State: fleet.NodeUpdateWaiting}, {Node: "n2", Wave: 1, State: fleet.NodeUpdateWaiting}},
 	}}
 }
 
 func advanceRollout(id fleet.RolloutID, to fleet.NodeRolloutState, updates ...fleet.NodeUpdate) command.NodeRolloutAdvance {
-	return command.NodeRolloutAdvance{ID: id, Change: fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: to}, Updates: updates}}
+	return command.NodeRolloutAdvance{ID: id, Change: fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: to}, NodeUpdates: updates}}
 }
 
 func finding(release string, s fleet.FindingSeverity) command.ReleaseFindingPut {
@@ -62,13 +62,13 @@ func TestNodeRollouts(t *testing.T) {
 	start := startRollout("ro1", fleet.DefaultGroup)
 	active := []command.Body{start, advanceRollout("ro1", fleet.NodeRolloutValidating), advanceRollout("ro1", fleet.NodeRolloutReady), advanceRollout("ro1", fleet.NodeRolloutActive)}
 	duplicate := startRollout("ro2", fleet.DefaultGroup)
-	duplicate.Rollout.Updates[1].Node = "n1"
+	duplicate.Rollout.NodeUpdates[1].Node = "n1"
 	superseding := startRollout("ro2", fleet.DefaultGroup)
 	superseding.Supersede = true
 	stale := advanceRollout("ro1", fleet.NodeRolloutValidating)
 	stale.IfRevision = 1 << 40
 	patch := startRollout("ro1", fleet.DefaultGroup)
-	patch.Rollout.To = fleet.ListedRelease{Kind: fleet.ReleaseHostPatch, Version: "july", Digest: start.Rollout.To.Digest}
+	patch.Rollout.To = fleet.ListedRelease{Kind: fleet.ReleaseOSPatch, Version: "july", Digest: start.Rollout.To.Digest}
 	patched := append([]command.Body{patch}, active[1:]...)
 	unnamed := startRollout("ro1", fleet.DefaultGroup)
 	unnamed.Rollout.To.Version = "july"

@@ -24,7 +24,7 @@ func (p *processor) applyIdempotent(b command.Body) (any, error) {
 		return nil, err
 	}
 	if before, ok := p.tx.Idempotency(o.Caller, o.Key); ok && p.header.Time.Before(before.Expires) {
-		if before.RequestHash != o.Request {
+		if before.RequestDigest != o.Request {
 			return nil, fleet.NewError(fleet.ErrKeyReused, "Idempotency-Key", "idempotency key %q was used for a different request: repeat the original request, or use a new key", o.Key)
 		}
 		return command.Replay{Response: before.Response}, nil
@@ -50,7 +50,7 @@ func (p *processor) storeIdempotencyKey(o *command.IdempotencyKey, obj any) erro
 	}
 	sum := sha256.Sum256(response)
 	row := fleet.IdempotencyRecord{
-		Caller: o.Caller, Key: o.Key, RequestHash: o.Request, Response: response, ResponseHash: hex.EncodeToString(sum[:]),
+		Caller: o.Caller, Key: o.Key, RequestDigest: o.Request, Response: response, ResponseDigest: hex.EncodeToString(sum[:]),
 		Expires: o.Expires, Index: p.index, Seq: 1, Bytes: uint64(len(response)),
 	}
 	if newest, ok := p.tx.NewestIdempotency(o.Caller); ok {

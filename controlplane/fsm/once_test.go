@@ -116,7 +116,7 @@ func TestIdempotency_SnapshotAndExpiry(t *testing.T) {
 func (w *fixture) seedKeys(caller string, n, bytes uint64) {
 	tx := w.state.Write()
 	for i := range n {
-		tx.PutIdempotency(fleet.IdempotencyRecord{Caller: caller, Key: fmt.Sprint(i), RequestHash: "r", Response: make([]byte, bytes), Expires: w.now.Add(fleet.IdempotencyKeyTTL), Index: 1_000_000 + i, Seq: i + 1, Bytes: (i + 1) * bytes})
+		tx.PutIdempotency(fleet.IdempotencyRecord{Caller: caller, Key: fmt.Sprint(i), RequestDigest: "r", Response: make([]byte, bytes), Expires: w.now.Add(fleet.IdempotencyKeyTTL), Index: 1_000_000 + i, Seq: i + 1, Bytes: (i + 1) * bytes})
 	}
 	tx.Commit()
 }

@@ -49,7 +49,7 @@ func (p *processor) clusterRestore(b *command.ClusterRestore) (any, error) {
 		return nil, fleet.NewError(fleet.ErrConflict, "snapshot", "the staged snapshot belongs to cluster %s and has the digest %.12s; cluster %s expected %.12s", e.Cluster, e.SHA256, cluster.ID, b.SHA256)
 	}
 	origin := fleet.SnapshotOrigin{Incarnation: e.Incarnation, Index: e.Index, Time: e.Time, StateHash: e.StateHash}
-	rec := fleet.IncarnationRecord{Cause: fleet.CauseRestore, Snapshot: &origin, Statement: &b.Statement}
+	rec := fleet.IncarnationRecord{Cause: fleet.IncarnationByRestore, Snapshot: &origin, Statement: &b.Statement}
 	if rec.Number, err = p.verifyStatement(b.Statement, cluster); err != nil {
 		return nil, err
 	}
@@ -133,7 +133,7 @@ func (p *processor) mergeGroup(current fleet.Group) {
 	g.Spec, g.Owner = current.Spec, current.Owner
 	if g.Ruleset != nil || current.Ruleset != nil {
 		rules := g.Rules()
-		rules.Candidate = current.Rules().Candidate
+		rules.Canary = current.Rules().Canary
 		g.Ruleset = &rules
 	}
 	p.tx.PutGroup(g)
@@ -175,7 +175,7 @@ func (p *processor) incarnationStart(b *command.IncarnationStart) (any, error) {
 		return nil, fleet.NewError(fleet.ErrConflict, "cluster", "the cluster is not initialized")
 	}
 	rec := fleet.IncarnationRecord{Number: b.Number, Cause: b.Cause}
-	if !slices.Contains([]fleet.IncarnationCause{fleet.CauseRestore, fleet.CauseRecover, fleet.CauseOrder}, b.Cause) {
+	if !slices.Contains([]fleet.IncarnationCause{fleet.IncarnationByRestore, fleet.IncarnationByRecovery, fleet.IncarnationByOperator}, b.Cause) {
 		return nil, fleet.Invalid("cause", "%q is not a valid cause of an incarnation", string(b.Cause))
 	}
 	if len(b.Statement.Statement) > 0 {
@@ -194,7 +194,7 @@ func (p *processor) incarnationStart(b *command.IncarnationStart) (any, error) {
 	if b.Snapshot != (fleet.SnapshotOrigin{}) {
 		rec.Snapshot = &b.Snapshot
 	}
-	if b.Cause != fleet.CauseOrder {
+	if b.Cause != fleet.IncarnationByOperator {
 		p.tx.DeleteJoinTokens() // they may have been used after the recovered state was written
 		p.tx.Unstage()
 	}

@@ -92,7 +92,7 @@ func (d generator) recovery() command.Body {
 	case 2:
 		return command.ClusterRestore{Restore: pick(d, "r1", "r2"), Parts: 1, SHA256: shaOf(nil, oldFile()), Statement: statement(2 + d.Uint64N(200))}
 	case 3:
-		b := command.IncarnationStart{Number: 2 + d.Uint64N(50), Cause: pick(d, fleet.CauseOrder, fleet.CauseRecover, "bad")}
+		b := command.IncarnationStart{Number: 2 + d.Uint64N(50), Cause: pick(d, fleet.IncarnationByOperator, fleet.IncarnationByRecovery, "bad")}
 		if d.IntN(2) == 0 {
 			b.Statement = statement(b.Number)
 		}
@@ -229,7 +229,7 @@ func TestClusterRestore_Validation(t *testing.T) {
 		{name: "digest mismatch", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) { b.SHA256 = "00" }), wantErr: fleet.ErrConflict, errContains: "expected 00"},
 		{name: "snapshot of another cluster", given: stage("r1", other, 2), when: restoreOf(t, other, 2), wantErr: fleet.ErrConflict, errContains: "belongs to cluster c2"},
 		{name: "invalid statement signature", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) { b.Statement.Signature = []byte("x") }), wantErr: fleet.ErrDenied},
-		{name: "statement for current incarnation", given: append(stage("r1", file, 2), command.IncarnationStart{Number: 2, Cause: fleet.CauseOrder}), when: good, wantErr: fleet.ErrConflict, errContains: "already in 2"},
+		{name: "statement for current incarnation", given: append(stage("r1", file, 2), command.IncarnationStart{Number: 2, Cause: fleet.IncarnationByOperator}), when: good, wantErr: fleet.ErrConflict, errContains: "already in 2"},
 		{name: "statement with other manifest keys", given: stage("r1", file, 2), when: with(good, func(b *command.ClusterRestore) {
 			b.Statement = statement(2, func(i *manifest.Incarnation) { i.HeadKeys = [][]byte{publicOf(recoveryKey)} })
 		}), wantErr: fleet.ErrConflict, errContains: "none of the cluster's manifest keys"},
@@ -239,14 +239,14 @@ func TestClusterRestore_Validation(t *testing.T) {
 func TestIncarnationStart(t *testing.T) {
 	lone := []fleet.Member{{ID: "m9", API: "127.0.0.9:1"}}
 	runCases(t, []testCase{
-		{name: "with statement", when: command.IncarnationStart{Number: 7, Cause: fleet.CauseOrder, Statement: statement(7)}, object: "cluster/c1", then: func(t *testing.T, v *state.View) {
+		{name: "with statement", when: command.IncarnationStart{Number: 7, Cause: fleet.IncarnationByOperator, Statement: statement(7)}, object: "cluster/c1", then: func(t *testing.T, v *state.View) {
 			t.Helper()
 			c, _ := v.Cluster()
 			if rec, ok := v.Incarnation(7); !ok || c.Incarnation != 7 || rec.From != 1 || v.Statement() == nil || len(v.Incarnations()) != 1 {
 				t.Errorf("%+v %+v", c, rec)
 			}
 		}},
-		{name: "without statement", when: command.IncarnationStart{Number: 7, Cause: fleet.CauseRecover, Members: lone, Token: operatorToken("fresh").Token}, object: "cluster/c1", then: func(t *testing.T, v *state.View) {
+		{name: "without statement", when: command.IncarnationStart{Number: 7, Cause: fleet.IncarnationByRecovery, Members: lone, Token: operatorToken("fresh").Token}, object: "cluster/c1", then: func(t *testing.T, v *state.View) {
 			t.Helper()
 			if ms := v.Members(); v.Statement() != nil || len(ms) != 1 || ms[0].ID != "m9" {
 				t.Errorf("%+v", ms)
@@ -258,10 +258,10 @@ func TestIncarnationStart(t *testing.T) {
 				t.Error("join token survived the recovery")
 			}
 		}},
-		{name: "number not increasing", given: []command.Body{command.IncarnationStart{Number: 7, Cause: fleet.CauseOrder}}, when: command.IncarnationStart{Number: 7, Cause: fleet.CauseOrder}, wantErr: fleet.ErrConflict, errContains: "not later than 7"},
-		{name: "statement for another number", when: command.IncarnationStart{Number: 8, Cause: fleet.CauseOrder, Statement: statement(7)}, wantErr: fleet.ErrInvalid, errContains: "for incarnation 7"},
+		{name: "number not increasing", given: []command.Body{command.IncarnationStart{Number: 7, Cause: fleet.IncarnationByOperator}}, when: command.IncarnationStart{Number: 7, Cause: fleet.IncarnationByOperator}, wantErr: fleet.ErrConflict, errContains: "not later than 7"},
+		{name: "statement for another number", when: command.IncarnationStart{Number: 8, Cause: fleet.IncarnationByOperator, Statement: statement(7)}, wantErr: fleet.ErrInvalid, errContains: "for incarnation 7"},
 		{name: "missing cause", when: command.IncarnationStart{Number: 8}, wantErr: fleet.ErrInvalid},
-		{name: "invalid token", when: command.IncarnationStart{Number: 8, Cause: fleet.CauseRecover, Token: fleet.TokenRecord{Token: fleet.Token{ID: "x", Role: fleet.RoleOperator}}}, wantErr: fleet.ErrInvalid},
+		{name: "invalid token", when: command.IncarnationStart{Number: 8, Cause: fleet.IncarnationByRecovery, Token: fleet.TokenRecord{Token: fleet.Token{ID: "x", Role: fleet.RoleOperator}}}, wantErr: fleet.ErrInvalid},
 	})
 }
 
@@ -326,7 +326,7 @@ func TestClusterRestore_KeepsWithdrawal(t *testing.T) {
 	w.mustApply(t, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: "1.0.0"}, command.ReleaseWithdraw{Kind: fleet.ReleaseRuleset, Version: "1.1.0"})
 	w.mustApply(t, stage("r1", file, 1)...)
 	w.mustApply(t, restoreOf(t, file, 1))
-	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Ruleset == nil || g.Ruleset.Release != "" || g.Ruleset.Candidate != nil {
+	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Ruleset == nil || g.Ruleset.Release != "" || g.Ruleset.Canary != nil {
 		t.Errorf("%+v", g.Ruleset)
 	}
 }
@@ -336,12 +336,12 @@ func TestClusterRestore_DropsCandidateRuleset(t *testing.T) {
 	w := populated(t).mustApply(t, publishRuleset("1.0.0", "one"))
 	tx := w.state.Write()
 	g, _ := tx.Group(fleet.DefaultGroup)
-	g.Ruleset = &fleet.GroupRuleset{Candidate: &fleet.RulesetCandidate{Release: "1.0.0", Nodes: []fleet.NodeID{"n1"}}}
+	g.Ruleset = &fleet.GroupRuleset{Canary: &fleet.RulesetCanary{Release: "1.0.0", Nodes: []fleet.NodeID{"n1"}}}
 	tx.PutGroup(g)
 	tx.Commit()
 	file := snapshotFile(w.state)
 	w.mustApply(t, useRuleset("")).mustApply(t, stage("r1", file, 1)...).mustApply(t, restoreOf(t, file, 1))
-	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Rules().Candidate != nil {
-		t.Errorf("%+v", g.Rules().Candidate)
+	if g, _ := w.state.Read().Group(fleet.DefaultGroup); g.Rules().Canary != nil {
+		t.Errorf("%+v", g.Rules().Canary)
 	}
 }

@@ -71,10 +71,10 @@ func (p *processor) stageHost(before fleet.Host, spec fleet.HostSpec) {
 		return
 	}
 	r.Stable.Hosts = addHostContent(r.Stable.Hosts, before)
-	if r.Candidate != nil {
-		trial := *r.Candidate
+	if r.Canary != nil {
+		trial := *r.Canary
 		trial.Hosts = addHostContent(trial.Hosts, before)
-		r.Candidate = &trial
+		r.Canary = &trial
 	}
 	p.tx.PutTenantRollout(r)
 }
@@ -102,10 +102,10 @@ func (p *processor) unstageHost(h fleet.Host) {
 	}
 	isHost := func(c fleet.HostContent) bool { return c.Name == h.Name }
 	r.Stable.Hosts = slices.DeleteFunc(slices.Clone(r.Stable.Hosts), isHost)
-	if r.Candidate != nil {
-		trial := *r.Candidate
+	if r.Canary != nil {
+		trial := *r.Canary
 		trial.Hosts = slices.DeleteFunc(slices.Clone(trial.Hosts), isHost)
-		r.Candidate = &trial
+		r.Canary = &trial
 	}
 	p.tx.PutTenantRollout(r)
 }
@@ -160,7 +160,7 @@ func (p *processor) currentContent(r fleet.TenantRollout) *fleet.TenantContent {
 
 // transition returns r in the target state of step s.
 func (p *processor) transition(r fleet.TenantRollout, s fleet.RolloutStep) fleet.TenantRollout {
-	r.State, r.Since, r.Node, r.Isolated, r.Reason, r.Candidate = s.To, p.header.Time, s.Node, s.Isolated, s.Reason, nil
+	r.State, r.Since, r.Node, r.Isolated, r.Reason, r.Canary = s.To, p.header.Time, s.Node, s.Isolated, s.Reason, nil
 	r.Meta = p.meta(r.Meta)
 	return r
 }
@@ -168,7 +168,7 @@ func (p *processor) transition(r fleet.TenantRollout, s fleet.RolloutStep) fleet
 func (p *processor) rolloutsAdvance(b *command.RolloutsAdvance) error {
 	for _, s := range b.Steps {
 		r, ok := p.tx.TenantRollout(s.Tenant)
-		if !ok || r.State != s.From || r.Quarantine != nil || r.Candidate != nil && r.Candidate.Revision != s.Revision {
+		if !ok || r.State != s.From || r.Quarantine != nil || r.Canary != nil && r.Canary.Revision != s.Revision {
 			continue // the tenant or an operator changed the rollout first
 		}
 		switch s.To {
@@ -176,13 +176,13 @@ func (p *processor) rolloutsAdvance(b *command.RolloutsAdvance) error {
 			p.tx.PutTenantRollout(p.transition(r, s))
 		case fleet.RolloutCanary:
 			next := p.transition(r, s)
-			next.Candidate = p.currentContent(r)
+			next.Canary = p.currentContent(r)
 			p.tx.PutTenantRollout(next)
 			p.setCanary(r, s.Node)
 		case fleet.RolloutStopped:
 			next := p.transition(r, s)
 			p.tx.PutTenantRollout(next)
-			if s.Defect {
+			if s.EngineFault {
 				p.openFaultIncident(next)
 			}
 			if err := p.audit(b, "rollout/"+string(r.Tenant), r.Tenant, r.Status(), next.Status()); err != nil {
@@ -208,11 +208,11 @@ func (p *processor) setCanary(r fleet.TenantRollout, n fleet.NodeID) {
 
 // promote deploys the canary's content to all nodes. Any later changes of the tenant wait for the next canary run.
 func (p *processor) promote(r fleet.TenantRollout, s fleet.RolloutStep) {
-	if r.Candidate == nil || r.ChangedIndex <= r.Candidate.Revision {
+	if r.Canary == nil || r.ChangedIndex <= r.Canary.Revision {
 		p.tx.DeleteTenantRollout(r.Tenant)
 		return
 	}
-	r.Stable = *r.Candidate
+	r.Stable = *r.Canary
 	s.To, s.Node, s.Isolated, s.Reason = fleet.RolloutWaiting, "", false, ""
 	p.tx.PutTenantRollout(p.transition(r, s))
 }
@@ -258,7 +258,7 @@ func (p *processor) tenantQuarantine(b *command.TenantQuarantine) (any, error) {
 	r = p.transition(r, fleet.RolloutStep{To: fleet.RolloutWaiting})
 	r.Quarantine = nil
 	if !b.Lift {
-		r.Quarantine = &fleet.Quarantine{Reason: p.header.Reason, By: p.header.Name, At: p.header.Time}
+		r.Quarantine = &fleet.Quarantine{Reason: p.header.Reason, CreatedBy: p.header.Name, At: p.header.Time}
 	}
 	if b.Lift && r.ChangedIndex <= r.Stable.Revision {
 		p.tx.DeleteTenantRollout(b.Tenant)

@@ -47,7 +47,7 @@ func checkRollout(t *testing.T, v *state.View, want string) {
 	}
 	got := "promoted"
 	if r, ok := v.TenantRollout("acme"); ok {
-		got = fmt.Sprintf("%s: nodes %s canary %s", r.State, text(&r.Stable), text(r.Candidate))
+		got = fmt.Sprintf("%s: nodes %s canary %s", r.State, text(&r.Stable), text(r.Canary))
 	}
 	if got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
@@ -99,7 +99,7 @@ func TestTenantRollout_Quarantine(t *testing.T) {
 	do(setOrigin("https://203.0.113.77"), "waiting: nodes ra,https://203.0.113.10 canary -")
 	do(step(fleet.RolloutWaiting, fleet.RolloutCanary, 0), "waiting: nodes ra,https://203.0.113.10 canary -")
 	r, _ := w.state.Read().TenantRollout("acme")
-	if q := r.Quarantine; q == nil || q.Reason != "test" || q.By != "tok" || !q.At.Equal(noon) {
+	if q := r.Quarantine; q == nil || q.Reason != "test" || q.CreatedBy != "tok" || !q.At.Equal(noon) {
 		t.Errorf("quarantine %+v", q)
 	}
 	do(lift, "waiting: nodes ra,https://203.0.113.10 canary -")
@@ -149,7 +149,7 @@ func TestTenantRollout_Commands(t *testing.T) {
 func TestTenantRollout_FaultOpensOneIncident(t *testing.T) {
 	w := populated(t).mustApply(t, withCanary(3)...)
 	for i, id := range []fleet.RuleID{"r2", "r3", "r4"} {
-		stop := fleet.RolloutStep{Tenant: "acme", From: fleet.RolloutWaiting, To: fleet.RolloutStopped, Node: "n1", Defect: i > 0}
+		stop := fleet.RolloutStep{Tenant: "acme", From: fleet.RolloutWaiting, To: fleet.RolloutStopped, Node: "n1", EngineFault: i > 0}
 		w.mustApply(t, rule(id, "acme"), command.RolloutsAdvance{Steps: []fleet.RolloutStep{stop}})
 		if got := w.state.Read().Incidents(); len(got) != min(i, 1) {
 			t.Errorf("after %s: %+v", id, got)

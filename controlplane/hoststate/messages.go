@@ -148,9 +148,9 @@ func Advise(o fleet.HostObserved) []fleet.HostAdvice {
 		if !ok || c.State == fleet.ConditionTrue {
 			continue
 		}
-		a := fleet.HostAdvice{Condition: c.name, Reason: c.Reason, Observed: c.Message, Action: c.Action, Responsible: m.Who, NextCheck: c.NextCheck}
-		if a.Action == "" {
-			a.Action = m.Wanted
+		a := fleet.HostAdvice{Condition: c.name, Reason: c.Reason, Observation: c.Message, RequiredAction: c.Action, Responsible: m.Who, NextCheck: c.NextCheck}
+		if a.RequiredAction == "" {
+			a.RequiredAction = m.Wanted
 		}
 		out = append(out, a)
 	}

@@ -135,8 +135,8 @@ func TestMessages(t *testing.T) {
 	o := hoststate.Look(claimed().Observed, finding(fleet.DNSVerdict{Reason: fleet.ReasonDNSSECBogus, Message: "m"}, missing), t0, usual)
 	bogus, _ := hoststate.Lookup(fleet.ReasonDNSSECBogus)
 	want := []fleet.HostAdvice{
-		{Condition: "ownership", Reason: "DNSSEC_BOGUS", Observed: "m", Action: bogus.Wanted, Responsible: fleet.ResponsibleCustomer, NextCheck: t0.Add(time.Second)},
-		{Condition: "routing", Reason: "DNS_MISSING", Observed: "no CNAME", Action: "set it", Responsible: fleet.ResponsibleCustomer, NextCheck: t0.Add(time.Second)},
+		{Condition: "ownership", Reason: "DNSSEC_BOGUS", Observation: "m", RequiredAction: bogus.Wanted, Responsible: fleet.ResponsibleCustomer, NextCheck: t0.Add(time.Second)},
+		{Condition: "routing", Reason: "DNS_MISSING", Observation: "no CNAME", RequiredAction: "set it", Responsible: fleet.ResponsibleCustomer, NextCheck: t0.Add(time.Second)},
 	}
 	if d := cmp.Diff(want, hoststate.Advise(o)); d != "" {
 		t.Error(d)

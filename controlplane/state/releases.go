@@ -23,8 +23,8 @@ func (v *View) ManagedBundle(g fleet.Group) (fleet.ManagedBundle, bool) {
 		return b, false
 	}
 	b.Release = v.signedRuleset(g.Ruleset.Release)
-	if t := g.Ruleset.Candidate; t != nil && (t.Release == "" || v.signedRuleset(t.Release) != nil) {
-		b.Nodes, b.Candidate = t.Nodes, v.signedRuleset(t.Release)
+	if t := g.Ruleset.Canary; t != nil && (t.Release == "" || v.signedRuleset(t.Release) != nil) {
+		b.Nodes, b.Canary = t.Nodes, v.signedRuleset(t.Release)
 	}
 	for _, r := range v.Releases() {
 		if r.Kind == fleet.ReleaseRuleset && r.Withdrawn != nil {

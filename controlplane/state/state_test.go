@@ -66,7 +66,7 @@ func populatedStore(t *testing.T) *state.Store {
 	tx.PutOrder(fleet.OrderRecord{Order: fleet.Order{ID: "o2", Host: "b.example.com"}})
 	tx.PutCertificate(fleet.CertificateRecord{Certificate: fleet.Certificate{Host: "a.example.com", Generation: 1, NotAfter: noon}, Key: sealed("k")})
 	for i := range uint64(3) {
-		tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "tenant/acme", Key: fmt.Sprint("k", i), RequestHash: "r", Response: []byte(`{"a":"\u003c"}`), ResponseHash: "s", Expires: noon, Index: 30 + i, Seq: 5 + i, Bytes: 12 * i})
+		tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "tenant/acme", Key: fmt.Sprint("k", i), RequestDigest: "r", Response: []byte(`{"a":"\u003c"}`), ResponseDigest: "s", Expires: noon, Index: 30 + i, Seq: 5 + i, Bytes: 12 * i})
 	}
 	tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "tenant/ac", Key: "k0", Expires: noon.Add(time.Hour), Index: 40, Seq: 1})
 	tx.PutEntry(fleet.Entry{Key: "acme/a", Value: []byte("v"), UpdatedAt: noon})

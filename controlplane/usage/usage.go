@@ -100,7 +100,7 @@ func evict(h map[key]*endpoint, now time.Time) {
 
 func (e *endpoint) add(u fleet.EndpointUsage, now time.Time) {
 	e.requests += u.Requests
-	e.overRate += u.OverRate
+	e.overRate += u.RateExceeded
 	e.last = now
 	for _, p := range u.Parameters {
 		name := request.PointString(p.Point)
@@ -127,7 +127,7 @@ func (s *Store) Endpoints(host fleet.HostName) (endpoints []fleet.EndpointUsage,
 		if s.now().Sub(e.last) > retention {
 			continue
 		}
-		u := fleet.EndpointUsage{Method: k.method, Path: k.path, Requests: e.requests, OverRate: e.overRate}
+		u := fleet.EndpointUsage{Method: k.method, Path: k.path, Requests: e.requests, RateExceeded: e.overRate}
 		for _, p := range e.parameters {
 			u.Parameters = append(u.Parameters, *p)
 		}

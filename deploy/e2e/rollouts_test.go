@@ -62,7 +62,7 @@ func (d *disaster) reaches(what string, ok func(fleet.NodeRollout) bool) {
 
 // took counts the nodes of a rollout that run its release, or are about to.
 func took(r fleet.NodeRollout) (n int) {
-	for _, t := range r.Updates {
+	for _, t := range r.NodeUpdates {
 		if t.MayRunRelease() {
 			n++
 		}
@@ -71,7 +71,7 @@ func took(r fleet.NodeRollout) (n int) {
 }
 
 // switches holds while a node switches.
-func switches(r fleet.NodeRollout) bool { return took(r) == 1 && r.Updates[0].HoldsSlot() }
+func switches(r fleet.NodeRollout) bool { return took(r) == 1 && r.NodeUpdates[0].HoldsSlot() }
 
 // stays holds that the canary ends its switch, and that no other node begins one although nothing but the hold is in its way.
 func (d *disaster) stays() {
@@ -81,7 +81,7 @@ func (d *disaster) stays() {
 		if n := took(r); n != 1 {
 			d.t.Fatalf("%d nodes took the release of a rollout that is %s", n, r.Stage())
 		}
-		return r.Updates[0].State == fleet.NodeUpdateCommitted && time.Since(r.Updates[0].Since) > looks
+		return r.NodeUpdates[0].State == fleet.NodeUpdateCommitted && time.Since(r.NodeUpdates[0].Since) > looks
 	})
 }
 
@@ -159,7 +159,7 @@ func (d *disaster) stuck() {
 	d.rollout(fleet.ExitOK, "has begun", "start", "1.0.2")
 	var canary string
 	d.reaches("watches its canary", func(r fleet.NodeRollout) bool {
-		canary = string(r.Updates[0].Node)
+		canary = string(r.NodeUpdates[0].Node)
 		return !r.BakeUntil.IsZero()
 	})
 	d.rollout(fleet.ExitOK, "goes on", "throttle", "--max-unavailable", "1", "--bake", "1h")

@@ -248,7 +248,7 @@ func (d *divided) named(t *testing.T, listed client.DataManifest, messages []mes
 	unnamed := map[string]bool{}
 	for _, m := range messages {
 		i := slices.IndexFunc(listed.Classes, func(c client.DataClass) bool {
-			return slices.ContainsFunc(c.Carriers, func(carrier string) bool { return strings.HasPrefix(m.carrier, carrier) })
+			return slices.ContainsFunc(c.Transports, func(carrier string) bool { return strings.HasPrefix(m.carrier, carrier) })
 		})
 		if i < 0 {
 			if m.carrier == "https POST /v1/join-tokens" {

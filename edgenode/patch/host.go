@@ -74,8 +74,8 @@ func (j journal) errInProgress() error {
 func (j journal) advance(next fleet.PatchState, err error) journal {
 	if err != nil {
 		j.Reason = strings.TrimPrefix(j.Reason+"; "+err.Error(), "; ")
-		next = fleet.PatchReturning
-		if j.State == fleet.PatchFetching || j.State == fleet.PatchReturning {
+		next = fleet.PatchStarting
+		if j.State == fleet.PatchFetching || j.State == fleet.PatchStarting {
 			next = fleet.PatchFailed
 		}
 	}
@@ -161,7 +161,7 @@ func readJournal(dir string) (j journal, err error) {
 // runSteps executes steps until the plan is done or has failed.
 func (patcher *Patcher) runSteps(ctx context.Context, j journal) error {
 	if j.State == fleet.PatchInstalling {
-		j.State = fleet.PatchLeaving // if the machine rebooted in the meantime, the node is running again
+		j.State = fleet.PatchDraining // if the machine rebooted in the meantime, the node is running again
 	}
 	for {
 		j.Since = time.Now().UTC().Truncate(time.Second)
@@ -170,7 +170,7 @@ func (patcher *Patcher) runSteps(ctx context.Context, j journal) error {
 				return err // nothing has changed yet
 			}
 			patcher.Log.ErrorContext(ctx, "failed to write patch journal", "err", err)
-			if slices.Contains([]fleet.PatchState{fleet.PatchLeaving, fleet.PatchInstalling, fleet.PatchRebooting}, j.State) {
+			if slices.Contains([]fleet.PatchState{fleet.PatchDraining, fleet.PatchInstalling, fleet.PatchRebooting}, j.State) {
 				j = j.advance("", err) // an unrecorded step could be repeated forever
 			}
 		}
@@ -205,20 +205,20 @@ func (patcher *Patcher) step(ctx context.Context, j journal) journal {
 		if err == nil && !needed {
 			return j.advance(fleet.PatchDone, nil)
 		}
-		return j.advance(fleet.PatchLeaving, err)
-	case fleet.PatchLeaving:
+		return j.advance(fleet.PatchDraining, err)
+	case fleet.PatchDraining:
 		_, err := patcher.run(ctx, nil, patcher.Stop...)
 		return j.advance(fleet.PatchInstalling, err)
 	case fleet.PatchInstalling:
 		if err := patcher.install(ctx, j.Plan); err != nil || !j.Plan.Reboot {
-			return j.advance(fleet.PatchReturning, err)
+			return j.advance(fleet.PatchStarting, err)
 		}
 		boot, err := patcher.bootID()
 		j.Boot = boot
 		return j.advance(fleet.PatchRebooting, err)
 	case fleet.PatchRebooting:
-		return j.advance(fleet.PatchReturning, patcher.reboot(ctx, j.Boot))
-	case fleet.PatchReturning:
+		return j.advance(fleet.PatchStarting, patcher.reboot(ctx, j.Boot))
+	case fleet.PatchStarting:
 		return j.advance(fleet.PatchDone, patcher.startNode(ctx))
 	case fleet.PatchDone, fleet.PatchFailed:
 	}

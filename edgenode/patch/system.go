@@ -56,9 +56,9 @@ type pendingUpdates struct {
 
 // Read returns the current status. It is cheap, because the pending updates come from the last Count.
 func (s System) Read() fleet.NodeSystem {
-	out := fleet.NodeSystem{OS: s.osRelease(), Kernel: kernel(), PackagesAt: s.modTime("var/lib/dpkg/status"), ListsAt: s.listsUpdatedAt(), RebootSince: s.rebootSince()}
+	out := fleet.NodeSystem{OS: s.osRelease(), Kernel: kernel(), PackagesAt: s.modTime("var/lib/dpkg/status"), PackageListsUpdatedAt: s.listsUpdatedAt(), RebootSince: s.rebootSince()}
 	if w := s.loadCache(); !w.PackagesAt.IsZero() {
-		out.Counted, out.Security, out.Others = true, oldest(w.Security), oldest(w.Others)
+		out.Counted, out.Security, out.Other = true, oldest(w.Security), oldest(w.Others)
 	}
 	if j, err := readJournal(s.PlansDir); err == nil && j.State != "" {
 		out.Plans = j.Done

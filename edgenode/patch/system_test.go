@@ -23,10 +23,10 @@ func TestAHostSaysWhichUpdatesWaitAndSinceWhen(t *testing.T) {
 		}
 		return s.Read()
 	}
-	if got := s.Read(); got.Counted || got.OS != "debian 12" || got.Kernel == "" || got.PackagesAt.IsZero() || got.ListsAt.IsZero() || got.Validate() != nil {
+	if got := s.Read(); got.Counted || got.OS != "debian 12" || got.Kernel == "" || got.PackagesAt.IsZero() || got.PackageListsUpdatedAt.IsZero() || got.Validate() != nil {
 		t.Errorf("before it was counted: %+v", got)
 	}
-	if got := counts(monday); !got.Counted || got.Security.Count+got.Others.Count > 0 {
+	if got := counts(monday); !got.Counted || got.Security.Count+got.Other.Count > 0 {
 		t.Errorf("nothing waits: %+v", got)
 	}
 
@@ -40,7 +40,7 @@ func TestAHostSaysWhichUpdatesWaitAndSinceWhen(t *testing.T) {
 	}
 	tuesday, wednesday := monday.AddDate(0, 0, 1), monday.AddDate(0, 0, 2)
 	want := fleet.PendingUpdates{Count: 1, Since: tuesday}
-	if got := counts(tuesday); got.Security != want || got.Others != want {
+	if got := counts(tuesday); got.Security != want || got.Other != want {
 		t.Errorf("one security update and another one: %+v", got)
 	}
 

@@ -30,19 +30,19 @@ func (o *origin) healthReason(err error) string {
 
 // EjectedOrigins lists the origins that are down, sorted by host and truncated to the size limit of a report. It
 // includes origins whose ejection has expired but that have not responded since.
-func (p *Proxy) EjectedOrigins() []fleet.UnhealthyOrigin {
-	var out []fleet.UnhealthyOrigin
+func (p *Proxy) EjectedOrigins() []fleet.EjectedOrigin {
+	var out []fleet.EjectedOrigin
 	p.origins.mu.RLock()
 	for name, pool := range p.origins.pools {
 		for _, m := range pool.members {
 			if down := m.outage.Load(); down != nil {
-				out = append(out, fleet.UnhealthyOrigin{Host: name, Server: m.endpoint.Address(), Reason: down.reason, Since: down.since.UTC()})
+				out = append(out, fleet.EjectedOrigin{Host: name, Server: m.endpoint.Address(), Reason: down.reason, Since: down.since.UTC()})
 			}
 		}
 	}
 	p.origins.mu.RUnlock()
-	slices.SortFunc(out, func(a, b fleet.UnhealthyOrigin) int {
+	slices.SortFunc(out, func(a, b fleet.EjectedOrigin) int {
 		return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.Server, b.Server))
 	})
-	return out[:min(len(out), fleet.MaxUnhealthyOrigins)]
+	return out[:min(len(out), fleet.MaxEjectedOrigins)]
 }

@@ -31,7 +31,7 @@ type uncertified struct {
 func (u *uncertified) add(h fleet.HostName, now time.Time) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if last, ok := u.reportedAt[h]; ok && now.Sub(last) < rereportInterval || len(u.pending) >= fleet.MaxUncertified {
+	if last, ok := u.reportedAt[h]; ok && now.Sub(last) < rereportInterval || len(u.pending) >= fleet.MaxMissingCertificates {
 		return false
 	}
 	if len(u.reportedAt) >= maxReportedHosts && !u.evictExpired(now) {

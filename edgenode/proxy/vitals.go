@@ -21,7 +21,7 @@ type healthCounters struct {
 func (p *Proxy) HealthMetrics() fleet.HealthMetrics {
 	c := p.health
 	v := fleet.HealthMetrics{
-		Requests: c.requests.Load(), Errors: c.errors.Load(), EdgeErrors: c.edgeErrors.Load(), Faults: c.faults.Load(), Blocked: c.blocked.Load(), TLSFailures: c.tlsFailures.Load(),
+		Requests: c.requests.Load(), Errors: c.errors.Load(), InternalErrors: c.edgeErrors.Load(), Faults: c.faults.Load(), Blocked: c.blocked.Load(), TLSFailures: c.tlsFailures.Load(),
 		Panics: c.panics.Load(), Detected: c.detected.Load(), Latency: make([]uint64, len(fleet.LatencyBounds)+1),
 	}
 	for i := range v.Latency {

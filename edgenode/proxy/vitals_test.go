@@ -53,7 +53,7 @@ func TestHealthMetrics_SeparatesEdgeAndOriginErrors(t *testing.T) {
 		v = e.proxy.HealthMetrics()
 		return v.Requests == 6 && v.TLSFailures > 0
 	})
-	if v.Errors != 3 || v.EdgeErrors != 2 || v.Faults != 1 || v.Blocked != 1 || v.TLSFailures != 1 {
+	if v.Errors != 3 || v.InternalErrors != 2 || v.Faults != 1 || v.Blocked != 1 || v.TLSFailures != 1 {
 		t.Errorf("unexpected health metrics %+v", v)
 	}
 	var all uint64

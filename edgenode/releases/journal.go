@@ -53,7 +53,7 @@ func (j Journal) WithState(state fleet.SupervisorState, reason string, now time.
 
 // IsPatching reports whether a patch plan is in progress. Patching continues across reboots and supervisor restarts.
 func (j Journal) IsPatching() bool {
-	return j.Assignment.Kind == fleet.ReleaseHostPatch && (j.State == fleet.SupervisorSwitching || j.State == fleet.SupervisorProbation)
+	return j.Assignment.Kind == fleet.ReleaseOSPatch && (j.State == fleet.SupervisorSwitching || j.State == fleet.SupervisorProbation)
 }
 
 // AfterRecovery returns j as of a supervisor start. A release that had not passed probation is rolled back, because it

@@ -59,7 +59,7 @@ type Options struct {
 	// Uncertified returns the hosts that clients requested but that have no certificate. It is optional.
 	Uncertified func() []fleet.HostName
 	// OriginsOut returns the origins that are currently out of rotation. It is optional.
-	OriginsOut func() []fleet.UnhealthyOrigin
+	OriginsOut func() []fleet.EjectedOrigin
 	// Uninspected returns the totals of requests that got no inspection slot. It is optional.
 	Uninspected func() []fleet.HostUninspected
 	// Spooled returns the totals of hits whose events are not yet stored. It is optional.
@@ -108,7 +108,7 @@ func (o Options) withDefaults() Options {
 		o.Uninspected = func() []fleet.HostUninspected { return nil }
 	}
 	if o.OriginsOut == nil {
-		o.OriginsOut = func() []fleet.UnhealthyOrigin { return nil }
+		o.OriginsOut = func() []fleet.EjectedOrigin { return nil }
 	}
 	if o.Rejected == nil {
 		o.Rejected = func() []fleet.BundleRejection { return nil }

@@ -34,12 +34,12 @@ func TestAHostWithoutACertificateIsToldOfOnceAndAtOnce(t *testing.T) {
 		s.TriggerHeartbeat()
 		synctest.Wait()
 		_, beats := b.seen()
-		if len(beats) != len(before)+1 || !slices.Equal(beats[len(before)].Uncertified, []fleet.HostName{"new.example.com"}) {
+		if len(beats) != len(before)+1 || !slices.Equal(beats[len(before)].MissingCertificates, []fleet.HostName{"new.example.com"}) {
 			t.Fatalf("%+v", beats[len(before):])
 		}
 		time.Sleep(time.Minute)
 		_, after := b.seen()
-		if len(after) == len(beats) || slices.ContainsFunc(after[len(beats):], func(r fleet.Report) bool { return len(r.Uncertified) > 0 }) {
+		if len(after) == len(beats) || slices.ContainsFunc(after[len(beats):], func(r fleet.Report) bool { return len(r.MissingCertificates) > 0 }) {
 			t.Errorf("told again in one of %d reports", len(after)-len(beats))
 		}
 	})

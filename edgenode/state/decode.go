@@ -91,7 +91,7 @@ func NewHost(tenant fleet.TenantID, c fleet.HostConfig, allowed []netip.Prefix, 
 	if err := check.Validate(); err != nil {
 		return nil, err
 	}
-	h := &Host{Name: c.Name, Tenant: tenant, Mode: c.Mode, AllowedOrigins: allowed, Forwarding: c.Forwarding, Plain: c.Plain, Contested: c.Contested, FailPolicy: c.FailPolicy, Sensitivity: c.Sensitivity, Instance: c.Instance}
+	h := &Host{Name: c.Name, Tenant: tenant, Mode: c.Mode, AllowedOrigins: allowed, Forwarding: c.Forwarding, Plain: c.PlainHTTP, Contested: c.Contested, FailPolicy: c.FailPolicy, Sensitivity: c.Sensitivity, Instance: c.Instance}
 	if err := h.applyTLSPolicy(check.Spec); err != nil {
 		return nil, err
 	}

@@ -17,8 +17,8 @@ func TestANodeHasTheKillSwitchesThatItsHeadNames(t *testing.T) {
 		bundle       fleet.SwitchBundle
 		off, refused bool
 	}{
-		{"another node is the canary", fleet.SwitchBundle{Nodes: []fleet.NodeID{"edge-2"}, Candidate: unknown}, false, false},
-		{"this one is", fleet.SwitchBundle{Nodes: []fleet.NodeID{node}, Candidate: engine}, true, false},
+		{"another node is the canary", fleet.SwitchBundle{Nodes: []fleet.NodeID{"edge-2"}, Canary: unknown}, false, false},
+		{"this one is", fleet.SwitchBundle{Nodes: []fleet.NodeID{node}, Canary: engine}, true, false},
 		{"an unknown type changes nothing", fleet.SwitchBundle{On: unknown}, true, true},
 		{"another tenant's", fleet.SwitchBundle{On: []fleet.BundleSwitch{{Type: fleet.KillEngine, Tenant: "beta"}}}, false, false},
 		{"the group's", fleet.SwitchBundle{On: engine}, true, false},

@@ -124,8 +124,8 @@ func TestANodeRunsTheReleaseThatItsHeadNames(t *testing.T) {
 		bundle              fleet.ManagedBundle
 	}{
 		{"the group's release", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one}},
-		{"another node is the canary", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2"}, Candidate: two}},
-		{"this node is the canary", "1.1.0", "plugh", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2", node}, Candidate: two}},
+		{"another node is the canary", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2"}, Canary: two}},
+		{"this node is the canary", "1.1.0", "plugh", fleet.ManagedBundle{Release: one, Nodes: []fleet.NodeID{"edge-2", node}, Canary: two}},
 		{"the canary's release was withdrawn", "1.0.0", "xyzzy", fleet.ManagedBundle{Release: one, Withdrawn: []fleet.Digest{digest(t, two)}}},
 	} {
 		generation := e.Snapshot().Versions[fleet.ManifestManaged].Generation + 1

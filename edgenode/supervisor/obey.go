@@ -50,7 +50,7 @@ func (u *updater) applyAssignment(ctx, staging context.Context, a fleet.Assignme
 		u.setState(ctx, fleet.SupervisorStaged, "")
 		return
 	}
-	if a.Kind == fleet.ReleaseHostPatch {
+	if a.Kind == fleet.ReleaseOSPatch {
 		u.requestPatch(ctx, a)
 		return
 	}
@@ -92,7 +92,7 @@ func (u *updater) stageWithRetry(ctx context.Context, a fleet.Assignment) bool {
 
 // stage verifies the signatures of the assigned release, downloads it, and checks that it can load the node's state.
 func (u *updater) stage(ctx context.Context, a fleet.Assignment) error {
-	if a.Kind == fleet.ReleaseHostPatch {
+	if a.Kind == fleet.ReleaseOSPatch {
 		return u.verifyPatchPlan(ctx, a)
 	}
 	if u.client == nil {

@@ -67,7 +67,7 @@ func TestAHostHasRootApplyThePatchPlanThatItIsAssigned(t *testing.T) {
 		return publisher.Plan(fleet.PatchPlan{Name: name, Description: "a test", OS: "debian 12", Packages: []fleet.PackageVersion{{Name: "liba", Version: version}}})
 	}
 	orders := func(name string, d fleet.Digest, step fleet.AssignmentStep) {
-		m.hears(m.order(fleet.Assignment{Kind: fleet.ReleaseHostPatch, Release: name, Digest: d, Step: step}))
+		m.hears(m.order(fleet.Assignment{Kind: fleet.ReleaseOSPatch, Release: name, Digest: d, Step: step}))
 	}
 	asRoot := func() error {
 		return supervisor.Patch(t.Context(), supervisor.Options{Config: s, ConfigPath: m.cfg, Telemetry: observability.Discard()}, "")

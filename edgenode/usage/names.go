@@ -12,7 +12,7 @@ import (
 
 // take returns the reportable usage of e and resets its counters.
 func (e *endpoint) take(method, path string) fleet.EndpointUsage {
-	out := fleet.EndpointUsage{Method: method, Path: path, Requests: e.requests, OverRate: e.overRate}
+	out := fleet.EndpointUsage{Method: method, Path: path, Requests: e.requests, RateExceeded: e.overRate}
 	e.requests, e.overRate = 0, 0
 	for _, p := range e.parameters {
 		if p.clients.isFull() && p.use.Requests() > 0 {

@@ -91,8 +91,8 @@ func TestWhoWritesFasterThanPeopleIsCounted(t *testing.T) {
 		}
 		u, _ := c.Next()
 		for _, e := range u.Endpoints {
-			if want := map[string]uint64{"POST": 2 * (1 + 2 + 3)}[e.Method]; e.OverRate != want {
-				t.Errorf("%s %s: %d hasty of %d, want %d", e.Method, e.Path, e.OverRate, e.Requests, want)
+			if want := map[string]uint64{"POST": 2 * (1 + 2 + 3)}[e.Method]; e.RateExceeded != want {
+				t.Errorf("%s %s: %d hasty of %d, want %d", e.Method, e.Path, e.RateExceeded, e.Requests, want)
 			}
 		}
 	})

@@ -145,11 +145,11 @@ var loginPath = regexp.MustCompile(`(?i)/(log-?in|sign-?in|auth\w*|sessions?|pas
 func (f Facts) suggestRateLimits() (out []Suggestion) {
 	for _, host := range slices.Sorted(maps.Keys(f.Endpoints)) {
 		for _, e := range f.Endpoints[host] {
-			if e.Method != "POST" || !loginPath.MatchString(e.Path) || e.Requests < minClean || float64(e.OverRate) > maxLimitedShare*float64(e.Requests) {
+			if e.Method != "POST" || !loginPath.MatchString(e.Path) || e.Requests < minClean || float64(e.RateExceeded) > maxLimitedShare*float64(e.Requests) {
 				continue
 			}
 			s := Suggestion{
-				Purpose: RateLimit, BlastRadius: BlastRadius{Requests: e.OverRate},
+				Purpose: RateLimit, BlastRadius: BlastRadius{Requests: e.RateExceeded},
 				Spec: fleet.RuleSpec{
 					Kind: fleet.RuleRateLimit, RateLimit: &fleet.RateLimit{Requests: fleet.HumanRequestsPerMinute, PerSeconds: 60}, Comment: "brute-force protection",
 					Conditions: []fleet.RuleCondition{
@@ -158,7 +158,7 @@ func (f Facts) suggestRateLimits() (out []Suggestion) {
 				},
 				Evidence: []string{
 					fmt.Sprintf("%s %s%s appears to accept passwords or codes", e.Method, host, e.Path),
-					fmt.Sprintf("of %d legitimate requests, %d came from a client that sent more than %d per minute", e.Requests, e.OverRate, fleet.HumanRequestsPerMinute),
+					fmt.Sprintf("of %d legitimate requests, %d came from a client that sent more than %d per minute", e.Requests, e.RateExceeded, fleet.HumanRequestsPerMinute),
 				},
 			}
 			s.assignID()

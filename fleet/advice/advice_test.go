@@ -130,8 +130,8 @@ func TestSuggest_SeparatesUsersFromAttackers(t *testing.T) {
 
 func TestSuggest_RateLimitThresholds(t *testing.T) {
 	f := advice.Facts{Masks: mask.Default(), Now: now, Endpoints: map[fleet.HostName][]fleet.EndpointUsage{host: {
-		{Method: "POST", Path: "/login", Requests: 1000, OverRate: 11},
-		{Method: "POST", Path: "/v1/token", Requests: 1000, OverRate: 10},
+		{Method: "POST", Path: "/login", Requests: 1000, RateExceeded: 11},
+		{Method: "POST", Path: "/v1/token", Requests: 1000, RateExceeded: 10},
 		{Method: "GET", Path: "/login", Requests: 1000},
 		{Method: "POST", Path: "/reset", Requests: 99},
 		{Method: "POST", Path: "/login/news", Requests: 1000},

@@ -63,7 +63,7 @@ func (r *Releases) Roll(ctx context.Context, version string, timeout time.Durati
 			return err
 		}
 		// The response grows with the group, so slow down to keep polling from becoming the load.
-		Pause(ctx, time.Duration(len(current.Updates))*500*time.Microsecond)
+		Pause(ctx, time.Duration(len(current.NodeUpdates))*500*time.Microsecond)
 		if observe != nil {
 			observe(current.NodeRollout)
 		}

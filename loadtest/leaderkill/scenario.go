@@ -99,8 +99,8 @@ var updateStates = []fleet.NodeUpdateState{fleet.NodeUpdateAssigned, fleet.NodeU
 
 func nodeUpdate(wave int, s fleet.NodeUpdateState, rollback bool) func(fleet.NodeRollout) bool {
 	return func(r fleet.NodeRollout) bool {
-		return slices.ContainsFunc(r.Updates, func(t fleet.NodeUpdate) bool {
-			return t.Wave == wave && t.RollingBack == rollback && slices.Index(updateStates, t.State) >= slices.Index(updateStates, s)
+		return slices.ContainsFunc(r.NodeUpdates, func(t fleet.NodeUpdate) bool {
+			return t.Wave == wave && t.Rollback == rollback && slices.Index(updateStates, t.State) >= slices.Index(updateStates, s)
 		})
 	}
 }

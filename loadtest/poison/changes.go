@@ -232,7 +232,7 @@ func (c *changes) rolloutStatus(ctx context.Context) (s changeStatus, err error)
 		return s, err
 	}
 	r, err := client.Get[client.Rollout](ctx, c.fleet.Client, "/v1/rollouts/"+string(all.Items[0].ID), nil)
-	for _, t := range r.Updates {
+	for _, t := range r.NodeUpdates {
 		if t.LeaseCount > 0 {
 			s.nodes = append(s.nodes, t.Node)
 		}

@@ -120,7 +120,7 @@ func roll(ctx context.Context, e *harness.Env, f *harness.Fleet, version, defect
 	}
 	var first time.Time
 	r, err := f.Releases.Roll(ctx, version, rolloutTimeout, func(r fleet.NodeRollout) {
-		if o.affected = countAffected(r); first.IsZero() && slices.ContainsFunc(r.Updates, hasEvidence) {
+		if o.affected = countAffected(r); first.IsZero() && slices.ContainsFunc(r.NodeUpdates, hasEvidence) {
 			first = time.Now()
 		}
 		rollingBack := r.State == fleet.NodeRolloutHalted || r.State == fleet.NodeRolloutRollingBack || r.State == fleet.NodeRolloutRolledBack
@@ -154,7 +154,7 @@ func hasEvidence(t fleet.NodeUpdate) bool {
 }
 
 func countAffected(r fleet.NodeRollout) (n int) {
-	for _, t := range r.Updates {
+	for _, t := range r.NodeUpdates {
 		if t.LeaseCount > 0 {
 			n++
 		}

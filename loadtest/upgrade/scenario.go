@@ -97,8 +97,8 @@ func releases(ctx context.Context, e *harness.Env, f *harness.Fleet, upgrades in
 			return n, err
 		}
 		r, err := f.Releases.Roll(ctx, version, rolloutTimeout, nil)
-		for _, t := range r.Updates {
-			if t.State == fleet.NodeUpdateCommitted && !t.RollingBack {
+		for _, t := range r.NodeUpdates {
+			if t.State == fleet.NodeUpdateCommitted && !t.Rollback {
 				n++
 			}
 		}

@@ -74,8 +74,8 @@ func (c *cluster) bundleOf(t fleet.TenantID) []byte {
 	var rules []fleet.BundleRule
 	if r, ok := c.state.Read().TenantRollout(t); ok {
 		rules = r.Stable.Rules
-		if r.Candidate != nil {
-			rules = r.Candidate.Rules
+		if r.Canary != nil {
+			rules = r.Canary.Rules
 		}
 	}
 	return fmt.Append(nil, t, rules)

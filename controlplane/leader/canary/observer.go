@@ -80,7 +80,7 @@ func (o *observer) see(v *state.View, r fleet.Report, now time.Time) {
 	last, before := h.life, map[fleet.TenantID]fleet.TenantCounters{}
 	var running []fleet.TenantRollout
 	for _, c := range v.TenantRollouts() {
-		if c.State == fleet.RolloutCanary && c.Node == r.Node && c.Candidate != nil {
+		if c.State == fleet.RolloutCanary && c.Node == r.Node && c.Canary != nil {
 			running, before[c.Tenant] = append(running, c), h.now[c.Tenant]
 		}
 	}
@@ -92,8 +92,8 @@ func (o *observer) see(v *state.View, r fleet.Report, now time.Time) {
 			before[c.Tenant] = h.now[c.Tenant]
 		}
 		w := o.watches[c.Tenant]
-		if w == nil || w.revision != c.Candidate.Revision || w.node != c.Node {
-			w = &watch{node: c.Node, revision: c.Candidate.Revision, life: last}
+		if w == nil || w.revision != c.Canary.Revision || w.node != c.Node {
+			w = &watch{node: c.Node, revision: c.Canary.Revision, life: last}
 			o.watches[c.Tenant] = w
 		}
 		g, _ := v.GroupOf(c)
@@ -103,7 +103,7 @@ func (o *observer) see(v *state.View, r fleet.Report, now time.Time) {
 				w.evidence.Restarted = true
 				continue
 			}
-			*w = watch{node: c.Node, revision: c.Candidate.Revision} // the bake begins anew
+			*w = watch{node: c.Node, revision: c.Canary.Revision} // the bake begins anew
 			before[c.Tenant] = h.now[c.Tenant]
 		}
 		w.life = lifeOf(r)
@@ -148,7 +148,7 @@ func (o *observer) refused(w *watch, g fleet.GroupName, c fleet.TenantRollout, r
 		if b.Tenant != c.Tenant {
 			continue
 		}
-		if d, ok := o.library.Trial(g, c.Tenant, b.Kind, c.Candidate.Revision); ok && d == b.Digest {
+		if d, ok := o.library.Trial(g, c.Tenant, b.Kind, c.Canary.Revision); ok && d == b.Digest {
 			w.evidence.Rejection = b.Reason
 		}
 	}
@@ -157,7 +157,7 @@ func (o *observer) refused(w *watch, g fleet.GroupName, c fleet.TenantRollout, r
 // runs reports whether the canary has the change: its heads name the tenant's very bundles.
 func (o *observer) runs(g fleet.GroupName, c fleet.TenantRollout, r fleet.Report) bool {
 	for _, kind := range c.Kinds {
-		want, ok := o.library.Trial(g, c.Tenant, kind, c.Candidate.Revision)
+		want, ok := o.library.Trial(g, c.Tenant, kind, c.Canary.Revision)
 		if !ok {
 			return false
 		}
@@ -188,7 +188,7 @@ func (o *observer) evidence() map[fleet.TenantID]rollout.Evidence {
 // forget drops what was seen of changes that are not on a canary any more.
 func (o *observer) forget(v *state.View) {
 	for t, w := range o.watches {
-		if r, ok := v.TenantRollout(t); !ok || r.State != fleet.RolloutCanary || r.Candidate == nil || r.Candidate.Revision != w.revision || r.Node != w.node {
+		if r, ok := v.TenantRollout(t); !ok || r.State != fleet.RolloutCanary || r.Canary == nil || r.Canary.Revision != w.revision || r.Node != w.node {
 			delete(o.watches, t)
 		}
 	}

@@ -85,10 +85,10 @@ func (l *Loop) resting(ca *Authority, o fleet.OrderRecord, now time.Time) (w *wa
 	switch {
 	case now.Before(a.RateLimitedUntil):
 		return &wait{reason: fleet.ReasonCARateLimited, message: fmt.Sprintf("%s wants to be left alone until %s: %s", name, stamp(a.RateLimitedUntil), a.Problem), until: a.RateLimitedUntil}, false
-	case a.IsUnavailable() && (now.Before(a.BackoffUntil) || l.probed(ca)):
+	case a.IsUnavailable() && (now.Before(a.RetryAfter) || l.probed(ca)):
 		until := now.Add(l.s.times(probing))
-		if now.Before(a.BackoffUntil) {
-			until = a.BackoffUntil
+		if now.Before(a.RetryAfter) {
+			until = a.RetryAfter
 		}
 		// Those that wait come back over the time of one rest, not all at once.
 		until = until.Add(rand.N(max(a.Backoff, time.Second)))
@@ -230,7 +230,7 @@ func (l *Loop) heard(ctx context.Context, ca *Authority, o fleet.OrderRecord, er
 		}
 		a = fleet.CAState{Directory: a.Directory, RateLimitedUntil: until, Problem: clipped(p)} // it answers
 	case p != nil && p.Reason() == fleet.ReasonCAUnavailable:
-		if a.IsUnavailable() && now.Before(a.BackoffUntil) {
+		if a.IsUnavailable() && now.Before(a.RetryAfter) {
 			return nil // it rests already
 		}
 		l.failedOnce(&a, p, now)
@@ -241,7 +241,7 @@ func (l *Loop) heard(ctx context.Context, ca *Authority, o fleet.OrderRecord, er
 		l.o.Telemetry.Logger.InfoContext(ctx, "certificate authority answers again", "authority", ca.Directory)
 	}
 	if a.IsUnavailable() {
-		l.o.Telemetry.Logger.WarnContext(ctx, "certificate authority is away", "authority", ca.Directory, "since", a.Since, "rest", a.BackoffUntil, "err", err)
+		l.o.Telemetry.Logger.WarnContext(ctx, "certificate authority is away", "authority", ca.Directory, "since", a.Since, "rest", a.RetryAfter, "err", err)
 	}
 	if _, err := l.o.Proposer.Propose(ctx, leader.Header(name, now), command.CAObserve{Authority: a}); err != nil {
 		return fmt.Errorf("store what is known of %s: %w", ca.Directory, err)
@@ -259,9 +259,9 @@ func (l *Loop) failedOnce(a *fleet.CAState, p *issuance.Problem, now time.Time) 
 		return
 	}
 	a.Backoff = min(max(2*a.Backoff, l.s.times(restLeast)), l.s.times(restMost))
-	a.BackoffUntil = now.Add(a.Backoff/2 + rand.N(a.Backoff/2+1))
+	a.RetryAfter = now.Add(a.Backoff/2 + rand.N(a.Backoff/2+1))
 	if p.RetryAfter > 0 {
-		a.BackoffUntil = now.Add(p.RetryAfter)
+		a.RetryAfter = now.Add(p.RetryAfter)
 	}
 }
 

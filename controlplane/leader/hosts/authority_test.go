@@ -265,7 +265,7 @@ func TestTheSecondAuthorityIsAskedWhenTheFirstHasNotAnsweredThreeTimes(t *testin
 		if at, _ := w.second.requests(); len(at) != 1 || at[0].Before(asked[2]) {
 			t.Errorf("the second was asked at %v, the first at %v", at, asked)
 		}
-		if o := w.state.Read().CA(firstCA); !o.IsUnavailable() || o.Problem == "" || o.BackoffUntil.IsZero() {
+		if o := w.state.Read().CA(firstCA); !o.IsUnavailable() || o.Problem == "" || o.RetryAfter.IsZero() {
 			t.Errorf("%+v", o)
 		}
 		// Where CAA forbids the second, an order waits for the first.
@@ -473,7 +473,7 @@ func TestAnAuthorityThatIsAwayForDaysIsAskedSeldomAndNotByAllAtOnceWhenItIsBack(
 				t.Fatalf("a third of all orders within %s", at[i].Sub(at[i-names/3]))
 			}
 		}
-		if a := w.state.Read().CA(firstCA); a.IsUnavailable() || !a.BackoffUntil.IsZero() {
+		if a := w.state.Read().CA(firstCA); a.IsUnavailable() || !a.RetryAfter.IsZero() {
 			t.Errorf("%+v", a)
 		}
 	})

@@ -38,7 +38,7 @@ func (i *inspector) plainIn(root fleet.Digest, h fleet.Host) bool {
 	if err != nil || raw == nil || json.Unmarshal(raw, &b) != nil {
 		return false // the head just moved on
 	}
-	return slices.ContainsFunc(b.Hosts, func(c fleet.HostConfig) bool { return c.Name == h.Name && c.Plain })
+	return slices.ContainsFunc(b.Hosts, func(c fleet.HostConfig) bool { return c.Name == h.Name && c.PlainHTTP })
 }
 
 // uploadsNeeded counts the hosts that need a certificate from their owner.

@@ -28,7 +28,7 @@ func (f *firstHits) came(v *state.View, r fleet.Report, now time.Time) {
 	if f.recheck == nil || !ok || !n.Identity.RevokedAt.IsZero() {
 		return
 	}
-	for _, name := range r.Uncertified {
+	for _, name := range r.MissingCertificates {
 		h, ok := v.Host(name)
 		if !ok || h.Deleting() {
 			continue

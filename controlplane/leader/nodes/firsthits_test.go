@@ -60,7 +60,7 @@ func TestTheFirstClientOfAHostHasItsDNSLookedAt(t *testing.T) {
 		stop := c.run(l)
 		tell := func(n fleet.NodeID, hosts ...fleet.HostName) []fleet.HostName {
 			r := report(n)
-			r.Uncertified = hosts
+			r.MissingCertificates = hosts
 			l.Report(r)
 			synctest.Wait()
 			return k.take()
@@ -85,7 +85,7 @@ func TestTheFirstClientOfAHostHasItsDNSLookedAt(t *testing.T) {
 		if got := tell("n1", "new.example.com"); !slices.Equal(got, all[:1]) {
 			t.Errorf("a minute later: %q", got)
 		}
-		if got := tell("n1", make([]fleet.HostName, fleet.MaxUncertified+1)...); got != nil {
+		if got := tell("n1", make([]fleet.HostName, fleet.MaxMissingCertificates+1)...); got != nil {
 			t.Errorf("a report over the limit: %q", got)
 		}
 		for _, p := range c.proposed() {

@@ -91,7 +91,7 @@ func (l *Loop) Report(r fleet.Report) {
 	if len(r.Uninspected) > 0 {
 		l.uninspected.record(l.o.State.Read(), r, l.o.Now())
 	}
-	r.Counters, r.UnhealthyOrigins, r.Uninspected = nil, nil, nil // of no use here, and a follower keeps its queue
+	r.Counters, r.EjectedOrigins, r.Uninspected = nil, nil, nil // of no use here, and a follower keeps its queue
 	select {
 	case l.reports <- r:
 	default:
@@ -117,7 +117,7 @@ func (l *Loop) Run(ctx context.Context) error {
 			seen[r.Node] = l.o.Now()
 			before := latest[r.Node]
 			latest[r.Node] = r.MergeKnown(before.Boot, before.Manifests)
-			if len(r.Uncertified) > 0 {
+			if len(r.MissingCertificates) > 0 {
 				first.came(l.o.State.Read(), r, l.o.Now())
 			}
 			if watched.see(r, l.o.Now()) {

@@ -12,7 +12,7 @@ import (
 // said is what a node said last of origins.
 type said struct {
 	at  time.Time
-	out []fleet.UnhealthyOrigin
+	out []fleet.EjectedOrigin
 }
 
 // originsOut keeps what nodes say of origins, in memory: each report says all of it again.
@@ -27,16 +27,16 @@ func (o *originsOut) see(r fleet.Report, now time.Time) {
 	if o.nodes == nil {
 		o.nodes = map[fleet.NodeID]said{}
 	}
-	o.nodes[r.Node] = said{now, r.UnhealthyOrigins}
+	o.nodes[r.Node] = said{now, r.EjectedOrigins}
 }
 
 // OriginsOut is what the nodes say of a host's origins, and how many said something within the reaping age; it is known to
 // every member that hears their reports.
-func (l *Loop) OriginsOut(h fleet.HostName) (out map[fleet.NodeID][]fleet.UnhealthyOrigin, heard []fleet.NodeID) {
+func (l *Loop) OriginsOut(h fleet.HostName) (out map[fleet.NodeID][]fleet.EjectedOrigin, heard []fleet.NodeID) {
 	now := l.o.Now()
 	l.outs.mu.Lock()
 	defer l.outs.mu.Unlock()
-	out = map[fleet.NodeID][]fleet.UnhealthyOrigin{}
+	out = map[fleet.NodeID][]fleet.EjectedOrigin{}
 	for id, s := range l.outs.nodes {
 		if now.Sub(s.at) > l.o.ReapAfter {
 			delete(l.outs.nodes, id)

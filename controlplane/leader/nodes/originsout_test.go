@@ -12,9 +12,9 @@ import (
 func TestWhatNodesSayOfOriginsIsKnownForAsLongAsTheyAreHeardOf(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := nodes.New(nodes.Options{Now: time.Now, ReapAfter: 15 * time.Second})
-		tell := func(n fleet.NodeID, out ...fleet.UnhealthyOrigin) {
+		tell := func(n fleet.NodeID, out ...fleet.EjectedOrigin) {
 			r := report(n)
-			r.UnhealthyOrigins = out
+			r.EjectedOrigins = out
 			l.Report(r)
 		}
 		check := func(when string, nodes, out int) {
@@ -25,10 +25,10 @@ func TestWhatNodesSayOfOriginsIsKnownForAsLongAsTheyAreHeardOf(t *testing.T) {
 			}
 		}
 		check("at first", 0, 0)
-		tell("n1", fleet.UnhealthyOrigin{Host: "a.example.com", Server: "203.0.113.1:443", Reason: "dial"}, fleet.UnhealthyOrigin{Host: "b.example.com", Server: "203.0.113.1:443", Reason: "dial"})
+		tell("n1", fleet.EjectedOrigin{Host: "a.example.com", Server: "203.0.113.1:443", Reason: "dial"}, fleet.EjectedOrigin{Host: "b.example.com", Server: "203.0.113.1:443", Reason: "dial"})
 		tell("n2")
 		check("out at one of two", 2, 1)
-		tell("n1", make([]fleet.UnhealthyOrigin, fleet.MaxUnhealthyOrigins+1)...)
+		tell("n1", make([]fleet.EjectedOrigin, fleet.MaxEjectedOrigins+1)...)
 		check("after a report over the limit", 2, 1)
 		tell("n1")
 		check("back", 2, 0)

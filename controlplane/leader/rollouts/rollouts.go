@@ -138,7 +138,7 @@ func (l *Loop) advance(ctx context.Context, id fleet.RolloutID, led time.Time) e
 // tell hands out the assignments of the turns that which chooses.
 func (l *Loop) tell(r fleet.NodeRollout, which func(fleet.NodeUpdate) bool) error {
 	v := l.State.Read()
-	for _, t := range r.Updates {
+	for _, t := range r.NodeUpdates {
 		a, ok := v.Assignment(t.Node)
 		if !ok || t.Assignment != a.Version || !which(t) {
 			continue

@@ -142,7 +142,7 @@ func (c *cluster) live(ctx context.Context, bad bool) {
 		var said []fleet.Report
 		for _, h := range c.hosts {
 			if c.failing {
-				h.vitals.Errors, h.vitals.EdgeErrors, h.vitals.Faults = h.vitals.Errors+5, h.vitals.EdgeErrors+5, h.vitals.Faults+5
+				h.vitals.Errors, h.vitals.InternalErrors, h.vitals.Faults = h.vitals.Errors+5, h.vitals.InternalErrors+5, h.vitals.Faults+5
 			}
 			if c.worker != nil {
 				c.worker(h)
@@ -177,10 +177,10 @@ func (h *host) step(bad bool) fleet.Report {
 	h.vitals.Latency = []uint64{h.vitals.Requests}
 	if bad && r.Release == newer.Version {
 		h.vitals.Errors += 50
-		h.vitals.EdgeErrors += 50
+		h.vitals.InternalErrors += 50
 	}
 	v := h.vitals
-	h.report.Supervisor, h.report.Metrics, h.report.Sent = &r, &v, now()
+	h.report.Supervisor, h.report.HealthMetrics, h.report.Sent = &r, &v, now()
 	return h.report
 }
 
@@ -195,7 +195,7 @@ func (c *cluster) start(by fleet.Party) {
 		Release: fleet.NodeRelease{Version: newer.Version, UpgradesFrom: []string{"1.0.*"}, Binaries: map[string]fleet.Binaries{"linux/amd64": {}}},
 	}.Plan()
 	policy.Waves = p.Waves
-	_, err := c.Propose(c.t.Context(), command.Header{Time: now(), Actor: fleet.Actor{Party: by}}, command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: newer, Policy: policy, Updates: p.NodeUpdates}})
+	_, err := c.Propose(c.t.Context(), command.Header{Time: now(), Actor: fleet.Actor{Party: by}}, command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: newer, Policy: policy, NodeUpdates: p.NodeUpdates}})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -209,7 +209,7 @@ func (c *cluster) await(want fleet.NodeRolloutState, within time.Duration) fleet
 			return r
 		}
 		if now().After(end) {
-			c.t.Fatalf("the rollout is %s (%s %s), not %s: %+v", r.Stage(), r.Cause, r.Detail, want, r.Updates)
+			c.t.Fatalf("the rollout is %s (%s %s), not %s: %+v", r.Stage(), r.Cause, r.Detail, want, r.NodeUpdates)
 		}
 	}
 }

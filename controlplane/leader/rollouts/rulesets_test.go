@@ -47,7 +47,7 @@ func (c *cluster) startRules(effect func(*host)) {
 	g, _ := v.Group(fleet.DefaultGroup)
 	p := rollout.Request{Group: g, Nodes: v.Nodes(), Policy: policy, Ruleset: rules}.Plan()
 	policy.Waves = p.Waves
-	c.must(command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: v.ListedRuleset(rules), Policy: policy, Updates: p.NodeUpdates}})
+	c.must(command.NodeRolloutStart{Rollout: fleet.NodeRollout{ID: "ro1", Group: g.Name, To: v.ListedRuleset(rules), Policy: policy, NodeUpdates: p.NodeUpdates}})
 }
 
 // compiles is all that good rules do to a worker.
@@ -100,7 +100,7 @@ func TestManagedRulesGoWaveByWaveAndAreUndone(t *testing.T) {
 		c.wantRules(3, 3)
 		r := c.await(fleet.NodeRolloutSucceeded, time.Hour)
 		c.wantRules(6, 6)
-		if g, _ := c.state.Read().Group(fleet.DefaultGroup); g.Rules() != (fleet.GroupRuleset{Release: rules}) || r.Verdicts[0].OwnHistory {
+		if g, _ := c.state.Read().Group(fleet.DefaultGroup); g.Rules() != (fleet.GroupRuleset{Release: rules}) || r.Verdicts[0].SelfBaseline {
 			t.Errorf("the group has %+v after %+v", g.Rules(), r.Verdicts)
 		}
 		c.act(rollout.ActionRollback)

@@ -30,7 +30,7 @@ func (l *Loop) switches(ctx context.Context) error {
 			continue
 		}
 		r := rollout.PlanSwitches(v, g, last[g.Name])
-		if len(r.Updates) == 0 {
+		if len(r.NodeUpdates) == 0 {
 			continue // until a node is up
 		}
 		h.Reason = fmt.Sprintf("%.*s", fleet.MaxCommentLength, strings.Join(r.Switches.Steps(), ", "))

@@ -57,8 +57,8 @@ func (w *workers) hear(r fleet.Report, now time.Time) {
 	defer w.mu.Unlock()
 	before, known := w.heard[r.Node]
 	next := worker{at: now, boot: r.Boot, instance: r.Instance, software: r.Software, first: before.first, last: before.last, marks: before.marks, kept: before.kept, restarted: before.restarted}
-	if r.Metrics != nil {
-		next.last = *r.Metrics
+	if r.HealthMetrics != nil {
+		next.last = *r.HealthMetrics
 		if !known {
 			next.first = next.last
 		}
@@ -66,7 +66,7 @@ func (w *workers) hear(r fleet.Report, now time.Time) {
 	other := known && before.boot != r.Boot
 	if other {
 		next.first = fleet.HealthMetrics{}
-		if r.Metrics == nil {
+		if r.HealthMetrics == nil {
 			next.last = fleet.HealthMetrics{}
 		}
 	}
@@ -101,7 +101,7 @@ func (w *workers) follow(r fleet.NodeRollout) {
 // wave is the last one of a rollout in which a node was told to switch, if any was.
 func (w *workers) wave(r fleet.NodeRollout) (at wave, known bool) {
 	begun := false
-	for _, t := range r.Updates {
+	for _, t := range r.NodeUpdates {
 		begun = begun || t.Wave == r.Wave && t.MayRunRelease()
 	}
 	if !begun && r.Wave == 0 || r.State.IsTerminal() {
@@ -124,7 +124,7 @@ func (w *workers) wave(r fleet.NodeRollout) (at wave, known bool) {
 // takers are the workers that are to run the managed rules or kill switches of r now; before are those of the last look.
 func (w *workers) takers(r fleet.NodeRollout, before map[fleet.NodeID]taker) map[fleet.NodeID]taker {
 	takers := make(map[fleet.NodeID]taker, len(before))
-	for _, t := range r.Updates {
+	for _, t := range r.NodeUpdates {
 		h, heard := w.heard[t.Node]
 		if !heard || !t.MayRunRelease() {
 			continue

@@ -131,7 +131,7 @@ func (l *Loop) pass(ctx context.Context, w wanted) (time.Time, error) {
 		if !due.IsZero() && (wake.IsZero() || due.Before(wake)) {
 			wake = due
 		}
-		if !known && len(next.Nodes) == 0 && next.Panic == nil || same(set, next) {
+		if !known && len(next.Nodes) == 0 && next.Frozen == nil || same(set, next) {
 			continue
 		}
 		l.tell(ctx, set, next)
@@ -155,7 +155,7 @@ func (l *Loop) pass(ctx context.Context, w wanted) (time.Time, error) {
 }
 
 func same(a, b fleet.DNSSet) bool {
-	return slices.Equal(a.Nodes, b.Nodes) && cmp.Equal(a.Removed, b.Removed) && cmp.Equal(a.Panic, b.Panic)
+	return slices.Equal(a.Nodes, b.Nodes) && cmp.Equal(a.Removed, b.Removed) && cmp.Equal(a.Frozen, b.Frozen)
 }
 
 func (l *Loop) propose(ctx context.Context, b command.Body, now time.Time) error {
@@ -178,9 +178,9 @@ func (l *Loop) tell(ctx context.Context, before, after fleet.DNSSet) {
 		}
 	}
 	switch {
-	case before.Panic == nil && after.Panic != nil:
-		l.Logger.ErrorContext(ctx, "too many nodes are unhealthy at once, none leaves dns", "set", after.Key, "healthy", after.Panic.Healthy, "should", after.Panic.Expected)
-	case before.Panic != nil && after.Panic == nil:
+	case before.Frozen == nil && after.Frozen != nil:
+		l.Logger.ErrorContext(ctx, "too many nodes are unhealthy at once, none leaves dns", "set", after.Key, "healthy", after.Frozen.Healthy, "should", after.Frozen.Expected)
+	case before.Frozen != nil && after.Frozen == nil:
 		l.Logger.InfoContext(ctx, "enough nodes are healthy again, dns follows them", "set", after.Key)
 	}
 }

@@ -88,8 +88,8 @@ func (c *cluster) want(want ...string) {
 		for _, o := range s.Removed {
 			words = append(words, "-"+string(o.Node))
 		}
-		if s.Panic != nil {
-			words = append(words, fmt.Sprintf("held %d/%d", s.Panic.Healthy, s.Panic.Expected))
+		if s.Frozen != nil {
+			words = append(words, fmt.Sprintf("held %d/%d", s.Frozen.Healthy, s.Frozen.Expected))
 		}
 		got = append(got, strings.Join(words, " "))
 	}

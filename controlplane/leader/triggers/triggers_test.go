@@ -103,7 +103,7 @@ func TestATriggerActsWithinItsLimitsAndSparesTheAllowlist(t *testing.T) {
 			t.Errorf("on the graylist are %q, told was of %v", got, told)
 		}
 		e, _ := w.state.Read().ListEntry("acme", "192.0.2.2")
-		if e.By != "leader/triggers" || e.Trigger != "t" || !strings.Contains(e.Reason, "5 payloads") || time.Until(e.ExpiresAt) > time.Hour {
+		if e.CreatedBy != "leader/triggers" || e.Trigger != "t" || !strings.Contains(e.Reason, "5 payloads") || time.Until(e.ExpiresAt) > time.Hour {
 			t.Errorf("entry %+v", e)
 		}
 		index := w.index

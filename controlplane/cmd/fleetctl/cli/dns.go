@@ -57,7 +57,7 @@ func (a *app) showZone(z client.Zone) error {
 	for _, s := range z.Sets {
 		for _, n := range s.Nodes {
 			in := "in"
-			if s.Panic != nil {
+			if s.Frozen != nil {
 				in = "in, frozen"
 			}
 			t.row(s.Key, n, in, "", "")
@@ -74,8 +74,8 @@ func (a *app) showZone(z client.Zone) error {
 		return err
 	}
 	for _, s := range z.Sets {
-		if s.Panic != nil {
-			if err := a.printLine("\n%s was frozen %s: only %d of %d nodes are healthy, so no node is withdrawn", s.Key, a.age(s.Panic.Since), s.Panic.Healthy, s.Panic.Expected); err != nil {
+		if s.Frozen != nil {
+			if err := a.printLine("\n%s was frozen %s: only %d of %d nodes are healthy, so no node is withdrawn", s.Key, a.age(s.Frozen.Since), s.Frozen.Healthy, s.Frozen.Expected); err != nil {
 				return err
 			}
 		}

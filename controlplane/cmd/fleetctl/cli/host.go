@@ -303,7 +303,7 @@ func (a *app) showConditions(h client.HostView) error {
 
 // adviceText formats the observed state, the expected state, the responsible party and the next check.
 func (a *app) adviceText(ad fleet.HostAdvice) string {
-	text := ad.Reason + ": " + sentence(ad.Observed) + " " + sentence(strings.ToUpper(ad.Action[:min(1, len(ad.Action))])+ad.Action[min(1, len(ad.Action)):]) + " Responsible: " + string(ad.Responsible) + "."
+	text := ad.Reason + ": " + sentence(ad.Observation) + " " + sentence(strings.ToUpper(ad.RequiredAction[:min(1, len(ad.RequiredAction))])+ad.RequiredAction[min(1, len(ad.RequiredAction)):]) + " Responsible: " + string(ad.Responsible) + "."
 	if !ad.NextCheck.IsZero() {
 		text += " Next check " + ad.NextCheck.UTC().Format("15:04:05") + "."
 	}

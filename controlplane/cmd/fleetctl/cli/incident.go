@@ -100,7 +100,7 @@ func (a *app) showIncident(i fleet.Incident) error {
 	}
 	t = newTable(a.Out, "TIME", "STATE", "BY", "REASON")
 	for _, e := range i.History {
-		t.row(e.At.Format(time.RFC3339), e.State, e.By, e.Reason)
+		t.row(e.At.Format(time.RFC3339), e.State, e.Actor, e.Reason)
 	}
 	return t.flush()
 }

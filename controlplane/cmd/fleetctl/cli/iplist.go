@@ -121,7 +121,7 @@ func (a *app) iplistList() *cobra.Command {
 			if e.Expired {
 				end = "expired"
 			}
-			return []any{e.Target, e.List, end, e.By, e.Reason, a.age(e.UpdatedAt)}
+			return []any{e.Target, e.List, end, e.CreatedBy, e.Reason, a.age(e.UpdatedAt)}
 		})
 	}
 	return cmd
@@ -163,7 +163,7 @@ func (a *app) showChecked(c client.ListCheckResult) error {
 	if len(c.Entries)+len(c.Feeds) > 0 {
 		t := newTable(a.Out, "LIST", "COVERED BY", "EXPIRES", "BY", "REASON")
 		for _, e := range c.Entries {
-			t.row(e.List, e.Target, a.age(e.ExpiresAt), e.By, e.Reason)
+			t.row(e.List, e.Target, a.age(e.ExpiresAt), e.CreatedBy, e.Reason)
 		}
 		for _, f := range c.Feeds {
 			t.row(f.List, f.Prefix+" of feed "+string(f.Feed), "", "", "")

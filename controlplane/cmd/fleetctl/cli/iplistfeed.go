@@ -176,7 +176,7 @@ func (a *app) iplistFeeds() *cobra.Command {
 			}
 			header := []string{"FEED", "LIST", "RANGES", "BYTES", "EXPIRES", "BY", "REASON", "AGE"}
 			return printList(cmd.Context(), a, s, listing{path: s.path("iplists", "feeds"), cursor: "cursor"}, header, func(f fleet.Feed) []any {
-				return []any{f.Name, f.List, strconv.Itoa(f.Prefixes), strconv.Itoa(f.Bytes), a.age(f.ExpiresAt), f.By, f.Reason, a.age(f.UpdatedAt)}
+				return []any{f.Name, f.List, strconv.Itoa(f.Prefixes), strconv.Itoa(f.Bytes), a.age(f.ExpiresAt), f.CreatedBy, f.Reason, a.age(f.UpdatedAt)}
 			})
 		},
 	}

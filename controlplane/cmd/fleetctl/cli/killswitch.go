@@ -76,7 +76,7 @@ func (a *app) killSwitchList() *cobra.Command {
 				return err
 			}
 			err = printList(cmd.Context(), a, s, listing{path: apiPath("killswitches")}, []string{"ID", "TYPE", "VALUE", "TENANT", "EXPIRES", "BY", "REASON"}, func(k fleet.KillSwitch) []any {
-				return []any{k.ID, k.Type, k.Value, k.Tenant, k.ExpiresAt.Format(time.RFC3339), k.By, k.Reason}
+				return []any{k.ID, k.Type, k.Value, k.Tenant, k.ExpiresAt.Format(time.RFC3339), k.CreatedBy, k.Reason}
 			})
 			if err != nil {
 				return err

@@ -18,8 +18,8 @@ func patchesText(n client.NodeView) string {
 	if s.Security.Count > 0 {
 		out = append(out, fmt.Sprintf("%d security", s.Security.Count))
 	}
-	if s.Others.Count > 0 {
-		out = append(out, fmt.Sprintf("%d other", s.Others.Count))
+	if s.Other.Count > 0 {
+		out = append(out, fmt.Sprintf("%d other", s.Other.Count))
 	}
 	if !s.RebootSince.IsZero() {
 		out = append(out, "reboot")
@@ -43,13 +43,13 @@ func (a *app) showSystem(t *table, v client.NodeView) {
 	if !s.PackagesAt.IsZero() {
 		t.row("packages changed", a.age(s.PackagesAt))
 	}
-	if !s.ListsAt.IsZero() {
-		t.row("last update check", a.age(s.ListsAt))
+	if !s.PackageListsUpdatedAt.IsZero() {
+		t.row("last update check", a.age(s.PackageListsUpdatedAt))
 	}
 	for _, u := range []struct {
 		name string
 		fleet.PendingUpdates
-	}{{"security updates", s.Security}, {"other updates", s.Others}} {
+	}{{"security updates", s.Security}, {"other updates", s.Other}} {
 		if u.Count > 0 {
 			t.row(u.name, fmt.Sprintf("%d, oldest from %s", u.Count, a.age(u.Since)))
 		}
@@ -66,7 +66,7 @@ func (a *app) showSystem(t *table, v client.NodeView) {
 	for _, reason := range v.Patching.Overdue {
 		t.row("patches overdue", reason)
 	}
-	if v.Patching.Action != "" {
-		t.row("required action", v.Patching.Action)
+	if v.Patching.RequiredAction != "" {
+		t.row("required action", v.Patching.RequiredAction)
 	}
 }

@@ -87,7 +87,7 @@ func (r *receiverFlags) headers(a *app, cmd *cobra.Command) (*map[string]string,
 // apply updates s from the flags that were set.
 func (r *receiverFlags) apply(a *app, cmd *cobra.Command, s *fleet.IntegrationSpec) error {
 	for name, set := range map[string]func(){
-		"format": func() { s.Format = fleet.EventFormat(r.format) }, "ndjson": func() { s.Lines = r.ndjson }, "blocked": func() { s.Blocked = r.blocked },
+		"format": func() { s.Format = fleet.EventFormat(r.format) }, "ndjson": func() { s.NDJSON = r.ndjson }, "blocked": func() { s.Blocked = r.blocked },
 		"severity": func() { s.Severity = fleet.Severity(r.severity) },
 		"type":     func() { s.Types = nonEmpty[fleet.AttackType](r.types) }, "host": func() { s.Hosts = nonEmpty[fleet.HostName](r.hosts) },
 	} {

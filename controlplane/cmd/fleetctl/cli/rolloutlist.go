@@ -73,7 +73,7 @@ func (a *app) rolloutHistory() *cobra.Command {
 				return err
 			}
 			return printList(cmd.Context(), a, s, listing{path: apiPath("rollouts")}, []string{"ID", "GROUP", "RELEASE", "STATE", "STARTED", "BY", "REASON", "CAUSE"}, func(r fleet.NodeRollout) []any {
-				return []any{r.ID, r.Group, strings.TrimPrefix(r.To.String(), "release "), r.Stage(), a.age(r.CreatedAt), r.By, r.Reason, r.Cause}
+				return []any{r.ID, r.Group, strings.TrimPrefix(r.To.String(), "release "), r.Stage(), a.age(r.CreatedAt), r.CreatedBy, r.Reason, r.Cause}
 			})
 		},
 	}
@@ -89,7 +89,7 @@ func (a *app) rolloutNodes() *cobra.Command {
 			}
 			return get(cmd.Context(), a, s, apiPath("rollouts", id), func(r client.Rollout) error {
 				t := newTable(a.Out, "NODE", "REGION", "WAVE", "FROM", "STATE", "SINCE", "REASON")
-				for _, n := range r.Updates {
+				for _, n := range r.NodeUpdates {
 					t.row(n.Node, r.Regions[n.Node], n.Wave, n.From, nodeUpdateText(n), a.age(n.Since), n.Reason)
 				}
 				return t.flush()
@@ -200,7 +200,7 @@ func (a *app) freezeList() *cobra.Command {
 				return err
 			}
 			return printList(cmd.Context(), a, s, listing{path: apiPath("freezes")}, []string{"ID", "GROUP", "EXCEPT", "OWNER", "EXPIRES", "BY", "REASON", "ONLY"}, func(f fleet.Freeze) []any {
-				return []any{f.ID, f.Group, f.Except, f.Owner, f.Expires.Format(time.RFC3339), f.By, f.Reason, f.Only}
+				return []any{f.ID, f.Group, f.Except, f.Owner, f.Expires.Format(time.RFC3339), f.CreatedBy, f.Reason, f.Only}
 			})
 		},
 	}

@@ -21,7 +21,7 @@ func (a *app) showPlan(p client.RolloutPlan) error {
 	t := newTable(&b, "WAVE", "NODE", "REGION", "FROM", "TO", "BAKE")
 	for _, n := range p.Updates {
 		from := cmp.Or(n.From, "as installed")
-		if p.Release.Kind == fleet.ReleaseHostPatch {
+		if p.Release.Kind == fleet.ReleaseOSPatch {
 			from = "-"
 		}
 		t.row(waveName(n.Wave), n.Node, n.Region, from, p.Release.Version, roundDuration(time.Duration(p.Waves[n.Wave].Bake)*time.Second))
@@ -38,7 +38,7 @@ func (a *app) showPlan(p client.RolloutPlan) error {
 	if p.WaitingFor != "" {
 		fmt.Fprintf(&b, "would currently wait: %s\n", sanitize(p.WaitingFor))
 	}
-	switch patch := p.Release.Kind == fleet.ReleaseHostPatch; {
+	switch patch := p.Release.Kind == fleet.ReleaseOSPatch; {
 	case len(p.Updates) == 0:
 	case patch:
 		fmt.Fprintln(&b, "a patch plan cannot be rolled back")
@@ -70,7 +70,7 @@ func (a *app) headline(r client.Rollout) string {
 
 // nodeUpdateText formats the state of a node update.
 func nodeUpdateText(t fleet.NodeUpdate) string {
-	if t.RollingBack {
+	if t.Rollback {
 		return "rollback: " + string(t.State)
 	}
 	return string(t.State)
@@ -79,7 +79,7 @@ func nodeUpdateText(t fleet.NodeUpdate) string {
 // nodeUpdateIcon returns the symbol for the state of a node update.
 func nodeUpdateIcon(t fleet.NodeUpdate) string {
 	switch {
-	case t.State == fleet.NodeUpdateCommitted && t.RollingBack:
+	case t.State == fleet.NodeUpdateCommitted && t.Rollback:
 		return "↩"
 	case t.State == fleet.NodeUpdateCommitted:
 		return "✔"
@@ -111,7 +111,7 @@ func (a *app) estimateRemaining(r client.Rollout) time.Duration {
 func (a *app) renderRollout(r client.Rollout) string {
 	var b strings.Builder
 	fmt.Fprintln(&b, a.headline(r))
-	fmt.Fprintf(&b, "  started %s by %s", a.age(r.CreatedAt), sanitize(cmp.Or(r.By, "unknown")))
+	fmt.Fprintf(&b, "  started %s by %s", a.age(r.CreatedAt), sanitize(cmp.Or(r.CreatedBy, "unknown")))
 	if r.Reason != "" {
 		fmt.Fprintf(&b, ", %s", sanitize(r.Reason))
 	}
@@ -138,7 +138,7 @@ const maxTreeNodes = 12
 // others by state.
 func writeRegions(b *strings.Builder, r client.Rollout) {
 	rank := func(t fleet.NodeUpdate) int { return strings.Index("✘?▶↩✔·", nodeUpdateIcon(t)) }
-	nodes, many := slices.Clone(r.Updates), len(r.Updates) > maxTreeNodes
+	nodes, many := slices.Clone(r.NodeUpdates), len(r.NodeUpdates) > maxTreeNodes
 	if many {
 		slices.SortStableFunc(nodes, func(x, y fleet.NodeUpdate) int { return cmp.Compare(rank(x), rank(y)) })
 	}
@@ -170,10 +170,10 @@ func (a *app) writeWaveBars(b *strings.Builder, r client.Rollout) {
 	const width = 20
 	for i := range r.Policy.Waves {
 		done, all := 0, 0
-		for _, t := range r.Updates {
+		for _, t := range r.NodeUpdates {
 			if t.Wave == i {
 				all++
-				if t.State == fleet.NodeUpdateCommitted && !t.RollingBack {
+				if t.State == fleet.NodeUpdateCommitted && !t.Rollback {
 					done++
 				}
 			}
@@ -263,10 +263,10 @@ func (a *app) renderChanges(before, r client.Rollout) string {
 		fmt.Fprintln(&b, line)
 	}
 	previous := map[fleet.NodeID]string{}
-	for _, t := range before.Updates {
+	for _, t := range before.NodeUpdates {
 		previous[t.Node] = nodeUpdateText(t)
 	}
-	for _, t := range r.Updates {
+	for _, t := range r.NodeUpdates {
 		if word := nodeUpdateText(t); word != previous[t.Node] && (before.ID != "" || t.State != fleet.NodeUpdateWaiting) {
 			fmt.Fprintln(&b, sanitize(strings.TrimSuffix(fmt.Sprintf("node %s %s: %s", t.Node, word, t.Reason), ": ")))
 		}

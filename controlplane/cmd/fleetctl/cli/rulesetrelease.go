@@ -160,7 +160,7 @@ func rulesetText(g fleet.Group) string {
 		return fleet.BuiltIn
 	}
 	text := "runs " + cmp.Or(g.Ruleset.Release, fleet.BuiltIn)
-	if t := g.Ruleset.Candidate; t != nil {
+	if t := g.Ruleset.Canary; t != nil {
 		return fmt.Sprintf("%s, canary of %s on %d nodes", text, cmp.Or(t.Release, fleet.BuiltIn), len(t.Nodes))
 	}
 	if g.Ruleset.RollbackReason != "" {

@@ -50,7 +50,7 @@ func (a *app) showDataManifest(m client.DataManifest, fields bool) error {
 		return err
 	}
 	for _, c := range m.Classes {
-		if err := a.printLine("\n%s (%s)", c.Name, strings.Join(c.Carriers, ", ")); err != nil {
+		if err := a.printLine("\n%s (%s)", c.Name, strings.Join(c.Transports, ", ")); err != nil {
 			return err
 		}
 		t := newTable(a.Out)

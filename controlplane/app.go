@@ -70,7 +70,7 @@ type member struct {
 	// rollouts deploys releases to nodes.
 	rollouts *rollouts.Loop
 	// binaries stores the files of binary releases.
-	binaries *blobs.Programs
+	binaries *blobs.Binaries
 	// edgenodeSlot is a semaphore that serializes runs of the edgenode binary.
 	edgenodeSlot chan struct{}
 	// sandbox is the result of probeSandbox at startup.

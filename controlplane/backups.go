@@ -10,8 +10,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/snapshot"
 )
 
-func (b Backup) location() backup.Place {
-	return backup.Place{To: b.Destination, Region: b.Region, CredentialsFile: b.CredentialsFile, CAFile: b.CAFile}
+func (b Backup) location() backup.Location {
+	return backup.Location{Destination: b.Destination, Region: b.Region, CredentialsFile: b.CredentialsFile, CAFile: b.CAFile}
 }
 
 func (b Backup) validate() error {
@@ -34,7 +34,7 @@ func (m *member) snapshot(w io.Writer) (snapshot.Envelope, error) {
 
 // scheduledSnapshot is a throttled snapshot for background backups.
 func (m *member) scheduledSnapshot(ctx context.Context, w io.Writer) (snapshot.Envelope, error) {
-	return backup.WriteGently(ctx, &spaceGuard{w: w, dir: m.config.DataDir}, m.backupSource())
+	return backup.WriteThrottled(ctx, &spaceGuard{w: w, dir: m.config.DataDir}, m.backupSource())
 }
 
 func (m *member) backupSource() backup.Source {
@@ -82,7 +82,7 @@ func (m *member) openBackups(context.Context) error {
 		return err
 	}
 	m.backups = backup.NewLoop(backup.LoopOptions{
-		Target: target, To: m.config.Backup.Destination, Cluster: m.trust.Cluster, Member: m.config.Member, Every: m.config.Backup.Interval, Keep: m.config.Backup.Retain,
+		Target: target, Destination: m.config.Backup.Destination, Cluster: m.trust.Cluster, Member: m.config.Member, Interval: m.config.Backup.Interval, Retain: m.config.Backup.Retain,
 		Take: m.scheduledSnapshot, Scratch: m.config.DataDir, Telemetry: m.tel, Now: utcNow,
 	})
 	return nil

@@ -101,7 +101,7 @@ func TestBackups_ScheduledAndRestorable(t *testing.T) {
 // newestBackup reads the only backup directly from the destination.
 func newestBackup(t *testing.T, b controlplane.Backup) []byte {
 	t.Helper()
-	target, err := backup.Place{To: b.Destination, Region: b.Region, CredentialsFile: b.CredentialsFile, CAFile: b.CAFile}.Open()
+	target, err := backup.Location{Destination: b.Destination, Region: b.Region, CredentialsFile: b.CredentialsFile, CAFile: b.CAFile}.Open()
 	if err != nil {
 		t.Fatal(err)
 	}

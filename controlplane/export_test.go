@@ -42,7 +42,7 @@ func RunWithPollInterval(ctx context.Context, c Config, p KEKProvider, interval 
 }
 
 // CheckRuleset exposes checkRuleset.
-func CheckRuleset(ctx context.Context, c Config, s *state.Store, p *blobs.Programs, content []byte) error {
+func CheckRuleset(ctx context.Context, c Config, s *state.Store, p *blobs.Binaries, content []byte) error {
 	m := &member{config: c, state: s, binaries: p, edgenodeSlot: make(chan struct{}, 1)}
 	return m.checkRuleset(ctx, content)
 }

@@ -29,7 +29,7 @@ func TestCheckRuleset_UsesDeployedReleases(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	p := &blobs.Programs{Dir: filepath.Join(dir, "programs"), Now: time.Now}
+	p := &blobs.Binaries{Dir: filepath.Join(dir, "programs"), Now: time.Now}
 	s := state.New()
 	published := updates.Published{ID: updates.PublishedID, Repository: updates.Repository{Manifests: map[string][]byte{}}}
 	// release stores a worker binary and adds a node that runs it.

@@ -33,7 +33,7 @@ func (m *member) startReleases(ctx context.Context) error {
 	m.releases = &blobs.Files{Dir: m.config.path("releases"), State: m.state, Logger: m.tel.Logger, Fetch: func(ctx context.Context, d fleet.Digest) ([]byte, error) {
 		return m.fetchFromPeers(ctx, "/v1/cluster/releases/"+string(d))
 	}}
-	m.binaries = &blobs.Programs{Dir: m.config.path("programs"), State: m.state, Logger: m.tel.Logger, Now: utcNow, Fetch: m.fetchBinaryFromPeers}
+	m.binaries = &blobs.Binaries{Dir: m.config.path("programs"), State: m.state, Logger: m.tel.Logger, Now: utcNow, Fetch: m.fetchBinaryFromPeers}
 	m.components.Start(ctx, "programs", m.binaries.Run)
 	m.rollouts = &rollouts.Loop{State: m.state, Proposer: m.raft, Listed: m.listedDigest, Logger: m.tel.Logger, Now: utcNow}
 	m.components.Start(ctx, "rollouts", m.rollouts.Follow)

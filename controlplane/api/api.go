@@ -71,7 +71,7 @@ type Options struct {
 	// Inspect runs a sample request through the node binary. It is nil if no node binary is available.
 	Inspect func(context.Context, sample.Case) (sample.Result, error)
 	// Binaries stores the files of binary releases on this member's disk.
-	Binaries *blobs.Programs
+	Binaries *blobs.Binaries
 	Events   *events.Store
 	// Usage holds the endpoint usage reported by nodes.
 	Usage *usage.Store

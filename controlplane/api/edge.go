@@ -136,7 +136,7 @@ func (a *API) poll(ctx context.Context, in *Input[fleet.Report]) (*Body[fleet.Ma
 	if a.o.Library == nil {
 		return nil, a.o.Keys.Check()
 	}
-	set, err := a.o.Library.HeadSet(id)
+	set, err := a.o.Library.ManifestSet(id)
 	return &Body[fleet.ManifestSet]{Body: set}, err
 }
 
@@ -150,7 +150,7 @@ func (a *API) supervisorPoll(ctx context.Context, in *Input[fleet.SupervisorRepo
 	if a.o.Library == nil {
 		return nil, a.o.Keys.Check()
 	}
-	set, err := a.o.Library.HostSet(id)
+	set, err := a.o.Library.SupervisorSet(id)
 	return &Body[fleet.ManifestSet]{Body: set}, err
 }
 

@@ -326,7 +326,7 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 	}, time.Now)
 	m.api = api.New(api.Options{
 		Member: id, State: m.state, Consensus: r, Keys: f.keys, Library: m.library, Events: m.events, Usage: m.usage, Audit: m.audit,
-		Releases: &blobs.Files{Dir: t.TempDir(), State: m.state}, Binaries: &blobs.Programs{Dir: t.TempDir(), State: m.state, Now: time.Now},
+		Releases: &blobs.Files{Dir: t.TempDir(), State: m.state}, Binaries: &blobs.Binaries{Dir: t.TempDir(), State: m.state, Now: time.Now},
 		Report:           func(r fleet.Report) { f.reports <- r },
 		SupervisorReport: func(n fleet.NodeID, h fleet.SupervisorReport) { f.reports <- fleet.Report{Node: n, Supervisor: &h} },
 		OriginOutages: func(h fleet.HostName) (map[fleet.NodeID][]fleet.EjectedOrigin, []fleet.NodeID) {

@@ -85,7 +85,7 @@ type ReleasePublishInput struct {
 
 // releasePublish verifies the signatures as nodes do, so that mistakes surface before they reach the nodes.
 func (a *API) releasePublish(ctx context.Context, in *ReleasePublishInput) (*Body[updates.Summary], error) {
-	online, err := a.o.Keys.ReleaseKeys(a.view().EntriesBelow(keys.ReleaseKeys))
+	online, err := a.o.Keys.ReleaseKeys(a.view().EntriesBelow(keys.ReleaseKeyPrefix))
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +129,7 @@ func (a *API) releaseKeyList(_ context.Context, _ *ReadQuery) (*Body[client.Page
 // releaseKeys returns the online keys, newest first.
 func (a *API) releaseKeys() ([]client.ReleaseKey, error) {
 	list := []client.ReleaseKey{}
-	for _, e := range a.view().EntriesBelow(keys.ReleaseKeys) {
+	for _, e := range a.view().EntriesBelow(keys.ReleaseKeyPrefix) {
 		k, err := a.releaseKey(e)
 		if err != nil {
 			return nil, err

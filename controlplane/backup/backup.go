@@ -1,10 +1,9 @@
-// Package backup writes snapshots of the state to files and reads them back, and keeps scheduled ones in a directory or
-// a bucket.
+// Package backup writes and loads state snapshots, and stores scheduled backups in a directory or an S3-compatible
+// bucket.
 //
-// It owns the seal, which proves that a member of this cluster wrote a file, the checks before a restore, the schedule
-// and how many backups are kept. It does not own the format (fleet/snapshot) and changes no state. While the place of the
-// backups is away, nothing else is affected: the age of the last one grows, which is an alert, and the next attempt comes
-// soon.
+// A snapshot's digest is encrypted with the KEK, which proves that a member of the cluster wrote it. Package snapshot
+// defines the file format. An unavailable destination affects nothing else. The backup is retried, and the growing
+// backup age raises an alert.
 package backup
 
 import (
@@ -22,7 +21,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// Source says of what a snapshot is and who takes it.
+// Source is the state to snapshot and the member that takes the snapshot.
 type Source struct {
 	View   *state.View
 	Term   uint64
@@ -31,18 +30,20 @@ type Source struct {
 	Now    time.Time
 }
 
-// Write writes a snapshot of s, at full speed. A member without the KEK cannot (ErrSealed): nobody could tell that the file is genuine.
+// Write writes a snapshot of s without throttling. It returns fleet.ErrSealed without the KEK, which is needed to
+// authenticate the file.
 func Write(w io.Writer, s Source) (snapshot.Envelope, error) {
 	return write(w, s, func(w io.Writer) io.Writer { return w })
 }
 
-// WriteGently is Write for when nobody waits: it takes four times as long, and gives up when ctx ends.
-func WriteGently(ctx context.Context, w io.Writer, s Source) (snapshot.Envelope, error) {
-	return write(w, s, func(w io.Writer) io.Writer { return &gentleWriter{gentle{ctx: ctx}, w} })
+// WriteThrottled is like Write but runs at a 25% duty cycle and stops when ctx is done.
+func WriteThrottled(ctx context.Context, w io.Writer, s Source) (snapshot.Envelope, error) {
+	return write(w, s, func(w io.Writer) io.Writer { return &throttledWriter{throttle{ctx: ctx}, w} })
 }
 
-// write writes the state, twice, for the envelope before it has its digest, to what paced makes of a writer.
-func write(w io.Writer, s Source, paced func(io.Writer) io.Writer) (snapshot.Envelope, error) {
+// write encodes the state twice, because the envelope that precedes it contains its digest. throttle wraps the writer
+// of each pass.
+func write(w io.Writer, s Source, throttle func(io.Writer) io.Writer) (snapshot.Envelope, error) {
 	if err := s.Keys.Check(); err != nil {
 		return snapshot.Envelope{}, err
 	}
@@ -56,18 +57,18 @@ func write(w io.Writer, s Source, paced func(io.Writer) io.Writer) (snapshot.Env
 	seal := func(digest string) (fleet.Sealed, error) {
 		return s.Keys.Sealer.Seal([]byte(digest), keyring.SnapshotAAD(c.ID))
 	}
-	return snapshot.Write(w, e, seal, func(w io.Writer) error { _, err := s.View.WriteTo(paced(w)); return err })
+	return snapshot.Write(w, e, seal, func(w io.Writer) error { _, err := s.View.WriteTo(throttle(w)); return err })
 }
 
-// Loaded is a snapshot in memory, beside whatever state there is.
+// Loaded is a snapshot that was loaded into a separate in-memory store.
 type Loaded struct {
 	Envelope snapshot.Envelope
 	State    *state.Store
 	Keys     *keys.Keys
 }
 
-// Load reads a whole snapshot into a state of its own. It is refused unless every byte is as it was written, the KEK is
-// that of the cluster that wrote it (ErrDenied), it opens the secrets, and the state has the hash that the envelope says.
+// Load reads a snapshot into a new store. It verifies the checksums, the state hash, and that sealer authenticates the
+// snapshot and decrypts its secrets. A wrong KEK is fleet.ErrDenied.
 func Load(r io.Reader, sealer keyring.Sealer) (Loaded, error) {
 	e, content, err := snapshot.Open(r)
 	if err != nil {
@@ -75,11 +76,12 @@ func Load(r io.Reader, sealer keyring.Sealer) (Loaded, error) {
 	}
 	digest, err := sealer.Open(e.Seal, keyring.SnapshotAAD(e.Cluster))
 	if err != nil || string(digest) != e.SHA256 {
-		return Loaded{}, fleet.NewError(fleet.ErrDenied, "kek_file", "no key-encryption key of this member opens the snapshot of cluster %s, which %.64q sealed at %s (or its envelope was forged): give the kek_file of that cluster and of that time, from another member or from escrow", e.Cluster, e.Seal.Key, e.Time.Format(time.RFC3339))
+		return Loaded{}, fleet.NewError(fleet.ErrDenied, "kek_file", "cannot authenticate the snapshot of cluster %s, written with key %.64q at %s (wrong key-encryption "+
+			"key or forged envelope): use the matching kek_file from another member or from escrow", e.Cluster, e.Seal.Key, e.Time.Format(time.RFC3339))
 	}
 	l := Loaded{Envelope: e}
 	if l.State, err = state.Load(content); err != nil {
-		return Loaded{}, fmt.Errorf("load snapshot, which is damaged or of a newer version: %w", err)
+		return Loaded{}, fmt.Errorf("load snapshot (corrupt or written by a newer version): %w", err)
 	}
 	v := l.State.Read()
 	hash, err := v.Hash()
@@ -88,30 +90,33 @@ func Load(r io.Reader, sealer keyring.Sealer) (Loaded, error) {
 	}
 	c, ok := v.Cluster()
 	if hash != e.StateHash || !ok || c.ID != e.Cluster || v.Index() != e.Index || c.Incarnation != e.Incarnation {
-		return Loaded{}, fleet.NewError(fleet.ErrCorrupt, "snapshot", "the state in the snapshot is not the one of its envelope: it has the hash %.12s, not %.12s; use another snapshot, or the version that wrote it, %.40q", hash, e.StateHash, e.Software)
+		return Loaded{}, fleet.NewError(fleet.ErrCorrupt, "snapshot", "the snapshot's state does not match its envelope (hash %.12s, expected %.12s): use another snapshot "+
+			"or the version that wrote it, %.40q", hash, e.StateHash, e.Software)
 	}
-	if err := opens(sealer, e.Cluster, v.NotEncryptedWith(c.KEK()).Keys()); err != nil {
+	if err := requireKeys(sealer, e.Cluster, v.NotEncryptedWith(c.KEK()).Keys()); err != nil {
 		return Loaded{}, err
 	}
 	l.Keys, err = keys.Open(c, sealer)
 	return l, err
 }
 
-// opens refuses a snapshot of the middle of a rotation, if sealer lacks a key that seals secrets of it still.
-func opens(sealer keyring.Sealer, cluster fleet.ClusterID, names []string) error {
-	several, ok := sealer.(interface{ Names() []string })
+// requireKeys returns an error if sealer lacks any of the named keys, which a snapshot taken during a KEK rotation
+// still uses.
+func requireKeys(sealer keyring.Sealer, cluster fleet.ClusterID, names []string) error {
+	named, ok := sealer.(interface{ Names() []string })
 	if !ok {
 		return nil
 	}
 	for _, name := range names {
-		if !slices.Contains(several.Names(), name) {
-			return fleet.NewError(fleet.ErrDenied, "kek_file", "the snapshot of cluster %s was taken during a rotation, and %.64q seals secrets of it still, which this kek_file does not hold: give the kek_file of that time, from escrow", cluster, name)
+		if !slices.Contains(named.Names(), name) {
+			return fleet.NewError(fleet.ErrDenied, "kek_file", "the snapshot of cluster %s was taken during a rotation and still needs key %.64q, which is not in "+
+				"kek_file: use the matching kek_file from escrow", cluster, name)
 		}
 	}
 	return nil
 }
 
-// Origin is e as the records of incarnations name it.
+// Origin returns the reference to e that is stored in an incarnation record.
 func Origin(e snapshot.Envelope) fleet.SnapshotOrigin {
 	return fleet.SnapshotOrigin{Incarnation: e.Incarnation, Index: e.Index, Time: e.Time, StateHash: e.StateHash}
 }

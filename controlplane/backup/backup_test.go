@@ -28,7 +28,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// source is a state with a cluster in it, and its KEK.
+// source returns a state that contains a cluster, and its KEK.
 func source(t *testing.T) (backup.Source, *keyring.KEK) {
 	t.Helper()
 	kek, err := keyring.NewKEK()
@@ -53,7 +53,7 @@ func source(t *testing.T) (backup.Source, *keyring.KEK) {
 	return backup.Source{View: s.Read(), Term: 3, Member: "m1", Keys: k, Now: time.Now()}, kek
 }
 
-func TestABackupIsLoadedBesideTheStateByItsKEKOnly(t *testing.T) {
+func TestLoad(t *testing.T) {
 	s, kek := source(t)
 	var file bytes.Buffer
 	e, err := backup.Write(&file, s)
@@ -76,7 +76,7 @@ func TestABackupIsLoadedBesideTheStateByItsKEKOnly(t *testing.T) {
 	if _, err := backup.Load(bytes.NewReader(file.Bytes()), other); !errors.Is(err, fleet.ErrDenied) || !strings.Contains(err.Error(), "escrow") {
 		t.Errorf("with another KEK: %v", err)
 	}
-	// A forged envelope has a right checksum, and no seal.
+	// A forged envelope has a valid checksum but fails authentication.
 	forged := bytes.Replace(file.Bytes(), []byte(`"index":77`), []byte(`"index":78`), 1)
 	fe, _, _ := bytes.Cut(forged, []byte("\n"))
 	var env snapshot.Envelope
@@ -88,7 +88,7 @@ func TestABackupIsLoadedBesideTheStateByItsKEKOnly(t *testing.T) {
 		t.Errorf("forged: %v", err)
 	}
 	if _, err := backup.Load(bytes.NewReader(file.Bytes()[:file.Len()-5]), kek); !errors.Is(err, fleet.ErrCorrupt) {
-		t.Errorf("cut off: %v", err)
+		t.Errorf("truncated: %v", err)
 	}
 	s.Keys = nil
 	if _, err := backup.Write(io.Discard, s); !errors.Is(err, fleet.ErrSealed) {
@@ -96,12 +96,12 @@ func TestABackupIsLoadedBesideTheStateByItsKEKOnly(t *testing.T) {
 	}
 }
 
-// service is an S3 server with one bucket; it checks signatures.
-type service struct {
+// s3Server is an S3 server with one bucket that verifies signatures.
+type s3Server struct {
 	host, ca, creds string
 }
 
-func serve(t *testing.T) service {
+func serve(t *testing.T) s3Server {
 	t.Helper()
 	mem := s3mem.New()
 	if err := mem.CreateBucket(t.Context(), "backups"); err != nil {
@@ -109,9 +109,9 @@ func serve(t *testing.T) service {
 	}
 	srv := httptest.NewTLSServer(gofakes3.New(mem, gofakes3.WithV4Auth(map[string]string{"key-id": "the-secret"})).Server())
 	t.Cleanup(srv.Close)
-	s := service{srv.Listener.Addr().String(), filepath.Join(t.TempDir(), "ca.crt"), filepath.Join(t.TempDir(), "credentials")}
+	s := s3Server{srv.Listener.Addr().String(), filepath.Join(t.TempDir(), "ca.crt"), filepath.Join(t.TempDir(), "credentials")}
 	write(t, s.ca, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: srv.Certificate().Raw})))
-	s.secret(t, "the-secret")
+	s.setSecret(t, "the-secret")
 	return s
 }
 
@@ -122,23 +122,23 @@ func write(t *testing.T, path, text string) {
 	}
 }
 
-func (s service) secret(t *testing.T, secret string) {
+func (s s3Server) setSecret(t *testing.T, setSecret string) {
 	t.Helper()
-	write(t, s.creds, "key-id\n"+secret+"\n")
+	write(t, s.creds, "key-id\n"+setSecret+"\n")
 }
 
-func (s service) open(t *testing.T) backup.Target {
+func (s s3Server) open(t *testing.T) backup.Target {
 	t.Helper()
-	target, err := backup.Place{To: "https://" + s.host + "/backups/edge/prod/", Region: "us-east-1", CredentialsFile: s.creds, CAFile: s.ca}.Open()
+	target, err := backup.Location{Destination: "https://" + s.host + "/backups/edge/prod/", Region: "us-east-1", CredentialsFile: s.creds, CAFile: s.ca}.Open()
 	if err != nil {
 		t.Fatal(err)
 	}
 	return target
 }
 
-func TestATargetKeepsWhatItWasGiven(t *testing.T) {
+func TestTarget_RoundTrip(t *testing.T) {
 	for name, target := range map[string]backup.Target{
-		"a directory": backup.Directory(filepath.Join(t.TempDir(), "deep", "backups")), "a bucket": serve(t).open(t),
+		"directory": backup.Directory(filepath.Join(t.TempDir(), "deep", "backups")), "bucket": serve(t).open(t),
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx := t.Context()
@@ -162,7 +162,7 @@ func TestATargetKeepsWhatItWasGiven(t *testing.T) {
 			if err = errors.Join(err, r.Close()); err != nil || string(got) != content {
 				t.Errorf("%d bytes, %v", len(got), err)
 			}
-			for range 2 { // what is not there is left alone
+			for range 2 { // deleting a missing backup succeeds
 				if err := target.Delete(ctx, "a"); err != nil {
 					t.Error(err)
 				}
@@ -172,10 +172,10 @@ func TestATargetKeepsWhatItWasGiven(t *testing.T) {
 			}
 			broken := io.MultiReader(strings.NewReader("half"), brokenReader{})
 			if err := target.Put(ctx, "c", broken, 1000); err == nil {
-				t.Error("half a backup is stored")
+				t.Error("Put() with a failing reader succeeded")
 			}
 			if names, err := target.List(ctx); err != nil || !cmp.Equal(names, []string{"b"}) {
-				t.Errorf("after half a backup: %v, %v", names, err)
+				t.Errorf("List() after a failed Put = %v, %v", names, err)
 			}
 		})
 	}
@@ -183,12 +183,12 @@ func TestATargetKeepsWhatItWasGiven(t *testing.T) {
 
 type brokenReader struct{}
 
-func (brokenReader) Read([]byte) (int, error) { return 0, errors.New("the disk is gone") }
+func (brokenReader) Read([]byte) (int, error) { return 0, errors.New("read error") }
 
-func TestABucketWithAnotherSecretRefusesAndNothingTellsIt(t *testing.T) {
+func TestBucket_AuthenticationErrors(t *testing.T) {
 	s := serve(t)
 	target := s.open(t)
-	s.secret(t, "wrong-secret")
+	s.setSecret(t, "wrong-secret")
 	err := target.Put(t.Context(), "a", strings.NewReader("x"), 1)
 	if !errors.Is(err, fleet.ErrUnavailable) || strings.Contains(err.Error(), "wrong-secret") || !strings.Contains(err.Error(), "backups") {
 		t.Errorf("%v", err)
@@ -196,43 +196,43 @@ func TestABucketWithAnotherSecretRefusesAndNothingTellsIt(t *testing.T) {
 	if _, err := target.List(t.Context()); !errors.Is(err, fleet.ErrUnavailable) {
 		t.Errorf("%v", err)
 	}
-	s.secret(t, "the-secret") // a new one takes effect without a restart
+	s.setSecret(t, "the-secret") // new credentials take effect without a restart
 	if err := target.Put(t.Context(), "a", strings.NewReader("x"), 1); err != nil {
 		t.Error(err)
 	}
-	stranger := backup.Place{To: "https://" + s.host + "/backups", Region: "us-east-1", CredentialsFile: s.creds}
-	target, err = stranger.Open()
+	untrusted := backup.Location{Destination: "https://" + s.host + "/backups", Region: "us-east-1", CredentialsFile: s.creds}
+	target, err = untrusted.Open()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := target.List(t.Context()); !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "certificate") {
-		t.Errorf("a service whose authority is not trusted: %v", err)
+		t.Errorf("List() with an untrusted CA = %v, want a certificate error", err)
 	}
 }
 
-func TestAPlaceIsCheckedWithoutShowingItsKeys(t *testing.T) {
+func TestLocation_Validate(t *testing.T) {
 	dir := t.TempDir()
 	creds := filepath.Join(dir, "creds")
 	write(t, creds, "key-id\ntop-secret\n")
-	odd := filepath.Join(dir, "odd")
-	write(t, odd, "key-id top-secret more")
-	for _, good := range []backup.Place{
-		{To: "file:///var/backups"}, {To: "s3://bucket/a/b", Region: "eu-central-1", CredentialsFile: creds}, {To: "https://s3.example.net:9000/bucket", CredentialsFile: creds},
+	malformed := filepath.Join(dir, "odd")
+	write(t, malformed, "key-id top-secret more")
+	for _, good := range []backup.Location{
+		{Destination: "file:///var/backups"}, {Destination: "s3://bucket/a/b", Region: "eu-central-1", CredentialsFile: creds}, {Destination: "https://s3.example.net:9000/bucket", CredentialsFile: creds},
 	} {
 		if _, err := good.Open(); err != nil || good.Validate() != nil {
-			t.Errorf("%s: %v", good.To, err)
+			t.Errorf("%s: %v", good.Destination, err)
 		}
 	}
-	for _, bad := range []backup.Place{
+	for _, bad := range []backup.Location{
 		{},
-		{To: "file:///"},
-		{To: "file://host/x"},
-		{To: "/var/backups"},
-		{To: "s3://bucket", CredentialsFile: creds},
-		{To: "s3://bucket", Region: "x"},
-		{To: "http://s3.example.net/bucket", CredentialsFile: creds},
-		{To: "https://s3.example.net/", CredentialsFile: creds},
-		{To: "https://key:top-secret@s3.example.net/b", CredentialsFile: creds},
+		{Destination: "file:///"},
+		{Destination: "file://host/x"},
+		{Destination: "/var/backups"},
+		{Destination: "s3://bucket", CredentialsFile: creds},
+		{Destination: "s3://bucket", Region: "x"},
+		{Destination: "http://s3.example.net/bucket", CredentialsFile: creds},
+		{Destination: "https://s3.example.net/", CredentialsFile: creds},
+		{Destination: "https://key:top-secret@s3.example.net/b", CredentialsFile: creds},
 	} {
 		err := bad.Validate()
 		if !errors.Is(err, fleet.ErrInvalid) || strings.Contains(err.Error(), "top-secret") {
@@ -240,28 +240,28 @@ func TestAPlaceIsCheckedWithoutShowingItsKeys(t *testing.T) {
 		}
 	}
 	var e *fleet.Error
-	if _, err := (backup.Place{To: "https://s3.example.net/b", CredentialsFile: creds, CAFile: odd}).Open(); !errors.As(err, &e) || e.Field != "backup.ca_file" {
+	if _, err := (backup.Location{Destination: "https://s3.example.net/b", CredentialsFile: creds, CAFile: malformed}).Open(); !errors.As(err, &e) || e.Field != "backup.ca_file" {
 		t.Error(err)
 	}
-	if _, err := (backup.Place{To: "https://s3.example.net/b", CredentialsFile: odd}).Retrieve(); !errors.Is(err, fleet.ErrInvalid) || strings.Contains(err.Error(), "top-secret") {
+	if _, err := (backup.Location{Destination: "https://s3.example.net/b", CredentialsFile: malformed}).Retrieve(); !errors.Is(err, fleet.ErrInvalid) || strings.Contains(err.Error(), "top-secret") {
 		t.Errorf("%v", err)
 	}
 }
 
-// flaky fails while away.
+// flaky fails List while down is set.
 type flaky struct {
 	backup.Target
-	away atomic.Bool
+	down atomic.Bool
 }
 
 func (f *flaky) List(ctx context.Context) ([]string, error) {
-	if f.away.Load() {
+	if f.down.Load() {
 		return nil, errors.New("no route to the bucket")
 	}
 	return f.Target.List(ctx)
 }
 
-func TestTheLoopMakesBackupsOnTimeAndKeepsTheNewest(t *testing.T) {
+func TestLoop_ScheduleAndRetention(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "backups")
 	scratch := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
@@ -270,7 +270,7 @@ func TestTheLoopMakesBackupsOnTimeAndKeepsTheNewest(t *testing.T) {
 		var index atomic.Uint64
 		newLoop := func() *backup.Loop {
 			return backup.NewLoop(backup.LoopOptions{
-				Target: target, To: "file://" + dir, Member: "m1", Cluster: "c1", Every: time.Hour, Keep: 3, Scratch: scratch, Telemetry: tel, Now: time.Now,
+				Target: target, Destination: "file://" + dir, Member: "m1", Cluster: "c1", Interval: time.Hour, Retain: 3, Scratch: scratch, Telemetry: tel, Now: time.Now,
 				Take: numbered(&index),
 			})
 		}
@@ -291,20 +291,20 @@ func TestTheLoopMakesBackupsOnTimeAndKeepsTheNewest(t *testing.T) {
 		}
 		l, stop := lead()
 		time.Sleep(time.Second)
-		if kept, err := l.Kept(t.Context()); err != nil || len(kept) != 1 || index.Load() != 1 {
-			t.Fatalf("at the start: %v, %v", kept, err)
+		if retained, err := l.List(t.Context()); err != nil || len(retained) != 1 || index.Load() != 1 {
+			t.Fatalf("at the start: %v, %v", retained, err)
 		}
 		time.Sleep(30 * time.Minute)
 		stop()
-		l, stop = lead() // a new leader goes on where the one before stopped
+		l, stop = lead() // a new leader continues the schedule
 		time.Sleep(20 * time.Minute)
 		if index.Load() != 1 {
 			t.Errorf("%d backups in the first hour", index.Load())
 		}
 		time.Sleep(10*time.Hour + 20*time.Minute)
-		kept, err := l.Kept(t.Context())
-		if err != nil || len(kept) != 3 || index.Load() != 12 {
-			t.Errorf("%d backups were made, %v are kept: %v", index.Load(), kept, err)
+		retained, err := l.List(t.Context())
+		if err != nil || len(retained) != 3 || index.Load() != 12 {
+			t.Errorf("created %d backups, want 12; retained %v, want 3 (error: %v)", index.Load(), retained, err)
 		}
 		b, r, err := l.Newest(t.Context())
 		if err != nil || b.Index != 12 {
@@ -314,10 +314,10 @@ func TestTheLoopMakesBackupsOnTimeAndKeepsTheNewest(t *testing.T) {
 			t.Errorf("%+v, %v", e, err)
 		}
 		_ = r.Close()
-		if c, st := l.Check(), l.Status(); c.State != fleet.CheckOK || st.StaleReason() != "" || !cmp.Equal(st.Retained, kept) || st.Last == nil || st.Last.Name != b.Name || st.AgeSeconds != 601 {
+		if c, st := l.Check(), l.Status(); c.State != fleet.CheckOK || st.StaleReason() != "" || !cmp.Equal(st.Retained, retained) || st.Last == nil || st.Last.Name != b.Name || st.AgeSeconds != 601 {
 			t.Errorf("%+v, %+v", c, st)
 		}
-		target.away.Store(true)
+		target.down.Store(true)
 		time.Sleep(time.Hour)
 		if c := l.Check(); c.State != fleet.CheckWarn || tel.Health.Degraded()["backup"] == "" {
 			t.Errorf("%+v", c)
@@ -326,25 +326,25 @@ func TestTheLoopMakesBackupsOnTimeAndKeepsTheNewest(t *testing.T) {
 		if c, st := l.Check(), l.Status(); c.State != fleet.CheckFail || !strings.Contains(c.Detail, "no route") || !strings.Contains(st.Error, "no route") || st.StaleReason() == "" || len(tel.Health.Ready()) != 0 {
 			t.Errorf("%+v, %+v", c, st)
 		}
-		target.away.Store(false)
+		target.down.Store(false)
 		time.Sleep(2 * time.Minute)
 		if c := l.Check(); c.State != fleet.CheckOK || index.Load() != 13 || len(tel.Health.Degraded()) != 0 {
 			t.Errorf("%+v after %d", c, index.Load())
 		}
 		stop()
 		if c, st := l.Check(), l.Status(); c.State != fleet.CheckOK || st.Last != nil {
-			t.Errorf("one that does not lead: %+v %+v", c, st)
+			t.Errorf("after losing leadership: %+v %+v", c, st)
 		}
 		if all, err := target.List(t.Context()); err != nil || len(all) != 4 {
-			t.Errorf("another cluster's backups are not ours to delete: %v, %v", all, err)
+			t.Errorf("List() = %v, %v, want another cluster's backup to be retained", all, err)
 		}
 		if left, err := os.ReadDir(scratch); err != nil || len(left) != 0 {
-			t.Errorf("left behind: %v, %v", left, err)
+			t.Errorf("leftover scratch files: %v, %v", left, err)
 		}
 	})
 }
 
-func TestABackupOfTheFutureKeepsNoneFromBeingMade(t *testing.T) {
+func TestLoop_IgnoresFutureBackup(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		target := backup.Directory(dir)
@@ -353,13 +353,13 @@ func TestABackupOfTheFutureKeepsNoneFromBeingMade(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		var made atomic.Uint64
-		l, stop := running(t, target, 10, t.TempDir(), &made)
+		var created atomic.Uint64
+		l, stop := startLoop(t, target, 10, t.TempDir(), &created)
 		time.Sleep(2*time.Hour + time.Minute)
-		if st := l.Status(); made.Load() != 3 || st.Last == nil || st.Last.Index != 3 || len(st.Retained) != 4 {
-			t.Errorf("%d made, %+v", made.Load(), st)
+		if st := l.Status(); created.Load() != 3 || st.Last == nil || st.Last.Index != 3 || len(st.Retained) != 4 {
+			t.Errorf("created %d backups, want 3; status %+v", created.Load(), st)
 		}
-		if i, err := opens(t, l); err != nil || i != 3 {
+		if i, err := verifyNewest(t, l); err != nil || i != 3 {
 			t.Errorf("%d, %v", i, err)
 		}
 		stop()

@@ -14,27 +14,26 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxHanging is how many calls of a file system that does not answer are waited for at one time.
-const maxHanging = 8
+// maxPendingCalls limits the number of file system calls that may be blocked at once.
+const maxPendingCalls = 8
 
-// directory keeps backups in a directory of the leader's host; a mount that all members share makes them one place. A
-// mount whose server is gone hangs, and nothing ends such a call: it is left behind when its context ends, so that the
-// leader is not held up.
+// directory stores backups in a local directory, typically a mount shared by all members. Calls to an unavailable
+// network mount cannot be interrupted, so they are abandoned when their context ends.
 type directory struct {
 	path string
-	// calls has room for those that may hang.
+	// calls is a semaphore for calls that may block.
 	calls chan struct{}
 }
 
-// Directory is a target in the file system. It is made when the first backup is.
-func Directory(path string) Target { return directory{path, make(chan struct{}, maxHanging)} }
+// Directory returns a Target that stores backups in path. The directory is created on the first Put.
+func Directory(path string) Target { return directory{path, make(chan struct{}, maxPendingCalls)} }
 
-// within returns what call returns, or an error when ctx ends before.
-func (d directory) within(ctx context.Context, call func() error) error {
+// withContext runs call and returns its result, or a timeout error if ctx ends first.
+func (d directory) withContext(ctx context.Context, call func() error) error {
 	select {
 	case d.calls <- struct{}{}:
 	case <-ctx.Done():
-		return d.hangs(ctx)
+		return d.timeoutError(ctx)
 	}
 	done := make(chan error, 1)
 	go func() {
@@ -45,25 +44,25 @@ func (d directory) within(ctx context.Context, call func() error) error {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
-		return d.hangs(ctx)
+		return d.timeoutError(ctx)
 	}
 }
 
-func (d directory) hangs(ctx context.Context) error {
-	return fleet.NewError(fleet.ErrTimeout, "backup.destination", "the directory of the backups, %s, did not answer in time (%v): is its mount there?", d.path, ctx.Err())
+func (d directory) timeoutError(ctx context.Context) error {
+	return fleet.NewError(fleet.ErrTimeout, "backup.destination", "backup directory %s did not respond in time (%v): check that it is mounted", d.path, ctx.Err())
 }
 
 // Put implements Target.
 func (d directory) Put(ctx context.Context, name string, r io.Reader, _ int64) error {
-	return d.within(ctx, func() error { return d.put(name, r) })
+	return d.withContext(ctx, func() error { return d.put(name, r) })
 }
 
 func (d directory) put(name string, r io.Reader) error {
 	if err := os.MkdirAll(d.path, 0o700); err != nil {
-		return fmt.Errorf("make backup directory: %w", err)
+		return fmt.Errorf("create backup directory: %w", err)
 	}
 	d.sweep()
-	f, err := os.CreateTemp(d.path, unfinished+"*") // made with mode 0600
+	f, err := os.CreateTemp(d.path, tempPrefix+"*") // created with mode 0600
 	if err != nil {
 		return fmt.Errorf("write backup: %w", err)
 	}
@@ -85,16 +84,16 @@ func (d directory) put(name string, r io.Reader) error {
 }
 
 const (
-	// unfinished begins the name of a file that is being written, abandoned is when nobody does any more.
-	unfinished = ".tmp-"
-	abandoned  = 24 * time.Hour
+	// tempPrefix marks partially written files, which are deleted after tempMaxAge.
+	tempPrefix = ".tmp-"
+	tempMaxAge = 24 * time.Hour
 )
 
-// sweep removes what a member that was killed left behind; it is tried again each time.
+// sweep deletes temporary files left by a killed member. Failures are retried on the next Put.
 func (d directory) sweep() {
-	left, _ := filepath.Glob(filepath.Join(d.path, unfinished+"*")) // the only error is a bad pattern
-	for _, path := range left {
-		if i, err := os.Stat(path); err == nil && time.Since(i.ModTime()) > abandoned {
+	paths, _ := filepath.Glob(filepath.Join(d.path, tempPrefix+"*")) // Glob only fails on a bad pattern
+	for _, path := range paths {
+		if i, err := os.Stat(path); err == nil && time.Since(i.ModTime()) > tempMaxAge {
 			_ = os.Remove(path)
 		}
 	}
@@ -103,7 +102,7 @@ func (d directory) sweep() {
 // List implements Target.
 func (d directory) List(ctx context.Context) ([]string, error) {
 	found := make(chan []string, 1)
-	err := d.within(ctx, func() error {
+	err := d.withContext(ctx, func() error {
 		names, err := d.list()
 		found <- names
 		return err
@@ -124,7 +123,7 @@ func (d directory) list() ([]string, error) {
 	}
 	var names []string
 	for _, e := range entries {
-		if !strings.HasPrefix(e.Name(), unfinished) {
+		if !strings.HasPrefix(e.Name(), tempPrefix) {
 			names = append(names, e.Name())
 		}
 	}
@@ -135,12 +134,12 @@ func (d directory) list() ([]string, error) {
 func (d directory) Get(ctx context.Context, name string) (io.ReadCloser, error) {
 	r, w := io.Pipe()
 	go func() {
-		_ = w.CloseWithError(d.within(ctx, func() error { return d.copy(w, name) })) // it always returns nil
+		_ = w.CloseWithError(d.withContext(ctx, func() error { return d.copy(w, name) })) // always returns nil
 	}()
 	return r, nil
 }
 
-// copy ends when the reader of w is closed.
+// copy writes the named backup to w. It stops when the pipe's reader is closed.
 func (d directory) copy(w io.Writer, name string) error {
 	f, err := os.Open(filepath.Join(d.path, filepath.Base(name)))
 	if err != nil {
@@ -152,7 +151,7 @@ func (d directory) copy(w io.Writer, name string) error {
 
 // Delete implements Target.
 func (d directory) Delete(ctx context.Context, name string) error {
-	return d.within(ctx, func() error {
+	return d.withContext(ctx, func() error {
 		if err := os.Remove(filepath.Join(d.path, filepath.Base(name))); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("delete backup: %w", err)
 		}

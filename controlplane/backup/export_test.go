@@ -5,7 +5,7 @@ import (
 	"io"
 )
 
-// Gentle are the reader and the writer that rest.
-func Gentle(ctx context.Context, r io.Reader, w io.Writer) (io.Reader, io.Writer) {
-	return &gentleReader{gentle{ctx: ctx}, r}, &gentleWriter{gentle{ctx: ctx}, w}
+// Throttled returns throttled wrappers of r and w.
+func Throttled(ctx context.Context, r io.Reader, w io.Writer) (io.Reader, io.Writer) {
+	return &throttledReader{throttle{ctx: ctx}, r}, &throttledWriter{throttle{ctx: ctx}, w}
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// numbered takes snapshots that are numbered by n.
+// numbered returns a snapshot function that uses successive values of n as the index.
 func numbered(n *atomic.Uint64) func(context.Context, io.Writer) (snapshot.Envelope, error) {
 	return func(_ context.Context, w io.Writer) (snapshot.Envelope, error) {
 		i := n.Add(1)
@@ -30,11 +30,11 @@ func numbered(n *atomic.Uint64) func(context.Context, io.Writer) (snapshot.Envel
 	}
 }
 
-// running makes a backup of n every hour, and returns what ends it.
-func running(t *testing.T, target backup.Target, keep int, scratch string, n *atomic.Uint64) (*backup.Loop, func()) {
+// startLoop starts an hourly backup loop and returns it with a stop function.
+func startLoop(t *testing.T, target backup.Target, retain int, scratch string, n *atomic.Uint64) (*backup.Loop, func()) {
 	t.Helper()
 	l := backup.NewLoop(backup.LoopOptions{
-		Target: target, To: "the place", Member: "m1", Cluster: "c1", Every: time.Hour, Keep: keep, Scratch: scratch, Telemetry: observability.Discard(), Now: time.Now, Take: numbered(n),
+		Target: target, Destination: "test destination", Member: "m1", Cluster: "c1", Interval: time.Hour, Retain: retain, Scratch: scratch, Telemetry: observability.Discard(), Now: time.Now, Take: numbered(n),
 	})
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
@@ -47,8 +47,8 @@ func running(t *testing.T, target backup.Target, keep int, scratch string, n *at
 	}
 }
 
-// opens reads the newest backup to its end.
-func opens(t *testing.T, l *backup.Loop) (uint64, error) {
+// verifyNewest verifies the newest backup and returns its index.
+func verifyNewest(t *testing.T, l *backup.Loop) (uint64, error) {
 	t.Helper()
 	_, r, err := l.Newest(t.Context())
 	if err != nil {
@@ -58,44 +58,44 @@ func opens(t *testing.T, l *backup.Loop) (uint64, error) {
 	return e.Index, errors.Join(err, r.Close())
 }
 
-// cutting says that it stored all, and stores half.
-type cutting struct {
+// truncatingTarget reports success but stores only half of a backup.
+type truncatingTarget struct {
 	backup.Target
 	on atomic.Bool
 }
 
-func (c *cutting) Put(ctx context.Context, name string, r io.Reader, size int64) error {
+func (c *truncatingTarget) Put(ctx context.Context, name string, r io.Reader, size int64) error {
 	if c.on.Load() {
 		r, size = io.LimitReader(r, size/2), size/2
 	}
 	return c.Target.Put(ctx, name, r, size)
 }
 
-func TestABackupThatCannotBeReadBackReplacesNoGoodOne(t *testing.T) {
+func TestLoop_CorruptUploadKeepsGoodBackup(t *testing.T) {
 	dir, scratch := t.TempDir(), t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		var n atomic.Uint64
-		target := &cutting{Target: backup.Directory(dir)}
-		l, stop := running(t, target, 1, scratch, &n)
+		target := &truncatingTarget{Target: backup.Directory(dir)}
+		l, stop := startLoop(t, target, 1, scratch, &n)
 		time.Sleep(time.Minute)
 		target.on.Store(true)
 		time.Sleep(90 * time.Minute)
-		if i, err := opens(t, l); err != nil || i != 1 {
-			t.Errorf("the only good backup is gone: %d, %v", i, err)
+		if i, err := verifyNewest(t, l); err != nil || i != 1 {
+			t.Errorf("newest backup = %d, %v, want the intact backup 1", i, err)
 		}
-		if st := l.Status(); st.Last == nil || st.Last.Index != 1 || !strings.Contains(st.Error, "read backup") || len(st.Retained) != 1 {
+		if st := l.Status(); st.Last == nil || st.Last.Index != 1 || !strings.Contains(st.Error, "verify backup") || len(st.Retained) != 1 {
 			t.Errorf("%+v", st)
 		}
 		target.on.Store(false)
 		time.Sleep(2 * time.Minute)
-		if st, made := l.Status(), n.Load(); st.Error != "" || st.Last == nil || st.Last.Index != made || len(st.Retained) != 1 {
-			t.Errorf("%+v after %d", st, made)
+		if st, created := l.Status(), n.Load(); st.Error != "" || st.Last == nil || st.Last.Index != created || len(st.Retained) != 1 {
+			t.Errorf("%+v after %d", st, created)
 		}
 		stop()
 	})
 }
 
-func TestANewLeaderDoesNotTrustABackupThatIsDamaged(t *testing.T) {
+func TestLoop_ReplacesCorruptBackup(t *testing.T) {
 	dir, scratch := t.TempDir(), t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		target := backup.Directory(dir)
@@ -111,80 +111,80 @@ func TestANewLeaderDoesNotTrustABackupThatIsDamaged(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)
-		l, stop := running(t, target, 3, scratch, &n)
+		l, stop := startLoop(t, target, 3, scratch, &n)
 		time.Sleep(time.Minute)
-		if i, err := opens(t, l); err != nil || i != 6 {
-			t.Errorf("the newest is %d: %v", i, err)
+		if i, err := verifyNewest(t, l); err != nil || i != 6 {
+			t.Errorf("newest backup = %d, %v, want 6", i, err)
 		}
 		stop()
 	})
 }
 
-func TestBackupsOfTheFutureAreNotKeptInPlaceOfNewOnes(t *testing.T) {
+func TestLoop_PrunesFutureBackupsFirst(t *testing.T) {
 	dir, scratch := t.TempDir(), t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		target := backup.Directory(dir)
-		for i := range 3 { // by a leader whose clock was wrong for three hours
+		for i := range 3 { // written by a leader with a wrong clock
 			if err := target.Put(t.Context(), fmt.Sprintf("edgefleet-c1-20990101T0%d0000Z-%012d.snapshot", i, i), strings.NewReader("x"), 1); err != nil {
 				t.Fatal(err)
 			}
 		}
 		var n atomic.Uint64
-		l, stop := running(t, target, 3, scratch, &n)
+		l, stop := startLoop(t, target, 3, scratch, &n)
 		time.Sleep(4*time.Hour + time.Minute)
 		st := l.Status()
-		var kept []uint64
+		var retained []uint64
 		for _, b := range st.Retained {
-			kept = append(kept, b.Index)
+			retained = append(retained, b.Index)
 		}
-		if got := fmt.Sprint(kept); got != "[3 4 5]" || st.Error != "" {
-			t.Errorf("kept %s: %s", got, st.Error)
+		if got := fmt.Sprint(retained); got != "[3 4 5]" || st.Error != "" {
+			t.Errorf("retained %s, want [3 4 5] (error: %s)", got, st.Error)
 		}
-		if i, err := opens(t, l); err != nil || i != 5 {
-			t.Errorf("the newest is %d: %v", i, err)
+		if i, err := verifyNewest(t, l); err != nil || i != 5 {
+			t.Errorf("newest backup = %d, %v, want 5", i, err)
 		}
 		stop()
 	})
 }
 
-// A file system whose server is gone answers nothing and cannot be interrupted, as a pipe that nobody writes to.
-func TestADirectoryThatHangsHoldsNobodyUp(t *testing.T) {
+// A FIFO without a writer blocks like an unavailable network file system.
+func TestDirectory_HonorsContext(t *testing.T) {
 	dir := t.TempDir()
 	if err := syscall.Mkfifo(filepath.Join(dir, "a"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	ended := make(chan error, 1)
+	done := make(chan error, 1)
 	go func() {
 		r, err := backup.Directory(dir).Get(ctx, "a")
 		if err == nil {
 			_, err = io.Copy(io.Discard, r)
 			err = errors.Join(err, r.Close())
 		}
-		ended <- err
+		done <- err
 	}()
-	t.Cleanup(func() { // whoever still waits goes on
+	t.Cleanup(func() { // release the blocked goroutine
 		if fd, err := syscall.Open(filepath.Join(dir, "a"), syscall.O_RDWR, 0); err == nil {
 			_ = syscall.Close(fd)
 		}
 	})
 	select {
-	case err := <-ended:
+	case err := <-done:
 		if !errors.Is(err, fleet.ErrTimeout) || !strings.Contains(err.Error(), dir) {
 			t.Errorf("%v", err)
 		}
 	case <-time.After(20 * time.Second):
-		t.Error("reading a directory that hangs cannot be given up")
+		t.Error("Get() did not return after its context ended")
 	}
 }
 
-func TestCredentialsThatAreAwayAreLookedForAgain(t *testing.T) {
+func TestBucket_RereadsCredentials(t *testing.T) {
 	s := serve(t)
 	creds := filepath.Join(t.TempDir(), "later")
-	target, err := backup.Place{To: "https://" + s.host + "/backups", Region: "us-east-1", CredentialsFile: creds, CAFile: s.ca}.Open()
+	target, err := backup.Location{Destination: "https://" + s.host + "/backups", Region: "us-east-1", CredentialsFile: creds, CAFile: s.ca}.Open()
 	if err != nil {
-		t.Fatalf("a member would not start: %v", err)
+		t.Fatalf("Open() with a missing credentials file: %v", err)
 	}
 	if _, err := target.List(t.Context()); err == nil || !strings.Contains(err.Error(), creds) {
 		t.Errorf("%v", err)

@@ -7,42 +7,42 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/pacing"
 )
 
-// gentle rests between the calls of who encodes or decodes the state of a scheduled backup, until ctx ends: the member
-// serves requests meanwhile, and nobody waits for the backup.
-type gentle struct {
-	ctx  context.Context //nolint:containedctx // of one stream, which io.Reader and io.Writer have no place for
-	pace pacing.Pacer
+// throttle pauses between the reads or writes of a background backup so that requests take priority. It fails once ctx
+// is done.
+type throttle struct {
+	ctx   context.Context //nolint:containedctx // io.Reader and io.Writer take no context
+	pacer pacing.Pacer
 }
 
-func (g *gentle) rest() error {
-	g.pace.Pause(g.ctx.Done())
-	return g.ctx.Err()
+func (t *throttle) pause() error {
+	t.pacer.Pause(t.ctx.Done())
+	return t.ctx.Err()
 }
 
-// gentleWriter writes to w with rests.
-type gentleWriter struct {
-	gentle
+// throttledWriter pauses before each write to w.
+type throttledWriter struct {
+	throttle
 	w io.Writer
 }
 
 // Write implements io.Writer.
-func (g *gentleWriter) Write(p []byte) (int, error) {
-	if err := g.rest(); err != nil {
+func (t *throttledWriter) Write(p []byte) (int, error) {
+	if err := t.pause(); err != nil {
 		return 0, err
 	}
-	return g.w.Write(p)
+	return t.w.Write(p)
 }
 
-// gentleReader reads from r with rests.
-type gentleReader struct {
-	gentle
+// throttledReader pauses before each read from r.
+type throttledReader struct {
+	throttle
 	r io.Reader
 }
 
 // Read implements io.Reader.
-func (g *gentleReader) Read(p []byte) (int, error) {
-	if err := g.rest(); err != nil {
+func (t *throttledReader) Read(p []byte) (int, error) {
+	if err := t.pause(); err != nil {
 		return 0, err
 	}
-	return g.r.Read(p)
+	return t.r.Read(p)
 }

@@ -18,54 +18,54 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// LoopOptions configure a Loop. All fields are required.
+// LoopOptions configures a Loop. All fields are required.
 type LoopOptions struct {
 	Target Target
-	// To names the target for people.
-	To      string
-	Cluster fleet.ClusterID
-	Member  fleet.MemberID
-	// Every is the time between backups, Keep how many are kept.
-	Every time.Duration
-	Keep  int
-	// Take writes a snapshot, gently.
+	// Destination describes the target in messages.
+	Destination string
+	Cluster     fleet.ClusterID
+	Member      fleet.MemberID
+	// Interval is the time between backups, and Retain is the number of backups to retain.
+	Interval time.Duration
+	Retain   int
+	// Take writes a throttled snapshot.
 	Take func(ctx context.Context, w io.Writer) (snapshot.Envelope, error)
-	// Scratch is a directory for a backup on its way.
+	// Scratch is the directory in which a backup is staged before upload.
 	Scratch   string
 	Telemetry *observability.Telemetry
 	Now       func() time.Time
 }
 
 const (
-	// retry is the longest pause after an attempt that failed.
-	retry = time.Minute
-	// patience bounds one attempt: a service that takes the bytes and never answers must not end the schedule.
-	patience = 30 * time.Minute
-	// glance bounds a listing.
-	glance = 2 * time.Minute
+	// retryDelay is the maximum delay after a failed attempt.
+	retryDelay = time.Minute
+	// attemptTimeout limits one attempt, so that an unresponsive service cannot stall the schedule.
+	attemptTimeout = 30 * time.Minute
+	// listTimeout limits a listing of the target.
+	listTimeout = 2 * time.Minute
 )
 
-// Loop makes backups at intervals, on the leader. When the last one was made is read from the names at the target, so
-// that a new leader goes on where the one before stopped. A backup counts once it was read back: until then it replaces
-// none that is older.
+// Loop creates backups periodically on the leader. It derives the time of the last backup from the names at the target,
+// so a new leader continues the schedule. Older backups are pruned only after the newest has been read back and
+// verified.
 type Loop struct {
-	o     LoopOptions
-	taken metric.Int64Counter
+	o            LoopOptions
+	backupsTotal metric.Int64Counter
 
-	mu     sync.Mutex
-	active bool
-	kept   []fleet.Backup
-	last   *fleet.Backup
-	err    error
+	mu       sync.Mutex
+	active   bool
+	retained []fleet.Backup
+	last     *fleet.Backup
+	err      error
 
-	// verified names the backup that Run read back last.
+	// verified is the name of the last verified backup.
 	verified string
 }
 
-// NewLoop makes the loop; one a telemetry.
+// NewLoop returns a Loop and registers its metrics. Use one Loop per Telemetry.
 func NewLoop(o LoopOptions) *Loop {
-	l := &Loop{o: o, taken: o.Telemetry.Counter("edgefleet_backups_total")}
-	l.count(context.Background(), "ok", 0) // so that the first failure is an increase
+	l := &Loop{o: o, backupsTotal: o.Telemetry.Counter("edgefleet_backups_total")}
+	l.count(context.Background(), "ok", 0) // initialize both series so that the first failure is an increase
 	l.count(context.Background(), "failed", 0)
 	o.Telemetry.Gauge("edgefleet_backup_age_seconds", func() []observability.Sample {
 		l.mu.Lock()
@@ -78,10 +78,10 @@ func NewLoop(o LoopOptions) *Loop {
 	return l
 }
 
-// Run makes backups until ctx ends.
+// Run creates backups until ctx is done.
 func (l *Loop) Run(ctx context.Context) error {
-	l.begin(true)
-	defer l.begin(false)
+	l.setActive(true)
+	defer l.setActive(false)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -94,79 +94,80 @@ func (l *Loop) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		if l.result(ctx, err); err != nil {
-			wait = min(l.o.Every, retry)
+		if l.recordResult(ctx, err); err != nil {
+			wait = min(l.o.Interval, retryDelay)
 		}
 		timer.Reset(wait)
 	}
 }
 
-// begin starts or ends what this member knows as the one that makes backups.
-func (l *Loop) begin(active bool) {
+// setActive records whether this member is running the schedule and resets the status.
+func (l *Loop) setActive(active bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.active, l.kept, l.last, l.err = active, nil, nil, nil
+	l.active, l.retained, l.last, l.err = active, nil, nil, nil
 	l.o.Telemetry.Health.Degrade("backup", nil)
 }
 
-func (l *Loop) result(ctx context.Context, err error) {
+func (l *Loop) recordResult(ctx context.Context, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.err = err
 	l.o.Telemetry.Health.Degrade("backup", err)
 	if err != nil {
 		l.count(ctx, "failed", 1)
-		l.o.Telemetry.Logger.ErrorContext(ctx, "scheduled backup failed, it is tried again", "err", err)
+		l.o.Telemetry.Logger.ErrorContext(ctx, "scheduled backup failed, retrying", "err", err)
 	}
 }
 
 func (l *Loop) count(ctx context.Context, result string, n int64) {
-	l.taken.Add(ctx, n, metric.WithAttributes(attribute.String("result", result)))
+	l.backupsTotal.Add(ctx, n, metric.WithAttributes(attribute.String("result", result)))
 }
 
-func (l *Loop) know(kept []fleet.Backup, last *fleet.Backup) {
+func (l *Loop) setInventory(retained []fleet.Backup, last *fleet.Backup) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.kept, l.last = slices.Clone(kept), last
+	l.retained, l.last = slices.Clone(retained), last
 }
 
-// step makes a backup if one is due, drops those that are too many, and says when the next is due.
+// step creates a backup if due, prunes old backups, and returns the time until the next is due.
 func (l *Loop) step(ctx context.Context) (time.Duration, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	kept, err := l.Kept(ctx)
+	retained, err := l.List(ctx)
 	if err != nil {
 		return 0, err
 	}
 	now := l.o.Now()
-	last, doubt := l.trusted(ctx, newest(kept, now))
-	l.know(kept, last)
+	last, verifyErr := l.verifyLast(ctx, newest(retained, now))
+	l.setInventory(retained, last)
 	if last != nil {
-		if wait := last.Time.Add(l.o.Every).Sub(now); doubt != nil && wait > 0 {
-			return 0, doubt
+		if wait := last.Time.Add(l.o.Interval).Sub(now); verifyErr != nil && wait > 0 {
+			return 0, verifyErr
 		} else if wait > 0 {
-			return min(wait, l.o.Every), l.prune(ctx, kept, last)
+			return min(wait, l.o.Interval), l.prune(ctx, retained, last)
 		}
 	}
-	b, err := l.take(ctx)
+	b, err := l.create(ctx)
 	if err != nil {
 		return 0, err
 	}
-	kept = append(kept, b)
-	l.know(kept, &b)
+	retained = append(retained, b)
+	l.setInventory(retained, &b)
 	l.count(ctx, "ok", 1)
-	l.o.Telemetry.Logger.InfoContext(ctx, "backup made", "backup", b.Name, "index", b.Index)
-	return l.o.Every, l.prune(ctx, kept, &b)
+	l.o.Telemetry.Logger.InfoContext(ctx, "backup created", "backup", b.Name, "index", b.Index)
+	return l.o.Interval, l.prune(ctx, retained, &b)
 }
 
-// trusted is last, or nil if it is damaged: another one is made then. One that cannot be read now is in doubt.
-func (l *Loop) trusted(ctx context.Context, last *fleet.Backup) (*fleet.Backup, error) {
+// verifyLast returns last if it is intact, or nil if it is corrupt and must be replaced. If it cannot be read, it
+// returns last with the error.
+func (l *Loop) verifyLast(ctx context.Context, last *fleet.Backup) (*fleet.Backup, error) {
 	if last == nil || last.Name == l.verified {
 		return last, nil
 	}
 	switch _, err := l.verify(ctx, last.Name); {
 	case errors.Is(err, fleet.ErrCorrupt):
-		l.o.Telemetry.Logger.ErrorContext(ctx, "the newest backup is damaged, another one is made", "backup", last.Name, "err", err)
+		l.o.Telemetry.Logger.ErrorContext(ctx, "newest backup is corrupt, creating another", "backup", last.Name, "err", err)
 		return nil, nil
 	case err != nil:
 		return last, err
@@ -175,84 +176,83 @@ func (l *Loop) trusted(ctx context.Context, last *fleet.Backup) (*fleet.Backup, 
 	return last, nil
 }
 
-// verify reads a backup back to its end.
+// verify reads a backup in full and checks its integrity.
 func (l *Loop) verify(ctx context.Context, name string) (snapshot.Envelope, error) {
 	r, err := l.o.Target.Get(ctx, name)
 	if err != nil {
 		return snapshot.Envelope{}, err
 	}
-	e, err := snapshot.Verify(&gentleReader{gentle{ctx: ctx}, r})
+	e, err := snapshot.Verify(&throttledReader{throttle{ctx: ctx}, r})
 	if err = errors.Join(err, r.Close()); err != nil {
-		return e, fmt.Errorf("read backup %s back: %w", name, err)
+		return e, fmt.Errorf("verify backup %s: %w", name, err)
 	}
 	return e, nil
 }
 
-// newest is the last backup that was made before now: one that a clock which was wrong dated into the future must not
-// keep others from being made.
-func newest(kept []fleet.Backup, now time.Time) *fleet.Backup {
-	for _, b := range slices.Backward(kept) {
-		if !future(b, now) {
+// newest returns the latest backup that is not dated in the future, so that a wrong clock cannot suppress backups.
+func newest(retained []fleet.Backup, now time.Time) *fleet.Backup {
+	for _, b := range slices.Backward(retained) {
+		if !isFuture(b, now) {
 			return &b
 		}
 	}
 	return nil
 }
 
-func future(b fleet.Backup, now time.Time) bool { return !b.Time.Before(now.Add(fleet.MaxClockSkew)) }
+func isFuture(b fleet.Backup, now time.Time) bool { return !b.Time.Before(now.Add(fleet.MaxClockSkew)) }
 
-// prune deletes what is more than Keep: first what is dated into the future, which would never be the oldest, then the
-// oldest.
-func (l *Loop) prune(ctx context.Context, kept []fleet.Backup, last *fleet.Backup) error {
-	for len(kept) > l.o.Keep {
-		i := max(0, slices.IndexFunc(kept, func(b fleet.Backup) bool { return future(b, l.o.Now()) }))
-		if err := l.o.Target.Delete(ctx, kept[i].Name); err != nil {
+// prune deletes backups in excess of Retain. It deletes future-dated backups first, because they would never age out,
+// and then the oldest.
+func (l *Loop) prune(ctx context.Context, retained []fleet.Backup, last *fleet.Backup) error {
+	for len(retained) > l.o.Retain {
+		i := max(0, slices.IndexFunc(retained, func(b fleet.Backup) bool { return isFuture(b, l.o.Now()) }))
+		if err := l.o.Target.Delete(ctx, retained[i].Name); err != nil {
 			return err
 		}
-		kept = slices.Delete(kept, i, i+1)
-		l.know(kept, last)
+		retained = slices.Delete(retained, i, i+1)
+		l.setInventory(retained, last)
 	}
 	return nil
 }
 
-// Kept lists the backups of this cluster at the target, the oldest first.
-func (l *Loop) Kept(ctx context.Context) ([]fleet.Backup, error) {
-	ctx, cancel := context.WithTimeout(ctx, glance)
+// List returns this cluster's backups at the target, oldest first.
+func (l *Loop) List(ctx context.Context) ([]fleet.Backup, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	names, err := l.o.Target.List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	var kept []fleet.Backup
+	var retained []fleet.Backup
 	for _, name := range names {
 		if b, ok := parseName(l.o.Cluster, name); ok {
-			kept = append(kept, b)
+			retained = append(retained, b)
 		}
 	}
-	slices.SortFunc(kept, older)
-	return kept, nil
+	slices.SortFunc(retained, compareAge)
+	return retained, nil
 }
 
-// Newest opens the newest backup; fleet.ErrNotFound when there is none.
+// Newest opens the newest backup. It returns fleet.ErrNotFound if there is none.
 func (l *Loop) Newest(ctx context.Context) (fleet.Backup, io.ReadCloser, error) {
-	kept, err := l.Kept(ctx)
+	retained, err := l.List(ctx)
 	if err != nil {
 		return fleet.Backup{}, nil, err
 	}
-	b := newest(kept, l.o.Now())
+	b := newest(retained, l.o.Now())
 	if b == nil {
-		return fleet.Backup{}, nil, fleet.NewError(fleet.ErrNotFound, "backup", "there is no backup of cluster %s at %s yet: see 'fleetctl cluster backups'", l.o.Cluster, l.o.To)
+		return fleet.Backup{}, nil, fleet.NewError(fleet.ErrNotFound, "backup", "there is no backup of cluster %s at %s yet: see 'fleetctl cluster backups'", l.o.Cluster, l.o.Destination)
 	}
 	r, err := l.o.Target.Get(ctx, b.Name)
 	return *b, r, err
 }
 
-// Status is how backups stand, as far as this member knows: the one that leads knows all of it.
+// Status returns the backup status. It is only complete on the leader.
 func (l *Loop) Status() fleet.BackupStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := fleet.BackupStatus{
-		Member: l.o.Member, Destination: l.o.To, IntervalSeconds: int64(l.o.Every.Seconds()), Retain: l.o.Keep, Last: l.last, Retained: append([]fleet.Backup{}, l.kept...),
+		Member: l.o.Member, Destination: l.o.Destination, IntervalSeconds: int64(l.o.Interval.Seconds()), Retain: l.o.Retain, Last: l.last, Retained: append([]fleet.Backup{}, l.retained...),
 	}
 	if l.last != nil {
 		s.AgeSeconds = max(0, int64(l.o.Now().Sub(l.last.Time).Seconds()))
@@ -263,36 +263,36 @@ func (l *Loop) Status() fleet.BackupStatus {
 	return s
 }
 
-// Check is how backups stand, for the readiness checks.
+// Check returns the backup status as a cluster check.
 func (l *Loop) Check() fleet.Check {
 	s := l.Status()
-	c := fleet.Check{Name: "backups", State: fleet.CheckOK, Detail: "made by the leader: see 'fleetctl cluster backups'"}
+	c := fleet.Check{Name: "backups", State: fleet.CheckOK, Detail: "created by the leader: see 'fleetctl cluster backups'"}
 	l.mu.Lock()
 	active := l.active
 	l.mu.Unlock()
-	switch why := s.StaleReason(); {
+	switch reason := s.StaleReason(); {
 	case !active:
-	case why != "":
-		c.State, c.Detail = fleet.CheckFail, why
+	case reason != "":
+		c.State, c.Detail = fleet.CheckFail, reason
 	case s.Error != "":
-		c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("the last one is %s old; the latest attempt failed: %s", time.Duration(s.AgeSeconds)*time.Second, s.Error)
+		c.State, c.Detail = fleet.CheckWarn, fmt.Sprintf("the last backup is %s old; the latest attempt failed: %s", time.Duration(s.AgeSeconds)*time.Second, s.Error)
 	case s.Last == nil:
-		c.Detail = "the first one is being made"
+		c.Detail = "the first backup is in progress"
 	default:
-		c.Detail = fmt.Sprintf("the last one is %s old", time.Duration(s.AgeSeconds)*time.Second)
+		c.Detail = fmt.Sprintf("the last backup is %s old", time.Duration(s.AgeSeconds)*time.Second)
 	}
 	return c
 }
 
-// take makes one backup: into a file first, because the target wants to know how long it is.
-func (l *Loop) take(ctx context.Context) (b fleet.Backup, err error) {
+// create takes, uploads and verifies a backup. It stages the backup in a file because the target needs its size.
+func (l *Loop) create(ctx context.Context) (b fleet.Backup, err error) {
 	f, err := os.CreateTemp(l.o.Scratch, "backup-*")
 	if err != nil {
-		return b, fmt.Errorf("make backup: %w", err)
+		return b, fmt.Errorf("create backup: %w", err)
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	if err := os.Remove(f.Name()); err != nil { // it goes with the file's last user, however that ends
-		return b, fmt.Errorf("make backup: %w", err)
+	if err := os.Remove(f.Name()); err != nil { // unlinked, so the space is freed even after a crash
+		return b, fmt.Errorf("create backup: %w", err)
 	}
 	e, err := l.o.Take(ctx, f)
 	if err != nil {
@@ -303,7 +303,7 @@ func (l *Loop) take(ctx context.Context) (b fleet.Backup, err error) {
 		_, err = f.Seek(0, io.SeekStart)
 	}
 	if err != nil {
-		return b, fmt.Errorf("make backup: %w", err)
+		return b, fmt.Errorf("create backup: %w", err)
 	}
 	b = fleet.Backup{Time: e.Time.UTC().Truncate(time.Second), Index: e.Index}
 	b.Name = nameOf(l.o.Cluster, b)
@@ -311,8 +311,9 @@ func (l *Loop) take(ctx context.Context) (b fleet.Backup, err error) {
 		return b, err
 	}
 	got, err := l.verify(ctx, b.Name)
-	if err == nil && (got.StateHash != e.StateHash || got.Index != e.Index) { // the same of two leaders is as good
-		err = fleet.NewError(fleet.ErrCorrupt, "backup", "%s at %s is not what was written there", b.Name, l.o.To)
+	// an equivalent backup from another leader is acceptable
+	if err == nil && (got.StateHash != e.StateHash || got.Index != e.Index) {
+		err = fleet.NewError(fleet.ErrCorrupt, "backup", "%s at %s differs from the uploaded backup", b.Name, l.o.Destination)
 	}
 	if errors.Is(err, fleet.ErrCorrupt) {
 		return b, errors.Join(err, l.o.Target.Delete(ctx, b.Name))

@@ -31,11 +31,11 @@ import (
 
 var noon = time.Date(2026, 11, 5, 12, 0, 0, 0, time.UTC)
 
-// customerKey stands for the private key of a certificate.
+// customerKey is a placeholder for a certificate's private key.
 const customerKey = "PRIVATE KEY OF A CUSTOMER"
 
-// fleetOf is a cluster of members that apply the same log, each with its own state, keys and library.
-type fleetOf struct {
+// testCluster is a set of members that apply the same log, each with separate state, keys and library.
+type testCluster struct {
 	t       testing.TB
 	kek     *keyring.KEK
 	index   uint64
@@ -50,7 +50,7 @@ type member struct {
 	keys    *keys.Keys
 }
 
-func newFleet(t testing.TB) *fleetOf {
+func newTestCluster(t testing.TB) *testCluster {
 	t.Helper()
 	kek, err := keyring.NewKEK()
 	if err != nil {
@@ -60,7 +60,7 @@ func newFleet(t testing.TB) *fleetOf {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &fleetOf{t: t, kek: kek}
+	f := &testCluster{t: t, kek: kek}
 	for range 2 {
 		k, err := keys.Open(rec, kek)
 		if err != nil {
@@ -96,8 +96,8 @@ func host(n fleet.HostName, t fleet.TenantID, label string) command.HostPut {
 	return command.HostPut{Put: command.Put{Create: true}, Name: n, Tenant: t, Label: label, Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}}
 }
 
-// issue stores a certificate with a key as it comes from an order.
-func (f *fleetOf) issue(h fleet.HostName, t fleet.TenantID, generation uint64) {
+// issue stores a certificate and its key, as a completed order would.
+func (f *testCluster) issue(h fleet.HostName, t fleet.TenantID, generation uint64) {
 	f.t.Helper()
 	sealed, err := f.kek.Seal([]byte(customerKey), keyring.CertKeyAAD(t, h, "spki", generation))
 	if err != nil {
@@ -106,14 +106,14 @@ func (f *fleetOf) issue(h fleet.HostName, t fleet.TenantID, generation uint64) {
 	f.issueSealed(h, t, generation, sealed)
 }
 
-func (f *fleetOf) issueSealed(h fleet.HostName, t fleet.TenantID, generation uint64, sealed fleet.Sealed) {
+func (f *testCluster) issueSealed(h fleet.HostName, t fleet.TenantID, generation uint64, sealed fleet.Sealed) {
 	f.t.Helper()
 	o := fleet.OrderRecord{Order: fleet.Order{ID: "o", Host: h, Tenant: t, Generation: generation, State: fleet.OrderQueued}, Key: sealed, SPKI: "spki"}
 	c := fleet.CertificateRecord{Certificate: fleet.Certificate{Host: h, Tenant: t, Generation: generation, SPKI: "spki", Chain: "chain"}}
 	f.apply(command.OrderPut{Put: command.Put{Create: true}, Order: o}, command.CertificateCommit{Order: "o", Certificate: c})
 }
 
-func (f *fleetOf) apply(bs ...command.Body) {
+func (f *testCluster) apply(bs ...command.Body) {
 	f.t.Helper()
 	for _, b := range bs {
 		entry, err := command.Encode(command.Header{Time: noon}, b)
@@ -129,7 +129,7 @@ func (f *fleetOf) apply(bs ...command.Body) {
 	}
 }
 
-func (f *fleetOf) refresh() {
+func (f *testCluster) refresh() {
 	f.t.Helper()
 	for _, m := range f.members {
 		if err := m.Refresh(m.state.Read()); err != nil {
@@ -138,7 +138,7 @@ func (f *fleetOf) refresh() {
 	}
 }
 
-// leaf reads a tenant's bundle out of a member's tree, as a node does.
+// leaf reads a tenant's bundle from a member's tree, as a node does.
 func leaf[T any](t *testing.T, m *member, g fleet.GroupName, k fleet.ManifestKind, tenant fleet.TenantID) (v T) {
 	t.Helper()
 	b, err := bundle.Of(tenant, m.Root(g, k), m.Blob)
@@ -151,8 +151,8 @@ func leaf[T any](t *testing.T, m *member, g fleet.GroupName, k fleet.ManifestKin
 	return v
 }
 
-func TestEveryMemberDerivesTheSameBytes(t *testing.T) {
-	f := newFleet(t)
+func TestLibrary_Deterministic(t *testing.T) {
+	f := newTestCluster(t)
 	f.apply(command.ChallengePut{Challenge: fleet.Challenge{Type: fleet.ChallengeHTTP01, Host: "api.example.com", Token: "t", Response: "r"}})
 	f.refresh()
 	one, other := f.members[0], f.members[1]
@@ -161,7 +161,7 @@ func TestEveryMemberDerivesTheSameBytes(t *testing.T) {
 		for _, k := range fleet.TenantKinds {
 			root := one.Root(g, k)
 			if root.Validate() != nil || root != other.Root(g, k) || seen[root] {
-				t.Errorf("%s of %s: %s here, %s there", k, g, root, other.Root(g, k))
+				t.Errorf("%s of %s: roots are %s and %s, want equal, valid and unique roots", k, g, root, other.Root(g, k))
 			}
 			seen[root] = true
 			a, err := one.Blob(root)
@@ -175,17 +175,17 @@ func TestEveryMemberDerivesTheSameBytes(t *testing.T) {
 	}
 	ca, cb := leaf[fleet.CertsBundle](t, one, "default", "certs", "acme"), leaf[fleet.CertsBundle](t, other, "default", "certs", "acme")
 	if diff := cmp.Diff(ca, cb); diff != "" {
-		t.Errorf("the sealed keys differ: %s", diff)
+		t.Errorf("encrypted keys differ: %s", diff)
 	}
 	before := one.Root("default", "certs")
 	f.refresh()
 	if one.Root("default", "certs") != before {
-		t.Error("deriving again gives other bytes")
+		t.Error("derivation is not deterministic")
 	}
 }
 
-func TestBundlesHoldWhatNodesNeedAndOnlyTheirGroupsTenants(t *testing.T) {
-	f := newFleet(t)
+func TestLibrary_BundleContents(t *testing.T) {
+	f := newTestCluster(t)
 	f.apply(
 		command.ChallengePut{Challenge: fleet.Challenge{Type: fleet.ChallengeHTTP01, Host: "api.example.com", Token: "t", Response: "r"}},
 		command.ChallengePut{Challenge: fleet.Challenge{Type: fleet.ChallengeDNS01, Host: "www.example.com", Token: "dns", Response: "r"}},
@@ -205,7 +205,7 @@ func TestBundlesHoldWhatNodesNeedAndOnlyTheirGroupsTenants(t *testing.T) {
 	}
 	certs := leaf[fleet.CertsBundle](t, m, "default", "certs", "acme")
 	if diff := cmp.Diff([]fleet.BundleChallenge{{Host: "api.example.com", Token: "t", Response: "r"}}, certs.Challenges); diff != "" {
-		t.Errorf("DNS answers and other tenants' are not for these edges: %s", diff)
+		t.Errorf("bundle must exclude DNS-01 and other tenants' challenges: %s", diff)
 	}
 	if len(certs.Certificates) != 1 || certs.Certificates[0].Chain != "chain" {
 		t.Errorf("%+v", certs)
@@ -221,12 +221,12 @@ func TestBundlesHoldWhatNodesNeedAndOnlyTheirGroupsTenants(t *testing.T) {
 	}
 }
 
-func TestANodeOpensTheKeysOfItsBundlesWithItsHeadSet(t *testing.T) {
-	f := newFleet(t)
+func TestManifestSet_DecryptsBundleKeys(t *testing.T) {
+	f := newTestCluster(t)
 	f.refresh()
 	m := f.members[0]
 	f.apply(command.ManifestsAdvance{Manifests: []command.ManifestAdvance{{Group: "default", Kind: "certs", Version: fleet.Version{Incarnation: 1, Generation: 1}, Root: m.Root("default", "certs")}}})
-	set, err := f.members[1].HeadSet("n1") // any member answers
+	set, err := f.members[1].ManifestSet("n1") // any member can serve the node
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -248,25 +248,25 @@ func TestANodeOpensTheKeysOfItsBundlesWithItsHeadSet(t *testing.T) {
 		t.Error(diff)
 	}
 	if b, err := json.Marshal(set); err != nil || strings.Contains(string(b), customerKey) {
-		t.Error("a key in the clear", err)
+		t.Error("manifest set contains a plaintext key:", err)
 	}
 }
 
-func TestRevokedAndUnknownNodesGetNothing(t *testing.T) {
-	f := newFleet(t)
+func TestManifestSet_RejectsRevokedAndUnknownNodes(t *testing.T) {
+	f := newTestCluster(t)
 	f.refresh()
 	f.apply(command.NodeRevoke{ID: "n1"})
 	for _, id := range []fleet.NodeID{"n1", "n9", ""} {
-		if set, err := f.members[0].HeadSet(id); !errors.Is(err, fleet.ErrDenied) || set.Envelope != nil || set.Manifests != nil {
+		if set, err := f.members[0].ManifestSet(id); !errors.Is(err, fleet.ErrDenied) || set.Envelope != nil || set.Manifests != nil {
 			t.Errorf("%q: %+v, %v", id, set, err)
 		}
 	}
 }
 
-// A node that takes long to load a tree gets to its end while newer ones come.
-func TestTreesThatWereReplacedAreServedForAWhile(t *testing.T) {
+// A slow node must be able to finish loading a tree while newer trees are derived.
+func TestLibrary_RetainsReplacedTrees(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFleet(t)
+		f := newTestCluster(t)
 		f.refresh()
 		m := f.members[0]
 		roots := []fleet.Digest{m.Root("default", "config")}
@@ -285,32 +285,32 @@ func TestTreesThatWereReplacedAreServedForAWhile(t *testing.T) {
 		}
 		add("l8")
 		add("l9")
-		served("at once", true, true, true)
+		served("immediately", true, true, true)
 		if _, err := bundle.Read(roots[0], nil, m.Blob); err != nil {
-			t.Error("an older tree is not whole:", err)
+			t.Error("an older tree is incomplete:", err)
 		}
 		time.Sleep(time.Minute)
-		f.refresh() // without a change nothing is forgotten
+		f.refresh() // trees are only evicted on a change
 		served("a minute later", true, true, true)
 		add("l10")
 		served("after the next change", false, false, true, true)
 		for i := range 40 {
 			add(fmt.Sprintf("m%d", i))
 		}
-		kept := 0
+		retained := 0
 		for _, r := range roots {
 			if _, err := m.Blob(r); err == nil {
-				kept++
+				retained++
 			}
 		}
-		if kept != 32 {
-			t.Errorf("after many changes at once, %d trees are kept", kept)
+		if retained != 32 {
+			t.Errorf("retained %d trees after a burst of changes, want 32", retained)
 		}
 	})
 }
 
-func TestOneTenantsDamagedKeyStopsCertificatesOnlyAndIsTold(t *testing.T) {
-	f := newFleet(t)
+func TestRefresh_CorruptKeyOnlyBlocksCertificates(t *testing.T) {
+	f := newTestCluster(t)
 	f.refresh()
 	m := f.members[0]
 	certs := m.Root("default", "certs")
@@ -326,7 +326,7 @@ func TestOneTenantsDamagedKeyStopsCertificatesOnlyAndIsTold(t *testing.T) {
 		t.Errorf("got %v, %v", err, m.Err())
 	}
 	if m.Root("default", "certs") != certs || m.Root("default", "config") == config || m.Root("second", "certs") == "" {
-		t.Error("the wrong trees moved")
+		t.Error("unexpected set of changed trees")
 	}
 	f.apply(command.HostDelete{Name: "api.example.com", Tenant: "acme"})
 	if err := m.Refresh(m.state.Read()); err != nil || m.Err() != nil {
@@ -334,31 +334,31 @@ func TestOneTenantsDamagedKeyStopsCertificatesOnlyAndIsTold(t *testing.T) {
 	}
 }
 
-func TestAMemberWithoutTheKEKDerivesNothing(t *testing.T) {
-	f := newFleet(t)
+func TestLibrary_WithoutKEK(t *testing.T) {
+	f := newTestCluster(t)
 	l := blobs.New(f.members[0].state, nil)
 	if err := l.Refresh(f.members[0].state.Read()); !errors.Is(err, fleet.ErrSealed) {
 		t.Errorf("refresh: %v", err)
 	}
-	if _, err := l.HeadSet("n1"); !errors.Is(err, fleet.ErrSealed) {
-		t.Errorf("head set: %v", err)
+	if _, err := l.ManifestSet("n1"); !errors.Is(err, fleet.ErrSealed) {
+		t.Errorf("manifest set: %v", err)
 	}
 	if _, err := l.Blob(fleet.DigestOf(nil)); !errors.Is(err, fleet.ErrNotFound) {
 		t.Errorf("blob: %v", err)
 	}
 	if l.Root("default", "config") != "" {
-		t.Error("a root out of nothing")
+		t.Error("Root() is not empty without the KEK")
 	}
 }
 
-func TestRunFollowsTheState(t *testing.T) {
+func TestRun_FollowsState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFleet(t)
+		f := newTestCluster(t)
 		m := f.members[0]
 		var mu sync.Mutex
 		var roots []fleet.Digest
 		seen := func() []fleet.Digest {
-			time.Sleep(time.Second) // derivations are spaced
+			time.Sleep(time.Second) // derivations are rate-limited
 			synctest.Wait()
 			mu.Lock()
 			defer mu.Unlock()
@@ -381,7 +381,7 @@ func TestRunFollowsTheState(t *testing.T) {
 		if got := seen(); len(got) != 2 || got[0] == got[1] {
 			t.Errorf("%v", got)
 		}
-		f.apply(command.NodesReport{Reports: []command.NodeReport{{ID: "n1"}}}) // heartbeats derive nothing
+		f.apply(command.NodesReport{Reports: []command.NodeReport{{ID: "n1"}}}) // heartbeats trigger no derivation
 		if got := seen(); len(got) != 2 {
 			t.Errorf("%d derivations", len(got))
 		}
@@ -396,8 +396,8 @@ func TestRunFollowsTheState(t *testing.T) {
 	})
 }
 
-func TestAnOlderViewChangesNothing(t *testing.T) {
-	f := newFleet(t)
+func TestRefresh_IgnoresOlderView(t *testing.T) {
+	f := newTestCluster(t)
 	m := f.members[0]
 	old := m.state.Read()
 	f.apply(host("new.example.com", "acme", "l9"))
@@ -408,8 +408,8 @@ func TestAnOlderViewChangesNothing(t *testing.T) {
 	}
 }
 
-func TestServicesAreReplacedByTheirInstances(t *testing.T) {
-	f := newFleet(t)
+func TestLibrary_ExpandsConsulServices(t *testing.T) {
+	f := newTestCluster(t)
 	const name = "web.acme.example"
 	put := host(name, "acme", "lweb")
 	put.Spec.Origins = []fleet.Origin{{URL: "consul://web"}}
@@ -433,7 +433,7 @@ func TestServicesAreReplacedByTheirInstances(t *testing.T) {
 	}
 	f.apply(command.HostPutConsul{HostPut: put})
 	if got := origins(); got != nil {
-		t.Errorf("a host of which no server is known is in the bundle with %v", got)
+		t.Errorf("host without known instances is in the bundle with origins %v", got)
 	}
 	for _, want := range [][]string{{"http://203.0.113.7:80"}, {"http://203.0.113.7:80", "http://203.0.113.8:80"}, {"http://203.0.113.8:80"}} {
 		f.apply(resolve(want...))
@@ -443,8 +443,8 @@ func TestServicesAreReplacedByTheirInstances(t *testing.T) {
 	}
 }
 
-func TestAChangeOfOneTenantIsSeenInWhatWasKeptOfTheOthers(t *testing.T) {
-	f := newFleet(t)
+func TestCache_MatchesUncachedDerivation(t *testing.T) {
+	f := newTestCluster(t)
 	m := f.members[0]
 	add := func(bs ...command.Body) {
 		t.Helper()
@@ -459,7 +459,7 @@ func TestAChangeOfOneTenantIsSeenInWhatWasKeptOfTheOthers(t *testing.T) {
 			}
 			for _, k := range fleet.TenantKinds {
 				if m.Root(g, k) != fresh[k].Root {
-					t.Errorf("%s of %s after %s is not what is derived afresh", k, g, bs[0].Type())
+					t.Errorf("%s of %s after %s differs from an uncached derivation", k, g, bs[0].Type())
 				}
 			}
 		}
@@ -480,7 +480,7 @@ func TestAChangeOfOneTenantIsSeenInWhatWasKeptOfTheOthers(t *testing.T) {
 
 func BenchmarkDerive(b *testing.B) {
 	f, m := manyTenants(b, 1000)
-	b.Run("one tenant of a thousand changes", func(b *testing.B) {
+	b.Run("one of 1000 tenants changed", func(b *testing.B) {
 		for b.Loop() {
 			f.apply(command.TenantPut{ID: "t7", Spec: fleet.TenantSpec{Name: "x", Form: fleet.SecurityEdge, Group: "default"}})
 			if err := m.Refresh(m.state.Read()); err != nil {
@@ -488,7 +488,7 @@ func BenchmarkDerive(b *testing.B) {
 			}
 		}
 	})
-	b.Run("all are derived afresh", func(b *testing.B) {
+	b.Run("uncached", func(b *testing.B) {
 		for b.Loop() {
 			if _, err := blobs.Derive(m.state.Read(), "default", m.keys); err != nil {
 				b.Fatal(err)
@@ -497,10 +497,10 @@ func BenchmarkDerive(b *testing.B) {
 	})
 }
 
-// manyTenants is a fleet of n tenants with ten rules each, besides the usual ones.
-func manyTenants(b *testing.B, n int) (*fleetOf, *member) {
+// manyTenants returns the standard fixture plus n tenants with ten rules each.
+func manyTenants(b *testing.B, n int) (*testCluster, *member) {
 	b.Helper()
-	f := newFleet(b)
+	f := newTestCluster(b)
 	f.members = f.members[:1]
 	for i := range n {
 		id := fleet.TenantID(fmt.Sprintf("t%d", i))
@@ -512,8 +512,8 @@ func manyTenants(b *testing.B, n int) (*fleetOf, *member) {
 	return f, f.members[0]
 }
 
-func TestOfATenantItsAllowedOriginsMoveABundleAndItsNameDoesNot(t *testing.T) {
-	f := newFleet(t)
+func TestLibrary_TenantFieldsAffectingBundle(t *testing.T) {
+	f := newTestCluster(t)
 	m := f.members[0]
 	f.refresh()
 	before := m.Root("default", "config")
@@ -528,7 +528,7 @@ func TestOfATenantItsAllowedOriginsMoveABundleAndItsNameDoesNot(t *testing.T) {
 	renamed.Name = "Acme"
 	put(renamed)
 	if got := m.Root("default", "config"); got != before {
-		t.Errorf("a name moved the tree: %s, before %s", got, before)
+		t.Errorf("root after a rename = %s, want %s", got, before)
 	}
 	allowed := renamed
 	allowed.AllowedOrigins = []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16")}
@@ -538,37 +538,37 @@ func TestOfATenantItsAllowedOriginsMoveABundleAndItsNameDoesNot(t *testing.T) {
 	}
 	put(tenant.Spec)
 	if got := m.Root("default", "config"); got != before {
-		t.Errorf("the tree of before is another one: %s, before %s", got, before)
+		t.Errorf("root after reverting = %s, want %s", got, before)
 	}
 }
 
-func TestAHostWithoutACertificateIsServedOnceItIsKnownWhoseItIs(t *testing.T) {
-	f := newFleet(t)
+func TestLibrary_PlainHostRequiresProof(t *testing.T) {
+	f := newTestCluster(t)
 	m := f.members[0]
-	behind := host("cdn.example.com", "acme", "l9")
-	behind.Spec.Certificate = fleet.CertificateNone
-	f.apply(behind)
+	plainHost := host("cdn.example.com", "acme", "l9")
+	plainHost.Spec.Certificate = fleet.CertificateNone
+	f.apply(plainHost)
 	plain := func() bool {
 		t.Helper()
 		f.refresh()
 		hosts := leaf[fleet.ConfigBundle](t, m, "default", fleet.ManifestConfig, "acme").Hosts
-		i := slices.IndexFunc(hosts, func(h fleet.HostConfig) bool { return h.Name == behind.Name })
+		i := slices.IndexFunc(hosts, func(h fleet.HostConfig) bool { return h.Name == plainHost.Name })
 		if i < 0 {
-			t.Fatalf("%s is in no bundle: %+v", behind.Name, hosts)
+			t.Fatalf("%s is in no bundle: %+v", plainHost.Name, hosts)
 		}
 		return hosts[i].PlainHTTP
 	}
 	if plain() {
-		t.Error("the edge answers for a name that nobody has proved to be theirs")
+		t.Error("unproven host is served over plain HTTP")
 	}
-	f.apply(command.HostObserve{Name: behind.Name, Tenant: "acme", Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}})
+	f.apply(command.HostObserve{Name: plainHost.Name, Tenant: "acme", Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}})
 	if !plain() {
-		t.Error("the edge does not answer without a certificate")
+		t.Error("proven host without a certificate is not served over plain HTTP")
 	}
 }
 
-func TestARestoredClusterEndsKillSwitchesThatItsSnapshotDoesNotKnow(t *testing.T) {
-	m := newFleet(t).members[0]
+func TestLibrary_RestoreClearsKillSwitches(t *testing.T) {
+	m := newTestCluster(t).members[0]
 	cluster, _ := m.state.Read().Cluster()
 	cluster.Incarnation++
 	tx := m.state.Write()
@@ -579,6 +579,6 @@ func TestARestoredClusterEndsKillSwitchesThatItsSnapshotDoesNotKnow(t *testing.T
 		t.Fatal(err)
 	}
 	if root := lib.Root("default", fleet.ManifestKillSwitch); root != fleet.DigestOf(fleet.SwitchBundle{}.Encode()) {
-		t.Errorf("the head of kill switches is of %q", root)
+		t.Errorf("kill switch root = %q, want that of an empty bundle", root)
 	}
 }

@@ -9,102 +9,102 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/bundle"
 )
 
-// cache keeps what trees were made of, so that a change of one tenant costs one tenant's work: without it, a large
-// fleet's members would do little else than derive what they have. It is not for concurrent use.
+// cache stores derived leaves and their inputs, so that a change to one tenant only rederives that tenant. It is not
+// safe for concurrent use.
 type cache struct {
 	groups map[fleet.GroupName]*groupCache
 }
 
-// groupCache is what was derived for one group in one epoch of its key.
+// groupCache is the cache of one group for one key epoch.
 type groupCache struct {
 	epoch   uint64
 	tenants map[fleet.TenantID]tenantCache
-	trees   map[treeOf]bundle.Tree
+	trees   map[treeKey]bundle.Tree
 }
 
-// treeOf names a tree of a group: that of all nodes, or that of the canary, which has the changes that only it runs.
-type treeOf struct {
+// treeKey identifies one of a group's trees. The canary variant includes changes that are not yet promoted.
+type treeKey struct {
 	kind   fleet.ManifestKind
 	canary bool
 }
 
-// tenantCache is what was derived for a tenant, each kind by itself: a host's state changes often, and certificates are dear.
-type tenantCache map[fleet.ManifestKind]*part
+// tenantCache caches a tenant's leaves by kind, because host state changes often and certificate bundles are expensive.
+type tenantCache map[fleet.ManifestKind]*cachedLeaf
 
-// part is a tenant's leaf of one kind, or why there is none.
-type part struct {
+// cachedLeaf is a tenant's leaf of one kind, or the error that prevented its derivation.
+type cachedLeaf struct {
 	leaf bundle.Leaf
-	// trial is the leaf with a change that only the canary runs; nil while there is none.
-	trial *bundle.Leaf
-	err   error
-	// reads, allowed and challenges are what it was made of: of the tenant itself only its allowed origins, for the rest of it
-	// changes more often; challenges are gathered for all tenants at once.
+	// canaryLeaf includes the change under canary. It is nil if there is none.
+	canaryLeaf *bundle.Leaf
+	err        error
+	// reads, allowed and challenges are the leaf's inputs. Allowed origins are tracked separately because other tenant
+	// fields change more often. Challenges are collected for all tenants at once.
 	reads      *state.Reads
 	allowed    []netip.Prefix
 	challenges []fleet.BundleChallenge
-	// resealed are the keys of the leaf's certificates: the next leaf has most of them, too.
-	resealed map[fleet.HostName]resealed
+	// reencrypted caches the certificate keys, most of which the next leaf reuses.
+	reencrypted map[fleet.HostName]reencryptedKey
 }
 
-// resealed is a private key as nodes get it; from is its ciphertext in the state.
-type resealed struct {
+// reencryptedKey is a private key encrypted with the group key. from is its ciphertext in the state.
+type reencryptedKey struct {
 	from []byte
 	key  fleet.Sealed
 }
 
 func newCache() *cache { return &cache{groups: map[fleet.GroupName]*groupCache{}} }
 
-// group returns what is kept of a group in an epoch.
+// group returns a group's cache, resetting it if the epoch changed.
 func (c *cache) group(name fleet.GroupName, epoch uint64) *groupCache {
 	g, ok := c.groups[name]
 	if !ok || g.epoch != epoch {
-		g = &groupCache{epoch: epoch, tenants: map[fleet.TenantID]tenantCache{}, trees: map[treeOf]bundle.Tree{}}
+		g = &groupCache{epoch: epoch, tenants: map[fleet.TenantID]tenantCache{}, trees: map[treeKey]bundle.Tree{}}
 		c.groups[name] = g
 	}
 	return g
 }
 
-// current reports whether p is what would be derived of v.
-func (p *part) current(v *state.View, allowed []netip.Prefix, challenges []fleet.BundleChallenge) bool {
+// isCurrent reports whether the leaf's inputs are unchanged in v.
+func (p *cachedLeaf) isCurrent(v *state.View, allowed []netip.Prefix, challenges []fleet.BundleChallenge) bool {
 	return p != nil && slices.Equal(p.allowed, allowed) && slices.Equal(p.challenges, challenges) && !p.reads.ChangedIn(v)
 }
 
-// in is the leaf in the tree of all nodes or of the canary; empty if there is none.
-func (p *part) in(canary bool) bundle.Leaf {
+// variant returns the stable or canary leaf, or an empty leaf if there is none.
+func (p *cachedLeaf) variant(canary bool) bundle.Leaf {
 	switch {
 	case p == nil:
 		return bundle.Leaf{}
-	case canary && p.trial != nil:
-		return *p.trial
+	case canary && p.canaryLeaf != nil:
+		return *p.canaryLeaf
 	}
 	return p.leaf
 }
 
-// leaf is the tenant's leaf in a tree.
-func (t tenantCache) leaf(of treeOf) bundle.Leaf { return t[of.kind].in(of.canary) }
+// leaf returns the tenant's leaf in a tree.
+func (t tenantCache) leaf(key treeKey) bundle.Leaf { return t[key.kind].variant(key.canary) }
 
-// tree returns one tree: the one before unless a leaf moved.
-func (g *groupCache) tree(of treeOf, moved bool) (bundle.Tree, error) {
-	if t, ok := g.trees[of]; ok && !moved {
+// tree returns a tree, reassembling it only if a leaf changed.
+func (g *groupCache) tree(key treeKey, changed bool) (bundle.Tree, error) {
+	if t, ok := g.trees[key]; ok && !changed {
 		return t, nil
 	}
-	leaves, trials := make(map[fleet.TenantID]bundle.Leaf, len(g.tenants)), false
+	leaves, hasCanary := make(map[fleet.TenantID]bundle.Leaf, len(g.tenants)), false
 	for id, t := range g.tenants {
-		l := t.leaf(of)
-		trials = trials || l.Digest != t[of.kind].in(false).Digest
+		l := t.leaf(key)
+		hasCanary = hasCanary || l.Digest != t[key.kind].variant(false).Digest
 		if l.Digest != "" {
 			leaves[id] = l
 		}
 	}
-	if t, ok := g.trees[treeOf{kind: of.kind}]; ok && of.canary && !trials {
-		g.trees[of] = t
+	if t, ok := g.trees[treeKey{kind: key.kind}]; ok && key.canary && !hasCanary {
+		g.trees[key] = t
 		return t, nil
 	}
 	t, err := bundle.Assemble(leaves)
 	if err != nil {
-		delete(g.trees, of)
+		delete(g.trees, key)
 		return t, err
 	}
-	g.trees[of] = t
+	g.trees[key] = t
 	return t, nil
 }

@@ -14,7 +14,7 @@ import (
 func TestLibrary_MarksContestedHosts(t *testing.T) {
 	for _, rival := range []fleet.HostName{"api.example.com", "example.com", "*.example.com", "v1.api.example.com", "*.api.example.com"} {
 		t.Run(string(rival), func(t *testing.T) {
-			f := newFleet(t)
+			f := newTestCluster(t)
 			m := f.members[0]
 			check := func(step string, group fleet.GroupName, tenant fleet.TenantID, name fleet.HostName, want bool) {
 				t.Helper()

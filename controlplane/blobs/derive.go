@@ -1,8 +1,8 @@
-// Package blobs derives what nodes fetch, bundle trees of config, rules and certificates, from the replicated state.
+// Package blobs derives the bundle trees that nodes fetch (configuration, rules, certificates and IP lists) from the
+// replicated state, and stores release content on disk.
 //
-// It owns derivation and a cache of the current and previous trees, nothing on disk: every member with the KEK derives
-// the same bytes from the same state, so nothing needs to be copied between members. A member without the KEK has no
-// library; nodes ask another.
+// Derivation is deterministic, so every member with the KEK produces identical bytes and trees are never copied between
+// members. A member without the KEK has no Library, and nodes use another member.
 package blobs
 
 import (
@@ -21,20 +21,20 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// Derive builds the tree of each kind for one node group. A kind that cannot be built for one of the tenants is left
-// out, the others are there; the error says which and why.
+// Derive builds one tree of each kind for a node group. If a kind fails for any tenant, its tree is omitted and the
+// error names the tenant and cause. The other trees are still returned.
 func Derive(v *state.View, g fleet.GroupName, k *keys.Keys) (map[fleet.ManifestKind]bundle.Tree, error) {
-	all, err := derive(v, g, k, newCache())
+	all, err := deriveGroup(v, g, k, newCache())
 	trees := map[fleet.ManifestKind]bundle.Tree{}
-	for of, t := range all {
-		if !of.canary {
-			trees[of.kind] = t
+	for tk, t := range all {
+		if !tk.canary {
+			trees[tk.kind] = t
 		}
 	}
 	return trees, err
 }
 
-func derive(v *state.View, g fleet.GroupName, k *keys.Keys, c *cache) (map[treeOf]bundle.Tree, error) {
+func deriveGroup(v *state.View, g fleet.GroupName, k *keys.Keys, c *cache) (map[treeKey]bundle.Tree, error) {
 	key, err := k.Group(g, v.EpochKey(g))
 	if err != nil {
 		return nil, err
@@ -46,42 +46,42 @@ func derive(v *state.View, g fleet.GroupName, k *keys.Keys, c *cache) (map[treeO
 			challenges[c.Tenant] = append(challenges[c.Tenant], fleet.BundleChallenge{Host: c.Host, Token: c.Token, Response: c.Response})
 		case fleet.ChallengeTLSALPN01:
 			challenges[c.Tenant] = append(challenges[c.Tenant], fleet.BundleChallenge{Host: c.Host, Token: c.Token, Response: c.Response, Type: c.Type})
-		case fleet.ChallengeDNS01: // answered by the members
+		case fleet.ChallengeDNS01: // served by the members' DNS servers
 		}
 	}
-	kept := c.group(g, key.Epoch)
-	failed, moved := map[fleet.ManifestKind]error{}, map[treeOf]bool{}
-	now := make(map[fleet.TenantID]tenantCache, len(kept.tenants))
+	cached := c.group(g, key.Epoch)
+	failed, changed := map[fleet.ManifestKind]error{}, map[treeKey]bool{}
+	tenants := make(map[fleet.TenantID]tenantCache, len(cached.tenants))
 	for tenant := range v.TenantsOf(g) {
 		id := tenant.ID
-		t := kept.tenants[id]
+		t := cached.tenants[id]
 		if t == nil {
 			t = tenantCache{}
 		}
 		d := deriver{keys: k, group: key, allowed: tenant.Spec.AllowedOrigins, challenges: challenges[id]}
 		for _, kind := range fleet.TenantKinds {
-			d.update(v, id, t, kind, moved)
+			d.update(v, id, t, kind, changed)
 			if err := t[kind].err; err != nil && failed[kind] == nil {
 				failed[kind] = fmt.Errorf("derive %s of group %s: tenant %s: %w", kind, g, id, err)
 			}
 		}
-		now[id] = t
+		tenants[id] = t
 	}
-	gone := len(now) != len(kept.tenants)
-	kept.tenants = now
-	trees := map[treeOf]bundle.Tree{}
+	tenantsRemoved := len(tenants) != len(cached.tenants)
+	cached.tenants = tenants
+	trees := map[treeKey]bundle.Tree{}
 	var errs []error
-	for _, of := range treesOf {
-		if failed[of.kind] != nil {
-			delete(kept.trees, of)
+	for _, tk := range treeKeys {
+		if failed[tk.kind] != nil {
+			delete(cached.trees, tk)
 			continue
 		}
-		tree, err := kept.tree(of, gone || moved[of])
+		tree, err := cached.tree(tk, tenantsRemoved || changed[tk])
 		if err != nil {
-			errs = append(errs, fmt.Errorf("derive %s of group %s: %w", of.kind, g, err))
+			errs = append(errs, fmt.Errorf("derive %s of group %s: %w", tk.kind, g, err))
 			continue
 		}
-		trees[of] = tree
+		trees[tk] = tree
 	}
 	for _, kind := range fleet.ManifestKinds {
 		errs = append(errs, failed[kind])
@@ -89,8 +89,8 @@ func derive(v *state.View, g fleet.GroupName, k *keys.Keys, c *cache) (map[treeO
 	return trees, errors.Join(errs...)
 }
 
-// treesOf are the trees of a group, each canary's after that of all nodes. Certificates and IP lists have no canary.
-var treesOf = []treeOf{{kind: fleet.ManifestCerts}, {kind: fleet.ManifestLists}, {kind: fleet.ManifestRuleset}, {kind: fleet.ManifestConfig}, {kind: fleet.ManifestRuleset, canary: true}, {kind: fleet.ManifestConfig, canary: true}}
+// treeKeys lists a group's trees, each canary variant after its stable tree. Certificates and IP lists have no canary.
+var treeKeys = []treeKey{{kind: fleet.ManifestCerts}, {kind: fleet.ManifestLists}, {kind: fleet.ManifestRuleset}, {kind: fleet.ManifestConfig}, {kind: fleet.ManifestRuleset, canary: true}, {kind: fleet.ManifestConfig, canary: true}}
 
 // deriver derives the bundles of one tenant.
 type deriver struct {
@@ -101,16 +101,16 @@ type deriver struct {
 	challenges []fleet.BundleChallenge
 }
 
-// update makes a tenant's leaf of one kind anew if something changed that it was made of.
-func (d *deriver) update(v *state.View, id fleet.TenantID, t tenantCache, kind fleet.ManifestKind, moved map[treeOf]bool) {
-	before, p := t[kind], &part{}
-	switch kind { //nolint:exhaustive // managed rules are no tenant's
+// update rederives a tenant's leaf of one kind if its inputs changed.
+func (d *deriver) update(v *state.View, id fleet.TenantID, t tenantCache, kind fleet.ManifestKind, changed map[treeKey]bool) {
+	before, p := t[kind], &cachedLeaf{}
+	switch kind { //nolint:exhaustive // managed rules are not per tenant
 	case fleet.ManifestConfig:
 		p.allowed = d.allowed
 	case fleet.ManifestCerts:
 		p.challenges = d.challenges
 	}
-	if before.current(v, p.allowed, p.challenges) {
+	if before.isCurrent(v, p.allowed, p.challenges) {
 		return
 	}
 	d.view, p.reads = v.Tracked()
@@ -118,27 +118,28 @@ func (d *deriver) update(v *state.View, id fleet.TenantID, t tenantCache, kind f
 	case fleet.ManifestCerts:
 		p.derive(func() (any, error) { return d.certs(id, before, p) })
 	case fleet.ManifestLists:
-		p.leaf, p.err = lists(d.view, id)
+		p.leaf, p.err = deriveLists(d.view, id)
 	case fleet.ManifestRuleset:
-		d.changes(id, p, d.ruleset)
+		d.deriveStaged(id, p, d.ruleset)
 	case fleet.ManifestConfig:
-		d.changes(id, p, d.config)
+		d.deriveStaged(id, p, d.config)
 	}
-	t.replace(kind, p, moved)
+	t.replace(kind, p, changed)
 }
 
-// replace puts p in its place, and notes in which trees another leaf stands now.
-func (t tenantCache) replace(kind fleet.ManifestKind, p *part, moved map[treeOf]bool) {
+// replace stores p and marks the trees whose leaf changed.
+func (t tenantCache) replace(kind fleet.ManifestKind, p *cachedLeaf, changed map[treeKey]bool) {
 	before := t[kind]
 	t[kind] = p
 	for _, canary := range []bool{false, true} {
-		of := treeOf{kind: kind, canary: canary}
-		moved[of] = moved[of] || before == nil || before.in(canary).Digest != p.in(canary).Digest
+		tk := treeKey{kind: kind, canary: canary}
+		changed[tk] = changed[tk] || before == nil || before.variant(canary).Digest != p.variant(canary).Digest
 	}
 }
 
-// changes derives what a tenant's changes are about: while not every node runs them, they run what was before, and a canary what is tried.
-func (d *deriver) changes(id fleet.TenantID, p *part, content func(fleet.TenantID, *fleet.TenantContent) (any, error)) {
+// deriveStaged derives a leaf that is subject to canary rollouts. During a rollout, the stable leaf has the previous
+// content and the canary leaf has the candidate.
+func (d *deriver) deriveStaged(id fleet.TenantID, p *cachedLeaf, content func(fleet.TenantID, *fleet.TenantContent) (any, error)) {
 	r, ok := d.view.TenantRollout(id)
 	if !ok {
 		p.derive(func() (any, error) { return content(id, nil) })
@@ -146,14 +147,14 @@ func (d *deriver) changes(id fleet.TenantID, p *part, content func(fleet.TenantI
 	}
 	p.derive(func() (any, error) { return content(id, &r.Stable) })
 	if r.Canary != nil && p.err == nil {
-		tried := &part{}
-		tried.derive(func() (any, error) { return content(id, r.Canary) })
-		p.trial, p.err = &tried.leaf, tried.err
+		candidate := &cachedLeaf{}
+		candidate.derive(func() (any, error) { return content(id, r.Canary) })
+		p.canaryLeaf, p.err = &candidate.leaf, candidate.err
 	}
 }
 
-// derive makes the leaf, or notes why there is none.
-func (p *part) derive(content func() (any, error)) {
+// derive encodes content as the leaf, or records the error.
+func (p *cachedLeaf) derive(content func() (any, error)) {
 	c, err := content()
 	if err != nil {
 		p.err = err
@@ -176,12 +177,12 @@ func (d *deriver) config(t fleet.TenantID, c *fleet.TenantContent) (any, error) 
 		contested := d.view.Contested(h)
 		h = c.Host(h)
 		var resolved fleet.HostOrigins
-		if slices.ContainsFunc(h.Spec.Origins, fleet.Origin.IsConsul) { // others do not depend on that table
+		if slices.ContainsFunc(h.Spec.Origins, fleet.Origin.IsConsul) { // avoid a dependency on this table for other hosts
 			resolved, _ = d.view.HostOrigins(h.Name)
 		}
 		origins := h.Servers(resolved, d.allowed)
 		if len(origins) == 0 {
-			continue // a node takes no host without a server; no instance of its Consul services was ever seen
+			continue // nodes reject a host without origins, and no Consul instance is known yet
 		}
 		b.Format = max(b.Format, h.Spec.Format())
 		b.Hosts = append(b.Hosts, fleet.HostConfig{Name: h.Name, Origins: origins, Mode: h.Spec.Mode, Regions: h.Spec.Regions, TLS: h.Spec.TLS, Forwarding: h.Spec.Forwarding, PlainHTTP: h.Spec.Certificate == fleet.CertificateNone && hoststate.Proven(h.Observed), FailPolicy: h.Spec.FailPolicy, Sensitivity: h.Spec.Sensitivity, Instance: h.Spec.Instance, Contested: contested})
@@ -204,24 +205,25 @@ func (d *deriver) ruleset(t fleet.TenantID, c *fleet.TenantContent) (any, error)
 	return b, nil
 }
 
-// certs reseals each key from the KEK to the group key, deterministically, but for those that were in the leaf before.
-func (d *deriver) certs(t fleet.TenantID, before, now *part) (any, error) {
+// certs builds the certificate bundle. It deterministically re-encrypts each key from the KEK to the group key, reusing
+// the results in the previous leaf.
+func (d *deriver) certs(t fleet.TenantID, before, next *cachedLeaf) (any, error) {
 	b := fleet.CertsBundle{Tenant: t, Challenges: d.challenges}
-	now.resealed = map[fleet.HostName]resealed{}
+	next.reencrypted = map[fleet.HostName]reencryptedKey{}
 	for _, c := range d.view.CertificatesOf(t) {
-		key, known := resealed{}, false
+		key, known := reencryptedKey{}, false
 		if before != nil {
-			key, known = before.resealed[c.Host]
+			key, known = before.reencrypted[c.Host]
 		}
-		// The state's ciphertext is bound to the certificate, and no two have the same.
+		// The stored ciphertext is unique to a certificate, so it serves as the cache key.
 		if !known || !bytes.Equal(key.from, c.Key.Ciphertext) {
-			sealed, err := d.reseal(c.Key, keyring.CertKeyAAD(c.Tenant, c.Host, c.SPKI, c.Generation))
+			sealed, err := d.reencrypt(c.Key, keyring.CertKeyAAD(c.Tenant, c.Host, c.SPKI, c.Generation))
 			if err != nil {
 				return nil, fmt.Errorf("key of %s: %w", c.Host, err)
 			}
-			key = resealed{c.Key.Ciphertext, sealed}
+			key = reencryptedKey{c.Key.Ciphertext, sealed}
 		}
-		now.resealed[c.Host] = key
+		next.reencrypted[c.Host] = key
 		b.Certificates = append(b.Certificates, fleet.BundleCert{Host: c.Host, Generation: c.Generation, SPKI: c.SPKI, Chain: c.Chain, Key: key.key})
 	}
 	var err error
@@ -229,7 +231,7 @@ func (d *deriver) certs(t fleet.TenantID, before, now *part) (any, error) {
 	return b, err
 }
 
-func (d *deriver) reseal(key fleet.Sealed, aad []byte) (fleet.Sealed, error) {
+func (d *deriver) reencrypt(key fleet.Sealed, aad []byte) (fleet.Sealed, error) {
 	plain, err := d.keys.Sealer.Open(key, aad)
 	if err != nil {
 		return fleet.Sealed{}, err

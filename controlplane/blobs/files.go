@@ -14,18 +14,17 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Files keeps the content of releases on a member's disk, named by digest. The state says which ones there are; a member
-// that lacks one, or whose file is damaged, gets it from another. With the others away it is tried again, and nodes that ask
-// for it go to a member that has it.
+// Files stores the content of managed rules releases on a member's disk, by digest. It fetches missing or corrupt
+// content listed in the state from other members and retries until it succeeds. Meanwhile, nodes use another member.
 type Files struct {
 	Dir   string
 	State *state.Store
-	// Fetch gets a content from another member; it is verified here.
+	// Fetch downloads content from another member. Files verifies the digest.
 	Fetch  func(ctx context.Context, d fleet.Digest) ([]byte, error)
 	Logger *slog.Logger
 
 	mu sync.Mutex
-	// recent are the contents that were asked for last: all nodes of a group ask for the same.
+	// recent caches the most recently read content, since all nodes of a group request the same release.
 	recent []content
 }
 
@@ -35,15 +34,15 @@ type content struct {
 }
 
 const (
-	// maxRecent bounds Files.recent.
+	// maxRecent limits Files.recent.
 	maxRecent = 4
-	// fetchPause is how long a member waits before it tries again to get what it lacks.
-	fetchPause = 10 * time.Second
+	// fetchRetry is the delay before retrying a failed fetch.
+	fetchRetry = 10 * time.Second
 )
 
 func (f *Files) path(d fleet.Digest) string { return filepath.Join(f.Dir, d.Hex()) }
 
-// Put stores a content durably: it is there whole, or not at all.
+// Put stores content atomically and durably.
 func (f *Files) Put(b []byte) error {
 	d := fleet.DigestOf(b)
 	if _, err := f.Blob(d); err == nil {
@@ -66,7 +65,7 @@ func (f *Files) Put(b []byte) error {
 	return nil
 }
 
-// install gives a file that was written and synced its name, durably.
+// install durably renames a synced file.
 func install(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return fmt.Errorf("store file: %w", err)
@@ -78,7 +77,7 @@ func install(from, to string) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// Blob returns a content that this member holds, else ErrNotFound.
+// Blob returns stored content, or fleet.ErrNotFound.
 func (f *Files) Blob(d fleet.Digest) ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -87,7 +86,7 @@ func (f *Files) Blob(d fleet.Digest) ([]byte, error) {
 			return c.bytes, nil
 		}
 	}
-	missing := fleet.NewError(fleet.ErrNotFound, "digest", "this member does not hold the content %s (now)", d.Short())
+	missing := fleet.NewError(fleet.ErrNotFound, "digest", "content %s is not available on this member", d.Short())
 	if d.Validate() != nil {
 		return nil, missing
 	}
@@ -99,17 +98,17 @@ func (f *Files) Blob(d fleet.Digest) ([]byte, error) {
 	return b, nil
 }
 
-// Run gets what the state names and this member lacks, until ctx ends.
+// Run fetches missing content until ctx is done.
 func (f *Files) Run(ctx context.Context) error {
 	for {
 		ws := f.State.Watch(state.Releases)
-		pause := time.Hour // a file that was damaged meanwhile is found then
-		if err := f.fill(ctx); err != nil && ctx.Err() == nil {
-			f.Logger.WarnContext(ctx, "releases are missing on this member, trying again", "err", err)
-			pause = fetchPause
+		pause := time.Hour // also detects files corrupted in the meantime
+		if err := f.fetchMissing(ctx); err != nil && ctx.Err() == nil {
+			f.Logger.WarnContext(ctx, "failed to fetch missing releases, retrying", "err", err)
+			pause = fetchRetry
 		}
 		wait, cancel := context.WithTimeout(ctx, pause)
-		_ = ws.WatchCtx(wait) // or the pause is over
+		_ = ws.WatchCtx(wait) // returns on a change or the timeout
 		cancel()
 		if ctx.Err() != nil {
 			return nil
@@ -117,7 +116,7 @@ func (f *Files) Run(ctx context.Context) error {
 	}
 }
 
-func (f *Files) fill(ctx context.Context) error {
+func (f *Files) fetchMissing(ctx context.Context) error {
 	var missing error
 	for _, r := range f.State.Read().Releases() {
 		if r.Withdrawn != nil {
@@ -128,7 +127,7 @@ func (f *Files) fill(ctx context.Context) error {
 		}
 		b, err := f.Fetch(ctx, r.Digest)
 		if err == nil && fleet.DigestOf(b) != r.Digest {
-			err = fleet.NewError(fleet.ErrCorrupt, "digest", "what another member sent has the digest %s", fleet.DigestOf(b).Short())
+			err = fleet.NewError(fleet.ErrCorrupt, "digest", "content from another member has the unexpected digest %s", fleet.DigestOf(b).Short())
 		}
 		if err == nil {
 			err = f.Put(b)

@@ -19,79 +19,79 @@ import (
 // inputs are the tables that bundles are derived from.
 var inputs = []state.Table{state.Groups, state.Tenants, state.Hosts, state.Rules, state.Certificates, state.Challenges, state.Origins, state.OriginCerts, state.Epochs, state.Clusters, state.TenantRollouts, state.ListEntries, state.Feeds, state.Releases, state.NodeRollouts}
 
-// Library answers nodes: signed heads, group keys, blobs.
+// Library serves signed manifests, group keys and blobs to nodes.
 type Library struct {
 	store *state.Store
 	keys  *keys.Keys
 	files *Files
-	// signed and sealed spare polls the same work again: most are answered as the one before.
-	signed memo[slot, manifest.Head, fleet.SignedManifest]
-	sealed memo[fleet.NodeID, sealing, fleet.KeyEnvelope]
+	// signed and envelopes memoize signatures and key envelopes, because most polls return the same result.
+	signed    memo[slot, manifest.Head, fleet.SignedManifest]
+	envelopes memo[fleet.NodeID, envelopeInput, fleet.KeyEnvelope]
 
-	// deriving is held while trees are derived: of two that ask for the same index, one does the work. It guards cache.
+	// deriving serializes derivation, so concurrent callers do not repeat the work. It guards cache.
 	deriving sync.Mutex
 	cache    *cache
 
 	mu sync.Mutex
-	// trees keeps the trees of each group and kind, the current one first; index is that of the view that the current ones
-	// were derived from.
-	trees map[slot][]held
+	// trees contains the retained trees of each group and kind, newest first. index is the state index of the newest
+	// trees.
+	trees map[slot][]retainedTree
 	index uint64
 	err   error
-	// due is when the next derivation may begin.
+	// due is the earliest time for the next derivation.
 	due time.Time
 }
 
-// sealing is what an envelope is made of.
-type sealing struct {
+// envelopeInput is the input of a key envelope.
+type envelopeInput struct {
 	key keyring.GroupKey
 	to  string
 }
 
 type slot struct {
 	group fleet.GroupName
-	treeOf
+	treeKey
 }
 
-// held is a tree that blobs are served of. All but the current one end.
-type held struct {
+// retainedTree is a tree whose blobs are served. Superseded trees have an expiry time.
+type retainedTree struct {
 	bundle.Tree
-	end time.Time
+	expires time.Time
 }
 
 const (
-	// keepTree is for how long a tree that was replaced is still served: a node that began to load it gets to its end, also
-	// while the next ones come faster than nodes load. The one before the current is always kept.
-	keepTree = 15 * time.Second
-	// keepTrees bounds the trees of one group and kind.
-	keepTrees = 32
+	// treeRetention is how long a superseded tree is still served, so that a slow node can finish loading it during
+	// rapid changes. The previous tree is always retained.
+	treeRetention = 15 * time.Second
+	// maxTrees limits the retained trees per group and kind.
+	maxTrees = 32
 )
 
-// New makes the library of a member with keys.
+// New returns a Library that derives trees from s.
 func New(s *state.Store, k *keys.Keys) *Library {
-	return &Library{store: s, keys: k, cache: newCache(), trees: map[slot][]held{}}
+	return &Library{store: s, keys: k, cache: newCache(), trees: map[slot][]retainedTree{}}
 }
 
-// With adds the content of releases to what l answers with; it is called before l is used.
+// With makes l also serve the release content in f. It must be called before l is used.
 func (l *Library) With(f *Files) *Library {
 	l.files = f
 	return l
 }
 
-// breath is the least pause between two derivations, so that a burst of writes costs one and not one each.
-const breath = 100 * time.Millisecond
+// minDeriveInterval is the minimum time between derivations, which coalesces bursts of writes.
+const minDeriveInterval = 100 * time.Millisecond
 
-// Run keeps the trees current until ctx ends, and calls changed, if set, after each change of the state. A tree that
-// cannot be derived stays as it was, for one tenant's fault must end neither the member nor the others' convergence:
-// see Err. Several Run share the work.
+// Run keeps the trees current until ctx is done, and calls changed, if not nil, after each state change. A tree that
+// fails to derive retains its previous version (see Err), so one tenant cannot stop the member or other trees.
+// Concurrent Run calls share the work.
 func (l *Library) Run(ctx context.Context, changed func(ctx context.Context) error) error {
 	for {
 		ws := l.store.Watch(append([]state.Table{state.Manifests}, inputs...)...)
-		if v := l.store.Read(); !l.derived(v) {
-			if !l.rest(ctx) {
+		if v := l.store.Read(); !l.isDerived(v) {
+			if !l.waitUntilDue(ctx) {
 				return nil
 			}
-			_ = l.Refresh(l.store.Read()) // kept for Err
+			_ = l.Refresh(l.store.Read()) // reported by Err
 		}
 		if changed != nil {
 			if err := changed(ctx); err != nil {
@@ -104,15 +104,15 @@ func (l *Library) Run(ctx context.Context, changed func(ctx context.Context) err
 	}
 }
 
-// derived reports whether the trees are of v or later.
-func (l *Library) derived(v *state.View) bool {
+// isDerived reports whether the trees are at least as new as v.
+func (l *Library) isDerived(v *state.View) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return v.Index() > 0 && v.Index() <= l.index
 }
 
-// rest waits until the next derivation is due; false means that ctx ended first.
-func (l *Library) rest(ctx context.Context) bool {
+// waitUntilDue waits until the next derivation is allowed. It returns false if ctx ends first.
+func (l *Library) waitUntilDue(ctx context.Context) bool {
 	l.mu.Lock()
 	pause := time.Until(l.due)
 	l.mu.Unlock()
@@ -126,53 +126,53 @@ func (l *Library) rest(ctx context.Context) bool {
 	}
 }
 
-// Refresh derives the trees of v. Those that cannot be derived stay as they were; the error says which and why. It may
-// be called concurrently: a view that is not newer than the last one is not derived again.
+// Refresh derives the trees for v unless they are already current. Trees that fail to derive retain their previous
+// version and are named in the error. It is safe for concurrent use.
 func (l *Library) Refresh(v *state.View) error {
 	l.deriving.Lock()
 	defer l.deriving.Unlock()
-	if l.derived(v) {
+	if l.isDerived(v) {
 		return l.Err()
 	}
-	worked := processorTime()
-	trees := released(v)
+	stopTimer := startCPUTimer()
+	trees := rolloutTrees(v)
 	var errs []error
 	for _, g := range v.Groups() {
-		of, err := derive(v, g.Name, l.keys, l.cache)
+		groupTrees, err := deriveGroup(v, g.Name, l.keys, l.cache)
 		if err != nil {
 			errs = append(errs, err)
 		}
-		for which, t := range of {
-			trees[slot{g.Name, which}] = t
+		for key, t := range groupTrees {
+			trees[slot{g.Name, key}] = t
 		}
 	}
-	work := worked()
+	work := stopTimer()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	written := l.store.ChangedAt(inputs...) > l.index
 	l.index, l.err = v.Index(), errors.Join(errs...)
-	// Trees that take long have a quarter of one processor at work on them while much is written, not all of it. What counts
-	// is the work: on a machine that is busy otherwise, it must not be put off for longer still.
+	// Limit derivation to a quarter of a core under heavy writes. The delay is based on CPU time so that a busy machine
+	// does not prolong it further.
 	now := time.Now()
-	if written { // who only asks how far nodes are must not put the next change off
-		l.due = now.Add(max(breath, 3*work))
+	if written { // a refresh without input changes must not delay the next real change
+		l.due = now.Add(max(minDeriveInterval, 3*work))
 	}
 	for s, t := range trees {
 		if old := l.trees[s]; len(old) == 0 || old[0].Root != t.Root {
-			l.trees[s] = replaced(old, t, now)
+			l.trees[s] = pushTree(old, t, now)
 		}
 	}
 	return l.err
 }
 
-// replaced are the trees to keep when t takes the place of the first of old.
-func replaced(old []held, t bundle.Tree, now time.Time) []held {
-	next := []held{{Tree: t}}
+// pushTree returns the trees to retain after t supersedes old[0].
+func pushTree(old []retainedTree, t bundle.Tree, now time.Time) []retainedTree {
+	next := []retainedTree{{Tree: t}}
 	for i, h := range old {
 		switch {
 		case i == 0:
-			h.end = now.Add(keepTree)
-		case h.end.Before(now) || len(next) == keepTrees:
+			h.expires = now.Add(treeRetention)
+		case h.expires.Before(now) || len(next) == maxTrees:
 			return next
 		}
 		next = append(next, h)
@@ -180,42 +180,42 @@ func replaced(old []held, t bundle.Tree, now time.Time) []held {
 	return next
 }
 
-// Err is why trees are older than the state; nil if they are not.
+// Err returns the error of the last derivation, which explains why some trees are outdated.
 func (l *Library) Err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.err
 }
 
-// Root is the root of the current tree.
+// Root returns the root digest of the current tree.
 func (l *Library) Root(g fleet.GroupName, k fleet.ManifestKind) fleet.Digest {
-	return l.root(g, treeOf{kind: k})
+	return l.root(g, treeKey{kind: k})
 }
 
-// Roots are the roots of a group's current tree and of its canary's, which is the same while no change is tried.
+// Roots returns the roots of a group's stable and canary trees. They are equal if no change is under canary.
 func (l *Library) Roots(g fleet.GroupName, k fleet.ManifestKind) (all, canary fleet.Digest) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	all = l.rootLocked(g, treeOf{kind: k})
-	return all, cmp.Or(l.rootLocked(g, treeOf{kind: k, canary: true}), all)
+	all = l.rootLocked(g, treeKey{kind: k})
+	return all, cmp.Or(l.rootLocked(g, treeKey{kind: k, canary: true}), all)
 }
 
-func (l *Library) root(g fleet.GroupName, of treeOf) fleet.Digest {
+func (l *Library) root(g fleet.GroupName, key treeKey) fleet.Digest {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.rootLocked(g, of)
+	return l.rootLocked(g, key)
 }
 
-func (l *Library) rootLocked(g fleet.GroupName, of treeOf) fleet.Digest {
-	if trees := l.trees[slot{g, of}]; len(trees) > 0 {
+func (l *Library) rootLocked(g fleet.GroupName, key treeKey) fleet.Digest {
+	if trees := l.trees[slot{g, key}]; len(trees) > 0 {
 		return trees[0].Root
 	}
 	return ""
 }
 
-// Trial is the digest of a tenant's bundle of one kind with the change that only the canary runs. It is false while the
-// trees are older than the state at index.
-func (l *Library) Trial(g fleet.GroupName, t fleet.TenantID, k fleet.ManifestKind, index uint64) (fleet.Digest, bool) {
+// CanaryDigest returns the digest of a tenant's bundle in the canary tree. It returns false if the trees are older than
+// index.
+func (l *Library) CanaryDigest(g fleet.GroupName, t fleet.TenantID, k fleet.ManifestKind, index uint64) (fleet.Digest, bool) {
 	l.deriving.Lock()
 	defer l.deriving.Unlock()
 	l.mu.Lock()
@@ -224,10 +224,10 @@ func (l *Library) Trial(g fleet.GroupName, t fleet.TenantID, k fleet.ManifestKin
 	if l.index < index || group == nil || group.tenants[t] == nil {
 		return "", false
 	}
-	return group.tenants[t].leaf(treeOf{kind: k, canary: true}).Digest, true
+	return group.tenants[t].leaf(treeKey{kind: k, canary: true}).Digest, true
 }
 
-// Blob returns a blob of the trees that are kept or the content of a release, else ErrNotFound.
+// Blob returns a blob of a retained tree or the content of a release, or fleet.ErrNotFound.
 func (l *Library) Blob(d fleet.Digest) ([]byte, error) {
 	b, err := l.derivedBlob(d)
 	if err != nil && l.files != nil {
@@ -246,23 +246,24 @@ func (l *Library) derivedBlob(d fleet.Digest) ([]byte, error) {
 			}
 		}
 	}
-	return nil, fleet.NewError(fleet.ErrNotFound, "digest", "blob %s is not held by this member (now)", d.Short())
+	return nil, fleet.NewError(fleet.ErrNotFound, "digest", "blob %s is not available on this member", d.Short())
 }
 
-// GroupHeads returns the signed heads of a group.
-func (l *Library) GroupHeads(v *state.View, g fleet.GroupName) ([]fleet.SignedManifest, error) {
-	return l.NodeHeads(v, g, "")
+// GroupManifests returns the signed manifests of a group.
+func (l *Library) GroupManifests(v *state.View, g fleet.GroupName) ([]fleet.SignedManifest, error) {
+	return l.NodeManifests(v, g, "")
 }
 
-// NodeHeads returns the signed heads of a node: those of its group, and its own where it is the canary.
-func (l *Library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) ([]fleet.SignedManifest, error) {
-	var heads []fleet.SignedManifest
+// NodeManifests returns the signed manifests for a node. These are its group's manifests, replaced by the canary
+// manifests if it is the canary.
+func (l *Library) NodeManifests(v *state.View, g fleet.GroupName, n fleet.NodeID) ([]fleet.SignedManifest, error) {
+	var manifests []fleet.SignedManifest
 	for _, kind := range fleet.ManifestKinds {
 		h, ok := v.Manifest(g, kind)
 		if !ok {
 			continue
 		}
-		sign := l.signHead
+		sign := l.signManifest
 		if h.Canary != nil && h.Canary.Node == n {
 			sign = l.keys.SignCanary
 		}
@@ -270,17 +271,17 @@ func (l *Library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) ([
 		if err != nil {
 			return nil, err
 		}
-		heads = append(heads, s)
+		manifests = append(manifests, s)
 	}
-	return heads, nil
+	return manifests, nil
 }
 
-func (l *Library) signHead(h fleet.GroupManifest) (fleet.SignedManifest, error) {
-	return l.signed.of(slot{h.Group, treeOf{kind: h.Kind}}, manifest.Head{Version: h.Version, Root: h.Root}, func() (fleet.SignedManifest, error) { return l.keys.SignHead(h) })
+func (l *Library) signManifest(h fleet.GroupManifest) (fleet.SignedManifest, error) {
+	return l.signed.get(slot{h.Group, treeKey{kind: h.Kind}}, manifest.Head{Version: h.Version, Root: h.Root}, func() (fleet.SignedManifest, error) { return l.keys.SignManifest(h) })
 }
 
-// HeadSet returns what a node needs to converge.
-func (l *Library) HeadSet(id fleet.NodeID) (fleet.ManifestSet, error) {
+// ManifestSet returns the manifests, group key, endpoints and assignment that a node needs to converge.
+func (l *Library) ManifestSet(id fleet.NodeID) (fleet.ManifestSet, error) {
 	v := l.store.Read()
 	n, ok := v.Node(id)
 	if !ok {
@@ -289,7 +290,7 @@ func (l *Library) HeadSet(id fleet.NodeID) (fleet.ManifestSet, error) {
 	if err := n.CheckAccess(); err != nil {
 		return fleet.ManifestSet{}, err
 	}
-	heads, err := l.NodeHeads(v, n.Spec.Group, id)
+	manifests, err := l.NodeManifests(v, n.Spec.Group, id)
 	if err != nil {
 		return fleet.ManifestSet{}, err
 	}
@@ -297,22 +298,23 @@ func (l *Library) HeadSet(id fleet.NodeID) (fleet.ManifestSet, error) {
 	if err != nil {
 		return fleet.ManifestSet{}, err
 	}
-	env, err := l.sealed.of(n.ID, sealing{key, string(n.Identity.HPKE)}, func() (fleet.KeyEnvelope, error) { return key.SealTo(n.ID, n.Identity.HPKE) })
+	env, err := l.envelopes.get(n.ID, envelopeInput{key, string(n.Identity.HPKE)}, func() (fleet.KeyEnvelope, error) { return key.SealTo(n.ID, n.Identity.HPKE) })
 	if err != nil {
-		return fleet.ManifestSet{}, fmt.Errorf("seal group key to node %s: %w", n.ID, err)
+		return fleet.ManifestSet{}, fmt.Errorf("encrypt group key for node %s: %w", n.ID, err)
 	}
 	assignment, err := l.assignment(v, id)
-	return fleet.ManifestSet{Manifests: heads, Incarnation: v.Statement(), Envelope: &env, Members: Endpoints(v), Assignment: assignment}, err
+	return fleet.ManifestSet{Manifests: manifests, Incarnation: v.Statement(), Envelope: &env, Members: Endpoints(v), Assignment: assignment}, err
 }
 
-// HostSet returns what the host of a node needs for its programs, whatever becomes of what the node serves.
-func (l *Library) HostSet(id fleet.NodeID) (fleet.ManifestSet, error) {
+// SupervisorSet returns the assignment and endpoints for a node's supervisor. It does not depend on the node's
+// manifests.
+func (l *Library) SupervisorSet(id fleet.NodeID) (fleet.ManifestSet, error) {
 	v := l.store.Read()
 	assignment, err := l.assignment(v, id)
 	return fleet.ManifestSet{Manifests: []fleet.SignedManifest{}, Incarnation: v.Statement(), Members: Endpoints(v), Assignment: assignment}, err
 }
 
-// assignment is what a host is to do with a release of its programs, signed; nil if it was told nothing in this incarnation.
+// assignment returns a node's signed release assignment, or nil if it has none in this incarnation.
 func (l *Library) assignment(v *state.View, id fleet.NodeID) (*fleet.SignedAssignment, error) {
 	a, ok := v.Assignment(id)
 	if cluster, _ := v.Cluster(); !ok || a.Version.Incarnation != cluster.Incarnation {
@@ -322,7 +324,7 @@ func (l *Library) assignment(v *state.View, id fleet.NodeID) (*fleet.SignedAssig
 	return &signed, err
 }
 
-// Endpoints are the members' addresses as nodes use them.
+// Endpoints returns the member addresses that nodes connect to.
 func Endpoints(v *state.View) []fleet.Endpoints {
 	var out []fleet.Endpoints
 	for _, m := range v.Members() {

@@ -10,8 +10,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/iplist"
 )
 
-// lists derives the leaf of a tenant's IP lists. A tenant without any has an empty one, which is in no tree.
-func lists(v *state.View, t fleet.TenantID) (bundle.Leaf, error) {
+// deriveLists derives the leaf for a tenant's IP lists. A tenant without lists gets an empty leaf, which trees omit.
+func deriveLists(v *state.View, t fleet.TenantID) (bundle.Leaf, error) {
 	b := fleet.ListsBundle{Tenant: t}
 	var entries []fleet.BundleEntry
 	for _, e := range v.ListEntriesOf(t) {

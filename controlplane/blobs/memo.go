@@ -4,10 +4,10 @@ import (
 	"sync"
 )
 
-// maxMemo bounds the keys of a memo, which is not told of those that are gone.
+// maxMemo limits the number of keys in a memo, which has no other eviction.
 const maxMemo = 50_000
 
-// memo has for each key the value that was made last, and from what. Its zero value is empty.
+// memo caches the latest value and its input for each key. The zero value is ready to use.
 type memo[K, From comparable, V any] struct {
 	mu   sync.Mutex
 	last map[K]memoEntry[From, V]
@@ -18,8 +18,9 @@ type memoEntry[From, V any] struct {
 	value V
 }
 
-// of returns what build makes of from. The value is shared, and must not be changed.
-func (m *memo[K, From, V]) of(key K, from From, build func() (V, error)) (V, error) {
+// get returns the cached value if its input equals from, and calls build otherwise. The value is shared and must not be
+// modified.
+func (m *memo[K, From, V]) get(key K, from From, build func() (V, error)) (V, error) {
 	m.mu.Lock()
 	e, ok := m.last[key]
 	m.mu.Unlock()

@@ -7,9 +7,9 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// originCerts reseals the keys of the certificates that nodes show to a tenant's origins. They are in the tree of the
-// certificates and name their origins by URL, so that a rotation moves nothing of the configuration. An instance of a
-// Consul service that is new may be known to a node a moment before its certificate is; it is tried again.
+// originCerts re-encrypts the keys of the client certificates that nodes present to a tenant's origins. They are part
+// of the certificate tree and reference origins by URL, so a rotation does not change the configuration tree. A node
+// may briefly know a new Consul instance before its certificate, and then retries.
 func (d *deriver) originCerts(t fleet.TenantID) ([]fleet.BundleOriginCert, error) {
 	var out []fleet.BundleOriginCert
 	for _, c := range d.view.OriginCertsOfTenant(t) {
@@ -20,7 +20,7 @@ func (d *deriver) originCerts(t fleet.TenantID) ([]fleet.BundleOriginCert, error
 				continue
 			}
 		}
-		sealed, err := d.reseal(c.Key, keyring.OriginKeyAAD(c.OriginCert))
+		sealed, err := d.reencrypt(c.Key, keyring.OriginKeyAAD(c.OriginCert))
 		if err != nil {
 			return nil, fmt.Errorf("key of %s for %s: %w", c.Host, c.Origin, err)
 		}

@@ -10,9 +10,9 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-func TestCertificatesForOriginsAreDerivedForTheNodesOfTheirGroup(t *testing.T) {
+func TestLibrary_OriginCertificates(t *testing.T) {
 	const web = "consul://web?scheme=https"
-	f := newFleet(t)
+	f := newTestCluster(t)
 	put := func(h fleet.HostName, origin string) {
 		t.Helper()
 		c := fleet.OriginCert{Host: h, Tenant: "acme", Origin: origin, Generation: 1, SPKI: "spki", Chain: "chain"}
@@ -26,7 +26,7 @@ func TestCertificatesForOriginsAreDerivedForTheNodesOfTheirGroup(t *testing.T) {
 	service := host("web.example.com", "acme", "l9")
 	service.Spec.Origins = []fleet.Origin{{URL: web}}
 	f.apply(command.HostPutConsul{HostPut: service})
-	put("web.example.com", web) // of which no instance is known yet
+	put("web.example.com", web) // no instance is known yet
 	f.refresh()
 	config := f.members[0].Root("default", "config")
 
@@ -46,7 +46,7 @@ func TestCertificatesForOriginsAreDerivedForTheNodesOfTheirGroup(t *testing.T) {
 		t.Errorf("%q %v", plain, err)
 	}
 
-	// The instances of a service, as soon as they are known; those without TLS are shown nothing.
+	// The certificate is bundled once instances are known, and only for those that use TLS.
 	f.apply(command.OriginsResolve{Hosts: []fleet.HostOrigins{{Host: "web.example.com", Tenant: "acme", Services: []fleet.ResolvedOrigin{{
 		URL: web, Instances: []fleet.Origin{{URL: "https://203.0.113.7:8443"}, {URL: "http://203.0.113.8"}},
 	}}}}})

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// processorTime begins to count the processor time of the calling goroutine, which keeps its thread until it calls the
-// function that is returned; that is to be called once, and says how much it was.
-func processorTime() func() time.Duration {
+// startCPUTimer locks the goroutine to its thread and starts measuring CPU time. The returned function must be called
+// exactly once. It unlocks the thread and returns the elapsed CPU time.
+func startCPUTimer() func() time.Duration {
 	runtime.LockOSThread()
 	before := threadTime()
 	return func() time.Duration {
@@ -17,11 +17,11 @@ func processorTime() func() time.Duration {
 	}
 }
 
-// threadTime is the processor time of the calling thread.
+// threadTime returns the CPU time of the calling thread.
 func threadTime() time.Duration {
 	var r syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_THREAD, &r); err != nil {
-		return 0 // it fails for wrong arguments only
+		return 0 // only fails on invalid arguments
 	}
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }

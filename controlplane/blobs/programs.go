@@ -18,90 +18,91 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Programs keeps the files of releases of the edge hosts' programs on a member's disk, named by digest. They are large: they go
-// from disk to socket, and never as a whole through memory. The state says which ones there are; a member gets what it lacks
-// from another, and forgets what no release names any more. With the others away it is tried again.
-type Programs struct {
+// Binaries stores the files of binary releases on a member's disk, by digest. The files are large and are always
+// streamed. It fetches missing files listed in the state from other members, with retries, and deletes files that no
+// release references.
+type Binaries struct {
 	Dir   string
 	State *state.Store
-	// Fetch writes a file of another member to w; it is verified here.
+	// Fetch streams a file from another member to w. Binaries verifies the digest.
 	Fetch  func(ctx context.Context, d fleet.Digest, w io.Writer) error
 	Logger *slog.Logger
 	Now    func() time.Time
-	// Limit bounds the directory, in bytes; default 16 GiB.
+	// Limit is the maximum size of the directory in bytes. The default is 16 GiB.
 	Limit int64
 
 	mu sync.Mutex
-	// arriving counts files that are being written, verified has those whose content was compared with their name.
-	arriving int64
+	// inFlight counts files being written. verified contains the files whose digest has been checked.
+	inFlight int64
 	verified map[fleet.Digest]bool
 }
 
 const (
-	// programsLimit is the default of Programs.Limit.
-	programsLimit = 16 << 30
-	// unlisted is for how long a file is kept that no release names: it is uploaded before its release is published.
-	unlisted = 24 * time.Hour
-	// verifyPause is how often all files are compared with their names, because disks fail.
-	verifyPause = 6 * time.Hour
-	partPrefix  = ".part-"
+	// defaultBinariesLimit is the default for Binaries.Limit.
+	defaultBinariesLimit = 16 << 30
+	// unlistedRetention is how long an unreferenced file is retained. Files are uploaded before their release is
+	// published.
+	unlistedRetention = 24 * time.Hour
+	// verifyInterval is how often all files are reverified to detect disk corruption.
+	verifyInterval = 6 * time.Hour
+	partPrefix     = ".part-"
 )
 
-func (p *Programs) path(d fleet.Digest) string { return filepath.Join(p.Dir, d.Hex()) }
+func (s *Binaries) path(d fleet.Digest) string { return filepath.Join(s.Dir, d.Hex()) }
 
-// Put stores what write writes, if it has the digest: durably, and whole or not at all.
-func (p *Programs) Put(d fleet.Digest, write func(io.Writer) error) error {
+// Put atomically and durably stores the output of write, provided that it has digest d.
+func (s *Binaries) Put(d fleet.Digest, write func(io.Writer) error) error {
 	if err := d.Validate(); err != nil {
 		return err
 	}
-	if p.Has(d) {
+	if s.Has(d) {
 		return nil
 	}
-	if err := p.admit(); err != nil {
+	if err := s.reserve(); err != nil {
 		return err
 	}
 	defer func() {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		p.arriving--
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.inFlight--
 	}()
-	tmp, err := os.CreateTemp(p.Dir, partPrefix+"*")
+	tmp, err := os.CreateTemp(s.Dir, partPrefix+"*")
 	if err != nil {
-		return fmt.Errorf("store program: %w", err)
+		return fmt.Errorf("store binary: %w", err)
 	}
 	sum := sha256.New()
-	err = write(&limited{w: io.MultiWriter(tmp, sum), left: fleet.MaxBinaryBytes})
+	err = write(&limitedWriter{w: io.MultiWriter(tmp, sum), remaining: fleet.MaxBinaryBytes})
 	if got := fleet.Digest("sha256:" + hex.EncodeToString(sum.Sum(nil))); err == nil && got != d {
-		err = fleet.Invalid("digest", "what arrived has the digest %s, not %s: send it again", got.Short(), d.Short())
+		err = fleet.Invalid("digest", "the received file has digest %s, expected %s: upload it again", got.Short(), d.Short())
 	}
 	if err = errors.Join(err, tmp.Sync(), tmp.Close()); err == nil {
-		err = install(tmp.Name(), p.path(d))
+		err = install(tmp.Name(), s.path(d))
 	}
 	if err != nil {
 		_ = os.Remove(tmp.Name())
 		return err
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.note(d)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.markVerified(d)
 	return nil
 }
 
-func (p *Programs) note(d fleet.Digest) {
-	if p.verified == nil {
-		p.verified = map[fleet.Digest]bool{}
+func (s *Binaries) markVerified(d fleet.Digest) {
+	if s.verified == nil {
+		s.verified = map[fleet.Digest]bool{}
 	}
-	p.verified[d] = true
+	s.verified[d] = true
 }
 
-// admit refuses a file for which there may be no room: each that arrives counts as the largest there may be.
-func (p *Programs) admit() error {
-	if err := os.MkdirAll(p.Dir, 0o700); err != nil {
-		return fmt.Errorf("store program: %w", err)
+// reserve reserves space for an upload. Each in-flight upload counts as the maximum file size.
+func (s *Binaries) reserve() error {
+	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
+		return fmt.Errorf("store binary: %w", err)
 	}
-	files, err := os.ReadDir(p.Dir)
+	files, err := os.ReadDir(s.Dir)
 	if err != nil {
-		return fmt.Errorf("store program: %w", err)
+		return fmt.Errorf("store binary: %w", err)
 	}
 	var used int64
 	for _, f := range files {
@@ -109,102 +110,103 @@ func (p *Programs) admit() error {
 			used += info.Size()
 		}
 	}
-	limit := p.Limit
+	limit := s.Limit
 	if limit == 0 {
-		limit = programsLimit
+		limit = defaultBinariesLimit
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if used+(p.arriving+1)*fleet.MaxBinaryBytes > limit {
-		return fleet.NewError(fleet.ErrTooLarge, "releases", "the programs of releases take %d MiB on this member, of %d at most: withdraw releases that nobody runs, and their files go within %s", used>>20, limit>>20, unlisted)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if used+(s.inFlight+1)*fleet.MaxBinaryBytes > limit {
+		return fleet.NewError(fleet.ErrTooLarge, "releases", "release binaries use %d MiB of the %d MiB limit on this member: withdraw releases that are no "+
+			"longer in use, and their files are deleted within %s", used>>20, limit>>20, unlistedRetention)
 	}
-	p.arriving++
+	s.inFlight++
 	return nil
 }
 
-// limited refuses more than left bytes.
-type limited struct {
-	w    io.Writer
-	left int64
+// limitedWriter fails once more than remaining bytes are written.
+type limitedWriter struct {
+	w         io.Writer
+	remaining int64
 }
 
 // Write implements io.Writer.
-func (l *limited) Write(b []byte) (int, error) {
-	if l.left -= int64(len(b)); l.left < 0 {
-		return 0, fleet.NewError(fleet.ErrTooLarge, "size", "the file has more than %d bytes", int64(fleet.MaxBinaryBytes))
+func (l *limitedWriter) Write(b []byte) (int, error) {
+	if l.remaining -= int64(len(b)); l.remaining < 0 {
+		return 0, fleet.NewError(fleet.ErrTooLarge, "size", "the file exceeds %d bytes", int64(fleet.MaxBinaryBytes))
 	}
 	return l.w.Write(b)
 }
 
-// Has reports whether this member holds a file, whole.
-func (p *Programs) Has(d fleet.Digest) bool {
-	f, err := p.Open(d)
+// Has reports whether an intact copy of the file is stored.
+func (s *Binaries) Has(d fleet.Digest) bool {
+	f, err := s.Open(d)
 	if err == nil {
 		_ = f.Close()
 	}
 	return err == nil
 }
 
-// Open opens a file that this member holds, else it is ErrNotFound.
-func (p *Programs) Open(d fleet.Digest) (*os.File, error) {
-	missing := fleet.NewError(fleet.ErrNotFound, "digest", "this member does not hold the file %s (now)", d.Short())
+// Open opens a stored file after verifying it, or returns fleet.ErrNotFound.
+func (s *Binaries) Open(d fleet.Digest) (*os.File, error) {
+	missing := fleet.NewError(fleet.ErrNotFound, "digest", "file %s is not available on this member", d.Short())
 	if d.Validate() != nil {
 		return nil, missing
 	}
-	f, err := os.Open(p.path(d))
+	f, err := os.Open(s.path(d))
 	if err != nil {
 		return nil, missing
 	}
-	p.mu.Lock()
-	known := p.verified[d]
-	p.mu.Unlock()
+	s.mu.Lock()
+	known := s.verified[d]
+	s.mu.Unlock()
 	if known {
 		return f, nil
 	}
 	sum := sha256.New()
 	_, err = io.Copy(sum, f)
-	if _, again := f.Seek(0, io.SeekStart); err != nil || again != nil || hex.EncodeToString(sum.Sum(nil)) != d.Hex() {
+	if _, seekErr := f.Seek(0, io.SeekStart); err != nil || seekErr != nil || hex.EncodeToString(sum.Sum(nil)) != d.Hex() {
 		_ = f.Close()
-		_ = os.Remove(p.path(d)) // damaged: it would be read again each time that somebody asks
+		_ = os.Remove(s.path(d)) // delete the corrupt file so that it is not rehashed on every request
 		return nil, missing
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.note(d)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.markVerified(d)
 	return f, nil
 }
 
-// Executable is the path at which a program can be run that this member holds, else it is ErrNotFound.
-func (p *Programs) Executable(d fleet.Digest) (string, error) {
-	f, err := p.Open(d)
+// Executable makes a stored binary executable and returns its path, or fleet.ErrNotFound.
+func (s *Binaries) Executable(d fleet.Digest) (string, error) {
+	f, err := s.Open(d)
 	if err != nil {
 		return "", err
 	}
 	defer func() { _ = f.Close() }()
 	if err := f.Chmod(0o700); err != nil {
-		return "", fmt.Errorf("make program %s executable: %w", d.Short(), err)
+		return "", fmt.Errorf("make binary %s executable: %w", d.Short(), err)
 	}
-	return p.path(d), nil
+	return s.path(d), nil
 }
 
-// Run gets what the state names and this member lacks, and removes what it names no more, until ctx ends.
-func (p *Programs) Run(ctx context.Context) error {
-	verified := p.Now()
+// Run fetches missing files and deletes unreferenced files until ctx is done.
+func (s *Binaries) Run(ctx context.Context) error {
+	verified := s.Now()
 	for {
-		if p.Now().Sub(verified) >= verifyPause {
-			p.mu.Lock()
-			clear(p.verified)
-			p.mu.Unlock()
-			verified = p.Now()
+		if s.Now().Sub(verified) >= verifyInterval {
+			s.mu.Lock()
+			clear(s.verified)
+			s.mu.Unlock()
+			verified = s.Now()
 		}
-		ws := p.State.Watch(state.NodeReleases)
-		pause := verifyPause
-		if err := p.fill(ctx); err != nil && ctx.Err() == nil {
-			p.Logger.WarnContext(ctx, "files of releases are missing on this member, trying again", "err", err)
-			pause = fetchPause
+		ws := s.State.Watch(state.NodeReleases)
+		pause := verifyInterval
+		if err := s.sync(ctx); err != nil && ctx.Err() == nil {
+			s.Logger.WarnContext(ctx, "failed to fetch missing release files, retrying", "err", err)
+			pause = fetchRetry
 		}
 		wait, cancel := context.WithTimeout(ctx, pause)
-		_ = ws.WatchCtx(wait) // or the pause is over
+		_ = ws.WatchCtx(wait) // returns on a change or the timeout
 		cancel()
 		if ctx.Err() != nil {
 			return nil
@@ -212,39 +214,39 @@ func (p *Programs) Run(ctx context.Context) error {
 	}
 }
 
-func (p *Programs) fill(ctx context.Context) error {
-	published, _ := p.State.Read().NodeReleases()
-	named := map[string]bool{}
+func (s *Binaries) sync(ctx context.Context) error {
+	published, _ := s.State.Read().NodeReleases()
+	referenced := map[string]bool{}
 	var missing error
 	for _, r := range published.Releases() {
 		for _, c := range r.Contents() {
-			if named[c.Digest.Hex()] {
+			if referenced[c.Digest.Hex()] {
 				continue
 			}
-			named[c.Digest.Hex()] = true
-			if p.Has(c.Digest) {
+			referenced[c.Digest.Hex()] = true
+			if s.Has(c.Digest) {
 				continue
 			}
-			if err := p.Put(c.Digest, func(w io.Writer) error { return p.Fetch(ctx, c.Digest, w) }); err != nil {
+			if err := s.Put(c.Digest, func(w io.Writer) error { return s.Fetch(ctx, c.Digest, w) }); err != nil {
 				missing = errors.Join(missing, fmt.Errorf("release %s: %w", r.Version, err))
 			}
 		}
 	}
-	return errors.Join(missing, p.sweep(named))
+	return errors.Join(missing, s.sweep(referenced))
 }
 
-// sweep removes files that no release names, and what broke off.
-func (p *Programs) sweep(named map[string]bool) error {
-	files, err := os.ReadDir(p.Dir)
+// sweep deletes old unreferenced and partial files.
+func (s *Binaries) sweep(referenced map[string]bool) error {
+	files, err := os.ReadDir(s.Dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	for _, f := range files {
-		info, gone := f.Info()
-		if gone != nil || named[f.Name()] || p.Now().Sub(info.ModTime()) < unlisted {
+		info, statErr := f.Info()
+		if statErr != nil || referenced[f.Name()] || s.Now().Sub(info.ModTime()) < unlistedRetention {
 			continue
 		}
-		err = errors.Join(err, os.Remove(filepath.Join(p.Dir, f.Name())))
+		err = errors.Join(err, os.Remove(filepath.Join(s.Dir, f.Name())))
 	}
 	return err
 }

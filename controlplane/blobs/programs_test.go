@@ -24,17 +24,17 @@ func text(s string) func(io.Writer) error {
 	}
 }
 
-func TestProgramsAreStoredWholeOrNotAtAll(t *testing.T) {
-	p := &blobs.Programs{Dir: filepath.Join(t.TempDir(), "programs"), Now: time.Now, Limit: fleet.MaxBinaryBytes + 5}
+func TestBinaries_Put(t *testing.T) {
+	p := &blobs.Binaries{Dir: filepath.Join(t.TempDir(), "programs"), Now: time.Now, Limit: fleet.MaxBinaryBytes + 5}
 	d := fleet.DigestOf([]byte("one"))
 	if err := p.Put(d, text("two")); !errors.Is(err, fleet.ErrInvalid) || p.Has(d) {
-		t.Errorf("another content: %v", err)
+		t.Errorf("Put() with a wrong digest = %v, want ErrInvalid", err)
 	}
 	if err := p.Put(d, func(w io.Writer) error { _ = text("on")(w); return io.ErrUnexpectedEOF }); !errors.Is(err, io.ErrUnexpectedEOF) {
-		t.Errorf("a broken connection: %v", err)
+		t.Errorf("interrupted Put() = %v, want ErrUnexpectedEOF", err)
 	}
 	if files, _ := os.ReadDir(p.Dir); len(files) != 0 {
-		t.Errorf("%d files are left", len(files))
+		t.Errorf("%d files remain after failed uploads, want 0", len(files))
 	}
 	if err := p.Put(d, text("one")); err != nil || !p.Has(d) {
 		t.Fatal(err)
@@ -43,21 +43,21 @@ func TestProgramsAreStoredWholeOrNotAtAll(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := p.Put(fleet.DigestOf([]byte("four")), text("four")); !errors.Is(err, fleet.ErrTooLarge) || !strings.Contains(err.Error(), "withdraw releases") {
-		t.Errorf("a full disk: %v", err)
+		t.Errorf("Put() over the limit = %v, want ErrTooLarge", err)
 	}
-	again := &blobs.Programs{Dir: p.Dir, Now: time.Now}
+	reopened := &blobs.Binaries{Dir: p.Dir, Now: time.Now}
 	if err := os.WriteFile(filepath.Join(p.Dir, d.Hex()), []byte("onE"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if again.Has(d) || exists(again, d) || !again.Has(fleet.DigestOf([]byte("three"))) {
-		t.Error("a damaged file counts, or a good one does not")
+	if reopened.Has(d) || exists(reopened, d) || !reopened.Has(fleet.DigestOf([]byte("three"))) {
+		t.Error("want the corrupt file deleted and the intact file retained")
 	}
 }
 
-func TestAMemberGetsWhatIsListedAndForgetsWhatIsNot(t *testing.T) {
+func TestBinaries_SyncsWithReleaseList(t *testing.T) {
 	s := state.New()
 	d, old, fresh := fleet.DigestOf([]byte("one")), fleet.DigestOf([]byte("old")), fleet.DigestOf([]byte("fresh"))
-	p := &blobs.Programs{
+	p := &blobs.Binaries{
 		Dir: t.TempDir(), State: s, Now: time.Now, Logger: slog.New(slog.DiscardHandler),
 		Fetch: func(_ context.Context, _ fleet.Digest, w io.Writer) error { return text("one")(w) },
 	}
@@ -71,8 +71,8 @@ func TestAMemberGetsWhatIsListedAndForgetsWhatIsNot(t *testing.T) {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- p.Run(ctx) }()
+	done := make(chan error, 1)
+	go func() { done <- p.Run(ctx) }()
 	tx := s.Write()
 	tx.PutNodeReleases(updates.Published{ID: updates.PublishedID, Repository: updates.Repository{Manifests: map[string][]byte{
 		"1.0.0": []byte(`{"version":"1.0.0","binaries":{"linux/amd64":{"worker":{"digest":"` + string(d) + `","size":3}}}}`),
@@ -86,19 +86,19 @@ func TestAMemberGetsWhatIsListedAndForgetsWhatIsNot(t *testing.T) {
 		select {
 		case <-tick.C:
 		case <-deadline.C:
-			t.Fatalf("it has what is listed: %v, and what is not: %v", p.Has(d), exists(p, old))
+			t.Fatalf("listed file present = %v, unlisted file present = %v, want true and false", p.Has(d), exists(p, old))
 		}
 	}
 	if !p.Has(fresh) {
-		t.Error("what was uploaded for the next release is gone")
+		t.Error("a recently uploaded file was deleted")
 	}
 	cancel()
-	if err := <-ended; err != nil {
+	if err := <-done; err != nil {
 		t.Error(err)
 	}
 }
 
-func exists(p *blobs.Programs, d fleet.Digest) bool {
+func exists(p *blobs.Binaries, d fleet.Digest) bool {
 	_, err := os.Stat(filepath.Join(p.Dir, d.Hex()))
 	return err == nil
 }

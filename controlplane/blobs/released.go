@@ -6,13 +6,14 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/bundle"
 )
 
-// released are the trees that rollouts decide on, of one blob each: which nodes run which managed rules, whose content is in Files, and which
-// have which kill switches. A group that never had either has none, until a restore.
-func released(v *state.View) map[slot]bundle.Tree {
+// rolloutTrees returns the single-blob trees that rollouts control: the managed rules assignment, whose content is in
+// Files, and the kill switches. A group that never had either has no such tree, except that a restore always produces a
+// kill switch tree.
+func rolloutTrees(v *state.View) map[slot]bundle.Tree {
 	trees := map[slot]bundle.Tree{}
 	add := func(g fleet.GroupName, kind fleet.ManifestKind, raw []byte) {
 		root := fleet.DigestOf(raw)
-		trees[slot{g, treeOf{kind: kind}}] = bundle.Tree{Root: root, Blobs: map[fleet.Digest][]byte{root: raw}}
+		trees[slot{g, treeKey{kind: kind}}] = bundle.Tree{Root: root, Blobs: map[fleet.Digest][]byte{root: raw}}
 	}
 	cluster, _ := v.Cluster()
 	switches := v.SwitchRollouts()
@@ -20,7 +21,8 @@ func released(v *state.View) map[slot]bundle.Tree {
 		if b, ok := v.ManagedBundle(g); ok {
 			add(g.Name, fleet.ManifestManaged, b.Encode())
 		}
-		if r, ok := switches[g.Name]; ok || cluster.Incarnation > 1 { // nodes may have switches that are newer than the snapshot
+		// nodes may have kill switches that are newer than the snapshot
+		if r, ok := switches[g.Name]; ok || cluster.Incarnation > 1 {
 			add(g.Name, fleet.ManifestKillSwitch, r.SwitchBundle().Encode())
 		}
 	}

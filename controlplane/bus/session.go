@@ -28,8 +28,8 @@ const (
 
 // Library is what a member answers nodes from. It is nil-safe to ask for what is not there: ErrNotFound.
 type Library interface {
-	// HeadSet returns all heads of the node, signed, and its group key: ErrSealed on a member without the KEK.
-	HeadSet(n fleet.NodeID) (fleet.ManifestSet, error)
+	// ManifestSet returns all heads of the node, signed, and its group key: ErrSealed on a member without the KEK.
+	ManifestSet(n fleet.NodeID) (fleet.ManifestSet, error)
 	// Blob returns a blob of the current or previous trees.
 	Blob(d fleet.Digest) ([]byte, error)
 }
@@ -119,7 +119,7 @@ func (b *Bus) poll(ctx context.Context, m *nats.Msg, lib Library) {
 	if !ok {
 		return
 	}
-	set, err := lib.HeadSet(node)
+	set, err := lib.ManifestSet(node)
 	if err != nil {
 		b.log.DebugContext(ctx, "poll not answered", "node", node, "err", err)
 		refuse(m, err)

@@ -35,7 +35,7 @@ func (l *library) drop(d fleet.Digest) {
 	delete(l.blobs, d)
 }
 
-func (l *library) HeadSet(n fleet.NodeID) (fleet.ManifestSet, error) {
+func (l *library) ManifestSet(n fleet.NodeID) (fleet.ManifestSet, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.asked = append(l.asked, n)

@@ -1,7 +1,8 @@
-// Package keys holds the cluster's own private keys of one running member, opened with the KEK.
+// Package keys provides a running member with the cluster's private keys, decrypted with the KEK. The encrypted forms
+// are stored in the state, and package keyring manages the KEK.
 //
-// It owns neither the sealed forms (state) nor the KEK's storage (tls/keyring). A member without a KEK has no Keys:
-// it votes and serves reads, and issues, signs and seals nothing; every method of a nil *Keys answers ErrSealed.
+// A member without a KEK has a nil *Keys, whose methods all return fleet.ErrSealed. Such a member votes and serves
+// reads but cannot sign or encrypt.
 package keys
 
 import (
@@ -18,38 +19,38 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// caLife is how long the cluster's certificate authorities last.
-const caLife = 10 * 365 * 24 * time.Hour
+// caLifetime is the validity period of the cluster's CAs.
+const caLifetime = 10 * 365 * 24 * time.Hour
 
-// Keys are the opened secrets.
+// Keys contains the decrypted secrets of a cluster.
 type Keys struct {
-	// Sealer is the KEK.
+	// Sealer encrypts and decrypts with the KEK.
 	Sealer keyring.Sealer
-	// MemberCA, NodeCA and APICA sign identities.
+	// MemberCA, NodeCA and APICA issue identity and API certificates.
 	MemberCA, NodeCA, APICA *mtls.CA
 
-	headKey     ed25519.PrivateKey
+	manifestKey ed25519.PrivateKey
 	auditKey    ed25519.PrivateKey
 	groupMaster []byte
 }
 
-// Generate makes the secrets of a new cluster, and the public and sealed parts that are stored.
+// Generate creates the secrets of a new cluster and returns the record with their public and encrypted parts.
 func Generate(id fleet.ClusterID, zone fleet.HostName, sealer keyring.Sealer, recovery ed25519.PublicKey, now time.Time) (fleet.ClusterRecord, error) {
 	rec := fleet.ClusterRecord{Cluster: fleet.Cluster{ID: id, Zone: zone, RecoveryKey: recovery}, Secrets: map[fleet.SecretName]fleet.Sealed{}}
 	secrets := map[fleet.SecretName][]byte{}
 	for name, pem := range map[fleet.SecretName]*string{
 		fleet.SecretMemberCA: &rec.MemberCA, fleet.SecretNodeCA: &rec.NodeCA, fleet.SecretAPICA: &rec.APICA,
 	} {
-		ca, err := mtls.NewCA(fmt.Sprintf("%s %s", id, name), now, caLife)
+		ca, err := mtls.NewCA(fmt.Sprintf("%s %s", id, name), now, caLifetime)
 		if err != nil {
-			return rec, fmt.Errorf("make %s: %w", name, err)
+			return rec, fmt.Errorf("generate %s: %w", name, err)
 		}
 		*pem, secrets[name] = string(ca.CertPEM()), ca.KeyDER()
 	}
 	for name, pub := range map[fleet.SecretName]*[]byte{fleet.SecretManifestKey: nil, fleet.SecretAuditKey: &rec.AuditKey} {
 		p, key, err := ed25519.GenerateKey(rand.Reader)
 		if err != nil {
-			return rec, fmt.Errorf("make %s: %w", name, err)
+			return rec, fmt.Errorf("generate %s: %w", name, err)
 		}
 		secrets[name] = key.Seed()
 		if pub == nil {
@@ -60,27 +61,28 @@ func Generate(id fleet.ClusterID, zone fleet.HostName, sealer keyring.Sealer, re
 	}
 	master := make([]byte, 32)
 	if _, err := rand.Read(master); err != nil {
-		return rec, fmt.Errorf("make group master: %w", err)
+		return rec, fmt.Errorf("generate group master key: %w", err)
 	}
 	secrets[fleet.SecretGroupMaster] = master
 	for name, plain := range secrets {
 		sealed, err := sealer.Seal(plain, keyring.SecretAAD(id, name))
 		if err != nil {
-			return rec, fmt.Errorf("seal %s: %w", name, err)
+			return rec, fmt.Errorf("encrypt %s: %w", name, err)
 		}
 		rec.Secrets[name] = sealed
 	}
 	return rec, nil
 }
 
-// Open opens the cluster's secrets. A KEK that does not fit is ErrDenied and says so.
+// Open decrypts and validates the cluster's secrets. It returns fleet.ErrDenied for a wrong KEK.
 func Open(c fleet.ClusterRecord, sealer keyring.Sealer) (*Keys, error) {
 	k := &Keys{Sealer: sealer}
 	plain := map[fleet.SecretName][]byte{}
 	for name, sealed := range c.Secrets {
 		b, err := sealer.Open(sealed, keyring.SecretAAD(c.ID, name))
 		if err != nil {
-			return nil, fleet.NewError(fleet.ErrDenied, "kek_file", "the key-encryption key does not open the secrets of cluster %s, which %s seals: give the kek_file of a member that runs, or of that time, from escrow", c.ID, sealed.Key)
+			return nil, fleet.NewError(fleet.ErrDenied, "kek_file", "the key-encryption key does not decrypt the secrets of cluster %s, which are encrypted with %s: use "+
+				"the kek_file of a running member or the matching key from escrow", c.ID, sealed.Key)
 		}
 		plain[name] = b
 	}
@@ -96,19 +98,19 @@ func Open(c fleet.ClusterRecord, sealer keyring.Sealer) (*Keys, error) {
 	}
 	seed := plain[fleet.SecretManifestKey]
 	if len(seed) != ed25519.SeedSize {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "manifest-key", "the head key has %d bytes", len(seed))
+		return nil, fleet.NewError(fleet.ErrCorrupt, "manifest-key", "the manifest key has an invalid length of %d bytes", len(seed))
 	}
-	k.headKey, k.groupMaster = ed25519.NewKeyFromSeed(seed), plain[fleet.SecretGroupMaster]
-	pub, _ := k.headKey.Public().(ed25519.PublicKey)
+	k.manifestKey, k.groupMaster = ed25519.NewKeyFromSeed(seed), plain[fleet.SecretGroupMaster]
+	pub, _ := k.manifestKey.Public().(ed25519.PublicKey)
 	if !slices.ContainsFunc(c.ManifestKeys, func(known []byte) bool { return bytes.Equal(known, pub) }) {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "manifest-key", "the head key is none of those that the nodes of cluster %s know", c.ID)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "manifest-key", "the manifest key does not match any public manifest key of cluster %s", c.ID)
 	}
 	if seed = plain[fleet.SecretAuditKey]; len(seed) != ed25519.SeedSize {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "audit-key", "the audit key has %d bytes", len(seed))
+		return nil, fleet.NewError(fleet.ErrCorrupt, "audit-key", "the audit key has an invalid length of %d bytes", len(seed))
 	}
 	k.auditKey = ed25519.NewKeyFromSeed(seed)
 	if known := ed25519.PublicKey(c.AuditKey); !known.Equal(k.auditKey.Public()) {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "audit-key", "the audit key is not the one that auditors of cluster %s know", c.ID)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "audit-key", "the audit key does not match the public audit key of cluster %s", c.ID)
 	}
 	if _, err := k.Group(fleet.DefaultGroup, 1); err != nil {
 		return nil, fmt.Errorf("%w: load %s: %w", fleet.ErrCorrupt, fleet.SecretGroupMaster, err)
@@ -116,46 +118,46 @@ func Open(c fleet.ClusterRecord, sealer keyring.Sealer) (*Keys, error) {
 	return k, nil
 }
 
-func sealed() error {
-	return fleet.NewError(fleet.ErrSealed, "kek_file", "this member has no key-encryption key, so it can neither sign nor seal: set kek_file, or ask another member")
+func errNoKEK() error {
+	return fleet.NewError(fleet.ErrSealed, "kek_file", "this member has no key-encryption key and cannot sign or encrypt: set kek_file or use another member")
 }
 
-// Check returns ErrSealed for a member without a KEK.
+// Check returns fleet.ErrSealed if the member has no KEK.
 func (k *Keys) Check() error {
 	if k == nil {
-		return sealed()
+		return errNoKEK()
 	}
 	return nil
 }
 
-// SignHead signs a group's head; every member makes the same bytes.
-func (k *Keys) SignHead(h fleet.GroupManifest) (fleet.SignedManifest, error) {
+// SignManifest signs a group's manifest. The result is identical on every member.
+func (k *Keys) SignManifest(h fleet.GroupManifest) (fleet.SignedManifest, error) {
 	if k == nil {
-		return fleet.SignedManifest{}, sealed()
+		return fleet.SignedManifest{}, errNoKEK()
 	}
-	return manifest.Sign(manifest.Head{Group: h.Group, Kind: h.Kind, Version: h.Version, Root: h.Root}, k.headKey)
+	return manifest.Sign(manifest.Head{Group: h.Group, Kind: h.Kind, Version: h.Version, Root: h.Root}, k.manifestKey)
 }
 
-// SignAssignment signs what an edge host is to do with a release of its programs; every member makes the same bytes.
+// SignAssignment signs a node's release assignment. The result is identical on every member.
 func (k *Keys) SignAssignment(a fleet.Assignment) (fleet.SignedAssignment, error) {
 	if k == nil {
-		return fleet.SignedAssignment{}, sealed()
+		return fleet.SignedAssignment{}, errNoKEK()
 	}
-	return manifest.SignAssignment(a, k.headKey)
+	return manifest.SignAssignment(a, k.manifestKey)
 }
 
-// SignCanary signs the head that the canary of a group runs in place of the group's.
+// SignCanary signs the manifest that a group's canary node runs instead of the group's manifest.
 func (k *Keys) SignCanary(h fleet.GroupManifest) (fleet.SignedManifest, error) {
 	if k == nil {
-		return fleet.SignedManifest{}, sealed()
+		return fleet.SignedManifest{}, errNoKEK()
 	}
-	return manifest.Sign(manifest.Head{Node: h.Canary.Node, Kind: h.Kind, Version: h.Canary.Version, Root: h.Canary.Root}, k.headKey)
+	return manifest.Sign(manifest.Head{Node: h.Canary.Node, Kind: h.Kind, Version: h.Canary.Version, Root: h.Canary.Root}, k.manifestKey)
 }
 
-// Group derives the key of a node group in an epoch: see state.View.EpochKey.
+// Group derives a node group's key for an epoch. See state.View.EpochKey.
 func (k *Keys) Group(g fleet.GroupName, epoch uint64) (keyring.GroupKey, error) {
 	if k == nil {
-		return keyring.GroupKey{}, sealed()
+		return keyring.GroupKey{}, errNoKEK()
 	}
 	return keyring.DeriveGroupKey(k.groupMaster, g, epoch)
 }

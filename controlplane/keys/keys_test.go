@@ -36,7 +36,7 @@ func cluster(t *testing.T, sealer keyring.Sealer) fleet.ClusterRecord {
 	return c
 }
 
-func TestWhatOneMemberGeneratesEveryMemberWithTheKEKOpens(t *testing.T) {
+func TestOpen_SameKeysOnEveryMember(t *testing.T) {
 	sealer := kek(t)
 	c := cluster(t, sealer)
 	if c.ID != "c1" || c.Zone != "edge.example.net" || string(c.RecoveryKey) != "recovery" || len(c.AuditKey) != ed25519.PublicKeySize {
@@ -46,29 +46,29 @@ func TestWhatOneMemberGeneratesEveryMemberWithTheKEKOpens(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, err := json.Marshal(c) // the other member has it from the log
+	b, err := json.Marshal(c) // round-trip as if replicated through the log
 	if err != nil {
 		t.Fatal(err)
 	}
-	var heard fleet.ClusterRecord
-	if err := fleet.DecodeStrict(b, &heard); err != nil {
+	var decoded fleet.ClusterRecord
+	if err := fleet.DecodeStrict(b, &decoded); err != nil {
 		t.Fatal(err)
 	}
-	other, err := keys.Open(heard, sealer)
+	other, err := keys.Open(decoded, sealer)
 	if err != nil {
 		t.Fatal(err)
 	}
 	gh := fleet.GroupManifest{Group: "default", Kind: fleet.ManifestConfig, Version: fleet.Version{Incarnation: 1, Generation: 7}, Root: fleet.DigestOf(nil)}
-	s1, err := one.SignHead(gh)
+	s1, err := one.SignManifest(gh)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s2, err := other.SignHead(gh)
+	s2, err := other.SignManifest(gh)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(s1, s2); diff != "" {
-		t.Errorf("two members sign the same head differently: %s", diff)
+		t.Errorf("signatures differ between members: %s", diff)
 	}
 	if h, err := manifest.Verify(s1, []ed25519.PublicKey{c.ManifestKeys[0]}); err != nil || h.Version != gh.Version || h.Group != gh.Group {
 		t.Errorf("%+v %v", h, err)
@@ -93,15 +93,15 @@ func TestWhatOneMemberGeneratesEveryMemberWithTheKEKOpens(t *testing.T) {
 	}
 	for name, ca := range map[string]interface{ CertPEM() []byte }{c.MemberCA: one.MemberCA, c.NodeCA: one.NodeCA, c.APICA: one.APICA} {
 		if string(ca.CertPEM()) != name {
-			t.Error("an authority is in the wrong place")
+			t.Error("a CA does not match its stored certificate")
 		}
 	}
 	if c.MemberCA == c.NodeCA || c.NodeCA == c.APICA {
-		t.Error("authorities are shared")
+		t.Error("CAs are not distinct")
 	}
 }
 
-func TestClustersShareNothing(t *testing.T) {
+func TestGenerate_UniqueKeys(t *testing.T) {
 	sealer := kek(t)
 	a, b := cluster(t, sealer), cluster(t, sealer)
 	if string(a.ManifestKeys[0]) == string(b.ManifestKeys[0]) || string(a.AuditKey) == string(b.AuditKey) || a.NodeCA == b.NodeCA {
@@ -112,47 +112,47 @@ func TestClustersShareNothing(t *testing.T) {
 	}
 }
 
-func TestAWrongKEKIsRefusedWithWhatToDo(t *testing.T) {
+func TestOpen_WrongKEK(t *testing.T) {
 	c := cluster(t, kek(t))
 	_, err := keys.Open(c, kek(t))
 	var e *fleet.Error
 	if !errors.As(err, &e) || !errors.Is(err, fleet.ErrDenied) || e.Field != "kek_file" || !strings.Contains(e.Message, "cluster c1") || !strings.Contains(e.Message, "kek_file") {
-		t.Errorf("got %v", err)
+		t.Errorf("Open() = %v, want ErrDenied naming the cluster and kek_file", err)
 	}
 }
 
-func TestSecretsThatWereMovedOrLostAreRefused(t *testing.T) {
+func TestOpen_RejectsTamperedSecrets(t *testing.T) {
 	sealer := kek(t)
 	for name, change := range map[string]func(c *fleet.ClusterRecord){
 		"two secrets swapped": func(c *fleet.ClusterRecord) {
 			c.Secrets[fleet.SecretNodeCA], c.Secrets[fleet.SecretMemberCA] = c.Secrets[fleet.SecretMemberCA], c.Secrets[fleet.SecretNodeCA]
 		},
 		"secrets of another cluster": func(c *fleet.ClusterRecord) { c.ID = "c2" },
-		"no head key":                func(c *fleet.ClusterRecord) { delete(c.Secrets, fleet.SecretManifestKey) },
-		"no node CA key":             func(c *fleet.ClusterRecord) { delete(c.Secrets, fleet.SecretNodeCA) },
-		"no group master":            func(c *fleet.ClusterRecord) { delete(c.Secrets, fleet.SecretGroupMaster) },
-		"a certificate of another CA": func(c *fleet.ClusterRecord) {
+		"missing manifest key":       func(c *fleet.ClusterRecord) { delete(c.Secrets, fleet.SecretManifestKey) },
+		"missing node CA key":        func(c *fleet.ClusterRecord) { delete(c.Secrets, fleet.SecretNodeCA) },
+		"missing group master key":   func(c *fleet.ClusterRecord) { delete(c.Secrets, fleet.SecretGroupMaster) },
+		"certificate of another CA": func(c *fleet.ClusterRecord) {
 			c.NodeCA = c.APICA
 		},
-		"a head key that nodes do not know": func(c *fleet.ClusterRecord) { c.ManifestKeys = [][]byte{c.AuditKey} },
-		"no certificate at all":             func(c *fleet.ClusterRecord) { c.MemberCA = "" },
+		"unpublished manifest key": func(c *fleet.ClusterRecord) { c.ManifestKeys = [][]byte{c.AuditKey} },
+		"missing CA certificate":   func(c *fleet.ClusterRecord) { c.MemberCA = "" },
 	} {
 		c := cluster(t, sealer)
 		change(&c)
 		if k, err := keys.Open(c, sealer); err == nil || k != nil {
-			t.Errorf("%s is opened", name)
+			t.Errorf("%s: Open() succeeded, want an error", name)
 		}
 	}
 }
 
-func TestAMemberWithoutTheKEKIsSealed(t *testing.T) {
+func TestKeys_NilReturnsErrSealed(t *testing.T) {
 	var k *keys.Keys
-	_, sign := k.SignHead(fleet.GroupManifest{})
+	_, sign := k.SignManifest(fleet.GroupManifest{})
 	_, group := k.Group("default", 1)
 	for _, err := range []error{k.Check(), sign, group} {
 		var e *fleet.Error
 		if !errors.As(err, &e) || !errors.Is(err, fleet.ErrSealed) || !strings.Contains(e.Message, "set kek_file") {
-			t.Errorf("got %v", err)
+			t.Errorf("got %v, want ErrSealed", err)
 		}
 	}
 	sealer := kek(t)
@@ -162,7 +162,7 @@ func TestAMemberWithoutTheKEKIsSealed(t *testing.T) {
 	}
 }
 
-func TestNoSecretIsStoredInTheClear(t *testing.T) {
+func TestGenerate_EncryptsAllSecrets(t *testing.T) {
 	sealer := kek(t)
 	c := cluster(t, sealer)
 	b, err := json.Marshal(c)
@@ -180,6 +180,6 @@ func TestNoSecretIsStoredInTheClear(t *testing.T) {
 		}
 	}
 	if len(c.Secrets) != 6 {
-		t.Errorf("%d secrets", len(c.Secrets))
+		t.Errorf("got %d secrets, want 6", len(c.Secrets))
 	}
 }

@@ -11,24 +11,23 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// ReleaseKeys is where the state has the online keys, which say which releases of the edge hosts' programs are the newest. Each is
-// an entry below it that is named by the public half, sealed like all entries. There may be several while people change from
-// one to another.
-const ReleaseKeys = "release-keys/"
+// ReleaseKeyPrefix is the state entry prefix of the online keys, which sign the freshness of the release list. Each key
+// is an encrypted entry named after its public key. Several keys may exist during a rotation.
+const ReleaseKeyPrefix = "release-keys/"
 
-// NewReleaseKey makes an online key, and the entry that keeps it.
+// NewReleaseKey generates an online key and returns its state entry.
 func (k *Keys) NewReleaseKey() (fleet.Entry, error) {
 	if k == nil {
-		return fleet.Entry{}, sealed()
+		return fleet.Entry{}, errNoKEK()
 	}
 	pub, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
-		return fleet.Entry{}, fmt.Errorf("make online key: %w", err)
+		return fleet.Entry{}, fmt.Errorf("generate online key: %w", err)
 	}
-	e := fleet.Entry{Key: ReleaseKeys + hex.EncodeToString(pub)}
+	e := fleet.Entry{Key: ReleaseKeyPrefix + hex.EncodeToString(pub)}
 	s, err := k.Sealer.Seal(key.Seed(), keyring.StorageAAD(e.Key))
 	if err != nil {
-		return e, fmt.Errorf("seal online key: %w", err)
+		return e, fmt.Errorf("encrypt online key: %w", err)
 	}
 	if e.Value, err = json.Marshal(s); err != nil {
 		return e, fmt.Errorf("encode online key: %w", err)
@@ -36,10 +35,10 @@ func (k *Keys) NewReleaseKey() (fleet.Entry, error) {
 	return e, nil
 }
 
-// ReleaseKeys opens online keys.
+// ReleaseKeys decrypts the online keys in entries.
 func (k *Keys) ReleaseKeys(entries []fleet.Entry) ([]ed25519.PrivateKey, error) {
 	if k == nil {
-		return nil, sealed()
+		return nil, errNoKEK()
 	}
 	var out []ed25519.PrivateKey
 	for _, e := range entries {
@@ -49,21 +48,21 @@ func (k *Keys) ReleaseKeys(entries []fleet.Entry) ([]ed25519.PrivateKey, error) 
 		}
 		seed, err := k.Sealer.Open(s, keyring.StorageAAD(e.Key))
 		if err != nil {
-			return nil, fmt.Errorf("open online key: %w", err)
+			return nil, fmt.Errorf("decrypt online key: %w", err)
 		}
 		if len(seed) != ed25519.SeedSize {
-			return nil, fleet.NewError(fleet.ErrCorrupt, "release-keys", "an online key has %d bytes", len(seed))
+			return nil, fleet.NewError(fleet.ErrCorrupt, "release-keys", "an online key has an invalid length of %d bytes", len(seed))
 		}
 		out = append(out, ed25519.NewKeyFromSeed(seed))
 	}
 	return out, nil
 }
 
-// ReleaseKey is the public half of the online key that an entry keeps.
+// ReleaseKey returns the public key of an online key entry.
 func ReleaseKey(e fleet.Entry) (ed25519.PublicKey, error) {
-	b, err := hex.DecodeString(e.Key[len(ReleaseKeys):])
+	b, err := hex.DecodeString(e.Key[len(ReleaseKeyPrefix):])
 	if err != nil || len(b) != ed25519.PublicKeySize {
-		return nil, fleet.NewError(fleet.ErrCorrupt, "release-keys", "%q names no online key", e.Key)
+		return nil, fleet.NewError(fleet.ErrCorrupt, "release-keys", "%q is not a valid online key name", e.Key)
 	}
 	return b, nil
 }

@@ -198,7 +198,7 @@ func (s *secrets) learn(snapshot string) {
 		if err := fleet.DecodeStrict(e.Value, &sealed); err != nil {
 			s.t.Fatal(err)
 		}
-		if strings.HasPrefix(e.Key, keys.ReleaseKeys) {
+		if strings.HasPrefix(e.Key, keys.ReleaseKeyPrefix) {
 			s.keep(keyscan.Key(classRelease, e.Key, ed25519.NewKeyFromSeed(open(sealed, keyring.StorageAAD(e.Key)))))
 			continue
 		}

@@ -26,9 +26,9 @@ import (
 
 // Library knows the bundles.
 type Library interface {
-	// Trial is the digest of a tenant's bundle with the change that only the canary runs; false while the library is older
+	// CanaryDigest is the digest of a tenant's bundle with the change that only the canary runs; false while the library is older
 	// than the state at index.
-	Trial(g fleet.GroupName, t fleet.TenantID, k fleet.ManifestKind, index uint64) (fleet.Digest, bool)
+	CanaryDigest(g fleet.GroupName, t fleet.TenantID, k fleet.ManifestKind, index uint64) (fleet.Digest, bool)
 	Blob(d fleet.Digest) ([]byte, error)
 }
 

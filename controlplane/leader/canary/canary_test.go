@@ -81,7 +81,7 @@ func (c *cluster) bundleOf(t fleet.TenantID) []byte {
 	return fmt.Append(nil, t, rules)
 }
 
-func (c *cluster) Trial(_ fleet.GroupName, t fleet.TenantID, _ fleet.ManifestKind, _ uint64) (fleet.Digest, bool) {
+func (c *cluster) CanaryDigest(_ fleet.GroupName, t fleet.TenantID, _ fleet.ManifestKind, _ uint64) (fleet.Digest, bool) {
 	return fleet.DigestOf(c.bundleOf(t)), true
 }
 

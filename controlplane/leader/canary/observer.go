@@ -148,7 +148,7 @@ func (o *observer) refused(w *watch, g fleet.GroupName, c fleet.TenantRollout, r
 		if b.Tenant != c.Tenant {
 			continue
 		}
-		if d, ok := o.library.Trial(g, c.Tenant, b.Kind, c.Canary.Revision); ok && d == b.Digest {
+		if d, ok := o.library.CanaryDigest(g, c.Tenant, b.Kind, c.Canary.Revision); ok && d == b.Digest {
 			w.evidence.Rejection = b.Reason
 		}
 	}
@@ -157,7 +157,7 @@ func (o *observer) refused(w *watch, g fleet.GroupName, c fleet.TenantRollout, r
 // runs reports whether the canary has the change: its heads name the tenant's very bundles.
 func (o *observer) runs(g fleet.GroupName, c fleet.TenantRollout, r fleet.Report) bool {
 	for _, kind := range c.Kinds {
-		want, ok := o.library.Trial(g, c.Tenant, kind, c.Canary.Revision)
+		want, ok := o.library.CanaryDigest(g, c.Tenant, kind, c.Canary.Revision)
 		if !ok {
 			return false
 		}

@@ -219,7 +219,7 @@ func TestAnEvictedNodeGetsNothingThatItCanOpen(t *testing.T) {
 		stop := c.lead()
 		before := map[fleet.NodeID]fleet.KeyEnvelope{}
 		for id := range c.node {
-			set, err := c.lib.HeadSet(id)
+			set, err := c.lib.ManifestSet(id)
 			if err != nil || !c.opens(id, *set.Envelope) {
 				t.Fatalf("%s: %v", id, err)
 			}
@@ -230,13 +230,13 @@ func TestAnEvictedNodeGetsNothingThatItCanOpen(t *testing.T) {
 		if e := c.epoch(); e.Number != 2 || e.Cause != fleet.EpochEvicted || e.Node != "n2" {
 			t.Fatalf("%+v", e)
 		}
-		if _, err := c.lib.HeadSet("n2"); !errors.Is(err, fleet.ErrDenied) {
+		if _, err := c.lib.ManifestSet("n2"); !errors.Is(err, fleet.ErrDenied) {
 			t.Errorf("the evicted node's poll: %v", err)
 		}
 		if c.opens("n2", before["n2"]) || c.opens("n1", before["n1"]) {
 			t.Error("what was given before the eviction opens what is delivered after it")
 		}
-		set, err := c.lib.HeadSet("n1")
+		set, err := c.lib.ManifestSet("n1")
 		if err != nil || !c.opens("n1", *set.Envelope) {
 			t.Errorf("the other node: %v", err)
 		}

@@ -30,8 +30,8 @@ type Library interface {
 	Run(ctx context.Context, changed func(context.Context) error) error
 	// Roots are the roots of the group's tree and of its canary's.
 	Roots(g fleet.GroupName, k fleet.ManifestKind) (all, canary fleet.Digest)
-	GroupHeads(v *state.View, g fleet.GroupName) ([]fleet.SignedManifest, error)
-	NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) ([]fleet.SignedManifest, error)
+	GroupManifests(v *state.View, g fleet.GroupName) ([]fleet.SignedManifest, error)
+	NodeManifests(v *state.View, g fleet.GroupName, n fleet.NodeID) ([]fleet.SignedManifest, error)
 	Blob(d fleet.Digest) ([]byte, error)
 }
 
@@ -145,11 +145,11 @@ func (l *Loop) tell(v *state.View) error {
 			}
 		}
 		if canary != "" {
-			if err := l.send(v, g.Name, canary.ManifestSubject(), own, func() ([]fleet.SignedManifest, error) { return l.Library.NodeHeads(v, g.Name, canary) }); err != nil {
+			if err := l.send(v, g.Name, canary.ManifestSubject(), own, func() ([]fleet.SignedManifest, error) { return l.Library.NodeManifests(v, g.Name, canary) }); err != nil {
 				return err
 			}
 		}
-		if err := l.send(v, g.Name, g.Name.ManifestSubject(), all, func() ([]fleet.SignedManifest, error) { return l.Library.GroupHeads(v, g.Name) }); err != nil {
+		if err := l.send(v, g.Name, g.Name.ManifestSubject(), all, func() ([]fleet.SignedManifest, error) { return l.Library.GroupManifests(v, g.Name) }); err != nil {
 			return err
 		}
 	}

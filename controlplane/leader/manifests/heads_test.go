@@ -73,11 +73,11 @@ func (l *library) Roots(g fleet.GroupName, k fleet.ManifestKind) (all, canary fl
 	return all, cmp.Or(l.trials[slot{g, k}], all)
 }
 
-func (l *library) GroupHeads(v *state.View, g fleet.GroupName) (out []fleet.SignedManifest, err error) {
-	return l.NodeHeads(v, g, "")
+func (l *library) GroupManifests(v *state.View, g fleet.GroupName) (out []fleet.SignedManifest, err error) {
+	return l.NodeManifests(v, g, "")
 }
 
-func (l *library) NodeHeads(v *state.View, g fleet.GroupName, n fleet.NodeID) (out []fleet.SignedManifest, err error) {
+func (l *library) NodeManifests(v *state.View, g fleet.GroupName, n fleet.NodeID) (out []fleet.SignedManifest, err error) {
 	for _, k := range fleet.TenantKinds {
 		if h, ok := v.Manifest(g, k); ok {
 			version, root := h.For(n)

@@ -2,14 +2,14 @@ package fleet
 
 import "time"
 
-// ApprovalID names a request that waits for a second person.
+// ApprovalID identifies a request that needs two-person approval.
 type ApprovalID string
 
-// ApprovalState is where an approval is.
+// ApprovalState is the state of an approval.
 type ApprovalState string
 
-// The states of an approval: pending → approved → executed | failed, or pending → denied. One that is pending past its
-// end is expired and cannot be decided any more.
+// Approval states. The transitions are pending → approved → executed | failed, and pending → denied. A pending
+// approval expires at its deadline and can no longer be decided.
 const (
 	ApprovalPending  ApprovalState = "pending"
 	ApprovalApproved ApprovalState = "approved"
@@ -18,46 +18,56 @@ const (
 	ApprovalDenied   ApprovalState = "denied"
 )
 
-// Limits of approvals.
+// Approval limits.
 const (
 	// ApprovalLifetime is how long an approval can be decided.
 	ApprovalLifetime = 24 * time.Hour
-	// MaxApprovals bounds the approvals that are kept; the oldest that are decided or over go first.
+	// MaxApprovals is the maximum number of stored approvals. The oldest decided or expired approvals are evicted
+	// first.
 	MaxApprovals = 1_000
-	// MaxPendingApprovals bounds those that wait.
+	// MaxPendingApprovals is the maximum number of pending approvals.
 	MaxPendingApprovals = 100
-	// MaxApprovalBody bounds the request of one.
+	// MaxApprovalBody is the maximum size of the stored request body in bytes.
 	MaxApprovalBody = 64 << 10
 )
 
-// Approval is a request of one person that another has to approve. When they do, the control plane carries it out in the
-// name of both, once.
+// Approval is an API request that a second user must approve. After approval, the control plane executes the request
+// once on behalf of both users.
 type Approval struct {
-	ID    ApprovalID    `json:"id"`
+	// ID is the identifier of the approval.
+	ID ApprovalID `json:"id"`
+	// State is pending, approved, executed, failed or denied.
 	State ApprovalState `json:"state"`
-	// Operation, Method and Path (with the query) are the request, Body is what it carried.
+	// Operation is the API operation ID of the request.
 	Operation string `json:"operation"`
-	Method    string `json:"method"`
-	Path      string `json:"path"`
-	Body      string `json:"body,omitempty"`
-	// IfMatch is the revision that it was asked for, as in the request.
+	// Method is the HTTP method of the request.
+	Method string `json:"method"`
+	// Path is the path of the request, including the query.
+	Path string `json:"path"`
+	// Body is the body of the request.
+	Body string `json:"body,omitempty"`
+	// IfMatch is the If-Match header of the request.
 	IfMatch string `json:"if_match,omitempty"`
-	// Requester asked by the token Token, for Reason.
-	Requester UserID  `json:"requester"`
-	Token     TokenID `json:"token"`
-	Reason    string  `json:"reason,omitempty"`
-	// ExpiresAt is the end of the time to decide and to carry out.
+	// Requester is the user who sent the request.
+	Requester UserID `json:"requester"`
+	// Token is the ID of the token that authenticated the request.
+	Token TokenID `json:"token"`
+	// Reason is the requester's justification.
+	Reason string `json:"reason,omitempty"`
+	// ExpiresAt is the deadline for deciding and executing the request.
 	ExpiresAt time.Time `json:"expires_at"`
-	// Approver decided at DecidedAt.
-	Approver  UserID    `json:"approver,omitempty"`
+	// Approver is the user who approved or denied the request.
+	Approver UserID `json:"approver,omitempty"`
+	// DecidedAt is the time of the decision.
 	DecidedAt time.Time `json:"decided_at,omitzero"`
-	// RequestID is the request that carried it out; Detail says what came of it, unless it went well.
+	// RequestID is the ID of the API request that executed the approved operation.
 	RequestID string `json:"request_id,omitempty"`
-	Detail    string `json:"detail,omitempty"`
+	// Detail is the explanation of an unsuccessful outcome.
+	Detail string `json:"detail,omitempty"`
 	Meta
 }
 
-// IsOpen reports whether the approval waits for a decision.
+// IsOpen reports whether the approval is pending and has not expired.
 func (a Approval) IsOpen(now time.Time) bool {
 	return a.State == ApprovalPending && now.Before(a.ExpiresAt)
 }
@@ -69,11 +79,11 @@ func (a Approval) Validate() error {
 	}
 	switch {
 	case a.Requester == "":
-		return Invalid("requester", "an approval names who asked")
+		return Invalid("requester", "the requester is required")
 	case a.Operation == "" || a.Method == "" || a.Path == "":
-		return Invalid("operation", "an approval names the request")
+		return Invalid("operation", "the operation, method and path are required")
 	case len(a.Body) > MaxApprovalBody || len(a.Path) > 2048, len(a.IfMatch) > 64:
-		return NewError(ErrTooLarge, "body", "the request has %d bytes; the limit of one that needs an approval is %d", len(a.Body), MaxApprovalBody)
+		return NewError(ErrTooLarge, "body", "the request has %d bytes; the limit for requests that need approval is %d", len(a.Body), MaxApprovalBody)
 	case len(a.Reason) > MaxCommentLength:
 		return NewError(ErrTooLarge, "reason", "the reason has %d bytes; the limit is %d", len(a.Reason), MaxCommentLength)
 	}

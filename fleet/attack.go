@@ -8,49 +8,56 @@ import (
 	"time"
 )
 
-// AttackGap is the longest time between two hits of one attack.
+// AttackGap is the maximum time between consecutive hits of an attack.
 const AttackGap = time.Hour
 
-// AttackID names an attack: its group, and when its first hit was. It goes on naming an attack that an earlier hit joins
-// later, or that grows together with another.
+// AttackID identifies an attack by its group and the time of its first hit. The ID remains valid if an earlier hit
+// arrives late or two attacks merge.
 type AttackID string
 
-// Attack is a series of hits of one tenant's host, of one type and on one parameter, none more than AttackGap after the
-// one before. Which hits belong together depends on their times alone, not on the order in which they arrive.
+// Attack is a series of hits with the same tenant, host, type and parameter that are at most one hour (AttackGap)
+// apart. Grouping depends only on the times of the hits, not on their order of arrival.
 type Attack struct {
-	ID        AttackID   `json:"attack_id"`
-	Tenant    TenantID   `json:"tenant"`
-	Host      HostName   `json:"host"`
-	Type      AttackType `json:"type"`
-	Parameter string     `json:"parameter,omitempty"`
-	// First and Last are the times of its first and last hit.
+	// ID is the identifier of the attack.
+	ID AttackID `json:"attack_id"`
+	// Tenant is the tenant that owns the host.
+	Tenant TenantID `json:"tenant"`
+	// Host is the attacked hostname.
+	Host HostName `json:"host"`
+	// Type is the attack type, such as sqli.
+	Type AttackType `json:"type"`
+	// Parameter is the name of the attacked request parameter.
+	Parameter string `json:"parameter,omitempty"`
+	// First is the time of the first hit.
 	First time.Time `json:"first"`
-	Last  time.Time `json:"last"`
-	// Hits counts the hits, those that nodes only counted included; Blocked those whose requests were blocked.
-	Hits    uint64 `json:"hits"`
+	// Last is the time of the last hit.
+	Last time.Time `json:"last"`
+	// Hits is the number of hits, including sampled hits that were counted but not stored.
+	Hits uint64 `json:"hits"`
+	// Blocked is the number of hits whose requests were blocked.
 	Blocked uint64 `json:"blocked"`
 }
 
-// AttackGroup names what all hits of an attack have in common.
+// AttackGroup returns a hash of the fields that all hits of an attack share.
 func (e Event) AttackGroup() string {
 	h := sha256.New()
 	for _, s := range []string{string(e.Tenant), string(e.Host), string(e.Type), e.Parameter} {
-		_, _ = h.Write([]byte(strconv.Itoa(len(s)) + ":" + s)) // a hash never fails
+		_, _ = h.Write([]byte(strconv.Itoa(len(s)) + ":" + s)) // hash writes never fail
 	}
 	return hex.EncodeToString(h.Sum(nil)[:12])
 }
 
-// NewAttackID names the attack of a group with a hit at that time.
+// NewAttackID returns the ID of the attack in group that has a hit at the given time.
 func NewAttackID(group string, at time.Time) AttackID {
 	return AttackID(group + "-" + strconv.FormatInt(at.UnixNano(), 36))
 }
 
-// ParseAttackID reads the parts of an attack id.
+// ParseAttackID returns the group and time encoded in id.
 func ParseAttackID(id AttackID) (group string, at time.Time, err error) {
 	group, timestamp, _ := strings.Cut(string(id), "-")
 	n, err := strconv.ParseInt(timestamp, 36, 64)
 	if raw, hexErr := hex.DecodeString(group); err == nil && hexErr == nil && len(raw) == 12 && n >= 0 && NewAttackID(group, time.Unix(0, n)) == id {
 		return group, time.Unix(0, n).UTC(), nil
 	}
-	return "", time.Time{}, Invalid("attack_id", "%.100q is not an attack id: 'fleetctl attack list' shows them", string(id))
+	return "", time.Time{}, Invalid("attack_id", "invalid attack ID %.100q: run 'fleetctl attack list' to find the ID", string(id))
 }

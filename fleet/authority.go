@@ -6,53 +6,57 @@ import (
 	"time"
 )
 
-// CAState is what the control plane knows of a certificate authority beside its configuration: whether it may be asked,
-// and what was asked of it. All members have it, so that a new leader asks no sooner and no more than the last.
+// CAState is the availability and recent order history of a certificate authority (CA). It is replicated so that a new
+// leader continues the backoff and rate limiting of its predecessor.
 type CAState struct {
-	// Directory is the URL of its ACME directory.
+	// Directory is the URL of the CA's ACME directory.
 	Directory string `json:"directory"`
-	// Failures counts answers in a row that were none, up to AuthorityAway; Problem is the last of them.
-	Failures int    `json:"failures,omitempty"`
-	Problem  string `json:"problem,omitempty"`
-	// Since is when the first of them came.
+	// Failures is the number of consecutive failed requests, capped at 3 (CAFailureThreshold).
+	Failures int `json:"failures,omitempty"`
+	// Problem is the error of the last failed request.
+	Problem string `json:"problem,omitempty"`
+	// Since is the time of the first of the consecutive failures.
 	Since time.Time `json:"since,omitzero"`
-	// RetryAfter: it is not asked before; it was away. Pause is how long it rested last.
-	RetryAfter time.Time     `json:"retry_after,omitzero"`
-	Backoff    time.Duration `json:"pause,omitempty"`
-	// RateLimitedUntil: it is not asked before; it said so (429).
+	// RetryAfter is the time until which no requests are sent because the CA was unavailable.
+	RetryAfter time.Time `json:"retry_after,omitzero"`
+	// Backoff is the most recent backoff duration in nanoseconds.
+	Backoff time.Duration `json:"pause,omitempty"`
+	// RateLimitedUntil is the time until which no requests are sent because the CA responded with status 429.
 	RateLimitedUntil time.Time `json:"limited,omitzero"`
-	// Orders are the orders that it was asked for, by time.
+	// Orders is the number of recently submitted orders per time bucket, oldest first.
 	Orders []CAOrderCount `json:"orders,omitempty"`
 	Meta
 }
 
-// CAOrderCount is what was asked of an authority within AuthorityStep from At.
+// CAOrderCount is the number of orders submitted to a CA in one bucket of 10 minutes (CAOrderBucket).
 type CAOrderCount struct {
+	// At is the start of the bucket.
 	At time.Time `json:"at"`
-	N  int       `json:"n"`
+	// N is the number of orders.
+	N int `json:"n"`
 }
 
-// Limits and times of authorities.
+// Limits and accounting windows for CAs.
 const (
-	// MaxCAs bounds the authorities that are remembered.
+	// MaxCAs is the maximum number of CAs whose state is stored.
 	MaxCAs = 16
-	// CAFailureThreshold is after how many answers in a row that were none an authority is away.
+	// CAFailureThreshold is the number of consecutive failures after which a CA is considered unavailable.
 	CAFailureThreshold = 3
-	// CAOrderWindow is the time over which orders are counted, AuthorityStep the exactness.
+	// CAOrderWindow is the sliding window in which orders are counted, at a resolution of CAOrderBucket.
 	CAOrderWindow = 3 * time.Hour
 	CAOrderBucket = 10 * time.Minute
-	// FailureWindow is the time over which failed validations of a name are counted, MaxOrderFailures how many are
-	// remembered.
+	// FailureWindow is the sliding window in which the failed validations of a name are counted. At most
+	// MaxOrderFailures are stored.
 	FailureWindow    = time.Hour
 	MaxOrderFailures = 16
-	// CertificateWindow is the time over which certificates of a registered domain are counted.
+	// CertificateWindow is the sliding window in which the certificates of a registered domain are counted.
 	CertificateWindow = 7 * 24 * time.Hour
 )
 
-// IsUnavailable reports whether the authority has not answered for so often that another is asked.
+// IsUnavailable reports whether the CA has failed often enough to switch to a fallback CA.
 func (a CAState) IsUnavailable() bool { return a.Failures >= CAFailureThreshold }
 
-// RecordOrder adds an order.
+// RecordOrder returns a with an order added at now and expired buckets removed.
 func (a CAState) RecordOrder(now time.Time) CAState {
 	at := now.UTC().Truncate(CAOrderBucket)
 	a.Orders = slices.DeleteFunc(slices.Clone(a.Orders), func(c CAOrderCount) bool { return !c.inWindow(now) })
@@ -64,12 +68,13 @@ func (a CAState) RecordOrder(now time.Time) CAState {
 	return a
 }
 
-// inWindow reports whether any of c may lie within the window.
+// inWindow reports whether the bucket overlaps the order window.
 func (c CAOrderCount) inWindow(now time.Time) bool {
 	return now.Before(c.At.Add(CAOrderBucket + CAOrderWindow))
 }
 
-// RecentOrders is how many orders count now, and, if these are limit or more, when fewer than limit will.
+// RecentOrders returns the number of orders in the window. If n is at least limit, free is the time at which the count
+// drops below limit.
 func (a CAState) RecentOrders(now time.Time, limit int) (n int, free time.Time) {
 	for _, c := range a.Orders {
 		if c.inWindow(now) {
@@ -87,7 +92,7 @@ func (a CAState) RecentOrders(now time.Time, limit int) (n int, free time.Time) 
 	return n, free
 }
 
-// CAName is how people are told of the authority with a directory: by its host.
+// CAName returns the display name of a CA: the host of its directory URL.
 func CAName(directory string) string {
 	if u, err := url.Parse(directory); err == nil && u.Host != "" {
 		return u.Host
@@ -95,7 +100,7 @@ func CAName(directory string) string {
 	return directory
 }
 
-// RecentFailures are the failed validations of an order that count now.
+// RecentFailures returns the times of the failed validations within FailureWindow.
 func (o Order) RecentFailures(now time.Time) []time.Time {
 	return slices.DeleteFunc(slices.Clone(o.FailedValidations), func(t time.Time) bool { return !now.Before(t.Add(FailureWindow)) })
 }

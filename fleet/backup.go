@@ -2,45 +2,48 @@ package fleet
 
 import "time"
 
-// Backup is one file that the leader wrote to the place of the scheduled backups.
+// Backup is a scheduled backup file written by the leader.
 type Backup struct {
+	// Name is the file name at the destination.
 	Name string `json:"name"`
-	// Time is when it was taken, Index what it includes of the log.
-	Time  time.Time `json:"time"`
-	Index uint64    `json:"index"`
+	// Time is when the backup was taken.
+	Time time.Time `json:"time"`
+	// Index is the last Raft log index that the backup includes.
+	Index uint64 `json:"index"`
 }
 
-// BackupStatus is how scheduled backups stand, as the member knows that makes them.
+// BackupStatus is the status of scheduled backups as reported by the leader.
 type BackupStatus struct {
-	// Member leads, and makes the backups.
+	// Member is the leader that takes the backups.
 	Member MemberID `json:"member"`
-	// Destination is the place, without keys; empty: none are scheduled.
+	// Destination is the backup location without credentials. It is empty if no backups are scheduled.
 	Destination string `json:"to,omitempty"`
-	// IntervalSeconds is the time between two, Keep how many are kept.
+	// IntervalSeconds is the time between backups in seconds.
 	IntervalSeconds int64 `json:"interval_seconds,omitempty"`
-	Retain          int   `json:"keep,omitempty"`
-	// Last is the newest that was made; nil if none is known.
+	// Retain is the number of backups to retain.
+	Retain int `json:"keep,omitempty"`
+	// Last is the most recent backup, if there is one.
 	Last *Backup `json:"last,omitempty"`
-	// AgeSeconds is how old Last is.
+	// AgeSeconds is the age of the most recent backup in seconds.
 	AgeSeconds int64 `json:"age_seconds,omitempty"`
-	// Error is why the latest attempt failed, and what to do; empty if it did not.
+	// Error is the cause of the latest attempt's failure and the next step. It is empty after a success.
 	Error string `json:"error,omitempty"`
-	// Retained are the backups at the place, the oldest first, as of the latest attempt.
+	// Retained is the list of backups at the destination as of the latest attempt, oldest first.
 	Retained []Backup `json:"kept"`
 }
 
-// StaleReason says why backups need somebody's attention; empty if they do not.
+// StaleReason returns why backups need an operator's attention, or "" if they do not.
 func (s BackupStatus) StaleReason() string {
 	age := time.Duration(s.AgeSeconds) * time.Second
 	switch interval := time.Duration(s.IntervalSeconds) * time.Second; {
 	case s.Destination == "" && s.Error == "":
 		return ""
 	case s.Last == nil && s.Error != "":
-		return "no backup is known: " + s.Error
+		return "no backup exists: " + s.Error
 	case s.Last != nil && age > 2*interval && s.Error != "":
-		return "the last backup is " + age.String() + " old, one is due every " + interval.String() + ": " + s.Error
+		return "the last backup is " + age.String() + " old, but the interval is " + interval.String() + ": " + s.Error
 	case s.Last != nil && age > 2*interval:
-		return "the last backup is " + age.String() + " old, one is due every " + interval.String()
+		return "the last backup is " + age.String() + " old, but the interval is " + interval.String()
 	}
 	return ""
 }

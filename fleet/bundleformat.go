@@ -1,7 +1,7 @@
 package fleet
 
-// Format is the first format of bundles that has all settings of s; 0: nodes of every release know them. A new setting gets a condition
-// here, with the format after the last released one.
+// Format returns the lowest bundle format that supports all settings of s, or 0 if every release does. A new setting
+// needs a condition here that returns the format after the last released format.
 func (s RuleSpec) Format() int {
 	if s.Extended() {
 		return 2
@@ -9,7 +9,7 @@ func (s RuleSpec) Format() int {
 	return 0
 }
 
-// Format is the first format of bundles that has all settings of s; see RuleSpec.Format.
+// Format returns the lowest bundle format that supports all settings of s. See [RuleSpec.Format].
 func (s HostSpec) Format() int {
 	if s.Extended() {
 		return 2

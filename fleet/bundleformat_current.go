@@ -2,5 +2,5 @@
 
 package fleet
 
-// BundleFormat is the newest format of tenants' bundles that this build understands. Nodes report theirs.
+// BundleFormat is the newest tenant bundle format that this build supports. Nodes include it in their reports.
 const BundleFormat = 2

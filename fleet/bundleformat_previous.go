@@ -2,5 +2,5 @@
 
 package fleet
 
-// BundleFormat is that of the build before this one, for tests of the upgrade.
+// BundleFormat is the bundle format of the previous release, for upgrade tests.
 const BundleFormat = 1

@@ -5,50 +5,60 @@ import (
 	"time"
 )
 
-// Sealed is a secret encrypted with AES-256-GCM; package keyring seals and opens it. The additional data is not
-// stored: both sides rebuild it from what the secret belongs to, so that a ciphertext moved elsewhere does not open.
+// Sealed is a secret encrypted with AES-256-GCM by package keyring. The additional data is not stored. It is derived
+// from the object that owns the secret, so a ciphertext that is moved to another object fails to decrypt.
 type Sealed struct {
-	// Key says which key sealed it: "kek" or "group/<name>/<epoch>".
-	Key        string `json:"key"`
-	Nonce      []byte `json:"nonce"`
+	// Key is the name of the encryption key: "kek" or "group/<name>/<epoch>".
+	Key string `json:"key"`
+	// Nonce is the GCM nonce.
+	Nonce []byte `json:"nonce"`
+	// Ciphertext is the encrypted secret with its authentication tag.
 	Ciphertext []byte `json:"ciphertext"`
 }
 
 // ChallengeType is an ACME challenge type (RFC 8555 section 8).
 type ChallengeType string
 
-// The challenge types that the control plane solves.
+// Challenge types that the control plane can solve.
 const (
-	// ChallengeDNS01 is answered by our DNS servers behind the host's delegated CNAME.
+	// ChallengeDNS01 is served by the members' DNS servers through the host's delegated CNAME.
 	ChallengeDNS01 ChallengeType = "dns-01"
-	// ChallengeHTTP01 is answered by the edges.
+	// ChallengeHTTP01 is served by the edge nodes.
 	ChallengeHTTP01 ChallengeType = "http-01"
-	// ChallengeTLSALPN01 is answered by the edges in a handshake (RFC 8737): the last choice, where port 80 is closed.
+	// ChallengeTLSALPN01 is served by the edge nodes in a TLS handshake (RFC 8737). It is the fallback if port 80 is
+	// closed.
 	ChallengeTLSALPN01 ChallengeType = "tls-alpn-01"
 )
 
-// Challenge is what must be answered while an order is validated.
+// Challenge is an ACME challenge that must be served while an order is validated.
 type Challenge struct {
-	Type   ChallengeType `json:"type"`
-	Host   HostName      `json:"host"`
-	Tenant TenantID      `json:"tenant"`
-	// Token is the last path element of an HTTP-01 request.
+	// Type is dns-01, http-01 or tls-alpn-01.
+	Type ChallengeType `json:"type"`
+	// Host is the hostname being validated.
+	Host HostName `json:"host"`
+	// Tenant is the tenant that owns the host.
+	Tenant TenantID `json:"tenant"`
+	// Token is the last path element of the HTTP-01 request.
 	Token string `json:"token"`
-	// Response is the body of the HTTP-01 answer (key authorization) or the DNS-01 TXT value.
-	Response  string    `json:"response"`
+	// Response is the key authorization for HTTP-01, or the TXT value for DNS-01.
+	Response string `json:"response"`
+	// CreatedAt is when the challenge was stored.
 	CreatedAt time.Time `json:"created_at"`
-	// Exclusion are edges that did not acknowledge the answer in time: DNS answers for the host without them meanwhile.
+	// Exclusion is the set of nodes that did not acknowledge the challenge in time. They are temporarily omitted from
+	// the host's DNS answers.
 	Exclusion *ChallengeExclusion `json:"out,omitempty"`
 }
 
-// ChallengeExclusion takes edges out of DNS for one host, until the challenge is over or, if nobody is left to end it, until
-// its time is.
+// ChallengeExclusion omits nodes from the DNS answers for a host until the challenge completes or the exclusion
+// expires.
 type ChallengeExclusion struct {
-	Nodes []NodeID  `json:"nodes"`
+	// Nodes is the list of excluded nodes.
+	Nodes []NodeID `json:"nodes"`
+	// Until is when the exclusion expires, even if the challenge was never cleaned up.
 	Until time.Time `json:"until"`
 }
 
-// ExcludedNodes are the edges that c keeps out of DNS at a time.
+// ExcludedNodes returns the nodes that c excludes from DNS at now.
 func (c Challenge) ExcludedNodes(now time.Time) []NodeID {
 	if c.Exclusion == nil || !now.Before(c.Exclusion.Until) {
 		return nil
@@ -56,97 +66,114 @@ func (c Challenge) ExcludedNodes(now time.Time) []NodeID {
 	return c.Exclusion.Nodes
 }
 
-// MaxChallengeOut bounds the edges that one challenge takes out of DNS, MaxChallengeOutTime for how long.
+// Maximum number of nodes and maximum duration of a ChallengeExclusion.
 const (
 	MaxChallengeExclusions    = 1024
 	MaxChallengeExclusionTime = 15 * time.Minute
 )
 
-// OrderState is where a certificate order stands.
+// OrderState is the state of a certificate order.
 type OrderState string
 
-// The states of an order.
+// Order states.
 const (
-	// OrderQueued: to be worked on at NextAttempt.
+	// OrderQueued means that the order is processed at NextAttempt.
 	OrderQueued OrderState = "queued"
-	// OrderIssued: the certificate is committed.
+	// OrderIssued means that the certificate is committed.
 	OrderIssued OrderState = "issued"
 )
 
-// Order is one durable certificate order: key and CSR are committed before the CA hears of it, so that a new leader
-// goes on with the same key.
+// Order is a durable certificate order. Its key and CSR are committed before the CA is contacted, so a new leader
+// continues with the same key.
 type Order struct {
-	ID     OrderID  `json:"id"`
-	Host   HostName `json:"host"`
+	// ID is the identifier of the order.
+	ID OrderID `json:"id"`
+	// Host is the hostname to certify.
+	Host HostName `json:"host"`
+	// Tenant is the tenant that owns the host.
 	Tenant TenantID `json:"tenant"`
-	// Generation numbers the certificates of one host, from 1.
-	Generation uint64        `json:"generation"`
-	Challenge  ChallengeType `json:"challenge"`
-	State      OrderState    `json:"state"`
-	// Attempts counts failed attempts; NextAttempt is when the next may begin.
-	Attempts    int       `json:"attempts"`
+	// Generation is the sequence number of the host's certificate, starting at 1.
+	Generation uint64 `json:"generation"`
+	// Challenge is the ACME challenge type: dns-01, http-01 or tls-alpn-01.
+	Challenge ChallengeType `json:"challenge"`
+	// State is queued or issued.
+	State OrderState `json:"state"`
+	// Attempts is the number of failed attempts.
+	Attempts int `json:"attempts"`
+	// NextAttempt is the earliest time of the next attempt.
 	NextAttempt time.Time `json:"next_attempt"`
-	// Problem is what the CA said last.
+	// Problem is the last error returned by the CA.
 	Problem string `json:"problem,omitempty"`
-	// Submitted: the CA may have an order of this. It is stored before the CA is asked, and URL, the CA's name of the order,
-	// before anything is done with it.
-	Submitted bool   `json:"submitted,omitempty"`
-	URL       string `json:"url,omitempty"`
-	// CA is the directory of the CA that was asked last; empty before the first was.
+	// Submitted reports whether the order may exist at the CA. It is stored before the CA is contacted.
+	Submitted bool `json:"submitted,omitempty"`
+	// URL is the CA's order URL. It is stored before it is used.
+	URL string `json:"url,omitempty"`
+	// CA is the directory URL of the last CA that was contacted. It is empty before the first attempt.
 	CA string `json:"ca,omitempty"`
-	// FailedValidations are the newest failed validations, for CAs count them by name.
+	// FailedValidations is the list of times of recent failed validations, which CAs rate limit per name.
 	FailedValidations []time.Time `json:"failed,omitempty"`
 	Meta
 }
 
-// Certificate is an issued certificate with its sealed key.
+// Certificate is the TLS certificate of a host. It does not include the private key.
 type Certificate struct {
-	Host       HostName `json:"host"`
-	Tenant     TenantID `json:"tenant"`
-	Generation uint64   `json:"generation"`
-	// Chain is PEM, leaf first.
+	// Host is the hostname that the certificate is served for.
+	Host HostName `json:"host"`
+	// Tenant is the tenant that owns the host.
+	Tenant TenantID `json:"tenant"`
+	// Generation is the sequence number of the host's certificate, starting at 1.
+	Generation uint64 `json:"generation"`
+	// Chain is the PEM-encoded certificate chain, leaf first.
 	Chain string `json:"chain"`
-	// SPKI is the SHA-256 of the subject public key info, hex.
-	SPKI      string    `json:"spki"`
-	Serial    string    `json:"serial"`
-	Issuer    string    `json:"issuer"`
+	// SPKI is the hex-encoded SHA-256 of the subject public key info.
+	SPKI string `json:"spki"`
+	// Serial is the serial number of the leaf certificate.
+	Serial string `json:"serial"`
+	// Issuer is the name of the issuing CA.
+	Issuer string `json:"issuer"`
+	// NotBefore is the start of the validity period.
 	NotBefore time.Time `json:"not_before"`
-	NotAfter  time.Time `json:"not_after"`
-	// Renewal is when it is renewed; the leader stores it soon after the certificate.
+	// NotAfter is the end of the validity period.
+	NotAfter time.Time `json:"not_after"`
+	// Renewal is the renewal schedule. The leader sets it shortly after issuance.
 	Renewal Renewal `json:"renewal,omitzero"`
-	// CA is the directory of the CA that issued it, if it is known.
+	// CA is the directory URL of the issuing CA, if known.
 	CA string `json:"ca,omitempty"`
-	// Source is empty for a certificate of the ACME authority, SourceUploaded for an uploaded one. RemovedAt is when its
-	// owner took an uploaded one back: it serves until its successor is there.
-	Source    string    `json:"source,omitempty"`
+	// Source is "uploaded" for an uploaded certificate and empty for an ACME certificate.
+	Source string `json:"source,omitempty"`
+	// RemovedAt is when the owner removed an uploaded certificate. It is served until a replacement is available.
 	RemovedAt time.Time `json:"removed_at,omitzero"`
-	// Revoke is set when the authority is to revoke it, as soon as its successor is served.
+	// Revoke is the reason for a requested revocation, which happens once the replacement is served.
 	Revoke RevocationReason `json:"revoke,omitempty"`
 	Meta
 }
 
-// Where the time of a renewal comes from.
+// Values of Renewal.Source.
 const (
-	// RenewalCA: the CA named a window (RFC 9773).
+	// RenewalCA means that the CA suggested a renewal window (ARI, RFC 9773).
 	RenewalCA = "ca"
-	// RenewalLifetime: the CA says nothing; one third of the certificate's life is left then, less a spread.
+	// RenewalLifetime means that renewal is due when a third of the lifetime remains, plus jitter.
 	RenewalLifetime = "lifetime"
-	// RenewalRequested: somebody asked for it.
+	// RenewalRequested means that a user requested the renewal.
 	RenewalRequested = "requested"
 )
 
-// Renewal is when a certificate is to be renewed, and why then.
+// Renewal is the scheduled renewal of a certificate.
 type Renewal struct {
+	// At is the time of the renewal.
 	At time.Time `json:"at"`
-	// Source is ca, life or requested.
+	// Source is the basis of the schedule: ca, lifetime or requested.
 	Source string `json:"source"`
-	// Start and End are the CA's window; Explanation is a page of the CA that says why.
-	Start       time.Time `json:"start,omitzero"`
-	End         time.Time `json:"end,omitzero"`
-	Explanation string    `json:"explanation,omitempty"`
+	// Start is the start of the CA's suggested renewal window.
+	Start time.Time `json:"start,omitzero"`
+	// End is the end of the CA's suggested renewal window.
+	End time.Time `json:"end,omitzero"`
+	// Explanation is the URL of the CA's explanation for the window.
+	Explanation string `json:"explanation,omitempty"`
 }
 
-// RenewAt is when the certificate is due for renewal: when its Renewal says so, else at one third of its life left.
+// RenewAt returns when the certificate is due for renewal: at its removal, at the scheduled time, or by default when a
+// third of its lifetime remains.
 func (c Certificate) RenewAt() time.Time {
 	if !c.RemovedAt.IsZero() {
 		return c.RemovedAt
@@ -157,28 +184,28 @@ func (c Certificate) RenewAt() time.Time {
 	return c.NotAfter.Add(-c.NotAfter.Sub(c.NotBefore) / 3)
 }
 
-// jitterFraction is a fraction from 0 to 1 that is the host's own, so that what is due for many at one time is not done for all
-// of them then.
+// jitterFraction returns a value in [0, 1) derived from the hostname. It spreads out work that is due for many hosts at
+// once.
 func (c Certificate) jitterFraction() float64 {
 	h := fnv.New32a()
-	_, _ = h.Write([]byte(c.Host)) // never fails
-	// The last bits of the sum depend on all of the name.
+	_, _ = h.Write([]byte(c.Host)) // hash writes never fail
+	// The low bits of the hash depend on the whole name.
 	return float64(h.Sum32()&0xffff) / (1 << 16)
 }
 
-// Jitter is a time from 0 to d that is the host's own.
+// Jitter returns a duration in [0, d) that is stable for the host.
 func (c Certificate) Jitter(d time.Duration) time.Duration {
 	return time.Duration(c.jitterFraction() * float64(d))
 }
 
-// PlanRenewal is the renewal within the CA's window from start to end, or by the certificate's life if there is no window.
-// The same window gives the same time.
+// PlanRenewal schedules a renewal within the CA's window from start to end, or from the certificate's lifetime if the
+// window is empty. The result is deterministic.
 func (c Certificate) PlanRenewal(start, end time.Time, explanation string) Renewal {
 	if end.After(start) {
 		at := start.Add(c.Jitter(end.Sub(start))).UTC().Truncate(time.Second)
 		return Renewal{At: at, Source: RenewalCA, Start: start.UTC(), End: end.UTC(), Explanation: explanation}
 	}
-	// At one third left, and within a sixtieth of the life after it: a day and a half of ninety days.
+	// Renew when a third of the lifetime remains, with up to 1/60 of it as jitter (36 hours for 90 days).
 	lifetime := c.NotAfter.Sub(c.NotBefore)
 	at := c.NotAfter.Add(-lifetime / 3).Add(c.Jitter(lifetime / 60)).UTC().Truncate(time.Second)
 	return Renewal{At: at, Source: RenewalLifetime}

@@ -5,21 +5,21 @@ import (
 	"time"
 )
 
-// CertificatePolicy says where the certificate of a host comes from.
+// CertificatePolicy selects the source of a host's certificate.
 type CertificatePolicy string
 
-// The policies.
+// Certificate policies.
 const (
-	// CertificateACME: the control plane orders and renews it, unless an uploaded one is there.
+	// CertificateACME means that the control plane orders and renews the certificate unless one was uploaded.
 	CertificateACME CertificatePolicy = ""
-	// CertificateUploaded: only what the customer uploads; nothing is ordered.
+	// CertificateUploaded means that only uploaded certificates are used.
 	CertificateUploaded CertificatePolicy = "uploaded"
-	// CertificateNone: nothing is ordered, and the edge answers over plain HTTP without a redirect: another CDN in front of
-	// it has the visitors' TLS. It does so once DNS shows whose the name is.
+	// CertificateNone means that a CDN in front of the edge terminates TLS. No certificate is ordered. Once DNS proves
+	// ownership, the edge serves plain HTTP without a redirect.
 	CertificateNone CertificatePolicy = "none"
 )
 
-// ParseCertificatePolicy reads acme, own or none; empty is acme.
+// ParseCertificatePolicy parses acme, uploaded or none. The empty string means acme.
 func ParseCertificatePolicy(s string) (CertificatePolicy, error) {
 	switch p := CertificatePolicy(strings.TrimSpace(strings.ToLower(s))); p {
 	case CertificateUploaded, CertificateNone, CertificateACME:
@@ -27,10 +27,10 @@ func ParseCertificatePolicy(s string) (CertificatePolicy, error) {
 	case "acme":
 		return CertificateACME, nil
 	}
-	return "", Invalid("certificate", "%q is no way to get a certificate: use acme (ordered and renewed by the edge), own (uploaded) or none (another CDN in front has the visitors' TLS)", s)
+	return "", Invalid("certificate", "invalid certificate policy %q: use acme (ordered and renewed automatically), uploaded, or none (another CDN terminates TLS)", s)
 }
 
-// String is acme, own or none.
+// String returns acme, uploaded or none.
 func (p CertificatePolicy) String() string {
 	if p == CertificateACME {
 		return "acme"
@@ -38,19 +38,20 @@ func (p CertificatePolicy) String() string {
 	return string(p)
 }
 
-// Validate reports whether p is one of the policies, as they are stored.
+// Validate returns an error unless p is the stored form of a policy.
 func (p CertificatePolicy) Validate() error {
 	if p != CertificateACME && p != CertificateUploaded && p != CertificateNone {
-		return Invalid("certificate", "%q is no way to get a certificate: use acme, own or none", string(p))
+		return Invalid("certificate", "invalid certificate policy %q: use acme, uploaded or none", string(p))
 	}
 	return nil
 }
 
-// SourceUploaded is the source of a certificate that its owner uploaded; an empty source is the ACME authority.
+// SourceUploaded is the Certificate.Source of an uploaded certificate.
 const SourceUploaded = "uploaded"
 
-// IsUploaded reports whether c was uploaded, and not removed since: the control plane never replaces it.
+// IsUploaded reports whether c was uploaded and has not been removed. The control plane never replaces such a
+// certificate.
 func (c Certificate) IsUploaded() bool { return c.Source == SourceUploaded && c.RemovedAt.IsZero() }
 
-// ExpiryNotices are how long before the end of a certificate that the control plane cannot renew people are told so.
+// ExpiryNotices lists how long before expiry users are warned about a certificate that cannot be renewed automatically.
 var ExpiryNotices = []time.Duration{30 * 24 * time.Hour, 14 * 24 * time.Hour, 7 * 24 * time.Hour}

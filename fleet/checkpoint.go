@@ -7,20 +7,26 @@ import (
 	"time"
 )
 
-// AuditCheckpoint is what the control plane signs of its audit chain: the entries From to Seq are the leaves of the
-// Merkle tree with that Root, and the chain has that Hash at Seq. Whoever rewrites an entry needs the audit key.
+// AuditCheckpoint is a signed commitment to a range of the audit log. Rewriting a covered entry without detection
+// requires the audit key.
 type AuditCheckpoint struct {
+	// Cluster is the ID of the cluster that wrote the entries.
 	Cluster ClusterID `json:"cluster"`
-	From    uint64    `json:"from"`
-	Seq     uint64    `json:"seq"`
-	Hash    string    `json:"hash"`
-	Root    string    `json:"root"`
-	Time    time.Time `json:"time"`
-	// Signature is Ed25519 by the audit key, over everything above.
+	// From is the sequence number of the first covered entry.
+	From uint64 `json:"from"`
+	// Seq is the sequence number of the last covered entry.
+	Seq uint64 `json:"seq"`
+	// Hash is the chain hash of the last covered entry.
+	Hash string `json:"hash"`
+	// Root is the root of the Merkle tree whose leaves are the covered entries.
+	Root string `json:"root"`
+	// Time is when the checkpoint was created.
+	Time time.Time `json:"time"`
+	// Signature is the audit key's Ed25519 signature over all other fields.
 	Signature []byte `json:"signature"`
 }
 
-// checkpointContext keeps a signature of one kind of statement from being shown as one of another.
+// checkpointContext is the domain separation prefix for checkpoint signatures.
 const checkpointContext = "edgefleet audit checkpoint 1\n"
 
 func (c AuditCheckpoint) signedBytes() ([]byte, error) {
@@ -32,7 +38,7 @@ func (c AuditCheckpoint) signedBytes() ([]byte, error) {
 	return append([]byte(checkpointContext), b...), nil
 }
 
-// AuditSigner signs as the control plane: with the audit key.
+// AuditSigner signs a message with the cluster's audit key.
 type AuditSigner func(message []byte) (signature []byte, err error)
 
 // Sign returns c with its signature.
@@ -45,7 +51,7 @@ func (c AuditCheckpoint) Sign(sign AuditSigner) (AuditCheckpoint, error) {
 	return c, err
 }
 
-// Verify refuses, with ErrCorrupt, a checkpoint that the key did not sign.
+// Verify returns ErrCorrupt unless key signed c.
 func (c AuditCheckpoint) Verify(key ed25519.PublicKey) error {
 	b, err := c.signedBytes()
 	if err != nil {
@@ -57,36 +63,42 @@ func (c AuditCheckpoint) Verify(key ed25519.PublicKey) error {
 	return nil
 }
 
-// AuditSegment is a sealed run of the audit chain: an immutable file on the members' disks, named by its digest. State
-// keeps this row only, once a majority of the members holds the file.
+// AuditSegment describes an archived range of the audit log. The entries are in an immutable file on the members'
+// disks, named by its digest. Once a majority of members stores the file, only this record stays in the replicated
+// state.
 type AuditSegment struct {
+	// From is the sequence number of the first entry.
 	From uint64 `json:"from"`
-	To   uint64 `json:"to"`
-	// Prev is the hash before entry From, Hash that of entry To.
+	// To is the sequence number of the last entry.
+	To uint64 `json:"to"`
+	// Prev is the hash of the entry that precedes the segment.
 	Prev string `json:"prev"`
+	// Hash is the hash of the last entry.
 	Hash string `json:"hash"`
-	// Bytes and Digest are those of the entries as they stand in the file.
-	Bytes  int64  `json:"bytes"`
+	// Bytes is the size of the entries as encoded in the file.
+	Bytes int64 `json:"bytes"`
+	// Digest is the digest of the entries as encoded in the file.
 	Digest Digest `json:"digest"`
-	// Checkpoint is signed over exactly these entries.
+	// Checkpoint is the signed checkpoint that covers exactly these entries.
 	Checkpoint AuditCheckpoint `json:"checkpoint"`
-	// Dropped: the entries left the state, and are in the file only.
+	// Dropped reports whether the entries were removed from the replicated state and exist only in the file.
 	Dropped bool `json:"dropped,omitempty"`
 }
 
-// MaxAuditSegment bounds the entries of one segment, so that dropping one stalls nobody.
+// MaxAuditSegment is the maximum number of entries in a segment. It keeps the removal of a segment from stalling the
+// state machine.
 const MaxAuditSegment = 1000
 
-// Validate checks what a segment says of itself; whether it fits the chain is for the state machine to say.
+// Validate checks that s is self-consistent. The state machine checks that it continues the chain.
 func (s AuditSegment) Validate() error {
 	c := s.Checkpoint
 	switch {
 	case s.From == 0 || s.To < s.From || s.To-s.From >= MaxAuditSegment:
-		return Invalid("to", "an audit segment has 1 to %d entries, not those from %d to %d", MaxAuditSegment, s.From, s.To)
+		return Invalid("to", "an audit segment must have 1 to %d entries, got the range %d to %d", MaxAuditSegment, s.From, s.To)
 	case c.From != s.From || c.Seq != s.To || c.Hash != s.Hash:
-		return Invalid("checkpoint", "the checkpoint is of the audit entries %d to %d with the hash %s, the segment of %d to %d with %s", c.From, c.Seq, c.Hash, s.From, s.To, s.Hash)
+		return Invalid("checkpoint", "the checkpoint covers audit entries %d to %d with hash %s, but the segment covers %d to %d with hash %s", c.From, c.Seq, c.Hash, s.From, s.To, s.Hash)
 	case s.Bytes <= 0:
-		return Invalid("bytes", "an audit segment is not empty")
+		return Invalid("bytes", "an audit segment must not be empty")
 	}
 	return s.Digest.Validate()
 }

@@ -8,33 +8,33 @@ import (
 
 // Limits on origins that are Consul services.
 const (
-	// MaxConsulServices bounds the different services that all hosts name together: the leader keeps one blocking query
-	// open for each, and an agent of Consul takes 200 connections from one client by default.
+	// MaxConsulServices is the maximum number of distinct services across all hosts. The leader runs one blocking query
+	// per service, and a Consul agent accepts 200 connections per client by default.
 	MaxConsulServices = 128
-	// MaxInstances bounds the instances that are taken of one service.
+	// MaxInstances is the maximum number of instances used per service.
 	MaxInstances = MaxOriginsPerHost
-	// maxConsulTags and maxConsulName bound the rest of such an origin.
+	// maxConsulTags and maxConsulName limit the number of tags and the length of each name.
 	maxConsulTags = 8
 	maxConsulName = 128
 )
 
-// ConsulOrigin is an origin that is a Consul service, such as consul://web?dc=eu1&tag=blue&scheme=https: its healthy
-// instances are where requests go.
+// ConsulOrigin is an origin that refers to a Consul service, such as consul://web?dc=eu1&tag=blue&scheme=https.
+// Requests are forwarded to its healthy instances.
 type ConsulOrigin struct {
 	// Service is the service's name.
 	Service string
-	// Datacenter is Consul's; empty is that of the agent that is asked.
+	// Datacenter is the Consul datacenter. Empty selects the datacenter of the agent.
 	Datacenter string
-	// Tags are those that an instance must have, all of them, sorted.
+	// Tags is the sorted list of tags that an instance must have.
 	Tags []string
-	// Scheme is http, unless the origin says https.
+	// Scheme is http (the default) or https.
 	Scheme string
 }
 
-// IsConsul reports whether o is, or was meant to be, a Consul service.
+// IsConsul reports whether o has the consul scheme. The URL may still be invalid.
 func (o Origin) IsConsul() bool { return len(o.URL) >= 7 && strings.EqualFold(o.URL[:7], "consul:") }
 
-// Validate checks the shape of o, whether it is a server or a Consul service.
+// Validate checks the syntax of o, which may be a server or a Consul service.
 func (o Origin) Validate() error {
 	if o.IsConsul() {
 		_, err := o.ParseConsul()
@@ -44,9 +44,9 @@ func (o Origin) Validate() error {
 	return err
 }
 
-// ParseConsul checks the shape of an origin that is a Consul service.
+// ParseConsul parses an origin that refers to a Consul service.
 func (o Origin) ParseConsul() (ConsulOrigin, error) {
-	const want = "give consul://SERVICE, and where needed ?dc=DATACENTER&tag=TAG&scheme=https"
+	const want = "use consul://SERVICE, optionally with ?dc=DATACENTER&tag=TAG&scheme=https"
 	u, err := url.Parse(o.URL)
 	if err != nil || !o.IsConsul() || u.Host == "" || u.Port() != "" || u.User != nil || (u.Path != "" && u.Path != "/") || u.Fragment != "" {
 		return ConsulOrigin{}, Invalid("origin", "%q is not a Consul service: %s", o.URL, want)
@@ -68,16 +68,16 @@ func (o Origin) ParseConsul() (ConsulOrigin, error) {
 		case key == "scheme" && len(values) == 1 && (values[0] == "http" || values[0] == "https"):
 			c.Scheme = values[0]
 		default:
-			return ConsulOrigin{}, Invalid("origin", "%q: %q may not be, or may not have that value; %s", o.URL, key, want)
+			return ConsulOrigin{}, Invalid("origin", "%q: parameter %q is unknown or has an invalid value; %s", o.URL, key, want)
 		}
 	}
 	if i := slices.IndexFunc(names, func(n string) bool { return !isConsulName(n) }); i >= 0 {
-		return ConsulOrigin{}, Invalid("origin", "%q: %q is not a name that Consul gives: use 1 to %d of letters, digits, '-', '_', '.', '=' and ':'", o.URL, names[i], maxConsulName)
+		return ConsulOrigin{}, Invalid("origin", "%q: invalid Consul name %q: use 1 to %d letters, digits, '-', '_', '.', '=' or ':'", o.URL, names[i], maxConsulName)
 	}
 	return c, nil
 }
 
-// isConsulName admits what services, data centers and tags are called, and nothing that means something in a path or a query.
+// isConsulName reports whether s is a valid service, datacenter or tag name that is safe in a URL path or query.
 func isConsulName(s string) bool {
 	invalid := func(r rune) bool {
 		letter := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9'
@@ -86,7 +86,7 @@ func isConsulName(s string) bool {
 	return s != "" && len(s) <= maxConsulName && strings.Trim(s, ".") != "" && !strings.ContainsFunc(s, invalid)
 }
 
-// Query names the instances that c asks Consul for; origins that differ in their scheme only share them.
+// Query returns a key for the Consul query of c. Origins that differ only in their scheme share a key.
 func (c ConsulOrigin) Query() string {
 	q := url.Values{}
 	if c.Datacenter != "" {

@@ -1,15 +1,16 @@
 package fleet
 
-// RateCount is how often a node counted one key for its rate limits within a few seconds. The key tells nothing of what was
-// counted to anybody but the nodes of the group.
+// RateCount is the number of requests that a node counted for a rate limit key in the last few seconds.
 type RateCount struct {
-	Key   uint64 `json:"k"`
+	// Key is a keyed hash of the counted value. It is opaque outside the node group.
+	Key uint64 `json:"k"`
+	// Count is the number of requests.
 	Count uint32 `json:"n"`
 }
 
-// MaxRateCounts bounds the keys that one node tells of.
+// MaxRateCounts is the maximum number of keys that a node sends in one message.
 const MaxRateCounts = 256
 
-// CountSubject is a request with a node's busiest keys; the answer has what the other nodes counted of them. Both are JSON lists
-// of Counted.
+// CountSubject returns the NATS subject on which the node sends its busiest keys. The reply has the other nodes' counts
+// for those keys. Both are JSON arrays of RateCount.
 func (n NodeID) CountSubject() string { return "cnt." + string(n) }

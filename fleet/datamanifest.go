@@ -1,202 +1,209 @@
 package fleet
 
-// DataClass is one kind of message that leaves a node. Together they are all that does, but for requests on their way to
-// the customer's own origins, and answers to visitors.
+// DataClass describes a kind of message that leaves a node. Apart from proxied requests and responses, nodes send
+// nothing outside these classes.
 type DataClass struct {
+	// Name is the name of the class.
 	Name string `json:"name"`
-	// Destination is who gets it, Carriers how: subjects of NATS, or requests over HTTPS.
-	Destination string      `json:"destination"`
-	Transports  []string    `json:"transports"`
-	When        string      `json:"when"`
-	Fields      []DataField `json:"fields"`
+	// Destination is the recipient of the messages.
+	Destination string `json:"destination"`
+	// Transports is the list of NATS subjects and HTTPS requests that carry the messages.
+	Transports []string `json:"transports"`
+	// When is the condition or interval at which the messages are sent.
+	When string `json:"when"`
+	// Fields is the list of fields in the messages.
+	Fields []DataField `json:"fields"`
 }
 
-// DataField is one field of a message, as it is called in JSON; fields of lists have the name of the list before them.
+// DataField describes a field of a message that leaves a node.
 type DataField struct {
-	Name        string `json:"name"`
+	// Name is the JSON name of the field, prefixed with the names of its parents.
+	Name string `json:"name"`
+	// Description is the meaning of the field.
 	Description string `json:"what"`
-	// FromRequest: it is taken from requests, and masked.
+	// FromRequest reports whether the value is derived from client requests and subject to masking.
 	FromRequest bool `json:"request,omitempty"`
 }
 
-// The names of the classes.
+// Data class names.
 const (
 	DataEvents    = "attack events"
-	DataUsage     = "use of endpoints"
-	DataCounts    = "counts of rate limits"
-	DataStatus    = "status of nodes"
-	DataContent   = "requests for configuration"
-	DataUpdates   = "requests for updates"
-	DataIdentity  = "identities of nodes"
+	DataUsage     = "endpoint usage"
+	DataCounts    = "rate limit counts"
+	DataStatus    = "node status"
+	DataContent   = "configuration requests"
+	DataUpdates   = "update requests"
+	DataIdentity  = "node identities"
 	DataTelemetry = "telemetry"
 )
 
-// DataClasses is the manifest of what leaves a node. Tests hold it against the messages, and against what a fleet sends.
+// DataClasses is the data manifest: all data that leaves a node. Tests compare it with the message types and with the
+// traffic of a running fleet.
 var DataClasses = []DataClass{
-	{Name: DataEvents, Destination: "the control plane's event store, and from there the receivers of the tenant's integrations", Transports: []string{"nats ev."}, When: "something was found in a request", Fields: eventFields()},
-	{Name: DataUsage, Destination: "the control plane's members, in memory", Transports: []string{"nats use."}, When: "with heartbeats, one host at a time", Fields: []DataField{
-		{Name: "node", Description: "the node"},
-		{Name: "tenant", Description: "the customer"},
-		{Name: "host", Description: "the protected host"},
-		{Name: "endpoints.method", Description: "method, such as GET"},
-		{Name: "endpoints.path", Description: "path with * for all that three clients have not sent, or that does not look like a name"},
-		{Name: "endpoints.requests", Description: "how many ordinary requests"},
-		{Name: "endpoints.hasty", Description: "how many of them came faster than people send them"},
-		{Name: "endpoints.parameters.point", Description: "name of a parameter that three clients have sent"},
-		{Name: "endpoints.parameters.numbers", Description: "how many values were numbers"},
-		{Name: "endpoints.parameters.words", Description: "how many values were words"},
-		{Name: "endpoints.parameters.texts", Description: "how many values were other text"},
+	{Name: DataEvents, Destination: "control plane event store, then the tenant's integrations", Transports: []string{"nats ev."}, When: "an attack is detected in a request", Fields: eventFields()},
+	{Name: DataUsage, Destination: "control plane members (in memory)", Transports: []string{"nats use."}, When: "with heartbeats, one host at a time", Fields: []DataField{
+		{Name: "node", Description: "node ID"},
+		{Name: "tenant", Description: "tenant ID"},
+		{Name: "host", Description: "protected hostname"},
+		{Name: "endpoints.method", Description: "HTTP method, such as GET"},
+		{Name: "endpoints.path", Description: "path pattern; * replaces segments that fewer than three clients sent or that do not resemble a name"},
+		{Name: "endpoints.requests", Description: "number of legitimate requests"},
+		{Name: "endpoints.hasty", Description: "number of those requests that exceeded a human request rate"},
+		{Name: "endpoints.parameters.point", Description: "name of a parameter that at least three clients sent"},
+		{Name: "endpoints.parameters.numbers", Description: "number of numeric values"},
+		{Name: "endpoints.parameters.words", Description: "number of single-word values"},
+		{Name: "endpoints.parameters.texts", Description: "number of other values"},
 	}},
-	{Name: DataCounts, Destination: "the control plane's members, in memory, and the other nodes of the group", Transports: []string{"nats cnt."}, When: "every few seconds, while rate limits count requests", Fields: []DataField{
-		{Name: "k", Description: "digest of what is counted together, such as a client; only nodes of the group can make it", FromRequest: true},
-		{Name: "n", Description: "how many requests"},
+	{Name: DataCounts, Destination: "control plane members (in memory) and the other nodes of the group", Transports: []string{"nats cnt."}, When: "every few seconds, while rate limits count requests", Fields: []DataField{
+		{Name: "k", Description: "hash of the rate limit key, such as a client address; only nodes of the group can compute it", FromRequest: true},
+		{Name: "n", Description: "number of requests"},
 	}},
-	{Name: DataStatus, Destination: "the control plane", Transports: []string{"nats st.", "nats poll.", "https POST /v1/edge/poll", "https POST /v1/edge/supervisor"}, When: "every few seconds", Fields: []DataField{
-		{Name: "node", Description: "the node"},
-		{Name: "boot", Description: "name of this life of the worker"},
-		{Name: "instance", Description: "name of this life of the supervisor"},
-		{Name: "sent", Description: "the node's clock"},
-		{Name: "software", Description: "version of the software"},
-		{Name: "serving", Description: "whether the node serves"},
-		{Name: "heads.kind", Description: "kind of configuration"},
-		{Name: "heads.version.incarnation", Description: "version of the configuration"},
-		{Name: "heads.version.generation", Description: "version of the configuration"},
-		{Name: "heads.root", Description: "digest of the configuration"},
-		{Name: "heads.reason", Description: "why it was refused"},
-		{Name: "heads.applied_at", Description: "when it was applied"},
-		{Name: "counters.tenant", Description: "the customer"},
-		{Name: "counters.requests", Description: "how many requests"},
-		{Name: "counters.detected", Description: "in how many something was found"},
-		{Name: "counters.blocked", Description: "how many were blocked"},
-		{Name: "counters.dropped", Description: "how many events were lost"},
-		{Name: "counters.errors", Description: "how many answers had a status of 500 and up"},
-		{Name: "counters.panics", Description: "how many requests the node failed on"},
-		{Name: "counters.closed", Description: "host to which nobody gets through since a change that this node runs first"},
-		{Name: "counters.locked_out", Description: "how many of its visitors the change blocks"},
-		{Name: "refused.tenant", Description: "customer whose new configuration the node does not run"},
-		{Name: "refused.kind", Description: "kind of that configuration"},
-		{Name: "refused.digest", Description: "digest of that configuration"},
-		{Name: "refused.reason", Description: "why the node does not run it"},
-		{Name: "refused.needs", Description: "its format, where the node is too old for it"},
-		{Name: "format", Description: "newest format of configurations that the node understands"},
-		{Name: "uncertified", Description: "hosts without a certificate that visitors came for"},
-		{Name: "ejected_origins.host", Description: "host of an origin that does not answer"},
-		{Name: "ejected_origins.server", Description: "address of that origin"},
-		{Name: "ejected_origins.reason", Description: "what is wrong with it"},
-		{Name: "ejected_origins.since", Description: "since when"},
+	{Name: DataStatus, Destination: "control plane", Transports: []string{"nats st.", "nats poll.", "https POST /v1/edge/poll", "https POST /v1/edge/supervisor"}, When: "every few seconds", Fields: []DataField{
+		{Name: "node", Description: "node ID"},
+		{Name: "boot", Description: "ID of the current worker process"},
+		{Name: "instance", Description: "ID of the current supervisor process"},
+		{Name: "sent", Description: "time on the node's clock"},
+		{Name: "software", Description: "software version"},
+		{Name: "serving", Description: "whether the node is serving traffic"},
+		{Name: "heads.kind", Description: "configuration kind"},
+		{Name: "heads.version.incarnation", Description: "configuration version"},
+		{Name: "heads.version.generation", Description: "configuration version"},
+		{Name: "heads.root", Description: "configuration digest"},
+		{Name: "heads.reason", Description: "reason for rejecting the configuration"},
+		{Name: "heads.applied_at", Description: "time at which the configuration was applied"},
+		{Name: "counters.tenant", Description: "tenant ID"},
+		{Name: "counters.requests", Description: "number of requests"},
+		{Name: "counters.detected", Description: "number of requests with a detected attack"},
+		{Name: "counters.blocked", Description: "number of blocked requests"},
+		{Name: "counters.dropped", Description: "number of dropped events"},
+		{Name: "counters.errors", Description: "number of 5xx responses"},
+		{Name: "counters.panics", Description: "number of requests that caused a panic"},
+		{Name: "counters.closed", Description: "host for which a canary change blocks all clients"},
+		{Name: "counters.locked_out", Description: "number of that host's clients that the change blocks"},
+		{Name: "refused.tenant", Description: "tenant whose new configuration the node rejected"},
+		{Name: "refused.kind", Description: "kind of the rejected configuration"},
+		{Name: "refused.digest", Description: "digest of the rejected configuration"},
+		{Name: "refused.reason", Description: "reason for the rejection"},
+		{Name: "refused.needs", Description: "required bundle format, if the node is too old"},
+		{Name: "format", Description: "newest bundle format that the node supports"},
+		{Name: "uncertified", Description: "hosts without a certificate that clients tried to reach"},
+		{Name: "ejected_origins.host", Description: "host with an ejected origin"},
+		{Name: "ejected_origins.server", Description: "address of the origin"},
+		{Name: "ejected_origins.reason", Description: "reason for the ejection"},
+		{Name: "ejected_origins.since", Description: "time of the ejection"},
 		{Name: "uninspected.host", Description: "host with requests that were not inspected because of overload"},
-		{Name: "uninspected.tenant", Description: "the customer"},
-		{Name: "uninspected.forwarded", Description: "how many were forwarded without inspection"},
-		{Name: "uninspected.rejected", Description: "how many were rejected"},
-		{Name: "uninspected.since", Description: "time of the first"},
-		{Name: "uninspected.last", Description: "time of the last"},
-		{Name: "spooled.boot", Description: "name of a life of the worker"},
-		{Name: "spooled.tenant", Description: "the customer"},
-		{Name: "spooled.day", Description: "the day"},
-		{Name: "spooled.detected", Description: "how many hits wait on the node's disk"},
-		{Name: "host.supervisor", Description: "version of the host's supervisor"},
-		{Name: "host.platform", Description: "operating system and processor, such as linux/amd64"},
-		{Name: "host.release", Description: "version of the programs that run"},
-		{Name: "host.previous", Description: "version that the host can go back to"},
-		{Name: "host.assignment.incarnation", Description: "which update the host was last told of"},
-		{Name: "host.assignment.generation", Description: "the same"},
-		{Name: "host.state", Description: "how far the host got with it"},
-		{Name: "host.since", Description: "since when"},
-		{Name: "host.reason", Description: "why the host refused the update, or went back"},
-		{Name: "host.system.os", Description: "release of the host's operating system"},
-		{Name: "host.system.kernel", Description: "release of its kernel"},
-		{Name: "host.system.packages_at", Description: "when its packages were last changed"},
-		{Name: "host.system.package_lists_updated_at", Description: "when it last heard of updates"},
-		{Name: "host.system.counted", Description: "whether it counts updates that wait"},
-		{Name: "host.system.security.count", Description: "how many security updates wait"},
-		{Name: "host.system.security.since", Description: "since when"},
-		{Name: "host.system.others.count", Description: "how many other updates wait"},
-		{Name: "host.system.others.since", Description: "since when"},
-		{Name: "host.system.reboot_since", Description: "since when it needs a reboot"},
-		{Name: "host.system.patch.plan", Description: "the last signed plan by which it was patched"},
-		{Name: "host.system.patch.state", Description: "how far it got with it"},
-		{Name: "host.system.patch.since", Description: "since when"},
-		{Name: "host.system.patch.reason", Description: "why the plan failed"},
-		{Name: "host.system.patch.order.incarnation", Description: "which update that was"},
-		{Name: "host.system.patch.order.generation", Description: "the same"},
-		{Name: "host.system.plans", Description: "the signed plans by which it was patched"},
-		{Name: "vitals.requests", Description: "how many requests the worker answered"},
-		{Name: "vitals.errors", Description: "how many answers had a status of 500 and up"},
-		{Name: "vitals.internal_errors", Description: "how many of them no origin gave"},
-		{Name: "vitals.faults", Description: "for how many of them no origin was asked"},
-		{Name: "vitals.panics", Description: "how many panics were caught while requests were handled"},
-		{Name: "vitals.blocked", Description: "how many requests were blocked"},
-		{Name: "vitals.detected", Description: "in how many an attack was found"},
-		{Name: "vitals.tls_failures", Description: "how many TLS handshakes failed"},
-		{Name: "vitals.latency", Description: "how many requests the worker needed how long for"},
-		{Name: "vitals.cpu_seconds", Description: "processor time of the worker"},
-		{Name: "vitals.memory_bytes", Description: "its memory"},
-		{Name: "vitals.goroutines", Description: "how many things it does at one time"},
+		{Name: "uninspected.tenant", Description: "tenant ID"},
+		{Name: "uninspected.forwarded", Description: "number of requests forwarded without inspection"},
+		{Name: "uninspected.rejected", Description: "number of rejected requests"},
+		{Name: "uninspected.since", Description: "time of the first such request"},
+		{Name: "uninspected.last", Description: "time of the last such request"},
+		{Name: "spooled.boot", Description: "ID of the worker process that recorded the events"},
+		{Name: "spooled.tenant", Description: "tenant ID"},
+		{Name: "spooled.day", Description: "UTC date"},
+		{Name: "spooled.detected", Description: "number of hits on that date, while events are spooled on the node"},
+		{Name: "host.supervisor", Description: "supervisor version"},
+		{Name: "host.platform", Description: "operating system and architecture, such as linux/amd64"},
+		{Name: "host.release", Description: "version of the running release"},
+		{Name: "host.previous", Description: "version available for rollback"},
+		{Name: "host.assignment.incarnation", Description: "version of the last accepted assignment"},
+		{Name: "host.assignment.generation", Description: "version of the last accepted assignment"},
+		{Name: "host.state", Description: "progress of the assignment"},
+		{Name: "host.since", Description: "time of the last state change"},
+		{Name: "host.reason", Description: "reason for rejecting or reverting the update"},
+		{Name: "host.system.os", Description: "operating system release"},
+		{Name: "host.system.kernel", Description: "kernel release"},
+		{Name: "host.system.packages_at", Description: "time of the last package change"},
+		{Name: "host.system.package_lists_updated_at", Description: "time of the last package list update"},
+		{Name: "host.system.counted", Description: "whether pending updates were counted"},
+		{Name: "host.system.security.count", Description: "number of pending security updates"},
+		{Name: "host.system.security.since", Description: "time at which the oldest of them was first seen"},
+		{Name: "host.system.others.count", Description: "number of other pending updates"},
+		{Name: "host.system.others.since", Description: "time at which the oldest of them was first seen"},
+		{Name: "host.system.reboot_since", Description: "time since which a reboot is required"},
+		{Name: "host.system.patch.plan", Description: "name of the last signed patch plan"},
+		{Name: "host.system.patch.state", Description: "progress of the patch plan"},
+		{Name: "host.system.patch.since", Description: "time of the last state change"},
+		{Name: "host.system.patch.reason", Description: "reason for the plan's failure"},
+		{Name: "host.system.patch.order.incarnation", Description: "version of the assignment that requested the plan"},
+		{Name: "host.system.patch.order.generation", Description: "version of the assignment that requested the plan"},
+		{Name: "host.system.plans", Description: "names of the applied patch plans"},
+		{Name: "vitals.requests", Description: "number of requests that the worker handled"},
+		{Name: "vitals.errors", Description: "number of 5xx responses"},
+		{Name: "vitals.internal_errors", Description: "number of 5xx responses that did not come from an origin"},
+		{Name: "vitals.faults", Description: "number of those for which no origin was contacted"},
+		{Name: "vitals.panics", Description: "number of panics recovered in request handlers"},
+		{Name: "vitals.blocked", Description: "number of blocked requests"},
+		{Name: "vitals.detected", Description: "number of requests with a detected attack"},
+		{Name: "vitals.tls_failures", Description: "number of failed TLS handshakes"},
+		{Name: "vitals.latency", Description: "histogram of the worker's processing time"},
+		{Name: "vitals.cpu_seconds", Description: "CPU time of the worker"},
+		{Name: "vitals.memory_bytes", Description: "resident memory of the worker"},
+		{Name: "vitals.goroutines", Description: "number of goroutines in the worker"},
 	}},
-	{Name: DataContent, Destination: "the control plane", Transports: []string{"nats blob.", "https GET /v1/edge/blobs/"}, When: "the configuration has changed", Fields: []DataField{
-		{Name: "offset", Description: "from where on; the digest of what is asked for is in the subject or path"},
+	{Name: DataContent, Destination: "control plane", Transports: []string{"nats blob.", "https GET /v1/edge/blobs/"}, When: "the configuration changes", Fields: []DataField{
+		{Name: "offset", Description: "byte offset to read from; the blob digest is in the subject or path"},
 	}},
-	{Name: DataUpdates, Destination: "the control plane", Transports: []string{"https GET /v1/edge/updates/", "https GET /v1/edge/releases/"}, When: "the host looks for releases of its programs", Fields: []DataField{
-		{Name: "name", Description: "file of the releases' metadata, or the digest of a file; it is in the path"},
+	{Name: DataUpdates, Destination: "control plane", Transports: []string{"https GET /v1/edge/updates/", "https GET /v1/edge/releases/"}, When: "the node checks for binary releases", Fields: []DataField{
+		{Name: "name", Description: "name of a release metadata file or digest of a release file, sent in the path"},
 	}},
-	{Name: DataIdentity, Destination: "the control plane", Transports: []string{"https POST /v1/edge/enroll", "https POST /v1/edge/renew"}, When: "a node joins, and once a day", Fields: []DataField{
-		{Name: "token", Description: "the join token, good for one time"},
-		{Name: "node", Description: "the node"},
-		{Name: "csr", Description: "its public key"},
-		{Name: "certificate", Description: "its last certificate"},
-		{Name: "hpke", Description: "its public key for sealed keys"},
-		{Name: "addresses", Description: "its addresses"},
-		{Name: "software", Description: "the version of its supervisor"},
-		{Name: "sent", Description: "the node's clock"},
-		{Name: "signature", Description: "proof that it has the last key"},
+	{Name: DataIdentity, Destination: "control plane", Transports: []string{"https POST /v1/edge/enroll", "https POST /v1/edge/renew"}, When: "at enrollment, and once a day", Fields: []DataField{
+		{Name: "token", Description: "single-use join token"},
+		{Name: "node", Description: "node ID"},
+		{Name: "csr", Description: "certificate signing request with the node's public key"},
+		{Name: "certificate", Description: "the node's previous certificate"},
+		{Name: "hpke", Description: "public key to which group keys are encrypted"},
+		{Name: "addresses", Description: "the node's IP addresses"},
+		{Name: "software", Description: "supervisor version"},
+		{Name: "sent", Description: "time on the node's clock"},
+		{Name: "signature", Description: "proof of possession of the previous key"},
 	}},
-	{Name: DataTelemetry, Destination: "the collector that otlp_endpoint names; nobody without it", Transports: []string{"otlp /v1/metrics", "otlp /v1/traces"}, When: "every minute, and after a malicious request", Fields: []DataField{
-		{Name: "metrics", Description: "the numbers of docs/metrics.md, some by customer"},
-		{Name: "tenant", Description: "the customer of a malicious request"},
-		{Name: "host", Description: "its protected host"},
-		{Name: "request_id", Description: "its id, as in its event"},
-		{Name: "blocked", Description: "whether it was blocked"},
+	{Name: DataTelemetry, Destination: "the collector at otlp_endpoint, if configured", Transports: []string{"otlp /v1/metrics", "otlp /v1/traces"}, When: "every minute, and after a malicious request", Fields: []DataField{
+		{Name: "metrics", Description: "the metrics listed in docs/metrics.md, some labeled by tenant"},
+		{Name: "tenant", Description: "tenant of a malicious request"},
+		{Name: "host", Description: "protected hostname of the request"},
+		{Name: "request_id", Description: "request ID, as in the event"},
+		{Name: "blocked", Description: "whether the request was blocked"},
 	}},
 }
 
-// eventFields are those of an EventMessage.
+// eventFields returns the fields of an EventMessage.
 func eventFields() []DataField {
-	fields := []DataField{{Name: "released", Description: "up to which event the node has deleted its own copies"}}
+	fields := []DataField{{Name: "released", Description: "sequence number up to which the node has deleted its spooled events"}}
 	for _, f := range []DataField{
-		{Name: "event_id", Description: "id of the event"},
-		{Name: "node_id", Description: "the node"},
-		{Name: "boot", Description: "name of this life of the worker"},
-		{Name: "seq", Description: "number of the event"},
-		{Name: "time", Description: "when the request came"},
-		{Name: "tenant", Description: "the customer"},
-		{Name: "host", Description: "the protected host"},
+		{Name: "event_id", Description: "event ID"},
+		{Name: "node_id", Description: "node ID"},
+		{Name: "boot", Description: "ID of the current worker process"},
+		{Name: "seq", Description: "sequence number of the event"},
+		{Name: "time", Description: "time of the request"},
+		{Name: "tenant", Description: "tenant ID"},
+		{Name: "host", Description: "protected hostname"},
 		{Name: "region", Description: "region of the node"},
-		{Name: "node_version", Description: "version of the software"},
-		{Name: "ruleset.incarnation", Description: "version of the rules"},
-		{Name: "ruleset.generation", Description: "version of the rules"},
-		{Name: "masked_points", Description: "names of what was masked", FromRequest: true},
-		{Name: "request_id", Description: "id of the request"},
-		{Name: "trace_id", Description: "id of the trace"},
-		{Name: "type", Description: "type of the attack"},
-		{Name: "rules.id", Description: "rule that matched"},
-		{Name: "rules.message", Description: "the rule's own text"},
-		{Name: "rules.severity", Description: "how bad it is"},
-		{Name: "anomaly_score", Description: "sum of what was found"},
-		{Name: "mode", Description: "mode of the host"},
+		{Name: "node_version", Description: "software version"},
+		{Name: "ruleset.incarnation", Description: "rule set version"},
+		{Name: "ruleset.generation", Description: "rule set version"},
+		{Name: "masked_points", Description: "names of the masked points", FromRequest: true},
+		{Name: "request_id", Description: "request ID"},
+		{Name: "trace_id", Description: "trace ID"},
+		{Name: "type", Description: "attack type"},
+		{Name: "rules.id", Description: "ID of a matched rule"},
+		{Name: "rules.message", Description: "fixed message of the rule"},
+		{Name: "rules.severity", Description: "severity of the rule"},
+		{Name: "anomaly_score", Description: "total anomaly score"},
+		{Name: "mode", Description: "filtering mode of the host"},
 		{Name: "block_status", Description: "blocked or monitored"},
-		{Name: "point", Description: "where it was found", FromRequest: true},
-		{Name: "parameter", Description: "name of the parameter", FromRequest: true},
+		{Name: "point", Description: "location of the payload in the request", FromRequest: true},
+		{Name: "parameter", Description: "parameter name", FromRequest: true},
 		{Name: "payloads", Description: "at most 8 masked excerpts of the innermost values that matched, 160 bytes each", FromRequest: true},
-		{Name: "method", Description: "method of the request", FromRequest: true},
+		{Name: "method", Description: "HTTP method", FromRequest: true},
 		{Name: "path", Description: "path without the query, with secret segments masked", FromRequest: true},
-		{Name: "protocol", Description: "version of HTTP"},
-		{Name: "client_ip", Description: "address of the client", FromRequest: true},
-		{Name: "country", Description: "country of that address, if the node has a database of them", FromRequest: true},
-		{Name: "client_port", Description: "port of the client", FromRequest: true},
-		{Name: "response_status", Description: "status of the answer"},
-		{Name: "sampled_count", Description: "how many more hits like this were only counted"},
-		{Name: "dropped", Description: "how many hits were lost before, by reason"},
-		{Name: "detected_total", Description: "how many hits there were that day"},
+		{Name: "protocol", Description: "HTTP version"},
+		{Name: "client_ip", Description: "client IP address", FromRequest: true},
+		{Name: "country", Description: "client country, if the node has a geolocation database", FromRequest: true},
+		{Name: "client_port", Description: "client port", FromRequest: true},
+		{Name: "response_status", Description: "response status code"},
+		{Name: "sampled_count", Description: "number of identical hits that were counted but not stored"},
+		{Name: "dropped", Description: "number of hits dropped before this event, by reason"},
+		{Name: "detected_total", Description: "running total of the tenant's hits on that day"},
 	} {
 		f.Name = "event." + f.Name
 		fields = append(fields, f)

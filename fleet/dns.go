@@ -6,48 +6,58 @@ import (
 	"time"
 )
 
-// Region is what was decided about one region; regions of which nothing was decided have none.
+// Region is the operator-controlled state of a region. Regions that were never changed have no record.
 type Region struct {
+	// Name is the name of the region.
 	Name RegionName `json:"name"`
-	// Withdrawn is set while the region's nodes are out of DNS.
+	// Withdrawn is set while the region's nodes are withdrawn from DNS.
 	Withdrawn *RegionWithdrawal `json:"withdrawn,omitempty"`
 	Meta
 }
 
-// RegionWithdrawal says since when and why a region is out of DNS.
+// RegionWithdrawal records when and why a region was withdrawn from DNS.
 type RegionWithdrawal struct {
-	At     time.Time `json:"at"`
-	Reason string    `json:"reason,omitempty"`
-	// Forced: also where nothing else is left; such hosts have no address meanwhile.
+	// At is the time of the withdrawal.
+	At time.Time `json:"at"`
+	// Reason is the operator's justification.
+	Reason string `json:"reason,omitempty"`
+	// Forced reports whether the withdrawal also applies to hosts that have no other nodes. Such hosts resolve to no
+	// address.
 	Forced bool `json:"forced,omitempty"`
 }
 
-// DNSSet is the nodes that DNS answers with for the hosts of one group, or of some regions of it: the last good set.
+// DNSSet is the last-known-good set of nodes in DNS answers for the hosts of a group, optionally restricted to some
+// regions.
 type DNSSet struct {
-	// Key is DNSSetKey of the two that follow.
-	Key     string       `json:"key"`
-	Group   GroupName    `json:"group"`
+	// Key is the group name followed by the sorted regions, separated by slashes.
+	Key string `json:"key"`
+	// Group is the node group.
+	Group GroupName `json:"group"`
+	// Regions is the list of regions that the set is restricted to. Empty means all regions.
 	Regions []RegionName `json:"regions,omitempty"`
-	// Nodes are in the set, sorted.
+	// Nodes is the sorted list of nodes in the set.
 	Nodes []NodeID `json:"nodes,omitempty"`
-	// Removed are nodes that were in the set and left it, sorted; others join it as soon as they are healthy.
+	// Removed is the sorted list of nodes that left the set. Nodes that are not on this list join as soon as they are
+	// healthy.
 	Removed []DNSRemoval `json:"out,omitempty"`
-	// Frozen is set while more than half of the nodes that should serve are not healthy: nobody leaves the set then.
+	// Frozen is set while more than half of the expected nodes are unhealthy. No node is removed from a frozen set.
 	Frozen *DNSFreeze `json:"held,omitempty"`
 	Meta
 }
 
-// DNSRemoval is a node that left a set.
+// DNSRemoval records that a node was removed from a record set.
 type DNSRemoval struct {
-	Node NodeID    `json:"node"`
-	At   time.Time `json:"at"`
-	// Reason is one of the DNSOut codes.
+	// Node is the removed node.
+	Node NodeID `json:"node"`
+	// At is the time of the removal.
+	At time.Time `json:"at"`
+	// Reason is down, not_serving, cordoned, locked or region_withdrawn.
 	Reason string `json:"reason"`
-	// ReturnsAt is when it is back, if it stays healthy until then: it bakes.
+	// ReturnsAt is when the node rejoins the set if it stays healthy until then.
 	ReturnsAt time.Time `json:"returns_at,omitzero"`
 }
 
-// Why a node left DNS.
+// Values of DNSRemoval.Reason.
 const (
 	DNSRemovedDown       = "down"
 	DNSRemovedNotServing = "not_serving"
@@ -56,30 +66,33 @@ const (
 	DNSRemovedRegion     = "region_withdrawn"
 )
 
-// DNSFreeze is a panic threshold that was reached.
+// DNSFreeze records that a record set reached its panic threshold.
 type DNSFreeze struct {
+	// Since is when the threshold was reached.
 	Since time.Time `json:"since"`
-	// Healthy of Should nodes that should serve were healthy when it was looked at last.
-	Healthy  int `json:"healthy"`
+	// Healthy is the number of healthy nodes at the last evaluation.
+	Healthy int `json:"healthy"`
+	// Expected is the number of nodes that were expected to serve at the last evaluation.
 	Expected int `json:"expected"`
 }
 
-// DNSSetKey names a set: the group, and its regions if they are not all.
+// DNSSetKey returns the key of the record set for a group and an optional list of regions.
 func DNSSetKey(g GroupName, regions []RegionName) string {
 	names := slices.Compact(slices.Sorted(slices.Values(regions)))
 	return strings.Join(append([]string{string(g)}, asStrings(names)...), "/")
 }
 
-// Limits of sets.
+// Record set limits.
 const (
-	// MaxDNSSets bounds the sets that are kept; hosts of further combinations of regions are answered without memory.
+	// MaxDNSSets is the maximum number of stored record sets. Answers for further region combinations are computed
+	// without history.
 	MaxDNSSets = 1024
-	// MaxNodeWeight bounds a node's weight, DefaultNodeWeight is that of a node that has none.
+	// MaxNodeWeight is the maximum DNS weight of a node. DefaultNodeWeight applies if no weight is set.
 	MaxNodeWeight     = 100
 	DefaultNodeWeight = 10
 )
 
-// EffectiveWeight is the node's weight in answers.
+// EffectiveWeight returns the node's weight in DNS answers, with the default applied.
 func (s NodeSpec) EffectiveWeight() int {
 	if s.Weight == 0 {
 		return DefaultNodeWeight
@@ -90,7 +103,7 @@ func (s NodeSpec) EffectiveWeight() int {
 // Validate checks the invariants of s.
 func (s DNSSet) Validate() error {
 	if s.Key != DNSSetKey(s.Group, s.Regions) || len(s.Regions) > MaxRegionsPerHost {
-		return Invalid("dns_set", "%.80q is not the set of group %s and regions %s", s.Key, s.Group, strings.Join(asStrings(s.Regions), ", "))
+		return Invalid("dns_set", "key %.80q does not match group %s and regions %s", s.Key, s.Group, strings.Join(asStrings(s.Regions), ", "))
 	}
 	return ValidateID("group", s.Group)
 }
@@ -103,11 +116,11 @@ func asStrings[T ~string](in []T) []string {
 	return out
 }
 
-// Healthy reports whether a node is heard from and answers requests.
+// Healthy reports whether the node is up and serving traffic.
 func (n Node) Healthy() bool { return n.Observed.State == NodeUp && n.Observed.Serving }
 
-// DNSExclusionReason is whether a node should be in DNS, apart from its health and its region: why it should not, if not. known
-// is false for a node that was revoked or was never heard from.
+// DNSExclusionReason returns why the node must be omitted from DNS regardless of its health, or "" if it is eligible.
+// known is false if the node was revoked or has never reported.
 func (n Node) DNSExclusionReason(withdrawn map[RegionName]*RegionWithdrawal) (reason string, known bool) {
 	switch {
 	case !n.Identity.RevokedAt.IsZero(), n.Observed.State == NodeEnrolled, n.Observed.State == "":

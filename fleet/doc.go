@@ -1,9 +1,12 @@
-// Package fleet is the domain of Edgefleet: the nouns (tenants, hosts, nodes, rules, events, heads),
-// their invariants, and the messages that the control plane and the edge exchange.
+// Package fleet defines the Edgefleet domain model: tenants, hosts, nodes, rules, events, manifests and rollouts, their
+// invariants, and the messages that the control plane and the edge nodes exchange.
 //
-// It owns no I/O, no clock and no randomness: times, ids and random bytes are arguments. It imports the
-// standard library only, because everything else imports it, the replicated state machine included.
+// The replicated state machine imports this package, so it must stay deterministic. It performs no I/O and imports only
+// the standard library. Times, IDs and random bytes are passed as arguments.
 //
-// Every stored object has up to three parts with one writer each: Spec is written by people, Desired by the
-// leader of the control plane, Observed from what nodes, DNS and certificate authorities report.
+// A stored object has up to three parts, each with a single writer:
+//
+//   - Spec is written by users.
+//   - Desired is written by the control plane leader.
+//   - Observed is derived from node reports, DNS lookups and CA responses.
 package fleet

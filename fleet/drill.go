@@ -5,59 +5,63 @@ import (
 	"time"
 )
 
-// DrillKind is what a drill rehearses.
+// DrillKind is the failure scenario that a drill rehearses.
 type DrillKind string
 
-// The kinds of drills.
+// Drill kinds.
 const (
-	// DrillLeaderLoss: the process of the leader is killed.
+	// DrillLeaderLoss kills the leader's process.
 	DrillLeaderLoss DrillKind = "leader-loss"
-	// DrillRegionLoss: the processes of all members of a region are killed at one time.
+	// DrillRegionLoss kills the processes of all members in a region at once.
 	DrillRegionLoss DrillKind = "region-loss"
-	// DrillRestore: the newest backup is restored beside the running state, and thrown away.
+	// DrillRestore restores the newest backup into a scratch state and discards it.
 	DrillRestore DrillKind = "restore"
 )
 
 // DrillKinds lists every kind.
 var DrillKinds = []DrillKind{DrillLeaderLoss, DrillRegionLoss, DrillRestore}
 
-// DrillState is how far a drill is.
+// DrillState is the state of a drill.
 type DrillState string
 
-// The states of a drill.
+// Drill states.
 const (
-	// DrillRunning: it has begun; one that stays so was broken off.
+	// DrillRunning means that the drill has started. An interrupted drill stays in this state.
 	DrillRunning DrillState = "running"
-	// DrillPassed: nothing acknowledged was lost.
+	// DrillPassed means that no acknowledged write was lost.
 	DrillPassed DrillState = "passed"
-	// DrillFailed: something was, or the fleet did not come back in time.
+	// DrillFailed means that an acknowledged write was lost or the fleet did not recover in time.
 	DrillFailed DrillState = "failed"
 )
 
-// Drill is one rehearsal of a disaster and what was measured.
+// Drill is a disaster recovery exercise and its measurements.
 type Drill struct {
-	ID    string     `json:"id"`
-	Kind  DrillKind  `json:"kind"`
+	// ID is the identifier of the drill.
+	ID string `json:"id"`
+	// Kind is leader-loss, region-loss or restore.
+	Kind DrillKind `json:"kind"`
+	// State is running, passed or failed.
 	State DrillState `json:"state"`
-	// Target is what was lost: a member, or the members of a region with a comma between; or the backup that was restored.
+	// Target is the comma-separated list of stopped members, or the name of the restored backup.
 	Target string `json:"target,omitempty"`
-	// RTO is how long no write was acknowledged, or how long the restore took, in milliseconds.
+	// RTO is the recovery time in milliseconds: how long writes were unavailable, or how long the restore took.
 	RTO int64 `json:"rto_ms"`
-	// RPO is how old the newest thing is that was lost, in milliseconds: 0 when nothing acknowledged was.
+	// RPO is the measured recovery point in milliseconds. It is 0 if no acknowledged write was lost.
 	RPO int64 `json:"rpo_ms"`
-	// Acknowledged writes were made during the drill, of which Lost are not there afterwards.
+	// Acknowledged is the number of writes that were acknowledged during the drill.
 	Acknowledged int `json:"acknowledged"`
-	Lost         int `json:"lost"`
-	// Detail is for people.
+	// Lost is the number of acknowledged writes that were missing afterward.
+	Lost int `json:"lost"`
+	// Detail is a human-readable description of the result.
 	Detail string `json:"detail,omitempty"`
-	// Marker is the number of the last write made for the drill.
+	// Marker is the sequence number of the drill's last test write.
 	Marker uint64 `json:"marker,omitempty"`
-	// EndedAt is when it ended.
+	// EndedAt is when the drill ended.
 	EndedAt time.Time `json:"ended_at,omitzero"`
 	Meta
 }
 
-// maxDrillText bounds the texts of a drill, in bytes.
+// maxDrillText is the maximum length of Target and Detail in bytes.
 const maxDrillText = 1 << 10
 
 // Validate checks the invariants of d.
@@ -66,16 +70,16 @@ func (d Drill) Validate() error {
 		return err
 	}
 	if !slices.Contains(DrillKinds, d.Kind) {
-		return Invalid("kind", "%q is not a kind of drill: use leader-loss, region-loss or restore", string(d.Kind))
+		return Invalid("kind", "invalid drill kind %q: use leader-loss, region-loss or restore", string(d.Kind))
 	}
 	if !slices.Contains([]DrillState{DrillRunning, DrillPassed, DrillFailed}, d.State) {
-		return Invalid("state", "%q is not a state of a drill: use running, passed or failed", string(d.State))
+		return Invalid("state", "invalid drill state %q: use running, passed or failed", string(d.State))
 	}
 	if len(d.Target) > maxDrillText || len(d.Detail) > maxDrillText {
-		return NewError(ErrTooLarge, "detail", "the texts of a drill have at most %d bytes", maxDrillText)
+		return NewError(ErrTooLarge, "detail", "the target and detail of a drill are limited to %d bytes each", maxDrillText)
 	}
 	if d.RTO < 0 || d.RPO < 0 || d.Acknowledged < 0 || d.Lost < 0 {
-		return Invalid("rto_ms", "what a drill measures is not negative")
+		return Invalid("rto_ms", "drill measurements must not be negative")
 	}
 	return nil
 }

@@ -2,23 +2,23 @@ package fleet
 
 import "slices"
 
-// Form is a deployment form: it decides who owns which duty.
+// Form is a deployment form. It determines which party owns each duty.
 type Form string
 
-// The three deployment forms.
+// Deployment forms.
 const (
-	// SecurityEdge: the vendor runs nodes and control plane.
+	// SecurityEdge means that the vendor runs the nodes and the control plane.
 	SecurityEdge Form = "security_edge"
-	// Hybrid: the client runs the nodes, the vendor the control plane.
+	// Hybrid means that the client runs the nodes and the vendor runs the control plane.
 	Hybrid Form = "hybrid"
-	// OnPremise: the client runs both.
+	// OnPremise means that the client runs the nodes and the control plane.
 	OnPremise Form = "on_premise"
 )
 
 // Forms lists every deployment form.
 var Forms = []Form{SecurityEdge, Hybrid, OnPremise}
 
-// Validate reports whether f is one of Forms.
+// Validate returns an error unless f is in Forms.
 func (f Form) Validate() error {
 	if !slices.Contains(Forms, f) {
 		return Invalid("form", "%q is not a deployment form: use security_edge, hybrid or on_premise", string(f))
@@ -26,25 +26,25 @@ func (f Form) Validate() error {
 	return nil
 }
 
-// Party is who acts, or who owns a duty.
+// Party is a side of the shared-responsibility model.
 type Party string
 
-// The parties of the shared-responsibility model.
+// Parties of the shared-responsibility model.
 const (
 	// Vendor runs the service.
 	Vendor Party = "vendor"
 	// Client is the vendor's customer.
 	Client Party = "client"
-	// NoParty: the duty is not part of that form.
+	// NoParty marks a duty that does not apply in a deployment form.
 	NoParty Party = "none"
-	// EitherParty: the duty is the software's own, so either party may use the operation.
+	// EitherParty marks a duty that the software fulfills. Both parties may use its operations.
 	EitherParty Party = "either"
 )
 
-// DutyID names a row of the shared-responsibility table.
+// DutyID identifies a row of the shared-responsibility table.
 type DutyID string
 
-// The duties that Edgefleet carries, enforces or proves.
+// Duties that Edgefleet performs, enforces or provides evidence for.
 const (
 	DutyForms         DutyID = "D1"
 	DutyCloud         DutyID = "D2"
@@ -73,10 +73,13 @@ const (
 	DutyDataManifest  DutyID = "D25"
 )
 
-// Duty is one row: who owns it in each form.
+// Duty is a row of the shared-responsibility table.
 type Duty struct {
-	ID    DutyID         `json:"id"`
-	Title string         `json:"title"`
+	// ID is the identifier of the duty, such as D11.
+	ID DutyID `json:"id"`
+	// Title is a short description of the duty.
+	Title string `json:"title"`
+	// Owner is the responsible party for each deployment form: vendor, client, either or none.
 	Owner map[Form]Party `json:"owner"`
 }
 
@@ -86,16 +89,16 @@ func owners(edge, hybrid, onPremise Party) map[Form]Party {
 
 // Duties is the shared-responsibility table, in order.
 var Duties = []Duty{
-	{DutyForms, "deployment forms differ in who may act", owners(EitherParty, EitherParty, EitherParty)},
+	{DutyForms, "authorization by deployment form", owners(EitherParty, EitherParty, EitherParty)},
 	{DutyCloud, "security and availability of the control plane", owners(Vendor, Vendor, Client)},
 	{DutyNodeCode, "security of node code and internal systems", owners(Vendor, Vendor, Vendor)},
-	{DutyPatching, "server-level patching of node hosts", owners(Vendor, Client, Client)},
+	{DutyPatching, "operating system patching of nodes", owners(Vendor, Client, Client)},
 	{DutyOperating, "operating the services", owners(Vendor, Vendor, Client)},
 	{DutyVulnerability, "vulnerability testing", owners(Vendor, Vendor, Client)},
 	{DutyLogging, "security event logging and monitoring", owners(Vendor, Vendor, Client)},
 	{DutyIncidents, "incident management", owners(Vendor, Vendor, Client)},
 	{DutyMonitoring, "operational monitoring", owners(Vendor, Vendor, Client)},
-	{DutyFirewall, "server and perimeter firewall of node hosts", owners(Vendor, Client, Client)},
+	{DutyFirewall, "server and perimeter firewall of nodes", owners(Vendor, Client, Client)},
 	{DutyNodeUpdate, "applying node updates", owners(Vendor, Client, Client)},
 	{DutyAttestation, "attestation report on request", owners(Vendor, Vendor, NoParty)},
 	{DutyContinuity, "business continuity and disaster recovery plan", owners(Vendor, Client, Client)},
@@ -103,17 +106,17 @@ var Duties = []Duty{
 	{DutyMasking, "masking rules", owners(Client, Client, Client)},
 	{DutyPersonnel, "notifying of personnel changes", owners(Client, Client, NoParty)},
 	{DutyAccess, "internal access controls", owners(Vendor, Client, Client)},
-	{DutyTransactions, "transactions authorised, secure, timely, complete", owners(NoParty, Client, Client)},
+	{DutyTransactions, "transactions authorized, secure, timely, complete", owners(NoParty, Client, Client)},
 	{DutyClientUpdates, "client updates in a timely manner", owners(Vendor, Client, Client)},
-	{DutyEnvironment, "security of one's own environment", owners(Vendor, Client, Client)},
+	{DutyEnvironment, "security of the operating environment", owners(Vendor, Client, Client)},
 	{DutyDataMinimum, "only data about malicious requests may be sensitive", owners(EitherParty, EitherParty, EitherParty)},
 	{DutyLocalVerdict, "traffic is not mirrored, the verdict is local", owners(EitherParty, EitherParty, EitherParty)},
 	{DutyRules, "application-specific rules", owners(EitherParty, EitherParty, EitherParty)},
 	{DutyConsole, "console and public API", owners(EitherParty, EitherParty, EitherParty)},
-	{DutyDataManifest, "the client knows what data is sent", owners(EitherParty, EitherParty, EitherParty)},
+	{DutyDataManifest, "disclosure of the data that nodes send", owners(EitherParty, EitherParty, EitherParty)},
 }
 
-// DutyByID returns the row with the given id.
+// DutyByID returns the duty with the given ID.
 func DutyByID(id DutyID) (Duty, bool) {
 	i := slices.IndexFunc(Duties, func(d Duty) bool { return d.ID == id })
 	if i < 0 {
@@ -122,14 +125,14 @@ func DutyByID(id DutyID) (Duty, bool) {
 	return Duties[i], true
 }
 
-// Authorize refuses party for an operation that exercises the duty in the given form, and says who owns it.
+// Authorize returns ErrDenied unless party may exercise the duty in the given form. The error names the owner.
 func Authorize(id DutyID, form Form, party Party) error {
 	d, ok := DutyByID(id)
 	if !ok {
-		return NewError(ErrDenied, "duty", "operation names no known duty %q", string(id))
+		return NewError(ErrDenied, "duty", "unknown duty %q", string(id))
 	}
 	if party != Vendor && party != Client {
-		return NewError(ErrDenied, "duty", "%q is not a party that can act: use vendor or client", string(party))
+		return NewError(ErrDenied, "duty", "invalid party %q: use vendor or client", string(party))
 	}
 	owner, ok := d.Owner[form]
 	if !ok {
@@ -141,7 +144,7 @@ func Authorize(id DutyID, form Form, party Party) error {
 	case NoParty:
 		return NewError(ErrDenied, "duty", "%s (%s) is not provided in the form %s", d.Title, d.ID, form)
 	case Vendor, Client:
-		return NewError(ErrDenied, "duty", "%s (%s) belongs to the %s in the form %s: ask them", d.Title, d.ID, owner, form)
+		return NewError(ErrDenied, "duty", "%s (%s) belongs to the %s in the form %s: contact that party", d.Title, d.ID, owner, form)
 	}
 	return NewError(ErrDenied, "duty", "%s has no owner in the form %s", d.ID, form)
 }

@@ -2,53 +2,55 @@ package fleet
 
 import "time"
 
-// EpochLifetime is how long the key of a node group is used, unless something ends its epoch sooner.
+// EpochLifetime is the maximum time for which a group key is used.
 const EpochLifetime = 24 * time.Hour
 
-// EpochCause is why an epoch of a node group's keys began.
+// EpochCause is the reason for a group key rotation.
 type EpochCause string
 
-// Why an epoch begins.
+// Epoch causes.
 const (
-	// EpochFirst: the group is new.
+	// EpochFirst means that the group was created.
 	EpochFirst EpochCause = "first"
-	// EpochDaily: the one before had lasted EpochLife.
+	// EpochDaily means that the previous epoch reached EpochLifetime.
 	EpochDaily EpochCause = "daily"
-	// EpochEvicted: a node was revoked, and knows the key of the one before.
+	// EpochEvicted means that a node with the previous key was revoked.
 	EpochEvicted EpochCause = "evicted"
-	// EpochRekey: an operator asked for it.
+	// EpochRekey means that an operator requested the rotation.
 	EpochRekey EpochCause = "rekey"
 )
 
-// GroupEpoch says which key of a node group is in use. The key itself is stored nowhere: it is derived from the cluster's
-// sealed master, the group and the epoch.
+// GroupEpoch identifies the current key of a node group. The key is never stored. It is derived from the cluster's
+// encrypted group master key, the group name and the epoch.
 type GroupEpoch struct {
+	// Group is the node group.
 	Group GroupName `json:"group"`
-	// Number counts the group's epochs from 1.
+	// Number is the epoch number, starting at 1.
 	Number uint64 `json:"number"`
-	// Since is when the epoch began, Cause why.
-	Since time.Time  `json:"since"`
+	// Since is when the epoch began.
+	Since time.Time `json:"since"`
+	// Cause is the reason for the new epoch: first, daily, evicted or rekey.
 	Cause EpochCause `json:"cause"`
-	// Node is the revoked node that ended the epoch before.
+	// Node is the node whose revocation ended the previous epoch.
 	Node NodeID `json:"node,omitempty"`
-	// RekeyedAt is when somebody last asked that every certificate of the group's tenants get a new private key, and
-	// RekeyedBefore the revision of that: certificates of lower ones are renewed now.
-	RekeyedAt     time.Time `json:"rekeyed_at,omitzero"`
-	RekeyedBefore uint64    `json:"rekeyed_before,omitempty"`
+	// RekeyedAt is when an operator last requested new private keys for all certificates of the group's tenants.
+	RekeyedAt time.Time `json:"rekeyed_at,omitzero"`
+	// RekeyedBefore is the revision of that request. Certificates with a lower revision are renewed immediately.
+	RekeyedBefore uint64 `json:"rekeyed_before,omitempty"`
 	Meta
 }
 
-// incarnationBits is where the incarnation stands in a key's epoch.
+// incarnationBits is the bit offset of the incarnation in a key epoch.
 const incarnationBits = 32
 
-// Key is the epoch as it goes into keys and envelopes. It grows with the cluster's incarnation too: a restored state begins
-// with an old number, whose keys a node may know that was evicted after the backup.
+// Key returns the epoch value used in key derivation and envelopes. It includes the incarnation because a restore
+// rewinds Number, and a node that was revoked after the backup may know the keys for those numbers.
 func (e GroupEpoch) Key(incarnation uint64) uint64 {
 	return (max(incarnation, 1)-1)<<incarnationBits + e.Number
 }
 
-// NeedsRekey reports whether c is to be renewed because somebody may know its private key.
+// NeedsRekey reports whether c must be renewed because its private key may be compromised.
 func (e GroupEpoch) NeedsRekey(c Certificate) bool { return c.Revision < e.RekeyedBefore }
 
-// OriginNeedsRekey reports the same of the certificate that nodes show to an origin, which its owner has to replace.
+// OriginNeedsRekey is like NeedsRekey for an origin client certificate, which its owner must replace.
 func (e GroupEpoch) OriginNeedsRekey(c OriginCert) bool { return c.Revision < e.RekeyedBefore }

@@ -5,45 +5,46 @@ import (
 	"fmt"
 )
 
-// Sentinel errors. Everything that crosses the API wraps exactly one of them; KindOf and the table below turn it
-// into an HTTP status and an exit code.
+// Sentinel errors. Every error that crosses the API wraps one of them. [KindOf] maps it to an HTTP status and an exit
+// code.
 var (
-	// ErrInvalid: the input cannot be accepted as it is; the message says which field and what is wanted.
+	// ErrInvalid means that the input is invalid. The message names the field and the expected value.
 	ErrInvalid = errors.New("invalid")
-	// ErrUnauthenticated: no or unknown credentials.
+	// ErrUnauthenticated means that credentials are missing or unknown.
 	ErrUnauthenticated = errors.New("unauthenticated")
-	// ErrDenied: known, but not allowed.
+	// ErrDenied means that the caller is authenticated but not authorized.
 	ErrDenied = errors.New("denied")
-	// ErrNotFound: the object does not exist, or the caller may not know that it does.
+	// ErrNotFound means that the object does not exist or is not visible to the caller.
 	ErrNotFound = errors.New("not found")
-	// ErrConflict: the object changed, exists already, or is in a state that forbids this.
+	// ErrConflict means that the object changed, already exists, or is in a state that forbids the operation.
 	ErrConflict = errors.New("conflict")
-	// ErrChanged is an ErrConflict: the object is not at the revision that the caller had read.
-	ErrChanged = fmt.Errorf("%w: changed meanwhile", ErrConflict)
-	// ErrKeyReused: an idempotency key stands for another request already.
+	// ErrChanged is an ErrConflict for an object that is not at the expected revision.
+	ErrChanged = fmt.Errorf("%w: modified concurrently", ErrConflict)
+	// ErrKeyReused means that the idempotency key was already used for a different request.
 	ErrKeyReused = errors.New("idempotency key reused")
-	// ErrOutcomeUnknown is wrapped beside ErrUnavailable or ErrTimeout when a change may or may not have taken effect.
+	// ErrOutcomeUnknown accompanies ErrUnavailable or ErrTimeout if a change may or may not have been applied.
 	ErrOutcomeUnknown = errors.New("outcome unknown")
-	// ErrPreconditionRequired: a change that must say which revision it is made of does not.
+	// ErrPreconditionRequired means that a change did not specify the required expected revision.
 	ErrPreconditionRequired = errors.New("precondition required")
-	// ErrTooLarge: over a size or count limit.
+	// ErrTooLarge means that a size or count limit was exceeded.
 	ErrTooLarge = errors.New("too large")
-	// ErrRateLimited: too many requests; try again later.
+	// ErrRateLimited means that the caller sent too many requests and should retry later.
 	ErrRateLimited = errors.New("rate limited")
-	// ErrUnavailable: no quorum, no leader, or a part that is needed is away; nothing was changed or the outcome is unknown.
+	// ErrUnavailable means that there is no quorum or leader, or that a dependency is down. The change was not applied,
+	// or its outcome is unknown.
 	ErrUnavailable = errors.New("unavailable")
-	// ErrSealed: this member has no key-encryption key, so it can neither seal nor sign.
+	// ErrSealed means that this member lacks the key-encryption key and cannot encrypt or sign.
 	ErrSealed = errors.New("sealed")
-	// ErrCorrupt: stored bytes do not match their digest or format.
+	// ErrCorrupt means that stored data does not match its digest or format.
 	ErrCorrupt = errors.New("corrupt")
-	// ErrStale: a head, epoch or revision lower than one already seen.
+	// ErrStale means that a manifest version, epoch or revision is lower than one already seen.
 	ErrStale = errors.New("stale")
-	// ErrTimeout: a deadline passed while waiting.
+	// ErrTimeout means that a deadline was exceeded.
 	ErrTimeout = errors.New("timeout")
 )
 
-// ErrNotLeader stands beside ErrUnavailable: the member that was asked does not lead, and nothing was proposed, so that
-// the request may be passed on to the leader as it is. It is no kind of its own: people see that the service is away.
+// ErrNotLeader accompanies ErrUnavailable if the member is not the leader. Nothing was proposed, so the request can
+// safely be forwarded to the leader. It has no Kind: API clients see "unavailable".
 var ErrNotLeader = errors.New("not the leader")
 
 // Exit codes of fleetctl (see fleetctl --help).
@@ -59,7 +60,7 @@ const (
 	ExitInterrupted = 130
 )
 
-// Kind is one row of the error table.
+// Kind is an error class with its API code, HTTP status and exit code.
 type Kind struct {
 	// Name is the stable machine-readable code, used in API problems.
 	Name string
@@ -76,7 +77,7 @@ var kinds = []Kind{
 	{"unauthenticated", 401, ExitDenied, ErrUnauthenticated},
 	{"denied", 403, ExitDenied, ErrDenied},
 	{"not_found", 404, ExitNotFound, ErrNotFound},
-	{"changed", 412, ExitConflict, ErrChanged}, // before conflict, which it is too
+	{"changed", 412, ExitConflict, ErrChanged}, // must precede conflict, which it wraps
 	{"key_reused", 422, ExitConflict, ErrKeyReused},
 	{"precondition_required", 428, ExitFailure, ErrPreconditionRequired},
 	{"conflict", 409, ExitConflict, ErrConflict},
@@ -91,7 +92,7 @@ var kinds = []Kind{
 
 var internal = Kind{"internal", 500, ExitFailure, errors.New("internal")}
 
-// KindOf classifies err; what wraps no sentinel is internal (500, exit 1).
+// KindOf classifies err. An error that wraps no sentinel is internal (status 500, exit code 1).
 func KindOf(err error) Kind {
 	for _, k := range kinds {
 		if errors.Is(err, k.err) {
@@ -101,7 +102,7 @@ func KindOf(err error) Kind {
 	return internal
 }
 
-// KindByName returns the row with the given name, internal if there is none.
+// KindByName returns the kind with the given name, or the internal kind if there is none.
 func KindByName(name string) Kind {
 	for _, k := range kinds {
 		if k.Name == name {
@@ -111,30 +112,33 @@ func KindByName(name string) Kind {
 	return internal
 }
 
-// Error carries an error across a process boundary: the sentinel by name, the field it is about, the message.
+// Error is the serializable form of an error.
 type Error struct {
-	Kind    string `json:"kind"`
-	Field   string `json:"field,omitempty"`
+	// Kind is the machine-readable error code, such as not_found.
+	Kind string `json:"kind"`
+	// Field is the input field that caused the error, if any.
+	Field string `json:"field,omitempty"`
+	// Message is the human-readable description.
 	Message string `json:"message"`
 }
 
-// Error returns the message alone: it is written for people.
+// Error returns the message without the kind or field.
 func (e *Error) Error() string { return e.Message }
 
 // Unwrap returns the sentinel, so that errors.Is works on both sides of the wire.
 func (e *Error) Unwrap() error { return KindByName(e.Kind).err }
 
-// NewError makes an Error of the kind of sentinel.
+// NewError returns an Error that has the kind of sentinel.
 func NewError(sentinel error, field, format string, args ...any) *Error {
 	return &Error{Kind: KindOf(sentinel).Name, Field: field, Message: fmt.Sprintf(format, args...)}
 }
 
-// Invalid is an ErrInvalid about one field.
+// Invalid returns an ErrInvalid error for field.
 func Invalid(field, format string, args ...any) error {
 	return NewError(ErrInvalid, field, format, args...)
 }
 
-// AsError turns any error into its wire form.
+// AsError converts err to its serializable form. It returns nil if err is nil.
 func AsError(err error) *Error {
 	if err == nil {
 		return nil

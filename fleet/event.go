@@ -8,76 +8,101 @@ import (
 	"time"
 )
 
-// BlockStatus is what happened to a malicious request.
+// BlockStatus is the action taken on a malicious request.
 type BlockStatus string
 
-// What happened to a malicious request.
+// Block statuses.
 const (
 	Blocked   BlockStatus = "blocked"
 	Monitored BlockStatus = "monitored"
 )
 
-// MatchedRule is a rule that a request matched. Its message is the rule's own fixed text, never text with request values.
+// MatchedRule is a rule that a request matched.
 type MatchedRule struct {
-	ID       string `json:"id"`
-	Message  string `json:"message"`
+	// ID is the ID of the managed or tenant rule.
+	ID string `json:"id"`
+	// Message is the rule's fixed description. It never contains request values.
+	Message string `json:"message"`
+	// Severity is the rule's severity, such as warning or critical.
 	Severity string `json:"severity"`
 }
 
-// Event is one hit: a malicious request under one attack type, masked at the node before it is written anywhere.
+// Event is a hit: one attack type detected in one request. The node masks it before writing it anywhere.
 type Event struct {
-	ID     EventID `json:"event_id"`
-	NodeID NodeID  `json:"node_id"`
-	// Boot and Seq order the events of a node without gaps.
-	Boot string    `json:"boot"`
-	Seq  uint64    `json:"seq"`
+	// ID is the identifier of the event, in the form node:boot:seq.
+	ID EventID `json:"event_id"`
+	// NodeID is the node that handled the request.
+	NodeID NodeID `json:"node_id"`
+	// Boot is the ID of the worker process that recorded the event.
+	Boot string `json:"boot"`
+	// Seq is the sequence number within the boot. Numbers start at 1 and have no gaps.
+	Seq uint64 `json:"seq"`
+	// Time is when the request was received.
 	Time time.Time `json:"time"`
 
-	Tenant TenantID   `json:"tenant"`
-	Host   HostName   `json:"host"`
+	// Tenant is the tenant that owns the host.
+	Tenant TenantID `json:"tenant"`
+	// Host is the protected hostname.
+	Host HostName `json:"host"`
+	// Region is the region of the node.
 	Region RegionName `json:"region"`
-	// Software is the node's version.
+	// Software is the software version of the node.
 	Software string `json:"node_version"`
-	// Ruleset is the version of the rules that judged the request.
+	// Ruleset is the version of the rule set that inspected the request.
 	Ruleset Version `json:"ruleset"`
-	// MaskedPoints names the points whose values were masked.
+	// MaskedPoints is the list of points whose values were masked.
 	MaskedPoints []string `json:"masked_points,omitempty"`
-	RequestID    string   `json:"request_id"`
-	TraceID      string   `json:"trace_id,omitempty"`
+	// RequestID is the ID that the edge assigned to the request.
+	RequestID string `json:"request_id"`
+	// TraceID is the OpenTelemetry trace ID of the request.
+	TraceID string `json:"trace_id,omitempty"`
 
-	Type   AttackType    `json:"type"`
-	Rules  []MatchedRule `json:"rules"`
-	Score  int           `json:"anomaly_score"`
-	Mode   Mode          `json:"mode"`
-	Status BlockStatus   `json:"block_status"`
-	// Point and Parameter say where the payload was found.
-	Point     string `json:"point,omitempty"`
+	// Type is the attack type, such as sqli.
+	Type AttackType `json:"type"`
+	// Rules is the list of matched rules.
+	Rules []MatchedRule `json:"rules"`
+	// Score is the total anomaly score of the request.
+	Score int `json:"anomaly_score"`
+	// Mode is the filtering mode that applied to the request.
+	Mode Mode `json:"mode"`
+	// Status is blocked or monitored.
+	Status BlockStatus `json:"block_status"`
+	// Point is the location of the payload in the request.
+	Point string `json:"point,omitempty"`
+	// Parameter is the name of the parameter that contained the payload.
 	Parameter string `json:"parameter,omitempty"`
-	// Payloads are short, masked excerpts of the innermost values that matched.
+	// Payloads is a list of short, masked excerpts of the innermost values that matched.
 	Payloads []string `json:"payloads,omitempty"`
 
-	Method         string `json:"method"`
-	Path           string `json:"path"`
-	Protocol       string `json:"protocol"`
-	ClientIP       string `json:"client_ip"`
-	ClientPort     uint16 `json:"client_port"`
-	ResponseStatus int    `json:"response_status"`
-	// Country is the client's, in two letters (ISO 3166); empty where the node's databases do not say.
+	// Method is the HTTP method of the request.
+	Method string `json:"method"`
+	// Path is the masked request path without the query.
+	Path string `json:"path"`
+	// Protocol is the HTTP version of the request.
+	Protocol string `json:"protocol"`
+	// ClientIP is the IP address of the client.
+	ClientIP string `json:"client_ip"`
+	// ClientPort is the source port of the client.
+	ClientPort uint16 `json:"client_port"`
+	// ResponseStatus is the HTTP status of the response.
+	ResponseStatus int `json:"response_status"`
+	// Country is the client's ISO 3166 two-letter country code, if the node's databases have it.
 	Country string `json:"country,omitempty"`
 
-	// SampledCount is how many more hits like this one the node counted and did not keep: all but the first few of an hour.
+	// SampledCount is the number of additional identical hits that were counted but not stored. Only the first few per
+	// hour are stored.
 	SampledCount uint64 `json:"sampled_count,omitempty"`
-	// Dropped is how many more hits of the tenant the node lost before it wrote this one, by reason.
+	// Dropped is the number of the tenant's hits that the node dropped before this event, by reason.
 	Dropped map[string]uint64 `json:"dropped,omitempty"`
-	// DetectedTotal is the node's running account: the tenant's hits of the event's day (UTC) in this boot so far, with this
-	// one and all that it accounts for. Where it is more than the events say together, some are missing.
+	// DetectedTotal is the node's running total of the tenant's hits for this boot and UTC day, including the hits that
+	// this event accounts for. A total above the sum of the stored events indicates missing events.
 	DetectedTotal uint64 `json:"detected_total,omitempty"`
 }
 
-// Hits is how many hits e stands for.
+// Hits returns the number of hits that e represents, including sampled hits.
 func (e Event) Hits() uint64 { return 1 + e.SampledCount }
 
-// AccountedHits is how many hits e accounts for: itself, those that were only counted, and those that were lost.
+// AccountedHits returns the number of hits that e accounts for, including sampled and dropped hits.
 func (e Event) AccountedHits() uint64 {
 	n := e.Hits()
 	for _, d := range e.Dropped {
@@ -86,29 +111,30 @@ func (e Event) AccountedHits() uint64 {
 	return n
 }
 
-// MaxPayloadBytes bounds the payload excerpts of one event.
+// MaxPayloadBytes is the maximum total size of an event's payload excerpts.
 const MaxPayloadBytes = 4 << 10
 
-// MaxEventBytes bounds one encoded event with the message around it; an event within the limits below always fits.
+// MaxEventBytes is the maximum size of an encoded EventMessage. A valid event always fits.
 const MaxEventBytes = 128 << 10
 
-// Limits of an event's parts; Clip cuts to them at the node, Validate holds them there and again at each member.
+// Event field limits. Truncate applies them on the node. Validate checks them on the node and again on each member.
 const (
 	maxEventRules  = 64
 	maxEventPoints = 64
 	maxEventPath   = 4 << 10
 	maxEventText   = 256
-	// maxEventCount bounds each count, so that sums of them fit.
+	// maxEventCount limits each counter so that sums cannot overflow.
 	maxEventCount   = 1 << 40
 	maxEventReasons = 16
 )
 
-// EventMessage is what a node publishes on its event subject.
+// EventMessage is the message that a node publishes on its event subject.
 type EventMessage struct {
-	// Watermark is the node's watermark when it sent: a majority of members holds every event of this boot up to it, and the
-	// node no longer does. A member that lacks some of those must not wait for them.
+	// Watermark is the sequence number up to which a majority of members has stored this boot's events. The node has
+	// deleted those events, so a member that lacks some must not wait for them.
 	Watermark uint64 `json:"released,omitempty"`
-	Event     Event  `json:"event"`
+	// Event is the published event.
+	Event Event `json:"event"`
 }
 
 // Validate checks the identity and the limits of e.
@@ -123,13 +149,13 @@ func (e Event) Validate() error {
 		return err
 	}
 	if e.Seq == 0 || e.Seq > math.MaxInt64 {
-		return Invalid("seq", "sequence number %d: use 1 and up", e.Seq)
+		return Invalid("seq", "invalid sequence number %d: numbering starts at 1", e.Seq)
 	}
 	if want := NewEventID(e.NodeID, e.Boot, e.Seq); e.ID != want {
-		return Invalid("event_id", "event id %.200q: want %q", string(e.ID), want)
+		return Invalid("event_id", "invalid event ID %.200q: want %q", string(e.ID), want)
 	}
 	if y := e.Time.UTC().Year(); y < 1970 || y > 2200 {
-		return Invalid("time", "an event of the year %d: check the node's clock", y)
+		return Invalid("time", "the event time is in the year %d: check the node's clock", y)
 	}
 	if e.Status != Blocked && e.Status != Monitored {
 		return Invalid("block_status", "%.50q is neither blocked nor monitored", string(e.Status))
@@ -142,25 +168,25 @@ func (e Event) Validate() error {
 
 func (e Event) validateCounts() error {
 	if len(e.Dropped) > maxEventReasons {
-		return NewError(ErrTooLarge, "dropped", "%d reasons for lost hits; the limit is %d", len(e.Dropped), maxEventReasons)
+		return NewError(ErrTooLarge, "dropped", "%d drop reasons; the limit is %d", len(e.Dropped), maxEventReasons)
 	}
 	for reason, n := range e.Dropped {
 		if err := ValidateID("dropped", reason); err != nil {
 			return err
 		}
 		if n > maxEventCount {
-			return Invalid("dropped", "%d hits were lost for reason %s; the limit is %d", n, reason, uint64(maxEventCount))
+			return Invalid("dropped", "%d hits were dropped for reason %s; the limit is %d", n, reason, uint64(maxEventCount))
 		}
 	}
 	if e.SampledCount > maxEventCount || e.DetectedTotal > maxEventCount {
-		return Invalid("sampled_count", "%d hits of %d were counted; the limit is %d", e.SampledCount, e.DetectedTotal, uint64(maxEventCount))
+		return Invalid("sampled_count", "sampled count %d or detected total %d is too high; the limit is %d", e.SampledCount, e.DetectedTotal, uint64(maxEventCount))
 	}
 	return nil
 }
 
 func (e Event) validateSizes() error {
 	if e.Type == "" || len(e.Type) > 32 {
-		return Invalid("type", "an attack type of %d bytes: give 1 to 32", len(e.Type))
+		return Invalid("type", "the attack type has %d bytes: use 1 to 32", len(e.Type))
 	}
 	if len(e.Rules) > maxEventRules || len(e.MaskedPoints) > maxEventPoints {
 		return NewError(ErrTooLarge, "rules", "%d rules and %d masked points; the limits are %d and %d", len(e.Rules), len(e.MaskedPoints), maxEventRules, maxEventPoints)
@@ -180,8 +206,8 @@ func (e Event) validateSizes() error {
 	return nil
 }
 
-// Truncate cuts every part that a client can make long, and makes all text valid UTF-8, so that nobody keeps an event from
-// being recorded by its size or encoding. The slices of the result are its own.
+// Truncate returns a copy of e with all client-controlled fields cut to their limits and converted to valid UTF-8. This
+// prevents an attacker from suppressing an event by making it invalid. The truncated slices do not alias those of e.
 func (e Event) Truncate() Event {
 	e.Rules = slices.Clone(e.Rules[:min(len(e.Rules), maxEventRules)])
 	e.MaskedPoints = slices.Clone(e.MaskedPoints[:min(len(e.MaskedPoints), maxEventPoints)])
@@ -204,7 +230,7 @@ type eventText struct {
 	max   int
 }
 
-// textFields lists the free text of e with its limits; payloads share one limit and are not in it.
+// textFields returns the free-text fields of e with their limits. It omits the payloads, which share one limit.
 func (e *Event) textFields() []eventText {
 	ts := []eventText{
 		{"path", &e.Path, maxEventPath},
@@ -231,12 +257,12 @@ func (e *Event) textFields() []eventText {
 	return ts
 }
 
-// truncate cuts s to at most limit bytes of valid UTF-8; each run of invalid bytes becomes one '?'.
+// truncate cuts s to at most limit bytes of valid UTF-8. Each run of invalid bytes becomes one '?'.
 func truncate(s string, limit int) string {
 	return strings.ToValidUTF8(s[:min(len(s), limit)], "?")
 }
 
-// ParseEventID reads the parts of an event id.
+// ParseEventID returns the node, boot and sequence number encoded in id.
 func ParseEventID(id EventID) (node NodeID, boot string, seq uint64, err error) {
 	parts := strings.Split(string(id), ":")
 	if len(parts) == 3 && validID(parts[0]) && validID(parts[1]) {
@@ -245,5 +271,5 @@ func ParseEventID(id EventID) (node NodeID, boot string, seq uint64, err error) 
 			return node, boot, seq, nil
 		}
 	}
-	return "", "", 0, Invalid("event_id", "%.200q is not an event id such as node:boot:17", string(id))
+	return "", "", 0, Invalid("event_id", "invalid event ID %.200q: use the form node:boot:17", string(id))
 }

@@ -5,44 +5,53 @@ import (
 	"time"
 )
 
-// EventLedger is the ledger of a tenant's hits on one node: Detected = Stored + Sampled + Spooled + the sum of Dropped +
-// Missing, and it balances when Missing is 0. The node's own count is one side of it, what the events tell the other.
+// EventLedger reconciles a node's count of a tenant's hits with the stored events:
+//
+//	Detected = Stored + Sampled + Spooled + sum(Dropped) + Missing
 type EventLedger struct {
+	// Tenant is the tenant whose hits are counted.
 	Tenant TenantID `json:"tenant"`
-	Node   NodeID   `json:"node"`
-	// Detected is the node's count.
+	// Node is the node that detected the hits.
+	Node NodeID `json:"node"`
+	// Detected is the number of hits that the node counted.
 	Detected uint64 `json:"detected"`
-	// Stored is how many are stored as events, Sampled how many were counted with an identical one.
-	Stored  uint64 `json:"stored"`
+	// Stored is the number of hits stored as events.
+	Stored uint64 `json:"stored"`
+	// Sampled is the number of hits that were counted with an identical stored event.
 	Sampled uint64 `json:"sampled"`
-	// Spooled is what is on its way: on the node's disk, or at other members.
+	// Spooled is the number of hits in transit, either on the node's disk or at other members.
 	Spooled uint64 `json:"spooled"`
-	// Dropped is what was lost for a known reason.
+	// Dropped is the number of hits dropped for a known reason, by reason.
 	Dropped map[string]uint64 `json:"dropped,omitempty"`
-	// Missing is what is lost without a reason: the numbers of its events were passed and nobody has them.
+	// Missing is the number of hits lost for an unknown reason. The watermark has passed their events, but they are not
+	// stored.
 	Missing uint64 `json:"missing"`
-	// Surplus is how many more hits the events tell of than the node counted.
+	// Surplus is the number of hits in the events beyond the node's count.
 	Surplus uint64 `json:"surplus,omitempty"`
-	// Balanced says that nothing is unaccounted for, Explanation what there is to know and to do.
-	Balanced    bool   `json:"balances"`
+	// Balanced reports whether there are neither missing nor surplus hits.
+	Balanced bool `json:"balances"`
+	// Explanation is a human-readable summary with next steps.
 	Explanation string `json:"explanation"`
 }
 
-// SpoolTotal is a node's count of a tenant's hits of a UTC day in one boot, of which events are on their way.
+// SpoolTotal is a node's count of a tenant's hits for one boot and UTC day that still has spooled events.
 type SpoolTotal struct {
-	Boot   string   `json:"boot"`
+	// Boot is the ID of the worker process that counted the hits.
+	Boot string `json:"boot"`
+	// Tenant is the tenant whose hits are counted.
 	Tenant TenantID `json:"tenant"`
-	// Day is in the form 2026-11-05.
-	Day      string `json:"day"`
+	// Day is the UTC date in the form 2026-11-05.
+	Day string `json:"day"`
+	// Detected is the total number of hits.
 	Detected uint64 `json:"detected"`
 }
 
-// MaxSpoolTotals bounds Report.Spooled.
+// MaxSpoolTotals is the maximum length of Report.Spooled.
 const MaxSpoolTotals = 256
 
 func (r Report) validateSpooled() error {
 	if len(r.Spooled) > MaxSpoolTotals {
-		return NewError(ErrTooLarge, "spooled", "%d counts of spooled events; the limit is %d", len(r.Spooled), MaxSpoolTotals)
+		return NewError(ErrTooLarge, "spooled", "%d spool totals; the limit is %d", len(r.Spooled), MaxSpoolTotals)
 	}
 	for _, t := range r.Spooled {
 		if err := ValidateID("boot", t.Boot); err != nil {
@@ -52,36 +61,37 @@ func (r Report) validateSpooled() error {
 			return err
 		}
 		if _, err := time.Parse(time.DateOnly, t.Day); err != nil || t.Detected > maxEventCount {
-			return Invalid("spooled", "%d hits on %.20q: give a day such as 2026-11-05, and at most %d", t.Detected, t.Day, uint64(maxEventCount))
+			return Invalid("spooled", "%d hits on %.20q: use a date such as 2026-11-05 and at most %d hits", t.Detected, t.Day, uint64(maxEventCount))
 		}
 	}
 	return nil
 }
 
-// explanations of why a node dropped hits, with what to do.
+// dropAdvice maps each drop reason to its cause and the next step.
 var dropAdvice = map[string]string{
-	"queue": "they came faster than its disk takes them: look at the attack, and at the disk's speed",
-	"full":  "its spool was full, because the members took no events for long: see 'Events are late' in the runbook",
-	"time":  "members refused them, because its clock was more than a day ahead or behind what is kept: set it",
-	"disk":  "its disk refused the write: free space on it, or replace it",
+	"queue": "events arrived faster than the disk could write them: check the attack volume and the disk throughput",
+	"full":  "the spool was full because members did not accept events: see 'Events are late' in the runbook",
+	"time":  "members rejected events that were over a day in the future or past retention: correct the node's clock",
+	"disk":  "the disk write failed: free disk space or replace the disk",
 }
 
-// Explain sets Balances and Explanation.
+// Explain sets Balanced and Explanation from the counts.
 func (a *EventLedger) Explain() {
 	a.Balanced = a.Missing == 0 && a.Surplus == 0
 	text := "balances"
 	switch {
 	case a.Missing > 0:
-		text = fmt.Sprintf("does NOT balance: %d hits are missing without a reason: look for events that members rejected, and for damaged ones in the node's log", a.Missing)
+		text = fmt.Sprintf("does NOT balance: %d hits are missing for an unknown reason: check for events that members rejected "+
+			"and for corrupt events in the node's log", a.Missing)
 	case a.Surplus > 0:
-		text = fmt.Sprintf("does NOT balance: events tell of %d hits more than the node counted: two machines may run as this node", a.Surplus)
+		text = fmt.Sprintf("does NOT balance: the events contain %d more hits than the node counted: two machines may share this node identity", a.Surplus)
 	}
 	if a.Spooled > 0 {
-		text += fmt.Sprintf("; %d are on their way: if that does not change, see 'Events are late' in the runbook", a.Spooled)
+		text += fmt.Sprintf("; %d are in transit: if this persists, see 'Events are late' in the runbook", a.Spooled)
 	}
 	for _, reason := range []string{"queue", "full", "disk", "time"} {
 		if n := a.Dropped[reason]; n > 0 {
-			text += fmt.Sprintf("; %d of the node were lost: %s", n, dropAdvice[reason])
+			text += fmt.Sprintf("; the node dropped %d: %s", n, dropAdvice[reason])
 		}
 	}
 	a.Explanation = text

@@ -2,69 +2,71 @@ package fleet
 
 import "time"
 
-// Reasons of conditions of a host: stable codes that the API, fleetctl and the console show with a message for people.
+// Reason codes for host conditions. They are stable, and the API, fleetctl and the console show them with a message.
 const (
 	ReasonDNSMissing      = "DNS_MISSING"
 	ReasonDNSWrongTarget  = "DNS_WRONG_TARGET"
 	ReasonDNSPartial      = "DNS_PARTIAL"
 	ReasonDNSConflictAAAA = "DNS_CONFLICT_AAAA"
-	// ReasonDNSProxied: another CDN answers for the name and hides where it leads.
+	// ReasonDNSProxied means that the name resolves to another CDN, which hides its target.
 	ReasonDNSProxied      = "DNS_PROXIED"
 	ReasonDNSServfail     = "DNS_SERVFAIL"
 	ReasonDNSSECBogus     = "DNSSEC_BOGUS"
 	ReasonCAAForbidden    = "CAA_FORBIDDEN"
 	ReasonCAALookupFailed = "CAA_LOOKUP_FAILED"
-	// ReasonHTTPUnreachable: port 80 or 443 of an edge does not answer, over which the CA would look.
+	// ReasonHTTPUnreachable means that an edge port (80 or 443) that the CA needs for validation is unreachable.
 	ReasonHTTPUnreachable = "HTTP_UNREACHABLE"
-	// ReasonClaimedElsewhere never comes with the name of the other tenant.
+	// ReasonClaimedElsewhere means that another tenant owns the name. That tenant is never disclosed.
 	ReasonClaimedElsewhere = "CLAIMED_ELSEWHERE"
 	ReasonCARateLimited    = "CA_RATE_LIMITED"
 	ReasonCARejectedName   = "CA_REJECTED_NAME"
-	// ReasonCARejected: the CA looked at our answer to its challenge and did not accept it.
+	// ReasonCARejected means that the CA rejected the challenge response.
 	ReasonCARejected = "CA_REJECTED"
-	// ReasonCAUntrusted: the CA issued a certificate that clients would refuse, other than the one that it is to replace.
+	// ReasonCAUntrusted means that clients would reject the new certificate, unlike the certificate that it replaces.
 	ReasonCAUntrusted    = "CA_UNTRUSTED"
 	ReasonCAUnavailable  = "CA_UNAVAILABLE"
 	ReasonRenewalBlocked = "RENEWAL_BLOCKED"
 	ReasonDeployPartial  = "DEPLOY_PARTIAL"
-	// ReasonUploadNeeded: the host has its own certificate, and needs another, or its first.
+	// ReasonUploadNeeded means that the host uses uploaded certificates and needs a new upload.
 	ReasonUploadNeeded = "UPLOAD_NEEDED"
 )
 
-// Responsible has to act on a condition.
+// Responsible is the party that must act on a condition.
 type Responsible string
 
-// Those who may have to act.
+// Responsible parties.
 const (
 	ResponsibleCustomer Responsible = "customer"
 	ResponsibleOperator Responsible = "operator"
-	// ResponsibleNone: it is tried again, and nobody has to do anything yet.
+	// ResponsibleNone means that the operation is retried automatically and no action is required yet.
 	ResponsibleNone Responsible = "none"
 )
 
-// HostAdvice is what a condition of a host that is not true says to people. It follows from the condition, and is
-// stored nowhere.
+// HostAdvice explains an unmet host condition to the user. It is derived from the condition and never stored.
 type HostAdvice struct {
 	// Condition is ownership, certificate or routing.
 	Condition string `json:"condition"`
-	Reason    string `json:"reason"`
-	// Observation is what is the case, Wanted what has to be done, by Who.
-	Observation    string      `json:"observation"`
-	RequiredAction string      `json:"required_action"`
-	Responsible    Responsible `json:"responsible"`
-	// NextCheck is when it is looked at again; zero when that follows from something else.
+	// Reason is a stable code, such as DNS_MISSING.
+	Reason string `json:"reason"`
+	// Observation is a description of the current situation.
+	Observation string `json:"observation"`
+	// RequiredAction is the step that resolves the condition.
+	RequiredAction string `json:"required_action"`
+	// Responsible is the party that must act: customer, operator or none.
+	Responsible Responsible `json:"responsible"`
+	// NextCheck is the time of the next check. It is omitted if the check depends on another event.
 	NextCheck time.Time `json:"next_check,omitzero"`
 }
 
-// CAIdentity is a certificate authority as CAA records know it (RFC 8659).
+// CAIdentity identifies a CA in CAA records (RFC 8659).
 type CAIdentity struct {
-	// Domains are the names that an issue property may have for it; none if they are not known.
+	// Domains lists the issuer domain names of the CA. It is empty if they are unknown.
 	Domains []string
-	// Account is the URI of our account there (RFC 8657); empty if it is not known.
+	// Account is the URI of the cluster's ACME account (RFC 8657), or empty if unknown.
 	Account string
 }
 
-// Name is what to write into a CAA record.
+// Name returns the issuer domain name for a CAA record, or a placeholder if it is unknown.
 func (c CAIdentity) Name() string {
 	if len(c.Domains) == 0 {
 		return "the certificate authority"
@@ -72,27 +74,27 @@ func (c CAIdentity) Name() string {
 	return c.Domains[0]
 }
 
-// DNSVerdict is what DNS says about one of a host's records.
+// DNSVerdict is the result of checking one DNS record of a host.
 type DNSVerdict struct {
-	// OK: the record is as it should be; the other fields are empty then.
+	// OK reports whether the record is correct. If so, the other fields are empty.
 	OK bool `json:"ok"`
-	// Reason is one of the DNS_ codes above.
+	// Reason is a stable code, such as DNS_MISSING or DNS_WRONG_TARGET.
 	Reason string `json:"reason,omitempty"`
-	// Message says what is seen.
+	// Message is a description of the lookup result.
 	Message string `json:"message,omitempty"`
-	// Action says what the customer has to set.
+	// Action is the DNS change that the customer must make.
 	Action string `json:"action,omitempty"`
 }
 
-// DNSFinding is what DNS says about a host: package check looks it up.
+// DNSFinding is the result of checking the DNS records of a host.
 type DNSFinding struct {
-	// Certificate is about _acme-challenge.<host>: OK means that we can answer DNS-01 challenges.
+	// Certificate is the result for _acme-challenge.<host>. OK means that DNS-01 challenges can be served.
 	Certificate DNSVerdict `json:"certificate"`
-	// DNSOnly: visitors do not prove control, for the host is a wildcard.
+	// DNSOnly reports whether the host is a wildcard, for which only DNS-01 proves control.
 	DNSOnly bool `json:"dns_only,omitempty"`
-	// Traffic is about <host> itself: OK means that its visitors, and HTTP-01 challenges, come to the edge.
+	// Traffic is the result for <host>. OK means that client requests and HTTP-01 challenges reach the edge.
 	Traffic DNSVerdict `json:"traffic"`
-	// OwnershipProven: the owner of <host> chose this host of ours, for its CNAME or its TXT proof has the host's own label. Addresses
-	// say only where visitors go: the names of many owners lead to the same edges.
+	// OwnershipProven reports whether the host's CNAME or TXT proof contains its unique label. Address records prove
+	// nothing, because all tenants share the edge addresses.
 	OwnershipProven bool `json:"named,omitempty"`
 }

@@ -134,7 +134,7 @@ func (m *member) openConsul(ctx context.Context) (err error) {
 	if slices.Contains(m.config.RetryJoin, joinByConsul) {
 		m.components.Start(ctx, "consul members", m.watchConsulMembers)
 	}
-	discovery.Instruments(m.tel, m.consul.Consul, m.consul.registrar)
+	discovery.RegisterMetrics(m.tel, m.consul.Consul, m.consul.registrar)
 	m.tel.Gauge("edgefleet_origin_services", m.originStates)
 	return nil
 }
@@ -175,7 +175,7 @@ func (m *member) joinAddresses() []string {
 func (m *member) inventory() discovery.Inventory {
 	v := m.state.Read()
 	leader, isLeader := m.raft.Leader()
-	in := discovery.Inventory{Leads: isLeader, Led: leader != "" && !isLeader, Objects: map[string][]string{m.config.Consul.MemberService: {}, m.config.Consul.NodeService: {}}}
+	in := discovery.Inventory{IsLeader: isLeader, HasOtherLeader: leader != "" && !isLeader, Objects: map[string][]string{m.config.Consul.MemberService: {}, m.config.Consul.NodeService: {}}}
 	for _, other := range v.Members() {
 		in.Objects[m.config.Consul.MemberService] = append(in.Objects[m.config.Consul.MemberService], string(other.ID))
 		if other.ID == m.config.Member {

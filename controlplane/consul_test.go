@@ -157,7 +157,7 @@ func TestConsul(t *testing.T) {
 		} else {
 			_ = res.Body.Close()
 		}
-		s.Begin()
+		s.Launch()
 		health(members, map[string]string{"m1": "passing", "m2": "passing"})
 		health(edges, map[string]string{"n1": "passing"})
 		s.Register("w1", "web", "203.0.113.9", 8443)

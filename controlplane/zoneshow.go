@@ -88,7 +88,7 @@ func checkServer(ctx context.Context, name, addr string, apex dns.Apex) fleet.Ch
 	slices.Sort(names)
 	names = slices.Compact(names)
 	for _, network := range []string{"udp", "tcp"} {
-		remote, err := dns.Ask(ctx, network, addr, apex.Zone)
+		remote, err := dns.QueryZone(ctx, network, addr, apex.Zone)
 		if err != nil {
 			c.Detail = fmt.Sprintf("%s did not answer for %s over %s: %v; check that it is running and that the firewall allows UDP and TCP port 53", addr, apex.Zone, strings.ToUpper(network), err)
 			return c

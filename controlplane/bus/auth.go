@@ -13,11 +13,11 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// memberUser is the user name of a member's in-process connection; its password is random for each run.
+// memberUser is the user name of the member's in-process connection. Its password is generated at startup.
 const memberUser = "member"
 
-// authenticator maps a connection to an account and subjects: the member's own by a secret that never leaves the
-// process, members and nodes of the network by their certificates.
+// authenticator maps a connection to an account and permissions. The in-process connection authenticates with a secret
+// that never leaves the process, and nodes authenticate with their certificates.
 type authenticator struct {
 	bus *Bus
 	srv *server.Server
@@ -44,18 +44,18 @@ func (a *authenticator) Check(c server.ClientAuthentication) bool {
 	}
 	group, err := a.bus.o.Admit(id.Node)
 	if err != nil {
-		a.bus.log.Warn("node refused by the bus", "node", id.Node, "err", err)
+		a.bus.log.Warn("rejected node connection", "node", id.Node, "err", err)
 		return false
 	}
 	c.RegisterUser(&server.User{Username: nodeUser(id.Node, group), Account: acc, Permissions: nodePermissions(id.Node, group)})
 	return true
 }
 
-// nodeUser is the user name of a node's connection: whom it was admitted as.
+// nodeUser returns the user name of a node's connection, which records its node and group at admission.
 func nodeUser(n fleet.NodeID, g fleet.GroupName) string { return "node/" + string(n) + "/" + string(g) }
 
-// Recheck ends the connections of nodes that would not be admitted now, or of which the group changed: what a
-// connection may do is decided when it is made. A node that is still welcome connects again by itself.
+// Recheck closes the connections of nodes that are no longer admitted or have changed group. Permissions are fixed when
+// a connection is established, so a node that is still admitted reconnects to get its new permissions.
 func (b *Bus) Recheck() error {
 	b.mu.Lock()
 	srv := b.srv
@@ -70,19 +70,19 @@ func (b *Bus) Recheck() error {
 	for _, c := range open.Conns {
 		parts := strings.Split(c.AuthorizedUser, "/")
 		if len(parts) != 3 {
-			continue // the member's own
+			continue // the in-process connection
 		}
 		group, err := b.o.Admit(fleet.NodeID(parts[1]))
 		if err == nil && string(group) == parts[2] {
 			continue
 		}
-		b.log.Info("node connection ended", "node", parts[1], "err", err)
-		_ = srv.DisconnectClientByID(c.Cid) // it fails only for a connection that is gone
+		b.log.Info("closing node connection", "node", parts[1], "err", err)
+		_ = srv.DisconnectClientByID(c.Cid) // only fails if the connection is already closed
 	}
 	return nil
 }
 
-// nodePermissions are the subjects of one node: its own session and the shared heads of its group.
+// nodePermissions restricts a node to its session subjects and its group's manifest subject.
 func nodePermissions(n fleet.NodeID, g fleet.GroupName) *server.Permissions {
 	return &server.Permissions{
 		Publish:   &server.SubjectPermission{Allow: []string{n.ReportSubject(), n.PollSubject(), n.EventSubject(), n.UsageSubject(), n.CountSubject(), "blob.*"}},
@@ -90,7 +90,7 @@ func nodePermissions(n fleet.NodeID, g fleet.GroupName) *server.Permissions {
 	}
 }
 
-// logger passes the server's log on: only what needs attention.
+// logger forwards the NATS server's warnings and errors to slog.
 type logger struct{ log *slog.Logger }
 
 func (l *logger) Noticef(string, ...any) {}

@@ -19,29 +19,29 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-func TestANodeUsesItsOwnSubjects(t *testing.T) {
-	w := newWorld(t)
+func TestAuth_AllowsNodeSubjects(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	n := w.connect(b, "n1")
 	for _, subject := range []string{"st.n1", "poll.n1", "ev.n1", "blob.00"} {
-		heard := subscribe(t, b.Conn(), subject)
+		sub := subscribe(t, b.Conn(), subject)
 		if err := n.Publish(subject, []byte("x")); err != nil {
 			t.Fatal(err)
 		}
-		next(t, heard)
+		next(t, sub)
 	}
 	for _, subject := range []string{"hd.node.n1", "hd.group.default", "ack.n1", "_INBOX_n1.abc"} {
-		heard := subscribe(t, n.Conn, subject)
+		sub := subscribe(t, n.Conn, subject)
 		if err := b.Publish(subject, []byte("x")); err != nil {
 			t.Fatal(err)
 		}
-		next(t, heard)
+		next(t, sub)
 	}
 	n.wantAllowed()
 }
 
-func TestANodeUsesNoOtherSubjects(t *testing.T) {
-	w := newWorld(t)
+func TestAuth_DeniesOtherSubjects(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	all := subscribe(t, b.Conn(), ">")
 	n := w.connect(b, "n1")
@@ -52,9 +52,9 @@ func TestANodeUsesNoOtherSubjects(t *testing.T) {
 		if err := n.Publish(subject, []byte("x")); err != nil {
 			t.Fatal(err)
 		}
-		n.wantRefused("publish", subject)
+		n.wantDenied("publish", subject)
 	}
-	silent(t, b.Conn(), all)
+	wantNoMessages(t, b.Conn(), all)
 	for _, subject := range []string{
 		">", "*", "*.*", "hd.>", "hd.node.*", "hd.node.n2", "hd.group.second", "hd.group.*", "ack.*", "ack.n2", "st.n1", "st.*", "poll.*", "poll.n1", "ev.n1", "ev.>", "blob.*", "blob.00",
 		"_INBOX.>", "_INBOX_n2.>", "_INBOX_n1", "$JS.>", "$SYS.>",
@@ -62,16 +62,16 @@ func TestANodeUsesNoOtherSubjects(t *testing.T) {
 		if _, err := n.SubscribeSync(subject); err != nil {
 			t.Fatal(err)
 		}
-		n.wantRefused("subscription", subject)
+		n.wantDenied("subscription", subject)
 	}
-	if _, err := n.QueueSubscribeSync("poll.n2", "members"); err != nil { // would answer for the members
+	if _, err := n.QueueSubscribeSync("poll.n2", "members"); err != nil { // would let the node impersonate a member
 		t.Fatal(err)
 	}
-	n.wantRefused("subscription", "poll.n2")
+	n.wantDenied("subscription", "poll.n2")
 }
 
-func TestANodePublishesEventsIntoJetStreamAndHasNoAPI(t *testing.T) {
-	w := newWorld(t)
+func TestAuth_JetStreamPublishOnly(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	s, err := b.JetStream().CreateStream(t.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"ev.*"}})
 	if err != nil {
@@ -82,7 +82,7 @@ func TestANodePublishesEventsIntoJetStreamAndHasNoAPI(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // the second is recognised by its id
+	for range 2 { // the second message is deduplicated by its ID
 		if _, err := js.Publish(t.Context(), "ev.n1", []byte("x"), jetstream.WithMsgID("n1:b:1")); err != nil {
 			t.Fatal(err)
 		}
@@ -94,27 +94,27 @@ func TestANodePublishesEventsIntoJetStreamAndHasNoAPI(t *testing.T) {
 	if err := n.PublishRequest("$JS.API.STREAM.DELETE.EVENTS", "_INBOX_n1.x", nil); err != nil {
 		t.Fatal(err)
 	}
-	n.wantRefused("publish", "$JS.API.STREAM.DELETE.EVENTS")
+	n.wantDenied("publish", "$JS.API.STREAM.DELETE.EVENTS")
 	if _, err := b.JetStream().Stream(t.Context(), "EVENTS"); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestWhoMayNotConnect(t *testing.T) {
-	w := newWorld(t)
+func TestAuth_RejectsInvalidIdentities(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
-	stranger := ca(t, "node CA")
+	foreignCA := ca(t, "node CA")
 	w.revoke("n2")
 	for name, src := range map[string]*mtls.Source{
-		"no certificate":                       nil,
-		"a certificate of another authority":   w.source(stranger, cluster, "", "n1"),
-		"a node of another cluster":            w.source(w.node, "c2", "", "n1"),
-		"a node that was never enrolled":       w.source(w.node, cluster, "", "n9"),
-		"a node that was revoked":              w.source(w.node, cluster, "", "n2"),
-		"a member, whose way are the routes":   w.source(w.member, cluster, "m2", ""),
-		"a member of another cluster":          w.source(w.member, "c2", "m2", ""),
-		"a member by a stranger's authority":   w.source(stranger, cluster, "m2", ""),
-		"a node that claims a member's rights": w.source(w.node, cluster, "m2", ""),
+		"no certificate":                      nil,
+		"certificate from another CA":         w.source(foreignCA, cluster, "", "n1"),
+		"node of another cluster":             w.source(w.node, "c2", "", "n1"),
+		"unenrolled node":                     w.source(w.node, cluster, "", "n9"),
+		"revoked node":                        w.source(w.node, cluster, "", "n2"),
+		"member on the client port":           w.source(w.member, cluster, "m2", ""),
+		"member of another cluster":           w.source(w.member, "c2", "m2", ""),
+		"member certificate from another CA":  w.source(foreignCA, cluster, "m2", ""),
+		"member certificate from the node CA": w.source(w.node, cluster, "m2", ""),
 	} {
 		nc, err := w.dial(b, src, nats.UserInfo("member", "guess"))
 		if err == nil {
@@ -124,19 +124,19 @@ func TestWhoMayNotConnect(t *testing.T) {
 	}
 	nc, err := w.dial(b, w.source(w.node, cluster, "", "n1"))
 	if err != nil {
-		t.Fatal("a node of the fleet:", err)
+		t.Fatal("valid node:", err)
 	}
 	nc.Close()
 }
 
-func TestARevokedNodeIsCutOffAndDoesNotComeBack(t *testing.T) {
-	w := newWorld(t)
+func TestRecheck(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	revoked, stays, moved := w.connect(b, "n1"), w.connect(b, "n2"), w.connect(b, "n3")
 	if err := b.Recheck(); err != nil {
 		t.Fatal(err)
 	}
-	for _, e := range []*edge{revoked, stays, moved} {
+	for _, e := range []*nodeConn{revoked, stays, moved} {
 		e.wantAllowed()
 	}
 	w.revoke("n1")
@@ -146,25 +146,25 @@ func TestARevokedNodeIsCutOffAndDoesNotComeBack(t *testing.T) {
 	if err := b.Recheck(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the revoked node is cut off for good", func() error {
+	eventually(t, "the revoked node is disconnected", func() error {
 		if revoked.IsConnected() || revoked.LastError() == nil {
 			return errors.New("still connected")
 		}
 		return nil
 	})
-	eventually(t, "the moved node comes back with the subjects of its new group", func() error {
+	eventually(t, "the moved node reconnects", func() error {
 		if moved.Stats().Reconnects == 0 {
-			return errors.New("still connected as before")
+			return errors.New("not reconnected yet")
 		}
 		return moved.Flush()
 	})
-	head := subscribe(t, moved.Conn, "hd.group.second")
+	manifests := subscribe(t, moved.Conn, "hd.group.second")
 	if err := b.Publish("hd.group.second", []byte("x")); err != nil {
 		t.Fatal(err)
 	}
-	next(t, head)
+	next(t, manifests)
 	if stays.Stats().Reconnects != 0 || b.Conn().Stats().Reconnects != 0 {
-		t.Error("others were cut off too")
+		t.Error("unaffected connections were closed")
 	}
 	if nc, err := w.dial(b, w.source(w.node, cluster, "", "n1")); err == nil {
 		nc.Close()
@@ -172,12 +172,12 @@ func TestARevokedNodeIsCutOffAndDoesNotComeBack(t *testing.T) {
 	}
 	b.Close()
 	if err := b.Recheck(); err != nil {
-		t.Error("a closed bus:", err)
+		t.Error("Recheck() on a closed bus:", err)
 	}
 }
 
-func TestAServerThatIsNoMemberIsRefusedByNodes(t *testing.T) {
-	w, other := newWorld(t), newWorld(t)
+func TestAuth_NodeRejectsForeignServer(t *testing.T) {
+	w, other := newFixture(t), newFixture(t)
 	b, _ := other.open("m1")
 	if nc, err := w.dial(b, w.source(w.node, cluster, "", "n1")); err == nil {
 		nc.Close()
@@ -185,15 +185,15 @@ func TestAServerThatIsNoMemberIsRefusedByNodes(t *testing.T) {
 	}
 }
 
-func TestTheMembersOwnConnectionCannotBeGuessed(t *testing.T) {
-	w := newWorld(t)
+func TestAuth_InProcessRequiresSecret(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	for name, connect := range map[string]string{
-		"a wrong password":  `{"user":"member","pass":"guess"}`,
-		"an empty password": `{"user":"member","pass":""}`,
-		"another user":      `{"user":"admin"}`,
-		"a token":           `{"auth_token":"member"}`,
-		"nothing":           `{}`,
+		"wrong password": `{"user":"member","pass":"guess"}`,
+		"empty password": `{"user":"member","pass":""}`,
+		"another user":   `{"user":"admin"}`,
+		"token":          `{"auth_token":"member"}`,
+		"nothing":        `{}`,
 	} {
 		c, err := b.InProcessConn()
 		if err != nil {
@@ -207,20 +207,20 @@ func TestTheMembersOwnConnectionCannotBeGuessed(t *testing.T) {
 			t.Fatal(err)
 		}
 		written := make(chan error, 1)
-		go func() { // a pipe has no buffer: the server may answer before it has read everything
+		go func() { // the pipe is unbuffered, and the server may respond before it has read everything
 			_, err := io.WriteString(c, "CONNECT "+connect+"\r\nPING\r\n")
 			written <- err
 		}()
-		if said, err := r.ReadString('\n'); !strings.HasPrefix(said, "-ERR 'Authorization Violation'") {
-			t.Errorf("%s: the server said %q, %v", name, said, err)
+		if response, err := r.ReadString('\n'); !strings.HasPrefix(response, "-ERR 'Authorization Violation'") {
+			t.Errorf("%s: server response = %q, %v, want an authorization violation", name, response, err)
 		}
 		_ = c.Close()
 		<-written
 	}
 }
 
-func TestThePortSpeaksNothingWithoutTLS(t *testing.T) {
-	w := newWorld(t)
+func TestAuth_RequiresTLS(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	c, err := net.Dial("tcp", b.ClientAddr())
 	if err != nil {
@@ -233,14 +233,14 @@ func TestThePortSpeaksNothingWithoutTLS(t *testing.T) {
 	if _, err := io.WriteString(c, "CONNECT {\"user\":\"member\",\"pass\":\"x\",\"verbose\":true}\r\nPING\r\n"); err != nil {
 		t.Fatal(err)
 	}
-	said, _ := io.ReadAll(bufio.NewReader(c))
-	if strings.Contains(string(said), "PONG") || strings.Contains(string(said), "+OK") {
-		t.Errorf("the server said %q", said)
+	response, _ := io.ReadAll(bufio.NewReader(c))
+	if strings.Contains(string(response), "PONG") || strings.Contains(string(response), "+OK") {
+		t.Errorf("server accepted a plaintext connection: %q", response)
 	}
 }
 
-func TestOldTLSIsRefused(t *testing.T) {
-	w := newWorld(t)
+func TestAuth_RejectsTLS12(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	tc := mtls.ClientTLS(w.source(w.node, cluster, "", "n1"), w.members, mtls.MemberServerName(cluster), nil)
 	tc.MinVersion, tc.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
@@ -250,8 +250,8 @@ func TestOldTLSIsRefused(t *testing.T) {
 	}
 }
 
-func TestABusyPortIsOneClearError(t *testing.T) {
-	w := newWorld(t)
+func TestOpen_PortInUse(t *testing.T) {
+	w := newFixture(t)
 	_, o := w.open("m1")
 	for _, tc := range []struct{ listen, routes string }{{o.Listen, freeAddr(t)}, {freeAddr(t), o.Listen}} {
 		other := w.options("m2")
@@ -259,7 +259,7 @@ func TestABusyPortIsOneClearError(t *testing.T) {
 		b, err := bus.Open(other)
 		var e *fleet.Error
 		if b != nil || !errors.As(err, &e) || !errors.Is(err, fleet.ErrConflict) || e.Field != "nats_listen" || !strings.Contains(e.Message, fmt.Sprintf("address %s is in use", o.Listen)) {
-			t.Errorf("got %v", err)
+			t.Errorf("Open() = %v, want ErrConflict for nats_listen", err)
 		}
 	}
 	for _, addr := range []string{"127.0.0.1", "127.0.0.1:http", ""} {

@@ -1,9 +1,9 @@
-// Package bus is a member's message bus: an embedded NATS server, clustered with those of the other members, and the
-// member's own connection to it.
+// Package bus runs a member's embedded NATS server, clustered with those of the other members, and the member's
+// connection to it. It serves polls and blobs to nodes and receives their reports.
 //
-// It owns who may connect and on which subjects (mTLS, the certificate's SPIFFE ID, and the member's local state, so
-// that nodes reconnect without quorum) and what members answer to nodes: polls, blobs, reports. It keeps nothing that
-// matters: JetStream is a buffer that may be lost whole. Without the bus, nodes serve on and poll by HTTPS.
+// Nodes are authorized by the SPIFFE ID in their certificate and the member's local state, so they can reconnect
+// without a quorum. JetStream is only a buffer and may be lost entirely. Without the bus, nodes continue to serve
+// traffic and poll over HTTPS.
 package bus
 
 import (
@@ -34,31 +34,31 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// Options configure a Bus.
+// Options configures a Bus.
 type Options struct {
-	// Dir keeps JetStream's files.
+	// Dir is the JetStream storage directory.
 	Dir     string
 	Cluster fleet.ClusterID
 	Member  fleet.MemberID
-	// Listen is where nodes connect, RouteListen where other members do, host:port.
+	// Listen and RouteListen are the host:port addresses for nodes and for other members.
 	Listen, RouteListen string
 	// Source is the member's certificate.
 	Source *mtls.Source
-	// MemberCA verifies members, ClientCAs members and nodes.
+	// MemberCA verifies members. ClientCAs verifies members and nodes.
 	MemberCA, ClientCAs *x509.CertPool
-	// Routes are the route addresses of the other members known at the start; see SetRoutes.
+	// Routes are the initial route addresses of the other members. See SetRoutes.
 	Routes []string
-	// Admit says which group a node belongs to; an error refuses it.
+	// Admit returns a node's group, or an error to reject the node.
 	Admit func(fleet.NodeID) (fleet.GroupName, error)
-	// AdmitMember refuses members that were removed; nil: all of the cluster's are admitted.
+	// AdmitMember rejects removed members. If nil, all members of the cluster are admitted.
 	AdmitMember mtls.Allow
 	Telemetry   *observability.Telemetry
 }
 
-// accountName is the NATS account of nodes and members; it has JetStream.
+// accountName is the JetStream-enabled NATS account of nodes and members.
 const accountName = "FLEET"
 
-// startTimeout is how long the embedded server may take to accept connections.
+// startTimeout limits the startup of the embedded server.
 const startTimeout = 10 * time.Second
 
 // Bus is an embedded server and the member's connection to it.
@@ -83,7 +83,7 @@ func Open(o Options) (*Bus, error) {
 	}
 	b := &Bus{o: o, log: o.Telemetry.Logger, secret: hex.EncodeToString(raw), bytes: o.Telemetry.Counter("edgefleet_bus_bytes_total")}
 	for _, addr := range []string{o.Listen, o.RouteListen} {
-		if err := free(addr); err != nil {
+		if err := checkPortFree(addr); err != nil {
 			return nil, err
 		}
 	}
@@ -107,11 +107,11 @@ func Open(o Options) (*Bus, error) {
 	return b, nil
 }
 
-// free reports whether addr can be bound, so that a busy port is one clear error and not a line in a log.
-func free(addr string) error {
+// checkPortFree tries to bind addr. The NATS server would only log a bind failure.
+func checkPortFree(addr string) error {
 	ln, err := net.Listen("tcp", addr)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return fleet.NewError(fleet.ErrConflict, "nats_listen", "address %s is in use by another process: stop it, or change nats_listen or nats_route_listen", addr)
+		return fleet.NewError(fleet.ErrConflict, "nats_listen", "address %s is in use by another process: stop it or change nats_listen or nats_route_listen", addr)
 	}
 	if err != nil {
 		return fmt.Errorf("listen on %s: %w", addr, err)
@@ -126,13 +126,13 @@ func subject(s *nats.Subscription) string {
 	return s.Subject
 }
 
-// Conn is the member's own connection; it survives restarts of the server.
+// Conn returns the member's connection, which survives server restarts.
 func (b *Bus) Conn() *nats.Conn { return b.conn }
 
-// JetStream is the member's JetStream context.
+// JetStream returns the member's JetStream context.
 func (b *Bus) JetStream() jetstream.JetStream { return b.js }
 
-// ClientAddr is where nodes connect; empty while the server restarts.
+// ClientAddr returns the address that nodes connect to, or "" while the server restarts.
 func (b *Bus) ClientAddr() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -142,7 +142,7 @@ func (b *Bus) ClientAddr() string {
 	return b.srv.Addr().String()
 }
 
-// InProcessConn lets the member's connection reach whichever server runs now.
+// InProcessConn implements nats.InProcessConnProvider for the currently running server.
 func (b *Bus) InProcessConn() (net.Conn, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -152,9 +152,8 @@ func (b *Bus) InProcessConn() (net.Conn, error) {
 	return b.srv.InProcessConn()
 }
 
-// SetRoutes makes the server part of a cluster with the given members' route addresses, or alone without any. A
-// change restarts the server; connections come back by themselves, and what JetStream buffered is sent again by the
-// nodes if it does not survive.
+// SetRoutes clusters the server with the given route addresses, or runs it standalone if there are none. A change
+// restarts the server. Clients reconnect automatically, and nodes resend any events that JetStream loses.
 func (b *Bus) SetRoutes(routes []string) error {
 	routes = slices.Sorted(slices.Values(routes))
 	b.mu.Lock()
@@ -224,20 +223,20 @@ func (b *Bus) serverOptions(routes []string) (*server.Options, error) {
 	if len(routes) == 0 {
 		return o, nil
 	}
-	// JetStream keeps a standalone server's files and a cluster's apart: they do not mix.
+	// Standalone and clustered JetStream stores are incompatible, so they use separate directories.
 	o.StoreDir = filepath.Join(b.o.Dir, "cluster")
-	if err := b.cluster(o, routes); err != nil {
+	if err := b.configureCluster(o, routes); err != nil {
 		return nil, err
 	}
 	return o, nil
 }
 
-func (b *Bus) cluster(o *server.Options, routes []string) error {
+func (b *Bus) configureCluster(o *server.Options, routes []string) error {
 	host, port, err := hostPort(b.o.RouteListen)
 	if err != nil {
 		return err
 	}
-	// One configuration both accepts and solicits routes; either end must be a member.
+	// The same TLS configuration accepts and solicits routes. Both ends must be members.
 	allow := b.o.AdmitMember
 	if allow == nil {
 		allow = mtls.MembersOnly(b.o.Cluster)
@@ -282,7 +281,7 @@ func (b *Bus) stop() {
 	}
 }
 
-// Close ends the connection and the server.
+// Close closes the connection and stops the server.
 func (b *Bus) Close() {
 	if b.conn != nil {
 		b.conn.Close()
@@ -290,22 +289,22 @@ func (b *Bus) Close() {
 	b.stop()
 }
 
-// Publish sends a message as this member.
+// Publish publishes a message on the member's connection.
 func (b *Bus) Publish(subject string, data []byte) error {
 	if err := b.conn.Publish(subject, data); err != nil {
 		return fmt.Errorf("publish on %s: %w", subject, err)
 	}
-	b.count(context.Background(), outward, data)
+	b.countBytes(context.Background(), outbound, data)
 	return nil
 }
 
-var inward, outward = metric.WithAttributes(attribute.String("direction", "in")), metric.WithAttributes(attribute.String("direction", "out"))
+var inbound, outbound = metric.WithAttributes(attribute.String("direction", "in")), metric.WithAttributes(attribute.String("direction", "out"))
 
-func (b *Bus) count(ctx context.Context, direction metric.AddOption, payload []byte) {
+func (b *Bus) countBytes(ctx context.Context, direction metric.AddOption, payload []byte) {
 	b.bytes.Add(ctx, int64(len(payload)), direction)
 }
 
-// Connected reports whether the member's own connection is up; it is a readiness check.
+// Connected is a readiness check that returns an error if the member's connection is down.
 func (b *Bus) Connected(context.Context) error {
 	if s := b.conn.Status(); s != nats.CONNECTED {
 		return fmt.Errorf("%w: connection to the embedded nats server is %s", fleet.ErrUnavailable, s)

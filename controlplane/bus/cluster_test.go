@@ -15,7 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// form makes members of a cluster out of members that were alone, all at once as after a change of the state.
+// form clusters standalone members concurrently, as a membership change does.
 func form(t *testing.T, bs []*bus.Bus, os []bus.Options) {
 	t.Helper()
 	var wg sync.WaitGroup
@@ -35,40 +35,40 @@ func form(t *testing.T, bs []*bus.Bus, os []bus.Options) {
 	wg.Wait()
 }
 
-func TestThreeMembersThatWereAloneBecomeACluster(t *testing.T) {
-	w := newWorld(t)
+func TestSetRoutes_FormsCluster(t *testing.T) {
+	w := newFixture(t)
 	var bs []*bus.Bus
 	var os []bus.Options
 	for i := range 3 {
 		b, o := w.open(fleet.MemberID(fmt.Sprint("m", i+1)))
 		bs, os = append(bs, b), append(os, o)
 	}
-	// What was there before goes on after: a member's subscription, a node's session.
-	own := subscribe(t, bs[0].Conn(), "own")
+	// Existing subscriptions and node sessions must survive the restart.
+	memberSub := subscribe(t, bs[0].Conn(), "own")
 	n := w.connect(bs[0], "n1")
-	head := subscribe(t, n.Conn, "hd.node.n1")
+	manifests := subscribe(t, n.Conn, "hd.node.n1")
 	form(t, bs, os)
 
 	for i, b := range bs {
 		eventually(t, fmt.Sprintf("member %d is connected again", i+1), func() error { return b.Connected(t.Context()) })
 	}
-	eventually(t, "a message from one member to another's subscription", func() error {
+	eventually(t, "a message crosses members", func() error {
 		if err := bs[2].Publish("own", []byte("hello")); err != nil {
 			return err
 		}
-		_, err := own.NextMsg(200 * time.Millisecond)
+		_, err := memberSub.NextMsg(200 * time.Millisecond)
 		return err
 	})
-	eventually(t, "a head through another member to the node", func() error {
+	eventually(t, "a manifest reaches the node through another member", func() error {
 		if err := bs[1].Publish("hd.node.n1", []byte("head")); err != nil {
 			return err
 		}
-		_, err := head.NextMsg(200 * time.Millisecond)
+		_, err := manifests.NextMsg(200 * time.Millisecond)
 		return err
 	})
 
 	var s jetstream.Stream
-	eventually(t, "a stream on three members", func() error {
+	eventually(t, "a replicated stream is created", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		var err error
@@ -79,7 +79,7 @@ func TestThreeMembersThatWereAloneBecomeACluster(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "an event of the node", func() error {
+	eventually(t, "the node publishes an event", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		_, err := js.Publish(ctx, "ev.n1", []byte("x"), jetstream.WithMsgID("n1:b:1"))
@@ -90,9 +90,9 @@ func TestThreeMembersThatWereAloneBecomeACluster(t *testing.T) {
 		t.Errorf("%+v %v", info, err)
 	}
 
-	// Losing one member keeps the stream and the others' sessions.
+	// The stream and the other sessions survive the loss of a member.
 	bs[2].Close()
-	eventually(t, "an event with one member gone", func() error {
+	eventually(t, "the node publishes an event with a member down", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		_, err := js.Publish(ctx, "ev.n1", []byte("y"), jetstream.WithMsgID("n1:b:2"))
@@ -100,12 +100,12 @@ func TestThreeMembersThatWereAloneBecomeACluster(t *testing.T) {
 	})
 }
 
-func TestTheSameRoutesInAnotherOrderRestartNothing(t *testing.T) {
-	w := newWorld(t)
+func TestSetRoutes_IgnoresOrder(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	routes := []string{freeAddr(t), freeAddr(t)}
 	if err := b.SetRoutes(nil); err != nil || b.Connected(t.Context()) != nil {
-		t.Fatal("alone and alone again:", err)
+		t.Fatal("SetRoutes(nil) on a standalone server:", err)
 	}
 	if err := b.SetRoutes(routes); err != nil {
 		t.Fatal(err)
@@ -119,25 +119,25 @@ func TestTheSameRoutesInAnotherOrderRestartNothing(t *testing.T) {
 	if err := b.SetRoutes(nil); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "alone again", func() error { return b.Connected(t.Context()) })
+	eventually(t, "standalone again", func() error { return b.Connected(t.Context()) })
 }
 
-func TestAStrangersRouteIsRefused(t *testing.T) {
-	w, other := newWorld(t), newWorld(t)
+func TestSetRoutes_RejectsForeignMember(t *testing.T) {
+	w, other := newFixture(t), newFixture(t)
 	b, o := w.open("m1")
-	stranger, so := other.open("m2") // says it is of the same cluster, by its own authority
-	form(t, []*bus.Bus{b, stranger}, []bus.Options{o, so})
-	eventually(t, "both run", func() error { return errors.Join(b.Connected(t.Context()), stranger.Connected(t.Context())) })
-	heard := subscribe(t, b.Conn(), "secret")
-	friend, fo := w.open("m3")
-	form(t, []*bus.Bus{friend, b}, []bus.Options{fo, o})
-	eventually(t, "a member's message", func() error {
-		if err := errors.Join(stranger.Publish("secret", []byte("stranger")), friend.Publish("secret", []byte("friend"))); err != nil {
+	foreign, so := other.open("m2") // same cluster ID, different CA
+	form(t, []*bus.Bus{b, foreign}, []bus.Options{o, so})
+	eventually(t, "both servers are running", func() error { return errors.Join(b.Connected(t.Context()), foreign.Connected(t.Context())) })
+	sub := subscribe(t, b.Conn(), "secret")
+	peer, fo := w.open("m3")
+	form(t, []*bus.Bus{peer, b}, []bus.Options{fo, o})
+	eventually(t, "a member's message arrives", func() error {
+		if err := errors.Join(foreign.Publish("secret", []byte("stranger")), peer.Publish("secret", []byte("friend"))); err != nil {
 			return err
 		}
-		m, err := heard.NextMsg(200 * time.Millisecond)
+		m, err := sub.NextMsg(200 * time.Millisecond)
 		if err == nil && string(m.Data) != "friend" {
-			t.Errorf("heard %s", m.Data)
+			t.Errorf("received %s, want only the member's message", m.Data)
 		}
 		return err
 	})

@@ -6,16 +6,16 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Counts is counts, without a bus.
+// Counts exposes counts.
 type Counts struct{ *counts }
 
-// NewCounts has heard of no node.
+// NewCounts returns empty counts.
 func NewCounts() Counts { return Counts{newCounts()} }
 
-// Exchange is what a node's message does.
-func (c Counts) Exchange(n fleet.NodeID, own []fleet.RateCount, now time.Time) []fleet.RateCount {
-	return c.exchange(n, own, now)
+// Exchange exposes exchange.
+func (c Counts) Exchange(n fleet.NodeID, reported []fleet.RateCount, now time.Time) []fleet.RateCount {
+	return c.exchange(n, reported, now)
 }
 
-// Remembered is how many nodes and keys are known.
-func (c Counts) Remembered() (nodes, keys int) { return len(c.nodes), len(c.total) }
+// Size returns the number of tracked nodes and keys.
+func (c Counts) Size() (nodes, keys int) { return len(c.nodes), len(c.total) }

@@ -14,129 +14,129 @@ import (
 )
 
 const (
-	// heldPrefix begins the subjects on which members ask each other for a blob; nodes may not use them.
-	heldPrefix = "held."
-	// passTimeout is how long other members have to answer, passed how many questions a member has to them at one time, and
-	// queued how many requests of nodes wait for the answers.
-	passTimeout = 500 * time.Millisecond
-	passed      = 256
-	queued      = 4096
-	// learnedBytes bounds the blobs of others that a member keeps for the nodes that come next.
-	learnedBytes = 16 << 20
+	// peerBlobPrefix is the subject prefix for blob requests between members. Nodes may not use it.
+	peerBlobPrefix = "held."
+	// peerTimeout limits a request to other members. maxPeerRequests limits concurrent peer requests, and maxWaiters
+	// limits the node requests waiting for them.
+	peerTimeout     = 500 * time.Millisecond
+	maxPeerRequests = 256
+	maxWaiters      = 4096
+	// peerCacheBytes limits the cache of blobs fetched from other members.
+	peerCacheBytes = 16 << 20
 )
 
-// others asks the other members for blobs: while much changes, followers do not derive every tree that the leader made a
-// head of, and a request of a node comes to any member. All nodes ask for the same blobs at one moment: the others are
-// asked once, and what they said is kept for a while.
-type others struct {
+// peerFetcher fetches missing blobs from other members. Under rapid change, a follower may skip a tree that the leader
+// published, and a node's request can reach any member. All nodes request the same blobs at once, so identical requests
+// are coalesced and the results are cached.
+type peerFetcher struct {
 	bus *Bus
 
 	mu sync.Mutex
-	// waiting are the requests by what they ask for, answered together.
+	// waiting groups pending node requests by subject and payload.
 	waiting map[string][]*nats.Msg
-	queue   int
-	// learned are whole blobs; kept has them by age, the oldest first.
-	learned map[fleet.Digest][]byte
-	kept    []fleet.Digest
-	size    int
+	waiters int
+	// cache contains complete blobs, and order lists them oldest first.
+	cache map[fleet.Digest][]byte
+	order []fleet.Digest
+	size  int
 }
 
-func newOthers(b *Bus) *others {
-	return &others{bus: b, waiting: map[string][]*nats.Msg{}, learned: map[fleet.Digest][]byte{}}
+func newPeerFetcher(b *Bus) *peerFetcher {
+	return &peerFetcher{bus: b, waiting: map[string][]*nats.Msg{}, cache: map[fleet.Digest][]byte{}}
 }
 
-// blob answers a node from lib, or from what another member says.
-func (o *others) blob(ctx context.Context, m *nats.Msg, lib Library) {
-	if !answerable(m, anyInbox) {
+// serveBlob responds to a node's request from lib, the cache or another member.
+func (f *peerFetcher) serveBlob(ctx context.Context, m *nats.Msg, lib Library) {
+	if !hasSafeReply(m, anyInbox) {
 		return
 	}
 	reply, err := chunk(m, "blob.", lib)
-	if errors.Is(err, fleet.ErrNotFound) && o.bus.clustered() {
-		if reply, err = chunk(m, "blob.", o); errors.Is(err, fleet.ErrNotFound) {
-			o.ask(ctx, m, err)
+	if errors.Is(err, fleet.ErrNotFound) && f.bus.clustered() {
+		if reply, err = chunk(m, "blob.", f); errors.Is(err, fleet.ErrNotFound) {
+			f.enqueue(ctx, m, err)
 			return
 		}
 	}
 	if err != nil {
-		refuse(m, err)
+		respondError(m, err)
 		return
 	}
 	_ = m.RespondMsg(reply)
 }
 
-// ask has m answered when the others did; refusal is what it gets if they did not.
-func (o *others) ask(ctx context.Context, m *nats.Msg, refusal error) {
-	what := m.Subject + " " + string(m.Data)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	first := o.waiting[what] == nil
-	if o.queue >= queued || first && len(o.waiting) >= passed {
-		refuse(m, refusal)
+// enqueue adds m to the waiters for a peer request. If that fails, m is rejected with notFound.
+func (f *peerFetcher) enqueue(ctx context.Context, m *nats.Msg, notFound error) {
+	key := m.Subject + " " + string(m.Data)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	first := f.waiting[key] == nil
+	if f.waiters >= maxWaiters || first && len(f.waiting) >= maxPeerRequests {
+		respondError(m, notFound)
 		return
 	}
-	o.waiting[what] = append(o.waiting[what], m)
-	o.queue++
+	f.waiting[key] = append(f.waiting[key], m)
+	f.waiters++
 	if first {
-		go o.passOn(ctx, m, what, refusal) // ends soon after Serve
+		go f.fetch(ctx, m, key, notFound) // exits soon after Serve returns
 	}
 }
 
-// passOn asks the others for what m asks for, and answers all who want to know the same.
-func (o *others) passOn(ctx context.Context, m *nats.Msg, what string, refusal error) {
-	ctx, cancel := context.WithTimeout(ctx, passTimeout)
+// fetch forwards m to the other members and responds to all waiters for the same request.
+func (f *peerFetcher) fetch(ctx context.Context, m *nats.Msg, key string, notFound error) {
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	hex := strings.TrimPrefix(m.Subject, "blob.")
-	held, err := o.bus.conn.RequestWithContext(ctx, heldPrefix+hex, m.Data)
-	o.mu.Lock()
+	resp, err := f.bus.conn.RequestWithContext(ctx, peerBlobPrefix+hex, m.Data)
+	f.mu.Lock()
 	if err == nil {
-		o.learn(fleet.Digest("sha256:"+hex), held)
+		f.addToCache(fleet.Digest("sha256:"+hex), resp)
 	}
-	answered := o.waiting[what]
-	delete(o.waiting, what)
-	o.queue -= len(answered)
-	o.mu.Unlock()
-	for _, m := range answered {
+	pending := f.waiting[key]
+	delete(f.waiting, key)
+	f.waiters -= len(pending)
+	f.mu.Unlock()
+	for _, m := range pending {
 		if err != nil {
-			refuse(m, refusal)
+			respondError(m, notFound)
 			continue
 		}
 		reply := nats.NewMsg(m.Reply)
-		reply.Header, reply.Data = held.Header, held.Data
+		reply.Header, reply.Data = resp.Header, resp.Data
 		_ = m.RespondMsg(reply)
 	}
 }
 
-// learn keeps a blob that came whole.
-func (o *others) learn(d fleet.Digest, m *nats.Msg) {
-	if _, known := o.learned[d]; known || m.Header.Get(fleet.BlobSizeHeader) != strconv.Itoa(len(m.Data)) || fleet.DigestOf(m.Data) != d {
+// addToCache caches a response that contains a complete, verified blob.
+func (f *peerFetcher) addToCache(d fleet.Digest, m *nats.Msg) {
+	if _, known := f.cache[d]; known || m.Header.Get(fleet.BlobSizeHeader) != strconv.Itoa(len(m.Data)) || fleet.DigestOf(m.Data) != d {
 		return
 	}
-	o.learned[d], o.kept, o.size = m.Data, append(o.kept, d), o.size+len(m.Data)
-	for o.size > learnedBytes {
-		oldest := o.kept[0]
-		o.kept, o.size = o.kept[1:], o.size-len(o.learned[oldest])
-		delete(o.learned, oldest)
+	f.cache[d], f.order, f.size = m.Data, append(f.order, d), f.size+len(m.Data)
+	for f.size > peerCacheBytes {
+		oldest := f.order[0]
+		f.order, f.size = f.order[1:], f.size-len(f.cache[oldest])
+		delete(f.cache, oldest)
 	}
 }
 
-// Blob returns a blob that another member said, else ErrNotFound.
-func (o *others) Blob(d fleet.Digest) ([]byte, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if b, ok := o.learned[d]; ok {
+// Blob returns a cached blob, or fleet.ErrNotFound.
+func (f *peerFetcher) Blob(d fleet.Digest) ([]byte, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if b, ok := f.cache[d]; ok {
 		return b, nil
 	}
-	return nil, fleet.NewError(fleet.ErrNotFound, "digest", "blob %s is not held by this member, and no other answers for it (now)", d.Short())
+	return nil, fleet.NewError(fleet.ErrNotFound, "digest", "blob %s is not available on this or any reachable member", d.Short())
 }
 
-// held answers another member, if the blob is here.
-func (o *others) held(m *nats.Msg, lib Library) {
-	if !answerable(m, anyInbox) {
+// servePeer responds to another member if the blob is available locally.
+func (f *peerFetcher) servePeer(m *nats.Msg, lib Library) {
+	if !hasSafeReply(m, anyInbox) {
 		return
 	}
-	reply, err := chunk(m, heldPrefix, lib)
+	reply, err := chunk(m, peerBlobPrefix, lib)
 	if errors.Is(err, fleet.ErrNotFound) {
-		reply, err = chunk(m, heldPrefix, o)
+		reply, err = chunk(m, peerBlobPrefix, f)
 	}
 	if err == nil {
 		_ = m.RespondMsg(reply)

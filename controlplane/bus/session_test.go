@@ -20,13 +20,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// library holds a few blobs.
+// library is an in-memory bus.Library.
 type library struct {
 	err error
 
-	mu    sync.Mutex
-	blobs map[fleet.Digest][]byte
-	asked []fleet.NodeID
+	mu        sync.Mutex
+	blobs     map[fleet.Digest][]byte
+	requested []fleet.NodeID
 }
 
 func (l *library) drop(d fleet.Digest) {
@@ -38,7 +38,7 @@ func (l *library) drop(d fleet.Digest) {
 func (l *library) ManifestSet(n fleet.NodeID) (fleet.ManifestSet, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.asked = append(l.asked, n)
+	l.requested = append(l.requested, n)
 	return fleet.ManifestSet{Members: []fleet.Endpoints{{Member: "m1", API: string("for-" + n)}}}, l.err
 }
 
@@ -48,7 +48,7 @@ func (l *library) Blob(d fleet.Digest) ([]byte, error) {
 	if b, ok := l.blobs[d]; ok {
 		return b, nil
 	}
-	return nil, fleet.NewError(fleet.ErrNotFound, "digest", "not held")
+	return nil, fleet.NewError(fleet.ErrNotFound, "digest", "not found")
 }
 
 func (l *library) add(b []byte) fleet.Digest {
@@ -62,7 +62,7 @@ func (l *library) add(b []byte) fleet.Digest {
 	return d
 }
 
-// serve answers nodes until the test ends, and returns the reports that arrive.
+// serve runs Serve until the test ends and returns the received reports.
 func serve(t *testing.T, b *bus.Bus, l *library) <-chan fleet.Report {
 	t.Helper()
 	reports := make(chan fleet.Report, 64)
@@ -78,26 +78,26 @@ func serve(t *testing.T, b *bus.Bus, l *library) <-chan fleet.Report {
 	eventually(t, "serve", func() error {
 		m, err := b.Conn().Request("blob.00", []byte("{}"), 100*time.Millisecond)
 		if err == nil && m.Header.Get(fleet.BlobErrorHeader) == "" {
-			return errors.New("no answer")
+			return errors.New("expected an error response")
 		}
 		return err
 	})
 	return reports
 }
 
-func TestReportsAreHeardFromTheirNodeOnly(t *testing.T) {
-	w := newWorld(t)
+func TestServe_ValidatesReports(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	reports := serve(t, b, &library{})
 	n := w.connect(b, "n1")
 	good := fleet.Report{Node: "n1", Boot: "last", Sent: time.Now().UTC(), Manifests: []fleet.ManifestReport{}}
 	for name, data := range map[string][]byte{
-		"another node's":   encode(t, fleet.Report{Node: "n2"}),
-		"nobody's":         encode(t, fleet.Report{}),
-		"an unknown field": []byte(`{"node":"n1","root":true}`),
-		"no JSON":          []byte("hello"),
-		"nothing":          nil,
-		"too large":        encode(t, fleet.Report{Node: "n1", Boot: strings.Repeat("x", 300<<10)}),
+		"another node":  encode(t, fleet.Report{Node: "n2"}),
+		"no node":       encode(t, fleet.Report{}),
+		"unknown field": []byte(`{"node":"n1","root":true}`),
+		"not JSON":      []byte("hello"),
+		"nothing":       nil,
+		"too large":     encode(t, fleet.Report{Node: "n1", Boot: strings.Repeat("x", 300<<10)}),
 	} {
 		if err := n.Publish("st.n1", data); err != nil {
 			t.Fatal(name, err)
@@ -107,33 +107,33 @@ func TestReportsAreHeardFromTheirNodeOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(good, <-reports); diff != "" {
-		t.Errorf("something else was heard first: %s", diff)
+		t.Errorf("an invalid report was delivered: %s", diff)
 	}
 	n.wantAllowed()
 }
 
-func TestUsageIsHeardFromItsNodeAndWithinLimits(t *testing.T) {
-	w := newWorld(t)
+func TestUsage_ValidatesReports(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	n := w.connect(b, "n1")
-	heard := make(chan fleet.HostUsage, 8)
+	received := make(chan fleet.HostUsage, 8)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- b.Usage(ctx, func(u fleet.HostUsage) { heard <- u }) }()
+	go func() { done <- b.Usage(ctx, func(u fleet.HostUsage) { received <- u }) }()
 	good := fleet.HostUsage{Node: "n1", Tenant: "acme", Host: "shop.example.com", Endpoints: []fleet.EndpointUsage{{Method: "GET", Path: "/", Requests: 3}}}
-	eventually(t, "usage is heard", func() error {
+	eventually(t, "usage is received", func() error {
 		if err := n.Publish("use.n1", encode(t, good)); err != nil {
 			return err
 		}
 		select {
-		case <-heard:
+		case <-received:
 			return nil
 		case <-time.After(50 * time.Millisecond):
-			return errors.New("not heard")
+			return errors.New("not received")
 		}
 	})
-	for len(heard) > 0 {
-		<-heard
+	for len(received) > 0 {
+		<-received
 	}
 	bad := good
 	bad.Node = "n2"
@@ -145,8 +145,8 @@ func TestUsageIsHeardFromItsNodeAndWithinLimits(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if diff := cmp.Diff(good, <-heard); diff != "" {
-		t.Errorf("something else was heard first: %s", diff)
+	if diff := cmp.Diff(good, <-received); diff != "" {
+		t.Errorf("invalid usage was delivered: %s", diff)
 	}
 	n.wantAllowed()
 	cancel()
@@ -155,8 +155,8 @@ func TestUsageIsHeardFromItsNodeAndWithinLimits(t *testing.T) {
 	}
 }
 
-func TestAPollIsAnsweredAndHeardByEveryMemberAsAReport(t *testing.T) {
-	w := newWorld(t)
+func TestServe_Poll(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	lib := &library{}
 	reports := serve(t, b, lib)
@@ -173,15 +173,15 @@ func TestAPollIsAnsweredAndHeardByEveryMemberAsAReport(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	if m, err := n.Request("poll.n1", encode(t, fleet.Report{Node: "n2"}), 500*time.Millisecond); err == nil {
-		t.Errorf("a poll for another node is answered: %s", m.Data)
+		t.Errorf("a poll for another node got a response: %s", m.Data)
 	}
-	if len(lib.asked) != 1 {
-		t.Errorf("the library was asked for %v", lib.asked)
+	if len(lib.requested) != 1 {
+		t.Errorf("ManifestSet() was called for %v, want only n1", lib.requested)
 	}
 }
 
-func TestAPollThatCannotBeAnsweredSaysWhy(t *testing.T) {
-	w := newWorld(t)
+func TestServe_PollError(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	serve(t, b, &library{err: fleet.NewError(fleet.ErrSealed, "kek_file", "no KEK here: secret detail")})
 	n := w.connect(b, "n1")
@@ -191,8 +191,8 @@ func TestAPollThatCannotBeAnsweredSaysWhy(t *testing.T) {
 	}
 }
 
-func TestBlobsComeInChunks(t *testing.T) {
-	w := newWorld(t)
+func TestServe_BlobChunks(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	lib := &library{}
 	serve(t, b, lib)
@@ -215,27 +215,27 @@ func TestBlobsComeInChunks(t *testing.T) {
 			got = append(got, m.Data...)
 		}
 		if !bytes.Equal(want, got) {
-			t.Errorf("%d bytes came otherwise", size)
+			t.Errorf("blob of %d bytes was corrupted", size)
 		}
 	}
 }
 
-func TestWhatIsNoBlobRequestIsRefused(t *testing.T) {
-	w := newWorld(t)
+func TestServe_RejectsInvalidBlobRequests(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	lib := &library{}
 	serve(t, b, lib)
 	n := w.connect(b, "n1")
 	have := fleet.BlobSubject(lib.add([]byte("four")))
 	for name, tc := range map[string]struct{ subject, body, want string }{
-		"a blob that is not held": {fleet.BlobSubject(fleet.DigestOf([]byte("x"))), `{}`, "not_found"},
-		"no digest":               {"blob.etc-passwd", `{}`, "invalid"},
-		"a digest in capitals":    {"blob." + strings.ToUpper(strings.TrimPrefix(have, "blob.")), `{}`, "invalid"},
-		"an offset before it":     {have, `{"offset":-1}`, "invalid"},
-		"an offset behind it":     {have, `{"offset":5}`, "invalid"},
-		"a huge offset":           {have, `{"offset":9223372036854775807}`, "invalid"},
-		"an unknown field":        {have, `{"length":1}`, "invalid"},
-		"no JSON":                 {have, `offset 0`, "invalid"},
+		"missing blob":        {fleet.BlobSubject(fleet.DigestOf([]byte("x"))), `{}`, "not_found"},
+		"invalid digest":      {"blob.etc-passwd", `{}`, "invalid"},
+		"uppercase digest":    {"blob." + strings.ToUpper(strings.TrimPrefix(have, "blob.")), `{}`, "invalid"},
+		"negative offset":     {have, `{"offset":-1}`, "invalid"},
+		"offset past the end": {have, `{"offset":5}`, "invalid"},
+		"huge offset":         {have, `{"offset":9223372036854775807}`, "invalid"},
+		"unknown field":       {have, `{"length":1}`, "invalid"},
+		"not JSON":            {have, `offset 0`, "invalid"},
 	} {
 		m, err := n.Request(tc.subject, []byte(tc.body), 10*time.Second)
 		if err != nil || m.Header.Get(fleet.BlobErrorHeader) != tc.want || len(m.Data) != 0 {
@@ -243,14 +243,13 @@ func TestWhatIsNoBlobRequestIsRefused(t *testing.T) {
 		}
 	}
 	if m, err := n.Request(have, []byte(`{"offset":4}`), 10*time.Second); err != nil || len(m.Data) != 0 || m.Header.Get(fleet.BlobSizeHeader) != "4" {
-		t.Errorf("the end: %+v %v", m, err)
+		t.Errorf("request at the end of the blob: %+v %v", m, err)
 	}
 }
 
-// TestANodeCannotMakeAMemberPublishForIt is about reply subjects: the server checks what a node publishes to, not where
-// it wants the answer, and members may publish anything.
-func TestANodeCannotMakeAMemberPublishForIt(t *testing.T) {
-	w := newWorld(t)
+// The server authorizes a node's publish subject but not its reply subject, and members may publish anywhere.
+func TestServe_RejectsUnsafeReplySubjects(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	lib := &library{}
 	serve(t, b, lib)
@@ -259,10 +258,10 @@ func TestANodeCannotMakeAMemberPublishForIt(t *testing.T) {
 	}
 	n := w.connect(b, "n1")
 	victim := w.connect(b, "n2")
-	empty := fleet.BlobSubject(lib.add(nil)) // its answer has no payload, as the JetStream API wants it
-	var heard []*nats.Subscription
+	empty := fleet.BlobSubject(lib.add(nil)) // an empty response is a valid JetStream API request
+	var received []*nats.Subscription
 	for _, s := range []string{"hd.node.n2", "ack.n2", "_INBOX_n2.>"} {
-		heard = append(heard, subscribe(t, victim.Conn, s))
+		received = append(received, subscribe(t, victim.Conn, s))
 	}
 	for _, reply := range []string{"$JS.API.STREAM.DELETE.OTHER", "hd.node.n2", "ack.n2", "other"} {
 		if err := n.PublishRequest(empty, reply, []byte(`{}`)); err != nil {
@@ -274,15 +273,15 @@ func TestANodeCannotMakeAMemberPublishForIt(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// The queue group is served in order: when this is answered, so is all before.
+	// Requests are served in order, so these responses imply that the earlier requests were processed.
 	if _, err := n.Request("poll.n1", encode(t, fleet.Report{Node: "n1"}), 10*time.Second); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := n.Request(empty, []byte(`{}`), 10*time.Second); err != nil {
 		t.Fatal(err)
 	}
-	for _, s := range heard {
-		silent(t, victim.Conn, s)
+	for _, s := range received {
+		wantNoMessages(t, victim.Conn, s)
 	}
 	s, err := b.JetStream().Stream(t.Context(), "OTHER")
 	if err != nil {
@@ -291,13 +290,13 @@ func TestANodeCannotMakeAMemberPublishForIt(t *testing.T) {
 	if info, err := s.Info(t.Context()); err != nil || info.State.Msgs != 0 {
 		t.Errorf("%+v %v", info, err)
 	}
-	if len(lib.asked) != 1 {
-		t.Errorf("%d head sets were made", len(lib.asked))
+	if len(lib.requested) != 1 {
+		t.Errorf("ManifestSet() was called %d times, want 1", len(lib.requested))
 	}
 }
 
-func TestServeEndsWithItsContextAndAnswersNoMore(t *testing.T) {
-	w := newWorld(t)
+func TestServe_StopsWithContext(t *testing.T) {
+	w := newFixture(t)
 	b, _ := w.open("m1")
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
@@ -308,29 +307,29 @@ func TestServeEndsWithItsContextAndAnswersNoMore(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := b.Conn().Request("blob.00", nil, 5*time.Second); !errors.Is(err, nats.ErrNoResponders) {
-		t.Errorf("got %v", err)
+		t.Errorf("request after Serve returned = %v, want ErrNoResponders", err)
 	}
 	b.Close()
 	if err := b.Serve(t.Context(), &library{}, nil); err == nil {
-		t.Error("a closed bus serves")
+		t.Error("Serve() succeeded on a closed bus")
 	}
 	if err := b.Publish("x", nil); err == nil {
-		t.Error("a closed bus publishes")
+		t.Error("Publish() succeeded on a closed bus")
 	}
 	if err := b.Connected(t.Context()); !errors.Is(err, fleet.ErrUnavailable) {
-		t.Errorf("a closed bus is ready: %v", err)
+		t.Errorf("Connected() on a closed bus = %v, want ErrUnavailable", err)
 	}
 }
 
-func TestAMemberThatDoesNotHoldABlobAsksTheOthers(t *testing.T) {
-	w := newWorld(t)
+func TestServe_FetchesBlobFromPeers(t *testing.T) {
+	w := newFixture(t)
 	b1, o1 := w.open("m1")
 	b2, o2 := w.open("m2")
 	form(t, []*bus.Bus{b1, b2}, []bus.Options{o1, o2})
 	has := &library{}
 	serve(t, b1, &library{})
 	serve(t, b2, has)
-	n := w.connect(b1, "n1") // the requests of which come to either
+	n := w.connect(b1, "n1") // its requests reach either member
 	want := make([]byte, fleet.BlobChunkBytes+7)
 	if _, err := rand.Read(want); err != nil {
 		t.Fatal(err)
@@ -338,10 +337,10 @@ func TestAMemberThatDoesNotHoldABlobAsksTheOthers(t *testing.T) {
 	d := has.add(want)
 	for _, offset := range []int{0, fleet.BlobChunkBytes} {
 		var got *nats.Msg
-		eventually(t, "a chunk through the member that does not hold it", func() error {
+		eventually(t, "a chunk is served", func() error {
 			m, err := n.Request(fleet.BlobSubject(d), encode(t, fleet.BlobRequest{Offset: int64(offset)}), 10*time.Second)
 			if err == nil && m.Header.Get(fleet.BlobErrorHeader) != "" {
-				err = errors.New(m.Header.Get(fleet.BlobErrorHeader)) // the route is not there yet
+				err = errors.New(m.Header.Get(fleet.BlobErrorHeader)) // the route is not established yet
 			}
 			got = m
 			return err
@@ -352,30 +351,30 @@ func TestAMemberThatDoesNotHoldABlobAsksTheOthers(t *testing.T) {
 	}
 	small := has.add([]byte("small"))
 	inbox := n.NewRespInbox()
-	answers := subscribe(t, n.Conn, inbox)
-	const nodes = 50 // all at one moment
+	responses := subscribe(t, n.Conn, inbox)
+	const nodes = 50 // concurrent requests
 	for range nodes {
 		if err := n.PublishRequest(fleet.BlobSubject(small), inbox, []byte(`{}`)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for range nodes {
-		if m := next(t, answers); string(m.Data) != "small" {
+		if m := next(t, responses); string(m.Data) != "small" {
 			t.Fatalf("%q %v", m.Data, m.Header)
 		}
 	}
-	has.drop(small) // half of the requests came to m1, which has it from m2 now
+	has.drop(small) // half of the requests reached m1, which cached the blob from m2
 	for range nodes {
 		m, err := n.Request(fleet.BlobSubject(small), []byte(`{"offset":2}`), 10*time.Second)
 		if err != nil || string(m.Data) != "all" {
-			t.Fatalf("what it learned: %+v, %v", m, err)
+			t.Fatalf("cached blob: %+v, %v", m, err)
 		}
 	}
 	if m, err := n.Request(fleet.BlobSubject(fleet.DigestOf([]byte("x"))), []byte(`{}`), 10*time.Second); err != nil || m.Header.Get(fleet.BlobErrorHeader) != "not_found" {
-		t.Errorf("a blob that nobody holds: %+v, %v", m, err)
+		t.Errorf("blob missing on all members: %+v, %v", m, err)
 	}
 	if err := n.Publish("held."+d.Hex(), []byte(`{}`)); err != nil {
 		t.Fatal(err)
 	}
-	n.wantRefused("publish", "held."+d.Hex())
+	n.wantDenied("publish", "held."+d.Hex())
 }

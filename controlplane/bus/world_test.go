@@ -21,8 +21,8 @@ import (
 
 const cluster fleet.ClusterID = "c1"
 
-// world is the authorities of one cluster and the nodes that its members admit.
-type world struct {
+// fixture contains the CAs of a cluster and the nodes that its members admit.
+type fixture struct {
 	t              *testing.T
 	member, node   *mtls.CA
 	members, peers *x509.CertPool
@@ -40,9 +40,9 @@ func ca(t *testing.T, name string) *mtls.CA {
 	return c
 }
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	w := &world{t: t, member: ca(t, "member CA"), node: ca(t, "node CA"), nodes: map[fleet.NodeID]fleet.GroupName{"n1": "default", "n2": "second", "n3": "default"}}
+	w := &fixture{t: t, member: ca(t, "member CA"), node: ca(t, "node CA"), nodes: map[fleet.NodeID]fleet.GroupName{"n1": "default", "n2": "second", "n3": "default"}}
 	var err error
 	if w.members, err = mtls.PoolFromPEM(w.member.CertPEM()); err != nil {
 		t.Fatal(err)
@@ -53,7 +53,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) admit(id fleet.NodeID) (fleet.GroupName, error) {
+func (w *fixture) admit(id fleet.NodeID) (fleet.GroupName, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if g, ok := w.nodes[id]; ok {
@@ -62,14 +62,14 @@ func (w *world) admit(id fleet.NodeID) (fleet.GroupName, error) {
 	return "", fleet.NewError(fleet.ErrDenied, "node", "node %s is not part of this fleet", id)
 }
 
-func (w *world) revoke(id fleet.NodeID) {
+func (w *fixture) revoke(id fleet.NodeID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.nodes, id)
 }
 
-// source is an identity: of a member, or of a node, by any authority and of any cluster.
-func (w *world) source(authority *mtls.CA, c fleet.ClusterID, member fleet.MemberID, node fleet.NodeID) *mtls.Source {
+// source issues a member or node identity from the given CA and cluster.
+func (w *fixture) source(issuer *mtls.CA, c fleet.ClusterID, member fleet.MemberID, node fleet.NodeID) *mtls.Source {
 	w.t.Helper()
 	key, err := mtls.NewKey()
 	if err != nil {
@@ -77,9 +77,9 @@ func (w *world) source(authority *mtls.CA, c fleet.ClusterID, member fleet.Membe
 	}
 	var cert []byte
 	if member != "" {
-		cert, err = authority.SignMember(c, member, key.Public(), time.Now())
+		cert, err = issuer.SignMember(c, member, key.Public(), time.Now())
 	} else {
-		cert, err = authority.SignNode(c, node, key.Public(), time.Now())
+		cert, err = issuer.SignNode(c, node, key.Public(), time.Now())
 	}
 	if err != nil {
 		w.t.Fatal(err)
@@ -100,7 +100,7 @@ func (w *world) source(authority *mtls.CA, c fleet.ClusterID, member fleet.Membe
 	return src
 }
 
-// freeAddr is an address that nobody listens on now: routes must be known before the servers start.
+// freeAddr returns an unused address. Routes must be known before the servers start.
 func freeAddr(t *testing.T) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -111,7 +111,7 @@ func freeAddr(t *testing.T) string {
 	return ln.Addr().String()
 }
 
-func (w *world) options(id fleet.MemberID) bus.Options {
+func (w *fixture) options(id fleet.MemberID) bus.Options {
 	w.t.Helper()
 	return bus.Options{
 		Dir: w.t.TempDir(), Cluster: cluster, Member: id, Listen: freeAddr(w.t), RouteListen: freeAddr(w.t), Source: w.source(w.member, cluster, id, ""),
@@ -119,7 +119,7 @@ func (w *world) options(id fleet.MemberID) bus.Options {
 	}
 }
 
-func (w *world) open(id fleet.MemberID) (*bus.Bus, bus.Options) {
+func (w *fixture) open(id fleet.MemberID) (*bus.Bus, bus.Options) {
 	w.t.Helper()
 	o := w.options(id)
 	b, err := bus.Open(o)
@@ -130,26 +130,26 @@ func (w *world) open(id fleet.MemberID) (*bus.Bus, bus.Options) {
 	return b, o
 }
 
-// dial connects with an identity; a nil one shows no certificate.
-func (w *world) dial(b *bus.Bus, src *mtls.Source, more ...nats.Option) (*nats.Conn, error) {
+// dial connects with the given identity, or without a certificate if src is nil.
+func (w *fixture) dial(b *bus.Bus, src *mtls.Source, more ...nats.Option) (*nats.Conn, error) {
 	tc := mtls.ClientTLS(src, w.members, mtls.MemberServerName(cluster), nil)
 	return nats.Connect("tls://"+b.ClientAddr(), append([]nats.Option{nats.Secure(tc), nats.Timeout(5 * time.Second)}, more...)...)
 }
 
-// edge is the connection of a node and what the server refused it.
-type edge struct {
+// nodeConn is a node's connection and the permission violations reported on it.
+type nodeConn struct {
 	*nats.Conn
-	t       *testing.T
-	refused chan string
+	t          *testing.T
+	violations chan string
 }
 
-func (w *world) connect(b *bus.Bus, id fleet.NodeID) *edge {
+func (w *fixture) connect(b *bus.Bus, id fleet.NodeID) *nodeConn {
 	w.t.Helper()
-	e := &edge{t: w.t, refused: make(chan string, 64)}
+	e := &nodeConn{t: w.t, violations: make(chan string, 64)}
 	nc, err := w.dial(b, w.source(w.node, cluster, "", id), nats.CustomInboxPrefix(id.InboxPrefix()), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			if errors.Is(err, nats.ErrPermissionViolation) {
-				e.refused <- err.Error()
+				e.violations <- err.Error()
 			}
 		}))
 	if err != nil {
@@ -160,31 +160,31 @@ func (w *world) connect(b *bus.Bus, id fleet.NodeID) *edge {
 	return e
 }
 
-// wantRefused waits for the server's refusal of a subject.
-func (e *edge) wantRefused(what, subject string) {
+// wantDenied waits for a permission violation on subject.
+func (e *nodeConn) wantDenied(op, subject string) {
 	e.t.Helper()
 	if err := e.Flush(); err != nil {
 		e.t.Fatal(err)
 	}
 	select {
-	case said := <-e.refused:
-		if !strings.Contains(strings.ToLower(said), what) || !strings.Contains(said, `"`+subject+`"`) {
-			e.t.Errorf("%s %s: the server refused %s", what, subject, said)
+	case violation := <-e.violations:
+		if !strings.Contains(strings.ToLower(violation), op) || !strings.Contains(violation, `"`+subject+`"`) {
+			e.t.Errorf("%s %s: unexpected permission violation %s", op, subject, violation)
 		}
 	case <-time.After(10 * time.Second):
-		e.t.Errorf("%s %s was allowed", what, subject)
+		e.t.Errorf("%s %s was allowed", op, subject)
 	}
 }
 
-// wantAllowed holds that nothing was refused until now.
-func (e *edge) wantAllowed() {
+// wantAllowed asserts that no permission violation has occurred.
+func (e *nodeConn) wantAllowed() {
 	e.t.Helper()
-	if err := e.Flush(); err != nil { // the server answers in order
+	if err := e.Flush(); err != nil { // the server responds in order
 		e.t.Fatal(err)
 	}
 	select {
-	case said := <-e.refused:
-		e.t.Error(said)
+	case violation := <-e.violations:
+		e.t.Error(violation)
 	default:
 	}
 }
@@ -199,8 +199,8 @@ func next(t *testing.T, s *nats.Subscription) *nats.Msg {
 	return m
 }
 
-// silent holds that the subscription has got nothing although its connection is up to date.
-func silent(t *testing.T, c *nats.Conn, s *nats.Subscription) {
+// wantNoMessages asserts that the subscription is empty after a flush.
+func wantNoMessages(t *testing.T, c *nats.Conn, s *nats.Subscription) {
 	t.Helper()
 	if err := c.Flush(); err != nil {
 		t.Fatal(err)
@@ -231,8 +231,8 @@ func encode(t *testing.T, v any) []byte {
 	return b
 }
 
-// eventually repeats try until it returns nil.
-func eventually(t *testing.T, what string, try func() error) {
+// eventually retries try until it returns nil.
+func eventually(t *testing.T, desc string, try func() error) {
 	t.Helper()
 	var err error
 	deadline, tick := time.After(60*time.Second), time.NewTicker(50*time.Millisecond)
@@ -243,7 +243,7 @@ func eventually(t *testing.T, what string, try func() error) {
 		}
 		select {
 		case <-deadline:
-			t.Fatalf("%s: %v", what, err)
+			t.Fatalf("%s: %v", desc, err)
 		case <-tick.C:
 		}
 	}

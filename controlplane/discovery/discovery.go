@@ -1,10 +1,9 @@
-// Package discovery talks to Consul: it finds members, registers members and edge nodes with health that follows their
-// real one, and watches the services that customers' hosts have as origins.
+// Package discovery integrates with Consul. It discovers members, registers members and nodes with their health, and
+// watches the services that hosts use as origins.
 //
-// It owns the conversation with Consul and nothing of what follows from it: it decides about no origin, and trusts no
-// member (certificates and the join token's pin do). Consul may be away, slow or wrong at any time: calls are bounded in
-// time and size, watches keep on trying with growing pauses, and nobody else waits for it. While it is away its callers
-// keep what they had; it is shown as degraded, never as a reason not to be ready.
+// Consul is optional and untrusted. Members are authenticated by certificates and the join token's CA pin. Calls are
+// limited in time and size, and watches retry with backoff. During an outage, callers retain their last known data and
+// the member is reported as degraded but stays ready.
 package discovery
 
 import (
@@ -24,25 +23,26 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// callTimeout bounds a call that is not to block.
+// callTimeout limits a non-blocking call.
 const callTimeout = 10 * time.Second
 
-// Options say how Consul is reached.
+// Options configures the connection to Consul.
 type Options struct {
-	// Address is host:port or a URL of the HTTP API, of the agent on this host best.
+	// Address is the host:port or URL of the HTTP API, preferably of a local agent.
 	Address string
-	// TokenFile holds the ACL token; it is read for every call, so that a new token needs no restart.
+	// TokenFile contains the ACL token. It is reread for every call, so rotation needs no restart.
 	TokenFile string
-	// CAFile verifies an https address; empty: the system's roots. CertFile and KeyFile are shown to it.
+	// CAFile verifies an https address and defaults to the system roots. CertFile and KeyFile are the client
+	// certificate.
 	CAFile, CertFile, KeyFile string
-	// Datacenter is the one that is asked; empty: the agent's.
+	// Datacenter is the datacenter to query. It defaults to that of the agent.
 	Datacenter string
-	// Retry is the pause after a failure, doubled until MaxRetry; defaults 1 s and 30 s.
+	// Retry is the initial backoff, which doubles up to MaxRetry. The defaults are 1s and 30s.
 	Retry, MaxRetry time.Duration
 	Telemetry       *observability.Telemetry
 }
 
-// Consul is one Consul.
+// Consul is a Consul client that tracks the health of its operations.
 type Consul struct {
 	api      *api.Client
 	o        Options
@@ -50,11 +50,11 @@ type Consul struct {
 	requests metric.Int64Counter
 
 	mu sync.Mutex
-	// failing has what does not work now, by what it is for.
+	// failing contains the current error of each failing operation.
 	failing map[string]error
 }
 
-// operations are what Consul is asked for, as the metric names them.
+// operations are the values of the request metric's operation attribute.
 var operations = []string{opRegister, opMembers, opOrigins}
 
 const (
@@ -63,7 +63,7 @@ const (
 	opOrigins  = "origins"
 )
 
-// Open reads the files that o names. It does not talk to Consul, which may be away now.
+// Open returns a client for o. It reads the TLS files but does not contact Consul.
 func Open(o Options) (*Consul, error) {
 	if o.Retry == 0 {
 		o.Retry = time.Second
@@ -81,14 +81,14 @@ func Open(o Options) (*Consul, error) {
 	cfg := &api.Config{Address: o.Address, HttpClient: hc, Datacenter: o.Datacenter}
 	client, err := api.NewClient(cfg)
 	if err != nil {
-		return nil, fleet.Invalid("consul.address", "%q is not the address of a Consul agent (%v): give one such as 127.0.0.1:8500 or https://consul.example.net:8501", o.Address, err)
+		return nil, fleet.Invalid("consul.address", "%q is not a valid Consul agent address (%v): use an address such as 127.0.0.1:8500 or https://consul.example.net:8501", o.Address, err)
 	}
 	c := &Consul{api: client, o: o, log: o.Telemetry.Logger, requests: o.Telemetry.Counter("edgefleet_consul_requests_total"), failing: map[string]error{}}
 	return c, nil
 }
 
-// Instruments shows the metrics of this package; both parts are nil on a member without Consul.
-func Instruments(tel *observability.Telemetry, c *Consul, r *Registrar) {
+// RegisterMetrics registers the package's metrics. c and r are nil if Consul is not configured.
+func RegisterMetrics(tel *observability.Telemetry, c *Consul, r *Registrar) {
 	requests := tel.Counter("edgefleet_consul_requests_total")
 	for _, op := range operations {
 		for _, result := range []string{"ok", "failed"} {
@@ -109,26 +109,26 @@ func Instruments(tel *observability.Telemetry, c *Consul, r *Registrar) {
 	})
 }
 
-// Err is what does not work now; nil when everything does, or nothing was tried yet.
+// Err returns the error of a currently failing operation, or nil.
 func (c *Consul) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.problem()
+	return c.errLocked()
 }
 
-func (c *Consul) problem() error {
-	for _, op := range operations { // a fixed order, so that what is shown does not change without need
+func (c *Consul) errLocked() error {
+	for _, op := range operations { // a fixed order keeps the message stable
 		if err := c.failing[op]; err != nil {
-			return fleet.NewError(fleet.ErrUnavailable, "consul", "Consul at %s: %s: %v; traffic and writes go on, addresses and registrations stay as they are", c.o.Address, op, err)
+			return fleet.NewError(fleet.ErrUnavailable, "consul", "Consul at %s: %s: %v; traffic and writes are unaffected, and addresses and registrations are unchanged", c.o.Address, op, err)
 		}
 	}
 	return nil
 }
 
-// report records how an operation went. It is logged and shown when it starts to fail and when it works again.
+// report records the result of an operation, updates health, and logs transitions between success and failure.
 func (c *Consul) report(ctx context.Context, op string, err error) {
 	if err != nil && ctx.Err() != nil {
-		return // it was given up, which says nothing about Consul
+		return // canceled by the caller, not a Consul failure
 	}
 	result := "ok"
 	if err != nil {
@@ -137,27 +137,27 @@ func (c *Consul) report(ctx context.Context, op string, err error) {
 	c.requests.Add(ctx, 1, metric.WithAttributes(attribute.String("operation", op), attribute.String("result", result)))
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	was := c.failing[op] != nil
+	wasFailing := c.failing[op] != nil
 	if err == nil {
 		delete(c.failing, op)
 	} else {
 		c.failing[op] = err
 	}
-	c.o.Telemetry.Health.Degrade("consul", c.problem())
+	c.o.Telemetry.Health.Degrade("consul", c.errLocked())
 	switch {
-	case err != nil && !was:
-		c.log.WarnContext(ctx, "consul fails, trying again", "operation", op, "address", c.o.Address, "err", err)
-	case err == nil && was:
-		c.log.InfoContext(ctx, "consul works again", "operation", op, "address", c.o.Address)
+	case err != nil && !wasFailing:
+		c.log.WarnContext(ctx, "consul request failed, retrying", "operation", op, "address", c.o.Address, "err", err)
+	case err == nil && wasFailing:
+		c.log.InfoContext(ctx, "consul request recovered", "operation", op, "address", c.o.Address)
 	}
 }
 
-// backoff is the pause after one more failure.
+// backoff returns the jittered delay for this failure and the base delay for the next.
 func (c *Consul) backoff(pause time.Duration) (wait, next time.Duration) {
 	return pause/2 + rand.N(pause/2+1), min(2*pause, c.o.MaxRetry)
 }
 
-func pauseFor(ctx context.Context, d time.Duration) {
+func sleep(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -166,31 +166,31 @@ func pauseFor(ctx context.Context, d time.Duration) {
 	}
 }
 
-// maxText bounds what is repeated of an answer, in bytes.
-const maxText = 200
+// maxErrorText limits the response text included in an error, in bytes.
+const maxErrorText = 200
 
-// explain shortens what Consul answered and says what to do about it.
-func (c *Consul) explain(err error) error {
+// translateError truncates a Consul error and adds advice for ACL failures.
+func (c *Consul) translateError(err error) error {
 	var status api.StatusError
 	if !errors.As(err, &status) {
-		return shorten(err)
+		return truncateError(err)
 	}
 	if status.Code == 403 || status.Code == 401 {
-		return fleet.NewError(fleet.ErrDenied, "consul.token_file", "the ACL token may not (status %d): give it the policy in deploy/consul/policy.hcl, and put it into consul.token_file", status.Code)
+		return fleet.NewError(fleet.ErrDenied, "consul.token_file", "the ACL token was denied (status %d): attach the policy in deploy/consul/policy.hcl and store the token in consul.token_file", status.Code)
 	}
 	return fmt.Errorf("status %d: %s", status.Code, clip(status.Body))
 }
 
-func shorten(err error) error {
-	if err == nil || len(err.Error()) <= 2*maxText {
+func truncateError(err error) error {
+	if err == nil || len(err.Error()) <= 2*maxErrorText {
 		return err
 	}
 	return errors.New(clip(err.Error()))
 }
 
 func clip(s string) string {
-	if len(s) > maxText {
-		s = s[:maxText] + "…"
+	if len(s) > maxErrorText {
+		s = s[:maxErrorText] + "…"
 	}
 	out := []rune(s)
 	for i, r := range out {

@@ -23,16 +23,16 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-const patience = 30 * time.Second
+const testTimeout = 30 * time.Second
 
-func await(t *testing.T, what string, ok func() bool) {
+func await(t *testing.T, desc string, ok func() bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	for !ok() {
 		select {
 		case <-ctx.Done():
-			t.Fatal("waited in vain: " + what)
+			t.Fatal("timed out waiting until " + desc)
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
@@ -48,7 +48,7 @@ func open(t *testing.T, o discovery.Options) *discovery.Consul {
 	return c
 }
 
-// watched is what a watch told last.
+// watched records the latest result of a watch.
 type watched struct {
 	mu        sync.Mutex
 	instances []fleet.Instance
@@ -92,45 +92,45 @@ func (w *watched) failure() string {
 	return fmt.Sprint(w.err)
 }
 
-func TestAWatchFollowsTheHealthyInstancesOfAService(t *testing.T) {
+func TestWatch_FollowsHealthyInstances(t *testing.T) {
 	s := consultest.Start(t)
 	tel := observability.Discard()
 	c := open(t, discovery.Options{Address: s.Address, Telemetry: tel})
 	all, blue := watch(t, c, "consul://web"), watch(t, c, "consul://web?tag=blue")
 	a, b := fleet.Instance{Address: "203.0.113.7", Port: 8080}, fleet.Instance{Address: "203.0.113.8", Port: 8080}
-	await(t, "nothing is there", func() bool { return all.is() && blue.is() })
+	await(t, "the service is empty", func() bool { return all.is() && blue.is() })
 	s.Register("w2", "web", b.Address, b.Port, "blue")
 	s.Register("w1", "web", a.Address, a.Port)
-	await(t, "both are there", func() bool { return all.is(a, b) && blue.is(b) })
+	await(t, "both instances appear", func() bool { return all.is(a, b) && blue.is(b) })
 	if err := s.API.Agent().EnableServiceMaintenance("w1", "test"); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the one in maintenance is not", func() bool { return all.is(b) })
+	await(t, "the instance in maintenance disappears", func() bool { return all.is(b) })
 	s.Deregister("w2")
-	await(t, "none is", func() bool { return all.is() && blue.is() })
+	await(t, "the service is empty again", func() bool { return all.is() && blue.is() })
 	s.Register("w3", "web", "", 80)
 	ip, _, _ := net.SplitHostPort(s.Address)
-	await(t, "an instance without an address is at its Consul node", func() bool { return all.is(fleet.Instance{Address: ip, Port: 80}) })
+	await(t, "an instance without an address uses its node's address", func() bool { return all.is(fleet.Instance{Address: ip, Port: 80}) })
 
 	s.Kill()
-	await(t, "the failure is told, and shown as degraded", func() bool {
-		return strings.Contains(all.failure(), "refused") && strings.Contains(tel.Health.Degraded()["consul"], "stay as they are") && c.Err() != nil
+	await(t, "the failure is reported as degraded", func() bool {
+		return strings.Contains(all.failure(), "refused") && strings.Contains(tel.Health.Degraded()["consul"], "are unchanged") && c.Err() != nil
 	})
 	if len(tel.Health.Ready()) > 0 {
 		t.Errorf("not ready: %v", tel.Health.Ready())
 	}
-	s.Begin()
-	await(t, "Consul that is back has forgotten it", func() bool { return all.is() && c.Err() == nil && len(tel.Health.Degraded()) == 0 })
+	s.Launch()
+	await(t, "the restarted agent reports an empty service", func() bool { return all.is() && c.Err() == nil && len(tel.Health.Degraded()) == 0 })
 }
 
-func TestAnswersThatAreNone(t *testing.T) {
-	for name, answer := range map[string]http.HandlerFunc{
+func TestWatch_InvalidResponses(t *testing.T) {
+	for name, handler := range map[string]http.HandlerFunc{
 		"garbage": func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("<html>not Consul</html>")) },
-		"an error as long as a book": func(w http.ResponseWriter, _ *http.Request) {
+		"huge error body": func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(http.StatusInternalServerError)
 			_, _ = w.Write([]byte(strings.Repeat("x\n", 1<<20)))
 		},
-		"an answer without end": func(w http.ResponseWriter, _ *http.Request) {
+		"unbounded response": func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("X-Consul-Index", "1")
 			_, _ = w.Write([]byte("["))
 			for range 20 << 10 {
@@ -139,58 +139,58 @@ func TestAnswersThatAreNone(t *testing.T) {
 				}
 			}
 		},
-		"a redirection": func(w http.ResponseWriter, r *http.Request) {
+		"redirect": func(w http.ResponseWriter, r *http.Request) {
 			http.Redirect(w, r, "http://169.254.169.254/", http.StatusFound)
 		},
-		"a refusal": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) },
+		"forbidden": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			srv := httptest.NewServer(answer)
+			srv := httptest.NewServer(handler)
 			t.Cleanup(srv.Close)
 			c := open(t, discovery.Options{Address: srv.URL})
 			w := watch(t, c, "consul://web")
-			await(t, "the failure is told", func() bool { return w.failure() != "<nil>" })
+			await(t, "the failure is reported", func() bool { return w.failure() != "<nil>" })
 			if text := w.failure(); len(text) > 600 || strings.Contains(text, "\n") {
 				t.Errorf("the error has %d bytes: %.300q", len(text), text)
 			}
 			if w.instances != nil {
 				t.Errorf("instances %v", w.instances)
 			}
-			if name == "a refusal" && !strings.Contains(w.failure(), "deploy/consul/policy.hcl") {
+			if name == "forbidden" && !strings.Contains(w.failure(), "deploy/consul/policy.hcl") {
 				t.Error(w.failure())
 			}
 		})
 	}
-	t.Run("entries that are empty are passed over, and a Consul without an index is not asked all the time", func(t *testing.T) {
+	t.Run("empty entries and missing index", func(t *testing.T) {
 		var mu sync.Mutex
-		asked := 0
+		requests := 0
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			mu.Lock()
-			asked++
+			requests++
 			mu.Unlock()
 			_, _ = w.Write([]byte(`[null, {"Checks":[null]}, {"Service":{"Address":"203.0.113.7","Port":1},"Checks":[null]}]`))
 		}))
 		t.Cleanup(srv.Close)
 		c := open(t, discovery.Options{Address: srv.URL})
 		w := watch(t, c, "consul://web")
-		await(t, "the good entry is there", func() bool { return w.is(fleet.Instance{Address: "203.0.113.7", Port: 1}) })
+		await(t, "the valid entry appears", func() bool { return w.is(fleet.Instance{Address: "203.0.113.7", Port: 1}) })
 		got, err := c.Members(t.Context(), "any")
 		if diff := cmp.Diff([]string{"203.0.113.7:1"}, got); err != nil || diff != "" {
 			t.Error(err, diff)
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		if asked > 3 {
-			t.Errorf("it was asked %d times", asked)
+		if requests > 3 {
+			t.Errorf("got %d requests, want at most 3", requests)
 		}
 	})
 }
 
-func TestTheTokenIsReadAnewAndNeverTold(t *testing.T) {
+func TestToken_RereadAndRedacted(t *testing.T) {
 	s := consultest.Start(t, consultest.WithACL())
 	file := filepath.Join(t.TempDir(), "token")
 	c := open(t, discovery.Options{Address: s.Address, TokenFile: file})
-	if _, err := c.Members(t.Context(), "web"); err == nil || !strings.Contains(err.Error(), "consul.token_file") && !strings.Contains(err.Error(), "cannot be read") {
+	if _, err := c.Members(t.Context(), "web"); err == nil || !strings.Contains(err.Error(), "consul.token_file") && !strings.Contains(err.Error(), "cannot read") {
 		t.Errorf("without the file: %v", err)
 	}
 	const wrong = "99999999-2222-3333-4444-555555555555"
@@ -198,7 +198,7 @@ func TestTheTokenIsReadAnewAndNeverTold(t *testing.T) {
 	if _, err := c.Members(t.Context(), "web"); err == nil || !strings.Contains(err.Error(), "policy.hcl") || strings.Contains(err.Error(), wrong) {
 		t.Errorf("with a wrong token: %v", err)
 	}
-	write(t, file, leastToken(t, s)+"\n")
+	write(t, file, policyToken(t, s)+"\n")
 	s.Register("w", "web", "203.0.113.7", 8440)
 	if got, err := c.Members(t.Context(), "web"); err != nil || !slices.Equal(got, []string{"203.0.113.7:8440"}) {
 		t.Errorf("with the policy's token: %v %v", got, err)
@@ -212,15 +212,15 @@ func write(t *testing.T, path, text string) {
 	}
 }
 
-// leastToken makes a token of the policy that operators are told to use.
-func leastToken(t *testing.T, s *consultest.Server) string {
+// policyToken creates a token with the shipped least-privilege policy.
+func policyToken(t *testing.T, s *consultest.Server) string {
 	t.Helper()
 	rules, err := os.ReadFile("../../deploy/consul/policy.hcl")
 	if err != nil {
 		t.Fatal(err)
 	}
 	var token *api.ACLToken
-	await(t, "a policy and a token are made", func() bool {
+	await(t, "the policy and token are created", func() bool {
 		if _, _, err = s.API.ACL().PolicyCreate(&api.ACLPolicy{Name: "edgefleet", Rules: string(rules)}, nil); err != nil && !strings.Contains(err.Error(), "already exists") {
 			return false
 		}
@@ -230,7 +230,7 @@ func leastToken(t *testing.T, s *consultest.Server) string {
 	return token.SecretID
 }
 
-func TestOpenRefusesFilesThatAreNoGood(t *testing.T) {
+func TestOpen_RejectsInvalidOptions(t *testing.T) {
 	bad := filepath.Join(t.TempDir(), "bad.pem")
 	write(t, bad, "not PEM")
 	for field, o := range map[string]discovery.Options{

@@ -11,10 +11,10 @@ import (
 	"github.com/hashicorp/consul/api"
 )
 
-// handoverPause is how often a member that stops looks whether the new leader has registered the nodes.
-const handoverPause = 200 * time.Millisecond
+// handoverPollInterval is how often a stopping member checks whether the new leader has registered the nodes.
+const handoverPollInterval = 200 * time.Millisecond
 
-// handOver removes the shared services that this member registered when it led, as far as the leader has them now.
+// handOver releases the shared registrations from this member's leadership that the new leader has taken over.
 func (r *Registrar) handOver(ctx context.Context) error {
 	names := map[string]bool{}
 	for _, k := range r.known {
@@ -23,7 +23,7 @@ func (r *Registrar) handOver(ctx context.Context) error {
 		}
 	}
 	for name := range names {
-		taken, here, err := r.taken(ctx, name)
+		taken, here, err := r.takenOver(ctx, name)
 		if err != nil {
 			return fmt.Errorf("hand over %s: %w", name, err)
 		}
@@ -31,9 +31,9 @@ func (r *Registrar) handOver(ctx context.Context) error {
 			switch {
 			case !k.service.Shared || k.service.Name != name:
 			case here[id]:
-				delete(r.known, id) // the registration is the leader's now
+				delete(r.known, id) // the leader took over this registration at the same agent
 			case taken[k.service.Object]:
-				if err := r.drop(ctx, id); err != nil {
+				if err := r.deregister(ctx, id); err != nil {
 					return fmt.Errorf("deregister %s: %w", k.service.Object, err)
 				}
 			}
@@ -42,9 +42,9 @@ func (r *Registrar) handOver(ctx context.Context) error {
 	return nil
 }
 
-// taken lists the objects of a service that another member keeps registered elsewhere, and the ids that it keeps in place
-// of ours at the same agent.
-func (r *Registrar) taken(ctx context.Context, name string) (elsewhere, here map[string]bool, err error) {
+// takenOver returns the objects that another member has also registered at a different agent, and the service IDs that
+// it has overwritten at the same agent.
+func (r *Registrar) takenOver(ctx context.Context, name string) (elsewhere, here map[string]bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	entries, _, err := r.c.api.Health().Service(name, "", false, (&api.QueryOptions{}).WithContext(ctx))
@@ -54,12 +54,12 @@ func (r *Registrar) taken(ctx context.Context, name string) (elsewhere, here map
 	elsewhere, here = map[string]bool{}, map[string]bool{}
 	mine := map[string]bool{}
 	for _, e := range entries {
-		if r.ours(e) && e.Service.Meta[metaMember] == string(r.o.Member) {
+		if r.belongsToCluster(e) && e.Service.Meta[metaMember] == string(r.o.Member) {
 			mine[e.Service.ID] = true
 		}
 	}
 	for _, e := range entries {
-		if !r.ours(e) || e.Service.Meta[metaMember] == string(r.o.Member) {
+		if !r.belongsToCluster(e) || e.Service.Meta[metaMember] == string(r.o.Member) {
 			continue
 		}
 		if mine[e.Service.ID] {
@@ -71,17 +71,17 @@ func (r *Registrar) taken(ctx context.Context, name string) (elsewhere, here map
 	return elsewhere, here, nil
 }
 
-// ours reports whether an entry is one of this cluster's registrations.
-func (r *Registrar) ours(e *api.ServiceEntry) bool {
+// belongsToCluster reports whether an entry was registered by this cluster.
+func (r *Registrar) belongsToCluster(e *api.ServiceEntry) bool {
 	return e != nil && e.Service != nil && e.Node != nil && e.Service.Meta[metaCluster] == string(r.o.Cluster)
 }
 
-// sweep finds registrations that nobody keeps: this member's own of an earlier life, which are adopted, and while it leads
-// those of members and nodes that are gone, which are removed wherever they are.
+// sweep handles orphaned registrations. It adopts those left by an earlier run of this member. On the leader, it also
+// deregisters members and nodes that no longer exist.
 func (r *Registrar) sweep(ctx context.Context, in Inventory) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	at, err := r.c.api.Agent().ServicesWithFilterOpts("Meta."+metaCluster+" == "+strconv.Quote(string(r.o.Cluster)), (&api.QueryOptions{}).WithContext(ctx))
+	local, err := r.c.api.Agent().ServicesWithFilterOpts("Meta."+metaCluster+" == "+strconv.Quote(string(r.o.Cluster)), (&api.QueryOptions{}).WithContext(ctx))
 	if err != nil {
 		return err
 	}
@@ -89,29 +89,29 @@ func (r *Registrar) sweep(ctx context.Context, in Inventory) error {
 	for _, s := range in.Services {
 		shared[s.Name] = shared[s.Name] || s.Shared
 	}
-	for id, s := range at {
+	for id, s := range local {
 		if s == nil || r.known[id] != nil {
 			continue
 		}
-		gone := !slices.Contains(in.Objects[s.Service], s.Meta[metaObject])
+		deleted := !slices.Contains(in.Objects[s.Service], s.Meta[metaObject])
 		switch {
 		case s.Meta[metaMember] == string(r.o.Member):
 			object := s.Meta[metaObject]
 			r.known[id] = &registration{adopted: true, service: Service{Name: s.Service, Object: object, Shared: object != string(r.o.Member)}}
-		case in.Leads && gone:
-			if err := r.drop(ctx, id); err != nil {
+		case in.IsLeader && deleted:
+			if err := r.deregister(ctx, id); err != nil {
 				return fmt.Errorf("deregister %s: %w", id, err)
 			}
 		}
 	}
-	if !in.Leads {
+	if !in.IsLeader {
 		return nil
 	}
-	return r.sweepCatalog(ctx, in, at)
+	return r.sweepCatalog(ctx, in, local)
 }
 
-// sweepCatalog removes what is critical at other agents and is of members and nodes that are gone. An agent that runs
-// brings it back until its time is over, which does no harm; one that is gone with its host would not remove it ever.
+// sweepCatalog removes critical registrations of deleted members and nodes at other agents. A live agent restores its
+// entry until it expires, which is harmless. A dead agent would never remove it.
 func (r *Registrar) sweepCatalog(ctx context.Context, in Inventory, here map[string]*api.AgentService) error {
 	for name, objects := range in.Objects {
 		entries, _, err := r.c.api.Health().Service(name, "", false, (&api.QueryOptions{}).WithContext(ctx))
@@ -119,7 +119,7 @@ func (r *Registrar) sweepCatalog(ctx context.Context, in Inventory, here map[str
 			return err
 		}
 		for _, e := range entries {
-			if !r.ours(e) || slices.Contains(objects, e.Service.Meta[metaObject]) || here[e.Service.ID] != nil || healthy(e.Checks) {
+			if !r.belongsToCluster(e) || slices.Contains(objects, e.Service.Meta[metaObject]) || here[e.Service.ID] != nil || healthy(e.Checks) {
 				continue
 			}
 			_, err := r.c.api.Catalog().Deregister(&api.CatalogDeregistration{Node: e.Node.Node, ServiceID: e.Service.ID}, (&api.WriteOptions{}).WithContext(ctx))
@@ -131,9 +131,9 @@ func (r *Registrar) sweepCatalog(ctx context.Context, in Inventory, here map[str
 	return nil
 }
 
-// Stop deregisters this member, after Run has ended. The nodes' registrations go when another member has taken them over,
-// which it waits for while ctx lasts if there are others; if none does, they become critical by themselves.
-func (r *Registrar) Stop(ctx context.Context, others bool) error {
+// Stop deregisters this member and must be called after Run returns. If hasPeers is set, it waits until ctx ends for
+// another member to take over the node registrations. Without a takeover, they turn critical when their TTL expires.
+func (r *Registrar) Stop(ctx context.Context, hasPeers bool) error {
 	var errs []error
 	shared := false
 	for id, k := range r.known {
@@ -141,24 +141,24 @@ func (r *Registrar) Stop(ctx context.Context, others bool) error {
 			shared = true
 			continue
 		}
-		errs = append(errs, r.drop(ctx, id))
+		errs = append(errs, r.deregister(ctx, id))
 	}
-	if errors.Join(errs...) != nil || !shared || !others {
-		return r.c.explain(errors.Join(errs...))
+	if errors.Join(errs...) != nil || !shared || !hasPeers {
+		return r.c.translateError(errors.Join(errs...))
 	}
 	for {
 		err := r.handOver(ctx)
-		left := 0
+		remaining := 0
 		for _, k := range r.known {
 			if k.service.Shared {
-				left++
+				remaining++
 			}
 		}
-		if err != nil || left == 0 {
-			return r.c.explain(err)
+		if err != nil || remaining == 0 {
+			return r.c.translateError(err)
 		}
-		if pauseFor(ctx, handoverPause); ctx.Err() != nil {
-			return nil // nobody took over; they expire
+		if sleep(ctx, handoverPollInterval); ctx.Err() != nil {
+			return nil // no takeover, so the registrations expire
 		}
 	}
 }

@@ -15,104 +15,104 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Keys of the metadata of everything that is registered.
+// Metadata keys set on every registration.
 const (
 	metaCluster = "edgefleet_cluster"
-	// metaMember is the member that registered it.
+	// metaMember is the member that created the registration.
 	metaMember = "edgefleet_member"
-	// metaObject is the member or node that it is.
+	// metaObject is the registered member or node.
 	metaObject = "edgefleet_object"
 )
 
-// Status is the health of a service, in Consul's words.
+// Status is the Consul health status of a service.
 type Status string
 
-// The states of a service.
+// Status values.
 const (
 	Passing  Status = api.HealthPassing
 	Warning  Status = api.HealthWarning
 	Critical Status = api.HealthCritical
 )
 
-// Service is one member or node as Consul shows it.
+// Service is the Consul registration of a member or node.
 type Service struct {
-	// Name is the service's, Object the member's or node's.
+	// Name is the service name, and Object is the member or node ID.
 	Name, Object string
-	// Address is an IP address or a name, Tagged are further addresses by Consul's tag (lan_ipv4, lan_ipv6).
+	// Address is an IP address or DNS name. Tagged contains additional addresses by Consul tag (lan_ipv4, lan_ipv6).
 	Address string
 	Tagged  map[string]string
 	Port    int
 	Tags    []string
 	Meta    map[string]string
-	// Status and Output are what its check says.
+	// Status and Output are the result of the health check.
 	Status Status
 	Output string
-	// Maintenance, if set, is why it gets no traffic although it works.
+	// Maintenance, if set, puts the service in maintenance mode with this reason.
 	Maintenance string
-	// Shared services are kept by the leader, for all; the others by the member that they are.
+	// Shared services are registered by the leader. Other services are registered by the member that they describe.
 	Shared bool
 }
 
-// Inventory is what is to be registered.
+// Inventory is the desired set of registrations.
 type Inventory struct {
-	// Services are all of the fleet's: this member's own, and the nodes', whoever keeps them.
+	// Services contains this member and all nodes, regardless of which member registers them.
 	Services []Service
-	// Objects says of each service's name which members or nodes there are: what is registered beyond is removed.
+	// Objects lists the existing members or nodes by service name. Other registrations are removed.
 	Objects map[string][]string
-	// Leads says that this member keeps the shared services; Led, that another one does.
-	Leads, Led bool
+	// IsLeader is set if this member is the leader, and HasOtherLeader if another member is.
+	IsLeader, HasOtherLeader bool
 }
 
-// RegistrarOptions configure the registrar.
+// RegistrarOptions configures a Registrar.
 type RegistrarOptions struct {
 	Cluster fleet.ClusterID
 	Member  fleet.MemberID
-	// TTL is how long a service that is not heard of stays as it is; default 30 s.
+	// TTL is how long a check retains its status without an update. The default is 30s.
 	TTL time.Duration
-	// DeregisterAfter is how long Consul keeps a service that is critical; default 1 h, at least 1 m.
+	// DeregisterAfter is how long Consul retains a critical service, at least 1m. The default is 1h.
 	DeregisterAfter time.Duration
-	// Step is how often what is to be registered is looked at; default 1 s.
+	// Step is the maximum time between reconciliations. The default is 1s.
 	Step time.Duration
-	// Inventory is called at each step. It must not block.
+	// Inventory is called for each reconciliation. It must not block.
 	Inventory func() Inventory
-	// Changed returns when the inventory may have changed, or when ctx ends.
+	// Changed blocks until the inventory may have changed or ctx ends.
 	Changed func(ctx context.Context)
 	Now     func() time.Time
 }
 
-// Registrar keeps this member, and the edge nodes while it leads, registered with the agent.
+// Registrar registers this member with the Consul agent and, on the leader, all edge nodes.
 //
-// When leadership moves, the new leader registers the nodes at its own agent; the old one removes its registrations only
-// once it sees the new ones, so that at no moment a node is missing. With one agent for all members the registrations are
-// the same, and are taken over.
+// After a leader change, the new leader registers the nodes at its agent. The old leader removes its registrations only
+// after it sees the new ones, so no node is ever missing. If members share an agent, the registrations are overwritten
+// in place.
 type Registrar struct {
 	c *Consul
 	o RegistrarOptions
-	// known is what this member registered, by service id. Run owns it until it ends, then Stop does.
+	// known contains this member's registrations by service ID. It is owned by Run and then by Stop.
 	known map[string]*registration
-	// refused is what Consul refused last, by what was tried: it holds up nothing else, and is tried again after a TTL.
-	refused map[string]refusal
-	// swept is when registrations were last looked through that nobody keeps.
+	// rejected contains the operations that Consul rejected. They do not block others and are retried after a TTL.
+	rejected map[string]rejection
+	// swept is the time of the last sweep for orphaned registrations.
 	swept time.Time
 	count atomic.Int64
 }
 
-// registration is a service as the agent was told.
+// registration is a service as last sent to the agent.
 type registration struct {
-	service Service
-	told    time.Time
-	// adopted: it was found at the agent, and must be registered anew before its check is updated.
+	service   Service
+	updatedAt time.Time
+	// adopted marks a registration found at the agent, which must be re-registered before its check is updated.
 	adopted bool
 }
 
-// refusal is an answer of Consul that trying again does not change.
-type refusal struct {
+// rejection is a permanent error from Consul.
+type rejection struct {
 	service Service
 	at      time.Time
 	err     error
 }
 
-// NewRegistrar makes the registrar.
+// NewRegistrar returns a Registrar.
 func NewRegistrar(c *Consul, o RegistrarOptions) *Registrar {
 	if o.TTL == 0 {
 		o.TTL = 30 * time.Second
@@ -123,138 +123,139 @@ func NewRegistrar(c *Consul, o RegistrarOptions) *Registrar {
 	if o.Step == 0 {
 		o.Step = time.Second
 	}
-	return &Registrar{c: c, o: o, known: map[string]*registration{}, refused: map[string]refusal{}}
+	return &Registrar{c: c, o: o, known: map[string]*registration{}, rejected: map[string]rejection{}}
 }
 
-// Registered is the number of services that this member keeps.
+// Registered returns the number of services that this member maintains.
 func (r *Registrar) Registered() int { return int(r.count.Load()) }
 
 func (r *Registrar) id(s Service) string {
 	return fmt.Sprintf("%s-%s-%s", s.Name, r.o.Cluster, s.Object)
 }
 
-// Run keeps what the inventory says registered until ctx ends.
+// Run reconciles the registrations with the inventory until ctx is done.
 func (r *Registrar) Run(ctx context.Context) error {
 	retry := r.c.o.Retry
 	for ctx.Err() == nil {
-		err := r.c.explain(r.step(ctx))
+		err := r.c.translateError(r.reconcile(ctx))
 		if err == nil {
-			r.c.report(ctx, opRegister, r.refusals())
+			r.c.report(ctx, opRegister, r.rejectionError())
 		} else {
 			r.c.report(ctx, opRegister, err)
 			var pause time.Duration
 			pause, retry = r.c.backoff(retry)
-			pauseFor(ctx, min(pause, r.o.TTL/3)) // what can be kept must not run out meanwhile
-			r.swept = time.Time{}                // Consul may have forgotten everything
+			sleep(ctx, min(pause, r.o.TTL/3)) // refresh the working checks before they expire
+			r.swept = time.Time{}             // Consul may have lost its state
 			continue
 		}
 		retry = r.c.o.Retry
 		wait, cancel := context.WithTimeout(ctx, r.o.Step)
 		r.o.Changed(wait)
 		cancel()
-		pauseFor(ctx, leastPause)
+		sleep(ctx, minQueryInterval)
 	}
 	return nil
 }
 
-// step brings the agent up to the inventory.
-func (r *Registrar) step(ctx context.Context) error {
+// reconcile updates the agent to match the inventory.
+func (r *Registrar) reconcile(ctx context.Context) error {
 	in := r.o.Inventory()
 	wanted := map[string]bool{}
 	for _, s := range in.Services {
-		if s.Shared && !in.Leads && (in.Led || r.known[r.id(s)] == nil) {
-			continue // without a leader, who kept them last goes on: nodes serve without one
+		if s.Shared && !in.IsLeader && (in.HasOtherLeader || r.known[r.id(s)] == nil) {
+			continue // without a leader, the previous leader continues, because nodes still serve traffic
 		}
 		wanted[r.id(s)] = true
-		if err := r.try("register", s, func() error { return r.keep(ctx, s) }); err != nil {
+		if err := r.try("register", s, func() error { return r.sync(ctx, s) }); err != nil {
 			return err
 		}
 	}
 	if r.o.Now().Sub(r.swept) > r.o.TTL {
 		if err := r.sweep(ctx, in); err != nil {
-			return fmt.Errorf("look through registrations: %w", err)
+			return fmt.Errorf("sweep registrations: %w", err)
 		}
 		r.swept = r.o.Now()
 	}
 	for _, id := range slices.Sorted(maps.Keys(r.known)) {
 		s := r.known[id].service
-		if wanted[id] || s.Shared && !in.Leads && slices.Contains(in.Objects[s.Name], s.Object) {
+		if wanted[id] || s.Shared && !in.IsLeader && slices.Contains(in.Objects[s.Name], s.Object) {
 			continue
 		}
-		if err := r.try("deregister", s, func() error { return r.drop(ctx, id) }); err != nil {
+		if err := r.try("deregister", s, func() error { return r.deregister(ctx, id) }); err != nil {
 			return err
 		}
 	}
 	r.count.Store(int64(len(r.known)))
-	if in.Led {
+	if in.HasOtherLeader {
 		return r.handOver(ctx)
 	}
 	return nil
 }
 
-// try does something about a service; what Consul refuses is remembered, and no error.
+// try runs an operation on a service. A 4xx rejection is recorded instead of returned.
 func (r *Registrar) try(verb string, s Service, do func() error) error {
 	key, now := verb+" "+r.id(s), r.o.Now()
-	if was, ok := r.refused[key]; ok && now.Sub(was.at) < r.o.TTL && sameDefinition(was.service, s) {
+	if prev, ok := r.rejected[key]; ok && now.Sub(prev.at) < r.o.TTL && sameDefinition(prev.service, s) {
 		return nil
 	}
 	err := do()
-	if status, answered := errors.AsType[api.StatusError](err); answered && status.Code/100 == 4 && status.Code != 429 {
-		r.refused[key] = refusal{s, now, fmt.Errorf("%s %s: %w", verb, s.Object, r.c.explain(err))}
+	if status, isStatus := errors.AsType[api.StatusError](err); isStatus && status.Code/100 == 4 && status.Code != 429 {
+		r.rejected[key] = rejection{s, now, fmt.Errorf("%s %s: %w", verb, s.Object, r.c.translateError(err))}
 		return nil
 	}
-	delete(r.refused, key)
+	delete(r.rejected, key)
 	if err != nil {
 		return fmt.Errorf("%s %s: %w", verb, s.Object, err)
 	}
 	return nil
 }
 
-// refusals names the first of what Consul refuses, and counts it.
-func (r *Registrar) refusals() error {
-	maps.DeleteFunc(r.refused, func(_ string, was refusal) bool { return r.o.Now().Sub(was.at) > 2*r.o.TTL }) // not tried any more
-	keys := slices.Sorted(maps.Keys(r.refused))
+// rejectionError returns the first recorded rejection and the number of others.
+func (r *Registrar) rejectionError() error {
+	// no longer attempted
+	maps.DeleteFunc(r.rejected, func(_ string, prev rejection) bool { return r.o.Now().Sub(prev.at) > 2*r.o.TTL })
+	keys := slices.Sorted(maps.Keys(r.rejected))
 	switch len(keys) {
 	case 0:
 		return nil
 	case 1:
-		return r.refused[keys[0]].err
+		return r.rejected[keys[0]].err
 	}
-	return fmt.Errorf("%w (and %d more)", r.refused[keys[0]].err, len(keys)-1)
+	return fmt.Errorf("%w (and %d more)", r.rejected[keys[0]].err, len(keys)-1)
 }
 
-// keep registers a service, or tells how it is.
-func (r *Registrar) keep(ctx context.Context, s Service) error {
+// sync registers a service or updates its health check.
+func (r *Registrar) sync(ctx context.Context, s Service) error {
 	id, now := r.id(s), r.o.Now()
 	k := r.known[id]
 	if k == nil || k.adopted || !sameDefinition(k.service, s) {
 		return r.register(ctx, id, s)
 	}
 	if k.service.Maintenance != s.Maintenance {
-		if err := r.maintain(ctx, id, s.Maintenance); err != nil {
+		if err := r.setMaintenance(ctx, id, s.Maintenance); err != nil {
 			return r.register(ctx, id, s)
 		}
 		k.service.Maintenance = s.Maintenance
 	}
-	if k.service.Status == s.Status && k.service.Output == s.Output && now.Sub(k.told) < r.o.TTL/3 {
+	if k.service.Status == s.Status && k.service.Output == s.Output && now.Sub(k.updatedAt) < r.o.TTL/3 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	err := r.c.api.Agent().UpdateTTLOpts(checkID(id), s.Output, string(s.Status), (&api.QueryOptions{}).WithContext(ctx))
-	if _, answered := errors.AsType[api.StatusError](err); answered {
-		return r.register(ctx, id, s) // the agent does not know it any more
+	if _, isStatus := errors.AsType[api.StatusError](err); isStatus {
+		return r.register(ctx, id, s) // the agent has lost the registration
 	}
 	if err != nil {
 		return err
 	}
-	k.service, k.told = s, now
+	k.service, k.updatedAt = s, now
 	return nil
 }
 
 func checkID(id string) string { return "service:" + id }
 
-// sameDefinition reports whether only the health of two services differs.
+// sameDefinition reports whether two services are equal apart from their health.
 func sameDefinition(a, b Service) bool {
 	a.Status, a.Output, a.Maintenance = b.Status, b.Output, b.Maintenance
 	return reflect.DeepEqual(a, b)
@@ -272,25 +273,25 @@ func (r *Registrar) register(ctx context.Context, id string, s Service) error {
 	err := r.c.api.Agent().ServiceRegisterOpts(&api.AgentServiceRegistration{
 		ID: id, Name: s.Name, Address: s.Address, TaggedAddresses: tagged, Port: s.Port, Tags: s.Tags, Meta: meta,
 		Check: &api.AgentServiceCheck{
-			CheckID: checkID(id), Name: "Health of " + s.Object, Notes: "As the Edgefleet control plane sees it", TTL: r.o.TTL.String(), Status: string(s.Status),
+			CheckID: checkID(id), Name: "Health of " + s.Object, Notes: "Reported by the Edgefleet control plane", TTL: r.o.TTL.String(), Status: string(s.Status),
 			DeregisterCriticalServiceAfter: r.o.DeregisterAfter.String(),
 		},
 	}, api.ServiceRegisterOpts{}.WithContext(ctx))
 	if err != nil {
 		return err
 	}
-	// The registration says the status, not what it is about.
+	// Registration sets the status but not the output.
 	if err := r.c.api.Agent().UpdateTTLOpts(checkID(id), s.Output, string(s.Status), (&api.QueryOptions{}).WithContext(ctx)); err != nil {
 		return err
 	}
-	if err := r.maintain(ctx, id, s.Maintenance); err != nil {
+	if err := r.setMaintenance(ctx, id, s.Maintenance); err != nil {
 		return err
 	}
-	r.known[id] = &registration{service: s, told: r.o.Now()}
+	r.known[id] = &registration{service: s, updatedAt: r.o.Now()}
 	return nil
 }
 
-func (r *Registrar) maintain(ctx context.Context, id, reason string) error {
+func (r *Registrar) setMaintenance(ctx context.Context, id, reason string) error {
 	q := (&api.QueryOptions{}).WithContext(ctx)
 	if reason == "" {
 		return r.c.api.Agent().DisableServiceMaintenanceOpts(id, q)
@@ -298,12 +299,12 @@ func (r *Registrar) maintain(ctx context.Context, id, reason string) error {
 	return r.c.api.Agent().EnableServiceMaintenanceOpts(id, reason, q)
 }
 
-// drop deregisters a service; one that the agent does not know is as good.
-func (r *Registrar) drop(ctx context.Context, id string) error {
+// deregister removes a service. An unknown service is not an error.
+func (r *Registrar) deregister(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	err := r.c.api.Agent().ServiceDeregisterOpts(id, (&api.QueryOptions{}).WithContext(ctx))
-	if status, answered := errors.AsType[api.StatusError](err); answered && status.Code != 403 {
+	if status, isStatus := errors.AsType[api.StatusError](err); isStatus && status.Code != 403 {
 		err = nil
 	}
 	if err == nil {

@@ -15,10 +15,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxAnswer bounds an answer of Consul, in bytes, maxToken the file of the token.
+// maxResponse and maxToken limit the size of a Consul response and of the token file, in bytes.
 const (
-	maxAnswer = 16 << 20
-	maxToken  = 4 << 10
+	maxResponse = 16 << 20
+	maxToken    = 4 << 10
 )
 
 func httpClient(o Options) (*http.Client, error) {
@@ -31,28 +31,28 @@ func httpClient(o Options) (*http.Client, error) {
 	if o.CAFile != "" {
 		pem, err := os.ReadFile(o.CAFile)
 		if err != nil {
-			return nil, fleet.Invalid("consul.ca_file", "cannot be read: %v", err)
+			return nil, fleet.Invalid("consul.ca_file", "cannot read the file: %v", err)
 		}
 		t.TLSClientConfig.RootCAs = x509.NewCertPool()
 		if !t.TLSClientConfig.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fleet.Invalid("consul.ca_file", "%s has no certificate in PEM: give the one that signed the agents' certificates", o.CAFile)
+			return nil, fleet.Invalid("consul.ca_file", "%s contains no PEM certificate: use the CA that signed the agent certificates", o.CAFile)
 		}
 	}
 	if o.CertFile != "" {
 		if _, err := tls.LoadX509KeyPair(o.CertFile, o.KeyFile); err != nil {
-			return nil, fleet.Invalid("consul.cert_file", "cannot be used with key_file: %v", err)
+			return nil, fleet.Invalid("consul.cert_file", "cannot load the certificate with key_file: %v", err)
 		}
 		t.TLSClientConfig.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			cert, err := tls.LoadX509KeyPair(o.CertFile, o.KeyFile) // it may have been renewed
+			cert, err := tls.LoadX509KeyPair(o.CertFile, o.KeyFile) // reload to pick up renewals
 			return &cert, err
 		}
 	}
 	return &http.Client{Transport: &transport{next: t, tokenFile: o.TokenFile}, CheckRedirect: func(*http.Request, []*http.Request) error {
-		return errors.New("consul redirects, which its API does not: check consul.address")
+		return errors.New("unexpected redirect from Consul: check consul.address")
 	}}, nil
 }
 
-// transport adds the token to a request and bounds the answer.
+// transport adds the ACL token to requests and limits the response size.
 type transport struct {
 	next      http.RoundTripper
 	tokenFile string
@@ -61,7 +61,7 @@ type transport struct {
 // RoundTrip implements http.RoundTripper.
 func (t *transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
-	r.Header.Del("X-Consul-Token") // whatever the environment says
+	r.Header.Del("X-Consul-Token") // ignore a token from the environment
 	if t.tokenFile != "" {
 		token, err := readToken(t.tokenFile)
 		if err != nil {
@@ -73,37 +73,37 @@ func (t *transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	res.Body = &limited{ReadCloser: res.Body, left: maxAnswer}
+	res.Body = &limitedBody{ReadCloser: res.Body, remaining: maxResponse}
 	return res, nil
 }
 
 func readToken(path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return "", fleet.Invalid("consul.token_file", "cannot be read: %v", err)
+		return "", fleet.Invalid("consul.token_file", "cannot read the file: %v", err)
 	}
 	defer func() { _ = f.Close() }()
 	b, err := io.ReadAll(io.LimitReader(f, maxToken+1))
 	if err != nil {
-		return "", fleet.Invalid("consul.token_file", "cannot be read: %v", err)
+		return "", fleet.Invalid("consul.token_file", "cannot read the file: %v", err)
 	}
 	token := strings.TrimSpace(string(b))
 	if token == "" || len(b) > maxToken || strings.ContainsAny(token, "\r\n") {
-		return "", fleet.Invalid("consul.token_file", "%s holds no ACL token: write the token's SecretID into it, alone", path)
+		return "", fleet.Invalid("consul.token_file", "%s contains no valid ACL token: the file must contain only the token's SecretID", path)
 	}
 	return token, nil
 }
 
-// limited fails when a body is too long: half of an answer must not pass for the whole.
-type limited struct {
+// limitedBody fails on an oversized body instead of silently truncating it.
+type limitedBody struct {
 	io.ReadCloser
-	left int64
+	remaining int64
 }
 
-func (l *limited) Read(p []byte) (int, error) {
+func (l *limitedBody) Read(p []byte) (int, error) {
 	n, err := l.ReadCloser.Read(p)
-	if l.left -= int64(n); l.left < 0 {
-		return 0, fmt.Errorf("the answer is longer than %d bytes", int64(maxAnswer))
+	if l.remaining -= int64(n); l.remaining < 0 {
+		return 0, fmt.Errorf("response exceeds %d bytes", int64(maxResponse))
 	}
 	return n, err
 }

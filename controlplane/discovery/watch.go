@@ -17,75 +17,75 @@ import (
 const (
 	// waitTime is how long a blocking query waits for a change.
 	waitTime = 55 * time.Second
-	// leastPause is the least time between two queries of one watch, whatever Consul answers; an answer without an index
-	// says nothing about when to ask next, and is followed by noIndexPause.
-	leastPause   = 100 * time.Millisecond
-	noIndexPause = 5 * time.Second
-	// maxEntries bounds what is taken of one answer.
+	// minQueryInterval is the minimum time between the queries of a watch. A response without an index cannot be used
+	// to block, so it is followed by noIndexDelay.
+	minQueryInterval = 100 * time.Millisecond
+	noIndexDelay     = 5 * time.Second
+	// maxEntries limits the entries used from one response.
 	maxEntries = 4096
 )
 
-// Watch hands over the healthy instances of a service, each time that they may have changed, and the error of each failure
-// to learn them, until ctx ends. Instances are sorted and without duplicates.
-func (c *Consul) Watch(ctx context.Context, s fleet.ConsulOrigin, got func([]fleet.Instance, error)) {
+// Watch calls update with the sorted, deduplicated healthy instances of a service whenever they may have changed, and
+// with the error after each failure, until ctx is done.
+func (c *Consul) Watch(ctx context.Context, s fleet.ConsulOrigin, update func([]fleet.Instance, error)) {
 	c.watch(ctx, opOrigins, func(q *api.QueryOptions) (*api.QueryMeta, error) {
 		if s.Datacenter != "" {
 			q.Datacenter = s.Datacenter
 		}
 		entries, meta, err := c.api.Health().ServiceMultipleTags(s.Service, s.Tags, true, q)
 		if err == nil {
-			got(instances(entries), nil)
+			update(instances(entries), nil)
 		}
 		return meta, err
-	}, func(err error) { got(nil, err) })
+	}, func(err error) { update(nil, err) })
 }
 
-// WatchMembers hands over the API addresses of the members that are registered as service, those that pass their checks
-// first, until ctx ends.
-func (c *Consul) WatchMembers(ctx context.Context, service string, got func([]string)) {
+// WatchMembers calls update with the API addresses of the members registered as service, healthy members first, until
+// ctx is done.
+func (c *Consul) WatchMembers(ctx context.Context, service string, update func([]string)) {
 	c.watch(ctx, opMembers, func(q *api.QueryOptions) (*api.QueryMeta, error) {
 		entries, meta, err := c.api.Health().Service(service, "", false, q)
 		if err == nil {
-			got(addresses(entries))
+			update(addresses(entries))
 		}
 		return meta, err
 	}, func(error) {})
 }
 
-// Members asks once for the API addresses of the members that are registered as service.
+// Members returns the API addresses of the members registered as service.
 func (c *Consul) Members(ctx context.Context, service string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	entries, _, err := c.api.Health().Service(service, "", false, (&api.QueryOptions{}).WithContext(ctx))
 	if err != nil {
-		return nil, c.explain(err)
+		return nil, c.translateError(err)
 	}
 	return addresses(entries), nil
 }
 
-// watch runs a blocking query again and again until ctx ends.
+// watch repeats a blocking query until ctx is done.
 func (c *Consul) watch(ctx context.Context, op string, query func(*api.QueryOptions) (*api.QueryMeta, error), failed func(error)) {
 	var index uint64
 	retry := c.o.Retry
 	for ctx.Err() == nil {
-		limit, cancel := context.WithTimeout(ctx, waitTime+waitTime/8+callTimeout) // Consul adds up to a sixteenth
-		meta, err := query((&api.QueryOptions{WaitIndex: index, WaitTime: waitTime}).WithContext(limit))
+		queryCtx, cancel := context.WithTimeout(ctx, waitTime+waitTime/8+callTimeout) // Consul adds up to 1/16 of jitter
+		meta, err := query((&api.QueryOptions{WaitIndex: index, WaitTime: waitTime}).WithContext(queryCtx))
 		cancel()
 		if err == nil && meta == nil {
-			err = errors.New("an answer without its index")
+			err = errors.New("response has no query metadata")
 		}
-		pause := leastPause
+		pause := minQueryInterval
 		switch {
 		case err != nil:
-			err = c.explain(err)
+			err = c.translateError(err)
 			if ctx.Err() == nil {
 				failed(err)
 			}
 			index = 0 // Consul may have been restored from a backup
 			pause, retry = c.backoff(retry)
 		case meta.LastIndex == 0:
-			index, pause = 0, noIndexPause
-		case meta.LastIndex < index: // it went back: what was seen until now says nothing
+			index, pause = 0, noIndexDelay
+		case meta.LastIndex < index: // the index went backward, so reset it
 			index = 0
 		default:
 			index = meta.LastIndex
@@ -94,11 +94,11 @@ func (c *Consul) watch(ctx context.Context, op string, query func(*api.QueryOpti
 			retry = c.o.Retry
 		}
 		c.report(ctx, op, err)
-		pauseFor(ctx, pause)
+		sleep(ctx, pause)
 	}
 }
 
-// instances reads what Consul says, which anybody with a token may have written.
+// instances converts untrusted service entries to sorted, unique instances.
 func instances(entries []*api.ServiceEntry) []fleet.Instance {
 	var out []fleet.Instance
 	for _, e := range entries[:min(len(entries), maxEntries)] {
@@ -147,5 +147,5 @@ func healthy(checks api.HealthChecks) bool {
 	return !slices.ContainsFunc(checks, func(c *api.HealthCheck) bool { return c == nil || c.Status != api.HealthPassing })
 }
 
-// maxMembers bounds the addresses of members that are tried.
+// maxMembers limits the number of member addresses returned.
 const maxMembers = 32

@@ -15,35 +15,35 @@ import (
 const (
 	// ednsSize is the UDP payload size that avoids fragmentation (DNS flag day 2020).
 	ednsSize = 1232
-	// maxAddrs bounds the addresses in one answer; a fleet with more shows a random choice each time.
+	// maxAddrs limits the addresses in an answer. Larger record sets are sampled randomly.
 	maxAddrs = 16
-	// maxTransferred bounds the addresses of one family and name in a transfer.
+	// maxTransferred limits the addresses per name and family in a zone transfer.
 	maxTransferred = 64
-	// dcvTTL keeps resolvers from remembering, or remembering the absence of, an answer to a challenge.
+	// dcvTTL minimizes positive and negative caching of challenge records.
 	dcvTTL = 1 * time.Second
-	// infrastructureTTL is for the zone's own SOA, NS and name server addresses.
+	// infrastructureTTL applies to the zone's SOA, NS and glue records.
 	infrastructureTTL = time.Hour
-	// dcvLabel is the parent of the DCV names below the zone.
+	// dcvLabel is the parent label of the DCV names.
 	dcvLabel = "dcv"
-	// nsLabel is the parent of the members' names below the zone.
+	// nsLabel is the parent label of the members' names.
 	nsLabel = "ns"
 )
 
-// node is what exists at one name; the zero value exists and has no records.
+// node is the data at one name. The zero value is an existing name without records.
 type node struct {
 	records []dns.RR
-	// negativeTTL is how long the absence of a type may be remembered.
+	// negativeTTL is the negative caching TTL.
 	negativeTTL time.Duration
-	// outdated: this member may not know what is there by now.
+	// outdated reports that the local data may be stale.
 	outdated bool
 }
 
-// MemberName is the name of a member as a name server of the zone: it is the member's own, whoever else comes or goes.
+// MemberName returns a member's name server name, which is stable across membership changes.
 func MemberName(id fleet.MemberID, zone fleet.HostName) fleet.HostName {
 	return fleet.HostName(string(id) + "." + nsLabel + "." + string(zone))
 }
 
-// answer makes the response to req: never nil, at most size bytes.
+// answer builds the response to req, truncated to size bytes. It never returns nil.
 func answer(src Source, ttl time.Duration, req *dns.Msg, size int) *dns.Msg {
 	m := new(dns.Msg)
 	m.SetReply(req)
@@ -66,7 +66,7 @@ func answer(src Source, ttl time.Duration, req *dns.Msg, size int) *dns.Msg {
 	return m
 }
 
-// resolve fills m for its question.
+// resolve fills in the response to m's question.
 func resolve(src Source, ttl time.Duration, m *dns.Msg) {
 	q := m.Question[0]
 	apex := src.Apex()
@@ -90,7 +90,7 @@ func resolve(src Source, ttl time.Duration, m *dns.Msg) {
 	case !exists:
 		m.Rcode = dns.RcodeNameError
 	case q.Qtype == dns.TypeANY:
-		// RFC 8482: the least that is a correct answer, so that ANY amplifies nothing.
+		// Return a minimal answer to prevent amplification (RFC 8482).
 		m.Answer = []dns.RR{&dns.HINFO{Hdr: header(q.Name, dns.TypeHINFO, infrastructureTTL), Cpu: "RFC8482"}}
 	case q.Qtype == dns.TypeNS && len(m.Answer) > 0:
 		m.Extra = append(glue(apex), m.Extra...)
@@ -100,19 +100,19 @@ func resolve(src Source, ttl time.Duration, m *dns.Msg) {
 	}
 }
 
-// question is a name as it was asked, whose spelling answers repeat, and the type that is wanted of it.
+// question is a queried name, in its original case, and the requested type.
 type question struct {
 	owner string
 	typ   uint16
 }
 
-func (q question) wants(t uint16) bool { return q.typ == t || q.typ == wholeName }
+func (q question) wants(t uint16) bool { return q.typ == t || q.typ == allRecords }
 
-// wholeName asks for every record of a name, for a transfer.
-const wholeName = dns.TypeNone
+// allRecords is a pseudo-type that selects every record of a name for a transfer.
+const allRecords = dns.TypeNone
 
-// relative returns the labels of name below zone, lower case. ok is false outside the zone, and while there is none
-// because the cluster was not initialised.
+// relative returns the lowercase labels of name below zone. ok is false if name is outside the zone or the cluster is
+// not initialized.
 func relative(name, zone string) (labels []string, ok bool) {
 	if zone == "" {
 		return nil, false
@@ -128,12 +128,12 @@ func relative(name, zone string) (labels []string, ok bool) {
 	return strings.Split(rest, "."), true
 }
 
-// find returns what exists at a name of the zone: of its records, at least those that are asked for.
+// find returns the data at a name, including at least the requested records, and whether the name exists.
 func find(src Source, apex Apex, ttl time.Duration, q question, labels []string) (node, bool) {
 	switch {
 	case len(labels) == 0:
 		records := append([]dns.RR{soa(apex, infrastructureTTL)}, nameServers(apex, q.owner)...)
-		return node{records: append(records, issuers(apex, q, infrastructureTTL)...), negativeTTL: ttl}, true
+		return node{records: append(records, caaRecords(apex, q, infrastructureTTL)...), negativeTTL: ttl}, true
 	case len(labels) == 1 && (labels[0] == dcvLabel || labels[0] == nsLabel):
 		return node{negativeTTL: ttl}, true
 	case len(labels) == 2 && labels[1] == dcvLabel:
@@ -147,10 +147,10 @@ func find(src Source, apex Apex, ttl time.Duration, q question, labels []string)
 	if !ok {
 		return node{negativeTTL: ttl}, false
 	}
-	if q.typ != wholeName {
-		edges = choose(edges)
+	if q.typ != allRecords {
+		edges = sampleByWeight(edges)
 	}
-	return node{records: append(edgeRecords(q, edges, ttl), issuers(apex, q, ttl)...), negativeTTL: ttl}, true
+	return node{records: append(edgeRecords(q, edges, ttl), caaRecords(apex, q, ttl)...), negativeTTL: ttl}, true
 }
 
 func findDCV(src Source, q question, label string) (node, bool) {
@@ -162,9 +162,8 @@ func findDCV(src Source, q question, label string) (node, bool) {
 	return n, ok
 }
 
-// issuers are the CAA records of a name: who else than our CAs issues for what points here. A CA that follows the CNAME of
-// a host finds them.
-func issuers(apex Apex, q question, ttl time.Duration) []dns.RR {
+// caaRecords returns the CAA records of a name. A CA finds them by following a host's CNAME.
+func caaRecords(apex Apex, q question, ttl time.Duration) []dns.RR {
 	if !q.wants(dns.TypeCAA) {
 		return nil
 	}
@@ -175,27 +174,27 @@ func issuers(apex Apex, q question, ttl time.Duration) []dns.RR {
 	return rrs
 }
 
-// choose gives each edge its chance to be in the answer: its weight as a part of the greatest.
-func choose(edges []Edge) []Edge {
-	most := 0
+// sampleByWeight includes each edge with a probability of its weight divided by the maximum weight.
+func sampleByWeight(edges []Edge) []Edge {
+	maxWeight := 0
 	even := true
 	for _, e := range edges {
-		even = even && (most == 0 || most == e.Weight)
-		most = max(most, e.Weight)
+		even = even && (maxWeight == 0 || maxWeight == e.Weight)
+		maxWeight = max(maxWeight, e.Weight)
 	}
 	if even {
 		return edges
 	}
 	out := make([]Edge, 0, len(edges))
 	for _, e := range edges {
-		if e.Weight == most || rand.IntN(most) < e.Weight {
+		if e.Weight == maxWeight || rand.IntN(maxWeight) < e.Weight {
 			out = append(out, e)
 		}
 	}
 	return out
 }
 
-// edgeRecords are the addresses of the wanted family in random order, so that load spreads, at most maxAddrs of each.
+// edgeRecords returns up to maxAddrs addresses of each requested family, shuffled to spread the load.
 func edgeRecords(q question, edges []Edge, ttl time.Duration) []dns.RR {
 	var v4, v6 []netip.Addr
 	for _, e := range edges {
@@ -207,19 +206,19 @@ func edgeRecords(q question, edges []Edge, ttl time.Duration) []dns.RR {
 			}
 		}
 	}
-	most := maxAddrs
-	if q.typ == wholeName {
-		most = maxTransferred
+	limit := maxAddrs
+	if q.typ == allRecords {
+		limit = maxTransferred
 	} else {
 		rand.Shuffle(len(v4), func(i, j int) { v4[i], v4[j] = v4[j], v4[i] })
 		rand.Shuffle(len(v6), func(i, j int) { v6[i], v6[j] = v6[j], v6[i] })
 	}
 	var rrs []dns.RR
 	if q.wants(dns.TypeA) {
-		rrs = addressRecords(q.owner, v4[:min(len(v4), most)], ttl)
+		rrs = addressRecords(q.owner, v4[:min(len(v4), limit)], ttl)
 	}
 	if q.wants(dns.TypeAAAA) {
-		rrs = append(rrs, addressRecords(q.owner, v6[:min(len(v6), most)], ttl)...)
+		rrs = append(rrs, addressRecords(q.owner, v6[:min(len(v6), limit)], ttl)...)
 	}
 	return rrs
 }
@@ -246,7 +245,7 @@ func addressRecords(owner string, addrs []netip.Addr, ttl time.Duration) []dns.R
 	return rrs
 }
 
-// nameServers are the NS records, one for each name.
+// nameServers returns one NS record per distinct name.
 func nameServers(apex Apex, owner string) []dns.RR {
 	var names []string
 	for _, s := range apex.Servers {
@@ -260,7 +259,7 @@ func nameServers(apex Apex, owner string) []dns.RR {
 	return rrs
 }
 
-// glue are the addresses of the name servers that are in the zone.
+// glue returns the address records of the in-zone name servers.
 func glue(apex Apex) []dns.RR {
 	var rrs []dns.RR
 	for _, s := range apex.Servers {
@@ -271,15 +270,15 @@ func glue(apex Apex) []dns.RR {
 	return rrs
 }
 
-// The zone's times: how often a secondary that hears no NOTIFY looks, how often it tries again, and for how long it
-// answers without us.
+// SOA timers for secondaries: the refresh interval without NOTIFY, the retry interval, and how long they serve the zone
+// without a primary.
 const (
 	soaRefresh = 10 * time.Minute
 	soaRetry   = time.Minute
 	soaExpire  = 7 * 24 * time.Hour
 )
 
-// soa is the zone's SOA; in the authority section its TTL says how long an absence may be remembered (RFC 2308).
+// soa returns the zone's SOA record. In the authority section, its TTL controls negative caching (RFC 2308).
 func soa(apex Apex, ttl time.Duration) *dns.SOA {
 	zone := dns.Fqdn(string(apex.Zone))
 	primary := zone
@@ -298,7 +297,7 @@ func header(owner string, typ uint16, ttl time.Duration) dns.RR_Header {
 	return dns.RR_Header{Name: owner, Rrtype: typ, Class: dns.ClassINET, Ttl: seconds(ttl)}
 }
 
-// chunks splits a TXT value into the strings of at most 255 bytes that the wire format has.
+// chunks splits a TXT value into character strings of at most 255 bytes.
 func chunks(v string) []string {
 	var out []string
 	for len(v) > 255 {

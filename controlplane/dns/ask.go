@@ -13,29 +13,30 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Seen is what a name server says of the zone.
-type Seen struct {
+// ZoneInfo is the zone as reported by a name server.
+type ZoneInfo struct {
 	Serial uint32
-	// Servers are the names of its name servers, lower case, sorted.
+	// Servers are the sorted, lowercase NS names.
 	Servers []string
 }
 
-// askTimeout bounds one query to another name server.
-const askTimeout = 2 * time.Second
+// queryTimeout limits one query to another name server.
+const queryTimeout = 2 * time.Second
 
-// Ask asks a name server, by udp or tcp, for the zone. An answer that is not authoritative is an error.
-func Ask(ctx context.Context, network, addr string, zone fleet.HostName) (Seen, error) {
-	var out Seen
-	c := dns.Client{Net: network, Timeout: askTimeout}
+// QueryZone queries a name server for the zone's SOA and NS records over network, "udp" or "tcp". A non-authoritative
+// answer is an error.
+func QueryZone(ctx context.Context, network, addr string, zone fleet.HostName) (ZoneInfo, error) {
+	var out ZoneInfo
+	c := dns.Client{Net: network, Timeout: queryTimeout}
 	for _, typ := range []uint16{dns.TypeSOA, dns.TypeNS} {
 		req := new(dns.Msg).SetQuestion(dns.Fqdn(string(zone)), typ)
 		req.RecursionDesired = false
 		m, _, err := c.ExchangeContext(ctx, req, addr)
 		if err != nil {
-			return out, fmt.Errorf("ask for %s: %w", dns.TypeToString[typ], err)
+			return out, fmt.Errorf("query %s: %w", dns.TypeToString[typ], err)
 		}
 		if m.Rcode != dns.RcodeSuccess || !m.Authoritative || len(m.Answer) == 0 {
-			return out, fleet.NewError(fleet.ErrUnavailable, "", "it answers %s for %s, and not with authority", dns.RcodeToString[m.Rcode], dns.TypeToString[typ])
+			return out, fleet.NewError(fleet.ErrUnavailable, "", "no authoritative answer (%s) for %s", dns.RcodeToString[m.Rcode], dns.TypeToString[typ])
 		}
 		for _, rr := range m.Answer {
 			switch rr := rr.(type) {
@@ -50,38 +51,38 @@ func Ask(ctx context.Context, network, addr string, zone fleet.HostName) (Seen, 
 	return out, nil
 }
 
-// askAgain is the time between two questions to a name server that has no answer to a challenge yet.
-const askAgain = 250 * time.Millisecond
+// awaitPollInterval is the interval between queries for a pending challenge record.
+const awaitPollInterval = 250 * time.Millisecond
 
-// Await returns when each of the name servers has value among the TXT records of name. One that cannot be reached is not
-// waited for: resolvers ask another. When ctx ends before, it returns fleet.ErrTimeout with the server that lacks it.
+// Await waits until every reachable server has value in the TXT records of name. Unreachable servers are skipped,
+// because resolvers skip them too. If ctx ends first, it returns fleet.ErrTimeout naming a server without the record.
 func Await(ctx context.Context, servers []string, name, value string) error {
-	var asked errgroup.Group
+	var g errgroup.Group
 	for _, addr := range servers {
-		asked.Go(func() error {
+		g.Go(func() error {
 			for {
 				if has, err := hasTXT(ctx, addr, name, value); has || err != nil && ctx.Err() == nil {
 					return nil
 				}
 				select {
 				case <-ctx.Done():
-					return fleet.NewError(fleet.ErrTimeout, "challenge", "the name server %s does not have the TXT record of %s yet: does it get transfers or updates? See 'fleetctl dns zone check'", addr, name)
-				case <-time.After(askAgain):
+					return fleet.NewError(fleet.ErrTimeout, "challenge", "name server %s does not have the TXT record for %s yet: check its transfers or updates with 'fleetctl dns zone check'", addr, name)
+				case <-time.After(awaitPollInterval):
 				}
 			}
 		})
 	}
-	return asked.Wait()
+	return g.Wait()
 }
 
-// hasTXT asks by TCP: a lost datagram is not to look like a server that is down.
+// hasTXT queries over TCP so that a lost datagram is not mistaken for an unreachable server.
 func hasTXT(ctx context.Context, addr string, name, value string) (bool, error) {
-	c := dns.Client{Net: "tcp", Timeout: askTimeout}
+	c := dns.Client{Net: "tcp", Timeout: queryTimeout}
 	req := new(dns.Msg).SetQuestion(dns.Fqdn(name), dns.TypeTXT)
 	req.RecursionDesired = false
 	m, _, err := c.ExchangeContext(ctx, req, addr)
 	if err != nil {
-		return false, fmt.Errorf("ask %s: %w", addr, err)
+		return false, fmt.Errorf("query %s: %w", addr, err)
 	}
 	return slices.ContainsFunc(m.Answer, func(rr dns.RR) bool {
 		txt, ok := rr.(*dns.TXT)

@@ -114,7 +114,7 @@ func (n *notifier) notify(ctx context.Context, sec Secondary) (uint32, error) {
 	m.Authoritative = true
 	m.Answer = []dns.RR{soa(apex, infrastructureTTL)}
 	m.SetTsig(sec.Key.Name, sec.Key.Algorithm, fudge, time.Now().Unix())
-	c := dns.Client{Timeout: askTimeout, TsigSecret: sec.Key.secrets()}
+	c := dns.Client{Timeout: queryTimeout, TsigSecret: sec.Key.secrets()}
 	r, _, err := c.ExchangeContext(ctx, m, sec.Addr.String())
 	switch {
 	case err != nil:

@@ -139,13 +139,13 @@ func Records(src Source, apex Apex, ttl time.Duration) iter.Seq[dns.RR] {
 			}
 			return true
 		}
-		top, _ := find(src, apex, ttl, question{zone, wholeName}, nil)
+		top, _ := find(src, apex, ttl, question{zone, allRecords}, nil)
 		if !all(top.records) || !all(glue(apex)) {
 			return
 		}
 		for label := range src.Labels() {
-			n, _ := find(src, apex, ttl, question{label + "." + zone, wholeName}, []string{label})
-			d, _ := find(src, apex, ttl, question{label + "." + dcvLabel + "." + zone, wholeName}, []string{label, dcvLabel})
+			n, _ := find(src, apex, ttl, question{label + "." + zone, allRecords}, []string{label})
+			d, _ := find(src, apex, ttl, question{label + "." + dcvLabel + "." + zone, allRecords}, []string{label, dcvLabel})
 			if !all(n.records) || !all(d.records) {
 				return
 			}

@@ -70,7 +70,7 @@ func TestAConsulServiceIsAnOriginOfAFleet(t *testing.T) {
 	s.Kill()
 	answers(http.StatusOK, "origin of web.shop.example")
 	f.addHost(t, "later.shop.example", "https://203.0.113.7")
-	s.Begin()
+	s.Launch()
 	health(members, map[string]string{"m1": "passing", "m2": "passing"})
 	health(edges, map[string]string{"n1": "passing"})
 	if err := (devfleet.Control{Dir: f.dir}).Do(t.Context(), "kill", "n1"); err != nil {

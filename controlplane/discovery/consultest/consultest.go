@@ -1,6 +1,6 @@
-// Package consultest runs a real Consul server for tests: a development agent on a loopback address of its own.
+// Package consultest runs a real Consul development agent on a unique loopback address for tests.
 //
-// 'make peers' builds the binary. It is a peer: see testenv.Peer for what happens when it is missing.
+// Build the binary with 'make peers'. See testenv.Peer for the behavior when it is missing.
 package consultest
 
 import (
@@ -22,17 +22,17 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
-// patience is how long a server may take to start, on a busy machine.
-const patience = 60 * time.Second
+// startTimeout allows for a slow start on a busy machine.
+const startTimeout = 60 * time.Second
 
-// ManagementToken is that of a server with ACLs.
+// ManagementToken is the management token of a server started with WithACL.
 const ManagementToken = "11111111-2222-3333-4444-555555555555"
 
-// Server is a Consul server.
+// Server is a Consul development agent.
 type Server struct {
-	// Address is that of its HTTP API.
+	// Address is the address of the HTTP API.
 	Address string
-	// API calls it, with all rights.
+	// API is a client with the management token.
 	API *api.Client
 
 	t        testing.TB
@@ -45,10 +45,10 @@ type Server struct {
 	log bytes.Buffer
 }
 
-// Start starts a server that lives as long as the test. more is configuration in HCL.
+// Start starts a server that is killed when the test ends. more is additional HCL configuration.
 func Start(t testing.TB, more ...string) *Server {
 	t.Helper()
-	binary := find(t)
+	binary := findBinary(t)
 	ip := fmt.Sprintf("127.%d.%d.%d", 164+rand.IntN(30), rand.IntN(256), 1+rand.IntN(250))
 	s := &Server{t: t, binary: binary, Address: ip + ":8500", launcher: lifecycle.NewLauncher()}
 	t.Cleanup(s.launcher.Close)
@@ -63,18 +63,18 @@ func Start(t testing.TB, more ...string) *Server {
 	if s.API, err = api.NewClient(&api.Config{Address: s.Address, Token: ManagementToken}); err != nil {
 		t.Fatal(err)
 	}
-	s.Begin()
+	s.Launch()
 	t.Cleanup(s.Kill)
 	return s
 }
 
-// WithACL is the configuration of a server that denies what is not allowed.
+// WithACL returns the configuration for a default-deny ACL system.
 func WithACL() string {
 	return fmt.Sprintf(`acl { enabled = true default_policy = "deny" tokens { initial_management = %q agent = %q } }`, ManagementToken, ManagementToken)
 }
 
-// find finds the binary from the directory of whatever package is under test.
-func find(t testing.TB) string {
+// findBinary locates the Consul binary relative to the module root.
+func findBinary(t testing.TB) string {
 	t.Helper()
 	dir, err := os.Getwd()
 	if err != nil {
@@ -85,14 +85,14 @@ func find(t testing.TB) string {
 			break
 		}
 		if dir == filepath.Dir(dir) {
-			t.Fatal("the tests do not run inside the module")
+			t.Fatal("go.mod not found in any parent directory")
 		}
 	}
 	return testenv.Peer(t, filepath.Join(dir, ".tools", "consul"))
 }
 
-// Begin starts the server, again after Kill: a development agent has forgotten everything then.
-func (s *Server) Begin() {
+// Launch starts the server process. After Kill, it restarts the server with empty state.
+func (s *Server) Launch() {
 	s.t.Helper()
 	s.mu.Lock()
 	s.cmd = exec.Command(s.binary, s.args...)
@@ -104,7 +104,7 @@ func (s *Server) Begin() {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
 	for {
 		leader, err := s.API.Status().LeaderWithQueryOptions((&api.QueryOptions{}).WithContext(ctx))
@@ -114,13 +114,13 @@ func (s *Server) Begin() {
 		select {
 		case <-ctx.Done():
 			s.Kill()
-			s.t.Fatalf("the Consul server does not come up (%v):\n%s", err, s.log.String())
+			s.t.Fatalf("Consul did not start (%v):\n%s", err, s.log.String())
 		case <-time.After(25 * time.Millisecond):
 		}
 	}
 }
 
-// Kill ends the server with SIGKILL.
+// Kill terminates the server with SIGKILL.
 func (s *Server) Kill() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -128,14 +128,14 @@ func (s *Server) Kill() {
 		return
 	}
 	_ = s.cmd.Process.Kill()
-	_ = s.cmd.Wait() // it was killed
+	_ = s.cmd.Wait() // always reports the signal
 	s.cmd = nil
 }
 
-// Pause stops the server, so that it takes connections and answers nothing, until Resume.
+// Pause suspends the server until Resume. It still accepts connections but does not respond.
 func (s *Server) Pause() { s.signal(syscall.SIGSTOP) }
 
-// Resume ends a pause.
+// Resume continues a paused server.
 func (s *Server) Resume() { s.signal(syscall.SIGCONT) }
 
 func (s *Server) signal(sig syscall.Signal) {
@@ -147,7 +147,7 @@ func (s *Server) signal(sig syscall.Signal) {
 	}
 }
 
-// Register registers a service of a customer, without a check.
+// Register registers a service without a health check.
 func (s *Server) Register(id, name, address string, port int, tags ...string) {
 	s.t.Helper()
 	if err := s.API.Agent().ServiceRegister(&api.AgentServiceRegistration{ID: id, Name: name, Address: address, Port: port, Tags: tags}); err != nil {
@@ -155,7 +155,7 @@ func (s *Server) Register(id, name, address string, port int, tags ...string) {
 	}
 }
 
-// Deregister removes it.
+// Deregister removes a service.
 func (s *Server) Deregister(id string) {
 	s.t.Helper()
 	if err := s.API.Agent().ServiceDeregister(id); err != nil {
@@ -163,8 +163,8 @@ func (s *Server) Deregister(id string) {
 	}
 }
 
-// Health is the health of each instance of a service, by the member or node that it is: passing, warning, critical or
-// maintenance.
+// Health returns the status of each instance of a service (passing, warning, critical or maintenance), by member or
+// node ID.
 func (s *Server) Health(service string) map[string]string {
 	s.t.Helper()
 	entries, _, err := s.API.Health().Service(service, "", false, nil)

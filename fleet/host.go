@@ -7,27 +7,28 @@ import (
 	"time"
 )
 
-// Mode is what an edge does with requests that it judges malicious (mild to strict).
+// Mode is a filtering mode. It determines how the edge handles malicious requests.
 type Mode string
 
-// The filtering modes of a host.
+// Filtering modes.
 const (
-	// ModeOff: no analysis.
+	// ModeOff disables inspection.
 	ModeOff Mode = "off"
-	// ModeMonitoring: analyse and report, never block.
+	// ModeMonitoring inspects and reports requests without blocking them.
 	ModeMonitoring Mode = "monitoring"
-	// ModeSafeBlocking: analyse, report, and block requests of graylisted addresses.
+	// ModeSafeBlocking inspects and reports requests, and blocks malicious requests from graylisted addresses.
 	ModeSafeBlocking Mode = "safe_blocking"
-	// ModeBlock: analyse, report and block.
+	// ModeBlock inspects requests, and reports and blocks those that are malicious.
 	ModeBlock Mode = "block"
-	// ModeInherit, of a host only, takes the tenant's mode: that of its rule of kind mode without conditions, else monitoring.
+	// ModeInherit is valid only for hosts. It selects the mode of the tenant's unconditional mode rule, or monitoring
+	// if there is none.
 	ModeInherit Mode = "inherit"
 )
 
-// Modes lists the filtering modes from mild to strict.
+// Modes lists the filtering modes from least to most strict.
 var Modes = []Mode{ModeOff, ModeMonitoring, ModeSafeBlocking, ModeBlock}
 
-// Validate reports whether m is one of Modes.
+// Validate returns an error unless m is in Modes.
 func (m Mode) Validate() error {
 	if !slices.Contains(Modes, m) {
 		return Invalid("mode", "%q is not a mode: use off, monitoring, safe_blocking or block", string(m))
@@ -35,91 +36,100 @@ func (m Mode) Validate() error {
 	return nil
 }
 
-// Host is a protected host name.
+// Host is a customer hostname that the edge protects.
 type Host struct {
-	Name     HostName     `json:"name"`
-	Tenant   TenantID     `json:"tenant"`
-	Spec     HostSpec     `json:"spec"`
-	Desired  HostDesired  `json:"desired"`
+	// Name is the canonical hostname, or a wildcard such as *.example.com.
+	Name HostName `json:"name"`
+	// Tenant is the tenant that owns the host.
+	Tenant TenantID `json:"tenant"`
+	// Spec is the user-defined configuration.
+	Spec HostSpec `json:"spec"`
+	// Desired is the state assigned by the control plane.
+	Desired HostDesired `json:"desired"`
+	// Observed is the status derived from DNS, the CA and the nodes.
 	Observed HostObserved `json:"observed"`
 	Meta
 }
 
-// HostSpec is what people decide about a host.
+// HostSpec is the user-defined configuration of a host.
 type HostSpec struct {
+	// Origins is the list of 1 to 16 servers that requests are forwarded to.
 	Origins []Origin `json:"origins"`
-	Mode    Mode     `json:"mode"`
-	// Regions restricts the nodes that serve the host; empty means all of the tenant's group.
+	// Mode is the filtering mode: off, monitoring, safe_blocking, block or inherit.
+	Mode Mode `json:"mode"`
+	// Regions is the list of regions whose nodes serve the host. Empty means all nodes of the tenant's group.
 	Regions []RegionName `json:"regions,omitempty"`
-	// TLS is how clients reach the host, Forwarding how its requests reach the origins.
-	TLS        HostTLS    `json:"tls,omitzero"`
+	// TLS is the configuration of client-facing TLS.
+	TLS HostTLS `json:"tls,omitzero"`
+	// Forwarding is the configuration of load balancing, health checks and proxy limits.
 	Forwarding Forwarding `json:"forwarding,omitzero"`
-	// Certificate is where the host's certificate comes from.
+	// Certificate is the certificate policy: empty for ACME, uploaded or none.
 	Certificate CertificatePolicy `json:"certificate,omitempty"`
-	// FailPolicy is what becomes of requests that could not be judged.
+	// FailPolicy is the handling of requests that could not be fully inspected.
 	FailPolicy FailPolicy `json:"fail_policy,omitzero"`
-	// Sensitivity is that of the managed rules.
+	// Sensitivity is the sensitivity of the managed rules.
 	Sensitivity Sensitivity `json:"sensitivity,omitzero"`
-	// Instance names the application that the host is part of, for conditions of rules that are about several hosts.
+	// Instance is the name of the application that the host belongs to. Rule conditions use it to match several hosts.
 	Instance string `json:"instance,omitempty"`
 }
 
-// HostDesired is what the control plane assigned to a host.
+// HostDesired is the state that the control plane assigns to a host.
 type HostDesired struct {
-	// Label is the unguessable DNS label below the edge zone; it is never issued twice.
+	// Label is the host's unguessable DNS label in the edge zone. It is never reused.
 	Label string `json:"label"`
-	// DCVLabel is the label of the certificate record where that is another host's: a name and the wildcard over it have one
-	// _acme-challenge name, which can be a CNAME to one name only. Empty means Label.
+	// DCVLabel is the label for the certificate record if it differs from the host's label. A name and its wildcard
+	// share one _acme-challenge record, which can have only one CNAME target.
 	DCVLabel string `json:"dcv_label,omitempty"`
-	// ClaimExpiresAt is when the host is deleted unless its tenant proves ownership. The first proof clears it for good.
+	// ClaimExpiresAt is when the host is deleted unless its tenant proves ownership. The first proof clears it
+	// permanently.
 	ClaimExpiresAt time.Time `json:"claim_expires_at,omitzero"`
-	// DeletingSince is when the host was deleted; its name is free when no edge has the host any more.
+	// DeletingSince is when deletion was requested. The name becomes available once no node serves the host.
 	DeletingSince time.Time `json:"deleting_since,omitzero"`
 }
 
-// HostPhase is where a host stands on its way from a name to HTTPS.
+// HostPhase is a stage in the lifecycle of a host.
 type HostPhase string
 
-// The phases of a host, in order; package hoststate has the edges between them.
+// Host phases, in order. Package hoststate defines the transitions.
 const (
 	PhaseClaimed    HostPhase = "claimed"
 	PhasePendingDNS HostPhase = "pending_dns"
-	// PhasePreflight: DNS allows a certificate; what the CA would refuse is looked for before it is asked.
+	// PhasePreflight means that DNS is ready and the order is being checked for problems that the CA would reject.
 	PhasePreflight  HostPhase = "preflight"
 	PhaseOrdering   HostPhase = "ordering"
 	PhaseValidating HostPhase = "validating"
 	PhaseIssuing    HostPhase = "issuing"
 	PhaseDeploying  HostPhase = "deploying"
 	PhaseActive     HostPhase = "active"
-	// PhaseRenewing: the successor of a certificate that serves is ordered or deployed.
+	// PhaseRenewing means that a replacement for the served certificate is being ordered or deployed.
 	PhaseRenewing HostPhase = "renewing"
-	// PhaseMoved: visitors came to the edge, and DNS leads elsewhere now.
+	// PhaseMoved means that DNS used to point to the edge and now points elsewhere.
 	PhaseMoved HostPhase = "moved"
-	// PhaseDetached: DNS has led elsewhere for so long that certificates are not renewed any more.
+	// PhaseDetached means that DNS has pointed elsewhere for so long that renewals have stopped.
 	PhaseDetached HostPhase = "detached"
-	// PhaseDeleting: the host has no certificate, orders or DNS any more, and edges are letting go of it.
+	// PhaseDeleting means that the certificate, orders and DNS records are deleted and the nodes are removing the host.
 	PhaseDeleting HostPhase = "deleting"
-	// PhaseTombstone: the host is gone; what is left is the row of its label, which is never issued again.
+	// PhaseTombstone means that the host is deleted. Only its label remains, to prevent reuse.
 	PhaseTombstone HostPhase = "tombstone"
 )
 
-// HostStatus rolls the three conditions up to one word.
+// HostStatus summarizes the three conditions of a host.
 type HostStatus string
 
-// The roll-up of a host's conditions.
+// Host statuses.
 const (
 	StatusPending   HostStatus = "pending"
 	StatusActive    HostStatus = "active"
 	StatusAttention HostStatus = "attention"
 	StatusFailed    HostStatus = "failed"
-	// StatusSuspended: the edge does nothing for the host until its DNS leads here again.
+	// StatusSuspended means that the host is inactive until its DNS points to the edge again.
 	StatusSuspended HostStatus = "suspended"
 )
 
-// ConditionState is the state of one condition of a host.
+// ConditionState is the state of a condition.
 type ConditionState string
 
-// The states of a condition.
+// Condition states.
 const (
 	ConditionUnknown ConditionState = "unknown"
 	ConditionWaiting ConditionState = "waiting"
@@ -127,45 +137,57 @@ const (
 	ConditionFalse   ConditionState = "false"
 )
 
-// Condition says how one aspect of a host stands, and who has to do what.
+// Condition is the status of one aspect of a host, with the next step if it is unmet.
 type Condition struct {
+	// State is unknown, waiting, true or false.
 	State ConditionState `json:"state"`
-	// Reason is a stable code such as DNS_MISSING; empty when the state is true.
+	// Reason is a stable code, such as DNS_MISSING. It is empty if the state is true.
 	Reason string `json:"reason,omitempty"`
-	// Message says what is seen and what is wanted.
+	// Message is a description of the observed and expected state.
 	Message string `json:"message,omitempty"`
-	// Action says who must do what next.
-	Action    string    `json:"action,omitempty"`
-	Since     time.Time `json:"since"`
+	// Action is the next step and the party that must take it.
+	Action string `json:"action,omitempty"`
+	// Since is when the condition entered its state.
+	Since time.Time `json:"since"`
+	// NextCheck is the time of the next check, if one is scheduled.
 	NextCheck time.Time `json:"next_check,omitzero"`
 }
 
-// HostObserved is what the leader learned about a host from DNS, the CA and the nodes.
+// HostObserved is the status of a host, derived from DNS, the CA and the nodes.
 type HostObserved struct {
-	Phase       HostPhase  `json:"phase"`
-	Status      HostStatus `json:"status"`
-	Ownership   Condition  `json:"ownership"`
-	Certificate Condition  `json:"certificate"`
-	Routing     Condition  `json:"routing"`
-	// Challenge is the challenge type the DNS records allow: dns-01 or http-01.
+	// Phase is the lifecycle stage, such as pending_dns, ordering or active.
+	Phase HostPhase `json:"phase"`
+	// Status is the summary of the conditions: pending, active, attention, failed or suspended.
+	Status HostStatus `json:"status"`
+	// Ownership is the condition that the tenant has proved control of the name.
+	Ownership Condition `json:"ownership"`
+	// Certificate is the condition that a valid certificate is deployed.
+	Certificate Condition `json:"certificate"`
+	// Routing is the condition that DNS routes the host's traffic to the edge.
+	Routing Condition `json:"routing"`
+	// Challenge is the ACME challenge type that the DNS records allow: dns-01 or http-01.
 	Challenge ChallengeType `json:"challenge,omitempty"`
-	// VerifiedGeneration is the generation of the certificate that a TLS handshake through the edges showed last.
+	// VerifiedGeneration is the certificate generation that was last verified by a TLS handshake with the edge.
 	VerifiedGeneration uint64 `json:"verified_generation,omitempty"`
 }
 
-// Record is a DNS record that a customer is asked to set.
+// Record is a DNS record that the customer must create.
 type Record struct {
-	// Purpose is certificate, traffic, or proof: whose the name is, where its traffic record is an address.
+	// Purpose is certificate, traffic or proof. A proof record shows ownership if the traffic record is an address.
 	Purpose string `json:"purpose"`
-	Name    string `json:"name"`
-	Type    string `json:"type"`
-	Value   string `json:"value"`
+	// Name is the owner name of the record.
+	Name string `json:"name"`
+	// Type is the record type, such as CNAME.
+	Type string `json:"type"`
+	// Value is the record data.
+	Value string `json:"value"`
 }
 
-// Deleting reports whether h was deleted and edges may still have it.
+// Deleting reports whether h was deleted but may still be served by some nodes.
 func (h Host) Deleting() bool { return !h.Desired.DeletingSince.IsZero() }
 
-// Records are the DNS records for h below the edge zone, the certificate record first; hostname.Records has those of an apex.
+// Records returns the CNAME records that point h to the edge zone, certificate record first. For a zone apex, use
+// hostname.Records.
 func (h Host) Records(zone HostName) []Record {
 	return []Record{
 		{Purpose: "certificate", Name: h.Name.ChallengeName(), Type: "CNAME", Value: h.DCVName(zone)},
@@ -173,10 +195,10 @@ func (h Host) Records(zone HostName) []Record {
 	}
 }
 
-// DCVName is where h's _acme-challenge CNAME points (domain control validation).
+// DCVName returns the target of the _acme-challenge CNAME of h, used for domain control validation (DCV).
 func (h Host) DCVName(zone HostName) string { return h.Desired.DCV() + ".dcv." + string(zone) }
 
-// DCV is the label of the certificate record.
+// DCV returns the label of the certificate record.
 func (d HostDesired) DCV() string {
 	if d.DCVLabel != "" {
 		return d.DCVLabel
@@ -184,10 +206,10 @@ func (d HostDesired) DCV() string {
 	return d.Label
 }
 
-// TrafficName is where h's own CNAME points.
+// TrafficName returns the target of the traffic CNAME of h.
 func (h Host) TrafficName(zone HostName) string { return h.Desired.Label + "." + string(zone) }
 
-// Validate checks the invariants of h that need nothing but h itself.
+// Validate checks the invariants of h that do not depend on other state.
 func (h Host) Validate() error {
 	if name, err := ParseHost(string(h.Name)); err != nil || name != h.Name {
 		return err
@@ -209,7 +231,7 @@ func (h Host) Validate() error {
 		return err
 	}
 	if n := len(h.Spec.Origins); n == 0 || n > MaxOriginsPerHost {
-		return Invalid("origins", "host %s has %d origins: give 1 to %d, for example --origin https://203.0.113.10", h.Name, n, MaxOriginsPerHost)
+		return Invalid("origins", "host %s has %d origins: specify 1 to %d, for example --origin https://203.0.113.10", h.Name, n, MaxOriginsPerHost)
 	}
 	if n := len(h.Spec.Regions); n > MaxRegionsPerHost {
 		return Invalid("regions", "host %s has %d regions; the limit is %d", h.Name, n, MaxRegionsPerHost)
@@ -223,13 +245,14 @@ func (h Host) Validate() error {
 		return err
 	}
 	if h.Spec.Certificate == CertificateNone && (h.Spec.TLS.ClientAuth != ClientAuthNone || h.Spec.TLS.HSTS.MaxAge > 0) {
-		return Invalid("certificate", "host %s has no certificate at the edge, so that clients can show none, and Strict-Transport-Security is for the CDN in front to send: remove client_auth and hsts, or set certificate to own", h.Name)
+		return Invalid("certificate", "host %s does not terminate TLS at the edge, so it cannot use client certificates or HSTS: remove "+
+			"client_auth and hsts, or set certificate to uploaded", h.Name)
 	}
 	return h.Spec.validateEdge()
 }
 
-// CheckOrigins refuses origins that CheckOriginAddr refuses (literal addresses), that lie below the edge zone, or that
-// name the host itself.
+// CheckOrigins rejects origins that are in the edge zone, that name the host itself, or whose literal address fails
+// CheckOriginAddr.
 func (h Host) CheckOrigins(zone HostName, allowed []netip.Prefix, edgeAddrs []netip.Addr) error {
 	for _, o := range h.Spec.Origins {
 		e, err := o.Parse()
@@ -243,7 +266,7 @@ func (h Host) CheckOrigins(zone HostName, allowed []netip.Prefix, edgeAddrs []ne
 			continue
 		}
 		if n := HostName(e.Host); n.Within(zone) || n == h.Name {
-			return Invalid("origin", "origin %s leads back to the edge: give the name or address of your own server", o.URL)
+			return Invalid("origin", "origin %s points back to the edge: use the name or address of your own server", o.URL)
 		}
 	}
 	return nil

@@ -5,30 +5,29 @@ import (
 	"strings"
 )
 
-// HostName is a protected host name in canonical form: lower case, A-labels, no trailing dot.
+// HostName is a hostname in canonical form: lowercase A-labels without a trailing dot.
 type HostName string
 
-// ParseHostName checks the syntax of a canonical host name (RFC 1123, RFC 5890 A-labels). It is pure, so that the
-// state machine can hold it as an invariant; package hostname turns what people type into this form and knows
-// public suffixes.
+// ParseHostName validates a canonical hostname (RFC 1123, RFC 5890 A-labels). It is deterministic, so the state machine
+// can use it. Package hostname canonicalizes user input and checks public suffixes.
 func ParseHostName(s string) (HostName, error) {
 	if s == "" {
 		return "", Invalid("host", "the host name is empty")
 	}
 	if len(s) > 253 {
-		return "", Invalid("host", "host name of %d bytes; the limit is 253", len(s))
+		return "", Invalid("host", "the host name has %d bytes; the limit is 253", len(s))
 	}
 	if err := validateLabels(s); err != nil {
 		if _, addrErr := netip.ParseAddr(strings.Trim(s, "[]")); addrErr == nil {
-			return "", Invalid("host", "%q is an IP address: protect a DNS name and give the address as its --origin", s)
+			return "", Invalid("host", "%q is an IP address: protect a DNS name and pass the address with --origin", s)
 		}
 		return "", err
 	}
 	return HostName(s), nil
 }
 
-// validateLabels says what is wrong with the labels of a name. It allocates nothing for a good one: each handshake and each request
-// has its name looked at.
+// validateLabels validates the labels of a hostname. It runs for every handshake and request, so it must not allocate
+// for valid names.
 func validateLabels(s string) error {
 	labels, last := 0, ""
 	for l := range strings.SplitSeq(s, ".") {
@@ -38,7 +37,7 @@ func validateLabels(s string) error {
 		labels, last = labels+1, l
 	}
 	if labels < 2 {
-		return Invalid("host", "%q has one label: give a full name such as api.example.com", s)
+		return Invalid("host", "%q has only one label: use a full name such as api.example.com", s)
 	}
 	if strings.Trim(last, "0123456789") == "" {
 		return Invalid("host", "%q ends in a number: protect a DNS name, not an address", s)
@@ -51,14 +50,14 @@ func (h HostName) Within(zone HostName) bool {
 	return h == zone || strings.HasSuffix(string(h), "."+string(zone))
 }
 
-// Wildcard reports whether h is a wildcard such as *.example.com, and the name below which it stands for every name of
-// one more label.
+// Wildcard reports whether h is a wildcard such as *.example.com, and returns h without the wildcard label.
 func (h HostName) Wildcard() (base HostName, ok bool) {
 	rest, ok := strings.CutPrefix(string(h), "*.")
 	return HostName(rest), ok
 }
 
-// Sibling is the other host name with h's ChallengeName: the wildcard over h, or what h is the wildcard over.
+// Sibling returns the other name with the same ChallengeName: the wildcard for a plain name, or the base for a
+// wildcard.
 func (h HostName) Sibling() HostName {
 	if base, ok := h.Wildcard(); ok {
 		return base
@@ -66,7 +65,7 @@ func (h HostName) Sibling() HostName {
 	return "*." + h
 }
 
-// ProbeName is a name that h stands for: itself, or one below a wildcard's base that is asked for to see whether it works.
+// ProbeName returns a concrete name for testing h: h itself, or a fixed name that matches the wildcard.
 func (h HostName) ProbeName() HostName {
 	if base, ok := h.Wildcard(); ok {
 		return "edgefleet-check." + base
@@ -74,7 +73,7 @@ func (h HostName) ProbeName() HostName {
 	return h
 }
 
-// ParseHost checks the syntax of a name that can be protected: a host name, or a wildcard over one.
+// ParseHost validates a name that can be protected: a hostname or a wildcard.
 func ParseHost(s string) (HostName, error) {
 	base, wildcard := HostName(s).Wildcard()
 	if !wildcard {
@@ -84,15 +83,15 @@ func ParseHost(s string) (HostName, error) {
 		return "", err
 	}
 	if len(s) > 253 {
-		return "", Invalid("host", "host name of %d bytes; the limit is 253", len(s))
+		return "", Invalid("host", "the host name has %d bytes; the limit is 253", len(s))
 	}
 	return HostName(s), nil
 }
 
-// ProofName is where a TXT record says which host of ours h belongs to, for names that lead to the edge by addresses.
+// ProofName returns the name of the TXT record that proves ownership of h if h points to the edge with address records.
 func (h HostName) ProofName() string { return "_edgefleet." + string(h) }
 
-// ChallengeName is where a certificate authority looks for the answer to a DNS-01 challenge for h.
+// ChallengeName returns the name that a CA queries for a DNS-01 challenge.
 func (h HostName) ChallengeName() string {
 	return "_acme-challenge." + strings.TrimPrefix(string(h), "*.")
 }

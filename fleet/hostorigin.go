@@ -7,36 +7,41 @@ import (
 	"time"
 )
 
-// Affinity is how a host's requests are spread over its origins.
+// Affinity selects how requests are balanced across the origins of a host.
 type Affinity string
 
-// How requests are spread.
+// Affinity values.
 const (
-	// AffinityNone: the origins take turns.
+	// AffinityNone selects round robin.
 	AffinityNone Affinity = ""
-	// AffinityClientIP: a client's requests go to the same origin while that is healthy.
+	// AffinityClientIP sends a client's requests to the same origin while that origin is healthy.
 	AffinityClientIP Affinity = "client_ip"
 )
 
-// Forwarding is how a host's requests reach its origins. The zero value is round robin, no active checks, and the nodes'
-// own limits.
+// Forwarding configures how requests are proxied to the origins of a host. The zero value selects round robin, no
+// active health checks and the default limits.
 type Forwarding struct {
-	Affinity Affinity `json:"affinity,omitempty" enum:",client_ip" doc:"client_ip keeps a client at one origin; default: they take turns"`
-	// Health has nodes ask the origins how they are; they are not asked while its Path is empty.
+	// Affinity is client_ip to pin each client to one origin, or empty for round robin.
+	Affinity Affinity `json:"affinity,omitempty" enum:",client_ip" doc:"client_ip pins each client to one origin; default round robin"`
+	// Health is the active health check of the origins. It is disabled if its path is empty.
 	Health HealthCheck `json:"health,omitzero"`
-	// ConnectSeconds bounds getting a connection to an origin, its handshake included; 0 is 5.
-	ConnectSeconds int `json:"connect_seconds,omitempty" minimum:"0" maximum:"60" doc:"bound on getting a connection; default 5"`
-	// ResponseSeconds bounds the wait for the headers of an answer; 0 is 60.
-	ResponseSeconds int `json:"response_seconds,omitempty" minimum:"0" maximum:"600" doc:"bound on the wait for an answer's headers; default 60"`
-	// IdleSeconds limits the time without progress while a request body is read or a response is written; 0 is 60.
+	// ConnectSeconds is the timeout in seconds for connecting to an origin, including the TLS handshake. The default is
+	// 5.
+	ConnectSeconds int `json:"connect_seconds,omitempty" minimum:"0" maximum:"60" doc:"connection timeout in seconds; default 5"`
+	// ResponseSeconds is the timeout in seconds for receiving response headers. The default is 60.
+	ResponseSeconds int `json:"response_seconds,omitempty" minimum:"0" maximum:"600" doc:"response header timeout in seconds; default 60"`
+	// IdleSeconds is the maximum time in seconds that a client may pause while it sends a body or receives a response.
+	// The default is 60.
 	IdleSeconds int `json:"idle_seconds,omitempty" minimum:"0" maximum:"86400" doc:"maximum time in seconds that a client may pause while it sends a body or receives a response; default 60"`
-	// MaxConnections bounds the connections of one node to one origin; 0 does not.
-	MaxConnections int `json:"max_connections,omitempty" minimum:"0" maximum:"10000" doc:"bound on the connections of one node to one origin; default none"`
-	// MaxBodyBytes is the maximum size of a request body; 0 selects DefaultMaxBodyBytes.
+	// MaxConnections is the maximum number of connections from one node to one origin. 0 means no limit.
+	MaxConnections int `json:"max_connections,omitempty" minimum:"0" maximum:"10000" doc:"maximum connections from one node to one origin; default unlimited"`
+	// MaxBodyBytes is the maximum size of a request body in bytes. Larger requests receive status 413. The default is 1
+	// GiB.
 	MaxBodyBytes int64 `json:"max_body_bytes,omitempty" minimum:"0" maximum:"1099511627776" doc:"maximum size of a request body in bytes; larger requests receive 413; default 1073741824 (1 GiB)"`
-	// UpgradeProtocols are the Upgrade protocols that are forwarded in addition to WebSocket.
+	// UpgradeProtocols is the list of Upgrade protocols to forward in addition to WebSocket, such as SPDY/3.1. h2c is
+	// never allowed.
 	UpgradeProtocols []string `json:"upgrade_protocols,omitempty" maxItems:"16" doc:"Upgrade protocols that are forwarded in addition to websocket, such as SPDY/3.1; h2c is never allowed"`
-	// PreservePath forwards the path as the client sent it, including dot segments.
+	// PreservePath reports whether the path is forwarded exactly as received. By default, dot segments are removed.
 	PreservePath bool `json:"preserve_path,omitempty" doc:"forward the path as the client sent it; by default, dot segments are removed"`
 }
 
@@ -54,35 +59,37 @@ func (f Forwarding) Equal(g Forwarding) bool {
 		f.IdleSeconds == g.IdleSeconds && f.MaxBodyBytes == g.MaxBodyBytes && f.PreservePath == g.PreservePath
 }
 
-// HealthCheck is how nodes ask an origin how it is.
+// HealthCheck configures the active health check that each node runs against an origin.
 type HealthCheck struct {
-	// Path is requested by GET; an answer of 200 to 399 is healthy. Empty does not check.
-	Path string `json:"path,omitempty" maxLength:"1024" doc:"path that nodes request; an answer of 200 to 399 is healthy" example:"/healthz"`
-	// IntervalSeconds is the time between two requests of one node, 0 is 10; TimeoutSeconds bounds one, 0 is 5.
+	// Path is the path to request with GET. A status from 200 to 399 is healthy. Empty disables the check.
+	Path string `json:"path,omitempty" maxLength:"1024" doc:"path to request; a status from 200 to 399 is healthy" example:"/healthz"`
+	// IntervalSeconds is the time in seconds between checks by one node. The default is 10.
 	IntervalSeconds int `json:"interval_seconds,omitempty" minimum:"0" maximum:"3600" doc:"default 10"`
-	TimeoutSeconds  int `json:"timeout_seconds,omitempty" minimum:"0" maximum:"60" doc:"default 5"`
-	// Unhealthy and Healthy are how many answers in a row change what is thought of an origin; 0 is 3 and 2.
-	Unhealthy int `json:"unhealthy,omitempty" minimum:"0" maximum:"20" doc:"failures in a row that take an origin out; default 3"`
-	Healthy   int `json:"healthy,omitempty" minimum:"0" maximum:"20" doc:"successes in a row that bring it back; default 2"`
+	// TimeoutSeconds is the timeout of a check in seconds. The default is 5.
+	TimeoutSeconds int `json:"timeout_seconds,omitempty" minimum:"0" maximum:"60" doc:"default 5"`
+	// Unhealthy is the number of consecutive failures that eject an origin. The default is 3.
+	Unhealthy int `json:"unhealthy,omitempty" minimum:"0" maximum:"20" doc:"consecutive failures that eject an origin; default 3"`
+	// Healthy is the number of consecutive successes that restore an origin. The default is 2.
+	Healthy int `json:"healthy,omitempty" minimum:"0" maximum:"20" doc:"consecutive successes that restore an origin; default 2"`
 }
 
-// WithDefaults fills in what is not set.
+// WithDefaults returns h with defaults applied to unset fields.
 func (h HealthCheck) WithDefaults() HealthCheck {
 	h.IntervalSeconds, h.TimeoutSeconds = cmp.Or(h.IntervalSeconds, 10), cmp.Or(h.TimeoutSeconds, 5)
 	h.Unhealthy, h.Healthy = cmp.Or(h.Unhealthy, 3), cmp.Or(h.Healthy, 2)
 	return h
 }
 
-// Interval is the time between two requests, Timeout bounds one; both of a check with its defaults.
+// Interval returns IntervalSeconds as a duration. It does not apply the default.
 func (h HealthCheck) Interval() time.Duration { return time.Duration(h.IntervalSeconds) * time.Second }
 
-// Timeout bounds one request.
+// Timeout returns TimeoutSeconds as a duration. It does not apply the default.
 func (h HealthCheck) Timeout() time.Duration { return time.Duration(h.TimeoutSeconds) * time.Second }
 
 // Validate checks f.
 func (f Forwarding) Validate() error {
 	if f.Affinity != AffinityNone && f.Affinity != AffinityClientIP {
-		return Invalid("forwarding.affinity", "%q is not a way to spread requests: use client_ip, or leave it empty for turns", string(f.Affinity))
+		return Invalid("forwarding.affinity", "invalid affinity %q: use client_ip, or leave it empty for round robin", string(f.Affinity))
 	}
 	h := f.Health
 	for _, n := range []struct {
@@ -99,7 +106,7 @@ func (f Forwarding) Validate() error {
 		{"health.healthy", h.Healthy, 20},
 	} {
 		if n.value < 0 || n.value > n.max {
-			return Invalid("forwarding."+n.field, "%s of %d is out of range: give 0, for the default, to %d", n.field, n.value, n.max)
+			return Invalid("forwarding."+n.field, "%s of %d is out of range: use at most %d, or 0 for the default", n.field, n.value, n.max)
 		}
 	}
 	if f.MaxBodyBytes < 0 || f.MaxBodyBytes > MaxBodyBytesLimit {
@@ -113,17 +120,17 @@ func (f Forwarding) Validate() error {
 	}
 	switch {
 	case h.Path == "":
-		return Invalid("forwarding.health.path", "a health check needs a path: give one such as /healthz")
+		return Invalid("forwarding.health.path", "a health check needs a path, such as /healthz")
 	case len(h.Path) > maxHealthPath || h.Path[0] != '/' || strings.ContainsFunc(h.Path, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }):
-		return Invalid("forwarding.health.path", "%.80q is not a path: it begins with '/', is at most %d bytes long, and has printable ASCII only", h.Path, maxHealthPath)
+		return Invalid("forwarding.health.path", "invalid path %.80q: it must begin with '/' and have at most %d bytes of printable ASCII", h.Path, maxHealthPath)
 	}
 	return nil
 }
 
-// maxHealthPath bounds the path of a health check, in bytes.
+// maxHealthPath is the maximum length of a health check path in bytes.
 const maxHealthPath = 1024
 
-// validateEdge checks the shape of what is here; a host's own Validate does it with those of its other parts.
+// validateEdge validates the TLS, forwarding and origin TLS settings for Host.Validate.
 func (s HostSpec) validateEdge() error {
 	if err := s.TLS.Validate(); err != nil {
 		return err
@@ -139,17 +146,17 @@ func (s HostSpec) validateEdge() error {
 	return nil
 }
 
-// validateTLS checks how an origin is verified.
+// validateTLS validates the settings for verifying the origin's certificate.
 func (o Origin) validateTLS() error {
 	if o.ServerName == "" && o.CA == "" {
 		return nil
 	}
 	if secure := strings.HasPrefix(strings.ToLower(o.URL), "https://"); !secure && !o.IsConsul() {
-		return Invalid("origin", "%s is not reached by TLS, so that it has no TLS name and no CA: leave them out, or use https", o.URL)
+		return Invalid("origin", "%s does not use TLS: remove its server name and CA, or use https", o.URL)
 	}
 	if o.ServerName != "" {
 		if _, err := ParseHostName(o.ServerName); err != nil {
-			return Invalid("origin", "%s: %q is not the name of a certificate: give a full name such as origin.example.com", o.URL, o.ServerName)
+			return Invalid("origin", "%s: invalid TLS server name %q: use a full name such as origin.example.com", o.URL, o.ServerName)
 		}
 	}
 	if o.CA != "" {
@@ -158,7 +165,7 @@ func (o Origin) validateTLS() error {
 	return nil
 }
 
-// CABytes is what s brings along of certificates of authorities, in bytes.
+// CABytes returns the total size of the CA certificates in s.
 func (s HostSpec) CABytes() int {
 	n := len(s.TLS.ClientCA)
 	for _, o := range s.Origins {
@@ -167,8 +174,8 @@ func (s HostSpec) CABytes() int {
 	return n
 }
 
-// CheckCAs reads the certificates of authorities in s. It is for those who take a host's spec, and for nodes; what is in
-// the replicated log was checked by them.
+// CheckCAs parses the CA certificates in s. The API and the nodes call it. The state machine does not, because the API
+// has already checked everything in the log.
 func (s HostSpec) CheckCAs() error {
 	if s.TLS.ClientCA != "" {
 		if _, err := ParseCAs("tls.client_ca", s.TLS.ClientCA); err != nil {
@@ -185,7 +192,7 @@ func (s HostSpec) CheckCAs() error {
 	return nil
 }
 
-// Extended reports whether s has anything that members of the first log format do not know.
+// Extended reports whether s uses a setting that log format 1 does not support.
 func (s HostSpec) Extended() bool {
 	if s.TLS != (HostTLS{}) || !s.Forwarding.Equal(Forwarding{}) || s.Certificate != CertificateACME || s.FailPolicy != (FailPolicy{}) || s.Sensitivity != (Sensitivity{}) || s.Instance != "" || s.Mode == ModeSafeBlocking || s.Mode == ModeInherit {
 		return true

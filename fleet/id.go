@@ -5,41 +5,41 @@ import (
 	"strings"
 )
 
-// Identifiers are distinct types so that a tenant cannot be passed where a node is meant. All but HostName have
-// the shape checked by validID: 1 to 63 characters of a-z, 0-9 and '-', starting and ending with a letter or
-// digit, so that each is also a valid DNS label, NATS token and file name.
+// Identifiers are distinct types so that the compiler catches mix-ups. Except for EventID, they consist of 1 to 63
+// characters from a-z, 0-9 and '-', and start and end with a letter or digit. That makes each a valid DNS label, NATS
+// token and file name.
 type (
-	// ClusterID names one control plane for ever; it is the trust domain of its SPIFFE IDs.
+	// ClusterID permanently identifies a control plane. It is the trust domain of its SPIFFE IDs.
 	ClusterID string
-	// MemberID names one control-plane member.
+	// MemberID identifies a control plane member.
 	MemberID string
-	// TenantID names a customer.
+	// TenantID identifies a customer.
 	TenantID string
-	// NodeID names one edge node: an edge process and its host.
+	// NodeID identifies an edge node.
 	NodeID string
-	// GroupName names a node group: nodes that share desired state.
+	// GroupName identifies a group of nodes that share desired state.
 	GroupName string
-	// RegionName names a locality of nodes.
+	// RegionName identifies a location of nodes.
 	RegionName string
-	// RuleID names a rule within the cluster.
+	// RuleID identifies a rule within the cluster.
 	RuleID string
-	// TriggerID names a trigger within the cluster.
+	// TriggerID identifies a trigger within the cluster.
 	TriggerID string
-	// TokenID names an API or join token; it is not secret.
+	// TokenID identifies an API token or join token. It is not secret.
 	TokenID string
-	// OrderID names one certificate order.
+	// OrderID identifies a certificate order.
 	OrderID string
-	// EventID names one attack event: node, boot and sequence number, so that a resend is recognised.
+	// EventID identifies an event by node, boot and sequence number, so retransmissions can be deduplicated.
 	EventID string
 )
 
-// DefaultGroup and DefaultRegion serve a fleet that never names its own.
+// DefaultGroup and DefaultRegion apply if no group or region is specified.
 const (
 	DefaultGroup  GroupName  = "default"
 	DefaultRegion RegionName = "default"
 )
 
-// ValidateID reports whether s has the shape of an identifier; what names the field in the error.
+// ValidateID returns an error for the named field unless s is a valid identifier.
 func ValidateID[T ~string](field string, s T) error {
 	if !validID(string(s)) {
 		return Invalid(field, "%q is not a valid %s: use 1 to 63 of a-z, 0-9 and '-', starting and ending with a letter or digit", string(s), field)
@@ -60,7 +60,7 @@ func validID(s string) bool {
 	return true
 }
 
-// NewEventID builds the id of the event with sequence number seq of the given boot of a node.
+// NewEventID returns the ID of event seq in the given boot of a node.
 func NewEventID(node NodeID, boot string, seq uint64) EventID {
 	return EventID(fmt.Sprintf("%s:%s:%d", node, boot, seq))
 }
@@ -71,26 +71,26 @@ const (
 	spiffeNode   = "node"
 )
 
-// MemberSPIFFE is the URI SAN of a member's certificate.
+// MemberSPIFFE returns the URI SAN of a member's certificate.
 func MemberSPIFFE(c ClusterID, m MemberID) string {
 	return "spiffe://" + string(c) + "/" + spiffeMember + "/" + string(m)
 }
 
-// NodeSPIFFE is the URI SAN of a node's certificate.
+// NodeSPIFFE returns the URI SAN of a node's certificate.
 func NodeSPIFFE(c ClusterID, n NodeID) string {
 	return "spiffe://" + string(c) + "/" + spiffeNode + "/" + string(n)
 }
 
-// Identity is what a certificate of this cluster says about its holder: exactly one of Member and Node is set.
+// Identity is the subject of a cluster certificate. Exactly one of Member and Node is set.
 type Identity struct {
 	Cluster ClusterID
 	Member  MemberID
 	Node    NodeID
-	// Join is the join token by which a member came, if its certificate says so; see Member.Join.
+	// Join is the member's join token, if the certificate includes it. See Member.Join.
 	Join TokenID
 }
 
-// ParseSPIFFE reads the identity from a URI SAN. Anything but the two shapes above is ErrDenied.
+// ParseSPIFFE parses a URI SAN. It returns ErrDenied unless uri is the SPIFFE ID of a member or a node.
 func ParseSPIFFE(uri string) (Identity, error) {
 	rest, ok := strings.CutPrefix(uri, "spiffe://")
 	parts := strings.Split(rest, "/")

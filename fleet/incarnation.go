@@ -2,44 +2,52 @@ package fleet
 
 import "time"
 
-// SignedIncarnation is the statement that begins a new incarnation of a cluster, signed by its recovery key; package head
-// makes and checks it. Nodes take heads of a higher incarnation only with it, whoever holds the head key.
+// SignedIncarnation is a statement, signed with the recovery key, that starts a new incarnation of a cluster. Nodes
+// require it before they accept manifests of a higher incarnation, so the manifest key alone cannot start one. Package
+// manifest signs and verifies it.
 type SignedIncarnation struct {
 	// Statement is the exact JSON that was signed.
 	Statement []byte `json:"statement"`
+	// Signature is the recovery key's Ed25519 signature.
 	Signature []byte `json:"signature"`
 }
 
-// IncarnationCause is why an incarnation began.
+// IncarnationCause is the reason for a new incarnation.
 type IncarnationCause string
 
-// The causes of an incarnation.
+// Incarnation causes.
 const (
-	// IncarnationByRestore: the state was replaced by a snapshot.
+	// IncarnationByRestore means that the state was restored from a snapshot.
 	IncarnationByRestore IncarnationCause = "restore"
-	// IncarnationByRecovery: the quorum was lost, and a member recovered alone.
+	// IncarnationByRecovery means that a single member was recovered after quorum loss.
 	IncarnationByRecovery IncarnationCause = "recover"
-	// IncarnationByOperator: an operator ordered it, for example because the head key was stolen.
+	// IncarnationByOperator means that an operator requested it, for example after the manifest key was compromised.
 	IncarnationByOperator IncarnationCause = "operator"
 )
 
-// IncarnationRecord is one incarnation after the first.
+// IncarnationRecord describes an incarnation after the first.
 type IncarnationRecord struct {
-	Number uint64           `json:"number"`
-	Cause  IncarnationCause `json:"cause"`
-	// From is the incarnation before it, as far as the cluster knew.
+	// Number is the incarnation number.
+	Number uint64 `json:"number"`
+	// Cause is restore, recover or operator.
+	Cause IncarnationCause `json:"cause"`
+	// From is the previous incarnation known to the cluster.
 	From uint64 `json:"from"`
-	// Snapshot is the snapshot that was restored, if one was.
+	// Snapshot is the restored snapshot, if any.
 	Snapshot *SnapshotOrigin `json:"snapshot,omitempty"`
-	// Statement is what nodes are shown; without it they stay with what they have.
+	// Statement is the signed statement for nodes. Without it, they keep their last-known-good state.
 	Statement *SignedIncarnation `json:"statement,omitempty"`
 	Meta
 }
 
-// SnapshotOrigin says which snapshot a state came from.
+// SnapshotOrigin identifies the snapshot from which the state was restored.
 type SnapshotOrigin struct {
-	Incarnation uint64    `json:"incarnation"`
-	Index       uint64    `json:"index"`
-	Time        time.Time `json:"time"`
-	StateHash   string    `json:"state_hash"`
+	// Incarnation is the incarnation in which the snapshot was taken.
+	Incarnation uint64 `json:"incarnation"`
+	// Index is the last Raft log index that the snapshot includes.
+	Index uint64 `json:"index"`
+	// Time is when the snapshot was taken.
+	Time time.Time `json:"time"`
+	// StateHash is the hash of the state in the snapshot.
+	StateHash string `json:"state_hash"`
 }

@@ -7,66 +7,76 @@ import (
 	"time"
 )
 
-// Incident is something that went wrong, from when it was noticed until it is over and explained.
+// Incident tracks an operational problem from detection to resolution.
 type Incident struct {
+	// ID is the identifier of the incident.
 	ID string `json:"id"`
 	IncidentSpec
+	// State is open, acknowledged, mitigated or resolved.
 	State IncidentState `json:"state"`
-	// History says who did what and why, oldest first: how it was opened, and the last MaxIncidentEvents.
+	// History is the opening event followed by the last 20 (MaxIncidentEvents) state changes, oldest first.
 	History []IncidentEvent `json:"history,omitempty"`
 	Meta
 }
 
-// IncidentSpec is what an incident is about.
+// IncidentSpec describes the subject and scope of an incident.
 type IncidentSpec struct {
-	Title    string          `json:"title"`
+	// Title is a summary of the problem in 1 to 200 bytes.
+	Title string `json:"title"`
+	// Severity is critical, high, medium or low.
 	Severity FindingSeverity `json:"severity"`
-	// Group is where it is; empty is everywhere.
+	// Group is the affected node group. Empty means all groups.
 	Group GroupName `json:"group,omitempty"`
-	// Rollout is what led to it, Nodes and Tenants are whom it concerns. These tenants see it.
-	Rollout RolloutID  `json:"rollout,omitempty"`
-	Nodes   []NodeID   `json:"nodes,omitempty"`
+	// Rollout is the rollout that caused the incident, if any.
+	Rollout RolloutID `json:"rollout,omitempty"`
+	// Nodes is the list of affected nodes.
+	Nodes []NodeID `json:"nodes,omitempty"`
+	// Tenants is the list of affected tenants, which can view the incident.
 	Tenants []TenantID `json:"tenants,omitempty"`
-	// HoldsRollouts: until it is resolved no rollout goes on there, but for emergencies.
+	// HoldsRollouts reports whether non-emergency rollouts in the affected group are held until the incident is
+	// resolved.
 	HoldsRollouts bool `json:"holds_rollouts,omitempty"`
 }
 
-// IncidentEvent is one step of an incident.
+// IncidentEvent is a state change of an incident.
 type IncidentEvent struct {
-	At    time.Time     `json:"at"`
-	Actor string        `json:"by,omitempty"`
+	// At is the time of the change.
+	At time.Time `json:"at"`
+	// Actor is the user or component that made the change. It is hidden from tenants.
+	Actor string `json:"by,omitempty"`
+	// State is the new state.
 	State IncidentState `json:"state"`
-	// Reason is what the person, or the rollout, said.
+	// Reason is the explanation from the user or the rollout.
 	Reason string `json:"reason,omitempty"`
 }
 
-// IncidentState is how far an incident is.
+// IncidentState is the state of an incident.
 type IncidentState string
 
-// The states of an incident.
+// Incident states.
 const (
 	IncidentOpen IncidentState = "open"
-	// IncidentAcknowledged: somebody works on it.
+	// IncidentAcknowledged means that an operator is working on the incident.
 	IncidentAcknowledged IncidentState = "acknowledged"
-	// IncidentMitigated: nobody suffers from it any more, but its cause is still there.
+	// IncidentMitigated means that the impact has ended but the cause remains.
 	IncidentMitigated IncidentState = "mitigated"
-	// IncidentResolved is the end.
+	// IncidentResolved is the terminal state.
 	IncidentResolved IncidentState = "resolved"
 )
 
-// incidentTransitions are the states that may follow each state.
+// incidentTransitions maps each state to its allowed successors.
 var incidentTransitions = map[IncidentState][]IncidentState{
 	IncidentOpen:         {IncidentAcknowledged, IncidentMitigated, IncidentResolved},
 	IncidentAcknowledged: {IncidentMitigated, IncidentResolved},
-	IncidentMitigated:    {IncidentAcknowledged, IncidentResolved}, // back, if it begins again
+	IncidentMitigated:    {IncidentAcknowledged, IncidentResolved}, // acknowledged again if it recurs
 	IncidentResolved:     {},
 }
 
-// Limits of incidents.
+// Incident limits.
 const (
-	// MaxIncidents bounds those that are kept: the one that was resolved first goes first.
+	// MaxIncidents is the maximum number of stored incidents. The earliest resolved incident is evicted first.
 	MaxIncidents = 500
-	// MaxIncidentEvents bounds the history of one, MaxIncidentLinks its nodes and its tenants, MaxIncidentTitle its title in bytes.
+	// Limits on an incident's history, its nodes and tenants (each), and its title in bytes.
 	MaxIncidentEvents = 20
 	MaxIncidentLinks  = 100
 	MaxIncidentTitle  = 200
@@ -75,25 +85,26 @@ const (
 // Validate checks the invariants of s.
 func (s IncidentSpec) Validate() error {
 	if s.Title == "" || len(s.Title) > MaxIncidentTitle {
-		return Invalid("title", "the title has %d bytes: say in 1 to %d what is wrong", len(s.Title), MaxIncidentTitle)
+		return Invalid("title", "the title has %d bytes: describe the problem in 1 to %d bytes", len(s.Title), MaxIncidentTitle)
 	}
 	if len(s.Nodes) > MaxIncidentLinks || len(s.Tenants) > MaxIncidentLinks {
-		return NewError(ErrTooLarge, "links", "%d nodes and %d tenants; the limit is %d of each: name the group instead", len(s.Nodes), len(s.Tenants), MaxIncidentLinks)
+		return NewError(ErrTooLarge, "links", "%d nodes and %d tenants; the limit is %d each: specify the group instead", len(s.Nodes), len(s.Tenants), MaxIncidentLinks)
 	}
 	return s.Severity.Validate()
 }
 
-// Advance is i after a step that concerns more tenants, maybe. A step that no incident may take is ErrConflict.
+// Advance returns i with the state change e applied and tenants added. It returns ErrConflict for an invalid
+// transition.
 func (i Incident) Advance(e IncidentEvent, tenants ...TenantID) (Incident, error) {
 	if _, ok := incidentTransitions[e.State]; !ok {
-		return i, Invalid("state", "%q is not a state of incidents: use acknowledged, mitigated or resolved", string(e.State))
+		return i, Invalid("state", "invalid incident state %q: use acknowledged, mitigated or resolved", string(e.State))
 	}
 	if !slices.Contains(incidentTransitions[i.State], e.State) {
 		last := i.History[len(i.History)-1]
-		return i, NewError(ErrConflict, "state", "incident %s is %s since %s by %s, which cannot become %s", i.ID, i.State, last.At.UTC().Format(time.RFC3339), last.Actor, e.State)
+		return i, NewError(ErrConflict, "state", "incident %s is %s (since %s, by %s) and cannot become %s", i.ID, i.State, last.At.UTC().Format(time.RFC3339), last.Actor, e.State)
 	}
 	if e.State == IncidentResolved && e.Reason == "" {
-		return i, Invalid("reason", "say with a reason what incident %s was, and what ended it", i.ID)
+		return i, Invalid("reason", "a reason is required to resolve incident %s: describe the cause and the fix", i.ID)
 	}
 	i.State = e.State
 	i.History = append(slices.Clone(i.History), e)
@@ -106,17 +117,17 @@ func (i Incident) Advance(e IncidentEvent, tenants ...TenantID) (Incident, error
 	return i, i.Validate()
 }
 
-// IsResolved reports whether i needs no more care.
+// IsResolved reports whether i is resolved.
 func (i Incident) IsResolved() bool { return i.State == IncidentResolved }
 
-// Summary is i without its history.
+// Summary returns i without its history.
 func (i Incident) Summary() Incident {
 	i.History = nil
 	return i
 }
 
-// ForTenant is i as one of its tenants may see it: without other tenants, the vendor's people and machines. False, if it does not concern
-// the tenant.
+// ForTenant returns i as visible to tenant t, without other tenants, actors or infrastructure details. It returns false
+// if t is not affected.
 func (i Incident) ForTenant(t TenantID) (Incident, bool) {
 	if !slices.Contains(i.Tenants, t) {
 		return Incident{}, false
@@ -129,11 +140,11 @@ func (i Incident) ForTenant(t TenantID) (Incident, bool) {
 	return i, true
 }
 
-// incidentRuleSeverities are the severities that rules have for those of incidents.
+// incidentRuleSeverities maps incident severities to rule severities.
 var incidentRuleSeverities = map[FindingSeverity]Severity{FindingCritical: "critical", FindingHigh: "error", FindingMedium: "warning", FindingLow: "notice"}
 
-// Notice is what a tenant's integrations are told of the last step of i: an event that has the incident as its rule. Its id is the same
-// whoever tells it.
+// Notice returns the event that notifies the integrations of t about the latest change to i. The incident appears as
+// the matched rule. The event ID is deterministic, so receivers can deduplicate it.
 func (i Incident) Notice(t TenantID) Event {
 	return Event{
 		ID: EventID(fmt.Sprintf("%s:%s:%d", i.ID, t, i.Revision)), Time: i.UpdatedAt, Tenant: t, Type: AttackIncident,
@@ -141,20 +152,21 @@ func (i Incident) Notice(t TenantID) Event {
 	}
 }
 
-// Incident is what a rollout that has just come into its state tells people: that its release is bad or does not go back, or that no node can take it. False, if
-// there is nothing to tell, or people had it halted. The id is the same whoever asks, and another one when people had it go on anew.
+// Incident returns the incident to open for the state that r just entered: a failed release, a stuck rollback or
+// unavailable nodes. ok is false for other states and if an operator halted a reversible rollout. The ID is
+// deterministic and changes with the rollout's epoch.
 func (r NodeRollout) Incident() (id string, s IncidentSpec, ok bool) {
 	s = IncidentSpec{Group: r.Group, Rollout: r.ID}
 	failed := r.To.String() + " failed in group " + string(r.Group)
 	switch {
 	case r.State == NodeRolloutHalted && r.To.Kind == ReleaseOSPatch:
-		s.Severity, s.Title = FindingHigh, failed+": no other host takes it"
+		s.Severity, s.Title = FindingHigh, failed+": no further nodes are patched"
 	case r.State == NodeRolloutHalted && r.Cause != CauseOperator:
-		s.Severity, s.Title = FindingHigh, failed+" and is taken back"
+		s.Severity, s.Title = FindingHigh, failed+" and is being rolled back"
 	case r.State == NodeRolloutPaused && r.Cause == CauseNodesLost:
-		s.Severity, s.Title = FindingMedium, r.To.String()+" waits in group "+string(r.Group)+": nodes are out of service, or do not fetch it"
+		s.Severity, s.Title = FindingMedium, r.To.String()+" is paused in group "+string(r.Group)+": nodes are out of service or are not downloading it"
 	case r.State == NodeRolloutStuck:
-		s.Severity, s.Title = FindingCritical, failed+" and does not go back"
+		s.Severity, s.Title = FindingCritical, failed+" and the rollback is stuck"
 	default:
 		return "", s, false
 	}

@@ -6,44 +6,53 @@ import (
 	"time"
 )
 
-// IntegrationID names an integration within its tenant.
+// IntegrationID identifies an integration within its tenant.
 type IntegrationID string
 
-// Integration sends a tenant's attack events to a receiver of the tenant's own.
+// Integration forwards a tenant's attack events to an external receiver.
 type Integration struct {
-	ID     IntegrationID   `json:"id"`
-	Tenant TenantID        `json:"tenant"`
-	Kind   IntegrationKind `json:"kind"`
-	// Target is what may be shown of the receiver's address: the rest may be a secret, and is sealed.
-	Target string          `json:"target"`
-	Spec   IntegrationSpec `json:"spec"`
-	// Generation counts the sealed secrets that it had, from 1.
+	// ID is the identifier of the integration, unique within the tenant.
+	ID IntegrationID `json:"id"`
+	// Tenant is the tenant that owns the integration.
+	Tenant TenantID `json:"tenant"`
+	// Kind is webhook, syslog, otlp or chat.
+	Kind IntegrationKind `json:"kind"`
+	// Target is the receiver's address with potentially secret parts redacted.
+	Target string `json:"target"`
+	// Spec is the user-defined configuration.
+	Spec IntegrationSpec `json:"spec"`
+	// Generation is the version of the integration's secrets, starting at 1.
 	Generation uint64 `json:"generation"`
-	// Replay is the last request to send events of the past again.
+	// Replay is the most recent request to resend past events.
 	Replay *IntegrationReplay `json:"replay,omitempty"`
 	Meta
 }
 
-// IntegrationSpec is what people decide about an integration, but for its secrets.
+// IntegrationSpec is the user-defined configuration of an integration, excluding secrets. An event is sent if it
+// matches all filters that are set.
 type IntegrationSpec struct {
-	Format EventFormat `json:"format,omitempty" enum:",json,cef,ecs,ocsf,otlp,text" doc:"how events are written, see docs/integrations.md; default: the first that the kind can send"`
-	// NDJSON sends one JSON document a line instead of an array.
-	NDJSON bool `json:"lines,omitempty" doc:"webhooks: one JSON document a line (NDJSON) instead of an array"`
-	// CA are the certificates (PEM) that the receiver's is verified with; empty are those that the member trusts.
-	CA string `json:"ca,omitempty" maxLength:"16384" doc:"CA certificates, PEM, that the receiver's certificate is verified with; default: those that members trust"`
-	// Types, Hosts, Blocked and Severity choose events; all must hold, and an empty one always does.
-	Types    []AttackType `json:"types,omitempty" maxItems:"64" doc:"only these attack types"`
-	Hosts    []HostName   `json:"hosts,omitempty" maxItems:"100" doc:"only these hosts"`
-	Blocked  bool         `json:"blocked,omitempty" doc:"only requests that were blocked"`
-	Severity Severity     `json:"severity,omitempty" enum:",notice,warning,error,critical" doc:"only events with a rule of at least this severity"`
-	// Disabled keeps it from sending.
-	Disabled bool `json:"disabled,omitempty" doc:"send nothing"`
+	// Format is the event format: json, cef, ecs, ocsf, otlp or text. The default depends on the kind.
+	Format EventFormat `json:"format,omitempty" enum:",json,cef,ecs,ocsf,otlp,text" doc:"event format, see docs/integrations.md; the default depends on the kind"`
+	// NDJSON reports whether a webhook receives newline-delimited JSON instead of an array.
+	NDJSON bool `json:"lines,omitempty" doc:"send newline-delimited JSON instead of an array (webhooks only)"`
+	// CA is the PEM-encoded CA bundle for verifying the receiver. The default is the member's trust store.
+	CA string `json:"ca,omitempty" maxLength:"16384" doc:"PEM-encoded CA bundle for verifying the receiver; default is the member's trust store"`
+	// Types is the list of attack types to send. Empty means all types.
+	Types []AttackType `json:"types,omitempty" maxItems:"64" doc:"only these attack types"`
+	// Hosts is the list of hosts whose events are sent. Empty means all hosts.
+	Hosts []HostName `json:"hosts,omitempty" maxItems:"100" doc:"only these hosts"`
+	// Blocked reports whether only blocked requests are sent.
+	Blocked bool `json:"blocked,omitempty" doc:"only requests that were blocked"`
+	// Severity is the minimum rule severity to send: notice, warning, error or critical.
+	Severity Severity `json:"severity,omitempty" enum:",notice,warning,error,critical" doc:"only events with a rule of at least this severity"`
+	// Disabled reports whether delivery is turned off.
+	Disabled bool `json:"disabled,omitempty" doc:"turn delivery off"`
 }
 
-// EventFormat is how an integration writes events.
+// EventFormat is the encoding of delivered events.
 type EventFormat string
 
-// The formats.
+// Event formats.
 const (
 	FormatJSON EventFormat = "json"
 	FormatCEF  EventFormat = "cef"
@@ -53,13 +62,13 @@ const (
 	FormatText EventFormat = "text"
 )
 
-// Severity orders rules by how bad a match is.
+// Severity is the severity of a rule match.
 type Severity string
 
-// Severities are those that a filter may ask for, the mildest first.
+// Severities lists the severities in ascending order.
 var Severities = []Severity{"notice", "warning", "error", "critical"}
 
-// Severity is that of the event's worst rule; rules that say none, or something else, are notices.
+// Severity returns the highest severity among the matched rules. A missing or unknown severity counts as notice.
 func (e Event) Severity() Severity {
 	worst := 0
 	for _, r := range e.Rules {
@@ -72,8 +81,8 @@ func (e Event) Severity() Severity {
 	return Severities[worst]
 }
 
-// Matches reports whether e is one of the events that s chooses. Of notices only the types choose: who made a trigger asked for
-// its, and an incident has neither host nor client.
+// Matches reports whether e passes the filters of s. Notices are filtered only by type, because triggers request them
+// explicitly and incidents have no host or client.
 func (s IntegrationSpec) Matches(e Event) bool {
 	if e.Type.IsNotice() {
 		return len(s.Types) == 0 || slices.Contains(s.Types, e.Type)
@@ -87,11 +96,11 @@ func (s IntegrationSpec) Matches(e Event) bool {
 	return s.Severity == "" || slices.Index(Severities, e.Severity()) >= slices.Index(Severities, s.Severity)
 }
 
-// Limits of integrations.
+// Integration limits.
 const (
-	// MaxIntegrationsPerTenant bounds the integrations of one tenant.
+	// MaxIntegrationsPerTenant is the maximum number of integrations per tenant.
 	MaxIntegrationsPerTenant = 20
-	// MaxIntegrationSecretBytes bounds what is sealed of an integration: its address, headers and keys.
+	// MaxIntegrationSecretBytes is the maximum size of an integration's URL, headers and keys.
 	MaxIntegrationSecretBytes = 16 << 10
 	maxIntegrationTypes       = 64
 	maxIntegrationHosts       = 100
@@ -104,14 +113,14 @@ func (i Integration) Validate() error {
 	}
 	formats, ok := kindFormats[i.Kind]
 	if !ok {
-		return Invalid("kind", "%q is not a kind of integration", string(i.Kind))
+		return Invalid("kind", "invalid integration kind %q", string(i.Kind))
 	}
 	s := i.Spec
 	if !slices.Contains(formats, s.Format) {
 		return Invalid("format", "a %s cannot send the format %q: use one of %v", i.Kind, string(s.Format), formats)
 	}
 	if s.NDJSON && (i.Kind != IntegrationWebhook || s.Format == FormatCEF) {
-		return Invalid("lines", "only JSON that is sent to a webhook can be an array or lines")
+		return Invalid("lines", "newline-delimited output is supported only for webhooks with a JSON format")
 	}
 	if len(s.CA) > maxCABytes || len(i.Target) > 512 {
 		return NewError(ErrTooLarge, "ca", "%d bytes of certificates; the limit is %d", len(s.CA), maxCABytes)
@@ -121,7 +130,7 @@ func (i Integration) Validate() error {
 	}
 	for _, t := range s.Types {
 		if !t.IsNotice() && !slices.Contains(AttackTypes, t) {
-			return Invalid("types", "%.50q is not an attack type: use those of docs/glossary.md, such as sqli", string(t))
+			return Invalid("types", "invalid attack type %.50q: use a type such as sqli, see docs/glossary.md", string(t))
 		}
 	}
 	for _, h := range s.Hosts {
@@ -139,41 +148,45 @@ func (i Integration) Validate() error {
 	return nil
 }
 
-// maxCABytes bounds the certificates that a receiver is verified with.
+// maxCABytes is the maximum size of IntegrationSpec.CA.
 const maxCABytes = 16 << 10
 
-// IntegrationReplay asks to send the events of a time again.
+// IntegrationReplay is a request to resend the events in a time range.
 type IntegrationReplay struct {
-	// ID tells one request from the next.
-	ID    string    `json:"id"`
+	// ID is the identifier of the replay request.
+	ID string `json:"id"`
+	// Since is the start of the time range.
 	Since time.Time `json:"since"`
+	// Until is the end of the time range.
 	Until time.Time `json:"until"`
 }
 
-// IntegrationRecord is an integration with its secrets, sealed by the KEK.
+// IntegrationRecord is the stored form of an integration.
 type IntegrationRecord struct {
 	Integration
+	// Secret is the IntegrationSecret, encrypted with the KEK.
 	Secret Sealed `json:"secret"`
 }
 
-// IntegrationSecret is what is sealed of an integration.
+// IntegrationSecret is the encrypted part of an integration.
 type IntegrationSecret struct {
-	// URL is the whole address.
+	// URL is the receiver's full address.
 	URL string `json:"url"`
-	// Headers go with each request to a webhook or a collector.
+	// Headers is the set of HTTP headers sent with each webhook or OTLP request.
 	Headers map[string]string `json:"headers,omitempty"`
-	// Keys sign webhooks: the newest first, and those before it for as long as both are good.
+	// Keys is the list of webhook signing keys, newest first. Older keys remain during a rotation's overlap period.
 	Keys []SigningKey `json:"keys,omitempty"`
 }
 
-// SigningKey signs webhooks (Standard Webhooks, symmetric).
+// SigningKey is a symmetric Standard Webhooks signing key.
 type SigningKey struct {
+	// Key is the secret key.
 	Key []byte `json:"key"`
-	// Until is when it ends; zero never.
+	// Until is when the key expires. The zero value means never.
 	Until time.Time `json:"until,omitzero"`
 }
 
-// ActiveKeys are the keys that sign at that time.
+// ActiveKeys returns the signing keys that have not expired at now.
 func (s IntegrationSecret) ActiveKeys(now time.Time) []SigningKey {
 	return slices.DeleteFunc(slices.Clone(s.Keys), func(k SigningKey) bool { return !k.Until.IsZero() && !now.Before(k.Until) })
 }

@@ -8,116 +8,146 @@ import (
 )
 
 const (
-	// IntegrationBacklog is how far back an integration catches up: events that are older are not sent, unless a replay asks
-	// for them.
+	// IntegrationBacklog is the maximum age of events that an integration catches up on. Older events are sent only by
+	// a replay.
 	IntegrationBacklog = 72 * time.Hour
-	// MaxDeliveries bounds the deliveries that are remembered of one integration.
+	// MaxDeliveries is the number of recent deliveries stored per integration.
 	MaxDeliveries = 20
-	// maxIntegrationCursors bounds the boots of nodes whose position is remembered; the longest silent ones are forgotten first.
+	// maxIntegrationCursors is the maximum number of cursors per integration. The least recently advanced are evicted
+	// first.
 	maxIntegrationCursors = 4096
 )
 
-// IntegrationCursor is a position in the events of one boot of a node: those up to Seq were sent, or are not wanted.
+// IntegrationCursor is an integration's position in the events of one boot of a node.
 type IntegrationCursor struct {
+	// Node is the node that recorded the events.
 	Node NodeID `json:"node"`
+	// Boot is the ID of the worker process that recorded the events.
 	Boot string `json:"boot"`
-	Seq  uint64 `json:"seq"`
-	// Time is that of the event with this number.
+	// Seq is the sequence number up to which events were delivered or filtered out.
+	Seq uint64 `json:"seq"`
+	// Time is the time of the event at that sequence number.
 	Time time.Time `json:"time"`
 }
 
-// Compare orders marks by node and boot.
+// Compare orders cursors by node and boot.
 func (m IntegrationCursor) Compare(o IntegrationCursor) int {
 	return cmp.Or(cmp.Compare(m.Node, o.Node), cmp.Compare(m.Boot, o.Boot))
 }
 
-// Delivery is one attempt to send events, or the last of several for the same ones.
+// Delivery is the latest attempt to send a batch of events.
 type Delivery struct {
-	// ID is the webhook-id: the same for each attempt.
-	ID string    `json:"id"`
+	// ID is the webhook-id of the batch. It is the same for all attempts.
+	ID string `json:"id"`
+	// At is the time of the attempt.
 	At time.Time `json:"at"`
-	// Events counts them, First and Last are the earliest and the latest time of one.
-	Events int       `json:"events"`
-	First  time.Time `json:"first"`
-	Last   time.Time `json:"last"`
-	// Attempts counts those so far; OK says that the last one was taken.
-	Attempts int  `json:"attempts"`
-	OK       bool `json:"ok"`
-	// Status is the HTTP status of the answer, if there was one.
+	// Events is the number of events in the batch.
+	Events int `json:"events"`
+	// First is the time of the earliest event in the batch.
+	First time.Time `json:"first"`
+	// Last is the time of the latest event in the batch.
+	Last time.Time `json:"last"`
+	// Attempts is the number of attempts so far.
+	Attempts int `json:"attempts"`
+	// OK reports whether the receiver accepted the last attempt.
+	OK bool `json:"ok"`
+	// Status is the HTTP status of the response, if there was one.
 	Status int `json:"status,omitempty"`
-	// Reason says in our own words why it failed; never what the receiver answered.
+	// Reason is the cause of the failure. It never includes content from the receiver's response.
 	Reason string `json:"reason,omitempty"`
-	// DurationMS is how long the last attempt was, in milliseconds.
+	// DurationMS is the duration of the last attempt in milliseconds.
 	DurationMS int64 `json:"took_ms"`
-	// Replay: the events were asked for again.
+	// Replay reports whether the batch is part of a replay.
 	Replay bool `json:"replay,omitempty"`
 }
 
-// IntegrationStop is why the leader sends nothing more, until people change the integration.
+// IntegrationStop records that the leader suspended delivery. Delivery resumes when the integration is updated.
 type IntegrationStop struct {
-	At     time.Time `json:"at"`
-	Reason string    `json:"reason"`
+	// At is when delivery stopped.
+	At time.Time `json:"at"`
+	// Reason is the cause of the stop.
+	Reason string `json:"reason"`
 }
 
-// Notice is what the tenant's other integrations are told when i is stopped: an event that has i as its rule.
+// Notice returns the event that notifies the tenant's other integrations that i stopped. The integration appears as the
+// matched rule.
 func (s IntegrationStop) Notice(i Integration) Event {
 	return Event{
 		ID: EventID(fmt.Sprintf("%s:%s:%d", i.ID, i.Tenant, s.At.UnixNano())), Time: s.At, Tenant: i.Tenant, Type: AttackIntegration,
-		Rules: []MatchedRule{{ID: string(i.ID), Message: "nothing more is sent to it until somebody changes or enables it: " + s.Reason, Severity: "error"}},
+		Rules: []MatchedRule{{ID: string(i.ID), Message: "delivery is stopped until the integration is updated or enabled: " + s.Reason, Severity: "error"}},
 	}
 }
 
-// ReplayProgress is how far a replay is.
+// ReplayProgress is the progress of a replay.
 type ReplayProgress struct {
+	// ID is the identifier of the replay request.
 	ID string `json:"id"`
-	// At and Event are the place of the last event that was sent.
-	At     time.Time `json:"at,omitzero"`
-	Event  EventID   `json:"event,omitempty"`
-	Events uint64    `json:"events"`
-	Done   bool      `json:"done,omitempty"`
+	// At is the time of the last event that was sent.
+	At time.Time `json:"at,omitzero"`
+	// Event is the ID of the last event that was sent.
+	Event EventID `json:"event,omitempty"`
+	// Events is the number of events sent so far.
+	Events uint64 `json:"events"`
+	// Done reports whether the replay is complete.
+	Done bool `json:"done,omitempty"`
 }
 
-// IntegrationHealth is how an integration's receiver does.
+// IntegrationHealth is the health of an integration's receiver.
 type IntegrationHealth struct {
-	// Revision is the integration's that this is about: whatever people change, it begins anew.
+	// Revision is the integration revision that this status applies to. Any update resets the status.
 	Revision uint64 `json:"revision,omitempty"`
-	// Failures counts the attempts that failed since the last that did not, Since is when the first of them was.
-	Failures int       `json:"failures,omitempty"`
-	Since    time.Time `json:"since,omitzero"`
-	// RetryAt is when the next attempt is, Retry from how many events its own are chosen, so that the next leader sends the
-	// same ones under the same id.
-	RetryAt        time.Time        `json:"retry_at,omitzero"`
-	RetryBatchSize int              `json:"retry,omitempty"`
-	Stopped        *IntegrationStop `json:"stopped,omitempty"`
+	// Failures is the number of consecutive failed attempts.
+	Failures int `json:"failures,omitempty"`
+	// Since is the time of the first of the consecutive failures.
+	Since time.Time `json:"since,omitzero"`
+	// RetryAt is the time of the next attempt.
+	RetryAt time.Time `json:"retry_at,omitzero"`
+	// RetryBatchSize is the number of events that the retried batch is selected from. It lets a new leader resend the
+	// same batch under the same ID.
+	RetryBatchSize int `json:"retry,omitempty"`
+	// Stopped is set if the leader suspended delivery.
+	Stopped *IntegrationStop `json:"stopped,omitempty"`
 }
 
-// IntegrationProgress is what the leader observed of an integration: how far it is, and what became of its deliveries.
+// IntegrationProgress is the delivery state of an integration, maintained by the leader.
 type IntegrationProgress struct {
-	ID     IntegrationID `json:"id"`
-	Tenant TenantID      `json:"tenant"`
-	// From is when the integration began: no event before it is sent.
+	// ID is the identifier of the integration.
+	ID IntegrationID `json:"id"`
+	// Tenant is the tenant that owns the integration.
+	Tenant TenantID `json:"tenant"`
+	// From is when the integration started. Earlier events are not sent.
 	From time.Time `json:"from"`
-	// Sent counts the events that were delivered.
-	Sent       uint64              `json:"sent"`
-	Health     IntegrationHealth   `json:"health"`
-	Replay     *ReplayProgress     `json:"replay,omitempty"`
-	Deliveries []Delivery          `json:"deliveries,omitempty"`
-	Cursors    []IntegrationCursor `json:"marks,omitempty"`
-}
-
-// IntegrationAdvance is what changed of an integration's progress since the last time.
-type IntegrationAdvance struct {
-	ID     IntegrationID     `json:"id"`
-	Tenant TenantID          `json:"tenant"`
-	Sent   uint64            `json:"sent,omitempty"`
+	// Sent is the total number of delivered events.
+	Sent uint64 `json:"sent"`
+	// Health is the health of the receiver.
 	Health IntegrationHealth `json:"health"`
-	Replay *ReplayProgress   `json:"replay,omitempty"`
-	// Deliveries replace those with their ids, or follow them; Marks are those that moved.
-	Deliveries []Delivery          `json:"deliveries,omitempty"`
-	Cursors    []IntegrationCursor `json:"marks,omitempty"`
+	// Replay is the progress of the most recent replay.
+	Replay *ReplayProgress `json:"replay,omitempty"`
+	// Deliveries is the list of the last 20 (MaxDeliveries) deliveries, oldest first.
+	Deliveries []Delivery `json:"deliveries,omitempty"`
+	// Cursors is the list of delivery positions, sorted by node and boot.
+	Cursors []IntegrationCursor `json:"marks,omitempty"`
 }
 
-// Advance is p after a, which was observed at now. Marks never go back.
+// IntegrationAdvance is an incremental update to an IntegrationProgress.
+type IntegrationAdvance struct {
+	// ID is the identifier of the integration.
+	ID IntegrationID `json:"id"`
+	// Tenant is the tenant that owns the integration.
+	Tenant TenantID `json:"tenant"`
+	// Sent is the number of events delivered since the previous update.
+	Sent uint64 `json:"sent,omitempty"`
+	// Health is the current health of the receiver.
+	Health IntegrationHealth `json:"health"`
+	// Replay is the current replay progress, if it changed.
+	Replay *ReplayProgress `json:"replay,omitempty"`
+	// Deliveries is the list of deliveries to append. Each replaces any earlier delivery with the same ID.
+	Deliveries []Delivery `json:"deliveries,omitempty"`
+	// Cursors is the list of cursors that advanced.
+	Cursors []IntegrationCursor `json:"marks,omitempty"`
+}
+
+// Advance returns p with the update a applied at now. Cursors never move backward.
 func (p IntegrationProgress) Advance(a IntegrationAdvance, now time.Time) IntegrationProgress {
 	p.Sent += a.Sent
 	p.Health = a.Health
@@ -139,7 +169,7 @@ func (p IntegrationProgress) Advance(a IntegrationAdvance, now time.Time) Integr
 			p.Cursors[i] = m
 		}
 	}
-	// An hour more than the backlog: what a mark forbids to send again must be too old before the mark goes.
+	// Retain cursors an hour longer than the backlog, so that removing a cursor cannot cause its events to be resent.
 	oldest := now.Add(-IntegrationBacklog - time.Hour)
 	p.Cursors = slices.DeleteFunc(p.Cursors, func(m IntegrationCursor) bool { return m.Time.Before(oldest) })
 	if over := len(p.Cursors) - maxIntegrationCursors; over > 0 {
@@ -153,7 +183,7 @@ func (p IntegrationProgress) Advance(a IntegrationAdvance, now time.Time) Integr
 	return p
 }
 
-// Cursor is how far p is in a boot's events; 0 before the first.
+// Cursor returns the last processed sequence number for a boot of a node, or 0 if there is none.
 func (p IntegrationProgress) Cursor(node NodeID, boot string) uint64 {
 	i, ok := slices.BinarySearchFunc(p.Cursors, IntegrationCursor{Node: node, Boot: boot}, IntegrationCursor.Compare)
 	if !ok {
@@ -162,7 +192,7 @@ func (p IntegrationProgress) Cursor(node NodeID, boot string) uint64 {
 	return p.Cursors[i].Seq
 }
 
-// ForRevision is h for the integration at that revision.
+// ForRevision returns h if it applies to the given integration revision, and a reset status otherwise.
 func (h IntegrationHealth) ForRevision(revision uint64) IntegrationHealth {
 	if h.Revision != revision {
 		return IntegrationHealth{Revision: revision}
@@ -170,7 +200,7 @@ func (h IntegrationHealth) ForRevision(revision uint64) IntegrationHealth {
 	return h
 }
 
-// Status is the state of i in one word: ok, failing, stopped (given up by the leader) or disabled (by people).
+// Status returns ok, failing, stopped (by the leader) or disabled (by a user).
 func (h IntegrationHealth) Status(i Integration) string {
 	h = h.ForRevision(i.Revision)
 	switch {

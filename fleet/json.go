@@ -6,7 +6,7 @@ import (
 	"io"
 )
 
-// DecodeStrict reads exactly one JSON value into v: unknown fields and trailing bytes are ErrInvalid.
+// DecodeStrict decodes exactly one JSON value into v. It returns ErrInvalid for unknown fields and trailing data.
 func DecodeStrict(b []byte, v any) error {
 	dec := json.NewDecoder(bytes.NewReader(b))
 	dec.DisallowUnknownFields()

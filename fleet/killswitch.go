@@ -9,50 +9,56 @@ import (
 	"time"
 )
 
-// KillSwitchType is what a kill switch turns off.
+// KillSwitchType is the kind of feature that a kill switch disables.
 type KillSwitchType string
 
-// The types of kill switch.
+// Kill switch types.
 const (
-	// KillRuleKind: all rules of one kind. Masks cannot be turned off: what they hide would leave the nodes.
+	// KillRuleKind disables all rules of one kind. Masking rules cannot be disabled, because sensitive data would leave
+	// the nodes.
 	KillRuleKind KillSwitchType = "rule_kind"
-	// KillAttackType: findings of one attack type, of managed rules and detectors.
+	// KillAttackType disables one attack type in managed rules and tenant detectors.
 	KillAttackType KillSwitchType = "attack_type"
-	// KillManagedRule: one managed rule, by its number.
+	// KillManagedRule disables one managed rule by ID.
 	KillManagedRule KillSwitchType = "managed_rule"
-	// KillEngine: the managed rules as a whole. Tenants' own rules and IP lists go on.
+	// KillEngine disables all managed rules. Tenant rules and IP lists still apply.
 	KillEngine KillSwitchType = "engine"
-	// KillLists: IP lists, of all kinds: no client is blocked or let past for its address.
+	// KillLists disables all IP lists, so no client is blocked or allowed by address.
 	KillLists KillSwitchType = "lists"
-	// KillMode: modes stricter than the value, which is off, monitoring or safe_blocking.
+	// KillMode caps the filtering mode at off, monitoring or safe_blocking.
 	KillMode KillSwitchType = "mode"
 )
 
 // KillSwitchTypes lists the types.
 var KillSwitchTypes = []KillSwitchType{KillRuleKind, KillAttackType, KillManagedRule, KillEngine, KillLists, KillMode}
 
-// MaxKillSwitches bounds the kill switches that are on at one time.
+// MaxKillSwitches is the maximum number of active kill switches.
 const MaxKillSwitches = 100
 
-// KillSwitch turns something off at the nodes, for a time.
+// KillSwitch temporarily disables a feature on the nodes.
 type KillSwitch struct {
-	// ID is made of the type, the value and the tenant: one thing is turned off once.
-	ID    string         `json:"id"`
-	Type  KillSwitchType `json:"type"`
-	Value string         `json:"value,omitempty"`
-	// Tenant is whose requests it is about; empty is everybody's.
-	Tenant    TenantID `json:"tenant,omitempty"`
-	Reason    string   `json:"reason"`
-	CreatedBy string   `json:"by"`
-	// ExpiresAt is when it ends by itself.
+	// ID is derived from the type, value and tenant, so each feature has at most one switch.
+	ID string `json:"id"`
+	// Type is rule_kind, attack_type, managed_rule, engine, lists or mode.
+	Type KillSwitchType `json:"type"`
+	// Value is the rule kind, attack type or managed rule ID to disable, or the strictest allowed mode. It is empty for
+	// the types engine and lists.
+	Value string `json:"value,omitempty"`
+	// Tenant is the affected tenant. Empty means all tenants.
+	Tenant TenantID `json:"tenant,omitempty"`
+	// Reason is the justification for the switch.
+	Reason string `json:"reason"`
+	// CreatedBy is the actor that activated the switch.
+	CreatedBy string `json:"by"`
+	// ExpiresAt is when the switch is deactivated automatically.
 	ExpiresAt time.Time `json:"expires_at"`
 	Meta
 }
 
-// MaxKillSwitchLifetime bounds how long a kill switch is on: what is off for longer belongs into rules, or is mended.
+// MaxKillSwitchLifetime is the maximum lifetime of a kill switch. Longer exceptions need a rule or a fix.
 const MaxKillSwitchLifetime = 30 * 24 * time.Hour
 
-// KillSwitchID is the id of the switch for one thing.
+// KillSwitchID returns the ID of the kill switch with the given type, value and tenant.
 func KillSwitchID(t KillSwitchType, value string, tenant TenantID) string {
 	parts := []string{string(t)}
 	for _, p := range []string{value, string(tenant)} {
@@ -63,7 +69,7 @@ func KillSwitchID(t KillSwitchType, value string, tenant TenantID) string {
 	return strings.ReplaceAll(strings.Join(parts, "-"), "_", "-")
 }
 
-// Validate checks what is turned off.
+// Validate checks the tenant, type and value of k.
 func (k KillSwitch) Validate() error {
 	if k.Tenant != "" {
 		if err := ValidateID("tenant", k.Tenant); err != nil {
@@ -71,19 +77,19 @@ func (k KillSwitch) Validate() error {
 		}
 	}
 	invalidValue := func(want string) error {
-		return Invalid("value", "%q is nothing that a kill switch of type %s turns off: give %s", k.Value, k.Type, want)
+		return Invalid("value", "invalid value %q for a kill switch of type %s: use %s", k.Value, k.Type, want)
 	}
 	switch k.Type {
 	case KillRuleKind:
 		if k.Value == string(RuleSensitiveData) {
-			return Invalid("value", "masks cannot be turned off: what they hide would leave the nodes; delete the mask that is wrong")
+			return Invalid("value", "masking rules cannot be disabled, because sensitive data would leave the nodes: delete the faulty rule instead")
 		}
 		if !slices.Contains(RuleKinds, RuleKind(k.Value)) {
 			return invalidValue(fmt.Sprintf("one of %v", RuleKinds))
 		}
 	case KillAttackType:
 		if slices.Contains([]AttackType{AttackVPatch, AttackRateLimit, AttackBlockedSource}, AttackType(k.Value)) {
-			return Invalid("value", "%s is not found in requests, it is what a tenant set up: virtual patches and rate limits are turned off as a rule_kind", k.Value)
+			return Invalid("value", "%s results from tenant configuration, not from detection: use the type rule_kind to disable virtual patches or rate limits", k.Value)
 		}
 		if !slices.Contains(AttackTypes, AttackType(k.Value)) {
 			return invalidValue(fmt.Sprintf("one of %v", AttackTypes))
@@ -98,41 +104,45 @@ func (k KillSwitch) Validate() error {
 		}
 	case KillMode:
 		if i := slices.Index(Modes, Mode(k.Value)); i < 0 || Mode(k.Value) == ModeBlock {
-			return invalidValue("the strictest mode that is left: off, monitoring or safe_blocking")
+			return invalidValue("the strictest allowed mode (off, monitoring or safe_blocking)")
 		}
 	default:
-		return Invalid("type", "%q is not a type of kill switch: use one of %v", string(k.Type), KillSwitchTypes)
+		return Invalid("type", "invalid kill switch type %q: use one of %v", string(k.Type), KillSwitchTypes)
 	}
 	return nil
 }
 
-// BundleSwitch is a kill switch as nodes need it.
+// BundleSwitch is a kill switch as sent to nodes.
 type BundleSwitch struct {
-	Type   KillSwitchType `json:"type"`
-	Value  string         `json:"value,omitempty"`
-	Tenant TenantID       `json:"tenant,omitempty"`
+	// Type is rule_kind, attack_type, managed_rule, engine, lists or mode.
+	Type KillSwitchType `json:"type"`
+	// Value is the feature to disable, or the strictest allowed mode.
+	Value string `json:"value,omitempty"`
+	// Tenant is the affected tenant. Empty means all tenants.
+	Tenant TenantID `json:"tenant,omitempty"`
 }
 
-// SwitchChange is what a rollout of kill switches brings to a group. The newest one says what the group's nodes have.
+// SwitchChange is the content of a kill switch rollout. A group's newest change determines the switches on its nodes.
 type SwitchChange struct {
-	// Number counts the group's changes, from 1.
+	// Number is the sequence number of the change within the group, starting at 1.
 	Number int `json:"number"`
-	// From are all that are on before it, To after it.
+	// From is the list of active switches before the change.
 	From []BundleSwitch `json:"from,omitempty"`
-	To   []BundleSwitch `json:"to,omitempty"`
+	// To is the list of active switches after the change.
+	To []BundleSwitch `json:"to,omitempty"`
 }
 
-// Release names what c leads to.
+// Release returns the release that represents the switches after c.
 func (c SwitchChange) Release() ListedRelease {
 	return ListedRelease{Kind: ReleaseKillSwitch, Version: strconv.Itoa(c.Number), Digest: DigestOf(SwitchBundle{On: c.To}.Encode())}
 }
 
-// RollbackRelease names what c began with.
+// RollbackRelease returns the release that represents the switches before c.
 func (c SwitchChange) RollbackRelease() ListedRelease {
 	return ListedRelease{Kind: ReleaseKillSwitch, Version: "before-" + strconv.Itoa(c.Number), Digest: DigestOf(SwitchBundle{On: c.From}.Encode())}
 }
 
-// Steps says of each switch that c is about what becomes of it, such as "engine on".
+// Steps describes each switch that c toggles, such as "engine on".
 func (c SwitchChange) Steps() (steps []string) {
 	for _, k := range slices.Concat(c.To, c.From) {
 		switch id := KillSwitchID(k.Type, k.Value, k.Tenant); {
@@ -145,15 +155,17 @@ func (c SwitchChange) Steps() (steps []string) {
 	return steps
 }
 
-// SwitchBundle is what a head of kind killswitch names: which kill switches are on at each node of a group.
+// SwitchBundle is the content of a killswitch manifest: the active switches for each node of a group.
 type SwitchBundle struct {
+	// On is the list of active switches on nodes that are not in Nodes.
 	On []BundleSwitch `json:"on,omitempty"`
-	// Nodes have Trial instead.
-	Nodes  []NodeID       `json:"nodes,omitempty"`
+	// Nodes is the list of nodes that the current rollout has reached.
+	Nodes []NodeID `json:"nodes,omitempty"`
+	// Canary is the list of active switches on those nodes.
 	Canary []BundleSwitch `json:"canary,omitempty"`
 }
 
-// For are the switches that are on at a node.
+// For returns the active switches for node n.
 func (b SwitchBundle) For(n NodeID) []BundleSwitch {
 	if slices.Contains(b.Nodes, n) {
 		return b.Canary
@@ -161,14 +173,14 @@ func (b SwitchBundle) For(n NodeID) []BundleSwitch {
 	return b.On
 }
 
-// Encode is the blob whose digest is the head's root.
+// Encode returns the blob whose digest is the manifest's root.
 func (b SwitchBundle) Encode() []byte {
-	raw, _ := json.Marshal(b) //nolint:errchkjson // texts, which always encode
+	raw, _ := json.Marshal(b) //nolint:errchkjson // strings always encode
 	return raw
 }
 
-// SwitchBundle is what the nodes have while r is their group's newest rollout of kill switches. Once it has succeeded, those that were
-// away or come later have them too.
+// SwitchBundle returns the group's switches while r is its newest kill switch rollout. After r succeeds, the new
+// switches also apply to nodes that were unavailable or enroll later.
 func (r NodeRollout) SwitchBundle() SwitchBundle {
 	if r.State == NodeRolloutSucceeded {
 		return SwitchBundle{On: r.Switches.To}
@@ -182,7 +194,8 @@ func (r NodeRollout) SwitchBundle() SwitchBundle {
 	return b
 }
 
-// ProvenSwitches are those that the next rollout after r begins with. What got past the gates to the last wave is not taken from the nodes again.
+// ProvenSwitches returns the starting point for the rollout after r. A change that passed the gates up to the last wave
+// is retained.
 func (r NodeRollout) ProvenSwitches() []BundleSwitch {
 	running := r.State == NodeRolloutActive || r.State == NodeRolloutFrozen
 	if running && r.Wave > 0 && r.Wave == len(r.Policy.Waves)-1 {

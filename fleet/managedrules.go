@@ -7,49 +7,57 @@ import (
 	"time"
 )
 
-// BuiltIn names the managed rules that are linked into the nodes' program: what runs where there is no release.
+// BuiltIn is the version name of the managed rules embedded in the worker binary. They apply if no release is deployed.
 const BuiltIn = "built-in"
 
-// ReleaseRecord is a release as the control plane keeps it. Its content is in the members' files.
+// ReleaseRecord is the stored form of a release. Its content is in files on the members.
 type ReleaseRecord struct {
 	Release
+	// Signed is the release statement with its signatures.
 	Signed SignedRelease `json:"signed"`
-	// Withdrawn is set when no node may load the release any more.
+	// Withdrawn is set if nodes may no longer load the release.
 	Withdrawn *Withdrawal `json:"withdrawn,omitempty"`
 	Meta
 }
 
-// Withdrawal is when and why a release was withdrawn.
+// Withdrawal records when and why a release was withdrawn.
 type Withdrawal struct {
-	At     time.Time `json:"at"`
-	Reason string    `json:"reason"`
+	// At is the time of the withdrawal.
+	At time.Time `json:"at"`
+	// Reason is the operator's justification.
+	Reason string `json:"reason"`
 }
 
-// MaxReleases bounds the releases of one kind, those that were withdrawn included.
+// MaxReleases is the maximum number of releases per kind, including withdrawn releases.
 const MaxReleases = 1_000
 
-// GroupRuleset is which release of the managed rules the nodes of a group run, and which one is tried. An empty version is
-// BuiltIn.
+// GroupRuleset is the managed rules deployment of a node group. An empty version means the built-in rules.
 type GroupRuleset struct {
+	// Release is the version that the group runs.
 	Release string `json:"release,omitempty"`
-	// Previous is what ran before it, to go back to.
-	Previous string         `json:"previous,omitempty"`
-	Canary   *RulesetCanary `json:"canary,omitempty"`
-	// RollbackReason is why the last trial was taken back.
+	// Previous is the version that the group ran before, which is the rollback target.
+	Previous string `json:"previous,omitempty"`
+	// Canary is the release that a rollout has deployed to part of the group.
+	Canary *RulesetCanary `json:"canary,omitempty"`
+	// RollbackReason is the reason why the last canary release was rolled back.
 	RollbackReason string `json:"ended,omitempty"`
 }
 
-// RulesetCanary is a release that a rollout has brought to some of the group's nodes.
+// RulesetCanary is a managed rules release that a rollout has deployed to some nodes of a group.
 type RulesetCanary struct {
-	Release string   `json:"release"`
-	Nodes   []NodeID `json:"nodes,omitempty"`
-	// Canary, Since and Bake stand in logs and snapshots from before rollouts took managed rules, which have to decode. They mean nothing.
-	Canary NodeID    `json:"canary,omitempty" hidden:"true"`
-	Since  time.Time `json:"since,omitzero" hidden:"true"`
-	Bake   int       `json:"bake_seconds,omitempty" hidden:"true"`
+	// Release is the version being rolled out. Empty means the built-in rules.
+	Release string `json:"release"`
+	// Nodes is the list of nodes that run the release.
+	Nodes []NodeID `json:"nodes,omitempty"`
+	// Canary is unused. It exists so that older logs and snapshots decode.
+	Canary NodeID `json:"canary,omitempty" hidden:"true"`
+	// Since is unused. It exists so that older logs and snapshots decode.
+	Since time.Time `json:"since,omitzero" hidden:"true"`
+	// Bake is unused. It exists so that older logs and snapshots decode.
+	Bake int `json:"bake_seconds,omitempty" hidden:"true"`
 }
 
-// Rules are the managed rules that the nodes of g run.
+// Rules returns the managed rules deployment of g.
 func (g Group) Rules() GroupRuleset {
 	if g.Ruleset == nil {
 		return GroupRuleset{}
@@ -57,7 +65,7 @@ func (g Group) Rules() GroupRuleset {
 	return *g.Ruleset
 }
 
-// RollbackVersion is the version that nodes run when they go back from another; BuiltIn is named.
+// RollbackVersion returns the version to run after a rollback of from. It returns BuiltIn instead of "".
 func (r GroupRuleset) RollbackVersion(from string) string {
 	if current := cmp.Or(r.Release, BuiltIn); current != from {
 		return current
@@ -65,7 +73,8 @@ func (r GroupRuleset) RollbackVersion(from string) string {
 	return cmp.Or(r.Previous, BuiltIn)
 }
 
-// StillRuns reports whether nodes still run what a rollout that ended brought them: all if it succeeded, else those of the trial.
+// StillRuns reports whether nodes still run the release of the finished rollout o: the whole group if o succeeded, and
+// the canary nodes otherwise.
 func (r GroupRuleset) StillRuns(o NodeRollout) bool {
 	if o.State == NodeRolloutSucceeded {
 		return cmp.Or(r.Release, BuiltIn) == o.To.Version
@@ -73,8 +82,9 @@ func (r GroupRuleset) StillRuns(o NodeRollout) bool {
 	return r.Canary != nil && cmp.Or(r.Canary.Release, BuiltIn) == o.To.Version
 }
 
-// ApplyRollout is r after a step of a rollout of managed rules, which was in another state before, or in the same. The nodes that took the release
-// are its trial; when it succeeds it is the group's, also of nodes that were away or come later.
+// ApplyRollout returns r updated for a step of the managed rules rollout o, whose previous state was before. The nodes
+// that received the release form the canary. When o succeeds, its release applies to the whole group, including nodes
+// that were unavailable or enroll later.
 func (r GroupRuleset) ApplyRollout(before NodeRolloutState, o NodeRollout) GroupRuleset {
 	version := o.To.Version
 	if version == BuiltIn {
@@ -82,16 +92,17 @@ func (r GroupRuleset) ApplyRollout(before NodeRolloutState, o NodeRollout) Group
 	}
 	switch {
 	case o.State == NodeRolloutSucceeded && before != o.State:
-		if r.Release != version { // else it waited behind another rollout of the same
+		if r.Release != version { // equal if o was queued behind a rollout of the same version
 			r.Previous = r.Release
 		}
 		return GroupRuleset{Release: version, Previous: r.Previous}
-	case before != o.State && (o.State == NodeRolloutRolledBack || o.State == NodeRolloutSuperseded && !before.IsPending()): // which nobody can undo
+	// a superseded rollout cannot be rolled back later
+	case before != o.State && (o.State == NodeRolloutRolledBack || o.State == NodeRolloutSuperseded && !before.IsPending()):
 		r.Canary, r.RollbackReason = nil, o.Detail
 		return r
 	case o.State.IsTerminal() || o.State.IsPending():
 		return r
-	case before == NodeRolloutSucceeded && r.Release == version: // it is undone
+	case before == NodeRolloutSucceeded && r.Release == version: // rollback of a succeeded rollout
 		r.Release, r.Previous = r.Previous, ""
 	}
 	canary := RulesetCanary{Release: version}
@@ -106,7 +117,7 @@ func (r GroupRuleset) ApplyRollout(before NodeRolloutState, o NodeRollout) Group
 	return r
 }
 
-// Without is r after a release was withdrawn, and whether that is another.
+// Without returns r with the withdrawn version removed, and reports whether r changed.
 func (r GroupRuleset) Without(version, reason string) (next GroupRuleset, changed bool) {
 	next = r
 	if r.Canary != nil && r.Canary.Release == version {
@@ -121,18 +132,19 @@ func (r GroupRuleset) Without(version, reason string) (next GroupRuleset, change
 	return next, changed
 }
 
-// ManagedBundle is what a head of kind managed names: which release of the managed rules each node of a group runs.
+// ManagedBundle is the content of a managed manifest: the managed rules release for each node of a group.
 type ManagedBundle struct {
-	// Release is nil for the rules that are linked into the nodes' program.
+	// Release is the release for nodes that are not in Nodes. Nil means the built-in rules.
 	Release *SignedRelease `json:"release,omitempty"`
-	// Nodes run Trial instead.
-	Nodes  []NodeID       `json:"nodes,omitempty"`
+	// Nodes is the list of nodes that the current rollout has reached.
+	Nodes []NodeID `json:"nodes,omitempty"`
+	// Canary is the release for those nodes. Nil means the built-in rules.
 	Canary *SignedRelease `json:"canary,omitempty"`
-	// Withdrawn are the contents that no node may load.
+	// Withdrawn is the list of content digests that nodes must not load.
 	Withdrawn []Digest `json:"withdrawn,omitempty"`
 }
 
-// For is the release that a node runs.
+// For returns the release for node n.
 func (b ManagedBundle) For(n NodeID) *SignedRelease {
 	if slices.Contains(b.Nodes, n) {
 		return b.Canary
@@ -140,8 +152,8 @@ func (b ManagedBundle) For(n NodeID) *SignedRelease {
 	return b.Release
 }
 
-// Encode is the blob whose digest is the head's root.
+// Encode returns the blob whose digest is the manifest's root.
 func (b ManagedBundle) Encode() []byte {
-	raw, _ := json.Marshal(b) //nolint:errchkjson // texts and bytes, which always encode
+	raw, _ := json.Marshal(b) //nolint:errchkjson // strings and bytes always encode
 	return raw
 }

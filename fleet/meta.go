@@ -2,35 +2,37 @@ package fleet
 
 import "time"
 
-// Meta is carried by every stored object.
+// Meta is the metadata common to all stored objects.
 type Meta struct {
-	// Revision is the Raft index of the last change to the spec or desired part; it orders changes to one object.
-	Revision  uint64    `json:"revision"`
+	// Revision is the Raft index of the last change to the object's spec or desired state.
+	Revision uint64 `json:"revision"`
+	// CreatedAt is when the object was created.
 	CreatedAt time.Time `json:"created_at"`
+	// UpdatedAt is when the object was last updated.
 	UpdatedAt time.Time `json:"updated_at"`
 }
 
-// AtRevision is the revision of the object that m is part of.
+// AtRevision returns the revision of the object that embeds m.
 func (m Meta) AtRevision() uint64 { return m.Revision }
 
-// Limits on what people may store; each is checked when published and again when a node loads it.
+// Limits on tenant configuration. Each is checked when the configuration is stored and again when a node loads it.
 const (
-	// MaxHostsPerTenant bounds the hosts of one tenant: their certificates fit into one bundle (MaxBundleBytes).
+	// MaxHostsPerTenant is the maximum number of hosts per tenant. Their certificates must fit in MaxBundleBytes.
 	MaxHostsPerTenant = 5_000
-	// MaxRegionsPerHost bounds the regions of one host.
+	// MaxRegionsPerHost is the maximum number of regions per host.
 	MaxRegionsPerHost = 64
-	// MaxOriginsPerHost bounds the servers behind one host.
+	// MaxOriginsPerHost is the maximum number of origins per host.
 	MaxOriginsPerHost = 16
-	// MaxRulesPerTenant bounds the rules of one tenant.
+	// MaxRulesPerTenant is the maximum number of rules per tenant.
 	MaxRulesPerTenant = 2_000
-	// MaxConditionsPerRule bounds the conditions of one rule.
+	// MaxConditionsPerRule is the maximum number of conditions per rule.
 	MaxConditionsPerRule = 16
-	// MaxPatternLength bounds a regular expression or a condition's value, in bytes.
+	// MaxPatternLength is the maximum length of a regular expression or condition value in bytes.
 	MaxPatternLength = 2_048
-	// MaxRuleBytes bounds the JSON encoding of one rule.
+	// MaxRuleBytes is the maximum size of a rule's JSON encoding.
 	MaxRuleBytes = 16 << 10
-	// MaxBundleBytes bounds one tenant's bundle of one kind.
+	// MaxBundleBytes is the maximum size of a tenant's bundle of one kind.
 	MaxBundleBytes = 32 << 20
-	// MaxCommentLength bounds a free-text comment or reason, in bytes.
+	// MaxCommentLength is the maximum length of a comment or reason in bytes.
 	MaxCommentLength = 1_024
 )

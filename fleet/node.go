@@ -5,82 +5,90 @@ import (
 	"time"
 )
 
-// Node is an edge node: an edge process and its host.
+// Node is a machine that runs the edge supervisor and worker.
 type Node struct {
-	ID       NodeID       `json:"id"`
-	Spec     NodeSpec     `json:"spec"`
+	// ID is the identifier of the node.
+	ID NodeID `json:"id"`
+	// Spec is the operator-defined configuration.
+	Spec NodeSpec `json:"spec"`
+	// Identity is the node's public keys and certificate status.
 	Identity NodeIdentity `json:"identity"`
+	// Observed is the last status that the node reported.
 	Observed NodeObserved `json:"observed"`
-	// Renewal is where the node's chain of keys stands.
+	// Renewal is the state of the node's key rotation.
 	Renewal NodeRenewal `json:"renewal,omitzero"`
-	// Lock is set while the node is locked: its identity was found on two machines.
+	// Lock is set while the node is locked because its identity was used on two machines.
 	Lock *NodeLock `json:"lock,omitempty"`
 	Meta
 }
 
-// NodeSpec is what people decide about a node.
+// NodeSpec is the operator-defined configuration of a node.
 type NodeSpec struct {
-	Group  GroupName  `json:"group"`
+	// Group is the node group that the node belongs to.
+	Group GroupName `json:"group"`
+	// Region is the region of the node.
 	Region RegionName `json:"region"`
-	// Addresses are the public addresses that DNS answers with.
+	// Addresses is the list of 1 to 16 public IP addresses used in DNS answers.
 	Addresses []netip.Addr `json:"addresses"`
-	// Cordoned nodes leave DNS and take no new assignments.
+	// Cordoned reports whether the node is removed from DNS and receives no new assignments.
 	Cordoned bool `json:"cordoned,omitempty"`
-	// Weight is the node's share of DNS answers beside others', 1 to 100; none is 10.
+	// Weight is the node's relative weight in DNS answers, from 1 to 100. The default is 10.
 	Weight int `json:"weight,omitempty"`
-	// Labels are what waves of rollouts choose nodes by.
+	// Labels is the set of key-value pairs that rollout waves use to select nodes.
 	Labels NodeLabels `json:"labels,omitempty"`
 }
 
-// NodeIdentity is what the control plane knows of the node's keys.
+// NodeIdentity is the public key material and certificate status of a node.
 type NodeIdentity struct {
-	// SPKI is the SHA-256 of the node's public key, hex: a node that was away for long comes back by it.
+	// SPKI is the hex-encoded SHA-256 of the node's public key. It authenticates a node whose certificate has expired.
 	SPKI string `json:"spki"`
-	// HPKE is the node's public HPKE key, to which group keys are sealed.
+	// HPKE is the public key to which group keys are encrypted.
 	HPKE []byte `json:"hpke"`
-	// NotAfter is when the current certificate ends.
+	// NotAfter is when the node's current certificate expires.
 	NotAfter time.Time `json:"not_after"`
-	// RevokedAt is set when the node was revoked; it never comes back under this id.
+	// RevokedAt is when the node was revoked. A revoked node ID can never be used again.
 	RevokedAt time.Time `json:"revoked_at,omitzero"`
 }
 
-// NodeState is whether a node is heard from.
+// NodeState is the liveness of a node.
 type NodeState string
 
-// The states of a node.
+// Node states.
 const (
-	// NodeEnrolled: has an identity, has not reported yet.
+	// NodeEnrolled means that the node has an identity but has not reported yet.
 	NodeEnrolled NodeState = "enrolled"
-	// NodeUp: heartbeats arrive.
+	// NodeUp means that heartbeats are arriving.
 	NodeUp NodeState = "up"
-	// NodeDown: no heartbeat for longer than the reaping age.
+	// NodeDown means that the heartbeat timeout has passed.
 	NodeDown NodeState = "down"
 )
 
-// NodeObserved is what a node reported last, folded into state by the leader. Heartbeats that change nothing are not stored.
+// NodeObserved is the last status that a node reported. The leader stores only heartbeats that change it.
 type NodeObserved struct {
+	// State is enrolled, up or down.
 	State NodeState `json:"state"`
-	// Since is when State last changed.
+	// Since is when the state last changed.
 	Since time.Time `json:"since"`
-	// Boot names the node's current boot.
+	// Boot is the ID of the current worker process.
 	Boot string `json:"boot,omitempty"`
-	// Software is the version the node runs.
+	// Software is the version of the running worker.
 	Software string `json:"software,omitempty"`
-	// Format is the newest format of bundles that the node understands.
+	// Format is the newest bundle format that the node supports.
 	Format int `json:"format,omitempty"`
-	// Serving says whether the worker answers requests.
+	// Serving reports whether the worker is serving requests.
 	Serving bool `json:"serving"`
-	// ClockSkew is how far the node's clock is behind ours, as a duration; empty within MaxClockSkew.
+	// ClockSkew is how far the node's clock lags the leader's, as a duration string. It is empty if the skew is within
+	// 60 seconds.
 	ClockSkew string `json:"clock_skew,omitempty"`
-	// Manifests is what the node applied or refused, by kind.
+	// Manifests is the last applied or rejected manifest of each kind.
 	Manifests []ManifestReport `json:"manifests,omitempty"`
-	// Rejected are tenants' bundles that the node does not run.
+	// Rejected is the list of tenant bundles that the node rejected.
 	Rejected []BundleRejection `json:"refused,omitempty"`
-	// Supervisor is what the node's supervisor says of the host's programs; nil if there is none.
+	// Supervisor is the supervisor's report on binaries and the operating system, if the node has a supervisor.
 	Supervisor *SupervisorReport `json:"host,omitempty"`
 }
 
-// Manifest returns the report about one kind.
+// Manifest returns the report for manifests of kind k.
 func (o NodeObserved) Manifest(k ManifestKind) (ManifestReport, bool) {
 	for _, h := range o.Manifests {
 		if h.Kind == k {
@@ -90,28 +98,31 @@ func (o NodeObserved) Manifest(k ManifestKind) (ManifestReport, bool) {
 	return ManifestReport{}, false
 }
 
-// RejectionReason is why the node does not run a tenant's bundle of one kind; empty if it does.
+// RejectionReason returns why the node rejected the tenant's bundle of kind k, or "" if it did not.
 func (o NodeObserved) RejectionReason(t TenantID, k ManifestKind) string {
 	for _, r := range o.Rejected {
 		if r.Tenant == t && r.Kind == k {
-			return "refuses the tenant's bundle, and runs the one before: " + r.Reason
+			return "rejected the tenant's bundle and runs the previous version: " + r.Reason
 		}
 	}
 	return ""
 }
 
-// ManifestReport is a node's ACK or NACK of a head.
+// ManifestReport is a node's acknowledgment (ACK) or rejection (NACK) of a manifest.
 type ManifestReport struct {
-	Kind    ManifestKind `json:"kind"`
-	Version Version      `json:"version"`
-	Root    Digest       `json:"root"`
-	// Reason is why the node refused the head (NACK); empty means applied (ACK).
+	// Kind is the manifest kind: killswitch, managed, certs, lists, ruleset or config.
+	Kind ManifestKind `json:"kind"`
+	// Version is the version of the manifest.
+	Version Version `json:"version"`
+	// Root is the digest of the manifest's bundle tree.
+	Root Digest `json:"root"`
+	// Reason is the cause of the rejection. It is empty if the manifest was applied.
 	Reason string `json:"reason,omitempty"`
-	// AppliedAt is the node's clock when it swapped or refused.
+	// AppliedAt is when the manifest was applied or rejected, by the node's clock.
 	AppliedAt time.Time `json:"applied_at"`
 }
 
-// Applied reports whether the node runs at least version v of the kind.
+// Applied reports whether the node has applied version v or newer.
 func (r ManifestReport) Applied(v Version) bool { return r.Reason == "" && r.Version.Compare(v) >= 0 }
 
 // Validate checks the invariants of n.
@@ -123,10 +134,10 @@ func (n Node) Validate() error {
 		return err
 	}
 	if len(n.Spec.Addresses) == 0 || len(n.Spec.Addresses) > 16 {
-		return Invalid("addresses", "node %s has %d addresses: give 1 to 16", n.ID, len(n.Spec.Addresses))
+		return Invalid("addresses", "node %s has %d addresses: specify 1 to 16", n.ID, len(n.Spec.Addresses))
 	}
 	if n.Spec.Weight < 0 || n.Spec.Weight > MaxNodeWeight {
-		return Invalid("weight", "%d is not a weight from 1 to %d; 0 is the usual %d", n.Spec.Weight, MaxNodeWeight, DefaultNodeWeight)
+		return Invalid("weight", "weight %d is out of range: use 1 to %d, or 0 for the default of %d", n.Spec.Weight, MaxNodeWeight, DefaultNodeWeight)
 	}
 	if err := n.Spec.Labels.Validate(); err != nil {
 		return err
@@ -134,24 +145,27 @@ func (n Node) Validate() error {
 	return ValidateID("region", n.Spec.Region)
 }
 
-// JoinToken admits one node or one member; only the hash of its secret is stored.
+// JoinToken is a single-use token that admits a node or member. Only the hash of its secret is stored.
 type JoinToken struct {
+	// ID is the public identifier of the token.
 	ID TokenID `json:"id"`
 	// Kind is node or member.
-	Kind   JoinKind   `json:"kind"`
-	Group  GroupName  `json:"group,omitempty"`
+	Kind JoinKind `json:"kind"`
+	// Group is the group that the new node joins.
+	Group GroupName `json:"group,omitempty"`
+	// Region is the region of the new node.
 	Region RegionName `json:"region,omitempty"`
-	// ExpiresAt is 15 minutes after creation unless the operator asked for less.
+	// ExpiresAt is when the token expires: 15 minutes after creation unless a shorter lifetime was requested.
 	ExpiresAt time.Time `json:"expires_at"`
-	// UsedBy is the node or member that consumed it.
+	// UsedBy is the node or member that consumed the token.
 	UsedBy string `json:"used_by,omitempty"`
 	Meta
 }
 
-// JoinKind is what a join token admits.
+// JoinKind is the kind of peer that a join token admits.
 type JoinKind string
 
-// What a join token admits.
+// Join token kinds.
 const (
 	JoinNode   JoinKind = "node"
 	JoinMember JoinKind = "member"

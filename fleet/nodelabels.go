@@ -6,10 +6,11 @@ import (
 	"strings"
 )
 
-// NodeLabels are what people call nodes by, such as tier=internal. Names and values are written like ids.
+// NodeLabels is a set of key-value pairs for selecting nodes, such as tier=internal. Keys and values use identifier
+// syntax.
 type NodeLabels map[string]string
 
-// MaxNodeLabels bounds NodeLabels.
+// MaxNodeLabels is the maximum number of labels in a set.
 const MaxNodeLabels = 16
 
 // Validate checks the invariants of l.
@@ -19,13 +20,13 @@ func (l NodeLabels) Validate() error {
 	}
 	for _, name := range slices.Sorted(maps.Keys(l)) {
 		if !validID(name) || !validID(l[name]) {
-			return Invalid("labels", "%.64q=%.64q is not a label: use lower-case letters, digits and hyphens, such as tier=internal", name, l[name])
+			return Invalid("labels", "invalid label %.64q=%.64q: use lowercase letters, digits and hyphens, such as tier=internal", name, l[name])
 		}
 	}
 	return nil
 }
 
-// Has reports whether l has all of want.
+// Has reports whether l contains all labels in want.
 func (l NodeLabels) Has(want NodeLabels) bool {
 	for name, value := range want {
 		if l[name] != value {
@@ -35,7 +36,7 @@ func (l NodeLabels) Has(want NodeLabels) bool {
 	return true
 }
 
-// String lists l by name.
+// String returns the labels as comma-separated key=value pairs, sorted by key.
 func (l NodeLabels) String() string {
 	names := slices.Sorted(maps.Keys(l))
 	for i, name := range names {

@@ -9,38 +9,42 @@ import (
 	"time"
 )
 
-// RolloutID names a rollout.
+// RolloutID identifies a rollout.
 type RolloutID string
 
-// NodeRelease is the manifest of a release of an edge host's programs: what people sign, and all that a host needs to know before it
-// runs them.
+// NodeRelease is the signed descriptor of a binary release. It contains everything that a node must verify before it
+// runs the binaries.
 type NodeRelease struct {
-	// Version is MAJOR.MINOR.PATCH.
+	// Version is the release version in the form MAJOR.MINOR.PATCH.
 	Version string `json:"version"`
-	// UpgradesFrom are the versions that it may follow, each a version or MAJOR.MINOR.* for all of a line. A host that runs another goes
-	// by one of them first.
+	// UpgradesFrom is the list of versions that can upgrade directly to this release. MAJOR.MINOR.* matches a whole
+	// series. Other versions need an intermediate upgrade.
 	UpgradesFrom []string `json:"edges,omitempty"`
-	// Binaries are the programs by platform, such as linux/amd64.
+	// Binaries is the set of binaries by platform, such as linux/amd64.
 	Binaries map[string]Binaries `json:"binaries"`
-	// Attachments are files for people, such as sbom.json and provenance.json.
+	// Attachments is the set of informational files by name, such as sbom.json and provenance.json.
 	Attachments map[string]Content `json:"attachments,omitempty"`
-	// SupportedUntil ends the release's support; zero is open.
+	// SupportedUntil is the end of life of the release, if one is set.
 	SupportedUntil time.Time `json:"supported_until,omitzero"`
 }
 
-// Binaries are the programs of one platform. Without a supervisor the host keeps the one that it has.
+// Binaries is the set of binaries for one platform.
 type Binaries struct {
-	Worker     Content  `json:"worker"`
+	// Worker is the worker binary.
+	Worker Content `json:"worker"`
+	// Supervisor is the supervisor binary. If it is omitted, nodes keep their current supervisor.
 	Supervisor *Content `json:"supervisor,omitempty"`
 }
 
-// Content is a file by its digest, and its length in bytes.
+// Content identifies a file by digest and size.
 type Content struct {
+	// Digest is the SHA-256 digest of the file.
 	Digest Digest `json:"digest"`
-	Size   int64  `json:"size"`
+	// Size is the size of the file in bytes.
+	Size int64 `json:"size"`
 }
 
-// MaxProgramBytes bounds a program, MaxPlatforms and MaxEdges the lists of a release, MaxAttachments its files for people.
+// Limits on the file size and the list lengths of a NodeRelease.
 const (
 	MaxBinaryBytes  = 512 << 20
 	MaxPlatforms    = 16
@@ -54,15 +58,15 @@ func (r NodeRelease) Validate() error {
 		return Invalid("version", "%q is not a version: use MAJOR.MINOR.PATCH, such as 1.4.2", r.Version)
 	}
 	if len(r.UpgradesFrom) > MaxUpgradesFrom || len(r.Binaries) > MaxPlatforms || len(r.Attachments) > MaxAttachments {
-		return NewError(ErrTooLarge, "release", "%d edges, %d platforms and %d attachments; the limits are %d, %d and %d", len(r.UpgradesFrom), len(r.Binaries), len(r.Attachments), MaxUpgradesFrom, MaxPlatforms, MaxAttachments)
+		return NewError(ErrTooLarge, "release", "%d upgrade sources, %d platforms and %d attachments; the limits are %d, %d and %d", len(r.UpgradesFrom), len(r.Binaries), len(r.Attachments), MaxUpgradesFrom, MaxPlatforms, MaxAttachments)
 	}
 	for _, e := range r.UpgradesFrom {
 		if first, all := strings.CutSuffix(e, ".*"); !validVersion(e) && (!all || !validVersion(first+".0")) {
-			return Invalid("edges", "%q is neither a version nor a line of versions such as 1.4.*", e)
+			return Invalid("edges", "%q is neither a version nor a series such as 1.4.*", e)
 		}
 	}
 	if len(r.Binaries) == 0 {
-		return Invalid("programs", "release %s has no programs", r.Version)
+		return Invalid("programs", "release %s has no binaries", r.Version)
 	}
 	for platform, p := range r.Binaries {
 		if os, arch, ok := strings.Cut(platform, "/"); !ok || os == "" || arch == "" {
@@ -78,7 +82,7 @@ func (r NodeRelease) Validate() error {
 	}
 	for name, c := range r.Attachments {
 		if name == "" || len(name) > maxReportText || strings.ContainsAny(name, "/\\") {
-			return Invalid("attachments", "%q is not the name of a file", name)
+			return Invalid("attachments", "invalid attachment file name %q", name)
 		}
 		if err := c.Validate(); err != nil {
 			return err
@@ -90,12 +94,12 @@ func (r NodeRelease) Validate() error {
 // Validate checks the invariants of c.
 func (c Content) Validate() error {
 	if c.Size <= 0 || c.Size > MaxBinaryBytes {
-		return NewError(ErrTooLarge, "size", "a file of %d bytes: give 1 to %d", c.Size, MaxBinaryBytes)
+		return NewError(ErrTooLarge, "size", "file size of %d bytes is out of range: must be 1 to %d", c.Size, MaxBinaryBytes)
 	}
 	return c.Digest.Validate()
 }
 
-// Contents lists the files of r, each once.
+// Contents returns the distinct files of r, sorted by digest.
 func (r NodeRelease) Contents() []Content {
 	sizes := map[Digest]int64{}
 	for _, p := range r.Binaries {
@@ -114,8 +118,8 @@ func (r NodeRelease) Contents() []Content {
 	return out
 }
 
-// CanUpgradeFrom reports whether a host that runs version from may take r next: the same version always, and a new host, which
-// runs none, whatever r is.
+// CanUpgradeFrom reports whether a node that runs version from may switch to r. It is always true for the same version
+// and for a new node, whose version is empty.
 func (r NodeRelease) CanUpgradeFrom(from string) bool {
 	return from == "" || from == r.Version || slices.ContainsFunc(r.UpgradesFrom, func(e string) bool {
 		line, all := strings.CutSuffix(e, "*")
@@ -123,45 +127,50 @@ func (r NodeRelease) CanUpgradeFrom(from string) bool {
 	})
 }
 
-// Assignment is what one edge host is to do with a release of its programs. It is signed by the head key for that host alone.
+// Assignment instructs one node to take a step with a release. It is signed with the manifest key.
 type Assignment struct {
+	// Node is the only node that may execute the assignment.
 	Node NodeID `json:"node"`
-	// Version orders a host's assignments; its generation is the index of the log entry that made it. A host keeps the highest that it saw,
-	// and refuses lower ones, so that who led before can move nothing any more.
+	// Version is the order of the assignment. Its generation is the Raft index that created it. A node rejects versions
+	// below the highest that it has seen, which fences former leaders.
 	Version Version `json:"version"`
-	// Rollout is why, and Epoch counts how often it went on anew.
+	// Rollout is the rollout that created the assignment.
 	Rollout RolloutID `json:"rollout,omitempty"`
-	Epoch   uint64    `json:"epoch,omitempty"`
-	// Kind, Release and Digest are those of ListedRelease. What is listed under the version with another digest is refused.
-	Kind    ReleaseKind    `json:"kind,omitempty"`
-	Release string         `json:"release"`
-	Digest  Digest         `json:"digest"`
-	Step    AssignmentStep `json:"step"`
-	// Expires is when a switch may begin no more; zero for other steps.
+	// Epoch is the number of times that the rollout was restarted.
+	Epoch uint64 `json:"epoch,omitempty"`
+	// Kind is os_patch for a patch plan and empty for a binary release.
+	Kind ReleaseKind `json:"kind,omitempty"`
+	// Release is the release version or patch plan name.
+	Release string `json:"release"`
+	// Digest is the digest of the release descriptor. The node rejects a published release with a different digest.
+	Digest Digest `json:"digest"`
+	// Step is stage, switch or cancel.
+	Step AssignmentStep `json:"step"`
+	// Expires is the deadline for starting a switch. It is omitted for other steps.
 	Expires time.Time `json:"expires,omitzero"`
-	// Probation is for how many seconds the new worker is judged before it stays.
+	// Probation is the time in seconds for which the new worker is evaluated before it is committed.
 	Probation int `json:"probation_seconds,omitempty"`
 }
 
-// AssignmentStep is how far a host may go.
+// AssignmentStep is the action that an assignment requests.
 type AssignmentStep string
 
-// The steps of an assignment.
+// Assignment steps.
 const (
-	// StepStage: fetch the release, verify it, and load what the host serves with it. Nothing of it runs yet. Of a patch plan: see that people
-	// signed it, and that it is for this host.
+	// StepStage downloads and verifies the release and test-loads the node's configuration with it, without serving
+	// traffic. For a patch plan, it verifies the signatures and that the plan applies to the node.
 	StepStage AssignmentStep = "stage"
-	// StepSwitch: run it in place of the worker that runs, judge it, and keep it or go back. It is the host's slot among those
-	// that may be at risk at one time. Of a patch plan: have root apply it.
+	// StepSwitch replaces the running worker, evaluates the replacement, and commits or reverts it. It grants the node
+	// one of the limited update slots. For a patch plan, it has the root helper apply the plan.
 	StepSwitch AssignmentStep = "switch"
-	// StepCancel: forget what was staged, and keep what runs.
+	// StepCancel discards the staged release and keeps the running release.
 	StepCancel AssignmentStep = "cancel"
 )
 
 // AssignmentSteps lists the steps.
 var AssignmentSteps = []AssignmentStep{StepStage, StepSwitch, StepCancel}
 
-// MaxProbation bounds Assignment.Probation.
+// MaxProbation is the maximum value of Assignment.Probation in seconds.
 const MaxProbation = 3600
 
 // Validate checks the invariants of a.
@@ -170,123 +179,134 @@ func (a Assignment) Validate() error {
 		return err
 	}
 	if a.Version.Incarnation == 0 || a.Version.Generation == 0 {
-		return Invalid("version", "incarnations and generations count from 1")
+		return Invalid("version", "incarnations and generations start at 1")
 	}
 	if !slices.Contains(AssignmentSteps, a.Step) {
 		return Invalid("step", "%q is not a step: use one of %v", string(a.Step), AssignmentSteps)
 	}
 	if a.Probation < 0 || a.Probation > MaxProbation {
-		return Invalid("probation_seconds", "a probation of %d s: give 0 to %d", a.Probation, MaxProbation)
+		return Invalid("probation_seconds", "probation of %d s is out of range: use 0 to %d", a.Probation, MaxProbation)
 	}
 	if a.Step == StepCancel {
 		return nil
 	}
 	if a.Kind.ManifestKind() != "" {
-		return Invalid("kind", "managed rules and kill switches come with heads, and are not assigned")
+		return Invalid("kind", "managed rules and kill switches are distributed by manifests and cannot be assigned")
 	}
 	if (a.Step == StepSwitch) == a.Expires.IsZero() {
-		return Invalid("expires", "a switch has a time at which it expires, and nothing else has")
+		return Invalid("expires", "an expiry time is required for a switch and not allowed for other steps")
 	}
 	return ListedRelease{Kind: a.Kind, Version: a.Release, Digest: a.Digest}.Validate()
 }
 
-// SignedAssignment is an encoded assignment and its signature; package head makes and checks it.
+// SignedAssignment is an encoded assignment with its signature. Package manifest signs and verifies it.
 type SignedAssignment struct {
 	// Assignment is the exact JSON that was signed.
 	Assignment json.RawMessage `json:"assignment"`
-	// KeyID is the first 8 bytes of the SHA-256 of the public key, hex.
-	KeyID     string `json:"key_id"`
+	// KeyID is the first 8 bytes of the SHA-256 of the public key, hex-encoded.
+	KeyID string `json:"key_id"`
+	// Signature is the manifest key's Ed25519 signature.
 	Signature []byte `json:"signature"`
 }
 
-// SupervisorReport is what the supervisor of an edge host says of its programs, and of the system below them.
+// SupervisorReport is a supervisor's report on the node's binaries and operating system.
 type SupervisorReport struct {
-	// Version is the supervisor's own version, Platform such as linux/amd64.
-	Version  string `json:"supervisor"`
+	// Version is the version of the supervisor.
+	Version string `json:"supervisor"`
+	// Platform is the operating system and architecture, such as linux/amd64.
 	Platform string `json:"platform"`
-	// Release is the version that runs and is kept; empty is the program that the host was installed with. Previous is the other
-	// good one on its disk.
-	Release  string `json:"release,omitempty"`
+	// Release is the committed release version. It is empty if the node runs its originally installed binary.
+	Release string `json:"release,omitempty"`
+	// Previous is the last-known-good release on disk that is available for rollback.
 	Previous string `json:"previous,omitempty"`
-	// Assignment is the highest that the host accepted; zero before the first.
+	// Assignment is the version of the latest accepted assignment, if any.
 	Assignment Version `json:"assignment,omitzero"`
-	// State is how far it got with it, and Since when it got there, by the host's clock.
+	// State is the progress of that assignment: staging, staged, switching, probation, committed, reverted, rejected or
+	// failed.
 	State SupervisorState `json:"state,omitempty"`
-	Since time.Time       `json:"since,omitzero"`
-	// Reason is why it went back, or refused.
+	// Since is when the state was entered, by the node's clock.
+	Since time.Time `json:"since,omitzero"`
+	// Reason is the cause of a rejection, revert or failure.
 	Reason string `json:"reason,omitempty"`
-	// System is the operating system below.
+	// System is the patch level of the operating system.
 	System NodeSystem `json:"system,omitzero"`
 }
 
-// SupervisorState is how far an edge host got with its assignment.
+// SupervisorState is a supervisor's progress on its assignment.
 type SupervisorState string
 
-// The states of a host's assignment.
+// Supervisor states.
 const (
-	// SupervisorStaging: fetches and verifies the release.
+	// SupervisorStaging means that the release is being downloaded and verified.
 	SupervisorStaging SupervisorState = "staging"
-	// SupervisorStaged: the release is on the disk, verified, and loads what the host serves.
+	// SupervisorStaged means that the release is on disk, is verified, and can load the node's configuration.
 	SupervisorStaged SupervisorState = "staged"
-	// SupervisorSwitching: the new worker starts beside the old one, or root applies the patch plan.
+	// SupervisorSwitching means that the new worker is starting beside the old worker, or that the patch plan is being
+	// applied.
 	SupervisorSwitching SupervisorState = "switching"
-	// SupervisorProbation: the new worker serves, and is judged.
+	// SupervisorProbation means that the new worker is serving and being evaluated.
 	SupervisorProbation SupervisorState = "probation"
-	// SupervisorCommitted: the release stays.
+	// SupervisorCommitted means that the release passed probation.
 	SupervisorCommitted SupervisorState = "committed"
-	// SupervisorReverted: the release ran, and the one before runs again.
+	// SupervisorReverted means that the release ran and was rolled back.
 	SupervisorReverted SupervisorState = "reverted"
-	// SupervisorRejected: the release never ran.
+	// SupervisorRejected means that the release never ran.
 	SupervisorRejected SupervisorState = "rejected"
-	// SupervisorFailed: the patch plan ended halfway, or the host does not do well after it.
+	// SupervisorFailed means that the patch plan was only partly applied or left the node unhealthy.
 	SupervisorFailed SupervisorState = "failed"
 )
 
 // SupervisorStates lists the states.
 var SupervisorStates = []SupervisorState{SupervisorStaging, SupervisorStaged, SupervisorSwitching, SupervisorProbation, SupervisorCommitted, SupervisorReverted, SupervisorRejected, SupervisorFailed}
 
-// Validate checks the parts of r that are kept in the replicated state.
+// Validate checks the fields of r that are stored in the replicated state.
 func (r SupervisorReport) Validate() error {
 	if len(r.Version) > maxReportText || len(r.Platform) > maxReportText || len(r.Release) > maxReportText || len(r.Previous) > maxReportText || len(r.Reason) > maxReason {
-		return NewError(ErrTooLarge, "host", "the report of a host has texts of more than %d bytes, or a reason of more than %d", maxReportText, maxReason)
+		return NewError(ErrTooLarge, "host", "the supervisor report has a field over %d bytes or a reason over %d bytes", maxReportText, maxReason)
 	}
 	if r.State != "" && !slices.Contains(SupervisorStates, r.State) {
-		return Invalid("state", "%q is not a state of a host: use one of %v", string(r.State), SupervisorStates)
+		return Invalid("state", "invalid supervisor state %q: use one of %v", string(r.State), SupervisorStates)
 	}
 	return r.System.Validate()
 }
 
-// HealthMetrics say how a worker does: totals since it started, and what it takes now. They are evidence for rollouts, and are not
-// kept in the replicated state.
+// HealthMetrics is a worker's cumulative counters and current resource usage. Rollout gates evaluate it. Individual
+// reports are not stored in the replicated state.
 type HealthMetrics struct {
+	// Requests is the number of handled requests.
 	Requests uint64 `json:"requests"`
-	// Errors were answered with a status of 500 and up by the edge itself or its origin; Own are those of them that no origin gave, and
-	// Faults those for which none was even asked.
-	Errors         uint64 `json:"errors,omitempty"`
+	// Errors is the number of 5xx responses from the edge or an origin.
+	Errors uint64 `json:"errors,omitempty"`
+	// InternalErrors is the number of 5xx responses that the edge generated.
 	InternalErrors uint64 `json:"internal_errors,omitempty"`
-	Faults         uint64 `json:"faults,omitempty"`
-	// Panics were caught while requests were handled, whatever the answer was.
+	// Faults is the number of internal errors for which no origin was contacted.
+	Faults uint64 `json:"faults,omitempty"`
+	// Panics is the number of panics recovered in request handlers, regardless of the response.
 	Panics uint64 `json:"panics,omitempty"`
-	// Blocked were refused for an attack; TLSFailures are handshakes that failed for another reason than the client's going away.
-	Blocked     uint64 `json:"blocked,omitempty"`
+	// Blocked is the number of requests blocked as attacks.
+	Blocked uint64 `json:"blocked,omitempty"`
+	// TLSFailures is the number of failed TLS handshakes, excluding client disconnects.
 	TLSFailures uint64 `json:"tls_failures,omitempty"`
-	// Detected were found to be attacks, whatever the mode made of that.
+	// Detected is the number of requests with a detected attack, whether or not they were blocked.
 	Detected uint64 `json:"detected,omitempty"`
-	// Latency counts requests by what the edge itself took for them, by LatencyBounds and one more for the rest.
+	// Latency is a histogram of the edge's processing time. It has a request count for each of LatencyBounds (100 µs
+	// to 5 s) and an overflow bucket.
 	Latency []uint64 `json:"latency,omitempty"`
-	// CPU is what the worker's process used, in seconds; Memory is its resident set in bytes.
-	CPU        float64 `json:"cpu_seconds"`
-	Memory     uint64  `json:"memory_bytes"`
-	Goroutines int     `json:"goroutines"`
+	// CPU is the CPU time of the worker process in seconds.
+	CPU float64 `json:"cpu_seconds"`
+	// Memory is the resident set size in bytes.
+	Memory uint64 `json:"memory_bytes"`
+	// Goroutines is the current number of goroutines.
+	Goroutines int `json:"goroutines"`
 }
 
-// Add is the sum of v and w, for several workers.
+// Add returns the sum of v and w, for aggregating several workers.
 func (v HealthMetrics) Add(w HealthMetrics) HealthMetrics {
 	v.Memory, v.Goroutines = v.Memory+w.Memory, v.Goroutines+w.Goroutines
 	return v.combine(w, func(a, b uint64) uint64 { return a + b }, v.CPU+w.CPU)
 }
 
-// Sub is what a worker did after w, which it reported before.
+// Sub returns the counter increases since the earlier report w. Gauges keep their values from v.
 func (v HealthMetrics) Sub(w HealthMetrics) HealthMetrics {
 	return v.combine(w, func(a, b uint64) uint64 { return a - min(a, b) }, max(0, v.CPU-w.CPU))
 }
@@ -306,7 +326,7 @@ func (v HealthMetrics) combine(w HealthMetrics, f func(a, b uint64) uint64, cpu 
 	return sum
 }
 
-// LatencyBounds are the upper bounds of the buckets of Vitals.Latency.
+// LatencyBounds lists the upper bounds of the buckets of HealthMetrics.Latency.
 var LatencyBounds = []time.Duration{
 	100 * time.Microsecond, 200 * time.Microsecond, 500 * time.Microsecond,
 	time.Millisecond, 2 * time.Millisecond, 5 * time.Millisecond, 10 * time.Millisecond, 20 * time.Millisecond, 50 * time.Millisecond,

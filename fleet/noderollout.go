@@ -6,43 +6,49 @@ import (
 	"time"
 )
 
-// NodeRollout is a release of the edge hosts' programs or of the managed rules, a change of kill switches, or a patch plan, on its way to the
-// nodes of a group, wave by wave. Tenants' own changes take another way: see TenantRollout.
+// NodeRollout deploys a binary release, managed rules release, kill switch change or patch plan to a node group in
+// waves. Changes made by tenants use TenantRollout instead.
 type NodeRollout struct {
-	ID    RolloutID `json:"id"`
+	// ID is the identifier of the rollout.
+	ID RolloutID `json:"id"`
+	// Group is the target node group.
 	Group GroupName `json:"group"`
-	// To is what the nodes get.
+	// To is the release being deployed.
 	To ListedRelease `json:"to"`
-	// Switches are the content, if that is kill switches.
+	// Switches is the content of a kill switch rollout.
 	Switches SwitchChange `json:"switches,omitzero"`
-	// Emergency: for a hole that must be closed now. It has fewer and shorter waves, and does not wait for a customer's window.
+	// Emergency reports whether the rollout is an urgent fix. It has fewer and shorter waves and ignores customer
+	// maintenance windows.
 	Emergency bool `json:"emergency,omitempty"`
-	// Policy is the group's when it started, without the waves that have no nodes.
+	// Policy is the group's rollout policy at the start, without empty waves.
 	Policy RolloutPolicy `json:"policy"`
-	// Owner is who owns the nodes' updates, and started it: the client, or the vendor if empty.
+	// Owner is the party that owns the node updates and started the rollout. Empty means the vendor.
 	Owner Party `json:"owner,omitempty"`
-	// CreatedBy is who started it, Reason why.
+	// CreatedBy is the actor that started the rollout.
 	CreatedBy string `json:"by,omitempty"`
-	Reason    string `json:"reason,omitempty"`
-	// IgnoredFindings names the critical findings of the release that were open when it started.
+	// Reason is the justification for the rollout.
+	Reason string `json:"reason,omitempty"`
+	// IgnoredFindings is the list of the release's critical findings that were open at the start and overridden.
 	IgnoredFindings []string `json:"ignored_findings,omitempty"`
 	RolloutProgress
-	// NodeUpdates are the nodes in the order in which they get the release: the whole plan, made once.
+	// NodeUpdates is the progress of each node, in the update order that was planned at the start.
 	NodeUpdates []NodeUpdate `json:"node_updates"`
-	// Verdicts are the last ones of each wave's gate.
+	// Verdicts is the latest gate verdict of each wave.
 	Verdicts []Verdict `json:"verdicts,omitempty"`
-	// Events are the last MaxRolloutEvents, oldest first.
+	// Events is the list of the last 200 (MaxRolloutEvents) events, oldest first.
 	Events []RolloutEvent `json:"events,omitempty"`
 	Meta
 }
 
-// ListedRelease is a release by what the signed list says: its version and the digest of its manifest.
+// ListedRelease refers to a published release by version and digest.
 type ListedRelease struct {
-	// Kind is ReleaseHostPatch for a patch plan, ReleaseRuleset for managed rules, ReleaseKillSwitch, and empty for the edge hosts' programs.
+	// Kind is os_patch, ruleset, killswitch, or empty for a binary release.
 	Kind ReleaseKind `json:"kind,omitempty"`
-	// Version of a patch plan is its name, of kill switches the number of the change; that of managed rules may be BuiltIn.
+	// Version is the release version, the patch plan name or the number of the kill switch change. For managed rules,
+	// it may be "built-in".
 	Version string `json:"version"`
-	Digest  Digest `json:"digest"`
+	// Digest is the digest of the release descriptor or content.
+	Digest Digest `json:"digest"`
 }
 
 // Validate checks the invariants of r.
@@ -50,7 +56,7 @@ func (r ListedRelease) Validate() error {
 	switch {
 	case r.Kind == ReleaseKillSwitch:
 	case r.Kind != "" && r.Kind != ReleaseOSPatch && r.Kind != ReleaseRuleset:
-		return Invalid("kind", "%.64q is not a kind of releases: use %s, %s, or none for programs", string(r.Kind), ReleaseRuleset, ReleaseOSPatch)
+		return Invalid("kind", "invalid release kind %.64q: use %s or %s, or leave it empty for binaries", string(r.Kind), ReleaseRuleset, ReleaseOSPatch)
 	case r.Kind == ReleaseRuleset && r.Version == BuiltIn:
 	case r.Kind == ReleaseOSPatch:
 		if err := ValidateID("plan", r.Version); err != nil {
@@ -62,7 +68,7 @@ func (r ListedRelease) Validate() error {
 	return r.Digest.Validate()
 }
 
-// String names r for people.
+// String returns a human-readable name for r.
 func (r ListedRelease) String() string {
 	if r.Kind == ReleaseOSPatch {
 		return "patch plan " + r.Version
@@ -76,99 +82,103 @@ func (r ListedRelease) String() string {
 	return "release " + r.Version
 }
 
-// RolloutProgress is where a rollout stands.
+// RolloutProgress is the mutable status of a rollout.
 type RolloutProgress struct {
+	// State is the state of the rollout, such as active, paused, succeeded or rolled_back.
 	State NodeRolloutState `json:"state"`
-	// Since is when the state was entered, Cause and Detail why.
-	Since  time.Time    `json:"since"`
-	Cause  RolloutCause `json:"cause,omitempty"`
-	Detail string       `json:"detail,omitempty"`
-	// Epoch counts how often people had it go on anew.
+	// Since is when the state was entered.
+	Since time.Time `json:"since"`
+	// Cause is the machine-readable reason for the state, such as gate_failed.
+	Cause RolloutCause `json:"cause,omitempty"`
+	// Detail is the human-readable reason for the state.
+	Detail string `json:"detail,omitempty"`
+	// Epoch is the number of times that an operator restarted the rollout.
 	Epoch uint64 `json:"epoch"`
-	// Wave is the one that takes the release, from 0: the canary.
+	// Wave is the index of the current wave. Wave 0 is the canary.
 	Wave int `json:"wave"`
-	// BakeUntil is until when the wave is watched; zero while its nodes switch.
+	// BakeUntil is the end of the current wave's bake. It is omitted while the wave's nodes are switching.
 	BakeUntil time.Time `json:"bake,omitzero"`
-	// LastEvaluatedAt is when a leader last looked at the wave: time in which nobody did is added to Bake.
+	// LastEvaluatedAt is when a leader last evaluated the wave. Gaps in evaluation extend the bake.
 	LastEvaluatedAt time.Time `json:"last_evaluated_at,omitzero"`
-	// ClearSince is since when nothing speaks for the hold of a frozen rollout any more.
+	// ClearSince is the time since which the cause of a freeze has been absent.
 	ClearSince time.Time `json:"clear_since,omitzero"`
-	// StalledSince is since when no node of the wave may switch, because others are out of service; zero while some may.
+	// StalledSince is the time since which no node of the wave could switch because other nodes are out of service.
 	StalledSince time.Time `json:"stalled,omitzero"`
-	// Promoted is the number of waves that people sent on without a verdict.
+	// Promoted is the number of waves that an operator promoted without a verdict.
 	Promoted int `json:"promoted,omitempty"`
-	// RollbackTo is what a rollback goes to; nil before one.
+	// RollbackTo is the rollback target. It is set when a rollback starts.
 	RollbackTo *ListedRelease `json:"rollback,omitempty"`
-	// Baseline sums what the nodes' workers did before they got the release.
+	// Baseline is the sum of the workers' health metrics before they received the release.
 	Baseline HealthMetrics `json:"before,omitzero"`
 }
 
-// NodeRolloutState is how far a rollout is.
+// NodeRolloutState is the state of a rollout.
 type NodeRolloutState string
 
-// The states of a rollout. While it is active, its wave and Bake say more.
+// Rollout states. For an active rollout, Wave and BakeUntil give the detailed progress.
 const (
 	NodeRolloutDraft      NodeRolloutState = "draft"
 	NodeRolloutValidating NodeRolloutState = "validating"
-	// NodeRolloutRejected: no node was asked.
+	// NodeRolloutRejected means that the rollout failed validation before any node was contacted.
 	NodeRolloutRejected NodeRolloutState = "rejected"
-	// NodeRolloutReady: waits for its start: for a window, for the end of a freeze, or of the rollout before.
+	// NodeRolloutReady means that the rollout is waiting for a maintenance window, or for a freeze or an earlier
+	// rollout to end.
 	NodeRolloutReady  NodeRolloutState = "ready"
 	NodeRolloutActive NodeRolloutState = "active"
-	// NodeRolloutPaused: people hold it. NodeRolloutFrozen: it holds itself.
+	// NodeRolloutPaused is a hold that an operator must lift. NodeRolloutFrozen is an automatic hold.
 	NodeRolloutPaused    NodeRolloutState = "paused"
 	NodeRolloutFrozen    NodeRolloutState = "frozen"
 	NodeRolloutSucceeded NodeRolloutState = "succeeded"
-	// NodeRolloutHalted: the release is bad; the nodes that took it are about to go back.
+	// NodeRolloutHalted means that the release is faulty and a rollback is about to start.
 	NodeRolloutHalted      NodeRolloutState = "halted"
 	NodeRolloutRollingBack NodeRolloutState = "rolling_back"
 	NodeRolloutRolledBack  NodeRolloutState = "rolled_back"
-	// NodeRolloutStuck: some node does not go back. People have to look.
+	// NodeRolloutStuck means that a node failed to roll back. An operator must intervene.
 	NodeRolloutStuck NodeRolloutState = "rollback_stuck"
-	// NodeRolloutFailed: it was halted, and there is no way back from what it takes to the nodes. People have to look.
+	// NodeRolloutFailed means that the rollout halted and cannot be rolled back. An operator must intervene.
 	NodeRolloutFailed     NodeRolloutState = "failed"
 	NodeRolloutCancelled  NodeRolloutState = "cancelled"
 	NodeRolloutSuperseded NodeRolloutState = "superseded"
 )
 
-// nodeRolloutTransitions are the states that may follow each state.
+// nodeRolloutTransitions maps each state to its allowed successors.
 var nodeRolloutTransitions = map[NodeRolloutState][]NodeRolloutState{
 	NodeRolloutDraft:      {NodeRolloutValidating, NodeRolloutCancelled, NodeRolloutSuperseded},
 	NodeRolloutValidating: {NodeRolloutReady, NodeRolloutRejected, NodeRolloutCancelled, NodeRolloutSuperseded},
 	NodeRolloutReady:      {NodeRolloutActive, NodeRolloutRejected, NodeRolloutCancelled, NodeRolloutSuperseded},
 	NodeRolloutActive:     {NodeRolloutPaused, NodeRolloutFrozen, NodeRolloutHalted, NodeRolloutSucceeded, NodeRolloutCancelled, NodeRolloutSuperseded},
-	// A release shows that it is bad also while nothing goes on.
+	// A release can also fail while the rollout is on hold.
 	NodeRolloutPaused:      {NodeRolloutActive, NodeRolloutHalted, NodeRolloutCancelled, NodeRolloutSuperseded},
 	NodeRolloutFrozen:      {NodeRolloutActive, NodeRolloutPaused, NodeRolloutHalted, NodeRolloutCancelled, NodeRolloutSuperseded},
 	NodeRolloutHalted:      {NodeRolloutRollingBack, NodeRolloutFailed},
 	NodeRolloutRollingBack: {NodeRolloutRolledBack, NodeRolloutStuck},
 	NodeRolloutStuck:       {NodeRolloutRollingBack, NodeRolloutCancelled, NodeRolloutSuperseded},
-	// By people only, who have the nodes try again.
+	// Only when an operator retries.
 	NodeRolloutFailed: {NodeRolloutActive},
-	// By people only, who undo it.
+	// Only when an operator rolls back.
 	NodeRolloutSucceeded: {NodeRolloutHalted},
 	NodeRolloutCancelled: {NodeRolloutHalted},
 }
 
-// CanTransitionTo reports whether a rollout may go from s to next.
+// CanTransitionTo reports whether a rollout may move from s to next.
 func (s NodeRolloutState) CanTransitionTo(next NodeRolloutState) bool {
 	return s == next || slices.Contains(nodeRolloutTransitions[s], next)
 }
 
-// IsPending reports whether a rollout in state s has yet to begin.
+// IsPending reports whether a rollout in state s has not started yet.
 func (s NodeRolloutState) IsPending() bool {
 	return s == NodeRolloutDraft || s == NodeRolloutValidating || s == NodeRolloutReady
 }
 
-// IsTerminal reports whether nothing happens any more in state s unless people ask for it.
+// IsTerminal reports whether a rollout stays in state s until an operator intervenes.
 func (s NodeRolloutState) IsTerminal() bool { return slices.Contains(nodeRolloutTerminalStates, s) }
 
 var nodeRolloutTerminalStates = []NodeRolloutState{NodeRolloutRejected, NodeRolloutSucceeded, NodeRolloutRolledBack, NodeRolloutStuck, NodeRolloutFailed, NodeRolloutCancelled, NodeRolloutSuperseded}
 
-// RolloutCause is why a rollout is in its state, for programs.
+// RolloutCause is the machine-readable reason for a rollout's state.
 type RolloutCause string
 
-// The causes.
+// Rollout causes.
 const (
 	CauseOperator           RolloutCause = "operator"
 	CauseNotListed          RolloutCause = "not_listed"
@@ -187,51 +197,57 @@ const (
 	CauseRollbackIncomplete RolloutCause = "rollback_incomplete"
 )
 
-// NodeUpdate is one node's part in a rollout.
+// NodeUpdate is the progress of one node in a rollout.
 type NodeUpdate struct {
+	// Node is the node being updated.
 	Node NodeID `json:"node"`
-	Wave int    `json:"wave"`
-	// From is the release that ran before; empty is the program that the host was installed with.
-	From  string          `json:"from,omitempty"`
+	// Wave is the index of the node's wave.
+	Wave int `json:"wave"`
+	// From is the release that the node ran before. Empty means its originally installed binary.
+	From string `json:"from,omitempty"`
+	// State is waiting, assigned, staged, leased, switching, probation, committed, reverted, nacked, failed or lost.
 	State NodeUpdateState `json:"state"`
-	// Since is when the state was entered, Reason why, if something went wrong.
-	Since  time.Time `json:"since,omitzero"`
-	Reason string    `json:"reason,omitempty"`
-	// Rollback: the node is on its way back, and the states are about that.
+	// Since is when the state was entered.
+	Since time.Time `json:"since,omitzero"`
+	// Reason is the cause of a failure.
+	Reason string `json:"reason,omitempty"`
+	// Rollback reports whether the node is rolling back. If so, the state describes the rollback.
 	Rollback bool `json:"rollback,omitempty"`
-	// Assignment is the version of the assignment that the node is to follow, Lease until when it may begin to switch, and Leases how often
-	// it was told so.
-	Assignment   Version   `json:"order,omitzero"`
+	// Assignment is the version of the node's current assignment.
+	Assignment Version `json:"order,omitzero"`
+	// LeaseExpires is the deadline for the node to start switching.
 	LeaseExpires time.Time `json:"lease,omitzero"`
-	LeaseCount   int       `json:"leases,omitempty"`
+	// LeaseCount is the number of leases granted to the node.
+	LeaseCount int `json:"leases,omitempty"`
 }
 
-// NodeUpdateState is how far a node is with a rollout.
+// NodeUpdateState is the state of a node update.
 type NodeUpdateState string
 
-// The states of a turn.
+// Node update states.
 const (
-	// NodeUpdateWaiting: the node was not told of the release, or was told to forget it.
+	// NodeUpdateWaiting means that the node has no assignment or its assignment was canceled.
 	NodeUpdateWaiting NodeUpdateState = "waiting"
-	// NodeUpdateAssigned: it is to fetch it.
+	// NodeUpdateAssigned means that the node was instructed to stage the release.
 	NodeUpdateAssigned NodeUpdateState = "assigned"
-	// NodeUpdateStaged: it fetched, verified and loaded it, and runs what it ran.
+	// NodeUpdateStaged means that the node has staged the release and still runs the old version.
 	NodeUpdateStaged NodeUpdateState = "staged"
-	// NodeUpdateLeased: it holds a slot, and may switch.
+	// NodeUpdateLeased means that the node holds an update slot and may switch.
 	NodeUpdateLeased    NodeUpdateState = "leased"
 	NodeUpdateSwitching NodeUpdateState = "switching"
 	NodeUpdateProbation NodeUpdateState = "probation"
 	NodeUpdateCommitted NodeUpdateState = "committed"
-	// NodeUpdateReverted: it runs what it ran before. TurnNacked: it never held a slot.
+	// NodeUpdateReverted means that the node runs its previous release again. NodeUpdateNacked means that it rejected
+	// the release before it got a slot.
 	NodeUpdateReverted NodeUpdateState = "reverted"
 	NodeUpdateNacked   NodeUpdateState = "nacked"
-	// NodeUpdateFailed: its patch plan ended halfway. It serves if it can.
+	// NodeUpdateFailed means that the patch plan was only partly applied. The node serves traffic if it can.
 	NodeUpdateFailed NodeUpdateState = "failed"
-	// NodeUpdateLost: it is not heard of since it got a slot, which it keeps.
+	// NodeUpdateLost means that the node has been unreachable since it got a slot. The slot stays occupied.
 	NodeUpdateLost NodeUpdateState = "lost"
 )
 
-// nodeUpdateTransitions are the states that may follow each state; reports that went missing skip some.
+// nodeUpdateTransitions maps each state to its allowed successors. States can be skipped because reports can be lost.
 var nodeUpdateTransitions = map[NodeUpdateState][]NodeUpdateState{
 	NodeUpdateWaiting:   {NodeUpdateAssigned},
 	NodeUpdateAssigned:  {NodeUpdateStaged, NodeUpdateNacked, NodeUpdateWaiting},
@@ -241,60 +257,62 @@ var nodeUpdateTransitions = map[NodeUpdateState][]NodeUpdateState{
 	NodeUpdateProbation: {NodeUpdateLeased, NodeUpdateCommitted, NodeUpdateReverted, NodeUpdateFailed, NodeUpdateLost},
 	NodeUpdateCommitted: {NodeUpdateLeased, NodeUpdateReverted},
 	NodeUpdateLost:      {NodeUpdateLeased, NodeUpdateSwitching, NodeUpdateProbation, NodeUpdateCommitted, NodeUpdateReverted, NodeUpdateFailed},
-	// To committed: a node that did not go back kept the release, and is to try again.
+	// A node whose rollback failed still runs the release, so it returns to committed for a retry.
 	NodeUpdateReverted: {NodeUpdateAssigned, NodeUpdateCommitted},
 	NodeUpdateNacked:   {NodeUpdateAssigned},
 	NodeUpdateFailed:   {NodeUpdateAssigned},
 }
 
-// Failed reports whether the node did not take what it was to take, or did not keep it.
+// Failed reports whether the node rejected, reverted or failed the update.
 func (s NodeUpdateState) Failed() bool {
 	return s == NodeUpdateReverted || s == NodeUpdateNacked || s == NodeUpdateFailed
 }
 
-// CanTransitionTo reports whether a turn may go from s to next.
+// CanTransitionTo reports whether a node update may move from s to next.
 func (s NodeUpdateState) CanTransitionTo(next NodeUpdateState) bool {
 	return s == next || slices.Contains(nodeUpdateTransitions[s], next)
 }
 
-// HoldsSlot reports whether a node may be out of service by our hand.
+// HoldsSlot reports whether the node holds an update slot and so may be out of service.
 func (t NodeUpdate) HoldsSlot() bool {
 	return t.State == NodeUpdateLeased || t.State == NodeUpdateSwitching || t.State == NodeUpdateProbation || t.State == NodeUpdateLost
 }
 
-// IsInProgress reports whether the node has something to do that it did not report yet.
+// IsInProgress reports whether the rollout is waiting for a report from the node.
 func (t NodeUpdate) IsInProgress() bool { return t.State == NodeUpdateAssigned || t.HoldsSlot() }
 
-// Validate checks the invariants of a rollout that begins.
+// Validate checks the invariants of a new rollout.
 func (r NodeRollout) Validate() error {
 	if err := ValidateID("rollout", r.ID); err != nil {
 		return err
 	}
 	if len(r.Policy.Waves) > MaxWaves {
-		return Invalid("waves", "%d waves; give %d at most", len(r.Policy.Waves), MaxWaves)
+		return Invalid("waves", "%d waves; the limit is %d", len(r.Policy.Waves), MaxWaves)
 	}
 	nodes := map[NodeID]bool{}
 	for _, t := range r.NodeUpdates {
 		if nodes[t.Node] || t.State != NodeUpdateWaiting || t.Wave < 0 || t.Wave >= len(r.Policy.Waves) {
-			return Invalid("turns", "node %.64s is in wave %d of %d as %q: each node waits in one wave", t.Node, t.Wave, len(r.Policy.Waves), string(t.State))
+			return Invalid("turns", "node %.64s is in wave %d of %d with state %q: each node must be waiting in exactly one wave", t.Node, t.Wave, len(r.Policy.Waves), string(t.State))
 		}
 		nodes[t.Node] = true
 	}
 	return r.To.Validate()
 }
 
-// Summary is r without what is as long as the group.
+// Summary returns r without its node updates, verdicts and events.
 func (r NodeRollout) Summary() NodeRollout {
 	r.NodeUpdates, r.Verdicts, r.Events = nil, nil, nil
 	return r
 }
 
-// SharesLane reports whether r and o take the same lane of one group. Kill switches have their own: they end incidents, and wait for nothing else.
+// SharesLane reports whether r and o use the same queue of the same group. Kill switches have a separate queue because
+// they mitigate incidents and must not wait for other rollouts.
 func (r NodeRollout) SharesLane(o NodeRollout) bool {
 	return r.Group == o.Group && (r.To.Kind == ReleaseKillSwitch) == (o.To.Kind == ReleaseKillSwitch)
 }
 
-// Authorize is ErrDenied if the updates of g are another party's than r's. Kill switches are none: who may turn one on was asked then.
+// Authorize returns ErrDenied unless the owner of r may update the nodes of g. Kill switch rollouts are exempt because
+// they were authorized when the switch was activated.
 func (r NodeRollout) Authorize(g Group) error {
 	if r.To.Kind == ReleaseKillSwitch {
 		return nil
@@ -302,64 +320,71 @@ func (r NodeRollout) Authorize(g Group) error {
 	return g.AuthorizeUpdate(cmp.Or(r.Owner, Vendor))
 }
 
-// Precedes reports whether r was asked for before o.
+// Precedes reports whether r was created before o. The ID breaks ties.
 func (r NodeRollout) Precedes(o NodeRollout) bool {
 	return r.CreatedAt.Before(o.CreatedAt) || r.CreatedAt.Equal(o.CreatedAt) && r.ID < o.ID
 }
 
-// IsBusy reports whether nodes may still be told something for the sake of r.
+// IsBusy reports whether r may still send assignments to nodes.
 func (r NodeRollout) IsBusy() bool {
 	return !r.State.IsTerminal() || slices.ContainsFunc(r.NodeUpdates, func(t NodeUpdate) bool {
 		return t.State == NodeUpdateAssigned || t.State == NodeUpdateStaged || t.HoldsSlot() && t.State != NodeUpdateLost
 	})
 }
 
-// MayRunRelease reports whether the node runs the release of the rollout, or may.
+// MayRunRelease reports whether the node runs the rollout's release or holds a slot to switch to it.
 func (t NodeUpdate) MayRunRelease() bool {
 	return !t.Rollback && (t.HoldsSlot() || t.State == NodeUpdateCommitted)
 }
 
-// RolloutEvent is something that happened in a rollout: to all of it, or to one node.
+// RolloutEvent is an entry in the history of a rollout.
 type RolloutEvent struct {
-	At    time.Time    `json:"at"`
-	Node  NodeID       `json:"node,omitempty"`
-	State string       `json:"state"`
-	Wave  int          `json:"wave"`
+	// At is the time of the event.
+	At time.Time `json:"at"`
+	// Node is the affected node. It is empty for events of the whole rollout.
+	Node NodeID `json:"node,omitempty"`
+	// State is the new state of the node, or the new stage of the rollout.
+	State string `json:"state"`
+	// Wave is the index of the wave.
+	Wave int `json:"wave"`
+	// Cause is the machine-readable reason.
 	Cause RolloutCause `json:"cause,omitempty"`
-	// Detail says more to people.
+	// Detail is the human-readable reason.
 	Detail string `json:"detail,omitempty"`
 }
 
-// Limits of rollouts.
+// Rollout limits.
 const (
-	// MaxRolloutEvents and MaxVerdicts bound what one keeps, MaxNodeRollouts those that are kept of a group's lane: the oldest that
-	// ended go first.
+	// MaxRolloutEvents and MaxVerdicts limit the history of a rollout. MaxNodeRollouts limits the stored rollouts per
+	// group and lane. The oldest finished rollouts are evicted first.
 	MaxRolloutEvents = 200
 	MaxVerdicts      = 64
 	MaxNodeRollouts  = 20
-	// MaxUpdatesPerChange bounds the turns that change at one time.
+	// MaxUpdatesPerChange is the maximum number of node updates in a RolloutChange.
 	MaxUpdatesPerChange = 500
 )
 
-// RolloutChange is what a rollout becomes: decided from the revision of one state, and stored only over that.
+// RolloutChange is an update to a rollout. It is computed from one revision of the rollout and applies only to that
+// revision.
 type RolloutChange struct {
 	RolloutProgress
-	// NodeUpdates are those that change.
+	// NodeUpdates is the list of node updates that changed.
 	NodeUpdates []NodeUpdate `json:"node_updates,omitempty"`
-	Verdict     *Verdict     `json:"verdict,omitempty"`
-	// Pace, if set, is how fast it goes from now on.
+	// Verdict is the new gate verdict, if any.
+	Verdict *Verdict `json:"verdict,omitempty"`
+	// Pace is the new throttle setting, if any.
 	Pace *Pace `json:"pace,omitempty"`
 }
 
-// Pace slows a rollout that goes on. What is 0 stays as it is.
+// Pace throttles a running rollout. Zero fields leave the policy unchanged.
 type Pace struct {
-	// MaxUnavailable is that of RolloutPolicy.
+	// MaxUnavailable is the new maximum number of nodes per region that may be out of service at once.
 	MaxUnavailable int `json:"max_unavailable,omitempty"`
-	// Bake is for how many seconds each wave is watched at least.
+	// Bake is the minimum bake time of each wave in seconds.
 	Bake int `json:"bake_seconds,omitempty"`
 }
 
-// WithPace is p at a pace.
+// WithPace returns p throttled by pace.
 func (p RolloutPolicy) WithPace(pace Pace) RolloutPolicy {
 	p.MaxUnavailable, p.Waves = cmp.Or(pace.MaxUnavailable, p.MaxUnavailable), slices.Clone(p.Waves)
 	for i := range p.Waves {
@@ -368,11 +393,11 @@ func (p RolloutPolicy) WithPace(pace Pace) RolloutPolicy {
 	return p
 }
 
-// Apply is r after c at a time, and what the nodes are to do from then on: v is the version of these assignments. A step that no
-// rollout may take is ErrConflict.
+// Apply returns r with c applied at the given time, and the resulting assignments, which get version v. It returns
+// ErrConflict for an invalid transition.
 func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollout, []Assignment, error) {
 	if !r.State.CanTransitionTo(c.State) {
-		return r, nil, NewError(ErrConflict, "state", "rollout %s is %s, which cannot become %s", r.ID, r.State, c.State)
+		return r, nil, NewError(ErrConflict, "state", "rollout %s is %s and cannot become %s", r.ID, r.State, c.State)
 	}
 	next, before := r, r.RolloutProgress
 	next.RolloutProgress = c.RolloutProgress
@@ -399,7 +424,7 @@ func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollou
 			t.Assignment = v
 			assignments = append(assignments, a)
 		} else if old.State == NodeUpdateReverted && t.State == NodeUpdateCommitted {
-			t.Assignment = Version{} // what it reported of that one is over
+			t.Assignment = Version{} // ignore further reports about the old assignment
 		}
 		next.NodeUpdates[i] = t
 		if t.State != old.State && (t.State.Failed() || t.State == NodeUpdateLost) {
@@ -420,14 +445,14 @@ func (r NodeRollout) Apply(c RolloutChange, at time.Time, v Version) (NodeRollou
 	return next, assignments, nil
 }
 
-// assignmentFor is the assignment that has a node go from one turn to another, if it needs one.
+// assignmentFor returns the assignment that moves a node from old to t, if the transition needs one.
 func (r NodeRollout) assignmentFor(old, t NodeUpdate, v Version) (Assignment, bool) {
 	a := Assignment{Node: t.Node, Version: v, Rollout: r.ID, Epoch: r.Epoch, Kind: r.To.Kind, Release: r.To.Version, Digest: r.To.Digest}
 	if t.Rollback && r.RollbackTo != nil {
 		a.Release, a.Digest = r.RollbackTo.Version, r.RollbackTo.Digest
 	}
 	switch {
-	case r.To.Kind.ManifestKind() != "": // the group's head says who runs them
+	case r.To.Kind.ManifestKind() != "": // distributed by the group's manifest instead
 		return a, false
 	case t.State == NodeUpdateAssigned && old.State != NodeUpdateAssigned:
 		a.Step = StepStage

@@ -5,30 +5,36 @@ import (
 	"time"
 )
 
-// Limits of idempotency keys.
+// Idempotency key limits.
 const (
-	// IdempotencyKeyTTL is how long a key is remembered.
+	// IdempotencyKeyTTL is how long a key is retained.
 	IdempotencyKeyTTL = 24 * time.Hour
-	// MaxIdempotencyKeyLength bounds a key, in bytes.
+	// MaxIdempotencyKeyLength is the maximum length of a key in bytes.
 	MaxIdempotencyKeyLength = 128
-	// MaxKeysPerCaller and MaxKeyBytesPerCaller bound what is remembered for one caller; the oldest go first.
+	// MaxKeysPerCaller and MaxKeyBytesPerCaller limit the records retained per caller. The oldest are evicted first.
 	MaxKeysPerCaller     = 65_536
 	MaxKeyBytesPerCaller = 32 << 20
 )
 
-// IdempotencyRecord is a change that takes effect once, however often it is asked for: what its idempotency key stands for, and what
-// was answered.
+// IdempotencyRecord stores the result of a mutation under its idempotency key, so that a retry returns the same
+// response without repeating the mutation.
 type IdempotencyRecord struct {
+	// Caller is the caller that the key is scoped to.
 	Caller string `json:"caller"`
-	Key    string `json:"key"`
-	// RequestDigest is the SHA-256 of the request, in hex; AnswerSum that of Answer.
+	// Key is the idempotency key.
+	Key string `json:"key"`
+	// RequestDigest is the hex-encoded SHA-256 of the request.
 	RequestDigest string `json:"request"`
-	// Response is the object that the change answered, without the secrets that were shown with it; empty for none.
-	Response       json.RawMessage `json:"response,omitempty"`
-	ResponseDigest string          `json:"response_digest"`
-	Expires        time.Time       `json:"expires"`
-	// Index is the log entry that made the change. Seq counts the caller's keys, Bytes their answers up to this one.
+	// Response is the returned object without any secrets. It is empty if there was no response body.
+	Response json.RawMessage `json:"response,omitempty"`
+	// ResponseDigest is the hex-encoded SHA-256 of the response.
+	ResponseDigest string `json:"response_digest"`
+	// Expires is when the record is deleted.
+	Expires time.Time `json:"expires"`
+	// Index is the Raft index of the mutation.
 	Index uint64 `json:"index"`
-	Seq   uint64 `json:"seq"`
+	// Seq is the sequence number of the record among the caller's records.
+	Seq uint64 `json:"seq"`
+	// Bytes is the cumulative size of the caller's responses up to this record.
 	Bytes uint64 `json:"bytes"`
 }

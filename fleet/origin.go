@@ -10,14 +10,14 @@ import (
 
 // Origin is a server that a host's requests are forwarded to.
 type Origin struct {
-	// URL is scheme, host and optional port: https://203.0.113.10, http://app.example.net:8080, or h2c://203.0.113.10:50051
-	// for HTTP/2 without TLS.
+	// URL is the scheme, host and optional port, such as https://203.0.113.10 or http://app.example.net:8080. Use
+	// h2c:// for cleartext HTTP/2 and consul:// for a Consul service.
 	URL string `json:"url"`
-	// ServerName is what the origin's certificate must be for; empty is the name in URL, or the host's where that is an
-	// address.
-	ServerName string `json:"server_name,omitempty" maxLength:"253" doc:"name that the origin's certificate must have; default: the one in url, or the host's where that is an address"`
-	// CA are the certificates (PEM) that the origin's is verified with; empty are those that the node trusts.
-	CA string `json:"ca,omitempty" maxLength:"16384" doc:"CA certificates, PEM, that the origin's certificate is verified with; default: those that nodes trust"`
+	// ServerName is the name that the origin's certificate must match. The default is the name in the URL, or the
+	// protected hostname if the URL has an IP address.
+	ServerName string `json:"server_name,omitempty" maxLength:"253" doc:"name that the origin's certificate must match; default is the name in url, or the protected hostname for an IP address"`
+	// CA is the PEM-encoded CA bundle for verifying the origin. The default is the node's trust store.
+	CA string `json:"ca,omitempty" maxLength:"16384" doc:"PEM-encoded CA bundle for verifying the origin; default is the node's trust store"`
 }
 
 // Endpoint is the parsed form of an origin.
@@ -28,20 +28,20 @@ type Endpoint struct {
 	Host string
 	// Port is never zero.
 	Port uint16
-	// ServerName and CA are the origin's.
+	// ServerName and CA are copied from the Origin.
 	ServerName, CA string
 }
 
-// Address is host:port for dialling.
+// Address returns the host:port to dial.
 func (e Endpoint) Address() string { return net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port))) }
 
-// Parse checks the shape of o. It does not check addresses: see CheckOriginAddr.
+// Parse parses the URL of o. It does not apply the address policy; see [CheckOriginAddr].
 func (o Origin) Parse() (Endpoint, error) {
 	u, err := url.Parse(o.URL)
 	if err != nil || u.Host == "" {
 		return Endpoint{}, Invalid("origin", "%q is not a URL such as https://203.0.113.10:8443", o.URL)
 	}
-	// Without its final dot, a name compares equal to the same name without it.
+	// Strip the trailing dot so that equivalent names compare equal.
 	e := Endpoint{Scheme: u.Scheme, Host: strings.TrimSuffix(strings.ToLower(u.Hostname()), "."), ServerName: o.ServerName, CA: o.CA}
 	switch u.Scheme {
 	case "http", "h2c":
@@ -52,7 +52,7 @@ func (o Origin) Parse() (Endpoint, error) {
 		return Endpoint{}, Invalid("origin", "%q: the scheme must be http or https, or h2c for HTTP/2 without TLS", o.URL)
 	}
 	if u.User != nil || (u.Path != "" && u.Path != "/") || u.RawQuery != "" || u.Fragment != "" {
-		return Endpoint{}, Invalid("origin", "%q: give scheme, host and port only", o.URL)
+		return Endpoint{}, Invalid("origin", "%q: specify only the scheme, host and port", o.URL)
 	}
 	if p := u.Port(); p != "" {
 		n, err := strconv.ParseUint(p, 10, 16)
@@ -63,7 +63,7 @@ func (o Origin) Parse() (Endpoint, error) {
 	}
 	if a, err := netip.ParseAddr(e.Host); err == nil {
 		if a.Zone() != "" {
-			return Endpoint{}, Invalid("origin", "%q: an address with a zone means something else on every node", o.URL)
+			return Endpoint{}, Invalid("origin", "%q: IPv6 zones are not allowed, because they differ between nodes", o.URL)
 		}
 		return e, nil
 	}
@@ -73,7 +73,7 @@ func (o Origin) Parse() (Endpoint, error) {
 	return e, nil
 }
 
-// metadataAddrs answer with credentials inside clouds; nobody may open them.
+// metadataAddrs are cloud metadata services, which serve credentials. They cannot be allowlisted.
 var metadataAddrs = []netip.Prefix{
 	netip.MustParsePrefix("169.254.169.254/32"),
 	netip.MustParsePrefix("169.254.170.2/32"),
@@ -87,7 +87,8 @@ var metadataAddrs = []netip.Prefix{
 	netip.MustParsePrefix("fe80::a9fe:a9fe/128"),
 }
 
-// nonPublic is refused unless an operator opened it for the tenant (IANA special-purpose registries, RFC 6890).
+// nonPublic ranges are rejected unless an operator allowlists them for the tenant (IANA special-purpose registries, RFC
+// 6890).
 var nonPublic = []netip.Prefix{
 	netip.MustParsePrefix("0.0.0.0/8"), netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("100.64.0.0/10"),
 	netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("172.16.0.0/12"),
@@ -96,7 +97,7 @@ var nonPublic = []netip.Prefix{
 	netip.MustParsePrefix("::/128"), netip.MustParsePrefix("::1/128"), netip.MustParsePrefix("64:ff9b:1::/48"),
 	netip.MustParsePrefix("100::/64"), netip.MustParsePrefix("2001::/23"),
 	netip.MustParsePrefix("fc00::/7"), netip.MustParsePrefix("fe80::/10"), netip.MustParsePrefix("fec0::/10"), netip.MustParsePrefix("ff00::/8"),
-	// What is left outside of 2000::/3 is not assigned to anybody's servers.
+	// Everything else outside 2000::/3 is not global unicast.
 	netip.MustParsePrefix("::/3"), netip.MustParsePrefix("4000::/2"), netip.MustParsePrefix("8000::/1"),
 }
 
@@ -107,8 +108,8 @@ var (
 	siit   = netip.MustParsePrefix("::ffff:0:0:0/96")
 )
 
-// embeddedIPv4 unwraps the forms in which an IPv4 address hides in an IPv6 one: mapped, compatible, translated (SIIT),
-// NAT64 and 6to4. Teredo hides a relay's choice of address and is refused whole with 2001::/23.
+// embeddedIPv4 extracts the IPv4 address from a mapped, compatible, translated (SIIT), NAT64 or 6to4 address. Teredo
+// addresses depend on a relay and are rejected as part of 2001::/23.
 func embeddedIPv4(a netip.Addr) netip.Addr {
 	a = a.WithZone("").Unmap()
 	b := a.As16()
@@ -122,25 +123,25 @@ func embeddedIPv4(a netip.Addr) netip.Addr {
 	return a
 }
 
-// CheckOriginAddr refuses an address that an origin must not have: metadata services always, own addresses of the
-// edge always, non-public ranges unless one of allowed contains them. It is called when the origin is stored and
-// again with the address that is being dialled, because DNS may answer differently then (rebinding).
+// CheckOriginAddr protects against SSRF. It always rejects metadata services and the edge's own addresses, and rejects
+// non-public addresses that are not in allowed. It runs when an origin is stored and again at dial time to defeat DNS
+// rebinding.
 func CheckOriginAddr(a netip.Addr, allowed []netip.Prefix, edgeAddrs []netip.Addr) error {
 	return checkAddr(a, allowed, edgeAddrs, addrUsage{
-		field: "origin", noun: "origin", hint: "give the address of your own server",
+		field: "origin", noun: "origin", hint: "use the address of your own server",
 		loopWarning: "requests would loop", flag: "--allow-origin",
 	})
 }
 
-// CheckTargetAddr is CheckOriginAddr for what the control plane sends events to.
+// CheckTargetAddr is like CheckOriginAddr for the receivers of integrations.
 func CheckTargetAddr(a netip.Addr, allowed []netip.Prefix, edgeAddrs []netip.Addr) error {
 	return checkAddr(a, allowed, edgeAddrs, addrUsage{
-		field: "url", noun: "target", hint: "give the address of your own receiver",
-		loopWarning: "it would take the events for attacks, and report them", flag: "--allow-target",
+		field: "url", noun: "target", hint: "use the address of your own receiver",
+		loopWarning: "the edge would report the delivered events as attacks", flag: "--allow-target",
 	})
 }
 
-// addrUsage is what an address is for, in the words of a refusal.
+// addrUsage contains the wording of checkAddr errors for one kind of address.
 type addrUsage struct{ field, noun, hint, loopWarning, flag string }
 
 func checkAddr(a netip.Addr, allowed []netip.Prefix, edgeAddrs []netip.Addr, d addrUsage) error {

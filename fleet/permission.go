@@ -5,59 +5,58 @@ import (
 	"slices"
 )
 
-// Permission is one thing that a person or program may do. Every operation of the API names the one that it needs;
-// what no role gives is denied.
+// Permission is the right to perform a class of API operations. Every operation requires one. Access is denied by
+// default.
 type Permission string
 
-// The permissions that roles give. Which objects they reach is the scope's business: everything for the vendor's
-// people, one tenant for a client's.
+// Permissions that roles can grant. The caller's scope determines the objects that they apply to: all objects for
+// vendor users, and one tenant's objects for client users.
 const (
-	// PermClusterRead: the members, their health and readiness.
+	// PermClusterRead allows reading members, health and readiness.
 	PermClusterRead Permission = "cluster:read"
-	// PermClusterOperate: members join, leave and are restored.
+	// PermClusterOperate allows adding, removing and restoring members.
 	PermClusterOperate Permission = "cluster:operate"
-	// PermNodesRead and PermNodesWrite: edge nodes and their groups; within a tenant the nodes that the client itself runs.
+	// PermNodesRead and PermNodesWrite cover nodes and groups. In a tenant scope, they cover only client-owned nodes.
 	PermNodesRead  Permission = "nodes:read"
 	PermNodesWrite Permission = "nodes:write"
-	// PermNodesEnroll: admit new nodes.
+	// PermNodesEnroll allows enrolling new nodes.
 	PermNodesEnroll Permission = "nodes:enroll"
-	// PermTenantsRead and PermTenantsWrite: customers.
+	// PermTenantsRead and PermTenantsWrite cover tenants.
 	PermTenantsRead  Permission = "tenants:read"
 	PermTenantsWrite Permission = "tenants:write"
-	// PermHostsRead and PermHostsWrite: protected hosts and their certificates.
+	// PermHostsRead and PermHostsWrite cover hosts and their certificates.
 	PermHostsRead  Permission = "hosts:read"
 	PermHostsWrite Permission = "hosts:write"
-	// PermRulesRead and PermRulesWrite: rules and their convergence.
+	// PermRulesRead and PermRulesWrite cover rules and their deployment status.
 	PermRulesRead  Permission = "rules:read"
 	PermRulesWrite Permission = "rules:write"
-	// PermEventsRead: attack events.
+	// PermEventsRead allows reading attack events.
 	PermEventsRead Permission = "events:read"
-	// PermAuditRead: the audit log.
+	// PermAuditRead allows reading the audit log.
 	PermAuditRead Permission = "audit:read"
-	// PermTokensRead and PermTokensWrite: API tokens.
+	// PermTokensRead and PermTokensWrite cover API tokens.
 	PermTokensRead  Permission = "tokens:read"
 	PermTokensWrite Permission = "tokens:write"
-	// PermUsersRead and PermUsersWrite: users, roles and the access policy.
+	// PermUsersRead and PermUsersWrite cover users, roles and the access policy.
 	PermUsersRead  Permission = "users:read"
 	PermUsersWrite Permission = "users:write"
-	// PermApprovalsDecide: approve or deny what another person asked for.
+	// PermApprovalsDecide allows approving or denying another user's request.
 	PermApprovalsDecide Permission = "approvals:decide"
 )
 
-// What an operation names that no role gives, because every valid token, every node's or member's certificate, or
-// nobody at all is asked for.
+// Pseudo-permissions for operations that require a kind of credential instead of a role.
 const (
-	// PermSelf: every valid token, about itself.
+	// PermSelf admits any valid token to operations on itself.
 	PermSelf Permission = "self"
-	// PermNode: a node's certificate, about that node.
+	// PermNode admits a node certificate to operations on that node.
 	PermNode Permission = "node"
-	// PermMember: a member's certificate.
+	// PermMember admits a member certificate.
 	PermMember Permission = "member"
-	// PermPublic: nobody is asked who they are; the body proves what is needed.
+	// PermPublic requires no credentials. The request body carries any required proof.
 	PermPublic Permission = "public"
 )
 
-// Permissions lists what roles can give, in the order of their names.
+// Permissions returns the sorted list of permissions that roles can grant.
 func Permissions() []Permission {
 	return []Permission{
 		PermApprovalsDecide, PermAuditRead, PermClusterOperate, PermClusterRead, PermEventsRead, PermHostsRead, PermHostsWrite,
@@ -66,13 +65,13 @@ func Permissions() []Permission {
 	}
 }
 
-// vendorOnly are the permissions that mean nothing within one tenant.
+// vendorOnly lists the permissions that do not apply in a tenant scope.
 var vendorOnly = []Permission{PermClusterOperate, PermClusterRead, PermNodesEnroll, PermTenantsWrite}
 
-// Validate reports whether p is one that roles can give.
+// Validate returns an error unless roles can grant p.
 func (p Permission) Validate() error {
 	if !slices.Contains(Permissions(), p) {
-		return Invalid("permissions", "%q is not a permission: use those that 'fleetctl role list' shows, such as hosts:write", string(p))
+		return Invalid("permissions", "invalid permission %q: use one listed by 'fleetctl role list', such as hosts:write", string(p))
 	}
 	return nil
 }
@@ -80,27 +79,27 @@ func (p Permission) Validate() error {
 // PermissionSet is a set of permissions. The empty set allows nothing.
 type PermissionSet map[Permission]bool
 
-// NewPermissionSet makes the set of ps.
+// NewPermissionSet returns a set that contains ps.
 func NewPermissionSet(ps ...Permission) PermissionSet {
 	s := PermissionSet{}
 	s.Add(ps...)
 	return s
 }
 
-// Add puts ps into s.
+// Add adds ps to s.
 func (s PermissionSet) Add(ps ...Permission) {
 	for _, p := range ps {
 		s[p] = true
 	}
 }
 
-// Has reports whether p is in s; PermSelf always is.
+// Has reports whether s contains p. It is always true for PermSelf.
 func (s PermissionSet) Has(p Permission) bool { return p == PermSelf || s[p] }
 
-// List is s in the order of the names.
+// List returns the permissions in s, sorted.
 func (s PermissionSet) List() []Permission { return slices.Sorted(maps.Keys(s)) }
 
-// Missing lists what of o is not in s.
+// Missing returns the permissions in o that are not in s, sorted.
 func (s PermissionSet) Missing(o PermissionSet) []Permission {
 	var out []Permission
 	for _, p := range o.List() {
@@ -111,7 +110,7 @@ func (s PermissionSet) Missing(o PermissionSet) []Permission {
 	return out
 }
 
-// Intersect is what both sets have.
+// Intersect returns the permissions that are in both s and o.
 func (s PermissionSet) Intersect(o PermissionSet) PermissionSet {
 	out := PermissionSet{}
 	for p := range s {
@@ -122,29 +121,29 @@ func (s PermissionSet) Intersect(o PermissionSet) PermissionSet {
 	return out
 }
 
-// RoleName names a role: one of the built-in ones, or a custom one of its scope.
+// RoleName is the name of a built-in or custom role.
 type RoleName string
 
-// The built-in roles. Each is given in the vendor's scope or in one tenant's.
+// Built-in roles. Each can be granted in the vendor scope or a tenant scope.
 const (
-	// RoleAdministrator may do everything in its scope.
+	// RoleAdministrator has all permissions in its scope.
 	RoleAdministrator RoleName = "administrator"
-	// RoleAnalyst works on hosts and rules and sees events and the audit log.
+	// RoleAnalyst manages hosts and rules and reads events and the audit log.
 	RoleAnalyst RoleName = "analyst"
-	// RoleReadOnly sees what the analyst sees.
+	// RoleReadOnly has the read permissions of RoleAnalyst.
 	RoleReadOnly RoleName = "read_only"
-	// RoleAPIDeveloper sees hosts and rules, and tests requests against rules.
+	// RoleAPIDeveloper reads hosts and rules and tests requests against rules.
 	RoleAPIDeveloper RoleName = "api_developer"
-	// RoleDeploy brings nodes into service and sees how rules converge.
+	// RoleDeploy enrolls and manages nodes and reads the deployment status of rules.
 	RoleDeploy RoleName = "deploy"
 )
 
-// BuiltinRoles lists the built-in roles, the strongest first.
+// BuiltinRoles returns the built-in roles, most privileged first.
 func BuiltinRoles() []RoleName {
 	return []RoleName{RoleAdministrator, RoleAnalyst, RoleReadOnly, RoleAPIDeveloper, RoleDeploy}
 }
 
-// BuiltinPermissions is what a built-in role gives in the vendor's scope; false for the names of others.
+// BuiltinPermissions returns the permissions of a built-in role in the vendor scope. It returns false for other roles.
 func BuiltinPermissions(r RoleName) (PermissionSet, bool) {
 	reads := []Permission{
 		PermClusterRead, PermNodesRead, PermTenantsRead, PermHostsRead, PermRulesRead, PermEventsRead, PermAuditRead, PermUsersRead, PermTokensRead,
@@ -164,7 +163,7 @@ func BuiltinPermissions(r RoleName) (PermissionSet, bool) {
 	return nil, false
 }
 
-// InScope is what s means in a scope: in one tenant's, nothing of the vendor's own.
+// InScope returns the subset of s that applies in the scope of tenant. An empty tenant is the vendor scope.
 func (s PermissionSet) InScope(tenant TenantID) PermissionSet {
 	out := PermissionSet{}
 	for p := range s {

@@ -14,13 +14,13 @@ type Digest string
 
 const digestPrefix = "sha256:"
 
-// DigestOf is the digest of b.
+// DigestOf returns the digest of b.
 func DigestOf(b []byte) Digest {
 	sum := sha256.Sum256(b)
 	return Digest(digestPrefix + hex.EncodeToString(sum[:]))
 }
 
-// Validate checks the shape of d.
+// Validate checks the syntax of d.
 func (d Digest) Validate() error {
 	h, ok := strings.CutPrefix(string(d), digestPrefix)
 	if b, err := hex.DecodeString(h); !ok || err != nil || len(b) != sha256.Size || strings.ToLower(h) != h {
@@ -29,57 +29,57 @@ func (d Digest) Validate() error {
 	return nil
 }
 
-// Hex is d without its prefix; it is the file name of the blob.
+// Hex returns d without its prefix. It is the file name of the blob.
 func (d Digest) Hex() string { return strings.TrimPrefix(string(d), digestPrefix) }
 
-// Short is enough of d for people.
+// Short returns the first 12 hex digits of d for display.
 func (d Digest) Short() string {
 	h := d.Hex()
 	return h[:min(12, len(h))]
 }
 
-// ManifestKind is what a head is about.
+// ManifestKind is the kind of content that a manifest refers to.
 type ManifestKind string
 
-// The kinds of heads that nodes follow. Programs and patch plans come by assignments.
+// Manifest kinds. Binary releases and patch plans use assignments instead.
 const (
-	// ManifestKillSwitch: which kill switches are on.
+	// ManifestKillSwitch covers the active kill switches.
 	ManifestKillSwitch ManifestKind = "killswitch"
-	// ManifestManaged: which release of the managed rules runs.
+	// ManifestManaged covers the managed rules release.
 	ManifestManaged ManifestKind = "managed"
-	// ManifestConfig: hosts, origins and modes.
+	// ManifestConfig covers hosts, origins and modes.
 	ManifestConfig ManifestKind = "config"
-	// ManifestRuleset: the tenants' rules and masks.
+	// ManifestRuleset covers tenant rules, including masking rules.
 	ManifestRuleset ManifestKind = "ruleset"
-	// ManifestCerts: certificates with sealed keys, and pending challenge answers.
+	// ManifestCerts covers certificates with their encrypted keys, and pending challenges.
 	ManifestCerts ManifestKind = "certs"
-	// ManifestLists: the tenants' IP lists.
+	// ManifestLists covers tenant IP lists.
 	ManifestLists ManifestKind = "lists"
 )
 
-// ManifestKinds lists the kinds in the order in which a node applies them: a host never appears before its certificate.
+// ManifestKinds lists the kinds in the order in which nodes apply them, so a host never appears before its certificate.
 var ManifestKinds = []ManifestKind{ManifestKillSwitch, ManifestManaged, ManifestCerts, ManifestLists, ManifestRuleset, ManifestConfig}
 
-// TenantKinds are those whose heads name bundles of tenants.
+// TenantKinds lists the manifest kinds that refer to tenant bundles.
 var TenantKinds = []ManifestKind{ManifestCerts, ManifestLists, ManifestRuleset, ManifestConfig}
 
-// Validate reports whether k is one of HeadKinds.
+// Validate returns an error unless k is in ManifestKinds.
 func (k ManifestKind) Validate() error {
 	if !slices.Contains(ManifestKinds, k) {
-		return Invalid("kind", "%q is not a kind of head", string(k))
+		return Invalid("kind", "invalid manifest kind %q", string(k))
 	}
 	return nil
 }
 
-// Version orders heads: first by the life of the cluster, then within it.
+// Version orders manifests by incarnation, then by generation.
 type Version struct {
-	// Incarnation is one life of the cluster between restores, from 1.
+	// Incarnation is a counter that starts at 1 and increases with each restore or recovery of the cluster.
 	Incarnation uint64 `json:"incarnation"`
-	// Generation counts the heads of one group and kind within an incarnation, from 1.
+	// Generation is the sequence number within an incarnation for one group and kind, starting at 1.
 	Generation uint64 `json:"generation"`
 }
 
-// Compare is negative when v is older than w, zero when equal, positive when newer.
+// Compare returns -1 if v is older than w, 0 if they are equal, and +1 if v is newer.
 func (v Version) Compare(w Version) int {
 	switch {
 	case v == w:
@@ -90,27 +90,33 @@ func (v Version) Compare(w Version) int {
 	return 1
 }
 
-// GroupManifest is the desired head of one kind for all nodes of a group, as the leader committed it.
+// GroupManifest is the committed manifest of one kind for a node group.
 type GroupManifest struct {
-	Group   GroupName    `json:"group"`
-	Kind    ManifestKind `json:"kind"`
-	Version Version      `json:"version"`
+	// Group is the node group.
+	Group GroupName `json:"group"`
+	// Kind is killswitch, managed, certs, lists, ruleset or config.
+	Kind ManifestKind `json:"kind"`
+	// Version is the version of the manifest.
+	Version Version `json:"version"`
 	// Root is the digest of the bundle tree.
 	Root Digest `json:"root"`
-	// Canary, if set, is what one node runs in its place.
+	// Canary is the manifest that the canary node runs instead, if any.
 	Canary *CanaryManifest `json:"canary,omitempty"`
 	Meta
 }
 
-// CanaryManifest is the head of the one node that runs changes before the others. Its generation is after that of the group,
-// whose next one is after both.
+// CanaryManifest is the manifest for the node that receives changes first. Its generation is above the group's current
+// generation and below the group's next.
 type CanaryManifest struct {
-	Node    NodeID  `json:"node"`
+	// Node is the canary node.
+	Node NodeID `json:"node"`
+	// Version is the version of the manifest.
 	Version Version `json:"version"`
-	Root    Digest  `json:"root"`
+	// Root is the digest of the bundle tree.
+	Root Digest `json:"root"`
 }
 
-// Next is the version after h, and after that of its canary.
+// Next returns the first version that is newer than both h and its canary.
 func (h GroupManifest) Next() Version {
 	v := h.Version
 	if h.Canary != nil && h.Canary.Version.Compare(v) > 0 {
@@ -120,7 +126,7 @@ func (h GroupManifest) Next() Version {
 	return v
 }
 
-// For is the version and root that a node is to run.
+// For returns the version and root for node n.
 func (h GroupManifest) For(n NodeID) (Version, Digest) {
 	if h.Canary != nil && h.Canary.Node == n {
 		return h.Canary.Version, h.Canary.Root
@@ -128,64 +134,67 @@ func (h GroupManifest) For(n NodeID) (Version, Digest) {
 	return h.Version, h.Root
 }
 
-// ReleaseKind is what a release changes.
+// ReleaseKind is the kind of content in a release.
 type ReleaseKind string
 
-// The kinds of release.
+// Release kinds.
 const (
-	// ReleaseNode: the programs of an edge node.
+	// ReleaseNode is a release of the node binaries.
 	ReleaseNode ReleaseKind = "node"
-	// ReleaseRuleset: the managed rules.
+	// ReleaseRuleset is a release of the managed rules.
 	ReleaseRuleset ReleaseKind = "ruleset"
-	// ReleaseConfig: a tenant's hosts and rules; see TenantRollout.
+	// ReleaseConfig is a change to a tenant's hosts and rules. See TenantRollout.
 	ReleaseConfig ReleaseKind = "config"
-	// ReleaseKillSwitch: something is turned off everywhere.
+	// ReleaseKillSwitch is a change to the active kill switches.
 	ReleaseKillSwitch ReleaseKind = "killswitch"
-	// ReleaseOSPatch: packages and reboots of node hosts.
+	// ReleaseOSPatch is an operating system patch plan.
 	ReleaseOSPatch ReleaseKind = "os_patch"
 )
 
 // ReleaseKinds lists the kinds of release.
 var ReleaseKinds = []ReleaseKind{ReleaseNode, ReleaseRuleset, ReleaseConfig, ReleaseKillSwitch, ReleaseOSPatch}
 
-// ManifestKind is the kind of head that says which nodes run a release of kind k; empty if their supervisors get assignments.
+// ManifestKind returns the kind of manifest that distributes releases of kind k, or "" if assignments distribute them.
 func (k ReleaseKind) ManifestKind() ManifestKind {
 	return releaseManifestKinds[k]
 }
 
 var releaseManifestKinds = map[ReleaseKind]ManifestKind{ReleaseRuleset: ManifestManaged, ReleaseKillSwitch: ManifestKillSwitch}
 
-// Release is an immutable, content-addressed version of something that reaches nodes in stages.
+// Release is an immutable, content-addressed version of an artifact that is rolled out to nodes.
 type Release struct {
+	// Kind is the kind of content, such as ruleset.
 	Kind ReleaseKind `json:"kind"`
-	// Version is MAJOR.MINOR.PATCH (semver.org, without pre-release and build parts).
+	// Version is a semantic version in the form MAJOR.MINOR.PATCH, without pre-release or build parts.
 	Version string `json:"version"`
-	// Digest is of the content, Size its length in bytes.
+	// Digest is the SHA-256 digest of the content.
 	Digest Digest `json:"digest"`
-	Size   int64  `json:"size"`
-	// UpgradesFrom are the versions that it may follow; none means that only a new node takes it.
+	// Size is the size of the content in bytes.
+	Size int64 `json:"size"`
+	// UpgradesFrom is the list of versions that can upgrade to this release. Empty means that only new nodes accept it.
 	UpgradesFrom []string `json:"edges,omitempty"`
 }
 
-// SignedRelease is the statement of a release and who signed it; package release makes and checks it.
+// SignedRelease is a release statement with its signatures. Package release signs and verifies it.
 type SignedRelease struct {
-	// Statement is the exact JSON that was signed: a Release.
+	// Statement is the exact JSON encoding of the Release that was signed.
 	Statement []byte `json:"statement"`
-	// Signatures are of different keys.
+	// Signatures is the list of signatures, each from a different key.
 	Signatures []ReleaseSignature `json:"signatures,omitempty"`
 }
 
-// ReleaseSignature is one signature under a release.
+// ReleaseSignature is a signature of a release statement.
 type ReleaseSignature struct {
-	// KeyID is the first 8 bytes of the SHA-256 of the public key, hex.
-	KeyID     string `json:"key_id"`
+	// KeyID is the first 8 bytes of the SHA-256 of the public key, hex-encoded.
+	KeyID string `json:"key_id"`
+	// Signature is the Ed25519 signature.
 	Signature []byte `json:"signature"`
 }
 
-// CompareVersions orders versions of releases: negative when a is older than b.
+// CompareVersions compares two valid release versions. The result is negative if a is older than b.
 func CompareVersions(a, b string) int {
 	number := func(s string) uint64 {
-		n, _ := strconv.ParseUint(s, 10, 64) // of a valid version
+		n, _ := strconv.ParseUint(s, 10, 64) // cannot fail for a valid version
 		return n
 	}
 	return slices.CompareFunc(strings.Split(a, "."), strings.Split(b, "."), func(x, y string) int { return cmp.Compare(number(x), number(y)) })
@@ -194,7 +203,7 @@ func CompareVersions(a, b string) int {
 // Validate checks the invariants of r.
 func (r Release) Validate() error {
 	if !slices.Contains(ReleaseKinds, r.Kind) {
-		return Invalid("kind", "%q is not a kind of release: use one of %v", string(r.Kind), ReleaseKinds)
+		return Invalid("kind", "invalid release kind %q: use one of %v", string(r.Kind), ReleaseKinds)
 	}
 	for _, v := range append([]string{r.Version}, r.UpgradesFrom...) {
 		if !validVersion(v) {
@@ -202,7 +211,7 @@ func (r Release) Validate() error {
 		}
 	}
 	if slices.Contains(r.UpgradesFrom, r.Version) {
-		return Invalid("edges", "release %s cannot follow itself", r.Version)
+		return Invalid("edges", "release %s cannot upgrade from itself", r.Version)
 	}
 	if r.Size <= 0 {
 		return Invalid("size", "release %s has %d bytes", r.Version, r.Size)

@@ -5,26 +5,29 @@ import (
 	"time"
 )
 
-// ReleaseFinding is a vulnerability that somebody found in a release of the edge hosts' programs.
+// ReleaseFinding is a known vulnerability in a binary release.
 type ReleaseFinding struct {
-	// ID is Release and Name.
+	// ID is the release version and the name, separated by a slash.
 	ID string `json:"id"`
-	// Release is the version that has it, Name what it is known by, such as CVE-2027-1234.
-	Release  string          `json:"release"`
-	Name     string          `json:"name"`
+	// Release is the affected version.
+	Release string `json:"release"`
+	// Name is the identifier of the vulnerability, such as cve-2027-1234.
+	Name string `json:"name"`
+	// Severity is critical, high, medium or low. The remediation deadlines are 7, 30, 90 and 180 days.
 	Severity FindingSeverity `json:"severity"`
-	// Note says more to people.
+	// Note is a free-text description.
 	Note string `json:"note,omitempty"`
-	// ClosedAt is when it was found to be none, or to be dealt with, and Closed why; zero while it is open.
-	ClosedAt    time.Time `json:"closed_at,omitzero"`
-	CloseReason string    `json:"closed,omitempty"`
+	// ClosedAt is when the finding was dismissed or remediated. It is omitted while the finding is open.
+	ClosedAt time.Time `json:"closed_at,omitzero"`
+	// CloseReason is the justification for closing the finding.
+	CloseReason string `json:"closed,omitempty"`
 	Meta
 }
 
-// FindingSeverity is how bad a finding is, or an incident.
+// FindingSeverity is the severity of a finding or an incident.
 type FindingSeverity string
 
-// The severities.
+// Finding severities.
 const (
 	FindingCritical FindingSeverity = "critical"
 	FindingHigh     FindingSeverity = "high"
@@ -32,13 +35,13 @@ const (
 	FindingLow      FindingSeverity = "low"
 )
 
-// FindingSeverities lists them, the worst first.
+// FindingSeverities lists the severities in descending order.
 var FindingSeverities = []FindingSeverity{FindingCritical, FindingHigh, FindingMedium, FindingLow}
 
-// deadlineDays are within how many days of a finding nodes run another release.
+// deadlineDays is the number of days allowed for remediation, by severity.
 var deadlineDays = map[FindingSeverity]int{FindingCritical: 7, FindingHigh: 30, FindingMedium: 90, FindingLow: 180}
 
-// Validate reports whether s is one of the severities.
+// Validate returns an error unless s is in FindingSeverities.
 func (s FindingSeverity) Validate() error {
 	if deadlineDays[s] == 0 {
 		return Invalid("severity", "%q is not a severity: use critical, high, medium or low", string(s))
@@ -46,22 +49,22 @@ func (s FindingSeverity) Validate() error {
 	return nil
 }
 
-// Due is by when something as bad as s is to be dealt with that was found at a time.
+// Due returns the remediation deadline for a finding of severity s that was recorded at found.
 func (s FindingSeverity) Due(found time.Time) time.Time { return found.AddDate(0, 0, deadlineDays[s]) }
 
-// MaxFindings bounds the findings that are kept.
+// MaxFindings is the maximum number of stored findings.
 const MaxFindings = 1000
 
-// FindingID names a finding.
+// FindingID returns the ID of the named finding in a release.
 func FindingID(release, name string) string { return release + "/" + name }
 
-// IsOpen reports whether the finding is to be dealt with.
+// IsOpen reports whether f has not been closed.
 func (f ReleaseFinding) IsOpen() bool { return f.ClosedAt.IsZero() }
 
-// Due is when no node may run the release any more.
+// Due returns the deadline by which all nodes must have left the affected release.
 func (f ReleaseFinding) Due() time.Time { return f.Severity.Due(f.CreatedAt) }
 
-// String names f for people.
+// String returns a human-readable name for f.
 func (f ReleaseFinding) String() string {
 	return fmt.Sprintf("%s (%s) of release %s", f.Name, f.Severity, f.Release)
 }
@@ -83,25 +86,25 @@ func (f ReleaseFinding) Validate() error {
 	return nil
 }
 
-// CheckFindings names the open critical findings of a release, with which it goes further only if somebody overrides them and gives a reason:
-// ErrConflict without the first, ErrInvalid without the second.
+// CheckFindings returns the names of the open critical findings of r. If there are any, it returns ErrConflict unless
+// override is set, and ErrInvalid unless a reason is given.
 func CheckFindings(findings []ReleaseFinding, r ListedRelease, override bool, reason string) (names []string, err error) {
 	for _, f := range findings {
 		if !f.Blocks(r) {
 			continue
 		}
 		if !override {
-			return nil, NewError(ErrConflict, "release", "%s is open: take a release without it, or say --despite-findings and a --reason", f)
+			return nil, NewError(ErrConflict, "release", "%s is open: choose an unaffected release, or pass --ignore-findings and --reason", f)
 		}
 		if reason == "" {
-			return nil, Invalid("reason", "say with a reason why nodes take a release with %s", f)
+			return nil, Invalid("reason", "a reason is required to deploy a release with %s", f)
 		}
 		names = append(names, f.Name)
 	}
 	return names, nil
 }
 
-// Blocks reports whether f keeps a release from nodes unless people overrule it.
+// Blocks reports whether f prevents the deployment of r unless it is overridden.
 func (f ReleaseFinding) Blocks(r ListedRelease) bool {
 	return r.Kind == "" && f.Release == r.Version && f.Severity == FindingCritical && f.IsOpen()
 }

@@ -7,53 +7,56 @@ import (
 	"strings"
 )
 
-// Reasons of the condition of an origin that is a Consul service.
+// Condition reasons for origins that are Consul services.
 const (
-	// ReasonOriginUnresolved: there never was an instance to send requests to; the edge answers for the host as for one
-	// that it does not know.
+	// ReasonOriginUnresolved means that the service has never had a usable instance. The edge treats the host as
+	// unknown.
 	ReasonOriginUnresolved = "ORIGIN_UNRESOLVED"
-	// ReasonOriginNoInstance: no instance is healthy now, and the last ones that were are kept.
+	// ReasonOriginNoInstance means that no instance is healthy. The last healthy instances stay in use.
 	ReasonOriginNoInstance = "ORIGIN_NO_INSTANCE"
-	// ReasonOriginRejected: an instance has an address that an origin must not have.
+	// ReasonOriginRejected means that an instance has an address that is not allowed for origins.
 	ReasonOriginRejected = "ORIGIN_REFUSED"
 )
 
-// HostOrigins is what the Consul services among a host's origins stand for. It is written by the leader only.
+// HostOrigins is the resolved state of a host's Consul origins. Only the leader writes it.
 type HostOrigins struct {
-	Host     HostName         `json:"host"`
-	Tenant   TenantID         `json:"tenant"`
+	// Host is the hostname.
+	Host HostName `json:"host"`
+	// Tenant is the tenant that owns the host.
+	Tenant TenantID `json:"tenant"`
+	// Services is the list of the host's Consul origins with their instances.
 	Services []ResolvedOrigin `json:"services"`
 }
 
-// ResolvedOrigin is one origin that is a Consul service.
+// ResolvedOrigin is a Consul origin with its instances.
 type ResolvedOrigin struct {
-	// URL is the origin as the host's spec has it.
+	// URL is the origin's URL as written in the host's spec.
 	URL string `json:"url"`
-	// Instances are the servers that requests are sent to, sorted.
+	// Instances is the sorted list of servers that receive requests.
 	Instances []Origin `json:"instances"`
-	// Rejected are healthy instances that requests are not sent to.
+	// Rejected is the list of healthy instances that are not allowed as origins.
 	Rejected []RejectedInstance `json:"refused,omitempty"`
-	// Condition is true when the instances are what Consul says.
+	// Condition is true if the instances match the Consul catalog.
 	Condition Condition `json:"condition"`
 }
 
-// RejectedInstance is an instance that a host must not have as its origin.
+// RejectedInstance is a service instance that is not allowed as an origin.
 type RejectedInstance struct {
-	// Instance is its URL.
+	// Instance is the URL of the instance.
 	Instance string `json:"instance"`
-	// Reason says why, and what to do.
+	// Reason is the cause of the rejection and the next step.
 	Reason string `json:"reason"`
 }
 
-// Instance is where one instance of a service listens. It comes from a registry and may be anything.
+// Instance is the address of a service instance. It comes from a registry and is untrusted.
 type Instance struct {
 	// Address is an IP address or a name.
 	Address string
-	// Port is 0 where the registry has none: the scheme's.
+	// Port is the port, or 0 for the scheme's default.
 	Port int
 }
 
-// Origin is the instance as an origin.
+// Origin returns i as an origin with the given scheme.
 func (i Instance) Origin(scheme string) Origin {
 	host := i.Address
 	if a, err := netip.ParseAddr(host); err == nil && a.Is6() {
@@ -65,14 +68,14 @@ func (i Instance) Origin(scheme string) Origin {
 	return Origin{URL: scheme + "://" + host}
 }
 
-// CheckInstance refuses an instance of a service as CheckOrigins does an origin that a person wrote.
+// CheckInstance applies the checks of CheckOrigins to a service instance.
 func (h Host) CheckInstance(o Origin, zone HostName, allowed []netip.Prefix, edgeAddrs []netip.Addr) error {
 	h.Spec.Origins = []Origin{o}
 	return h.CheckOrigins(zone, allowed, edgeAddrs)
 }
 
-// Servers are the origins of h as edge nodes need them: services are replaced by their instances, as far as allowed still
-// permits. None are left when no service has an instance yet.
+// Servers returns the origins of h for nodes, with each Consul service replaced by its allowed instances. The result is
+// empty if h has only services without instances.
 func (h Host) Servers(resolved HostOrigins, allowed []netip.Prefix) []Origin {
 	hasConsul := false
 	for _, o := range h.Spec.Origins {
@@ -99,9 +102,10 @@ func (h Host) Servers(resolved HostOrigins, allowed []netip.Prefix) []Origin {
 				continue
 			}
 			for _, i := range r.Instances {
-				// The tenant's ranges may have changed since; a node would refuse all that the tenant has for one address.
+				// Check again because the allowlist may have changed. One disallowed address would make nodes reject
+				// the tenant's whole bundle.
 				if h.CheckInstance(i, "", allowed, nil) == nil {
-					i.ServerName, i.CA = o.ServerName, o.CA // as the service was named with them
+					i.ServerName, i.CA = o.ServerName, o.CA // inherited from the service
 					if !strings.HasPrefix(i.URL, "https://") {
 						i.ServerName, i.CA = "", ""
 					}

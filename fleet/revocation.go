@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// RevocationReason is why a certificate is revoked (RFC 5280 section 5.3.1).
+// RevocationReason is a certificate revocation reason (RFC 5280 section 5.3.1).
 type RevocationReason string
 
-// The reasons that authorities take from the owner of a certificate.
+// Revocation reasons that CAs accept from subscribers.
 const (
 	RevokeKeyCompromise RevocationReason = "key_compromise"
 	RevokeSuperseded    RevocationReason = "superseded"
@@ -16,18 +16,18 @@ const (
 	RevokeUnspecified   RevocationReason = "unspecified"
 )
 
-// RevocationReasons lists them.
+// RevocationReasons lists the accepted reasons.
 var RevocationReasons = []RevocationReason{RevokeKeyCompromise, RevokeSuperseded, RevokeCessation, RevokeUnspecified}
 
-// Validate reports whether r is one of RevocationReasons.
+// Validate returns an error unless r is in RevocationReasons.
 func (r RevocationReason) Validate() error {
 	if !slices.Contains(RevocationReasons, r) {
-		return Invalid("cause", "%q is no reason to revoke a certificate: use key_compromise, superseded, cessation_of_operation or unspecified", string(r))
+		return Invalid("cause", "invalid revocation reason %q: use key_compromise, superseded, cessation_of_operation or unspecified", string(r))
 	}
 	return nil
 }
 
-// Code is the number of r in RFC 5280.
+// Code returns the RFC 5280 reason code of r.
 func (r RevocationReason) Code() int {
 	switch r {
 	case RevokeKeyCompromise:
@@ -41,50 +41,63 @@ func (r RevocationReason) Code() int {
 	return 0
 }
 
-// RevocationState is where a revocation stands.
+// RevocationState is the state of a revocation.
 type RevocationState string
 
-// The states of a revocation.
+// Revocation states.
 const (
-	// RevocationWaiting: for its successor to be served, or for the authority.
+	// RevocationWaiting means that the revocation is waiting for the replacement to be served, or for the CA.
 	RevocationWaiting RevocationState = "waiting"
-	// RevocationDone: the authority revoked it.
+	// RevocationDone means that the CA revoked the certificate.
 	RevocationDone RevocationState = "revoked"
 )
 
-// Revocation is a certificate that its authority is to revoke, or has revoked. It is kept until the certificate ends.
+// Revocation is a pending or completed certificate revocation. It is retained until the certificate expires.
 type Revocation struct {
-	// ID is host and serial.
-	ID         string   `json:"id"`
-	Host       HostName `json:"host"`
-	Tenant     TenantID `json:"tenant"`
-	Generation uint64   `json:"generation"`
-	Serial     string   `json:"serial"`
-	Issuer     string   `json:"issuer"`
-	SPKI       string   `json:"spki"`
-	// CA is the directory of the CA that issued it, if it is known.
-	CA       string    `json:"ca,omitempty"`
+	// ID is the hostname and serial number, separated by a slash.
+	ID string `json:"id"`
+	// Host is the hostname of the certificate.
+	Host HostName `json:"host"`
+	// Tenant is the tenant that owned the host.
+	Tenant TenantID `json:"tenant"`
+	// Generation is the sequence number of the host's certificate.
+	Generation uint64 `json:"generation"`
+	// Serial is the serial number of the certificate.
+	Serial string `json:"serial"`
+	// Issuer is the name of the issuing CA.
+	Issuer string `json:"issuer"`
+	// SPKI is the hex-encoded SHA-256 of the subject public key info.
+	SPKI string `json:"spki"`
+	// CA is the directory URL of the issuing CA, if known.
+	CA string `json:"ca,omitempty"`
+	// NotAfter is when the certificate expires.
 	NotAfter time.Time `json:"not_after"`
-	// Reason is why; Now: it does not wait for its successor.
-	Reason    RevocationReason `json:"reason"`
-	Immediate bool             `json:"now,omitempty"`
+	// Reason is key_compromise, superseded, cessation_of_operation or unspecified.
+	Reason RevocationReason `json:"reason"`
+	// Immediate reports whether the certificate is revoked without waiting for a replacement.
+	Immediate bool `json:"now,omitempty"`
 
+	// State is waiting or revoked.
 	State RevocationState `json:"state"`
-	// Attempts counts those that failed; NextAttempt is when the next may begin, Problem what the authority said last.
-	Attempts    int       `json:"attempts,omitempty"`
+	// Attempts is the number of failed attempts.
+	Attempts int `json:"attempts,omitempty"`
+	// NextAttempt is the earliest time of the next attempt.
 	NextAttempt time.Time `json:"next_attempt,omitzero"`
-	Problem     string    `json:"problem,omitempty"`
-	RevokedAt   time.Time `json:"revoked_at,omitzero"`
+	// Problem is the last error returned by the CA.
+	Problem string `json:"problem,omitempty"`
+	// RevokedAt is when the CA revoked the certificate.
+	RevokedAt time.Time `json:"revoked_at,omitzero"`
 	Meta
 }
 
-// RevocationRecord is a revocation with what the authority is shown: the certificate, PEM.
+// RevocationRecord is the stored form of a revocation.
 type RevocationRecord struct {
 	Revocation
+	// Chain is the PEM-encoded certificate chain to submit to the CA.
 	Chain string `json:"chain"`
 }
 
-// NewRevocation is the revocation of c.
+// NewRevocation returns a pending revocation of c.
 func NewRevocation(c Certificate, reason RevocationReason, immediate bool) RevocationRecord {
 	return RevocationRecord{Chain: c.Chain, Revocation: Revocation{
 		ID: string(c.Host) + "/" + c.Serial, Host: c.Host, Tenant: c.Tenant, Generation: c.Generation, Serial: c.Serial,
@@ -92,7 +105,8 @@ func NewRevocation(c Certificate, reason RevocationReason, immediate bool) Revoc
 	}}
 }
 
-// IsSuperseded reports whether what comes after the certificate is served, so that revoking it breaks nobody.
-func (r Revocation) IsSuperseded(h Host, exists bool) bool {
+// CanProceed reports whether the certificate can be revoked now: the revocation is immediate, the host is gone, or a
+// replacement is served.
+func (r Revocation) CanProceed(h Host, exists bool) bool {
 	return r.Immediate || !exists || h.Deleting() || h.Tenant != r.Tenant || h.Observed.VerifiedGeneration > r.Generation
 }

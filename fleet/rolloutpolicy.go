@@ -6,41 +6,46 @@ import (
 	"time"
 )
 
-// RolloutPolicy is how releases of the edge hosts' programs reach the nodes of a group.
+// RolloutPolicy controls how releases are deployed to the nodes of a group.
 type RolloutPolicy struct {
-	// Waves are the parts of the group that follow each other; the first is the canary, the last takes all that are left.
+	// Waves is the ordered list of waves. The first is the canary, and the last must include all remaining nodes.
 	Waves []WaveSpec `json:"waves"`
-	// MaxUnavailable is how many nodes of a region may be out of service at one time; 0 is a tenth. It is never more than a third, and
-	// always one.
+	// MaxUnavailable is the maximum number of nodes per region that may be out of service at once. The default is 10%.
+	// The effective value is at most a third of the region and at least 1.
 	MaxUnavailable int `json:"max_unavailable,omitempty"`
-	// AllowOutage lets the only node of a region switch.
+	// AllowOutage reports whether the only node of a region may be updated.
 	AllowOutage bool `json:"allow_outage,omitempty"`
-	// Probation is for how many seconds a host judges the release before it keeps it.
+	// Probation is the time in seconds for which a node evaluates a release before committing it.
 	Probation int `json:"probation_seconds"`
-	// HoldTimeout is for how many seconds the rollout holds itself, for want of evidence or of nodes, before it goes back.
+	// HoldTimeout is the time in seconds that a rollout stays frozen for lack of data or nodes before it rolls back.
 	HoldTimeout int `json:"hold_timeout_seconds"`
-	// MinRequests is the least number that says something of a cohort; 0 has no gate compare traffic.
-	MinRequests uint64      `json:"min_requests"`
-	Thresholds  []Threshold `json:"thresholds,omitempty"`
-	// Windows are when nodes may switch; none is always. Where both vendor and customer have some, one of each is open.
+	// MinRequests is the minimum number of requests per cohort for a conclusive verdict. 0 disables traffic comparison.
+	MinRequests uint64 `json:"min_requests"`
+	// Thresholds is the list of gate thresholds. Empty selects the defaults.
+	Thresholds []Threshold `json:"thresholds,omitempty"`
+	// Windows is the list of maintenance windows in which nodes may switch. Empty means any time. If both vendor and
+	// client have windows, one of each must be open.
 	Windows []Window `json:"windows,omitempty"`
-	// Ring is to which a release of the programs must have been promoted before the group takes it, 0 to LastRing.
+	// Ring is the ring, from 0 to 3, to which a binary release must be promoted before the group accepts it.
 	Ring int `json:"ring,omitempty"`
 }
 
-// GroupUpdates is how releases of the edge hosts' programs reach a node group, and which ones were good there.
+// GroupUpdates is the rollout policy and release history of a node group.
 type GroupUpdates struct {
-	Group  GroupName     `json:"group"`
+	// Group is the node group.
+	Group GroupName `json:"group"`
+	// Policy is the group's rollout policy.
 	Policy RolloutPolicy `json:"policy"`
-	// Stable are the releases whose rollouts succeeded, the last one first: MaxStable at most.
+	// Stable is the list of the last 5 (MaxStable) successfully deployed releases, newest first.
 	Stable []ListedRelease `json:"stable,omitempty"`
 	Meta
 }
 
-// MaxStable bounds GroupUpdates.Stable.
+// MaxStable is the maximum length of GroupUpdates.Stable.
 const MaxStable = 5
 
-// RollbackTarget is what a rollback of a release goes to: the last stable one that is another, and still listed. Nothing, if there is none.
+// RollbackTarget returns the most recent stable release other than from that is still published, or the zero value if
+// there is none.
 func (u GroupUpdates) RollbackTarget(from ListedRelease, listed func(version string) Digest) ListedRelease {
 	for _, s := range u.Stable {
 		if s.Version != from.Version && listed(s.Version) == s.Digest {
@@ -50,7 +55,8 @@ func (u GroupUpdates) RollbackTarget(from ListedRelease, listed func(version str
 	return ListedRelease{}
 }
 
-// RecordResult is u after a rollout of r: r is the stable release if it was good, and none of them if not.
+// RecordResult returns u updated for a finished rollout of r. A good release becomes the newest stable release.
+// Otherwise, r is removed from the stable releases.
 func (u GroupUpdates) RecordResult(r ListedRelease, good bool) GroupUpdates {
 	rest := slices.DeleteFunc(slices.Clone(u.Stable), func(s ListedRelease) bool { return s.Version == r.Version })
 	if good {
@@ -60,69 +66,75 @@ func (u GroupUpdates) RecordResult(r ListedRelease, good bool) GroupUpdates {
 	return u
 }
 
-// WaveSpec says which nodes are in a wave, and for how long it is watched.
+// WaveSpec defines the nodes and bake time of a wave. Exactly one of Nodes and Percent must be set.
 type WaveSpec struct {
-	// Nodes, or Percent of the group, have the release after this wave; those of the waves before count.
-	Nodes   int `json:"nodes,omitempty"`
+	// Nodes is the cumulative number of nodes that have the release after this wave.
+	Nodes int `json:"nodes,omitempty"`
+	// Percent is the cumulative percentage of the group that has the release after this wave.
 	Percent int `json:"percent,omitempty"`
-	// Regions, if any, are the only ones that the wave takes nodes from.
+	// Regions is the list of regions that the wave selects nodes from. Empty means all regions.
 	Regions []RegionName `json:"regions,omitempty"`
-	// Labels, if any, are all on each node that it takes.
+	// Labels is the set of labels that a node must have to be selected.
 	Labels NodeLabels `json:"labels,omitempty"`
-	// Bake is in seconds.
+	// Bake is the time in seconds for which the wave is observed before the rollout continues.
 	Bake int `json:"bake_seconds"`
 }
 
-// Matches reports whether a node may be in the wave.
+// Matches reports whether a node is eligible for the wave.
 func (w WaveSpec) Matches(n NodeSpec) bool {
 	return (len(w.Regions) == 0 || slices.Contains(w.Regions, n.Region)) && n.Labels.Has(w.Labels)
 }
 
-// Window is a span of the day, in UTC, on some weekdays.
+// Window is a recurring maintenance window in UTC.
 type Window struct {
-	// Owner is who set it.
+	// Owner is the party that set the window: vendor or client.
 	Owner Party `json:"owner"`
-	// Days are 0, Sunday, to 6; none is every day.
+	// Days is the list of weekdays, from 0 (Sunday) to 6. Empty means every day.
 	Days []time.Weekday `json:"days,omitempty"`
-	// From and To are minutes of the day; To is after From.
+	// From is the inclusive start in minutes after midnight.
 	From int `json:"from"`
-	To   int `json:"to"`
+	// To is the exclusive end in minutes after midnight. It must be after the start.
+	To int `json:"to"`
 }
 
-// Contains reports whether t is in w.
+// Contains reports whether t is within w.
 func (w Window) Contains(t time.Time) bool {
 	t = t.UTC()
 	minute := t.Hour()*60 + t.Minute()
 	return (len(w.Days) == 0 || slices.Contains(w.Days, t.Weekday())) && minute >= w.From && minute < w.To
 }
 
-// Freeze holds the rollouts of a group, or of all groups.
+// Freeze holds rollouts in one group or all groups until it expires.
 type Freeze struct {
+	// ID is the identifier of the freeze.
 	ID string `json:"id"`
-	// Group is empty for all.
+	// Group is the affected node group. Empty means all groups.
 	Group GroupName `json:"group,omitempty"`
-	// Owner is whose it is: the vendor's and the customer's both count.
-	Owner     Party  `json:"owner"`
-	Reason    string `json:"reason"`
+	// Owner is the party that set the freeze: vendor or client. Freezes of both parties apply.
+	Owner Party `json:"owner"`
+	// Reason is the justification for the freeze.
+	Reason string `json:"reason"`
+	// CreatedBy is the actor that created the freeze.
 	CreatedBy string `json:"by,omitempty"`
-	// Except is the one release that may go on: the group is pinned to it.
+	// Except is a binary release version that may still be deployed, which pins the group to that version.
 	Except string `json:"except,omitempty"`
-	// Only is the one release of the programs that it holds; empty is everything.
+	// Only is the single binary release version to hold. Empty holds all rollouts.
 	Only string `json:"only,omitempty"`
-	// AllowEmergency: rollouts for emergencies go on all the same.
+	// AllowEmergency reports whether emergency rollouts may proceed.
 	AllowEmergency bool `json:"emergency,omitempty"`
-	// Expires is when it ends.
+	// Expires is when the freeze ends.
 	Expires time.Time `json:"expires"`
 	Meta
 }
 
-// MaxFreezes bounds those that are kept, MaxFreeze is the longest.
+// Maximum number of stored freezes and maximum duration of a freeze.
 const (
 	MaxFreezes = 100
 	MaxFreeze  = 366 * 24 * time.Hour
 )
 
-// Blocks reports whether f holds a rollout of a release to a group. A pin is to a release of the programs, and lets patches and managed rules pass.
+// Blocks reports whether f holds a rollout of r to group g at now. A pin affects only binary releases, so patch plans
+// and managed rules proceed.
 func (f Freeze) Blocks(g GroupName, r ListedRelease, now time.Time) bool {
 	excepted := f.Except != "" && (f.Except == r.Version || r.Kind != "")
 	targeted := f.Only == "" || f.Only == r.Version && r.Kind == ""
@@ -140,10 +152,10 @@ func (f Freeze) Validate() error {
 		return Invalid("except", "%q is not a version: use MAJOR.MINOR.PATCH, such as 1.4.2", f.Except)
 	}
 	if f.Only != "" && (!validVersion(f.Only) || f.Except != "") {
-		return Invalid("only", "a hold of %.40q: give a version such as 1.4.2, and no exception", f.Only)
+		return Invalid("only", "invalid hold on %.40q: specify a version such as 1.4.2 and no exception", f.Only)
 	}
 	if f.Reason == "" || len(f.Reason) > MaxCommentLength {
-		return Invalid("reason", "a freeze has a reason, of %d bytes at most", MaxCommentLength)
+		return Invalid("reason", "a freeze needs a reason of at most %d bytes", MaxCommentLength)
 	}
 	if f.Owner != Vendor && f.Owner != Client {
 		return Invalid("owner", "%q is not an owner: use %s or %s", string(f.Owner), Vendor, Client)
@@ -151,10 +163,11 @@ func (f Freeze) Validate() error {
 	return ValidateID("freeze", f.ID)
 }
 
-// Metric is what a gate compares between the nodes that took a release and those that did not.
+// Metric is a measurement that a gate compares between updated nodes and control nodes.
 type Metric string
 
-// The metrics. Shares are of requests, times in seconds; memory, in bytes, and goroutines are the mean of the workers.
+// Gate metrics. Rates are fractions of requests and times are in seconds. Memory (bytes) and goroutines are means
+// across workers.
 const (
 	MetricErrors         Metric = "errors"
 	MetricInternalErrors Metric = "internal_errors"
@@ -172,17 +185,20 @@ const (
 // Metrics lists the metrics.
 var Metrics = []Metric{MetricErrors, MetricInternalErrors, MetricPanics, MetricTLSFailures, MetricBlocked, MetricDetected, MetricLatencyP50, MetricLatencyP99, MetricCPU, MetricMemory, MetricGoroutines}
 
-// Threshold says which value of a metric is too far from that of the other nodes.
+// Threshold defines how far a metric may deviate from its baseline before the gate fails.
 type Threshold struct {
+	// Metric is the metric to compare, such as errors or latency_p99.
 	Metric Metric `json:"metric"`
-	// Factor and Margin: more than Factor times the usual, and Margin, fails.
+	// Factor is the allowed multiple of the baseline, at least 1. The gate fails above factor × baseline + margin.
 	Factor float64 `json:"factor"`
+	// Margin is the allowed absolute excess, in the unit of the metric.
 	Margin float64 `json:"margin"`
-	// MinDivisor: less than the usual divided by it fails; 0 is never too little.
+	// MinDivisor is the divisor for the lower limit. The gate fails below baseline ÷ divisor. 0 disables the lower
+	// limit.
 	MinDivisor float64 `json:"min_divisor,omitempty"`
 }
 
-// DefaultThresholds are those of a policy that names none.
+// DefaultThresholds applies to a policy that specifies no thresholds.
 var DefaultThresholds = []Threshold{
 	{Metric: MetricErrors, Factor: 2, Margin: 0.01},
 	{Metric: MetricInternalErrors, Factor: 2, Margin: 0.003},
@@ -197,7 +213,7 @@ var DefaultThresholds = []Threshold{
 	{Metric: MetricGoroutines, Factor: 4, Margin: 10_000},
 }
 
-// DefaultRolloutPolicy is that of a group without another.
+// DefaultRolloutPolicy returns the policy for a group that has not set one.
 func DefaultRolloutPolicy() RolloutPolicy {
 	return RolloutPolicy{
 		Waves:     []WaveSpec{{Nodes: 1, Bake: 600}, {Percent: 10, Bake: 600}, {Percent: 50, Bake: 300}, {Percent: 100, Bake: 300}},
@@ -205,19 +221,20 @@ func DefaultRolloutPolicy() RolloutPolicy {
 	}
 }
 
-// ForEmergency is p for a hole that must be closed now: a canary for a minute at least, a tenth, and all.
+// ForEmergency returns p adjusted for an emergency rollout: one canary, 10% and 100% with one-minute bakes, and no
+// client windows.
 func (p RolloutPolicy) ForEmergency() RolloutPolicy {
 	p.Waves = []WaveSpec{{Nodes: 1, Bake: 60}, {Percent: 10, Bake: 60}, {Percent: 100, Bake: 60}}
 	p.Windows = slices.DeleteFunc(slices.Clone(p.Windows), func(w Window) bool { return w.Owner == Client })
 	return p
 }
 
-// IsFasterThanEmergency reports whether p takes a release to a group of so many nodes faster than the lane for emergencies: without a gate, or to more than a
-// tenth of them before it was watched for two minutes.
+// IsFasterThanEmergency reports whether p is less cautious than the emergency policy for a group of the given size.
+// That is the case if it has no traffic gate or exceeds 10% of the nodes before two minutes of bake time.
 func (p RolloutPolicy) IsFasterThanEmergency(nodes int) bool {
 	bakeSeconds := 0
 	for i, w := range p.Waves {
-		// A later wave that chooses its nodes may find none, and is left out with its bake.
+		// A later wave with a selector may match no nodes, in which case its bake is skipped.
 		if guaranteed := i == 0 || len(w.Regions)+len(w.Labels) == 0; guaranteed && w.Percent <= 10 && w.Nodes <= max(1, nodes/10) {
 			bakeSeconds += w.Bake
 		}
@@ -225,14 +242,14 @@ func (p RolloutPolicy) IsFasterThanEmergency(nodes int) bool {
 	return p.MinRequests == 0 || bakeSeconds < 120
 }
 
-// ForNamedNodes is p for nodes that their owner names, all of them at once but for the first.
+// ForNamedNodes returns p adjusted for an explicit list of nodes: one canary, then all others.
 func (p RolloutPolicy) ForNamedNodes(allowOutage bool) RolloutPolicy {
 	p.Waves = []WaveSpec{{Nodes: 1, Bake: 60}, {Percent: 100, Bake: 60}}
 	p.AllowOutage = p.AllowOutage || allowOutage
 	return p
 }
 
-// MaxWaves bounds RolloutPolicy.Waves, MaxWindows its windows, MaxWaveSeconds each of its times.
+// Limits on the number of waves and windows, and on the bake time and hold timeout in seconds.
 const (
 	MaxWaves       = 20
 	MaxWindows     = 50
@@ -242,25 +259,25 @@ const (
 // Validate checks the invariants of p.
 func (p RolloutPolicy) Validate() error {
 	if len(p.Waves) == 0 || len(p.Waves) > MaxWaves || len(p.Windows) > MaxWindows || len(p.Thresholds) > len(Metrics) {
-		return Invalid("waves", "%d waves, %d windows and %d thresholds; give 1 to %d, and %d and %d at most", len(p.Waves), len(p.Windows), len(p.Thresholds), MaxWaves, MaxWindows, len(Metrics))
+		return Invalid("waves", "%d waves, %d windows and %d thresholds: use 1 to %d waves, and at most %d windows and %d thresholds", len(p.Waves), len(p.Windows), len(p.Thresholds), MaxWaves, MaxWindows, len(Metrics))
 	}
 	for i, w := range p.Waves {
 		if w.Nodes < 0 || w.Percent < 0 || w.Percent > 100 || (w.Nodes == 0) == (w.Percent == 0) || w.Bake < 0 || w.Bake > MaxWaveSeconds {
-			return Invalid("waves", "wave %d has %d nodes, %d %% and a bake of %d s: give either nodes or 1 to 100 %%, and 0 to %d s", i, w.Nodes, w.Percent, w.Bake, MaxWaveSeconds)
+			return Invalid("waves", "wave %d has %d nodes, %d %% and a bake of %d s: specify either nodes or 1 to 100 %%, and a bake of 0 to %d s", i, w.Nodes, w.Percent, w.Bake, MaxWaveSeconds)
 		}
 		if err := w.Labels.Validate(); err != nil {
 			return err
 		}
 	}
 	if last := p.Waves[len(p.Waves)-1]; last.Percent != 100 || len(last.Regions)+len(last.Labels) > 0 {
-		return Invalid("waves", "the last wave has to take all nodes that are left: give it 100 %% and neither regions nor labels")
+		return Invalid("waves", "the last wave must include all remaining nodes: use 100 %% without regions or labels")
 	}
 	if p.Probation < 0 || p.Probation > MaxProbation || p.HoldTimeout <= 0 || p.HoldTimeout > MaxWaveSeconds || p.MaxUnavailable < 0 {
-		return Invalid("policy", "a probation of %d s, a patience of %d s and %d unavailable nodes: give 0 to %d s, 1 to %d s, and no fewer than 0", p.Probation, p.HoldTimeout, p.MaxUnavailable, MaxProbation, MaxWaveSeconds)
+		return Invalid("policy", "probation %d s, hold timeout %d s or max unavailable %d is out of range: use 0 to %d s, 1 to %d s, and 0 or more", p.Probation, p.HoldTimeout, p.MaxUnavailable, MaxProbation, MaxWaveSeconds)
 	}
 	for _, t := range p.Thresholds {
 		if !slices.Contains(Metrics, t.Metric) || t.Factor < 1 || t.Margin < 0 || t.MinDivisor != 0 && t.MinDivisor < 1 {
-			return Invalid("thresholds", "a threshold for %q of factor %g, margin %g and less %g: use one of %v, factors from 1, and no negative margin", string(t.Metric), t.Factor, t.Margin, t.MinDivisor, Metrics)
+			return Invalid("thresholds", "invalid threshold for %q (factor %g, margin %g, min divisor %g): use one of %v, factors of at least 1 and a non-negative margin", string(t.Metric), t.Factor, t.Margin, t.MinDivisor, Metrics)
 		}
 	}
 	for _, w := range p.Windows {
@@ -273,51 +290,63 @@ func (p RolloutPolicy) Validate() error {
 
 func (w Window) validate() error {
 	if w.From < 0 || w.To > 24*60 || w.From >= w.To || w.Owner != Vendor && w.Owner != Client {
-		return Invalid("windows", "a window of %q from minute %d to %d: it is the %s's or the %s's, and within a day", string(w.Owner), w.From, w.To, Vendor, Client)
+		return Invalid("windows", "invalid window of %q from minute %d to %d: the owner must be %s or %s, and the range must be within one day", string(w.Owner), w.From, w.To, Vendor, Client)
 	}
 	if len(w.Days) > 7 || slices.ContainsFunc(w.Days, func(d time.Weekday) bool { return d < time.Sunday || d > time.Saturday }) {
-		return Invalid("windows", "the days of a window are 0, Sunday, to 6, each once")
+		return Invalid("windows", "window days must be distinct values from 0 (Sunday) to 6")
 	}
 	return nil
 }
 
-// Result is what a gate says.
+// Result is the outcome of a gate.
 type Result string
 
-// The results. What is missing never passes.
+// Gate results. Missing data never passes.
 const (
 	Pass         Result = "pass"
 	Fail         Result = "fail"
 	Inconclusive Result = "inconclusive"
 )
 
-// Verdict is what a wave's gate said, with the evidence.
+// Verdict is the result of a wave's gate with its evidence.
 type Verdict struct {
-	At     time.Time `json:"at"`
-	Wave   int       `json:"wave"`
-	Result Result    `json:"result"`
-	// Reason says why it does not pass.
+	// At is the time of the evaluation.
+	At time.Time `json:"at"`
+	// Wave is the index of the evaluated wave.
+	Wave int `json:"wave"`
+	// Result is pass, fail or inconclusive.
+	Result Result `json:"result"`
+	// Reason is the explanation if the gate did not pass.
 	Reason string `json:"reason,omitempty"`
-	// Requests are those of the nodes that took the release, Control those that they are compared with.
+	// Requests is the number of requests handled by the updated nodes.
 	Requests uint64 `json:"requests"`
-	Control  uint64 `json:"control"`
-	// SelfBaseline: there were no other nodes to compare with, only what the same ones did before.
-	SelfBaseline bool        `json:"self_baseline,omitempty"`
-	Checks       []GateCheck `json:"checks,omitempty"`
+	// Control is the number of requests in the baseline.
+	Control uint64 `json:"control"`
+	// SelfBaseline reports whether the baseline is the updated nodes' own earlier traffic, because there were no
+	// control nodes.
+	SelfBaseline bool `json:"self_baseline,omitempty"`
+	// Checks is the list of results by metric.
+	Checks []GateCheck `json:"checks,omitempty"`
 }
 
-// GateCheck is one metric of a verdict.
+// GateCheck is the result of a gate for one metric.
 type GateCheck struct {
-	Metric   Metric  `json:"metric"`
+	// Metric is the compared metric.
+	Metric Metric `json:"metric"`
+	// Observed is the value on the updated nodes.
 	Observed float64 `json:"observed"`
+	// Baseline is the value that it is compared with.
 	Baseline float64 `json:"baseline"`
-	// Min and Most are between which Observed passes; a Least of 0 is none.
-	Min    float64 `json:"min,omitempty"`
-	Max    float64 `json:"max"`
-	Result Result  `json:"result"`
+	// Min is the lowest passing value. 0 means no lower limit.
+	Min float64 `json:"min,omitempty"`
+	// Max is the highest passing value.
+	Max float64 `json:"max"`
+	// Result is pass, fail or inconclusive.
+	Result Result `json:"result"`
 }
 
-// Stage is where the rollout stands, for people: the state, and of an active one the wave, or that it is watched.
+// Stage returns the rollout's progress for display: "canary", "wave N" or "bake" while it is active, and the state
+// otherwise.
 func (r NodeRollout) Stage() string {
 	switch {
 	case r.State != NodeRolloutActive:

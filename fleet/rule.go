@@ -1,12 +1,12 @@
 package fleet
 
-// Point is a parser chain in parser order, such as [["post"],["json_doc"],["hash","password"]].
+// Point is a location in a request, written as a chain of parsers, such as [["post"],["json_doc"],["hash","password"]].
 type Point [][]string
 
-// ConditionType is how a rule's condition compares.
+// ConditionType is the comparison that a rule condition performs.
 type ConditionType string
 
-// The condition types.
+// Condition types.
 const (
 	MatchEqual  ConditionType = "equal"
 	MatchIEqual ConditionType = "iequal"
@@ -14,18 +14,21 @@ const (
 	MatchAbsent ConditionType = "absent"
 )
 
-// RuleCondition restricts a rule to some requests; all conditions of a rule must hold.
+// RuleCondition restricts a rule to matching requests. All conditions of a rule must match.
 type RuleCondition struct {
+	// Type is equal, iequal (case-insensitive), regex or absent.
 	Type ConditionType `json:"type" yaml:"type"`
-	// Point is one of host, method, scheme, proto, uri, path[n], action_name, action_ext, query[name], header[NAME], instance.
+	// Point is the request attribute to compare: host, method, scheme, proto, uri, path[n], action_name, action_ext,
+	// query[name], header[NAME] or instance.
 	Point string `json:"point" yaml:"point"`
+	// Value is the string or regular expression to compare with. It is empty for the type absent.
 	Value string `json:"value,omitempty" yaml:"value,omitempty"`
 }
 
 // AttackType classifies malicious requests.
 type AttackType string
 
-// The attack types.
+// Attack types.
 const (
 	AttackSQLi    AttackType = "sqli"
 	AttackXSS     AttackType = "xss"
@@ -40,29 +43,29 @@ const (
 	AttackCRLF    AttackType = "crlf"
 	AttackRedir   AttackType = "redir"
 	AttackScanner AttackType = "scanner"
-	// AttackProtocol: a request that breaks or abuses the protocol.
+	// AttackProtocol is a request that violates or abuses HTTP.
 	AttackProtocol AttackType = "protocol"
-	// AttackInfoLeak: a response that shows what clients are not to see. Its client may have done nothing for it.
+	// AttackInfoLeak is a response that discloses internal information. The client may be innocent.
 	AttackInfoLeak AttackType = "infoleak"
-	// AttackVPatch: matched by a virtual patch.
+	// AttackVPatch is a match of a virtual patch.
 	AttackVPatch AttackType = "vpatch"
-	// AttackCustom: matched by a rule that names no type.
+	// AttackCustom is a match of a rule without a specific attack type.
 	AttackCustom AttackType = "custom"
-	// AttackRateLimit: requests that came faster than a rule allows.
+	// AttackRateLimit is a request that exceeded a rate limit.
 	AttackRateLimit AttackType = "rate_limit"
-	// AttackBlockedSource: requests of clients on the denylist.
+	// AttackBlockedSource is a request from a denylisted client.
 	AttackBlockedSource AttackType = "blocked_source"
-	// AttackTrigger is the type of what integrations are told when a trigger reacted. No request has it.
+	// AttackTrigger is the type of the notice that a trigger fired.
 	AttackTrigger AttackType = "trigger"
-	// AttackIncident is the type of what integrations are told of incidents. No request has it.
+	// AttackIncident is the type of the notice that an incident changed.
 	AttackIncident AttackType = "incident"
-	// AttackIntegration is the type of what integrations are told when another one is stopped. No request has it.
+	// AttackIntegration is the type of the notice that another integration stopped.
 	AttackIntegration AttackType = "integration"
-	// AttackUninspected is the type of the notice that requests were forwarded without inspection. No request has it.
+	// AttackUninspected is the type of the notice that requests were forwarded without inspection.
 	AttackUninspected AttackType = "uninspected"
 )
 
-// IsNotice reports whether events of type t are notices to people, and about no request.
+// IsNotice reports whether events of type t are notifications for integrations instead of hits.
 func (t AttackType) IsNotice() bool {
 	return t == AttackTrigger || t == AttackIncident || t == AttackIntegration || t == AttackUninspected
 }
@@ -74,10 +77,13 @@ var AttackTypes = []AttackType{
 	AttackRateLimit, AttackBlockedSource,
 }
 
-// Rule is one rule of a tenant.
+// Rule is a tenant-defined rule.
 type Rule struct {
-	ID     RuleID   `json:"id"`
+	// ID is the identifier of the rule.
+	ID RuleID `json:"id"`
+	// Tenant is the tenant that owns the rule.
 	Tenant TenantID `json:"tenant"`
-	Spec   RuleSpec `json:"spec"`
+	// Spec is the definition of the rule.
+	Spec RuleSpec `json:"spec"`
 	Meta
 }

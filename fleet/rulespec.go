@@ -7,28 +7,28 @@ import (
 	"time"
 )
 
-// RuleKind is what a rule does.
+// RuleKind is the kind of action that a rule performs.
 type RuleKind string
 
-// The kinds of rule.
+// Rule kinds.
 const (
-	// RuleRegex detects attacks: a regular expression looked for at a point.
+	// RuleRegex is a detector that matches a regular expression at a point.
 	RuleRegex RuleKind = "regex"
-	// RuleVPatch is a virtual patch: it blocks in monitoring and safe_blocking too.
+	// RuleVPatch is a virtual patch. It also blocks in the monitoring and safe_blocking modes.
 	RuleVPatch RuleKind = "vpatch"
-	// RuleDisableAttackType takes attack types out of what is found at a branch and point.
+	// RuleDisableAttackType excludes attack types from detection for matching requests and points.
 	RuleDisableAttackType RuleKind = "disable_attack_type"
-	// RuleDisableRule takes managed rules or own detectors out, by their ids.
+	// RuleDisableRule excludes managed rules or tenant detectors by ID.
 	RuleDisableRule RuleKind = "disable_rule"
-	// RuleMode sets the mode: without conditions of the tenant, with conditions of a location.
+	// RuleMode sets the filtering mode for matching requests, or the tenant's default if it has no conditions.
 	RuleMode RuleKind = "mode"
-	// RuleSensitiveData masks values before anything of a request leaves the node.
+	// RuleSensitiveData masks values before any request data leaves the node.
 	RuleSensitiveData RuleKind = "sensitive_data"
-	// RuleResponseHeader sets a header of the answers.
+	// RuleResponseHeader sets a response header.
 	RuleResponseHeader RuleKind = "set_response_header"
-	// RuleBlockPage is what a blocked client gets to see.
+	// RuleBlockPage sets the response for blocked requests.
 	RuleBlockPage RuleKind = "block_page"
-	// RuleRateLimit bounds how fast requests come that have one value at its point, or one client.
+	// RuleRateLimit limits the request rate per value at its point, or per client.
 	RuleRateLimit RuleKind = "rate_limit"
 )
 
@@ -37,59 +37,64 @@ var RuleKinds = []RuleKind{
 	RuleRegex, RuleVPatch, RuleDisableAttackType, RuleDisableRule, RuleMode, RuleSensitiveData, RuleResponseHeader, RuleBlockPage, RuleRateLimit,
 }
 
-// RuleSpec is what people write; it is also what travels to nodes. Conditions, Comment and ExpiresAt belong to every
-// kind; which of the others belong to which kind is in ruleFields.
+// RuleSpec is the definition of a rule, as written by users and sent to nodes. Conditions, Comment and ExpiresAt apply
+// to every kind. The other fields depend on the kind.
 type RuleSpec struct {
+	// Kind is regex, vpatch, disable_attack_type, disable_rule, mode, sensitive_data, set_response_header, block_page
+	// or rate_limit.
 	Kind RuleKind `json:"kind" yaml:"kind"`
-	// Conditions restrict where the rule applies; none means every request of the tenant's hosts.
+	// Conditions is the list of conditions that a request must match. Empty matches all requests to the tenant's hosts.
 	Conditions []RuleCondition `json:"conditions,omitempty" yaml:"conditions,omitempty"`
-	// Point is where a rule looks, or where what is found is disabled. A detector without one looks at the path, every
-	// argument and every header value.
+	// Point is the location in the request that the rule applies to. A detector without a point inspects the path, all
+	// arguments and all header values.
 	Point Point `json:"point,omitempty" yaml:"point,omitempty"`
-	// Pattern is an RE2 regular expression (linear time).
+	// Pattern is an RE2 regular expression, which matches in linear time.
 	Pattern string `json:"pattern,omitempty" yaml:"pattern,omitempty"`
-	// AttackType is what a detector finds.
+	// AttackType is the attack type that a regex rule reports.
 	AttackType AttackType `json:"attack_type,omitempty" yaml:"attack_type,omitempty"`
-	// Experimental detectors report and never block.
+	// Experimental reports whether a regex rule only reports matches and never blocks.
 	Experimental bool `json:"experimental,omitempty" yaml:"experimental,omitempty"`
-	// AttackTypes are what a virtual patch stops, or what is disabled. A virtual patch without them stops every request that
-	// has a value at its point (and matches its pattern).
+	// AttackTypes is the list of attack types to block (vpatch) or exclude (disable_attack_type). A virtual patch
+	// without types blocks every request that has a value at its point and matches its pattern.
 	AttackTypes []AttackType `json:"attack_types,omitempty" yaml:"attack_types,omitempty"`
-	// Rules are the ids of managed rules, such as 942100, or of own detectors.
+	// Rules is the list of managed rule IDs, such as 942100, or tenant detector IDs to exclude.
 	Rules []string `json:"rules,omitempty" yaml:"rules,omitempty"`
-	// Mode is what a rule of kind mode sets.
+	// Mode is the filtering mode that a mode rule sets: off, monitoring, safe_blocking or block.
 	Mode Mode `json:"mode,omitempty" yaml:"mode,omitempty"`
-	// Header and Value are of a response header.
+	// Header is the name of the response header to set.
 	Header string `json:"header,omitempty" yaml:"header,omitempty"`
-	Value  string `json:"value,omitempty" yaml:"value,omitempty"`
-	// Page is what a blocked client gets to see.
+	// Value is the value of the response header.
+	Value string `json:"value,omitempty" yaml:"value,omitempty"`
+	// Page is the response that a block_page rule sends.
 	Page *BlockPage `json:"page,omitempty" yaml:"page,omitempty"`
-	// RateLimit is how fast requests may come.
+	// RateLimit is the limit that a rate_limit rule enforces.
 	RateLimit *RateLimit `json:"rate_limit,omitempty" yaml:"rate_limit,omitempty"`
-	Comment   string     `json:"comment,omitempty" yaml:"comment,omitempty"`
-	// ExpiresAt ends the rule: it is not applied from then on. Nodes judge by their own clocks.
+	// Comment is a free-text description.
+	Comment string `json:"comment,omitempty" yaml:"comment,omitempty"`
+	// ExpiresAt is when the rule expires, by each node's clock. It is omitted for permanent rules.
 	ExpiresAt time.Time `json:"expires_at,omitzero" yaml:"expires_at,omitempty"`
 }
 
-// BlockPage is the answer to a blocked request. In its body {{request_id}}, {{host}} and {{client_address}} stand for
-// those of the request.
+// BlockPage is the response to a blocked request.
 type BlockPage struct {
 	// ContentType is text/html or application/json.
 	ContentType string `json:"content_type" yaml:"content_type"`
-	// Status is 400 to 599; 0 is 403.
-	Status int    `json:"status,omitempty" yaml:"status,omitempty"`
-	Body   string `json:"body" yaml:"body"`
+	// Status is the HTTP status, from 400 to 599. The default is 403.
+	Status int `json:"status,omitempty" yaml:"status,omitempty"`
+	// Body is the response body, at most 64 KiB. The placeholders {{request_id}}, {{host}} and {{client_address}} are
+	// replaced with the request's values.
+	Body string `json:"body" yaml:"body"`
 }
 
-// Expired reports whether s is not applied any more at now.
+// Expired reports whether s has expired at now.
 func (s RuleSpec) Expired(now time.Time) bool {
 	return !s.ExpiresAt.IsZero() && !now.Before(s.ExpiresAt)
 }
 
-// Extended reports whether s is more than a detector for good, which is all that members of the first format know.
+// Extended reports whether s needs a newer format than 1, which supports only regex rules without an expiry.
 func (s RuleSpec) Extended() bool { return s.Kind != RuleRegex || !s.ExpiresAt.IsZero() }
 
-// kindFields are the fields of a kind of rule beside those that every kind has.
+// kindFields lists the kind-specific fields of a rule kind.
 type kindFields struct{ required, optional []string }
 
 var ruleFields = map[RuleKind]kindFields{
@@ -104,7 +109,7 @@ var ruleFields = map[RuleKind]kindFields{
 	RuleRateLimit:         {required: []string{"rate_limit"}, optional: []string{"point"}},
 }
 
-// specField is one field of a rule that not every kind has.
+// specField is a kind-specific field of a RuleSpec and whether it is set.
 type specField struct {
 	name string
 	set  bool
@@ -126,7 +131,7 @@ func (s RuleSpec) fields() []specField {
 	}
 }
 
-// Validate checks sizes and enumerations; package rules compiles conditions, points and patterns.
+// Validate checks sizes and enumerations. Package rules compiles conditions, points and patterns.
 func (r Rule) Validate() error {
 	if err := ValidateID("rule", r.ID); err != nil {
 		return err
@@ -137,13 +142,13 @@ func (r Rule) Validate() error {
 	return r.Spec.Validate()
 }
 
-// Validate checks what needs nothing but s itself.
+// Validate checks the invariants of s that do not depend on other state.
 func (s RuleSpec) Validate() error {
 	if err := s.validateShape(); err != nil {
 		return err
 	}
 	if len(s.Pattern) > MaxPatternLength {
-		return Invalid("pattern", "the pattern has %d bytes: give 1 to %d", len(s.Pattern), MaxPatternLength)
+		return Invalid("pattern", "the pattern has %d bytes: use 1 to %d", len(s.Pattern), MaxPatternLength)
 	}
 	if s.Kind == RuleRegex && !slices.Contains(AttackTypes, s.AttackType) {
 		return unknownType("attack_type", s.AttackType)
@@ -154,7 +159,7 @@ func (s RuleSpec) Validate() error {
 	return s.validateSize()
 }
 
-// validateShape holds the fields of s against those of its kind.
+// validateShape checks that s sets all required fields of its kind and no fields of other kinds.
 func (s RuleSpec) validateShape() error {
 	allowed, known := ruleFields[s.Kind]
 	if !known {
@@ -163,9 +168,9 @@ func (s RuleSpec) validateShape() error {
 	for _, f := range s.fields() {
 		switch required := slices.Contains(allowed.required, f.name); {
 		case f.set && !required && !slices.Contains(allowed.optional, f.name):
-			return Invalid(f.name, "a rule of kind %s has no %s, it has %s: remove it", s.Kind, f.name, strings.Join(slices.Concat(allowed.required, allowed.optional), ", "))
+			return Invalid(f.name, "a rule of kind %s does not support %s (supported: %s): remove the field", s.Kind, f.name, strings.Join(slices.Concat(allowed.required, allowed.optional), ", "))
 		case !f.set && required && f.name == "pattern":
-			return Invalid("pattern", "the pattern has 0 bytes: give 1 to %d", MaxPatternLength)
+			return Invalid("pattern", "the pattern has 0 bytes: use 1 to %d", MaxPatternLength)
 		case !f.set && required:
 			return Invalid(f.name, "a rule of kind %s needs %s", s.Kind, f.name)
 		}
@@ -179,10 +184,10 @@ func (s RuleSpec) validateKind() error {
 		return s.Mode.Validate()
 	case RuleVPatch:
 		if len(s.AttackTypes) > 0 && s.Pattern != "" {
-			return Invalid("pattern", "a virtual patch stops attack types or what a pattern matches: give one of them")
+			return Invalid("pattern", "a virtual patch matches either attack types or a pattern: specify only one")
 		}
 		if len(s.AttackTypes) == 0 && s.Pattern == "" && len(s.Point) == 0 && len(s.Conditions) == 0 {
-			return Invalid("point", "this virtual patch would block every request: give a point, a condition, a pattern or attack types")
+			return Invalid("point", "this virtual patch would block every request: specify a point, a condition, a pattern or attack types")
 		}
 		return validateTypes(s.AttackTypes)
 	case RuleDisableAttackType:
@@ -191,7 +196,7 @@ func (s RuleSpec) validateKind() error {
 		return validateRuleIDs(s.Rules)
 	case RuleSensitiveData:
 		if len(s.Point) == 0 && s.Pattern == "" {
-			return Invalid("point", "what should be masked? give a point, a pattern or both")
+			return Invalid("point", "a masking rule needs a point, a pattern or both")
 		}
 	case RuleResponseHeader:
 		return validateHeader(s.Header, s.Value)
@@ -210,7 +215,7 @@ func validateTypes(types []AttackType) error {
 			return unknownType("attack_types", t)
 		}
 		if slices.Contains(types[:i], t) {
-			return Invalid("attack_types", "%s is there twice", t)
+			return Invalid("attack_types", "%s is listed twice", t)
 		}
 	}
 	return nil
@@ -220,25 +225,25 @@ func unknownType(field string, t AttackType) error {
 	return Invalid(field, "%q is not an attack type: use one of %v", string(t), AttackTypes)
 }
 
-// maxDisabledRules bounds the ids of one rule of kind disable_rule.
+// maxDisabledRules is the maximum number of IDs in a disable_rule rule.
 const maxDisabledRules = 100
 
 func validateRuleIDs(ids []string) error {
 	if len(ids) > maxDisabledRules {
-		return NewError(ErrTooLarge, "rules", "%d ids; the limit is %d: disable an attack type, or make two rules", len(ids), maxDisabledRules)
+		return NewError(ErrTooLarge, "rules", "%d rule IDs; the limit is %d: disable an attack type, or split the rule", len(ids), maxDisabledRules)
 	}
 	for i, id := range ids {
 		if err := ValidateID("rules", id); err != nil {
 			return err
 		}
 		if slices.Contains(ids[:i], id) {
-			return Invalid("rules", "%s is there twice", id)
+			return Invalid("rules", "%s is listed twice", id)
 		}
 	}
 	return nil
 }
 
-// reservedResponseHeaders are response headers that frame the answer, or that the edge sets itself.
+// reservedResponseHeaders frame the response or are set by the edge.
 var reservedResponseHeaders = []string{
 	"connection", "keep-alive", "proxy-connection", "transfer-encoding", "te", "trailer", "upgrade", "content-length", "content-type",
 	"content-encoding", "content-range", "date", "set-cookie", "strict-transport-security", "x-request-id", "alt-svc",
@@ -251,24 +256,25 @@ func validateHeader(name, value string) error {
 	}
 	switch {
 	case len(name) > maxName || strings.ContainsFunc(name, func(c rune) bool { return !token(c) }):
-		return Invalid("header", "%.80q is not the name of a header: use letters, digits and '-', at most %d", name, maxName)
+		return Invalid("header", "invalid header name %.80q: use at most %d letters, digits and '-'", name, maxName)
 	case slices.Contains(reservedResponseHeaders, strings.ToLower(name)):
-		return Invalid("header", "%s belongs to the edge or to the origin's answer, and no rule sets it", name)
+		return Invalid("header", "header %s is reserved for the edge or the origin and cannot be set by a rule", name)
 	case len(value) > maxValue || strings.ContainsFunc(value, func(c rune) bool { return c < ' ' && c != '\t' || c >= 0x7f }):
-		return Invalid("value", "the value has %d bytes: give printable ASCII, at most %d", len(value), maxValue)
+		return Invalid("value", "invalid header value of %d bytes: use at most %d bytes of printable ASCII", len(value), maxValue)
 	}
 	return nil
 }
 
-// MaxBlockPageBytes bounds the body of a block page: it is a part of the replicated state, and of the tenant's bundle.
+// MaxBlockPageBytes is the maximum size of a block page body, which is part of the replicated state and the tenant's
+// bundle.
 const MaxBlockPageBytes = 64 << 10
 
 func (p *BlockPage) validate() error {
 	switch {
 	case p.ContentType != "text/html" && p.ContentType != "application/json":
-		return Invalid("page.content_type", "%q is not the type of a block page: use text/html or application/json", p.ContentType)
+		return Invalid("page.content_type", "invalid block page content type %q: use text/html or application/json", p.ContentType)
 	case p.Status != 0 && (p.Status < 400 || p.Status > 599):
-		return Invalid("page.status", "%d is not the status of an error: give 400 to 599, or none for 403", p.Status)
+		return Invalid("page.status", "%d is not an error status: use 400 to 599, or omit it for 403", p.Status)
 	case p.Body == "":
 		return Invalid("page.body", "the page is empty")
 	case len(p.Body) > MaxBlockPageBytes:
@@ -285,9 +291,9 @@ func (s RuleSpec) validateSize() error {
 		return NewError(ErrTooLarge, "comment", "the comment has %d bytes; the limit is %d", len(s.Comment), MaxCommentLength)
 	}
 	if y := s.ExpiresAt.UTC().Year(); !s.ExpiresAt.IsZero() && (y < 2000 || y > 9999) {
-		return Invalid("expires_at", "a rule cannot end in the year %d", y)
+		return Invalid("expires_at", "a rule cannot expire in the year %d", y)
 	}
-	s.Page = nil // it has a limit of its own
+	s.Page = nil // the page has a separate limit
 	b, err := json.Marshal(s)
 	if err != nil {
 		return err

@@ -8,118 +8,137 @@ import (
 	"time"
 )
 
-// ManifestSubject and the subjects below are the NATS subjects of a node's session. A node may publish and subscribe on its own only; the members' authenticator
-// maps the certificate's SPIFFE ID to exactly these.
+// ManifestSubject returns the NATS subject for manifests addressed to the node. Members map a node's SPIFFE ID to its
+// subjects and deny access to those of other nodes.
 func (n NodeID) ManifestSubject() string { return "hd.node." + string(n) }
 
-// ManifestSubject carries the heads that all nodes of a group share.
+// ManifestSubject returns the NATS subject for manifests shared by all nodes of the group.
 func (g GroupName) ManifestSubject() string { return "hd.group." + string(g) }
 
-// ReportSubject carries a node's Report.
+// ReportSubject returns the NATS subject on which the node publishes its Report.
 func (n NodeID) ReportSubject() string { return "st." + string(n) }
 
-// PollSubject is a request for the node's HeadSet.
+// PollSubject returns the NATS subject on which the node requests its ManifestSet.
 func (n NodeID) PollSubject() string { return "poll." + string(n) }
 
-// EventSubject is in the JetStream stream of events.
+// EventSubject returns the JetStream subject on which the node publishes events.
 func (n NodeID) EventSubject() string { return "ev." + string(n) }
 
-// AckSubject carries EventAck from members to the node.
+// AckSubject returns the NATS subject on which members send the node an EventAck.
 func (n NodeID) AckSubject() string { return "ack." + string(n) }
 
-// InboxPrefix is the prefix of the node's reply subjects.
+// InboxPrefix returns the prefix of the node's NATS reply subjects.
 func (n NodeID) InboxPrefix() string { return "_INBOX_" + string(n) }
 
-// BlobSubject is a request for a chunk of a blob, answered by any one member.
+// BlobSubject returns the NATS subject for requesting chunks of a blob. Any one member replies.
 func BlobSubject(d Digest) string { return "blob." + d.Hex() }
 
-// BlobChunkBytes is the largest chunk of a blob in one NATS message.
+// BlobChunkBytes is the maximum size of a blob chunk in one NATS message.
 const BlobChunkBytes = 256 << 10
 
-// BlobRequest asks for one chunk.
+// BlobRequest requests one chunk of a blob.
 type BlobRequest struct {
+	// Offset is the position of the chunk in bytes.
 	Offset int64 `json:"offset"`
 }
 
-// BlobHeader names the headers of a blob reply: total size, or an error kind.
+// Headers of a blob reply, for the blob's total size or an error kind.
 const (
 	BlobSizeHeader  = "Blob-Size"
 	BlobErrorHeader = "Blob-Error"
 )
 
-// SignedManifest is an encoded head and its signature; package head makes and checks it.
+// SignedManifest is an encoded manifest with its signature. Package manifest signs and verifies it.
 type SignedManifest struct {
 	// Manifest is the exact JSON that was signed.
 	Manifest json.RawMessage `json:"manifest"`
-	// KeyID is the first 8 bytes of the SHA-256 of the public key, hex.
-	KeyID     string `json:"key_id"`
+	// KeyID is the first 8 bytes of the SHA-256 of the public key, hex-encoded.
+	KeyID string `json:"key_id"`
+	// Signature is the manifest key's Ed25519 signature.
 	Signature []byte `json:"signature"`
 }
 
-// KeyEnvelope is a group key sealed to one node with HPKE (RFC 9180). Info is "edgefleet group key" and the
-// node, group and epoch, so that an envelope opens for its node only.
+// KeyEnvelope is a group key encrypted to one node with HPKE (RFC 9180). The HPKE info is "edgefleet group key" with
+// the node, group and epoch, so the envelope cannot be used in another context.
 type KeyEnvelope struct {
+	// Group is the node group that the key belongs to.
 	Group GroupName `json:"group"`
-	Epoch uint64    `json:"epoch"`
-	// Enc is the encapsulated key, Ciphertext the sealed 32-byte group key.
-	Enc        []byte `json:"enc"`
+	// Epoch is the epoch of the key.
+	Epoch uint64 `json:"epoch"`
+	// Enc is the HPKE encapsulated key.
+	Enc []byte `json:"enc"`
+	// Ciphertext is the encrypted 32-byte group key.
 	Ciphertext []byte `json:"ciphertext"`
 }
 
-// ManifestSet answers a poll: all heads of the node, the group key, and where the members are now.
+// ManifestSet is the response to a node's poll.
 type ManifestSet struct {
+	// Manifests is the list of the node's current manifests.
 	Manifests []SignedManifest `json:"manifests"`
-	// Blobs are contents that came with these heads, when they are few bytes: who has them need not fetch them.
+	// Blobs is a list of small blobs that the manifests refer to, included to save a round trip.
 	Blobs [][]byte `json:"blobs,omitempty"`
-	// Incarnation is the statement of the cluster's incarnation; nil in the first.
+	// Incarnation is the signed statement of the current incarnation. It is omitted in the first incarnation.
 	Incarnation *SignedIncarnation `json:"incarnation,omitempty"`
-	Envelope    *KeyEnvelope       `json:"envelope,omitempty"`
-	Members     []Endpoints        `json:"members,omitempty"`
-	// Assignment is what the host is to do with a release of its programs; nil if there never was one.
+	// Envelope is the current group key, encrypted to the node.
+	Envelope *KeyEnvelope `json:"envelope,omitempty"`
+	// Members is the list of current member addresses.
+	Members []Endpoints `json:"members,omitempty"`
+	// Assignment is the node's latest assignment, if it has ever had one.
 	Assignment *SignedAssignment `json:"assignment,omitempty"`
 }
 
-// Endpoints are the addresses of one member that a node uses.
+// Endpoints is the set of addresses at which nodes reach a member.
 type Endpoints struct {
+	// Member is the ID of the member.
 	Member MemberID `json:"member"`
-	API    string   `json:"api"`
-	NATS   string   `json:"nats"`
+	// API is the host:port of the member's API.
+	API string `json:"api"`
+	// NATS is the host:port of the member's NATS server.
+	NATS string `json:"nats"`
 }
 
-// Report is a node's heartbeat, with its ACKs and NACKs. It carries no request data.
+// Report is a node's heartbeat, including its manifest ACKs and NACKs. It contains no request data.
 type Report struct {
+	// Node is the ID of the reporting node.
 	Node NodeID `json:"node"`
-	// Boot names this life of the worker.
+	// Boot is the ID of the current worker process.
 	Boot string `json:"boot"`
-	// Instance names this life of the supervisor: workers that follow each other have the same, two machines never.
+	// Instance is the ID of the current supervisor process. Successive workers share it, but two machines never do.
 	Instance string `json:"instance,omitempty"`
-	// Sent is the node's clock.
-	Sent     time.Time `json:"sent"`
-	Software string    `json:"software"`
-	Serving  bool      `json:"serving"`
-	// Manifests are all in a heartbeat. Those that a report between two leaves out are as they were in this boot.
+	// Sent is the time on the node's clock.
+	Sent time.Time `json:"sent"`
+	// Software is the version of the worker.
+	Software string `json:"software"`
+	// Serving reports whether the worker is serving requests.
+	Serving bool `json:"serving"`
+	// Manifests is the status of each manifest kind. Periodic heartbeats include all kinds. Reports in between may omit
+	// kinds that are unchanged in this boot.
 	Manifests []ManifestReport `json:"manifests"`
-	// Counters are totals since boot, by tenant: MaxCounters at most, the other tenants' follow in the next reports.
+	// Counters is the list of per-tenant totals since boot, at most 1,000 (MaxCounters). Further tenants follow in
+	// later reports.
 	Counters []TenantCounters `json:"counters,omitempty"`
-	// MissingCertificates are hosts of the node's configuration that clients came for with TLS since the last report although they
-	// have no certificate: their DNS is worth a look. One that is lost is told again while clients come.
+	// MissingCertificates is the list of configured hosts without a certificate that clients tried to reach over TLS
+	// since the last report. It prompts a DNS check. A host is reported again as long as clients keep connecting.
 	MissingCertificates []HostName `json:"missing_certificates,omitempty"`
-	// EjectedOrigins are the origins that the node passes over.
+	// EjectedOrigins is the list of origins that the node skips as unhealthy.
 	EjectedOrigins []EjectedOrigin `json:"ejected_origins,omitempty"`
-	// Uninspected are the totals of hosts with recent requests that got no inspection slot, MaxUninspected at most.
+	// Uninspected is the list of totals for hosts with recent requests that got no inspection slot, at most 128
+	// (MaxUninspected).
 	Uninspected []HostUninspected `json:"uninspected,omitempty"`
-	// Spooled counts the hits of tenants with events that a majority of members does not hold yet.
+	// Spooled is the list of hit totals for tenants with events that a majority of members has not stored yet.
 	Spooled []SpoolTotal `json:"spooled,omitempty"`
-	// Rejected are tenants' bundles that the node does not run, MaxRefused at most: it runs what those tenants had before.
+	// Rejected is the list of tenant bundles that the node rejected, at most 16 (MaxRejectedBundles). Those tenants
+	// keep their previous bundles.
 	Rejected []BundleRejection `json:"refused,omitempty"`
-	// Supervisor is what the supervisor says of the host's programs, and Vitals how the worker does.
-	Supervisor    *SupervisorReport `json:"host,omitempty"`
-	HealthMetrics *HealthMetrics    `json:"health_metrics,omitempty"`
-	// Format is the newest format of bundles that the node understands.
+	// Supervisor is the supervisor's report on binaries and the operating system.
+	Supervisor *SupervisorReport `json:"host,omitempty"`
+	// HealthMetrics is the worker's counters and resource usage.
+	HealthMetrics *HealthMetrics `json:"health_metrics,omitempty"`
+	// Format is the newest bundle format that the node supports.
 	Format int `json:"format,omitempty"`
 }
 
-// MergeKnown is r with the heads that it leaves out, if the known ones are of its boot.
+// MergeKnown returns r with omitted manifest kinds filled in from known, provided that known is from the same boot.
 func (r Report) MergeKnown(boot string, known []ManifestReport) Report {
 	if boot == r.Boot {
 		r.Manifests = MergeManifestReports(known, r.Manifests)
@@ -127,7 +146,8 @@ func (r Report) MergeKnown(boot string, known []ManifestReport) Report {
 	return r
 }
 
-// MergeManifestReports returns known with newer in place of those of their kinds; new kinds come last.
+// MergeManifestReports returns known with each report replaced by the newer report of the same kind. New kinds are
+// appended.
 func MergeManifestReports(known, newer []ManifestReport) []ManifestReport {
 	all := slices.Clone(known)
 	for _, h := range newer {
@@ -140,40 +160,44 @@ func MergeManifestReports(known, newer []ManifestReport) []ManifestReport {
 	return all
 }
 
-// BundleRejection is one tenant's bundle that a node does not run. The other tenants' are not touched by it.
+// BundleRejection is a tenant bundle that a node rejected. Other tenants are not affected.
 type BundleRejection struct {
-	Tenant TenantID     `json:"tenant"`
-	Kind   ManifestKind `json:"kind"`
-	Digest Digest       `json:"digest"`
-	Reason string       `json:"reason"`
-	// RequiredFormat is the format of the bundle where the node is too old for it.
+	// Tenant is the tenant that owns the bundle.
+	Tenant TenantID `json:"tenant"`
+	// Kind is the manifest kind of the bundle.
+	Kind ManifestKind `json:"kind"`
+	// Digest is the digest of the bundle.
+	Digest Digest `json:"digest"`
+	// Reason is the cause of the rejection.
+	Reason string `json:"reason"`
+	// RequiredFormat is the bundle's format if the node is too old to support it.
 	RequiredFormat int `json:"required_format,omitempty"`
 }
 
-// MaxCounters bounds Report.Counters, so that a report fits into a message.
+// MaxCounters is the maximum length of Report.Counters, so that a report fits in one message.
 const MaxCounters = 1000
 
-// MaxRejectedBundles bounds Report.Refused.
+// MaxRejectedBundles is the maximum length of Report.Rejected.
 const MaxRejectedBundles = 16
 
-// MaxMissingCertificates bounds Report.Uncertified.
+// MaxMissingCertificates is the maximum length of Report.MissingCertificates.
 const MaxMissingCertificates = 16
 
-// maxReportText bounds the short texts of a report, maxReason what it says of a head that was refused, in bytes: such
-// a head may be anything, its root included.
+// maxReportText limits the short strings of a report in bytes. maxReason limits a rejection reason and the root of a
+// rejected manifest, which may be arbitrary.
 const (
 	maxReportText = 128
 	maxReason     = 4 << 10
 )
 
-// Validate checks the parts of r that are kept in the replicated state: a node that is not what it should be must not
-// fill the log. Counters are not kept.
+// Validate checks the fields of r that are stored in the replicated state, so that a faulty or compromised node cannot
+// flood the log. Counters are not stored.
 func (r Report) Validate() error {
 	if err := ValidateID("node", r.Node); err != nil {
 		return err
 	}
 	if len(r.Boot) > maxReportText || len(r.Instance) > maxReportText || len(r.Software) > maxReportText {
-		return NewError(ErrTooLarge, "report", "boot of %d, instance of %d and software of %d bytes; the limit is %d", len(r.Boot), len(r.Instance), len(r.Software), maxReportText)
+		return NewError(ErrTooLarge, "report", "boot has %d bytes, instance %d and software %d; the limit is %d", len(r.Boot), len(r.Instance), len(r.Software), maxReportText)
 	}
 	if r.Supervisor != nil {
 		if err := r.Supervisor.Validate(); err != nil {
@@ -195,17 +219,17 @@ func (r Report) Validate() error {
 		}
 	}
 	if len(r.Manifests) > len(ManifestKinds) {
-		return NewError(ErrTooLarge, "heads", "%d heads are reported; there are %d kinds", len(r.Manifests), len(ManifestKinds))
+		return NewError(ErrTooLarge, "heads", "%d manifests are reported; there are %d kinds", len(r.Manifests), len(ManifestKinds))
 	}
 	for i, h := range r.Manifests {
 		if err := h.Kind.Validate(); err != nil {
 			return err
 		}
 		if slices.ContainsFunc(r.Manifests[:i], func(o ManifestReport) bool { return o.Kind == h.Kind }) {
-			return Invalid("heads", "two heads of kind %s are reported", h.Kind)
+			return Invalid("heads", "two manifests of kind %s are reported", h.Kind)
 		}
 		if len(h.Root) > maxReason || len(h.Reason) > maxReason {
-			return NewError(ErrTooLarge, "reason", "a root of %d and a reason of %d bytes; the limit is %d", len(h.Root), len(h.Reason), maxReason)
+			return NewError(ErrTooLarge, "reason", "the root has %d bytes and the reason %d; the limit is %d", len(h.Root), len(h.Reason), maxReason)
 		}
 	}
 	return nil
@@ -213,146 +237,190 @@ func (r Report) Validate() error {
 
 func (r Report) validateRejected() error {
 	if len(r.Rejected) > MaxRejectedBundles {
-		return NewError(ErrTooLarge, "refused", "%d refused bundles are reported; the limit is %d", len(r.Rejected), MaxRejectedBundles)
+		return NewError(ErrTooLarge, "refused", "%d rejected bundles are reported; the limit is %d", len(r.Rejected), MaxRejectedBundles)
 	}
 	for _, b := range r.Rejected {
 		if err := errors.Join(ValidateID("tenant", b.Tenant), b.Kind.Validate(), b.Digest.Validate()); err != nil {
 			return err
 		}
 		if len(b.Reason) > maxReason/8 {
-			return NewError(ErrTooLarge, "reason", "a reason of %d bytes; the limit is %d", len(b.Reason), maxReason/8)
+			return NewError(ErrTooLarge, "reason", "the reason has %d bytes; the limit is %d", len(b.Reason), maxReason/8)
 		}
 	}
 	return nil
 }
 
-// TenantCounters is the traffic of one tenant on one node since its boot.
+// TenantCounters is a tenant's traffic on one node since the worker started.
 type TenantCounters struct {
-	Tenant   TenantID `json:"tenant"`
-	Requests uint64   `json:"requests"`
-	Detected uint64   `json:"detected"`
-	Blocked  uint64   `json:"blocked"`
-	Dropped  uint64   `json:"dropped"`
-	// Errors are requests that were answered with a status of 500 and up, Panics those of which the tenant's rules or the
-	// handling panicked.
+	// Tenant is the tenant whose traffic is counted.
+	Tenant TenantID `json:"tenant"`
+	// Requests is the number of requests.
+	Requests uint64 `json:"requests"`
+	// Detected is the number of requests with a detected attack.
+	Detected uint64 `json:"detected"`
+	// Blocked is the number of blocked requests.
+	Blocked uint64 `json:"blocked"`
+	// Dropped is the number of dropped events.
+	Dropped uint64 `json:"dropped"`
+	// Errors is the number of 5xx responses.
 	Errors uint64 `json:"errors,omitempty"`
+	// Panics is the number of requests that caused a panic in the tenant's rules or the handler.
 	Panics uint64 `json:"panics,omitempty"`
-	// LockedOutHost is a host to which nobody gets through since the tenant's last change, which this node runs before the others.
-	// LockedOut are its clients of which a request was blocked in which nothing was found before the change.
-	LockedOutHost    HostName `json:"closed,omitempty"`
-	LockedOutClients int      `json:"locked_out,omitempty"`
+	// LockedOutHost is a host for which all clients are blocked since this canary node applied the tenant's last
+	// change.
+	LockedOutHost HostName `json:"closed,omitempty"`
+	// LockedOutClients is the number of that host's clients with a blocked request that the previous rules would have
+	// allowed.
+	LockedOutClients int `json:"locked_out,omitempty"`
 }
 
-// EventAck says that one member holds all events of a node's boot up to Through in its synced store. A node
-// releases an event when a majority of Voters said so.
+// EventAck confirms that a member has durably stored a prefix of a node's events. The node deletes an event once a
+// majority of voters has acknowledged it.
 type EventAck struct {
-	Member  MemberID `json:"member"`
-	Voters  int      `json:"voters"`
-	Boot    string   `json:"boot"`
-	Through uint64   `json:"through"`
+	// Member is the acknowledging member.
+	Member MemberID `json:"member"`
+	// Voters is the number of voters in the cluster.
+	Voters int `json:"voters"`
+	// Boot is the ID of the worker process that recorded the events.
+	Boot string `json:"boot"`
+	// Through is the sequence number up to which all events are stored.
+	Through uint64 `json:"through"`
 }
 
-// EnrollRequest exchanges a join token for an identity.
+// EnrollRequest exchanges a join token for a node identity.
 type EnrollRequest struct {
+	// Token is the single-use join token.
 	Token string `json:"token"`
-	// Node is the id that the node would like; empty lets the control plane choose.
+	// Node is the requested node ID. If it is empty, the control plane assigns an ID.
 	Node NodeID `json:"node,omitempty"`
-	// CSR is PEM; only its public key is used.
+	// CSR is the PEM-encoded certificate signing request. Only its public key is used.
 	CSR string `json:"csr"`
-	// HPKE is the node's public HPKE key.
-	HPKE      []byte       `json:"hpke"`
+	// HPKE is the public key to which group keys are encrypted.
+	HPKE []byte `json:"hpke"`
+	// Addresses is the list of the node's public IP addresses.
 	Addresses []netip.Addr `json:"addresses"`
 	// Software is the version of the supervisor.
 	Software string `json:"software,omitempty"`
-	// Sent is the node's clock; a difference over MaxClockSkew is refused.
+	// Sent is the time on the node's clock. The request is rejected if the skew exceeds 60 seconds.
 	Sent time.Time `json:"sent"`
 }
 
-// EnrollResponse is a node's identity and what it must trust.
+// EnrollResponse contains a new node's identity and trust anchors.
 type EnrollResponse struct {
-	Node    NodeID     `json:"node"`
-	Group   GroupName  `json:"group"`
-	Region  RegionName `json:"region"`
-	Cluster ClusterID  `json:"cluster"`
-	// Incarnation is the cluster's at enrolment.
+	// Node is the assigned node ID.
+	Node NodeID `json:"node"`
+	// Group is the node's group.
+	Group GroupName `json:"group"`
+	// Region is the node's region.
+	Region RegionName `json:"region"`
+	// Cluster is the ID of the cluster.
+	Cluster ClusterID `json:"cluster"`
+	// Incarnation is the cluster's incarnation at enrollment.
 	Incarnation uint64 `json:"incarnation"`
-	// Certificate is PEM, valid for 24 hours.
+	// Certificate is the node's PEM-encoded certificate, valid for 24 hours.
 	Certificate string `json:"certificate"`
-	// MemberCA verifies members' NATS servers, APICA their API, PEM.
+	// MemberCA is the PEM-encoded CA certificate for verifying the members' NATS servers.
 	MemberCA string `json:"member_ca"`
-	APICA    string `json:"api_ca"`
-	// ManifestKeys verify heads; RecoveryKey is pinned for a later incarnation.
-	ManifestKeys [][]byte    `json:"manifest_keys"`
-	RecoveryKey  []byte      `json:"recovery_key"`
-	Members      []Endpoints `json:"members"`
+	// APICA is the PEM-encoded CA certificate for verifying the members' API.
+	APICA string `json:"api_ca"`
+	// ManifestKeys is the list of Ed25519 public keys that verify manifests.
+	ManifestKeys [][]byte `json:"manifest_keys"`
+	// RecoveryKey is the Ed25519 public key that the node pins to verify later incarnations.
+	RecoveryKey []byte `json:"recovery_key"`
+	// Members is the list of member addresses.
+	Members []Endpoints `json:"members"`
 }
 
-// ConfigBundle is one tenant's hosts as nodes need them.
+// ConfigBundle is a tenant's host configuration as sent to nodes.
 type ConfigBundle struct {
-	Tenant         TenantID       `json:"tenant"`
+	// Tenant is the tenant that owns the hosts.
+	Tenant TenantID `json:"tenant"`
+	// AllowedOrigins is the list of non-public ranges that the tenant's origins may use.
 	AllowedOrigins []netip.Prefix `json:"allowed_origins,omitempty"`
-	Hosts          []HostConfig   `json:"hosts"`
-	// Format is the first that has all settings of the hosts.
+	// Hosts is the list of the tenant's hosts.
+	Hosts []HostConfig `json:"hosts"`
+	// Format is the lowest bundle format that supports all settings of the hosts.
 	Format int `json:"format,omitempty"`
 }
 
-// HostConfig is one host as nodes need it.
+// HostConfig is a host as sent to nodes.
 type HostConfig struct {
-	Name    HostName     `json:"name"`
-	Origins []Origin     `json:"origins"`
-	Mode    Mode         `json:"mode"`
+	// Name is the canonical hostname or wildcard.
+	Name HostName `json:"name"`
+	// Origins is the list of origin servers, with Consul services resolved.
+	Origins []Origin `json:"origins"`
+	// Mode is the filtering mode.
+	Mode Mode `json:"mode"`
+	// Regions is the list of regions that serve the host. Empty means all regions.
 	Regions []RegionName `json:"regions,omitempty"`
-	// TLS and Forwarding are as in the host's spec.
-	TLS        HostTLS    `json:"tls,omitzero"`
+	// TLS is the configuration of client-facing TLS.
+	TLS HostTLS `json:"tls,omitzero"`
+	// Forwarding is the configuration of load balancing, health checks and proxy limits.
 	Forwarding Forwarding `json:"forwarding,omitzero"`
-	// PlainHTTP: visitors come by another CDN that has their TLS, so that plain HTTP is served and not redirected.
+	// PlainHTTP reports whether HTTP is served without a redirect because another CDN terminates TLS.
 	PlainHTTP bool `json:"plain,omitempty"`
-	// Contested reports that the host is unproven and that another tenant claims an overlapping name.
+	// Contested reports whether the host is unproven and another tenant claims an overlapping name.
 	Contested bool `json:"contested,omitempty"`
-	// FailPolicy is as in the host's spec.
+	// FailPolicy is the handling of requests that could not be fully inspected.
 	FailPolicy FailPolicy `json:"fail_policy,omitzero"`
-	// Sensitivity and Instance are as in the host's spec.
+	// Sensitivity is the sensitivity of the managed rules.
 	Sensitivity Sensitivity `json:"sensitivity,omitzero"`
-	Instance    string      `json:"instance,omitempty"`
+	// Instance is the name of the application that the host belongs to.
+	Instance string `json:"instance,omitempty"`
 }
 
-// RulesetBundle is one tenant's rules.
+// RulesetBundle is a tenant's rules as sent to nodes.
 type RulesetBundle struct {
-	Tenant TenantID     `json:"tenant"`
-	Rules  []BundleRule `json:"rules"`
-	// Format is the first that has all settings of the rules.
+	// Tenant is the tenant that owns the rules.
+	Tenant TenantID `json:"tenant"`
+	// Rules is the list of the tenant's rules.
+	Rules []BundleRule `json:"rules"`
+	// Format is the lowest bundle format that supports all settings of the rules.
 	Format int `json:"format,omitempty"`
 }
 
-// BundleRule is one rule in a bundle.
+// BundleRule is a rule as sent to nodes.
 type BundleRule struct {
-	ID   RuleID   `json:"id"`
+	// ID is the identifier of the rule.
+	ID RuleID `json:"id"`
+	// Spec is the definition of the rule.
 	Spec RuleSpec `json:"spec"`
 }
 
-// CertsBundle is one tenant's certificates and pending HTTP-01 answers.
+// CertsBundle is a tenant's certificates and pending challenges as sent to nodes.
 type CertsBundle struct {
-	Tenant       TenantID          `json:"tenant"`
-	Certificates []BundleCert      `json:"certificates,omitempty"`
-	Challenges   []BundleChallenge `json:"challenges,omitempty"`
-	// Origins are the certificates that nodes show to origins.
+	// Tenant is the tenant that owns the certificates.
+	Tenant TenantID `json:"tenant"`
+	// Certificates is the list of host certificates.
+	Certificates []BundleCert `json:"certificates,omitempty"`
+	// Challenges is the list of pending ACME challenges that nodes must serve.
+	Challenges []BundleChallenge `json:"challenges,omitempty"`
+	// Origins is the list of client certificates that nodes present to origins.
 	Origins []BundleOriginCert `json:"origins,omitempty"`
 }
 
-// BundleCert is one certificate whose key is sealed by the group key.
+// BundleCert is a host certificate as sent to nodes.
 type BundleCert struct {
-	Host       HostName `json:"host"`
-	Generation uint64   `json:"generation"`
-	SPKI       string   `json:"spki"`
-	Chain      string   `json:"chain"`
-	Key        Sealed   `json:"key"`
+	// Host is the hostname that the certificate is served for.
+	Host HostName `json:"host"`
+	// Generation is the sequence number of the host's certificate.
+	Generation uint64 `json:"generation"`
+	// SPKI is the hex-encoded SHA-256 of the subject public key info.
+	SPKI string `json:"spki"`
+	// Chain is the PEM-encoded certificate chain, leaf first.
+	Chain string `json:"chain"`
+	// Key is the private key, encrypted with the group key.
+	Key Sealed `json:"key"`
 }
 
-// BundleChallenge is one HTTP-01 answer.
+// BundleChallenge is a pending ACME challenge as sent to nodes.
 type BundleChallenge struct {
-	Host     HostName `json:"host"`
-	Token    string   `json:"token"`
-	Response string   `json:"response"`
-	// Type is empty for HTTP-01, and tls-alpn-01 for an answer that is shown in a handshake.
+	// Host is the hostname being validated.
+	Host HostName `json:"host"`
+	// Token is the challenge token.
+	Token string `json:"token"`
+	// Response is the key authorization.
+	Response string `json:"response"`
+	// Type is tls-alpn-01, or empty for HTTP-01.
 	Type ChallengeType `json:"type,omitempty"`
 }

@@ -2,15 +2,16 @@ package fleet
 
 import "time"
 
-// MaxLockLease bounds how long a lock of the ACME client's storage is held without being renewed.
+// MaxLockLease is the maximum time for which a StorageLock is held without renewal.
 const MaxLockLease = 10 * time.Minute
 
-// StorageLock is a named lock of the ACME client's storage. It is free once its lease is over, whoever holds it: a holder
-// that died must not be waited for.
+// StorageLock is a leased lock in the ACME client's storage. It is freed when the lease expires, so a crashed holder
+// cannot block others.
 type StorageLock struct {
+	// Name is the name of the lock.
 	Name string `json:"name"`
-	// Holder names one acquisition of the lock.
+	// Holder is the unique ID of the current acquisition.
 	Holder string `json:"holder"`
-	// Until is when the lease ends, by the clock of the member that granted it.
+	// Until is when the lease expires, by the clock of the member that granted it.
 	Until time.Time `json:"until"`
 }

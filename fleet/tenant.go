@@ -8,32 +8,35 @@ import (
 
 // Tenant is a customer.
 type Tenant struct {
-	ID   TenantID   `json:"id"`
+	// ID is the identifier of the tenant.
+	ID TenantID `json:"id"`
+	// Spec is the configuration of the tenant.
 	Spec TenantSpec `json:"spec"`
 	Meta
 }
 
-// TenantSpec is what people decide about a tenant.
+// TenantSpec is the configuration of a tenant.
 type TenantSpec struct {
-	// Name is for people.
+	// Name is the display name, at most 128 bytes.
 	Name string `json:"name"`
-	// Form decides who may act for this tenant.
+	// Form is the deployment form: security_edge, hybrid or on_premise. It determines which party may perform each
+	// duty.
 	Form Form `json:"form"`
 	// Group is the node group that serves the tenant's hosts.
 	Group GroupName `json:"group"`
-	// AllowedOrigins are address ranges that an operator opened for this tenant although they are private;
-	// metadata addresses stay refused.
+	// AllowedOrigins is the list of non-public ranges that an operator has allowed for the tenant's origins. Metadata
+	// addresses are always rejected.
 	AllowedOrigins []netip.Prefix `json:"allowed_origins,omitempty"`
-	// EventDays is for how many days the tenant's attack events are kept; 0 is as long as the control plane keeps any.
+	// EventDays is the retention of the tenant's attack events in days. 0 selects the control plane's retention.
 	EventDays int `json:"event_days,omitempty"`
-	// AllowedTargets are what AllowedOrigins are, for receivers of the tenant's integrations: members dial those, from networks
-	// that are not the nodes'.
+	// AllowedTargets is the list of non-public ranges allowed for the tenant's integrations. It is separate from the
+	// origin ranges because members and nodes are in different networks.
 	AllowedTargets []netip.Prefix `json:"allowed_targets,omitempty"`
-	// UpdatePolicy are the tenant's own say in rollouts; nil is none.
+	// UpdatePolicy is the tenant's restrictions on rollouts, if any.
 	UpdatePolicy *UpdatePolicy `json:"update_policy,omitempty"`
 }
 
-// MaxEventDays bounds TenantSpec.EventDays.
+// MaxEventDays is the maximum value of TenantSpec.EventDays.
 const MaxEventDays = 3650
 
 // Validate checks the invariants of t.
@@ -48,7 +51,7 @@ func (t Tenant) Validate() error {
 		return err
 	}
 	if t.Spec.EventDays < 0 || t.Spec.EventDays > MaxEventDays {
-		return Invalid("event_days", "events cannot be kept for %d days: give 1 to %d, or 0 for as long as the control plane keeps any", t.Spec.EventDays, MaxEventDays)
+		return Invalid("event_days", "event retention of %d days is out of range: use 1 to %d, or 0 for the control plane's retention", t.Spec.EventDays, MaxEventDays)
 	}
 	if err := validateRanges("allowed_origins", t.Spec.AllowedOrigins); err != nil {
 		return err
@@ -74,20 +77,24 @@ func validateRanges(field string, ranges []netip.Prefix) error {
 	return nil
 }
 
-// Group is a node group: nodes that share desired state.
+// Group is a set of nodes that share desired state.
 type Group struct {
+	// Name is the name of the group.
 	Name GroupName `json:"name"`
+	// Spec is the configuration of the group.
 	Spec GroupSpec `json:"spec"`
-	// Owner is the only tenant that a client-owned group may serve: the first one that was placed in it. It never changes.
+	// Owner is the only tenant that a client-owned group may serve. The first tenant placed in the group becomes its
+	// permanent owner.
 	Owner TenantID `json:"owner,omitempty"`
-	// Ruleset is which release of the managed rules the nodes run; nil as long as there never was one.
+	// Ruleset is the group's managed rules deployment. It is omitted if no release was ever deployed.
 	Ruleset *GroupRuleset `json:"ruleset,omitempty"`
 	Meta
 }
 
-// GroupSpec is what people decide about a node group.
+// GroupSpec is the configuration of a node group.
 type GroupSpec struct {
-	// Form says who owns the group's nodes; rollouts of the vendor never touch client-owned nodes.
+	// Form is the deployment form: security_edge, hybrid or on_premise. Vendor rollouts never update client-owned
+	// nodes.
 	Form Form `json:"form"`
 }
 
@@ -115,34 +122,38 @@ func (g Group) CheckTenant(t Tenant) error {
 	return nil
 }
 
-// Role is what an API token may do.
+// Role is the scope of an API token.
 type Role string
 
-// The roles; finer ones build on these two scopes.
+// Token scopes. User roles and permissions further restrict them.
 const (
-	// RoleOperator acts for the vendor on everything.
+	// RoleOperator acts for the vendor on all objects.
 	RoleOperator Role = "operator"
-	// RoleTenant acts for one client on that client's objects only.
+	// RoleTenant acts for a client on that tenant's objects only.
 	RoleTenant Role = "tenant"
 )
 
-// Token is an API token; its secret is shown once and only its hash is stored.
+// Token is an API token. Its secret is returned once, and only the hash is stored.
 type Token struct {
-	ID     TokenID  `json:"id"`
-	Role   Role     `json:"role"`
+	// ID is the public identifier of the token.
+	ID TokenID `json:"id"`
+	// Role is the scope of the token: operator or tenant.
+	Role Role `json:"role"`
+	// Tenant is the tenant that the token is scoped to. It is empty for operator tokens.
 	Tenant TenantID `json:"tenant,omitempty"`
-	// Comment says what the token is for.
+	// Comment is the purpose of the token.
 	Comment string `json:"comment,omitempty"`
-	// Owner is the person that the token belongs to: it ends with them, and never allows more than they may. Empty is a
-	// service token.
+	// Owner is the user who owns the token, or empty for a service token. The token never exceeds the owner's
+	// permissions and is revoked with the owner.
 	Owner UserID `json:"owner,omitempty"`
-	// Permissions narrow what the token may do; empty is all that its owner may, or of a service token all in its scope.
+	// Permissions is the list of permissions that the token is restricted to. Empty means all of the owner's
+	// permissions, or all in scope for a service token.
 	Permissions []Permission `json:"permissions,omitempty"`
-	// ExpiresAt ends the token; zero never does.
+	// ExpiresAt is when the token expires. It is omitted if the token never expires.
 	ExpiresAt time.Time `json:"expires_at,omitzero"`
-	// LastUsedAt is when the token was last used, to a few minutes; zero before.
+	// LastUsedAt is when the token was last used, accurate to a few minutes.
 	LastUsedAt time.Time `json:"last_used_at,omitzero"`
-	// CreatedBy is the person who knew the token first.
+	// CreatedBy is the user who created the token and first saw its secret.
 	CreatedBy UserID `json:"created_by,omitempty"`
 	Meta
 }
@@ -158,7 +169,7 @@ func (t Token) Validate() error {
 	switch t.Role {
 	case RoleOperator:
 		if t.Tenant != "" {
-			return Invalid("tenant", "an operator token belongs to no tenant")
+			return Invalid("tenant", "an operator token cannot have a tenant")
 		}
 	case RoleTenant:
 		if err := ValidateID("tenant", t.Tenant); err != nil {
@@ -170,7 +181,7 @@ func (t Token) Validate() error {
 	return t.validateAccess()
 }
 
-// Party is the side of the shared-responsibility table that a token acts for.
+// Party returns the side of the shared-responsibility table that t acts for.
 func (t Token) Party() Party {
 	if t.Role == RoleOperator {
 		return Vendor

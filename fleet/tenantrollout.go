@@ -8,98 +8,110 @@ import (
 	"time"
 )
 
-// DefaultBake is for how long the canary of a node group runs a tenant's own change before the other nodes get it, unless
-// an operator sets another time, and MaxBake the longest that can be set.
+// Default and maximum time for which a group's canary runs a tenant's change before the other nodes receive it.
 const (
 	DefaultBake = 3 * time.Second
 	MaxBake     = 10 * time.Minute
 )
 
-// CanaryPolicy is how the tenants' own changes reach the nodes of a group. A group without one has no canary.
+// CanaryPolicy controls how tenant changes reach the nodes of a group. A group without a policy has no canary.
 type CanaryPolicy struct {
+	// Group is the node group.
 	Group GroupName `json:"group"`
-	// BakeSeconds is for how long the canary runs a change, clean, before the others get it; 0 sends it to all at once.
+	// BakeSeconds is the time in seconds, at most 600, that the canary must run a change without faults. 0 deploys
+	// changes to all nodes at once.
 	BakeSeconds int `json:"bake_seconds"`
-	// Node is the canary: the leader chooses it, and keeps it as long as it is fit.
+	// Node is the canary node. The leader selects it and retains it while it is eligible.
 	Node NodeID `json:"node,omitempty"`
 	Meta
 }
 
-// Bake is BakeSeconds as a duration.
+// Bake returns BakeSeconds as a duration.
 func (p CanaryPolicy) Bake() time.Duration { return time.Duration(p.BakeSeconds) * time.Second }
 
 // Validate checks the invariants of p.
 func (p CanaryPolicy) Validate() error {
 	if p.BakeSeconds < 0 || p.Bake() > MaxBake {
-		return Invalid("bake", "a bake of %d seconds: give 0, which sends changes to all nodes at once, to %d", p.BakeSeconds, int(MaxBake.Seconds()))
+		return Invalid("bake", "bake of %d seconds is out of range: use at most %d, or 0 to deploy to all nodes at once", p.BakeSeconds, int(MaxBake.Seconds()))
 	}
 	return ValidateID("group", p.Group)
 }
 
-// TenantRolloutState is how far a tenant's own change is.
+// TenantRolloutState is the state of a tenant's change.
 type TenantRolloutState string
 
-// The states of a tenant's change. When every node has it, there is no TenantRollout any more.
+// Tenant rollout states. A TenantRollout is deleted once the change is promoted to all nodes.
 const (
-	// RolloutWaiting: it waits for the canary.
+	// RolloutWaiting means that the change is waiting for the canary.
 	RolloutWaiting TenantRolloutState = "waiting"
-	// RolloutCanary: one node runs it, the others run what was before.
+	// RolloutCanary means that only the canary runs the change.
 	RolloutCanary TenantRolloutState = "canary"
-	// RolloutStopped: the canary showed that it is bad; no node runs it. The tenant's next change begins anew.
+	// RolloutStopped means that the change failed on the canary and no node runs it. The tenant's next change restarts
+	// the rollout.
 	RolloutStopped TenantRolloutState = "stopped"
-	// RolloutLive, of a step only: every node gets it.
+	// RolloutLive means that the change is promoted to all nodes. It appears only in a RolloutStep.
 	RolloutLive TenantRolloutState = "live"
 )
 
-// TenantRollout is where the changes stand that a tenant made to its rules and hosts and that not every node runs.
+// TenantRollout tracks a tenant's rule and host changes that have not reached all nodes.
 type TenantRollout struct {
-	Tenant TenantID           `json:"tenant"`
-	State  TenantRolloutState `json:"state"`
-	// Kinds are the heads that the changes are about: ruleset, config or both.
+	// Tenant is the tenant that made the changes.
+	Tenant TenantID `json:"tenant"`
+	// State is waiting, canary or stopped.
+	State TenantRolloutState `json:"state"`
+	// Kinds is the list of affected manifest kinds: ruleset, config or both.
 	Kinds []ManifestKind `json:"kinds,omitempty"`
 	// Since is when the state was entered.
 	Since time.Time `json:"since"`
-	// Reason says why the change was stopped, or why it waits although there is a canary.
+	// Reason is the explanation for a stopped or delayed change.
 	Reason string `json:"reason,omitempty"`
-	// Node is the canary, while one runs the change and after one stopped it.
+	// Node is the canary that runs the change or on which it failed.
 	Node NodeID `json:"node,omitempty"`
-	// Isolated: the canary ended while it ran the change beside others'; it is tried without them.
+	// Isolated reports whether the change is retried separately because the canary crashed while it ran several
+	// tenants' changes.
 	Isolated bool `json:"isolated,omitempty"`
-	// Stable is what every node runs, Trial what the canary runs in its place.
-	Stable TenantContent  `json:"stable"`
+	// Stable is the content that all nodes except the canary run.
+	Stable TenantContent `json:"stable"`
+	// Canary is the content that the canary runs.
 	Canary *TenantContent `json:"canary,omitempty"`
-	// ChangedIndex is the log index of the tenant's last change.
+	// ChangedIndex is the Raft index of the tenant's last change.
 	ChangedIndex uint64 `json:"changed,omitempty"`
-	// Quarantine, if set, keeps the nodes at Good whatever the tenant changes.
+	// Quarantine is set while an operator pins the nodes to the stable content.
 	Quarantine *Quarantine `json:"quarantine,omitempty"`
 	Meta
 }
 
-// Quarantine is an operator's hold on a tenant's changes.
+// Quarantine is an operator's block on deploying a tenant's changes.
 type Quarantine struct {
-	Reason    string    `json:"reason"`
-	CreatedBy string    `json:"by"`
-	At        time.Time `json:"at"`
+	// Reason is the operator's justification.
+	Reason string `json:"reason"`
+	// CreatedBy is the actor that imposed the quarantine.
+	CreatedBy string `json:"by"`
+	// At is when the quarantine began.
+	At time.Time `json:"at"`
 }
 
-// TenantContent is what a tenant had at one time, as far as it is staged.
+// TenantContent is a snapshot of the parts of a tenant's configuration that go through the canary.
 type TenantContent struct {
-	// Revision is the log index up to which the tenant's changes are in it.
-	Revision uint64       `json:"revision"`
-	Rules    []BundleRule `json:"rules,omitempty"`
-	// Switches stand in snapshots from before rollouts took kill switches, which have to decode. They mean nothing.
+	// Revision is the Raft index up to which the tenant's changes are included.
+	Revision uint64 `json:"revision"`
+	// Rules is the list of the tenant's rules.
+	Rules []BundleRule `json:"rules,omitempty"`
+	// Switches is unused. It exists so that older snapshots decode.
 	Switches []BundleSwitch `json:"switches,omitempty"`
-	// Hosts are the specs of hosts that were changed while they served; others are as they are now.
+	// Hosts is the list of specs for hosts that were changed while serving. Other hosts use their current spec.
 	Hosts []HostContent `json:"hosts,omitempty"`
 }
 
-// HostContent is the spec of one host.
+// HostContent is a snapshot of a host's spec.
 type HostContent struct {
+	// Name is the hostname.
 	Name HostName `json:"name"`
+	// Spec is the host's configuration at the time of the snapshot.
 	Spec HostSpec `json:"spec"`
 }
 
-// Host is h with the spec that it has in c. A nil c is what there is now.
+// Host returns h with its spec from c. It returns h unchanged if c is nil or does not contain it.
 func (c *TenantContent) Host(h Host) Host {
 	if c != nil {
 		if i := slices.IndexFunc(c.Hosts, func(o HostContent) bool { return o.Name == h.Name }); i >= 0 {
@@ -109,69 +121,79 @@ func (c *TenantContent) Host(h Host) Host {
 	return h
 }
 
-// Affects reports whether the changes are about a kind of head.
+// Affects reports whether the changes affect manifests of kind k.
 func (r TenantRollout) Affects(k ManifestKind) bool { return slices.Contains(r.Kinds, k) }
 
-// IsServing reports whether visitors come to h: what is changed of it can do harm.
+// IsServing reports whether h receives client traffic, so that a change to it needs a canary.
 func (h Host) IsServing() bool {
 	return !h.Deleting() && (h.Observed.Phase == PhaseActive || h.Observed.Phase == PhaseRenewing)
 }
 
-// RolloutStep is one transition of a tenant's change.
+// RolloutStep is a state transition of a TenantRollout.
 type RolloutStep struct {
+	// Tenant is the tenant that made the changes.
 	Tenant TenantID `json:"tenant"`
-	// From and Revision, that of the trial, are where the change was when this was decided: if it is elsewhere now, the step
-	// is passed over.
-	From     TenantRolloutState `json:"from"`
-	Revision uint64             `json:"revision,omitempty"`
-	To       TenantRolloutState `json:"to"`
-	Node     NodeID             `json:"node,omitempty"`
-	Isolated bool               `json:"isolated,omitempty"`
-	Reason   string             `json:"reason,omitempty"`
-	// EngineFault: it is stopped for a panic or a crash, which the vendor has to mend and not the tenant.
+	// From is the expected current state. The step is skipped on a mismatch.
+	From TenantRolloutState `json:"from"`
+	// Revision is the expected revision of the canary content. The step is skipped on a mismatch.
+	Revision uint64 `json:"revision,omitempty"`
+	// To is the new state: waiting, canary, stopped or live.
+	To TenantRolloutState `json:"to"`
+	// Node is the canary node.
+	Node NodeID `json:"node,omitempty"`
+	// Isolated reports whether the change must be retried without other tenants' changes.
+	Isolated bool `json:"isolated,omitempty"`
+	// Reason is the explanation for the transition.
+	Reason string `json:"reason,omitempty"`
+	// EngineFault reports whether a panic or crash stopped the change. The vendor must fix such a fault.
 	EngineFault bool `json:"engine_fault,omitempty"`
 }
 
-// ChangeStatus is where changes of a tenant stand, for people.
+// ChangeStatus is the user-facing status of a tenant's pending changes.
 type ChangeStatus struct {
-	Tenant TenantID           `json:"tenant"`
-	State  TenantRolloutState `json:"state"`
-	// Kinds are the heads that the changes are about.
+	// Tenant is the tenant that made the changes.
+	Tenant TenantID `json:"tenant"`
+	// State is waiting, canary or stopped.
+	State TenantRolloutState `json:"state"`
+	// Kinds is the list of affected manifest kinds: ruleset, config or both.
 	Kinds []ManifestKind `json:"kinds,omitempty"`
-	Since time.Time      `json:"since"`
-	// Node is the canary that runs the change, or that showed that it is bad.
-	Node       NodeID      `json:"node,omitempty"`
-	Reason     string      `json:"reason,omitempty"`
+	// Since is when the state was entered.
+	Since time.Time `json:"since"`
+	// Node is the canary that runs the change or on which it failed.
+	Node NodeID `json:"node,omitempty"`
+	// Reason is the explanation for a stopped or delayed change.
+	Reason string `json:"reason,omitempty"`
+	// Quarantine is set while an operator blocks the tenant's changes.
 	Quarantine *Quarantine `json:"quarantine,omitempty"`
 }
 
-// Status is r without its content.
+// Status returns the status of r without its content.
 func (r TenantRollout) Status() ChangeStatus {
 	return ChangeStatus{Tenant: r.Tenant, State: r.State, Kinds: r.Kinds, Since: r.Since, Node: r.Node, Reason: r.Reason, Quarantine: r.Quarantine}
 }
 
-// String is where the change stands, in a sentence.
+// String describes the status as a predicate that follows "the change".
 func (s ChangeStatus) String() string {
 	switch {
 	case s.Quarantine != nil:
-		return fmt.Sprintf("waits, the tenant is in quarantine since %s: %s", s.Quarantine.At.UTC().Format(time.RFC3339), cmp.Or(s.Quarantine.Reason, "no reason was given"))
+		return fmt.Sprintf("is on hold because the tenant has been in quarantine since %s: %s", s.Quarantine.At.UTC().Format(time.RFC3339), cmp.Or(s.Quarantine.Reason, "no reason was given"))
 	case s.State == RolloutStopped:
 		return fmt.Sprintf("was stopped by the canary, and no node runs it: %s", s.Reason)
 	case s.State == RolloutCanary:
-		return fmt.Sprintf("is on the canary, node %s, since %s; the others get it after a clean bake", s.Node, s.Since.UTC().Format(time.RFC3339))
+		return fmt.Sprintf("is on the canary, node %s, since %s; the other nodes receive it after a successful bake", s.Node, s.Since.UTC().Format(time.RFC3339))
 	case s.Reason != "":
-		return fmt.Sprintf("waits for the canary: %s", s.Reason)
+		return fmt.Sprintf("is waiting for the canary: %s", s.Reason)
 	}
-	return "waits for the canary: a node that is up and takes what it is sent"
+	return "is waiting for the canary: a healthy, up-to-date node is required"
 }
 
-// ChangedRule reports whether the nodes run something else than spec of a rule, or do not have it yet.
+// ChangedRule reports whether the rule is new or differs from its stable spec.
 func (r TenantRollout) ChangedRule(id RuleID, spec RuleSpec) bool {
 	i := slices.IndexFunc(r.Stable.Rules, func(b BundleRule) bool { return b.ID == id })
 	return i < 0 || !reflect.DeepEqual(r.Stable.Rules[i].Spec, spec)
 }
 
-// ChangedHost reports whether the nodes run another spec of a host.
+// ChangedHost reports whether the spec of h differs from its stable spec.
 func (r TenantRollout) ChangedHost(h Host) bool {
 	return !reflect.DeepEqual(r.Stable.Host(h).Spec, h.Spec)
 }

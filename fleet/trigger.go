@@ -6,70 +6,78 @@ import (
 	"time"
 )
 
-// TriggerCount is what a trigger counts of the events of one client address.
+// TriggerCount is the quantity that a trigger counts per client address.
 type TriggerCount string
 
-// What is counted.
+// Trigger counters.
 const (
-	// CountPayloads: different payloads.
+	// CountPayloads counts distinct payloads.
 	CountPayloads TriggerCount = "payloads"
-	// CountTypes: different attack types.
+	// CountTypes counts distinct attack types.
 	CountTypes TriggerCount = "attack_types"
-	// CountHits: all hits.
+	// CountHits counts all hits.
 	CountHits TriggerCount = "hits"
 )
 
-// TriggerCounts lists them.
+// TriggerCounts lists the counters.
 var TriggerCounts = []TriggerCount{CountPayloads, CountTypes, CountHits}
 
-// Trigger reacts to what one client address did: when Threshold is reached within Window.
+// Trigger fires when the events of a client address reach a threshold within a time window.
 type Trigger struct {
-	ID     TriggerID   `json:"id"`
-	Tenant TenantID    `json:"tenant"`
-	Spec   TriggerSpec `json:"spec"`
+	// ID is the identifier of the trigger.
+	ID TriggerID `json:"id"`
+	// Tenant is the tenant that owns the trigger.
+	Tenant TenantID `json:"tenant"`
+	// Spec is the definition of the trigger.
+	Spec TriggerSpec `json:"spec"`
 	Meta
 }
 
-// TriggerSpec is what people write.
+// TriggerSpec is the definition of a trigger.
 type TriggerSpec struct {
-	// Count is what is counted, of events of these types and hosts; none are all.
-	Count       TriggerCount `json:"count" yaml:"count"`
+	// Count is the quantity to count: payloads (distinct), attack_types (distinct) or hits.
+	Count TriggerCount `json:"count" yaml:"count"`
+	// AttackTypes is the list of attack types to count. Empty means all types.
 	AttackTypes []AttackType `json:"attack_types,omitempty" yaml:"attack_types,omitempty"`
-	Hosts       []HostName   `json:"hosts,omitempty" yaml:"hosts,omitempty"`
-	// Threshold is the count from which on it reacts, within WindowSeconds.
-	Threshold     int `json:"threshold" yaml:"threshold"`
+	// Hosts is the list of hosts whose events are counted. Empty means all hosts.
+	Hosts []HostName `json:"hosts,omitempty" yaml:"hosts,omitempty"`
+	// Threshold is the count at which the trigger fires, from 1 to 1,000.
+	Threshold int `json:"threshold" yaml:"threshold"`
+	// WindowSeconds is the length of the counting window in seconds, from 60 to 86,400.
 	WindowSeconds int `json:"window_seconds" yaml:"window_seconds"`
-	// List is where the address is put for TTLSeconds; empty only notifies.
-	List       IPList `json:"list,omitempty" yaml:"list,omitempty"`
-	TTLSeconds int    `json:"ttl_seconds,omitempty" yaml:"ttl_seconds,omitempty"`
-	// MaxEntries bounds the addresses that are on lists by this trigger at one time; 0 is 1,000.
+	// List is the IP list to add the address to: gray or deny. Empty only sends a notification.
+	List IPList `json:"list,omitempty" yaml:"list,omitempty"`
+	// TTLSeconds is the lifetime of the list entry in seconds, from 60 to 2,592,000 (30 days).
+	TTLSeconds int `json:"ttl_seconds,omitempty" yaml:"ttl_seconds,omitempty"`
+	// MaxEntries is the maximum number of list entries that the trigger maintains at once. The default is 1,000.
 	MaxEntries int `json:"max_entries,omitempty" yaml:"max_entries,omitempty"`
-	// Notify tells the tenant's integrations.
-	Notify  bool   `json:"notify,omitempty" yaml:"notify,omitempty"`
+	// Notify reports whether the tenant's integrations are notified.
+	Notify bool `json:"notify,omitempty" yaml:"notify,omitempty"`
+	// Comment is a free-text description.
 	Comment string `json:"comment,omitempty" yaml:"comment,omitempty"`
 }
 
-// Limits of triggers.
+// Trigger limits.
 const (
-	// MaxTriggers bounds the triggers of one tenant.
+	// MaxTriggers is the maximum number of triggers per tenant.
 	MaxTriggers = 20
-	// MaxTriggerThreshold bounds what is counted.
+	// MaxTriggerThreshold is the maximum threshold.
 	MaxTriggerThreshold = 1_000
-	// MaxTriggerWindow bounds how far back a trigger looks.
+	// MaxTriggerWindow is the maximum counting window.
 	MaxTriggerWindow = 24 * time.Hour
-	// MaxTriggerTTL bounds how long a reaction lasts.
+	// MaxTriggerTTL is the maximum lifetime of a list entry added by a trigger.
 	MaxTriggerTTL = 30 * 24 * time.Hour
-	// DefaultTriggerEntries is MaxEntries of a trigger that says nothing.
+	// DefaultTriggerEntries is the default for TriggerSpec.MaxEntries.
 	DefaultTriggerEntries = 1_000
 )
 
-// Window is how far back the trigger looks.
+// Window returns WindowSeconds as a duration.
 func (s TriggerSpec) Window() time.Duration { return time.Duration(s.WindowSeconds) * time.Second }
 
-// TTL is how long a reaction lasts.
+// TTL returns TTLSeconds as a duration.
 func (s TriggerSpec) TTL() time.Duration { return time.Duration(s.TTLSeconds) * time.Second }
 
-// Entries is how many addresses the trigger may have on lists.
+// Entries returns MaxEntries with the default applied.
 func (s TriggerSpec) Entries() int {
 	if s.MaxEntries == 0 {
 		return DefaultTriggerEntries
@@ -77,8 +85,8 @@ func (s TriggerSpec) Entries() int {
 	return s.MaxEntries
 }
 
-// Notice is what integrations are told when t reacted to an address, of which last is the last event: that event as one of
-// type trigger, with an id of its own and the trigger as its rule.
+// Notice returns the event that notifies integrations that t fired for s. It is a copy of last, the client's latest
+// event, with a new ID, the type trigger, and t as the matched rule.
 func (t Trigger) Notice(s Suspect, last Event, now time.Time) Event {
 	message := fmt.Sprintf("%d %s within %s", s.Count, t.Spec.Count, t.Spec.Window())
 	if t.Spec.List != "" {
@@ -106,15 +114,15 @@ func (t Trigger) Validate() error {
 func (s TriggerSpec) Validate() error {
 	within := func(field string, n int, maximum time.Duration) error {
 		if n < 60 || n > int(maximum/time.Second) {
-			return Invalid(field, "%d seconds: give 60 to %d", n, int(maximum/time.Second))
+			return Invalid(field, "%d seconds is out of range: use 60 to %d", n, int(maximum/time.Second))
 		}
 		return nil
 	}
 	if !slices.Contains(TriggerCounts, s.Count) {
-		return Invalid("count", "%q is nothing that triggers count: use one of %v", string(s.Count), TriggerCounts)
+		return Invalid("count", "invalid trigger count %q: use one of %v", string(s.Count), TriggerCounts)
 	}
 	if s.Threshold < 1 || s.Threshold > MaxTriggerThreshold {
-		return Invalid("threshold", "a threshold of %d: give 1 to %d", s.Threshold, MaxTriggerThreshold)
+		return Invalid("threshold", "threshold %d is out of range: use 1 to %d", s.Threshold, MaxTriggerThreshold)
 	}
 	if err := within("window_seconds", s.WindowSeconds, MaxTriggerWindow); err != nil {
 		return err
@@ -123,7 +131,7 @@ func (s TriggerSpec) Validate() error {
 		return err
 	}
 	if len(s.Hosts) > 100 {
-		return NewError(ErrTooLarge, "hosts", "%d hosts; the limit is 100: none means all of the tenant's", len(s.Hosts))
+		return NewError(ErrTooLarge, "hosts", "%d hosts; the limit is 100: omit the list to match all hosts", len(s.Hosts))
 	}
 	for _, h := range s.Hosts {
 		if _, err := ParseHost(string(h)); err != nil {
@@ -133,19 +141,19 @@ func (s TriggerSpec) Validate() error {
 	switch s.List {
 	case "":
 		if !s.Notify || s.TTLSeconds != 0 || s.MaxEntries != 0 {
-			return Invalid("list", "what should the trigger do? give a list (gray or deny) with a ttl, or notify alone")
+			return Invalid("list", "the trigger needs an action: specify a list (gray or deny) with a ttl, or only notify")
 		}
 	case ListGray, ListDeny:
 		if err := within("ttl_seconds", s.TTLSeconds, MaxTriggerTTL); err != nil {
 			return err
 		}
 	case ListAllow:
-		return Invalid("list", "a trigger puts addresses on the graylist or the denylist, never on the allowlist")
+		return Invalid("list", "a trigger can add addresses to the graylist or denylist, but not the allowlist")
 	default:
 		return s.List.Validate()
 	}
 	if s.MaxEntries < 0 || s.MaxEntries > MaxListEntries/2 {
-		return Invalid("max_entries", "%d entries: give 1 to %d, or none for %d", s.MaxEntries, MaxListEntries/2, DefaultTriggerEntries)
+		return Invalid("max_entries", "%d entries is out of range: use 1 to %d, or omit it for %d", s.MaxEntries, MaxListEntries/2, DefaultTriggerEntries)
 	}
 	if len(s.Comment) > MaxCommentLength {
 		return NewError(ErrTooLarge, "comment", "the comment has %d bytes; the limit is %d", len(s.Comment), MaxCommentLength)

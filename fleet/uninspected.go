@@ -10,15 +10,21 @@ const MaxUninspected = 128
 
 // Uninspected counts the requests for one host that got no inspection slot because a node was overloaded.
 type Uninspected struct {
-	Forwarded uint64    `json:"forwarded" doc:"requests that were forwarded to the origin without inspection"`
-	Rejected  uint64    `json:"rejected" doc:"requests that were rejected with status 429 or 503"`
-	Since     time.Time `json:"since" doc:"time of the first counted request"`
-	Last      time.Time `json:"last" doc:"time of the last counted request"`
+	// Forwarded is the number of requests that were forwarded to the origin without inspection.
+	Forwarded uint64 `json:"forwarded" doc:"requests that were forwarded to the origin without inspection"`
+	// Rejected is the number of requests that were rejected with status 429 or 503.
+	Rejected uint64 `json:"rejected" doc:"requests that were rejected with status 429 or 503"`
+	// Since is the time of the first counted request.
+	Since time.Time `json:"since" doc:"time of the first counted request"`
+	// Last is the time of the last counted request.
+	Last time.Time `json:"last" doc:"time of the last counted request"`
 }
 
 // HostUninspected is one node's running total for a host. Since identifies the total: it changes when counting restarts.
 type HostUninspected struct {
-	Host   HostName `json:"host"`
+	// Host is the protected hostname.
+	Host HostName `json:"host"`
+	// Tenant is the tenant that owns the host.
 	Tenant TenantID `json:"tenant"`
 	Uninspected
 }
@@ -36,7 +42,7 @@ func (u Uninspected) Add(other Uninspected) Uninspected {
 	return u
 }
 
-// Advice returns what the owner of h can do about the counted requests.
+// Advice returns the recommended next step for the owner of h.
 func (u Uninspected) Advice(h Host) string {
 	const capacity = "limit heavy clients with a rate limit rule, or ask the operator of the nodes for more capacity"
 	switch {

@@ -2,58 +2,68 @@ package fleet
 
 import "strings"
 
-// Limits of what nodes count about endpoints. They bound what a node sends and a member keeps, whatever clients ask for.
+// Limits on endpoint usage statistics. They cap message size and member memory regardless of client traffic.
 const (
-	// MaxHostEndpoints bounds the endpoints of one host.
+	// MaxHostEndpoints is the maximum number of endpoints per host.
 	MaxHostEndpoints = 200
-	// MaxEndpointParameters bounds the parameters of one endpoint.
+	// MaxEndpointParameters is the maximum number of parameters per endpoint.
 	MaxEndpointParameters = 40
-	// MaxEndpointPath bounds the shape of a path, in bytes.
+	// MaxEndpointPath is the maximum length of a path pattern in bytes.
 	MaxEndpointPath = 256
-	// maxPointText bounds the elements of a point, in bytes.
+	// maxPointText is the maximum total length of a point's elements in bytes.
 	maxPointText = 256
 )
 
-// UsageSubject carries what a node counted of the endpoints of a host.
+// UsageSubject returns the NATS subject on which the node publishes HostUsage.
 func (n NodeID) UsageSubject() string { return "use." + string(n) }
 
-// HostUsage is what a node counted of the endpoints of one host since it last said so. It has names and numbers and never a
-// value: of requests in which nothing was found, and that the origin knew an answer to. What fewer than three clients sent
-// is not in it.
+// HostUsage is a node's endpoint statistics for a host since its last report. It contains names and counts, never
+// values. It covers only requests without a detected attack that the origin handled, and omits names that fewer than
+// three clients sent.
 type HostUsage struct {
-	Node      NodeID          `json:"node"`
-	Tenant    TenantID        `json:"tenant"`
-	Host      HostName        `json:"host"`
+	// Node is the reporting node.
+	Node NodeID `json:"node"`
+	// Tenant is the tenant that owns the host.
+	Tenant TenantID `json:"tenant"`
+	// Host is the protected hostname.
+	Host HostName `json:"host"`
+	// Endpoints is the list of observed endpoints.
 	Endpoints []EndpointUsage `json:"endpoints"`
 }
 
-// EndpointUsage is a place of an application, a method and the shape of a path, and how it is used.
+// EndpointUsage is the traffic to an application endpoint, identified by method and path pattern.
 type EndpointUsage struct {
+	// Method is the HTTP method.
 	Method string `json:"method" example:"GET"`
-	// Path has * in the place of what differs from request to request.
-	Path     string `json:"path" example:"/users/*/orders"`
+	// Path is the path pattern, with * in place of variable segments.
+	Path string `json:"path" example:"/users/*/orders"`
+	// Requests is the number of requests.
 	Requests uint64 `json:"requests"`
-	// RateExceeded are those by which a client sent more than Patience within a minute, of methods that write.
-	RateExceeded uint64           `json:"rate_exceeded,omitempty"`
-	Parameters   []ParameterUsage `json:"parameters,omitempty"`
+	// RateExceeded is the number of write requests by which clients exceeded 10 per minute (HumanRequestsPerMinute).
+	RateExceeded uint64 `json:"rate_exceeded,omitempty"`
+	// Parameters is the list of observed parameters.
+	Parameters []ParameterUsage `json:"parameters,omitempty"`
 }
 
-// HumanRequestsPerMinute is how many requests a person sends to one endpoint within a minute.
+// HumanRequestsPerMinute is the highest request rate to one endpoint that is plausible for a human.
 const HumanRequestsPerMinute = 10
 
-// ParameterUsage is where an endpoint takes a value, and how often it was of which kind.
+// ParameterUsage counts the values of an endpoint parameter by character class.
 type ParameterUsage struct {
+	// Point is the location of the parameter in the request.
 	Point Point `json:"point"`
-	// Numbers are of digits, with a sign or a point at most; Words of letters, digits, '-' and '_'; Texts all others.
+	// Numbers is the number of values that consist of digits with an optional sign or decimal point.
 	Numbers uint64 `json:"numbers,omitempty"`
-	Words   uint64 `json:"words,omitempty"`
-	Texts   uint64 `json:"texts,omitempty"`
+	// Words is the number of values that consist of letters, digits, '-' and '_'.
+	Words uint64 `json:"words,omitempty"`
+	// Texts is the number of all other values.
+	Texts uint64 `json:"texts,omitempty"`
 }
 
-// Requests is how many requests had the parameter.
+// Requests returns the number of requests that had the parameter.
 func (p ParameterUsage) Requests() uint64 { return p.Numbers + p.Words + p.Texts }
 
-// Validate holds u against the limits.
+// Validate checks the identifiers and limits of u.
 func (u HostUsage) Validate() error {
 	if err := ValidateID("node", u.Node); err != nil {
 		return err
@@ -65,14 +75,14 @@ func (u HostUsage) Validate() error {
 		return err
 	}
 	if len(u.Endpoints) > MaxHostEndpoints {
-		return NewError(ErrTooLarge, "endpoints", "%d endpoints of a host; the limit is %d", len(u.Endpoints), MaxHostEndpoints)
+		return NewError(ErrTooLarge, "endpoints", "the host has %d endpoints; the limit is %d", len(u.Endpoints), MaxHostEndpoints)
 	}
 	for _, e := range u.Endpoints {
 		if len(e.Method) > 32 || len(e.Path) > MaxEndpointPath || !strings.HasPrefix(e.Path, "/") {
 			return Invalid("path", "%.50q %.100q is not an endpoint", e.Method, e.Path)
 		}
 		if len(e.Parameters) > MaxEndpointParameters {
-			return NewError(ErrTooLarge, "parameters", "%d parameters of an endpoint; the limit is %d", len(e.Parameters), MaxEndpointParameters)
+			return NewError(ErrTooLarge, "parameters", "an endpoint has %d parameters; the limit is %d", len(e.Parameters), MaxEndpointParameters)
 		}
 		for _, p := range e.Parameters {
 			size := 0
@@ -82,7 +92,7 @@ func (u HostUsage) Validate() error {
 				}
 			}
 			if len(p.Point) == 0 || size > maxPointText {
-				return Invalid("point", "a point of %d elements and %d bytes", len(p.Point), size)
+				return Invalid("point", "invalid point with %d elements and %d bytes", len(p.Point), size)
 			}
 		}
 	}

@@ -7,11 +7,11 @@ import (
 	"time"
 )
 
-// UserID names a person: "alice" is one of the vendor's, "alice@acme" one of the tenant acme's. It stands in the audit
-// log, so it is never changed.
+// UserID identifies a user: "alice" in the vendor scope, or "alice@acme" in the tenant acme. It appears in the audit
+// log and never changes.
 type UserID string
 
-// NewUserID is the id of the person with that name in a scope.
+// NewUserID returns the ID of the named user in the scope of tenant.
 func NewUserID(name string, tenant TenantID) UserID {
 	if tenant == "" {
 		return UserID(name)
@@ -19,67 +19,71 @@ func NewUserID(name string, tenant TenantID) UserID {
 	return UserID(name + "@" + string(tenant))
 }
 
-// Split returns the name and the tenant, empty for the vendor's.
+// Split returns the name and tenant of u. The tenant is empty for vendor users.
 func (u UserID) Split() (name string, tenant TenantID) {
 	name, t, _ := strings.Cut(string(u), "@")
 	return name, TenantID(t)
 }
 
-// OwnerUser is the person that the first operator token belongs to.
+// OwnerUser is the user who owns the first operator token.
 const OwnerUser UserID = "owner"
 
-// Limits on people, roles and tokens, each of one scope.
+// Limits on users, roles and tokens.
 const (
 	MaxUsersPerScope = 5_000
 	MaxRolesPerScope = 100
 	MaxRolesPerUser  = 16
 	MaxTokensPerUser = 100
-	// MaxServiceTokens bounds the tokens that belong to nobody.
+	// MaxServiceTokens is the maximum number of tokens without an owner per scope.
 	MaxServiceTokens = 5_000
 )
 
-// User is a person who may call the API with tokens of their own.
+// User is a human API user who authenticates with personal tokens.
 type User struct {
+	// ID is the user's name, followed by @tenant for tenant users.
 	ID UserID `json:"id"`
-	// Tenant is the scope of the roles; empty is the vendor's.
+	// Tenant is the scope of the user's roles. Empty means the vendor scope.
 	Tenant TenantID `json:"tenant,omitempty"`
-	Spec   UserSpec `json:"spec"`
-	// Activated: the person has had a token that nobody else knew. A token that somebody else made for them until then
-	// becomes their own by being rotated; later ones never do, so that nobody can act as another.
+	// Spec is the administrator-defined configuration.
+	Spec UserSpec `json:"spec"`
+	// Activated reports whether the user has had a personal token. Before activation, rotating a token created by
+	// another user makes it personal. Afterward it does not, which prevents impersonation.
 	Activated bool `json:"activated,omitempty"`
-	// IntroducedBy is who made that first token, if four eyes were on: the two count as one person where two are needed.
+	// IntroducedBy is the user who created the first token while two-person approval was enabled. The two cannot
+	// approve each other's requests.
 	IntroducedBy UserID `json:"introduced_by,omitempty"`
-	// LastSeenAt is when a token of theirs was last used, to a few minutes; zero before.
+	// LastSeenAt is when any of the user's tokens was last used, accurate to a few minutes.
 	LastSeenAt time.Time `json:"last_seen_at,omitzero"`
 	Meta
 }
 
-// UserSpec is what administrators decide about a person.
+// UserSpec is the administrator-defined configuration of a user.
 type UserSpec struct {
-	// Name and Email are for people.
-	Name  string `json:"name,omitempty"`
+	// Name is the display name, at most 128 bytes.
+	Name string `json:"name,omitempty"`
+	// Email is the contact address.
 	Email string `json:"email,omitempty"`
-	// Roles give permissions in the user's scope.
+	// Roles is the list of roles granted in the user's scope.
 	Roles []RoleName `json:"roles"`
-	// Disabled ends all tokens for as long as it is set.
+	// Disabled reports whether all of the user's tokens are suspended.
 	Disabled bool `json:"disabled,omitempty"`
 }
 
-// Validate checks the invariants of u; whether its roles exist is for the state to say.
+// Validate checks the invariants of u. The state machine checks that the roles exist.
 func (u User) Validate() error {
 	name, tenant := u.ID.Split()
 	if err := ValidateID("user", name); err != nil {
 		return err
 	}
 	if tenant != u.Tenant || u.ID != NewUserID(name, tenant) {
-		return Invalid("user", "user %q is not of tenant %q", string(u.ID), string(u.Tenant))
+		return Invalid("user", "user %q does not belong to tenant %q", string(u.ID), string(u.Tenant))
 	}
 	if len(u.Spec.Name) > 128 || strings.ContainsFunc(u.Spec.Name, func(r rune) bool { return r < ' ' }) {
 		return Invalid("name", "the name has %d bytes; use at most 128, on one line", len(u.Spec.Name))
 	}
 	if u.Spec.Email != "" {
 		if a, err := mail.ParseAddress(u.Spec.Email); err != nil || a.Address != u.Spec.Email || len(u.Spec.Email) > 254 {
-			return Invalid("email", "%.64q is not an e-mail address such as alice@example.com", u.Spec.Email)
+			return Invalid("email", "invalid email address %.64q: use a form such as alice@example.com", u.Spec.Email)
 		}
 	}
 	if len(u.Spec.Roles) > MaxRolesPerUser {
@@ -87,13 +91,13 @@ func (u User) Validate() error {
 	}
 	for i, r := range u.Spec.Roles {
 		if slices.Contains(u.Spec.Roles[:i], r) {
-			return Invalid("roles", "the role %q is there twice", string(r))
+			return Invalid("roles", "role %q is listed twice", string(r))
 		}
 	}
 	return nil
 }
 
-// IdleSince reports whether nobody used the user's tokens since the given time.
+// IdleSince reports whether u was neither active nor created since the given time.
 func (u User) IdleSince(since time.Time) bool { return later(u.LastSeenAt, u.CreatedAt).Before(since) }
 
 func later(a, b time.Time) time.Time {
@@ -105,17 +109,20 @@ func later(a, b time.Time) time.Time {
 
 // CustomRole is a named set of permissions in one scope.
 type CustomRole struct {
-	// Key is the name and the scope.
-	Key    string   `json:"key"`
-	Name   RoleName `json:"name"`
+	// Key is the role's name, followed by @tenant for tenant roles.
+	Key string `json:"key"`
+	// Name is the name of the role, unique within its scope.
+	Name RoleName `json:"name"`
+	// Tenant is the scope of the role. Empty means the vendor scope.
 	Tenant TenantID `json:"tenant,omitempty"`
-	// Comment says what the role is for.
-	Comment     string       `json:"comment,omitempty"`
+	// Comment is the purpose of the role.
+	Comment string `json:"comment,omitempty"`
+	// Permissions is the sorted list of permissions that the role grants.
 	Permissions []Permission `json:"permissions"`
 	Meta
 }
 
-// RoleKey is the key of a custom role.
+// RoleKey returns the key of a custom role.
 func RoleKey(name RoleName, tenant TenantID) string { return string(NewUserID(string(name), tenant)) }
 
 // Validate checks the invariants of r.
@@ -127,71 +134,71 @@ func (r CustomRole) Validate() error {
 		return NewError(ErrConflict, "name", "%s is a built-in role: choose another name", r.Name)
 	}
 	if r.Key != RoleKey(r.Name, r.Tenant) {
-		return Invalid("key", "the role's key is %q, not %q", RoleKey(r.Name, r.Tenant), r.Key)
+		return Invalid("key", "the role's key must be %q, not %q", RoleKey(r.Name, r.Tenant), r.Key)
 	}
 	if len(r.Comment) > MaxCommentLength {
 		return NewError(ErrTooLarge, "comment", "the comment has %d bytes; the limit is %d", len(r.Comment), MaxCommentLength)
 	}
 	if len(r.Permissions) == 0 {
-		return Invalid("permissions", "a role without permissions allows nothing: name at least one")
+		return Invalid("permissions", "a role needs at least one permission")
 	}
 	return validatePermissions(r.Permissions, r.Tenant)
 }
 
-// validatePermissions holds a sorted list without duplicates against a scope.
+// validatePermissions checks that ps is sorted, has no duplicates, and is valid in the scope of tenant.
 func validatePermissions(ps []Permission, tenant TenantID) error {
 	for i, p := range ps {
 		if err := p.Validate(); err != nil {
 			return err
 		}
 		if i > 0 && ps[i-1] >= p {
-			return Invalid("permissions", "the permissions are not sorted, or one is there twice")
+			return Invalid("permissions", "permissions must be sorted and unique")
 		}
 		if tenant != "" && slices.Contains(vendorOnly, p) {
-			return Invalid("permissions", "%q means nothing within one tenant", string(p))
+			return Invalid("permissions", "permission %q is not available in a tenant scope", string(p))
 		}
 	}
 	return nil
 }
 
-// AccessPolicy is what holds for everybody's access.
+// AccessPolicy is the cluster-wide access control policy.
 type AccessPolicy struct {
 	// ID is always "access".
 	ID string `json:"id"`
-	// TwoPersonApproval makes risky acts wait for a second person.
+	// TwoPersonApproval reports whether sensitive operations need approval by a second user.
 	TwoPersonApproval bool `json:"two_person_approval"`
-	// MaxTokenDays is the longest life of a person's token, in days.
+	// MaxTokenDays is the maximum lifetime of a user's token in days, from 1 to 3650.
 	MaxTokenDays int `json:"max_token_days"`
 	Meta
 }
 
-// AccessID is the id of the one AccessPolicy.
+// AccessID is the ID of the singleton AccessPolicy.
 const AccessID = "access"
 
-// DefaultTokenLifetime is the life of a person's token that does not say.
+// DefaultTokenLifetime is the lifetime of a user's token if none is requested.
 const DefaultTokenLifetime = 90 * 24 * time.Hour
 
-// DefaultAccess holds until somebody decides otherwise.
+// DefaultAccess returns the policy that applies until an administrator changes it.
 func DefaultAccess() AccessPolicy { return AccessPolicy{ID: AccessID, MaxTokenDays: 365} }
 
 // Validate checks the invariants of p.
 func (p AccessPolicy) Validate() error {
 	if p.ID != AccessID {
-		return Invalid("id", "there is one access policy, %q", AccessID)
+		return Invalid("id", "the access policy ID must be %q", AccessID)
 	}
 	if p.MaxTokenDays < 1 || p.MaxTokenDays > 3650 {
-		return Invalid("max_token_days", "%d is not a number of days from 1 to 3650", p.MaxTokenDays)
+		return Invalid("max_token_days", "maximum token lifetime of %d days is out of range: use 1 to 3650", p.MaxTokenDays)
 	}
 	return nil
 }
 
-// MaxTokenLifetime is MaxTokenDays as a duration.
+// MaxTokenLifetime returns MaxTokenDays as a duration.
 func (p AccessPolicy) MaxTokenLifetime() time.Duration {
 	return time.Duration(p.MaxTokenDays) * 24 * time.Hour
 }
 
-// IsPrivileged reports whether the permissions let their holder decide on others' access or on the cluster's members; only
-// in the vendor's scope does anything.
+// IsPrivileged reports whether s allows managing other users' access or the cluster's membership. It is meaningful only
+// in the vendor scope.
 func IsPrivileged(s PermissionSet) bool {
 	return s[PermUsersWrite] || s[PermApprovalsDecide] || s[PermClusterOperate] || s[PermTokensWrite]
 }

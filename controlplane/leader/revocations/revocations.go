@@ -65,7 +65,7 @@ func (l *Loop) step(ctx context.Context) (time.Duration, error) {
 			if err := l.propose(ctx, command.RevocationPut{ID: r.ID, Delete: true}); err != nil {
 				return 0, err
 			}
-		case r.State == fleet.RevocationDone || !r.IsSuperseded(h, exists):
+		case r.State == fleet.RevocationDone || !r.CanProceed(h, exists):
 		case r.NextAttempt.After(now):
 			wait = min(wait, r.NextAttempt.Sub(now))
 		default:

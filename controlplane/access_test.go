@@ -89,7 +89,7 @@ func TestAccess_DisabledUserRejectedByAllMembers(t *testing.T) {
 		stopped := c.members[(lead+1)%3].config.Member
 		carol := newUser(t, c, "carol", fleet.RoleAdministrator)
 		on := true
-		if err := op.Do(t.Context(), http.MethodPatch, "/v1/access", nil, client.AccessUpdate{FourEyes: &on}, nil, client.IfMatchAny()); err != nil {
+		if err := op.Do(t.Context(), http.MethodPatch, "/v1/access", nil, client.AccessUpdate{TwoPersonApproval: &on}, nil, client.IfMatchAny()); err != nil {
 			t.Fatal(err)
 		}
 		err := op.Do(t.Context(), http.MethodDelete, "/v1/cluster/members/"+string(stopped), nil, nil, nil)

@@ -22,10 +22,10 @@ func (m *member) certBudget() client.CertBudget {
 }
 
 func budgetOf(v *state.View, now time.Time, cas ...ACME) client.CertBudget {
-	out := client.CertBudget{Authorities: []client.CABudget{}}
+	out := client.CertBudget{CAs: []client.CABudget{}}
 	for _, a := range cas {
 		if a.Directory != "" {
-			out.Authorities = append(out.Authorities, caBudget(v, a.Directory, a.limits(), now))
+			out.CAs = append(out.CAs, caBudget(v, a.Directory, a.limits(), now))
 		}
 	}
 	for _, o := range v.Orders() {
@@ -45,16 +45,16 @@ func caBudget(v *state.View, directory string, limits hosts.Limits, now time.Tim
 	case now.Before(a.RateLimitedUntil):
 		out.State, out.Until, out.Problem = "limited", a.RateLimitedUntil, a.Problem
 	}
-	out.Orders.Used, out.Orders.Free = a.RecentOrders(now, limits.Orders)
+	out.Orders.Used, out.Orders.AvailableAt = a.RecentOrders(now, limits.Orders)
 	if out.Orders.Limit = limits.Orders; limits.Orders == 0 {
-		out.Orders.Free = time.Time{}
+		out.Orders.AvailableAt = time.Time{}
 	}
 	out.Domains = domainBudgets(v, directory, limits.Certificates, now)
 	for _, o := range v.Orders() {
 		if failed := o.RecentFailures(now); len(failed) > 0 && (o.CA == "" || o.CA == directory) {
 			b := client.Budget{Used: len(failed), Limit: limits.Failures}
 			if limits.Failures > 0 && len(failed) >= limits.Failures {
-				b.Free = failed[len(failed)-limits.Failures].Add(fleet.FailureWindow)
+				b.AvailableAt = failed[len(failed)-limits.Failures].Add(fleet.FailureWindow)
 			}
 			out.Names = append(out.Names, client.NamedBudget{Name: o.Host, Budget: b})
 		}
@@ -75,7 +75,7 @@ func domainBudgets(v *state.View, directory string, limit int, now time.Time) []
 	for domain, n := range used {
 		b := client.Budget{Used: n, Limit: limit}
 		if limit > 0 && n >= limit {
-			_, b.Free = hosts.Issued(v, directory, domain, now, limit)
+			_, b.AvailableAt = hosts.Issued(v, directory, domain, now, limit)
 		}
 		out = append(out, client.NamedBudget{Name: fleet.HostName(domain), Budget: b})
 	}
@@ -94,7 +94,7 @@ func topUsed(in []client.NamedBudget) []client.NamedBudget {
 func (m *member) checkCAs() fleet.Check {
 	c := fleet.Check{Name: "certificate authorities", State: fleet.CheckOK}
 	var details []string
-	for _, a := range m.certBudget().Authorities {
+	for _, a := range m.certBudget().CAs {
 		name := fleet.CAName(a.Directory)
 		switch a.State {
 		case "away":

@@ -32,11 +32,11 @@ func TestCertBudget(t *testing.T) {
 	got := controlplane.BudgetOf(s, controlplane.ACME{Directory: dir, Limits: controlplane.ACMELimits{Orders: 3, Failures: 2, Certificates: 2}})
 	want := client.CABudget{
 		Directory: dir, State: "away", Since: now, Until: now.Add(time.Minute), Problem: "no service",
-		Orders:  client.Budget{Used: 3, Limit: 3, Free: now.Truncate(fleet.CAOrderBucket).Add(fleet.CAOrderBucket + fleet.CAOrderWindow)},
-		Domains: []client.NamedBudget{{Name: "example.co.uk", Budget: client.Budget{Used: 2, Limit: 2, Free: now.Add(fleet.CertificateWindow - time.Hour)}}, {Name: "example.com", Budget: client.Budget{Used: 1, Limit: 2}}},
-		Names:   []client.NamedBudget{{Name: "d.example.com", Budget: client.Budget{Used: 2, Limit: 2, Free: now.Add(fleet.FailureWindow)}}},
+		Orders:  client.Budget{Used: 3, Limit: 3, AvailableAt: now.Truncate(fleet.CAOrderBucket).Add(fleet.CAOrderBucket + fleet.CAOrderWindow)},
+		Domains: []client.NamedBudget{{Name: "example.co.uk", Budget: client.Budget{Used: 2, Limit: 2, AvailableAt: now.Add(fleet.CertificateWindow - time.Hour)}}, {Name: "example.com", Budget: client.Budget{Used: 1, Limit: 2}}},
+		Names:   []client.NamedBudget{{Name: "d.example.com", Budget: client.Budget{Used: 2, Limit: 2, AvailableAt: now.Add(fleet.FailureWindow)}}},
 	}
-	if d := cmp.Diff(client.CertBudget{Authorities: []client.CABudget{want}, Waiting: 1}, got); d != "" {
+	if d := cmp.Diff(client.CertBudget{CAs: []client.CABudget{want}, Waiting: 1}, got); d != "" {
 		t.Error(d)
 	}
 }

@@ -305,7 +305,7 @@ func TestUserDisable_RevokesOnAllMembers(t *testing.T) {
 		for _, path := range []string{"/v1/whoami", "/v1/whoami?consistency=stale", "/v1/tenants/red/events"} {
 			f.at(i, carol).call("GET", path, nil).want(401)
 		}
-		ends(t, streams[i])
+		awaitEnd(t, streams[i])
 	}
 	// A lagging member is reported as unconfirmed, and still rejects the token on reads that reach the leader.
 	f.at(0, adam).call("POST", "/v1/tenants/red/users/carol/enable", nil).want(200)

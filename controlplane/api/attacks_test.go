@@ -13,7 +13,7 @@ func TestAttacks_ListAndFilterEvents(t *testing.T) {
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")
 	now := time.Now()
 	for seq := range uint64(3) {
-		f.happened(eventAt(seq+1, now.Add(-time.Duration(seq)*time.Minute)), 0)
+		f.putEvent(eventAt(seq+1, now.Add(-time.Duration(seq)*time.Minute)), 0)
 	}
 	var list client.Page[fleet.Attack]
 	f.at(0, red).call("GET", "/v1/tenants/red/attacks", nil).want(200).into(&list)

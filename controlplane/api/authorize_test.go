@@ -108,7 +108,7 @@ func csr(t *testing.T) string {
 func TestAudit_OneEntryPerMutation(t *testing.T) {
 	f := open(t, 1)
 	_, d := spec(t)
-	declared := map[string]described{}
+	declared := map[string]operationSpec{}
 	for _, methods := range d.Paths {
 		for _, op := range methods {
 			declared[op.ID] = op
@@ -248,13 +248,13 @@ func TestAudit_OneEntryPerMutation(t *testing.T) {
 			return p
 		}, nil},
 		{"rollout-plan", func() testClient {
-			f.host("n7", 7)
+			f.supervisedNode("n7", 7)
 			return op
 		}, "POST", "/v1/rollouts/plan", client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}, nil},
 		{"rollout-start", nil, "POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}, &started},
 		{"rollout-action", nil, "POST", "/v1/rollouts/ROLLOUT/actions", client.RolloutAction{Action: "abort"}, nil},
 		{"node-upgrade", func() testClient {
-			f.host("n8", 8)
+			f.supervisedNode("n8", 8)
 			return f.at(0, f.groupOf("theirs", fleet.Hybrid, "n8"))
 		}, "POST", "/v1/nodes/upgrade", client.NodeUpgrade{Nodes: []fleet.NodeID{"n8"}, AllowOutage: true}, nil},
 		{"edge-supervisor-report", func() testClient { return f.at(0, "", f.nodeCert("n7")) }, "POST", "/v1/edge/supervisor", fleet.SupervisorReport{}, nil},

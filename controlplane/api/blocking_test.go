@@ -130,7 +130,7 @@ func TestBlocking_LeaderChange(t *testing.T) {
 	f.log.leader = "m2"
 	f.log.readIndex = func() (uint64, error) { // only m1 calls this before forwarding
 		f.log.readIndex = nil
-		return 0, errHandedOver
+		return 0, errSteppedDown
 	}
 	f.log.mu.Unlock()
 	name := "Red"

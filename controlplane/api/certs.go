@@ -222,7 +222,7 @@ func (a *API) certRevoke(ctx context.Context, in *CertRevokeInput) (*Body[client
 		return nil, fleet.Invalid("reason", "revoking the certificate of %s cannot be undone: give a reason with --reason (header %s)", h.Name, headerReason)
 	}
 	return a.certView(propose[fleet.Certificate](ctx, a, command.CertificateRevoke{
-		Host: h.Name, Tenant: h.Tenant, Generation: c.Generation, Reason: orDefault(in.Body.Cause, fleet.RevokeKeyCompromise), Immediate: in.Body.Now,
+		Host: h.Name, Tenant: h.Tenant, Generation: c.Generation, Reason: orDefault(in.Body.Cause, fleet.RevokeKeyCompromise), Immediate: in.Body.Immediate,
 	}))
 }
 

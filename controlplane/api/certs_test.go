@@ -185,7 +185,7 @@ func TestCert_RenewAndRevoke(t *testing.T) {
 		t.Errorf("%+v", c)
 	}
 	f.op().call("POST", certPath+"/revoke", client.CertificateRevoke{}).want(422)
-	f.op().with("Edgefleet-Reason", "leaked").call("POST", certPath+"/revoke", client.CertificateRevoke{Now: true}).want(200).into(&c)
+	f.op().with("Edgefleet-Reason", "leaked").call("POST", certPath+"/revoke", client.CertificateRevoke{Immediate: true}).want(200).into(&c)
 	if len(c.Revocations) != 1 || c.Revocations[0].Reason != fleet.RevokeKeyCompromise || c.Revocations[0].State != fleet.RevocationWaiting || c.Revoke != fleet.RevokeKeyCompromise {
 		t.Errorf("%+v", c)
 	}

@@ -19,7 +19,7 @@ func TestEventPeers_MembersOnly(t *testing.T) {
 	for seq := range uint64(3) {
 		e := eventAt(seq+1, now.Add(-time.Minute))
 		want = append(want, e)
-		f.happened(e, 0)
+		f.putEvent(e, 0)
 	}
 	const inventory, part = "/v1/cluster/events/inventory", "/v1/cluster/events/part?node=n1&boot=b1&from=2&to=900"
 	member := f.at(0, "", f.memberCert("m2"))

@@ -22,7 +22,7 @@ func TestEventQuery_Aggregates(t *testing.T) {
 	for seq := range uint64(6) {
 		e := eventAt(seq+1, now.Add(-time.Duration(seq)*time.Minute))
 		e.Path = []string{"/a,b", "/c:d"}[seq%2]
-		f.happened(e, 0)
+		f.putEvent(e, 0)
 	}
 	query := func(token, tenant string, q url.Values) response {
 		return f.at(0, token).call("GET", "/v1/tenants/"+tenant+"/events:query?"+q.Encode(), nil)

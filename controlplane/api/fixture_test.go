@@ -338,7 +338,7 @@ func (f *fixture) addMember(id fleet.MemberID, change []func(*http.Server)) {
 		Uninspected: func(fleet.Host) fleet.Uninspected { return f.uninspected },
 		Checks:      func(context.Context) []fleet.Check { return nil }, CheckZone: func(context.Context) []fleet.Check { return []fleet.Check{} },
 		CertBudget: func() client.CertBudget {
-			return client.CertBudget{Authorities: []client.CABudget{{Directory: "https://ca.example/dir", State: "ok"}}}
+			return client.CertBudget{CAs: []client.CABudget{{Directory: "https://ca.example/dir", State: "ok"}}}
 		},
 		Zone: func() client.Zone {
 			return client.Zone{Member: id, NameServers: []client.ZoneNameServer{}, Sets: []fleet.DNSSet{}}

@@ -43,7 +43,7 @@ func TestApproval_Operations(t *testing.T) {
 	_, d := spec(t)
 	for _, methods := range d.Paths {
 		for _, o := range methods {
-			if o.FourEyes {
+			if o.NeedsApproval {
 				got = append(got, o.ID)
 				if _, ok := o.Responses["202"]; !ok {
 					t.Errorf("%s does not document a 202 response", o.ID)
@@ -146,11 +146,11 @@ func TestApproval_Rollouts(t *testing.T) {
 	f.op().call("POST", "/v1/release-keys", nil).want(201).into(&online)
 	f.op().call("POST", "/v1/releases", repository(t, online, "1.0.0")).want(200)
 	for i, id := range []fleet.NodeID{"n1", "n2", "n3"} {
-		f.host(id, byte(i+1))
+		f.supervisedNode(id, byte(i+1))
 	}
 	var r fleet.NodeRollout
 	a.call("POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}).want(201).into(&r)
-	f.active(r.ID)
+	f.activate(r.ID)
 	actions := "/v1/rollouts/" + string(r.ID) + "/actions"
 	a.call("POST", actions, client.RolloutAction{Action: "promote"}).want(200)
 	a.call("POST", actions, client.RolloutAction{Action: "pause"}).want(200)

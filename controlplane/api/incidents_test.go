@@ -52,8 +52,8 @@ func TestIncidents_HoldRollouts(t *testing.T) {
 	var online client.ReleaseKey
 	op.call("POST", "/v1/release-keys", nil).want(201).into(&online)
 	op.call("POST", "/v1/releases", repository(t, online, "1.0.0")).want(200)
-	f.host("n1", 1)
-	f.host("n2", 2)
+	f.supervisedNode("n1", 1)
+	f.supervisedNode("n2", 2)
 	waitingFor := func(emergency bool) string {
 		var plan client.RolloutPlan
 		op.call("POST", "/v1/rollouts/plan", client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0", Emergency: emergency}).want(200).into(&plan)

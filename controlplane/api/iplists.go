@@ -107,7 +107,7 @@ func (a *API) listCheck(_ context.Context, in *ListCheckInput) (*Body[client.Lis
 // LookupAddress returns the IP list that applies to addr and the matching entries and feeds. It scans them all, because
 // the nodes' lookup table does not record what matched. Location entries match only if place is set.
 func LookupAddress(v *state.View, t fleet.TenantID, addr netip.Addr, place iplist.Place, now time.Time) (client.ListCheckResult, error) {
-	out := client.ListCheckResult{Address: addr.Unmap().String(), Place: place, Entries: []fleet.ListEntry{}, Feeds: []client.FeedMatch{}}
+	out := client.ListCheckResult{Address: addr.Unmap().String(), Location: place, Entries: []fleet.ListEntry{}, Feeds: []client.FeedMatch{}}
 	on := map[fleet.IPList]bool{}
 	for _, e := range v.ListEntriesOf(t) {
 		switch _, err := fleet.ParseListPrefix(e.Target); {
@@ -116,7 +116,7 @@ func LookupAddress(v *state.View, t fleet.TenantID, addr netip.Addr, place iplis
 			out.Entries = append(out.Entries, e)
 			on[e.List] = true
 		case err != nil && place == iplist.Place{}:
-			out.Places++
+			out.LocationEntries++
 		}
 	}
 	for _, f := range v.FeedsOf(t) {

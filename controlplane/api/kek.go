@@ -31,7 +31,7 @@ func (a *API) kekStatus(ctx context.Context) client.KEKStatus {
 	c, _ := v.Cluster()
 	waiting := v.NotEncryptedWith(c.KEK())
 	members := v.Members()
-	s := client.KEKStatus{Active: c.KEK(), Waiting: waiting.Count(), Needed: waiting.Keys(), Members: make([]client.KEKMember, len(members))}
+	s := client.KEKStatus{ActiveKey: c.KEK(), Waiting: waiting.Count(), Needed: waiting.Keys(), Members: make([]client.KEKMember, len(members))}
 	if s.Needed == nil {
 		s.Needed = []string{}
 	}
@@ -46,7 +46,7 @@ func (a *API) kekStatus(ctx context.Context) client.KEKStatus {
 			case len(k.Keys) == 0:
 				k.Detail = "has no key-encryption key: it votes and serves reads, but cannot issue certificates or encrypt secrets"
 			default:
-				k.Detail = describeMissingKeys(k.Keys, append(slices.Clone(s.Needed), s.Active))
+				k.Detail = describeMissingKeys(k.Keys, append(slices.Clone(s.Needed), s.ActiveKey))
 			}
 			s.Members[i] = k
 		})
@@ -83,7 +83,7 @@ func (a *API) kekRotate(ctx context.Context, _ *struct{}) (*Body[client.KEKStatu
 	names := kek.Names()
 	newest := names[len(names)-1]
 	s := a.kekStatus(ctx)
-	if s.Active == newest {
+	if s.ActiveKey == newest {
 		return nil, fleet.NewError(fleet.ErrConflict, "kek", "%s is already active and the leader %s has no newer key: add one with 'controlplane kek add', copy "+
 			"the file to every member, and restart them", newest, a.o.Member)
 	}
@@ -92,7 +92,7 @@ func (a *API) kekRotate(ctx context.Context, _ *struct{}) (*Body[client.KEKStatu
 		return nil, err
 	}
 	c, _ := a.view().Cluster()
-	b := command.KEKRotate{From: s.Active, To: newest, Members: members, Secrets: map[fleet.SecretName]fleet.Sealed{}}
+	b := command.KEKRotate{From: s.ActiveKey, To: newest, Members: members, Secrets: map[fleet.SecretName]fleet.Sealed{}}
 	for name, sealed := range c.Secrets {
 		if b.Secrets[name], err = reencrypt(kek, kek.With(newest), sealed, keyring.SecretAAD(c.ID, name)); err != nil {
 			return nil, err

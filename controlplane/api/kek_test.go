@@ -48,7 +48,7 @@ func TestKEKRotate_RequiresKeyOnAllMembers(t *testing.T) {
 	}
 	var s client.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
-	want := client.KEKStatus{Active: old, Needed: []string{}, Members: []client.KEKMember{
+	want := client.KEKStatus{ActiveKey: old, Needed: []string{}, Members: []client.KEKMember{
 		{Member: "m1", Keys: []string{old, newest}}, {Member: "m2", Keys: []string{old, newest}}, {Member: "m3", Unreachable: true, Detail: "m3 does not answer"},
 	}}
 	if diff := cmp.Diff(want, s); diff != "" {
@@ -63,7 +63,7 @@ func TestKEKRotate_RequiresKeyOnAllMembers(t *testing.T) {
 		return f.kek.Names(), nil
 	})
 	f.at(1, f.operator).with("Edgefleet-Reason", "yearly").call("POST", "/v1/cluster/kek/rotate", nil).want(200).into(&s)
-	if s.Active != newest || s.Waiting != 0 || !strings.Contains(s.Members[2].Detail, "has no key-encryption key") {
+	if s.ActiveKey != newest || s.Waiting != 0 || !strings.Contains(s.Members[2].Detail, "has no key-encryption key") {
 		t.Errorf("%+v", s)
 	}
 	c, _ := f.members[1].state.Read().Cluster()
@@ -111,7 +111,7 @@ func TestKEKStatus_Pending(t *testing.T) {
 	})
 	var s client.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
-	if s.Active != newest || s.Waiting != 1 || !slices.Equal(s.Needed, []string{old}) || s.Members[0].Detail != "" || !strings.Contains(s.Members[1].Detail, "lacks "+old) {
+	if s.ActiveKey != newest || s.Waiting != 1 || !slices.Equal(s.Needed, []string{old}) || s.Members[0].Detail != "" || !strings.Contains(s.Members[1].Detail, "lacks "+old) {
 		t.Errorf("%+v", s)
 	}
 	if next, err := f.kek.Seal(nil, nil); err != nil || next.Key != newest {
@@ -162,7 +162,7 @@ func TestRestore_RequiresOldKEK(t *testing.T) {
 	restore(201)
 	var s client.KEKStatus
 	f.op().call("GET", "/v1/cluster/kek", nil).want(200).into(&s)
-	if s.Active != newest || s.Waiting != 1 || !slices.Equal(s.Needed, []string{old}) {
+	if s.ActiveKey != newest || s.Waiting != 1 || !slices.Equal(s.Needed, []string{old}) {
 		t.Errorf("%+v", s)
 	}
 }

@@ -21,7 +21,7 @@ var (
 	jsonType = reflect.TypeFor[json.Marshaler]()
 )
 
-// jsonFields adds the names of the fields that a type has in JSON.
+// jsonFields adds the JSON field paths of t to the set.
 func jsonFields(prefix string, t reflect.Type, to map[string]bool) {
 	for t.Kind() == reflect.Slice || t.Kind() == reflect.Pointer {
 		t = t.Elem()
@@ -38,7 +38,7 @@ func jsonFields(prefix string, t reflect.Type, to map[string]bool) {
 	}
 }
 
-func TestEveryFieldThatLeavesANodeIsInTheManifest(t *testing.T) {
+func TestDataManifest_CoversAllFields(t *testing.T) {
 	for class, messages := range map[string][]any{
 		fleet.DataEvents: {fleet.EventMessage{}}, fleet.DataUsage: {fleet.HostUsage{}}, fleet.DataCounts: {fleet.RateCount{}}, fleet.DataStatus: {fleet.Report{}},
 		fleet.DataContent: {fleet.BlobRequest{}}, fleet.DataIdentity: {fleet.EnrollRequest{}, fleet.RenewRequest{}},
@@ -50,17 +50,17 @@ func TestEveryFieldThatLeavesANodeIsInTheManifest(t *testing.T) {
 		i := slices.IndexFunc(fleet.DataClasses, func(c fleet.DataClass) bool { return c.Name == class })
 		for _, f := range fleet.DataClasses[i].Fields {
 			if named[f.Name] || f.Description == "" {
-				t.Errorf("%s: %s is there twice, or not explained", class, f.Name)
+				t.Errorf("%s: %s is duplicated or has no description", class, f.Name)
 			}
 			named[f.Name] = true
 		}
 		if diff := cmp.Diff(slices.Sorted(maps.Keys(has)), slices.Sorted(maps.Keys(named))); diff != "" {
-			t.Errorf("%s: what messages have (-) and what fleet.DataClasses names (+):\n%s", class, diff)
+			t.Errorf("%s: fields differ (-messages +fleet.DataClasses):\n%s", class, diff)
 		}
 	}
 }
 
-func TestATenantIsToldHowMuchLeaves(t *testing.T) {
+func TestDataManifest_CountsAndSuggestions(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	acme.call("POST", "/v1/tenants/acme/hosts", client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
@@ -88,6 +88,6 @@ func TestATenantIsToldHowMuchLeaves(t *testing.T) {
 	acme.call("POST", "/v1/tenants/acme/rules", client.RuleCreate{ID: advice.Items[0].ID, Spec: advice.Items[0].Spec}).want(201)
 	acme.call("GET", "/v1/tenants/acme/rules/suggestions", nil).want(200).into(&advice)
 	if len(advice.Items) != 0 {
-		t.Errorf("accepted, and proposed again: %+v", advice.Items)
+		t.Errorf("an accepted suggestion was repeated: %+v", advice.Items)
 	}
 }

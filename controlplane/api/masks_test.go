@@ -11,12 +11,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sample"
 )
 
-func TestAMaskIsTriedBeforeItIsAdded(t *testing.T) {
+func TestMaskTest(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	acme.call("POST", "/v1/tenants/acme/rules", client.RuleCreate{ID: "mine", Spec: fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Point: fleet.Point{{"any", "kunde"}}}}).want(201)
-	tried := &fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Pattern: `K-\d+`}
-	in := client.MaskTest{Spec: tried, Request: sample.Request{Host: "www.acme.example", URI: "/orders/K-4711?kunde=ann&token=geheim77", Header: http.Header{}}}
+	candidate := &fleet.RuleSpec{Kind: fleet.RuleSensitiveData, Pattern: `K-\d+`}
+	in := client.MaskTest{Spec: candidate, Request: sample.Request{Host: "www.acme.example", URI: "/orders/K-4711?kunde=ann&token=geheim77", Header: http.Header{}}}
 	var got client.MaskTestResult
 	acme.call("POST", "/v1/tenants/acme/masks/test", in).want(200).into(&got)
 	by := map[string]string{}
@@ -29,9 +29,9 @@ func TestAMaskIsTriedBeforeItIsAdded(t *testing.T) {
 		}
 	}
 	if got.Path != "/orders/*" || got.Method != "GET" || len(got.MaskedPoints) == 0 {
-		t.Errorf("the event would say %s %s, masked %v", got.Method, got.Path, got.MaskedPoints)
+		t.Errorf("got %s %s, masked %v", got.Method, got.Path, got.MaskedPoints)
 	}
-	tried.Kind = fleet.RuleVPatch
+	candidate.Kind = fleet.RuleVPatch
 	if p := acme.call("POST", "/v1/tenants/acme/masks/test", in).want(422); p.Field != "spec.kind" {
 		t.Errorf("another kind of rule: %s", p.body)
 	}
@@ -54,7 +54,7 @@ func ids(p client.Page[client.RuleView]) (out []fleet.RuleID) {
 	return out
 }
 
-func TestEndpointsThatTakeCredentialsWithoutAMaskAreNamed(t *testing.T) {
+func TestMaskCoverage(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	acme.call("POST", "/v1/tenants/acme/hosts", client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
@@ -65,7 +65,7 @@ func TestEndpointsThatTakeCredentialsWithoutAMaskAreNamed(t *testing.T) {
 		{Method: "POST", Path: "/login", Requests: 7, Parameters: []fleet.ParameterUsage{field("user"), field("password"), field("birthDate")}},
 	}}
 	f.members[0].usage.Put(login)
-	f.members[0].usage.Put(login) // of another node, or later
+	f.members[0].usage.Put(login) // a second report adds up
 	foreign := login
 	foreign.Tenant = "other"
 	f.members[0].usage.Put(foreign)

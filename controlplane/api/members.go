@@ -121,7 +121,7 @@ func (a *API) fillHealth(ctx context.Context, members []client.MemberStatus) {
 		h.Healthy = h.Detail == ""
 		if errs[i] == nil {
 			h.Stats = &stats[i]
-			h.Behind = max(last.LastIndex, stats[i].LastIndex) - stats[i].LastIndex
+			h.LagEntries = max(last.LastIndex, stats[i].LastIndex) - stats[i].LastIndex
 		}
 		members[i].Health = h
 	}

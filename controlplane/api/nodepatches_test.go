@@ -9,7 +9,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestWhoOwnsAHostIsToldThatItsPatchesAreOverdue(t *testing.T) {
+func TestNodeList_OverduePatches(t *testing.T) {
 	f := open(t, 1)
 	for i, id := range []fleet.NodeID{"n1", "n2", "n3"} {
 		f.node(id, byte(i+1))
@@ -26,12 +26,12 @@ func TestWhoOwnsAHostIsToldThatItsPatchesAreOverdue(t *testing.T) {
 			got[n.ID] = n.Patching.Owner
 		}
 		if len(got) != len(want) || got["n1"] != want["n1"] || got["n2"] != want["n2"] {
-			t.Errorf("%v are overdue, not %v", got, want)
+			t.Errorf("got overdue nodes %v, want %v", got, want)
 		}
 	}
 	var shown client.NodeView
 	f.at(0, client1).call("GET", "/v1/nodes/n3", nil).want(200).into(&shown)
 	if shown.Patching == nil || len(shown.Patching.Overdue) > 0 || shown.Patching.RequiredAction == "" {
-		t.Errorf("updates that may wait: %+v", shown.Patching)
+		t.Errorf("got %+v, want pending updates that are not overdue", shown.Patching)
 	}
 }

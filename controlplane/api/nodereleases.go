@@ -151,7 +151,7 @@ func (a *API) releaseKey(e fleet.Entry) (client.ReleaseKey, error) {
 		if err != nil {
 			return k, err
 		}
-		k.Signs = slices.ContainsFunc(roles.Online, func(o ed25519.PublicKey) bool { return o.Equal(pub) })
+		k.Trusted = slices.ContainsFunc(roles.Online, func(o ed25519.PublicKey) bool { return o.Equal(pub) })
 	}
 	return k, nil
 }

@@ -17,37 +17,37 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
-// person signs releases, alone.
-var person = ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, ed25519.SeedSize))
+// offlineKey is the only offline signing key.
+var offlineKey = ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, ed25519.SeedSize))
 
-// program is the worker of every release here.
-var program = []byte("program")
+// workerBinary is the worker binary of every test release.
+var workerBinary = []byte("program")
 
-// repository lists releases, signed by a person; online is the control plane's key.
+// repository returns a signed repository with the given versions and online key.
 func repository(t *testing.T, online client.ReleaseKey, versions ...string) updates.Repository {
 	t.Helper()
-	pub, _ := person.Public().(ed25519.PublicKey)
+	pub, _ := offlineKey.Public().(ed25519.PublicKey)
 	key, err := updates.ParseKey(online.Key)
 	must(t, err)
 	year := time.Now().AddDate(1, 0, 0)
 	r, err := updates.New(updates.Roles{Root: []ed25519.PublicKey{pub}, Targets: []ed25519.PublicKey{pub}, Threshold: 1, Online: []ed25519.PublicKey{key}}, year)
 	must(t, err)
 	for _, v := range versions {
-		r = add(t, r, v)
+		r = addRelease(t, r, v)
 	}
 	return r
 }
 
-func add(t *testing.T, r updates.Repository, version string) updates.Repository {
+func addRelease(t *testing.T, r updates.Repository, version string) updates.Repository {
 	t.Helper()
-	r, err := r.Add(fleet.NodeRelease{Version: version, Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(program), Size: int64(len(program))}}}}, time.Now().AddDate(1, 0, 0))
+	r, err := r.Add(fleet.NodeRelease{Version: version, Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(workerBinary), Size: int64(len(workerBinary))}}}}, time.Now().AddDate(1, 0, 0))
 	must(t, err)
-	r, err = r.Sign(person)
+	r, err = r.Sign(offlineKey)
 	must(t, err)
 	return r
 }
 
-func TestAHostFollowsWhatWasPublished(t *testing.T) {
+func TestReleasePublish_NodeDownloads(t *testing.T) {
 	f := open(t, 1)
 	op := f.op()
 	f.node("n1", 1)
@@ -70,7 +70,7 @@ func TestAHostFollowsWhatWasPublished(t *testing.T) {
 	op.call("POST", "/v1/releases", one).want(200)
 
 	c := updates.Client{Dir: t.TempDir(), Root: one.Roots[0], Now: time.Now, Fetch: func(_ context.Context, name string) ([]byte, error) {
-		got := host.call("GET", "/v1/edge/updates/"+url.PathEscape(name), nil) //nolint:contextcheck // the fixture has its own
+		got := host.call("GET", "/v1/edge/updates/"+url.PathEscape(name), nil) //nolint:contextcheck // the fixture uses the test's context
 		if got.status == 404 {
 			return nil, fleet.ErrNotFound
 		}
@@ -81,13 +81,13 @@ func TestAHostFollowsWhatWasPublished(t *testing.T) {
 	must(t, err)
 	p, _ := f.members[0].state.Read().NodeReleases()
 	if _, want, _ := p.Release("1.0.0"); d != want {
-		t.Errorf("the host has the manifest %s, the state %s", d, want)
+		t.Errorf("got descriptor %s, want %s", d, want)
 	}
 
-	// The program is uploaded once, whole, and fetched in parts.
+	// The binary is uploaded whole and can be downloaded in ranges.
 	path := "/release-files/" + string(n.Binaries["linux/amd64"].Worker.Digest)
 	op.call("POST", "/v1"+path, "progra").want(422)
-	edge := "/v1/edge/releases/" + string(fleet.DigestOf(program))
+	edge := "/v1/edge/releases/" + string(fleet.DigestOf(workerBinary))
 	host.call("GET", edge, nil).want(404)
 	op.call("POST", "/v1"+path, "program").want(200)
 	if got := host.call("GET", edge, nil).want(200); string(got.body) != "program" {
@@ -96,30 +96,30 @@ func TestAHostFollowsWhatWasPublished(t *testing.T) {
 	if got := host.with("Range", "bytes=4-").call("GET", edge, nil).want(206); string(got.body) != "ram" || got.header.Get("Content-Range") != "bytes 4-6/7" {
 		t.Errorf("got %q, %s", got.body, got.header.Get("Content-Range"))
 	}
-	var held client.StoredFiles
+	var stored client.StoredFiles
 	member := f.at(0, "", f.memberCert("m1"))
-	member.call("GET", "/v1/cluster/release-files", nil).want(200).into(&held)
-	if len(held.Digests) != 1 || string(member.call("GET", "/v1/cluster"+path, nil).want(200).body) != "program" {
-		t.Errorf("another member finds %v", held.Digests)
+	member.call("GET", "/v1/cluster/release-files", nil).want(200).into(&stored)
+	if len(stored.Digests) != 1 || string(member.call("GET", "/v1/cluster"+path, nil).want(200).body) != "program" {
+		t.Errorf("got stored files %v", stored.Digests)
 	}
 	host.call("GET", "/v1"+path, nil).want(401)
 	red := f.at(0, f.tenant("acme", ""))
-	red.call("GET", "/v1/releases", nil).want(200) // who applies releases sees them
+	red.call("GET", "/v1/releases", nil).want(200) // tenants can list releases
 	red.call("GET", "/v1/releases/repository", nil).want(403)
 }
 
-func TestPublishingGoesForward(t *testing.T) {
+func TestReleasePublish_RejectsRollback(t *testing.T) {
 	f := open(t, 1)
 	op := f.op()
 	var online client.ReleaseKey
 	op.call("POST", "/v1/release-keys", nil).want(201).into(&online)
 	one := repository(t, online, "1.0.0")
-	two := add(t, one, "1.1.0")
+	two := addRelease(t, one, "1.1.0")
 	op.call("POST", "/v1/releases", two).want(200)
 	if got := op.call("POST", "/v1/releases", one).want(409); !strings.Contains(got.Detail, "older than what is published") {
 		t.Errorf("got %s", got.Detail)
 	}
-	if got := op.call("POST", "/v1/releases", add(t, one, "1.2.0")).want(409); !strings.Contains(got.Detail, "another list meanwhile") {
+	if got := op.call("POST", "/v1/releases", addRelease(t, one, "1.2.0")).want(409); !strings.Contains(got.Detail, "another list meanwhile") {
 		t.Errorf("got %s", got.Detail)
 	}
 	op.call("POST", "/v1/releases", two).want(200)
@@ -127,33 +127,33 @@ func TestPublishingGoesForward(t *testing.T) {
 	end := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	op.call("POST", "/v1/releases/1.0.0/end-of-life", client.ReleaseEndOfLife{At: end}).want(200)
 	op.call("POST", "/v1/releases/3.0.0/end-of-life", client.ReleaseEndOfLife{At: end}).want(404)
-	var back updates.Repository
-	op.call("GET", "/v1/releases/repository", nil).want(200).into(&back)
-	op.call("POST", "/v1/releases", add(t, back, "1.2.0")).want(200)
+	var fetched updates.Repository
+	op.call("GET", "/v1/releases/repository", nil).want(200).into(&fetched)
+	op.call("POST", "/v1/releases", addRelease(t, fetched, "1.2.0")).want(200)
 	var list client.Page[client.NodeRelease]
 	op.call("GET", "/v1/releases", nil).want(200).into(&list)
 	if len(list.Items) != 3 || list.Items[0].Version != "1.2.0" || !list.Items[2].SupportedUntil.Equal(end) || list.Items[0].Available {
 		t.Errorf("%+v", list.Items)
 	}
 
-	// Who lost all keys begins anew, and says so.
+	// After losing all keys, publishing requires an explicit reset.
 	var next client.ReleaseKey
 	op.call("POST", "/v1/release-keys", nil).want(201).into(&next)
-	anew := repository(t, next, "2.0.0")
-	op.call("POST", "/v1/releases", anew).want(409)
-	op.call("POST", "/v1/releases?anew=true", anew).want(200)
+	fresh := repository(t, next, "2.0.0")
+	op.call("POST", "/v1/releases", fresh).want(409)
+	op.call("POST", "/v1/releases?anew=true", fresh).want(200)
 	var keys client.Page[client.ReleaseKey]
 	op.call("GET", "/v1/release-keys", nil).want(200).into(&keys)
 	for _, k := range keys.Items {
-		if k.Signs != (k.Key == next.Key) {
+		if k.Trusted != (k.Key == next.Key) {
 			t.Errorf("%+v", k)
 		}
 	}
 	if v := f.members[0].state.Read(); len(v.NotEncryptedWith("another").Entries) != 2 {
-		t.Error("the online keys are not sealed anew when the key-encryption key changes")
+		t.Error("the online keys are not re-encrypted on KEK rotation")
 	}
 	if _, err := f.keys.ReleaseKeys([]fleet.Entry{{Key: "release-keys/ff", Value: []byte("{}")}}); err == nil || errors.Is(err, os.ErrNotExist) {
-		t.Errorf("an entry that is none: %v", err)
+		t.Errorf("invalid entry: got %v", err)
 	}
 	f.propose(command.EntryDelete{Key: "release-keys"})
 }

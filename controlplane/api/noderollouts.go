@@ -128,7 +128,7 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, upgrade client.
 	if err != nil {
 		return p, fmt.Errorf("encode plan: %w", err)
 	}
-	p.RolloutPlan = client.RolloutPlan{ID: "plan-" + fleet.DigestOf(b).Hex()[:16], Group: q.Group, Release: p.rollout.To, Waves: result.Waves, Blockers: result.Blockers, ExpectedSeconds: result.ExpectedSeconds, Updates: []client.RolloutNodeUpdate{}}
+	p.RolloutPlan = client.RolloutPlan{ID: "plan-" + fleet.DigestOf(b).Hex()[:16], Group: q.Group, Release: p.rollout.To, Waves: result.Waves, Blockers: result.Blockers, ExpectedSeconds: result.ExpectedSeconds, NodeUpdates: []client.RolloutNodeUpdate{}}
 	next := p.rollout
 	next.State = fleet.NodeRolloutReady
 	next.CreatedAt = a.o.Now()
@@ -138,7 +138,7 @@ func (a *API) plan(ctx context.Context, q client.RolloutRequest, upgrade client.
 	p.WaitingFor, p.RollbackTo = s.BlockedReason(a.o.Now()), s.Stable.Version
 	for _, t := range result.NodeUpdates {
 		n, _ := v.Node(t.Node)
-		p.Updates = append(p.Updates, client.RolloutNodeUpdate{NodeUpdate: t, Region: n.Spec.Region})
+		p.NodeUpdates = append(p.NodeUpdates, client.RolloutNodeUpdate{NodeUpdate: t, Region: n.Spec.Region})
 	}
 	for _, l := range result.Skipped {
 		p.Skipped = append(p.Skipped, client.SkippedNode(l))

@@ -14,8 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// checkReplay repeats a request that was answered with first and wants that answer again, without its secret, and
-// nothing done.
+// checkReplay repeats a request and checks that it returns the first response, without any secret, and changes nothing.
 func checkReplay(t *testing.T, what string, f *fixture, repeat func() response, first response) {
 	t.Helper()
 	before := f.members[0].state.Read()
@@ -35,7 +34,7 @@ func checkReplay(t *testing.T, what string, f *fixture, repeat func() response, 
 			continue
 		}
 		if note, _ := got["note"].(string); !strings.Contains(note, "shown once") || got[name] != nil {
-			t.Errorf("%s: the secret is not just noted: %s", what, again.body)
+			t.Errorf("%s: want a note instead of the secret: %s", what, again.body)
 		}
 		delete(want, name)
 		delete(got, "note")
@@ -45,14 +44,14 @@ func checkReplay(t *testing.T, what string, f *fixture, repeat func() response, 
 	}
 	after := f.members[0].state.Read()
 	if before.AuditHead() != after.AuditHead() {
-		t.Errorf("%s: it was done again", what)
+		t.Errorf("%s: the change was applied twice", what)
 	}
 }
 
-// takesNoKey lists changes that a key cannot cover: they do more than one command, or end the token that would repeat them.
+// takesNoKey lists the mutations without idempotency keys. They run several commands or revoke the calling token.
 var takesNoKey = []string{"cluster-transfer-leader", "approval-approve", "token-rotate", "snapshot-restore", "feed-put"}
 
-func TestEveryChangeByPeopleTakesAnIdempotencyKey(t *testing.T) {
+func TestIdempotency_Declared(t *testing.T) {
 	_, d := spec(t)
 	for path, methods := range d.Paths {
 		for method, op := range methods {
@@ -64,7 +63,7 @@ func TestEveryChangeByPeopleTakesAnIdempotencyKey(t *testing.T) {
 	}
 }
 
-func TestAKeyIsForOneRequestOfOneCaller(t *testing.T) {
+func TestIdempotency_KeyScope(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.at(0, f.tenant("red", "")), f.at(0, f.tenant("blue", ""))
 	rule := client.RuleCreate{Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x+", AttackType: fleet.AttackCustom}}
@@ -72,14 +71,14 @@ func TestAKeyIsForOneRequestOfOneCaller(t *testing.T) {
 	red.with("Idempotency-Key", `"k-1"`).call("POST", "/v1/tenants/red/rules", rule).want(201).into(&first)
 	red.with("Idempotency-Key", "k-1").call("POST", "/v1/tenants/red/rules", rule).want(201).into(&second)
 	if first.ID != second.ID {
-		t.Errorf("the key with and without quotes made %s and %s", first.ID, second.ID)
+		t.Errorf("quoted and unquoted keys created %s and %s", first.ID, second.ID)
 	}
-	// The next token of the same tenant goes on where the first left off.
-	var made client.TokenCreated
-	red.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{}).want(201).into(&made)
-	f.at(0, made.Secret).with("Idempotency-Key", "k-1").call("POST", "/v1/tenants/red/rules", rule).want(201).into(&second)
+	// Another token of the tenant shares its keys.
+	var created client.TokenCreated
+	red.call("POST", "/v1/tenants/red/tokens", client.TokenCreate{}).want(201).into(&created)
+	f.at(0, created.Secret).with("Idempotency-Key", "k-1").call("POST", "/v1/tenants/red/rules", rule).want(201).into(&second)
 	if first.ID != second.ID {
-		t.Errorf("another token of the tenant made %s", second.ID)
+		t.Errorf("another token of the tenant created %s", second.ID)
 	}
 	other := rule
 	other.Spec.Pattern = "y+"
@@ -92,7 +91,7 @@ func TestAKeyIsForOneRequestOfOneCaller(t *testing.T) {
 			t.Errorf("%s: %d %s", what, a.status, a.body)
 		}
 	}
-	// Others' keys are not in the way.
+	// Other callers have separate key namespaces.
 	blue.with("Idempotency-Key", "k-1").call("POST", "/v1/tenants/blue/rules", rule).want(201)
 	f.op().with("Idempotency-Key", "k-1").call("POST", "/v1/tenants/red/rules", other).want(201)
 	for _, bad := range []string{"", `""`, "a b", strings.Repeat("k", 129), "ä", `a\b`} {
@@ -103,59 +102,59 @@ func TestAKeyIsForOneRequestOfOneCaller(t *testing.T) {
 	red.with("Idempotency-Key", "k-2").with("Idempotency-Key", "k-3").call("POST", "/v1/tenants/red/rules", rule).want(422)
 }
 
-// The effect of the first request must not make its repetition fail: the host is gone, and that is what was asked for.
-func TestARepeatedRequestIsAnsweredAlthoughItsEffectIsThere(t *testing.T) {
+// A retry succeeds even though the first request's effect would now make it fail.
+func TestIdempotency_ReplaysAfterEffect(t *testing.T) {
 	f := open(t, 2)
 	red := f.at(0, f.tenant("red", ""))
 	const path = "/v1/tenants/red/hosts/a.example.com"
 	create := client.HostCreate{Name: "a.example.com", Origins: []fleet.Origin{{URL: "https://203.0.113.9"}}}
-	made := red.with("Idempotency-Key", "make").call("POST", "/v1/tenants/red/hosts", create).want(201)
-	tag := made.header.Get("ETag")
+	created := red.with("Idempotency-Key", "make").call("POST", "/v1/tenants/red/hosts", create).want(201)
+	tag := created.header.Get("ETag")
 	change := red.with("Idempotency-Key", "change").with("If-Match", tag)
 	change.call("PATCH", path, `{"mode":"off"}`).want(200)
 	change.call("PATCH", path, `{"mode":"off"}`).want(200)
-	red.with("If-Match", tag).call("PATCH", path, `{"mode":"off"}`).want(412) // which it would be without the key
+	red.with("If-Match", tag).call("PATCH", path, `{"mode":"off"}`).want(412) // fails without the key
 	gone := red.with("Idempotency-Key", "gone")
 	gone.call("DELETE", path, nil).want(200)
-	f.lead("m2") // the key is in the state, so every member knows it
+	f.lead("m2") // the key is replicated to every member
 	follower := f.at(1, red.token)
 	if a := follower.with("Idempotency-Key", "gone").call("DELETE", path, nil).want(200); a.header.Get("Idempotency-Replayed") != "true" {
 		t.Error("not replayed by the next leader")
 	}
 	again := follower.with("Idempotency-Key", "make").call("POST", "/v1/tenants/red/hosts", create).want(201)
-	if diff := cmp.Diff(string(made.body), string(again.body)); diff != "" {
+	if diff := cmp.Diff(string(created.body), string(again.body)); diff != "" {
 		t.Error(diff)
 	}
 	f.finishDeletions()
 	if a := follower.call("GET", path, nil); a.status != 404 {
-		t.Errorf("a repeated answer made the host again: %d", a.status)
+		t.Errorf("the replay recreated the host: %d", a.status)
 	}
 }
 
-func TestARefusedRequestMayBeRepeatedDifferently(t *testing.T) {
+func TestIdempotency_RejectedRequestFreesKey(t *testing.T) {
 	f := open(t, 1)
 	op := f.op().with("Idempotency-Key", "k")
 	op.call("POST", "/v1/tenants", `{"id":"red","group":"nowhere"}`).want(404)
 	op.call("POST", "/v1/tenants", `{"id":"red"}`).want(201)
 }
 
-func TestConcurrentRequestsOfOneKeyMakeOneChange(t *testing.T) {
+func TestIdempotency_Concurrent(t *testing.T) {
 	f := open(t, 1)
 	f.tenant("red", "")
 	const n = 16
-	answers := make(chan response, n)
+	responses := make(chan response, n)
 	for range n {
 		go func() {
-			answers <- f.op().with("Idempotency-Key", "same").call(http.MethodPost, "/v1/tenants/red/tokens", client.TokenCreate{Comment: "one"})
+			responses <- f.op().with("Idempotency-Key", "same").call(http.MethodPost, "/v1/tenants/red/tokens", client.TokenCreate{Comment: "one"})
 		}()
 	}
 	secrets, ids := map[string]bool{}, map[fleet.TokenID]bool{}
 	for range n {
-		var made client.TokenCreated
-		(<-answers).want(201).into(&made)
-		ids[made.ID] = true
-		if made.Secret != "" {
-			secrets[made.Secret] = true
+		var created client.TokenCreated
+		(<-responses).want(201).into(&created)
+		ids[created.ID] = true
+		if created.Secret != "" {
+			secrets[created.Secret] = true
 		}
 	}
 	if len(ids) != 1 || len(secrets) != 1 {
@@ -166,23 +165,23 @@ func TestConcurrentRequestsOfOneKeyMakeOneChange(t *testing.T) {
 	}
 }
 
-func TestSecretsAreNotRememberedWithKeys(t *testing.T) {
+func TestIdempotency_OmitsSecrets(t *testing.T) {
 	f := open(t, 1)
 	f.tenant("red", "")
-	var made client.TokenCreated
-	f.op().with("Idempotency-Key", "k").call("POST", "/v1/tenants/red/tokens", client.TokenCreate{}).want(201).into(&made)
+	var created client.TokenCreated
+	f.op().with("Idempotency-Key", "k").call("POST", "/v1/tenants/red/tokens", client.TokenCreate{}).want(201).into(&created)
 	o, ok := f.members[0].state.Read().Idempotency("token/"+strings.Split(f.operator, ".")[1], "k")
 	row, err := json.Marshal(o)
 	must(t, err)
-	if secret := strings.Split(made.Secret, ".")[2]; !ok || strings.Contains(string(row), secret) {
-		t.Errorf("remembered: %t, %s", ok, row)
+	if secret := strings.Split(created.Secret, ".")[2]; !ok || strings.Contains(string(row), secret) {
+		t.Errorf("stored: %t, %s", ok, row)
 	}
 }
 
-func TestErrorsNameTheTraceOfTheCaller(t *testing.T) {
+func TestProblem_TraceID(t *testing.T) {
 	f := open(t, 2)
 	const traceID = "0af7651916cd43dd8448eb211c80319c"
-	for i := range f.members { // answered by the leader, and by it through the other member
+	for i := range f.members { // on the leader and through a follower
 		a := f.at(i, f.operator).with("Traceparent", "00-"+traceID+"-b7ad6b7169203331-01").call("GET", "/v1/tenants/none", nil).want(404)
 		if got := a.header.Values("Traceparent"); a.TraceID != traceID || len(got) != 1 || !strings.HasPrefix(got[0], "00-"+traceID+"-") || strings.Contains(got[0], "b7ad6b7169203331") {
 			t.Errorf("member %d: trace %s, header %v", i+1, a.TraceID, got)

@@ -17,23 +17,23 @@ import (
 )
 
 type document struct {
-	Paths      map[string]map[string]described `json:"paths"`
+	Paths      map[string]map[string]operationSpec `json:"paths"`
 	Components struct {
 		Schemas map[string]schema `json:"schemas"`
 	} `json:"components"`
 }
 
-type described struct {
-	ID          string                `json:"operationId"`
-	Summary     string                `json:"summary"`
-	Duty        string                `json:"x-duty"`
-	Scope       string                `json:"x-scope"`
-	FourEyes    bool                  `json:"x-four-eyes"`
-	Permission  string                `json:"x-permission"`
-	Audit       string                `json:"x-audit"`
-	Security    []map[string][]string `json:"security"`
-	Parameters  []parameter           `json:"parameters"`
-	RequestBody *struct {
+type operationSpec struct {
+	ID            string                `json:"operationId"`
+	Summary       string                `json:"summary"`
+	Duty          string                `json:"x-duty"`
+	Scope         string                `json:"x-scope"`
+	NeedsApproval bool                  `json:"x-four-eyes"`
+	Permission    string                `json:"x-permission"`
+	Audit         string                `json:"x-audit"`
+	Security      []map[string][]string `json:"security"`
+	Parameters    []parameter           `json:"parameters"`
+	RequestBody   *struct {
 		Content map[string]struct {
 			Schema schema `json:"schema"`
 		} `json:"content"`
@@ -46,7 +46,7 @@ type described struct {
 	} `json:"responses"`
 }
 
-func (d described) takes(header string) bool {
+func (d operationSpec) takes(header string) bool {
 	return slices.ContainsFunc(d.Parameters, func(p parameter) bool { return p.In == "header" && p.Name == header })
 }
 
@@ -75,12 +75,12 @@ func spec(t *testing.T) (raw []byte, d document) {
 	return raw, d
 }
 
-func TestTheCommittedDescriptionIsTheOneOfTheCode(t *testing.T) {
+func TestOpenAPI_IsCurrent(t *testing.T) {
 	raw, _ := spec(t)
 	committed, err := os.ReadFile("../../docs/openapi.json")
 	must(t, err)
 	if !bytes.Equal(append(raw, '\n'), committed) {
-		t.Error("docs/openapi.json is not what the code says: run 'make generate'")
+		t.Error("docs/openapi.json is out of date: run 'make generate'")
 	}
 	f := open(t, 1)
 	served := f.at(0, "").call("GET", "/v1/openapi.json", nil).want(200)
@@ -89,10 +89,10 @@ func TestTheCommittedDescriptionIsTheOneOfTheCode(t *testing.T) {
 	}
 }
 
-// changesNothing lists the operations other than GET that leave no audit entry; a drill names the members that it kills.
+// changesNothing lists the non-GET operations that record no audit entry. Crashes are recorded by their drill.
 var changesNothing = []string{"trigger-test", "feed-stage", "host-check", "rule-test", "integration-test", "rule-explain", "rule-impact", "mask-test", "edge-poll", "edge-supervisor-report", "rollout-plan", "cluster-settle", "cluster-token-uses", "member-crash", "ruleset-stage", "release-upload"}
 
-func TestEveryOperationSaysWhoMayCallItWithWhichPermissionAndWhichDutyItExercises(t *testing.T) {
+func TestOpenAPI_OperationMetadata(t *testing.T) {
 	_, d := spec(t)
 	var commands []string
 	for _, c := range command.Types() {
@@ -113,7 +113,7 @@ func TestEveryOperationSaysWhoMayCallItWithWhichPermissionAndWhichDutyItExercise
 					t.Errorf("%s: permission %q does not fit %s", what, op.Permission, op.Scope)
 				}
 			} else if p := fleet.Permission(op.Permission); p != fleet.PermSelf && p.Validate() != nil {
-				t.Errorf("%s: permission %q is not one that a role can give", what, op.Permission)
+				t.Errorf("%s: permission %q cannot be granted by a role", what, op.Permission)
 			}
 			security, known := map[string]string{
 				"an operator token": "token", "an operator token or the tenant's API token": "token", "an API token": "token",
@@ -127,8 +127,8 @@ func TestEveryOperationSaysWhoMayCallItWithWhichPermissionAndWhichDutyItExercise
 			if strings.Contains(op.Scope, "tenant's") != strings.Contains(path, "{tenant}") && !slices.Contains([]string{"tenant-update", "tenant-delete", "tenant-quarantine", "tenant-unquarantine"}, op.ID) {
 				t.Errorf("%s: scope %q does not fit the path", what, op.Scope)
 			}
-			silent := method == "get" || slices.Contains(changesNothing, op.ID)
-			if silent != (op.Audit == "") || !silent && !slices.Contains(commands, op.Audit) {
+			unaudited := method == "get" || slices.Contains(changesNothing, op.ID)
+			if unaudited != (op.Audit == "") || !unaudited && !slices.Contains(commands, op.Audit) {
 				t.Errorf("%s: audit %q is not a command", what, op.Audit)
 			}
 			checkResponses(t, what, op)
@@ -136,7 +136,7 @@ func TestEveryOperationSaysWhoMayCallItWithWhichPermissionAndWhichDutyItExercise
 	}
 }
 
-func checkResponses(t *testing.T, what string, op described) {
+func checkResponses(t *testing.T, what string, op operationSpec) {
 	t.Helper()
 	for code, r := range op.Responses {
 		for ct, content := range r.Content {
@@ -159,22 +159,22 @@ func checkResponses(t *testing.T, what string, op described) {
 	}
 }
 
-func TestTheSchemasSayWhatIsOnTheWire(t *testing.T) {
+func TestOpenAPI_Schemas(t *testing.T) {
 	_, d := spec(t)
 	all := d.Components.Schemas
 	for _, unwanted := range []string{"ErrorModel", "ErrorDetail", "Meta", "Actor"} {
 		if _, ok := all[unwanted]; ok {
-			t.Errorf("schema %s is there", unwanted)
+			t.Errorf("unexpected schema %s", unwanted)
 		}
 	}
 	for name, s := range all {
 		if s.Type == "object" && s.AdditionalProperties == nil {
-			t.Errorf("%s takes any property", name)
+			t.Errorf("%s allows additional properties", name)
 		}
 	}
 	for path, methods := range d.Paths {
 		for method, op := range methods {
-			if op.RequestBody == nil || op.ID == "snapshot-restore" || op.ID == "release-upload" { // which takes a file
+			if op.RequestBody == nil || op.ID == "snapshot-restore" || op.ID == "release-upload" { // binary bodies
 				continue
 			}
 			ref := strings.TrimPrefix(op.RequestBody.Content["application/json"].Schema.Ref, "#/components/schemas/")
@@ -213,7 +213,7 @@ func TestTheSchemasSayWhatIsOnTheWire(t *testing.T) {
 	}
 }
 
-func TestBodiesWithANameTwiceAreRefused(t *testing.T) {
+func TestUnmarshal_RejectsDuplicateKeys(t *testing.T) {
 	for in, ok := range map[string]bool{
 		`{"a":1,"b":{"a":2},"c":[{"a":3},{"a":4}]}`: true,
 		`["a","a",{"x":"a"},"a"]`:                   true,
@@ -237,7 +237,7 @@ func TestBodiesWithANameTwiceAreRefused(t *testing.T) {
 	}
 }
 
-// What is accepted reads the same for every reader of JSON: no name is there twice.
+// FuzzUnmarshal checks that accepted JSON has no duplicate keys, so that all decoders agree on it.
 func FuzzUnmarshal(f *testing.F) {
 	for _, seed := range []string{`{"a":1,"A":2}`, `[{"a":[{}]}]`, `{"a":{"a":"a"},"b":"a"}`, `{"a":1}{}`, `"\ud800"`, "{\"\xff\":1,\"\xfe\":2}"} {
 		f.Add([]byte(seed))
@@ -256,7 +256,7 @@ func FuzzUnmarshal(f *testing.F) {
 			t.Fatal(err)
 		}
 		if bytes.Count(out, []byte(`":`)) < bytes.Count(compact(t, in), []byte(`":`)) {
-			t.Errorf("%q lost a name: %s", in, out)
+			t.Errorf("%q lost a key: %s", in, out)
 		}
 	})
 }

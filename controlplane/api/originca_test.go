@@ -8,8 +8,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Nodes refuse the whole configuration of their group for one authority that they cannot read.
-func TestAnOriginsAuthorityIsReadBeforeItIsTaken(t *testing.T) {
+// A single unparsable CA would make nodes reject their group's whole configuration.
+func TestHostCreate_ValidatesOriginCA(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	bad := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: []byte("no certificate")}))

@@ -21,7 +21,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// clientCert makes a certificate for a client, of a new authority that comes after it, and its key.
+// clientCert returns a client certificate chain from a new CA, and the leaf's key.
 func clientCert(t *testing.T, change func(*x509.Certificate)) (chain, key string) {
 	t.Helper()
 	k, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -63,7 +63,7 @@ func certOf(t *testing.T, k crypto.Signer, change func(*x509.Certificate)) strin
 	return out.String()
 }
 
-func TestNodesGetACertificateToShowToAnOrigin(t *testing.T) {
+func TestOriginCert_SetAndDelete(t *testing.T) {
 	const path, origin = "/v1/tenants/acme/hosts/www.acme.example/origins", "https://203.0.113.1"
 	f := open(t, 2)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
@@ -80,13 +80,13 @@ func TestNodesGetACertificateToShowToAnOrigin(t *testing.T) {
 		t.Errorf("%+v", last)
 	}
 
-	// Nobody gets to see the key: not in what is stored and copied, not in what is answered.
+	// The key appears in neither the state nor the response.
 	block, _ := pem.Decode([]byte(key))
 	var stored bytes.Buffer
 	_, err := f.members[0].state.Read().WriteTo(&stored)
 	must(t, err)
-	answered := acme.call("GET", path, nil).want(200).body
-	for what, text := range map[string]string{"the state": stored.String(), "the answer": string(answered)} {
+	listed := acme.call("GET", path, nil).want(200).body
+	for what, text := range map[string]string{"the state": stored.String(), "the response": string(listed)} {
 		if !strings.Contains(text, got.SPKI) {
 			t.Errorf("%s does not have the certificate", what)
 		}
@@ -96,10 +96,10 @@ func TestNodesGetACertificateToShowToAnOrigin(t *testing.T) {
 	}
 	rec, _ := f.members[0].state.Read().OriginCert("www.acme.example", origin)
 	if plain, err := f.kek.Open(rec.Key, keyring.OriginKeyAAD(rec.OriginCert)); err != nil || !bytes.Equal(plain, block.Bytes) {
-		t.Error("the stored key is not the one that was given", err)
+		t.Error("the stored key differs from the uploaded key", err)
 	}
 
-	// The next one, by a follower.
+	// Replace it through a follower.
 	chain, key = clientCert(t, nil)
 	f.at(1, f.operator).call("POST", path+"/certificate", client.OriginCertSet{Origin: origin, Certificate: chain, Key: key}).want(200).into(&got)
 	var views client.OriginViews
@@ -116,7 +116,7 @@ func TestNodesGetACertificateToShowToAnOrigin(t *testing.T) {
 	}
 }
 
-func TestACertificateThatNoOriginWouldTakeIsRefused(t *testing.T) {
+func TestOriginCert_Validation(t *testing.T) {
 	const origin = "https://203.0.113.1"
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
@@ -137,32 +137,32 @@ func TestACertificateThatNoOriginWouldTakeIsRefused(t *testing.T) {
 	for name, tc := range map[string]struct {
 		in     client.OriginCertSet
 		status int
-		says   string
+		want   string
 	}{
-		"another certificate's key":        {client.OriginCertSet{Origin: origin, Certificate: good, Key: otherKey}, 422, "does not belong to the first certificate"},
-		"a chain in the wrong order":       {client.OriginCertSet{Origin: origin, Certificate: strings.TrimPrefix(good, first(good)) + first(good), Key: key}, 422, "does not belong to the first certificate"},
-		"an authority that did not sign":   {client.OriginCertSet{Origin: origin, Certificate: first(good) + strings.TrimPrefix(other, first(other)), Key: key}, 422, "did not sign"},
-		"an expired certificate":           {changed(func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) }), 422, "expired at"},
-		"one of tomorrow":                  {changed(func(c *x509.Certificate) { c.NotBefore = time.Now().Add(30 * time.Minute) }), 422, "not valid before"},
-		"one for servers":                  {changed(func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth} }), 422, "clientAuth"},
-		"an authority's":                   {changed(func(c *x509.Certificate) { c.IsCA, c.BasicConstraintsValid = true, true }), 422, "an authority's"},
-		"a weak key":                       {client.OriginCertSet{Origin: origin, Certificate: certOf(t, weak, nil), Key: keyPEM(t, weak)}, 422, "1024 bits"},
-		"a key on a small curve":           {client.OriginCertSet{Origin: origin, Certificate: certOf(t, small, nil), Key: keyPEM(t, small)}, 422, "P-224"},
-		"a key among the certificates":     {client.OriginCertSet{Origin: origin, Certificate: good + key, Key: key}, 422, "private key among the certificates"},
-		"no key":                           {client.OriginCertSet{Origin: origin, Certificate: good, Key: good}, 422, "give the private key"},
-		"an encrypted key":                 {client.OriginCertSet{Origin: origin, Certificate: good, Key: strings.ReplaceAll(key, "PRIVATE", "ENCRYPTED PRIVATE")}, 422, "passphrase"},
-		"no certificate":                   {client.OriginCertSet{Origin: origin, Certificate: "none", Key: key}, 422, "-----BEGIN CERTIFICATE-----"},
-		"too long a chain":                 {client.OriginCertSet{Origin: origin, Certificate: strings.Repeat(good, 6), Key: key}, 413, "more than 10"},
-		"an origin that is not the host's": {client.OriginCertSet{Origin: "https://203.0.113.9", Certificate: good, Key: key}, 404, "has no origin"},
-		"an origin without TLS":            {client.OriginCertSet{Origin: "http://203.0.113.2", Certificate: good, Key: key}, 422, "use https"},
+		"mismatched key":               {client.OriginCertSet{Origin: origin, Certificate: good, Key: otherKey}, 422, "does not match the first certificate"},
+		"a chain in the wrong order":   {client.OriginCertSet{Origin: origin, Certificate: strings.TrimPrefix(good, first(good)) + first(good), Key: key}, 422, "does not match the first certificate"},
+		"unrelated CA":                 {client.OriginCertSet{Origin: origin, Certificate: first(good) + strings.TrimPrefix(other, first(other)), Key: key}, 422, "did not sign"},
+		"an expired certificate":       {changed(func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) }), 422, "expired at"},
+		"not yet valid":                {changed(func(c *x509.Certificate) { c.NotBefore = time.Now().Add(30 * time.Minute) }), 422, "not valid before"},
+		"server certificate":           {changed(func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth} }), 422, "clientAuth"},
+		"CA certificate":               {changed(func(c *x509.Certificate) { c.IsCA, c.BasicConstraintsValid = true, true }), 422, "is a CA certificate"},
+		"a weak key":                   {client.OriginCertSet{Origin: origin, Certificate: certOf(t, weak, nil), Key: keyPEM(t, weak)}, 422, "1024 bits"},
+		"a key on a small curve":       {client.OriginCertSet{Origin: origin, Certificate: certOf(t, small, nil), Key: keyPEM(t, small)}, 422, "P-224"},
+		"a key among the certificates": {client.OriginCertSet{Origin: origin, Certificate: good + key, Key: key}, 422, "include a private key"},
+		"no key":                       {client.OriginCertSet{Origin: origin, Certificate: good, Key: good}, 422, "provide the private key"},
+		"an encrypted key":             {client.OriginCertSet{Origin: origin, Certificate: good, Key: strings.ReplaceAll(key, "PRIVATE", "ENCRYPTED PRIVATE")}, 422, "passphrase"},
+		"no certificate":               {client.OriginCertSet{Origin: origin, Certificate: "none", Key: key}, 422, "-----BEGIN CERTIFICATE-----"},
+		"too long a chain":             {client.OriginCertSet{Origin: origin, Certificate: strings.Repeat(good, 6), Key: key}, 413, "more than 10"},
+		"unknown origin":               {client.OriginCertSet{Origin: "https://203.0.113.9", Certificate: good, Key: key}, 404, "has no origin"},
+		"an origin without TLS":        {client.OriginCertSet{Origin: "http://203.0.113.2", Certificate: good, Key: key}, 422, "use https"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := acme.call("POST", "/v1/tenants/acme/hosts/www.acme.example/origins/certificate", tc.in).want(tc.status)
-			if !strings.Contains(string(got.body), tc.says) {
-				t.Errorf("%s, want %q", got.body, tc.says)
+			if !strings.Contains(string(got.body), tc.want) {
+				t.Errorf("%s, want %q", got.body, tc.want)
 			}
 			if k := strings.Split(key, "\n")[1]; strings.Contains(string(got.body), k) {
-				t.Error("the answer has the key")
+				t.Error("the response contains the key")
 			}
 		})
 	}

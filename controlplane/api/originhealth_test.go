@@ -12,7 +12,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestAHostsOriginsSayWhichNodesPassOverThem(t *testing.T) {
+func TestOriginList_Outages(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	acme.call("POST", "/v1/tenants/acme/hosts", client.HostCreate{Name: "www.acme.example", Origins: []fleet.Origin{{URL: "https://203.0.113.1"}, {URL: "https://203.0.113.2"}}}).want(201)
@@ -31,7 +31,7 @@ func TestAHostsOriginsSayWhichNodesPassOverThem(t *testing.T) {
 	var got client.OriginViews
 	acme.call("GET", "/v1/tenants/acme/hosts/www.acme.example/origins", nil).want(200).into(&got)
 	if diff := cmp.Diff([]fleet.NodeID{"n1"}, got.Nodes); diff != "" {
-		t.Errorf("nodes that were not heard of, or do not serve the host: %s", diff)
+		t.Errorf("reporting nodes (-want +got): %s", diff)
 	}
 	want := []client.OriginView{{Origin: fleet.Origin{URL: "https://203.0.113.1"}}, {Origin: fleet.Origin{URL: "https://203.0.113.2"}, Outages: []client.OriginOutage{{Node: "n1", Server: "203.0.113.2:443", Reason: "dial", Since: since}}}}
 	if diff := cmp.Diff(want, got.Origins); diff != "" {

@@ -11,22 +11,22 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// groupOf makes a node group of a form, a tenant that it serves, and moves nodes there.
+// groupOf creates a node group and a tenant in it, moves nodes there, and returns the tenant's token.
 func (f *fixture) groupOf(name string, form fleet.Form, nodes ...fleet.NodeID) (token string) {
 	f.t.Helper()
 	f.op().with("If-None-Match", "*").call("PUT", "/v1/groups/"+name, fleet.GroupSpec{Form: form}).want(200)
 	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: fleet.TenantID(name), Form: form, Group: fleet.GroupName(name)}).want(201)
-	var made client.TokenCreated
-	f.op().call("POST", "/v1/tenants/"+name+"/tokens", client.TokenCreate{}).want(201).into(&made)
+	var created client.TokenCreated
+	f.op().call("POST", "/v1/tenants/"+name+"/tokens", client.TokenCreate{}).want(201).into(&created)
 	for _, id := range nodes {
 		n, _ := f.members[0].state.Read().Node(id)
 		n.Spec.Group = fleet.GroupName(name)
 		f.propose(command.NodePut{ID: id, Spec: n.Spec})
 	}
-	return made.Secret
+	return created.Secret
 }
 
-// releases publishes some, whose files the members hold.
+// releases publishes the given versions and marks them as available.
 func (f *fixture) releases(versions ...string) {
 	f.t.Helper()
 	var online client.ReleaseKey
@@ -37,11 +37,11 @@ func (f *fixture) releases(versions ...string) {
 	f.propose(command.NodeReleasesPut{IfRevision: p.Revision, Published: p})
 }
 
-func TestAClientSeesTheNodesThatItRunsAndWhetherTheyAreUpToDate(t *testing.T) {
+func TestNodeList_CustomerView(t *testing.T) {
 	f := open(t, 1)
 	f.releases("1.0.0")
 	for i, id := range []fleet.NodeID{"n1", "n2", "n3"} {
-		f.host(id, byte(i+1))
+		f.supervisedNode(id, byte(i+1))
 	}
 	hybrid, edge := f.groupOf("hybrid", fleet.Hybrid, "n1", "n2"), f.groupOf("edge", fleet.SecurityEdge, "n3")
 
@@ -65,18 +65,18 @@ func TestAClientSeesTheNodesThatItRunsAndWhetherTheyAreUpToDate(t *testing.T) {
 	}
 }
 
-func TestWhoOwnsTheNodesUpgradesThem(t *testing.T) {
+func TestNodeUpgrade_Ownership(t *testing.T) {
 	f := open(t, 1)
 	f.releases("1.0.0", "1.1.0")
 	for i, id := range []fleet.NodeID{"n1", "n2", "n3", "n4"} {
-		f.host(id, byte(i+1))
+		f.supervisedNode(id, byte(i+1))
 	}
 	hybrid, edge := f.groupOf("hybrid", fleet.Hybrid, "n1", "n2"), f.groupOf("edge", fleet.SecurityEdge, "n3")
 	f.groupOf("premises", fleet.OnPremise, "n4")
-	upgrade := func(who testClient, node fleet.NodeID, status int, says string) {
+	upgrade := func(caller testClient, node fleet.NodeID, status int, want string) {
 		t.Helper()
-		got := who.call("POST", "/v1/nodes/upgrade", client.NodeUpgrade{Nodes: []fleet.NodeID{node}}).want(status)
-		if !strings.Contains(got.Detail, says) {
+		got := caller.call("POST", "/v1/nodes/upgrade", client.NodeUpgrade{Nodes: []fleet.NodeID{node}}).want(status)
+		if !strings.Contains(got.Detail, want) {
 			t.Errorf("%s: %s", node, got.Detail)
 		}
 	}
@@ -84,19 +84,19 @@ func TestWhoOwnsTheNodesUpgradesThem(t *testing.T) {
 	upgrade(f.op(), "n4", 403, "belongs to the client in the form on_premise")
 	upgrade(f.op(), "n3", 409, "use 'fleetctl rollout start RELEASE --group edge'")
 	upgrade(f.at(0, edge), "n3", 403, "belongs to the vendor in the form security_edge")
-	upgrade(f.at(0, hybrid), "n4", 404, "the vendor runs it")
+	upgrade(f.at(0, hybrid), "n4", 404, "managed by the vendor")
 	for _, group := range []fleet.GroupName{"hybrid", "premises"} {
 		f.op().call("POST", "/v1/rollouts", client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: group, Release: "1.1.0"}}).want(403)
 	}
 
-	// A freeze of the vendor holds the vendor's nodes only.
+	// A vendor freeze applies only to vendor-managed nodes.
 	f.op().with("Edgefleet-Reason", "the sale").call("POST", "/v1/freezes", client.FreezeCreate{Expires: time.Now().Add(time.Hour)}).want(201)
 	var r fleet.NodeRollout
 	f.at(0, hybrid).call("POST", "/v1/nodes/upgrade", client.NodeUpgrade{Nodes: []fleet.NodeID{"n2"}}).want(201).into(&r)
 	if r.To.Version != "1.1.0" || r.Owner != fleet.Client {
 		t.Errorf("%+v", r)
 	}
-	f.active(r.ID)
+	f.activate(r.ID)
 	path := "/v1/rollouts/" + string(r.ID)
 	var shown client.Rollout
 	f.at(0, hybrid).call("GET", path, nil).want(200).into(&shown)
@@ -104,18 +104,18 @@ func TestWhoOwnsTheNodesUpgradesThem(t *testing.T) {
 		t.Errorf("%+v", shown)
 	}
 	if a, ok := f.members[0].state.Read().Assignment("n2"); !ok || a.Release != "1.1.0" {
-		t.Errorf("the node is told %+v", a)
+		t.Errorf("got assignment %+v", a)
 	}
 	f.at(0, edge).call("GET", path, nil).want(404)
 	f.op().call("POST", path+"/actions", client.RolloutAction{Action: "abort"}).want(403)
 	f.at(0, hybrid).call("POST", path+"/actions", client.RolloutAction{Action: "abort"}).want(200)
 }
 
-func TestWhoOwnsTheNodesHasThemTakeManagedRules(t *testing.T) {
+func TestNodeUpgrade_ManagedRules(t *testing.T) {
 	f := open(t, 1)
 	f.releases("1.0.0")
-	f.host("n1", 1)
-	f.host("n2", 2)
+	f.supervisedNode("n1", 1)
+	f.supervisedNode("n2", 2)
 	owner := f.at(0, f.groupOf("hybrid", fleet.Hybrid, "n1", "n2"))
 	_, key, err := ed25519.GenerateKey(nil)
 	must(t, err)
@@ -131,12 +131,12 @@ func TestWhoOwnsTheNodesHasThemTakeManagedRules(t *testing.T) {
 	}
 }
 
-func TestAReleaseWithACriticalHoleNeedsAReason(t *testing.T) {
+func TestRolloutStart_CriticalFinding(t *testing.T) {
 	f := open(t, 1)
 	op := f.op()
 	f.releases("1.0.0")
 	for i, id := range []fleet.NodeID{"n1", "n2"} {
-		f.host(id, byte(i+1))
+		f.supervisedNode(id, byte(i+1))
 	}
 	op.call("POST", "/v1/release-findings", client.ReleaseFindingAdd{Release: "1.0.0", Name: "cve-2027-1", Severity: fleet.FindingCritical}).want(201)
 	start := client.RolloutStart{RolloutRequest: client.RolloutRequest{Group: fleet.DefaultGroup, Release: "1.0.0"}}
@@ -148,7 +148,7 @@ func TestAReleaseWithACriticalHoleNeedsAReason(t *testing.T) {
 	op.with("Edgefleet-Reason", "it closes a worse one").call("POST", "/v1/rollouts", start).want(201)
 	last := f.audit()[len(f.audit())-1]
 	if last.Reason != "it closes a worse one" || !strings.Contains(string(last.After), `"ignored_findings":["cve-2027-1"]`) {
-		t.Errorf("the audit log says %s: %s", last.Reason, last.After)
+		t.Errorf("got audit entry %s: %s", last.Reason, last.After)
 	}
 	op.call("POST", "/v1/release-findings/1.0.0/cve-2027-1/close", nil).want(422)
 	op.with("Edgefleet-Reason", "never called").call("POST", "/v1/release-findings/1.0.0/cve-2027-1/close", nil).want(200)
@@ -159,25 +159,25 @@ func TestAReleaseWithACriticalHoleNeedsAReason(t *testing.T) {
 	}
 }
 
-func TestAHostThatIsTooOldDoesNotJoinAndIsToldWhy(t *testing.T) {
+func TestEnroll_RejectsUnsupportedVersion(t *testing.T) {
 	f := open(t, 1)
 	var online client.ReleaseKey
 	f.op().call("POST", "/v1/release-keys", nil).want(201).into(&online)
 	ended := fleet.NodeRelease{
 		Version: "1.0.0", SupportedUntil: time.Now().Add(-time.Hour),
-		Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(program), Size: int64(len(program))}}},
+		Binaries: map[string]fleet.Binaries{"linux/amd64": {Worker: fleet.Content{Digest: fleet.DigestOf(workerBinary), Size: int64(len(workerBinary))}}},
 	}
 	r, err := repository(t, online).Add(ended, time.Now().AddDate(1, 0, 0))
 	must(t, err)
-	f.op().call("POST", "/v1/releases", add(t, r, "1.1.0")).want(200)
+	f.op().call("POST", "/v1/releases", addRelease(t, r, "1.1.0")).want(200)
 	var token client.JoinTokenCreated
 	f.op().call("POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinNode}).want(201).into(&token)
-	asks := enrollment(t, token.Secret)
-	for _, asks.Software = range []string{"1.0.0", "v0.9.0"} {
-		if got := f.at(0, "").call("POST", "/v1/edge/enroll", asks).want(403); !strings.Contains(got.Detail, "too old: the support of 1.0.0 ended on") {
-			t.Errorf("%s: %s", asks.Software, got.Detail)
+	req := enrollment(t, token.Secret)
+	for _, req.Software = range []string{"1.0.0", "v0.9.0"} {
+		if got := f.at(0, "").call("POST", "/v1/edge/enroll", req).want(403); !strings.Contains(got.Detail, "too old: the support of 1.0.0 ended on") {
+			t.Errorf("%s: %s", req.Software, got.Detail)
 		}
 	}
-	asks.Software = "1.1.0"
-	f.at(0, "").call("POST", "/v1/edge/enroll", asks).want(201) // with the same token
+	req.Software = "1.1.0"
+	f.at(0, "").call("POST", "/v1/edge/enroll", req).want(201) // with the same token
 }

@@ -9,17 +9,17 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// errHandedOver is what a member answers that does not lead any more and has proposed nothing.
-var errHandedOver = fmt.Errorf("apply: %w: %w", fleet.ErrUnavailable, fleet.ErrNotLeader)
+// errSteppedDown is the error of a member that lost leadership before proposing.
+var errSteppedDown = fmt.Errorf("apply: %w: %w", fleet.ErrUnavailable, fleet.ErrNotLeader)
 
-func TestARequestThatWasNotProposedIsPassedOnToTheNextLeader(t *testing.T) {
-	for name, at := range map[string]int{"through the leader that hands over": 0, "through a follower": 1, "through the next leader": 2} {
+func TestForward_RetriesUnproposedRequest(t *testing.T) {
+	for name, at := range map[string]int{"via old leader": 0, "via follower": 1, "via new leader": 2} {
 		t.Run(name, func(t *testing.T) {
 			f := open(t, 3)
 			f.log.beforePropose = func(id fleet.MemberID) error {
 				if id == "m1" {
 					f.log.leader = "m3"
-					return errHandedOver
+					return errSteppedDown
 				}
 				return nil
 			}
@@ -29,7 +29,7 @@ func TestARequestThatWasNotProposedIsPassedOnToTheNextLeader(t *testing.T) {
 	}
 }
 
-func TestARequestWhoseOutcomeIsUnknownIsNotRepeated(t *testing.T) {
+func TestForward_NoRetryOnUnknownOutcome(t *testing.T) {
 	f := open(t, 2)
 	proposed := 0
 	f.log.beforePropose = func(_ fleet.MemberID) error {
@@ -43,7 +43,7 @@ func TestARequestWhoseOutcomeIsUnknownIsNotRepeated(t *testing.T) {
 	}
 }
 
-func TestAReadIsPassedOnWhateverCameOfIt(t *testing.T) {
+func TestForward_RetriesRead(t *testing.T) {
 	f := open(t, 2)
 	reads := 0
 	f.log.readIndex = func() (uint64, error) {
@@ -59,7 +59,7 @@ func TestAReadIsPassedOnWhateverCameOfIt(t *testing.T) {
 	}
 }
 
-func TestARefusalByAMemberThatDoesNotLeadAnyMoreIsNotGiven(t *testing.T) {
+func TestForward_DeposedLeaderDoesNotReject(t *testing.T) {
 	f := open(t, 2)
 	f.tenant("acme", "") // known to both
 	deposed := func() {
@@ -68,20 +68,20 @@ func TestARefusalByAMemberThatDoesNotLeadAnyMoreIsNotGiven(t *testing.T) {
 		f.log.mu.Lock()
 		defer f.log.mu.Unlock()
 		f.log.readIndex = func() (uint64, error) {
-			f.log.readIndex, f.log.leader = nil, "m2" // it learns that m2 leads
+			f.log.readIndex, f.log.leader = nil, "m2" // m1 learns that m2 is the leader
 			return 0, fmt.Errorf("read: %w: leadership was lost", fleet.ErrUnavailable)
 		}
 	}
 	f.lag(0, true)
 	f.lead("m2")
 	f.at(1, f.operator).call("POST", "/v1/tenants", client.TenantCreate{ID: "new"}).want(http.StatusCreated)
-	var made client.TokenCreated
-	f.at(1, f.operator).call("POST", "/v1/tenants/new/tokens", client.TokenCreate{}).want(http.StatusCreated).into(&made)
+	var created client.TokenCreated
+	f.at(1, f.operator).call("POST", "/v1/tenants/new/tokens", client.TokenCreate{}).want(http.StatusCreated).into(&created)
 	host := map[string]any{"name": "a.example.com", "origin": "https://origin.example.com"}
 	for name, call := range map[string]func() response{
-		"that there is no such tenant": func() response { return f.op().call("POST", "/v1/tenants/new/tokens", client.TokenCreate{}) },
-		"that it may not be changed":   func() response { return f.op().call("PATCH", "/v1/tenants/new", map[string]any{"description": "x"}) },
-		"that the token is not known":  func() response { return f.at(0, made.Secret).call("POST", "/v1/tenants/new/hosts", host) },
+		"create token for unknown tenant": func() response { return f.op().call("POST", "/v1/tenants/new/tokens", client.TokenCreate{}) },
+		"update unknown tenant":           func() response { return f.op().call("PATCH", "/v1/tenants/new", map[string]any{"description": "x"}) },
+		"unknown token":                   func() response { return f.at(0, created.Secret).call("POST", "/v1/tenants/new/hosts", host) },
 	} {
 		deposed()
 		if got := call(); got.status == 401 || got.status == 403 || got.status == 404 || got.status >= 500 {
@@ -93,7 +93,7 @@ func TestARefusalByAMemberThatDoesNotLeadAnyMoreIsNotGiven(t *testing.T) {
 	f.op().call("DELETE", "/v1/tenants/none", nil).want(http.StatusNotFound)
 }
 
-func TestANewLeaderDecidesNothingBeforeItHasWhatWasCommitted(t *testing.T) {
+func TestForward_NewLeaderCatchesUp(t *testing.T) {
 	f := open(t, 2)
 	f.lag(0, true)
 	f.lead("m2")

@@ -15,59 +15,59 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// call checks that each of these is a complete problem.
-func TestEveryErrorIsAProblem(t *testing.T) {
+// testClient.call also checks that each response is a complete problem.
+func TestProblem_AllErrors(t *testing.T) {
 	f := open(t, 1)
 	red := f.tenant("red", "")
-	op, nobody := f.op(), f.at(0, "")
+	op, anonymous := f.op(), f.at(0, "")
 	host := `{"name":"api.example.com","origins":[{"url":"https://203.0.113.9"}]}`
 	op.call("POST", "/v1/tenants/red/hosts", host).want(201)
 	for name, test := range map[string]struct {
-		answer response
+		got    response
 		status int
 		kind   string
 		field  string
 	}{
-		"no token":                   {nobody.call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
-		"no token and a bad body":    {nobody.call("POST", "/v1/tenants", `{`), 401, "unauthenticated", "token"},
-		"an unknown token":           {f.at(0, "eft1.tok-1.secret").call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
-		"a wrong secret":             {f.at(0, red+"x").call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
-		"an empty secret":            {f.at(0, red[:strings.LastIndex(red, ".")+1]).call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
-		"no token but basic auth":    {nobody.with("Authorization", "Basic eA==").call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
-		"a tenant's token":           {f.at(0, red).call("GET", "/v1/groups", nil), 403, "denied", ""},
-		"before a bad body":          {f.at(0, red).call("POST", "/v1/tenants", `{"nope":1}`), 403, "denied", ""},
-		"another tenant":             {f.at(0, red).call("GET", "/v1/tenants/blue/hosts", nil), 404, "not_found", "tenant"},
-		"an object that is not":      {op.call("GET", "/v1/nodes/n1", nil), 404, "not_found", "node"},
-		"a path that is not":         {op.call("GET", "/v1/nothing", nil), 404, "not_found", "path"},
-		"outside of the API":         {nobody.call("GET", "/", nil), 404, "not_found", "path"},
-		"a path with a slash more":   {op.call("GET", "/v1/nodes/", nil), 404, "not_found", "path"},
-		"a path to be cleaned":       {op.call("GET", "/v1//nodes", nil), 404, "not_found", "path"},
-		"a path with dots":           {op.call("GET", "/v1/tenants/../nodes", nil), 404, "not_found", "path"},
-		"a wrong method":             {op.call("PUT", "/v1/nodes", nil), 405, "not_found", "method"},
-		"a made-up method":           {op.call("BREW", "/v1/nodes", nil), 405, "not_found", "method"},
-		"what exists":                {op.call("POST", "/v1/tenants", `{"id":"red"}`), 409, "conflict", ""},
-		"too long a body":            {op.call("POST", "/v1/tenants", `{"id":"`+strings.Repeat("x", 1<<20)+`"}`), 413, "too_large", "body"},
-		"too long without a length":  {op.call("POST", "/v1/tenants", io.MultiReader(strings.NewReader(strings.Repeat("x", 1<<20+1)))), 413, "too_large", "body"},
-		"another content type":       {op.with("Content-Type", "text/plain").call("POST", "/v1/tenants", strings.NewReader("id=x")), 415, "invalid", "body"},
-		"a form":                     {op.with("Content-Type", "application/x-www-form-urlencoded").call("POST", "/v1/tenants", strings.NewReader("id=x")), 415, "invalid", "body"},
-		"no body":                    {op.call("POST", "/v1/tenants", nil), 400, "invalid", ""},
-		"half of a body":             {op.call("POST", "/v1/tenants", `{"id":`), 400, "invalid", "body"},
-		"a body and more":            {op.call("POST", "/v1/tenants", `{"id":"x"}{"id":"y"}`), 400, "invalid", "body"},
-		"a name twice":               {op.call("POST", "/v1/tenants", `{"id":"x","id":"y"}`), 400, "invalid", "body"},
-		"a name twice, cased":        {op.call("POST", "/v1/tenants", `{"id":"x","ID":"y"}`), 400, "invalid", "body"},
-		"a name twice, deep":         {op.call("POST", "/v1/tenants/red/hosts", `{"name":"x.example.com","origins":[{"url":"https://a.example"},{"url":"https://b.example","url":"https://c.example"}]}`), 400, "invalid", "body"},
-		"a nest of lists":            {op.call("POST", "/v1/tenants", strings.Repeat("[", 1000)), 400, "invalid", "body"},
-		"an unknown field":           {op.call("POST", "/v1/tenants", `{"id":"x","admin":true}`), 422, "invalid", "body.admin"},
-		"an unknown field, deep":     {op.call("POST", "/v1/tenants/red/hosts", `{"name":"x.example.com","origins":[{"url":"https://a.example","x":1}]}`), 422, "invalid", "body.origins[0].x"},
-		"a missing field":            {op.call("POST", "/v1/tenants/red/hosts", `{"origins":[]}`), 422, "invalid", "body"},
-		"a wrong type":               {op.call("POST", "/v1/tenants", `{"id":7}`), 422, "invalid", "body.id"},
-		"a bad value":                {op.call("POST", "/v1/tenants", `{"id":"Not An Id"}`), 422, "invalid", "tenant"},
-		"an unknown query parameter": {op.call("GET", "/v1/tenants?admin=1", nil), 422, "invalid", "query.admin"},
-		"a limit over the limit":     {op.call("GET", "/v1/tenants?limit=101", nil), 422, "invalid", "query.limit"},
-		"a limit below 1":            {op.call("GET", "/v1/tenants?limit=0", nil), 422, "invalid", "query.limit"},
-		"a consistency that is none": {op.call("GET", "/v1/tenants?consistency=maybe", nil), 422, "invalid", "query.consistency"},
+		"no token":                      {anonymous.call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
+		"no token and a bad body":       {anonymous.call("POST", "/v1/tenants", `{`), 401, "unauthenticated", "token"},
+		"an unknown token":              {f.at(0, "eft1.tok-1.secret").call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
+		"a wrong secret":                {f.at(0, red+"x").call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
+		"an empty secret":               {f.at(0, red[:strings.LastIndex(red, ".")+1]).call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
+		"no token but basic auth":       {anonymous.with("Authorization", "Basic eA==").call("GET", "/v1/whoami", nil), 401, "unauthenticated", "token"},
+		"a tenant's token":              {f.at(0, red).call("GET", "/v1/groups", nil), 403, "denied", ""},
+		"denied before validation":      {f.at(0, red).call("POST", "/v1/tenants", `{"nope":1}`), 403, "denied", ""},
+		"another tenant":                {f.at(0, red).call("GET", "/v1/tenants/blue/hosts", nil), 404, "not_found", "tenant"},
+		"unknown object":                {op.call("GET", "/v1/nodes/n1", nil), 404, "not_found", "node"},
+		"unknown path":                  {op.call("GET", "/v1/nothing", nil), 404, "not_found", "path"},
+		"outside of the API":            {anonymous.call("GET", "/", nil), 404, "not_found", "path"},
+		"trailing slash":                {op.call("GET", "/v1/nodes/", nil), 404, "not_found", "path"},
+		"double slash":                  {op.call("GET", "/v1//nodes", nil), 404, "not_found", "path"},
+		"a path with dots":              {op.call("GET", "/v1/tenants/../nodes", nil), 404, "not_found", "path"},
+		"a wrong method":                {op.call("PUT", "/v1/nodes", nil), 405, "not_found", "method"},
+		"a made-up method":              {op.call("BREW", "/v1/nodes", nil), 405, "not_found", "method"},
+		"duplicate object":              {op.call("POST", "/v1/tenants", `{"id":"red"}`), 409, "conflict", ""},
+		"oversized body":                {op.call("POST", "/v1/tenants", `{"id":"`+strings.Repeat("x", 1<<20)+`"}`), 413, "too_large", "body"},
+		"oversized chunked body":        {op.call("POST", "/v1/tenants", io.MultiReader(strings.NewReader(strings.Repeat("x", 1<<20+1)))), 413, "too_large", "body"},
+		"another content type":          {op.with("Content-Type", "text/plain").call("POST", "/v1/tenants", strings.NewReader("id=x")), 415, "invalid", "body"},
+		"a form":                        {op.with("Content-Type", "application/x-www-form-urlencoded").call("POST", "/v1/tenants", strings.NewReader("id=x")), 415, "invalid", "body"},
+		"no body":                       {op.call("POST", "/v1/tenants", nil), 400, "invalid", ""},
+		"truncated body":                {op.call("POST", "/v1/tenants", `{"id":`), 400, "invalid", "body"},
+		"trailing data":                 {op.call("POST", "/v1/tenants", `{"id":"x"}{"id":"y"}`), 400, "invalid", "body"},
+		"duplicate key":                 {op.call("POST", "/v1/tenants", `{"id":"x","id":"y"}`), 400, "invalid", "body"},
+		"duplicate key with other case": {op.call("POST", "/v1/tenants", `{"id":"x","ID":"y"}`), 400, "invalid", "body"},
+		"nested duplicate key":          {op.call("POST", "/v1/tenants/red/hosts", `{"name":"x.example.com","origins":[{"url":"https://a.example"},{"url":"https://b.example","url":"https://c.example"}]}`), 400, "invalid", "body"},
+		"excessive nesting":             {op.call("POST", "/v1/tenants", strings.Repeat("[", 1000)), 400, "invalid", "body"},
+		"an unknown field":              {op.call("POST", "/v1/tenants", `{"id":"x","admin":true}`), 422, "invalid", "body.admin"},
+		"an unknown field, deep":        {op.call("POST", "/v1/tenants/red/hosts", `{"name":"x.example.com","origins":[{"url":"https://a.example","x":1}]}`), 422, "invalid", "body.origins[0].x"},
+		"a missing field":               {op.call("POST", "/v1/tenants/red/hosts", `{"origins":[]}`), 422, "invalid", "body"},
+		"a wrong type":                  {op.call("POST", "/v1/tenants", `{"id":7}`), 422, "invalid", "body.id"},
+		"a bad value":                   {op.call("POST", "/v1/tenants", `{"id":"Not An Id"}`), 422, "invalid", "tenant"},
+		"an unknown query parameter":    {op.call("GET", "/v1/tenants?admin=1", nil), 422, "invalid", "query.admin"},
+		"limit too high":                {op.call("GET", "/v1/tenants?limit=101", nil), 422, "invalid", "query.limit"},
+		"a limit below 1":               {op.call("GET", "/v1/tenants?limit=0", nil), 422, "invalid", "query.limit"},
+		"invalid consistency":           {op.call("GET", "/v1/tenants?consistency=maybe", nil), 422, "invalid", "query.consistency"},
 	} {
-		a := test.answer
+		a := test.got
 		if a.status != test.status || a.Kind != test.kind || a.Field != test.field {
 			t.Errorf("%s: got %d %s %q (%s), want %d %s %q", name, a.status, a.Kind, a.Field, a.Detail, test.status, test.kind, test.field)
 		}
@@ -80,7 +80,7 @@ func TestEveryErrorIsAProblem(t *testing.T) {
 	}
 }
 
-func TestWithoutALeaderCallersAreToldWhenToComeBack(t *testing.T) {
+func TestProblem_NoLeader(t *testing.T) {
 	t.Parallel()
 	f := open(t, 2)
 	f.tenant("red", "")
@@ -113,15 +113,15 @@ func TestWithoutALeaderCallersAreToldWhenToComeBack(t *testing.T) {
 	f.log.mu.Unlock()
 	a := f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "x"}).want(500)
 	if strings.Contains(string(a.body), "secret-detail") || !strings.Contains(f.members[0].logs.String(), a.RequestID) {
-		t.Errorf("an internal error shows %s", a.body)
+		t.Errorf("internal error leaked details: %s", a.body)
 	}
 	must(t, f.members[0].server.Close())
 	if a := f.at(1, f.operator).call("POST", "/v1/tenants", client.TenantCreate{ID: "x"}).want(503); a.header.Get("Retry-After") != "1" {
-		t.Errorf("a leader that is gone: %s", a.body)
+		t.Errorf("unreachable leader: %s", a.body)
 	}
 }
 
-func TestFailedAuthenticationsAreSlowedDown(t *testing.T) {
+func TestAuthLimiter_BlocksSource(t *testing.T) {
 	f := open(t, 1)
 	var last response
 	for range 21 {
@@ -130,11 +130,11 @@ func TestFailedAuthenticationsAreSlowedDown(t *testing.T) {
 	if s := last.header.Get("Retry-After"); last.status != 429 || last.Kind != "rate_limited" || s == "" || s == "0" {
 		t.Errorf("got %d %s, Retry-After %q", last.status, last.Kind, s)
 	}
-	// Join tokens count too, and are refused alike.
+	// The block also applies to join tokens.
 	f.at(0, "").call("POST", "/v1/edge/enroll", enrollment(t, "efn1.a.b.c")).want(429)
 }
 
-func TestAPanicCostsItsRequestOnly(t *testing.T) {
+func TestServeHTTP_RecoversPanic(t *testing.T) {
 	f := open(t, 1)
 	f.log.mu.Lock()
 	f.log.readIndex = func() (uint64, error) { panic("boom") }
@@ -145,12 +145,12 @@ func TestAPanicCostsItsRequestOnly(t *testing.T) {
 	}
 	logs := f.members[0].logs.String()
 	if !strings.Contains(logs, "request panicked") || !strings.Contains(logs, a.RequestID) || !strings.Contains(logs, "boom") {
-		t.Errorf("the log does not say it: %s", logs)
+		t.Errorf("the panic was not logged: %s", logs)
 	}
 	f.op().call("GET", "/v1/cluster", nil).want(200)
 }
 
-func TestLogsHoldNoSecrets(t *testing.T) {
+func TestAccessLog_OmitsSecrets(t *testing.T) {
 	f := open(t, 2)
 	red := f.tenant("red", "")
 	f.at(1, red).call("GET", "/v1/tenants/red/hosts", nil).want(200)
@@ -169,9 +169,9 @@ func TestLogsHoldNoSecrets(t *testing.T) {
 	}
 }
 
-func TestABodyThatDoesNotEndIsGivenUp(t *testing.T) {
+func TestReadBody_Timeout(t *testing.T) {
 	f := open(t, 2)
-	for i := range f.members { // the follower gives it up, too, before it passes it on
+	for i := range f.members { // a follower times out before forwarding
 		f.members[i].api.SetBodyTimeout(100 * time.Millisecond)
 		tc := f.tls(nil)
 		tc.NextProtos = []string{"http/1.1"}

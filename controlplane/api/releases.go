@@ -40,7 +40,7 @@ func (a *API) rulesetList(_ context.Context, _ *ReadQuery) (*Body[client.Page[cl
 				m.Groups = append(m.Groups, g.Name)
 			}
 			if g.Ruleset != nil && g.Ruleset.Canary != nil && g.Ruleset.Canary.Release == r.Version {
-				m.PartialGroups = append(m.PartialGroups, g.Name)
+				m.CanaryGroups = append(m.CanaryGroups, g.Name)
 			}
 		}
 		list = append(list, m)

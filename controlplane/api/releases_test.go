@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/release"
 )
 
-// ruleset is a release of managed rules; nil signs nothing.
+// ruleset returns a managed rules release, signed if key is not nil.
 func ruleset(t *testing.T, version, rule string, key ed25519.PrivateKey) release.File {
 	t.Helper()
 	content, err := managed.Content{Files: map[string]string{"REQUEST-900.conf": rule}}.Encode()
@@ -24,7 +24,7 @@ func ruleset(t *testing.T, version, rule string, key ed25519.PrivateKey) release
 	return f
 }
 
-func TestAReleaseIsPublishedTriedAndWithdrawn(t *testing.T) {
+func TestRuleset_PublishAndWithdraw(t *testing.T) {
 	f := open(t, 1)
 	_, key, err := ed25519.GenerateKey(nil)
 	must(t, err)
@@ -38,17 +38,17 @@ func TestAReleaseIsPublishedTriedAndWithdrawn(t *testing.T) {
 	op.call("POST", "/v1/rulesets", two).want(201)
 	f.at(0, f.tenant("acme", fleet.SecurityEdge)).call("GET", "/v1/rulesets", nil).want(403)
 
-	var back release.File
-	op.call("GET", "/v1/rulesets/1.9.0", nil).want(200).into(&back)
-	r, _, err := back.Open()
-	if err != nil || r.Version != "1.9.0" || len(back.Signed.Signatures) != 1 {
+	var fetched release.File
+	op.call("GET", "/v1/rulesets/1.9.0", nil).want(200).into(&fetched)
+	r, _, err := fetched.Open()
+	if err != nil || r.Version != "1.9.0" || len(fetched.Signed.Signatures) != 1 {
 		t.Errorf("%+v, %v", r, err)
 	}
 	member := f.at(0, "", f.memberCert("m2"))
 	member.call("POST", "/v1/cluster/releases", two).want(200)
 	member.call("POST", "/v1/cluster/releases", mixed).want(422)
 	if _, content, err := two.Open(); err != nil || string(member.call("GET", "/v1/cluster/releases/"+string(fleet.DigestOf(content)), nil).want(200).body) != string(content) {
-		t.Errorf("the content that another member gets is another: %v", err)
+		t.Errorf("a member downloaded different content: %v", err)
 	}
 
 	f.node("n1", 1)
@@ -59,14 +59,14 @@ func TestAReleaseIsPublishedTriedAndWithdrawn(t *testing.T) {
 	start(fleet.BuiltIn).want(409)
 	var started fleet.NodeRollout
 	start("1.10.0").want(201).into(&started)
-	f.active(started.ID)
+	f.activate(started.ID)
 	for _, s := range []fleet.NodeUpdateState{fleet.NodeUpdateStaged, fleet.NodeUpdateLeased} {
 		c := fleet.RolloutChange{RolloutProgress: fleet.RolloutProgress{State: fleet.NodeRolloutActive}, NodeUpdates: []fleet.NodeUpdate{{Node: "n1", State: s}}}
 		f.propose(command.NodeRolloutAdvance{ID: started.ID, Change: c})
 	}
 	var list client.Page[client.ManagedRelease]
 	op.call("GET", "/v1/rulesets", nil).want(200).into(&list)
-	if len(list.Items) != 2 || list.Items[0].Version != "1.10.0" || len(list.Items[0].PartialGroups) != 1 || len(list.Items[1].PartialGroups) != 0 {
+	if len(list.Items) != 2 || list.Items[0].Version != "1.10.0" || len(list.Items[0].CanaryGroups) != 1 || len(list.Items[1].CanaryGroups) != 0 {
 		t.Errorf("%+v", list.Items)
 	}
 

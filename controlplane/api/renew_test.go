@@ -14,10 +14,10 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// bound puts a node into the state whose last certificate, of the key that is returned, began at a time.
-func (f *fixture) bound(id fleet.NodeID, last byte, began time.Time) tls.Certificate {
+// nodeWithCert enrolls a node with a certificate issued at the given time, and returns that certificate.
+func (f *fixture) nodeWithCert(id fleet.NodeID, last byte, issuedAt time.Time) tls.Certificate {
 	f.t.Helper()
-	cert := f.certificate(func(k any) ([]byte, error) { return f.keys.NodeCA.SignNode("c-test", id, k, began) })
+	cert := f.certificate(func(k any) ([]byte, error) { return f.keys.NodeCA.SignNode("c-test", id, k, issuedAt) })
 	spki, err := mtls.SPKI(cert.Leaf.PublicKey)
 	must(f.t, err)
 	_, hpke, err := keyring.NewHPKEKey()
@@ -31,7 +31,7 @@ func (f *fixture) bound(id fleet.NodeID, last byte, began time.Time) tls.Certifi
 	return cert
 }
 
-// renewal is a node's request, and the key that it asks for.
+// renewal returns a renewal request and the new private key.
 func renewal(t *testing.T, last tls.Certificate, id fleet.NodeID) (fleet.RenewRequest, []byte) {
 	t.Helper()
 	key, err := mtls.NewKey()
@@ -45,7 +45,7 @@ func renewal(t *testing.T, last tls.Certificate, id fleet.NodeID) (fleet.RenewRe
 	return r, keyPEM
 }
 
-// renewed is the certificate that a member answered.
+// renewed returns the certificate from a renewal response.
 func renewed(t *testing.T, a response, keyPEM []byte) tls.Certificate {
 	t.Helper()
 	var r fleet.EnrollResponse
@@ -57,11 +57,11 @@ func renewed(t *testing.T, a response, keyPEM []byte) tls.Certificate {
 
 const day = 24 * time.Hour
 
-func TestANodeThatWasAwayForDaysComesBackByItsKey(t *testing.T) {
+func TestRenew_ExpiredCertificate(t *testing.T) {
 	f := open(t, 2)
-	cert := f.bound("n1", 1, time.Now().Add(-40*day))
+	cert := f.nodeWithCert("n1", 1, time.Now().Add(-40*day))
 	if res, err := f.at(0, "", cert).http.Get("https://" + f.members[0].addr + "/v1/openapi.json"); err == nil {
-		t.Error("a connection with a certificate that ended")
+		t.Error("connected with an expired certificate")
 		_ = res.Body.Close()
 	}
 	for i := range f.members { // through the leader and through a follower
@@ -75,43 +75,43 @@ func TestANodeThatWasAwayForDaysComesBackByItsKey(t *testing.T) {
 	}
 }
 
-func TestWhoDoesNotComeBackIsToldWhatToDo(t *testing.T) {
+func TestRenew_Rejections(t *testing.T) {
 	f := open(t, 1)
-	n1, n2 := f.bound("n1", 1, time.Now().Add(-2*day)), f.bound("n2", 2, time.Now().Add(-92*day))
-	n3 := f.bound("n3", 3, time.Now())
+	n1, n2 := f.nodeWithCert("n1", 1, time.Now().Add(-2*day)), f.nodeWithCert("n2", 2, time.Now().Add(-92*day))
+	n3 := f.nodeWithCert("n3", 3, time.Now())
 	f.propose(command.NodeRevoke{ID: "n3"})
-	ask := func(cert tls.Certificate, id fleet.NodeID, change func(*fleet.RenewRequest)) response {
+	renew := func(cert tls.Certificate, id fleet.NodeID, change func(*fleet.RenewRequest)) response {
 		r, _ := renewal(t, cert, id)
 		if change != nil {
 			change(&r)
 		}
 		return f.at(0, "").call("POST", "/v1/edge/renew", r)
 	}
-	const anew = "fleetctl node join-token"
+	const reenroll = "fleetctl node join-token"
 	for name, test := range map[string]struct {
 		got    response
 		status int
-		says   string
+		want   string
 	}{
-		"after three months":             {ask(n2, "n2", nil), 403, "more than 90 days ago"},
-		"revoked":                        {ask(n3, "n3", nil), 403, "was revoked"},
-		"another node's name":            {ask(n1, "n2", nil), 401, anew},
-		"a node that never was":          {ask(f.nodeCert("n9"), "n9", nil), 403, anew},
-		"no node's name":                 {ask(n1, "N 1", nil), 422, "node"},
-		"with a wrong clock":             {ask(n1, "n1", func(r *fleet.RenewRequest) { r.Sent = r.Sent.Add(-time.Hour) }), 422, "NTP"},
-		"with a key of its own":          {ask(f.certificate(func(k any) ([]byte, error) { return f.keys.MemberCA.SignNode("c-test", "n1", k, time.Now()) }), "n1", nil), 401, anew},
-		"another cluster's":              {ask(f.certificate(func(k any) ([]byte, error) { return f.keys.NodeCA.SignNode("c-other", "n1", k, time.Now()) }), "n1", nil), 401, anew},
-		"with another's signature":       {ask(n1, "n1", func(r *fleet.RenewRequest) { r.Signature = sign(t, n3, *r) }), 401, anew},
-		"with a signature for other key": {ask(n1, "n1", func(r *fleet.RenewRequest) { r.CSR = csr(t) }), 401, anew},
-		"with a certificate that is cut": {ask(n1, "n1", func(r *fleet.RenewRequest) { r.Certificate = r.Certificate[:99] }), 422, "certificate in PEM"},
-		"with a broken signature":        {ask(n1, "n1", func(r *fleet.RenewRequest) { r.Signature = []byte("x") }), 401, anew},
+		"after three months":        {renew(n2, "n2", nil), 403, "more than 90 days ago"},
+		"revoked":                   {renew(n3, "n3", nil), 403, "was revoked"},
+		"another node's ID":         {renew(n1, "n2", nil), 401, reenroll},
+		"unknown node":              {renew(f.nodeCert("n9"), "n9", nil), 403, reenroll},
+		"invalid node ID":           {renew(n1, "N 1", nil), 422, "node"},
+		"with a wrong clock":        {renew(n1, "n1", func(r *fleet.RenewRequest) { r.Sent = r.Sent.Add(-time.Hour) }), 422, "NTP"},
+		"wrong CA":                  {renew(f.certificate(func(k any) ([]byte, error) { return f.keys.MemberCA.SignNode("c-test", "n1", k, time.Now()) }), "n1", nil), 401, reenroll},
+		"another cluster":           {renew(f.certificate(func(k any) ([]byte, error) { return f.keys.NodeCA.SignNode("c-other", "n1", k, time.Now()) }), "n1", nil), 401, reenroll},
+		"another node's signature":  {renew(n1, "n1", func(r *fleet.RenewRequest) { r.Signature = sign(t, n3, *r) }), 401, reenroll},
+		"signature for another CSR": {renew(n1, "n1", func(r *fleet.RenewRequest) { r.CSR = csr(t) }), 401, reenroll},
+		"truncated certificate":     {renew(n1, "n1", func(r *fleet.RenewRequest) { r.Certificate = r.Certificate[:99] }), 422, "certificate in PEM"},
+		"with a broken signature":   {renew(n1, "n1", func(r *fleet.RenewRequest) { r.Signature = []byte("x") }), 401, reenroll},
 	} {
-		if test.got.status != test.status || !strings.Contains(test.got.Detail, test.says) {
-			t.Errorf("%s: got %d %s, want %d with %q", name, test.got.status, test.got.body, test.status, test.says)
+		if test.got.status != test.status || !strings.Contains(test.got.Detail, test.want) {
+			t.Errorf("%s: got %d %s, want %d with %q", name, test.got.status, test.got.body, test.status, test.want)
 		}
 	}
 	if n, _ := f.members[0].state.Read().Node("n1"); n.Lock != nil || n.Renewal.Generation != 0 {
-		t.Errorf("a stranger changed n1: %+v %+v", n.Renewal, n.Lock)
+		t.Errorf("a rejected renewal changed n1: %+v %+v", n.Renewal, n.Lock)
 	}
 }
 
@@ -123,9 +123,9 @@ func sign(t *testing.T, with tls.Certificate, r fleet.RenewRequest) []byte {
 	return forged.Signature
 }
 
-func TestForgersOfRenewalsAreSlowedDown(t *testing.T) {
+func TestRenew_RateLimitsForgeries(t *testing.T) {
 	f := open(t, 1)
-	cert := f.bound("n1", 1, time.Now())
+	cert := f.nodeWithCert("n1", 1, time.Now())
 	r, _ := renewal(t, cert, "n1")
 	r.Signature = []byte("x")
 	status := 0
@@ -137,11 +137,11 @@ func TestForgersOfRenewalsAreSlowedDown(t *testing.T) {
 	}
 }
 
-func TestALostAnswerIsNoSecondMachine(t *testing.T) {
+func TestRenew_RetryIsNotClone(t *testing.T) {
 	f := open(t, 2)
-	cert := f.bound("n1", 1, time.Now())
+	cert := f.nodeWithCert("n1", 1, time.Now())
 	r, key := renewal(t, cert, "n1")
-	f.at(0, "").call("POST", "/v1/edge/renew", r).want(200) // its answer is lost, and the member dies
+	f.at(0, "").call("POST", "/v1/edge/renew", r).want(200) // the response is lost and the member fails
 	f.lead("m2")
 	again, err := mtls.SignRenewal(&cert, "c-test", "n1", []byte(r.CSR), time.Now())
 	must(t, err)
@@ -151,9 +151,9 @@ func TestALostAnswerIsNoSecondMachine(t *testing.T) {
 	f.at(0, "", next).call("POST", "/v1/edge/poll", report("n1")).want(200)
 }
 
-func TestACopiedIdentityLocksBothUntilAnOperatorDecides(t *testing.T) {
+func TestRenew_CloneLocksNode(t *testing.T) {
 	f := open(t, 2)
-	original := f.bound("n1", 1, time.Now())
+	original := f.nodeWithCert("n1", 1, time.Now())
 	stolen := original
 	r, key := renewal(t, original, "n1")
 	original = renewed(t, f.at(0, "").call("POST", "/v1/edge/renew", r), key)
@@ -165,10 +165,10 @@ func TestACopiedIdentityLocksBothUntilAnOperatorDecides(t *testing.T) {
 	if e := entries[len(entries)-1]; e.Operation != "node_lock" || e.Name != "node/n1" {
 		t.Errorf("%+v", e)
 	}
-	if !strings.Contains(f.members[0].logs.String(), "node locked: its identity is on two machines") {
-		t.Error("the log says nothing")
+	if !strings.Contains(f.members[0].logs.String(), "node locked: identity in use on two machines") {
+		t.Error("the lock was not logged")
 	}
-	for i := range f.members { // both are refused, by every member
+	for i := range f.members { // every member rejects both machines
 		for _, cert := range []tls.Certificate{original, stolen} {
 			f.at(i, "", cert).call("POST", "/v1/edge/poll", report("n1")).want(403)
 			r, _ := renewal(t, cert, "n1")
@@ -187,15 +187,15 @@ func TestACopiedIdentityLocksBothUntilAnOperatorDecides(t *testing.T) {
 	r, key = renewal(t, original, "n1")
 	original = renewed(t, f.at(1, "").call("POST", "/v1/edge/renew", r), key)
 	f.at(0, "", original).call("POST", "/v1/edge/poll", report("n1")).want(200)
-	// The copy is as bad as before.
+	// The clone triggers the lock again.
 	r, _ = renewal(t, stolen, "n1")
 	f.at(0, "").call("POST", "/v1/edge/renew", r).want(403)
 	f.at(0, "", original).call("POST", "/v1/edge/poll", report("n1")).want(403)
 }
 
-func TestNodesRenewWhileTheControlPlaneIsUpgraded(t *testing.T) {
+func TestRenew_MixedVersions(t *testing.T) {
 	f := open(t, 2)
-	cert := f.bound("n1", 1, time.Now())
+	cert := f.nodeWithCert("n1", 1, time.Now())
 	older := f.members[1].record()
 	older.Format = 1
 	f.propose(command.MemberPut{Member: older})
@@ -205,7 +205,7 @@ func TestNodesRenewWhileTheControlPlaneIsUpgraded(t *testing.T) {
 	if e := entries[len(entries)-1]; e.Operation != "node_renew" {
 		t.Errorf("%+v", e)
 	}
-	f.at(0, "").call("POST", "/v1/edge/renew", r).want(200) // its answer was lost
+	f.at(0, "").call("POST", "/v1/edge/renew", r).want(200) // retry after a lost response
 	r, _ = renewal(t, cert, "n1")
 	if got := f.at(0, "").call("POST", "/v1/edge/renew", r).want(503); !strings.Contains(got.Detail, "[m2] are upgraded") {
 		t.Errorf("got %s", got.body)
@@ -213,11 +213,11 @@ func TestNodesRenewWhileTheControlPlaneIsUpgraded(t *testing.T) {
 	f.propose(command.MemberPut{Member: f.members[1].record()})
 	f.at(0, "").call("POST", "/v1/edge/renew", r).want(403)
 	if n, _ := f.members[0].state.Read().Node("n1"); n.Lock == nil {
-		t.Error("the copy was not noticed")
+		t.Error("the clone was not detected")
 	}
 }
 
-func TestAnOlderMemberDoesNotJoinANewerCluster(t *testing.T) {
+func TestMemberJoin_RejectsOldFormat(t *testing.T) {
 	f := open(t, 1)
 	var tok client.JoinTokenCreated
 	f.op().call("POST", "/v1/join-tokens", client.JoinTokenCreate{Kind: fleet.JoinMember}).want(201).into(&tok)

@@ -19,22 +19,22 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// eventAt is an event of tenant red.
+// eventAt returns an event of tenant red.
 func eventAt(seq uint64, at time.Time) fleet.Event {
 	e := storetest.Event("n1", "b1", seq, "red", 0)
 	e.Time = at.UTC()
 	return e
 }
 
-// happened stores an event at every member that is named.
-func (f *fixture) happened(e fleet.Event, members ...int) {
+// putEvent stores an event on the given members.
+func (f *fixture) putEvent(e fleet.Event, members ...int) {
 	f.t.Helper()
 	for _, i := range members {
 		must(f.t, f.members[i].events.Put(f.t.Context(), []fleet.Event{e}))
 	}
 }
 
-// message is one message of a stream: its kind and the events' ids, or its data.
+// message reads the next message of a stream.
 func message(t *testing.T, lines <-chan string) (kind, id, data string) {
 	t.Helper()
 	for {
@@ -68,7 +68,7 @@ func sequence(t *testing.T, lines <-chan string, n int) (seqs []uint64, last str
 	return seqs, last
 }
 
-func TestATailThatWasCutBeforeItsFirstEventLosesNone(t *testing.T) {
+func TestTail_ResumesBeforeFirstEvent(t *testing.T) {
 	f := open(t, 2)
 	red := f.tenant("red", "")
 	lines, cut := f.at(0, red).stream("/v1/tenants/red/events:tail")
@@ -77,12 +77,12 @@ func TestATailThatWasCutBeforeItsFirstEventLosesNone(t *testing.T) {
 		start, ok = strings.CutPrefix(next(t, lines), "id: ")
 	}
 	cut()
-	f.happened(eventAt(1, time.Now()), 1)
+	f.putEvent(eventAt(1, time.Now()), 1)
 	lines, _ = f.at(1, red).with("Last-Event-ID", start).stream("/v1/tenants/red/events:tail")
-	f.happened(eventAt(2, time.Now()), 1)
+	f.putEvent(eventAt(2, time.Now()), 1)
 	for seq := uint64(1); seq <= 2; {
 		kind, _, data := message(t, lines)
-		if kind == "gap" { // the other member's store is younger by a moment
+		if kind == "gap" { // the other member's store started slightly later
 			continue
 		}
 		var e fleet.Event
@@ -93,31 +93,31 @@ func TestATailThatWasCutBeforeItsFirstEventLosesNone(t *testing.T) {
 	}
 }
 
-func TestATailGoesOnAtAnotherMemberWhereItWasCut(t *testing.T) {
+func TestTail_ResumesOnOtherMember(t *testing.T) {
 	f := open(t, 2)
 	red := f.tenant("red", "")
-	f.lead("") // neither end needs a leader
-	began := time.Now()
-	at := func(seq uint64) time.Time { return began.Add(time.Duration(seq) * time.Second) }
+	f.lead("") // streams need no leader
+	base := time.Now()
+	at := func(seq uint64) time.Time { return base.Add(time.Duration(seq) * time.Second) }
 	lines, cut := f.at(0, red).stream("/v1/tenants/red/events:tail")
 	next(t, lines)
 	for seq := range uint64(3) {
-		f.happened(eventAt(seq+1, at(seq+1)), 0, 1)
+		f.putEvent(eventAt(seq+1, at(seq+1)), 0, 1)
 	}
 	got, last := sequence(t, lines, 3)
 	cut()
 	for seq := uint64(4); seq <= 250; seq++ { // more than two pages
-		f.happened(eventAt(seq, at(seq)), 1)
+		f.putEvent(eventAt(seq, at(seq)), 1)
 	}
 	late := eventAt(900, at(2))
 	late.Boot = "b2"
 	late.ID = fleet.NewEventID(late.NodeID, late.Boot, late.Seq)
-	f.happened(late, 1)
+	f.putEvent(late, 1)
 
-	t.Run("with nothing lost and nothing twice", func(t *testing.T) {
+	t.Run("no loss or duplicates", func(t *testing.T) {
 		lines, _ := f.at(1, red).with("Last-Event-ID", last).stream("/v1/tenants/red/events:tail")
 		more, _ := sequence(t, lines, 247)
-		f.happened(eventAt(251, at(251)), 1)
+		f.putEvent(eventAt(251, at(251)), 1)
 		live, _ := sequence(t, lines, 1)
 		var want []uint64
 		for seq := range uint64(251) {
@@ -127,15 +127,15 @@ func TestATailGoesOnAtAnotherMemberWhereItWasCut(t *testing.T) {
 			t.Error(diff)
 		}
 	})
-	t.Run("with what came late, if it overlaps", func(t *testing.T) {
+	t.Run("overlap includes late events", func(t *testing.T) {
 		lines, _ := f.at(1, red).with("Last-Event-ID", last).stream("/v1/tenants/red/events:tail?overlap=1500ms")
 		again, _ := sequence(t, lines, 4)
 		if diff := cmp.Diff([]uint64{2, 900, 3, 4}, again); diff != "" {
 			t.Error(diff)
 		}
 	})
-	t.Run("without a gap, which it says otherwise", func(t *testing.T) {
-		old := eventAt(1, began.Add(-100*24*time.Hour))
+	t.Run("gap is reported", func(t *testing.T) {
+		old := eventAt(1, base.Add(-100*24*time.Hour))
 		lines, _ := f.at(1, red).with("Last-Event-ID", events.PositionOf(old).String()).stream("/v1/tenants/red/events:tail")
 		kind, _, data := message(t, lines)
 		var gap struct {
@@ -151,16 +151,16 @@ func TestATailGoesOnAtAnotherMemberWhereItWasCut(t *testing.T) {
 	})
 }
 
-func TestATailThatCannotBeginIsRefused(t *testing.T) {
+func TestTail_InvalidResume(t *testing.T) {
 	f := open(t, 1)
 	red := f.tenant("red", "")
 	for name, test := range map[string]struct{ id, query, field string }{
-		"an id that is none":       {"17", "", "Last-Event-ID"},
-		"an id of another API":     {"1760000000000000000-x", "", "Last-Event-ID"},
-		"a time before all time":   {"-5-n1:b1:1", "", "Last-Event-ID"},
-		"an overlap that is none":  {"1760000000000000000-n1:b1:1", "?overlap=ten", "overlap"},
-		"an overlap of two hours":  {"1760000000000000000-n1:b1:1", "?overlap=2h", "overlap"},
-		"an overlap to the future": {"1760000000000000000-n1:b1:1", "?overlap=-1s", "overlap"},
+		"malformed ID":      {"17", "", "Last-Event-ID"},
+		"foreign ID":        {"1760000000000000000-x", "", "Last-Event-ID"},
+		"negative time":     {"-5-n1:b1:1", "", "Last-Event-ID"},
+		"malformed overlap": {"1760000000000000000-n1:b1:1", "?overlap=ten", "overlap"},
+		"overlap too long":  {"1760000000000000000-n1:b1:1", "?overlap=2h", "overlap"},
+		"negative overlap":  {"1760000000000000000-n1:b1:1", "?overlap=-1s", "overlap"},
 	} {
 		if got := f.at(0, red).with("Last-Event-ID", test.id).call("GET", "/v1/tenants/red/events:tail"+test.query, nil).want(422); got.Field != test.field {
 			t.Errorf("%s: field %q: %s", name, got.Field, got.body)
@@ -168,8 +168,8 @@ func TestATailThatCannotBeginIsRefused(t *testing.T) {
 	}
 }
 
-// The whole way: members that die under a client of this project, while events come.
-func TestAFollowerSeesEveryEventOnceWhileMembersDie(t *testing.T) {
+// Runs client.Follow end to end while members fail.
+func TestTail_FollowSurvivesFailover(t *testing.T) {
 	f := open(t, 3)
 	red := f.tenant("red", "")
 	c, err := client.New(client.Options{Addrs: []string{f.members[0].addr, f.members[1].addr, f.members[2].addr}, Token: red, TLS: f.tls(nil)})
@@ -177,17 +177,17 @@ func TestAFollowerSeesEveryEventOnceWhileMembersDie(t *testing.T) {
 	defer c.Close()
 
 	const last = 120
-	ctx, enough := context.WithTimeout(t.Context(), testTimeout)
-	defer enough()
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
 	var mu sync.Mutex
 	var got []uint64
-	var broken []error
+	var errs []error
 	ended := make(chan error, 1)
 	go func() {
 		ended <- c.Follow(ctx, "/v1/tenants/red/events:tail", nil, func(err error) {
 			mu.Lock()
 			defer mu.Unlock()
-			broken = append(broken, err)
+			errs = append(errs, err)
 		}, func(data []byte) error {
 			var e fleet.Event
 			if err := json.Unmarshal(data, &e); err != nil {
@@ -196,7 +196,7 @@ func TestAFollowerSeesEveryEventOnceWhileMembersDie(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			if got = append(got, e.Seq); e.Seq == last {
-				enough()
+				cancel()
 			}
 			return nil
 		})
@@ -208,16 +208,16 @@ func TestAFollowerSeesEveryEventOnceWhileMembersDie(t *testing.T) {
 			return ok()
 		})
 	}
-	// A stream begins with what comes after it was opened.
+	// A stream starts with the events stored after it opens.
 	first := eventAt(1, time.Now())
 	await(t, "the stream is open", func() bool { return f.members[0].api.OpenStreams() > 0 })
-	f.happened(first, 0, 1, 2)
+	f.putEvent(first, 0, 1, 2)
 	seen("the first event", func() bool { return len(got) == 1 })
 	for seq := uint64(2); seq <= last; seq++ {
-		if seq == 40 || seq == 80 { // the member that the client reads from
+		if seq == 40 || seq == 80 { // stop the member that the client reads from
 			must(t, f.members[seq/40-1].server.Close())
 		}
-		f.happened(eventAt(seq, time.Now()), 2, 1, 0)
+		f.putEvent(eventAt(seq, time.Now()), 2, 1, 0)
 	}
 	if err := <-ended; !errors.Is(err, context.Canceled) {
 		t.Fatalf("got %v", err)
@@ -228,12 +228,12 @@ func TestAFollowerSeesEveryEventOnceWhileMembersDie(t *testing.T) {
 		want = append(want, seq+1)
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("lost or twice: %s", diff)
+		t.Errorf("lost or duplicate events: %s", diff)
 	}
-	if len(broken) == 0 {
-		t.Error("it was not said that the stream broke")
+	if len(errs) == 0 {
+		t.Error("no disconnect was reported")
 	}
-	if text := fmt.Sprint(broken); strings.Contains(text, "may be missing") {
-		t.Errorf("a gap was told: %s", text)
+	if text := fmt.Sprint(errs); strings.Contains(text, "may be missing") {
+		t.Errorf("unexpected gap: %s", text)
 	}
 }

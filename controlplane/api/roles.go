@@ -106,7 +106,7 @@ func (a *API) accessShow(_ context.Context, _ *ReadQuery) (*Body[fleet.AccessPol
 func (a *API) accessUpdate(ctx context.Context, in *Input[client.AccessUpdate]) (*Body[fleet.AccessPolicy], error) {
 	p, err := retryOnConflict(ctx, func() (fleet.AccessPolicy, error) {
 		p := a.view().Access()
-		set(&p.TwoPersonApproval, in.Body.FourEyes)
+		set(&p.TwoPersonApproval, in.Body.TwoPersonApproval)
 		set(&p.MaxTokenDays, in.Body.MaxTokenDays)
 		return propose[fleet.AccessPolicy](ctx, a, command.AccessPut{IfRevision: preconditionFor(ctx, p.Meta).IfRevision, Policy: p})
 	})

@@ -100,7 +100,7 @@ func (a *API) rulesetHistory(ctx context.Context, in *RulesetHistoryInput) (*Bod
 
 // rulesetVersion summarizes an audit entry as a ruleset version.
 func rulesetVersion(e fleet.AuditEntry, before, after []fleet.Rule) client.RulesetVersion {
-	v := client.RulesetVersion{Version: e.Seq, Time: e.Time, By: e.Name, Reason: e.Reason}
+	v := client.RulesetVersion{Version: e.Seq, Time: e.Time, Actor: e.Name, Reason: e.Reason}
 	existed := map[fleet.RuleID]bool{}
 	for _, r := range before {
 		existed[r.ID] = true

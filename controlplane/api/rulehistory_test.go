@@ -10,7 +10,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestATenantsRulesAreHadAsTheyWereAfterEachChange(t *testing.T) {
+func TestRulesetHistory(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	other := f.at(0, f.tenant("other", fleet.SecurityEdge))
@@ -62,7 +62,7 @@ func TestATenantsRulesAreHadAsTheyWereAfterEachChange(t *testing.T) {
 	acme.call("GET", "/v1/tenants/other/ruleset/versions", nil).want(404)
 }
 
-func TestAChangeThatNotEveryNodeRunsIsNamedWithItsReason(t *testing.T) {
+func TestChangeStatus(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	op := f.op()
@@ -75,12 +75,12 @@ func TestAChangeThatNotEveryNodeRunsIsNamedWithItsReason(t *testing.T) {
 	var rule client.RuleView
 	acme.call("GET", path+"/rules/r1", nil).want(200).into(&rule)
 	if c := rule.Change; c == nil || c.State != fleet.RolloutStopped || c.Reason != "it is bad" || c.Node != "n1" {
-		t.Errorf("the rule says %+v", c)
+		t.Errorf("got rule change %+v", c)
 	}
 	var host client.HostView
 	acme.call("GET", path+"/hosts/www.acme.example", nil).want(200).into(&host)
 	if host.Change != nil {
-		t.Errorf("the host, which was not changed, says %+v", host.Change)
+		t.Errorf("unchanged host has change %+v", host.Change)
 	}
 	var list client.Page[fleet.ChangeStatus]
 	op.call("GET", "/v1/changes", nil).want(200).into(&list)
@@ -92,6 +92,6 @@ func TestAChangeThatNotEveryNodeRunsIsNamedWithItsReason(t *testing.T) {
 	op.with("Edgefleet-Reason", "broken script").call("POST", path+"/quarantine", nil).want(200)
 	acme.call("GET", path+"/rules/r1", nil).want(200).into(&rule)
 	if c := rule.Change; c == nil || c.Quarantine == nil || c.Quarantine.Reason != "broken script" {
-		t.Errorf("in quarantine the rule says %+v", c)
+		t.Errorf("got rule change %+v in quarantine", c)
 	}
 }

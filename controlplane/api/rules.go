@@ -151,7 +151,7 @@ type RulesetStatusInput struct {
 	TenantPath
 	Kind string `query:"kind" enum:"config,ruleset,certs,lists" default:"ruleset" doc:"Manifest kind."`
 	ReadQuery
-	Brief bool `query:"summary" doc:"Return counts without listing the waiting nodes. Use it when polling a large group."`
+	Summary bool `query:"summary" doc:"Return counts without listing the waiting nodes. Use it when polling a large group."`
 }
 
 func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[client.RulesetStatus], error) {
@@ -185,7 +185,7 @@ func (a *API) rulesetStatus(_ context.Context, in *RulesetStatusInput) (*Body[cl
 			latencies = append(latencies, max(0, r.AppliedAt.Sub(h.UpdatedAt).Seconds()))
 			continue
 		}
-		if in.Brief {
+		if in.Summary {
 			continue
 		}
 		w := client.WaitingNode{Node: n.ID, State: n.Observed.State}

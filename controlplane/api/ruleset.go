@@ -62,7 +62,7 @@ func (a *API) ruleExplain(ctx context.Context, in *RuleExplainInput) (*Body[clie
 		if from, err = netip.ParseAddr(in.Body.Client); err != nil {
 			return nil, fleet.Invalid("client", "%q is not an address such as 203.0.113.7", in.Body.Client)
 		}
-		on, err := LookupAddress(a.view(), in.tenant(), from, in.Body.Place, a.o.Now())
+		on, err := LookupAddress(a.view(), in.tenant(), from, in.Body.Location, a.o.Now())
 		if err != nil {
 			return nil, err
 		}
@@ -282,7 +282,7 @@ func (a *API) ruleImpact(ctx context.Context, in *RuleImpactInput) (*Body[client
 		if !touches(e) {
 			return
 		}
-		if out.Touched += hits; len(out.Examples) < maxExamples {
+		if out.MatchedHits += hits; len(out.Examples) < maxExamples {
 			out.Examples = append(out.Examples, e.ID)
 		}
 	})
@@ -290,7 +290,7 @@ func (a *API) ruleImpact(ctx context.Context, in *RuleImpactInput) (*Body[client
 		return nil, err
 	}
 	if out.Events > 0 {
-		out.Share = float64(out.Touched) / float64(out.Events)
+		out.Share = float64(out.MatchedHits) / float64(out.Events)
 	}
 	return &Body[client.RuleImpactResult]{Body: out}, nil
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sample"
 )
 
-func TestARequestIsExplained(t *testing.T) {
+func TestRuleExplain(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	acme.call("POST", "/v1/tenants/acme/hosts", client.HostCreate{Name: "*.acme.example", Mode: fleet.ModeInherit, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}).want(201)
@@ -63,7 +63,7 @@ func TestARequestIsExplained(t *testing.T) {
 			masked[p.Point] = p.Masked
 		}
 		if !masked["header.COOKIE"] || !masked["header.X-NOTE"] || masked["path"] || len(got.Masks) == 0 {
-			t.Errorf("%s: masked are %v", uri, masked)
+			t.Errorf("%s: got masked points %v", uri, masked)
 		}
 	}
 	var got client.RuleExplanation
@@ -79,7 +79,7 @@ func TestARequestIsExplained(t *testing.T) {
 	}
 }
 
-func TestRulesAreImportedByTheAPI(t *testing.T) {
+func TestRuleImport(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	path := "/v1/tenants/acme/rules"
@@ -130,7 +130,7 @@ func TestRulesAreImportedByTheAPI(t *testing.T) {
 	}
 }
 
-func TestAFixSaysWhatItWouldHaveTakenOut(t *testing.T) {
+func TestRuleImpact(t *testing.T) {
 	f := open(t, 1)
 	acme := f.at(0, f.tenant("acme", fleet.SecurityEdge))
 	event := func(seq uint64, age time.Duration, kind fleet.AttackType, path, point, id string) {
@@ -149,7 +149,7 @@ func TestAFixSaysWhatItWouldHaveTakenOut(t *testing.T) {
 	event(4, 8*24*time.Hour, fleet.AttackXSS, "/blog/edit", "post.form_urlencoded.text", "941100")
 	for name, test := range map[string]struct {
 		spec fleet.RuleSpec
-		// want are hits, of so many events.
+		// want is the number of hits, and events the number of events.
 		want, events int
 	}{
 		"the type":             {fleet.RuleSpec{Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{fleet.AttackXSS}}, 11, 2},
@@ -161,7 +161,7 @@ func TestAFixSaysWhatItWouldHaveTakenOut(t *testing.T) {
 	} {
 		var got client.RuleImpactResult
 		acme.call("POST", "/v1/tenants/acme/rules/impact", client.RuleImpact{Spec: test.spec}).want(200).into(&got)
-		if got.Events != 12 || got.Touched != test.want || got.Share != float64(test.want)/12 || len(got.Examples) != test.events || got.Partial {
+		if got.Events != 12 || got.MatchedHits != test.want || got.Share != float64(test.want)/12 || len(got.Examples) != test.events || got.Partial {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

@@ -80,15 +80,16 @@ func (f *fixture) hashes() []string {
 	return out
 }
 
-func TestASnapshotIsSavedByAnyMemberAndRestoredOnAll(t *testing.T) {
+func TestSnapshot_SaveAndRestore(t *testing.T) {
 	f := open(t, 3)
 	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "acme"}).want(201)
-	file, e := f.at(1, f.operator).save() // a follower passes it on
+	file, e := f.at(1, f.operator).save() // forwarded by a follower
 	if before := f.hashes()[0]; e.StateHash != before || e.Member != "m1" || e.Rows["tenants"] != 1 || e.Cluster != f.cluster.ID {
 		t.Errorf("%+v, want the hash %s", e, before)
 	}
 	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "late"}).want(201)
-	status, body := f.at(2, f.operator).restore(bytes.NewReader(file), digestOf(file), f.statement(2)) // so does another
+	// forwarded by another follower
+	status, body := f.at(2, f.operator).restore(bytes.NewReader(file), digestOf(file), f.statement(2))
 	var rec fleet.IncarnationRecord
 	if err := json.Unmarshal(body, &rec); status != 201 || err != nil || rec.Number != 2 || rec.Snapshot == nil || rec.Snapshot.StateHash != e.StateHash {
 		t.Fatalf("%d %s", status, body)
@@ -103,7 +104,7 @@ func TestASnapshotIsSavedByAnyMemberAndRestoredOnAll(t *testing.T) {
 	if diff := cmp.Diff([]fleet.IncarnationRecord{rec}, list.Items); diff != "" {
 		t.Error(diff)
 	}
-	// Twice is once: the statement was used.
+	// A statement cannot be reused.
 	if status, body := f.op().restore(bytes.NewReader(file), digestOf(file), f.statement(2)); status != 409 {
 		t.Errorf("%d %s", status, body)
 	}
@@ -113,10 +114,10 @@ func entryPut(i int, value []byte) command.EntryPut {
 	return command.EntryPut{Key: fmt.Sprintf("acme/%d", i), Value: bytes.Clone(value)}
 }
 
-func TestALargeSnapshotGoesThroughTheLogInParts(t *testing.T) {
+func TestRestore_LargeSnapshot(t *testing.T) {
 	f := open(t, 2)
 	noise := make([]byte, 1<<18)
-	for i := range noise { // which does not compress
+	for i := range noise { // incompressible
 		noise[i] = byte(i * i * 2654435761 >> 16)
 	}
 	for i := range 16 {
@@ -131,7 +132,7 @@ func TestALargeSnapshotGoesThroughTheLogInParts(t *testing.T) {
 	}
 	file, _ := f.op().save()
 	if len(file) < 3<<20 {
-		t.Fatalf("%d bytes are no test of parts", len(file))
+		t.Fatalf("snapshot of %d bytes is too small to need parts", len(file))
 	}
 	if status, body := f.op().restore(bytes.NewReader(file), digestOf(file), f.statement(2)); status != 201 {
 		t.Fatalf("%d %s", status, body)
@@ -141,55 +142,55 @@ func TestALargeSnapshotGoesThroughTheLogInParts(t *testing.T) {
 	}
 }
 
-func TestARestoreIsRefusedWholeAndSaysWhy(t *testing.T) {
+func TestRestore_Rejections(t *testing.T) {
 	f := open(t, 1)
 	f.op().call("POST", "/v1/tenants", client.TenantCreate{ID: "acme"}).want(201)
 	file, _ := f.op().save()
 	foreign := foreignFile(t, "c-other")
 	sameNameOtherKEK := foreignFile(t, f.cluster.ID)
-	damaged := bytes.Clone(file)
-	damaged[len(damaged)-30] ^= 1
+	corrupt := bytes.Clone(file)
+	corrupt[len(corrupt)-30] ^= 1
 	other := open(t, 1)
 	before := f.hashes()[0]
 	for name, tt := range map[string]struct {
 		file              []byte
 		digest, statement string
 		status            int
-		says              string
+		want              string
 	}{
-		"without a digest":               {file, "", f.statement(2), 422, "Content-Digest"},
-		"with another digest":            {file, digestOf(file[1:]), f.statement(2), 422, "nothing was changed"},
-		"without a statement":            {file, digestOf(file), "", 422, "--recovery-key"},
-		"with a statement by another":    {file, digestOf(file), other.statement(2), 403, "not signed by the recovery key"},
-		"with the running incarnation":   {file, digestOf(file), f.statement(2)[:len(f.statement(2))-8], 422, ""},
-		"a damaged snapshot":             {damaged, digestOf(damaged), f.statement(2), 422, "damaged"},
-		"half a snapshot":                {file[:len(file)/2], digestOf(file[:len(file)/2]), f.statement(2), 422, "cut off"},
-		"no snapshot":                    {[]byte("hello\n"), digestOf([]byte("hello\n")), f.statement(2), 422, "no snapshot"},
-		"another cluster's":              {foreign, digestOf(foreign), f.statement(2), 403, "key-encryption key"},
-		"this cluster's by another KEK":  {sameNameOtherKEK, digestOf(sameNameOtherKEK), f.statement(2), 403, "from escrow"},
-		"nothing, with the right digest": {nil, digestOf(nil), f.statement(2), 422, "no snapshot"},
+		"without a digest":             {file, "", f.statement(2), 422, "Content-Digest"},
+		"with another digest":          {file, digestOf(file[1:]), f.statement(2), 422, "nothing was changed"},
+		"without a statement":          {file, digestOf(file), "", 422, "--recovery-key"},
+		"foreign statement":            {file, digestOf(file), other.statement(2), 403, "not signed by the recovery key"},
+		"with the running incarnation": {file, digestOf(file), f.statement(2)[:len(f.statement(2))-8], 422, ""},
+		"corrupt snapshot":             {corrupt, digestOf(corrupt), f.statement(2), 422, "damaged"},
+		"truncated snapshot":           {file[:len(file)/2], digestOf(file[:len(file)/2]), f.statement(2), 422, "cut off"},
+		"no snapshot":                  {[]byte("hello\n"), digestOf([]byte("hello\n")), f.statement(2), 422, "no snapshot"},
+		"another cluster":              {foreign, digestOf(foreign), f.statement(2), 403, "key-encryption key"},
+		"another KEK":                  {sameNameOtherKEK, digestOf(sameNameOtherKEK), f.statement(2), 403, "from escrow"},
+		"empty body":                   {nil, digestOf(nil), f.statement(2), 422, "no snapshot"},
 	} {
 		status, body := f.op().restore(bytes.NewReader(tt.file), tt.digest, tt.statement)
-		if status != tt.status || !strings.Contains(string(body), tt.says) {
+		if status != tt.status || !strings.Contains(string(body), tt.want) {
 			t.Errorf("%s: %d %s", name, status, body)
 		}
 	}
-	for _, who := range []testClient{f.at(0, ""), f.at(0, "eft1.x.y")} {
-		if status, _ := who.restore(bytes.NewReader(file), digestOf(file), f.statement(2)); status != 401 {
+	for _, caller := range []testClient{f.at(0, ""), f.at(0, "eft1.x.y")} {
+		if status, _ := caller.restore(bytes.NewReader(file), digestOf(file), f.statement(2)); status != 401 {
 			t.Errorf("without a token: %d", status)
 		}
-		who.call("GET", "/v1/cluster/snapshot", nil).want(401)
+		caller.call("GET", "/v1/cluster/snapshot", nil).want(401)
 	}
 	if f.hashes()[0] != before {
 		v := f.members[0].state.Read()
 		if len(v.Incarnations()) != 0 || v.StagedParts("x") != 0 {
 			t.Error("something was applied")
 		}
-		t.Error("the state changed although everything was refused")
+		t.Error("the state changed although every restore was rejected")
 	}
 }
 
-// foreignFile is a snapshot that another KEK sealed.
+// foreignFile returns a snapshot encrypted with another KEK.
 func foreignFile(t *testing.T, cluster fleet.ClusterID) []byte {
 	t.Helper()
 	f := open(t, 1)
@@ -209,7 +210,7 @@ func foreignFile(t *testing.T, cluster fleet.ClusterID) []byte {
 	return b.Bytes()
 }
 
-func TestAnIncarnationIsOrderedAndDrillsAreRecorded(t *testing.T) {
+func TestIncarnationStartAndDrills(t *testing.T) {
 	f := open(t, 1)
 	signed := f.signed(9)
 	f.op().call("POST", "/v1/cluster/incarnations", client.IncarnationStart{Statement: signed}).want(201)
@@ -221,10 +222,10 @@ func TestAnIncarnationIsOrderedAndDrillsAreRecorded(t *testing.T) {
 	var d fleet.Drill
 	must(t, json.Unmarshal(f.op().call("POST", "/v1/drills", client.DrillCreate{Kind: fleet.DrillRestore}).want(201).body, &d))
 	f.op().call("POST", "/v1/drills", client.DrillCreate{Kind: "fire"}).want(422)
-	held := f.op().with("If-Match", fmt.Sprintf("%q", fmt.Sprint(d.Revision)))
+	conditional := f.op().with("If-Match", fmt.Sprintf("%q", fmt.Sprint(d.Revision)))
 	d.Marker = 1
-	must(t, json.Unmarshal(held.call("PATCH", "/v1/drills/"+d.ID, client.DrillUpdate{Drill: d}).want(200).body, &d))
-	held.call("PATCH", "/v1/drills/"+d.ID, client.DrillUpdate{Drill: d}).want(412)
+	must(t, json.Unmarshal(conditional.call("PATCH", "/v1/drills/"+d.ID, client.DrillUpdate{Drill: d}).want(200).body, &d))
+	conditional.call("PATCH", "/v1/drills/"+d.ID, client.DrillUpdate{Drill: d}).want(412)
 	f.op().call("GET", "/v1/drills/"+d.ID, nil).want(200)
 	f.op().call("GET", "/v1/drills/none", nil).want(404)
 	var list client.Page[fleet.Drill]

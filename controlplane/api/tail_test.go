@@ -21,7 +21,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// stream reads server-sent events line by line; its channel is closed when the stream ends.
+// stream returns the lines of an event stream. The channel is closed when the stream ends.
 func (a testClient) stream(path string) (lines <-chan string, hangUp func()) {
 	a.f.t.Helper()
 	t := a.f.t
@@ -61,20 +61,20 @@ func next(t *testing.T, lines <-chan string) string {
 		}
 		return l
 	case <-time.After(testTimeout):
-		t.Fatal("nothing came")
+		t.Fatal("timed out waiting for a line")
 		return ""
 	}
 }
 
-// ends waits for the end of a stream, past what is still in it.
-func ends(t *testing.T, lines <-chan string) {
+// awaitEnd drains a stream until it ends.
+func awaitEnd(t *testing.T, lines <-chan string) {
 	t.Helper()
 	for l := ""; l != "END"; {
 		l = next(t, lines)
 	}
 }
 
-func TestATailShowsTheTenantsEventsAsTheyCome(t *testing.T) {
+func TestTail_StreamsEvents(t *testing.T) {
 	for _, proto := range []string{"HTTP/1.1", "HTTP/2"} {
 		t.Run(proto, func(t *testing.T) {
 			f := open(t, 2)
@@ -90,7 +90,7 @@ func TestATailShowsTheTenantsEventsAsTheyCome(t *testing.T) {
 				t.Errorf("the stream begins with %q", l)
 			}
 			if l := next(t, lines); !strings.HasPrefix(l, "id: ") {
-				t.Errorf("it does not say from where to go on: %q", l)
+				t.Errorf("got %q, want a resume ID", l)
 			}
 			want := storetest.Event("n1", "b1", 2, "red", 0)
 			must(t, f.members[1].events.Put(t.Context(), []fleet.Event{storetest.Event("n1", "b1", 1, "blue", 0), want}))
@@ -109,7 +109,7 @@ func TestATailShowsTheTenantsEventsAsTheyCome(t *testing.T) {
 	}
 }
 
-func TestATailOutlivesTheLimitsOfARequest(t *testing.T) {
+func TestTail_OutlivesWriteTimeout(t *testing.T) {
 	f := open(t, 1, func(s *http.Server) { s.WriteTimeout = 200 * time.Millisecond })
 	red := f.tenant("red", "")
 	f.members[0].api.SetStreamIntervals(50*time.Millisecond, time.Hour)
@@ -125,7 +125,7 @@ func TestATailOutlivesTheLimitsOfARequest(t *testing.T) {
 	}
 }
 
-func TestATailEnds(t *testing.T) {
+func TestTail_Ends(t *testing.T) {
 	start := func(t *testing.T) (*fixture, string, <-chan string) {
 		t.Helper()
 		f := open(t, 1)
@@ -135,33 +135,33 @@ func TestATailEnds(t *testing.T) {
 		next(t, lines)
 		return f, red, lines
 	}
-	t.Run("when its token is revoked", func(t *testing.T) {
+	t.Run("token revoked", func(t *testing.T) {
 		f, red, lines := start(t)
 		f.op().call("DELETE", "/v1/tenants/red/tokens/"+strings.Split(red, ".")[1], nil).want(200)
-		ends(t, lines)
+		awaitEnd(t, lines)
 	})
-	t.Run("when its tenant is deleted", func(t *testing.T) {
+	t.Run("tenant deleted", func(t *testing.T) {
 		f, _, lines := start(t)
 		f.op().call("DELETE", "/v1/tenants/red", nil).want(200)
-		ends(t, lines)
+		awaitEnd(t, lines)
 	})
-	t.Run("when the server stops, at once", func(t *testing.T) {
+	t.Run("server shutdown", func(t *testing.T) {
 		f, _, lines := start(t)
-		began := time.Now()
+		stopAt := time.Now()
 		must(t, f.members[0].server.Shutdown(t.Context()))
-		if d := time.Since(began); d > testTimeout/2 {
+		if d := time.Since(stopAt); d > testTimeout/2 {
 			t.Errorf("the server waited %s for the stream", d)
 		}
-		ends(t, lines)
+		awaitEnd(t, lines)
 	})
-	t.Run("when the store is closed", func(t *testing.T) {
+	t.Run("store closed", func(t *testing.T) {
 		f, _, lines := start(t)
 		must(t, f.members[0].events.Close())
-		ends(t, lines)
+		awaitEnd(t, lines)
 	})
 }
 
-func TestATailThatIsRefusedIsAProblem(t *testing.T) {
+func TestTail_Authorization(t *testing.T) {
 	f := open(t, 1)
 	red := f.tenant("red", "")
 	f.tenant("blue", "")
@@ -170,12 +170,12 @@ func TestATailThatIsRefusedIsAProblem(t *testing.T) {
 		tenant string
 		status int
 	}{
-		"without a token":     {f.at(0, ""), "red", 401},
-		"by an unknown token": {f.at(0, "eft1.x.y"), "red", 401},
-		"of another tenant":   {f.at(0, red), "blue", 404},
-		"of nobody":           {f.at(0, red), "green", 404},
-		"of a node":           {f.at(0, "", f.nodeCert("n1")), "red", 403},
-		"of nobody, by us":    {f.op(), "green", 404},
+		"without a token":            {f.at(0, ""), "red", 401},
+		"by an unknown token":        {f.at(0, "eft1.x.y"), "red", 401},
+		"of another tenant":          {f.at(0, red), "blue", 404},
+		"unknown tenant":             {f.at(0, red), "green", 404},
+		"node certificate":           {f.at(0, "", f.nodeCert("n1")), "red", 403},
+		"unknown tenant as operator": {f.op(), "green", 404},
 	} {
 		if got := test.a.call("GET", "/v1/tenants/"+test.tenant+"/events:tail", nil); got.status != test.status {
 			t.Errorf("%s: got %d %s, want %d", name, got.status, got.body, test.status)
@@ -183,7 +183,7 @@ func TestATailThatIsRefusedIsAProblem(t *testing.T) {
 	}
 }
 
-func TestATenantDoesNotTakeAllTheStreams(t *testing.T) {
+func TestTail_PerTenantLimit(t *testing.T) {
 	f := open(t, 1)
 	red, blue := f.tenant("red", ""), f.tenant("blue", "")
 	var hangUps []func()
@@ -198,7 +198,7 @@ func TestATenantDoesNotTakeAllTheStreams(t *testing.T) {
 	lines, _ := f.at(0, blue).stream("/v1/tenants/blue/events:tail")
 	next(t, lines)
 	hangUps[0]()
-	await(t, "a place is free again", func() bool {
+	await(t, "a free slot", func() bool {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+f.members[0].addr+"/v1/tenants/red/events:tail", nil)
@@ -211,7 +211,7 @@ func TestATenantDoesNotTakeAllTheStreams(t *testing.T) {
 	})
 }
 
-func TestEventsArePagedAndFiltered(t *testing.T) {
+func TestEventList(t *testing.T) {
 	f := open(t, 1)
 	red := f.tenant("red", "")
 	f.tenant("blue", "")
@@ -233,7 +233,7 @@ func TestEventsArePagedAndFiltered(t *testing.T) {
 			break
 		}
 		if path = "/v1/tenants/red/events?limit=2&cursor=" + p.Next; pages > 5 {
-			t.Fatal("the pages do not end")
+			t.Fatal("pagination does not end")
 		}
 	}
 	if diff := cmp.Diff([]fleet.EventID{"n1:b1:1", "n1:b1:2", "n1:b1:3", "n1:b1:4", "n1:b1:5"}, seen); diff != "" {

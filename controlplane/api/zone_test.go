@@ -13,7 +13,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// edgeNode enrols a node of a region, which serves.
+// edgeNode enrolls a serving node in a region.
 func (f *fixture) edgeNode(id fleet.NodeID, region fleet.RegionName, addr string) {
 	f.t.Helper()
 	f.propose(command.JoinTokenPut{Token: fleet.JoinTokenRecord{JoinToken: fleet.JoinToken{ID: fleet.TokenID("join-" + string(id)), Kind: fleet.JoinNode, Group: fleet.DefaultGroup, Region: region, ExpiresAt: time.Now().UTC().Add(10 * time.Minute)}, Hash: make([]byte, fleet.HashBytes)}})
@@ -21,7 +21,7 @@ func (f *fixture) edgeNode(id fleet.NodeID, region fleet.RegionName, addr string
 	f.propose(command.NodesReport{Reports: []command.NodeReport{{ID: id, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true}}}})
 }
 
-func TestARegionIsWithdrawnAndRestored(t *testing.T) {
+func TestRegion_WithdrawAndRestore(t *testing.T) {
 	f := open(t, 1)
 	f.edgeNode("n1", "eu", "198.51.100.1")
 	f.edgeNode("n2", "us", "198.51.100.2")
@@ -45,7 +45,7 @@ func TestARegionIsWithdrawnAndRestored(t *testing.T) {
 		t.Error(p.Detail)
 	}
 	f.op().call("POST", "/v1/regions/us/withdraw", client.RegionWithdraw{Force: true}).want(200)
-	inDNS(map[fleet.RegionName]int{"eu": 1, "us": 0}) // eu is not forced, and nothing else is left
+	inDNS(map[fleet.RegionName]int{"eu": 1, "us": 0}) // eu was not forced and is the only region left
 	f.op().call("POST", "/v1/regions/us/restore", nil).want(200)
 	f.op().call("POST", "/v1/regions/us/restore", nil).want(409)
 	f.op().call("POST", "/v1/regions/mars/withdraw", client.RegionWithdraw{}).want(404)
@@ -54,11 +54,11 @@ func TestARegionIsWithdrawnAndRestored(t *testing.T) {
 	f.op().call("GET", "/v1/dns/checks", nil).want(200)
 	var budget client.CertBudget
 	f.op().call("GET", "/v1/certs/budget", nil).want(200).into(&budget)
-	if len(budget.Authorities) != 1 || budget.Authorities[0].State != "ok" {
+	if len(budget.CAs) != 1 || budget.CAs[0].State != "ok" {
 		t.Errorf("%+v", budget)
 	}
 	if got := len(f.audit()) - before; got != 3 {
-		t.Errorf("%d audit entries for three changes", got)
+		t.Errorf("got %d audit entries, want 3", got)
 	}
 	customer := f.tenant("acme", fleet.SecurityEdge)
 	f.at(0, customer).call("GET", "/v1/regions", nil).want(403)

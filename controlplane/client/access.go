@@ -99,8 +99,8 @@ type (
 
 	// AccessUpdate is the request to update an access policy. Omitted fields are unchanged.
 	AccessUpdate struct {
-		FourEyes     *bool `json:"two_person_approval,omitempty" doc:"Whether high-risk operations require two-person approval."`
-		MaxTokenDays *int  `json:"max_token_days,omitempty" doc:"Maximum lifetime of a user's token, in days."`
+		TwoPersonApproval *bool `json:"two_person_approval,omitempty" doc:"Whether high-risk operations require two-person approval."`
+		MaxTokenDays      *int  `json:"max_token_days,omitempty" doc:"Maximum lifetime of a user's token, in days."`
 	}
 
 	// Whoami describes the caller's token and its permissions.

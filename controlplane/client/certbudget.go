@@ -9,8 +9,8 @@ import (
 type (
 	// CertBudget is the cluster's usage of the certificate authorities' rate limits.
 	CertBudget struct {
-		// Authorities is the list of CAs, in order of preference.
-		Authorities []CABudget `json:"cas"`
+		// CAs is the list of certificate authorities, in order of preference.
+		CAs []CABudget `json:"cas"`
 		// Waiting is the number of orders delayed by a budget or a CA rate limit.
 		Waiting int `json:"waiting"`
 	}
@@ -43,8 +43,8 @@ type (
 		Used int `json:"used"`
 		// Limit is the maximum per window. Zero means unlimited.
 		Limit int `json:"limit,omitempty"`
-		// Free is the time at which an exhausted budget has capacity again.
-		Free time.Time `json:"available_at,omitzero"`
+		// AvailableAt is the time at which an exhausted budget has capacity again.
+		AvailableAt time.Time `json:"available_at,omitzero"`
 	}
 
 	// NamedBudget is the budget of a DNS name.

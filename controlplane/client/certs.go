@@ -29,7 +29,7 @@ type (
 	}
 	// CertificateRevoke is the request to revoke a certificate at its CA.
 	CertificateRevoke struct {
-		Cause fleet.RevocationReason `json:"cause,omitempty" enum:"key_compromise,superseded,cessation_of_operation,unspecified" doc:"Revocation reason that the CA publishes. Defaults to key_compromise."`
-		Now   bool                   `json:"now,omitempty" doc:"Revoke immediately instead of after the replacement is deployed. Clients may see TLS errors in the meantime."`
+		Cause     fleet.RevocationReason `json:"cause,omitempty" enum:"key_compromise,superseded,cessation_of_operation,unspecified" doc:"Revocation reason that the CA publishes. Defaults to key_compromise."`
+		Immediate bool                   `json:"now,omitempty" doc:"Revoke immediately instead of after the replacement is deployed. Clients may see TLS errors in the meantime."`
 	}
 )

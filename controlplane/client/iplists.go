@@ -38,14 +38,14 @@ type (
 	// ListCheckResult is the IP list that applies to an address, with the matching entries.
 	ListCheckResult struct {
 		// Address is the IP address that was checked.
-		Address string       `json:"address"`
-		Place   iplist.Place `json:"location" doc:"Location given in the request. Nodes use their geolocation databases instead."`
-		List    fleet.IPList `json:"list,omitempty" doc:"List that applies to the address. Omitted if none does."`
+		Address  string       `json:"address"`
+		Location iplist.Place `json:"location" doc:"Location given in the request. Nodes use their geolocation databases instead."`
+		List     fleet.IPList `json:"list,omitempty" doc:"List that applies to the address. Omitted if none does."`
 		// Entries is the list of unexpired entries that cover the address.
 		Entries []fleet.ListEntry `json:"entries"`
 		// Feeds is the list of unexpired feeds that cover the address.
-		Feeds  []FeedMatch `json:"feeds"`
-		Places int         `json:"location_entries,omitempty" doc:"Number of location entries, such as countries, that only nodes can evaluate."`
+		Feeds           []FeedMatch `json:"feeds"`
+		LocationEntries int         `json:"location_entries,omitempty" doc:"Number of location entries, such as countries, that only nodes can evaluate."`
 	}
 	// FeedMatch is a feed that covers an address.
 	FeedMatch struct {

@@ -5,9 +5,9 @@ import "github.com/edgefleet/edgefleet/fleet"
 type (
 	// KEKStatus is the progress of a key-encryption key rotation.
 	KEKStatus struct {
-		Active  string   `json:"active_key" doc:"Name of the key that encrypts new secrets."`
-		Waiting int      `json:"waiting" doc:"Number of secrets that still need to be re-encrypted with the active key."`
-		Needed  []string `json:"needed" doc:"Names of the keys that encrypt those secrets. Keep them until re-encryption completes."`
+		ActiveKey string   `json:"active_key" doc:"Name of the key that encrypts new secrets."`
+		Waiting   int      `json:"waiting" doc:"Number of secrets that still need to be re-encrypted with the active key."`
+		Needed    []string `json:"needed" doc:"Names of the keys that encrypt those secrets. Keep them until re-encryption completes."`
 		// Members is the key status of each member.
 		Members []KEKMember `json:"members"`
 	}

@@ -23,7 +23,7 @@ type (
 		Key string `json:"key" doc:"Base64-encoded public key."`
 		// CreatedAt is the creation time.
 		CreatedAt time.Time `json:"created_at"`
-		Signs     bool      `json:"trusted" doc:"Whether the published root metadata lists the key."`
+		Trusted   bool      `json:"trusted" doc:"Whether the published root metadata lists the key."`
 	}
 	// StoredFiles lists the files of published releases that a member stores.
 	StoredFiles struct {

@@ -57,8 +57,8 @@ type (
 		Release fleet.ListedRelease `json:"release"`
 		// Waves is the list of waves, in order.
 		Waves []fleet.WaveSpec `json:"waves"`
-		// Updates is the list of planned node updates.
-		Updates         []RolloutNodeUpdate `json:"node_updates"`
+		// NodeUpdates is the list of planned node updates.
+		NodeUpdates     []RolloutNodeUpdate `json:"node_updates"`
 		Skipped         []SkippedNode       `json:"left,omitempty" doc:"Nodes that will not receive the release."`
 		Blockers        []string            `json:"blockers,omitempty" doc:"Reasons why the rollout cannot start."`
 		WaitingFor      string              `json:"waiting_for,omitempty" doc:"Condition that the rollout would currently wait for."`

@@ -27,11 +27,11 @@ type (
 	// RuleExplain is the request to explain how a sample request would be inspected.
 	RuleExplain struct {
 		// Request is the sample request.
-		Request sample.Request `json:"request"`
-		Source  rules.Source   `json:"source,omitempty" enum:",allow,deny,gray" doc:"IP list to assume for the client, regardless of its address."`
-		Client  string         `json:"client,omitempty" maxLength:"64" doc:"Client IP address to look up in the tenant's IP lists."`
-		Place   iplist.Place   `json:"location,omitzero" doc:"Location of the client, for IP list entries such as countries."`
-		Limited bool           `json:"limited,omitempty" doc:"Assume that the client has exceeded the rate limits that apply to the request."`
+		Request  sample.Request `json:"request"`
+		Source   rules.Source   `json:"source,omitempty" enum:",allow,deny,gray" doc:"IP list to assume for the client, regardless of its address."`
+		Client   string         `json:"client,omitempty" maxLength:"64" doc:"Client IP address to look up in the tenant's IP lists."`
+		Location iplist.Place   `json:"location,omitzero" doc:"Location of the client, for IP list entries such as countries."`
+		Limited  bool           `json:"limited,omitempty" doc:"Assume that the client has exceeded the rate limits that apply to the request."`
 	}
 	// RuleExplanation describes how a node would inspect a request.
 	RuleExplanation struct {
@@ -118,8 +118,8 @@ type (
 		Version uint64 `json:"version"`
 		// Time is the time of the change.
 		Time time.Time `json:"time"`
-		// By is the actor who made the change.
-		By string `json:"by"`
+		// Actor is the actor who made the change.
+		Actor string `json:"by"`
 		// Reason is the reason given for the change.
 		Reason string `json:"reason,omitempty"`
 		// Added is the list of created rules.
@@ -178,9 +178,9 @@ type (
 	// RuleImpactResult is the share of the last week's hits that a false-positive fix would have suppressed.
 	RuleImpactResult struct {
 		// Days is the length of the analyzed period in days.
-		Days    int `json:"days"`
-		Events  int `json:"events" doc:"Number of hits analyzed, including identical hits aggregated into events."`
-		Touched int `json:"matched_hits" doc:"Number of hits that the rule would have suppressed."`
+		Days        int `json:"days"`
+		Events      int `json:"events" doc:"Number of hits analyzed, including identical hits aggregated into events."`
+		MatchedHits int `json:"matched_hits" doc:"Number of hits that the rule would have suppressed."`
 		// Share is the fraction of hits that the rule would have suppressed, from 0 to 1.
 		Share float64 `json:"share"`
 		// Partial reports whether only the newest events were analyzed.

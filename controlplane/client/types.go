@@ -223,8 +223,8 @@ type (
 		// Healthy reports whether the member is reachable and up to date.
 		Healthy bool   `json:"healthy"`
 		Detail  string `json:"detail,omitempty" doc:"Reason why the member is unhealthy."`
-		// Behind is the number of log entries by which the member trails the leader.
-		Behind uint64 `json:"lag_entries"`
+		// LagEntries is the number of log entries by which the member trails the leader.
+		LagEntries uint64 `json:"lag_entries"`
 		// Stats is the member's own Raft statistics.
 		Stats *RaftStats `json:"stats,omitempty"`
 	}

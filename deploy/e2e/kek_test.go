@@ -76,7 +76,7 @@ func (l *life) keys() {
 	}
 	r.says(r.does("fleetctl cluster kek show"), old+" seals; nothing waits")
 	r.says(r.does(`fleetctl cluster kek rotate --reason "yearly"`), newest+" seals")
-	await(l.t, "every secret is sealed anew", func() bool { s := l.m1.keks(); return s.Active == newest && s.Waiting == 0 })
+	await(l.t, "every secret is sealed anew", func() bool { s := l.m1.keks(); return s.ActiveKey == newest && s.Waiting == 0 })
 	r.does("fleetctl cluster snapshot save after-the-rotation.snapshot")
 	r.does("controlplane kek drop OLD --file /etc/edgefleet/kek --yes", "OLD", old)
 	for _, m := range others {
@@ -152,7 +152,7 @@ func TestTheKeyEncryptionKeyIsRotatedWhileVisitorsCome(t *testing.T) {
 	}
 	d.has(both...)
 	d.ctl("cluster", "kek", "rotate")
-	await(t, "nothing waits", func() bool { k := d.keks(); return k.Active == newest && k.Waiting == 0 })
+	await(t, "nothing waits", func() bool { k := d.keks(); return k.ActiveKey == newest && k.Waiting == 0 })
 
 	// Every member loses the old key, and all of them restart at once.
 	for _, m := range members {
@@ -179,7 +179,7 @@ func TestTheKeyEncryptionKeyIsRotatedWhileVisitorsCome(t *testing.T) {
 	d.has(both...)
 	d.ctl(restore...)
 	d.followed(1)
-	await(t, "what the backup brought is sealed anew", func() bool { k := d.keks(); return k.Active == newest && k.Waiting == 0 })
+	await(t, "what the backup brought is sealed anew", func() bool { k := d.keks(); return k.ActiveKey == newest && k.Waiting == 0 })
 	d.noticed()
 
 	// Whatever was lost, rotated and brought back: no secret lies where none may be.
@@ -295,7 +295,7 @@ func TestAMemberThatWasAwayDuringARotationNeedsTheNewKeyAlone(t *testing.T) {
 		return func() bool { s := m1.keks(); return m2.running() && all(s, 2, names...) }
 	}
 	m2.launch()
-	old := m1.keks().Active
+	old := m1.keks().ActiveKey
 	await(t, "m2 has opened the secrets", has(old))
 	m2.stop()
 	away := filepath.Join(t.TempDir(), "away")

@@ -220,7 +220,7 @@ func (a *app) certRevoke() *cobra.Command {
 	now := cmd.Flags().Bool("now", false, "revoke immediately instead of waiting for the replacement")
 	completeFlag(cmd, "cause", completeWords(fleet.RevocationReasons...))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		in := client.CertificateRevoke{Cause: fleet.RevocationReason(strings.ReplaceAll(*cause, "-", "_")), Now: *now}
+		in := client.CertificateRevoke{Cause: fleet.RevocationReason(strings.ReplaceAll(*cause, "-", "_")), Immediate: *now}
 		if err := in.Cause.Validate(); err != nil {
 			return err
 		}
@@ -232,7 +232,7 @@ func (a *app) certRevoke() *cobra.Command {
 		}
 		return a.postCert(cmd, args[0], in, func(c client.CertificateView) error {
 			when := "once its replacement is served"
-			if in.Now {
+			if in.Immediate {
 				when = "now"
 			}
 			return a.printLine("the certificate of %s with serial %s will be revoked %s; see 'fleetctl cert show %[1]s'", c.Host, c.Serial, when)

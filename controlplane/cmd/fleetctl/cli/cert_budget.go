@@ -29,20 +29,20 @@ func (a *app) certBudget() *cobra.Command {
 
 func (a *app) showBudget(b client.CertBudget) error {
 	t := newTable(a.Out, "CA", "STATE", "BUDGET", "SCOPE", "USED", "LIMIT", "FREE")
-	for _, ca := range b.Authorities {
+	for _, ca := range b.CAs {
 		name := fleet.CAName(ca.Directory)
-		t.row(name, ca.State, "orders, 3 h", "account", ca.Orders.Used, budgetLimit(ca.Orders), formatTime(ca.Orders.Free))
+		t.row(name, ca.State, "orders, 3 h", "account", ca.Orders.Used, budgetLimit(ca.Orders), formatTime(ca.Orders.AvailableAt))
 		for _, d := range ca.Domains {
-			t.row(name, ca.State, "certificates, 7 d", d.Name, d.Used, budgetLimit(d.Budget), formatTime(d.Free))
+			t.row(name, ca.State, "certificates, 7 d", d.Name, d.Used, budgetLimit(d.Budget), formatTime(d.AvailableAt))
 		}
 		for _, n := range ca.Names {
-			t.row(name, ca.State, "failures, 1 h", n.Name, n.Used, budgetLimit(n.Budget), formatTime(n.Free))
+			t.row(name, ca.State, "failures, 1 h", n.Name, n.Used, budgetLimit(n.Budget), formatTime(n.AvailableAt))
 		}
 	}
 	if err := t.flush(); err != nil {
 		return err
 	}
-	for _, ca := range b.Authorities {
+	for _, ca := range b.CAs {
 		if ca.State == "ok" {
 			continue
 		}

@@ -57,7 +57,7 @@ func (a *app) showKEK(k client.KEKStatus) error {
 	if k.Waiting > 0 {
 		rest = fmt.Sprintf("%d secrets await re-encryption; keep %s until it completes", k.Waiting, strings.Join(k.Needed, ", "))
 	}
-	if err := a.printLine("%s is active; %s", k.Active, rest); err != nil {
+	if err := a.printLine("%s is active; %s", k.ActiveKey, rest); err != nil {
 		return err
 	}
 	t := newTable(a.Out, "MEMBER", "KEYS", "DETAIL")

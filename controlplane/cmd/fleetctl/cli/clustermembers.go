@@ -66,7 +66,7 @@ func (a *app) showMembers(members []client.MemberStatus) error {
 				health = "FAILING"
 			}
 			if s := h.Stats; s != nil {
-				behind, term = fmt.Sprint(h.Behind), fmt.Sprint(s.Term)
+				behind, term = fmt.Sprint(h.LagEntries), fmt.Sprint(s.Term)
 				if s.LastContactMS != nil {
 					contact = (time.Duration(*s.LastContactMS) * time.Millisecond).String()
 				}

@@ -172,8 +172,8 @@ func (a *app) showChecked(c client.ListCheckResult) error {
 			return err
 		}
 	}
-	if c.Places > 0 {
-		return a.printLine("%d entries match by country, autonomous system or datacenter: use --country or --asn to check them", c.Places)
+	if c.LocationEntries > 0 {
+		return a.printLine("%d entries match by country, autonomous system or datacenter: use --country or --asn to check them", c.LocationEntries)
 	}
 	return nil
 }

@@ -149,12 +149,12 @@ func (a *app) accessSet() *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var in client.AccessUpdate
 		if cmd.Flags().Changed("two-person-approval") {
-			in.FourEyes = twoPerson
+			in.TwoPersonApproval = twoPerson
 		}
 		if cmd.Flags().Changed("max-token-days") {
 			in.MaxTokenDays = days
 		}
-		if in.FourEyes == nil && in.MaxTokenDays == nil {
+		if in.TwoPersonApproval == nil && in.MaxTokenDays == nil {
 			return usagef(cmd, "nothing to change: specify --two-person-approval or --max-token-days")
 		}
 		s, err := a.session()

@@ -69,7 +69,7 @@ func (a *app) rolloutPlan() *cobra.Command {
 		if err := printResponse(a, raw, a.showPlan); err != nil {
 			return err
 		}
-		if *code && len(p.Updates) > 0 {
+		if *code && len(p.NodeUpdates) > 0 {
 			return exitCode(exitChangesPlanned)
 		}
 		return nil

@@ -17,9 +17,9 @@ import (
 
 func (a *app) showPlan(p client.RolloutPlan) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s to %d nodes of group %s, estimated %s without holds\n", p.Release, len(p.Updates), p.Group, roundDuration(time.Duration(p.ExpectedSeconds)*time.Second))
+	fmt.Fprintf(&b, "%s to %d nodes of group %s, estimated %s without holds\n", p.Release, len(p.NodeUpdates), p.Group, roundDuration(time.Duration(p.ExpectedSeconds)*time.Second))
 	t := newTable(&b, "WAVE", "NODE", "REGION", "FROM", "TO", "BAKE")
-	for _, n := range p.Updates {
+	for _, n := range p.NodeUpdates {
 		from := cmp.Or(n.From, "as installed")
 		if p.Release.Kind == fleet.ReleaseOSPatch {
 			from = "-"
@@ -39,7 +39,7 @@ func (a *app) showPlan(p client.RolloutPlan) error {
 		fmt.Fprintf(&b, "would currently wait: %s\n", sanitize(p.WaitingFor))
 	}
 	switch patch := p.Release.Kind == fleet.ReleaseOSPatch; {
-	case len(p.Updates) == 0:
+	case len(p.NodeUpdates) == 0:
 	case patch:
 		fmt.Fprintln(&b, "a patch plan cannot be rolled back")
 	case p.RollbackTo == "":

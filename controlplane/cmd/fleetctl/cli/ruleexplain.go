@@ -60,7 +60,7 @@ func (a *app) ruleExplain() *cobra.Command {
 	completeFlag(cmd, "source", completeWords("allow", "deny", "gray"))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		in := client.RuleExplain{Source: rules.Source(*source), Client: *from, Limited: *limited}
-		in.Place.Country = strings.ToUpper(*country)
+		in.Location.Country = strings.ToUpper(*country)
 		var err error
 		if in.Request, err = r.read(a, cmd); err != nil {
 			return err

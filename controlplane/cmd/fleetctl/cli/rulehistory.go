@@ -27,7 +27,7 @@ func (a *app) rulesetHistory() *cobra.Command {
 			}
 			header := []string{"VERSION", "AGE", "BY", "ADDED", "CHANGED", "DELETED", "REASON"}
 			return printList(cmd.Context(), a, s, listing{path: s.path("ruleset", "versions"), cursor: "cursor"}, header, func(v client.RulesetVersion) []any {
-				return []any{v.Version, a.age(v.Time), v.By, summarizeRuleIDs(v.Added), summarizeRuleIDs(v.Changed), summarizeRuleIDs(v.Deleted), v.Reason}
+				return []any{v.Version, a.age(v.Time), v.Actor, summarizeRuleIDs(v.Added), summarizeRuleIDs(v.Changed), summarizeRuleIDs(v.Deleted), v.Reason}
 			})
 		},
 	}

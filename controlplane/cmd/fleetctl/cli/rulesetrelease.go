@@ -148,7 +148,7 @@ func (a *app) rulesetList() *cobra.Command {
 				if r.Withdrawn != nil {
 					withdrawn = r.Withdrawn.Reason
 				}
-				return []any{r.Version, r.Digest.Short(), len(r.Signed.Signatures), a.age(r.CreatedAt), joinComma(r.Groups), joinComma(r.PartialGroups), withdrawn}
+				return []any{r.Version, r.Digest.Short(), len(r.Signed.Signatures), a.age(r.CreatedAt), joinComma(r.Groups), joinComma(r.CanaryGroups), withdrawn}
 			})
 		},
 	}

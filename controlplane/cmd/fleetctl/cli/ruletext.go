@@ -91,7 +91,7 @@ func (a *app) showImpact(ctx context.Context, s *session, spec fleet.RuleSpec) e
 }
 
 func (a *app) showRuleImpact(t client.RuleImpactResult) error {
-	share := fmt.Sprintf("%d of %d", t.Touched, t.Events)
+	share := fmt.Sprintf("%d of %d", t.MatchedHits, t.Events)
 	if t.Partial {
 		share += " (the newest)"
 	}

@@ -178,7 +178,10 @@ func FuzzCompileAndEvaluate(f *testing.F) {
 		if err != nil {
 			return
 		}
-		set.Evaluate(parse(uri, ""), noon)
+		// Evaluate recovers from panics, so the fuzzer sees them only as failures.
+		for _, failure := range set.Evaluate(parse(uri, ""), noon).Failures {
+			t.Errorf("%v\n%s", failure.Err, failure.Stack)
+		}
 	})
 }
 

@@ -55,8 +55,8 @@ type Options struct {
 	// HTTPSPort is the public port of the TLS listener, used in redirects. The default is 443.
 	HTTPSPort uint16
 
-	// OnUncertified, if set, is called when Uncertified has new hosts. Calls are rate-limited. It must not block.
-	OnUncertified func()
+	// OnMissingCertificate, if set, signals new MissingCertificates. Calls are rate-limited. It must not block.
+	OnMissingCertificate func()
 	// OnPanic, if set, is called when a panic during a request is attributed to the host's tenant. It must not block.
 	OnPanic func(*state.Host)
 

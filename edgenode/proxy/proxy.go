@@ -39,9 +39,9 @@ type Proxy struct {
 	limiter    limiter
 	admission  *admission.Controller
 	background *background
-	// uncertified tracks hosts with a missing certificate, for reports to the control plane.
-	uncertified uncertified
-	uninspected uninspectedCounts
+	// missingCerts tracks hosts without a certificate, for reports to the control plane.
+	missingCerts missingCertTracker
+	uninspected  uninspectedCounts
 	// via is this node's name in the Via header.
 	via string
 	// loop is the fleet's name in the CDN-Loop header.

@@ -11,15 +11,15 @@ import (
 const (
 	// rereportInterval is how often a host without a certificate is reported while clients keep requesting it.
 	rereportInterval = time.Minute
-	// minNotifyInterval is the minimum time between two calls of Options.OnUncertified.
+	// minNotifyInterval is the minimum time between two calls of Options.OnMissingCertificate.
 	minNotifyInterval = 5 * time.Second
-	// maxReportedHosts limits the size of uncertified.reportedAt.
+	// maxReportedHosts limits the size of missingCertTracker.reportedAt.
 	maxReportedHosts = 4096
 )
 
-// uncertified tracks hosts that received a TLS handshake but have no certificate. Only configured hosts are tracked, so
-// clients cannot fill it with invented names.
-type uncertified struct {
+// missingCertTracker tracks hosts that received a TLS handshake but have no certificate. Only configured hosts are
+// tracked, so clients cannot fill it with invented names.
+type missingCertTracker struct {
 	mu sync.Mutex
 	// reportedAt is when each host was last added to pending.
 	reportedAt map[fleet.HostName]time.Time
@@ -27,50 +27,50 @@ type uncertified struct {
 	notifiedAt time.Time
 }
 
-// add records a host and reports whether Options.OnUncertified should be called.
-func (u *uncertified) add(h fleet.HostName, now time.Time) bool {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if last, ok := u.reportedAt[h]; ok && now.Sub(last) < rereportInterval || len(u.pending) >= fleet.MaxMissingCertificates {
+// add records a host and reports whether Options.OnMissingCertificate should be called.
+func (m *missingCertTracker) add(h fleet.HostName, now time.Time) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if last, ok := m.reportedAt[h]; ok && now.Sub(last) < rereportInterval || len(m.pending) >= fleet.MaxMissingCertificates {
 		return false
 	}
-	if len(u.reportedAt) >= maxReportedHosts && !u.evictExpired(now) {
+	if len(m.reportedAt) >= maxReportedHosts && !m.evictExpired(now) {
 		return false
 	}
-	if u.reportedAt == nil {
-		u.reportedAt = map[fleet.HostName]time.Time{}
+	if m.reportedAt == nil {
+		m.reportedAt = map[fleet.HostName]time.Time{}
 	}
-	u.reportedAt[h] = now
-	u.pending = append(u.pending, h)
-	if now.Sub(u.notifiedAt) < minNotifyInterval {
+	m.reportedAt[h] = now
+	m.pending = append(m.pending, h)
+	if now.Sub(m.notifiedAt) < minNotifyInterval {
 		return false
 	}
-	u.notifiedAt = now
+	m.notifiedAt = now
 	return true
 }
 
 // evictExpired deletes expired entries and reports whether there is room for another.
-func (u *uncertified) evictExpired(now time.Time) bool {
-	for h, last := range u.reportedAt {
+func (m *missingCertTracker) evictExpired(now time.Time) bool {
+	for h, last := range m.reportedAt {
 		if now.Sub(last) >= rereportInterval {
-			delete(u.reportedAt, h)
+			delete(m.reportedAt, h)
 		}
 	}
-	return len(u.reportedAt) < maxReportedHosts
+	return len(m.reportedAt) < maxReportedHosts
 }
 
-func (u *uncertified) take() []fleet.HostName {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	out := u.pending
-	u.pending = nil
+func (m *missingCertTracker) take() []fleet.HostName {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	out := m.pending
+	m.pending = nil
 	slices.Sort(out)
 	return out
 }
 
-// Uncertified returns the hosts without a certificate that clients requested since the last call, at most
-// fleet.MaxUncertified.
-func (p *Proxy) Uncertified() []fleet.HostName { return p.uncertified.take() }
+// MissingCertificates returns the hosts without a certificate that clients requested since the last call, up to the
+// size limit of a report.
+func (p *Proxy) MissingCertificates() []fleet.HostName { return p.missingCerts.take() }
 
 // recordMissingCertificate records a handshake without a certificate if name belongs to a configured host.
 func (p *Proxy) recordMissingCertificate(name string) {
@@ -80,7 +80,7 @@ func (p *Proxy) recordMissingCertificate(name string) {
 		return
 	}
 	h := s.Host(canonical)
-	if h != nil && p.uncertified.add(h.Name, time.Now()) && p.options.OnUncertified != nil {
-		p.options.OnUncertified()
+	if h != nil && p.missingCerts.add(h.Name, time.Now()) && p.options.OnMissingCertificate != nil {
+		p.options.OnMissingCertificate()
 	}
 }

@@ -17,7 +17,7 @@ import (
 // withoutCertificates starts an edge with two additional hosts that have no certificate: a name and a wildcard.
 func withoutCertificates(t *testing.T, notifications *atomic.Int64) *edge {
 	t.Helper()
-	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.OnUncertified = func() { notifications.Add(1) } }, originServer(t, hello))
+	e := newEdge(t, func(o *proxy.Options, _ *state.Host) { o.OnMissingCertificate = func() { notifications.Add(1) } }, originServer(t, hello))
 	s := *e.snapshot.Load()
 	hosts := maps.Clone(s.Hosts)
 	for _, name := range []fleet.HostName{"new.example.com", "*.wild.example.com"} {
@@ -30,7 +30,7 @@ func withoutCertificates(t *testing.T, notifications *atomic.Int64) *edge {
 	return e
 }
 
-func TestUncertified_ReportsHostOnce(t *testing.T) {
+func TestMissingCertificates_ReportsHostOnce(t *testing.T) {
 	var notifications atomic.Int64
 	e := withoutCertificates(t, &notifications)
 	failHandshake := func(name string) {
@@ -45,7 +45,7 @@ func TestUncertified_ReportsHostOnce(t *testing.T) {
 	if _, err := handshake(e, &tls.Config{ServerName: hostName, RootCAs: testCA().pool()}); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := e.proxy.Uncertified(), []fleet.HostName{"*.wild.example.com", "new.example.com"}; !slices.Equal(got, want) {
+	if got, want := e.proxy.MissingCertificates(), []fleet.HostName{"*.wild.example.com", "new.example.com"}; !slices.Equal(got, want) {
 		t.Errorf("reported %q, want %q", got, want)
 	}
 	if n := notifications.Load(); n != 1 {
@@ -53,12 +53,12 @@ func TestUncertified_ReportsHostOnce(t *testing.T) {
 	}
 	// A host is not reported again within a minute.
 	failHandshake("new.example.com")
-	if got := e.proxy.Uncertified(); len(got) != 0 {
+	if got := e.proxy.MissingCertificates(); len(got) != 0 {
 		t.Errorf("reported %q again", got)
 	}
 }
 
-func TestUncertified_IgnoresUnknownNames(t *testing.T) {
+func TestMissingCertificates_IgnoresUnknownNames(t *testing.T) {
 	var notifications atomic.Int64
 	e := withoutCertificates(t, &notifications)
 	const n = 300
@@ -72,7 +72,7 @@ func TestUncertified_IgnoresUnknownNames(t *testing.T) {
 	eventually(t, "the failures are counted", func() bool {
 		return strings.Contains(e.scrape(), fmt.Sprintf(`edgefleet_proxy_tls_handshake_failures_total{reason="unknown_name"} %d`, 2*n))
 	})
-	if got := e.proxy.Uncertified(); len(got) != 0 || notifications.Load() != 0 {
+	if got := e.proxy.MissingCertificates(); len(got) != 0 || notifications.Load() != 0 {
 		t.Errorf("got %d notifications for %q, want none", notifications.Load(), got)
 	}
 	if e.logs.String() != "" && strings.Contains(e.logs.String(), "flood-") {
@@ -84,7 +84,7 @@ func TestUncertified_IgnoresUnknownNames(t *testing.T) {
 			t.Fatal("an unknown name was served")
 		}
 	}
-	if got := e.proxy.Uncertified(); !slices.Equal(got, []fleet.HostName{"*.wild.example.com"}) || notifications.Load() != 1 {
+	if got := e.proxy.MissingCertificates(); !slices.Equal(got, []fleet.HostName{"*.wild.example.com"}) || notifications.Load() != 1 {
 		t.Errorf("got %d notifications for %q, want one for the wildcard", notifications.Load(), got)
 	}
 }

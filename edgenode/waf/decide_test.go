@@ -36,7 +36,7 @@ func TestInspect_VirtualPatchBlocksInMonitoring(t *testing.T) {
 			in.Rules = tenantRules(t, test.rule)
 			d := newEngine(t).Inspect(t.Context(), in)
 			if d.Block != test.want || d.EngineError != nil || test.want != (d.Reason == rules.BlockedPatch) {
-				t.Fatalf("%+v", d)
+				t.Fatalf("unexpected decision %+v", d)
 			}
 			i := slices.Index(types(d), fleet.AttackVPatch)
 			if test.want && (i < 0 || d.Events[i].Status != fleet.Blocked || d.Events[i].Rules[0].ID != "r1") || !test.want && i >= 0 {
@@ -55,7 +55,7 @@ func TestInspect_DisableRules(t *testing.T) {
 	query := url.QueryEscape("' OR 1=1--")
 	d := newEngine(t).Inspect(t.Context(), sqli.input(fleet.ModeBlock))
 	if len(d.Events) != 1 {
-		t.Fatalf("%+v", d)
+		t.Fatalf("unexpected decision %+v", d)
 	}
 	var ids []string
 	for _, r := range d.Events[0].Rules {

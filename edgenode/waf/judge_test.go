@@ -256,7 +256,7 @@ func TestInspect_TenantRules(t *testing.T) {
 	in.Rules = tenantRules(t, own)
 	d := newEngine(t).Inspect(t.Context(), in)
 	if !d.Block || !d.Malicious || len(d.Events) != 1 {
-		t.Fatalf("%+v", d)
+		t.Fatalf("got %+v, want a blocked attack", d)
 	}
 	if diff := cmp.Diff([]fleet.MatchedRule{{ID: "r1", Message: "no such thing", Severity: "critical"}}, d.Events[0].Rules); diff != "" {
 		t.Error(diff)
@@ -308,7 +308,7 @@ func TestEvent_ContainsNoSecret(t *testing.T) {
 			in.Rules = own
 			d := newEngine(t).Inspect(t.Context(), in)
 			if !d.Block || len(d.Events) == 0 || d.EngineError != nil {
-				t.Fatalf("%+v", d)
+				t.Fatalf("got %+v, want a blocked attack", d)
 			}
 			b, err := json.Marshal(d.Events)
 			if err != nil {
@@ -362,7 +362,7 @@ func TestInspect_RecoversFromPanic(t *testing.T) {
 	in.Rules = tenantRules(t, fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "a", AttackType: fleet.AttackCustom})
 	d := newEngine(t).Inspect(t.Context(), in)
 	if d.Block || d.EngineError == nil || !strings.Contains(d.EngineError.Error(), "panicked") {
-		t.Errorf("%+v", d)
+		t.Errorf("got %+v, want a recovered panic and no block", d)
 	}
 	if d := newEngine(t).Inspect(t.Context(), sqli.input(fleet.ModeBlock)); !d.Block {
 		t.Errorf("next request: got %+v, want it blocked", d)

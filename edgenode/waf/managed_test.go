@@ -35,7 +35,7 @@ func TestInspect_PerHostSensitivity(t *testing.T) {
 			in.Sensitivity = test.set
 			d := e.Inspect(t.Context(), in)
 			if d.Malicious != test.malicious || d.EngineError != nil {
-				t.Fatalf("%+v", d)
+				t.Fatalf("unexpected decision %+v", d)
 			}
 			want := sample.ManagedVerdict{Release: fleet.BuiltIn, Level: max(1, test.set.ParanoiaLevel), Threshold: 5, Score: d.Managed.Score}
 			if test.set.Threshold > 0 {
@@ -69,7 +69,7 @@ func TestLoad_ReplacesBuiltInRules(t *testing.T) {
 	in.Managed = release
 	d := e.Inspect(t.Context(), in)
 	if !d.Block || d.Managed.Release != "1.2.3" || len(d.Events) != 1 || d.Events[0].Rules[0].ID != "945900" {
-		t.Fatalf("%+v", d)
+		t.Fatalf("unexpected decision %+v", d)
 	}
 }
 

@@ -30,7 +30,7 @@ func TestTunedProfile_DecodesNestedValues(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			d := newEngine(t).Inspect(t.Context(), test.sent.input(fleet.ModeBlock))
 			if !d.Block || len(d.Events) == 0 || d.EngineError != nil {
-				t.Fatalf("%+v", d)
+				t.Fatalf("got %+v, want a blocked attack", d)
 			}
 			if got := d.Events[0].Point; test.point != "" && got != test.point {
 				t.Errorf("point %s, want %s", got, test.point)
@@ -59,7 +59,7 @@ func TestTunedProfile_Detectors(t *testing.T) {
 				}
 			}
 			if !d.Block || !detected {
-				t.Errorf("%+v", d)
+				t.Errorf("got %+v, want a block by a detector", d)
 			}
 		})
 	}

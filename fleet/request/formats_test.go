@@ -171,8 +171,8 @@ func TestParse_LimitsExpansion(t *testing.T) {
 		in   request.Input
 		want request.Problem
 	}{
-		"a gzip bomb":                 {withHeader(input("/", form, string(bomb)), "Content-Encoding", "gzip"), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonInflated}},
-		"excessive compression ratio": {withHeader(input("/", "application/json", string(ratio)), "Content-Encoding", "gzip"), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonInflated}},
+		"a gzip bomb":                 {withHeader(input("/", form, string(bomb)), "Content-Encoding", "gzip"), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonDecompressedTooLong}},
+		"excessive compression ratio": {withHeader(input("/", "application/json", string(ratio)), "Content-Encoding", "gzip"), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonDecompressedTooLong}},
 		"broken gzip":                 {withHeader(input("/", form, string(compressed("a=1")[:20])), "Content-Encoding", "gzip"), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},
 		"xml entities":                {input("/", "text/xml", laughs), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonEntities}},
 		"undeclared entity":           {input("/", "text/xml", `<a>&b;</a>`), request.Problem{Point: fleet.Point{{"post"}}, Reason: request.ReasonUnparsable}},

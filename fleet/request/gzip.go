@@ -44,7 +44,7 @@ func parseGzip(b *builder, n node) error {
 		}
 	}
 	if errors.Is(err, errInflateLimit) {
-		b.addProblem(n.Point, ReasonInflated)
+		b.addProblem(n.Point, ReasonDecompressedTooLong)
 		c.media.truncated = true
 		err = nil
 	}

@@ -26,7 +26,7 @@ func TestPointOf(t *testing.T) {
 	}
 	for _, s := range []string{"", "get", "get.a.b", "query[q]", "post.json_doc.hash.a.b"} {
 		if p := request.PointOf(s, "b"); p != nil {
-			t.Errorf("%s: %v", s, p)
+			t.Errorf("PointOf(%q) = %v, want nil", s, p)
 		}
 	}
 }

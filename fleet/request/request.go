@@ -58,9 +58,9 @@ const (
 	ReasonTooDeep Reason = "too_deep"
 	// ReasonTooLong means that Limits.ValueBytes was exceeded.
 	ReasonTooLong Reason = "too_long"
-	// ReasonInflated means that decompressed data exceeded Limits.Inflated or 100 times the compressed size. Its prefix
+	// ReasonDecompressedTooLong means that decompressed data exceeded Limits.Inflated or 100 times the compressed size. Its prefix
 	// is still parsed.
-	ReasonInflated Reason = "decompressed_too_long"
+	ReasonDecompressedTooLong Reason = "decompressed_too_long"
 	// ReasonEntities means that a document declares XML entities, which are never expanded.
 	ReasonEntities Reason = "xml_entities"
 	// ReasonAmbiguousPath means that origins may interpret the path differently (Location.Ambiguous).
@@ -69,7 +69,7 @@ const (
 
 // Reasons lists all values of Reason.
 var Reasons = []Reason{
-	ReasonTruncated, ReasonUnparsable, ReasonNoParser, ReasonTooManyValues, ReasonTooDeep, ReasonTooLong, ReasonInflated, ReasonEntities,
+	ReasonTruncated, ReasonUnparsable, ReasonNoParser, ReasonTooManyValues, ReasonTooDeep, ReasonTooLong, ReasonDecompressedTooLong, ReasonEntities,
 	ReasonAmbiguousPath,
 }
 

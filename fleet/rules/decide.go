@@ -227,7 +227,7 @@ func (s *Set) BlocksWhileMonitoring(req *request.Request, now time.Time) bool {
 func FailCauses(r *request.Request) []fleet.FailCause {
 	for _, p := range r.Problems() {
 		switch p.Reason {
-		case request.ReasonTruncated, request.ReasonTooManyValues, request.ReasonTooDeep, request.ReasonTooLong, request.ReasonInflated:
+		case request.ReasonTruncated, request.ReasonTooManyValues, request.ReasonTooDeep, request.ReasonTooLong, request.ReasonDecompressedTooLong:
 			return []fleet.FailCause{fleet.FailOverLimit}
 		case request.ReasonUnparsable, request.ReasonNoParser, request.ReasonEntities: // scored by the engine
 		case request.ReasonAmbiguousPath: // see RejectsPath

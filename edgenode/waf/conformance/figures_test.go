@@ -44,7 +44,7 @@ func (e *edge) measure(t testing.TB, requests []request) (map[string]tally, []st
 	t.Helper()
 	outcomes, errs := make([]outcome, len(requests)), make([]error, len(requests))
 	forEachParallel(len(requests), func(i int) { outcomes[i], errs[i] = e.send(context.WithoutCancel(t.Context()), requests[i].raw()) })
-	tallies := map[string]tally{}
+	groups := map[string]tally{}
 	var results []string
 	for i, r := range requests {
 		s := outcomes[i].status
@@ -54,7 +54,7 @@ func (e *edge) measure(t testing.TB, requests []request) (map[string]tally, []st
 		if errs[i] != nil || s != 200 && s != 403 {
 			t.Errorf("%s, %s: status %d, %v", r.group, r.name, s, errs[i])
 		}
-		f := tallies[r.group]
+		f := groups[r.group]
 		f.all++
 		if s == 403 {
 			f.blocked++
@@ -68,14 +68,14 @@ func (e *edge) measure(t testing.TB, requests []request) (map[string]tally, []st
 		} else {
 			results = append(results, fmt.Sprintf("passed %s, %s", r.group, r.name))
 		}
-		tallies[r.group] = f
+		groups[r.group] = f
 	}
-	return tallies, results
+	return groups, results
 }
 
-func total(tallies map[string]tally) tally {
+func total(groups map[string]tally) tally {
 	var sum tally
-	for _, f := range tallies {
+	for _, f := range groups {
 		sum.all += f.all
 		sum.blocked += f.blocked
 	}
@@ -108,8 +108,8 @@ func (c corpus) check(t *testing.T, tuned, stock *edge) {
 	if raceEnabled {
 		requests = everyNth(requests, 40)
 	}
-	tallies, outcomes := tuned.measure(t, requests)
-	sum := total(tallies)
+	groups, outcomes := tuned.measure(t, requests)
+	sum := total(groups)
 	t.Logf("%d of %d requests are blocked", sum.blocked, sum.all)
 	withinBound := !c.attacks && sum.share() <= c.bound || c.attacks && sum.share() >= c.bound
 	if c.bound > 0 && !withinBound && !raceEnabled {
@@ -117,7 +117,7 @@ func (c corpus) check(t *testing.T, tuned, stock *edge) {
 	}
 	if stock != nil {
 		before, _ := stock.measure(t, requests)
-		logTable(t, c.title, before, tallies)
+		logTable(t, c.title, before, groups)
 	}
 	if stock != nil || t.Failed() {
 		misclassified := slices.DeleteFunc(outcomes, func(o string) bool { return strings.HasPrefix(o, "blocked") == c.attacks })

@@ -2,12 +2,18 @@ package mask
 
 import (
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"encoding/base64"
+	"encoding/json"
 	"html"
 	"io"
+	"net/url"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 )
 
@@ -182,4 +188,122 @@ func printableRuns(s string, minLength int) []string {
 		}
 	}
 	return found
+}
+
+// span is the half-open range [start, end) of a text.
+type span struct{ start, end int }
+
+// occurrences returns where secrets occur in v, in any of their encodings.
+func (m *Masker) occurrences(v string) []span {
+	folded := fold(v)
+	var found []span
+	for _, variant := range m.variants {
+		for from := 0; ; {
+			i := strings.Index(folded[from:], variant)
+			if i < 0 {
+				break
+			}
+			found = append(found, span{from + i, from + i + len(variant)})
+			from += i + 1
+		}
+	}
+	return found
+}
+
+// replaceRanges replaces each group of overlapping or adjacent spans with one Hidden.
+func replaceRanges(v string, spans []span) string {
+	if len(spans) == 0 {
+		return v
+	}
+	slices.SortFunc(spans, func(a, b span) int { return cmp.Or(a.start-b.start, a.end-b.end) })
+	var b strings.Builder
+	pos := 0
+	for i := 0; i < len(spans); {
+		start, end := spans[i].start, spans[i].end
+		for i++; i < len(spans) && spans[i].start <= end; i++ {
+			end = max(end, spans[i].end)
+		}
+		b.WriteString(v[pos:start] + Hidden)
+		pos = end
+	}
+	return b.String() + v[pos:]
+}
+
+// encodings returns the common encodings of s. The results are compared ignoring case, but s must have its original
+// case for base64.
+func encodings(s string) []string {
+	out := []string{s, url.QueryEscape(s), url.PathEscape(s), strings.ReplaceAll(url.QueryEscape(s), "+", "%20"), html.EscapeString(s)}
+	for _, escapeHTML := range []bool{true, false} {
+		var b strings.Builder
+		enc := json.NewEncoder(&b)
+		enc.SetEscapeHTML(escapeHTML)
+		if err := enc.Encode(s); err == nil {
+			quoted := strings.TrimSpace(b.String())
+			out = append(out, quoted[1:len(quoted)-1])
+		}
+	}
+	out = append(out, strings.ReplaceAll(s, "/", `\/`))
+	return append(out, base64Cores(s)...)
+}
+
+// base64Cores returns the base64 characters that depend only on s when s is part of a longer text, for each of the
+// three alignments.
+func base64Cores(s string) []string {
+	var out []string
+	for offset := range 3 {
+		first := (8*offset + 5) / 6       // the first character that begins at or after the first bit of s
+		last := 8 * (offset + len(s)) / 6 // the end of the last character that ends at or before its last bit
+		padded := strings.Repeat("\x00", offset) + s
+		for _, e := range []*base64.Encoding{base64.RawStdEncoding, base64.RawURLEncoding} {
+			out = append(out, e.EncodeToString([]byte(padded))[first:last])
+		}
+	}
+	return out
+}
+
+// unescape removes one level of percent, HTML and JSON escaping.
+func unescape(s string) string { return unescapeJSON(html.UnescapeString(decode(s))) }
+
+func plusToSpace(s string) string { return strings.ReplaceAll(s, "+", " ") }
+
+var percentByte = regexp.MustCompile(`%(?:u[0-9A-Fa-f]{4}|[0-9A-Fa-f]{2})`)
+
+// decode removes percent-encoding, including the IIS form %u0041. It leaves invalid escapes unchanged.
+func decode(s string) string {
+	if !strings.Contains(s, "%") {
+		return s
+	}
+	return percentByte.ReplaceAllStringFunc(s, func(e string) string {
+		n, err := strconv.ParseUint(strings.TrimPrefix(e[1:], "u"), 16, 16)
+		switch {
+		case err != nil:
+			return e
+		case e[1] == 'u':
+			return string(rune(n))
+		}
+		return string([]byte{byte(n)})
+	})
+}
+
+// jsonEscape matches JSON and JavaScript escapes.
+var jsonEscape = regexp.MustCompile(`(?:\\u[0-9A-Fa-f]{4})+|\\["\\/bfnrt]|\\x[0-9A-Fa-f]{2}|\\u\{[0-9A-Fa-f]{1,6}\}`)
+
+func unescapeJSON(s string) string {
+	if !strings.Contains(s, `\`) {
+		return s
+	}
+	return jsonEscape.ReplaceAllStringFunc(s, func(e string) string {
+		if strings.HasPrefix(e, `\x`) || strings.HasPrefix(e, `\u{`) {
+			n, err := strconv.ParseUint(strings.Trim(e[2:], "{}"), 16, 32)
+			if err != nil || n > unicode.MaxRune {
+				return e
+			}
+			return string(rune(n))
+		}
+		var plain string
+		if err := json.Unmarshal([]byte(`"`+e+`"`), &plain); err != nil {
+			return e
+		}
+		return plain
+	})
 }

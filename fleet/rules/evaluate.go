@@ -1,10 +1,15 @@
 package rules
 
 import (
+	"encoding/json"
 	"fmt"
+	"html"
+	"net/http"
+	"net/netip"
 	"runtime"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/edgefleet/edgefleet/fleet"
@@ -254,4 +259,105 @@ func (s *Set) Page(req *request.Request, now time.Time) *fleet.BlockPage {
 		return r.spec.Page
 	}
 	return nil
+}
+
+// PageValues holds the values of the variables in a block page.
+type PageValues struct{ RequestID, Host, ClientAddress string }
+
+// RenderPage returns the body of p for one request. Values are escaped for the page's content type.
+func RenderPage(p fleet.BlockPage, v PageValues) string {
+	escape := html.EscapeString
+	if p.ContentType == "application/json" {
+		escape = escapeJSON
+	}
+	return strings.NewReplacer(
+		"{{request_id}}", escape(v.RequestID), "{{host}}", escape(v.Host), "{{client_address}}", escape(v.ClientAddress),
+	).Replace(p.Body)
+}
+
+func escapeJSON(s string) string {
+	b, err := json.Marshal(s)
+	if err != nil {
+		return "" // unreachable: a string always encodes
+	}
+	return string(b[1 : len(b)-1])
+}
+
+// checkPage verifies that a JSON page renders to valid JSON.
+func checkPage(p fleet.BlockPage) error {
+	if p.ContentType != "application/json" {
+		return nil
+	}
+	if body := RenderPage(p, PageValues{"0", "0", "0"}); !json.Valid([]byte(body)) {
+		return fleet.Invalid("page.body", "the page is not valid JSON: put variables such as {{request_id}} inside strings")
+	}
+	return nil
+}
+
+func canonicalHeader(name string) string { return http.CanonicalHeaderKey(name) }
+
+// maxLimitKeys limits the distinct keys per rule and request.
+const maxLimitKeys = 4
+
+// Limit is a rate limit counter that applies to a request.
+type Limit struct {
+	Rule fleet.RuleID
+	// Key identifies the counter. It is the value at the rule's point, or the client's network.
+	Key string
+	fleet.RateLimit
+}
+
+// Limits returns the rate limit counters for the request. Among rules with the same point, the most specific rule wins.
+// A repeated parameter is counted under each of its values. Key is not masked.
+func (s *Set) Limits(req *request.Request, now time.Time) []Limit {
+	if s == nil || len(s.limits) == 0 {
+		return nil
+	}
+	var out []Limit
+	var decided []fleet.Point
+	for _, r := range s.limits {
+		if slices.ContainsFunc(decided, func(p fleet.Point) bool { return samePoint(p, r.point) }) || r.expired(now) || !r.applies(req) {
+			continue
+		}
+		if r.mustApply(req) { // otherwise a generous limit could shadow the limit of the resource that the origin selects
+			decided = append(decided, r.point)
+		}
+		var keys []string
+		if len(r.point) == 0 {
+			keys = []string{"a client without an address"}
+			if n := ClientNetwork(req.Input().ClientIP); n.IsValid() {
+				keys[0] = n.String()
+			}
+		} else {
+			for _, v := range req.At(r.point) {
+				if len(keys) <= maxLimitKeys && !slices.Contains(keys, v.Value) {
+					keys = append(keys, v.Value)
+				}
+			}
+		}
+		if len(keys) > maxLimitKeys {
+			// otherwise decoy values could hide the value that the origin uses
+			keys[maxLimitKeys] = "a request with more values"
+		}
+		for _, key := range keys {
+			out = append(out, Limit{Rule: r.id, Key: key, RateLimit: *r.spec.RateLimit})
+		}
+	}
+	return out
+}
+
+func samePoint(a, b fleet.Point) bool { return slices.EqualFunc(a, b, slices.Equal[[]string]) }
+
+// ClientNetwork returns the network that identifies a client: its IPv4 address, or the /64 of its IPv6 address, because
+// a client controls the whole /64. It returns the zero Prefix for an invalid address.
+func ClientNetwork(a netip.Addr) netip.Prefix {
+	bits := 32
+	if a = a.Unmap(); a.Is6() {
+		bits = 64
+	}
+	p, err := a.Prefix(bits)
+	if err != nil {
+		return netip.Prefix{}
+	}
+	return p
 }

@@ -4,8 +4,13 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"log/slog"
+	"os/exec"
+	"runtime"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -134,5 +139,43 @@ func TestGroup_StopIsIdempotent(t *testing.T) {
 	g.Stop(t.Context())
 	if n != 1 {
 		t.Errorf("the hook ran %d times, want 1", n)
+	}
+}
+
+// child starts a process that is killed when the forking thread exits. checkAlive verifies that it was not.
+func child(t *testing.T, start func(*exec.Cmd) error) (checkAlive func()) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "cat")
+	in, end := io.Pipe()
+	cmd.Stdin, cmd.SysProcAttr = in, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := start(cmd); err != nil {
+		t.Fatal(err)
+	}
+	return func() {
+		_ = end.Close()
+		if err := cmd.Wait(); err != nil {
+			t.Errorf("child was killed: %v", err)
+		}
+	}
+}
+
+func TestLauncher_ChildSurvivesThreadExits(t *testing.T) {
+	l := lifecycle.NewLauncher()
+	defer l.Close()
+	defer child(t, l.Start)()
+	var exiting sync.WaitGroup
+	for range 200 {
+		exiting.Go(runtime.LockOSThread)
+	}
+	exiting.Wait()
+}
+
+func TestLauncher_CloseSparesOtherChildren(t *testing.T) {
+	for range 10 {
+		checkAlive := child(t, (*exec.Cmd).Start)
+		for range 50 {
+			lifecycle.NewLauncher().Close()
+		}
+		checkAlive()
 	}
 }

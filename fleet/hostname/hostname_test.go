@@ -31,12 +31,12 @@ func TestCanonical(t *testing.T) {
 		{name: "maximum length", in: long + "a", want: long + "a"},
 
 		{name: "empty", in: "", wantErr: "empty"},
-		{name: "two trailing dots", in: "example.com..", wantErr: "not a host name"},
-		{name: "an empty label", in: "a..example.com", wantErr: "not a host name"},
+		{name: "two trailing dots", in: "example.com..", wantErr: "is not a host"},
+		{name: "an empty label", in: "a..example.com", wantErr: "is not a host"},
 		{name: "254 bytes", in: long + "aa", wantErr: "limit is 253"},
 		{name: "very long input", in: strings.Repeat("x", 5000), wantErr: "limit is 253"},
 		{name: "one label", in: "localhost", wantErr: "one label"},
-		{name: "an underscore", in: "_x.example.com", wantErr: "not a host name"},
+		{name: "an underscore", in: "_x.example.com", wantErr: "is not a host"},
 		{name: "a URL", in: "https://api.example.com/", wantErr: "is a URL"},
 		{name: "a port", in: "api.example.com:8443", wantErr: "has a port"},
 		{name: "a wildcard of a public suffix", in: "*.co.uk", wantErr: "public suffix"},
@@ -57,10 +57,10 @@ func TestCanonical(t *testing.T) {
 		{name: "full-width digits", in: "１２７.0.0.１", wantErr: "ends in a number"},
 		{name: "a public suffix", in: "co.uk", wantErr: "public suffix"},
 		{name: "a private public suffix", in: "github.io", wantErr: "public suffix"},
-		{name: "a broken A-label", in: "xn--a-ecp.ru-xn--.example.com", wantErr: "host name"},
-		{name: "an A-label of plain text", in: "xn--example-.com", wantErr: "host name"},
-		{name: "a NUL byte", in: "a\x00.example.com", wantErr: "not a host name"},
-		{name: "broken UTF-8", in: "\xff.example.com", wantErr: "host name"},
+		{name: "a broken A-label", in: "xn--a-ecp.ru-xn--.example.com", wantErr: "internationalized hostname"},
+		{name: "an A-label of plain text", in: "xn--example-.com", wantErr: "internationalized hostname"},
+		{name: "a NUL byte", in: "a\x00.example.com", wantErr: "is not a host"},
+		{name: "broken UTF-8", in: "\xff.example.com", wantErr: "internationalized hostname"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			got, err := hostname.Canonical(tc.in)

@@ -27,8 +27,9 @@ type ExplainInput struct {
 // Explanation describes how a tenant's rules evaluate a request. It is produced by the same code that nodes run.
 type Explanation struct {
 	// Mode is the effective filtering mode and where it was set.
-	Mode   Setting `json:"mode"`
-	Source Source  `json:"source,omitempty" enum:",allow,deny,gray" doc:"IP list that the client is on"`
+	Mode Setting `json:"mode"`
+	// Source is the IP list that the client is on, if any.
+	Source Source `json:"source,omitempty" enum:",allow,deny,gray" doc:"IP list that the client is on"`
 	// Rules lists the tenant's rules, starting with those that apply to the request.
 	Rules []ExplainedRule `json:"rules"`
 	// Points lists the values parsed from the request, at most 500.
@@ -38,16 +39,20 @@ type Explanation struct {
 	// Problems lists the parts of the request that could not be parsed.
 	Problems []ExplainedPoint `json:"problems,omitempty"`
 	// Policy is the host's fail policy.
-	Policy fleet.FailPolicy  `json:"fail_policy"`
+	Policy fleet.FailPolicy `json:"fail_policy"`
+	// Failed lists the causes of incomplete inspection.
 	Failed []fleet.FailCause `json:"failed,omitempty" doc:"causes of incomplete inspection"`
 	// Headers lists the response headers that rules set. It is empty if the request is blocked.
 	Headers []ExplainedHeader `json:"response_headers,omitempty"`
-	Limits  []ExplainedLimit  `json:"rate_limits,omitempty" doc:"rate limits that count the request"`
+	// Limits lists the rate limits that count the request.
+	Limits []ExplainedLimit `json:"rate_limits,omitempty" doc:"rate limits that count the request"`
 	// Outcome is passed if the request is not inspected, reported if it is forwarded and any findings are reported, and
 	// blocked if it is rejected.
-	Outcome Outcome         `json:"outcome" enum:"passed,reported,blocked"`
-	Reason  Reason          `json:"reason,omitempty" doc:"reason for blocking the request"`
-	Cause   fleet.FailCause `json:"cause,omitempty" doc:"failure that triggered the fail policy"`
+	Outcome Outcome `json:"outcome" enum:"passed,reported,blocked"`
+	// Reason is the reason for blocking the request.
+	Reason Reason `json:"reason,omitempty" doc:"reason for blocking the request"`
+	// Cause is the failure that triggered the fail policy.
+	Cause fleet.FailCause `json:"cause,omitempty" doc:"failure that triggered the fail policy"`
 	// Malicious is true if a rule that is not experimental matched.
 	Malicious bool `json:"malicious"`
 }
@@ -67,8 +72,9 @@ type ExplainedRule struct {
 	// Rule is the ID of the rule.
 	Rule fleet.RuleID `json:"rule"`
 	// Kind is the kind of the rule.
-	Kind    fleet.RuleKind `json:"kind"`
-	Applies bool           `json:"applies" doc:"true if all conditions match and the rule has not expired"`
+	Kind fleet.RuleKind `json:"kind"`
+	// Applies is true if all conditions match and the rule has not expired.
+	Applies bool `json:"applies" doc:"true if all conditions match and the rule has not expired"`
 	// Expired is true if the rule's expiry time has passed.
 	Expired bool `json:"expired,omitempty"`
 	// Conditions lists the result of each condition.
@@ -87,9 +93,11 @@ type ExplainedCondition struct {
 // ExplainedPoint is a parsed value, or a part of the request that could not be parsed.
 type ExplainedPoint struct {
 	// Point is the location in the request, such as get.q.
-	Point  string `json:"point"`
-	Value  string `json:"value,omitempty" doc:"decoded value, truncated to 256 bytes"`
-	Masked bool   `json:"masked,omitempty" doc:"true if the value is masked before it leaves the node"`
+	Point string `json:"point"`
+	// Value is the decoded value, truncated to 256 bytes.
+	Value string `json:"value,omitempty" doc:"decoded value, truncated to 256 bytes"`
+	// Masked is true if the value is masked before it leaves the node.
+	Masked bool `json:"masked,omitempty" doc:"true if the value is masked before it leaves the node"`
 	// Reason explains why there is no value, such as truncated or unparsable.
 	Reason string `json:"reason,omitempty"`
 }
@@ -126,7 +134,8 @@ type ExplainedHeader struct {
 type ExplainedLimit struct {
 	// Rule is the ID of the rate limit rule.
 	Rule fleet.RuleID `json:"rule"`
-	Key  string       `json:"key" doc:"requests with the same key are counted together"`
+	// Key identifies the counter. Requests with the same key are counted together.
+	Key string `json:"key" doc:"requests with the same key are counted together"`
 	fleet.RateLimit
 }
 

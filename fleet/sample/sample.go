@@ -23,16 +23,22 @@ const MaxBytes = 512 << 10
 type Request struct {
 	// Method is the HTTP method.
 	Method string `json:"method" maxLength:"64" example:"GET"`
+	// Scheme is the URL scheme. The default is https.
 	Scheme string `json:"scheme,omitempty" enum:",https,http" doc:"URL scheme; defaults to https"`
-	Proto  string `json:"proto,omitempty" enum:",HTTP/1.1,HTTP/2.0" doc:"HTTP version; defaults to HTTP/1.1"`
+	// Proto is the HTTP version. The default is HTTP/1.1.
+	Proto string `json:"proto,omitempty" enum:",HTTP/1.1,HTTP/2.0" doc:"HTTP version; defaults to HTTP/1.1"`
 	// Host is the value of the Host header.
-	Host     string `json:"host" maxLength:"300" example:"shop.example.com"`
+	Host string `json:"host" maxLength:"300" example:"shop.example.com"`
+	// Instance is the application instance. The default is the instance of the host.
 	Instance string `json:"instance,omitempty" maxLength:"63" doc:"application instance; defaults to that of the host"`
-	URI      string `json:"uri" maxLength:"65536" doc:"path and query" example:"/?q=x"`
+	// URI is the path and query.
+	URI string `json:"uri" maxLength:"65536" doc:"path and query" example:"/?q=x"`
 	// Header maps each header name to its values.
 	Header http.Header `json:"header,omitempty"`
-	Body   []byte      `json:"body,omitempty" doc:"request body, base64-encoded"`
-	// PreservePath is copied from the host's settings.
+	// Body is the request body, base64-encoded.
+	Body []byte `json:"body,omitempty" doc:"request body, base64-encoded"`
+	// PreservePath is true if the origin receives the path with its dot segments. It is always true if the host enables
+	// it.
 	PreservePath bool `json:"preserve_path,omitempty" doc:"the origin receives the path with its dot segments; always true if the host sets it"`
 }
 

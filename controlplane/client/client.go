@@ -257,44 +257,6 @@ func unreachableError(ctx context.Context, addrs []string, err error) error {
 	return fleet.NewError(fleet.ErrUnavailable, "addr", "the API at %s cannot be reached (%v): check the address (FLEETCTL_ADDR, --addr or --address), or try another member", strings.Join(addrs, ", "), err)
 }
 
-// Problem is an API error response (RFC 9457).
-//
-//nolint:errname // named after RFC 9457
-type Problem struct {
-	// Type is the URI of the problem type.
-	Type string `json:"type,omitempty"`
-	// Title is the HTTP status text.
-	Title string `json:"title"`
-	// Status is the HTTP status code.
-	Status int `json:"status"`
-	// Detail is a human-readable explanation.
-	Detail string `json:"detail"`
-	// Kind is the machine-readable error code.
-	Kind string `json:"kind"`
-	// Field is the request field or parameter that caused the error.
-	Field string `json:"field,omitempty"`
-	// RequestID is the ID of the request in the control plane's logs.
-	RequestID string `json:"request_id,omitempty"`
-	// TraceID is the ID of the request's trace.
-	TraceID string `json:"trace_id,omitempty"`
-	// OutcomeUnknown reports whether the change may have taken effect despite the error. Retry with the same
-	// Idempotency-Key.
-	OutcomeUnknown bool `json:"outcome_unknown,omitempty"`
-}
-
-// Error returns the detail.
-func (p *Problem) Error() string { return p.Detail }
-
-// Unwrap returns a *fleet.Error of the same kind.
-func (p *Problem) Unwrap() error {
-	return &fleet.Error{Kind: p.Kind, Field: p.Field, Message: p.Detail}
-}
-
-// Is matches fleet.ErrOutcomeUnknown if OutcomeUnknown is set.
-func (p *Problem) Is(target error) bool {
-	return p.OutcomeUnknown && target == fleet.ErrOutcomeUnknown
-}
-
 func readResponse(res *http.Response) ([]byte, error) {
 	body, err := io.ReadAll(io.LimitReader(res.Body, maxBody+1))
 	if err != nil {

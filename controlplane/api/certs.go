@@ -259,3 +259,11 @@ func (a *API) certUpload(ctx context.Context, in *CertUploadInput) (*Body[client
 		}}})
 	}))
 }
+
+func (a *API) registerCertBudget() {
+	handle(a, op("cert-budget", http.MethodGet, "/v1/certs/budget", "Get the usage of certificate authority rate limits", operators, fleet.PermHostsRead, fleet.DutyOperating).leaderFirst(), a.certBudget)
+}
+
+func (a *API) certBudget(context.Context, *ReadQuery) (*Body[client.CertBudget], error) {
+	return &Body[client.CertBudget]{Body: a.o.CertBudget()}, nil
+}

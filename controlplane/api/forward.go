@@ -1,14 +1,17 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httputil"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -103,3 +106,231 @@ func (a *API) forward(w http.ResponseWriter, r *http.Request, to fleet.MemberID,
 type outcomeUnknownError struct{ error }
 
 func (e outcomeUnknownError) Unwrap() []error { return []error{e.error, fleet.ErrOutcomeUnknown} }
+
+// headerNotLeader tells the forwarding member that this member is not the leader and took no action.
+const headerNotLeader = "Edgefleet-Not-Leader"
+
+// Backoff between attempts to reach the leader during a leadership change.
+const (
+	initialForwardBackoff = 2 * time.Millisecond
+	maxForwardBackoff     = 25 * time.Millisecond
+)
+
+// serveOnLeader serves r locally if this member is the leader, and forwards it otherwise. It retries during a
+// leadership change, which hides the change from the caller. Only reads and requests that were certainly not proposed
+// are retried.
+func (a *API) serveOnLeader(w http.ResponseWriter, r *http.Request, c *caller, op operation) error {
+	timeout := leaderWaitTimeout
+	if q := blockingQueryFrom(r.Context()); q != nil {
+		timeout += time.Until(q.until)
+	}
+	retryCtx, cancel := context.WithTimeout(r.Context(), timeout)
+	defer cancel()
+	for backoff := initialForwardBackoff; ; backoff = min(2*backoff, maxForwardBackoff) {
+		err := a.tryLeader(w, r, c, op)
+		if c.forwarded || !errors.Is(err, fleet.ErrNotLeader) {
+			return err
+		}
+		select {
+		case <-retryCtx.Done():
+			return err
+		case <-time.After(backoff):
+		}
+		if c.unknown { // reauthenticate, because this member may have become the leader
+			fresh := caller{requestID: c.requestID, traceID: c.traceID}
+			_ = a.identify(&fresh, r) // tryLeader reports the error
+			*c = fresh
+		}
+	}
+}
+
+// tryLeader makes a single attempt. fleet.ErrNotLeader means that nothing was proposed or written.
+func (a *API) tryLeader(w http.ResponseWriter, r *http.Request, c *caller, op operation) error {
+	leader, self := a.leader(r.Context(), !c.forwarded)
+	r = r.WithContext(context.WithValue(r.Context(), callerKey{}, *c))
+	if r.GetBody != nil {
+		var err error
+		if r.Body, err = r.GetBody(); err != nil {
+			return err
+		}
+	}
+	switch {
+	case !self && leader != "" && !c.forwarded:
+		return a.forward(w, r, leader, *c, op)
+	case !self && c.forwarded:
+		return notLeader("member %s is not the leader", a.o.Member)
+	case !self:
+		return fleet.NewError(fleet.ErrUnavailable, "", "the control plane has no leader: read with ?consistency=stale, or retry later")
+	case c.unknown:
+		if err := a.verifyLeader(r.Context()); err != nil {
+			return err // the next leader may know the caller
+		}
+		now := caller{requestID: c.requestID}
+		return a.recordAuthFailure(&now, cmp.Or(a.identify(&now, r), error(errCallerJustKnown)))
+	case r.Method == http.MethodGet:
+		return a.serveLinearizable(w, r, op)
+	}
+	if err := a.o.Consensus.WaitCaughtUp(r.Context()); err != nil {
+		return asRetryable(err)
+	}
+	t := &attempt{ResponseWriter: w, header: w.Header().Clone()}
+	ctx, err := a.withIdempotency(r.Context(), r, op, *c)
+	if err != nil {
+		return err
+	}
+	r = r.WithContext(context.WithValue(ctx, attemptKey{}, t))
+	a.mux.ServeHTTP(t, r)
+	if t.retry {
+		return notLeader("member %s is no longer the leader", a.o.Member)
+	}
+	t.commitHeader()
+	return nil
+}
+
+// serveLinearizable serves a linearizable read on the leader.
+func (a *API) serveLinearizable(w http.ResponseWriter, r *http.Request, op operation) error {
+	if err := rejectMaxAge(r); err != nil {
+		return err
+	}
+	return a.serveRead(w, r, op, func() error {
+		index, err := a.o.Consensus.ReadIndex(r.Context())
+		if err != nil {
+			return asRetryable(err)
+		}
+		a.setIndexHeaders(w, index)
+		return nil
+	})
+}
+
+// verifyLeader returns nil if this member is the leader and has applied everything acknowledged before the call.
+func (a *API) verifyLeader(ctx context.Context) error {
+	_, err := a.o.Consensus.ReadIndex(ctx)
+	return asRetryable(err)
+}
+
+// confirmRejection verifies leadership before a mutation is rejected based on local state. A deposed leader may have
+// stale state, so the request is then retried on the new leader.
+func (a *API) confirmRejection(ctx context.Context, err error) error {
+	t, ok := ctx.Value(attemptKey{}).(*attempt)
+	if !ok || t.proposed || t.started || errors.Is(err, fleet.ErrNotLeader) {
+		return err
+	}
+	return cmp.Or(a.verifyLeader(ctx), err)
+}
+
+// asRetryable marks ErrUnavailable from a step without side effects as safe to retry on the leader.
+func asRetryable(err error) error {
+	if errors.Is(err, fleet.ErrUnavailable) {
+		return notLeaderError{err}
+	}
+	return err
+}
+
+// notLeader returns an error after which the request can safely be retried on the leader.
+func notLeader(format string, args ...any) error {
+	return notLeaderError{fleet.NewError(fleet.ErrUnavailable, "", format, args...)}
+}
+
+// notLeaderError adds fleet.ErrNotLeader to an error.
+type notLeaderError struct{ error }
+
+func (e notLeaderError) Unwrap() []error { return []error{e.error, fleet.ErrNotLeader} }
+
+// attempt is the ResponseWriter for a mutation that may have to be retried on another member. It discards the response
+// if the handler lost leadership before proposing.
+type attempt struct {
+	http.ResponseWriter
+	header  http.Header
+	started bool
+	// proposed reports that the log may contain the request. retry reports that it certainly does not and that another
+	// member is the leader.
+	proposed, retry bool
+}
+
+// errCallerJustKnown reports that the caller's credentials replicated while the request was in flight.
+var errCallerJustKnown = fleet.NewError(fleet.ErrUnavailable, "", "this member has only just received the caller's credentials; try again")
+
+type attemptKey struct{}
+
+// Header implements http.ResponseWriter.
+func (t *attempt) Header() http.Header { return t.header }
+
+// WriteHeader implements http.ResponseWriter.
+func (t *attempt) WriteHeader(status int) {
+	if t.retry {
+		return
+	}
+	t.commitHeader()
+	t.ResponseWriter.WriteHeader(status)
+}
+
+// Write implements http.ResponseWriter.
+func (t *attempt) Write(b []byte) (int, error) {
+	if t.retry {
+		return len(b), nil
+	}
+	t.commitHeader()
+	return t.ResponseWriter.Write(b)
+}
+
+// Unwrap lets http.ResponseController set deadlines.
+func (t *attempt) Unwrap() http.ResponseWriter { return t.ResponseWriter }
+
+func (t *attempt) commitHeader() {
+	if !t.started {
+		t.started = true
+		h := t.ResponseWriter.Header()
+		clear(h)
+		maps.Copy(h, t.header)
+	}
+}
+
+// markFailed records a handler error and reports whether the request will be retried.
+func (t *attempt) markFailed(err error) bool {
+	t.retry = !t.proposed && !t.started && errors.Is(err, fleet.ErrNotLeader)
+	return t.retry
+}
+
+// retryOnLeader records err and reports whether the request will be retried on another member.
+func retryOnLeader(ctx context.Context, err error) bool {
+	t, ok := ctx.Value(attemptKey{}).(*attempt)
+	return ok && t.markFailed(err)
+}
+
+// trackedConsensus records proposals in the request's attempt. It also rejects proposals whose token was revoked in the
+// meantime, because a slow body can delay a request.
+type trackedConsensus struct {
+	Consensus
+	checkToken func(ctx context.Context) error
+}
+
+// markProposed records that the log may have changed, unless err is fleet.ErrNotLeader.
+func markProposed(ctx context.Context, err error) {
+	if t, ok := ctx.Value(attemptKey{}).(*attempt); ok && !errors.Is(err, fleet.ErrNotLeader) {
+		t.proposed = true
+	}
+}
+
+// Propose implements Consensus.
+func (w trackedConsensus) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
+	if err := w.checkToken(ctx); err != nil {
+		return nil, err
+	}
+	obj, err := w.Consensus.Propose(ctx, h, b)
+	markProposed(ctx, err)
+	return obj, err
+}
+
+// Admit implements Consensus.
+func (w trackedConsensus) Admit(ctx context.Context, id fleet.MemberID, addr string, known func() error) error {
+	err := w.Consensus.Admit(ctx, id, addr, known)
+	markProposed(ctx, err)
+	return err
+}
+
+// Remove implements Consensus.
+func (w trackedConsensus) Remove(ctx context.Context, id fleet.MemberID, retire func() error) error {
+	err := w.Consensus.Remove(ctx, id, retire)
+	markProposed(ctx, err)
+	return err
+}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -11,12 +12,18 @@ import (
 	"os"
 	"path"
 	"runtime/debug"
+	"strconv"
+	"strings"
 	"time"
 	"unicode/utf8"
 
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/metric"
+	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/observability"
 )
 
 const (
@@ -269,3 +276,101 @@ func (r *recorder) Write(b []byte) (int, error) {
 
 // Unwrap lets http.ResponseController flush.
 func (r *recorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
+
+// headerTrace is the W3C Trace Context header of requests and responses.
+const headerTrace = "Traceparent"
+
+// startSpan starts the request's span, continuing the caller's trace if present, and stores the trace ID in c.
+func (a *API) startSpan(r *http.Request, c *caller) (context.Context, trace.Span) {
+	ctx := propagation.TraceContext{}.Extract(r.Context(), propagation.HeaderCarrier(r.Header))
+	ctx, span := a.o.Telemetry.Tracer.Start(ctx, r.Method, trace.WithSpanKind(trace.SpanKindServer))
+	if id := span.SpanContext().TraceID(); id.IsValid() {
+		c.traceID = id.String()
+	}
+	return ctx, span
+}
+
+// traceparent returns the Traceparent value for the span in ctx.
+func traceparent(ctx context.Context) string {
+	h := http.Header{}
+	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(h))
+	return h.Get(headerTrace)
+}
+
+type metrics struct {
+	requests      metric.Int64Counter
+	nodesRejected metric.Int64Counter
+	seconds       metric.Float64Histogram
+}
+
+func newMetrics(t *observability.Telemetry) metrics {
+	return metrics{requests: t.Counter("edgefleet_api_requests_total"), nodesRejected: t.Counter("edgefleet_api_node_requests_rejected_total"), seconds: t.Histogram("edgefleet_api_request_seconds")}
+}
+
+func (m metrics) observe(ctx context.Context, method string, status int, d time.Duration, blocking bool) {
+	switch method {
+	case http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPatch, http.MethodDelete:
+	default:
+		method = "other" // bound the label's cardinality
+	}
+	m.requests.Add(ctx, 1, metric.WithAttributes(attribute.String("method", method), attribute.String("status", strconv.Itoa(status))))
+	if blocking {
+		return // the caller chooses the duration of a blocking query
+	}
+	m.seconds.Record(ctx, d.Seconds(), metric.WithAttributes(attribute.String("method", method)))
+}
+
+func itoa(n uint64) string { return strconv.FormatUint(n, 10) }
+
+// maxDepth limits the nesting of a request body. Valid requests have fewer than 8 levels.
+const maxDepth = 32
+
+// unmarshal is json.Unmarshal but rejects duplicate keys. Decoders disagree on which duplicate wins, so the validated
+// value could differ from the value used. Like encoding/json, it compares keys case-insensitively.
+func unmarshal(b []byte, v any) error {
+	if _, first := v.(*any); first { // huma decodes each body twice: into any for validation, then into its type
+		if err := checkDuplicateKeys(b); err != nil {
+			return err
+		}
+	}
+	return json.Unmarshal(b, v)
+}
+
+// checkDuplicateKeys rejects duplicate keys and excessive nesting. It leaves other errors to json.Unmarshal.
+func checkDuplicateKeys(b []byte) error {
+	type level struct {
+		names map[string]bool // nil in an array
+		key   bool            // the next token is a key
+	}
+	var open []level
+	dec := json.NewDecoder(bytes.NewReader(b))
+	for {
+		tok, err := dec.Token()
+		if err != nil {
+			return nil //nolint:nilerr // EOF, or a syntax error that json.Unmarshal reports
+		}
+		top := len(open) - 1
+		if name, ok := tok.(string); ok && top >= 0 && open[top].key {
+			fold := strings.ToLower(name)
+			if open[top].names[fold] {
+				return fmt.Errorf("duplicate key %.64q in a JSON object", name)
+			}
+			open[top].names[fold], open[top].key = true, false
+			continue
+		}
+		if top >= 0 && open[top].names != nil {
+			open[top].key = true // a key follows this value
+		}
+		switch tok {
+		case json.Delim('{'):
+			open = append(open, level{names: map[string]bool{}, key: true})
+		case json.Delim('['):
+			open = append(open, level{})
+		case json.Delim('}'), json.Delim(']'):
+			open = open[:top]
+		}
+		if len(open) > maxDepth {
+			return fmt.Errorf("the body is nested deeper than %d levels", maxDepth)
+		}
+	}
+}

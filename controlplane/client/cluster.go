@@ -129,3 +129,86 @@ type (
 		Members []fleet.Member `json:"members"`
 	}
 )
+
+type (
+	// KEKStatus is the progress of a key-encryption key rotation.
+	KEKStatus struct {
+		ActiveKey string   `json:"active_key" doc:"Name of the key that encrypts new secrets."`
+		Waiting   int      `json:"waiting" doc:"Number of secrets that still need to be re-encrypted with the active key."`
+		Needed    []string `json:"needed" doc:"Names of the keys that encrypt those secrets. Keep them until re-encryption completes."`
+		// Members is the key status of each member.
+		Members []KEKMember `json:"members"`
+	}
+	// KEKMember lists the key-encryption keys that a member has loaded.
+	KEKMember struct {
+		// Member is the member ID.
+		Member      fleet.MemberID `json:"member"`
+		Keys        []string       `json:"keys,omitempty" doc:"Names of the loaded keys, newest last."`
+		Unreachable bool           `json:"unreachable,omitempty" doc:"Whether the member did not respond."`
+		Detail      string         `json:"detail,omitempty" doc:"Problem with the member, such as being unreachable or missing a key."`
+	}
+)
+
+type (
+	// GroupKeys is the key rotation status of a node group. It contains no key material.
+	GroupKeys struct {
+		fleet.GroupEpoch
+		Next    time.Time   `json:"next" doc:"Start of the next epoch, unless a node is revoked earlier."`
+		Waiting int         `json:"waiting" doc:"Number of certificates still to be renewed with a new private key after a rekey."`
+		Origins []OriginKey `json:"origins" doc:"Origins whose client certificate predates the rekey. Only the tenant can replace it."`
+	}
+	// OriginKey identifies a client certificate that nodes present to an origin.
+	OriginKey struct {
+		// Tenant is the tenant ID.
+		Tenant fleet.TenantID `json:"tenant"`
+		// Host is the hostname.
+		Host fleet.HostName `json:"host"`
+		// Origin is the origin URL.
+		Origin string `json:"origin"`
+	}
+	// GroupRekey is the request to start a new key epoch for a node group.
+	GroupRekey struct {
+		EpochOnly bool `json:"epoch_only,omitempty" doc:"Start a new epoch without replacing the private keys of certificates."`
+	}
+)
+
+type (
+	// StoredAuditSegments lists the audit segments on a member's disk whose entries are still in the replicated state.
+	StoredAuditSegments struct {
+		// Digests is the list of segment digests.
+		Digests []fleet.Digest `json:"digests"`
+	}
+	// AuditKey is the public key that verifies audit exports. Auditors should obtain it once, out of band.
+	AuditKey struct {
+		// Cluster is the cluster ID.
+		Cluster fleet.ClusterID `json:"cluster"`
+		// PEM is the Ed25519 public key in PEM format.
+		PEM string `json:"pem"`
+		// Fingerprint is the hex SHA-256 of the key, for out-of-band comparison.
+		Fingerprint string `json:"fingerprint"`
+	}
+)
+
+type (
+	// IncarnationStart is the request to start a new cluster incarnation.
+	IncarnationStart struct {
+		Statement fleet.SignedIncarnation `json:"statement" doc:"Incarnation statement signed by the recovery key."`
+	}
+	// DrillCreate is the request to start a disaster recovery drill.
+	DrillCreate struct {
+		Kind         fleet.DrillKind `json:"kind" doc:"Drill type: leader-loss, region-loss or restore."`
+		Target       string          `json:"target,omitempty" maxLength:"1024" doc:"Comma-separated IDs of the members to stop."`
+		LoseMajority bool            `json:"lose_majority,omitempty" doc:"Allow a drill that loses quorum. Such a drill is rejected otherwise."`
+	}
+	// MemberCrash is the request to kill a member during a drill.
+	MemberCrash struct {
+		Drill string `json:"drill" maxLength:"63" doc:"ID of a running drill that targets the member."`
+		Check bool   `json:"check,omitempty" doc:"Validate the request without killing the member."`
+	}
+	// DrillUpdate is the request to write a drill's marker or result. It is conditional on the previous write, so it
+	// fails if that write was lost.
+	DrillUpdate struct {
+		// Drill is the updated drill.
+		Drill fleet.Drill `json:"drill"`
+	}
+)

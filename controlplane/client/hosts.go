@@ -1,6 +1,8 @@
 package client
 
 import (
+	"time"
+
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
@@ -52,5 +54,106 @@ type (
 	UninspectedView struct {
 		fleet.Uninspected
 		Advice string `json:"advice" doc:"Suggested remedy for the host's owner."`
+	}
+)
+
+type (
+	// OriginCertSet is the request to set the client certificate that nodes present to an origin.
+	OriginCertSet struct {
+		Origin      string `json:"origin" minLength:"1" maxLength:"2048" doc:"Origin URL, exactly as configured on the host." example:"https://203.0.113.10"`
+		Certificate string `json:"certificate" minLength:"1" maxLength:"16384" doc:"PEM certificate chain, leaf first."`
+		Key         string `json:"key" minLength:"1" maxLength:"8192" writeOnly:"true" doc:"Unencrypted PEM private key. It is stored encrypted and never returned."`
+	}
+	// OriginView is an origin of a host and its health.
+	OriginView struct {
+		fleet.Origin
+		// Certificate is the client certificate that nodes present to the origin, if any.
+		Certificate *fleet.OriginCert `json:"client_certificate,omitempty"`
+		// Outages is the list of nodes that consider the origin, or an instance of its service, unhealthy.
+		Outages []OriginOutage `json:"out,omitempty"`
+	}
+	// OriginOutage is an origin server that a node has taken out of rotation.
+	OriginOutage struct {
+		// Node is the ID of the reporting node.
+		Node   fleet.NodeID `json:"node"`
+		Server string       `json:"server" doc:"Address (host:port) that the node dials."`
+		Reason string       `json:"reason" doc:"A reason from edgefleet_proxy_origin_errors_total, or 'health check: ' followed by the error."`
+		// Since is the start of the outage.
+		Since time.Time `json:"since"`
+	}
+	// OriginViews lists the origins of a host.
+	OriginViews struct {
+		// Host is the hostname.
+		Host fleet.HostName `json:"host"`
+		// Origins is the list of origins.
+		Origins []OriginView `json:"origins"`
+		// Nodes is the list of recently reporting nodes that may serve the host. An origin is healthy on each of them
+		// that lists no outage.
+		Nodes []fleet.NodeID `json:"nodes"`
+	}
+)
+
+// OriginCertDelete is the request to remove an origin's client certificate.
+type OriginCertDelete struct {
+	Origin string `json:"origin" minLength:"1" maxLength:"2048" doc:"Origin URL, exactly as configured on the host."`
+}
+
+type (
+	// RegionStatus is a region and its node counts. A region exists while it has nodes or stored settings.
+	RegionStatus struct {
+		fleet.Region
+		// Nodes is the number of nodes in the region, excluding revoked nodes.
+		Nodes int `json:"nodes"`
+		// Healthy is the number of nodes that serve requests.
+		Healthy int `json:"healthy"`
+		// InDNS is the number of nodes included in DNS answers.
+		InDNS int `json:"in_dns"`
+	}
+
+	// RegionWithdraw is the request to remove a region from DNS.
+	RegionWithdraw struct {
+		Force bool `json:"force,omitempty" doc:"Withdraw even if some hosts have no other region. Those hosts have no address in the meantime."`
+	}
+
+	// Zone is the edge zone as served by the responding member.
+	Zone struct {
+		// Member is the ID of the responding member.
+		Member fleet.MemberID `json:"member"`
+		// Zone is the zone name.
+		Zone fleet.HostName `json:"zone"`
+		// Serial is the SOA serial number.
+		Serial uint32 `json:"serial"`
+		// NameServers is the list of published name servers.
+		NameServers []ZoneNameServer `json:"name_servers"`
+		// CAA is the list of CAA record values.
+		CAA []string `json:"caa,omitempty"`
+		// Labels is the number of host labels in the zone.
+		Labels int `json:"labels"`
+		// Sets is the list of record sets, one per node group and combination of regions.
+		Sets []fleet.DNSSet `json:"sets"`
+		// Secondaries is the list of servers allowed to transfer the zone from this member.
+		Secondaries []ZonePeer `json:"secondaries,omitempty"`
+		// Push is the external primary that the leader updates, if any.
+		Push *ZonePeer `json:"push,omitempty"`
+	}
+
+	// ZoneNameServer is a name server of the zone.
+	ZoneNameServer struct {
+		// Name is the name server's hostname.
+		Name fleet.HostName `json:"name"`
+		// Address is its IP address. It is omitted for a name server outside the zone.
+		Address string `json:"address,omitempty"`
+	}
+
+	// ZonePeer is the synchronization status of another name server.
+	ZonePeer struct {
+		// Address is the peer's address.
+		Address string `json:"address"`
+		// Serial is the last serial number notified or transferred to the peer.
+		Serial uint32 `json:"serial,omitempty"`
+		// At is the time of the last notification or transfer.
+		At time.Time `json:"at,omitzero"`
+		// Error is the error of the last attempt, if it failed.
+		Error string `json:"error,omitempty"`
 	}
 )

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -113,4 +114,111 @@ func FuzzReadEvents(f *testing.F) {
 			t.Error("got nil error at end of stream")
 		}
 	})
+}
+
+// sendAndAbort writes messages and then aborts the connection.
+func sendAndAbort(requests *[]string, messages ...string) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		*requests = append(*requests, r.Header.Get("Last-Event-ID")+" "+r.URL.RawQuery)
+		for _, m := range messages {
+			_, _ = io.WriteString(w, m+"\n\n")
+		}
+		w.(http.Flusher).Flush() //nolint:forcetypeassert // server response writers implement Flusher
+		hangUp(w, r)
+	}
+}
+
+func TestFollow_ResumesOnNextMember(t *testing.T) {
+	event := func(at, n int) string { return fmt.Sprintf("id: %d-n1:b1:%d\nevent: event\ndata: %d", at, n, n) }
+	var requests []string
+	first := serve(t, sendAndAbort(&requests, event(10, 1), event(20, 2), event(15, 3)))
+	second := serve(t, sendAndAbort(&requests, event(15, 3), event(16, 4), event(20, 2), event(30, 5), "event: gap\ndata: {\"kept_since\":\"x\"}", "event: resume\ndata: {\"reason\":\"member stops\"}"))
+	ca := slices.Concat(first.ca(), second.ca())
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var got, errs []string
+	err := open(t, ca, first.addr(), second.addr()).Follow(ctx, "/v1/x", map[string][]string{"host": {"a"}}, func(err error) {
+		if errs = append(errs, err.Error()); len(errs) == 3 {
+			cancel()
+		}
+	}, func(data []byte) error {
+		got = append(got, string(data))
+		return nil
+	})
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v", err)
+	}
+	if diff := cmp.Diff([]string{" host=a", "20-n1:b1:2 host=a&overlap=10m0s"}, requests); diff != "" {
+		t.Errorf("requests: %s", diff)
+	}
+	for i, want := range []string{"stream interrupted", "events may be missing here", "member stops"} {
+		if !strings.Contains(errs[i], want) {
+			t.Errorf("got error %q, want %q", errs[i], want)
+		}
+	}
+	if diff := cmp.Diff([]string{"1", "2", "3", "4", "5"}, got); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestFollow_ResumesEmptyStream(t *testing.T) {
+	var requests []string
+	first := serve(t, sendAndAbort(&requests, ": hello\n\nid: 5-start:start:0"))
+	second := serve(t, sendAndAbort(&requests, "id: 9-start:start:0", "id: 7-n1:b1:1\nevent: event\ndata: 1"))
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var got []string
+	err := open(t, slices.Concat(first.ca(), second.ca()), first.addr(), second.addr()).Follow(ctx, "/v1/x", map[string][]string{"host": {"a"}}, nil, func(data []byte) error {
+		got = append(got, string(data))
+		cancel()
+		return nil
+	})
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v", err)
+	}
+	if diff := cmp.Diff([]string{" host=a", "5-start:start:0 host=a"}, requests); diff != "" {
+		t.Errorf("requests: %s", diff)
+	}
+	if diff := cmp.Diff([]string{"1"}, got); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestFollow_RetriesRateLimit(t *testing.T) {
+	full := serve(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusTooManyRequests)
+		_, _ = io.WriteString(w, `{"status":429,"kind":"rate_limited","detail":"full"}`)
+	})
+	errStop := errors.New("enough")
+	other := serve(t, respond("id: 1-n1:b1:1\nevent: event\ndata: x\n\n"))
+	err := open(t, slices.Concat(full.ca(), other.ca()), full.addr(), other.addr()).Follow(t.Context(), "/v1/x", nil, nil, func([]byte) error { return errStop })
+	if !errors.Is(err, errStop) || full.hits.Load() != 1 {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestFollow_StopsOnPermanentError(t *testing.T) {
+	denied := serve(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusForbidden)
+		_, _ = io.WriteString(w, `{"status":403,"kind":"denied","detail":"no"}`)
+	})
+	if err := open(t, denied.ca(), denied.addr()).Follow(t.Context(), "/v1/x", nil, nil, nil); !errors.Is(err, fleet.ErrDenied) || denied.hits.Load() != 1 {
+		t.Errorf("got %v after %d requests", err, denied.hits.Load())
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	unreachable := closedAddr(t)
+	err := open(t, denied.ca(), unreachable).Follow(ctx, "/v1/x", nil, func(err error) {
+		if !strings.Contains(err.Error(), unreachable) {
+			t.Errorf("onError got %v, want the unreachable address", err)
+		}
+		cancel()
+	}, nil)
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v", err)
+	}
+	errStop := errors.New("enough")
+	plain := serve(t, respond("data: x\n\n"))
+	if err := open(t, plain.ca(), plain.addr()).Follow(t.Context(), "/v1/x", nil, nil, func([]byte) error { return errStop }); !errors.Is(err, errStop) {
+		t.Errorf("got %v, want the callback's error", err)
+	}
 }

@@ -8,12 +8,16 @@ package delivery
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/netip"
 	"time"
 
+	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
 const (
@@ -114,4 +118,56 @@ func failure(ctx context.Context, err error) Outcome {
 		return Outcome{Reason: "the receiver did not respond in time"}
 	}
 	return Outcome{Reason: cause(err)}
+}
+
+// Decrypt returns the receiver of an integration with its secret decrypted.
+func Decrypt(v *state.View, sealer keyring.Sealer, i fleet.IntegrationRecord) (Receiver, error) {
+	plain, err := sealer.Open(i.Secret, keyring.IntegrationAAD(i.Integration))
+	if err != nil {
+		return Receiver{}, fmt.Errorf("decrypt secret of integration %s: %w", i.ID, err)
+	}
+	defer clear(plain)
+	var secret fleet.IntegrationSecret
+	if err := fleet.DecodeStrict(plain, &secret); err != nil {
+		return Receiver{}, fleet.NewError(fleet.ErrCorrupt, "secret", "the secret of integration %s is corrupt: set its URL again", i.ID)
+	}
+	return NewReceiver(v, i.Integration, secret), nil
+}
+
+// Encrypt encrypts the secret of an integration.
+func Encrypt(sealer keyring.Sealer, i fleet.Integration, secret fleet.IntegrationSecret) (fleet.Sealed, error) {
+	plain, err := json.Marshal(secret)
+	if err != nil {
+		return fleet.Sealed{}, fmt.Errorf("encode secret of integration %s: %w", i.ID, err)
+	}
+	defer clear(plain)
+	if len(plain) > fleet.MaxIntegrationSecretBytes {
+		return fleet.Sealed{}, fleet.NewError(fleet.ErrTooLarge, "headers", "the URL, headers and keys total %d bytes; the limit is %d", len(plain), fleet.MaxIntegrationSecretBytes)
+	}
+	return sealer.Seal(plain, keyring.IntegrationAAD(i))
+}
+
+// NewReceiver returns the receiver of an integration with the tenant's current address restrictions.
+func NewReceiver(v *state.View, i fleet.Integration, secret fleet.IntegrationSecret) Receiver {
+	t, _ := v.Tenant(i.Tenant)
+	r := Receiver{Tenant: i.Tenant, Spec: i.Spec, Secret: secret, Allowed: t.Spec.AllowedTargets}
+	for _, n := range v.Nodes() {
+		if n.Identity.RevokedAt.IsZero() {
+			r.EdgeAddrs = append(r.EdgeAddrs, n.Spec.Addresses...)
+		}
+	}
+	return r
+}
+
+// Sample returns a synthetic event for test deliveries and documentation.
+func Sample(tenant fleet.TenantID, now time.Time) fleet.Event {
+	const node, boot, seq = "test", "0123456789abcdef", 17
+	return fleet.Event{
+		ID: fleet.NewEventID(node, boot, seq), NodeID: node, Boot: boot, Seq: seq, Time: now.UTC(),
+		Tenant: tenant, Host: "shop.example.com", Region: fleet.DefaultRegion, Software: "1.0.0", Ruleset: fleet.Version{Incarnation: 1, Generation: 412},
+		MaskedPoints: []string{"header[AUTHORIZATION]"}, RequestID: "2f1c9d5a7b3e4f60",
+		Type: fleet.AttackSQLi, Rules: []fleet.MatchedRule{{ID: "942100", Message: "SQL Injection Attack Detected via libinjection", Severity: "critical"}},
+		Score: 15, Mode: fleet.ModeBlock, Status: fleet.Blocked, Point: "query[q]", Parameter: "q", Payloads: []string{"1' OR '1'='1"},
+		Method: "GET", Path: "/search", Protocol: "HTTP/2.0", ClientIP: "192.0.2.7", ClientPort: 4711, Country: "DE", ResponseStatus: 403,
+	}
 }

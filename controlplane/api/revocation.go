@@ -1,0 +1,307 @@
+package api
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/controlplane/command"
+	"github.com/edgefleet/edgefleet/controlplane/state"
+	"github.com/edgefleet/edgefleet/fleet"
+)
+
+// errTokenRevoked cancels an in-flight request whose token expired or was revoked.
+var errTokenRevoked = fleet.NewError(fleet.ErrUnauthenticated, "token", "the API token has expired or was revoked")
+
+// sessions tracks in-flight reads. Streams and blocking queries can last hours and must end with their token.
+type sessions struct {
+	mu   sync.Mutex
+	last uint64
+	open map[uint64]session
+}
+
+type session struct {
+	token  fleet.TokenID
+	cancel context.CancelCauseFunc
+}
+
+func newSessions() *sessions { return &sessions{open: map[uint64]session{}} }
+
+// add returns a context that is canceled when the token becomes inactive. The caller must call remove.
+func (s *sessions) add(ctx context.Context, token fleet.TokenID) (inner context.Context, remove func()) {
+	inner, cancel := context.WithCancelCause(ctx)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.last++
+	id := s.last
+	s.open[id] = session{token, cancel}
+	return inner, func() {
+		s.mu.Lock()
+		delete(s.open, id)
+		s.mu.Unlock()
+		cancel(nil)
+	}
+}
+
+// sweep cancels the sessions of inactive tokens.
+func (s *sessions) sweep(isActive func(fleet.TokenID) bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	known := map[fleet.TokenID]bool{}
+	for _, o := range s.open {
+		ok, seen := known[o.token]
+		if !seen {
+			ok = isActive(o.token)
+			known[o.token] = ok
+		}
+		if !ok {
+			o.cancel(errTokenRevoked)
+		}
+	}
+}
+
+// withSession ties a read to its token. Mutations recheck the token when they are applied.
+func (a *API) withSession(ctx context.Context, method string, c *caller) (inner context.Context, remove func()) {
+	if c.token.ID == "" || method != http.MethodGet {
+		return ctx, func() {}
+	}
+	return a.sessions.add(ctx, c.token.ID)
+}
+
+func (a *API) sweepSessions() {
+	a.sessions.sweep(func(id fleet.TokenID) bool {
+		_, ok := a.activeToken(id)
+		return ok
+	})
+}
+
+// revocationCause replaces err if the request was canceled because its token became inactive.
+func revocationCause(ctx context.Context, err error) error {
+	if ctx.Err() != nil && errors.Is(context.Cause(ctx), fleet.ErrUnauthenticated) {
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+const (
+	// sweepInterval is how often sessions are checked for expired tokens.
+	sweepInterval = 5 * time.Second
+	// usageFlushInterval is how often token usage is persisted.
+	usageFlushInterval = time.Minute
+)
+
+// Run cancels the sessions of inactive tokens and persists token usage until ctx is done.
+func (a *API) Run(ctx context.Context) error {
+	sweepTick, flushTick := time.NewTicker(sweepInterval), time.NewTicker(usageFlushInterval)
+	defer sweepTick.Stop()
+	defer flushTick.Stop()
+	changed := make(chan struct{}, 1)
+	stop := a.watchAccess(ctx, changed)
+	defer stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-changed:
+			a.sweepSessions()
+		case <-sweepTick.C:
+			a.sweepSessions()
+		case <-flushTick.C:
+			if err := a.FlushTokenUsage(ctx); err != nil {
+				a.o.Telemetry.Logger.DebugContext(ctx, "failed to persist token usage", "err", err)
+			}
+		}
+	}
+}
+
+// watchAccess signals changed whenever tokens or users change. stop waits for the watcher to exit.
+func (a *API) watchAccess(ctx context.Context, changed chan<- struct{}) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for ctx.Err() == nil {
+			ws := a.o.State.Watch(state.Tokens, state.Users)
+			select {
+			case changed <- struct{}{}:
+			default: // a signal is already pending
+			}
+			_ = ws.WatchCtx(ctx) // the loop checks ctx
+		}
+	}()
+	return func() {
+		cancel()
+		<-done
+	}
+}
+
+// settleTimeout is how long a revocation waits for confirmation from the other members.
+const settleTimeout = 3 * time.Second
+
+func (a *API) registerSettle() {
+	handle(a, op("cluster-settle", http.MethodPost, "/v1/cluster/settle", "Wait until this member has applied an index and closed the sessions revoked by it", membersOnly, fleet.PermMember, fleet.DutyAccess).locally().withStatus(http.StatusOK), a.settleLocal)
+	handle(a, op("cluster-token-uses", http.MethodPost, "/v1/cluster/token-uses", "Report token usage to the leader", membersOnly, fleet.PermMember, fleet.DutyAccess).withStatus(http.StatusOK), a.tokenUses)
+}
+
+func (a *API) settleLocal(ctx context.Context, in *Input[client.Settle]) (*Body[Empty], error) {
+	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
+	defer cancel()
+	for {
+		ws := a.o.State.Watch(state.Applied)
+		if a.view().Index() >= in.Body.Index {
+			a.sweepSessions()
+			return &Body[Empty]{}, nil
+		}
+		if ws.WatchCtx(ctx) != nil {
+			return nil, fleet.NewError(fleet.ErrTimeout, "index", "member %s has not applied index %d yet", a.o.Member, in.Body.Index)
+		}
+	}
+}
+
+// settle waits until every reachable member has applied index, after which none accepts the tokens revoked up to it. An
+// unconfirmed member may still accept them for stale reads until it regains contact with the leader.
+func (a *API) settle(ctx context.Context, index uint64) client.Settled {
+	a.sweepSessions()
+	ctx, cancel := context.WithTimeout(ctx, a.settleTimeout)
+	defer cancel()
+	out := client.Settled{Confirmed: []fleet.MemberID{a.o.Member}, Unconfirmed: []fleet.MemberID{}}
+	suffrage, err := a.o.Consensus.Suffrage()
+	if err != nil {
+		a.o.Telemetry.Logger.WarnContext(ctx, "failed to read Raft configuration", "err", err)
+	}
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for _, m := range a.view().Members() {
+		if m.ID == a.o.Member || suffrage[m.ID] == "" && err == nil {
+			continue
+		}
+		wg.Go(func() {
+			err := a.postToMember(ctx, m, "/v1/cluster/settle", client.Settle{Index: index})
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				a.o.Telemetry.Logger.WarnContext(ctx, "member did not confirm token revocation", "member", m.ID, "index", index, "err", err)
+				out.Unconfirmed = append(out.Unconfirmed, m.ID)
+				return
+			}
+			out.Confirmed = append(out.Confirmed, m.ID)
+		})
+	}
+	wg.Wait()
+	slices.Sort(out.Confirmed)
+	slices.Sort(out.Unconfirmed)
+	return out
+}
+
+// postToMember sends a request to another member with this member's certificate.
+func (a *API) postToMember(ctx context.Context, to fleet.Member, path string, in any) error {
+	b, err := json.Marshal(in)
+	if err != nil {
+		return fmt.Errorf("encode request: %w", err)
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+to.API+path, bytes.NewReader(b))
+	if err != nil {
+		return fmt.Errorf("create request: %w", err)
+	}
+	req.Header.Set("Content-Type", "application/json")
+	res, err := a.o.Forward.RoundTrip(req)
+	if err != nil {
+		return fmt.Errorf("%w: member %s: %w", fleet.ErrUnavailable, to.ID, err)
+	}
+	defer func() { _ = res.Body.Close() }()
+	body, err := io.ReadAll(io.LimitReader(res.Body, 4<<10))
+	if err == nil && res.StatusCode >= 300 {
+		err = fmt.Errorf("%w: member %s returned %s: %.200s", fleet.ErrUnavailable, to.ID, res.Status, body)
+	}
+	return err
+}
+
+// tokenUsage buffers the last-use times of tokens between flushes.
+type tokenUsage struct {
+	mu   sync.Mutex
+	seen map[fleet.TokenID]time.Time
+}
+
+// maxUses limits the tokens per report.
+const maxUses = 10_000
+
+// usageResolution is the precision of a token's last-use time.
+const usageResolution = 5 * time.Minute
+
+func (u *tokenUsage) record(id fleet.TokenID, at time.Time) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if _, known := u.seen[id]; known || len(u.seen) < maxUses {
+		u.seen[id] = at
+	}
+}
+
+func (u *tokenUsage) drain() map[fleet.TokenID]time.Time {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	seen := u.seen
+	u.seen = map[fleet.TokenID]time.Time{}
+	return seen
+}
+
+// FlushTokenUsage persists the buffered token usage in a single command, if there is any. On failure it retains the
+// usage for the next flush.
+func (a *API) FlushTokenUsage(ctx context.Context) error {
+	seen, v := a.tokenUsage.drain(), a.view()
+	var b client.TokenUses
+	for _, id := range slices.Sorted(maps.Keys(seen)) {
+		if rec, ok := v.Token(id); ok && seen[id].Sub(rec.LastUsedAt) >= usageResolution {
+			b.Uses = append(b.Uses, client.TokenUse{ID: id, At: seen[id].UTC().Truncate(time.Second)})
+		}
+	}
+	if len(b.Uses) == 0 {
+		return nil
+	}
+	leader, self := a.o.Consensus.Leader()
+	m, known := v.Member(leader)
+	var err error
+	switch {
+	case self:
+		err = a.proposeUses(ctx, b)
+	case known:
+		err = a.postToMember(ctx, m, "/v1/cluster/token-uses", b)
+	default:
+		err = fleet.NewError(fleet.ErrUnavailable, "", "there is no leader")
+	}
+	if err != nil {
+		for id, at := range seen {
+			a.tokenUsage.record(id, at)
+		}
+	}
+	return err
+}
+
+func (a *API) tokenUses(ctx context.Context, in *Input[client.TokenUses]) (*Body[Empty], error) {
+	return &Body[Empty]{}, a.proposeUses(ctx, in.Body)
+}
+
+func (a *API) proposeUses(ctx context.Context, in client.TokenUses) error {
+	if len(in.Uses) > maxUses {
+		return fleet.NewError(fleet.ErrTooLarge, "uses", "%d uses; the limit is %d", len(in.Uses), maxUses)
+	}
+	var b command.TokensUsed
+	now := a.o.Now()
+	for _, u := range in.Uses {
+		if u.At.Before(now.Add(fleet.MaxClockSkew)) {
+			b.Uses = append(b.Uses, command.TokenUse{ID: u.ID, At: u.At})
+		}
+	}
+	h := command.Header{Time: now.UTC(), Actor: fleet.Actor{Name: cmp.Or(callerOf(ctx).identity(), "member/"+string(a.o.Member)), Party: fleet.Vendor}}
+	_, err := a.o.Consensus.Propose(ctx, h, b)
+	return err
+}

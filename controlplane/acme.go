@@ -57,32 +57,32 @@ func (a ACME) limits() hosts.Limits {
 }
 
 // newCA creates the ACME client for one CA.
-func (m *member) newCA(a ACME, field string, challenges *hosts.Challenges) (hosts.Authority, error) {
+func (m *member) newCA(a ACME, field string, challenges *hosts.Challenges) (hosts.CA, error) {
 	caRoots, err := loadRoots(field+".ca_file", a.CAFile)
 	if err != nil {
-		return hosts.Authority{}, err
+		return hosts.CA{}, err
 	}
 	account, err := a.externalAccount(field)
 	if err != nil {
-		return hosts.Authority{}, err
+		return hosts.CA{}, err
 	}
 	issuer, err := issuance.New(issuance.Options{
 		Directory: a.Directory, Email: a.Email, Roots: caRoots, Profile: a.Profile, CAA: a.CAA,
 		Storage:    certstore.New(&hosts.Accounts{State: m.state, Proposer: m.raft, Now: utcNow}, m.keys.Sealer),
 		Challenges: challenges, ExternalAccount: account, Telemetry: m.tel,
 	})
-	return hosts.Authority{Directory: a.Directory, Issuer: issuer, Identity: issuer.Identity, Limits: a.limits()}, err
+	return hosts.CA{Directory: a.Directory, Issuer: issuer, Identity: issuer.Identity, Limits: a.limits()}, err
 }
 
 // configuredCAs returns the primary and fallback CAs, if configured.
-func (m *member) configuredCAs(challenges *hosts.Challenges) ([]hosts.Authority, error) {
+func (m *member) configuredCAs(challenges *hosts.Challenges) ([]hosts.CA, error) {
 	if m.config.ACME.Directory == "" {
 		return nil, nil
 	}
 	primary, err := m.newCA(m.config.ACME, "acme", challenges)
 	if err != nil || m.config.ACMEFallback.Directory == "" {
-		return []hosts.Authority{primary}, err
+		return []hosts.CA{primary}, err
 	}
 	fallback, err := m.newCA(m.config.ACMEFallback, "acme_fallback", challenges)
-	return []hosts.Authority{primary, fallback}, err
+	return []hosts.CA{primary, fallback}, err
 }

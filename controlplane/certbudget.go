@@ -67,7 +67,7 @@ func caBudget(v *state.View, directory string, limits hosts.Limits, now time.Tim
 func domainBudgets(v *state.View, directory string, limit int, now time.Time) []client.NamedBudget {
 	used := map[string]int{}
 	for c := range v.Certificates() {
-		if !hosts.Leaves(c.Certificate, directory, now).IsZero() {
+		if !hosts.CountedUntil(c.Certificate, directory, now).IsZero() {
 			used[hostname.Registered(c.Host)]++
 		}
 	}
@@ -75,7 +75,7 @@ func domainBudgets(v *state.View, directory string, limit int, now time.Time) []
 	for domain, n := range used {
 		b := client.Budget{Used: n, Limit: limit}
 		if limit > 0 && n >= limit {
-			_, b.AvailableAt = hosts.Issued(v, directory, domain, now, limit)
+			_, b.AvailableAt = hosts.CountIssued(v, directory, domain, now, limit)
 		}
 		out = append(out, client.NamedBudget{Name: fleet.HostName(domain), Budget: b})
 	}

@@ -34,14 +34,14 @@ func (m *member) openHosts(ctx context.Context) error {
 		m.revocations = &revocations.Loop{State: m.state, Proposer: m.raft, Authority: revokers(cas), Logger: m.tel.Logger, Now: utcNow}
 	}
 	m.hosts, err = hosts.New(hosts.Options{
-		State: m.state, Proposer: m.raft, Fetch: m.library.Blob, Resolver: m.resolver, Authorities: cas, Challenges: challenges,
+		State: m.state, Proposer: m.raft, Fetch: m.library.Blob, Resolver: m.resolver, CAs: cas, Challenges: challenges,
 		Sealer: m.keys.Sealer, Handshake: hosts.NewHandshake(edgeRoots, m.config.EdgeHTTPSPort), Roots: edgeRoots, Telemetry: m.tel,
 	})
 	return err
 }
 
 // revokers returns a lookup from ACME directory to the CA that revokes its certificates. It defaults to the first CA.
-func revokers(cas []hosts.Authority) func(string) revocations.Authority {
+func revokers(cas []hosts.CA) func(string) revocations.Authority {
 	var first revocations.Authority
 	known := map[string]revocations.Authority{}
 	for _, a := range cas {
@@ -81,7 +81,7 @@ func (m *member) recheck(h fleet.HostName) {
 // onHostVisited schedules a DNS check of a host that received traffic but has no certificate.
 func (m *member) onHostVisited(h fleet.HostName) {
 	if m.hosts != nil {
-		m.hosts.Visited(h)
+		m.hosts.CheckDNS(h)
 	}
 }
 

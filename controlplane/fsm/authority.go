@@ -25,14 +25,14 @@ func (p *processor) lookupCA(directory string) (fleet.CAState, error) {
 }
 
 func (p *processor) caObserve(b *command.CAObserve) (any, error) {
-	before, err := p.lookupCA(b.Authority.Directory)
+	before, err := p.lookupCA(b.CA.Directory)
 	if err != nil {
 		return nil, err
 	}
-	if len(b.Authority.Problem) > 2*maxURL {
-		return nil, fleet.NewError(fleet.ErrTooLarge, "problem", "problem description has %d bytes; the limit is %d", len(b.Authority.Problem), 2*maxURL)
+	if len(b.CA.Problem) > 2*maxURL {
+		return nil, fleet.NewError(fleet.ErrTooLarge, "problem", "problem description has %d bytes; the limit is %d", len(b.CA.Problem), 2*maxURL)
 	}
-	a := b.Authority
+	a := b.CA
 	a.Orders, a.Meta = before.Orders, p.meta(before.Meta)
 	a.Failures = min(max(a.Failures, 0), fleet.CAFailureThreshold)
 	p.tx.PutCA(a)

@@ -16,7 +16,7 @@ func (d generator) ca() command.Body {
 	if d.IntN(2) == 0 {
 		return command.OrderProgress{ID: pick[fleet.OrderID](d, "oa", "ob", "oa2"), Submitted: d.IntN(2) == 0, CA: dir}
 	}
-	return command.CAObserve{Authority: fleet.CAState{Directory: dir, Failures: d.IntN(5)}}
+	return command.CAObserve{CA: fleet.CAState{Directory: dir, Failures: d.IntN(5)}}
 }
 
 func TestCA_OrderCounts(t *testing.T) {
@@ -29,10 +29,10 @@ func TestCA_OrderCounts(t *testing.T) {
 			}
 		}
 	}
-	unavailable := command.CAObserve{Authority: fleet.CAState{Directory: dir, Failures: 9, Problem: "503", RetryAfter: noon.Add(time.Minute), Orders: []fleet.CAOrderCount{{At: noon, N: 100}}}}
+	unavailable := command.CAObserve{CA: fleet.CAState{Directory: dir, Failures: 9, Problem: "503", RetryAfter: noon.Add(time.Minute), Orders: []fleet.CAOrderCount{{At: noon, N: 100}}}}
 	var many []command.Body
 	for i := range fleet.MaxCAs {
-		many = append(many, command.CAObserve{Authority: fleet.CAState{Directory: fmt.Sprintf("https://ca%d.example/dir", i)}})
+		many = append(many, command.CAObserve{CA: fleet.CAState{Directory: fmt.Sprintf("https://ca%d.example/dir", i)}})
 	}
 	runCases(t, []testCase{
 		{name: "submission is counted", when: submitted, entries: -1, then: wantOrders(1)},
@@ -51,7 +51,7 @@ func TestCA_OrderCounts(t *testing.T) {
 			}
 		}},
 		{name: "missing directory", when: command.CAObserve{}, wantErr: fleet.ErrInvalid},
-		{name: "problem too long", when: with(unavailable, func(b *command.CAObserve) { b.Authority.Problem = strings.Repeat("x", 3000) }), wantErr: fleet.ErrTooLarge},
+		{name: "problem too long", when: with(unavailable, func(b *command.CAObserve) { b.CA.Problem = strings.Repeat("x", 3000) }), wantErr: fleet.ErrTooLarge},
 		{name: "too many CAs", given: many, when: unavailable, wantErr: fleet.ErrTooLarge, errContains: "the limit is 16"},
 		{name: "too many order failures", when: with(order("oa2", "a.example.com", "acme", 2), func(b *command.OrderPut) {
 			b.Create, b.Order.FailedValidations = false, make([]time.Time, fleet.MaxOrderFailures+1)

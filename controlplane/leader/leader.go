@@ -1,7 +1,8 @@
-// Package leader has what the leader's loops share: how they propose, and as whom.
+// Package leader holds the helpers that the leader's control loops share.
 //
-// Each loop is a package below this one with a Run(ctx) that is started after a barrier when leadership is gained and
-// ends with it. A loop keeps nothing in memory that a successor would miss: deadlines and progress are in the state.
+// Each loop lives in a subpackage and has a Run method. Run is started after a Raft barrier when the member gains
+// leadership and is canceled when it loses leadership. Deadlines and progress are stored in the replicated state, so
+// that the next leader can resume the work.
 package leader
 
 import (
@@ -12,21 +13,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Proposer commits one command and returns the object it answers. ErrUnavailable means that leadership was lost or
-// that there is no quorum; the command may or may not have been applied.
+// Proposer commits a command and returns its result. If it returns fleet.ErrUnavailable, leadership or quorum was lost
+// and the command may or may not have been applied.
 type Proposer interface {
 	Propose(ctx context.Context, h command.Header, b command.Body) (any, error)
 }
 
-// Header is the header of what a loop proposes.
+// Header returns the header for a command proposed by the named loop.
 func Header(loop string, now time.Time) command.Header {
 	return command.Header{Time: now, Actor: fleet.Actor{Name: "leader/" + loop, Party: fleet.Vendor}}
 }
 
-// Follow calls step, which does what is due and returns how long there will be nothing to do, again after that time or when
-// what watch waits for has changed, whichever is first, and never sooner than after pause. It ends with ctx, or with the
-// error of a step. watch is called before each step, so that no change is missed.
-func Follow(ctx context.Context, pause time.Duration, watch func() (changed func(context.Context) error), step func(context.Context) (time.Duration, error)) error {
+// Reconcile calls step repeatedly until ctx is canceled or step fails. Each step returns the time until its next work
+// is due. Reconcile waits for that time or for a change signaled through watch, whichever comes first, and then for
+// pause. It calls watch before each step so that no change is missed.
+func Reconcile(ctx context.Context, pause time.Duration, watch func() (changed func(context.Context) error), step func(context.Context) (time.Duration, error)) error {
 	for {
 		changed := watch()
 		wait, err := step(ctx)
@@ -37,7 +38,7 @@ func Follow(ctx context.Context, pause time.Duration, watch func() (changed func
 			return err
 		}
 		until, stop := context.WithTimeout(ctx, wait)
-		_ = changed(until) // what comes first
+		_ = changed(until) // a change and a timeout both start the next step
 		stop()
 		select {
 		case <-ctx.Done():

@@ -53,7 +53,7 @@ func (l *Loop) Run(ctx context.Context) error {
 	watch := func() func(context.Context) error {
 		return l.State.Watch(state.Hosts, state.Manifests, state.Nodes).WatchCtx
 	}
-	return leader.Follow(ctx, pause, watch, l.step)
+	return leader.Reconcile(ctx, pause, watch, l.step)
 }
 
 // step ends the hosts that no edge has any more and returns how long there will be nothing to do, unless something changes.

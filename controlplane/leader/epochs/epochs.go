@@ -42,7 +42,7 @@ func (l *Loop) Run(ctx context.Context) error {
 	watch := func() func(context.Context) error {
 		return l.State.Watch(state.Groups, state.Nodes, state.Epochs).WatchCtx
 	}
-	return leader.Follow(ctx, pause, watch, l.step)
+	return leader.Reconcile(ctx, pause, watch, l.step)
 }
 
 // step begins the epochs that are due and returns how long there will be nothing to do, unless something changes.

@@ -10,8 +10,8 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 )
 
-// Accounts is certstore's backend in the replicated state. What it stores is sealed already. It is used on the
-// leader only, whose reads see its own writes.
+// Accounts implements the certstore backend on top of the replicated state. Values are already encrypted when they
+// reach it. It is used only on the leader, whose reads see its writes.
 type Accounts struct {
 	State    *state.Store
 	Proposer leader.Proposer
@@ -26,7 +26,7 @@ func (a *Accounts) Get(_ context.Context, key string) (value []byte, modified ti
 
 // Put implements certstore.KV.
 func (a *Accounts) Put(ctx context.Context, key string, value []byte) error {
-	if _, err := a.Proposer.Propose(ctx, leader.Header(name, a.Now()), command.EntryPut{Key: key, Value: value}); err != nil {
+	if _, err := a.Proposer.Propose(ctx, leader.Header(loopName, a.Now()), command.EntryPut{Key: key, Value: value}); err != nil {
 		return fmt.Errorf("put entry: %w", err)
 	}
 	return nil
@@ -37,7 +37,7 @@ func (a *Accounts) Delete(ctx context.Context, key string) error {
 	if _, ok := a.State.Read().Entry(key); !ok {
 		return nil
 	}
-	if _, err := a.Proposer.Propose(ctx, leader.Header(name, a.Now()), command.EntryDelete{Key: key}); err != nil {
+	if _, err := a.Proposer.Propose(ctx, leader.Header(loopName, a.Now()), command.EntryDelete{Key: key}); err != nil {
 		return fmt.Errorf("delete entry: %w", err)
 	}
 	return nil

@@ -17,109 +17,112 @@ import (
 	"github.com/edgefleet/edgefleet/tls/issuance"
 )
 
-// Authority is a certificate authority that may be asked. The first is asked as long as it answers and CAA allows it.
-type Authority struct {
-	// Directory is the URL of its ACME directory, by which the state knows it.
+// CA is an ACME certificate authority. The first configured CA is used as long as it is available and CAA permits it.
+type CA struct {
+	// Directory is the URL of the ACME directory. It identifies the CA in the state.
 	Directory string
 	Issuer    Issuer
-	// Identity is whom CAA records have to allow; nil means that CAA is left to the CA.
+	// Identity returns the identity that CAA records must allow. If it is nil, CAA checking is left to the CA.
 	Identity func(context.Context) (fleet.CAIdentity, error)
 	Limits   Limits
 }
 
 const (
-	// restLeast and restMost bound how long an authority that is away is left alone: a probe is one order.
-	restLeast, restMost = 2 * time.Minute, 15 * time.Minute
-	// probing is how long others wait for the order that asks an authority whether it is back.
-	probing = time.Minute
+	// minCABackoff and maxCABackoff limit the time between probes of an unavailable CA. A probe is a single order.
+	minCABackoff, maxCABackoff = 2 * time.Minute, 15 * time.Minute
+	// probeWait is how long other orders wait for the outcome of a probe.
+	probeWait = time.Minute
 )
 
-// wait says that an order cannot go on now: why, and until when.
-type wait struct {
+// deferral is the reason why an order cannot proceed yet, and the time to try again.
+type deferral struct {
 	reason, message, action string
 	until                   time.Time
 }
 
 // Error implements error.
-func (w *wait) Error() string { return w.reason + ": " + w.message }
+func (w *deferral) Error() string { return w.reason + ": " + w.message }
 
-// route is of whom and how an order is asked for.
+// route is the CA and challenge type chosen for an order.
 type route struct {
-	ca  *Authority
+	ca  *CA
 	via fleet.ChallengeType
-	// probe: it asks whether the authority is back.
+	// probe is set if the order tests whether an unavailable CA has recovered.
 	probe bool
 }
 
-// authority finds an authority by its directory; the first if it is not configured, or empty; nil where none is.
-func (l *Loop) authority(directory string) *Authority {
-	if len(l.o.Authorities) == 0 {
+// findCA returns the CA with the given directory URL. It returns the first CA if the URL is empty or unknown, and nil
+// if no CA is configured.
+func (l *Loop) findCA(directory string) *CA {
+	if len(l.o.CAs) == 0 {
 		return nil
 	}
-	for i := range l.o.Authorities {
-		if l.o.Authorities[i].Directory == directory {
-			return &l.o.Authorities[i]
+	for i := range l.o.CAs {
+		if l.o.CAs[i].Directory == directory {
+			return &l.o.CAs[i]
 		}
 	}
-	return &l.o.Authorities[0]
+	return &l.o.CAs[0]
 }
 
-// eligible are the authorities that the order may go to, in order. An order that one has stays there while it answers.
-func (l *Loop) eligible(o fleet.OrderRecord) []*Authority {
+// eligibleCAs returns the CAs that may serve o, in order of preference. A submitted order stays with its CA while that
+// CA is available.
+func (l *Loop) eligibleCAs(o fleet.OrderRecord) []*CA {
 	if o.Submitted || o.URL != "" {
-		if ca := l.authority(o.CA); ca != nil && !l.o.State.Read().CA(ca.Directory).IsUnavailable() {
-			return []*Authority{ca}
+		if ca := l.findCA(o.CA); ca != nil && !l.o.State.Read().CA(ca.Directory).IsUnavailable() {
+			return []*CA{ca}
 		}
 	}
-	var out []*Authority
-	for i := range l.o.Authorities {
-		out = append(out, &l.o.Authorities[i])
+	var out []*CA
+	for i := range l.o.CAs {
+		out = append(out, &l.o.CAs[i])
 	}
 	return out
 }
 
-// resting says why an authority may not be asked for o now, nil if it may. away: another may be, if there is one.
-func (l *Loop) resting(ca *Authority, o fleet.OrderRecord, now time.Time) (w *wait, away bool) {
+// checkCA returns a deferral if o cannot be sent to ca now. If unavailable is true, the order may fall back to another
+// CA.
+func (l *Loop) checkCA(ca *CA, o fleet.OrderRecord, now time.Time) (w *deferral, unavailable bool) {
 	a := l.o.State.Read().CA(ca.Directory)
 	name := fleet.CAName(ca.Directory)
 	switch {
 	case now.Before(a.RateLimitedUntil):
-		return &wait{reason: fleet.ReasonCARateLimited, message: fmt.Sprintf("%s wants to be left alone until %s: %s", name, stamp(a.RateLimitedUntil), a.Problem), until: a.RateLimitedUntil}, false
-	case a.IsUnavailable() && (now.Before(a.RetryAfter) || l.probed(ca)):
-		until := now.Add(l.s.times(probing))
+		return &deferral{reason: fleet.ReasonCARateLimited, message: fmt.Sprintf("%s is rate limiting requests until %s: %s", name, formatTime(a.RateLimitedUntil), a.Problem), until: a.RateLimitedUntil}, false
+	case a.IsUnavailable() && (now.Before(a.RetryAfter) || l.isProbing(ca)):
+		until := now.Add(l.s.scaled(probeWait))
 		if now.Before(a.RetryAfter) {
 			until = a.RetryAfter
 		}
-		// Those that wait come back over the time of one rest, not all at once.
+		// Spread the retries over one backoff period.
 		until = until.Add(rand.N(max(a.Backoff, time.Second)))
-		return &wait{reason: fleet.ReasonCAUnavailable, message: fmt.Sprintf("%s has not answered since %s: %s", name, stamp(a.Since), a.Problem), until: until}, true
+		return &deferral{reason: fleet.ReasonCAUnavailable, message: fmt.Sprintf("%s has been unavailable since %s: %s", name, formatTime(a.Since), a.Problem), until: until}, true
 	case o.URL == "":
-		return l.budget(ca, o, now), false
+		return l.checkBudget(ca, o, now), false
 	}
 	return nil, false
 }
 
-func stamp(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-// earliest is the wait that ends first.
-func earliest(a, b *wait) *wait {
+// earliest returns the deferral that ends first. Either may be nil.
+func earliest(a, b *deferral) *deferral {
 	if a == nil || b != nil && b.until.Before(a.until) {
 		return b
 	}
 	return a
 }
 
-// mayAsk says how long o has to wait when no authority may be asked; nil when one may.
-func (l *Loop) mayAsk(o fleet.OrderRecord, now time.Time) *wait {
-	if len(l.o.Authorities) == 0 {
-		return &wait{
+// checkCAs returns nil if any eligible CA can accept o now, and the shortest deferral otherwise.
+func (l *Loop) checkCAs(o fleet.OrderRecord, now time.Time) *deferral {
+	if len(l.o.CAs) == 0 {
+		return &deferral{
 			reason: fleet.ReasonCAUnavailable, message: "no certificate authority is configured",
-			action: "set acme.directory on every member, or upload a certificate: fleetctl cert upload " + string(o.Host), until: now.Add(l.s.times(restMost)),
+			action: "set acme.directory on every member, or upload a certificate: fleetctl cert upload " + string(o.Host), until: now.Add(l.s.scaled(maxCABackoff)),
 		}
 	}
-	var first *wait
-	for _, ca := range l.eligible(o) {
-		w, _ := l.resting(ca, o, now)
+	var first *deferral
+	for _, ca := range l.eligibleCAs(o) {
+		w, _ := l.checkCA(ca, o, now)
 		if w == nil {
 			return nil
 		}
@@ -128,68 +131,70 @@ func (l *Loop) mayAsk(o fleet.OrderRecord, now time.Time) *wait {
 	return first
 }
 
-// route decides of whom o is asked for and by which challenge: the first authority that CAA allows and that answers. It
-// looks for what would make each refuse. The caller gives the authority back with done.
-func (l *Loop) route(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, o fleet.OrderRecord, vias []fleet.ChallengeType) (route, *wait) {
-	var held, refused *wait
-	for _, ca := range l.eligible(o) {
-		via, w := l.allowed(ctx, h, zone, edge, ca, vias)
+// selectRoute chooses the first CA that passes the preflight checks and is available, and a challenge type for it. The
+// caller must release the route with releaseRoute.
+func (l *Loop) selectRoute(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, o fleet.OrderRecord, vias []fleet.ChallengeType) (route, *deferral) {
+	var deferred, forbidden *deferral
+	for _, ca := range l.eligibleCAs(o) {
+		via, w := l.selectChallenge(ctx, h, zone, edge, ca, vias)
 		if w != nil && w.reason != fleet.ReasonCAAForbidden {
 			w.until = l.o.Now().Add(l.s.Preflight(l.o.Now().Sub(o.CreatedAt)))
 			return route{}, w
 		}
 		if w != nil {
 			w.until = l.o.Now().Add(l.s.Preflight(l.o.Now().Sub(o.CreatedAt)))
-			refused = earliest(refused, w)
+			forbidden = earliest(forbidden, w)
 			continue
 		}
-		w, away := l.resting(ca, o, l.o.Now())
+		w, unavailable := l.checkCA(ca, o, l.o.Now())
 		if w == nil {
-			ok, probe := l.take(ca)
+			ok, probe := l.acquireCA(ca)
 			if ok {
 				return route{ca, via, probe}, nil
 			}
-			if w, away = l.resting(ca, o, l.o.Now()); w == nil { // the order that probed it has just ended
-				w = &wait{reason: fleet.ReasonCAUnavailable, message: "the certificate authority was away", until: l.o.Now().Add(l.s.outage(1))}
+			if w, unavailable = l.checkCA(ca, o, l.o.Now()); w == nil { // the probe has just finished
+				w = &deferral{reason: fleet.ReasonCAUnavailable, message: "the certificate authority was unavailable", until: l.o.Now().Add(l.s.outageDelay(1))}
 			}
 		}
-		if held = earliest(held, w); !away {
+		if deferred = earliest(deferred, w); !unavailable {
 			break
 		}
 	}
-	if held != nil {
-		return route{}, held
+	if deferred != nil {
+		return route{}, deferred
 	}
-	return route{}, refused
+	return route{}, forbidden
 }
 
-// allowed is the first of vias by which ca would take h; a wait without a time says why by none.
-func (l *Loop) allowed(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, ca *Authority, vias []fleet.ChallengeType) (fleet.ChallengeType, *wait) {
-	var first *wait
+// selectChallenge returns the first challenge type in vias that passes preflight for ca. If none does, it returns the
+// first failure as a deferral without a time.
+func (l *Loop) selectChallenge(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, ca *CA, vias []fleet.ChallengeType) (fleet.ChallengeType, *deferral) {
+	var first *deferral
 	for _, via := range vias {
 		v := l.preflight(ctx, h, zone, edge, via, ca)
 		if v.OK {
 			return via, nil
 		}
 		if first == nil {
-			first = &wait{reason: v.Reason, message: v.Message, action: v.Action}
+			first = &deferral{reason: v.Reason, message: v.Message, action: v.Action}
 		}
 		if v.Reason != fleet.ReasonHTTPUnreachable && v.Reason != fleet.ReasonCAAForbidden {
-			break // what is wrong is wrong for every challenge
+			break // other failures affect every challenge type
 		}
 	}
 	return "", first
 }
 
-// probed reports whether an order asks the authority, which is away, whether it is back.
-func (l *Loop) probed(ca *Authority) bool {
+// isProbing reports whether an order is currently probing ca.
+func (l *Loop) isProbing(ca *CA) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.probes[ca.Directory]
 }
 
-// take reports whether the authority may be asked by one order more: only one asks an authority that was away.
-func (l *Loop) take(ca *Authority) (ok, probe bool) {
+// acquireCA reports whether another order may be sent to ca. An unavailable CA admits only one order at a time, as a
+// probe.
+func (l *Loop) acquireCA(ca *CA) (ok, probe bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.o.State.Read().CA(ca.Directory).IsUnavailable() {
@@ -202,85 +207,86 @@ func (l *Loop) take(ca *Authority) (ok, probe bool) {
 	return true, true
 }
 
-// done gives back what take gave.
-func (l *Loop) done(way route) {
-	if !way.probe {
+// releaseRoute releases the probe slot that acquireCA may have taken.
+func (l *Loop) releaseRoute(rt route) {
+	if !rt.probe {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.probes, way.ca.Directory)
+	delete(l.probes, rt.ca.Directory)
 }
 
-// heard stores what the outcome of an attempt says of the authority, if that is news.
-func (l *Loop) heard(ctx context.Context, ca *Authority, o fleet.OrderRecord, err error) error {
+// updateCAState updates the stored state of ca from the outcome of an attempt, if it has changed.
+func (l *Loop) updateCAState(ctx context.Context, ca *CA, o fleet.OrderRecord, err error) error {
 	var p *issuance.Problem
 	if err != nil && !errors.As(err, &p) {
-		return nil // ours, not its
+		return nil // a local error does not reflect on the CA
 	}
-	// Outcomes of several orders come at one time: each is judged by what the one before left.
-	l.asking.Lock()
-	defer l.asking.Unlock()
+	// Serialize concurrent outcomes, so that each builds on the state stored by the last.
+	l.caMu.Lock()
+	defer l.caMu.Unlock()
 	a, now := l.o.State.Read().CA(ca.Directory), l.o.Now()
 	switch {
 	case p != nil && p.Reason() == fleet.ReasonCARateLimited:
 		until := now.Add(p.RetryAfter)
-		if p.RetryAfter <= 0 || ofName(o.Host, p) || !until.After(a.RateLimitedUntil) {
+		if p.RetryAfter <= 0 || isDomainLimit(o.Host, p) || !until.After(a.RateLimitedUntil) {
 			return nil
 		}
-		a = fleet.CAState{Directory: a.Directory, RateLimitedUntil: until, Problem: clipped(p)} // it answers
+		a = fleet.CAState{Directory: a.Directory, RateLimitedUntil: until, Problem: truncateProblem(p)} // the CA is reachable
 	case p != nil && p.Reason() == fleet.ReasonCAUnavailable:
 		if a.IsUnavailable() && now.Before(a.RetryAfter) {
-			return nil // it rests already
+			return nil // already backing off
 		}
-		l.failedOnce(&a, p, now)
+		l.recordCAFailure(&a, p, now)
 	case a.Failures == 0:
 		return nil
 	default:
 		a = fleet.CAState{Directory: a.Directory, RateLimitedUntil: a.RateLimitedUntil}
-		l.o.Telemetry.Logger.InfoContext(ctx, "certificate authority answers again", "authority", ca.Directory)
+		l.o.Telemetry.Logger.InfoContext(ctx, "certificate authority recovered", "ca", ca.Directory)
 	}
 	if a.IsUnavailable() {
-		l.o.Telemetry.Logger.WarnContext(ctx, "certificate authority is away", "authority", ca.Directory, "since", a.Since, "rest", a.RetryAfter, "err", err)
+		l.o.Telemetry.Logger.WarnContext(ctx, "certificate authority unavailable", "ca", ca.Directory, "since", a.Since, "backoff_until", a.RetryAfter, "err", err)
 	}
-	if _, err := l.o.Proposer.Propose(ctx, leader.Header(name, now), command.CAObserve{Authority: a}); err != nil {
-		return fmt.Errorf("store what is known of %s: %w", ca.Directory, err)
+	if _, err := l.o.Proposer.Propose(ctx, leader.Header(loopName, now), command.CAObserve{CA: a}); err != nil {
+		return fmt.Errorf("store state of CA %s: %w", ca.Directory, err)
 	}
 	return nil
 }
 
-// failedOnce adds an answer that was none. From the third on the authority rests, each time for longer.
-func (l *Loop) failedOnce(a *fleet.CAState, p *issuance.Problem, now time.Time) {
+// recordCAFailure counts a failed request. From the third consecutive failure on, it applies exponential backoff with
+// jitter.
+func (l *Loop) recordCAFailure(a *fleet.CAState, p *issuance.Problem, now time.Time) {
 	if a.Failures == 0 {
 		a.Since = now
 	}
-	a.Failures, a.Problem = min(a.Failures+1, fleet.CAFailureThreshold), clipped(p)
+	a.Failures, a.Problem = min(a.Failures+1, fleet.CAFailureThreshold), truncateProblem(p)
 	if !a.IsUnavailable() {
 		return
 	}
-	a.Backoff = min(max(2*a.Backoff, l.s.times(restLeast)), l.s.times(restMost))
+	a.Backoff = min(max(2*a.Backoff, l.s.scaled(minCABackoff)), l.s.scaled(maxCABackoff))
 	a.RetryAfter = now.Add(a.Backoff/2 + rand.N(a.Backoff/2+1))
 	if p.RetryAfter > 0 {
 		a.RetryAfter = now.Add(p.RetryAfter)
 	}
 }
 
-// ofName reports whether a limit is one of the name or its domain, which others need not wait for.
-func ofName(h fleet.HostName, p *issuance.Problem) bool {
+// isDomainLimit reports whether a rate limit applies only to the registered domain of h, rather than to the account.
+func isDomainLimit(h fleet.HostName, p *issuance.Problem) bool {
 	return strings.Contains(p.Detail, hostname.Registered(h))
 }
 
-func clipped(p *issuance.Problem) string {
+func truncateProblem(p *issuance.Problem) string {
 	s := p.Error()
 	return strings.ToValidUTF8(s[:min(len(s), 300)], "")
 }
 
-// hold stores why an order waits.
-func (l *Loop) hold(ctx context.Context, o fleet.OrderRecord, w *wait) error {
+// deferOrder stores the reason for deferring an order and the time of its next attempt.
+func (l *Loop) deferOrder(ctx context.Context, o fleet.OrderRecord, w *deferral) error {
 	if ctx.Err() != nil {
 		return nil
 	}
-	o = l.progress(o)
+	o = l.withProgress(o)
 	o.Problem, o.NextAttempt = hoststate.Problem(w.reason, w.message, w.action), w.until
 	return l.propose(ctx, command.OrderPut{Order: o})
 }

@@ -28,48 +28,48 @@ import (
 
 const firstCA, secondCA = "https://first.example/dir", "https://second.example/dir"
 
-// office is a certificate authority in fake time: it signs, or answers with err.
-type office struct {
+// fakeCA is an in-memory CA for synctest bubbles. It signs requests or returns err.
+type fakeCA struct {
 	key *ecdsa.PrivateKey
 
-	mu    sync.Mutex
-	err   error
-	asked []time.Time
-	hosts []fleet.HostName
-	// replaced are the hosts of which a certificate was named that is replaced.
+	mu           sync.Mutex
+	err          error
+	requestTimes []time.Time
+	hosts        []fleet.HostName
+	// replaced lists the hosts whose requests named a certificate to replace.
 	replaced []fleet.HostName
 }
 
-func newOffice(t *testing.T) *office {
+func newFakeCA(t *testing.T) *fakeCA {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &office{key: key}
+	return &fakeCA{key: key}
 }
 
-func (o *office) fail(err error) {
+func (o *fakeCA) fail(err error) {
 	o.mu.Lock()
 	o.err = err
 	o.mu.Unlock()
 }
 
-// change has it sign with another key.
-func (o *office) change(key *ecdsa.PrivateKey) {
+// setKey changes the signing key.
+func (o *fakeCA) setKey(key *ecdsa.PrivateKey) {
 	o.mu.Lock()
 	o.key = key
 	o.mu.Unlock()
 }
 
-func (o *office) requests() (at []time.Time, of []fleet.HostName) {
+func (o *fakeCA) requests() (at []time.Time, orderedHosts []fleet.HostName) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return slices.Clone(o.asked), slices.Clone(o.hosts)
+	return slices.Clone(o.requestTimes), slices.Clone(o.hosts)
 }
 
 // Issue implements hosts.Issuer.
-func (o *office) Issue(ctx context.Context, r issuance.Request) ([]byte, error) {
+func (o *fakeCA) Issue(ctx context.Context, r issuance.Request) ([]byte, error) {
 	if r.URL == "" {
 		if err := r.Save(ctx, true, ""); err != nil {
 			return nil, err
@@ -77,7 +77,7 @@ func (o *office) Issue(ctx context.Context, r issuance.Request) ([]byte, error) 
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.asked, o.hosts = append(o.asked, time.Now()), append(o.hosts, r.Host)
+	o.requestTimes, o.hosts = append(o.requestTimes, time.Now()), append(o.hosts, r.Host)
 	if r.Replaces != "" {
 		o.replaced = append(o.replaced, r.Host)
 	}
@@ -89,7 +89,7 @@ func (o *office) Issue(ctx context.Context, r issuance.Request) ([]byte, error) 
 		return nil, err
 	}
 	c := &x509.Certificate{
-		SerialNumber: big.NewInt(int64(len(o.asked))), Subject: pkix.Name{CommonName: "office"}, DNSNames: csr.DNSNames,
+		SerialNumber: big.NewInt(int64(len(o.requestTimes))), Subject: pkix.Name{CommonName: "office"}, DNSNames: csr.DNSNames,
 		NotBefore: time.Now(), NotAfter: time.Now().Add(90 * 24 * time.Hour),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, c, c, csr.PublicKey, o.key)
@@ -100,41 +100,41 @@ func (o *office) Issue(ctx context.Context, r issuance.Request) ([]byte, error) 
 }
 
 // Renewal implements hosts.Issuer.
-func (*office) Renewal(context.Context, []byte) (issuance.Window, bool, error) {
+func (*fakeCA) Renewal(context.Context, []byte) (issuance.Window, bool, error) {
 	return issuance.Window{}, false, nil
 }
 
-// named is an authority's identity.
-func named(domain string) func(context.Context) (fleet.CAIdentity, error) {
+// caIdentity returns an Identity function for a CAA domain.
+func caIdentity(domain string) func(context.Context) (fleet.CAIdentity, error) {
 	return func(context.Context) (fleet.CAIdentity, error) {
 		return fleet.CAIdentity{Domains: []string{domain}}, nil
 	}
 }
 
-// picky is a Resolver for whom all is right but what CAA forbids.
-type picky struct {
-	ready
+// caaResolver is a Resolver that reports correct records, except that CAA forbids some pairs of CA and host.
+type caaResolver struct {
+	staticResolver
 	forbids map[string]bool
 }
 
-func (p picky) Preflight(_ context.Context, h fleet.Host, _ fleet.HostName, _ []netip.Addr, _ fleet.ChallengeType, ca fleet.CAIdentity) (fleet.DNSVerdict, error) {
+func (p caaResolver) Preflight(_ context.Context, h fleet.Host, _ fleet.HostName, _ []netip.Addr, _ fleet.ChallengeType, ca fleet.CAIdentity) (fleet.DNSVerdict, error) {
 	if p.forbids[ca.Name()+" "+string(h.Name)] {
 		return fleet.DNSVerdict{Reason: fleet.ReasonCAAForbidden, Message: "it allows another"}, nil
 	}
 	return fleet.DNSVerdict{OK: true}, nil
 }
 
-// town is a loop with two authorities in fake time.
-type town struct {
+// caFixture is a loop with two fake CAs in a synctest bubble.
+type caFixture struct {
 	*machine
-	first, second *office
+	first, second *fakeCA
 	stop          func()
 	t             *testing.T
 	options       hosts.Options
 }
 
-// lead starts a loop as a new leader does.
-func (w *town) lead() {
+// lead starts a new loop, as after a leader change.
+func (w *caFixture) lead() {
 	w.t.Helper()
 	l, err := hosts.New(w.options)
 	if err != nil {
@@ -151,45 +151,45 @@ func (w *town) lead() {
 	}
 }
 
-// pass lets time go by, and everything that is due in it happen.
-func (w *town) pass(d time.Duration) {
-	time.Sleep(d) // in a bubble
+// advance advances the fake clock and waits for the loop to become idle.
+func (w *caFixture) advance(d time.Duration) {
+	time.Sleep(d) // fake clock
 	synctest.Wait()
 }
 
-// renew has a host's certificate renewed now.
-func (w *town) renew(h fleet.HostName) {
+// renew makes a host's certificate due for renewal.
+func (w *caFixture) renew(h fleet.HostName) {
 	w.t.Helper()
 	c, _ := w.state.Read().Certificate(h)
 	w.must(w.t, command.RenewalPlan{Host: h, Generation: c.Generation, Renewal: fleet.Renewal{At: time.Now(), Source: fleet.RenewalRequested}})
 }
 
-// served has the certificates count as verified through the edges, of which there are none here.
-func (w *town) served() {
+// markVerified marks all certificates as verified, because the fixture has no nodes.
+func (w *caFixture) markVerified() {
 	w.t.Helper()
 	for c := range w.state.Read().Certificates() {
 		h, _ := w.state.Read().Host(c.Host)
 		h.Observed.VerifiedGeneration = c.Generation
 		w.must(w.t, command.HostObserve{Name: h.Name, Tenant: h.Tenant, Observed: h.Observed})
 	}
-	w.pass(time.Second)
+	w.advance(time.Second)
 }
 
-func (w *town) certified(h fleet.HostName) string {
+func (w *caFixture) issuerOf(h fleet.HostName) string {
 	c, _ := w.state.Read().Certificate(h)
 	return c.CA
 }
 
-func inTown(t *testing.T, limits hosts.Limits, forbids map[string]bool, test func(*testing.T, *town)) {
+func withCAFixture(t *testing.T, limits hosts.Limits, forbids map[string]bool, test func(*testing.T, *caFixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		w := &town{machine: newMachine(t), first: newOffice(t), second: newOffice(t), t: t}
+		w := &caFixture{machine: newMachine(t), first: newFakeCA(t), second: newFakeCA(t), t: t}
 		now := func() time.Time { return time.Now().UTC() }
 		fetch := func(fleet.Digest) ([]byte, error) { return nil, fleet.ErrNotFound }
 		w.options = hosts.Options{
-			State: w.state, Proposer: w.machine, Fetch: fetch, Resolver: picky{true, forbids}, Sealer: w.kek, Now: now, Telemetry: observability.Discard(),
-			Authorities: []hosts.Authority{
-				{Directory: firstCA, Issuer: w.first, Identity: named("first"), Limits: limits}, {Directory: secondCA, Issuer: w.second, Identity: named("second")},
+			State: w.state, Proposer: w.machine, Fetch: fetch, Resolver: caaResolver{true, forbids}, Sealer: w.kek, Now: now, Telemetry: observability.Discard(),
+			CAs: []hosts.CA{
+				{Directory: firstCA, Issuer: w.first, Identity: caIdentity("first"), Limits: limits}, {Directory: secondCA, Issuer: w.second, Identity: caIdentity("second")},
 			},
 			Challenges: &hosts.Challenges{State: w.state, Proposer: w.machine, Fetch: fetch, Now: now},
 			Handshake:  func(context.Context, fleet.HostName, string, []netip.Addr) error { return nil },
@@ -203,12 +203,12 @@ func inTown(t *testing.T, limits hosts.Limits, forbids map[string]bool, test fun
 }
 
 var (
-	errAway    = &issuance.Problem{Type: "serverInternal", Detail: "no service", Status: 503}
-	errLimited = &issuance.Problem{Type: "rateLimited", Detail: "too many requests", Status: 429, RetryAfter: 90 * time.Minute}
+	errCAUnavailable = &issuance.Problem{Type: "serverInternal", Detail: "no service", Status: 503}
+	errLimited       = &issuance.Problem{Type: "rateLimited", Detail: "too many requests", Status: 429, RetryAfter: 90 * time.Minute}
 )
 
-// root is what verifies the certificates of an office.
-func (o *office) root(t *testing.T) *x509.CertPool {
+// root returns a pool that trusts the CA's certificates.
+func (o *fakeCA) root(t *testing.T) *x509.CertPool {
 	t.Helper()
 	c := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "office"}, IsCA: true, BasicConstraintsValid: true,
@@ -227,153 +227,153 @@ func (o *office) root(t *testing.T) *x509.CertPool {
 	return pool
 }
 
-func TestACertificateThatClientsRefuseReplacesNoneThatTheyTrust(t *testing.T) {
-	inTown(t, hosts.Limits{}, nil, func(t *testing.T, w *town) {
+func TestRenewal_KeepsTrustedCertificate(t *testing.T) {
+	withCAFixture(t, hosts.Limits{}, nil, func(t *testing.T, w *caFixture) {
 		const h = "a.example.com"
 		w.stop()
 		w.options.Roots = w.first.root(t)
 		w.lead()
 		w.host(t, "acme", h, "l1")
-		w.pass(time.Second)
-		w.served()
+		w.advance(time.Second)
+		w.markVerified()
 		trusted := w.first.key
-		w.first.change(w.second.key)
+		w.first.setKey(w.second.key)
 		w.renew(h)
-		w.pass(30 * time.Second)
+		w.advance(30 * time.Second)
 		c, _ := w.state.Read().Certificate(h)
 		got, _ := w.state.Read().Host(h)
 		if o := got.Observed.Certificate; c.Generation != 1 || o.Reason != fleet.ReasonRenewalBlocked || !strings.HasPrefix(o.Message, fleet.ReasonCAUntrusted) {
 			t.Fatalf("generation %d, %+v", c.Generation, o)
 		}
-		w.first.change(trusted)
-		w.pass(2 * time.Minute)
+		w.first.setKey(trusted)
+		w.advance(2 * time.Minute)
 		if c, _ := w.state.Read().Certificate(h); c.Generation != 2 {
-			t.Errorf("generation %d when the authority is as it was", c.Generation)
+			t.Errorf("generation = %d after the CA recovered, want 2", c.Generation)
 		}
 	})
 }
 
-func TestTheSecondAuthorityIsAskedWhenTheFirstHasNotAnsweredThreeTimes(t *testing.T) {
-	inTown(t, hosts.Limits{}, map[string]bool{"second only.example.com": true}, func(t *testing.T, w *town) {
-		w.first.fail(errAway)
+func TestCA_Fallback(t *testing.T) {
+	withCAFixture(t, hosts.Limits{}, map[string]bool{"second only.example.com": true}, func(t *testing.T, w *caFixture) {
+		w.first.fail(errCAUnavailable)
 		w.host(t, "acme", "a.example.com", "l1")
-		w.pass(time.Hour)
-		asked, _ := w.first.requests()
-		if w.certified("a.example.com") != secondCA || len(asked) < 3 {
-			t.Fatalf("certificate by %q after %d requests of the first authority", w.certified("a.example.com"), len(asked))
+		w.advance(time.Hour)
+		requestTimes, _ := w.first.requests()
+		if w.issuerOf("a.example.com") != secondCA || len(requestTimes) < 3 {
+			t.Fatalf("certificate issued by %q after %d requests to the primary CA", w.issuerOf("a.example.com"), len(requestTimes))
 		}
-		if at, _ := w.second.requests(); len(at) != 1 || at[0].Before(asked[2]) {
-			t.Errorf("the second was asked at %v, the first at %v", at, asked)
+		if at, _ := w.second.requests(); len(at) != 1 || at[0].Before(requestTimes[2]) {
+			t.Errorf("fallback CA called at %v, primary at %v", at, requestTimes)
 		}
 		if o := w.state.Read().CA(firstCA); !o.IsUnavailable() || o.Problem == "" || o.RetryAfter.IsZero() {
 			t.Errorf("%+v", o)
 		}
-		// Where CAA forbids the second, an order waits for the first.
+		// If CAA forbids the fallback, the order waits for the primary CA.
 		w.host(t, "acme", "only.example.com", "l2")
-		w.pass(time.Hour)
-		if _, of := w.second.requests(); slices.Contains(of, "only.example.com") {
-			t.Error("an authority was asked that CAA forbids")
+		w.advance(time.Hour)
+		if _, orderedHosts := w.second.requests(); slices.Contains(orderedHosts, "only.example.com") {
+			t.Error("order was sent to a CA that CAA forbids")
 		}
-		// It goes back to the first when that answers.
+		// Orders return to the primary CA when it recovers.
 		w.first.fail(nil)
-		w.pass(time.Hour)
+		w.advance(time.Hour)
 		w.host(t, "acme", "b.example.com", "l3")
-		w.pass(time.Minute)
-		if got := w.certified("only.example.com") + " " + w.certified("b.example.com"); got != firstCA+" "+firstCA {
-			t.Errorf("certificates by %s", got)
+		w.advance(time.Minute)
+		if got := w.issuerOf("only.example.com") + " " + w.issuerOf("b.example.com"); got != firstCA+" "+firstCA {
+			t.Errorf("certificates issued by %s, want the primary CA", got)
 		}
-		// The renewal goes to the first, which has nothing that it could replace.
+		// The renewal goes to the primary CA and must not name the fallback's certificate as replaced.
 		w.renew("a.example.com")
 		w.renew("b.example.com")
-		w.pass(time.Minute)
+		w.advance(time.Minute)
 		if c, _ := w.state.Read().Certificate("a.example.com"); c.CA != firstCA || c.Generation != 2 {
 			t.Errorf("generation %d by %s", c.Generation, c.CA)
 		}
 		if slices.Contains(w.first.replaced, "a.example.com") || !slices.Contains(w.first.replaced, "b.example.com") {
-			t.Errorf("the first authority was told of replacing %v", w.first.replaced)
+			t.Errorf("primary CA got replacements for %v, want only b.example.com", w.first.replaced)
 		}
 	})
 }
 
-func TestAnAuthorityThatCAAForbidsIsNotAsked(t *testing.T) {
+func TestCA_ForbiddenByCAA(t *testing.T) {
 	forbids := map[string]bool{"first a.example.com": true, "first b.example.com": true, "second b.example.com": true}
-	inTown(t, hosts.Limits{}, forbids, func(t *testing.T, w *town) {
+	withCAFixture(t, hosts.Limits{}, forbids, func(t *testing.T, w *caFixture) {
 		w.host(t, "acme", "a.example.com", "l1")
 		w.host(t, "acme", "b.example.com", "l2")
-		w.pass(time.Hour)
-		if _, of := w.first.requests(); len(of) != 0 || w.certified("a.example.com") != secondCA {
-			t.Errorf("the first was asked for %v; certificate by %q", of, w.certified("a.example.com"))
+		w.advance(time.Hour)
+		if _, orderedHosts := w.first.requests(); len(orderedHosts) != 0 || w.issuerOf("a.example.com") != secondCA {
+			t.Errorf("primary CA got orders for %v; certificate issued by %q", orderedHosts, w.issuerOf("a.example.com"))
 		}
 		h, _ := w.state.Read().Host("b.example.com")
-		if _, of := w.second.requests(); slices.Contains(of, "b.example.com") || h.Observed.Certificate.Reason != fleet.ReasonCAAForbidden {
-			t.Errorf("the second was asked for %v, %+v", of, h.Observed.Certificate)
+		if _, orderedHosts := w.second.requests(); slices.Contains(orderedHosts, "b.example.com") || h.Observed.Certificate.Reason != fleet.ReasonCAAForbidden {
+			t.Errorf("fallback CA got orders for %v; condition %+v", orderedHosts, h.Observed.Certificate)
 		}
 	})
 }
 
-func TestALimitOfTheAccountHoldsForAllOrdersAndOverAChangeOfLeader(t *testing.T) {
-	inTown(t, hosts.Limits{}, nil, func(t *testing.T, w *town) {
+func TestCA_AccountRateLimit(t *testing.T) {
+	withCAFixture(t, hosts.Limits{}, nil, func(t *testing.T, w *caFixture) {
 		w.first.fail(errLimited)
 		w.host(t, "acme", "a.example.com", "l1")
-		w.pass(time.Minute)
+		w.advance(time.Minute)
 		at, _ := w.first.requests()
 		if len(at) != 1 {
-			t.Fatalf("asked at %v", at)
+			t.Fatalf("got requests at %v, want one", at)
 		}
 		until := at[0].Add(errLimited.RetryAfter)
 		w.stop()
 		w.lead()
 		w.first.fail(nil)
 		w.host(t, "beta", "b.beta.example", "l2")
-		w.pass(time.Until(until) - time.Second)
+		w.advance(time.Until(until) - time.Second)
 		if at, _ := w.first.requests(); len(at) != 1 {
-			t.Fatalf("it was not left alone: asked at %v, allowed at %s", at, until)
+			t.Fatalf("got requests at %v, want none before %s", at, until)
 		}
 		h, _ := w.state.Read().Host("b.beta.example")
 		if c := h.Observed.Certificate; c.Reason != fleet.ReasonCARateLimited || !c.NextCheck.Equal(until) {
-			t.Errorf("%+v, allowed at %s", c, until)
+			t.Errorf("got %+v, want rate limited until %s", c, until)
 		}
-		w.pass(2 * time.Second)
-		if w.certified("a.example.com") != firstCA || w.certified("b.beta.example") != firstCA {
-			t.Errorf("not asked as soon as it is allowed: %v", w.state.Read().Orders())
+		w.advance(2 * time.Second)
+		if w.issuerOf("a.example.com") != firstCA || w.issuerOf("b.beta.example") != firstCA {
+			t.Errorf("orders did not resume when the limit ended: %v", w.state.Read().Orders())
 		}
 	})
 }
 
-func TestALimitOfADomainHoldsForThatNameOnly(t *testing.T) {
-	inTown(t, hosts.Limits{}, nil, func(t *testing.T, w *town) {
+func TestCA_DomainRateLimit(t *testing.T) {
+	withCAFixture(t, hosts.Limits{}, nil, func(t *testing.T, w *caFixture) {
 		w.first.fail(&issuance.Problem{Type: "rateLimited", Detail: `too many certificates (50) already issued for "example.com"`, Status: 429, RetryAfter: 24 * time.Hour})
 		w.host(t, "acme", "a.example.com", "l1")
-		w.pass(time.Minute)
+		w.advance(time.Minute)
 		w.first.fail(nil)
 		w.host(t, "beta", "b.beta.example", "l2")
-		w.pass(time.Minute)
-		w.served()
-		if at, _ := w.first.requests(); len(at) != 2 || w.certified("b.beta.example") != firstCA {
-			t.Errorf("asked %d times, certificate by %q", len(at), w.certified("b.beta.example"))
+		w.advance(time.Minute)
+		w.markVerified()
+		if at, _ := w.first.requests(); len(at) != 2 || w.issuerOf("b.beta.example") != firstCA {
+			t.Errorf("got %d requests, certificate issued by %q", len(at), w.issuerOf("b.beta.example"))
 		}
-		w.pass(24 * time.Hour)
-		if w.certified("a.example.com") != firstCA {
-			t.Error("not asked again")
+		w.advance(24 * time.Hour)
+		if w.issuerOf("a.example.com") != firstCA {
+			t.Error("order was not retried after the limit ended")
 		}
 	})
 }
 
-func TestBudgetsAreKept(t *testing.T) {
-	t.Run("orders of the account, of which some are kept for renewals", func(t *testing.T) {
-		inTown(t, hosts.Limits{Orders: 10}, nil, func(t *testing.T, w *town) {
+func TestCA_Budgets(t *testing.T) {
+	t.Run("account orders with renewal reserve", func(t *testing.T) {
+		withCAFixture(t, hosts.Limits{Orders: 10}, nil, func(t *testing.T, w *caFixture) {
 			for i := range 12 {
 				w.host(t, []fleet.TenantID{"acme", "beta"}[i%2], fleet.HostName(fmt.Sprintf("h%d.site%d.example", i, i)), fmt.Sprintf("l%d", i))
 			}
-			w.pass(time.Minute)
+			w.advance(time.Minute)
 			if at, _ := w.first.requests(); len(at) != 9 {
-				t.Errorf("%d orders of new hosts, the budget is 10 with one for renewals", len(at))
+				t.Errorf("got %d orders for new hosts, want 9", len(at))
 			}
-			_, of := w.first.requests()
-			w.renew(of[0])
-			w.pass(time.Minute)
+			_, orderedHosts := w.first.requests()
+			w.renew(orderedHosts[0])
+			w.advance(time.Minute)
 			if at, _ := w.first.requests(); len(at) != 10 {
-				t.Errorf("%d orders with a renewal", len(at))
+				t.Errorf("got %d orders after a renewal, want 10", len(at))
 			}
 			waiting := 0
 			for h := range w.state.Read().Hosts() {
@@ -382,95 +382,95 @@ func TestBudgetsAreKept(t *testing.T) {
 				}
 			}
 			if waiting != 3 {
-				t.Errorf("%d hosts say what they wait for", waiting)
+				t.Errorf("%d hosts report the rate limit, want 3", waiting)
 			}
-			if _, of := w.second.requests(); len(of) != 0 {
-				t.Errorf("the second authority was asked for %v", of)
+			if _, orderedHosts := w.second.requests(); len(orderedHosts) != 0 {
+				t.Errorf("fallback CA got orders for %v, want none", orderedHosts)
 			}
-			w.served()
-			w.pass(3*time.Hour + 15*time.Minute)
+			w.markVerified()
+			w.advance(3*time.Hour + 15*time.Minute)
 			if n := len(slices.Collect(w.state.Read().Certificates())); n != 12 {
-				t.Errorf("%d certificates after the window", n)
+				t.Errorf("got %d certificates after the window, want 12", n)
 			}
 		})
 	})
-	t.Run("failures of one name", func(t *testing.T) {
-		inTown(t, hosts.Limits{Failures: 2}, nil, func(t *testing.T, w *town) {
+	t.Run("failures per name", func(t *testing.T) {
+		withCAFixture(t, hosts.Limits{Failures: 2}, nil, func(t *testing.T, w *caFixture) {
 			w.first.fail(&issuance.Problem{Type: "dns", Detail: "no TXT", Status: 400, OrderEnded: true})
 			w.host(t, "acme", "a.example.com", "l1")
-			w.pass(59 * time.Minute)
+			w.advance(59 * time.Minute)
 			if at, _ := w.first.requests(); len(at) != 2 {
-				t.Errorf("failed at %v within an hour", at)
+				t.Errorf("got attempts at %v, want 2 within an hour", at)
 			}
-			w.pass(5 * time.Hour)
+			w.advance(5 * time.Hour)
 			if at, _ := w.first.requests(); len(at) < 3 {
-				t.Errorf("failed at %v", at)
+				t.Errorf("got attempts at %v, want at least 3", at)
 			}
 		})
 	})
-	t.Run("certificates of a registered domain", func(t *testing.T) {
-		inTown(t, hosts.Limits{Certificates: 2}, nil, func(t *testing.T, w *town) {
+	t.Run("certificates per domain", func(t *testing.T) {
+		withCAFixture(t, hosts.Limits{Certificates: 2}, nil, func(t *testing.T, w *caFixture) {
 			for i, h := range []fleet.HostName{"a.shop.example.co.uk", "b.example.co.uk", "c.example.co.uk", "other.co.uk"} {
 				w.host(t, "acme", h, fmt.Sprintf("l%d", i))
-				w.pass(time.Minute)
-				w.served()
+				w.advance(time.Minute)
+				w.markVerified()
 			}
-			if _, of := w.first.requests(); !slices.Equal(of, []fleet.HostName{"a.shop.example.co.uk", "b.example.co.uk", "other.co.uk"}) {
-				t.Errorf("asked for %v", of)
+			if _, orderedHosts := w.first.requests(); !slices.Equal(orderedHosts, []fleet.HostName{"a.shop.example.co.uk", "b.example.co.uk", "other.co.uk"}) {
+				t.Errorf("got orders for %v", orderedHosts)
 			}
-			w.pass(7 * 24 * time.Hour)
-			if w.certified("c.example.co.uk") != firstCA {
+			w.advance(7 * 24 * time.Hour)
+			if w.issuerOf("c.example.co.uk") != firstCA {
 				t.Error("no certificate after a week")
 			}
-			w.served()
+			w.markVerified()
 			w.renew("a.shop.example.co.uk")
 			w.renew("b.example.co.uk")
-			w.pass(time.Minute)
+			w.advance(time.Minute)
 			w.host(t, "acme", "d.example.co.uk", "l9")
-			w.pass(time.Minute)
-			if w.certified("d.example.co.uk") != firstCA {
-				t.Error("renewals are held against the budget of new names")
+			w.advance(time.Minute)
+			if w.issuerOf("d.example.co.uk") != firstCA {
+				t.Error("renewals counted against the domain limit")
 			}
 		})
 	})
 }
 
-func TestAnAuthorityThatIsAwayForDaysIsAskedSeldomAndNotByAllAtOnceWhenItIsBack(t *testing.T) {
-	inTown(t, hosts.Limits{}, nil, func(t *testing.T, w *town) {
+func TestCA_LongOutage(t *testing.T) {
+	withCAFixture(t, hosts.Limits{}, nil, func(t *testing.T, w *caFixture) {
 		const names, days = 24, 2
 		w.host(t, "acme", "old.example.com", "old")
-		w.pass(time.Minute)
-		w.served()
-		w.first.fail(errAway)
-		w.second.fail(errAway)
+		w.advance(time.Minute)
+		w.markVerified()
+		w.first.fail(errCAUnavailable)
+		w.second.fail(errCAUnavailable)
 		for i := range names {
 			w.host(t, "acme", fleet.HostName(fmt.Sprintf("h%d.example.com", i)), fmt.Sprintf("l%d", i))
 		}
 		w.renew("old.example.com")
-		w.pass(days * 24 * time.Hour)
-		for _, o := range []*office{w.first, w.second} {
-			// One probe a rest, which is seven to fifteen minutes.
+		w.advance(days * 24 * time.Hour)
+		for _, o := range []*fakeCA{w.first, w.second} {
+			// One probe per backoff period of 7 to 15 minutes.
 			if at, _ := o.requests(); len(at) > days*24*60/7+names || len(at) < days*24*60/60 {
-				t.Errorf("asked %d times in %d days", len(at), days)
+				t.Errorf("got %d requests in %d days", len(at), days)
 			}
 		}
 		if c, ok := w.state.Read().Certificate("old.example.com"); !ok || c.Generation != 1 {
-			t.Errorf("the old certificate is %+v", c)
+			t.Errorf("existing certificate = %+v, want generation 1", c)
 		}
 		if h, _ := w.state.Read().Host("h1.example.com"); h.Observed.Certificate.Reason != fleet.ReasonCAUnavailable || h.Observed.Certificate.Message == "" {
 			t.Errorf("%+v", h.Observed.Certificate)
 		}
-		back := time.Now()
+		recoveredAt := time.Now()
 		w.first.fail(nil)
-		w.pass(2 * time.Hour)
+		w.advance(2 * time.Hour)
 		at, _ := w.first.requests()
-		at = slices.DeleteFunc(at, func(t time.Time) bool { return t.Before(back) })
+		at = slices.DeleteFunc(at, func(t time.Time) bool { return t.Before(recoveredAt) })
 		if n := len(slices.Collect(w.state.Read().Certificates())); n != names+1 || len(at) == 0 {
-			t.Fatalf("%d certificates, asked %d times since it is back", n, len(at))
+			t.Fatalf("got %d certificates and %d requests after recovery", n, len(at))
 		}
 		for i := range at {
 			if i >= names/3 && at[i].Sub(at[i-names/3]) < 5*time.Second {
-				t.Fatalf("a third of all orders within %s", at[i].Sub(at[i-names/3]))
+				t.Fatalf("a third of all orders arrived within %s", at[i].Sub(at[i-names/3]))
 			}
 		}
 		if a := w.state.Read().CA(firstCA); a.IsUnavailable() || !a.RetryAfter.IsZero() {
@@ -479,29 +479,29 @@ func TestAnAuthorityThatIsAwayForDaysIsAskedSeldomAndNotByAllAtOnceWhenItIsBack(
 	})
 }
 
-// leaving is a Resolver for whom all records are right until they are gone.
-type leaving struct {
-	ready
+// vanishingResolver reports correct records until gone is set.
+type vanishingResolver struct {
+	staticResolver
 	gone *atomic.Bool
 }
 
-func (l leaving) CheckHost(ctx context.Context, h fleet.Host, z fleet.HostName, edge []netip.Addr) (fleet.DNSFinding, error) {
-	return ready(!l.gone.Load()).CheckHost(ctx, h, z, edge)
+func (l vanishingResolver) CheckHost(ctx context.Context, h fleet.Host, z fleet.HostName, edge []netip.Addr) (fleet.DNSFinding, error) {
+	return staticResolver(!l.gone.Load()).CheckHost(ctx, h, z, edge)
 }
 
-func TestAnOrderWhoseRecordsWentAwayIsTriedLessAndLess(t *testing.T) {
-	inTown(t, hosts.Limits{}, nil, func(t *testing.T, w *town) {
+func TestOrder_BacksOffWithoutRecords(t *testing.T) {
+	withCAFixture(t, hosts.Limits{}, nil, func(t *testing.T, w *caFixture) {
 		const h = "a.example.com"
 		gone := &atomic.Bool{}
 		w.stop()
-		w.options.Resolver = leaving{true, gone}
+		w.options.Resolver = vanishingResolver{true, gone}
 		w.lead()
 		w.first.fail(&issuance.Problem{Type: "dns", Detail: "no", Status: 400})
 		w.host(t, "acme", h, "l1")
-		w.pass(time.Second)
+		w.advance(time.Second)
 		gone.Store(true)
 		for _, tc := range []struct{ after, pause time.Duration }{{5 * time.Minute, 15 * time.Second}, {12 * time.Hour, 5 * time.Minute}, {3 * 24 * time.Hour, time.Hour}} {
-			w.pass(tc.after)
+			w.advance(tc.after)
 			orders := w.state.Read().OrdersOf(h)
 			if len(orders) != 1 || orders[0].NextAttempt.Sub(orders[0].UpdatedAt) != tc.pause || !strings.HasPrefix(orders[0].Problem, fleet.ReasonDNSMissing) {
 				t.Errorf("after %s: %+v", tc.after, orders)
@@ -509,9 +509,9 @@ func TestAnOrderWhoseRecordsWentAwayIsTriedLessAndLess(t *testing.T) {
 		}
 		gone.Store(false)
 		w.first.fail(nil)
-		w.pass(time.Hour)
-		if w.certified(h) != firstCA {
-			t.Error("no certificate when the records are back")
+		w.advance(time.Hour)
+		if w.issuerOf(h) != firstCA {
+			t.Error("no certificate after the records returned")
 		}
 	})
 }

@@ -7,93 +7,94 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// book says which hosts are to be decided about: those that were marked, because something about them changed, and those
-// of which the time has come.
-type book struct {
-	entries map[fleet.HostName]*entry
+// agenda schedules hosts for reconciliation. A host is due when it has been marked as changed or its wake time has
+// passed.
+type agenda struct {
+	entries map[fleet.HostName]*agendaEntry
 	due     dueHeap
-	marked  []*entry
-	// waiting are the hosts that wait for edges to acknowledge a certificate.
+	marked  []*agendaEntry
+	// waiting is the set of hosts that wait for nodes to acknowledge a certificate.
 	waiting map[fleet.HostName]bool
 }
 
-// entry is one host in the book.
-type entry struct {
+// agendaEntry is the scheduling state of a host.
+type agendaEntry struct {
 	host fleet.HostName
 	wake time.Time
-	// place is where it is in the heap, -1 if it is not there.
-	place int
-	// marked: it is in the list of the marked. poked: its DNS is to be looked at now. hurried: its order is to be attempted now.
-	marked, poked, hurried bool
+	// index is the position in the heap, or -1.
+	index int
+	// marked is set while the entry is in the marked list, checkDNS requests an immediate DNS check, and retryOrder an
+	// immediate attempt of the order.
+	marked, checkDNS, retryOrder bool
 }
 
-func newBook() *book {
-	return &book{entries: map[fleet.HostName]*entry{}, waiting: map[fleet.HostName]bool{}}
+func newAgenda() *agenda {
+	return &agenda{entries: map[fleet.HostName]*agendaEntry{}, waiting: map[fleet.HostName]bool{}}
 }
 
-func (b *book) entry(h fleet.HostName) *entry {
+func (b *agenda) entry(h fleet.HostName) *agendaEntry {
 	e := b.entries[h]
 	if e == nil {
-		e = &entry{host: h, place: -1}
+		e = &agendaEntry{host: h, index: -1}
 		b.entries[h] = e
 	}
 	return e
 }
 
-// mark has a host decided about in the next step, before those of which the time has come.
-func (b *book) mark(h fleet.HostName) {
+// mark schedules a host for the next step, ahead of hosts that are due by time.
+func (b *agenda) mark(h fleet.HostName) {
 	if e := b.entry(h); !e.marked {
 		e.marked = true
 		b.marked = append(b.marked, e)
 	}
 }
 
-// poke has a host looked at now.
-func (b *book) poke(p poke) {
+// requestCheck schedules an immediate check of a host.
+func (b *agenda) requestCheck(p checkRequest) {
 	b.mark(p.host)
 	e := b.entry(p.host)
-	e.poked, e.hurried = true, e.hurried || p.person
+	e.checkDNS, e.retryOrder = true, e.retryOrder || p.manual
 }
 
-// at has a host decided about at a time; it replaces the time that it had.
-func (b *book) at(h fleet.HostName, when time.Time) {
+// scheduleAt sets or replaces the wake time of a host.
+func (b *agenda) scheduleAt(h fleet.HostName, when time.Time) {
 	e := b.entry(h)
 	e.wake = when
-	if e.place >= 0 {
-		heap.Fix(&b.due, e.place)
+	if e.index >= 0 {
+		heap.Fix(&b.due, e.index)
 		return
 	}
 	heap.Push(&b.due, e)
 }
 
-// drop forgets a host.
-func (b *book) drop(h fleet.HostName) {
+// remove deletes a host from the agenda.
+func (b *agenda) remove(h fleet.HostName) {
 	e := b.entries[h]
 	if e == nil {
 		return
 	}
-	if e.place >= 0 {
-		heap.Remove(&b.due, e.place)
+	if e.index >= 0 {
+		heap.Remove(&b.due, e.index)
 	}
 	delete(b.entries, h)
 	delete(b.waiting, h)
 }
 
-// next takes at most limit hosts: those that were marked, in the order in which they were, but leaves a quarter to those
-// that have been due for longest.
-func (b *book) next(now time.Time, limit int) []*entry {
-	var out []*entry
-	for len(b.marked) > 0 && (len(out) < limit*3/4 || !b.ready(now) && len(out) < limit) {
+// next removes and returns up to limit due hosts. Marked hosts come first, in FIFO order, but a quarter of the limit is
+// reserved for the hosts that have been due longest.
+func (b *agenda) next(now time.Time, limit int) []*agendaEntry {
+	var out []*agendaEntry
+	for len(b.marked) > 0 && (len(out) < limit*3/4 || !b.hasDue(now) && len(out) < limit) {
 		e := b.marked[0]
 		b.marked[0] = nil
 		b.marked = b.marked[1:]
 		e.marked = false
-		if b.entries[e.host] == e { // else it was deleted meanwhile
+		if b.entries[e.host] == e { // skip entries that were removed after being marked
 			out = append(out, e)
 		}
 	}
-	for b.ready(now) && len(out) < limit {
-		e, _ := heap.Pop(&b.due).(*entry)
+	for b.hasDue(now) && len(out) < limit {
+		e, _ := heap.Pop(&b.due).(*agendaEntry)
 		if !e.marked {
 			out = append(out, e)
 		}
@@ -101,10 +102,10 @@ func (b *book) next(now time.Time, limit int) []*entry {
 	return out
 }
 
-func (b *book) ready(now time.Time) bool { return len(b.due) > 0 && !b.due[0].wake.After(now) }
+func (b *agenda) hasDue(now time.Time) bool { return len(b.due) > 0 && !b.due[0].wake.After(now) }
 
-// wake is when next has something to give; latest if it is not before.
-func (b *book) wake(now, latest time.Time) time.Time {
+// nextWake returns the time at which the next host is due, but no later than latest.
+func (b *agenda) nextWake(now, latest time.Time) time.Time {
 	switch {
 	case len(b.marked) > 0:
 		return now
@@ -114,8 +115,8 @@ func (b *book) wake(now, latest time.Time) time.Time {
 	return latest
 }
 
-// dueHeap has the entry that is due first at its top.
-type dueHeap []*entry
+// dueHeap is a min-heap of entries by wake time.
+type dueHeap []*agendaEntry
 
 // Len implements heap.Interface.
 func (d dueHeap) Len() int { return len(d) }
@@ -131,13 +132,13 @@ func (d dueHeap) Less(i, j int) bool {
 // Swap implements heap.Interface.
 func (d dueHeap) Swap(i, j int) {
 	d[i], d[j] = d[j], d[i]
-	d[i].place, d[j].place = i, j
+	d[i].index, d[j].index = i, j
 }
 
 // Push implements heap.Interface.
 func (d *dueHeap) Push(x any) {
-	if e, ok := x.(*entry); ok {
-		e.place = len(*d)
+	if e, ok := x.(*agendaEntry); ok {
+		e.index = len(*d)
 		*d = append(*d, e)
 	}
 }
@@ -148,6 +149,6 @@ func (d *dueHeap) Pop() any {
 	e := old[len(old)-1]
 	old[len(old)-1] = nil
 	*d = old[:len(old)-1]
-	e.place = -1
+	e.index = -1
 	return e
 }

@@ -13,16 +13,16 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// plain reports how far the edges are to serve h without a certificate.
-func (i *inspector) plain(v *state.View, h fleet.Host, now time.Time) *deployment {
+// plainDeployment reports which nodes have the configuration to serve h without a certificate.
+func (i *inspector) plainDeployment(v *state.View, h fleet.Host, now time.Time) *deployment {
 	t, ok := v.Tenant(h.Tenant)
-	head, published := v.Manifest(t.Spec.Group, fleet.ManifestConfig)
-	if !ok || !published || !i.plainIn(head.Root, h) {
+	m, published := v.Manifest(t.Spec.Group, fleet.ManifestConfig)
+	if !ok || !published || !i.hasPlainHost(m.Root, h) {
 		return &deployment{}
 	}
 	d := &deployment{Deployment: hoststate.Deployment{Published: true}}
-	for _, n := range serving(v, t, h, now) {
-		if r, _ := n.Observed.Manifest(fleet.ManifestConfig); !r.Applied(head.Version) {
+	for _, n := range servingNodes(v, t, h, now) {
+		if r, _ := n.Observed.Manifest(fleet.ManifestConfig); !r.Applied(m.Version) {
 			d.Laggards = append(d.Laggards, string(n.ID))
 		}
 		d.Edges++
@@ -30,18 +30,18 @@ func (i *inspector) plain(v *state.View, h fleet.Host, now time.Time) *deploymen
 	return d
 }
 
-// plainIn reports whether the configuration below root has h as a host without a certificate. It is not remembered: hosts
-// are looked at so until every edge has acknowledged it, once.
-func (i *inspector) plainIn(root fleet.Digest, h fleet.Host) bool {
+// hasPlainHost reports whether the configuration under root contains h as a host without a certificate. The result is
+// not cached because a host is checked only until all nodes have acknowledged it.
+func (i *inspector) hasPlainHost(root fleet.Digest, h fleet.Host) bool {
 	raw, err := bundle.Of(h.Tenant, root, i.fetch)
 	var b fleet.ConfigBundle
 	if err != nil || raw == nil || json.Unmarshal(raw, &b) != nil {
-		return false // the head just moved on
+		return false // the manifest has just advanced
 	}
 	return slices.ContainsFunc(b.Hosts, func(c fleet.HostConfig) bool { return c.Name == h.Name && c.PlainHTTP })
 }
 
-// uploadsNeeded counts the hosts that need a certificate from their owner.
+// uploadsNeeded counts the hosts that need a certificate upload.
 func (l *Loop) uploadsNeeded() []observability.Sample {
 	n := 0.0
 	for h := range l.o.State.Read().Hosts() {
@@ -52,8 +52,8 @@ func (l *Loop) uploadsNeeded() []observability.Sample {
 	return []observability.Sample{{Value: n}}
 }
 
-// revocationsWaiting counts the certificates that are to be revoked.
-func (l *Loop) revocationsWaiting() []observability.Sample {
+// pendingRevocations counts the certificates that have yet to be revoked.
+func (l *Loop) pendingRevocations() []observability.Sample {
 	n := 0.0
 	for _, r := range l.o.State.Read().Revocations() {
 		if r.State == fleet.RevocationWaiting {
@@ -63,9 +63,9 @@ func (l *Loop) revocationsWaiting() []observability.Sample {
 	return []observability.Sample{{Value: n}}
 }
 
-// remind writes the event that a certificate which the edge does not renew needs a successor, each time that what is said
-// of it changes.
-func (r *run) remind(ctx context.Context, h fleet.Host, before fleet.HostObserved) {
+// logUploadNeeded logs that a certificate that is not renewed automatically must be replaced. It logs whenever the
+// condition's message changes.
+func (r *run) logUploadNeeded(ctx context.Context, h fleet.Host, before fleet.HostObserved) {
 	c := h.Observed.Certificate
 	if c.Reason != fleet.ReasonUploadNeeded || c.Message == before.Certificate.Message || h.Observed.VerifiedGeneration == 0 {
 		return

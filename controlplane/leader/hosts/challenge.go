@@ -15,66 +15,71 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/bundle"
 )
 
-// reinspect is how often edges are looked at without news: a member may derive a bundle a moment after its head.
-const reinspect = time.Second
+// reinspectInterval is how often acknowledgments are polled without a state change. A member may derive a bundle
+// shortly after its manifest is committed.
+const reinspectInterval = time.Second
 
-// Challenges makes ACME challenges answerable through the replicated state: members' DNS servers answer DNS-01 from
-// it, edges get HTTP-01 and TLS-ALPN-01 answers with their certificates. It is an issuance.Presenter, used on the leader only.
+// Challenges publishes ACME challenge responses through the replicated state. The members' DNS servers serve DNS-01
+// responses, and nodes receive HTTP-01 and TLS-ALPN-01 responses in their certificate bundles. It implements
+// issuance.Presenter and is used only on the leader.
 type Challenges struct {
 	State    *state.Store
 	Proposer leader.Proposer
-	// Fetch returns a blob of the bundles that heads name.
+	// Fetch returns a bundle blob by digest.
 	Fetch bundle.Fetch
 	Now   func() time.Time
-	// Acknowledge is how long edges may take to acknowledge an HTTP-01 answer; 3 s by default. Those that take longer are
-	// out of DNS for the host until the challenge is over.
-	Acknowledge time.Duration
-	// Settle is how long followers get to apply what DNS answers with before the CA may ask them; 500 ms by default, a
-	// multiple of the time in which a leader tells them what is committed.
+	// AckTimeout is how long nodes have to acknowledge a response. Slower nodes are excluded from the host's DNS
+	// answers until the challenge ends. The default is 3 s.
+	AckTimeout time.Duration
+	// Settle is the time that followers get to apply a DNS change before the CA may query them. The default is 500 ms,
+	// several times the delay with which followers learn of a commit.
 	Settle time.Duration
-	// Servers are the published name servers beside the members, as IP:port: the CA may ask them too, and is itself only
-	// asked when they have the answer to a DNS-01 challenge.
+	// Servers lists the published name servers other than the members, as IP:port. The CA may query them, so validation
+	// of a DNS-01 challenge starts only after they serve the response.
 	Servers []string
-	// Logger says which edges are late; none by default.
+	// Logger, if not nil, logs the nodes that are excluded from DNS.
 	Logger *slog.Logger
 }
 
-// outFor is how long an edge that is late stays out of DNS at most: as long as one attempt takes at most.
-const outFor = 5 * time.Minute
+// exclusionTimeout is the longest time that a late node is excluded from DNS. It equals the maximum duration of an
+// attempt.
+const exclusionTimeout = 5 * time.Minute
 
-// publishedIn is how long name servers outside may take to have what a member answers with: some NOTIFYs and transfers.
-const publishedIn = 30 * time.Second
+// propagationTimeout is how long external name servers have to pick up a change. It allows for several NOTIFY messages
+// and zone transfers.
+const propagationTimeout = 30 * time.Second
 
-// Present commits the answer, and returns when every edge that DNS answers with for the host acknowledged it (HTTP-01, TLS-ALPN-01).
-// When edges are late and may not leave DNS, for too few would be left, it returns fleet.ErrTimeout.
+// Present publishes the response to a challenge and waits until it can be served. For HTTP-01 and TLS-ALPN-01, every
+// node in the host's DNS answers must acknowledge it. Present returns fleet.ErrTimeout if too many nodes are late to
+// exclude them from DNS.
 func (c *Challenges) Present(ctx context.Context, ch fleet.Challenge) error {
-	if _, err := c.Proposer.Propose(ctx, leader.Header(name, c.Now()), command.ChallengePut{Challenge: ch}); err != nil {
+	if _, err := c.Proposer.Propose(ctx, leader.Header(loopName, c.Now()), command.ChallengePut{Challenge: ch}); err != nil {
 		return fmt.Errorf("publish challenge: %w", err)
 	}
 	if ch.Type != fleet.ChallengeDNS01 {
 		return c.barrier(ctx, ch)
 	}
-	if err := c.settled(ctx); err != nil || len(c.Servers) == 0 {
+	if err := c.awaitFollowers(ctx); err != nil || len(c.Servers) == 0 {
 		return err
 	}
-	return c.published(ctx, ch)
+	return c.awaitPropagation(ctx, ch)
 }
 
-// published waits until the name servers outside have the answer to a DNS-01 challenge.
-func (c *Challenges) published(ctx context.Context, ch fleet.Challenge) error {
+// awaitPropagation waits until the external name servers serve the response to a DNS-01 challenge.
+func (c *Challenges) awaitPropagation(ctx context.Context, ch fleet.Challenge) error {
 	v := c.State.Read()
 	cluster, _ := v.Cluster()
 	h, ok := v.Host(ch.Host)
 	if !ok {
 		return fleet.NewError(fleet.ErrNotFound, "host", "host %s was deleted", ch.Host)
 	}
-	wait, cancel := context.WithTimeout(ctx, publishedIn)
+	waitCtx, cancel := context.WithTimeout(ctx, propagationTimeout)
 	defer cancel()
-	return dns.Await(wait, c.Servers, h.DCVName(cluster.Zone), ch.Response)
+	return dns.Await(waitCtx, c.Servers, h.DCVName(cluster.Zone), ch.Response)
 }
 
-// settled waits until followers have applied what was committed.
-func (c *Challenges) settled(ctx context.Context) error {
+// awaitFollowers gives followers time to apply the latest commit.
+func (c *Challenges) awaitFollowers(ctx context.Context) error {
 	settle := c.Settle
 	if settle == 0 {
 		settle = 500 * time.Millisecond
@@ -87,48 +92,48 @@ func (c *Challenges) settled(ctx context.Context) error {
 	}
 }
 
-// CleanUp withdraws the answer.
+// CleanUp withdraws the response to a challenge.
 func (c *Challenges) CleanUp(ctx context.Context, ch fleet.Challenge) error {
 	del := command.ChallengeDelete{Host: ch.Host, Via: ch.Type, Token: ch.Token}
-	if _, err := c.Proposer.Propose(ctx, leader.Header(name, c.Now()), del); err != nil {
+	if _, err := c.Proposer.Propose(ctx, leader.Header(loopName, c.Now()), del); err != nil {
 		return fmt.Errorf("withdraw challenge: %w", err)
 	}
 	return nil
 }
 
-// barrier returns when every edge that DNS answers with has the answer. It takes edges that are late out of DNS.
+// barrier waits until every node in the host's DNS answers has the response. It excludes late nodes from DNS.
 func (c *Challenges) barrier(ctx context.Context, ch fleet.Challenge) error {
-	limit := c.Acknowledge
+	limit := c.AckTimeout
 	if limit == 0 {
 		limit = 3 * time.Second
 	}
-	d, err := c.acknowledged(ctx, ch, limit)
+	d, err := c.awaitAcks(ctx, ch, limit)
 	if err != nil || d.Complete() {
 		return err
 	}
-	if left := dns.Without(d.nodes, d.late); !d.Published || len(d.late) == 0 || len(d.late) > fleet.MaxChallengeExclusions || len(left) == len(d.nodes) {
-		return fleet.NewError(fleet.ErrTimeout, "challenge", "the answer to the challenge of %s is not on every edge: %s", ch.Host, &d.Deployment)
+	if remaining := dns.Without(d.nodes, d.late); !d.Published || len(d.late) == 0 || len(d.late) > fleet.MaxChallengeExclusions || len(remaining) == len(d.nodes) {
+		return fleet.NewError(fleet.ErrTimeout, "challenge", "the challenge response for %s has not reached all nodes: %s", ch.Host, &d.Deployment)
 	}
 	if c.Logger != nil {
-		c.Logger.WarnContext(ctx, "edges are out of dns until a challenge is over", "host", string(ch.Host), "nodes", d.Laggards, "in_dns", d.Edges)
+		c.Logger.WarnContext(ctx, "excluding late nodes from DNS for a challenge", "host", string(ch.Host), "nodes", d.Laggards, "in_dns", d.Edges)
 	}
-	ch.Exclusion = &fleet.ChallengeExclusion{Nodes: d.late, Until: c.Now().Add(outFor)}
-	if _, err := c.Proposer.Propose(ctx, leader.Header(name, c.Now()), command.ChallengePut{Challenge: ch}); err != nil {
-		return fmt.Errorf("take late edges out of dns: %w", err)
+	ch.Exclusion = &fleet.ChallengeExclusion{Nodes: d.late, Until: c.Now().Add(exclusionTimeout)}
+	if _, err := c.Proposer.Propose(ctx, leader.Header(loopName, c.Now()), command.ChallengePut{Challenge: ch}); err != nil {
+		return fmt.Errorf("exclude late nodes from DNS: %w", err)
 	}
-	if err := c.settled(ctx); err != nil {
+	if err := c.awaitFollowers(ctx); err != nil {
 		return err
 	}
-	// Another edge may have come into DNS meanwhile.
-	if d, err = c.acknowledged(ctx, ch, limit); err != nil || d.Complete() {
+	// Another node may have entered DNS in the meantime.
+	if d, err = c.awaitAcks(ctx, ch, limit); err != nil || d.Complete() {
 		return err
 	}
-	return fleet.NewError(fleet.ErrTimeout, "challenge", "the answer to the challenge of %s is not on every edge: %s", ch.Host, &d.Deployment)
+	return fleet.NewError(fleet.ErrTimeout, "challenge", "the challenge response for %s has not reached all nodes: %s", ch.Host, &d.Deployment)
 }
 
-// acknowledged waits until every edge in DNS has the answer, for at most limit, and returns who has it.
-func (c *Challenges) acknowledged(ctx context.Context, ch fleet.Challenge, limit time.Duration) (*deployment, error) {
-	wait, cancel := context.WithTimeout(ctx, limit)
+// awaitAcks waits up to limit for every node in DNS to acknowledge the response, and returns the progress.
+func (c *Challenges) awaitAcks(ctx context.Context, ch fleet.Challenge, limit time.Duration) (*deployment, error) {
+	waitCtx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	inspect := newInspector(c.Fetch)
 	for {
@@ -138,15 +143,15 @@ func (c *Challenges) acknowledged(ctx context.Context, ch fleet.Challenge, limit
 		if !ok {
 			return nil, fleet.NewError(fleet.ErrNotFound, "host", "host %s was deleted", ch.Host)
 		}
-		d := inspect.deployed(v, h, c.Now(), func(in content) bool { return in.tokens[ch.Token] })
+		d := inspect.certsDeployment(v, h, c.Now(), func(in bundleContent) bool { return in.tokens[ch.Token] })
 		if d.Complete() {
 			return d, nil
 		}
-		pause, stop := context.WithTimeout(wait, reinspect)
-		err := ws.WatchCtx(pause)
+		pollCtx, stop := context.WithTimeout(waitCtx, reinspectInterval)
+		err := ws.WatchCtx(pollCtx)
 		stop()
 		switch {
-		case err == nil || wait.Err() == nil:
+		case err == nil || waitCtx.Err() == nil:
 		case ctx.Err() != nil:
 			return nil, context.Cause(ctx)
 		default:
@@ -155,8 +160,8 @@ func (c *Challenges) acknowledged(ctx context.Context, ch fleet.Challenge, limit
 	}
 }
 
-// withdraw withdraws what is left of a host's challenges when an attempt is over: what an earlier leader presented, if the
-// CA had looked at it already when this one came.
+// withdraw deletes a host's remaining challenges after an attempt. They can be left over from a previous leader if the
+// CA had already validated them.
 func (c *Challenges) withdraw(ctx context.Context, h fleet.HostName) error {
 	for _, ch := range c.State.Read().Challenges() {
 		if ch.Host != h {
@@ -169,12 +174,13 @@ func (c *Challenges) withdraw(ctx context.Context, h fleet.HostName) error {
 	return nil
 }
 
-// sweep withdraws the answers that an earlier leader left behind, but those of orders that the CA has: it may be looking.
+// sweep deletes the challenges that a previous leader left behind, except those of submitted orders, which the CA may
+// still be validating.
 func (c *Challenges) sweep(ctx context.Context) error {
 	v := c.State.Read()
 	for _, ch := range v.Challenges() {
 		if slices.ContainsFunc(v.OrdersOf(ch.Host), func(o fleet.OrderRecord) bool { return o.URL != "" }) {
-			continue // the attempt that goes on with the order presents it again, and withdraws it
+			continue // the attempt that resumes the order withdraws it
 		}
 		if err := c.CleanUp(ctx, ch); err != nil {
 			return err

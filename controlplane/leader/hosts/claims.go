@@ -14,20 +14,20 @@ import (
 // commit is a change that a step proposes.
 type commit func(context.Context) error
 
-// applyResults returns h with the results of its own jobs, and reports whether one of them was a DNS check. Results
+// applyResults returns h with the results of its jobs applied, and reports whether they include a DNS check. Results
 // for another tenant's claim to the same name are ignored.
 func applyResults(h fleet.Host, results []result) (_ fleet.Host, checked bool) {
 	for _, res := range results {
 		if res.job.tenant == h.Tenant {
-			h.Observed = res.fold(h.Observed)
+			h.Observed = res.apply(h.Observed)
 			checked = checked || res.job.kind == jobDNS
 		}
 	}
 	return h, checked
 }
 
-// decideClaim plans the DNS checks of a waiting claim. It returns the next wake time, if any, and what to commit.
-func (r *run) decideClaim(h fleet.Host, results []result, poked bool, now time.Time) (time.Time, commit) {
+// decideClaim plans the DNS checks of a waiting claim. It returns the next wake time, if any, and the change to commit.
+func (r *run) decideClaim(h fleet.Host, results []result, checkNow bool, now time.Time) (time.Time, commit) {
 	if !h.Unproven() {
 		return time.Time{}, nil // it becomes a host when the hosts that it evicted are gone
 	}
@@ -40,7 +40,7 @@ func (r *run) decideClaim(h fleet.Host, results []result, poked bool, now time.T
 		p = hoststate.Plan{DNS: true}
 	}
 	p = withExpiry(p, h, now)
-	r.queue(h, p, poked, now, false)
+	r.enqueue(h, p, checkNow, now, false)
 	if !checked {
 		return p.Wake, nil
 	}
@@ -78,7 +78,7 @@ func firstWake(times ...time.Time) time.Time {
 // expire deletes an unproven host or waiting claim.
 func (r *run) expire(h fleet.Host) commit {
 	return func(ctx context.Context) error {
-		header := leader.Header(name, r.o.Now())
+		header := leader.Header(loopName, r.o.Now())
 		header.Reason = "the claim expired before ownership was proven"
 		return r.proposeAs(ctx, header, command.HostRetire{Name: h.Name, Tenant: h.Tenant, IfRevision: h.Revision})
 	}

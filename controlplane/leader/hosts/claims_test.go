@@ -11,7 +11,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// claim adds a host for a tenant and returns it, whether it has to wait or not.
+// claim adds a host for a tenant and returns the host or waiting claim.
 func (m *machine) claim(t *testing.T, tenant fleet.TenantID, name fleet.HostName, label string) fleet.Host {
 	t.Helper()
 	m.host(t, tenant, name, label)
@@ -20,7 +20,7 @@ func (m *machine) claim(t *testing.T, tenant fleet.TenantID, name fleet.HostName
 }
 
 // waitFor blocks until ok is true for the current version of h, which is the zero Host once it is deleted.
-func (m *machine) waitFor(t *testing.T, h fleet.Host, what string, ok func(fleet.Host) bool) {
+func (m *machine) waitFor(t *testing.T, h fleet.Host, condition string, ok func(fleet.Host) bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -31,7 +31,7 @@ func (m *machine) waitFor(t *testing.T, h fleet.Host, what string, ok func(fleet
 			return
 		}
 		if ws.WatchCtx(ctx) != nil {
-			t.Fatalf("%s of %s is not %s: %+v", h.Name, h.Tenant, what, now)
+			t.Fatalf("%s of %s is not %s: %+v", h.Name, h.Tenant, condition, now)
 		}
 	}
 }
@@ -40,9 +40,9 @@ func isPendingDNS(h fleet.Host) bool { return h.Observed.Phase == fleet.PhasePen
 
 func isDeleted(h fleet.Host) bool { return h.Name == "" || h.Deleting() }
 
-// The tenant that sets its DNS records gets the name and a certificate from the CA, whoever claimed the name first.
+// The tenant that sets its DNS records gets the name and a certificate, regardless of which claim came first.
 func TestClaim_ProofWins(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.tenant(t, "squatter")
 	w.background(w.loop(nil).Run)
 	for _, tt := range []struct {
@@ -68,12 +68,12 @@ func TestClaim_ProofWins(t *testing.T) {
 			}
 			w.waitFor(t, owner, "checked", isPendingDNS)
 			w.waitFor(t, squatter, "checked", isPendingDNS)
-			w.set(owner.Records(zone)...)
+			w.setRecords(owner.Records(zone)...)
 			w.waitFor(t, squatter, "evicted", isDeleted)
-			if !tt.ownerFirst { // what the deletions loop does when the nodes have dropped the host
+			if !tt.ownerFirst { // simulate the deletion loop after the nodes have dropped the host
 				w.must(t, command.HostDelete{Name: squatter.Name, Tenant: squatter.Tenant})
 			}
-			w.wait(t, owner.Name, "active", active)
+			w.wait(t, owner.Name, "active", isActive)
 			if c, _ := w.state.Read().Certificate(owner.Name); c.Tenant != "acme" {
 				t.Errorf("the certificate belongs to %q, want acme", c.Tenant)
 			}
@@ -82,7 +82,7 @@ func TestClaim_ProofWins(t *testing.T) {
 }
 
 func TestClaim_Expires(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.tenant(t, "beta")
 	host, waiting := w.claim(t, "acme", "a.example.com", "l1"), w.claim(t, "beta", "a.example.com", "l2")
 	late := w.claim(t, "acme", "b.example.com", "l3")
@@ -91,7 +91,7 @@ func TestClaim_Expires(t *testing.T) {
 		h.Observed.Routing.NextCheck = h.Desired.ClaimExpiresAt.Add(24 * time.Hour)
 		w.must(t, command.HostObserve{Name: h.Name, Tenant: h.Tenant, Observed: h.Observed})
 	}
-	w.set(late.Records(zone)[0])
+	w.setRecords(late.Records(zone)[0])
 	w.mu.Lock()
 	w.skew = fleet.ClaimLifetime
 	w.mu.Unlock()

@@ -13,56 +13,56 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/bundle"
 )
 
-// deployment is how far one thing (a certificate or a challenge) has come to the edges of a host.
+// deployment is the progress of distributing a certificate or challenge to the nodes of a host.
 type deployment struct {
 	hoststate.Deployment
-	// edges are the addresses of the nodes, late the nodes that have not acknowledged it.
+	// edges holds the addresses of the nodes, and late the nodes that have not acknowledged it.
 	edges []netip.Addr
 	late  []fleet.NodeID
 	nodes []fleet.Node
 }
 
-// content is what one tenant's certificate bundle has.
-type content struct {
+// bundleContent summarizes a tenant's certificate bundle.
+type bundleContent struct {
 	generations map[fleet.HostName]uint64
 	tokens      map[string]bool
 }
 
-// inspector looks into the bundles that heads name. It remembers one bundle of each tenant, the last; it is used by
-// one goroutine.
+// inspector reads the bundles of committed manifests. It caches the latest bundle of each tenant and is not safe for
+// concurrent use.
 type inspector struct {
 	fetch bundle.Fetch
 	index map[fleet.GroupName]*bundle.Index
-	seen  map[fleet.TenantID]parsed
+	cache map[fleet.TenantID]cachedBundle
 }
 
-type parsed struct {
+type cachedBundle struct {
 	digest  fleet.Digest
-	content content
+	content bundleContent
 }
 
 func newInspector(fetch bundle.Fetch) *inspector {
-	return &inspector{fetch: fetch, index: map[fleet.GroupName]*bundle.Index{}, seen: map[fleet.TenantID]parsed{}}
+	return &inspector{fetch: fetch, index: map[fleet.GroupName]*bundle.Index{}, cache: map[fleet.TenantID]cachedBundle{}}
 }
 
-// deployed reports how far what has looks for has come in the tenant of h. A bundle that is not here any more
-// (the head just moved on) reads as not published: the next change of the state asks again.
-func (i *inspector) deployed(v *state.View, h fleet.Host, now time.Time, has func(content) bool) *deployment {
+// certsDeployment reports which nodes of h have a certificate bundle that satisfies has. A bundle that is missing
+// because the manifest has just advanced counts as unpublished, and the next state change triggers another check.
+func (i *inspector) certsDeployment(v *state.View, h fleet.Host, now time.Time, has func(bundleContent) bool) *deployment {
 	t, ok := v.Tenant(h.Tenant)
 	if !ok {
 		return &deployment{}
 	}
-	head, ok := v.Manifest(t.Spec.Group, fleet.ManifestCerts)
+	m, ok := v.Manifest(t.Spec.Group, fleet.ManifestCerts)
 	if !ok {
 		return &deployment{}
 	}
-	c, err := i.content(t, head.Root)
+	c, err := i.readBundle(t, m.Root)
 	if err != nil || !has(c) {
 		return &deployment{}
 	}
 	d := &deployment{Deployment: hoststate.Deployment{Published: true}}
-	for _, n := range serving(v, t, h, now) {
-		if r, _ := n.Observed.Manifest(fleet.ManifestCerts); !r.Applied(head.Version) || n.Observed.RejectionReason(t.ID, fleet.ManifestCerts) != "" {
+	for _, n := range servingNodes(v, t, h, now) {
+		if r, _ := n.Observed.Manifest(fleet.ManifestCerts); !r.Applied(m.Version) || n.Observed.RejectionReason(t.ID, fleet.ManifestCerts) != "" {
 			d.Laggards, d.late = append(d.Laggards, string(n.ID)), append(d.late, n.ID)
 		}
 		d.Edges++
@@ -72,8 +72,8 @@ func (i *inspector) deployed(v *state.View, h fleet.Host, now time.Time, has fun
 	return d
 }
 
-// serving are the nodes that DNS answers with for h.
-func serving(v *state.View, t fleet.Tenant, h fleet.Host, now time.Time) []fleet.Node {
+// servingNodes returns the nodes in the DNS answers for h.
+func servingNodes(v *state.View, t fleet.Tenant, h fleet.Host, now time.Time) []fleet.Node {
 	set, known := v.DNSSet(fleet.DNSSetKey(t.Spec.Group, h.Spec.Regions))
 	nodes := dns.Serving(set, known, v.NodesIn(t.Spec.Group, h.Spec.Regions), v.Withdrawn())
 	for _, c := range v.ChallengesOfHost(h.Name) {
@@ -84,35 +84,35 @@ func serving(v *state.View, t fleet.Tenant, h fleet.Host, now time.Time) []fleet
 	return nodes
 }
 
-// content reads the certificate bundle of t below root.
-func (i *inspector) content(t fleet.Tenant, root fleet.Digest) (content, error) {
+// readBundle returns the content of the certificate bundle of t under root.
+func (i *inspector) readBundle(t fleet.Tenant, root fleet.Digest) (bundleContent, error) {
 	index, err := bundle.Read(root, i.index[t.Spec.Group], i.fetch)
 	if err != nil {
-		return content{}, fmt.Errorf("index of bundles: %w", err)
+		return bundleContent{}, fmt.Errorf("read bundle index: %w", err)
 	}
 	i.index[t.Spec.Group] = index
 	digest, ok := index.Tenants[t.ID]
 	if !ok {
-		return content{}, nil
+		return bundleContent{}, nil
 	}
-	if p := i.seen[t.ID]; p.digest == digest {
+	if p := i.cache[t.ID]; p.digest == digest {
 		return p.content, nil
 	}
 	raw, err := bundle.Blob(digest, i.fetch)
 	if err != nil {
-		return content{}, fmt.Errorf("bundle of %s: %w", t.ID, err)
+		return bundleContent{}, fmt.Errorf("read bundle of %s: %w", t.ID, err)
 	}
 	var b fleet.CertsBundle
 	if err := json.Unmarshal(raw, &b); err != nil {
-		return content{}, fmt.Errorf("bundle of %s: %w", t.ID, err)
+		return bundleContent{}, fmt.Errorf("decode bundle of %s: %w", t.ID, err)
 	}
-	c := content{generations: map[fleet.HostName]uint64{}, tokens: map[string]bool{}}
+	c := bundleContent{generations: map[fleet.HostName]uint64{}, tokens: map[string]bool{}}
 	for _, cert := range b.Certificates {
 		c.generations[cert.Host] = cert.Generation
 	}
 	for _, ch := range b.Challenges {
 		c.tokens[ch.Token] = true
 	}
-	i.seen[t.ID] = parsed{digest: digest, content: c}
+	i.cache[t.ID] = cachedBundle{digest: digest, content: c}
 	return c, nil
 }

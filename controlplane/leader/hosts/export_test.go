@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Steps returns what the loop does between two sleeps, for measuring it.
+// Steps exposes the loop's step function to benchmarks.
 func Steps(l *Loop) func(context.Context) (time.Time, error) { return newRun(l).step }
 
-// Through is how handshakes are made through edges.
-func Through(edges []netip.Addr, try func(netip.Addr) error) error { return through(edges, try) }
+// TryEdges exposes tryEdges to tests.
+func TryEdges(edges []netip.Addr, try func(netip.Addr) error) error { return tryEdges(edges, try) }

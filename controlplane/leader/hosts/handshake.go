@@ -17,48 +17,50 @@ import (
 )
 
 const (
-	// handshakeTimeout bounds one handshake.
+	// handshakeTimeout limits a single handshake.
 	handshakeTimeout = 5 * time.Second
-	// handshakeEdges is through how many edges a certificate is verified: more than one, and not a whole fleet.
+	// handshakeEdges is the maximum number of node addresses on which a certificate is verified.
 	handshakeEdges = 4
 )
 
-// NewHandshake verifies certificates by handshakes with port of the edges. roots are the CA's; nil means the system's.
+// NewHandshake returns a function that verifies a certificate through TLS handshakes with the given port of the nodes.
+// If roots is nil, the system roots are used.
 func NewHandshake(roots *x509.CertPool, port uint16) func(context.Context, fleet.HostName, string, []netip.Addr) error {
 	return func(ctx context.Context, host fleet.HostName, spki string, edges []netip.Addr) error {
-		return through(edges, func(a netip.Addr) error {
+		return tryEdges(edges, func(a netip.Addr) error {
 			return handshake(ctx, host, spki, netip.AddrPortFrom(a, port), roots)
 		})
 	}
 }
 
-// through tries some of the edges; the first that fails is the error. Addresses that this member has no way to, as those
-// of IPv6 where it has none, say nothing of the edge and are passed over, unless there are no others.
-func through(edges []netip.Addr, try func(netip.Addr) error) error {
-	shown, away := 0, error(nil)
+// tryEdges calls try until handshakeEdges addresses have succeeded, and returns the first failure. It skips addresses
+// to which this member has no route, such as IPv6 addresses on an IPv4-only network, and reports them only if no
+// address is routable.
+func tryEdges(edges []netip.Addr, try func(netip.Addr) error) error {
+	verified, unroutable := 0, error(nil)
 	for _, a := range edges {
 		err := try(a)
 		switch {
 		case errors.Is(err, syscall.ENETUNREACH), errors.Is(err, syscall.EADDRNOTAVAIL), errors.Is(err, syscall.EAFNOSUPPORT):
-			away = cmp.Or(away, fmt.Errorf("edge %s: %w", a, err))
+			unroutable = cmp.Or(unroutable, fmt.Errorf("edge %s: %w", a, err))
 			continue
 		case err != nil:
 			return fmt.Errorf("edge %s: %w", a, err)
 		}
-		if shown++; shown == handshakeEdges {
+		if verified++; verified == handshakeEdges {
 			return nil
 		}
 	}
-	if shown > 0 {
+	if verified > 0 {
 		return nil
 	}
-	return away
+	return unroutable
 }
 
 func handshake(ctx context.Context, host fleet.HostName, spki string, edge netip.AddrPort, roots *x509.CertPool) error {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	// Nothing secret is said, so the cheapest key exchange will do.
+	// No data is sent, so the cheapest key exchange is sufficient.
 	d := tls.Dialer{Config: &tls.Config{ServerName: string(host.ProbeName()), RootCAs: roots, MinVersion: tls.VersionTLS12, CurvePreferences: []tls.CurveID{tls.CurveP256}}}
 	conn, err := d.DialContext(ctx, "tcp", edge.String())
 	if err != nil {
@@ -67,11 +69,11 @@ func handshake(ctx context.Context, host fleet.HostName, spki string, edge netip
 	defer func() { _ = conn.Close() }() // nothing was sent
 	tc, ok := conn.(*tls.Conn)
 	if !ok {
-		return fmt.Errorf("connection of type %T", conn)
+		return fmt.Errorf("unexpected connection type %T", conn)
 	}
 	sum := sha256.Sum256(tc.ConnectionState().PeerCertificates[0].RawSubjectPublicKeyInfo)
 	if hex.EncodeToString(sum[:]) != spki {
-		return fleet.NewError(fleet.ErrStale, "certificate", "it shows another certificate for %s", host)
+		return fleet.NewError(fleet.ErrStale, "certificate", "node serves a different certificate for %s", host)
 	}
 	return nil
 }

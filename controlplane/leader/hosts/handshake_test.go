@@ -14,7 +14,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/leader/hosts"
 )
 
-func TestAFamilyWithoutARouteSaysNothingOfAnEdge(t *testing.T) {
+func TestTryEdges_SkipsUnroutable(t *testing.T) {
 	refused := errors.New("refused")
 	four, six := []string{"192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4", "192.0.2.5"}, []string{"2001:db8::1", "2001:db8::2"}
 	for _, tc := range []struct {
@@ -24,10 +24,10 @@ func TestAFamilyWithoutARouteSaysNothingOfAnEdge(t *testing.T) {
 		want  error
 		tried int
 	}{
-		{name: "edges with both families", edges: []string{six[0], four[0], four[1], six[1]}, tried: 4},
-		{name: "a failure of one that is reached", edges: []string{six[0], four[0], four[1]}, fail: four[1], want: refused, tried: 3},
-		{name: "none is reached", edges: six, want: syscall.ENETUNREACH, tried: 2},
-		{name: "not more than four are needed", edges: append([]string{six[0]}, four...), tried: 5},
+		{name: "dual stack", edges: []string{six[0], four[0], four[1], six[1]}, tried: 4},
+		{name: "reachable node fails", edges: []string{six[0], four[0], four[1]}, fail: four[1], want: refused, tried: 3},
+		{name: "no routable address", edges: six, want: syscall.ENETUNREACH, tried: 2},
+		{name: "stops after four successes", edges: append([]string{six[0]}, four...), tried: 5},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			var edges []netip.Addr
@@ -35,7 +35,7 @@ func TestAFamilyWithoutARouteSaysNothingOfAnEdge(t *testing.T) {
 				edges = append(edges, netip.MustParseAddr(e))
 			}
 			tried := 0
-			err := hosts.Through(edges, func(a netip.Addr) error {
+			err := hosts.TryEdges(edges, func(a netip.Addr) error {
 				tried++
 				switch {
 				case a.Is6():

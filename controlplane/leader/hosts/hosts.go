@@ -1,11 +1,9 @@
-// Package hosts is the leader's loop that takes every host from a DNS name to HTTPS and keeps it there: it looks at
-// the host's DNS records, orders and renews its certificate, and verifies it through the edges.
+// Package hosts implements the leader loop that provisions HTTPS for hosts. It checks each host's DNS records, orders
+// and renews its certificate, verifies the certificate on the nodes, and maintains the host's conditions.
 //
-// It owns when and how often, and what a host's conditions say. It asks DNS (package check), the CA (package issuance)
-// and the edges through interfaces; it serves nothing. Deadlines, keys and requests are in the state before anything is
-// done with them, so that a new leader goes on where the old one was, with the same key; in memory are only the jobs
-// that run now. Without DNS or the CA, hosts wait with a reason and keep the certificates they have; without a quorum
-// the loop ends.
+// Deadlines, keys and CSRs are committed before they are used, so a new leader resumes an order with the same key. Only
+// running jobs are kept in memory. If DNS or the CA is unavailable, hosts keep their certificates and report the
+// reason. The loop exits when quorum is lost.
 package hosts
 
 import (
@@ -29,65 +27,67 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// name is the loop's name in audit entries and logs.
-const name = "hosts"
+// loopName identifies the loop in audit entries and logs.
+const loopName = "hosts"
 
-// Resolver looks at a host's DNS records; check.Resolver is one.
+// Resolver checks the DNS records of a host. It is implemented by check.Resolver.
 type Resolver interface {
-	// CheckHost reports whether h's records are right. edge are the addresses that the zone answers with for h. The
-	// error is ctx's only.
+	// CheckHost checks the records of h against the addresses in edge, which the zone serves for h. It returns an error
+	// only if ctx is done.
 	CheckHost(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr) (fleet.DNSFinding, error)
-	// Preflight looks for what would make ca refuse h by a challenge. The error is ctx's only.
+	// Preflight checks for problems that would make ca reject a challenge for h. It returns an error only if ctx is
+	// done.
 	Preflight(ctx context.Context, h fleet.Host, zone fleet.HostName, edge []netip.Addr, via fleet.ChallengeType, ca fleet.CAIdentity) (fleet.DNSVerdict, error)
 }
 
-// Issuer gets certificates; issuance.Issuer is one.
+// Issuer obtains certificates. It is implemented by issuance.Issuer.
 type Issuer interface {
-	// Issue returns the chain as PEM. Failures of the CA are *issuance.Problem.
+	// Issue returns the PEM certificate chain. CA errors have the type *issuance.Problem.
 	Issue(ctx context.Context, r issuance.Request) ([]byte, error)
-	// Renewal returns when the CA wants the certificate to be renewed; ok is false if it does not say.
+	// Renewal returns the renewal window that the CA suggests. It reports false if the CA suggests none.
 	Renewal(ctx context.Context, chain []byte) (w issuance.Window, ok bool, err error)
 }
 
-// Options configure a Loop.
+// Options configures a Loop.
 type Options struct {
 	State    *state.Store
 	Proposer leader.Proposer
-	// Fetch returns a blob of the bundles that heads name: from them the loop knows what edges acknowledged.
+	// Fetch returns a bundle blob by digest. The loop reads bundles to learn which certificates the nodes have
+	// acknowledged.
 	Fetch    bundle.Fetch
 	Resolver Resolver
-	// Authorities are the certificate authorities, the one to prefer first, each with its own directory. Without any, orders
-	// wait and say so, and certificates that their owners upload are brought to the edges all the same.
-	Authorities []Authority
-	// Challenges is the presenter that the issuers have.
+	// CAs lists the CAs in order of preference. Their directories must be distinct. If it is empty, orders are
+	// deferred, but uploaded certificates are still deployed.
+	CAs []CA
+	// Challenges is the presenter that the issuers use.
 	Challenges *Challenges
-	// Sealer is the key-encryption key.
+	// Sealer encrypts private keys with the key-encryption key.
 	Sealer keyring.Sealer
-	// Handshake verifies by TLS handshakes that the edges show the certificate with that key for host; see NewHandshake.
+	// Handshake verifies that the nodes serve the certificate with the given key for host. See NewHandshake.
 	Handshake func(ctx context.Context, host fleet.HostName, spki string, edges []netip.Addr) error
-	// Roots are those that Handshake wants certificates to lead to; nil means the system's.
+	// Roots holds the roots that Handshake trusts. If it is nil, the system roots are used.
 	Roots     *x509.CertPool
 	Telemetry *observability.Telemetry
-	// Workers bounds the orders at the CA at one time; 128 by default, since an order mostly waits for the CA.
+	// Workers limits concurrent orders. The default is 128, because an order mostly waits for the CA.
 	Workers int
-	// Lookups bounds the DNS checks and handshakes at one time; 64 by default.
+	// Lookups limits concurrent DNS checks and handshakes. The default is 64.
 	Lookups int
-	// Scale multiplies every wait but the CA's own; 1 by default, less for trying things out.
+	// Scale multiplies all delays except those that the CA requests. The default is 1. Smaller values speed up tests.
 	Scale float64
 	Now   func() time.Time
 }
 
 func (o *Options) validate() error {
 	if o.State == nil || o.Proposer == nil || o.Fetch == nil || o.Resolver == nil || o.Challenges == nil || o.Handshake == nil || o.Telemetry == nil {
-		return fleet.Invalid("hosts", "the host loop misses one of its parts")
+		return fleet.Invalid("hosts", "a required option of the host loop is missing")
 	}
 	if o.Sealer == nil {
 		return fleet.NewError(fleet.ErrSealed, "kek_file", "the host loop needs the key-encryption key: set kek_file")
 	}
 	known := map[string]bool{}
-	for _, ca := range o.Authorities {
+	for _, ca := range o.CAs {
 		if ca.Directory == "" || ca.Issuer == nil || known[ca.Directory] {
-			return fleet.Invalid("acme", "each certificate authority needs an issuer and a directory of its own; %q has not", ca.Directory)
+			return fleet.Invalid("acme", "each CA needs an issuer and a distinct directory URL: %q is invalid", ca.Directory)
 		}
 		known[ca.Directory] = true
 	}
@@ -104,84 +104,85 @@ func (o *Options) validate() error {
 		o.Now = func() time.Time { return time.Now().UTC() }
 	}
 	if o.Workers < 1 || o.Lookups < 1 || o.Scale < 0 {
-		return fleet.Invalid("hosts", "workers and lookups must be at least 1, scale positive")
+		return fleet.Invalid("hosts", "workers and lookups must be at least 1, and scale must be positive")
 	}
 	return nil
 }
 
-// Loop is the loop.
+// Loop reconciles hosts and their certificates.
 type Loop struct {
-	o     Options
-	s     schedule
-	pokes chan poke
+	o      Options
+	s      schedule
+	checks chan checkRequest
 
-	// asking orders what is counted and learned of authorities; it is held over a commit.
-	asking sync.Mutex
-	mu     sync.Mutex
-	// probes are the authorities that an order asks whether they are back.
+	// caMu serializes updates of CA state and order counts. It is held across a proposal.
+	caMu sync.Mutex
+	mu   sync.Mutex
+	// probes is the set of CAs that an order is probing, by directory URL.
 	probes map[string]bool
 }
 
-// New makes the loop and registers its gauges.
+// New returns a Loop and registers its gauges.
 func New(o Options) (*Loop, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
-	l := &Loop{o: o, s: newSchedule(o.Scale), pokes: make(chan poke, 256), probes: map[string]bool{}}
+	l := &Loop{o: o, s: newSchedule(o.Scale), checks: make(chan checkRequest, 256), probes: map[string]bool{}}
 	o.Telemetry.Gauge("edgefleet_hosts", l.countHosts)
-	o.Telemetry.Gauge("edgefleet_certificate_min_remaining_lifetime_seconds", l.leastLife)
+	o.Telemetry.Gauge("edgefleet_certificate_min_remaining_lifetime_seconds", l.minLifetime)
 	o.Telemetry.Gauge("edgefleet_certificate_uploads_needed", l.uploadsNeeded)
-	o.Telemetry.Gauge("edgefleet_certificate_revocations_pending", l.revocationsWaiting)
+	o.Telemetry.Gauge("edgefleet_certificate_revocations_pending", l.pendingRevocations)
 	return l, nil
 }
 
-// poke asks for a look at a host now.
-type poke struct {
+// checkRequest requests an immediate check of a host.
+type checkRequest struct {
 	host fleet.HostName
-	// person: somebody who may have corrected something asks, and not a visitor.
-	person bool
+	// manual is set if a user requested the check, rather than client traffic.
+	manual bool
 }
 
-// Check looks at a host's DNS records at once, and attempts an order that waits after a failure of which the authority
-// did not say how long. It never blocks; without effect while this member does not lead.
-func (l *Loop) Check(h fleet.HostName) { l.poke(poke{h, true}) }
+// Check schedules an immediate DNS check of a host. It also retries a failed order immediately, unless the CA requested
+// a delay. It never blocks and has no effect on a follower.
+func (l *Loop) Check(h fleet.HostName) { l.requestCheck(checkRequest{h, true}) }
 
-// Visited looks at the DNS records of a host that has a visitor and no certificate. Whoever knows its name can be that:
-// no authority is asked before its time.
-func (l *Loop) Visited(h fleet.HostName) { l.poke(poke{h, false}) }
+// CheckDNS schedules an immediate DNS check of a host that receives traffic but has no certificate. Any client can
+// trigger it, so it never retries an order early.
+func (l *Loop) CheckDNS(h fleet.HostName) { l.requestCheck(checkRequest{h, false}) }
 
-func (l *Loop) poke(p poke) {
+func (l *Loop) requestCheck(p checkRequest) {
 	select {
-	case l.pokes <- p:
-	default: // so many are waiting that it is looked at soon anyway
+	case l.checks <- p:
+	default: // the queue is full, and the regular check follows soon
 	}
 }
 
-// Run blocks until ctx ends, then returns nil, or until a proposal fails for want of leadership or quorum.
+// Run runs the loop. It returns nil when ctx is canceled, or an error if a proposal fails because leadership or quorum
+// was lost.
 func (l *Loop) Run(ctx context.Context) error {
 	if err := l.o.Challenges.sweep(ctx); err != nil {
-		return ended(ctx, fmt.Errorf("sweep challenges: %w", err))
+		return ignoreCanceled(ctx, fmt.Errorf("sweep challenges: %w", err))
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	r := newRun(l)
-	r.jobs.Go(func() { l.renewals(ctx) })
+	r.jobs.Go(func() { l.pollRenewals(ctx) })
 	err := r.loop(ctx)
 	cancel()
 	r.jobs.Wait()
 	return err
 }
 
-// ended is err, or nil when ctx is what ended the work.
-func ended(ctx context.Context, err error) error {
+// ignoreCanceled returns nil if ctx is done and err otherwise.
+func ignoreCanceled(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
 	}
 	return err
 }
 
-// propose commits b. An object that changed or went away in the meantime is no error: the next step sees it.
+// propose commits b. It ignores errors from concurrent changes and deletions, which the next step handles.
 func (l *Loop) propose(ctx context.Context, b command.Body) error {
-	return l.proposeAs(ctx, leader.Header(name, l.o.Now()), b)
+	return l.proposeAs(ctx, leader.Header(loopName, l.o.Now()), b)
 }
 
 func (l *Loop) proposeAs(ctx context.Context, h command.Header, b command.Body) error {
@@ -190,7 +191,7 @@ func (l *Loop) proposeAs(ctx context.Context, h command.Header, b command.Body) 
 	case err == nil:
 		return nil
 	case errors.Is(err, fleet.ErrNotFound), errors.Is(err, fleet.ErrConflict), errors.Is(err, fleet.ErrStale):
-		l.o.Telemetry.Logger.DebugContext(ctx, "proposal overtaken", "command", b.Type().String(), "err", err)
+		l.o.Telemetry.Logger.DebugContext(ctx, "proposal skipped after concurrent change", "command", b.Type().String(), "err", err)
 		return nil
 	}
 	return fmt.Errorf("propose %s: %w", b.Type(), err)
@@ -209,15 +210,15 @@ func (l *Loop) countHosts() []observability.Sample {
 	return out
 }
 
-func (l *Loop) leastLife() []observability.Sample {
-	var least time.Time
+func (l *Loop) minLifetime() []observability.Sample {
+	var earliestExpiry time.Time
 	for c := range l.o.State.Read().Certificates() {
-		if least.IsZero() || c.NotAfter.Before(least) {
-			least = c.NotAfter
+		if earliestExpiry.IsZero() || c.NotAfter.Before(earliestExpiry) {
+			earliestExpiry = c.NotAfter
 		}
 	}
-	if least.IsZero() {
+	if earliestExpiry.IsZero() {
 		return nil
 	}
-	return []observability.Sample{{Value: least.Sub(l.o.Now()).Seconds()}}
+	return []observability.Sample{{Value: earliestExpiry.Sub(l.o.Now()).Seconds()}}
 }

@@ -35,12 +35,12 @@ import (
 	mdns "github.com/miekg/dns"
 )
 
-const killPatience = 30 * time.Second
+const killTimeout = 30 * time.Second
 
-// errKilled is what the work of a leader that is dead gets to see.
-var errKilled = errors.New("this leader is dead")
+// errKilled is returned by every operation of a killed leader.
+var errKilled = errors.New("leader was killed")
 
-// raftMember is one member of a real cluster.
+// raftMember is a member of a real Raft cluster.
 type raftMember struct {
 	options consensus.Options
 	node    *consensus.Node
@@ -61,20 +61,20 @@ func (m *raftMember) open(t *testing.T) {
 }
 
 func (m *raftMember) crash(t *testing.T) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), killPatience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), killTimeout)
 	defer cancel()
 	if err := m.node.Crash(ctx); err != nil {
 		t.Errorf("crash: %v", err)
 	}
 }
 
-// killer is where a leader dies, and whether it did.
+// killer kills the leader at a chosen step.
 type killer struct {
 	member *raftMember
-	// at is the step, such as "order_put" or "order-plz"; after: when it is done already.
+	// at names the step, such as "order_put" or "order-plz". If after is set, the step completes first.
 	at    string
 	after bool
-	// nth of them.
+	// nth selects the occurrence of the step, counting from 1.
 	nth int
 
 	mu   sync.Mutex
@@ -82,7 +82,7 @@ type killer struct {
 	dead chan struct{}
 }
 
-// step does work unless the leader is dead or dies of it.
+// step runs work, and kills the leader before or after it if this is the chosen step.
 func (k *killer) step(name string, work func() error) error {
 	select {
 	case <-k.dead:
@@ -108,13 +108,13 @@ func (k *killer) step(name string, work func() error) error {
 	return err
 }
 
-// Propose is the killer before a member's Raft.
-func (k *killer) Propose(ctx context.Context, h command.Header, b command.Body) (answer any, err error) {
+// Propose passes a proposal through the killer to the member's Raft node.
+func (k *killer) Propose(ctx context.Context, h command.Header, b command.Body) (resp any, err error) {
 	err = k.step(b.Type().String(), func() error {
-		answer, err = k.member.propose(ctx, h, b)
+		resp, err = k.member.propose(ctx, h, b)
 		return err
 	})
-	return answer, err
+	return resp, err
 }
 
 func (m *raftMember) propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
@@ -122,13 +122,13 @@ func (m *raftMember) propose(ctx context.Context, h command.Header, b command.Bo
 	if err != nil {
 		return nil, err
 	}
-	answer, _, err := m.node.Apply(ctx, data)
+	resp, _, err := m.node.Apply(ctx, data)
 	if err != nil {
 		return nil, err
 	}
-	r, ok := answer.(fsm.Result)
+	r, ok := resp.(fsm.Result)
 	if !ok {
-		return nil, fmt.Errorf("apply %s: unexpected answer %T", b.Type(), answer)
+		return nil, fmt.Errorf("apply %s: unexpected result %T", b.Type(), resp)
 	}
 	if r.Err != nil {
 		return nil, r.Err
@@ -136,46 +136,46 @@ func (m *raftMember) propose(ctx context.Context, h command.Header, b command.Bo
 	return r.Object, nil
 }
 
-// wire is the killer before the connection to the CA.
-type wire struct {
+// killerTransport passes requests to the CA through the killer.
+type killerTransport struct {
 	*killer
 	next http.RoundTripper
 }
 
-func (w wire) RoundTrip(req *http.Request) (resp *http.Response, err error) {
+func (w killerTransport) RoundTrip(req *http.Request) (resp *http.Response, err error) {
 	name := strings.Split(strings.Trim(req.URL.Path, "/"), "/")[0]
 	err = w.step(name, func() error {
-		resp, err = w.next.RoundTrip(req) //nolint:bodyclose // the client closes it, or what follows
+		resp, err = w.next.RoundTrip(req) //nolint:bodyclose // closed by the client or below
 		return err
 	})
 	if err != nil && resp != nil {
-		_ = resp.Body.Close() // nobody is left to read it
+		_ = resp.Body.Close() // the response is discarded
 		resp = nil
 	}
 	return resp, err
 }
 
-// raftWorld is a cluster of three, a CA and the DNS that the CA asks.
-type raftWorld struct {
+// raftFixture is a three-member cluster, a CA and the DNS server that the CA queries.
+type raftFixture struct {
 	t       *testing.T
 	kek     *keyring.KEK
 	members []*raftMember
 	ca      *pebbletest.Pebble
 }
 
-func newRaftWorld(t *testing.T) *raftWorld {
+func newRaftFixture(t *testing.T) *raftFixture {
 	t.Helper()
 	kek, err := keyring.NewKEK()
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &raftWorld{t: t, kek: kek}
-	authority, err := mtls.NewCA("members", time.Now(), time.Hour)
+	w := &raftFixture{t: t, kek: kek}
+	ca, err := mtls.NewCA("members", time.Now(), time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i := range 3 {
-		m := &raftMember{options: memberOptions(t, authority, fleet.MemberID(fmt.Sprintf("m%d", i+1)))}
+		m := &raftMember{options: memberOptions(t, ca, fleet.MemberID(fmt.Sprintf("m%d", i+1)))}
 		m.open(t)
 		w.members = append(w.members, m)
 		t.Cleanup(func() { m.crash(t) })
@@ -229,11 +229,11 @@ func memberOptions(t *testing.T, ca *mtls.CA, id fleet.MemberID) consensus.Optio
 	}
 }
 
-// leader waits for a member that leads and can commit.
-func (w *raftWorld) leader() *raftMember {
+// leader waits for a leader that can commit.
+func (w *raftFixture) leader() *raftMember {
 	w.t.Helper()
 	var found *raftMember
-	w.until("a member leads", func() bool {
+	w.waitUntil("leader elected", func() bool {
 		for _, m := range w.members {
 			if m.node.IsLeader() && m.node.Barrier(w.t.Context()) == nil {
 				found = m
@@ -245,29 +245,29 @@ func (w *raftWorld) leader() *raftMember {
 	return found
 }
 
-func (w *raftWorld) until(what string, ok func() bool) {
+func (w *raftFixture) waitUntil(condition string, ok func() bool) {
 	w.t.Helper()
-	deadline := time.After(killPatience)
+	deadline := time.After(killTimeout)
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	for !ok() {
 		select {
 		case <-tick.C:
 		case <-deadline:
-			w.t.Fatalf("not within %s: %s", killPatience, what)
+			w.t.Fatalf("timed out after %s: %s", killTimeout, condition)
 		}
 	}
 }
 
-func (w *raftWorld) do(b command.Body) {
+func (w *raftFixture) do(b command.Body) {
 	w.t.Helper()
 	if _, err := w.leader().propose(w.t.Context(), command.Header{Time: time.Now().UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, b); err != nil {
 		w.t.Fatalf("%s: %v", b.Type(), err)
 	}
 }
 
-// dns answers every TXT question with the DNS-01 answers that the members have: each serves the zone, whoever leads.
-func (w *raftWorld) dns() string {
+// dns starts a DNS server that answers TXT queries with the DNS-01 responses known to any member.
+func (w *raftFixture) dns() string {
 	w.t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -285,7 +285,7 @@ func (w *raftWorld) dns() string {
 				}
 			}
 		}
-		_ = rw.WriteMsg(m) // the CA sees a missing answer
+		_ = rw.WriteMsg(m) // a write error shows as a failed validation
 	})}
 	go func() { _ = s.ActivateAndServe() }()
 	<-started
@@ -293,8 +293,8 @@ func (w *raftWorld) dns() string {
 	return l.Addr().String()
 }
 
-// lead runs the host loop on m until end is called or the killer strikes.
-func (w *raftWorld) lead(m *raftMember, k *killer) (end func()) {
+// lead runs the host loop on m until end is called or k kills it.
+func (w *raftFixture) lead(m *raftMember, k *killer) (end func()) {
 	w.t.Helper()
 	k.member, k.dead = m, make(chan struct{})
 	now := func() time.Time { return time.Now().UTC() }
@@ -303,13 +303,13 @@ func (w *raftWorld) lead(m *raftMember, k *killer) (end func()) {
 	ch := &hosts.Challenges{State: m.state(), Proposer: k, Fetch: fetch, Now: now, Settle: time.Millisecond}
 	issuer, err := issuance.New(issuance.Options{
 		Directory: w.ca.Directory, Roots: w.ca.Roots, Challenges: ch, Telemetry: tel, Storage: certstore.New(&hosts.Accounts{State: m.state(), Proposer: k, Now: now}, w.kek),
-		Wrap: func(next http.RoundTripper) http.RoundTripper { return wire{k, next} },
+		Wrap: func(next http.RoundTripper) http.RoundTripper { return killerTransport{k, next} },
 	})
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	l, err := hosts.New(hosts.Options{
-		State: m.state(), Proposer: k, Fetch: fetch, Resolver: ready(true), Authorities: of(issuer), Challenges: ch, Sealer: w.kek, Telemetry: tel, Scale: 0.01, Now: now,
+		State: m.state(), Proposer: k, Fetch: fetch, Resolver: staticResolver(true), CAs: singleCA(issuer), Challenges: ch, Sealer: w.kek, Telemetry: tel, Scale: 0.01, Now: now,
 		Handshake: func(context.Context, fleet.HostName, string, []netip.Addr) error { return errors.New("no edges here") },
 	})
 	if err != nil {
@@ -317,13 +317,13 @@ func (w *raftWorld) lead(m *raftMember, k *killer) (end func()) {
 	}
 	ctx, cancel := context.WithCancel(w.t.Context())
 	done := make(chan struct{})
-	go func() { defer close(done); _ = l.Run(ctx) }() // how a dead leader's loop ends is nobody's concern
+	go func() { defer close(done); _ = l.Run(ctx) }() // the error of a killed leader is irrelevant
 	return func() { cancel(); <-done }
 }
 
-// TestALeaderThatDiesAtAnyStepOfAnOrderCostsNothing kills the leader before and after each commit and each request to
-// the CA of an order. The next leader goes on: there is one order at the CA, one key, and a pair that fits.
-func TestALeaderThatDiesAtAnyStepOfAnOrderCostsNothing(t *testing.T) {
+// TestOrder_SurvivesLeaderCrash kills the leader before and after each commit and each CA request of an order. The next
+// leader must finish with a single order at the CA, the original key, and a matching certificate.
+func TestOrder_SurvivesLeaderCrash(t *testing.T) {
 	type point struct {
 		at  string
 		nth int
@@ -351,8 +351,8 @@ func TestALeaderThatDiesAtAnyStepOfAnOrderCostsNothing(t *testing.T) {
 	for part := range clusters {
 		t.Run(fmt.Sprintf("cluster %d", part+1), func(t *testing.T) {
 			t.Parallel()
-			w := newRaftWorld(t)
-			w.issue(t, "first.example.com", &killer{}) // makes the account
+			w := newRaftFixture(t)
+			w.issue(t, "first.example.com", &killer{}) // creates the ACME account
 			for i := part; i < len(rows); i += clusters {
 				k := &rows[i]
 				when := "before"
@@ -367,8 +367,8 @@ func TestALeaderThatDiesAtAnyStepOfAnOrderCostsNothing(t *testing.T) {
 	}
 }
 
-// issue takes a new host to its certificate, with a leader that dies on the way if k says where.
-func (w *raftWorld) issue(t *testing.T, name fleet.HostName, k *killer) {
+// issue creates a host and waits for its certificate. If k names a step, the leader is killed there.
+func (w *raftFixture) issue(t *testing.T, name fleet.HostName, k *killer) {
 	t.Helper()
 	before := w.ca.Orders()
 	w.do(command.HostPut{Put: command.Put{Create: true}, Name: name, Tenant: "acme", Label: "l" + strings.Split(string(name), ".")[0], Spec: fleet.HostSpec{
@@ -380,8 +380,8 @@ func (w *raftWorld) issue(t *testing.T, name fleet.HostName, k *killer) {
 	if k.at != "" {
 		select {
 		case <-k.dead:
-		case <-time.After(killPatience):
-			t.Fatalf("the leader does not get to %s: %+v", k.at, leading.state().Read().OrdersOf(name))
+		case <-time.After(killTimeout):
+			t.Fatalf("leader did not reach step %s: %+v", k.at, leading.state().Read().OrdersOf(name))
 		}
 		for _, o := range leading.state().Read().OrdersOf(name) {
 			spki = o.SPKI
@@ -395,16 +395,16 @@ func (w *raftWorld) issue(t *testing.T, name fleet.HostName, k *killer) {
 	}
 	defer func() { end() }()
 	var c fleet.CertificateRecord
-	w.until(fmt.Sprintf("%s has a certificate with a time of renewal", name), func() (ok bool) {
+	w.waitUntil(fmt.Sprintf("%s has a certificate with a renewal time", name), func() (ok bool) {
 		v := leading.state().Read()
 		c, ok = v.Certificate(name)
 		return ok && !c.Renewal.At.IsZero() && len(v.OrdersOf(name)) == 0 && len(v.Challenges()) == 0
 	})
 	if n := w.ca.Orders() - before; n != 1 {
-		t.Errorf("%d orders at the CA, want 1", n)
+		t.Errorf("got %d orders at the CA, want 1", n)
 	}
 	if spki != "" && c.SPKI != spki {
-		t.Error("the key is not the one that was committed before the CA heard of it")
+		t.Error("certificate does not use the key that was committed with the order")
 	}
 	key, err := w.kek.Open(c.Key, keyring.CertKeyAAD(c.Tenant, c.Host, c.SPKI, c.Generation))
 	if err != nil {
@@ -414,13 +414,13 @@ func (w *raftWorld) issue(t *testing.T, name fleet.HostName, k *killer) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	leaf, err := x509.ParseCertificate(ders(c.Chain)[0])
+	leaf, err := x509.ParseCertificate(chainDER(c.Chain)[0])
 	if err != nil {
 		t.Fatal(err)
 	}
 	public, err := x509.MarshalPKIXPublicKey(private.(crypto.Signer).Public())
 	if err != nil || !bytes.Equal(public, leaf.RawSubjectPublicKeyInfo) || !slices.Equal(leaf.DNSNames, []string{string(name)}) {
-		t.Errorf("the certificate does not fit its key: %v, %v", leaf.DNSNames, err)
+		t.Errorf("certificate does not match its key or name: %v, %v", leaf.DNSNames, err)
 	}
 	if c.Generation != 1 || c.Renewal.Source != fleet.RenewalCA {
 		t.Errorf("generation %d, renewal %+v", c.Generation, c.Renewal)

@@ -2,35 +2,37 @@ package hosts
 
 import "github.com/edgefleet/edgefleet/fleet"
 
-// line is jobs that wait for a worker. Tenants take turns in it, so that one with ten thousand names delays another by
-// one job; the jobs of one tenant keep their order.
-type line struct {
-	jobs   map[fleet.TenantID][]job
-	turns  []fleet.TenantID
-	queued map[job]bool
+// fairQueue is a job queue that serves tenants round-robin, so a tenant with 10,000 hosts delays another by only one
+// job. Each tenant's jobs are FIFO.
+type fairQueue struct {
+	jobs    map[fleet.TenantID][]job
+	tenants []fleet.TenantID
+	queued  map[job]bool
 }
 
-func newLine() *line { return &line{jobs: map[fleet.TenantID][]job{}, queued: map[job]bool{}} }
+func newFairQueue() *fairQueue {
+	return &fairQueue{jobs: map[fleet.TenantID][]job{}, queued: map[job]bool{}}
+}
 
-// add puts j at the end of its tenant's jobs, unless it waits already.
-func (l *line) add(j job) {
+// add appends j to its tenant's jobs unless it is already queued.
+func (l *fairQueue) add(j job) {
 	if l.queued[j] {
 		return
 	}
 	l.queued[j] = true
 	if len(l.jobs[j.tenant]) == 0 {
-		l.turns = append(l.turns, j.tenant)
+		l.tenants = append(l.tenants, j.tenant)
 	}
 	l.jobs[j.tenant] = append(l.jobs[j.tenant], j)
 }
 
-// next takes the job whose turn it is.
-func (l *line) next() (j job, ok bool) {
-	if len(l.turns) == 0 {
+// next removes and returns the first job of the next tenant.
+func (l *fairQueue) next() (j job, ok bool) {
+	if len(l.tenants) == 0 {
 		return job{}, false
 	}
-	t := l.turns[0]
-	l.turns = l.turns[1:]
+	t := l.tenants[0]
+	l.tenants = l.tenants[1:]
 	j, rest := l.jobs[t][0], l.jobs[t][1:]
 	delete(l.queued, j)
 	if len(rest) == 0 {
@@ -38,6 +40,6 @@ func (l *line) next() (j job, ok bool) {
 		return j, true
 	}
 	l.jobs[t] = rest
-	l.turns = append(l.turns, t)
+	l.tenants = append(l.tenants, t)
 	return j, true
 }

@@ -15,14 +15,14 @@ import (
 func (a *Accounts) TakeLock(ctx context.Context, lock, holder string, lease time.Duration) (bool, error) {
 	now := a.Now()
 	if a.lockedByAnother(lock, holder, now) {
-		return false, nil // who waits writes nothing
+		return false, nil // avoid a proposal while the lock is held
 	}
-	_, err := a.Proposer.Propose(ctx, leader.Header(name, now), command.LockAcquire{Name: lock, Holder: holder, Until: now.Add(lease)})
+	_, err := a.Proposer.Propose(ctx, leader.Header(loopName, now), command.LockAcquire{Name: lock, Holder: holder, Until: now.Add(lease)})
 	if errors.Is(err, fleet.ErrConflict) && fleet.AsError(err).Field == "lock" {
-		return false, nil // somebody was faster; a conflict about something else is not about the lock
+		return false, nil // another holder won the race
 	}
 	if err != nil {
-		return false, fmt.Errorf("take lock: %w", err)
+		return false, fmt.Errorf("acquire lock: %w", err)
 	}
 	return true, nil
 }
@@ -34,7 +34,7 @@ func (a *Accounts) lockedByAnother(lock, holder string, now time.Time) bool {
 
 // ReleaseLock implements certstore.Locks.
 func (a *Accounts) ReleaseLock(ctx context.Context, lock, holder string) error {
-	if _, err := a.Proposer.Propose(ctx, leader.Header(name, a.Now()), command.LockRelease{Name: lock, Holder: holder}); err != nil {
+	if _, err := a.Proposer.Propose(ctx, leader.Header(loopName, a.Now()), command.LockRelease{Name: lock, Holder: holder}); err != nil {
 		return fmt.Errorf("release lock: %w", err)
 	}
 	return nil

@@ -17,7 +17,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// machine is the real state machine without a log: a cluster of one that never elects.
+// machine is a real state machine that applies proposals directly, without Raft.
 type machine struct {
 	state *state.Store
 	keys  *keys.Keys
@@ -26,17 +26,17 @@ type machine struct {
 	mu    sync.Mutex
 	fsm   *fsm.FSM
 	index uint64
-	// down makes every proposal fail as without a quorum.
+	// down makes every proposal fail as if quorum were lost.
 	down bool
-	// loop has what a loop over the machine ended with.
+	// loop receives the result of the loop's Run.
 	loop chan error
-	// check and visited are that loop's.
-	check, visited func(fleet.HostName)
+	// check and checkDNS are the loop's Check and CheckDNS methods.
+	check, checkDNS func(fleet.HostName)
 }
 
-// of is one authority with an issuer.
-func of(i hosts.Issuer) []hosts.Authority {
-	return []hosts.Authority{{Directory: "https://ca.example/dir", Issuer: i}}
+// singleCA returns a configuration with one CA that uses the issuer i.
+func singleCA(i hosts.Issuer) []hosts.CA {
+	return []hosts.CA{{Directory: "https://ca.example/dir", Issuer: i}}
 }
 
 const zone = fleet.HostName("edge.example")
@@ -110,8 +110,8 @@ func (m *machine) host(t *testing.T, tenant fleet.TenantID, name fleet.HostName,
 	return h
 }
 
-// wait blocks until ok holds of the state, or fails the test with what the host is like then.
-func (m *machine) wait(t *testing.T, name fleet.HostName, what string, ok func(*state.View, fleet.Host) bool) fleet.Host {
+// wait blocks until ok is true, and fails the test with the host's status on timeout.
+func (m *machine) wait(t *testing.T, name fleet.HostName, condition string, ok func(*state.View, fleet.Host) bool) fleet.Host {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -123,7 +123,7 @@ func (m *machine) wait(t *testing.T, name fleet.HostName, what string, ok func(*
 			return h
 		}
 		if ws.WatchCtx(ctx) != nil {
-			t.Fatalf("%s does not get to %s: %+v, orders %+v", name, what, h.Observed, v.OrdersOf(name))
+			t.Fatalf("%s did not reach %s: %+v, orders %+v", name, condition, h.Observed, v.OrdersOf(name))
 		}
 	}
 }

@@ -13,10 +13,10 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestTheCAIsAskedWhenPublishedSecondariesHaveTheAnswer(t *testing.T) {
-	w := newWorld(t)
+func TestChallenge_WaitsForSecondaries(t *testing.T) {
+	w := newFixture(t)
 	var transferred atomic.Bool
-	asked := make(chan string, 1024)
+	queries := make(chan string, 1024)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -30,10 +30,10 @@ func TestTheCAIsAskedWhenPublishedSecondariesHaveTheAnswer(t *testing.T) {
 				m.Answer = append(m.Answer, &mdns.TXT{Hdr: mdns.RR_Header{Name: name, Rrtype: mdns.TypeTXT, Class: mdns.ClassINET}, Txt: []string{c.Response}})
 			}
 		}
-		_ = rw.WriteMsg(m) // who asked sees a missing answer
+		_ = rw.WriteMsg(m) // a write error shows as a missing answer
 		select {
-		case asked <- name:
-		default: // nobody counts any more
+		case queries <- name:
+		default: // the test has stopped reading
 		}
 	})}
 	go func() { _ = secondary.ActivateAndServe() }()
@@ -42,19 +42,19 @@ func TestTheCAIsAskedWhenPublishedSecondariesHaveTheAnswer(t *testing.T) {
 
 	w.background(w.loop(func(o *hosts.Options) { o.Challenges.Servers = []string{l.Addr().String()} }).Run)
 	h := w.host(t, "acme", "published.example.com", "l7")
-	w.set(h.Records(zone)...)
+	w.setRecords(h.Records(zone)...)
 	for range 3 {
 		select {
-		case name := <-asked:
+		case name := <-queries:
 			if want := h.DCVName(zone) + "."; name != want {
-				t.Fatalf("the secondary was asked for %s, want %s", name, want)
+				t.Fatalf("secondary was queried for %s, want %s", name, want)
 			}
 		case <-time.After(time.Minute):
-			t.Fatal("the secondary was not asked again")
+			t.Fatal("secondary was not polled again")
 		}
 	}
 	if _, ok := w.state.Read().Certificate(h.Name); ok {
-		t.Error("the CA was asked before the secondary had the answer")
+		t.Error("certificate was issued before the secondary had the response")
 	}
 	transferred.Store(true)
 	w.wait(t, h.Name, "a certificate", func(v *state.View, h fleet.Host) bool {

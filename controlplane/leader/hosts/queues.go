@@ -7,79 +7,81 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// class is how urgent a job is.
-type class int
+// jobClass is the priority class of a job. Lower values run first.
+type jobClass int
 
 const (
-	// renewals are attempts at the CA for hosts that have a certificate, orders those for others; they share workers of their own.
-	renewals class = iota
-	orders
-	// fresh are the records that people change now, and handshakes.
-	fresh
-	// routine are the records that are right.
-	routine
-	// stale are the records that have been wrong for long. Their name servers are often slow or gone.
-	stale
-	classes
+	// classRenewal and classOrder are order attempts for hosts with and without a certificate. They share a separate
+	// worker pool.
+	classRenewal jobClass = iota
+	classOrder
+	// classFresh covers handshakes and DNS checks of records that are being set up.
+	classFresh
+	// classRoutine covers DNS checks of correct records.
+	classRoutine
+	// classStale covers DNS checks of records that have long been wrong. Their name servers are often slow or gone.
+	classStale
+	numClasses
 )
 
-// classOf says how urgent a look at a host's DNS is.
-func classOf(o fleet.HostObserved, now time.Time, s hoststate.Schedule) class {
-	c := routine
+// classOf returns the class of a DNS check of a host.
+func classOf(o fleet.HostObserved, now time.Time, s hoststate.Schedule) jobClass {
+	c := classRoutine
 	for _, cond := range []fleet.Condition{o.Ownership, o.Routing} {
 		switch {
 		case cond.State == fleet.ConditionTrue:
 		case now.Sub(cond.Since) < time.Duration(float64(hoststate.Fresh)*s.Scale):
-			return fresh
+			return classFresh
 		default:
-			c = stale
+			c = classStale
 		}
 	}
 	return c
 }
 
-// queues are the jobs that wait, by class, and those that run. No class can keep the others from all workers.
+// queues holds the waiting jobs by class and tracks the running jobs. Per-class limits prevent starvation.
 type queues struct {
-	lines [classes]*line
-	// limits bound the jobs of each class that run at one time, workers those at the CA together and lookups all others.
-	limits  [classes]int
+	waiting [numClasses]*fairQueue
+	// limits caps the running jobs per class. In addition, workers caps all order attempts and lookups caps all other
+	// jobs.
+	limits  [numClasses]int
 	workers int
 	lookups int
-	busy    map[job]class
-	counts  [classes]int
+	busy    map[job]jobClass
+	counts  [numClasses]int
 }
 
 func newQueues(workers, lookups int) *queues {
-	q := &queues{workers: workers, lookups: lookups, busy: map[job]class{}}
-	q.limits = [classes]int{renewals: share(workers, 3, 4), orders: workers, fresh: share(lookups, 7, 8), routine: share(lookups, 3, 4), stale: share(lookups, 1, 2)}
-	for c := range q.lines {
-		q.lines[c] = newLine()
+	q := &queues{workers: workers, lookups: lookups, busy: map[job]jobClass{}}
+	q.limits = [numClasses]int{classRenewal: fractionOf(workers, 3, 4), classOrder: workers, classFresh: fractionOf(lookups, 7, 8), classRoutine: fractionOf(lookups, 3, 4), classStale: fractionOf(lookups, 1, 2)}
+	for c := range q.waiting {
+		q.waiting[c] = newFairQueue()
 	}
 	return q
 }
 
-func share(n, of, all int) int { return max(1, n*of/all) }
+func fractionOf(n, num, den int) int { return max(1, n*num/den) }
 
-func (q *queues) add(j job, c class) {
-	if _, runs := q.busy[j]; !runs {
-		q.lines[c].add(j)
+func (q *queues) add(j job, c jobClass) {
+	if _, running := q.busy[j]; !running {
+		q.waiting[c].add(j)
 	}
 }
 
-func (q *queues) running(j job) bool {
+func (q *queues) isRunning(j job) bool {
 	_, ok := q.busy[j]
 	return ok
 }
 
-// next takes a job for which there is a worker; done gives the worker back.
+// next returns a job for which a worker is free. The caller must call done when the job ends.
 func (q *queues) next() (job, bool) {
-	for c := range classes {
-		for q.free(c) {
-			j, ok := q.lines[c].next()
+	for c := range numClasses {
+		for q.hasCapacity(c) {
+			j, ok := q.waiting[c].next()
 			if !ok {
 				break
 			}
-			if q.running(j) { // as a job of another class
+			if q.isRunning(j) { // already running in another class
 				continue
 			}
 			q.busy[j] = c
@@ -90,12 +92,12 @@ func (q *queues) next() (job, bool) {
 	return job{}, false
 }
 
-func (q *queues) free(c class) bool {
-	busy, most := q.counts[fresh]+q.counts[routine]+q.counts[stale], q.lookups
-	if c == renewals || c == orders {
-		busy, most = q.counts[renewals]+q.counts[orders], q.workers
+func (q *queues) hasCapacity(c jobClass) bool {
+	busy, limit := q.counts[classFresh]+q.counts[classRoutine]+q.counts[classStale], q.lookups
+	if c == classRenewal || c == classOrder {
+		busy, limit = q.counts[classRenewal]+q.counts[classOrder], q.workers
 	}
-	return busy < most && q.counts[c] < q.limits[c]
+	return busy < limit && q.counts[c] < q.limits[c]
 }
 
 func (q *queues) done(j job) {

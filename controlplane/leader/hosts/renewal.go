@@ -13,62 +13,65 @@ import (
 )
 
 const (
-	// askRenewal is how often a CA that does not say otherwise is asked when a certificate is to be renewed.
-	askRenewal = 6 * time.Hour
-	// askRenewalMost and askRenewalLeast bound what a CA may say.
-	askRenewalMost, askRenewalLeast = 24 * time.Hour, time.Minute
-	// lookRenewals is how often it is looked which certificates are to be asked about, renewalsAtOnce how many at a time.
-	lookRenewals   = time.Minute
-	renewalsAtOnce = 4
+	// defaultRenewalPoll is how often a certificate's renewal window is fetched, unless the CA requests another
+	// interval.
+	defaultRenewalPoll = 6 * time.Hour
+	// maxRenewalPoll and minRenewalPoll clamp the interval that the CA requests.
+	maxRenewalPoll, minRenewalPoll = 24 * time.Hour, time.Minute
+	// renewalScanInterval is how often certificates are scanned for due polls. At most renewalConcurrency polls run at
+	// a time.
+	renewalScanInterval = time.Minute
+	renewalConcurrency  = 4
 )
 
-// plan asks the CA when c is to be renewed, and stores that if it is news; it returns when to ask again. A renewal that
-// somebody asked for stands.
-func (l *Loop) plan(ctx context.Context, c fleet.Certificate) (again time.Time) {
-	again = l.o.Now().Add(askRenewal)
+// planRenewal fetches the renewal window of c and stores the renewal time if it has changed. It returns the time of the
+// next poll. A renewal that a user requested is left unchanged.
+func (l *Loop) planRenewal(ctx context.Context, c fleet.Certificate) (nextPoll time.Time) {
+	nextPoll = l.o.Now().Add(defaultRenewalPoll)
 	if c.Renewal.Source == fleet.RenewalRequested || c.Source == fleet.SourceUploaded {
-		return again
+		return nextPoll
 	}
 	var renewal fleet.Renewal
-	w, ok, err := l.window(ctx, c)
+	w, ok, err := l.renewalWindow(ctx, c)
 	switch {
 	case ctx.Err() != nil:
-		return again
+		return nextPoll
 	case err != nil && !c.Renewal.At.IsZero():
-		l.o.Telemetry.Logger.DebugContext(ctx, "renewal time not learned", "host", string(c.Host), "err", err)
-		return again // what it said last holds
+		l.o.Telemetry.Logger.DebugContext(ctx, "failed to fetch renewal window", "host", string(c.Host), "err", err)
+		return nextPoll // keep the previous plan
 	case err == nil && ok:
 		renewal = c.PlanRenewal(w.Start, w.End, w.Explanation)
 		if !w.NextCheck.IsZero() {
-			again = l.o.Now().Add(min(askRenewalMost, max(askRenewalLeast, w.NextCheck.Sub(l.o.Now()))))
+			nextPoll = l.o.Now().Add(min(maxRenewalPoll, max(minRenewalPoll, w.NextCheck.Sub(l.o.Now()))))
 		}
 	default:
 		renewal = c.PlanRenewal(time.Time{}, time.Time{}, "")
 	}
 	if sameRenewal(c.Renewal, renewal) {
-		return again
+		return nextPoll
 	}
 	if err := l.propose(ctx, command.RenewalPlan{Host: c.Host, Generation: c.Generation, Renewal: renewal}); err != nil {
-		l.o.Telemetry.Logger.WarnContext(ctx, "renewal time not stored", "host", string(c.Host), "err", err)
-		return l.o.Now().Add(lookRenewals)
+		l.o.Telemetry.Logger.WarnContext(ctx, "failed to store renewal time", "host", string(c.Host), "err", err)
+		return l.o.Now().Add(renewalScanInterval)
 	}
-	return again
+	return nextPoll
 }
 
-// errResting is why an authority that is away is not asked.
-var errResting = errors.New("the certificate authority is away, or wants to be left alone")
+// errCABackoff indicates that a request to the CA was skipped.
+var errCABackoff = errors.New("the certificate authority is unavailable or rate limiting")
 
-// window asks the authority that issued c when it is to be renewed. One that is away is left alone.
-func (l *Loop) window(ctx context.Context, c fleet.Certificate) (w issuance.Window, ok bool, err error) {
-	ca := l.authority(c.CA)
+// renewalWindow fetches the renewal window of c from the CA that issued it, unless that CA is unavailable or rate
+// limiting.
+func (l *Loop) renewalWindow(ctx context.Context, c fleet.Certificate) (w issuance.Window, ok bool, err error) {
+	ca := l.findCA(c.CA)
 	if ca == nil {
 		return w, false, nil
 	}
 	if a := l.o.State.Read().CA(ca.Directory); a.IsUnavailable() || l.o.Now().Before(a.RateLimitedUntil) {
-		return w, false, errResting
+		return w, false, errCABackoff
 	}
 	if c.CA != "" && c.CA != ca.Directory {
-		return w, false, nil // an authority that is not configured any more
+		return w, false, nil // the issuing CA is no longer configured
 	}
 	return ca.Issuer.Renewal(ctx, []byte(c.Chain))
 }
@@ -77,20 +80,20 @@ func sameRenewal(a, b fleet.Renewal) bool {
 	return a.At.Equal(b.At) && a.Source == b.Source && a.Start.Equal(b.Start) && a.End.Equal(b.End) && a.Explanation == b.Explanation
 }
 
-// asked is when to ask about one certificate next.
-type asked struct {
+// renewalPoll is the time of the next poll for a certificate generation.
+type renewalPoll struct {
 	generation uint64
 	at         time.Time
 }
 
-// renewals keeps asking the CA about all certificates until ctx ends. When it asked is in memory only: a new leader asks
-// about all of them anew, spread over the time in which each is asked about anyway.
-func (l *Loop) renewals(ctx context.Context) {
-	next := map[fleet.HostName]asked{}
-	tick := time.NewTicker(lookRenewals)
+// pollRenewals polls the renewal windows of all certificates until ctx is canceled. The schedule is kept in memory. A
+// new leader polls all certificates again, spread over one polling interval.
+func (l *Loop) pollRenewals(ctx context.Context) {
+	next := map[fleet.HostName]renewalPoll{}
+	tick := time.NewTicker(renewalScanInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil {
-		l.askDue(ctx, next)
+		l.pollDueRenewals(ctx, next)
 		select {
 		case <-ctx.Done():
 		case <-tick.C:
@@ -98,16 +101,16 @@ func (l *Loop) renewals(ctx context.Context) {
 	}
 }
 
-func (l *Loop) askDue(ctx context.Context, next map[fleet.HostName]asked) {
+func (l *Loop) pollDueRenewals(ctx context.Context, next map[fleet.HostName]renewalPoll) {
 	var due []fleet.Certificate
-	known, now := map[fleet.HostName]asked{}, l.o.Now()
+	known, now := map[fleet.HostName]renewalPoll{}, l.o.Now()
 	for c := range l.o.State.Read().Certificates() {
 		a, ok := next[c.Host]
 		switch {
 		case !ok && !c.Renewal.At.IsZero():
-			a.at = now.Add(c.Jitter(askRenewal))
+			a.at = now.Add(c.Jitter(defaultRenewalPoll))
 		case ok && a.generation != c.Generation && !c.Renewal.At.IsZero():
-			a.at = now.Add(askRenewal) // it was asked about when it was issued
+			a.at = now.Add(defaultRenewalPoll) // polled at issuance
 		}
 		a.generation = c.Generation
 		if known[c.Host] = a; !a.at.After(now) {
@@ -117,15 +120,15 @@ func (l *Loop) askDue(ctx context.Context, next map[fleet.HostName]asked) {
 	clear(next)
 	var mu sync.Mutex
 	var work sync.WaitGroup
-	slots := make(chan struct{}, renewalsAtOnce)
+	slots := make(chan struct{}, renewalConcurrency)
 	for _, c := range due {
 		slots <- struct{}{}
 		work.Go(func() {
 			defer func() { <-slots }()
-			at := l.plan(ctx, c)
+			at := l.planRenewal(ctx, c)
 			mu.Lock()
 			defer mu.Unlock()
-			known[c.Host] = asked{c.Generation, at}
+			known[c.Host] = renewalPoll{c.Generation, at}
 		})
 	}
 	work.Wait()

@@ -19,83 +19,84 @@ import (
 )
 
 const (
-	// idle bounds how long the loop sleeps when nothing is due.
-	idle = time.Hour
-	// batch bounds the hosts that one step decides about, and so how long news wait for it.
-	batch = 256
-	// proposals bounds the commits of one step that are under way at one time.
-	proposals = 16
+	// maxIdle is the longest time that the loop sleeps.
+	maxIdle = time.Hour
+	// hostsPerStep limits the hosts per step, and thereby the latency of reacting to changes.
+	hostsPerStep = 256
+	// maxConcurrentProposals limits the proposals that a step has in flight.
+	maxConcurrentProposals = 16
 )
 
-// kind is a kind of job.
-type kind int
+// jobKind is the type of a job.
+type jobKind int
 
 const (
-	jobDNS kind = iota
+	jobDNS jobKind = iota
 	jobIssue
 	jobHandshake
 )
 
-// job is one thing that is being done for a host.
+// job is an asynchronous task for a host.
 type job struct {
-	kind   kind
+	kind   jobKind
 	host   fleet.HostName
 	tenant fleet.TenantID
 }
 
-// result is how a job ended: fold is what it learned about the host, nil if nothing; err ends the loop.
+// result is the outcome of a job. If apply is not nil, it updates the host's observed state. A non-nil err stops the
+// loop.
 type result struct {
-	job  job
-	fold func(fleet.HostObserved) fleet.HostObserved
-	err  error
+	job   job
+	apply func(fleet.HostObserved) fleet.HostObserved
+	err   error
 }
 
-// run is one time of leading. All its fields belong to the goroutine of loop; jobs only send results. That goroutine is
-// also the only writer of the observed part of hosts.
+// run is the state of the loop during one term of leadership. Its fields belong to the loop goroutine, and jobs only
+// send results. That goroutine is also the only writer of the hosts' observed state.
 type run struct {
 	*Loop
 	inspect *inspector
 	feed    *state.HostFeed
-	book    *book
+	agenda  *agenda
 	queues  *queues
 	jobs    sync.WaitGroup
 	results chan result
-	// learned is what finished jobs found and is not in the state yet.
-	learned map[fleet.HostName][]result
-	// challenged are the hosts with a published answer to a challenge.
+	// unapplied holds the job results that have not been committed yet.
+	unapplied map[fleet.HostName][]result
+	// challenged is the set of hosts with a published challenge response.
 	challenged map[fleet.HostName]bool
 }
 
 func newRun(l *Loop) *run {
 	return &run{
-		Loop: l, inspect: newInspector(l.o.Fetch), feed: l.o.State.SubscribeHosts(), book: newBook(), queues: newQueues(l.o.Workers, l.o.Lookups),
-		results: make(chan result, l.o.Workers+l.o.Lookups), learned: map[fleet.HostName][]result{},
+		Loop: l, inspect: newInspector(l.o.Fetch), feed: l.o.State.SubscribeHosts(), agenda: newAgenda(), queues: newQueues(l.o.Workers, l.o.Lookups),
+		results: make(chan result, l.o.Workers+l.o.Lookups), unapplied: map[fleet.HostName][]result{},
 	}
 }
 
 func (r *run) loop(ctx context.Context) error {
 	defer r.feed.Close()
 	for ctx.Err() == nil {
-		// Watched before the step reads: what changes meanwhile wakes the next one.
+		// Watch before the step reads the state, so that concurrent changes wake the next step.
 		edges, all := r.o.State.Watch(state.Manifests, state.Nodes, state.Tenants), r.o.State.Watch(state.Clusters, state.Epochs)
 		wake, err := r.step(ctx)
 		if err != nil {
-			return ended(ctx, err)
+			return ignoreCanceled(ctx, err)
 		}
 		if err := r.sleep(ctx, wake, edges, all); err != nil {
-			return ended(ctx, err)
+			return ignoreCanceled(ctx, err)
 		}
 		if fired(all) {
-			r.everything(r.o.State.Read())
+			r.scheduleAll(r.o.State.Read())
 		}
 		if fired(edges) {
-			r.acknowledged()
+			r.markWaiting()
 		}
 	}
 	return nil
 }
 
-// sleep returns when something is due or known.
+// sleep blocks until work is due or an event arrives, and then drains the pending events.
 func (r *run) sleep(ctx context.Context, wake time.Time, edges, all memdb.WatchSet) error {
 	watched := memdb.NewWatchSet()
 	maps.Copy(watched, edges)
@@ -110,18 +111,18 @@ func (r *run) sleep(ctx context.Context, wake time.Time, edges, all memdb.WatchS
 	case <-timer.C:
 	case <-watched.WatchCh(watching):
 	case <-r.feed.Changed():
-	case p := <-r.pokes:
-		r.book.poke(p)
+	case p := <-r.checks:
+		r.agenda.requestCheck(p)
 	case res := <-r.results:
-		err = r.take(res)
+		err = r.handleResult(res)
 	}
 	for err == nil {
 		select {
 		case res := <-r.results:
-			err = r.take(res)
+			err = r.handleResult(res)
 			continue
-		case p := <-r.pokes:
-			r.book.poke(p)
+		case p := <-r.checks:
+			r.agenda.requestCheck(p)
 			continue
 		default:
 		}
@@ -130,7 +131,7 @@ func (r *run) sleep(ctx context.Context, wake time.Time, edges, all memdb.WatchS
 	return err
 }
 
-// fired reports whether something watched changed.
+// fired reports whether any channel of ws is closed.
 func fired(ws memdb.WatchSet) bool {
 	for ch := range ws {
 		select {
@@ -142,56 +143,56 @@ func fired(ws memdb.WatchSet) bool {
 	return false
 }
 
-// everything has all hosts decided about, in turn with what else is due.
-func (r *run) everything(v *state.View) {
+// scheduleAll makes all hosts due now, without giving them priority over other work.
+func (r *run) scheduleAll(v *state.View) {
 	now := r.o.Now()
 	for h := range v.Hosts() {
-		if e := r.book.entry(h.Name); e.place < 0 || e.wake.After(now) {
-			r.book.at(h.Name, now)
+		if e := r.agenda.entry(h.Name); e.index < 0 || e.wake.After(now) {
+			r.agenda.scheduleAt(h.Name, now)
 		}
 	}
 	for _, c := range v.Claims() {
-		r.book.at(c.Name, now)
+		r.agenda.scheduleAt(c.Name, now)
 	}
 }
 
-// acknowledged has the hosts decided about that wait for edges.
-func (r *run) acknowledged() {
-	for _, h := range slices.Sorted(maps.Keys(r.book.waiting)) {
-		r.book.mark(h)
+// markWaiting marks the hosts that wait for acknowledgments from nodes.
+func (r *run) markWaiting() {
+	for _, h := range slices.Sorted(maps.Keys(r.agenda.waiting)) {
+		r.agenda.mark(h)
 	}
 }
 
-func (r *run) take(res result) error {
+func (r *run) handleResult(res result) error {
 	r.queues.done(res.job)
-	if res.fold != nil {
-		r.learned[res.job.host] = append(r.learned[res.job.host], res)
+	if res.apply != nil {
+		r.unapplied[res.job.host] = append(r.unapplied[res.job.host], res)
 	}
-	r.book.mark(res.job.host)
+	r.agenda.mark(res.job.host)
 	return res.err
 }
 
-// step brings the state up to what is known of some hosts and starts what is due; it returns when it wants to be called again.
+// step reconciles a batch of hosts and starts the jobs that are due. It returns the time of the next step.
 func (r *run) step(ctx context.Context) (time.Time, error) {
 	changed, all := r.feed.Take()
 	v, now := r.o.State.Read(), r.o.Now()
 	cluster, ok := v.Cluster()
 	if !ok {
-		return now.Add(idle), nil
+		return now.Add(maxIdle), nil
 	}
 	if all {
-		r.everything(v)
+		r.scheduleAll(v)
 	}
 	for _, h := range changed {
-		r.book.mark(h)
+		r.agenda.mark(h)
 	}
 	r.challenged = map[fleet.HostName]bool{}
 	for _, c := range v.Challenges() {
 		r.challenged[c.Host] = true
 	}
 	commits, committing := errgroup.WithContext(ctx)
-	commits.SetLimit(proposals)
-	for _, e := range r.book.next(now, batch) {
+	commits.SetLimit(maxConcurrentProposals)
+	for _, e := range r.agenda.next(now, hostsPerStep) {
 		for _, c := range r.decide(v, e, now) {
 			commits.Go(func() error { return c(committing) })
 		}
@@ -200,61 +201,61 @@ func (r *run) step(ctx context.Context) (time.Time, error) {
 		return now, err
 	}
 	r.dispatch(ctx, v, cluster.Zone, now)
-	return r.book.wake(now, now.Add(idle)), nil
+	return r.agenda.nextWake(now, now.Add(maxIdle)), nil
 }
 
-// decide plans for the host and the waiting claims of one name. It queues jobs and returns what is to be committed.
-func (r *run) decide(v *state.View, e *entry, now time.Time) []commit {
-	results, claims := r.learned[e.host], v.ClaimsNamed(e.host)
-	delete(r.learned, e.host)
-	delete(r.book.waiting, e.host)
+// decide plans for the host and the waiting claims of one name. It queues jobs and returns the changes to commit.
+func (r *run) decide(v *state.View, e *agendaEntry, now time.Time) []commit {
+	results, claims := r.unapplied[e.host], v.ClaimsNamed(e.host)
+	delete(r.unapplied, e.host)
+	delete(r.agenda.waiting, e.host)
 	h, live := v.Host(e.host)
 	if live = live && !h.Deleting(); !live && len(claims) == 0 {
-		r.book.drop(e.host)
+		r.agenda.remove(e.host)
 		return nil
 	}
 	var commits []commit
-	wake := now.Add(idle)
+	wake := now.Add(maxIdle)
 	if live {
 		at, c := r.decideHost(v, h, e, results, now)
 		wake, commits = cmp.Or(at, wake), append(commits, c)
 	}
 	for _, claim := range claims {
-		at, c := r.decideClaim(claim, results, e.poked, now)
+		at, c := r.decideClaim(claim, results, e.checkDNS, now)
 		wake, commits = firstWake(wake, at), append(commits, c)
 	}
-	e.poked = false
-	r.book.at(e.host, wake)
+	e.checkDNS = false
+	r.agenda.scheduleAt(e.host, wake)
 	return slices.DeleteFunc(commits, func(c commit) bool { return c == nil })
 }
 
-// decideHost plans for one host. It returns the next wake time, if any, and what to commit.
-func (r *run) decideHost(v *state.View, h fleet.Host, e *entry, results []result, now time.Time) (time.Time, commit) {
+// decideHost plans for one host. It returns the next wake time, if any, and the change to commit.
+func (r *run) decideHost(v *state.View, h fleet.Host, e *agendaEntry, results []result, now time.Time) (time.Time, commit) {
 	stored := h.Observed
 	h, checked := applyResults(h, results)
 	if checked && isExpired(h, now) {
 		return time.Time{}, r.expire(h)
 	}
 	f, order, _ := r.facts(v, h, now)
-	hurry := e.hurried && f.Order != nil && !f.Attempting && f.Order.NextAttempt.After(now) && !hoststate.Bound(*f.Order)
-	if e.hurried = false; hurry {
+	retryNow := e.retryOrder && f.Order != nil && !f.Attempting && f.Order.NextAttempt.After(now) && !hoststate.Bound(*f.Order)
+	if e.retryOrder = false; retryNow {
 		order.NextAttempt, f.Order.NextAttempt = now, now
 	}
 	next, p := hoststate.Decide(f, r.s.Schedule)
 	h.Observed = next
 	if p.Wake.IsZero() {
-		p.Wake = now.Add(idle)
+		p.Wake = now.Add(maxIdle)
 	}
 	p = withExpiry(p, h, now)
 	if f.Edges != nil && !f.Edges.Complete() {
-		r.book.waiting[h.Name] = true
+		r.agenda.waiting[h.Name] = true
 	}
-	r.queue(h, p, e.poked, now, f.Cert != nil)
-	if hoststate.Equal(stored, next) && !p.Order && !hurry {
+	r.enqueue(h, p, e.checkDNS, now, f.Cert != nil)
+	if hoststate.Equal(stored, next) && !p.Order && !retryNow {
 		return p.Wake, nil
 	}
 	return p.Wake, func(ctx context.Context) error {
-		if hurry {
+		if retryNow {
 			if err := r.propose(ctx, command.OrderPut{Order: order}); err != nil {
 				return err
 			}
@@ -263,13 +264,13 @@ func (r *run) decideHost(v *state.View, h fleet.Host, e *entry, results []result
 	}
 }
 
-// record commits what stands about h now, and its next order if one is due.
+// record commits the observed state of h and creates its next order if one is due.
 func (r *run) record(ctx context.Context, h fleet.Host, stored fleet.HostObserved, cert *fleet.Certificate, order bool) error {
 	if !hoststate.Equal(stored, h.Observed) {
 		if err := r.propose(ctx, command.HostObserve{Name: h.Name, Tenant: h.Tenant, Observed: h.Observed}); err != nil {
 			return err
 		}
-		r.remind(ctx, h, stored)
+		r.logUploadNeeded(ctx, h, stored)
 	}
 	if order {
 		return r.newOrder(ctx, h, cert)
@@ -277,30 +278,31 @@ func (r *run) record(ctx context.Context, h fleet.Host, stored fleet.HostObserve
 	return nil
 }
 
-// queue puts what is due for h into line.
-func (r *run) queue(h fleet.Host, p hoststate.Plan, poked bool, now time.Time, serves bool) {
-	if p.DNS || poked {
+// enqueue queues the jobs that p requires for h.
+func (r *run) enqueue(h fleet.Host, p hoststate.Plan, checkNow bool, now time.Time, hasCert bool) {
+	if p.DNS || checkNow {
 		c := classOf(h.Observed, now, r.s.Schedule)
-		if poked {
-			c = fresh
+		if checkNow {
+			c = classFresh
 		}
 		r.queues.add(job{jobDNS, h.Name, h.Tenant}, c)
 	}
 	if p.Handshake {
-		r.queues.add(job{jobHandshake, h.Name, h.Tenant}, fresh)
+		r.queues.add(job{jobHandshake, h.Name, h.Tenant}, classFresh)
 	}
 	if p.Issue {
-		c := orders
-		if serves {
-			c = renewals
+		c := classOrder
+		if hasCert {
+			c = classRenewal
 		}
 		r.queues.add(job{jobIssue, h.Name, h.Tenant}, c)
 	}
 }
 
-// facts are what is known of h, the order under way as it is stored, and the addresses of the edges that have its certificate.
+// facts returns the inputs for planning h, its pending order as stored, and the addresses of the nodes that should
+// serve its certificate.
 func (r *run) facts(v *state.View, h fleet.Host, now time.Time) (hoststate.Facts, fleet.OrderRecord, []netip.Addr) {
-	f := hoststate.Facts{Host: h, Now: now, Attempting: r.queues.running(job{jobIssue, h.Name, h.Tenant}), Challenged: r.challenged[h.Name]}
+	f := hoststate.Facts{Host: h, Now: now, Attempting: r.queues.isRunning(job{jobIssue, h.Name, h.Tenant}), Challenged: r.challenged[h.Name]}
 	var order fleet.OrderRecord
 	for _, o := range v.OrdersOf(h.Name) {
 		if o.State == fleet.OrderQueued {
@@ -313,17 +315,17 @@ func (r *run) facts(v *state.View, h fleet.Host, now time.Time) (hoststate.Facts
 		tenant, _ := v.Tenant(h.Tenant)
 		f.Rekey = v.Epoch(tenant.Spec.Group).NeedsRekey(c.Certificate)
 		if h.Observed.VerifiedGeneration != c.Generation {
-			d := r.inspect.deployed(v, h, now, func(in content) bool { return in.generations[h.Name] >= c.Generation })
+			d := r.inspect.certsDeployment(v, h, now, func(in bundleContent) bool { return in.generations[h.Name] >= c.Generation })
 			f.Edges, edges = &d.Deployment, d.edges
 		}
 	} else if h.Spec.Certificate == fleet.CertificateNone && hoststate.Proven(h.Observed) && !hoststate.Plain(h.Observed) {
-		f.Edges = &r.inspect.plain(v, h, now).Deployment
+		f.Edges = &r.inspect.plainDeployment(v, h, now).Deployment
 	}
 	return f, order, edges
 }
 
-// dispatch starts the jobs that have a free worker. A job that is not due any more, for its host changed while it
-// waited, is dropped, and the host is decided about anew.
+// dispatch starts the jobs for which a worker is free. If a host changed while its job was queued and the job is no
+// longer due, the job is dropped and the host is marked again.
 func (r *run) dispatch(ctx context.Context, v *state.View, zone fleet.HostName, now time.Time) {
 	for {
 		j, ok := r.queues.next()
@@ -340,20 +342,20 @@ func (r *run) dispatch(ctx context.Context, v *state.View, zone fleet.HostName, 
 			f, order, edges := r.facts(v, h, now)
 			switch {
 			case j.kind == jobIssue && f.Order != nil && !f.Order.NextAttempt.After(now):
-				work = func() result { return r.attempt(ctx, h, zone, v.EdgeAddresses(h), order) }
+				work = func() result { return r.attemptOrder(ctx, h, zone, v.EdgeAddresses(h), order) }
 			case j.kind == jobHandshake && f.Cert != nil && f.Edges.Complete():
 				cert := *f.Cert
 				work = func() result { return r.verify(ctx, cert, edges) }
 			default:
 				r.queues.done(j)
-				r.book.mark(h.Name)
+				r.agenda.mark(h.Name)
 				continue
 			}
 		}
 		r.jobs.Go(func() {
 			res := work()
 			res.job = j
-			r.results <- res // has room for every job that may run
+			r.results <- res // buffered for all running jobs
 		})
 	}
 }

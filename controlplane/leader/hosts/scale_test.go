@@ -18,39 +18,39 @@ import (
 	"github.com/edgefleet/edgefleet/tls/issuance"
 )
 
-// slow is a resolver for which names of the tenant big are broken, and take their time to say so.
-type slow struct {
-	mu        sync.Mutex
-	now, most int
-	asked     []fleet.HostName
+// slowResolver reports missing records, after a delay, for all hosts except those of the tenant "small".
+type slowResolver struct {
+	mu             sync.Mutex
+	inFlight, peak int
+	checked        []fleet.HostName
 }
 
-func (s *slow) CheckHost(_ context.Context, h fleet.Host, _ fleet.HostName, _ []netip.Addr) (fleet.DNSFinding, error) {
+func (s *slowResolver) CheckHost(_ context.Context, h fleet.Host, _ fleet.HostName, _ []netip.Addr) (fleet.DNSFinding, error) {
 	s.mu.Lock()
-	s.now++
-	s.most = max(s.most, s.now)
-	s.asked = append(s.asked, h.Name)
+	s.inFlight++
+	s.peak = max(s.peak, s.inFlight)
+	s.checked = append(s.checked, h.Name)
 	s.mu.Unlock()
 	defer func() {
 		s.mu.Lock()
-		s.now--
+		s.inFlight--
 		s.mu.Unlock()
 	}()
 	if h.Tenant == "small" {
-		return finding(right, right), nil
+		return finding(verdictOK, verdictOK), nil
 	}
-	time.Sleep(8 * time.Second) // in a bubble
-	return finding(missing, missing), nil
+	time.Sleep(8 * time.Second) // fake clock
+	return finding(verdictMissing, verdictMissing), nil
 }
 
-func (*slow) Preflight(context.Context, fleet.Host, fleet.HostName, []netip.Addr, fleet.ChallengeType, fleet.CAIdentity) (fleet.DNSVerdict, error) {
-	return right, nil
+func (*slowResolver) Preflight(context.Context, fleet.Host, fleet.HostName, []netip.Addr, fleet.ChallengeType, fleet.CAIdentity) (fleet.DNSVerdict, error) {
+	return verdictOK, nil
 }
 
-func (s *slow) before(h fleet.HostName) int {
+func (s *slowResolver) indexOf(h fleet.HostName) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for i, a := range s.asked {
+	for i, a := range s.checked {
 		if a == h {
 			return i
 		}
@@ -59,16 +59,16 @@ func (s *slow) before(h fleet.HostName) int {
 }
 
 var (
-	right   = fleet.DNSVerdict{OK: true}
-	missing = fleet.DNSVerdict{Reason: fleet.ReasonDNSMissing, Message: "no CNAME", Action: "set it"}
+	verdictOK      = fleet.DNSVerdict{OK: true}
+	verdictMissing = fleet.DNSVerdict{Reason: fleet.ReasonDNSMissing, Message: "no CNAME", Action: "set it"}
 )
 
 func finding(certificate, traffic fleet.DNSVerdict) fleet.DNSFinding {
 	return fleet.DNSFinding{Certificate: certificate, Traffic: traffic, OwnershipProven: traffic.OK}
 }
 
-// broken puts hosts of the tenant big into the state whose records have been wrong for a time, and that are due.
-func (m *machine) broken(n int, since time.Duration) {
+// addBrokenHosts adds n hosts of the tenant "big" that are due and whose records have been wrong for the given time.
+func (m *machine) addBrokenHosts(n int, since time.Duration) {
 	at := time.Now().UTC()
 	c := fleet.Condition{State: fleet.ConditionWaiting, Reason: fleet.ReasonDNSMissing, Since: at.Add(-since), NextCheck: at}
 	tx := m.state.Write()
@@ -80,53 +80,53 @@ func (m *machine) broken(n int, since time.Duration) {
 	tx.Commit()
 }
 
-func TestBrokenNamesDoNotDelayOthers(t *testing.T) {
+func TestLoop_BrokenHostsDoNotDelayOthers(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		hosts int
 		since time.Duration
-		// most is after how many others a host of another tenant is looked at.
-		most int
+		// maxAhead is the maximum number of checks that may precede that of another tenant's host.
+		maxAhead int
 	}{
-		{"ten thousand that have been broken for a month", 10_000, 30 * 24 * time.Hour, 40},
-		{"two thousand that were added now", 2_000, 0, 80},
+		{"10000 stale hosts", 10_000, 30 * 24 * time.Hour, 40},
+		{"2000 fresh hosts", 2_000, 0, 80},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			r := &slow{}
+			r := &slowResolver{}
 			synctest.Test(t, func(t *testing.T) {
 				m := newMachine(t)
 				m.tenant(t, "big")
 				m.tenant(t, "small")
-				m.broken(tc.hosts, tc.since)
-				l := scaled(t, m, r)
+				m.addBrokenHosts(tc.hosts, tc.since)
+				l := newScaleLoop(t, m, r)
 				ctx, cancel := context.WithCancel(t.Context())
 				done := make(chan error, 1)
 				go func() { done <- l.Run(ctx) }()
 				time.Sleep(5 * time.Second)
 				r.mu.Lock()
-				before := len(r.asked)
+				before := len(r.checked)
 				r.mu.Unlock()
-				begin := time.Now()
+				start := time.Now()
 				m.host(t, "small", "new.small.example", "s1")
 				m.wait(t, "new.small.example", "an order", func(v *state.View, _ fleet.Host) bool { return len(v.OrdersOf("new.small.example")) > 0 })
-				if waited := time.Since(begin); waited > 10*time.Second {
-					t.Errorf("it waited for %s", waited)
+				if waited := time.Since(start); waited > 10*time.Second {
+					t.Errorf("new host waited %s", waited)
 				}
-				if at := r.before("new.small.example"); at < 0 || at-before > tc.most {
-					t.Errorf("it was looked at after %d others", at-before)
+				if at := r.indexOf("new.small.example"); at < 0 || at-before > tc.maxAhead {
+					t.Errorf("new host was checked after %d others", at-before)
 				}
-				time.Sleep(20 * time.Minute) // all of them get their turn
+				time.Sleep(20 * time.Minute) // let the backlog drain
 				seen := map[fleet.HostName]bool{}
 				r.mu.Lock()
-				if r.most > lookups {
-					t.Errorf("%d lookups at one time", r.most)
+				if r.peak > lookups {
+					t.Errorf("got %d concurrent lookups", r.peak)
 				}
-				for _, h := range r.asked {
+				for _, h := range r.checked {
 					seen[h] = seen[h] || strings.HasSuffix(string(h), ".big.example")
 				}
 				r.mu.Unlock()
 				if n := len(seen) - 1; n < min(tc.hosts, 20*60/8*lookups/2-lookups) {
-					t.Errorf("only %d of the broken names were looked at", n)
+					t.Errorf("only %d broken hosts were checked", n)
 				}
 				cancel()
 				if err := <-done; err != nil {
@@ -139,13 +139,13 @@ func TestBrokenNamesDoNotDelayOthers(t *testing.T) {
 
 const lookups = 32
 
-// scaled is a loop over m with a CA that is away.
-func scaled(tb testing.TB, m *machine, r hosts.Resolver) *hosts.Loop {
+// newScaleLoop returns a loop over m whose CA is unavailable.
+func newScaleLoop(tb testing.TB, m *machine, r hosts.Resolver) *hosts.Loop {
 	tb.Helper()
 	now := func() time.Time { return time.Now().UTC() }
 	fetch := func(fleet.Digest) ([]byte, error) { return nil, fleet.ErrNotFound }
 	l, err := hosts.New(hosts.Options{
-		State: m.state, Proposer: m, Fetch: fetch, Resolver: r, Authorities: of(&refusing{err: &issuance.Problem{Detail: "away"}}),
+		State: m.state, Proposer: m, Fetch: fetch, Resolver: r, CAs: singleCA(&failingIssuer{err: &issuance.Problem{Detail: "away"}}),
 		Challenges: &hosts.Challenges{State: m.state, Proposer: m, Fetch: fetch, Now: now}, Sealer: m.kek, Lookups: lookups,
 		Handshake: func(context.Context, fleet.HostName, string, []netip.Addr) error { return nil }, Telemetry: observability.Discard(), Now: now,
 	})
@@ -155,7 +155,7 @@ func scaled(tb testing.TB, m *machine, r hosts.Resolver) *hosts.Loop {
 	return l
 }
 
-// BenchmarkWake is one wake of the loop with 100,000 hosts that serve, for a change of one of them.
+// BenchmarkWake measures one step of the loop after a change to one of 100,000 active hosts.
 func BenchmarkWake(b *testing.B) {
 	m := newMachine(b)
 	m.tenant(b, "big")
@@ -175,7 +175,7 @@ func BenchmarkWake(b *testing.B) {
 		tx.PutCertificate(fleet.CertificateRecord{Certificate: c})
 	}
 	tx.Commit()
-	step := hosts.Steps(scaled(b, m, &slow{}))
+	step := hosts.Steps(newScaleLoop(b, m, &slowResolver{}))
 	for {
 		wake, err := step(b.Context())
 		if err != nil {

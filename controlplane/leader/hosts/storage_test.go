@@ -21,13 +21,13 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// storageMember is a member with real Raft on disk and mTLS, and the storage of its ACME client.
+// storageMember is a real Raft member with the storage of its ACME client.
 type storageMember struct {
 	*consensus.Node
 	id fleet.MemberID
-	// store and second are two over the same backend.
+	// store and second share one backend.
 	store, second *certstore.Store
-	ahead         atomic.Int64 // of its clock
+	ahead         atomic.Int64 // clock offset in nanoseconds
 }
 
 func (m *storageMember) Propose(ctx context.Context, h command.Header, b command.Body) (any, error) {
@@ -35,13 +35,13 @@ func (m *storageMember) Propose(ctx context.Context, h command.Header, b command
 	if err != nil {
 		return nil, err
 	}
-	answer, _, err := m.Apply(ctx, entry)
+	resp, _, err := m.Apply(ctx, entry)
 	if err != nil {
 		return nil, err
 	}
-	r, ok := answer.(fsm.Result)
+	r, ok := resp.(fsm.Result)
 	if !ok {
-		return nil, fmt.Errorf("answered %T", answer)
+		return nil, fmt.Errorf("unexpected result %T", resp)
 	}
 	if r.Err != nil {
 		return nil, r.Err
@@ -85,7 +85,7 @@ func storageMembers(t *testing.T, n int) []*storageMember {
 	if err := all[0].Bootstrap(); err != nil {
 		t.Fatal(err)
 	}
-	leads(t, all[0])
+	waitForLeader(t, all[0])
 	for _, m := range all[1:] {
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		err := all[0].AddVoter(ctx, m.id, m.Addr())
@@ -97,8 +97,8 @@ func storageMembers(t *testing.T, n int) []*storageMember {
 	return all
 }
 
-// leads waits until m leads and has applied what was committed before.
-func leads(t *testing.T, m *storageMember) {
+// waitForLeader waits until m is the leader and has applied all committed entries.
+func waitForLeader(t *testing.T, m *storageMember) {
 	t.Helper()
 	deadline := time.NewTimer(60 * time.Second)
 	defer deadline.Stop()
@@ -108,17 +108,17 @@ func leads(t *testing.T, m *storageMember) {
 		select {
 		case <-tick.C:
 		case <-deadline.C:
-			t.Fatalf("%s does not lead", m.id)
+			t.Fatalf("%s did not become leader", m.id)
 		}
 	}
 }
 
-func TestTheContractOfStorageOverRaft(t *testing.T) {
+func TestStorage_Contract(t *testing.T) {
 	m := storageMembers(t, 1)[0]
 	storetest.Run(t, m.store, m.second)
 }
 
-func TestALockIsHeldOverAChangeOfLeaderAndEndsWithItsLease(t *testing.T) {
+func TestStorage_LockSurvivesLeaderChange(t *testing.T) {
 	all := storageMembers(t, 3)
 	one, next := all[0], all[1]
 	ctx := t.Context()
@@ -133,20 +133,20 @@ func TestALockIsHeldOverAChangeOfLeaderAndEndsWithItsLease(t *testing.T) {
 	if err := one.TransferLeadership(moving, next.id); err != nil {
 		t.Fatal(err)
 	}
-	leads(t, next)
+	waitForLeader(t, next)
 	if got, err := next.store.Load(ctx, "acme/account"); err != nil || string(got) != "key" {
 		t.Errorf("%q, %v", got, err)
 	}
 	if taken, err := next.store.TryLock(ctx, "account"); taken || err != nil {
-		t.Errorf("the next leader took a lock that is held: %v, %v", taken, err)
+		t.Errorf("new leader acquired a held lock: %v, %v", taken, err)
 	}
-	// The holder leads no more, and can neither renew it nor give it back.
+	// The holder is no longer the leader, so it can neither renew nor release the lock.
 	if err := one.store.Unlock(ctx, "account"); !errors.Is(err, fleet.ErrUnavailable) {
-		t.Errorf("unlocked by a member that does not lead: %v", err)
+		t.Errorf("Unlock on a follower: got %v, want ErrUnavailable", err)
 	}
 	next.ahead.Store(int64(time.Minute))
 	if taken, err := next.store.TryLock(ctx, "account"); !taken || err != nil {
-		t.Errorf("its lease was over: %v, %v", taken, err)
+		t.Errorf("TryLock after lease expiry = %v, %v, want true", taken, err)
 	}
 	if err := next.store.Unlock(ctx, "account"); err != nil {
 		t.Error(err)

@@ -34,32 +34,32 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// world is all that a host needs to become active, for real but for consensus and the edge's program: the state
-// machine, the heads loop, the edge zone's DNS server, customers' DNS, edges on loopback, and a certificate authority.
-type world struct {
+// fixture has everything that a host needs to become active: the state machine, the manifest loop, the edge zone's DNS
+// server, customer DNS, nodes on loopback and a CA. Raft and the node binary are simulated.
+type fixture struct {
 	*machine
 	t   *testing.T
 	lib *blobs.Library
 	ca  *pebbletest.Pebble
-	// web and secure are the ports of the edges.
-	web, secure uint16
-	resolver    string
+	// httpPort and tlsPort are the ports of the nodes.
+	httpPort, tlsPort uint16
+	resolver          string
 
-	mu      sync.Mutex
-	records map[string]string // customers' CNAMEs
-	silent  map[fleet.NodeID]bool
-	skew    time.Duration
+	mu           sync.Mutex
+	records      map[string]string // customer CNAME records
+	unresponsive map[fleet.NodeID]bool
+	skew         time.Duration
 }
 
 var edgeAddrs = map[fleet.NodeID]netip.Addr{"n1": netip.MustParseAddr("127.0.0.11"), "n2": netip.MustParseAddr("127.0.0.12")}
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	return newWorldWith(t, pebbletest.Options{})
+	return newFixtureWith(t, pebbletest.Options{})
 }
 
-// newWorldWith is newWorld with a certificate authority of another kind.
-func newWorldWith(t *testing.T, ca pebbletest.Options) *world {
+// newFixtureWith is like newFixture with custom CA options.
+func newFixtureWith(t *testing.T, ca pebbletest.Options) *fixture {
 	t.Helper()
 	var nodes []fleet.Node
 	for id, a := range edgeAddrs {
@@ -68,29 +68,29 @@ func newWorldWith(t *testing.T, ca pebbletest.Options) *world {
 			Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true},
 		})
 	}
-	w := &world{machine: newMachine(t, nodes...), t: t, records: map[string]string{}, silent: map[fleet.NodeID]bool{}}
+	w := &fixture{machine: newMachine(t, nodes...), t: t, records: map[string]string{}, unresponsive: map[fleet.NodeID]bool{}}
 	w.tenant(t, "acme")
 	w.lib = blobs.New(w.state, w.keys)
 	h := &manifests.Loop{State: w.state, Library: w.lib, Proposer: w.machine, Publish: func(string, []byte) error { return nil }, Now: w.now}
 	w.background(h.Run)
 	w.background(w.acknowledge)
-	w.web = listenAll(t, func(l net.Listener) { _ = http.Serve(l, http.HandlerFunc(w.answerHTTP)) })
-	w.secure = listenAll(t, func(l net.Listener) {
-		_ = http.Serve(tls.NewListener(l, &tls.Config{GetCertificate: w.certificate, GetConfigForClient: w.validation}), http.NotFoundHandler())
+	w.httpPort = listenAll(t, func(l net.Listener) { _ = http.Serve(l, http.HandlerFunc(w.serveHTTP01)) })
+	w.tlsPort = listenAll(t, func(l net.Listener) {
+		_ = http.Serve(tls.NewListener(l, &tls.Config{GetCertificate: w.certificate, GetConfigForClient: w.tlsALPN01Config}), http.NotFoundHandler())
 	})
-	zoneServer, err := dns.Listen(dns.Options{Listen: "127.0.0.1:0", Source: source{w.state}, Telemetry: observability.Discard()})
+	zoneServer, err := dns.Listen(dns.Options{Listen: "127.0.0.1:0", Source: zoneSource{w.state}, Telemetry: observability.Discard()})
 	if err != nil {
 		t.Fatal(err)
 	}
 	w.background(zoneServer.Run)
-	w.resolver = w.recursive(zoneServer.Addr().String())
-	ca.Resolver, ca.HTTPPort, ca.TLSPort = w.resolver, int(w.web), int(w.secure)
+	w.resolver = w.startResolver(zoneServer.Addr().String())
+	ca.Resolver, ca.HTTPPort, ca.TLSPort = w.resolver, int(w.httpPort), int(w.tlsPort)
 	w.ca = pebbletest.Start(t, ca)
 	return w
 }
 
 // background runs work until the test ends.
-func (w *world) background(work func(context.Context) error) {
+func (w *fixture) background(work func(context.Context) error) {
 	w.t.Helper()
 	ctx, cancel := context.WithCancel(w.t.Context())
 	done := make(chan error, 1)
@@ -103,13 +103,13 @@ func (w *world) background(work func(context.Context) error) {
 	})
 }
 
-func (w *world) now() time.Time {
+func (w *fixture) now() time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return time.Now().UTC().Add(w.skew)
 }
 
-func (w *world) set(records ...fleet.Record) {
+func (w *fixture) setRecords(records ...fleet.Record) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, r := range records {
@@ -117,26 +117,26 @@ func (w *world) set(records ...fleet.Record) {
 	}
 }
 
-func (w *world) quiet(id fleet.NodeID, silent bool) {
+func (w *fixture) setUnresponsive(id fleet.NodeID, unresponsive bool) {
 	w.mu.Lock()
-	w.silent[id] = silent
+	w.unresponsive[id] = unresponsive
 	w.mu.Unlock()
 }
 
-// acknowledge plays the nodes' reports: each has what the committed heads name, at once.
-func (w *world) acknowledge(ctx context.Context) error {
+// acknowledge simulates nodes that apply and acknowledge every committed manifest immediately.
+func (w *fixture) acknowledge(ctx context.Context) error {
 	for ctx.Err() == nil {
 		ws := w.state.Watch(state.Manifests)
-		head, ok := w.state.Read().Manifest(fleet.DefaultGroup, fleet.ManifestCerts)
+		m, ok := w.state.Read().Manifest(fleet.DefaultGroup, fleet.ManifestCerts)
 		var cmd command.NodesReport
 		for _, n := range w.state.Read().Nodes() {
 			w.mu.Lock()
-			silent := w.silent[n.ID]
+			unresponsive := w.unresponsive[n.ID]
 			w.mu.Unlock()
-			if r, _ := n.Observed.Manifest(fleet.ManifestCerts); !ok || silent || r.Version == head.Version {
+			if r, _ := n.Observed.Manifest(fleet.ManifestCerts); !ok || unresponsive || r.Version == m.Version {
 				continue
 			}
-			n.Observed.Manifests = []fleet.ManifestReport{{Kind: fleet.ManifestCerts, Version: head.Version, Root: head.Root}}
+			n.Observed.Manifests = []fleet.ManifestReport{{Kind: fleet.ManifestCerts, Version: m.Version, Root: m.Root}}
 			cmd.Reports = append(cmd.Reports, command.NodeReport{ID: n.ID, Observed: n.Observed})
 		}
 		if len(cmd.Reports) > 0 {
@@ -145,18 +145,18 @@ func (w *world) acknowledge(ctx context.Context) error {
 			}
 		}
 		pause, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
-		_ = ws.WatchCtx(pause) // either way the heads are looked at again
+		_ = ws.WatchCtx(pause) // a change and a timeout both start the next round
 		cancel()
 	}
 	return nil
 }
 
-// answerHTTP is port 80 of the edges. One that is silent knows no answer.
-func (w *world) answerHTTP(rw http.ResponseWriter, r *http.Request) {
+// serveHTTP01 simulates port 80 of the nodes. An unresponsive node does not have the challenge response.
+func (w *fixture) serveHTTP01(rw http.ResponseWriter, r *http.Request) {
 	local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
 	w.mu.Lock()
 	for id, a := range edgeAddrs {
-		if local != nil && strings.HasPrefix(local.String(), a.String()+":") && w.silent[id] {
+		if local != nil && strings.HasPrefix(local.String(), a.String()+":") && w.unresponsive[id] {
 			w.mu.Unlock()
 			http.NotFound(rw, r)
 			return
@@ -165,15 +165,15 @@ func (w *world) answerHTTP(rw http.ResponseWriter, r *http.Request) {
 	w.mu.Unlock()
 	for _, c := range w.state.Read().Challenges() {
 		if c.Type == fleet.ChallengeHTTP01 && strings.HasSuffix(r.URL.Path, "/"+c.Token) && strings.Split(r.Host, ":")[0] == string(c.Host) {
-			_, _ = io.WriteString(rw, c.Response) // the CA sees a broken answer
+			_, _ = io.WriteString(rw, c.Response) // a write error shows as a failed validation
 			return
 		}
 	}
 	http.NotFound(rw, r)
 }
 
-// validation is what edges show a CA that looks for a TLS-ALPN-01 answer.
-func (w *world) validation(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+// tlsALPN01Config returns the TLS configuration for a TLS-ALPN-01 validation.
+func (w *fixture) tlsALPN01Config(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	if !alpn.IsChallenge(hello) {
 		return nil, nil
 	}
@@ -188,7 +188,7 @@ func (w *world) validation(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	return alpn.Config(cert), nil
 }
 
-func (w *world) certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+func (w *fixture) certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	c, ok := w.state.Read().Certificate(fleet.HostName(hello.ServerName))
 	if !ok {
 		return nil, errors.New("unknown name")
@@ -201,11 +201,11 @@ func (w *world) certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error
 	if err != nil {
 		return nil, err
 	}
-	return &tls.Certificate{Certificate: ders(c.Chain), PrivateKey: private}, nil
+	return &tls.Certificate{Certificate: chainDER(c.Chain), PrivateKey: private}, nil
 }
 
-// recursive is a resolver: customers' CNAMEs, and the edge zone from its authoritative server.
-func (w *world) recursive(authoritative string) string {
+// startResolver starts a recursive resolver for the customer CNAME records and the edge zone.
+func (w *fixture) startResolver(authoritative string) string {
 	w.t.Helper()
 	handler := mdns.HandlerFunc(func(rw mdns.ResponseWriter, req *mdns.Msg) {
 		m := new(mdns.Msg).SetReply(req)
@@ -231,7 +231,7 @@ func (w *world) recursive(authoritative string) string {
 				m.Answer, m.Rcode = append(m.Answer, in.Answer...), in.Rcode
 			}
 		}
-		_ = rw.WriteMsg(m) // the client sees a missing answer
+		_ = rw.WriteMsg(m) // a write error shows as a missing answer
 	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -251,11 +251,11 @@ func (w *world) recursive(authoritative string) string {
 	return l.Addr().String()
 }
 
-// loop makes a host loop as the application does; wrap changes its options.
-func (w *world) loop(wrap func(*hosts.Options)) *hosts.Loop {
+// loop returns a host loop configured as in production. The optional wrap modifies its options.
+func (w *fixture) loop(wrap func(*hosts.Options)) *hosts.Loop {
 	w.t.Helper()
 	tel := observability.Discard()
-	ch := &hosts.Challenges{State: w.state, Proposer: w.machine, Fetch: w.lib.Blob, Now: w.now, Settle: time.Millisecond, Acknowledge: 2 * time.Second}
+	ch := &hosts.Challenges{State: w.state, Proposer: w.machine, Fetch: w.lib.Blob, Now: w.now, Settle: time.Millisecond, AckTimeout: 2 * time.Second}
 	issuer, err := issuance.New(issuance.Options{
 		Directory: w.ca.Directory, Roots: w.ca.Roots, Email: "ops@example.com", Challenges: ch, Telemetry: tel,
 		Storage: certstore.New(&hosts.Accounts{State: w.state, Proposer: w.machine, Now: w.now}, w.kek),
@@ -264,8 +264,8 @@ func (w *world) loop(wrap func(*hosts.Options)) *hosts.Loop {
 		w.t.Fatal(err)
 	}
 	o := hosts.Options{
-		State: w.state, Proposer: w.machine, Fetch: w.lib.Blob, Resolver: &check.Resolver{Servers: []string{w.resolver}}, Authorities: []hosts.Authority{{Directory: w.ca.Directory, Issuer: issuer, Identity: issuer.Identity}}, Challenges: ch,
-		Sealer: w.kek, Handshake: hosts.NewHandshake(w.ca.IssuerRoots(w.t), w.secure), Roots: w.ca.IssuerRoots(w.t), Telemetry: tel, Scale: 0.01, Now: w.now,
+		State: w.state, Proposer: w.machine, Fetch: w.lib.Blob, Resolver: &check.Resolver{Servers: []string{w.resolver}}, CAs: []hosts.CA{{Directory: w.ca.Directory, Issuer: issuer, Identity: issuer.Identity}}, Challenges: ch,
+		Sealer: w.kek, Handshake: hosts.NewHandshake(w.ca.IssuerRoots(w.t), w.tlsPort), Roots: w.ca.IssuerRoots(w.t), Telemetry: tel, Scale: 0.01, Now: w.now,
 	}
 	if wrap != nil {
 		wrap(&o)
@@ -282,16 +282,18 @@ func (w *world) loop(wrap func(*hosts.Options)) *hosts.Loop {
 	return l
 }
 
-// source is the edge zone over the state.
-type source struct{ state *state.Store }
+// zoneSource serves the edge zone from the state.
+type zoneSource struct{ state *state.Store }
 
-func (s source) Apex() dns.Apex { return dns.Apex{Zone: zone, Serial: uint32(s.state.Read().Index())} }
+func (s zoneSource) Apex() dns.Apex {
+	return dns.Apex{Zone: zone, Serial: uint32(s.state.Read().Index())}
+}
 
-func (source) Zone() fleet.HostName { return zone }
+func (zoneSource) Zone() fleet.HostName { return zone }
 
-func (source) Labels() iter.Seq[string] { return func(func(string) bool) {} }
+func (zoneSource) Labels() iter.Seq[string] { return func(func(string) bool) {} }
 
-func (s source) Label(label string) ([]dns.Edge, bool) {
+func (s zoneSource) Label(label string) ([]dns.Edge, bool) {
 	l, ok := s.state.Read().Label(label)
 	var edges []dns.Edge
 	nodes := dns.Serving(fleet.DNSSet{}, false, s.state.Read().Nodes(), nil)
@@ -304,7 +306,7 @@ func (s source) Label(label string) ([]dns.Edge, bool) {
 	return edges, ok
 }
 
-func (s source) DCV(label string) (values []string, ok, current bool) {
+func (s zoneSource) DCV(label string) (values []string, ok, current bool) {
 	v := s.state.Read()
 	_, ok = v.Label(label)
 	for _, c := range v.Challenges() {

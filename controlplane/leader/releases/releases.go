@@ -41,7 +41,7 @@ type Loop struct {
 
 // Run blocks until ctx ends or a proposal fails.
 func (l *Loop) Run(ctx context.Context) error {
-	return leader.Follow(ctx, pause, func() func(context.Context) error { return l.State.Watch(state.NodeReleases).WatchCtx }, l.step)
+	return leader.Reconcile(ctx, pause, func() func(context.Context) error { return l.State.Watch(state.NodeReleases).WatchCtx }, l.step)
 }
 
 // step does what is due and returns how long there will be nothing to do.

@@ -51,7 +51,7 @@ type Loop struct {
 // Run blocks until ctx ends or a proposal fails.
 func (l *Loop) Run(ctx context.Context) error {
 	watch := func() func(context.Context) error { return l.State.Watch(state.Revocations, state.Hosts).WatchCtx }
-	return leader.Follow(ctx, pause, watch, l.step)
+	return leader.Reconcile(ctx, pause, watch, l.step)
 }
 
 // step does what is due and returns how long there will be nothing to do, unless something changes.

@@ -276,3 +276,125 @@ func (a *API) freezeDelete(ctx context.Context, in *IDPath) (*Body[Empty], error
 	_, err := propose[any](ctx, a, command.FreezeDelete{ID: in.ID})
 	return &Body[Empty]{}, err
 }
+
+// catalog returns the current release catalog.
+func (a *API) catalog() fleet.Catalog {
+	p, _ := a.view().NodeReleases()
+	return fleet.Catalog{Listed: p.Releases(), Available: p.Available, Findings: a.view().ReleaseFindings(), Plans: p.Plans()}
+}
+
+// ownsGroup reports whether the token's tenant owns the group's nodes.
+func (a *API) ownsGroup(t fleet.Token, name fleet.GroupName) bool {
+	g, _ := a.view().Group(name)
+	return g.Owner != "" && g.Owner == t.Tenant
+}
+
+// nodeUpgrade starts a rollout to exactly the nodes that their owner lists.
+func (a *API) nodeUpgrade(ctx context.Context, in *Input[client.NodeUpgrade]) (*Body[fleet.NodeRollout], error) {
+	q, t := in.Body, callerOf(ctx).token
+	var group fleet.GroupName
+	var platform string
+	for i, id := range q.Nodes {
+		n, err := a.node(string(id))
+		if err != nil || t.Party() == fleet.Client && !a.ownsGroup(t, n.Spec.Group) {
+			return nil, fleet.NewError(fleet.ErrNotFound, "nodes", "node %.64s does not exist or is managed by the vendor: see 'fleetctl node list'", id)
+		}
+		if i > 0 && n.Spec.Group != group {
+			return nil, fleet.Invalid("nodes", "node %s is in group %s but %s is in %s: upgrade each group separately", q.Nodes[0], group, id, n.Spec.Group)
+		}
+		if group = n.Spec.Group; n.Observed.Supervisor != nil {
+			platform = n.Observed.Supervisor.Platform
+		}
+	}
+	if err := a.authorizeGroup(ctx, fleet.DutyNodeUpdate, group); err != nil {
+		return nil, err
+	}
+	if t.Party() == fleet.Vendor {
+		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "the vendor updates group %s in waves: use 'fleetctl rollout start RELEASE --group %[1]s'", group)
+	}
+	if q.Ruleset && (q.Release == "" || slices.ContainsFunc(a.view().NodesOf(group), func(n fleet.Node) bool { return !slices.Contains(q.Nodes, n.ID) })) {
+		return nil, fleet.Invalid("ruleset", "all nodes of group %s run the same managed rules release: specify its version and list every node", group)
+	}
+	if q.Release == "" {
+		if q.Release = a.catalog().Newest(platform); q.Release == "" {
+			return nil, fleet.NewError(fleet.ErrNotFound, "release", "there is no release for node %s yet", q.Nodes[0])
+		}
+	}
+	p, err := a.plan(ctx, client.RolloutRequest{Group: group, Release: q.Release, Ruleset: q.Ruleset}, q)
+	if err != nil {
+		return nil, err
+	}
+	if len(p.Skipped) > 0 && !q.Ruleset { // an unavailable node gets the rules later with its group
+		return nil, fleet.NewError(fleet.ErrConflict, "nodes", "node %s cannot take release %s: %s", p.Skipped[0].Node, q.Release, p.Skipped[0].Reason)
+	}
+	return a.startRollout(ctx, p, command.NodeRolloutStart{Supersede: q.Supersede, IgnoreFindings: q.IgnoreFindings})
+}
+
+func (a *API) registerKillSwitches() {
+	handle(a, op("killswitch-list", http.MethodGet, "/v1/killswitches", "List active kill switches", operators, fleet.PermNodesRead, fleet.DutyOperating), a.killSwitchList)
+	handle(a, op("killswitch-on", http.MethodPost, "/v1/killswitches", "Activate a kill switch, starting with a canary node", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeKillSwitchPut), a.killSwitchOn)
+	handle(a, op("killswitch-off", http.MethodDelete, "/v1/killswitches/{id}", "Deactivate a kill switch, starting with a canary node", operators, fleet.PermNodesWrite, fleet.DutyOperating).changes(command.TypeKillSwitchDelete), a.killSwitchOff)
+}
+
+func (a *API) killSwitchList(_ context.Context, _ *ReadQuery) (*Body[client.Page[fleet.KillSwitch]], error) {
+	return &Body[client.Page[fleet.KillSwitch]]{Body: client.Page[fleet.KillSwitch]{Items: append([]fleet.KillSwitch{}, a.view().KillSwitches()...)}}, nil
+}
+
+func (a *API) killSwitchOn(ctx context.Context, in *Input[client.KillSwitchCreate]) (*Body[fleet.KillSwitch], error) {
+	if err := a.authorizeAllGroups(ctx); err != nil {
+		return nil, err
+	}
+	b := in.Body
+	k, err := propose[fleet.KillSwitch](ctx, a, command.KillSwitchPut{Kind: b.Type, Value: b.Value, Tenant: b.Tenant, ExpiresAt: b.ExpiresAt.UTC()})
+	return &Body[fleet.KillSwitch]{Body: k}, err
+}
+
+func (a *API) killSwitchOff(ctx context.Context, in *IDPath) (*Body[Empty], error) {
+	if err := a.authorizeAllGroups(ctx); err != nil {
+		return nil, err
+	}
+	_, err := propose[any](ctx, a, command.KillSwitchDelete{ID: in.ID})
+	return &Body[Empty]{}, err
+}
+
+// retrySwitches restarts the rollout of a group's kill switches with the nodes that are up now.
+func (a *API) retrySwitches(ctx context.Context, s rollout.Snapshot) (*Body[fleet.NodeRollout], error) {
+	v := a.view()
+	last := v.SwitchRollouts()[s.Group.Name]
+	if last.ID != s.Rollout.ID || last.State == fleet.NodeRolloutSucceeded {
+		return nil, fleet.NewError(fleet.ErrConflict, "rollout", "nothing to retry: the group's kill switches come from rollout %s, which is %s", last.ID, last.State)
+	}
+	next := rollout.PlanSwitches(v, s.Group, last)
+	if len(next.NodeUpdates) == 0 {
+		return nil, fleet.NewError(fleet.ErrConflict, "rollout", "no node of group %s is up to be the canary: see 'fleetctl node list'", s.Group.Name)
+	}
+	r, err := propose[fleet.NodeRollout](ctx, a, command.NodeRolloutStart{Rollout: next, Supersede: true})
+	return &Body[fleet.NodeRollout]{Body: r}, err
+}
+
+// authorizeAllGroups requires permission to operate every group that has nodes, because kill switches apply to all of
+// them.
+func (a *API) authorizeAllGroups(ctx context.Context) error {
+	v := a.view()
+	for _, g := range v.Groups() {
+		if len(v.NodesOf(g.Name)) == 0 {
+			continue
+		}
+		if err := a.authorizeGroup(ctx, fleet.DutyOperating, g.Name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// switches returns the kill switches that apply to a tenant.
+func (a *API) switches(t fleet.TenantID) []fleet.BundleSwitch {
+	var out []fleet.BundleSwitch
+	tenant, _ := a.view().Tenant(t)
+	for _, k := range a.view().Switches(tenant.Spec.Group) {
+		if k.Tenant == "" || k.Tenant == t {
+			out = append(out, k)
+		}
+	}
+	return out
+}

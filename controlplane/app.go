@@ -86,7 +86,7 @@ type member struct {
 	resolver *check.Resolver
 	nodes    *nodes.Loop
 	// canary is nil without the KEK.
-	canary *canary.Loop
+	canary *canary.CanaryLoop
 	consul *consulIntegration
 	// hosts is nil without the KEK.
 	hosts *hosts.Loop
@@ -94,7 +94,7 @@ type member struct {
 	revocations *revocations.Loop
 	// integrations is nil without the KEK.
 	integrations *integrations.Loop
-	incidents    *incidents.Loop
+	incidents    *incidents.IncidentLoop
 	forward      *http.Transport
 	// forwardBlocking is the forwarding transport for blocking reads.
 	forwardBlocking *http.Transport
@@ -201,7 +201,7 @@ func (m *member) start(ctx context.Context) error {
 	if m.keys != nil {
 		m.integrations = integrations.New(integrations.Options{State: m.state, Proposer: m.raft, Events: m.events, Sealer: m.keys.Sealer, Send: delivery.Send, Telemetry: m.tel, Now: utcNow})
 	}
-	m.incidents = incidents.New(incidents.Options{State: m.state, Own: m.config.IncidentTenant, Notify: m.notify, Telemetry: m.tel, Now: utcNow})
+	m.incidents = incidents.NewIncidentLoop(incidents.IncidentOptions{State: m.state, VendorTenant: m.config.IncidentTenant, Notify: m.notify, Telemetry: m.tel, Now: utcNow})
 	m.components.Start(ctx, "dns", m.dns.Run)
 	m.startAPI(ctx, apiLn)
 	m.startRegistration(ctx)

@@ -28,7 +28,7 @@ func (m *member) startAudit(ctx context.Context) error {
 
 // auditLoop returns the leader loop that maintains the audit chain.
 func (m *member) auditLoop() *leaderaudit.Loop {
-	o := leaderaudit.Options{State: m.state, Proposer: m.raft, Voters: m.raft.voterIDs, Held: m.auditInventory, Keep: m.config.AuditRetain, Now: utcNow}
+	o := leaderaudit.Options{State: m.state, Proposer: m.raft, Voters: m.raft.voterIDs, Inventory: m.auditInventory, Retain: m.config.AuditRetain, Now: utcNow}
 	if m.keys != nil {
 		o.Sign = m.keys.SignAudit
 	}

@@ -128,7 +128,7 @@ func (m *member) startNodeService(ctx context.Context) error {
 	}
 	m.components.Start(ctx, "library", func(ctx context.Context) error { return m.library.Run(ctx, m.logDeriveError) })
 	m.rollouts.Sign, m.rollouts.Publish = m.keys.SignAssignment, m.bus.Publish
-	m.canary = canary.New(canary.Options{State: m.state, Proposer: m.raft, Library: m.library, Ask: m.requestReport, Telemetry: m.tel, Now: utcNow})
+	m.canary = canary.NewCanaryLoop(canary.CanaryOptions{State: m.state, Proposer: m.raft, Library: m.library, RequestReport: m.requestReport, Telemetry: m.tel, Now: utcNow})
 	m.components.Start(ctx, "bus answers", func(ctx context.Context) error { return m.bus.Serve(ctx, m.library, m.handleReport) })
 	return nil
 }

@@ -129,9 +129,9 @@ func (w *cluster) lead(i, keep int) {
 	for range 3 {
 		ctx, cancel := context.WithCancel(w.t.Context())
 		l := leader.New(leader.Options{
-			State: w.members[i].state, Proposer: w, Sign: sign, Keep: keep, Pause: time.Millisecond, Now: func() time.Time { return w.now },
+			State: w.members[i].state, Proposer: w, Sign: sign, Retain: keep, Interval: time.Millisecond, Now: func() time.Time { return w.now },
 			Voters: func() []fleet.MemberID { cancel(); return []fleet.MemberID{"m1", "m2", "m3"}[:len(w.members)] },
-			Held: func(_ context.Context, id fleet.MemberID) (map[fleet.Digest]bool, error) {
+			Inventory: func(_ context.Context, id fleet.MemberID) (map[fleet.Digest]bool, error) {
 				held := map[fleet.Digest]bool{}
 				for _, m := range w.members {
 					if m.id == id && !m.down {

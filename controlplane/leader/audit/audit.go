@@ -1,8 +1,9 @@
-// Package audit is the leader's loop over the audit chain: it seals the oldest entries into segments, takes them out of
-// the state once a majority of the voters holds their files, signs checkpoints, and removes join tokens long expired.
+// Package audit implements the leader loop that maintains the audit log. It archives the oldest entries into segments,
+// drops them from the state once a majority of the voters has stored the segment files, and signs checkpoints. It also
+// deletes expired join tokens.
 //
-// It owns no file (package controlplane/audit). Without the audit key nothing is sealed or signed and the state keeps
-// all entries; while a majority does not hold a segment, its entries stay in the state.
+// Package controlplane/audit writes the files. Without the audit key, nothing is archived or signed and all entries
+// stay in the state.
 package audit
 
 import (
@@ -17,60 +18,61 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/audit"
 )
 
-// Options configure the loop.
+// Options configures a Loop.
 type Options struct {
 	State    *state.Store
 	Proposer leader.Proposer
-	// Sign is nil on a member without the KEK.
+	// Sign is nil on a member that does not have the KEK.
 	Sign fleet.AuditSigner
-	// Voters lists the voting members; Held says which segments one of them has on its disk.
-	Voters func() []fleet.MemberID
-	Held   func(ctx context.Context, m fleet.MemberID) (map[fleet.Digest]bool, error)
-	// Keep is how many entries stay in the state; default 10,000. Segments have a tenth of it, at most 1,000.
-	Keep int
-	// Checkpoint is how long entries wait for a signature; default 15 min.
+	// Voters lists the voting members. Inventory returns the digests of the segments that a member has on disk.
+	Voters    func() []fleet.MemberID
+	Inventory func(ctx context.Context, m fleet.MemberID) (map[fleet.Digest]bool, error)
+	// Retain is the number of entries to keep in the state. The default is 10,000. A segment has a tenth of that, up to
+	// 1,000.
+	Retain int
+	// Checkpoint is the maximum time that an entry stays unsigned. The default is 15 minutes.
 	Checkpoint time.Duration
-	// Pause is the time between two looks; default 1 s.
-	Pause time.Duration
-	Now   func() time.Time
+	// Interval is the time between passes. The default is 1 s.
+	Interval time.Duration
+	Now      func() time.Time
 }
 
 const (
-	// DefaultKeep is the default of Options.Keep.
-	DefaultKeep = 10_000
-	// keepBytes bounds the sealed entries that stay in the state, whatever Keep says.
-	keepBytes = 64 << 20
-	// tokenLife is how long an expired join token is still known by its name, for people who ask why it is refused.
-	tokenLife = 24 * time.Hour
-	// maxReap is what one command may remove.
+	// DefaultRetain is the default of Options.Retain.
+	DefaultRetain = 10_000
+	// maxRetainedBytes limits the size of the archived entries in the state, regardless of Retain.
+	maxRetainedBytes = 64 << 20
+	// expiredTokenRetention is how long an expired join token is kept, so that its use gets a specific error.
+	expiredTokenRetention = 24 * time.Hour
+	// maxReap is the maximum number of join tokens that one command deletes.
 	maxReap = 256
-	// overhead is about what an entry has beside before and after, in bytes.
-	overhead = 512
+	// entryOverhead is the approximate size in bytes of an entry without its Before and After values.
+	entryOverhead = 512
 )
 
-// Loop is the loop.
+// Loop archives and signs the audit log.
 type Loop struct{ o Options }
 
-// New makes the loop.
+// New returns a Loop.
 func New(o Options) *Loop {
-	if o.Keep == 0 {
-		o.Keep = DefaultKeep
+	if o.Retain == 0 {
+		o.Retain = DefaultRetain
 	}
 	if o.Checkpoint == 0 {
 		o.Checkpoint = 15 * time.Minute
 	}
-	if o.Pause == 0 {
-		o.Pause = time.Second
+	if o.Interval == 0 {
+		o.Interval = time.Second
 	}
 	return &Loop{o}
 }
 
-// Run blocks until ctx ends or a proposal fails.
+// Run runs the loop until ctx is canceled or a proposal fails.
 func (l *Loop) Run(ctx context.Context) error {
-	tick := time.NewTicker(l.o.Pause)
+	tick := time.NewTicker(l.o.Interval)
 	defer tick.Stop()
 	for {
-		for _, step := range []func(context.Context) error{l.seal, l.drop, l.checkpoint, l.reap} {
+		for _, step := range []func(context.Context) error{l.archive, l.drop, l.checkpoint, l.reap} {
 			if err := step(ctx); err != nil {
 				return err
 			}
@@ -90,12 +92,12 @@ func (l *Loop) propose(ctx context.Context, b command.Body) error {
 	return nil
 }
 
-// seal seals what is ready, segment by segment.
-func (l *Loop) seal(ctx context.Context) error {
+// archive archives all complete segments.
+func (l *Loop) archive(ctx context.Context) error {
 	for l.o.Sign != nil && ctx.Err() == nil {
 		v := l.o.State.Read()
 		cluster, _ := v.Cluster()
-		entries := l.ready(v)
+		entries := l.nextSegment(v)
 		if len(entries) == 0 {
 			return nil
 		}
@@ -114,46 +116,46 @@ func (l *Loop) seal(ctx context.Context) error {
 	return nil
 }
 
-// size is how many entries a segment has.
-func (l *Loop) size() int { return min(max(l.o.Keep/10, 1), fleet.MaxAuditSegment) }
+// segmentSize returns the number of entries per segment.
+func (l *Loop) segmentSize() int { return min(max(l.o.Retain/10, 1), fleet.MaxAuditSegment) }
 
-// ready are the entries of the next segment, when there are enough of them in number or in bytes.
-func (l *Loop) ready(v *state.View) []fleet.AuditEntry {
+// nextSegment returns the entries of the next segment, or nil if they reach neither the count nor the size limit.
+func (l *Loop) nextSegment(v *state.View) []fleet.AuditEntry {
 	var entries []fleet.AuditEntry
 	bytes := 0
 	for e := range v.AuditFrom("", v.AuditArchived()+1) {
 		entries = append(entries, e)
-		if bytes += overhead + len(e.Before) + len(e.After); len(entries) == l.size() || bytes >= audit.MaxSegmentBytes {
+		if bytes += entryOverhead + len(e.Before) + len(e.After); len(entries) == l.segmentSize() || bytes >= audit.MaxSegmentBytes {
 			return entries
 		}
 	}
 	return nil
 }
 
-// drop takes the oldest segments out of the state while there is more than is to be kept.
+// drop deletes the entries of the oldest segments while the state exceeds the retention limits.
 func (l *Loop) drop(ctx context.Context) error {
-	var held []map[fleet.Digest]bool
+	var inventories []map[fleet.Digest]bool
 	voters := l.o.Voters()
 	for ctx.Err() == nil {
 		v := l.o.State.Read()
-		s, over := l.oldest(v)
-		if !over {
+		s, due := l.oldestSegment(v)
+		if !due {
 			return nil
 		}
-		if held == nil {
+		if inventories == nil {
 			for _, m := range voters {
-				if h, err := l.o.Held(ctx, m); err == nil { // one that is away holds nothing
-					held = append(held, h)
+				if h, err := l.o.Inventory(ctx, m); err == nil { // an unreachable member counts as not having the segment
+					inventories = append(inventories, h)
 				}
 			}
 		}
-		holders := 0
-		for _, h := range held {
+		replicas := 0
+		for _, h := range inventories {
 			if h[s.Digest] {
-				holders++
+				replicas++
 			}
 		}
-		if 2*holders <= len(voters) {
+		if 2*replicas <= len(voters) {
 			return nil
 		}
 		if err := l.propose(ctx, command.AuditDrop{From: s.From}); err != nil {
@@ -163,8 +165,9 @@ func (l *Loop) drop(ctx context.Context) error {
 	return nil
 }
 
-// oldest is the oldest segment whose entries are still in the state, and whether they should leave it.
-func (l *Loop) oldest(v *state.View) (fleet.AuditSegment, bool) {
+// oldestSegment returns the oldest segment whose entries are in the state and reports whether they are due to be
+// dropped.
+func (l *Loop) oldestSegment(v *state.View) (fleet.AuditSegment, bool) {
 	first, head := v.AuditFirst(), v.AuditHead().Seq
 	s, ok := v.AuditSegmentAt(first)
 	if !ok || s.From != first || s.Dropped || s.To >= head {
@@ -174,10 +177,10 @@ func (l *Loop) oldest(v *state.View) (fleet.AuditSegment, bool) {
 	for other := range v.AuditSegments(first) {
 		bytes += other.Bytes
 	}
-	return s, head-s.To >= uint64(l.o.Keep) || bytes > keepBytes
+	return s, head-s.To >= uint64(l.o.Retain) || bytes > maxRetainedBytes
 }
 
-// checkpoint signs entries that have waited long enough without a segment.
+// checkpoint signs the unarchived entries once the oldest unsigned entry has reached the checkpoint age.
 func (l *Loop) checkpoint(ctx context.Context) error {
 	v := l.o.State.Read()
 	head := v.AuditHead()
@@ -205,11 +208,11 @@ func (l *Loop) checkpoint(ctx context.Context) error {
 	return l.propose(ctx, command.AuditCheckpoint{Checkpoint: c})
 }
 
-// reap removes join tokens that expired a while ago.
+// reap deletes join tokens that have been expired for expiredTokenRetention.
 func (l *Loop) reap(ctx context.Context) error {
 	var cmd command.JoinTokensReap
 	for _, t := range l.o.State.Read().JoinTokens() {
-		if l.o.Now().Sub(t.ExpiresAt) >= tokenLife && len(cmd.IDs) < maxReap {
+		if l.o.Now().Sub(t.ExpiresAt) >= expiredTokenRetention && len(cmd.IDs) < maxReap {
 			cmd.IDs = append(cmd.IDs, t.ID)
 		}
 	}

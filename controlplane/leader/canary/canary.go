@@ -1,8 +1,9 @@
-// Package canary is the leader's loop that brings the tenants' own changes to their nodes by way of one node of the group.
+// Package canary implements the leader loop that tests tenant changes on one node of a group before it promotes them to
+// all nodes.
 //
-// What becomes of a change is decided by package rollout; where it stands is in the state. This loop gathers what the
-// canary shows, in memory: a new leader goes on from the state and watches the bake anew. It does not touch bundles and
-// heads: the heads loop sees from the state what each node is to run.
+// Package rollout makes the decisions, and the progress is stored in the state. The loop collects evidence from the
+// canary in memory, so a new leader restarts the bake. The manifest loop derives from the state which content each node
+// runs.
 package canary
 
 import (
@@ -24,54 +25,56 @@ import (
 	"github.com/edgefleet/edgefleet/rollout"
 )
 
-// Library knows the bundles.
-type Library interface {
-	// CanaryDigest is the digest of a tenant's bundle with the change that only the canary runs; false while the library is older
-	// than the state at index.
+// CanaryLibrary provides the bundles that canaries run.
+type CanaryLibrary interface {
+	// Trial returns the digest of a tenant's bundle with the change under test. It reports false until the library has
+	// caught up with index.
 	CanaryDigest(g fleet.GroupName, t fleet.TenantID, k fleet.ManifestKind, index uint64) (fleet.Digest, bool)
 	Blob(d fleet.Digest) ([]byte, error)
 }
 
-// Options configure the loop. All fields are required.
-type Options struct {
+// CanaryOptions configures a CanaryLoop. All fields are required.
+type CanaryOptions struct {
 	State    *state.Store
 	Proposer leader.Proposer
-	Library  Library
-	// Ask has a node report at once; it must not block, and may fail: nodes report all the time.
-	Ask       func(fleet.NodeID)
-	Telemetry *observability.Telemetry
-	Now       func() time.Time
+	Library  CanaryLibrary
+	// RequestReport requests an immediate report from a node. It must not block. It may fail, because nodes also report
+	// periodically.
+	RequestReport func(fleet.NodeID)
+	Telemetry     *observability.Telemetry
+	Now           func() time.Time
 }
 
 const (
-	// queue bounds the reports that wait; more are dropped, the next one says the same.
-	queue = 1024
-	// batch bounds the steps of one command.
-	batch = 500
-	// pause is the least time between two looks at the state: changes that come together go together.
-	pause = 20 * time.Millisecond
-	// look is the longest time between two looks while a change is under way, and between two questions to a canary.
-	look = 500 * time.Millisecond
-	// rest is the same while none is.
-	rest = time.Minute
+	// canaryQueueSize limits the queued reports. Dropping a report is harmless because the next one repeats its totals.
+	canaryQueueSize = 1024
+	// canaryStepsPerCommand limits the steps in one command.
+	canaryStepsPerCommand = 500
+	// canaryMinInterval is the minimum time between passes, which batches concurrent changes.
+	canaryMinInterval = 20 * time.Millisecond
+	// canaryPollInterval is the maximum time between passes while a change is pending, and the minimum time between
+	// report requests to a canary.
+	canaryPollInterval = 500 * time.Millisecond
+	// canaryIdleInterval is the maximum time between passes while no change is pending.
+	canaryIdleInterval = time.Minute
 )
 
-// Loop is the loop. Report may be called at any time, also when this member does not lead.
-type Loop struct {
-	o       Options
+// CanaryLoop drives the canary rollouts of tenant changes. Report may be called at any time, also on a follower.
+type CanaryLoop struct {
+	o       CanaryOptions
 	reports chan fleet.Report
 	steps   metric.Int64Counter
 }
 
-// New makes the loop.
-func New(o Options) *Loop {
-	l := &Loop{o: o, reports: make(chan fleet.Report, queue), steps: o.Telemetry.Counter("edgefleet_tenant_rollout_steps_total")}
-	o.Telemetry.Gauge("edgefleet_tenant_rollouts", l.underWay)
+// NewCanaryLoop returns a CanaryLoop and registers its metrics.
+func NewCanaryLoop(o CanaryOptions) *CanaryLoop {
+	l := &CanaryLoop{o: o, reports: make(chan fleet.Report, canaryQueueSize), steps: o.Telemetry.Counter("edgefleet_tenant_rollout_steps_total")}
+	o.Telemetry.Gauge("edgefleet_tenant_rollouts", l.countRollouts)
 	return l
 }
 
-// underWay counts the tenants whose changes not every node runs.
-func (l *Loop) underWay() []observability.Sample {
+// countRollouts counts the tenant rollouts by state.
+func (l *CanaryLoop) countRollouts() []observability.Sample {
 	count := map[string]float64{string(fleet.RolloutWaiting): 0, string(fleet.RolloutCanary): 0, string(fleet.RolloutStopped): 0, "quarantined": 0}
 	for _, r := range l.o.State.Read().TenantRollouts() {
 		if r.Quarantine != nil {
@@ -87,9 +90,9 @@ func (l *Loop) underWay() []observability.Sample {
 	return out
 }
 
-// Report takes a node's report; it never blocks, and drops those that say nothing of a change.
-func (l *Loop) Report(r fleet.Report) {
-	if r.Validate() != nil || !l.watched(r.Node) {
+// Report queues a node's report. It never blocks and ignores nodes that are not canaries.
+func (l *CanaryLoop) Report(r fleet.Report) {
+	if r.Validate() != nil || !l.isCanary(r.Node) {
 		return
 	}
 	select {
@@ -98,8 +101,8 @@ func (l *Loop) Report(r fleet.Report) {
 	}
 }
 
-// watched reports whether a node is the canary of its group.
-func (l *Loop) watched(id fleet.NodeID) bool {
+// isCanary reports whether a node is the canary of its group.
+func (l *CanaryLoop) isCanary(id fleet.NodeID) bool {
 	v := l.o.State.Read()
 	n, ok := v.Node(id)
 	if !ok {
@@ -109,12 +112,12 @@ func (l *Loop) watched(id fleet.NodeID) bool {
 	return ok && c.Node == id
 }
 
-// Run blocks until ctx ends or a proposal fails.
-func (l *Loop) Run(ctx context.Context) error {
-	seen := &observer{library: l.o.Library, watches: map[fleet.TenantID]*watch{}, nodes: map[fleet.NodeID]*history{}}
+// Run runs the loop until ctx is canceled or a proposal fails.
+func (l *CanaryLoop) Run(ctx context.Context) error {
+	obs := &canaryObserver{library: l.o.Library, watches: map[fleet.TenantID]*changeWatch{}, nodes: map[fleet.NodeID]*canaryHistory{}}
 	for ctx.Err() == nil {
 		changed := l.o.State.Watch(state.TenantRollouts, state.CanaryPolicies, state.Groups)
-		wait, err := l.step(ctx, seen)
+		wait, err := l.step(ctx, obs)
 		if err != nil {
 			return err
 		}
@@ -122,30 +125,30 @@ func (l *Loop) Run(ctx context.Context) error {
 		select {
 		case <-changed.WatchCh(until):
 		case r := <-l.reports:
-			seen.see(l.o.State.Read(), r, l.o.Now())
+			obs.observe(l.o.State.Read(), r, l.o.Now())
 		}
 		stop()
-		for more := true; more; { // what came with it
+		for more := true; more; { // drain the queued reports
 			select {
 			case r := <-l.reports:
-				seen.see(l.o.State.Read(), r, l.o.Now())
+				obs.observe(l.o.State.Read(), r, l.o.Now())
 			default:
 				more = false
 			}
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(pause):
+		case <-time.After(canaryMinInterval):
 		}
 	}
 	return nil
 }
 
-// step does what is due and returns how long there may be nothing to do.
-func (l *Loop) step(ctx context.Context, seen *observer) (time.Duration, error) {
-	v, now, wait := l.o.State.Read(), l.o.Now(), rest
+// step advances all tenant rollouts and returns the time until the next pass.
+func (l *CanaryLoop) step(ctx context.Context, obs *canaryObserver) (time.Duration, error) {
+	v, now, wait := l.o.State.Read(), l.o.Now(), canaryIdleInterval
 	if _, ok := v.Cluster(); !ok {
-		return rest, nil
+		return canaryIdleInterval, nil
 	}
 	changes := map[fleet.GroupName][]fleet.TenantRollout{}
 	for _, r := range v.TenantRollouts() {
@@ -153,11 +156,11 @@ func (l *Loop) step(ctx context.Context, seen *observer) (time.Duration, error) 
 			changes[g] = append(changes[g], r)
 		}
 	}
-	seen.forget(v)
+	obs.prune(v)
 	for _, g := range v.Groups() {
 		policy, ok := v.CanaryPolicy(g.Name)
 		if !ok {
-			if err := l.found(ctx, g.Name); err != nil {
+			if err := l.createDefaultPolicy(ctx, g.Name); err != nil {
 				return 0, err
 			}
 			continue
@@ -165,25 +168,26 @@ func (l *Loop) step(ctx context.Context, seen *observer) (time.Duration, error) 
 		if len(changes[g.Name]) == 0 {
 			continue
 		}
-		steps, left := rollout.Group{
-			Bake: policy.Bake(), Canary: policy.Node, Nodes: v.NodesOf(g.Name), Changes: changes[g.Name], Evidence: seen.evidence(),
-			Policy: v.Updates(g.Name).Policy, RequiredFormats: needs(v, g.Name, changes[g.Name]), Release: observability.Version,
+		steps, remaining := rollout.Group{
+			Bake: policy.Bake(), Canary: policy.Node, Nodes: v.NodesOf(g.Name), Changes: changes[g.Name], Evidence: obs.evidence(),
+			Policy: v.Updates(g.Name).Policy, RequiredFormats: requiredFormats(v, g.Name, changes[g.Name]), Release: observability.Version,
 		}.Advance(now)
 		if err := l.advance(ctx, steps); err != nil {
 			return 0, err
 		}
 		if slices.ContainsFunc(changes[g.Name], func(r fleet.TenantRollout) bool { return r.Quarantine == nil && r.State != fleet.RolloutStopped }) {
-			wait = min(wait, max(left, pause), look)
-			if policy.Node != "" && seen.due(v, policy, changes[g.Name], now) {
-				l.o.Ask(policy.Node)
+			wait = min(wait, max(remaining, canaryMinInterval), canaryPollInterval)
+			if policy.Node != "" && obs.needsReport(v, policy, changes[g.Name], now) {
+				l.o.RequestReport(policy.Node)
 			}
 		}
 	}
 	return wait, nil
 }
 
-// needs are the formats of bundles that the settings of changes' tenants need; nil while every node understands all.
-func needs(v *state.View, g fleet.GroupName, changes []fleet.TenantRollout) map[fleet.TenantID]int {
+// requiredFormats returns the bundle format that each changed tenant needs. It returns nil if all nodes support the
+// current format.
+func requiredFormats(v *state.View, g fleet.GroupName, changes []fleet.TenantRollout) map[fleet.TenantID]int {
 	if !slices.ContainsFunc(v.NodesOf(g), func(n fleet.Node) bool { return n.Observed.Format < fleet.BundleFormat }) {
 		return nil
 	}
@@ -199,8 +203,9 @@ func needs(v *state.View, g fleet.GroupName, changes []fleet.TenantRollout) map[
 	return formats
 }
 
-// found gives a group the usual policy. While a member is too old to know what that is, there is none.
-func (l *Loop) found(ctx context.Context, g fleet.GroupName) error {
+// createDefaultPolicy gives a group the default canary policy. The group has no policy while any member is too old to
+// support the command.
+func (l *CanaryLoop) createDefaultPolicy(ctx context.Context, g fleet.GroupName) error {
 	p := command.CanaryPolicyPut{Put: command.Put{Create: true}, Group: g, BakeSeconds: int(fleet.DefaultBake.Seconds())}
 	_, err := l.o.Proposer.Propose(ctx, leader.Header("canary", l.o.Now()), p)
 	if err != nil && !errors.Is(err, fleet.ErrConflict) {
@@ -209,10 +214,10 @@ func (l *Loop) found(ctx context.Context, g fleet.GroupName) error {
 	return nil
 }
 
-func (l *Loop) advance(ctx context.Context, steps []fleet.RolloutStep) error {
-	for part := range slices.Chunk(steps, batch) {
+func (l *CanaryLoop) advance(ctx context.Context, steps []fleet.RolloutStep) error {
+	for part := range slices.Chunk(steps, canaryStepsPerCommand) {
 		if _, err := l.o.Proposer.Propose(ctx, leader.Header("canary", l.o.Now()), command.RolloutsAdvance{Steps: part}); err != nil {
-			return fmt.Errorf("advance tenants' changes: %w", err)
+			return fmt.Errorf("advance tenant rollouts: %w", err)
 		}
 		for _, s := range part {
 			l.steps.Add(ctx, 1, metric.WithAttributes(attribute.String("to", string(s.To))))
@@ -220,7 +225,7 @@ func (l *Loop) advance(ctx context.Context, steps []fleet.RolloutStep) error {
 			if s.Reason != "" {
 				level = slog.LevelWarn
 			}
-			l.o.Telemetry.Logger.Log(ctx, level, "tenant's change moves on", "tenant", s.Tenant, "from", string(s.From), "to", string(s.To), "node", s.Node, "reason", s.Reason)
+			l.o.Telemetry.Logger.Log(ctx, level, "tenant rollout advanced", "tenant", s.Tenant, "from", string(s.From), "to", string(s.To), "node", s.Node, "reason", s.Reason)
 		}
 	}
 	return nil

@@ -22,24 +22,24 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// cluster is a real state machine with a node that runs what it is to run, and says so when it is asked.
-type cluster struct {
+// canaryCluster is a real state machine with a simulated canary that reports on request.
+type canaryCluster struct {
 	t       *testing.T
 	state   *state.Store
 	machine *fsm.FSM
-	loop    *canary.Loop
+	loop    *canary.CanaryLoop
 
 	mu    sync.Mutex
 	index uint64
-	// trees has what the node was sent; node is what it reports beside.
+	// trees holds the blobs sent to the canary, and node the template of its reports.
 	trees map[fleet.Digest][]byte
 	node  fleet.Report
 }
 
-func newCluster(t *testing.T) *cluster {
+func newCanaryCluster(t *testing.T) *canaryCluster {
 	t.Helper()
 	s := state.New()
-	c := &cluster{t: t, state: s, machine: fsm.New(s), trees: map[fleet.Digest][]byte{}, node: fleet.Report{Node: "n1", Boot: "b1", Serving: true}}
+	c := &canaryCluster{t: t, state: s, machine: fsm.New(s), trees: map[fleet.Digest][]byte{}, node: fleet.Report{Node: "n1", Boot: "b1", Serving: true}}
 	tx := s.Write()
 	tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Incarnation: 1}})
 	tx.PutGroup(fleet.Group{Name: fleet.DefaultGroup})
@@ -54,7 +54,7 @@ func newCluster(t *testing.T) *cluster {
 	return c
 }
 
-func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (c *canaryCluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
 	entry, err := command.Encode(h, b)
 	if err != nil {
 		return nil, err
@@ -69,8 +69,8 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 	return r.Object, nil
 }
 
-// bundleOf is what a tenant's bundle is here: the ids of the rules that the canary is to run.
-func (c *cluster) bundleOf(t fleet.TenantID) []byte {
+// bundleOf returns a fake bundle with the rules that the canary should run for a tenant.
+func (c *canaryCluster) bundleOf(t fleet.TenantID) []byte {
 	var rules []fleet.BundleRule
 	if r, ok := c.state.Read().TenantRollout(t); ok {
 		rules = r.Stable.Rules
@@ -81,11 +81,11 @@ func (c *cluster) bundleOf(t fleet.TenantID) []byte {
 	return fmt.Append(nil, t, rules)
 }
 
-func (c *cluster) CanaryDigest(_ fleet.GroupName, t fleet.TenantID, _ fleet.ManifestKind, _ uint64) (fleet.Digest, bool) {
+func (c *canaryCluster) CanaryDigest(_ fleet.GroupName, t fleet.TenantID, _ fleet.ManifestKind, _ uint64) (fleet.Digest, bool) {
 	return fleet.DigestOf(c.bundleOf(t)), true
 }
 
-func (c *cluster) Blob(d fleet.Digest) ([]byte, error) {
+func (c *canaryCluster) Blob(d fleet.Digest) ([]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if b, ok := c.trees[d]; ok {
@@ -94,10 +94,10 @@ func (c *cluster) Blob(d fleet.Digest) ([]byte, error) {
 	return nil, fleet.ErrNotFound
 }
 
-// ask has the canary report that it runs what it is to run.
-func (c *cluster) ask(n fleet.NodeID) {
+// requestReport makes the canary report that it runs the expected bundles.
+func (c *canaryCluster) requestReport(n fleet.NodeID) {
 	if n != "n1" {
-		c.t.Errorf("asked %s", n)
+		c.t.Errorf("report requested from %s, want n1", n)
 	}
 	tree, err := bundle.Build(map[fleet.TenantID][]byte{"acme": c.bundleOf("acme"), "beta": c.bundleOf("beta")})
 	if err != nil {
@@ -111,8 +111,8 @@ func (c *cluster) ask(n fleet.NodeID) {
 	c.loop.Report(r)
 }
 
-func (c *cluster) run() (stop func() error) {
-	c.loop = canary.New(canary.Options{State: c.state, Proposer: c, Library: c, Ask: c.ask, Telemetry: observability.Discard(), Now: time.Now})
+func (c *canaryCluster) run() (stop func() error) {
+	c.loop = canary.NewCanaryLoop(canary.CanaryOptions{State: c.state, Proposer: c, Library: c, RequestReport: c.requestReport, Telemetry: observability.Discard(), Now: time.Now})
 	ctx, cancel := context.WithCancel(c.t.Context())
 	done := make(chan error, 1)
 	go func() { done <- c.loop.Run(ctx) }()
@@ -123,8 +123,8 @@ func (c *cluster) run() (stop func() error) {
 	}
 }
 
-// rule has a tenant add a rule.
-func (c *cluster) rule(t fleet.TenantID, id fleet.RuleID) {
+// addRule adds a rule for a tenant.
+func (c *canaryCluster) addRule(t fleet.TenantID, id fleet.RuleID) {
 	c.t.Helper()
 	b := command.RulePut{Put: command.Put{Create: true}, ID: id, Tenant: t, Spec: fleet.RuleSpec{Kind: fleet.RuleRegex, Pattern: "x", AttackType: fleet.AttackVPatch}}
 	if _, err := c.Propose(c.t.Context(), command.Header{Time: time.Now()}, b); err != nil {
@@ -132,7 +132,7 @@ func (c *cluster) rule(t fleet.TenantID, id fleet.RuleID) {
 	}
 }
 
-func (c *cluster) says(after time.Duration, want string) {
+func (c *canaryCluster) wantAfter(after time.Duration, want string) {
 	c.t.Helper()
 	time.Sleep(after)
 	synctest.Wait()
@@ -141,76 +141,76 @@ func (c *cluster) says(after time.Duration, want string) {
 		all = append(all, strings.TrimSpace(fmt.Sprintf("%s %s %s", r.Tenant, r.State, r.Reason)))
 	}
 	if got := strings.Join(all, ", "); got != want {
-		c.t.Errorf("after %s more: %q, want %q", after, got, want)
+		c.t.Errorf("after another %s: got %q, want %q", after, got, want)
 	}
 }
 
-func TestAChangeIsLiveAfterItsBakeAndABadOneHoldsNobodyElse(t *testing.T) {
+func TestCanary_PromotesAndIsolatesTenants(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t)
+		c := newCanaryCluster(t)
 		stop := c.run()
-		c.rule("acme", "r1")
-		c.says(100*time.Millisecond, "acme canary")
-		c.says(2*time.Second, "acme canary")
-		c.says(2*time.Second, "")
-		c.rule("acme", "r2")
-		c.rule("beta", "r3")
-		c.says(100*time.Millisecond, "acme canary, beta canary")
+		c.addRule("acme", "r1")
+		c.wantAfter(100*time.Millisecond, "acme canary")
+		c.wantAfter(2*time.Second, "acme canary")
+		c.wantAfter(2*time.Second, "")
+		c.addRule("acme", "r2")
+		c.addRule("beta", "r3")
+		c.wantAfter(100*time.Millisecond, "acme canary, beta canary")
 		c.mu.Lock()
 		c.node.Rejected = []fleet.BundleRejection{{Tenant: "acme", Kind: fleet.ManifestRuleset, Digest: fleet.DigestOf(nil), Reason: "another bundle's"}}
 		c.mu.Unlock()
-		c.says(time.Second, "acme canary, beta canary")
-		refused := fleet.DigestOf(c.bundleOf("acme"))
+		c.wantAfter(time.Second, "acme canary, beta canary")
+		rejected := fleet.DigestOf(c.bundleOf("acme"))
 		c.mu.Lock()
-		c.node.Rejected[0].Digest, c.node.Rejected[0].Reason = refused, "rule r2: bad"
+		c.node.Rejected[0].Digest, c.node.Rejected[0].Reason = rejected, "rule r2: bad"
 		c.mu.Unlock()
-		c.says(3*time.Second, "acme stopped node n1 does not load it: rule r2: bad")
+		c.wantAfter(3*time.Second, "acme stopped node n1 does not load it: rule r2: bad")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-func TestANewLeaderGoesOnWithTheBake(t *testing.T) {
+func TestCanary_LeaderChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t)
+		c := newCanaryCluster(t)
 		stop := c.run()
-		c.rule("acme", "r1")
-		c.says(2*time.Second, "acme canary")
+		c.addRule("acme", "r1")
+		c.wantAfter(2*time.Second, "acme canary")
 		if err := stop(); err != nil {
 			t.Fatal(err)
 		}
 		stop = c.run()
-		c.says(2*time.Second, "acme canary")
-		c.says(2*time.Second, "")
+		c.wantAfter(2*time.Second, "acme canary")
+		c.wantAfter(2*time.Second, "")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-func TestWhatTheCanaryCountsStopsAChange(t *testing.T) {
+func TestCanary_StopsOnFailures(t *testing.T) {
 	for name, tt := range map[string]struct {
 		change func(*fleet.Report)
 		want   string
 	}{
-		"a panic": {func(r *fleet.Report) { r.Counters[0].Panics++ }, "acme stopped 1 requests panicked on node n1 while it ran the change"},
-		"errors":  {func(r *fleet.Report) { r.Counters[0].Requests += 10; r.Counters[0].Errors += 10 }, "acme stopped 10 of 10 requests failed on node n1 since the change, before it 0 %"},
-		"a crash": {func(r *fleet.Report) { r.Boot = "b2" }, "acme canary"},
+		"panic":  {func(r *fleet.Report) { r.Counters[0].Panics++ }, "acme stopped 1 requests panicked on node n1 while it ran the change"},
+		"errors": {func(r *fleet.Report) { r.Counters[0].Requests += 10; r.Counters[0].Errors += 10 }, "acme stopped 10 of 10 requests failed on node n1 since the change, before it 0 %"},
+		"crash":  {func(r *fleet.Report) { r.Boot = "b2" }, "acme canary"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newCluster(t)
+				c := newCanaryCluster(t)
 				c.node.Counters = []fleet.TenantCounters{{Tenant: "acme", Requests: 100}}
 				stop := c.run()
-				c.rule("acme", "r1")
-				c.says(time.Second, "acme canary")
+				c.addRule("acme", "r1")
+				c.wantAfter(time.Second, "acme canary")
 				c.mu.Lock()
 				c.node.Counters = []fleet.TenantCounters{c.node.Counters[0]}
 				tt.change(&c.node)
 				c.mu.Unlock()
-				c.says(2500*time.Millisecond, tt.want)
-				if r, _ := c.state.Read().TenantRollout("acme"); r.Isolated != (name == "a crash") {
+				c.wantAfter(2500*time.Millisecond, tt.want)
+				if r, _ := c.state.Read().TenantRollout("acme"); r.Isolated != (name == "crash") {
 					t.Errorf("%+v", r.Status())
 				}
 				if err := stop(); err != nil {
@@ -221,18 +221,18 @@ func TestWhatTheCanaryCountsStopsAChange(t *testing.T) {
 	}
 }
 
-func TestAChangeAfterWhichNobodyGetsThroughIsStopped(t *testing.T) {
+func TestCanary_StopsLockout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t)
+		c := newCanaryCluster(t)
 		c.node.Counters = []fleet.TenantCounters{{Tenant: "acme", Requests: 100}}
 		stop := c.run()
-		c.rule("acme", "r1")
-		c.says(time.Second, "acme canary")
+		c.addRule("acme", "r1")
+		c.wantAfter(time.Second, "acme canary")
 		c.mu.Lock()
 		c.node.Counters = []fleet.TenantCounters{{Tenant: "acme", Requests: 120, Blocked: 20, LockedOutHost: "acme.example.com", LockedOutClients: 9}}
 		c.mu.Unlock()
-		c.says(4*time.Second, "acme canary") // although the bake is over
-		c.says(6*time.Second, "acme stopped nobody gets through to acme.example.com any more: node n1 blocked requests of 9 clients in which nothing was found before. "+
+		c.wantAfter(4*time.Second, "acme canary") // although the bake has ended
+		c.wantAfter(6*time.Second, "acme stopped nobody gets through to acme.example.com any more: node n1 blocked requests of 9 clients in which nothing was found before. "+
 			"If that is meant, first have them found (fleetctl detector add . --type custom --experimental), and block them when every node has that")
 		if err := stop(); err != nil {
 			t.Error(err)
@@ -240,54 +240,54 @@ func TestAChangeAfterWhichNobodyGetsThroughIsStopped(t *testing.T) {
 	})
 }
 
-func TestAChangeWaitsForNodesThatKnowItsSettings(t *testing.T) {
+func TestCanary_WaitsForBundleFormat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t)
+		c := newCanaryCluster(t)
 		stop := c.run()
 		b := command.RulePut{Put: command.Put{Create: true}, ID: "r1", Tenant: "acme", Spec: fleet.RuleSpec{Kind: fleet.RuleVPatch, Pattern: "x"}}
 		if _, err := c.Propose(t.Context(), command.Header{Time: time.Now()}, b); err != nil {
 			t.Fatal(err)
 		}
-		c.rule("beta", "r2")
-		c.says(time.Second, "acme waiting it has settings that the nodes do not know: upgrade them to release dev or a newer one, beta canary")
+		c.addRule("beta", "r2")
+		c.wantAfter(time.Second, "acme waiting it has settings that the nodes do not know: upgrade them to release dev or a newer one, beta canary")
 		for _, n := range c.state.Read().Nodes() {
 			n.Observed.Format = fleet.BundleFormat
 			tx := c.state.Write()
 			tx.PutNode(n)
 			tx.Commit()
 		}
-		c.says(time.Second, "acme canary, beta canary")
-		c.says(4*time.Second, "")
+		c.wantAfter(time.Second, "acme canary, beta canary")
+		c.wantAfter(4*time.Second, "")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-func TestAPlannedRestartOfTheCanaryBeginsTheBakeAnew(t *testing.T) {
+func TestCanary_PlannedRestartResetsBake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t)
+		c := newCanaryCluster(t)
 		c.node.Software = "v1"
 		stop := c.run()
-		c.rule("acme", "r1")
-		c.says(2*time.Second, "acme canary")
+		c.addRule("acme", "r1")
+		c.wantAfter(2*time.Second, "acme canary")
 		c.mu.Lock()
 		c.node.Boot, c.node.Software = "b2", "v2"
 		c.mu.Unlock()
-		c.says(2*time.Second, "acme canary")
+		c.wantAfter(2*time.Second, "acme canary")
 		if r, _ := c.state.Read().TenantRollout("acme"); r.Isolated {
 			t.Errorf("%+v", r.Status())
 		}
-		c.says(3*time.Second, "")
+		c.wantAfter(3*time.Second, "")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-func TestABakeWaitsForReportsThatNameTheTenant(t *testing.T) {
+func TestCanary_WaitsForTenantCounters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t)
+		c := newCanaryCluster(t)
 		counters := func(first fleet.TenantID) {
 			all := []fleet.TenantCounters{{Tenant: first, Requests: 1}}
 			for i := range fleet.MaxCounters - 1 {
@@ -299,12 +299,12 @@ func TestABakeWaitsForReportsThatNameTheTenant(t *testing.T) {
 		}
 		counters("acme")
 		stop := c.run()
-		c.rule("acme", "r1")
-		c.says(time.Second, "acme canary")
+		c.addRule("acme", "r1")
+		c.wantAfter(time.Second, "acme canary")
 		counters("other")
-		c.says(10*time.Second, "acme canary")
+		c.wantAfter(10*time.Second, "acme canary")
 		counters("acme")
-		c.says(3*time.Second, "")
+		c.wantAfter(3*time.Second, "")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}

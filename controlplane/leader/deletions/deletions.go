@@ -1,11 +1,9 @@
-// Package deletions is the leader's loop that ends hosts that were deleted: a host keeps its name until every edge of its
-// group that is up has acknowledged bundles without it, so that no edge serves one name for two tenants.
+// Package deletions implements the leader loop that completes the deletion of hosts. A retired host keeps its name
+// until every live node of its group has acknowledged bundles without it, so that no node serves one name for two
+// tenants. A node that stops applying bundles delays this by at most DeletionTimeout.
 //
-// It does not decide what may be deleted (controlplane/api asks DNS), and it wipes nothing: the command that retires a
-// host takes its certificate, keys, orders and challenges out of the state at once. While the loop does not run, for want
-// of a quorum or of the key that bundles are made with, hosts stay in the phase deleting. What it decides by is in the
-// state, so that a new leader goes on where the last one was. An edge that is up and takes nothing new holds a name for
-// Patience at most.
+// HostRetire has already deleted the host's certificate, keys, orders and challenges. While the loop cannot run, for
+// lack of quorum or of the key needed to derive bundles, hosts stay in the deleting phase.
 package deletions
 
 import (
@@ -24,140 +22,141 @@ import (
 )
 
 const (
-	// pause bounds how often the state is looked at: nodes' reports change all the time.
-	pause = 500 * time.Millisecond
-	// again is when it is looked at without news: a member derives a bundle a moment after the head that names it.
-	again = time.Second
-	// idle is the same while nothing is being deleted.
-	idle = time.Minute
+	// deletionMinInterval is the minimum time between passes, because node reports change the state constantly.
+	deletionMinInterval = 500 * time.Millisecond
+	// deletionPollInterval is the time between passes without a state change. A member derives a bundle shortly after
+	// its manifest is committed.
+	deletionPollInterval = time.Second
+	// deletionIdleInterval is the time between passes while no host is being deleted.
+	deletionIdleInterval = time.Minute
 )
 
-// Patience is how long an edge that is up may keep a name from being free.
-const Patience = 10 * time.Minute
+// DeletionTimeout is the longest time that a live node can delay the deletion of a host.
+const DeletionTimeout = 10 * time.Minute
 
-// kinds are the heads whose bundles name hosts.
-var kinds = []fleet.ManifestKind{fleet.ManifestConfig, fleet.ManifestCerts}
+// hostManifestKinds lists the manifest kinds whose bundles contain host names.
+var hostManifestKinds = []fleet.ManifestKind{fleet.ManifestConfig, fleet.ManifestCerts}
 
-// Loop is the loop.
-type Loop struct {
+// DeletionLoop deletes retired hosts once no node serves them.
+type DeletionLoop struct {
 	State    *state.Store
 	Proposer leader.Proposer
-	// Fetch returns a blob of the bundles that heads name.
+	// Fetch returns a bundle blob by digest.
 	Fetch  bundle.Fetch
 	Logger *slog.Logger
 	Now    func() time.Time
 }
 
-// Run blocks until ctx ends or a proposal fails.
-func (l *Loop) Run(ctx context.Context) error {
+// Run runs the loop until ctx is canceled or a proposal fails.
+func (l *DeletionLoop) Run(ctx context.Context) error {
 	watch := func() func(context.Context) error {
 		return l.State.Watch(state.Hosts, state.Manifests, state.Nodes).WatchCtx
 	}
-	return leader.Reconcile(ctx, pause, watch, l.step)
+	return leader.Reconcile(ctx, deletionMinInterval, watch, l.step)
 }
 
-// step ends the hosts that no edge has any more and returns how long there will be nothing to do, unless something changes.
-func (l *Loop) step(ctx context.Context) (time.Duration, error) {
+// step deletes the retired hosts that no node serves and returns the time until the next pass.
+func (l *DeletionLoop) step(ctx context.Context) (time.Duration, error) {
 	v := l.State.Read()
 	retired := v.HostsDeleting()
 	if len(retired) == 0 {
-		return idle, nil
+		return deletionIdleInterval, nil
 	}
-	wait := idle
-	p := &pass{view: v, fetch: l.Fetch, seen: map[bundleOf]naming{}}
+	wait := deletionIdleInterval
+	p := &deletionPass{view: v, fetch: l.Fetch, cache: map[tenantBundleKey]bundleHosts{}}
 	for _, h := range retired {
-		holders, err := p.holders(h)
-		late := l.Now().Sub(h.Desired.DeletingSince) >= Patience
-		if (err != nil || len(holders) > 0) && !late {
-			wait = again
+		serving, err := p.servingNodes(h)
+		timedOut := l.Now().Sub(h.Desired.DeletingSince) >= DeletionTimeout
+		if (err != nil || len(serving) > 0) && !timedOut {
+			wait = deletionPollInterval
 			continue
 		}
-		if len(holders) > 0 || err != nil {
-			l.Logger.WarnContext(ctx, "a deleted host is forgotten although edges may still have it", "host", string(h.Name), "tenant", string(h.Tenant), "nodes", holders, "err", err)
+		if len(serving) > 0 || err != nil {
+			l.Logger.WarnContext(ctx, "deleting host after timeout although nodes may still serve it", "host", string(h.Name), "tenant", string(h.Tenant), "nodes", serving, "err", err)
 		}
-		if err := l.end(ctx, h); err != nil {
+		if err := l.deleteHost(ctx, h); err != nil {
 			return 0, err
 		}
 	}
 	return wait, nil
 }
 
-func (l *Loop) end(ctx context.Context, h fleet.Host) error {
+func (l *DeletionLoop) deleteHost(ctx context.Context, h fleet.Host) error {
 	_, err := l.Proposer.Propose(ctx, leader.Header("deletions", l.Now()), command.HostDelete{Name: h.Name, Tenant: h.Tenant, IfRevision: h.Revision})
 	switch {
 	case err == nil, errors.Is(err, fleet.ErrNotFound), errors.Is(err, fleet.ErrConflict):
-		return nil // it changed meanwhile: the next step sees it
+		return nil // the next step handles a concurrent change
 	}
-	return fmt.Errorf("end host %s: %w", h.Name, err)
+	return fmt.Errorf("delete host %s: %w", h.Name, err)
 }
 
-// pass is one look at the state; it reads each bundle once.
-type pass struct {
+// deletionPass caches the bundles that are read during one pass.
+type deletionPass struct {
 	view  *state.View
 	fetch bundle.Fetch
-	seen  map[bundleOf]naming
+	cache map[tenantBundleKey]bundleHosts
 }
 
-type bundleOf struct {
+type tenantBundleKey struct {
 	tenant fleet.TenantID
 	kind   fleet.ManifestKind
 }
 
-// naming is which hosts a bundle names, and which head it is of. unknown is before a new incarnation's first heads: then
-// edges may have whatever they had of the one before.
-type naming struct {
+// bundleHosts holds the hosts in a bundle and the version of its manifest. If unknown is set, a new incarnation has no
+// manifest yet, and nodes may serve anything from the previous incarnation.
+type bundleHosts struct {
 	unknown bool
 	hosts   map[fleet.HostName]bool
 	version fleet.Version
 	err     error
 }
 
-// holders are the nodes that may still have h: all that are up while a bundle names it or there is none yet, else those that have not
-// acknowledged the bundles that do not.
-func (p *pass) holders(h fleet.Host) ([]string, error) {
+// servingNodes returns the live nodes that may still serve h. These are all live nodes while a current bundle contains
+// h or no manifest exists, and otherwise those that have not acknowledged the current manifests.
+func (p *deletionPass) servingNodes(h fleet.Host) ([]string, error) {
 	t, ok := p.view.Tenant(h.Tenant)
 	if !ok {
 		return nil, nil
 	}
 	nodes := p.view.NodesOf(t.Spec.Group)
-	holds := map[fleet.NodeID]bool{}
-	for _, kind := range kinds {
-		n := p.naming(t, kind)
+	mayServe := map[fleet.NodeID]bool{}
+	for _, kind := range hostManifestKinds {
+		n := p.bundleHosts(t, kind)
 		if n.err != nil {
 			return nil, n.err
 		}
 		for _, node := range nodes {
 			r, _ := node.Observed.Manifest(kind)
-			holds[node.ID] = holds[node.ID] || n.unknown || n.hosts[h.Name] || !r.Applied(n.version)
+			mayServe[node.ID] = mayServe[node.ID] || n.unknown || n.hosts[h.Name] || !r.Applied(n.version)
 		}
 	}
 	var out []string
 	for _, node := range nodes {
-		if holds[node.ID] && node.Observed.State == fleet.NodeUp {
+		if mayServe[node.ID] && node.Observed.State == fleet.NodeUp {
 			out = append(out, string(node.ID))
 		}
 	}
 	return out, nil
 }
 
-func (p *pass) naming(t fleet.Tenant, kind fleet.ManifestKind) naming {
-	key := bundleOf{t.ID, kind}
-	if n, ok := p.seen[key]; ok {
+func (p *deletionPass) bundleHosts(t fleet.Tenant, kind fleet.ManifestKind) bundleHosts {
+	key := tenantBundleKey{t.ID, kind}
+	if n, ok := p.cache[key]; ok {
 		return n
 	}
-	n := naming{unknown: true}
-	if head, ok := p.view.Manifest(t.Spec.Group, kind); ok {
+	n := bundleHosts{unknown: true}
+	if m, ok := p.view.Manifest(t.Spec.Group, kind); ok {
 		n.unknown = false
-		n.version = head.Version
-		n.hosts, n.err = named(head.Root, t.ID, p.fetch)
+		n.version = m.Version
+		n.hosts, n.err = readBundleHosts(m.Root, t.ID, p.fetch)
 	}
-	p.seen[key] = n
+	p.cache[key] = n
 	return n
 }
 
-// named reads which hosts the bundle of a tenant names.
-func named(root fleet.Digest, of fleet.TenantID, fetch bundle.Fetch) (map[fleet.HostName]bool, error) {
-	raw, err := bundle.Of(of, root, fetch)
+// readBundleHosts returns the hosts in a tenant's bundle.
+func readBundleHosts(root fleet.Digest, tenant fleet.TenantID, fetch bundle.Fetch) (map[fleet.HostName]bool, error) {
+	raw, err := bundle.Of(tenant, root, fetch)
 	if raw == nil || err != nil {
 		return nil, err
 	}
@@ -170,7 +169,7 @@ func named(root fleet.Digest, of fleet.TenantID, fetch bundle.Fetch) (map[fleet.
 		} `json:"certificates"`
 	}
 	if err := json.Unmarshal(raw, &b); err != nil {
-		return nil, fmt.Errorf("bundle of %s: %w", of, err)
+		return nil, fmt.Errorf("decode bundle of %s: %w", tenant, err)
 	}
 	hosts := map[fleet.HostName]bool{}
 	for _, h := range b.Hosts {

@@ -26,10 +26,10 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-const shop fleet.HostName = "shop.example.com"
+const shopHost fleet.HostName = "shop.example.com"
 
-// cluster is a state machine that applies what is proposed, with real keys, a real library and two nodes.
-type cluster struct {
+// deletionCluster is a real state machine with real keys, a bundle library and two nodes.
+type deletionCluster struct {
 	t       *testing.T
 	state   *state.Store
 	machine *fsm.FSM
@@ -40,7 +40,7 @@ type cluster struct {
 	index uint64
 }
 
-func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (c *deletionCluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
 	entry, err := command.Encode(h, b)
 	if err != nil {
 		return nil, err
@@ -55,12 +55,12 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 	return r.Object, nil
 }
 
-func (c *cluster) try(b command.Body) error {
+func (c *deletionCluster) try(b command.Body) error {
 	_, err := c.Propose(c.t.Context(), command.Header{Time: time.Now()}, b)
 	return err
 }
 
-func (c *cluster) must(bs ...command.Body) {
+func (c *deletionCluster) must(bs ...command.Body) {
 	c.t.Helper()
 	for _, b := range bs {
 		if err := c.try(b); err != nil {
@@ -69,14 +69,14 @@ func (c *cluster) must(bs ...command.Body) {
 	}
 }
 
-var create = command.Put{Create: true}
+var createOnly = command.Put{Create: true}
 
-func claim(of fleet.TenantID, label string) command.HostPut {
-	return command.HostPut{Put: create, Name: shop, Tenant: of, Label: label, Exclusive: true, Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}}
+func claimShop(tenant fleet.TenantID, label string) command.HostPut {
+	return command.HostPut{Put: createOnly, Name: shopHost, Tenant: tenant, Label: label, Exclusive: true, Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}}
 }
 
-// newCluster has two tenants, two nodes, and a host with a certificate that both nodes have.
-func newCluster(t *testing.T) *cluster {
+// newDeletionCluster returns a cluster with two tenants, two nodes and a host with a certificate.
+func newDeletionCluster(t *testing.T) *deletionCluster {
 	t.Helper()
 	kek, err := keyring.NewKEK()
 	if err != nil {
@@ -91,7 +91,7 @@ func newCluster(t *testing.T) *cluster {
 		t.Fatal(err)
 	}
 	s := state.New()
-	c := &cluster{t: t, kek: kek, state: s, machine: fsm.New(s), lib: blobs.New(s, k)}
+	c := &deletionCluster{t: t, kek: kek, state: s, machine: fsm.New(s), lib: blobs.New(s, k)}
 	hash := make([]byte, fleet.HashBytes)
 	c.must(command.ClusterInit{Cluster: rec, Member: fleet.Member{ID: "m1", API: "127.0.0.1:1", NATS: "127.0.0.1:2", Format: command.Format}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: hash}})
 	for i, id := range []fleet.NodeID{"n1", "n2"} {
@@ -103,32 +103,32 @@ func newCluster(t *testing.T) *cluster {
 		c.must(command.JoinTokenPut{Token: token}, command.NodeEnroll{Token: token.ID, ID: id, Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.AddrFrom4([4]byte{198, 51, 100, byte(i + 1)})}}, Identity: fleet.NodeIdentity{HPKE: public}})
 	}
 	for _, id := range []fleet.TenantID{"acme", "beta"} {
-		c.must(command.TenantPut{Put: create, ID: id, Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})
+		c.must(command.TenantPut{Put: createOnly, ID: id, Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})
 	}
-	sealed, err := kek.Seal([]byte("PRIVATE KEY"), keyring.CertKeyAAD("acme", shop, "spki", 1))
+	encrypted, err := kek.Seal([]byte("PRIVATE KEY"), keyring.CertKeyAAD("acme", shopHost, "spki", 1))
 	if err != nil {
 		t.Fatal(err)
 	}
 	c.must(
-		claim("acme", "la"),
-		command.HostObserve{Name: shop, Tenant: "acme", Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}},
-		command.OrderPut{Put: create, Order: fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: shop, Tenant: "acme", Generation: 1, State: fleet.OrderQueued}, Key: sealed, SPKI: "spki"}},
-		command.CertificateCommit{Order: "o1", Certificate: fleet.CertificateRecord{Certificate: fleet.Certificate{Host: shop, Tenant: "acme", Generation: 1, SPKI: "spki", Chain: "chain"}}},
+		claimShop("acme", "la"),
+		command.HostObserve{Name: shopHost, Tenant: "acme", Observed: fleet.HostObserved{Ownership: fleet.Condition{State: fleet.ConditionTrue}}},
+		command.OrderPut{Put: createOnly, Order: fleet.OrderRecord{Order: fleet.Order{ID: "o1", Host: shopHost, Tenant: "acme", Generation: 1, State: fleet.OrderQueued}, Key: encrypted, SPKI: "spki"}},
+		command.CertificateCommit{Order: "o1", Certificate: fleet.CertificateRecord{Certificate: fleet.Certificate{Host: shopHost, Tenant: "acme", Generation: 1, SPKI: "spki", Chain: "chain"}}},
 	)
 	return c
 }
 
-// deletions and heads are loops of a leader.
-func (c *cluster) deletions() func(context.Context) error {
-	return (&deletions.Loop{State: c.state, Proposer: c, Fetch: c.lib.Blob, Logger: slog.New(slog.DiscardHandler), Now: time.Now}).Run
+// deletionLoop and manifestLoop return the Run functions of the leader loops.
+func (c *deletionCluster) deletionLoop() func(context.Context) error {
+	return (&deletions.DeletionLoop{State: c.state, Proposer: c, Fetch: c.lib.Blob, Logger: slog.New(slog.DiscardHandler), Now: time.Now}).Run
 }
 
-func (c *cluster) heads() func(context.Context) error {
+func (c *deletionCluster) manifestLoop() func(context.Context) error {
 	return (&manifests.Loop{State: c.state, Library: c.lib, Proposer: c, Publish: func(string, []byte) error { return nil }, Now: time.Now}).Run
 }
 
 // lead runs loops until the test ends.
-func (c *cluster) lead(loops ...func(context.Context) error) {
+func (c *deletionCluster) lead(loops ...func(context.Context) error) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var wg sync.WaitGroup
 	for _, run := range loops {
@@ -145,13 +145,13 @@ func (c *cluster) lead(loops ...func(context.Context) error) {
 	c.settle()
 }
 
-func (c *cluster) settle() {
+func (c *deletionCluster) settle() {
 	time.Sleep(5 * time.Second)
 	synctest.Wait()
 }
 
-// report has a node say that it is up, and that it runs the newest heads of some kinds.
-func (c *cluster) report(id fleet.NodeID, kinds ...fleet.ManifestKind) {
+// report marks a node as up and running the latest manifests of the given kinds.
+func (c *deletionCluster) report(id fleet.NodeID, kinds ...fleet.ManifestKind) {
 	c.t.Helper()
 	v := c.state.Read()
 	n, _ := v.Node(id)
@@ -160,7 +160,7 @@ func (c *cluster) report(id fleet.NodeID, kinds ...fleet.ManifestKind) {
 	for _, kind := range kinds {
 		h, ok := v.Manifest("default", kind)
 		if !ok {
-			c.t.Fatalf("no head of kind %s", kind)
+			c.t.Fatalf("no manifest of kind %s", kind)
 		}
 		o.Manifests = append(slices.DeleteFunc(slices.Clone(o.Manifests), func(r fleet.ManifestReport) bool { return r.Kind == kind }), fleet.ManifestReport{Kind: kind, Version: h.Version, Root: h.Root})
 	}
@@ -168,31 +168,31 @@ func (c *cluster) report(id fleet.NodeID, kinds ...fleet.ManifestKind) {
 	c.settle()
 }
 
-// open is a cluster whose nodes have the host, which is then retired.
-func open(t *testing.T) *cluster {
+// withRetiredHost returns a cluster whose host was retired after both nodes received it.
+func withRetiredHost(t *testing.T) *deletionCluster {
 	t.Helper()
-	c := newCluster(t)
-	c.lead(c.deletions(), c.heads())
+	c := newDeletionCluster(t)
+	c.lead(c.deletionLoop(), c.manifestLoop())
 	c.report("n1", fleet.TenantKinds...)
 	c.report("n2", fleet.TenantKinds...)
-	c.must(command.HostRetire{Name: shop, Tenant: "acme"})
+	c.must(command.HostRetire{Name: shopHost, Tenant: "acme"})
 	c.settle()
 	return c
 }
 
-func (c *cluster) deleting() bool {
-	h, ok := c.state.Read().Host(shop)
+func (c *deletionCluster) isDeleting() bool {
+	h, ok := c.state.Read().Host(shopHost)
 	if ok && (h.Observed.Phase != fleet.PhaseDeleting || !h.Deleting()) {
 		c.t.Errorf("%+v", h)
 	}
 	return ok
 }
 
-func TestANameIsFreeWhenEveryEdgeLetGoOfIt(t *testing.T) {
+func TestDeletion_WaitsForAllNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := open(t)
-		if _, ok := c.state.Read().Certificate(shop); ok {
-			t.Error("the certificate is still there")
+		c := withRetiredHost(t)
+		if _, ok := c.state.Read().Certificate(shopHost); ok {
+			t.Error("certificate was not deleted")
 		}
 		for _, step := range []func(){
 			func() {},
@@ -200,75 +200,75 @@ func TestANameIsFreeWhenEveryEdgeLetGoOfIt(t *testing.T) {
 			func() { c.report("n2", fleet.ManifestConfig) },
 		} {
 			step()
-			if !c.deleting() {
-				t.Fatal("the name is free while an edge has it")
+			if !c.isDeleting() {
+				t.Fatal("host was deleted while a node still serves it")
 			}
-			if err := c.try(claim("beta", "lb")); !errors.Is(err, fleet.ErrConflict) || strings.Contains(fmt.Sprint(err), "acme") {
-				t.Errorf("another tenant's claim: %v", err)
+			if err := c.try(claimShop("beta", "lb")); !errors.Is(err, fleet.ErrConflict) || strings.Contains(fmt.Sprint(err), "acme") {
+				t.Errorf("claim by another tenant: got %v, want ErrConflict without the owner's name", err)
 			}
 		}
 		c.report("n2", fleet.ManifestCerts)
-		if c.deleting() {
-			t.Fatal("no edge has the host, and its name is not free")
+		if c.isDeleting() {
+			t.Fatal("host was not deleted after all nodes acknowledged")
 		}
 		l, ok := c.state.Read().Label("la")
-		if !ok || l.Host != shop || l.Tenant != "acme" || l.DeletedAt.IsZero() {
-			t.Errorf("the tombstone is %+v", l)
+		if !ok || l.Host != shopHost || l.Tenant != "acme" || l.DeletedAt.IsZero() {
+			t.Errorf("tombstone = %+v", l)
 		}
-		if err := c.try(claim("beta", "la")); !errors.Is(err, fleet.ErrConflict) {
-			t.Errorf("the label is issued again: %v", err)
+		if err := c.try(claimShop("beta", "la")); !errors.Is(err, fleet.ErrConflict) {
+			t.Errorf("reusing the label: got %v, want ErrConflict", err)
 		}
-		c.must(claim("beta", "lb"))
+		c.must(claimShop("beta", "lb"))
 	})
 }
 
-func TestANameIsHeldUntilANewIncarnationHasHeads(t *testing.T) {
+func TestDeletion_WaitsForFirstManifests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t)
+		c := newDeletionCluster(t)
 		c.report("n1")
-		c.must(command.HostRetire{Name: shop, Tenant: "acme"})
-		c.lead(c.deletions())
-		if !c.deleting() {
-			t.Fatal("the name is free while an edge may have it")
+		c.must(command.HostRetire{Name: shopHost, Tenant: "acme"})
+		c.lead(c.deletionLoop())
+		if !c.isDeleting() {
+			t.Fatal("host was deleted before any manifest exists")
 		}
-		c.lead(c.heads())
-		if !c.deleting() {
-			t.Fatal("the name is free before the edge has what is new")
+		c.lead(c.manifestLoop())
+		if !c.isDeleting() {
+			t.Fatal("host was deleted before the node acknowledged")
 		}
 		c.report("n1", fleet.TenantKinds...)
-		if c.deleting() {
-			t.Error("the edge has not the host, and its name is not free")
+		if c.isDeleting() {
+			t.Error("host was not deleted after the node acknowledged")
 		}
 	})
 }
 
-func TestAnEdgeThatIsDownKeepsNoName(t *testing.T) {
+func TestDeletion_IgnoresDownNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := open(t)
+		c := withRetiredHost(t)
 		c.report("n1", fleet.TenantKinds...)
-		if !c.deleting() {
-			t.Fatal("the name is free while an edge has it")
+		if !c.isDeleting() {
+			t.Fatal("host was deleted while a node still serves it")
 		}
 		n, _ := c.state.Read().Node("n2")
 		n.Observed.State = fleet.NodeDown
 		c.must(command.NodesReport{Reports: []command.NodeReport{{ID: "n2", Observed: n.Observed}}})
 		c.settle()
-		if c.deleting() {
-			t.Error("an edge that is down keeps the name")
+		if c.isDeleting() {
+			t.Error("a node that is down blocks the deletion")
 		}
 	})
 }
 
-func TestAnEdgeThatTakesNothingNewKeepsANameForAWhile(t *testing.T) {
+func TestDeletion_Timeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := open(t)
-		time.Sleep(deletions.Patience - time.Minute)
-		if !c.deleting() {
-			t.Fatal("the name is free too early")
+		c := withRetiredHost(t)
+		time.Sleep(deletions.DeletionTimeout - time.Minute)
+		if !c.isDeleting() {
+			t.Fatal("host was deleted before the timeout")
 		}
 		time.Sleep(2 * time.Minute)
-		if c.deleting() {
-			t.Error("it keeps the name for ever")
+		if c.isDeleting() {
+			t.Error("host was not deleted after the timeout")
 		}
 	})
 }

@@ -1,10 +1,9 @@
-// Package epochs is the leader's loop that begins a new epoch of a node group's keys: when the current one has lasted
-// fleet.EpochLife, and at once when a node of the group was revoked, which knows the key of the current one.
+// Package epochs implements the leader loop that rotates the keys of node groups. It starts a new epoch after
+// fleet.EpochLifetime, and immediately after a node of the group is revoked, because that node knows the current key.
 //
-// It owns neither the keys, which are derived (controlplane/keys), nor what is sealed by them (controlplane/blobs): a new
-// epoch is one command, whatever the group serves. While the loop does not run, for want of a quorum say, nodes go on
-// with the keys they have. What it decides by is in the state, so that a new leader neither skips an eviction nor begins
-// a second epoch for it.
+// Group keys are derived by package keys, so a rotation is a single command regardless of the number of certificates.
+// While the loop cannot run, nodes keep their current keys. It decides only from the replicated state, so a new leader
+// neither misses nor repeats a rotation.
 package epochs
 
 import (
@@ -21,85 +20,85 @@ import (
 )
 
 const (
-	// pause bounds how often nodes and groups are looked at: nodes' reports change all the time.
-	pause = 250 * time.Millisecond
-	// again is when an epoch that was refused is tried anew: some member does not know the command yet.
-	again = time.Minute
+	// epochMinInterval is the minimum time between passes, because node reports change the state constantly.
+	epochMinInterval = 250 * time.Millisecond
+	// epochRetryInterval is the delay before a rotation is retried after a member was too old to support it.
+	epochRetryInterval = time.Minute
 )
 
-// Loop is the loop.
-type Loop struct {
+// EpochLoop rotates the keys of node groups.
+type EpochLoop struct {
 	State    *state.Store
 	Proposer leader.Proposer
-	// Life is how long an epoch lasts; zero is fleet.EpochLife.
-	Life   time.Duration
-	Logger *slog.Logger
-	Now    func() time.Time
+	// Lifetime is the duration of an epoch. The default is fleet.EpochLifetime.
+	Lifetime time.Duration
+	Logger   *slog.Logger
+	Now      func() time.Time
 }
 
-// Run blocks until ctx ends or a proposal fails.
-func (l *Loop) Run(ctx context.Context) error {
+// Run runs the loop until ctx is canceled or a proposal fails.
+func (l *EpochLoop) Run(ctx context.Context) error {
 	watch := func() func(context.Context) error {
 		return l.State.Watch(state.Groups, state.Nodes, state.Epochs).WatchCtx
 	}
-	return leader.Reconcile(ctx, pause, watch, l.step)
+	return leader.Reconcile(ctx, epochMinInterval, watch, l.step)
 }
 
-// step begins the epochs that are due and returns how long there will be nothing to do, unless something changes.
-func (l *Loop) step(ctx context.Context) (time.Duration, error) {
+// step starts the epochs that are due and returns the time until the next is due.
+func (l *EpochLoop) step(ctx context.Context) (time.Duration, error) {
 	v, now := l.State.Read(), l.Now()
 	if _, ok := v.Cluster(); !ok {
-		return again, nil
+		return epochRetryInterval, nil
 	}
-	wait := l.life()
-	evicted := revoked(v)
+	wait := l.lifetime()
+	evicted := lastRevoked(v)
 	for _, g := range v.Groups() {
 		e := v.Epoch(g.Name)
 		b := command.GroupRekey{Group: g.Name, From: e.Number}
-		left := e.Since.Add(l.life()).Sub(now)
+		remaining := e.Since.Add(l.lifetime()).Sub(now)
 		switch n, ok := evicted[g.Name]; {
 		case ok && n.Revision > e.Revision:
 			b.Cause, b.Node = fleet.EpochEvicted, n.ID
-		case left <= 0:
+		case remaining <= 0:
 			b.Cause = fleet.EpochDaily
 		default:
-			wait = min(wait, left)
+			wait = min(wait, remaining)
 			continue
 		}
-		began, err := l.begin(ctx, b)
+		started, err := l.startEpoch(ctx, b)
 		if err != nil {
 			return 0, err
 		}
-		if !began {
-			wait = min(wait, again)
+		if !started {
+			wait = min(wait, epochRetryInterval)
 		}
 	}
 	return wait, nil
 }
 
-// begin begins an epoch; false means that it was refused, and why is in the log.
-func (l *Loop) begin(ctx context.Context, b command.GroupRekey) (bool, error) {
+// startEpoch proposes a new epoch. If the command is rejected, it logs the reason and returns false.
+func (l *EpochLoop) startEpoch(ctx context.Context, b command.GroupRekey) (bool, error) {
 	_, err := l.Proposer.Propose(ctx, leader.Header("epochs", l.Now()), b)
 	log := l.Logger.With("group", string(b.Group), "epoch", b.From+1, "cause", string(b.Cause))
 	switch {
 	case errors.Is(err, fleet.ErrChanged):
-		return true, nil // an operator was faster: the state has it
+		return true, nil // an operator rotated the keys first
 	case errors.Is(err, fleet.ErrConflict):
-		log.WarnContext(ctx, "no new epoch of group keys", "err", err)
+		log.WarnContext(ctx, "failed to rotate group keys", "err", err)
 		return false, nil
 	case err != nil:
-		return false, fmt.Errorf("begin epoch %d of group %s: %w", b.From+1, b.Group, err)
+		return false, fmt.Errorf("start epoch %d of group %s: %w", b.From+1, b.Group, err)
 	}
 	if b.Node != "" {
 		log = log.With("node", string(b.Node))
 	}
-	log.InfoContext(ctx, "new epoch of group keys")
+	log.InfoContext(ctx, "rotated group keys")
 	return true, nil
 }
 
-// revoked returns the node of each group that was revoked last. A revoked node does not change any more, so that its
-// revision says when that was.
-func revoked(v *state.View) map[fleet.GroupName]fleet.Node {
+// lastRevoked returns the most recently revoked node of each group. A revoked node never changes, so its revision is
+// that of the revocation.
+func lastRevoked(v *state.View) map[fleet.GroupName]fleet.Node {
 	last := map[fleet.GroupName]fleet.Node{}
 	for n := range v.EachNode() {
 		if !n.Identity.RevokedAt.IsZero() && n.Revision > last[n.Spec.Group].Revision {
@@ -109,9 +108,9 @@ func revoked(v *state.View) map[fleet.GroupName]fleet.Node {
 	return last
 }
 
-func (l *Loop) life() time.Duration {
-	if l.Life > 0 {
-		return l.Life
+func (l *EpochLoop) lifetime() time.Duration {
+	if l.Lifetime > 0 {
+		return l.Lifetime
 	}
 	return fleet.EpochLifetime
 }

@@ -26,16 +26,16 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// cluster is a state machine that applies what is proposed, with real keys and a library.
-type cluster struct {
+// epochCluster is a real state machine with real keys and a bundle library.
+type epochCluster struct {
 	t    *testing.T
 	kek  *keyring.KEK
 	lib  *blobs.Library
 	node map[fleet.NodeID][]byte // private HPKE keys
 
-	state   *state.Store
-	machine *fsm.FSM
-	refuse  error
+	state    *state.Store
+	machine  *fsm.FSM
+	rekeyErr error
 
 	mu    sync.Mutex
 	index uint64
@@ -43,15 +43,15 @@ type cluster struct {
 	bytes int
 }
 
-func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (c *epochCluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
 	entry, err := command.Encode(h, b)
 	if err != nil {
 		return nil, err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if _, ok := b.(command.GroupRekey); ok && c.refuse != nil {
-		return nil, c.refuse
+	if _, ok := b.(command.GroupRekey); ok && c.rekeyErr != nil {
+		return nil, c.rekeyErr
 	}
 	c.index++
 	r, _ := c.machine.Apply(&raft.Log{Index: c.index, Data: entry}).(fsm.Result)
@@ -63,7 +63,7 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 	return r.Object, nil
 }
 
-func (c *cluster) must(bs ...command.Body) {
+func (c *epochCluster) must(bs ...command.Body) {
 	c.t.Helper()
 	for _, b := range bs {
 		if _, err := c.Propose(c.t.Context(), command.Header{Time: time.Now()}, b); err != nil {
@@ -72,8 +72,8 @@ func (c *cluster) must(bs ...command.Body) {
 	}
 }
 
-// since returns what was committed since the last call.
-func (c *cluster) since() (log []command.Type, bytes int) {
+// takeLog returns the commands committed since the last call and their total size.
+func (c *epochCluster) takeLog() (log []command.Type, bytes int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	log, bytes = c.log, c.bytes
@@ -81,8 +81,8 @@ func (c *cluster) since() (log []command.Type, bytes int) {
 	return log, bytes
 }
 
-// newCluster has two nodes and a tenant with that many certificates.
-func newCluster(t *testing.T, certificates int) *cluster {
+// newEpochCluster returns a cluster with two nodes and a tenant with the given number of certificates.
+func newEpochCluster(t *testing.T, certificates int) *epochCluster {
 	t.Helper()
 	kek, err := keyring.NewKEK()
 	if err != nil {
@@ -97,7 +97,7 @@ func newCluster(t *testing.T, certificates int) *cluster {
 		t.Fatal(err)
 	}
 	s := state.New()
-	c := &cluster{t: t, kek: kek, state: s, machine: fsm.New(s), lib: blobs.New(s, k), node: map[fleet.NodeID][]byte{}}
+	c := &epochCluster{t: t, kek: kek, state: s, machine: fsm.New(s), lib: blobs.New(s, k), node: map[fleet.NodeID][]byte{}}
 	hash, create := make([]byte, fleet.HashBytes), command.Put{Create: true}
 	c.must(
 		command.ClusterInit{Cluster: rec, Member: fleet.Member{ID: "m1", API: "127.0.0.1:1", NATS: "127.0.0.1:2"}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "op", Role: fleet.RoleOperator}, Hash: hash}},
@@ -121,24 +121,24 @@ func newCluster(t *testing.T, certificates int) *cluster {
 
 const customerKey = "PRIVATE KEY OF A CUSTOMER"
 
-func (c *cluster) issue(h fleet.HostName, i int) {
+func (c *epochCluster) issue(h fleet.HostName, i int) {
 	c.t.Helper()
-	sealed, err := c.kek.Seal([]byte(customerKey), keyring.CertKeyAAD("acme", h, "spki", 1))
+	encrypted, err := c.kek.Seal([]byte(customerKey), keyring.CertKeyAAD("acme", h, "spki", 1))
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	id := fleet.OrderID(fmt.Sprintf("o%d", i))
 	c.must(
 		command.HostPut{Put: command.Put{Create: true}, Name: h, Tenant: "acme", Label: fmt.Sprintf("l%d", i), Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}},
-		command.OrderPut{Put: command.Put{Create: true}, Order: fleet.OrderRecord{Order: fleet.Order{ID: id, Host: h, Tenant: "acme", Generation: 1, State: fleet.OrderQueued}, Key: sealed, SPKI: "spki"}},
+		command.OrderPut{Put: command.Put{Create: true}, Order: fleet.OrderRecord{Order: fleet.Order{ID: id, Host: h, Tenant: "acme", Generation: 1, State: fleet.OrderQueued}, Key: encrypted, SPKI: "spki"}},
 		command.CertificateCommit{Order: id, Certificate: fleet.CertificateRecord{Certificate: fleet.Certificate{Host: h, Tenant: "acme", Generation: 1, SPKI: "spki", Chain: "chain"}}},
 	)
 }
 
-// lead runs the loops of a leader until stop.
-func (c *cluster) lead() (stop func()) {
+// lead runs the leader loops until stop is called.
+func (c *epochCluster) lead() (stop func()) {
 	ctx, cancel := context.WithCancel(c.t.Context())
-	e := &epochs.Loop{State: c.state, Proposer: c, Logger: slog.New(slog.DiscardHandler), Now: time.Now}
+	e := &epochs.EpochLoop{State: c.state, Proposer: c, Logger: slog.New(slog.DiscardHandler), Now: time.Now}
 	h := &manifests.Loop{State: c.state, Library: c.lib, Proposer: c, Publish: func(string, []byte) error { return nil }, Now: time.Now}
 	var wg sync.WaitGroup
 	for _, run := range []func(context.Context) error{e.Run, h.Run} {
@@ -155,16 +155,16 @@ func (c *cluster) lead() (stop func()) {
 	}
 }
 
-// settle lets the loops do what is to be done.
-func (c *cluster) settle() {
+// settle waits for the loops to become idle.
+func (c *epochCluster) settle() {
 	time.Sleep(5 * time.Second)
 	synctest.Wait()
 }
 
-func (c *cluster) epoch() fleet.GroupEpoch { return c.state.Read().Epoch("default") }
+func (c *epochCluster) epoch() fleet.GroupEpoch { return c.state.Read().Epoch("default") }
 
-// opens reports whether a node that was given an envelope opens the certificates as they are delivered now.
-func (c *cluster) opens(id fleet.NodeID, env fleet.KeyEnvelope) bool {
+// canDecrypt reports whether a node can decrypt the current certificate bundle with the key in env.
+func (c *epochCluster) canDecrypt(id fleet.NodeID, env fleet.KeyEnvelope) bool {
 	c.t.Helper()
 	key, err := keyring.OpenEnvelope(env, id, c.node[id])
 	if err != nil {
@@ -184,43 +184,43 @@ func (c *cluster) opens(id fleet.NodeID, env fleet.KeyEnvelope) bool {
 			return false
 		}
 		if string(plain) != customerKey {
-			c.t.Fatalf("the key of %s is %q", bc.Host, plain)
+			c.t.Fatalf("key of %s = %q", bc.Host, plain)
 		}
 	}
 	return true
 }
 
-func TestANewEpochBeginsEveryDay(t *testing.T) {
+func TestEpoch_DailyRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1)
+		c := newEpochCluster(t, 1)
 		stop := c.lead()
-		began := time.Now()
+		start := time.Now()
 		for day := range uint64(3) {
 			if e := c.epoch(); e.Number != day+1 || (day > 0 && e.Cause != fleet.EpochDaily) {
-				t.Errorf("after %v: %+v", time.Since(began), e)
+				t.Errorf("after %v: %+v", time.Since(start), e)
 			}
 			time.Sleep(fleet.EpochLifetime)
 		}
 		stop()
-		// Nobody led for days: one epoch follows, not one for each day.
+		// After days without a leader, there is one rotation rather than one per day.
 		n := c.epoch().Number
 		time.Sleep(10 * fleet.EpochLifetime)
 		stop = c.lead()
 		defer stop()
 		if e := c.epoch(); e.Number != n+1 || e.Cause != fleet.EpochDaily {
-			t.Errorf("a new leader, after days without one: %+v", e)
+			t.Errorf("after days without a leader: %+v", e)
 		}
 	})
 }
 
-func TestAnEvictedNodeGetsNothingThatItCanOpen(t *testing.T) {
+func TestEpoch_RevokedNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3)
+		c := newEpochCluster(t, 3)
 		stop := c.lead()
 		before := map[fleet.NodeID]fleet.KeyEnvelope{}
 		for id := range c.node {
 			set, err := c.lib.ManifestSet(id)
-			if err != nil || !c.opens(id, *set.Envelope) {
+			if err != nil || !c.canDecrypt(id, *set.Envelope) {
 				t.Fatalf("%s: %v", id, err)
 			}
 			before[id] = *set.Envelope
@@ -231,24 +231,24 @@ func TestAnEvictedNodeGetsNothingThatItCanOpen(t *testing.T) {
 			t.Fatalf("%+v", e)
 		}
 		if _, err := c.lib.ManifestSet("n2"); !errors.Is(err, fleet.ErrDenied) {
-			t.Errorf("the evicted node's poll: %v", err)
+			t.Errorf("poll by revoked node: got %v, want ErrDenied", err)
 		}
-		if c.opens("n2", before["n2"]) || c.opens("n1", before["n1"]) {
-			t.Error("what was given before the eviction opens what is delivered after it")
+		if c.canDecrypt("n2", before["n2"]) || c.canDecrypt("n1", before["n1"]) {
+			t.Error("old group key decrypts the new bundle")
 		}
 		set, err := c.lib.ManifestSet("n1")
-		if err != nil || !c.opens("n1", *set.Envelope) {
-			t.Errorf("the other node: %v", err)
+		if err != nil || !c.canDecrypt("n1", *set.Envelope) {
+			t.Errorf("remaining node cannot decrypt the bundle: %v", err)
 		}
-		if c.opens("n2", *set.Envelope) {
-			t.Error("the evicted node opens the other's envelope")
+		if c.canDecrypt("n2", *set.Envelope) {
+			t.Error("revoked node can decrypt another node's envelope")
 		}
-		// The next leader does not evict it once more; the next eviction is one.
+		// A new leader does not repeat the rotation, but the next revocation causes another.
 		stop()
 		stop = c.lead()
 		defer stop()
 		if e := c.epoch(); e.Number != 2 {
-			t.Errorf("a new leader: %+v", e)
+			t.Errorf("after a leader change: %+v", e)
 		}
 		c.must(command.NodeRevoke{ID: "n1"})
 		c.settle()
@@ -258,8 +258,8 @@ func TestAnEvictedNodeGetsNothingThatItCanOpen(t *testing.T) {
 	})
 }
 
-// What a new epoch writes to the log does not depend on what is sealed by its key.
-func TestANewEpochWritesNothingPerCertificate(t *testing.T) {
+// The log size of a rotation does not depend on the number of certificates.
+func TestEpoch_ConstantLogSize(t *testing.T) {
 	type cost struct {
 		log   []command.Type
 		bytes int
@@ -267,16 +267,16 @@ func TestANewEpochWritesNothingPerCertificate(t *testing.T) {
 	costs := map[int]cost{}
 	for _, n := range []int{1, 200} {
 		synctest.Test(t, func(t *testing.T) {
-			c := newCluster(t, n)
+			c := newEpochCluster(t, n)
 			stop := c.lead()
 			defer stop()
 			root := c.lib.Root("default", fleet.ManifestCerts)
-			c.since()
+			c.takeLog()
 			time.Sleep(fleet.EpochLifetime)
 			c.settle()
-			log, bytes := c.since()
+			log, bytes := c.takeLog()
 			if c.lib.Root("default", fleet.ManifestCerts) == root {
-				t.Error("what nodes get is not sealed anew")
+				t.Error("certificate bundle was not re-encrypted")
 			}
 			costs[n] = cost{log, bytes}
 		})
@@ -287,31 +287,31 @@ func TestANewEpochWritesNothingPerCertificate(t *testing.T) {
 			t.Errorf("with %d certificates: %s", n, diff)
 		}
 	}
-	if one, many := costs[1].bytes, costs[200].bytes; many-one > 8 || one-many > 8 { // times differ in length
+	if one, many := costs[1].bytes, costs[200].bytes; many-one > 8 || one-many > 8 { // timestamps vary in length
 		t.Errorf("%d bytes with one certificate, %d with 200", one, many)
 	}
 }
 
-// A restored state has an old epoch: the keys of its next must not be those that an evicted node was given before.
-func TestARestoredStateNeverUsesAKeyTwice(t *testing.T) {
+// A restore rolls the epoch back. Later epochs must not reuse keys that a revoked node already knows.
+func TestEpoch_NoKeyReuseAfterRestore(t *testing.T) {
 	e := fleet.GroupEpoch{Number: 7}
 	seen := map[uint64]bool{}
 	for _, incarnation := range []uint64{1, 2, 3} {
 		k := e.Key(incarnation)
 		if seen[k] || len(seen) > 0 && k <= (fleet.GroupEpoch{Number: 1 << 20}).Key(incarnation-1) {
-			t.Errorf("incarnation %d has the key of epoch %d", incarnation, k)
+			t.Errorf("incarnation %d reuses key epoch %d", incarnation, k)
 		}
 		seen[k] = true
 	}
 	if e.Key(0) != 7 || e.Key(1) != 7 {
-		t.Error("the first incarnation's epochs are their numbers")
+		t.Error("key epochs of the first incarnation must equal the epoch numbers")
 	}
 }
 
-func TestAnEpochWaitsForMembersThatDoNotKnowIt(t *testing.T) {
+func TestEpoch_RetriesAfterConflict(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 1)
-		c.refuse = fleet.NewError(fleet.ErrConflict, "", "upgrade the others")
+		c := newEpochCluster(t, 1)
+		c.rekeyErr = fleet.NewError(fleet.ErrConflict, "", "upgrade the others")
 		stop := c.lead()
 		defer stop()
 		time.Sleep(fleet.EpochLifetime)
@@ -320,7 +320,7 @@ func TestAnEpochWaitsForMembersThatDoNotKnowIt(t *testing.T) {
 			t.Fatalf("%+v", e)
 		}
 		c.mu.Lock()
-		c.refuse = nil
+		c.rekeyErr = nil
 		c.mu.Unlock()
 		time.Sleep(2 * time.Minute)
 		c.settle()

@@ -1,7 +1,6 @@
-// Package idempotency is the leader's loop that forgets idempotency keys whose time is over.
+// Package idempotency implements the leader loop that deletes expired idempotency keys.
 //
-// It owns when, not what a key means (package fsm). Without a quorum keys stay until there is one; a key whose time is
-// over is not honoured meanwhile.
+// Without quorum, expired keys stay in the state, but the state machine no longer honors them.
 package idempotency
 
 import (
@@ -14,25 +13,25 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 )
 
-// every is the pause between two looks, batch how many keys one command forgets.
+// The loop runs once per interval and deletes up to batchSize keys per command.
 const (
-	every = time.Minute
-	batch = 4096
+	interval  = time.Minute
+	batchSize = 4096
 )
 
-// Loop forgets keys.
+// Loop deletes expired idempotency keys.
 type Loop struct {
 	State    *state.Store
 	Proposer leader.Proposer
 	Now      func() time.Time
 }
 
-// Run forgets keys until ctx ends; an error is one of proposing.
+// Run runs the loop until ctx is canceled or a proposal fails.
 func (l *Loop) Run(ctx context.Context) error {
-	tick := time.NewTicker(every)
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
-		if err := l.forget(ctx); err != nil {
+		if err := l.deleteExpired(ctx); err != nil {
 			return err
 		}
 		select {
@@ -43,14 +42,14 @@ func (l *Loop) Run(ctx context.Context) error {
 	}
 }
 
-func (l *Loop) forget(ctx context.Context) error {
+func (l *Loop) deleteExpired(ctx context.Context) error {
 	for ctx.Err() == nil {
 		now := l.Now()
 		if len(l.State.Read().ExpiredIdempotency(now, 1)) == 0 {
 			return nil
 		}
-		if _, err := l.Proposer.Propose(ctx, leader.Header("once", now), command.IdempotencyKeysExpire{Before: now, Limit: batch}); err != nil {
-			return fmt.Errorf("forget idempotency keys: %w", err)
+		if _, err := l.Proposer.Propose(ctx, leader.Header("idempotency", now), command.IdempotencyKeysExpire{Before: now, Limit: batchSize}); err != nil {
+			return fmt.Errorf("delete expired idempotency keys: %w", err)
 		}
 	}
 	return nil

@@ -18,12 +18,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// cluster applies what is proposed to a real state machine.
+// cluster applies proposals to a real state machine.
 type cluster struct {
 	state *state.Store
 	fsm   *fsm.FSM
 	index uint64
-	// fail is what every proposal ends with; nil for none.
+	// fail, if set, is returned by every proposal.
 	fail atomic.Pointer[error]
 }
 
@@ -43,12 +43,12 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 	return r.Object, nil
 }
 
-func TestKeysAreForgottenWhenTheirTimeIsOver(t *testing.T) {
+func TestLoop_DeletesExpiredKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := state.New()
 		c := &cluster{state: s, fsm: fsm.New(s)}
 		tx := s.Write()
-		const n = 5_000 // more than one command forgets
+		const n = 5_000 // needs more than one batch
 		for i := range uint64(n) {
 			tx.PutIdempotency(fleet.IdempotencyRecord{Caller: "a", Key: fmt.Sprint(i), Expires: time.Now().Add(time.Hour), Index: i + 1, Seq: i + 1})
 		}
@@ -58,22 +58,22 @@ func TestKeysAreForgottenWhenTheirTimeIsOver(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error)
 		go func() { done <- (&idempotency.Loop{State: s, Proposer: c, Now: time.Now}).Run(ctx) }()
-		left := func() int { return len(s.Read().ExpiredIdempotency(time.Now().Add(24*time.Hour), 2*n)) }
+		remaining := func() int { return len(s.Read().ExpiredIdempotency(time.Now().Add(24*time.Hour), 2*n)) }
 		time.Sleep(59 * time.Minute)
 		synctest.Wait()
-		if l := left(); l != n+1 {
-			t.Errorf("%d of %d keys are left before their time", l, n+1)
+		if l := remaining(); l != n+1 {
+			t.Errorf("got %d keys before expiry, want %d", l, n+1)
 		}
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
-		if l := left(); l != 1 {
-			t.Errorf("%d keys are left, want the one whose time is later", l)
+		if l := remaining(); l != 1 {
+			t.Errorf("got %d keys, want 1", l)
 		}
 		lost := errors.New("no quorum")
 		c.fail.Store(&lost)
 		time.Sleep(2 * time.Hour)
 		if err := <-done; !errors.Is(err, lost) {
-			t.Errorf("ended with %v", err)
+			t.Errorf("Run returned %v, want the proposal error", err)
 		}
 		cancel()
 	})

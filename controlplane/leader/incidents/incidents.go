@@ -1,8 +1,9 @@
-// Package incidents is the leader's loop that has people told of incidents: by the integrations of the tenants whom one concerns, and by
-// those of a tenant of the vendor's own.
+// Package incidents implements the leader loop that sends incident notices to the integrations of the affected tenants
+// and of the vendor's tenant.
 //
-// It does not send (package integrations does), and stores nothing: a new leader tells again of the last minutes, under the same ids, so
-// that receivers know what they have. On every member it also counts the incidents that nobody has taken yet, for alerts.
+// Package integrations delivers the notices. The loop stores nothing. A new leader resends recent notices with the same
+// IDs, so receivers can deduplicate them. Every member also exports the number of unacknowledged incidents for
+// alerting.
 package incidents
 
 import (
@@ -17,32 +18,33 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Options configure the loop.
-type Options struct {
+// IncidentOptions configures an IncidentLoop.
+type IncidentOptions struct {
 	State *state.Store
-	// Own is the tenant that is told of every incident; empty: there is none.
-	Own fleet.TenantID
-	// Notify tells the integrations of the event's tenant.
+	// VendorTenant, if not empty, is notified of every incident.
+	VendorTenant fleet.TenantID
+	// Notify sends an event to the integrations of its tenant.
 	Notify    func(context.Context, fleet.Event)
 	Telemetry *observability.Telemetry
 	Now       func() time.Time
 }
 
-// again is how old a step may be that a new leader tells of: the one before may have been lost before it did.
-const again = 10 * time.Minute
+// incidentResendWindow is the maximum age of an update that a new leader resends, in case the previous leader failed
+// before sending it.
+const incidentResendWindow = 10 * time.Minute
 
-// Loop is the loop.
-type Loop struct{ o Options }
+// IncidentLoop sends a notice for each incident update.
+type IncidentLoop struct{ o IncidentOptions }
 
-// New makes the loop.
-func New(o Options) *Loop {
-	l := &Loop{o}
-	o.Telemetry.Gauge("edgefleet_incidents", l.waiting)
+// NewIncidentLoop returns an IncidentLoop and registers its gauge.
+func NewIncidentLoop(o IncidentOptions) *IncidentLoop {
+	l := &IncidentLoop{o}
+	o.Telemetry.Gauge("edgefleet_incidents", l.countOpen)
 	return l
 }
 
-// waiting counts the incidents that nobody works on.
-func (l *Loop) waiting() (out []observability.Sample) {
+// countOpen counts the unacknowledged incidents by severity.
+func (l *IncidentLoop) countOpen() (out []observability.Sample) {
 	n := map[fleet.FindingSeverity]float64{}
 	for _, i := range l.o.State.Read().Incidents() {
 		if i.State == fleet.IncidentOpen {
@@ -55,9 +57,9 @@ func (l *Loop) waiting() (out []observability.Sample) {
 	return out
 }
 
-// Run blocks until ctx ends.
-func (l *Loop) Run(ctx context.Context) error {
-	since, told := l.o.Now().Add(-again), map[fleet.EventID]bool{}
+// Run runs the loop until ctx is canceled.
+func (l *IncidentLoop) Run(ctx context.Context) error {
+	since, sent := l.o.Now().Add(-incidentResendWindow), map[fleet.EventID]bool{}
 	for ctx.Err() == nil {
 		changed := l.o.State.Watch(state.Incidents)
 		next := map[fleet.EventID]bool{}
@@ -66,18 +68,18 @@ func (l *Loop) Run(ctx context.Context) error {
 				continue
 			}
 			tenants := i.Tenants
-			if l.o.Own != "" && !slices.Contains(tenants, l.o.Own) {
-				tenants = append(slices.Clone(tenants), l.o.Own)
+			if l.o.VendorTenant != "" && !slices.Contains(tenants, l.o.VendorTenant) {
+				tenants = append(slices.Clone(tenants), l.o.VendorTenant)
 			}
 			for _, t := range tenants {
 				e := i.Notice(t)
-				if next[e.ID] = true; !told[e.ID] {
+				if next[e.ID] = true; !sent[e.ID] {
 					l.o.Notify(ctx, e)
 				}
 			}
 		}
-		told = next
-		_ = changed.WatchCtx(ctx) // ends with ctx
+		sent = next
+		_ = changed.WatchCtx(ctx) // the loop condition checks ctx
 	}
 	return nil
 }

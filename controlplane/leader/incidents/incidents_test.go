@@ -16,36 +16,36 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// people are those who are told.
-type people struct {
-	mu    sync.Mutex
-	heard []string
+// noticeRecorder records incident notices.
+type noticeRecorder struct {
+	mu      sync.Mutex
+	notices []string
 }
 
-func (p *people) notify(_ context.Context, e fleet.Event) {
+func (p *noticeRecorder) notify(_ context.Context, e fleet.Event) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.heard = append(p.heard, string(e.Tenant)+": "+e.Rules[0].Message)
+	p.notices = append(p.notices, string(e.Tenant)+": "+e.Rules[0].Message)
 }
 
-// wants holds what they heard since the last call.
-func (p *people) wants(t *testing.T, want ...string) {
+// wantNotices checks the notices received since the last call.
+func (p *noticeRecorder) wantNotices(t *testing.T, want ...string) {
 	t.Helper()
 	synctest.Wait()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	slices.Sort(p.heard)
-	if diff := cmp.Diff(want, p.heard); diff != "" {
+	slices.Sort(p.notices)
+	if diff := cmp.Diff(want, p.notices); diff != "" {
 		t.Error(diff)
 	}
-	p.heard = nil
+	p.notices = nil
 }
 
-func TestPeopleAreToldOfEachStepOnce(t *testing.T) {
+func TestIncidentLoop_NotifiesOncePerUpdate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, p := state.New(), &people{}
-		l := incidents.New(incidents.Options{State: s, Own: "ops", Notify: p.notify, Telemetry: observability.Discard(), Now: time.Now})
-		lead := func() (depose func()) {
+		s, p := state.New(), &noticeRecorder{}
+		l := incidents.NewIncidentLoop(incidents.IncidentOptions{State: s, VendorTenant: "ops", Notify: p.notify, Telemetry: observability.Discard(), Now: time.Now})
+		lead := func() (stop func()) {
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan error)
 			go func() { done <- l.Run(ctx) }()
@@ -66,22 +66,22 @@ func TestPeopleAreToldOfEachStepOnce(t *testing.T) {
 
 		put("in-1", "long ago", fleet.IncidentOpen, "acme")
 		time.Sleep(time.Hour)
-		depose := lead()
-		p.wants(t)
+		stop := lead()
+		p.wantNotices(t)
 		put("in-2", "slow", fleet.IncidentOpen, "acme")
-		p.wants(t, "acme: slow (open)", "ops: slow (open)")
+		p.wantNotices(t, "acme: slow (open)", "ops: slow (open)")
 		put("in-3", "ours alone", fleet.IncidentOpen, "ops")
-		p.wants(t, "ops: ours alone (open)")
+		p.wantNotices(t, "ops: ours alone (open)")
 		put("in-2", "slow", fleet.IncidentResolved, "acme", "shop")
-		p.wants(t, "acme: slow (resolved)", "ops: slow (resolved)", "shop: slow (resolved)")
-		depose()
+		p.wantNotices(t, "acme: slow (resolved)", "ops: slow (resolved)", "shop: slow (resolved)")
+		stop()
 
-		// Nobody knows whether the leader before could still tell of this one.
+		// The previous leader may not have sent this notice.
 		time.Sleep(time.Hour)
 		put("in-4", "lost", fleet.IncidentOpen)
 		time.Sleep(time.Minute)
-		depose = lead()
-		p.wants(t, "ops: lost (open)")
-		depose()
+		stop = lead()
+		p.wantNotices(t, "ops: lost (open)")
+		stop()
 	})
 }

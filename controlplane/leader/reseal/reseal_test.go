@@ -25,8 +25,8 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// cluster applies what is proposed to a real state machine, and keeps what was proposed.
-type cluster struct {
+// reencryptCluster applies proposals to a real state machine and records the batch sizes.
+type reencryptCluster struct {
 	t     *testing.T
 	state *state.Store
 	fsm   *fsm.FSM
@@ -39,7 +39,7 @@ type cluster struct {
 	fail  error
 }
 
-func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (c *reencryptCluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.fail != nil {
@@ -60,23 +60,23 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 	return r.Object, nil
 }
 
-func (c *cluster) must(err error) {
+func (c *reencryptCluster) must(err error) {
 	c.t.Helper()
 	if err != nil {
 		c.t.Fatal(err)
 	}
 }
 
-func (c *cluster) propose(b command.Body) {
+func (c *reencryptCluster) propose(b command.Body) {
 	c.t.Helper()
 	_, err := c.Propose(c.t.Context(), command.Header{Time: time.Now()}, b)
 	c.must(err)
 }
 
-// open makes a cluster with two keys, the first of which seals, and n hosts with an order each.
-func open(t *testing.T, n int) *cluster {
+// newReencryptCluster returns a cluster with two KEKs, the first of them active, and n hosts with an order each.
+func newReencryptCluster(t *testing.T, n int) *reencryptCluster {
 	t.Helper()
-	c := &cluster{t: t, state: state.New()}
+	c := &reencryptCluster{t: t, state: state.New()}
 	c.fsm = fsm.New(c.state)
 	path := filepath.Join(t.TempDir(), "kek")
 	first, err := keyring.NewKEK()
@@ -100,74 +100,74 @@ func open(t *testing.T, n int) *cluster {
 	return c
 }
 
-func (c *cluster) secrets(by keyring.Sealer) map[fleet.SecretName]fleet.Sealed {
+func (c *reencryptCluster) secrets(sealer keyring.Sealer) map[fleet.SecretName]fleet.Sealed {
 	c.t.Helper()
-	s, err := by.Seal([]byte("head key"), keyring.SecretAAD("c1", fleet.SecretManifestKey))
+	s, err := sealer.Seal([]byte("head key"), keyring.SecretAAD("c1", fleet.SecretManifestKey))
 	c.must(err)
 	return map[fleet.SecretName]fleet.Sealed{fleet.SecretManifestKey: s}
 }
 
-func name(i int) fleet.HostName { return fleet.HostName(fmt.Sprintf("h%d.example.com", i)) }
+func numberedHost(i int) fleet.HostName { return fleet.HostName(fmt.Sprintf("h%d.example.com", i)) }
 
-// host adds a host whose key is being ordered.
-func (c *cluster) host(i int) {
+// host adds a host with a pending order.
+func (c *reencryptCluster) host(i int) {
 	c.t.Helper()
-	c.propose(command.HostPut{Put: command.Put{Create: true}, Name: name(i), Tenant: "acme", Label: fmt.Sprint("l", i), Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}})
+	c.propose(command.HostPut{Put: command.Put{Create: true}, Name: numberedHost(i), Tenant: "acme", Label: fmt.Sprint("l", i), Spec: fleet.HostSpec{Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: "https://203.0.113.1"}}}})
 	c.order(i, c.kek)
 }
 
-func (c *cluster) order(i int, by keyring.Sealer) {
+func (c *reencryptCluster) order(i int, sealer keyring.Sealer) {
 	c.t.Helper()
-	sealed, err := by.Seal([]byte(name(i)), keyring.CertKeyAAD("acme", name(i), "spki", 1))
+	encrypted, err := sealer.Seal([]byte(numberedHost(i)), keyring.CertKeyAAD("acme", numberedHost(i), "spki", 1))
 	c.must(err)
 	c.propose(command.OrderPut{Put: command.Put{Create: true}, Order: fleet.OrderRecord{
-		Order: fleet.Order{ID: fleet.OrderID(fmt.Sprint("o", i)), Host: name(i), Tenant: "acme", Generation: 1, State: fleet.OrderQueued}, Key: sealed, SPKI: "spki",
+		Order: fleet.Order{ID: fleet.OrderID(fmt.Sprint("o", i)), Host: numberedHost(i), Tenant: "acme", Generation: 1, State: fleet.OrderQueued}, Key: encrypted, SPKI: "spki",
 	}})
 }
 
-// issue makes the certificate of a host's order.
-func (c *cluster) issue(i int) {
+// issue commits the certificate for a host's order.
+func (c *reencryptCluster) issue(i int) {
 	c.t.Helper()
 	c.propose(command.CertificateCommit{Order: fleet.OrderID(fmt.Sprint("o", i)), Certificate: fleet.CertificateRecord{
-		Certificate: fleet.Certificate{Host: name(i), Tenant: "acme", Generation: 1, SPKI: "spki", Chain: "pem"},
+		Certificate: fleet.Certificate{Host: numberedHost(i), Tenant: "acme", Generation: 1, SPKI: "spki", Chain: "pem"},
 	}})
 }
 
-// entry stores a value as certmagic's storage does.
-func (c *cluster) entry(key string, size int, by keyring.Sealer) {
+// entry stores a value in the format of certmagic's storage.
+func (c *reencryptCluster) entry(key string, size int, sealer keyring.Sealer) {
 	c.t.Helper()
-	sealed, err := by.Seal(bytes.Repeat([]byte("v"), size), keyring.StorageAAD(key))
+	encrypted, err := sealer.Seal(bytes.Repeat([]byte("v"), size), keyring.StorageAAD(key))
 	c.must(err)
-	b, err := json.Marshal(sealed)
+	b, err := json.Marshal(encrypted)
 	c.must(err)
 	c.propose(command.EntryPut{Key: key, Value: b})
 }
 
-// showTo makes a certificate for a host's origin.
-func (c *cluster) showTo(i int) {
+// originCert adds a client certificate for a host's origin.
+func (c *reencryptCluster) originCert(i int) {
 	c.t.Helper()
-	cert := fleet.OriginCert{Host: name(i), Tenant: "acme", Origin: "https://203.0.113.1", Generation: 1, SPKI: "spki", Chain: "pem"}
-	sealed, err := c.kek.Seal([]byte(name(i)), keyring.OriginKeyAAD(cert))
+	cert := fleet.OriginCert{Host: numberedHost(i), Tenant: "acme", Origin: "https://203.0.113.1", Generation: 1, SPKI: "spki", Chain: "pem"}
+	encrypted, err := c.kek.Seal([]byte(numberedHost(i)), keyring.OriginKeyAAD(cert))
 	c.must(err)
-	c.propose(command.OriginCertPut{Certificate: fleet.OriginCertRecord{OriginCert: cert, Key: sealed}})
+	c.propose(command.OriginCertPut{Certificate: fleet.OriginCertRecord{OriginCert: cert, Key: encrypted}})
 }
 
-func (c *cluster) rotate() {
+func (c *reencryptCluster) rotate() {
 	c.t.Helper()
 	names := c.kek.Names()
 	c.propose(command.KEKRotate{From: names[0], To: names[1], Members: []fleet.MemberID{"m1"}, Secrets: c.secrets(c.kek.With(names[1]))})
 }
 
-func (c *cluster) waiting() int {
+func (c *reencryptCluster) pending() int {
 	rec, _ := c.state.Read().Cluster()
 	return c.state.Read().NotEncryptedWith(rec.KEK()).Count()
 }
 
-// run runs the loop until the returned function is called, which returns its error.
-func (c *cluster) run() (end func() error) {
+// run starts the loop. The returned function stops it and returns its error.
+func (c *reencryptCluster) run() (end func() error) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	done := make(chan error, 1)
-	l := &reseal.Loop{State: c.state, Sealer: c.kek, Proposer: c, Logger: slog.New(slog.NewTextHandler(&c.log, nil)), Now: time.Now}
+	l := &reseal.ReencryptLoop{State: c.state, Sealer: c.kek, Proposer: c, Logger: slog.New(slog.NewTextHandler(&c.log, nil)), Now: time.Now}
 	go func() { done <- l.Run(ctx) }()
 	return func() error {
 		cancel()
@@ -175,46 +175,46 @@ func (c *cluster) run() (end func() error) {
 	}
 }
 
-func TestEverySecretIsSealedByTheNewKeyAfterARotation(t *testing.T) {
+func TestReencrypt_AllSecrets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const n = 300 // more than two commands seal anew
-		c := open(t, n)
+		const n = 300 // needs more than two batches
+		c := newReencryptCluster(t, n)
 		for i := range n / 2 {
 			c.issue(i)
 		}
 		for i := range 4 {
 			c.entry(fmt.Sprint("acme/large", i), 200<<10, c.kek)
 		}
-		const shown = 3 // certificates for origins
-		for i := range shown {
-			c.showTo(i)
+		const originCerts = 3 // origin client certificates
+		for i := range originCerts {
+			c.originCert(i)
 		}
 		end := c.run()
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if len(c.sizes) != 0 || c.waiting() != 0 {
-			t.Fatalf("before a rotation %v were sealed anew", c.sizes)
+		if len(c.sizes) != 0 || c.pending() != 0 {
+			t.Fatalf("re-encrypted batches %v before any rotation", c.sizes)
 		}
 		c.rotate()
-		if got := c.waiting(); got != n+4+shown {
-			t.Errorf("%d wait after the rotation, want %d", got, n+4+shown)
+		if got := c.pending(); got != n+4+originCerts {
+			t.Errorf("got %d pending secrets after the rotation, want %d", got, n+4+originCerts)
 		}
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if c.waiting() != 0 {
-			t.Errorf("%d wait still", c.waiting())
+		if c.pending() != 0 {
+			t.Errorf("got %d pending secrets, want 0", c.pending())
 		}
-		if total := sum(c.sizes); total != n+4+shown || slices.Max(c.sizes) > 128 || len(c.sizes) < 4 {
-			t.Errorf("sealed anew in commands of %v", c.sizes)
+		if total := sum(c.sizes); total != n+4+originCerts || slices.Max(c.sizes) > 128 || len(c.sizes) < 4 {
+			t.Errorf("unexpected batch sizes %v", c.sizes)
 		}
-		c.opensAll(n)
+		c.checkDecrypts(n)
 
-		// One that was under way when the key was rotated comes late, and is seen.
+		// A write that was in flight during the rotation arrives late and is also re-encrypted.
 		c.entry("acme/late", 10, c.kek.With(c.kek.Names()[0]))
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if c.waiting() != 0 {
-			t.Error("what came late waits")
+		if c.pending() != 0 {
+			t.Error("late secret was not re-encrypted")
 		}
 		if err := end(); err != nil {
 			t.Error(err)
@@ -229,8 +229,8 @@ func sum(sizes []int) (n int) {
 	return n
 }
 
-// opensAll opens every secret by a file of which the first key was dropped.
-func (c *cluster) opensAll(n int) {
+// checkDecrypts verifies that the new KEK alone decrypts every secret.
+func (c *reencryptCluster) checkDecrypts(n int) {
 	c.t.Helper()
 	only := c.kek.With(c.kek.Names()[1])
 	v := c.state.Read()
@@ -248,7 +248,7 @@ func (c *cluster) opensAll(n int) {
 		seen++
 	}
 	if seen != n {
-		c.t.Errorf("%d certificates and orders, want %d", seen, n)
+		c.t.Errorf("got %d certificates and orders, want %d", seen, n)
 	}
 	for _, o := range v.OriginCertsOfTenant("acme") {
 		if plain, err := only.Open(o.Key, keyring.OriginKeyAAD(o.OriginCert)); err != nil || string(plain) != string(o.Host) {
@@ -264,9 +264,9 @@ func (c *cluster) opensAll(n int) {
 	}
 }
 
-func TestASecretThatNoKeyOpensDoesNotHoldUpTheOthers(t *testing.T) {
+func TestReencrypt_SkipsUndecryptable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := open(t, 2)
+		c := newReencryptCluster(t, 2)
 		lost, err := keyring.NewKEK()
 		c.must(err)
 		c.entry("acme/lost", 10, lost)
@@ -278,26 +278,26 @@ func TestASecretThatNoKeyOpensDoesNotHoldUpTheOthers(t *testing.T) {
 		synctest.Wait()
 		left := c.state.Read().NotEncryptedWith(c.kek.Names()[1])
 		if left.Count() != 1 || !slices.Equal(left.Keys(), lost.Names()) {
-			t.Errorf("%v wait", left.Keys())
+			t.Errorf("pending keys = %v, want only the lost key", left.Keys())
 		}
 		if err := end(); err != nil {
 			t.Error(err)
 		}
-		if said := c.log.String(); strings.Count(said, "secrets cannot be sealed anew") != 1 || !strings.Contains(said, lost.Names()[0]) {
-			t.Errorf("the log says %s", said)
+		if logged := c.log.String(); strings.Count(logged, "failed to re-encrypt secrets") != 1 || !strings.Contains(logged, lost.Names()[0]) {
+			t.Errorf("log = %s, want one warning that names the lost key", logged)
 		}
 	})
 }
 
-func TestAnErrorOfProposingEndsTheLoop(t *testing.T) {
+func TestReencrypt_ProposalError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := open(t, 1)
+		c := newReencryptCluster(t, 1)
 		c.rotate()
 		c.fail = errors.New("no quorum")
 		end := c.run()
 		synctest.Wait()
 		if err := end(); !errors.Is(err, c.fail) {
-			t.Errorf("ended with %v", err)
+			t.Errorf("Run returned %v, want the proposal error", err)
 		}
 	})
 }

@@ -332,7 +332,7 @@ func (m *member) openKeys(ctx context.Context) error {
 func (m *member) startAPI(ctx context.Context, ln net.Listener) {
 	a := api.New(api.Options{
 		Member: m.config.Member, State: m.state, Consensus: m.raft, Keys: m.keys, Library: m.library, Events: m.events, Usage: m.usage, Audit: m.audit,
-		Report: m.handleReport, SupervisorReport: m.nodes.HostReport, Releases: m.releases, Binaries: m.binaries, Replicate: m.replicateRelease, CheckRuleset: m.checkRuleset, Inspect: m.inspect, OriginOutages: m.nodes.OriginsOut, Uninspected: m.nodes.Uninspected, Checks: m.checks, PointsToEdge: m.pointsToEdge,
+		Report: m.handleReport, SupervisorReport: m.nodes.ReportSupervisor, Releases: m.releases, Binaries: m.binaries, Replicate: m.replicateRelease, CheckRuleset: m.checkRuleset, Inspect: m.inspect, OriginOutages: m.nodes.UnhealthyOrigins, Uninspected: m.nodes.Uninspected, Checks: m.checks, PointsToEdge: m.pointsToEdge,
 		Callers: m.config.callerLimits(), ReservedNames: m.config.ReservedDomains, Scratch: m.config.DataDir, Forward: m.forward, ForwardBlocking: m.forwardBlocking, ClientCAs: m.trust.clientCAs, Telemetry: m.tel, Now: time.Now,
 		Recheck: m.recheck, Zone: m.showZone, CheckZone: m.checkZone, CertBudget: m.certBudget, Consul: m.consul.Consul != nil, Backups: m.backupStatus, Crash: m.crasher(), OwnStats: m.localStats, Stats: m.stats,
 		HealthThresholds: api.HealthThresholds{LastContact: m.config.Autopilot.LastContact, MaxTrailing: uint64(m.config.Autopilot.MaxTrailing)},

@@ -141,7 +141,7 @@ func (p *process) serve() {
 	lib := blobs.New(p.store, k)
 	alive := nodes.New(nodes.Options{State: p.store, Proposer: p.raft, Now: p.now})
 	p.api.Store(api.New(api.Options{
-		Member: p.id, State: p.store, Consensus: p.raft, Keys: k, Library: lib, Report: alive.Report, SupervisorReport: alive.HostReport, Audit: segments,
+		Member: p.id, State: p.store, Consensus: p.raft, Keys: k, Library: lib, Report: alive.Report, SupervisorReport: alive.ReportSupervisor, Audit: segments,
 		Checks:       func(context.Context) []fleet.Check { return nil },
 		PointsToEdge: func(context.Context, fleet.Host) (bool, error) { return false, nil },
 		Recheck:      func(fleet.HostName) {},

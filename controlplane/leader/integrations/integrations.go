@@ -1,11 +1,13 @@
-// Package integrations is the leader's loop that sends attack events to the receivers of tenants.
+// Package integrations implements the leader loop that delivers attack events to the tenants' receivers. It decides
+// which events to send and in which order, retries failed deliveries, and stops integrations that keep failing. Package
+// delivery implements the formats and transports.
 //
-// It owns who gets which events in which order, when a delivery is repeated, and when a receiver is given up. Formats and
-// connections are package delivery's. The position of each integration is in the replicated state, by the boots of nodes and their
-// sequence numbers, which are the same on every member: the next leader goes on there. What was sent in the last
-// second before a leader was lost is sent again, with the same event ids. Events wait in the store, not here; each integration has
-// a goroutine of its own, so that a slow receiver holds up nobody else. Without a quorum events go on being sent, and the
-// position is committed later.
+// Each integration has a cursor per node boot in the replicated state. Sequence numbers are the same on all members, so
+// a new leader resumes from the cursors. Delivery is at least once: events from the last second before a leader change
+// are sent again with the same IDs. Without quorum, delivery continues and the cursors are committed later.
+//
+// Pending events stay in the event store. Each integration has a separate goroutine, so a slow receiver does not delay
+// the others.
 package integrations
 
 import (
@@ -31,34 +33,34 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// Events is what the loop needs of the event store.
+// Events is the part of the event store that the loop uses.
 type Events interface {
 	Subscribe() (<-chan fleet.Event, func())
 	Places(ctx context.Context, tenant fleet.TenantID, after events.Position) ([]events.Position, error)
-	At(ctx context.Context, places []events.Position) ([]fleet.Event, error)
+	At(ctx context.Context, positions []events.Position) ([]fleet.Event, error)
 	Settled(ctx context.Context, node fleet.NodeID, boot string) (uint64, error)
 }
 
-// Options configure the loop; all are needed.
+// Options configures a Loop. All fields are required.
 type Options struct {
 	State    *state.Store
 	Proposer leader.Proposer
 	Events   Events
 	Sealer   keyring.Sealer
-	// Send makes one attempt to deliver: delivery.Send.
+	// Send makes one delivery attempt. In production it is delivery.Send.
 	Send      func(context.Context, delivery.Receiver, delivery.Batch, time.Time) delivery.Outcome
 	Telemetry *observability.Telemetry
 	Now       func() time.Time
 }
 
 const (
-	// flushEvery is how often positions are committed.
-	flushEvery = time.Second
-	// maxMarks bounds the positions of one command, so that it stays below command.MaxBytes.
-	maxMarks = 8192
+	// flushInterval is how often cursors are committed.
+	flushInterval = time.Second
+	// maxCursorsPerCommand keeps a command below command.MaxBytes.
+	maxCursorsPerCommand = 8192
 )
 
-// Loop is the loop.
+// Loop delivers events to integrations.
 type Loop struct {
 	o         Options
 	delivered metric.Int64Counter
@@ -67,20 +69,20 @@ type Loop struct {
 	barrier chan chan struct{}
 }
 
-// maxNotices bounds the notices that wait, of all tenants and of each integration.
+// maxNotices limits the queued notices, both in total and per integration.
 const maxNotices = 1000
 
-// Notify sends a tenant's integrations an event that is in no store, as soon as they take it, if they want such events. It
-// is kept in memory only: what has not arrived when another member leads does not arrive.
+// Notify queues an event that is not in the store for the tenant's integrations whose filters match it. The queue is in
+// memory, so undelivered notices are lost on a leader change.
 func (l *Loop) Notify(ctx context.Context, e fleet.Event) {
 	select {
 	case l.notices <- e:
 	default:
-		l.o.Telemetry.Logger.WarnContext(ctx, "too many notices wait for integrations: this one is dropped", "tenant", e.Tenant, "notice", e.ID)
+		l.o.Telemetry.Logger.WarnContext(ctx, "dropped notice: queue is full", "tenant", e.Tenant, "notice", e.ID)
 	}
 }
 
-// New makes the loop.
+// New returns a Loop and registers its metrics.
 func New(o Options) *Loop {
 	l := &Loop{
 		o: o, delivered: o.Telemetry.Counter("edgefleet_integration_deliveries_total"),
@@ -88,19 +90,20 @@ func New(o Options) *Loop {
 	}
 	for _, k := range []fleet.IntegrationKind{fleet.IntegrationWebhook, fleet.IntegrationSyslog, fleet.IntegrationOTLP, fleet.IntegrationChat} {
 		for _, r := range []string{"ok", "failed"} {
-			l.delivered.Add(context.Background(), 0, of(k, r)) // so that the first failure is an increase
+			// initialize the series so that the first failure shows as an increase
+			l.delivered.Add(context.Background(), 0, deliveryAttrs(k, r))
 		}
 	}
-	o.Telemetry.Gauge("edgefleet_integrations", l.count)
+	o.Telemetry.Gauge("edgefleet_integrations", l.countByStatus)
 	return l
 }
 
-func of(kind fleet.IntegrationKind, result string) metric.MeasurementOption {
+func deliveryAttrs(kind fleet.IntegrationKind, result string) metric.MeasurementOption {
 	return metric.WithAttributes(attribute.String("kind", string(kind)), attribute.String("result", result))
 }
 
-// count is how many integrations are in which state, as this member has them.
-func (l *Loop) count() []observability.Sample {
+// countByStatus counts the integrations by status, according to this member's state.
+func (l *Loop) countByStatus() []observability.Sample {
 	v, n := l.o.State.Read(), map[string]int{"ok": 0, "failing": 0, "stopped": 0, "disabled": 0}
 	for _, i := range v.AllIntegrations() {
 		p, _ := v.IntegrationProgress(i.Tenant, i.ID)
@@ -113,19 +116,19 @@ func (l *Loop) count() []observability.Sample {
 	return out
 }
 
-type key struct {
+type integrationKey struct {
 	tenant fleet.TenantID
 	id     fleet.IntegrationID
 }
 
-// team are the workers of one time of leadership.
-type team struct {
+// workerSet holds the workers of one term of leadership.
+type workerSet struct {
 	mu  sync.Mutex
-	all map[key]*worker
+	all map[integrationKey]*worker
 }
 
-// of lists the workers of a tenant; of all with an empty one.
-func (t *team) of(tenant fleet.TenantID) (ws []*worker) {
+// forTenant lists the workers of a tenant, or all workers if tenant is empty.
+func (t *workerSet) forTenant(tenant fleet.TenantID) (ws []*worker) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for k, w := range t.all {
@@ -136,19 +139,19 @@ func (t *team) of(tenant fleet.TenantID) (ws []*worker) {
 	return ws
 }
 
-// Run blocks until ctx ends. Workers that are under way have ended when it returns.
+// Run runs the loop until ctx is canceled. It waits for all workers before it returns.
 func (l *Loop) Run(ctx context.Context) error {
-	t := &team{all: map[key]*worker{}}
+	t := &workerSet{all: map[integrationKey]*worker{}}
 	var group sync.WaitGroup
 	defer group.Wait()
 	ctx, end := context.WithCancel(ctx)
 	defer end()
-	news, cancel := l.o.Events.Subscribe()
+	stored, cancel := l.o.Events.Subscribe()
 	defer func() { cancel() }()
-	group.Go(func() { l.commit(ctx, t) })
+	group.Go(func() { l.commitProgress(ctx, t) })
 	for {
 		changed := l.o.State.Watch(state.Integrations, state.Tenants).WatchCh(ctx)
-		l.follow(ctx, &group, t)
+		l.syncWorkers(ctx, &group, t)
 		for same := true; same; {
 			select {
 			case <-ctx.Done():
@@ -156,27 +159,28 @@ func (l *Loop) Run(ctx context.Context) error {
 			case <-changed:
 				same = false
 			case e := <-l.notices:
-				for _, w := range t.of(e.Tenant) {
+				for _, w := range t.forTenant(e.Tenant) {
 					w.notify(e)
 				}
 			case done := <-l.barrier:
-				for range len(news) {
-					t.offer(<-news)
+				for range len(stored) {
+					t.offer(<-stored)
 				}
 				close(done)
-			case e, open := <-news:
+			case e, open := <-stored:
 				if open {
 					t.offer(e)
 					continue
 				}
-				// This reader was too slow, or the store was closed. What was missed is in the store.
+				// The subscription overflowed or the store was closed. Resubscribe and rescan the store for missed
+				// events.
 				select {
 				case <-ctx.Done():
 					return nil
-				case <-time.After(flushEvery):
+				case <-time.After(flushInterval):
 				}
-				news, cancel = l.o.Events.Subscribe()
-				for _, w := range t.of("") {
+				stored, cancel = l.o.Events.Subscribe()
+				for _, w := range t.forTenant("") {
 					w.rescan()
 				}
 			}
@@ -185,43 +189,43 @@ func (l *Loop) Run(ctx context.Context) error {
 }
 
 // offer passes a stored event to the workers of its tenant.
-func (t *team) offer(e fleet.Event) {
-	for _, w := range t.of(e.Tenant) {
+func (t *workerSet) offer(e fleet.Event) {
+	for _, w := range t.forTenant(e.Tenant) {
 		w.offer(events.PositionOf(e))
 	}
 }
 
-// follow starts a worker for each new integration, ends those of the ones that are gone, and wakes the others.
-func (l *Loop) follow(ctx context.Context, group *sync.WaitGroup, t *team) {
+// syncWorkers starts workers for new integrations, stops those of deleted integrations and wakes the rest.
+func (l *Loop) syncWorkers(ctx context.Context, group *sync.WaitGroup, t *workerSet) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v := l.o.State.Read()
-	there := map[key]bool{}
+	exists := map[integrationKey]bool{}
 	for _, i := range v.AllIntegrations() {
-		k := key{i.Tenant, i.ID}
-		there[k] = true
+		k := integrationKey{i.Tenant, i.ID}
+		exists[k] = true
 		w := t.all[k]
 		if w == nil {
 			progress, _ := v.IntegrationProgress(i.Tenant, i.ID)
-			own, stop := context.WithCancel(ctx)
+			workerCtx, stop := context.WithCancel(ctx)
 			w = newWorker(l, k, progress, stop)
 			t.all[k] = w
-			group.Go(func() { w.run(own) })
+			group.Go(func() { w.run(workerCtx) })
 		}
-		w.nudge()
+		w.signal()
 	}
 	for k, w := range t.all {
-		if !there[k] {
+		if !exists[k] {
 			w.stop()
 			delete(t.all, k)
 		}
 	}
 }
 
-// commit writes down every second what changed, of all workers in one command where it fits. What cannot be committed now is
-// kept for the next time.
-func (l *Loop) commit(ctx context.Context, t *team) {
-	tick := time.NewTicker(flushEvery)
+// commitProgress commits the workers' progress every flushInterval, in as few commands as possible. Progress that fails
+// to commit is retried with the next flush.
+func (l *Loop) commitProgress(ctx context.Context, t *workerSet) {
+	tick := time.NewTicker(flushInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -230,34 +234,34 @@ func (l *Loop) commit(ctx context.Context, t *team) {
 		case <-tick.C:
 		}
 		var changed []fleet.IntegrationAdvance
-		from := map[key]*worker{}
-		for _, w := range t.of("") {
+		from := map[integrationKey]*worker{}
+		for _, w := range t.forTenant("") {
 			if a, ok := w.collect(); ok {
 				changed = append(changed, a)
 				from[w.key] = w
 			}
 		}
-		for _, part := range parts(changed) {
+		for _, part := range splitAdvances(changed) {
 			_, err := l.o.Proposer.Propose(ctx, leader.Header("integrations", l.o.Now()), command.IntegrationsProgress{Integrations: part})
 			if err == nil {
 				continue
 			}
 			for _, a := range part {
-				from[key{a.Tenant, a.ID}].takeBack(a)
+				from[integrationKey{a.Tenant, a.ID}].requeue(a)
 			}
 			if ctx.Err() == nil {
-				l.o.Telemetry.Logger.WarnContext(ctx, "the positions of integrations cannot be committed yet", "err", err)
+				l.o.Telemetry.Logger.WarnContext(ctx, "failed to commit integration progress", "err", err)
 			}
 		}
 	}
 }
 
-// parts cuts what changed into commands that are not too large.
-func parts(all []fleet.IntegrationAdvance) (out [][]fleet.IntegrationAdvance) {
-	size := maxMarks
+// splitAdvances splits progress updates into batches that fit into a command.
+func splitAdvances(all []fleet.IntegrationAdvance) (out [][]fleet.IntegrationAdvance) {
+	size := maxCursorsPerCommand
 	for _, a := range all {
 		n := len(a.Cursors) + 8*(len(a.Deliveries)+1)
-		if size += n; size > maxMarks {
+		if size += n; size > maxCursorsPerCommand {
 			out, size = append(out, nil), n
 		}
 		out[len(out)-1] = append(out[len(out)-1], a)
@@ -266,24 +270,23 @@ func parts(all []fleet.IntegrationAdvance) (out [][]fleet.IntegrationAdvance) {
 }
 
 const (
-	// retryFirst and retryMost are the pauses after the first failure and after many.
-	retryFirst = 5 * time.Second
-	retryMost  = 15 * time.Minute
-	// giveUpAfter is how long a receiver must fail, in at least giveUpTries attempts, until nothing more is sent to it.
-	giveUpAfter = 24 * time.Hour
-	giveUpTries = 10
+	// minRetryDelay and maxRetryDelay limit the backoff after failed deliveries.
+	minRetryDelay = 5 * time.Second
+	maxRetryDelay = 15 * time.Minute
+	// An integration is stopped when it has been failing for giveUpAfter and for at least giveUpAttempts attempts.
+	giveUpAfter    = 24 * time.Hour
+	giveUpAttempts = 10
 )
 
-// pause is how long to wait after so many failures in a row: twice as long each time, and a bit more or less, so that receivers
-// that come back are not met by all at once.
-func pause(failures int) time.Duration {
-	d := retryFirst << min(failures-1, 10)
-	d = min(d, retryMost)
+// retryDelay returns the delay after the given number of consecutive failures. It grows exponentially, with 20% jitter.
+func retryDelay(failures int) time.Duration {
+	d := minRetryDelay << min(failures-1, 10)
+	d = min(d, maxRetryDelay)
 	return d - d/5 + rand.N(2*d/5)
 }
 
-// batchID names a batch by its events: whoever sends the same ones gives them the same name.
-func batchID(k key, replay string, evs []fleet.Event) string {
+// batchID derives the ID of a batch from its events, so that every leader uses the same ID for a retry.
+func batchID(k integrationKey, replay string, evs []fleet.Event) string {
 	parts := []string{string(k.tenant), string(k.id), replay}
 	for _, e := range evs {
 		parts = append(parts, string(e.ID))
@@ -292,19 +295,19 @@ func batchID(k key, replay string, evs []fleet.Event) string {
 	return "msg_" + hex.EncodeToString(sum[:16])
 }
 
-// marksOf are the positions after places.
-func marksOf(places []events.Position) []fleet.IntegrationCursor {
+// cursorsOf returns the cursors that follow the given positions.
+func cursorsOf(positions []events.Position) []fleet.IntegrationCursor {
 	last := map[boot]fleet.IntegrationCursor{}
-	for _, p := range places {
+	for _, p := range positions {
 		node, name, seq, err := fleet.ParseEventID(p.ID)
 		if b := (boot{node, name}); err == nil && seq > last[b].Seq {
 			last[b] = fleet.IntegrationCursor{Node: node, Boot: name, Seq: seq, Time: p.Time}
 		}
 	}
-	marks := make([]fleet.IntegrationCursor, 0, len(last))
+	cursors := make([]fleet.IntegrationCursor, 0, len(last))
 	for _, m := range last {
-		marks = append(marks, m)
+		cursors = append(cursors, m)
 	}
-	slices.SortFunc(marks, fleet.IntegrationCursor.Compare)
-	return marks
+	slices.SortFunc(cursors, fleet.IntegrationCursor.Compare)
+	return cursors
 }

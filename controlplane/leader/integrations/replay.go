@@ -7,34 +7,34 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// replayed reports whether the replay with that id is over.
-func (w *worker) replayed(id string) bool {
-	r := w.now().Replay
+// isReplayDone reports whether the replay with the given ID has finished.
+func (w *worker) isReplayDone(id string) bool {
+	r := w.currentProgress().Replay
 	return r != nil && r.ID == id && r.Done
 }
 
-// replay makes the next batch of events that are to be sent again. New events go first.
-func (w *worker) replay(ctx context.Context, i fleet.IntegrationRecord, most int) error {
+// nextReplayBatch prepares the next batch of a replay. It is called only when no new events are ready.
+func (w *worker) nextReplayBatch(ctx context.Context, i fleet.IntegrationRecord, limit int) error {
 	at := fleet.ReplayProgress{ID: i.Replay.ID, At: i.Replay.Since, Event: firstID}
-	if r := w.now().Replay; r != nil && r.ID == at.ID {
+	if r := w.currentProgress().Replay; r != nil && r.ID == at.ID {
 		at = *r
 	}
-	places, err := w.l.o.Events.Places(ctx, w.key.tenant, events.Position{Time: at.At, ID: at.Event})
+	positions, err := w.l.o.Events.Places(ctx, w.key.tenant, events.Position{Time: at.At, ID: at.Event})
 	if err != nil {
 		return err
 	}
 	n := 0
-	for n < min(most, len(places)) && places[n].Time.Before(i.Replay.Until) {
+	for n < min(limit, len(positions)) && positions[n].Time.Before(i.Replay.Until) {
 		n++
 	}
-	evs, err := w.l.o.Events.At(ctx, places[:n])
+	evs, err := w.l.o.Events.At(ctx, positions[:n])
 	if err != nil {
 		return err
 	}
 	if n > 0 {
-		at.At, at.Event = places[n-1].Time, places[n-1].ID
+		at.At, at.Event = positions[n-1].Time, positions[n-1].ID
 	}
-	at.Done = n < most
+	at.Done = n < limit
 	b := &batch{}
 	b.fill(i, evs, at.ID)
 	at.Events += uint64(len(b.events))
@@ -42,6 +42,6 @@ func (w *worker) replay(ctx context.Context, i fleet.IntegrationRecord, most int
 		w.batch = b
 		return nil
 	}
-	w.note(func(a *fleet.IntegrationAdvance) { a.Replay = &at })
+	w.updateProgress(func(a *fleet.IntegrationAdvance) { a.Replay = &at })
 	return nil
 }

@@ -14,81 +14,81 @@ import (
 )
 
 const (
-	// batchEvents bounds the events of a delivery, manyEvents those of one to a chat, which counts them, or by syslog, where some
-	// receivers have the end of each connection waited for.
-	batchEvents = 100
-	manyEvents  = 1000
-	// chatPause is the least time between two messages to a chat or pager.
-	chatPause = 30 * time.Second
-	// maxPending bounds the places that are remembered; what is beyond is looked up in the store again.
+	// maxBatchEvents limits the events per delivery. The higher maxBulkEvents applies to chat, which only summarizes
+	// the events, and to syslog, where some receivers are slow to close each connection.
+	maxBatchEvents = 100
+	maxBulkEvents  = 1000
+	// chatInterval is the minimum time between two messages to a chat or pager.
+	chatInterval = 30 * time.Second
+	// maxPending limits the positions held in memory. Further events are read from the store later.
 	maxPending = 100_000
-	// slack is how far the times of a node's events may be out of the order of their numbers.
-	slack = time.Minute
-	// unsettledPause is how soon a worker looks again for events that others hold up.
-	unsettledPause = 250 * time.Millisecond
-	// errorPause is how long a worker waits when the store or the keys fail it.
-	errorPause = 30 * time.Second
-	// idle is how long a worker sleeps unless something wakes it.
-	idle = time.Minute
+	// maxTimeSkew is how far the timestamps of a node's events may deviate from their sequence order.
+	maxTimeSkew = time.Minute
+	// unsettledRetry is the polling interval while events wait for earlier events.
+	unsettledRetry = 250 * time.Millisecond
+	// errorRetry is the delay after an error of the event store or the keyring.
+	errorRetry = 30 * time.Second
+	// idleInterval is how long an idle worker sleeps unless it is woken.
+	idleInterval = time.Minute
 )
 
-// worker sends the events of one integration.
+// worker delivers the events of one integration.
 type worker struct {
 	l    *Loop
-	key  key
+	key  integrationKey
 	stop context.CancelFunc
 	wake chan struct{}
 
-	// Only the goroutine of run uses these.
+	// The following fields belong to the run goroutine.
 
-	// batch is what is being sent, until it has arrived.
+	// batch is the current batch. It is kept until it has been delivered.
 	batch *batch
-	// limit bounds the next batch: a receiver may have found one too large.
+	// limit, if positive, caps the next batch after a receiver rejected a larger batch.
 	limit int
-	// skipped counts the events that the receiver refused one by one, since one arrived.
+	// skipped counts the events that were rejected individually since the last successful delivery.
 	skipped int
-	// notBefore is the earliest time of the next delivery, whatever became of the last.
+	// notBefore is the earliest time of the next delivery, regardless of the last outcome.
 	notBefore time.Time
 
 	mu sync.Mutex
-	// progress is as it will be in the state; changed is what is not there yet.
+	// progress includes uncommitted changes. Those changes are accumulated in changed.
 	progress fleet.IntegrationProgress
 	changed  fleet.IntegrationAdvance
 	dirty    bool
 	pending  *pending
-	// behind: there may be events in the store that are not in pending.
+	// behind is set if the store may have events that are missing from pending.
 	behind bool
-	// notices are events that are in no store; they go first.
+	// notices holds events that are not in the store. They are sent first.
 	notices []fleet.Event
 }
 
-// batch are events that are sent together.
+// batch is a group of events that is delivered in one request.
 type batch struct {
 	delivery fleet.Delivery
 	events   []fleet.Event
-	// places are those of the events and of others that are not wanted.
-	places []events.Position
-	// replay is where the replay is after this batch; nil if it is none.
+	// positions covers the events of the batch and those that the filter excluded.
+	positions []events.Position
+	// replay is the replay progress after this batch, or nil if the batch is not part of a replay.
 	replay *fleet.ReplayProgress
 }
 
-func newWorker(l *Loop, k key, p fleet.IntegrationProgress, stop context.CancelFunc) *worker {
+func newWorker(l *Loop, k integrationKey, p fleet.IntegrationProgress, stop context.CancelFunc) *worker {
 	return &worker{
 		l: l, key: k, stop: stop, wake: make(chan struct{}, 1), progress: p, changed: fleet.IntegrationAdvance{ID: k.id, Tenant: k.tenant},
 		pending: newPending(p.Cursors), behind: true, limit: p.Health.RetryBatchSize,
 	}
 }
 
-// nudge has the worker look for work.
-func (w *worker) nudge() {
+// signal wakes the worker.
+func (w *worker) signal() {
 	select {
 	case w.wake <- struct{}{}:
-	default: // it will
+	default: // already signaled
 	}
 }
 
 // offer adds the position of an event that was just stored. While earlier events may be missing, it leaves the event to
-// lookBehind: delivering it first would move the mark past them.
+// catchUp, because delivering it first would move the cursor past them.
 func (w *worker) offer(at events.Position) {
 	w.mu.Lock()
 	if !w.behind && w.pending.n < maxPending {
@@ -97,29 +97,29 @@ func (w *worker) offer(at events.Position) {
 		w.behind = true
 	}
 	w.mu.Unlock()
-	w.nudge()
+	w.signal()
 }
 
-// notify gives it an event that is in no store. Of too many, the oldest are dropped.
+// notify queues a notice. If the queue is full, the oldest notice is dropped.
 func (w *worker) notify(e fleet.Event) {
 	if e.Type == fleet.AttackIntegration && e.Rules[0].ID == string(w.key.id) {
-		return // about itself
+		return // the notice is about this integration
 	}
 	w.mu.Lock()
 	w.notices = append(w.notices[max(0, len(w.notices)-maxNotices+1):], e)
 	w.mu.Unlock()
-	w.nudge()
+	w.signal()
 }
 
-// rescan says that events were stored which were not offered.
+// rescan records that the store has events that were not offered.
 func (w *worker) rescan() {
 	w.mu.Lock()
 	w.behind = true
 	w.mu.Unlock()
-	w.nudge()
+	w.signal()
 }
 
-// collect is what changed since the last call, if anything did.
+// collect returns and clears the uncommitted progress. It reports whether there was any.
 func (w *worker) collect() (fleet.IntegrationAdvance, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -129,43 +129,44 @@ func (w *worker) collect() (fleet.IntegrationAdvance, bool) {
 	return a, dirty
 }
 
-// takeBack keeps what could not be committed.
-func (w *worker) takeBack(a fleet.IntegrationAdvance) {
+// requeue restores progress that failed to commit.
+func (w *worker) requeue(a fleet.IntegrationAdvance) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.changed, w.dirty = join(a, w.changed, w.l.o.Now()), true
+	w.changed, w.dirty = mergeAdvances(a, w.changed, w.l.o.Now()), true
 }
 
-// note changes the progress, here and with the next commit in the state.
-func (w *worker) note(change func(a *fleet.IntegrationAdvance)) {
+// updateProgress applies a change to the local progress and queues it for the next commit.
+func (w *worker) updateProgress(change func(a *fleet.IntegrationAdvance)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	a := fleet.IntegrationAdvance{ID: w.key.id, Tenant: w.key.tenant, Health: w.progress.Health}
 	change(&a)
 	now := w.l.o.Now()
 	w.progress = w.progress.Advance(a, now)
-	w.changed, w.dirty = join(w.changed, a, now), true
+	w.changed, w.dirty = mergeAdvances(w.changed, a, now), true
 }
 
-// join makes one advance of two, so that it grows with the boots of nodes and not with the deliveries.
-func join(a, b fleet.IntegrationAdvance, now time.Time) fleet.IntegrationAdvance {
+// mergeAdvances combines two updates. The size of the result depends on the number of boots, not on the number of
+// deliveries.
+func mergeAdvances(a, b fleet.IntegrationAdvance, now time.Time) fleet.IntegrationAdvance {
 	p := fleet.IntegrationProgress{Sent: a.Sent, Replay: a.Replay, Deliveries: a.Deliveries, Cursors: a.Cursors}.Advance(b, now)
 	return fleet.IntegrationAdvance{ID: b.ID, Tenant: b.Tenant, Sent: p.Sent, Health: p.Health, Replay: p.Replay, Deliveries: p.Deliveries, Cursors: p.Cursors}
 }
 
-func (w *worker) now() fleet.IntegrationProgress {
+func (w *worker) currentProgress() fleet.IntegrationProgress {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.progress
 }
 
-// run sends events until ctx ends.
+// run delivers events until ctx is canceled.
 func (w *worker) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		wait, err := w.step(ctx)
 		if err != nil && ctx.Err() == nil {
-			w.l.o.Telemetry.Logger.WarnContext(ctx, "an integration cannot go on", "tenant", w.key.tenant, "integration", w.key.id, "err", err)
-			wait = errorPause
+			w.l.o.Telemetry.Logger.WarnContext(ctx, "integration worker failed", "tenant", w.key.tenant, "integration", w.key.id, "err", err)
+			wait = errorRetry
 		}
 		if wait <= 0 {
 			continue
@@ -180,27 +181,27 @@ func (w *worker) run(ctx context.Context) {
 	}
 }
 
-// step does what is due, and says for how long nothing will be.
+// step makes at most one delivery and returns the time until the next is due.
 func (w *worker) step(ctx context.Context) (time.Duration, error) {
 	v := w.l.o.State.Read()
 	i, ok := v.Integration(w.key.tenant, w.key.id)
 	if !ok {
-		return idle, nil // the loop ends this worker
+		return idleInterval, nil // deleted, so the loop is about to stop this worker
 	}
-	if h := w.now().Health; h.Revision != i.Revision { // people changed it: other events may be wanted, and it may work now
-		w.note(func(a *fleet.IntegrationAdvance) { a.Health = h.ForRevision(i.Revision) })
-		w.again(w.batch)
+	if h := w.currentProgress().Health; h.Revision != i.Revision { // the filter may have changed or the receiver may be fixed
+		w.updateProgress(func(a *fleet.IntegrationAdvance) { a.Health = h.ForRevision(i.Revision) })
+		w.discardBatch(w.batch)
 	}
-	p := w.now()
+	p := w.currentProgress()
 	if i.Spec.Disabled || p.Health.Stopped != nil {
-		return idle, nil
+		return idleInterval, nil
 	}
 	now := w.l.o.Now()
 	if at := later(p.Health.RetryAt, w.notBefore); now.Before(at) {
 		return at.Sub(now), nil
 	}
 	if w.batch == nil {
-		wait, err := w.next(ctx, i)
+		wait, err := w.nextBatch(ctx, i)
 		if err != nil || w.batch == nil {
 			return wait, err
 		}
@@ -220,27 +221,28 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// begin forgets what was chosen, and begins after what was sent.
-func (w *worker) begin() {
+// reset discards the current batch and pending events and restarts from the cursors.
+func (w *worker) reset() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.batch, w.notBefore = nil, time.Time{}
 	w.pending, w.behind = newPending(w.progress.Cursors), true
 }
 
-// next chooses the next batch: of new events, or else of those that are to be sent again.
-func (w *worker) next(ctx context.Context, i fleet.IntegrationRecord) (time.Duration, error) {
-	if err := w.lookBehind(ctx); err != nil {
+// nextBatch prepares the next batch from notices, new events or a replay, in that order. If there is none, it returns
+// the time to wait.
+func (w *worker) nextBatch(ctx context.Context, i fleet.IntegrationRecord) (time.Duration, error) {
+	if err := w.catchUp(ctx); err != nil {
 		return 0, err
 	}
-	most := batchEvents
+	limit := maxBatchEvents
 	if i.Kind == fleet.IntegrationChat || i.Kind == fleet.IntegrationSyslog {
-		most = manyEvents
+		limit = maxBulkEvents
 	}
 	if w.limit > 0 {
-		most = min(most, w.limit)
+		limit = min(limit, w.limit)
 	}
-	if b := w.noticed(i, most); b != nil {
+	if b := w.noticeBatch(i, limit); b != nil {
 		w.batch = b
 		return 0, nil
 	}
@@ -249,23 +251,23 @@ func (w *worker) next(ctx context.Context, i fleet.IntegrationRecord) (time.Dura
 		return 0, err
 	}
 	w.mu.Lock()
-	places, left := w.pending.take(most, w.l.o.Now(), settled), w.pending.n
+	positions, remaining := w.pending.take(limit, w.l.o.Now(), settled), w.pending.n
 	w.mu.Unlock()
 	switch {
-	case len(places) > 0:
-		return 0, w.choose(ctx, i, places)
-	case i.Replay != nil && !w.replayed(i.Replay.ID):
-		return 0, w.replay(ctx, i, most)
-	case left > 0:
-		return unsettledPause, nil
+	case len(positions) > 0:
+		return 0, w.loadBatch(ctx, i, positions)
+	case i.Replay != nil && !w.isReplayDone(i.Replay.ID):
+		return 0, w.nextReplayBatch(ctx, i, limit)
+	case remaining > 0:
+		return unsettledRetry, nil
 	}
-	return idle, nil
+	return idleInterval, nil
 }
 
-// noticed makes a batch of the notices that are wanted; nil without any.
-func (w *worker) noticed(i fleet.IntegrationRecord, most int) *batch {
+// noticeBatch returns a batch of the queued notices that match the filter, or nil.
+func (w *worker) noticeBatch(i fleet.IntegrationRecord, limit int) *batch {
 	w.mu.Lock()
-	n := min(most, len(w.notices))
+	n := min(limit, len(w.notices))
 	evs := w.notices[:n:n]
 	w.notices = w.notices[n:]
 	w.mu.Unlock()
@@ -276,11 +278,11 @@ func (w *worker) noticed(i fleet.IntegrationRecord, most int) *batch {
 	return b
 }
 
-// settled is how far the boots are settled that have pending events. The store is asked without the lock: who offers events
-// must not wait for it.
+// settled returns the settled sequence number of each boot with pending events. It queries the store without holding
+// the lock, so that offer is never blocked.
 func (w *worker) settled(ctx context.Context) (map[boot]uint64, error) {
 	w.mu.Lock()
-	settled := w.pending.waiting()
+	settled := w.pending.pendingBoots()
 	w.mu.Unlock()
 	for b := range settled {
 		through, err := w.l.o.Events.Settled(ctx, b.node, b.name)
@@ -292,7 +294,8 @@ func (w *worker) settled(ctx context.Context) (map[boot]uint64, error) {
 	if len(settled) == 0 {
 		return settled, nil
 	}
-	// Events are stored in any order. All settled ones must be pending before one is taken, or the mark would pass them.
+	// Events are stored in any order. All settled events must be pending before any is taken, or the cursor would skip
+	// them.
 	done := make(chan struct{})
 	select {
 	case w.l.barrier <- done:
@@ -303,26 +306,26 @@ func (w *worker) settled(ctx context.Context) (map[boot]uint64, error) {
 	}
 }
 
-// choose makes a batch of the events at places that are wanted.
-func (w *worker) choose(ctx context.Context, i fleet.IntegrationRecord, places []events.Position) error {
-	evs, err := w.l.o.Events.At(ctx, places)
+// loadBatch reads the events at the given positions and prepares a batch of those that match the filter.
+func (w *worker) loadBatch(ctx context.Context, i fleet.IntegrationRecord, positions []events.Position) error {
+	evs, err := w.l.o.Events.At(ctx, positions)
 	if err != nil {
-		w.begin()
+		w.reset()
 		return err
 	}
-	from := w.now().From
+	from := w.currentProgress().From
 	evs = slices.DeleteFunc(evs, func(e fleet.Event) bool { return e.Time.Before(from) })
-	b := &batch{places: places}
+	b := &batch{positions: positions}
 	b.fill(i, evs, "")
 	if len(b.events) == 0 {
-		w.note(func(a *fleet.IntegrationAdvance) { a.Cursors = marksOf(places) })
+		w.updateProgress(func(a *fleet.IntegrationAdvance) { a.Cursors = cursorsOf(positions) })
 		return nil
 	}
 	w.batch = b
 	return nil
 }
 
-// fill takes the events that are wanted.
+// fill adds the events that match the filter and sets the delivery's metadata.
 func (b *batch) fill(i fleet.IntegrationRecord, evs []fleet.Event, replay string) {
 	for _, e := range evs {
 		if !i.Spec.Matches(e) {
@@ -333,18 +336,18 @@ func (b *batch) fill(i fleet.IntegrationRecord, evs []fleet.Event, replay string
 		}
 		b.delivery.Last = later(b.delivery.Last, e.Time)
 	}
-	b.delivery.ID, b.delivery.Events, b.delivery.Replay = batchID(key{i.Tenant, i.ID}, replay, b.events), len(b.events), replay != ""
+	b.delivery.ID, b.delivery.Events, b.delivery.Replay = batchID(integrationKey{i.Tenant, i.ID}, replay, b.events), len(b.events), replay != ""
 }
 
-// lookBehind reads from the store where events are that were not offered.
-func (w *worker) lookBehind(ctx context.Context) error {
+// catchUp reads the positions of events that were not offered from the store.
+func (w *worker) catchUp(ctx context.Context) error {
 	w.mu.Lock()
-	look, from := w.behind && w.pending.n == 0, w.progress.From
-	if look {
+	scan, from := w.behind && w.pending.n == 0, w.progress.From
+	if scan {
 		w.behind = false
 	}
 	w.mu.Unlock()
-	if !look {
+	if !scan {
 		return nil
 	}
 	after := events.Position{Time: later(from, w.l.o.Now().Add(-fleet.IntegrationBacklog)), ID: firstID}
@@ -357,7 +360,7 @@ func (w *worker) lookBehind(ctx context.Context) error {
 		}
 		w.mu.Lock()
 		for _, at := range page {
-			if !w.pending.took(at.ID) {
+			if !w.pending.isTaken(at.ID) {
 				found = append(found, at)
 			}
 		}
@@ -365,9 +368,9 @@ func (w *worker) lookBehind(ctx context.Context) error {
 		if complete = len(page) < events.MaxPlaces; !complete {
 			after = page[len(page)-1]
 		}
-		if len(found) >= maxPending { // the rest when these are sent
+		if len(found) >= maxPending { // read the rest after these are delivered
 			w.rescan()
-			cut := found[len(found)-1].Time.Add(-slack)
+			cut := found[len(found)-1].Time.Add(-maxTimeSkew)
 			for n := len(found); n > maxPending/2 && found[n-1].Time.After(cut); n-- {
 				found = found[:n-1]
 			}
@@ -382,36 +385,36 @@ func (w *worker) lookBehind(ctx context.Context) error {
 	return nil
 }
 
-// firstID is before every event's.
+// firstID sorts before all event IDs.
 var firstID = fleet.NewEventID("0", "0", 0)
 
-// deliver makes an attempt to send the batch, and notes what became of it.
+// deliver makes one attempt to send the current batch and records the outcome.
 func (w *worker) deliver(ctx context.Context, i fleet.IntegrationRecord, r delivery.Receiver) {
-	b, began := w.batch, w.l.o.Now()
-	out := w.l.o.Send(ctx, r, delivery.Batch{ID: b.delivery.ID, Events: b.events}, began)
+	b, start := w.batch, w.l.o.Now()
+	out := w.l.o.Send(ctx, r, delivery.Batch{ID: b.delivery.ID, Events: b.events}, start)
 	if ctx.Err() != nil {
-		return // another leader's now
+		return // leadership was lost
 	}
 	now := w.l.o.Now()
 	d := &b.delivery
-	d.At, d.DurationMS, d.OK, d.Status, d.Reason = began, now.Sub(began).Milliseconds(), out.OK, out.Status, out.Reason
+	d.At, d.DurationMS, d.OK, d.Status, d.Reason = start, now.Sub(start).Milliseconds(), out.OK, out.Status, out.Reason
 	d.Attempts++
-	w.l.delivered.Add(ctx, 1, of(i.Kind, result(out)))
+	w.l.delivered.Add(ctx, 1, deliveryAttrs(i.Kind, result(out)))
 	if i.Kind == fleet.IntegrationChat {
-		w.notBefore = now.Add(chatPause)
+		w.notBefore = now.Add(chatInterval)
 	}
 	if !out.OK {
-		w.failed(ctx, out, now, i)
+		w.recordFailure(ctx, out, now, i)
 		return
 	}
 	w.skipped = 0
-	if w.batch, w.limit = nil, w.limit*2; w.limit > manyEvents {
+	if w.batch, w.limit = nil, w.limit*2; w.limit > maxBulkEvents {
 		w.limit = 0
 	}
-	w.note(func(a *fleet.IntegrationAdvance) {
+	w.updateProgress(func(a *fleet.IntegrationAdvance) {
 		a.Health = fleet.IntegrationHealth{Revision: i.Revision}
 		a.Sent, a.Deliveries, a.Replay = uint64(len(b.events)), []fleet.Delivery{*d}, b.replay
-		a.Cursors = marksOf(b.places)
+		a.Cursors = cursorsOf(b.positions)
 	})
 }
 
@@ -422,58 +425,59 @@ func result(o delivery.Outcome) string {
 	return "failed"
 }
 
-// refuses reports whether an answer is about the events: others may be taken.
-func refuses(status int) bool {
+// isPayloadRejection reports whether an HTTP status blames the events, so that other events may still be accepted.
+func isPayloadRejection(status int) bool {
 	return status == http.StatusBadRequest || status == http.StatusRequestEntityTooLarge || status == http.StatusUnprocessableEntity
 }
 
-// failed notes an attempt that failed. A batch that is refused is sent in halves, until the event is found that is at fault: it is
-// skipped, and the delivery log says so. Where each one is refused the pauses grow, and at last the receiver is given up.
-func (w *worker) failed(ctx context.Context, out delivery.Outcome, now time.Time, i fleet.IntegrationRecord) {
+// recordFailure records a failed attempt. A rejected batch is bisected until the offending event is found, and that
+// event is skipped and noted in the delivery log. If every event is rejected, the backoff grows until the integration
+// is stopped.
+func (w *worker) recordFailure(ctx context.Context, out delivery.Outcome, now time.Time, i fleet.IntegrationRecord) {
 	b := w.batch
-	refused := refuses(out.Status)
-	skip := refused && len(b.events) == 1
-	w.note(func(a *fleet.IntegrationAdvance) {
+	rejected := isPayloadRejection(out.Status)
+	skip := rejected && len(b.events) == 1
+	w.updateProgress(func(a *fleet.IntegrationAdvance) {
 		h := &a.Health
 		if h.Failures++; h.Failures == 1 {
 			h.Since = now
 		}
-		h.RetryAt, h.RetryBatchSize = now.Add(pause(h.Failures)), len(b.places)
+		h.RetryAt, h.RetryBatchSize = now.Add(retryDelay(h.Failures)), len(b.positions)
 		switch {
 		case skip:
 			w.skipped++
-			h.RetryAt, h.RetryBatchSize = now.Add(pause(w.skipped)), 1
+			h.RetryAt, h.RetryBatchSize = now.Add(retryDelay(w.skipped)), 1
 			b.delivery.Reason += "; this event is skipped"
-			a.Replay, a.Cursors = b.replay, marksOf(b.places)
-		case refused:
-			h.RetryAt, h.RetryBatchSize = now.Add(pause(1)), max(1, len(b.events)/2)
+			a.Replay, a.Cursors = b.replay, cursorsOf(b.positions)
+		case rejected:
+			h.RetryAt, h.RetryBatchSize = now.Add(retryDelay(1)), max(1, len(b.events)/2)
 		}
 		switch {
 		case out.Gone:
 			h.Stopped = &fleet.IntegrationStop{At: now, Reason: out.Reason}
-		case h.Failures >= giveUpTries && now.Sub(h.Since) >= giveUpAfter:
-			h.Stopped = &fleet.IntegrationStop{At: now, Reason: "nothing arrived for " + strconv.Itoa(int(now.Sub(h.Since)/time.Hour)) + " hours: " + out.Reason}
+		case h.Failures >= giveUpAttempts && now.Sub(h.Since) >= giveUpAfter:
+			h.Stopped = &fleet.IntegrationStop{At: now, Reason: "no successful delivery for " + strconv.Itoa(int(now.Sub(h.Since)/time.Hour)) + " hours: " + out.Reason}
 		}
 		a.Deliveries = []fleet.Delivery{b.delivery}
 	})
-	h := w.now().Health
+	h := w.currentProgress().Health
 	if h.Stopped != nil {
-		w.l.o.Telemetry.Logger.WarnContext(ctx, "an integration is stopped until somebody changes it", "tenant", i.Tenant, "integration", i.ID, "reason", h.Stopped.Reason)
+		w.l.o.Telemetry.Logger.WarnContext(ctx, "stopped integration until it is updated", "tenant", i.Tenant, "integration", i.ID, "reason", h.Stopped.Reason)
 		w.l.Notify(ctx, h.Stopped.Notice(i.Integration))
 	}
 	switch {
 	case skip:
 		w.batch, w.limit = nil, h.RetryBatchSize
-	case refused:
-		w.again(b)
+	case rejected:
+		w.discardBatch(b)
 		w.limit = h.RetryBatchSize
 	}
 }
 
-// again has the events of b chosen anew, if there is one.
-func (w *worker) again(b *batch) {
-	w.begin()
-	if b != nil && len(b.places) == 0 && b.replay == nil { // notices are in no store
+// discardBatch resets the worker so that the events of b, which may be nil, are selected again.
+func (w *worker) discardBatch(b *batch) {
+	w.reset()
+	if b != nil && len(b.positions) == 0 && b.replay == nil { // notices cannot be reloaded from the store
 		w.mu.Lock()
 		w.notices = slices.Concat(b.events, w.notices)
 		w.mu.Unlock()

@@ -1,11 +1,12 @@
-// Package manifests is the leader's loop that turns desired state into heads: when the derived tree of a group and kind
-// differs from the committed head, it commits the next generation, and tells the nodes.
+// Package manifests implements the leader loop that turns desired state into signed manifests. When the bundle tree of
+// a group and kind differs from the committed manifest, the loop commits the next generation and publishes it to the
+// nodes.
 //
-// While a node tries tenants' changes as the canary of its group, it has heads of its own, each one generation after the
-// group's: whichever of the two reaches it last, it runs the right one. When it is the canary no more, the group's next
-// head, which may have the content of the one before, is after both.
+// While a canary tests tenant changes, it has separate manifests one generation ahead of its group's, so it runs the
+// right content regardless of the order in which they arrive. Afterward, the group's next manifest is newer than both,
+// even if its content is unchanged.
 //
-// It owns no content (package blobs) and no transport (package bus). A missed message costs nothing: nodes poll.
+// Package blobs derives the content and package bus transports it. Lost messages are harmless because nodes also poll.
 package manifests
 
 import (
@@ -24,39 +25,39 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
-// Library derives and signs.
+// Library derives bundle trees and signs manifests.
 type Library interface {
-	// Run calls changed after each change of the state that heads depend on, until ctx ends.
+	// Run calls changed after each state change that affects manifests, until ctx is canceled.
 	Run(ctx context.Context, changed func(context.Context) error) error
-	// Roots are the roots of the group's tree and of its canary's.
+	// Roots returns the roots of the trees of the group and of its canary.
 	Roots(g fleet.GroupName, k fleet.ManifestKind) (all, canary fleet.Digest)
 	GroupManifests(v *state.View, g fleet.GroupName) ([]fleet.SignedManifest, error)
 	NodeManifests(v *state.View, g fleet.GroupName, n fleet.NodeID) ([]fleet.SignedManifest, error)
 	Blob(d fleet.Digest) ([]byte, error)
 }
 
-// Loop is the loop.
+// Loop commits and publishes manifests.
 type Loop struct {
 	State    *state.Store
 	Library  Library
 	Proposer leader.Proposer
-	// Publish sends a message to nodes; an error is not fatal: they poll.
+	// Publish sends a message to nodes. Errors are not fatal because nodes also poll.
 	Publish func(subject string, data []byte) error
 	Now     func() time.Time
 
-	// told has the versions that were sent last, by subject.
-	told map[string]map[fleet.ManifestKind]fleet.Version
-	// trees are those that the nodes of a group were told of last.
+	// published holds the versions last sent on each subject.
+	published map[string]map[fleet.ManifestKind]fleet.Version
+	// trees holds the bundle trees last published to each group.
 	trees map[fleet.GroupName]map[fleet.ManifestKind]*bundle.Index
 }
 
-// maxGiven bounds the blobs that are sent with heads, in bytes: they go to all nodes of a group, also to one that lacks more
-// and fetches anyway.
-const maxGiven = 64 << 10
+// maxInlineBytes limits the size of the blobs that are sent along with manifests. They go to every node of the group,
+// including nodes that must fetch other blobs anyway.
+const maxInlineBytes = 64 << 10
 
-// Run blocks until ctx ends or a proposal fails.
+// Run runs the loop until ctx is canceled or a proposal fails.
 func (l *Loop) Run(ctx context.Context) error {
-	l.told, l.trees = map[string]map[fleet.ManifestKind]fleet.Version{}, map[fleet.GroupName]map[fleet.ManifestKind]*bundle.Index{}
+	l.published, l.trees = map[string]map[fleet.ManifestKind]fleet.Version{}, map[fleet.GroupName]map[fleet.ManifestKind]*bundle.Index{}
 	return l.Library.Run(ctx, l.step)
 }
 
@@ -68,25 +69,25 @@ func (l *Loop) step(ctx context.Context) error {
 	}
 	canaries := canariesOf(v)
 	var all command.ManifestsAdvance
-	var own command.CanaryManifestsAdvance
+	var canaryOnly command.CanaryManifestsAdvance
 	format, _ := command.Common(v.Members())
 	for _, g := range v.Groups() {
 		for _, kind := range fleet.ManifestKinds {
-			root, trial := l.Library.Roots(g.Name, kind)
-			if root == "" || command.SinceHead(kind) > format { // a new kind comes when all members are upgraded
+			root, canaryRoot := l.Library.Roots(g.Name, kind)
+			if root == "" || command.SinceHead(kind) > format { // a new kind waits until all members are upgraded
 				continue
 			}
 			canary := canaries[g.Name]
-			if trial == root {
-				canary = "" // nothing is tried of this kind
+			if canaryRoot == root {
+				canary = "" // no change of this kind is under test
 			}
 			cur, ok := v.Manifest(g.Name, kind)
 			if !ok || cur.Root != root || cur.Version.Incarnation != cluster.Incarnation || cur.Canary != nil && cur.Canary.Node != canary {
-				cur = fleet.GroupManifest{Version: after(cur, cluster.Incarnation)}
+				cur = fleet.GroupManifest{Version: nextVersion(cur, cluster.Incarnation)}
 				all.Manifests = append(all.Manifests, command.ManifestAdvance{Group: g.Name, Kind: kind, Version: cur.Version, Root: root})
 			}
-			if canary != "" && (cur.Canary == nil || cur.Canary.Root != trial) {
-				own.Manifests = append(own.Manifests, command.CanaryManifestAdvance{Group: g.Name, Kind: kind, Node: canary, Version: cur.Next(), Root: trial})
+			if canary != "" && (cur.Canary == nil || cur.Canary.Root != canaryRoot) {
+				canaryOnly.Manifests = append(canaryOnly.Manifests, command.CanaryManifestAdvance{Group: g.Name, Kind: kind, Node: canary, Version: cur.Next(), Root: canaryRoot})
 			}
 		}
 	}
@@ -95,30 +96,30 @@ func (l *Loop) step(ctx context.Context) error {
 			return err
 		}
 	}
-	if len(own.Manifests) > 0 {
-		if err := l.propose(ctx, own); err != nil {
+	if len(canaryOnly.Manifests) > 0 {
+		if err := l.propose(ctx, canaryOnly); err != nil {
 			return err
 		}
 	}
-	return l.tell(l.State.Read())
+	return l.publishChanged(l.State.Read())
 }
 
 func (l *Loop) propose(ctx context.Context, b command.Body) error {
-	if _, err := l.Proposer.Propose(ctx, leader.Header("heads", l.Now()), b); err != nil {
-		return fmt.Errorf("advance heads: %w", err)
+	if _, err := l.Proposer.Propose(ctx, leader.Header("manifests", l.Now()), b); err != nil {
+		return fmt.Errorf("advance manifests: %w", err)
 	}
 	return nil
 }
 
-// after is the version that follows a head and its canary's in an incarnation.
-func after(h fleet.GroupManifest, incarnation uint64) fleet.Version {
+// nextVersion returns the version that follows a manifest and its canary's manifest in an incarnation.
+func nextVersion(h fleet.GroupManifest, incarnation uint64) fleet.Version {
 	if h.Version.Incarnation != incarnation {
 		return fleet.Version{Incarnation: incarnation, Generation: 1}
 	}
 	return h.Next()
 }
 
-// canariesOf are the nodes that try changes, by group.
+// canariesOf returns the node of each group that is testing changes.
 func canariesOf(v *state.View) map[fleet.GroupName]fleet.NodeID {
 	nodes := map[fleet.GroupName]fleet.NodeID{}
 	for _, r := range v.TenantRollouts() {
@@ -129,10 +130,11 @@ func canariesOf(v *state.View) map[fleet.GroupName]fleet.NodeID {
 	return nodes
 }
 
-// tell sends the heads that moved since the last time: a canary's first, so that it never runs the group's in between.
-func (l *Loop) tell(v *state.View) error {
+// publishChanged publishes the manifests that have advanced. The canary's go first, so that it never briefly runs the
+// group's.
+func (l *Loop) publishChanged(v *state.View) error {
 	for _, g := range v.Groups() {
-		all, own := map[fleet.ManifestKind]fleet.Version{}, map[fleet.ManifestKind]fleet.Version{}
+		all, canaryOnly := map[fleet.ManifestKind]fleet.Version{}, map[fleet.ManifestKind]fleet.Version{}
 		var canary fleet.NodeID
 		for _, kind := range fleet.ManifestKinds {
 			h, ok := v.Manifest(g.Name, kind)
@@ -141,11 +143,11 @@ func (l *Loop) tell(v *state.View) error {
 			}
 			all[kind] = h.Version
 			if h.Canary != nil {
-				own[kind], canary = h.Canary.Version, h.Canary.Node
+				canaryOnly[kind], canary = h.Canary.Version, h.Canary.Node
 			}
 		}
 		if canary != "" {
-			if err := l.send(v, g.Name, canary.ManifestSubject(), own, func() ([]fleet.SignedManifest, error) { return l.Library.NodeManifests(v, g.Name, canary) }); err != nil {
+			if err := l.send(v, g.Name, canary.ManifestSubject(), canaryOnly, func() ([]fleet.SignedManifest, error) { return l.Library.NodeManifests(v, g.Name, canary) }); err != nil {
 				return err
 			}
 		}
@@ -156,22 +158,22 @@ func (l *Loop) tell(v *state.View) error {
 	return nil
 }
 
-// send publishes heads unless these versions were sent last.
+// send publishes manifests on subject unless these versions were the last sent.
 func (l *Loop) send(v *state.View, g fleet.GroupName, subject string, versions map[fleet.ManifestKind]fleet.Version, sign func() ([]fleet.SignedManifest, error)) error {
-	if maps.Equal(l.told[subject], versions) {
+	if maps.Equal(l.published[subject], versions) {
 		return nil
 	}
-	heads, err := sign()
+	signedManifests, err := sign()
 	if err != nil {
-		return fmt.Errorf("sign heads for %s: %w", subject, err)
+		return fmt.Errorf("sign manifests for %s: %w", subject, err)
 	}
-	blobs, trees := l.news(g, heads)
-	data, err := json.Marshal(fleet.ManifestSet{Manifests: heads, Blobs: blobs, Incarnation: v.Statement()})
+	blobs, trees := l.inlineBlobs(g, signedManifests)
+	data, err := json.Marshal(fleet.ManifestSet{Manifests: signedManifests, Blobs: blobs, Incarnation: v.Statement()})
 	if err != nil {
-		return fmt.Errorf("encode heads for %s: %w", subject, err)
+		return fmt.Errorf("encode manifests for %s: %w", subject, err)
 	}
 	if l.Publish(subject, data) == nil {
-		l.told[subject] = versions
+		l.published[subject] = versions
 		if subject == g.ManifestSubject() {
 			l.trees[g] = trees
 		}
@@ -179,31 +181,33 @@ func (l *Loop) send(v *state.View, g fleet.GroupName, subject string, versions m
 	return nil
 }
 
-// news are the contents of heads that the nodes of a group do not have, if they are few bytes: a small change is then at its
-// nodes with one message, and not after three more ways to a member and back. trees are what the heads are of.
-func (l *Loop) news(g fleet.GroupName, heads []fleet.SignedManifest) (blobs [][]byte, trees map[fleet.ManifestKind]*bundle.Index) {
+// inlineBlobs returns the blobs that are new since the group's last publication, or nil if they exceed maxInlineBytes.
+// A small change then reaches the nodes in one message instead of three more round trips. It also returns the trees of
+// the manifests.
+func (l *Loop) inlineBlobs(g fleet.GroupName, signedManifests []fleet.SignedManifest) (blobs [][]byte, trees map[fleet.ManifestKind]*bundle.Index) {
 	trees = map[fleet.ManifestKind]*bundle.Index{}
 	size := 0
-	for _, signed := range heads {
+	for _, signed := range signedManifests {
 		var h manifest.Head
-		if json.Unmarshal(signed.Manifest, &h) != nil || !slices.Contains(fleet.TenantKinds, h.Kind) { // the others are no trees
+		// other kinds are not trees
+		if json.Unmarshal(signed.Manifest, &h) != nil || !slices.Contains(fleet.TenantKinds, h.Kind) {
 			continue
 		}
 		before := l.trees[g][h.Kind]
 		tree, err := bundle.Read(h.Root, before, l.Library.Blob)
 		if err != nil {
-			continue // nodes fetch it
+			continue // nodes fetch it instead
 		}
 		if trees[h.Kind] = tree; before == nil {
 			continue
 		}
 		for d := range tree.News(before) {
-			if b, err := l.Library.Blob(d); err == nil { // else nodes fetch it
+			if b, err := l.Library.Blob(d); err == nil { // on error, nodes fetch it instead
 				blobs, size = append(blobs, b), size+len(b)
 			}
 		}
 	}
-	if size > maxGiven {
+	if size > maxInlineBytes {
 		blobs = nil
 	}
 	return blobs, trees

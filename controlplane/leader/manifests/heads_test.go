@@ -32,15 +32,15 @@ type slot struct {
 	kind  fleet.ManifestKind
 }
 
-// library has the roots that a test sets, and signs with words.
+// library is a fake with fixed roots. Its signatures are readable strings.
 type library struct {
 	wake chan struct{}
 
 	mu    sync.Mutex
 	roots map[slot]fleet.Digest
-	// trials are the roots of canaries, where they are others.
-	trials map[slot]fleet.Digest
-	// blobs are the contents, where a test has any.
+	// canaryRoots holds the canary roots that differ from the group's.
+	canaryRoots map[slot]fleet.Digest
+	// blobs holds the content, if a test needs any.
 	blobs map[fleet.Digest][]byte
 }
 
@@ -70,7 +70,7 @@ func (l *library) Roots(g fleet.GroupName, k fleet.ManifestKind) (all, canary fl
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	all = l.roots[slot{g, k}]
-	return all, cmp.Or(l.trials[slot{g, k}], all)
+	return all, cmp.Or(l.canaryRoots[slot{g, k}], all)
 }
 
 func (l *library) GroupManifests(v *state.View, g fleet.GroupName) (out []fleet.SignedManifest, err error) {
@@ -91,13 +91,13 @@ func (l *library) NodeManifests(v *state.View, g fleet.GroupName, n fleet.NodeID
 	return out, nil
 }
 
-// world is a loop over a real state machine.
-type world struct {
+// fixture is a loop over a real state machine.
+type fixture struct {
 	t       *testing.T
 	state   *state.Store
 	machine *fsm.FSM
 	lib     *library
-	fail    error // of the bus
+	fail    error // returned by publish
 
 	mu        sync.Mutex
 	index     uint64
@@ -105,10 +105,10 @@ type world struct {
 	published []string
 }
 
-func newWorld(t *testing.T, groups ...fleet.GroupName) *world {
+func newFixture(t *testing.T, groups ...fleet.GroupName) *fixture {
 	t.Helper()
 	s := state.New()
-	w := &world{t: t, state: s, machine: fsm.New(s), lib: &library{wake: make(chan struct{}), roots: map[slot]fleet.Digest{}}}
+	w := &fixture{t: t, state: s, machine: fsm.New(s), lib: &library{wake: make(chan struct{}), roots: map[slot]fleet.Digest{}}}
 	tx := s.Write()
 	tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Incarnation: 1}})
 	for _, g := range groups {
@@ -118,9 +118,9 @@ func newWorld(t *testing.T, groups ...fleet.GroupName) *world {
 	return w
 }
 
-func (w *world) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (w *fixture) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
 	_, all := b.(command.ManifestsAdvance)
-	if _, own := b.(command.CanaryManifestsAdvance); !all && !own || h.Name != "leader/heads" {
+	if _, canaryOnly := b.(command.CanaryManifestsAdvance); !all && !canaryOnly || h.Name != "leader/manifests" {
 		w.t.Errorf("proposed %T as %s", b, h.Name)
 	}
 	entry, err := command.Encode(h, b)
@@ -138,8 +138,8 @@ func (w *world) Propose(_ context.Context, h command.Header, b command.Body) (an
 	return r.Object, nil
 }
 
-// publish notes what nodes are told, and that it was committed before.
-func (w *world) publish(subject string, data []byte) error {
+// publish records the messages sent to nodes.
+func (w *fixture) publish(subject string, data []byte) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.fail != nil {
@@ -154,7 +154,7 @@ func (w *world) publish(subject string, data []byte) error {
 		words = append(words, h.KeyID)
 	}
 	for _, b := range set.Blobs {
-		if len(b) > 0 && b[0] == 'x' { // a tenant's bundle, as the tests have it
+		if len(b) > 0 && b[0] == 'x' { // test bundles start with x
 			words = append(words, string(b))
 		}
 	}
@@ -162,8 +162,8 @@ func (w *world) publish(subject string, data []byte) error {
 	return nil
 }
 
-// run starts a loop and returns how to end it.
-func (w *world) run(p leader.Proposer) (stop func() error) {
+// run starts a loop and returns a function that stops it.
+func (w *fixture) run(p leader.Proposer) (stop func() error) {
 	l := &manifests.Loop{State: w.state, Library: w.lib, Proposer: p, Publish: w.publish, Now: time.Now}
 	ctx, cancel := context.WithCancel(w.t.Context())
 	done := make(chan error, 1)
@@ -175,8 +175,8 @@ func (w *world) run(p leader.Proposer) (stop func() error) {
 	}
 }
 
-// change sets roots and lets the loop see it.
-func (w *world) change(roots map[slot]string) {
+// change sets roots and wakes the loop.
+func (w *fixture) change(roots map[slot]string) {
 	w.lib.mu.Lock()
 	for _, s := range slices.SortedFunc(maps.Keys(roots), func(a, b slot) int { return strings.Compare(string(a.kind), string(b.kind)) }) {
 		w.lib.roots[s] = fleet.DigestOf([]byte(roots[s]))
@@ -185,13 +185,13 @@ func (w *world) change(roots map[slot]string) {
 	w.wake()
 }
 
-func (w *world) wake() {
+func (w *fixture) wake() {
 	w.lib.wake <- struct{}{}
 	synctest.Wait()
 }
 
-// took returns and forgets what was proposed and published.
-func (w *world) took() (commands int, published []string) {
+// drain returns and clears the recorded proposals and messages.
+func (w *fixture) drain() (commands int, published []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	commands, published = len(w.proposed), w.published
@@ -199,27 +199,27 @@ func (w *world) took() (commands int, published []string) {
 	return commands, published
 }
 
-func (w *world) want(what string, commands int, published ...string) {
+func (w *fixture) want(step string, commands int, published ...string) {
 	w.t.Helper()
-	got, lines := w.took()
+	got, lines := w.drain()
 	if diff := gocmp.Diff(published, lines); diff != "" || got != commands {
-		w.t.Errorf("%s: %d commands, want %d; published: %s", what, got, commands, diff)
+		w.t.Errorf("%s: got %d commands, want %d; published: %s", step, got, commands, diff)
 	}
 }
 
-func TestAHeadAdvancesOncePerChangeAndIsToldAfterItsCommit(t *testing.T) {
+func TestLoop_AdvancesOncePerChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a", "b")
+		w := newFixture(t, "a", "b")
 		stop := w.run(w)
-		w.want("nothing is derived yet", 0)
+		w.want("no content", 0)
 		w.change(map[slot]string{{"a", "config"}: "1", {"a", "certs"}: "1", {"a", "ruleset"}: "1", {"b", "config"}: "1"})
-		w.want("all first heads in one command", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/1", "hd.group.b, config 1/1")
+		w.want("first manifests share one command", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/1", "hd.group.b, config 1/1")
 		w.wake()
-		w.want("woken without a change", 0)
+		w.want("no change", 0)
 		w.change(map[slot]string{{"a", "config"}: "2"})
-		w.want("one kind of one group", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/2")
+		w.want("single change", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/2")
 		w.change(map[slot]string{{"a", "config"}: "1"})
-		w.want("back to older content is a higher generation", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/3")
+		w.want("older content gets a higher generation", 1, "hd.group.a, certs 1/1, ruleset 1/1, config 1/3")
 		if h, _ := w.state.Read().Manifest("a", "config"); h.Root != fleet.DigestOf([]byte("1")) || h.Version.Generation != 3 {
 			t.Errorf("%+v", h)
 		}
@@ -229,9 +229,9 @@ func TestAHeadAdvancesOncePerChangeAndIsToldAfterItsCommit(t *testing.T) {
 	})
 }
 
-func TestASmallChangeComesWithItsContentsAndALargeOneIsFetched(t *testing.T) {
+func TestLoop_InlinesSmallChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a")
+		w := newFixture(t, "a")
 		stop := w.run(w)
 		tree := func(acme, beta string) {
 			built, err := bundle.Build(map[fleet.TenantID][]byte{"acme": []byte(acme), "beta": []byte(beta)})
@@ -245,30 +245,30 @@ func TestASmallChangeComesWithItsContentsAndALargeOneIsFetched(t *testing.T) {
 			w.wake()
 		}
 		tree("x1", "x2")
-		w.want("who has nothing fetches all", 1, "hd.group.a, config 1/1")
+		w.want("first tree is not inlined", 1, "hd.group.a, config 1/1")
 		tree("x3", "x2")
-		w.want("what changed, and nothing else", 1, "hd.group.a, config 1/2, x3")
+		w.want("only changed blobs are inlined", 1, "hd.group.a, config 1/2, x3")
 		tree("x"+strings.Repeat("4", 70_000), "x5")
-		w.want("too much", 1, "hd.group.a, config 1/3")
+		w.want("large change is not inlined", 1, "hd.group.a, config 1/3")
 		tree("x6", "x5")
-		w.want("and small again", 1, "hd.group.a, config 1/4, x6")
+		w.want("small change after a large one", 1, "hd.group.a, config 1/4, x6")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-func TestACanaryHasHeadsOfItsOwnThatAreAfterItsGroups(t *testing.T) {
+func TestLoop_CanaryManifests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a")
+		w := newFixture(t, "a")
 		tx := w.state.Write()
 		tx.PutTenant(fleet.Tenant{ID: "acme", Spec: fleet.TenantSpec{Group: "a"}})
 		tx.PutNode(fleet.Node{ID: "n1", Spec: fleet.NodeSpec{Group: "a"}})
 		tx.Commit()
 		stop := w.run(w)
-		try := func(state fleet.TenantRolloutState, node fleet.NodeID, root string) {
+		setCanary := func(state fleet.TenantRolloutState, node fleet.NodeID, root string) {
 			w.lib.mu.Lock()
-			w.lib.trials = map[slot]fleet.Digest{{"a", "ruleset"}: fleet.DigestOf([]byte(root))}
+			w.lib.canaryRoots = map[slot]fleet.Digest{{"a", "ruleset"}: fleet.DigestOf([]byte(root))}
 			w.lib.mu.Unlock()
 			tx := w.state.Write()
 			tx.PutTenantRollout(fleet.TenantRollout{Tenant: "acme", State: state, Node: node})
@@ -276,13 +276,13 @@ func TestACanaryHasHeadsOfItsOwnThatAreAfterItsGroups(t *testing.T) {
 			w.wake()
 		}
 		w.change(map[slot]string{{"a", "config"}: "1", {"a", "ruleset"}: "1"})
-		w.want("all nodes", 1, "hd.group.a, ruleset 1/1, config 1/1")
-		try(fleet.RolloutCanary, "n1", "2")
-		w.want("one node tries a change", 1, "hd.node.n1, ruleset 1/2, config 1/1")
+		w.want("initial manifests", 1, "hd.group.a, ruleset 1/1, config 1/1")
+		setCanary(fleet.RolloutCanary, "n1", "2")
+		w.want("canary starts", 1, "hd.node.n1, ruleset 1/2, config 1/1")
 		w.change(map[slot]string{{"a", "ruleset"}: "3"})
-		w.want("the others move meanwhile: the canary stays ahead, and is told first", 2, "hd.node.n1, ruleset 1/4, config 1/1", "hd.group.a, ruleset 1/3, config 1/1")
-		try(fleet.RolloutStopped, "n1", "3")
-		w.want("a change that is stopped: the content of before, in a generation after the canary's", 1, "hd.group.a, ruleset 1/5, config 1/1")
+		w.want("group advances and canary stays ahead", 2, "hd.node.n1, ruleset 1/4, config 1/1", "hd.group.a, ruleset 1/3, config 1/1")
+		setCanary(fleet.RolloutStopped, "n1", "3")
+		w.want("stopped change rolls back with a newer generation", 1, "hd.group.a, ruleset 1/5, config 1/1")
 		if h, _ := w.state.Read().Manifest("a", "ruleset"); h.Root != fleet.DigestOf([]byte("3")) || h.Canary != nil {
 			t.Errorf("%+v", h)
 		}
@@ -292,47 +292,47 @@ func TestACanaryHasHeadsOfItsOwnThatAreAfterItsGroups(t *testing.T) {
 	})
 }
 
-func TestANewLeaderTellsWhatStandsAndProposesNothing(t *testing.T) {
+func TestLoop_NewLeaderRepublishes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a")
+		w := newFixture(t, "a")
 		stop := w.run(w)
 		w.change(map[slot]string{{"a", "config"}: "1"})
 		if err := stop(); err != nil {
 			t.Fatal(err)
 		}
-		w.took()
+		w.drain()
 		stop = w.run(w)
-		w.want("a new leader", 0, "hd.group.a, config 1/1")
+		w.want("new leader", 0, "hd.group.a, config 1/1")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-func TestANewIncarnationRestartsGenerationsAtOne(t *testing.T) {
+func TestLoop_NewIncarnation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a")
+		w := newFixture(t, "a")
 		stop := w.run(w)
 		w.change(map[slot]string{{"a", "config"}: "1"})
 		w.change(map[slot]string{{"a", "config"}: "2"})
-		w.took()
-		tx := w.state.Write() // as a restore does it
+		w.drain()
+		tx := w.state.Write() // simulate a restore
 		tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Incarnation: 2}})
 		tx.Commit()
 		w.wake()
-		w.want("the same content in a new incarnation", 1, "hd.group.a, config 2/1")
+		w.want("same content in a new incarnation", 1, "hd.group.a, config 2/1")
 		w.change(map[slot]string{{"a", "config"}: "3"})
-		w.want("and on", 1, "hd.group.a, config 2/2")
+		w.want("next change", 1, "hd.group.a, config 2/2")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-func TestNothingHappensBeforeTheClusterIsInitialised(t *testing.T) {
+func TestLoop_UninitializedCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := state.New()
-		w := newWorld(t)
+		w := newFixture(t)
 		w.state, w.machine = s, fsm.New(s)
 		stop := w.run(w)
 		w.change(map[slot]string{{"a", "config"}: "1"})
@@ -343,38 +343,38 @@ func TestNothingHappensBeforeTheClusterIsInitialised(t *testing.T) {
 	})
 }
 
-func TestABusThatIsAwayIsNotFatalAndIsToldLater(t *testing.T) {
+func TestLoop_RetriesPublish(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a")
+		w := newFixture(t, "a")
 		w.fail = errors.New("bus is away")
 		stop := w.run(w)
 		w.change(map[slot]string{{"a", "config"}: "1"})
-		w.want("committed, not told", 1)
+		w.want("committed but not published", 1)
 		w.mu.Lock()
 		w.fail = nil
 		w.mu.Unlock()
 		w.wake()
-		w.want("told with the next change of anything", 0, "hd.group.a, config 1/1")
+		w.want("published on the next wake", 0, "hd.group.a, config 1/1")
 		if err := stop(); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-type refuser struct{ err error }
+type failingProposer struct{ err error }
 
-func (r refuser) Propose(context.Context, command.Header, command.Body) (any, error) {
+func (r failingProposer) Propose(context.Context, command.Header, command.Body) (any, error) {
 	return nil, r.err
 }
 
-func TestAFailedProposalTellsNobodyAndEndsTheLoop(t *testing.T) {
+func TestLoop_ProposalError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a")
+		w := newFixture(t, "a")
 		w.lib.roots[slot{"a", "config"}] = fleet.DigestOf(nil)
-		err := w.run(refuser{fleet.ErrUnavailable})()
-		if !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "advance heads") {
+		err := w.run(failingProposer{fleet.ErrUnavailable})()
+		if !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "advance manifests") {
 			t.Errorf("got %v", err)
 		}
-		w.want("a failed proposal", 0)
+		w.want("failed proposal", 0)
 	})
 }

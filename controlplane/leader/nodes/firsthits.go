@@ -8,22 +8,22 @@ import (
 )
 
 const (
-	// firstHitPause is the least time between two looks at a host's DNS because clients came for it.
-	firstHitPause = 30 * time.Second
-	// maxFirstHits bounds the hosts that are remembered for it.
-	maxFirstHits = 10_000
+	// recheckInterval is the minimum time between two DNS checks of a host that are triggered by client traffic.
+	recheckInterval = 30 * time.Second
+	// maxRecheckHosts limits the hosts that are tracked for this rate limit.
+	maxRecheckHosts = 10_000
 )
 
-// firstHits has the DNS of hosts looked at when clients came to an edge for one that has no certificate: its record was
-// set a moment ago. It is used by one goroutine.
-type firstHits struct {
+// dnsRechecker triggers a DNS check when a node gets traffic for a host without a certificate, which suggests that its
+// record has just been set. It is not safe for concurrent use.
+type dnsRechecker struct {
 	recheck func(fleet.HostName)
 	seen    map[fleet.HostName]time.Time
 }
 
-// came takes what a node reported. A node can make nobody look at what it does not serve, at hosts that have their
-// certificate, or at one host again and again.
-func (f *firstHits) came(v *state.View, r fleet.Report, now time.Time) {
+// observe handles a node's report. It ignores hosts outside the node's group and hosts that have a certificate, and it
+// rate-limits the checks per host.
+func (f *dnsRechecker) observe(v *state.View, r fleet.Report, now time.Time) {
 	n, ok := v.Node(r.Node)
 	if f.recheck == nil || !ok || !n.Identity.RevokedAt.IsZero() {
 		return
@@ -34,25 +34,25 @@ func (f *firstHits) came(v *state.View, r fleet.Report, now time.Time) {
 			continue
 		}
 		t, _ := v.Tenant(h.Tenant)
-		if _, certified := v.Certificate(name); certified || t.Spec.Group != n.Spec.Group || !f.due(name, now) {
+		if _, certified := v.Certificate(name); certified || t.Spec.Group != n.Spec.Group || !f.allow(name, now) {
 			continue
 		}
 		f.recheck(name)
 	}
 }
 
-func (f *firstHits) due(h fleet.HostName, now time.Time) bool {
-	if last, ok := f.seen[h]; ok && now.Sub(last) < firstHitPause {
+func (f *dnsRechecker) allow(h fleet.HostName, now time.Time) bool {
+	if last, ok := f.seen[h]; ok && now.Sub(last) < recheckInterval {
 		return false
 	}
-	if len(f.seen) >= maxFirstHits {
+	if len(f.seen) >= maxRecheckHosts {
 		for name, last := range f.seen {
-			if now.Sub(last) >= firstHitPause {
+			if now.Sub(last) >= recheckInterval {
 				delete(f.seen, name)
 			}
 		}
 	}
-	if len(f.seen) >= maxFirstHits {
+	if len(f.seen) >= maxRecheckHosts {
 		return false
 	}
 	f.seen[h] = now

@@ -12,19 +12,19 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// looks are the hosts that were looked at.
-type looks struct {
+// recheckRecorder records the hosts whose DNS was rechecked.
+type recheckRecorder struct {
 	mu    sync.Mutex
 	hosts []fleet.HostName
 }
 
-func (k *looks) look(h fleet.HostName) {
+func (k *recheckRecorder) record(h fleet.HostName) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.hosts = append(k.hosts, h)
 }
 
-func (k *looks) take() []fleet.HostName {
+func (k *recheckRecorder) take() []fleet.HostName {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	out := k.hosts
@@ -32,7 +32,8 @@ func (k *looks) take() []fleet.HostName {
 	return out
 }
 
-// withHosts has a host that waits for its certificate, one that has one, one that is being deleted, and one of another group.
+// withHosts returns a cluster with hosts that lack a certificate, have a certificate, are being deleted, or belong to
+// another group.
 func withHosts(t *testing.T) *cluster {
 	t.Helper()
 	c := newCluster(t, 2)
@@ -53,40 +54,40 @@ func withHosts(t *testing.T) *cluster {
 	return c
 }
 
-func TestTheFirstClientOfAHostHasItsDNSLookedAt(t *testing.T) {
+func TestReport_TriggersDNSRecheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, k := withHosts(t), &looks{}
-		l := nodes.New(nodes.Options{State: c.state, Proposer: c, Now: time.Now, Recheck: k.look})
+		c, k := withHosts(t), &recheckRecorder{}
+		l := nodes.New(nodes.Options{State: c.state, Proposer: c, Now: time.Now, Recheck: k.record})
 		stop := c.run(l)
-		tell := func(n fleet.NodeID, hosts ...fleet.HostName) []fleet.HostName {
+		send := func(n fleet.NodeID, hosts ...fleet.HostName) []fleet.HostName {
 			r := report(n)
 			r.MissingCertificates = hosts
 			l.Report(r)
 			synctest.Wait()
 			return k.take()
 		}
-		if got := tell("n0"); got != nil {
-			t.Errorf("without a client: %q", got)
+		if got := send("n0"); got != nil {
+			t.Errorf("no traffic: rechecked %q", got)
 		}
 		all := []fleet.HostName{"new.example.com", "*.new.example.com", "certified.example.com", "deleting.example.com", "far.example.com", "nobody.example.com"}
-		if got, want := tell("n0", all...), all[:2]; !slices.Equal(got, want) {
-			t.Errorf("looked at %q, want %q", got, want)
+		if got, want := send("n0", all...), all[:2]; !slices.Equal(got, want) {
+			t.Errorf("rechecked %q, want %q", got, want)
 		}
 		for i := range 20 {
-			if got := tell(fleet.NodeID(fmt.Sprint("n", i%2)), all...); got != nil {
-				t.Fatalf("looked again at %q", got)
+			if got := send(fleet.NodeID(fmt.Sprint("n", i%2)), all...); got != nil {
+				t.Fatalf("rechecked %q again within the interval", got)
 			}
 			time.Sleep(time.Second)
 		}
-		if got := tell("unknown", "new.example.com"); got != nil {
-			t.Errorf("for a node that does not exist: %q", got)
+		if got := send("unknown", "new.example.com"); got != nil {
+			t.Errorf("unknown node: rechecked %q", got)
 		}
 		time.Sleep(time.Minute)
-		if got := tell("n1", "new.example.com"); !slices.Equal(got, all[:1]) {
-			t.Errorf("a minute later: %q", got)
+		if got := send("n1", "new.example.com"); !slices.Equal(got, all[:1]) {
+			t.Errorf("after a minute: rechecked %q", got)
 		}
-		if got := tell("n1", make([]fleet.HostName, fleet.MaxMissingCertificates+1)...); got != nil {
-			t.Errorf("a report over the limit: %q", got)
+		if got := send("n1", make([]fleet.HostName, fleet.MaxMissingCertificates+1)...); got != nil {
+			t.Errorf("oversized report: rechecked %q", got)
 		}
 		for _, p := range c.proposed() {
 			for _, r := range p.body.Reports {

@@ -1,8 +1,8 @@
-// Package nodes is the leader's loop that knows which nodes are alive: it folds their reports into the state in
-// batches, marks nodes down that have not been heard of, and locks those that two machines claim to be.
+// Package nodes implements the leader loop that tracks node liveness. It commits node reports in batches, marks nodes
+// as down when their heartbeats stop, and locks nodes whose identity is cloned.
 //
-// Heartbeats themselves stay in memory and never reach the log: only what changed is committed. A new leader gives
-// every node a full reaping age before it calls one down, so that an election never withdraws nodes.
+// Heartbeats stay in memory, and only changes are committed. A new leader waits a full heartbeat timeout before it
+// marks any node as down, so an election never removes nodes from DNS.
 package nodes
 
 import (
@@ -21,51 +21,53 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// Options configure the loop.
+// Options configures a Loop.
 type Options struct {
 	State    *state.Store
 	Proposer leader.Proposer
-	// Fold is how long reports are gathered into one command; default 50 ms.
-	Fold time.Duration
-	// ReapAfter is the heartbeat age at which a node is down; default 15 s.
+	// BatchInterval is how long reports are collected for one command. The default is 50 ms.
+	BatchInterval time.Duration
+	// ReapAfter is the heartbeat timeout after which a node is down. The default is 15 s.
 	ReapAfter time.Duration
-	// Recheck has a host's DNS looked at: clients came for it, and it has no certificate. Nil: nobody looks.
+	// Recheck, if not nil, triggers a DNS check of a host that gets traffic but has no certificate.
 	Recheck func(fleet.HostName)
 	// Notify sends a notice to a tenant's integrations. It must not block. If nil, notices are discarded.
 	Notify func(context.Context, fleet.Event)
-	// Logger says which nodes are locked; none by default.
+	// Logger, if not nil, logs the nodes that are locked.
 	Logger *slog.Logger
 	Now    func() time.Time
 }
 
 const (
-	// queue bounds the reports that wait for the next fold; more are dropped, the next heartbeat tells the same.
-	queue = 16384
-	// batch bounds the reports of one command, so that it stays below command.MaxBytes whatever nodes report.
-	batch = 200
-	// maxReason bounds what is kept of the reason of a refused head, in bytes.
+	// queueSize limits the queued reports. Dropping a report is harmless because the next heartbeat repeats it.
+	queueSize = 16384
+	// reportsPerCommand keeps a command below command.MaxBytes even if all reports have the maximum size.
+	reportsPerCommand = 200
+	// maxReason is the maximum stored length in bytes of a rejection reason.
 	maxReason = 512
-	// silentPause is between two looks at which nodes are silent, at least: they go through all nodes, and each adds perNode.
-	silentPause = 250 * time.Millisecond
-	perNode     = 200 * time.Microsecond
-	// skewStep is the least change of a node's clock skew that is recorded: it varies with every message.
+	// reapInterval is the minimum time between scans for missed heartbeats. It grows by reapIntervalPerNode for each
+	// node.
+	reapInterval        = 250 * time.Millisecond
+	reapIntervalPerNode = 200 * time.Microsecond
+	// skewStep is the smallest change in clock skew that is recorded, because the measurement varies with every
+	// message.
 	skewStep = 10 * time.Second
 )
 
-// Loop is the loop. Report may be called at any time, also when this member does not lead.
+// Loop tracks the liveness and status of nodes. Report may be called at any time, also on a follower.
 type Loop struct {
-	o       Options
-	reports chan fleet.Report
-	hosts   chan hostReport
-	outs    originsOut
+	o            Options
+	reports      chan fleet.Report
+	supervisors  chan supervisorReport
+	originHealth originHealth
 
 	uninspected uninspected
 }
 
-// New makes the loop.
+// New returns a Loop.
 func New(o Options) *Loop {
-	if o.Fold == 0 {
-		o.Fold = 50 * time.Millisecond
+	if o.BatchInterval == 0 {
+		o.BatchInterval = 50 * time.Millisecond
 	}
 	if o.ReapAfter == 0 {
 		o.ReapAfter = 15 * time.Second
@@ -77,95 +79,95 @@ func New(o Options) *Loop {
 		o.Notify = func(context.Context, fleet.Event) {}
 	}
 	return &Loop{
-		o: o, reports: make(chan fleet.Report, queue), hosts: make(chan hostReport, queue),
+		o: o, reports: make(chan fleet.Report, queueSize), supervisors: make(chan supervisorReport, queueSize),
 		uninspected: uninspected{hosts: map[hostKey]*hostTotals{}},
 	}
 }
 
-// Report takes a node's report; it never blocks. A report over the limits is dropped.
+// Report queues a node's report. It never blocks. Invalid reports are dropped.
 func (l *Loop) Report(r fleet.Report) {
 	if r.Validate() != nil {
 		return
 	}
-	l.outs.see(r, l.o.Now())
+	l.originHealth.observe(r, l.o.Now())
 	if len(r.Uninspected) > 0 {
 		l.uninspected.record(l.o.State.Read(), r, l.o.Now())
 	}
-	r.Counters, r.EjectedOrigins, r.Uninspected = nil, nil, nil // of no use here, and a follower keeps its queue
+	r.Counters, r.EjectedOrigins, r.Uninspected = nil, nil, nil // not needed below, and a follower's queue is never drained
 	select {
 	case l.reports <- r:
 	default:
 	}
 }
 
-// Run blocks until ctx ends or a proposal fails.
+// Run runs the loop until ctx is canceled or a proposal fails.
 func (l *Loop) Run(ctx context.Context) error {
 	l.drain()
 	started := l.o.Now()
-	seen := map[fleet.NodeID]time.Time{}
+	lastSeen := map[fleet.NodeID]time.Time{}
 	latest := map[fleet.NodeID]fleet.Report{}
-	hosts := map[fleet.NodeID]fleet.SupervisorReport{}
-	watched, doubled := twins{}, []fleet.NodeID(nil)
-	first := &firstHits{recheck: l.o.Recheck, seen: map[fleet.HostName]time.Time{}}
-	tick, looked := time.NewTicker(l.o.Fold), started
+	supervisors := map[fleet.NodeID]fleet.SupervisorReport{}
+	detector, cloned := cloneDetector{}, []fleet.NodeID(nil)
+	rechecker := &dnsRechecker{recheck: l.o.Recheck, seen: map[fleet.HostName]time.Time{}}
+	tick, lastScan := time.NewTicker(l.o.BatchInterval), started
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case r := <-l.reports:
-			seen[r.Node] = l.o.Now()
+			lastSeen[r.Node] = l.o.Now()
 			before := latest[r.Node]
 			latest[r.Node] = r.MergeKnown(before.Boot, before.Manifests)
 			if len(r.MissingCertificates) > 0 {
-				first.came(l.o.State.Read(), r, l.o.Now())
+				rechecker.observe(l.o.State.Read(), r, l.o.Now())
 			}
-			if watched.see(r, l.o.Now()) {
-				delete(watched, r.Node) // whatever comes of it, it is watched anew
-				doubled = append(doubled, r.Node)
+			if detector.observe(r, l.o.Now()) {
+				delete(detector, r.Node) // restart detection regardless of the outcome
+				cloned = append(cloned, r.Node)
 			}
-		case h := <-l.hosts:
-			hosts[h.node] = h.SupervisorReport
+		case h := <-l.supervisors:
+			supervisors[h.node] = h.SupervisorReport
 		case <-tick.C:
-			cmd := l.fold(latest)
-			if now := l.o.Now(); now.Sub(looked) >= silentPause+time.Duration(len(seen))*perNode {
-				looked = now
-				cmd.Reports = append(cmd.Reports, l.silent(started, seen)...)
+			cmd := l.changedReports(latest)
+			if now := l.o.Now(); now.Sub(lastScan) >= reapInterval+time.Duration(len(lastSeen))*reapIntervalPerNode {
+				lastScan = now
+				cmd.Reports = append(cmd.Reports, l.timedOut(started, lastSeen)...)
 				for _, notice := range l.uninspected.takeNotices(l.o.State.Read(), now) {
 					l.o.Notify(ctx, notice)
 				}
 			}
 			v := l.o.State.Read()
-			cmd = brief(v, foldHosts(v, cmd, hosts))
+			cmd = omitKnownManifests(v, mergeSupervisorReports(v, cmd, supervisors))
 			clear(latest)
-			clear(hosts)
-			if err := l.lock(ctx, doubled); err != nil {
+			clear(supervisors)
+			if err := l.lockCloned(ctx, cloned); err != nil {
 				return err
 			}
-			doubled = nil
-			for part := range slices.Chunk(cmd.Reports, batch) {
+			cloned = nil
+			for part := range slices.Chunk(cmd.Reports, reportsPerCommand) {
 				if _, err := l.o.Proposer.Propose(ctx, leader.Header("nodes", l.o.Now()), command.NodesReport{Reports: part}); err != nil {
-					return fmt.Errorf("fold reports: %w", err)
+					return fmt.Errorf("commit node reports: %w", err)
 				}
 			}
 		}
 	}
 }
 
-// drain drops what was queued while another member led: it may be old.
+// drain discards the reports that were queued before this member became leader, because they may be stale.
 func (l *Loop) drain() {
 	for {
 		select {
 		case <-l.reports:
-		case <-l.hosts:
+		case <-l.supervisors:
 		default:
 			return
 		}
 	}
 }
 
-// fold is the command that brings the state up to what was heard: nil reports when nothing changed.
-func (l *Loop) fold(latest map[fleet.NodeID]fleet.Report) command.NodesReport {
+// changedReports returns a command with the reports that differ from the state. It is empty if nothing changed.
+func (l *Loop) changedReports(latest map[fleet.NodeID]fleet.Report) command.NodesReport {
 	v, now := l.o.State.Read(), l.o.Now()
 	var cmd command.NodesReport
 	format, _ := command.Common(v.Members())
@@ -176,17 +178,17 @@ func (l *Loop) fold(latest map[fleet.NodeID]fleet.Report) command.NodesReport {
 		}
 		r := latest[id].MergeKnown(n.Observed.Boot, n.Observed.Manifests)
 		if format < command.FormatRefused {
-			r.Rejected, r.Supervisor, r.Format = nil, nil, 0 // come when all members are upgraded
+			r.Rejected, r.Supervisor, r.Format = nil, nil, 0 // recorded once all members are upgraded
 		}
-		if next := observe(n.Observed, r, now); changed(n.Observed, next) {
+		if next := observe(n.Observed, r, now); observedChanged(n.Observed, next) {
 			cmd.Reports = append(cmd.Reports, command.NodeReport{ID: id, Observed: next})
 		}
 	}
 	return cmd
 }
 
-// brief leaves the heads out of cmd that the state has already.
-func brief(v *state.View, cmd command.NodesReport) command.NodesReport {
+// omitKnownManifests removes the manifest reports that are already in the state from cmd.
+func omitKnownManifests(v *state.View, cmd command.NodesReport) command.NodesReport {
 	if format, _ := command.Common(v.Members()); format < command.FormatRefused {
 		return cmd
 	}
@@ -197,20 +199,20 @@ func brief(v *state.View, cmd command.NodesReport) command.NodesReport {
 			r.PartialManifests = true
 			r.Observed.Manifests = slices.DeleteFunc(slices.Clone(r.Observed.Manifests), func(h fleet.ManifestReport) bool {
 				known, _ := n.Observed.Manifest(h.Kind)
-				return sameHead(known, h)
+				return sameManifest(known, h)
 			})
 		}
 	}
 	return cmd
 }
 
-// silent are the nodes that are down: nothing was heard of them for the reaping age.
-func (l *Loop) silent(started time.Time, seen map[fleet.NodeID]time.Time) (down []command.NodeReport) {
+// timedOut returns reports that mark as down the nodes without a heartbeat for ReapAfter.
+func (l *Loop) timedOut(started time.Time, lastSeen map[fleet.NodeID]time.Time) (down []command.NodeReport) {
 	v, now := l.o.State.Read(), l.o.Now()
 	format, _ := command.Common(v.Members())
 	for n := range v.EachNode() {
-		last, heard := seen[n.ID]
-		if !heard {
+		last, reported := lastSeen[n.ID]
+		if !reported {
 			last = started
 		}
 		if n.Observed.State != fleet.NodeUp || now.Sub(last) < l.o.ReapAfter || !n.Identity.RevokedAt.IsZero() {
@@ -226,21 +228,21 @@ func (l *Loop) silent(started time.Time, seen map[fleet.NodeID]time.Time) (down 
 	return down
 }
 
-// observe is what the state should say after a report.
+// observe returns the observed state of a node after a report.
 func observe(before fleet.NodeObserved, r fleet.Report, now time.Time) fleet.NodeObserved {
 	next := fleet.NodeObserved{State: fleet.NodeUp, Since: before.Since, Boot: r.Boot, Software: r.Software, Format: r.Format, Serving: r.Serving, Supervisor: before.Supervisor}
 	for _, b := range r.Rejected {
 		if b.RequiredFormat > 0 {
-			b.Reason += fmt.Sprintf(": upgrade it to release %s or a newer one", observability.Version)
+			b.Reason += fmt.Sprintf(": upgrade the node to release %s or later", observability.Version)
 		}
 		next.Rejected = append(next.Rejected, b)
 	}
 	if r.Supervisor != nil {
-		next.Supervisor = short(*r.Supervisor)
+		next.Supervisor = truncateReport(*r.Supervisor)
 	}
 	for _, h := range r.Manifests {
 		if h.Root.Validate() != nil {
-			h.Root = "" // of a head that was refused, and may be anything
+			h.Root = "" // a rejected manifest may have an arbitrary root
 		}
 		h.Reason = strings.ToValidUTF8(h.Reason[:min(len(h.Reason), maxReason)], "")
 		next.Manifests = append(next.Manifests, h)
@@ -257,11 +259,11 @@ func observe(before fleet.NodeObserved, r fleet.Report, now time.Time) fleet.Nod
 	return next
 }
 
-func changed(a, b fleet.NodeObserved) bool {
-	return a.State != b.State || a.Boot != b.Boot || a.Software != b.Software || a.Format != b.Format || a.Serving != b.Serving || a.ClockSkew != b.ClockSkew || !slices.Equal(a.Rejected, b.Rejected) || !sameHost(a.Supervisor, b.Supervisor) ||
-		!slices.EqualFunc(a.Manifests, b.Manifests, sameHead)
+func observedChanged(a, b fleet.NodeObserved) bool {
+	return a.State != b.State || a.Boot != b.Boot || a.Software != b.Software || a.Format != b.Format || a.Serving != b.Serving || a.ClockSkew != b.ClockSkew || !slices.Equal(a.Rejected, b.Rejected) || !sameSupervisor(a.Supervisor, b.Supervisor) ||
+		!slices.EqualFunc(a.Manifests, b.Manifests, sameManifest)
 }
 
-func sameHead(a, b fleet.ManifestReport) bool {
+func sameManifest(a, b fleet.ManifestReport) bool {
 	return a.Kind == b.Kind && a.Version == b.Version && a.Root == b.Root && a.Reason == b.Reason
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// cluster applies what is proposed to a real state machine, as a cluster of one does, and keeps it.
+// cluster applies proposals to a real state machine and records them.
 type cluster struct {
 	t       *testing.T
 	state   *state.Store
@@ -34,7 +34,7 @@ type cluster struct {
 	log   []proposal
 }
 
-// proposed is what was proposed so far.
+// proposed returns the recorded proposals.
 func (c *cluster) proposed() []proposal {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -54,7 +54,7 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 		c.t.Errorf("header %+v", h)
 	}
 	if _, ok := b.(command.NodeLock); ok {
-		return c.answer(h, b)
+		return c.tryApply(h, b)
 	}
 	body, ok := b.(command.NodesReport)
 	if !ok {
@@ -68,15 +68,15 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 
 func (c *cluster) apply(h command.Header, b command.Body) any {
 	c.t.Helper()
-	obj, err := c.answer(h, b)
+	obj, err := c.tryApply(h, b)
 	if err != nil {
 		c.t.Fatalf("%s: %v", b.Type(), err)
 	}
 	return obj
 }
 
-// answer is what the state machine makes of a command.
-func (c *cluster) answer(h command.Header, b command.Body) (any, error) {
+// tryApply applies a command and returns its result.
+func (c *cluster) tryApply(h command.Header, b command.Body) (any, error) {
 	c.t.Helper()
 	entry, err := command.Encode(h, b)
 	if err != nil {
@@ -95,7 +95,7 @@ func (c *cluster) answer(h command.Header, b command.Body) (any, error) {
 	return r.Object, nil
 }
 
-// newCluster has n nodes, n0 and up, that enrolled and have not reported.
+// newCluster returns a cluster with n enrolled nodes, named from n0, that have not reported yet.
 func newCluster(t *testing.T, n int) *cluster {
 	t.Helper()
 	s := state.New()
@@ -110,7 +110,7 @@ func newCluster(t *testing.T, n int) *cluster {
 	return &cluster{t: t, state: s, machine: fsm.New(s)}
 }
 
-// lead runs a loop until stop.
+// lead runs a loop until stop is called.
 func (c *cluster) lead() (l *nodes.Loop, stop func() error) {
 	l = nodes.New(nodes.Options{State: c.state, Proposer: c, Now: time.Now})
 	return l, c.run(l)
@@ -130,7 +130,7 @@ func (c *cluster) run(l *nodes.Loop) (stop func() error) {
 func (c *cluster) node(id fleet.NodeID) fleet.NodeObserved {
 	n, ok := c.state.Read().Node(id)
 	if !ok {
-		c.t.Fatalf("node %s is gone", id)
+		c.t.Fatalf("node %s does not exist", id)
 	}
 	return n.Observed
 }
@@ -141,7 +141,7 @@ func report(n fleet.NodeID) fleet.Report {
 	}}
 }
 
-// beat sends a heartbeat each second for d.
+// beat sends a heartbeat every second for d.
 func beat(l *nodes.Loop, d time.Duration, ids ...fleet.NodeID) {
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(time.Second) {
 		for _, id := range ids {
@@ -150,11 +150,11 @@ func beat(l *nodes.Loop, d time.Duration, ids ...fleet.NodeID) {
 	}
 }
 
-func TestHeartbeatsFoldIntoOneCommand(t *testing.T) {
+func TestLoop_BatchesReports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		l, stop := c.lead()
-		began := time.Now()
+		start := time.Now()
 		for range 3 {
 			for _, id := range []fleet.NodeID{"n2", "n0", "n1", "unknown"} {
 				l.Report(report(id))
@@ -162,11 +162,11 @@ func TestHeartbeatsFoldIntoOneCommand(t *testing.T) {
 			time.Sleep(20 * time.Millisecond)
 		}
 		time.Sleep(time.Second)
-		if len(c.proposed()) != 1 || len(c.proposed()[0].body.Reports) != 3 || c.proposed()[0].at.Sub(began) != 50*time.Millisecond {
+		if len(c.proposed()) != 1 || len(c.proposed()[0].body.Reports) != 3 || c.proposed()[0].at.Sub(start) != 50*time.Millisecond {
 			t.Fatalf("%+v", c.proposed())
 		}
 		if c.proposed()[0].body.Reports[0].ID != "n0" || c.proposed()[0].body.Reports[2].ID != "n2" {
-			t.Error("the reports are not in order")
+			t.Error("reports are not sorted by node")
 		}
 		o := c.node("n1")
 		if o.State != fleet.NodeUp || !o.Serving || o.Boot != "b1" || o.Software != "v1" || len(o.Manifests) != 1 || o.ClockSkew != "" {
@@ -178,20 +178,20 @@ func TestHeartbeatsFoldIntoOneCommand(t *testing.T) {
 	})
 }
 
-func TestUnchangedHeartbeatsProposeNothing(t *testing.T) {
+func TestLoop_SkipsUnchangedReports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 2)
 		l, stop := c.lead()
 		beat(l, time.Hour, "n0", "n1")
 		if len(c.proposed()) != 1 {
-			t.Errorf("%d commands for an hour of the same", len(c.proposed()))
+			t.Errorf("got %d commands for an hour of identical heartbeats, want 1", len(c.proposed()))
 		}
 		for name, change := range map[string]func(*fleet.Report){
-			"another boot":   func(r *fleet.Report) { r.Boot = "b2" },
-			"another binary": func(r *fleet.Report) { r.Boot, r.Software = "b2", "v2" },
-			"not serving":    func(r *fleet.Report) { r.Serving = false },
-			"a new head":     func(r *fleet.Report) { r.Manifests[0].Version.Generation++ },
-			"a refused head": func(r *fleet.Report) { r.Manifests[0].Reason = "no" },
+			"new boot":          func(r *fleet.Report) { r.Boot = "b2" },
+			"new binary":        func(r *fleet.Report) { r.Boot, r.Software = "b2", "v2" },
+			"not serving":       func(r *fleet.Report) { r.Serving = false },
+			"new manifest":      func(r *fleet.Report) { r.Manifests[0].Version.Generation++ },
+			"rejected manifest": func(r *fleet.Report) { r.Manifests[0].Reason = "no" },
 		} {
 			before := len(c.proposed())
 			r := report("n0")
@@ -199,7 +199,7 @@ func TestUnchangedHeartbeatsProposeNothing(t *testing.T) {
 			l.Report(r)
 			time.Sleep(time.Second)
 			if len(c.proposed()) != before+1 {
-				t.Errorf("%s: %d commands", name, len(c.proposed())-before)
+				t.Errorf("%s: got %d commands, want 1", name, len(c.proposed())-before)
 			}
 		}
 		if err := stop(); err != nil {
@@ -208,15 +208,15 @@ func TestUnchangedHeartbeatsProposeNothing(t *testing.T) {
 	})
 }
 
-func TestASilentNodeIsDownAfterTheReapingAgeAndUpAgainWhenHeard(t *testing.T) {
+func TestLoop_HeartbeatTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		l, stop := c.lead()
 		beat(l, time.Minute, "n0", "n1")
 		last := time.Now().Add(-time.Second)
-		beat(l, 13*time.Second, "n0") // a second short of the age: at the age itself, both answers are right
+		beat(l, 13*time.Second, "n0") // stop a second short of the timeout, where either state is valid
 		if c.node("n1").State != fleet.NodeUp {
-			t.Error("down before its time")
+			t.Error("node is down before the timeout")
 		}
 		beat(l, 4*time.Second, "n0")
 		o := c.node("n1")
@@ -224,19 +224,19 @@ func TestASilentNodeIsDownAfterTheReapingAgeAndUpAgainWhenHeard(t *testing.T) {
 			t.Errorf("%s %s after its last heartbeat", o.State, o.Since.Sub(last))
 		}
 		if o.Boot != "b1" || len(o.Manifests) != 1 {
-			t.Errorf("what it reported last is lost: %+v", o)
+			t.Errorf("last report was lost: %+v", o)
 		}
 		if c.node("n0").State != fleet.NodeUp || c.node("n2").State != fleet.NodeEnrolled {
-			t.Error("the others changed too")
+			t.Error("other nodes changed state")
 		}
 		before := len(c.proposed())
 		beat(l, time.Hour, "n0")
 		if len(c.proposed()) != before {
-			t.Error("a node that is down is called down again")
+			t.Error("node was marked down repeatedly")
 		}
-		heard := time.Now()
+		resumed := time.Now()
 		beat(l, 2*time.Second, "n0", "n1")
-		if o := c.node("n1"); o.State != fleet.NodeUp || o.Since.Sub(heard) > time.Second {
+		if o := c.node("n1"); o.State != fleet.NodeUp || o.Since.Sub(resumed) > time.Second {
 			t.Errorf("%+v", o)
 		}
 		if err := stop(); err != nil {
@@ -245,7 +245,7 @@ func TestASilentNodeIsDownAfterTheReapingAgeAndUpAgainWhenHeard(t *testing.T) {
 	})
 }
 
-func TestANewLeaderGivesEveryNodeAFullGrace(t *testing.T) {
+func TestLoop_NewLeaderGracePeriod(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		l, stop := c.lead()
@@ -253,15 +253,15 @@ func TestANewLeaderGivesEveryNodeAFullGrace(t *testing.T) {
 		if err := stop(); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Hour) // nobody leads
+		time.Sleep(time.Hour) // no leader
 		_, stop = c.lead()
-		began := time.Now()
+		start := time.Now()
 		time.Sleep(15*time.Second - time.Millisecond)
 		if c.node("n0").State != fleet.NodeUp {
-			t.Error("the new leader did not wait")
+			t.Error("new leader did not wait for the timeout")
 		}
 		time.Sleep(time.Second)
-		if o := c.node("n0"); o.State != fleet.NodeDown || o.Since.Sub(began) < 15*time.Second {
+		if o := c.node("n0"); o.State != fleet.NodeDown || o.Since.Sub(start) < 15*time.Second {
 			t.Errorf("%+v", o)
 		}
 		if err := stop(); err != nil {
@@ -270,23 +270,23 @@ func TestANewLeaderGivesEveryNodeAFullGrace(t *testing.T) {
 	})
 }
 
-func TestReportsFromBeforeLeadershipAreForgotten(t *testing.T) {
+func TestLoop_DropsStaleReports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 2)
 		l := nodes.New(nodes.Options{State: c.state, Proposer: c, Now: time.Now})
-		for range 10_000 { // a follower never blocks and keeps a bounded queue
+		for range 10_000 { // must not block on a follower
 			l.Report(report("n0"))
 		}
 		time.Sleep(time.Hour)
 		stop := c.run(l)
 		time.Sleep(time.Second)
 		if len(c.proposed()) != 0 || c.node("n0").State != fleet.NodeEnrolled {
-			t.Errorf("old reports count: %+v", c.proposed())
+			t.Errorf("stale reports were committed: %+v", c.proposed())
 		}
 		l.Report(report("n1"))
 		time.Sleep(time.Second)
 		if c.node("n1").State != fleet.NodeUp {
-			t.Error("new reports do not")
+			t.Error("new report was not committed")
 		}
 		if err := stop(); err != nil {
 			t.Error(err)
@@ -294,7 +294,7 @@ func TestReportsFromBeforeLeadershipAreForgotten(t *testing.T) {
 	})
 }
 
-func TestClockSkewIsRecordedOnceAndClearedWhenItIsGone(t *testing.T) {
+func TestLoop_ClockSkew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		l, stop := c.lead()
@@ -316,13 +316,13 @@ func TestClockSkewIsRecordedOnceAndClearedWhenItIsGone(t *testing.T) {
 			send(90*time.Second + time.Duration(i%7)*time.Second)
 		}
 		if len(c.proposed()) != before {
-			t.Errorf("%d commands for a skew that wavers", len(c.proposed())-before)
+			t.Errorf("got %d commands for jitter in the skew, want 0", len(c.proposed())-before)
 		}
 		if o := send(-2 * time.Hour); o.ClockSkew != "-2h0m0s" {
 			t.Errorf("ahead: %q", o.ClockSkew)
 		}
 		if o := send(0); o.ClockSkew != "" {
-			t.Errorf("set right: %q", o.ClockSkew)
+			t.Errorf("corrected: %q", o.ClockSkew)
 		}
 		if err := stop(); err != nil {
 			t.Error(err)
@@ -330,7 +330,7 @@ func TestClockSkewIsRecordedOnceAndClearedWhenItIsGone(t *testing.T) {
 	})
 }
 
-func TestARevokedNodeIsNotFollowed(t *testing.T) {
+func TestLoop_IgnoresRevokedNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 2)
 		l, stop := c.lead()
@@ -345,7 +345,7 @@ func TestARevokedNodeIsNotFollowed(t *testing.T) {
 		}
 		time.Sleep(time.Hour)
 		if len(c.proposed()) != before || c.node("n0").State != fleet.NodeUp {
-			t.Errorf("%d commands about a revoked node", len(c.proposed())-before)
+			t.Errorf("got %d commands for a revoked node, want 0", len(c.proposed())-before)
 		}
 		if err := stop(); err != nil {
 			t.Error(err)
@@ -353,7 +353,7 @@ func TestARevokedNodeIsNotFollowed(t *testing.T) {
 	})
 }
 
-func TestWhatANodeReportsCannotFillTheLog(t *testing.T) {
+func TestLoop_LimitsReportSize(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const n = 500
 		c := newCluster(t, n)
@@ -363,7 +363,7 @@ func TestWhatANodeReportsCannotFillTheLog(t *testing.T) {
 		l.Report(bad)
 		time.Sleep(time.Second)
 		if len(c.proposed()) != 0 {
-			t.Error("a report over the limits is folded")
+			t.Error("oversized report was committed")
 		}
 		for i := range n {
 			r := report(fleet.NodeID(fmt.Sprint("n", i)))
@@ -375,15 +375,15 @@ func TestWhatANodeReportsCannotFillTheLog(t *testing.T) {
 			l.Report(r)
 		}
 		time.Sleep(time.Second)
-		folded := 0
-		for _, p := range c.proposed() { // each was encoded by apply, which fails over command.MaxBytes
-			folded += len(p.body.Reports)
+		committed := 0
+		for _, p := range c.proposed() { // apply has checked each command against command.MaxBytes
+			committed += len(p.body.Reports)
 		}
-		if folded != n || len(c.proposed()) > 10 {
-			t.Errorf("%d reports in %d commands", folded, len(c.proposed()))
+		if committed != n || len(c.proposed()) > 10 {
+			t.Errorf("%d reports in %d commands", committed, len(c.proposed()))
 		}
 		if h := c.node("n7").Manifests; len(h) != len(fleet.ManifestKinds) || h[0].Root != "" || len(h[0].Reason) != 512 {
-			t.Errorf("%d heads", len(h))
+			t.Errorf("got %d manifest reports", len(h))
 		}
 		if err := stop(); err != nil {
 			t.Error(err)
@@ -391,7 +391,7 @@ func TestWhatANodeReportsCannotFillTheLog(t *testing.T) {
 	})
 }
 
-func TestAFailedProposalEndsTheLoopAndLosesNothing(t *testing.T) {
+func TestLoop_ProposalError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		c.err = fleet.ErrUnavailable
@@ -400,11 +400,11 @@ func TestAFailedProposalEndsTheLoopAndLosesNothing(t *testing.T) {
 		go func() { done <- l.Run(t.Context()) }()
 		synctest.Wait()
 		l.Report(report("n0"))
-		if err := <-done; !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "fold reports") {
+		if err := <-done; !errors.Is(err, fleet.ErrUnavailable) || !strings.Contains(err.Error(), "commit node reports") {
 			t.Errorf("got %v", err)
 		}
 		c.err = nil
-		stop := c.run(l) // leads again
+		stop := c.run(l) // leadership regained
 		beat(l, 2*time.Second, "n0")
 		if diff := cmp.Diff(fleet.NodeUp, c.node("n0").State); diff != "" {
 			t.Error(diff)
@@ -415,7 +415,7 @@ func TestAFailedProposalEndsTheLoopAndLosesNothing(t *testing.T) {
 	})
 }
 
-func TestRefusedBundlesWaitUntilAllMembersKnowThem(t *testing.T) {
+func TestLoop_RejectedBundles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		member := func(format int) {
@@ -432,14 +432,14 @@ func TestRefusedBundlesWaitUntilAllMembersKnowThem(t *testing.T) {
 			l.Report(r)
 			time.Sleep(time.Second)
 			if got := len(c.node("n0").Rejected); c.node("n0").State != fleet.NodeUp || got != format-1 {
-				t.Errorf("format %d: %d refused bundles are in the state", format, got)
+				t.Errorf("format %d: state has %d rejected bundles", format, got)
 			}
 			if got := c.node("n0").Format; got != (format-1)*2 {
-				t.Errorf("format %d: the node's is %d", format, got)
+				t.Errorf("format %d: node format = %d", format, got)
 			}
 		}
-		if got := c.node("n0").RejectionReason("acme", fleet.ManifestRuleset); !strings.HasSuffix(got, "too new: upgrade it to release dev or a newer one") {
-			t.Errorf("it does not say which release the node needs: %q", got)
+		if got := c.node("n0").RejectionReason("acme", fleet.ManifestRuleset); !strings.HasSuffix(got, "too new: upgrade the node to release dev or later") {
+			t.Errorf("reason %q does not name the required release", got)
 		}
 		if err := stop(); err != nil {
 			t.Error(err)
@@ -447,19 +447,19 @@ func TestRefusedBundlesWaitUntilAllMembersKnowThem(t *testing.T) {
 	})
 }
 
-func TestHeadsThatAReportLeavesOutStayUntilTheNextBoot(t *testing.T) {
+func TestLoop_MergesPartialReports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		l, stop := c.lead()
 		defer func() { _ = stop() }()
-		say := func(boot string, generation uint64, kinds ...fleet.ManifestKind) {
+		send := func(boot string, generation uint64, kinds ...fleet.ManifestKind) {
 			r := fleet.Report{Node: "n0", Boot: boot, Sent: time.Now()}
 			for _, k := range kinds {
 				r.Manifests = append(r.Manifests, fleet.ManifestReport{Kind: k, Version: fleet.Version{Generation: generation}})
 			}
 			l.Report(r)
 		}
-		want := func(heads string, logged int) {
+		want := func(manifests string, logged int) {
 			t.Helper()
 			time.Sleep(time.Second)
 			var got []any
@@ -467,16 +467,16 @@ func TestHeadsThatAReportLeavesOutStayUntilTheNextBoot(t *testing.T) {
 				got = append(got, h.Kind, h.Version.Generation)
 			}
 			log := c.proposed()
-			if last := log[len(log)-1].body.Reports[0]; fmt.Sprint(got) != heads || len(last.Observed.Manifests) != logged {
-				t.Errorf("%v after %+v, want %s", got, last, heads)
+			if last := log[len(log)-1].body.Reports[0]; fmt.Sprint(got) != manifests || len(last.Observed.Manifests) != logged {
+				t.Errorf("%v after %+v, want %s", got, last, manifests)
 			}
 		}
-		say("b1", 1, fleet.ManifestConfig, fleet.ManifestRuleset, fleet.ManifestCerts)
+		send("b1", 1, fleet.ManifestConfig, fleet.ManifestRuleset, fleet.ManifestCerts)
 		want("[config 1 ruleset 1 certs 1]", 3)
-		say("b1", 2, fleet.ManifestRuleset)
-		say("b1", 3, fleet.ManifestCerts)
+		send("b1", 2, fleet.ManifestRuleset)
+		send("b1", 3, fleet.ManifestCerts)
 		want("[config 1 ruleset 2 certs 3]", 2)
-		say("b2", 1, fleet.ManifestConfig)
+		send("b2", 1, fleet.ManifestConfig)
 		want("[config 1]", 1)
 	})
 }

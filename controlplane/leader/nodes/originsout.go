@@ -9,46 +9,46 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// said is what a node said last of origins.
-type said struct {
-	at  time.Time
-	out []fleet.EjectedOrigin
+// originReport is a node's latest list of unhealthy origins.
+type originReport struct {
+	at        time.Time
+	unhealthy []fleet.EjectedOrigin
 }
 
-// originsOut keeps what nodes say of origins, in memory: each report says all of it again.
-type originsOut struct {
+// originHealth holds the latest origin report of each node in memory. Each report replaces the previous report.
+type originHealth struct {
 	mu    sync.Mutex
-	nodes map[fleet.NodeID]said
+	nodes map[fleet.NodeID]originReport
 }
 
-func (o *originsOut) see(r fleet.Report, now time.Time) {
+func (o *originHealth) observe(r fleet.Report, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.nodes == nil {
-		o.nodes = map[fleet.NodeID]said{}
+		o.nodes = map[fleet.NodeID]originReport{}
 	}
-	o.nodes[r.Node] = said{now, r.EjectedOrigins}
+	o.nodes[r.Node] = originReport{now, r.EjectedOrigins}
 }
 
-// OriginsOut is what the nodes say of a host's origins, and how many said something within the reaping age; it is known to
-// every member that hears their reports.
-func (l *Loop) OriginsOut(h fleet.HostName) (out map[fleet.NodeID][]fleet.EjectedOrigin, heard []fleet.NodeID) {
+// UnhealthyOrigins returns the unhealthy origins of a host by node, and the nodes that have reported within ReapAfter.
+// It works on every member that receives reports.
+func (l *Loop) UnhealthyOrigins(h fleet.HostName) (out map[fleet.NodeID][]fleet.EjectedOrigin, reporting []fleet.NodeID) {
 	now := l.o.Now()
-	l.outs.mu.Lock()
-	defer l.outs.mu.Unlock()
+	l.originHealth.mu.Lock()
+	defer l.originHealth.mu.Unlock()
 	out = map[fleet.NodeID][]fleet.EjectedOrigin{}
-	for id, s := range l.outs.nodes {
+	for id, s := range l.originHealth.nodes {
 		if now.Sub(s.at) > l.o.ReapAfter {
-			delete(l.outs.nodes, id)
+			delete(l.originHealth.nodes, id)
 			continue
 		}
-		heard = append(heard, id)
-		for _, o := range s.out {
+		reporting = append(reporting, id)
+		for _, o := range s.unhealthy {
 			if o.Host == h {
 				out[id] = append(out[id], o)
 			}
 		}
 	}
-	slices.SortFunc(heard, func(a, b fleet.NodeID) int { return cmp.Compare(a, b) })
-	return out, heard
+	slices.SortFunc(reporting, func(a, b fleet.NodeID) int { return cmp.Compare(a, b) })
+	return out, reporting
 }

@@ -12,36 +12,37 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// hostReport is what a supervisor says by itself: its worker may be away, or be told nothing.
-type hostReport struct {
+// supervisorReport is a report that a supervisor sends directly, which works even when its worker is down.
+type supervisorReport struct {
 	node fleet.NodeID
 	fleet.SupervisorReport
 }
 
-// HostReport takes what a supervisor says of its host's programs. It says nothing of whether the node serves.
-func (l *Loop) HostReport(n fleet.NodeID, h fleet.SupervisorReport) {
+// ReportSupervisor queues a supervisor's report on the node's binaries. It never blocks and does not count as a
+// heartbeat.
+func (l *Loop) ReportSupervisor(n fleet.NodeID, h fleet.SupervisorReport) {
 	if h.Validate() != nil {
 		return
 	}
 	select {
-	case l.hosts <- hostReport{n, h}:
+	case l.supervisors <- supervisorReport{n, h}:
 	default:
 	}
 }
 
-// foldHosts adds what supervisors said to cmd, which has at most one report of a node.
-func foldHosts(v *state.View, cmd command.NodesReport, hosts map[fleet.NodeID]fleet.SupervisorReport) command.NodesReport {
+// mergeSupervisorReports adds supervisor reports to cmd, keeping at most one report per node.
+func mergeSupervisorReports(v *state.View, cmd command.NodesReport, reports map[fleet.NodeID]fleet.SupervisorReport) command.NodesReport {
 	if format, _ := command.Common(v.Members()); format < command.FormatRefused {
 		return cmd
 	}
-	for _, id := range slices.Sorted(maps.Keys(hosts)) {
-		h := short(hosts[id])
+	for _, id := range slices.Sorted(maps.Keys(reports)) {
+		h := truncateReport(reports[id])
 		if i := slices.IndexFunc(cmd.Reports, func(r command.NodeReport) bool { return r.ID == id }); i >= 0 {
 			cmd.Reports[i].Observed.Supervisor = h
 			continue
 		}
 		n, ok := v.Node(id)
-		if ok && n.Identity.RevokedAt.IsZero() && !sameHost(n.Observed.Supervisor, h) {
+		if ok && n.Identity.RevokedAt.IsZero() && !sameSupervisor(n.Observed.Supervisor, h) {
 			n.Observed.Supervisor = h
 			cmd.Reports = append(cmd.Reports, command.NodeReport{ID: id, Observed: n.Observed})
 		}
@@ -49,17 +50,17 @@ func foldHosts(v *state.View, cmd command.NodesReport, hosts map[fleet.NodeID]fl
 	return cmd
 }
 
-// short is what is kept of a host's report.
-func short(h fleet.SupervisorReport) *fleet.SupervisorReport {
+// truncateReport returns a copy of h with its reason truncated for storage.
+func truncateReport(h fleet.SupervisorReport) *fleet.SupervisorReport {
 	h.Reason = strings.ToValidUTF8(h.Reason[:min(len(h.Reason), maxReason)], "")
 	return &h
 }
 
-func sameHost(a, b *fleet.SupervisorReport) bool {
+func sameSupervisor(a, b *fleet.SupervisorReport) bool {
 	if a == nil || b == nil {
 		return a == b
 	}
 	x, y := *a, *b
-	x.Since, y.Since = time.Time{}, time.Time{} // follows the state
+	x.Since, y.Since = time.Time{}, time.Time{} // changes only with the state
 	return reflect.DeepEqual(x, y)
 }

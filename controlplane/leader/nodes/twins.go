@@ -13,38 +13,40 @@ import (
 )
 
 const (
-	// returns is how often lives of one node must have come back after another took their place, over span at least and
-	// with no more than window between two, until that is taken for two machines. Once or twice, a message of one that ended is late.
-	returns = 4
-	span    = 10 * time.Second
-	window  = time.Minute
-	// maxLives bounds the lives that are remembered of one node.
-	maxLives = 8
+	// A node counts as cloned when replaced instances have reappeared minReappearances times over at least
+	// minCloneSpan, with at most maxReappearanceGap in between. One or two reappearances can be caused by late
+	// messages.
+	minReappearances   = 4
+	minCloneSpan       = 10 * time.Second
+	maxReappearanceGap = time.Minute
+	// maxInstances limits the instances that are tracked per node.
+	maxInstances = 8
 )
 
-// twinReason is why a node is locked that two machines are.
-const twinReason = "two machines with its identity report at the same time"
+// cloneReason is the lock reason of a cloned node.
+const cloneReason = "two machines are reporting with this identity"
 
-// twins finds nodes that two machines are at one time. Every start of a supervisor is a life with an id of its own; one
-// that was followed by another has ended, unless both go on. It is kept in memory: a new leader watches anew.
-type twins map[fleet.NodeID]*lives
+// cloneDetector detects a node identity that is in use on two machines. Every supervisor start has a new instance ID,
+// so an instance that keeps reporting after another has replaced it indicates a clone. The state is in memory, and a
+// new leader starts from scratch.
+type cloneDetector map[fleet.NodeID]*instanceHistory
 
-type lives struct {
-	// known are the lives that were heard of, the latest last.
+type instanceHistory struct {
+	// known lists the instances seen, most recent last.
 	known []string
-	// first and last are when one came back.
+	// first and last are the times of the first and latest reappearance.
 	first, last time.Time
 	count       int
 }
 
-// see takes a report and says whether the node is two.
-func (t twins) see(r fleet.Report, now time.Time) bool {
+// observe records a report and returns true if the node is cloned.
+func (t cloneDetector) observe(r fleet.Report, now time.Time) bool {
 	if r.Instance == "" {
 		return false
 	}
 	l := t[r.Node]
 	if l == nil {
-		l = &lives{}
+		l = &instanceHistory{}
 		t[r.Node] = l
 	}
 	at := slices.Index(l.known, r.Instance)
@@ -52,27 +54,27 @@ func (t twins) see(r fleet.Report, now time.Time) bool {
 		return false
 	}
 	if at < 0 {
-		l.known = append(l.known[max(0, len(l.known)-maxLives+1):], r.Instance)
+		l.known = append(l.known[max(0, len(l.known)-maxInstances+1):], r.Instance)
 		return false
 	}
 	l.known = append(slices.Delete(l.known, at, at+1), r.Instance)
-	if now.Sub(l.last) > window {
+	if now.Sub(l.last) > maxReappearanceGap {
 		l.first, l.count = now, 0
 	}
 	l.last = now
 	l.count++
-	return l.count >= returns && now.Sub(l.first) >= span
+	return l.count >= minReappearances && now.Sub(l.first) >= minCloneSpan
 }
 
-// lock locks nodes that are two machines. What the state says against it, that the node is locked or gone, is no failure.
-func (l *Loop) lock(ctx context.Context, ids []fleet.NodeID) error {
+// lockCloned locks cloned nodes. It is not an error if a node is already locked, revoked or unknown.
+func (l *Loop) lockCloned(ctx context.Context, ids []fleet.NodeID) error {
 	for _, id := range ids {
-		_, err := l.o.Proposer.Propose(ctx, leader.Header("nodes", l.o.Now()), command.NodeLock{ID: id, Reason: twinReason})
+		_, err := l.o.Proposer.Propose(ctx, leader.Header("nodes", l.o.Now()), command.NodeLock{ID: id, Reason: cloneReason})
 		switch {
 		case err == nil:
-			l.o.Logger.ErrorContext(ctx, "node locked: its identity is on two machines", "node", string(id), "reason", twinReason)
+			l.o.Logger.ErrorContext(ctx, "locked node: identity is in use on two machines", "node", string(id), "reason", cloneReason)
 		case errors.Is(err, fleet.ErrConflict), errors.Is(err, fleet.ErrNotFound), errors.Is(err, fleet.ErrDenied):
-			l.o.Logger.WarnContext(ctx, "node not locked", "node", string(id), "reason", twinReason, "err", err)
+			l.o.Logger.WarnContext(ctx, "failed to lock node", "node", string(id), "reason", cloneReason, "err", err)
 		default:
 			return fmt.Errorf("lock node %s: %w", id, err)
 		}

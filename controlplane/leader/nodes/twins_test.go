@@ -11,8 +11,8 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// lives sends the heartbeats of n0, one each 5 seconds from each of the instances in turn.
-func lives(l *nodes.Loop, rounds int, instances ...string) {
+// beatInstances sends heartbeats of n0 from the instances in turn, one from each every 5 seconds.
+func beatInstances(l *nodes.Loop, rounds int, instances ...string) {
 	for i := range rounds {
 		for _, instance := range instances {
 			r := report("n0")
@@ -23,27 +23,27 @@ func lives(l *nodes.Loop, rounds int, instances ...string) {
 	}
 }
 
-func TestANodeThatIsTwoMachinesIsLocked(t *testing.T) {
+func TestCloneDetector_LocksNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 2)
 		l, stop := c.lead()
-		lives(l, 4, "a")
+		beatInstances(l, 4, "a")
 		started := time.Now()
-		lives(l, 5, "a", "b")
+		beatInstances(l, 5, "a", "b")
 		n, _ := c.state.Read().Node("n0")
 		if n.Lock == nil || n.Lock.Reason == "" || n.Lock.At.Sub(started) > 20*time.Second {
-			t.Fatalf("lock %+v, begun at %s", n.Lock, started)
+			t.Fatalf("lock = %+v, clone started at %s", n.Lock, started)
 		}
-		// Locked, it is not locked again; unlocked, it is watched anew.
-		lives(l, 20, "a", "b")
+		// A locked node is not locked again, and detection restarts after an unlock.
+		beatInstances(l, 20, "a", "b")
 		c.apply(command.Header{Time: time.Now()}, command.NodeUnlock{ID: "n0"})
-		lives(l, 2, "a")
+		beatInstances(l, 2, "a")
 		if n, _ := c.state.Read().Node("n0"); n.Lock != nil {
-			t.Errorf("locked again although one machine is gone: %+v", n.Lock)
+			t.Errorf("node was locked again after the clone stopped: %+v", n.Lock)
 		}
-		lives(l, 6, "a", "b")
+		beatInstances(l, 6, "a", "b")
 		if n, _ := c.state.Read().Node("n0"); n.Lock == nil {
-			t.Error("not locked again")
+			t.Error("node was not locked again")
 		}
 		if err := stop(); err != nil {
 			t.Error(err)
@@ -51,32 +51,32 @@ func TestANodeThatIsTwoMachinesIsLocked(t *testing.T) {
 	})
 }
 
-func TestOneMachineIsNotTakenForTwo(t *testing.T) {
-	for name, live := range map[string]func(l *nodes.Loop){
-		"it restarts, and messages of the life before are late": func(l *nodes.Loop) {
-			lives(l, 5, "a")
-			lives(l, 1, "b", "a", "b", "a", "b")
-			lives(l, 20, "b")
+func TestCloneDetector_NoFalsePositives(t *testing.T) {
+	for name, simulate := range map[string]func(l *nodes.Loop){
+		"restart with late messages": func(l *nodes.Loop) {
+			beatInstances(l, 5, "a")
+			beatInstances(l, 1, "b", "a", "b", "a", "b")
+			beatInstances(l, 20, "b")
 		},
-		"it restarts all the time": func(l *nodes.Loop) {
+		"restart loop": func(l *nodes.Loop) {
 			for i := range 40 {
-				lives(l, 1, fmt.Sprint("life", i))
+				beatInstances(l, 1, fmt.Sprint("life", i))
 			}
 		},
-		"it is restarted every few minutes, each time with a late message": func(l *nodes.Loop) {
+		"periodic restarts with late messages": func(l *nodes.Loop) {
 			for i := range 6 {
-				lives(l, 1, fmt.Sprint("life", i+1), fmt.Sprint("life", i), fmt.Sprint("life", i+1))
-				lives(l, 20, fmt.Sprint("life", i+1))
+				beatInstances(l, 1, fmt.Sprint("life", i+1), fmt.Sprint("life", i), fmt.Sprint("life", i+1))
+				beatInstances(l, 20, fmt.Sprint("life", i+1))
 			}
 		},
-		"old and new worker report side by side": func(l *nodes.Loop) { lives(l, 20, "a", "a") },
-		"it does not say which life it is":       func(l *nodes.Loop) { lives(l, 20, "", "") },
+		"old and new worker overlap": func(l *nodes.Loop) { beatInstances(l, 20, "a", "a") },
+		"no instance ID":             func(l *nodes.Loop) { beatInstances(l, 20, "", "") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t, 1)
 				l, stop := c.lead()
-				live(l)
+				simulate(l)
 				if n, _ := c.state.Read().Node("n0"); n.Lock != nil || n.Observed.State != fleet.NodeUp {
 					t.Errorf("lock %+v, %s", n.Lock, n.Observed.State)
 				}

@@ -89,7 +89,7 @@ func TestUninspected_NotifiesAtMostHourly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, notices, start := withHosts(t), make(chan fleet.Event, 10), time.Now()
 		notify := func(_ context.Context, e fleet.Event) { notices <- e }
-		l := nodes.New(nodes.Options{State: c.state, Proposer: c, Fold: time.Second, Now: time.Now, Notify: notify})
+		l := nodes.New(nodes.Options{State: c.state, Proposer: c, BatchInterval: time.Second, Now: time.Now, Notify: notify})
 		stop := c.run(l)
 		defer func() {
 			if err := stop(); err != nil {

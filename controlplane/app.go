@@ -91,7 +91,7 @@ type member struct {
 	// hosts is nil without the KEK.
 	hosts *hosts.Loop
 	// revocations is nil unless a CA is configured.
-	revocations *revocations.Loop
+	revocations *revocations.RevocationLoop
 	// integrations is nil without the KEK.
 	integrations *integrations.Loop
 	incidents    *incidents.IncidentLoop

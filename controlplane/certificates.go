@@ -31,7 +31,7 @@ func (m *member) openHosts(ctx context.Context) error {
 		return err
 	}
 	if len(cas) > 0 {
-		m.revocations = &revocations.Loop{State: m.state, Proposer: m.raft, Authority: revokers(cas), Logger: m.tel.Logger, Now: utcNow}
+		m.revocations = &revocations.RevocationLoop{State: m.state, Proposer: m.raft, Revoker: revokers(cas), Logger: m.tel.Logger, Now: utcNow}
 	}
 	m.hosts, err = hosts.New(hosts.Options{
 		State: m.state, Proposer: m.raft, Fetch: m.library.Blob, Resolver: m.resolver, CAs: cas, Challenges: challenges,
@@ -41,17 +41,17 @@ func (m *member) openHosts(ctx context.Context) error {
 }
 
 // revokers returns a lookup from ACME directory to the CA that revokes its certificates. It defaults to the first CA.
-func revokers(cas []hosts.CA) func(string) revocations.Authority {
-	var first revocations.Authority
-	known := map[string]revocations.Authority{}
+func revokers(cas []hosts.CA) func(string) revocations.Revoker {
+	var first revocations.Revoker
+	known := map[string]revocations.Revoker{}
 	for _, a := range cas {
-		if r, ok := a.Issuer.(revocations.Authority); ok {
+		if r, ok := a.Issuer.(revocations.Revoker); ok {
 			if known[a.Directory] = r; first == nil {
 				first = r
 			}
 		}
 	}
-	return func(directory string) revocations.Authority {
+	return func(directory string) revocations.Revoker {
 		if r, ok := known[directory]; ok {
 			return r
 		}

@@ -258,12 +258,12 @@ func splitPort(addr string) (host string, port int) {
 }
 
 // originLoop returns the leader loop that resolves Consul service origins.
-func (m *member) originLoop() *origins.Loop {
-	o := origins.Options{State: m.state, Proposer: m.raft, Now: utcNow, Degraded: func(err error) { m.tel.Health.Degrade("origins", err) }}
+func (m *member) originLoop() *origins.OriginLoop {
+	o := origins.OriginOptions{State: m.state, Proposer: m.raft, Now: utcNow, Degraded: func(err error) { m.tel.Health.Degrade("origins", err) }}
 	if m.consul.Consul != nil {
 		o.Watcher = m.consul.Consul
 	}
-	return origins.New(o)
+	return origins.NewOriginLoop(o)
 }
 
 // originStates counts service origins by condition state.

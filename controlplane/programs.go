@@ -15,8 +15,8 @@ import (
 )
 
 // releaseLoop returns the leader loop that renews the online signatures and tracks the availability of binary releases.
-func (m *member) releaseLoop() *releases.Loop {
-	return &releases.Loop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow, Ask: m.voterInventories, Sign: func(p updates.Published) (updates.Online, error) {
+func (m *member) releaseLoop() *releases.ReleaseLoop {
+	return &releases.ReleaseLoop{State: m.state, Proposer: m.raft, Logger: m.tel.Logger, Now: utcNow, Inventory: m.voterInventories, Sign: func(p updates.Published) (updates.Online, error) {
 		online, err := m.keys.ReleaseKeys(m.state.Read().EntriesBelow(keys.ReleaseKeyPrefix))
 		if err != nil {
 			return updates.Online{}, err

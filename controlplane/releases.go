@@ -36,7 +36,7 @@ func (m *member) startReleases(ctx context.Context) error {
 	m.binaries = &blobs.Binaries{Dir: m.config.path("programs"), State: m.state, Logger: m.tel.Logger, Now: utcNow, Fetch: m.fetchBinaryFromPeers}
 	m.components.Start(ctx, "programs", m.binaries.Run)
 	m.rollouts = &rollouts.Loop{State: m.state, Proposer: m.raft, Listed: m.listedDigest, Logger: m.tel.Logger, Now: utcNow}
-	m.components.Start(ctx, "rollouts", m.rollouts.Follow)
+	m.components.Start(ctx, "rollouts", m.rollouts.TrackWaves)
 	m.components.Start(ctx, "releases", m.releases.Run)
 	return nil
 }

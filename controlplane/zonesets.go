@@ -13,8 +13,8 @@ import (
 )
 
 // zoneLoop returns the leader loop that maintains the DNS record sets.
-func (m *member) zoneLoop() *sets.Loop {
-	return &sets.Loop{State: m.state, Proposer: m.raft, Bake: m.config.DNS.Bake, Logger: m.tel.Logger, Now: utcNow}
+func (m *member) zoneLoop() *sets.RecordSetLoop {
+	return &sets.RecordSetLoop{State: m.state, Proposer: m.raft, Bake: m.config.DNS.Bake, Logger: m.tel.Logger, Now: utcNow}
 }
 
 func (m *member) frozenSets() []observability.Sample {

@@ -1,9 +1,9 @@
-// Package origins is the leader's loop that follows the Consul services which hosts have as origins, and commits the
-// servers that they stand for.
+// Package origins implements the leader loop that resolves origins that are Consul services and commits their
+// instances. Nodes see only the resulting addresses.
 //
-// It owns which instances a host gets, and what is said about the others. Who is healthy is Consul's word, behind the
-// Watcher. When Consul is away or knows no healthy instance, the last good ones stay: an empty answer is more likely a
-// mistake than a customer without servers. Nodes see plain addresses only.
+// Consul determines which instances are healthy, and the loop filters out those that a host may not use. If Consul is
+// unavailable or has no healthy instance, the last known good instances are kept, because an empty result is more
+// likely a mistake than a service without servers.
 package origins
 
 import (
@@ -19,64 +19,65 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// Watcher follows services.
-type Watcher interface {
-	// Watch calls got with the healthy instances of a service, sorted, whenever they may have changed, and with each error
-	// to learn them, until ctx ends. Instances may be anything.
+// ServiceWatcher watches Consul services.
+type ServiceWatcher interface {
+	// Watch calls got with the sorted healthy instances of a service whenever they may have changed, and with every
+	// error, until ctx is canceled. The instances are not validated.
 	Watch(ctx context.Context, s fleet.ConsulOrigin, got func([]fleet.Instance, error))
 }
 
-// Options configure the loop.
-type Options struct {
+// OriginOptions configures an OriginLoop.
+type OriginOptions struct {
 	State    *state.Store
 	Proposer leader.Proposer
-	// Watcher is nil on a member without Consul: then nothing changes, and Degraded says so if a host needs it.
-	Watcher Watcher
-	// Degraded is told what keeps services from being followed; nil when nothing does.
+	// Watcher is nil on a member without Consul. Instances are then left unchanged, and Degraded is called if any host
+	// uses a service.
+	Watcher ServiceWatcher
+	// Degraded is called with the error that prevents services from being watched, or with nil when it clears.
 	Degraded func(error)
-	// Fold is how long changes are gathered into one command; default 250 ms.
-	Fold time.Duration
-	Now  func() time.Time
+	// BatchInterval is how long changes are collected for one command. The default is 250 ms.
+	BatchInterval time.Duration
+	Now           func() time.Time
 }
 
 const (
-	// batch bounds the hosts of one command, so that it stays below command.MaxBytes.
-	batch = 64
-	// recheck is how often hosts are looked at although nothing seems to have changed: the nodes' own addresses do.
-	recheck = 30 * time.Second
+	// originHostsPerCommand keeps a command below command.MaxBytes.
+	originHostsPerCommand = 64
+	// originRecheckInterval is the time between passes without a watched change. It picks up changes to node addresses.
+	originRecheckInterval = 30 * time.Second
 )
 
-// Loop is the loop.
-type Loop struct {
-	o Options
+// OriginLoop resolves the Consul origins of hosts.
+type OriginLoop struct {
+	o OriginOptions
 
 	mu sync.Mutex
-	// heard is the last answer for each query that is watched.
-	heard map[string]answer
-	news  chan struct{}
+	// results holds the latest result of each watched query.
+	results map[string]serviceResult
+	updated chan struct{}
 }
 
-// answer is what was learned of one query. Nothing, neither instances nor an error, is known until the first.
-type answer struct {
+// serviceResult is the latest state of a query. known is false until the first successful response.
+type serviceResult struct {
 	known     bool
 	instances []fleet.Instance
 	err       error
 }
 
-// New makes the loop.
-func New(o Options) *Loop {
-	if o.Fold == 0 {
-		o.Fold = 250 * time.Millisecond
+// NewOriginLoop returns an OriginLoop.
+func NewOriginLoop(o OriginOptions) *OriginLoop {
+	if o.BatchInterval == 0 {
+		o.BatchInterval = 250 * time.Millisecond
 	}
-	return &Loop{o: o, heard: map[string]answer{}, news: make(chan struct{}, 1)}
+	return &OriginLoop{o: o, results: map[string]serviceResult{}, updated: make(chan struct{}, 1)}
 }
 
-// Run blocks until ctx ends or a proposal fails.
-func (l *Loop) Run(ctx context.Context) error {
+// Run runs the loop until ctx is canceled or a proposal fails.
+func (l *OriginLoop) Run(ctx context.Context) error {
 	l.mu.Lock()
-	clear(l.heard) // of an earlier time of leadership
+	clear(l.results) // left over from an earlier term
 	l.mu.Unlock()
-	defer l.o.Degraded(nil) // it is the next leader's to say
+	defer l.o.Degraded(nil) // only the leader reports this condition
 	var watchers sync.WaitGroup
 	defer watchers.Wait()
 	ctx, end := context.WithCancel(ctx)
@@ -85,29 +86,29 @@ func (l *Loop) Run(ctx context.Context) error {
 	for {
 		ws := l.o.State.Watch(state.Hosts, state.Tenants, state.Clusters)
 		v := l.o.State.Read()
-		l.follow(ctx, &watchers, watched, queries(v))
+		l.syncWatches(ctx, &watchers, watched, serviceQueries(v))
 		if err := l.commit(ctx, v); err != nil {
 			return err
 		}
 		changed := make(chan struct{})
-		wait, cancel := context.WithTimeout(ctx, recheck)
+		wait, cancel := context.WithTimeout(ctx, originRecheckInterval)
 		go func() { defer close(changed); _ = ws.WatchCtx(wait) }()
 		select {
 		case <-changed:
-		case <-l.news:
+		case <-l.updated:
 		}
 		cancel()
 		<-changed
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(l.o.Fold):
+		case <-time.After(l.o.BatchInterval):
 		}
 	}
 }
 
-// queries are those that the hosts need, by their text.
-func queries(v *state.View) map[string]fleet.ConsulOrigin {
+// serviceQueries returns the Consul queries that hosts use, keyed by their text.
+func serviceQueries(v *state.View) map[string]fleet.ConsulOrigin {
 	need := map[string]fleet.ConsulOrigin{}
 	for _, h := range v.HostsWithServices() {
 		for _, o := range h.Spec.Origins {
@@ -122,12 +123,13 @@ func queries(v *state.View) map[string]fleet.ConsulOrigin {
 	return need
 }
 
-// follow starts and ends watches so that those run that are needed.
-func (l *Loop) follow(ctx context.Context, group *sync.WaitGroup, watched map[string]context.CancelFunc, need map[string]fleet.ConsulOrigin) {
+// syncWatches starts and stops watches to match need.
+func (l *OriginLoop) syncWatches(ctx context.Context, group *sync.WaitGroup, watched map[string]context.CancelFunc, need map[string]fleet.ConsulOrigin) {
 	if l.o.Watcher == nil {
 		var err error
 		if len(need) > 0 {
-			err = fleet.NewError(fleet.ErrUnavailable, "consul", "%d Consul services are origins of hosts, and this member, which leads, has no Consul configured: the last known instances stay; set consul.address as on the other members", len(need))
+			err = fleet.NewError(fleet.ErrUnavailable, "consul", "hosts use %d Consul services as origins, but the leader has no Consul configured and keeps the last "+
+				"known instances: set consul.address as on the other members", len(need))
 		}
 		l.o.Degraded(err)
 		return
@@ -137,7 +139,7 @@ func (l *Loop) follow(ctx context.Context, group *sync.WaitGroup, watched map[st
 			stop()
 			delete(watched, q)
 			l.mu.Lock()
-			delete(l.heard, q)
+			delete(l.results, q)
 			l.mu.Unlock()
 		}
 	}
@@ -145,37 +147,37 @@ func (l *Loop) follow(ctx context.Context, group *sync.WaitGroup, watched map[st
 		if watched[q] != nil {
 			continue
 		}
-		own, stop := context.WithCancel(ctx)
+		watchCtx, stop := context.WithCancel(ctx)
 		watched[q] = stop
 		group.Go(func() {
-			l.o.Watcher.Watch(own, c, func(is []fleet.Instance, err error) {
-				if own.Err() == nil {
-					l.hear(q, is, err)
+			l.o.Watcher.Watch(watchCtx, c, func(instances []fleet.Instance, err error) {
+				if watchCtx.Err() == nil {
+					l.storeResult(q, instances, err)
 				}
 			})
 		})
 	}
 }
 
-// hear keeps an answer and wakes the loop. An error leaves the instances that were heard before.
-func (l *Loop) hear(q string, is []fleet.Instance, err error) {
+// storeResult records a query result and wakes the loop. An error keeps the previous instances.
+func (l *OriginLoop) storeResult(q string, instances []fleet.Instance, err error) {
 	l.mu.Lock()
-	a := l.heard[q]
+	a := l.results[q]
 	if a.err = err; err == nil {
-		a.known, a.instances = true, is
+		a.known, a.instances = true, instances
 	}
-	l.heard[q] = a
+	l.results[q] = a
 	l.mu.Unlock()
 	select {
-	case l.news <- struct{}{}:
+	case l.updated <- struct{}{}:
 	default:
 	}
 }
 
-// commit proposes what differs from the state.
-func (l *Loop) commit(ctx context.Context, v *state.View) error {
+// commit proposes the resolutions that differ from the state.
+func (l *OriginLoop) commit(ctx context.Context, v *state.View) error {
 	hosts := v.HostsWithServices()
-	for _, o := range v.AllOrigins() { // and those that had one
+	for _, o := range v.AllOrigins() { // include hosts that no longer use a service
 		if h, ok := v.Host(o.Host); ok && !slices.ContainsFunc(h.Spec.Origins, fleet.Origin.IsConsul) {
 			hosts = append(hosts, h)
 		}
@@ -184,14 +186,14 @@ func (l *Loop) commit(ctx context.Context, v *state.View) error {
 		return nil
 	}
 	var changed []fleet.HostOrigins
-	r := l.resolver(v)
+	r := l.newResolver(v)
 	for _, h := range hosts {
 		before, _ := v.HostOrigins(h.Name)
-		if next := r.host(h, before); !equal(before, next) {
+		if next := r.resolveHost(h, before); !sameOrigins(before, next) {
 			changed = append(changed, next)
 		}
 	}
-	for part := range slices.Chunk(changed, batch) {
+	for part := range slices.Chunk(changed, originHostsPerCommand) {
 		if _, err := l.o.Proposer.Propose(ctx, leader.Header("origins", r.now), command.OriginsResolve{Hosts: part}); err != nil {
 			return fmt.Errorf("resolve origins: %w", err)
 		}

@@ -22,12 +22,12 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-const host fleet.HostName = "www.acme.example"
+const consulHost fleet.HostName = "www.acme.example"
 
-const web = "consul://web"
+const webService = "consul://web"
 
-// cluster applies what is proposed to a real state machine, and plays the registry.
-type cluster struct {
+// originCluster applies proposals to a real state machine and simulates Consul.
+type originCluster struct {
 	t       *testing.T
 	state   *state.Store
 	machine *fsm.FSM
@@ -39,20 +39,20 @@ type cluster struct {
 	listeners map[string]func([]fleet.Instance, error)
 }
 
-func newCluster(t *testing.T, urls ...string) *cluster {
+func newOriginCluster(t *testing.T, urls ...string) *originCluster {
 	t.Helper()
 	s := state.New()
-	c := &cluster{t: t, state: s, machine: fsm.New(s), listeners: map[string]func([]fleet.Instance, error){}}
+	c := &originCluster{t: t, state: s, machine: fsm.New(s), listeners: map[string]func([]fleet.Instance, error){}}
 	tx := s.Write()
 	tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Zone: "edge.example.net"}})
 	tx.PutTenant(fleet.Tenant{ID: "acme", Spec: fleet.TenantSpec{Group: fleet.DefaultGroup, Form: fleet.SecurityEdge}})
 	tx.PutNode(fleet.Node{ID: "n1", Spec: fleet.NodeSpec{Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1")}}})
-	c.putHost(tx, host, urls...)
+	c.putHost(tx, consulHost, urls...)
 	tx.Commit()
 	return c
 }
 
-func (c *cluster) putHost(tx *state.Tx, name fleet.HostName, urls ...string) {
+func (c *originCluster) putHost(tx *state.Tx, name fleet.HostName, urls ...string) {
 	h := fleet.Host{Name: name, Tenant: "acme", Spec: fleet.HostSpec{Mode: fleet.ModeBlock}}
 	for _, u := range urls {
 		h.Spec.Origins = append(h.Spec.Origins, fleet.Origin{URL: u})
@@ -60,20 +60,20 @@ func (c *cluster) putHost(tx *state.Tx, name fleet.HostName, urls ...string) {
 	tx.PutHost(h)
 }
 
-func (c *cluster) write(f func(*state.Tx)) {
+func (c *originCluster) write(f func(*state.Tx)) {
 	tx := c.state.Write()
 	f(tx)
 	tx.Commit()
 	c.settle()
 }
 
-// settle lets the loop do all that it has to do.
-func (c *cluster) settle() {
+// settle waits for the loop to become idle.
+func (c *originCluster) settle() {
 	time.Sleep(time.Second)
 	synctest.Wait()
 }
 
-func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (c *originCluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
 	entry, err := command.Encode(h, b)
 	if err != nil {
 		c.t.Error(err)
@@ -89,8 +89,8 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 	return r.Object, nil
 }
 
-// Watch plays the registry, which answers when the test says so.
-func (c *cluster) Watch(ctx context.Context, s fleet.ConsulOrigin, got func([]fleet.Instance, error)) {
+// Watch registers a listener that respond calls.
+func (c *originCluster) Watch(ctx context.Context, s fleet.ConsulOrigin, got func([]fleet.Instance, error)) {
 	c.mu.Lock()
 	c.listeners[s.Query()] = got
 	c.mu.Unlock()
@@ -100,7 +100,7 @@ func (c *cluster) Watch(ctx context.Context, s fleet.ConsulOrigin, got func([]fl
 	c.mu.Unlock()
 }
 
-func (c *cluster) watched() (out []string) {
+func (c *originCluster) watched() (out []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for q := range c.listeners {
@@ -110,8 +110,8 @@ func (c *cluster) watched() (out []string) {
 	return out
 }
 
-// says makes the registry answer for the service web.
-func (c *cluster) says(err error, addrs ...string) {
+// respond sends a Consul result for the service "web".
+func (c *originCluster) respond(err error, addrs ...string) {
 	c.t.Helper()
 	var is []fleet.Instance
 	for _, a := range addrs {
@@ -121,16 +121,16 @@ func (c *cluster) says(err error, addrs ...string) {
 	got := c.listeners["web"]
 	c.mu.Unlock()
 	if got == nil {
-		c.t.Fatal("nobody listens")
+		c.t.Fatal("service web is not watched")
 	}
 	got(is, err)
 	c.settle()
 }
 
-// lead runs the loop until stop.
-func (c *cluster) lead(w origins.Watcher) (stop func()) {
+// lead runs the loop until stop is called.
+func (c *originCluster) lead(w origins.ServiceWatcher) (stop func()) {
 	c.t.Helper()
-	l := origins.New(origins.Options{State: c.state, Proposer: c, Watcher: w, Now: time.Now, Degraded: func(err error) {
+	l := origins.NewOriginLoop(origins.OriginOptions{State: c.state, Proposer: c, Watcher: w, Now: time.Now, Degraded: func(err error) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.degraded = err
@@ -147,12 +147,12 @@ func (c *cluster) lead(w origins.Watcher) (stop func()) {
 	}
 }
 
-// is holds the host's only service against what it should stand for.
-func (c *cluster) is(what string, st fleet.ConditionState, reason string, want ...string) {
+// wantService checks the condition and instances of the host's only service.
+func (c *originCluster) wantService(step string, st fleet.ConditionState, reason string, want ...string) {
 	c.t.Helper()
-	o, _ := c.state.Read().HostOrigins(host)
+	o, _ := c.state.Read().HostOrigins(consulHost)
 	if len(o.Services) != 1 {
-		c.t.Errorf("%s: %+v", what, o)
+		c.t.Errorf("%s: %+v", step, o)
 		return
 	}
 	s := o.Services[0]
@@ -161,75 +161,75 @@ func (c *cluster) is(what string, st fleet.ConditionState, reason string, want .
 		got = append(got, i.URL)
 	}
 	if diff := cmp.Diff(want, got); diff != "" || s.Condition.State != st || s.Condition.Reason != reason {
-		c.t.Errorf("%s: %s %s %q\n%s", what, s.Condition.State, s.Condition.Reason, s.Condition.Message, diff)
+		c.t.Errorf("%s: %s %s %q\n%s", step, s.Condition.State, s.Condition.Reason, s.Condition.Message, diff)
 	}
 }
 
 const (
-	a, b = "http://203.0.113.7:80", "http://203.0.113.8:80"
-	yes  = fleet.ConditionTrue
-	no   = fleet.ConditionFalse
-	wait = fleet.ConditionWaiting
+	instanceA, instanceB = "http://203.0.113.7:80", "http://203.0.113.8:80"
+	condTrue             = fleet.ConditionTrue
+	condFalse            = fleet.ConditionFalse
+	condWaiting          = fleet.ConditionWaiting
 )
 
-func TestTheLoopFollowsAService(t *testing.T) {
+func TestOriginLoop_FollowsService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, web, "https://203.0.113.1")
+		c := newOriginCluster(t, webService, "https://203.0.113.1")
 		stop := c.lead(c)
 		defer func() { stop() }()
-		c.is("nothing is known", wait, fleet.ReasonOriginUnresolved)
-		c.says(errors.New("refused"))
-		c.is("Consul is away", wait, fleet.ReasonOriginUnresolved)
-		c.says(nil)
-		c.is("there is none", wait, fleet.ReasonOriginUnresolved)
-		c.says(nil, "203.0.113.7", "203.0.113.8")
-		c.is("two", yes, "", a, b)
+		c.wantService("no result yet", condWaiting, fleet.ReasonOriginUnresolved)
+		c.respond(errors.New("refused"))
+		c.wantService("Consul unavailable", condWaiting, fleet.ReasonOriginUnresolved)
+		c.respond(nil)
+		c.wantService("no instances", condWaiting, fleet.ReasonOriginUnresolved)
+		c.respond(nil, "203.0.113.7", "203.0.113.8")
+		c.wantService("two", condTrue, "", instanceA, instanceB)
 		before := c.proposals
-		c.says(nil, "203.0.113.7", "203.0.113.8")
-		c.says(errors.New("refused"))
-		c.is("Consul is away, and the last stay", yes, "", a, b)
+		c.respond(nil, "203.0.113.7", "203.0.113.8")
+		c.respond(errors.New("refused"))
+		c.wantService("Consul unavailable keeps instances", condTrue, "", instanceA, instanceB)
 		if c.proposals != before {
-			t.Errorf("%d commands for no change", c.proposals-before)
+			t.Errorf("got %d commands without a change, want 0", c.proposals-before)
 		}
-		c.says(nil, "203.0.113.8")
-		c.is("one", yes, "", b)
-		c.says(nil)
-		c.is("none is healthy, and the last stays", no, fleet.ReasonOriginNoInstance, b)
-		since, _ := c.state.Read().HostOrigins(host)
+		c.respond(nil, "203.0.113.8")
+		c.wantService("one", condTrue, "", instanceB)
+		c.respond(nil)
+		c.wantService("no healthy instance keeps the last", condFalse, fleet.ReasonOriginNoInstance, instanceB)
+		since, _ := c.state.Read().HostOrigins(consulHost)
 
 		stop()
 		before = c.proposals
 		stop = c.lead(c)
-		c.is("a new leader that knows nothing yet changes nothing", no, fleet.ReasonOriginNoInstance, b)
-		c.says(errors.New("refused"))
-		c.says(nil)
-		c.is("nor when it hears the same", no, fleet.ReasonOriginNoInstance, b)
-		again, _ := c.state.Read().HostOrigins(host)
+		c.wantService("new leader without a result", condFalse, fleet.ReasonOriginNoInstance, instanceB)
+		c.respond(errors.New("refused"))
+		c.respond(nil)
+		c.wantService("new leader with the same result", condFalse, fleet.ReasonOriginNoInstance, instanceB)
+		again, _ := c.state.Read().HostOrigins(consulHost)
 		if c.proposals != before || !again.Services[0].Condition.Since.Equal(since.Services[0].Condition.Since) {
-			t.Errorf("%d commands, %v then %v", c.proposals-before, since, again)
+			t.Errorf("got %d commands, before %v, after %v", c.proposals-before, since, again)
 		}
-		c.says(nil, "203.0.113.7")
-		c.is("and follows it", yes, "", a)
+		c.respond(nil, "203.0.113.7")
+		c.wantService("new leader follows changes", condTrue, "", instanceA)
 	})
 }
 
-func TestInstancesThatAHostMustNotHave(t *testing.T) {
+func TestOriginLoop_RejectsInstances(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, web)
+		c := newOriginCluster(t, webService)
 		defer c.lead(c)()
-		c.says(nil, "10.0.0.1", "127.0.0.1", "169.254.169.254", "198.51.100.1", "lb.edge.example.net", "www.acme.example", "", "a b", strings.Repeat("x", 70000))
-		c.is("none is good", no, fleet.ReasonOriginRejected)
-		o, _ := c.state.Read().HostOrigins(host)
+		c.respond(nil, "10.0.0.1", "127.0.0.1", "169.254.169.254", "198.51.100.1", "lb.edge.example.net", "www.acme.example", "", "a b", strings.Repeat("x", 70000))
+		c.wantService("all instances rejected", condFalse, fleet.ReasonOriginRejected)
+		o, _ := c.state.Read().HostOrigins(consulHost)
 		if n := len(o.Services[0].Rejected); n != 9 {
-			t.Errorf("%d are refused: %+v", n, o.Services[0].Rejected)
+			t.Errorf("got %d rejected instances, want 9: %+v", n, o.Services[0].Rejected)
 		}
 		for _, r := range o.Services[0].Rejected {
 			if r.Reason == "" || len(r.Instance) > 256 || len(r.Reason) > 256 {
-				t.Errorf("refused without a reason, or with too long a one: %+v", r)
+				t.Errorf("rejection has no reason or is too long: %+v", r)
 			}
 		}
-		c.says(nil, "10.0.0.1", "203.0.113.7", "app.example.org")
-		c.is("the good ones are taken", no, fleet.ReasonOriginRejected, a, "http://app.example.org:80")
+		c.respond(nil, "10.0.0.1", "203.0.113.7", "app.example.org")
+		c.wantService("valid instances are used", condFalse, fleet.ReasonOriginRejected, instanceA, "http://app.example.org:80")
 		allow := func(ps ...netip.Prefix) {
 			c.write(func(tx *state.Tx) {
 				v, _ := tx.Tenant("acme")
@@ -238,17 +238,17 @@ func TestInstancesThatAHostMustNotHave(t *testing.T) {
 			})
 		}
 		allow(netip.MustParsePrefix("10.0.0.0/8"))
-		c.is("an operator allowed the range", yes, "", "http://10.0.0.1:80", a, "http://app.example.org:80")
-		c.says(nil, "10.0.0.1")
-		c.is("it alone", yes, "", "http://10.0.0.1:80")
+		c.wantService("range allowed", condTrue, "", "http://10.0.0.1:80", instanceA, "http://app.example.org:80")
+		c.respond(nil, "10.0.0.1")
+		c.wantService("only the private instance", condTrue, "", "http://10.0.0.1:80")
 		allow()
-		c.is("the range is closed again: what is private does not stay as the last good one", no, fleet.ReasonOriginRejected)
+		c.wantService("revoked range is not kept as last known good", condFalse, fleet.ReasonOriginRejected)
 	})
 }
 
-func TestWatchesFollowTheHosts(t *testing.T) {
+func TestOriginLoop_SyncsWatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, web, "consul://api?tag=x", "consul://web?scheme=https")
+		c := newOriginCluster(t, webService, "consul://api?tag=x", "consul://web?scheme=https")
 		stop := c.lead(c)
 		watches := func(want ...string) {
 			t.Helper()
@@ -257,21 +257,21 @@ func TestWatchesFollowTheHosts(t *testing.T) {
 			}
 		}
 		watches("api?tag=x", "web")
-		c.says(nil, "203.0.113.7")
-		o, _ := c.state.Read().HostOrigins(host)
-		if len(o.Services) != 3 || o.Services[0].Instances[0].URL != a || o.Services[2].Instances[0].URL != "https://203.0.113.7:80" {
+		c.respond(nil, "203.0.113.7")
+		o, _ := c.state.Read().HostOrigins(consulHost)
+		if len(o.Services) != 3 || o.Services[0].Instances[0].URL != instanceA || o.Services[2].Instances[0].URL != "https://203.0.113.7:80" {
 			t.Errorf("%+v", o)
 		}
-		c.write(func(tx *state.Tx) { c.putHost(tx, host, "consul://api?tag=x") })
+		c.write(func(tx *state.Tx) { c.putHost(tx, consulHost, "consul://api?tag=x") })
 		watches("api?tag=x")
-		c.write(func(tx *state.Tx) { c.putHost(tx, host, "https://203.0.113.1") })
+		c.write(func(tx *state.Tx) { c.putHost(tx, consulHost, "https://203.0.113.1") })
 		watches()
-		if o, ok := c.state.Read().HostOrigins(host); ok {
-			t.Errorf("what a host does not name any more is kept: %+v", o)
+		if o, ok := c.state.Read().HostOrigins(consulHost); ok {
+			t.Errorf("origins of a host without services were kept: %+v", o)
 		}
 		c.write(func(tx *state.Tx) {
 			for i := range 200 {
-				c.putHost(tx, fleet.HostName(fmt.Sprintf("h%d.acme.example", i)), web)
+				c.putHost(tx, fleet.HostName(fmt.Sprintf("h%d.acme.example", i)), webService)
 			}
 		})
 		watches("web")
@@ -280,41 +280,41 @@ func TestWatchesFollowTheHosts(t *testing.T) {
 		for i := range 100 {
 			many = append(many, fmt.Sprintf("203.0.113.%d", i+100))
 		}
-		c.says(nil, many...)
+		c.respond(nil, many...)
 		o, _ = c.state.Read().HostOrigins("h7.acme.example")
 		if n := len(o.Services[0].Instances); n != fleet.MaxInstances || !strings.Contains(o.Services[0].Condition.Message, "84 more") {
-			t.Errorf("%d instances: %+v", n, o.Services[0].Condition)
+			t.Errorf("got %d instances: %+v", n, o.Services[0].Condition)
 		}
 		if n := c.proposals - before; n != 4 {
-			t.Errorf("200 hosts in %d commands", n)
+			t.Errorf("got %d commands for 200 hosts, want 4", n)
 		}
 		stop()
 		watches()
 	})
 }
 
-func TestALeaderWithoutConsulSaysSoAndChangesNothing(t *testing.T) {
+func TestOriginLoop_WithoutConsul(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, web)
+		c := newOriginCluster(t, webService)
 		stop := c.lead(c)
-		c.says(nil, "203.0.113.7")
+		c.respond(nil, "203.0.113.7")
 		stop()
 		before := c.proposals
 		stop = c.lead(nil)
 		defer func() { stop() }()
-		c.is("the last stay", yes, "", a)
+		c.wantService("keeps the last instances", condTrue, "", instanceA)
 		if !errors.Is(c.degraded, fleet.ErrUnavailable) || !strings.Contains(c.degraded.Error(), "consul.address") || c.proposals != before {
 			t.Errorf("degraded: %v", c.degraded)
 		}
-		c.write(func(tx *state.Tx) { c.putHost(tx, host, "https://203.0.113.1") })
+		c.write(func(tx *state.Tx) { c.putHost(tx, consulHost, "https://203.0.113.1") })
 		if c.degraded != nil {
-			t.Errorf("no host names a service, and still: %v", c.degraded)
+			t.Errorf("degraded without any service: %v", c.degraded)
 		}
-		c.write(func(tx *state.Tx) { c.putHost(tx, host, web) })
+		c.write(func(tx *state.Tx) { c.putHost(tx, consulHost, webService) })
 		stop()
 		stop = func() {}
 		if c.degraded != nil {
-			t.Errorf("a member that leads no more: %v", c.degraded)
+			t.Errorf("degraded after losing leadership: %v", c.degraded)
 		}
 	})
 }

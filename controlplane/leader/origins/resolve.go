@@ -12,36 +12,37 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// maxText bounds what is kept of an instance that was refused, and why, in bytes: a registry may say anything.
-const maxText = 256
+// maxInstanceText is the maximum stored length in bytes of a rejected instance and its reason. Consul data is
+// untrusted.
+const maxInstanceText = 256
 
-// resolver turns answers into what hosts get, by one view of the state.
-type resolver struct {
-	heard   map[string]answer
-	allowed map[fleet.TenantID][]netip.Prefix
-	zone    fleet.HostName
-	own     []netip.Addr
-	now     time.Time
+// originResolver computes the resolved origins of hosts from the query results and one view of the state.
+type originResolver struct {
+	results   map[string]serviceResult
+	allowed   map[fleet.TenantID][]netip.Prefix
+	zone      fleet.HostName
+	edgeAddrs []netip.Addr
+	now       time.Time
 }
 
-func (l *Loop) resolver(v *state.View) resolver {
+func (l *OriginLoop) newResolver(v *state.View) originResolver {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c, _ := v.Cluster()
-	r := resolver{heard: maps.Clone(l.heard), allowed: map[fleet.TenantID][]netip.Prefix{}, zone: c.Zone, now: l.o.Now()}
+	r := originResolver{results: maps.Clone(l.results), allowed: map[fleet.TenantID][]netip.Prefix{}, zone: c.Zone, now: l.o.Now()}
 	for _, t := range v.Tenants() {
 		r.allowed[t.ID] = t.Spec.AllowedOrigins
 	}
 	for _, n := range v.Nodes() {
 		if n.Identity.RevokedAt.IsZero() {
-			r.own = append(r.own, n.Spec.Addresses...)
+			r.edgeAddrs = append(r.edgeAddrs, n.Spec.Addresses...)
 		}
 	}
 	return r
 }
 
-// host is what a host's services stand for now; no services when it has none.
-func (r resolver) host(h fleet.Host, before fleet.HostOrigins) fleet.HostOrigins {
+// resolveHost resolves all Consul origins of h. The result has no services if h has none.
+func (r originResolver) resolveHost(h fleet.Host, before fleet.HostOrigins) fleet.HostOrigins {
 	next := fleet.HostOrigins{Host: h.Name, Tenant: h.Tenant}
 	for _, o := range h.Spec.Origins {
 		c, err := o.ParseConsul()
@@ -49,96 +50,97 @@ func (r resolver) host(h fleet.Host, before fleet.HostOrigins) fleet.HostOrigins
 			continue
 		}
 		i := slices.IndexFunc(before.Services, func(s fleet.ResolvedOrigin) bool { return s.URL == o.URL })
-		var was fleet.ResolvedOrigin
+		var prev fleet.ResolvedOrigin
 		if i >= 0 {
-			was = before.Services[i]
+			prev = before.Services[i]
 		}
-		next.Services = append(next.Services, r.service(h, o, c, was))
+		next.Services = append(next.Services, r.resolveService(h, o, c, prev))
 	}
 	return next
 }
 
-// service is what one service stands for, given what it stood for until now.
-func (r resolver) service(h fleet.Host, o fleet.Origin, c fleet.ConsulOrigin, was fleet.ResolvedOrigin) fleet.ResolvedOrigin {
+// resolveService resolves one Consul origin, given its previous resolution.
+func (r originResolver) resolveService(h fleet.Host, o fleet.Origin, c fleet.ConsulOrigin, prev fleet.ResolvedOrigin) fleet.ResolvedOrigin {
 	next := fleet.ResolvedOrigin{URL: o.URL}
-	may := func(o fleet.Origin) error { return h.CheckInstance(o, r.zone, r.allowed[h.Tenant], r.own) }
-	a := r.heard[c.Query()]
+	check := func(o fleet.Origin) error { return h.CheckInstance(o, r.zone, r.allowed[h.Tenant], r.edgeAddrs) }
+	a := r.results[c.Query()]
 	for _, i := range a.instances {
 		server := i.Origin(c.Scheme)
-		if err := may(server); err == nil {
+		if err := check(server); err == nil {
 			next.Instances = append(next.Instances, server)
 		} else if len(next.Rejected) < fleet.MaxInstances {
-			next.Rejected = append(next.Rejected, fleet.RejectedInstance{Instance: clip(server.URL), Reason: clip(err.Error())})
+			next.Rejected = append(next.Rejected, fleet.RejectedInstance{Instance: truncateInstanceText(server.URL), Reason: truncateInstanceText(err.Error())})
 		}
 	}
-	left := max(0, len(next.Instances)-fleet.MaxInstances)
-	next.Instances = next.Instances[:len(next.Instances)-left]
+	excess := max(0, len(next.Instances)-fleet.MaxInstances)
+	next.Instances = next.Instances[:len(next.Instances)-excess]
 	kept := len(next.Instances) == 0
-	if kept { // the last good ones, as far as they may still be
-		for _, server := range was.Instances {
-			if may(server) == nil {
+	if kept { // keep the last known good instances that are still allowed
+		for _, server := range prev.Instances {
+			if check(server) == nil {
 				next.Instances = append(next.Instances, server)
 			}
 		}
 	}
 	if !a.known {
-		next.Rejected = was.Rejected
+		next.Rejected = prev.Rejected
 	}
-	next.Condition = r.condition(c, a, next, was, kept, left)
+	next.Condition = r.condition(c, a, next, prev, kept, excess)
 	return next
 }
 
-// condition says how a service stands.
-func (r resolver) condition(c fleet.ConsulOrigin, a answer, next, was fleet.ResolvedOrigin, kept bool, left int) fleet.Condition {
+// condition returns the condition of a resolved service.
+func (r originResolver) condition(c fleet.ConsulOrigin, a serviceResult, next, prev fleet.ResolvedOrigin, kept bool, excess int) fleet.Condition {
 	out := fleet.Condition{State: fleet.ConditionTrue, Since: r.now}
 	switch {
-	case !a.known && was.URL != "" && (a.err == nil || len(next.Instances) > 0):
-		return was.Condition // nothing was learned that changes it
+	case !a.known && prev.URL != "" && (a.err == nil || len(next.Instances) > 0):
+		return prev.Condition // no new information
 	case kept && len(next.Instances) == 0:
 		out.State, out.Reason = fleet.ConditionWaiting, fleet.ReasonOriginUnresolved
-		out.Message = fmt.Sprintf("Consul knows no healthy instance of %s", c.Query())
-		out.Action = "register the service, or see why its checks fail; until then the edge answers for this host as for one that it does not know"
+		out.Message = fmt.Sprintf("Consul has no healthy instance of %s", c.Query())
+		out.Action = "register the service or fix its health checks; until then, nodes treat this host as unknown"
 		switch {
 		case len(next.Rejected) > 0:
-			out.State, out.Reason, out.Message = fleet.ConditionFalse, fleet.ReasonOriginRejected, refusal(next.Rejected)
-			out.Action = "correct the registration, or ask an operator to allow the range for this tenant"
+			out.State, out.Reason, out.Message = fleet.ConditionFalse, fleet.ReasonOriginRejected, rejectionMessage(next.Rejected)
+			out.Action = "fix the registration, or have an operator allow the range for this tenant"
 		case a.err != nil:
-			out.Message, out.Action = "Consul does not answer, so that the instances of "+c.Query()+" are not known yet", "nothing; the vendor sees it in 'fleetctl cluster check'"
+			out.Message, out.Action = "Consul is unavailable, so the instances of "+c.Query()+" are not known yet", "no action is required; the vendor sees this in 'fleetctl cluster check'"
 		case !a.known:
-			out.Message = "Consul is being asked for " + c.Query()
+			out.Message = "querying Consul for " + c.Query()
 		}
 	case kept:
 		out.State, out.Reason = fleet.ConditionFalse, fleet.ReasonOriginNoInstance
-		out.Message = fmt.Sprintf("Consul knows no healthy instance of %s any more; the last %d stay", c.Query(), len(next.Instances))
-		out.Action = "see why the service's checks fail"
+		out.Message = fmt.Sprintf("Consul has no healthy instance of %s; keeping the last %d", c.Query(), len(next.Instances))
+		out.Action = "fix the service's health checks"
 		if len(next.Rejected) > 0 {
-			out.Reason, out.Message = fleet.ReasonOriginRejected, refusal(next.Rejected)+"; the last good instances stay"
+			out.Reason, out.Message = fleet.ReasonOriginRejected, rejectionMessage(next.Rejected)+"; keeping the last known good instances"
 		}
 	case len(next.Rejected) > 0:
-		out.State, out.Reason, out.Message = fleet.ConditionFalse, fleet.ReasonOriginRejected, refusal(next.Rejected)
-		out.Action = "correct the registration, or ask an operator to allow the range for this tenant"
-	case left > 0:
-		out.Message = fmt.Sprintf("%d more healthy instances are not used: a host has at most %d servers", left, fleet.MaxInstances)
+		out.State, out.Reason, out.Message = fleet.ConditionFalse, fleet.ReasonOriginRejected, rejectionMessage(next.Rejected)
+		out.Action = "fix the registration, or have an operator allow the range for this tenant"
+	case excess > 0:
+		out.Message = fmt.Sprintf("%d more healthy instances are not used: a host has at most %d servers", excess, fleet.MaxInstances)
 	}
-	if out.State == was.Condition.State && out.Reason == was.Condition.Reason {
-		out.Since = was.Condition.Since
+	if out.State == prev.Condition.State && out.Reason == prev.Condition.Reason {
+		out.Since = prev.Condition.Since
 	}
 	return out
 }
 
-func refusal(refused []fleet.RejectedInstance) string {
-	if len(refused) == 1 {
-		return "instance " + refused[0].Instance + " is refused: " + refused[0].Reason
+func rejectionMessage(rejected []fleet.RejectedInstance) string {
+	if len(rejected) == 1 {
+		return "instance " + rejected[0].Instance + " is rejected: " + rejected[0].Reason
 	}
-	return fmt.Sprintf("%d instances are refused, the first is %s: %s", len(refused), refused[0].Instance, refused[0].Reason)
+	return fmt.Sprintf("%d instances are rejected, the first is %s: %s", len(rejected), rejected[0].Instance, rejected[0].Reason)
 }
 
-func clip(s string) string {
-	return strings.ToValidUTF8(s[:min(len(s), maxText)], "")
+func truncateInstanceText(s string) string {
+	return strings.ToValidUTF8(s[:min(len(s), maxInstanceText)], "")
 }
 
-// equal reports whether a host's row need not be written. A host without services has no row.
-func equal(a, b fleet.HostOrigins) bool {
+// sameOrigins reports whether two resolutions are equivalent, so that no write is needed. A host without services has
+// no row.
+func sameOrigins(a, b fleet.HostOrigins) bool {
 	return slices.EqualFunc(a.Services, b.Services, func(x, y fleet.ResolvedOrigin) bool {
 		return x.URL == y.URL && slices.Equal(x.Instances, y.Instances) && slices.Equal(x.Rejected, y.Rejected) &&
 			x.Condition.State == y.Condition.State && x.Condition.Reason == y.Condition.Reason && x.Condition.Message == y.Condition.Message

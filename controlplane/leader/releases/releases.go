@@ -1,8 +1,8 @@
-// Package releases is the leader's loop over what is published of the edge hosts' programs: it signs anew which releases are
-// the newest, before hosts stop believing it, and notes which ones the members hold.
+// Package releases implements the leader loop that maintains the published binary releases. It re-signs the online TUF
+// metadata before it expires and records which releases are stored on a majority of the members.
 //
-// It owns neither the keys (controlplane/keys) nor the files (controlplane/blobs), and decides nothing about who runs what. While
-// it does not run, hosts take nothing new after updates.OnlineLife, and serve on.
+// If the loop does not run, nodes stop accepting new releases when the metadata expires, but they continue to serve
+// traffic.
 package releases
 
 import (
@@ -21,31 +21,32 @@ import (
 )
 
 const (
-	// pause bounds how often members are asked what they hold.
-	pause = time.Second
-	// again is when what did not work is tried anew.
-	again = time.Minute
+	// releasePollInterval is the minimum time between inventory requests to the members.
+	releasePollInterval = time.Second
+	// releaseRetryInterval is the delay after a failure.
+	releaseRetryInterval = time.Minute
 )
 
-// Loop is the loop.
-type Loop struct {
+// ReleaseLoop refreshes the metadata and availability of binary releases.
+type ReleaseLoop struct {
 	State    *state.Store
 	Proposer leader.Proposer
-	// Sign signs what is published, after what was signed before.
+	// Sign returns the next version of the online metadata.
 	Sign func(updates.Published) (updates.Online, error)
-	// Ask asks the voters what they hold: it returns what each one that answered has, and how many voters there are.
-	Ask    func(ctx context.Context) (has []func(fleet.Digest) bool, voters int)
-	Logger *slog.Logger
-	Now    func() time.Time
+	// Inventory queries the voters. It returns a lookup function for each voter that responded, and the total number of
+	// voters.
+	Inventory func(ctx context.Context) (has []func(fleet.Digest) bool, voters int)
+	Logger    *slog.Logger
+	Now       func() time.Time
 }
 
-// Run blocks until ctx ends or a proposal fails.
-func (l *Loop) Run(ctx context.Context) error {
-	return leader.Reconcile(ctx, pause, func() func(context.Context) error { return l.State.Watch(state.NodeReleases).WatchCtx }, l.step)
+// Run runs the loop until ctx is canceled or a proposal fails.
+func (l *ReleaseLoop) Run(ctx context.Context) error {
+	return leader.Reconcile(ctx, releasePollInterval, func() func(context.Context) error { return l.State.Watch(state.NodeReleases).WatchCtx }, l.step)
 }
 
-// step does what is due and returns how long there will be nothing to do.
-func (l *Loop) step(ctx context.Context) (time.Duration, error) {
+// step updates the published releases and returns the time until the next pass.
+func (l *ReleaseLoop) step(ctx context.Context) (time.Duration, error) {
 	p, ok := l.State.Read().NodeReleases()
 	if !ok {
 		return time.Hour, nil
@@ -54,41 +55,41 @@ func (l *Loop) step(ctx context.Context) (time.Duration, error) {
 	if p.Online.Due(l.Now()) {
 		online, err := l.Sign(p)
 		if err != nil {
-			l.Logger.WarnContext(ctx, "which releases are the newest is not signed anew; hosts take no new one when it expires", "err", err)
-			wait = again
+			l.Logger.WarnContext(ctx, "failed to sign online release metadata; nodes will reject new releases when it expires", "err", err)
+			wait = releaseRetryInterval
 		} else {
 			next.Online, changed = online, true
 		}
 	}
 	next.Available = l.available(ctx, p)
 	if len(next.Available) < len(p.Repository.Manifests) {
-		wait = pause
+		wait = releasePollInterval
 	}
 	if !changed && slices.Equal(next.Available, p.Available) {
 		return wait, nil
 	}
 	_, err := l.Proposer.Propose(ctx, leader.Header("releases", l.Now()), command.NodeReleasesPut{IfRevision: p.Revision, Published: next})
 	if errors.Is(err, fleet.ErrChanged) || errors.Is(err, fleet.ErrConflict) {
-		return again, nil // somebody was faster, which wakes this loop, or a member does not know the command yet
+		return releaseRetryInterval, nil // a concurrent change, which wakes the loop, or a member that is too old
 	}
 	if err != nil {
-		return 0, fmt.Errorf("publish releases anew: %w", err)
+		return 0, fmt.Errorf("update published releases: %w", err)
 	}
 	return wait, nil
 }
 
-// available lists the releases whose files a majority holds. Those for which neither that is known nor the contrary, because members
-// are away, stay as they were.
-func (l *Loop) available(ctx context.Context, p updates.Published) (out []string) {
-	has, voters := l.Ask(ctx)
+// available lists the releases whose files are stored on a majority of the voters. If too many voters are unreachable
+// to decide, a release keeps its previous status.
+func (l *ReleaseLoop) available(ctx context.Context, p updates.Published) (out []string) {
+	has, voters := l.Inventory(ctx)
 	for _, r := range p.Releases() {
-		files, held := r.Contents(), 0
+		files, replicas := r.Contents(), 0
 		for _, member := range has {
 			if !slices.ContainsFunc(files, func(c fleet.Content) bool { return !member(c.Digest) }) {
-				held++
+				replicas++
 			}
 		}
-		if held*2 > voters || (len(has)-held)*2 <= voters && slices.Contains(p.Available, r.Version) {
+		if replicas*2 > voters || (len(has)-replicas)*2 <= voters && slices.Contains(p.Available, r.Version) {
 			out = append(out, r.Version)
 		}
 	}

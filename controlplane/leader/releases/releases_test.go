@@ -18,13 +18,13 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
-// applied puts what is proposed into the state.
-type applied struct {
+// releaseProposer writes proposals directly to the state.
+type releaseProposer struct {
 	*state.Store
 	n atomic.Int64
 }
 
-func (a *applied) Propose(_ context.Context, _ command.Header, b command.Body) (any, error) {
+func (a *releaseProposer) Propose(_ context.Context, _ command.Header, b command.Body) (any, error) {
 	put, ok := b.(command.NodeReleasesPut)
 	tx := a.Write()
 	defer tx.Abort()
@@ -38,7 +38,7 @@ func (a *applied) Propose(_ context.Context, _ command.Header, b command.Body) (
 	return nil, nil
 }
 
-func TestHostsAreToldWhatIsNewestBeforeTheyStopBelievingIt(t *testing.T) {
+func TestReleaseLoop_AvailabilityAndRenewal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		key := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
 		pub, _ := key.Public().(ed25519.PublicKey)
@@ -53,70 +53,71 @@ func TestHostsAreToldWhatIsNewestBeforeTheyStopBelievingIt(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := &applied{Store: state.New()}
+		s := &releaseProposer{Store: state.New()}
 		first, err := updates.Published{}.Next(r, []ed25519.PrivateKey{key}, time.Now(), false)
 		if err != nil {
 			t.Fatal(err)
 		}
-		var held, sealed atomic.Bool
-		var away atomic.Int64
-		l := &releases.Loop{
+		var stored, signingFails atomic.Bool
+		var unreachable atomic.Int64
+		l := &releases.ReleaseLoop{
 			State: s.Store, Proposer: s, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
-			Ask: func(context.Context) (has []func(fleet.Digest) bool, voters int) { // one of three is away, or two
-				for range 2 - away.Load() {
-					has = append(has, func(fleet.Digest) bool { return held.Load() })
+			// one or two of three voters are unreachable
+			Inventory: func(context.Context) (has []func(fleet.Digest) bool, voters int) {
+				for range 2 - unreachable.Load() {
+					has = append(has, func(fleet.Digest) bool { return stored.Load() })
 				}
 				return has, 3
 			},
 			Sign: func(p updates.Published) (updates.Online, error) {
-				if sealed.Load() {
+				if signingFails.Load() {
 					return updates.Online{}, errors.New("no key")
 				}
 				return p.Repository.SignOnline(p.Online, []ed25519.PrivateKey{key}, time.Now())
 			},
 		}
 		ctx, cancel := context.WithCancel(t.Context())
-		ended := make(chan error, 1)
-		go func() { ended <- l.Run(ctx) }()
+		done := make(chan error, 1)
+		go func() { done <- l.Run(ctx) }()
 		if _, err := s.Propose(ctx, command.Header{}, command.NodeReleasesPut{Published: first}); err != nil {
 			t.Fatal(err)
 		}
 
 		time.Sleep(time.Hour)
 		if p, _ := s.Read().NodeReleases(); len(p.Available) != 0 || p.Online.Version != first.Online.Version {
-			t.Errorf("no member has the files, and nothing is due: %v, %d", p.Available, p.Online.Version)
+			t.Errorf("got available %v and version %d, want no change", p.Available, p.Online.Version)
 		}
-		held.Store(true)
+		stored.Store(true)
 		time.Sleep(time.Minute)
 		if p, _ := s.Read().NodeReleases(); len(p.Available) != 1 {
-			t.Error("the release is not available")
+			t.Error("release is not available")
 		}
-		away.Store(1)
-		held.Store(false) // says one, which is no majority
+		unreachable.Store(1)
+		stored.Store(false) // only one voter responds, which is not a majority
 		time.Sleep(2 * time.Hour)
 		if p, _ := s.Read().NodeReleases(); len(p.Available) != 1 {
-			t.Error("the release is gone because members are away")
+			t.Error("release became unavailable because voters are unreachable")
 		}
-		away.Store(0)
+		unreachable.Store(0)
 		time.Sleep(2 * time.Hour)
 		if p, _ := s.Read().NodeReleases(); len(p.Available) != 0 {
-			t.Error("the release is available, and a majority lost its files")
+			t.Error("release is available although a majority lost its files")
 		}
-		held.Store(true)
+		stored.Store(true)
 		time.Sleep(time.Minute)
-		sealed.Store(true) // for a while, the leader cannot sign
+		signingFails.Store(true) // signing fails for a while
 		time.Sleep(updates.RenewAfter)
-		sealed.Store(false)
+		signingFails.Store(false)
 		time.Sleep(2 * time.Hour)
 		p, _ := s.Read().NodeReleases()
-		if left := time.Until(time.Unix(p.Online.Version, 0).Add(updates.OnlineLife)); left < updates.RenewAfter {
-			t.Errorf("hosts believe it for %s", left)
+		if remaining := time.Until(time.Unix(p.Online.Version, 0).Add(updates.OnlineLife)); remaining < updates.RenewAfter {
+			t.Errorf("metadata expires in %s, want it renewed", remaining)
 		}
 		if n := s.n.Load(); n != 5 {
-			t.Errorf("%d changes, want those of people, three of availability, and one of time", n)
+			t.Errorf("got %d changes, want 5: one publication, three of availability and one renewal", n)
 		}
 		cancel()
-		if err := <-ended; err != nil {
+		if err := <-done; err != nil {
 			t.Error(err)
 		}
 	})

@@ -18,23 +18,23 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// world is a state machine that applies what is proposed, and an authority.
-type world struct {
+// revocationFixture is a real state machine and a fake CA.
+type revocationFixture struct {
 	t       *testing.T
 	state   *state.Store
 	machine *fsm.FSM
 
-	mu      sync.Mutex
-	index   uint64
-	refused error // what the authority says
-	asked   []string
-	dies    bool // the leader dies after the authority was asked, before that is stored
+	mu         sync.Mutex
+	index      uint64
+	revokeErr  error // returned by Revoke
+	requests   []string
+	leaderLost bool // makes proposals fail, as if the leader died after calling the CA
 }
 
-func (w *world) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (w *revocationFixture) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.dies {
+	if w.leaderLost {
 		return nil, fleet.NewError(fleet.ErrUnavailable, "leader", "not the leader any more")
 	}
 	entry, err := command.Encode(h, b)
@@ -49,26 +49,26 @@ func (w *world) Propose(_ context.Context, h command.Header, b command.Body) (an
 	return r.Object, nil
 }
 
-func (w *world) Revoke(_ context.Context, chain []byte, reason fleet.RevocationReason) error {
+func (w *revocationFixture) Revoke(_ context.Context, chain []byte, reason fleet.RevocationReason) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.asked = append(w.asked, string(chain)+"/"+string(reason))
-	return w.refused
+	w.requests = append(w.requests, string(chain)+"/"+string(reason))
+	return w.revokeErr
 }
 
-func (w *world) set(refused error, dies bool) {
+func (w *revocationFixture) set(revokeErr error, leaderLost bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.refused, w.dies = refused, dies
+	w.revokeErr, w.leaderLost = revokeErr, leaderLost
 }
 
-func (w *world) times() int {
+func (w *revocationFixture) requestCount() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return len(w.asked)
+	return len(w.requests)
 }
 
-func (w *world) must(bs ...command.Body) {
+func (w *revocationFixture) must(bs ...command.Body) {
 	w.t.Helper()
 	for _, b := range bs {
 		if _, err := w.Propose(w.t.Context(), command.Header{Time: time.Now().UTC(), Actor: fleet.Actor{Name: "test", Party: fleet.Vendor}}, b); err != nil {
@@ -77,8 +77,8 @@ func (w *world) must(bs ...command.Body) {
 	}
 }
 
-// issue gives the host its next certificate.
-func (w *world) issue(generation uint64, id fleet.OrderID) {
+// issue commits the host's next certificate.
+func (w *revocationFixture) issue(generation uint64, id fleet.OrderID) {
 	w.t.Helper()
 	w.must(
 		command.OrderPut{Put: command.Put{Create: true}, Order: fleet.OrderRecord{Order: fleet.Order{ID: id, Host: "a.example.com", Tenant: "acme", Generation: generation, State: fleet.OrderQueued}, SPKI: string(id)}},
@@ -89,33 +89,33 @@ func (w *world) issue(generation uint64, id fleet.OrderID) {
 	)
 }
 
-func (w *world) observe(generation uint64) {
+func (w *revocationFixture) observe(generation uint64) {
 	w.t.Helper()
 	w.must(command.HostObserve{Name: "a.example.com", Tenant: "acme", Observed: fleet.HostObserved{Phase: fleet.PhaseActive, VerifiedGeneration: generation}})
 }
 
-// lead runs the loop until the returned function is called.
-func (w *world) lead() (stop func()) {
+// lead runs the loop until stop is called.
+func (w *revocationFixture) lead() (stop func()) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	done := make(chan struct{})
-	loop := &revocations.Loop{State: w.state, Proposer: w, Authority: func(string) revocations.Authority { return w }, Logger: slog.New(slog.DiscardHandler), Now: func() time.Time { return time.Now().UTC() }}
+	loop := &revocations.RevocationLoop{State: w.state, Proposer: w, Revoker: func(string) revocations.Revoker { return w }, Logger: slog.New(slog.DiscardHandler), Now: func() time.Time { return time.Now().UTC() }}
 	go func() { defer close(done); _ = loop.Run(ctx) }()
 	return func() { cancel(); <-done }
 }
 
-func (w *world) revocation() fleet.Revocation {
+func (w *revocationFixture) revocation() fleet.Revocation {
 	w.t.Helper()
 	all := w.state.Read().Revocations()
 	if len(all) != 1 {
-		w.t.Fatalf("%d revocations", len(all))
+		w.t.Fatalf("got %d revocations, want 1", len(all))
 	}
 	return all[0].Revocation
 }
 
-func start(t *testing.T) *world {
+func newRevocationFixture(t *testing.T) *revocationFixture {
 	t.Helper()
 	s := state.New()
-	w := &world{t: t, state: s, machine: fsm.New(s)}
+	w := &revocationFixture{t: t, state: s, machine: fsm.New(s)}
 	w.must(
 		command.ClusterInit{Cluster: fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c", Zone: "edge.example"}}, Member: fleet.Member{ID: "m1"}, Token: fleet.TokenRecord{Token: fleet.Token{ID: "t", Role: fleet.RoleOperator}, Hash: make([]byte, fleet.HashBytes)}},
 		command.TenantPut{Put: command.Put{Create: true}, ID: "acme", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: fleet.DefaultGroup}},
@@ -126,17 +126,17 @@ func start(t *testing.T) *world {
 	return w
 }
 
-func TestACertificateOfAStolenNodeIsRevokedOnceItsSuccessorIsServed(t *testing.T) {
+func TestRevocation_AfterReplacementIsServed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := start(t)
+		w := newRevocationFixture(t)
 		stop := w.lead()
 		w.must(command.GroupRekey{Group: fleet.DefaultGroup, From: 1, Cause: fleet.EpochRekey, Certificates: true})
 		w.issue(2, "o2")
 		time.Sleep(time.Hour)
-		if n := w.times(); n != 0 {
-			t.Fatalf("asked %d times before the successor is served", n)
+		if n := w.requestCount(); n != 0 {
+			t.Fatalf("got %d requests before the replacement is served, want 0", n)
 		}
-		// The authority is away, then the leader dies between its answer and the log.
+		// The CA fails first. Then the leader dies between the CA's response and the commit.
 		w.set(errors.New("away"), false)
 		w.observe(2)
 		time.Sleep(time.Minute)
@@ -146,35 +146,35 @@ func TestACertificateOfAStolenNodeIsRevokedOnceItsSuccessorIsServed(t *testing.T
 		w.set(nil, true)
 		time.Sleep(time.Hour)
 		stop()
-		asked := w.times()
-		if r := w.revocation(); asked < 2 || r.State != fleet.RevocationWaiting {
-			t.Fatalf("asked %d times, %+v", asked, r)
+		before := w.requestCount()
+		if r := w.revocation(); before < 2 || r.State != fleet.RevocationWaiting {
+			t.Fatalf("got %d requests, %+v", before, r)
 		}
-		// The next leader goes on.
+		// The next leader resumes the revocation.
 		w.set(nil, false)
 		stop = w.lead()
 		time.Sleep(time.Minute)
-		if r := w.revocation(); r.State != fleet.RevocationDone || r.Generation != 1 || r.RevokedAt.IsZero() || w.times() != asked+1 || w.asked[0] != "chain-o1/key_compromise" {
-			t.Errorf("%+v, asked %q", r, w.asked)
+		if r := w.revocation(); r.State != fleet.RevocationDone || r.Generation != 1 || r.RevokedAt.IsZero() || w.requestCount() != before+1 || w.requests[0] != "chain-o1/key_compromise" {
+			t.Errorf("%+v, requests %q", r, w.requests)
 		}
-		// It is not asked again, and forgets when the certificate has ended.
+		// There are no further requests, and the record is deleted when the certificate expires.
 		time.Sleep(91 * 24 * time.Hour)
-		if left := w.state.Read().Revocations(); len(left) != 0 || w.times() != asked+1 {
-			t.Errorf("%+v, asked %q", left, w.asked)
+		if remaining := w.state.Read().Revocations(); len(remaining) != 0 || w.requestCount() != before+1 {
+			t.Errorf("%+v, requests %q", remaining, w.requests)
 		}
 		stop()
 	})
 }
 
-func TestARevocationThatCannotWait(t *testing.T) {
+func TestRevocation_Immediate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := start(t)
+		w := newRevocationFixture(t)
 		stop := w.lead()
 		defer stop()
 		w.must(command.CertificateRevoke{Host: "a.example.com", Tenant: "acme", Generation: 1, Reason: fleet.RevokeSuperseded, Immediate: true})
 		time.Sleep(time.Minute)
-		if r := w.revocation(); r.State != fleet.RevocationDone || w.asked[0] != "chain-o1/superseded" {
-			t.Errorf("%+v, asked %q", r, w.asked)
+		if r := w.revocation(); r.State != fleet.RevocationDone || w.requests[0] != "chain-o1/superseded" {
+			t.Errorf("%+v, requests %q", r, w.requests)
 		}
 	})
 }

@@ -1,8 +1,10 @@
-// Package rollouts is the leader's loop that takes programs, managed rules, kill switches and patch plans to the nodes, wave by wave, or back.
+// Package rollouts implements the leader loop that rolls out binaries, managed rules, kill switches and patch plans in
+// waves, and rolls them back.
 //
-// It owns what was heard of the nodes' workers, not the decision (package rollout), nor what is stored of it (package fsm). Plan, progress
-// and deadlines are in the state, so that a new leader goes on where the last one was; every member hears of the workers and follows the
-// waves, so that it has evidence at once. While nobody leads, nothing new begins, and hosts finish what they were told.
+// The loop collects health metrics from the workers, package rollout makes the decisions, and package fsm stores them.
+// Plans, progress and deadlines are in the state, so a new leader resumes a rollout. Every member collects metrics and
+// tracks the waves, so a new leader has evidence immediately. Without a leader, nodes finish their current assignments
+// and nothing new starts.
 package rollouts
 
 import (
@@ -22,58 +24,59 @@ import (
 	"github.com/edgefleet/edgefleet/rollout"
 )
 
-// Loop is the loop. Report may be called at any time, also when this member does not lead.
+// Loop drives node rollouts. Report may be called at any time, also on a follower.
 type Loop struct {
 	State    *state.Store
 	Proposer leader.Proposer
-	// Listed is the digest that the signed list of releases has for a version; empty if it does not have it.
+	// Listed returns the digest of a version in the signed release list, or the empty digest if it is not listed.
 	Listed func(version string) fleet.Digest
-	// Sign signs what a host is told, Publish tells it. A host that does not hear it asks.
+	// Sign signs an assignment and Publish sends it. A node that misses the message gets it by polling.
 	Sign    func(fleet.Assignment) (fleet.SignedAssignment, error)
 	Publish func(subject string, data []byte) error
 	Logger  *slog.Logger
 	Now     func() time.Time
-	// Pause is the time between two looks; default 1 s.
-	Pause time.Duration
+	// Interval is the time between passes. The default is 1 s.
+	Interval time.Duration
 
-	workers workers
+	tracker workerTracker
 }
 
-// steps bounds what becomes of one rollout at one look, so that each has its turn.
-const steps = 20
+// maxStepsPerPass limits the steps of one rollout per pass, so that it cannot starve the others.
+const maxStepsPerPass = 20
 
-// Report takes what a node says of its worker.
+// Report records a node's worker metrics.
 func (l *Loop) Report(r fleet.Report) {
 	if r.Validate() == nil {
-		l.workers.hear(r, l.Now())
+		l.tracker.record(r, l.Now())
 	}
 }
 
-// Follow notes on every member where the waves begin: what is compared later is what came after that. It blocks until ctx ends.
-func (l *Loop) Follow(ctx context.Context) error {
-	return l.look(ctx, func() error {
-		for _, r := range l.busy() {
-			l.workers.follow(r)
+// TrackWaves records the workers' metrics at the start of each wave, as the baseline for later comparisons. It runs on
+// every member until ctx is canceled.
+func (l *Loop) TrackWaves(ctx context.Context) error {
+	return l.poll(ctx, func() error {
+		for _, r := range l.activeRollouts() {
+			l.tracker.trackWave(r)
 		}
 		return nil
 	})
 }
 
-// Run blocks until ctx ends or a proposal fails.
+// Run runs the loop until ctx is canceled or a proposal fails.
 func (l *Loop) Run(ctx context.Context) error {
-	led, told := l.Now(), map[fleet.RolloutID]bool{}
-	return l.look(ctx, func() error {
-		if err := l.switches(ctx); err != nil {
+	leaderSince, published := l.Now(), map[fleet.RolloutID]bool{}
+	return l.poll(ctx, func() error {
+		if err := l.syncKillSwitches(ctx); err != nil {
 			return err
 		}
-		for _, r := range l.busy() {
-			if !told[r.ID] { // the leader before may have been lost with what it was about to say
-				told[r.ID] = true
-				if err := l.tell(r, fleet.NodeUpdate.IsInProgress); err != nil {
+		for _, r := range l.activeRollouts() {
+			if !published[r.ID] { // the previous leader may have failed before it published the assignments
+				published[r.ID] = true
+				if err := l.publishAssignments(r, fleet.NodeUpdate.IsInProgress); err != nil {
 					return err
 				}
 			}
-			if err := l.advance(ctx, r.ID, led); err != nil {
+			if err := l.advance(ctx, r.ID, leaderSince); err != nil {
 				return err
 			}
 		}
@@ -81,9 +84,9 @@ func (l *Loop) Run(ctx context.Context) error {
 	})
 }
 
-// look calls at again and again, until ctx ends or that fails.
-func (l *Loop) look(ctx context.Context, at func() error) error {
-	tick := time.NewTicker(cmp.Or(l.Pause, time.Second))
+// poll calls fn at every interval until ctx is canceled or fn fails.
+func (l *Loop) poll(ctx context.Context, fn func() error) error {
+	tick := time.NewTicker(cmp.Or(l.Interval, time.Second))
 	defer tick.Stop()
 	for {
 		select {
@@ -91,56 +94,56 @@ func (l *Loop) look(ctx context.Context, at func() error) error {
 			return nil
 		case <-tick.C:
 		}
-		if err := at(); err != nil {
+		if err := fn(); err != nil {
 			return err
 		}
 	}
 }
 
-// busy are the rollouts that go on.
-func (l *Loop) busy() []fleet.NodeRollout {
+// activeRollouts returns the rollouts that are in progress.
+func (l *Loop) activeRollouts() []fleet.NodeRollout {
 	return slices.DeleteFunc(l.State.Read().NodeRollouts(), func(r fleet.NodeRollout) bool { return !r.IsBusy() })
 }
 
-// advance takes a rollout as far as it goes now.
-func (l *Loop) advance(ctx context.Context, id fleet.RolloutID, led time.Time) error {
-	for range steps {
+// advance applies the steps of a rollout that are due.
+func (l *Loop) advance(ctx context.Context, id fleet.RolloutID, leaderSince time.Time) error {
+	for range maxStepsPerPass {
 		v := l.State.Read()
 		r, ok := v.NodeRollout(id)
 		if !ok {
 			return nil
 		}
 		s := rollout.NewSnapshot(v, r, l.Listed)
-		s.LeaderSince, s.Observations = led, l.workers.seen(r, s.Nodes)
+		s.LeaderSince, s.Observations = leaderSince, l.tracker.observations(r, s.Nodes)
 		c, changed := s.Advance(l.Now())
 		if !changed {
 			return nil
 		}
 		_, err := l.Proposer.Propose(ctx, leader.Header("rollouts", l.Now()), command.NodeRolloutAdvance{ID: id, IfRevision: r.Revision, Change: c})
 		if errors.Is(err, fleet.ErrChanged) || errors.Is(err, fleet.ErrConflict) || errors.Is(err, fleet.ErrDenied) {
-			l.Logger.DebugContext(ctx, "rollout changed meanwhile", "rollout", id, "err", err)
-			return nil // people were faster; the next look sees it
+			l.Logger.DebugContext(ctx, "rollout changed concurrently", "rollout", id, "err", err)
+			return nil // the next pass sees the operator's change
 		}
 		if err != nil {
 			return fmt.Errorf("advance rollout %s: %w", id, err)
 		}
 		next, _ := l.State.Read().NodeRollout(id)
 		if next.State != r.State {
-			l.Logger.InfoContext(ctx, "rollout moves on", "rollout", id, "release", next.To.Version, "from", r.State, "to", next.State, "cause", next.Cause, "detail", next.Detail)
+			l.Logger.InfoContext(ctx, "rollout advanced", "rollout", id, "release", next.To.Version, "from", r.State, "to", next.State, "cause", next.Cause, "detail", next.Detail)
 		}
-		if err := l.tell(next, func(t fleet.NodeUpdate) bool { return t.Assignment.Generation == next.Revision }); err != nil {
+		if err := l.publishAssignments(next, func(t fleet.NodeUpdate) bool { return t.Assignment.Generation == next.Revision }); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// tell hands out the assignments of the turns that which chooses.
-func (l *Loop) tell(r fleet.NodeRollout, which func(fleet.NodeUpdate) bool) error {
+// publishAssignments sends the current assignments of the node updates that match.
+func (l *Loop) publishAssignments(r fleet.NodeRollout, match func(fleet.NodeUpdate) bool) error {
 	v := l.State.Read()
 	for _, t := range r.NodeUpdates {
 		a, ok := v.Assignment(t.Node)
-		if !ok || t.Assignment != a.Version || !which(t) {
+		if !ok || t.Assignment != a.Version || !match(t) {
 			continue
 		}
 		signed, err := l.Sign(a)
@@ -151,7 +154,7 @@ func (l *Loop) tell(r fleet.NodeRollout, which func(fleet.NodeUpdate) bool) erro
 		if err != nil {
 			return fmt.Errorf("encode assignment of node %s: %w", t.Node, err)
 		}
-		_ = l.Publish(t.Node.ManifestSubject(), data) // the host asks for it else
+		_ = l.Publish(t.Node.ManifestSubject(), data) // on error, the node gets it by polling
 	}
 	return nil
 }

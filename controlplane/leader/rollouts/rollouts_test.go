@@ -30,31 +30,31 @@ var (
 	key   = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 )
 
-// cluster is a real state machine and the leader's loops, with hosts that do as signed assignments say.
+// cluster is a real state machine with the leader loops and simulated nodes that follow signed assignments.
 type cluster struct {
 	t       *testing.T
 	state   *state.Store
 	machine *fsm.FSM
-	// members are the loops of two members, each of which hears every report.
-	members [2]*rollouts.Loop
-	alive   *nodes.Loop
-	policy  fleet.RolloutPolicy
+	// members holds the loops of two members. Both receive every report.
+	members  [2]*rollouts.Loop
+	liveness *nodes.Loop
+	policy   fleet.RolloutPolicy
 
-	mu    sync.Mutex
-	index uint64
-	hosts map[fleet.NodeID]*host
-	// mute: what members say reaches nobody. failing: every worker fails some requests.
+	mu        sync.Mutex
+	index     uint64
+	fakeNodes map[fleet.NodeID]*fakeNode
+	// mute drops all published messages, and failing makes every worker fail some requests.
 	mute, failing bool
-	// worker, if set, is what each worker does in each second besides.
-	worker func(*host)
+	// worker, if set, is called for each node every second.
+	worker func(*fakeNode)
 }
 
-// host follows its assignments.
-type host struct {
-	report fleet.Report
-	vitals fleet.HealthMetrics
-	order  fleet.Assignment
-	// rules: it runs a release of the managed rules, or has a kill switch; had: it did at some time.
+// fakeNode is a simulated node that follows its assignments.
+type fakeNode struct {
+	report     fleet.Report
+	metrics    fleet.HealthMetrics
+	assignment fleet.Assignment
+	// rules is set while the node runs the managed rules release or kill switch under test, and had if it ever did.
 	rules, had bool
 }
 
@@ -63,7 +63,7 @@ func now() time.Time { return time.Now().UTC() }
 func newCluster(t *testing.T, size int) *cluster {
 	t.Helper()
 	s := state.New()
-	c := &cluster{t: t, state: s, machine: fsm.New(s), policy: fleet.DefaultRolloutPolicy(), hosts: map[fleet.NodeID]*host{}}
+	c := &cluster{t: t, state: s, machine: fsm.New(s), policy: fleet.DefaultRolloutPolicy(), fakeNodes: map[fleet.NodeID]*fakeNode{}}
 	tx := s.Write()
 	tx.PutCluster(fleet.ClusterRecord{Cluster: fleet.Cluster{ID: "c1", Incarnation: 1}})
 	tx.PutMember(fleet.Member{ID: "m1", Format: command.Format})
@@ -71,7 +71,7 @@ func newCluster(t *testing.T, size int) *cluster {
 	for i := range size {
 		id := fleet.NodeID(fmt.Sprint("n", i+1))
 		report := &fleet.SupervisorReport{Version: "1", Platform: "linux/amd64", Release: older.Version}
-		c.hosts[id] = &host{report: fleet.Report{Node: id, Boot: "b1", Instance: "i" + string(id), Serving: true, Supervisor: report}}
+		c.fakeNodes[id] = &fakeNode{report: fleet.Report{Node: id, Boot: "b1", Instance: "i" + string(id), Serving: true, Supervisor: report}}
 		tx.PutNode(fleet.Node{ID: id, Spec: fleet.NodeSpec{Group: fleet.DefaultGroup, Region: "eu"}, Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true, Supervisor: report}})
 	}
 	tx.Commit()
@@ -84,7 +84,7 @@ func newCluster(t *testing.T, size int) *cluster {
 			Sign: func(a fleet.Assignment) (fleet.SignedAssignment, error) { return manifest.SignAssignment(a, key) },
 		}
 	}
-	c.alive = nodes.New(nodes.Options{State: s, Proposer: c, Now: now})
+	c.liveness = nodes.New(nodes.Options{State: s, Proposer: c, Now: now})
 	return c
 }
 
@@ -103,7 +103,7 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 	return r.Object, nil
 }
 
-// publish brings an assignment to its host, as the bus does.
+// publish delivers an assignment to its node, like the bus.
 func (c *cluster) publish(subject string, data []byte) error {
 	id := fleet.NodeID(strings.TrimPrefix(subject, "hd.node."))
 	var set fleet.ManifestSet
@@ -111,47 +111,48 @@ func (c *cluster) publish(subject string, data []byte) error {
 		c.t.Errorf("%s: %v", data, err)
 		return nil
 	}
-	a, err := manifest.VerifyAssignment(*set.Assignment, id, []ed25519.PublicKey{key.Public().(ed25519.PublicKey)}) //nolint:forcetypeassert // as documented
+	a, err := manifest.VerifyAssignment(*set.Assignment, id, []ed25519.PublicKey{key.Public().(ed25519.PublicKey)}) //nolint:forcetypeassert // always an Ed25519 key
 	if err != nil {
 		c.t.Error(err)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.mute {
-		c.hosts[id].order = a
+		c.fakeNodes[id].assignment = a
 	}
 	return nil
 }
 
-func (c *cluster) silence(on bool) {
+func (c *cluster) setMuted(on bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mute = on
 }
 
-func (c *cluster) fail(on bool) {
+func (c *cluster) setFailing(on bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.failing = on
 }
 
-// live has the hosts serve, follow and report every second. Workers of the release answer with errors if it is bad.
-func (c *cluster) live(ctx context.Context, bad bool) {
+// simulate makes the nodes serve, follow assignments and report every second. If bad is set, the new release returns
+// errors.
+func (c *cluster) simulate(ctx context.Context, bad bool) {
 	for tick := time.NewTicker(time.Second); ctx.Err() == nil; <-tick.C {
 		c.mu.Lock()
-		var said []fleet.Report
-		for _, h := range c.hosts {
+		var reports []fleet.Report
+		for _, h := range c.fakeNodes {
 			if c.failing {
-				h.vitals.Errors, h.vitals.InternalErrors, h.vitals.Faults = h.vitals.Errors+5, h.vitals.InternalErrors+5, h.vitals.Faults+5
+				h.metrics.Errors, h.metrics.InternalErrors, h.metrics.Faults = h.metrics.Errors+5, h.metrics.InternalErrors+5, h.metrics.Faults+5
 			}
 			if c.worker != nil {
 				c.worker(h)
 			}
-			said = append(said, h.step(bad))
+			reports = append(reports, h.step(bad))
 		}
 		c.mu.Unlock()
-		for _, r := range said {
-			c.alive.Report(r)
+		for _, r := range reports {
+			c.liveness.Report(r)
 			for _, m := range c.members {
 				m.Report(r)
 			}
@@ -159,27 +160,27 @@ func (c *cluster) live(ctx context.Context, bad bool) {
 	}
 }
 
-func (h *host) step(bad bool) fleet.Report {
+func (h *fakeNode) step(bad bool) fleet.Report {
 	r := *h.report.Supervisor
-	if o := h.order; o.Version != r.Assignment {
+	if o := h.assignment; o.Version != r.Assignment {
 		r.Assignment = o.Version
 		switch o.Step {
 		case fleet.StepStage:
 			r.State = fleet.SupervisorStaged
 		case fleet.StepSwitch:
-			r.State, r.Release, h.vitals = fleet.SupervisorCommitted, o.Release, fleet.HealthMetrics{}
+			r.State, r.Release, h.metrics = fleet.SupervisorCommitted, o.Release, fleet.HealthMetrics{}
 			h.report.Boot = fmt.Sprint("b", o.Version.Generation)
 		case fleet.StepCancel:
 			r.State = ""
 		}
 	}
-	h.vitals.Requests += 100
-	h.vitals.Latency = []uint64{h.vitals.Requests}
+	h.metrics.Requests += 100
+	h.metrics.Latency = []uint64{h.metrics.Requests}
 	if bad && r.Release == newer.Version {
-		h.vitals.Errors += 50
-		h.vitals.InternalErrors += 50
+		h.metrics.Errors += 50
+		h.metrics.InternalErrors += 50
 	}
-	v := h.vitals
+	v := h.metrics
 	h.report.Supervisor, h.report.HealthMetrics, h.report.Sent = &r, &v, now()
 	return h.report
 }
@@ -209,7 +210,7 @@ func (c *cluster) await(want fleet.NodeRolloutState, within time.Duration) fleet
 			return r
 		}
 		if now().After(end) {
-			c.t.Fatalf("the rollout is %s (%s %s), not %s: %+v", r.Stage(), r.Cause, r.Detail, want, r.NodeUpdates)
+			c.t.Fatalf("rollout is %s (%s %s), want %s: %+v", r.Stage(), r.Cause, r.Detail, want, r.NodeUpdates)
 		}
 	}
 }
@@ -218,16 +219,16 @@ func (c *cluster) releases() map[string]int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	out := map[string]int{}
-	for _, h := range c.hosts {
+	for _, h := range c.fakeNodes {
 		out[h.report.Supervisor.Release]++
 	}
 	return out
 }
 
-// part is between the moments at which the parts of a cluster act.
-const part = 100 * time.Millisecond
+// stagger is the offset between the ticks of the cluster's goroutines.
+const stagger = 100 * time.Millisecond
 
-// run has a cluster of so many nodes; a member leads when do says so, until it is deposed.
+// run runs do against a cluster of the given size. Calling lead makes a member the leader until depose is called.
 func run(t *testing.T, size int, bad bool, do func(c *cluster, lead func(member int) (depose func()))) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -236,15 +237,15 @@ func run(t *testing.T, size int, bad bool, do func(c *cluster, lead func(member 
 		var parts sync.WaitGroup
 		defer parts.Wait()
 		defer stop()
-		// Each part has a moment of its own in every second, so that a run is the same each time.
-		parts.Go(func() { c.live(ctx, bad) })
-		time.Sleep(part)
-		parts.Go(func() { _ = c.alive.Run(ctx) })
+		// Stagger the goroutines within each second to make runs deterministic.
+		parts.Go(func() { c.simulate(ctx, bad) })
+		time.Sleep(stagger)
+		parts.Go(func() { _ = c.liveness.Run(ctx) })
 		for _, m := range c.members {
-			time.Sleep(part)
-			parts.Go(func() { _ = m.Follow(ctx) })
+			time.Sleep(stagger)
+			parts.Go(func() { _ = m.TrackWaves(ctx) })
 		}
-		time.Sleep(part)
+		time.Sleep(stagger)
 		do(c, func(member int) func() {
 			ctx, depose := context.WithCancel(ctx)
 			var led sync.WaitGroup
@@ -258,7 +259,7 @@ func run(t *testing.T, size int, bad bool, do func(c *cluster, lead func(member 
 	})
 }
 
-func TestAReleaseReachesAllNodesAlthoughTheLeaderChanges(t *testing.T) {
+func TestRollout_SurvivesLeaderChange(t *testing.T) {
 	run(t, 4, false, func(c *cluster, lead func(int) func()) {
 		depose := lead(0)
 		c.start(fleet.Vendor)
@@ -267,17 +268,17 @@ func TestAReleaseReachesAllNodesAlthoughTheLeaderChanges(t *testing.T) {
 		depose()
 		time.Sleep(20 * time.Minute)
 		if got := c.releases()[newer.Version]; got != 1 {
-			t.Errorf("%d nodes run the release while nobody leads", got)
+			t.Errorf("%d nodes run the release without a leader, want 1", got)
 		}
 		depose = lead(1)
 		time.Sleep(2 * time.Minute)
 		if r, _ = c.state.Read().NodeRollout(r.ID); r.Wave != 0 {
-			t.Error("the time without a leader counts as bake")
+			t.Error("time without a leader counted toward the bake")
 		}
 		c.await(fleet.NodeRolloutSucceeded, 2*time.Hour)
 		depose()
 		if got := c.releases()[newer.Version]; got != 4 {
-			t.Errorf("%d nodes run the release", got)
+			t.Errorf("%d nodes run the release, want 4", got)
 		}
 		if s := c.state.Read().Updates(fleet.DefaultGroup).Stable; len(s) != 1 || s[0] != newer {
 			t.Errorf("stable: %v", s)
@@ -285,54 +286,56 @@ func TestAReleaseReachesAllNodesAlthoughTheLeaderChanges(t *testing.T) {
 	})
 }
 
-// Each wave needs most of its time for a verdict, so that a new leader without the evidence of the one before would be seen.
-func TestALeaderThatIsKilledCostsSecondsWheneverItIs(t *testing.T) {
-	const step, most = 2 * time.Second, 5 * time.Second
-	// after is how long a rollout takes whose leader is killed at a time, with the last that it had to say. It is never, if 0.
+// Each wave needs most of its bake for a verdict, so a new leader that lacked the earlier evidence would cause a
+// visible delay.
+func TestRollout_LeaderCrashDelay(t *testing.T) {
+	const step, maxDelay = 2 * time.Second, 5 * time.Second
+	// after returns the duration of a rollout whose leader is killed at the given time, losing its last messages. Zero
+	// means never.
 	after := func(kill time.Duration) (took time.Duration) {
 		run(t, 4, false, func(c *cluster, lead func(int) func()) {
 			c.policy.Waves, c.policy.MinRequests = []fleet.WaveSpec{{Nodes: 1, Bake: 60}, {Percent: 100, Bake: 30}}, 5000
-			began, depose := now(), lead(0)
+			start, depose := now(), lead(0)
 			c.start(fleet.Vendor)
 			if kill > 0 {
-				time.Sleep(kill + part)
-				c.silence(true)
+				time.Sleep(kill + stagger)
+				c.setMuted(true)
 				time.Sleep(time.Second)
 				depose()
-				c.silence(false)
-				time.Sleep(time.Second) // an election
+				c.setMuted(false)
+				time.Sleep(time.Second) // election
 				depose = lead(1)
 			}
-			took = c.await(fleet.NodeRolloutSucceeded, time.Hour).Since.Sub(began)
+			took = c.await(fleet.NodeRolloutSucceeded, time.Hour).Since.Sub(start)
 			depose()
 		})
 		return took
 	}
-	usual := after(0)
-	for kill := step; kill < usual; kill += step {
-		if late := after(kill) - usual; late > most {
-			t.Errorf("killed after %s of %s, the leader costs %s", kill, usual, late)
+	baseline := after(0)
+	for kill := step; kill < baseline; kill += step {
+		if late := after(kill) - baseline; late > maxDelay {
+			t.Errorf("killing the leader after %s of %s delayed the rollout by %s", kill, baseline, late)
 		}
 	}
 }
 
-func TestARolloutHoldsWhileTheEdgeFailsTooManyRequests(t *testing.T) {
+func TestRollout_FreezesOnErrorBudget(t *testing.T) {
 	run(t, 4, false, func(c *cluster, lead func(int) func()) {
 		time.Sleep(10 * time.Minute)
 		depose := lead(0)
 		c.start(fleet.Vendor)
 		c.await(fleet.NodeRolloutActive, time.Minute)
-		c.fail(true)
+		c.setFailing(true)
 		if r := c.await(fleet.NodeRolloutFrozen, 5*time.Minute); r.Cause != fleet.CauseBudget {
-			t.Errorf("frozen because of %s: %s", r.Cause, r.Detail)
+			t.Errorf("freeze cause = %s (%s), want the error budget", r.Cause, r.Detail)
 		}
-		c.fail(false)
+		c.setFailing(false)
 		c.await(fleet.NodeRolloutSucceeded, 2*time.Hour)
 		depose()
 	})
 }
 
-func TestABadReleaseGoesBackFromTheCanary(t *testing.T) {
+func TestRollout_RollsBackBadRelease(t *testing.T) {
 	run(t, 3, true, func(c *cluster, lead func(int) func()) {
 		depose := lead(0)
 		c.start(fleet.Vendor)
@@ -351,39 +354,40 @@ func TestABadReleaseGoesBackFromTheCanary(t *testing.T) {
 	})
 }
 
-// The form of a group may change while a rollout waits: what the client owns by then is not touched.
-func TestNodesThatTheClientOwnsGetNothingOfTheVendor(t *testing.T) {
+// The form of a group may change while a rollout is queued. Nodes that the client owns by then must not be updated.
+func TestRollout_RespectsOwnership(t *testing.T) {
 	for name, test := range map[string]struct {
 		form  fleet.Form
 		party fleet.Party
 		state fleet.NodeRolloutState
 	}{
-		"the vendor's, hybrid":             {fleet.Hybrid, fleet.Vendor, fleet.NodeRolloutRejected},
-		"the vendor's, on the premises":    {fleet.OnPremise, fleet.Vendor, fleet.NodeRolloutRejected},
-		"the client's, hybrid":             {fleet.Hybrid, fleet.Client, fleet.NodeRolloutSucceeded},
-		"the client's, where it owns none": {fleet.SecurityEdge, fleet.Client, fleet.NodeRolloutRejected},
+		"vendor, hybrid":        {fleet.Hybrid, fleet.Vendor, fleet.NodeRolloutRejected},
+		"vendor, on premise":    {fleet.OnPremise, fleet.Vendor, fleet.NodeRolloutRejected},
+		"client, hybrid":        {fleet.Hybrid, fleet.Client, fleet.NodeRolloutSucceeded},
+		"client, security edge": {fleet.SecurityEdge, fleet.Client, fleet.NodeRolloutRejected},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, 2, false, func(c *cluster, lead func(int) func()) {
 				before := map[fleet.Party]fleet.Form{fleet.Vendor: fleet.SecurityEdge, fleet.Client: fleet.Hybrid}[test.party]
-				c.form(before)
+				c.setForm(before)
 				c.start(test.party)
-				c.form(test.form)
+				c.setForm(test.form)
 				depose := lead(0)
 				c.await(test.state, 2*time.Hour)
 				depose()
 				took := c.releases()[newer.Version] > 0
-				_, told := c.state.Read().Assignment("n1")
-				if want := test.state == fleet.NodeRolloutSucceeded; took != want || told != want {
-					t.Errorf("nodes took the release: %v, were told something: %v", took, told)
+				_, assigned := c.state.Read().Assignment("n1")
+				if want := test.state == fleet.NodeRolloutSucceeded; took != want || assigned != want {
+					t.Errorf("nodes updated: %v, assignment created: %v", took, assigned)
 				}
 			})
 		})
 	}
 }
 
-// form sets the form of the default group directly: the state machine rejects the change while the group has nodes.
-func (c *cluster) form(f fleet.Form) {
+// setForm sets the form of the default group directly, because the state machine rejects the change while the group has
+// nodes.
+func (c *cluster) setForm(f fleet.Form) {
 	tx := c.state.Write()
 	g, _ := tx.Group(fleet.DefaultGroup)
 	g.Spec.Form = f

@@ -12,15 +12,15 @@ import (
 	"github.com/edgefleet/edgefleet/rollout"
 )
 
-// switches ends the kill switches whose time is over, and starts a rollout in each group that is to have others than it has.
-func (l *Loop) switches(ctx context.Context) error {
+// syncKillSwitches deletes expired kill switches and starts a rollout in each group whose nodes have outdated switches.
+func (l *Loop) syncKillSwitches(ctx context.Context) error {
 	h := leader.Header("rollouts", l.Now())
 	for _, k := range l.State.Read().KillSwitches() {
 		if k.ExpiresAt.After(h.Time) {
 			continue
 		}
 		if _, err := l.Proposer.Propose(ctx, h, command.KillSwitchDelete{ID: k.ID}); err != nil && !errors.Is(err, fleet.ErrNotFound) {
-			return fmt.Errorf("end kill switch %s: %w", k.ID, err)
+			return fmt.Errorf("delete expired kill switch %s: %w", k.ID, err)
 		}
 	}
 	v := l.State.Read()
@@ -31,11 +31,12 @@ func (l *Loop) switches(ctx context.Context) error {
 		}
 		r := rollout.PlanSwitches(v, g, last[g.Name])
 		if len(r.NodeUpdates) == 0 {
-			continue // until a node is up
+			continue // wait until a node is up
 		}
 		h.Reason = fmt.Sprintf("%.*s", fleet.MaxCommentLength, strings.Join(r.Switches.Steps(), ", "))
 		if _, err := l.Proposer.Propose(ctx, h, command.NodeRolloutStart{Rollout: r, Supersede: true}); err != nil {
-			l.Logger.WarnContext(ctx, "rollout of kill switches not started yet", "group", g.Name, "err", err) // other groups do not wait for it
+			// continue with the other groups
+			l.Logger.WarnContext(ctx, "failed to start kill switch rollout", "group", g.Name, "err", err)
 		}
 	}
 	return nil

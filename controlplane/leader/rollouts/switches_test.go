@@ -11,16 +11,17 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// followSwitches has workers follow the group's head of kill switches; effect is what one that turns the engine off does to a worker in each second.
-func (c *cluster) followSwitches(effect func(*host)) {
+// followSwitches makes workers follow the group's kill switch manifest. The effect is applied every second to each
+// worker whose engine is disabled.
+func (c *cluster) followSwitches(effect func(*fakeNode)) {
 	c.must(command.CanaryPolicyPut{Group: fleet.DefaultGroup, BakeSeconds: 3})
 	c.mu.Lock()
-	c.worker = func(h *host) {
+	c.worker = func(h *fakeNode) {
 		r := c.switches()
 		b := r.SwitchBundle()
 		h.report.Manifests = []fleet.ManifestReport{{Kind: fleet.ManifestKillSwitch, Version: fleet.Version{Incarnation: 1, Generation: r.Revision + 1}, Root: fleet.DigestOf(b.Encode())}}
 		if h.rules = slices.Contains(b.For(h.report.Node), fleet.BundleSwitch{Type: fleet.KillEngine}); !h.rules {
-			h.vitals.Blocked += 50
+			h.metrics.Blocked += 50
 			return
 		}
 		effect(h)
@@ -30,23 +31,23 @@ func (c *cluster) followSwitches(effect func(*host)) {
 	time.Sleep(time.Minute)
 }
 
-func harmless(*host) {}
+func harmless(*fakeNode) {}
 
 func (c *cluster) switches() fleet.NodeRollout {
 	return c.state.Read().SwitchRollouts()[fleet.DefaultGroup]
 }
 
-func (c *cluster) kill(what fleet.KillSwitchType) {
-	c.must(command.KillSwitchPut{Kind: what, ExpiresAt: now().Add(time.Hour)})
+func (c *cluster) kill(kind fleet.KillSwitchType) {
+	c.must(command.KillSwitchPut{Kind: kind, ExpiresAt: now().Add(time.Hour)})
 }
 
-// spread is how many nodes have the engine turned off, each time that this changes within a minute.
+// spread returns the successive numbers of nodes with a disabled engine over one minute.
 func (c *cluster) spread() string {
 	var counts []int
 	for range 120 {
 		n := 0
 		c.mu.Lock()
-		for _, h := range c.hosts {
+		for _, h := range c.fakeNodes {
 			if h.rules {
 				n++
 			}
@@ -61,74 +62,75 @@ func (c *cluster) spread() string {
 func (c *cluster) wantSpread(want string, state fleet.NodeRolloutState) {
 	c.t.Helper()
 	if got, r := c.spread(), c.switches(); got != want || r.State != state {
-		c.t.Errorf("nodes that have it: %s, want %s; the rollout is %s (%s), want %s", got, want, r.Stage(), r.Detail, state)
+		c.t.Errorf("nodes with the switch = %s, want %s; rollout is %s (%s), want %s", got, want, r.Stage(), r.Detail, state)
 	}
 }
 
-func TestAKillSwitchGoesWaveByWaveThroughAnIncidentAndEndsByItself(t *testing.T) {
+func TestKillSwitch_IgnoresFreezeAndExpires(t *testing.T) {
 	run(t, 30, false, func(c *cluster, lead func(int) func()) {
 		depose := lead(0)
 		c.followSwitches(harmless)
 		c.start(fleet.Vendor)
 		time.Sleep(time.Minute)
 		c.must(command.FreezePut{Freeze: fleet.Freeze{ID: "f1", Expires: now().Add(24 * time.Hour)}})
-		c.fail(true)
+		c.setFailing(true)
 		c.kill(fleet.KillEngine)
 		time.Sleep(3 * time.Second)
 		depose()
 		defer lead(1)()
 		c.wantSpread("[1 3 30]", fleet.NodeRolloutSucceeded)
-		c.await(fleet.NodeRolloutFrozen, 0) // the release's is as it was
+		c.await(fleet.NodeRolloutFrozen, 0) // the binary rollout stays frozen
 		time.Sleep(59*time.Minute - 10*time.Second)
 		c.wantSpread("[30 29 27 0]", fleet.NodeRolloutSucceeded)
 		if r := c.switches(); r.Reason != "engine off" {
-			t.Errorf("it began for %q", r.Reason)
+			t.Errorf("reason = %q", r.Reason)
 		}
 	})
 }
 
-func TestABadKillSwitchGoesBackFromTheCanaryAndIsNotTriedAgain(t *testing.T) {
-	for says, effect := range map[string]func(*host){
-		"errors is 0.5":    func(h *host) { h.vitals.Errors += 50 },
-		"panics is 0.1":    func(h *host) { h.vitals.Panics += 10 },
-		"not a type":       func(h *host) { h.report.Manifests[0].Reason = "it is not a type" },
-		"its worker ended": func(h *host) { h.report.Boot += "x" },
+func TestKillSwitch_RollsBackWithoutRetry(t *testing.T) {
+	for wantDetail, effect := range map[string]func(*fakeNode){
+		"errors is 0.5":    func(h *fakeNode) { h.metrics.Errors += 50 },
+		"panics is 0.1":    func(h *fakeNode) { h.metrics.Panics += 10 },
+		"not a type":       func(h *fakeNode) { h.report.Manifests[0].Reason = "it is not a type" },
+		"its worker ended": func(h *fakeNode) { h.report.Boot += "x" },
 	} {
-		t.Run(says, func(t *testing.T) {
+		t.Run(wantDetail, func(t *testing.T) {
 			run(t, 3, false, func(c *cluster, lead func(int) func()) {
 				defer lead(0)()
 				c.followSwitches(effect)
 				c.kill(fleet.KillEngine)
 				c.wantSpread("[0 1 0]", fleet.NodeRolloutRolledBack)
-				if n := len(c.state.Read().Incidents()); n != 1 || !strings.Contains(c.switches().Detail, says) {
-					t.Errorf("%d incidents: %s", n, c.switches().Detail)
+				if n := len(c.state.Read().Incidents()); n != 1 || !strings.Contains(c.switches().Detail, wantDetail) {
+					t.Errorf("got %d incidents, detail %s", n, c.switches().Detail)
 				}
 			})
 		})
 	}
 }
 
-func TestAKillSwitchThatSilencesItsCanaryGoesNoFurther(t *testing.T) {
+func TestKillSwitch_CanaryUnreachable(t *testing.T) {
 	run(t, 3, false, func(c *cluster, lead func(int) func()) {
 		defer lead(0)()
-		c.followSwitches(func(h *host) {
-			if h.had { // after it acknowledged
-				delete(c.hosts, h.report.Node)
+		c.followSwitches(func(h *fakeNode) {
+			if h.had { // after the acknowledgment
+				delete(c.fakeNodes, h.report.Node)
 			}
 		})
 		c.kill(fleet.KillEngine)
 		time.Sleep(10 * time.Minute)
 		c.wantRules(0, 0)
 		if r := c.switches(); !r.State.IsTerminal() || len(r.SwitchBundle().Nodes) > 0 {
-			t.Errorf("it is %s: %+v", r.Stage(), r.SwitchBundle())
+			t.Errorf("rollout is %s: %+v", r.Stage(), r.SwitchBundle())
 		}
 	})
 }
 
-func TestKillSwitchesThatChangeOnTheirWay(t *testing.T) {
+func TestKillSwitch_ChangedDuringRollout(t *testing.T) {
 	for want, change := range map[string]func(*cluster){
-		"[1 0]":    func(c *cluster) { c.must(command.KillSwitchDelete{ID: "engine"}) }, // a mistake goes no further
-		"[1 3 30]": func(c *cluster) { c.kill(fleet.KillLists) },                        // a second one takes the first from nobody
+		"[1 0]": func(c *cluster) { c.must(command.KillSwitchDelete{ID: "engine"}) }, // a deleted switch spreads no further
+		// a second switch does not roll back the first
+		"[1 3 30]": func(c *cluster) { c.kill(fleet.KillLists) },
 	} {
 		run(t, 30, false, func(c *cluster, lead func(int) func()) {
 			defer lead(0)()
@@ -137,20 +139,20 @@ func TestKillSwitchesThatChangeOnTheirWay(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			change(c)
 			c.wantSpread(want, fleet.NodeRolloutSucceeded)
-			if has, wanted := c.switches().SwitchBundle().On, c.state.Read().Switches(fleet.DefaultGroup); !slices.Equal(has, wanted) {
-				t.Errorf("the nodes have %v, not %v", has, wanted)
+			if got, desired := c.switches().SwitchBundle().On, c.state.Read().Switches(fleet.DefaultGroup); !slices.Equal(got, desired) {
+				t.Errorf("nodes have %v, want %v", got, desired)
 			}
 		})
 	}
 }
 
-func TestNodesInTroubleKeepAKillSwitchFromNobodyElse(t *testing.T) {
+func TestKillSwitch_SkipsUnhealthyNodes(t *testing.T) {
 	run(t, 30, false, func(c *cluster, lead func(int) func()) {
 		defer lead(0)()
 		c.followSwitches(harmless)
 		c.mu.Lock()
 		follow := c.worker
-		c.worker = func(h *host) {
+		c.worker = func(h *fakeNode) {
 			if follow(h); strings.HasPrefix(string(h.report.Node), "n1") {
 				h.rules, h.had, h.report.Manifests[0].Reason = false, false, "the disk is full"
 			}
@@ -162,7 +164,7 @@ func TestNodesInTroubleKeepAKillSwitchFromNobodyElse(t *testing.T) {
 	})
 }
 
-func TestAKillSwitchEndsAlthoughItsEndWasAborted(t *testing.T) {
+func TestKillSwitch_RetriesAbortedRemoval(t *testing.T) {
 	run(t, 3, false, func(c *cluster, lead func(int) func()) {
 		defer lead(0)()
 		c.followSwitches(harmless)

@@ -9,110 +9,116 @@ import (
 	"github.com/edgefleet/edgefleet/rollout"
 )
 
-// workers is what was heard of the nodes' workers.
-type workers struct {
-	mu    sync.Mutex
-	heard map[fleet.NodeID]worker
-	waves map[fleet.RolloutID]wave
+// workerTracker holds the health metrics that the nodes' workers have reported.
+type workerTracker struct {
+	mu     sync.Mutex
+	byNode map[fleet.NodeID]worker
+	waves  map[fleet.RolloutID]wave
 }
 
-// worker is one worker.
+// worker is the tracked state of a node's worker.
 type worker struct {
 	at                       time.Time
 	boot, instance, software string
-	// first is what it had done when it was first heard of; nothing, if the worker before it was known. Last is what it says now.
+	// first holds the totals when the worker was first seen, or zero if its start was observed. last holds the latest
+	// totals.
 	first, last fleet.HealthMetrics
-	// marks are what it had done at two times, at least recent apart; the last minutes are those since the first.
-	marks [2]mark
-	// kept is the assignment whose release it is known to have kept, restarted whether it ended after that.
-	kept      fleet.Version
+	// samples holds two snapshots of the totals, at least recentWindow apart. Recent metrics are measured from the
+	// first.
+	samples [2]metricsSample
+	// committed is the assignment whose release the node has committed. restarted is set if the worker restarted
+	// afterward.
+	committed fleet.Version
 	restarted bool
 }
 
-// mark is what a worker had done at a time.
-type mark struct {
-	at   time.Time
-	done fleet.HealthMetrics
+// metricsSample is a snapshot of a worker's totals.
+type metricsSample struct {
+	at     time.Time
+	totals fleet.HealthMetrics
 }
 
-// recent is the least time that counts as the last minutes, once a worker runs for so long; twice that is the most.
-const recent = 2 * time.Minute
+// recentWindow is the interval between samples. Recent metrics cover one to two such windows.
+const recentWindow = 2 * time.Minute
 
-// wave is what the workers had done when the first node of a wave was told to switch.
+// wave holds the workers' totals from when the first node of a wave was assigned to switch.
 type wave struct {
 	number int
 	start  map[fleet.NodeID]worker
-	// takers are the workers that were told to take the rollout's managed rules, in this wave or before.
-	takers map[fleet.NodeID]taker
+	// adopters holds the workers that were assigned the rollout's managed rules or kill switches in this wave or
+	// earlier.
+	adopters map[fleet.NodeID]adopter
 }
 
-// taker is a worker that goes on with other managed rules. What it did until it acknowledged them, such as compiling them, says nothing of them.
-type taker struct {
+// adopter is a worker that switches content without a restart. Its metrics before the acknowledgment, which include
+// compiling the rules, are excluded.
+type adopter struct {
 	worker
 	committed bool
 }
 
-func (w *workers) hear(r fleet.Report, now time.Time) {
+func (w *workerTracker) record(r fleet.Report, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	before, known := w.heard[r.Node]
-	next := worker{at: now, boot: r.Boot, instance: r.Instance, software: r.Software, first: before.first, last: before.last, marks: before.marks, kept: before.kept, restarted: before.restarted}
+	before, known := w.byNode[r.Node]
+	next := worker{at: now, boot: r.Boot, instance: r.Instance, software: r.Software, first: before.first, last: before.last, samples: before.samples, committed: before.committed, restarted: before.restarted}
 	if r.HealthMetrics != nil {
 		next.last = *r.HealthMetrics
 		if !known {
 			next.first = next.last
 		}
 	}
-	other := known && before.boot != r.Boot
-	if other {
+	newBoot := known && before.boot != r.Boot
+	if newBoot {
 		next.first = fleet.HealthMetrics{}
 		if r.HealthMetrics == nil {
 			next.last = fleet.HealthMetrics{}
 		}
 	}
-	if !known || other {
-		next.marks = [2]mark{{now, next.first}, {now, next.first}}
-	} else if now.Sub(next.marks[1].at) >= recent {
-		next.marks = [2]mark{next.marks[1], {now, next.last}}
+	if !known || newBoot {
+		next.samples = [2]metricsSample{{now, next.first}, {now, next.first}}
+	} else if now.Sub(next.samples[1].at) >= recentWindow {
+		next.samples = [2]metricsSample{next.samples[1], {now, next.last}}
 	}
 	if h := r.Supervisor; h != nil {
-		if h.Assignment != next.kept {
-			next.kept, next.restarted = fleet.Version{}, false
+		if h.Assignment != next.committed {
+			next.committed, next.restarted = fleet.Version{}, false
 		}
 		if h.State == fleet.SupervisorCommitted {
-			// Another supervisor is another start of the machine, which is not the worker's fault.
-			next.restarted = next.restarted || other && next.kept == h.Assignment && before.instance == r.Instance
-			next.kept = h.Assignment
+			// A new supervisor instance indicates a reboot, which is not the worker's fault.
+			next.restarted = next.restarted || newBoot && next.committed == h.Assignment && before.instance == r.Instance
+			next.committed = h.Assignment
 		}
 	}
-	if w.heard == nil {
-		w.heard = map[fleet.NodeID]worker{}
+	if w.byNode == nil {
+		w.byNode = map[fleet.NodeID]worker{}
 	}
-	w.heard[r.Node] = next
+	w.byNode[r.Node] = next
 }
 
-// follow notes what the workers have done when the first node of a wave is told to switch.
-func (w *workers) follow(r fleet.NodeRollout) {
+// trackWave records the workers' totals when the first node of a wave is assigned to switch.
+func (w *workerTracker) trackWave(r fleet.NodeRollout) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.wave(r)
+	w.currentWave(r)
 }
 
-// wave is the last one of a rollout in which a node was told to switch, if any was.
-func (w *workers) wave(r fleet.NodeRollout) (at wave, known bool) {
-	begun := false
+// currentWave updates and returns the latest wave of r in which a node was assigned to switch. It reports false if
+// there is none.
+func (w *workerTracker) currentWave(r fleet.NodeRollout) (at wave, known bool) {
+	started := false
 	for _, t := range r.NodeUpdates {
-		begun = begun || t.Wave == r.Wave && t.MayRunRelease()
+		started = started || t.Wave == r.Wave && t.MayRunRelease()
 	}
-	if !begun && r.Wave == 0 || r.State.IsTerminal() {
+	if !started && r.Wave == 0 || r.State.IsTerminal() {
 		delete(w.waves, r.ID)
 		return at, false
 	}
-	if at, known = w.waves[r.ID]; begun && (!known || at.number != r.Wave) {
-		at.number, at.start = r.Wave, maps.Clone(w.heard)
+	if at, known = w.waves[r.ID]; started && (!known || at.number != r.Wave) {
+		at.number, at.start = r.Wave, maps.Clone(w.byNode)
 	}
 	if r.To.Kind.ManifestKind() != "" {
-		at.takers = w.takers(r, at.takers)
+		at.adopters = w.adopters(r, at.adopters)
 	}
 	if w.waves == nil {
 		w.waves = map[fleet.RolloutID]wave{}
@@ -121,43 +127,45 @@ func (w *workers) wave(r fleet.NodeRollout) (at wave, known bool) {
 	return at, at.start != nil
 }
 
-// takers are the workers that are to run the managed rules or kill switches of r now; before are those of the last look.
-func (w *workers) takers(r fleet.NodeRollout, before map[fleet.NodeID]taker) map[fleet.NodeID]taker {
-	takers := make(map[fleet.NodeID]taker, len(before))
+// adopters returns the workers that should now run the managed rules or kill switches of r, given those of the previous
+// pass.
+func (w *workerTracker) adopters(r fleet.NodeRollout, before map[fleet.NodeID]adopter) map[fleet.NodeID]adopter {
+	adopters := make(map[fleet.NodeID]adopter, len(before))
 	for _, t := range r.NodeUpdates {
-		h, heard := w.heard[t.Node]
-		if !heard || !t.MayRunRelease() {
+		h, reported := w.byNode[t.Node]
+		if !reported || !t.MayRunRelease() {
 			continue
 		}
 		k, known := before[t.Node]
-		// Another start of the machine, or an upgrade, is not their fault. And until a kill switch is there, workers may end by what it turns off.
+		// A reboot or upgrade is not the fault of the new content. Before a kill switch is applied, workers may crash
+		// because of the feature that it disables.
 		early := r.To.Kind == fleet.ReleaseKillSwitch && !k.committed
 		if !known || k.instance != h.instance || k.software != h.software || early {
-			k = taker{worker: h}
+			k = adopter{worker: h}
 		}
 		if !k.committed {
 			k.last, k.committed = h.last, t.State == fleet.NodeUpdateCommitted
 		}
-		takers[t.Node] = k
+		adopters[t.Node] = k
 	}
-	return takers
+	return adopters
 }
 
-// seen is what is known of nodes for a rollout.
-func (w *workers) seen(r fleet.NodeRollout, nodes []fleet.Node) map[fleet.NodeID]rollout.Observation {
+// observations returns the evidence about each node for a rollout.
+func (w *workerTracker) observations(r fleet.NodeRollout, nodes []fleet.Node) map[fleet.NodeID]rollout.Observation {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	at, known := w.wave(r)
+	at, known := w.currentWave(r)
 	out := make(map[fleet.NodeID]rollout.Observation, len(nodes))
 	for _, n := range nodes {
-		h := w.heard[n.ID]
-		s := rollout.Observation{LastReport: h.at, Restarted: h.restarted, Total: h.last.Sub(h.first), Recent: h.last.Sub(h.marks[0].done)}
+		h := w.byNode[n.ID]
+		s := rollout.Observation{LastReport: h.at, Restarted: h.restarted, Total: h.last.Sub(h.first), Recent: h.last.Sub(h.samples[0].totals)}
 		if s.SinceWave = s.Total; known && at.start[n.ID].boot == h.boot {
 			s.SinceWave = h.last.Sub(at.start[n.ID].last)
 		}
-		if k, ok := at.takers[n.ID]; ok {
+		if k, ok := at.adopters[n.ID]; ok {
 			s.Total, s.Restarted = h.last.Sub(k.last), h.boot != k.boot
-			if s.Total.Requests < s.SinceWave.Requests { // it took them later
+			if s.Total.Requests < s.SinceWave.Requests { // it switched after the wave began
 				s.SinceWave = s.Total
 			}
 		}

@@ -20,21 +20,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// cluster applies what is proposed to a real state machine, one at a time.
-type cluster struct {
-	t     *testing.T
-	state *state.Store
-	fsm   *fsm.FSM
-	turn  chan uint64
+// recordSetCluster applies proposals to a real state machine, one at a time.
+type recordSetCluster struct {
+	t         *testing.T
+	state     *state.Store
+	fsm       *fsm.FSM
+	lastIndex chan uint64
 }
 
-func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (c *recordSetCluster) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
 	data, err := command.Encode(h, b)
 	if err != nil {
 		return nil, err
 	}
-	index := <-c.turn + 1
-	defer func() { c.turn <- index }()
+	index := <-c.lastIndex + 1
+	defer func() { c.lastIndex <- index }()
 	r, _ := c.fsm.Apply(&raft.Log{Index: index, Data: data}).(fsm.Result)
 	if r.Err != nil {
 		return nil, r.Err
@@ -42,41 +42,41 @@ func (c *cluster) Propose(_ context.Context, h command.Header, b command.Body) (
 	return r.Object, nil
 }
 
-func (c *cluster) index() uint64 { return c.state.Read().Index() }
+func (c *recordSetCluster) index() uint64 { return c.state.Read().Index() }
 
-// put stores nodes as they stand in a text such as "a b:down c@us".
-func (c *cluster) put(text string) {
-	index := <-c.turn + 1
+// put stores the nodes described by a string such as "a b:down c@us".
+func (c *recordSetCluster) put(text string) {
+	index := <-c.lastIndex + 1
 	tx := c.state.Write()
 	for i, word := range strings.Fields(text) {
-		word, is, _ := strings.Cut(word, ":")
+		word, status, _ := strings.Cut(word, ":")
 		id, region, found := strings.Cut(word, "@")
 		if !found {
 			region = "eu"
 		}
 		n := fleet.Node{ID: fleet.NodeID(id), Observed: fleet.NodeObserved{State: fleet.NodeUp, Serving: true}}
-		n.Spec = fleet.NodeSpec{Group: "default", Region: fleet.RegionName(region), Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(i)})}, Cordoned: is == "cordoned"}
-		if is == "down" {
+		n.Spec = fleet.NodeSpec{Group: "default", Region: fleet.RegionName(region), Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(i)})}, Cordoned: status == "cordoned"}
+		if status == "down" {
 			n.Observed.State = fleet.NodeDown
 		}
 		tx.PutNode(n)
 	}
 	tx.SetIndex(index)
 	tx.Commit()
-	c.turn <- index
+	c.lastIndex <- index
 }
 
-func (c *cluster) host(name fleet.HostName, regions ...fleet.RegionName) {
-	index := <-c.turn + 1
+func (c *recordSetCluster) host(name fleet.HostName, regions ...fleet.RegionName) {
+	index := <-c.lastIndex + 1
 	tx := c.state.Write()
 	tx.PutHost(fleet.Host{Name: name, Tenant: "acme", Spec: fleet.HostSpec{Regions: regions}})
 	tx.SetIndex(index)
 	tx.Commit()
-	c.turn <- index
+	c.lastIndex <- index
 }
 
-// want compares the sets, as "key: nodes, -out".
-func (c *cluster) want(want ...string) {
+// want compares the record sets with strings of the form "key: node -removed".
+func (c *recordSetCluster) want(want ...string) {
 	c.t.Helper()
 	synctest.Wait()
 	var got []string
@@ -94,15 +94,15 @@ func (c *cluster) want(want ...string) {
 		got = append(got, strings.Join(words, " "))
 	}
 	if !slices.Equal(got, want) {
-		c.t.Errorf("%q, want %q", got, want)
+		c.t.Errorf("got %q, want %q", got, want)
 	}
 }
 
-func start(t *testing.T) (*cluster, func() func()) {
+func newRecordSetCluster(t *testing.T) (*recordSetCluster, func() func()) {
 	t.Helper()
-	c := &cluster{t: t, state: state.New(), turn: make(chan uint64, 1)}
+	c := &recordSetCluster{t: t, state: state.New(), lastIndex: make(chan uint64, 1)}
 	c.fsm = fsm.New(c.state)
-	c.turn <- 0
+	c.lastIndex <- 0
 	tx := c.state.Write()
 	tx.PutGroup(fleet.Group{Name: "default"})
 	tx.PutTenant(fleet.Tenant{ID: "acme", Spec: fleet.TenantSpec{Group: "default"}})
@@ -110,7 +110,7 @@ func start(t *testing.T) (*cluster, func() func()) {
 	return c, func() func() {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
-		l := &sets.Loop{State: c.state, Proposer: c, Bake: 15 * time.Second, Logger: slog.New(slog.DiscardHandler), Now: time.Now}
+		l := &sets.RecordSetLoop{State: c.state, Proposer: c, Bake: 15 * time.Second, Logger: slog.New(slog.DiscardHandler), Now: time.Now}
 		go func() { done <- l.Run(ctx) }()
 		return func() {
 			cancel()
@@ -121,9 +121,9 @@ func start(t *testing.T) (*cluster, func() func()) {
 	}
 }
 
-func TestSetsFollowNodesAndHosts(t *testing.T) {
+func TestRecordSets_FollowNodesAndHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, lead := start(t)
+		c, lead := newRecordSetCluster(t)
 		stop := lead()
 		c.put("a b@us c@us")
 		time.Sleep(time.Second)
@@ -144,7 +144,7 @@ func TestSetsFollowNodesAndHosts(t *testing.T) {
 		c.want("default: a -b -c", "default/us: b -c")
 		stop()
 
-		// Another leader goes on with the deadlines of the first.
+		// A new leader keeps the bake deadlines.
 		stop = lead()
 		defer stop()
 		time.Sleep(2 * time.Second)
@@ -155,20 +155,20 @@ func TestSetsFollowNodesAndHosts(t *testing.T) {
 	})
 }
 
-func TestNothingIsWrittenWhereNothingChanges(t *testing.T) {
+func TestRecordSets_NoRedundantWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, lead := start(t)
+		c, lead := newRecordSetCluster(t)
 		defer lead()()
 		c.put("a b c")
 		time.Sleep(time.Second)
 		c.want("default: a b c")
 		before := c.index()
 		for range 20 {
-			c.put("a b c") // as a report does that says something else
+			c.put("a b c") // like a report that does not affect DNS
 			time.Sleep(time.Second)
 		}
 		if got := c.index(); got != before+20 {
-			t.Errorf("%d commands for 20 reports that change nothing in DNS", got-before-20)
+			t.Errorf("got %d commands for 20 reports without a DNS change, want 0", got-before-20)
 		}
 	})
 }

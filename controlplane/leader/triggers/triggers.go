@@ -1,9 +1,8 @@
-// Package triggers is the leader's loop that reacts to what clients do: it puts addresses on a tenant's graylist or denylist
-// for a while when their events reach the threshold of one of its triggers, and tells of it.
+// Package triggers implements the leader loop that evaluates the tenants' triggers. When the events of a client address
+// reach a threshold, the loop temporarily adds the address to the graylist or denylist and sends a notification.
 //
-// It keeps nothing that a new leader would miss: who is on a list already is in the state. Events come from this member's
-// store; while that cannot be read, nothing happens to anybody. Addresses on the allowlist are never touched, and one trigger
-// has a bounded number of them on lists at a time.
+// List entries are stored in the replicated state. Events come from this member's store, and no action is taken while
+// it is unreadable. Allowlisted addresses are never listed, and each trigger has a limit on its entries.
 package triggers
 
 import (
@@ -23,26 +22,26 @@ import (
 // interval is how often triggers are evaluated.
 const interval = 15 * time.Second
 
-// Loop is the loop.
+// Loop evaluates triggers.
 type Loop struct {
 	State    *state.Store
 	Proposer leader.Proposer
-	// Suspects are the addresses that reach a trigger's threshold by the stored events.
+	// Suspects returns the addresses whose stored events reach a trigger's threshold.
 	Suspects func(context.Context, fleet.TenantID, fleet.TriggerSpec, time.Time) ([]fleet.Suspect, error)
-	// Listed says which list an address is on, by all of a tenant's entries and feeds.
+	// Listed returns the list that an address is on, considering all entries and feeds of a tenant.
 	Listed func(fleet.TenantID, netip.Addr) (fleet.IPList, error)
-	// Notify, if set, tells the tenant's integrations; at least once for each address.
+	// Notify, if not nil, notifies the tenant's integrations at least once per address.
 	Notify func(context.Context, fleet.Trigger, fleet.Suspect)
 	Logger *slog.Logger
 	Now    func() time.Time
 
-	// told are the addresses of triggers that only notify, and until when they are not told of again.
-	told map[fleet.TriggerID]map[string]time.Time
+	// notified holds, for notify-only triggers, the time until which each address is not reported again.
+	notified map[fleet.TriggerID]map[string]time.Time
 }
 
-// Run blocks until ctx ends or a proposal fails for another reason than the trigger's own.
+// Run runs the loop until ctx is canceled or quorum is lost. Other errors are logged.
 func (l *Loop) Run(ctx context.Context) error {
-	l.told = map[fleet.TriggerID]map[string]time.Time{}
+	l.notified = map[fleet.TriggerID]map[string]time.Time{}
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
@@ -51,7 +50,7 @@ func (l *Loop) Run(ctx context.Context) error {
 				if errors.Is(err, fleet.ErrUnavailable) {
 					return err
 				}
-				l.Logger.WarnContext(ctx, "trigger not evaluated", "trigger", t.ID, "tenant", t.Tenant, "err", err)
+				l.Logger.WarnContext(ctx, "failed to evaluate trigger", "trigger", t.ID, "tenant", t.Tenant, "err", err)
 			}
 		}
 		select {
@@ -69,10 +68,10 @@ func (l *Loop) evaluate(ctx context.Context, t fleet.Trigger) error {
 		return err
 	}
 	if t.Spec.List == "" {
-		l.tell(ctx, t, suspects, now)
+		l.notifyOnce(ctx, t, suspects, now)
 		return nil
 	}
-	room := t.Spec.Entries()
+	capacity := t.Spec.Entries()
 	current := map[string]bool{}
 	for _, e := range l.State.Read().ListEntriesOf(t.Tenant) {
 		if e.Expired(now) {
@@ -80,7 +79,7 @@ func (l *Loop) evaluate(ctx context.Context, t fleet.Trigger) error {
 		}
 		current[e.Target] = true
 		if e.Trigger == t.ID {
-			room--
+			capacity--
 		}
 	}
 	b := command.ListsChange{Tenant: t.Tenant, Trigger: t.ID}
@@ -91,10 +90,10 @@ func (l *Loop) evaluate(ctx context.Context, t fleet.Trigger) error {
 			continue
 		}
 		if on, err := l.Listed(t.Tenant, a); err != nil || on == fleet.ListAllow || on == t.Spec.List || on == fleet.ListDeny {
-			continue // spared, or there already
+			continue // allowlisted or already listed
 		}
-		if len(put) >= room {
-			l.Logger.WarnContext(ctx, "trigger has as many addresses on lists as it may", "trigger", t.ID, "tenant", t.Tenant, "limit", t.Spec.Entries())
+		if len(put) >= capacity {
+			l.Logger.WarnContext(ctx, "trigger reached its entry limit", "trigger", t.ID, "tenant", t.Tenant, "limit", t.Spec.Entries())
 			break
 		}
 		put = append(put, s)
@@ -107,7 +106,7 @@ func (l *Loop) evaluate(ctx context.Context, t fleet.Trigger) error {
 		return nil
 	}
 	if _, err := l.Proposer.Propose(ctx, leader.Header("triggers", now), b); err != nil {
-		return fmt.Errorf("react to trigger %s: %w", t.ID, err)
+		return fmt.Errorf("apply trigger %s: %w", t.ID, err)
 	}
 	if t.Spec.Notify && l.Notify != nil {
 		for _, s := range put {
@@ -117,9 +116,9 @@ func (l *Loop) evaluate(ctx context.Context, t fleet.Trigger) error {
 	return nil
 }
 
-// tell notifies of each address once in a trigger's window.
-func (l *Loop) tell(ctx context.Context, t fleet.Trigger, suspects []fleet.Suspect, now time.Time) {
-	before, next := l.told[t.ID], map[string]time.Time{}
+// notifyOnce sends one notification per address and trigger window.
+func (l *Loop) notifyOnce(ctx context.Context, t fleet.Trigger, suspects []fleet.Suspect, now time.Time) {
+	before, next := l.notified[t.ID], map[string]time.Time{}
 	for _, s := range suspects {
 		if until := before[s.Address]; now.Before(until) {
 			next[s.Address] = until
@@ -130,5 +129,5 @@ func (l *Loop) tell(ctx context.Context, t fleet.Trigger, suspects []fleet.Suspe
 			l.Notify(ctx, t, s)
 		}
 	}
-	l.told[t.ID] = next
+	l.notified[t.ID] = next
 }

@@ -20,15 +20,15 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// world applies what is proposed.
-type world struct {
+// fixture applies proposals to a real state machine.
+type fixture struct {
 	t       *testing.T
 	state   *state.Store
 	machine *fsm.FSM
 	index   uint64
 }
 
-func (w *world) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
+func (w *fixture) Propose(_ context.Context, h command.Header, b command.Body) (any, error) {
 	entry, err := command.Encode(h, b)
 	if err != nil {
 		return nil, err
@@ -41,7 +41,7 @@ func (w *world) Propose(_ context.Context, h command.Header, b command.Body) (an
 	return r.Object, nil
 }
 
-func (w *world) must(bs ...command.Body) {
+func (w *fixture) must(bs ...command.Body) {
 	w.t.Helper()
 	for _, b := range bs {
 		if _, err := w.Propose(w.t.Context(), command.Header{Time: time.Now(), Actor: fleet.Actor{Name: "op", Party: fleet.Vendor}}, b); err != nil {
@@ -50,8 +50,8 @@ func (w *world) must(bs ...command.Body) {
 	}
 }
 
-// gray are the addresses on the graylist that have not ended.
-func (w *world) gray() string {
+// gray returns the unexpired addresses on the graylist.
+func (w *fixture) gray() string {
 	var list []string
 	for _, e := range w.state.Read().ListEntriesOf("acme") {
 		if e.List == fleet.ListGray && !e.Expired(time.Now()) {
@@ -61,10 +61,10 @@ func (w *world) gray() string {
 	return strings.Join(list, " ")
 }
 
-func newWorld(t *testing.T, spec fleet.TriggerSpec) *world {
+func newFixture(t *testing.T, spec fleet.TriggerSpec) *fixture {
 	t.Helper()
 	s := state.New()
-	w := &world{t: t, state: s, machine: fsm.New(s)}
+	w := &fixture{t: t, state: s, machine: fsm.New(s)}
 	tx := s.Write()
 	tx.PutTenant(fleet.Tenant{ID: "acme", Spec: fleet.TenantSpec{Form: fleet.SecurityEdge, Group: "default"}})
 	tx.Commit()
@@ -75,13 +75,13 @@ func newWorld(t *testing.T, spec fleet.TriggerSpec) *world {
 	return w
 }
 
-func TestATriggerActsWithinItsLimitsAndSparesTheAllowlist(t *testing.T) {
+func TestLoop_LimitAndAllowlist(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, fleet.TriggerSpec{Count: fleet.CountPayloads, Threshold: 3, WindowSeconds: 3600, List: fleet.ListGray, TTLSeconds: 3600, MaxEntries: 2, Notify: true})
+		w := newFixture(t, fleet.TriggerSpec{Count: fleet.CountPayloads, Threshold: 3, WindowSeconds: 3600, List: fleet.ListGray, TTLSeconds: 3600, MaxEntries: 2, Notify: true})
 		suspects := []fleet.Suspect{{Address: "192.0.2.1", Count: 9}, {Address: "192.0.2.2", Count: 5}, {Address: "no address", Count: 5}, {Address: "192.0.2.3", Count: 4}, {Address: "192.0.2.4", Count: 3}}
 		var failing error
 		var mu sync.Mutex
-		var told []string
+		var notified []string
 		l := &triggers.Loop{
 			State: w.state, Proposer: w, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
 			Suspects: func(context.Context, fleet.TenantID, fleet.TriggerSpec, time.Time) ([]fleet.Suspect, error) {
@@ -93,14 +93,14 @@ func TestATriggerActsWithinItsLimitsAndSparesTheAllowlist(t *testing.T) {
 				e, _ := w.state.Read().ListEntry("acme", a.String())
 				return e.List, nil
 			},
-			Notify: func(_ context.Context, _ fleet.Trigger, s fleet.Suspect) { told = append(told, s.Address) },
+			Notify: func(_ context.Context, _ fleet.Trigger, s fleet.Suspect) { notified = append(notified, s.Address) },
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		go func() { done <- l.Run(ctx) }()
 		synctest.Wait()
-		if got := w.gray(); got != "192.0.2.2 192.0.2.3" || len(told) != 2 {
-			t.Errorf("on the graylist are %q, told was of %v", got, told)
+		if got := w.gray(); got != "192.0.2.2 192.0.2.3" || len(notified) != 2 {
+			t.Errorf("graylist = %q, notified = %v", got, notified)
 		}
 		e, _ := w.state.Read().ListEntry("acme", "192.0.2.2")
 		if e.CreatedBy != "leader/triggers" || e.Trigger != "t" || !strings.Contains(e.Reason, "5 payloads") || time.Until(e.ExpiresAt) > time.Hour {
@@ -109,8 +109,8 @@ func TestATriggerActsWithinItsLimitsAndSparesTheAllowlist(t *testing.T) {
 		index := w.index
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if w.index != index || len(told) != 2 {
-			t.Error("it acts again on who is on the list")
+		if w.index != index || len(notified) != 2 {
+			t.Error("trigger fired again for listed addresses")
 		}
 		mu.Lock()
 		suspects, failing = nil, errors.New("the store is away")
@@ -118,7 +118,7 @@ func TestATriggerActsWithinItsLimitsAndSparesTheAllowlist(t *testing.T) {
 		time.Sleep(time.Hour)
 		synctest.Wait()
 		if got := w.gray(); got != "" {
-			t.Errorf("after its time %q is on the graylist", got)
+			t.Errorf("graylist after expiry = %q, want empty", got)
 		}
 		stop()
 		if err := <-done; err != nil {
@@ -127,24 +127,24 @@ func TestATriggerActsWithinItsLimitsAndSparesTheAllowlist(t *testing.T) {
 	})
 }
 
-func TestATriggerThatOnlyNotifiesTellsOfAnAddressOnce(t *testing.T) {
+func TestLoop_NotifiesOncePerWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, fleet.TriggerSpec{Count: fleet.CountHits, Threshold: 3, WindowSeconds: 600, Notify: true})
-		told := 0
+		w := newFixture(t, fleet.TriggerSpec{Count: fleet.CountHits, Threshold: 3, WindowSeconds: 600, Notify: true})
+		notified := 0
 		l := &triggers.Loop{
 			State: w.state, Proposer: w, Logger: slog.New(slog.DiscardHandler), Now: time.Now,
 			Suspects: func(context.Context, fleet.TenantID, fleet.TriggerSpec, time.Time) ([]fleet.Suspect, error) {
 				return []fleet.Suspect{{Address: "192.0.2.2", Count: 5}}, nil
 			},
-			Notify: func(context.Context, fleet.Trigger, fleet.Suspect) { told++ },
+			Notify: func(context.Context, fleet.Trigger, fleet.Suspect) { notified++ },
 		}
 		ctx, stop := context.WithTimeout(t.Context(), 15*time.Minute)
 		defer stop()
 		if err := l.Run(ctx); err != nil {
 			t.Error(err)
 		}
-		if told != 2 { // once in each window
-			t.Errorf("told %d times", told)
+		if notified != 2 { // once per window
+			t.Errorf("got %d notifications, want 2", notified)
 		}
 	})
 }

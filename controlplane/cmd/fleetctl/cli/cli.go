@@ -5,13 +5,18 @@
 package cli
 
 import (
+	"bufio"
 	"context"
+	"fmt"
 	"io"
+	"runtime"
+	"runtime/debug"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
+	"github.com/edgefleet/edgefleet/fleet"
 )
 
 // Options is the environment of one invocation. All fields are required.
@@ -127,4 +132,121 @@ func commandGroup(use, short, long string, subs ...*cobra.Command) *cobra.Comman
 	}
 	g.AddCommand(subs...)
 	return g
+}
+
+func (a *app) whoamiCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: "whoami", Short: "Show the current token's identity and permissions", Example: "  fleetctl whoami", Args: exactArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			s, err := a.session()
+			if err != nil {
+				return err
+			}
+			return get(cmd.Context(), a, s, apiPath("whoami"), func(w client.Whoami) error {
+				t := newTable(a.Out)
+				t.row("token", w.Token.ID)
+				t.row("role", w.Token.Role)
+				t.row("tenant", w.Token.Tenant)
+				t.row("acts for", "the "+w.Party)
+				t.row("user", w.Token.Owner)
+				t.row("permissions", joinCompact(w.Permissions))
+				if !w.Token.ExpiresAt.IsZero() {
+					t.row("expires", a.age(w.Token.ExpiresAt))
+				}
+				t.row("comment", w.Token.Comment)
+				t.row("created", a.age(w.Token.CreatedAt))
+				return t.flush()
+			})
+		},
+	}
+}
+
+// buildInfo describes the fleetctl build.
+type buildInfo struct {
+	Version  string `json:"version"`
+	Revision string `json:"revision,omitempty"`
+	Go       string `json:"go"`
+	Platform string `json:"platform"`
+}
+
+func (a *app) versionCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: "version", Short: "Print the version of fleetctl", Example: "  fleetctl version", Args: exactArgs(),
+		RunE: func(*cobra.Command, []string) error {
+			b := readBuild()
+			if a.isJSON() {
+				return a.printValue(b)
+			}
+			return a.printLine("fleetctl %s %s %s", b.Version, b.Go, b.Platform)
+		},
+	}
+}
+
+const devVersion = "dev"
+
+// version is set at link time by the Makefile.
+var version = devVersion
+
+func readBuild() buildInfo {
+	b := buildInfo{Version: version, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
+	info, ok := debug.ReadBuildInfo()
+	if !ok {
+		return b
+	}
+	if v := info.Main.Version; version == devVersion && v != "" && v != "(devel)" {
+		b.Version = v
+	}
+	for _, s := range info.Settings {
+		if s.Key == "vcs.revision" {
+			b.Revision = s.Value
+		}
+	}
+	return b
+}
+
+// confirm requires the user to type the name of the object to be destroyed. Without a terminal it fails unless yes is
+// set.
+func (a *app) confirm(cmd *cobra.Command, yes bool, action, name string) error {
+	return a.prompt(cmd, yes, action+" "+sanitize(name)+" cannot be undone", name)
+}
+
+// confirmRules prompts before a bulk change to a tenant's rules.
+func (a *app) confirmRules(cmd *cobra.Command, yes bool, tenant fleet.TenantID) error {
+	return a.prompt(cmd, yes, "this may delete rules of tenant "+sanitize(string(tenant))+" (preview with --dry-run; undo with 'fleetctl ruleset restore')", string(tenant))
+}
+
+func (a *app) prompt(cmd *cobra.Command, yes bool, warning, name string) error {
+	if yes {
+		return nil
+	}
+	if !isTerminal(a.In) {
+		return usagef(cmd, "%s, and there is no terminal for confirmation: use --yes", warning)
+	}
+	screen := a.Err
+	if tty, ok := a.In.(io.Writer); ok && !isTerminal(a.Err) {
+		screen = tty // stderr is redirected, so the prompt would not be seen there
+	}
+	_, _ = fmt.Fprintf(screen, "%s. Type %s to continue: ", warning, sanitize(name))
+	typed := make(chan string, 1)
+	// A terminal read cannot be canceled. After an interrupt, this goroutine ends with the process.
+	go func() {
+		lines := bufio.NewScanner(a.In)
+		lines.Scan()
+		typed <- lines.Text()
+	}()
+	select {
+	case <-cmd.Context().Done():
+		_, _ = fmt.Fprintln(screen)
+		return cmd.Context().Err()
+	case input := <-typed:
+		if input != name {
+			return fleet.NewError(fleet.ErrInvalid, "", "%q does not match %q: nothing was changed", input, name)
+		}
+		return nil
+	}
+}
+
+// yesFlag adds --yes.
+func yesFlag(cmd *cobra.Command) *bool {
+	return cmd.Flags().Bool("yes", false, "skip the confirmation prompt")
 }

@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -180,4 +181,238 @@ func (a *app) clusterRemove() *cobra.Command {
 		return a.deleteObject(cmd.Context(), s, apiPath("cluster", "members", args[0]), nil, "member "+args[0]+" removed")
 	}
 	return cmd
+}
+
+func (a *app) clusterTransferLeader() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "transfer-leader", Short: "Transfer leadership to another voter", Args: exactArgs(),
+		Long: "Transfer leadership to another voter, for example before maintenance. Requests wait for the new leader\n" +
+			"(tens of milliseconds) and do not fail. A leader that shuts down transfers leadership automatically.",
+		Example: "  fleetctl cluster transfer-leader --reason 'kernel upgrade'\n  fleetctl cluster transfer-leader --to m2",
+	}
+	in := client.LeaderTransfer{}
+	cmd.Flags().StringVar((*string)(&in.To), "to", "", "voter to transfer leadership to (default: the most up-to-date voter)")
+	completeFlag(cmd, "to", a.completeMembers)
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		s, err := a.session()
+		if err != nil {
+			return err
+		}
+		return call(cmd.Context(), a, s, http.MethodPost, apiPath("cluster", "transfer-leader"), in, func(t client.LeaderTransferred) error {
+			if t.From == t.Leader {
+				return a.printLine("member %s is already the leader", t.Leader)
+			}
+			return a.printLine("leadership transferred from %s to %s", t.From, t.Leader)
+		}, client.NoRetry())
+	}
+	return cmd
+}
+
+func (a *app) clusterMembers() *cobra.Command {
+	return &cobra.Command{
+		Use: "members", Short: "List members and their health", Args: exactArgs(),
+		Long: "List the members as seen by the responding member. This works without a leader. A new member is a\n" +
+			"nonvoter until it is stable and caught up, or permanently if configured with 'nonvoter: true'.",
+		Example: "  fleetctl cluster members\n  fleetctl cluster members -o json --addr 10.0.0.2:8440",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			s, err := a.session()
+			if err != nil {
+				return err
+			}
+			return get(cmd.Context(), a, s, apiPath("cluster", "members"), func(p client.Page[client.MemberStatus]) error {
+				return a.showMembers(p.Items)
+			})
+		},
+	}
+}
+
+func (a *app) showMembers(members []client.MemberStatus) error {
+	t := newTable(a.Out, "MEMBER", "REGION", "ROLE", "SUFFRAGE", "HEALTH", "CONTACT", "BEHIND", "TERM", "API", "RAFT", "DNS", "FORMAT", "SOFTWARE")
+	for _, m := range members {
+		role, health, contact, behind, term := "follower", "-", "-", "-", "-"
+		if m.Leader {
+			role = "leader"
+		}
+		if h := m.Health; h != nil {
+			if health = "ok"; !h.Healthy {
+				health = "FAILING"
+			}
+			if s := h.Stats; s != nil {
+				behind, term = fmt.Sprint(h.LagEntries), fmt.Sprint(s.Term)
+				if s.LastContactMS != nil {
+					contact = (time.Duration(*s.LastContactMS) * time.Millisecond).String()
+				}
+			}
+		}
+		t.row(m.ID, m.Region, role, m.Suffrage, health, contact, behind, term, m.API, m.Raft, m.DNS, max(1, m.Format), m.Software)
+	}
+	if err := t.flush(); err != nil {
+		return err
+	}
+	for _, m := range members {
+		if m.Health != nil && !m.Health.Healthy {
+			a.notef("%s: %s", m.ID, m.Health.Detail)
+		}
+	}
+	return nil
+}
+
+func (a *app) clusterAdd() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "add MEMBER", Short: "Create a join token and print setup steps for a new member", Args: exactArgs("MEMBER"),
+		Long: "Create a single-use join token for a new member and print the commands to run on its machine. The\n" +
+			"member joins as a nonvoter and is promoted once it is stable and caught up. Only the token is written\n" +
+			"to standard output.",
+		Example: "  fleetctl cluster add m4 --region eu-west\n  fleetctl cluster add m3   # replace a removed member",
+	}
+	ttl := ttlFlag(cmd)
+	region := cmd.Flags().String("region", "", "region that the member must be configured with (default: any or none)")
+	completeFlag(cmd, "region", a.completeRegions)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		id := fleet.MemberID(args[0])
+		if err := fleet.ValidateID("member", id); err != nil {
+			return err
+		}
+		settings := "'member: " + string(id) + "'"
+		if *region != "" {
+			if err := fleet.ValidateID("region", *region); err != nil {
+				return err
+			}
+			settings += ", 'region: " + *region + "'"
+		}
+		s, err := a.session()
+		if err != nil {
+			return err
+		}
+		var raw []byte
+		var members client.Page[client.MemberStatus]
+		if err := s.read(cmd.Context(), apiPath("cluster", "members"), nil, &raw, &members); err != nil {
+			return err
+		}
+		api := "HOST:8440"
+		for i, m := range members.Items {
+			if m.ID == id {
+				return fleet.NewError(fleet.ErrConflict, "member", "member %s already exists: to replace it, run 'fleetctl cluster remove %s' first", id, id)
+			}
+			if i == 0 || m.Leader { // prefer the leader, which is known to be running
+				api = m.API
+			}
+		}
+		if err := a.createJoinToken(cmd, client.JoinTokenCreate{Kind: fleet.JoinMember, Region: fleet.RegionName(*region)}, *ttl, "on the machine of "+string(id)+", run the following"); err != nil {
+			return err
+		}
+		a.notef("# with %s, an empty data_dir, and a copy of the key-encryption key at kek_file", settings)
+		a.notef("controlplane join --config /etc/edgefleet/controlplane.yaml --address %s --token TOKEN", api)
+		a.notef("controlplane run --config /etc/edgefleet/controlplane.yaml")
+		return nil
+	}
+	return cmd
+}
+
+func (a *app) clusterKEK() *cobra.Command {
+	return commandGroup("kek", "Manage the key-encryption key", "The key-encryption key (KEK) encrypts every secret in the replicated state. It is stored in a file on\n"+
+		"each member and is never included in backups.",
+		a.clusterKEKShow(), a.clusterKEKRotate())
+}
+
+func (a *app) clusterKEKShow() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "show", Short: "Show the active key and re-encryption progress", Args: exactArgs(),
+		Long: "Show the active key, the keys on each member, and the number of secrets still encrypted with an older\n" +
+			"key. Keep older keys until that number is zero.",
+		Example: "  fleetctl cluster kek show",
+	}
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		s, err := a.session()
+		if err != nil {
+			return err
+		}
+		return get(cmd.Context(), a, s, apiPath("cluster", "kek"), a.showKEK)
+	}
+	return cmd
+}
+
+func (a *app) clusterKEKRotate() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "rotate", Short: "Activate the newest key", Args: exactArgs(),
+		Long: "Activate the newest key in the members' key file. Create it with 'controlplane kek add' and install it\n" +
+			"on every member first. Cluster secrets are re-encrypted immediately and customer keys in the\n" +
+			"background (see 'kek show'). Nodes are unaffected.\n\n" +
+			"Keep the previous key until re-encryption is complete, and in escrow for as long as backups need it.",
+		Example: "  fleetctl cluster kek rotate --reason 'yearly'",
+	}
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		s, err := a.session()
+		if err != nil {
+			return err
+		}
+		return call(cmd.Context(), a, s, http.MethodPost, apiPath("cluster", "kek", "rotate"), nil, a.showKEK)
+	}
+	return cmd
+}
+
+func (a *app) showKEK(k client.KEKStatus) error {
+	rest := "no secrets await re-encryption"
+	if k.Waiting > 0 {
+		rest = fmt.Sprintf("%d secrets await re-encryption; keep %s until it completes", k.Waiting, strings.Join(k.Needed, ", "))
+	}
+	if err := a.printLine("%s is active; %s", k.ActiveKey, rest); err != nil {
+		return err
+	}
+	t := newTable(a.Out, "MEMBER", "KEYS", "DETAIL")
+	for _, m := range k.Members {
+		t.row(m.Member, strings.Join(m.Keys, " "), m.Detail)
+	}
+	return t.flush()
+}
+
+func (a *app) clusterBackups() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "backups", Short: "Show the status of scheduled backups", Args: exactArgs(),
+		Long: "Show the backup destination, the last backup, the last error and the number of retained backups.\n" +
+			"Exits 1 if the last backup is older than two intervals, or if none exists and the last attempt failed.\n\n" +
+			"Backups are enabled by backup.destination in the member configuration. Restoring one requires the\n" +
+			"key-encryption key.",
+		Example: "  fleetctl cluster backups\n  fleetctl cluster backups -o json",
+	}
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		s, err := a.session()
+		if err != nil {
+			return err
+		}
+		var raw []byte
+		var b fleet.BackupStatus
+		if err := s.read(cmd.Context(), apiPath("cluster", "backups"), nil, &raw, &b); err != nil {
+			return err
+		}
+		if err := printResponse(a, raw, a.showBackups); err != nil {
+			return err
+		}
+		if b.StaleReason() != "" {
+			return exitCode(fleet.ExitFailure)
+		}
+		return nil
+	}
+	return cmd
+}
+
+func (a *app) showBackups(b fleet.BackupStatus) error {
+	if b.Destination == "" {
+		return a.printLine("no backups are scheduled: set backup.destination in the configuration of every member")
+	}
+	t := newTable(a.Out)
+	t.row("destination", b.Destination)
+	t.row("created by", b.Member)
+	t.row("interval", time.Duration(b.IntervalSeconds)*time.Second)
+	t.row("retained", fmt.Sprintf("%d of at most %d", len(b.Retained), b.Retain))
+	if b.Last == nil {
+		t.row("last", "none")
+	} else {
+		t.row("last", b.Last.Name)
+		t.row("age", time.Duration(b.AgeSeconds)*time.Second)
+	}
+	if b.Error != "" {
+		t.row("error", b.Error)
+	}
+	return t.flush()
 }

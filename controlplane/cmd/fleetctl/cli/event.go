@@ -1,9 +1,15 @@
 package cli
 
 import (
+	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"maps"
+	"net/http"
 	"net/url"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,7 +17,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/mask"
+	"github.com/edgefleet/edgefleet/fleet/request"
 )
 
 func (a *app) eventCommand() *cobra.Command {
@@ -168,4 +177,300 @@ func (a *app) showEvent(e fleet.Event) error {
 		t.row("false positive?", "fleetctl event mark-fp "+string(e.ID))
 	}
 	return t.flush()
+}
+
+func (a *app) eventTail() *cobra.Command {
+	return &cobra.Command{
+		Use: "tail", Short: "Stream attack events", Args: exactArgs(),
+		Long: "Stream attack events until interrupted. With -o json, print one event per line. If a member becomes\n" +
+			"unavailable, the stream resumes on another at the same position.",
+		Example: "  fleetctl event tail\n  fleetctl event tail -o json | jq .path",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			s, err := a.tenantSession(cmd)
+			if err != nil {
+				return err
+			}
+			// Fail fast on a wrong address, token or tenant. Later failures are retried.
+			if _, err := s.Raw(cmd.Context(), http.MethodGet, s.path("events"), url.Values{"limit": {"1"}}, nil); err != nil {
+				return err
+			}
+			if !a.isJSON() {
+				if err := a.tailLine("TIME", "STATUS", "TYPE", "HOST", "CLIENT", "REQUEST"); err != nil {
+					return err
+				}
+			}
+			return a.streamEvents(cmd, s)
+		},
+	}
+}
+
+// streamEvents streams events until the command is canceled, reconnecting as needed.
+func (a *app) streamEvents(cmd *cobra.Command, s *session) error {
+	onError := func(err error) { a.notef("fleetctl: %v; reconnecting", err) }
+	return s.Follow(cmd.Context(), s.path("events:tail"), nil, onError, a.tailEvent)
+}
+
+func (a *app) tailEvent(data []byte) error {
+	if a.isJSON() {
+		return write(a.Out, append(data[:len(data):len(data)], '\n'))
+	}
+	var e fleet.Event
+	if err := json.Unmarshal(data, &e); err != nil {
+		return fleet.NewError(fleet.ErrCorrupt, "", "cannot decode the event (%v): check that fleetctl is not older than the control plane", err)
+	}
+	return a.tailLine(e.Time.UTC().Format(time.TimeOnly), string(e.Status), string(e.Type), string(e.Host), e.ClientIP, e.Method+" "+e.Path)
+}
+
+// tailLine prints one event with fixed column widths, because future rows are unknown.
+func (a *app) tailLine(at, status, attack, host, client, request string) error {
+	return write(a.Out, fmt.Appendf(nil, "%-8s  %-9s  %-8s  %-24s  %-15s  %s\n", sanitize(at), sanitize(status), sanitize(attack), sanitize(host), sanitize(client), sanitize(request)))
+}
+
+func (a *app) eventQuery() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "query", Short: "Aggregate attack events", Args: exactArgs(),
+		Long: "Count attack events, optionally grouped by field.\n\n" +
+			"Fields: type, host, status, node, region, client_ip, method, path, point, parameter, response_status.\n" +
+			"--group-by also accepts minute, hour and day.\n\n" +
+			"Conditions have the form FIELD:eq|ne|in|prefix:VALUE and must all match. Repeat 'in' for more values.",
+		Example: "  fleetctl event query --group-by type,status --since 7d\n  fleetctl event query --group-by client_ip --where type:eq:sqli --where path:prefix:/api/ --order-by -blocked --select count,blocked\n" +
+			"  fleetctl event query --group-by hour,type --since 24h -o json",
+	}
+	f := cmd.Flags()
+	groupBy := f.StringSlice("group-by", nil, "fields to group by (default: a single total)")
+	sel := f.StringSlice("select", []string{"count"}, "measures to show: count, blocked, first, last")
+	where := f.StringArray("where", nil, "condition FIELD:COMPARISON:VALUE; repeatable")
+	orderBy := f.StringSlice("order-by", nil, "fields or measures to sort by; prefix with - for descending order")
+	times := a.timeFlags(cmd)
+	limit := f.Int("limit", 50, "maximum number of groups")
+	all := f.Bool("all", false, "list all groups")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		q := url.Values{"where": *where}
+		setIfNotEmpty(q, "group_by", strings.Join(*groupBy, ","))
+		setIfNotEmpty(q, "select", strings.Join(*sel, ","))
+		setIfNotEmpty(q, "order_by", strings.Join(*orderBy, ","))
+		if err := times(q); err != nil {
+			return err
+		}
+		n, err := resolveLimit(cmd, *limit, *all)
+		if err != nil {
+			return err
+		}
+		s, err := a.tenantSession(cmd)
+		if err != nil {
+			return err
+		}
+		columns := append(append([]string{}, *groupBy...), *sel...)
+		header := make([]string, len(columns))
+		for i, c := range columns {
+			header[i] = strings.ToUpper(c)
+		}
+		l := listing{path: s.path("events:query"), query: q, cursor: "cursor", limit: n}
+		return printList(cmd.Context(), a, s, l, header, func(row map[string]json.RawMessage) []any {
+			cells := make([]any, len(columns))
+			for i, c := range columns {
+				var text string
+				if json.Unmarshal(row[c], &text) != nil {
+					text = string(row[c])
+				}
+				cells[i] = text
+			}
+			return cells
+		})
+	}
+	return cmd
+}
+
+// timeFlags registers --since and --until and returns a function that adds them to a query.
+func (a *app) timeFlags(cmd *cobra.Command) func(url.Values) error {
+	since := cmd.Flags().String("since", "", "start time, relative (1h, 7d) or absolute (2026-11-21T14:00:00Z)")
+	until := cmd.Flags().String("until", "", "end time (exclusive), in the same format as --since")
+	return func(q url.Values) error {
+		for name, text := range map[string]string{"since": *since, "until": *until} {
+			if err := a.setTime(cmd, q, name, text); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+func (a *app) eventExport() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "export FILE", Short: "Export attack events to a file", Args: exactArgs("FILE"),
+		Long: "Write attack events to FILE (mode 0600), oldest first. Use - for standard output. The file is created\n" +
+			"only when the export is complete. In CSV, cells that look like spreadsheet formulas are prefixed with '.",
+		Example: "  fleetctl event export --since 7d events.ndjson\n  fleetctl event export --format csv --type sqli --since 24h sqli.csv",
+	}
+	f := cmd.Flags()
+	format := f.String("format", "ndjson", "file format: ndjson or csv")
+	host := f.String("host", "", "filter by host")
+	kind := f.String("type", "", "filter by attack type")
+	status := f.String("status", "", "filter by status: blocked or monitored")
+	attack := f.String("attack", "", "filter by attack ID")
+	times := a.timeFlags(cmd)
+	completeFlag(cmd, "format", completeWords("ndjson", "csv"))
+	completeFlag(cmd, "host", a.completeHosts)
+	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
+	completeFlag(cmd, "status", completeWords(fleet.Blocked, fleet.Monitored))
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		q := url.Values{}
+		for name, v := range map[string]string{"format": *format, "host": *host, "type": *kind, "status": *status, "attack": *attack} {
+			setIfNotEmpty(q, name, v)
+		}
+		if err := times(q); err != nil {
+			return err
+		}
+		s, err := a.tenantSession(cmd)
+		if err != nil {
+			return err
+		}
+		get := func(ctx context.Context, w io.Writer) error { return s.Fetch(ctx, s.path("events:export"), q, w) }
+		if args[0] == "-" {
+			return get(cmd.Context(), a.Out)
+		}
+		return downloadToFile(cmd.Context(), args[0], get)
+	}
+	return cmd
+}
+
+// downloadToFile writes to path.part and renames it to path on success.
+func downloadToFile(ctx context.Context, path string, get func(context.Context, io.Writer) error) error {
+	f, err := os.OpenFile(path+".part", os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
+	if err != nil {
+		return fleet.Invalid("file", "%v", err)
+	}
+	if err := get(ctx, f); err != nil {
+		return errors.Join(fmt.Errorf("export to %s: %w", path, err), f.Close(), os.Remove(path+".part"))
+	}
+	if err = errors.Join(f.Sync(), f.Close()); err == nil {
+		err = os.Rename(path+".part", path)
+	}
+	if err != nil {
+		return fleet.Invalid("file", "write %s: %v", path, err)
+	}
+	return nil
+}
+
+func (a *app) eventMark() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "mark-fp EVENT", Short: "Mark an event as a false positive", Args: exactArgs("EVENT"),
+		Long: "Add an expiring rule that ignores the event's attack type at the same host, path and point. If the\n" +
+			"event has no point, the rule covers the whole path. A masked path segment (*) matches any segment.\n\n" +
+			"The output shows the share of last week's hits that the rule would have suppressed. Use --dry-run to\n" +
+			"see that without adding the rule.",
+		Example: "  fleetctl event mark-fp n1:0123456789abcdef:17 --dry-run\n  fleetctl event mark-fp n1:0123456789abcdef:17 --comment 'ticket 7' --expires 90d",
+	}
+	f := cmd.Flags()
+	expires := f.String("expires", "30d", "rule expiry, relative (12h, 30d) or absolute (2026-12-24T00:00:00Z)")
+	comment := f.String("comment", "", "comment to store with the rule")
+	dry := f.Bool("dry-run", false, "show the rule's impact without adding it")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if _, _, _, err := fleet.ParseEventID(fleet.EventID(args[0])); err != nil {
+			return err
+		}
+		end, err := a.parseExpiry(cmd, *expires)
+		if err != nil {
+			return err
+		}
+		s, err := a.tenantSession(cmd)
+		if err != nil {
+			return err
+		}
+		e, err := client.Get[fleet.Event](cmd.Context(), s.Client, s.path("events", args[0]), nil)
+		if err != nil {
+			return err
+		}
+		point, err := falsePositivePoint(e)
+		if err != nil {
+			return err
+		}
+		spec := fleet.RuleSpec{
+			Kind: fleet.RuleDisableAttackType, AttackTypes: []fleet.AttackType{e.Type}, Point: point, ExpiresAt: end, Comment: *comment,
+			Conditions: []fleet.RuleCondition{
+				{Type: fleet.MatchEqual, Point: "host", Value: string(e.Host)},
+				// conditions match the decoded path
+				{Type: fleet.MatchEqual, Point: "uri", Value: request.Locate(e.Path).Readings[0]},
+			},
+		}
+		if spec.Comment == "" {
+			spec.Comment = "false positive: event " + args[0]
+		}
+		if *dry {
+			return call(cmd.Context(), a, s, http.MethodPost, s.path("rules", "impact"), client.RuleImpact{Spec: spec}, a.showRuleImpact)
+		}
+		return a.addRule(cmd, "rule", "", spec)
+	}
+	return cmd
+}
+
+// falsePositivePoint returns the request point that triggered e. If no rule can be derived from e, the error suggests
+// an alternative.
+func falsePositivePoint(e fleet.Event) (fleet.Point, error) {
+	switch e.Type { //nolint:exhaustive // all other types come from request inspection
+	case fleet.AttackRateLimit:
+		return nil, fleet.Invalid("event", "%s exceeded rate limit %s and is not a detection: see 'fleetctl ratelimit list'", e.ID, ruleIDs(e))
+	case fleet.AttackBlockedSource:
+		return nil, fleet.Invalid("event", "%s was blocked by its address %s and is not a detection: see 'fleetctl iplist check %s'", e.ID, e.ClientIP, e.ClientIP)
+	case fleet.AttackVPatch:
+		return nil, fleet.Invalid("event", "%s was blocked by virtual patch %s, which exclusions do not affect: narrow or delete it, see 'fleetctl vpatch list'", e.ID, ruleIDs(e))
+	}
+	if strings.Contains(e.Point, mask.Hidden) || strings.HasPrefix(e.Path, mask.Hidden) {
+		return nil, fleet.Invalid("event", "the path or parameter name of %s is masked, so no rule can be derived from it: add the rule with 'fleetctl rule add'", e.ID)
+	}
+	point := request.PointOf(e.Point, e.Parameter)
+	if point == nil && e.Point != "" {
+		return nil, fleet.Invalid("event", "the point of %s (%s) is ambiguous because a name contains a dot: add the rule with 'fleetctl rule add' and an explicit point", e.ID, e.Point)
+	}
+	return point, nil
+}
+
+func (a *app) eventLedger() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "ledger", Short: "Account for every detected hit", Args: exactArgs(),
+		Long: "Account for every detected hit by tenant and node:\n\n" +
+			"  DETECTED = STORED + SAMPLED + SPOOLED + DROPPED + MISSING\n\n" +
+			"Sampled hits were counted with an identical event. Spooled hits await delivery. If hits are missing,\n" +
+			"the ACCOUNT column suggests a next step. Operators who omit --tenant see all tenants.",
+		Example: "  fleetctl event ledger\n  fleetctl event ledger --node n1 --since 24h\n  fleetctl event ledger -o json",
+	}
+	node := cmd.Flags().String("node", "", "filter by node")
+	times := a.timeFlags(cmd)
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		q := url.Values{}
+		setIfNotEmpty(q, "node", *node)
+		if err := times(q); err != nil {
+			return err
+		}
+		s, err := a.optionalTenantSession(cmd, q)
+		if err != nil {
+			return err
+		}
+		header := []string{"TENANT", "NODE", "DETECTED", "STORED", "SAMPLED", "SPOOLED", "DROPPED", "MISSING", "ACCOUNT"}
+		return printList(cmd.Context(), a, s, listing{path: "/v1/events/ledger", query: q, cursor: "cursor"}, header, func(e fleet.EventLedger) []any {
+			dropped := uint64(0)
+			for _, n := range e.Dropped {
+				dropped += n
+			}
+			return []any{e.Tenant, e.Node, e.Detected, e.Stored, e.Sampled, e.Spooled, dropped, e.Missing, e.Explanation}
+		})
+	}
+	return cmd
+}
+
+// optionalTenantSession returns a session for listings that span tenants. It adds a tenant filter to q unless the
+// caller is an operator who selected no tenant.
+func (a *app) optionalTenantSession(cmd *cobra.Command, q url.Values) (*session, error) {
+	vendor, err := a.operatorWithoutTenant(cmd)
+	if err != nil {
+		return nil, err
+	}
+	if vendor {
+		return a.session()
+	}
+	s, err := a.tenantSession(cmd)
+	if err == nil {
+		q.Set("tenant", string(s.tenant))
+	}
+	return s, err
 }

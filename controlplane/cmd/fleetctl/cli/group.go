@@ -80,3 +80,87 @@ func (a *app) groupShow() *cobra.Command {
 		},
 	}
 }
+
+func (a *app) groupKeys() *cobra.Command {
+	return &cobra.Command{
+		Use: "keys NAME", Short: "Show a group's key epoch and rekey progress", Example: "  fleetctl group keys default", Args: exactArgs("NAME"),
+		Long: "Show a group's key epoch. A new epoch starts every 24 hours and whenever a node is revoked, so earlier\n" +
+			"keys cannot decrypt later deliveries. After 'group rekey', the output also shows how many\n" +
+			"certificates still use an old private key.",
+		ValidArgsFunction: firstArg(a.completeGroups),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			s, err := a.session()
+			if err != nil {
+				return err
+			}
+			return get(cmd.Context(), a, s, apiPath("groups", args[0], "keys"), a.showGroupKeys)
+		},
+	}
+}
+
+func (a *app) groupRekey() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "rekey NAME", Short: "Replace a group's keys and certificates after a node compromise", Args: exactArgs("NAME"),
+		Long: "Start a new key epoch and renew every certificate in the group with a new private key, as fast as the\n" +
+			"CA's rate limits allow. Revoke the compromised node first with 'fleetctl node revoke'.\n\n" +
+			"Each old certificate is served until its replacement is deployed, and is then revoked for key\n" +
+			"compromise (see 'fleetctl cert show HOST'). Uploaded certificates are neither renewed nor revoked:\n" +
+			"their owners are notified to replace them. Owners must also replace origin client certificates,\n" +
+			"which 'fleetctl group keys' lists.\n\n" +
+			"With --epoch-only, certificates keep their private keys, as in the daily rotation.",
+		Example:           "  fleetctl group rekey default --yes --reason 'node n7 was stolen from rack 3'",
+		ValidArgsFunction: firstArg(a.completeGroups),
+	}
+	yes := yesFlag(cmd)
+	var in client.GroupRekey
+	cmd.Flags().BoolVar(&in.EpochOnly, "epoch-only", false, "start a new epoch without replacing certificate keys")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if !in.EpochOnly {
+			if err := a.confirm(cmd, *yes, "replacing all private keys of group", args[0]); err != nil {
+				return err
+			}
+		}
+		s, err := a.session()
+		if err != nil {
+			return err
+		}
+		return call(cmd.Context(), a, s, http.MethodPost, apiPath("groups", args[0], "rekey"), in, func(e fleet.GroupEpoch) error {
+			next := "certificates keep their private keys"
+			if !in.EpochOnly {
+				next = "certificates are being renewed with new private keys; follow with 'fleetctl group keys " + string(e.Group) + "'"
+			}
+			return a.printLine("the keys of group %s are in epoch %d; %s", e.Group, e.Number, next)
+		})
+	}
+	return cmd
+}
+
+func (a *app) showGroupKeys(k client.GroupKeys) error {
+	t := newTable(a.Out)
+	t.row("group", k.Group)
+	t.row("epoch", k.Number)
+	cause := string(k.Cause)
+	if k.Node != "" {
+		cause += " (node " + string(k.Node) + ")"
+	}
+	t.row("cause", cause)
+	t.row("since", a.age(k.Since))
+	t.row("next", a.age(k.Next))
+	if !k.RekeyedAt.IsZero() {
+		t.row("rekeyed", a.age(k.RekeyedAt))
+		t.row("certificates with an old key", k.Waiting)
+		t.row("origin client certificates with an old key", len(k.Origins))
+	}
+	if err := t.flush(); err != nil || len(k.Origins) == 0 {
+		return err
+	}
+	o := newTable(a.Out, "TENANT", "HOST", "ORIGIN")
+	for _, c := range k.Origins {
+		o.row(c.Tenant, c.Host, c.Origin)
+	}
+	if err := o.flush(); err != nil {
+		return err
+	}
+	return a.printLine("these keys can impersonate the edge to the origin: have the owner distrust the old certificate, " +
+		"then set a new one with 'fleetctl origin set HOST ORIGIN --client-cert FILE --client-key FILE'")
+}

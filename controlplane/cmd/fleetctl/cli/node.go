@@ -1,8 +1,12 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
+	"net/http"
 	"net/url"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -225,6 +229,158 @@ func (a *app) nodeJoinToken() *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		in := client.JoinTokenCreate{Kind: fleet.JoinNode, Group: fleet.GroupName(groupName), Region: fleet.RegionName(region)}
 		return a.createJoinToken(cmd, in, *ttl, "pass it to the new node's supervisor")
+	}
+	return cmd
+}
+
+// patchesText summarizes a node's pending operating system updates.
+func patchesText(n client.NodeView) string {
+	if n.Patching == nil || n.Observed.Supervisor == nil {
+		return ""
+	}
+	s := n.Observed.Supervisor.System
+	var out []string
+	if s.Security.Count > 0 {
+		out = append(out, fmt.Sprintf("%d security", s.Security.Count))
+	}
+	if s.Other.Count > 0 {
+		out = append(out, fmt.Sprintf("%d other", s.Other.Count))
+	}
+	if !s.RebootSince.IsZero() {
+		out = append(out, "reboot")
+	}
+	if len(n.Patching.Overdue) > 0 {
+		out = append(out, "overdue")
+	}
+	if len(out) == 0 && s.Counted {
+		return "up to date"
+	}
+	return strings.Join(out, ", ")
+}
+
+// showSystem adds rows for a node's operating system and pending updates.
+func (a *app) showSystem(t *table, v client.NodeView) {
+	if v.Observed.Supervisor == nil {
+		return
+	}
+	s := v.Observed.Supervisor.System
+	t.row("system", s.OS+", kernel "+s.Kernel)
+	if !s.PackagesAt.IsZero() {
+		t.row("packages changed", a.age(s.PackagesAt))
+	}
+	if !s.PackageListsUpdatedAt.IsZero() {
+		t.row("last update check", a.age(s.PackageListsUpdatedAt))
+	}
+	for _, u := range []struct {
+		name string
+		fleet.PendingUpdates
+	}{{"security updates", s.Security}, {"other updates", s.Other}} {
+		if u.Count > 0 {
+			t.row(u.name, fmt.Sprintf("%d, oldest from %s", u.Count, a.age(u.Since)))
+		}
+	}
+	if !s.RebootSince.IsZero() {
+		t.row("reboot required since", a.age(s.RebootSince))
+	}
+	if p := s.Patch; p.Plan != "" {
+		t.row("patch plan", fmt.Sprintf("%s: %s %s", p.Plan, p.State, a.age(p.Since)))
+		if p.Reason != "" {
+			t.row("patch failed", p.Reason)
+		}
+	}
+	for _, reason := range v.Patching.Overdue {
+		t.row("patches overdue", reason)
+	}
+	if v.Patching.RequiredAction != "" {
+		t.row("required action", v.Patching.RequiredAction)
+	}
+}
+
+func (a *app) nodeLabel() *cobra.Command {
+	return &cobra.Command{
+		Use: "label NODE NAME=VALUE", Short: "Set or remove a node label", Args: exactArgs("NODE", "NAME=VALUE"), ValidArgsFunction: firstArg(a.completeNodes),
+		Long:    "Set a node label, which rollout waves can select on. An empty value removes the label.",
+		Example: "  fleetctl node label n1 tier=internal\n  fleetctl node label n1 tier=",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			name, value, ok := strings.Cut(args[1], "=")
+			if !ok {
+				return usagef(cmd, "invalid label %q: use NAME=VALUE, such as tier=internal", args[1])
+			}
+			s, err := a.session()
+			if err != nil {
+				return err
+			}
+			edit := func(n fleet.Node) any {
+				labels := fleet.NodeLabels{}
+				maps.Copy(labels, n.Spec.Labels)
+				if labels[name] = value; value == "" {
+					delete(labels, name)
+				}
+				return client.NodeUpdate{Labels: &labels}
+			}
+			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
+				return a.printLine("node %s has %s", n.ID, cmp.Or(n.Spec.Labels.String(), "no labels"))
+			})
+		},
+	}
+}
+
+func (a *app) nodeUnlock() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "unlock NODE", Short: "Unlock a node after a clone was detected", Args: exactArgs("NODE"), ValidArgsFunction: firstArg(a.completeNodes),
+		Long: "Unlock a node. A node is locked when two machines use its identity, for example after a disk was\n" +
+			"cloned. Both keep serving but receive no updates.\n\n" +
+			"First stop the duplicate and delete its data directory, or the node is locked again. The machine that\n" +
+			"last renewed its certificate keeps the identity. If that is the wrong machine, revoke the node and\n" +
+			"enroll the correct one again.",
+		Example: "  fleetctl node unlock n1 --reason 'the copy in rack 7 is off and wiped'",
+	}
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		s, err := a.session()
+		if err != nil {
+			return err
+		}
+		raw, err := s.Raw(cmd.Context(), http.MethodPost, apiPath("nodes", args[0], "unlock"), nil, nil)
+		if err != nil {
+			return err
+		}
+		return printResponse(a, raw, func(n fleet.Node) error {
+			return a.printLine("node %s unlocked; it reconnects on its next attempt", n.ID)
+		})
+	}
+	return cmd
+}
+
+func (a *app) nodeUpgrade() *cobra.Command {
+	var in client.NodeUpgrade
+	cmd := &cobra.Command{
+		Use: "upgrade NODE…", Short: "Upgrade self-managed nodes", Args: variadicArgs("NODE"), ValidArgsFunction: a.completeNodes,
+		Long: "Upgrade self-managed nodes, starting with one canary. A node that regresses rolls back automatically.\n" +
+			"Vendor-managed nodes are upgraded with 'fleetctl rollout start'.\n\n" +
+			"On a terminal the command shows progress. Ctrl-C detaches without stopping the upgrade.\n" +
+			"Exits 7 if the release is rolled back.",
+		Example: "  fleetctl node upgrade n1 n2\n  fleetctl node upgrade n1 --to 1.4.2 --allow-outage --wait\n  fleetctl node upgrade n1 n2 --ruleset --to 1.4.0",
+	}
+	cmd.Flags().StringVar(&in.Release, "to", "", "target release (default: the newest)")
+	cmd.Flags().BoolVar(&in.Ruleset, "ruleset", false, "upgrade the managed rules; requires naming all nodes of the group")
+	cmd.Flags().BoolVar(&in.AllowOutage, "allow-outage", false, "allow upgrading the only node in a region")
+	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false, "proceed despite open critical findings; requires --reason")
+	cmd.Flags().BoolVar(&in.Supersede, "supersede", false, "cancel the upgrade in progress instead of waiting for it")
+	completeFlag(cmd, "to", a.completeReleases)
+	f := followFlags(cmd)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		s, err := a.session()
+		if err != nil {
+			return err
+		}
+		for _, id := range args {
+			in.Nodes = append(in.Nodes, fleet.NodeID(id))
+		}
+		raw, err := s.Raw(cmd.Context(), http.MethodPost, apiPath("nodes", "upgrade"), nil, in)
+		if err != nil {
+			return err
+		}
+		return a.showStarted(cmd.Context(), s, raw, f)
 	}
 	return cmd
 }

@@ -1,13 +1,18 @@
 package cli
 
 import (
+	"cmp"
+	"context"
+	"fmt"
 	"net/http"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/edgefleet/edgefleet/controlplane/client"
 	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/rules"
 )
 
 func (a *app) ruleCommand() *cobra.Command {
@@ -206,4 +211,251 @@ func (a *app) showMatches(p client.Page[client.RuleMatch]) error {
 		t.row(m.Rule, m.AttackType, pointText(m.Point), m.Parameter)
 	}
 	return t.flush()
+}
+
+// ruleFlags define a rule, either by file or by one flag per field.
+type ruleFlags struct {
+	file, pattern, attackType, point, comment string
+	kind, mode, expires                       string
+	conditions, attackTypes, ruleIDs          []string
+	experimental                              bool
+}
+
+func newRuleFlags(cmd *cobra.Command) *ruleFlags {
+	r := &ruleFlags{}
+	f := cmd.Flags()
+	f.StringVarP(&r.file, "file", "f", "", "YAML or JSON file with the rule; - for standard input")
+	f.StringVar(&r.kind, "kind", string(fleet.RuleRegex), "rule kind")
+	f.StringSliceVar(&r.attackTypes, "attack-types", nil, "comma-separated attack types to block (vpatch) or ignore (disable_attack_type)")
+	f.StringSliceVar(&r.ruleIDs, "rules", nil, "comma-separated IDs of managed rules or detectors to disable")
+	f.StringVar(&r.mode, "mode", "", "mode to set, for rules of kind mode")
+	f.StringVar(&r.expires, "expires", "", "rule expiry, relative (12h, 30d) or absolute (2026-12-24T00:00:00Z)")
+	f.StringVar(&r.pattern, "pattern", "", "RE2 regular expression to match")
+	f.StringVar(&r.attackType, "type", string(fleet.AttackCustom), "attack type to report for matches")
+	f.StringArrayVar(&r.conditions, "condition", nil, "condition as type:point=value, such as equal:host=shop.example.com or absent:query[x]; repeatable")
+	f.StringVar(&r.point, "point", "", `point to inspect, as JSON such as [["post"],["json_doc"],["hash","user"]]`)
+	f.BoolVar(&r.experimental, "experimental", false, "report matches without blocking")
+	f.StringVar(&r.comment, "comment", "", "comment shown with the rule's events")
+	completeFlag(cmd, "type", completeWords(fleet.AttackTypes...))
+	completeFlag(cmd, "kind", completeWords(fleet.RuleKinds...))
+	completeFlag(cmd, "attack-types", completeWords(fleet.AttackTypes...))
+	completeFlag(cmd, "mode", completeWords(fleet.Modes...))
+	return r
+}
+
+// spec returns the rule defined by the flags, validated as nodes validate it. It returns nil if no rule flag is set.
+func (r *ruleFlags) spec(a *app, cmd *cobra.Command) (*fleet.RuleSpec, error) {
+	used := ""
+	for _, name := range []string{"pattern", "type", "condition", "point", "experimental", "comment", "kind", "attack-types", "rules", "mode", "expires"} {
+		if cmd.Flags().Changed(name) {
+			used = name
+		}
+	}
+	if r.file != "" {
+		if used != "" {
+			return nil, usagef(cmd, "-f and --%s are mutually exclusive", used)
+		}
+		return r.fromFile(a)
+	}
+	if r.pattern == "" && !cmd.Flags().Changed("kind") {
+		if used != "" {
+			return nil, usagef(cmd, "--pattern is required")
+		}
+		return nil, nil
+	}
+	switch fleet.RuleKind(r.kind) { //nolint:exhaustive // all other kinds can be defined with flags
+	case fleet.RuleRateLimit:
+		return nil, usagef(cmd, "create rules of kind rate_limit with 'fleetctl ratelimit add 10/s'")
+	case fleet.RuleResponseHeader, fleet.RuleBlockPage:
+		return nil, usagef(cmd, "a rule of kind %s must be defined in a file: use -f", r.kind)
+	}
+	spec, err := r.fromFlags(a, cmd)
+	if err != nil {
+		return nil, err
+	}
+	return spec, rules.Validate(*spec)
+}
+
+func (r *ruleFlags) fromFile(a *app) (*fleet.RuleSpec, error) {
+	b, err := a.readFile("file", r.file)
+	if err != nil {
+		return nil, err
+	}
+	spec := &fleet.RuleSpec{}
+	return spec, decodeYAML(r.file, b, spec, func() error { return rules.Validate(*spec) })
+}
+
+func (r *ruleFlags) fromFlags(a *app, cmd *cobra.Command) (*fleet.RuleSpec, error) {
+	spec := &fleet.RuleSpec{
+		Kind: fleet.RuleKind(r.kind), Pattern: r.pattern, Experimental: r.experimental, Comment: r.comment, Rules: r.ruleIDs, Mode: fleet.Mode(r.mode),
+	}
+	if spec.Kind == fleet.RuleRegex || cmd.Flags().Changed("type") {
+		spec.AttackType = fleet.AttackType(r.attackType)
+	}
+	for _, t := range r.attackTypes {
+		spec.AttackTypes = append(spec.AttackTypes, fleet.AttackType(t))
+	}
+	if r.expires != "" {
+		var err error
+		if spec.ExpiresAt, err = a.parseExpiry(cmd, r.expires); err != nil {
+			return nil, err
+		}
+	}
+	for _, text := range r.conditions {
+		kind, rest, ok := strings.Cut(text, ":")
+		if !ok {
+			return nil, usagef(cmd, "invalid condition %q: use --condition type:point=value, such as equal:host=shop.example.com", text)
+		}
+		c := fleet.RuleCondition{Type: fleet.ConditionType(kind)}
+		c.Point, c.Value = cutPoint(rest)
+		spec.Conditions = append(spec.Conditions, c)
+	}
+	if r.point != "" {
+		if err := fleet.DecodeStrict([]byte(r.point), &spec.Point); err != nil {
+			return nil, usagef(cmd, `--point %q is not a JSON list of lists such as [["post"],["json_doc"],["hash","user"]]: %v`, r.point, err)
+		}
+	}
+	return spec, nil
+}
+
+// cutPoint splits "point=value". The name in query[name] may itself contain "=".
+func cutPoint(text string) (point, value string) {
+	point, value, _ = strings.Cut(text, "=")
+	if name, rest, ok := strings.Cut(text, "]"); ok && strings.Contains(point, "[") {
+		return name + "]", strings.TrimPrefix(rest, "=")
+	}
+	return point, value
+}
+
+// ruleText summarizes a rule's definition.
+func ruleText(s fleet.RuleSpec) string {
+	types := make([]string, len(s.AttackTypes))
+	for i, t := range s.AttackTypes {
+		types[i] = string(t)
+	}
+	switch s.Kind {
+	case fleet.RuleRegex:
+		text := string(s.AttackType) + " " + s.Pattern
+		if s.Experimental {
+			text = "experimental " + text
+		}
+		return text
+	case fleet.RuleVPatch:
+		if len(types) > 0 {
+			return "blocks " + joinComma(types)
+		}
+		return strings.TrimSpace("blocks all " + s.Pattern)
+	case fleet.RuleDisableAttackType:
+		return joinComma(types)
+	case fleet.RuleDisableRule:
+		return joinComma(s.Rules)
+	case fleet.RuleMode:
+		return string(s.Mode)
+	case fleet.RuleResponseHeader:
+		return s.Header + ": " + s.Value
+	case fleet.RuleBlockPage:
+		if s.Page != nil {
+			return fmt.Sprintf("%s of %d bytes", s.Page.ContentType, len(s.Page.Body))
+		}
+	case fleet.RuleRateLimit:
+		if s.RateLimit != nil {
+			return limitText(*s.RateLimit)
+		}
+	case fleet.RuleSensitiveData:
+		return cmp.Or(s.Pattern, "the whole value")
+	}
+	return s.Pattern
+}
+
+// ruleExpiryText formats a rule's expiry time, or returns "" if it has none.
+func ruleExpiryText(r client.RuleView) string {
+	switch {
+	case r.Expired:
+		return "expired " + r.Spec.ExpiresAt.UTC().Format(time.RFC3339)
+	case r.Spec.ExpiresAt.IsZero():
+		return ""
+	}
+	return r.Spec.ExpiresAt.UTC().Format(time.RFC3339)
+}
+
+// parseExpiry parses an RFC 3339 time or a duration from now, such as "12h" or "30d".
+func (a *app) parseExpiry(cmd *cobra.Command, text string) (time.Time, error) {
+	if t, err := time.Parse(time.RFC3339, text); err == nil {
+		return t.UTC(), nil
+	}
+	ago, err := a.parseTime(cmd, text)
+	now := a.Now()
+	if err != nil || !ago.Before(now) {
+		return time.Time{}, usagef(cmd, "invalid --expires %q: use a duration such as 12h or 30d, or a timestamp such as 2026-12-24T00:00:00Z", text)
+	}
+	return now.Add(now.Sub(ago)).UTC().Truncate(time.Second), nil
+}
+
+func isFalsePositiveFix(s fleet.RuleSpec) bool {
+	return s.Kind == fleet.RuleDisableAttackType || s.Kind == fleet.RuleDisableRule
+}
+
+// showImpact prints the hits that a false-positive fix would have suppressed. It does nothing for other rules.
+func (a *app) showImpact(ctx context.Context, s *session, spec fleet.RuleSpec) error {
+	if !isFalsePositiveFix(spec) || a.isJSON() {
+		return nil
+	}
+	return call(ctx, a, s, http.MethodPost, s.path("rules", "impact"), client.RuleImpact{Spec: spec}, a.showRuleImpact)
+}
+
+func (a *app) showRuleImpact(t client.RuleImpactResult) error {
+	share := fmt.Sprintf("%d of %d", t.MatchedHits, t.Events)
+	if t.Partial {
+		share += " (the newest)"
+	}
+	if err := a.printLine("suppresses findings in %s hits of the last %d days: %.1f %%", share, t.Days, 100*t.Share); err != nil {
+		return err
+	}
+	for _, id := range t.Examples {
+		if err := a.printLine("  %s", id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// failFlag registers --fail and returns its parser. The parser returns a function that updates a policy, or nil if the
+// flag is not set.
+func failFlag(cmd *cobra.Command) func(*cobra.Command) (func(fleet.FailPolicy) (fleet.FailPolicy, error), error) {
+	given := cmd.Flags().StringToString("fail", nil, "forward (CAUSE=open) or reject (CAUSE=close) requests that cannot be inspected; causes are timeout (default close), engine_error, over_limit and config_not_loaded (default open)")
+	return func(cmd *cobra.Command) (func(fleet.FailPolicy) (fleet.FailPolicy, error), error) {
+		change := func(p fleet.FailPolicy) (fleet.FailPolicy, error) {
+			for _, cause := range fleet.FailCauses {
+				a, ok := (*given)[string(cause)]
+				if !ok {
+					continue
+				}
+				var err error
+				if p, err = p.With(cause, fleet.FailAction(a)); err != nil {
+					return p, err
+				}
+			}
+			return p, nil
+		}
+		for cause, action := range *given {
+			if _, err := (fleet.FailPolicy{}).With(fleet.FailCause(cause), fleet.FailAction(action)); err != nil || action == "" {
+				return nil, usagef(cmd, "invalid --fail %s=%s: use engine_error, over_limit, timeout or config_not_loaded with =open or =close", cause, action)
+			}
+		}
+		if len(*given) == 0 {
+			return nil, nil
+		}
+		return change, nil
+	}
+}
+
+// failText describes a fail policy. It returns "" for one that behaves like the default.
+func failText(p fleet.FailPolicy) string {
+	var changed []string
+	for _, cause := range fleet.FailCauses {
+		if action := p.ActionFor(cause); action != (fleet.FailPolicy{}).ActionFor(cause) {
+			changed = append(changed, string(cause)+"="+string(action))
+		}
+	}
+	return strings.Join(changed, ", ")
 }

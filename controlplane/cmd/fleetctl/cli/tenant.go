@@ -1,10 +1,14 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"net/netip"
 	"slices"
+	"strconv"
+	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -225,4 +229,251 @@ func (a *app) tenantDelete() *cobra.Command {
 		return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, fmt.Sprintf("tenant %s deleted", args[0]))
 	}
 	return cmd
+}
+
+// groupCanary returns the command that shows or sets a group's canary policy for tenant changes.
+func (a *app) groupCanary() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "canary GROUP", Short: "Show or set the canary bake time for tenant changes", Args: exactArgs("GROUP"), ValidArgsFunction: firstArg(a.completeGroups),
+		Long: "A tenant's rule or host change is deployed to one node of the group first, the canary. It is promoted\n" +
+			"to the other nodes after a bake with no rejection, crash, panic or increase in errors. Certificates and\n" +
+			"hosts without traffic skip the canary. In a single-node group, that node is the canary.\n\n" +
+			"Kill switch waves use the same bake time, and always start with a canary even if it is 0.",
+		Example: "  fleetctl group canary default\n  fleetctl group canary default --bake 10s\n  fleetctl group canary default --bake 0   # to all nodes at once",
+	}
+	bake := cmd.Flags().Duration("bake", fleet.DefaultBake, "canary bake time; 0 deploys changes to all nodes at once")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		s, err := a.session()
+		if err != nil {
+			return err
+		}
+		path := apiPath("groups", args[0], "canary")
+		showPolicy := func(p fleet.CanaryPolicy) error {
+			if p.BakeSeconds == 0 {
+				return a.printLine("group %s has no canary: changes go to all nodes at once", p.Group)
+			}
+			return a.printLine("group %s: tenant changes bake on a canary for %s before promotion", p.Group, p.Bake())
+		}
+		if !cmd.Flags().Changed("bake") {
+			return get(cmd.Context(), a, s, path, showPolicy)
+		}
+		if *bake != bake.Truncate(time.Second) {
+			return fleet.Invalid("bake", "%s is not a whole number of seconds", *bake)
+		}
+		return call(cmd.Context(), a, s, http.MethodPost, path, client.CanarySet{BakeSeconds: int(bake.Seconds())}, showPolicy)
+	}
+	return cmd
+}
+
+func (a *app) tenantChanges() *cobra.Command {
+	return &cobra.Command{
+		Use: "changes", Short: "List tenants with changes that are not fully deployed", Args: exactArgs(), Example: "  fleetctl tenant changes",
+		Long: "List tenants whose changes are queued for the canary, baking on it, stopped by it, or quarantined.",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			s, err := a.session()
+			if err != nil {
+				return err
+			}
+			return printList(cmd.Context(), a, s, listing{path: apiPath("changes")}, []string{"TENANT", "STATE", "NODE", "SINCE", "REASON"}, func(c fleet.ChangeStatus) []any {
+				if c.Quarantine != nil {
+					return []any{c.Tenant, "quarantined", "", a.age(c.Quarantine.At), c.Quarantine.Reason}
+				}
+				return []any{c.Tenant, c.State, c.Node, a.age(c.Since), c.Reason}
+			})
+		},
+	}
+}
+
+func (a *app) tenantQuarantine() *cobra.Command {
+	return &cobra.Command{
+		Use: "quarantine ID", Short: "Freeze a tenant's deployed configuration", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
+		Long: "Keep the nodes on the tenant's currently deployed rules and hosts. Later changes are stored but not\n" +
+			"deployed, and a change on the canary is rolled back. Certificates are still renewed, new hosts are\n" +
+			"still served, and other tenants are unaffected. --reason is required and is shown to the tenant.",
+		Example: "  fleetctl tenant quarantine acme --reason 'its rules are written by a broken script'\n  fleetctl tenant unquarantine acme",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if a.flags.reason == "" {
+				return fleet.Invalid("reason", "--reason is required for a quarantine and is shown to the tenant")
+			}
+			return a.changeTenant(cmd, args[0], "quarantine", "tenant %s is quarantined; to lift the quarantine, run: fleetctl tenant unquarantine %[1]s")
+		},
+	}
+}
+
+func (a *app) tenantUnquarantine() *cobra.Command {
+	return &cobra.Command{
+		Use: "unquarantine ID", Short: "Lift a tenant's quarantine", Args: exactArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
+		Example: "  fleetctl tenant unquarantine acme --reason 'the script is fixed'",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.changeTenant(cmd, args[0], "unquarantine", "quarantine of tenant %s lifted; pending changes go to the canary now")
+		},
+	}
+}
+
+func (a *app) changeTenant(cmd *cobra.Command, id, verb, done string) error {
+	s, err := a.session()
+	if err != nil {
+		return err
+	}
+	return call(cmd.Context(), a, s, http.MethodPost, apiPath("tenants", id, verb), nil, func(c fleet.ChangeStatus) error { return a.printLine(done, c.Tenant) })
+}
+
+func (a *app) tenantDataManifest() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "data-manifest [ID]", Short: "List the tenant data that leaves the nodes", Args: maxArgs("ID"), ValidArgsFunction: firstArg(a.completeTenants),
+		Long: "List every kind of message that nodes send for a tenant, with its destination, trigger, fields and\n" +
+			"volume. Fields derived from requests are marked, and are masked before they leave the node.\n" +
+			"Requests themselves go only to the tenant's origins.",
+		Example: "  fleetctl tenant data-manifest\n  fleetctl tenant data-manifest acme --fields",
+	}
+	fields := cmd.Flags().Bool("fields", false, "list every field")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if len(args) > 0 {
+			a.flags.tenant = args[0]
+		}
+		s, err := a.tenantSession(cmd)
+		if err != nil {
+			return err
+		}
+		return get(cmd.Context(), a, s, s.path("data-manifest"), func(m client.DataManifest) error { return a.showDataManifest(m, *fields) })
+	}
+	return cmd
+}
+
+func (a *app) showDataManifest(m client.DataManifest, fields bool) error {
+	t := newTable(a.Out, "DATA", "DESTINATION", "WHEN", "VOLUME", "REQUEST FIELDS")
+	for _, c := range m.Classes {
+		var requestFields []string
+		for _, f := range c.Fields {
+			if f.FromRequest {
+				requestFields = append(requestFields, f.Name[strings.LastIndexByte(f.Name, '.')+1:])
+			}
+		}
+		volume := ""
+		if c.Unit != "" {
+			volume = strings.TrimSpace(strconv.FormatUint(c.Count, 10) + " " + c.Unit)
+		}
+		t.row(c.Name, c.Destination, c.When, volume, strings.Join(requestFields, ", "))
+	}
+	if err := t.flush(); err != nil || !fields {
+		return err
+	}
+	for _, c := range m.Classes {
+		if err := a.printLine("\n%s (%s)", c.Name, strings.Join(c.Transports, ", ")); err != nil {
+			return err
+		}
+		t := newTable(a.Out)
+		for _, f := range c.Fields {
+			t.row("  "+f.Name, f.Description)
+		}
+		if err := t.flush(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (a *app) tenantUpdatePolicy() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "update-policy", Short: "Show or set a customer's update policy", Args: exactArgs(),
+		Long: "Show or set when rollouts may update a customer's dedicated node group. Omitted settings are unchanged.\n\n" +
+			"If the vendor's policy differs, the more restrictive setting applies. Emergency rollouts ignore the " +
+			"ring\n" +
+			"and windows, but not a hold.",
+		Example: "  fleetctl tenant update-policy --ring 2 --window 'sat,sun 02:00-05:00'\n  fleetctl tenant update-policy --hold 720h --pin 1.4.2\n  fleetctl tenant update-policy --hold 0 --window always",
+	}
+	f := cmd.Flags()
+	ring := f.Int("ring", 0, "release ring, from 0 (first) to 3 (last)")
+	texts := f.StringArray("window", nil, "update window in UTC as '[DAY,DAY ]HH:MM-HH:MM', or 'always'; repeatable")
+	hold := f.Duration("hold", 0, "duration for which rollouts are held; 0 lifts a hold or pin")
+	pin := f.String("pin", "", "release that is exempt from --hold, along with patches and managed rules")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if *pin != "" && *hold <= 0 {
+			return usagef(cmd, "--pin requires --hold to set its duration")
+		}
+		windows, err := parseWindows(*texts)
+		if err != nil {
+			return err
+		}
+		s, err := a.tenantSession(cmd)
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc([]string{"ring", "window", "hold"}, f.Changed) {
+			return get(cmd.Context(), a, s, s.path(), a.showUpdatePolicy)
+		}
+		t, err := client.Get[fleet.Tenant](cmd.Context(), s.Client, s.path(), nil)
+		if err != nil {
+			return err
+		}
+		policy := cmp.Or(t.Spec.UpdatePolicy, &fleet.UpdatePolicy{})
+		if f.Changed("ring") {
+			policy.Ring = *ring
+		}
+		if f.Changed("window") {
+			policy.Windows = windows
+		}
+		if *hold > 0 {
+			policy.HoldUntil, policy.Pin = a.Now().Add(*hold).UTC(), *pin
+		} else if f.Changed("hold") {
+			policy.HoldUntil, policy.Pin = time.Time{}, ""
+		}
+		raw, err := s.Raw(cmd.Context(), http.MethodPut, s.path("update-policy"), nil, policy, client.IfMatch(t))
+		if err != nil {
+			return err
+		}
+		return printResponse(a, raw, a.showUpdatePolicy)
+	}
+	return cmd
+}
+
+func (a *app) showUpdatePolicy(t fleet.Tenant) error {
+	policy, out := cmp.Or(t.Spec.UpdatePolicy, &fleet.UpdatePolicy{}), newTable(a.Out)
+	out.row("ring", policy.Ring)
+	if len(policy.Windows) == 0 {
+		out.row("window", "always")
+	}
+	for _, w := range policy.Windows {
+		out.row("window", windowText(w)+" UTC")
+	}
+	if policy.HoldUntil.After(a.Now()) {
+		out.row("held until", policy.HoldUntil.Format(time.RFC3339))
+		out.row("pinned to", policy.Pin)
+	}
+	return out.flush()
+}
+
+var weekdays = []string{"sun", "mon", "tue", "wed", "thu", "fri", "sat"}
+
+const daySpan = "%02d:%02d-%02d:%02d"
+
+func windowText(w fleet.Window) string {
+	var days []string
+	for _, d := range w.Days {
+		days = append(days, strings.ToLower(d.String()[:3]))
+	}
+	return strings.TrimSpace(strings.Join(days, ",") + " " + fmt.Sprintf(daySpan, w.From/60, w.From%60, w.To/60, w.To%60))
+}
+
+// parseWindows parses update windows. It accepts only the format of windowText.
+func parseWindows(texts []string) (windows []fleet.Window, err error) {
+	if slices.Contains(texts, "always") {
+		return nil, nil
+	}
+	for _, text := range texts {
+		w, span := fleet.Window{Owner: fleet.Client}, text
+		if days, rest, ok := strings.Cut(text, " "); ok {
+			span = rest
+			for day := range strings.SplitSeq(days, ",") {
+				w.Days = append(w.Days, time.Weekday(slices.Index(weekdays, day)))
+			}
+		}
+		var n [4]int
+		_, err := fmt.Sscanf(span, daySpan, &n[0], &n[1], &n[2], &n[3])
+		if w.From, w.To = 60*n[0]+n[1], 60*n[2]+n[3]; err != nil || windowText(w) != text || w.From >= w.To {
+			return nil, fleet.Invalid("window", "invalid window %q: use a form such as 'sat,sun 02:00-05:00' or 22:00-24:00, and split windows at midnight", text)
+		}
+		windows = append(windows, w)
+	}
+	return windows, nil
 }

@@ -308,3 +308,173 @@ func (a *app) completeReleases(cmd *cobra.Command, _ []string, _ string) ([]stri
 	s, err := a.session()
 	return complete(cmd, s, err, func() listing { return listing{path: "/v1/releases"} }, "version")
 }
+
+func (a *app) releasePromote() *cobra.Command {
+	var in client.ReleasePromote
+	cmd := &cobra.Command{
+		Use: "promote VERSION", Short: "Promote a release to the next ring", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
+		Long: "Make a release available to the node groups of the next ring. A new release is available to ring 0,\n" +
+			"the default ring of a group. Promotion requires a successful rollout in the previous ring and no open\n" +
+			"critical findings. It does not start a rollout.",
+		Example: "  fleetctl release promote 1.4.2 --reason 'a week on our own sites'",
+	}
+	cmd.Flags().BoolVar(&in.IgnoreFindings, "ignore-findings", false, "proceed despite open critical findings; requires --reason")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		s, err := a.session()
+		if err != nil {
+			return err
+		}
+		return call(cmd.Context(), a, s, http.MethodPost, apiPath("releases", args[0], "promote"), in, func(p updates.Summary) error {
+			return a.printLine("release %s promoted to ring %d; to deploy it, run: fleetctl rollout start %[1]s --group GROUP", args[0], p.Promotions[args[0]].Ring)
+		})
+	}
+	return cmd
+}
+
+func (a *app) releaseHold() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "hold VERSION", Short: "Hold vendor rollouts of a release in all groups", Args: exactArgs("VERSION"), ValidArgsFunction: firstArg(a.completeReleases),
+		Long: "Hold vendor rollouts of a release in all groups by creating a freeze. Nodes keep their current release.\n" +
+			"No signatures are required.",
+		Example: "  fleetctl release hold 1.4.2 --for 48h --reason 'ticket 8'",
+	}
+	ttl := cmd.Flags().Duration("for", 24*time.Hour, "duration of the hold")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		return a.createFreeze(cmd.Context(), client.FreezeCreate{Only: args[0], Expires: a.Now().Add(*ttl).UTC()})
+	}
+	return cmd
+}
+
+func (a *app) releaseFinding() *cobra.Command {
+	cmd := commandGroup("finding", "Track vulnerabilities in releases", "", a.findingAdd(), a.findingList(), a.findingClose())
+	cmd.Aliases = []string{"findings"}
+	return cmd
+}
+
+func (a *app) findingAdd() *cobra.Command {
+	var in client.ReleaseFindingAdd
+	cmd := &cobra.Command{
+		Use: "add VERSION NAME", Short: "Record a vulnerability in a release", Args: exactArgs("VERSION", "NAME"), ValidArgsFunction: firstArg(a.completeReleases),
+		Long: "Record a vulnerability in a release. An open critical finding blocks rollouts of the release unless\n" +
+			"--ignore-findings is set. Nodes that run the release are overdue after 7 days (critical), 30 (high),\n" +
+			"90 (medium) or 180 (low).",
+		Example: "  fleetctl release finding add 1.4.2 cve-2027-1234 --severity critical --note 'a request crashes the worker'",
+	}
+	cmd.Flags().StringVar((*string)(&in.Severity), "severity", "", "severity: critical, high, medium or low")
+	cmd.Flags().StringVar(&in.Note, "note", "", "additional details")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		s, err := a.session()
+		if err != nil {
+			return err
+		}
+		in.Release, in.Name = args[0], strings.ToLower(args[1])
+		return call(cmd.Context(), a, s, http.MethodPost, apiPath("release-findings"), in, func(f fleet.ReleaseFinding) error {
+			return a.printLine("%s is open", f)
+		})
+	}
+	return cmd
+}
+
+func (a *app) findingList() *cobra.Command {
+	return &cobra.Command{
+		Use: "list", Short: "List release findings", Example: "  fleetctl release finding list", Args: exactArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			s, err := a.session()
+			if err != nil {
+				return err
+			}
+			return printList(cmd.Context(), a, s, listing{path: apiPath("release-findings")}, []string{"RELEASE", "NAME", "SEVERITY", "FOUND", "CLOSED", "NOTE"}, func(f fleet.ReleaseFinding) []any {
+				return []any{f.Release, f.Name, f.Severity, a.age(f.CreatedAt), f.CloseReason, f.Note}
+			})
+		},
+	}
+}
+
+func (a *app) findingClose() *cobra.Command {
+	return &cobra.Command{
+		Use: "close VERSION NAME", Short: "Close a finding", Args: exactArgs("VERSION", "NAME"), ValidArgsFunction: firstArg(a.completeReleases),
+		Example: "  fleetctl release finding close 1.4.2 cve-2027-1234 --reason 'the code is never called'",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			s, err := a.session()
+			if err != nil {
+				return err
+			}
+			return call(cmd.Context(), a, s, http.MethodPost, apiPath("release-findings", args[0], strings.ToLower(args[1]), "close"), nil, func(f fleet.ReleaseFinding) error {
+				return a.printLine("%s is closed", f)
+			})
+		},
+	}
+}
+
+func (a *app) releasePatch() *cobra.Command {
+	return commandGroup("patch", "Manage operating system patch plans", "A patch plan lists exact package versions. It is signed and published as part of the release list.\n"+
+		"Deploy it with 'fleetctl rollout start NAME'.", a.releasePatchAdd(), a.releasePatchWithdraw())
+}
+
+func (a *app) releasePatchAdd() *cobra.Command {
+	var p fleet.PatchPlan
+	var packages []string
+	var severity fleet.FindingSeverity
+	var expires time.Duration
+	cmd := &cobra.Command{
+		Use: "add FILE NAME", Short: "Add a patch plan to a release list for signing", Args: exactArgs("FILE", "NAME"),
+		Long: "Add a patch plan to the release list in FILE for signing. This command works offline.\n\n" +
+			"Nodes install only the listed packages. If a dependency is missing, they reject the plan and report it.",
+		Example: "  fleetctl release patch add releases.json 2027-07-openssl --for CVE-2027-1234 --os 'debian 12' --package openssl=3.0.17-1~deb12u2,libssl3=3.0.17-1~deb12u2 --reboot",
+	}
+	cmd.Flags().StringVar(&p.Description, "for", "", "purpose of the plan, such as the vulnerabilities that it fixes")
+	cmd.Flags().StringVar(&p.OS, "os", "", "operating system release, as shown by 'fleetctl node show'")
+	cmd.Flags().StringSliceVar(&packages, "package", nil, "package as PACKAGE=VERSION; repeatable")
+	cmd.Flags().BoolVar(&p.Reboot, "reboot", false, "reboot the node after patching")
+	cmd.Flags().StringVar((*string)(&severity), "severity", "", "severity of the fixed issue; unpatched nodes are overdue after 7 days (critical), 30 (high), 90 (medium) or 180 (low)")
+	completeFlag(cmd, "severity", completeWords(fleet.FindingCritical, fleet.FindingHigh, fleet.FindingMedium, fleet.FindingLow))
+	expiresFlag(cmd, &expires)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		p.Name = args[1]
+		if severity != "" {
+			if err := severity.Validate(); err != nil {
+				return err
+			}
+			p.Due = severity.Due(a.Now().UTC().Truncate(24 * time.Hour))
+		}
+		for _, text := range packages {
+			name, version, ok := strings.Cut(text, "=")
+			if !ok {
+				return usagef(cmd, "invalid package %q: use PACKAGE=VERSION, such as openssl=3.0.17-1~deb12u2", text)
+			}
+			p.Packages = append(p.Packages, fleet.PackageVersion{Name: name, Version: version})
+		}
+		return a.changeRepository(args[0], func(r updates.Repository) (updates.Repository, error) { return r.AddPlan(p, a.Now().Add(expires)) })
+	}
+	return cmd
+}
+
+func (a *app) releasePatchWithdraw() *cobra.Command {
+	var expires time.Duration
+	cmd := &cobra.Command{
+		Use: "withdraw FILE NAME", Short: "Withdraw a patch plan from a release list", Args: exactArgs("FILE", "NAME"),
+		Example: "  fleetctl release patch withdraw releases.json 2027-07-openssl",
+	}
+	expiresFlag(cmd, &expires)
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
+		return a.changeRepository(args[0], func(r updates.Repository) (updates.Repository, error) {
+			return r.WithdrawPlan(args[1], a.Now().Add(expires))
+		})
+	}
+	return cmd
+}
+
+// patchPlanText formats a plan's packages, reboot requirement and due date.
+func patchPlanText(p fleet.PatchPlan) string {
+	text := make([]string, len(p.Packages))
+	for i, k := range p.Packages {
+		text[i] = k.Name + "=" + k.Version
+	}
+	if p.Reboot {
+		text = append(text, "reboot")
+	}
+	if !p.Due.IsZero() {
+		text = append(text, "due "+p.Due.UTC().Format(time.DateOnly))
+	}
+	return joinComma(text)
+}

@@ -20,7 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/keyring"
 )
 
-// memory is a backend whose contents and failures the tests see.
+// memory is an in-memory backend with injectable failures.
 type memory struct {
 	mu   sync.Mutex
 	m    map[string][]byte
@@ -107,7 +107,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestStoredValuesAreSealedAndLoadedBack(t *testing.T) {
+func TestStore_EncryptsValues(t *testing.T) {
 	s, kv := newStore(t)
 	secret := []byte("-----BEGIN EC PRIVATE KEY-----")
 	must(t, s.Store(t.Context(), "acme/ca/users/a/a.key", secret))
@@ -117,7 +117,7 @@ func TestStoredValuesAreSealedAndLoadedBack(t *testing.T) {
 		t.Errorf("loaded %q", got)
 	}
 	if raw := kv.m["acme/ca/users/a/a.key"]; len(raw) == 0 || bytes.Contains(raw, secret) {
-		t.Errorf("the store holds %q", raw)
+		t.Errorf("backend contains %q, want ciphertext", raw)
 	}
 	must(t, s.Store(t.Context(), "acme/ca/users/a/a.key", []byte("two")))
 	if got, err = s.Load(t.Context(), "acme/ca/users/a/a.key"); err != nil || string(got) != "two" {
@@ -125,7 +125,7 @@ func TestStoredValuesAreSealedAndLoadedBack(t *testing.T) {
 	}
 }
 
-func TestAValueMovedToAnotherKeyDoesNotOpen(t *testing.T) {
+func TestStore_BindsValueToKey(t *testing.T) {
 	s, kv := newStore(t)
 	must(t, s.Store(t.Context(), "a", []byte("x")))
 	kv.m["b"] = kv.m["a"]
@@ -134,11 +134,11 @@ func TestAValueMovedToAnotherKeyDoesNotOpen(t *testing.T) {
 	}
 	kv.m["c"] = []byte("{")
 	if _, err := s.Load(t.Context(), "c"); !errors.Is(err, fleet.ErrCorrupt) {
-		t.Errorf("broken value: %v", err)
+		t.Errorf("malformed value: %v", err)
 	}
 }
 
-func TestContractOfDirectories(t *testing.T) {
+func TestStore_Directories(t *testing.T) {
 	s, _ := newStore(t)
 	ctx := t.Context()
 	for _, k := range []string{"acme/ca/users/x/x.json", "acme/ca/users/x/x.key", "acme/ca/users/y/y.key", "acme/ca2/z"} {
@@ -170,11 +170,11 @@ func TestContractOfDirectories(t *testing.T) {
 	must(t, s.Delete(ctx, "acme/ca"))
 	must(t, s.Delete(ctx, "acme/ca"))
 	if d := cmp.Diff([]string{"acme", "acme/ca2", "acme/ca2/z"}, list("", true)); d != "" {
-		t.Error("deleting a directory deletes what is below it and nothing else:", d)
+		t.Error("keys after deleting a directory (-want +got):", d)
 	}
 }
 
-func TestStat(t *testing.T) {
+func TestStore_Stat(t *testing.T) {
 	s, kv := newStore(t)
 	must(t, s.Store(t.Context(), "d/f", []byte("12345")))
 	f, err := s.Stat(t.Context(), "d/f")
@@ -187,7 +187,7 @@ func TestStat(t *testing.T) {
 	}
 }
 
-func TestMissingKeysAreErrNotExist(t *testing.T) {
+func TestStore_MissingKeys(t *testing.T) {
 	s, _ := newStore(t)
 	_, loadErr := s.Load(t.Context(), "no")
 	_, statErr := s.Stat(t.Context(), "no")
@@ -199,7 +199,7 @@ func TestMissingKeysAreErrNotExist(t *testing.T) {
 	}
 }
 
-func TestErrorsOfTheStoreAreHandedThrough(t *testing.T) {
+func TestStore_PropagatesBackendErrors(t *testing.T) {
 	s, kv := newStore(t)
 	must(t, s.Store(t.Context(), "k", []byte("v")))
 	kv.fail = fleet.ErrUnavailable
@@ -211,11 +211,11 @@ func TestErrorsOfTheStoreAreHandedThrough(t *testing.T) {
 		}
 	}
 	if s.Exists(t.Context(), "k") {
-		t.Error("exists although the store cannot say")
+		t.Error("Exists() = true while the backend fails")
 	}
 }
 
-func TestWithoutTheKeyEncryptionKeyNothingIsStored(t *testing.T) {
+func TestStore_WithoutKEK(t *testing.T) {
 	full, kv := newStore(t)
 	must(t, full.Store(t.Context(), "k", []byte("v")))
 	s := certstore.New(kv, nil)
@@ -226,11 +226,11 @@ func TestWithoutTheKeyEncryptionKeyNothingIsStored(t *testing.T) {
 		}
 	}
 	if len(kv.m) != 1 {
-		t.Error("something was stored unsealed")
+		t.Error("a value was stored without encryption")
 	}
 }
 
-func TestLimits(t *testing.T) {
+func TestStore_Limits(t *testing.T) {
 	s, _ := newStore(t)
 	for name, err := range map[string]error{
 		"key":   s.Store(t.Context(), strings.Repeat("k", certstore.MaxKeyBytes+1), nil),
@@ -242,7 +242,7 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-func TestLocksExcludeAndHonourTheirContext(t *testing.T) {
+func TestLock_ExclusionAndCancellation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, _ := newStore(t)
 		ctx := t.Context()
@@ -252,7 +252,7 @@ func TestLocksExcludeAndHonourTheirContext(t *testing.T) {
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		if err := s.Lock(short, "a"); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("waiting beyond the deadline: %v", err)
+			t.Errorf("Lock() = %v, want context.DeadlineExceeded", err)
 		}
 
 		got := make(chan error, 1)
@@ -260,7 +260,7 @@ func TestLocksExcludeAndHonourTheirContext(t *testing.T) {
 		synctest.Wait()
 		select {
 		case err := <-got:
-			t.Fatalf("a held lock was given twice: %v", err)
+			t.Fatalf("acquired a held lock: %v", err)
 		default:
 		}
 		must(t, s.Unlock(ctx, "a"))
@@ -272,7 +272,7 @@ func TestLocksExcludeAndHonourTheirContext(t *testing.T) {
 	})
 }
 
-func TestLockUnderContention(t *testing.T) {
+func TestLock_Contention(t *testing.T) {
 	s, _ := newStore(t)
 	var wg sync.WaitGroup
 	counter := 0
@@ -290,40 +290,40 @@ func TestLockUnderContention(t *testing.T) {
 	}
 	wg.Wait()
 	if counter != 50 {
-		t.Errorf("%d of 50", counter)
+		t.Errorf("counter = %d, want 50", counter)
 	}
 }
 
-func TestTheContractOfStorage(t *testing.T) {
+func TestStore_Conformance(t *testing.T) {
 	_, kv := newStore(t)
 	kek, err := keyring.NewKEK()
 	must(t, err)
-	one, another := certstore.New(kv, kek), certstore.New(kv, kek)
-	storetest.Run(t, one, another)
+	first, second := certstore.New(kv, kek), certstore.New(kv, kek)
+	storetest.Run(t, first, second)
 }
 
-func TestALockIsHeldByRenewalAndFreeOnceItsHolderIsGone(t *testing.T) {
+func TestLock_LeaseRenewalAndExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		one, kv := newStore(t)
-		another := certstore.New(kv, nil)
+		first, kv := newStore(t)
+		second := certstore.New(kv, nil)
 		alive, die := context.WithCancel(t.Context())
-		must(t, one.Lock(alive, "a"))
+		must(t, first.Lock(alive, "a"))
 		time.Sleep(10 * time.Minute)
-		if taken, err := another.TryLock(t.Context(), "a"); taken || err != nil {
-			t.Fatalf("a lock whose holder lives: %v, %v", taken, err)
+		if taken, err := second.TryLock(t.Context(), "a"); taken || err != nil {
+			t.Fatalf("TryLock() with a live holder = %v, %v", taken, err)
 		}
 		die()
-		began := time.Now()
-		must(t, another.Lock(t.Context(), "a"))
-		if waited := time.Since(began); waited < 10*time.Second || waited > time.Minute {
-			t.Errorf("taken over after %v", waited)
+		start := time.Now()
+		must(t, second.Lock(t.Context(), "a"))
+		if waited := time.Since(start); waited < 10*time.Second || waited > time.Minute {
+			t.Errorf("acquired after %v, want 10s to 1m", waited)
 		}
-		if err := one.Unlock(t.Context(), "a"); !errors.Is(err, fleet.ErrConflict) {
-			t.Errorf("the one that lost it unlocks it: %v", err)
+		if err := first.Unlock(t.Context(), "a"); !errors.Is(err, fleet.ErrConflict) {
+			t.Errorf("Unlock() by the former holder = %v, want ErrConflict", err)
 		}
-		if taken, _ := one.TryLock(t.Context(), "a"); taken {
-			t.Error("the lock was given twice")
+		if taken, _ := first.TryLock(t.Context(), "a"); taken {
+			t.Error("acquired a held lock")
 		}
-		must(t, another.Unlock(t.Context(), "a"))
+		must(t, second.Unlock(t.Context(), "a"))
 	})
 }

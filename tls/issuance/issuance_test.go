@@ -26,49 +26,49 @@ import (
 	"github.com/edgefleet/edgefleet/tls/issuance/pebbletest"
 )
 
-// edge answers challenges: HTTP-01 as an edge would, DNS-01 as a resolver that follows the delegated CNAME.
-type edge struct {
-	mu        sync.Mutex
-	answers   map[string]fleet.Challenge // by token
-	presented []fleet.Challenge
-	refuse    error
-	lie       bool
+// fakeEdge serves challenges: HTTP-01 as a node would, and DNS-01 as a resolver that follows the delegated CNAME.
+type fakeEdge struct {
+	mu            sync.Mutex
+	challenges    map[string]fleet.Challenge // by token
+	presented     []fleet.Challenge
+	presentErr    error
+	wrongResponse bool
 }
 
-func (e *edge) Present(_ context.Context, c fleet.Challenge) error {
+func (e *fakeEdge) Present(_ context.Context, c fleet.Challenge) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.presented = append(e.presented, c)
-	if e.refuse != nil {
-		return e.refuse
+	if e.presentErr != nil {
+		return e.presentErr
 	}
-	if e.lie {
+	if e.wrongResponse {
 		c.Response = "something else"
 	}
-	e.answers[c.Token] = c
+	e.challenges[c.Token] = c
 	return nil
 }
 
-func (e *edge) CleanUp(_ context.Context, c fleet.Challenge) error {
+func (e *fakeEdge) CleanUp(_ context.Context, c fleet.Challenge) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	delete(e.answers, c.Token)
+	delete(e.challenges, c.Token)
 	return nil
 }
 
-func (e *edge) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (e *fakeEdge) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	token, _ := strings.CutPrefix(r.URL.Path, "/.well-known/acme-challenge/")
-	c, ok := e.answers[token]
+	c, ok := e.challenges[token]
 	if !ok || c.Type != fleet.ChallengeHTTP01 || string(c.Host) != strings.Split(r.Host, ":")[0] {
 		http.NotFound(w, r)
 		return
 	}
-	_, _ = io.WriteString(w, c.Response) // the CA sees a broken answer
+	_, _ = io.WriteString(w, c.Response) // a write error fails validation
 }
 
-func (e *edge) resolve(w dns.ResponseWriter, req *dns.Msg) {
+func (e *fakeEdge) resolve(w dns.ResponseWriter, req *dns.Msg) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	m := new(dns.Msg).SetReply(req)
@@ -80,25 +80,25 @@ func (e *edge) resolve(w dns.ResponseWriter, req *dns.Msg) {
 	case q.Qtype == dns.TypeTXT && isDCV:
 		const target = "label.dcv.edge.example."
 		m.Answer = []dns.RR{&dns.CNAME{Hdr: dns.RR_Header{Name: q.Name, Rrtype: dns.TypeCNAME, Class: dns.ClassINET}, Target: target}}
-		for _, c := range e.answers {
+		for _, c := range e.challenges {
 			if c.Type == fleet.ChallengeDNS01 && string(c.Host) == host {
 				m.Answer = append(m.Answer, &dns.TXT{Hdr: dns.RR_Header{Name: target, Rrtype: dns.TypeTXT, Class: dns.ClassINET}, Txt: []string{c.Response}})
 			}
 		}
 	}
-	_ = w.WriteMsg(m) // the CA sees a missing answer
+	_ = w.WriteMsg(m) // a write error fails validation
 }
 
-func (e *edge) clean() bool {
+func (e *fakeEdge) isEmpty() bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return len(e.answers) == 0
+	return len(e.challenges) == 0
 }
 
-// world is an edge, its DNS and HTTP servers on loopback, and a CA that looks at them.
-func world(t *testing.T, rejectNonces int) (*edge, *pebbletest.Pebble) {
+// setupPebble starts a fakeEdge with DNS and HTTP servers on loopback, and a CA that validates against them.
+func setupPebble(t *testing.T, rejectNonces int) (*fakeEdge, *pebbletest.Pebble) {
 	t.Helper()
-	e := &edge{answers: map[string]fleet.Challenge{}}
+	e := &fakeEdge{challenges: map[string]fleet.Challenge{}}
 	web := httptest.NewServer(e)
 	t.Cleanup(web.Close)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -115,7 +115,7 @@ func world(t *testing.T, rejectNonces int) (*edge, *pebbletest.Pebble) {
 	})
 }
 
-func newIssuer(t *testing.T, e *edge, directory string, roots *x509.CertPool, storage certmagic.Storage) *issuance.Issuer {
+func newIssuer(t *testing.T, e *fakeEdge, directory string, roots *x509.CertPool, storage certmagic.Storage) *issuance.Issuer {
 	t.Helper()
 	tel := observability.Discard()
 	i, err := issuance.New(issuance.Options{
@@ -133,7 +133,7 @@ func newIssuer(t *testing.T, e *edge, directory string, roots *x509.CertPool, st
 	return i
 }
 
-// request is a request that nothing is kept of.
+// request returns a request that does not persist its progress.
 func request(host fleet.HostName, csr []byte, via fleet.ChallengeType) issuance.Request {
 	return issuance.Request{Host: host, Tenant: "acme", CSR: csr, ChallengeTypes: []fleet.ChallengeType{via}, Save: func(context.Context, bool, string) error { return nil }}
 }
@@ -155,8 +155,8 @@ func order(t *testing.T, i *issuance.Issuer, host fleet.HostName, via fleet.Chal
 	return chain, key, nil
 }
 
-func TestIssueFromARealCA(t *testing.T) {
-	e, ca := world(t, 0)
+func TestIssue_Pebble(t *testing.T) {
+	e, ca := setupPebble(t, 0)
 	storage := &certmagic.FileStorage{Path: t.TempDir()}
 	i := newIssuer(t, e, ca.Directory, ca.Roots, storage)
 	for _, via := range []fleet.ChallengeType{fleet.ChallengeDNS01, fleet.ChallengeHTTP01} {
@@ -171,12 +171,12 @@ func TestIssueFromARealCA(t *testing.T) {
 			if last.Type != via || last.Host != host || last.Tenant != "acme" || last.Token == "" || last.CreatedAt.IsZero() {
 				t.Errorf("presented %+v", last)
 			}
-			if !e.clean() {
+			if !e.isEmpty() {
 				t.Error("the challenge was not cleaned up")
 			}
 		})
 	}
-	t.Run("nothing of a challenge is stored, and the account is used again", func(t *testing.T) {
+	t.Run("stores only the account and reuses it", func(t *testing.T) {
 		keys, err := storage.List(t.Context(), "", true)
 		if err != nil {
 			t.Fatal(err)
@@ -184,20 +184,20 @@ func TestIssueFromARealCA(t *testing.T) {
 		accounts := 0
 		for _, k := range keys {
 			if strings.Contains(k, "challenge_tokens") {
-				t.Errorf("stored %s", k)
+				t.Errorf("unexpected stored key %s", k)
 			}
 			if strings.HasSuffix(k, ".key") {
 				accounts++
 			}
 		}
 		if accounts != 1 {
-			t.Errorf("%d accounts in %v", accounts, keys)
+			t.Errorf("got %d accounts in %v, want 1", accounts, keys)
 		}
 		if _, _, err := order(t, newIssuer(t, e, ca.Directory, ca.Roots, storage), "again.example.com", fleet.ChallengeDNS01); err != nil {
 			t.Error(err)
 		}
 	})
-	t.Run("many at once", func(t *testing.T) {
+	t.Run("concurrent orders", func(t *testing.T) {
 		var wg sync.WaitGroup
 		for n := range 24 {
 			wg.Go(func() {
@@ -209,7 +209,7 @@ func TestIssueFromARealCA(t *testing.T) {
 		}
 		wg.Wait()
 	})
-	t.Run("the same request twice", func(t *testing.T) {
+	t.Run("repeated request", func(t *testing.T) {
 		_, csr, _, err := issuance.NewKeyAndCSR("twice.example.com")
 		if err != nil {
 			t.Fatal(err)
@@ -220,27 +220,27 @@ func TestIssueFromARealCA(t *testing.T) {
 			}
 		}
 	})
-	failures(t, e, i)
+	testIssueFailures(t, e, i)
 }
 
-// failures are the ways in which the same CA says no.
-func failures(t *testing.T, e *edge, i *issuance.Issuer) {
+// testIssueFailures runs the failure cases against the same CA.
+func testIssueFailures(t *testing.T, e *fakeEdge, i *issuance.Issuer) {
 	t.Helper()
 	for _, via := range []fleet.ChallengeType{fleet.ChallengeDNS01, fleet.ChallengeHTTP01} {
-		t.Run("a wrong answer by "+string(via), func(t *testing.T) {
-			e.lie = true
-			defer func() { e.lie = false }()
+		t.Run("wrong response for "+string(via), func(t *testing.T) {
+			e.wrongResponse = true
+			defer func() { e.wrongResponse = false }()
 			_, _, err := order(t, i, "lie.example.com", via)
 			var p *issuance.Problem
 			if !errors.As(err, &p) || p.Type != "unauthorized" || p.Status != 403 || p.Reason() != fleet.ReasonCARejected || !strings.Contains(p.Detail, "challenge") {
 				t.Errorf("%#v, %v", p, err)
 			}
-			if !e.clean() {
+			if !e.isEmpty() {
 				t.Error("the challenge was not cleaned up")
 			}
 		})
 	}
-	t.Run("a name that the CA refuses", func(t *testing.T) {
+	t.Run("rejected name", func(t *testing.T) {
 		_, _, err := order(t, i, "www.blocked.example", fleet.ChallengeDNS01)
 		var p *issuance.Problem
 		if !errors.As(err, &p) || p.Reason() != fleet.ReasonCARejectedName || p.Detail == "" {
@@ -248,9 +248,9 @@ func failures(t *testing.T, e *edge, i *issuance.Issuer) {
 		}
 	})
 	for _, via := range []fleet.ChallengeType{fleet.ChallengeDNS01, fleet.ChallengeHTTP01} {
-		t.Run("edges that do not take the answer of "+string(via), func(t *testing.T) {
-			e.refuse = fleet.NewError(fleet.ErrTimeout, "challenge", "edge 7 did not acknowledge")
-			defer func() { e.refuse = nil }()
+		t.Run("presenter timeout for "+string(via), func(t *testing.T) {
+			e.presentErr = fleet.NewError(fleet.ErrTimeout, "challenge", "edge 7 did not acknowledge")
+			defer func() { e.presentErr = nil }()
 			_, _, err := order(t, i, "late.example.com", via)
 			var p *issuance.Problem
 			if !errors.Is(err, fleet.ErrTimeout) || errors.As(err, &p) {
@@ -258,7 +258,7 @@ func failures(t *testing.T, e *edge, i *issuance.Issuer) {
 			}
 		})
 	}
-	t.Run("a cancelled order", func(t *testing.T) {
+	t.Run("canceled order", func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		_, csr, _, err := issuance.NewKeyAndCSR("x.example.com")
@@ -284,8 +284,8 @@ func verify(t *testing.T, host fleet.HostName, chain, keyDER []byte, roots *x509
 	}
 }
 
-func TestRefusedNoncesAreSurvived(t *testing.T) {
-	e, ca := world(t, 20)
+func TestIssue_RetriesBadNonces(t *testing.T) {
+	e, ca := setupPebble(t, 20)
 	i := newIssuer(t, e, ca.Directory, ca.Roots, &certmagic.FileStorage{Path: t.TempDir()})
 	for _, host := range []fleet.HostName{"a.example.com", "b.example.com", "c.example.com"} {
 		if _, _, err := order(t, i, host, fleet.ChallengeHTTP01); err != nil {
@@ -294,8 +294,8 @@ func TestRefusedNoncesAreSurvived(t *testing.T) {
 	}
 }
 
-// limited is a proxy before the CA that answers new orders with status and Retry-After.
-func limited(t *testing.T, ca *pebbletest.Pebble, status int, problem, retryAfter string) *httptest.Server {
+// failingOrderProxy starts a proxy to the CA that fails order requests with status and Retry-After.
+func failingOrderProxy(t *testing.T, ca *pebbletest.Pebble, status int, problem, retryAfter string) *httptest.Server {
 	t.Helper()
 	target, err := url.Parse(ca.Directory)
 	if err != nil {
@@ -315,25 +315,25 @@ func limited(t *testing.T, ca *pebbletest.Pebble, status int, problem, retryAfte
 		w.Header().Set("Content-Type", "application/problem+json")
 		w.Header().Set("Retry-After", retryAfter)
 		w.WriteHeader(status)
-		_, _ = io.WriteString(w, problem) // a broken answer fails the test anyway
+		_, _ = io.WriteString(w, problem) // a write error fails the test anyway
 	}))
 	t.Cleanup(s.Close)
 	return s
 }
 
-func TestRetryAfterIsReported(t *testing.T) {
-	e, ca := world(t, 0)
+func TestIssue_ReportsRetryAfter(t *testing.T) {
+	e, ca := setupPebble(t, 0)
 	for _, tc := range []struct {
 		name, problem, after, reason string
 		status                       int
 		want                         time.Duration
 	}{
-		{"a rate limit in seconds", `{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many certificates","status":429}`, "3600", fleet.ReasonCARateLimited, 429, time.Hour},
-		{"a rate limit as a date", `{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many certificates"}`, time.Now().Add(2 * time.Hour).UTC().Format(http.TimeFormat), fleet.ReasonCARateLimited, 429, 2 * time.Hour},
-		{"a CA that is down", `{"type":"urn:ietf:params:acme:error:serverInternal","detail":"maintenance"}`, "60", fleet.ReasonCAUnavailable, 503, time.Minute},
+		{"rate limit in seconds", `{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many certificates","status":429}`, "3600", fleet.ReasonCARateLimited, 429, time.Hour},
+		{"rate limit as date", `{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many certificates"}`, time.Now().Add(2 * time.Hour).UTC().Format(http.TimeFormat), fleet.ReasonCARateLimited, 429, 2 * time.Hour},
+		{"CA unavailable", `{"type":"urn:ietf:params:acme:error:serverInternal","detail":"maintenance"}`, "60", fleet.ReasonCAUnavailable, 503, time.Minute},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s := limited(t, ca, tc.status, tc.problem, tc.after)
+			s := failingOrderProxy(t, ca, tc.status, tc.problem, tc.after)
 			roots := x509.NewCertPool()
 			roots.AddCert(s.Certificate())
 			i := newIssuer(t, e, s.URL+"/dir", roots, &certmagic.FileStorage{Path: t.TempDir()})
@@ -346,11 +346,11 @@ func TestRetryAfterIsReported(t *testing.T) {
 	}
 }
 
-func TestACAThatIsAway(t *testing.T) {
+func TestIssue_CAUnreachable(t *testing.T) {
 	gone := httptest.NewUnstartedServer(nil)
 	addr := gone.Listener.Addr().String()
 	gone.Close()
-	i := newIssuer(t, &edge{}, "https://"+addr+"/dir", nil, &certmagic.FileStorage{Path: t.TempDir()})
+	i := newIssuer(t, &fakeEdge{}, "https://"+addr+"/dir", nil, &certmagic.FileStorage{Path: t.TempDir()})
 	_, _, err := order(t, i, "x.example.com", fleet.ChallengeDNS01)
 	var p *issuance.Problem
 	if !errors.As(err, &p) || p.Reason() != fleet.ReasonCAUnavailable || p.Status != 0 || !strings.Contains(p.Detail, addr) {
@@ -358,20 +358,20 @@ func TestACAThatIsAway(t *testing.T) {
 	}
 }
 
-// broken is a storage that is away.
-type broken struct{ certmagic.Storage }
+// failingStorage is a storage whose loads fail.
+type failingStorage struct{ certmagic.Storage }
 
-func (broken) Load(context.Context, string) ([]byte, error) { return nil, fleet.ErrSealed }
+func (failingStorage) Load(context.Context, string) ([]byte, error) { return nil, fleet.ErrSealed }
 
-func TestAStorageThatIsAway(t *testing.T) {
-	i := newIssuer(t, &edge{}, "https://127.0.0.1:1/dir", nil, broken{&certmagic.FileStorage{Path: t.TempDir()}})
+func TestIssue_StorageFailure(t *testing.T) {
+	i := newIssuer(t, &fakeEdge{}, "https://127.0.0.1:1/dir", nil, failingStorage{&certmagic.FileStorage{Path: t.TempDir()}})
 	if _, _, err := order(t, i, "x.example.com", fleet.ChallengeDNS01); !errors.Is(err, fleet.ErrSealed) {
 		t.Errorf("%v", err)
 	}
 }
 
-func TestInvalidInput(t *testing.T) {
-	i := newIssuer(t, &edge{}, "https://127.0.0.1:1/dir", nil, &certmagic.FileStorage{Path: t.TempDir()})
+func TestIssue_InvalidInput(t *testing.T) {
+	i := newIssuer(t, &fakeEdge{}, "https://127.0.0.1:1/dir", nil, &certmagic.FileStorage{Path: t.TempDir()})
 	_, csr, _, err := issuance.NewKeyAndCSR("a.example.com")
 	if err != nil {
 		t.Fatal(err)

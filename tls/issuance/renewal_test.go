@@ -15,8 +15,8 @@ import (
 	"github.com/edgefleet/edgefleet/tls/issuance/pebbletest"
 )
 
-func TestARenewalIsAskedForAndNamesWhatItReplaces(t *testing.T) {
-	e, ca := world(t, 0)
+func TestRenewal_WindowAndReplaces(t *testing.T) {
+	e, ca := setupPebble(t, 0)
 	i := newIssuer(t, e, ca.Directory, ca.Roots, &certmagic.FileStorage{Path: t.TempDir()})
 	chain, _, err := order(t, i, "renewed.example.com", fleet.ChallengeDNS01)
 	if err != nil {
@@ -28,19 +28,19 @@ func TestARenewalIsAskedForAndNamesWhatItReplaces(t *testing.T) {
 	}
 	w, ok, err := i.Renewal(t.Context(), chain)
 	if err != nil || !ok || !w.End.After(w.Start) || w.Start.Before(leaf.NotBefore) || w.End.After(leaf.NotAfter) || !w.NextCheck.After(time.Now()) {
-		t.Fatalf("%+v, %v, %v", w, ok, err)
+		t.Fatalf("Renewal() = %+v, %v, %v", w, ok, err)
 	}
 	var saved []string
-	for n, want := range []int{1, 1} { // what was replaced once is renewed without naming it
+	for n, want := range []int{1, 1} { // an already replaced certificate is renewed without the replaces field
 		_, csr, _, err := issuance.NewKeyAndCSR("renewed.example.com")
 		if err != nil {
 			t.Fatal(err)
 		}
 		r := request("renewed.example.com", csr, fleet.ChallengeDNS01)
 		r.Replaces = string(chain)
-		r.Save = func(_ context.Context, asked bool, url string) error {
-			if !asked {
-				t.Error("saved as not asked")
+		r.Save = func(_ context.Context, submitted bool, url string) error {
+			if !submitted {
+				t.Error("Save called with submitted = false")
 			}
 			saved = append(saved, url)
 			return nil
@@ -56,31 +56,31 @@ func TestARenewalIsAskedForAndNamesWhatItReplaces(t *testing.T) {
 		t.Errorf("saved %q", saved)
 	}
 	if _, _, err := i.Renewal(t.Context(), []byte("x")); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("no chain: %v", err)
+		t.Errorf("invalid chain: %v", err)
 	}
 }
 
-func TestAnExternalAccountIsBound(t *testing.T) {
+func TestIssue_ExternalAccountBinding(t *testing.T) {
 	const key = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W"
 	ca := pebbletest.Start(t, pebbletest.Options{Resolver: "127.0.0.1:1", HTTPPort: 1, ExternalAccounts: map[string]string{"kid-1": key}})
 	for _, tc := range []struct {
-		name, says string
-		account    *issuance.ExternalAccount
+		name, wantErr string
+		account       *issuance.ExternalAccount
 	}{
 		{"none", "acme.external_account_id", nil},
-		{"a wrong key", "", &issuance.ExternalAccount{KeyID: "kid-1", MACKey: strings.Repeat("A", 64)}},
-		{"no key", "base64url", &issuance.ExternalAccount{KeyID: "kid-1", MACKey: "not base64!"}},
-		{"the right one: the CA goes on to the name, which it blocks", "rejectedIdentifier", &issuance.ExternalAccount{KeyID: "kid-1", MACKey: key}},
+		{"wrong key", "", &issuance.ExternalAccount{KeyID: "kid-1", MACKey: strings.Repeat("A", 64)}},
+		{"malformed key", "base64url", &issuance.ExternalAccount{KeyID: "kid-1", MACKey: "not base64!"}},
+		{"valid key reaches the blocked name", "rejectedIdentifier", &issuance.ExternalAccount{KeyID: "kid-1", MACKey: key}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			i, err := issuance.New(issuance.Options{
-				Directory: ca.Directory, Roots: ca.Roots, Storage: &certmagic.FileStorage{Path: t.TempDir()}, Challenges: &edge{}, ExternalAccount: tc.account, Telemetry: observability.Discard(),
+				Directory: ca.Directory, Roots: ca.Roots, Storage: &certmagic.FileStorage{Path: t.TempDir()}, Challenges: &fakeEdge{}, ExternalAccount: tc.account, Telemetry: observability.Discard(),
 			})
 			if err != nil {
 				t.Fatal(err)
 			}
 			_, _, err = order(t, i, "www.blocked.example", fleet.ChallengeDNS01)
-			if err == nil || !strings.Contains(err.Error(), tc.says) || tc.says == "" && strings.Contains(err.Error(), "rejectedIdentifier") {
+			if err == nil || !strings.Contains(err.Error(), tc.wantErr) || tc.wantErr == "" && strings.Contains(err.Error(), "rejectedIdentifier") {
 				t.Error(err)
 			}
 		})

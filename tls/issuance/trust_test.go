@@ -11,28 +11,28 @@ import (
 	"github.com/edgefleet/edgefleet/tls/issuance"
 )
 
-func TestWhatMayReplaceACertificate(t *testing.T) {
+func TestCheckReplacement(t *testing.T) {
 	key := func() issued { return issued{key: ecKey(t, elliptic.P256())} }
 	root := sign(t, "root", key().key, nil, nil)
-	between := sign(t, "between", key().key, &root, nil)
-	leaf := sign(t, "a.example.com", key().key, &between, nil)
+	intermediate := sign(t, "between", key().key, &root, nil)
+	leaf := sign(t, "a.example.com", key().key, &intermediate, nil)
 	private := sign(t, "private", key().key, nil, nil)
 	other := sign(t, "a.example.com", key().key, &private, nil)
 	roots := x509.NewCertPool()
 	roots.AddCert(root.cert)
-	good := leaf.pem() + between.pem()
+	good := leaf.pem() + intermediate.pem()
 	for _, tc := range []struct {
 		name       string
 		old, chain string
 		now        time.Time
-		refused    bool
+		rejected   bool
 	}{
-		{name: "one of the same trust", old: good, chain: good},
-		{name: "not one without its intermediate", old: good, chain: leaf.pem(), refused: true},
-		{name: "not one of an authority that is not trusted", old: good, chain: other.pem(), refused: true},
-		{name: "any, where the old one is not trusted here either", old: other.pem(), chain: other.pem()},
-		{name: "one that is trusted, where the old one is not", old: leaf.pem(), chain: good},
-		{name: "any, when the old one ended", old: good, chain: other.pem(), now: uploadNow.Add(100 * 24 * time.Hour)},
+		{name: "both trusted", old: good, chain: good},
+		{name: "missing intermediate", old: good, chain: leaf.pem(), rejected: true},
+		{name: "untrusted CA", old: good, chain: other.pem(), rejected: true},
+		{name: "both untrusted", old: other.pem(), chain: other.pem()},
+		{name: "only new trusted", old: leaf.pem(), chain: good},
+		{name: "old expired", old: good, chain: other.pem(), now: uploadNow.Add(100 * 24 * time.Hour)},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			if tc.now.IsZero() {
@@ -40,8 +40,8 @@ func TestWhatMayReplaceACertificate(t *testing.T) {
 			}
 			err := issuance.CheckReplacement([]byte(tc.old), []byte(tc.chain), roots, tc.now)
 			var p *issuance.Problem
-			if refused := errors.As(err, &p) && p.Reason() == fleet.ReasonCAUntrusted && p.OrderEnded; refused != tc.refused || !refused && err != nil {
-				t.Errorf("refused %v: %v", refused, err)
+			if rejected := errors.As(err, &p) && p.Reason() == fleet.ReasonCAUntrusted && p.OrderEnded; rejected != tc.rejected || !rejected && err != nil {
+				t.Errorf("rejected = %v: %v", rejected, err)
 			}
 		})
 	}

@@ -42,8 +42,8 @@ func (i issued) keyPEM(t *testing.T) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}))
 }
 
-// sign issues a certificate; by itself without an issuer.
-func sign(t *testing.T, name string, key crypto.Signer, by *issued, change func(*x509.Certificate)) issued {
+// sign issues a certificate, which is self-signed if issuer is nil.
+func sign(t *testing.T, name string, key crypto.Signer, issuer *issued, change func(*x509.Certificate)) issued {
 	t.Helper()
 	c := &x509.Certificate{
 		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name}, NotBefore: uploadNow.Add(-time.Hour), NotAfter: uploadNow.Add(60 * 24 * time.Hour),
@@ -57,8 +57,8 @@ func sign(t *testing.T, name string, key crypto.Signer, by *issued, change func(
 		change(c)
 	}
 	parent, signer := c, key
-	if by != nil {
-		parent, signer = by.cert, by.key
+	if issuer != nil {
+		parent, signer = issuer.cert, issuer.key
 	}
 	der, err := x509.CreateCertificate(rand.Reader, c, parent, key.Public(), signer)
 	if err != nil {
@@ -80,7 +80,7 @@ func ecKey(t *testing.T, c elliptic.Curve) crypto.Signer {
 	return k
 }
 
-func TestUploadsAreHeldAgainstWhatBrowsersTake(t *testing.T) {
+func TestCheckUpload_BrowserRequirements(t *testing.T) {
 	p256 := func() crypto.Signer { return ecKey(t, elliptic.P256()) }
 	root := sign(t, "root", p256(), nil, nil)
 	middle := sign(t, "middle", p256(), &root, nil)
@@ -111,7 +111,7 @@ func TestUploadsAreHeldAgainstWhatBrowsersTake(t *testing.T) {
 		}
 		return b.String()
 	}
-	sec1, err := x509.MarshalECPrivateKey(good.key.(*ecdsa.PrivateKey)) //nolint:forcetypeassert // made above
+	sec1, err := x509.MarshalECPrivateKey(good.key.(*ecdsa.PrivateKey)) //nolint:forcetypeassert // created above
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -127,83 +127,83 @@ func TestUploadsAreHeldAgainstWhatBrowsersTake(t *testing.T) {
 	type upload struct {
 		name, cert, key string
 		host            fleet.HostName
-		stranger        bool   // browsers do not know the root
-		refused         string // what the refusal says
-		warns           string
+		untrusted       bool   // the root is not trusted
+		wantErr         string // expected error substring
+		wantWarning     string
 		certs           int
 	}
 	cases := []upload{
-		{name: "a full chain", cert: chain(good, middle), key: goodKey, certs: 2},
-		{name: "a root at the end is dropped", cert: chain(good, middle, root), key: goodKey, certs: 2},
-		{name: "a key in SEC 1 behind its parameters", cert: chain(good, middle), key: ecPEM, certs: 2},
-		{name: "an RSA key in PKCS #1", cert: chain(byRSA, middle), key: pkcs1, certs: 2},
-		{name: "an authority that browsers do not know is warned about", cert: chain(good, middle), key: goodKey, stranger: true, warns: "browsers do not know", certs: 2},
-		{name: "a chain without its intermediate", cert: chain(good), key: goodKey, stranger: true, refused: "the chain is incomplete"},
-		{name: "a chain in the wrong order", cert: chain(middle, good), key: goodKey, certs: 2},
-		{name: "an intermediate that signed nothing", cert: chain(good, other), key: goodKey, refused: "the chain is incomplete"},
-		{name: "another key", cert: chain(good, middle), key: other.keyPEM(t), refused: "does not belong"},
-		{name: "the key of the CA", cert: chain(good, middle), key: middle.keyPEM(t), refused: "is a CA's"},
-		{name: "another host", cert: chain(good, middle), key: goodKey, host: "www.example.com", refused: "not for www.example.com"},
-		{name: "no certificate", cert: "hello", key: goodKey, refused: "no certificate"},
-		{name: "nothing", cert: "", key: goodKey, refused: "no certificate"},
-		{name: "a key among the certificates", cert: chain(good) + goodKey + chain(middle), certs: 2},
-		{name: "a truncated certificate", cert: chain(good)[:200] + chain(middle), key: goodKey, refused: "block 1 is truncated"},
-		{name: "PKCS #7", cert: "-----BEGIN PKCS7-----\nAA==\n-----END PKCS7-----\n", key: goodKey, refused: "openssl pkcs7"},
-		{name: "no key", cert: chain(good, middle), key: chain(good), refused: "no private key"},
-		{name: "an encrypted key", cert: chain(good, middle), key: string(pem.EncodeToMemory(&pem.Block{Type: "ENCRYPTED PRIVATE KEY", Bytes: []byte("x")})), refused: "is encrypted"},
-		{name: "a damaged key", cert: chain(good, middle), key: string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: []byte("sEcReT")})), refused: "cannot be read"},
-		{name: "a key that is too large", cert: chain(good, middle), key: strings.Repeat("x", 257<<10), refused: "the limit is"},
-		{name: "too many certificates", cert: many.String(), key: goodKey, refused: "more than 256"},
-		{name: "too many keys", cert: chain(good, middle), key: strings.Repeat(goodKey, 9), refused: "8 private keys"},
+		{name: "full chain", cert: chain(good, middle), key: goodKey, certs: 2},
+		{name: "trailing root is dropped", cert: chain(good, middle, root), key: goodKey, certs: 2},
+		{name: "SEC 1 key after parameters", cert: chain(good, middle), key: ecPEM, certs: 2},
+		{name: "PKCS #1 RSA key", cert: chain(byRSA, middle), key: pkcs1, certs: 2},
+		{name: "untrusted CA warns", cert: chain(good, middle), key: goodKey, untrusted: true, wantWarning: "browsers do not trust", certs: 2},
+		{name: "missing intermediate", cert: chain(good), key: goodKey, untrusted: true, wantErr: "the chain is incomplete"},
+		{name: "wrong order", cert: chain(middle, good), key: goodKey, certs: 2},
+		{name: "unrelated intermediate", cert: chain(good, other), key: goodKey, wantErr: "the chain is incomplete"},
+		{name: "mismatched key", cert: chain(good, middle), key: other.keyPEM(t), wantErr: "does not belong"},
+		{name: "CA key", cert: chain(good, middle), key: middle.keyPEM(t), wantErr: "is a CA certificate"},
+		{name: "wrong host", cert: chain(good, middle), key: goodKey, host: "www.example.com", wantErr: "not for www.example.com"},
+		{name: "no certificate", cert: "hello", key: goodKey, wantErr: "no certificate"},
+		{name: "nothing", cert: "", key: goodKey, wantErr: "no certificate"},
+		{name: "key among certificates", cert: chain(good) + goodKey + chain(middle), certs: 2},
+		{name: "truncated certificate", cert: chain(good)[:200] + chain(middle), key: goodKey, wantErr: "block 1 is truncated"},
+		{name: "PKCS #7", cert: "-----BEGIN PKCS7-----\nAA==\n-----END PKCS7-----\n", key: goodKey, wantErr: "openssl pkcs7"},
+		{name: "no key", cert: chain(good, middle), key: chain(good), wantErr: "no private key"},
+		{name: "encrypted key", cert: chain(good, middle), key: string(pem.EncodeToMemory(&pem.Block{Type: "ENCRYPTED PRIVATE KEY", Bytes: []byte("x")})), wantErr: "is encrypted"},
+		{name: "corrupt key", cert: chain(good, middle), key: string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: []byte("sEcReT")})), wantErr: "cannot be read"},
+		{name: "oversized key", cert: chain(good, middle), key: strings.Repeat("x", 257<<10), wantErr: "the limit is"},
+		{name: "too many certificates", cert: many.String(), key: goodKey, wantErr: "more than 256"},
+		{name: "too many keys", cert: chain(good, middle), key: strings.Repeat(goodKey, 9), wantErr: "8 private keys"},
 	}
-	for name, made := range map[string]struct {
+	for name, variant := range map[string]struct {
 		issued
-		refused, warns string
+		wantErr, wantWarning string
 	}{
-		"one that ends soon":                     {leaf(p256(), func(c *x509.Certificate) { c.NotAfter = uploadNow.Add(5 * 24 * time.Hour) }), "", "ends in 5 days"},
-		"one that lasts for too long":            {leaf(p256(), func(c *x509.Certificate) { c.NotAfter = uploadNow.Add(500 * 24 * time.Hour) }), "", "398 days"},
-		"one that expired":                       {leaf(p256(), func(c *x509.Certificate) { c.NotAfter = uploadNow }), "expired at", ""},
-		"one that is not valid yet":              {leaf(p256(), func(c *x509.Certificate) { c.NotBefore = uploadNow.Add(time.Hour) }), "not valid before", ""},
-		"P-384":                                  {leaf(ecKey(t, elliptic.P384()), nil), "", ""},
-		"P-521":                                  {leaf(ecKey(t, elliptic.P521()), nil), "P-521", ""},
-		"Ed25519":                                {leaf(ed, nil), "Ed25519", ""},
-		"RSA of 1024 bits":                       {leaf(short, nil), "RSA key of 1024 bits", ""},
-		"a CA's":                                 {leaf(p256(), func(c *x509.Certificate) { c.IsCA, c.BasicConstraintsValid = true, true }), "is a CA's", ""},
-		"a client's":                             {leaf(p256(), func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth} }), "not one for servers", ""},
-		"one that signed itself":                 {sign(t, host, p256(), nil, nil), "signed by its own key", ""},
-		"a wildcard over the host":               {leaf(p256(), func(c *x509.Certificate) { c.DNSNames = []string{"*.example.com"} }), "", ""},
-		"a common name alone, without SAN names": {leaf(p256(), func(c *x509.Certificate) { c.DNSNames = nil }), "not for shop.example.com", ""},
+		"expires soon":            {leaf(p256(), func(c *x509.Certificate) { c.NotAfter = uploadNow.Add(5 * 24 * time.Hour) }), "", "expires in 5 days"},
+		"lifetime too long":       {leaf(p256(), func(c *x509.Certificate) { c.NotAfter = uploadNow.Add(500 * 24 * time.Hour) }), "", "398 days"},
+		"expired":                 {leaf(p256(), func(c *x509.Certificate) { c.NotAfter = uploadNow }), "expired at", ""},
+		"not yet valid":           {leaf(p256(), func(c *x509.Certificate) { c.NotBefore = uploadNow.Add(time.Hour) }), "not valid before", ""},
+		"P-384":                   {leaf(ecKey(t, elliptic.P384()), nil), "", ""},
+		"P-521":                   {leaf(ecKey(t, elliptic.P521()), nil), "P-521", ""},
+		"Ed25519":                 {leaf(ed, nil), "Ed25519", ""},
+		"RSA 1024":                {leaf(short, nil), "RSA key has 1024 bits", ""},
+		"CA certificate":          {leaf(p256(), func(c *x509.Certificate) { c.IsCA, c.BasicConstraintsValid = true, true }), "is a CA certificate", ""},
+		"client certificate":      {leaf(p256(), func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth} }), "lacks serverAuth", ""},
+		"self-signed":             {sign(t, host, p256(), nil, nil), "is self-signed", ""},
+		"wildcard":                {leaf(p256(), func(c *x509.Certificate) { c.DNSNames = []string{"*.example.com"} }), "", ""},
+		"common name without SAN": {leaf(p256(), func(c *x509.Certificate) { c.DNSNames = nil }), "not for shop.example.com", ""},
 	} {
-		cert, key := of(made.issued)
-		cases = append(cases, upload{name: name, cert: cert, key: key, refused: made.refused, warns: made.warns, certs: 2})
+		cert, key := of(variant.issued)
+		cases = append(cases, upload{name: name, cert: cert, key: key, wantErr: variant.wantErr, wantWarning: variant.wantWarning, certs: 2})
 	}
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
 			known := roots
-			if tc.stranger {
+			if tc.untrusted {
 				known = x509.NewCertPool()
 			}
 			if tc.host == "" {
 				tc.host = host
 			}
 			u, err := issuance.CheckUpload(tc.host, tc.cert, tc.key, known, uploadNow)
-			if tc.refused != "" {
-				if err == nil || !strings.Contains(err.Error(), tc.refused) || !errors.Is(err, fleet.ErrInvalid) && !errors.Is(err, fleet.ErrTooLarge) {
-					t.Fatalf("%v, want %q", err, tc.refused)
+			if tc.wantErr != "" {
+				if err == nil || !strings.Contains(err.Error(), tc.wantErr) || !errors.Is(err, fleet.ErrInvalid) && !errors.Is(err, fleet.ErrTooLarge) {
+					t.Fatalf("got %v, want %q", err, tc.wantErr)
 				}
 				if strings.Contains(err.Error(), "sEcReT") {
-					t.Error("the refusal quotes the key")
+					t.Error("error contains key material")
 				}
 				return
 			}
 			if err != nil {
 				t.Fatal(err)
 			}
-			if warned := strings.Join(u.Warnings, "; "); (tc.warns == "") != (warned == "") || !strings.Contains(warned, tc.warns) {
-				t.Errorf("warns %q, want %q", warned, tc.warns)
+			if warned := strings.Join(u.Warnings, "; "); (tc.wantWarning == "") != (warned == "") || !strings.Contains(warned, tc.wantWarning) {
+				t.Errorf("warnings = %q, want %q", warned, tc.wantWarning)
 			}
 			if n := strings.Count(u.Chain, "BEGIN"); n != tc.certs {
-				t.Errorf("%d certificates", n)
+				t.Errorf("unexpected chain length %d", n)
 			}
 			if _, err := x509.ParsePKCS8PrivateKey(u.Key); err != nil || bytes.Contains([]byte(u.Chain), []byte("PRIVATE")) || u.SPKI == "" || issuance.KeyType([]byte(u.Chain)) == "" {
 				t.Errorf("%+v, %v", u.Leaf, err)
@@ -212,8 +212,8 @@ func TestUploadsAreHeldAgainstWhatBrowsersTake(t *testing.T) {
 	}
 }
 
-func TestASignatureThatBrowsersDoNotVerifyIsRefused(t *testing.T) {
-	// Go signs nothing with SHA-1 any more: RSA's algorithm identifiers differ in their last byte.
+func TestCheckUpload_RejectsSHA1(t *testing.T) {
+	// Go no longer signs with SHA-1, so patch the last byte of the RSA algorithm identifier.
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
@@ -222,11 +222,11 @@ func TestASignatureThatBrowsersDoNotVerifyIsRefused(t *testing.T) {
 	good := sign(t, "shop.example.com", ecKey(t, elliptic.P256()), &root, nil)
 	withSHA := func(last byte) []byte { return []byte{0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, last} }
 	if n := bytes.Count(good.cert.Raw, withSHA(11)); n != 2 {
-		t.Fatalf("the algorithm stands %d times in the certificate", n)
+		t.Fatalf("algorithm identifier occurs %d times, want 2", n)
 	}
 	sha1 := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: bytes.ReplaceAll(good.cert.Raw, withSHA(11), withSHA(5))})
 	_, err = issuance.CheckUpload("shop.example.com", string(sha1)+root.pem(), good.keyPEM(t), nil, uploadNow)
-	if err == nil || !strings.Contains(err.Error(), "SHA1-RSA, which browsers refuse") {
+	if err == nil || !strings.Contains(err.Error(), "SHA1-RSA, which browsers reject") {
 		t.Errorf("%v", err)
 	}
 }

@@ -18,7 +18,7 @@ func newHPKEKey(t testing.TB) (private, public []byte) {
 	return private, public
 }
 
-func TestEnvelopeBringsTheGroupKeyToItsNode(t *testing.T) {
+func TestEnvelope_RoundTrip(t *testing.T) {
 	private, public := newHPKEKey(t)
 	group := derive(t, newMaster(t), "eu", 7)
 	e, err := group.SealTo("n1", public)
@@ -30,18 +30,18 @@ func TestEnvelopeBringsTheGroupKeyToItsNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got != group {
-		t.Error("another key came out")
+		t.Error("decrypted key differs from the group key")
 	}
 	sealed, err := group.Seal([]byte("private key"), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if plaintext, err := got.Open(sealed, nil); err != nil || string(plaintext) != "private key" {
-		t.Errorf("%q, %v", plaintext, err)
+		t.Errorf("Open() = %q, %v", plaintext, err)
 	}
 }
 
-func TestEnvelopeDoesNotOpenForAnyoneElse(t *testing.T) {
+func TestOpenEnvelope_Rejects(t *testing.T) {
 	private, public := newHPKEKey(t)
 	otherPrivate, _ := newHPKEKey(t)
 	good, err := derive(t, newMaster(t), "eu", 7).SealTo("n1", public)
@@ -54,16 +54,16 @@ func TestEnvelopeDoesNotOpenForAnyoneElse(t *testing.T) {
 		change  func(*fleet.KeyEnvelope)
 		want    error
 	}{
-		"another node":         {node: "n2", want: fleet.ErrCorrupt},
-		"another key":          {private: otherPrivate, want: fleet.ErrCorrupt},
-		"another epoch":        {change: func(e *fleet.KeyEnvelope) { e.Epoch++ }, want: fleet.ErrCorrupt},
-		"another group":        {change: func(e *fleet.KeyEnvelope) { e.Group = "us" }, want: fleet.ErrCorrupt},
-		"a changed ciphertext": {change: func(e *fleet.KeyEnvelope) { e.Ciphertext[0] ^= 1 }, want: fleet.ErrCorrupt},
-		"a changed enc":        {change: func(e *fleet.KeyEnvelope) { e.Enc[0] ^= 1 }, want: fleet.ErrCorrupt},
-		"a short enc":          {change: func(e *fleet.KeyEnvelope) { e.Enc = e.Enc[:10] }, want: fleet.ErrCorrupt},
-		"an empty envelope":    {change: func(e *fleet.KeyEnvelope) { e.Enc, e.Ciphertext = nil, nil }, want: fleet.ErrCorrupt},
-		"no group":             {change: func(e *fleet.KeyEnvelope) { e.Group = "" }, want: fleet.ErrInvalid},
-		"a damaged own key":    {private: private[1:], want: fleet.ErrInvalid},
+		"another node":        {node: "n2", want: fleet.ErrCorrupt},
+		"another key":         {private: otherPrivate, want: fleet.ErrCorrupt},
+		"another epoch":       {change: func(e *fleet.KeyEnvelope) { e.Epoch++ }, want: fleet.ErrCorrupt},
+		"another group":       {change: func(e *fleet.KeyEnvelope) { e.Group = "us" }, want: fleet.ErrCorrupt},
+		"modified ciphertext": {change: func(e *fleet.KeyEnvelope) { e.Ciphertext[0] ^= 1 }, want: fleet.ErrCorrupt},
+		"modified enc":        {change: func(e *fleet.KeyEnvelope) { e.Enc[0] ^= 1 }, want: fleet.ErrCorrupt},
+		"short enc":           {change: func(e *fleet.KeyEnvelope) { e.Enc = e.Enc[:10] }, want: fleet.ErrCorrupt},
+		"empty envelope":      {change: func(e *fleet.KeyEnvelope) { e.Enc, e.Ciphertext = nil, nil }, want: fleet.ErrCorrupt},
+		"no group":            {change: func(e *fleet.KeyEnvelope) { e.Group = "" }, want: fleet.ErrInvalid},
+		"corrupt private key": {private: private[1:], want: fleet.ErrInvalid},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := good
@@ -84,10 +84,10 @@ func TestEnvelopeDoesNotOpenForAnyoneElse(t *testing.T) {
 	}
 }
 
-func TestAPublicKeyThatIsNoneIsRefused(t *testing.T) {
+func TestSealTo_RejectsInvalidPublicKey(t *testing.T) {
 	_, public := newHPKEKey(t)
 	if err := keyring.ValidateHPKEKey(public); err != nil {
-		t.Errorf("a good key: %v", err)
+		t.Errorf("valid key: %v", err)
 	}
 	for _, bad := range [][]byte{nil, public[1:], append(bytes.Clone(public), 0), bytes.Repeat([]byte{0xFF}, len(public))} {
 		if _, err := derive(t, newMaster(t), "eu", 1).SealTo("n1", bad); !errors.Is(err, fleet.ErrInvalid) {
@@ -112,10 +112,10 @@ func FuzzOpenEnvelope(f *testing.F) {
 		got, err := keyring.OpenEnvelope(fleet.KeyEnvelope{Group: fleet.GroupName(name), Epoch: epoch, Enc: enc, Ciphertext: ciphertext}, "n1", private)
 		switch {
 		case err == nil && got != group:
-			// Anyone may seal to a public key, but not by chance.
-			t.Error("a forged envelope opens")
+			// Anyone can encrypt to a public key, but the fuzzer cannot do so by chance.
+			t.Error("forged envelope decrypted")
 		case err != nil && !errors.Is(err, fleet.ErrCorrupt) && !errors.Is(err, fleet.ErrInvalid):
-			t.Errorf("unclassified: %v", err)
+			t.Errorf("unexpected error kind: %v", err)
 		}
 	})
 }

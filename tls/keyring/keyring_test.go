@@ -45,13 +45,13 @@ func derive(t *testing.T, master []byte, group fleet.GroupName, epoch uint64) ke
 	return g
 }
 
-// sealers are the two kinds of key: both must keep what Sealer promises.
+// sealers returns both implementations of Sealer.
 func sealers(t *testing.T) map[string]keyring.Sealer {
 	t.Helper()
 	return map[string]keyring.Sealer{"KEK": newKEK(t), "group key": derive(t, newMaster(t), "eu", 1)}
 }
 
-func TestWhatIsSealedOpensForItsOwnerOnly(t *testing.T) {
+func TestSealer_BindsAAD(t *testing.T) {
 	plaintext, aad := []byte("private key"), keyring.CertKeyAAD("acme", "api.example.com", "ab", 1)
 	for name, s := range sealers(t) {
 		t.Run(name, func(t *testing.T) {
@@ -62,50 +62,50 @@ func TestWhatIsSealedOpensForItsOwnerOnly(t *testing.T) {
 			if got, err := s.Open(sealed, aad); err != nil || !bytes.Equal(got, plaintext) {
 				t.Fatalf("got %q, %v", got, err)
 			}
-			for what, other := range map[string][]byte{
+			for desc, other := range map[string][]byte{
 				"another tenant":     keyring.CertKeyAAD("evil", "api.example.com", "ab", 1),
 				"another host":       keyring.CertKeyAAD("acme", "www.example.com", "ab", 1),
 				"another key":        keyring.CertKeyAAD("acme", "api.example.com", "ac", 1),
 				"another generation": keyring.CertKeyAAD("acme", "api.example.com", "ab", 2),
 				"shifted fields":     keyring.CertKeyAAD("acmea", "pi.example.com", "ab", 1),
-				"a cluster secret":   keyring.SecretAAD("acme", "api.example.com"),
+				"cluster secret":     keyring.SecretAAD("acme", "api.example.com"),
 				"nothing":            nil,
 			} {
 				if _, err := s.Open(sealed, other); !errors.Is(err, fleet.ErrCorrupt) {
-					t.Errorf("opens as %s: %v", what, err)
+					t.Errorf("AAD of %s: got %v, want ErrCorrupt", desc, err)
 				}
 			}
 		})
 	}
 }
 
-func TestChangedCiphertextsDoNotOpen(t *testing.T) {
+func TestSealer_DetectsTampering(t *testing.T) {
 	for name, s := range sealers(t) {
 		t.Run(name, func(t *testing.T) {
 			sealed, err := s.Seal([]byte("private key"), nil)
 			if err != nil {
 				t.Fatal(err)
 			}
-			for what, change := range map[string]func(*fleet.Sealed){
-				"a flipped bit":            func(s *fleet.Sealed) { s.Ciphertext[0] ^= 1 },
-				"a flipped bit of the tag": func(s *fleet.Sealed) { s.Ciphertext[len(s.Ciphertext)-1] ^= 1 },
-				"a flipped nonce bit":      func(s *fleet.Sealed) { s.Nonce[0] ^= 1 },
-				"a shorter nonce":          func(s *fleet.Sealed) { s.Nonce = s.Nonce[1:] },
-				"no nonce":                 func(s *fleet.Sealed) { s.Nonce = nil },
-				"no ciphertext":            func(s *fleet.Sealed) { s.Ciphertext = nil },
-				"another key's name":       func(s *fleet.Sealed) { s.Key += "0" },
+			for desc, change := range map[string]func(*fleet.Sealed){
+				"flipped bit":       func(s *fleet.Sealed) { s.Ciphertext[0] ^= 1 },
+				"flipped tag bit":   func(s *fleet.Sealed) { s.Ciphertext[len(s.Ciphertext)-1] ^= 1 },
+				"flipped nonce bit": func(s *fleet.Sealed) { s.Nonce[0] ^= 1 },
+				"short nonce":       func(s *fleet.Sealed) { s.Nonce = s.Nonce[1:] },
+				"no nonce":          func(s *fleet.Sealed) { s.Nonce = nil },
+				"no ciphertext":     func(s *fleet.Sealed) { s.Ciphertext = nil },
+				"other key name":    func(s *fleet.Sealed) { s.Key += "0" },
 			} {
 				changed := fleet.Sealed{Key: sealed.Key, Nonce: bytes.Clone(sealed.Nonce), Ciphertext: bytes.Clone(sealed.Ciphertext)}
 				change(&changed)
 				if _, err := s.Open(changed, nil); !errors.Is(err, fleet.ErrCorrupt) {
-					t.Errorf("opens with %s: %v", what, err)
+					t.Errorf("%s: got %v, want ErrCorrupt", desc, err)
 				}
 			}
 		})
 	}
 }
 
-func TestSealedSecretsOpenAgainWhateverTheyHold(t *testing.T) {
+func TestSealer_RoundTrip(t *testing.T) {
 	for name, s := range sealers(t) {
 		property := func(plaintext, aad []byte) bool {
 			sealed, err := s.Seal(plaintext, aad)
@@ -121,7 +121,7 @@ func TestSealedSecretsOpenAgainWhateverTheyHold(t *testing.T) {
 	}
 }
 
-func TestAdditionalDataIsUnambiguous(t *testing.T) {
+func TestAAD_Unambiguous(t *testing.T) {
 	property := func(a, b [3]string, x, y uint64) bool {
 		same := a == b && x == y
 		return same == bytes.Equal(
@@ -144,7 +144,7 @@ func TestAdditionalDataIsUnambiguous(t *testing.T) {
 	}
 }
 
-func TestTheKEKNeverSealsTheSameWayTwice(t *testing.T) {
+func TestKEK_RandomizedEncryption(t *testing.T) {
 	k := newKEK(t)
 	a, errA := k.Seal([]byte("x"), nil)
 	b, errB := k.Seal([]byte("x"), nil)
@@ -152,14 +152,14 @@ func TestTheKEKNeverSealsTheSameWayTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	if a.Key != k.Names()[0] || bytes.Equal(a.Nonce, b.Nonce) || bytes.Equal(a.Ciphertext, b.Ciphertext) {
-		t.Errorf("%v and %v", a, b)
+		t.Errorf("got %v and %v, want distinct nonces and ciphertexts", a, b)
 	}
 	if _, err := newKEK(t).Open(a, nil); !errors.Is(err, fleet.ErrCorrupt) {
-		t.Errorf("another cluster's key opens it: %v", err)
+		t.Errorf("another cluster's key: got %v, want ErrCorrupt", err)
 	}
 }
 
-func TestTwoMembersDeriveTheSameBundles(t *testing.T) {
+func TestGroupKey_Deterministic(t *testing.T) {
 	master := newMaster(t)
 	property := func(plaintext, aad []byte, epoch uint64) bool {
 		a, errA := derive(t, master, "eu", epoch).Seal(plaintext, aad)
@@ -171,8 +171,8 @@ func TestTwoMembersDeriveTheSameBundles(t *testing.T) {
 	}
 }
 
-func TestNoTwoMessagesShareAKey(t *testing.T) {
-	// The salt decides the message key: if two differ in plaintext, additional data, group, epoch or master, so must it.
+func TestGroupKey_UniqueMessageKeys(t *testing.T) {
+	// The salt determines the message key, so it must differ if the plaintext, AAD, group, epoch or master secret does.
 	master := newMaster(t)
 	seen := map[string]string{}
 	for _, key := range []keyring.GroupKey{
@@ -183,36 +183,36 @@ func TestNoTwoMessagesShareAKey(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			what := fmt.Sprintf("%v %q", key, m)
+			desc := fmt.Sprintf("%v %q", key, m)
 			if before, ok := seen[string(s.Nonce)]; ok {
-				t.Errorf("%s and %s share a message key", before, what)
+				t.Errorf("%s and %s share a message key", before, desc)
 			}
-			seen[string(s.Nonce)] = what
+			seen[string(s.Nonce)] = desc
 		}
 	}
 }
 
-func TestAnotherGroupOrEpochDoesNotOpen(t *testing.T) {
+func TestGroupKey_BindsGroupAndEpoch(t *testing.T) {
 	master := newMaster(t)
 	sealed, err := derive(t, master, "eu", 7).Seal([]byte("private key"), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if sealed.Key != "group/eu/7" {
-		t.Errorf("sealed by %q", sealed.Key)
+		t.Errorf("Key = %q, want group/eu/7", sealed.Key)
 	}
 	for _, g := range []keyring.GroupKey{derive(t, master, "us", 7), derive(t, master, "eu", 8)} {
 		if _, err := g.Open(sealed, nil); !errors.Is(err, fleet.ErrCorrupt) {
-			t.Errorf("%v opens it: %v", g, err)
+			t.Errorf("%v: got %v, want ErrCorrupt", g, err)
 		}
 		renamed := fleet.Sealed{Key: fmt.Sprintf("group/%s/%d", g.Group, g.Epoch), Nonce: sealed.Nonce, Ciphertext: sealed.Ciphertext}
 		if _, err := g.Open(renamed, nil); !errors.Is(err, fleet.ErrCorrupt) {
-			t.Errorf("%v opens it under its own name: %v", g, err)
+			t.Errorf("%v with renamed ciphertext: got %v, want ErrCorrupt", g, err)
 		}
 	}
 }
 
-func TestAGroupKeyThatWasNeverDerivedSealsNothing(t *testing.T) {
+func TestGroupKey_ZeroKeyFails(t *testing.T) {
 	g := keyring.GroupKey{Group: "eu", Epoch: 1}
 	_, public, err := keyring.NewHPKEKey()
 	if err != nil {
@@ -225,11 +225,11 @@ func TestAGroupKeyThatWasNeverDerivedSealsNothing(t *testing.T) {
 		t.Errorf("open: %v", err)
 	}
 	if _, err := g.SealTo("n1", public); !errors.Is(err, fleet.ErrSealed) {
-		t.Errorf("seal to a node: %v", err)
+		t.Errorf("SealTo: %v", err)
 	}
 }
 
-func TestDerivationRefusesShortMastersAndBadGroups(t *testing.T) {
+func TestDeriveGroupKey_RejectsInvalidInput(t *testing.T) {
 	if _, err := keyring.DeriveGroupKey(make([]byte, 16), "eu", 1); !errors.Is(err, fleet.ErrInvalid) {
 		t.Errorf("short master: %v", err)
 	}
@@ -238,25 +238,25 @@ func TestDerivationRefusesShortMastersAndBadGroups(t *testing.T) {
 	}
 }
 
-func TestKeysDoNotPrint(t *testing.T) {
+func TestKeys_StringHidesKey(t *testing.T) {
 	kek, group := newKEK(t), derive(t, bytes.Repeat([]byte{0xAA}, 32), "eu", 1)
 	for _, v := range []any{kek, *kek, group, &group} {
 		for _, verb := range []string{"%v", "%+v", "%#v", "%s"} {
 			if s := fmt.Sprintf(verb, v); !strings.Contains(s, "hidden") || strings.Contains(s, "{") {
-				t.Errorf("%T prints with %s as %s", v, verb, s)
+				t.Errorf("%T formatted with %s = %s", v, verb, s)
 			}
 		}
 	}
 }
 
-func TestKEKSurvivesItsFile(t *testing.T) {
+func TestKEK_SaveAndLoad(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "kek")
 	kek := newKEK(t)
 	if err := kek.Save(path); err != nil {
 		t.Fatal(err)
 	}
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
-		t.Fatalf("%v, %v", info.Mode(), err)
+		t.Fatalf("mode = %v, %v, want 0600", info.Mode(), err)
 	}
 	loaded, err := keyring.LoadKEK(path)
 	if err != nil {
@@ -267,14 +267,14 @@ func TestKEKSurvivesItsFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := loaded.Open(sealed, nil); err != nil || string(got) != "x" {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("Open() = %q, %v", got, err)
 	}
 	if err := newKEK(t).Save(path); !errors.Is(err, fleet.ErrConflict) {
-		t.Errorf("a KEK was overwritten: %v", err)
+		t.Errorf("overwrite: got %v, want ErrConflict", err)
 	}
 }
 
-func TestLoadKEKRefuses(t *testing.T) {
+func TestLoadKEK_Rejects(t *testing.T) {
 	good, dir := filepath.Join(t.TempDir(), "kek"), t.TempDir()
 	if err := newKEK(t).Save(good); err != nil {
 		t.Fatal(err)
@@ -288,14 +288,14 @@ func TestLoadKEKRefuses(t *testing.T) {
 		mode    os.FileMode
 		want    string
 	}{
-		"a file that the group can read":  {string(text), 0o640, "run chmod 600"},
-		"a file that all can read":        {string(text), 0o604, "run chmod 600"},
-		"a file that the group can write": {string(text), 0o620, "run chmod 600"},
-		"an empty file":                   {"", 0o600, "is a line that begins with"},
-		"another format":                  {"edgefleet-kek-v2:AAAA\n", 0o600, "is a line that begins with"},
-		"a file that is cut off":          {string(text[:40]), 0o600, "cut off or was edited"},
-		"two keys":                        {string(text) + string(text), 0o600, "each once"},
-		"a large file":                    {strings.Repeat("x", 1<<20), 0o600, "more than"},
+		"group readable": {string(text), 0o640, "run chmod 600"},
+		"world readable": {string(text), 0o604, "run chmod 600"},
+		"group writable": {string(text), 0o620, "run chmod 600"},
+		"empty":          {"", 0o600, "must start with"},
+		"unknown format": {"edgefleet-kek-v2:AAAA\n", 0o600, "must start with"},
+		"truncated":      {string(text[:40]), 0o600, "truncated or was edited"},
+		"duplicate key":  {string(text) + string(text), 0o600, "no duplicates"},
+		"oversized":      {strings.Repeat("x", 1<<20), 0o600, "larger than"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(dir, strings.ReplaceAll(name, " ", "-"))
@@ -310,19 +310,19 @@ func TestLoadKEKRefuses(t *testing.T) {
 				t.Errorf("got %v, want %q", err, tc.want)
 			}
 			if secret := strings.TrimPrefix(strings.TrimSpace(string(text)), "edgefleet-kek-v1:"); strings.Contains(err.Error(), secret[:16]) {
-				t.Errorf("the error shows the key: %v", err)
+				t.Errorf("error contains key material: %v", err)
 			}
 		})
 	}
 	if _, err := keyring.LoadKEK(filepath.Join(dir, "absent")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("absent: %v", err)
+		t.Errorf("missing file: %v", err)
 	}
 	if _, err := keyring.LoadKEK(dir); !errors.Is(err, fleet.ErrInvalid) {
-		t.Errorf("a directory: %v", err)
+		t.Errorf("directory: %v", err)
 	}
 }
 
-func TestSystemdCredentialsMayShowGroupRead(t *testing.T) {
+func TestLoadKEK_SystemdCredentials(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "kek")
 	if err := newKEK(t).Save(path); err != nil {
@@ -347,7 +347,7 @@ func FuzzParseKEK(f *testing.F) {
 		k, err := keyring.ParseKEK(b)
 		if err != nil {
 			if !errors.Is(err, fleet.ErrInvalid) {
-				t.Errorf("unclassified: %v", err)
+				t.Errorf("unexpected error kind: %v", err)
 			}
 			return
 		}
@@ -357,7 +357,7 @@ func FuzzParseKEK(f *testing.F) {
 		}
 		again, err := keyring.LoadKEK(path)
 		if err != nil || !slices.Equal(again.Names(), k.Names()) {
-			t.Errorf("does not come back: %v", err)
+			t.Errorf("round trip failed: %v", err)
 		}
 	})
 }

@@ -22,8 +22,8 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// bare signs a client's certificate with any URI SANs, as only somebody with the authority's key could.
-func bare(ca *mtls.CA, now time.Time, uris ...string) func(crypto.PublicKey) ([]byte, error) {
+// signWithURIs signs a client certificate with arbitrary URI SANs, which requires the CA key.
+func signWithURIs(ca *mtls.CA, now time.Time, uris ...string) func(crypto.PublicKey) ([]byte, error) {
 	return func(pub crypto.PublicKey) ([]byte, error) {
 		block, _ := pem.Decode(ca.CertPEM())
 		parent, err := x509.ParseCertificate(block.Bytes)
@@ -50,7 +50,7 @@ func bare(ca *mtls.CA, now time.Time, uris ...string) func(crypto.PublicKey) ([]
 	}
 }
 
-func TestSigningRequestsProveTheirKey(t *testing.T) {
+func TestParseCSR_ReturnsPublicKey(t *testing.T) {
 	p256 := newKey(t)
 	p384 := must[*ecdsa.PrivateKey](t)(ecdsa.GenerateKey(elliptic.P384(), rand.Reader))
 	_, ed, err := ed25519.GenerateKey(rand.Reader)
@@ -64,33 +64,33 @@ func TestSigningRequestsProveTheirKey(t *testing.T) {
 			continue
 		}
 		if want := must[string](t)(mtls.SPKI(k.Public())); want != must[string](t)(mtls.SPKI(got)) || len(want) != 64 {
-			t.Errorf("%T: another key came out", k)
+			t.Errorf("%T: parsed key differs from the signing key", k)
 		}
 	}
 }
 
-func TestSigningRequestsAreRefused(t *testing.T) {
+func TestParseCSR_RejectsInvalid(t *testing.T) {
 	good := must[[]byte](t)(mtls.CSR(newKey(t)))
 	forged, _ := pem.Decode(good)
 	forged.Bytes[len(forged.Bytes)-1] ^= 1
 	p224 := must[*ecdsa.PrivateKey](t)(ecdsa.GenerateKey(elliptic.P224(), rand.Reader))
 	for name, b := range map[string][]byte{
-		"nothing":           nil,
-		"no PEM":            []byte("hello"),
-		"a certificate":     newCA(t, "x").CertPEM(),
-		"two requests":      append(append([]byte{}, good...), good...),
-		"trailing bytes":    append(append([]byte{}, good...), 'x'),
-		"a false signature": pem.EncodeToMemory(forged),
-		"cut off DER":       pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: forged.Bytes[:40]}),
-		"an RSA key":        must[[]byte](t)(mtls.CSR(must[*rsa.PrivateKey](t)(rsa.GenerateKey(rand.Reader, 2048)))),
-		"a P-224 key":       must[[]byte](t)(mtls.CSR(p224)),
+		"nothing":        nil,
+		"no PEM":         []byte("hello"),
+		"certificate":    newCA(t, "x").CertPEM(),
+		"two requests":   append(append([]byte{}, good...), good...),
+		"trailing bytes": append(append([]byte{}, good...), 'x'),
+		"bad signature":  pem.EncodeToMemory(forged),
+		"truncated DER":  pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: forged.Bytes[:40]}),
+		"RSA key":        must[[]byte](t)(mtls.CSR(must[*rsa.PrivateKey](t)(rsa.GenerateKey(rand.Reader, 2048)))),
+		"P-224 key":      must[[]byte](t)(mtls.CSR(p224)),
 	} {
 		if _, err := mtls.ParseCSR(b); !errors.Is(err, fleet.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 	if _, err := mtls.ParseCSR(make([]byte, 17<<10)); !errors.Is(err, fleet.ErrTooLarge) {
-		t.Errorf("a large request: %v", err)
+		t.Errorf("oversized request: got %v, want ErrTooLarge", err)
 	}
 }
 
@@ -101,16 +101,16 @@ func FuzzParseCSR(f *testing.F) {
 		pub, err := mtls.ParseCSR(b)
 		switch {
 		case err != nil && !errors.Is(err, fleet.ErrInvalid) && !errors.Is(err, fleet.ErrTooLarge):
-			t.Errorf("unclassified: %v", err)
+			t.Errorf("unexpected error kind: %v", err)
 		case err == nil:
 			if _, err := mtls.SPKI(pub); err != nil {
-				t.Errorf("an accepted key has no SPKI: %v", err)
+				t.Errorf("SPKI of an accepted key: %v", err)
 			}
 		}
 	})
 }
 
-func TestPoolsHoldCertificatesOnly(t *testing.T) {
+func TestPoolFromPEM_OnlyCertificates(t *testing.T) {
 	a, b := newCA(t, "a"), newCA(t, "b")
 	pool, err := mtls.PoolFromPEM(mtls.ServerChain(a.CertPEM(), b.CertPEM()))
 	if err != nil {
@@ -123,14 +123,14 @@ func TestPoolsHoldCertificatesOnly(t *testing.T) {
 		}
 	}
 	key := must[[]byte](t)(mtls.EncodeKey(newKey(t)))
-	for name, bundle := range map[string][]byte{"nothing": nil, "a key": key, "a key behind a certificate": mtls.ServerChain(a.CertPEM(), key), "text": []byte("x")} {
+	for name, bundle := range map[string][]byte{"nothing": nil, "key": key, "key after certificate": mtls.ServerChain(a.CertPEM(), key), "text": []byte("x")} {
 		if _, err := mtls.PoolFromPEM(a.CertPEM(), bundle); !errors.Is(err, fleet.ErrInvalid) || !strings.Contains(err.Error(), "bundle 2") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 }
 
-func TestAuthorityDoesNotPrintItsKey(t *testing.T) {
+func TestCA_StringHidesKey(t *testing.T) {
 	ca := newCA(t, "members")
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s"} {
 		if s := fmt.Sprintf(verb, ca); s != "certificate authority members" {

@@ -43,7 +43,7 @@ func newKey(t testing.TB) *ecdsa.PrivateKey {
 	return must[*ecdsa.PrivateKey](t)(mtls.NewKey())
 }
 
-// source writes an identity for what sign returns and opens it.
+// source writes an identity signed by sign and opens it.
 func source(t testing.TB, sign func(pub crypto.PublicKey) ([]byte, error)) *mtls.Source {
 	t.Helper()
 	dir := t.TempDir()
@@ -78,8 +78,8 @@ func server(ca *mtls.CA, hosts ...string) func(crypto.PublicKey) ([]byte, error)
 	}
 }
 
-// connect makes one TLS connection over loopback and returns each side's error and what the server saw. The client
-// reads a byte, since in TLS 1.3 it learns only then that it was refused.
+// connect makes a TLS connection over loopback and returns the server's connection state and each side's error. The
+// client reads a byte, because in TLS 1.3 it learns of a rejection only then.
 func connect(t *testing.T, serverTLS, clientTLS *tls.Config) (state tls.ConnectionState, serverErr, clientErr error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -111,7 +111,7 @@ func connect(t *testing.T, serverTLS, clientTLS *tls.Config) (state tls.Connecti
 	return state, serverErr, clientErr
 }
 
-func TestMembersKnowEachOther(t *testing.T) {
+func TestTLS_MembersAuthenticateMutually(t *testing.T) {
 	ca, now := newCA(t, "members"), time.Now()
 	allow := mtls.MembersOnly(cluster)
 	srv, cli := source(t, member(ca, cluster, now)), source(t, member(ca, cluster, now))
@@ -124,11 +124,11 @@ func TestMembersKnowEachOther(t *testing.T) {
 		t.Error(diff)
 	}
 	if state.Version != tls.VersionTLS13 {
-		t.Errorf("version %#x", state.Version)
+		t.Errorf("version = %#x, want TLS 1.3", state.Version)
 	}
 }
 
-func TestServerRefuses(t *testing.T) {
+func TestServerTLS_Rejects(t *testing.T) {
 	ca, nodes, now := newCA(t, "members"), newCA(t, "nodes"), time.Now()
 	both := must[*x509.CertPool](t)(mtls.PoolFromPEM(ca.CertPEM(), nodes.CertPEM()))
 	srv := source(t, member(ca, cluster, now))
@@ -138,19 +138,19 @@ func TestServerRefuses(t *testing.T) {
 		pool   *x509.CertPool
 		want   string
 	}{
-		"a node where only members may come":    {source(t, node(nodes, cluster, now)), mtls.MembersOnly(cluster), both, "node n1 of cluster prod is not a member"},
-		"a member of another cluster":           {source(t, member(ca, "other", now)), mtls.MembersOnly(cluster), both, "member m1 of cluster other is not a member of cluster prod"},
-		"a node of another cluster":             {source(t, node(nodes, "other", now)), mtls.AnyOf(cluster), both, "does not belong to cluster prod"},
-		"a certificate of another authority":    {source(t, member(newCA(t, "members"), cluster, now)), mtls.MembersOnly(cluster), both, "signed by unknown authority"},
-		"a node's authority not in the pool":    {source(t, node(nodes, cluster, now)), mtls.AnyOf(cluster), ca.Pool(), "signed by unknown authority"},
-		"an expired certificate":                {source(t, node(nodes, cluster, now.Add(-25*time.Hour))), mtls.AnyOf(cluster), both, "expired"},
-		"a certificate that begins later":       {source(t, node(nodes, cluster, now.Add(time.Hour))), mtls.AnyOf(cluster), both, "not yet valid"},
-		"a certificate without identity":        {source(t, bare(ca, now)), mtls.AnyOf(cluster), both, "0 URI names"},
-		"a certificate with two identities":     {source(t, bare(ca, now, "spiffe://prod/member/m1", "spiffe://prod/member/m2")), mtls.AnyOf(cluster), both, "2 URI names"},
-		"a certificate with a foreign identity": {source(t, bare(ca, now, "spiffe://prod/ns/default")), mtls.AnyOf(cluster), both, "neither a member nor a node"},
-		"a server's certificate":                {source(t, server(ca, "localhost")), mtls.AnyOf(cluster), both, "incompatible key usage"},
-		"a client without certificate":          {nil, mtls.AnyOf(cluster), both, "didn't provide a certificate"},
-		"everyone without a pool":               {source(t, node(nodes, cluster, now)), mtls.AnyOf(cluster), nil, "signed by unknown authority"},
+		"node on members-only listener": {source(t, node(nodes, cluster, now)), mtls.MembersOnly(cluster), both, "node n1 of cluster prod is not a member"},
+		"member of another cluster":     {source(t, member(ca, "other", now)), mtls.MembersOnly(cluster), both, "member m1 of cluster other is not a member of cluster prod"},
+		"node of another cluster":       {source(t, node(nodes, "other", now)), mtls.AnyOf(cluster), both, "does not belong to cluster prod"},
+		"unknown CA":                    {source(t, member(newCA(t, "members"), cluster, now)), mtls.MembersOnly(cluster), both, "signed by unknown authority"},
+		"node CA not in pool":           {source(t, node(nodes, cluster, now)), mtls.AnyOf(cluster), ca.Pool(), "signed by unknown authority"},
+		"expired":                       {source(t, node(nodes, cluster, now.Add(-25*time.Hour))), mtls.AnyOf(cluster), both, "expired"},
+		"not yet valid":                 {source(t, node(nodes, cluster, now.Add(time.Hour))), mtls.AnyOf(cluster), both, "not yet valid"},
+		"no identity":                   {source(t, signWithURIs(ca, now)), mtls.AnyOf(cluster), both, "0 URI SANs"},
+		"two identities":                {source(t, signWithURIs(ca, now, "spiffe://prod/member/m1", "spiffe://prod/member/m2")), mtls.AnyOf(cluster), both, "2 URI SANs"},
+		"foreign identity":              {source(t, signWithURIs(ca, now, "spiffe://prod/ns/default")), mtls.AnyOf(cluster), both, "neither a member nor a node"},
+		"server certificate":            {source(t, server(ca, "localhost")), mtls.AnyOf(cluster), both, "incompatible key usage"},
+		"no client certificate":         {nil, mtls.AnyOf(cluster), both, "didn't provide a certificate"},
+		"nil pool":                      {source(t, node(nodes, cluster, now)), mtls.AnyOf(cluster), nil, "signed by unknown authority"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, serverErr, clientErr := connect(t, mtls.ServerTLS(srv, tc.pool, tc.allow), mtls.ClientTLS(tc.client, ca.Pool(), mtls.MemberServerName(cluster), nil))
@@ -161,7 +161,7 @@ func TestServerRefuses(t *testing.T) {
 	}
 }
 
-func TestClientRefuses(t *testing.T) {
+func TestClientTLS_Rejects(t *testing.T) {
 	ca, nodes, now := newCA(t, "members"), newCA(t, "nodes"), time.Now()
 	both := must[*x509.CertPool](t)(mtls.PoolFromPEM(ca.CertPEM(), nodes.CertPEM()))
 	cli := source(t, node(nodes, cluster, now))
@@ -170,11 +170,11 @@ func TestClientRefuses(t *testing.T) {
 		pool   *x509.CertPool
 		want   string
 	}{
-		"a member of another cluster":      {source(t, member(ca, "other", now)), both, "not member.prod.edgefleet.internal"},
-		"a server of another authority":    {source(t, member(newCA(t, "members"), cluster, now)), both, "signed by unknown authority"},
-		"a node that listens":              {source(t, node(nodes, cluster, now)), both, "not valid for any names"},
-		"an API listener":                  {source(t, server(ca, mtls.MemberServerName(cluster))), both, "0 URI names"},
-		"every server without authorities": {source(t, member(ca, cluster, now)), nil, "signed by unknown authority"},
+		"member of another cluster": {source(t, member(ca, "other", now)), both, "not member.prod.edgefleet.internal"},
+		"unknown CA":                {source(t, member(newCA(t, "members"), cluster, now)), both, "signed by unknown authority"},
+		"node as server":            {source(t, node(nodes, cluster, now)), both, "not valid for any names"},
+		"API listener":              {source(t, server(ca, mtls.MemberServerName(cluster))), both, "0 URI SANs"},
+		"nil pool":                  {source(t, member(ca, cluster, now)), nil, "signed by unknown authority"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			serverTLS := mtls.ServerTLS(tc.server, nodes.Pool(), mtls.AnyOf(cluster))
@@ -186,42 +186,42 @@ func TestClientRefuses(t *testing.T) {
 	}
 }
 
-func TestServerSpeaksOnlyTLS13(t *testing.T) {
+func TestServerTLS_RequiresTLS13(t *testing.T) {
 	ca, now := newCA(t, "members"), time.Now()
 	client := mtls.ClientTLS(source(t, member(ca, cluster, now)), ca.Pool(), mtls.MemberServerName(cluster), nil)
 	client.MinVersion, client.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
 	if _, _, err := connect(t, mtls.ServerTLS(source(t, member(ca, cluster, now)), ca.Pool(), mtls.AnyOf(cluster)), client); err == nil {
-		t.Error("TLS 1.2 is spoken")
+		t.Error("TLS 1.2 handshake succeeded")
 	}
 }
 
-func TestServerWithoutAllowPanics(t *testing.T) {
+func TestServerTLS_PanicsWithoutAllow(t *testing.T) {
 	defer func() {
 		if recover() == nil {
-			t.Error("no panic")
+			t.Error("ServerTLS did not panic")
 		}
 	}()
 	mtls.ServerTLS(nil, nil, nil)
 }
 
-func TestPeerWithoutCertificateIsUnauthenticated(t *testing.T) {
+func TestPeerIdentity_Unauthenticated(t *testing.T) {
 	if _, err := mtls.PeerIdentity(tls.ConnectionState{}); !errors.Is(err, fleet.ErrUnauthenticated) {
 		t.Error(err)
 	}
 	unverified := tls.ConnectionState{PeerCertificates: []*x509.Certificate{{}}}
 	if _, err := mtls.PeerIdentity(unverified); !errors.Is(err, fleet.ErrUnauthenticated) {
-		t.Errorf("an unverified certificate counts: %v", err)
+		t.Errorf("unverified certificate: got %v, want ErrUnauthenticated", err)
 	}
 }
 
-func TestFirstContactIsPinned(t *testing.T) {
+func TestPinnedTLS(t *testing.T) {
 	api, other := newCA(t, "api"), newCA(t, "api")
 	plain := func(src *mtls.Source) *tls.Config {
 		return &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{*src.Certificate()}}
 	}
 	forged := func(pub crypto.PublicKey) ([]byte, error) {
 		leaf, err := other.SignServer([]string{"cp.example.com"}, pub, time.Now())
-		return mtls.ServerChain(leaf, api.CertPEM()), err // shows the pinned authority, which did not sign the leaf
+		return mtls.ServerChain(leaf, api.CertPEM()), err // presents the pinned CA, which did not sign the leaf
 	}
 	leafOnly := func(pub crypto.PublicKey) ([]byte, error) {
 		return api.SignServer([]string{"cp.example.com"}, pub, time.Now())
@@ -239,14 +239,14 @@ func TestFirstContactIsPinned(t *testing.T) {
 		dial string
 		want string
 	}{
-		"accepts the pinned authority by name":    {server(api, "cp.example.com"), "cp.example.com", ""},
-		"accepts the pinned authority by address": {server(api, "127.0.0.1"), "127.0.0.1", ""},
-		"refuses another authority":               {server(other, "cp.example.com"), "cp.example.com", "did not show the certificate authority that the join token names"},
-		"refuses a leaf of another authority":     {forged, "cp.example.com", "unknown authority"},
-		"refuses a chain without the authority":   {leafOnly, "cp.example.com", "did not show the certificate authority"},
-		"refuses another name":                    {server(api, "cp.example.com"), "evil.example.com", "not evil.example.com"},
-		"refuses an expired leaf":                 {expired, "cp.example.com", "expired"},
-		"refuses a leaf that is not for servers":  {clientOnly, "127.0.0.1", "incompatible key usage"},
+		"accepts pinned CA by name":    {server(api, "cp.example.com"), "cp.example.com", ""},
+		"accepts pinned CA by address": {server(api, "127.0.0.1"), "127.0.0.1", ""},
+		"rejects another CA":           {server(other, "cp.example.com"), "cp.example.com", "did not present the CA pinned in the join token"},
+		"rejects leaf from another CA": {forged, "cp.example.com", "unknown authority"},
+		"rejects chain without CA":     {leafOnly, "cp.example.com", "did not present the CA"},
+		"rejects another name":         {server(api, "cp.example.com"), "evil.example.com", "not evil.example.com"},
+		"rejects expired leaf":         {expired, "cp.example.com", "expired"},
+		"rejects client-only leaf":     {clientOnly, "127.0.0.1", "incompatible key usage"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			client := mtls.PinnedTLS(api.Fingerprint())
@@ -264,32 +264,32 @@ func leaf(t testing.TB, b []byte) *x509.Certificate {
 	t.Helper()
 	block, _ := pem.Decode(b)
 	if block == nil {
-		t.Fatal("no PEM")
+		t.Fatal("no PEM block")
 		return nil
 	}
 	return must[*x509.Certificate](t)(x509.ParseCertificate(block.Bytes))
 }
 
-func TestCertificatesSayWhatTheyAreFor(t *testing.T) {
+func TestCA_CertificateProfiles(t *testing.T) {
 	now, pub := time.Date(2026, 11, 1, 12, 0, 0, 0, time.UTC), newKey(t).Public()
 	ca := must[*mtls.CA](t)(mtls.NewCA("ca", now, 10*365*24*time.Hour))
-	type facts struct {
+	type profile struct {
 		URIs, Names, Addresses []string
 		Usage                  []x509.ExtKeyUsage
-		Life                   time.Duration
+		Lifetime               time.Duration
 	}
 	client, srv := x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth
 	for name, tc := range map[string]struct {
 		cert []byte
-		want facts
+		want profile
 	}{
-		"a node":   {must[[]byte](t)(ca.SignNode(cluster, "n1", pub, now)), facts{URIs: []string{"spiffe://prod/node/n1"}, Usage: []x509.ExtKeyUsage{client}, Life: 24 * time.Hour}},
-		"a member": {must[[]byte](t)(ca.SignMember(cluster, "m1", pub, now)), facts{URIs: []string{"spiffe://prod/member/m1"}, Names: []string{"member.prod.edgefleet.internal"}, Usage: []x509.ExtKeyUsage{client, srv}, Life: 365 * 24 * time.Hour}},
-		"an API":   {must[[]byte](t)(ca.SignServer([]string{"localhost", "cp.example.com", "127.0.0.1", "::1"}, pub, now)), facts{Names: []string{"localhost", "cp.example.com"}, Addresses: []string{"127.0.0.1", "::1"}, Usage: []x509.ExtKeyUsage{srv}, Life: 365 * 24 * time.Hour}},
+		"node":   {must[[]byte](t)(ca.SignNode(cluster, "n1", pub, now)), profile{URIs: []string{"spiffe://prod/node/n1"}, Usage: []x509.ExtKeyUsage{client}, Lifetime: 24 * time.Hour}},
+		"member": {must[[]byte](t)(ca.SignMember(cluster, "m1", pub, now)), profile{URIs: []string{"spiffe://prod/member/m1"}, Names: []string{"member.prod.edgefleet.internal"}, Usage: []x509.ExtKeyUsage{client, srv}, Lifetime: 365 * 24 * time.Hour}},
+		"API":    {must[[]byte](t)(ca.SignServer([]string{"localhost", "cp.example.com", "127.0.0.1", "::1"}, pub, now)), profile{Names: []string{"localhost", "cp.example.com"}, Addresses: []string{"127.0.0.1", "::1"}, Usage: []x509.ExtKeyUsage{srv}, Lifetime: 365 * 24 * time.Hour}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := leaf(t, tc.cert)
-			got := facts{Names: c.DNSNames, Usage: c.ExtKeyUsage, Life: c.NotAfter.Sub(now)}
+			got := profile{Names: c.DNSNames, Usage: c.ExtKeyUsage, Lifetime: c.NotAfter.Sub(now)}
 			for _, u := range c.URIs {
 				got.URIs = append(got.URIs, u.String())
 			}
@@ -300,23 +300,23 @@ func TestCertificatesSayWhatTheyAreFor(t *testing.T) {
 				t.Error(diff)
 			}
 			if c.IsCA || !c.NotBefore.Equal(now.Add(-5*time.Minute)) || c.KeyUsage != x509.KeyUsageDigitalSignature {
-				t.Errorf("ca %v, from %v, usage %v", c.IsCA, c.NotBefore, c.KeyUsage)
+				t.Errorf("IsCA = %v, NotBefore = %v, KeyUsage = %v", c.IsCA, c.NotBefore, c.KeyUsage)
 			}
 		})
 	}
 }
 
-func TestSigningRefuses(t *testing.T) {
+func TestCA_SignRejectsInvalidInput(t *testing.T) {
 	ca, now, pub := newCA(t, "ca"), time.Now(), newKey(t).Public()
 	for name, sign := range map[string]func() ([]byte, error){
-		"a node id that is none":       func() ([]byte, error) { return ca.SignNode(cluster, "n/1", pub, now) },
-		"a member id that is none":     func() ([]byte, error) { return ca.SignMember(cluster, "", pub, now) },
-		"a cluster id that is none":    func() ([]byte, error) { return ca.SignNode("prod/node", "n1", pub, now) },
-		"no hosts":                     func() ([]byte, error) { return ca.SignServer(nil, pub, now) },
-		"too many hosts":               func() ([]byte, error) { return ca.SignServer(slices.Repeat([]string{"a"}, 65), pub, now) },
-		"a host that is a wildcard":    func() ([]byte, error) { return ca.SignServer([]string{"*.example.com"}, pub, now) },
-		"a host with a port":           func() ([]byte, error) { return ca.SignServer([]string{"127.0.0.1:80"}, pub, now) },
-		"a key type that we do not do": func() ([]byte, error) { return ca.SignNode(cluster, "n1", "key", now) },
+		"invalid node ID":      func() ([]byte, error) { return ca.SignNode(cluster, "n/1", pub, now) },
+		"invalid member ID":    func() ([]byte, error) { return ca.SignMember(cluster, "", pub, now) },
+		"invalid cluster ID":   func() ([]byte, error) { return ca.SignNode("prod/node", "n1", pub, now) },
+		"no hosts":             func() ([]byte, error) { return ca.SignServer(nil, pub, now) },
+		"too many hosts":       func() ([]byte, error) { return ca.SignServer(slices.Repeat([]string{"a"}, 65), pub, now) },
+		"wildcard host":        func() ([]byte, error) { return ca.SignServer([]string{"*.example.com"}, pub, now) },
+		"host with port":       func() ([]byte, error) { return ca.SignServer([]string{"127.0.0.1:80"}, pub, now) },
+		"unsupported key type": func() ([]byte, error) { return ca.SignNode(cluster, "n1", "key", now) },
 	} {
 		if _, err := sign(); !errors.Is(err, fleet.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
@@ -324,23 +324,23 @@ func TestSigningRefuses(t *testing.T) {
 	}
 }
 
-func TestNothingOutlivesItsAuthority(t *testing.T) {
+func TestCA_CapsLeafExpiry(t *testing.T) {
 	now := time.Now().Truncate(time.Second)
 	ca := must[*mtls.CA](t)(mtls.NewCA("short", now, time.Hour))
 	c := leaf(t, must[[]byte](t)(ca.SignNode(cluster, "n1", newKey(t).Public(), now)))
 	if !c.NotAfter.Equal(ca.NotAfter()) {
-		t.Errorf("ends at %v, its authority at %v", c.NotAfter, ca.NotAfter())
+		t.Errorf("NotAfter = %v, want %v", c.NotAfter, ca.NotAfter())
 	}
 	if _, err := ca.SignNode(cluster, "n1", newKey(t).Public(), now.Add(time.Hour)); !errors.Is(err, fleet.ErrUnavailable) {
-		t.Errorf("an ended authority signs: %v", err)
+		t.Errorf("expired CA: got %v, want ErrUnavailable", err)
 	}
 }
 
-func TestAuthorityComesBackFromItsParts(t *testing.T) {
+func TestLoadCA(t *testing.T) {
 	ca, other := newCA(t, "members"), newCA(t, "other")
 	again := must[*mtls.CA](t)(mtls.LoadCA(ca.CertPEM(), ca.KeyDER()))
 	if again.Fingerprint() != ca.Fingerprint() || len(ca.Fingerprint()) != 64 {
-		t.Errorf("%s and %s", again.Fingerprint(), ca.Fingerprint())
+		t.Errorf("fingerprint = %s, want %s", again.Fingerprint(), ca.Fingerprint())
 	}
 	c := leaf(t, must[[]byte](t)(again.SignNode(cluster, "n1", newKey(t).Public(), time.Now())))
 	if _, err := c.Verify(x509.VerifyOptions{Roots: ca.Pool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err != nil {
@@ -350,15 +350,15 @@ func TestAuthorityComesBackFromItsParts(t *testing.T) {
 	leafDER := must[[]byte](t)(x509.MarshalPKCS8PrivateKey(leafKey))
 	leafCert := must[[]byte](t)(ca.SignNode(cluster, "n1", leafKey.Public(), time.Now()))
 	for name, parts := range map[string][2][]byte{
-		"another key":        {ca.CertPEM(), other.KeyDER()},
-		"no key":             {ca.CertPEM(), nil},
-		"a leaf":             {leafCert, leafDER},
-		"no certificate":     {nil, ca.KeyDER()},
-		"two certificates":   {mtls.ServerChain(ca.CertPEM(), other.CertPEM()), ca.KeyDER()},
-		"a huge certificate": {append(ca.CertPEM(), make([]byte, 1<<20)...), ca.KeyDER()},
+		"mismatched key":        {ca.CertPEM(), other.KeyDER()},
+		"no key":                {ca.CertPEM(), nil},
+		"leaf":                  {leafCert, leafDER},
+		"no certificate":        {nil, ca.KeyDER()},
+		"two certificates":      {mtls.ServerChain(ca.CertPEM(), other.CertPEM()), ca.KeyDER()},
+		"oversized certificate": {append(ca.CertPEM(), make([]byte, 1<<20)...), ca.KeyDER()},
 	} {
 		if _, err := mtls.LoadCA(parts[0], parts[1]); err == nil {
-			t.Errorf("%s is accepted", name)
+			t.Errorf("%s: LoadCA succeeded, want error", name)
 		}
 	}
 }

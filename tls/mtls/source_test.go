@@ -14,77 +14,77 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// shows reports whether the source's identity is the certificate in PEM.
-func shows(t *testing.T, s *mtls.Source, certPEM []byte) bool {
+// hasCertificate reports whether the source's current certificate is certPEM.
+func hasCertificate(t *testing.T, s *mtls.Source, certPEM []byte) bool {
 	t.Helper()
 	return bytes.Equal(s.Certificate().Certificate[0], leaf(t, certPEM).Raw)
 }
 
-func TestReplacedFilesArePickedUp(t *testing.T) {
+func TestSource_ReloadsReplacedFiles(t *testing.T) {
 	dir := t.TempDir()
 	cert, key := filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key")
 	synctest.Test(t, func(t *testing.T) {
 		ca, now := newCA(t, "nodes"), time.Now()
 		first := write(t, cert, key, node(ca, cluster, now))
 		s := must[*mtls.Source](t)(mtls.OpenSource(cert, key))
-		if !shows(t, s, first) {
-			t.Fatal("not what was written")
+		if !hasCertificate(t, s, first) {
+			t.Fatal("source does not have the written certificate")
 		}
 		second := write(t, cert, key, node(ca, cluster, now))
-		if !shows(t, s, first) {
-			t.Error("looked at the files at once: every handshake would")
+		if !hasCertificate(t, s, first) {
+			t.Error("source reloaded before the reload interval")
 		}
 		time.Sleep(5 * time.Second)
-		if !shows(t, s, second) {
-			t.Error("the replaced files are not seen")
+		if !hasCertificate(t, s, second) {
+			t.Error("source did not reload the replaced files")
 		}
 		third := write(t, cert, key, node(ca, cluster, now))
-		if err := s.Reload(); err != nil || !shows(t, s, third) {
+		if err := s.Reload(); err != nil || !hasCertificate(t, s, third) {
 			t.Errorf("reload: %v", err)
 		}
 	})
 }
 
-func TestLastGoodIdentityStaysWhileFilesAreBad(t *testing.T) {
+func TestSource_RetainsLastValidIdentity(t *testing.T) {
 	dir := t.TempDir()
 	cert, key := filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key")
 	synctest.Test(t, func(t *testing.T) {
 		ca, now := newCA(t, "nodes"), time.Now()
 		first := write(t, cert, key, node(ca, cluster, now))
 		s := must[*mtls.Source](t)(mtls.OpenSource(cert, key))
-		for name, spoil := range map[string]func() error{
-			"a damaged certificate": func() error { return os.WriteFile(cert, []byte("x"), 0o600) },
-			"a missing key":         func() error { return os.Remove(key) },
+		for name, corrupt := range map[string]func() error{
+			"corrupt certificate": func() error { return os.WriteFile(cert, []byte("x"), 0o600) },
+			"missing key":         func() error { return os.Remove(key) },
 		} {
-			if err := spoil(); err != nil {
+			if err := corrupt(); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(5 * time.Second)
-			if !shows(t, s, first) {
-				t.Errorf("%s: the identity is lost", name)
+			if !hasCertificate(t, s, first) {
+				t.Errorf("%s: source lost its identity", name)
 			}
 			if err := s.Reload(); err == nil {
-				t.Errorf("%s: nothing is said", name)
+				t.Errorf("%s: Reload succeeded, want error", name)
 			}
 		}
 		second := write(t, cert, key, node(ca, cluster, now))
 		time.Sleep(5 * time.Second)
-		if !shows(t, s, second) {
-			t.Error("the mended files are not seen")
+		if !hasCertificate(t, s, second) {
+			t.Error("source did not reload the repaired files")
 		}
 	})
 }
 
-// TestCrashWhileWriting leaves the files as a crash between any two steps of WriteIdentity does.
-func TestCrashWhileWriting(t *testing.T) {
+// Each case recreates the files left by a crash between two steps of WriteIdentity.
+func TestWriteIdentity_Crash(t *testing.T) {
 	ca, now := newCA(t, "nodes"), time.Now()
 	for name, tc := range map[string]struct {
-		moved []string // files that reached their place before the crash
+		moved []string // files renamed before the crash
 		isNew bool
 	}{
-		"before the first move leaves the old identity": {nil, false},
-		"between the moves leaves the new identity":     {[]string{"tls.key"}, true},
-		"after the last move leaves the new identity":   {[]string{"tls.key", "tls.crt"}, true},
+		"before first rename": {nil, false},
+		"between renames":     {[]string{"tls.key"}, true},
+		"after last rename":   {[]string{"tls.key", "tls.crt"}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir, next := t.TempDir(), t.TempDir()
@@ -105,23 +105,23 @@ func TestCrashWhileWriting(t *testing.T) {
 				}
 			}
 			s := must[*mtls.Source](t)(mtls.OpenSource(cert, key))
-			if !shows(t, s, want) {
-				t.Error("the other identity is read")
+			if !hasCertificate(t, s, want) {
+				t.Error("source loaded the wrong identity")
 			}
-			// The next write completes and leaves no pending file, whatever the crash left.
+			// The next write must succeed and leave no pending files.
 			last := write(t, cert, key, node(ca, cluster, now))
-			if s := must[*mtls.Source](t)(mtls.OpenSource(cert, key)); !shows(t, s, last) {
-				t.Error("the next identity is not read")
+			if s := must[*mtls.Source](t)(mtls.OpenSource(cert, key)); !hasCertificate(t, s, last) {
+				t.Error("source did not load the next identity")
 			}
 			if left := must[[]string](t)(filepath.Glob(filepath.Join(dir, "*.new"))); len(left) > 0 {
-				t.Errorf("left: %v", left)
+				t.Errorf("leftover files: %v", left)
 			}
 		})
 	}
 }
 
-// TestTwoCrashesInARow interrupts one write between its moves and the next one before its first move.
-func TestTwoCrashesInARow(t *testing.T) {
+// The first write is interrupted between its renames, and the second before its first rename.
+func TestWriteIdentity_ConsecutiveCrashes(t *testing.T) {
 	ca, now, dir := newCA(t, "nodes"), time.Now(), t.TempDir()
 	cert, key := filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key")
 	write(t, cert, key, node(ca, cluster, now))
@@ -130,7 +130,7 @@ func TestTwoCrashesInARow(t *testing.T) {
 	if err := errors.Join(os.Rename(cert, cert+".new"), os.WriteFile(cert, old, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	// A directory that is not empty stands where the next key would be written.
+	// A non-empty directory blocks the write of the next key.
 	if err := os.MkdirAll(filepath.Join(key+".new", "x"), 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -139,12 +139,12 @@ func TestTwoCrashesInARow(t *testing.T) {
 	if err := mtls.WriteIdentity(cert, key, next, must[[]byte](t)(mtls.EncodeKey(k))); err == nil {
 		t.Fatal("the write was not interrupted")
 	}
-	if s := must[*mtls.Source](t)(mtls.OpenSource(cert, key)); !shows(t, s, want) {
-		t.Error("the other identity is read")
+	if s := must[*mtls.Source](t)(mtls.OpenSource(cert, key)); !hasCertificate(t, s, want) {
+		t.Error("source loaded the wrong identity")
 	}
 }
 
-func TestIdentityFilesArePrivate(t *testing.T) {
+func TestWriteIdentity_FileMode(t *testing.T) {
 	dir := t.TempDir()
 	cert, key := filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key")
 	if err := os.WriteFile(key+".new", []byte("left over"), 0o644); err != nil {
@@ -158,7 +158,7 @@ func TestIdentityFilesArePrivate(t *testing.T) {
 	}
 }
 
-func TestIdentityThatIsNoPairIsNotWritten(t *testing.T) {
+func TestWriteIdentity_RejectsMismatchedPair(t *testing.T) {
 	dir := t.TempDir()
 	cert, key := filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key")
 	ca := newCA(t, "nodes")
@@ -168,14 +168,14 @@ func TestIdentityThatIsNoPairIsNotWritten(t *testing.T) {
 		t.Error(err)
 	}
 	if left := must[[]os.DirEntry](t)(os.ReadDir(dir)); len(left) > 0 {
-		t.Errorf("left: %v", left)
+		t.Errorf("leftover files: %v", left)
 	}
 	if _, err := mtls.OpenSource(cert, key); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("absent files: %v", err)
+		t.Errorf("missing files: got %v, want ErrNotExist", err)
 	}
 }
 
-func TestRunningServerShowsTheReplacedCertificate(t *testing.T) {
+func TestServerTLS_UsesReloadedCertificate(t *testing.T) {
 	ca, now, dir := newCA(t, "members"), time.Now(), t.TempDir()
 	cert, key := filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key")
 	write(t, cert, key, member(ca, cluster, now))
@@ -196,10 +196,10 @@ func TestRunningServerShowsTheReplacedCertificate(t *testing.T) {
 			t.Fatal(err)
 		}
 		if bytes.Equal(seen[len(seen)-1], want) {
-			t.Error("the certificate was shown before it was written")
+			t.Error("server presented a certificate before it was written")
 		}
 	}
 	if len(seen) != 2 || bytes.Equal(seen[0], seen[1]) {
-		t.Error("the second connection shows the first certificate")
+		t.Error("second connection got the first certificate")
 	}
 }

@@ -24,7 +24,7 @@ import (
 	"github.com/edgefleet/edgefleet/tls/sni"
 )
 
-func TestLookupFindsNamesAsClientsWriteThem(t *testing.T) {
+func TestLookup_NormalizesNames(t *testing.T) {
 	var table sni.Table
 	cert := &tls.Certificate{}
 	table.Replace([]sni.Entry{{Name: "api.example.com", Certificate: cert}, {Name: "none.example.com"}})
@@ -44,11 +44,11 @@ func TestLookupFindsNamesAsClientsWriteThem(t *testing.T) {
 		}
 	}
 	if n := table.Len(); n != 1 {
-		t.Errorf("%d names", n)
+		t.Errorf("Len() = %d, want 1", n)
 	}
 }
 
-func TestWildcardsStandForOneLabel(t *testing.T) {
+func TestLookup_Wildcards(t *testing.T) {
 	var table sni.Table
 	wild, exact, deep := &tls.Certificate{}, &tls.Certificate{OCSPStaple: []byte{1}}, &tls.Certificate{OCSPStaple: []byte{2}}
 	table.Replace([]sni.Entry{
@@ -76,15 +76,15 @@ func TestWildcardsStandForOneLabel(t *testing.T) {
 		"shop.example.com.evil.io": nil,
 	} {
 		if got, ok := table.Lookup(name); got != want || ok != (want != nil) {
-			t.Errorf("%q: found %v, the wrong certificate %v", name, ok, got != want)
+			t.Errorf("%q: found %v, wrong certificate %v", name, ok, got != want)
 		}
 	}
 	if n := table.Len(); n != 3 {
-		t.Errorf("%d names", n)
+		t.Errorf("Len() = %d, want 3", n)
 	}
 }
 
-func TestALookupAllocatesNothing(t *testing.T) {
+func TestLookup_DoesNotAllocate(t *testing.T) {
 	var table sni.Table
 	table.Replace([]sni.Entry{{Name: "*.example.com", Certificate: &tls.Certificate{}}, {Name: "api.example.com", Certificate: &tls.Certificate{}}})
 	for _, name := range []string{"api.example.com", "shop.example.com", "shop.example.com.", "nobody.example.org"} {
@@ -94,55 +94,55 @@ func TestALookupAllocatesNothing(t *testing.T) {
 	}
 }
 
-func TestZeroTableIsEmpty(t *testing.T) {
+func TestTable_ZeroValue(t *testing.T) {
 	var table sni.Table
 	if _, ok := table.Lookup("api.example.com"); ok || table.Len() != 0 {
-		t.Error("an empty table holds a name")
+		t.Error("zero Table is not empty")
 	}
 }
 
-func TestReplaceRemovesWhatIsNotNamedAgain(t *testing.T) {
+func TestReplace_RemovesOldNames(t *testing.T) {
 	var table sni.Table
 	table.Replace([]sni.Entry{{Name: "a.example.com", Certificate: &tls.Certificate{}}})
 	table.Replace([]sni.Entry{{Name: "b.example.com", Certificate: &tls.Certificate{}}})
 	if _, ok := table.Lookup("a.example.com"); ok {
-		t.Error("a removed name is still served")
+		t.Error("removed name is still served")
 	}
 	if _, ok := table.Lookup("b.example.com"); !ok {
-		t.Error("a new name is not served")
+		t.Error("new name is not served")
 	}
 }
 
-func TestOnlyNamesThatAreThereAreRenewed(t *testing.T) {
+func TestRenew_OnlyExistingNames(t *testing.T) {
 	var table sni.Table
 	old, renewed := &tls.Certificate{}, &tls.Certificate{OCSPStaple: []byte{1}}
 	if table.Renew([]sni.Entry{{Name: "a.example.com", Certificate: renewed}}) {
-		t.Error("a name was renewed in an empty table")
+		t.Error("Renew succeeded on an empty table")
 	}
 	table.Replace([]sni.Entry{{Name: "a.example.com", Certificate: old}, {Name: "*.example.com", Certificate: old}})
 	if table.Renew([]sni.Entry{{Name: "a.example.com", Certificate: renewed}, {Name: "b.example.com", Certificate: renewed}}) {
-		t.Error("a name was renewed that is not there: a wildcard is another name")
+		t.Error("Renew succeeded for a name that only matches a wildcard")
 	}
 	if got, _ := table.Lookup("a.example.com"); got != old {
-		t.Error("what could not be renewed whole was renewed in part")
+		t.Error("failed Renew changed the table")
 	}
 	if !table.Renew([]sni.Entry{{Name: "*.example.com", Certificate: renewed}}) {
-		t.Error("a wildcard was not renewed")
+		t.Error("Renew failed for a wildcard")
 	}
 	if a, _ := table.Lookup("a.example.com"); a != old {
-		t.Error("another name was renewed too")
+		t.Error("Renew changed another name")
 	}
 	if b, _ := table.Lookup("b.example.com"); b != renewed || table.Len() != 2 {
-		t.Error("the old certificate is still shown")
+		t.Error("old certificate is still served")
 	}
 }
 
-func TestALargeTableFindsWhatAMapWould(t *testing.T) {
+func TestLookup_MatchesMap(t *testing.T) {
 	random := mathrand.New(mathrand.NewPCG(1, 2))
 	for _, n := range []int{1, 2, 3, 10, 1000, 200_000} {
 		entries, want := make([]sni.Entry, n), map[string]*tls.Certificate{}
 		for i := range entries {
-			// Every name twice, more or less: the last one counts. A wildcard and an exact name have the same letters.
+			// Most names occur twice, and the last entry wins. Wildcards and exact names share the same strings.
 			name := fmt.Sprintf("h%d.example.com", random.IntN(1+n/2))
 			if random.IntN(3) == 0 {
 				name = "*." + name
@@ -153,50 +153,50 @@ func TestALargeTableFindsWhatAMapWould(t *testing.T) {
 		var table sni.Table
 		table.Replace(entries)
 		if table.Len() != len(want) {
-			t.Errorf("of %d entries: %d names, wanted %d", n, table.Len(), len(want))
+			t.Errorf("%d entries: Len() = %d, want %d", n, table.Len(), len(want))
 		}
 		for i := range n {
 			name := fmt.Sprintf("h%d.example.com", i)
 			if got, _ := table.Lookup(name); got != want[name] {
-				t.Fatalf("of %d entries, %s: the wrong certificate, or none: %v", n, name, got)
+				t.Fatalf("%d entries, %s: wrong certificate %v", n, name, got)
 			}
 			if got, _ := table.Lookup("shop." + name); got != want["*."+name] {
-				t.Fatalf("of %d entries, %s: the wrong certificate, or none: %v", n, "shop."+name, got)
+				t.Fatalf("%d entries, %s: wrong certificate %v", n, "shop."+name, got)
 			}
 		}
 	}
 }
 
-func TestHandshake(t *testing.T) {
+func TestGetCertificate_Handshake(t *testing.T) {
 	cert := selfSigned(t, "api.example.com")
 	var table sni.Table
 	table.Replace([]sni.Entry{{Name: "api.example.com", Certificate: &cert}})
 	for name, tc := range map[string]struct {
-		server  string
-		version uint16
-		refused bool
+		server   string
+		version  uint16
+		rejected bool
 	}{
-		"with a known name":                {server: "api.example.com"},
-		"with a known name in upper case":  {server: "API.EXAMPLE.COM"},
-		"with a known name by TLS 1.2":     {server: "api.example.com", version: tls.VersionTLS12},
-		"with an unknown name":             {server: "other.example.com", refused: true},
-		"with an unknown name by TLS 1.2":  {server: "other.example.com", version: tls.VersionTLS12, refused: true},
-		"without a name":                   {refused: true},
-		"with an address instead of names": {server: "127.0.0.1", refused: true},
+		"known name":                {server: "api.example.com"},
+		"known name in upper case":  {server: "API.EXAMPLE.COM"},
+		"known name with TLS 1.2":   {server: "api.example.com", version: tls.VersionTLS12},
+		"unknown name":              {server: "other.example.com", rejected: true},
+		"unknown name with TLS 1.2": {server: "other.example.com", version: tls.VersionTLS12, rejected: true},
+		"no name":                   {rejected: true},
+		"IP address":                {server: "127.0.0.1", rejected: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := handshake(t, &tls.Config{GetCertificate: table.GetCertificate}, &tls.Config{ServerName: tc.server, InsecureSkipVerify: true, MaxVersion: tc.version})
 			switch {
-			case !tc.refused && err != nil:
-				t.Errorf("refused: %v", err)
-			case tc.refused && alertOf(err) != "tls: unrecognized name":
+			case !tc.rejected && err != nil:
+				t.Errorf("handshake failed: %v", err)
+			case tc.rejected && alertOf(err) != "tls: unrecognized name":
 				t.Errorf("got %v, want the alert unrecognized_name", err)
 			}
 		})
 	}
 }
 
-// alertOf is the alert that the server sent, as the client reports it.
+// alertOf returns the TLS alert in a client's handshake error.
 func alertOf(err error) string {
 	var op *net.OpError
 	if errors.As(err, &op) && op.Op == "remote error" {
@@ -215,7 +215,7 @@ func handshake(t *testing.T, server, client *tls.Config) error {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		if err := tls.Server(a, server).HandshakeContext(ctx); err == nil {
-			_, _ = a.Read(make([]byte, 1)) // takes what the client sends last
+			_, _ = a.Read(make([]byte, 1)) // consume the client's final flight
 		}
 	})
 	err := tls.Client(b, client).HandshakeContext(ctx)
@@ -224,7 +224,7 @@ func handshake(t *testing.T, server, client *tls.Config) error {
 	return err
 }
 
-func TestLookupsGoOnDuringReplacement(t *testing.T) {
+func TestLookup_ConcurrentWithReplace(t *testing.T) {
 	var table sni.Table
 	entries := []sni.Entry{{Name: "api.example.com", Certificate: &tls.Certificate{}}}
 	table.Replace(entries)
@@ -239,7 +239,7 @@ func TestLookupsGoOnDuringReplacement(t *testing.T) {
 				default:
 				}
 				if _, ok := table.Lookup("api.example.com"); !ok {
-					t.Error("the name was away for a moment")
+					t.Error("lookup failed during replacement")
 					return
 				}
 			}
@@ -252,7 +252,7 @@ func TestLookupsGoOnDuringReplacement(t *testing.T) {
 	wg.Wait()
 }
 
-func million() []sni.Entry {
+func millionEntries() []sni.Entry {
 	entries := make([]sni.Entry, 1_000_000)
 	for i := range entries {
 		entries[i] = sni.Entry{Name: fleet.HostName(fmt.Sprintf("host-%d.example.com", i)), Certificate: &tls.Certificate{}}
@@ -260,9 +260,9 @@ func million() []sni.Entry {
 	return entries
 }
 
-func BenchmarkLookupAmongAMillionNames(b *testing.B) {
+func BenchmarkLookupMillion(b *testing.B) {
 	var table sni.Table
-	entries := million()
+	entries := millionEntries()
 	table.Replace(entries)
 	b.ReportAllocs()
 	b.ResetTimer()
@@ -275,11 +275,11 @@ func BenchmarkLookupAmongAMillionNames(b *testing.B) {
 	})
 }
 
-// BenchmarkLookupLatency times single lookups of names in random order among a million, one in ten by a wildcard, and
-// reports the median and the 99th percentile with the clock's own time in them, and the table's memory for a name.
+// BenchmarkLookupLatency times random lookups in a table of a million names, 10% of them wildcards. It reports the
+// median and 99th percentile, including timer overhead, and the memory per name.
 func BenchmarkLookupLatency(b *testing.B) {
 	var before, after runtime.MemStats
-	entries := million()
+	entries := millionEntries()
 	for i := range entries {
 		if i%10 == 0 {
 			entries[i].Name = "*." + entries[i].Name
@@ -298,13 +298,13 @@ func BenchmarkLookupLatency(b *testing.B) {
 	took := make([]time.Duration, 0, 1<<20)
 	var buffer [256]byte
 	for i := 0; b.Loop(); i++ {
-		// As in a handshake, the name was just read, and is in the processor's cache; what the table has of it is not.
+		// As in a handshake, the name is in the CPU cache and its table entry is not.
 		name := unsafe.String(&buffer[0], copy(buffer[:], names[i%len(names)]))
 		start := time.Now()
 		_, ok := table.Lookup(name)
 		d := time.Since(start)
 		if !ok {
-			b.Fatal("a name is not found")
+			b.Fatal("name not found")
 		}
 		if len(took) < cap(took) {
 			took = append(took, d)
@@ -316,9 +316,9 @@ func BenchmarkLookupLatency(b *testing.B) {
 	b.ReportMetric(float64(after.HeapAlloc-before.HeapAlloc)/float64(len(entries)), "B/name")
 }
 
-func BenchmarkReplaceAMillionNames(b *testing.B) {
+func BenchmarkReplaceMillion(b *testing.B) {
 	var table sni.Table
-	entries := million()
+	entries := millionEntries()
 	for b.Loop() {
 		table.Replace(entries)
 	}

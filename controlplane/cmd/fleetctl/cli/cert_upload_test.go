@@ -67,7 +67,7 @@ func TestCertUpload_PKCS12(t *testing.T) {
 		"wrong password":                {flags: []string{"--cert", file}, env: "wrong", want: "incorrect password"},
 		"missing password file":         {flags: []string{"--cert", file, "--password-file", file + ".none"}, want: "no such file"},
 		"truncated file":                {flags: []string{"--cert", file + ".cut"}, want: "cannot read the PKCS #12 file"},
-		"unknown format":                {flags: []string{"--cert", "run_test.go"}, want: "use a PEM, DER or PKCS #12 file"},
+		"unknown format":                {flags: []string{"--cert", "cli_test.go"}, want: "use a PEM, DER or PKCS #12 file"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := map[string]string{

@@ -163,3 +163,10 @@ func complete(cmd *cobra.Command, s *session, err error, l func() listing, field
 	}
 	return out, cobra.ShellCompDirectiveNoFileComp
 }
+
+// completeFlag registers a flag completion. It panics if the flag does not exist.
+func completeFlag(cmd *cobra.Command, flag string, fn cobra.CompletionFunc) {
+	if err := cmd.RegisterFlagCompletionFunc(flag, fn); err != nil {
+		panic(err)
+	}
+}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"net/http"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -163,4 +164,38 @@ func (a *app) showGroupKeys(k client.GroupKeys) error {
 	}
 	return a.printLine("these keys can impersonate the edge to the origin: have the owner distrust the old certificate, " +
 		"then set a new one with 'fleetctl origin set HOST ORIGIN --client-cert FILE --client-key FILE'")
+}
+
+// groupCanary returns the command that shows or sets a group's canary policy for tenant changes.
+func (a *app) groupCanary() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "canary GROUP", Short: "Show or set the canary bake time for tenant changes", Args: exactArgs("GROUP"), ValidArgsFunction: firstArg(a.completeGroups),
+		Long: "A tenant's rule or host change is deployed to one node of the group first, the canary. It is promoted\n" +
+			"to the other nodes after a bake with no rejection, crash, panic or increase in errors. Certificates and\n" +
+			"hosts without traffic skip the canary. In a single-node group, that node is the canary.\n\n" +
+			"Kill switch waves use the same bake time, and always start with a canary even if it is 0.",
+		Example: "  fleetctl group canary default\n  fleetctl group canary default --bake 10s\n  fleetctl group canary default --bake 0   # to all nodes at once",
+	}
+	bake := cmd.Flags().Duration("bake", fleet.DefaultBake, "canary bake time; 0 deploys changes to all nodes at once")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		s, err := a.session()
+		if err != nil {
+			return err
+		}
+		path := apiPath("groups", args[0], "canary")
+		showPolicy := func(p fleet.CanaryPolicy) error {
+			if p.BakeSeconds == 0 {
+				return a.printLine("group %s has no canary: changes go to all nodes at once", p.Group)
+			}
+			return a.printLine("group %s: tenant changes bake on a canary for %s before promotion", p.Group, p.Bake())
+		}
+		if !cmd.Flags().Changed("bake") {
+			return get(cmd.Context(), a, s, path, showPolicy)
+		}
+		if *bake != bake.Truncate(time.Second) {
+			return fleet.Invalid("bake", "%s is not a whole number of seconds", *bake)
+		}
+		return call(cmd.Context(), a, s, http.MethodPost, path, client.CanarySet{BakeSeconds: int(bake.Seconds())}, showPolicy)
+	}
+	return cmd
 }

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -383,4 +384,27 @@ func (a *app) nodeUpgrade() *cobra.Command {
 		return a.showStarted(cmd.Context(), s, raw, f)
 	}
 	return cmd
+}
+
+func (a *app) nodeWeight() *cobra.Command {
+	return &cobra.Command{
+		Use: "weight NODE WEIGHT", Short: "Set a node's share of DNS answers", Args: exactArgs("NODE", "WEIGHT"), ValidArgsFunction: firstArg(a.completeNodes),
+		Long: "Set a node's share of DNS answers, from 1 to 100. 0 restores the default of 10. A node with weight 5\n" +
+			"among nodes with weight 10 appears in every second answer.",
+		Example: "  fleetctl node weight n1 5 --reason 'half the size'",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			weight, err := strconv.Atoi(args[1])
+			if err != nil || weight < 0 || weight > fleet.MaxNodeWeight {
+				return usagef(cmd, "invalid weight %q: use 0 to %d", args[1], fleet.MaxNodeWeight)
+			}
+			s, err := a.session()
+			if err != nil {
+				return err
+			}
+			edit := func(fleet.Node) any { return client.NodeUpdate{Weight: &weight} }
+			return patchObject(cmd.Context(), a, s, apiPath("nodes", args[0]), edit, func(n fleet.Node) error {
+				return a.printLine("DNS weight of node %s set to %d", n.ID, n.Spec.EffectiveWeight())
+			})
+		},
+	}
 }

@@ -56,13 +56,6 @@ func (a *app) tenantAdd() *cobra.Command {
 	return cmd
 }
 
-// completeFlag registers a flag completion. It panics if the flag does not exist.
-func completeFlag(cmd *cobra.Command, flag string, fn cobra.CompletionFunc) {
-	if err := cmd.RegisterFlagCompletionFunc(flag, fn); err != nil {
-		panic(err)
-	}
-}
-
 func parsePrefixes(flag string, texts []string) ([]netip.Prefix, error) {
 	var out []netip.Prefix
 	for _, text := range texts {
@@ -227,40 +220,6 @@ func (a *app) tenantDelete() *cobra.Command {
 			return err
 		}
 		return a.deleteIfUnchanged(cmd.Context(), s, path, nil, before, fmt.Sprintf("tenant %s deleted", args[0]))
-	}
-	return cmd
-}
-
-// groupCanary returns the command that shows or sets a group's canary policy for tenant changes.
-func (a *app) groupCanary() *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "canary GROUP", Short: "Show or set the canary bake time for tenant changes", Args: exactArgs("GROUP"), ValidArgsFunction: firstArg(a.completeGroups),
-		Long: "A tenant's rule or host change is deployed to one node of the group first, the canary. It is promoted\n" +
-			"to the other nodes after a bake with no rejection, crash, panic or increase in errors. Certificates and\n" +
-			"hosts without traffic skip the canary. In a single-node group, that node is the canary.\n\n" +
-			"Kill switch waves use the same bake time, and always start with a canary even if it is 0.",
-		Example: "  fleetctl group canary default\n  fleetctl group canary default --bake 10s\n  fleetctl group canary default --bake 0   # to all nodes at once",
-	}
-	bake := cmd.Flags().Duration("bake", fleet.DefaultBake, "canary bake time; 0 deploys changes to all nodes at once")
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.session()
-		if err != nil {
-			return err
-		}
-		path := apiPath("groups", args[0], "canary")
-		showPolicy := func(p fleet.CanaryPolicy) error {
-			if p.BakeSeconds == 0 {
-				return a.printLine("group %s has no canary: changes go to all nodes at once", p.Group)
-			}
-			return a.printLine("group %s: tenant changes bake on a canary for %s before promotion", p.Group, p.Bake())
-		}
-		if !cmd.Flags().Changed("bake") {
-			return get(cmd.Context(), a, s, path, showPolicy)
-		}
-		if *bake != bake.Truncate(time.Second) {
-			return fleet.Invalid("bake", "%s is not a whole number of seconds", *bake)
-		}
-		return call(cmd.Context(), a, s, http.MethodPost, path, client.CanarySet{BakeSeconds: int(bake.Seconds())}, showPolicy)
 	}
 	return cmd
 }

@@ -39,7 +39,7 @@ var configPages = []configPage{
 		func(path string) error { _, err := controlplane.LoadConfig(path); return err },
 	},
 	{
-		"Edge nodes", "`edgesupervisor` and its `edgenode` worker read one file, by default `/etc/edgefleet/edge.yaml`.", "../edgenode/config/settings.go", "Settings",
+		"Edge nodes", "`edgesupervisor` and its `edgenode` worker read one file, by default `/etc/edgefleet/edge.yaml`.", "../edgenode/config/config.go", "Config",
 		"data_dir: /var/lib/edgefleet/edge\naddresses: [203.0.113.10]\ncontrol_plane: [\"203.0.113.1:8440\", \"203.0.113.2:8440\", \"203.0.113.3:8440\"]\njoin_token_file: /etc/edgefleet/join.token\n",
 		func(path string) error { _, err := config.Load(path); return err },
 	},

@@ -46,20 +46,20 @@ const (
 	site    fleet.HostName  = "api.example.com"
 )
 
-// plane is a control plane that answers polls and blobs by HTTPS.
-type plane struct {
+// fakeControlPlane serves polls and blobs over HTTPS.
+type fakeControlPlane struct {
 	t     *testing.T
 	set   fleet.ManifestSet
 	blobs map[fleet.Digest][]byte
 	roots *x509.CertPool
 	id    *identity.Identity
-	// leaves receives when a worker reports that nobody should be sent to it, once.
-	leaves chan struct{}
-	signer ed25519.PrivateKey
+	// notServing is signaled when a worker reports that it is not serving.
+	notServing chan struct{}
+	signer     ed25519.PrivateKey
 	*httptest.Server
 
 	mu sync.Mutex
-	// publisher has releases of the host's programs; nil for none. reported is the last report.
+	// publisher optionally serves binary releases. reported is the last report received.
 	publisher *releasetest.Publisher
 	reported  fleet.Report
 }
@@ -74,10 +74,10 @@ func must[T any](t *testing.T) func(v T, err error) T {
 	}
 }
 
-// newPlane makes a node's identity below dir and heads that send the site to origin.
-func newPlane(t *testing.T, dir, origin string) *plane {
+// newFakeControlPlane creates a node identity in dir and manifests that route the site to origin.
+func newFakeControlPlane(t *testing.T, dir, origin string) *fakeControlPlane {
 	t.Helper()
-	p := &plane{t: t, blobs: map[fleet.Digest][]byte{}, roots: x509.NewCertPool(), leaves: make(chan struct{}, 1)}
+	p := &fakeControlPlane{t: t, blobs: map[fleet.Digest][]byte{}, roots: x509.NewCertPool(), notServing: make(chan struct{}, 1)}
 	nodes, api := must[*mtls.CA](t)(mtls.NewCA("nodes", time.Now(), time.Hour)), must[*mtls.CA](t)(mtls.NewCA("api", time.Now(), time.Hour))
 	public, signer, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
@@ -101,15 +101,15 @@ func newPlane(t *testing.T, dir, origin string) *plane {
 	group := must[keyring.GroupKey](t)(keyring.DeriveGroupKey(bytes.Repeat([]byte{7}, 32), "default", 1))
 	envelope := must[fleet.KeyEnvelope](t)(group.SealTo(node, keys.HPKEPublic))
 	p.set.Envelope = &envelope
-	p.head(signer, fleet.ManifestCerts, fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{p.certificate(group)}})
-	p.head(signer, fleet.ManifestConfig, fleet.ConfigBundle{
+	p.addManifest(signer, fleet.ManifestCerts, fleet.CertsBundle{Tenant: "acme", Certificates: []fleet.BundleCert{p.certificate(group)}})
+	p.addManifest(signer, fleet.ManifestConfig, fleet.ConfigBundle{
 		Tenant: "acme", AllowedOrigins: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
 		Hosts: []fleet.HostConfig{{Name: site, Mode: fleet.ModeBlock, Origins: []fleet.Origin{{URL: origin}}}},
 	})
 	return p
 }
 
-func (p *plane) serve(api, nodes *mtls.CA) {
+func (p *fakeControlPlane) serve(api, nodes *mtls.CA) {
 	key := must[*ecdsa.PrivateKey](p.t)(mtls.NewKey())
 	leaf := must[[]byte](p.t)(api.SignServer([]string{"127.0.0.1"}, key.Public(), time.Now()))
 	pair := must[tls.Certificate](p.t)(tls.X509KeyPair(leaf, must[[]byte](p.t)(mtls.EncodeKey(key))))
@@ -129,15 +129,15 @@ func (p *plane) serve(api, nodes *mtls.CA) {
 	p.t.Cleanup(p.Close)
 }
 
-func (p *plane) poll(rw http.ResponseWriter, r *http.Request) {
+func (p *fakeControlPlane) poll(rw http.ResponseWriter, r *http.Request) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	var asked fleet.Report
-	if err := json.NewDecoder(r.Body).Decode(&asked); err == nil {
-		p.reported = asked
-		if !asked.Serving {
+	var report fleet.Report
+	if err := json.NewDecoder(r.Body).Decode(&report); err == nil {
+		p.reported = report
+		if !report.Serving {
 			select {
-			case p.leaves <- struct{}{}:
+			case p.notServing <- struct{}{}:
 			default:
 			}
 		}
@@ -145,7 +145,7 @@ func (p *plane) poll(rw http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(rw).Encode(p.set)
 }
 
-func (p *plane) head(key ed25519.PrivateKey, kind fleet.ManifestKind, b any) {
+func (p *fakeControlPlane) addManifest(key ed25519.PrivateKey, kind fleet.ManifestKind, b any) {
 	p.t.Helper()
 	raw := must[[]byte](p.t)(json.Marshal(b))
 	tree := must[bundle.Tree](p.t)(bundle.Build(map[fleet.TenantID][]byte{"acme": raw}))
@@ -154,8 +154,8 @@ func (p *plane) head(key ed25519.PrivateKey, kind fleet.ManifestKind, b any) {
 	p.set.Manifests = append(p.set.Manifests, must[fleet.SignedManifest](p.t)(manifest.Sign(h, key)))
 }
 
-// certificate makes the site's certificate, self-signed.
-func (p *plane) certificate(group keyring.GroupKey) fleet.BundleCert {
+// certificate creates a self-signed certificate for the site.
+func (p *fakeControlPlane) certificate(group keyring.GroupKey) fleet.BundleCert {
 	p.t.Helper()
 	key := must[*ecdsa.PrivateKey](p.t)(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
 	template := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{string(site)}, NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true}
@@ -169,17 +169,17 @@ func (p *plane) certificate(group keyring.GroupKey) fleet.BundleCert {
 	return fleet.BundleCert{Host: site, Generation: 1, SPKI: spki, Chain: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})), Key: sealed}
 }
 
-// running is a worker in this process.
-type running struct {
+// testWorker is a worker that runs in the test process.
+type testWorker struct {
 	t            *testing.T
 	roots        *x509.CertPool
 	https, admin string
-	// stop drains at once, leave asks the worker to stop.
+	// stop drains immediately, and leave requests a graceful stop.
 	stop, leave context.CancelFunc
 	done        chan error
 }
 
-func (p *plane) worker(dir string) *running {
+func (p *fakeControlPlane) startWorker(dir string) *testWorker {
 	p.t.Helper()
 	listen := func() net.Listener { return must[net.Listener](p.t)(net.Listen("tcp", "127.0.0.1:0")) }
 	https, plain, admin := listen(), listen(), listen()
@@ -188,12 +188,12 @@ func (p *plane) worker(dir string) *running {
 		PollInterval: time.Second, HeartbeatInterval: time.Second, DrainTimeout: 10 * time.Second, LeaveDNS: time.Hour, WAF: config.WAF{Paranoia: 1, BodyLimit: 128 << 10},
 	}
 	ctx, cancel := context.WithCancel(p.t.Context())
-	asked, leave := context.WithCancel(p.t.Context())
-	r := &running{t: p.t, roots: p.roots, https: https.Addr().String(), admin: admin.Addr().String(), stop: cancel, leave: leave, done: make(chan error, 1)}
+	stopCtx, leave := context.WithCancel(p.t.Context())
+	r := &testWorker{t: p.t, roots: p.roots, https: https.Addr().String(), admin: admin.Addr().String(), stop: cancel, leave: leave, done: make(chan error, 1)}
 	ready := make(chan struct{})
 	go func() {
 		r.done <- edgenode.Run(ctx, edgenode.Options{
-			Config: s, Identity: p.id, HTTPS: https, HTTP: plain, Admin: admin, Boot: "b1", Stop: asked.Done(), Telemetry: observability.Discard(),
+			Config: s, Identity: p.id, HTTPS: https, HTTP: plain, Admin: admin, Boot: "b1", Stop: stopCtx.Done(), Telemetry: observability.Discard(),
 			Ready: func() error { close(ready); return nil },
 		})
 	}()
@@ -202,13 +202,13 @@ func (p *plane) worker(dir string) *running {
 	case err := <-r.done:
 		p.t.Fatal(err)
 	case <-time.After(60 * time.Second):
-		p.t.Fatal("the worker is not ready")
+		p.t.Fatal("timed out waiting for the worker to be ready")
 	}
 	return r
 }
 
-// get asks the site for a path and returns the status and body.
-func (r *running) get(path string) (int, string, error) {
+// get requests path from the site and returns the status and body.
+func (r *testWorker) get(path string) (int, string, error) {
 	client := &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{
 		DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: r.roots},
 		DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
@@ -229,8 +229,8 @@ func fetch(t *testing.T, client *http.Client, url string) (int, string, error) {
 	return res.StatusCode, string(b), err
 }
 
-// converges waits until the worker serves the site.
-func (r *running) converges() {
+// waitServing waits until the worker serves the site.
+func (r *testWorker) waitServing() {
 	r.t.Helper()
 	deadline := time.Now().Add(30 * time.Second)
 	for {
@@ -238,21 +238,21 @@ func (r *running) converges() {
 			return
 		}
 		if time.Now().After(deadline) {
-			r.t.Fatal("the worker does not converge")
+			r.t.Fatal("timed out waiting for the worker to serve the site")
 		}
 		<-time.After(50 * time.Millisecond)
 	}
 }
 
-func TestAWorkerConvergesFiltersAndServesAgainWithoutTheControlPlane(t *testing.T) {
+func TestWorker_ServesLastKnownGoodAfterRestart(t *testing.T) {
 	origin := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { _, _ = fmt.Fprint(rw, "origin saw ", r.URL.Path) }))
 	t.Cleanup(origin.Close)
 	dir := t.TempDir()
-	p := newPlane(t, filepath.Join(dir, "identity"), origin.URL)
-	w := p.worker(dir)
-	w.converges()
+	p := newFakeControlPlane(t, filepath.Join(dir, "identity"), origin.URL)
+	w := p.startWorker(dir)
+	w.waitServing()
 	if status, _, err := w.get("/?id=1%27%20UNION%20SELECT%20password%20FROM%20users--%20"); err != nil || status != http.StatusForbidden {
-		t.Errorf("an attack: %d, %v", status, err)
+		t.Errorf("attack: got %d, %v, want 403", status, err)
 	}
 	if status, body, err := fetch(t, http.DefaultClient, "http://"+w.admin+"/metrics"); err != nil || status != http.StatusOK || !strings.Contains(body, "edgefleet_node_manifest_generation") {
 		t.Errorf("metrics: %d, %v", status, err)
@@ -264,10 +264,10 @@ func TestAWorkerConvergesFiltersAndServesAgainWithoutTheControlPlane(t *testing.
 		t.Fatal(err)
 	}
 	if _, _, err := w.get("/"); err == nil {
-		t.Error("a stopped worker answers")
+		t.Error("stopped worker still responds")
 	}
 	p.Close()
-	w = p.worker(dir)
+	w = p.startWorker(dir)
 	if status, body, err := w.get("/again"); err != nil || status != http.StatusOK || body != "origin saw /again" {
 		t.Errorf("after a restart without the control plane: %d %q, %v", status, body, err)
 	}
@@ -276,36 +276,36 @@ func TestAWorkerConvergesFiltersAndServesAgainWithoutTheControlPlane(t *testing.
 		t.Error(err)
 	}
 	if spools, err := os.ReadDir(filepath.Join(dir, "spool")); err != nil || len(spools) == 0 {
-		t.Errorf("the attack's event is not spooled: %v", err)
+		t.Errorf("attack event was not spooled: %v", err)
 	}
 }
 
-func TestAWorkerThatIsAskedToStopServesUntilResolversHaveForgottenIt(t *testing.T) {
+func TestWorker_ServesDuringDNSDrain(t *testing.T) {
 	origin := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { _, _ = fmt.Fprint(rw, "origin saw ", r.URL.Path) }))
 	t.Cleanup(origin.Close)
 	dir := t.TempDir()
-	p := newPlane(t, filepath.Join(dir, "identity"), origin.URL)
-	w := p.worker(dir)
-	w.converges()
+	p := newFakeControlPlane(t, filepath.Join(dir, "identity"), origin.URL)
+	w := p.startWorker(dir)
+	w.waitServing()
 	select {
-	case <-p.leaves:
-		t.Fatal("a worker that serves says that it does not")
+	case <-p.notServing:
+		t.Fatal("serving worker reported that it is not serving")
 	default:
 	}
 	w.leave()
 	select {
-	case <-p.leaves:
+	case <-p.notServing:
 	case <-time.After(30 * time.Second):
-		t.Fatal("the control plane is not told")
+		t.Fatal("worker did not report that it stopped serving")
 	}
 	if status, body, err := w.get("/meanwhile"); err != nil || status != http.StatusOK || body != "origin saw /meanwhile" {
-		t.Errorf("while DNS forgets it: %d %q, %v", status, body, err)
+		t.Errorf("during the DNS drain delay: %d %q, %v", status, body, err)
 	}
-	w.stop() // the second signal
+	w.stop() // like a second signal
 	if err := <-w.done; err != nil {
 		t.Error(err)
 	}
 	if _, _, err := w.get("/"); err == nil {
-		t.Error("a stopped worker answers")
+		t.Error("stopped worker still responds")
 	}
 }

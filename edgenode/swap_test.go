@@ -22,27 +22,27 @@ import (
 	"github.com/edgefleet/edgefleet/loadtest/visitors"
 )
 
-// supervised is an edge host with its real programs.
+// supervised is a node that runs the real binaries.
 type supervised struct {
 	t           *testing.T
-	plane       *plane
+	plane       *fakeControlPlane
 	https, http string
-	// programs is where its programs are.
-	programs string
-	process  *exec.Cmd
+	// binDir is the directory of its binaries.
+	binDir  string
+	process *exec.Cmd
 
 	mu  sync.Mutex
 	log bytes.Buffer
 }
 
-// Write takes the log of the programs.
+// Write captures the binaries' log output.
 func (s *supervised) Write(b []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.log.Write(b)
 }
 
-func (s *supervised) text() string {
+func (s *supervised) logs() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.log.String()
@@ -73,25 +73,25 @@ func build(t *testing.T) string {
 	return binaries
 }
 
-// freePort is one of an address that no connection or server of the tests gets by chance.
+// freePort returns a free port on a loopback address that no other test uses.
 func freePort(t *testing.T) string {
 	l := must[net.Listener](t)(net.Listen("tcp", testenv.LoopbackIP()+":0"))
 	defer func() { _ = l.Close() }()
 	return l.Addr().String()
 }
 
-// supervise starts a host that sends the site to origin, and waits until it does.
+// supervise starts a node that routes the site to origin and waits until it is serving.
 func supervise(t *testing.T, origin string, extra ...string) *supervised {
 	t.Helper()
 	dir := t.TempDir()
-	s := &supervised{t: t, programs: build(t), plane: newPlane(t, filepath.Join(dir, "identity"), origin), https: freePort(t), http: freePort(t)}
+	s := &supervised{t: t, binDir: build(t), plane: newFakeControlPlane(t, filepath.Join(dir, "identity"), origin), https: freePort(t), http: freePort(t)}
 	cfg := filepath.Join(dir, "edge.yaml")
-	text := fmt.Sprintf("data_dir: %s\naddresses: [192.0.2.1]\ncontrol_plane: [%q]\nhttp_listen: %q\nhttps_listen: %q\nadmin_listen: \"off\"\nleave_dns: 0s\npoll_interval: 1s\n%s\n",
+	logs := fmt.Sprintf("data_dir: %s\naddresses: [192.0.2.1]\ncontrol_plane: [%q]\nhttp_listen: %q\nhttps_listen: %q\nadmin_listen: \"off\"\nleave_dns: 0s\npoll_interval: 1s\n%s\n",
 		dir, s.plane.Listener.Addr(), s.http, s.https, strings.Join(extra, "\n"))
-	if err := os.WriteFile(cfg, []byte(text), 0o600); err != nil {
+	if err := os.WriteFile(cfg, []byte(logs), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s.process = exec.Command(filepath.Join(s.programs, "edgesupervisor"), "run", "--config", cfg)
+	s.process = exec.Command(filepath.Join(s.binDir, "edgesupervisor"), "run", "--config", cfg)
 	s.process.Stdout, s.process.Stderr = s, s
 	if err := s.process.Start(); err != nil {
 		t.Fatal(err)
@@ -102,31 +102,31 @@ func supervise(t *testing.T, origin string, extra ...string) *supervised {
 			t.Error(err)
 		}
 		if t.Failed() {
-			t.Log(s.text())
+			t.Log(s.logs())
 		}
 	})
-	(&running{t: t, roots: s.plane.roots, https: s.https}).converges()
+	(&testWorker{t: t, roots: s.plane.roots, https: s.https}).waitServing()
 	return s
 }
 
-// swap has a new worker take over.
+// swap replaces the worker and waits for the takeover.
 func (s *supervised) swap() {
 	s.t.Helper()
 	const ready = "worker is ready"
-	before := strings.Count(s.text(), ready)
+	before := strings.Count(s.logs(), ready)
 	if err := s.process.Process.Signal(syscall.SIGHUP); err != nil {
 		s.t.Fatal(err)
 	}
 	deadline := time.Now().Add(time.Minute)
-	for strings.Count(s.text(), ready) == before {
+	for strings.Count(s.logs(), ready) == before {
 		if time.Now().After(deadline) {
-			s.t.Fatal("no worker takes over")
+			s.t.Fatal("timed out waiting for the new worker")
 		}
 		<-time.After(10 * time.Millisecond)
 	}
 }
 
-// shop is an origin for visitors, and for those who look whether the site is there.
+// shop returns an origin handler for both generated load and availability checks.
 func shop() http.Handler {
 	visited := visitors.Origin()
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
@@ -138,13 +138,13 @@ func shop() http.Handler {
 	})
 }
 
-// visit has visitors use the site; failures are told when they leave.
-func (s *supervised) visit() (leave func()) {
-	crowd := visitors.Start(context.WithoutCancel(s.t.Context()), visitors.Site{Host: string(site), Nodes: []string{s.https}, Roots: s.plane.roots, Rate: 100})
+// startLoad sends traffic to the site. The returned function stops it and reports failures.
+func (s *supervised) startLoad() (stopLoad func()) {
+	load := visitors.Start(context.WithoutCancel(s.t.Context()), visitors.Site{Host: string(site), Nodes: []string{s.https}, Roots: s.plane.roots, Rate: 100})
 	return func() {
 		s.t.Helper()
-		for _, o := range crowd.Stop() {
-			s.t.Logf("%s: %d, %d closed with 1001 when a worker had to end", o.Kind, o.Done, o.GoingAway)
+		for _, o := range load.Stop() {
+			s.t.Logf("%s: %d done, %d closed with 1001 by an exiting worker", o.Kind, o.Done, o.GoingAway)
 			if o.Failed > 0 || o.Done == 0 {
 				s.t.Errorf("%s: %d of %d failed: %v", o.Kind, o.Failed, o.Failed+o.Done, o.FirstError)
 			}
@@ -152,22 +152,22 @@ func (s *supervised) visit() (leave func()) {
 	}
 }
 
-// resumes makes a TLS session and reports whether it is an earlier one of the cache.
+// resumes makes a TLS connection and reports whether it resumed a cached session.
 func (s *supervised) resumes(sessions tls.ClientSessionCache) bool {
 	s.t.Helper()
 	conn := must[*tls.Conn](s.t)(tls.Dial("tcp", s.https, &tls.Config{RootCAs: s.plane.roots, ServerName: string(site), ClientSessionCache: sessions, NextProtos: []string{"http/1.1"}}))
 	defer func() { _ = conn.Close() }()
-	// The ticket comes with the answer.
+	// The session ticket arrives with the response.
 	if _, err := fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: %s\r\nUser-Agent: test\r\nAccept: */*\r\nConnection: close\r\n\r\n", site); err != nil {
 		s.t.Fatal(err)
 	}
 	if b, err := io.ReadAll(conn); err != nil || !strings.HasPrefix(string(b), "HTTP/1.1 200") {
-		s.t.Fatalf("%v %.100q", err, b)
+		s.t.Fatalf("unexpected response: %v %.100q", err, b)
 	}
 	return conn.ConnectionState().DidResume
 }
 
-func TestWorkersTakeOverFromEachOtherWithoutAFailedRequest(t *testing.T) {
+func TestWorkerSwap_NoFailedRequests(t *testing.T) {
 	swaps := 5
 	if testing.Short() {
 		swaps = 2
@@ -177,17 +177,17 @@ func TestWorkersTakeOverFromEachOtherWithoutAFailedRequest(t *testing.T) {
 	s := supervise(t, origin.URL, "drain_timeout: 4s")
 	sessions := tls.NewLRUClientSessionCache(1)
 	if s.resumes(sessions) {
-		t.Fatal("the first session is an earlier one")
+		t.Fatal("first connection resumed a session")
 	}
-	leave := s.visit()
+	stopLoad := s.startLoad()
 	for range swaps {
 		s.swap()
 	}
 	if !s.resumes(sessions) {
-		t.Error("a session of the first worker does not resume at the last one")
+		t.Error("session from the first worker did not resume on the last")
 	}
-	leave()
-	if strings.Contains(s.text(), "did not drain in time") {
-		t.Error("a worker had to be killed")
+	stopLoad()
+	if strings.Contains(s.logs(), "did not drain in time") {
+		t.Error("a worker was killed while draining")
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
-func TestAHostTakesAReleaseOfItsProgramsAndAnswersEveryRequestMeanwhile(t *testing.T) {
+func TestUpgrade_NoFailedRequests(t *testing.T) {
 	origin := httptest.NewServer(shop())
 	t.Cleanup(origin.Close)
 	publisher := releasetest.New(t)
@@ -28,7 +28,8 @@ func TestAHostTakesAReleaseOfItsProgramsAndAnswersEveryRequestMeanwhile(t *testi
 	var files [][]byte
 	var contents []fleet.Content
 	for _, name := range []string{"edgenode", "edgesupervisor"} {
-		b := append(must[[]byte](t)(os.ReadFile(filepath.Join(s.programs, name))), "1.1.0"...) // what follows a program does not change it
+		// trailing bytes change the digest but not the behavior
+		b := append(must[[]byte](t)(os.ReadFile(filepath.Join(s.binDir, name))), "1.1.0"...)
 		files, contents = append(files, b), append(contents, fleet.Content{Digest: fleet.DigestOf(b), Size: int64(len(b))})
 	}
 	release.Binaries = map[string]fleet.Binaries{runtime.GOOS + "/" + runtime.GOARCH: {Worker: contents[0], Supervisor: &contents[1]}}
@@ -41,24 +42,24 @@ func TestAHostTakesAReleaseOfItsProgramsAndAnswersEveryRequestMeanwhile(t *testi
 	s.plane.publisher, s.plane.set.Assignment = publisher, &signed
 	s.plane.mu.Unlock()
 
-	leave := s.visit()
+	stopLoad := s.startLoad()
 	deadline := time.Now().Add(2 * time.Minute)
 	for {
-		runs, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", s.process.Process.Pid)) // of the same process
+		exe, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", s.process.Process.Pid)) // the PID survives re-exec
 		s.plane.mu.Lock()
 		r := s.plane.reported
 		s.plane.mu.Unlock()
-		if r.Supervisor != nil && r.Supervisor.Assignment == a.Version && r.Supervisor.State == fleet.SupervisorCommitted && strings.HasSuffix(runs, "/releases/1.1.0/edgesupervisor") && strings.Count(s.text(), "node identity") == 2 {
+		if r.Supervisor != nil && r.Supervisor.Assignment == a.Version && r.Supervisor.State == fleet.SupervisorCommitted && strings.HasSuffix(exe, "/releases/1.1.0/edgesupervisor") && strings.Count(s.logs(), "node identity") == 2 {
 			if r.Supervisor.Release != "1.1.0" || r.HealthMetrics == nil || r.HealthMetrics.Requests == 0 || r.HealthMetrics.CPU == 0 || r.HealthMetrics.Memory == 0 {
-				t.Errorf("the host reports %+v, its worker %+v", r.Supervisor, r.HealthMetrics)
+				t.Errorf("supervisor report %+v, worker metrics %+v", r.Supervisor, r.HealthMetrics)
 			}
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("the host does not keep the release: %+v, its supervisor is %s", r.Supervisor, runs)
+			t.Fatalf("release was not committed: %+v, supervisor binary %s", r.Supervisor, exe)
 		}
 		<-time.After(20 * time.Millisecond)
 	}
-	s.swap() // its supervisor has the worker and the sockets
-	leave()
+	s.swap() // the new supervisor must control the worker and sockets
+	stopLoad()
 }

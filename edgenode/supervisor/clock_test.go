@@ -8,7 +8,7 @@ import (
 	"github.com/edgefleet/edgefleet/edgenode/supervisor"
 )
 
-func TestAClockThatIsSetRightLaterDelaysNoRenewal(t *testing.T) {
+func TestSleepUntil_FollowsClockCorrection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		wrong := func() time.Time {
@@ -17,11 +17,11 @@ func TestAClockThatIsSetRightLaterDelaysNoRenewal(t *testing.T) {
 			}
 			return time.Now()
 		}
-		if !supervisor.Until(t.Context(), wrong, start.Add(30*time.Minute)) {
-			t.Fatal("gave up")
+		if !supervisor.SleepUntil(t.Context(), wrong, start.Add(30*time.Minute)) {
+			t.Fatal("SleepUntil() = false, want true")
 		}
 		if waited := time.Since(start); waited < time.Hour || waited > 90*time.Minute {
-			t.Errorf("waited for %s, although the clock was right after an hour", waited)
+			t.Errorf("waited %s, want 60 to 90 minutes", waited)
 		}
 	})
 }

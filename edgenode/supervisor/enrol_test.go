@@ -30,68 +30,70 @@ import (
 	"github.com/edgefleet/edgefleet/tls/mtls"
 )
 
-// plane is the part of a control plane that enrols and renews, with real certificates.
-type plane struct {
-	t                  *testing.T
-	members, nodes, ap *mtls.CA
-	head               ed25519.PublicKey
-	headKey            ed25519.PrivateKey
+// fakeControlPlane implements enrollment and renewal with real certificates.
+type fakeControlPlane struct {
+	t                     *testing.T
+	members, nodes, apiCA *mtls.CA
+	manifestPub           ed25519.PublicKey
+	manifestKey           ed25519.PrivateKey
 
 	mu sync.Mutex
-	// status and problem answer instead, if set; away answers 503 so many times first.
-	status  int
-	problem string
-	away    int
-	// issued is when certificates begin; zero for now.
+	// status and problem, if set, are the response to every request. unavailable is the number of initial 503
+	// responses.
+	status      int
+	problem     string
+	unavailable int
+	// issued is the issuance time of enrollment certificates. Zero means now.
 	issued time.Time
-	// lost is how many answers to renewals do not arrive.
+	// lost is the number of renewal responses to drop.
 	lost   int
 	keys   []string
 	renews int
-	// publisher has releases, and orders what the host is told when it asks; gone answers nothing of either.
-	publisher *releasetest.Publisher
-	orders    fleet.ManifestSet
-	reports   int
-	gone      bool
+	// publisher serves releases, and assignment is the response to supervisor reports. If down is set, neither is
+	// served.
+	publisher  *releasetest.Publisher
+	assignment fleet.ManifestSet
+	reports    int
+	down       bool
 }
 
-func newPlane(t *testing.T) *plane {
+func newFakeControlPlane(t *testing.T) *fakeControlPlane {
 	t.Helper()
-	p := &plane{t: t}
-	for _, ca := range []**mtls.CA{&p.members, &p.nodes, &p.ap} {
+	p := &fakeControlPlane{t: t}
+	for _, ca := range []**mtls.CA{&p.members, &p.nodes, &p.apiCA} {
 		var err error
 		if *ca, err = mtls.NewCA("test", time.Now().Add(-48*time.Hour), 72*time.Hour); err != nil {
 			t.Fatal(err)
 		}
 	}
 	var err error
-	if p.head, p.headKey, err = ed25519.GenerateKey(rand.Reader); err != nil {
+	if p.manifestPub, p.manifestKey, err = ed25519.GenerateKey(rand.Reader); err != nil {
 		t.Fatal(err)
 	}
 	return p
 }
 
-// answer certifies a node's key.
-func (p *plane) answer(pub crypto.PublicKey, now time.Time) fleet.EnrollResponse {
+// certify returns an enrollment response for a node's key.
+func (p *fakeControlPlane) certify(pub crypto.PublicKey, now time.Time) fleet.EnrollResponse {
 	cert, err := p.nodes.SignNode("c1", "edge-1", pub, now)
 	if err != nil {
 		p.t.Error(err)
 	}
 	return fleet.EnrollResponse{
 		Node: "edge-1", Group: "default", Region: "default", Cluster: "c1", Incarnation: 1, Certificate: string(cert),
-		MemberCA: string(p.members.CertPEM()), APICA: string(p.ap.CertPEM()), ManifestKeys: [][]byte{p.head},
+		MemberCA: string(p.members.CertPEM()), APICA: string(p.apiCA.CertPEM()), ManifestKeys: [][]byte{p.manifestPub},
 	}
 }
 
-func (p *plane) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
+func (p *fakeControlPlane) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.publisher != nil {
-		p.host(rw, r)
+		p.serveUpdates(rw, r)
 		return
 	}
-	if p.away > 0 {
-		p.away--
+	if p.unavailable > 0 {
+		p.unavailable--
 		rw.WriteHeader(http.StatusServiceUnavailable)
 		return
 	}
@@ -131,20 +133,20 @@ func (p *plane) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 			p.t.Errorf("renewal: %v", err)
 		}
 		if len(r.TLS.PeerCertificates) > 0 {
-			p.t.Error("the certificate, which may have ended, was shown")
+			p.t.Error("renewal presented the possibly expired client certificate")
 		}
 		if p.lost > 0 {
 			p.lost--
 			panic(http.ErrAbortHandler)
 		}
 	}
-	_ = json.NewEncoder(rw).Encode(p.answer(pub, issued))
+	_ = json.NewEncoder(rw).Encode(p.certify(pub, issued))
 }
 
-// host answers a host that has its identity and asks for its programs.
-func (p *plane) host(rw http.ResponseWriter, r *http.Request) {
+// serveUpdates serves assignments and releases to an enrolled node.
+func (p *fakeControlPlane) serveUpdates(rw http.ResponseWriter, r *http.Request) {
 	switch {
-	case p.gone, len(r.TLS.PeerCertificates) == 0:
+	case p.down, len(r.TLS.PeerCertificates) == 0:
 		rw.WriteHeader(http.StatusServiceUnavailable)
 	case r.URL.Path == "/v1/edge/supervisor":
 		var report fleet.SupervisorReport
@@ -152,20 +154,20 @@ func (p *plane) host(rw http.ResponseWriter, r *http.Request) {
 			p.t.Errorf("report %+v, %v", report, err)
 		}
 		p.reports++
-		_ = json.NewEncoder(rw).Encode(p.orders)
+		_ = json.NewEncoder(rw).Encode(p.assignment)
 	default:
 		p.publisher.ServeHTTP(rw, r)
 	}
 }
 
 // start serves the API and returns its address.
-func (p *plane) start() string {
+func (p *fakeControlPlane) start() string {
 	p.t.Helper()
 	key, err := mtls.NewKey()
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	leaf, err := p.ap.SignServer([]string{"127.0.0.1"}, key.Public(), time.Now())
+	leaf, err := p.apiCA.SignServer([]string{"127.0.0.1"}, key.Public(), time.Now())
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -173,7 +175,7 @@ func (p *plane) start() string {
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	pair, err := tls.X509KeyPair(mtls.ServerChain(leaf, p.ap.CertPEM()), keyPEM)
+	pair, err := tls.X509KeyPair(mtls.ServerChain(leaf, p.apiCA.CertPEM()), keyPEM)
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -184,7 +186,7 @@ func (p *plane) start() string {
 	return s.Listener.Addr().String()
 }
 
-func (p *plane) token() string { return "efn1.tok1.c2VjcmV0." + p.ap.Fingerprint() }
+func (p *fakeControlPlane) token() string { return "efn1.tok1.c2VjcmV0." + p.apiCA.Fingerprint() }
 
 func publicKey(t *testing.T, keyPEM []byte) crypto.PublicKey {
 	t.Helper()
@@ -196,8 +198,8 @@ func publicKey(t *testing.T, keyPEM []byte) crypto.PublicKey {
 	return key.(crypto.Signer).Public()
 }
 
-// run supervises in this process.
-func (h *host) run(ctx context.Context, token string) error {
+// run runs the supervisor in the test process.
+func (h *testNode) run(ctx context.Context, token string) error {
 	h.t.Helper()
 	s, err := config.Load(h.cfg)
 	if err != nil {
@@ -206,18 +208,18 @@ func (h *host) run(ctx context.Context, token string) error {
 	return supervisor.Run(ctx, supervisor.Options{Config: s, ConfigPath: h.cfg, Token: token, Telemetry: observability.Discard()})
 }
 
-func (h *host) identityDir() string { return filepath.Join(h.dir, "data", "identity") }
+func (h *testNode) identityDir() string { return filepath.Join(h.dir, "data", "identity") }
 
-func TestANewNodeEnrolsAndRenewsWhatIsHalfOver(t *testing.T) {
-	p := newPlane(t)
-	p.away, p.issued = 1, time.Now().Add(-15*time.Hour) // past half of its life and the widest spread
-	h := newHost(t, p.start())
-	t.Setenv(roleVariable, "worker")
+func TestEnroll_ThenRenewsAtHalfLifetime(t *testing.T) {
+	p := newFakeControlPlane(t)
+	p.unavailable, p.issued = 1, time.Now().Add(-15*time.Hour) // past half the lifetime plus the maximum jitter
+	h := newTestNode(t, p.start())
+	t.Setenv(roleEnv, "worker")
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- h.run(ctx, p.token()) }()
 	h.pid()
-	eventually(t, "the certificate is renewed", func() bool {
+	eventually(t, "certificate renewal", func() bool {
 		id, err := identity.Open(h.identityDir())
 		return err == nil && time.Until(id.Source.Certificate().Leaf.NotAfter) > 23*time.Hour
 	})
@@ -248,16 +250,16 @@ func TestANewNodeEnrolsAndRenewsWhatIsHalfOver(t *testing.T) {
 	}
 }
 
-func TestANodeThatWasAwayForDaysRenewsWithTheKeyOfItsLastCertificate(t *testing.T) {
-	p := newPlane(t)
+func TestRenew_ExpiredCertificate(t *testing.T) {
+	p := newFakeControlPlane(t)
 	p.issued, p.lost = time.Now().Add(-5*24*time.Hour), 1
-	h := newHost(t, p.start())
-	t.Setenv(roleVariable, "worker")
+	h := newTestNode(t, p.start())
+	t.Setenv(roleEnv, "worker")
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- h.run(ctx, p.token()) }()
-	h.pid() // it serves meanwhile
-	eventually(t, "the first renewal is asked for", func() bool {
+	h.pid() // the node serves despite the expired certificate
+	eventually(t, "first renewal request", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		return p.renews == 1
@@ -266,10 +268,10 @@ func TestANodeThatWasAwayForDaysRenewsWithTheKeyOfItsLastCertificate(t *testing.
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
-	// Whatever became of the answer: the next attempt, of another process, asks for the same key.
+	// The response was lost. The retry from a new process must use the same key.
 	ctx, cancel = context.WithCancel(t.Context())
 	go func() { done <- h.run(ctx, "") }()
-	eventually(t, "the certificate is renewed", func() bool {
+	eventually(t, "certificate renewal", func() bool {
 		id, err := identity.Open(h.identityDir())
 		return err == nil && time.Until(id.Source.Certificate().Leaf.NotAfter) > 23*time.Hour
 	})
@@ -283,26 +285,26 @@ func TestANodeThatWasAwayForDaysRenewsWithTheKeyOfItsLastCertificate(t *testing.
 		t.Errorf("%d renewals, keys %v", p.renews, p.keys)
 	}
 	if _, err := os.Stat(filepath.Join(h.identityDir(), "next.key")); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("the key of the renewal that is done: %v", err)
+		t.Errorf("next.key after renewal: got %v, want ErrNotExist", err)
 	}
 }
 
-func TestARefusedEnrolmentEndsWithWhatToDo(t *testing.T) {
+func TestEnroll_Rejected(t *testing.T) {
 	tests := []struct {
 		name, problem, want string
 		status              int
 	}{
-		{"a used token", `{"kind":"conflict","detail":"join token tok1 was used by edge-7"}`, "was used by edge-7", 409},
-		{"an expired token", `{"kind":"denied","detail":"join token tok1 ended"}`, "ended", 403},
-		{"a wrong secret", `{"kind":"unauthenticated","detail":"unknown join token"}`, "unknown join token", 401},
-		{"a wrong clock", `{"kind":"invalid","field":"sent","detail":"the node's clock is 3h off"}`, "3h off", 422},
-		{"no problem at all", "", "401", 401},
+		{"used token", `{"kind":"conflict","detail":"join token tok1 was used by edge-7"}`, "was used by edge-7", 409},
+		{"expired token", `{"kind":"denied","detail":"join token tok1 ended"}`, "ended", 403},
+		{"wrong secret", `{"kind":"unauthenticated","detail":"unknown join token"}`, "unknown join token", 401},
+		{"clock skew", `{"kind":"invalid","field":"sent","detail":"the node's clock is 3h off"}`, "3h off", 422},
+		{"no problem body", "", "401", 401},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			p := newPlane(t)
+			p := newFakeControlPlane(t)
 			p.status, p.problem = tt.status, tt.problem
-			h := newHost(t, p.start())
+			h := newTestNode(t, p.start())
 			err := h.run(t.Context(), p.token())
 			if err == nil || !strings.Contains(err.Error(), tt.want) || !strings.Contains(err.Error(), "fleetctl node join-token") {
 				t.Errorf("got %v", err)
@@ -314,37 +316,37 @@ func TestARefusedEnrolmentEndsWithWhatToDo(t *testing.T) {
 	}
 }
 
-func TestAControlPlaneThatTheTokenDoesNotNameIsNotTrusted(t *testing.T) {
-	p, other := newPlane(t), newPlane(t)
-	h := newHost(t, p.start())
+func TestEnroll_PinMismatch(t *testing.T) {
+	p, other := newFakeControlPlane(t), newFakeControlPlane(t)
+	h := newTestNode(t, p.start())
 	err := h.run(t.Context(), other.token())
 	if err == nil || !strings.Contains(err.Error(), "join token") || fleet.KindOf(err).Name != "denied" {
 		t.Errorf("got %v", err)
 	}
 	if len(p.keys) != 0 {
-		t.Error("the token was sent")
+		t.Error("token was sent to an unpinned server")
 	}
 }
 
-func TestATokenThatIsNoneIsSaid(t *testing.T) {
+func TestEnroll_MalformedToken(t *testing.T) {
 	for _, token := range []string{"", "efm1.a.b.c", "efn1.a.b", "efn1.a.b.zz", "hunter2-hunter2", strings.Repeat(".", 100)} {
-		h := newHost(t, "127.0.0.1:1")
+		h := newTestNode(t, "127.0.0.1:1")
 		err := h.run(t.Context(), token)
 		if err == nil || !strings.Contains(err.Error(), "join") || !strings.Contains(err.Error(), "fleetctl node join-token") {
 			t.Errorf("%q: got %v", token, err)
 		}
 		if token != "" && len(token) > 5 && strings.Contains(err.Error(), token) {
-			t.Errorf("the error shows the token: %v", err)
+			t.Errorf("error contains the token: %v", err)
 		}
 	}
 }
 
-func TestAnInterruptedEnrolmentGoesOnWithTheSameKey(t *testing.T) {
-	p := newPlane(t)
+func TestEnroll_RetryReusesKey(t *testing.T) {
+	p := newFakeControlPlane(t)
 	p.status, p.problem = 409, `{"kind":"conflict","detail":"later"}`
-	h := newHost(t, p.start())
+	h := newTestNode(t, p.start())
 	if err := h.run(t.Context(), p.token()); err == nil {
-		t.Fatal("not refused")
+		t.Fatal("Run succeeded, want rejection")
 	}
 	first, err := identity.NewKeys(h.identityDir())
 	if err != nil {
@@ -352,13 +354,13 @@ func TestAnInterruptedEnrolmentGoesOnWithTheSameKey(t *testing.T) {
 	}
 	again, err := identity.NewKeys(h.identityDir())
 	if err != nil || string(first.KeyPEM) != string(again.KeyPEM) {
-		t.Errorf("another key, %v", err)
+		t.Errorf("NewKeys returned a different key, %v", err)
 	}
 }
 
-func TestADamagedIdentityIsSaid(t *testing.T) {
+func TestRun_CorruptIdentity(t *testing.T) {
 	for _, file := range []string{"trust.json", "node.crt", "node.key", "hpke.key"} {
-		h := newHost(t, "127.0.0.1:1").enrolled()
+		h := newTestNode(t, "127.0.0.1:1").enrolled()
 		path := filepath.Join(h.identityDir(), file)
 		if file == "hpke.key" {
 			if err := os.Remove(path); err != nil {
@@ -367,7 +369,7 @@ func TestADamagedIdentityIsSaid(t *testing.T) {
 		} else if err := os.WriteFile(path, []byte("{"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := h.run(t.Context(), ""); err == nil || !strings.Contains(err.Error(), "enrol again") {
+		if err := h.run(t.Context(), ""); err == nil || !strings.Contains(err.Error(), "enroll again") {
 			t.Errorf("%s: got %v", file, err)
 		}
 	}

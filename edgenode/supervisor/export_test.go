@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Until waits for a moment of a clock, as renewals do.
-func Until(ctx context.Context, now func() time.Time, at time.Time) bool {
+// SleepUntil exports sleepUntil for tests.
+func SleepUntil(ctx context.Context, now func() time.Time, at time.Time) bool {
 	return sleepUntil(ctx, now, at)
 }

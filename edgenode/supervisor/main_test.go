@@ -23,18 +23,17 @@ import (
 	"github.com/edgefleet/edgefleet/observability"
 )
 
-// The test binary plays three parts: with a role in its environment it is a supervisor or, started by one with the
-// arguments of a worker, a tiny worker.
-const roleVariable = "EDGEFLEET_TEST_ROLE"
+// If roleEnv is set, the test binary acts as a supervisor or, depending on its arguments, as a fake worker.
+const roleEnv = "EDGEFLEET_TEST_ROLE"
 
 func TestMain(m *testing.M) {
 	switch {
-	case os.Getenv(roleVariable) == "":
+	case os.Getenv(roleEnv) == "":
 		os.Exit(m.Run())
 	case len(os.Args) > 1 && os.Args[1] == "run":
-		exit(tinyWorker())
+		exit(fakeWorker())
 	case len(os.Args) > 1 && os.Args[1] == "check":
-		exit(tinyCheck())
+		exit(fakeCheck())
 	default:
 		exit(childSupervisor())
 	}
@@ -48,7 +47,7 @@ func exit(err error) {
 	os.Exit(0)
 }
 
-// childSupervisor supervises with the configuration file that is its argument.
+// childSupervisor runs a supervisor with the configuration file in its first argument.
 func childSupervisor() error {
 	s, err := config.Load(os.Args[1])
 	if err != nil {
@@ -61,77 +60,78 @@ func childSupervisor() error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	o := supervisor.Options{Config: s, ConfigPath: os.Args[1], Telemetry: tel}
-	if is(o.ConfigPath, "impatient") {
+	if hasFlag(o.ConfigPath, "impatient") {
 		o.HangTimeout = 4 * time.Second
 	}
 	return supervisor.Run(ctx, o)
 }
 
-// releaseVariable says which release a tiny worker is of.
-const releaseVariable = "EDGEFLEET_TEST_RELEASE"
+// releaseEnv tells a fake worker its release.
+const releaseEnv = "EDGEFLEET_TEST_RELEASE"
 
-// is reports whether a test wants something of this release: the file with that name and the release is next to the configuration.
-func is(cfg, what string) bool {
-	_, err := os.Stat(filepath.Join(filepath.Dir(cfg), what+os.Getenv(releaseVariable)))
+// hasFlag reports whether the test enabled a behavior for this release by creating the file <name><release> next to the
+// configuration.
+func hasFlag(cfg, name string) bool {
+	_, err := os.Stat(filepath.Join(filepath.Dir(cfg), name+os.Getenv(releaseEnv)))
 	return err == nil
 }
 
-// tinyCheck loads what the host serves, unless it is "unloadable".
-func tinyCheck() error {
-	if cfg := os.Args[len(os.Args)-1]; is(cfg, "unloadable") {
+// fakeCheck implements the check command. It fails if the "unloadable" flag is set.
+func fakeCheck() error {
+	if cfg := os.Args[len(os.Args)-1]; hasFlag(cfg, "unloadable") {
 		return errors.New("it does not load")
 	}
 	return nil
 }
 
-// tinyWorker serves its process id on the inherited socket, and its release on /release; /crash ends it at once, and if the test
-// wants "hold" it does not come up. When it drains it leaves the file "drained", and what its supervisor reports is in "report".
-func tinyWorker() error {
+// fakeWorker serves its PID on the inherited socket and its release on /release. /crash makes it exit, and the "hold"
+// flag makes it fail to start. It writes the file "drained" after draining and the supervisor's report to "report".
+func fakeWorker() error {
 	w, err := handoff.Inherit()
 	if err != nil {
 		return err
 	}
 	cfg := os.Args[3]
 	dir := filepath.Dir(cfg)
-	if is(cfg, "hold") {
+	if hasFlag(cfg, "hold") {
 		return errors.New("held down")
 	}
-	if is(cfg, "hang") {
+	if hasFlag(cfg, "hang") {
 		select {}
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("/crash", func(http.ResponseWriter, *http.Request) { os.Exit(3) })
 	mux.HandleFunc("/release", func(rw http.ResponseWriter, _ *http.Request) {
-		_, _ = fmt.Fprint(rw, "release "+os.Getenv(releaseVariable))
+		_, _ = fmt.Fprint(rw, "release "+os.Getenv(releaseEnv))
 	})
 	mux.HandleFunc("/", func(rw http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprintln(rw, os.Getpid()) })
 	server := &http.Server{Handler: mux}
-	go tinyProbe(w.Listeners[handoff.Probe], cfg)
+	go fakeProbe(w.Listeners[handoff.Probe], cfg)
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	go func() { _ = server.Serve(w.Listeners[handoff.HTTP]) }()
 	https := w.Listeners[handoff.HTTPS]
-	if is(cfg, "mute") {
-		https = mute{https}
+	if hasFlag(cfg, "mute") {
+		https = closingListener{https}
 	}
-	go func() { _ = server.Serve(https) }() // TLS is not what is tested
+	go func() { _ = server.Serve(https) }() // TLS is not under test
 	if err := w.Ready(); err != nil {
 		return err
 	}
-	if !is(cfg, "deaf") {
-		go tinySession(ctx, w, dir)
+	if !hasFlag(cfg, "deaf") {
+		go fakeSession(ctx, w, dir)
 	}
-	obey(ctx, w, dir)
+	handleCommands(ctx, w, dir)
 	if err := server.Shutdown(context.Background()); err != nil {
 		return err
 	}
 	return os.WriteFile(filepath.Join(dir, "drained"), nil, 0o600)
 }
 
-// mute is a listener that hangs up.
-type mute struct{ net.Listener }
+// closingListener closes every connection that it accepts.
+type closingListener struct{ net.Listener }
 
-func (m mute) Accept() (net.Conn, error) {
+func (m closingListener) Accept() (net.Conn, error) {
 	c, err := m.Listener.Accept()
 	if err == nil {
 		_ = c.Close()
@@ -139,28 +139,28 @@ func (m mute) Accept() (net.Conn, error) {
 	return c, err
 }
 
-// tinyProbe answers the supervisor's probes; if the test wants "open", it blocks nothing, and if it wants "stuck", it says nothing any more. It leaves
-// the file "probed" with its release.
-func tinyProbe(l net.Listener, cfg string) {
+// fakeProbe serves the supervisor's probes. The "open" flag makes it allow attacks, and "stuck" makes it hang. It
+// writes the file probed<release>.
+func fakeProbe(l net.Listener, cfg string) {
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-		if is(cfg, "stuck") {
+		if hasFlag(cfg, "stuck") {
 			<-r.Context().Done()
 			return
 		}
-		if r.URL.RawQuery != "" && !is(cfg, "open") {
+		if r.URL.RawQuery != "" && !hasFlag(cfg, "open") {
 			rw.WriteHeader(http.StatusForbidden)
 			return
 		}
 		_, _ = io.WriteString(rw, handoff.ProbeResponse)
-		_ = os.WriteFile(filepath.Join(filepath.Dir(cfg), "probed"+os.Getenv(releaseVariable)), nil, 0o600)
+		_ = os.WriteFile(filepath.Join(filepath.Dir(cfg), "probed"+os.Getenv(releaseEnv)), nil, 0o600)
 	}))
 	_ = s.Listener.Close()
 	s.Listener = l
-	s.StartTLS() // ends with the process
+	s.StartTLS() // stops when the process exits
 }
 
-// tinySession tells the supervisor what a member would say: what is in "heard", if that is there.
-func tinySession(ctx context.Context, w *handoff.Worker, dir string) {
+// fakeSession relays the contents of the file "heard" to the supervisor as a member's response.
+func fakeSession(ctx context.Context, w *handoff.Worker, dir string) {
 	for ctx.Err() == nil {
 		var set fleet.ManifestSet
 		if b, err := os.ReadFile(filepath.Join(dir, "heard")); err == nil && json.Unmarshal(b, &set) == nil {
@@ -170,8 +170,8 @@ func tinySession(ctx context.Context, w *handoff.Worker, dir string) {
 	}
 }
 
-// obey returns when the worker is to drain.
-func obey(ctx context.Context, w *handoff.Worker, dir string) {
+// handleCommands executes supervisor commands and returns when the worker must drain.
+func handleCommands(ctx context.Context, w *handoff.Worker, dir string) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -186,7 +186,7 @@ func obey(ctx context.Context, w *handoff.Worker, dir string) {
 				_ = os.Rename(filepath.Join(dir, "report.new"), filepath.Join(dir, "report"))
 			}
 			if o.Action == handoff.ActionPause {
-				_ = w.Send(handoff.Message{Paused: true}) // the supervisor says if it does not hear it
+				_ = w.Send(handoff.Message{Paused: true}) // the supervisor logs a missing acknowledgment
 			}
 		}
 	}

@@ -15,27 +15,27 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-// program is the worker of a release: a tiny one that knows which it is.
-func program(t *testing.T, version string) ([]byte, fleet.Binaries) {
+// workerScript returns a script that runs the fake worker as the given release.
+func workerScript(t *testing.T, version string) ([]byte, fleet.Binaries) {
 	t.Helper()
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := fmt.Appendf(nil, "#!/bin/sh\n%s=%s exec %s \"$@\"\n", releaseVariable, version, self)
+	b := fmt.Appendf(nil, "#!/bin/sh\n%s=%s exec %s \"$@\"\n", releaseEnv, version, self)
 	return b, fleet.Binaries{Worker: fleet.Content{Digest: fleet.DigestOf(b), Size: int64(len(b))}}
 }
 
-func (h *host) releases() *releases.Disk {
+func (h *testNode) releases() *releases.Disk {
 	return releases.Open(filepath.Join(h.dir, "data", "releases"), slog.New(slog.DiscardHandler))
 }
 
-// runs puts releases on the disk, the last of which is to run.
-func (h *host) runs(versions ...string) *host {
+// withReleases installs and commits the releases in order.
+func (h *testNode) withReleases(versions ...string) *testNode {
 	h.t.Helper()
 	for _, v := range versions {
 		d := h.releases()
-		b, p := program(h.t, v)
+		b, p := workerScript(h.t, v)
 		var err error
 		for _, state := range []fleet.SupervisorState{fleet.SupervisorStaging, fleet.SupervisorCommitted} {
 			if err == nil {
@@ -57,58 +57,58 @@ func (h *host) runs(versions ...string) *host {
 	return h
 }
 
-// serves waits until a worker of that release answers.
-func (h *host) serves(version string) {
+// waitServing waits until a worker of the release responds.
+func (h *testNode) waitServing(version string) {
 	h.t.Helper()
-	eventually(h.t, "release "+version+" serves", func() bool {
+	eventually(h.t, "release "+version+" is serving", func() bool {
 		text, err := h.get("/release")
 		return err == nil && text == strings.TrimSpace("release "+version)
 	})
 }
 
-func TestAReleaseThatCrashesAgainAndAgainGivesWayToTheOneBefore(t *testing.T) {
+func TestRelease_RollsBackOnCrashLoop(t *testing.T) {
 	t.Parallel()
-	h := newHost(t, "127.0.0.1:1").enrolled().runs("1.0.0", "1.1.0")
+	h := newTestNode(t, "127.0.0.1:1").enrolled().withReleases("1.0.0", "1.1.0")
 	h.supervise()
-	h.serves("1.1.0")
+	h.waitServing("1.1.0")
 	if err := os.WriteFile(filepath.Join(h.dir, "hold1.1.0"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := h.get("/crash"); err == nil {
 		t.Fatal("the worker did not crash")
 	}
-	h.serves("1.0.0")
+	h.waitServing("1.0.0")
 	if err := os.WriteFile(filepath.Join(h.dir, "hold1.0.0"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := h.get("/crash"); err == nil {
 		t.Fatal("the worker did not crash")
 	}
-	h.serves("") // the last resort is what the host was installed with
+	h.waitServing("") // the final fallback is the installed binary
 }
 
-func TestAWorkerThatHangsIsReplacedAndItsReleaseGivenUpIfItHangsAgain(t *testing.T) {
+func TestWatchdog_KillsHungWorkerAndRollsBack(t *testing.T) {
 	t.Parallel()
-	h := newHost(t, "127.0.0.1:1").enrolled().runs("1.0.0", "1.1.0")
+	h := newTestNode(t, "127.0.0.1:1").enrolled().withReleases("1.0.0", "1.1.0")
 	if err := os.WriteFile(filepath.Join(h.dir, "impatient"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	p := h.supervise()
-	h.serves("1.1.0")
+	h.waitServing("1.1.0")
 	first := h.pid()
-	eventually(t, "the worker answers probes", func() bool { return h.has("probed1.1.0") })
+	eventually(t, "the worker responds to probes", func() bool { return h.has("probed1.1.0") })
 	if err := os.WriteFile(filepath.Join(h.dir, "stuck1.1.0"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "another worker serves", func() bool { return h.pid() != first })
-	h.serves("1.0.0")
-	if n := strings.Count(p.text(), "worker hangs"); n != 3 {
-		t.Errorf("%d workers were ended", n)
+	eventually(t, "another worker is serving", func() bool { return h.pid() != first })
+	h.waitServing("1.0.0")
+	if n := strings.Count(p.logs(), "killing hung worker"); n != 3 {
+		t.Errorf("killed %d workers, want 3", n)
 	}
 }
 
-func TestADamagedReleaseGivesWayToTheOneBefore(t *testing.T) {
-	h := newHost(t, "127.0.0.1:1").enrolled().runs("1.0.0", "1.1.0")
+func TestRelease_RollsBackIfCorrupt(t *testing.T) {
+	h := newTestNode(t, "127.0.0.1:1").enrolled().withReleases("1.0.0", "1.1.0")
 	path, err := h.releases().Binary("1.1.0", releases.Worker)
 	if err != nil {
 		t.Fatal(err)
@@ -117,11 +117,11 @@ func TestADamagedReleaseGivesWayToTheOneBefore(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.supervise()
-	h.serves("1.0.0")
+	h.waitServing("1.0.0")
 }
 
-func TestNobodyButTheSupervisorReachesWhereAWorkerIsProbed(t *testing.T) {
-	h := newHost(t, "127.0.0.1:1").enrolled()
+func TestProbeSocket_OnlyParent(t *testing.T) {
+	h := newTestNode(t, "127.0.0.1:1").enrolled()
 	h.supervise()
 	h.pid()
 	table, err := os.ReadFile("/proc/net/unix")
@@ -137,16 +137,16 @@ func TestNobodyButTheSupervisorReachesWhereAWorkerIsProbed(t *testing.T) {
 		}
 		conn, err := (&net.Dialer{}).DialContext(t.Context(), "unix", f[7])
 		if err != nil {
-			continue // its worker has ended
+			continue // its worker has exited
 		}
 		tried++
 		client := tls.Client(conn, &tls.Config{InsecureSkipVerify: true})
 		if err := client.HandshakeContext(t.Context()); err == nil {
-			t.Errorf("%s speaks with anybody", f[7])
+			t.Errorf("%s accepted a connection from a non-parent process", f[7])
 		}
 		_ = conn.Close()
 	}
 	if tried == 0 {
-		t.Error("there is nothing to reach")
+		t.Error("found no probe socket")
 	}
 }

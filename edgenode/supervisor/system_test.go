@@ -9,9 +9,9 @@ import (
 	"github.com/edgefleet/edgefleet/fleet"
 )
 
-func TestTheControlPlaneHearsOfTheOperatingSystem(t *testing.T) {
+func TestReport_IncludesOperatingSystem(t *testing.T) {
 	m, _ := newManaged(t)
-	eventually(t, "the worker is told which kernel runs", func() bool {
+	eventually(t, "the report includes the kernel version", func() bool {
 		var r fleet.SupervisorReport
 		b, err := os.ReadFile(filepath.Join(m.dir, "report"))
 		return err == nil && json.Unmarshal(b, &r) == nil && r.System.Kernel != "" && r.Validate() == nil

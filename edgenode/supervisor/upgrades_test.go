@@ -17,15 +17,15 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/manifest"
 )
 
-// managed is a host that a control plane assigns releases to.
+// managed is a node that receives assignments from a fake control plane.
 type managed struct {
-	*host
-	plane *plane
-	// generation is that of the last assignment.
+	*testNode
+	plane *fakeControlPlane
+	// generation is the generation of the last assignment.
 	generation uint64
 }
 
-// newManaged starts a host that follows a control plane.
+// newManaged starts a managed node.
 func newManaged(t *testing.T) (*managed, *process) {
 	t.Helper()
 	root := filepath.Join(t.TempDir(), "root.json")
@@ -36,33 +36,33 @@ func newManaged(t *testing.T) (*managed, *process) {
 	return newManagedBy(t, publisher, root)
 }
 
-// newManagedBy is newManaged of a host that knows who releases by a file, with more lines in its configuration.
+// newManagedBy is like newManaged with the given publisher, TUF root file and extra configuration lines.
 func newManagedBy(t *testing.T, publisher *releasetest.Publisher, root string, lines ...string) (*managed, *process) {
 	t.Helper()
-	p := newPlane(t)
+	p := newFakeControlPlane(t)
 	p.publisher = publisher
-	m := &managed{host: newHost(t, p.start(), append(lines, "poll_interval: 1s", "updates_root_file: "+root)...).enrolledBy(p), plane: p}
-	m.hears(fleet.ManifestSet{})
+	m := &managed{testNode: newTestNode(t, p.start(), append(lines, "poll_interval: 1s", "updates_root_file: "+root)...).enrolledBy(p), plane: p}
+	m.deliver(fleet.ManifestSet{})
 	return m, m.supervise()
 }
 
-// released publishes a release that may follow any of 1.*, and returns its digest.
-func (m *managed) released(version string) fleet.Digest {
+// publish publishes a release that may replace 1.0.* and 1.1.*, and returns its digest.
+func (m *managed) publish(version string) fleet.Digest {
 	m.t.Helper()
-	b, _ := program(m.t, version)
+	b, _ := workerScript(m.t, version)
 	return m.plane.publisher.Release(version, b, "1.0.*", "1.1.*")
 }
 
-// wants has the test binary's workers of a release behave so.
-func (m *managed) wants(what string) {
+// setFlag enables a behavior of the fake worker. See hasFlag.
+func (m *managed) setFlag(name string) {
 	m.t.Helper()
-	if err := os.WriteFile(filepath.Join(m.dir, what), nil, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(m.dir, name), nil, 0o600); err != nil {
 		m.t.Fatal(err)
 	}
 }
 
-// hears has the worker tell its supervisor that a member said so.
-func (m *managed) hears(set fleet.ManifestSet) {
+// deliver makes the worker relay set to its supervisor.
+func (m *managed) deliver(set fleet.ManifestSet) {
 	m.t.Helper()
 	b, err := json.Marshal(set)
 	if err == nil {
@@ -76,26 +76,26 @@ func (m *managed) hears(set fleet.ManifestSet) {
 	}
 }
 
-// order signs the next assignment.
-func (m *managed) order(a fleet.Assignment) fleet.ManifestSet {
+// assignment signs the next assignment.
+func (m *managed) assignment(a fleet.Assignment) fleet.ManifestSet {
 	m.t.Helper()
 	m.generation++
 	a.Node, a.Version = "edge-1", fleet.Version{Incarnation: 1, Generation: m.generation}
 	if a.Step == fleet.StepSwitch && a.Expires.IsZero() {
 		a.Expires = time.Now().Add(time.Hour)
 	}
-	signed, err := manifest.SignAssignment(a, m.plane.headKey)
+	signed, err := manifest.SignAssignment(a, m.plane.manifestKey)
 	if err != nil {
 		m.t.Fatal(err)
 	}
 	return fleet.ManifestSet{Assignment: &signed}
 }
 
-// reaches waits until the host reports a state for the last assignment, and returns the report.
-func (m *managed) reaches(state fleet.SupervisorState) fleet.SupervisorReport {
+// waitState waits until the node reports state for the last assignment, and returns the report.
+func (m *managed) waitState(state fleet.SupervisorState) fleet.SupervisorReport {
 	m.t.Helper()
 	var r fleet.SupervisorReport
-	eventually(m.t, "the host is "+string(state), func() bool {
+	eventually(m.t, "the node reports "+string(state), func() bool {
 		r = fleet.SupervisorReport{}
 		b, err := os.ReadFile(filepath.Join(m.dir, "report"))
 		return err == nil && json.Unmarshal(b, &r) == nil && r.Assignment.Generation == m.generation && r.State == state
@@ -106,92 +106,92 @@ func (m *managed) reaches(state fleet.SupervisorState) fleet.SupervisorReport {
 	return r
 }
 
-func TestAHostTakesAReleaseThatItIsAssigned(t *testing.T) {
+func TestUpdate_StagesAndSwitches(t *testing.T) {
 	t.Parallel()
 	m, _ := newManaged(t)
-	digest := m.released("1.1.0")
+	digest := m.publish("1.1.0")
 	m.plane.publisher.Cut(20)
-	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: digest, Step: fleet.StepStage}))
-	m.reaches(fleet.SupervisorStaged)
+	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.0", Digest: digest, Step: fleet.StepStage}))
+	m.waitState(fleet.SupervisorStaged)
 	if m.plane.publisher.Resumed() == 0 {
-		t.Error("the download that broke off began anew")
+		t.Error("interrupted download was not resumed")
 	}
-	m.serves("") // nothing of it runs yet
-	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: digest, Step: fleet.StepSwitch, Probation: 1}))
-	if r := m.reaches(fleet.SupervisorCommitted); r.Release != "1.1.0" {
-		t.Errorf("the host reports %+v", r)
+	m.waitServing("") // the staged release is not running yet
+	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.0", Digest: digest, Step: fleet.StepSwitch, Probation: 1}))
+	if r := m.waitState(fleet.SupervisorCommitted); r.Release != "1.1.0" {
+		t.Errorf("unexpected report %+v", r)
 	}
-	m.serves("1.1.0")
-	m.hears(m.order(fleet.Assignment{Step: fleet.StepCancel}))
-	m.reaches("")
-	m.serves("1.1.0")
+	m.waitServing("1.1.0")
+	m.deliver(m.assignment(fleet.Assignment{Step: fleet.StepCancel}))
+	m.waitState("")
+	m.waitServing("1.1.0")
 }
 
-func TestAHostServesWithoutTheFileOfWhoReleases(t *testing.T) {
+func TestUpdate_MissingRootFile(t *testing.T) {
 	m, _ := newManagedBy(t, releasetest.New(t), filepath.Join(t.TempDir(), "gone.json"))
-	m.serves("")
-	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: m.released("1.1.0"), Step: fleet.StepSwitch}))
-	if r := m.reaches(fleet.SupervisorRejected); !strings.Contains(r.Reason, "gone.json") {
-		t.Errorf("the host reports %+v", r)
+	m.waitServing("")
+	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.0", Digest: m.publish("1.1.0"), Step: fleet.StepSwitch}))
+	if r := m.waitState(fleet.SupervisorRejected); !strings.Contains(r.Reason, "gone.json") {
+		t.Errorf("unexpected report %+v", r)
 	}
 }
 
-func TestAReleaseThatFailsNeverStays(t *testing.T) {
+func TestUpdate_FaultyReleaseIsNotCommitted(t *testing.T) {
 	t.Parallel()
 	m, _ := newManaged(t)
-	first := m.released("1.1.0")
-	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: first, Step: fleet.StepSwitch}))
-	m.reaches(fleet.SupervisorCommitted)
+	first := m.publish("1.1.0")
+	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.0", Digest: first, Step: fleet.StepSwitch}))
+	m.waitState(fleet.SupervisorCommitted)
 	tests := []struct {
 		name, version string
 		prepare       func(a *fleet.Assignment)
 		state         fleet.SupervisorState
-		says          string
+		wantReason    string
 	}{
-		{"nobody released it", "1.2.0", func(a *fleet.Assignment) { a.Release = "9.9.9" }, fleet.SupervisorRejected, "9.9.9"},
-		{"it is another one than is assigned", "1.2.1", func(a *fleet.Assignment) { a.Digest = first }, fleet.SupervisorRejected, "the assignment names"},
-		{"it was withdrawn", "1.2.2", func(*fleet.Assignment) { m.plane.publisher.Withdraw("1.2.2") }, fleet.SupervisorRejected, "1.2.2"},
-		{"it may not follow the one that runs", "1.2.3", func(a *fleet.Assignment) {
-			b, _ := program(t, "2.0.0")
+		{"unknown release", "1.2.0", func(a *fleet.Assignment) { a.Release = "9.9.9" }, fleet.SupervisorRejected, "9.9.9"},
+		{"digest mismatch", "1.2.1", func(a *fleet.Assignment) { a.Digest = first }, fleet.SupervisorRejected, "the assignment specifies"},
+		{"withdrawn", "1.2.2", func(*fleet.Assignment) { m.plane.publisher.Withdraw("1.2.2") }, fleet.SupervisorRejected, "1.2.2"},
+		{"no upgrade edge", "1.2.3", func(a *fleet.Assignment) {
+			b, _ := workerScript(t, "2.0.0")
 			a.Release, a.Digest = "2.0.0", m.plane.publisher.Release("2.0.0", b, "1.9.*")
-		}, fleet.SupervisorRejected, "may not follow 1.1.0"},
-		{"it does not load what the host serves", "1.2.4", func(*fleet.Assignment) { m.wants("unloadable1.2.4") }, fleet.SupervisorRejected, "it does not load"},
-		{"it does not come up", "1.2.5", func(*fleet.Assignment) { m.wants("hold1.2.5") }, fleet.SupervisorRejected, "before it was ready"},
-		{"it never gets ready", "1.2.10", func(*fleet.Assignment) { m.wants("hang1.2.10") }, fleet.SupervisorRejected, "not ready in time"},
-		{"it blocks no attack", "1.2.6", func(*fleet.Assignment) { m.wants("open1.2.6") }, fleet.SupervisorRejected, "an attack"},
-		{"it answers no client", "1.2.9", func(*fleet.Assignment) { m.wants("mute1.2.9") }, fleet.SupervisorReverted, "nobody answers clients at https"},
-		{"it does not reach the control plane, which is there", "1.2.7", func(*fleet.Assignment) { m.wants("deaf1.2.7") }, fleet.SupervisorReverted, "does not reach"},
+		}, fleet.SupervisorRejected, "cannot replace the running release 1.1.0"},
+		{"cannot load state", "1.2.4", func(*fleet.Assignment) { m.setFlag("unloadable1.2.4") }, fleet.SupervisorRejected, "it does not load"},
+		{"exits at startup", "1.2.5", func(*fleet.Assignment) { m.setFlag("hold1.2.5") }, fleet.SupervisorRejected, "before it was ready"},
+		{"never ready", "1.2.10", func(*fleet.Assignment) { m.setFlag("hang1.2.10") }, fleet.SupervisorRejected, "not ready in time"},
+		{"does not block attacks", "1.2.6", func(*fleet.Assignment) { m.setFlag("open1.2.6") }, fleet.SupervisorRejected, "attack request"},
+		{"does not respond to clients", "1.2.9", func(*fleet.Assignment) { m.setFlag("mute1.2.9") }, fleet.SupervisorReverted, "no response on the https listener"},
+		{"cannot reach control plane", "1.2.7", func(*fleet.Assignment) { m.setFlag("deaf1.2.7") }, fleet.SupervisorReverted, "cannot reach"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			a := fleet.Assignment{Release: tt.version, Digest: m.released(tt.version), Step: fleet.StepSwitch, Probation: 1}
+			a := fleet.Assignment{Release: tt.version, Digest: m.publish(tt.version), Step: fleet.StepSwitch, Probation: 1}
 			tt.prepare(&a)
-			m.hears(m.order(a))
-			if r := m.reaches(tt.state); !strings.Contains(r.Reason, tt.says) || r.Release != "1.1.0" {
-				t.Errorf("the host reports %+v", r)
+			m.deliver(m.assignment(a))
+			if r := m.waitState(tt.state); !strings.Contains(r.Reason, tt.wantReason) || r.Release != "1.1.0" {
+				t.Errorf("unexpected report %+v", r)
 			}
-			m.serves("1.1.0")
+			m.waitServing("1.1.0")
 		})
 	}
-	t.Run("it crashes on probation", func(t *testing.T) {
-		m.hears(m.order(fleet.Assignment{Release: "1.2.8", Digest: m.released("1.2.8"), Step: fleet.StepSwitch, Probation: 60}))
-		m.reaches(fleet.SupervisorProbation)
-		m.serves("1.2.8")
+	t.Run("crashes on probation", func(t *testing.T) {
+		m.deliver(m.assignment(fleet.Assignment{Release: "1.2.8", Digest: m.publish("1.2.8"), Step: fleet.StepSwitch, Probation: 60}))
+		m.waitState(fleet.SupervisorProbation)
+		m.waitServing("1.2.8")
 		if _, err := m.get("/crash"); err == nil {
 			t.Fatal("the worker did not crash")
 		}
-		m.reaches(fleet.SupervisorReverted)
-		m.serves("1.1.0")
+		m.waitState(fleet.SupervisorReverted)
+		m.waitServing("1.1.0")
 	})
 }
 
-// An older release cannot list the newer one that it is to follow on the way back.
-func TestTheWayBackOverAMinorLineIsOneStep(t *testing.T) {
+// An older release cannot list the newer release that it replaces in a rollback.
+func TestUpdate_RollbackIsLimitedToOneStep(t *testing.T) {
 	t.Parallel()
 	m, _ := newManaged(t)
 	digests := map[string]fleet.Digest{}
 	for version, follows := range map[string]string{"1.1.4": "1.1.*", "1.2.8": "1.1.*", "1.2.9": "1.2.*", "1.3.0": "1.2.*"} {
-		b, _ := program(t, version)
+		b, _ := workerScript(t, version)
 		digests[version] = m.plane.publisher.Release(version, b, follows)
 	}
 	for _, step := range []struct {
@@ -200,69 +200,69 @@ func TestTheWayBackOverAMinorLineIsOneStep(t *testing.T) {
 	}{
 		{"1.2.8", fleet.SupervisorCommitted},
 		{"1.3.0", fleet.SupervisorCommitted},
-		{"1.1.4", fleet.SupervisorRejected}, // nobody let 1.3.0 follow it
+		{"1.1.4", fleet.SupervisorRejected}, // 1.3.0 has no upgrade edge from it
 		{"1.2.8", fleet.SupervisorCommitted},
-		{"1.1.4", fleet.SupervisorRejected}, // 1.2.8 may follow it, and did not
+		{"1.1.4", fleet.SupervisorRejected}, // 1.2.8 has an edge from it, but this node never took that edge
 		{"1.3.0", fleet.SupervisorCommitted},
-		{"1.2.9", fleet.SupervisorCommitted}, // what the others of the group ran
+		{"1.2.9", fleet.SupervisorCommitted}, // the release that the rest of the group ran
 		{"1.1.4", fleet.SupervisorRejected},
 		{"1.3.0", fleet.SupervisorCommitted},
 	} {
-		m.hears(m.order(fleet.Assignment{Release: step.release, Digest: digests[step.release], Step: fleet.StepSwitch, Probation: 1}))
-		if r := m.reaches(step.state); step.state == fleet.SupervisorRejected && !strings.Contains(r.Reason, "may not follow") {
-			t.Errorf("the host reports %+v", r)
+		m.deliver(m.assignment(fleet.Assignment{Release: step.release, Digest: digests[step.release], Step: fleet.StepSwitch, Probation: 1}))
+		if r := m.waitState(step.state); step.state == fleet.SupervisorRejected && !strings.Contains(r.Reason, "cannot replace") {
+			t.Errorf("unexpected report %+v", r)
 		}
 	}
 	m.plane.publisher.Withdraw("1.2.9")
-	m.hears(m.order(fleet.Assignment{Release: "1.2.9", Digest: digests["1.2.9"], Step: fleet.StepSwitch}))
-	if r := m.reaches(fleet.SupervisorRejected); !strings.Contains(r.Reason, "1.2.9") {
-		t.Errorf("the host reports %+v", r)
+	m.deliver(m.assignment(fleet.Assignment{Release: "1.2.9", Digest: digests["1.2.9"], Step: fleet.StepSwitch}))
+	if r := m.waitState(fleet.SupervisorRejected); !strings.Contains(r.Reason, "1.2.9") {
+		t.Errorf("unexpected report %+v", r)
 	}
 }
 
-func TestByWhatExpiredAHostOnlyGoesBack(t *testing.T) {
+func TestUpdate_ExpiredMetadataAllowsOnlyRollback(t *testing.T) {
 	t.Parallel()
 	m, _ := newManaged(t)
 	digests := map[string]fleet.Digest{}
 	for _, version := range []string{"1.1.0", "1.1.1", "1.1.2"} {
-		digests[version] = m.released(version)
-		m.hears(m.order(fleet.Assignment{Release: version, Digest: digests[version], Step: fleet.StepStage}))
-		m.reaches(fleet.SupervisorStaged)
+		digests[version] = m.publish(version)
+		m.deliver(m.assignment(fleet.Assignment{Release: version, Digest: digests[version], Step: fleet.StepStage}))
+		m.waitState(fleet.SupervisorStaged)
 	}
-	takes := func(version string, state fleet.SupervisorState) fleet.SupervisorReport {
+	switchTo := func(version string, state fleet.SupervisorState) fleet.SupervisorReport {
 		t.Helper()
-		m.hears(m.order(fleet.Assignment{Release: version, Digest: digests[version], Step: fleet.StepSwitch, Probation: 1}))
-		return m.reaches(state)
+		m.deliver(m.assignment(fleet.Assignment{Release: version, Digest: digests[version], Step: fleet.StepSwitch, Probation: 1}))
+		return m.waitState(state)
 	}
-	takes("1.1.0", fleet.SupervisorCommitted)
-	takes("1.1.1", fleet.SupervisorCommitted)
+	switchTo("1.1.0", fleet.SupervisorCommitted)
+	switchTo("1.1.1", fleet.SupervisorCommitted)
 	m.plane.publisher.Freeze()
-	takes("1.1.2", fleet.SupervisorCommitted) // for three days, what the host heard last counts
-	m.ages()
-	if r := takes("1.1.0", fleet.SupervisorRejected); !strings.Contains(r.Reason, "expired") {
-		t.Errorf("the host reports %+v", r)
+	switchTo("1.1.2", fleet.SupervisorCommitted) // the cached metadata is valid for three days
+	m.expireMetadata()
+	if r := switchTo("1.1.0", fleet.SupervisorRejected); !strings.Contains(r.Reason, "expired") {
+		t.Errorf("unexpected report %+v", r)
 	}
-	takes("1.1.1", fleet.SupervisorCommitted)
-	m.serves("1.1.1")
+	switchTo("1.1.1", fleet.SupervisorCommitted)
+	m.waitServing("1.1.1")
 }
 
-// ages has what the host believes of releases expire.
-func (m *managed) ages() {
+// expireMetadata makes the node's trusted TUF metadata expire.
+func (m *managed) expireMetadata() {
 	m.t.Helper()
 	path := filepath.Join(m.dir, "data", "updates", "trusted.json")
 	b, err := os.ReadFile(path)
-	var believed map[string]any
+	var trusted map[string]any
 	if err == nil {
-		err = json.Unmarshal(b, &believed)
+		err = json.Unmarshal(b, &trusted)
 	}
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	text, _ := believed["timestamp"].(string)
+	text, _ := trusted["timestamp"].(string)
 	timestamp, err := base64.StdEncoding.DecodeString(text)
 	if err == nil {
-		believed["timestamp"] = regexp.MustCompile(`"expires":"\d+`).ReplaceAll(timestamp, []byte(`"expires":"2001`))
-		b, err = json.Marshal(believed)
+		trusted["timestamp"] = regexp.MustCompile(`"expires":"\d+`).ReplaceAll(timestamp, []byte(`"expires":"2001`))
+		b, err = json.Marshal(trusted)
 	}
 	if err == nil {
 		err = os.WriteFile(path, b, 0o600)
@@ -272,73 +272,73 @@ func (m *managed) ages() {
 	}
 }
 
-func TestLosingTheControlPlaneIsNoReasonToGoBack(t *testing.T) {
+func TestUpdate_CommitsDuringControlPlaneOutage(t *testing.T) {
 	t.Parallel()
 	m, _ := newManaged(t)
-	digest := m.released("1.1.0")
-	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: digest, Step: fleet.StepStage}))
-	m.reaches(fleet.SupervisorStaged)
-	m.wants("deaf1.1.0")
-	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: digest, Step: fleet.StepSwitch, Probation: 1}))
-	m.reaches(fleet.SupervisorProbation)
+	digest := m.publish("1.1.0")
+	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.0", Digest: digest, Step: fleet.StepStage}))
+	m.waitState(fleet.SupervisorStaged)
+	m.setFlag("deaf1.1.0")
+	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.0", Digest: digest, Step: fleet.StepSwitch, Probation: 1}))
+	m.waitState(fleet.SupervisorProbation)
 	m.plane.mu.Lock()
-	m.plane.gone = true
+	m.plane.down = true
 	m.plane.mu.Unlock()
-	m.reaches(fleet.SupervisorCommitted)
-	m.serves("1.1.0")
+	m.waitState(fleet.SupervisorCommitted)
+	m.waitServing("1.1.0")
 }
 
-func TestAfterThePowerWentOnProbationTheReleaseBeforeRuns(t *testing.T) {
+func TestUpdate_CrashOnProbationRollsBack(t *testing.T) {
 	m, p := newManaged(t)
-	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: m.released("1.1.0"), Step: fleet.StepSwitch, Probation: 60}))
-	m.reaches(fleet.SupervisorProbation)
-	late := m.order(fleet.Assignment{Release: "1.1.0", Digest: m.released("1.2.0"), Step: fleet.StepStage}) // nobody hears it
+	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.0", Digest: m.publish("1.1.0"), Step: fleet.StepSwitch, Probation: 60}))
+	m.waitState(fleet.SupervisorProbation)
+	late := m.assignment(fleet.Assignment{Release: "1.1.0", Digest: m.publish("1.2.0"), Step: fleet.StepStage}) // not delivered yet
 	m.generation--
 	if err := p.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	<-p.exited
 	p = m.supervise()
-	m.serves("")
-	m.reaches(fleet.SupervisorReverted)
+	m.waitServing("")
+	m.waitState(fleet.SupervisorReverted)
 	m.generation += 2
-	m.hears(m.order(fleet.Assignment{Step: fleet.StepCancel}))
-	m.reaches("")
-	m.hears(late)
-	eventually(t, "an assignment of who led before is refused", func() bool { return strings.Contains(p.text(), "a later one was seen") })
+	m.deliver(m.assignment(fleet.Assignment{Step: fleet.StepCancel}))
+	m.waitState("")
+	m.deliver(late)
+	eventually(t, "the stale assignment is rejected", func() bool { return strings.Contains(p.logs(), "rejected stale assignment") })
 }
 
-func TestASupervisorThatHearsNothingAsksItself(t *testing.T) {
+func TestUpdate_SupervisorPollsDirectly(t *testing.T) {
 	t.Parallel()
 	m, _ := newManaged(t)
-	m.serves("")
+	m.waitServing("")
 	m.plane.mu.Lock()
-	m.plane.orders = m.order(fleet.Assignment{Release: "1.1.0", Digest: m.released("1.1.0"), Step: fleet.StepSwitch})
+	m.plane.assignment = m.assignment(fleet.Assignment{Release: "1.1.0", Digest: m.publish("1.1.0"), Step: fleet.StepSwitch})
 	m.plane.mu.Unlock()
 	if err := os.Remove(filepath.Join(m.dir, "heard")); err != nil {
 		t.Fatal(err)
 	}
-	m.reaches(fleet.SupervisorCommitted)
-	m.serves("1.1.0")
+	m.waitState(fleet.SupervisorCommitted)
+	m.waitServing("1.1.0")
 }
 
-func TestAWithdrawnReleaseServesOnAndDoesNotStartAgain(t *testing.T) {
+func TestUpdate_WithdrawnReleaseIsNotRestarted(t *testing.T) {
 	t.Parallel()
 	m, p := newManaged(t)
-	m.hears(m.order(fleet.Assignment{Release: "1.1.0", Digest: m.released("1.1.0"), Step: fleet.StepSwitch}))
-	m.reaches(fleet.SupervisorCommitted)
+	m.deliver(m.assignment(fleet.Assignment{Release: "1.1.0", Digest: m.publish("1.1.0"), Step: fleet.StepSwitch}))
+	m.waitState(fleet.SupervisorCommitted)
 	m.plane.publisher.Withdraw("1.1.0")
-	eventually(t, "the host hears of it", func() bool {
+	eventually(t, "the node records the withdrawal", func() bool {
 		var j releases.Journal
 		b, err := os.ReadFile(filepath.Join(m.dir, "data", "releases", "journal.json"))
 		return err == nil && json.Unmarshal(b, &j) == nil && len(j.Withdrawn) == 1
 	})
-	m.serves("1.1.0")
+	m.waitServing("1.1.0")
 	if err := p.Process.Signal(syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
-	m.serves("")
-	if r := m.reaches(fleet.SupervisorReverted); !strings.Contains(r.Reason, "was withdrawn") {
-		t.Errorf("the host reports %+v", r)
+	m.waitServing("")
+	if r := m.waitState(fleet.SupervisorReverted); !strings.Contains(r.Reason, "was withdrawn") {
+		t.Errorf("unexpected report %+v", r)
 	}
 }

@@ -23,20 +23,21 @@ import (
 	"github.com/edgefleet/edgefleet/fleet/sys/testenv"
 )
 
-// host is an edge host: its directory and configuration file.
-type host struct {
+// testNode is a node's directory and configuration file.
+type testNode struct {
 	t              *testing.T
 	dir, http, cfg string
 }
 
-// newHost configures a host on a free port of an address that no connection or server of the tests gets by chance; control lists members.
-func newHost(t *testing.T, control string, extra ...string) *host {
+// newTestNode configures a node on a free port of a loopback address that no other test uses. control is the member
+// address.
+func newTestNode(t *testing.T, control string, extra ...string) *testNode {
 	t.Helper()
 	l, err := net.Listen("tcp", testenv.LoopbackIP()+":0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	h := &host{t: t, dir: t.TempDir(), http: l.Addr().String()}
+	h := &testNode{t: t, dir: t.TempDir(), http: l.Addr().String()}
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -53,26 +54,26 @@ func newHost(t *testing.T, control string, extra ...string) *host {
 	return h
 }
 
-// enrolled gives the host an identity without a control plane.
-func (h *host) enrolled() *host {
+// enrolled gives the node an identity without running a control plane.
+func (h *testNode) enrolled() *testNode {
 	h.t.Helper()
-	return h.enrolledBy(newPlane(h.t))
+	return h.enrolledBy(newFakeControlPlane(h.t))
 }
 
-func (h *host) enrolledBy(p *plane) *host {
+func (h *testNode) enrolledBy(p *fakeControlPlane) *testNode {
 	h.t.Helper()
 	dir := filepath.Join(h.dir, "data", "identity")
 	keys, err := identity.NewKeys(dir)
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	if err := identity.Save(dir, keys, p.answer(publicKey(h.t, keys.KeyPEM), time.Now())); err != nil {
+	if err := identity.Save(dir, keys, p.certify(publicKey(h.t, keys.KeyPEM), time.Now())); err != nil {
 		h.t.Fatal(err)
 	}
 	return h
 }
 
-// process is a supervisor in a process of its own.
+// process is a supervisor subprocess.
 type process struct {
 	*exec.Cmd
 	t      *testing.T
@@ -87,21 +88,21 @@ func (p *process) Write(b []byte) (int, error) {
 	return p.log.Write(b)
 }
 
-func (p *process) text() string {
+func (p *process) logs() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.log.String()
 }
 
-func (h *host) supervise() *process {
+func (h *testNode) supervise() *process {
 	h.t.Helper()
 	return h.start(exec.Command(os.Args[0], h.cfg))
 }
 
-func (h *host) start(supervisor *exec.Cmd) *process {
+func (h *testNode) start(supervisor *exec.Cmd) *process {
 	h.t.Helper()
 	p := &process{Cmd: supervisor, t: h.t, exited: make(chan struct{})}
-	p.Env = append(os.Environ(), roleVariable+"=supervisor")
+	p.Env = append(os.Environ(), roleEnv+"=supervisor")
 	p.Stdout, p.Stderr = p, p
 	p.WaitDelay = time.Second
 	if err := p.Start(); err != nil {
@@ -116,18 +117,18 @@ func (h *host) start(supervisor *exec.Cmd) *process {
 		select {
 		case <-p.exited:
 		case <-time.After(20 * time.Second):
-			h.t.Error("the supervisor does not end")
+			h.t.Error("timed out waiting for the supervisor to exit")
 			_ = p.Process.Kill()
 		}
 		if h.t.Failed() {
-			h.t.Log(p.text())
+			h.t.Log(p.logs())
 		}
 	})
 	return p
 }
 
-// get asks the worker and returns its answer.
-func (h *host) get(path string) (string, error) {
+// get requests path from the worker and returns the response body.
+func (h *testNode) get(path string) (string, error) {
 	client := &http.Client{Timeout: 20 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 	req, err := http.NewRequestWithContext(h.t.Context(), http.MethodGet, "http://"+h.http+path, nil)
 	if err != nil {
@@ -142,11 +143,11 @@ func (h *host) get(path string) (string, error) {
 	return strings.TrimSpace(string(b)), err
 }
 
-// pid waits until a worker answers with its process id.
-func (h *host) pid() int {
+// pid waits until a worker responds and returns its process ID.
+func (h *testNode) pid() int {
 	h.t.Helper()
 	var pid int
-	eventually(h.t, "a worker answers", func() bool {
+	eventually(h.t, "a worker responds", func() bool {
 		text, err := h.get("/")
 		if err == nil {
 			pid, err = strconv.Atoi(text)
@@ -156,7 +157,7 @@ func (h *host) pid() int {
 	return pid
 }
 
-func eventually(t *testing.T, what string, ok func() bool) {
+func eventually(t *testing.T, desc string, ok func() bool) {
 	t.Helper()
 	deadline := time.After(30 * time.Second)
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -164,7 +165,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	for !ok() {
 		select {
 		case <-deadline:
-			t.Fatalf("not in time: %s", what)
+			t.Fatalf("timed out waiting for: %s", desc)
 		case <-tick.C:
 		}
 	}
@@ -172,13 +173,13 @@ func eventually(t *testing.T, what string, ok func() bool) {
 
 func alive(pid int) bool { return syscall.Kill(pid, 0) == nil }
 
-func (h *host) has(file string) bool {
+func (h *testNode) has(file string) bool {
 	_, err := os.Stat(filepath.Join(h.dir, file))
 	return err == nil
 }
 
-func TestAConnectionMadeWhileTheWorkerIsDownIsServedByTheNext(t *testing.T) {
-	h := newHost(t, "127.0.0.1:1").enrolled()
+func TestRun_QueuesConnectionsDuringRestart(t *testing.T) {
+	h := newTestNode(t, "127.0.0.1:1").enrolled()
 	p := h.supervise()
 	first := h.pid()
 	hold := filepath.Join(h.dir, "hold")
@@ -188,7 +189,7 @@ func TestAConnectionMadeWhileTheWorkerIsDownIsServedByTheNext(t *testing.T) {
 	if _, err := h.get("/crash"); err == nil {
 		t.Fatal("the worker did not crash")
 	}
-	eventually(t, "the worker fails to start again", func() bool { return strings.Count(p.text(), "held down") >= 2 })
+	eventually(t, "the worker fails to restart", func() bool { return strings.Count(p.logs(), "held down") >= 2 })
 	conn, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", h.http)
 	if err != nil {
 		t.Fatalf("the socket is closed while no worker runs: %v", err)
@@ -203,17 +204,17 @@ func TestAConnectionMadeWhileTheWorkerIsDownIsServedByTheNext(t *testing.T) {
 	if err := conn.SetReadDeadline(time.Now().Add(20 * time.Second)); err != nil {
 		t.Fatal(err)
 	}
-	answer, err := io.ReadAll(conn)
-	if err != nil || !strings.Contains(string(answer), "200 OK") {
-		t.Fatalf("answer %q, %v", answer, err)
+	resp, err := io.ReadAll(conn)
+	if err != nil || !strings.Contains(string(resp), "200 OK") {
+		t.Fatalf("response %q, %v", resp, err)
 	}
 	if second := h.pid(); second == first {
-		t.Errorf("the same worker %d", second)
+		t.Errorf("worker %d was not replaced", second)
 	}
 }
 
-func TestSIGTERMDrainsTheWorkerAndEndsWithZero(t *testing.T) {
-	h := newHost(t, "127.0.0.1:1").enrolled()
+func TestRun_SIGTERMDrains(t *testing.T) {
+	h := newTestNode(t, "127.0.0.1:1").enrolled()
 	p := h.supervise()
 	pid := h.pid()
 	if err := p.Process.Signal(syscall.SIGTERM); err != nil {
@@ -222,15 +223,15 @@ func TestSIGTERMDrainsTheWorkerAndEndsWithZero(t *testing.T) {
 	select {
 	case <-p.exited:
 	case <-time.After(20 * time.Second):
-		t.Fatal("the supervisor does not end")
+		t.Fatal("timed out waiting for the supervisor to exit")
 	}
 	if code := p.ProcessState.ExitCode(); code != 0 || alive(pid) || !h.has("drained") {
 		t.Errorf("exit code %d, worker alive %t, drained %t", code, alive(pid), h.has("drained"))
 	}
 }
 
-func TestTheWorkerDrainsAndExitsWhenItsSupervisorIsKilled(t *testing.T) {
-	h := newHost(t, "127.0.0.1:1").enrolled()
+func TestRun_WorkerDrainsIfSupervisorDies(t *testing.T) {
+	h := newTestNode(t, "127.0.0.1:1").enrolled()
 	p := h.supervise()
 	pid := h.pid()
 	if err := p.Process.Kill(); err != nil {
@@ -238,15 +239,15 @@ func TestTheWorkerDrainsAndExitsWhenItsSupervisorIsKilled(t *testing.T) {
 	}
 	<-p.exited
 	eventually(t, "the worker exits", func() bool { return h.has("drained") })
-	// A new supervisor gets the directory, the port and a worker.
+	// A new supervisor can take over the directory and the port.
 	h.supervise()
 	if again := h.pid(); again == pid {
-		t.Errorf("the old worker %d still serves", again)
+		t.Errorf("old worker %d is still serving", again)
 	}
 }
 
-func TestASecondSupervisorIsRefused(t *testing.T) {
-	h := newHost(t, "127.0.0.1:1").enrolled()
+func TestRun_RejectsSecondSupervisor(t *testing.T) {
+	h := newTestNode(t, "127.0.0.1:1").enrolled()
 	h.supervise()
 	h.pid()
 	err := h.run(t.Context(), "")
@@ -255,9 +256,9 @@ func TestASecondSupervisorIsRefused(t *testing.T) {
 	}
 }
 
-// A pipe in its place can be locked and not written, as a file on a full disk.
-func TestALockFileThatCannotBeWrittenStopsNoService(t *testing.T) {
-	h := newHost(t, "127.0.0.1:1").enrolled()
+// A FIFO can be locked but not written, like a file on a full disk.
+func TestRun_UnwritableLockFile(t *testing.T) {
+	h := newTestNode(t, "127.0.0.1:1").enrolled()
 	if err := syscall.Mkfifo(filepath.Join(h.dir, "data", "supervisor.lock"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -265,45 +266,45 @@ func TestALockFileThatCannotBeWrittenStopsNoService(t *testing.T) {
 	h.pid()
 }
 
-func TestAPortInUseIsSaidWithItsHolder(t *testing.T) {
-	h := newHost(t, "127.0.0.1:1", "drain_timeout: 1s").enrolled()
+func TestListen_ReportsPortHolder(t *testing.T) {
+	h := newTestNode(t, "127.0.0.1:1", "drain_timeout: 1s").enrolled()
 	l, err := net.Listen("tcp", h.http)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = l.Close() }()
 	err = h.run(t.Context(), "")
-	// The holder is this very process, which is also the worker's program: it is waited for, up to the drain timeout.
+	// This process has the port and is also the worker binary, so the supervisor waits for the drain timeout first.
 	if err == nil || !strings.Contains(err.Error(), "http_listen: "+h.http+" is in use by process "+strconv.Itoa(os.Getpid())) {
 		t.Errorf("got %v", err)
 	}
 }
 
-// A socket that is on its way between processes belongs to none, as that of a process that just ends.
-func TestAPortThatNobodyIsSeenToHoldIsWaitedFor(t *testing.T) {
-	h := newHost(t, "127.0.0.1:1").enrolled()
+// A socket in transit between processes has no visible owner, like that of an exiting process.
+func TestListen_WaitsForUnknownHolder(t *testing.T) {
+	h := newTestNode(t, "127.0.0.1:1").enrolled()
 	l, err := net.Listen("tcp", h.http)
 	if err != nil {
 		t.Fatal(err)
 	}
-	f, err := l.(*net.TCPListener).File() //nolint:forcetypeassert // as documented
+	f, err := l.(*net.TCPListener).File() //nolint:forcetypeassert // a TCP listener
 	if err != nil {
 		t.Fatal(err)
 	}
-	way, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
+	pair, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(syscall.Sendmsg(way[0], []byte{0}, syscall.UnixRights(int(f.Fd())), nil, 0), f.Close(), l.Close()); err != nil {
+	if err := errors.Join(syscall.Sendmsg(pair[0], []byte{0}, syscall.UnixRights(int(f.Fd())), nil, 0), f.Close(), l.Close()); err != nil {
 		t.Fatal(err)
 	}
-	time.AfterFunc(300*time.Millisecond, func() { _ = errors.Join(syscall.Close(way[0]), syscall.Close(way[1])) })
+	time.AfterFunc(300*time.Millisecond, func() { _ = errors.Join(syscall.Close(pair[0]), syscall.Close(pair[1])) })
 	h.supervise()
 	h.pid()
 }
 
-func TestAMissingWorkerIsSaid(t *testing.T) {
-	h := newHost(t, "127.0.0.1:1")
+func TestRun_MissingWorker(t *testing.T) {
+	h := newTestNode(t, "127.0.0.1:1")
 	b, err := os.ReadFile(h.cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -311,7 +312,7 @@ func TestAMissingWorkerIsSaid(t *testing.T) {
 	if err := os.WriteFile(h.cfg, bytes.ReplaceAll(b, []byte("worker: "), []byte("worker: /none")), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := h.run(context.Background(), ""); err == nil || !strings.Contains(err.Error(), "is not a program") {
+	if err := h.run(context.Background(), ""); err == nil || !strings.Contains(err.Error(), "is not an executable") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
+	"github.com/edgefleet/edgefleet/fleet/sys/configfile"
 )
 
 // Config is the configuration of a node.
@@ -328,3 +329,16 @@ func (s Config) PatchRequestFile() string { return filepath.Join(s.DataDir, patc
 
 // UpdatesDir returns the directory of the trusted TUF metadata.
 func (s Config) UpdatesDir() string { return filepath.Join(s.DataDir, updatesDir) }
+
+// Load reads and validates the configuration file at path. Errors have the form "<path>:<line>: <field>: <message>".
+func Load(path string) (Config, error) {
+	s := initialConfig()
+	err := configfile.Load(path, &s, func() error {
+		s = s.withDefaults()
+		return s.validate()
+	})
+	if err != nil {
+		return Config{}, err
+	}
+	return s, nil
+}

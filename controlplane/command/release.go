@@ -1,6 +1,9 @@
 package command
 
-import "github.com/edgefleet/edgefleet/fleet"
+import (
+	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/updates"
+)
 
 type (
 	// ReleasePut publishes a release whose content is stored on a majority of the members. The result is a
@@ -31,3 +34,31 @@ func (ReleaseWithdraw) Type() Type { return TypeReleaseWithdraw }
 
 // Type implements Body.
 func (GroupRulesetPut) Type() Type { return TypeGroupRulesetPut }
+
+// NodeReleasesPut replaces the published TUF metadata of binary releases. The proposer has verified the signatures, and
+// every node verifies them again. The result is an updates.Summary.
+type NodeReleasesPut struct {
+	// IfRevision is the revision being replaced, or 0 for the first publication.
+	IfRevision uint64            `json:"if_revision,omitempty"`
+	Published  updates.Published `json:"published"`
+}
+
+// Type implements Body.
+func (NodeReleasesPut) Type() Type { return TypeNodeReleasesPut }
+
+type (
+	// ReleaseFindingPut records a vulnerability in a release. The result is a fleet.ReleaseFinding.
+	ReleaseFindingPut struct {
+		Finding fleet.ReleaseFinding `json:"finding"`
+	}
+	// ReleaseFindingClose closes a finding. The reason is taken from the header. The result is a fleet.ReleaseFinding.
+	ReleaseFindingClose struct {
+		ID string `json:"id"`
+	}
+)
+
+// Type implements Body.
+func (ReleaseFindingPut) Type() Type { return TypeReleaseFindingPut }
+
+// Type implements Body.
+func (ReleaseFindingClose) Type() Type { return TypeReleaseFindingClose }

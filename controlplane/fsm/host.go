@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
@@ -201,4 +202,153 @@ func (p *processor) certificateCommit(b *command.CertificateCommit) (any, error)
 	p.tx.PutCertificate(c)
 	p.deleteOrders(c.Host) // the certificate replaces the finished order
 	return c.Certificate, p.audit(b, "certificate/"+string(c.Host), c.Tenant, orNil(before.Certificate, exists), c.Certificate)
+}
+
+// hostRetire deletes a host's certificates, orders and challenges. The name stays reserved until the nodes have stopped
+// serving it.
+func (p *processor) hostRetire(b *command.HostRetire) (any, error) {
+	before, waiting, ok := p.tx.TenantHost(b.Tenant, b.Name)
+	if err := checkPreconditions(command.Put{IfRevision: b.IfRevision}, ok, before.Meta, "host "+string(b.Name)); err != nil {
+		return nil, err
+	}
+	if err := checkNotDeleting(before); err != nil {
+		return nil, err
+	}
+	p.tx.PutLabel(fleet.Label{Label: before.Desired.Label, Host: b.Name, Tenant: b.Tenant, DeletedAt: p.header.Time})
+	if waiting { // no node serves a waiting claim, so delete it in one step
+		p.tx.DeleteClaim(b.Tenant, b.Name)
+		return before, p.audit(b, "host/"+string(b.Name), b.Tenant, before, nil)
+	}
+	if c, ok := p.tx.Certificate(b.Name); ok {
+		p.revokeSuperseded(c.Certificate)
+	}
+	p.tx.DeleteHost(b.Name)
+	h := before
+	h.Meta = p.meta(before.Meta)
+	h.Desired.DeletingSince = p.header.Time
+	unknown := fleet.Condition{State: fleet.ConditionUnknown, Message: "the host is being deleted", Since: p.header.Time}
+	h.Observed = fleet.HostObserved{Phase: fleet.PhaseDeleting, Status: fleet.StatusSuspended, Ownership: unknown, Certificate: unknown, Routing: unknown}
+	p.tx.PutHost(h)
+	return h, p.audit(b, "host/"+string(h.Name), h.Tenant, before, h)
+}
+
+// checkNotDeleting returns an error if h is being deleted.
+func checkNotDeleting(h fleet.Host) error {
+	if !h.Deleting() {
+		return nil
+	}
+	return fleet.NewError(fleet.ErrConflict, "host", "host %s is being deleted: the name becomes available when all nodes have stopped serving it, "+
+		"normally within seconds (see 'fleetctl host show %[1]s')", h.Name)
+}
+
+// restoreLabels clears the tombstones of labels whose hosts were brought back by a restore.
+func (p *processor) restoreLabels() {
+	for _, l := range p.tx.Labels() {
+		if l.DeletedAt.IsZero() {
+			continue
+		}
+		if h, _, ok := p.tx.TenantHost(l.Tenant, l.Host); ok && h.Desired.Label == l.Label && !h.Deleting() {
+			p.tx.PutLabel(fleet.Label{Label: l.Label, Host: l.Host})
+		}
+	}
+}
+
+// checkCABytes limits the total size of the CA certificates of a tenant's hosts. An oversized bundle would block
+// configuration updates for the whole group.
+func (p *processor) checkCABytes(h fleet.Host) error {
+	n := h.Spec.CABytes()
+	if n == 0 {
+		return nil
+	}
+	for _, other := range p.tx.TenantHosts(h.Tenant) {
+		if other.Name != h.Name {
+			n += other.Spec.CABytes()
+		}
+	}
+	if n > fleet.MaxTenantCABytes {
+		return fleet.NewError(fleet.ErrTooLarge, "tls", "the hosts of tenant %s would have %d bytes of CA certificates; the limit is %d: use fewer or smaller certificates", h.Tenant, n, fleet.MaxTenantCABytes)
+	}
+	return nil
+}
+
+// checkServices validates the Consul origins of h and returns a copy of h without them.
+func (p *processor) checkServices(h fleet.Host) (fleet.Host, error) {
+	servers := h
+	servers.Spec.Origins = nil
+	queries := map[string]bool{}
+	for _, o := range h.Spec.Origins {
+		if !o.IsConsul() {
+			servers.Spec.Origins = append(servers.Spec.Origins, o)
+			continue
+		}
+		c, err := o.ParseConsul()
+		if err != nil {
+			return h, err
+		}
+		queries[c.Query()] = true
+	}
+	for _, other := range append(p.tx.HostsWithServices(), p.tx.Claims()...) {
+		for _, o := range other.Spec.Origins {
+			if c, err := o.ParseConsul(); err == nil && (other.Name != h.Name || other.Tenant != h.Tenant) {
+				queries[c.Query()] = true
+			}
+		}
+	}
+	if n := len(queries); n > fleet.MaxConsulServices {
+		return h, fleet.NewError(fleet.ErrTooLarge, "origin", "hosts would use %d different Consul services; the limit is %d: use server addresses, or a service that is already in use", n, fleet.MaxConsulServices)
+	}
+	return servers, nil
+}
+
+// originsResolve stores a batch of resolved origins. It skips entries that have become invalid because the host changed
+// after the leader resolved them.
+func (p *processor) originsResolve(b *command.OriginsResolve) error {
+	cluster, _ := p.tx.Cluster()
+	edgeAddrs := p.edgeAddresses()
+	for _, next := range b.Hosts {
+		h, ok := p.tx.Host(next.Host)
+		tenant, known := p.tx.Tenant(h.Tenant)
+		if !ok || !known || h.Deleting() || h.Tenant != next.Tenant || !isValidResolution(h, next, func(o fleet.Origin) bool {
+			return h.CheckInstance(o, cluster.Zone, tenant.Spec.AllowedOrigins, edgeAddrs) == nil
+		}) {
+			continue
+		}
+		before, exists := p.tx.HostOrigins(next.Host)
+		if len(next.Services) == 0 {
+			p.tx.DeleteOrigins(next.Host)
+			if exists {
+				if err := p.audit(b, "origins/"+string(next.Host), next.Tenant, before, nil); err != nil {
+					return err
+				}
+			}
+			continue
+		}
+		p.tx.PutOrigins(next)
+		if err := p.audit(b, "origins/"+string(next.Host), next.Tenant, orNil(before, exists), next); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// maxRejectedInstances is the maximum number of rejected instances that are stored per service.
+const maxRejectedInstances = fleet.MaxInstances
+
+// isValidResolution reports whether next contains only services of h and instances that are allowed.
+func isValidResolution(h fleet.Host, next fleet.HostOrigins, allowed func(fleet.Origin) bool) bool {
+	if len(next.Services) > len(h.Spec.Origins) {
+		return false
+	}
+	for _, r := range next.Services {
+		configured := slices.ContainsFunc(h.Spec.Origins, func(o fleet.Origin) bool { return o.URL == r.URL }) && fleet.Origin{URL: r.URL}.IsConsul()
+		if !configured || len(r.Instances) > fleet.MaxInstances || len(r.Rejected) > maxRejectedInstances {
+			return false
+		}
+		for _, i := range r.Instances {
+			if i.IsConsul() || !allowed(i) {
+				return false
+			}
+		}
+	}
+	return true
 }

@@ -1,11 +1,14 @@
 package fsm_test
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/controlplane/state"
@@ -156,5 +159,116 @@ func TestChallengesOrdersAndCertificates(t *testing.T) {
 		{name: "commit with wrong key", when: with(commit("oa2", "a.example.com", "acme", 2), func(b *command.CertificateCommit) { b.Certificate.SPKI = "other" }), wantErr: fleet.ErrConflict, errContains: "does not belong"},
 		{name: "commit older generation", given: []command.Body{commit("oa2", "a.example.com", "acme", 2), order("oa3", "a.example.com", "acme", 1)}, when: commit("oa3", "a.example.com", "acme", 1), wantErr: fleet.ErrStale, errContains: "already has certificate generation 2"},
 		{name: "commit for deleted host", given: []command.Body{command.HostDelete{Name: "a.example.com", Tenant: "acme"}}, when: commit("oa2", "a.example.com", "acme", 2), wantErr: fleet.ErrConflict},
+	})
+}
+
+func TestHostRetire(t *testing.T) {
+	const a = "a.example.com"
+	retire := command.HostRetire{Name: a, Tenant: "acme"}
+	retired := []command.Body{prove(a, "acme"), retire}
+	deleted := []command.Body{retire, command.HostDelete{Name: a, Tenant: "acme"}}
+	runCases(t, []testCase{
+		{name: "keeps only the name", when: retire, object: "host/" + a, tenant: "acme", then: func(t *testing.T, v *state.View) {
+			h, ok := v.Host(a)
+			if !ok || !h.Deleting() || h.Observed.Phase != fleet.PhaseDeleting || h.Observed.Status != fleet.StatusSuspended {
+				t.Errorf("%+v", h)
+			}
+			_, cert := v.Certificate(a)
+			if cert || len(v.OrdersOf(a)) != 0 || len(v.ChallengesOf(a, fleet.ChallengeDNS01)) != 0 || len(v.ChallengesOf(a, fleet.ChallengeHTTP01)) != 0 {
+				t.Error("certificate, order or challenge was not deleted")
+			}
+			if l, _ := v.Label("la"); l != (fleet.Label{Label: "la", Host: a, Tenant: "acme", DeletedAt: noon}) {
+				t.Errorf("tombstone = %+v", l)
+			}
+			if ds := v.HostsDeleting(); len(ds) != 1 || ds[0].Name != a {
+				t.Errorf("HostsDeleting = %+v", ds)
+			}
+		}},
+		{name: "another tenant's host", when: command.HostRetire{Name: a, Tenant: "beta"}, wantErr: fleet.ErrNotFound, errOmits: "acme"},
+		{name: "stale revision", when: command.HostRetire{Name: a, Tenant: "acme", IfRevision: 1}, wantErr: fleet.ErrConflict, errContains: "modified concurrently"},
+		{name: "retire twice", given: retired, when: retire, wantErr: fleet.ErrConflict, errContains: "being deleted"},
+		{name: "update while deleting", given: retired, when: updateHost(a, "acme", "https://203.0.113.1"), wantErr: fleet.ErrConflict, errContains: "being deleted"},
+		{name: "claim by same tenant while deleting", given: retired, when: exclusive(a, "acme", "lz"), wantErr: fleet.ErrConflict, errContains: "being deleted"},
+		{name: "claim by another tenant while deleting", given: retired, when: exclusive(a, "beta", "lz"), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE", errOmits: "acme"},
+		{name: "claim of subdomain while deleting", given: retired, when: exclusive("b."+a, "beta", "lz"), wantErr: fleet.ErrConflict, errContains: "CLAIMED_ELSEWHERE", errOmits: "acme"},
+		{name: "stale observation", given: retired, when: command.HostObserve{Name: a, Tenant: "acme", Observed: fleet.HostObserved{Phase: fleet.PhaseActive}}, wantErr: fleet.ErrConflict},
+		{name: "new order", given: retired, when: order("oz", a, "acme", 9), wantErr: fleet.ErrConflict},
+		{name: "commit of pending order", given: retired, when: commit("oa2", a, "acme", 2), wantErr: fleet.ErrConflict, errContains: "not in progress"},
+		{name: "challenge", given: retired, when: command.ChallengePut{Challenge: fleet.Challenge{Host: a, Type: fleet.ChallengeDNS01, Token: "t", Response: "r"}}, wantErr: fleet.ErrConflict},
+		{name: "blocks tenant deletion", given: retired, when: command.TenantDelete{ID: "acme"}, wantErr: fleet.ErrConflict, errContains: "hosts"},
+		{name: "name is free after deletion", given: deleted, when: exclusive(a, "beta", "lz"), object: "host/" + a, tenant: "beta"},
+		{name: "label stays reserved after deletion", given: deleted, when: exclusive(a, "beta", "la"), wantErr: fleet.ErrConflict, errContains: "issued before"},
+	})
+}
+
+func consulHost(origins ...string) command.HostPutConsul {
+	return command.HostPutConsul{HostPut: updateHost("a.example.com", "acme", origins...)}
+}
+
+// resolve returns a command that resolves one service of a host to the given instances.
+func resolve(name fleet.HostName, tenantID fleet.TenantID, url string, instances ...string) command.OriginsResolve {
+	r := fleet.ResolvedOrigin{URL: url, Condition: fleet.Condition{State: fleet.ConditionTrue, Since: noon}}
+	for _, i := range instances {
+		r.Instances = append(r.Instances, fleet.Origin{URL: i})
+	}
+	return command.OriginsResolve{Hosts: []fleet.HostOrigins{{Host: name, Tenant: tenantID, Services: []fleet.ResolvedOrigin{r}}}}
+}
+
+func instances(v *state.View) (out []string) {
+	o, _ := v.HostOrigins("a.example.com")
+	for _, s := range o.Services {
+		for _, i := range s.Instances {
+			out = append(out, i.URL)
+		}
+	}
+	return out
+}
+
+func wantInstances(want ...string) func(*testing.T, *state.View) {
+	return func(t *testing.T, v *state.View) {
+		t.Helper()
+		if diff := cmp.Diff(want, instances(v)); diff != "" {
+			t.Error(diff)
+		}
+	}
+}
+
+func TestConsulOrigins(t *testing.T) {
+	const a, web = "a.example.com", "consul://web?tag=blue"
+	named := consulHost(web, "https://203.0.113.1")
+	known := resolve(a, "acme", web, "http://203.0.113.7:8080")
+	allowPrivate := with(tenant("acme"), func(b *command.TenantPut) {
+		b.Create, b.Spec.AllowedOrigins = false, []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
+	})
+	none := command.OriginsResolve{Hosts: []fleet.HostOrigins{{Host: a, Tenant: "acme"}}}
+	many := make([]command.Body, 0, 16)
+	for i := range 8 {
+		var urls []string
+		for j := range fleet.MaxOriginsPerHost {
+			urls = append(urls, fmt.Sprintf("consul://s%d", 16*i+j))
+		}
+		many = append(many, command.HostPutConsul{HostPut: with(host(fleet.HostName(fmt.Sprintf("m%d.example.org", i)), "acme", fmt.Sprintf("lm%d", i)), func(b *command.HostPut) { b.Spec = spec(urls...) })})
+	}
+	runCases(t, []testCase{
+		{name: "service and server", when: named, object: "host/" + a, tenant: "acme"},
+		{name: "HostPut rejects services", when: updateHost(a, "acme", web), wantErr: fleet.ErrInvalid, errContains: "http or https"},
+		{name: "invalid service", when: consulHost("consul://web:80"), wantErr: fleet.ErrInvalid, errContains: "consul://SERVICE"},
+		{name: "server is still validated", when: consulHost(web, "https://10.0.0.1"), wantErr: fleet.ErrInvalid, errContains: "not public"},
+		{name: "service limit reached", given: many[:7], when: many[7], object: "host/m7.example.org", tenant: "acme"},
+		{name: "service limit exceeded", given: many, when: named, wantErr: fleet.ErrTooLarge, errContains: "128"},
+		{name: "shared service counts once", given: many, when: consulHost("consul://s1?scheme=https"), object: "host/" + a, tenant: "acme"},
+
+		{name: "store instances", given: []command.Body{named}, when: known, object: "origins/" + a, tenant: "acme", then: wantInstances("http://203.0.113.7:8080")},
+		{name: "unconfigured service is skipped", given: []command.Body{named, known}, when: resolve(a, "acme", "consul://web", "http://203.0.113.8"), entries: -1, then: wantInstances("http://203.0.113.7:8080")},
+		{name: "deleted host is skipped", given: []command.Body{named, command.HostDelete{Name: a, Tenant: "acme"}}, when: known, entries: -1, then: wantInstances()},
+		{name: "another tenant's host is skipped", given: []command.Body{named}, when: resolve(a, "beta", web, "http://203.0.113.7"), entries: -1, then: wantInstances()},
+		{name: "private instance is skipped", given: []command.Body{named}, when: resolve(a, "acme", web, "http://10.0.0.7"), entries: -1, then: wantInstances()},
+		{name: "allowlisted private instance", given: []command.Body{named, allowPrivate}, when: resolve(a, "acme", web, "http://10.0.0.7"), object: "origins/" + a, tenant: "acme", then: wantInstances("http://10.0.0.7")},
+		{name: "metadata service is skipped", given: []command.Body{named, allowPrivate}, when: resolve(a, "acme", web, "http://169.254.169.254"), entries: -1, then: wantInstances()},
+		{name: "node address is skipped", given: []command.Body{named}, when: resolve(a, "acme", web, "http://198.51.100.1"), entries: -1, then: wantInstances()},
+		{name: "service as instance is skipped", given: []command.Body{named}, when: resolve(a, "acme", web, "consul://web"), entries: -1, then: wantInstances()},
+		{name: "empty resolution deletes instances", given: []command.Body{named, known}, when: none, object: "origins/" + a, tenant: "acme", then: wantInstances()},
+		{name: "empty resolution without instances", when: none, entries: -1},
+		{name: "deleted with the host", given: []command.Body{named, known}, when: command.HostDelete{Name: a, Tenant: "acme"}, object: "host/" + a, tenant: "acme", then: wantInstances()},
 	})
 }

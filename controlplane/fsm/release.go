@@ -6,6 +6,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/command"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/release"
+	"github.com/edgefleet/edgefleet/fleet/updates"
 )
 
 // applyReleases applies the commands that publish and withdraw releases. It reports whether it handled b.
@@ -136,4 +137,66 @@ func (p *processor) groupRulesetPut(b *command.GroupRulesetPut) (any, error) {
 	g.Ruleset, g.Meta = &b.Ruleset, p.meta(before.Meta)
 	p.tx.PutGroup(g)
 	return g, p.audit(b, "group/"+string(g.Name), "", before, g)
+}
+
+// nodeReleasesPut stores metadata that the proposer has verified. Verifying it here could let members of different
+// versions reach different results and diverge.
+func (p *processor) nodeReleasesPut(b *command.NodeReleasesPut) (any, error) {
+	before, exists := p.tx.NodeReleases()
+	if err := checkPreconditions(command.Put{Create: b.IfRevision == 0, IfRevision: b.IfRevision}, exists, before.Meta, "the list of releases"); err != nil {
+		return nil, err
+	}
+	if b.Published.ID != updates.PublishedID {
+		return nil, fleet.Invalid("id", "%q is not the list of releases", b.Published.ID)
+	}
+	next := b.Published
+	next.Meta = p.meta(before.Meta)
+	p.tx.PutNodeReleases(next)
+	return next.Summary(), p.audit(b, "node_releases", "", orNil(before.Summary(), exists), next.Summary())
+}
+
+func (p *processor) releaseFindingPut(b *command.ReleaseFindingPut) (any, error) {
+	f := b.Finding
+	f.ID = fleet.FindingID(f.Release, f.Name)
+	if err := f.Validate(); err != nil {
+		return nil, err
+	}
+	before, ok := p.tx.ReleaseFinding(f.ID)
+	if all := p.tx.ReleaseFindings(); !ok && len(all) >= fleet.MaxFindings {
+		if err := p.evictFinding(all); err != nil {
+			return nil, err
+		}
+	}
+	f.Meta = p.meta(before.Meta)
+	p.tx.PutReleaseFinding(f)
+	return f, p.audit(b, "release_finding/"+f.ID, "", orNil(before, ok), f)
+}
+
+// evictFinding makes room for a new finding by deleting the finding that was closed first.
+func (p *processor) evictFinding(all []fleet.ReleaseFinding) error {
+	var oldest *fleet.ReleaseFinding
+	for _, f := range all {
+		if !f.IsOpen() && (oldest == nil || f.ClosedAt.Before(oldest.ClosedAt)) {
+			oldest = &f
+		}
+	}
+	if oldest == nil {
+		return fleet.NewError(fleet.ErrTooLarge, "finding", "the limit of %d open findings is reached: close some first", len(all))
+	}
+	p.tx.DeleteReleaseFinding(oldest.ID)
+	return nil
+}
+
+func (p *processor) releaseFindingClose(b *command.ReleaseFindingClose) (any, error) {
+	before, ok := p.tx.ReleaseFinding(b.ID)
+	if !ok {
+		return nil, fleet.NewError(fleet.ErrNotFound, "finding", "finding %.128s does not exist: see 'fleetctl release finding list'", b.ID)
+	}
+	if p.header.Reason == "" {
+		return nil, fleet.Invalid("reason", "a reason is required to close %s", before)
+	}
+	f := before
+	f.ClosedAt, f.CloseReason, f.Meta = p.header.Time, p.header.Reason, p.meta(before.Meta)
+	p.tx.PutReleaseFinding(f)
+	return f, p.audit(b, "release_finding/"+f.ID, "", before, f)
 }

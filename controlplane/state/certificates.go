@@ -60,3 +60,98 @@ func (v *View) CertificatesByExpiry(tenant fleet.TenantID, after time.Time, host
 	}
 	return out
 }
+
+// CAs holds the status of every CA that has been contacted.
+const CAs Table = "authorities"
+
+// CA returns the status of the CA with the given directory URL. An unknown CA has the zero status.
+func (v *View) CA(directory string) fleet.CAState {
+	a, _ := get[fleet.CAState](v, CAs, indexID, directory)
+	a.Directory = directory
+	return a
+}
+
+// CAs lists the CAs that have been contacted.
+func (v *View) CAs() []fleet.CAState { return list[fleet.CAState](v, CAs, indexID) }
+
+// PutCA stores the status of a CA.
+func (t *Tx) PutCA(a fleet.CAState) { put(t, CAs, a) }
+
+// Revocations holds pending and completed revocations until the certificates expire.
+const Revocations Table = "revocations"
+
+// Revocation returns a revocation.
+func (v *View) Revocation(id string) (fleet.RevocationRecord, bool) {
+	return get[fleet.RevocationRecord](v, Revocations, indexID, id)
+}
+
+// Revocations lists the revocations.
+func (v *View) Revocations() []fleet.RevocationRecord {
+	return list[fleet.RevocationRecord](v, Revocations, indexID)
+}
+
+// RevocationsOf lists a host's revocations.
+func (v *View) RevocationsOf(h fleet.HostName) []fleet.RevocationRecord {
+	return list[fleet.RevocationRecord](v, Revocations, indexHost, string(h))
+}
+
+// PutRevocation stores a revocation.
+func (t *Tx) PutRevocation(r fleet.RevocationRecord) { put(t, Revocations, r) }
+
+// DeleteRevocation removes a revocation.
+func (t *Tx) DeleteRevocation(id string) { del(t, Revocations, indexID, id) }
+
+// DeleteCertificate deletes a host's certificate and its key.
+func (t *Tx) DeleteCertificate(h fleet.HostName) {
+	t.touch(h)
+	del(t, Certificates, indexID, string(h))
+}
+
+// OriginCerts holds the client certificates that nodes present to origins.
+const OriginCerts Table = "origin_certificates"
+
+func originCertsTable() *memdb.TableSchema {
+	return table(OriginCerts, compound("Host", "Origin"), fieldIndex(indexHost, "Host"), fieldIndex(indexTenant, "Tenant"))
+}
+
+// OriginCert returns the client certificate for an origin of a host.
+func (v *View) OriginCert(h fleet.HostName, origin string) (fleet.OriginCertRecord, bool) {
+	return get[fleet.OriginCertRecord](v, OriginCerts, indexID, string(h), origin)
+}
+
+// OriginCertsOf lists the client certificates for the origins of a host.
+func (v *View) OriginCertsOf(h fleet.HostName) []fleet.OriginCertRecord {
+	return list[fleet.OriginCertRecord](v, OriginCerts, indexHost, string(h))
+}
+
+// OriginCertsOfTenant lists the origin client certificates of a tenant.
+func (v *View) OriginCertsOfTenant(t fleet.TenantID) []fleet.OriginCertRecord {
+	return list[fleet.OriginCertRecord](v, OriginCerts, indexTenant, string(t))
+}
+
+// PutOriginCert stores an origin client certificate.
+func (t *Tx) PutOriginCert(c fleet.OriginCertRecord) { put(t, OriginCerts, c) }
+
+// DeleteOriginCert deletes an origin client certificate.
+func (t *Tx) DeleteOriginCert(h fleet.HostName, origin string) {
+	del(t, OriginCerts, indexID, string(h), origin)
+}
+
+// StorageLocks holds the locks of the ACME client's storage, including expired locks that were never released.
+const StorageLocks Table = "storage_locks"
+
+// StorageLock returns a lock. A lock whose lease has expired is free.
+func (v *View) StorageLock(name string) (fleet.StorageLock, bool) {
+	return get[fleet.StorageLock](v, StorageLocks, indexID, name)
+}
+
+// StorageLocks lists the locks.
+func (v *View) StorageLocks() []fleet.StorageLock {
+	return list[fleet.StorageLock](v, StorageLocks, indexID)
+}
+
+// PutStorageLock stores a lock.
+func (t *Tx) PutStorageLock(l fleet.StorageLock) { put(t, StorageLocks, l) }
+
+// DeleteStorageLock removes a lock.
+func (t *Tx) DeleteStorageLock(name string) { del(t, StorageLocks, indexID, name) }

@@ -1,6 +1,9 @@
 package state
 
-import "github.com/edgefleet/edgefleet/fleet"
+import (
+	"github.com/edgefleet/edgefleet/fleet"
+	"github.com/edgefleet/edgefleet/fleet/updates"
+)
 
 // Releases holds the published managed rules releases. Their content is stored in files.
 const Releases Table = "releases"
@@ -58,3 +61,34 @@ func (v *View) signedRuleset(version string) *fleet.SignedRelease {
 
 // PutRelease stores a release.
 func (t *Tx) PutRelease(r fleet.ReleaseRecord) { put(t, Releases, r) }
+
+// NodeReleases holds the published TUF metadata of binary releases in a single row. The binaries are stored on the
+// members' disks.
+const NodeReleases Table = "node_releases"
+
+// NodeReleases returns the published metadata. It reports false if nothing has been published.
+func (v *View) NodeReleases() (updates.Published, bool) {
+	return get[updates.Published](v, NodeReleases, indexID, updates.PublishedID)
+}
+
+// PutNodeReleases stores the published metadata.
+func (t *Tx) PutNodeReleases(p updates.Published) { put(t, NodeReleases, p) }
+
+// ReleaseFindings holds the known vulnerabilities of binary releases.
+const ReleaseFindings Table = "release_findings"
+
+// ReleaseFinding returns a finding.
+func (v *View) ReleaseFinding(id string) (fleet.ReleaseFinding, bool) {
+	return get[fleet.ReleaseFinding](v, ReleaseFindings, indexID, id)
+}
+
+// ReleaseFindings lists the findings, open and closed.
+func (v *View) ReleaseFindings() []fleet.ReleaseFinding {
+	return list[fleet.ReleaseFinding](v, ReleaseFindings, indexID)
+}
+
+// PutReleaseFinding stores a finding.
+func (t *Tx) PutReleaseFinding(f fleet.ReleaseFinding) { put(t, ReleaseFindings, f) }
+
+// DeleteReleaseFinding deletes a finding.
+func (t *Tx) DeleteReleaseFinding(id string) { del(t, ReleaseFindings, indexID, id) }

@@ -1,9 +1,18 @@
 package hosts
 
 import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
+	"syscall"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/dns"
@@ -11,6 +20,7 @@ import (
 	"github.com/edgefleet/edgefleet/controlplane/state"
 	"github.com/edgefleet/edgefleet/fleet"
 	"github.com/edgefleet/edgefleet/fleet/bundle"
+	"github.com/edgefleet/edgefleet/observability"
 )
 
 // deployment is the progress of distributing a certificate or challenge to the nodes of a host.
@@ -115,4 +125,126 @@ func (i *inspector) readBundle(t fleet.Tenant, root fleet.Digest) (bundleContent
 	}
 	i.cache[t.ID] = cachedBundle{digest: digest, content: c}
 	return c, nil
+}
+
+// plainDeployment reports which nodes have the configuration to serve h without a certificate.
+func (i *inspector) plainDeployment(v *state.View, h fleet.Host, now time.Time) *deployment {
+	t, ok := v.Tenant(h.Tenant)
+	m, published := v.Manifest(t.Spec.Group, fleet.ManifestConfig)
+	if !ok || !published || !i.hasPlainHost(m.Root, h) {
+		return &deployment{}
+	}
+	d := &deployment{Deployment: hoststate.Deployment{Published: true}}
+	for _, n := range servingNodes(v, t, h, now) {
+		if r, _ := n.Observed.Manifest(fleet.ManifestConfig); !r.Applied(m.Version) {
+			d.Laggards = append(d.Laggards, string(n.ID))
+		}
+		d.Edges++
+	}
+	return d
+}
+
+// hasPlainHost reports whether the configuration under root contains h as a host without a certificate. The result is
+// not cached because a host is checked only until all nodes have acknowledged it.
+func (i *inspector) hasPlainHost(root fleet.Digest, h fleet.Host) bool {
+	raw, err := bundle.Of(h.Tenant, root, i.fetch)
+	var b fleet.ConfigBundle
+	if err != nil || raw == nil || json.Unmarshal(raw, &b) != nil {
+		return false // the manifest has just advanced
+	}
+	return slices.ContainsFunc(b.Hosts, func(c fleet.HostConfig) bool { return c.Name == h.Name && c.PlainHTTP })
+}
+
+// uploadsNeeded counts the hosts that need a certificate upload.
+func (l *Loop) uploadsNeeded() []observability.Sample {
+	n := 0.0
+	for h := range l.o.State.Read().Hosts() {
+		if h.Observed.Certificate.Reason == fleet.ReasonUploadNeeded {
+			n++
+		}
+	}
+	return []observability.Sample{{Value: n}}
+}
+
+// pendingRevocations counts the certificates that have yet to be revoked.
+func (l *Loop) pendingRevocations() []observability.Sample {
+	n := 0.0
+	for _, r := range l.o.State.Read().Revocations() {
+		if r.State == fleet.RevocationWaiting {
+			n++
+		}
+	}
+	return []observability.Sample{{Value: n}}
+}
+
+// logUploadNeeded logs that a certificate that is not renewed automatically must be replaced. It logs whenever the
+// condition's message changes.
+func (r *run) logUploadNeeded(ctx context.Context, h fleet.Host, before fleet.HostObserved) {
+	c := h.Observed.Certificate
+	if c.Reason != fleet.ReasonUploadNeeded || c.Message == before.Certificate.Message || h.Observed.VerifiedGeneration == 0 {
+		return
+	}
+	r.o.Telemetry.Logger.WarnContext(ctx, "certificate needs an upload", "host", string(h.Name), "tenant", string(h.Tenant), "reason", c.Reason, "message", c.Message)
+}
+
+const (
+	// handshakeTimeout limits a single handshake.
+	handshakeTimeout = 5 * time.Second
+	// handshakeEdges is the maximum number of node addresses on which a certificate is verified.
+	handshakeEdges = 4
+)
+
+// NewHandshake returns a function that verifies a certificate through TLS handshakes with the given port of the nodes.
+// If roots is nil, the system roots are used.
+func NewHandshake(roots *x509.CertPool, port uint16) func(context.Context, fleet.HostName, string, []netip.Addr) error {
+	return func(ctx context.Context, host fleet.HostName, spki string, edges []netip.Addr) error {
+		return tryEdges(edges, func(a netip.Addr) error {
+			return handshake(ctx, host, spki, netip.AddrPortFrom(a, port), roots)
+		})
+	}
+}
+
+// tryEdges calls try until handshakeEdges addresses have succeeded, and returns the first failure. It skips addresses
+// to which this member has no route, such as IPv6 addresses on an IPv4-only network, and reports them only if no
+// address is routable.
+func tryEdges(edges []netip.Addr, try func(netip.Addr) error) error {
+	verified, unroutable := 0, error(nil)
+	for _, a := range edges {
+		err := try(a)
+		switch {
+		case errors.Is(err, syscall.ENETUNREACH), errors.Is(err, syscall.EADDRNOTAVAIL), errors.Is(err, syscall.EAFNOSUPPORT):
+			unroutable = cmp.Or(unroutable, fmt.Errorf("edge %s: %w", a, err))
+			continue
+		case err != nil:
+			return fmt.Errorf("edge %s: %w", a, err)
+		}
+		if verified++; verified == handshakeEdges {
+			return nil
+		}
+	}
+	if verified > 0 {
+		return nil
+	}
+	return unroutable
+}
+
+func handshake(ctx context.Context, host fleet.HostName, spki string, edge netip.AddrPort, roots *x509.CertPool) error {
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	// No data is sent, so the cheapest key exchange is sufficient.
+	d := tls.Dialer{Config: &tls.Config{ServerName: string(host.ProbeName()), RootCAs: roots, MinVersion: tls.VersionTLS12, CurvePreferences: []tls.CurveID{tls.CurveP256}}}
+	conn, err := d.DialContext(ctx, "tcp", edge.String())
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }() // nothing was sent
+	tc, ok := conn.(*tls.Conn)
+	if !ok {
+		return fmt.Errorf("unexpected connection type %T", conn)
+	}
+	sum := sha256.Sum256(tc.ConnectionState().PeerCertificates[0].RawSubjectPublicKeyInfo)
+	if hex.EncodeToString(sum[:]) != spki {
+		return fleet.NewError(fleet.ErrStale, "certificate", "node serves a different certificate for %s", host)
+	}
+	return nil
 }

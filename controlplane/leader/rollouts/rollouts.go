@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/edgefleet/edgefleet/controlplane/command"
@@ -155,6 +156,36 @@ func (l *Loop) publishAssignments(r fleet.NodeRollout, match func(fleet.NodeUpda
 			return fmt.Errorf("encode assignment of node %s: %w", t.Node, err)
 		}
 		_ = l.Publish(t.Node.ManifestSubject(), data) // on error, the node gets it by polling
+	}
+	return nil
+}
+
+// syncKillSwitches deletes expired kill switches and starts a rollout in each group whose nodes have outdated switches.
+func (l *Loop) syncKillSwitches(ctx context.Context) error {
+	h := leader.Header("rollouts", l.Now())
+	for _, k := range l.State.Read().KillSwitches() {
+		if k.ExpiresAt.After(h.Time) {
+			continue
+		}
+		if _, err := l.Proposer.Propose(ctx, h, command.KillSwitchDelete{ID: k.ID}); err != nil && !errors.Is(err, fleet.ErrNotFound) {
+			return fmt.Errorf("delete expired kill switch %s: %w", k.ID, err)
+		}
+	}
+	v := l.State.Read()
+	last := v.SwitchRollouts()
+	for _, g := range v.Groups() {
+		if !rollout.SwitchesDue(last[g.Name], v.Switches(g.Name), h.Time) {
+			continue
+		}
+		r := rollout.PlanSwitches(v, g, last[g.Name])
+		if len(r.NodeUpdates) == 0 {
+			continue // wait until a node is up
+		}
+		h.Reason = fmt.Sprintf("%.*s", fleet.MaxCommentLength, strings.Join(r.Switches.Steps(), ", "))
+		if _, err := l.Proposer.Propose(ctx, h, command.NodeRolloutStart{Rollout: r, Supersede: true}); err != nil {
+			// continue with the other groups
+			l.Logger.WarnContext(ctx, "failed to start kill switch rollout", "group", g.Name, "err", err)
+		}
 	}
 	return nil
 }
